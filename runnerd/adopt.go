@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/shim"
 )
 
@@ -87,7 +87,7 @@ func (s *Supervisor) adoptUnsettled(i *instance) {
 func (s *Supervisor) discard(id InstanceID, directory string, i *instance) {
 	r := run{directory: directory, process: loadProcess(filepath.Join(directory, shim.FileRun)),
 		shim: loadProcess(filepath.Join(directory, shim.FileShim)), groups: s.options.Groups, release: s.release}
-	gone := &message.Instance{Id: id.message(), State: message.InstanceState_INSTANCE_GONE,
+	gone := &runnerpb.Instance{Id: id.message(), State: runnerpb.InstanceState_INSTANCE_GONE,
 		ExitCode: shim.UnknownCode, Reason: "the host was restarted"}
 	if i != nil {
 		gone.Key, r.group = i.key, i.group

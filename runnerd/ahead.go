@@ -11,7 +11,7 @@ import (
 	"time"
 	"unicode"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/policy"
 	"colloid.net/workload"
@@ -61,7 +61,7 @@ type preparations struct {
 	waiting   map[workload.Runtime][]*preparation
 	running   map[workload.Runtime]*preparation
 	launching map[InstanceID]*session // instances whose launch is the answer
-	answers   []*message.Prepared
+	answers   []*runnerpb.Prepared
 	standby   map[InstanceID]standby
 	work      sync.WaitGroup
 }
@@ -235,7 +235,7 @@ func (s *Supervisor) prepared(to *session, id InstanceID, err error) {
 	if to == nil || to != s.session {
 		return
 	}
-	answer := &message.Prepared{Id: id.message()}
+	answer := &runnerpb.Prepared{Id: id.message()}
 	if err != nil {
 		answer.Error = oneLine(err.Error())
 	}

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/procfs"
@@ -351,7 +351,7 @@ func TestStandby_ThePolicyIsAskedFirst(t *testing.T) {
 	if reason := client.AwaitPrepared(running, 1); reason != "" {
 		t.Error(reason)
 	}
-	if i := client.Instance(running); i.State != message.InstanceState_INSTANCE_READY {
+	if i := client.Instance(running); i.State != runnerpb.InstanceState_INSTANCE_READY {
 		t.Errorf("%v", i)
 	}
 }

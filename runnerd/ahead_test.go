@@ -12,8 +12,8 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/message"
 	"colloid.net/ipc/operator"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/runnerdtest"
 )
@@ -197,7 +197,7 @@ func TestStandby_ThePolicyIsAskedWhenItsTurnComes(t *testing.T) {
 	ids = append(ids, client.Prepare("spread.later", 0, &later))
 	text, _ := os.ReadFile(c.policy)
 	c.replacePolicy(string(text) + "\nimage_deny " + c.registry.Host + "/test/later\n")
-	client.AwaitAcknowledged(client.Send(&message.Command{Body: &message.Command_List{List: &message.List{}}}))
+	client.AwaitAcknowledged(client.Send(&runnerpb.Command{Body: &runnerpb.Command_List{List: &runnerpb.List{}}}))
 	close(release)
 	if reason := client.AwaitPrepared(ids[0], 1); reason != "" {
 		t.Error(reason)
@@ -325,7 +325,7 @@ func TestStandby_WhatIsWithdrawnIsNotFetched(t *testing.T) {
 		<-held
 		if starts {
 			client.Start("spread.web", 0, spec)
-			client.Await(id, message.InstanceState_INSTANCE_STARTING)
+			client.Await(id, runnerpb.InstanceState_INSTANCE_STARTING)
 			client.Stop(id, 0)
 			client.AwaitGone(id)
 		} else {

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"colloid.net/ipc/attach"
-	"colloid.net/ipc/message"
 	"colloid.net/ipc/ring"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/logs"
 	"colloid.net/workload"
 )
@@ -30,22 +30,22 @@ const (
 type attachments struct{ logs, execs, usages int }
 
 // attach connects a descriptor to an instance and passes it to meshd (message Attach).
-func (s *Supervisor) attach(from *session, m *message.Attach) error {
+func (s *Supervisor) attach(from *session, m *runnerpb.Attach) error {
 	if m.Channel == 0 {
 		return errors.New("attach has no channel")
 	}
-	if usage, ok := m.What.(*message.Attach_Usage); ok {
+	if usage, ok := m.What.(*runnerpb.Attach_Usage); ok {
 		s.attachUsage(from, m.Channel, usage.Usage)
 		return nil
 	}
-	if wanted, ok := m.What.(*message.Attach_Resolver); ok {
+	if wanted, ok := m.What.(*runnerpb.Attach_Resolver); ok {
 		s.attachResolver(from, m.Channel, wanted.Resolver)
 		return nil
 	}
-	if blob, ok := m.What.(*message.Attach_Blob); ok {
+	if blob, ok := m.What.(*runnerpb.Attach_Blob); ok {
 		return s.attachBlob(from, m.Channel, blob.Blob)
 	}
-	if sink, ok := m.What.(*message.Attach_BlobSink); ok {
+	if sink, ok := m.What.(*runnerpb.Attach_BlobSink); ok {
 		s.attachSink(from, m.Channel, sink.BlobSink)
 		return nil
 	}
@@ -64,7 +64,7 @@ func (s *Supervisor) attach(from *session, m *message.Attach) error {
 	if i == nil {
 		return refuse("instance %s does not exist on this host", id)
 	}
-	if what, ok := m.What.(*message.Attach_Logs); ok {
+	if what, ok := m.What.(*runnerpb.Attach_Logs); ok {
 		s.attachLogs(from, m.Channel, i, what.Logs)
 		return nil
 	}
@@ -72,17 +72,17 @@ func (s *Supervisor) attach(from *session, m *message.Attach) error {
 		return refuse("the instance does not run: it is %s%s", i.phase, because(i.reason))
 	}
 	switch what := m.What.(type) {
-	case *message.Attach_Exec:
+	case *runnerpb.Attach_Exec:
 		x := what.Exec
 		s.attachExec(from, m.Channel, i, x.Grant, &execRequest{
 			arguments: x.Arguments, terminal: x.Terminal, input: x.Input, rows: uint16(x.Rows), columns: uint16(x.Columns),
 		})
 		return nil
-	case *message.Attach_Copy:
+	case *runnerpb.Attach_Copy:
 		x := what.Copy
 		s.attachExec(from, m.Channel, i, x.Grant, &execRequest{copy: true, path: x.Path, into: x.Into, input: x.Into})
 		return nil
-	case *message.Attach_Invoke:
+	case *runnerpb.Attach_Invoke:
 		if i.spec.Runtime == workload.RuntimeWasm {
 			directory := i.directory
 			s.pass(from, m.Channel, func() (*os.File, error) { return connectWorker(directory) })
@@ -120,18 +120,18 @@ func (s *Supervisor) attached(to *session, channel uint64, err error) {
 	if s.session != to {
 		return
 	}
-	answer := &message.Attached{Channel: channel}
+	answer := &runnerpb.Attached{Channel: channel}
 	if err != nil {
 		answer.Error = shorten(err.Error())
 	}
-	event := &message.Event{Acknowledged: to.sequence, Body: &message.Event_Attached{Attached: answer}}
+	event := &runnerpb.Event{Acknowledged: to.sequence, Body: &runnerpb.Event_Attached{Attached: answer}}
 	if record, err := proto.Marshal(event); err == nil && len(record) <= ring.RecordMax {
 		to.link.Send(record)
 	}
 }
 
 // attachLogs serves the output of an instance in any phase, as long as it has a directory.
-func (s *Supervisor) attachLogs(from *session, channel uint64, i *instance, m *message.Logs) {
+func (s *Supervisor) attachLogs(from *session, channel uint64, i *instance, m *runnerpb.Logs) {
 	switch {
 	case i.directory == "":
 		s.attached(from, channel, fmt.Errorf("it never ran on this host%s", because(i.reason)))

@@ -19,7 +19,7 @@ import (
 	"colloid.net/ipc/attach"
 	"colloid.net/ipc/attach/tree"
 	"colloid.net/ipc/grant"
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/runnerdtest"
 )
@@ -52,10 +52,10 @@ type operatorSession struct {
 	reader *attach.Reader
 }
 
-func openSession(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID, x *message.Exec) *operatorSession {
+func openSession(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID, x *runnerpb.Exec) *operatorSession {
 	t.Helper()
 	x.Grant = oneGrant(t, "spread.box")
-	file, err := c.Attach(id, &message.Attach{What: &message.Attach_Exec{Exec: x}})
+	file, err := c.Attach(id, &runnerpb.Attach{What: &runnerpb.Attach_Exec{Exec: x}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -116,7 +116,7 @@ func (s *operatorSession) until(text string) {
 
 // checkPrograms is what holds for every runtime with programs.
 func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID) {
-	shell := func(script string) *message.Exec { return &message.Exec{Arguments: []string{"sh", "-c", script}} }
+	shell := func(script string) *runnerpb.Exec { return &runnerpb.Exec{Arguments: []string{"sh", "-c", script}} }
 	s := openSession(t, c, id, shell("echo out; echo err >&2; exit 3"))
 	if exit := s.exit(); exit.Code != 3 || s.output.String() != "out\n" || s.errors.String() != "err\n" {
 		t.Fatalf("%+v %q %q", exit, s.output.String(), s.errors.String())
@@ -124,7 +124,7 @@ func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID) {
 	if exit := openSession(t, c, id, shell("kill -9 $$")).exit(); exit.Code != 137 {
 		t.Fatalf("%+v", exit)
 	}
-	if exit := openSession(t, c, id, &message.Exec{Arguments: []string{"no-such-program"}}).exit(); exit.Code != 127 || exit.Reason == "" {
+	if exit := openSession(t, c, id, &runnerpb.Exec{Arguments: []string{"no-such-program"}}).exit(); exit.Code != 127 || exit.Reason == "" {
 		t.Fatalf("%+v", exit)
 	}
 	s = openSession(t, c, id, shell("cat /proc/self/status"))
@@ -163,7 +163,7 @@ func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID) {
 	if exit := s.exit(); exit.Code != 9 && exit.Code != 130 {
 		t.Fatalf("interrupt: %+v %q", exit, s.output.String())
 	}
-	in = &message.Exec{Arguments: []string{"cat"}, Terminal: true, Input: true}
+	in = &runnerpb.Exec{Arguments: []string{"cat"}, Terminal: true, Input: true}
 	s = openSession(t, c, id, in)
 	s.frames.Write(attach.KindInput, []byte("typed\n"))
 	s.until("typed\r\ntyped\r\n")
@@ -214,7 +214,7 @@ func checkCopies(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID, pla
 	os.MkdirAll(filepath.Join(from, "d", "e"), 0o755)
 	os.WriteFile(filepath.Join(from, "d", "e", "file"), []byte("content"), 0o640)
 	copyOf := func(path string, into bool) *operatorSession {
-		file, err := c.Attach(id, &message.Attach{What: &message.Attach_Copy{Copy: &message.Copy{
+		file, err := c.Attach(id, &runnerpb.Attach{What: &runnerpb.Attach_Copy{Copy: &runnerpb.Copy{
 			Path: path, Into: into, Grant: oneGrant(t, "spread.box"),
 		}}})
 		if err != nil {
@@ -292,7 +292,7 @@ func TestF137_ExecEndsWithRunnerd(t *testing.T) {
 	c := d.Connect()
 	id := c.Start("spread.box", 0, runnerdtest.Spec(h.binary, "sleep"))
 	before := c.Await(id, ready).Pid
-	s := openSession(t, c, id, &message.Exec{Arguments: []string{"sh", "-c", "echo pid $$ end; exec sleep 7654"}})
+	s := openSession(t, c, id, &runnerpb.Exec{Arguments: []string{"sh", "-c", "echo pid $$ end; exec sleep 7654"}})
 	s.until("end")
 	var pid int
 	fmt.Sscanf(s.output.String(), "pid %d", &pid)
@@ -315,7 +315,7 @@ func TestF137_ExecInAContainer(t *testing.T) {
 	id := client.Start("spread.box", 0, c.spec(v1.Config{Cmd: []string{"sh", "-c", "echo hello; sleep 1000000"}, User: "1234:1234", WorkingDir: "/tmp"}))
 	client.Await(id, ready)
 	checkPrograms(t, client, id)
-	s := openSession(t, client, id, &message.Exec{Arguments: []string{"sh", "-c", "id -u; pwd; hostname; grep Seccomp: /proc/self/status"}})
+	s := openSession(t, client, id, &runnerpb.Exec{Arguments: []string{"sh", "-c", "id -u; pwd; hostname; grep Seccomp: /proc/self/status"}})
 	if s.exit(); !strings.HasPrefix(s.output.String(), "1234\n/tmp\n") || !strings.Contains(s.output.String(), "\t2") {
 		t.Fatal(s.output.String())
 	}
@@ -330,9 +330,9 @@ func TestF137_ExecIsOffByDefault(t *testing.T) {
 	c := runnerdtest.Attach(t, s)
 	id := c.Start("spread.box", 0, runnerdtest.Spec(h.binary, "sleep"))
 	c.Await(id, ready)
-	for _, what := range []*message.Attach{
-		{What: &message.Attach_Exec{Exec: &message.Exec{Arguments: []string{"true"}, Grant: oneGrant(t, "spread.box")}}},
-		{What: &message.Attach_Copy{Copy: &message.Copy{Path: "x", Grant: oneGrant(t, "spread.box")}}},
+	for _, what := range []*runnerpb.Attach{
+		{What: &runnerpb.Attach_Exec{Exec: &runnerpb.Exec{Arguments: []string{"true"}, Grant: oneGrant(t, "spread.box")}}},
+		{What: &runnerpb.Attach_Copy{Copy: &runnerpb.Copy{Path: "x", Grant: oneGrant(t, "spread.box")}}},
 	} {
 		if _, err := c.Attach(id, what); err == nil || !strings.Contains(err.Error(), `add the line "exec spread.box" to its `+h.policy) {
 			t.Fatal(err)
@@ -350,7 +350,7 @@ func TestF147_LogsAreServedAndBounded(t *testing.T) {
 	id := c.Start("spread.box", 0, runnerdtest.Spec(h.binary, "sleep"))
 	c.Await(id, ready)
 	logs := func(follow bool) (*os.File, error) {
-		return c.Attach(id, &message.Attach{What: &message.Attach_Logs{Logs: &message.Logs{Follow: follow}}})
+		return c.Attach(id, &runnerpb.Attach{What: &runnerpb.Attach_Logs{Logs: &runnerpb.Logs{Follow: follow}}})
 	}
 	file, err := logs(false)
 	if err != nil {
@@ -389,7 +389,7 @@ func TestF147_LogsAreServedAndBounded(t *testing.T) {
 		}
 		return err == nil
 	})
-	if _, err := c.Attach(runnerd.InstanceID{KeyHash: 1}, &message.Attach{What: &message.Attach_Logs{Logs: &message.Logs{}}}); err == nil {
+	if _, err := c.Attach(runnerd.InstanceID{KeyHash: 1}, &runnerpb.Attach{What: &runnerpb.Attach_Logs{Logs: &runnerpb.Logs{}}}); err == nil {
 		t.Fatal("logs of nothing")
 	}
 }
@@ -401,7 +401,7 @@ func TestUsageIsMeasuredOnDemand(t *testing.T) {
 	c := runnerdtest.Attach(t, s)
 	id := c.Start("spread.box", 0, runnerdtest.Spec(h.binary, "sleep"))
 	c.Await(id, ready)
-	file, err := c.Attach(id, &message.Attach{What: &message.Attach_Usage{Usage: &message.Usage{IntervalMilliseconds: 1000}}})
+	file, err := c.Attach(id, &runnerpb.Attach{What: &runnerpb.Attach_Usage{Usage: &runnerpb.Usage{IntervalMilliseconds: 1000}}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/policy"
 )
@@ -84,10 +84,10 @@ func (s *Supervisor) askForBlob(request *blobRequest, image, digest [32]byte, of
 	}
 	s.blobs.number++
 	request.session = s.session
-	wanted := &message.Wanted{
+	wanted := &runnerpb.Wanted{
 		Number: s.blobs.number, Image: image[:], Digest: digest[:], Offset: uint64(offset), Avoid: avoid,
 	}
-	if !s.send(&message.Event{Body: &message.Event_Wanted{Wanted: wanted}}) {
+	if !s.send(&runnerpb.Event{Body: &runnerpb.Event_Wanted{Wanted: wanted}}) {
 		return 0, errors.New("meshd has too much to do")
 	}
 	if s.blobs.waiting == nil {
@@ -108,7 +108,7 @@ func (s *Supervisor) takeBlobRequest(from *session, number uint64) *blobRequest 
 }
 
 // noBlob takes the answer that no cell gives it.
-func (s *Supervisor) noBlob(from *session, m *message.NoBlob) {
+func (s *Supervisor) noBlob(from *session, m *runnerpb.NoBlob) {
 	if request := s.takeBlobRequest(from, m.Wanted); request != nil {
 		err := fmt.Errorf("%.200q", m.Reason)
 		if m.Alone {
@@ -130,7 +130,7 @@ func (s *Supervisor) blobsGone(from *session) {
 }
 
 // attachSink makes the socket through which a blob comes: meshd writes, the fetcher reads.
-func (s *Supervisor) attachSink(from *session, channel uint64, m *message.BlobSink) {
+func (s *Supervisor) attachSink(from *session, channel uint64, m *runnerpb.BlobSink) {
 	request := s.takeBlobRequest(from, m.Wanted)
 	if request == nil {
 		s.attached(from, channel, errors.New("nobody waits for this blob any more"))
@@ -148,7 +148,7 @@ func (s *Supervisor) attachSink(from *session, channel uint64, m *message.BlobSi
 }
 
 // attachBlob gives a blob that another cell asked for, if the policy shares it.
-func (s *Supervisor) attachBlob(from *session, channel uint64, m *message.Blob) error {
+func (s *Supervisor) attachBlob(from *session, channel uint64, m *runnerpb.Blob) error {
 	if len(m.Digest) != 32 || m.Offset > 1<<62 {
 		return fmt.Errorf("attach names a blob by %d bytes at %d", len(m.Digest), m.Offset)
 	}

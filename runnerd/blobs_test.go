@@ -13,7 +13,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 )
 
@@ -25,7 +25,7 @@ func TestF76_RunnerdAsksAndGivesBlobs(t *testing.T) {
 	spec := c.spec(v1.Config{Cmd: []string{"sleep", "1000"}})
 	id := client.Start("spread.web", 0, spec)
 	client.Await(id, ready)
-	var asked []*message.Wanted
+	var asked []*runnerpb.Wanted
 	client.Until("nothing", func() bool { asked = client.Wanted; return true })
 	if len(asked) != 1 || !bytes.Equal(asked[0].Image, spec.ImageDigest[:]) ||
 		!bytes.Equal(asked[0].Digest, spec.ImageDigest[:]) || asked[0].Offset != 0 {
@@ -33,8 +33,8 @@ func TestF76_RunnerdAsksAndGivesBlobs(t *testing.T) {
 	}
 
 	blob := func(digest []byte, offset uint64) ([]byte, error) {
-		file, err := client.Attach(runnerd.InstanceID{}, &message.Attach{What: &message.Attach_Blob{
-			Blob: &message.Blob{Digest: digest, Offset: offset},
+		file, err := client.Attach(runnerd.InstanceID{}, &runnerpb.Attach{What: &runnerpb.Attach_Blob{
+			Blob: &runnerpb.Blob{Digest: digest, Offset: offset},
 		}})
 		if err != nil {
 			return nil, err
@@ -58,7 +58,7 @@ func TestF76_RunnerdAsksAndGivesBlobs(t *testing.T) {
 		"not shared any more": func() ([]byte, error) {
 			c.replacePolicy(strings.Join([]string{"registry " + c.registry.Host + " { http; private }", "pod_network none",
 				"allow_unlimited", "share_images none", ""}, "\n"))
-			client.Send(&message.Command{Body: &message.Command_List{List: &message.List{}}}) // it is read again
+			client.Send(&runnerpb.Command{Body: &runnerpb.Command_List{List: &runnerpb.List{}}}) // it is read again
 			return blob(spec.ImageDigest[:], 0)
 		},
 	} {
@@ -76,12 +76,12 @@ func TestF76_RunnerdAsksAndGivesBlobs(t *testing.T) {
 			t.Errorf("the audit log does not say %q", want)
 		}
 	}
-	if _, err := client.Attach(runnerd.InstanceID{}, &message.Attach{What: &message.Attach_BlobSink{
-		BlobSink: &message.BlobSink{Wanted: 77, Cell: 5},
+	if _, err := client.Attach(runnerd.InstanceID{}, &runnerpb.Attach{What: &runnerpb.Attach_BlobSink{
+		BlobSink: &runnerpb.BlobSink{Wanted: 77, Cell: 5},
 	}}); err == nil || !strings.Contains(err.Error(), "nobody waits") {
 		t.Errorf("a sink that nobody asked for: %v", err)
 	}
-	client.Send(&message.Command{Body: &message.Command_NoBlob{NoBlob: &message.NoBlob{Wanted: 77}}}) // ignored
+	client.Send(&runnerpb.Command{Body: &runnerpb.Command_NoBlob{NoBlob: &runnerpb.NoBlob{Wanted: 77}}}) // ignored
 	client.Stop(id, 0)
 	client.AwaitGone(id)
 }

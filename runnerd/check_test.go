@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/runnerdtest"
 	"colloid.net/workload"
 )
@@ -23,14 +23,14 @@ func TestACheckStartsNothingAndRefusesWhatAStartWould(t *testing.T) {
 		s.Ports = []workload.Port{{Host: port, Container: port}}
 		return s
 	}
-	check := func(s *workload.Spec) *message.Start {
+	check := func(s *workload.Spec) *runnerpb.Start {
 		m := runnerdtest.StartOf(t, "spread.web", 0, s)
 		m.CheckOnly = true
-		client.AwaitAcknowledged(client.Send(&message.Command{Body: &message.Command_Start{Start: m}}))
+		client.AwaitAcknowledged(client.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: m}}))
 		return m
 	}
 	runs := client.Start("spread.web", 0, spec(20000))
-	client.Await(runs, message.InstanceState_INSTANCE_STARTING) // it never opens its port
+	client.Await(runs, runnerpb.InstanceState_INSTANCE_STARTING) // it never opens its port
 	if m := check(spec(20001)); client.Instance(runnerdtest.IDOf(m.Id)) != nil {
 		t.Error("a check that is admitted left an instance")
 	}
@@ -46,7 +46,7 @@ func TestACheckStartsNothingAndRefusesWhatAStartWould(t *testing.T) {
 	h.replacePolicy(strings.Replace(string(text), "port 20000-60000", "port 19999-60000", 1))
 	check(spec(19999)) // what is forbidden no longer is withdrawn
 	client.AwaitGone(refused)
-	if i := client.Instance(runs); i == nil || i.State != message.InstanceState_INSTANCE_STARTING {
+	if i := client.Instance(runs); i == nil || i.State != runnerpb.InstanceState_INSTANCE_STARTING {
 		t.Errorf("what ran: %v", i)
 	}
 }

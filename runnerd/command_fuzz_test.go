@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
-	"colloid.net/ipc/message"
 	"colloid.net/ipc/ring"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/workload"
 )
 
@@ -26,20 +26,20 @@ func FuzzCommand(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	id := &message.InstanceID{KeyHash: 1, Digest: spec.InstanceDigest()}
-	for _, command := range []*message.Command{
-		{Body: &message.Command_Start{Start: &message.Start{Id: id, Key: "spread.x", Spec: encoded, Address: []byte{127, 0, 0, 1}}}},
-		{Body: &message.Command_Start{Start: &message.Start{Id: id, Key: "spread.\x1b\n", Spec: []byte{1}}}},
-		{Body: &message.Command_Start{Start: &message.Start{Id: id, Key: "spread.x", Spec: encoded, PrepareOnly: true}}},
-		{Body: &message.Command_Start{Start: &message.Start{Id: id, Key: "spread.x", Spec: encoded, CheckOnly: true, PrepareOnly: true,
+	id := &runnerpb.InstanceID{KeyHash: 1, Digest: spec.InstanceDigest()}
+	for _, command := range []*runnerpb.Command{
+		{Body: &runnerpb.Command_Start{Start: &runnerpb.Start{Id: id, Key: "spread.x", Spec: encoded, Address: []byte{127, 0, 0, 1}}}},
+		{Body: &runnerpb.Command_Start{Start: &runnerpb.Start{Id: id, Key: "spread.\x1b\n", Spec: []byte{1}}}},
+		{Body: &runnerpb.Command_Start{Start: &runnerpb.Start{Id: id, Key: "spread.x", Spec: encoded, PrepareOnly: true}}},
+		{Body: &runnerpb.Command_Start{Start: &runnerpb.Start{Id: id, Key: "spread.x", Spec: encoded, CheckOnly: true, PrepareOnly: true,
 			Environment: []string{"A=b"}}}},
-		{Body: &message.Command_Start{Start: &message.Start{PrepareOnly: true}}},
-		{Body: &message.Command_Stop{Stop: &message.Stop{Id: id}}},
-		{Body: &message.Command_Host{Host: &message.Host{Address: []byte{1, 2, 3}}}},
-		{Body: &message.Command_Attach{Attach: &message.Attach{Id: id, Channel: 5, What: &message.Attach_Usage{Usage: &message.Usage{}}}}},
-		{Body: &message.Command_Attach{Attach: &message.Attach{Id: id, Channel: 5, What: &message.Attach_Logs{Logs: &message.Logs{}}}}},
-		{Body: &message.Command_Attach{Attach: &message.Attach{Channel: 1, What: &message.Attach_Blob{Blob: &message.Blob{}}}}},
-		{Body: &message.Command_NoBlob{NoBlob: &message.NoBlob{}}},
+		{Body: &runnerpb.Command_Start{Start: &runnerpb.Start{PrepareOnly: true}}},
+		{Body: &runnerpb.Command_Stop{Stop: &runnerpb.Stop{Id: id}}},
+		{Body: &runnerpb.Command_Host{Host: &runnerpb.Host{Address: []byte{1, 2, 3}}}},
+		{Body: &runnerpb.Command_Attach{Attach: &runnerpb.Attach{Id: id, Channel: 5, What: &runnerpb.Attach_Usage{Usage: &runnerpb.Usage{}}}}},
+		{Body: &runnerpb.Command_Attach{Attach: &runnerpb.Attach{Id: id, Channel: 5, What: &runnerpb.Attach_Logs{Logs: &runnerpb.Logs{}}}}},
+		{Body: &runnerpb.Command_Attach{Attach: &runnerpb.Attach{Channel: 1, What: &runnerpb.Attach_Blob{Blob: &runnerpb.Blob{}}}}},
+		{Body: &runnerpb.Command_NoBlob{NoBlob: &runnerpb.NoBlob{}}},
 		{},
 	} {
 		raw, err := proto.Marshal(command)
@@ -54,7 +54,7 @@ func FuzzCommand(f *testing.F) {
 	}
 	f.Cleanup(s.Close)
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		command := &message.Command{}
+		command := &runnerpb.Command{}
 		malformed := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(raw, command) != nil
 		if !malformed {
 			command.Sequence = 1
@@ -69,7 +69,7 @@ func FuzzCommand(f *testing.F) {
 		if !first.Send(raw) {
 			t.Fatal("the ring takes nothing")
 		}
-		list, err := proto.Marshal(&message.Command{Sequence: 2, Body: &message.Command_List{List: &message.List{}}})
+		list, err := proto.Marshal(&runnerpb.Command{Sequence: 2, Body: &runnerpb.Command_List{List: &runnerpb.List{}}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -137,7 +137,7 @@ func listed(t *testing.T, link *ring.Link, after uint64) {
 			link.Wait(10 * time.Millisecond)
 			continue
 		}
-		event := &message.Event{}
+		event := &runnerpb.Event{}
 		if err := proto.Unmarshal(buffer[:n], event); err != nil {
 			t.Fatalf("an event that does not parse: %v", err)
 		}

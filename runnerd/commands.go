@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/workload"
@@ -15,25 +15,25 @@ import (
 
 // command carries out one command of a session. An error means that the peer breaks the protocol and
 // must be disconnected; everything else that is wrong with a command is an answer.
-func (s *Supervisor) command(from *session, c *message.Command) error {
+func (s *Supervisor) command(from *session, c *runnerpb.Command) error {
 	if c.Sequence != from.sequence+1 {
 		return fmt.Errorf("command has sequence %d, expected %d", c.Sequence, from.sequence+1)
 	}
 	from.sequence = c.Sequence
 	switch body := c.Body.(type) {
-	case *message.Command_Start:
+	case *runnerpb.Command_Start:
 		return s.start(from, body.Start)
-	case *message.Command_Stop:
+	case *runnerpb.Command_Stop:
 		return s.stopCommand(from, body.Stop)
-	case *message.Command_List:
+	case *runnerpb.Command_List:
 		s.checkPolicy()
 		s.relist()
 		return nil
-	case *message.Command_Attach:
+	case *runnerpb.Command_Attach:
 		return s.attach(from, body.Attach)
-	case *message.Command_Host:
+	case *runnerpb.Command_Host:
 		return s.host(from, body.Host)
-	case *message.Command_NoBlob:
+	case *runnerpb.Command_NoBlob:
 		s.noBlob(from, body.NoBlob)
 		return nil
 	}
@@ -45,7 +45,7 @@ func (s *Supervisor) command(from *session, c *message.Command) error {
 // host takes where this host's instances answer now. What runs keeps what it was told when it began, since nobody
 // can change the environment of a process. The health check of a process or a module goes to the new address: if it does
 // not answer there, it is started again like one that hangs. A container never has the host's address.
-func (s *Supervisor) host(from *session, m *message.Host) error {
+func (s *Supervisor) host(from *session, m *runnerpb.Host) error {
 	address, ok := netip.AddrFromSlice(m.Address)
 	if !ok {
 		return fmt.Errorf("address of the host has %d bytes, expected 4 or 16", len(m.Address))
@@ -69,7 +69,7 @@ func (s *Supervisor) host(from *session, m *message.Host) error {
 
 var errNoID = errors.New("command names no instance")
 
-func instanceID(m *message.InstanceID) (InstanceID, error) {
+func instanceID(m *runnerpb.InstanceID) (InstanceID, error) {
 	if m == nil {
 		return InstanceID{}, errNoID
 	}
@@ -81,7 +81,7 @@ func instanceID(m *message.InstanceID) (InstanceID, error) {
 
 // start makes an instance run, or says that it runs, or why it does not. One that only asks, for when there will be room
 // for it, is answered if the policy forbids it.
-func (s *Supervisor) start(from *session, m *message.Start) error {
+func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	id, err := instanceID(m.Id)
 	if err != nil {
 		return err
@@ -135,7 +135,7 @@ func (s *Supervisor) start(from *session, m *message.Start) error {
 }
 
 // admit checks everything about a Start that needs no file, and fills in the instance.
-func (s *Supervisor) admit(i *instance, m *message.Start) (policy.Permit, error) {
+func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error) {
 	if _, _, ok := workload.SplitKey(m.Key); !ok {
 		return policy.Permit{}, fmt.Errorf("%s is no workload key", quoteKey(m.Key))
 	}
@@ -177,7 +177,7 @@ func (s *Supervisor) admit(i *instance, m *message.Start) (policy.Permit, error)
 
 // supplyAgain gives an instance the environment that a runnerd before this one knew, and starts it if it waited
 // for that.
-func (s *Supervisor) supplyAgain(from *session, i *instance, m *message.Start) error {
+func (s *Supervisor) supplyAgain(from *session, i *instance, m *runnerpb.Start) error {
 	if !i.awaitsEnvironment() {
 		return nil
 	}
@@ -248,7 +248,7 @@ func (s *Supervisor) dropDenial(id InstanceID) {
 }
 
 // stopCommand makes an instance not exist.
-func (s *Supervisor) stopCommand(from *session, m *message.Stop) error {
+func (s *Supervisor) stopCommand(from *session, m *runnerpb.Stop) error {
 	id, err := instanceID(m.Id)
 	if err != nil {
 		return err
@@ -260,7 +260,7 @@ func (s *Supervisor) stopCommand(from *session, m *message.Stop) error {
 	}
 	i := s.instances[id]
 	if i == nil {
-		s.announceGone(&message.Instance{Id: id.message(), State: message.InstanceState_INSTANCE_GONE})
+		s.announceGone(&runnerpb.Instance{Id: id.message(), State: runnerpb.InstanceState_INSTANCE_GONE})
 		return nil
 	}
 	grace := min(time.Duration(m.GraceMilliseconds)*time.Millisecond, graceMax)

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/runnerdtest"
@@ -23,7 +23,7 @@ func (h *host) daemon(uid int) *runnerdtest.Daemon {
 	return &runnerdtest.Daemon{Directory: h.directory, Policy: h.policy, UID: uid}
 }
 
-func processOf(i *message.Instance) procfs.Process {
+func processOf(i *runnerpb.Instance) procfs.Process {
 	return procfs.Process{PID: int(i.Pid), StartTicks: i.StartTicks}
 }
 
@@ -164,7 +164,7 @@ func TestF134_StopGoesOnAfterRunnerdDied(t *testing.T) {
 	id := client.Start("spread.web", 0, spec)
 	p := processOf(client.Await(id, ready))
 	client.Stop(id, time.Hour)
-	client.Await(id, message.InstanceState_INSTANCE_STOPPING)
+	client.Await(id, runnerpb.InstanceState_INSTANCE_STOPPING)
 	d.Kill()
 	d.Run(t)
 	client = d.Connect()

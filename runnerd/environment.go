@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/policy"
 	"colloid.net/workload"
 )
@@ -30,7 +30,7 @@ var errNoEnvironment = errors.New("the command lacks the secrets and files that 
 
 // supply takes the environment of a Start command. What breaks a rule is refused; meshd is not trusted to have
 // checked it.
-func (i *instance) supply(m *message.Start, permit policy.Permit) error {
+func (i *instance) supply(m *runnerpb.Start, permit policy.Permit) error {
 	if i.spec.EnvironmentDigest == [32]byte{} {
 		if len(m.Environment) > 0 || len(m.Files) > 0 {
 			return errors.New("the command brings secrets or files that the specification does not name")

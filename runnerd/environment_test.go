@@ -11,21 +11,21 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/runnerdtest"
 	"colloid.net/workload"
 )
 
 // supplied is a Start with secrets and files.
-func supplied(t *testing.T, spec *workload.Spec, change func(*message.Start)) *message.Command {
+func supplied(t *testing.T, spec *workload.Spec, change func(*runnerpb.Start)) *runnerpb.Command {
 	t.Helper()
 	m := runnerdtest.StartOf(t, "spread.secret", 0, spec)
 	m.Environment = []string{"PASSWORD=geheimnis-4711"}
-	m.Files = []*message.File{{Path: "/etc/app/key", Mode: 0o440, Content: []byte("inhalt")}}
+	m.Files = []*runnerpb.File{{Path: "/etc/app/key", Mode: 0o440, Content: []byte("inhalt")}}
 	if change != nil {
 		change(m)
 	}
-	return &message.Command{Body: &message.Command_Start{Start: m}}
+	return &runnerpb.Command{Body: &runnerpb.Command_Start{Start: m}}
 }
 
 func secretSpec(h *host, words ...string) *workload.Spec {
@@ -117,18 +117,18 @@ func TestF83_HostileEnvironmentsAreRefused(t *testing.T) {
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	plain := runnerdtest.Spec(h.binary, "sleep")
-	for name, command := range map[string]*message.Command{
-		"none":                           supplied(t, secretSpec(h, "sleep"), func(m *message.Start) { m.Environment, m.Files = nil, nil }),
+	for name, command := range map[string]*runnerpb.Command{
+		"none":                           supplied(t, secretSpec(h, "sleep"), func(m *runnerpb.Start) { m.Environment, m.Files = nil, nil }),
 		"not named by the specification": supplied(t, plain, nil),
-		"loader": supplied(t, secretSpec(h, "sleep", "1"), func(m *message.Start) {
+		"loader": supplied(t, secretSpec(h, "sleep", "1"), func(m *runnerpb.Start) {
 			m.Environment = []string{"LD_PRELOAD=/tmp/geheimnis-0815"}
 		}),
-		"upwards":     supplied(t, secretSpec(h, "sleep", "2"), func(m *message.Start) { m.Files[0].Path = "/../../x" }),
-		"set-user-id": supplied(t, secretSpec(h, "sleep", "3"), func(m *message.Start) { m.Files[0].Mode = 0o4755 }),
-		"no variable": supplied(t, secretSpec(h, "sleep", "4"), func(m *message.Start) {
+		"upwards":     supplied(t, secretSpec(h, "sleep", "2"), func(m *runnerpb.Start) { m.Files[0].Path = "/../../x" }),
+		"set-user-id": supplied(t, secretSpec(h, "sleep", "3"), func(m *runnerpb.Start) { m.Files[0].Mode = 0o4755 }),
+		"no variable": supplied(t, secretSpec(h, "sleep", "4"), func(m *runnerpb.Start) {
 			m.Environment = []string{"geheimnis-0815"}
 		}),
-		"too large": supplied(t, secretSpec(h, "sleep", "5"), func(m *message.Start) {
+		"too large": supplied(t, secretSpec(h, "sleep", "5"), func(m *runnerpb.Start) {
 			m.Files[0].Content = make([]byte, workload.EnvironmentSizeMax)
 		}),
 	} {

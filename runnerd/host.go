@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
 )
@@ -90,9 +90,9 @@ func (s *Supervisor) checkPolicy() {
 }
 
 // hello describes this host.
-func (s *Supervisor) helloMessage() *message.Hello {
+func (s *Supervisor) helloMessage() *runnerpb.Hello {
 	cpu, memory := s.offered.Capacity(uint32(runtime.NumCPU())*1000, procfs.MemoryMiB())
-	return &message.Hello{
+	return &runnerpb.Hello{
 		Protocol: protocolVersion, Helper: "runnerd", Software: s.options.Software,
 		RunsProcess: len(s.offered.Processes) > 0, RunsWasm: s.offered.Wasm != nil,
 		RunsOci:       s.containerImages() != nil && !s.offered.Containers.Denied,
@@ -106,13 +106,13 @@ func (s *Supervisor) helloMessage() *message.Hello {
 // forbids says for which runtime classes the policy is why this host offers none.
 func (s *Supervisor) forbids() (bits uint32) {
 	if s.offered.Containers.Denied {
-		bits |= message.ForbidsOCI
+		bits |= runnerpb.ForbidsOCI
 	}
 	if s.offered.Wasm == nil {
-		bits |= message.ForbidsWasm
+		bits |= runnerpb.ForbidsWasm
 	}
 	if len(s.offered.Processes) == 0 {
-		bits |= message.ForbidsProcess
+		bits |= runnerpb.ForbidsProcess
 	}
 	return bits
 }

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"testing"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/shim"
 	"colloid.net/workload"
 )
@@ -52,7 +52,7 @@ func TestF158_WhoStartsAfterTheMoveHasNotMissedIt(t *testing.T) {
 			t.Error(err)
 		}
 		s.instances[id] = i
-		if err := s.host(&session{}, &message.Host{Address: []byte{192, 0, 2, 7}}); err != nil || !i.moved {
+		if err := s.host(&session{}, &runnerpb.Host{Address: []byte{192, 0, 2, 7}}); err != nil || !i.moved {
 			t.Errorf("%v, moved %v", err, i.moved)
 		}
 		s.launchNow(i)
@@ -80,7 +80,7 @@ func TestF158_ContainersDoNotMoveWithTheirHost(t *testing.T) {
 			directory: t.TempDir(), spec: &workload.Spec{Runtime: workload.RuntimeOCI, Replicas: 1}}
 		s.instances[id] = i
 		defer delete(s.instances, id)
-		if err := s.host(&session{}, &message.Host{Address: []byte{192, 0, 2, 7}}); err != nil {
+		if err := s.host(&session{}, &runnerpb.Host{Address: []byte{192, 0, 2, 7}}); err != nil {
 			t.Error(err)
 		}
 		if i.moved || i.epoch != 7 || i.address != netip.MustParseAddr("192.0.2.7") {

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/runnerdtest"
 	"colloid.net/workload"
 )
@@ -23,7 +23,7 @@ func TestF158_InstancesFollowTheAddressOfTheHost(t *testing.T) {
 	client.Await(id, ready)
 
 	move := func(address ...byte) {
-		client.AwaitAcknowledged(client.Send(&message.Command{Body: &message.Command_Host{Host: &message.Host{Address: address}}}))
+		client.AwaitAcknowledged(client.Send(&runnerpb.Command{Body: &runnerpb.Command_Host{Host: &runnerpb.Host{Address: address}}}))
 	}
 	move(127, 0, 0, 1) // where it is
 	time.Sleep(300 * time.Millisecond)
@@ -42,6 +42,6 @@ func TestF158_InstancesFollowTheAddressOfTheHost(t *testing.T) {
 func TestF158_AMalformedAddressEndsTheConnection(t *testing.T) {
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
-	client.Send(&message.Command{Body: &message.Command_Host{Host: &message.Host{Address: []byte{1, 2, 3}}}})
+	client.Send(&runnerpb.Command{Body: &runnerpb.Command_Host{Host: &runnerpb.Host{Address: []byte{1, 2, 3}}}})
 	client.AwaitEnd()
 }

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/record"
 	"colloid.net/workload"
@@ -42,8 +42,8 @@ func parseInstanceID(name string) (InstanceID, bool) {
 	return id, err1 == nil && err2 == nil && err3 == nil && id.String() == name
 }
 
-func (id InstanceID) message() *message.InstanceID {
-	return &message.InstanceID{KeyHash: id.KeyHash, Slot: uint32(id.Slot), Digest: id.Digest}
+func (id InstanceID) message() *runnerpb.InstanceID {
+	return &runnerpb.InstanceID{KeyHash: id.KeyHash, Slot: uint32(id.Slot), Digest: id.Digest}
 }
 
 // phase is where an instance is in its life; see the package comment.
@@ -204,32 +204,32 @@ func (i *instance) makeDirectory(uid, gid uint32, identity bool) error {
 }
 
 // state is the state of the instance as meshd knows states.
-func (i *instance) state() message.InstanceState {
+func (i *instance) state() runnerpb.InstanceState {
 	switch i.phase {
 	case phaseRunning:
 		switch i.ready {
 		case readinessReady:
-			return message.InstanceState_INSTANCE_READY
+			return runnerpb.InstanceState_INSTANCE_READY
 		case readinessFailed:
-			return message.InstanceState_INSTANCE_UNREADY
+			return runnerpb.InstanceState_INSTANCE_UNREADY
 		}
-		return message.InstanceState_INSTANCE_STARTING
+		return runnerpb.InstanceState_INSTANCE_STARTING
 	case phaseLaunching:
-		return message.InstanceState_INSTANCE_STARTING
+		return runnerpb.InstanceState_INSTANCE_STARTING
 	case phaseWaiting:
-		return message.InstanceState_INSTANCE_BACKOFF
+		return runnerpb.InstanceState_INSTANCE_BACKOFF
 	case phaseStopping:
-		return message.InstanceState_INSTANCE_STOPPING
+		return runnerpb.InstanceState_INSTANCE_STOPPING
 	case phaseExited:
-		return message.InstanceState_INSTANCE_EXITED
+		return runnerpb.InstanceState_INSTANCE_EXITED
 	case phaseDenied:
-		return message.InstanceState_INSTANCE_DENIED
+		return runnerpb.InstanceState_INSTANCE_DENIED
 	}
 	panic("runnerd: unknown phase " + string(i.phase))
 }
 
-func (i *instance) message() *message.Instance {
-	m := &message.Instance{
+func (i *instance) message() *runnerpb.Instance {
+	m := &runnerpb.Instance{
 		Id: i.id.message(), Key: i.key, State: i.state(), ExitCode: int32(i.exitCode),
 		Restarts: i.restarts, Reason: shorten(i.reason), Spec: i.specBytes, NeedsEnvironment: i.awaitsEnvironment(),
 		OomKills: i.oomKills + i.oomNow,

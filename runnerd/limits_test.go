@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/runnerdtest"
 	"colloid.net/workload"
@@ -54,7 +54,7 @@ func TestF141_AContainerIsNotStartedWithoutTheLimitsItAsksFor(t *testing.T) {
 		change(spec)
 		m := runnerdtest.StartOf(t, "spread.web", 0, spec)
 		m.CheckOnly = true
-		client.AwaitAcknowledged(client.Send(&message.Command{Body: &message.Command_Start{Start: m}}))
+		client.AwaitAcknowledged(client.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: m}}))
 		if i := client.Instance(runnerdtest.IDOf(m.Id)); i != nil && i.State == denied {
 			return i.Reason
 		}

@@ -3,7 +3,7 @@ package runnerd_test
 import (
 	"testing"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/runnerdtest"
 )
@@ -20,7 +20,7 @@ func TestWhatIsGoneIsToldToAMeshdThatDidNotRead(t *testing.T) {
 		for range count {
 			m.Id.Slot, m.Id.KeyHash = next, uint64(next)<<32
 			next++
-			sequence = client.Send(&message.Command{Body: &message.Command_Start{Start: m}})
+			sequence = client.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: m}})
 		}
 		return sequence
 	}

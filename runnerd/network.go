@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/podnet"
 	"colloid.net/workload"
 )
@@ -75,21 +75,21 @@ func (s *Supervisor) checkNetwork() {
 }
 
 // networkMessage is what meshd has to know of the network.
-func (s *Supervisor) networkMessage() *message.Network {
-	m := &message.Network{}
+func (s *Supervisor) networkMessage() *runnerpb.Network {
+	m := &runnerpb.Network{}
 	if s.options.Network == nil {
 		return m
 	}
 	ranges, generation := s.options.Network.Resolver()
 	for _, r := range ranges {
-		m.Ranges = append(m.Ranges, &message.Range{Address: r.Addr().AsSlice(), Bits: uint32(r.Bits())})
+		m.Ranges = append(m.Ranges, &runnerpb.Range{Address: r.Addr().AsSlice(), Bits: uint32(r.Bits())})
 	}
 	m.Generation = generation
 	return m
 }
 
 // attachResolver passes a socket for answering names.
-func (s *Supervisor) attachResolver(from *session, channel uint64, m *message.Resolver) {
+func (s *Supervisor) attachResolver(from *session, channel uint64, m *runnerpb.Resolver) {
 	switch network := s.options.Network; {
 	case from.attaching >= attachesMax:
 		s.attached(from, channel, fmt.Errorf("%d descriptors are being made already: try again", attachesMax))

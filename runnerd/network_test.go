@@ -16,7 +16,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/workload"
 )
@@ -52,7 +52,7 @@ func inOwnNetwork(t *testing.T) bool {
 	return false
 }
 
-func podAddresses(t *testing.T, i *message.Instance) (ipv4, ipv6 netip.Addr) {
+func podAddresses(t *testing.T, i *runnerpb.Instance) (ipv4, ipv6 netip.Addr) {
 	t.Helper()
 	ipv4, _ = netip.AddrFromSlice(i.Address)
 	ipv6, _ = netip.AddrFromSlice(i.AddressIpv6)

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/shim"
 )
@@ -88,7 +88,7 @@ func (s *Supervisor) tellOrphan(text string) {
 	s.options.Log.Print(text)
 	s.audit.write(peer{}, 0, "orphan", text)
 	if len(s.alarms) < alarmsMax {
-		s.alarms = append(s.alarms, message.AlarmPrefix+shorten(text))
+		s.alarms = append(s.alarms, runnerpb.AlarmPrefix+shorten(text))
 	}
 }
 
@@ -126,7 +126,7 @@ func (s *Supervisor) keepRecords() {
 	s.options.Log.Print(text)
 	s.audit.write(peer{}, 0, "records", text)
 	if len(s.alarms) < alarmsMax {
-		s.alarms = append(s.alarms, message.AlarmPrefix+shorten(text))
+		s.alarms = append(s.alarms, runnerpb.AlarmPrefix+shorten(text))
 	}
 	s.relist()
 }

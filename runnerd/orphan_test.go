@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/runnerdtest"
 )
 
@@ -25,7 +25,7 @@ func copyTree(t *testing.T, from, to string) {
 // heardAlarm reports whether a degradation that is an alarm has been said.
 func heardAlarm(c *runnerdtest.Client, text string) bool {
 	for _, said := range c.Hello.GetDegradations() {
-		if strings.HasPrefix(said, message.AlarmPrefix) && strings.Contains(said, text) {
+		if strings.HasPrefix(said, runnerpb.AlarmPrefix) && strings.Contains(said, text) {
 			return true
 		}
 	}

@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/record"
@@ -22,7 +22,7 @@ func TestRestartPolicies(t *testing.T) {
 	for _, c := range []struct {
 		policy workload.RestartPolicy
 		words  []string
-		state  message.InstanceState
+		state  runnerpb.InstanceState
 		code   int32
 	}{
 		{workload.RestartNever, []string{"exit", "x", "y"}, exited, 1},

@@ -7,8 +7,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"colloid.net/ipc/message"
 	"colloid.net/ipc/ring"
+	"colloid.net/ipc/runnerpb"
 )
 
 // peer is who is at the other end, for the audit log.
@@ -90,7 +90,7 @@ func (s *Supervisor) receiveUntilError(from *session, buffer []byte) error {
 			from.link.Wait(-1)
 			continue
 		}
-		command := new(message.Command)
+		command := new(runnerpb.Command)
 		if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(buffer[:n], command); err != nil {
 			return fmt.Errorf("command of %d bytes is malformed", n)
 		}
@@ -133,19 +133,19 @@ func (s *Supervisor) flush() {
 func (s *Supervisor) flushAll() bool {
 	current := s.session
 	if current.hello {
-		if !s.send(&message.Event{Body: &message.Event_Hello{Hello: s.helloMessage()}}) {
+		if !s.send(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: s.helloMessage()}}) {
 			return false
 		}
 		current.hello = false
 	}
 	if current.network {
-		if !s.send(&message.Event{Body: &message.Event_Network{Network: s.networkMessage()}}) {
+		if !s.send(&runnerpb.Event{Body: &runnerpb.Event_Network{Network: s.networkMessage()}}) {
 			return false
 		}
 		current.network = false
 	}
 	for len(s.gone) > 0 {
-		if !s.send(&message.Event{Body: &message.Event_Instance{Instance: s.gone[0]}}) {
+		if !s.send(&runnerpb.Event{Body: &runnerpb.Event_Instance{Instance: s.gone[0]}}) {
 			return false
 		}
 		s.gone = s.gone[1:]
@@ -154,31 +154,31 @@ func (s *Supervisor) flushAll() bool {
 		if !i.dirty {
 			continue
 		}
-		if !s.send(&message.Event{Body: &message.Event_Instance{Instance: i.message()}}) {
+		if !s.send(&runnerpb.Event{Body: &runnerpb.Event_Instance{Instance: i.message()}}) {
 			return false
 		}
 		i.dirty = false
 	}
 	for len(s.ahead.answers) > 0 {
-		if !s.send(&message.Event{Body: &message.Event_Prepared{Prepared: s.ahead.answers[0]}}) {
+		if !s.send(&runnerpb.Event{Body: &runnerpb.Event_Prepared{Prepared: s.ahead.answers[0]}}) {
 			return false
 		}
 		s.ahead.answers = s.ahead.answers[1:]
 	}
 	if current.listing {
-		listing := &message.Listing{Count: uint32(len(s.instances))}
-		if !s.send(&message.Event{Body: &message.Event_Listing{Listing: listing}}) {
+		listing := &runnerpb.Listing{Count: uint32(len(s.instances))}
+		if !s.send(&runnerpb.Event{Body: &runnerpb.Event_Listing{Listing: listing}}) {
 			return false
 		}
 		current.listing = false
 	}
 	if current.acknowledge {
-		return s.send(&message.Event{})
+		return s.send(&runnerpb.Event{})
 	}
 	return true
 }
 
-func (s *Supervisor) send(event *message.Event) bool {
+func (s *Supervisor) send(event *runnerpb.Event) bool {
 	event.Acknowledged = s.session.sequence
 	record, err := proto.Marshal(event)
 	if err != nil || len(record) > ring.RecordMax {

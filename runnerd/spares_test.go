@@ -11,7 +11,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/runnerdtest"
@@ -86,7 +86,7 @@ func TestASpareIsTakenOnce(t *testing.T) {
 	_ = p.Signal(9)
 	client.Until("another process", func() bool {
 		i := client.Locked(second)
-		return i.GetState() == message.InstanceState_INSTANCE_READY && processOf(i) != p
+		return i.GetState() == runnerpb.InstanceState_INSTANCE_READY && processOf(i) != p
 	})
 	if again := c.seatOf(second); again == seat {
 		t.Errorf("the second start has seat %s again", seat)
@@ -156,7 +156,7 @@ func TestNoSpareWithoutContainers(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.replacePolicy(string(text) + "containers none\n")
-	client.Await(id, message.InstanceState_INSTANCE_DENIED)
+	client.Await(id, runnerpb.InstanceState_INSTANCE_DENIED)
 	eventually(t, "no prepared sandbox", func() bool { return len(c.seats()) == 0 })
 }
 
@@ -174,7 +174,7 @@ func TestADeniedContainerKeepsNoSandbox(t *testing.T) {
 		before, taken := c.seats()[0], false
 		for last := slot + 20; !taken && slot < last; slot++ { // it may take its time to be ready, and starts do without until then
 			id := client.Start("spread.empty", slot, spec)
-			client.Await(id, message.InstanceState_INSTANCE_DENIED)
+			client.Await(id, runnerpb.InstanceState_INSTANCE_DENIED)
 			for end := time.Now().Add(300 * time.Millisecond); !taken && time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 				taken = !slices.Contains(c.seats(), before)
 			}

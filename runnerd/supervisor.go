@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
@@ -37,7 +37,7 @@ type Supervisor struct {
 	policyError string         // why the file was not taken, "" = it was
 	instances   map[InstanceID]*instance
 	denials     []InstanceID // denied instances in the order they were denied
-	gone        []*message.Instance
+	gone        []*runnerpb.Instance
 	alarms      []string // what a person has to know of this run
 	unwritten   unwritten
 	session     *session
@@ -229,8 +229,8 @@ func (s *Supervisor) forget(i *instance) {
 	i.stopTimers()
 	delete(s.instances, i.id)
 	s.dispose(i.id, i.directory)
-	s.announceGone(&message.Instance{
-		Id: i.id.message(), Key: i.key, State: message.InstanceState_INSTANCE_GONE,
+	s.announceGone(&runnerpb.Instance{
+		Id: i.id.message(), Key: i.key, State: runnerpb.InstanceState_INSTANCE_GONE,
 		ExitCode: int32(i.exitCode), Restarts: i.restarts, Reason: shorten(i.reason),
 	})
 }
@@ -254,7 +254,7 @@ func (s *Supervisor) dispose(id InstanceID, directory string) {
 
 // announceGone queues a GONE. Beyond the bound a whole listing says the same: what is not named in it
 // does not exist.
-func (s *Supervisor) announceGone(m *message.Instance) {
+func (s *Supervisor) announceGone(m *runnerpb.Instance) {
 	if len(s.gone) >= goneMax {
 		s.gone = nil
 		s.relist()

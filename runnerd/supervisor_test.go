@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/procfs"
@@ -23,12 +23,12 @@ import (
 )
 
 const (
-	starting = message.InstanceState_INSTANCE_STARTING
-	ready    = message.InstanceState_INSTANCE_READY
-	unready  = message.InstanceState_INSTANCE_UNREADY
-	backoff  = message.InstanceState_INSTANCE_BACKOFF
-	exited   = message.InstanceState_INSTANCE_EXITED
-	denied   = message.InstanceState_INSTANCE_DENIED
+	starting = runnerpb.InstanceState_INSTANCE_STARTING
+	ready    = runnerpb.InstanceState_INSTANCE_READY
+	unready  = runnerpb.InstanceState_INSTANCE_UNREADY
+	backoff  = runnerpb.InstanceState_INSTANCE_BACKOFF
+	exited   = runnerpb.InstanceState_INSTANCE_EXITED
+	denied   = runnerpb.InstanceState_INSTANCE_DENIED
 )
 
 func TestMain(m *testing.M) {
@@ -198,7 +198,7 @@ func TestStartRunsAndStopRemoves(t *testing.T) {
 	if _, err := os.Stat(h.instanceFile(id, "")); !os.IsNotExist(err) || p.Alive() {
 		t.Fatalf("directory: %v, alive: %v", err, p.Alive())
 	}
-	sequence := client.Send(&message.Command{Body: &message.Command_List{List: &message.List{}}})
+	sequence := client.Send(&runnerpb.Command{Body: &runnerpb.Command_List{List: &runnerpb.List{}}})
 	client.AwaitAcknowledged(sequence)
 	client.Stop(id, 0) // of what does not exist: GONE again
 	client.AwaitAcknowledged(sequence + 1)
@@ -218,7 +218,7 @@ func TestStubbornWorkloadIsKilledAfterTheGrace(t *testing.T) {
 	id = client.Start("spread.stubborn", 1, runnerdtest.Spec(h.binary, "stubborn"))
 	client.Await(id, ready)
 	client.Stop(id, time.Hour)
-	client.Await(id, message.InstanceState_INSTANCE_STOPPING)
+	client.Await(id, runnerpb.InstanceState_INSTANCE_STOPPING)
 	client.Stop(id, 0) // hurries the first
 	client.AwaitGone(id)
 }

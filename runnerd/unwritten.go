@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"golang.org/x/sys/unix"
 )
 
@@ -80,6 +80,6 @@ func (u *unwritten) alarm(directory string) string {
 			reason = cause
 		}
 	}
-	return message.AlarmPrefix + shorten(fmt.Sprintf("cannot write to %s: %v", directory, reason)) +
-		message.HintMark + "what runs goes on, but a restart would not know of it: make room there"
+	return runnerpb.AlarmPrefix + shorten(fmt.Sprintf("cannot write to %s: %v", directory, reason)) +
+		runnerpb.HintMark + "what runs goes on, but a restart would not know of it: make room there"
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/attach"
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/procfs"
 )
@@ -19,7 +19,7 @@ const usageIntervalMin = time.Second
 
 // attachUsage sends what the instances of this host use, as long as somebody looks. Nothing is measured
 // otherwise.
-func (s *Supervisor) attachUsage(from *session, channel uint64, m *message.Usage) {
+func (s *Supervisor) attachUsage(from *session, channel uint64, m *runnerpb.Usage) {
 	if s.attachments.usages >= usagesMax {
 		s.attached(from, channel, fmt.Errorf("%d readers watch the figures of this host already: end one", usagesMax))
 		return

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/runnerdtest"
@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	ready  = message.InstanceState_INSTANCE_READY
-	denied = message.InstanceState_INSTANCE_DENIED
+	ready  = runnerpb.InstanceState_INSTANCE_READY
+	denied = runnerpb.InstanceState_INSTANCE_DENIED
 )
 
 func TestMain(m *testing.M) {
@@ -247,36 +247,36 @@ func countRuns(v *victim) (count int) {
 func TestF132_HostileCommands(t *testing.T) {
 	v := newVictim(t)
 	client := v.run(v.listed("args any"))
-	good := func() *message.Start {
+	good := func() *runnerpb.Start {
 		return runnerdtest.StartOf(t, "spread.evil", 0, runnerdtest.Spec(v.binary, "sleep"))
 	}
 	slot := uint32(100)
 	for _, c := range []struct {
 		name   string
-		change func(*message.Start)
+		change func(*runnerpb.Start)
 	}{
-		{"no key", func(m *message.Start) { m.Key = "" }},
-		{"key with a slash", func(m *message.Start) { m.Key = "spread.../../../etc" }},
-		{"key with a zero byte", func(m *message.Start) { m.Key = "spread.a\x00b" }},
-		{"key with a line break", func(m *message.Start) { m.Key = "spread.a\nuid=0 forged: allowed" }},
-		{"huge key", func(m *message.Start) { m.Key = "spread." + strings.Repeat("a", 50000) }},
-		{"key of another kind", func(m *message.Start) { m.Key = "wasm.evil" }},
-		{"stateful key", func(m *message.Start) { m.Key = "stateful.evil" }},
-		{"no specification", func(m *message.Start) { m.Spec = nil }},
-		{"cut specification", func(m *message.Start) { m.Spec = m.Spec[:len(m.Spec)-1] }},
-		{"long specification", func(m *message.Start) { m.Spec = append(m.Spec, make([]byte, 60000)...) }},
-		{"path with dots", func(m *message.Start) {
+		{"no key", func(m *runnerpb.Start) { m.Key = "" }},
+		{"key with a slash", func(m *runnerpb.Start) { m.Key = "spread.../../../etc" }},
+		{"key with a zero byte", func(m *runnerpb.Start) { m.Key = "spread.a\x00b" }},
+		{"key with a line break", func(m *runnerpb.Start) { m.Key = "spread.a\nuid=0 forged: allowed" }},
+		{"huge key", func(m *runnerpb.Start) { m.Key = "spread." + strings.Repeat("a", 50000) }},
+		{"key of another kind", func(m *runnerpb.Start) { m.Key = "wasm.evil" }},
+		{"stateful key", func(m *runnerpb.Start) { m.Key = "stateful.evil" }},
+		{"no specification", func(m *runnerpb.Start) { m.Spec = nil }},
+		{"cut specification", func(m *runnerpb.Start) { m.Spec = m.Spec[:len(m.Spec)-1] }},
+		{"long specification", func(m *runnerpb.Start) { m.Spec = append(m.Spec, make([]byte, 60000)...) }},
+		{"path with dots", func(m *runnerpb.Start) {
 			m.Spec = []byte(strings.Replace(string(m.Spec), v.base, v.base[:len(v.base)-5]+"/../.", 1))
 		}},
-		{"digest of something else", func(m *message.Start) { m.Id.Digest++ }},
-		{"address of seven bytes", func(m *message.Start) { m.Address = make([]byte, 7) }},
+		{"digest of something else", func(m *runnerpb.Start) { m.Id.Digest++ }},
+		{"address of seven bytes", func(m *runnerpb.Start) { m.Address = make([]byte, 7) }},
 	} {
 		for _, prepare := range []bool{false, true} {
 			m := good()
 			slot++
 			m.Id.Slot, m.PrepareOnly = slot, prepare
 			c.change(m)
-			client.Send(&message.Command{Body: &message.Command_Start{Start: m}})
+			client.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: m}})
 			client.Await(runnerdtest.IDOf(m.Id), denied)
 		}
 	}
@@ -381,7 +381,7 @@ func TestF132_TenThousandInstances(t *testing.T) {
 	for n := range uint32(10000) {
 		m.Id.Slot = n
 		m.Id.KeyHash = uint64(n) << 32
-		sequence = client.Send(&message.Command{Body: &message.Command_Start{Start: m}})
+		sequence = client.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: m}})
 	}
 	client.AwaitAcknowledged(sequence)
 	// What it forgets is told after the commands are acknowledged.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/attach"
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/stream"
 	"colloid.net/meshd/wire"
@@ -161,7 +161,7 @@ func (t *attachment) request(r *attach.Request) {
 	d.helper.descriptors.Claim(t.channel, func(file *os.File) {
 		d.inbox.post(func() { t.connect(file) })
 	})
-	if !d.helper.command(&message.Command{Body: &message.Command_Attach{Attach: command}}) {
+	if !d.helper.command(&runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: command}}) {
 		t.refused(fmt.Sprintf("runnerd of cell %v has too much to do: try again", d.cell.Self()))
 		return
 	}
@@ -176,11 +176,11 @@ func (t *attachment) request(r *attach.Request) {
 }
 
 // command translates a request, for the instance that it means.
-func (t *attachment) command(r *attach.Request) (*message.Attach, error) {
+func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 	kind := t.stream.Kind()
 	if kind == wire.StreamMetrics {
-		return &message.Attach{What: &message.Attach_Usage{
-			Usage: &message.Usage{IntervalMilliseconds: r.IntervalMilliseconds},
+		return &runnerpb.Attach{What: &runnerpb.Attach_Usage{
+			Usage: &runnerpb.Usage{IntervalMilliseconds: r.IntervalMilliseconds},
 		}}, nil
 	}
 	if kind == wire.StreamBlob {
@@ -188,8 +188,8 @@ func (t *attachment) command(r *attach.Request) (*message.Attach, error) {
 		if err != nil || len(digest) != 32 {
 			return nil, fmt.Errorf("the request names blob %.80q, expected a digest", r.Blob)
 		}
-		return &message.Attach{Id: &message.InstanceID{}, What: &message.Attach_Blob{ // an id: older ones insist on it
-			Blob: &message.Blob{Digest: digest, Offset: uint64(r.Offset)},
+		return &runnerpb.Attach{Id: &runnerpb.InstanceID{}, What: &runnerpb.Attach_Blob{ // an id: older ones insist on it
+			Blob: &runnerpb.Blob{Digest: digest, Offset: uint64(r.Offset)},
 		}}, nil
 	}
 	if r.Key != t.stream.Name() {
@@ -199,21 +199,21 @@ func (t *attachment) command(r *attach.Request) (*message.Attach, error) {
 	if err != nil {
 		return nil, err
 	}
-	command := &message.Attach{Id: &message.InstanceID{
+	command := &runnerpb.Attach{Id: &runnerpb.InstanceID{
 		KeyHash: id.KeyHash, Slot: uint32(id.Slot), Digest: id.Digest,
 	}}
 	switch kind {
 	case wire.StreamLogs:
-		command.What = &message.Attach_Logs{Logs: &message.Logs{
+		command.What = &runnerpb.Attach_Logs{Logs: &runnerpb.Logs{
 			TailLines: r.TailLines, SinceUnixMilliseconds: r.SinceUnixMilliseconds, Follow: r.Follow,
 		}}
 	case wire.StreamExec:
-		command.What = &message.Attach_Exec{Exec: &message.Exec{
+		command.What = &runnerpb.Attach_Exec{Exec: &runnerpb.Exec{
 			Arguments: r.Arguments, Terminal: r.Terminal, Input: r.Input, Rows: uint32(r.Rows),
 			Columns: uint32(r.Columns), Grant: t.stream.Grant(),
 		}}
 	case wire.StreamCopy:
-		command.What = &message.Attach_Copy{Copy: &message.Copy{
+		command.What = &runnerpb.Attach_Copy{Copy: &runnerpb.Copy{
 			Path: r.Path, Into: r.Into, Grant: t.stream.Grant(),
 		}}
 	default:
@@ -243,7 +243,7 @@ func (a *attachments) instance(r *attach.Request) (reconcile.InstanceID, error) 
 
 // attached takes runnerd's answer; it reports whether the channel is one of these. Only a refusal matters:
 // the descriptor comes by itself.
-func (a *attachments) attached(answer *message.Attached) bool {
+func (a *attachments) attached(answer *runnerpb.Attached) bool {
 	t := a.waiting[answer.Channel]
 	if t != nil && answer.Error != "" {
 		t.refused(answer.Error)

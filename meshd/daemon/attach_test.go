@@ -13,8 +13,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"colloid.net/ipc/attach"
-	"colloid.net/ipc/message"
 	"colloid.net/ipc/ring"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/ipc/uds"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/reactor"
@@ -42,7 +42,7 @@ func helperPair(t *testing.T, r *running) *ring.Link {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { link.Close() })
-	hello, err := proto.Marshal(&message.Event{Body: &message.Event_Hello{Hello: &message.Hello{Protocol: helperProtocol}}})
+	hello, err := proto.Marshal(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: helperProtocol}}})
 	if err != nil || !link.Send(hello) {
 		t.Fatal(err)
 	}
@@ -50,7 +50,7 @@ func helperPair(t *testing.T, r *running) *ring.Link {
 }
 
 // nextAttach waits for the next command that asks for a descriptor.
-func nextAttach(t *testing.T, link *ring.Link) *message.Attach {
+func nextAttach(t *testing.T, link *ring.Link) *runnerpb.Attach {
 	t.Helper()
 	buffer := make([]byte, ring.RecordMax)
 	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); {
@@ -62,7 +62,7 @@ func nextAttach(t *testing.T, link *ring.Link) *message.Attach {
 			link.Wait(100 * time.Millisecond)
 			continue
 		}
-		var command message.Command
+		var command runnerpb.Command
 		if err := proto.Unmarshal(buffer[:n], &command); err != nil {
 			t.Fatal(err)
 		}
@@ -148,8 +148,8 @@ func TestF152_AttachmentsAreRefusedWithTheReason(t *testing.T) {
 	})
 	go func() {
 		a := nextAttach(t, link)
-		answer, _ := proto.Marshal(&message.Event{Body: &message.Event_Attached{
-			Attached: &message.Attached{Channel: a.Channel, Error: "the host does not like it"},
+		answer, _ := proto.Marshal(&runnerpb.Event{Body: &runnerpb.Event_Attached{
+			Attached: &runnerpb.Attached{Channel: a.Channel, Error: "the host does not like it"},
 		}})
 		link.Send(answer)
 	}()

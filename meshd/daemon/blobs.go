@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/attach"
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/stream"
 	"colloid.net/meshd/wire"
@@ -67,7 +67,7 @@ type blobPull struct {
 var errNoWanted = errors.New("a wanted blob without number, image or digest")
 
 // wanted begins a pull for runnerd.
-func (b *blobPulls) wanted(w *message.Wanted) error {
+func (b *blobPulls) wanted(w *runnerpb.Wanted) error {
 	if w.Number == 0 || len(w.Image) != 32 || len(w.Digest) != 32 || len(w.Avoid) > avoidMax || w.Offset > 1<<62 {
 		return errNoWanted
 	}
@@ -97,7 +97,7 @@ func (b *blobPulls) wanted(w *message.Wanted) error {
 }
 
 // attached takes runnerd's answer to the question for a descriptor; only a refusal matters.
-func (b *blobPulls) attached(answer *message.Attached) {
+func (b *blobPulls) attached(answer *runnerpb.Attached) {
 	for p := range b.pulls {
 		if p.channel == answer.Channel && answer.Error != "" {
 			p.finish(stream.ReasonCanceled) // nobody wants it any more
@@ -169,7 +169,7 @@ func (p *blobPull) giveUp(why string) {
 func (p *blobPull) none(reason string) {
 	h := &p.owner.daemon.helper
 	if h.link != nil { // a ring without room loses it; runnerd does not wait for ever
-		h.command(&message.Command{Body: &message.Command_NoBlob{NoBlob: &message.NoBlob{
+		h.command(&runnerpb.Command{Body: &runnerpb.Command_NoBlob{NoBlob: &runnerpb.NoBlob{
 			Wanted: p.number, Reason: reason, Alone: p.alone,
 		}}})
 	}
@@ -231,9 +231,9 @@ func (p *blobPull) connect() {
 	d.helper.descriptors.Claim(p.channel, func(file *os.File) {
 		d.inbox.post(func() { p.carry(file) })
 	})
-	sent := d.helper.command(&message.Command{Body: &message.Command_Attach{Attach: &message.Attach{
-		Channel: p.channel, Id: &message.InstanceID{},
-		What: &message.Attach_BlobSink{BlobSink: &message.BlobSink{Wanted: p.number, Cell: uint64(p.stream.Peer())}},
+	sent := d.helper.command(&runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: &runnerpb.Attach{
+		Channel: p.channel, Id: &runnerpb.InstanceID{},
+		What: &runnerpb.Attach_BlobSink{BlobSink: &runnerpb.BlobSink{Wanted: p.number, Cell: uint64(p.stream.Peer())}},
 	}}})
 	if !sent {
 		p.finish(stream.ReasonCanceled)

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
-	"colloid.net/ipc/message"
 	"colloid.net/ipc/ring"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/reactor"
 	"colloid.net/meshd/wire"
@@ -61,21 +61,21 @@ func (p *blobCells) holders(list ...wire.CellID) {
 var blobDigest = bytes.Repeat([]byte{7}, 32)
 
 // want is runnerd of a asking for a blob.
-func (p *blobCells) want(change func(*message.Wanted)) {
+func (p *blobCells) want(change func(*runnerpb.Wanted)) {
 	p.t.Helper()
 	p.number++
-	w := &message.Wanted{Number: p.number, Image: make([]byte, 32), Digest: blobDigest}
+	w := &runnerpb.Wanted{Number: p.number, Image: make([]byte, 32), Digest: blobDigest}
 	if change != nil {
 		change(w)
 	}
-	event, err := proto.Marshal(&message.Event{Body: &message.Event_Wanted{Wanted: w}})
+	event, err := proto.Marshal(&runnerpb.Event{Body: &runnerpb.Event_Wanted{Wanted: w}})
 	if err != nil || !p.linkA.Send(event) {
 		p.t.Fatal(err)
 	}
 }
 
 // none waits until a says that there is none, and gives what it says.
-func (p *blobCells) none() *message.NoBlob {
+func (p *blobCells) none() *runnerpb.NoBlob {
 	p.t.Helper()
 	buffer := make([]byte, ring.RecordMax)
 	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); {
@@ -87,7 +87,7 @@ func (p *blobCells) none() *message.NoBlob {
 			p.linkA.Wait(100 * time.Millisecond)
 			continue
 		}
-		var command message.Command
+		var command runnerpb.Command
 		if err := proto.Unmarshal(buffer[:n], &command); err != nil {
 			p.t.Fatal(err)
 		}
@@ -166,7 +166,7 @@ func TestF76_BlobsPassFromCellToCell(t *testing.T) {
 	content := make([]byte, 3<<20)
 	rand.Read(content)
 	for _, offset := range []int64{0, 1 << 20} {
-		p.want(func(w *message.Wanted) { w.Offset = uint64(offset) })
+		p.want(func(w *runnerpb.Wanted) { w.Offset = uint64(offset) })
 		p.give(content, offset)
 		file := p.sink()
 		got, err := io.ReadAll(file)
@@ -192,8 +192,8 @@ func TestF76_BlobsThatNobodyGives(t *testing.T) {
 	p := newBlobCells(t)
 	refuse := func() {
 		asked := nextAttach(t, p.linkB)
-		answer, _ := proto.Marshal(&message.Event{Body: &message.Event_Attached{
-			Attached: &message.Attached{Channel: asked.Channel, Error: "it is not shared"},
+		answer, _ := proto.Marshal(&runnerpb.Event{Body: &runnerpb.Event_Attached{
+			Attached: &runnerpb.Attached{Channel: asked.Channel, Error: "it is not shared"},
 		}})
 		p.linkB.Send(answer)
 	}
@@ -202,7 +202,7 @@ func TestF76_BlobsThatNobodyGives(t *testing.T) {
 	if m := p.none(); m.Alone || !strings.Contains(m.Reason, "it is not shared") {
 		t.Errorf("%v", m)
 	}
-	p.want(func(w *message.Wanted) { w.Avoid = []uint64{selfOf(p.b)} })
+	p.want(func(w *runnerpb.Wanted) { w.Avoid = []uint64{selfOf(p.b)} })
 	if m := p.none(); !m.Alone {
 		t.Errorf("%v", m)
 	}
@@ -244,7 +244,7 @@ func TestF76_BlobsWantedAreBounded(t *testing.T) {
 	if m := p.none(); !strings.Contains(m.Reason, "already") {
 		t.Errorf("%v", m)
 	}
-	p.want(func(w *message.Wanted) { w.Digest = nil })
+	p.want(func(w *runnerpb.Wanted) { w.Digest = nil })
 	eventually(t, "the end of the connection", func() (gone bool) {
 		p.a.inspect(func(*cell.Cell) { gone = p.a.daemon.helper.link == nil })
 		return gone

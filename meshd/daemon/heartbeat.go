@@ -3,7 +3,7 @@ package daemon
 import (
 	"time"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 )
 
 // A helper that hangs keeps its connection. It is asked something every helperInterval and has to acknowledge it; one
@@ -67,6 +67,6 @@ func (h *helper) acknowledged(d *Daemon, sequence uint64) {
 // tellHost says where the instances answer.
 func (h *helper) tellHost() {
 	if h.link != nil && h.takesHost {
-		h.command(&message.Command{Body: &message.Command_Host{Host: &message.Host{Address: h.address}}})
+		h.command(&runnerpb.Command{Body: &runnerpb.Command_Host{Host: &runnerpb.Host{Address: h.address}}})
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"colloid.net/ipc/message"
 	"colloid.net/ipc/ring"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/ipc/supply"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/reconcile"
@@ -142,7 +142,7 @@ func (h *helper) drain(d *Daemon, link *ring.Link) {
 		if err == nil && !ok {
 			return
 		}
-		var event message.Event
+		var event runnerpb.Event
 		if err == nil {
 			err = proto.Unmarshal(h.buffer[:n], &event)
 		}
@@ -160,11 +160,11 @@ func (h *helper) drain(d *Daemon, link *ring.Link) {
 
 const helperProtocol = 1
 
-func (h *helper) deliver(d *Daemon, event *message.Event) error {
+func (h *helper) deliver(d *Daemon, event *runnerpb.Event) error {
 	now := d.reactor.Now()
 	h.acknowledged(d, event.Acknowledged)
 	switch body := event.Body.(type) {
-	case *message.Event_Hello:
+	case *runnerpb.Event_Hello:
 		if body.Hello.Protocol != helperProtocol {
 			return fmt.Errorf("protocol %d: want %d; install matching versions", body.Hello.Protocol, helperProtocol)
 		}
@@ -172,37 +172,37 @@ func (h *helper) deliver(d *Daemon, event *message.Event) error {
 		d.workers.listing()
 		h.takesHost, h.takesCheck, h.takesPrepare = body.Hello.TakesHost, body.Hello.TakesCheck, body.Hello.TakesPrepare
 		h.tellHost()
-	case *message.Event_Instance:
+	case *runnerpb.Event_Instance:
 		actual, err := actualOf(body.Instance)
 		if err != nil {
 			return err
 		}
 		d.cell.HelperInstance(now, actual)
 		d.workers.observe(&actual)
-	case *message.Event_Listing:
+	case *runnerpb.Event_Listing:
 		d.cell.HelperListing(now)
 		d.workers.listed()
-	case *message.Event_Attached:
+	case *runnerpb.Event_Attached:
 		if !d.attachments.attached(body.Attached) {
 			d.workers.attached(body.Attached)
 		}
 		d.blobs.attached(body.Attached)
 		d.names.attached(body.Attached)
-	case *message.Event_Prepared:
+	case *runnerpb.Event_Prepared:
 		id, err := idOf(body.Prepared.Id)
 		if err != nil {
 			return err
 		}
 		d.cell.HelperPrepared(now, id, body.Prepared.Error)
-	case *message.Event_Wanted:
+	case *runnerpb.Event_Wanted:
 		return d.blobs.wanted(body.Wanted)
-	case *message.Event_Network:
+	case *runnerpb.Event_Network:
 		return d.names.network(h, body.Network)
 	}
 	return nil
 }
 
-func helloOf(hello *message.Hello) cell.HelperHello {
+func helloOf(hello *runnerpb.Hello) cell.HelperHello {
 	var flags uint32
 	if hello.RunsProcess {
 		flags |= state.FlagProcess
@@ -213,20 +213,20 @@ func helloOf(hello *message.Hello) cell.HelperHello {
 	if hello.RunsWasm {
 		flags |= state.FlagWasm
 	}
-	if hello.Forbids&message.ForbidsOCI != 0 {
+	if hello.Forbids&runnerpb.ForbidsOCI != 0 {
 		flags |= state.FlagForbidsOCI
 	}
-	if hello.Forbids&message.ForbidsWasm != 0 {
+	if hello.Forbids&runnerpb.ForbidsWasm != 0 {
 		flags |= state.FlagForbidsWasm
 	}
-	if hello.Forbids&message.ForbidsProcess != 0 {
+	if hello.Forbids&runnerpb.ForbidsProcess != 0 {
 		flags |= state.FlagForbidsProcess
 	}
 	var degradations []string
 	var alarms []cell.HelperAlarm
 	for _, text := range hello.Degradations {
-		if alarm, ok := strings.CutPrefix(text, message.AlarmPrefix); ok {
-			text, hint, _ := strings.Cut(alarm, message.HintMark)
+		if alarm, ok := strings.CutPrefix(text, runnerpb.AlarmPrefix); ok {
+			text, hint, _ := strings.Cut(alarm, runnerpb.HintMark)
 			alarms = append(alarms, cell.HelperAlarm{Text: text, Hint: hint})
 		} else {
 			degradations = append(degradations, text)
@@ -243,14 +243,14 @@ func helloOf(hello *message.Hello) cell.HelperHello {
 
 var errNoIdentity = errors.New("event about an instance without an id")
 
-func idOf(id *message.InstanceID) (reconcile.InstanceID, error) {
+func idOf(id *runnerpb.InstanceID) (reconcile.InstanceID, error) {
 	if id == nil || id.Slot > 0xffff {
 		return reconcile.InstanceID{}, errNoIdentity
 	}
 	return reconcile.InstanceID{KeyHash: id.KeyHash, Slot: uint16(id.Slot), Digest: id.Digest}, nil
 }
 
-func actualOf(instance *message.Instance) (reconcile.Actual, error) {
+func actualOf(instance *runnerpb.Instance) (reconcile.Actual, error) {
 	id, err := idOf(instance.Id)
 	if err != nil {
 		return reconcile.Actual{}, err
@@ -272,33 +272,33 @@ func (h *helper) Do(action reconcile.Action) bool {
 	if h.link == nil {
 		return false
 	}
-	id := &message.InstanceID{
+	id := &runnerpb.InstanceID{
 		KeyHash: action.ID.KeyHash, Slot: uint32(action.ID.Slot), Digest: action.ID.Digest,
 	}
-	command := &message.Command{}
+	command := &runnerpb.Command{}
 	switch action.Kind {
 	case reconcile.Start, reconcile.Check, reconcile.Prepare:
 		if action.Kind == reconcile.Check && !h.takesCheck || action.Kind == reconcile.Prepare && !h.takesPrepare {
 			return true // an older runnerd, which would start it
 		}
-		start := &message.Start{Id: id, Key: action.Key, Spec: action.Spec, Address: h.address, CellId: h.cellID,
+		start := &runnerpb.Start{Id: id, Key: action.Key, Spec: action.Spec, Address: h.address, CellId: h.cellID,
 			CheckOnly: action.Kind == reconcile.Check, PrepareOnly: action.Kind == reconcile.Prepare}
 		if environment := action.Environment; environment != nil {
 			for _, v := range environment.Variables {
 				start.Environment = append(start.Environment, v.Name+"="+v.Value)
 			}
 			for _, f := range environment.Files {
-				start.Files = append(start.Files, &message.File{Path: f.Path, Mode: uint32(f.Mode), Content: f.Content})
+				start.Files = append(start.Files, &runnerpb.File{Path: f.Path, Mode: uint32(f.Mode), Content: f.Content})
 			}
 		}
-		command.Body = &message.Command_Start{Start: start}
+		command.Body = &runnerpb.Command_Start{Start: start}
 	case reconcile.Withdraw:
 		if !h.takesPrepare {
 			return true
 		}
-		command.Body = &message.Command_Stop{Stop: &message.Stop{Id: id, PreparedOnly: true}}
+		command.Body = &runnerpb.Command_Stop{Stop: &runnerpb.Stop{Id: id, PreparedOnly: true}}
 	case reconcile.Stop:
-		command.Body = &message.Command_Stop{Stop: &message.Stop{
+		command.Body = &runnerpb.Command_Stop{Stop: &runnerpb.Stop{
 			Id: id, GraceMilliseconds: uint32(action.Grace.Milliseconds()),
 		}}
 	default:
@@ -308,7 +308,7 @@ func (h *helper) Do(action reconcile.Action) bool {
 }
 
 // command sends one command; false means "not now". There must be a link.
-func (h *helper) command(command *message.Command) bool {
+func (h *helper) command(command *runnerpb.Command) bool {
 	command.Sequence = h.sequence + 1
 	record, err := proto.Marshal(command)
 	if err != nil || len(record) > ring.RecordMax {

@@ -3,7 +3,7 @@ package daemon
 import (
 	"testing"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 )
 
 // TestAWorkerThatNoListNamesIsForgotten: a runnerd that has lost count of what is gone lists what there is.
@@ -16,16 +16,16 @@ func TestAWorkerThatNoListNamesIsForgotten(t *testing.T) {
 		r.daemon.inbox.post(func() { f(); close(done) })
 		<-done
 	}
-	deliver := func(event *message.Event) {
+	deliver := func(event *runnerpb.Event) {
 		do(func() {
 			if err := r.daemon.helper.deliver(r.daemon, event); err != nil {
 				t.Error(err)
 			}
 		})
 	}
-	deliver(&message.Event{Body: &message.Event_Hello{Hello: &message.Hello{Protocol: helperProtocol}}})
+	deliver(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: helperProtocol}}})
 	do(func() { w.observe(&two.actual) })
-	deliver(&message.Event{Body: &message.Event_Listing{Listing: &message.Listing{Count: 1}}})
+	deliver(&runnerpb.Event{Body: &runnerpb.Event_Listing{Listing: &runnerpb.Listing{Count: 1}}})
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	if w.byInstance[one.actual.ID] != nil || w.byInstance[two.actual.ID] == nil {

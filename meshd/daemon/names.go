@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/names"
 	"colloid.net/meshd/resolver"
 )
@@ -32,7 +32,7 @@ type nameService struct {
 	generation uint64
 	linked     bool // the sockets are of the present link
 	channel    uint64
-	asked      map[uint64]*message.Resolver
+	asked      map[uint64]*runnerpb.Resolver
 
 	refresh sync.Mutex // one asks the cell at a time
 	table   atomic.Pointer[datedTable]
@@ -44,7 +44,7 @@ type datedTable struct {
 }
 
 // network takes what runnerd says of the network of its containers.
-func (n *nameService) network(h *helper, m *message.Network) error {
+func (n *nameService) network(h *helper, m *runnerpb.Network) error {
 	ranges, err := rangesOf(m)
 	if err != nil {
 		return err
@@ -68,17 +68,17 @@ func (n *nameService) network(h *helper, m *message.Network) error {
 	n.server = resolver.New(resolver.Options{
 		Ranges: ranges, Table: func() *names.Table { return n.current(gateways) },
 	})
-	n.asked = map[uint64]*message.Resolver{}
+	n.asked = map[uint64]*runnerpb.Resolver{}
 	for _, r := range ranges {
 		for _, stream := range []bool{false, true} {
-			n.ask(n.server, &message.Resolver{Ipv6: r.Addr().Is6(), Stream: stream})
+			n.ask(n.server, &runnerpb.Resolver{Ipv6: r.Addr().Is6(), Stream: stream})
 		}
 	}
 	return nil
 }
 
 // rangesOf accepts one range per family.
-func rangesOf(m *message.Network) ([]netip.Prefix, error) {
+func rangesOf(m *runnerpb.Network) ([]netip.Prefix, error) {
 	var list []netip.Prefix
 	for _, r := range m.Ranges {
 		a, ok := netip.AddrFromSlice(r.Address)
@@ -93,7 +93,7 @@ func rangesOf(m *message.Network) ([]netip.Prefix, error) {
 }
 
 // ask asks runnerd for a socket, until there is one or the server has been replaced.
-func (n *nameService) ask(server *resolver.Server, wanted *message.Resolver) {
+func (n *nameService) ask(server *resolver.Server, wanted *runnerpb.Resolver) {
 	h := &n.daemon.helper
 	if n.server != server || h.link == nil {
 		return // the next Network of the next runnerd begins anew
@@ -106,8 +106,8 @@ func (n *nameService) ask(server *resolver.Server, wanted *message.Resolver) {
 			n.daemon.log.printf("names for containers: %v", err)
 		}
 	})
-	sent := h.command(&message.Command{Body: &message.Command_Attach{Attach: &message.Attach{
-		Channel: channel, What: &message.Attach_Resolver{Resolver: wanted},
+	sent := h.command(&runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: &runnerpb.Attach{
+		Channel: channel, What: &runnerpb.Attach_Resolver{Resolver: wanted},
 	}}})
 	if !sent {
 		n.again(channel)
@@ -126,7 +126,7 @@ func (n *nameService) again(channel uint64) {
 }
 
 // attached takes runnerd's answer; sockets come by themselves.
-func (n *nameService) attached(answer *message.Attached) {
+func (n *nameService) attached(answer *runnerpb.Attached) {
 	if answer.Error != "" && answer.Channel&namesChannel != 0 {
 		n.again(answer.Channel)
 	}

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/message"
 	"colloid.net/ipc/ring"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/workload"
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
@@ -40,13 +40,13 @@ func (r *running) connectRunnerd(t *testing.T, generation uint64) *fakeRunnerd {
 	<-accepted
 	f := &fakeRunnerd{t: t, link: link}
 	t.Cleanup(func() { link.Close() })
-	f.send(&message.Event{Body: &message.Event_Hello{Hello: &message.Hello{Protocol: helperProtocol, RunsOci: true}}})
-	f.send(&message.Event{Body: &message.Event_Network{Network: &message.Network{Generation: generation,
-		Ranges: []*message.Range{{Address: []byte{127, 0, 0, 0}, Bits: 8}}}}})
+	f.send(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: helperProtocol, RunsOci: true}}})
+	f.send(&runnerpb.Event{Body: &runnerpb.Event_Network{Network: &runnerpb.Network{Generation: generation,
+		Ranges: []*runnerpb.Range{{Address: []byte{127, 0, 0, 0}, Bits: 8}}}}})
 	return f
 }
 
-func (f *fakeRunnerd) send(event *message.Event) {
+func (f *fakeRunnerd) send(event *runnerpb.Event) {
 	f.t.Helper()
 	record, err := proto.Marshal(event)
 	if err != nil || !f.link.Send(record) {
@@ -78,7 +78,7 @@ func (f *fakeRunnerd) serve() {
 			f.link.Wait(10 * time.Millisecond)
 			continue
 		}
-		command := new(message.Command)
+		command := new(runnerpb.Command)
 		if err := proto.Unmarshal(buffer[:n], command); err != nil {
 			f.t.Fatal(err)
 		}
@@ -135,15 +135,15 @@ func TestF158_ReadyContainersHaveNames(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	instance := &message.Instance{Id: &message.InstanceID{KeyHash: 1, Digest: spec.InstanceDigest()}, Key: "spread.web",
-		State: message.InstanceState_INSTANCE_STARTING, Spec: encoded, Address: []byte{10, 64, 0, 2}}
+	instance := &runnerpb.Instance{Id: &runnerpb.InstanceID{KeyHash: 1, Digest: spec.InstanceDigest()}, Key: "spread.web",
+		State: runnerpb.InstanceState_INSTANCE_STARTING, Spec: encoded, Address: []byte{10, 64, 0, 2}}
 	report := func() {
-		f.send(&message.Event{Body: &message.Event_Instance{Instance: instance}})
-		f.send(&message.Event{Body: &message.Event_Listing{Listing: &message.Listing{Count: 1}}})
+		f.send(&runnerpb.Event{Body: &runnerpb.Event_Instance{Instance: instance}})
+		f.send(&runnerpb.Event{Body: &runnerpb.Event_Listing{Listing: &runnerpb.Listing{Count: 1}}})
 	}
 	report()
 	f.lookup("web.colloid", "")
-	instance.State = message.InstanceState_INSTANCE_READY
+	instance.State = runnerpb.InstanceState_INSTANCE_READY
 	report()
 	f.lookup("web.colloid", "10.64.0.2")
 	f.link.Close()
@@ -151,6 +151,6 @@ func TestF158_ReadyContainersHaveNames(t *testing.T) {
 	f.lookup("web.colloid", "10.64.0.2")
 	again := r.connectRunnerd(t, 2)
 	again.serve()
-	again.send(&message.Event{Body: &message.Event_Instance{Instance: instance}})
+	again.send(&runnerpb.Event{Body: &runnerpb.Event_Instance{Instance: instance}})
 	again.lookup("web.colloid", "10.64.0.2")
 }

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/message"
 	"colloid.net/ipc/ring"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/ipc/uds"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/reconcile"
@@ -15,7 +15,7 @@ import (
 )
 
 // next is the next Start or Stop that meshd sends, nil if none comes in time.
-func (f *fakeRunnerd) next(within time.Duration) (*message.Start, *message.Stop) {
+func (f *fakeRunnerd) next(within time.Duration) (*runnerpb.Start, *runnerpb.Stop) {
 	f.t.Helper()
 	buffer := make([]byte, ring.RecordMax)
 	for deadline := time.Now().Add(within); time.Now().Before(deadline); {
@@ -27,11 +27,11 @@ func (f *fakeRunnerd) next(within time.Duration) (*message.Start, *message.Stop)
 			f.link.Wait(10 * time.Millisecond)
 			continue
 		}
-		command := new(message.Command)
+		command := new(runnerpb.Command)
 		if err := proto.Unmarshal(buffer[:n], command); err != nil {
 			f.t.Fatal(err)
 		}
-		f.send(&message.Event{Acknowledged: command.Sequence})
+		f.send(&runnerpb.Event{Acknowledged: command.Sequence})
 		if command.GetStart() != nil || command.GetStop() != nil {
 			return command.GetStart(), command.GetStop()
 		}
@@ -56,9 +56,9 @@ func (r *running) set(key string, spec *workload.Spec) {
 func TestF75_AnUpdateAsksRunnerdToPrepare(t *testing.T) {
 	r := launch(t, "epoll")
 	f := r.connectRunnerd(t, 0)
-	f.send(&message.Event{Body: &message.Event_Hello{Hello: &message.Hello{Protocol: helperProtocol, RunsOci: true,
+	f.send(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: helperProtocol, RunsOci: true,
 		TakesCheck: true, TakesPrepare: true}}})
-	f.send(&message.Event{Body: &message.Event_Listing{Listing: &message.Listing{}}})
+	f.send(&runnerpb.Event{Body: &runnerpb.Event_Listing{Listing: &runnerpb.Listing{}}})
 	spec := &workload.Spec{Runtime: workload.RuntimeOCI, Replicas: 1, Image: "registry.example/a",
 		Ports: []workload.Port{{Host: 80, Container: 80}}}
 	r.set("spread.web", spec)
@@ -66,8 +66,8 @@ func TestF75_AnUpdateAsksRunnerdToPrepare(t *testing.T) {
 	if first == nil || first.PrepareOnly || first.CheckOnly {
 		t.Fatalf("%+v", first)
 	}
-	f.send(&message.Event{Body: &message.Event_Instance{Instance: &message.Instance{Id: first.Id, Key: first.Key,
-		Spec: first.Spec, State: message.InstanceState_INSTANCE_READY, Pid: 1, Ports: []uint32{80}}}})
+	f.send(&runnerpb.Event{Body: &runnerpb.Event_Instance{Instance: &runnerpb.Instance{Id: first.Id, Key: first.Key,
+		Spec: first.Spec, State: runnerpb.InstanceState_INSTANCE_READY, Pid: 1, Ports: []uint32{80}}}})
 	spec.Image = "registry.example/b"
 	r.set("spread.web", spec)
 	ahead, stop := f.next(20 * time.Second)
@@ -77,8 +77,8 @@ func TestF75_AnUpdateAsksRunnerdToPrepare(t *testing.T) {
 	if stop != nil || ahead == nil || !ahead.PrepareOnly || ahead.CheckOnly || ahead.Id.Digest != spec.InstanceDigest() {
 		t.Fatalf("%+v, %+v", ahead, stop)
 	}
-	prepared := func(id *message.InstanceID, failure string) {
-		f.send(&message.Event{Body: &message.Event_Prepared{Prepared: &message.Prepared{Id: id, Error: failure}}})
+	prepared := func(id *runnerpb.InstanceID, failure string) {
+		f.send(&runnerpb.Event{Body: &runnerpb.Event_Prepared{Prepared: &runnerpb.Prepared{Id: id, Error: failure}}})
 	}
 	prepared(first.Id, "") // which nobody has asked for
 	prepared(ahead.Id, "no such\x1b image"+strings.Repeat("!", 1000))
@@ -94,11 +94,11 @@ func TestF75_AnUpdateAsksRunnerdToPrepare(t *testing.T) {
 	}
 	// The same again after a new connection, and this time all is there.
 	f = r.connectRunnerd(t, 0)
-	f.send(&message.Event{Body: &message.Event_Hello{Hello: &message.Hello{Protocol: helperProtocol, RunsOci: true,
+	f.send(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: helperProtocol, RunsOci: true,
 		TakesCheck: true, TakesPrepare: true}}})
-	f.send(&message.Event{Body: &message.Event_Instance{Instance: &message.Instance{Id: first.Id, Key: first.Key,
-		Spec: first.Spec, State: message.InstanceState_INSTANCE_READY, Pid: 1, Ports: []uint32{80}}}})
-	f.send(&message.Event{Body: &message.Event_Listing{Listing: &message.Listing{}}})
+	f.send(&runnerpb.Event{Body: &runnerpb.Event_Instance{Instance: &runnerpb.Instance{Id: first.Id, Key: first.Key,
+		Spec: first.Spec, State: runnerpb.InstanceState_INSTANCE_READY, Pid: 1, Ports: []uint32{80}}}})
+	f.send(&runnerpb.Event{Body: &runnerpb.Event_Listing{Listing: &runnerpb.Listing{}}})
 	if ahead, stop = f.next(20 * time.Second); ahead == nil || !ahead.PrepareOnly {
 		t.Fatalf("%+v, %+v", ahead, stop)
 	}
@@ -106,7 +106,7 @@ func TestF75_AnUpdateAsksRunnerdToPrepare(t *testing.T) {
 	if ahead, stop = f.next(20 * time.Second); stop == nil || stop.Id.Digest != first.Id.Digest {
 		t.Fatalf("%+v, %+v", ahead, stop)
 	}
-	prepared(&message.InstanceID{Slot: 1 << 16}, "")
+	prepared(&runnerpb.InstanceID{Slot: 1 << 16}, "")
 	eventually(t, "the end of the connection", func() bool {
 		connected := true
 		r.inspect(func(*cell.Cell) { connected = r.daemon.helper.link != nil })
@@ -141,6 +141,6 @@ func TestF134_AnOlderRunnerdIsNotAskedToPrepare(t *testing.T) {
 	if do(reconcile.Prepare) || do(reconcile.Check) {
 		t.Error("an older runnerd is sent what it takes for a start")
 	}
-	f.send(&message.Event{Body: &message.Event_Hello{Hello: &message.Hello{Protocol: helperProtocol, RunsOci: true, TakesPrepare: true}}})
+	f.send(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: helperProtocol, RunsOci: true, TakesPrepare: true}}})
 	eventually(t, "a prepare", func() bool { return do(reconcile.Prepare) })
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/invoke"
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -199,9 +199,9 @@ func (w *workers) ask(to *worker) {
 		return // the next listing of the next runnerd asks again, see listed
 	}
 	h.descriptors.Claim(channel, func(file *os.File) { w.connect(to, channel, file) })
-	sent := h.command(&message.Command{Body: &message.Command_Attach{Attach: &message.Attach{
-		Channel: channel, What: &message.Attach_Invoke{Invoke: &message.Invoke{}},
-		Id: &message.InstanceID{KeyHash: to.id.KeyHash, Slot: uint32(to.id.Slot), Digest: to.id.Digest},
+	sent := h.command(&runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: &runnerpb.Attach{
+		Channel: channel, What: &runnerpb.Attach_Invoke{Invoke: &runnerpb.Invoke{}},
+		Id: &runnerpb.InstanceID{KeyHash: to.id.KeyHash, Slot: uint32(to.id.Slot), Digest: to.id.Digest},
 	}}})
 	patience := attachPatience
 	if !sent {
@@ -265,7 +265,7 @@ func (w *workers) listed() {
 }
 
 // attached takes runnerd's answer. Only a refusal matters: the connection comes by itself.
-func (w *workers) attached(answer *message.Attached) {
+func (w *workers) attached(answer *runnerpb.Attached) {
 	if answer.Error == "" {
 		return
 	}

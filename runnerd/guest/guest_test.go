@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/message"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/runnerdtest"
@@ -158,9 +158,9 @@ func holdsShare(t *testing.T, group cgroup.Group, millicores float64) {
 }
 
 const (
-	ready   = message.InstanceState_INSTANCE_READY
-	backoff = message.InstanceState_INSTANCE_BACKOFF
-	exited  = message.InstanceState_INSTANCE_EXITED
+	ready   = runnerpb.InstanceState_INSTANCE_READY
+	backoff = runnerpb.InstanceState_INSTANCE_BACKOFF
+	exited  = runnerpb.InstanceState_INSTANCE_EXITED
 )
 
 // TestF141_MemoryLimitKillsTheRightInstance: the one that eats dies with code 137, the other lives on.

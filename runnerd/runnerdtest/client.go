@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
-	"colloid.net/ipc/message"
 	"colloid.net/ipc/ring"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/workload"
 )
@@ -40,9 +40,9 @@ type Client struct {
 	mutex        sync.Mutex
 	changed      *sync.Cond
 	sequence     uint64
-	Hello        *message.Hello
-	instances    map[runnerd.InstanceID]*message.Instance
-	unlisted     map[runnerd.InstanceID]*message.Instance // since the last Hello
+	Hello        *runnerpb.Hello
+	instances    map[runnerd.InstanceID]*runnerpb.Instance
+	unlisted     map[runnerd.InstanceID]*runnerpb.Instance // since the last Hello
 	listings     int
 	acknowledged uint64
 	err          error
@@ -50,7 +50,7 @@ type Client struct {
 	attached     map[uint64]string
 	prepared     map[runnerd.InstanceID][]string // errors of what was prepared, "" = it is
 	// Wanted are the blobs of other cells that runnerd asked for. Nobody has them.
-	Wanted      []*message.Wanted
+	Wanted      []*runnerpb.Wanted
 	channel     uint64
 	descriptors ring.Descriptors
 }
@@ -94,7 +94,7 @@ func Accept(t testing.TB, conn *net.UnixConn) *Client {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &Client{t: t, Link: link, instances: map[runnerd.InstanceID]*message.Instance{},
+	c := &Client{t: t, Link: link, instances: map[runnerd.InstanceID]*runnerpb.Instance{},
 		attached: map[uint64]string{}, prepared: map[runnerd.InstanceID][]string{}}
 	c.changed = sync.NewCond(&c.mutex)
 	t.Cleanup(c.Close)
@@ -123,11 +123,11 @@ func (c *Client) receiveDescriptors() {
 // AttachInvoke asks for a connection to the worker of a Wasm instance.
 func (c *Client) AttachInvoke(id runnerd.InstanceID) (*os.File, error) {
 	c.t.Helper()
-	return c.Attach(id, &message.Attach{What: &message.Attach_Invoke{Invoke: &message.Invoke{}}})
+	return c.Attach(id, &runnerpb.Attach{What: &runnerpb.Attach_Invoke{Invoke: &runnerpb.Invoke{}}})
 }
 
 // Attach asks for a descriptor; the channel and the id are filled in.
-func (c *Client) Attach(id runnerd.InstanceID, attach *message.Attach) (*os.File, error) {
+func (c *Client) Attach(id runnerd.InstanceID, attach *runnerpb.Attach) (*os.File, error) {
 	c.t.Helper()
 	c.mutex.Lock()
 	c.channel++
@@ -136,8 +136,8 @@ func (c *Client) Attach(id runnerd.InstanceID, attach *message.Attach) (*os.File
 	came := make(chan *os.File, 1)
 	c.descriptors.Claim(channel, func(file *os.File) { came <- file })
 	attach.Channel = channel
-	attach.Id = &message.InstanceID{KeyHash: id.KeyHash, Slot: uint32(id.Slot), Digest: id.Digest}
-	c.Send(&message.Command{Body: &message.Command_Attach{Attach: attach}})
+	attach.Id = &runnerpb.InstanceID{KeyHash: id.KeyHash, Slot: uint32(id.Slot), Digest: id.Digest}
+	c.Send(&runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: attach}})
 	reason, answered := "", false
 	c.Until("the answer to an attach", func() bool { reason, answered = c.attached[channel]; return answered })
 	if reason != "" {
@@ -161,7 +161,7 @@ func (c *Client) receive() {
 			c.Link.Wait(-1)
 			continue
 		}
-		event := new(message.Event)
+		event := new(runnerpb.Event)
 		if err := proto.Unmarshal(buffer[:n], event); err != nil {
 			panic(err)
 		}
@@ -171,35 +171,35 @@ func (c *Client) receive() {
 	}
 }
 
-func (c *Client) take(event *message.Event) {
+func (c *Client) take(event *runnerpb.Event) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	defer c.changed.Broadcast()
 	c.acknowledged = max(c.acknowledged, event.Acknowledged)
 	switch body := event.Body.(type) {
-	case *message.Event_Hello:
+	case *runnerpb.Event_Hello:
 		c.Hello = body.Hello
 		c.unlisted = maps.Clone(c.instances)
-	case *message.Event_Listing:
+	case *runnerpb.Event_Listing:
 		c.listings++
 		for id := range c.unlisted {
 			delete(c.instances, id)
 		}
-	case *message.Event_Wanted:
+	case *runnerpb.Event_Wanted:
 		c.Wanted = append(c.Wanted, body.Wanted)
-		go c.Send(&message.Command{Body: &message.Command_NoBlob{ // not with the lock
-			NoBlob: &message.NoBlob{Wanted: body.Wanted.Number, Alone: true},
+		go c.Send(&runnerpb.Command{Body: &runnerpb.Command_NoBlob{ // not with the lock
+			NoBlob: &runnerpb.NoBlob{Wanted: body.Wanted.Number, Alone: true},
 		}})
-	case *message.Event_Attached:
+	case *runnerpb.Event_Attached:
 		c.attached[body.Attached.Channel] = body.Attached.Error
-	case *message.Event_Prepared:
+	case *runnerpb.Event_Prepared:
 		id := IDOf(body.Prepared.Id)
 		c.prepared[id] = append(c.prepared[id], body.Prepared.Error)
-	case *message.Event_Instance:
+	case *runnerpb.Event_Instance:
 		id := IDOf(body.Instance.Id)
 		delete(c.unlisted, id)
 		c.states = append(c.states, fmt.Sprintf("%s %s", id, body.Instance.State))
-		if body.Instance.State == message.InstanceState_INSTANCE_GONE {
+		if body.Instance.State == runnerpb.InstanceState_INSTANCE_GONE {
 			delete(c.instances, id)
 			return
 		}
@@ -208,12 +208,12 @@ func (c *Client) take(event *message.Event) {
 }
 
 // IDOf is the comparable form of an id.
-func IDOf(m *message.InstanceID) runnerd.InstanceID {
+func IDOf(m *runnerpb.InstanceID) runnerd.InstanceID {
 	return runnerd.InstanceID{KeyHash: m.GetKeyHash(), Slot: uint16(m.GetSlot()), Digest: m.GetDigest()}
 }
 
 // Send sends one command and returns its sequence.
-func (c *Client) Send(command *message.Command) uint64 {
+func (c *Client) Send(command *runnerpb.Command) uint64 {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	c.sequence++
@@ -234,7 +234,7 @@ func (c *Client) Send(command *message.Command) uint64 {
 func (c *Client) Start(key string, slot uint32, spec *workload.Spec) runnerd.InstanceID {
 	c.t.Helper()
 	m := StartOf(c.t, key, slot, spec)
-	c.Send(&message.Command{Body: &message.Command_Start{Start: m}})
+	c.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: m}})
 	return IDOf(m.Id)
 }
 
@@ -243,7 +243,7 @@ func (c *Client) Prepare(key string, slot uint32, spec *workload.Spec) runnerd.I
 	c.t.Helper()
 	m := StartOf(c.t, key, slot, spec)
 	m.PrepareOnly = true
-	c.Send(&message.Command{Body: &message.Command_Start{Start: m}})
+	c.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: m}})
 	return IDOf(m.Id)
 }
 
@@ -271,7 +271,7 @@ func (c *Client) Prepared(id runnerd.InstanceID) int {
 }
 
 // StartOf makes the command's body.
-func StartOf(t testing.TB, key string, slot uint32, spec *workload.Spec) *message.Start {
+func StartOf(t testing.TB, key string, slot uint32, spec *workload.Spec) *runnerpb.Start {
 	t.Helper()
 	encoded, err := workload.Encode(spec)
 	if err != nil {
@@ -281,24 +281,24 @@ func StartOf(t testing.TB, key string, slot uint32, spec *workload.Spec) *messag
 	for _, b := range []byte(key) {
 		hash = (hash ^ uint64(b)) * 1099511628211
 	}
-	return &message.Start{
-		Id:  &message.InstanceID{KeyHash: hash, Slot: slot, Digest: spec.InstanceDigest()},
+	return &runnerpb.Start{
+		Id:  &runnerpb.InstanceID{KeyHash: hash, Slot: slot, Digest: spec.InstanceDigest()},
 		Key: key, Spec: encoded, Address: []byte{127, 0, 0, 1}, CellId: 0x1234,
 	}
 }
 
 // Stop asks for an instance not to be.
 func (c *Client) Stop(id runnerd.InstanceID, grace time.Duration) {
-	c.Send(&message.Command{Body: &message.Command_Stop{Stop: &message.Stop{
-		Id:                &message.InstanceID{KeyHash: id.KeyHash, Slot: uint32(id.Slot), Digest: id.Digest},
+	c.Send(&runnerpb.Command{Body: &runnerpb.Command_Stop{Stop: &runnerpb.Stop{
+		Id:                &runnerpb.InstanceID{KeyHash: id.KeyHash, Slot: uint32(id.Slot), Digest: id.Digest},
 		GraceMilliseconds: uint32(grace / time.Millisecond),
 	}}})
 }
 
 // Withdraw takes a Prepare back.
 func (c *Client) Withdraw(id runnerd.InstanceID) {
-	c.Send(&message.Command{Body: &message.Command_Stop{Stop: &message.Stop{
-		Id: &message.InstanceID{KeyHash: id.KeyHash, Slot: uint32(id.Slot), Digest: id.Digest}, PreparedOnly: true,
+	c.Send(&runnerpb.Command{Body: &runnerpb.Command_Stop{Stop: &runnerpb.Stop{
+		Id: &runnerpb.InstanceID{KeyHash: id.KeyHash, Slot: uint32(id.Slot), Digest: id.Digest}, PreparedOnly: true,
 	}}})
 }
 
@@ -326,9 +326,9 @@ func (c *Client) Until(what string, condition func() bool) {
 func last(states []string) []string { return states[max(0, len(states)-20):] }
 
 // Await waits for a state and returns the instance as it then is.
-func (c *Client) Await(id runnerd.InstanceID, state message.InstanceState) *message.Instance {
+func (c *Client) Await(id runnerd.InstanceID, state runnerpb.InstanceState) *runnerpb.Instance {
 	c.t.Helper()
-	var found *message.Instance
+	var found *runnerpb.Instance
 	c.Until(fmt.Sprintf("%s of %s", state, id), func() bool {
 		found = c.instances[id]
 		return found.GetState() == state && found != nil
@@ -351,7 +351,7 @@ func (c *Client) AwaitAcknowledged(sequence uint64) {
 }
 
 // Instance is what is known of an instance, nil for nothing.
-func (c *Client) Instance(id runnerd.InstanceID) *message.Instance {
+func (c *Client) Instance(id runnerd.InstanceID) *runnerpb.Instance {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	return c.instances[id]
@@ -386,4 +386,4 @@ func (c *Client) AwaitEnd() {
 }
 
 // Locked is Instance for conditions of Until, which hold the lock.
-func (c *Client) Locked(id runnerd.InstanceID) *message.Instance { return c.instances[id] }
+func (c *Client) Locked(id runnerd.InstanceID) *runnerpb.Instance { return c.instances[id] }

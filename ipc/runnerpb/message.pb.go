@@ -8,7 +8,7 @@
 // 	protoc        v3.21.12
 // source: message.proto
 
-package message
+package runnerpb
 
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"

@@ -1,4 +1,4 @@
-package message
+package runnerpb
 
 // AlarmPrefix begins a degradation in a Hello that is more than that: meshd shows it as a critical alarm,
 // without the prefix.
