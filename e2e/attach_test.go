@@ -23,9 +23,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
 	"colloid.net/ipc/grant"
-	"colloid.net/ipc/uds"
 
 	"colloid.net/e2e/cluster"
 )
@@ -313,7 +313,7 @@ func (f *fixture) replay(from, host *cluster.Cell) {
 		}
 		return raw
 	}
-	streams, err := uds.DialStreams(from.Socket())
+	streams, err := api.DialStreams(from.Socket())
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -323,7 +323,7 @@ func (f *fixture) replay(from, host *cluster.Cell) {
 		handle++
 		request, _ := (&attach.Request{Key: key, Arguments: []string{"true"}}).Encode()
 		streams.SetReadDeadline(time.Now().Add(patience))
-		if err := streams.Open(uds.StreamOpen{Handle: handle, Kind: uds.StreamExec, Cell: cell, Name: key, Grant: permission}); err != nil {
+		if err := streams.Open(api.StreamOpen{Handle: handle, Kind: api.StreamExec, Cell: cell, Name: key, Grant: permission}); err != nil {
 			f.t.Fatal(err)
 		}
 		streams.Write(handle, attach.Append(nil, attach.KindRequest, request))

@@ -18,7 +18,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	"colloid.net/e2e/cluster"
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/runnerd/image/imagetest"
 )
 
@@ -145,19 +145,19 @@ func (c *containers) waitLong(what string, check func(context.Context) error) {
 }
 
 // workload finds a workload in the status of a cell.
-func workloadOf(status *uds.Status, key string) (uds.WorkloadStatus, error) {
+func workloadOf(status *api.Status, key string) (api.WorkloadStatus, error) {
 	for _, w := range status.Workloads {
 		if w.Key == key {
 			return w, nil
 		}
 	}
-	return uds.WorkloadStatus{}, fmt.Errorf("no workload %s", key)
+	return api.WorkloadStatus{}, fmt.Errorf("no workload %s", key)
 }
 
 // copyOf is an instance of web as its own cell sees it.
 type copyOf struct {
 	cell     *cluster.Cell
-	instance uds.InstanceInfo
+	instance api.InstanceInfo
 }
 
 // copies gives the instances of a workload, each from the cell that runs it, which alone knows the process.

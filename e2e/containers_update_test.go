@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // client is what a program does that uses a workload as long as there are no service addresses: it reads from one
@@ -23,7 +23,7 @@ type client struct {
 	done   sync.WaitGroup
 
 	mutex   sync.Mutex
-	ready   []uds.InstanceInfo // as the first cell says
+	ready   []api.InstanceInfo // as the first cell says
 	read    time.Time
 	pids    map[string]copyOf // by cell, slot and digest: from the cells themselves
 	result  cluster.LoadResult
@@ -46,11 +46,11 @@ func (c *containers) startClient() *client {
 	return l
 }
 
-func nameOf(i uds.InstanceInfo) string { return fmt.Sprintf("%s/%d/%s", i.Cell, i.Slot, i.Digest) }
+func nameOf(i api.InstanceInfo) string { return fmt.Sprintf("%s/%d/%s", i.Cell, i.Slot, i.Digest) }
 
 // watch reads the status of a cell over its socket.
 func (l *client) watch(ctx context.Context, n int) {
-	var connection *uds.Client
+	var connection *api.Client
 	defer func() {
 		if connection != nil {
 			connection.Close()
@@ -58,12 +58,12 @@ func (l *client) watch(ctx context.Context, n int) {
 	}()
 	for ctx.Err() == nil {
 		began := time.Now()
-		status, err := new(uds.Status), error(nil)
+		status, err := new(api.Status), error(nil)
 		if connection == nil {
-			connection, err = uds.Dial(l.c.Cells[n].Socket())
+			connection, err = api.Dial(l.c.Cells[n].Socket())
 		}
 		if err == nil {
-			err = connection.DoJSON(uds.CodeStatus, []byte{0}, status)
+			err = connection.DoJSON(api.CodeStatus, []byte{0}, status)
 		}
 		if err == nil {
 			l.take(n, status, began)
@@ -75,7 +75,7 @@ func (l *client) watch(ctx context.Context, n int) {
 	}
 }
 
-func (l *client) take(n int, status *uds.Status, began time.Time) {
+func (l *client) take(n int, status *api.Status, began time.Time) {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
 	w, err := workloadOf(status, web)

@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/e2e/cluster"
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // strictLoad sends each request to one endpoint that a cell calls ready, as a load balancer does, and tries no
@@ -75,7 +75,7 @@ func (f *fixture) file(text string) string {
 }
 
 // workload is what a cell says of hello.
-func (f *fixture) workload(from *cluster.Cell) uds.WorkloadStatus {
+func (f *fixture) workload(from *cluster.Cell) api.WorkloadStatus {
 	f.t.Helper()
 	status, err := from.Status(f.t.Context())
 	if err != nil {
@@ -87,7 +87,7 @@ func (f *fixture) workload(from *cluster.Cell) uds.WorkloadStatus {
 		}
 	}
 	f.t.Fatalf("%s is unknown on %s", key, from.Name)
-	return uds.WorkloadStatus{}
+	return api.WorkloadStatus{}
 }
 
 // An update of a service with a host port, under load: every cell has to stop the old copy before it starts the new

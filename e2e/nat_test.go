@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // canBeDirect is the theory: whether two cells can talk without a relay.
@@ -30,8 +30,8 @@ func canBeDirect(first, a, b *cluster.Cell) bool {
 
 // netcheck is what the command prints with -o json.
 type netcheck struct {
-	Network uds.NetworkInfo `json:"network"`
-	Peers   []uds.CellInfo  `json:"peers"`
+	Network api.NetworkInfo `json:"network"`
+	Peers   []api.CellInfo  `json:"peers"`
 }
 
 func (f *fixture) netcheck(ctx context.Context, cell *cluster.Cell) (netcheck, error) {
@@ -74,7 +74,7 @@ func (f *fixture) matrix(ctx context.Context) (seen matrix, problem error) {
 	text.WriteString("\n")
 	for i, cell := range f.Cells {
 		fmt.Fprintf(&text, "%-16s", cell.Router())
-		peers := make(map[*cluster.Cell]uds.CellInfo)
+		peers := make(map[*cluster.Cell]api.CellInfo)
 		for _, peer := range answers[i].Peers {
 			peers[ids[peer.ID]] = peer
 		}

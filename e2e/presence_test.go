@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/e2e/cluster"
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // beside is an address on the network of a cell that no other one has.
@@ -24,7 +24,7 @@ func beside(address netip.Addr) netip.Addr {
 }
 
 // present waits until check finds nothing wrong with what a cell says.
-func (f *fixture) present(cell *cluster.Cell, what string, limit time.Duration, check func(*uds.Status) error) {
+func (f *fixture) present(cell *cluster.Cell, what string, limit time.Duration, check func(*api.Status) error) {
 	f.t.Helper()
 	begun := time.Now()
 	err := cluster.WaitFor(f.t.Context(), limit, what, func(ctx context.Context) error {
@@ -56,14 +56,14 @@ func TestF158_AHostThatMovesIsFollowed(t *testing.T) {
 			if err := moved.SetAddress(to); err != nil {
 				t.Fatal(err)
 			}
-			f.present(moved, "the cell says where it is", 15*time.Second, func(s *uds.Status) error {
+			f.present(moved, "the cell says where it is", 15*time.Second, func(s *api.Status) error {
 				if s.Cell.Address != moved.Endpoint() || s.Network.Translated || s.Network.Reach == "punched" {
 					return fmt.Errorf("at %s, %+v", s.Cell.Address, s.Network)
 				}
 				return nil
 			})
 			for _, cell := range f.Cells {
-				f.present(cell, cell.Name+" lists its instance there", 15*time.Second, func(s *uds.Status) error {
+				f.present(cell, cell.Name+" lists its instance there", 15*time.Second, func(s *api.Status) error {
 					for _, i := range s.Workloads[0].Instances {
 						if i.Cell == id && i.Address != to.String() {
 							return fmt.Errorf("instance at %s", i.Address)
@@ -73,7 +73,7 @@ func TestF158_AHostThatMovesIsFollowed(t *testing.T) {
 				})
 			}
 			f.run(f.Cells[0], 0, "apply", "-f", f.config(3, "env GENERATION 2"))
-			f.present(f.Cells[0], "the new version answers", patience, func(s *uds.Status) error {
+			f.present(f.Cells[0], "the new version answers", patience, func(s *api.Status) error {
 				if w := s.Workloads[0]; w.State != "ok" || w.Ready != 3 {
 					return fmt.Errorf("%s: %s", w.State, w.Reason)
 				}
@@ -104,7 +104,7 @@ func TestF158_ABoundAddressThatVanishesIsCritical(t *testing.T) {
 	if err := cell.SetAddress(cell.Address); err != nil {
 		t.Fatal(err)
 	}
-	f.present(cell, "the alarm ends", 15*time.Second, func(s *uds.Status) error {
+	f.present(cell, "the alarm ends", 15*time.Second, func(s *api.Status) error {
 		for _, alarm := range s.Alarms {
 			if strings.Contains(alarm.Text, text) {
 				return fmt.Errorf("%s", alarm.Text)
@@ -127,15 +127,15 @@ func TestF134_AHungRunnerdIsCritical(t *testing.T) {
 	}
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, "env GENERATION 2"))
 	id := f.id(cell)
-	f.present(cell, "the alarm", 40*time.Second, func(s *uds.Status) error {
-		if !s.NeedsHuman || s.Cell.Helpers[0].SilentSeconds < 15 || !slices.ContainsFunc(s.Alarms, func(a uds.Alarm) bool {
+	f.present(cell, "the alarm", 40*time.Second, func(s *api.Status) error {
+		if !s.NeedsHuman || s.Cell.Helpers[0].SilentSeconds < 15 || !slices.ContainsFunc(s.Alarms, func(a api.Alarm) bool {
 			return a.Severity == "critical" && strings.Contains(a.Text, "runnerd has not answered for")
 		}) {
 			return fmt.Errorf("%+v %+v", s.Cell.Helpers, s.Alarms)
 		}
 		return nil
 	})
-	f.present(f.Cells[0], "the reason on the other cell", 5*time.Second, func(s *uds.Status) error {
+	f.present(f.Cells[0], "the reason on the other cell", 5*time.Second, func(s *api.Status) error {
 		if w := s.Workloads[0]; w.State != "unsupervised" || !strings.Contains(w.Reason, id) {
 			return fmt.Errorf("%s: %s", w.State, w.Reason)
 		}
@@ -144,7 +144,7 @@ func TestF134_AHungRunnerdIsCritical(t *testing.T) {
 	if n, err := cell.SignalProgram("runnerd", unix.SIGCONT); n != 1 || err != nil {
 		t.Fatal(n, err)
 	}
-	f.present(cell, "the update goes on", patience, func(s *uds.Status) error {
+	f.present(cell, "the update goes on", patience, func(s *api.Status) error {
 		if w := s.Workloads[0]; w.State != "ok" || s.NeedsHuman || s.Cell.Helpers[0].SilentSeconds != 0 {
 			return fmt.Errorf("%s: %s, %+v", w.State, w.Reason, s.Alarms)
 		}
@@ -170,7 +170,7 @@ func TestF66_ACellThatIsCutOffSaysSoFirst(t *testing.T) {
 		}
 		return nil
 	})
-	f.present(cell, "no figures of the others", 5*time.Second, func(s *uds.Status) error {
+	f.present(cell, "no figures of the others", 5*time.Second, func(s *api.Status) error {
 		for _, c := range s.Cells {
 			if !c.Self && (c.CPUPercent != nil || c.MemoryPercent != nil) {
 				return fmt.Errorf("%s has figures", c.ID)

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // standsBy waits until one cell says of itself that it stands by for a workload, in a state.
@@ -123,18 +123,18 @@ func TestF75_AnUpdateThatCannotBeFetchedFailsNoRequest(t *testing.T) {
 // meshd saw it. It looks again and again, so it is to be called before the copy is there.
 func (f *fixture) sinceStart(cell *cluster.Cell, key string) (took time.Duration) {
 	f.t.Helper()
-	client, err := uds.Dial(cell.Socket())
+	client, err := api.Dial(cell.Socket())
 	if err != nil {
 		f.t.Fatal(err)
 	}
 	defer client.Close()
 	for end := time.Now().Add(patience); ; time.Sleep(10 * time.Millisecond) {
-		var status uds.Status
-		if err := client.DoJSON(uds.CodeStatus, []byte{0}, &status); err != nil {
+		var status api.Status
+		if err := client.DoJSON(api.CodeStatus, []byte{0}, &status); err != nil {
 			f.t.Fatal(err)
 		}
 		w, _ := workloadOf(&status, key)
-		if slices.ContainsFunc(w.Instances, func(i uds.InstanceInfo) bool { return i.Cell == status.Cell.ID && i.State == "ready" }) {
+		if slices.ContainsFunc(w.Instances, func(i api.InstanceInfo) bool { return i.Cell == status.Cell.ID && i.State == "ready" }) {
 			break
 		}
 		if time.Now().After(end) {

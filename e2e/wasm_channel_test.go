@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/caller"
 	"colloid.net/ipc/invoke"
-	"colloid.net/ipc/uds"
 )
 
 // applyStreams applies the module streams with so much memory: its function grow_all says how many pages that are.
@@ -114,11 +114,11 @@ func TestWasmCallersFollowTheirModule(t *testing.T) {
 	<-done
 	gone, unknown := 0, 0
 	for _, err := range r.failed {
-		var refused *uds.ReplyError
+		var refused *api.ReplyError
 		switch {
 		case errors.As(err, &refused) && refused.Errno == invoke.ErrorGone:
 			gone++
-		case errors.As(err, &refused) && (refused.Errno == uds.ErrorBusy || refused.Errno == uds.ErrorNotFound):
+		case errors.As(err, &refused) && (refused.Errno == api.ErrorBusy || refused.Errno == api.ErrorNotFound):
 		case strings.Contains(err.Error(), "no daemon is running"), strings.Contains(err.Error(), "has closed the connection"):
 		default:
 			unknown++

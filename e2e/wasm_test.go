@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
-	"colloid.net/ipc/uds"
 )
 
 // modules applies examples/hello-wasm.colloid and waits until each cell answers, or another one for it.
@@ -68,12 +68,12 @@ func (f *fixture) callBetweenModules() {
 	call := invoke.AppendCall(nil, "streams", &invoke.Invocation{Arguments: [][]byte{[]byte("hello-wasm"), request}})
 	for _, cell := range f.Cells {
 		f.wait("a module on "+cell.Name+" to call another", func(context.Context) error {
-			client, err := uds.Dial(cell.Socket())
+			client, err := api.Dial(cell.Socket())
 			if err != nil {
 				return err
 			}
 			defer client.Close()
-			reply, err := client.Do(uds.CodeWasmInvoke, call)
+			reply, err := client.Do(api.CodeWasmInvoke, call)
 			if err != nil {
 				return err
 			}

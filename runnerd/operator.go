@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
 	"colloid.net/ipc/packet"
-	"colloid.net/ipc/uds"
 	"colloid.net/runnerd/image"
 )
 
@@ -37,7 +37,7 @@ type operators struct {
 // meshd: whoever replaces the socket there can fool nobody, since the command line looks at who serves it.
 func (s *Supervisor) ServeOperators(path string) error {
 	o := &operators{supervisor: s, group: -1, slots: make(chan struct{}, operatorsMax)}
-	if group, err := user.LookupGroup(uds.GroupWrite); err == nil {
+	if group, err := user.LookupGroup(api.GroupWrite); err == nil {
 		if number, err := strconv.ParseUint(group.Gid, 10, 32); err == nil {
 			o.group = int64(number)
 		}
@@ -76,7 +76,7 @@ func (o *operators) protect(path string) error {
 	name := fmt.Sprintf("/proc/self/fd/%d", fd)
 	if o.group >= 0 {
 		if err := os.Chown(name, -1, int(o.group)); err != nil {
-			o.supervisor.options.Log.Printf("group %s cannot use %s: %v", uds.GroupWrite, path, err)
+			o.supervisor.options.Log.Printf("group %s cannot use %s: %v", api.GroupWrite, path, err)
 		}
 	}
 	return os.Chmod(name, operatorMode)
@@ -169,7 +169,7 @@ func (o *operators) admit(conn *packet.Conn) (peer, error) {
 	if groups, err := conn.Groups(); err == nil && o.group >= 0 && slices.Contains(groups, uint32(o.group)) {
 		return who, nil
 	}
-	return who, fmt.Errorf("permission denied: become root or a member of group %s", uds.GroupWrite)
+	return who, fmt.Errorf("permission denied: become root or a member of group %s", api.GroupWrite)
 }
 
 // note writes down what changed something.

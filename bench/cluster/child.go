@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"strings"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/daemon"
 	"colloid.net/meshd/state"
@@ -87,17 +87,17 @@ func obey(d *daemon.Daemon, words []string) {
 }
 
 func joinRequest(seed netip.AddrPort) cell.Request {
-	return cell.Request{Code: uds.CodeConnect, Addresses: []netip.AddrPort{seed}}
+	return cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{seed}}
 }
 
 func writeRequest(name string, size int) cell.Request {
-	write := uds.WriteRequest{Expect: uds.ExpectAbsent, Key: state.PrefixSpread + name, Value: padded(size)}
-	return cell.Request{Code: uds.CodeSet, Payload: write.Append(nil)}
+	write := api.WriteRequest{Expect: api.ExpectAbsent, Key: state.PrefixSpread + name, Value: padded(size)}
+	return cell.Request{Code: api.CodeSet, Payload: write.Append(nil)}
 }
 
 // command carries out one request and complains of a refusal.
 func command(d *daemon.Daemon, request cell.Request) {
-	if response := d.Command(request); response.Status != uds.OK {
+	if response := d.Command(request); response.Status != api.OK {
 		log.Printf("bench: command %d: %s", request.Code, response.Text)
 	}
 }

@@ -21,9 +21,9 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/caller"
 	"colloid.net/ipc/invoke"
-	"colloid.net/ipc/uds"
 )
 
 var (
@@ -127,7 +127,7 @@ func apply(ctx context.Context, c *cluster.Cluster, count int) error {
 // It measures on one goroutine that is bound to no thread: a command socket is a file, so the cell's
 // namespace does not matter, and a goroutine bound to a thread needs one more thread woken for each answer.
 func measureCalls(cell *cluster.Cell) error {
-	client, err := uds.Dial(cell.Socket())
+	client, err := api.Dial(cell.Socket())
 	if err != nil {
 		return err
 	}
@@ -141,7 +141,7 @@ func measureCalls(cell *cluster.Cell) error {
 	command := invoke.AppendCall(nil, "small-0", invocation)
 	requests := []func() error{
 		func() error {
-			_, err := client.Do(uds.CodeHello, []byte{0, uds.ProtocolVersion})
+			_, err := client.Do(api.CodeHello, []byte{0, api.ProtocolVersion})
 			return err
 		},
 		func() error {
@@ -149,7 +149,7 @@ func measureCalls(cell *cluster.Cell) error {
 			return err
 		},
 		func() error {
-			_, err := client.Do(uds.CodeWasmInvoke, command)
+			_, err := client.Do(api.CodeWasmInvoke, command)
 			return err
 		},
 	}

@@ -18,8 +18,8 @@ import (
 	"syscall"
 
 	"colloid.net/internal/version"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/supply"
-	"colloid.net/ipc/uds"
 	"colloid.net/meshd/control"
 	"colloid.net/meshd/daemon"
 	"colloid.net/meshd/state"
@@ -99,11 +99,11 @@ func parse(arguments []string) (daemon.Options, error) {
 	flags.StringVar(&options.Hostname, "hostname", "", "`name` shown to operators (default: the host's)")
 	flags.IntVar(&options.SupplyFD, "supply-fd", -1, "inherited `descriptor` on which the launcher sends helper connections")
 	flags.Func("bind", "`address`[:port] to listen on (default: all addresses, port 12421)", func(s string) (err error) {
-		options.Bind, err = uds.ParseEndpoint(s, 0)
+		options.Bind, err = api.ParseEndpoint(s, 0)
 		return err
 	})
 	flags.Func("advertise", "`address`[:port] where other cells reach this one; may be repeated", func(s string) error {
-		address, err := uds.ParseEndpoint(s, 0)
+		address, err := api.ParseEndpoint(s, 0)
 		if err != nil {
 			return err
 		}

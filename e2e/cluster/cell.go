@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 )
@@ -313,7 +313,7 @@ func (c *Cell) Command(ctx context.Context, arguments ...string) (string, error)
 const exitNeedsHuman = 3
 
 // Status asks the cell for its view of the cluster.
-func (c *Cell) Status(ctx context.Context) (*uds.Status, error) {
+func (c *Cell) Status(ctx context.Context) (*api.Status, error) {
 	result, err := c.Run(ctx, "status", "-o", "json")
 	if err != nil {
 		return nil, err
@@ -321,7 +321,7 @@ func (c *Cell) Status(ctx context.Context) (*uds.Status, error) {
 	if result.Exit != 0 && result.Exit != exitNeedsHuman {
 		return nil, fmt.Errorf("status of %s: exit status %d: %s", c.Name, result.Exit, result.Errors)
 	}
-	status := new(uds.Status)
+	status := new(api.Status)
 	if err := json.Unmarshal([]byte(result.Output), status); err != nil {
 		return nil, fmt.Errorf("status of %s: %w", c.Name, err)
 	}

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/supply"
-	"colloid.net/ipc/uds"
 )
 
 // The test binary also plays meshd, so that launcher, helper, keeper, networks and cleaning up are
@@ -67,7 +67,7 @@ func serveStatus(listener net.Listener, socket, bind string) {
 			if n, err := connection.Read(buffer); err != nil || n == 0 {
 				return
 			}
-			text, err := json.Marshal(fakeStatus(socket, bind, uds.Code(buffer[0]) == uds.CodeStatus))
+			text, err := json.Marshal(fakeStatus(socket, bind, api.Code(buffer[0]) == api.CodeStatus))
 			if err != nil {
 				return
 			}
@@ -77,8 +77,8 @@ func serveStatus(listener net.Listener, socket, bind string) {
 	}
 }
 
-func fakeStatus(socket, bind string, neighbours bool) uds.Status {
-	status := uds.Status{Cell: uds.CellSelf{ID: bind, State: "active"}}
+func fakeStatus(socket, bind string, neighbours bool) api.Status {
+	status := api.Status{Cell: api.CellSelf{ID: bind, State: "active"}}
 	base := filepath.Dir(filepath.Dir(filepath.Dir(socket)))
 	entries, err := os.ReadDir(base)
 	if err != nil || !neighbours {
@@ -88,7 +88,7 @@ func fakeStatus(socket, bind string, neighbours bool) uds.Status {
 		if !entry.IsDir() || !strings.HasPrefix(entry.Name(), "cell-") {
 			continue
 		}
-		info := uds.CellInfo{ID: entry.Name(), State: "dead"}
+		info := api.CellInfo{ID: entry.Name(), State: "dead"}
 		if connection, err := net.Dial("unix", filepath.Join(base, entry.Name(), "run", "colloid.sock")); err == nil {
 			connection.Close()
 			info.State = "alive"

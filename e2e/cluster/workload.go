@@ -7,17 +7,17 @@ import (
 	"strconv"
 	"strings"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // ReadyInstances lists the ready instances of a workload on cells that the answering cell believes
 // alive. Others are in the status too: an endpoint of a dead cell stays until it is cleaned up.
-func ReadyInstances(status *uds.Status, key string) []uds.InstanceInfo {
+func ReadyInstances(status *api.Status, key string) []api.InstanceInfo {
 	alive := map[string]bool{}
 	for _, c := range status.Cells {
 		alive[c.ID] = c.State == "alive"
 	}
-	var found []uds.InstanceInfo
+	var found []api.InstanceInfo
 	for _, w := range status.Workloads {
 		for _, i := range w.Instances {
 			if w.Key == key && i.State == "ready" && alive[i.Cell] && len(i.Ports) > 0 {
@@ -29,7 +29,7 @@ func ReadyInstances(status *uds.Status, key string) []uds.InstanceInfo {
 }
 
 // InstanceURL is where an instance answers HTTP.
-func InstanceURL(i uds.InstanceInfo) string {
+func InstanceURL(i api.InstanceInfo) string {
 	return "http://" + net.JoinHostPort(i.Address, strconv.Itoa(int(i.Ports[0]))) + "/"
 }
 

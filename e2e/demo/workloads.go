@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // part is one of the workloads of the demo: the same greeting from each kind of runtime.
@@ -188,7 +188,7 @@ func (d *demo) idOf(ctx context.Context, cell *cluster.Cell) (string, error) {
 }
 
 // holdersOf are the living cells with a ready replica.
-func holdersOf(status *uds.Status, key string) map[string]bool {
+func holdersOf(status *api.Status, key string) map[string]bool {
 	alive, holders := map[string]bool{}, map[string]bool{}
 	for _, c := range status.Cells {
 		alive[c.ID] = c.State == "alive"

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"errors"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
 
@@ -82,7 +82,7 @@ func (a *app) write(s *session, st step, force bool) (verdict, error) {
 	if err := s.seal(&st.desired, true); err != nil {
 		return "", err
 	}
-	request := uds.WriteRequest{Expect: uds.ExpectAny, Key: st.key, Value: st.encoded}
+	request := api.WriteRequest{Expect: api.ExpectAny, Key: st.key, Value: st.encoded}
 	if !force {
 		expect, err := expectation(st.held)
 		if err != nil {
@@ -94,8 +94,8 @@ func (a *app) write(s *session, st step, force bool) (verdict, error) {
 	if done == conflicted {
 		done = updated
 	}
-	var changed *uds.ConflictError
-	err := s.write(uds.CodeSet, request)
+	var changed *api.ConflictError
+	err := s.write(api.CodeSet, request)
 	switch {
 	case err == nil:
 		return done, nil
@@ -107,7 +107,7 @@ func (a *app) write(s *session, st step, force bool) (verdict, error) {
 
 // lostRace handles a key that changed between reading and writing. If somebody wrote the very same
 // value, all is well.
-func (a *app) lostRace(st step, now *uds.Entries) verdict {
+func (a *app) lostRace(st step, now *api.Entries) verdict {
 	if len(now.Entries) == 1 && !now.Entries[0].Deleted && bytes.Equal(now.Entries[0].Value, st.encoded) {
 		return unchanged
 	}

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/workload"
 )
 
@@ -212,9 +212,9 @@ func TestF132_PinningIsNotAnnouncedInVain(t *testing.T) {
 
 func TestF56_SyncingDaemonIsExplained(t *testing.T) {
 	d := newFake(t)
-	d.refuse[uds.CodeSet] = refusal{uds.ErrorBusy, "still syncing"}
+	d.refuse[api.CodeSet] = refusal{api.ErrorBusy, "still syncing"}
 	d.run(web2, "apply", "-f", "-").expectError(t, ExitError, "colloid: spread.web: still syncing: try again")
-	d.refuse[uds.CodeSet] = refusal{uds.ErrorPermission, "not allowed"}
+	d.refuse[api.CodeSet] = refusal{api.ErrorPermission, "not allowed"}
 	d.run(web2, "apply", "-f", "-").expectError(t, ExitError, "colloid-admin")
 }
 

@@ -6,7 +6,7 @@ import (
 	"io"
 	"strings"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
 
@@ -33,7 +33,7 @@ func (a *app) cellsCommand() *cobra.Command {
 	return command
 }
 
-func printCells(w io.Writer, cells []uds.CellInfo) error {
+func printCells(w io.Writer, cells []api.CellInfo) error {
 	t := newTable(w, "CELL", "HOST", "ADDRESS", "STATE", "REACH", "PATH", "RTT", "HEARD", "CPU", "MEMORY", "RUNTIMES",
 		"INSTANCES", "VERSION")
 	for _, c := range cells {
@@ -92,7 +92,7 @@ func (a *app) forget(s *session, name string) error {
 	if _, err := fmt.Sscanf(cell.ID, "%016x", &id); err != nil {
 		return fail(ExitError, "the daemon sent the cell id %q: %w", printable(cell.ID), err)
 	}
-	if err := s.call(uds.CodeForget, binary.BigEndian.AppendUint64(nil, id), nil); err != nil {
+	if err := s.call(api.CodeForget, binary.BigEndian.AppendUint64(nil, id), nil); err != nil {
 		return s.explain("forget "+cell.ID, err)
 	}
 	a.data("%s forgotten", cell.ID)
@@ -100,8 +100,8 @@ func (a *app) forget(s *session, name string) error {
 }
 
 // findCell finds the one cell that a name means.
-func findCell(cells []uds.CellInfo, name string) (uds.CellInfo, error) {
-	var found []uds.CellInfo
+func findCell(cells []api.CellInfo, name string) (api.CellInfo, error) {
+	var found []api.CellInfo
 	for _, c := range cells {
 		if c.ID == strings.ToLower(name) {
 			return c, nil
@@ -112,15 +112,15 @@ func findCell(cells []uds.CellInfo, name string) (uds.CellInfo, error) {
 	}
 	switch len(found) {
 	case 0:
-		return uds.CellInfo{}, fail(ExitError, "no cell is called %q: see colloid cells", name)
+		return api.CellInfo{}, fail(ExitError, "no cell is called %q: see colloid cells", name)
 	case 1:
 		return found[0], nil
 	}
-	return uds.CellInfo{}, fail(ExitUsage, "%q means %d cells: write more of the id", name, len(found))
+	return api.CellInfo{}, fail(ExitUsage, "%q means %d cells: write more of the id", name, len(found))
 }
 
 // describeReach is what strangers can expect of a cell. Of one that is not there it says nothing.
-func describeReach(c uds.CellInfo) string {
+func describeReach(c api.CellInfo) string {
 	if c.State == "dead" || c.State == "gone" {
 		return "-"
 	}

@@ -4,13 +4,13 @@ import (
 	"fmt"
 	"strings"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
 
 // completeFirst offers for the first argument, and nothing for those behind it, what names gives for the
 // present status.
-func (a *app) completeFirst(names func(*uds.Status) []string) cobra.CompletionFunc {
+func (a *app) completeFirst(names func(*api.Status) []string) cobra.CompletionFunc {
 	return func(_ *cobra.Command, arguments []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		if len(arguments) > 0 {
 			return nil, cobra.ShellCompDirectiveNoFileComp
@@ -36,7 +36,7 @@ func (a *app) completeFirst(names func(*uds.Status) []string) cobra.CompletionFu
 }
 
 // cellNames are the ids of the other cells and of this one: host names need not be unique.
-func cellNames(status *uds.Status) (names []string) {
+func cellNames(status *api.Status) (names []string) {
 	for i := range status.Cells {
 		names = append(names, status.Cells[i].ID)
 	}
@@ -44,7 +44,7 @@ func cellNames(status *uds.Status) (names []string) {
 }
 
 // workloadNames are keys; everything that wants a workload takes them.
-func workloadNames(status *uds.Status) (names []string) {
+func workloadNames(status *api.Status) (names []string) {
 	for i := range status.Workloads {
 		names = append(names, status.Workloads[i].Key)
 	}
@@ -52,7 +52,7 @@ func workloadNames(status *uds.Status) (names []string) {
 }
 
 // replicaNames are what exec takes: keys with a number.
-func replicaNames(status *uds.Status) (names []string) {
+func replicaNames(status *api.Status) (names []string) {
 	for i := range status.Workloads {
 		w := &status.Workloads[i]
 		for number := range w.Instances {
@@ -63,6 +63,6 @@ func replicaNames(status *uds.Status) (names []string) {
 }
 
 // workloadAndReplicaNames are what logs takes.
-func workloadAndReplicaNames(status *uds.Status) []string {
+func workloadAndReplicaNames(status *api.Status) []string {
 	return append(workloadNames(status), replicaNames(status)...)
 }

@@ -5,15 +5,15 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // The shell is told what a command takes: cells, workloads or replicas, and no files of the working
 // directory.
 func TestCompletionOffersWhatACommandTakes(t *testing.T) {
 	d := newFake(t)
-	d.status.Cells = []uds.CellInfo{{ID: "a1b2c3d4e5f60718"}}
-	d.status.Workloads = []uds.WorkloadStatus{{Key: "spread.web", Instances: make([]uds.InstanceInfo, 2)}}
+	d.status.Cells = []api.CellInfo{{ID: "a1b2c3d4e5f60718"}}
+	d.status.Workloads = []api.WorkloadStatus{{Key: "spread.web", Instances: make([]api.InstanceInfo, 2)}}
 	for line, want := range map[string][]string{
 		"drain":    {"a1b2c3d4e5f60718"},
 		"uncordon": {"a1b2c3d4e5f60718"},

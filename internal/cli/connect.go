@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
 
@@ -46,13 +46,13 @@ workloads would become one; --merge does it nevertheless.`,
 
 const connectMerge = 1 // flag of a CONNECT request
 
-func (a *app) connect(s *session, target uds.Target, merge bool) error {
+func (a *app) connect(s *session, target api.Target, merge bool) error {
 	payload := []byte{0}
 	if merge {
 		payload[0] = connectMerge
 	}
-	var reply uds.ConnectReply
-	if err := s.call(uds.CodeConnect, append(payload, target.String()...), &reply); err != nil {
+	var reply api.ConnectReply
+	if err := s.call(api.CodeConnect, append(payload, target.String()...), &reply); err != nil {
 		return s.explain("connect "+target.Address(), err)
 	}
 	a.data("joined cluster %s, %s", printable(reply.Cluster), counted(reply.Members, "member"))
@@ -60,8 +60,8 @@ func (a *app) connect(s *session, target uds.Target, merge bool) error {
 }
 
 // parseTarget reads HOST[:PORT][#KEY].
-func parseTarget(text string) (uds.Target, error) {
-	t, err := uds.ParseTarget(text)
+func parseTarget(text string) (api.Target, error) {
+	t, err := api.ParseTarget(text)
 	if err != nil {
 		return t, fail(ExitUsage, "%w", err)
 	}
@@ -124,8 +124,8 @@ func (a *app) leave(ctx context.Context, s *session, request []byte, drain time.
 	last := lastCell{app: a}
 	last.look()
 	answer := make(chan error, 1)
-	var left uds.LeaveReply // read after an answer
-	go func() { answer <- s.callOptional(uds.CodeLeave, request, &left) }()
+	var left api.LeaveReply // read after an answer
+	go func() { answer <- s.callOptional(api.CodeLeave, request, &left) }()
 	limit := time.Now().Add(drain + leaveSlack)
 	said, accepted := false, false
 	for {
@@ -200,7 +200,7 @@ func (l *lastCell) say() {
 }
 
 // leftRunning says what nobody looks after any more, and how to end it.
-func leftRunning(left []uds.LeftInstance) error {
+func leftRunning(left []api.LeftInstance) error {
 	run := "run"
 	if len(left) == 1 {
 		run = "runs"
@@ -261,8 +261,8 @@ func (a *app) unlockCommand() *cobra.Command {
 
 func (a *app) door(lock byte) error {
 	return a.with(func(s *session) error {
-		var reply uds.DoorReply
-		if err := s.call(uds.CodeDoor, []byte{lock}, &reply); err != nil {
+		var reply api.DoorReply
+		if err := s.call(api.CodeDoor, []byte{lock}, &reply); err != nil {
 			return s.explain("door", err)
 		}
 		if !reply.Locked {

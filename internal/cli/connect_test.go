@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // halfUnderstood are addresses that are none, and were read as one that they resemble.
@@ -54,7 +54,7 @@ func TestConnectLeaveLock(t *testing.T) {
 	for _, wrong := range []string{"100h", "-1s", "-1ns"} { // a round number of seconds or not
 		d.run("", "leave", "--drain", wrong).expectError(t, ExitUsage, "--drain")
 	}
-	d.refuse[uds.CodeConnect] = refusal{uds.ErrorUnreachable, "nobody answers at host"}
+	d.refuse[api.CodeConnect] = refusal{api.ErrorUnreachable, "nobody answers at host"}
 	r := d.run("", "connect", "host#SECRET")
 	if r.expectError(t, ExitError, "nobody answers"); strings.Contains(r.errors, "SECRET") {
 		t.Errorf("the key of a cluster is in a message: %q", r.errors)
@@ -189,7 +189,7 @@ func TestVersion(t *testing.T) {
 		t.Errorf("without a daemon: exit %d, output %q", r.exit, r.output)
 	}
 	// One that is there and gives no answer is not called "not running".
-	d.refuse[uds.CodeHello] = refusal{1, "too busy"}
+	d.refuse[api.CodeHello] = refusal{1, "too busy"}
 	if r := d.run("", "version"); r.exit != 0 || !strings.Contains(r.output, "meshd not known: ") {
 		t.Errorf("a daemon that does not answer: exit %d, output %q", r.exit, r.output)
 	}
@@ -305,7 +305,7 @@ func TestEmptyOptionsAreRefused(t *testing.T) {
 func TestF8_LeaveNamesWhatRunsOn(t *testing.T) {
 	d := newFake(t)
 	d.status.Cell.State = "active"
-	d.left = []uds.LeftInstance{{Key: "spread.q", Slot: 1, PID: 4242}, {Key: "spread.\x1bq"}}
+	d.left = []api.LeftInstance{{Key: "spread.q", Slot: 1, PID: 4242}, {Key: "spread.\x1bq"}}
 	r := d.run("", "leave", "--force")
 	r.expectError(t, ExitError, "2 instances still run here", "spread.q/1, process 4242: end it with `kill 4242`")
 	if r.output != "" || strings.Contains(r.errors, "\x1b") {
@@ -323,11 +323,11 @@ func TestF8_LeaveNamesWhatRunsOn(t *testing.T) {
 func TestLeaveAnnouncesNothingThatIsRefused(t *testing.T) {
 	d := newFake(t)
 	d.status.Cell.State = "active"
-	d.refuse[uds.CodeLeave] = refusal{uds.ErrorPermission, "uid 5 may read but not change"}
+	d.refuse[api.CodeLeave] = refusal{api.ErrorPermission, "uid 5 may read but not change"}
 	if r := d.run("", "leave"); r.exit != ExitError || strings.Count(r.errors, "\n") != 1 || strings.Contains(r.errors, "leaving") {
 		t.Errorf("exit %d, %q", r.exit, r.errors)
 	}
-	delete(d.refuse, uds.CodeLeave)
+	delete(d.refuse, api.CodeLeave)
 	d.run("", "leave", "--force", "--drain", "5s").expect(t, 0, "left the cluster\n")
 	if !slices.Contains(d.requests, `09 "\x00\x05\x01"`) {
 		t.Errorf("requests %q", d.requests)

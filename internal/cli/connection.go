@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"colloid.net/internal/launcher"
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/workload"
 	"golang.org/x/sys/unix"
 )
@@ -50,7 +50,7 @@ func plainPath(path string) string {
 
 // session is one connection to the daemon.
 type session struct {
-	client *uds.Client
+	client *api.Client
 	path   string
 }
 
@@ -64,10 +64,10 @@ func (a *app) dial() (*session, error) {
 		}
 		if errors.Is(unix.Access(path, unix.W_OK), unix.EACCES) {
 			refused = fmt.Errorf("%s: %w: become root or a member of group %s, for changes %s too", path,
-				os.ErrPermission, uds.GroupRead, uds.GroupWrite)
+				os.ErrPermission, api.GroupRead, api.GroupWrite)
 			continue
 		}
-		client, err := uds.Dial(path)
+		client, err := api.Dial(path)
 		if err == nil {
 			return &session{client, path}, nil
 		}
@@ -101,7 +101,7 @@ func (a *app) with(f func(*session) error) error {
 }
 
 // call sends a request and decodes the JSON document of the answer; nil means that there is none.
-func (s *session) call(code uds.Code, payload []byte, document any) error {
+func (s *session) call(code api.Code, payload []byte, document any) error {
 	reply, err := s.client.Do(code, payload)
 	if err != nil || document == nil {
 		return err
@@ -110,7 +110,7 @@ func (s *session) call(code uds.Code, payload []byte, document any) error {
 }
 
 // callOptional is call for a request whose answer may be empty, which leaves the document as it is.
-func (s *session) callOptional(code uds.Code, payload []byte, document any) error {
+func (s *session) callOptional(code api.Code, payload []byte, document any) error {
 	reply, err := s.client.Do(code, payload)
 	if err != nil || len(reply) == 0 {
 		return err
@@ -129,11 +129,11 @@ func understand(reply []byte, document any) error {
 // before.
 func (s *session) explain(what string, err error) error {
 	var f *failure
-	var refused *uds.ReplyError
+	var refused *api.ReplyError
 	switch {
 	case err == nil || errors.As(err, &f):
 		return err
-	case errors.Is(err, uds.ErrNotFound):
+	case errors.Is(err, api.ErrNotFound):
 		return fail(ExitError, "%s: not found", what)
 	case errors.As(err, &refused):
 		text := strings.TrimPrefix(refused.Error(), what+": ") // meshd names the key as well
@@ -148,30 +148,30 @@ const keyLengthMax = 96
 // hint is the way out of an error number, where the daemon's text does not name it.
 func hint(number uint16, text string) string {
 	switch {
-	case number == uds.ErrorPermission && !strings.Contains(text, uds.GroupWrite):
-		return ": become root or a member of group " + uds.GroupWrite
-	case number == uds.ErrorBusy && !strings.Contains(text, "try again"):
+	case number == api.ErrorPermission && !strings.Contains(text, api.GroupWrite):
+		return ": become root or a member of group " + api.GroupWrite
+	case number == api.ErrorBusy && !strings.Contains(text, "try again"):
 		return ": try again in a few seconds"
-	case number == uds.ErrorNoSpace && strings.Contains(text, "disk"):
+	case number == api.ErrorNoSpace && strings.Contains(text, "disk"):
 		return ": free disk space on this cell"
 	}
 	return ""
 }
 
 // get reads a key. A key that does not exist gives entries without values.
-func (s *session) get(key string) (*uds.Entries, error) {
-	entries := &uds.Entries{Key: key}
-	err := s.call(uds.CodeGet, []byte(key), entries)
-	if errors.Is(err, uds.ErrNotFound) {
-		return &uds.Entries{Key: key}, nil
+func (s *session) get(key string) (*api.Entries, error) {
+	entries := &api.Entries{Key: key}
+	err := s.call(api.CodeGet, []byte(key), entries)
+	if errors.Is(err, api.ErrNotFound) {
+		return &api.Entries{Key: key}, nil
 	}
 	return entries, s.explain(key, err)
 }
 
 // list returns the keys with a prefix, sorted.
 func (s *session) list(prefix string) ([]string, error) {
-	var keys uds.KeyList
-	if err := s.call(uds.CodeList, []byte(prefix), &keys); err != nil {
+	var keys api.KeyList
+	if err := s.call(api.CodeList, []byte(prefix), &keys); err != nil {
 		return nil, s.explain("list keys", err)
 	}
 	slices.Sort(keys.Keys)
@@ -181,19 +181,19 @@ func (s *session) list(prefix string) ([]string, error) {
 // Flags of a STATUS request.
 const statusMetrics = 1
 
-func (s *session) status(metrics bool) (*uds.Status, error) {
+func (s *session) status(metrics bool) (*api.Status, error) {
 	flags := byte(0)
 	if metrics {
 		flags = statusMetrics
 	}
-	status := new(uds.Status)
-	return status, s.explain("status", s.call(uds.CodeStatus, []byte{flags}, status))
+	status := new(api.Status)
+	return status, s.explain("status", s.call(api.CodeStatus, []byte{flags}, status))
 }
 
-func (s *session) hello() (*uds.HelloReply, error) {
-	reply := new(uds.HelloReply)
-	request := binary.BigEndian.AppendUint16(nil, uds.ProtocolVersion)
-	return reply, s.explain("hello", s.call(uds.CodeHello, request, reply))
+func (s *session) hello() (*api.HelloReply, error) {
+	reply := new(api.HelloReply)
+	request := binary.BigEndian.AppendUint16(nil, api.ProtocolVersion)
+	return reply, s.explain("hello", s.call(api.CodeHello, request, reply))
 }
 
 var workloadKinds = []workload.Kind{workload.KindSpread, workload.KindStateful, workload.KindWasm}

@@ -10,9 +10,9 @@ import (
 	"strconv"
 	"strings"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
 	"colloid.net/ipc/attach/tree"
-	"colloid.net/ipc/uds"
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 )
@@ -56,7 +56,7 @@ func instancePath(text string) (replica, path string, ok bool) {
 // copyRun opens the stream of a copy and runs it to its end.
 func (a *app) copyRun(ctx context.Context, name string, request *attach.Request, prepare func(*execution)) error {
 	return a.with(func(s *session) error {
-		streams, stream, target, err := a.openInside(s, uds.StreamCopy, name, request)
+		streams, stream, target, err := a.openInside(s, api.StreamCopy, name, request)
 		if err != nil {
 			return err
 		}

@@ -3,7 +3,7 @@ package cli
 import (
 	"errors"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
 
@@ -40,7 +40,7 @@ command line must exist; one of a file may be absent, so that deleting twice is 
 
 // deleteAll checks every key before it deletes the first.
 func (a *app) deleteAll(s *session, names []string, mustExist, force bool) error {
-	var held []*uds.Entries
+	var held []*api.Entries
 	for _, name := range names {
 		key, err := s.fullKey(name)
 		if err != nil {
@@ -77,7 +77,7 @@ const (
 	absent  verdict = "absent"
 )
 
-func (a *app) deleteOne(s *session, entries *uds.Entries, force bool) (verdict, error) {
+func (a *app) deleteOne(s *session, entries *api.Entries, force bool) (verdict, error) {
 	if len(liveValues(entries)) == 0 {
 		return absent, nil
 	}
@@ -90,10 +90,10 @@ func (a *app) deleteOne(s *session, entries *uds.Entries, force bool) (verdict, 
 		return "", err
 	}
 	if force {
-		expect = uds.ExpectAny
+		expect = api.ExpectAny
 	}
-	var changed *uds.ConflictError
-	err = s.write(uds.CodeDelete, uds.WriteRequest{Expect: expect, Key: entries.Key})
+	var changed *api.ConflictError
+	err = s.write(api.CodeDelete, api.WriteRequest{Expect: expect, Key: entries.Key})
 	if errors.As(err, &changed) {
 		a.talk("colloid: %s changed while this ran; look at it with `colloid get` and delete again", entries.Key)
 		return conflicted, nil

@@ -5,7 +5,7 @@
 // # Rules of output
 //
 // Data goes to standard output, talk to standard error. An error is one line that starts with
-// "colloid:" and says what to do. `-o json` prints the documents of package ipc/uds unchanged. The
+// "colloid:" and says what to do. `-o json` prints the documents of package ipc/api unchanged. The
 // exit status is part of the interface: see the constants Exit... and `colloid help exit-codes`.
 //
 // # Writing

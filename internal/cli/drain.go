@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
 
@@ -82,7 +82,7 @@ func (s *session) setDrained(name string, wish byte) (string, error) {
 	if _, err := fmt.Sscanf(cell.ID, "%016x", &id); err != nil {
 		return "", fail(ExitError, "the daemon sent the cell id %q: %w", printable(cell.ID), err)
 	}
-	return cell.ID, s.explain("cell "+cell.ID, s.call(uds.CodeDrain, append(binary.BigEndian.AppendUint64(nil, id), wish), nil))
+	return cell.ID, s.explain("cell "+cell.ID, s.call(api.CodeDrain, append(binary.BigEndian.AppendUint64(nil, id), wish), nil))
 }
 
 func (a *app) drain(ctx context.Context, s *session, name string, timeout time.Duration, abandon bool) error {
@@ -137,11 +137,11 @@ func (a *app) drain(ctx context.Context, s *session, name string, timeout time.D
 }
 
 // statusAgain asks for the status, of a daemon that has restarted over a new connection. It ends with ctx.
-func (a *app) statusAgain(ctx context.Context, s *session) (*uds.Status, *session, error) {
+func (a *app) statusAgain(ctx context.Context, s *session) (*api.Status, *session, error) {
 	first := s
 	said := false
 	for {
-		var status *uds.Status
+		var status *api.Status
 		var err error
 		if s == nil {
 			s, err = a.dial()
@@ -171,7 +171,7 @@ func (a *app) statusAgain(ctx context.Context, s *session) (*uds.Status, *sessio
 }
 
 // ranPlan reports whether the answering cell has seen the wish.
-func ranPlan(status *uds.Status, id string) bool {
+func ranPlan(status *api.Status, id string) bool {
 	for _, c := range status.Cells {
 		if c.ID == id {
 			return c.Drained
@@ -181,7 +181,7 @@ func ranPlan(status *uds.Status, id string) bool {
 }
 
 // leftOn lists the instances of a cell, with the reason why one stays.
-func leftOn(status *uds.Status, id string) []string {
+func leftOn(status *api.Status, id string) []string {
 	var left []string
 	for _, w := range status.Workloads {
 		for _, i := range w.Instances {

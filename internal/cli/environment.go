@@ -6,7 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/workload"
 )
 
@@ -85,8 +85,8 @@ func (s *session) seal(d *desired, store bool) error {
 	if d.environment == nil {
 		return nil
 	}
-	request := uds.EnvironmentRequest{Store: store, Key: d.key, Plain: d.environment}
-	reply, err := s.client.Do(uds.CodeEnvironment, request.Append(nil))
+	request := api.EnvironmentRequest{Store: store, Key: d.key, Plain: d.environment}
+	reply, err := s.client.Do(api.CodeEnvironment, request.Append(nil))
 	if err != nil {
 		return s.explain(d.key, err)
 	}

@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
-	"colloid.net/ipc/uds"
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 	"golang.org/x/term"
@@ -93,7 +93,7 @@ func (a *app) exec(ctx context.Context, name string, request *attach.Request) er
 		}
 	}
 	return a.with(func(s *session) error {
-		streams, stream, target, err := a.openInside(s, uds.StreamExec, name, request)
+		streams, stream, target, err := a.openInside(s, api.StreamExec, name, request)
 		if err != nil {
 			return err
 		}
@@ -198,9 +198,9 @@ func (x *execution) run(ctx context.Context) error {
 
 // lostOrRefused is the status for a stream that ended: refused if surely nothing was started, and else lost.
 func lostOrRefused(err error, accepted bool) int {
-	var reply *uds.ReplyError
-	if !accepted && errors.As(err, &reply) && (reply.Errno == uds.ErrorBusy || reply.Errno == uds.ErrorPermission ||
-		reply.Errno == uds.ErrorInvalid) {
+	var reply *api.ReplyError
+	if !accepted && errors.As(err, &reply) && (reply.Errno == api.ErrorBusy || reply.Errno == api.ErrorPermission ||
+		reply.Errno == api.ErrorInvalid) {
 		return ExitError
 	}
 	return exitLost

@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
-	"colloid.net/ipc/uds"
 	"golang.org/x/sys/unix"
 )
 
@@ -73,14 +73,14 @@ func TestSignalsThatArePassedOn(t *testing.T) {
 
 // What was refused before it began is a refusal, and the rest is lost.
 func TestRefusedIsNotLost(t *testing.T) {
-	busy := &uds.ReplyError{Errno: uds.ErrorBusy, Text: "32 clients"}
+	busy := &api.ReplyError{Errno: api.ErrorBusy, Text: "32 clients"}
 	for _, c := range []struct {
 		err      error
 		accepted bool
 		exit     int
 	}{
 		{busy, false, ExitError}, {busy, true, exitLost}, {io.EOF, false, exitLost}, {errors.New("x"), false, exitLost},
-		{&uds.ReplyError{Errno: uds.ErrorTimeout}, false, exitLost}, {&uds.ReplyError{Errno: uds.ErrorPermission}, false, ExitError},
+		{&api.ReplyError{Errno: api.ErrorTimeout}, false, exitLost}, {&api.ReplyError{Errno: api.ErrorPermission}, false, ExitError},
 	} {
 		if exit := lostOrRefused(c.err, c.accepted); exit != c.exit {
 			t.Errorf("%v, %v: %d", c.err, c.accepted, exit)
@@ -197,7 +197,7 @@ func TestRefusedConnectionsSayWhy(t *testing.T) {
 	go func() {
 		defer close(closed)
 		if connection, err := listener.Accept(); err == nil {
-			_, _ = connection.Write(uds.AppendError(nil, uds.ErrorBusy, "160 clients are connected already: close one"))
+			_, _ = connection.Write(api.AppendError(nil, api.ErrorBusy, "160 clients are connected already: close one"))
 			connection.Close()
 		}
 	}()
@@ -208,7 +208,7 @@ func TestRefusedConnectionsSayWhy(t *testing.T) {
 	}
 	defer streams.close()
 	<-closed
-	_, err = streams.open(uds.StreamExec, 1, "spread.web", nil, &attach.Request{Key: "spread.web", Arguments: []string{"sh"}})
+	_, err = streams.open(api.StreamExec, 1, "spread.web", nil, &attach.Request{Key: "spread.web", Arguments: []string{"sh"}})
 	var text strings.Builder
 	if exit := report(&text, s.explain("web/0", err)); exit != ExitError || !strings.Contains(text.String(), "close one") {
 		t.Errorf("exit %d, %q", exit, text.String())
@@ -218,7 +218,7 @@ func TestRefusedConnectionsSayWhy(t *testing.T) {
 	late := &multiplexer{over: make(chan struct{})}
 	go func() {
 		time.Sleep(50 * time.Millisecond)
-		late.broken = &uds.ReplyError{Errno: uds.ErrorBusy, Text: "close one"}
+		late.broken = &api.ReplyError{Errno: api.ErrorBusy, Text: "close one"}
 		close(late.over)
 	}()
 	if err := late.reason(unix.EPIPE); err == nil || err.Error() != "close one" {

@@ -3,7 +3,7 @@ package cli
 import (
 	"fmt"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
 
@@ -29,8 +29,8 @@ func (a *app) explainWorkload(s *session, name string, format outputFormat) erro
 	if err != nil {
 		return err
 	}
-	var e uds.Explanation
-	if err := s.call(uds.CodeExplain, []byte(key), &e); err != nil {
+	var e api.Explanation
+	if err := s.call(api.CodeExplain, []byte(key), &e); err != nil {
 		return s.explain(key, err)
 	}
 	if format == formatJSON {

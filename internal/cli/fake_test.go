@@ -17,14 +17,14 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/workload"
 )
 
 // fakeDaemon answers on a real Unix socket with a store that knows dots and expectations, which is
 // what the command line's promises are about.
 type fakeDaemon struct {
-	left     []uds.LeftInstance // of a leave
+	left     []api.LeftInstance // of a leave
 	listener net.Listener
 	dying    bool // see restart
 	drained  bool // a drain was asked for
@@ -32,12 +32,12 @@ type fakeDaemon struct {
 	path     string
 	runnerd  *fakeRunnerd
 	mutex    sync.Mutex
-	keys     map[string][]uds.EntryValue
+	keys     map[string][]api.EntryValue
 	sequence uint64
 	writes   int      // SET, DELETE and RESOLVE that were carried out
 	requests []string // code and payload of everything but GET, LIST and HELLO
-	status   uds.Status
-	refuse   map[uds.Code]refusal
+	status   api.Status
+	refuse   map[api.Code]refusal
 	sealed   []string // environments that were stored
 	// beforeWrite runs once before the next write is judged: what another operator does meanwhile.
 	beforeWrite func()
@@ -53,7 +53,7 @@ const ownActor = "00000000000000a1"
 func newFake(t *testing.T) *fakeDaemon {
 	t.Helper()
 	d := &fakeDaemon{t: t, path: filepath.Join(t.TempDir(), "colloid.sock"),
-		keys: map[string][]uds.EntryValue{}, refuse: map[uds.Code]refusal{}}
+		keys: map[string][]api.EntryValue{}, refuse: map[api.Code]refusal{}}
 	listener, err := net.Listen("unix", d.path)
 	if err != nil {
 		t.Fatal(err)
@@ -87,7 +87,7 @@ func (d *fakeDaemon) restart() {
 func (d *fakeDaemon) serve(connection net.Conn) {
 	defer connection.Close()
 	for {
-		var header [uds.FrameHeaderSize]byte
+		var header [api.FrameHeaderSize]byte
 		if _, err := io.ReadFull(connection, header[:]); err != nil {
 			return
 		}
@@ -96,7 +96,7 @@ func (d *fakeDaemon) serve(connection net.Conn) {
 			return
 		}
 		d.mutex.Lock()
-		if d.dying && uds.Code(header[0]) == uds.CodeStatus && d.drained {
+		if d.dying && api.Code(header[0]) == api.CodeStatus && d.drained {
 			d.dying = false
 			d.mutex.Unlock()
 			d.listener.Close()
@@ -113,38 +113,38 @@ func (d *fakeDaemon) serve(connection net.Conn) {
 			})
 			return
 		}
-		status, reply := d.answer(uds.Code(header[0]), payload)
+		status, reply := d.answer(api.Code(header[0]), payload)
 		d.mutex.Unlock()
 		writeFrame(connection, status, reply)
-		if status == uds.OK && len(reply) > 0 {
-			writeFrame(connection, uds.OK, nil)
+		if status == api.OK && len(reply) > 0 {
+			writeFrame(connection, api.OK, nil)
 		}
 	}
 }
 
-func writeFrame(w io.Writer, status uds.ReplyStatus, payload []byte) {
+func writeFrame(w io.Writer, status api.ReplyStatus, payload []byte) {
 	frame := binary.BigEndian.AppendUint32(nil, uint32(status)<<24|uint32(len(payload)))
 	w.Write(append(frame, payload...))
 }
 
-func (d *fakeDaemon) answer(code uds.Code, payload []byte) (uds.ReplyStatus, []byte) {
+func (d *fakeDaemon) answer(code api.Code, payload []byte) (api.ReplyStatus, []byte) {
 	if r, ok := d.refuse[code]; ok {
-		return uds.Error, append(binary.BigEndian.AppendUint16(nil, r.number), r.text...)
+		return api.Error, append(binary.BigEndian.AppendUint16(nil, r.number), r.text...)
 	}
 	switch code {
-	case uds.CodeHello:
-		return document(uds.HelloReply{Protocol: 1, Cell: ownActor, Version: "test", State: d.status.Cell.State})
-	case uds.CodeGet:
+	case api.CodeHello:
+		return document(api.HelloReply{Protocol: 1, Cell: ownActor, Version: "test", State: d.status.Cell.State})
+	case api.CodeGet:
 		if len(d.keys[string(payload)]) == 0 {
-			return uds.NotFound, nil
+			return api.NotFound, nil
 		}
 		return document(d.entries(string(payload)))
-	case uds.CodeList:
-		return document(uds.KeyList{Keys: d.list(string(payload))})
-	case uds.CodeSet, uds.CodeDelete, uds.CodeResolve:
+	case api.CodeList:
+		return document(api.KeyList{Keys: d.list(string(payload))})
+	case api.CodeSet, api.CodeDelete, api.CodeResolve:
 		return d.write(code, payload)
-	case uds.CodeEnvironment:
-		r, err := uds.ParseEnvironmentRequest(payload)
+	case api.CodeEnvironment:
+		r, err := api.ParseEnvironmentRequest(payload)
 		if err != nil {
 			d.t.Errorf("malformed environment request")
 		}
@@ -152,39 +152,39 @@ func (d *fakeDaemon) answer(code uds.Code, payload []byte) (uds.ReplyStatus, []b
 			d.sealed = append(d.sealed, string(r.Plain))
 		}
 		digest := sha256.Sum256(r.Plain)
-		return uds.OK, digest[:]
+		return api.OK, digest[:]
 	}
 	d.requests = append(d.requests, fmt.Sprintf("%02x %q", code, payload))
 	switch code {
-	case uds.CodeStatus:
+	case api.CodeStatus:
 		return document(d.status)
-	case uds.CodeWasmInvoke:
+	case api.CodeWasmInvoke:
 		return d.invoke(payload)
-	case uds.CodeConnect:
-		return document(uds.ConnectReply{Cluster: "00000000000000cc", Members: 3})
-	case uds.CodeDoor:
-		return document(uds.DoorReply{Locked: payload[0] == 1, Key: strings.Repeat("k", 4)[:4*int(payload[0])]})
-	case uds.CodeExplain:
-		return document(uds.Explanation{Key: string(payload), State: "unsatisfied", Reason: "one cell lacks memory",
-			Ranking: []uds.RankedCell{{Cell: ownActor, Score: "f0", Placed: true, Verdict: "placed"},
+	case api.CodeConnect:
+		return document(api.ConnectReply{Cluster: "00000000000000cc", Members: 3})
+	case api.CodeDoor:
+		return document(api.DoorReply{Locked: payload[0] == 1, Key: strings.Repeat("k", 4)[:4*int(payload[0])]})
+	case api.CodeExplain:
+		return document(api.Explanation{Key: string(payload), State: "unsatisfied", Reason: "one cell lacks memory",
+			Ranking: []api.RankedCell{{Cell: ownActor, Score: "f0", Placed: true, Verdict: "placed"},
 				{Cell: ownActor, Score: "e0", Verdict: "denied\x1b[2J"}}})
-	case uds.CodeDrain:
+	case api.CodeDrain:
 		d.drained = true
-	case uds.CodeLeave:
+	case api.CodeLeave:
 		d.status.Cell.State = "gone"
 		if len(d.left) > 0 {
-			return document(uds.LeaveReply{Left: d.left})
+			return document(api.LeaveReply{Left: d.left})
 		}
 	}
-	return uds.OK, nil
+	return api.OK, nil
 }
 
-func document(value any) (uds.ReplyStatus, []byte) {
+func document(value any) (api.ReplyStatus, []byte) {
 	text, err := json.Marshal(value)
 	if err != nil {
 		panic(err)
 	}
-	return uds.OK, text
+	return api.OK, text
 }
 
 func (d *fakeDaemon) list(prefix string) []string {
@@ -199,40 +199,40 @@ func (d *fakeDaemon) list(prefix string) []string {
 	return keys
 }
 
-func (d *fakeDaemon) entries(key string) uds.Entries {
+func (d *fakeDaemon) entries(key string) api.Entries {
 	hash := fnv.New64a()
 	for _, v := range d.keys[key] {
 		fmt.Fprint(hash, dotOf(v))
 	}
-	return uds.Entries{Key: key, Digest: fmt.Sprintf("%016x", hash.Sum64()), Entries: d.keys[key]}
+	return api.Entries{Key: key, Digest: fmt.Sprintf("%016x", hash.Sum64()), Entries: d.keys[key]}
 }
 
-func (d *fakeDaemon) write(code uds.Code, payload []byte) (uds.ReplyStatus, []byte) {
+func (d *fakeDaemon) write(code api.Code, payload []byte) (api.ReplyStatus, []byte) {
 	if hook := d.beforeWrite; hook != nil {
 		d.beforeWrite = nil
 		hook()
 	}
-	request, err := uds.ParseWriteRequest(payload)
+	request, err := api.ParseWriteRequest(payload)
 	if err != nil {
 		d.t.Errorf("malformed write request %q", payload)
 	}
 	held := d.entries(request.Key)
 	seen, _ := expectation(&held)
 	if len(held.Entries) == 0 {
-		seen = uds.ExpectAbsent
+		seen = api.ExpectAbsent
 	}
-	if request.Expect != uds.ExpectAny && request.Expect != seen {
+	if request.Expect != api.ExpectAny && request.Expect != seen {
 		_, text := document(held)
-		return uds.Conflict, text
+		return api.Conflict, text
 	}
 	d.writes++
-	d.keys[request.Key] = []uds.EntryValue{d.value(ownActor, request.Value)}
-	return uds.OK, []byte("dot")
+	d.keys[request.Key] = []api.EntryValue{d.value(ownActor, request.Value)}
+	return api.OK, []byte("dot")
 }
 
-func (d *fakeDaemon) value(actor string, value []byte) uds.EntryValue {
+func (d *fakeDaemon) value(actor string, value []byte) api.EntryValue {
 	d.sequence++
-	return uds.EntryValue{Actor: actor, Sequence: d.sequence, Value: value, Deleted: len(value) == 0}
+	return api.EntryValue{Actor: actor, Sequence: d.sequence, Value: value, Deleted: len(value) == 0}
 }
 
 // hold puts one value per text under the key of the first, as if they had been written concurrently.

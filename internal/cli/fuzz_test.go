@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // oneLine is what an operator can be shown.
@@ -72,7 +72,7 @@ func FuzzUnderstand(f *testing.F) {
 	f.Add([]byte(`{"cells":5}`))
 	f.Add([]byte("{}}"))
 	f.Fuzz(func(t *testing.T, reply []byte) {
-		var status uds.Status
+		var status api.Status
 		if err := understand(reply, &status); err != nil {
 			if !oneLine(err) || !strings.Contains(err.Error(), "of one version") {
 				t.Fatalf("%q", err)
@@ -83,7 +83,7 @@ func FuzzUnderstand(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var second uds.Status
+		var second api.Status
 		if err := understand(again, &second); err != nil || len(second.Cells) != len(status.Cells) ||
 			len(second.Workloads) != len(status.Workloads) {
 			t.Fatalf("%q became %q, %v", reply, again, err)

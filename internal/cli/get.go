@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/workload"
 	"github.com/spf13/cobra"
 )
@@ -57,7 +57,7 @@ func (a *app) get(s *session, name string, format outputFormat) error {
 
 // renderEntries shows one value as it is and several as comments, so that the text of a conflict is
 // never applied by accident.
-func renderEntries(entries *uds.Entries) string {
+func renderEntries(entries *api.Entries) string {
 	var b strings.Builder
 	several := inConflict(entries)
 	for _, v := range entries.Entries {

@@ -6,14 +6,14 @@ import (
 	"testing"
 
 	"colloid.net/internal/launcher"
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"golang.org/x/sys/unix"
 )
 
 // The launcher prepares the socket's group and the daemon checks it: both must mean the same one (F135).
 func TestF135_OneNameForTheReadingGroup(t *testing.T) {
-	if launcher.SocketGroup != uds.GroupRead {
-		t.Errorf("launcher %q, socket %q", launcher.SocketGroup, uds.GroupRead)
+	if launcher.SocketGroup != api.GroupRead {
+		t.Errorf("launcher %q, socket %q", launcher.SocketGroup, api.GroupRead)
 	}
 }
 
@@ -36,5 +36,5 @@ func TestF135_AForbiddenSocketNamesTheGroups(t *testing.T) {
 		}
 		done <- runCommand("", map[string]string{"COLLOID_SOCKET": d.path}, "status")
 	}()
-	(<-done).expectError(t, ExitError, "permission denied", "group "+uds.GroupRead, uds.GroupWrite)
+	(<-done).expectError(t, ExitError, "permission denied", "group "+api.GroupRead, api.GroupWrite)
 }

@@ -6,8 +6,8 @@ import (
 	"io"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
-	"colloid.net/ipc/uds"
 	"github.com/spf13/cobra"
 )
 
@@ -248,7 +248,7 @@ func (f *follower) open(s *source) {
 	case f.tail > 0:
 		request.TailLines = uint32(min(f.tail, 1<<31))
 	}
-	opened, err := f.streams.open(uds.StreamLogs, s.replica.cellID(), s.replica.key, nil, request)
+	opened, err := f.streams.open(api.StreamLogs, s.replica.cellID(), s.replica.key, nil, request)
 	if err != nil {
 		f.ended(s, err)
 		return

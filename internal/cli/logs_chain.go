@@ -1,6 +1,6 @@
 package cli
 
-import "colloid.net/ipc/uds"
+import "colloid.net/ipc/api"
 
 // chain follows one replica, and whoever takes its place. A number of status belongs to a place in a list
 // that changes when others come and go, so the number counts once, at the beginning.
@@ -20,7 +20,7 @@ type chain struct {
 // chainMax bounds the replicas that are remembered.
 const chainMax = 64
 
-func newChain(r *replica, key string, status *uds.Status) *chain {
+func newChain(r *replica, key string, status *api.Status) *chain {
 	c := &chain{key: key, current: r.instance(), index: r.index}
 	c.others = instancesOf(replicasOf(status, key))
 	c.beside = c.others
@@ -36,7 +36,7 @@ func instancesOf(all []replica) map[instance]bool {
 }
 
 // next gives the replica to follow in a new status, nil while there is none, and what is to be said about it.
-func (c *chain) next(status *uds.Status) (*replica, string) {
+func (c *chain) next(status *api.Status) (*replica, string) {
 	all := replicasOf(status, c.key)
 	var current *replica
 	for i := range all {
@@ -108,7 +108,7 @@ func (c *chain) successor(all []replica, silent bool) (best *replica) {
 	return nil
 }
 
-func replicasOf(status *uds.Status, key string) []replica {
+func replicasOf(status *api.Status, key string) []replica {
 	all, _ := (&reference{index: -1}).find(status, key)
 	return all
 }

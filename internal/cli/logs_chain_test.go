@@ -4,21 +4,21 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // listOf is a status with the replicas of spread.web: "a1" runs on cell a with digest 1, "b1?" does not
 // answer.
-func listOf(text string) *uds.Status {
-	w := uds.WorkloadStatus{Key: "spread.web"}
+func listOf(text string) *api.Status {
+	w := api.WorkloadStatus{Key: "spread.web"}
 	for _, word := range strings.Fields(text) {
-		info := uds.InstanceInfo{Cell: word[:1], Digest: word[1:2], State: "ready"}
+		info := api.InstanceInfo{Cell: word[:1], Digest: word[1:2], State: "ready"}
 		if strings.HasSuffix(word, "?") {
 			info.State = "unreachable"
 		}
 		w.Instances = append(w.Instances, info)
 	}
-	return &uds.Status{Workloads: []uds.WorkloadStatus{w}}
+	return &api.Status{Workloads: []api.WorkloadStatus{w}}
 }
 
 // A replica that was named by its number is followed as such, whatever its number becomes, and then whoever

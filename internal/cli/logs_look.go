@@ -3,7 +3,7 @@ package cli
 import (
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // lookAgain finds what has changed in the cluster; it reports true when there is nothing to follow any more.
@@ -40,7 +40,7 @@ func (f *follower) lookAgain() bool {
 }
 
 // wanted are the replicas to be followed now.
-func (f *follower) wanted(status *uds.Status) []replica {
+func (f *follower) wanted(status *api.Status) []replica {
 	if f.chain != nil {
 		before := f.chain.current
 		r, remark := f.chain.next(status)
@@ -75,7 +75,7 @@ func (f *follower) close(s *source) {
 }
 
 // look opens what is not open. What has gone from the list ends by itself.
-func (f *follower) look(status *uds.Status, replicas []replica) {
+func (f *follower) look(status *api.Status, replicas []replica) {
 	listed := map[instance]bool{}
 	for _, r := range replicas {
 		id := r.instance()

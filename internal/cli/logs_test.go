@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
-	"colloid.net/ipc/uds"
 )
 
 // Of what a workload writes, a terminal gets text and colours, nothing that moves, names or asks.
@@ -41,9 +41,9 @@ func TestLogsCannotDriveTheTerminal(t *testing.T) {
 }
 
 func TestReplicasAreNamedByPlace(t *testing.T) {
-	status := &uds.Status{
-		Cells: []uds.CellInfo{{ID: "00000000000000a1", Hostname: "one"}, {ID: "00000000000000b2", Hostname: "two"}},
-		Workloads: []uds.WorkloadStatus{{Key: "spread.web", Instances: []uds.InstanceInfo{
+	status := &api.Status{
+		Cells: []api.CellInfo{{ID: "00000000000000a1", Hostname: "one"}, {ID: "00000000000000b2", Hostname: "two"}},
+		Workloads: []api.WorkloadStatus{{Key: "spread.web", Instances: []api.InstanceInfo{
 			{Cell: "00000000000000a1"}, {Cell: "00000000000000a1", Slot: 1}, {Cell: "00000000000000b2"},
 		}}},
 	}

@@ -1,7 +1,7 @@
 package cli
 
 import (
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
 
@@ -16,7 +16,7 @@ runs here and is in no configuration is stopped then. Read "colloid status" firs
 		Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return a.with(func(s *session) error {
-				if err := s.explain("accept-loss", s.call(uds.CodeAcceptLoss, nil, nil)); err != nil {
+				if err := s.explain("accept-loss", s.call(api.CodeAcceptLoss, nil, nil)); err != nil {
 					return err
 				}
 				a.data("this cell goes on with what it has")

@@ -7,13 +7,13 @@ import (
 	"strconv"
 	"strings"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // writeMetrics prints the daemon's metrics in the Prometheus text format, version 0.0.4, and those
 // that follow from the rest of the status. A metric whose name the format does not allow is left
 // out: a broken line would make the whole answer unreadable.
-func writeMetrics(w io.Writer, status *uds.Status) error {
+func writeMetrics(w io.Writer, status *api.Status) error {
 	b := bufio.NewWriter(w)
 	seen := map[string]bool{}
 	for _, m := range append(derivedMetrics(status), status.Metrics...) {
@@ -28,7 +28,7 @@ func writeMetrics(w io.Writer, status *uds.Status) error {
 	return b.Flush()
 }
 
-func derivedMetrics(status *uds.Status) []uds.Metric {
+func derivedMetrics(status *api.Status) []api.Metric {
 	alive := 0
 	for _, c := range status.Cells {
 		if c.State == "alive" {
@@ -39,10 +39,10 @@ func derivedMetrics(status *uds.Status) []uds.Metric {
 	if status.NeedsHuman {
 		needsHuman = 1
 	}
-	gauge := func(name, help string, value float64) uds.Metric {
-		return uds.Metric{Name: name, Help: help, Kind: "gauge", Value: value}
+	gauge := func(name, help string, value float64) api.Metric {
+		return api.Metric{Name: name, Help: help, Kind: "gauge", Value: value}
 	}
-	return []uds.Metric{
+	return []api.Metric{
 		gauge("colloid_cells", "Members of the cluster, dead ones included.", float64(len(status.Cells))),
 		gauge("colloid_cells_alive", "Members that this cell believes alive.", float64(alive)),
 		gauge("colloid_conflicts", "Keys with concurrent values.", float64(len(status.Conflicts))),
@@ -51,7 +51,7 @@ func derivedMetrics(status *uds.Status) []uds.Metric {
 	}
 }
 
-func writeWorkloadMetrics(b *bufio.Writer, workloads []uds.WorkloadStatus) {
+func writeWorkloadMetrics(b *bufio.Writer, workloads []api.WorkloadStatus) {
 	if len(workloads) == 0 {
 		return
 	}

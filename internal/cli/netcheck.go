@@ -5,14 +5,14 @@ import (
 	"io"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
 
 // netcheckDocument is what `netcheck -o json` prints.
 type netcheckDocument struct {
-	Network uds.NetworkInfo `json:"network"`
-	Peers   []uds.CellInfo  `json:"peers"`
+	Network api.NetworkInfo `json:"network"`
+	Peers   []api.CellInfo  `json:"peers"`
 }
 
 func (a *app) netcheckCommand() *cobra.Command {
@@ -30,7 +30,7 @@ keep open; "by search" if it took many sockets to find one) or relayed, with its
 				if err != nil {
 					return err
 				}
-				document := netcheckDocument{Network: status.Network, Peers: []uds.CellInfo{}}
+				document := netcheckDocument{Network: status.Network, Peers: []api.CellInfo{}}
 				for _, cell := range status.Cells {
 					if !cell.Self && cell.State != "gone" {
 						document.Peers = append(document.Peers, cell)
@@ -89,7 +89,7 @@ func printNetcheck(w io.Writer, d netcheckDocument) error {
 	return t.flush()
 }
 
-func reachMeaning(n uds.NetworkInfo) string {
+func reachMeaning(n api.NetworkInfo) string {
 	switch n.Reach {
 	case "public":
 		return "strangers reach this cell"
@@ -101,7 +101,7 @@ func reachMeaning(n uds.NetworkInfo) string {
 	return "not known yet: it takes other cells to find out"
 }
 
-func routerMeaning(n uds.NetworkInfo) string {
+func routerMeaning(n api.NetworkInfo) string {
 	mapping := map[string]string{
 		"none": "does not translate addresses", "one-port": "gives this cell one port for all destinations",
 		"per-destination": "gives this cell another port for each destination",
@@ -120,7 +120,7 @@ func routerMeaning(n uds.NetworkInfo) string {
 }
 
 // describePath says how a cell is reached, with the relay, and whether it took many sockets to find the way.
-func describePath(c uds.CellInfo) string {
+func describePath(c api.CellInfo) string {
 	if c.Path == "punched" && c.PathSearched {
 		return "punched by search"
 	}
@@ -130,7 +130,7 @@ func describePath(c uds.CellInfo) string {
 	return orDash(c.Path)
 }
 
-func describeRTT(c uds.CellInfo) string {
+func describeRTT(c api.CellInfo) string {
 	if c.RTTMicrosecond <= 0 {
 		return "-"
 	}

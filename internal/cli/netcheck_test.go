@@ -6,21 +6,21 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // behindRouter is what a cell behind a symmetric router knows: two homes, and one peer of each kind.
-func behindRouter() uds.Status {
-	return uds.Status{
-		Cell: uds.CellSelf{ID: ownActor, State: "active"},
-		Network: uds.NetworkInfo{
+func behindRouter() api.Status {
+	return api.Status{
+		Cell: api.CellSelf{ID: ownActor, State: "active"},
+		Network: api.NetworkInfo{
 			Reach: "relayed", Scope: "global IPv4", Translated: true, Observed: "203.0.113.7:40001",
 			Mapping: "per-destination", Filter: "closed", Mapped: []string{"203.0.113.7:12421"},
-			Homes: []uds.HomeInfo{{Cell: "00000000000000b2", Hostname: "two", HeardSeconds: 1.25},
+			Homes: []api.HomeInfo{{Cell: "00000000000000b2", Hostname: "two", HeardSeconds: 1.25},
 				{Cell: "00000000000000c3", HeardSeconds: -1}},
-			Candidates: []uds.AddressInfo{{Address: "203.0.113.7:40001", Reach: "punched"}, {Address: "192.168.1.10:12421", Reach: "unknown"}},
+			Candidates: []api.AddressInfo{{Address: "203.0.113.7:40001", Reach: "punched"}, {Address: "192.168.1.10:12421", Reach: "unknown"}},
 		},
-		Cells: []uds.CellInfo{
+		Cells: []api.CellInfo{
 			{ID: ownActor, Hostname: "one", Self: true, State: "alive"},
 			{ID: "00000000000000b2", Hostname: "two", State: "alive", Reach: "public", Path: "direct", Address: "198.51.100.2:12421",
 				RTTMicrosecond: 20345, HeardSeconds: 0.5},
@@ -73,22 +73,22 @@ func squeeze(text string) string {
 // Each kind of router has its sentence, and so has a cell that is alone or has nobody to be reached through.
 func TestNetcheckSentences(t *testing.T) {
 	for _, test := range []struct {
-		network uds.NetworkInfo
+		network api.NetworkInfo
 		want    []string
 	}{
-		{uds.NetworkInfo{Reach: "public", Scope: "private IPv4", Mapping: "none", Filter: "open"},
+		{api.NetworkInfo{Reach: "public", Scope: "private IPv4", Mapping: "none", Filter: "open"},
 			[]string{"reach     public (private IPv4): strangers reach this cell", "does not translate addresses, lets strangers in"}},
-		{uds.NetworkInfo{Reach: "punched", Scope: "global IPv6", Mapping: "none", Filter: "closed"},
+		{api.NetworkInfo{Reach: "punched", Scope: "global IPv6", Mapping: "none", Filter: "closed"},
 			[]string{"punched (global IPv6): others reach this cell after both have sent", "does not translate addresses, keeps strangers out"}},
-		{uds.NetworkInfo{Reach: "punched", Mapping: "one-port", Filter: "closed"},
+		{api.NetworkInfo{Reach: "punched", Mapping: "one-port", Filter: "closed"},
 			[]string{"gives this cell one port for all destinations, keeps strangers out"}},
-		{uds.NetworkInfo{Reach: "relayed", Mapping: "per-destination", Filter: "unknown"},
+		{api.NetworkInfo{Reach: "relayed", Mapping: "per-destination", Filter: "unknown"},
 			[]string{"another port for each destination, may or may not let strangers in", "home      none: no public cell answers"}},
-		{uds.NetworkInfo{Reach: "unknown", Scope: "private IPv4", Mapping: "unknown", Filter: "unknown"},
+		{api.NetworkInfo{Reach: "unknown", Scope: "private IPv4", Mapping: "unknown", Filter: "unknown"},
 			[]string{"not known yet: it takes other cells to find out", "router    not known yet\n", "no other cell yet: colloid connect HOST"}},
 	} {
 		d := newFake(t)
-		d.status = uds.Status{Cell: uds.CellSelf{ID: ownActor, State: "active"}, Network: test.network}
+		d.status = api.Status{Cell: api.CellSelf{ID: ownActor, State: "active"}, Network: test.network}
 		r := d.run("", "netcheck")
 		for _, want := range test.want {
 			if r.exit != 0 || !strings.Contains(r.output, want) {

@@ -3,7 +3,7 @@ package cli
 import (
 	"bytes"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/workload"
 )
 
@@ -22,7 +22,7 @@ const (
 type step struct {
 	desired
 	verdict verdict
-	held    *uds.Entries
+	held    *api.Entries
 	changes []string // for people, from held to desired
 }
 
@@ -42,7 +42,7 @@ func (s *session) plan(all []desired) ([]step, error) {
 	return steps, nil
 }
 
-func compare(d desired, held *uds.Entries) step {
+func compare(d desired, held *api.Entries) step {
 	st := step{desired: d, held: held}
 	live := liveValues(held)
 	switch {
@@ -66,7 +66,7 @@ func compare(d desired, held *uds.Entries) step {
 
 // adviseConflict tells on standard error which values compete and how to choose. Of a key that holds one
 // value it says nothing.
-func (a *app) adviseConflict(entries *uds.Entries) {
+func (a *app) adviseConflict(entries *api.Entries) {
 	if !inConflict(entries) {
 		return
 	}

@@ -5,15 +5,15 @@ import (
 	"strconv"
 	"strings"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
-	"colloid.net/ipc/uds"
 )
 
 // replica is one instance of a workload, as status numbers them.
 type replica struct {
 	key   string
 	index int
-	info  uds.InstanceInfo
+	info  api.InstanceInfo
 }
 
 // instance identifies a replica however the others come and go.
@@ -65,7 +65,7 @@ func parseReference(text string) (reference, error) {
 }
 
 // known is an error if there is no such workload. A full key is not looked up before.
-func known(status *uds.Status, key string) error {
+func known(status *api.Status, key string) error {
 	for _, w := range status.Workloads {
 		if w.Key == key {
 			return nil
@@ -81,7 +81,7 @@ func (r *reference) name(key string) string {
 }
 
 // find gives the replicas that a reference means.
-func (r *reference) find(status *uds.Status, key string) ([]replica, error) {
+func (r *reference) find(status *api.Status, key string) ([]replica, error) {
 	var all []replica
 	for _, w := range status.Workloads {
 		if w.Key == key {
@@ -117,7 +117,7 @@ func (r *reference) find(status *uds.Status, key string) ([]replica, error) {
 }
 
 // one gives the single replica that a reference means.
-func (a *app) one(s *session, text string) (*replica, *uds.Status, error) {
+func (a *app) one(s *session, text string) (*replica, *api.Status, error) {
 	r, err := parseReference(text)
 	if err != nil {
 		return nil, nil, err
@@ -147,7 +147,7 @@ func (a *app) one(s *session, text string) (*replica, *uds.Status, error) {
 }
 
 // hostOf names the cell of a replica as people know it.
-func hostOf(status *uds.Status, id string) string {
+func hostOf(status *api.Status, id string) string {
 	for _, c := range status.Cells {
 		if c.ID == id && c.Hostname != "" {
 			return printable(c.Hostname)

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"strconv"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
 
@@ -68,12 +68,12 @@ func (a *app) resolve(s *session, name string, flags resolveFlags) error {
 	if err != nil {
 		return err
 	}
-	request := uds.WriteRequest{Expect: expect, Key: key, Value: chosen}
-	code := uds.CodeResolve
+	request := api.WriteRequest{Expect: expect, Key: key, Value: chosen}
+	code := api.CodeResolve
 	if len(chosen) == 0 { // a deletion was chosen
-		code = uds.CodeDelete
+		code = api.CodeDelete
 	}
-	var changed *uds.ConflictError
+	var changed *api.ConflictError
 	err = s.write(code, request)
 	if errors.As(err, &changed) {
 		a.adviseConflict(&changed.Entries)
@@ -88,7 +88,7 @@ func (a *app) resolve(s *session, name string, flags resolveFlags) error {
 }
 
 // choose returns the bytes to write, none for a deletion.
-func (a *app) choose(s *session, entries *uds.Entries, flags resolveFlags) ([]byte, error) {
+func (a *app) choose(s *session, entries *api.Entries, flags resolveFlags) ([]byte, error) {
 	if flags.file == "" {
 		if flags.take < 1 || flags.take > len(entries.Entries) {
 			a.adviseConflict(entries)
@@ -117,7 +117,7 @@ func (a *app) choose(s *session, entries *uds.Entries, flags resolveFlags) ([]by
 }
 
 // showReplaced leaves a trace of the values that lost.
-func (a *app) showReplaced(entries *uds.Entries, chosen string) {
+func (a *app) showReplaced(entries *api.Entries, chosen string) {
 	for _, v := range entries.Entries {
 		if string(v.Value) == chosen || v.Deleted {
 			continue

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 func TestResolveTakesAValueAndKeepsATraceOfTheOther(t *testing.T) {
@@ -120,15 +120,15 @@ func TestRefusalsAreNotSaidTwice(t *testing.T) {
 		refusal
 		want string
 	}{
-		{refusal{uds.ErrorBusy, "still syncing: try again in a moment"},
+		{refusal{api.ErrorBusy, "still syncing: try again in a moment"},
 			"colloid: spread.web: still syncing: try again in a moment\n"},
-		{refusal{uds.ErrorBusy, "too many writes"}, "colloid: spread.web: too many writes: try again in a few seconds\n"},
-		{refusal{uds.ErrorExists, "spread.web: wasm.web has this name"}, "colloid: spread.web: wasm.web has this name\n"},
-		{refusal{uds.ErrorNoSpace, "spread.web: the cluster holds 58982 keys"},
+		{refusal{api.ErrorBusy, "too many writes"}, "colloid: spread.web: too many writes: try again in a few seconds\n"},
+		{refusal{api.ErrorExists, "spread.web: wasm.web has this name"}, "colloid: spread.web: wasm.web has this name\n"},
+		{refusal{api.ErrorNoSpace, "spread.web: the cluster holds 58982 keys"},
 			"colloid: spread.web: the cluster holds 58982 keys\n"},
 	} {
 		d := newFake(t)
-		d.refuse[uds.CodeSet] = c.refusal
+		d.refuse[api.CodeSet] = c.refusal
 		pinned := strings.Replace(web2, "web:1", "web:1@sha256:"+strings.Repeat("a", 64), 1)
 		if r := d.run(pinned, "apply", "-f", "-"); r.exit != ExitError || r.errors != c.want {
 			t.Errorf("exit %d, errors %q, want %q", r.exit, r.errors, c.want)
@@ -149,12 +149,12 @@ func TestShorthandMustBeUnambiguous(t *testing.T) {
 
 func TestValuesThatAreNoWorkloadAreShownHarmlessly(t *testing.T) {
 	d := newFake(t)
-	d.keys["health.x.contact"] = []uds.EntryValue{{Actor: ownActor, Sequence: 1, Value: []byte{1, 0x1b}}}
+	d.keys["health.x.contact"] = []api.EntryValue{{Actor: ownActor, Sequence: 1, Value: []byte{1, 0x1b}}}
 	r := d.run("", "get", "health.x.contact")
 	if r.exit != 0 || !strings.HasSuffix(r.output, "\n011b\n") {
 		t.Errorf("exit %d, output %q", r.exit, r.output)
 	}
-	d.keys["spread.bad"] = []uds.EntryValue{{Actor: ownActor, Sequence: 2, Value: []byte("\xff garbage")}}
+	d.keys["spread.bad"] = []api.EntryValue{{Actor: ownActor, Sequence: 2, Value: []byte("\xff garbage")}}
 	if r := d.run("", "get", "bad"); !strings.Contains(r.output, "no valid specification") {
 		t.Errorf("output %q", r.output)
 	}

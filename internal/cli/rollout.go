@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
 
@@ -86,7 +86,7 @@ func (a *app) rolloutStatus(ctx context.Context, s *session, name string, format
 }
 
 // workloadStatus finds one workload in the status of the cell.
-func (s *session) workloadStatus(key string) (*uds.WorkloadStatus, error) {
+func (s *session) workloadStatus(key string) (*api.WorkloadStatus, error) {
 	status, err := s.status(false)
 	if err != nil {
 		return nil, err
@@ -100,7 +100,7 @@ func (s *session) workloadStatus(key string) (*uds.WorkloadStatus, error) {
 }
 
 // rolloutExit is the exit status that a workload's state means: ExitError while the update is under way.
-func rolloutExit(w *uds.WorkloadStatus, settled bool) int {
+func rolloutExit(w *api.WorkloadStatus, settled bool) int {
 	switch w.State {
 	case "held", "stalled", "conflict", "invalid":
 		return ExitNeedsHuman
@@ -117,7 +117,7 @@ func rolloutExit(w *uds.WorkloadStatus, settled bool) int {
 	return ExitError
 }
 
-func rolloutLine(w *uds.WorkloadStatus) string {
+func rolloutLine(w *api.WorkloadStatus) string {
 	line := fmt.Sprintf("%s: %s%s, %d of %d ready in version %s", w.Key, printable(w.State), reason(w.Reason), w.Ready,
 		w.Replicas, printable(w.Digest))
 	if w.Ready < w.Replicas && w.Serving > w.Ready {
@@ -126,7 +126,7 @@ func rolloutLine(w *uds.WorkloadStatus) string {
 	return line
 }
 
-func (a *app) printRollout(w *uds.WorkloadStatus, format outputFormat, exit int) error {
+func (a *app) printRollout(w *api.WorkloadStatus, format outputFormat, exit int) error {
 	if format == formatJSON {
 		if err := a.printJSON(w); err != nil {
 			return err
@@ -140,7 +140,7 @@ func (a *app) printRollout(w *uds.WorkloadStatus, format outputFormat, exit int)
 	return nil
 }
 
-func (a *app) printReplicas(w *uds.WorkloadStatus) error {
+func (a *app) printReplicas(w *api.WorkloadStatus) error {
 	a.data("%s", rolloutLine(w))
 	t := newTable(a.Output, "CELL", "SLOT", "VERSION", "STATE", "RESTARTS")
 	for _, i := range w.Instances {

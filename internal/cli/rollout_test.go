@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/workload"
 )
 
@@ -106,31 +106,31 @@ func TestF82_VariablesThatDoNotFitAreSealed(t *testing.T) {
 }
 
 // status gives the fake one workload.
-func (d *fakeDaemon) workload(state string, change func(*uds.WorkloadStatus)) {
-	w := uds.WorkloadStatus{Key: "spread.web", Replicas: 2, Ready: 2, State: state, Digest: "00000000000000d2",
-		Instances: []uds.InstanceInfo{{Cell: ownActor, State: "ready", Digest: "00000000000000d2", Placed: true}}}
+func (d *fakeDaemon) workload(state string, change func(*api.WorkloadStatus)) {
+	w := api.WorkloadStatus{Key: "spread.web", Replicas: 2, Ready: 2, State: state, Digest: "00000000000000d2",
+		Instances: []api.InstanceInfo{{Cell: ownActor, State: "ready", Digest: "00000000000000d2", Placed: true}}}
 	if change != nil {
 		change(&w)
 	}
-	d.status.Workloads = []uds.WorkloadStatus{w}
+	d.status.Workloads = []api.WorkloadStatus{w}
 }
 
 func TestRolloutStatusExits(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
-	old := func(w *uds.WorkloadStatus) {
-		w.Instances = append(w.Instances, uds.InstanceInfo{Cell: ownActor, State: "ready", Digest: "00000000000000d1"})
+	old := func(w *api.WorkloadStatus) {
+		w.Instances = append(w.Instances, api.InstanceInfo{Cell: ownActor, State: "ready", Digest: "00000000000000d1"})
 	}
 	for _, test := range []struct {
 		state  string
-		change func(*uds.WorkloadStatus)
+		change func(*api.WorkloadStatus)
 		exit   int
 		says   string
 	}{
 		{"ok", nil, ExitOK, "2 of 2 ready in version 00000000000000d2"},
 		{"ok", old, ExitError, "old 00000000000000d1"},
 		{"updating", old, ExitError, "updating"},
-		{"held", func(w *uds.WorkloadStatus) { w.Reason = "exit code 1\x1b[2J" }, ExitNeedsHuman, "held"},
+		{"held", func(w *api.WorkloadStatus) { w.Reason = "exit code 1\x1b[2J" }, ExitNeedsHuman, "held"},
 		{"stalled", nil, ExitNeedsHuman, "stalled"},
 		{"conflict", nil, ExitNeedsHuman, "conflict"},
 	} {
@@ -144,9 +144,9 @@ func TestRolloutStatusExits(t *testing.T) {
 	if r := d.run("", "rollout", "status", "web", "--watch", "--timeout", "50ms"); r.exit != ExitError {
 		t.Errorf("watch: exit %d", r.exit)
 	}
-	d.workload("ok", func(w *uds.WorkloadStatus) { w.Good = true })
+	d.workload("ok", func(w *api.WorkloadStatus) { w.Good = true })
 	r := d.run("", "rollout", "status", "web", "--watch", "-o", "json")
-	var w uds.WorkloadStatus
+	var w api.WorkloadStatus
 	if err := json.Unmarshal([]byte(r.output), &w); err != nil || r.exit != ExitOK || !w.Good {
 		t.Errorf("exit %d, %v, %q", r.exit, err, r.output)
 	}
@@ -166,13 +166,13 @@ func (d *fakeDaemon) former(text string) string {
 		d.t.Fatal(err)
 	}
 	digest := fmt.Sprintf("%016x", blocks[0].Spec.Digest())
-	d.keys["rollout.web.past-"+digest] = []uds.EntryValue{d.value(ownActor, encoded)}
+	d.keys["rollout.web.past-"+digest] = []api.EntryValue{d.value(ownActor, encoded)}
 	list := d.value(ownActor, []byte{1})
 	list.Text = digest
 	if before := d.keys["rollout.web.past"]; len(before) > 0 {
 		list.Text += " " + before[0].Text
 	}
-	d.keys["rollout.web.past"] = []uds.EntryValue{list}
+	d.keys["rollout.web.past"] = []api.EntryValue{list}
 	return digest
 }
 
@@ -242,7 +242,7 @@ func TestRolloutUndo(t *testing.T) {
 func (d *fakeDaemon) marks(words ...string) {
 	value := d.value(ownActor, []byte{1})
 	value.Text = strings.Join(words, " ")
-	d.keys["rollout.web.marks"] = []uds.EntryValue{value}
+	d.keys["rollout.web.marks"] = []api.EntryValue{value}
 }
 
 // TestUndoNeverChoosesWhatFailed: after an update that failed, undo goes back to the good version, and once
@@ -285,7 +285,7 @@ func TestUndoNeverChoosesWhatFailed(t *testing.T) {
 func TestApplyRetriesAFailedUpdate(t *testing.T) {
 	d := newFake(t)
 	d.run(web2, "apply", "-f", "-").expect(t, 0, "spread.web created\n")
-	d.keys["rollout.web.verdict"] = []uds.EntryValue{d.value(ownActor, []byte("v"))}
+	d.keys["rollout.web.verdict"] = []api.EntryValue{d.value(ownActor, []byte("v"))}
 	d.workload("ok", nil) // an old verdict
 	d.run(web2, "apply", "-f", "-").expect(t, 0, "spread.web unchanged\n")
 	d.workload("held", nil)
@@ -298,8 +298,8 @@ func TestApplyRetriesAFailedUpdate(t *testing.T) {
 // A local daemon that restarts while a drain waits is waited for: the wish is written down, and others go on.
 func TestF134_DrainOutlivesARestartOfTheDaemon(t *testing.T) {
 	d := newFake(t)
-	d.status.Cells = []uds.CellInfo{{ID: ownActor, Hostname: "one", State: "alive", Drained: true}}
-	d.workload("ok", func(*uds.WorkloadStatus) {})
+	d.status.Cells = []api.CellInfo{{ID: ownActor, Hostname: "one", State: "alive", Drained: true}}
+	d.workload("ok", func(*api.WorkloadStatus) {})
 	d.restart()
 	r := d.run("", "drain", "one", "--timeout", "20s")
 	r.expect(t, 0, ownActor+" is empty and takes no new work\n")
@@ -316,13 +316,13 @@ func TestF134_DrainOutlivesARestartOfTheDaemon(t *testing.T) {
 
 func TestDrainWaitsAndReports(t *testing.T) {
 	d := newFake(t)
-	cell := uds.CellInfo{ID: ownActor, Hostname: "one", State: "alive", Drained: true}
-	d.status.Cells = []uds.CellInfo{cell}
+	cell := api.CellInfo{ID: ownActor, Hostname: "one", State: "alive", Drained: true}
+	d.status.Cells = []api.CellInfo{cell}
 	d.run("", "drain", "one").expect(t, 0, ownActor+" is empty and takes no new work\n")
 	d.run("", "uncordon", "one").expect(t, 0, ownActor+" takes work again\n")
 	d.run("", "drain", "one", "--timeout", "0").expect(t, 0, ownActor+" takes no new work\n")
 	d.run("", "drain", "two").expectError(t, ExitError, `no cell is called "two"`)
-	d.workload("unsatisfied", func(w *uds.WorkloadStatus) { w.Reason = "no cell for 1 of 2 replicas" })
+	d.workload("unsatisfied", func(w *api.WorkloadStatus) { w.Reason = "no cell for 1 of 2 replicas" })
 	d.run("", "drain", "one", "--timeout", "10ms").expectError(t, ExitError, "not empty after 10ms",
 		"spread.web (ready, no cell for 1 of 2 replicas)")
 	want := fmt.Sprintf("28 %q", "\x00\x00\x00\x00\x00\x00\x00\xa1\x01")
@@ -332,8 +332,8 @@ func TestDrainWaitsAndReports(t *testing.T) {
 	if r := d.run("", "cells"); !strings.Contains(r.output, "alive (drained)") {
 		t.Errorf("cells: %q", r.output)
 	}
-	d.status.Conflicts = []uds.ConflictInfo{{Key: "cell." + ownActor + ".drain", Digest: "1",
-		Values: []uds.EntryValue{{Actor: ownActor}}}}
+	d.status.Conflicts = []api.ConflictInfo{{Key: "cell." + ownActor + ".drain", Digest: "1",
+		Values: []api.EntryValue{{Actor: ownActor}}}}
 	if r := d.run("", "status"); !strings.Contains(r.output, "colloid uncordon "+ownActor) ||
 		strings.Contains(r.output, "colloid resolve") {
 		t.Errorf("status: %q", r.output)

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"strings"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/workload"
 	"github.com/spf13/cobra"
 )
@@ -233,8 +233,8 @@ func (a *app) rolloutUndo(s *session, name, to string) error {
 	if err != nil {
 		return err
 	}
-	var changed *uds.ConflictError
-	err = s.write(uds.CodeSet, uds.WriteRequest{Expect: expect, Key: key, Value: chosen.encoded})
+	var changed *api.ConflictError
+	err = s.write(api.CodeSet, api.WriteRequest{Expect: expect, Key: key, Value: chosen.encoded})
 	if errors.As(err, &changed) {
 		return fail(ExitConflict, "%s changed while this ran: look at it with `colloid get` and undo again", key)
 	}

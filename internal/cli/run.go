@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"colloid.net/internal/launcher"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
-	"colloid.net/ipc/uds"
 	"colloid.net/workload"
 	"github.com/spf13/pflag"
 	"golang.org/x/sys/unix"
@@ -276,7 +276,7 @@ func parseEndpoint(flag, text string) (netip.AddrPort, error) {
 	if strings.HasPrefix(text, ":") && !strings.HasPrefix(text, "::") {
 		given = "[::]" + text
 	}
-	pair, err := uds.ParseEndpoint(given, PortDefault)
+	pair, err := api.ParseEndpoint(given, PortDefault)
 	if err != nil {
 		return pair, fail(ExitUsage, "%s: %w", flag, err)
 	}
@@ -299,7 +299,7 @@ func (a *app) announce(ctx context.Context, socket string, first func(*session) 
 			return nil
 		case <-time.After(announceInterval):
 		}
-		client, err := uds.Dial(socket)
+		client, err := api.Dial(socket)
 		if err != nil {
 			continue
 		}
@@ -326,7 +326,7 @@ func (a *app) announce(ctx context.Context, socket string, first func(*session) 
 	}
 }
 
-func (a *app) announceUp(reply *uds.HelloReply, socket string) {
+func (a *app) announceUp(reply *api.HelloReply, socket string) {
 	use := ""
 	if a.Variable(launcher.EnvironmentDirectory) == "" && a.run.directory != "" {
 		use = fmt.Sprintf(" --socket %s", socket)

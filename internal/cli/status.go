@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 )
@@ -109,7 +109,7 @@ func isTerminal(w io.Writer) bool {
 }
 
 // printStatus is the picture for people.
-func printStatus(w io.Writer, status *uds.Status) error {
+func printStatus(w io.Writer, status *api.Status) error {
 	if status.Cell.CutOff != "" {
 		fmt.Fprintf(w, "ATTENTION: %s\n\n", printable(status.Cell.CutOff))
 	}
@@ -153,14 +153,14 @@ func printStatus(w io.Writer, status *uds.Status) error {
 }
 
 // lifeOf is the state of a cell, with a mark while it is not known to be so any more.
-func lifeOf(c *uds.CellInfo) string {
+func lifeOf(c *api.CellInfo) string {
 	if c.Unreached && c.State == "alive" {
 		return "no answer, last alive"
 	}
 	return c.State
 }
 
-func printSelf(w io.Writer, c uds.CellSelf) {
+func printSelf(w io.Writer, c api.CellSelf) {
 	fmt.Fprintf(w, "cell %s  %s  cluster %s  door %s  up %s\n", c.ID, printable(c.State), printable(c.Cluster),
 		printable(c.Door), duration(c.UptimeSeconds))
 	fmt.Fprintf(w, "  at %s, meshd %s, %s, %s, state in %s\n", printable(c.Address), printable(c.Version),
@@ -186,7 +186,7 @@ func printSelf(w io.Writer, c uds.CellSelf) {
 // instancesShown bounds the instances listed per workload; -o json has them all.
 const instancesShown = 8
 
-func printWorkloads(w io.Writer, workloads []uds.WorkloadStatus) error {
+func printWorkloads(w io.Writer, workloads []api.WorkloadStatus) error {
 	fmt.Fprintln(w, "\nWORKLOADS")
 	if len(workloads) == 0 {
 		fmt.Fprintln(w, "none yet: colloid apply -f FILE")
@@ -218,7 +218,7 @@ func printWorkloads(w io.Writer, workloads []uds.WorkloadStatus) error {
 
 // readiness counts the copies that answer. Those of another version serve too while an update or a conflict
 // lasts, so they count up to what is wanted, and are said to be old.
-func readiness(w *uds.WorkloadStatus) string {
+func readiness(w *api.WorkloadStatus) string {
 	old := 0
 	for _, i := range w.Instances {
 		if i.State == "ready" && i.Digest != w.Digest {
@@ -239,7 +239,7 @@ func readiness(w *uds.WorkloadStatus) string {
 }
 
 // describeInstance shows where an instance answers and, unless it is ready, what is wrong.
-func describeInstance(i uds.InstanceInfo) string {
+func describeInstance(i api.InstanceInfo) string {
 	where := shortID(i.Cell)
 	if i.Address != "" {
 		where += " " + i.Address
@@ -276,7 +276,7 @@ func describeInstance(i uds.InstanceInfo) string {
 	return where
 }
 
-func printConflict(w io.Writer, c uds.ConflictInfo) {
+func printConflict(w io.Writer, c api.ConflictInfo) {
 	fmt.Fprintf(w, "\nCONFLICT on %s: %d values were written at the same time\n", printable(c.Key), len(c.Values))
 	texts := describeValues(c.Key, c.Values)
 	for i, v := range c.Values {
@@ -291,7 +291,7 @@ func printConflict(w io.Writer, c uds.ConflictInfo) {
 		printable(c.Key), c.Digest, printable(c.Key), c.Digest)
 }
 
-func printAlarms(w io.Writer, alarms []uds.Alarm) {
+func printAlarms(w io.Writer, alarms []api.Alarm) {
 	if len(alarms) == 0 {
 		return
 	}

@@ -6,31 +6,31 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
-func sampleStatus(d *fakeDaemon) uds.Status {
+func sampleStatus(d *fakeDaemon) api.Status {
 	key := d.hold(web2, web5)
 	entries := d.entries(key)
-	return uds.Status{
-		Cell: uds.CellSelf{ID: ownActor, State: "active", Version: "1", Cluster: "00000000000000cc", Door: "open",
+	return api.Status{
+		Cell: api.CellSelf{ID: ownActor, State: "active", Version: "1", Cluster: "00000000000000cc", Door: "open",
 			Address: "192.0.2.1:12421", Driver: "epoll", UptimeSeconds: 3700, Authoritative: true, Keys: 7,
 			StateDirectory: "/var/lib/colloid/meshd",
-			Helpers:        []uds.HelperInfo{{Name: "runnerd", Connected: true, Degradations: []string{"no cgroups"}}}},
-		Cells: []uds.CellInfo{
+			Helpers:        []api.HelperInfo{{Name: "runnerd", Connected: true, Degradations: []string{"no cgroups"}}}},
+		Cells: []api.CellInfo{
 			{ID: ownActor, Hostname: "one", Address: "192.0.2.1:12421", State: "alive", Self: true, InPlacement: true,
 				Runtimes: []string{"process"}, HeardSeconds: -1},
 			{ID: "00000000000000b2", Hostname: "two", Address: "192.0.2.2:12421", State: "dead", HeardSeconds: 12.3,
 				RTTMicrosecond: 812},
 		},
-		Workloads: []uds.WorkloadStatus{{Key: "spread.api", Runtime: "process", Replicas: 2, Ready: 1,
-			State: "unsatisfied", Reason: "1 cell is too few", Instances: []uds.InstanceInfo{
+		Workloads: []api.WorkloadStatus{{Key: "spread.api", Runtime: "process", Replicas: 2, Ready: 1,
+			State: "unsatisfied", Reason: "1 cell is too few", Instances: []api.InstanceInfo{
 				{Cell: ownActor, State: "ready", Address: "192.0.2.1", Ports: []uint16{8080, 8443}, Placed: true},
 				{Cell: "00000000000000b2", State: "backoff", Restarts: 3, Placed: false}}}},
-		Conflicts:  []uds.ConflictInfo{{Key: key, Digest: entries.Digest, Values: entries.Entries}},
-		Alarms:     []uds.Alarm{{Severity: "critical", Text: "disk is full\x1b[1m", Hint: "free some"}},
+		Conflicts:  []api.ConflictInfo{{Key: key, Digest: entries.Digest, Values: entries.Entries}},
+		Alarms:     []api.Alarm{{Severity: "critical", Text: "disk is full\x1b[1m", Hint: "free some"}},
 		NeedsHuman: true,
-		Metrics: []uds.Metric{
+		Metrics: []api.Metric{
 			{Name: "colloid_datagrams_received_total", Help: "All.\nReally.", Kind: "counter", Value: 1e7},
 			{Name: "bad name{", Kind: "counter"}, {Name: "colloid_cells", Kind: "gauge", Value: 99},
 		},
@@ -57,7 +57,7 @@ func TestStatusPictureAndNeedsHuman(t *testing.T) {
 			t.Errorf("status lacks %q:\n%s", want, r.output)
 		}
 	}
-	d.status = uds.Status{Cell: uds.CellSelf{ID: ownActor, State: "active"}}
+	d.status = api.Status{Cell: api.CellSelf{ID: ownActor, State: "active"}}
 	if r := d.run("", "status"); r.exit != 0 || !strings.Contains(r.output, "none yet: colloid apply") {
 		t.Errorf("quiet cluster: exit %d, output %q", r.exit, r.output)
 	}
@@ -67,7 +67,7 @@ func TestStatusJSONIsTheDocumentUnchanged(t *testing.T) {
 	d := newFake(t)
 	d.status = sampleStatus(d)
 	r := d.run("", "status", "-o", "json")
-	var got uds.Status
+	var got api.Status
 	if err := json.Unmarshal([]byte(r.output), &got); err != nil {
 		t.Fatal(err)
 	}
@@ -75,7 +75,7 @@ func TestStatusJSONIsTheDocumentUnchanged(t *testing.T) {
 		t.Errorf("exit %d, document %+v", r.exit, got)
 	}
 	r = d.run("", "cells", "-o", "json")
-	var cells []uds.CellInfo
+	var cells []api.CellInfo
 	if err := json.Unmarshal([]byte(r.output), &cells); err != nil || !reflect.DeepEqual(cells, d.status.Cells) {
 		t.Errorf("%v: %+v", err, cells)
 	}
@@ -131,31 +131,31 @@ func TestExplain(t *testing.T) {
 // Copies of an old version serve while an update or a conflict lasts, and are counted.
 func TestF78_ReadyCountsCopiesOfOldVersions(t *testing.T) {
 	d := newFake(t)
-	instance := func(digest, state string) uds.InstanceInfo {
-		return uds.InstanceInfo{Cell: ownActor, State: state, Digest: digest, Placed: true}
+	instance := func(digest, state string) api.InstanceInfo {
+		return api.InstanceInfo{Cell: ownActor, State: state, Digest: digest, Placed: true}
 	}
 	for _, c := range []struct {
 		state     string
 		ready     int
-		instances []uds.InstanceInfo
+		instances []api.InstanceInfo
 		want      string
 	}{
-		{"updating", 0, []uds.InstanceInfo{instance("a", "ready"), instance("a", "ready"), instance("b", "starting")},
+		{"updating", 0, []api.InstanceInfo{instance("a", "ready"), instance("a", "ready"), instance("b", "starting")},
 			"  2/2 (old version)  updating"},
-		{"updating", 1, []uds.InstanceInfo{instance("a", "ready"), instance("b", "ready")},
+		{"updating", 1, []api.InstanceInfo{instance("a", "ready"), instance("b", "ready")},
 			"  2/2 (1 in the old version)  updating"},
-		{"ok", 2, []uds.InstanceInfo{instance("a", "ready"), instance("b", "ready"), instance("b", "ready")}, "  2/2    ok"},
-		{"conflict", 0, []uds.InstanceInfo{instance("a", "ready"), instance("a", "ready")},
+		{"ok", 2, []api.InstanceInfo{instance("a", "ready"), instance("b", "ready"), instance("b", "ready")}, "  2/2    ok"},
+		{"conflict", 0, []api.InstanceInfo{instance("a", "ready"), instance("a", "ready")},
 			"  2/2 (2 in another version)  conflict"},
-		{"starting", 0, []uds.InstanceInfo{instance("a", "starting")}, "  0/2    starting"},
-		{"updating", 0, []uds.InstanceInfo{instance("a", "unreachable"), instance("a", "ready")}, "  1/2 (old version)  updating"},
+		{"starting", 0, []api.InstanceInfo{instance("a", "starting")}, "  0/2    starting"},
+		{"updating", 0, []api.InstanceInfo{instance("a", "unreachable"), instance("a", "ready")}, "  1/2 (old version)  updating"},
 	} {
-		d.workload(c.state, func(w *uds.WorkloadStatus) { w.Digest, w.Ready, w.Instances = "b", c.ready, c.instances })
+		d.workload(c.state, func(w *api.WorkloadStatus) { w.Digest, w.Ready, w.Instances = "b", c.ready, c.instances })
 		if r := d.run("", "status"); !strings.Contains(r.output, c.want) {
 			t.Errorf("%q is not in\n%s", c.want, r.output)
 		}
 	}
-	d.workload("updating", func(w *uds.WorkloadStatus) { w.Ready, w.Serving = 0, 2 })
+	d.workload("updating", func(w *api.WorkloadStatus) { w.Ready, w.Serving = 0, 2 })
 	if r := d.run("", "rollout", "status", "spread.web"); !strings.Contains(r.output, "0 of 2 ready in version 00000000000000d2, 2 serve in all") {
 		t.Errorf("%q", r.output)
 	}
@@ -166,9 +166,9 @@ func TestF78_ReadyCountsCopiesOfOldVersions(t *testing.T) {
 func TestF66_StatusOfACellThatIsCutOff(t *testing.T) {
 	d := newFake(t)
 	half := 50
-	d.status = uds.Status{
-		Cell: uds.CellSelf{ID: ownActor, State: "active", CutOff: "this cell is cut off: it reaches 0 of the 1 other cells"},
-		Cells: []uds.CellInfo{{ID: ownActor, State: "alive", Self: true, CPUPercent: &half},
+	d.status = api.Status{
+		Cell: api.CellSelf{ID: ownActor, State: "active", CutOff: "this cell is cut off: it reaches 0 of the 1 other cells"},
+		Cells: []api.CellInfo{{ID: ownActor, State: "alive", Self: true, CPUPercent: &half},
 			{ID: "00000000000000b2", State: "alive", Unreached: true}},
 		NeedsHuman: true,
 	}

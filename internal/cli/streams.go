@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
-	"colloid.net/ipc/uds"
 )
 
 // streamRoom is how many pieces of one stream wait for their reader; a slow one makes all streams of the
@@ -16,7 +16,7 @@ const streamRoom = 8
 
 // multiplexer carries several streams over one connection to the daemon.
 type multiplexer struct {
-	connection *uds.StreamConnection
+	connection *api.StreamConnection
 	mutex      sync.Mutex
 	streams    map[uint32]*remote
 	last       uint32
@@ -37,7 +37,7 @@ type remote struct {
 
 // dialStreams connects to the daemon of a session for streams.
 func dialStreams(s *session) (*multiplexer, error) {
-	connection, err := uds.DialStreams(s.path)
+	connection, err := api.DialStreams(s.path)
 	if err != nil {
 		return nil, fail(ExitUnreachable, "%w", err)
 	}
@@ -110,7 +110,7 @@ func (m *multiplexer) open(kind uint8, cell uint64, name string, grant []byte, r
 	r := &remote{of: m, handle: m.last, pieces: make(chan []byte, streamRoom), quit: make(chan struct{})}
 	m.streams[r.handle] = r
 	m.mutex.Unlock()
-	err = m.connection.Open(uds.StreamOpen{Handle: r.handle, Kind: kind, Cell: cell, Name: name, Grant: grant})
+	err = m.connection.Open(api.StreamOpen{Handle: r.handle, Kind: kind, Cell: cell, Name: name, Grant: grant})
 	if err == nil {
 		_, err = r.Write(attach.Append(nil, attach.KindRequest, payload))
 	}
@@ -185,7 +185,7 @@ func next(reader *attach.Reader) (attach.Kind, []byte, error) {
 
 // streamTrouble puts into words why a stream ended that should not have.
 func streamTrouble(err error) string {
-	var reply *uds.ReplyError
+	var reply *api.ReplyError
 	var no *refused
 	switch {
 	case errors.As(err, &no):

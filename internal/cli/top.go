@@ -10,8 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
-	"colloid.net/ipc/uds"
 	"github.com/spf13/cobra"
 )
 
@@ -151,7 +151,7 @@ func (t *top) run(ctx context.Context, s *session, live bool, format outputForma
 }
 
 // ask opens streams to the cells that have none.
-func (t *top) ask(status *uds.Status) {
+func (t *top) ask(status *api.Status) {
 	for n, c := range status.Cells {
 		id, err := strconv.ParseUint(c.ID, 16, 64)
 		if err != nil || n >= topCells || c.State != "alive" || c.Unreached || c.Instances == 0 {
@@ -169,7 +169,7 @@ func (t *top) ask(status *uds.Status) {
 			continue
 		}
 		request := &attach.Request{IntervalMilliseconds: uint32(topFirst.Milliseconds())}
-		stream, err := t.streams.open(uds.StreamMetrics, id, topName, nil, request)
+		stream, err := t.streams.open(api.StreamMetrics, id, topName, nil, request)
 		t.mutex.Lock()
 		if err != nil {
 			known.problem = streamTrouble(err)
@@ -205,7 +205,7 @@ func (t *top) read(into *cellUsage, stream *remote) {
 }
 
 // picture joins the status with the figures.
-func (t *top) picture(status *uds.Status) *topPicture {
+func (t *top) picture(status *api.Status) *topPicture {
 	t.mutex.Lock()
 	defer t.mutex.Unlock()
 	p := &topPicture{Cells: []topCell{}, Instances: []topInstance{}}

@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/workload"
 )
 
@@ -19,8 +19,8 @@ func counted(n int, what string) string {
 }
 
 // liveValues are the entries that are not deletions.
-func liveValues(entries *uds.Entries) []uds.EntryValue {
-	var live []uds.EntryValue
+func liveValues(entries *api.Entries) []api.EntryValue {
+	var live []api.EntryValue
 	for _, v := range entries.Entries {
 		if !v.Deleted {
 			live = append(live, v)
@@ -30,15 +30,15 @@ func liveValues(entries *uds.Entries) []uds.EntryValue {
 }
 
 // inConflict reports whether concurrent values wait for a person.
-func inConflict(entries *uds.Entries) bool { return len(entries.Entries) > 1 }
+func inConflict(entries *api.Entries) bool { return len(entries.Entries) > 1 }
 
 // expectation is the number with which a write says what it has seen (F55).
-func expectation(entries *uds.Entries) (uint64, error) {
+func expectation(entries *api.Entries) (uint64, error) {
 	if len(entries.Entries) == 0 && entries.Digest == "" {
-		return uds.ExpectAbsent, nil
+		return api.ExpectAbsent, nil
 	}
 	digest, err := strconv.ParseUint(entries.Digest, 16, 64)
-	if err != nil || digest == uds.ExpectAny {
+	if err != nil || digest == api.ExpectAny {
 		return 0, fail(ExitError, "%s: the daemon sent the digest %q: are colloid and meshd of one version?",
 			entries.Key, printable(entries.Digest))
 	}
@@ -46,7 +46,7 @@ func expectation(entries *uds.Entries) (uint64, error) {
 }
 
 // describeValue shows one value on one line.
-func describeValue(key string, v uds.EntryValue) string {
+func describeValue(key string, v api.EntryValue) string {
 	if v.Deleted {
 		return "deleted"
 	}
@@ -63,7 +63,7 @@ func describeValue(key string, v uds.EntryValue) string {
 }
 
 // describeValues shows each of the values of a key on one line. Workloads show in what they differ.
-func describeValues(key string, values []uds.EntryValue) []string {
+func describeValues(key string, values []api.EntryValue) []string {
 	texts := make([]string, len(values))
 	specs := make([]*workload.Spec, len(values))
 	for i, v := range values {
@@ -81,10 +81,10 @@ func describeValues(key string, values []uds.EntryValue) []string {
 }
 
 // dotOf names the write that made a value: its cell and that cell's count.
-func dotOf(v uds.EntryValue) string { return fmt.Sprintf("%s:%d", v.Actor, v.Sequence) }
+func dotOf(v api.EntryValue) string { return fmt.Sprintf("%s:%d", v.Actor, v.Sequence) }
 
 // formatValue shows a value in full, as configuration text if it is a workload.
-func formatValue(key string, v uds.EntryValue) (string, error) {
+func formatValue(key string, v api.EntryValue) (string, error) {
 	if _, _, ok := workload.SplitKey(key); !ok {
 		return describeValue(key, v) + "\n", nil
 	}

@@ -5,7 +5,7 @@ import (
 	"runtime"
 
 	"colloid.net/internal/version"
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 )
@@ -15,7 +15,7 @@ type versionDocument struct {
 	Version  string          `json:"version"`
 	Go       string          `json:"go"`
 	Platform string          `json:"platform"`
-	Daemon   *uds.HelloReply `json:"daemon,omitempty"`
+	Daemon   *api.HelloReply `json:"daemon,omitempty"`
 }
 
 func (a *app) versionCommand() *cobra.Command {
@@ -30,7 +30,7 @@ func (a *app) versionCommand() *cobra.Command {
 			s, silence := a.dial()
 			if silence == nil {
 				defer s.close()
-				var reply *uds.HelloReply
+				var reply *api.HelloReply
 				if reply, silence = s.hello(); silence == nil {
 					document.Daemon = reply
 				}

@@ -8,8 +8,8 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
-	"colloid.net/ipc/uds"
 	"github.com/spf13/cobra"
 )
 
@@ -97,10 +97,10 @@ func (a *app) wasmInvoke(name string, arguments []string, c *wasmCall) error {
 		return fail(ExitUsage, "%.80q is no name of a workload", name)
 	}
 	return a.with(func(s *session) error {
-		s.client.Timeout = 2*uds.DefaultTimeout + 12*c.timeout // the daemon ends it long before
-		reply, err := s.client.Do(uds.CodeWasmInvoke, invoke.AppendCall(nil, name, call))
-		var refused *uds.ReplyError
-		if errors.As(err, &refused) && refused.Errno == uds.ErrorDeadline {
+		s.client.Timeout = 2*api.DefaultTimeout + 12*c.timeout // the daemon ends it long before
+		reply, err := s.client.Do(api.CodeWasmInvoke, invoke.AppendCall(nil, name, call))
+		var refused *api.ReplyError
+		if errors.As(err, &refused) && refused.Errno == api.ErrorDeadline {
 			return fail(ExitError, "%s: allow more with --timeout", printable(refused.Error()))
 		}
 		if err != nil {

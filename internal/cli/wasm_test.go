@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
-	"colloid.net/ipc/uds"
 )
 
 // TestWasmInvokeSendsTheCallAndPrintsTheOutput: the fake daemon echoes the arguments, joined by commas.
@@ -49,12 +49,12 @@ func TestWasmInvokeSaysWhatIsWrong(t *testing.T) {
 			t.Errorf("%s: exit %d, %q", c.arguments, code, errors)
 		}
 	}
-	d.refuse[uds.CodeWasmInvoke] = refusal{uds.ErrorDeadline, "thumbs: spin took longer than its deadline of 1000 ms"}
+	d.refuse[api.CodeWasmInvoke] = refusal{api.ErrorDeadline, "thumbs: spin took longer than its deadline of 1000 ms"}
 	if _, errors, code := d.words("wasm", "invoke", "thumbs"); code != ExitError ||
 		!strings.Contains(errors, "took longer than its deadline of 1000 ms: allow more with --timeout") {
 		t.Errorf("exit %d, %q", code, errors)
 	}
-	d.refuse[uds.CodeWasmInvoke] = refusal{uds.ErrorNotFound, "thumbs has no instance that can be invoked"}
+	d.refuse[api.CodeWasmInvoke] = refusal{api.ErrorNotFound, "thumbs has no instance that can be invoked"}
 	if _, errors, code := d.words("wasm", "invoke", "thumbs"); code != ExitError ||
 		!strings.Contains(errors, "has no instance that can be invoked") {
 		t.Errorf("exit %d, %q", code, errors)
@@ -68,7 +68,7 @@ func (d *fakeDaemon) words(arguments ...string) (output, errors string, exit int
 }
 
 // invoke answers WASM_INVOKE of the fake daemon.
-func (d *fakeDaemon) invoke(payload []byte) (uds.ReplyStatus, []byte) {
+func (d *fakeDaemon) invoke(payload []byte) (api.ReplyStatus, []byte) {
 	name, call, err := invoke.ParseCall(payload)
 	if err != nil {
 		d.t.Error(err)
@@ -85,5 +85,5 @@ func (d *fakeDaemon) invoke(payload []byte) (uds.ReplyStatus, []byte) {
 	if name == "fail" {
 		result.Status = 3
 	}
-	return uds.OK, invoke.AppendOutcome(nil, result)
+	return api.OK, invoke.AppendOutcome(nil, result)
 }

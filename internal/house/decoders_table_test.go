@@ -34,7 +34,7 @@ var fuzzed = map[string]map[string]string{
 		"FuzzParseNotice": "parseNotice",
 		"FuzzReadWords":   "ReadWords",
 	},
-	"ipc/uds": {
+	"ipc/api": {
 		"FuzzDocument":                "Client.DoJSON",
 		"FuzzParseAddresses":          "ParseTarget ParseEndpoint splitPort",
 		"FuzzParseEnvironmentRequest": "ParseEnvironmentRequest",
@@ -216,14 +216,14 @@ var unfuzzed = map[string]string{
 	"ipc/invoke receive":             "a system call, the caller looks at the bytes",
 	"ipc/ring Link.Receive":          handsOn + "receive",
 
-	"ipc/uds blocking.readMessage": "a system call, the caller looks at the bytes",
+	"ipc/api blocking.readMessage": "a system call, the caller looks at the bytes",
 
 	"meshd/cell Cell.ReadValue":  "looks up a name that a module gave",
 	"meshd/cell Cell.ReadValues": "looks up a name that a module gave",
 	"meshd/cell Cell.ReceiveVia": handsOn + "Receive",
 	"meshd/cell splitValue":      "splits a key that the store holds, whose names every target of this package makes",
 
-	"meshd/control ParseTarget": "adds a port to what ipc/uds has parsed",
+	"meshd/control ParseTarget": "adds a port to what ipc/api has parsed",
 
 	"meshd/daemon helper.drain":      "protobuf into a message; its fields are checked where they are used, by tests of meshd/reconcile",
 	"meshd/daemon memoryInUse":       handsOn + "parseMemory",

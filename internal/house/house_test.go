@@ -203,7 +203,7 @@ func TestBOOT3_F9_CommandLineAndLauncherOpenNoNetworkSocket(t *testing.T) {
 		}
 		for _, path := range f.imports() {
 			if path == "net" || strings.HasPrefix(path, "net/") && !slices.Contains(pureDespite, path) {
-				t.Errorf("%s imports %s: it talks to the local daemon through ipc/uds only", f.path, path)
+				t.Errorf("%s imports %s: it talks to the local daemon through ipc/api only", f.path, path)
 			}
 		}
 	}
@@ -280,9 +280,9 @@ func TestRulesRefuseWhatTheyShould(t *testing.T) {
 		allowed  bool
 	}{
 		{"meshd/crdt", "meshd/wire", true}, {"meshd/wire", "meshd/crdt", false}, {"meshd/swim", "meshd/gossip", false},
-		{"meshd/cell", "ipc/uds", true}, {"ipc/uds", "meshd/wire", false}, {"runnerd", "meshd/wire", false},
+		{"meshd/cell", "ipc/api", true}, {"ipc/api", "meshd/wire", false}, {"runnerd", "meshd/wire", false},
 		{"runnerd/policy", "workload", true}, {"meshd/cell", "runnerd/policy", false}, {"cmd/meshd", "runnerd", false},
-		{"cmd/meshd", "meshd/reactor", true}, {"internal/cli", "meshd/control", false}, {"workload", "ipc/uds", false},
+		{"cmd/meshd", "meshd/reactor", true}, {"internal/cli", "meshd/control", false}, {"workload", "ipc/api", false},
 		{"meshd/cell", "meshd/reactor", false}, {"cmd/colloid", "internal/cli", true},
 	} {
 		layer, path := layerOf(c.from)

@@ -12,7 +12,7 @@ const module = "colloid.net/"
 // The longest path that fits decides. A package that fits none fails the test: add it here.
 var layers = [][]string{
 	{"ipc/passed"},
-	{"internal/version", "workload/syntax", "ipc/uds", "ipc/runnerpb", "ipc/supply", "ipc/packet", "ipc/invoke", "ipc/grant", "ipc/attach"},
+	{"internal/version", "workload/syntax", "ipc/api", "ipc/runnerpb", "ipc/supply", "ipc/packet", "ipc/invoke", "ipc/grant", "ipc/attach"},
 	{"workload", "ipc/ring", "ipc/operator", "ipc/caller"},
 	{"meshd/clock"},
 	{"meshd/wire"},
@@ -56,7 +56,7 @@ var forbidden = []struct {
 		"meshd never imports a helper"},
 	{"runnerd", []string{"meshd", "bpfd", "gwd", "volumed", "internal/launcher", "internal/cli"}, nil,
 		"a helper never imports meshd or another helper"},
-	{"internal/launcher", []string{"meshd", "runnerd", "workload", "ipc/uds", "ipc/ring", "ipc/runnerpb"}, nil,
+	{"internal/launcher", []string{"meshd", "runnerd", "workload", "ipc/api", "ipc/ring", "ipc/runnerpb"}, nil,
 		"the launcher only orchestrates processes"},
 	{"internal/cli", []string{"meshd", "runnerd"}, nil, "the command line talks to daemons over the socket"},
 	{"e2e", []string{"meshd", "runnerd", "internal"}, nil, "end-to-end tests see what an operator sees"},

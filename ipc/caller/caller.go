@@ -23,8 +23,8 @@ import (
 	"sync"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
-	"colloid.net/ipc/uds"
 )
 
 // retryInterval is how long a Caller that was refused a channel does without.
@@ -46,17 +46,17 @@ type Caller struct {
 	// wait.
 	mutex   sync.Mutex
 	closed  bool
-	client  *uds.Client     // nil = it must be made
+	client  *api.Client     // nil = it must be made
 	channel *invoke.Channel // nil = there is none
 }
 
 // Open makes a Caller for a workload and connects to the daemon whose command socket is at path. The errors
-// are those of uds.Dial. The workload need not run yet.
+// are those of api.Dial. The workload need not run yet.
 func Open(path, workload string) (*Caller, error) {
 	if len(workload) == 0 || len(workload) > 255 {
 		return nil, fmt.Errorf("%.80q is no name of a workload", workload)
 	}
-	client, err := uds.Dial(path)
+	client, err := api.Dial(path)
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +67,7 @@ func Open(path, workload string) (*Caller, error) {
 // others before it. call must pass its Check; its ID does not matter. What the result points to is the
 // caller's to keep.
 //
-// Errors: *uds.ReplyError with a number of package invoke or uds, among them ErrorDeadline (the function took
+// Errors: *api.ReplyError with a number of package invoke or uds, among them ErrorDeadline (the function took
 // too long), ErrorNotFound, ErrorIO (it trapped) and invoke.ErrorGone (it may have run); or one of the
 // connection to meshd. In each case the next call may succeed.
 func (c *Caller) Call(call *invoke.Invocation) (*invoke.Result, error) {
@@ -118,20 +118,20 @@ func (c *Caller) callDirectly(call *invoke.Invocation) (*invoke.Result, error) {
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		c.drop() // its answer may come yet, and must not be taken for another's
-		return nil, &uds.ReplyError{Errno: uds.ErrorDeadline, Text: c.workload + ": the worker does not answer"}
+		return nil, &api.ReplyError{Errno: api.ErrorDeadline, Text: c.workload + ": the worker does not answer"}
 	case err != nil:
 		c.drop()
 		if c.isClosed() {
 			return nil, ErrClosed
 		}
-		return nil, &uds.ReplyError{
+		return nil, &api.ReplyError{
 			Errno: invoke.ErrorGone, Text: c.workload + ": the worker ended while the function ran",
 		}
 	case !is || result.ID != sent.ID:
 		c.drop()
-		return nil, &uds.ReplyError{Errno: invoke.ErrorIO, Text: c.workload + ": the worker's answer is not understood"}
+		return nil, &api.ReplyError{Errno: invoke.ErrorIO, Text: c.workload + ": the worker's answer is not understood"}
 	case result.Errno != 0:
-		return nil, &uds.ReplyError{Errno: result.Errno, Text: c.workload + ": " + string(result.Output)}
+		return nil, &api.ReplyError{Errno: result.Errno, Text: c.workload + ": " + string(result.Output)}
 	}
 	result.Output = bytes.Clone(result.Output)
 	return result, nil
@@ -141,8 +141,8 @@ func (c *Caller) callThroughMeshd(call *invoke.Invocation) (*invoke.Result, erro
 	if err := c.connect(); err != nil {
 		return nil, err
 	}
-	c.client.Timeout = 2*uds.DefaultTimeout + call.Patience() // meshd ends it before
-	reply, err := c.client.Do(uds.CodeWasmInvoke, invoke.AppendCall(nil, c.workload, call))
+	c.client.Timeout = 2*api.DefaultTimeout + call.Patience() // meshd ends it before
+	reply, err := c.client.Do(api.CodeWasmInvoke, invoke.AppendCall(nil, c.workload, call))
 	if err != nil {
 		if c.failed(err) && c.isClosed() {
 			err = ErrClosed
@@ -161,7 +161,7 @@ func (c *Caller) connect() error {
 	if c.client != nil {
 		return nil
 	}
-	client, err := uds.Dial(c.path)
+	client, err := api.Dial(c.path)
 	if err != nil {
 		return err
 	}
@@ -173,7 +173,7 @@ func (c *Caller) connect() error {
 
 // keep notes what the Caller has, for Close to end it; nil gives up what it had. false: it was closed
 // meanwhile.
-func (c *Caller) keep(client *uds.Client, channel *invoke.Channel) bool {
+func (c *Caller) keep(client *api.Client, channel *invoke.Channel) bool {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	c.client, c.channel = client, channel
@@ -203,8 +203,8 @@ func (c *Caller) drop() {
 
 // failed drops a connection of which nothing more is to be expected, and reports whether it did.
 func (c *Caller) failed(err error) bool {
-	var refused *uds.ReplyError
-	if errors.As(err, &refused) || errors.Is(err, uds.ErrNotFound) {
+	var refused *api.ReplyError
+	if errors.As(err, &refused) || errors.Is(err, api.ErrNotFound) {
 		return false
 	}
 	c.drop()
@@ -218,8 +218,8 @@ func (c *Caller) openChannel() error {
 		if err := c.connect(); err != nil {
 			return err
 		}
-		c.client.Timeout = uds.DefaultTimeout
-		_, file, err := c.client.DoFile(uds.CodeWasmChannel, []byte(c.workload))
+		c.client.Timeout = api.DefaultTimeout
+		_, file, err := c.client.DoFile(api.CodeWasmChannel, []byte(c.workload))
 		switch {
 		case err == nil:
 			channel, err := invoke.OpenChannel(file)

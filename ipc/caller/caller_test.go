@@ -13,8 +13,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
-	"colloid.net/ipc/uds"
 )
 
 // daemon is a meshd with one workload, echo, and its worker in one.
@@ -62,27 +62,27 @@ func newDaemon(t *testing.T) *daemon {
 func (d *daemon) serve(connection *net.UnixConn) {
 	defer connection.Close()
 	for {
-		code, payload, err := uds.ReadFrame(connection, uds.RequestMax, nil)
+		code, payload, err := api.ReadFrame(connection, api.RequestMax, nil)
 		if err != nil {
 			return
 		}
 		d.mutex.Lock()
-		switch uds.Code(code) {
-		case uds.CodeWasmChannel:
+		switch api.Code(code) {
+		case api.CodeWasmChannel:
 			d.asked++
 			if d.refuse != 0 {
-				_, _ = connection.Write(uds.AppendError(nil, d.refuse, "no channel"))
+				_, _ = connection.Write(api.AppendError(nil, d.refuse, "no channel"))
 				break
 			}
 			client, worker, _ := invoke.ChannelPair()
-			_, _, _ = connection.WriteMsgUnix(uds.AppendReply(nil, nil), unix.UnixRights(int(client.Fd())), nil)
+			_, _, _ = connection.WriteMsgUnix(api.AppendReply(nil, nil), unix.UnixRights(int(client.Fd())), nil)
 			client.Close()
 			channel, _ := invoke.OpenChannel(worker)
 			go d.work(channel)
-		case uds.CodeWasmInvoke:
+		case api.CodeWasmInvoke:
 			d.indirect++
 			_, call, _ := invoke.ParseCall(payload)
-			_, _ = connection.Write(uds.AppendReply(nil, invoke.AppendOutcome(nil, &invoke.Result{Output: call.Arguments[0]})))
+			_, _ = connection.Write(api.AppendReply(nil, invoke.AppendOutcome(nil, &invoke.Result{Output: call.Arguments[0]})))
 		}
 		d.mutex.Unlock()
 	}
@@ -148,7 +148,7 @@ func (d *daemon) echoes(c *Caller, argument string) {
 func fails(t *testing.T, c *Caller, errno uint16) {
 	t.Helper()
 	result, err := c.Call(invocation("x"))
-	var reply *uds.ReplyError
+	var reply *api.ReplyError
 	if !errors.As(err, &reply) || reply.Errno != errno {
 		t.Errorf("%+v, %v, expected error %d", result, err, errno)
 	}
@@ -185,7 +185,7 @@ func TestCallsOfManyGoroutinesGoThroughOneChannel(t *testing.T) {
 // TestWithoutAChannelCallsGoThroughMeshd, an earlier one that knows no channels included, which is asked once
 // a second.
 func TestWithoutAChannelCallsGoThroughMeshd(t *testing.T) {
-	for _, errno := range []uint16{uds.ErrorInvalid, uds.ErrorNotFound, uds.ErrorBusy} {
+	for _, errno := range []uint16{api.ErrorInvalid, api.ErrorNotFound, api.ErrorBusy} {
 		d := newDaemon(t)
 		d.refuses(errno)
 		c := d.open()
@@ -239,7 +239,7 @@ func TestWhatAWorkerLiesCostsItsChannel(t *testing.T) {
 		})
 		c := d.open()
 		result, err := c.Call(invocation("x"))
-		var reply *uds.ReplyError
+		var reply *api.ReplyError
 		if !errors.As(err, &reply) || reply.Errno != invoke.ErrorIO && reply.Errno != invoke.ErrorGone {
 			t.Errorf("%s: %+v, %v", name, result, err)
 		}
@@ -264,7 +264,7 @@ func TestAWorkerThatDoesNotAnswerIsGivenUp(t *testing.T) {
 		return channel.Send(&invoke.Result{ID: call.ID, Output: call.Arguments[0]}) == nil
 	})
 	c := d.open()
-	fails(t, c, uds.ErrorDeadline)
+	fails(t, c, api.ErrorDeadline)
 	close(givenUp)
 	d.echoes(c, "y")
 	<-late

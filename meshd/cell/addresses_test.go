@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/sim"
 	"colloid.net/meshd/state"
@@ -32,7 +32,7 @@ func TestF158_AHostThatMovesSaysSo(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := cluster(t, sim.Options{Seed: 1, Cells: 3, Version6: name == "IPv6"})
 			w.Run(15 * time.Second)
-			digest(t, ask(t, w, w.Node(0), write(uds.CodeSet, "spread.web", spec(t, 3), uds.ExpectAny)))
+			digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 3), api.ExpectAny)))
 			w.Run(10 * time.Second)
 			n := w.Node(1)
 			n.Move(moved)

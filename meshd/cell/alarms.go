@@ -7,7 +7,7 @@ import (
 	"strings"
 	"syscall"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // Names of alarms. One name is raised once, whatever happens how often.
@@ -65,9 +65,9 @@ func (c *Cell) SetJoining(text string, failed, final bool) {
 }
 
 // Hello is what the cell answers to HELLO. It changes with Phase and Joining only.
-func (c *Cell) Hello() uds.HelloReply {
-	return uds.HelloReply{
-		Protocol: uds.ProtocolVersion, Cell: c.config.Self.String(), Version: c.config.Software,
+func (c *Cell) Hello() api.HelloReply {
+	return api.HelloReply{
+		Protocol: api.ProtocolVersion, Cell: c.config.Self.String(), Version: c.config.Software,
 		State: c.phase.String(), Joining: c.joiningText,
 	}
 }
@@ -76,13 +76,13 @@ func (c *Cell) Hello() uds.HelloReply {
 func (c *Cell) Joining() string { return c.joiningText }
 
 // alarmBook holds what an operator should know. Its size is bounded by the number of names above.
-type alarmBook struct{ raised map[string]uds.Alarm }
+type alarmBook struct{ raised map[string]api.Alarm }
 
 func (b *alarmBook) raise(name, severity, text, hint string) {
 	if b.raised == nil {
-		b.raised = make(map[string]uds.Alarm)
+		b.raised = make(map[string]api.Alarm)
 	}
-	b.raised[name] = uds.Alarm{Severity: severity, Text: text, Hint: hint}
+	b.raised[name] = api.Alarm{Severity: severity, Text: text, Hint: hint}
 }
 
 func (b *alarmBook) has(name string) bool {
@@ -92,12 +92,12 @@ func (b *alarmBook) has(name string) bool {
 
 func (b *alarmBook) clear(name string) { delete(b.raised, name) }
 
-func (b *alarmBook) list() []uds.Alarm {
-	alarms := make([]uds.Alarm, 0, len(b.raised))
+func (b *alarmBook) list() []api.Alarm {
+	alarms := make([]api.Alarm, 0, len(b.raised))
 	for _, alarm := range b.raised {
 		alarms = append(alarms, alarm)
 	}
-	slices.SortFunc(alarms, func(x, y uds.Alarm) int { return strings.Compare(x.Text, y.Text) })
+	slices.SortFunc(alarms, func(x, y api.Alarm) int { return strings.Compare(x.Text, y.Text) })
 	return alarms
 }
 

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/sim"
 	"colloid.net/meshd/wire"
 	"colloid.net/workload"
@@ -24,8 +24,8 @@ func TestF76_HoldersAreThoseThatRunTheImage(t *testing.T) {
 		}
 		return raw
 	}
-	digest(t, ask(t, w, w.Node(0), write(uds.CodeSet, "spread.web", container(4, image), uds.ExpectAny)))
-	digest(t, ask(t, w, w.Node(0), write(uds.CodeSet, "spread.other", container(6, [32]byte{9}), uds.ExpectAny)))
+	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", container(4, image), api.ExpectAny)))
+	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.other", container(6, [32]byte{9}), api.ExpectAny)))
 	w.Run(30 * time.Second)
 	var runs []wire.CellID
 	for _, n := range w.Nodes() {

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/join"
 	"colloid.net/meshd/state"
@@ -25,65 +25,65 @@ func (c *Cell) Command(now clock.Instant, request Request, reply func(Response))
 
 func (c *Cell) command(request Request, reply func(Response)) {
 	switch request.Code {
-	case uds.CodeHello:
+	case api.CodeHello:
 		reply(document(c.Hello()))
-	case uds.CodeStatus:
+	case api.CodeStatus:
 		reply(c.statusReply(request.Payload))
-	case uds.CodeGet:
+	case api.CodeGet:
 		reply(c.getReply(string(request.Payload)))
-	case uds.CodeList:
+	case api.CodeList:
 		reply(c.listReply(string(request.Payload)))
-	case uds.CodeSet, uds.CodeResolve, uds.CodeDelete:
+	case api.CodeSet, api.CodeResolve, api.CodeDelete:
 		c.writeCommand(request, reply)
-	case uds.CodeConnect:
+	case api.CodeConnect:
 		c.connect(request, reply)
-	case uds.CodeLeave:
+	case api.CodeLeave:
 		drain, flags, ok := parseLeave(request.Payload)
 		if !ok {
-			reply(failure(uds.ErrorInvalid, "leave: malformed request"))
+			reply(failure(api.ErrorInvalid, "leave: malformed request"))
 			return
 		}
 		c.leave(drain, flags, reply)
-	case uds.CodeForget:
+	case api.CodeForget:
 		c.forget(request.Payload, reply)
-	case uds.CodePeers:
-		reply(document(uds.PeerList{Peers: c.cellInfos()}))
-	case uds.CodeExplain:
+	case api.CodePeers:
+		reply(document(api.PeerList{Peers: c.cellInfos()}))
+	case api.CodeExplain:
 		reply(c.explainReply(string(request.Payload)))
-	case uds.CodeDoor:
+	case api.CodeDoor:
 		c.door(request.Payload, reply)
-	case uds.CodeAcceptLoss:
+	case api.CodeAcceptLoss:
 		c.acceptLoss(reply)
-	case uds.CodeDrain:
+	case api.CodeDrain:
 		c.drainCommand(request.Payload, reply)
-	case uds.CodeEnvironment:
+	case api.CodeEnvironment:
 		c.environmentCommand(request.Payload, reply)
 	default:
-		reply(failure(uds.ErrorInvalid, fmt.Sprintf("command 0x%02x is not known to this version", uint8(request.Code))))
+		reply(failure(api.ErrorInvalid, fmt.Sprintf("command 0x%02x is not known to this version", uint8(request.Code))))
 	}
 }
 
 func document(v any) Response {
 	raw, err := json.Marshal(v)
 	if err != nil {
-		return failure(uds.ErrorIO, err.Error())
+		return failure(api.ErrorIO, err.Error())
 	}
-	return Response{Status: uds.OK, Payload: raw}
+	return Response{Status: api.OK, Payload: raw}
 }
 
 func failure(errno uint16, text string) Response {
-	return Response{Status: uds.Error, Errno: errno, Text: text}
+	return Response{Status: api.Error, Errno: errno, Text: text}
 }
 
 // writeCommand checks a write completely before anything is changed: the name, the value, the caller's
 // knowledge of what it supersedes (F55), this cell's own (F56), and room (F50).
 func (c *Cell) writeCommand(request Request, reply func(Response)) {
-	write, err := uds.ParseWriteRequest(request.Payload)
+	write, err := api.ParseWriteRequest(request.Payload)
 	if err != nil {
-		reply(failure(uds.ErrorInvalid, err.Error()))
+		reply(failure(api.ErrorInvalid, err.Error()))
 		return
 	}
-	if request.Code == uds.CodeDelete {
+	if request.Code == api.CodeDelete {
 		write.Value = nil
 	}
 	if response, ok := c.checkWrite(request.Code, write); !ok {
@@ -99,7 +99,7 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 		}
 		c.remember(name, before, value, outcome)
 		register, _ := c.store.Get([]byte(name))
-		reply(Response{Status: uds.OK, Payload: binary.BigEndian.AppendUint64(nil, register.DotDigest())})
+		reply(Response{Status: api.OK, Payload: binary.BigEndian.AppendUint64(nil, register.DotDigest())})
 	})
 }
 
@@ -112,76 +112,76 @@ func (c *Cell) operatorValue(name string) []byte {
 func writeFailure(key string, err error) Response {
 	switch err {
 	case errPending, errWritesFull, errMoving:
-		return failure(uds.ErrorBusy, key+": "+err.Error())
+		return failure(api.ErrorBusy, key+": "+err.Error())
 	case errLeft:
-		return failure(uds.ErrorInvalid, key+": "+err.Error())
+		return failure(api.ErrorInvalid, key+": "+err.Error())
 	}
 	if isNoSpace(err) {
-		return failure(uds.ErrorNoSpace, key+": not stored: the disk of this cell is full")
+		return failure(api.ErrorNoSpace, key+": not stored: the disk of this cell is full")
 	}
-	return failure(uds.ErrorIO, key+": not stored: "+err.Error())
+	return failure(api.ErrorIO, key+": not stored: "+err.Error())
 }
 
-func (c *Cell) checkWrite(code uds.Code, write uds.WriteRequest) (Response, bool) {
+func (c *Cell) checkWrite(code api.Code, write api.WriteRequest) (Response, bool) {
 	if response, ok := c.checkWriteName(code, write); !ok {
 		return response, false
 	}
 	if c.phase == Booting {
-		return failure(uds.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"), false
+		return failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"), false
 	}
 	register, found := c.store.Get([]byte(write.Key))
 	live := found && !register.Absent()
-	if code == uds.CodeDelete && !live {
-		return Response{Status: uds.NotFound}, false
+	if code == api.CodeDelete && !live {
+		return Response{Status: api.NotFound}, false
 	}
-	if code == uds.CodeResolve && write.Expect <= uds.ExpectAbsent {
-		return failure(uds.ErrorInvalid, write.Key+": resolve must say which values it supersedes"), false
+	if code == api.CodeResolve && write.Expect <= api.ExpectAbsent {
+		return failure(api.ErrorInvalid, write.Key+": resolve must say which values it supersedes"), false
 	}
 	switch {
-	case write.Expect == uds.ExpectAny:
-	case write.Expect == uds.ExpectAbsent && !live:
+	case write.Expect == api.ExpectAny:
+	case write.Expect == api.ExpectAbsent && !live:
 	case found && register.DotDigest() == write.Expect:
 	default:
-		return Response{Status: uds.Conflict, Payload: c.getReply(write.Key).Payload}, false
+		return Response{Status: api.Conflict, Payload: c.getReply(write.Key).Payload}, false
 	}
 	if !found && c.store.Len() >= c.keyRoom() {
-		return failure(uds.ErrorNoSpace, fmt.Sprintf("%s: the cluster holds %d keys, 90 %% of what its smallest cell can",
+		return failure(api.ErrorNoSpace, fmt.Sprintf("%s: the cluster holds %d keys, 90 %% of what its smallest cell can",
 			write.Key, c.store.Len())), false
 	}
 	return Response{}, true
 }
 
-func (c *Cell) checkWriteName(code uds.Code, write uds.WriteRequest) (Response, bool) {
+func (c *Cell) checkWriteName(code api.Code, write api.WriteRequest) (Response, bool) {
 	name := []byte(write.Key)
 	if len(name) == 0 || len(name) > wire.NameMax {
-		return failure(uds.ErrorInvalid, fmt.Sprintf("key name of %d bytes: want 1 to %d", len(name), wire.NameMax)), false
+		return failure(api.ErrorInvalid, fmt.Sprintf("key name of %d bytes: want 1 to %d", len(name), wire.NameMax)), false
 	}
 	if state.CategoryOf(name) != state.Operator || write.Key == state.DoorKey {
-		return failure(uds.ErrorInvalid, write.Key+": this key is written by the cells themselves"), false
+		return failure(api.ErrorInvalid, write.Key+": this key is written by the cells themselves"), false
 	}
 	if !state.IsWorkload(name) {
-		return failure(uds.ErrorInvalid, fmt.Sprintf("%q is no workload key: want spread.NAME, stateful.NAME or "+
+		return failure(api.ErrorInvalid, fmt.Sprintf("%q is no workload key: want spread.NAME, stateful.NAME or "+
 			"wasm.NAME, where NAME is 1 to 63 of a-z, 0-9 and -", write.Key)), false
 	}
 	if len(write.Value) > wire.ValueMax {
-		return failure(uds.ErrorInvalid, fmt.Sprintf("%s: specification of %d bytes: at most %d",
+		return failure(api.ErrorInvalid, fmt.Sprintf("%s: specification of %d bytes: at most %d",
 			write.Key, len(write.Value), wire.ValueMax)), false
 	}
-	if code == uds.CodeDelete {
+	if code == api.CodeDelete {
 		return Response{}, true
 	}
 	if len(write.Value) == 0 {
-		return failure(uds.ErrorInvalid, write.Key+": empty specification: use delete"), false
+		return failure(api.ErrorInvalid, write.Key+": empty specification: use delete"), false
 	}
 	spec, err := workload.Decode(write.Value)
 	if err == nil {
 		err = workload.CheckKey(write.Key, spec)
 	}
 	if err != nil {
-		return failure(uds.ErrorInvalid, write.Key+": "+err.Error()), false
+		return failure(api.ErrorInvalid, write.Key+": "+err.Error()), false
 	}
 	if other := c.namesake(write.Key); other != "" && !c.holds(write.Key) {
-		return failure(uds.ErrorExists, write.Key+": "+other+
+		return failure(api.ErrorExists, write.Key+": "+other+
 			" has this name: workloads of all kinds share their names, delete it first or choose another"), false
 	}
 	return Response{}, true
@@ -222,26 +222,26 @@ func (c *Cell) keyRoom() int {
 func (c *Cell) getReply(key string) Response {
 	register, found := c.store.Get([]byte(key))
 	if !found {
-		return Response{Status: uds.NotFound}
+		return Response{Status: api.NotFound}
 	}
-	entries := uds.Entries{Key: key, Digest: hex64(register.DotDigest())}
+	entries := api.Entries{Key: key, Digest: hex64(register.DotDigest())}
 	entries.Entries = c.entryValues(key, register)
 	for raw := register.Context(); len(raw) >= wire.DotSize; raw = raw[wire.DotSize:] {
 		dot := wire.DotAt(raw)
-		entries.Context = append(entries.Context, uds.ContextEntry{Actor: dot.Actor.String(), Sequence: dot.Sequence})
+		entries.Context = append(entries.Context, api.ContextEntry{Actor: dot.Actor.String(), Sequence: dot.Sequence})
 	}
 	return document(entries)
 }
 
-func (c *Cell) entryValues(key string, r register) []uds.EntryValue {
-	var values []uds.EntryValue
+func (c *Cell) entryValues(key string, r register) []api.EntryValue {
+	var values []api.EntryValue
 	for raw := r.Entries(); len(raw) > 0; {
 		dot, value, rest, ok := wire.NextEntry(raw)
 		if !ok {
 			break
 		}
 		raw = rest
-		values = append(values, uds.EntryValue{
+		values = append(values, api.EntryValue{
 			Actor: dot.Actor.String(), Sequence: dot.Sequence, Value: slices.Clone(value),
 			Text: describeValue(key, value), Deleted: len(value) == 0, Sealed: c.environmentNames(key, value),
 		})
@@ -253,7 +253,7 @@ func (c *Cell) entryValues(key string, r register) []uds.EntryValue {
 }
 
 // tellApart adds to the texts of competing specifications in what they differ.
-func tellApart(values []uds.EntryValue) {
+func tellApart(values []api.EntryValue) {
 	versions := make([]*workload.Spec, len(values))
 	for i := range values {
 		if spec, err := workload.Decode(values[i].Value); err == nil {
@@ -323,7 +323,7 @@ func describeFact(key string, value []byte) string {
 const listMax = 100000
 
 func (c *Cell) listReply(prefix string) Response {
-	list := uds.KeyList{Keys: []string{}}
+	list := api.KeyList{Keys: []string{}}
 	c.store.Walk(prefix, func(r register) bool {
 		if !r.Absent() {
 			list.Keys = append(list.Keys, string(r.Name()))
@@ -337,28 +337,28 @@ func (c *Cell) listReply(prefix string) Response {
 // forget declares a cell gone for good (SPEC-REVIEW Part 1 section 2.2).
 func (c *Cell) forget(payload []byte, reply func(Response)) {
 	if len(payload) != 8 {
-		reply(failure(uds.ErrorInvalid, "forget: malformed request"))
+		reply(failure(api.ErrorInvalid, "forget: malformed request"))
 		return
 	}
 	id := wire.CellID(binary.BigEndian.Uint64(payload))
 	view := c.views.cells[id]
 	switch {
 	case c.phase == Booting:
-		reply(failure(uds.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
+		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
 	case id == c.config.Self:
-		reply(failure(uds.ErrorInvalid, "a cell does not forget itself: use `colloid leave`"))
+		reply(failure(api.ErrorInvalid, "a cell does not forget itself: use `colloid leave`"))
 		return
 	case view == nil || !view.hasStatus:
-		reply(Response{Status: uds.NotFound})
+		reply(Response{Status: api.NotFound})
 		return
 	case view.status.Life == state.Alive || view.status.Life == state.Suspect:
-		reply(failure(uds.ErrorInvalid, "cell "+id.String()+" is "+view.status.Life.String()+
+		reply(failure(api.ErrorInvalid, "cell "+id.String()+" is "+view.status.Life.String()+
 			": only dead or leaving cells can be forgotten; run `colloid leave` on it"))
 		return
 	}
 	c.declareGone(id)
-	reply(Response{Status: uds.OK})
+	reply(Response{Status: api.OK})
 }
 
 // declareGone states that a cell does not come back, and withdraws what it said.
@@ -394,15 +394,15 @@ func (c *Cell) keysOf(id wire.CellID) []string {
 // door opens or shuts the cluster to joiners without the key (decision D1).
 func (c *Cell) door(payload []byte, reply func(Response)) {
 	if len(payload) != 1 || payload[0] > 1 {
-		reply(failure(uds.ErrorInvalid, "lock: malformed request"))
+		reply(failure(api.ErrorInvalid, "lock: malformed request"))
 		return
 	}
 	if c.phase == Booting {
-		reply(failure(uds.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
+		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
 	}
 	shut := payload[0] == 1
-	answer := uds.DoorReply{Locked: shut}
+	answer := api.DoorReply{Locked: shut}
 	if shut {
 		answer.Key = join.FormatDoorKey(join.DoorKey(c.cluster.Key))
 	}

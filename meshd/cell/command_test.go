@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/join"
 	"colloid.net/meshd/seal"
@@ -36,8 +36,8 @@ func ask(t *testing.T, w *sim.World, n *sim.Node, request cell.Request) cell.Res
 	return *got
 }
 
-func write(code uds.Code, key string, value []byte, expect uint64) cell.Request {
-	return cell.Request{Code: code, Payload: uds.WriteRequest{Expect: expect, Key: key, Value: value}.Append(nil)}
+func write(code api.Code, key string, value []byte, expect uint64) cell.Request {
+	return cell.Request{Code: code, Payload: api.WriteRequest{Expect: expect, Key: key, Value: value}.Append(nil)}
 }
 
 func spec(t *testing.T, replicas int) []byte {
@@ -63,15 +63,15 @@ func cluster(t *testing.T, options sim.Options) *sim.World {
 
 func digest(t *testing.T, r cell.Response) uint64 {
 	t.Helper()
-	if r.Status != uds.OK || len(r.Payload) != 8 {
+	if r.Status != api.OK || len(r.Payload) != 8 {
 		t.Fatalf("write: status %d, %s", r.Status, r.Text)
 	}
 	return binary.BigEndian.Uint64(r.Payload)
 }
 
-func entries(t *testing.T, raw []byte) uds.Entries {
+func entries(t *testing.T, raw []byte) api.Entries {
 	t.Helper()
-	var e uds.Entries
+	var e api.Entries
 	if err := json.Unmarshal(raw, &e); err != nil {
 		t.Fatal(err)
 	}
@@ -83,40 +83,40 @@ func entries(t *testing.T, raw []byte) uds.Entries {
 func TestF55_WriteNamesWhatItSupersedes(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 1, Cells: 2})
 	a, b := w.Node(0), w.Node(1)
-	first := digest(t, ask(t, w, a, write(uds.CodeSet, "spread.web", spec(t, 1), uds.ExpectAbsent)))
+	first := digest(t, ask(t, w, a, write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
 	w.Run(time.Second)
-	second := digest(t, ask(t, w, b, write(uds.CodeSet, "spread.web", spec(t, 2), first)))
+	second := digest(t, ask(t, w, b, write(api.CodeSet, "spread.web", spec(t, 2), first)))
 	w.Run(time.Second)
-	for _, code := range []uds.Code{uds.CodeSet, uds.CodeResolve, uds.CodeDelete} {
+	for _, code := range []api.Code{api.CodeSet, api.CodeResolve, api.CodeDelete} {
 		r := ask(t, w, a, write(code, "spread.web", spec(t, 3), first))
-		if r.Status != uds.Conflict {
+		if r.Status != api.Conflict {
 			t.Fatalf("command 0x%02x with an old digest: status %d %s", code, r.Status, r.Text)
 		}
 		if e := entries(t, r.Payload); len(e.Entries) != 1 || !strings.Contains(e.Entries[0].Text, "replicas=2") {
 			t.Fatalf("the answer does not show what is there: %+v", e)
 		}
 	}
-	if r := ask(t, w, a, write(uds.CodeSet, "spread.web", spec(t, 3), uds.ExpectAbsent)); r.Status != uds.Conflict {
+	if r := ask(t, w, a, write(api.CodeSet, "spread.web", spec(t, 3), api.ExpectAbsent)); r.Status != api.Conflict {
 		t.Fatalf("expected absent: status %d", r.Status)
 	}
-	if r := ask(t, w, a, write(uds.CodeResolve, "spread.web", spec(t, 3), uds.ExpectAny)); r.Errno != uds.ErrorInvalid {
+	if r := ask(t, w, a, write(api.CodeResolve, "spread.web", spec(t, 3), api.ExpectAny)); r.Errno != api.ErrorInvalid {
 		t.Fatalf("resolve without expect: %d %s", r.Status, r.Text)
 	}
-	digest(t, ask(t, w, a, write(uds.CodeDelete, "spread.web", nil, second)))
-	if r := ask(t, w, a, write(uds.CodeDelete, "spread.web", nil, uds.ExpectAny)); r.Status != uds.NotFound {
+	digest(t, ask(t, w, a, write(api.CodeDelete, "spread.web", nil, second)))
+	if r := ask(t, w, a, write(api.CodeDelete, "spread.web", nil, api.ExpectAny)); r.Status != api.NotFound {
 		t.Fatalf("second delete: status %d", r.Status)
 	}
-	digest(t, ask(t, w, a, write(uds.CodeSet, "spread.web", spec(t, 1), uds.ExpectAbsent)))
+	digest(t, ask(t, w, a, write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
 }
 
 // Two writes of one key at the same moment through one cell: the second is told, not lost (F55).
 func TestF55_SecondWriteDoesNotPassTheFirst(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 2, Cells: 1})
 	var first, second *cell.Response
-	w.Node(0).Command(write(uds.CodeSet, "spread.web", spec(t, 1), uds.ExpectAbsent), func(r cell.Response) { first = &r })
-	w.Node(0).Command(write(uds.CodeSet, "spread.web", spec(t, 2), uds.ExpectAbsent), func(r cell.Response) { second = &r })
+	w.Node(0).Command(write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent), func(r cell.Response) { first = &r })
+	w.Node(0).Command(write(api.CodeSet, "spread.web", spec(t, 2), api.ExpectAbsent), func(r cell.Response) { second = &r })
 	w.Until(time.Second, func() bool { return first != nil && second != nil })
-	if first.Status != uds.OK || second.Status == uds.OK {
+	if first.Status != api.OK || second.Status == api.OK {
 		t.Fatalf("first %+v, second %+v", first, second)
 	}
 }
@@ -131,13 +131,13 @@ func TestF56_NoWriteBeforeTheFirstSync(t *testing.T) {
 	w.Run(time.Second)
 	n.Boot()
 	w.Run(time.Second)
-	r := ask(t, w, n, write(uds.CodeSet, "spread.web", spec(t, 1), uds.ExpectAbsent))
-	if r.Errno != uds.ErrorBusy || !strings.Contains(r.Text, "syncing") {
+	r := ask(t, w, n, write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent))
+	if r.Errno != api.ErrorBusy || !strings.Contains(r.Text, "syncing") {
 		t.Fatalf("%d %s", r.Errno, r.Text)
 	}
 	w.Heal()
 	w.Run(70 * time.Second)
-	digest(t, ask(t, w, n, write(uds.CodeSet, "spread.web", spec(t, 1), uds.ExpectAbsent)))
+	digest(t, ask(t, w, n, write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
 }
 
 // What a write may be: everything else is refused with a reason, and nothing is changed.
@@ -166,13 +166,13 @@ func TestF82_F61_WritesAreChecked(t *testing.T) {
 		{"spread.web", nil, "delete"},
 	}
 	for _, c := range cases {
-		r := ask(t, w, n, write(uds.CodeSet, c.key, c.value, uds.ExpectAny))
-		if r.Status != uds.Error || r.Errno != uds.ErrorInvalid || !strings.Contains(r.Text, c.reason) {
+		r := ask(t, w, n, write(api.CodeSet, c.key, c.value, api.ExpectAny))
+		if r.Status != api.Error || r.Errno != api.ErrorInvalid || !strings.Contains(r.Text, c.reason) {
 			t.Errorf("%q, %d bytes: status %d, %q: want %q", c.key, len(c.value), r.Status, r.Text, c.reason)
 		}
 	}
 	for _, payload := range [][]byte{nil, {1, 2, 3}, append(make([]byte, 8), 200)} {
-		if r := ask(t, w, n, cell.Request{Code: uds.CodeSet, Payload: payload}); r.Errno != uds.ErrorInvalid {
+		if r := ask(t, w, n, cell.Request{Code: api.CodeSet, Payload: payload}); r.Errno != api.ErrorInvalid {
 			t.Errorf("payload %x: %+v", payload, r)
 		}
 	}
@@ -185,11 +185,11 @@ func TestF82_F61_WritesAreChecked(t *testing.T) {
 func TestF136_EveryRequestIsAnswered(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 5, Cells: 1})
 	for code := range 256 {
-		if uds.Code(code) == uds.CodeLeave {
+		if api.Code(code) == api.CodeLeave {
 			continue // two bytes of it are a valid command
 		}
 		for _, payload := range [][]byte{nil, {0}, {255}, []byte("spread.x"), make([]byte, 300)} {
-			ask(t, w, w.Node(0), cell.Request{Code: uds.Code(code), Payload: payload})
+			ask(t, w, w.Node(0), cell.Request{Code: api.Code(code), Payload: payload})
 		}
 	}
 }
@@ -202,19 +202,19 @@ func TestF7_ForeignClusterIsRefused(t *testing.T) {
 	a.Boot()
 	b.Boot()
 	w.Run(time.Second)
-	digest(t, ask(t, w, a, write(uds.CodeSet, "spread.web", spec(t, 1), uds.ExpectAbsent)))
-	digest(t, ask(t, w, b, write(uds.CodeSet, "spread.web", spec(t, 2), uds.ExpectAbsent)))
-	digest(t, ask(t, w, b, write(uds.CodeSet, "spread.own", spec(t, 3), uds.ExpectAbsent)))
-	connect := cell.Request{Code: uds.CodeConnect, Addresses: []netip.AddrPort{a.Address}}
+	digest(t, ask(t, w, a, write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
+	digest(t, ask(t, w, b, write(api.CodeSet, "spread.web", spec(t, 2), api.ExpectAbsent)))
+	digest(t, ask(t, w, b, write(api.CodeSet, "spread.own", spec(t, 3), api.ExpectAbsent)))
+	connect := cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{a.Address}}
 	r := ask(t, w, b, connect)
-	if r.Errno != uds.ErrorExists || !strings.Contains(r.Text, "--merge") {
+	if r.Errno != api.ErrorExists || !strings.Contains(r.Text, "--merge") {
 		t.Fatalf("%d %s", r.Errno, r.Text)
 	}
 	if a.Cell().ClusterID() == b.Cell().ClusterID() {
 		t.Fatal("refused, and yet joined")
 	}
 	connect.Merge = true
-	if r := ask(t, w, b, connect); r.Status != uds.OK {
+	if r := ask(t, w, b, connect); r.Status != api.OK {
 		t.Fatalf("merge: %s", r.Text)
 	}
 	w.Run(5 * time.Second)
@@ -222,16 +222,16 @@ func TestF7_ForeignClusterIsRefused(t *testing.T) {
 		if n.Cell().ClusterID() != a.Cell().ClusterID() {
 			t.Fatal("not in one cluster")
 		}
-		if r := ask(t, w, n, cell.Request{Code: uds.CodeGet, Payload: []byte("spread.own")}); r.Status != uds.OK {
+		if r := ask(t, w, n, cell.Request{Code: api.CodeGet, Payload: []byte("spread.own")}); r.Status != api.OK {
 			t.Fatalf("what was brought along is missing: %d", r.Status)
 		}
-		e := entries(t, ask(t, w, n, cell.Request{Code: uds.CodeGet, Payload: []byte("spread.web")}).Payload)
+		e := entries(t, ask(t, w, n, cell.Request{Code: api.CodeGet, Payload: []byte("spread.web")}).Payload)
 		if len(e.Entries) != 2 {
 			t.Fatalf("want both values of spread.web, have %+v", e.Entries)
 		}
 	}
 	connect.Merge = false
-	if r := ask(t, w, b, connect); r.Status != uds.OK {
+	if r := ask(t, w, b, connect); r.Status != api.OK {
 		t.Fatalf("connecting to the own cluster: %s", r.Text)
 	}
 }
@@ -241,15 +241,15 @@ func TestBOOT2_ConnectToNobody(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 7, Cells: 1})
 	id := w.Node(0).Cell().ClusterID()
 	r := ask(t, w, w.Node(0), cell.Request{
-		Code: uds.CodeConnect, Addresses: []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:12421")},
+		Code: api.CodeConnect, Addresses: []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:12421")},
 	})
-	if r.Errno != uds.ErrorTimeout || !strings.Contains(r.Text, "192.0.2.1:12421") {
+	if r.Errno != api.ErrorTimeout || !strings.Contains(r.Text, "192.0.2.1:12421") {
 		t.Fatalf("%d %s", r.Errno, r.Text)
 	}
 	if w.Node(0).Cell().ClusterID() != id {
 		t.Fatal("the cluster changed")
 	}
-	digest(t, ask(t, w, w.Node(0), write(uds.CodeSet, "spread.web", spec(t, 1), uds.ExpectAbsent)))
+	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
 }
 
 // A locked cluster takes only who has the key (decision D1).
@@ -259,8 +259,8 @@ func TestD1_LockedDoor(t *testing.T) {
 		n.Boot()
 	}
 	w.Run(time.Second)
-	var door uds.DoorReply
-	r := ask(t, w, w.Node(0), cell.Request{Code: uds.CodeDoor, Payload: []byte{1}})
+	var door api.DoorReply
+	r := ask(t, w, w.Node(0), cell.Request{Code: api.CodeDoor, Payload: []byte{1}})
 	if err := json.Unmarshal(r.Payload, &door); err != nil || !door.Locked || door.Key == "" {
 		t.Fatalf("lock: %+v %v", door, err)
 	}
@@ -274,23 +274,23 @@ func TestD1_LockedDoor(t *testing.T) {
 		key    *seal.Key
 		reason string
 	}{{nil, "locked"}, {&wrong, "key"}} {
-		r := ask(t, w, w.Node(1), cell.Request{Code: uds.CodeConnect, Addresses: seed, JoinKey: c.key})
-		if r.Status != uds.Error || !strings.Contains(r.Text, c.reason) {
+		r := ask(t, w, w.Node(1), cell.Request{Code: api.CodeConnect, Addresses: seed, JoinKey: c.key})
+		if r.Status != api.Error || !strings.Contains(r.Text, c.reason) {
 			t.Fatalf("key %v: %d %s", c.key != nil, r.Status, r.Text)
 		}
 	}
-	if r := ask(t, w, w.Node(1), cell.Request{Code: uds.CodeConnect, Addresses: seed, JoinKey: &key}); r.Status != uds.OK {
+	if r := ask(t, w, w.Node(1), cell.Request{Code: api.CodeConnect, Addresses: seed, JoinKey: &key}); r.Status != api.OK {
 		t.Fatalf("right key: %s", r.Text)
 	}
 	w.Run(2 * time.Second)
 	// The new member locks out strangers as well.
-	r = ask(t, w, w.Node(2), cell.Request{Code: uds.CodeConnect, Addresses: []netip.AddrPort{w.Node(1).Address}})
-	if r.Status != uds.Error {
+	r = ask(t, w, w.Node(2), cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{w.Node(1).Address}})
+	if r.Status != api.Error {
 		t.Fatal("a stranger came in through the second cell")
 	}
-	ask(t, w, w.Node(1), cell.Request{Code: uds.CodeDoor, Payload: []byte{0}})
+	ask(t, w, w.Node(1), cell.Request{Code: api.CodeDoor, Payload: []byte{0}})
 	w.Run(time.Second)
-	if r := ask(t, w, w.Node(3), cell.Request{Code: uds.CodeConnect, Addresses: seed}); r.Status != uds.OK {
+	if r := ask(t, w, w.Node(3), cell.Request{Code: api.CodeConnect, Addresses: seed}); r.Status != api.OK {
 		t.Fatalf("after unlock: %s", r.Text)
 	}
 }
@@ -300,22 +300,22 @@ func TestForgetIsForTheDead(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 9, Cells: 3})
 	forget := func(id wire.CellID) cell.Response {
 		return ask(t, w, w.Node(0), cell.Request{
-			Code: uds.CodeForget, Payload: binary.BigEndian.AppendUint64(nil, uint64(id)),
+			Code: api.CodeForget, Payload: binary.BigEndian.AppendUint64(nil, uint64(id)),
 		})
 	}
 	victim := w.Node(2)
-	if r := forget(victim.ID()); r.Errno != uds.ErrorInvalid || !strings.Contains(r.Text, "alive") {
+	if r := forget(victim.ID()); r.Errno != api.ErrorInvalid || !strings.Contains(r.Text, "alive") {
 		t.Fatalf("forgot a living cell: %+v", r)
 	}
-	if r := forget(w.Node(0).ID()); r.Errno != uds.ErrorInvalid {
+	if r := forget(w.Node(0).ID()); r.Errno != api.ErrorInvalid {
 		t.Fatalf("forgot itself: %+v", r)
 	}
-	if r := forget(12345); r.Status != uds.NotFound {
+	if r := forget(12345); r.Status != api.NotFound {
 		t.Fatalf("forgot a stranger: %+v", r)
 	}
 	victim.PowerOff()
 	w.Run(15 * time.Second)
-	if r := forget(victim.ID()); r.Status != uds.OK {
+	if r := forget(victim.ID()); r.Status != api.OK {
 		t.Fatalf("forget: %+v", r)
 	}
 	w.Run(2 * time.Second)
@@ -330,9 +330,9 @@ func TestForgetIsForTheDead(t *testing.T) {
 func TestF78_StatusTellsWhatIsMissing(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 10, Cells: 2})
 	w.Run(15 * time.Second)
-	state := func() uds.WorkloadStatus {
-		var status uds.Status
-		r := ask(t, w, w.Node(0), cell.Request{Code: uds.CodeStatus, Payload: []byte{1}})
+	state := func() api.WorkloadStatus {
+		var status api.Status
+		r := ask(t, w, w.Node(0), cell.Request{Code: api.CodeStatus, Payload: []byte{1}})
 		if err := json.Unmarshal(r.Payload, &status); err != nil {
 			t.Fatal(err)
 		}
@@ -341,7 +341,7 @@ func TestF78_StatusTellsWhatIsMissing(t *testing.T) {
 		}
 		return status.Workloads[0]
 	}
-	digest(t, ask(t, w, w.Node(0), write(uds.CodeSet, "spread.web", spec(t, 5), uds.ExpectAny)))
+	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 5), api.ExpectAny)))
 	w.Run(5 * time.Second)
 	if s := state(); s.State != "unsatisfied" || s.Ready != 2 || s.Serving != 2 || s.Replicas != 5 || s.Reason == "" {
 		t.Fatalf("%+v", s)
@@ -351,11 +351,11 @@ func TestF78_StatusTellsWhatIsMissing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	digest(t, ask(t, w, w.Node(0), write(uds.CodeSet, "spread.web", next, uds.ExpectAny)))
+	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", next, api.ExpectAny)))
 	if s := state(); s.Ready != 0 || s.Serving != 2 {
 		t.Fatalf("%+v", s)
 	}
-	digest(t, ask(t, w, w.Node(0), write(uds.CodeSet, "spread.web", spec(t, 0), uds.ExpectAny)))
+	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 0), api.ExpectAny)))
 	w.Run(5 * time.Second)
 	if s := state(); s.State != "ok" || s.Ready != 0 || len(s.Instances) != 0 {
 		t.Fatalf("%+v", s)

@@ -3,7 +3,7 @@ package cell
 import (
 	"encoding/binary"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -48,17 +48,17 @@ const drainAbandon = 2
 // drainCommand closes a cell for new work and moves what it runs, or ends that. Any cell can be meant.
 func (c *Cell) drainCommand(payload []byte, reply func(Response)) {
 	if len(payload) != 9 || payload[8] > drainAbandon {
-		reply(failure(uds.ErrorInvalid, "drain: malformed request"))
+		reply(failure(api.ErrorInvalid, "drain: malformed request"))
 		return
 	}
 	id, wish := wire.CellID(binary.BigEndian.Uint64(payload)), payload[8] != 0
 	view := c.views.cells[id]
 	switch {
 	case c.phase == Booting:
-		reply(failure(uds.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
+		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
 	case view == nil || view.hasStatus && view.status.Life == state.Gone && wish:
-		reply(Response{Status: uds.NotFound})
+		reply(Response{Status: api.NotFound})
 		return
 	}
 	if list := c.volumesAt(id); wish && len(list) > 0 && payload[8] != drainAbandon && !c.isDrained(id) {
@@ -68,7 +68,7 @@ func (c *Cell) drainCommand(payload []byte, reply func(Response)) {
 	key := state.DrainKey(id)
 	register, found := c.store.Get([]byte(key))
 	if c.isDrained(id) == wish && !(found && register.Conflicted()) {
-		reply(Response{Status: uds.OK})
+		reply(Response{Status: api.OK})
 		return
 	}
 	var value []byte
@@ -80,6 +80,6 @@ func (c *Cell) drainCommand(payload []byte, reply func(Response)) {
 			reply(writeFailure(key, err))
 			return
 		}
-		reply(Response{Status: uds.OK})
+		reply(Response{Status: api.OK})
 	})
 }

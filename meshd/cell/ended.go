@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/workload"
 )
 
@@ -16,7 +16,7 @@ const (
 
 // endedState judges a workload by its instances that have ended for good. ok is false while that says nothing
 // of the workload as a whole: one failure is said at once, success only when every replica has come to it.
-func endedState(status *uds.WorkloadStatus) (name, reason string, ok bool) {
+func endedState(status *api.WorkloadStatus) (name, reason string, ok bool) {
 	ended := 0
 	for _, instance := range status.Instances {
 		if !instance.Placed || instance.Digest != status.Digest {
@@ -37,7 +37,7 @@ func endedState(status *uds.WorkloadStatus) (name, reason string, ok bool) {
 }
 
 // exitText says how an instance ended.
-func exitText(instance uds.InstanceInfo) string {
+func exitText(instance api.InstanceInfo) string {
 	switch {
 	case instance.ExitCode == nil || *instance.ExitCode < 0:
 		return "ended, exit code unknown"
@@ -48,7 +48,7 @@ func exitText(instance uds.InstanceInfo) string {
 }
 
 // whyUnknown is the reason of an instance that has no exit code: it never ran, or was killed, and no log of its own says why.
-func whyUnknown(instance uds.InstanceInfo) string {
+func whyUnknown(instance api.InstanceInfo) string {
 	reason := strings.TrimSuffix(instance.Reason, textNotAgain)
 	if reason == "" || instance.ExitCode != nil && *instance.ExitCode >= 0 {
 		return ""

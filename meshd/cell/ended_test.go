@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/workload"
 )
 
@@ -12,8 +12,8 @@ import (
 // one failure is enough to say so.
 func TestEndedWorkloadIsNotStarting(t *testing.T) {
 	code := func(n int) *int { return &n }
-	instance := func(state string, exit *int) uds.InstanceInfo {
-		return uds.InstanceInfo{Cell: "c", State: state, ExitCode: exit, Placed: true, Digest: "d"}
+	instance := func(state string, exit *int) api.InstanceInfo {
+		return api.InstanceInfo{Cell: "c", State: state, ExitCode: exit, Placed: true, Digest: "d"}
 	}
 	ended, failed, ready := instance(stateEnded, code(0)), instance(stateFailed, code(7)), instance("ready", nil)
 	starting := instance("starting", nil)
@@ -21,24 +21,24 @@ func TestEndedWorkloadIsNotStarting(t *testing.T) {
 	surplus.Placed, old.Digest = false, "e"
 	for _, c := range []struct {
 		name      string
-		instances []uds.InstanceInfo
+		instances []api.InstanceInfo
 		ready     int
 		want      string
 		reason    string
 	}{
-		{"all ended", []uds.InstanceInfo{ended, ended}, 0, stateEnded, ""},
-		{"one of two ended", []uds.InstanceInfo{ended, starting}, 0, "", ""},
-		{"one ended, one runs", []uds.InstanceInfo{ended, ready}, 1, stateEnded, ""},
-		{"one failed", []uds.InstanceInfo{ready, failed}, 1, stateFailed, "failed (exit 7) on cell c"},
-		{"never ran, told here", []uds.InstanceInfo{because(instance(stateFailed, code(-1)), "cannot start: no user, is not started again")}, 0,
+		{"all ended", []api.InstanceInfo{ended, ended}, 0, stateEnded, ""},
+		{"one of two ended", []api.InstanceInfo{ended, starting}, 0, "", ""},
+		{"one ended, one runs", []api.InstanceInfo{ended, ready}, 1, stateEnded, ""},
+		{"one failed", []api.InstanceInfo{ready, failed}, 1, stateFailed, "failed (exit 7) on cell c"},
+		{"never ran, told here", []api.InstanceInfo{because(instance(stateFailed, code(-1)), "cannot start: no user, is not started again")}, 0,
 			stateFailed, "exit code unknown on cell c: cannot start: no user, is not started again"},
-		{"never ran, told elsewhere", []uds.InstanceInfo{because(instance(stateFailed, code(-1)), "cannot start: no user")}, 0,
+		{"never ran, told elsewhere", []api.InstanceInfo{because(instance(stateFailed, code(-1)), "cannot start: no user")}, 0,
 			stateFailed, "exit code unknown on cell c: cannot start: no user, is not started again"},
-		{"unknown exit", []uds.InstanceInfo{instance(stateFailed, code(-1)), ended}, 0, stateFailed, "exit code unknown"},
-		{"a surplus copy and one of an older version failed", []uds.InstanceInfo{surplus, old, starting}, 0, "", ""},
+		{"unknown exit", []api.InstanceInfo{instance(stateFailed, code(-1)), ended}, 0, stateFailed, "exit code unknown"},
+		{"a surplus copy and one of an older version failed", []api.InstanceInfo{surplus, old, starting}, 0, "", ""},
 		{"nothing yet", nil, 0, "", ""},
 	} {
-		status := uds.WorkloadStatus{Replicas: 2, Ready: c.ready, Digest: "d", Instances: c.instances}
+		status := api.WorkloadStatus{Replicas: 2, Ready: c.ready, Digest: "d", Instances: c.instances}
 		name, reason, ok := endedState(&status)
 		if name != c.want || ok != (c.want != "") || !strings.Contains(reason, c.reason) {
 			t.Errorf("%s: %q, %q, %v", c.name, name, reason, ok)
@@ -59,7 +59,7 @@ func TestDiskLimitIsHonest(t *testing.T) {
 	}
 }
 
-func because(instance uds.InstanceInfo, reason string) uds.InstanceInfo {
+func because(instance api.InstanceInfo, reason string) api.InstanceInfo {
 	instance.Reason = reason
 	return instance
 }

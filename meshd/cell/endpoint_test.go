@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/sim"
 	"colloid.net/meshd/state"
 )
@@ -16,7 +16,7 @@ func TestF101_EndpointsNeverConflict(t *testing.T) {
 	for seed := uint64(1); seed <= 3; seed++ {
 		w := cluster(t, sim.Options{Seed: seed, Cells: 10})
 		w.Run(15 * time.Second)
-		digest(t, ask(t, w, w.Node(0), write(uds.CodeSet, "spread.web", spec(t, 10), uds.ExpectAny)))
+		digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 10), api.ExpectAny)))
 		w.Run(5 * time.Second)
 		for round := range 8 {
 			n := w.Node(1 + round%9)
@@ -24,10 +24,10 @@ func TestF101_EndpointsNeverConflict(t *testing.T) {
 			w.Run(time.Duration(1+round) * time.Second)
 			n.Boot()
 			w.Run(3 * time.Second)
-			digest(t, ask(t, w, w.Node(0), write(uds.CodeSet, "spread.web", spec(t, 7+round%4), uds.ExpectAny)))
+			digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 7+round%4), api.ExpectAny)))
 			w.Run(4 * time.Second)
 		}
-		digest(t, ask(t, w, w.Node(0), write(uds.CodeSet, "spread.web", spec(t, 2), uds.ExpectAny)))
+		digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 2), api.ExpectAny)))
 		w.Run(3 * time.Minute)
 		var first string
 		for _, n := range w.Nodes() {

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/placement"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/seal"
@@ -23,33 +23,33 @@ const partSizeMax = wire.ValueMax - 1
 // environmentCommand seals what the command line read, and stores it unless only the digest is asked for. The
 // plain values go no further than this call: not to the log, not to the store (F83).
 func (c *Cell) environmentCommand(payload []byte, reply func(Response)) {
-	request, err := uds.ParseEnvironmentRequest(payload)
+	request, err := api.ParseEnvironmentRequest(payload)
 	if err != nil {
-		reply(failure(uds.ErrorInvalid, err.Error()))
+		reply(failure(api.ErrorInvalid, err.Error()))
 		return
 	}
 	if !state.IsWorkload([]byte(request.Key)) {
-		reply(failure(uds.ErrorInvalid, fmt.Sprintf("%.80q is no workload key", request.Key)))
+		reply(failure(api.ErrorInvalid, fmt.Sprintf("%.80q is no workload key", request.Key)))
 		return
 	}
 	if _, err := workload.DecodeEnvironment(request.Plain); err != nil {
-		reply(failure(uds.ErrorInvalid, request.Key+": "+err.Error()))
+		reply(failure(api.ErrorInvalid, request.Key+": "+err.Error()))
 		return
 	}
 	if c.phase == Booting {
-		reply(failure(uds.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
+		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
 	}
 	name := state.WorkloadName(request.Key)
 	digest, sealed := seal.SealEnvironment(c.cluster.Key, name, request.Plain)
-	done := Response{Status: uds.OK, Payload: digest[:]}
+	done := Response{Status: api.OK, Payload: digest[:]}
 	if _, err := c.openEnvironment(name, digest); err == nil || !request.Store {
 		reply(done)
 		return
 	}
 	keys, values := environmentParts(name, digest, sealed)
 	if c.store.Len()+len(keys) > c.keyRoom() {
-		reply(failure(uds.ErrorNoSpace, fmt.Sprintf("%s: the cluster holds %d keys, 90 %% of what its smallest cell can",
+		reply(failure(api.ErrorNoSpace, fmt.Sprintf("%s: the cluster holds %d keys, 90 %% of what its smallest cell can",
 			request.Key, c.store.Len())))
 		return
 	}

@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/seal"
@@ -117,7 +117,7 @@ type Config struct {
 	// itself. It may look at the cell but not call its inputs. For tests and measurements.
 	Observe func(c *Cell, name []byte)
 	// Metrics, if set, adds to those of the cell in status.
-	Metrics func() []uds.Metric
+	Metrics func() []api.Metric
 }
 
 // Timing lets tests shorten what production never changes. Zero fields mean the constants of
@@ -133,7 +133,7 @@ type Timing struct {
 
 // Request is one command of the local socket, already framed, authorised and (for Connect) resolved.
 type Request struct {
-	Code    uds.Code
+	Code    api.Code
 	Payload []byte
 	// Connect only:
 	Addresses []netip.AddrPort
@@ -143,7 +143,7 @@ type Request struct {
 
 // Response is the answer: a JSON document or raw bytes for OK, an error number and text for Error.
 type Response struct {
-	Status  uds.ReplyStatus
+	Status  api.ReplyStatus
 	Payload []byte
 	Errno   uint16
 	Text    string

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/join"
 	"colloid.net/meshd/seal"
@@ -59,16 +59,16 @@ type joinAttempt struct {
 func (c *Cell) connect(request Request, reply func(Response)) {
 	switch {
 	case c.joining != nil:
-		reply(failure(uds.ErrorBusy, "another connect is under way: try again"))
+		reply(failure(api.ErrorBusy, "another connect is under way: try again"))
 		return
 	case c.phase == Leaving:
-		reply(failure(uds.ErrorBusy, "this cell is leaving its cluster"))
+		reply(failure(api.ErrorBusy, "this cell is leaving its cluster"))
 		return
 	case c.config.Lost != "":
-		reply(failure(uds.ErrorBusy, "this cell lost a part of its state: see `colloid status`"))
+		reply(failure(api.ErrorBusy, "this cell lost a part of its state: see `colloid status`"))
 		return
 	case len(request.Addresses) == 0:
-		reply(failure(uds.ErrorInvalid, "no address to connect to"))
+		reply(failure(api.ErrorInvalid, "no address to connect to"))
 		return
 	}
 	c.joining = &joinAttempt{
@@ -150,7 +150,7 @@ func (c *Cell) joinTimedOut() {
 	case j.entered:
 		text = "joined, but the state has not arrived yet: see `colloid status`"
 	}
-	c.finishJoin(failure(uds.ErrorTimeout, text))
+	c.finishJoin(failure(api.ErrorTimeout, text))
 }
 
 func (c *Cell) finishJoin(response Response) {
@@ -221,11 +221,11 @@ func (c *Cell) answerJoin(from netip.AddrPort, header wire.Header, payload []byt
 // several cells may be this one's too, so only the last address left ends the attempt.
 func (c *Cell) joinedItself(from netip.AddrPort) {
 	j := c.joining
-	refusal, errno := "that is this cell itself: name another machine of the cluster", uds.ErrorInvalid
+	refusal, errno := "that is this cell itself: name another machine of the cluster", api.ErrorInvalid
 	if !c.isOwnAddress(from) {
 		refusal = from.String() + " sends back what it is sent: no colloid answers there, unless it is this cell " +
 			"itself behind a router; name another machine of the cluster"
-		errno = uds.ErrorUnreachable
+		errno = api.ErrorUnreachable
 	}
 	if len(j.addresses) == 1 && j.ticket == 0 {
 		c.finishJoin(failure(errno, refusal))
@@ -266,7 +266,7 @@ func (c *Cell) welcomed(welcome join.Welcome) {
 	switch {
 	case welcome.Collision:
 		c.config.Storage.DiscardIdentity(c.nextTicket())
-		c.finishJoin(failure(uds.ErrorExists, "the cluster already has a cell with the id "+c.config.Self.String()+
+		c.finishJoin(failure(api.ErrorExists, "the cluster already has a cell with the id "+c.config.Self.String()+
 			": this disk was cloned; stop colloid and start it again, it then draws a new id"))
 		return
 	case welcome.Refused == join.RefusedTooMany:
@@ -279,7 +279,7 @@ func (c *Cell) welcomed(welcome join.Welcome) {
 		j.until = min(j.until, c.now.Add(joinUnprovenWait))
 		return
 	case welcome.Refused != "":
-		c.finishJoin(failure(uds.ErrorPermission, welcome.Refused))
+		c.finishJoin(failure(api.ErrorPermission, welcome.Refused))
 		return
 	case welcome.Key == c.cluster.Key:
 		c.meet(welcome.Members, j.answered)
@@ -298,7 +298,7 @@ func (c *Cell) welcomed(welcome join.Welcome) {
 	}
 	keys := c.operatorKeys()
 	if refusal := c.carryRefusal(keys); refusal != "" {
-		c.finishJoin(failure(uds.ErrorExists, refusal))
+		c.finishJoin(failure(api.ErrorExists, refusal))
 		return
 	}
 	c.move(welcome, keys)
@@ -331,7 +331,7 @@ func (c *Cell) move(welcome join.Welcome, keys []carriedKey) {
 	}
 	data := appendArrival(nil, moving)
 	if len(data) > arrivalSizeMax {
-		c.finishJoin(failure(uds.ErrorExists, "this cell has more configuration than it can take along: delete some"))
+		c.finishJoin(failure(api.ErrorExists, "this cell has more configuration than it can take along: delete some"))
 		return
 	}
 	j.welcome, j.arrival = welcome, moving
@@ -362,7 +362,7 @@ func (c *Cell) joinUnstored(err error) {
 		data = appendArrival(nil, c.arrival)
 	}
 	c.config.Storage.SaveJoining(c.nextTicket(), data)
-	c.finishJoin(failure(uds.ErrorIO, "cannot store the cluster: "+err.Error()))
+	c.finishJoin(failure(api.ErrorIO, "cannot store the cluster: "+err.Error()))
 }
 
 // clusterStored continues a join once the directory says so too: a cell never forgets which cluster it is in (F4).
@@ -421,5 +421,5 @@ func (c *Cell) connectReply() Response {
 		}
 		return true
 	})
-	return document(uds.ConnectReply{Cluster: hex64(c.clusterID), Members: alive})
+	return document(api.ConnectReply{Cluster: hex64(c.clusterID), Members: alive})
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/reconcile"
@@ -79,8 +79,8 @@ func TestF19_AWorkloadReachesItsOwnKeysOnly(t *testing.T) {
 
 func keys(t *testing.T, w *sim.World, n *sim.Node) []string {
 	t.Helper()
-	var list uds.KeyList
-	if err := json.Unmarshal(ask(t, w, n, cell.Request{Code: uds.CodeList}).Payload, &list); err != nil {
+	var list api.KeyList
+	if err := json.Unmarshal(ask(t, w, n, cell.Request{Code: api.CodeList}).Payload, &list); err != nil {
 		t.Fatal(err)
 	}
 	return list.Keys
@@ -200,13 +200,13 @@ func TestF148_ValuesSurviveARestart(t *testing.T) {
 func TestF144_WhatIsNoModuleIsNamed(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 3, Cells: 1})
 	n := w.Node(0)
-	digest(t, ask(t, w, n, write(uds.CodeSet, "spread.web", spec(t, 1), uds.ExpectAbsent)))
+	digest(t, ask(t, w, n, write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
 	wanted := &workload.Spec{Runtime: workload.RuntimeWasm, Replicas: 1, Image: "https://modules.example/a.wasm"}
 	module, err := workload.Encode(wanted)
 	if err != nil {
 		t.Fatal(err)
 	}
-	digest(t, ask(t, w, n, write(uds.CodeSet, "wasm.thumbs", module, uds.ExpectAbsent)))
+	digest(t, ask(t, w, n, write(api.CodeSet, "wasm.thumbs", module, api.ExpectAbsent)))
 	for name, want := range map[string]string{
 		"web":     "spread.web is no module: only modules have functions to invoke",
 		"unknown": "no workload is named \"unknown\": see `colloid status`",

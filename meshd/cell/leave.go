@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/state"
@@ -22,7 +22,7 @@ type leaveAttempt struct {
 	stop  bool          // what is left here is being stopped
 	force bool          // also what is frozen, and what cannot be stopped runs on
 	gone  bool
-	left  []uds.LeftInstance // what runs on
+	left  []api.LeftInstance // what runs on
 	sent  int
 	next  clock.Instant
 	reply func(Response)
@@ -64,18 +64,18 @@ func (c *Cell) frozenRefusal(key string) Response {
 	if _, conflict := c.views.conflicts[key]; conflict {
 		way = "`colloid resolve " + key + "`"
 	}
-	return failure(uds.ErrorInvalid, key+" is frozen and runs here, nobody takes it over: "+way+
+	return failure(api.ErrorInvalid, key+" is frozen and runs here, nobody takes it over: "+way+
 		" first, or stop it with `colloid leave --force`")
 }
 
 func (c *Cell) leave(limit time.Duration, flags byte, reply func(Response)) {
 	force := flags&leaveForce != 0
 	if c.phase == Leaving || c.moving() {
-		reply(failure(uds.ErrorBusy, "this cell is leaving or joining already: try again in a moment"))
+		reply(failure(api.ErrorBusy, "this cell is leaving or joining already: try again in a moment"))
 		return
 	}
 	if text := c.bootingRefusal(); text != "" && !force {
-		reply(failure(uds.ErrorBusy, text))
+		reply(failure(api.ErrorBusy, text))
 		return
 	}
 	if key, found := c.frozenHere(); found && !force {
@@ -87,7 +87,7 @@ func (c *Cell) leave(limit time.Duration, flags byte, reply func(Response)) {
 		return
 	}
 	if c.joining != nil {
-		c.finishJoin(failure(uds.ErrorBusy, "this cell is told to leave"))
+		c.finishJoin(failure(api.ErrorBusy, "this cell is told to leave"))
 	}
 	if c.phase == Booting {
 		limit = 0                   // it knows nobody who would take over
@@ -194,12 +194,12 @@ func (c *Cell) stay(key string) {
 func (c *Cell) stayUnstopped() {
 	left := c.runsHereAll()
 	reply := c.takeBack("runnerd is gone, and instances run here")
-	reply(failure(uds.ErrorInvalid, "runnerd is gone, so nothing here can be stopped, and these run on: "+leftText(left)+
+	reply(failure(api.ErrorInvalid, "runnerd is gone, so nothing here can be stopped, and these run on: "+leftText(left)+
 		": start colloid again so that runnerd comes back, or end them yourself; `colloid leave --force` leaves them running"))
 }
 
 // leftText names instances, so that a person can end them.
-func leftText(left []uds.LeftInstance) string {
+func leftText(left []api.LeftInstance) string {
 	var names []string
 	for _, l := range left[:min(len(left), replicasNamed)] {
 		name := fmt.Sprintf("%s/%d", l.Key, l.Slot)
@@ -217,11 +217,11 @@ func leftText(left []uds.LeftInstance) string {
 
 // runsHereAll lists the instances on this host that may run, by what runnerd said last; of a runnerd that has not spoken
 // yet, by what this cell published before.
-func (c *Cell) runsHereAll() []uds.LeftInstance {
-	var list []uds.LeftInstance
+func (c *Cell) runsHereAll() []api.LeftInstance {
+	var list []api.LeftInstance
 	for _, actual := range c.actualSorted() {
 		if actual.State != reconcile.Denied && actual.State != reconcile.Exited {
-			list = append(list, uds.LeftInstance{Key: actual.Key, Slot: int(actual.ID.Slot), PID: int(actual.PID)})
+			list = append(list, api.LeftInstance{Key: actual.Key, Slot: int(actual.ID.Slot), PID: int(actual.PID)})
 		}
 	}
 	if c.runner.listed || len(list) > 0 || !c.runnerExpected() {
@@ -232,7 +232,7 @@ func (c *Cell) runsHereAll() []uds.LeftInstance {
 		if view := c.views.byHash[endpoint.KeyHash]; id.cell == c.config.Self && view != nil {
 			for _, instance := range endpoint.Instances {
 				if instance.State != state.EndpointExited {
-					list = append(list, uds.LeftInstance{Key: view.key, Slot: int(instance.Slot)})
+					list = append(list, api.LeftInstance{Key: view.key, Slot: int(instance.Slot)})
 				}
 			}
 		}
@@ -285,8 +285,8 @@ func (c *Cell) left() {
 	c.log(LevelInfo, "left; this cell is a cluster of one again: "+hex64(c.clusterID))
 	if len(left) > 0 {
 		c.log(LevelWarning, "left, and these run on: "+leftText(left))
-		reply(document(uds.LeaveReply{Left: left}))
+		reply(document(api.LeaveReply{Left: left}))
 		return
 	}
-	reply(Response{Status: uds.OK})
+	reply(Response{Status: api.OK})
 }

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/sim"
 	"colloid.net/workload"
@@ -20,8 +20,8 @@ func sealed(t *testing.T, key, value string, store bool) cell.Request {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return cell.Request{Code: uds.CodeEnvironment,
-		Payload: uds.EnvironmentRequest{Store: store, Key: key, Plain: plain}.Append(nil)}
+	return cell.Request{Code: api.CodeEnvironment,
+		Payload: api.EnvironmentRequest{Store: store, Key: key, Plain: plain}.Append(nil)}
 }
 
 // F83: the digest is the same on every cell of the cluster and another one in another cluster; asking for it stores
@@ -31,7 +31,7 @@ func TestF83_EnvironmentDigestIsKeyed(t *testing.T) {
 	first := ask(t, w, w.Node(0), sealed(t, "spread.web", "geheim", false))
 	keys := func() int { return w.Node(0).Cell().Store().Len() }
 	before := keys()
-	if first.Status != uds.OK || len(first.Payload) != 32 {
+	if first.Status != api.OK || len(first.Payload) != 32 {
 		t.Fatalf("%d %s", first.Status, first.Text)
 	}
 	if again := ask(t, w, w.Node(1), sealed(t, "spread.web", "geheim", false)); string(again.Payload) != string(first.Payload) {
@@ -51,12 +51,12 @@ func TestF83_EnvironmentDigestIsKeyed(t *testing.T) {
 	}
 	for name, request := range map[string]cell.Request{
 		"no workload": sealed(t, "cluster.door", "geheim", true),
-		"empty":       {Code: uds.CodeEnvironment},
-		"cut":         {Code: uds.CodeEnvironment, Payload: []byte{1, 200, 'x'}},
-		"no environment": {Code: uds.CodeEnvironment,
-			Payload: uds.EnvironmentRequest{Store: true, Key: "spread.web", Plain: []byte("geheim")}.Append(nil)},
+		"empty":       {Code: api.CodeEnvironment},
+		"cut":         {Code: api.CodeEnvironment, Payload: []byte{1, 200, 'x'}},
+		"no environment": {Code: api.CodeEnvironment,
+			Payload: api.EnvironmentRequest{Store: true, Key: "spread.web", Plain: []byte("geheim")}.Append(nil)},
 	} {
-		if r := ask(t, w, w.Node(0), request); r.Status != uds.Error || strings.Contains(r.Text, "geheim") {
+		if r := ask(t, w, w.Node(0), request); r.Status != api.Error || strings.Contains(r.Text, "geheim") {
 			t.Errorf("%s: %d %s", name, r.Status, r.Text)
 		}
 	}
@@ -64,20 +64,20 @@ func TestF83_EnvironmentDigestIsKeyed(t *testing.T) {
 
 func TestDrainCommandIsChecked(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 1, Cells: 2})
-	request := func(payload string) cell.Request { return cell.Request{Code: uds.CodeDrain, Payload: []byte(payload)} }
-	if r := ask(t, w, w.Node(0), request("")); r.Status != uds.Error {
+	request := func(payload string) cell.Request { return cell.Request{Code: api.CodeDrain, Payload: []byte(payload)} }
+	if r := ask(t, w, w.Node(0), request("")); r.Status != api.Error {
 		t.Errorf("empty: %d", r.Status)
 	}
-	if r := ask(t, w, w.Node(0), request("\x00\x00\x00\x00\x00\x00\x00\x01\x03")); r.Status != uds.Error {
+	if r := ask(t, w, w.Node(0), request("\x00\x00\x00\x00\x00\x00\x00\x01\x03")); r.Status != api.Error {
 		t.Errorf("wish 3: %d", r.Status)
 	}
-	if r := ask(t, w, w.Node(0), request("\x00\x00\x00\x00\x00\x00\x00\x01\x01")); r.Status != uds.NotFound {
+	if r := ask(t, w, w.Node(0), request("\x00\x00\x00\x00\x00\x00\x00\x01\x01")); r.Status != api.NotFound {
 		t.Errorf("unknown cell: %d", r.Status)
 	}
 	w.Node(0).Drain(w.Node(1), true)
 	w.Run(3 * time.Second)
-	var status uds.Status
-	if err := json.Unmarshal(ask(t, w, w.Node(1), cell.Request{Code: uds.CodeStatus}).Payload, &status); err != nil {
+	var status api.Status
+	if err := json.Unmarshal(ask(t, w, w.Node(1), cell.Request{Code: api.CodeStatus}).Payload, &status); err != nil {
 		t.Fatal(err)
 	}
 	drained := 0
@@ -90,10 +90,10 @@ func TestDrainCommandIsChecked(t *testing.T) {
 		t.Errorf("%+v", status.Cells)
 	}
 	// The keys of cells are not for `colloid apply`.
-	if r := ask(t, w, w.Node(0), write(uds.CodeSet, "cell.0000000000000001.drain", []byte("x"), uds.ExpectAny)); r.Status != uds.Error {
+	if r := ask(t, w, w.Node(0), write(api.CodeSet, "cell.0000000000000001.drain", []byte("x"), api.ExpectAny)); r.Status != api.Error {
 		t.Error("a plain write of a drain key was taken")
 	}
-	if r := ask(t, w, w.Node(0), write(uds.CodeSet, "rollout.web.good", []byte("x"), uds.ExpectAny)); r.Status != uds.Error {
+	if r := ask(t, w, w.Node(0), write(api.CodeSet, "rollout.web.good", []byte("x"), api.ExpectAny)); r.Status != api.Error {
 		t.Error("a plain write of what cells keep was taken")
 	}
 }

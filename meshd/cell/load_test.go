@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/sim"
@@ -84,11 +84,11 @@ func TestF157_FullDiskIsAnAlarm(t *testing.T) {
 		{9990, "warning", "is 99 % full"},
 	} {
 		n.Input(func(now clock.Instant) { n.Cell().Load(now, cell.HostLoad{Disk: c.disk}) })
-		var status uds.Status
-		if err := json.Unmarshal(ask(t, w, n, cell.Request{Code: uds.CodeStatus}).Payload, &status); err != nil {
+		var status api.Status
+		if err := json.Unmarshal(ask(t, w, n, cell.Request{Code: api.CodeStatus}).Payload, &status); err != nil {
 			t.Fatal(err)
 		}
-		i := slices.IndexFunc(status.Alarms, func(a uds.Alarm) bool { return strings.Contains(a.Text, "file system") })
+		i := slices.IndexFunc(status.Alarms, func(a api.Alarm) bool { return strings.Contains(a.Text, "file system") })
 		switch {
 		case i < 0 && c.severity != "", i >= 0 && c.severity == "":
 			t.Errorf("%d: %+v", c.disk, status.Alarms)

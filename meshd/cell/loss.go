@@ -3,7 +3,7 @@ package cell
 import (
 	"slices"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -36,11 +36,11 @@ func (c *Cell) endLoss() {
 // acceptLoss is the operator's word for it.
 func (c *Cell) acceptLoss(reply func(Response)) {
 	if c.config.Lost == "" || c.phase != Booting {
-		reply(failure(uds.ErrorInvalid, "nothing is lost here: see `colloid status`"))
+		reply(failure(api.ErrorInvalid, "nothing is lost here: see `colloid status`"))
 		return
 	}
 	c.becomeAuthoritative("an operator accepted the loss of " + c.config.Lost)
-	reply(Response{Status: uds.OK})
+	reply(Response{Status: api.OK})
 }
 
 // wholeCluster reports whether there is nobody else to ask.

@@ -3,19 +3,19 @@ package cell
 import (
 	"fmt"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // metrics are the counters and gauges of status.
-func (c *Cell) metrics() []uds.Metric {
+func (c *Cell) metrics() []api.Metric {
 	n := &c.counters
-	counter := func(name, help string, value uint64) uds.Metric {
-		return uds.Metric{Name: "colloid_" + name, Help: help, Kind: "counter", Value: float64(value)}
+	counter := func(name, help string, value uint64) api.Metric {
+		return api.Metric{Name: "colloid_" + name, Help: help, Kind: "counter", Value: float64(value)}
 	}
-	gauge := func(name, help string, value float64) uds.Metric {
-		return uds.Metric{Name: "colloid_" + name, Help: help, Kind: "gauge", Value: value}
+	gauge := func(name, help string, value float64) api.Metric {
+		return api.Metric{Name: "colloid_" + name, Help: help, Kind: "gauge", Value: value}
 	}
-	metrics := []uds.Metric{
+	metrics := []api.Metric{
 		counter("datagrams_received_total", "datagrams read from the socket", n.received),
 		counter("datagrams_sent_total", "datagrams given to the socket", n.sent),
 		counter("datagram_bytes_sent_total", "bytes given to the socket", n.sentBytes),

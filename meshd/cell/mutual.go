@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/join"
 	"colloid.net/meshd/state"
@@ -86,7 +86,7 @@ func (c *Cell) staysFor(welcome join.Welcome) bool {
 		seed = welcome.Members[0].ID
 	}
 	if id := c.metMeanwhile(seed); id != 0 {
-		c.finishJoin(failure(uds.ErrorBusy, "cell "+id.String()+
+		c.finishJoin(failure(api.ErrorBusy, "cell "+id.String()+
 			" has joined this one meanwhile: repeat the command to move this cell alone"))
 		return true
 	}

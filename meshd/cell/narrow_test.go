@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/sim"
@@ -18,7 +18,7 @@ func TestF30_EveryCellShowsANarrowPath(t *testing.T) {
 	n := w.Node(1)
 	shown := func() (count int) {
 		for _, m := range w.Nodes() {
-			m.Command(cell.Request{Code: uds.CodeStatus}, func(r cell.Response) {
+			m.Command(cell.Request{Code: api.CodeStatus}, func(r cell.Response) {
 				if strings.Contains(string(r.Payload), "unusable") {
 					count++
 				}

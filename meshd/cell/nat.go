@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/nat"
 	"colloid.net/meshd/state"
@@ -432,12 +432,12 @@ func (c *Cell) networkDeadline() clock.Instant {
 }
 
 // networkInfo tells people how others reach this cell.
-func (c *Cell) networkInfo() uds.NetworkInfo {
+func (c *Cell) networkInfo() api.NetworkInfo {
 	finding := c.nat.Finding()
-	info := uds.NetworkInfo{
+	info := api.NetworkInfo{
 		Reach: finding.Reach.String(), Scope: finding.Scope, Translated: finding.Translated,
 		Mapping: finding.Mapping, Filter: finding.Filter,
-		Mapped: []string{}, Homes: []uds.HomeInfo{}, Candidates: []uds.AddressInfo{},
+		Mapped: []string{}, Homes: []api.HomeInfo{}, Candidates: []api.AddressInfo{},
 	}
 	if finding.Observed.IsValid() {
 		info.Observed = finding.Observed.String()
@@ -446,7 +446,7 @@ func (c *Cell) networkInfo() uds.NetworkInfo {
 		info.Mapped = append(info.Mapped, address.String())
 	}
 	for _, id := range c.nat.Homes() {
-		home := uds.HomeInfo{Cell: id.String(), HeardSeconds: -1}
+		home := api.HomeInfo{Cell: id.String(), HeardSeconds: -1}
 		if view := c.views.cells[id]; view != nil {
 			home.Hostname = view.contact.Hostname
 		}
@@ -457,13 +457,13 @@ func (c *Cell) networkInfo() uds.NetworkInfo {
 	}
 	for _, candidate := range c.nat.Candidates(c.candidates[:0]) {
 		info.Candidates = append(info.Candidates,
-			uds.AddressInfo{Address: candidate.Address.String(), Reach: candidate.Reach.String()})
+			api.AddressInfo{Address: candidate.Address.String(), Reach: candidate.Reach.String()})
 	}
 	return info
 }
 
 // describePath tells people how this cell reaches a member.
-func (c *Cell) describePath(info *uds.CellInfo, m *member) {
+func (c *Cell) describePath(info *api.CellInfo, m *member) {
 	report := c.nat.Report(c.now, m)
 	info.Path, info.PathAttempts = report.Kind.String(), report.Attempts
 	info.PathSeconds = report.Age.Seconds()

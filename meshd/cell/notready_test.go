@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/reconcile"
@@ -18,7 +18,7 @@ import (
 // is no news, and how far a pull is stays on its cell.
 func TestF158_WhyAnInstanceIsNotReadyReachesAllCells(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 5, Cells: 2})
-	digest(t, ask(t, w, w.Node(0), write(uds.CodeSet, "spread.web", spec(t, 1), uds.ExpectAbsent)))
+	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
 	w.Run(10 * time.Second)
 	var host, other *sim.Node
 	for _, n := range w.Nodes() {
@@ -38,7 +38,7 @@ func TestF158_WhyAnInstanceIsNotReadyReachesAllCells(t *testing.T) {
 			t.Fatalf("%+v", status.Workloads)
 		}
 		one := status.Workloads[0]
-		explained := ask(t, w, n, cell.Request{Code: uds.CodeExplain, Payload: []byte("spread.web")})
+		explained := ask(t, w, n, cell.Request{Code: api.CodeExplain, Payload: []byte("spread.web")})
 		if strings.Contains(string(explained.Payload), reason) != strings.Contains(one.Reason, reason) {
 			t.Errorf("status says %q, explain %s", one.Reason, explained.Payload)
 		}

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/sim"
 	"colloid.net/meshd/state"
 	"colloid.net/workload"
@@ -15,11 +15,11 @@ import (
 // versions, as long as they are, and on all cells.
 func TestF74_WhatBecameOfVersionsIsKept(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 4, Cells: 3})
-	expect := uds.ExpectAbsent
+	expect := api.ExpectAbsent
 	set := func(image string) uint64 {
 		t.Helper()
 		raw := sim.RolloutSpec(1, image, workload.Update{AutoRollback: true, DeadlineSeconds: 8, UnavailableMax: 1})
-		expect = digest(t, ask(t, w, w.Node(1), write(uds.CodeSet, "spread.web", raw, expect)))
+		expect = digest(t, ask(t, w, w.Node(1), write(api.CodeSet, "spread.web", raw, expect)))
 		spec, err := workload.Decode(raw)
 		if err != nil {
 			t.Fatal(err)

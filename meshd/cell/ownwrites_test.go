@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/crdt"
 	"colloid.net/meshd/state"
@@ -78,8 +78,8 @@ func set(t *testing.T, c *Cell, key string) *Response {
 		t.Fatal(err)
 	}
 	answer := &Response{Status: 255}
-	write := uds.WriteRequest{Expect: uds.ExpectAny, Key: key, Value: raw}
-	c.Command(c.now, Request{Code: uds.CodeSet, Payload: write.Append(nil)}, func(r Response) { *answer = r })
+	write := api.WriteRequest{Expect: api.ExpectAny, Key: key, Value: raw}
+	c.Command(c.now, Request{Code: api.CodeSet, Payload: write.Append(nil)}, func(r Response) { *answer = r })
 	return answer
 }
 
@@ -98,12 +98,12 @@ func TestF157_NobodySeesAWriteThatIsNotOnTheDisk(t *testing.T) {
 		t.Fatalf("before the disk has it: held %t, answer %d, logged %d", held(c, "spread.a"), answer.Status, p.logged("spread.a"))
 	}
 	c.Stored(c.now, ticket, nil)
-	if !held(c, "spread.a") || answer.Status != uds.OK {
+	if !held(c, "spread.a") || answer.Status != api.OK {
 		t.Fatalf("after the disk has it: held %t, answer %+v", held(c, "spread.a"), *answer)
 	}
 	answer = set(t, c, "spread.b")
 	c.Stored(c.now, p.tickets[len(p.tickets)-1], errors.New("no space left"))
-	if held(c, "spread.b") || answer.Status == uds.OK || answer.Status == 255 {
+	if held(c, "spread.b") || answer.Status == api.OK || answer.Status == 255 {
 		t.Fatalf("the disk is full: held %t, answer %+v", held(c, "spread.b"), *answer)
 	}
 }
@@ -199,7 +199,7 @@ func TestF1_CountsOnAboveItsOwnFuture(t *testing.T) {
 	}
 	answer := set(t, c, "spread.a")
 	c.publish(state.LoadKey(7, state.LoadCPU), []byte("x"))
-	if len(p.records) != before || answer.Status == uds.OK {
+	if len(p.records) != before || answer.Status == api.OK {
 		t.Errorf("%d records written meanwhile, answer %d", len(p.records)-before, answer.Status)
 	}
 	c.Stored(c.now, p.ticket, nil)
@@ -235,8 +235,8 @@ func TestF46_WhoHoldsUpTombstones(t *testing.T) {
 	gone := func(name string) bool {
 		set(t, c, name)
 		c.Stored(c.now, p.tickets[len(p.tickets)-1], nil)
-		write := uds.WriteRequest{Expect: uds.ExpectAny, Key: name}
-		c.Command(c.now, Request{Code: uds.CodeDelete, Payload: write.Append(nil)}, func(Response) {})
+		write := api.WriteRequest{Expect: api.ExpectAny, Key: name}
+		c.Command(c.now, Request{Code: api.CodeDelete, Payload: write.Append(nil)}, func(Response) {})
 		c.Stored(c.now, p.tickets[len(p.tickets)-1], nil)
 		if !held(c, name) {
 			t.Fatalf("%s left no tombstone", name)

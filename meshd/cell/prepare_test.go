@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/sim"
@@ -35,7 +35,7 @@ func TestF83_SecretsGoNowhereToStandBy(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			w.Node(0).Set("spread.web", raw, uds.ExpectAny, nil)
+			w.Node(0).Set("spread.web", raw, api.ExpectAny, nil)
 		})
 		w.Run(time.Minute)
 	}

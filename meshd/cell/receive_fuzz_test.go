@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -78,7 +78,7 @@ func FuzzReceive(f *testing.F) {
 			t.Fatalf("what an honest cell says is not taken any more: %x, %t", value, found)
 		}
 		answered := false
-		c.Command(now, Request{Code: uds.CodeStatus}, func(r Response) { answered = r.Status == uds.OK })
+		c.Command(now, Request{Code: api.CodeStatus}, func(r Response) { answered = r.Status == api.OK })
 		if !answered {
 			t.Fatal("the command socket is not served any more")
 		}

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -18,7 +18,7 @@ const statusFlagMetrics = 1
 
 func (c *Cell) statusReply(payload []byte) Response {
 	c.freshPlan()
-	status := uds.Status{
+	status := api.Status{
 		Cell:      c.selfStatus(),
 		Cells:     c.cellInfos(),
 		Network:   c.networkInfo(),
@@ -26,7 +26,7 @@ func (c *Cell) statusReply(payload []byte) Response {
 		Conflicts: c.conflictInfos(),
 	}
 	c.isolationAlarm(func(severity, text, hint string) { // it casts doubt on all the rest
-		status.Alarms = append(status.Alarms, uds.Alarm{Severity: severity, Text: text, Hint: hint})
+		status.Alarms = append(status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
 		status.Cell.CutOff = text
 	})
 	status.Alarms = append(status.Alarms, c.alarms.list()...)
@@ -45,7 +45,7 @@ func (c *Cell) statusReply(payload []byte) Response {
 	return document(status)
 }
 
-func (c *Cell) selfStatus() uds.CellSelf {
+func (c *Cell) selfStatus() api.CellSelf {
 	door := "open"
 	if c.views.doorShut || c.config.Lost != "" {
 		door = "locked"
@@ -54,30 +54,30 @@ func (c *Cell) selfStatus() uds.CellSelf {
 	if len(c.config.Addresses) > 0 {
 		address = c.config.Addresses[0].Address.String()
 	}
-	return uds.CellSelf{
+	return api.CellSelf{
 		ID: c.config.Self.String(), State: c.phase.String(), Version: c.config.Software,
 		Cluster: hex64(c.clusterID), Door: door, Address: address, Driver: c.config.Driver,
 		Incarnation: c.incarnation, UptimeSeconds: int64(c.now.Sub(c.started) / time.Second),
 		Authoritative: c.boot.authoritative, Keys: c.store.Len(), StateDirectory: c.config.Directory,
-		Helpers: []uds.HelperInfo{{
+		Helpers: []api.HelperInfo{{
 			Name: "runnerd", Connected: c.runner.connected, Version: c.runner.hello.Software,
 			Degradations: c.runner.hello.Degradations, SilentSeconds: c.silence(),
 		}},
 	}
 }
 
-func (c *Cell) cellInfos() []uds.CellInfo {
+func (c *Cell) cellInfos() []api.CellInfo {
 	instances := make(map[wire.CellID]int)
 	for id, endpoint := range c.views.endpoints {
 		instances[id.cell] += len(endpoint.Instances)
 	}
-	infos := []uds.CellInfo{}
+	infos := []api.CellInfo{}
 	for _, id := range c.cellIDs() {
 		view := c.views.cells[id]
 		if !view.hasContact && !view.hasStatus {
 			continue
 		}
-		info := uds.CellInfo{
+		info := api.CellInfo{
 			ID: id.String(), Hostname: view.contact.Hostname, State: "unknown", Self: id == c.config.Self,
 			InPlacement: c.healthOf(view) == healthFull, Drained: c.isDrained(id), Reach: view.contact.Reach.String(), HeardSeconds: -1,
 			Version: view.contact.Software, Arch: view.contact.Arch, Runtimes: runtimesOf(view.contact.Flags),
@@ -101,7 +101,7 @@ func (c *Cell) cellInfos() []uds.CellInfo {
 	return infos
 }
 
-func (c *Cell) describeContact(info *uds.CellInfo, view *cellView) {
+func (c *Cell) describeContact(info *api.CellInfo, view *cellView) {
 	if len(view.contact.Candidates) > 0 {
 		info.Address = view.contact.Candidates[0].Address.String()
 	}
@@ -152,16 +152,16 @@ func runtimesOf(flags uint32) []string {
 	return names
 }
 
-func (c *Cell) workloadStatuses() []uds.WorkloadStatus {
-	statuses := []uds.WorkloadStatus{}
+func (c *Cell) workloadStatuses() []api.WorkloadStatus {
+	statuses := []api.WorkloadStatus{}
 	for _, key := range c.workloadKeys() {
 		statuses = append(statuses, c.workloadStatus(c.views.workloads[key]))
 	}
 	return statuses
 }
 
-func (c *Cell) workloadStatus(view *workloadView) uds.WorkloadStatus {
-	status := uds.WorkloadStatus{Key: view.key, Digest: hex64(view.digest), Instances: c.instancesOf(view)}
+func (c *Cell) workloadStatus(view *workloadView) api.WorkloadStatus {
+	status := api.WorkloadStatus{Key: view.key, Digest: hex64(view.digest), Instances: c.instancesOf(view)}
 	if view.spec != nil {
 		status.Runtime = runtimeName(view.spec.Runtime)
 		status.Image = view.spec.Image
@@ -219,7 +219,7 @@ func (c *Cell) workloadStatus(view *workloadView) uds.WorkloadStatus {
 	return status
 }
 
-func (c *Cell) describeRollout(status *uds.WorkloadStatus, view *workloadView) {
+func (c *Cell) describeRollout(status *api.WorkloadStatus, view *workloadView) {
 	if view.held {
 		status.Wanted = hex64(view.wantedDigest)
 	}
@@ -230,7 +230,7 @@ func (c *Cell) describeRollout(status *uds.WorkloadStatus, view *workloadView) {
 }
 
 // endedReason says why an instance does not stay, or, where its cell had no room to say it, who knows.
-func endedReason(instances []uds.InstanceInfo) string {
+func endedReason(instances []api.InstanceInfo) string {
 	for _, instance := range instances {
 		switch {
 		case instance.State != state.EndpointBackoff.String():
@@ -246,7 +246,7 @@ func endedReason(instances []uds.InstanceInfo) string {
 // notReadyReason says why an instance is not ready: how its health check fails, or, of one of this cell, what it does
 // before it runs: how far the pull of its image is, for one. Other cells are not told that, since it changes all the
 // time.
-func notReadyReason(instances []uds.InstanceInfo) string {
+func notReadyReason(instances []api.InstanceInfo) string {
 	for _, instance := range instances {
 		if (instance.State == state.EndpointStarting.String() || instance.State == state.EndpointUnready.String()) &&
 			instance.Reason != "" {
@@ -257,12 +257,12 @@ func notReadyReason(instances []uds.InstanceInfo) string {
 }
 
 // instancesOf lists what all cells say of a workload's instances.
-func (c *Cell) instancesOf(view *workloadView) []uds.InstanceInfo {
+func (c *Cell) instancesOf(view *workloadView) []api.InstanceInfo {
 	placed := make(map[wire.CellID]bool)
 	for _, replica := range c.plan.Of(view.hash) {
 		placed[replica.Cell] = true
 	}
-	infos := []uds.InstanceInfo{}
+	infos := []api.InstanceInfo{}
 	name := state.WorkloadName(view.key)
 	for _, id := range c.cellIDs() {
 		endpoint := c.views.endpoints[endpointID{id, name}]
@@ -271,7 +271,7 @@ func (c *Cell) instancesOf(view *workloadView) []uds.InstanceInfo {
 		}
 		unreachable, unsupervised := c.healthOf(c.views.cells[id]) == healthOut, c.unsupervisedAt(id)
 		for _, instance := range endpoint.Instances {
-			info := uds.InstanceInfo{
+			info := api.InstanceInfo{
 				Cell: id.String(), Slot: int(instance.Slot), State: instance.State.String(),
 				Ports: instance.Ports, Restarts: int(instance.Restarts), Digest: hex64(instance.Digest),
 				Placed: placed[id], Reason: instance.Reason,
@@ -303,7 +303,7 @@ func (c *Cell) instancesOf(view *workloadView) []uds.InstanceInfo {
 	return infos
 }
 
-func (c *Cell) describeLocal(info *uds.InstanceInfo, keyHash uint64, instance state.EndpointInstance) {
+func (c *Cell) describeLocal(info *api.InstanceInfo, keyHash uint64, instance state.EndpointInstance) {
 	actual, ok := c.runner.actual[reconcile.InstanceID{KeyHash: keyHash, Slot: instance.Slot, Digest: instance.Digest}]
 	if !ok {
 		return
@@ -332,28 +332,28 @@ func runtimeName(r workload.Runtime) string {
 // conflictsShownMax bounds the conflicts listed in one status; an alarm counts the rest.
 const conflictsShownMax = 100
 
-func (c *Cell) conflictInfos() []uds.ConflictInfo {
+func (c *Cell) conflictInfos() []api.ConflictInfo {
 	keys := make([]string, 0, len(c.views.conflicts))
 	for key := range c.views.conflicts {
 		keys = append(keys, key)
 	}
 	slices.Sort(keys)
-	infos := []uds.ConflictInfo{}
+	infos := []api.ConflictInfo{}
 	for _, key := range keys[:min(len(keys), conflictsShownMax)] {
 		r, found := c.store.Get([]byte(key))
 		if !found {
 			continue
 		}
-		infos = append(infos, uds.ConflictInfo{Key: key, Digest: hex64(r.DotDigest()), Values: c.entryValues(key, r)})
+		infos = append(infos, api.ConflictInfo{Key: key, Digest: hex64(r.DotDigest()), Values: c.entryValues(key, r)})
 	}
 	return infos
 }
 
 // derivedAlarms are conditions, not events: they vanish with their cause.
-func (c *Cell) derivedAlarms(workloads []uds.WorkloadStatus) []uds.Alarm {
-	var alarms []uds.Alarm
+func (c *Cell) derivedAlarms(workloads []api.WorkloadStatus) []api.Alarm {
+	var alarms []api.Alarm
 	add := func(severity, text, hint string) {
-		alarms = append(alarms, uds.Alarm{Severity: severity, Text: text, Hint: hint})
+		alarms = append(alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
 	}
 	if n := len(c.views.conflicts); n > conflictsShownMax {
 		add("critical", fmt.Sprintf("%d keys are in CONFLICT; %d are shown", n, conflictsShownMax), "")
@@ -421,13 +421,13 @@ func (c *Cell) derivedAlarms(workloads []uds.WorkloadStatus) []uds.Alarm {
 func (c *Cell) explainReply(key string) Response {
 	view := c.views.workloads[key]
 	if view == nil {
-		return Response{Status: uds.NotFound}
+		return Response{Status: api.NotFound}
 	}
 	c.freshPlan()
 	status := c.workloadStatus(view)
-	explanation := uds.Explanation{Key: key, State: status.State, Reason: status.Reason, Notes: status.Notes, Ranking: []uds.RankedCell{}}
+	explanation := api.Explanation{Key: key, State: status.State, Reason: status.Reason, Notes: status.Notes, Ranking: []api.RankedCell{}}
 	for _, ranked := range c.planner.Explain(view.hash) {
-		line := uds.RankedCell{
+		line := api.RankedCell{
 			Cell: ranked.Cell.String(), Score: hex64(ranked.Score), Placed: ranked.Placed, Verdict: ranked.Verdict,
 		}
 		if ranked.StandsBy {
@@ -453,7 +453,7 @@ func (c *Cell) explainReply(key string) Response {
 		other := c.views.cells[id]
 		if other.hasStatus && c.healthOf(other) == healthOut && other.status.Life != state.Gone {
 			verdict := "not in placement: " + other.status.Life.String()
-			explanation.Ranking = append(explanation.Ranking, uds.RankedCell{Cell: id.String(), Verdict: verdict})
+			explanation.Ranking = append(explanation.Ranking, api.RankedCell{Cell: id.String(), Verdict: verdict})
 		}
 	}
 	return document(explanation)

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -181,7 +181,7 @@ func (c *Cell) runsOn(id wire.CellID) string {
 const stateUnsupervised = "unsupervised"
 
 // unsupervisedReason names the cell of the first such instance, "" if there is none.
-func unsupervisedReason(instances []uds.InstanceInfo) string {
+func unsupervisedReason(instances []api.InstanceInfo) string {
 	for _, instance := range instances {
 		if instance.State == stateUnsupervised {
 			return "not known, since cell " + instance.Cell + " has lost its runnerd; what ran there probably runs on"

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/sim"
@@ -15,18 +15,18 @@ import (
 	"colloid.net/workload"
 )
 
-func statusOf(t *testing.T, w *sim.World, n *sim.Node) (status uds.Status) {
+func statusOf(t *testing.T, w *sim.World, n *sim.Node) (status api.Status) {
 	t.Helper()
-	if err := json.Unmarshal(ask(t, w, n, cell.Request{Code: uds.CodeStatus}).Payload, &status); err != nil {
+	if err := json.Unmarshal(ask(t, w, n, cell.Request{Code: api.CodeStatus}).Payload, &status); err != nil {
 		t.Fatal(err)
 	}
 	return status
 }
 
-func alarmOf(status uds.Status, part string) uds.Alarm {
-	i := slices.IndexFunc(status.Alarms, func(a uds.Alarm) bool { return strings.Contains(a.Text, part) })
+func alarmOf(status api.Status, part string) api.Alarm {
+	i := slices.IndexFunc(status.Alarms, func(a api.Alarm) bool { return strings.Contains(a.Text, part) })
 	if i < 0 {
-		return uds.Alarm{}
+		return api.Alarm{}
 	}
 	return status.Alarms[i]
 }
@@ -38,7 +38,7 @@ func running(t *testing.T, cells int) *sim.World {
 	t.Helper()
 	w := cluster(t, sim.Options{Seed: 1, Cells: cells})
 	w.Run(15 * time.Second)
-	digest(t, ask(t, w, w.Node(0), write(uds.CodeSet, "spread.web", spec(t, cells), uds.ExpectAny)))
+	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, cells), api.ExpectAny)))
 	if _, ok := w.Until(time.Minute, func() bool { return w.Node(0).Workload("spread.web").State == "ok" }); !ok {
 		t.Fatal("the workload does not become ok")
 	}
@@ -122,18 +122,18 @@ func TestF8_LeaveWithoutRunnerdSaysWhatRunsOn(t *testing.T) {
 	n := w.Node(0)
 	loseRunnerd(n)
 	leave := func(flags ...byte) cell.Response {
-		return ask(t, w, n, cell.Request{Code: uds.CodeLeave, Payload: append([]byte{0, 5}, flags...)})
+		return ask(t, w, n, cell.Request{Code: api.CodeLeave, Payload: append([]byte{0, 5}, flags...)})
 	}
 	r := leave()
-	if r.Status != uds.Error || !strings.Contains(r.Text, "spread.web/0 (process ") || !strings.Contains(r.Text, "--force") {
+	if r.Status != api.Error || !strings.Contains(r.Text, "spread.web/0 (process ") || !strings.Contains(r.Text, "--force") {
 		t.Errorf("%d %s", r.Status, r.Text)
 	}
 	if n.Cell().Phase() != cell.Active {
 		t.Errorf("phase %v after a refusal", n.Cell().Phase())
 	}
 	r = leave(1)
-	var reply uds.LeaveReply
-	if err := json.Unmarshal(r.Payload, &reply); r.Status != uds.OK || err != nil || len(reply.Left) != 1 ||
+	var reply api.LeaveReply
+	if err := json.Unmarshal(r.Payload, &reply); r.Status != api.OK || err != nil || len(reply.Left) != 1 ||
 		reply.Left[0].Key != "spread.web" || reply.Left[0].PID == 0 {
 		t.Errorf("%d %s %s", r.Status, r.Text, r.Payload)
 	}
@@ -144,25 +144,25 @@ func TestF8_LeaveWithoutRunnerdSaysWhatRunsOn(t *testing.T) {
 func TestVolumesAreNotLeftSilently(t *testing.T) {
 	for name, take := range map[string]func(w *sim.World, n *sim.Node){
 		"leave": func(w *sim.World, n *sim.Node) {
-			request := cell.Request{Code: uds.CodeLeave, Payload: []byte{0, 60}}
-			if r := ask(t, w, n, request); r.Status != uds.Error || !strings.Contains(r.Text, "stateful.st/0") ||
+			request := cell.Request{Code: api.CodeLeave, Payload: []byte{0, 60}}
+			if r := ask(t, w, n, request); r.Status != api.Error || !strings.Contains(r.Text, "stateful.st/0") ||
 				!strings.Contains(r.Text, "`colloid leave --abandon-volumes`") {
 				t.Errorf("leave: %d %s", r.Status, r.Text)
 			}
 			request.Payload = []byte{0, 60, 2}
-			if r := ask(t, w, n, request); r.Status != uds.OK || len(r.Payload) > 0 {
+			if r := ask(t, w, n, request); r.Status != api.OK || len(r.Payload) > 0 {
 				t.Errorf("leave: %d %s", r.Status, r.Text)
 			}
 		},
 		"drain": func(w *sim.World, n *sim.Node) {
 			payload := append(binaryID(uint64(n.ID())), 1)
 			other := w.Node((n.Index + 1) % 3)
-			if r := ask(t, w, other, cell.Request{Code: uds.CodeDrain, Payload: payload}); r.Status != uds.Error ||
+			if r := ask(t, w, other, cell.Request{Code: api.CodeDrain, Payload: payload}); r.Status != api.Error ||
 				!strings.Contains(r.Text, "`colloid drain "+n.ID().String()+" --abandon-volumes`") {
 				t.Errorf("drain: %d %s", r.Status, r.Text)
 			}
 			payload[8] = 2
-			if r := ask(t, w, other, cell.Request{Code: uds.CodeDrain, Payload: payload}); r.Status != uds.OK {
+			if r := ask(t, w, other, cell.Request{Code: api.CodeDrain, Payload: payload}); r.Status != api.OK {
 				t.Errorf("drain: %d %s", r.Status, r.Text)
 			}
 		},
@@ -176,7 +176,7 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			digest(t, ask(t, w, w.Node(0), write(uds.CodeSet, "stateful.st", raw, uds.ExpectAny)))
+			digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "stateful.st", raw, api.ExpectAny)))
 			var holder *sim.Node
 			held := func() bool {
 				for _, n := range w.Nodes() {

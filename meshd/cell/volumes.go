@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -94,7 +94,7 @@ func volumesRefusal(list []string, command string) Response {
 	if more := len(list) - replicasNamed; more > 0 {
 		shown += fmt.Sprintf(" and %d more", more)
 	}
-	return failure(uds.ErrorInvalid, "the volumes of "+shown+" are on this cell alone, and where these replicas go they begin "+
+	return failure(api.ErrorInvalid, "the volumes of "+shown+" are on this cell alone, and where these replicas go they begin "+
 		"without their data: save it first, then `"+command+" --abandon-volumes`; the files stay on this machine")
 }
 
@@ -102,7 +102,7 @@ func volumesRefusal(list []string, command string) Response {
 const replicasNamed = 5
 
 // volumeAlarms names the replicas of a workload that go on without their data.
-func volumeAlarms(w *uds.WorkloadStatus, add func(severity, text, hint string)) {
+func volumeAlarms(w *api.WorkloadStatus, add func(severity, text, hint string)) {
 	for _, instance := range w.Instances {
 		if instance.DataOn != "" {
 			add("warning", fmt.Sprintf("%s/%d began on cell %s without the data of its volumes: that is on cell %s", w.Key,

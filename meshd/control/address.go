@@ -9,7 +9,7 @@ import (
 	"net/netip"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/wire"
 )
 
@@ -26,9 +26,9 @@ const (
 	resolveTimeout = 5 * time.Second
 )
 
-// ParseTarget parses HOST[:PORT][#KEY] as uds.ParseTarget does; the port is wire.Port where none is given.
+// ParseTarget parses HOST[:PORT][#KEY] as api.ParseTarget does; the port is wire.Port where none is given.
 func ParseTarget(text string) (Target, error) {
-	parsed, err := uds.ParseTarget(text)
+	parsed, err := api.ParseTarget(text)
 	if err != nil {
 		return Target{}, err
 	}

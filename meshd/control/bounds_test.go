@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // connectedAs is a client of a server as if it had been accepted from that user.
@@ -25,15 +25,15 @@ func TestF136_ReadersLeaveRoomForOthers(t *testing.T) {
 	s := streamServer(t)
 	const reader, operator = 12345, 23456
 	admitted := 0
-	for n := range uint32(3 * uds.UserClientsMax) {
-		if _, refusal := connectedAs(t, s, reader+n/(uds.UserClientsMax+6), levelRead); refusal == "" {
+	for n := range uint32(3 * api.UserClientsMax) {
+		if _, refusal := connectedAs(t, s, reader+n/(api.UserClientsMax+6), levelRead); refusal == "" {
 			admitted++
 		}
 	}
-	if admitted != uds.ClientsMax-uds.RootClients-uds.OperatorClients {
+	if admitted != api.ClientsMax-api.RootClients-api.OperatorClients {
 		t.Errorf("%d connections of readers", admitted)
 	}
-	for range uds.OperatorClients {
+	for range api.OperatorClients {
 		if _, refusal := connectedAs(t, s, operator, levelWrite); refusal != "" {
 			t.Fatalf("an operator: %s", refusal)
 		}
@@ -45,17 +45,17 @@ func TestF136_ReadersLeaveRoomForOthers(t *testing.T) {
 	if refusal != "" {
 		t.Fatalf("root: %s", refusal)
 	}
-	say(t, c, uds.CodeHello, nil)
-	if status, payload := hear(t, c); status != uds.Code(uds.OK) {
+	say(t, c, api.CodeHello, nil)
+	if status, payload := hear(t, c); status != api.Code(api.OK) {
 		t.Errorf("root: %#x %q", status, payload)
 	}
 }
 
 func TestF136_OneUserHasABoundOfItsOwn(t *testing.T) {
 	s := streamServer(t)
-	for n := range uds.UserClientsMax + 1 {
+	for n := range api.UserClientsMax + 1 {
 		_, refusal := connectedAs(t, s, 12345, levelWrite)
-		if (refusal == "") != (n < uds.UserClientsMax) {
+		if (refusal == "") != (n < api.UserClientsMax) {
 			t.Fatalf("connection %d: %q", n+1, refusal)
 		}
 	}
@@ -70,37 +70,37 @@ func TestF136_ReadersStreamsAreBounded(t *testing.T) {
 	s := streamServer(t)
 	open := func(c net.Conn, handle uint32, cell uint64) string {
 		t.Helper()
-		say(t, c, uds.CodeStreamOpen, (&uds.StreamOpen{Handle: handle, Kind: uds.StreamLogs, Cell: cell, Name: "spread.web"}).Append(nil))
+		say(t, c, api.CodeStreamOpen, (&api.StreamOpen{Handle: handle, Kind: api.StreamLogs, Cell: cell, Name: "spread.web"}).Append(nil))
 		code, payload := hear(t, c)
-		if code == uds.CodeStreamOpen {
+		if code == api.CodeStreamOpen {
 			return ""
 		}
-		end, err := uds.ParseStreamClose(payload)
-		if err != nil || end.Errno != uds.ErrorBusy {
+		end, err := api.ParseStreamClose(payload)
+		if err != nil || end.Errno != api.ErrorBusy {
 			t.Fatalf("%#x %q", code, payload)
 		}
 		return end.Text
 	}
-	for n := range uds.StreamingReadersMax + 10 {
-		c, refusal := connectedAs(t, s, 12345+uint32(n/(uds.StreamingUserMax+4)), levelRead)
+	for n := range api.StreamingReadersMax + 10 {
+		c, refusal := connectedAs(t, s, 12345+uint32(n/(api.StreamingUserMax+4)), levelRead)
 		if refusal != "" {
 			t.Fatal(refusal)
 		}
 		reason := open(c, 1, uint64(n%7))
-		taken := n < uds.StreamingUserMax || n >= uds.StreamingUserMax+4 && n < uds.StreamingReadersMax+4
+		taken := n < api.StreamingUserMax || n >= api.StreamingUserMax+4 && n < api.StreamingReadersMax+4
 		if (reason == "") != taken {
 			t.Errorf("follower %d: %q", n+1, reason)
 		}
 	}
 	c, _ := connectedAs(t, s, 0, levelWrite)
-	for handle := range uint32(uds.ClientStreamsMax) {
+	for handle := range uint32(api.ClientStreamsMax) {
 		if reason := open(c, handle, 1); reason != "" {
 			t.Fatalf("root: %s", reason)
 		}
 	}
 	s = streamServer(t)
 	c, _ = connectedAs(t, s, 12345, levelRead)
-	for handle := range uint32(uds.StreamsReadersCellMax) {
+	for handle := range uint32(api.StreamsReadersCellMax) {
 		if reason := open(c, handle, 1); reason != "" {
 			t.Fatalf("stream %d: %s", handle, reason)
 		}
@@ -117,34 +117,34 @@ func TestF136_ReadersStreamsAreBounded(t *testing.T) {
 func TestF136_RefusalsArriveWhole(t *testing.T) {
 	path, _ := serve(t, func(o *Options) {
 		o.requestTimeout = time.Minute // on a slow machine a client that has not asked yet must not be taken for idle
-		o.OpenStream = func(_ uds.StreamOpen, _ uint32, sink Sink) Handle {
+		o.OpenStream = func(_ api.StreamOpen, _ uint32, sink Sink) Handle {
 			sink.Opened()
 			return &loop{sink: sink, canceled: make(chan struct{})}
 		}
 	})
-	const clients = uds.ClientsMax + 60
+	const clients = api.ClientsMax + 60
 	var group sync.WaitGroup
 	var opened, refused, heard atomic.Int32
 	hold := make(chan struct{})
 	for range clients {
 		group.Go(func() {
-			c, err := uds.DialStreams(path)
+			c, err := api.DialStreams(path)
 			if err != nil {
 				t.Error(err)
 				return
 			}
 			defer c.Close()
-			err = c.Open(uds.StreamOpen{Handle: 1, Kind: uds.StreamExec, Name: "spread.web"})
+			err = c.Open(api.StreamOpen{Handle: 1, Kind: api.StreamExec, Name: "spread.web"})
 			if err == nil {
 				err = c.Write(1, make([]byte, 4096))
 			}
 			event, nextErr := c.Next()
-			var reply *uds.ReplyError
+			var reply *api.ReplyError
 			switch {
 			case nextErr == nil && event.Opened:
 				opened.Add(1)
-			case errors.As(nextErr, &reply) && reply.Errno == uds.ErrorBusy && strings.Contains(reply.Text, "close one"),
-				errors.As(event.Err, &reply) && reply.Errno == uds.ErrorBusy:
+			case errors.As(nextErr, &reply) && reply.Errno == api.ErrorBusy && strings.Contains(reply.Text, "close one"),
+				errors.As(event.Err, &reply) && reply.Errno == api.ErrorBusy:
 				refused.Add(1)
 			default:
 				t.Errorf("write: %v, read: %+v, %v", err, event, nextErr)
@@ -159,7 +159,7 @@ func TestF136_RefusalsArriveWhole(t *testing.T) {
 		})
 	}
 	group.Wait()
-	if opened.Load() != uds.StreamingClientsMax {
+	if opened.Load() != api.StreamingClientsMax {
 		t.Errorf("%d opened, %d refused", opened.Load(), refused.Load())
 	}
 }
@@ -176,19 +176,19 @@ func TestAStoppingDaemonSaysSo(t *testing.T) {
 // The same for a client that had sent its request before it was refused, and goes on sending.
 func TestF136_ARefusalSurvivesAnUnreadRequest(t *testing.T) {
 	s := streamServer(t)
-	for range uds.ClientsMax {
+	for range api.ClientsMax {
 		if _, refusal := connectedAs(t, s, 0, levelWrite); refusal != "" {
 			t.Fatal(refusal)
 		}
 	}
 	c := dialRaw(t, s.options.Path)
-	say(t, c, uds.CodeGet, []byte("spread.web"))
+	say(t, c, api.CodeGet, []byte("spread.web"))
 	done := make(chan error)
 	go func() { done <- s.Serve() }()
 	time.Sleep(50 * time.Millisecond)
-	_, _ = c.Write(uds.AppendStreamData(nil, 1, make([]byte, 1000))) // and goes on sending
+	_, _ = c.Write(api.AppendStreamData(nil, 1, make([]byte, 1000))) // and goes on sending
 	status, payload := hear(t, c)
-	if status != uds.Code(uds.Error) || !strings.Contains(string(payload), "close one") {
+	if status != api.Code(api.Error) || !strings.Contains(string(payload), "close one") {
 		t.Errorf("%#x %q", status, payload)
 	}
 	s.Close()

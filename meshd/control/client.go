@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"golang.org/x/sys/unix"
 )
 
@@ -78,15 +78,15 @@ func (c *client) read() {
 			c.explain(err)
 			return
 		}
-		if isStream(uds.Code(code)) {
-			ok := c.stream(uds.Code(code), payload)
+		if isStream(api.Code(code)) {
+			ok := c.stream(api.Code(code), payload)
 			c.setBusy(false)
 			if !ok {
 				return
 			}
 			continue
 		}
-		response := c.server.execute(&c.who, c.may, uds.Code(code), payload)
+		response := c.server.execute(&c.who, c.may, api.Code(code), payload)
 		ok := false
 		if response.File != nil {
 			ok = c.replyWithFile(response)
@@ -119,13 +119,13 @@ func (c *client) next() (code byte, payload []byte, err error) {
 			return 0, nil, err
 		}
 	}
-	return uds.ReadFrame(c.input, uds.RequestMax, nil)
+	return api.ReadFrame(c.input, api.RequestMax, nil)
 }
 
 // requestBuffered reports whether a whole request has been read from the connection.
 func (c *client) requestBuffered() bool {
 	waiting, _ := c.input.Peek(c.input.Buffered())
-	_, _, _, err := uds.ParseFrame(waiting, uds.RequestMax)
+	_, _, _, err := api.ParseFrame(waiting, api.RequestMax)
 	return err == nil
 }
 
@@ -133,11 +133,11 @@ func (c *client) requestBuffered() bool {
 func (c *client) explain(err error) {
 	var timeout net.Error
 	switch {
-	case errors.Is(err, uds.ErrFrameTooLarge):
-		c.queue(uds.AppendError(nil, uds.ErrorInvalid, fmt.Sprintf("a request may have %d bytes", uds.RequestMax)))
+	case errors.Is(err, api.ErrFrameTooLarge):
+		c.queue(api.AppendError(nil, api.ErrorInvalid, fmt.Sprintf("a request may have %d bytes", api.RequestMax)))
 	case errors.As(err, &timeout) && timeout.Timeout():
 		c.server.refusals.say(time.Now(), refusedSlow, &c.who, "took too long to send a request: disconnected")
-		c.queue(uds.AppendError(nil, uds.ErrorTimeout, "the request did not arrive in time"))
+		c.queue(api.AppendError(nil, api.ErrorTimeout, "the request did not arrive in time"))
 	}
 }
 
@@ -149,7 +149,7 @@ func (c *client) queue(reply []byte) bool {
 		return true
 	}
 	// A single large reply is no offence; letting replies pile up is.
-	if len(c.output) > 0 && c.waiting+len(reply) > uds.OutputQueueMax {
+	if len(c.output) > 0 && c.waiting+len(reply) > api.OutputQueueMax {
 		c.server.refusals.say(time.Now(), refusedUnread, &c.who, "does not read its replies: disconnected")
 		c.broken = true
 	}

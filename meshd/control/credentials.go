@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"unsafe"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"golang.org/x/sys/unix"
 )
 
@@ -108,24 +108,24 @@ func LookupGroup(name string) int {
 }
 
 // levels of the commands. What is not here does not exist.
-var levels = map[uds.Code]level{
-	uds.CodeHello:   levelRead,
-	uds.CodeStatus:  levelRead,
-	uds.CodeGet:     levelRead,
-	uds.CodeSet:     levelWrite,
-	uds.CodeDelete:  levelWrite,
-	uds.CodeResolve: levelWrite,
-	uds.CodeList:    levelRead,
-	uds.CodeConnect: levelWrite,
-	uds.CodeLeave:   levelWrite,
-	uds.CodeForget:  levelWrite,
-	uds.CodePeers:   levelRead,
-	uds.CodeExplain: levelRead,
-	uds.CodeDoor:    levelWrite,
+var levels = map[api.Code]level{
+	api.CodeHello:   levelRead,
+	api.CodeStatus:  levelRead,
+	api.CodeGet:     levelRead,
+	api.CodeSet:     levelWrite,
+	api.CodeDelete:  levelWrite,
+	api.CodeResolve: levelWrite,
+	api.CodeList:    levelRead,
+	api.CodeConnect: levelWrite,
+	api.CodeLeave:   levelWrite,
+	api.CodeForget:  levelWrite,
+	api.CodePeers:   levelRead,
+	api.CodeExplain: levelRead,
+	api.CodeDoor:    levelWrite,
 
-	uds.CodeWasmInvoke:  levelWrite,
-	uds.CodeWasmChannel: levelWrite,
-	uds.CodeDrain:       levelWrite,
-	uds.CodeEnvironment: levelWrite,
-	uds.CodeAcceptLoss:  levelWrite,
+	api.CodeWasmInvoke:  levelWrite,
+	api.CodeWasmChannel: levelWrite,
+	api.CodeDrain:       levelWrite,
+	api.CodeEnvironment: levelWrite,
+	api.CodeAcceptLoss:  levelWrite,
 }

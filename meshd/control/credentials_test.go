@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 const clientChild = "CONTROL_TEST_SOCKET"
@@ -69,24 +69,24 @@ func TestF135_LevelsOfRealUsers(t *testing.T) {
 }
 
 func actAsClient(path string) {
-	answer := func(code uds.Code, payload []byte) string {
-		c, err := uds.Dial(path)
+	answer := func(code api.Code, payload []byte) string {
+		c, err := api.Dial(path)
 		if err != nil {
 			return err.Error()
 		}
 		defer c.Close()
-		var refused *uds.ReplyError
+		var refused *api.ReplyError
 		_, err = c.Do(code, payload)
 		switch {
 		case err == nil:
 			return "yes"
-		case errors.As(err, &refused) && refused.Errno == uds.ErrorPermission:
+		case errors.As(err, &refused) && refused.Errno == api.ErrorPermission:
 			return "no"
 		}
 		return err.Error()
 	}
-	fmt.Printf("read %s, write %s\n", answer(uds.CodeStatus, nil),
-		answer(uds.CodeSet, uds.WriteRequest{Key: "spread.web"}.Append(nil)))
+	fmt.Printf("read %s, write %s\n", answer(api.CodeStatus, nil),
+		answer(api.CodeSet, api.WriteRequest{Key: "spread.web"}.Append(nil)))
 }
 
 func TestPeerCredentialsOfThisProcess(t *testing.T) {
@@ -134,12 +134,12 @@ func pair() (a, b *net.UnixConn, err error) {
 }
 
 func TestEveryCommandHasALevel(t *testing.T) {
-	for code, want := range map[uds.Code]level{
-		uds.CodeHello: levelRead, uds.CodeStatus: levelRead, uds.CodeGet: levelRead, uds.CodeList: levelRead,
-		uds.CodePeers: levelRead, uds.CodeExplain: levelRead, uds.CodeSet: levelWrite, uds.CodeDelete: levelWrite,
-		uds.CodeResolve: levelWrite, uds.CodeConnect: levelWrite, uds.CodeLeave: levelWrite,
-		uds.CodeForget: levelWrite, uds.CodeDoor: levelWrite, uds.CodeWasmInvoke: levelWrite,
-		uds.CodeWasmChannel: levelWrite,
+	for code, want := range map[api.Code]level{
+		api.CodeHello: levelRead, api.CodeStatus: levelRead, api.CodeGet: levelRead, api.CodeList: levelRead,
+		api.CodePeers: levelRead, api.CodeExplain: levelRead, api.CodeSet: levelWrite, api.CodeDelete: levelWrite,
+		api.CodeResolve: levelWrite, api.CodeConnect: levelWrite, api.CodeLeave: levelWrite,
+		api.CodeForget: levelWrite, api.CodeDoor: levelWrite, api.CodeWasmInvoke: levelWrite,
+		api.CodeWasmChannel: levelWrite,
 	} {
 		if levels[code] != want {
 			t.Errorf("command %#x: level %d, want %d", byte(code), levels[code], want)

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"golang.org/x/sys/unix"
 )
 
@@ -39,7 +39,7 @@ func (c *client) replyWithFile(response Response) bool {
 	c.files = slices.DeleteFunc(c.files, func(p *passed) bool { return p == entry })
 	c.mutex.Unlock()
 	response.Ended()
-	return c.queue(uds.AppendError(nil, uds.ErrorBusy, reason))
+	return c.queue(api.AppendError(nil, api.ErrorBusy, reason))
 }
 
 // enterFile enters a descriptor that ends with the connection, or says why not.

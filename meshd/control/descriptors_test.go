@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // giver is a handler that gives the reading end of a pipe that holds one byte.
@@ -21,13 +21,13 @@ type giver struct {
 }
 
 func (g *giver) handle(_ context.Context, request Request) Response {
-	if request.Code != uds.CodeWasmChannel {
+	if request.Code != api.CodeWasmChannel {
 		return Response{Payload: request.Payload}
 	}
 	read, write, err := os.Pipe()
 	if err != nil {
 		g.t.Error(err)
-		return failure(uds.ErrorIO, err.Error())
+		return failure(api.ErrorIO, err.Error())
 	}
 	_, _ = write.Write([]byte{42})
 	write.Close()
@@ -42,7 +42,7 @@ func TestADescriptorLivesAsLongAsItsConnection(t *testing.T) {
 	path, j := serve(t, func(o *Options) { o.Handle = g.handle })
 	client := dial(t, path)
 	for range filesMax {
-		reply, file, err := client.DoFile(uds.CodeWasmChannel, []byte("thumbs"))
+		reply, file, err := client.DoFile(api.CodeWasmChannel, []byte("thumbs"))
 		if err != nil || len(reply) != 0 {
 			t.Fatalf("%q, %v", reply, err)
 		}
@@ -50,16 +50,16 @@ func TestADescriptorLivesAsLongAsItsConnection(t *testing.T) {
 			t.Fatalf("%q, %v", data, err)
 		}
 		file.Close()
-		if reply, err := client.Do(uds.CodeGet, []byte("key")); err != nil || string(reply) != "key" {
+		if reply, err := client.Do(api.CodeGet, []byte("key")); err != nil || string(reply) != "key" {
 			t.Fatalf("%q, %v", reply, err)
 		}
 	}
-	var refused *uds.ReplyError
-	if _, _, err := client.DoFile(uds.CodeWasmChannel, []byte("thumbs")); !errors.As(err, &refused) ||
-		refused.Errno != uds.ErrorBusy || !strings.Contains(refused.Text, "make another") {
+	var refused *api.ReplyError
+	if _, _, err := client.DoFile(api.CodeWasmChannel, []byte("thumbs")); !errors.As(err, &refused) ||
+		refused.Errno != api.ErrorBusy || !strings.Contains(refused.Text, "make another") {
 		t.Errorf("one more: %v", err)
 	}
-	if _, _, err := client.DoFile(uds.CodeGet, []byte("key")); err == nil || !strings.Contains(err.Error(), "lacks its descriptor") {
+	if _, _, err := client.DoFile(api.CodeGet, []byte("key")); err == nil || !strings.Contains(err.Error(), "lacks its descriptor") {
 		t.Errorf("none: %v", err)
 	}
 	if n := g.ended.Load(); n != 1 { // the refused one
@@ -75,8 +75,8 @@ func TestADescriptorLivesAsLongAsItsConnection(t *testing.T) {
 // TestF135_DescriptorsNeedTheRightToChange: who may only read gets none.
 func TestF135_DescriptorsNeedTheRightToChange(t *testing.T) {
 	c, _ := connected(t, levelRead, false)
-	say(t, c, uds.CodeWasmChannel, []byte("thumbs"))
-	if code, payload := hear(t, c); code != uds.Code(uds.Error) || !strings.Contains(string(payload), "uid 12345 may read") {
+	say(t, c, api.CodeWasmChannel, []byte("thumbs"))
+	if code, payload := hear(t, c); code != api.Code(api.Error) || !strings.Contains(string(payload), "uid 12345 may read") {
 		t.Errorf("%#x %q", code, payload)
 	}
 }
@@ -86,17 +86,17 @@ func TestF136_ADescriptorGoesOutAtOnceOrNotAtAll(t *testing.T) {
 	g := &giver{t: t}
 	path, _ := serve(t, func(o *Options) {
 		o.Handle = func(ctx context.Context, r Request) Response {
-			if r.Code == uds.CodeGet {
+			if r.Code == api.CodeGet {
 				return Response{Payload: make([]byte, 900<<10)} // more than the socket takes
 			}
 			return g.handle(ctx, r)
 		}
 	})
 	c := dialRaw(t, path)
-	if err := uds.WriteFrame(c, byte(uds.CodeGet), []byte("key")); err != nil {
+	if err := api.WriteFrame(c, byte(api.CodeGet), []byte("key")); err != nil {
 		t.Fatal(err)
 	}
-	if err := uds.WriteFrame(c, byte(uds.CodeWasmChannel), []byte("thumbs")); err != nil {
+	if err := api.WriteFrame(c, byte(api.CodeWasmChannel), []byte("thumbs")); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "the descriptor is ended", func() bool { return g.given.Load() == 1 && g.ended.Load() == 1 })
@@ -116,22 +116,22 @@ func TestF136_ADescriptorGoesOutAtOnceOrNotAtAll(t *testing.T) {
 func TestF136_ClientsWithDescriptorsLeaveRoomForOthers(t *testing.T) {
 	g := &giver{t: t}
 	path, _ := serve(t, func(o *Options) { o.Handle, o.requestTimeout = g.handle, 50*time.Millisecond })
-	for range uds.StreamingClientsMax {
-		_, file, err := dial(t, path).DoFile(uds.CodeWasmChannel, []byte("thumbs"))
+	for range api.StreamingClientsMax {
+		_, file, err := dial(t, path).DoFile(api.CodeWasmChannel, []byte("thumbs"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		file.Close()
 	}
-	var refused *uds.ReplyError
-	if _, _, err := dial(t, path).DoFile(uds.CodeWasmChannel, []byte("thumbs")); !errors.As(err, &refused) ||
-		refused.Errno != uds.ErrorBusy {
+	var refused *api.ReplyError
+	if _, _, err := dial(t, path).DoFile(api.CodeWasmChannel, []byte("thumbs")); !errors.As(err, &refused) ||
+		refused.Errno != api.ErrorBusy {
 		t.Errorf("one more: %v", err)
 	}
 	time.Sleep(100 * time.Millisecond)
-	for range 2 * uds.ClientsMax { // idle ones give way, those with descriptors do not
+	for range 2 * api.ClientsMax { // idle ones give way, those with descriptors do not
 		time.Sleep(10 * time.Millisecond)
-		if _, err := dial(t, path).Do(uds.CodeGet, []byte("key")); err != nil && !errors.As(err, &refused) {
+		if _, err := dial(t, path).Do(api.CodeGet, []byte("key")); err != nil && !errors.As(err, &refused) {
 			t.Fatal(err)
 		}
 	}

@@ -1,5 +1,5 @@
 // Package control serves the local socket through which people and programs command a cell
-// (SPEC-REVIEW F135, F136, Part 1 section 5.2; frames in package ipc/uds).
+// (SPEC-REVIEW F135, F136, Part 1 section 5.2; frames in package ipc/api).
 //
 // A Server accepts at most 160 clients. So that those who may only look lock nobody out, some places are kept
 // for root, some for those who may change, and one user has only part of the rest (uds.RootClients); the same

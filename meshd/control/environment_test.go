@@ -4,19 +4,19 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // F83: the log of changes names the workload of an environment and never shows what is in it.
 func TestF83_LogNeverShowsSecrets(t *testing.T) {
 	for _, payload := range [][]byte{
-		uds.EnvironmentRequest{Store: true, Key: "spread.web", Plain: []byte("geheim")}.Append(nil), []byte("\x09geheim"), nil,
+		api.EnvironmentRequest{Store: true, Key: "spread.web", Plain: []byte("geheim")}.Append(nil), []byte("\x09geheim"), nil,
 	} {
-		if text := describe(uds.CodeEnvironment, payload); strings.Contains(text, "geheim") || !strings.Contains(text, "environment") {
+		if text := describe(api.CodeEnvironment, payload); strings.Contains(text, "geheim") || !strings.Contains(text, "environment") {
 			t.Errorf("the log says %q", text)
 		}
 	}
-	if levels[uds.CodeEnvironment] != levelWrite || levels[uds.CodeDrain] != levelWrite {
+	if levels[api.CodeEnvironment] != levelWrite || levels[api.CodeDrain] != levelWrite {
 		t.Error("readers may change")
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // journal collects log lines.
@@ -35,10 +35,10 @@ func (j *journal) text() string {
 // echo answers with the payload; Leave blocks until the context ends.
 func echo(ctx context.Context, r Request) Response {
 	switch r.Code {
-	case uds.CodeLeave:
+	case api.CodeLeave:
 		<-ctx.Done()
-		return failure(uds.ErrorTimeout, "stopping")
-	case uds.CodeConnect:
+		return failure(api.ErrorTimeout, "stopping")
+	case api.CodeConnect:
 		return Response{Payload: fmt.Appendf(nil, "%v key=%q merge=%v uid=%d",
 			r.Addresses, r.JoinKey, r.Merge, r.UID)}
 	}
@@ -78,9 +78,9 @@ func serve(t *testing.T, change func(*Options)) (path string, j *journal) {
 	return options.Path, j
 }
 
-func dial(t testing.TB, path string) *uds.Client {
+func dial(t testing.TB, path string) *api.Client {
 	t.Helper()
-	c, err := uds.Dial(path)
+	c, err := api.Dial(path)
 	if err != nil {
 		t.Fatal(err)
 	}

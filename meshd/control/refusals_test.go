@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // A client that opens streams which are refused, and reads none of the refusals, is disconnected: they may
@@ -17,11 +17,11 @@ func TestF136_UnreadRefusalsOfStreamsAreBounded(t *testing.T) {
 	if reason := s.add(c); reason != "" {
 		t.Fatal(reason)
 	}
-	open := (&uds.StreamOpen{Handle: 1, Kind: uds.StreamExec, Name: "spread.web"}).Append(nil)
+	open := (&api.StreamOpen{Handle: 1, Kind: api.StreamExec, Name: "spread.web"}).Append(nil)
 	_ = ours.SetWriteDeadline(time.Now().Add(20 * time.Second))
 	largest := 0
 	for i := range 100_000 {
-		if uds.WriteFrame(ours, byte(uds.CodeStreamOpen), open) != nil {
+		if api.WriteFrame(ours, byte(api.CodeStreamOpen), open) != nil {
 			break
 		}
 		if i%100 == 0 {
@@ -30,7 +30,7 @@ func TestF136_UnreadRefusalsOfStreamsAreBounded(t *testing.T) {
 			c.mutex.Unlock()
 		}
 	}
-	if limit := 2 * uds.StreamQueueMax; largest > limit {
+	if limit := 2 * api.StreamQueueMax; largest > limit {
 		t.Errorf("%d bytes of refusals wait, at most %d should", largest, limit)
 	}
 }
@@ -76,14 +76,14 @@ func TestF135_RefusedStreamsAndCommandsAreBounded(t *testing.T) {
 		t.Fatal(reason)
 	}
 	_ = ours.SetDeadline(time.Now().Add(20 * time.Second))
-	open := (&uds.StreamOpen{Handle: 1, Kind: uds.StreamExec, Name: "spread.web"}).Append(nil)
+	open := (&api.StreamOpen{Handle: 1, Kind: api.StreamExec, Name: "spread.web"}).Append(nil)
 	for range 100 {
-		if err := uds.WriteFrame(ours, byte(uds.CodeStreamOpen), open); err != nil {
+		if err := api.WriteFrame(ours, byte(api.CodeStreamOpen), open); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for range 100 {
-		s.execute(&c.who, levelRead, uds.CodeSet, nil)
+		s.execute(&c.who, levelRead, api.CodeSet, nil)
 	}
 	eventually(t, "the refusals", func() bool { return strings.Count(j.text(), "a stream of kind") >= refusalLines })
 	time.Sleep(50 * time.Millisecond)

@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // F136: clients that open their first stream at the same moment do not all get the last place.
@@ -13,7 +13,7 @@ func TestF136_TheLastPlaceForStreamsIsGivenOnce(t *testing.T) {
 	for range 20 {
 		s := streamServer(t)
 		var clients []*client
-		for range uds.ClientsMax {
+		for range api.ClientsMax {
 			_, theirs := pairOf(t)
 			c := newClient(s, theirs, credentials{}, levelWrite)
 			if reason := s.add(c); reason != "" {
@@ -41,8 +41,8 @@ func TestF136_TheLastPlaceForStreamsIsGivenOnce(t *testing.T) {
 		close(begin)
 		group.Wait()
 		s.Close()
-		if taken.Load() != uds.StreamingClientsMax {
-			t.Fatalf("%d places were given, there are %d", taken.Load(), uds.StreamingClientsMax)
+		if taken.Load() != api.StreamingClientsMax {
+			t.Fatalf("%d places were given, there are %d", taken.Load(), api.StreamingClientsMax)
 		}
 	}
 }

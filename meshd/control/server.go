@@ -12,14 +12,14 @@ import (
 	"sync"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
-	"colloid.net/ipc/uds"
 	"golang.org/x/sys/unix"
 )
 
 // Request is one command, framed, authorised and, for Connect, resolved.
 type Request struct {
-	Code    uds.Code
+	Code    api.Code
 	Payload []byte
 	UID     uint32 // of the client, from the kernel
 	// Connect only:
@@ -30,7 +30,7 @@ type Request struct {
 
 // Response is the answer: raw bytes for OK and Conflict (JSON), number and text for Error.
 type Response struct {
-	Status  uds.ReplyStatus
+	Status  api.ReplyStatus
 	Payload []byte
 	Errno   uint16
 	Text    string
@@ -50,7 +50,7 @@ type Options struct {
 	Path   string
 	Handle Handler
 	// OpenStream starts a stream for a client and returns at once. nil: this daemon has no streams.
-	OpenStream func(open uds.StreamOpen, uid uint32, sink Sink) Handle
+	OpenStream func(open api.StreamOpen, uid uint32, sink Sink) Handle
 	// Log takes one line for people: each change, and each client that was turned away.
 	Log func(line string)
 	// UID of the daemon, who may do everything.
@@ -71,7 +71,7 @@ type Options struct {
 func DefaultOptions(path string, handle Handler) Options {
 	return Options{
 		Path: path, Handle: handle, UID: uint32(os.Geteuid()),
-		ReadGroup: LookupGroup(uds.GroupRead), WriteGroup: LookupGroup(uds.GroupWrite),
+		ReadGroup: LookupGroup(api.GroupRead), WriteGroup: LookupGroup(api.GroupWrite),
 	}
 }
 
@@ -100,7 +100,7 @@ type Server struct {
 
 // Listen creates the socket. A socket that a dead daemon has left is replaced; one that answers is not.
 func Listen(options Options) (*Server, error) {
-	if err := uds.CheckPath(options.Path); err != nil {
+	if err := api.CheckPath(options.Path); err != nil {
 		return nil, err
 	}
 	if options.Log == nil {
@@ -110,7 +110,7 @@ func Listen(options Options) (*Server, error) {
 		options.Resolver = net.DefaultResolver
 	}
 	if options.requestTimeout == 0 {
-		options.requestTimeout = uds.RequestTimeoutSec * time.Second
+		options.requestTimeout = api.RequestTimeoutSec * time.Second
 	}
 	if options.Trouble == nil {
 		options.Trouble = func(string, string, bool) {}
@@ -233,19 +233,19 @@ func (s *Server) Close() error {
 func (s *Server) admit(connection *net.UnixConn) {
 	who, err := peerCredentials(connection)
 	if err != nil {
-		s.refuse(connection, uds.ErrorPermission, "the kernel does not say who you are: "+err.Error())
+		s.refuse(connection, api.ErrorPermission, "the kernel does not say who you are: "+err.Error())
 		return
 	}
 	may := s.levelOf(&who)
 	if may == levelNone {
 		s.refusals.say(time.Now(), refusedConnection, &who, "was refused")
-		s.refuse(connection, uds.ErrorPermission, fmt.Sprintf(
-			"uid %d may not use this daemon: run as root or join group %s", who.uid, uds.GroupRead))
+		s.refuse(connection, api.ErrorPermission, fmt.Sprintf(
+			"uid %d may not use this daemon: run as root or join group %s", who.uid, api.GroupRead))
 		return
 	}
 	if reason := s.add(newClient(s, connection, who, may)); reason != "" {
 		s.refusals.say(time.Now(), refusedPlace, &who, "was refused: %s", reason)
-		s.refuse(connection, uds.ErrorBusy, reason)
+		s.refuse(connection, api.ErrorBusy, reason)
 	}
 }
 
@@ -254,11 +254,11 @@ func (s *Server) admit(connection *net.UnixConn) {
 // there for the reason.
 func (s *Server) refuse(connection *net.UnixConn, errno uint16, text string) {
 	_ = connection.SetWriteDeadline(time.Now().Add(100 * time.Millisecond))
-	_, _ = connection.Write(uds.AppendError(nil, errno, text))
+	_, _ = connection.Write(api.AppendError(nil, errno, text))
 	connection.Close()
 }
 
-// privileged is who has all places (see uds.RootClients).
+// privileged is who has all places (see api.RootClients).
 func (s *Server) privileged(who *credentials) bool { return who.uid == 0 || who.uid == s.options.UID }
 
 // add takes a client in and starts it, or says why not. When all places are taken that there are for its
@@ -270,13 +270,13 @@ func (s *Server) add(c *client) (refusal string) {
 	if s.closed {
 		return "this daemon stops"
 	}
-	places := uds.ClientsMax
+	places := api.ClientsMax
 	if !s.privileged(&c.who) {
-		if places -= uds.RootClients; c.may < levelWrite {
-			places -= uds.OperatorClients
+		if places -= api.RootClients; c.may < levelWrite {
+			places -= api.OperatorClients
 		}
-		if !s.makeRoom(uds.UserClientsMax, func(other *client) bool { return other.who.uid == c.who.uid }) {
-			return fmt.Sprintf("uid %d has %d connections already: close one", c.who.uid, uds.UserClientsMax)
+		if !s.makeRoom(api.UserClientsMax, func(other *client) bool { return other.who.uid == c.who.uid }) {
+			return fmt.Sprintf("uid %d has %d connections already: close one", c.who.uid, api.UserClientsMax)
 		}
 	}
 	if !s.makeRoom(places, func(*client) bool { return true }) {
@@ -321,21 +321,21 @@ func (s *Server) remove(c *client) {
 }
 
 // execute checks a request and has it done.
-func (s *Server) execute(who *credentials, may level, code uds.Code, payload []byte) Response {
+func (s *Server) execute(who *credentials, may level, code api.Code, payload []byte) Response {
 	need, known := levels[code]
 	if !known {
-		return failure(uds.ErrorInvalid,
+		return failure(api.ErrorInvalid,
 			fmt.Sprintf("command %#x is unknown: the daemon may be of an earlier version", byte(code)))
 	}
 	if need > may {
 		s.refusals.say(time.Now(), refusedCommand, who, "was refused %s", describe(code, payload))
-		return failure(uds.ErrorPermission, fmt.Sprintf(
-			"uid %d may read but not change: run as root or join group %s", who.uid, uds.GroupWrite))
+		return failure(api.ErrorPermission, fmt.Sprintf(
+			"uid %d may read but not change: run as root or join group %s", who.uid, api.GroupWrite))
 	}
 	request := Request{Code: code, Payload: payload, UID: who.uid}
-	if code == uds.CodeConnect {
+	if code == api.CodeConnect {
 		if err := s.resolve(&request); err != nil {
-			return failure(uds.ErrorInvalid, err.Error())
+			return failure(api.ErrorInvalid, err.Error())
 		}
 	}
 	if need == levelWrite {
@@ -349,9 +349,9 @@ func (s *Server) execute(who *credentials, may level, code uds.Code, payload []b
 const invokeLinesPerSecond = 10
 
 // note logs a change (F135). Invocations beyond invokeLinesPerSecond are counted in the next line about one.
-func (s *Server) note(who *credentials, code uds.Code, payload []byte) {
+func (s *Server) note(who *credentials, code api.Code, payload []byte) {
 	more := ""
-	if code == uds.CodeWasmInvoke || code == uds.CodeWasmChannel {
+	if code == api.CodeWasmInvoke || code == api.CodeWasmChannel {
 		s.mutex.Lock()
 		now := time.Now()
 		if now.Sub(s.invokeSecond) >= time.Second {
@@ -372,7 +372,7 @@ func (s *Server) note(who *credentials, code uds.Code, payload []byte) {
 }
 
 func failure(errno uint16, text string) Response {
-	return Response{Status: uds.Error, Errno: errno, Text: text}
+	return Response{Status: api.Error, Errno: errno, Text: text}
 }
 
 // resolve fills in what Connect needs.
@@ -390,42 +390,42 @@ func (s *Server) resolve(request *Request) error {
 }
 
 // describe names a change for the log, without values and without keys of clusters.
-func describe(code uds.Code, payload []byte) string {
+func describe(code api.Code, payload []byte) string {
 	switch code {
-	case uds.CodeSet, uds.CodeDelete, uds.CodeResolve:
-		name := map[uds.Code]string{uds.CodeSet: "set", uds.CodeDelete: "delete", uds.CodeResolve: "resolve"}[code]
-		if w, err := uds.ParseWriteRequest(payload); err == nil {
+	case api.CodeSet, api.CodeDelete, api.CodeResolve:
+		name := map[api.Code]string{api.CodeSet: "set", api.CodeDelete: "delete", api.CodeResolve: "resolve"}[code]
+		if w, err := api.ParseWriteRequest(payload); err == nil {
 			return fmt.Sprintf("%s %q", name, w.Key)
 		}
 		return name
-	case uds.CodeConnect:
+	case api.CodeConnect:
 		if len(payload) > 0 {
 			if target, err := ParseTarget(string(payload[1:])); err == nil {
 				return fmt.Sprintf("connect to %s", net.JoinHostPort(target.Host, fmt.Sprint(target.Port)))
 			}
 		}
 		return "connect"
-	case uds.CodeLeave:
+	case api.CodeLeave:
 		return "leave"
-	case uds.CodeAcceptLoss:
+	case api.CodeAcceptLoss:
 		return "accept-loss"
-	case uds.CodeForget:
+	case api.CodeForget:
 		return fmt.Sprintf("forget %x", payload[:min(len(payload), 8)])
-	case uds.CodeDrain:
+	case api.CodeDrain:
 		return fmt.Sprintf("drain %x", payload[:min(len(payload), 9)])
-	case uds.CodeEnvironment: // never the values
-		if r, err := uds.ParseEnvironmentRequest(payload); err == nil {
+	case api.CodeEnvironment: // never the values
+		if r, err := api.ParseEnvironmentRequest(payload); err == nil {
 			return fmt.Sprintf("environment of %q", r.Key)
 		}
 		return "environment"
-	case uds.CodeWasmInvoke: // never the arguments
+	case api.CodeWasmInvoke: // never the arguments
 		if name, call, err := invoke.ParseCall(payload); err == nil {
 			return fmt.Sprintf("invoke %q of %q", call.Function, name)
 		}
 		return "invoke"
-	case uds.CodeWasmChannel:
+	case api.CodeWasmChannel:
 		return fmt.Sprintf("channel to %.80q", payload)
-	case uds.CodeDoor:
+	case api.CodeDoor:
 		return fmt.Sprintf("door %x", payload[:min(len(payload), 1)])
 	}
 	return fmt.Sprintf("command %#x", byte(code))
@@ -434,22 +434,22 @@ func describe(code uds.Code, payload []byte) string {
 // frame encodes a response.
 func frame(r Response) []byte {
 	switch r.Status {
-	case uds.OK:
-		if len(r.Payload) <= uds.ReplyMax {
-			return uds.AppendReply(nil, r.Payload)
+	case api.OK:
+		if len(r.Payload) <= api.ReplyMax {
+			return api.AppendReply(nil, r.Payload)
 		}
-		return uds.AppendError(nil, uds.ErrorIO,
-			fmt.Sprintf("the reply has %d bytes, %d are possible", len(r.Payload), uds.ReplyMax))
-	case uds.NotFound:
-		return uds.AppendFrame(nil, byte(uds.NotFound), nil)
-	case uds.Conflict:
-		if len(r.Payload) <= uds.OutputQueueMax {
-			return uds.AppendFrame(nil, byte(uds.Conflict), r.Payload)
+		return api.AppendError(nil, api.ErrorIO,
+			fmt.Sprintf("the reply has %d bytes, %d are possible", len(r.Payload), api.ReplyMax))
+	case api.NotFound:
+		return api.AppendFrame(nil, byte(api.NotFound), nil)
+	case api.Conflict:
+		if len(r.Payload) <= api.OutputQueueMax {
+			return api.AppendFrame(nil, byte(api.Conflict), r.Payload)
 		}
-		small, _ := json.Marshal(uds.Entries{}) // too many values to show: the refusal itself counts
-		return uds.AppendFrame(nil, byte(uds.Conflict), small)
-	case uds.Error:
-		return uds.AppendError(nil, r.Errno, r.Text)
+		small, _ := json.Marshal(api.Entries{}) // too many values to show: the refusal itself counts
+		return api.AppendFrame(nil, byte(api.Conflict), small)
+	case api.Error:
+		return api.AppendError(nil, r.Errno, r.Text)
 	}
 	panic(fmt.Sprintf("control: response with status %d", r.Status))
 }

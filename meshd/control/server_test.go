@@ -13,16 +13,16 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
-	"colloid.net/ipc/uds"
 )
 
 func TestRequestAndReply(t *testing.T) {
 	path, _ := serve(t, nil)
 	c := dial(t, path)
-	for _, size := range []int{0, 1, uds.RequestMax} {
+	for _, size := range []int{0, 1, api.RequestMax} {
 		payload := bytes.Repeat([]byte{'x'}, size)
-		reply, err := c.Do(uds.CodeGet, payload)
+		reply, err := c.Do(api.CodeGet, payload)
 		if err != nil || !bytes.Equal(reply, payload) {
 			t.Errorf("%d bytes: %d came back, %v", size, len(reply), err)
 		}
@@ -34,34 +34,34 @@ func TestReplyKinds(t *testing.T) {
 	path, _ := serve(t, func(o *Options) {
 		o.Handle = func(_ context.Context, r Request) Response {
 			switch r.Code {
-			case uds.CodeStatus:
+			case api.CodeStatus:
 				return Response{Payload: large}
-			case uds.CodeGet:
-				return Response{Status: uds.NotFound}
-			case uds.CodeSet:
-				return Response{Status: uds.Conflict, Payload: []byte(`{"key":"spread.web","entries":[{},{}]}`)}
+			case api.CodeGet:
+				return Response{Status: api.NotFound}
+			case api.CodeSet:
+				return Response{Status: api.Conflict, Payload: []byte(`{"key":"spread.web","entries":[{},{}]}`)}
 			}
-			return failure(uds.ErrorNoSpace, "the disk is full: free some space")
+			return failure(api.ErrorNoSpace, "the disk is full: free some space")
 		}
 	})
 	c := dial(t, path)
-	if reply, err := c.Do(uds.CodeStatus, nil); err != nil || !bytes.Equal(reply, large) {
+	if reply, err := c.Do(api.CodeStatus, nil); err != nil || !bytes.Equal(reply, large) {
 		t.Errorf("a reply of %d bytes: %d came, %v", len(large), len(reply), err)
 	}
-	if _, err := c.Do(uds.CodeGet, nil); !errors.Is(err, uds.ErrNotFound) {
+	if _, err := c.Do(api.CodeGet, nil); !errors.Is(err, api.ErrNotFound) {
 		t.Errorf("not found: %v", err)
 	}
-	var conflict *uds.ConflictError
-	_, err := c.Do(uds.CodeSet, uds.WriteRequest{Key: "spread.web"}.Append(nil))
+	var conflict *api.ConflictError
+	_, err := c.Do(api.CodeSet, api.WriteRequest{Key: "spread.web"}.Append(nil))
 	if !errors.As(err, &conflict) ||
 		len(conflict.Entries.Entries) != 2 || conflict.Entries.Key != "spread.web" {
 		t.Errorf("conflict: %v", err)
 	}
-	var reply *uds.ReplyError
-	if _, err := c.Do(uds.CodePeers, nil); !errors.As(err, &reply) || reply.Errno != uds.ErrorNoSpace {
+	var reply *api.ReplyError
+	if _, err := c.Do(api.CodePeers, nil); !errors.As(err, &reply) || reply.Errno != api.ErrorNoSpace {
 		t.Errorf("error: %v", err)
 	}
-	if _, err := c.Do(uds.Code(0x77), nil); !errors.As(err, &reply) || reply.Errno != uds.ErrorInvalid {
+	if _, err := c.Do(api.Code(0x77), nil); !errors.As(err, &reply) || reply.Errno != api.ErrorInvalid {
 		t.Errorf("unknown command: %v", err)
 	}
 }
@@ -72,18 +72,18 @@ func TestF136_PipelinedRepliesKeepTheirOrder(t *testing.T) {
 	c := dialRaw(t, path)
 	var requests []byte
 	for i := range 500 {
-		requests = uds.AppendFrame(requests, byte(uds.CodeGet), []byte{byte(i >> 8), byte(i)})
+		requests = api.AppendFrame(requests, byte(api.CodeGet), []byte{byte(i >> 8), byte(i)})
 	}
 	go func() {
 		c.Write(requests)
 		c.(*net.UnixConn).CloseWrite()
 	}()
 	for i := range 500 {
-		status, payload, err := uds.ReadFrame(c, uds.ReplyChunkMax, nil)
-		if err != nil || uds.ReplyStatus(status) != uds.OK || !bytes.Equal(payload, []byte{byte(i >> 8), byte(i)}) {
+		status, payload, err := api.ReadFrame(c, api.ReplyChunkMax, nil)
+		if err != nil || api.ReplyStatus(status) != api.OK || !bytes.Equal(payload, []byte{byte(i >> 8), byte(i)}) {
 			t.Fatalf("reply %d: status %d, %x, %v", i, status, payload, err)
 		}
-		if _, end, err := uds.ReadFrame(c, uds.ReplyChunkMax, nil); err != nil || len(end) != 0 {
+		if _, end, err := api.ReadFrame(c, api.ReplyChunkMax, nil); err != nil || len(end) != 0 {
 			t.Fatalf("reply %d has no end: %x, %v", i, end, err)
 		}
 	}
@@ -102,7 +102,7 @@ func TestF136_Slowloris(t *testing.T) {
 			stop := make(chan struct{})
 			defer close(stop)
 			go func() {
-				request := uds.AppendFrame(nil, byte(uds.CodeGet), make([]byte, 1000))
+				request := api.AppendFrame(nil, byte(api.CodeGet), make([]byte, 1000))
 				for i := range request {
 					if _, err := c.Write(request[i : i+1]); err != nil {
 						return
@@ -115,8 +115,8 @@ func TestF136_Slowloris(t *testing.T) {
 				}
 			}()
 			start := time.Now()
-			status, payload, err := uds.ReadFrame(c, uds.ReplyChunkMax, nil)
-			if err != nil || uds.ReplyStatus(status) != uds.Error || !strings.Contains(string(payload), "in time") {
+			status, payload, err := api.ReadFrame(c, api.ReplyChunkMax, nil)
+			if err != nil || api.ReplyStatus(status) != api.Error || !strings.Contains(string(payload), "in time") {
 				t.Errorf("status %d, %q, %v", status, payload, err)
 			}
 			if _, err := io.Copy(io.Discard, c); err != nil && !strings.Contains(err.Error(), "reset") {
@@ -137,7 +137,7 @@ func TestIdleClientStays(t *testing.T) {
 	path, _ := serve(t, func(o *Options) { o.requestTimeout = 20 * time.Millisecond })
 	c := dial(t, path)
 	for range 2 {
-		if _, err := c.Do(uds.CodeGet, []byte("x")); err != nil {
+		if _, err := c.Do(api.CodeGet, []byte("x")); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(100 * time.Millisecond)
@@ -153,7 +153,7 @@ func TestF136_SlowReaderIsDisconnected(t *testing.T) {
 	})
 	c := dialRaw(t, path)
 	for range 20 {
-		if err := uds.WriteFrame(c, byte(uds.CodeStatus), nil); err != nil {
+		if err := api.WriteFrame(c, byte(api.CodeStatus), nil); err != nil {
 			break
 		}
 	}
@@ -170,16 +170,16 @@ func TestF136_SlowReaderOfOneReply(t *testing.T) {
 		o.Handle = func(context.Context, Request) Response { return Response{Payload: make([]byte, 5<<20)} }
 	})
 	c := dialRaw(t, path)
-	uds.WriteFrame(c, byte(uds.CodeStatus), nil)
+	api.WriteFrame(c, byte(api.CodeStatus), nil)
 	eventually(t, "disconnected", func() bool { return strings.Contains(j.text(), "does not read its reply:") })
 }
 
 func TestF136_RequestIsBounded(t *testing.T) {
 	path, _ := serve(t, nil)
 	c := dialRaw(t, path)
-	c.Write([]byte{byte(uds.CodeGet), 0xff, 0xff, 0xff}) // 16 MiB announced
-	status, payload, err := uds.ReadFrame(c, uds.ReplyChunkMax, nil)
-	if err != nil || uds.ReplyStatus(status) != uds.Error || !strings.Contains(string(payload), "65536") {
+	c.Write([]byte{byte(api.CodeGet), 0xff, 0xff, 0xff}) // 16 MiB announced
+	status, payload, err := api.ReadFrame(c, api.ReplyChunkMax, nil)
+	if err != nil || api.ReplyStatus(status) != api.Error || !strings.Contains(string(payload), "65536") {
 		t.Errorf("status %d, %q, %v", status, payload, err)
 	}
 }
@@ -187,16 +187,16 @@ func TestF136_RequestIsBounded(t *testing.T) {
 // F136: as many clients as there may be; one more is told so, unless another sits idle.
 func TestF136_ClientsAreBounded(t *testing.T) {
 	path, j := serve(t, nil)
-	for range uds.ClientsMax {
-		if _, err := dial(t, path).Do(uds.CodeHello, nil); err != nil {
+	for range api.ClientsMax {
+		if _, err := dial(t, path).Do(api.CodeHello, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
-	var reply *uds.ReplyError
-	if _, err := dial(t, path).Do(uds.CodeHello, nil); !errors.As(err, &reply) || reply.Errno != uds.ErrorBusy {
-		t.Errorf("client %d: %v", uds.ClientsMax+1, err)
+	var reply *api.ReplyError
+	if _, err := dial(t, path).Do(api.CodeHello, nil); !errors.As(err, &reply) || reply.Errno != api.ErrorBusy {
+		t.Errorf("client %d: %v", api.ClientsMax+1, err)
 	}
-	if !strings.Contains(j.text(), fmt.Sprint(uds.ClientsMax, " clients")) {
+	if !strings.Contains(j.text(), fmt.Sprint(api.ClientsMax, " clients")) {
 		t.Errorf("log: %s", j.text())
 	}
 }
@@ -204,12 +204,12 @@ func TestF136_ClientsAreBounded(t *testing.T) {
 func TestF136_IdleClientsGiveWay(t *testing.T) {
 	path, _ := serve(t, func(o *Options) { o.requestTimeout = 50 * time.Millisecond })
 	busy := dialRaw(t, path)
-	uds.WriteFrame(busy, byte(uds.CodeLeave), []byte{0, 1})
-	for range uds.ClientsMax - 1 {
+	api.WriteFrame(busy, byte(api.CodeLeave), []byte{0, 1})
+	for range api.ClientsMax - 1 {
 		dialRaw(t, path)
 	}
 	time.Sleep(100 * time.Millisecond)
-	if _, err := dial(t, path).Do(uds.CodeHello, nil); err != nil {
+	if _, err := dial(t, path).Do(api.CodeHello, nil); err != nil {
 		t.Errorf("the idle ones did not give way: %v", err)
 	}
 	busy.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
@@ -224,7 +224,7 @@ func TestCloseCancelsRunningRequests(t *testing.T) {
 		o.Handle = func(ctx context.Context, r Request) Response { close(entered); return echo(ctx, r) }
 	})
 	c := dial(t, path)
-	go c.Do(uds.CodeLeave, []byte{0, 1})
+	go c.Do(api.CodeLeave, []byte{0, 1})
 	<-entered
 }
 
@@ -232,10 +232,10 @@ func TestCloseCancelsRunningRequests(t *testing.T) {
 func TestF135_ChangesAreLogged(t *testing.T) {
 	path, j := serve(t, nil)
 	c := dial(t, path)
-	c.Do(uds.CodeSet, uds.WriteRequest{Key: "spread.web", Value: []byte("SECRET")}.Append(nil))
-	c.Do(uds.CodeDelete, uds.WriteRequest{Key: "spread.old\n"}.Append(nil))
-	c.Do(uds.CodeConnect, append([]byte{0}, "127.0.0.1#SECRET"...))
-	c.Do(uds.CodeGet, []byte("spread.web"))
+	c.Do(api.CodeSet, api.WriteRequest{Key: "spread.web", Value: []byte("SECRET")}.Append(nil))
+	c.Do(api.CodeDelete, api.WriteRequest{Key: "spread.old\n"}.Append(nil))
+	c.Do(api.CodeConnect, append([]byte{0}, "127.0.0.1#SECRET"...))
+	c.Do(api.CodeGet, []byte("spread.web"))
 	text := j.text()
 	for _, want := range []string{
 		`: set "spread.web"`, `: delete "spread.old\n"`, ": connect to 127.0.0.1:12421",
@@ -252,14 +252,14 @@ func TestF135_ChangesAreLogged(t *testing.T) {
 func TestConnectIsResolved(t *testing.T) {
 	path, _ := serve(t, nil)
 	c := dial(t, path)
-	reply, err := c.Do(uds.CodeConnect, append([]byte{1}, "[::1]:7#k-1"...))
+	reply, err := c.Do(api.CodeConnect, append([]byte{1}, "[::1]:7#k-1"...))
 	if want := `[[::1]:7] key="k-1" merge=true uid=`; err != nil || !strings.HasPrefix(string(reply), want) {
 		t.Errorf("%q, %v", reply, err)
 	}
 	for _, payload := range []string{"", "\x02127.0.0.1", "\x00", "\x00a b", "\x00h:0"} {
-		var reply *uds.ReplyError
-		_, err := c.Do(uds.CodeConnect, []byte(payload))
-		if !errors.As(err, &reply) || reply.Errno != uds.ErrorInvalid {
+		var reply *api.ReplyError
+		_, err := c.Do(api.CodeConnect, []byte(payload))
+		if !errors.As(err, &reply) || reply.Errno != api.ErrorInvalid {
 			t.Errorf("%q: %v", payload, err)
 		}
 	}
@@ -300,7 +300,7 @@ func TestListenErrors(t *testing.T) {
 func TestStaleSocketIsReplaced(t *testing.T) {
 	directory := t.TempDir()
 	path := filepath.Join(directory, "s")
-	if uds.CheckPath(path) != nil {
+	if api.CheckPath(path) != nil {
 		t.Skip("temporary directory has a long name")
 	}
 	left, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
@@ -322,19 +322,19 @@ func TestStaleSocketIsReplaced(t *testing.T) {
 // Invocations are in the log as other changes are, without their arguments, and never flood it.
 func TestF135_InvocationsAreLogged(t *testing.T) {
 	path, j := serve(t, nil)
-	client, err := uds.Dial(path)
+	client, err := api.Dial(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer client.Close()
 	call := invoke.AppendCall(nil, "thumbs", &invoke.Invocation{Function: "make", Arguments: [][]byte{[]byte("secret")}})
 	for range 500 {
-		if _, err := client.Do(uds.CodeWasmInvoke, call); err != nil {
+		if _, err := client.Do(api.CodeWasmInvoke, call); err != nil {
 			t.Fatal(err)
 		}
 	}
 	time.Sleep(time.Second)
-	if _, err := client.Do(uds.CodeWasmInvoke, call); err != nil {
+	if _, err := client.Do(api.CodeWasmInvoke, call); err != nil {
 		t.Fatal(err)
 	}
 	text := j.text()

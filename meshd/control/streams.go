@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"golang.org/x/sys/unix"
 )
 
@@ -52,12 +52,12 @@ type sink struct {
 }
 
 // frame appends one frame for the client. The client's mutex is held.
-func (s *sink) frame(code uds.Code, payload []byte) {
+func (s *sink) frame(code api.Code, payload []byte) {
 	c := s.client
 	if c.broken {
 		return
 	}
-	c.streams.buffer = uds.AppendFrame(c.streams.buffer, byte(code), payload)
+	c.streams.buffer = api.AppendFrame(c.streams.buffer, byte(code), payload)
 	c.ready.Signal()
 }
 
@@ -65,7 +65,7 @@ func (s *sink) frame(code uds.Code, payload []byte) {
 func (s *sink) Opened() {
 	s.client.mutex.Lock()
 	defer s.client.mutex.Unlock()
-	s.frame(uds.CodeStreamOpen, binary.BigEndian.AppendUint32(nil, s.handle))
+	s.frame(api.CodeStreamOpen, binary.BigEndian.AppendUint32(nil, s.handle))
 }
 
 // Data implements Sink.
@@ -76,11 +76,11 @@ func (s *sink) Data(p []byte) bool {
 	if c.broken {
 		return true // nobody reads it; Cancel is on its way
 	}
-	if len(c.streams.buffer)+len(p) > uds.StreamQueueMax {
+	if len(c.streams.buffer)+len(p) > api.StreamQueueMax {
 		c.streams.blocked = true
 		return false
 	}
-	c.streams.buffer = uds.AppendStreamData(c.streams.buffer, s.handle, p)
+	c.streams.buffer = api.AppendStreamData(c.streams.buffer, s.handle, p)
 	c.ready.Signal()
 	return true
 }
@@ -89,7 +89,7 @@ func (s *sink) Data(p []byte) bool {
 func (s *sink) Fin() {
 	s.client.mutex.Lock()
 	defer s.client.mutex.Unlock()
-	s.frame(uds.CodeStreamClose, (&uds.StreamClose{Handle: s.handle, Flag: uds.StreamFin}).Append(nil))
+	s.frame(api.CodeStreamClose, (&api.StreamClose{Handle: s.handle, Flag: api.StreamFin}).Append(nil))
 }
 
 // Closed implements Sink.
@@ -97,37 +97,37 @@ func (s *sink) Closed(errno uint16, text string) {
 	c := s.client
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	s.frame(uds.CodeStreamClose, (&uds.StreamClose{
-		Handle: s.handle, Flag: uds.StreamReset, Errno: errno, Text: text,
+	s.frame(api.CodeStreamClose, (&api.StreamClose{
+		Handle: s.handle, Flag: api.StreamReset, Errno: errno, Text: text,
 	}).Append(nil))
 	delete(c.streams.open, s.handle)
 }
 
 // isStream reports whether a request is about streams.
-func isStream(code uds.Code) bool { return code >= uds.CodeStreamOpen && code <= uds.CodeStreamClose }
+func isStream(code api.Code) bool { return code >= api.CodeStreamOpen && code <= api.CodeStreamClose }
 
 // stream handles one request about streams; it reports false when the client is to go. While a stream does
 // not take data, no further request of this client is read.
-func (c *client) stream(code uds.Code, payload []byte) bool {
+func (c *client) stream(code api.Code, payload []byte) bool {
 	switch code {
-	case uds.CodeStreamOpen:
+	case api.CodeStreamOpen:
 		return c.openStream(payload)
-	case uds.CodeStreamData:
+	case api.CodeStreamData:
 		if len(payload) < 4 {
 			return c.malformed()
 		}
 		if stream := c.find(binary.BigEndian.Uint32(payload)); stream != nil {
 			return c.waitWritten(stream, stream.Write(payload[4:]))
 		}
-	case uds.CodeStreamClose:
-		end, err := uds.ParseStreamClose(payload)
+	case api.CodeStreamClose:
+		end, err := api.ParseStreamClose(payload)
 		if err != nil {
 			return c.malformed()
 		}
 		stream := c.find(end.Handle)
 		switch {
 		case stream == nil: // it has ended meanwhile
-		case end.Flag == uds.StreamReset:
+		case end.Flag == api.StreamReset:
 			stream.Cancel()
 		default:
 			stream.CloseWrite()
@@ -175,7 +175,7 @@ func (c *client) hungUp() bool {
 }
 
 func (c *client) malformed() bool {
-	c.queue(uds.AppendError(nil, uds.ErrorInvalid, uds.ErrMalformedStream.Error()))
+	c.queue(api.AppendError(nil, api.ErrorInvalid, api.ErrMalformedStream.Error()))
 	return false
 }
 
@@ -190,7 +190,7 @@ func (c *client) find(handle uint32) Handle {
 
 // openStream checks who may open what (F135) and has it opened.
 func (c *client) openStream(payload []byte) bool {
-	open, err := uds.ParseStreamOpen(payload)
+	open, err := api.ParseStreamOpen(payload)
 	if err != nil {
 		return c.malformed()
 	}
@@ -199,18 +199,18 @@ func (c *client) openStream(payload []byte) bool {
 	}
 	s := &sink{client: c, handle: open.Handle, cell: open.Cell}
 	need := levelWrite
-	if open.Kind == uds.StreamLogs || open.Kind == uds.StreamMetrics {
+	if open.Kind == api.StreamLogs || open.Kind == api.StreamMetrics {
 		need = levelRead
 	}
 	switch reason := c.streamRoom(s); {
 	case reason != "":
-		s.refuse(uds.ErrorBusy, reason)
+		s.refuse(api.ErrorBusy, reason)
 	case need > c.may:
 		c.server.refusals.say(time.Now(), refusedStream, &c.who, "was refused a stream of kind %d to %q", open.Kind, open.Name)
-		s.Closed(uds.ErrorPermission, fmt.Sprintf("uid %d may read but not change: run as root or join group %s",
-			c.who.uid, uds.GroupWrite))
+		s.Closed(api.ErrorPermission, fmt.Sprintf("uid %d may read but not change: run as root or join group %s",
+			c.who.uid, api.GroupWrite))
 	case c.server.options.OpenStream == nil:
-		s.Closed(uds.ErrorInvalid, "this daemon has no streams")
+		s.Closed(api.ErrorInvalid, "this daemon has no streams")
 	default:
 		if need == levelWrite {
 			c.server.options.Log(fmt.Sprintf("control: uid %d (pid %d): stream of kind %d to %q",
@@ -233,7 +233,7 @@ const closingMax = 128 << 10
 func (c *client) refusalsPile() bool {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	if len(c.streams.buffer) <= uds.StreamQueueMax+closingMax {
+	if len(c.streams.buffer) <= api.StreamQueueMax+closingMax {
 		return false
 	}
 	c.server.refusals.say(time.Now(), refusedUnread, &c.who, "does not read what its streams say: disconnected")
@@ -247,8 +247,8 @@ func (c *client) refusalsPile() bool {
 func (s *sink) refuse(errno uint16, text string) {
 	s.client.mutex.Lock()
 	defer s.client.mutex.Unlock()
-	s.frame(uds.CodeStreamClose, (&uds.StreamClose{
-		Handle: s.handle, Flag: uds.StreamReset, Errno: errno, Text: text,
+	s.frame(api.CodeStreamClose, (&api.StreamClose{
+		Handle: s.handle, Flag: api.StreamReset, Errno: errno, Text: text,
 	}).Append(nil))
 }
 
@@ -267,8 +267,8 @@ func (c *client) streamRoom(s *sink) string {
 	switch {
 	case c.streams.open[s.handle] != nil:
 		return fmt.Sprintf("handle %d is in use", s.handle)
-	case len(c.streams.open) >= uds.ClientStreamsMax:
-		return fmt.Sprintf("%d streams are open on this connection already", uds.ClientStreamsMax)
+	case len(c.streams.open) >= api.ClientStreamsMax:
+		return fmt.Sprintf("%d streams are open on this connection already", api.ClientStreamsMax)
 	}
 	c.streams.open[s.handle] = s
 	return ""
@@ -317,18 +317,18 @@ func (s *Server) streamsFull(c *client, cell uint64) string {
 		}
 	}
 	switch {
-	case c.may < levelWrite && streams >= uds.StreamsReadersMax:
-		return fmt.Sprintf("%d streams of group %s are open already: close one", streams, uds.GroupRead)
-	case c.may < levelWrite && there >= uds.StreamsReadersCellMax:
-		return fmt.Sprintf("%d streams of group %s to this cell are open already: close one", there, uds.GroupRead)
+	case c.may < levelWrite && streams >= api.StreamsReadersMax:
+		return fmt.Sprintf("%d streams of group %s are open already: close one", streams, api.GroupRead)
+	case c.may < levelWrite && there >= api.StreamsReadersCellMax:
+		return fmt.Sprintf("%d streams of group %s to this cell are open already: close one", there, api.GroupRead)
 	case c.streamCount() > 0: // its place is counted
-	case all >= uds.StreamingClientsMax:
+	case all >= api.StreamingClientsMax:
 		return fmt.Sprintf("%d clients have streams or channels open already: close one", all)
 	case s.privileged(&c.who):
-	case same >= uds.StreamingUserMax:
+	case same >= api.StreamingUserMax:
 		return fmt.Sprintf("uid %d has %d clients with streams open already: close one", c.who.uid, same)
-	case c.may < levelWrite && readers >= uds.StreamingReadersMax:
-		return fmt.Sprintf("%d clients of group %s have streams open already: close one", readers, uds.GroupRead)
+	case c.may < levelWrite && readers >= api.StreamingReadersMax:
+		return fmt.Sprintf("%d clients of group %s have streams open already: close one", readers, api.GroupRead)
 	}
 	return ""
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"golang.org/x/sys/unix"
 )
 
@@ -56,7 +56,7 @@ func pairOf(t *testing.T) (ours net.Conn, theirs *net.UnixConn) {
 func streamServer(t *testing.T) *Server {
 	t.Helper()
 	s, err := Listen(Options{Path: t.TempDir() + "/s", UID: 1, ReadGroup: NoGroup, WriteGroup: NoGroup, Handle: echo,
-		OpenStream: func(_ uds.StreamOpen, _ uint32, sink Sink) Handle {
+		OpenStream: func(_ api.StreamOpen, _ uint32, sink Sink) Handle {
 			sink.Opened()
 			return &loop{sink: sink, canceled: make(chan struct{})}
 		},
@@ -74,7 +74,7 @@ func connected(t *testing.T, may level, stuck bool) (net.Conn, chan *loop) {
 	ours, theirs := pairOf(t)
 	opened := make(chan *loop, 100)
 	s, err := Listen(Options{Path: t.TempDir() + "/s", ReadGroup: NoGroup, WriteGroup: NoGroup,
-		OpenStream: func(_ uds.StreamOpen, _ uint32, sink Sink) Handle {
+		OpenStream: func(_ api.StreamOpen, _ uint32, sink Sink) Handle {
 			l := &loop{sink: sink, stuck: stuck, canceled: make(chan struct{})}
 			opened <- l
 			sink.Opened()
@@ -89,38 +89,38 @@ func connected(t *testing.T, may level, stuck bool) (net.Conn, chan *loop) {
 	return ours, opened
 }
 
-func say(t *testing.T, c net.Conn, code uds.Code, payload []byte) {
+func say(t *testing.T, c net.Conn, code api.Code, payload []byte) {
 	t.Helper()
-	if err := uds.WriteFrame(c, byte(code), payload); err != nil {
+	if err := api.WriteFrame(c, byte(code), payload); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func hear(t *testing.T, c net.Conn) (uds.Code, []byte) {
+func hear(t *testing.T, c net.Conn) (api.Code, []byte) {
 	t.Helper()
 	_ = c.SetReadDeadline(time.Now().Add(10 * time.Second))
-	code, payload, err := uds.ReadFrame(c, uds.OutputQueueMax, nil)
+	code, payload, err := api.ReadFrame(c, api.OutputQueueMax, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return uds.Code(code), payload
+	return api.Code(code), payload
 }
 
 // Readers may look at logs and figures; a shell, files, functions and volumes need the right to change
 // (F135).
 func TestF135_StreamsNeedTheirLevel(t *testing.T) {
 	c, _ := connected(t, levelRead, false)
-	for kind := uint8(1); kind <= uds.StreamCopy+1; kind++ {
-		say(t, c, uds.CodeStreamOpen, (&uds.StreamOpen{Handle: uint32(kind), Kind: kind, Name: "spread.web"}).Append(nil))
+	for kind := uint8(1); kind <= api.StreamCopy+1; kind++ {
+		say(t, c, api.CodeStreamOpen, (&api.StreamOpen{Handle: uint32(kind), Kind: kind, Name: "spread.web"}).Append(nil))
 		code, payload := hear(t, c)
-		if kind == uds.StreamLogs || kind == uds.StreamMetrics {
-			if code != uds.CodeStreamOpen {
+		if kind == api.StreamLogs || kind == api.StreamMetrics {
+			if code != api.CodeStreamOpen {
 				t.Errorf("kind %d: %#x %q", kind, code, payload)
 			}
 			continue
 		}
-		end, err := uds.ParseStreamClose(payload)
-		if code != uds.CodeStreamClose || err != nil || end.Errno != uds.ErrorPermission || !strings.Contains(end.Text, "12345") {
+		end, err := api.ParseStreamClose(payload)
+		if code != api.CodeStreamClose || err != nil || end.Errno != api.ErrorPermission || !strings.Contains(end.Text, "12345") {
 			t.Errorf("kind %d: %#x %+v %v", kind, code, end, err)
 		}
 	}
@@ -130,33 +130,33 @@ func TestF135_StreamsNeedTheirLevel(t *testing.T) {
 func TestF136_StreamsOfOneClient(t *testing.T) {
 	c, opened := connected(t, levelWrite, false)
 	open := func(handle uint32) {
-		say(t, c, uds.CodeStreamOpen, (&uds.StreamOpen{Handle: handle, Kind: uds.StreamExec, Name: "spread.web"}).Append(nil))
+		say(t, c, api.CodeStreamOpen, (&api.StreamOpen{Handle: handle, Kind: api.StreamExec, Name: "spread.web"}).Append(nil))
 	}
-	for handle := range uint32(uds.ClientStreamsMax) {
+	for handle := range uint32(api.ClientStreamsMax) {
 		open(handle)
-		if code, _ := hear(t, c); code != uds.CodeStreamOpen {
+		if code, _ := hear(t, c); code != api.CodeStreamOpen {
 			t.Fatalf("%#x", code)
 		}
 	}
 	for _, handle := range []uint32{3, 999} { // in use, one too many
 		open(handle)
 		code, payload := hear(t, c)
-		if end, _ := uds.ParseStreamClose(payload); code != uds.CodeStreamClose || end.Errno != uds.ErrorBusy {
+		if end, _ := api.ParseStreamClose(payload); code != api.CodeStreamClose || end.Errno != api.ErrorBusy {
 			t.Fatalf("%#x %+v", code, end)
 		}
 	}
-	if _, err := c.Write(uds.AppendStreamData(nil, 3, []byte("hello"))); err != nil {
+	if _, err := c.Write(api.AppendStreamData(nil, 3, []byte("hello"))); err != nil {
 		t.Fatal(err)
 	}
-	if code, payload := hear(t, c); code != uds.CodeStreamData || string(payload) != "\x00\x00\x00\x03hello" {
+	if code, payload := hear(t, c); code != api.CodeStreamData || string(payload) != "\x00\x00\x00\x03hello" {
 		t.Fatalf("%#x %q", code, payload)
 	}
-	say(t, c, uds.CodeStreamOpen, []byte{1, 2})
+	say(t, c, api.CodeStreamOpen, []byte{1, 2})
 	code, payload := hear(t, c)
-	if code != uds.Code(uds.Error) || !strings.Contains(string(payload), "malformed") {
+	if code != api.Code(api.Error) || !strings.Contains(string(payload), "malformed") {
 		t.Fatalf("%#x %q", code, payload)
 	}
-	for range uds.ClientStreamsMax { // they all end with the connection
+	for range api.ClientStreamsMax { // they all end with the connection
 		select {
 		case <-(<-opened).canceled:
 		case <-time.After(10 * time.Second):
@@ -168,9 +168,9 @@ func TestF136_StreamsOfOneClient(t *testing.T) {
 // A client that dies while its stream takes nothing is noticed, although nobody reads from it.
 func TestF136_DeadClientsOfStuckStreams(t *testing.T) {
 	c, opened := connected(t, levelWrite, true)
-	say(t, c, uds.CodeStreamOpen, (&uds.StreamOpen{Kind: uds.StreamExec, Name: "spread.web"}).Append(nil))
+	say(t, c, api.CodeStreamOpen, (&api.StreamOpen{Kind: api.StreamExec, Name: "spread.web"}).Append(nil))
 	hear(t, c)
-	if _, err := c.Write(uds.AppendStreamData(nil, 0, make([]byte, 1000))); err != nil {
+	if _, err := c.Write(api.AppendStreamData(nil, 0, make([]byte, 1000))); err != nil {
 		t.Fatal(err)
 	}
 	l := <-opened
@@ -188,12 +188,12 @@ func TestF136_DeadClientsOfStuckStreams(t *testing.T) {
 }
 
 func FuzzStreamOpen(f *testing.F) {
-	f.Add((&uds.StreamOpen{Handle: 1, Kind: 2, Name: "a", Grant: []byte{1}}).Append(nil))
+	f.Add((&api.StreamOpen{Handle: 1, Kind: 2, Name: "a", Grant: []byte{1}}).Append(nil))
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		if open, err := uds.ParseStreamOpen(raw); err == nil && !bytes.Equal(open.Append(nil), raw) {
+		if open, err := api.ParseStreamOpen(raw); err == nil && !bytes.Equal(open.Append(nil), raw) {
 			t.Fatalf("%+v", open)
 		}
-		if end, err := uds.ParseStreamClose(raw); err == nil && len(end.Text) <= 1024 && !bytes.Equal(end.Append(nil), raw) {
+		if end, err := api.ParseStreamClose(raw); err == nil && len(end.Text) <= 1024 && !bytes.Equal(end.Append(nil), raw) {
 			t.Fatalf("%+v", end)
 		}
 	})

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // reachable waits until a daemon answers at path.
@@ -18,11 +18,11 @@ func reachable(t *testing.T, path string) {
 	t.Helper()
 	var err error
 	for limit := time.Now().Add(5 * time.Second); time.Now().Before(limit); time.Sleep(2 * time.Millisecond) {
-		var client *uds.Client
-		if client, err = uds.Dial(path); err != nil {
+		var client *api.Client
+		if client, err = api.Dial(path); err != nil {
 			continue
 		}
-		_, err = client.Do(uds.CodeHello, []byte("x"))
+		_, err = client.Do(api.CodeHello, []byte("x"))
 		client.Close()
 		if err == nil {
 			return
@@ -66,7 +66,7 @@ func TestF135_ADeletedSocketComesBack(t *testing.T) {
 			if entries, _ := os.ReadDir(filepath.Dir(path)); len(entries) != 1 && how != "moved" {
 				t.Errorf("left behind: %v", entries)
 			}
-			if _, err := before.Do(uds.CodeHello, []byte("x")); err != nil {
+			if _, err := before.Do(api.CodeHello, []byte("x")); err != nil {
 				t.Errorf("an old connection: %v", err)
 			}
 			for limit := time.Now().Add(5 * time.Second); repairs.Load() != 1; time.Sleep(time.Millisecond) {

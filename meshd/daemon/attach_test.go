@@ -12,10 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
 	"colloid.net/ipc/ring"
 	"colloid.net/ipc/runnerpb"
-	"colloid.net/ipc/uds"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/reactor"
 )
@@ -80,9 +80,9 @@ func selfOf(r *running) (id uint64) {
 }
 
 // openRequest opens a stream and sends its first bytes.
-func openRequest(t *testing.T, c *uds.StreamConnection, handle uint32, kind uint8, cell uint64, first []byte) {
+func openRequest(t *testing.T, c *api.StreamConnection, handle uint32, kind uint8, cell uint64, first []byte) {
 	t.Helper()
-	err := c.Open(uds.StreamOpen{Handle: handle, Kind: kind, Cell: cell, Name: "spread.web"})
+	err := c.Open(api.StreamOpen{Handle: handle, Kind: kind, Cell: cell, Name: "spread.web"})
 	if err == nil {
 		err = c.Write(handle, first)
 	}
@@ -129,13 +129,13 @@ func TestF152_AttachmentsAreRefusedWithTheReason(t *testing.T) {
 		first []byte
 		want  string
 	}{
-		{uds.StreamLogs, []byte("noise of a client"), "does not begin with a request"},
-		{uds.StreamLogs, attach.Append(nil, attach.KindInput, []byte("x")), "does not begin with a request"},
-		{uds.StreamExec, attach.Append(nil, attach.KindRequest, []byte(`{"root":true}`)), "not understood"},
-		{uds.StreamLogs, requestFrame(t, &attach.Request{Key: "spread.other"}), "the stream about"},
-		{uds.StreamLogs, requestFrame(t, &attach.Request{Key: "spread.web"}), "no such instance"},
-		{uds.StreamCopy, requestFrame(t, &attach.Request{Key: "spread.web", Slot: 9}), "no such instance"},
-		{uds.StreamMetrics, requestFrame(t, &attach.Request{}), "not connected"},
+		{api.StreamLogs, []byte("noise of a client"), "does not begin with a request"},
+		{api.StreamLogs, attach.Append(nil, attach.KindInput, []byte("x")), "does not begin with a request"},
+		{api.StreamExec, attach.Append(nil, attach.KindRequest, []byte(`{"root":true}`)), "not understood"},
+		{api.StreamLogs, requestFrame(t, &attach.Request{Key: "spread.other"}), "the stream about"},
+		{api.StreamLogs, requestFrame(t, &attach.Request{Key: "spread.web"}), "no such instance"},
+		{api.StreamCopy, requestFrame(t, &attach.Request{Key: "spread.web", Slot: 9}), "no such instance"},
+		{api.StreamMetrics, requestFrame(t, &attach.Request{}), "not connected"},
 	} {
 		if got := refusal(c.kind, c.first); !strings.Contains(got, c.want) {
 			t.Errorf("%q: %q", c.first, got)
@@ -153,14 +153,14 @@ func TestF152_AttachmentsAreRefusedWithTheReason(t *testing.T) {
 		}})
 		link.Send(answer)
 	}()
-	if got := refusal(uds.StreamMetrics, requestFrame(t, &attach.Request{})); got != "the host does not like it" {
+	if got := refusal(api.StreamMetrics, requestFrame(t, &attach.Request{})); got != "the host does not like it" {
 		t.Errorf("%q", got)
 	}
 	go func() {
 		nextAttach(t, link)
 		link.Close()
 	}()
-	if got := refusal(uds.StreamMetrics, requestFrame(t, &attach.Request{})); !strings.Contains(got, "has ended") {
+	if got := refusal(api.StreamMetrics, requestFrame(t, &attach.Request{})); !strings.Contains(got, "has ended") {
 		t.Errorf("%q", got)
 	}
 	noAttachments(t, r)
@@ -185,8 +185,8 @@ func TestF152_AttachmentsPassEverythingOn(t *testing.T) {
 		b.inspect(func(*cell.Cell) { there = b.daemon.helper.link != nil })
 		return there
 	})
-	attached := func(handle uint32, c *uds.StreamConnection) *os.File {
-		openRequest(t, c, handle, uds.StreamMetrics, target, requestFrame(t, &attach.Request{}))
+	attached := func(handle uint32, c *api.StreamConnection) *os.File {
+		openRequest(t, c, handle, api.StreamMetrics, target, requestFrame(t, &attach.Request{}))
 		command := nextAttach(t, link)
 		pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 		if err != nil {
@@ -260,7 +260,7 @@ func TestF152_AttachmentsAreBounded(t *testing.T) {
 	self := selfOf(r)
 	r.inspect(func(*cell.Cell) { r.daemon.attachments.count = AttachmentsMax })
 	c := dialStreams(t, r)
-	openRequest(t, c, 1, uds.StreamLogs, self, requestFrame(t, &attach.Request{Key: "spread.web"}))
+	openRequest(t, c, 1, api.StreamLogs, self, requestFrame(t, &attach.Request{Key: "spread.web"}))
 	if event := next(t, c); !event.Closed || event.Err == nil || !strings.Contains(event.Err.Error(), "busy") {
 		t.Fatalf("%+v", event)
 	}

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
-	"colloid.net/ipc/uds"
 )
 
 // An invocation whose client's server closes while the reactor is busy ends at once, and does not look at what the
@@ -23,7 +23,7 @@ func TestACanceledInvocationLeavesTheReactorAlone(t *testing.T) {
 	})
 	<-begun
 	response := r.daemon.workers.invoke(ctx, invoke.AppendCall(nil, "w", &invoke.Invocation{Function: "f"}))
-	if response.Errno != uds.ErrorBusy || !strings.Contains(response.Text, "stopping") {
+	if response.Errno != api.ErrorBusy || !strings.Contains(response.Text, "stopping") {
 		t.Errorf("%+v", response)
 	}
 	time.Sleep(100 * time.Millisecond) // until the reactor has done what was posted, for the same reason

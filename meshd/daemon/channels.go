@@ -5,8 +5,8 @@ import (
 	"os"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
-	"colloid.net/ipc/uds"
 	"colloid.net/meshd/control"
 )
 
@@ -36,20 +36,20 @@ type channel struct {
 // looked at like that for each invocation; the channel ends with its connection, so it lasts as long as that does.
 func (w *workers) openChannel(request control.Request) control.Response {
 	refuse := func(errno uint16, text string) control.Response {
-		return control.Response{Status: uds.Error, Errno: errno, Text: text}
+		return control.Response{Status: api.Error, Errno: errno, Text: text}
 	}
 	if len(request.Payload) == 0 || len(request.Payload) > 255 {
-		return refuse(uds.ErrorInvalid, "malformed channel request")
+		return refuse(api.ErrorInvalid, "malformed channel request")
 	}
 	name := bareName(string(request.Payload))
 	mine, theirs, err := invoke.ChannelPair()
 	if err != nil {
-		return refuse(uds.ErrorIO, err.Error())
+		return refuse(api.ErrorIO, err.Error())
 	}
 	defer theirs.Close()
 	c, conn, errno := w.enterChannel(name, mine)
 	switch {
-	case errno == uds.ErrorNotFound:
+	case errno == api.ErrorNotFound:
 		mine.Close()
 		return refuse(errno, fmt.Sprintf("%.80q has no instance on this cell that can be invoked through a channel", name))
 	case errno != 0:
@@ -59,22 +59,22 @@ func (w *workers) openChannel(request control.Request) control.Response {
 	}
 	if err := conn.SendFile(&invoke.ChannelOpen{ID: c.id}, theirs); err != nil {
 		w.endChannel(c)
-		return refuse(uds.ErrorBusy, fmt.Sprintf("the instance of %s has just ended: try again", name))
+		return refuse(api.ErrorBusy, fmt.Sprintf("the instance of %s has just ended: try again", name))
 	}
-	return control.Response{Status: uds.OK, File: mine, Ended: func() { w.endChannel(c) }}
+	return control.Response{Status: api.OK, File: mine, Ended: func() { w.endChannel(c) }}
 }
 
 // enterChannel picks the worker with the fewest channels and enters one there.
 func (w *workers) enterChannel(name string, end *os.File) (*channel, *invoke.Conn, uint16) {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
-	errno := uds.ErrorNotFound
+	errno := api.ErrorNotFound
 	var best *worker
 	for _, candidate := range w.byInstance {
 		switch {
 		case candidate.name != name || candidate.retiring || candidate.connected && !candidate.takesChannels:
 		case !candidate.connected || len(candidate.channels) >= invoke.ChannelsMax:
-			errno = uds.ErrorBusy
+			errno = api.ErrorBusy
 		case best == nil || len(candidate.channels) < len(best.channels) ||
 			len(candidate.channels) == len(best.channels) && candidate.id.Slot < best.id.Slot:
 			best = candidate
@@ -84,7 +84,7 @@ func (w *workers) enterChannel(name string, end *os.File) (*channel, *invoke.Con
 	case best == nil:
 		return nil, nil, errno
 	case w.channels >= channelsMax:
-		return nil, nil, uds.ErrorBusy
+		return nil, nil, api.ErrorBusy
 	}
 	best.nextID++
 	c := &channel{worker: best, id: best.nextID, end: end}

@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/caller"
 	"colloid.net/ipc/invoke"
-	"colloid.net/ipc/uds"
 	"colloid.net/meshd/reconcile"
 )
 
@@ -137,7 +137,7 @@ func says(t *testing.T, c *caller.Caller, argument, want string) {
 func callFails(t *testing.T, c *caller.Caller, function string, errno uint16) {
 	t.Helper()
 	result, err := c.Call(&invoke.Invocation{Function: function, Milliseconds: 100, Arguments: [][]byte{[]byte("x")}})
-	var reply *uds.ReplyError
+	var reply *api.ReplyError
 	if !errors.As(err, &reply) || reply.Errno != errno {
 		t.Fatalf("%s: %+v, %v", function, result, err)
 	}
@@ -152,7 +152,7 @@ func TestACallerReachesItsWorkerDirectly(t *testing.T) {
 	for range 100 {
 		says(t, c, "x", "one x")
 	}
-	callFails(t, c, "fail", uds.ErrorDeadline)
+	callFails(t, c, "fail", api.ErrorDeadline)
 	says(t, c, "y", "one y")
 	if direct, open := w.count(); direct != 102 || open != 1 || r.channelCount() != 1 {
 		t.Errorf("%d calls came directly, %d channels of the worker, %d of meshd", direct, open, r.channelCount())
@@ -177,11 +177,11 @@ func TestF135_AChannelEndsWithTheConnectionThatMayInvoke(t *testing.T) {
 	r := launch(t, "epoll")
 	w := r.channelWorker("wasm.w", 0, "one")
 	r.connected("w")
-	client, err := uds.Dial(r.options.Socket)
+	client, err := api.Dial(r.options.Socket)
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, file, err := client.DoFile(uds.CodeWasmChannel, []byte("w"))
+	_, file, err := client.DoFile(api.CodeWasmChannel, []byte("w"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -262,7 +262,7 @@ func TestACallerSaysWhenACallMayHaveRun(t *testing.T) {
 func TestCallersDoWithoutAChannel(t *testing.T) {
 	r := launch(t, "epoll")
 	c := r.caller("w")
-	callFails(t, c, "f", uds.ErrorNotFound)
+	callFails(t, c, "f", api.ErrorNotFound)
 	c.Close()
 	c = r.caller("w") // which has not been refused a channel yet
 	old := r.connectWorker("wasm.w", 0, 0)

@@ -19,8 +19,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/supply"
-	"colloid.net/ipc/uds"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/control"
@@ -178,7 +178,7 @@ func (d *Daemon) Command(request cell.Request) cell.Response {
 	case r := <-answer:
 		return r
 	case <-d.stopped:
-		return cell.Response{Status: uds.Error, Errno: uds.ErrorTimeout, Text: "the daemon has stopped"}
+		return cell.Response{Status: api.Error, Errno: api.ErrorTimeout, Text: "the daemon has stopped"}
 	}
 }
 
@@ -321,13 +321,13 @@ func (d *Daemon) stored(ticket uint64, err error) {
 // handle carries one request of the command socket to the cell and waits for its answer.
 func (d *Daemon) handle(ctx context.Context, request control.Request) control.Response {
 	switch request.Code {
-	case uds.CodeHello:
+	case api.CodeHello:
 		if response, known := d.answerHello(); known {
 			return response
 		}
-	case uds.CodeWasmInvoke:
+	case api.CodeWasmInvoke:
 		return d.workers.invoke(ctx, request.Payload)
-	case uds.CodeWasmChannel:
+	case api.CodeWasmChannel:
 		return d.workers.openChannel(request)
 	}
 	answer := make(chan cell.Response, 1)
@@ -337,7 +337,7 @@ func (d *Daemon) handle(ctx context.Context, request control.Request) control.Re
 	if request.JoinKey != "" {
 		key, err := join.ParseDoorKey(request.JoinKey)
 		if err != nil {
-			return control.Response{Status: uds.Error, Errno: uds.ErrorInvalid, Text: err.Error()}
+			return control.Response{Status: api.Error, Errno: api.ErrorInvalid, Text: err.Error()}
 		}
 		translated.JoinKey = &key
 	}
@@ -349,12 +349,12 @@ func (d *Daemon) handle(ctx context.Context, request control.Request) control.Re
 	})
 	select {
 	case r := <-answer:
-		if request.Code == uds.CodeLeave && r.Status == uds.OK {
+		if request.Code == api.CodeLeave && r.Status == api.OK {
 			d.stop(ErrLeft) // closing the storage writes what is queued
 		}
 		return control.Response{Status: r.Status, Payload: r.Payload, Errno: r.Errno, Text: r.Text}
 	case <-ctx.Done():
-		return control.Response{Status: uds.Error, Errno: uds.ErrorTimeout, Text: "the daemon is stopping"}
+		return control.Response{Status: api.Error, Errno: api.ErrorTimeout, Text: "the daemon is stopping"}
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/control"
 	"colloid.net/meshd/reactor"
@@ -80,12 +80,12 @@ func (r *running) stop() {
 
 func (r *running) join(seed *running) {
 	r.t.Helper()
-	client, err := uds.Dial(r.options.Socket)
+	client, err := api.Dial(r.options.Socket)
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	defer client.Close()
-	if _, err := client.Do(uds.CodeConnect, append([]byte{0}, seed.options.Bind.String()...)); err != nil {
+	if _, err := client.Do(api.CodeConnect, append([]byte{0}, seed.options.Bind.String()...)); err != nil {
 		r.t.Fatal(err)
 	}
 }
@@ -154,13 +154,13 @@ func writeEverywhere(t *testing.T, cells []*running, key string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	client, err := uds.Dial(cells[1].options.Socket)
+	client, err := api.Dial(cells[1].options.Socket)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer client.Close()
-	write := uds.WriteRequest{Expect: uds.ExpectAbsent, Key: key, Value: value}
-	if _, err := client.Do(uds.CodeSet, write.Append(nil)); err != nil {
+	write := api.WriteRequest{Expect: api.ExpectAbsent, Key: key, Value: value}
+	if _, err := client.Do(api.CodeSet, write.Append(nil)); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, key+" is everywhere", func() bool {
@@ -230,16 +230,16 @@ func TestDirectoryIsLocked(t *testing.T) {
 // What status says of the process itself is true.
 func TestStatusNamesDriverAndDirectory(t *testing.T) {
 	r := launch(t, reactor.DriverEpoll)
-	client, err := uds.Dial(r.options.Socket)
+	client, err := api.Dial(r.options.Socket)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer client.Close()
-	raw, err := client.Do(uds.CodeStatus, []byte{0})
+	raw, err := client.Do(api.CodeStatus, []byte{0})
 	if err != nil {
 		t.Fatal(err)
 	}
-	var status uds.Status
+	var status api.Status
 	if err := json.Unmarshal(raw, &status); err != nil {
 		t.Fatal(err)
 	}
@@ -280,9 +280,9 @@ func TestF135_F157_EverythingIsDeletedUnderARunningDaemon(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		request := uds.WriteRequest{Key: key, Value: encoded}
-		response := r.daemon.Command(cell.Request{Code: uds.CodeSet, Payload: request.Append(nil)})
-		if response.Status != uds.OK {
+		request := api.WriteRequest{Key: key, Value: encoded}
+		response := r.daemon.Command(cell.Request{Code: api.CodeSet, Payload: request.Append(nil)})
+		if response.Status != api.OK {
 			t.Fatalf("%s: %+v", key, response)
 		}
 	}
@@ -301,16 +301,16 @@ func TestF135_F157_EverythingIsDeletedUnderARunningDaemon(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "both alarms over the socket", func() bool {
-		client, err := uds.Dial(r.options.Socket)
+		client, err := api.Dial(r.options.Socket)
 		if err != nil {
 			return false
 		}
 		defer client.Close()
-		raw, err := client.Do(uds.CodeStatus, []byte{0})
+		raw, err := client.Do(api.CodeStatus, []byte{0})
 		if err != nil {
 			return false
 		}
-		var status uds.Status
+		var status api.Status
 		if err := json.Unmarshal(raw, &status); err != nil {
 			t.Fatal(err)
 		}

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
-	"colloid.net/ipc/uds"
 	"colloid.net/meshd/control"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/stream"
@@ -64,7 +64,7 @@ func (w *workers) forward(ctx context.Context, name string, call *invoke.Invocat
 		if !again {
 			return answer, true
 		}
-		if r.Errno == 0 || answer.Errno == uds.ErrorBusy {
+		if r.Errno == 0 || answer.Errno == api.ErrorBusy {
 			r = answer
 		}
 	}
@@ -114,16 +114,16 @@ func (w *workers) forwardTo(ctx context.Context, target wire.CellID, name string
 	}
 	w.daemon.inbox.post(f.cancel)
 	if end.reason != stream.ReasonNone {
-		errno := uds.ErrorUnreachable
+		errno := api.ErrorUnreachable
 		switch {
 		case end.reason == stream.ReasonBusy:
-			errno = uds.ErrorBusy
+			errno = api.ErrorBusy
 		case end.reason == stream.ReasonTimeout:
-			errno = uds.ErrorTimeout
+			errno = api.ErrorTimeout
 		case end.accepted: // the function may have run
 			errno = invoke.ErrorGone
 		}
-		return control.Response{Status: uds.Error, Errno: errno,
+		return control.Response{Status: api.Error, Errno: errno,
 			Text: fmt.Sprintf("%s on cell %v: %v", name, target, end.reason)}, !end.accepted
 	}
 	return parseForwarded(name, target, end.reply)
@@ -137,26 +137,26 @@ func parseForwarded(name string, target wire.CellID, reply []byte) (r control.Re
 	}
 	switch {
 	case len(reply) < 2, errno != 0 && len(outcome) > invoke.TextMax:
-		return control.Response{Status: uds.Error, Errno: invoke.ErrorIO,
+		return control.Response{Status: api.Error, Errno: invoke.ErrorIO,
 			Text: fmt.Sprintf("%s on cell %v: the answer is not understood", name, target)}, false
-	case errno == uds.ErrorNotFound && len(outcome) == 0: // it has none, or none any more: that is no reason to tell
+	case errno == api.ErrorNotFound && len(outcome) == 0: // it has none, or none any more: that is no reason to tell
 		return control.Response{}, true
-	case errno == uds.ErrorBusy:
+	case errno == api.ErrorBusy:
 		why := absenceStarting
 		if string(outcome) == sentenceBusy {
 			why = absenceBusy
 		}
-		return control.Response{Status: uds.Error, Errno: uds.ErrorBusy,
+		return control.Response{Status: api.Error, Errno: api.ErrorBusy,
 			Text: why.refusal(name, "cell "+target.String())}, true
 	case errno != 0:
-		return control.Response{Status: uds.Error, Errno: errno,
+		return control.Response{Status: api.Error, Errno: errno,
 			Text: fmt.Sprintf("%s on cell %v: %s", name, target, state.Printable(string(outcome), invoke.TextMax))}, false
 	}
 	if _, err := invoke.ParseOutcome(outcome); err != nil {
-		return control.Response{Status: uds.Error, Errno: invoke.ErrorIO,
+		return control.Response{Status: api.Error, Errno: invoke.ErrorIO,
 			Text: fmt.Sprintf("%s on cell %v: the answer is not understood", name, target)}, false
 	}
-	return control.Response{Status: uds.OK, Payload: outcome}, false
+	return control.Response{Status: api.OK, Payload: outcome}, false
 }
 
 func (f *forwarder) open(d *Daemon, name string) {
@@ -259,7 +259,7 @@ func (*forwarded) Accepted(*stream.Stream) {}
 // Readable implements stream.Endpoint.
 func (f *forwarded) Readable(s *stream.Stream) {
 	var fits bool
-	if f.request, fits = gather(s, f.request, uds.RequestMax); !fits || f.running {
+	if f.request, fits = gather(s, f.request, api.RequestMax); !fits || f.running {
 		if !fits {
 			s.Reset(stream.ReasonProtocol)
 		}
@@ -285,11 +285,11 @@ func (f *forwarded) run(ctx context.Context, name string, call *invoke.Invocatio
 	var reply []byte
 	switch {
 	case why == absenceMissing:
-		reply = binary.BigEndian.AppendUint16(nil, uds.ErrorNotFound)
+		reply = binary.BigEndian.AppendUint16(nil, api.ErrorNotFound)
 	case why == absenceBusy:
-		reply = append(binary.BigEndian.AppendUint16(nil, uds.ErrorBusy), sentenceBusy...)
+		reply = append(binary.BigEndian.AppendUint16(nil, api.ErrorBusy), sentenceBusy...)
 	case why == absenceStarting:
-		reply = append(binary.BigEndian.AppendUint16(nil, uds.ErrorBusy), sentenceStarting...)
+		reply = append(binary.BigEndian.AppendUint16(nil, api.ErrorBusy), sentenceStarting...)
 	case result.Errno != 0:
 		reply = binary.BigEndian.AppendUint16(nil, deadlineErrno(result.Errno))
 		reply = append(reply, result.Output[:min(len(result.Output), invoke.TextMax)]...)

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
-	"colloid.net/ipc/uds"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/stream"
 	"colloid.net/meshd/wire"
@@ -36,7 +36,7 @@ func waitIdle(t *testing.T, cells ...*running) {
 
 func refusedWith(t *testing.T, err error, errno uint16, text string) {
 	t.Helper()
-	var reply *uds.ReplyError
+	var reply *api.ReplyError
 	if !errors.As(err, &reply) || reply.Errno != errno || !strings.Contains(reply.Text, text) {
 		t.Fatalf("%v, expected errno %d with %q", err, errno, text)
 	}
@@ -48,7 +48,7 @@ func TestF144_InvocationsReachOtherCells(t *testing.T) {
 	a, b, target := pair(t, "epoll")
 	a.elsewhere(target)
 	_, err := a.invoke("w", "f", "x")
-	refusedWith(t, err, uds.ErrorNotFound, "no workload is named \"w\"") // b has none any more, and nobody knows it
+	refusedWith(t, err, api.ErrorNotFound, "no workload is named \"w\"") // b has none any more, and nobody knows it
 	f := b.connectWorker("wasm.w", 0, 0)
 	f.hello()
 	b.connected("w")
@@ -88,7 +88,7 @@ func TestF144_InvocationsReachOtherCells(t *testing.T) {
 	_, err = a.invoke("w", "trap", "x")
 	refusedWith(t, err, invoke.ErrorIO, "trapped")
 	_, err = a.invoke("w", "late", "x")
-	refusedWith(t, err, uds.ErrorDeadline, "too late")
+	refusedWith(t, err, api.ErrorDeadline, "too late")
 	// A cell that is gone is passed over; the one after it answers.
 	a.elsewhere(^target, target)
 	for range 2 {
@@ -98,7 +98,7 @@ func TestF144_InvocationsReachOtherCells(t *testing.T) {
 	}
 	a.elsewhere()
 	_, err = a.invoke("w", "f", "x")
-	refusedWith(t, err, uds.ErrorNotFound, "no workload is named")
+	refusedWith(t, err, api.ErrorNotFound, "no workload is named")
 	waitIdle(t, a, b)
 }
 
@@ -109,10 +109,10 @@ func TestF144_AnotherCellServesWhileTheOwnInstanceCannot(t *testing.T) {
 	own := a.connectWorker("wasm.w", 0, 0) // no Hello yet: it starts
 	a.elsewhere(target)
 	_, err := a.invoke("w", "f", "x")
-	refusedWith(t, err, uds.ErrorBusy, "the instance of w on this cell is starting: try again")
+	refusedWith(t, err, api.ErrorBusy, "the instance of w on this cell is starting: try again")
 	f := b.connectWorker("wasm.w", 0, 0)
 	_, err = a.invoke("w", "f", "x")
-	refusedWith(t, err, uds.ErrorBusy, "the instance of w on cell "+target.String()+" is starting: try again")
+	refusedWith(t, err, api.ErrorBusy, "the instance of w on cell "+target.String()+" is starting: try again")
 	f.hello()
 	b.connected("w")
 	go f.echo()
@@ -148,11 +148,11 @@ func TestF144_AnotherCellServesWhileTheOwnInstanceCannot(t *testing.T) {
 	}
 	empty := fill(b)
 	_, err = a.invoke("w", "f", "y")
-	refusedWith(t, err, uds.ErrorBusy, "this cell has 64 invocations to do already")
+	refusedWith(t, err, api.ErrorBusy, "this cell has 64 invocations to do already")
 	emptyOwn()
 	a.daemon.workers.drop(a.daemon.workers.byInstance[own.actual.ID])
 	_, err = a.invoke("w", "f", "y")
-	refusedWith(t, err, uds.ErrorBusy, "on cell "+target.String()+" has 64 invocations to do already")
+	refusedWith(t, err, api.ErrorBusy, "on cell "+target.String()+" has 64 invocations to do already")
 	empty()
 	waitIdle(t, a, b)
 }
@@ -187,10 +187,10 @@ func TestF144_ForwardedCallsAreBounded(t *testing.T) {
 		"another name": invoke.AppendCall(nil, "v", &invoke.Invocation{Function: "f"}),
 		"cut":          call[:len(call)-1],
 		"nothing":      {},
-		"too long":     make([]byte, uds.RequestMax+1),
+		"too long":     make([]byte, api.RequestMax+1),
 	} {
 		c := dialStreams(t, a)
-		open := uds.StreamOpen{Kind: uds.StreamInvoke, Cell: uint64(target), Name: "wasm.w"}
+		open := api.StreamOpen{Kind: api.StreamInvoke, Cell: uint64(target), Name: "wasm.w"}
 		if err := c.Open(open); err != nil {
 			t.Fatal(err)
 		}
@@ -210,7 +210,7 @@ func TestF144_ForwardedCallsAreBounded(t *testing.T) {
 	b.inspect(func(*cell.Cell) { b.daemon.workers.serving = forwardsMax })
 	a.elsewhere(target)
 	_, err := a.invoke("w", "f", "x")
-	refusedWith(t, err, uds.ErrorBusy, stream.ReasonBusy.String())
+	refusedWith(t, err, api.ErrorBusy, stream.ReasonBusy.String())
 	b.inspect(func(*cell.Cell) { b.daemon.workers.serving = 0 })
 }
 
@@ -235,5 +235,5 @@ func TestF144_AWorkerThatDoesNotAnswerIsGivenUp(t *testing.T) {
 		w.byInstance[f.actual.ID].pending[id] = waiting
 	}
 	w.mutex.Unlock()
-	refusedWith(t, <-done, uds.ErrorDeadline, "does not answer")
+	refusedWith(t, <-done, api.ErrorDeadline, "does not answer")
 }

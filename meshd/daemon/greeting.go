@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/control"
@@ -47,5 +47,5 @@ func (d *Daemon) answerHello() (control.Response, bool) {
 	if reply == nil || d.reactor.Now() > clock.Instant(d.greeting.due.Load()).Add(greetingPatience) {
 		return control.Response{}, false
 	}
-	return control.Response{Status: uds.OK, Payload: *reply}, true
+	return control.Response{Status: api.OK, Payload: *reply}, true
 }

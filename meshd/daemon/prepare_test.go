@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/ring"
 	"colloid.net/ipc/runnerpb"
-	"colloid.net/ipc/uds"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/workload"
@@ -45,8 +45,8 @@ func (r *running) set(key string, spec *workload.Spec) {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	write := uds.WriteRequest{Key: key, Value: value, Expect: uds.ExpectAny}
-	if response := r.daemon.Command(cell.Request{Code: uds.CodeSet, Payload: write.Append(nil)}); response.Status != uds.OK {
+	write := api.WriteRequest{Key: key, Value: value, Expect: api.ExpectAny}
+	if response := r.daemon.Command(cell.Request{Code: api.CodeSet, Payload: write.Append(nil)}); response.Status != api.OK {
 		r.t.Fatalf("%s: %s", key, response.Text)
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
-	"colloid.net/ipc/uds"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/control"
 	"colloid.net/workload"
@@ -57,11 +57,11 @@ func (w *workers) accountOf(name string) *account {
 // invoke carries out WASM_INVOKE of the command socket, on the client's goroutine.
 func (w *workers) invoke(ctx context.Context, payload []byte) control.Response {
 	refuse := func(errno uint16, text string) control.Response {
-		return control.Response{Status: uds.Error, Errno: errno, Text: text}
+		return control.Response{Status: api.Error, Errno: errno, Text: text}
 	}
 	name, call, err := invoke.ParseCall(payload)
 	if err != nil {
-		return refuse(uds.ErrorInvalid, "malformed invoke request")
+		return refuse(api.ErrorInvalid, "malformed invoke request")
 	}
 	name = bareName(name)
 	result, why := w.call(ctx, name, call, true)
@@ -71,7 +71,7 @@ func (w *workers) invoke(ctx context.Context, payload []byte) control.Response {
 	if result.Errno != 0 {
 		return refuse(deadlineErrno(result.Errno), name+": "+string(result.Output))
 	}
-	return control.Response{Status: uds.OK, Payload: invoke.AppendOutcome(nil, result)}
+	return control.Response{Status: api.OK, Payload: invoke.AppendOutcome(nil, result)}
 }
 
 // elsewhere has an invocation done by another cell when no worker of this one took it, and says why nobody does.
@@ -81,12 +81,12 @@ func (w *workers) elsewhere(ctx context.Context, name string, call *invoke.Invoc
 		return response
 	}
 	refuse := func(errno uint16, text string) control.Response {
-		return control.Response{Status: uds.Error, Errno: errno, Text: text}
+		return control.Response{Status: api.Error, Errno: errno, Text: text}
 	}
 	text := why.refusal(name, "this cell")
 	switch {
 	case why == absenceBusy:
-		return refuse(uds.ErrorBusy, text)
+		return refuse(api.ErrorBusy, text)
 	case response.Errno != 0: // the most telling refusal of others
 		return response
 	}
@@ -94,19 +94,19 @@ func (w *workers) elsewhere(ctx context.Context, name string, call *invoke.Invoc
 	answered := w.onReactor(ctx, func() { known, again = w.daemon.cell.WhyNotInvoked(name) })
 	switch {
 	case !answered:
-		return refuse(uds.ErrorBusy, cmp.Or(text, "the daemon is stopping"))
+		return refuse(api.ErrorBusy, cmp.Or(text, "the daemon is stopping"))
 	case known != "" && !again && why == absenceMissing:
-		return refuse(uds.ErrorNotFound, known)
+		return refuse(api.ErrorNotFound, known)
 	case text == "":
 		text = known
 	}
-	return refuse(uds.ErrorBusy, text)
+	return refuse(api.ErrorBusy, text)
 }
 
 // deadlineErrno translates a worker's error number to that of a reply.
 func deadlineErrno(errno uint16) uint16 {
 	if errno == invoke.ErrorTimeout {
-		return uds.ErrorDeadline
+		return api.ErrorDeadline
 	}
 	return errno
 }
@@ -277,14 +277,14 @@ func (w *workers) measure(to *worker, metric *invoke.Metric) {
 }
 
 // metrics lists the last values for status, on the reactor's goroutine.
-func (w *workers) metrics() []uds.Metric {
+func (w *workers) metrics() []api.Metric {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
-	var list []uds.Metric
+	var list []api.Metric
 	for _, name := range slices.Sorted(maps.Keys(w.accounts)) {
 		values := w.accounts[name].values
 		for _, metric := range slices.Sorted(maps.Keys(values)) {
-			list = append(list, uds.Metric{
+			list = append(list, api.Metric{
 				Name: "colloid_workload_" + strings.ReplaceAll(name, "-", "_") + "_" + metric,
 				Help: "emitted by workload " + name, Kind: "gauge", Value: values[metric],
 			})

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/control"
 )
@@ -32,14 +32,14 @@ func (d *Daemon) joinSeeds(ctx context.Context, seeds []control.Target) {
 			d.tellJoining("joining "+seed.Host, false, false)
 		}
 		response := d.joinSeed(ctx, seed)
-		if response.Status == uds.OK {
+		if response.Status == api.OK {
 			d.log.printf("joined the cluster of %s", seed.Host)
 			d.tellJoining("", false, false)
 			return
 		}
 		d.log.printf("join %s: %s", seed.Host, response.Text)
-		final := response.Errno == uds.ErrorPermission || response.Errno == uds.ErrorExists
-		if response.Errno == uds.ErrorInvalid {
+		final := response.Errno == api.ErrorPermission || response.Errno == api.ErrorExists
+		if response.Errno == api.ErrorInvalid {
 			seeds = slices.DeleteFunc(slices.Clone(seeds), func(other control.Target) bool { return other == seed })
 			if len(seeds) == 0 {
 				d.tellJoining("", false, false) // every seed is this cell: it is the first of its list
@@ -67,7 +67,7 @@ func (d *Daemon) tellJoining(text string, failed, final bool) {
 func (d *Daemon) joinSeed(ctx context.Context, seed control.Target) control.Response {
 	addresses, err := control.Resolve(ctx, nil, seed)
 	if err != nil {
-		return control.Response{Status: uds.Error, Errno: uds.ErrorUnreachable, Text: err.Error()}
+		return control.Response{Status: api.Error, Errno: api.ErrorUnreachable, Text: err.Error()}
 	}
-	return d.handle(ctx, control.Request{Code: uds.CodeConnect, Addresses: addresses, JoinKey: seed.Key})
+	return d.handle(ctx, control.Request{Code: api.CodeConnect, Addresses: addresses, JoinKey: seed.Key})
 }

@@ -7,20 +7,20 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
-	"colloid.net/ipc/uds"
 	"colloid.net/meshd/reconcile"
 )
 
 // client is a connection over which invocations go through meshd.
 type client struct {
 	t *testing.T
-	*uds.Client
+	*api.Client
 }
 
 func (r *running) client(t *testing.T) *client {
 	t.Helper()
-	c, err := uds.Dial(r.options.Socket)
+	c, err := api.Dial(r.options.Socket)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -30,7 +30,7 @@ func (r *running) client(t *testing.T) *client {
 
 func (c *client) invoke(function, argument string, milliseconds uint32) (string, error) {
 	call := &invoke.Invocation{Function: function, Milliseconds: milliseconds, Arguments: [][]byte{[]byte(argument)}}
-	reply, err := c.Do(uds.CodeWasmInvoke, invoke.AppendCall(nil, "w", call))
+	reply, err := c.Do(api.CodeWasmInvoke, invoke.AppendCall(nil, "w", call))
 	if err != nil {
 		return "", err
 	}
@@ -51,7 +51,7 @@ func (c *client) says(argument, want string) {
 func (c *client) fails(function string, milliseconds uint32, errno uint16) {
 	c.t.Helper()
 	output, err := c.invoke(function, "x", milliseconds)
-	var reply *uds.ReplyError
+	var reply *api.ReplyError
 	if !errors.As(err, &reply) || reply.Errno != errno {
 		c.t.Fatalf("%s: %q, %v, expected error %d", function, output, err, errno)
 	}
@@ -102,7 +102,7 @@ func TestAWorkerThatIsCalledAgainHasAShortcut(t *testing.T) {
 		first.says("y", "one y")
 		second.says("z", "one z")
 	}
-	first.fails("fail", 100, uds.ErrorDeadline)
+	first.fails("fail", 100, api.ErrorDeadline)
 	if direct, open := w.count(); direct != 41 || open != 1 || r.channelCount() != 0 {
 		t.Errorf("%d calls came by the shortcut, %d channels of the worker, %d of clients", direct, open, r.channelCount())
 	}
@@ -184,7 +184,7 @@ func TestACallByShortcutEndsWithItsInstance(t *testing.T) {
 	c.says("x", "two x")
 	other.conn.Close()
 	r.connected("")
-	c.fails("f", 100, uds.ErrorBusy)
+	c.fails("f", 100, api.ErrorBusy)
 }
 
 // TestF144_DeadlinesHoldByShortcut: who waits for a silent worker has an answer in time, and one that comes late is not
@@ -201,7 +201,7 @@ func TestF144_DeadlinesHoldByShortcut(t *testing.T) {
 	s := workers.byInstance[reconcile.InstanceID{KeyHash: 1, Slot: 0, Digest: 2}].shortcut
 	workers.mutex.Unlock()
 	began := time.Now()
-	c.fails("never", 1, uds.ErrorDeadline)
+	c.fails("never", 1, api.ErrorDeadline)
 	if took := time.Since(began); took < patience || took > patience+5*time.Second {
 		t.Errorf("it took %v, expected %v", took, patience)
 	}
@@ -326,8 +326,8 @@ func TestShortcutsAndQueueTogetherAreBounded(t *testing.T) {
 func TestHelloNeedsNotTheReactor(t *testing.T) {
 	r := launch(t, "epoll")
 	c := r.client(t)
-	hello := func() (reply uds.HelloReply, err error) {
-		err = c.DoJSON(uds.CodeHello, []byte{0, uds.ProtocolVersion}, &reply)
+	hello := func() (reply api.HelloReply, err error) {
+		err = c.DoJSON(api.CodeHello, []byte{0, api.ProtocolVersion}, &reply)
 		return reply, err
 	}
 	if reply, err := hello(); err != nil || reply.State != "active" || reply.Cell == "" {

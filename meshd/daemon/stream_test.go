@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/reactor"
 	"colloid.net/meshd/stream"
@@ -76,9 +76,9 @@ func pair(t testing.TB, driver string) (a, b *running, target wire.CellID) {
 
 const sourceSize = 24 << 20
 
-func dialStreams(t testing.TB, r *running) *uds.StreamConnection {
+func dialStreams(t testing.TB, r *running) *api.StreamConnection {
 	t.Helper()
-	c, err := uds.DialStreams(r.options.Socket)
+	c, err := api.DialStreams(r.options.Socket)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,7 +87,7 @@ func dialStreams(t testing.TB, r *running) *uds.StreamConnection {
 	return c
 }
 
-func next(t testing.TB, c *uds.StreamConnection) uds.StreamEvent {
+func next(t testing.TB, c *api.StreamConnection) api.StreamEvent {
 	t.Helper()
 	event, err := c.Next()
 	if err != nil {
@@ -102,7 +102,7 @@ func TestF152_ClientsStreamBothWays(t *testing.T) {
 		a, _, target := pair(t, driver)
 		c := dialStreams(t, a)
 		const size = 3 << 20
-		open := uds.StreamOpen{Handle: 7, Kind: uds.StreamExec, Cell: uint64(target), Name: "spread.web"}
+		open := api.StreamOpen{Handle: 7, Kind: api.StreamExec, Cell: uint64(target), Name: "spread.web"}
 		if err := c.Open(open); err != nil {
 			t.Fatal(err)
 		}
@@ -138,11 +138,11 @@ func TestF152_ClientsStreamBothWays(t *testing.T) {
 func TestF152_RefusalsHaveReasons(t *testing.T) {
 	a, _, target := pair(t, reactor.DriverAuto)
 	c := dialStreams(t, a)
-	for i, open := range []uds.StreamOpen{
-		{Kind: uds.StreamVolume, Cell: uint64(target), Name: "spread.web"},
+	for i, open := range []api.StreamOpen{
+		{Kind: api.StreamVolume, Cell: uint64(target), Name: "spread.web"},
 		{Kind: 99, Cell: uint64(target), Name: "spread.web"},
-		{Kind: uds.StreamLogs, Name: "spread.nobody"},
-		{Kind: uds.StreamLogs, Cell: ^uint64(0), Name: "spread.web"},
+		{Kind: api.StreamLogs, Name: "spread.nobody"},
+		{Kind: api.StreamLogs, Cell: ^uint64(0), Name: "spread.web"},
 	} {
 		open.Handle = uint32(i)
 		if err := c.Open(open); err != nil {
@@ -154,7 +154,7 @@ func TestF152_RefusalsHaveReasons(t *testing.T) {
 		}
 		t.Log(event.Err)
 	}
-	if err := c.Open(uds.StreamOpen{Handle: 9, Kind: uds.StreamExec, Cell: uint64(target), Name: "spread.web"}); err != nil {
+	if err := c.Open(api.StreamOpen{Handle: 9, Kind: api.StreamExec, Cell: uint64(target), Name: "spread.web"}); err != nil {
 		t.Fatal(err)
 	}
 	if event := next(t, c); !event.Opened {
@@ -171,13 +171,13 @@ func TestF152_RefusalsHaveReasons(t *testing.T) {
 // Who finds a cell full hears what is full, and what to do (F152).
 func TestF152_BusyCellsSayWhatIsFull(t *testing.T) {
 	a, _, target := pair(t, reactor.DriverAuto)
-	var clients []*uds.StreamConnection
+	var clients []*api.StreamConnection
 	for range stream.PeerStreamsMax/48 + 1 { // 64 streams of one client are its bound too
 		clients = append(clients, dialStreams(t, a))
 	}
 	for i := range uint32(stream.PeerStreamsMax + 1) {
 		c := clients[i/48]
-		if err := c.Open(uds.StreamOpen{Handle: i, Kind: uds.StreamExec, Cell: uint64(target), Name: "spread.web"}); err != nil {
+		if err := c.Open(api.StreamOpen{Handle: i, Kind: api.StreamExec, Cell: uint64(target), Name: "spread.web"}); err != nil {
 			t.Fatal(err)
 		}
 		event := next(t, c)
@@ -195,7 +195,7 @@ func TestF152_BusyCellsSayWhatIsFull(t *testing.T) {
 func TestF152_SlowClientsHoldTheSourceBack(t *testing.T) {
 	a, b, target := pair(t, reactor.DriverAuto)
 	c := dialStreams(t, a)
-	if err := c.Open(uds.StreamOpen{Kind: uds.StreamLogs, Cell: uint64(target), Name: "spread.web"}); err != nil {
+	if err := c.Open(api.StreamOpen{Kind: api.StreamLogs, Cell: uint64(target), Name: "spread.web"}); err != nil {
 		t.Fatal(err)
 	}
 	var before, after uint64

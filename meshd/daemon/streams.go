@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/control"
 	"colloid.net/meshd/stream"
 	"colloid.net/meshd/wire"
@@ -27,19 +27,19 @@ type clientStream struct {
 }
 
 // openStream implements control.Options.OpenStream, on a client's goroutine.
-func (d *Daemon) openStream(open uds.StreamOpen, _ uint32, sink control.Sink) control.Handle {
+func (d *Daemon) openStream(open api.StreamOpen, _ uint32, sink control.Sink) control.Handle {
 	s := &clientStream{daemon: d, sink: sink, taken: make(chan struct{}, 1)}
 	d.inbox.post(func() { s.open(open) })
 	return s
 }
 
-func (s *clientStream) open(open uds.StreamOpen) {
+func (s *clientStream) open(open api.StreamOpen) {
 	c := s.daemon.cell
 	target := wire.CellID(open.Cell)
 	if target == 0 {
 		hosts := c.Hosts(open.Name)
 		if len(hosts) == 0 {
-			s.close(uds.ErrorInvalid, fmt.Sprintf("%s: no cell runs it: see `colloid explain`", open.Name))
+			s.close(api.ErrorInvalid, fmt.Sprintf("%s: no cell runs it: see `colloid explain`", open.Name))
 			return
 		}
 		target = hosts[0]
@@ -51,7 +51,7 @@ func (s *clientStream) open(open uds.StreamOpen) {
 	}
 	opened, err := c.Streams().Open(target, wire.StreamType(open.Kind), []byte(open.Name), open.Grant, s)
 	if err != nil {
-		s.close(uds.ErrorBusy, fmt.Sprintf("%s on cell %v: %v", open.Name, target, err))
+		s.close(api.ErrorBusy, fmt.Sprintf("%s on cell %v: %v", open.Name, target, err))
 		return
 	}
 	s.stream = opened
@@ -166,18 +166,18 @@ func (s *clientStream) Closed(from *stream.Stream, reason stream.Reason) {
 		s.close(0, "")
 		return
 	}
-	errno := uds.ErrorIO
+	errno := api.ErrorIO
 	switch reason {
 	case stream.ReasonRefused:
-		errno = uds.ErrorPermission
+		errno = api.ErrorPermission
 	case stream.ReasonNotFound, stream.ReasonKind:
-		errno = uds.ErrorInvalid
+		errno = api.ErrorInvalid
 	case stream.ReasonBusy:
-		errno = uds.ErrorBusy
+		errno = api.ErrorBusy
 	case stream.ReasonTimeout:
-		errno = uds.ErrorTimeout
+		errno = api.ErrorTimeout
 	case stream.ReasonNoRoute, stream.ReasonHops, stream.ReasonLoop, stream.ReasonForgotten:
-		errno = uds.ErrorUnreachable
+		errno = api.ErrorUnreachable
 	}
 	why := reason.String()
 	if reason == stream.ReasonBusy {

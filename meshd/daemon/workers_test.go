@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
-	"colloid.net/ipc/uds"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/workload"
 )
@@ -92,13 +92,13 @@ func (f *fakeWorker) echo() {
 
 func (r *running) invoke(name, function, argument string) ([]byte, error) {
 	r.t.Helper()
-	client, err := uds.Dial(r.options.Socket)
+	client, err := api.Dial(r.options.Socket)
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	defer client.Close()
 	call := &invoke.Invocation{Function: function, Milliseconds: 100, Arguments: [][]byte{[]byte(argument)}}
-	reply, err := client.Do(uds.CodeWasmInvoke, invoke.AppendCall(nil, name, call))
+	reply, err := client.Do(api.CodeWasmInvoke, invoke.AppendCall(nil, name, call))
 	if err != nil {
 		return nil, err
 	}
@@ -126,14 +126,14 @@ func TestF144_InvocationsGoToAConnectedWorker(t *testing.T) {
 	refused := func(name string, errno uint16, text string) {
 		t.Helper()
 		_, err := r.invoke(name, "f", "x")
-		var reply *uds.ReplyError
+		var reply *api.ReplyError
 		if !errors.As(err, &reply) || reply.Errno != errno || !strings.Contains(reply.Text, text) {
 			t.Fatalf("%v", err)
 		}
 	}
-	refused("w", uds.ErrorNotFound, "no workload is named \"w\"")
+	refused("w", api.ErrorNotFound, "no workload is named \"w\"")
 	f := r.connectWorker("wasm.w", 0, 0)
-	refused("w", uds.ErrorBusy, "starting")
+	refused("w", api.ErrorBusy, "starting")
 	f.hello()
 	r.connected("w")
 	go f.echo()
@@ -144,13 +144,13 @@ func TestF144_InvocationsGoToAConnectedWorker(t *testing.T) {
 	}
 	f.conn.Close()
 	r.connected("")
-	refused("w", uds.ErrorBusy, "starting")
+	refused("w", api.ErrorBusy, "starting")
 	f.actual.State = reconcile.Exited
 	f.actual.PID = 0
 	done := make(chan struct{})
 	r.daemon.inbox.post(func() { r.daemon.workers.observe(&f.actual); close(done) })
 	<-done
-	refused("w", uds.ErrorNotFound, "no workload is named \"w\"")
+	refused("w", api.ErrorNotFound, "no workload is named \"w\"")
 }
 
 // TestF142_AWorkerThatEndsOrLiesCostsItsConnectionOnly: what waits for it is answered, others go on.
@@ -188,7 +188,7 @@ func TestF142_AWorkerThatEndsOrLiesCostsItsConnectionOnly(t *testing.T) {
 		f.conn.Close()
 	}()
 	_, err := r.invoke("evil", "f", "x")
-	var reply *uds.ReplyError
+	var reply *api.ReplyError
 	if !errors.As(err, &reply) || reply.Errno != invoke.ErrorGone {
 		t.Fatalf("%v", err)
 	}

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/daemon"
 	"colloid.net/meshd/stream"
@@ -108,7 +108,7 @@ func (p *Pair) start(ctx context.Context, i int, end End, directory string) erro
 }
 
 func (p *Pair) joined(seed netip.AddrPort) bool {
-	p.cells[1].Command(cell.Request{Code: uds.CodeConnect, Addresses: []netip.AddrPort{seed}})
+	p.cells[1].Command(cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{seed}})
 	alive := 0
 	p.cells[0].Inspect(func(c *cell.Cell) { alive = c.AliveCount() })
 	p.cells[1].Inspect(func(c *cell.Cell) {

@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/wire"
 	"colloid.net/workload"
@@ -228,7 +228,7 @@ func (w *World) applyOperator(f Fault, n, other *Node) {
 	}
 	switch f.Verb {
 	case Write:
-		n.specify(&f, func(value []byte) { n.Set(f.Key, value, uds.ExpectAny, nil) })
+		n.specify(&f, func(value []byte) { n.Set(f.Key, value, api.ExpectAny, nil) })
 	case Drain:
 		w.drained[other.Index] = struct{}{}
 		n.drain(other, true, f.Abandon, nil)
@@ -243,9 +243,9 @@ func (w *World) applyOperator(f Fault, n, other *Node) {
 		}
 	case Forget:
 		id := binary.BigEndian.AppendUint64(nil, uint64(other.ID()))
-		n.Command(cell.Request{Code: uds.CodeForget, Payload: id}, func(r cell.Response) {
+		n.Command(cell.Request{Code: api.CodeForget, Payload: id}, func(r cell.Response) {
 			w.Tracef("n%d forget n%d: %d %s", n.Index, other.Index, r.Status, r.Text)
-			w.forgot = w.forgot || r.Status == uds.OK
+			w.forgot = w.forgot || r.Status == api.OK
 		})
 	case Leave:
 		if n.reserved {
@@ -258,9 +258,9 @@ func (w *World) applyOperator(f Fault, n, other *Node) {
 		if f.Abandon {
 			payload = append(payload, 2)
 		}
-		n.Command(cell.Request{Code: uds.CodeLeave, Payload: payload}, func(r cell.Response) {
+		n.Command(cell.Request{Code: api.CodeLeave, Payload: payload}, func(r cell.Response) {
 			w.Tracef("n%d leave: %d %s", n.Index, r.Status, r.Text)
-			n.outside = n.outside || r.Status == uds.OK
+			n.outside = n.outside || r.Status == api.OK
 			if w.calm { // the last fault was while it handed over
 				w.After(time.Second, func() { w.rejoin(n) })
 			}

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/state"
 )
@@ -37,7 +37,7 @@ func TestAVAIL3_AnyCellMayFail(t *testing.T) {
 			other := w.Node((i + 1) % 5)
 			stored := false
 			key := fmt.Sprintf("spread.w%d", i)
-			other.Set(key, Spec(2, "/bin/a"), uds.ExpectAbsent, func(r cell.Response) { stored = r.Status == uds.OK })
+			other.Set(key, Spec(2, "/bin/a"), api.ExpectAbsent, func(r cell.Response) { stored = r.Status == api.OK })
 			until(t, w, 20*time.Second, key+" runs twice", func() bool {
 				count := 0
 				for _, n := range w.Nodes() {
@@ -61,8 +61,8 @@ func TestAVAIL1_BothSidesGoOn(t *testing.T) {
 	run(t, w, 15*time.Second)
 	w.Partition(func(i int) int { return i % 2 })
 	run(t, w, time.Minute)
-	w.Node(0).Set("spread.even", Spec(2, "/bin/a"), uds.ExpectAbsent, nil)
-	w.Node(1).Set("spread.odd", Spec(2, "/bin/a"), uds.ExpectAbsent, nil)
+	w.Node(0).Set("spread.even", Spec(2, "/bin/a"), api.ExpectAbsent, nil)
+	w.Node(1).Set("spread.odd", Spec(2, "/bin/a"), api.ExpectAbsent, nil)
 	until(t, w, 20*time.Second, "2 of each", func() bool { return running(w) == 4 })
 }
 
@@ -76,7 +76,7 @@ func TestCONV1_WritesTravelInLogarithmicTime(t *testing.T) {
 			run(t, w, 15*time.Second)
 			for i := range 10 {
 				key := fmt.Sprintf("spread.k%d", i)
-				w.Node(i).Set(key, Spec(0, "/bin/a"), uds.ExpectAny, nil)
+				w.Node(i).Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 				limit := 100 * time.Millisecond
 				if loss > 0 {
 					limit = 2 * time.Second
@@ -93,7 +93,7 @@ func TestRES3_EveryCellAnswersAlone(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 4})
 	run(t, w, 15*time.Second)
 	for i := range 20 {
-		w.Node(i%4).Set(fmt.Sprintf("spread.k%d", i), Spec(1, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(i%4).Set(fmt.Sprintf("spread.k%d", i), Spec(1, "/bin/a"), api.ExpectAny, nil)
 		run(t, w, 50*time.Millisecond)
 	}
 	run(t, w, 5*time.Second)
@@ -101,8 +101,8 @@ func TestRES3_EveryCellAnswersAlone(t *testing.T) {
 		w.Isolate(n)
 		for i := range 20 {
 			answered := false
-			n.Command(cell.Request{Code: uds.CodeGet, Payload: fmt.Appendf(nil, "spread.k%d", i)}, func(r cell.Response) {
-				answered = r.Status == uds.OK
+			n.Command(cell.Request{Code: api.CodeGet, Payload: fmt.Appendf(nil, "spread.k%d", i)}, func(r cell.Response) {
+				answered = r.Status == api.OK
 			})
 			if !answered {
 				t.Fatalf("n%d does not know spread.k%d", n.Index, i)

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 )
 
@@ -17,9 +17,9 @@ func TestF5_F69_CellsThatBootTogetherWaitForTheOthers(t *testing.T) {
 		for _, comes := range []bool{true, false} {
 			w := form(t, Options{Seed: seed, Cells: 3})
 			run(t, w, 15*time.Second)
-			w.Node(0).Set("spread.web", spec(t, 1, "/bin/a"), uds.ExpectAny, nil)
+			w.Node(0).Set("spread.web", spec(t, 1, "/bin/a"), api.ExpectAny, nil)
 			run(t, w, 30*time.Second) // snapshots
-			w.Node(2).Set("spread.web", spec(t, 1, "/bin/b"), uds.ExpectAny, nil)
+			w.Node(2).Set("spread.web", spec(t, 1, "/bin/b"), api.ExpectAny, nil)
 			until(t, w, 5*time.Second, "all know of the second write", func() bool {
 				for _, n := range w.Nodes() {
 					if _, seen := value(n, "spread.web"); seen != string(spec(t, 1, "/bin/b")) {
@@ -44,8 +44,8 @@ func TestF5_F69_CellsThatBootTogetherWaitForTheOthers(t *testing.T) {
 			if _, seen := value(author, "spread.web"); comes && seen != string(spec(t, 1, "/bin/b")) {
 				t.Errorf("seed %d: n0 is active %v after its start and knows nothing of the last write", seed, took)
 			}
-			author.Set("spread.web", spec(t, 1, "/bin/c"), uds.ExpectAny, func(r cell.Response) {
-				if r.Status != uds.OK {
+			author.Set("spread.web", spec(t, 1, "/bin/c"), api.ExpectAny, func(r cell.Response) {
+				if r.Status != api.OK {
 					t.Errorf("seed %d: write refused: %s", seed, r.Text)
 				}
 			})

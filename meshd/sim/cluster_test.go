@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/state"
 )
@@ -32,7 +32,7 @@ func TestSim_SameSeedSameRun(t *testing.T) {
 		if err := w.Form(time.Minute); err != nil {
 			t.Fatal(err)
 		}
-		w.Node(1).Set("spread.web", spec(t, 3, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(1).Set("spread.web", spec(t, 3, "/bin/a"), api.ExpectAny, nil)
 		w.Run(20 * time.Second)
 		w.Node(2).PowerOff()
 		w.Run(30 * time.Second)
@@ -50,7 +50,7 @@ func TestEXEC1_WorkloadRunsOnce(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		run(t, w, 15*time.Second)
-		w.Node(3).Set("spread.web", spec(t, 3, "/bin/a"), uds.ExpectAbsent, nil)
+		w.Node(3).Set("spread.web", spec(t, 3, "/bin/a"), api.ExpectAbsent, nil)
 		until(t, w, 10*time.Second, "3 replicas", func() bool { return running(w) == 3 })
 		run(t, w, time.Minute)
 		starts := 0
@@ -68,7 +68,7 @@ func TestEXEC3_DeathMovesOnlyTheDeadCellsReplicas(t *testing.T) {
 	for _, seed := range seeds(10) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.web", spec(t, 2, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", spec(t, 2, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 10*time.Second, "2 replicas", func() bool { return running(w) == 2 })
 		run(t, w, 5*time.Second)
 		var victim *Node
@@ -97,7 +97,7 @@ func TestF75_ASurplusCopyOutlivesASuspectedReplacement(t *testing.T) {
 	for _, seed := range seeds(10) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.web", spec(t, 2, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", spec(t, 2, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 10*time.Second, "2 replicas", func() bool { return running(w) == 2 })
 		run(t, w, 5*time.Second)
 		var first, second, third *Node
@@ -131,7 +131,7 @@ func TestF5_RestartTouchesNothing(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.web", spec(t, 3, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", spec(t, 3, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 10*time.Second, "3 replicas", func() bool { return running(w) == 3 })
 		run(t, w, 12*time.Second)
 		for round := range 6 {
@@ -158,7 +158,7 @@ func TestAVAIL2_CutOffCellReturnsWithoutNeedlessRestarts(t *testing.T) {
 			w := form(t, Options{Seed: seed, Cells: 3})
 			run(t, w, 15*time.Second)
 			for i := range 3 {
-				w.Node(0).Set(fmt.Sprintf("spread.w%d", i), spec(t, i+1, "/bin/a"), uds.ExpectAny, nil)
+				w.Node(0).Set(fmt.Sprintf("spread.w%d", i), spec(t, i+1, "/bin/a"), api.ExpectAny, nil)
 				run(t, w, 100*time.Millisecond)
 			}
 			until(t, w, 10*time.Second, "6 replicas", func() bool { return running(w) == 6 })
@@ -198,7 +198,7 @@ func TestF157_TotalOutage(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
-		w.Node(2).Set("spread.web", spec(t, 2, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(2).Set("spread.web", spec(t, 2, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 10*time.Second, "2 replicas", func() bool { return running(w) == 2 })
 		run(t, w, time.Duration(w.Random().Int64N(int64(15*time.Second))))
 		cluster := w.Node(0).cell.ClusterID()
@@ -229,13 +229,13 @@ func TestSAFE1_SAFE2_SAFE3_SAFE4_ConflictFreezesAndResolves(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 4})
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.web", spec(t, 2, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", spec(t, 2, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 10*time.Second, "2 replicas", func() bool { return running(w) == 2 })
 		run(t, w, 5*time.Second)
 		w.Partition(func(i int) int { return i % 2 })
 		run(t, w, 500*time.Millisecond)
-		w.Node(0).Set("spread.web", spec(t, 3, "/bin/a"), uds.ExpectAny, nil)
-		w.Node(1).Set("spread.web", spec(t, 4, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", spec(t, 3, "/bin/a"), api.ExpectAny, nil)
+		w.Node(1).Set("spread.web", spec(t, 4, "/bin/a"), api.ExpectAny, nil)
 		run(t, w, 500*time.Millisecond)
 		w.Heal()
 		until(t, w, 40*time.Second, "conflict everywhere", func() bool {
@@ -261,7 +261,7 @@ func TestF8_LeaveHandsOver(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.web", spec(t, 2, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", spec(t, 2, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 10*time.Second, "2 replicas", func() bool { return running(w) == 2 })
 		run(t, w, 5*time.Second)
 		var leaver *Node
@@ -271,8 +271,8 @@ func TestF8_LeaveHandsOver(t *testing.T) {
 			}
 		}
 		left := false
-		leaver.Command(cell.Request{Code: uds.CodeLeave, Payload: []byte{0, 60}}, func(r cell.Response) {
-			left = r.Status == uds.OK
+		leaver.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 60}}, func(r cell.Response) {
+			left = r.Status == api.OK
 		})
 		until(t, w, 20*time.Second, "left", func() bool {
 			if running(w) < 2 {

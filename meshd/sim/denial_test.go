@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/workload"
 )
 
@@ -27,8 +27,8 @@ func TestD2_RefusalsAreEarnedAnew(t *testing.T) {
 				return "the registry has no such image"
 			}
 		}
-		w.Node(0).Set("spread.web", spec(t, 1, "/bin/a"), uds.ExpectAny, nil)
-		w.Node(0).Set("spread.other", spec(t, 2, "/bin/never"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", spec(t, 1, "/bin/a"), api.ExpectAny, nil)
+		w.Node(0).Set("spread.other", spec(t, 2, "/bin/never"), api.ExpectAny, nil)
 		run(t, w, time.Minute/2)
 		if asked != 3 || running(w) != 2 {
 			t.Fatalf("seed %d: refused %d times, %d run", seed, asked, running(w))

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 )
 
@@ -18,7 +18,7 @@ func TestBOOT2_TheAddressThatAnsweredIsRemembered(t *testing.T) {
 	joiner.Boot()
 	run(t, w, time.Second)
 	nobody := netip.MustParseAddrPort("10.9.9.9:12421")
-	request := cell.Request{Code: uds.CodeConnect, Addresses: []netip.AddrPort{nobody, seed.Address}}
+	request := cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{nobody, seed.Address}}
 	var reply *cell.Response
 	joiner.Command(request, func(r cell.Response) { reply = &r })
 	until(t, w, 5*time.Second, "the directory remembers the seed", func() bool { return len(joiner.disk.peers) > 0 })
@@ -26,7 +26,7 @@ func TestBOOT2_TheAddressThatAnsweredIsRemembered(t *testing.T) {
 		t.Errorf("the seed is remembered at %v, it answered at %v", address, seed.Address)
 	}
 	until(t, w, 20*time.Second, "the join ends", func() bool { return reply != nil })
-	if reply.Status != uds.OK {
+	if reply.Status != api.OK {
 		t.Errorf("%+v", reply)
 	}
 }

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 )
 
@@ -18,8 +18,8 @@ func TestF157_AcknowledgedWritesOutliveEveryCrash(t *testing.T) {
 		n.disk.latency = 200 * time.Millisecond
 		var acknowledged []string
 		write := func(key string) {
-			n.Set(key, Spec(0, "/bin/a"), uds.ExpectAny, func(r cell.Response) {
-				if r.Status == uds.OK {
+			n.Set(key, Spec(0, "/bin/a"), api.ExpectAny, func(r cell.Response) {
+				if r.Status == api.OK {
 					acknowledged = append(acknowledged, key)
 				}
 			})
@@ -47,7 +47,7 @@ func TestF5_F157_TwoThatLostStateDoNotVouchForEachOther(t *testing.T) {
 		for _, comes := range []bool{true, false} {
 			w := form(t, Options{Seed: seed, Cells: 3})
 			run(t, w, 30*time.Second) // snapshots
-			w.Node(0).Set("spread.a", Spec(3, "/bin/a"), uds.ExpectAny, nil)
+			w.Node(0).Set("spread.a", Spec(3, "/bin/a"), api.ExpectAny, nil)
 			run(t, w, 5*time.Second)
 			for _, n := range w.Nodes() {
 				n.Kill()
@@ -66,7 +66,7 @@ func TestF5_F157_TwoThatLostStateDoNotVouchForEachOther(t *testing.T) {
 			if comes {
 				w.Node(2).Boot()
 			} else {
-				command(t, w, lost[1], cell.Request{Code: uds.CodeAcceptLoss})
+				command(t, w, lost[1], cell.Request{Code: api.CodeAcceptLoss})
 			}
 			until(t, w, 2*time.Minute, "active again", func() bool {
 				return lost[0].cell.Phase() == cell.Active && lost[1].cell.Phase() == cell.Active

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/crdt"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -77,7 +77,7 @@ func TestF4_AnySubsetRebootsInAnyOrder(t *testing.T) {
 func TestF12_UnauthenticatedDatagramsOfAllTypesChangeNothing(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
-	w.Node(0).Set("spread.web", spec(t, 2, "/bin/a"), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.web", spec(t, 2, "/bin/a"), api.ExpectAny, nil)
 	until(t, w, 15*time.Second, "2 replicas", func() bool { return running(w) == 2 })
 	run(t, w, time.Minute)
 	before := make([]uint64, 3)
@@ -157,7 +157,7 @@ func TestF44_GarbageIsFreedInLargeClusters(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range 10 {
-		w.Node(i*7).Set(fmt.Sprintf("spread.k%d", i), Spec(0, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(i*7).Set(fmt.Sprintf("spread.k%d", i), Spec(0, "/bin/a"), api.ExpectAny, nil)
 	}
 	run(t, w, 5*time.Second)
 	for i := range 10 {
@@ -228,7 +228,7 @@ func TestF69_TenMachinesBootAndStartEachReplicaOnce(t *testing.T) {
 		w := form(t, Options{Seed: seed, Cells: 10})
 		run(t, w, 15*time.Second)
 		for i := range 6 {
-			w.Node(i).Set(fmt.Sprintf("spread.w%d", i), spec(t, 3, "/bin/a"), uds.ExpectAny, nil)
+			w.Node(i).Set(fmt.Sprintf("spread.w%d", i), spec(t, 3, "/bin/a"), api.ExpectAny, nil)
 		}
 		until(t, w, 20*time.Second, "18 replicas", func() bool { return running(w) == 18 })
 		run(t, w, 20*time.Second)
@@ -276,14 +276,14 @@ func TestF73_F77_CellsThatReachFewPlanTheSame(t *testing.T) {
 		}
 		run(t, w, 20*time.Second)
 		for i := range 3 {
-			w.Node(i).Set(fmt.Sprintf("spread.any%d", i), spec(t, 2+i, "/bin/a"), uds.ExpectAny, nil)
+			w.Node(i).Set(fmt.Sprintf("spread.any%d", i), spec(t, 2+i, "/bin/a"), api.ExpectAny, nil)
 		}
 		raw, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 2, Image: "/bin/b",
 			Architecture: "arm64"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		w.Node(5).Set("spread.arm", raw, uds.ExpectAny, nil)
+		w.Node(5).Set("spread.arm", raw, api.ExpectAny, nil)
 		until(t, w, 3*time.Minute, "equal state", func() bool {
 			arrived, _ := value(w.Node(7), "spread.arm") // the writes were still on their way to the disk
 			return arrived == 1 && settled(w)
@@ -316,7 +316,7 @@ func TestF131_RingOfOneCommand(t *testing.T) {
 		}
 		run(t, w, 15*time.Second)
 		for i := range 20 {
-			w.Node(i%3).Set(fmt.Sprintf("spread.w%02d", i), spec(t, 3, "/bin/a"), uds.ExpectAny, nil)
+			w.Node(i%3).Set(fmt.Sprintf("spread.w%02d", i), spec(t, 3, "/bin/a"), api.ExpectAny, nil)
 		}
 		until(t, w, 3*time.Minute, "60 replicas", func() bool { return running(w) == 60 })
 		for i := range 20 {

@@ -6,14 +6,14 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 )
 
 // statusOf and explainOf ask a cell as the command line does.
-func statusOf(t *testing.T, n *Node) (status uds.Status) {
+func statusOf(t *testing.T, n *Node) (status api.Status) {
 	t.Helper()
-	n.Command(cell.Request{Code: uds.CodeStatus}, func(r cell.Response) {
+	n.Command(cell.Request{Code: api.CodeStatus}, func(r cell.Response) {
 		if err := json.Unmarshal(r.Payload, &status); err != nil {
 			t.Fatal(err)
 		}
@@ -21,9 +21,9 @@ func statusOf(t *testing.T, n *Node) (status uds.Status) {
 	return status
 }
 
-func explainOf(t *testing.T, n *Node, key string) (e uds.Explanation) {
+func explainOf(t *testing.T, n *Node, key string) (e api.Explanation) {
 	t.Helper()
-	n.Command(cell.Request{Code: uds.CodeExplain, Payload: []byte(key)}, func(r cell.Response) {
+	n.Command(cell.Request{Code: api.CodeExplain, Payload: []byte(key)}, func(r cell.Response) {
 		if err := json.Unmarshal(r.Payload, &e); err != nil {
 			t.Fatal(err)
 		}
@@ -37,8 +37,8 @@ func TestF64_HeldCellIsTheLastResort(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.web", spec(t, 3, "/bin/a"), uds.ExpectAny, nil)
-		w.Node(0).Set("spread.one", spec(t, 1, "/bin/b"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", spec(t, 3, "/bin/a"), api.ExpectAny, nil)
+		w.Node(0).Set("spread.one", spec(t, 1, "/bin/b"), api.ExpectAny, nil)
 		until(t, w, 10*time.Second, "4 replicas", func() bool { return running(w) == 4 })
 		dead := w.Node(2)
 		dead.PowerOff()

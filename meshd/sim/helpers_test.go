@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/crdt"
 )
@@ -151,6 +151,6 @@ type (
 	register = crdt.Register
 )
 
-func request(code uds.Code, payload string) cell.Request {
+func request(code api.Code, payload string) cell.Request {
 	return cell.Request{Code: code, Payload: []byte(payload)}
 }

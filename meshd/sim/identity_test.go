@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -23,14 +23,14 @@ func TestF1_WriteAfterRestartWins(t *testing.T) {
 				w.Isolate(n)
 			}
 			for i := range 57 {
-				n.Set("spread.a", Spec(0, fmt.Sprintf("/bin/%d", i)), uds.ExpectAny, nil)
+				n.Set("spread.a", Spec(0, fmt.Sprintf("/bin/%d", i)), api.ExpectAny, nil)
 				run(t, w, 20*time.Millisecond)
 			}
 			n.Kill()
 			n.Boot()
 			w.Heal()
 			until(t, w, 30*time.Second, "active again", func() bool { return phases(w) == 3 })
-			n.Set("spread.a", Spec(0, "/bin/last"), uds.ExpectAny, nil)
+			n.Set("spread.a", Spec(0, "/bin/last"), api.ExpectAny, nil)
 			until(t, w, time.Minute, "the last value everywhere", func() bool {
 				for _, m := range w.Nodes() {
 					if entries, single := value(m, "spread.a"); entries != 1 || single != string(Spec(0, "/bin/last")) {
@@ -49,7 +49,7 @@ func TestF2_ClonedCell(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.a", Spec(0, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.a", Spec(0, "/bin/a"), api.ExpectAny, nil)
 		run(t, w, 15*time.Second)
 		twin := w.AddNode()
 		twin.disk.restore(&w.Node(1).disk.image)
@@ -89,7 +89,7 @@ func TestF10_ForgedLastDot(t *testing.T) {
 	id := victim.ID()
 	store := w.Node(0).cell.Store()
 	forge(store, "spread.a", wire.Dot{Actor: id, Sequence: ^uint64(0)}, Spec(0, "/bin/forged"), nil)
-	w.Node(0).Set("spread.b", Spec(0, "/bin/b"), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.b", Spec(0, "/bin/b"), api.ExpectAny, nil)
 	run(t, w, 2*time.Minute)
 	if victim.ID() == id {
 		t.Fatal("the cell keeps an id under which it cannot write")
@@ -97,7 +97,7 @@ func TestF10_ForgedLastDot(t *testing.T) {
 	victim.Kill()
 	victim.Boot()
 	until(t, w, 30*time.Second, "active under a new id", func() bool { return phases(w) == 3 })
-	victim.Set("spread.c", Spec(0, "/bin/c"), uds.ExpectAny, nil)
+	victim.Set("spread.c", Spec(0, "/bin/c"), api.ExpectAny, nil)
 	until(t, w, time.Minute, "its write everywhere", func() bool {
 		entries, _ := value(w.Node(2), "spread.c")
 		return entries == 1

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/state"
 )
@@ -15,7 +15,7 @@ func conflicted(t *testing.T, seed uint64) *World {
 	t.Helper()
 	w := form(t, Options{Seed: seed, Cells: 3})
 	run(t, w, 15*time.Second)
-	w.Node(0).Set("spread.web", spec(t, 3, "/bin/a"), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.web", spec(t, 3, "/bin/a"), api.ExpectAny, nil)
 	until(t, w, 10*time.Second, "3 replicas", func() bool { return running(w) == 3 })
 	makeConflict(t, w, "spread.web")
 	return w
@@ -25,8 +25,8 @@ func conflicted(t *testing.T, seed uint64) *World {
 func makeConflict(t *testing.T, w *World, key string) {
 	t.Helper()
 	w.Isolate(w.Node(0))
-	w.Node(0).Set(key, spec(t, 3, "/bin/b"), uds.ExpectAny, nil)
-	w.Node(1).Set(key, spec(t, 3, "/bin/c"), uds.ExpectAny, nil)
+	w.Node(0).Set(key, spec(t, 3, "/bin/b"), api.ExpectAny, nil)
+	w.Node(1).Set(key, spec(t, 3, "/bin/c"), api.ExpectAny, nil)
 	run(t, w, 500*time.Millisecond)
 	w.Heal()
 	until(t, w, 40*time.Second, "conflict everywhere", func() bool {
@@ -48,11 +48,11 @@ func TestSAFE1_F8_LeaveRefusesAConflict(t *testing.T) {
 		before := running(w)
 		var answers []cell.Response
 		leave := func(payload ...byte) {
-			n.Command(cell.Request{Code: uds.CodeLeave, Payload: payload}, func(r cell.Response) { answers = append(answers, r) })
+			n.Command(cell.Request{Code: api.CodeLeave, Payload: payload}, func(r cell.Response) { answers = append(answers, r) })
 		}
 		leave(0, 5)
 		run(t, w, 30*time.Second)
-		if len(answers) != 1 || answers[0].Status != uds.Error || !strings.Contains(answers[0].Text, "spread.web") ||
+		if len(answers) != 1 || answers[0].Status != api.Error || !strings.Contains(answers[0].Text, "spread.web") ||
 			!strings.Contains(answers[0].Text, "resolve") || !strings.Contains(answers[0].Text, "--force") {
 			t.Fatalf("seed %d: leave with a conflict was answered with %+v", seed, answers)
 		}
@@ -61,7 +61,7 @@ func TestSAFE1_F8_LeaveRefusesAConflict(t *testing.T) {
 		}
 		n.forced = true
 		leave(0, 5, leaveForce)
-		until(t, w, time.Minute, "left", func() bool { return len(answers) == 2 && answers[1].Status == uds.OK })
+		until(t, w, time.Minute, "left", func() bool { return len(answers) == 2 && answers[1].Status == api.OK })
 		run(t, w, 5*time.Second)
 		if len(n.Running()) != 0 {
 			t.Fatalf("seed %d: a cell that has left runs %v", seed, n.Running())
@@ -77,11 +77,11 @@ func TestSAFE1_F8_ConflictDuringALeave(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.web", spec(t, 3, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", spec(t, 3, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 10*time.Second, "3 replicas", func() bool { return running(w) == 3 })
 		n := w.Node(1)
 		var answers []cell.Response
-		n.Command(cell.Request{Code: uds.CodeLeave, Payload: []byte{0, 60}}, func(r cell.Response) { answers = append(answers, r) })
+		n.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 60}}, func(r cell.Response) { answers = append(answers, r) })
 		makeConflict(t, w, "spread.web") // a copy that no other cell has room for keeps the leaver waiting
 		if n.cell.Phase() != cell.Leaving {
 			t.Skipf("seed %d: left before the conflict", seed)
@@ -95,7 +95,7 @@ func TestSAFE1_F8_ConflictDuringALeave(t *testing.T) {
 		raw, _ := w.Node(0).cell.Store().Get([]byte(state.StatusKey(n.ID())))
 		encoded, _ := raw.Live()
 		status, _ := state.ParseCellStatus(encoded)
-		if answers[0].Status != uds.Error || len(n.Running()) != before || status.Life != state.Alive {
+		if answers[0].Status != api.Error || len(n.Running()) != before || status.Life != state.Alive {
 			t.Fatalf("seed %d: answer %+v, runs %v, is %v", seed, answers, n.Running(), status.Life)
 		}
 	}
@@ -107,7 +107,7 @@ func TestDrainEndsWithTheLifeOfTheCell(t *testing.T) {
 	for _, unheard := range []bool{false, true} {
 		w := form(t, Options{Seed: 8, Cells: 3})
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.web", Spec(3, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", Spec(3, "/bin/a"), api.ExpectAny, nil)
 		drained := w.Node(2)
 		w.Node(0).Drain(drained, true)
 		until(t, w, time.Minute, "empty", func() bool { return len(drained.Running()) == 0 && running(w) == 2 })
@@ -123,9 +123,9 @@ func TestDrainEndsWithTheLifeOfTheCell(t *testing.T) {
 			run(t, w, 30*time.Second)
 		}
 		var answer cell.Response
-		drained.Command(cell.Request{Code: uds.CodeLeave, Payload: []byte{0, 5}}, func(r cell.Response) { answer = r })
+		drained.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 5}}, func(r cell.Response) { answer = r })
 		run(t, w, 30*time.Second)
-		if answer.Status != uds.OK {
+		if answer.Status != api.OK {
 			t.Fatalf("%+v", answer)
 		}
 		register, found := w.Node(1).cell.Store().Get([]byte(state.DrainKey(drained.ID())))

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/crdt"
@@ -75,7 +75,7 @@ func (n *Node) drain(target *Node, wish, abandon bool, done func(cell.Response))
 }
 
 func drainRequest(id wire.CellID, flag byte) cell.Request {
-	return cell.Request{Code: uds.CodeDrain, Payload: append(binary.BigEndian.AppendUint64(nil, uint64(id)), flag)}
+	return cell.Request{Code: api.CodeDrain, Payload: append(binary.BigEndian.AppendUint64(nil, uint64(id)), flag)}
 }
 
 // specify makes the specification of a fault, after its secrets are in the cluster, as the command line does it.
@@ -109,19 +109,19 @@ func (n *Node) Environment(key string, e *workload.Environment, store bool, done
 	if err != nil {
 		panic("sim: " + err.Error())
 	}
-	request := uds.EnvironmentRequest{Store: store, Key: key, Plain: plain}
-	n.Command(cell.Request{Code: uds.CodeEnvironment, Payload: request.Append(nil)}, func(r cell.Response) {
+	request := api.EnvironmentRequest{Store: store, Key: key, Plain: plain}
+	n.Command(cell.Request{Code: api.CodeEnvironment, Payload: request.Append(nil)}, func(r cell.Response) {
 		n.world.Tracef("n%d seals the environment of %s: %d %s", n.Index, key, r.Status, r.Text)
-		if r.Status == uds.OK && done != nil {
+		if r.Status == api.OK && done != nil {
 			done([32]byte(r.Payload))
 		}
 	})
 }
 
 // Workload is what the node's status says of a workload; the zero value if it says nothing.
-func (n *Node) Workload(key string) (found uds.WorkloadStatus) {
-	n.Command(cell.Request{Code: uds.CodeStatus}, func(r cell.Response) {
-		var status uds.Status
+func (n *Node) Workload(key string) (found api.WorkloadStatus) {
+	n.Command(cell.Request{Code: api.CodeStatus}, func(r cell.Response) {
+		var status api.Status
 		if json.Unmarshal(r.Payload, &status) != nil {
 			return
 		}
@@ -137,8 +137,8 @@ func (n *Node) Workload(key string) (found uds.WorkloadStatus) {
 func showWorkloads(n *Node) string {
 	var parts []string
 	n.input(func(now clock.Instant) {
-		n.cell.Command(now, cell.Request{Code: uds.CodeStatus}, func(r cell.Response) {
-			var status uds.Status
+		n.cell.Command(now, cell.Request{Code: api.CodeStatus}, func(r cell.Response) {
+			var status api.Status
 			if json.Unmarshal(r.Payload, &status) != nil {
 				return
 			}
@@ -155,7 +155,7 @@ func showWorkloads(n *Node) string {
 }
 
 // encoded finds the specification that a status is about.
-func (n *Node) encoded(w uds.WorkloadStatus) (raw []byte) {
+func (n *Node) encoded(w api.WorkloadStatus) (raw []byte) {
 	for _, key := range []string{w.Key, state.RolloutKey(state.WorkloadName(w.Key), state.RolloutGood)} {
 		register, found := n.cell.Store().Get([]byte(key))
 		if !found {

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/state"
 	"colloid.net/workload"
@@ -32,7 +32,7 @@ func TestF75_UpdatesInBadWeather(t *testing.T) {
 		w := form(t, Options{Seed: seed, Cells: 7})
 		update := workload.Update{UnavailableMax: unavailable, MinReadySeconds: uint16(seed % 3)}
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.web", portSpec(5, "/bin/v0", update), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", portSpec(5, "/bin/v0", update), api.ExpectAny, nil)
 		until(t, w, 30*time.Second, "5 replicas", func() bool { return readyNow(w, "") == 5 })
 		run(t, w, 10*time.Second)
 		w.SetNetwork(NetworkOptions{Loss: 0.15, Duplicate: 0.05, Reorder: 0.2, DelayMin: time.Millisecond,
@@ -44,7 +44,7 @@ func TestF75_UpdatesInBadWeather(t *testing.T) {
 		}})
 		for version := 1; version <= 3; version++ {
 			image := fmt.Sprintf("/bin/v%d", version)
-			w.Node(version).Set("spread.web", portSpec(5, image, update), uds.ExpectAny, nil)
+			w.Node(version).Set("spread.web", portSpec(5, image, update), api.ExpectAny, nil)
 			until(t, w, 4*time.Minute, image, func() bool { return readyNow(w, image) == 5 && running(w) == 5 })
 		}
 		if least < 5-int(unavailable) {
@@ -71,11 +71,11 @@ func TestF75_UpdateInAPartition(t *testing.T) {
 	for _, seed := range seeds(4) {
 		w := form(t, Options{Seed: seed, Cells: 6})
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.web", portSpec(6, "/bin/a", workload.Update{}), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", portSpec(6, "/bin/a", workload.Update{}), api.ExpectAny, nil)
 		until(t, w, 30*time.Second, "6 replicas", func() bool { return readyNow(w, "") == 6 })
 		run(t, w, 10*time.Second)
 		w.Partition(func(i int) int { return i % 2 })
-		w.Node(0).Set("spread.web", portSpec(6, "/bin/b", workload.Update{}), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", portSpec(6, "/bin/b", workload.Update{}), api.ExpectAny, nil)
 		least := 6
 		w.AddChecker(&Checker{Name: "least", Every: 50 * time.Millisecond, Periodic: func(w *World) error {
 			least = min(least, readyNow(w, ""))
@@ -98,12 +98,12 @@ func TestF84_RollbackNeedsNobody(t *testing.T) {
 		w.AddChecker(checkSamePlan())
 		update := workload.Update{AutoRollback: true, DeadlineSeconds: 8, UnavailableMax: uint8(1 + seed%3)}
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.web", RolloutSpec(3, "/bin/a", update), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", RolloutSpec(3, "/bin/a", update), api.ExpectAny, nil)
 		until(t, w, 30*time.Second, "3 replicas", func() bool { return readyNow(w, "") == 3 })
 		run(t, w, 20*time.Second)
 		w.SetNetwork(NetworkOptions{Loss: 0.1, DelayMax: 100 * time.Millisecond})
 		bad := RolloutSpec(3, imageHangs, update)
-		w.Node(1).Set("spread.web", bad, uds.ExpectAny, nil)
+		w.Node(1).Set("spread.web", bad, api.ExpectAny, nil)
 		var judge *Node
 		until(t, w, 30*time.Second, "a verdict", func() bool {
 			for _, n := range w.Nodes() {
@@ -145,10 +145,10 @@ func TestGoodVersionsAreNotJudged(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	update := workload.Update{AutoRollback: true, DeadlineSeconds: 5}
 	run(t, w, 15*time.Second)
-	w.Node(0).Set("spread.first", RolloutSpec(2, imageCrashes, update), uds.ExpectAny, nil)
-	w.Node(0).Set("spread.web", RolloutSpec(2, "/bin/a", update), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.first", RolloutSpec(2, imageCrashes, update), api.ExpectAny, nil)
+	w.Node(0).Set("spread.web", RolloutSpec(2, "/bin/a", update), api.ExpectAny, nil)
 	run(t, w, 30*time.Second)
-	w.Node(0).Set("spread.web", RolloutSpec(2, "/bin/b", update), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.web", RolloutSpec(2, "/bin/b", update), api.ExpectAny, nil)
 	run(t, w, 40*time.Second)
 	for range 8 {
 		for _, n := range w.Nodes() {
@@ -174,7 +174,7 @@ func TestGoodVersionsAreNotJudged(t *testing.T) {
 func TestF76_CrashLoopOfAnUpdateIsShort(t *testing.T) {
 	w := form(t, Options{Seed: 2, Cells: 3})
 	run(t, w, 15*time.Second)
-	w.Node(0).Set("spread.web", RolloutSpec(3, "/bin/a", workload.Update{AutoRollback: true}), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.web", RolloutSpec(3, "/bin/a", workload.Update{AutoRollback: true}), api.ExpectAny, nil)
 	run(t, w, 30*time.Second)
 	starts := 0
 	w.AddChecker(&Checker{Name: "starts", Every: 10 * time.Millisecond, Periodic: func(w *World) error {
@@ -189,7 +189,7 @@ func TestF76_CrashLoopOfAnUpdateIsShort(t *testing.T) {
 		starts = max(starts, now)
 		return nil
 	}})
-	w.Node(0).Set("spread.web", RolloutSpec(3, imageCrashes, workload.Update{AutoRollback: true}), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.web", RolloutSpec(3, imageCrashes, workload.Update{AutoRollback: true}), api.ExpectAny, nil)
 	run(t, w, 5*time.Minute)
 	if starts < 2 || starts > 8 || readyNow(w, "/bin/a") != 3 {
 		t.Errorf("%d starts, %d ready", starts, readyNow(w, "/bin/a"))
@@ -227,7 +227,7 @@ func TestF83_ReorderedArrival(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				n.Set("spread.web", raw, uds.ExpectAny, nil)
+				n.Set("spread.web", raw, api.ExpectAny, nil)
 			}
 			n.Environment("spread.web", e, first, write)
 		}
@@ -266,7 +266,7 @@ func TestF83_NothingPlainOnDiskOrWire(t *testing.T) {
 	w.Node(0).Environment("spread.web", e, true, func(digest [32]byte) {
 		raw, _ := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 2, Image: "/bin/a",
 			EnvironmentDigest: digest})
-		w.Node(0).Set("spread.web", raw, uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", raw, api.ExpectAny, nil)
 	})
 	until(t, w, time.Minute, "2 replicas", func() bool { return readyNow(w, "") == 2 })
 	run(t, w, 30*time.Second)
@@ -282,7 +282,7 @@ func TestF83_NothingPlainOnDiskOrWire(t *testing.T) {
 		if strings.Contains(string(n.disk.snapshot), secret) {
 			leaked = "a snapshot on the disk"
 		}
-		n.Command(request(uds.CodeGet, "spread.web"), func(r response) {
+		n.Command(request(api.CodeGet, "spread.web"), func(r response) {
 			if strings.Contains(string(r.Payload), secret) {
 				leaked = "get"
 			}
@@ -316,7 +316,7 @@ func TestHistoryIsBounded(t *testing.T) {
 		n.Environment("spread.web", e, true, func(digest [32]byte) {
 			raw, _ := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 1, Image: "/bin/a",
 				EnvironmentDigest: digest})
-			n.Set("spread.web", raw, uds.ExpectAny, nil)
+			n.Set("spread.web", raw, api.ExpectAny, nil)
 		})
 		run(t, w, 20*time.Second)
 	}
@@ -339,7 +339,7 @@ func TestDrainKeepsServing(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5, Network: NetworkOptions{Loss: 0.05, DelayMax: 50 * time.Millisecond}})
 		run(t, w, 20*time.Second)
-		w.Node(0).Set("spread.web", Spec(3, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", Spec(3, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 30*time.Second, "3 replicas", func() bool { return readyNow(w, "") == 3 })
 		run(t, w, 10*time.Second)
 		least := 3
@@ -349,7 +349,7 @@ func TestDrainKeepsServing(t *testing.T) {
 		}})
 		for _, target := range w.Nodes()[:2] {
 			w.Node(4).Drain(target, true)
-			w.Node(3).Set("spread.web", Spec(3, fmt.Sprintf("/bin/d%d", target.Index)), uds.ExpectAny, nil)
+			w.Node(3).Set("spread.web", Spec(3, fmt.Sprintf("/bin/d%d", target.Index)), api.ExpectAny, nil)
 			until(t, w, 3*time.Minute, "empty", func() bool { return len(target.Running()) == 0 && running(w) == 3 })
 			run(t, w, 10*time.Second)
 		}
@@ -383,7 +383,7 @@ func TestDrainConflictIsShown(t *testing.T) {
 	if _, shown := w.Node(2).cell.ConflictKeys()[state.DrainKey(w.Node(3).ID())]; !shown {
 		t.Fatal("no conflict is shown")
 	}
-	w.Node(2).Set("spread.web", Spec(4, "/bin/a"), uds.ExpectAny, nil)
+	w.Node(2).Set("spread.web", Spec(4, "/bin/a"), api.ExpectAny, nil)
 	run(t, w, 10*time.Second)
 	if len(w.Node(3).Running()) != 0 {
 		t.Error("new work on a machine that somebody wants empty")
@@ -406,7 +406,7 @@ func TestF83_MergeTakesEnvironmentsAlong(t *testing.T) {
 	stranger.Environment("spread.web", e, true, func(digest [32]byte) {
 		raw, _ := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 3, Image: "/bin/a",
 			EnvironmentDigest: digest})
-		stranger.Set("spread.web", raw, uds.ExpectAny, nil)
+		stranger.Set("spread.web", raw, api.ExpectAny, nil)
 	})
 	run(t, w, 10*time.Second)
 	got := map[string]int{}
@@ -458,7 +458,7 @@ func TestSim_LifeCycleUnderFaults(t *testing.T) {
 			run(t, w, time.Second)
 		}
 		for _, key := range g.keys {
-			w.Node(0).Set(key, RolloutSpec(3, "/bin/final", workload.Update{AutoRollback: true}), uds.ExpectAny, nil)
+			w.Node(0).Set(key, RolloutSpec(3, "/bin/final", workload.Update{AutoRollback: true}), api.ExpectAny, nil)
 		}
 		if !w.wait(workloadsWithin, "EXEC-1", func() bool { return w.placed() == nil && w.sameState() }) {
 			t.Fatal(w.Failure)

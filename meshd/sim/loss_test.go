@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/seal"
@@ -17,8 +17,8 @@ import (
 
 // warnings are the texts of the alarms of a severity.
 func warnings(n *Node, severity string) (texts []string) {
-	n.Command(cell.Request{Code: uds.CodeStatus}, func(r cell.Response) {
-		var status uds.Status
+	n.Command(cell.Request{Code: api.CodeStatus}, func(r cell.Response) {
+		var status api.Status
 		if json.Unmarshal(r.Payload, &status) == nil {
 			for _, alarm := range status.Alarms {
 				if alarm.Severity == severity {
@@ -48,9 +48,9 @@ func TestF157_LonelyCellDoesNotActOnALoss(t *testing.T) {
 		n.Boot()
 		stranger.Boot()
 		run(t, w, time.Second)
-		n.Set("spread.a", Spec(1, "/bin/a"), uds.ExpectAny, nil)
-		n.Set("spread.b", Spec(1, "/bin/b"), uds.ExpectAny, nil)
-		command(t, w, n, cell.Request{Code: uds.CodeDoor, Payload: []byte{1}})
+		n.Set("spread.a", Spec(1, "/bin/a"), api.ExpectAny, nil)
+		n.Set("spread.b", Spec(1, "/bin/b"), api.ExpectAny, nil)
+		command(t, w, n, cell.Request{Code: api.CodeDoor, Payload: []byte{1}})
 		run(t, w, 20*time.Second)
 		if len(n.Running()) != 2 {
 			t.Fatalf("seed %d: runs %v", seed, n.Running())
@@ -67,25 +67,25 @@ func TestF157_LonelyCellDoesNotActOnALoss(t *testing.T) {
 				!strings.Contains(texts, "accept-loss") {
 				t.Fatalf("seed %d: alarms %q", seed, texts)
 			}
-			in := cell.Request{Code: uds.CodeConnect, Addresses: []netip.AddrPort{n.Address}}
-			if r := command(t, w, stranger, in); r.Status == uds.OK {
+			in := cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{n.Address}}
+			if r := command(t, w, stranger, in); r.Status == api.OK {
 				t.Fatalf("seed %d: the locked door is open", seed)
 			}
-			write := uds.WriteRequest{Expect: uds.ExpectAny, Key: "spread.c", Value: Spec(1, "/bin/c")}
-			if r := command(t, w, n, cell.Request{Code: uds.CodeSet, Payload: write.Append(nil)}); r.Status == uds.OK {
+			write := api.WriteRequest{Expect: api.ExpectAny, Key: "spread.c", Value: Spec(1, "/bin/c")}
+			if r := command(t, w, n, cell.Request{Code: api.CodeSet, Payload: write.Append(nil)}); r.Status == api.OK {
 				t.Fatalf("seed %d: configuration is taken", seed)
 			}
 			n.Kill()
 		}
 		n.Boot()
-		if r := command(t, w, n, cell.Request{Code: uds.CodeAcceptLoss}); r.Status != uds.OK {
+		if r := command(t, w, n, cell.Request{Code: api.CodeAcceptLoss}); r.Status != api.OK {
 			t.Fatalf("seed %d: %s", seed, r.Text)
 		}
 		run(t, w, 20*time.Second)
 		if n.cell.Phase() != cell.Active || n.disk.lost != "" || len(warnings(n, "critical")) > 0 {
 			t.Fatalf("seed %d: %s, lost %q, alarms %q", seed, n.cell.Phase(), n.disk.lost, warnings(n, "critical"))
 		}
-		if r := command(t, w, n, cell.Request{Code: uds.CodeAcceptLoss}); r.Status == uds.OK {
+		if r := command(t, w, n, cell.Request{Code: api.CodeAcceptLoss}); r.Status == api.OK {
 			t.Fatalf("seed %d: a loss that is none is accepted", seed)
 		}
 	}
@@ -97,7 +97,7 @@ func TestF157_MemberRecoversFromTheOthers(t *testing.T) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
 		n := w.Node(1)
-		n.Set("spread.a", Spec(3, "/bin/a"), uds.ExpectAny, nil)
+		n.Set("spread.a", Spec(3, "/bin/a"), api.ExpectAny, nil)
 		run(t, w, 20*time.Second)
 		n.Kill()
 		n.disk.lose()
@@ -121,7 +121,7 @@ func TestF1_LonelyCellWithANewID(t *testing.T) {
 		n := w.Node(0)
 		n.Boot()
 		run(t, w, time.Second)
-		n.Set("spread.a", Spec(1, "/bin/a"), uds.ExpectAny, nil)
+		n.Set("spread.a", Spec(1, "/bin/a"), api.ExpectAny, nil)
 		run(t, w, 20*time.Second)
 		former, stops := n.ID(), n.host.Stops
 		n.Kill()
@@ -131,7 +131,7 @@ func TestF1_LonelyCellWithANewID(t *testing.T) {
 		if n.ID() == former || n.cell.Phase() != cell.Active || n.cell.AliveCount() != 1 {
 			t.Fatalf("seed %d: %v, %s, %d alive", seed, n.ID(), n.cell.Phase(), n.cell.AliveCount())
 		}
-		n.Set("spread.b", Spec(1, "/bin/b"), uds.ExpectAny, nil)
+		n.Set("spread.b", Spec(1, "/bin/b"), api.ExpectAny, nil)
 		run(t, w, 30*time.Second)
 		if len(n.Running()) != 2 || n.host.Stops != stops {
 			t.Fatalf("seed %d: runs %v, %d stops", seed, n.Running(), n.host.Stops-stops)
@@ -221,12 +221,12 @@ func TestConnectToAnEcho(t *testing.T) {
 			request = append([]byte(nil), datagram...)
 		}
 	}
-	n.Command(cell.Request{Code: uds.CodeConnect, Addresses: []netip.AddrPort{echo}}, func(r cell.Response) { answer = r })
+	n.Command(cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{echo}}, func(r cell.Response) { answer = r })
 	n.Input(func(now clock.Instant) { n.cell.Receive(now, echo, request) })
 	if !strings.Contains(answer.Text, "sends back") || strings.HasPrefix(answer.Text, "that is this cell itself") {
 		t.Errorf("%q", answer.Text)
 	}
-	n.Command(cell.Request{Code: uds.CodeConnect, Addresses: []netip.AddrPort{n.Address}}, func(r cell.Response) { answer = r })
+	n.Command(cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{n.Address}}, func(r cell.Response) { answer = r })
 	run(t, w, 2*time.Second)
 	if !strings.HasPrefix(answer.Text, "that is this cell itself") {
 		t.Errorf("%q", answer.Text)

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/seal"
 )
@@ -30,7 +30,7 @@ func TestF4_ASlowDiskDoesNotSplitAMove(t *testing.T) {
 	}
 	joiner.disk.latency = 2 * time.Millisecond
 	until(t, w, 2*time.Minute, "the join ends", func() bool { return len(replies) == 1 })
-	if replies[0].Status != uds.OK {
+	if replies[0].Status != api.OK {
 		t.Errorf("%+v", replies[0])
 	}
 }
@@ -43,7 +43,7 @@ func TestF7_WritesOfTheClusterBeforeAreNoState(t *testing.T) {
 	seed.Boot()
 	joiner.Boot()
 	run(t, w, time.Second)
-	joiner.Set("spread.old", Spec(1, "/bin/old"), uds.ExpectAny, nil)
+	joiner.Set("spread.old", Spec(1, "/bin/old"), api.ExpectAny, nil)
 	run(t, w, time.Second)
 	joiner.connect(seed, true, nil)
 	until(t, w, time.Minute, "the directory says the new cluster", func() bool {

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/placement"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/state"
@@ -174,7 +174,7 @@ func startOf(key string, hash uint64, spec []byte) reconcile.Action {
 
 func TestF72_CheckerFiresForMemory(t *testing.T) {
 	broken(t, "F72", nil, func(w *World) {
-		w.After(20*time.Second, func() { w.Node(0).Set("spread.big", demandingSpec(t, 60000, 0), uds.ExpectAny, nil) })
+		w.After(20*time.Second, func() { w.Node(0).Set("spread.big", demandingSpec(t, 60000, 0), api.ExpectAny, nil) })
 		w.After(60*time.Second, func() {
 			for _, n := range w.Nodes() { // one of them has it
 				n.host.Do(startOf("spread.more", 1, demandingSpec(t, 30000, 0)))

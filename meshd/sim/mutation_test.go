@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/crdt"
 	"colloid.net/meshd/placement"
@@ -214,7 +214,7 @@ func TestSEC_CheckerFires(t *testing.T) {
 func TestEXEC2_CheckerFires(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
-	w.Node(0).Set("spread.web", Spec(2, "/bin/a"), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.web", Spec(2, "/bin/a"), api.ExpectAny, nil)
 	run(t, w, 30*time.Second)
 	check := checkSamePlan()
 	if err := check.Calm(w); err != nil {

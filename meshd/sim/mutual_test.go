@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 )
 
@@ -27,8 +27,8 @@ func newCircle(t *testing.T, seed uint64, cells int, merge bool) *circle {
 	run(t, c.w, time.Second)
 	for i, n := range c.w.Nodes() {
 		if merge {
-			n.Set(key(i), Spec(1, fmt.Sprintf("/bin/%d", i)), uds.ExpectAny, func(r cell.Response) {
-				if r.Status != uds.OK {
+			n.Set(key(i), Spec(1, fmt.Sprintf("/bin/%d", i)), api.ExpectAny, func(r cell.Response) {
+				if r.Status != api.OK {
 					t.Fatalf("n%d: %s", i, r.Text)
 				}
 			})
@@ -113,8 +113,8 @@ func TestBOOT2_CellsThatJoinEachOther(t *testing.T) {
 					slowest = max(slowest, took)
 					left := false
 					n := c.w.Node(int(seed) % cells)
-					n.Command(cell.Request{Code: uds.CodeLeave, Payload: []byte{0, 20}}, func(r cell.Response) {
-						left = r.Status == uds.OK
+					n.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 20}}, func(r cell.Response) {
+						left = r.Status == api.OK
 					})
 					until(t, c.w, 40*time.Second, "a cell leaves", func() bool { return left })
 				}

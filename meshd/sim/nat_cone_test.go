@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/wire"
 )
 
@@ -35,13 +35,13 @@ func TestF31_F36_PublicConeComesBackAfterRebinding(t *testing.T) {
 					n.setRouters(false)
 				}
 				key := fmt.Sprintf("spread.k%d", round)
-				w.Node(0).Set(key, Spec(0, "/bin/a"), uds.ExpectAny, nil)
+				w.Node(0).Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 				slowest = max(slowest, until(t, w, 10*time.Second, key+" behind the router", func() bool {
 					entries, _ := value(n, key)
 					return entries > 0
 				}))
 				key = fmt.Sprintf("spread.r%d", round)
-				n.Set(key, Spec(0, "/bin/a"), uds.ExpectAny, nil)
+				n.Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 				slowestBack = max(slowestBack, until(t, w, 10*time.Second, key+" everywhere",
 					func() bool { return heldBy(w, key) == len(w.Nodes()) }))
 				run(t, w, time.Duration(10+7*round)*time.Second)

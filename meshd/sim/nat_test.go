@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/nat"
 	"colloid.net/meshd/state"
@@ -129,7 +129,7 @@ func TestF36_IdleRelayedCellStaysAMember(t *testing.T) {
 		}
 		for i, n := range w.Nodes() {
 			key := fmt.Sprintf("spread.k%d", i)
-			n.Set(key, Spec(0, "/bin/a"), uds.ExpectAny, nil)
+			n.Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 			until(t, w, 2*time.Second, key+" everywhere", func() bool { return heldBy(w, key) == len(kinds) })
 		}
 	}
@@ -155,14 +155,14 @@ func TestF36_RebindingAndRebootRecover(t *testing.T) {
 					n.setRouters(false)
 				}
 				key := fmt.Sprintf("spread.k%d", round)
-				w.Node(round%3).Set(key, Spec(0, "/bin/a"), uds.ExpectAny, nil)
+				w.Node(round%3).Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 				took := until(t, w, 10*time.Second, key+" behind the router", func() bool {
 					entries, _ := value(n, key)
 					return entries > 0
 				})
 				slowest = max(slowest, took)
 				key = fmt.Sprintf("spread.r%d", round)
-				n.Set(key, Spec(0, "/bin/a"), uds.ExpectAny, nil)
+				n.Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 				until(t, w, 10*time.Second, key+" everywhere", func() bool { return heldBy(w, key) == 6 })
 				run(t, w, 40*time.Second)
 			}
@@ -199,7 +199,7 @@ func TestAVAIL5_F36_OnePublicCellIsEnough(t *testing.T) {
 			w.Node(i).PowerOff()
 			run(t, w, 90*time.Second)
 			key := fmt.Sprintf("spread.k%d", i)
-			w.Node(3).Set(key, Spec(0, "/bin/a"), uds.ExpectAny, nil)
+			w.Node(3).Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 			until(t, w, 3*time.Second, key+" on the living", func() bool { return heldBy(w, key) == 5-i })
 		}
 		if len(wrong) != 0 {
@@ -347,7 +347,7 @@ func TestF17_F36_NothingIsReadableThroughRelays(t *testing.T) {
 			}
 		}
 	}
-	w.Node(2).Set("spread.hidden", Spec(2, "/bin/"+string(planted["the configuration"])), uds.ExpectAny, nil)
+	w.Node(2).Set("spread.hidden", Spec(2, "/bin/"+string(planted["the configuration"])), api.ExpectAny, nil)
 	took := listen(t, w.Node(3), wire.StreamLogs)
 	e := &talker{t: t, hold: true}
 	w.Node(2).Input(func(clock.Instant) {
@@ -408,7 +408,7 @@ func TestF36_RebindingAmongMany(t *testing.T) {
 			}
 			run(t, w, 20*time.Millisecond)
 			key := fmt.Sprintf("spread.k%d", round)
-			w.Node(0).Set(key, Spec(0, "/bin/a"), uds.ExpectAny, nil)
+			w.Node(0).Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 			slowest = max(slowest, until(t, w, 10*time.Second, key+" behind the routers", func() bool {
 				for _, n := range victims {
 					if entries, _ := value(n, key); entries == 0 {

@@ -8,7 +8,7 @@ import (
 	"net/netip"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/state"
@@ -313,9 +313,9 @@ func (n *Node) Command(request cell.Request, reply func(cell.Response)) {
 func (n *Node) Connect(seed *Node) { n.connect(seed, false, nil) }
 
 func (n *Node) connect(seed *Node, merge bool, done func(cell.Response)) {
-	request := cell.Request{Code: uds.CodeConnect, Addresses: []netip.AddrPort{seed.Address}, Merge: merge}
+	request := cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{seed.Address}, Merge: merge}
 	n.Command(request, func(r cell.Response) {
-		if r.Status != uds.OK {
+		if r.Status != api.OK {
 			n.world.Tracef("n%d connect: %s", n.Index, r.Text)
 		}
 		if done != nil {
@@ -326,8 +326,8 @@ func (n *Node) connect(seed *Node, merge bool, done func(cell.Response)) {
 
 // Set writes a key; done gets the outcome.
 func (n *Node) Set(key string, value []byte, expect uint64, done func(cell.Response)) {
-	write := uds.WriteRequest{Expect: expect, Key: key, Value: value}
-	n.Command(cell.Request{Code: uds.CodeSet, Payload: write.Append(nil)}, func(r cell.Response) {
+	write := api.WriteRequest{Expect: expect, Key: key, Value: value}
+	n.Command(cell.Request{Code: api.CodeSet, Payload: write.Append(nil)}, func(r cell.Response) {
 		n.world.Tracef("n%d set %s: %d %s", n.Index, key, r.Status, r.Text)
 		if done != nil {
 			done(r)
@@ -337,8 +337,8 @@ func (n *Node) Set(key string, value []byte, expect uint64, done func(cell.Respo
 
 // Delete deletes a key, whatever it holds.
 func (n *Node) Delete(key string) {
-	write := uds.WriteRequest{Expect: uds.ExpectAny, Key: key}
-	n.Command(cell.Request{Code: uds.CodeDelete, Payload: write.Append(nil)}, func(r cell.Response) {
+	write := api.WriteRequest{Expect: api.ExpectAny, Key: key}
+	n.Command(cell.Request{Code: api.CodeDelete, Payload: write.Append(nil)}, func(r cell.Response) {
 		n.world.Tracef("n%d delete %s: %d %s", n.Index, key, r.Status, r.Text)
 	})
 }
@@ -349,8 +349,8 @@ func (n *Node) Resolve(key string, value []byte) {
 	if !found {
 		return
 	}
-	write := uds.WriteRequest{Expect: register.DotDigest(), Key: key, Value: value}
-	n.Command(cell.Request{Code: uds.CodeResolve, Payload: write.Append(nil)}, func(r cell.Response) {
+	write := api.WriteRequest{Expect: register.DotDigest(), Key: key, Value: value}
+	n.Command(cell.Request{Code: api.CodeResolve, Payload: write.Append(nil)}, func(r cell.Response) {
 		n.world.Tracef("n%d resolve %s: %d %s", n.Index, key, r.Status, r.Text)
 	})
 }
@@ -358,8 +358,8 @@ func (n *Node) Resolve(key string, value []byte) {
 // alarms counts what the node's status warns of, by severity.
 func (n *Node) alarms() map[string]int {
 	counts := make(map[string]int)
-	n.Command(cell.Request{Code: uds.CodeStatus}, func(r cell.Response) {
-		var status uds.Status
+	n.Command(cell.Request{Code: api.CodeStatus}, func(r cell.Response) {
+		var status api.Status
 		if json.Unmarshal(r.Payload, &status) == nil {
 			for _, alarm := range status.Alarms {
 				counts[alarm.Severity]++

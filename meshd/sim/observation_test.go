@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/wire"
@@ -53,8 +53,8 @@ func TestF23_ForgedPingsChangeNoClass(t *testing.T) {
 // metricOf is one of the figures that a cell gives.
 func metricOf(t *testing.T, n *Node, name string) float64 {
 	t.Helper()
-	var status uds.Status
-	n.Command(cell.Request{Code: uds.CodeStatus, Payload: []byte{1}}, func(r cell.Response) {
+	var status api.Status
+	n.Command(cell.Request{Code: api.CodeStatus, Payload: []byte{1}}, func(r cell.Response) {
 		if err := json.Unmarshal(r.Payload, &status); err != nil {
 			t.Fatal(err)
 		}

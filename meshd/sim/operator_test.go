@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/reconcile"
 )
@@ -27,13 +27,13 @@ func TestF1_WritesInTurnRaiseNoAlarm(t *testing.T) {
 			}
 		}
 		for i := range 12 {
-			w.Node(i%3).Set("spread.a", Spec(0, fmt.Sprintf("/bin/%d", i)), uds.ExpectAny, nil)
+			w.Node(i%3).Set("spread.a", Spec(0, fmt.Sprintf("/bin/%d", i)), api.ExpectAny, nil)
 			run(t, w, time.Second)
 		}
 		calm("writes in turn")
 		for i := range 6 {
-			w.Node(i%3).Command(cell.Request{Code: uds.CodeDoor, Payload: []byte{byte((i + 1) % 2)}}, func(r cell.Response) {
-				if r.Status != uds.OK {
+			w.Node(i%3).Command(cell.Request{Code: api.CodeDoor, Payload: []byte{byte((i + 1) % 2)}}, func(r cell.Response) {
+				if r.Status != api.OK {
 					t.Fatalf("seed %d: door: %s", seed, r.Text)
 				}
 			})
@@ -42,7 +42,7 @@ func TestF1_WritesInTurnRaiseNoAlarm(t *testing.T) {
 		calm("locking and unlocking")
 		leaver := w.Node(2)
 		left := false
-		leaver.Command(cell.Request{Code: uds.CodeLeave, Payload: []byte{0, 1}}, func(cell.Response) { left = true })
+		leaver.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 1}}, func(cell.Response) { left = true })
 		until(t, w, 20*time.Second, "left", func() bool { return left })
 		leaver.connect(w.Node(0), true, nil)
 		until(t, w, time.Minute, "back again", func() bool { return settled(w) })
@@ -62,7 +62,7 @@ func TestF2_ConnectToItselfKeepsTheIdentity(t *testing.T) {
 		var answer *cell.Response
 		n.connect(n, false, func(r cell.Response) { answer = &r })
 		until(t, w, 5*time.Second, "an answer", func() bool { return answer != nil })
-		if answer.Errno != uds.ErrorInvalid {
+		if answer.Errno != api.ErrorInvalid {
 			t.Fatalf("seed %d: %d %s", seed, answer.Errno, answer.Text)
 		}
 		run(t, w, 5*time.Second)
@@ -99,19 +99,19 @@ func TestF8_LeaveStopsWhatIsLeft(t *testing.T) {
 		for _, cells := range []int{1, 2} {
 			w := form(t, Options{Seed: seed, Cells: cells})
 			run(t, w, 15*time.Second)
-			w.Node(0).Set("spread.web", Spec(cells, "/bin/a"), uds.ExpectAny, nil)
+			w.Node(0).Set("spread.web", Spec(cells, "/bin/a"), api.ExpectAny, nil)
 			until(t, w, 20*time.Second, "running", func() bool { return running(w) == cells })
 			run(t, w, 5*time.Second)
 			n := w.Node(0)
 			var left *cell.Response
-			n.Command(cell.Request{Code: uds.CodeLeave, Payload: []byte{0, 20}}, func(r cell.Response) { left = &r })
+			n.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 20}}, func(r cell.Response) { left = &r })
 			took := until(t, w, time.Minute, "left", func() bool { return left != nil })
 			for _, i := range n.host.sorted() {
 				if i.state != reconcile.Gone {
 					t.Errorf("seed %d, %d cells: still %v after leaving", seed, cells, i.state)
 				}
 			}
-			if left.Status != uds.OK || cells == 1 && took > 15*time.Second {
+			if left.Status != api.OK || cells == 1 && took > 15*time.Second {
 				t.Errorf("seed %d, %d cells: %v after %v", seed, cells, left.Status, took)
 			}
 		}
@@ -125,20 +125,20 @@ func TestF101_NamesAreUniqueAcrossKinds(t *testing.T) {
 	run(t, w, 15*time.Second)
 	n := w.Node(0)
 	var first, second, third *cell.Response
-	n.Set("spread.a", Spec(1, "/bin/a"), uds.ExpectAny, func(r cell.Response) { first = &r })
-	n.Set("stateful.a", StatefulSpec("/bin/b"), uds.ExpectAny, func(r cell.Response) { second = &r })
+	n.Set("spread.a", Spec(1, "/bin/a"), api.ExpectAny, func(r cell.Response) { first = &r })
+	n.Set("stateful.a", StatefulSpec("/bin/b"), api.ExpectAny, func(r cell.Response) { second = &r })
 	run(t, w, 10*time.Second)
-	w.Node(1).Set("stateful.a", StatefulSpec("/bin/b"), uds.ExpectAny, func(r cell.Response) { third = &r })
-	n.Set("spread.a", Spec(2, "/bin/a"), uds.ExpectAny, func(r cell.Response) { first = &r })
+	w.Node(1).Set("stateful.a", StatefulSpec("/bin/b"), api.ExpectAny, func(r cell.Response) { third = &r })
+	n.Set("spread.a", Spec(2, "/bin/a"), api.ExpectAny, func(r cell.Response) { first = &r })
 	run(t, w, 10*time.Second)
-	if first.Status != uds.OK || second.Errno != uds.ErrorExists || third.Errno != uds.ErrorExists {
+	if first.Status != api.OK || second.Errno != api.ErrorExists || third.Errno != api.ErrorExists {
 		t.Fatalf("%+v, %+v, %+v", first, second, third)
 	}
 	n.Delete("spread.a")
 	run(t, w, 5*time.Second)
-	w.Node(1).Set("stateful.a", StatefulSpec("/bin/b"), uds.ExpectAny, func(r cell.Response) { third = &r })
+	w.Node(1).Set("stateful.a", StatefulSpec("/bin/b"), api.ExpectAny, func(r cell.Response) { third = &r })
 	run(t, w, 5*time.Second)
-	if third.Status != uds.OK {
+	if third.Status != api.OK {
 		t.Fatalf("the name is not free again: %+v", third)
 	}
 }
@@ -148,13 +148,13 @@ func TestF158_ExplainSaysHowAnInstanceEnded(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 1})
 	run(t, w, 15*time.Second)
 	n := w.Node(0)
-	n.Set("spread.a", Spec(1, "/bin/a"), uds.ExpectAny, nil)
+	n.Set("spread.a", Spec(1, "/bin/a"), api.ExpectAny, nil)
 	until(t, w, 20*time.Second, "running", func() bool { return running(w) == 1 })
 	run(t, w, 5*time.Second)
 	n.host.exit(0)
 	run(t, w, 200*time.Millisecond)
-	var explanation uds.Explanation
-	n.Command(cell.Request{Code: uds.CodeExplain, Payload: []byte("spread.a")}, func(r cell.Response) {
+	var explanation api.Explanation
+	n.Command(cell.Request{Code: api.CodeExplain, Payload: []byte("spread.a")}, func(r cell.Response) {
 		if err := json.Unmarshal(r.Payload, &explanation); err != nil {
 			t.Fatal(err)
 		}

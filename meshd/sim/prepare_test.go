@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/workload"
@@ -60,9 +60,9 @@ func serves(w *World, name string) (count int) {
 	return count
 }
 
-func (n *Node) explain(t *testing.T, key string) (e uds.Explanation) {
+func (n *Node) explain(t *testing.T, key string) (e api.Explanation) {
 	t.Helper()
-	n.Command(request(uds.CodeExplain, key), func(r cell.Response) {
+	n.Command(request(api.CodeExplain, key), func(r cell.Response) {
 		if err := json.Unmarshal(r.Payload, &e); err != nil {
 			t.Fatal(err)
 		}
@@ -123,7 +123,7 @@ func TestStandBy_FailoverCostsNoPull(t *testing.T) {
 		for i, kind := range kinds {
 			w := standing(t, Options{Seed: seed, Cells: 5}, slowFetch)
 			kind.spec.Replicas = 2
-			w.Node(0).Set(kind.key, encoded(t, &kind.spec), uds.ExpectAny, nil)
+			w.Node(0).Set(kind.key, encoded(t, &kind.spec), api.ExpectAny, nil)
 			until(t, w, 2*time.Minute, "2 replicas", func() bool { return serves(w, kind.spec.Image) == 2 })
 			run(t, w, time.Minute)
 			victim := w.runner(t, kind.key)
@@ -146,7 +146,7 @@ func TestStandBy_AnOlderRunnerdIsAskedNothing(t *testing.T) {
 		n.host.connect()
 	})
 	s := container("a", func(s *workload.Spec) { s.Replicas = 2 })
-	w.Node(0).Set("spread.web", encoded(t, s), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.web", encoded(t, s), api.ExpectAny, nil)
 	until(t, w, 2*time.Minute, "2 replicas", func() bool { return serves(w, s.Image) == 2 })
 	run(t, w, time.Minute)
 	if v := verdictOf(t, w.standbyOf("spread.web"), w.standbyOf("spread.web")); !strings.HasSuffix(v, "stands by, its runnerd is too old to prepare") {
@@ -157,7 +157,7 @@ func TestStandBy_AnOlderRunnerdIsAskedNothing(t *testing.T) {
 		t.Errorf("%v with a pull of 40 s", took)
 	}
 	next := container("b", func(s *workload.Spec) { s.Replicas = 2 })
-	w.runner(t, "spread.web").Set("spread.web", encoded(t, next), uds.ExpectAny, nil)
+	w.runner(t, "spread.web").Set("spread.web", encoded(t, next), api.ExpectAny, nil)
 	until(t, w, 5*time.Minute, "the update", func() bool { return serves(w, next.Image) == 2 })
 	for _, n := range w.nodes {
 		if n.host.Prepared != 0 {
@@ -171,7 +171,7 @@ func TestStandBy_AnOlderRunnerdIsAskedNothing(t *testing.T) {
 func TestStandBy_OnePreparesAndExplainNamesIt(t *testing.T) {
 	w := standing(t, Options{Seed: 2, Cells: 5}, func(n *Node) { n.host.Fetch = 20 * time.Second })
 	s := container("a", nil)
-	w.Node(0).Set("spread.web", encoded(t, s), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.web", encoded(t, s), api.ExpectAny, nil)
 	run(t, w, 18*time.Second)
 	next := w.standbyOf("spread.web")
 	if v := verdictOf(t, next, next); !strings.HasSuffix(v, "; stands by, is being prepared") {
@@ -226,7 +226,7 @@ func TestD2_ARefusalMovesTheStandbyOnAndNothingElse(t *testing.T) {
 	refuse := func(n *Node) {
 		n.host.Deny = func(*workload.Spec) string { refused[n.Index]++; return "not on this host" }
 	}
-	w.Node(0).Set("spread.web", encoded(t, s), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.web", encoded(t, s), api.ExpectAny, nil)
 	until(t, w, time.Minute, "2 replicas", func() bool { return serves(w, s.Image) == 2 })
 	for _, n := range w.nodes { // before it is asked
 		if n == w.standbyOf("spread.web") {
@@ -262,11 +262,11 @@ func (w *World) starts() (total int) {
 func TestF75_AnUpdateEndsWhatServesWhenItsSuccessorIsHere(t *testing.T) {
 	w := standing(t, Options{Seed: 4, Cells: 3}, func(n *Node) { n.host.Fetch = 5 * time.Minute })
 	first := container("a", func(s *workload.Spec) { s.Update.DeadlineSeconds = 20 })
-	w.Node(0).Set("spread.web", encoded(t, first), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.web", encoded(t, first), api.ExpectAny, nil)
 	until(t, w, 10*time.Minute, "the first", func() bool { return serves(w, first.Image) == 1 })
 	run(t, w, time.Minute)
 	second := container("b", func(s *workload.Spec) { s.Update.DeadlineSeconds = 20 })
-	w.Node(0).Set("spread.web", encoded(t, second), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.web", encoded(t, second), api.ExpectAny, nil)
 	n := w.runner(t, "spread.web")
 	run(t, w, 10*time.Second)
 	if got := n.Workload("spread.web"); got.State != "updating" || !strings.Contains(got.Reason, "what it needs is being fetched") {
@@ -290,10 +290,10 @@ func TestF75_AnUpdateEndsWhatServesWhenItsSuccessorIsHere(t *testing.T) {
 // was before.
 func TestF75_AHelloInBetweenDelaysNoUpdate(t *testing.T) {
 	w := standing(t, Options{Seed: 4, Cells: 3}, func(n *Node) { n.host.Fetch = time.Minute })
-	w.Node(0).Set("spread.web", encoded(t, container("a", nil)), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.web", encoded(t, container("a", nil)), api.ExpectAny, nil)
 	until(t, w, 2*time.Minute, "the first", func() bool { return serves(w, "registry.example/a") == 1 })
 	n := w.runner(t, "spread.web")
-	w.Node(0).Set("spread.web", encoded(t, container("b", nil)), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.web", encoded(t, container("b", nil)), api.ExpectAny, nil)
 	run(t, w, 50*time.Second)
 	for range 2 {
 		n.host.greet()
@@ -318,11 +318,11 @@ func TestF75_F84_AnUpdateToWhatIsNotThereEndsNothing(t *testing.T) {
 		}
 		update := func(s *workload.Spec) { s.Replicas, s.Update.AutoRollback = 2, rollback }
 		first, second := container("a", update), container("missing", update)
-		w.Node(0).Set("spread.web", encoded(t, first), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", encoded(t, first), api.ExpectAny, nil)
 		until(t, w, time.Minute, "2 replicas", func() bool { return serves(w, first.Image) == 2 })
 		run(t, w, time.Minute)
 		starts := w.starts()
-		w.Node(0).Set("spread.web", encoded(t, second), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", encoded(t, second), api.ExpectAny, nil)
 		run(t, w, 90*time.Second)
 		said := false
 		for _, n := range w.nodes {
@@ -376,7 +376,7 @@ func TestF75_F84_AnUpdateToWhatIsNotThereEndsNothing(t *testing.T) {
 func TestF75_ChangesWhileItIsPrepared(t *testing.T) {
 	w := standing(t, Options{Seed: 6, Cells: 3}, slowFetch)
 	specs := []*workload.Spec{container("a", nil), container("b", nil), container("c", nil)}
-	set := func(i int) { w.Node(0).Set("spread.web", encoded(t, specs[i]), uds.ExpectAny, nil) }
+	set := func(i int) { w.Node(0).Set("spread.web", encoded(t, specs[i]), api.ExpectAny, nil) }
 	set(0)
 	until(t, w, 2*time.Minute, "the first", func() bool { return serves(w, specs[0].Image) == 1 })
 	run(t, w, 2*time.Minute)
@@ -416,7 +416,7 @@ func TestF75_ChangesWhileItIsPrepared(t *testing.T) {
 func TestStandBy_WhatWasFetchedOutlivesAPowerFailure(t *testing.T) {
 	w := standing(t, Options{Seed: 7, Cells: 3}, slowFetch)
 	s := container("a", nil)
-	w.Node(0).Set("spread.web", encoded(t, s), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.web", encoded(t, s), api.ExpectAny, nil)
 	until(t, w, 2*time.Minute, "the first", func() bool { return serves(w, s.Image) == 1 })
 	next := w.standbyOf("spread.web")
 	until(t, w, 2*time.Minute, "prepared", func() bool { return next.host.here[s.Image] })

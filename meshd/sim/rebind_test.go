@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // recoveryMax is how long a write takes at most to a cell whose router has just forgotten it, and from there, where nothing
@@ -42,7 +42,7 @@ func TestF36_RecoveryAfterRebinding(t *testing.T) {
 			run(t, w, time.Duration(w.Random().IntN(300))*time.Millisecond)
 			there := make(map[*Node]time.Duration)
 			key := fmt.Sprintf("spread.k%d", round)
-			w.Node(0).Set(key, Spec(0, "/bin/a"), uds.ExpectAny, nil)
+			w.Node(0).Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 			w.Until(20*time.Second, func() bool {
 				for _, n := range victims {
 					if entries, _ := value(n, key); entries > 0 && there[n] == 0 {
@@ -61,7 +61,7 @@ func TestF36_RecoveryAfterRebinding(t *testing.T) {
 					t.Errorf("seed %d, round %d: n%d (%v) after %v", seed, round, n.Index, n.NAT, at)
 				}
 				back := fmt.Sprintf("spread.k%d-%d", round, n.Index)
-				n.Set(back, Spec(0, "/bin/a"), uds.ExpectAny, nil)
+				n.Set(back, Spec(0, "/bin/a"), api.ExpectAny, nil)
 				until(t, w, recoveryMax, back+" on n1", func() bool { entries, _ := value(w.Node(1), back); return entries > 0 })
 			}
 			run(t, w, time.Duration(5+w.Random().IntN(40))*time.Second)

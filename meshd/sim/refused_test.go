@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/workload"
 )
 
@@ -29,7 +29,7 @@ func TestF75_AnUpdateThatAllHostsRefuseEndsNothing(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				w.Node(0).Set("spread.web", raw, uds.ExpectAny, nil)
+				w.Node(0).Set("spread.web", raw, api.ExpectAny, nil)
 			}
 			set(8080)
 			until(t, w, 30*time.Second, "2 replicas", func() bool { return running(w) == 2 })

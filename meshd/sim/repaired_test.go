@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
@@ -22,9 +22,9 @@ func TestF45_F8_LeaverWhoReturnsDoesNotVouchForItsLostWrites(t *testing.T) {
 		missed, author, keeper := w.Node(0), w.Node(1), w.Node(2)
 		w.Isolate(missed)
 		run(t, w, 15*time.Second)
-		author.Set("spread.b", spec(t, 1, "/bin/b"), uds.ExpectAny, nil)
+		author.Set("spread.b", spec(t, 1, "/bin/b"), api.ExpectAny, nil)
 		run(t, w, 10*time.Second)
-		author.Command(cell.Request{Code: uds.CodeLeave, Payload: []byte{0, 5}}, func(cell.Response) {})
+		author.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 5}}, func(cell.Response) {})
 		until(t, w, 20*time.Second, "left", func() bool { return author.cell.ClusterID() != w.cluster })
 		w.Isolate(keeper)
 		run(t, w, time.Second)
@@ -62,11 +62,11 @@ func TestF45_F157_WriteThatWaitsForTheDiskIsNotYetStable(t *testing.T) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
 		n := w.Node(1)
-		n.Set("spread.web", spec(t, 3, "/bin/a"), uds.ExpectAny, nil)
+		n.Set("spread.web", spec(t, 3, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 15*time.Second, "3 replicas", func() bool { return running(w) == 3 })
 		run(t, w, 15*time.Second)
 		n.disk.latency = 500 * time.Millisecond
-		n.Set("spread.slow", spec(t, 0, "/bin/b"), uds.ExpectAny, nil)
+		n.Set("spread.slow", spec(t, 0, "/bin/b"), api.ExpectAny, nil)
 		run(t, w, 10*time.Millisecond)
 		n.Host().exit(0) // its endpoint changes
 		run(t, w, 5*time.Second)
@@ -85,7 +85,7 @@ func TestF1_F45_RestoredCellVouchesForNothingBeforeItCompares(t *testing.T) {
 		n := w.Node(1)
 		w.Apply(Fault{Verb: Backup, Node: 1})
 		for i := range 5 {
-			n.Set("spread.a", spec(t, 0, "/bin/"+string(rune('a'+i))), uds.ExpectAny, nil)
+			n.Set("spread.a", spec(t, 0, "/bin/"+string(rune('a'+i))), api.ExpectAny, nil)
 			run(t, w, time.Second)
 		}
 		run(t, w, 15*time.Second)
@@ -175,8 +175,8 @@ func TestEXEC2_F57_ConflictIsPlannedAlikeWhateverWasSeenFirst(t *testing.T) {
 		w := form(t, Options{Seed: seed, Cells: 4})
 		run(t, w, 15*time.Second)
 		w.Partition(func(i int) int { return i % 2 })
-		w.Node(0).Set("spread.web", spec(t, 1, "/bin/a"), uds.ExpectAny, nil)
-		w.Node(1).Set("spread.web", spec(t, 4, "/bin/b"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", spec(t, 1, "/bin/a"), api.ExpectAny, nil)
+		w.Node(1).Set("spread.web", spec(t, 4, "/bin/b"), api.ExpectAny, nil)
 		run(t, w, 3*time.Second)
 		w.Heal()
 		until(t, w, time.Minute, "conflict everywhere", func() bool { return settled(w) && len(w.conflicts()) == 1 })
@@ -228,17 +228,17 @@ func TestF8_LeaverStopsWhatIsInConflict(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.web", spec(t, 3, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", spec(t, 3, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 15*time.Second, "3 replicas", func() bool { return running(w) == 3 })
 		run(t, w, 5*time.Second)
 		w.Isolate(w.Node(0))
-		w.Node(0).Set("spread.web", spec(t, 3, "/bin/b"), uds.ExpectAny, nil)
-		w.Node(1).Set("spread.web", spec(t, 3, "/bin/c"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", spec(t, 3, "/bin/b"), api.ExpectAny, nil)
+		w.Node(1).Set("spread.web", spec(t, 3, "/bin/c"), api.ExpectAny, nil)
 		run(t, w, 500*time.Millisecond)
 		w.Heal()
 		until(t, w, time.Minute, "conflict", func() bool { return settled(w) && len(w.conflicts()) == 1 })
 		leaver := w.Node(2)
-		leaver.Command(cell.Request{Code: uds.CodeLeave, Payload: []byte{0, 5, 1}}, func(cell.Response) {})
+		leaver.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 5, 1}}, func(cell.Response) {})
 		until(t, w, time.Minute, "left", func() bool { return leaver.cell.ClusterID() != w.cluster })
 		run(t, w, time.Second)
 		if len(leaver.Running()) != 0 || len(w.Node(0).Running()) != 1 || len(w.Node(1).Running()) != 1 {
@@ -274,7 +274,7 @@ func TestF101_EndpointsAreSpreadAtOnce(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.web", spec(t, 1, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", spec(t, 1, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 15*time.Second, "1 replica", func() bool { return running(w) == 1 })
 		run(t, w, 20*time.Second)
 		for _, n := range w.Nodes() {

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/workload"
 )
@@ -24,7 +24,7 @@ func TestF83_F84_TheGoodVersionKeepsItsEnvironment(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			w.Node(0).Set("spread.web", raw, uds.ExpectAny, nil)
+			w.Node(0).Set("spread.web", raw, api.ExpectAny, nil)
 		})
 	}
 	set("/bin/a", "first")

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/crdt"
 	"colloid.net/meshd/state"
 )
@@ -207,7 +207,7 @@ func (w *World) resolveAll() {
 		if !wanted.frozen && !works(wanted.spec.Image) {
 			f := Fault{Key: wanted.key, Replicas: 1, Image: "/bin/repaired"}
 			n := w.nodes[w.random.IntN(len(w.nodes))]
-			n.specify(&f, func(value []byte) { n.Set(f.Key, value, uds.ExpectAny, nil) })
+			n.specify(&f, func(value []byte) { n.Set(f.Key, value, api.ExpectAny, nil) })
 			repaired++
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/nat"
 	"colloid.net/meshd/wire"
 )
@@ -88,9 +88,9 @@ func TestF35_SearchBySeveralSockets(t *testing.T) {
 					relayed++
 				}
 			}
-			hard.Set("spread.a", Spec(0, "/bin/a"), uds.ExpectAny, nil)
+			hard.Set("spread.a", Spec(0, "/bin/a"), api.ExpectAny, nil)
 			until(t, w, 3*time.Second, "a write of the hard side", func() bool { n, _ := value(easy, "spread.a"); return n == 1 })
-			easy.Set("spread.b", Spec(0, "/bin/a"), uds.ExpectAny, nil)
+			easy.Set("spread.b", Spec(0, "/bin/a"), api.ExpectAny, nil)
 			until(t, w, 3*time.Second, "a write of the easy side", func() bool { n, _ := value(hard, "spread.b"); return n == 1 })
 			run(t, w, 10*time.Minute) // keepalives keep the path, however idle
 			if !bySearch(hard, easy) && weather.Loss == 0 {
@@ -127,7 +127,7 @@ func TestF35_F36_LostSearchedPathIsSearchedAgain(t *testing.T) {
 			for round, limit := range []time.Duration{2 * time.Minute, 6 * time.Minute, 20 * time.Minute} {
 				w.Node(forgetful).Rebind()
 				key := fmt.Sprintf("spread.r%d-%d", forgetful, round)
-				hard.Set(key, Spec(0, "/bin/a"), uds.ExpectAny, nil)
+				hard.Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 				took := until(t, w, 10*time.Second, key+" everywhere", func() bool { return heldBy(w, key) == 4 })
 				until(t, w, 40*time.Second, "the path to be lost", func() bool { return !bySearch(hard, easy) })
 				again, ok := w.Until(limit, func() bool { return bySearch(hard, easy) })
@@ -171,7 +171,7 @@ func TestF35_AnUnansweredQuestionIsNoLostPath(t *testing.T) {
 		lost := hard.cell.Traversal().Lost + easy.cell.Traversal().Lost
 		for i := range 10 {
 			key := fmt.Sprintf("spread.k%d", i)
-			hard.Set(key, Spec(0, "/bin/a"), uds.ExpectAny, nil)
+			hard.Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 			run(t, w, 10*time.Second)
 		}
 		if now := hard.cell.Traversal().Lost + easy.cell.Traversal().Lost; now != lost || !bySearch(hard, easy) {
@@ -272,7 +272,7 @@ func TestAVAIL5_F35_SearchedPathOutlivesTheRelays(t *testing.T) {
 		run(t, w, 5*time.Minute)
 		for i, n := range []*Node{hard, easy} {
 			key := fmt.Sprintf("spread.k%d", i)
-			n.Set(key, Spec(0, "/bin/a"), uds.ExpectAny, nil)
+			n.Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 			until(t, w, 3*time.Second, key+" on both", func() bool { return heldBy(w, key) == 2 })
 		}
 		if !bySearch(hard, easy) {

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 )
 
 // BenchmarkSim50 tells how many seconds of a cluster of 50 cells one second of one core simulates, by CPU
@@ -22,7 +22,7 @@ func BenchmarkSim50(b *testing.B) {
 	}
 	begin, used := w.now, cpu()
 	for b.Loop() {
-		w.Node(int(w.random.Uint32()%50)).Set("spread.web", Spec(10, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(int(w.random.Uint32()%50)).Set("spread.web", Spec(10, "/bin/a"), api.ExpectAny, nil)
 		if err := w.Run(5 * time.Minute); err != nil {
 			b.Fatal(err)
 		}

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/stream"
 	"colloid.net/meshd/wire"
@@ -121,7 +121,7 @@ func streamWorld(t *testing.T, seed uint64, cells int, network NetworkOptions) *
 func TestSTREAM1_HostsAreKnownWithoutAsking(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 5})
 	run(t, w, 15*time.Second)
-	w.Node(0).Set("spread.web", Spec(3, "/bin/a"), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.web", Spec(3, "/bin/a"), api.ExpectAny, nil)
 	until(t, w, 20*time.Second, "3 replicas", func() bool { return running(w) == 3 })
 	run(t, w, 5*time.Second)
 	var want []wire.CellID

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -20,7 +20,7 @@ func TestF14_AddressesUnderReplay(t *testing.T) {
 		w.AddChecker(checkAmplification())
 		for round := range 4 {
 			w.spoof(w.Node(round), 20*time.Second)
-			w.Node(round).Set("spread.a", Spec(1+round, "/bin/a"), uds.ExpectAny, nil)
+			w.Node(round).Set("spread.a", Spec(1+round, "/bin/a"), api.ExpectAny, nil)
 			run(t, w, 10*time.Second)
 			w.Node(round).Kill() // it forgets its replay windows
 			w.Node(round).Boot()
@@ -38,7 +38,7 @@ func TestF17_NothingIsReadable(t *testing.T) {
 			t.Fatal("a datagram shows the configuration")
 		}
 	}
-	w.Node(0).Set("spread.hidden", Spec(2, "/bin/"+string(secret)), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.hidden", Spec(2, "/bin/"+string(secret)), api.ExpectAny, nil)
 	run(t, w, time.Minute)
 	w.Node(1).PowerOff()
 	w.Node(1).Wipe()
@@ -64,7 +64,7 @@ func TestF18_FloodOfOneActor(t *testing.T) {
 			number := 0
 			write = func() {
 				number++
-				w.Node(7).Set(fmt.Sprintf("spread.f%d", number%200), Spec(0, fmt.Sprintf("/bin/%d", number)), uds.ExpectAny, nil)
+				w.Node(7).Set(fmt.Sprintf("spread.f%d", number%200), Spec(0, fmt.Sprintf("/bin/%d", number)), api.ExpectAny, nil)
 				w.After(2*time.Millisecond, write)
 			}
 			write()
@@ -73,7 +73,7 @@ func TestF18_FloodOfOneActor(t *testing.T) {
 		for i := range 20 {
 			run(t, w, 300*time.Millisecond)
 			key := fmt.Sprintf("spread.o%d", i)
-			w.Node(i%7).Set(key, Spec(0, "/bin/a"), uds.ExpectAny, nil)
+			w.Node(i%7).Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 			times = append(times, until(t, w, 20*time.Second, key+" everywhere", func() bool {
 				for _, n := range w.Nodes() {
 					if entries, _ := value(n, key); entries == 0 {
@@ -136,8 +136,8 @@ func TestF52_AntiEntropyAlone(t *testing.T) {
 		}
 		key := fmt.Sprintf("spread.k%d", number)
 		number++
-		w.Node(number%5).Set(key, Spec(0, "/bin/a"), uds.ExpectAny, func(r cell.Response) {
-			if r.Status == uds.OK {
+		w.Node(number%5).Set(key, Spec(0, "/bin/a"), api.ExpectAny, func(r cell.Response) {
+			if r.Status == api.OK {
 				written[key] = w.Now()
 			}
 		})
@@ -165,8 +165,8 @@ func TestF54_PartitionHealsWithoutGossip(t *testing.T) {
 		run(t, w, 15*time.Second)
 		w.Partition(func(i int) int { return i % 2 })
 		run(t, w, 5*time.Minute)
-		w.Node(0).Set("spread.a", Spec(0, "/bin/a"), uds.ExpectAny, nil)
-		w.Node(1).Set("spread.b", Spec(0, "/bin/b"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.a", Spec(0, "/bin/a"), api.ExpectAny, nil)
+		w.Node(1).Set("spread.b", Spec(0, "/bin/b"), api.ExpectAny, nil)
 		run(t, w, time.Second)
 		withoutGossip(w)
 		w.Heal()
@@ -207,8 +207,8 @@ func TestF50_SmallestCellLimitsAll(t *testing.T) {
 	run(t, w, 15*time.Second)
 	refused := false
 	for i := range 150 {
-		w.Node(0).Set(fmt.Sprintf("spread.k%d", i), Spec(0, "/bin/a"), uds.ExpectAny, func(r cell.Response) {
-			refused = refused || r.Errno == uds.ErrorNoSpace
+		w.Node(0).Set(fmt.Sprintf("spread.k%d", i), Spec(0, "/bin/a"), api.ExpectAny, func(r cell.Response) {
+			refused = refused || r.Errno == api.ErrorNoSpace
 		})
 		run(t, w, 20*time.Millisecond)
 	}
@@ -228,10 +228,10 @@ func TestF49_FortyActorsOfOneKey(t *testing.T) {
 	w.AddChecker(oracle.checker())
 	run(t, w, 15*time.Second)
 	for i := range 40 {
-		w.Node(i).Set("spread.a", Spec(0, fmt.Sprintf("/bin/%d", i)), uds.ExpectAny, nil)
+		w.Node(i).Set("spread.a", Spec(0, fmt.Sprintf("/bin/%d", i)), api.ExpectAny, nil)
 		run(t, w, time.Second)
 	}
-	w.Node(7).Set("spread.a", Spec(0, "/bin/last"), uds.ExpectAny, nil)
+	w.Node(7).Set("spread.a", Spec(0, "/bin/last"), api.ExpectAny, nil)
 	until(t, w, 2*time.Minute, "the last value everywhere", func() bool {
 		for _, n := range w.Nodes() {
 			if entries, single := value(n, "spread.a"); entries != 1 || single != string(Spec(0, "/bin/last")) {

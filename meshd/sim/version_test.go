@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
@@ -29,8 +29,8 @@ func inVersion(w *World) *[256]int {
 // metric returns one counter of a cell.
 func metric(t *testing.T, n *Node, name string) (value float64) {
 	t.Helper()
-	n.Command(cell.Request{Code: uds.CodeStatus, Payload: []byte{1}}, func(r cell.Response) {
-		var status uds.Status
+	n.Command(cell.Request{Code: api.CodeStatus, Payload: []byte{1}}, func(r cell.Response) {
+		var status api.Status
 		if err := json.Unmarshal(r.Payload, &status); err != nil {
 			t.Fatal(err)
 		}
@@ -46,8 +46,8 @@ func metric(t *testing.T, n *Node, name string) (value float64) {
 // alarmed reports whether a cell warns of something that contains a text.
 func alarmed(t *testing.T, n *Node, text string) (found bool) {
 	t.Helper()
-	n.Command(cell.Request{Code: uds.CodeStatus}, func(r cell.Response) {
-		var status uds.Status
+	n.Command(cell.Request{Code: api.CodeStatus}, func(r cell.Response) {
+		var status api.Status
 		if err := json.Unmarshal(r.Payload, &status); err != nil {
 			t.Fatal(err)
 		}
@@ -68,7 +68,7 @@ func TestF26_D12_RollingUpgradeThereAndBack(t *testing.T) {
 		}
 		counts := inVersion(w)
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.web", spec(t, 4, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", spec(t, 4, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 20*time.Second, "4 replicas", func() bool { return running(w) == 4 })
 		run(t, w, 15*time.Second)
 		for round, versions := range []wire.Versions{NextVersions, wire.Spoken} {
@@ -76,7 +76,7 @@ func TestF26_D12_RollingUpgradeThereAndBack(t *testing.T) {
 				w.change(n, versions)
 				run(t, w, 3*time.Second)
 				key := "spread.x" + string(rune('a'+round)) + string(rune('0'+i))
-				w.Node((i+2)%5).Set(key, spec(t, 0, "/bin/v"), uds.ExpectAny, nil)
+				w.Node((i+2)%5).Set(key, spec(t, 0, "/bin/v"), api.ExpectAny, nil)
 				until(t, w, 40*time.Second, key+" everywhere", func() bool {
 					for _, m := range w.Nodes() {
 						if _, v := value(m, key); v != string(spec(t, 0, "/bin/v")) {
@@ -124,7 +124,7 @@ func TestF26_D12_MixedVersionsConverge(t *testing.T) {
 		}
 		counts := inVersion(w)
 		run(t, w, 15*time.Second)
-		w.Node(1).Set("spread.web", spec(t, 5, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(1).Set("spread.web", spec(t, 5, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 15*time.Second, "5 replicas", func() bool { return running(w) == 5 })
 		run(t, w, 2*time.Minute)
 		if !settled(w) || counts[1] == 0 || counts[2] == 0 || counts[0] != 0 {
@@ -223,7 +223,7 @@ func TestF26_JoinerOfAnotherVersionIsToldSo(t *testing.T) {
 		switch {
 		case outcome == nil:
 			t.Errorf("%v: no outcome", test)
-		case test.joins != (outcome.Status == uds.OK):
+		case test.joins != (outcome.Status == api.OK):
 			t.Errorf("%v: %v %s", test, outcome.Status, outcome.Text)
 		case !test.joins && !strings.Contains(outcome.Text, "upgrade the older one"):
 			t.Errorf("%v: refused with %q", test, outcome.Text)
@@ -293,7 +293,7 @@ func TestD12_WorkloadsOfALaterVersion(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	informative := []byte{0x70, 2, 'x', 'y'}
-	w.Node(0).Set("spread.web", append(spec(t, 2, "/bin/a"), informative...), uds.ExpectAny, nil)
+	w.Node(0).Set("spread.web", append(spec(t, 2, "/bin/a"), informative...), api.ExpectAny, nil)
 	until(t, w, 15*time.Second, "2 replicas", func() bool { return running(w) == 2 })
 	run(t, w, 15*time.Second)
 	if _, raw := value(w.Node(2), "spread.web"); !strings.HasSuffix(raw, string(informative)) {
@@ -301,7 +301,7 @@ func TestD12_WorkloadsOfALaterVersion(t *testing.T) {
 	}
 	refused := ""
 	critical := append(spec(t, 3, "/bin/b"), 0xf0, 2, 'x', 'y')
-	w.Node(0).Set("spread.web", critical, uds.ExpectAny, func(r cell.Response) {
+	w.Node(0).Set("spread.web", critical, api.ExpectAny, func(r cell.Response) {
 		refused = r.Text
 	})
 	if !strings.Contains(refused, "unknown to this version") {

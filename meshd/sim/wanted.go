@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/crdt"
 	"colloid.net/meshd/reconcile"
@@ -285,7 +285,7 @@ func (w *World) uncordon(n *Node, id wire.CellID) {
 		}
 	}
 	n.Command(drainRequest(id, 0), func(r cell.Response) {
-		if r.Status != uds.OK {
+		if r.Status != api.OK {
 			w.Tracef("n%d uncordon %v: %d %s", n.Index, id, r.Status, r.Text)
 		}
 	})

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/reconcile"
 )
 
@@ -18,7 +18,7 @@ func TestF46_ExpelledCellResurrectsNothing(t *testing.T) {
 		w.AddChecker(oracle.checker())
 		run(t, w, 15*time.Second)
 		for i := range 100 {
-			w.Node(i%4).Set(fmt.Sprintf("spread.k%d", i), Spec(0, "/bin/a"), uds.ExpectAny, nil)
+			w.Node(i%4).Set(fmt.Sprintf("spread.k%d", i), Spec(0, "/bin/a"), api.ExpectAny, nil)
 			run(t, w, 20*time.Millisecond)
 		}
 		run(t, w, 30*time.Second)
@@ -30,7 +30,7 @@ func TestF46_ExpelledCellResurrectsNothing(t *testing.T) {
 			w.Node(i % 3).Delete(fmt.Sprintf("spread.k%d", i))
 			run(t, w, 20*time.Millisecond)
 		}
-		zombie.Set("spread.zombie", Spec(0, "/bin/z"), uds.ExpectAny, nil)
+		zombie.Set("spread.zombie", Spec(0, "/bin/z"), api.ExpectAny, nil)
 		until(t, w, 30*time.Minute, "tombstones are freed", func() bool {
 			// Written by a cell that is still there: only then does everybody learn that it is stable.
 			_, found := w.Node(0).cell.Store().Get([]byte("spread.k8"))
@@ -61,12 +61,12 @@ func TestF57_F58_CrashDuringConflict(t *testing.T) {
 		w := form(t, Options{Seed: seed, Cells: 4})
 		w.AddChecker(checkConflictFreezes())
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.web", Spec(2, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", Spec(2, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 10*time.Second, "2 replicas", func() bool { return running(w) == 2 })
 		run(t, w, 5*time.Second)
 		w.Partition(func(i int) int { return i % 2 })
-		w.Node(0).Set("spread.web", Spec(3, "/bin/b"), uds.ExpectAny, nil)
-		w.Node(1).Set("spread.web", Spec(4, "/bin/c"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", Spec(3, "/bin/b"), api.ExpectAny, nil)
+		w.Node(1).Set("spread.web", Spec(4, "/bin/c"), api.ExpectAny, nil)
 		run(t, w, 500*time.Millisecond)
 		w.Heal()
 		until(t, w, 40*time.Second, "conflict", func() bool { return settled(w) && len(w.conflicts()) == 1 })
@@ -100,7 +100,7 @@ func TestSAFE5_StatefulRunsOnceInAPartition(t *testing.T) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		w.AddChecker(checkStatefulOnce())
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("stateful.db", StatefulSpec("/bin/db"), uds.ExpectAny, nil)
+		w.Node(0).Set("stateful.db", StatefulSpec("/bin/db"), api.ExpectAny, nil)
 		until(t, w, 20*time.Second, "1 instance", func() bool { return running(w) == 1 })
 		for round := range 6 {
 			for _, n := range w.Nodes() {
@@ -126,7 +126,7 @@ func TestF66_CutOffCellHoldsStarts(t *testing.T) {
 		w := form(t, Options{Seed: seed, Cells: 10})
 		run(t, w, 15*time.Second)
 		for i := range 5 {
-			w.Node(0).Set(fmt.Sprintf("spread.w%d", i), Spec(3, "/bin/a"), uds.ExpectAny, nil)
+			w.Node(0).Set(fmt.Sprintf("spread.w%d", i), Spec(3, "/bin/a"), api.ExpectAny, nil)
 			run(t, w, 100*time.Millisecond)
 		}
 		until(t, w, 20*time.Second, "15 replicas", func() bool { return running(w) == 15 })
@@ -150,7 +150,7 @@ func TestF74_EachReplicaIsReplacedOnce(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.web", Spec(3, "/bin/a"), uds.ExpectAny, nil)
+		w.Node(0).Set("spread.web", Spec(3, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 10*time.Second, "3 replicas", func() bool { return running(w) == 3 })
 		run(t, w, 5*time.Second)
 		starts := func() (n int) {
@@ -160,9 +160,9 @@ func TestF74_EachReplicaIsReplacedOnce(t *testing.T) {
 			return n
 		}
 		before := starts()
-		w.Node(1).Set("spread.web", Spec(3, "/bin/b"), uds.ExpectAny, nil)
+		w.Node(1).Set("spread.web", Spec(3, "/bin/b"), api.ExpectAny, nil)
 		run(t, w, time.Minute)
-		w.Node(2).Set("spread.web", Spec(3, "/bin/b"), uds.ExpectAny, nil)
+		w.Node(2).Set("spread.web", Spec(3, "/bin/b"), api.ExpectAny, nil)
 		run(t, w, time.Minute)
 		if got := starts() - before; got != 3 || running(w) != 3 {
 			t.Fatalf("seed %d: %d starts, %d running", seed, got, running(w))

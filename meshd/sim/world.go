@@ -13,7 +13,7 @@ import (
 	"net/netip"
 	"time"
 
-	"colloid.net/ipc/uds"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/nat"
@@ -191,7 +191,7 @@ func (w *World) Form(limit time.Duration) error {
 // join connects a node, again and again: a cell takes in a few joiners at a time.
 func (w *World) join(n, seed *Node) {
 	n.connect(seed, false, func(r cell.Response) {
-		if r.Status != uds.OK {
+		if r.Status != api.OK {
 			w.After(time.Second, func() { w.join(n, seed) })
 		}
 	})

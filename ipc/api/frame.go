@@ -1,6 +1,6 @@
-// Package uds is the protocol between the command line and meshd over the local socket
+// Package api is the protocol between the command line and meshd over the local socket
 // (SPEC-REVIEW Part 1 section 5.2): one byte command or status, three bytes length, payload.
-package uds
+package api
 
 // Code is the first byte of a request.
 type Code uint8

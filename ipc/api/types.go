@@ -1,4 +1,4 @@
-package uds
+package api
 
 // The types below are the JSON documents of replies and, unchanged, the output of `-o json`: a field
 // once published keeps its name and meaning. Cell ids are 16 hexadecimal digits, 64-bit hashes and
