@@ -19,14 +19,14 @@ import (
 
 	"colloid.net/internal/version"
 	"colloid.net/ipc/api"
-	"colloid.net/ipc/supply"
+	"colloid.net/ipc/launch"
 	"colloid.net/meshd/control"
 	"colloid.net/meshd/daemon"
 	"colloid.net/meshd/state"
 )
 
 func main() {
-	say := supply.TakeWords()
+	say := launch.TakeWords()
 	options, err := parse(os.Args[1:])
 	if errors.Is(err, flag.ErrHelp) {
 		return
@@ -34,7 +34,7 @@ func main() {
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "meshd:", err)
 		say(err)
-		os.Exit(supply.ExitMisconfigured)
+		os.Exit(launch.ExitMisconfigured)
 	}
 	tune(options.KeysMax)
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
@@ -42,11 +42,11 @@ func main() {
 	var misconfigured *daemon.ConfigurationError
 	switch err := daemon.Run(ctx, options); {
 	case errors.Is(err, daemon.ErrLeft):
-		os.Exit(supply.ExitLeft)
+		os.Exit(launch.ExitLeft)
 	case errors.As(err, &misconfigured):
 		fmt.Fprintln(os.Stderr, "meshd:", err)
 		say(err)
-		os.Exit(supply.ExitMisconfigured)
+		os.Exit(launch.ExitMisconfigured)
 	case err != nil:
 		fmt.Fprintln(os.Stderr, "meshd:", err)
 		say(err)
@@ -155,6 +155,6 @@ func parse(arguments []string) (daemon.Options, error) {
 		options.Socket = filepath.Join(options.Directory, "colloid.sock")
 	}
 	options.KeysMax = uint32(keysMax)
-	options.Helpers = strings.FieldsFunc(os.Getenv(supply.HelpersVariable), func(r rune) bool { return r == ',' })
+	options.Helpers = strings.FieldsFunc(os.Getenv(launch.HelpersVariable), func(r rune) bool { return r == ',' })
 	return options, nil
 }

@@ -18,7 +18,7 @@ import (
 	"syscall"
 
 	"colloid.net/internal/version"
-	"colloid.net/ipc/supply"
+	"colloid.net/ipc/launch"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/image"
@@ -37,12 +37,12 @@ func main() {
 	if len(os.Args) == 2 && os.Args[1] == wasm.Argument {
 		os.Exit(wasm.Main(shim.ExtraFirst))
 	}
-	say := supply.TakeWords()
+	say := launch.TakeWords()
 	if err := run(); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		say(err)
 		if permanent(err) {
-			os.Exit(supply.ExitMisconfigured)
+			os.Exit(launch.ExitMisconfigured)
 		}
 		os.Exit(1)
 	}

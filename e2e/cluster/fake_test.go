@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/ipc/supply"
+	"colloid.net/ipc/launch"
 )
 
 // The test binary also plays meshd, so that launcher, helper, keeper, networks and cleaning up are
@@ -31,9 +31,9 @@ func playMeshd() int {
 	bind := flags.String("bind", "", "")
 	flags.String("join", "", "")
 	if err := flags.Parse(os.Args[1:]); err != nil {
-		return supply.ExitMisconfigured
+		return launch.ExitMisconfigured
 	}
-	receiver, err := supply.NewReceiver(*descriptor)
+	receiver, err := launch.NewReceiver(*descriptor)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1

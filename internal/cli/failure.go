@@ -6,7 +6,7 @@ import (
 	"io"
 	"strings"
 
-	"colloid.net/ipc/supply"
+	"colloid.net/ipc/launch"
 )
 
 // Exit statuses. They are documented in docs/commands.md and `colloid help exit-codes`.
@@ -19,7 +19,7 @@ const (
 	ExitConflict    = 5 // the key holds concurrent values, or changed since it was read
 	// ExitConfiguration: the cell cannot run as it is configured, or its directory is unusable; trying again
 	// cannot help. No panic ends a program with it.
-	ExitConfiguration = supply.ExitMisconfigured
+	ExitConfiguration = launch.ExitMisconfigured
 )
 
 const exitCodesHelp = `Exit statuses of every command:

@@ -30,7 +30,7 @@ var fuzzed = map[string]map[string]string{
 	"ipc/ring": {
 		"FuzzReceive": "direction.receive",
 	},
-	"ipc/supply": {
+	"ipc/launch": {
 		"FuzzParseNotice": "parseNotice",
 		"FuzzReadWords":   "ReadWords",
 	},

@@ -12,7 +12,7 @@ const module = "colloid.net/"
 // The longest path that fits decides. A package that fits none fails the test: add it here.
 var layers = [][]string{
 	{"ipc/passed"},
-	{"internal/version", "workload/syntax", "ipc/api", "ipc/runnerpb", "ipc/supply", "ipc/packet", "ipc/invoke", "ipc/grant", "ipc/attach"},
+	{"internal/version", "workload/syntax", "ipc/api", "ipc/runnerpb", "ipc/launch", "ipc/packet", "ipc/invoke", "ipc/grant", "ipc/attach"},
 	{"workload", "ipc/ring", "ipc/operator", "ipc/caller"},
 	{"meshd/clock"},
 	{"meshd/wire"},

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"colloid.net/ipc/supply"
+	"colloid.net/ipc/launch"
 	"golang.org/x/sys/unix"
 )
 
@@ -64,12 +64,12 @@ type exit struct {
 
 // start runs the program once; its end arrives on exits.
 func (c *child) start(now time.Time, output *os.File, exits chan<- exit) error {
-	ours, theirs, err := supply.Pair()
+	ours, theirs, err := launch.Pair()
 	if err != nil {
 		return err
 	}
 	defer theirs.Close()
-	words, variable, err := supply.Words(wordsDescriptor)
+	words, variable, err := launch.Words(wordsDescriptor)
 	if err != nil {
 		ours.Close()
 		return err
@@ -96,7 +96,7 @@ func (c *child) start(now time.Time, output *os.File, exits chan<- exit) error {
 
 // ended records the end of a run, closes what belonged to it, and gives the first line of what it said last.
 func (c *child) ended() (words string) {
-	words = supply.ReadWords(c.words)
+	words = launch.ReadWords(c.words)
 	c.supply.Close()
 	c.words.Close()
 	c.command, c.supply, c.words = nil, nil, nil
@@ -123,12 +123,12 @@ func (c *child) forgetEnds(now time.Time) {
 }
 
 // notice is what meshd is told about the child; none if there is nothing to tell.
-func (c *child) notice(now time.Time) (n supply.Notice, any bool) {
+func (c *child) notice(now time.Time) (n launch.Notice, any bool) {
 	c.forgetEnds(now)
 	if len(c.ends) == 0 && c.state != down {
 		return n, false
 	}
-	n = supply.Notice{Program: c.program.Name, Ends: len(c.ends), WindowSeconds: int(endsWindow / time.Second),
+	n = launch.Notice{Program: c.program.Name, Ends: len(c.ends), WindowSeconds: int(endsWindow / time.Second),
 		Reason: c.reason, Down: c.state == down}
 	if len(c.ends) > 0 {
 		n.AgoSeconds = int(now.Sub(c.ends[len(c.ends)-1]) / time.Second)

@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"testing"
 
-	"colloid.net/ipc/supply"
+	"colloid.net/ipc/launch"
 	"golang.org/x/sys/unix"
 )
 
@@ -37,15 +37,15 @@ func playRole(role string) int {
 		note("crashes")
 		return 1
 	case "panic":
-		supply.TakeWords()
+		launch.TakeWords()
 		note("panics")
 		panic("the invariant does not hold")
 	case "misconfigured":
-		supply.TakeWords()(errors.New("no such policy"))
-		return supply.ExitMisconfigured
+		launch.TakeWords()(errors.New("no such policy"))
+		return launch.ExitMisconfigured
 	case "leave":
 		note("leaves")
-		return supply.ExitLeft
+		return launch.ExitLeft
 	case "launcher":
 		return playLauncher()
 	}
@@ -75,12 +75,12 @@ func playRole(role string) int {
 
 // playConnections tells each supplied connection who it is and notes who the other side says it is.
 func playConnections() {
-	receiver, err := supply.NewReceiver(supplyDescriptor)
+	receiver, err := launch.NewReceiver(supplyDescriptor)
 	if err != nil {
 		note("no supply: " + err.Error())
 		return
 	}
-	receiver.Notices = func(n supply.Notice) {
+	receiver.Notices = func(n launch.Notice) {
 		note(fmt.Sprintf("hears that %s ended %d times, down %v: %s", n.Program, n.Ends, n.Down, n.Reason))
 	}
 	for {

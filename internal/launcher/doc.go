@@ -4,14 +4,14 @@
 //
 // # Processes
 //
-// Each child inherits a supply socket (package ipc/supply) and is told its number with --supply-fd.
+// Each child inherits a supply socket (package ipc/launch) and is told its number with --supply-fd.
 // Whenever meshd and a helper are both up and one of them is new, the launcher makes a fresh stream
 // socket pair and sends one end to each. A child that exits is started again after a pause that
 // doubles from 100 ms to 10 s and starts over once a run has lasted half a minute. If the launcher
 // itself is killed, every child sees end of file on its supply socket and exits; workloads live on
 // and are adopted at the next start.
 //
-// What a child's exit status means (constants in ipc/supply):
+// What a child's exit status means (constants in ipc/launch):
 //
 //	meshd 3     the cell has left its cluster: the launcher stops the helpers and ends as well
 //	any 2       the configuration is wrong, trying again cannot help: meshd ends the launcher, a

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"colloid.net/ipc/supply"
+	"colloid.net/ipc/launch"
 	"golang.org/x/sys/unix"
 )
 
@@ -77,7 +77,7 @@ func Run(ctx context.Context, options Options) error {
 		names = append(names, h.Name)
 	}
 	options.Meshd.Environment = append(slices.Clone(options.Meshd.Environment),
-		supply.HelpersVariable+"="+strings.Join(names, ","))
+		launch.HelpersVariable+"="+strings.Join(names, ","))
 	l.meshd = l.newChild(options.Meshd)
 	for _, h := range options.Helpers {
 		l.helpers = append(l.helpers, l.newChild(h))
@@ -299,16 +299,16 @@ func (l *launcher) connect() {
 }
 
 func (l *launcher) supplyBoth(helper *child) error {
-	a, b, err := supply.Connection()
+	a, b, err := launch.Connection()
 	if err != nil {
 		return err
 	}
 	defer a.Close()
 	defer b.Close()
-	if err := supply.Send(helper.supply, l.meshd.program.Name, a); err != nil {
+	if err := launch.Send(helper.supply, l.meshd.program.Name, a); err != nil {
 		return err
 	}
-	return supply.Send(l.meshd.supply, helper.program.Name, b)
+	return launch.Send(l.meshd.supply, helper.program.Name, b)
 }
 
 // tell lets each meshd know what ended without being told to, itself included, since status is where people
@@ -323,7 +323,7 @@ func (l *launcher) tell(now time.Time) {
 		}
 		c.told = l.meshd.run
 		if n, any := c.notice(now); any {
-			_ = supply.SendNotice(l.meshd.supply, n) // one that does not read is about to end, or shows nothing anyway
+			_ = launch.SendNotice(l.meshd.supply, n) // one that does not read is about to end, or shows nothing anyway
 		}
 	}
 }
@@ -339,14 +339,14 @@ func (l *launcher) handleExit(e exit) (done bool, err error) {
 	status := exitStatus(e.err)
 	now := time.Now()
 	switch {
-	case c == l.meshd && status == supply.ExitLeft:
+	case c == l.meshd && status == launch.ExitLeft:
 		c.state = down
 		l.options.Log.Print("this cell has left its cluster")
 		return true, nil
-	case c == l.meshd && status == supply.ExitMisconfigured:
+	case c == l.meshd && status == launch.ExitMisconfigured:
 		c.state = down
 		return true, ErrMisconfigured
-	case status == supply.ExitMisconfigured:
+	case status == launch.ExitMisconfigured:
 		c.state, c.reason, c.told = down, words, 0
 		l.options.Log.Printf("%s cannot run with its configuration; the cell goes on without it", c.program.Name)
 		return false, nil

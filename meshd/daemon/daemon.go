@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/ipc/supply"
+	"colloid.net/ipc/launch"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/control"
@@ -73,7 +73,7 @@ type Daemon struct {
 	reactor     reactor.Reactor
 	storage     *storage.Directory
 	control     *control.Server
-	supply      *supply.Receiver
+	supply      *launch.Receiver
 	cell        *cell.Cell
 	started     bool // the cell has had its Start
 	inbox       inbox
@@ -211,7 +211,7 @@ func (d *Daemon) open() (err error) {
 		return err
 	}
 	if d.options.SupplyFD >= 0 {
-		if d.supply, err = supply.NewReceiver(d.options.SupplyFD); err != nil {
+		if d.supply, err = launch.NewReceiver(d.options.SupplyFD); err != nil {
 			return err
 		}
 		d.supply.Notices = d.programEnded

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/ipc/launch"
 	"colloid.net/ipc/ring"
 	"colloid.net/ipc/runnerpb"
-	"colloid.net/ipc/supply"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/state"
@@ -42,7 +42,7 @@ func (d *Daemon) serveSupply() {
 	for {
 		name, connection, err := d.supply.Next()
 		switch {
-		case errors.Is(err, supply.ErrMalformed):
+		case errors.Is(err, launch.ErrMalformed):
 			d.log.printf("supply socket: %v", err)
 			continue
 		case errors.Is(err, io.EOF):
@@ -57,7 +57,7 @@ func (d *Daemon) serveSupply() {
 }
 
 // programEnded carries what the launcher saw to the cell.
-func (d *Daemon) programEnded(n supply.Notice) {
+func (d *Daemon) programEnded(n launch.Notice) {
 	notice := cell.ProgramNotice{Program: n.Program, Ends: n.Ends, Window: time.Duration(n.WindowSeconds) * time.Second,
 		Ago: time.Duration(n.AgoSeconds) * time.Second, Reason: n.Reason, Down: n.Down}
 	d.inbox.post(func() { d.cell.ProgramEnded(d.reactor.Now(), notice) })

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/ipc/supply"
+	"colloid.net/ipc/launch"
 )
 
 const asProgram = "COLLOID_TEST_AS_PROGRAM"
@@ -28,7 +28,7 @@ func Main(m *testing.M, program func()) {
 func HelpIsNoMistake(t *testing.T) {
 	t.Helper()
 	for argument, want := range map[string]int{
-		"--help": 0, "--nonsense": supply.ExitMisconfigured, "nonsense": supply.ExitMisconfigured,
+		"--help": 0, "--nonsense": launch.ExitMisconfigured, "nonsense": launch.ExitMisconfigured,
 	} {
 		command := exec.CommandContext(t.Context(), "/proc/self/exe", argument)
 		command.Env = append(os.Environ(), asProgram+"=1")

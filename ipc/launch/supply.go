@@ -1,4 +1,4 @@
-// Package supply hands connected sockets from the launcher to the processes it started.
+// Package launch hands connected sockets from the launcher to the processes it started.
 //
 // Every child inherits one end of a SOCK_SEQPACKET pair, its supply socket. Whenever meshd and a
 // helper are both up and one of them is new, the launcher makes a fresh SOCK_STREAM pair and sends
@@ -10,7 +10,7 @@
 //
 // A reader accepts one descriptor per datagram and closes what is more (F133): neither side trusts
 // the other with its descriptor table. Names have at most NameMax bytes of [a-z0-9].
-package supply
+package launch
 
 import (
 	"errors"
