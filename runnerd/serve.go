@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/passed"
 	"colloid.net/ipc/ring"
+	"colloid.net/ipc/unixsock"
 )
 
 // ServeSupply takes connections from the launcher: each message on the SOCK_SEQPACKET socket is one
@@ -56,11 +56,11 @@ func receiveDescriptor(supply int) (int, error) {
 	case n == 0 && controlLength == 0:
 		return -1, io.EOF
 	}
-	descriptors, _ := passed.Descriptors(control[:controlLength])
+	descriptors, _ := unixsock.Descriptors(control[:controlLength])
 	if len(descriptors) == 1 && flags&unix.MSG_CTRUNC == 0 {
 		return descriptors[0], nil
 	}
-	passed.Close(descriptors)
+	unixsock.Close(descriptors)
 	return -1, nil
 }
 

@@ -4,7 +4,7 @@ import (
 	"io"
 	"os"
 
-	"colloid.net/ipc/passed"
+	"colloid.net/ipc/unixsock"
 )
 
 // incoming reads a connection. While a descriptor is wanted it takes one that comes along; else none has
@@ -33,9 +33,9 @@ func (i *incoming) Read(p []byte) (int, error) {
 
 // keep takes the first descriptor and closes all others.
 func (i *incoming) keep(control []byte) {
-	list, _ := passed.Descriptors(control)
+	list, _ := unixsock.Descriptors(control)
 	if i.file == nil && len(list) > 0 {
 		i.file, list = os.NewFile(uintptr(list[0]), "passed"), list[1:]
 	}
-	passed.Close(list)
+	unixsock.Close(list)
 }

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/passed"
+	"colloid.net/ipc/unixsock"
 )
 
 // writePatience is how long a peer may leave the socket full before the connection ends.
@@ -145,7 +145,7 @@ func (c *Conn) ReceiveFile(buffer []byte) (body any, file *os.File, err error) {
 		err = fmt.Errorf("%w: %d descriptors", ErrFrame, len(files))
 	}
 	if err != nil {
-		passed.Close(files)
+		unixsock.Close(files)
 		c.socket.Close()
 		return nil, nil, err
 	}
@@ -172,7 +172,7 @@ func (c *Conn) receiveMessage(buffer []byte) (n int, files []int, err error) {
 		return 0, nil, err
 	}
 	if length > 0 {
-		files, _ = passed.Descriptors(control[:length])
+		files, _ = unixsock.Descriptors(control[:length])
 	}
 	switch {
 	case flags&unix.MSG_CTRUNC != 0:

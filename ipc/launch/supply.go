@@ -21,7 +21,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/passed"
+	"colloid.net/ipc/unixsock"
 )
 
 // NameMax bounds the name in a datagram.
@@ -140,12 +140,12 @@ func (r *Receiver) next() (name string, connection *net.UnixConn, notice *Notice
 	if err != nil {
 		return "", nil, nil, err
 	}
-	descriptors, _ := passed.Descriptors(control[:controlSize]) // received close-on-exec
+	descriptors, _ := unixsock.Descriptors(control[:controlSize]) // received close-on-exec
 	if parsed, ok := parseNotice(text[:n]); ok && len(descriptors) == 0 && flags&(unix.MSG_CTRUNC|unix.MSG_TRUNC) == 0 {
 		return "", nil, &parsed, nil
 	}
 	if len(descriptors) != 1 || flags&(unix.MSG_CTRUNC|unix.MSG_TRUNC) != 0 || !validName(text[:n]) {
-		passed.Close(descriptors)
+		unixsock.Close(descriptors)
 		return "", nil, nil, ErrMalformed
 	}
 	file := os.NewFile(uintptr(descriptors[0]), "connection")

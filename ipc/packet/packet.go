@@ -20,7 +20,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/passed"
+	"colloid.net/ipc/unixsock"
 )
 
 // MessageMax bounds one document in bytes. The kernel's default socket buffer holds three of them.
@@ -125,9 +125,9 @@ func (c *Conn) Receive(document any) (file *os.File, err error) {
 	if err != nil {
 		return nil, err
 	}
-	descriptors, _ := passed.Descriptors(control[:controlLength])
+	descriptors, _ := unixsock.Descriptors(control[:controlLength])
 	refuse := func(why string) (*os.File, error) {
-		passed.Close(descriptors)
+		unixsock.Close(descriptors)
 		return nil, fmt.Errorf("%w: %s", ErrMalformed, why)
 	}
 	switch {

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/passed"
+	"colloid.net/ipc/unixsock"
 )
 
 const (
@@ -81,9 +81,9 @@ func (l *Link) ReceiveDescriptor() (tag uint64, file *os.File, err error) {
 		l.fail(ErrClosed)
 		return 0, nil, err
 	}
-	descriptors, err := passed.Descriptors(control[:controlLength])
+	descriptors, err := unixsock.Descriptors(control[:controlLength])
 	if err != nil || n != descriptorFrameSize || len(descriptors) != 1 || flags&unix.MSG_CTRUNC != 0 {
-		passed.Close(descriptors)
+		unixsock.Close(descriptors)
 		l.fail(ErrDescriptorFrame)
 		return 0, nil, ErrDescriptorFrame
 	}

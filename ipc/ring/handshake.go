@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/passed"
+	"colloid.net/ipc/unixsock"
 )
 
 // Version is the version of the hello and the layout.
@@ -62,7 +62,7 @@ func Create(conn *net.UnixConn) (*Link, error) {
 		err = errors.New("ring: hello was sent in part")
 	}
 	if err != nil {
-		passed.Close(descriptors[:])
+		unixsock.Close(descriptors[:])
 		return nil, fmt.Errorf("ring: pass descriptors: %w", err)
 	}
 	link, err := newLink(conn, descriptors, 0)
@@ -85,14 +85,14 @@ func Accept(conn *net.UnixConn) (*Link, error) {
 	if err != nil {
 		return nil, fmt.Errorf("ring: wait for hello: %w", err)
 	}
-	descriptors, err := passed.Descriptors(control[:controlLength])
+	descriptors, err := unixsock.Descriptors(control[:controlLength])
 	if err != nil {
 		err = ErrDescriptors
 	} else {
 		err = checkHello(hello[:n], descriptors, flags)
 	}
 	if err != nil {
-		passed.Close(descriptors)
+		unixsock.Close(descriptors)
 		return nil, err
 	}
 	return newLink(conn, [helloFDs]int(descriptors), 1)
@@ -151,7 +151,7 @@ func createDescriptors() ([helloFDs]int, error) {
 	descriptors[0] = memory
 	for i := 1; i < helloFDs; i++ {
 		if descriptors[i], err = unix.Eventfd(0, eventfdFlags); err != nil {
-			passed.Close(descriptors[:i])
+			unixsock.Close(descriptors[:i])
 			return descriptors, fmt.Errorf("ring: eventfd: %w", err)
 		}
 	}
@@ -163,13 +163,13 @@ func createDescriptors() ([helloFDs]int, error) {
 func newLink(conn *net.UnixConn, descriptors [helloFDs]int, side int) (*Link, error) {
 	memory, err := unix.Mmap(descriptors[0], 0, memorySize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
-		passed.Close(descriptors[:])
+		unixsock.Close(descriptors[:])
 		return nil, fmt.Errorf("ring: map shared memory: %w", err)
 	}
 	interrupt, err := unix.Eventfd(0, eventfdFlags)
 	if err != nil {
 		_ = unix.Munmap(memory)
-		passed.Close(descriptors[:])
+		unixsock.Close(descriptors[:])
 		return nil, fmt.Errorf("ring: eventfd: %w", err)
 	}
 	unix.Close(descriptors[0])

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/passed"
+	"colloid.net/ipc/unixsock"
 )
 
 // TestF133_MutatingPeerNeverCrashes scribbles over the whole shared memory, indices included, while
@@ -162,7 +162,7 @@ func TestF133_SealsHold(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer passed.Close(descriptors[:])
+	defer unixsock.Close(descriptors[:])
 	for _, size := range []int64{0, memorySize - 1, memorySize + 1} {
 		if err := unix.Ftruncate(descriptors[0], size); err != unix.EPERM {
 			t.Errorf("resize to %d: %v", size, err)
@@ -195,7 +195,7 @@ func TestF133_HostileHellosAreRefusedAndLeakNothing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer passed.Close(good[:])
+	defer unixsock.Close(good[:])
 	bare := unsealed()
 	defer unix.Close(bare)
 	sized := unsealed()

@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/passed"
+	"colloid.net/ipc/unixsock"
 	"colloid.net/runnerd/record"
 )
 
@@ -216,13 +216,13 @@ func receive(conn *net.UnixConn) (*request, error) {
 		return nil, err
 	}
 	_ = conn.SetDeadline(time.Time{})
-	descriptors, err := passed.Descriptors(control[:controlLength])
+	descriptors, err := unixsock.Descriptors(control[:controlLength])
 	for _, fd := range descriptors {
 		unix.CloseOnExec(fd)
 	}
 	fields, parseErr := record.Parse(buffer[:n])
 	if err != nil || parseErr != nil || len(descriptors) != 3 || flags&(unix.MSG_CTRUNC|unix.MSG_TRUNC) != 0 {
-		passed.Close(descriptors)
+		unixsock.Close(descriptors)
 		return nil, errors.New("the request is not one record with three descriptors")
 	}
 	return &request{

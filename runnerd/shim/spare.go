@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/passed"
+	"colloid.net/ipc/unixsock"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/sandbox"
@@ -299,7 +299,7 @@ func receiveConfig(conn *os.File) (*Config, []*os.File, error) {
 		return nil, nil, errors.New("stage: the shim ended first")
 	}
 	var files []*os.File
-	list, err := passed.Descriptors(control[:length])
+	list, err := unixsock.Descriptors(control[:length])
 	for _, fd := range list {
 		files = append(files, os.NewFile(uintptr(fd), "inherited"))
 	}

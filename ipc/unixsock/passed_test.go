@@ -1,4 +1,4 @@
-package passed
+package unixsock
 
 import (
 	"encoding/binary"

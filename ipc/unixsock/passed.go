@@ -1,4 +1,4 @@
-// Package passed finds the file descriptors that came beside a message on a Unix socket.
+// Package unixsock finds the file descriptors that came beside a message on a Unix socket.
 //
 // Nouns: control data is what the kernel gives beside the bytes of a message (recvmsg), rights are the
 // descriptors in it. They are in this process's table from the moment of receiving, so whoever receives owns
@@ -6,7 +6,7 @@
 //
 // Limits: those of the room that a receiver gives for control data. The kernel closes what does not fit and
 // says so with MSG_CTRUNC.
-package passed
+package unixsock
 
 import (
 	"encoding/binary"
