@@ -19,12 +19,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/safepath"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/sandbox"
 	"colloid.net/runnerd/shim"
-	"colloid.net/runnerd/trust"
 	"colloid.net/runnerd/wasm"
 )
 
@@ -47,7 +47,7 @@ const (
 // descriptor. Without root there is no sandbox: then the worker's own filter of system calls is what
 // confines it, and it may have no volumes.
 type wasmBackend struct {
-	owners    trust.Users
+	owners    safepath.Users
 	directory string
 	worker    string // the binary that the worker is
 	modules   Modules

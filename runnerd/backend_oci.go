@@ -10,12 +10,12 @@ import (
 	"path/filepath"
 	"time"
 
+	"colloid.net/internal/safepath"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/podnet"
 	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/sandbox"
 	"colloid.net/runnerd/shim"
-	"colloid.net/runnerd/trust"
 	"colloid.net/workload"
 )
 
@@ -56,7 +56,7 @@ type fetcher interface {
 // ociBackend runs containers.
 type ociBackend struct {
 	directory string // of the supervisor
-	owners    trust.Users
+	owners    safepath.Users
 	images    Images // nil = none can be run
 	network   Network
 	ids       *sandbox.Allocator

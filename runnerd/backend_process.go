@@ -9,14 +9,14 @@ import (
 	"path/filepath"
 	"strings"
 
+	"colloid.net/internal/safepath"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/shim"
-	"colloid.net/runnerd/trust"
 )
 
 // processBackend runs binaries of the host that the policy lists, by descriptor (F145).
 type processBackend struct {
-	owners trust.Users
+	owners safepath.Users
 }
 
 func (b *processBackend) identity(j *launchJob) {
@@ -68,7 +68,7 @@ func findProgram(name string) (string, error) {
 
 // openBinary opens a listed binary and checks what it opened: the file that is executed is the very
 // one whose digest was taken, through its descriptor (F145).
-func openBinary(owners trust.Users, process *policy.Process, wanted [32]byte) (*os.File, error) {
+func openBinary(owners safepath.Users, process *policy.Process, wanted [32]byte) (*os.File, error) {
 	file, path, err := owners.OpenFile(process.Path)
 	if err != nil {
 		return nil, denial{fmt.Errorf("%s may not run: %w", process.Path, err)}

@@ -5,15 +5,15 @@ import (
 	"os"
 	"time"
 
+	"colloid.net/internal/safepath"
 	"colloid.net/runnerd/cgroup"
-	"colloid.net/runnerd/trust"
 )
 
 // Options of a Supervisor.
 type Options struct {
 	Directory  string          // state: instances, audit log
 	PolicyFile string          // absent = nothing may run
-	Owners     trust.Users     // who may own the policy and the binaries; nil = trust.Own()
+	Owners     safepath.Users  // who may own the policy and the binaries; nil = safepath.Own()
 	Groups     *cgroup.Manager // nil = no control groups
 	// Credentials is the file with users and passwords of registries; absent = none.
 	Credentials string
@@ -76,7 +76,7 @@ const (
 
 func (o *Options) complete() {
 	if o.Owners == nil {
-		o.Owners = trust.Own()
+		o.Owners = safepath.Own()
 	}
 	if o.Log == nil {
 		o.Log = log.New(os.Stderr, "runnerd: ", log.LstdFlags|log.LUTC)

@@ -25,7 +25,7 @@ var layers = [][]string{
 	{"meshd/sim"},
 	{"meshd/reactor", "meshd/resolver", "meshd/storage", "meshd/control", "meshd/pcp"},
 	{"meshd"},
-	{"runnerd/trust", "runnerd/procfs"},
+	{"internal/safepath", "runnerd/procfs"},
 	{"runnerd/cgroup"},
 	{"runnerd/record", "runnerd/health"},
 	{"runnerd/sandbox"},

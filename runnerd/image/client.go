@@ -13,11 +13,11 @@ import (
 	"sync"
 	"time"
 
+	"colloid.net/internal/safepath"
 	"colloid.net/runnerd/image/manifest"
 	"colloid.net/runnerd/image/registry"
 	"colloid.net/runnerd/image/store"
 	"colloid.net/runnerd/policy"
-	"colloid.net/runnerd/trust"
 )
 
 // Bounds and pauses.
@@ -76,10 +76,10 @@ func (p Progress) from() string {
 
 // Options of a Client.
 type Options struct {
-	Directory   string        // of images, blobs and modules; made if it is not there
-	Credentials string        // file of credentials, see registry.LoadCredentials; "" = none
-	Owners      trust.Users   // who may own the file of credentials and certificates
-	Hosts       func() []Host // what the policy says of single registries; nil = nothing
+	Directory   string         // of images, blobs and modules; made if it is not there
+	Credentials string         // file of credentials, see registry.LoadCredentials; "" = none
+	Owners      safepath.Users // who may own the file of credentials and certificates
+	Hosts       func() []Host  // what the policy says of single registries; nil = nothing
 	Log         *log.Logger
 	Command     []string      // how to start this program; nil = /proc/self/exe
 	Idle        time.Duration // after which `runnerd images` ends; 0 = a minute
@@ -123,7 +123,7 @@ func Open(options Options) (*Client, error) {
 		options.Log = log.New(os.Stderr, "runnerd: ", log.LstdFlags|log.LUTC)
 	}
 	if options.Owners == nil {
-		options.Owners = trust.Own()
+		options.Owners = safepath.Own()
 	}
 	if options.Idle == 0 {
 		options.Idle = idleDefault

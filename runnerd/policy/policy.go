@@ -9,7 +9,7 @@ package policy
 import (
 	"math"
 
-	"colloid.net/runnerd/trust"
+	"colloid.net/internal/safepath"
 	"colloid.net/workload/syntax"
 )
 
@@ -84,7 +84,7 @@ func Empty() *Policy {
 
 // Load reads the file from a trusted place. An absent file gives an error for which errors.Is
 // reports fs.ErrNotExist.
-func Load(path string, owners trust.Users) (*Policy, error) {
+func Load(path string, owners safepath.Users) (*Policy, error) {
 	file, _, err := owners.OpenFile(path)
 	if err != nil {
 		return nil, err

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/runnerd/trust"
+	"colloid.net/internal/safepath"
 	"colloid.net/workload"
 )
 
@@ -225,17 +225,17 @@ func TestDigests(t *testing.T) {
 
 func TestF132_LoadInsistsOnATrustedFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "policy")
-	if _, err := Load(path, trust.Own()); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := Load(path, safepath.Own()); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("absent: %v", err)
 	}
 	if err := os.WriteFile(path, []byte("instances 3"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if p, err := Load(path, trust.Own()); err != nil || p.Instances != 3 {
+	if p, err := Load(path, safepath.Own()); err != nil || p.Instances != 3 {
 		t.Errorf("%v, %v", p, err)
 	}
 	os.Chmod(path, 0o666)
-	if _, err := Load(path, trust.Own()); err == nil {
+	if _, err := Load(path, safepath.Own()); err == nil {
 		t.Error("a file that all may write was taken")
 	}
 }

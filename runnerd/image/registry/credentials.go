@@ -6,7 +6,7 @@ import (
 	"io"
 	"io/fs"
 
-	"colloid.net/runnerd/trust"
+	"colloid.net/internal/safepath"
 	"colloid.net/workload"
 	"colloid.net/workload/syntax"
 )
@@ -29,7 +29,7 @@ const credentialsMax = 256
 //	    password   "secret"
 //	    token_host auth.example.com
 //	}
-func LoadCredentials(path string, owners trust.Users) (map[string]Credentials, error) {
+func LoadCredentials(path string, owners safepath.Users) (map[string]Credentials, error) {
 	if path == "" {
 		return nil, nil
 	}

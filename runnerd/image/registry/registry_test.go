@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/runnerd/trust"
+	"colloid.net/internal/safepath"
 )
 
 // TestF146_OnlyPublicAddresses holds the table of what is not the public internet, however it is spelled.
@@ -86,7 +86,7 @@ func TestF146_TheFileOfCredentials(t *testing.T) {
 		}
 	}
 	path := filepath.Join(t.TempDir(), "credentials")
-	if none, err := LoadCredentials(path, trust.Own()); err != nil || len(none) != 0 {
+	if none, err := LoadCredentials(path, safepath.Own()); err != nil || len(none) != 0 {
 		t.Errorf("absent: %v, %v", none, err)
 	}
 	for mode, fine := range map[os.FileMode]bool{0o600: true, 0o640: true, 0o644: false, 0o660: false} {
@@ -94,7 +94,7 @@ func TestF146_TheFileOfCredentials(t *testing.T) {
 			t.Fatal(err)
 		}
 		os.Chmod(path, mode)
-		if _, err := LoadCredentials(path, trust.Own()); (err == nil) != fine {
+		if _, err := LoadCredentials(path, safepath.Own()); (err == nil) != fine {
 			t.Errorf("mode %04o: %v", mode, err)
 		}
 	}

@@ -1,11 +1,11 @@
-// Package trust answers one question: can anybody but the trusted users change what is behind a
+// Package safepath answers one question: can anybody but the trusted users change what is behind a
 // path? It is asked of the policy file and of every host binary (F132, F145). The answer is yes, they
 // cannot, when the file and each directory and symbolic link on the way to it belong to a trusted
 // user and are writable by nobody else.
 //
 // A directory that all may write to but that has the sticky bit (/tmp) counts as safe, because there
 // nobody can replace another user's entry, and each entry on the path is checked as well.
-package trust
+package safepath
 
 import (
 	"fmt"

@@ -1,4 +1,4 @@
-package trust
+package safepath
 
 import (
 	"io"
