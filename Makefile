@@ -105,7 +105,7 @@ lint: ## gofmt, vet for amd64 and arm64, house rules
 	GOARCH=amd64 $(GO) vet $(PACKAGES)
 	GOARCH=arm64 $(GO) vet $(PACKAGES)
 	cd bench && $(GO) vet ./...
-	$(GO) test ./internal/house
+	$(GO) test ./internal/archtest
 
 .PHONY: install
 install: build ## programs and shell completions below $(DESTDIR)$(PREFIX)

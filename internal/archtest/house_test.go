@@ -1,4 +1,4 @@
-package house
+package archtest
 
 import (
 	"fmt"
@@ -98,7 +98,7 @@ func TestImportsPointDown(t *testing.T) {
 	for _, f := range loadTree(t) {
 		layer, path := layerOf(f.pkg)
 		if layer < 0 {
-			t.Errorf("%s: package %s is in no layer: add it to layers in internal/house/rules_test.go", f.path, f.pkg)
+			t.Errorf("%s: package %s is in no layer: add it to layers in internal/archtest/rules_test.go", f.path, f.pkg)
 			continue
 		}
 		for _, imported := range f.imports() {
@@ -136,7 +136,7 @@ func TestLayersNameWhatExists(t *testing.T) {
 	for _, paths := range layers {
 		for _, path := range paths {
 			if !slices.ContainsFunc(files, func(f file) bool { return below(f.pkg, path) }) {
-				t.Errorf("layers: there is no package %s: remove it from internal/house/rules_test.go", path)
+				t.Errorf("layers: there is no package %s: remove it from internal/archtest/rules_test.go", path)
 			}
 		}
 	}

@@ -1,4 +1,4 @@
-package house
+package archtest
 
 import (
 	"regexp"
@@ -36,7 +36,7 @@ var layers = [][]string{
 	{"runnerd/guest"},
 	{"internal/launcher"},
 	{"internal/cli"},
-	{"cmd", "examples", "internal/testreport", "internal/invariants", "internal/house"},
+	{"cmd", "examples", "internal/testreport", "internal/invariants", "internal/archtest"},
 	{"e2e/cluster"},
 	{"e2e", "bench"},
 }

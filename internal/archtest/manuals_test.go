@@ -1,4 +1,4 @@
-package house
+package archtest
 
 import (
 	"fmt"
@@ -293,7 +293,7 @@ var (
 func TestManualsNameFlawsAndTestsThatExist(t *testing.T) {
 	flaws, tests := map[string]bool{}, map[string]bool{}
 	for _, f := range loadTree(t) {
-		if strings.HasPrefix(f.path, "internal/house/") {
+		if strings.HasPrefix(f.path, "internal/archtest/") {
 			continue
 		}
 		text, err := os.ReadFile(root + f.path)

@@ -1,4 +1,4 @@
-package house
+package archtest
 
 import (
 	"go/ast"
@@ -146,7 +146,7 @@ func isTarget(f *function) bool {
 }
 
 // notShipped are packages whose input comes from tests and developers.
-var notShipped = []string{"bench", "e2e", "examples", "internal/house", "internal/invariants", "internal/testreport", "meshd/netem",
+var notShipped = []string{"bench", "e2e", "examples", "internal/archtest", "internal/invariants", "internal/testreport", "meshd/netem",
 	"runnerd/image/imagetest", "runnerd/runnerdtest", "runnerd/sandbox/escape", "cmd/colloid-sim"}
 
 // decodersOf lists the decoders that are shipped, by package and name.

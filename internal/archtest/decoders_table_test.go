@@ -1,4 +1,4 @@
-package house
+package archtest
 
 // fuzzed says which decoders a fuzz target of the same package holds: package, target, decoders.
 var fuzzed = map[string]map[string]string{
