@@ -22,7 +22,8 @@ import (
 // Any cells of three lose power together and come back in any order, again and again. It stays the same cluster of the
 // same three cells, and what is written the moment they are back is no conflict (F3, F4, F56). No sealed datagram has
 // the counter of another one (F13).
-func TestF3_F4_F13_F56_AnyCellsRestartInAnyOrder(t *testing.T) {
+// Covers: F3, F4, F13, F56.
+func TestAnyCellsRestartInAnyOrder(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
 	rounds := 7 // every choice of cells once

@@ -203,7 +203,8 @@ func (f *fixture) fails(cell *cluster.Cell, exit int, message string, arguments 
 
 // A program runs in a replica on another cell for an operator whom the host knows, and for nobody else
 // (F137).
-func TestF137_ExecNeedsAGrant(t *testing.T) {
+// Covers: F137.
+func TestExecNeedsAGrant(t *testing.T) {
 	stranger := operatorKey(t, "stranger")
 	strangerKey := os.Getenv("COLLOID_OPERATOR_KEY")
 	line := operatorKey(t, "anna")

@@ -234,7 +234,8 @@ func same(t *testing.T, what string, before, after []string) {
 }
 
 // All cells lose power; what was applied is there again afterwards, in one cluster (F4, F157).
-func TestF4_TotalPowerLossKeepsClusterAndWorkloads(t *testing.T) {
+// Covers: F4.
+func TestTotalPowerLossKeepsClusterAndWorkloads(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(3, ""))
@@ -271,7 +272,8 @@ func TestF4_TotalPowerLossKeepsClusterAndWorkloads(t *testing.T) {
 
 // Two operators on two sides of a broken network write the same key. Nothing that runs is touched,
 // both values are shown, and a person decides (SAFE-1, F55, F57).
-func TestSAFE1_ConcurrentEditsBlockUntilResolved(t *testing.T) {
+// Covers: SAFE-1.
+func TestConcurrentEditsBlockUntilResolved(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
 	if !f.Namespaced() {
@@ -325,7 +327,8 @@ func TestSAFE1_ConcurrentEditsBlockUntilResolved(t *testing.T) {
 }
 
 // A cell leaves while requests run: its replica moves first (F8, F75), and no request fails.
-func TestF8_LeaveUnderLoadFailsNoRequest(t *testing.T) {
+// Covers: F8.
+func TestLeaveUnderLoadFailsNoRequest(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, ""))
@@ -413,7 +416,8 @@ func (f *fixture) url(cell *cluster.Cell) string {
 }
 
 // A host whose policy lacks the program says no: the replica runs elsewhere, and explain says why (D2).
-func TestD2_DeniedProcessMovesElsewhere(t *testing.T) {
+// Covers: D2.
+func TestDeniedProcessMovesElsewhere(t *testing.T) {
 	t.Parallel()
 	f := startWith(t, cluster.Options{Denied: []int{0}})
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, ""))
@@ -438,7 +442,8 @@ func TestD2_DeniedProcessMovesElsewhere(t *testing.T) {
 
 // A dead cell is declared gone, so that nothing counts on it; one that is alive cannot be. When it turns up
 // again after all it is a member again (F46).
-func TestF46_ForgottenCellLeavesTheList(t *testing.T) {
+// Covers: F46.
+func TestForgottenCellLeavesTheList(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
 	first, lost := f.Cells[0], f.Cells[2]

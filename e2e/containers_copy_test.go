@@ -11,7 +11,8 @@ import (
 
 // Copies into a container whose space is used up, and into one that cannot be written, fail with the place and the
 // reason, and leave what was there; where there is room they arrive (F137).
-func TestF137_CopyIntoContainersThatAreFull(t *testing.T) {
+// Covers: F137.
+func TestCopyIntoContainersThatAreFull(t *testing.T) {
 	line := operatorKey(t, "anna")
 	c := startContainers(t, func(string, int) string { return "exec *\n" + line })
 	c.push("web:1", "one", nil)

@@ -90,7 +90,8 @@ func (c *containers) expects(except *cluster.Cell) (holder *cluster.Cell) {
 // Programs in containers find workloads by name, in both families and at the address that reaches them from where they
 // are; after the cell of a workload has died they find it where it went. Other names are the business of the host's
 // resolver (F158).
-func TestF158_ContainersResolveNames(t *testing.T) {
+// Covers: F158.
+func TestContainersResolveNames(t *testing.T) {
 	upstream := resolverOfHost(t)
 	line := operatorKey(t, "anna")
 	c := startContainers(t, func(string, int) string { return "exec *\n" + line })

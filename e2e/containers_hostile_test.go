@@ -57,7 +57,8 @@ func hostileLayers(t *testing.T) map[string]struct {
 
 // Images whose archives would reach out of their directory, or fill the disk, are refused by a real cell with a sentence,
 // from a registry and from a file, and leave nothing. Device nodes are left out, and the rest of the image works (F140).
-func TestF140_HostileImagesAreRefused(t *testing.T) {
+// Covers: F140.
+func TestHostileImagesAreRefused(t *testing.T) {
 	c := startContainers(t, nil)
 	cell := c.Cells[0]
 	for name, hostile := range hostileLayers(t) {

@@ -16,7 +16,8 @@ import (
 // SIGKILL, one after the other and all at once; the copies keep their processes and go on answering (F134). A
 // machine that is drained hands its copy over first, and takes none until that is over (D7). What is deleted goes
 // with everything that it had.
-func TestF134_ContainersServeAndOutliveTheDaemons(t *testing.T) {
+// Covers: F134.
+func TestContainersServeAndOutliveTheDaemons(t *testing.T) {
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.published = true
@@ -86,7 +87,8 @@ func (c *containers) nothingRuns(cell *cluster.Cell) error {
 
 // A container that takes more memory than it may is ended by the kernel, and status says why; one that always
 // ends is started with growing pauses. Others beside them notice nothing. (F76, F141)
-func TestF141_MemoryAndCrashLoopsAreShown(t *testing.T) {
+// Covers: F141.
+func TestMemoryAndCrashLoopsAreShown(t *testing.T) {
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.push("web:1", "one", nil)
@@ -147,7 +149,8 @@ spread crash {
 
 // Two hosts refuse an image, one because it wants no containers at all. The copy runs on the third, and explain says on
 // every cell why not on the others; when a host changes its mind, copies come (D2).
-func TestD2_DeniedImageMovesElsewhere(t *testing.T) {
+// Covers: D2.
+func TestDeniedImageMovesElsewhere(t *testing.T) {
 	t.Parallel()
 	c := startContainers(t, func(registry string, cell int) string {
 		return []string{"containers none\n", "image_deny " + registry + "/web*\n", ""}[cell]

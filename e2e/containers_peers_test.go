@@ -100,7 +100,8 @@ func (c *containers) logs(words string) (count int) {
 // What one cell has, the others get from it: with the registry gone, copies start elsewhere and nothing asks for the
 // registry. A cell that gives something else is not believed: what it gave is refused, and the registry asked. What a
 // cell got with credentials, or must not share, stays with it (F76).
-func TestF76_BlobsComeFromPeersBeforeTheRegistry(t *testing.T) {
+// Covers: F76.
+func TestBlobsComeFromPeersBeforeTheRegistry(t *testing.T) {
 	c := startContainers(t, nil)
 	c.push("web:1", "one", nil)
 	c.run(c.Cells[0], 0, "apply", "-f", c.webFile(c.in("web:1"), 1))

@@ -24,7 +24,8 @@ import (
 
 // A tag that moves in the registry moves nothing in the cluster: what was applied is what runs, also on a cell that
 // pulls later. Applying again follows the tag (F84).
-func TestF84_TheTagMovesAndTheClusterDoesNot(t *testing.T) {
+// Covers: F84.
+func TestTheTagMovesAndTheClusterDoesNot(t *testing.T) {
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.push("web:stable", "one", nil)
@@ -79,7 +80,8 @@ func onPath(part string, answer http.HandlerFunc) func(http.Handler) http.Handle
 // A registry that lies about a digest, redirects to a private address, knows nothing or does not answer: the workload
 // does not run, status and explain on every cell say why in one sentence, and nothing of it stays on the disk. When the
 // registry behaves again, the workload starts by itself (F140, F146).
-func TestF146_HostileRegistryEndsInAReason(t *testing.T) {
+// Covers: F146.
+func TestHostileRegistryEndsInAReason(t *testing.T) {
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.push("web:1", "one", nil)

@@ -147,7 +147,8 @@ func (l *client) stop(t *testing.T, what string) {
 // While requests run, a new version replaces the old one copy by copy, and none fails (F75). A version that never gets
 // ready is then taken back without anybody's help, and the copies that serve are not touched by it (D7); status says
 // what happened and asks for a person.
-func TestF75_UpdateAndRollbackFailNoRequest(t *testing.T) {
+// Covers: F75.
+func TestUpdateAndRollbackFailNoRequest(t *testing.T) {
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.push("web:1", "one", nil)

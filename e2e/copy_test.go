@@ -15,7 +15,8 @@ import (
 )
 
 // Files go in and out; paths and links lead nowhere else.
-func TestF137_CopyStaysInTheInstance(t *testing.T) {
+// Covers: F137.
+func TestCopyStaysInTheInstance(t *testing.T) {
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Cells: 2, PolicyLines: "exec spread.hel*\n" + line})
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(1, ""))

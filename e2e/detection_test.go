@@ -60,7 +60,8 @@ func (f *fixture) id(cell *cluster.Cell) string {
 
 // A cell that sends and does not hear is dead once, and nobody revives it until it hears: it alone can answer. One
 // direction of one link between two of five cells is nothing to write about, since others are asked (F64).
-func TestF64_DeafCellIsDeadOnce(t *testing.T) {
+// Covers: F64.
+func TestDeafCellIsDeadOnce(t *testing.T) {
 	needRoot(t, "drops what arrives at a cell")
 	t.Parallel()
 	f := start(t, 5)
@@ -152,7 +153,8 @@ func (f *fixture) signalDaemons(cell *cluster.Cell, signal unix.Signal) {
 // All daemons of a cell stand still while the world goes on, as on a machine that was suspended: the cell that wakes
 // accuses nobody, though all its timers have expired, and leaves its workloads alone. Then all cells stand still, as
 // when their host does, while they wait for one to answer: what they waited for proves nothing (F11, F65).
-func TestF11_F65_StoppedCellsAccuseNobody(t *testing.T) {
+// Covers: F11, F65.
+func TestStoppedCellsAccuseNobody(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
 	pause := 10 * time.Second

@@ -81,7 +81,8 @@ func (f *fixture) alarmed(cell *cluster.Cell, want bool, words ...string) {
 
 // The disk of a cell is full. It refuses what it cannot store and says why, still passes on and runs what others
 // store, and serves as before; a person is told of both daemons, and told that it is over (F157).
-func TestF157_FullDisksAreAlarms(t *testing.T) {
+// Covers: F157.
+func TestFullDisksAreAlarms(t *testing.T) {
 	needRoot(t, "mounts small file systems")
 	t.Parallel()
 	f := startWith(t, withSmallDisks(cluster.Options{Cells: 2}))
@@ -121,7 +122,8 @@ func TestF157_FullDisksAreAlarms(t *testing.T) {
 
 // A process that prints without end costs a bounded part of the disk: two files per instance, and what does not fit is
 // counted and dropped (F147).
-func TestF147_EndlessOutputIsBounded(t *testing.T) {
+// Covers: F147.
+func TestEndlessOutputIsBounded(t *testing.T) {
 	t.Parallel()
 	f := start(t, 1)
 	cell := f.Cells[0]

@@ -36,7 +36,8 @@ func refused(t *testing.T, what string, result cluster.Result, err error, exit i
 }
 
 // Wrong input gets one line of reason and changes nothing, even where a good block stands before it (F156).
-func TestF156_WrongInputChangesNothing(t *testing.T) {
+// Covers: F156.
+func TestWrongInputChangesNothing(t *testing.T) {
 	t.Parallel()
 	f := start(t, 1)
 	cell := f.Cells[0]
@@ -80,7 +81,8 @@ func TestF156_WrongInputChangesNothing(t *testing.T) {
 
 // The blocks of the specification's example become keys of three kinds, each of which is planned: what this host cannot
 // run is said, with the reason, and what no cell has room for as well (F72, F81).
-func TestF72_F81_EveryKindIsPlannedAndExplained(t *testing.T) {
+// Covers: F72, F81.
+func TestEveryKindIsPlannedAndExplained(t *testing.T) {
 	t.Parallel()
 	f := start(t, 1)
 	cell := f.Cells[0]
@@ -138,7 +140,8 @@ spread huge {
 
 // Three kinds of users at the socket: group colloid-admin writes, group colloid reads, others may not even
 // connect; root may everything (F135).
-func TestF135_ThreeUsersAtTheSocket(t *testing.T) {
+// Covers: F135.
+func TestThreeUsersAtTheSocket(t *testing.T) {
 	needRoot(t, "runs commands as other users")
 	const readers, writers, user = 61001, 61002, 61000
 	groups := filepath.Join(t.TempDir(), "group")
@@ -185,7 +188,8 @@ func TestF135_ThreeUsersAtTheSocket(t *testing.T) {
 
 // A cell with configuration does not slip into another cluster by a wrong address; --merge takes it along
 // and shows what differs (F7, SAFE-4).
-func TestF7_OtherClustersAddressIsRefused(t *testing.T) {
+// Covers: F7.
+func TestOtherClustersAddressIsRefused(t *testing.T) {
 	t.Parallel()
 	f := startWith(t, cluster.Options{Cells: 2, Apart: true})
 	left, right := f.Cells[0], f.Cells[1]
@@ -213,7 +217,8 @@ func TestF7_OtherClustersAddressIsRefused(t *testing.T) {
 }
 
 // A locked cluster lets in who has the key, and nobody else, until it is unlocked.
-func TestD1_LockedDoor(t *testing.T) {
+// Covers: D1.
+func TestLockedDoor(t *testing.T) {
 	t.Parallel()
 	f := startWith(t, cluster.Options{Cells: 3, Apart: true})
 	inside, guest, late := f.Cells[0], f.Cells[1], f.Cells[2]

@@ -92,7 +92,8 @@ func (f *fixture) workload(from *cluster.Cell) api.WorkloadStatus {
 
 // An update of a service with a host port, under load: every cell has to stop the old copy before it starts the new
 // one, and no request fails (F75). Then back to the former version by `rollout undo`.
-func TestF75_UpdateUnderLoadFailsNoRequest(t *testing.T) {
+// Covers: F75.
+func TestUpdateUnderLoadFailsNoRequest(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
 	first := f.Cells[0]
@@ -125,7 +126,8 @@ func TestF75_UpdateUnderLoadFailsNoRequest(t *testing.T) {
 }
 
 // A version that needs seconds until it listens gets no request before, and the next copy is not touched before (F158).
-func TestF158_SlowStartFailsNoRequest(t *testing.T) {
+// Covers: F158.
+func TestSlowStartFailsNoRequest(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
 	first := f.Cells[0]
@@ -158,7 +160,8 @@ func TestF158_SlowStartFailsNoRequest(t *testing.T) {
 
 // An update that crashes is taken back by the cluster itself, while requests run; the key stays what was applied,
 // status says so and ends with 3; the next apply ends it.
-func TestF75_BadUpdateRollsBackByItself(t *testing.T) {
+// Covers: F75.
+func TestBadUpdateRollsBackByItself(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
 	first := f.Cells[0]
@@ -259,7 +262,8 @@ func TestDrainUnderLoadFailsNoRequest(t *testing.T) {
 
 // Secrets and files reach the process and nothing else: not the disks of the daemons, not the wire, not the output
 // of commands. A changed secret replaces the copies one after the other, under load (F83).
-func TestF83_SecretsReachTheWorkloadOnly(t *testing.T) {
+// Covers: F83.
+func TestSecretsReachTheWorkloadOnly(t *testing.T) {
 	t.Parallel()
 	needRoot(t, "reads what passes the network")
 	f := start(t, 3)

@@ -15,7 +15,8 @@ import (
 // nobody writes anything about it, for some seconds or, with COLLOID_E2E_LONG, for ten minutes; then it hears a write
 // of every other cell within two seconds, and from every other cell its workload's logs are read and a program is run
 // in it (STREAM-3).
-func TestF36_IdleBehindASymmetricRouter(t *testing.T) {
+// Covers: F36.
+func TestIdleBehindASymmetricRouter(t *testing.T) {
 	needRoot(t, "makes namespaces with a router between them")
 	const port = 18080
 	line := operatorKey(t, "nadia")
@@ -82,7 +83,8 @@ func TestF36_IdleBehindASymmetricRouter(t *testing.T) {
 
 // Two cells behind symmetric routers never meet: what a program prints on one of them reaches the other through a
 // relay, all of it, as it was (F36, STREAM-3).
-func TestF36_OutputPassesARelay(t *testing.T) {
+// Covers: F36.
+func TestOutputPassesARelay(t *testing.T) {
 	needRoot(t, "makes namespaces with routers between them")
 	line := operatorKey(t, "nadia")
 	f := startWith(t, cluster.Options{

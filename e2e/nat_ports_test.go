@@ -13,7 +13,8 @@ import (
 // Two machines of one port behind one Linux router, which came to know the others in different order, are each seen at two
 // ports. Their class is PUNCHED and stays so, and every pair is as theory has it, the one with a symmetric router
 // among them (F32, F35). With COLLOID_E2E_LONG, since nothing of it is new to the kernel: the simulator has such a router.
-func TestF32_F35_TwoMachinesOfOnePort(t *testing.T) {
+// Covers: F32, F35.
+func TestTwoMachinesOfOnePort(t *testing.T) {
 	needRoot(t, "makes namespaces with routers between them")
 	if !long() {
 		t.Skip("takes a minute and more: with COLLOID_E2E_LONG")

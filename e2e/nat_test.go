@@ -144,7 +144,8 @@ var natRouters = []cluster.Router{cluster.NoRouter, cluster.NoRouter,
 
 // Every pair of routers in real namespaces: whoever can be reached directly is, at the first attempt; everybody
 // else through a relay. Then routers forget and fail, and the cells behind them come back (F31 to F36).
-func TestF31_F33_F35_F36_EveryPairOfRouters(t *testing.T) {
+// Covers: F31, F33, F35, F36.
+func TestEveryPairOfRouters(t *testing.T) {
 	needRoot(t, "makes namespaces with routers between them")
 	t.Setenv("COLLOID_DEBUG", "1")
 	f := startWith(t, cluster.Options{Routers: natRouters})

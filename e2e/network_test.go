@@ -15,7 +15,8 @@ import (
 )
 
 // Cells that have nothing but IP version 6 form a cluster and run workloads (F34).
-func TestF34_Version6Only(t *testing.T) {
+// Covers: F34.
+func TestVersion6Only(t *testing.T) {
 	t.Parallel()
 	needRoot(t, "makes networks without IP version 4")
 	f := startWith(t, cluster.Options{Version6: true})
@@ -26,7 +27,8 @@ func TestF34_Version6Only(t *testing.T) {
 }
 
 // The other driver of the socket carries the whole product, whether it was chosen or forced (F125).
-func TestF125_EpollEndToEnd(t *testing.T) {
+// Covers: F125.
+func TestEpollEndToEnd(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		name, driver string
@@ -54,7 +56,8 @@ func TestF125_EpollEndToEnd(t *testing.T) {
 }
 
 // Which way of using the socket the kernel allows is printed, and where io_uring is not used, why not (F124).
-func TestF124_TheDriverIsShown(t *testing.T) {
+// Covers: F124.
+func TestTheDriverIsShown(t *testing.T) {
 	t.Parallel()
 	f := start(t, 1)
 	status, err := f.Cells[0].Status(t.Context())
@@ -73,7 +76,8 @@ func TestF124_TheDriverIsShown(t *testing.T) {
 
 // A link that carries 1100 bytes loses full datagrams. The cell behind it says so, and so does every other, whose
 // datagrams to it vanish without an error (F30).
-func TestF30_NarrowPathIsReported(t *testing.T) {
+// Covers: F30.
+func TestNarrowPathIsReported(t *testing.T) {
 	t.Parallel()
 	needRoot(t, "changes the MTU of a link")
 	f := start(t, 3)
@@ -124,7 +128,8 @@ func setOnlyMTU(mtu int) error {
 const burst = 2000
 
 // A burst of datagrams is read to the last one: the socket buffer holds it (F29).
-func TestF29_BurstOfDatagramsIsNotLost(t *testing.T) {
+// Covers: F29.
+func TestBurstOfDatagramsIsNotLost(t *testing.T) {
 	t.Parallel()
 	needRoot(t, "a socket buffer above the host's limit takes privilege")
 	f := start(t, 1)

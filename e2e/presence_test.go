@@ -42,7 +42,8 @@ func (f *fixture) present(cell *cluster.Cell, what string, limit time.Duration, 
 
 // A host that gets another address is followed: the cell says it itself, every cell lists its instances there, what
 // starts from now on is told that address, and nothing speaks of a router (F101, F158).
-func TestF158_AHostThatMovesIsFollowed(t *testing.T) {
+// Covers: F158.
+func TestAHostThatMovesIsFollowed(t *testing.T) {
 	t.Parallel()
 	needRoot(t, "changes the address of a host")
 	for _, version6 := range []bool{false, true} {
@@ -85,7 +86,8 @@ func TestF158_AHostThatMovesIsFollowed(t *testing.T) {
 }
 
 // A cell that an operator has tied to an address of which the host no longer has anything says so (F158).
-func TestF158_ABoundAddressThatVanishesIsCritical(t *testing.T) {
+// Covers: F158.
+func TestABoundAddressThatVanishesIsCritical(t *testing.T) {
 	t.Parallel()
 	needRoot(t, "changes the address of a host")
 	f := start(t, 2)
@@ -116,7 +118,8 @@ func TestF158_ABoundAddressThatVanishesIsCritical(t *testing.T) {
 
 // A runnerd that keeps its connection and does nothing is as bad as one that is gone, and status says which cell
 // waits for it and that it does not answer (F134). This takes the 20 s that a runnerd may be away.
-func TestF134_AHungRunnerdIsCritical(t *testing.T) {
+// Covers: F134.
+func TestAHungRunnerdIsCritical(t *testing.T) {
 	t.Parallel()
 	f := start(t, 2)
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, ""))
@@ -154,7 +157,8 @@ func TestF134_AHungRunnerdIsCritical(t *testing.T) {
 
 // A cell that is cut off says so before anything else, calls nobody alive whom it does not reach, and shows no figures
 // that are of the past (F64, F66).
-func TestF66_ACellThatIsCutOffSaysSoFirst(t *testing.T) {
+// Covers: F66.
+func TestACellThatIsCutOffSaysSoFirst(t *testing.T) {
 	t.Parallel()
 	needRoot(t, "takes a link away")
 	f := start(t, 3)

@@ -48,7 +48,8 @@ func (f *fixture) hammer(cells []*cluster.Cell) (stop func(what string)) {
 
 // Every daemon of a cell ends alone, by kill -9 or by SIGTERM, while requests run: the workloads keep their
 // processes and no request fails (F134, F5). A file that is applied again changes nothing (F156).
-func TestF134_DaemonsDieAndWorkloadsLive(t *testing.T) {
+// Covers: F134.
+func TestDaemonsDieAndWorkloadsLive(t *testing.T) {
 	f := start(t, 3)
 	first := f.Cells[0]
 	file := f.config(2, "restart always")
@@ -118,7 +119,8 @@ func active(ctx context.Context, cells []*cluster.Cell) error {
 
 // Single processes are killed at random under load, the shims of the instances among them: no workload stops, none is
 // started twice (F134).
-func TestF134_RandomDeathsOfDaemons(t *testing.T) {
+// Covers: F134.
+func TestRandomDeathsOfDaemons(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
 	duration := 12 * time.Second
@@ -161,7 +163,8 @@ func TestF134_RandomDeathsOfDaemons(t *testing.T) {
 
 // A daemon that panics ends with status 2, as one does that gets SIGABRT or SIGQUIT: it is started again like one that was
 // killed, workloads keep their processes, and status says how often that happened and what was said (F134).
-func TestF134_PanicsAreCrashes(t *testing.T) {
+// Covers: F134.
+func TestPanicsAreCrashes(t *testing.T) {
 	f := start(t, 2)
 	first := f.Cells[0]
 	f.run(first, 0, "apply", "-f", f.config(2, "restart always"))
@@ -197,7 +200,8 @@ func TestF134_PanicsAreCrashes(t *testing.T) {
 
 // The founder dies right after its first cells have joined, then everything does; whatever the order they
 // come back in, it is one cluster with the same configuration (F4, D5).
-func TestF4_FounderDiesRightAfterTheFirstJoin(t *testing.T) {
+// Covers: F4.
+func TestFounderDiesRightAfterTheFirstJoin(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
 	founder := f.Cells[0]

@@ -123,7 +123,8 @@ func (f *fixture) endsUnread(from *cluster.Cell, signal syscall.Signal, exit int
 }
 
 // Followers of one user, forty of them, leave room for everybody; a refusal is whole and has status 1.
-func TestF136_FollowersLeaveRoomForCommands(t *testing.T) {
+// Covers: F136.
+func TestFollowersLeaveRoomForCommands(t *testing.T) {
 	needRoot(t, "runs commands as another user")
 	line := operatorKey(t, "anna")
 	const readers, user = 61001, 61003

@@ -91,7 +91,8 @@ func (c *containers) updateWaits(words ...string) {
 
 // Copies at a port of their hosts, which must end before their successors begin, serve on while those cannot be fetched:
 // a digest that the registry does not have, and an image without its layers. What can be fetched then replaces them (F75).
-func TestF75_AnUpdateThatCannotBeFetchedFailsNoRequest(t *testing.T) {
+// Covers: F75.
+func TestAnUpdateThatCannotBeFetchedFailsNoRequest(t *testing.T) {
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.published = true

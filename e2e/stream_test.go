@@ -24,7 +24,8 @@ import (
 // Every frame on the links of three real cells is looked at while a cell joins, a secret and a file are distributed,
 // logs are read, a program runs and files are copied, each with a text of its own in it: none shows, nor the
 // cluster's key. That the look sees what is plain is shown by an answer over HTTP (F12, F17, F83, F154).
-func TestF12_F17_CapturedDatagramsHoldNoSecrets(t *testing.T) {
+// Covers: F12, F17.
+func TestCapturedDatagramsHoldNoSecrets(t *testing.T) {
 	needRoot(t, "reads what passes the network")
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Cells: 3, PolicyLines: "exec *\n" + line})
@@ -140,7 +141,8 @@ func received(cell *cluster.Cell) (bytes int) {
 // A copy between two cells behind symmetric routers, one of which talks to the cells 1 and 2 alone and the other to 3
 // and 4, so that all of it passes two relays; these are killed on the way, on either side in turn, and come back
 // later. The copy ends well and every byte is as it was (STREAM-3, F36, F150).
-func TestSTREAM3_F36_CopyThroughTwoRelaysThatAreKilled(t *testing.T) {
+// Covers: STREAM-3, F36.
+func TestCopyThroughTwoRelaysThatAreKilled(t *testing.T) {
 	needRoot(t, "makes namespaces with routers between them")
 	if !long() {
 		t.Skip("takes most of a minute: set COLLOID_E2E_LONG=1")

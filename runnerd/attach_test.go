@@ -264,7 +264,8 @@ func checkCopies(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID, pla
 	}
 }
 
-func TestF137_ExecInAProcess(t *testing.T) {
+// Covers: F137.
+func TestExecInAProcess(t *testing.T) {
 	h := newHost(t)
 	h.writePolicy(operatorPolicy())
 	s := h.open()
@@ -284,7 +285,8 @@ func TestF137_ExecInAProcess(t *testing.T) {
 
 // A runnerd that is killed takes the programs of operators with it, at the latest when the next begins; the
 // workload stays.
-func TestF137_ExecEndsWithRunnerd(t *testing.T) {
+// Covers: F137.
+func TestExecEndsWithRunnerd(t *testing.T) {
 	h := newHost(t)
 	h.writePolicy(operatorPolicy())
 	d := h.daemon(0)
@@ -309,7 +311,8 @@ func TestF137_ExecEndsWithRunnerd(t *testing.T) {
 	eventually(t, "the end of the program", func() bool { return unix.Kill(pid, 0) == unix.ESRCH })
 }
 
-func TestF137_ExecInAContainer(t *testing.T) {
+// Covers: F137.
+func TestExecInAContainer(t *testing.T) {
 	c := newContainers(t, "allow_unlimited\n"+operatorPolicy())
 	client := c.connect()
 	id := client.Start("spread.box", 0, c.spec(v1.Config{Cmd: []string{"sh", "-c", "echo hello; sleep 1000000"}, User: "1234:1234", WorkingDir: "/tmp"}))
@@ -323,7 +326,8 @@ func TestF137_ExecInAContainer(t *testing.T) {
 }
 
 // The policy closes programs again for what runs already, and says what to add.
-func TestF137_ExecIsOffByDefault(t *testing.T) {
+// Covers: F137.
+func TestExecIsOffByDefault(t *testing.T) {
 	h := newHost(t)
 	s := h.open()
 	defer s.Close()
@@ -342,7 +346,8 @@ func TestF137_ExecIsOffByDefault(t *testing.T) {
 
 // Logs are served in every phase; readers beyond the bound are refused with the reason, and those that leave
 // make room.
-func TestF147_LogsAreServedAndBounded(t *testing.T) {
+// Covers: F147.
+func TestLogsAreServedAndBounded(t *testing.T) {
 	h := newHost(t)
 	s := h.open()
 	defer s.Close()

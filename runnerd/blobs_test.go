@@ -19,7 +19,8 @@ import (
 
 // A pull asks for every blob with meshd first. What was pulled is given to other cells as files that can only be read,
 // as long as the policy shares it; each decision is written down (F76).
-func TestF76_RunnerdAsksAndGivesBlobs(t *testing.T) {
+// Covers: F76.
+func TestRunnerdAsksAndGivesBlobs(t *testing.T) {
 	c := newContainers(t, "allow_unlimited")
 	client := c.connect()
 	spec := c.spec(v1.Config{Cmd: []string{"sleep", "1000"}})

@@ -189,8 +189,9 @@ func TestAContainerRestartsFresh(t *testing.T) {
 	}
 }
 
-// TestF139_VolumesKeepTheirOwners has files that outlive an instance whose ids another one does not get.
-func TestF139_VolumesKeepTheirOwners(t *testing.T) {
+// TestVolumesKeepTheirOwners has files that outlive an instance whose ids another one does not get.
+// Covers: F139.
+func TestVolumesKeepTheirOwners(t *testing.T) {
 	c := newContainers(t, "allow_unlimited\nbind media "+t.TempDir()+" read_only")
 	client := c.connect()
 	script := "stat -c '%n %u %g' /data /data/*; touch /data/$COLLOID_SLOT-$NAME && echo wrote; touch /media/x; sleep 100"
@@ -248,8 +249,9 @@ func TestContainersThatMayNotRun(t *testing.T) {
 	}
 }
 
-// TestF141_MemoryLimitKillsTheRightContainer needs a memory controller, of either version.
-func TestF141_MemoryLimitKillsTheRightContainer(t *testing.T) {
+// TestMemoryLimitKillsTheRightContainer needs a memory controller, of either version.
+// Covers: F141.
+func TestMemoryLimitKillsTheRightContainer(t *testing.T) {
 	c := newContainers(t, "")
 	groups, err := cgroup.Detect(os.Getpid())
 	if err != nil || !groups.Enforced() {

@@ -27,8 +27,9 @@ func processOf(i *runnerpb.Instance) procfs.Process {
 	return procfs.Process{PID: int(i.Pid), StartTicks: i.StartTicks}
 }
 
-// TestF134_WorkloadsSurviveRunnerd kills runnerd itself and lets a new one adopt.
-func TestF134_WorkloadsSurviveRunnerd(t *testing.T) {
+// TestWorkloadsSurviveRunnerd kills runnerd itself and lets a new one adopt.
+// Covers: F134.
+func TestWorkloadsSurviveRunnerd(t *testing.T) {
 	h := newHost(t)
 	d := h.daemon(0)
 	d.Run(t)
@@ -71,8 +72,9 @@ func TestF134_WorkloadsSurviveRunnerd(t *testing.T) {
 	}
 }
 
-// TestF134_WorkloadsSurviveTheirShim kills the shim: the workload goes on and its output with it.
-func TestF134_WorkloadsSurviveTheirShim(t *testing.T) {
+// TestWorkloadsSurviveTheirShim kills the shim: the workload goes on and its output with it.
+// Covers: F134.
+func TestWorkloadsSurviveTheirShim(t *testing.T) {
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	id := client.Start("spread.web", 0, runnerdtest.Spec(h.binary, "tick"))
@@ -113,9 +115,10 @@ func (h *host) shimOf(id runnerd.InstanceID) procfs.Process {
 	return p
 }
 
-// TestF134_RandomKillsNeverStartTwice kills runnerd, shims and workloads at random moments, also in
+// TestRandomKillsNeverStartTwice kills runnerd, shims and workloads at random moments, also in
 // the middle of starts, and looks for doubles all the time.
-func TestF134_RandomKillsNeverStartTwice(t *testing.T) {
+// Covers: F134.
+func TestRandomKillsNeverStartTwice(t *testing.T) {
 	h := newHost(t)
 	d := h.daemon(0)
 	d.Run(t)
@@ -153,8 +156,9 @@ func TestF134_RandomKillsNeverStartTwice(t *testing.T) {
 	eventually(t, "end", func() bool { return len(h.processes()) == 0 })
 }
 
-// TestF134_StopGoesOnAfterRunnerdDied kills runnerd in the middle of a stop.
-func TestF134_StopGoesOnAfterRunnerdDied(t *testing.T) {
+// TestStopGoesOnAfterRunnerdDied kills runnerd in the middle of a stop.
+// Covers: F134.
+func TestStopGoesOnAfterRunnerdDied(t *testing.T) {
 	h := newHost(t)
 	d := h.daemon(0)
 	d.Run(t)
@@ -171,8 +175,9 @@ func TestF134_StopGoesOnAfterRunnerdDied(t *testing.T) {
 	eventually(t, "end", func() bool { return !p.Alive() && client.Count() == 0 })
 }
 
-// TestF134_AnotherBootIsForgotten puts the state of another boot in place.
-func TestF134_AnotherBootIsForgotten(t *testing.T) {
+// TestAnotherBootIsForgotten puts the state of another boot in place.
+// Covers: F134.
+func TestAnotherBootIsForgotten(t *testing.T) {
 	h := newHost(t)
 	s := h.open()
 	client := runnerdtest.Attach(t, s)

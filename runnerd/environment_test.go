@@ -49,7 +49,8 @@ func (h *host) onDisk(text string) (found string) {
 
 // F83: a process gets its secrets as variables and its files below $COLLOID_FILES; the secrets are in no file of
 // runnerd.
-func TestF83_ProcessGetsSecretsAndFiles(t *testing.T) {
+// Covers: F83.
+func TestProcessGetsSecretsAndFiles(t *testing.T) {
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	command := supplied(t, secretSpec(h, "show"), nil)
@@ -85,7 +86,8 @@ func TestF83_ProcessGetsSecretsAndFiles(t *testing.T) {
 }
 
 // F83: a runnerd that was restarted asks for what it forgot, and starts nothing without it.
-func TestF83_RestartedRunnerdAsksForTheSecrets(t *testing.T) {
+// Covers: F83.
+func TestRestartedRunnerdAsksForTheSecrets(t *testing.T) {
 	h := newHost(t)
 	s := h.open()
 	client := runnerdtest.Attach(t, s)
@@ -113,7 +115,8 @@ func TestF83_RestartedRunnerdAsksForTheSecrets(t *testing.T) {
 	}
 }
 
-func TestF83_HostileEnvironmentsAreRefused(t *testing.T) {
+// Covers: F83.
+func TestHostileEnvironmentsAreRefused(t *testing.T) {
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	plain := runnerdtest.Spec(h.binary, "sleep")
@@ -145,7 +148,8 @@ func TestF83_HostileEnvironmentsAreRefused(t *testing.T) {
 
 // An instance that was ready and fails its check for long is ended and started again; one that recovers in time
 // is not.
-func TestF158_HangingInstanceIsRestarted(t *testing.T) {
+// Covers: F158.
+func TestHangingInstanceIsRestarted(t *testing.T) {
 	h := newHost(t)
 	h.timing.Liveness = 600 * time.Millisecond
 	client := runnerdtest.Attach(t, h.open())

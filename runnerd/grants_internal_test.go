@@ -37,7 +37,8 @@ func execPolicy(t *testing.T) *policy.Policy {
 }
 
 // One grant opens one program in its workload, while it holds; every refusal says what is wrong (F137).
-func TestF137_GrantsAreRefused(t *testing.T) {
+// Covers: F137.
+func TestGrantsAreRefused(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	p, anna, bert := execPolicy(t), operatorKey(1), operatorKey(2)
 	in := func(d time.Duration) time.Time { return now.Add(d) }
@@ -73,7 +74,8 @@ func TestF137_GrantsAreRefused(t *testing.T) {
 
 // A used grant stays used: at once, after a restart, when the file is lost to noise, and when the clock is set
 // back after it was forgotten (F137).
-func TestF137_ReplayedGrantsAreRefused(t *testing.T) {
+// Covers: F137.
+func TestReplayedGrantsAreRefused(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	p, path := execPolicy(t), filepath.Join(t.TempDir(), "grants")
 	open := func() *grants {
@@ -108,7 +110,8 @@ func TestF137_ReplayedGrantsAreRefused(t *testing.T) {
 	}
 }
 
-func TestF137_UsedGrantsAreBounded(t *testing.T) {
+// Covers: F137.
+func TestUsedGrantsAreBounded(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	p := execPolicy(t)
 	g, _ := openGrants(filepath.Join(t.TempDir(), "grants"), now)

@@ -29,7 +29,8 @@ func (noBackend) exec(*launchJob, []string) (*shim.Config, *os.File, error) {
 
 // F158: an instance whose turn to start comes after its host has moved is told the new address. It is not taken for one
 // that waits for the old address, which is ended when it takes long to become ready.
-func TestF158_WhoStartsAfterTheMoveHasNotMissedIt(t *testing.T) {
+// Covers: F158.
+func TestWhoStartsAfterTheMoveHasNotMissedIt(t *testing.T) {
 	directory := t.TempDir()
 	policyFile := filepath.Join(directory, "policy")
 	text := fmt.Sprintf("process /bin/true { sha256 %064x; user %d; args any; env any }\n", 1, os.Geteuid())
@@ -68,7 +69,8 @@ func TestF158_WhoStartsAfterTheMoveHasNotMissedIt(t *testing.T) {
 
 // F158: a container never has the address of its host, also where it has no network: one that is not ready yet has
 // missed nothing when the host moves, and its health check is not begun again.
-func TestF158_ContainersDoNotMoveWithTheirHost(t *testing.T) {
+// Covers: F158.
+func TestContainersDoNotMoveWithTheirHost(t *testing.T) {
 	s, err := Open(Options{Directory: filepath.Join(t.TempDir(), "state"), PolicyFile: "/nowhere/policy"})
 	if err != nil {
 		t.Fatal(err)

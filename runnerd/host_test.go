@@ -11,7 +11,8 @@ import (
 
 // F101, F158: when the host gets another address, a process that listens on the old one alone is started again with the
 // new one. The command is acknowledged, again and again.
-func TestF158_InstancesFollowTheAddressOfTheHost(t *testing.T) {
+// Covers: F158.
+func TestInstancesFollowTheAddressOfTheHost(t *testing.T) {
 	h := newHost(t)
 	h.timing.Liveness = 400 * time.Millisecond
 	client := runnerdtest.Attach(t, h.open())
@@ -39,7 +40,8 @@ func TestF158_InstancesFollowTheAddressOfTheHost(t *testing.T) {
 }
 
 // F158: an address that is none ends the connection, as every malformed command does.
-func TestF158_AMalformedAddressEndsTheConnection(t *testing.T) {
+// Covers: F158.
+func TestAMalformedAddressEndsTheConnection(t *testing.T) {
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	client.Send(&runnerpb.Command{Body: &runnerpb.Command_Host{Host: &runnerpb.Host{Address: []byte{1, 2, 3}}}})

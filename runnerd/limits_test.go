@@ -12,9 +12,10 @@ import (
 	"colloid.net/workload"
 )
 
-// TestF141_StatusTellsWhatIsNotEnforced: a host without control groups names every limit that does not hold, and one with
+// TestStatusTellsWhatIsNotEnforced: a host without control groups names every limit that does not hold, and one with
 // those of version 1 says what they do worse. The strings are what `colloid status` prints after "without".
-func TestF141_StatusTellsWhatIsNotEnforced(t *testing.T) {
+// Covers: F141.
+func TestStatusTellsWhatIsNotEnforced(t *testing.T) {
 	t.Run("none", func(t *testing.T) {
 		client := runnerdtest.Attach(t, newHost(t).open())
 		said := strings.Join(client.Hello.Degradations, "\n")
@@ -40,9 +41,10 @@ func TestF141_StatusTellsWhatIsNotEnforced(t *testing.T) {
 	})
 }
 
-// TestF141_AContainerIsNotStartedWithoutTheLimitsItAsksFor on a host that cannot hold them, unless its policy says
+// TestAContainerIsNotStartedWithoutTheLimitsItAsksFor on a host that cannot hold them, unless its policy says
 // allow_unlimited. One that asks for none may run.
-func TestF141_AContainerIsNotStartedWithoutTheLimitsItAsksFor(t *testing.T) {
+// Covers: F141.
+func TestAContainerIsNotStartedWithoutTheLimitsItAsksFor(t *testing.T) {
 	h := newHost(t) // without control groups
 	registry := "registry registry.invalid { private }\npod_network none\n"
 	h.replacePolicy(registry)

@@ -45,9 +45,10 @@ func callChannel(t *testing.T, c *invoke.Channel, v *invoke.Invocation) (*invoke
 	return result, err
 }
 
-// TestF142_ChannelsWorkInTheSandbox: the filter of the real worker lets it take them and end them; a new meshd ends
+// TestChannelsWorkInTheSandbox: the filter of the real worker lets it take them and end them; a new meshd ends
 // those of the one before, and a worker that is killed those that it had.
-func TestF142_ChannelsWorkInTheSandbox(t *testing.T) {
+// Covers: F142.
+func TestChannelsWorkInTheSandbox(t *testing.T) {
 	h, spec := moduleHost(t, "functions")
 	client := runnerdtest.Attach(t, h.open())
 	id := client.Start("wasm.test", 0, spec)

@@ -96,7 +96,8 @@ func (r *remote) invoke(v *invoke.Invocation) *invoke.Result {
 	return result
 }
 
-func TestF142_ModulesRunInWorkersOfTheirOwn(t *testing.T) {
+// Covers: F142.
+func TestModulesRunInWorkersOfTheirOwn(t *testing.T) {
 	h, spec := moduleHost(t, "functions")
 	client := runnerdtest.Attach(t, h.open())
 	if !client.Hello.RunsWasm || client.Hello.RunsProcess {
@@ -137,9 +138,10 @@ func TestF142_ModulesRunInWorkersOfTheirOwn(t *testing.T) {
 	client.AwaitGone(id)
 }
 
-// TestF158_ModulesAreReadyOnceTheyAreCompiled: the worker leaves a mark, and that of the worker before is taken away
+// TestModulesAreReadyOnceTheyAreCompiled: the worker leaves a mark, and that of the worker before is taken away
 // before the next one starts.
-func TestF158_ModulesAreReadyOnceTheyAreCompiled(t *testing.T) {
+// Covers: F158.
+func TestModulesAreReadyOnceTheyAreCompiled(t *testing.T) {
 	h, spec := moduleHost(t, "functions")
 	client := runnerdtest.Attach(t, h.open())
 	id := client.Start("wasm.test", 0, spec)
@@ -162,8 +164,9 @@ func TestF158_ModulesAreReadyOnceTheyAreCompiled(t *testing.T) {
 	}
 }
 
-// TestF144_TheWorkerOutlivesItsRunaways: a loop ends at its deadline, and the same process goes on.
-func TestF144_TheWorkerOutlivesItsRunaways(t *testing.T) {
+// TestTheWorkerOutlivesItsRunaways: a loop ends at its deadline, and the same process goes on.
+// Covers: F144.
+func TestTheWorkerOutlivesItsRunaways(t *testing.T) {
 	h, spec := moduleHost(t, "functions")
 	client := runnerdtest.Attach(t, h.open())
 	id := client.Start("wasm.test", 0, spec)
@@ -184,9 +187,10 @@ func TestF144_TheWorkerOutlivesItsRunaways(t *testing.T) {
 	}
 }
 
-// TestF134_WorkersOutliveRunnerd: a later runnerd makes a new connection to the same worker, which keeps
+// TestWorkersOutliveRunnerd: a later runnerd makes a new connection to the same worker, which keeps
 // what its instance holds in memory.
-func TestF134_WorkersOutliveRunnerd(t *testing.T) {
+// Covers: F134.
+func TestWorkersOutliveRunnerd(t *testing.T) {
 	h, spec := moduleHost(t, "functions")
 	first := h.open()
 	client := runnerdtest.Attach(t, first)
@@ -213,9 +217,10 @@ func TestF134_WorkersOutliveRunnerd(t *testing.T) {
 	}
 }
 
-// TestF143_RestartsOfTheWorkerDoNotShow: 10,000 invocations give what they give in another worker that is killed twice
+// TestRestartsOfTheWorkerDoNotShow: 10,000 invocations give what they give in another worker that is killed twice
 // meanwhile.
-func TestF143_RestartsOfTheWorkerDoNotShow(t *testing.T) {
+// Covers: F143.
+func TestRestartsOfTheWorkerDoNotShow(t *testing.T) {
 	if testing.Short() {
 		t.Skip("20,000 invocations of a real worker: not with -short")
 	}
@@ -300,8 +305,9 @@ func TestEvilModulesSayWhyTheyDoNotRun(t *testing.T) {
 	}
 }
 
-// TestF84_ModulesRunByTheirDigest: another content under the same path does not run.
-func TestF84_ModulesRunByTheirDigest(t *testing.T) {
+// TestModulesRunByTheirDigest: another content under the same path does not run.
+// Covers: F84.
+func TestModulesRunByTheirDigest(t *testing.T) {
 	h, spec := moduleHost(t, "functions")
 	client := runnerdtest.Attach(t, h.open())
 	spec.ImageDigest[0]++
@@ -316,9 +322,10 @@ func TestF84_ModulesRunByTheirDigest(t *testing.T) {
 	}
 }
 
-// TestF142_PlantedCacheFilesAreIgnored replaces the compiled module by another one that is complete and
+// TestPlantedCacheFilesAreIgnored replaces the compiled module by another one that is complete and
 // valid, codes excepted, and by garbage: the worker compiles again.
-func TestF142_PlantedCacheFilesAreIgnored(t *testing.T) {
+// Covers: F142.
+func TestPlantedCacheFilesAreIgnored(t *testing.T) {
 	h, spec := moduleHost(t, "functions")
 	client := runnerdtest.Attach(t, h.open())
 	for slot := range uint32(3) {

@@ -75,9 +75,10 @@ func answer(at netip.AddrPort) (string, error) {
 	return string(text), err
 }
 
-// TestF158_ContainersHaveANetwork takes containers with the real daemon through readiness by TCP, published
+// TestContainersHaveANetwork takes containers with the real daemon through readiness by TCP, published
 // ports, the death of runnerd, and an end that leaves nothing.
-func TestF158_ContainersHaveANetwork(t *testing.T) {
+// Covers: F158.
+func TestContainersHaveANetwork(t *testing.T) {
 	if !inOwnNetwork(t) {
 		return
 	}

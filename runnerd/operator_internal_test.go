@@ -8,7 +8,8 @@ import (
 )
 
 // An instance that waits for its next start has no root and needs its image all the same: prune removed it.
-func TestF84_AnImageIsUsedBetweenTwoStartsToo(t *testing.T) {
+// Covers: F84.
+func TestAnImageIsUsedBetweenTwoStartsToo(t *testing.T) {
 	digest := image.Digest{1}
 	one := func(runtime workload.Runtime, digest [32]byte, p phase) *instance {
 		return &instance{spec: &workload.Spec{Runtime: runtime, ImageDigest: digest}, phase: p}

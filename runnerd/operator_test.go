@@ -78,8 +78,9 @@ func oneFile(t *testing.T, content string) v1.Image {
 	return imagetest.Image(t, runtime.GOARCH, v1.Config{}, imagetest.TarWith(t, map[string]string{"f": content}, tar.Header{Name: "f"}))
 }
 
-// TestF84_OperatorsResolveAndPull goes through the socket as the command line does.
-func TestF84_OperatorsResolveAndPull(t *testing.T) {
+// TestOperatorsResolveAndPull goes through the socket as the command line does.
+// Covers: F84.
+func TestOperatorsResolveAndPull(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: images are unpacked")
 	}
@@ -169,9 +170,10 @@ func (h *operatorHost) loadArchive(t *testing.T) {
 	}
 }
 
-// TestF140_AnImageHasSeveralNames loads an image under several names, from one file and from two: each is found, goes
+// TestAnImageHasSeveralNames loads an image under several names, from one file and from two: each is found, goes
 // alone, and the image goes with the last. A name that is loaded again is another image's.
-func TestF140_AnImageHasSeveralNames(t *testing.T) {
+// Covers: F140.
+func TestAnImageHasSeveralNames(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: images are unpacked")
 	}
@@ -278,8 +280,9 @@ func (h *operatorHost) archive(t *testing.T, all map[string]v1.Image) *os.File {
 	return file
 }
 
-// TestD2_WithoutContainersNoImages holds that a host that runs no containers gets no images, and answers what a tag means.
-func TestD2_WithoutContainersNoImages(t *testing.T) {
+// TestWithoutContainersNoImages holds that a host that runs no containers gets no images, and answers what a tag means.
+// Covers: D2.
+func TestWithoutContainersNoImages(t *testing.T) {
 	h := newOperatorHost(t, "containers none\n")
 	digest := h.registry.Push(t, "team/web:1", oneFile(t, "first"))
 	reference := h.registry.Host + "/team/web:1"
@@ -294,8 +297,9 @@ func TestD2_WithoutContainersNoImages(t *testing.T) {
 	}
 }
 
-// TestF84_ModulesAreListedAndRemoved holds that a module is seen, and goes, as an image does, with or without root.
-func TestF84_ModulesAreListedAndRemoved(t *testing.T) {
+// TestModulesAreListedAndRemoved holds that a module is seen, and goes, as an image does, with or without root.
+// Covers: F84.
+func TestModulesAreListedAndRemoved(t *testing.T) {
 	h := newOperatorHost(t, "")
 	load := func(content string) *operator.Image {
 		t.Helper()
@@ -331,9 +335,10 @@ func TestF84_ModulesAreListedAndRemoved(t *testing.T) {
 	}
 }
 
-// TestF135_StrangersAreNotServed connects as nobody, with the socket open to all, and as a server that is
+// TestStrangersAreNotServed connects as nobody, with the socket open to all, and as a server that is
 // neither root nor the caller.
-func TestF135_StrangersAreNotServed(t *testing.T) {
+// Covers: F135.
+func TestStrangersAreNotServed(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: it becomes somebody else")
 	}

@@ -34,7 +34,8 @@ func heardAlarm(c *runnerdtest.Client, text string) bool {
 
 // The state directory is exchanged for an empty one while runnerd is away: what runs and is not known is stopped
 // before anything is started, so that the cluster, which starts it again, never has two copies in one slot.
-func TestF134_AnEmptyStateDirectoryLeavesNoOrphan(t *testing.T) {
+// Covers: F134.
+func TestAnEmptyStateDirectoryLeavesNoOrphan(t *testing.T) {
 	h := newHost(t)
 	d := h.daemon(0)
 	d.Run(t)
@@ -58,7 +59,8 @@ func TestF134_AnEmptyStateDirectoryLeavesNoOrphan(t *testing.T) {
 
 // The state directory is restored from a copy that knows an earlier run of the instance: the one that runs is
 // adopted, and stopped like any other.
-func TestF134_ARestoredStateDirectoryAdoptsWhatRuns(t *testing.T) {
+// Covers: F134.
+func TestARestoredStateDirectoryAdoptsWhatRuns(t *testing.T) {
 	h := newHost(t)
 	d := h.daemon(0)
 	d.Run(t)
@@ -89,7 +91,8 @@ func TestF134_ARestoredStateDirectoryAdoptsWhatRuns(t *testing.T) {
 }
 
 // The records are deleted under a running runnerd: they are written again, and the next runnerd adopts.
-func TestF134_DeletedRecordsAreWrittenAgain(t *testing.T) {
+// Covers: F134.
+func TestDeletedRecordsAreWrittenAgain(t *testing.T) {
 	h := newHost(t)
 	d := h.daemon(0)
 	d.Run(t)

@@ -13,7 +13,8 @@ import (
 
 // The disk of the state directory is full: the instance goes on and is started again, a person is told, and told
 // that it is over once there is room (F157).
-func TestF157_AFullDiskIsAnAlarmOfRunnerd(t *testing.T) {
+// Covers: F157.
+func TestAFullDiskIsAnAlarmOfRunnerd(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: mounts a small file system")
 	}

@@ -8,9 +8,10 @@ import (
 	"colloid.net/runnerd/runnerdtest"
 )
 
-// TestD2_PolicyThatDisappearedMovesNothing: nothing new starts, and meshd still hears of the room there was.
+// TestPolicyThatDisappearedMovesNothing: nothing new starts, and meshd still hears of the room there was.
 // Without it the cluster would take the cell for one that runs nothing, and move away what runs here.
-func TestD2_PolicyThatDisappearedMovesNothing(t *testing.T) {
+// Covers: D2.
+func TestPolicyThatDisappearedMovesNothing(t *testing.T) {
 	h := newHost(t)
 	h.writePolicy("cpu 700m")
 	client := runnerdtest.Attach(t, h.open())

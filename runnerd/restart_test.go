@@ -49,8 +49,9 @@ func TestRestartPolicies(t *testing.T) {
 	}
 }
 
-// TestF76_CrashLoopBacksOff runs the true schedule a hundred times faster: 5 minutes are 3 s.
-func TestF76_CrashLoopBacksOff(t *testing.T) {
+// TestCrashLoopBacksOff runs the true schedule a hundred times faster: 5 minutes are 3 s.
+// Covers: F76.
+func TestCrashLoopBacksOff(t *testing.T) {
 	h := newHost(t)
 	h.timing.BackoffFirst = 10 * time.Millisecond
 	h.timing.BackoffMax = 3 * time.Second
@@ -71,7 +72,8 @@ func TestF76_CrashLoopBacksOff(t *testing.T) {
 	}
 }
 
-func TestF76_ScheduleMakesAtMostEightStartsInFiveMinutes(t *testing.T) {
+// Covers: F76.
+func TestScheduleMakesAtMostEightStartsInFiveMinutes(t *testing.T) {
 	starts, at, delay := 0, time.Duration(0), time.Duration(0)
 	for ; at < 5*time.Minute; starts++ {
 		delay = runnerd.NextDelay(delay, runnerd.Timing{})
@@ -87,7 +89,8 @@ func TestF76_ScheduleMakesAtMostEightStartsInFiveMinutes(t *testing.T) {
 	}
 }
 
-func TestF76_LongRunForgetsTheBackoff(t *testing.T) {
+// Covers: F76.
+func TestLongRunForgetsTheBackoff(t *testing.T) {
 	h := newHost(t)
 	h.timing.BackoffReset = 200 * time.Millisecond
 	h.timing.BackoffFirst = 20 * time.Millisecond
@@ -111,7 +114,8 @@ func TestF76_LongRunForgetsTheBackoff(t *testing.T) {
 	}
 }
 
-func TestF147_LogIsBounded(t *testing.T) {
+// Covers: F147.
+func TestLogIsBounded(t *testing.T) {
 	h := newHost(t)
 	h.writePolicy("log_rate 100mb")
 	client := runnerdtest.Attach(t, h.open())
@@ -127,7 +131,8 @@ func TestF147_LogIsBounded(t *testing.T) {
 	}
 }
 
-func TestF147_LogRateDropsAndCounts(t *testing.T) {
+// Covers: F147.
+func TestLogRateDropsAndCounts(t *testing.T) {
 	h := newHost(t)
 	h.writePolicy("log_rate 64kb")
 	client := runnerdtest.Attach(t, h.open())

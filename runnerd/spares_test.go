@@ -109,9 +109,10 @@ func TestASpareIsTakenOnce(t *testing.T) {
 	}
 }
 
-// TestF134_ASpareOfAnotherRunnerdIsLeftAlone: those of several cells on one host share the parent of their control
+// TestASpareOfAnotherRunnerdIsLeftAlone: those of several cells on one host share the parent of their control
 // groups, and each removes what it finds of its own only.
-func TestF134_ASpareOfAnotherRunnerdIsLeftAlone(t *testing.T) {
+// Covers: F134.
+func TestASpareOfAnotherRunnerdIsLeftAlone(t *testing.T) {
 	c := newContainers(t, "allow_unlimited")
 	client := c.connect()
 	spec := c.spec(v1.Config{Entrypoint: []string{"sleep", "1000"}})

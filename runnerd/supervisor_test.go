@@ -280,7 +280,8 @@ func parentOf(t *testing.T, pid int) procfs.Process {
 	return p
 }
 
-func TestF158_ReadinessFollowsTheHealthCheck(t *testing.T) {
+// Covers: F158.
+func TestReadinessFollowsTheHealthCheck(t *testing.T) {
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	port := freePort(t)
@@ -318,7 +319,8 @@ func TestF158_ReadinessFollowsTheHealthCheck(t *testing.T) {
 	})
 }
 
-func TestF158_ExecHealthCheckRunsListedPrograms(t *testing.T) {
+// Covers: F158.
+func TestExecHealthCheckRunsListedPrograms(t *testing.T) {
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	spec := runnerdtest.Spec(h.binary, "sleep")
@@ -345,8 +347,9 @@ func size(path string) int64 {
 	return info.Size()
 }
 
-// TestF145_WorkloadGetsACleanProcess looks from inside.
-func TestF145_WorkloadGetsACleanProcess(t *testing.T) {
+// TestWorkloadGetsACleanProcess looks from inside.
+// Covers: F145.
+func TestWorkloadGetsACleanProcess(t *testing.T) {
 	h := newHost(t)
 	inherited, err := os.Open("/dev/null") // a descriptor that somebody left open
 	if err != nil {
@@ -433,9 +436,10 @@ func TestNewSessionReplacesTheOld(t *testing.T) {
 	}
 }
 
-// TestD2_PolicyChangesTakeEffect: what is listed later is asked for again, what is no longer listed
+// TestPolicyChangesTakeEffect: what is listed later is asked for again, what is no longer listed
 // stops, a broken file changes nothing.
-func TestD2_PolicyChangesTakeEffect(t *testing.T) {
+// Covers: D2.
+func TestPolicyChangesTakeEffect(t *testing.T) {
 	h := newHost(t)
 	h.replacePolicy("instances 4")
 	client := runnerdtest.Attach(t, h.open())

@@ -25,7 +25,8 @@ func mustEncode(t testing.TB, s *Spec) []byte {
 	return encoded
 }
 
-func TestF82_EncodeDecodeRoundTrip(t *testing.T) {
+// Covers: F82.
+func TestEncodeDecodeRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		_, s := drawSpec(t)
 		encoded, err := Encode(s)
@@ -44,7 +45,8 @@ func TestF82_EncodeDecodeRoundTrip(t *testing.T) {
 
 // The golden encodings pin the layout: cells of different versions must agree on every byte, because
 // digests and conflict detection compare bytes.
-func TestF82_GoldenEncodings(t *testing.T) {
+// Covers: F82.
+func TestGoldenEncodings(t *testing.T) {
 	specs := []struct {
 		name string
 		spec *Spec
@@ -84,7 +86,8 @@ func TestF82_GoldenEncodings(t *testing.T) {
 	}
 }
 
-func TestF82_FullSpecCoversEveryField(t *testing.T) {
+// Covers: F82.
+func TestFullSpecCoversEveryField(t *testing.T) {
 	s := reflect.ValueOf(*full())
 	for i := range s.NumField() {
 		name := s.Type().Field(i).Name
@@ -101,7 +104,8 @@ func TestF82_FullSpecCoversEveryField(t *testing.T) {
 	}
 }
 
-func TestF82_LimitsOfTheFixedFields(t *testing.T) {
+// Covers: F82.
+func TestLimitsOfTheFixedFields(t *testing.T) {
 	base := func(change func(*Spec)) *Spec {
 		s := &Spec{Runtime: RuntimeOCI, Image: "nginx"}
 		change(s)
@@ -151,7 +155,8 @@ func patched(t *testing.T, records ...byte) []byte {
 	return append(mustEncode(t, &Spec{Runtime: RuntimeOCI, Image: "nginx"}), records...)
 }
 
-func TestF82_UnknownRecords(t *testing.T) {
+// Covers: F82.
+func TestUnknownRecords(t *testing.T) {
 	for _, records := range [][]byte{
 		{0x20, 0},
 		{0x20, 2, 1, 2, 0x20, 0, 0x7f, 1, 9},
@@ -177,7 +182,8 @@ func TestF82_UnknownRecords(t *testing.T) {
 	}
 }
 
-func TestF82_DecodeRefusesWhatEncodeDoesNotWrite(t *testing.T) {
+// Covers: F82.
+func TestDecodeRefusesWhatEncodeDoesNotWrite(t *testing.T) {
 	good := patched(t)
 	for i := range good {
 		if _, err := Decode(good[:i]); err == nil {
@@ -229,7 +235,8 @@ func TestF82_DecodeRefusesWhatEncodeDoesNotWrite(t *testing.T) {
 	}
 }
 
-func TestF82_ClaimedCountsDriveNoLoop(t *testing.T) {
+// Covers: F82.
+func TestClaimedCountsDriveNoLoop(t *testing.T) {
 	r := reader{rest: []byte{2, 0, 0, 0, 0, 0, 0, 0, 0}}
 	if n := r.count(4); n != 2 || r.short {
 		t.Errorf("got %d, short %v for two entries of 4 bytes", n, r.short)
@@ -240,7 +247,8 @@ func TestF82_ClaimedCountsDriveNoLoop(t *testing.T) {
 	}
 }
 
-func TestF74_InstanceDigestIgnoresOnlyPlacement(t *testing.T) {
+// Covers: F74.
+func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 	base := full()
 	for name, change := range map[string]func(*Spec){
 		"replicas":    func(s *Spec) { s.Replicas++ },
@@ -279,7 +287,8 @@ func TestF74_InstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 }
 
 // Valid encodings with a few bytes changed reach much deeper than random bytes do.
-func TestF82_ChangedEncodingsAreRefusedOrCanonical(t *testing.T) {
+// Covers: F82.
+func TestChangedEncodingsAreRefusedOrCanonical(t *testing.T) {
 	accepted := 0
 	rapid.Check(t, func(t *rapid.T) {
 		_, s := drawSpec(t)

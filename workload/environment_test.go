@@ -16,7 +16,8 @@ func someEnvironment() *Environment {
 	}
 }
 
-func TestF83_EnvironmentRoundTrip(t *testing.T) {
+// Covers: F83.
+func TestEnvironmentRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		e := new(Environment)
 		for _, name := range rapid.SliceOfNDistinct(rapid.StringMatching(`[A-Z_][A-Z0-9_]{0,20}`), 0, 8, rapid.ID[string]).
@@ -43,7 +44,8 @@ func TestF83_EnvironmentRoundTrip(t *testing.T) {
 	})
 }
 
-func TestF83_EnvironmentRefuses(t *testing.T) {
+// Covers: F83.
+func TestEnvironmentRefuses(t *testing.T) {
 	// What docs/configuration.md says of the bytes that names take.
 	for size, fits := range map[int]bool{EnvironmentSizeMax - 1 - 4 - len("P") - 6 - len("/f"): true, EnvironmentSizeMax - 1 - 4 - len("P") - 6 - len("/f") + 1: false} {
 		e := &Environment{Variables: []Variable{{"P", strings.Repeat("x", size-1)}}, Files: []File{{Path: "/f", Content: []byte("y")}}}
@@ -98,7 +100,8 @@ func FuzzDecodeEnvironment(f *testing.F) {
 	})
 }
 
-func TestF83_SourcesOfABlock(t *testing.T) {
+// Covers: F83.
+func TestSourcesOfABlock(t *testing.T) {
 	blocks, err := Parse("f", []byte(`spread x {
     process /bin/x
     env PLAIN value

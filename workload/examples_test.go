@@ -9,7 +9,8 @@ import (
 )
 
 // What the repository shows to newcomers has to work.
-func TestF156_Examples(t *testing.T) {
+// Covers: F156.
+func TestExamples(t *testing.T) {
 	files, err := filepath.Glob("../examples/*.colloid")
 	if err != nil || len(files) < 4 {
 		t.Fatalf("found %d examples, %v", len(files), err)
@@ -42,7 +43,8 @@ func TestF156_Examples(t *testing.T) {
 }
 
 // The manual has every key with the arguments that the parser's own messages give, and no other key.
-func TestF156_ManualHasEveryKey(t *testing.T) {
+// Covers: F156.
+func TestManualHasEveryKey(t *testing.T) {
 	raw, err := os.ReadFile("../docs/configuration.md")
 	if err != nil {
 		t.Fatal(err)

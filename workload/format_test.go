@@ -33,11 +33,13 @@ func checkFormatRoundTrip(t *rapid.T) {
 	}
 }
 
-func TestF156_ExportRoundTrip(t *testing.T) { rapid.Check(t, checkFormatRoundTrip) }
+// Covers: F156.
+func TestExportRoundTrip(t *testing.T) { rapid.Check(t, checkFormatRoundTrip) }
 
 // A cluster may hold names that commands take for flags, from before they were refused: what is exported can
 // be applied.
-func TestF156_ExportedNamesCanBeApplied(t *testing.T) {
+// Covers: F156.
+func TestExportedNamesCanBeApplied(t *testing.T) {
 	s := &Spec{Runtime: RuntimeProcess, Replicas: 1, Image: "/bin/true"}
 	for _, name := range []string{"-a", "-", "--", "a-", "0", "-f"} {
 		text := Format(Key(KindSpread, name), s)
@@ -61,7 +63,8 @@ func FuzzFormatRoundTrip(f *testing.F) {
 	f.Fuzz(rapid.MakeFuzz(checkFormatRoundTrip))
 }
 
-func TestF156_FormatGolden(t *testing.T) {
+// Covers: F156.
+func TestFormatGolden(t *testing.T) {
 	const file = "testdata/full.golden"
 	got := Format("stateful.redis", full())
 	if *rewrite {
@@ -83,7 +86,8 @@ func TestF156_FormatGolden(t *testing.T) {
 
 // A key that the formatter writes but the parser does not know, or the other way round, would break
 // the export of some workload.
-func TestF156_EveryKeyIsFormatted(t *testing.T) {
+// Covers: F156.
+func TestEveryKeyIsFormatted(t *testing.T) {
 	all := Format("stateful.x", full()) + Format("wasm.x", &Spec{Runtime: RuntimeWasm, Image: "https://a/b",
 		Capabilities: 1, Deterministic: true, NoFailover: true}) +
 		Format("spread.x", &Spec{Runtime: RuntimeProcess, Image: "/b"})
@@ -97,7 +101,8 @@ func TestF156_EveryKeyIsFormatted(t *testing.T) {
 	}
 }
 
-func TestF156_Diff(t *testing.T) {
+// Covers: F156.
+func TestDiff(t *testing.T) {
 	old := parseOne(t, "spread x { image a:1; replicas 3; port 80:8080; port 443:8443; cpu 500m; args a }").Spec
 	new := parseOne(t, "spread x { image a:2; replicas 5; port 80:8080; port 444:8443; mem 1gb; args a }").Spec
 	want := []string{

@@ -19,7 +19,8 @@ func parseOne(t *testing.T, source string) Block {
 }
 
 // The three blocks that section 15.2 shows have to work as they stand there.
-func TestF81_BlocksOfTheSpecification(t *testing.T) {
+// Covers: F81.
+func TestBlocksOfTheSpecification(t *testing.T) {
 	blocks, err := Parse("f", []byte(`
 spread nginx {
     image docker.io/nginx:latest
@@ -78,7 +79,8 @@ wasm transformer {
 }
 
 // Every key once, against the field it sets.
-func TestF156_Keys(t *testing.T) {
+// Covers: F156.
+func TestKeys(t *testing.T) {
 	const hex64 = "00000000000000000000000000000000000000000000000000000000000000ff"
 	digest := [32]byte{31: 0xff}
 	type change = func(*Spec)
@@ -160,7 +162,8 @@ func TestF156_Keys(t *testing.T) {
 	}
 }
 
-func TestF156_ErrorsNameThePlaceAndWhatWasExpected(t *testing.T) {
+// Covers: F156.
+func TestErrorsNameThePlaceAndWhatWasExpected(t *testing.T) {
 	for _, test := range []struct{ source, want string }{
 		{"spread x {\n  image a\n  imgae b\n}", "f:3:3: unknown key imgae, expected image"},
 		{"spread x {\n  image a\n  zzz\n}", "f:3:3: unknown key zzz, expected one of arch, args, "},
@@ -258,7 +261,8 @@ func TestF156_ErrorsNameThePlaceAndWhatWasExpected(t *testing.T) {
 }
 
 // A specification that does not fit a register is refused where it is written, with its size (F82).
-func TestF82_SpecOf600BytesIsAnErrorOfTheFile(t *testing.T) {
+// Covers: F82.
+func TestSpecOf600BytesIsAnErrorOfTheFile(t *testing.T) {
 	source := "# big\n  spread x {\n image a\n args"
 	for range 6 {
 		source += " " + strings.Repeat("v", 94)
@@ -270,7 +274,8 @@ func TestF82_SpecOf600BytesIsAnErrorOfTheFile(t *testing.T) {
 	}
 }
 
-func TestF156_AllBlocksAreCheckedAndErrorsBounded(t *testing.T) {
+// Covers: F156.
+func TestAllBlocksAreCheckedAndErrorsBounded(t *testing.T) {
 	_, err := Parse("f", []byte("spread a { image x; cpu z }\nspread b { image y }\nspread c { mem 1 }\nfoo\n"))
 	var list syntax.Errors
 	if !errors.As(err, &list) || len(list) != 3 || list[0].Line != 1 || list[1].Line != 3 || list[2].Line != 4 {
@@ -286,7 +291,8 @@ func TestF156_AllBlocksAreCheckedAndErrorsBounded(t *testing.T) {
 	}
 }
 
-func TestF156_Variables(t *testing.T) {
+// Covers: F156.
+func TestVariables(t *testing.T) {
 	source := "spread ${NAME} {\n process ${BIN}\n args \"-x=${X}\" ${X}\n}"
 	options := ParseOptions{Variables: map[string]string{"NAME": "n", "BIN": "/opt/a b/c", "X": "} # \"\n"}}
 	blocks, err := Parse("f", []byte(source), options)
@@ -300,7 +306,8 @@ func TestF156_Variables(t *testing.T) {
 	}
 }
 
-func TestF156_SameFileSameBytes(t *testing.T) {
+// Covers: F156.
+func TestSameFileSameBytes(t *testing.T) {
 	// The order of variables, blanks, comments and spellings of a value must not matter: equal bytes are
 	// what keeps a second apply from writing.
 	a := parseOne(t, "spread x { image a; env B 1; env A 2; cpu 1000m; mem 1024mb; vip [::ffff:a00:1]:80 }").Spec
@@ -343,7 +350,8 @@ func FuzzParse(f *testing.F) {
 
 // F84: a reference that no registry can have is a mistake of the file, with its place; what one can have is
 // not.
-func TestF84_ImageReferencesAreJudgedWhereTheyStand(t *testing.T) {
+// Covers: F84.
+func TestImageReferencesAreJudgedWhereTheyStand(t *testing.T) {
 	for _, bad := range []string{"NGINX::", "NGINX", "a:", "a//b", "a/B", "a:b:c", "host.x:port/a", "host.x:/a", "a:1/", "x/-a",
 		"[::1]:5000", "[::1/a", "[1.2.3.4]/a", "[::::]/a", "[::1]9/a", "[::1]:/a", "10.0.0.1:0/a", "x.y:65536/a", "a:" + strings.Repeat("t", 129)} {
 		_, err := Parse("f", []byte("spread x {\n  image "+bad+"\n}"))

@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-func TestF81_CheckKey(t *testing.T) {
+// Covers: F81.
+func TestCheckKey(t *testing.T) {
 	oci := &Spec{Runtime: RuntimeOCI, Image: "a"}
 	process := &Spec{Runtime: RuntimeProcess, Image: "/a"}
 	module := &Spec{Runtime: RuntimeWasm, Image: "oci://a/b"}
@@ -154,7 +155,8 @@ func TestValidateRefuses(t *testing.T) {
 	}
 }
 
-func TestF143_CapabilityNames(t *testing.T) {
+// Covers: F143.
+func TestCapabilityNames(t *testing.T) {
 	for bit := range 10 {
 		if name := CapabilityNames(1 << bit); CapabilityOf(name) != 1<<bit {
 			t.Errorf("bit %d is named %q, which is bit mask %#x", bit, name, CapabilityOf(name))

@@ -20,7 +20,8 @@ func TestMain(m *testing.M) {
 }
 
 // The key of a locked cluster is used, and cannot be read by every user of the host as long as the cell runs.
-func TestF132_TheKeyDoesNotStayOnTheCommandLine(t *testing.T) {
+// Covers: F132.
+func TestTheKeyDoesNotStayOnTheCommandLine(t *testing.T) {
 	key := strings.Repeat("k2", 26)
 	given := []string{"connect", "host:1#" + key, "--join=other#" + key, "--label", "a=b#c"}
 	c := exec.Command(os.Args[0], given...)

@@ -115,7 +115,8 @@ func fakeBinaries(t *testing.T) string {
 	return directory
 }
 
-func TestF134_CellsDieComeBackAndLeaveNothingBehind(t *testing.T) {
+// Covers: F134.
+func TestCellsDieComeBackAndLeaveNothingBehind(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds programs and starts processes: not with -short")
 	}

@@ -153,8 +153,9 @@ func (v *victim) stillServes() {
 	client.AwaitGone(id)
 }
 
-// TestF145_HostileSpecifications asks for everything that no policy here allows.
-func TestF145_HostileSpecifications(t *testing.T) {
+// TestHostileSpecifications asks for everything that no policy here allows.
+// Covers: F145.
+func TestHostileSpecifications(t *testing.T) {
 	v := newVictim(t)
 	link := filepath.Join(v.base, "link")
 	if err := os.Symlink(v.binary, link); err != nil {
@@ -243,8 +244,9 @@ func countRuns(v *victim) (count int) {
 	return count
 }
 
-// TestF132_HostileCommands sends what is no specification or no command at all.
-func TestF132_HostileCommands(t *testing.T) {
+// TestHostileCommands sends what is no specification or no command at all.
+// Covers: F132.
+func TestHostileCommands(t *testing.T) {
 	v := newVictim(t)
 	client := v.run(v.listed("args any"))
 	good := func() *runnerpb.Start {
@@ -310,9 +312,10 @@ func TestF132_HostileCommands(t *testing.T) {
 	}
 }
 
-// TestF145_ReplacedBinary swaps a listed file for an evil one all the time while it is started over
+// TestReplacedBinary swaps a listed file for an evil one all the time while it is started over
 // and over. What runs is what was hashed, or nothing.
-func TestF145_ReplacedBinary(t *testing.T) {
+// Covers: F145.
+func TestReplacedBinary(t *testing.T) {
 	v := newVictim(t)
 	self, err := os.ReadFile("/proc/self/exe")
 	if err != nil {
@@ -371,8 +374,9 @@ func TestF145_ReplacedBinary(t *testing.T) {
 	v.stillServes()
 }
 
-// TestF132_TenThousandInstances asks for far more than the policy allows.
-func TestF132_TenThousandInstances(t *testing.T) {
+// TestTenThousandInstances asks for far more than the policy allows.
+// Covers: F132.
+func TestTenThousandInstances(t *testing.T) {
 	v := newVictim(t)
 	client := v.run("instances 3\n" + v.listed("args any"))
 	var sequence uint64
@@ -400,8 +404,9 @@ func TestF132_TenThousandInstances(t *testing.T) {
 	v.stillServes()
 }
 
-// TestF145_TheProcessHasNoPowers looks at a workload that root's runnerd started.
-func TestF145_TheProcessHasNoPowers(t *testing.T) {
+// TestTheProcessHasNoPowers looks at a workload that root's runnerd started.
+// Covers: F145.
+func TestTheProcessHasNoPowers(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("without root there is nothing to give up")
 	}

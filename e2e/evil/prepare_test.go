@@ -13,10 +13,11 @@ import (
 	"colloid.net/workload"
 )
 
-// TestF132_HostilePreparations asks for everything to be made ready that no policy here allows, for what is no module, for
+// TestHostilePreparations asks for everything to be made ready that no policy here allows, for what is no module, for
 // what lies where a registry must not be asked, and for far too much at a time. Each is denied or answered with why, nothing
 // runs and nothing is left.
-func TestF132_HostilePreparations(t *testing.T) {
+// Covers: F132.
+func TestHostilePreparations(t *testing.T) {
 	v := newVictim(t)
 	listed := v.write("listed.wasm", "\x00asm garbage", 0o644)
 	unlisted := v.write("unlisted.wasm", "\x00asm garbage", 0o644)

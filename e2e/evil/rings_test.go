@@ -10,7 +10,8 @@ import (
 	"colloid.net/runnerd/runnerdtest"
 )
 
-func TestF133_MutatingSharedMemory(t *testing.T) {
+// Covers: F133.
+func TestMutatingSharedMemory(t *testing.T) {
 	v := newVictim(t)
 	v.run(v.listed("args any")).Close()
 	for round := range 8 {
@@ -55,7 +56,8 @@ func (v *victim) takeRings() *Rings {
 	return rings
 }
 
-func TestF133_TruncationAndHostileEventfds(t *testing.T) {
+// Covers: F133.
+func TestTruncationAndHostileEventfds(t *testing.T) {
 	v := newVictim(t)
 	v.run(v.listed("args any")).Close()
 	full := []byte{0xFE, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF}
@@ -77,7 +79,8 @@ func TestF133_TruncationAndHostileEventfds(t *testing.T) {
 	v.stillServes()
 }
 
-func TestF133_DescriptorFloods(t *testing.T) {
+// Covers: F133.
+func TestDescriptorFloods(t *testing.T) {
 	v := newVictim(t)
 	v.run(v.listed("args any")).Close()
 	null, err := os.Open(os.DevNull)

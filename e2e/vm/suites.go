@@ -24,11 +24,11 @@ type suite struct {
 var suites = []suite{
 	{name: "cgroup", packagePath: "./runnerd/cgroup", run: "."},
 	{name: "reactor", packagePath: "./meshd/reactor", run: ".", skips: map[string]string{
-		"TestF127_LoopLatencyUnderGarbageCollection": "its bound is one of a real processor",
+		"TestLoopLatencyUnderGarbageCollection": "its bound is one of a real processor",
 	}},
 	{name: "seccomp", packagePath: "./runnerd/sandbox/seccomp", run: "."},
 	{name: "store", packagePath: "./runnerd/image/store", run: ".", leave: "ManyLayers|ScratchSpaceIsLimited|AFullDiskRefuses"},
-	{name: "shim", packagePath: "./runnerd/shim", run: "F138|F139", leave: "NothingIsLeftBehind|UsersAreThoseOfTheImage"},
+	{name: "shim", packagePath: "./runnerd/shim", run: "^TestSandbox", leave: "NothingIsLeftBehind|UsersAreThoseOfTheImage"},
 	{name: "guest", packagePath: "./runnerd/guest", run: "."},
 	{name: "netem", packagePath: "./meshd/netem", run: ".", counted: true},
 }

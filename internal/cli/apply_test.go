@@ -19,7 +19,8 @@ const (
 	api1 = "spread api {\n image example.org/api:1\n}\n"
 )
 
-func TestF156_ApplyReportsPerKeyAndWritesNothingTwice(t *testing.T) {
+// Covers: F156.
+func TestApplyReportsPerKeyAndWritesNothingTwice(t *testing.T) {
 	d := newFake(t)
 	d.run(web2+api1, "apply", "-f", "-").expect(t, 0, "spread.web created\nspread.api created\n")
 	if d.writes != 2 {
@@ -35,7 +36,8 @@ func TestF156_ApplyReportsPerKeyAndWritesNothingTwice(t *testing.T) {
 	}
 }
 
-func TestF156_OneInvalidBlockMeansNoWriteAtAll(t *testing.T) {
+// Covers: F156.
+func TestOneInvalidBlockMeansNoWriteAtAll(t *testing.T) {
 	d := newFake(t)
 	for name, text := range map[string]string{
 		"syntax":      web2 + "spread broken {\n",
@@ -59,7 +61,8 @@ func TestF156_OneInvalidBlockMeansNoWriteAtAll(t *testing.T) {
 	}
 }
 
-func TestF55_ApplyNeverReplacesWhatItDidNotSee(t *testing.T) {
+// Covers: F55.
+func TestApplyNeverReplacesWhatItDidNotSee(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
 	d.beforeWrite = func() { // another operator is faster
@@ -79,7 +82,8 @@ func TestF55_ApplyNeverReplacesWhatItDidNotSee(t *testing.T) {
 	d.run(web5, "apply", "-f", "-").expect(t, 0, "spread.web unchanged\n")
 }
 
-func TestSAFE1_ApplyLeavesAConflictAloneUnlessForced(t *testing.T) {
+// Covers: SAFE-1.
+func TestApplyLeavesAConflictAloneUnlessForced(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2, web5)
 	r := d.run(web2+api1, "apply", "-f", "-")
@@ -102,7 +106,8 @@ func TestApplyAfterDeleteCreates(t *testing.T) {
 	d.run(web2, "apply", "-f", "-").expect(t, 0, "spread.web created\n")
 }
 
-func TestF156_DryRunAndDiffWriteNothing(t *testing.T) {
+// Covers: F156.
+func TestDryRunAndDiffWriteNothing(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
 	r := d.run(web5+api1, "apply", "-f", "-", "--dry-run")
@@ -134,7 +139,8 @@ func TestVariables(t *testing.T) {
 	d.run(text, "apply", "-f", "-", "--set", "A=1", "--set", "A=2").expectError(t, ExitUsage, "once")
 }
 
-func TestF132_ApplyPinsAProcessToTheFileThatIsHere(t *testing.T) {
+// Covers: F132.
+func TestApplyPinsAProcessToTheFileThatIsHere(t *testing.T) {
 	d := newFake(t)
 	program := filepath.Join(t.TempDir(), "program")
 	if err := os.WriteFile(program, []byte("binary"), 0o755); err != nil {
@@ -159,7 +165,8 @@ func TestF132_ApplyPinsAProcessToTheFileThatIsHere(t *testing.T) {
 
 // What is no program has no digest: a device has no end, a pipe no beginning, and an empty file was a
 // mistake.
-func TestF132_OnlyProgramsArePinned(t *testing.T) {
+// Covers: F132.
+func TestOnlyProgramsArePinned(t *testing.T) {
 	directory := t.TempDir()
 	pipe, empty := filepath.Join(directory, "pipe"), filepath.Join(directory, "empty")
 	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
@@ -176,7 +183,8 @@ func TestF132_OnlyProgramsArePinned(t *testing.T) {
 }
 
 // A thousand blocks of one large program cost one reading of it: the second run would see another file.
-func TestF132_AProgramIsReadOnceForAllItsBlocks(t *testing.T) {
+// Covers: F132.
+func TestAProgramIsReadOnceForAllItsBlocks(t *testing.T) {
 	program := filepath.Join(t.TempDir(), "program")
 	if err := os.WriteFile(program, []byte("first"), 0o755); err != nil {
 		t.Fatal(err)
@@ -194,7 +202,8 @@ func TestF132_AProgramIsReadOnceForAllItsBlocks(t *testing.T) {
 }
 
 // Only what is going to be written is announced, and nothing of it where only the keys count.
-func TestF132_PinningIsNotAnnouncedInVain(t *testing.T) {
+// Covers: F132.
+func TestPinningIsNotAnnouncedInVain(t *testing.T) {
 	d := newFake(t)
 	program := filepath.Join(t.TempDir(), "program")
 	if err := os.WriteFile(program, []byte("binary"), 0o755); err != nil {
@@ -210,7 +219,8 @@ func TestF132_PinningIsNotAnnouncedInVain(t *testing.T) {
 	d.run("", "apply", "-f", "-").expectError(t, 0, "no workloads in it")
 }
 
-func TestF56_SyncingDaemonIsExplained(t *testing.T) {
+// Covers: F56.
+func TestSyncingDaemonIsExplained(t *testing.T) {
 	d := newFake(t)
 	d.refuse[api.CodeSet] = refusal{api.ErrorBusy, "still syncing"}
 	d.run(web2, "apply", "-f", "-").expectError(t, ExitError, "colloid: spread.web: still syncing: try again")
@@ -233,7 +243,8 @@ func TestDelete(t *testing.T) {
 	d.run(web2, "delete", "web", "-f", "-").expectError(t, ExitUsage)
 }
 
-func TestF55_DeleteNeverRemovesWhatItDidNotSee(t *testing.T) {
+// Covers: F55.
+func TestDeleteNeverRemovesWhatItDidNotSee(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
 	d.beforeWrite = func() { d.keys["spread.web"] = nil; d.hold(web5) }
@@ -246,7 +257,8 @@ func TestF55_DeleteNeverRemovesWhatItDidNotSee(t *testing.T) {
 	d.run("", "delete", "web", "--force").expect(t, 0, "spread.web deleted\n")
 }
 
-func TestF156_ExportRoundTrip(t *testing.T) {
+// Covers: F156.
+func TestExportRoundTrip(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
 	d.hold(api1)

@@ -73,7 +73,8 @@ func TestNegativeTimeoutsAreRefused(t *testing.T) {
 }
 
 // An image of which nobody knows when it was built has no date, rather than one long before computers.
-func TestF84_AnUnknownDateIsLeftOut(t *testing.T) {
+// Covers: F84.
+func TestAnUnknownDateIsLeftOut(t *testing.T) {
 	text, err := json.Marshal(operator.Image{Digest: "sha256:00"})
 	if err != nil || strings.Contains(string(text), "0001-01-01") {
 		t.Errorf("%s, %v", text, err)
@@ -108,7 +109,8 @@ func TestWhatDoesNotExistIsStatusOne(t *testing.T) {
 }
 
 // F156: what is wrong with a file or with --set is said with its place, once, and nothing is written.
-func TestF156_ApplyNamesThePlaceOfAMistake(t *testing.T) {
+// Covers: F156.
+func TestApplyNamesThePlaceOfAMistake(t *testing.T) {
 	d := newFake(t)
 	file := "spread web {\n  image a/b\n  env A ${A}\n}\n"
 	for _, c := range []struct {

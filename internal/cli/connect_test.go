@@ -302,7 +302,8 @@ func TestEmptyOptionsAreRefused(t *testing.T) {
 }
 
 // What runs on after a leave is named, with how to end it, and is no success.
-func TestF8_LeaveNamesWhatRunsOn(t *testing.T) {
+// Covers: F8.
+func TestLeaveNamesWhatRunsOn(t *testing.T) {
 	d := newFake(t)
 	d.status.Cell.State = "active"
 	d.left = []api.LeftInstance{{Key: "spread.q", Slot: 1, PID: 4242}, {Key: "spread.\x1bq"}}

@@ -116,9 +116,10 @@ func (d *fakeRunnerd) serve(socket net.Conn) {
 	send(operator.Reply{Done: true})
 }
 
-// TestF84_ImagesAreShownWithAllTheirNames holds it for what is printed, and that errors name the file and say
+// TestImagesAreShownWithAllTheirNames holds it for what is printed, and that errors name the file and say
 // with their status whether another try can help.
-func TestF84_ImagesAreShownWithAllTheirNames(t *testing.T) {
+// Covers: F84.
+func TestImagesAreShownWithAllTheirNames(t *testing.T) {
 	d := newFake(t)
 	file := filepath.Join(t.TempDir(), "image.tar")
 	if err := os.WriteFile(file, []byte("archive"), 0o600); err != nil {
@@ -147,8 +148,9 @@ func TestF84_ImagesAreShownWithAllTheirNames(t *testing.T) {
 	d.run(web2, "apply", "-f", "-").expectError(t, ExitUsage, "no reference", "nothing was written")
 }
 
-// TestF84_ApplyPinsATag holds that a tag is resolved once, at apply, and that a tag that moved is an update.
-func TestF84_ApplyPinsATag(t *testing.T) {
+// TestApplyPinsATag holds that a tag is resolved once, at apply, and that a tag that moved is an update.
+// Covers: F84.
+func TestApplyPinsATag(t *testing.T) {
 	d := newFake(t)
 	r := d.run(web2, "apply", "-f", "-")
 	r.expect(t, ExitOK, "spread.web created\n")
@@ -171,7 +173,8 @@ func TestF84_ApplyPinsATag(t *testing.T) {
 	}
 }
 
-func TestF84_ATagThatCannotBeResolvedWritesNothing(t *testing.T) {
+// Covers: F84.
+func TestATagThatCannotBeResolvedWritesNothing(t *testing.T) {
 	d := newFake(t)
 	d.runnerd.locked(func() { d.runnerd.refuse = "example.org cannot be reached: no route" })
 	r := d.run(web2+api1, "apply", "-f", "-")
@@ -185,8 +188,9 @@ func TestF84_ATagThatCannotBeResolvedWritesNothing(t *testing.T) {
 	d.run(web2, "apply", "-f", "-").expectError(t, ExitError, "no runnerd runs here", "@sha256:")
 }
 
-// TestF77_ApplyRecordsTheOnlyArchitecture holds that an image for one architecture goes to cells of that.
-func TestF77_ApplyRecordsTheOnlyArchitecture(t *testing.T) {
+// TestApplyRecordsTheOnlyArchitecture holds that an image for one architecture goes to cells of that.
+// Covers: F77.
+func TestApplyRecordsTheOnlyArchitecture(t *testing.T) {
 	d := newFake(t)
 	d.runnerd.locked(func() { d.runnerd.architectures = []string{"arm64", "s390x"} })
 	d.run(web2, "apply", "-f", "-").expectError(t, ExitOK, "for arm64 only")

@@ -11,14 +11,16 @@ import (
 )
 
 // The launcher prepares the socket's group and the daemon checks it: both must mean the same one (F135).
-func TestF135_OneNameForTheReadingGroup(t *testing.T) {
+// Covers: F135.
+func TestOneNameForTheReadingGroup(t *testing.T) {
 	if launcher.SocketGroup != api.GroupRead {
 		t.Errorf("launcher %q, socket %q", launcher.SocketGroup, api.GroupRead)
 	}
 }
 
 // A socket that the caller may not use is no daemon that does not answer: the groups are named (F135).
-func TestF135_AForbiddenSocketNamesTheGroups(t *testing.T) {
+// Covers: F135.
+func TestAForbiddenSocketNamesTheGroups(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root, to become somebody else")
 	}

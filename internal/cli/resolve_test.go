@@ -34,7 +34,8 @@ func TestResolveFromFile(t *testing.T) {
 	}
 }
 
-func TestF55_ResolveRefusesWhenAThirdValueArrived(t *testing.T) {
+// Covers: F55.
+func TestResolveRefusesWhenAThirdValueArrived(t *testing.T) {
 	third := "spread web {\n image example.org/web:1\n replicas 9\n}\n"
 	d := newFake(t)
 	d.hold(web2, web5)

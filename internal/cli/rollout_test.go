@@ -14,7 +14,8 @@ import (
 
 // F83: values go to the daemon's seal and nowhere else; equal values are unchanged, another value is an
 // update.
-func TestF83_ApplySealsSecretsAndFiles(t *testing.T) {
+// Covers: F83.
+func TestApplySealsSecretsAndFiles(t *testing.T) {
 	d := newFake(t)
 	directory := t.TempDir()
 	write := func(name, text string) string {
@@ -74,7 +75,8 @@ func TestF83_ApplySealsSecretsAndFiles(t *testing.T) {
 	}
 }
 
-func TestF83_UnreadableSourcesAreErrorsWithoutValues(t *testing.T) {
+// Covers: F83.
+func TestUnreadableSourcesAreErrorsWithoutValues(t *testing.T) {
 	d := newFake(t)
 	for statement, complaint := range map[string]string{
 		"secret A from file /nonexistent": "-:1: A: stat /nonexistent",
@@ -93,7 +95,8 @@ func TestF83_UnreadableSourcesAreErrorsWithoutValues(t *testing.T) {
 }
 
 // F82, F83: variables that do not fit into the specification are sealed with the secrets.
-func TestF82_VariablesThatDoNotFitAreSealed(t *testing.T) {
+// Covers: F82.
+func TestVariablesThatDoNotFitAreSealed(t *testing.T) {
 	d := newFake(t)
 	text := "spread web {\n image a/b\n"
 	for i := range 5 {
@@ -182,7 +185,8 @@ func (d *fakeDaemon) instances(key string) string {
 }
 
 // F74: status, history and --to name a version alike; versions of one name differ in what no instance sees.
-func TestF74_HistoryNamesVersionsAsStatusDoes(t *testing.T) {
+// Covers: F74.
+func TestHistoryNamesVersionsAsStatusDoes(t *testing.T) {
 	d := newFake(t)
 	d.hold(strings.Replace(web2, "web:1", "web:3", 1))
 	five := d.former(web5)
@@ -296,7 +300,8 @@ func TestApplyRetriesAFailedUpdate(t *testing.T) {
 }
 
 // A local daemon that restarts while a drain waits is waited for: the wish is written down, and others go on.
-func TestF134_DrainOutlivesARestartOfTheDaemon(t *testing.T) {
+// Covers: F134.
+func TestDrainOutlivesARestartOfTheDaemon(t *testing.T) {
 	d := newFake(t)
 	d.status.Cells = []api.CellInfo{{ID: ownActor, Hostname: "one", State: "alive", Drained: true}}
 	d.workload("ok", func(*api.WorkloadStatus) {})

@@ -129,7 +129,8 @@ func TestExplain(t *testing.T) {
 }
 
 // Copies of an old version serve while an update or a conflict lasts, and are counted.
-func TestF78_ReadyCountsCopiesOfOldVersions(t *testing.T) {
+// Covers: F78.
+func TestReadyCountsCopiesOfOldVersions(t *testing.T) {
 	d := newFake(t)
 	instance := func(digest, state string) api.InstanceInfo {
 		return api.InstanceInfo{Cell: ownActor, State: state, Digest: digest, Placed: true}
@@ -163,7 +164,8 @@ func TestF78_ReadyCountsCopiesOfOldVersions(t *testing.T) {
 
 // A cell that is cut off says so before anything else, and counts nobody alive who gives no answer; `top`
 // shows no figures of them.
-func TestF66_StatusOfACellThatIsCutOff(t *testing.T) {
+// Covers: F66.
+func TestStatusOfACellThatIsCutOff(t *testing.T) {
 	d := newFake(t)
 	half := 50
 	d.status = api.Status{

@@ -1,6 +1,6 @@
 // Command invariants prints which tests hold which invariant of the specification and which flaw of its
-// review, and fails if one that is listed as landed has none. A test says what it holds in its name
-// (TestSAFE1_..., TestF42_..., TestF57F58_...); a scenario file in testdata says it in its comments.
+// review, and fails if one that is listed as landed has none. A test lists its ids in a
+// "Covers:" line of its doc comment; a scenario file in testdata says it in its comments.
 //
 // The list is list.txt: one line each, an id and "landed", or "later:" and why.
 package main

@@ -26,23 +26,26 @@ func TestLandedInvariantsHaveTests(t *testing.T) {
 
 // What is written holds something only if it is run.
 func TestScanReadsNamesAndStories(t *testing.T) {
-	test := func(name, body string) string { return "func " + name + "(t *testing.T) {" + body + "}\n" }
+	test := func(ids, body string) string {
+		return "// Covers: " + ids + ".\nfunc TestCase(t *testing.T) {" + body + "}\n"
+	}
 	found, err := scan(fstest.MapFS{
-		"a/x_test.go": {Data: []byte("package a\n" + test("TestF57F58_Frozen", " check(t) ") +
-			test("TestSAFE1_Too", "\n\tt.Run(\"a\", f)\n") + "func FuzzF59(f *testing.F) { f.Fuzz(g) }\n" +
-			test("TestF60_SkipsSometimes", "\n\tif testing.Short() {\n\t\tt.Skip()\n\t}\n\tcheck(t)\n") +
-			test("TestF3_Empty", "") + test("TestF4_SkippedForNow", " t.Skip(\"later\"); check(t) ") +
-			test("TestF5_OnlySays", " t.Log(1) ") + test("TestF6_Leaves", "\n\treturn\n\tcheck(t)\n") +
-			"var text = `\n" + test("TestF7_InText", " check(t) ") + "`\n/*\n" + test("TestF8_InComment", " check(t) ") + "*/\n" +
-			"func BenchmarkF10(b *testing.B) { check(b) }\nfunc (s suite) TestF11_Method(t *testing.T) { check(t) }\n")},
-		"a/never_test.go":    {Data: []byte("//go:build never\n\npackage a\n" + test("TestF12_NotBuilt", " check(t) "))},
-		"a/arm_test.go":      {Data: []byte("//go:build arm64 && linux\n\npackage a\n" + test("TestF61_Arm", " check(t) "))},
-		"a/norace_test.go":   {Data: []byte("// Words.\n\n//go:build !race\n\npackage a\n" + test("TestF62_NoRace", " check(t) "))},
-		"a/x.go":             {Data: []byte("package a\n" + test("TestF1_NotATest", " check(t) "))},
+		"a/x_test.go": {Data: []byte("package a\n" + test("F57, F58", " check(t) ") +
+			test("SAFE-1", "\n\tt.Run(\"a\", f)\n") + "// Covers: F59.\nfunc FuzzCase(f *testing.F) { f.Fuzz(g) }\n" +
+			test("F60", "\n\tif testing.Short() {\n\t\tt.Skip()\n\t}\n\tcheck(t)\n") +
+			test("F3", "") + test("F4", " t.Skip(\"later\"); check(t) ") +
+			test("F5", " t.Log(1) ") + test("F6", "\n\treturn\n\tcheck(t)\n") +
+			"var text = `\n" + test("F7", " check(t) ") + "`\n/*\n" + test("F8", " check(t) ") + "*/\n" +
+			"// Covers: F10.\nfunc BenchmarkCase(b *testing.B) { check(b) }\n" +
+			"// Covers: F11.\nfunc (s suite) TestMethod(t *testing.T) { check(t) }\n")},
+		"a/never_test.go":    {Data: []byte("//go:build never\n\npackage a\n" + test("F12", " check(t) "))},
+		"a/arm_test.go":      {Data: []byte("//go:build arm64 && linux\n\npackage a\n" + test("F61", " check(t) "))},
+		"a/norace_test.go":   {Data: []byte("// Words.\n\n//go:build !race\n\npackage a\n" + test("F62", " check(t) "))},
+		"a/x.go":             {Data: []byte("package a\n" + test("F1", " check(t) "))},
 		stories + "one.txt":  {Data: []byte("# a story about (AVAIL-2, F46)\nshow F9\n")},
 		"a/testdata/one.txt": {Data: []byte("# no story (F13)\n")},
-		".git/y_test.go":     {Data: []byte("package a\n" + test("TestF2_Hidden", " check(t) "))},
-		"_old/y_test.go":     {Data: []byte("package a\n" + test("TestF14_Ignored", " check(t) "))},
+		".git/y_test.go":     {Data: []byte("package a\n" + test("F2", " check(t) "))},
+		"_old/y_test.go":     {Data: []byte("package a\n" + test("F14", " check(t) "))},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -51,7 +54,7 @@ func TestScanReadsNamesAndStories(t *testing.T) {
 	if got := slices.Sorted(maps.Keys(found)); !slices.Equal(got, want) {
 		t.Errorf("%v are held, want %v", got, want)
 	}
-	if _, err := scan(fstest.MapFS{"a/x_test.go": {Data: []byte("func TestF1_Broken(")}}); err == nil {
+	if _, err := scan(fstest.MapFS{"a/x_test.go": {Data: []byte("func TestBroken(")}}); err == nil {
 		t.Error("a file that cannot be read was passed over")
 	}
 }

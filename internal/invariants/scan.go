@@ -14,7 +14,7 @@ import (
 
 var (
 	testName = regexp.MustCompile(`^(Test|Fuzz)[A-Z]`)
-	idInName = regexp.MustCompile(`(SAFE|AVAIL|CONV|EXEC|STREAM|RES|BOOT|F)([0-9]+)`)
+	covers   = regexp.MustCompile(`(?m)^Covers: .*`)
 	idInText = regexp.MustCompile(`\b(SAFE|AVAIL|CONV|EXEC|STREAM|RES|BOOT|F)-?([0-9]+)\b`)
 )
 
@@ -34,8 +34,8 @@ func scan(tree fs.FS) (map[string][]string, error) {
 		case d.IsDir() && path != "." && (d.Name()[0] == '.' || d.Name()[0] == '_'):
 			return fs.SkipDir
 		case strings.HasSuffix(path, "_test.go") && !strings.Contains(path, "testdata/"):
-			return tests(tree, path, func(name string) {
-				hold(found, ids(idInName, name), filepath.Dir(path)+"."+name)
+			return tests(tree, path, func(name, doc string) {
+				hold(found, ids(idInText, strings.Join(covers.FindAllString(doc, -1), " ")), filepath.Dir(path)+"."+name)
 			})
 		case strings.HasPrefix(path, stories) && strings.HasSuffix(path, ".txt"):
 			return lines(tree, path, func(line string) {
@@ -50,7 +50,7 @@ func scan(tree fs.FS) (map[string][]string, error) {
 }
 
 // tests names the tests of a file that run.
-func tests(tree fs.FS, path string, each func(name string)) error {
+func tests(tree fs.FS, path string, each func(name, doc string)) error {
 	raw, err := fs.ReadFile(tree, path)
 	if err != nil {
 		return err
@@ -65,7 +65,7 @@ func tests(tree fs.FS, path string, each func(name string)) error {
 	for _, declaration := range file.Decls {
 		f, ok := declaration.(*ast.FuncDecl)
 		if ok && f.Recv == nil && testName.MatchString(f.Name.Name) && runs(f) {
-			each(f.Name.Name)
+			each(f.Name.Name, f.Doc.Text())
 		}
 	}
 	return nil

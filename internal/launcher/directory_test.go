@@ -84,7 +84,8 @@ func TestUnreachableStateRootIsExplained(t *testing.T) {
 	}
 }
 
-func TestF133_ChangingOwnersNeverTouchesWhatLiesElsewhere(t *testing.T) {
+// Covers: F133.
+func TestChangingOwnersNeverTouchesWhatLiesElsewhere(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: changes owners of files")
 	}

@@ -22,7 +22,7 @@ func within(t *testing.T, what string, done func() bool) {
 
 // The directories of a running cell, the root with its lock among them, are made again when they are deleted.
 func TestDeletedDirectoriesAreMadeAgain(t *testing.T) {
-	r := launch(t, func(o *Options) { o.DirectoryCheck = 5 * time.Millisecond }, "meshd", "runnerd")
+	r := startLauncher(t, func(o *Options) { o.DirectoryCheck = 5 * time.Millisecond }, "meshd", "runnerd")
 	root := filepath.Join(r.directory, "state")
 	places := []string{"run", "meshd", "runnerd", lockName}
 	complete := func() bool {

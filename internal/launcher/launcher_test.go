@@ -50,7 +50,7 @@ type runningLauncher struct {
 	result    chan error
 }
 
-func launch(t *testing.T, change func(*Options), meshdRole, helperRole string) *runningLauncher {
+func startLauncher(t *testing.T, change func(*Options), meshdRole, helperRole string) *runningLauncher {
 	t.Helper()
 	directory := t.TempDir()
 	options := testOptions(directory, meshdRole, helperRole)
@@ -114,8 +114,9 @@ func await(t *testing.T, directory, name, event string, count int) []int {
 	}
 }
 
-func TestF134_MeshdAndHelperAreConnectedAfterEveryRestart(t *testing.T) {
-	r := launch(t, nil, "meshd", "runnerd")
+// Covers: F134.
+func TestMeshdAndHelperAreConnectedAfterEveryRestart(t *testing.T) {
+	r := startLauncher(t, nil, "meshd", "runnerd")
 	meshd := await(t, r.directory, "meshd", "as runnerd meets runnerd ", 1)
 	helper := await(t, r.directory, "runnerd", "as meshd meets meshd ", 1)
 
@@ -142,7 +143,7 @@ func kill(t *testing.T, pid int) {
 }
 
 func TestStopEndsMeshdBeforeItsHelpers(t *testing.T) {
-	r := launch(t, nil, "meshd", "runnerd")
+	r := startLauncher(t, nil, "meshd", "runnerd")
 	await(t, r.directory, "meshd", "as runnerd", 1)
 	await(t, r.directory, "runnerd", "as meshd", 1)
 	if err := r.stop(); err != nil {
@@ -165,7 +166,7 @@ func TestStopEndsMeshdBeforeItsHelpers(t *testing.T) {
 }
 
 func TestControlCOfTheTerminalReachesTheLauncherAlone(t *testing.T) {
-	r := launch(t, nil, "meshd", "runnerd")
+	r := startLauncher(t, nil, "meshd", "runnerd")
 	for name, pids := range map[string][]int{"meshd": await(t, r.directory, "meshd", "starts", 1),
 		"runnerd": await(t, r.directory, "runnerd", "starts", 1)} {
 		if group, err := unix.Getpgid(pids[0]); err != nil || group == unix.Getpgrp() {
@@ -178,7 +179,7 @@ func TestControlCOfTheTerminalReachesTheLauncherAlone(t *testing.T) {
 }
 
 func TestStopKillsAChildThatIgnoresIt(t *testing.T) {
-	r := launch(t, func(o *Options) { o.StopGrace = 50 * time.Millisecond }, "stubborn", "runnerd")
+	r := startLauncher(t, func(o *Options) { o.StopGrace = 50 * time.Millisecond }, "stubborn", "runnerd")
 	pids := await(t, r.directory, "meshd", "as runnerd", 1)
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
@@ -188,7 +189,8 @@ func TestStopKillsAChildThatIgnoresIt(t *testing.T) {
 	}
 }
 
-func TestF134_KilledLauncherTakesItsChildrenAlong(t *testing.T) {
+// Covers: F134.
+func TestKilledLauncherTakesItsChildrenAlong(t *testing.T) {
 	directory := t.TempDir()
 	program := testProgram(directory, "launcher", "launcher")
 	command := exec.Command(program.Path)
@@ -217,7 +219,7 @@ func TestF134_KilledLauncherTakesItsChildrenAlong(t *testing.T) {
 }
 
 func TestSecondLauncherIsRefusedAndToldWho(t *testing.T) {
-	r := launch(t, nil, "meshd", "runnerd")
+	r := startLauncher(t, nil, "meshd", "runnerd")
 	await(t, r.directory, "meshd", "starts", 1)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
@@ -231,7 +233,7 @@ func TestSecondLauncherIsRefusedAndToldWho(t *testing.T) {
 }
 
 func TestCrashingHelperIsStartedAgainWithoutTouchingMeshd(t *testing.T) {
-	r := launch(t, nil, "meshd", "crash")
+	r := startLauncher(t, nil, "meshd", "crash")
 	await(t, r.directory, "runnerd", "crashes", 4)
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
@@ -241,17 +243,18 @@ func TestCrashingHelperIsStartedAgainWithoutTouchingMeshd(t *testing.T) {
 	}
 }
 
-// TestF134_APanicIsACrash: Go ends a program that panics, or gets SIGQUIT or SIGABRT, with status 2. That is
+// TestAPanicIsACrash: Go ends a program that panics, or gets SIGQUIT or SIGABRT, with status 2. That is
 // not what a program says that cannot run with its configuration: it is started again, and meshd hears how
 // often and why.
-func TestF134_APanicIsACrash(t *testing.T) {
-	r := launch(t, nil, "meshd", "panic")
+// Covers: F134.
+func TestAPanicIsACrash(t *testing.T) {
+	r := startLauncher(t, nil, "meshd", "panic")
 	await(t, r.directory, "runnerd", "panics", 4)
 	await(t, r.directory, "meshd", "hears that runnerd ended 3 times, down false: exit status 2: panic: the invariant does not hold", 1)
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
 	}
-	r = launch(t, nil, "panic", "runnerd")
+	r = startLauncher(t, nil, "panic", "runnerd")
 	await(t, r.directory, "meshd", "panics", 3)
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
@@ -260,7 +263,7 @@ func TestF134_APanicIsACrash(t *testing.T) {
 
 // TestANewMeshdHearsOfItsOwnEnds: also what the one before it could not be told any more.
 func TestANewMeshdHearsOfItsOwnEnds(t *testing.T) {
-	r := launch(t, nil, "meshd", "misconfigured")
+	r := startLauncher(t, nil, "meshd", "misconfigured")
 	pids := await(t, r.directory, "meshd", "hears that runnerd ended 0 times, down true: no such policy", 1)
 	if err := unix.Kill(pids[0], unix.SIGKILL); err != nil {
 		t.Fatal(err)
@@ -273,7 +276,7 @@ func TestANewMeshdHearsOfItsOwnEnds(t *testing.T) {
 }
 
 func TestMisconfiguredHelperStaysDownAndMeshdRuns(t *testing.T) {
-	r := launch(t, nil, "meshd", "misconfigured")
+	r := startLauncher(t, nil, "meshd", "misconfigured")
 	await(t, r.directory, "meshd", "starts", 1)
 	select {
 	case err := <-r.result:
@@ -286,14 +289,14 @@ func TestMisconfiguredHelperStaysDownAndMeshdRuns(t *testing.T) {
 }
 
 func TestMisconfiguredMeshdEndsTheLauncher(t *testing.T) {
-	r := launch(t, nil, "misconfigured", "runnerd")
+	r := startLauncher(t, nil, "misconfigured", "runnerd")
 	if err := r.wait(); !errors.Is(err, ErrMisconfigured) {
 		t.Fatalf("got %v, want ErrMisconfigured", err)
 	}
 }
 
 func TestMeshdStoppedByHandIsStartedAgain(t *testing.T) {
-	r := launch(t, nil, "meshd", "runnerd")
+	r := startLauncher(t, nil, "meshd", "runnerd")
 	pids := await(t, r.directory, "meshd", "as runnerd", 1)
 	if err := unix.Kill(pids[0], unix.SIGTERM); err != nil {
 		t.Fatal(err)
@@ -305,7 +308,7 @@ func TestMeshdStoppedByHandIsStartedAgain(t *testing.T) {
 }
 
 func TestLeavingCellEndsTheLauncher(t *testing.T) {
-	r := launch(t, nil, "leave", "runnerd")
+	r := startLauncher(t, nil, "leave", "runnerd")
 	if err := r.wait(); err != nil {
 		t.Fatal(err)
 	}
@@ -343,7 +346,8 @@ func TestBackoffDoublesIsBoundedAndStartsOver(t *testing.T) {
 	}
 }
 
-func TestF12_MeshdHasNoPrivilegeAndHelperOnlyWhatItKeeps(t *testing.T) {
+// Covers: F12.
+func TestMeshdHasNoPrivilegeAndHelperOnlyWhatItKeeps(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: drops privileges")
 	}

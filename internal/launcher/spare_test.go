@@ -11,7 +11,8 @@ const nobody = 65534
 
 // Without a user colloid, meshd shares its user id with nobody else on the host: what runs as nobody, like
 // workloads, cannot read the cluster key (F12, F132).
-func TestF132_MeshdNeverRunsAsNobody(t *testing.T) {
+// Covers: F132.
+func TestMeshdNeverRunsAsNobody(t *testing.T) {
 	id, err := spareIdentity()
 	if err != nil {
 		t.Fatal(err)

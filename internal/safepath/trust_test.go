@@ -22,8 +22,9 @@ func write(t *testing.T, path string, mode os.FileMode) {
 	}
 }
 
-// TestF132_OnlyWhatNobodyElseCanChangeIsTrusted goes through every way to own a path.
-func TestF132_OnlyWhatNobodyElseCanChangeIsTrusted(t *testing.T) {
+// TestOnlyWhatNobodyElseCanChangeIsTrusted goes through every way to own a path.
+// Covers: F132.
+func TestOnlyWhatNobodyElseCanChangeIsTrusted(t *testing.T) {
 	root := t.TempDir()
 	at := func(name string) string { return filepath.Join(root, name) }
 	write(t, at("good/file"), 0o644)
@@ -87,7 +88,8 @@ func TestF132_OnlyWhatNobodyElseCanChangeIsTrusted(t *testing.T) {
 	}
 }
 
-func TestF132_ForeignOwnersAreNotTrusted(t *testing.T) {
+// Covers: F132.
+func TestForeignOwnersAreNotTrusted(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root to give files away")
 	}

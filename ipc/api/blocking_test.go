@@ -52,9 +52,10 @@ func dialed(t *testing.T, path string, timeout time.Duration) *Client {
 	return c
 }
 
-// TestF136_AClientGivesUpOnADaemon that answers nothing, too slowly, or does not take the request: in its
+// TestAClientGivesUpOnADaemon that answers nothing, too slowly, or does not take the request: in its
 // time, the time of all parts together, and for good.
-func TestF136_AClientGivesUpOnADaemon(t *testing.T) {
+// Covers: F136.
+func TestAClientGivesUpOnADaemon(t *testing.T) {
 	for name, serve := range map[string]func(connection *net.UnixConn){
 		"silent": func(connection *net.UnixConn) {
 			_, _, _ = ReadFrame(connection, RequestMax, nil)

@@ -63,7 +63,8 @@ func TestTruncatedFrames(t *testing.T) {
 }
 
 // F136: a length that was only announced costs no memory.
-func TestF136_AnnouncedLengthIsNotAllocated(t *testing.T) {
+// Covers: F136.
+func TestAnnouncedLengthIsNotAllocated(t *testing.T) {
 	announced := []byte{1, 0x0f, 0xff, 0xff} // 1 MiB - 1, and nothing follows
 	allocated := testing.Benchmark(func(b *testing.B) {
 		b.ReportAllocs()

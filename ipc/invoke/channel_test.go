@@ -126,7 +126,8 @@ func TestAChannelWaitsNoLongerThanItIsTold(t *testing.T) {
 	worker.Interrupt() // harmless: another socket may have its number
 }
 
-func TestF142_AForeignFrameOnAChannelIsAnError(t *testing.T) {
+// Covers: F142.
+func TestAForeignFrameOnAChannelIsAnError(t *testing.T) {
 	client, worker, _ := channel(t)
 	whole := (&Invocation{ID: 1, Function: "f", Arguments: [][]byte{[]byte("x")}}).Append(nil)
 	for n := 1; n < len(whole); n++ { // half messages
@@ -181,9 +182,10 @@ func TestOnlyASocketIsTakenForAChannel(t *testing.T) {
 	}
 }
 
-// TestF142_DescriptorsComeWithAChannelOnly: one with a ChannelOpen, none with anything else, and none is left
+// TestDescriptorsComeWithAChannelOnly: one with a ChannelOpen, none with anything else, and none is left
 // open.
-func TestF142_DescriptorsComeWithAChannelOnly(t *testing.T) {
+// Covers: F142.
+func TestDescriptorsComeWithAChannelOnly(t *testing.T) {
 	null, err := os.Open(os.DevNull)
 	if err != nil {
 		t.Fatal(err)

@@ -53,7 +53,8 @@ func TestFramesSurviveTheWay(t *testing.T) {
 	}
 }
 
-func TestF142_FramesOutsideTheBoundsAreRefused(t *testing.T) {
+// Covers: F142.
+func TestFramesOutsideTheBoundsAreRefused(t *testing.T) {
 	for name, raw := range map[string][]byte{
 		"nothing":            {},
 		"unknown kind":       appendHeader(nil, 99, 1),
@@ -170,8 +171,9 @@ func TestConnCarriesFramesOfEverySize(t *testing.T) {
 	}
 }
 
-// TestF142_APeerThatDoesNotReadIsLeft: neither side may hold up the other for long.
-func TestF142_APeerThatDoesNotReadIsLeft(t *testing.T) {
+// TestAPeerThatDoesNotReadIsLeft: neither side may hold up the other for long.
+// Covers: F142.
+func TestAPeerThatDoesNotReadIsLeft(t *testing.T) {
 	a, _ := ends(t)
 	began := time.Now()
 	for range 1000 {
@@ -185,7 +187,8 @@ func TestF142_APeerThatDoesNotReadIsLeft(t *testing.T) {
 	t.Fatal("sent without end")
 }
 
-func TestF142_AForeignFrameEndsTheConnection(t *testing.T) {
+// Covers: F142.
+func TestAForeignFrameEndsTheConnection(t *testing.T) {
 	a, b := ends(t)
 	for _, raw := range [][]byte{{1, 2, 3}, make([]byte, FrameMax+100)} {
 		if _, err := a.socket.Write(raw); err != nil {

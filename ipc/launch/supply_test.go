@@ -29,7 +29,8 @@ func newPair(t *testing.T) (*os.File, *Receiver) {
 	return ours, receiver
 }
 
-func TestF134_ConnectionArrivesWithItsName(t *testing.T) {
+// Covers: F134.
+func TestConnectionArrivesWithItsName(t *testing.T) {
 	ours, receiver := newPair(t)
 	a, b, err := Connection()
 	if err != nil {
@@ -55,7 +56,8 @@ func TestF134_ConnectionArrivesWithItsName(t *testing.T) {
 	}
 }
 
-func TestF134_LauncherDeathIsEndOfFile(t *testing.T) {
+// Covers: F134.
+func TestLauncherDeathIsEndOfFile(t *testing.T) {
 	ours, receiver := newPair(t)
 	ours.Close()
 	if _, _, err := receiver.Next(); !errors.Is(err, io.EOF) {
@@ -63,7 +65,8 @@ func TestF134_LauncherDeathIsEndOfFile(t *testing.T) {
 	}
 }
 
-func TestF133_SurplusDescriptorsAreClosed(t *testing.T) {
+// Covers: F133.
+func TestSurplusDescriptorsAreClosed(t *testing.T) {
 	ours, receiver := newPair(t)
 	for _, count := range []int{0, 2, 4, 9} {
 		var descriptors []int

@@ -80,8 +80,9 @@ func TestEndOfFile(t *testing.T) {
 	}
 }
 
-// TestF133_HostilePackets sends what no Conn would, and counts descriptors before and after.
-func TestF133_HostilePackets(t *testing.T) {
+// TestHostilePackets sends what no Conn would, and counts descriptors before and after.
+// Covers: F133.
+func TestHostilePackets(t *testing.T) {
 	a, b, raw := ends(t)
 	before := descriptors(t)
 	one := int(os.Stdin.Fd())

@@ -48,9 +48,10 @@ func TestDescriptorsArriveWithTheirTags(t *testing.T) {
 	}
 }
 
-// TestF133_HostileDescriptorFramesFailTheLink plays a helper that passes several descriptors, none, or
+// TestHostileDescriptorFramesFailTheLink plays a helper that passes several descriptors, none, or
 // frames of a wrong length. Nothing of it may stay open here.
-func TestF133_HostileDescriptorFramesFailTheLink(t *testing.T) {
+// Covers: F133.
+func TestHostileDescriptorFramesFailTheLink(t *testing.T) {
 	for _, c := range []struct {
 		name        string
 		length      int
@@ -87,8 +88,9 @@ func TestF133_HostileDescriptorFramesFailTheLink(t *testing.T) {
 	}
 }
 
-// TestF133_DescriptorsOfMeshdAreNeverTaken: to runnerd any byte on the socket is the end.
-func TestF133_DescriptorsOfMeshdAreNeverTaken(t *testing.T) {
+// TestDescriptorsOfMeshdAreNeverTaken: to runnerd any byte on the socket is the end.
+// Covers: F133.
+func TestDescriptorsOfMeshdAreNeverTaken(t *testing.T) {
 	helper, meshd := links(t)
 	read, write := pipeToPass(t)
 	if err := meshd.SendDescriptor(1, read); err != nil {
@@ -103,8 +105,9 @@ func TestF133_DescriptorsOfMeshdAreNeverTaken(t *testing.T) {
 	}
 }
 
-// TestF133_DescriptorFloodFailsTheLink passes more than anybody asked for.
-func TestF133_DescriptorFloodFailsTheLink(t *testing.T) {
+// TestDescriptorFloodFailsTheLink passes more than anybody asked for.
+// Covers: F133.
+func TestDescriptorFloodFailsTheLink(t *testing.T) {
 	helper, meshd := links(t)
 	read, _ := pipeToPass(t)
 	before := openDescriptors(t)

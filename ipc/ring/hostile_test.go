@@ -12,9 +12,10 @@ import (
 	"colloid.net/ipc/unixsock"
 )
 
-// TestF133_MutatingPeerNeverCrashes scribbles over the whole shared memory, indices included, while
+// TestMutatingPeerNeverCrashes scribbles over the whole shared memory, indices included, while
 // the helper sends and receives. Anything may come out, within the bounds, or an error.
-func TestF133_MutatingPeerNeverCrashes(t *testing.T) {
+// Covers: F133.
+func TestMutatingPeerNeverCrashes(t *testing.T) {
 	deadline := time.Now().Add(2 * time.Second)
 	for round := 0; time.Now().Before(deadline); round++ {
 		helper, meshd := links(t)
@@ -54,8 +55,9 @@ func TestF133_MutatingPeerNeverCrashes(t *testing.T) {
 	}
 }
 
-// TestF133_ImpossibleIndicesDisconnect sets each index to values that no honest peer publishes.
-func TestF133_ImpossibleIndicesDisconnect(t *testing.T) {
+// TestImpossibleIndicesDisconnect sets each index to values that no honest peer publishes.
+// Covers: F133.
+func TestImpossibleIndicesDisconnect(t *testing.T) {
 	dst := make([]byte, RecordMax)
 	for _, c := range []struct {
 		name string
@@ -86,7 +88,8 @@ func TestF133_ImpossibleIndicesDisconnect(t *testing.T) {
 	}
 }
 
-func TestF133_MalformedSlotsDisconnect(t *testing.T) {
+// Covers: F133.
+func TestMalformedSlotsDisconnect(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		header [4]byte
@@ -115,9 +118,10 @@ func TestF133_MalformedSlotsDisconnect(t *testing.T) {
 	}
 }
 
-// TestF133_TruncatedMemoryIsAnErrorNotACrash uses memory without seals, as a kernel or peer that
+// TestTruncatedMemoryIsAnErrorNotACrash uses memory without seals, as a kernel or peer that
 // breaks its promise would.
-func TestF133_TruncatedMemoryIsAnErrorNotACrash(t *testing.T) {
+// Covers: F133.
+func TestTruncatedMemoryIsAnErrorNotACrash(t *testing.T) {
 	a, _ := sockets(t)
 	memory, err := unix.MemfdCreate("test", unix.MFD_CLOEXEC)
 	if err != nil {
@@ -156,8 +160,9 @@ func TestF133_TruncatedMemoryIsAnErrorNotACrash(t *testing.T) {
 	}
 }
 
-// TestF133_SealsHold tries to resize what Create made.
-func TestF133_SealsHold(t *testing.T) {
+// TestSealsHold tries to resize what Create made.
+// Covers: F133.
+func TestSealsHold(t *testing.T) {
 	descriptors, err := createDescriptors()
 	if err != nil {
 		t.Fatal(err)
@@ -182,8 +187,9 @@ func openDescriptors(t *testing.T) int {
 	return len(entries)
 }
 
-// TestF133_HostileHellosAreRefusedAndLeakNothing sends every wrong hello there is.
-func TestF133_HostileHellosAreRefusedAndLeakNothing(t *testing.T) {
+// TestHostileHellosAreRefusedAndLeakNothing sends every wrong hello there is.
+// Covers: F133.
+func TestHostileHellosAreRefusedAndLeakNothing(t *testing.T) {
 	unsealed := func() int {
 		fd, err := unix.MemfdCreate("test", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 		if err != nil {
@@ -251,8 +257,9 @@ func TestF133_HostileHellosAreRefusedAndLeakNothing(t *testing.T) {
 	}
 }
 
-// TestF133_DescriptorFloodAfterTheHandshakeHangsUp sends descriptors on the established socket.
-func TestF133_DescriptorFloodAfterTheHandshakeHangsUp(t *testing.T) {
+// TestDescriptorFloodAfterTheHandshakeHangsUp sends descriptors on the established socket.
+// Covers: F133.
+func TestDescriptorFloodAfterTheHandshakeHangsUp(t *testing.T) {
 	a, b := sockets(t)
 	helper, err := Create(a)
 	if err != nil {

@@ -2,4 +2,4 @@
 // slot, see package ring.
 package runnerpb
 
-//go:generate protoc -I. --go_out=. --go_opt=paths=source_relative --plugin=protoc-gen-go=../../bin/protoc-gen-go message.proto
+//go:generate protoc -I. --go_out=. --go_opt=paths=source_relative runner.proto

@@ -37,8 +37,9 @@ func TestBothBeginAtOnce(t *testing.T) {
 	}
 }
 
-// TestF52_TwoIncomingSessions: a third one waits until there is room, and completes then.
-func TestF52_TwoIncomingSessions(t *testing.T) {
+// TestTwoIncomingSessions: a third one waits until there is room, and completes then.
+// Covers: F52.
+func TestTwoIncomingSessions(t *testing.T) {
 	n := newNetwork(t, 1, 5)
 	load(n.cells[1].store, 2000, 1)
 	for id := wire.CellID(2); id <= 5; id++ {
@@ -114,9 +115,10 @@ func TestPeerRestartsInTheMiddle(t *testing.T) {
 	}
 }
 
-// TestF43_LargeRegisterChangingMeanwhile: a register of many frames arrives whole although it is
+// TestLargeRegisterChangingMeanwhile: a register of many frames arrives whole although it is
 // written between its frames.
-func TestF43_LargeRegisterChangingMeanwhile(t *testing.T) {
+// Covers: F43.
+func TestLargeRegisterChangingMeanwhile(t *testing.T) {
 	n := newNetwork(t, 1, 2)
 	name := []byte("kv.app.large")
 	value := bytes.Repeat([]byte("v"), wire.ValueMax)
@@ -173,9 +175,10 @@ func TestF43_LargeRegisterChangingMeanwhile(t *testing.T) {
 	n.equal()
 }
 
-// TestF45_StaleRecordsAreAnsweredInTheSession: with loss or without, what was deleted and collected
+// TestStaleRecordsAreAnsweredInTheSession: with loss or without, what was deleted and collected
 // while a cell was away is deleted there when its vector rises.
-func TestF45_StaleRecordsAreAnsweredInTheSession(t *testing.T) {
+// Covers: F45.
+func TestStaleRecordsAreAnsweredInTheSession(t *testing.T) {
 	for seed := range uint64(30) {
 		n := newNetwork(t, seed, 3)
 		for i := range 40 {
@@ -214,9 +217,10 @@ func TestF45_StaleRecordsAreAnsweredInTheSession(t *testing.T) {
 	}
 }
 
-// TestF45_VectorWaitsForTheAnswers: while the objections to a returning cell's state do not arrive, its
+// TestVectorWaitsForTheAnswers: while the objections to a returning cell's state do not arrive, its
 // vector does not rise, whichever side began.
-func TestF45_VectorWaitsForTheAnswers(t *testing.T) {
+// Covers: F45.
+func TestVectorWaitsForTheAnswers(t *testing.T) {
 	for _, initiator := range []wire.CellID{2, 3} {
 		n := newNetwork(t, 1, 3)
 		for i := range 40 {
@@ -267,8 +271,9 @@ func TestLostAcknowledgementOfAQuestion(t *testing.T) {
 	}
 }
 
-// TestF50_FullStoreAcknowledgesNothing: a receiver without room must not appear to have the state.
-func TestF50_FullStoreAcknowledgesNothing(t *testing.T) {
+// TestFullStoreAcknowledgesNothing: a receiver without room must not appear to have the state.
+// Covers: F50.
+func TestFullStoreAcknowledgesNothing(t *testing.T) {
 	n := newNetwork(t, 1, 2)
 	full := crdt.New(crdt.Options{Self: 2, HashKey0: 11, HashKey1: 22, KeysMax: 10})
 	n.cells[2].store = full
@@ -319,9 +324,10 @@ func TestStateOutsideOfSessions(t *testing.T) {
 	}
 }
 
-// TestRES1_NoAllocationPerDatagram: an AE_STATE of known and of newer records, its acknowledgement,
+// TestNoAllocationPerDatagram: an AE_STATE of known and of newer records, its acknowledgement,
 // and a whole session over equal stores allocate nothing.
-func TestRES1_NoAllocationPerDatagram(t *testing.T) {
+// Covers: RES-1.
+func TestNoAllocationPerDatagram(t *testing.T) {
 	store := crdt.New(crdt.Options{Self: 1, HashKey0: 11, HashKey1: 22})
 	load(store, 1000, 1)
 	n := newNetwork(t, 1, 1)
@@ -394,8 +400,9 @@ func TestSameSeedSameRun(t *testing.T) {
 	}
 }
 
-// TestF52_WritesDuringASession: one pass over what differed at the beginning, whatever happens meanwhile.
-func TestF52_WritesDuringASession(t *testing.T) {
+// TestWritesDuringASession: one pass over what differed at the beginning, whatever happens meanwhile.
+// Covers: F52.
+func TestWritesDuringASession(t *testing.T) {
 	n := newNetwork(t, 1, 2)
 	load(n.cells[1].store, 2000, 1)
 	load(n.cells[2].store, 2000, 1)

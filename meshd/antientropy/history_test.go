@@ -10,10 +10,11 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// TestF45_RandomHistoriesOverLossySessions runs writes, deletes, sessions at 20 % loss that overlap and
+// TestRandomHistoriesOverLossySessions runs writes, deletes, sessions at 20 % loss that overlap and
 // break off, collection and restarts through the real protocol, and checks at the end that nothing
 // deleted is alive, nothing written is lost, and nothing is left to collect.
-func TestF45_RandomHistoriesOverLossySessions(t *testing.T) {
+// Covers: F45.
+func TestRandomHistoriesOverLossySessions(t *testing.T) {
 	for seed := range uint64(150) {
 		h := newHistory(t, seed)
 		for range 60 {

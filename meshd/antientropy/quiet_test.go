@@ -7,9 +7,10 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// TestF25_EndedSessionsFallSilent: whatever is repeated of a session that is over, the two cells do not
+// TestEndedSessionsFallSilent: whatever is repeated of a session that is over, the two cells do not
 // keep answering each other.
-func TestF25_EndedSessionsFallSilent(t *testing.T) {
+// Covers: F25.
+func TestEndedSessionsFallSilent(t *testing.T) {
 	for seed := range uint64(20) {
 		n := newNetwork(t, seed, 2)
 		n.cells[1].write("spread.a", "x")

@@ -9,7 +9,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-func TestF25_EqualRootsCostTwoDatagrams(t *testing.T) {
+// Covers: F25.
+func TestEqualRootsCostTwoDatagrams(t *testing.T) {
 	n := newNetwork(t, 1, 2)
 	load(n.cells[1].store, 1000, 1)
 	load(n.cells[2].store, 1000, 1)
@@ -47,7 +48,8 @@ func TestSessionRepairsBothDirections(t *testing.T) {
 	}
 }
 
-func TestF52_TenDifferencesOf100kCostAtMost20KB(t *testing.T) {
+// Covers: F52.
+func TestTenDifferencesOf100kCostAtMost20KB(t *testing.T) {
 	n := newNetwork(t, 1, 2)
 	load(n.cells[1].store, 100_000, 1)
 	load(n.cells[2].store, 100_000, 1)
@@ -66,7 +68,8 @@ func TestF52_TenDifferencesOf100kCostAtMost20KB(t *testing.T) {
 	}
 }
 
-func TestF53_BootstrapOf100kKeysTakesUnder10Seconds(t *testing.T) {
+// Covers: F53.
+func TestBootstrapOf100kKeysTakesUnder10Seconds(t *testing.T) {
 	n := newNetwork(t, 1, 2)
 	load(n.cells[1].store, 100_000, 1)
 	n.cells[2].write("health.0000000000000002.contact", "here")
@@ -86,9 +89,10 @@ func TestF53_BootstrapOf100kKeysTakesUnder10Seconds(t *testing.T) {
 	}
 }
 
-// TestF53_Pace: at most 100 messages a second in steady state and 2000 at bootstrap, repetitions and
+// TestPace: at most 100 messages a second in steady state and 2000 at bootstrap, repetitions and
 // comparisons included, acknowledgements apart; never more than 64 frames unacknowledged.
-func TestF53_Pace(t *testing.T) {
+// Covers: F53.
+func TestPace(t *testing.T) {
 	for _, bootstrap := range []bool{false, true} {
 		n := newNetwork(t, 1, 2)
 		n.loss = 0.1
@@ -136,9 +140,10 @@ func TestF53_Pace(t *testing.T) {
 	}
 }
 
-// TestF25_LossNeverLies: at 30 % loss with duplicates and reordering, a side that raised its vector
+// TestLossNeverLies: at 30 % loss with duplicates and reordering, a side that raised its vector
 // has everything that the other one stated; if neither completed, no vector moved; most sessions complete.
-func TestF25_LossNeverLies(t *testing.T) {
+// Covers: F25.
+func TestLossNeverLies(t *testing.T) {
 	both := 0
 	const runs = 60
 	for seed := range uint64(runs) {
@@ -177,8 +182,9 @@ func TestF25_LossNeverLies(t *testing.T) {
 	}
 }
 
-// TestF25_BrokenOffSessionChangesNoVector cuts the line after every number of datagrams.
-func TestF25_BrokenOffSessionChangesNoVector(t *testing.T) {
+// TestBrokenOffSessionChangesNoVector cuts the line after every number of datagrams.
+// Covers: F25.
+func TestBrokenOffSessionChangesNoVector(t *testing.T) {
 	for cut := 1; ; cut++ {
 		n := newNetwork(t, 1, 2)
 		for i := range 12 {
@@ -214,8 +220,9 @@ func TestF25_BrokenOffSessionChangesNoVector(t *testing.T) {
 	}
 }
 
-// TestF44_LongVectors: vectors of any length arrive completely or are not used.
-func TestF44_LongVectors(t *testing.T) {
+// TestLongVectors: vectors of any length arrive completely or are not used.
+// Covers: F44.
+func TestLongVectors(t *testing.T) {
 	for _, actors := range []int{1, 70, 71, 72, 142, 143, 144, 200, 1000} {
 		for _, loss := range []float64{0, 0.2} {
 			n := newNetwork(t, uint64(actors), 2)
@@ -240,9 +247,10 @@ func TestF44_LongVectors(t *testing.T) {
 	}
 }
 
-// TestF44_GarbageIsCollectedAmong200 lets 200 actors write, and checks that tombstones go once every
+// TestGarbageIsCollectedAmong200 lets 200 actors write, and checks that tombstones go once every
 // member has met enough others.
-func TestF44_GarbageIsCollectedAmong200(t *testing.T) {
+// Covers: F44.
+func TestGarbageIsCollectedAmong200(t *testing.T) {
 	n := newNetwork(t, 1, 4)
 	for i := range 200 {
 		one := newForeign(n, wire.CellID(1000+i))
@@ -287,7 +295,8 @@ func newForeign(n *network, id wire.CellID) *peer {
 
 // A BEGIN that arrives twice is answered twice. The second answer finds no session any more; taken for a
 // beginning it would be answered in turn, for ever.
-func TestF25_RepeatedBeginEnds(t *testing.T) {
+// Covers: F25.
+func TestRepeatedBeginEnds(t *testing.T) {
 	for seed := range uint64(50) {
 		n := newNetwork(t, seed, 2)
 		n.duplicate, n.loss = 0.5, 0.05
@@ -303,7 +312,8 @@ func TestF25_RepeatedBeginEnds(t *testing.T) {
 
 // A BEGIN or END that arrives twice, or late, never starts an exchange that feeds on itself: what answers is
 // not answered (found by the simulator: thousands of datagrams a second, for ever).
-func TestF25_RepeatedMessagesComeToRest(t *testing.T) {
+// Covers: F25.
+func TestRepeatedMessagesComeToRest(t *testing.T) {
 	for seed := range uint64(60) {
 		n := newNetwork(t, seed, 2)
 		n.duplicate, n.loss = 0.5, 0.1
@@ -321,7 +331,8 @@ func TestF25_RepeatedMessagesComeToRest(t *testing.T) {
 
 // A session without vectors, because nothing waits for collection, takes back nothing that was learnt before
 // (F45).
-func TestF45_WhatWasStatedStaysKnown(t *testing.T) {
+// Covers: F45.
+func TestWhatWasStatedStaysKnown(t *testing.T) {
 	n := newNetwork(t, 1, 2)
 	a := n.cells[1]
 	a.write("spread.k", "v")

@@ -24,7 +24,8 @@ func tell(n *sim.Node, addresses ...netip.AddrPort) {
 
 // F101, F158: a cell whose host got another address says so itself: status, contact, endpoints and class are those
 // of the new one on every cell, and nothing speaks of a router.
-func TestF158_AHostThatMovesSaysSo(t *testing.T) {
+// Covers: F158.
+func TestAHostThatMovesSaysSo(t *testing.T) {
 	for name, moved := range map[string]netip.AddrPort{
 		"IPv4": netip.AddrPortFrom(netip.MustParseAddr("20.99.0.7"), wire.Port),
 		"IPv6": netip.AddrPortFrom(netip.MustParseAddr("2600::99:7"), wire.Port),
@@ -67,7 +68,8 @@ func TestF158_AHostThatMovesSaysSo(t *testing.T) {
 
 // An address that comes and goes costs at most one contact and one round of endpoints in ten seconds, and what is back
 // by then nothing.
-func TestF158_FlapsDoNotStorm(t *testing.T) {
+// Covers: F158.
+func TestFlapsDoNotStorm(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 1, Cells: 3})
 	w.Run(30 * time.Second)
 	n := w.Node(1)

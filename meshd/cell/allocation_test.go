@@ -63,7 +63,8 @@ func (v *voice) introduce(now clock.Instant) {
 
 // One datagram through the whole cell: opened, parsed, merged, acknowledged, passed on to three others,
 // all without a heap allocation (RES-1, F128).
-func TestRES1_F128_ReceiveMergeForwardAllocatesNothing(t *testing.T) {
+// Covers: RES-1, F128.
+func TestReceiveMergeForwardAllocatesNothing(t *testing.T) {
 	c := lonely(t)
 	now := clock.Instant(time.Hour)
 	var voices []*voice

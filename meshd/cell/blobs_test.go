@@ -13,7 +13,8 @@ import (
 
 // Cells that may have an image are those with an instance of a workload that has it, for every cell the same ones but
 // in different orders, never the asking cell, and none that is dead or to be avoided (F76).
-func TestF76_HoldersAreThoseThatRunTheImage(t *testing.T) {
+// Covers: F76.
+func TestHoldersAreThoseThatRunTheImage(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 5, Cells: 6})
 	image := [32]byte{1, 2, 3}
 	container := func(replicas uint16, digest [32]byte) []byte {

@@ -10,7 +10,8 @@ import (
 
 // A cell is written to in the greatest version that both speak; in the one in which it was heard for ten seconds, which
 // what is heard meanwhile does not prolong; and not at all where there is none (F26).
-func TestF26_WhichVersionIsSpoken(t *testing.T) {
+// Covers: F26.
+func TestWhichVersionIsSpoken(t *testing.T) {
 	c := lonely(t)
 	newVoice(t, c, 20).introduce(c.now)
 	c.config.Versions = wire.Versions{Min: 2, Max: 4}
@@ -56,7 +57,8 @@ func TestF26_WhichVersionIsSpoken(t *testing.T) {
 }
 
 // Whoever is to be empty keeps what it runs and gets nothing new, this cell as well as others (F68).
-func TestF68_DrainedCellsTakeNothingNew(t *testing.T) {
+// Covers: F68.
+func TestDrainedCellsTakeNothingNew(t *testing.T) {
 	c := lonely(t)
 	for _, id := range []wire.CellID{7, 8} {
 		view := &cellView{id: id, hasContact: true, hasStatus: true, status: state.CellStatus{Life: state.Alive, Incarnation: 1}}
@@ -72,7 +74,8 @@ func TestF68_DrainedCellsTakeNothingNew(t *testing.T) {
 
 // Ready is what has the wanted digest in the wanted slot, and says so (F75); a slot is occupied by whatever is in it on
 // a cell that counts, and on no other (SAFE-5).
-func TestF75_SAFE5_ReadyAndOccupied(t *testing.T) {
+// Covers: F75, SAFE-5.
+func TestReadyAndOccupied(t *testing.T) {
 	c := lonely(t)
 	const hash = 99
 	c.views.byHash[hash] = &workloadView{key: "stateful.db", hash: hash}
@@ -112,7 +115,8 @@ func TestF75_SAFE5_ReadyAndOccupied(t *testing.T) {
 
 // A door over which operators disagree is shut (D1), and a contact under this cell's id with another secret is another
 // machine (F2).
-func TestD1_F2_TheSaferReading(t *testing.T) {
+// Covers: D1, F2.
+func TestTheSaferReading(t *testing.T) {
 	c := lonely(t)
 	put := func(actor wire.CellID, key string, value []byte) {
 		dot := wire.Dot{Actor: actor, Sequence: 1 << wire.CounterBits}

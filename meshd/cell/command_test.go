@@ -80,7 +80,8 @@ func entries(t *testing.T, raw []byte) api.Entries {
 
 // A write supersedes only what its author saw: whoever read before another write gets CONFLICT with the
 // present values instead of erasing them (F55, SAFE-4).
-func TestF55_WriteNamesWhatItSupersedes(t *testing.T) {
+// Covers: F55.
+func TestWriteNamesWhatItSupersedes(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 1, Cells: 2})
 	a, b := w.Node(0), w.Node(1)
 	first := digest(t, ask(t, w, a, write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
@@ -110,7 +111,8 @@ func TestF55_WriteNamesWhatItSupersedes(t *testing.T) {
 }
 
 // Two writes of one key at the same moment through one cell: the second is told, not lost (F55).
-func TestF55_SecondWriteDoesNotPassTheFirst(t *testing.T) {
+// Covers: F55.
+func TestSecondWriteDoesNotPassTheFirst(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 2, Cells: 1})
 	var first, second *cell.Response
 	w.Node(0).Command(write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent), func(r cell.Response) { first = &r })
@@ -122,7 +124,8 @@ func TestF55_SecondWriteDoesNotPassTheFirst(t *testing.T) {
 }
 
 // A cell that has not caught up refuses to write (F56).
-func TestF56_NoWriteBeforeTheFirstSync(t *testing.T) {
+// Covers: F56.
+func TestNoWriteBeforeTheFirstSync(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 3, Cells: 2})
 	w.Run(15 * time.Second)
 	n := w.Node(1)
@@ -141,7 +144,8 @@ func TestF56_NoWriteBeforeTheFirstSync(t *testing.T) {
 }
 
 // What a write may be: everything else is refused with a reason, and nothing is changed.
-func TestF82_F61_WritesAreChecked(t *testing.T) {
+// Covers: F82, F61.
+func TestWritesAreChecked(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 4, Cells: 1})
 	n := w.Node(0)
 	before := n.Cell().Store().Root()
@@ -182,7 +186,8 @@ func TestF82_F61_WritesAreChecked(t *testing.T) {
 }
 
 // Commands that are malformed or unknown are answered, whatever they hold.
-func TestF136_EveryRequestIsAnswered(t *testing.T) {
+// Covers: F136.
+func TestEveryRequestIsAnswered(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 5, Cells: 1})
 	for code := range 256 {
 		if api.Code(code) == api.CodeLeave {
@@ -196,7 +201,8 @@ func TestF136_EveryRequestIsAnswered(t *testing.T) {
 
 // A cell with configuration of its own does not join another cluster, unless it is told to merge; then
 // what differs is a CONFLICT, and nothing is lost (F7, SAFE-4).
-func TestF7_ForeignClusterIsRefused(t *testing.T) {
+// Covers: F7.
+func TestForeignClusterIsRefused(t *testing.T) {
 	w := sim.New(sim.Options{Seed: 6, Cells: 2})
 	a, b := w.Node(0), w.Node(1)
 	a.Boot()
@@ -237,7 +243,8 @@ func TestF7_ForeignClusterIsRefused(t *testing.T) {
 }
 
 // Nobody answers at the address: one line says so, and the cell goes on as it was.
-func TestBOOT2_ConnectToNobody(t *testing.T) {
+// Covers: BOOT-2.
+func TestConnectToNobody(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 7, Cells: 1})
 	id := w.Node(0).Cell().ClusterID()
 	r := ask(t, w, w.Node(0), cell.Request{
@@ -253,7 +260,8 @@ func TestBOOT2_ConnectToNobody(t *testing.T) {
 }
 
 // A locked cluster takes only who has the key (decision D1).
-func TestD1_LockedDoor(t *testing.T) {
+// Covers: D1.
+func TestLockedDoor(t *testing.T) {
 	w := sim.New(sim.Options{Seed: 8, Cells: 4})
 	for _, n := range w.Nodes() {
 		n.Boot()
@@ -327,7 +335,8 @@ func TestForgetIsForTheDead(t *testing.T) {
 }
 
 // R = 0 is scale-to-zero, not deletion; more replicas than cells is reported, not hidden (F78).
-func TestF78_StatusTellsWhatIsMissing(t *testing.T) {
+// Covers: F78.
+func TestStatusTellsWhatIsMissing(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 10, Cells: 2})
 	w.Run(15 * time.Second)
 	state := func() api.WorkloadStatus {

@@ -20,7 +20,8 @@ func (r *recorder) SaveJoining(uint64, []byte)           { r.joining++ }
 
 // F157: the directory does not forget a loss before a snapshot holds the state that made it good: a crash between the
 // two would leave a part of the state that passes for all of it. A snapshot that could not be stored is made again.
-func TestF157_ALossIsOverWhenASnapshotIsStored(t *testing.T) {
+// Covers: F157.
+func TestALossIsOverWhenASnapshotIsStored(t *testing.T) {
 	c, r := lonely(t), &recorder{}
 	c.config.Storage = r
 	c.config.Lost = "writes.log damaged"

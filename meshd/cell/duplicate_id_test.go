@@ -10,7 +10,8 @@ import (
 
 // Two machines that overrule each other are twins; a machine that roams, that is restarted elsewhere, or that
 // moves there and back is not (F2, F3).
-func TestF2_F3_TwinsAreToldFromTravellers(t *testing.T) {
+// Covers: F2, F3.
+func TestTwinsAreToldFromTravellers(t *testing.T) {
 	a, b, c := netip.MustParseAddrPort("10.0.0.1:1"), netip.MustParseAddrPort("10.0.0.2:1"), netip.MustParseAddrPort("10.0.0.3:1")
 	at := func(d time.Duration) clock.Instant { return clock.Instant(0).Add(d) }
 	run := func(pause time.Duration, raise uint32, addresses ...netip.AddrPort) (w twinWatch, end clock.Instant) {

@@ -12,7 +12,8 @@ import (
 
 // Where replicas answer is said by their own cell alone, so churn never makes a CONFLICT, every cell reads
 // the same, and what is gone is withdrawn (F101).
-func TestF101_EndpointsNeverConflict(t *testing.T) {
+// Covers: F101.
+func TestEndpointsNeverConflict(t *testing.T) {
 	for seed := uint64(1); seed <= 3; seed++ {
 		w := cluster(t, sim.Options{Seed: seed, Cells: 10})
 		w.Run(15 * time.Second)

@@ -41,7 +41,8 @@ func lonely(t testing.TB) *Cell {
 
 // H: a cell counts if it has a contact, is alive, suspect or leaving, and neither degraded, ephemeral nor
 // on hold; a leaving or cordoned one keeps what it runs and gets nothing new (F68).
-func TestF68_WhoIsInH(t *testing.T) {
+// Covers: F68.
+func TestWhoIsInH(t *testing.T) {
 	c := lonely(t)
 	base := func() *cellView {
 		return &cellView{
@@ -87,7 +88,8 @@ func TestF68_WhoIsInH(t *testing.T) {
 
 // A cell that was out of H for longer than a refuted accusation is held back 10 s, longer each time it
 // does so again, and forgiven after ten quiet minutes (F64).
-func TestF64_ReadmissionHoldDoubles(t *testing.T) {
+// Covers: F64.
+func TestReadmissionHoldDoubles(t *testing.T) {
 	c := lonely(t)
 	view := &cellView{id: 8, hasContact: true, hasStatus: true}
 	c.views.cells[8], c.views.ids = view, append(c.views.ids, 8)

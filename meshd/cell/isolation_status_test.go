@@ -12,7 +12,8 @@ import (
 
 // F64, F66: a cell that is cut off says so before anything else and waits for a person; whom it does not reach it marks,
 // and what they said of their load is left out.
-func TestF66_ACutOffCellSaysSoFirst(t *testing.T) {
+// Covers: F66.
+func TestACutOffCellSaysSoFirst(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 1, Cells: 6})
 	w.Run(10 * time.Second)
 	for range 20 {

@@ -29,7 +29,8 @@ func FuzzParseArrival(f *testing.F) {
 }
 
 // A directory that cannot be written to is one cause and one alarm, whichever of the two hears of it first.
-func TestF157_OneCauseOneAlarm(t *testing.T) {
+// Covers: F157.
+func TestOneCauseOneAlarm(t *testing.T) {
 	const text = "storage: /state cannot be written to any more: permission denied"
 	for _, directoryFirst := range []bool{true, false} {
 		c := lonely(t)
@@ -54,7 +55,8 @@ func TestF157_OneCauseOneAlarm(t *testing.T) {
 
 // Configuration that does not fit into the cluster a cell moved to is not dropped: an alarm names it, and it stays in
 // the directory for the next start.
-func TestF50_WhatDoesNotFitIsKept(t *testing.T) {
+// Covers: F50.
+func TestWhatDoesNotFitIsKept(t *testing.T) {
 	c, r := lonely(t), &recorder{}
 	c.config.Storage = r
 	for i := 0; ; i++ {
@@ -81,7 +83,8 @@ func TestF50_WhatDoesNotFitIsKept(t *testing.T) {
 }
 
 // F4: a snapshot that makes good one move does not have the directory forget the next one, which is under way already.
-func TestF4_TheNextMoveIsNotForgotten(t *testing.T) {
+// Covers: F4.
+func TestTheNextMoveIsNotForgotten(t *testing.T) {
 	c, r := lonely(t), &recorder{}
 	c.config.Storage = r
 	c.arrival = &arrival{cluster: c.clusterID, merged: true}

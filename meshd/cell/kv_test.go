@@ -45,9 +45,10 @@ func get(t *testing.T, n *sim.Node, workload, key string, index int) cell.Value 
 	return value
 }
 
-// TestF19_AWorkloadReachesItsOwnKeysOnly tries every name that might lead elsewhere and looks at all keys of
+// TestAWorkloadReachesItsOwnKeysOnly tries every name that might lead elsewhere and looks at all keys of
 // the store.
-func TestF19_AWorkloadReachesItsOwnKeysOnly(t *testing.T) {
+// Covers: F19.
+func TestAWorkloadReachesItsOwnKeysOnly(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 1, Cells: 1})
 	n := w.Node(0)
 	before := len(keys(t, w, n))
@@ -86,9 +87,10 @@ func keys(t *testing.T, w *sim.World, n *sim.Node) []string {
 	return list.Keys
 }
 
-// TestF148_TwoWriters: concurrent values stand beside each other, a write supersedes what its writer's last
+// TestTwoWriters: concurrent values stand beside each other, a write supersedes what its writer's last
 // read saw and no more, and all cells agree on which one is first.
-func TestF148_TwoWriters(t *testing.T) {
+// Covers: F148.
+func TestTwoWriters(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 2, Cells: 2})
 	a, b := w.Node(0), w.Node(1)
 	if err := put(t, w, a, "w", "k", "one", nil); err != nil {
@@ -148,8 +150,9 @@ func TestF148_TwoWriters(t *testing.T) {
 	}
 }
 
-// TestF19_AWorkloadHoldsSoManyKeysAndNoMore, and deleting makes room again.
-func TestF19_AWorkloadHoldsSoManyKeysAndNoMore(t *testing.T) {
+// TestAWorkloadHoldsSoManyKeysAndNoMore, and deleting makes room again.
+// Covers: F19.
+func TestAWorkloadHoldsSoManyKeysAndNoMore(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 3, Cells: 1})
 	n := w.Node(0)
 	limited := func(key, value string) (result error) {
@@ -178,8 +181,9 @@ func TestF19_AWorkloadHoldsSoManyKeysAndNoMore(t *testing.T) {
 	}
 }
 
-// TestF148_ValuesSurviveARestart: they come back with their list of keys.
-func TestF148_ValuesSurviveARestart(t *testing.T) {
+// TestValuesSurviveARestart: they come back with their list of keys.
+// Covers: F148.
+func TestValuesSurviveARestart(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 4, Cells: 1})
 	n := w.Node(0)
 	if err := put(t, w, n, "w", "k", "v", nil); err != nil {
@@ -197,7 +201,8 @@ func TestF148_ValuesSurviveARestart(t *testing.T) {
 }
 
 // Whoever invokes a workload that is a process is not sent round all cells that run it.
-func TestF144_WhatIsNoModuleIsNamed(t *testing.T) {
+// Covers: F144.
+func TestWhatIsNoModuleIsNamed(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 3, Cells: 1})
 	n := w.Node(0)
 	digest(t, ask(t, w, n, write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))

@@ -26,7 +26,8 @@ func sealed(t *testing.T, key, value string, store bool) cell.Request {
 
 // F83: the digest is the same on every cell of the cluster and another one in another cluster; asking for it stores
 // nothing; malformed requests are refused without echoing what they hold.
-func TestF83_EnvironmentDigestIsKeyed(t *testing.T) {
+// Covers: F83.
+func TestEnvironmentDigestIsKeyed(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 1, Cells: 2})
 	first := ask(t, w, w.Node(0), sealed(t, "spread.web", "geheim", false))
 	keys := func() int { return w.Node(0).Cell().Store().Len() }

@@ -39,7 +39,8 @@ func sample(t *testing.T, minutes int, cpu func(i int) int) (writes int, last ui
 }
 
 // Noise of three points around any level is never published (F59).
-func TestF59_NoiseIsNotPublished(t *testing.T) {
+// Covers: F59.
+func TestNoiseIsNotPublished(t *testing.T) {
 	for _, level := range []int{0, 100, 2000, 5000, 9800} {
 		noise := []int{-300, 300, 150, -150, 0, 250, -250}
 		if writes, _ := sample(t, 10, func(i int) int { return level + noise[i%len(noise)] }); writes > 1 {
@@ -49,7 +50,8 @@ func TestF59_NoiseIsNotPublished(t *testing.T) {
 }
 
 // A real change is, but not more often than every 30 s; from zero as well (F59: no division by zero).
-func TestF59_ChangesArePublishedSeldom(t *testing.T) {
+// Covers: F59.
+func TestChangesArePublishedSeldom(t *testing.T) {
 	writes, last := sample(t, 5, func(i int) int {
 		if i < 12 {
 			return 0
@@ -66,7 +68,8 @@ func TestF59_ChangesArePublishedSeldom(t *testing.T) {
 }
 
 // F157: a disk that fills up is an alarm before the first write fails, and a full one waits for a person.
-func TestF157_FullDiskIsAnAlarm(t *testing.T) {
+// Covers: F157.
+func TestFullDiskIsAnAlarm(t *testing.T) {
 	w := sim.New(sim.Options{Seed: 1, Cells: 1})
 	n := w.Node(0)
 	n.Boot()

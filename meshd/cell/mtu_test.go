@@ -12,7 +12,8 @@ import (
 )
 
 // What one cell cannot send, every status shows; it ends with its cause (F30).
-func TestF30_EveryCellShowsANarrowPath(t *testing.T) {
+// Covers: F30.
+func TestEveryCellShowsANarrowPath(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 1, Cells: 3})
 	w.Run(15 * time.Second)
 	n := w.Node(1)

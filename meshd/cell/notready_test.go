@@ -14,9 +14,10 @@ import (
 	"colloid.net/meshd/state"
 )
 
-// TestF158_WhyAnInstanceIsNotReadyReachesAllCells: status, its JSON and explain say so everywhere; the same reason again
+// TestWhyAnInstanceIsNotReadyReachesAllCells: status, its JSON and explain say so everywhere; the same reason again
 // is no news, and how far a pull is stays on its cell.
-func TestF158_WhyAnInstanceIsNotReadyReachesAllCells(t *testing.T) {
+// Covers: F158.
+func TestWhyAnInstanceIsNotReadyReachesAllCells(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 5, Cells: 2})
 	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
 	w.Run(10 * time.Second)

@@ -11,9 +11,10 @@ import (
 	"colloid.net/workload"
 )
 
-// TestF74_WhatBecameOfVersionsIsKept: what was good, what failed and what nobody knows of is kept beside the former
+// TestWhatBecameOfVersionsIsKept: what was good, what failed and what nobody knows of is kept beside the former
 // versions, as long as they are, and on all cells.
-func TestF74_WhatBecameOfVersionsIsKept(t *testing.T) {
+// Covers: F74.
+func TestWhatBecameOfVersionsIsKept(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 4, Cells: 3})
 	expect := api.ExpectAbsent
 	set := func(image string) uint64 {

@@ -90,7 +90,8 @@ func held(c *Cell, key string) bool {
 
 // An operator's write is neither visible nor acknowledged before it is on the disk, and never if it cannot get there
 // (F157).
-func TestF157_NobodySeesAWriteThatIsNotOnTheDisk(t *testing.T) {
+// Covers: F157.
+func TestNobodySeesAWriteThatIsNotOnTheDisk(t *testing.T) {
 	c, p := onPaper(t)
 	answer := set(t, c, "spread.a")
 	ticket := p.tickets[len(p.tickets)-1]
@@ -110,7 +111,8 @@ func TestF157_NobodySeesAWriteThatIsNotOnTheDisk(t *testing.T) {
 
 // What a cell says of itself is in its log as well, before anybody can hear of it: whoever counts on from the disk must
 // not say something else under the same dot (F1, F157).
-func TestF157_EveryFactIsLogged(t *testing.T) {
+// Covers: F157.
+func TestEveryFactIsLogged(t *testing.T) {
 	c, p := onPaper(t)
 	c.HelperHello(c.now, HelperHello{Software: "x", Flags: state.FlagProcess, Capacity: state.CellCapacity{MemoryMiB: 64}})
 	c.HelperListing(c.now)
@@ -133,7 +135,8 @@ func TestF157_EveryFactIsLogged(t *testing.T) {
 
 // A cell vouches for its own writes only when it has compared its state with somebody's, not while some of them may be
 // with others only, and never for one that waits for its disk (F1, F45 i).
-func TestF45_WhatACellVouchesFor(t *testing.T) {
+// Covers: F45.
+func TestWhatACellVouchesFor(t *testing.T) {
 	c, p := onPaper(t)
 	vouches := func() uint64 {
 		c.store = crdt.New(crdt.Options{Self: 7}) // a vector never falls
@@ -169,7 +172,8 @@ func TestF45_WhatACellVouchesFor(t *testing.T) {
 
 // A snapshot with own writes that it does not vouch for comes from a run that had lost some; one that vouches for all is
 // a whole one (F45).
-func TestF45_WhatASnapshotWithholds(t *testing.T) {
+// Covers: F45.
+func TestWhatASnapshotWithholds(t *testing.T) {
 	c, _ := onPaper(t)
 	if c.snapshotWithholds() {
 		t.Error("a founder's snapshot withholds something")
@@ -182,7 +186,8 @@ func TestF45_WhatASnapshotWithholds(t *testing.T) {
 
 // A cell that hears of writes of its own which it has not made counts on above them, once that is on the disk, and writes
 // nothing before (F1).
-func TestF1_CountsOnAboveItsOwnFuture(t *testing.T) {
+// Covers: F1.
+func TestCountsOnAboveItsOwnFuture(t *testing.T) {
 	c, p := onPaper(t)
 	before := len(p.records)
 	ahead := wire.Dot{Actor: 7, Sequence: 9<<wire.CounterBits | 4}
@@ -214,7 +219,8 @@ func TestF1_CountsOnAboveItsOwnFuture(t *testing.T) {
 }
 
 // While a write is on its way to the disk no snapshot is made: it would drop the write from the log (F157).
-func TestF157_ASnapshotWaitsForWrites(t *testing.T) {
+// Covers: F157.
+func TestASnapshotWaitsForWrites(t *testing.T) {
 	c, p := onPaper(t)
 	p.snapshots, c.persist.snapshotTicket = 0, 0
 	set(t, c, "spread.a")
@@ -230,7 +236,8 @@ func TestF157_ASnapshotWaitsForWrites(t *testing.T) {
 
 // Who holds up the collection of tombstones: members that are alive or died less than a day ago, not those that left
 // (F46).
-func TestF46_WhoHoldsUpTombstones(t *testing.T) {
+// Covers: F46.
+func TestWhoHoldsUpTombstones(t *testing.T) {
 	c, p := onPaper(t)
 	gone := func(name string) bool {
 		set(t, c, name)
@@ -279,7 +286,8 @@ func TestF46_WhoHoldsUpTombstones(t *testing.T) {
 
 // Whatever an operator writes supersedes all values that this cell has seen under the key, however many have written
 // there, and in every part of it: a sibling that is left out comes back everywhere, and the conflict with it (SAFE-3, F49).
-func TestSAFE3_F49_AWriteSupersedesEverySibling(t *testing.T) {
+// Covers: SAFE-3, F49.
+func TestAWriteSupersedesEverySibling(t *testing.T) {
 	c, _ := onPaper(t)
 	for _, siblings := range []int{0, 1, 2, 3, wire.FrameContextMax - 2, wire.FrameContextMax - 1, wire.FrameContextMax,
 		wire.FrameContextMax + 1, 3*wire.FrameContextMax + 5} {

@@ -21,7 +21,8 @@ func (p *peersKept) SavePeers(_ uint64, peers []wire.Contact) { p.peers = slices
 
 // F4: of more cells than are remembered those count that were heard last, whatever their ids; the dead come when there
 // is room.
-func TestF4_PeersHeardLastAreRemembered(t *testing.T) {
+// Covers: F4.
+func TestPeersHeardLastAreRemembered(t *testing.T) {
 	c, kept := lonely(t), &peersKept{}
 	c.config.Storage = kept
 	add := func(id wire.CellID, heard time.Duration, life state.Life) {

@@ -14,7 +14,8 @@ import (
 
 // What stands by is prepared without the secrets of the workload; before an update they are handed over, for the policy of
 // the host looks at them (F83).
-func TestF83_SecretsGoNowhereToStandBy(t *testing.T) {
+// Covers: F83.
+func TestSecretsGoNowhereToStandBy(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 3, Cells: 3})
 	w.Run(15 * time.Second)
 	seen := map[bool]int{}

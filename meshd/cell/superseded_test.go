@@ -11,7 +11,8 @@ import (
 
 // A cell that heard that a contact is superseded, before it hears by what, goes on with the one it knows: its cell stays a
 // member with its path and its homes (F45). For a moment it was a stranger, and whoever punched to it punched alone.
-func TestF45_ASupersededContactIsNoStranger(t *testing.T) {
+// Covers: F45.
+func TestASupersededContactIsNoStranger(t *testing.T) {
 	c := lonely(t)
 	now := clock.Instant(time.Hour)
 	v := newVoice(t, c, 20)

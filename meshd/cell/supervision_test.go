@@ -47,7 +47,8 @@ func running(t *testing.T, cells int) *sim.World {
 
 // F134: a runnerd that does not come back waits for a person, on its cell and on the others; what ran there is not
 // known, and is not absent. A restart alone is a warning at most.
-func TestF134_ALostRunnerdIsCritical(t *testing.T) {
+// Covers: F134.
+func TestALostRunnerdIsCritical(t *testing.T) {
 	w := running(t, 2)
 	lost, other := w.Node(1), w.Node(0)
 	loseRunnerd(lost)
@@ -85,7 +86,8 @@ func TestF134_ALostRunnerdIsCritical(t *testing.T) {
 }
 
 // A program that keeps ending is critical, with how often and why, until it has been quiet for the launcher's window.
-func TestF134_AProgramThatKeepsEndingIsCritical(t *testing.T) {
+// Covers: F134.
+func TestAProgramThatKeepsEndingIsCritical(t *testing.T) {
 	w := running(t, 1)
 	n := w.Node(0)
 	notice := cell.ProgramNotice{Program: "runnerd", Ends: 2, Window: 10 * time.Minute, Reason: "exit status 2: panic: nil"}
@@ -117,7 +119,8 @@ func TestF134_AProgramThatKeepsEndingIsCritical(t *testing.T) {
 }
 
 // F8: a cell does not leave while what runs here cannot be stopped, unless it is forced, and then it says what runs on.
-func TestF8_LeaveWithoutRunnerdSaysWhatRunsOn(t *testing.T) {
+// Covers: F8.
+func TestLeaveWithoutRunnerdSaysWhatRunsOn(t *testing.T) {
 	w := running(t, 1)
 	n := w.Node(0)
 	loseRunnerd(n)
@@ -228,7 +231,8 @@ func binaryID(id uint64) (raw []byte) {
 
 // A cell that starts does not take away what its runnerd offered before: that would say of what runs that it has no
 // place. Only runnerd withdraws it.
-func TestF134_AStartKeepsWhatRunnerdOffered(t *testing.T) {
+// Covers: F134.
+func TestAStartKeepsWhatRunnerdOffered(t *testing.T) {
 	w := running(t, 1)
 	n := w.Node(0)
 	w.Run(15 * time.Second) // a snapshot is written
@@ -250,7 +254,8 @@ func TestF134_AStartKeepsWhatRunnerdOffered(t *testing.T) {
 }
 
 // F134: a runnerd that is connected and answers nothing counts as one that is gone, in its own words.
-func TestF134_ASilentRunnerdIsCritical(t *testing.T) {
+// Covers: F134.
+func TestASilentRunnerdIsCritical(t *testing.T) {
 	w := running(t, 2)
 	hung, other := w.Node(1), w.Node(0)
 	hung.Input(func(now clock.Instant) { hung.Cell().HelperSilent(now, 12*time.Second) })

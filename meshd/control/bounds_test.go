@@ -21,7 +21,8 @@ func connectedAs(t *testing.T, s *Server, uid uint32, may level) (net.Conn, stri
 
 // F136: who may only look cannot lock others out, neither with connections nor with streams, nor can one
 // user.
-func TestF136_ReadersLeaveRoomForOthers(t *testing.T) {
+// Covers: F136.
+func TestReadersLeaveRoomForOthers(t *testing.T) {
 	s := streamServer(t)
 	const reader, operator = 12345, 23456
 	admitted := 0
@@ -51,7 +52,8 @@ func TestF136_ReadersLeaveRoomForOthers(t *testing.T) {
 	}
 }
 
-func TestF136_OneUserHasABoundOfItsOwn(t *testing.T) {
+// Covers: F136.
+func TestOneUserHasABoundOfItsOwn(t *testing.T) {
 	s := streamServer(t)
 	for n := range api.UserClientsMax + 1 {
 		_, refusal := connectedAs(t, s, 12345, levelWrite)
@@ -66,7 +68,8 @@ func TestF136_OneUserHasABoundOfItsOwn(t *testing.T) {
 
 // F136: readers have bounds together, in clients that follow and in streams to one cell, and root has none
 // but the cell's.
-func TestF136_ReadersStreamsAreBounded(t *testing.T) {
+// Covers: F136.
+func TestReadersStreamsAreBounded(t *testing.T) {
 	s := streamServer(t)
 	open := func(c net.Conn, handle uint32, cell uint64) string {
 		t.Helper()
@@ -114,7 +117,8 @@ func TestF136_ReadersStreamsAreBounded(t *testing.T) {
 }
 
 // Whoever is refused hears why, however many come at once and whatever they have sent meanwhile.
-func TestF136_RefusalsArriveWhole(t *testing.T) {
+// Covers: F136.
+func TestRefusalsArriveWhole(t *testing.T) {
 	path, _ := serve(t, func(o *Options) {
 		o.requestTimeout = time.Minute // on a slow machine a client that has not asked yet must not be taken for idle
 		o.OpenStream = func(_ api.StreamOpen, _ uint32, sink Sink) Handle {
@@ -174,7 +178,8 @@ func TestAStoppingDaemonSaysSo(t *testing.T) {
 }
 
 // The same for a client that had sent its request before it was refused, and goes on sending.
-func TestF136_ARefusalSurvivesAnUnreadRequest(t *testing.T) {
+// Covers: F136.
+func TestARefusalSurvivesAnUnreadRequest(t *testing.T) {
 	s := streamServer(t)
 	for range api.ClientsMax {
 		if _, refusal := connectedAs(t, s, 0, levelWrite); refusal != "" {

@@ -17,7 +17,8 @@ import (
 const clientChild = "CONTROL_TEST_SOCKET"
 
 // F135: three users and the levels they have, told by the kernel of real processes.
-func TestF135_LevelsOfRealUsers(t *testing.T) {
+// Covers: F135.
+func TestLevelsOfRealUsers(t *testing.T) {
 	if path := os.Getenv(clientChild); path != "" {
 		actAsClient(path)
 		return
@@ -50,7 +51,7 @@ func TestF135_LevelsOfRealUsers(t *testing.T) {
 		{"writer", stranger, stranger, []uint32{writers}, "read yes, write yes"},
 		{"stranger", stranger, stranger, []uint32{stranger}, "read no, write no"},
 	} {
-		child := exec.Command("/proc/self/exe", "-test.run=^TestF135_LevelsOfRealUsers$")
+		child := exec.Command("/proc/self/exe", "-test.run=^TestLevelsOfRealUsers$")
 		child.Env = append(os.Environ(), clientChild+"="+path)
 		child.Dir = "/"
 		child.SysProcAttr = &syscall.SysProcAttr{

@@ -11,7 +11,8 @@ import (
 
 // A reply that did not fit the socket at once is written under a deadline. That deadline is of this reply
 // only: the next one, long after, is not late.
-func TestF136_ALongReplyDoesNotEndTheNextOne(t *testing.T) {
+// Covers: F136.
+func TestALongReplyDoesNotEndTheNextOne(t *testing.T) {
 	const long = 400 << 10 // more than the socket takes
 	path, _ := serve(t, func(o *Options) {
 		o.requestTimeout = time.Second

@@ -72,8 +72,9 @@ func TestADescriptorLivesAsLongAsItsConnection(t *testing.T) {
 	}
 }
 
-// TestF135_DescriptorsNeedTheRightToChange: who may only read gets none.
-func TestF135_DescriptorsNeedTheRightToChange(t *testing.T) {
+// TestDescriptorsNeedTheRightToChange: who may only read gets none.
+// Covers: F135.
+func TestDescriptorsNeedTheRightToChange(t *testing.T) {
 	c, _ := connected(t, levelRead, false)
 	say(t, c, api.CodeWasmChannel, []byte("thumbs"))
 	if code, payload := hear(t, c); code != api.Code(api.Error) || !strings.Contains(string(payload), "uid 12345 may read") {
@@ -81,8 +82,9 @@ func TestF135_DescriptorsNeedTheRightToChange(t *testing.T) {
 	}
 }
 
-// TestF136_ADescriptorGoesOutAtOnceOrNotAtAll: behind replies that nobody reads it is refused, and ended.
-func TestF136_ADescriptorGoesOutAtOnceOrNotAtAll(t *testing.T) {
+// TestADescriptorGoesOutAtOnceOrNotAtAll: behind replies that nobody reads it is refused, and ended.
+// Covers: F136.
+func TestADescriptorGoesOutAtOnceOrNotAtAll(t *testing.T) {
 	g := &giver{t: t}
 	path, _ := serve(t, func(o *Options) {
 		o.Handle = func(ctx context.Context, r Request) Response {
@@ -112,8 +114,9 @@ func TestF136_ADescriptorGoesOutAtOnceOrNotAtAll(t *testing.T) {
 	}
 }
 
-// TestF136_ClientsWithDescriptorsLeaveRoomForOthers: they count like those with streams, and are not put out.
-func TestF136_ClientsWithDescriptorsLeaveRoomForOthers(t *testing.T) {
+// TestClientsWithDescriptorsLeaveRoomForOthers: they count like those with streams, and are not put out.
+// Covers: F136.
+func TestClientsWithDescriptorsLeaveRoomForOthers(t *testing.T) {
 	g := &giver{t: t}
 	path, _ := serve(t, func(o *Options) { o.Handle, o.requestTimeout = g.handle, 50*time.Millisecond })
 	for range api.StreamingClientsMax {

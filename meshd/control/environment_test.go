@@ -8,7 +8,8 @@ import (
 )
 
 // F83: the log of changes names the workload of an environment and never shows what is in it.
-func TestF83_LogNeverShowsSecrets(t *testing.T) {
+// Covers: F83.
+func TestLogNeverShowsSecrets(t *testing.T) {
 	for _, payload := range [][]byte{
 		api.EnvironmentRequest{Store: true, Key: "spread.web", Plain: []byte("geheim")}.Append(nil), []byte("\x09geheim"), nil,
 	} {

@@ -10,7 +10,8 @@ import (
 
 // A client that opens streams which are refused, and reads none of the refusals, is disconnected: they may
 // not gather without end (F136).
-func TestF136_UnreadRefusalsOfStreamsAreBounded(t *testing.T) {
+// Covers: F136.
+func TestUnreadRefusalsOfStreamsAreBounded(t *testing.T) {
 	ours, theirs := pairOf(t)
 	s := streamServer(t)
 	c := newClient(s, theirs, credentials{uid: 12345}, levelRead)
@@ -37,7 +38,8 @@ func TestF136_UnreadRefusalsOfStreamsAreBounded(t *testing.T) {
 
 // Whoever is refused again and again does not fill the log, and does not hide what others are refused. The
 // lines that are missing are counted in a later one (F135).
-func TestF135_RefusalsDoNotFloodTheLog(t *testing.T) {
+// Covers: F135.
+func TestRefusalsDoNotFloodTheLog(t *testing.T) {
 	j := &journal{}
 	r := refusals{log: j.log}
 	start := time.Now()
@@ -66,7 +68,8 @@ func TestF135_RefusalsDoNotFloodTheLog(t *testing.T) {
 }
 
 // The server does so: for streams, for commands, and for connections.
-func TestF135_RefusedStreamsAndCommandsAreBounded(t *testing.T) {
+// Covers: F135.
+func TestRefusedStreamsAndCommandsAreBounded(t *testing.T) {
 	j := &journal{}
 	ours, theirs := pairOf(t)
 	s := streamServer(t)

@@ -9,7 +9,8 @@ import (
 )
 
 // F136: clients that open their first stream at the same moment do not all get the last place.
-func TestF136_TheLastPlaceForStreamsIsGivenOnce(t *testing.T) {
+// Covers: F136.
+func TestTheLastPlaceForStreamsIsGivenOnce(t *testing.T) {
 	for range 20 {
 		s := streamServer(t)
 		var clients []*client

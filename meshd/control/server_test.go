@@ -67,7 +67,8 @@ func TestReplyKinds(t *testing.T) {
 }
 
 // F136: requests may be sent ahead; replies keep their order, also after the sender has finished.
-func TestF136_PipelinedRepliesKeepTheirOrder(t *testing.T) {
+// Covers: F136.
+func TestPipelinedRepliesKeepTheirOrder(t *testing.T) {
 	path, _ := serve(t, nil)
 	c := dialRaw(t, path)
 	var requests []byte
@@ -94,7 +95,8 @@ func TestF136_PipelinedRepliesKeepTheirOrder(t *testing.T) {
 
 // F136: a request that has begun must be complete within the time limit, whether nothing more comes
 // or one byte now and then.
-func TestF136_Slowloris(t *testing.T) {
+// Covers: F136.
+func TestSlowloris(t *testing.T) {
 	path, j := serve(t, func(o *Options) { o.requestTimeout = 100 * time.Millisecond })
 	for name, pause := range map[string]time.Duration{"silent": time.Hour, "trickling": 10 * time.Millisecond} {
 		t.Run(name, func(t *testing.T) {
@@ -145,7 +147,8 @@ func TestIdleClientStays(t *testing.T) {
 }
 
 // F136: a client that asks and does not read is disconnected, and costs no more than its queue.
-func TestF136_SlowReaderIsDisconnected(t *testing.T) {
+// Covers: F136.
+func TestSlowReaderIsDisconnected(t *testing.T) {
 	path, j := serve(t, func(o *Options) {
 		o.Handle = func(context.Context, Request) Response {
 			return Response{Payload: make([]byte, 300<<10)}
@@ -164,7 +167,8 @@ func TestF136_SlowReaderIsDisconnected(t *testing.T) {
 	}
 }
 
-func TestF136_SlowReaderOfOneReply(t *testing.T) {
+// Covers: F136.
+func TestSlowReaderOfOneReply(t *testing.T) {
 	path, j := serve(t, func(o *Options) {
 		o.requestTimeout = 100 * time.Millisecond
 		o.Handle = func(context.Context, Request) Response { return Response{Payload: make([]byte, 5<<20)} }
@@ -174,7 +178,8 @@ func TestF136_SlowReaderOfOneReply(t *testing.T) {
 	eventually(t, "disconnected", func() bool { return strings.Contains(j.text(), "does not read its reply:") })
 }
 
-func TestF136_RequestIsBounded(t *testing.T) {
+// Covers: F136.
+func TestRequestIsBounded(t *testing.T) {
 	path, _ := serve(t, nil)
 	c := dialRaw(t, path)
 	c.Write([]byte{byte(api.CodeGet), 0xff, 0xff, 0xff}) // 16 MiB announced
@@ -185,7 +190,8 @@ func TestF136_RequestIsBounded(t *testing.T) {
 }
 
 // F136: as many clients as there may be; one more is told so, unless another sits idle.
-func TestF136_ClientsAreBounded(t *testing.T) {
+// Covers: F136.
+func TestClientsAreBounded(t *testing.T) {
 	path, j := serve(t, nil)
 	for range api.ClientsMax {
 		if _, err := dial(t, path).Do(api.CodeHello, nil); err != nil {
@@ -201,7 +207,8 @@ func TestF136_ClientsAreBounded(t *testing.T) {
 	}
 }
 
-func TestF136_IdleClientsGiveWay(t *testing.T) {
+// Covers: F136.
+func TestIdleClientsGiveWay(t *testing.T) {
 	path, _ := serve(t, func(o *Options) { o.requestTimeout = 50 * time.Millisecond })
 	busy := dialRaw(t, path)
 	api.WriteFrame(busy, byte(api.CodeLeave), []byte{0, 1})
@@ -229,7 +236,8 @@ func TestCloseCancelsRunningRequests(t *testing.T) {
 }
 
 // F135: each change is logged with who made it, without values or keys of clusters.
-func TestF135_ChangesAreLogged(t *testing.T) {
+// Covers: F135.
+func TestChangesAreLogged(t *testing.T) {
 	path, j := serve(t, nil)
 	c := dial(t, path)
 	c.Do(api.CodeSet, api.WriteRequest{Key: "spread.web", Value: []byte("SECRET")}.Append(nil))
@@ -265,7 +273,8 @@ func TestConnectIsResolved(t *testing.T) {
 	}
 }
 
-func TestF135_SocketIsForTheGroupOnly(t *testing.T) {
+// Covers: F135.
+func TestSocketIsForTheGroupOnly(t *testing.T) {
 	path, _ := serve(t, nil)
 	for name, want := range map[string]os.FileMode{path: 0o660, filepath.Dir(path): 0o750} {
 		info, err := os.Stat(name)
@@ -320,7 +329,8 @@ func TestStaleSocketIsReplaced(t *testing.T) {
 }
 
 // Invocations are in the log as other changes are, without their arguments, and never flood it.
-func TestF135_InvocationsAreLogged(t *testing.T) {
+// Covers: F135.
+func TestInvocationsAreLogged(t *testing.T) {
 	path, j := serve(t, nil)
 	client, err := api.Dial(path)
 	if err != nil {

@@ -108,7 +108,8 @@ func hear(t *testing.T, c net.Conn) (api.Code, []byte) {
 
 // Readers may look at logs and figures; a shell, files, functions and volumes need the right to change
 // (F135).
-func TestF135_StreamsNeedTheirLevel(t *testing.T) {
+// Covers: F135.
+func TestStreamsNeedTheirLevel(t *testing.T) {
 	c, _ := connected(t, levelRead, false)
 	for kind := uint8(1); kind <= api.StreamCopy+1; kind++ {
 		say(t, c, api.CodeStreamOpen, (&api.StreamOpen{Handle: uint32(kind), Kind: kind, Name: "spread.web"}).Append(nil))
@@ -127,7 +128,8 @@ func TestF135_StreamsNeedTheirLevel(t *testing.T) {
 }
 
 // Handles are the client's and each is one stream; what is malformed ends the connection with a sentence.
-func TestF136_StreamsOfOneClient(t *testing.T) {
+// Covers: F136.
+func TestStreamsOfOneClient(t *testing.T) {
 	c, opened := connected(t, levelWrite, false)
 	open := func(handle uint32) {
 		say(t, c, api.CodeStreamOpen, (&api.StreamOpen{Handle: handle, Kind: api.StreamExec, Name: "spread.web"}).Append(nil))
@@ -166,7 +168,8 @@ func TestF136_StreamsOfOneClient(t *testing.T) {
 }
 
 // A client that dies while its stream takes nothing is noticed, although nobody reads from it.
-func TestF136_DeadClientsOfStuckStreams(t *testing.T) {
+// Covers: F136.
+func TestDeadClientsOfStuckStreams(t *testing.T) {
 	c, opened := connected(t, levelWrite, true)
 	say(t, c, api.CodeStreamOpen, (&api.StreamOpen{Kind: api.StreamExec, Name: "spread.web"}).Append(nil))
 	hear(t, c)

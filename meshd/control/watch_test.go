@@ -33,7 +33,8 @@ func reachable(t *testing.T, path string) {
 
 // A socket that is deleted, replaced or whose directory is deleted is there again, with the same permissions;
 // a client that was connected before goes on (F135).
-func TestF135_ADeletedSocketComesBack(t *testing.T) {
+// Covers: F135.
+func TestADeletedSocketComesBack(t *testing.T) {
 	for how, attack := range map[string]func(path string) error{
 		"deleted":           os.Remove,
 		"moved":             func(path string) error { return os.Rename(path, path+".away") },
@@ -79,7 +80,8 @@ func TestF135_ADeletedSocketComesBack(t *testing.T) {
 }
 
 // What somebody else has put in the socket's place is neither used nor removed; it is said once.
-func TestF135_ASquatterIsNotTakenOver(t *testing.T) {
+// Covers: F135.
+func TestASquatterIsNotTakenOver(t *testing.T) {
 	var said atomic.Value
 	path, _ := serve(t, func(o *Options) {
 		o.watchInterval = 5 * time.Millisecond

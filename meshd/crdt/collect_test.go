@@ -43,9 +43,10 @@ func dotted(s *Store, name, value string, sequence uint64) {
 	s.OwnStable(sequence)
 }
 
-// TestF45_TheTraceOfTheReview: C misses the tombstone (A,2) and gets (A,3) on another key. The text's
+// TestTheTraceOfTheReview: C misses the tombstone (A,2) and gets (A,3) on another key. The text's
 // watermark frees the tombstone then; the vector does not.
-func TestF45_TheTraceOfTheReview(t *testing.T) {
+// Covers: F45.
+func TestTheTraceOfTheReview(t *testing.T) {
 	a, b, c := trio()
 	dotted(a, "spread.k1", "v", 1)
 	meet(a, b)
@@ -72,9 +73,10 @@ func TestF45_TheTraceOfTheReview(t *testing.T) {
 	}
 }
 
-// TestF45_StaleEntryBesideANewValue: rule (iii) holds for present registers too. After the tombstone
+// TestStaleEntryBesideANewValue: rule (iii) holds for present registers too. After the tombstone
 // was freed the key is written anew; an old value from far away must not stand beside the new one.
-func TestF45_StaleEntryBesideANewValue(t *testing.T) {
+// Covers: F45.
+func TestStaleEntryBesideANewValue(t *testing.T) {
 	a, b, c := trio()
 	dotted(a, "spread.k", "old", 1)
 	var old wire.Record
@@ -118,9 +120,10 @@ func TestF45_StaleEntryBesideANewValue(t *testing.T) {
 	}
 }
 
-// TestF46_ReturningZombie: a cell expelled for a week comes back. What was deleted meanwhile stays
+// TestReturningZombie: a cell expelled for a week comes back. What was deleted meanwhile stays
 // deleted, what it wrote while away survives.
-func TestF46_ReturningZombie(t *testing.T) {
+// Covers: F46.
+func TestReturningZombie(t *testing.T) {
 	a, b, z := trio()
 	for i := range 100 {
 		dotted(a, string(gcKey(i)), "v", uint64(i+1))
@@ -156,9 +159,10 @@ func TestF46_ReturningZombie(t *testing.T) {
 	}
 }
 
-// TestF45_EmptiedRegistersAreNotDigested: a cell that still remembers a superseded key and one that
+// TestEmptiedRegistersAreNotDigested: a cell that still remembers a superseded key and one that
 // has forgotten it have equal roots.
-func TestF45_EmptiedRegistersAreNotDigested(t *testing.T) {
+// Covers: F45.
+func TestEmptiedRegistersAreNotDigested(t *testing.T) {
 	a, b, _ := trio()
 	root := a.Root()
 	r := wire.Record{KeyHash: a.Hash([]byte("spread.k")), Name: []byte("spread.k"),
@@ -178,7 +182,8 @@ func TestF45_EmptiedRegistersAreNotDigested(t *testing.T) {
 	}
 }
 
-func TestF45_MembersWithoutAVectorHoldTombstones(t *testing.T) {
+// Covers: F45.
+func TestMembersWithoutAVectorHoldTombstones(t *testing.T) {
 	a, _, _ := trio()
 	dotted(a, "spread.k", "v", 1)
 	dotted(a, "spread.k", "", 2)
@@ -207,7 +212,8 @@ func TestRaiseStableRefusesMalformedVectors(t *testing.T) {
 }
 
 // Collection looks at every leaf, the first and the last one too.
-func TestF45_EveryLeafIsCollected(t *testing.T) {
+// Covers: F45.
+func TestEveryLeafIsCollected(t *testing.T) {
 	s := New(Options{Self: 1})
 	leaves, sequence := map[int]bool{}, uint64(0)
 	for i := 0; !leaves[0] || !leaves[Leaves-1]; i++ {

@@ -84,9 +84,10 @@ func checkSEC(t *rapid.T, mask uint64) {
 	}
 }
 
-// TestSAFE4_NoConcurrentValueIsLost: whatever is merged, every entry that no later write has seen is
+// TestNoConcurrentValueIsLost: whatever is merged, every entry that no later write has seen is
 // there. The truth is kept apart from contexts: each write notes what it superseded.
-func TestSAFE4_NoConcurrentValueIsLost(t *testing.T) {
+// Covers: SAFE-4.
+func TestNoConcurrentValueIsLost(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		random := seeded(t)
 		const cells = 4
@@ -160,9 +161,10 @@ func exchange(from, to *Store, name []byte) {
 	}
 }
 
-// TestF43_FramesAreHarmlessOlderStates: all frames together are the state; any of them, in any order
+// TestFramesAreHarmlessOlderStates: all frames together are the state; any of them, in any order
 // and number, change nothing where the state is, and never take anything away elsewhere.
-func TestF43_FramesAreHarmlessOlderStates(t *testing.T) {
+// Covers: F43.
+func TestFramesAreHarmlessOlderStates(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		random := seeded(t)
 		name := names[random.IntN(len(names))]
@@ -218,9 +220,10 @@ func TestF43_FramesAreHarmlessOlderStates(t *testing.T) {
 	})
 }
 
-// TestF2_EqualDotsWithUnequalValues: a cloned cell's writes do not annihilate each other: the bytewise
+// TestEqualDotsWithUnequalValues: a cloned cell's writes do not annihilate each other: the bytewise
 // greater value stays, wherever they meet, and the duplicate is reported.
-func TestF2_EqualDotsWithUnequalValues(t *testing.T) {
+// Covers: F2.
+func TestEqualDotsWithUnequalValues(t *testing.T) {
 	dot := wire.Dot{Actor: 7, Sequence: 5}
 	for _, order := range [][2]string{{"aaa", "b"}, {"b", "aaa"}} {
 		s := New(Options{Self: 1})
@@ -238,8 +241,9 @@ func TestF2_EqualDotsWithUnequalValues(t *testing.T) {
 	}
 }
 
-// TestF2_NeverFewerDotsThanTheUndominatedUnion holds with forged histories in which dots repeat.
-func TestF2_NeverFewerDotsThanTheUndominatedUnion(t *testing.T) {
+// TestNeverFewerDotsThanTheUndominatedUnion holds with forged histories in which dots repeat.
+// Covers: F2.
+func TestNeverFewerDotsThanTheUndominatedUnion(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		random := seeded(t)
 		forge := func() modelRegister {
@@ -274,7 +278,8 @@ func TestF2_NeverFewerDotsThanTheUndominatedUnion(t *testing.T) {
 	})
 }
 
-func TestF1_ContextNeverFalls(t *testing.T) {
+// Covers: F1.
+func TestContextNeverFalls(t *testing.T) {
 	s := New(Options{Self: 7, OwnSequence: 1 << wire.CounterBits})
 	name := []byte("spread.web")
 	ahead := newModel("spread.web").write("old run", wire.Dot{Actor: 7, Sequence: 57})
@@ -305,7 +310,8 @@ func TestF1_ContextNeverFalls(t *testing.T) {
 	}
 }
 
-func TestSAFE3_WriteResolvesConflictEverywhere(t *testing.T) {
+// Covers: SAFE-3.
+func TestWriteResolvesConflictEverywhere(t *testing.T) {
 	a, b := New(Options{Self: 1}), New(Options{Self: 2})
 	name := []byte("spread.web")
 	a.Write(name, []byte("one"), wire.Dot{Actor: 1, Sequence: 1})
@@ -339,15 +345,17 @@ func TestSAFE3_WriteResolvesConflictEverywhere(t *testing.T) {
 	}
 }
 
-func TestF55_DotDigestIsNeverReserved(t *testing.T) {
+// Covers: F55.
+func TestDotDigestIsNeverReserved(t *testing.T) {
 	if d := emptyRegister.DotDigest(); d == 0 || d == 1 {
 		t.Fatalf("digest %d", d)
 	}
 }
 
-// TestF48_TwentySiblings: neither truncation nor merging of equal values; the order of merging is
+// TestTwentySiblings: neither truncation nor merging of equal values; the order of merging is
 // irrelevant.
-func TestF48_TwentySiblings(t *testing.T) {
+// Covers: F48.
+func TestTwentySiblings(t *testing.T) {
 	var all []modelRegister
 	for actor := range 20 {
 		d := wire.Dot{Actor: wire.CellID(actor + 1), Sequence: 1}
@@ -374,8 +382,9 @@ func TestF48_TwentySiblings(t *testing.T) {
 	}
 }
 
-// TestF49_SixtyFourActors: contexts have no limit in memory and travel in frames of 32 actors.
-func TestF49_SixtyFourActors(t *testing.T) {
+// TestSixtyFourActors: contexts have no limit in memory and travel in frames of 32 actors.
+// Covers: F49.
+func TestSixtyFourActors(t *testing.T) {
 	a, b := New(Options{Self: 1}), New(Options{Self: 2})
 	name := []byte("kv.app.k")
 	for actor := range 64 {
@@ -395,7 +404,8 @@ func TestF49_SixtyFourActors(t *testing.T) {
 	}
 }
 
-func TestF22_MalformedRecordsAreRejected(t *testing.T) {
+// Covers: F22.
+func TestMalformedRecordsAreRejected(t *testing.T) {
 	s := New(Options{Self: 1, HashKey0: 1, HashKey1: 2})
 	good := newModel("spread.web").write("v", wire.Dot{Actor: 5, Sequence: 9}).record(s)
 	dot := wire.AppendDot(nil, wire.Dot{Actor: 5, Sequence: 9})

@@ -9,7 +9,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-func TestF52_DigestSeesValueAndContext(t *testing.T) {
+// Covers: F52.
+func TestDigestSeesValueAndContext(t *testing.T) {
 	put := func(value string, context ...wire.Dot) uint64 {
 		s := New(Options{Self: 1, HashKey0: 1, HashKey1: 2})
 		m := newModel("spread.web").write(value, wire.Dot{Actor: 5, Sequence: 1})
@@ -32,9 +33,10 @@ func TestF52_DigestSeesValueAndContext(t *testing.T) {
 	}
 }
 
-// TestF52_LevelsAgreeWithASlowTree compares every level with a tree hashed afresh from the leaves,
+// TestLevelsAgreeWithASlowTree compares every level with a tree hashed afresh from the leaves,
 // after random mutations with and without views that force copying.
-func TestF52_LevelsAgreeWithASlowTree(t *testing.T) {
+// Covers: F52.
+func TestLevelsAgreeWithASlowTree(t *testing.T) {
 	for seed := range uint64(12) {
 		random := rand.New(rand.NewPCG(seed, 52))
 		s := New(Options{Self: 1, HashKey0: 1, HashKey1: 2})
@@ -93,8 +95,9 @@ func slowTree(v *View) []uint64 {
 	return tree
 }
 
-// TestF52_LeafDigestIsOfItsKeysOnly: every register is found by the digest of exactly one leaf.
-func TestF52_LeafDigestIsOfItsKeysOnly(t *testing.T) {
+// TestLeafDigestIsOfItsKeysOnly: every register is found by the digest of exactly one leaf.
+// Covers: F52.
+func TestLeafDigestIsOfItsKeysOnly(t *testing.T) {
 	s := New(Options{Self: 1, HashKey0: 1, HashKey1: 2})
 	leaves := map[int]bool{}
 	for i := range 500 {

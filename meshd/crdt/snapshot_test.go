@@ -29,7 +29,8 @@ func sample(t testing.TB) *Store {
 	return s
 }
 
-func TestF157_SnapshotHoldsEverything(t *testing.T) {
+// Covers: F157.
+func TestSnapshotHoldsEverything(t *testing.T) {
 	s := sample(t)
 	data := s.AppendSnapshot([]byte("prefix"))[len("prefix"):]
 	for _, key := range []uint64{1, 77} { // the hash key may have changed since
@@ -52,7 +53,8 @@ func TestF157_SnapshotHoldsEverything(t *testing.T) {
 	}
 }
 
-func TestF157_DamagedSnapshotsLeaveTheStoreEmpty(t *testing.T) {
+// Covers: F157.
+func TestDamagedSnapshotsLeaveTheStoreEmpty(t *testing.T) {
 	data := sample(t).AppendSnapshot(nil)
 	s := New(Options{Self: 1, HashKey0: 1, HashKey1: 2})
 	check := func(what string, damaged []byte, want error) {

@@ -412,16 +412,19 @@ func (w *gcWorld) run(histories, steps int) (resurrected, lost, leaked int) {
 
 const gcHistories, gcSteps = 6000, 60
 
-func TestF45_NothingIsResurrectedLostOrLeaked(t *testing.T) {
+// Covers: F45.
+func TestNothingIsResurrectedLostOrLeaked(t *testing.T) {
 	newWorld(t, ruleF45, false).run(gcHistories, gcSteps)
 }
 
-func TestF45_NothingIsResurrectedLostOrLeakedWhenRestartsLoseOwnWrites(t *testing.T) {
+// Covers: F45.
+func TestNothingIsResurrectedLostOrLeakedWhenRestartsLoseOwnWrites(t *testing.T) {
 	newWorld(t, ruleF45, true).run(gcHistories, gcSteps)
 }
 
-// TestF45_WeakerRulesFail shows that the histories are hard enough: each weaker rule goes wrong in them.
-func TestF45_WeakerRulesFail(t *testing.T) {
+// TestWeakerRulesFail shows that the histories are hard enough: each weaker rule goes wrong in them.
+// Covers: F45.
+func TestWeakerRulesFail(t *testing.T) {
 	for _, c := range []struct {
 		what   string
 		rule   gcRule

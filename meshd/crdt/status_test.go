@@ -9,9 +9,10 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// TestF47_StatusIsAMaxRegister: associativity, commutativity and idempotence, context and digests
+// TestStatusIsAMaxRegister: associativity, commutativity and idempotence, context and digests
 // included, over values from any writers with sequences in any order; one entry always.
-func TestF47_StatusIsAMaxRegister(t *testing.T) {
+// Covers: F47.
+func TestStatusIsAMaxRegister(t *testing.T) {
 	name := state.StatusKey(5)
 	rapid.Check(t, func(t *rapid.T) {
 		random := seeded(t)
@@ -51,7 +52,8 @@ func TestF47_StatusIsAMaxRegister(t *testing.T) {
 	})
 }
 
-func TestF47_LocalWriteNeverLowersTheStatus(t *testing.T) {
+// Covers: F47.
+func TestLocalWriteNeverLowersTheStatus(t *testing.T) {
 	s := New(Options{Self: 1})
 	name := []byte(state.StatusKey(5))
 	claim := func(life state.Life, by wire.CellID) []byte {

@@ -12,9 +12,10 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// TestF16_IndexAgainstSortedMap drives index and arena with inserts, growth, shrinkage and removal and
+// TestIndexAgainstSortedMap drives index and arena with inserts, growth, shrinkage and removal and
 // compares them with a map, with full and with colliding hashes.
-func TestF16_IndexAgainstSortedMap(t *testing.T) {
+// Covers: F16.
+func TestIndexAgainstSortedMap(t *testing.T) {
 	for _, mask := range []uint64{^uint64(0), 0xff << 56, 0xff, 0} {
 		rapid.Check(t, func(t *rapid.T) { checkIndex(t, mask) })
 	}
@@ -128,9 +129,10 @@ func TestArenaBlocksDoNotOverlap(t *testing.T) {
 	}
 }
 
-// TestF50_HardLimit: below it no merge is refused; at it the store says so, stays intact, still takes
+// TestHardLimit: below it no merge is refused; at it the store says so, stays intact, still takes
 // updates of the same size, and recovers when there is room.
-func TestF50_HardLimit(t *testing.T) {
+// Covers: F50.
+func TestHardLimit(t *testing.T) {
 	s := New(Options{Self: 1, KeysMax: 100})
 	for i := range 200 {
 		dot := wire.Dot{Actor: 1, Sequence: uint64(i + 1)}
@@ -160,7 +162,8 @@ func TestF50_HardLimit(t *testing.T) {
 
 func gcKeyN(i int) []byte { return fmt.Appendf(nil, "spread.key%d", i) }
 
-func TestF50_MemoryLimit(t *testing.T) {
+// Covers: F50.
+func TestMemoryLimit(t *testing.T) {
 	s := New(Options{Self: 1, MemoryMax: 1 << 20})
 	value := make([]byte, wire.ValueMax)
 	refused := false
@@ -178,7 +181,8 @@ func TestF50_MemoryLimit(t *testing.T) {
 	}
 }
 
-func TestF51_MemoryPerHealthKey(t *testing.T) {
+// Covers: F51.
+func TestMemoryPerHealthKey(t *testing.T) {
 	for _, count := range []int{50_000, 100_000} {
 		s := New(Options{Self: 1, KeysMax: uint32(count)})
 		fill(s, count)
@@ -192,8 +196,9 @@ func TestF51_MemoryPerHealthKey(t *testing.T) {
 	}
 }
 
-// TestRES1_NoAllocationPerMerge: deltas for keys that are there, new values included, allocate nothing.
-func TestRES1_NoAllocationPerMerge(t *testing.T) {
+// TestNoAllocationPerMerge: deltas for keys that are there, new values included, allocate nothing.
+// Covers: RES-1.
+func TestNoAllocationPerMerge(t *testing.T) {
 	s := New(Options{Self: 1, HashKey0: 1, HashKey1: 2})
 	fill(s, 1000)
 	value := make([]byte, 40)
@@ -240,7 +245,8 @@ func TestRES1_NoAllocationPerMerge(t *testing.T) {
 
 // A register without any entry holds no more than one with tombstones only (sim seed 572: such a key was
 // taken for a CONFLICT and froze what ran).
-func TestF45_EmptiedRegistersAreAbsent(t *testing.T) {
+// Covers: F45.
+func TestEmptiedRegistersAreAbsent(t *testing.T) {
 	s := New(Options{Self: 1, KeysMax: 100})
 	name := []byte("spread.a")
 	look := func() Register {

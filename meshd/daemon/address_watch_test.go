@@ -10,7 +10,8 @@ import (
 )
 
 // What the kernel lists holds every address of every interface, sorted, so that two looks at an unchanged host agree.
-func TestF158_KernelAddressesAreThoseOfTheInterfaces(t *testing.T) {
+// Covers: F158.
+func TestKernelAddressesAreThoseOfTheInterfaces(t *testing.T) {
 	list, err := kernelAddresses()
 	if err != nil {
 		t.Fatal(err)
@@ -41,7 +42,8 @@ func TestF158_KernelAddressesAreThoseOfTheInterfaces(t *testing.T) {
 
 // A change of the host's addresses that could not be followed is tried again, after pauses that grow, until it could.
 // It does not wait for another change.
-func TestF158_AChangeThatCouldNotBeFollowedIsTriedAgain(t *testing.T) {
+// Covers: F158.
+func TestAChangeThatCouldNotBeFollowedIsTriedAgain(t *testing.T) {
 	list := func(text string) []netip.Addr { return []netip.Addr{netip.MustParseAddr(text)} }
 	var watch addressWatch
 	start := time.Now()

@@ -101,8 +101,9 @@ func requestFrame(t *testing.T, r *attach.Request) []byte {
 }
 
 // What is no request, is about something else, or cannot be served is refused with a sentence.
-func TestF152_AttachmentsAreRefusedWithTheReason(t *testing.T) {
-	r := launch(t, reactor.DriverAuto)
+// Covers: F152.
+func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
+	r := startDaemon(t, reactor.DriverAuto)
 	c, self := dialStreams(t, r), selfOf(r)
 	handle := uint32(0)
 	refusal := func(kind uint8, first []byte) string {
@@ -176,8 +177,9 @@ func noAttachments(t *testing.T, r *running) {
 
 // Bytes pass between the descriptor and a client of another cell as they are, both ways, at the pace of the
 // slower end; when either end goes, the other hears it.
-func TestF152_AttachmentsPassEverythingOn(t *testing.T) {
-	a, b := launch(t, reactor.DriverAuto), launch(t, reactor.DriverAuto)
+// Covers: F152.
+func TestAttachmentsPassEverythingOn(t *testing.T) {
+	a, b := startDaemon(t, reactor.DriverAuto), startDaemon(t, reactor.DriverAuto)
 	b.join(a)
 	eventually(t, "two cells see each other", allSee([]*running{a, b}, 2))
 	link, target := helperPair(t, b), selfOf(b)
@@ -255,8 +257,9 @@ func TestF152_AttachmentsPassEverythingOn(t *testing.T) {
 }
 
 // More streams than a cell serves are refused, and all room comes back.
-func TestF152_AttachmentsAreBounded(t *testing.T) {
-	r := launch(t, reactor.DriverAuto)
+// Covers: F152.
+func TestAttachmentsAreBounded(t *testing.T) {
+	r := startDaemon(t, reactor.DriverAuto)
 	self := selfOf(r)
 	r.inspect(func(*cell.Cell) { r.daemon.attachments.count = AttachmentsMax })
 	c := dialStreams(t, r)

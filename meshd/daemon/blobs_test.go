@@ -30,7 +30,7 @@ type blobCells struct {
 
 func newBlobCells(t *testing.T) *blobCells {
 	t.Helper()
-	p := &blobCells{t: t, a: launch(t, reactor.DriverAuto), b: launch(t, reactor.DriverAuto)}
+	p := &blobCells{t: t, a: startDaemon(t, reactor.DriverAuto), b: launch(t, reactor.DriverAuto)}
 	p.b.join(p.a)
 	eventually(t, "two cells see each other", allSee([]*running{p.a, p.b}, 2))
 	p.linkA, p.linkB = helperPair(t, p.a), helperPair(t, p.b)
@@ -161,7 +161,8 @@ func (p *blobCells) nothingLeft() {
 
 // A blob passes from the file of one runnerd to the fetcher of the other as it is, from the byte that was asked for
 // on, and then ends; a fetcher that has enough ends it at once (F76).
-func TestF76_BlobsPassFromCellToCell(t *testing.T) {
+// Covers: F76.
+func TestBlobsPassFromCellToCell(t *testing.T) {
 	p := newBlobCells(t)
 	content := make([]byte, 3<<20)
 	rand.Read(content)
@@ -188,7 +189,8 @@ func TestF76_BlobsPassFromCellToCell(t *testing.T) {
 
 // Whoever has nothing, does not answer or is busy is left, with the reason; a silent cell is not asked again for a
 // while (F76).
-func TestF76_BlobsThatNobodyGives(t *testing.T) {
+// Covers: F76.
+func TestBlobsThatNobodyGives(t *testing.T) {
 	p := newBlobCells(t)
 	refuse := func() {
 		asked := nextAttach(t, p.linkB)
@@ -233,7 +235,8 @@ func TestF76_BlobsThatNobodyGives(t *testing.T) {
 }
 
 // More pulls at a time than a runnerd makes are refused, and what makes no sense ends the connection.
-func TestF76_BlobsWantedAreBounded(t *testing.T) {
+// Covers: F76.
+func TestBlobsWantedAreBounded(t *testing.T) {
 	p := newBlobCells(t)
 	p.a.inspect(func(*cell.Cell) {
 		for range blobPullsMax {

@@ -13,7 +13,7 @@ import (
 // An invocation whose client's server closes while the reactor is busy ends at once, and does not look at what the
 // reactor fills in for it later. The race detector is the judge of the second.
 func TestACanceledInvocationLeavesTheReactorAlone(t *testing.T) {
-	r := launch(t, "epoll")
+	r := startDaemon(t, "epoll")
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	begun := make(chan struct{})

@@ -145,7 +145,7 @@ func callFails(t *testing.T, c *caller.Caller, function string, errno uint16) {
 
 // TestACallerReachesItsWorkerDirectly, and everything that ends with the client's connection ends.
 func TestACallerReachesItsWorkerDirectly(t *testing.T) {
-	r := launch(t, "epoll")
+	r := startDaemon(t, "epoll")
 	w := r.channelWorker("wasm.w", 0, "one")
 	r.connected("w")
 	c := r.caller("wasm.w")
@@ -172,9 +172,10 @@ func TestACallerReachesItsWorkerDirectly(t *testing.T) {
 	}
 }
 
-// TestF135_AChannelEndsWithTheConnectionThatMayInvoke: whoever kept the descriptor cannot use it any more.
-func TestF135_AChannelEndsWithTheConnectionThatMayInvoke(t *testing.T) {
-	r := launch(t, "epoll")
+// TestAChannelEndsWithTheConnectionThatMayInvoke: whoever kept the descriptor cannot use it any more.
+// Covers: F135.
+func TestAChannelEndsWithTheConnectionThatMayInvoke(t *testing.T) {
+	r := startDaemon(t, "epoll")
 	w := r.channelWorker("wasm.w", 0, "one")
 	r.connected("w")
 	client, err := api.Dial(r.options.Socket)
@@ -211,7 +212,7 @@ func TestF135_AChannelEndsWithTheConnectionThatMayInvoke(t *testing.T) {
 // TestNoChannelLeadsToAnEarlierWorker: an instance that is stopped, replaced or whose connection ends takes no
 // more calls, though its process goes on; the next call reaches the one that runs now.
 func TestNoChannelLeadsToAnEarlierWorker(t *testing.T) {
-	r := launch(t, "epoll")
+	r := startDaemon(t, "epoll")
 	for round, end := range []func(w *channelWorker){
 		func(w *channelWorker) { w.report(r, reconcile.Stopping, 100) },
 		func(w *channelWorker) { w.report(r, reconcile.Exited, 0) },
@@ -249,7 +250,7 @@ func (f *fakeWorker) report(r *running, state reconcile.State, pid uint32) {
 
 // TestACallerSaysWhenACallMayHaveRun: a worker that dies during a call costs that call and no other.
 func TestACallerSaysWhenACallMayHaveRun(t *testing.T) {
-	r := launch(t, "epoll")
+	r := startDaemon(t, "epoll")
 	r.channelWorker("wasm.w", 0, "one")
 	r.connected("w")
 	c := r.caller("w")
@@ -260,7 +261,7 @@ func TestACallerSaysWhenACallMayHaveRun(t *testing.T) {
 
 // TestCallersDoWithoutAChannel: with a worker of an earlier version, with all channels taken, and with none there.
 func TestCallersDoWithoutAChannel(t *testing.T) {
-	r := launch(t, "epoll")
+	r := startDaemon(t, "epoll")
 	c := r.caller("w")
 	callFails(t, c, "f", api.ErrorNotFound)
 	c.Close()
@@ -294,9 +295,10 @@ func TestCallersDoWithoutAChannel(t *testing.T) {
 	}
 }
 
-// TestF142_AWorkerThatLiesAboutChannelsEndsItsOwn.
-func TestF142_AWorkerThatLiesAboutChannelsEndsItsOwn(t *testing.T) {
-	r := launch(t, "epoll")
+// TestAWorkerThatLiesAboutChannelsEndsItsOwn.
+// Covers: F142.
+func TestAWorkerThatLiesAboutChannelsEndsItsOwn(t *testing.T) {
+	r := startDaemon(t, "epoll")
 	w := r.channelWorker("wasm.w", 0, "one")
 	r.connected("w")
 	c := r.caller("w")
@@ -320,7 +322,7 @@ func TestF142_AWorkerThatLiesAboutChannelsEndsItsOwn(t *testing.T) {
 
 // TestACallerOutlivesMeshd: with a new meshd at the same socket it goes on.
 func TestACallerOutlivesMeshd(t *testing.T) {
-	r := launch(t, "epoll")
+	r := startDaemon(t, "epoll")
 	r.channelWorker("wasm.w", 0, "one")
 	r.connected("w")
 	c := r.caller("w")
@@ -340,7 +342,7 @@ func TestACallerOutlivesMeshd(t *testing.T) {
 // TestAWorkerThatIsStoppedGivesTheResultsOfWhatItHas: an instance that is being stopped is chosen no more, its channels end, and
 // the calls it had been sent get their results as long as its connection lasts.
 func TestAWorkerThatIsStoppedGivesTheResultsOfWhatItHas(t *testing.T) {
-	r := launch(t, "epoll")
+	r := startDaemon(t, "epoll")
 	f := r.connectWorker("wasm.x", 0, 0)
 	f.hello()
 	eventually(t, "the registry", func() bool { return len(r.daemon.workers.names()) == 1 })

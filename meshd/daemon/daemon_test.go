@@ -29,7 +29,7 @@ type running struct {
 }
 
 // launch starts a daemon on a free loopback port.
-func launch(t testing.TB, driver string) *running {
+func startDaemon(t testing.TB, driver string) *running {
 	t.Helper()
 	return launchWith(t, driver, reactor.Options{
 		QueueEntries: 256, ReceiveBuffers: 128, SendQueue: 64, ReceiveBuffer: 1 << 20,
@@ -121,10 +121,11 @@ func allSee(cells []*running, n int) func() bool {
 
 // Real sockets, files and time on both drivers: cells join, a write reaches all, a restarted daemon is in
 // its cluster again with what it knew (BOOT-1, BOOT-2, F4, F125).
-func TestBOOT1_BOOT2_F4_CellsOfOneProcess(t *testing.T) {
+// Covers: BOOT-1, BOOT-2, F4.
+func TestCellsOfOneProcess(t *testing.T) {
 	for _, driver := range []string{reactor.DriverAuto, reactor.DriverEpoll} {
 		t.Run(driver, func(t *testing.T) {
-			cells := []*running{launch(t, driver), launch(t, driver), launch(t, driver)}
+			cells := []*running{startDaemon(t, driver), launch(t, driver), launch(t, driver)}
 			cells[1].join(cells[0])
 			cells[2].join(cells[1])
 			eventually(t, "three cells see each other", allSee(cells, 3))
@@ -181,8 +182,9 @@ func writeEverywhere(t *testing.T, cells []*running, key string) {
 }
 
 // A daemon that is told a seed joins it by itself, also when the seed comes later (F4).
-func TestF4_SeedsAreTriedUntilOneAnswers(t *testing.T) {
-	seed, joiner := launch(t, ""), launch(t, "")
+// Covers: F4.
+func TestSeedsAreTriedUntilOneAnswers(t *testing.T) {
+	seed, joiner := startDaemon(t, ""), launch(t, "")
 	joiner.stop()
 	seed.stop()
 	target, err := control.ParseTarget(seed.options.Bind.String())
@@ -198,7 +200,7 @@ func TestF4_SeedsAreTriedUntilOneAnswers(t *testing.T) {
 
 // A daemon that is told to stop while it starts has stopped as it should, and leaves its directory to the next one.
 func TestStopDuringTheStartIsNoFailure(t *testing.T) {
-	r := launch(t, "")
+	r := startDaemon(t, "")
 	for range 20 {
 		r.stop() // fails the test on an error
 		r.start()
@@ -217,7 +219,7 @@ func TestStopDuringTheStartIsNoFailure(t *testing.T) {
 
 // Only one daemon may use a directory, and it says who has it.
 func TestDirectoryIsLocked(t *testing.T) {
-	r := launch(t, "")
+	r := startDaemon(t, "")
 	options := r.options
 	options.Bind = netip.AddrPortFrom(options.Bind.Addr(), options.Bind.Port()+1)
 	if d, err := Open(options); err == nil {
@@ -229,7 +231,7 @@ func TestDirectoryIsLocked(t *testing.T) {
 
 // What status says of the process itself is true.
 func TestStatusNamesDriverAndDirectory(t *testing.T) {
-	r := launch(t, reactor.DriverEpoll)
+	r := startDaemon(t, reactor.DriverEpoll)
 	client, err := api.Dial(r.options.Socket)
 	if err != nil {
 		t.Fatal(err)
@@ -253,7 +255,8 @@ func TestStatusNamesDriverAndDirectory(t *testing.T) {
 }
 
 // Load is read from this very host.
-func TestF59_LoadOfThisHost(t *testing.T) {
+// Covers: F59.
+func TestLoadOfThisHost(t *testing.T) {
 	before := readProcessorTime()
 	for end := time.Now().Add(60 * time.Millisecond); time.Now().Before(end); {
 	}
@@ -271,8 +274,9 @@ func TestF59_LoadOfThisHost(t *testing.T) {
 
 // The state directory and the command socket of a running daemon are deleted: it answers again, its status shows
 // both, and a restart finds everything that was written before and after (F135, F157).
-func TestF135_F157_EverythingIsDeletedUnderARunningDaemon(t *testing.T) {
-	r := launch(t, reactor.DriverAuto)
+// Covers: F135, F157.
+func TestEverythingIsDeletedUnderARunningDaemon(t *testing.T) {
+	r := startDaemon(t, reactor.DriverAuto)
 	set := func(key string) {
 		t.Helper()
 		spec := workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/true", Replicas: 1}

@@ -42,9 +42,10 @@ func refusedWith(t *testing.T, err error, errno uint16, text string) {
 	}
 }
 
-// TestF144_InvocationsReachOtherCells: a cell without an instance asks one that has it, and gives back whatever
+// TestInvocationsReachOtherCells: a cell without an instance asks one that has it, and gives back whatever
 // comes of it: output, trap, deadline, and why there is nobody.
-func TestF144_InvocationsReachOtherCells(t *testing.T) {
+// Covers: F144.
+func TestInvocationsReachOtherCells(t *testing.T) {
 	a, b, target := pair(t, "epoll")
 	a.elsewhere(target)
 	_, err := a.invoke("w", "f", "x")
@@ -102,9 +103,10 @@ func TestF144_InvocationsReachOtherCells(t *testing.T) {
 	waitIdle(t, a, b)
 }
 
-// TestF144_AnotherCellServesWhileTheOwnInstanceCannot: while the instance here starts, or has as much to do as it takes,
+// TestAnotherCellServesWhileTheOwnInstanceCannot: while the instance here starts, or has as much to do as it takes,
 // one elsewhere does the invocation; without one the reason says which of the two it is, and where.
-func TestF144_AnotherCellServesWhileTheOwnInstanceCannot(t *testing.T) {
+// Covers: F144.
+func TestAnotherCellServesWhileTheOwnInstanceCannot(t *testing.T) {
 	a, b, target := pair(t, "epoll")
 	own := a.connectWorker("wasm.w", 0, 0) // no Hello yet: it starts
 	a.elsewhere(target)
@@ -157,8 +159,9 @@ func TestF144_AnotherCellServesWhileTheOwnInstanceCannot(t *testing.T) {
 	waitIdle(t, a, b)
 }
 
-// TestF144_AForwardedCallRunsOnce: when the worker ends under it, no other cell is asked: it may have had effects.
-func TestF144_AForwardedCallRunsOnce(t *testing.T) {
+// TestAForwardedCallRunsOnce: when the worker ends under it, no other cell is asked: it may have had effects.
+// Covers: F144.
+func TestAForwardedCallRunsOnce(t *testing.T) {
 	a, b, target := pair(t, "epoll")
 	a.elsewhere(target, target, target)
 	f := b.connectWorker("wasm.w", 0, 0)
@@ -178,9 +181,10 @@ func TestF144_AForwardedCallRunsOnce(t *testing.T) {
 	waitIdle(t, a, b)
 }
 
-// TestF144_ForwardedCallsAreBounded: what is no request ends its stream and is forgotten, and a cell takes
+// TestForwardedCallsAreBounded: what is no request ends its stream and is forgotten, and a cell takes
 // forwardsMax at a time.
-func TestF144_ForwardedCallsAreBounded(t *testing.T) {
+// Covers: F144.
+func TestForwardedCallsAreBounded(t *testing.T) {
 	a, b, target := pair(t, "epoll")
 	call := invoke.AppendCall(nil, "w", &invoke.Invocation{Function: "f"})
 	for name, request := range map[string][]byte{
@@ -214,9 +218,10 @@ func TestF144_ForwardedCallsAreBounded(t *testing.T) {
 	b.inspect(func(*cell.Cell) { b.daemon.workers.serving = 0 })
 }
 
-// TestF144_AWorkerThatDoesNotAnswerIsGivenUp: expire answers for it.
-func TestF144_AWorkerThatDoesNotAnswerIsGivenUp(t *testing.T) {
-	r := launch(t, "epoll")
+// TestAWorkerThatDoesNotAnswerIsGivenUp: expire answers for it.
+// Covers: F144.
+func TestAWorkerThatDoesNotAnswerIsGivenUp(t *testing.T) {
+	r := startDaemon(t, "epoll")
 	f := r.connectWorker("wasm.w", 0, 0)
 	f.hello()
 	r.connected("w")

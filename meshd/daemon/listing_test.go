@@ -8,7 +8,7 @@ import (
 
 // TestAWorkerThatNoListNamesIsForgotten: a runnerd that has lost count of what is gone lists what there is.
 func TestAWorkerThatNoListNamesIsForgotten(t *testing.T) {
-	r := launch(t, "epoll")
+	r := startDaemon(t, "epoll")
 	one, two := r.connectWorker("wasm.one", 0, 0), r.connectWorker("wasm.two", 1, 0)
 	w := &r.daemon.workers
 	do := func(f func()) {

@@ -123,10 +123,11 @@ func (f *fakeRunnerd) lookup(name, want string) {
 	f.t.Fatalf("%s is %v (%v), want %q", name, got, err, want)
 }
 
-// TestF158_ReadyContainersHaveNames: what runnerd reports as ready is found, what is not is not, and names are
+// TestReadyContainersHaveNames: what runnerd reports as ready is found, what is not is not, and names are
 // answered while runnerd is away.
-func TestF158_ReadyContainersHaveNames(t *testing.T) {
-	r := launch(t, "auto")
+// Covers: F158.
+func TestReadyContainersHaveNames(t *testing.T) {
+	r := startDaemon(t, "auto")
 	f := r.connectRunnerd(t, 1)
 	f.serve()
 	spec := &workload.Spec{Runtime: workload.RuntimeOCI, Replicas: 1, Image: "example.com/x", ImageDigest: [32]byte{1},

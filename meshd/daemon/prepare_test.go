@@ -53,8 +53,9 @@ func (r *running) set(key string, spec *workload.Spec) {
 
 // An update that has to end what serves asks runnerd to prepare first, says that it waits and why, and goes on when all is
 // there; a runnerd of before is asked about its policy alone. What is no answer ends the connection (F133).
-func TestF75_AnUpdateAsksRunnerdToPrepare(t *testing.T) {
-	r := launch(t, "epoll")
+// Covers: F75.
+func TestAnUpdateAsksRunnerdToPrepare(t *testing.T) {
+	r := startDaemon(t, "epoll")
 	f := r.connectRunnerd(t, 0)
 	f.send(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: helperProtocol, RunsOci: true,
 		TakesCheck: true, TakesPrepare: true}}})
@@ -115,8 +116,9 @@ func TestF75_AnUpdateAsksRunnerdToPrepare(t *testing.T) {
 }
 
 // A runnerd that does not know a Start that only prepares, or only asks, is not sent one: it would start it.
-func TestF134_AnOlderRunnerdIsNotAskedToPrepare(t *testing.T) {
-	r := launch(t, "epoll")
+// Covers: F134.
+func TestAnOlderRunnerdIsNotAskedToPrepare(t *testing.T) {
+	r := startDaemon(t, "epoll")
 	f := r.connectRunnerd(t, 0)
 	do := func(kind reconcile.Kind) (sent bool) {
 		eventually(t, "the connection", func() bool {

@@ -91,7 +91,7 @@ func (r *running) shortcutCount() int {
 
 // TestAWorkerThatIsCalledAgainHasAShortcut, by which calls go from then on, of all clients; nobody's use ends it.
 func TestAWorkerThatIsCalledAgainHasAShortcut(t *testing.T) {
-	r := launch(t, "epoll")
+	r := startDaemon(t, "epoll")
 	w := r.channelWorker("wasm.w", 0, "one")
 	r.connected("w")
 	first, second := r.client(t), r.client(t)
@@ -131,7 +131,7 @@ func TestAWorkerThatIsCalledAgainHasAShortcut(t *testing.T) {
 // TestNoShortcutLeadsToAnEarlierWorker: an instance that is stopped, fails, is replaced or moves takes no more
 // calls, though its process goes on; the next call reaches the one that runs now, or nobody.
 func TestNoShortcutLeadsToAnEarlierWorker(t *testing.T) {
-	r := launch(t, "epoll")
+	r := startDaemon(t, "epoll")
 	c := r.client(t)
 	for round, end := range []func(w *channelWorker){
 		func(w *channelWorker) { w.report(r, reconcile.Stopping, 100) },
@@ -166,7 +166,7 @@ func TestNoShortcutLeadsToAnEarlierWorker(t *testing.T) {
 
 // TestACallByShortcutEndsWithItsInstance: at once, with the number that says that it may have run.
 func TestACallByShortcutEndsWithItsInstance(t *testing.T) {
-	r := launch(t, "epoll")
+	r := startDaemon(t, "epoll")
 	w := r.channelWorker("wasm.w", 0, "one")
 	r.connected("w")
 	c := r.client(t)
@@ -187,10 +187,11 @@ func TestACallByShortcutEndsWithItsInstance(t *testing.T) {
 	c.fails("f", 100, api.ErrorBusy)
 }
 
-// TestF144_DeadlinesHoldByShortcut: who waits for a silent worker has an answer in time, and one that comes late is not
+// TestDeadlinesHoldByShortcut: who waits for a silent worker has an answer in time, and one that comes late is not
 // taken for another call's.
-func TestF144_DeadlinesHoldByShortcut(t *testing.T) {
-	r := launch(t, "epoll")
+// Covers: F144.
+func TestDeadlinesHoldByShortcut(t *testing.T) {
+	r := startDaemon(t, "epoll")
 	r.channelWorker("wasm.w", 0, "one")
 	r.connected("w")
 	c := r.client(t)
@@ -216,8 +217,9 @@ func TestF144_DeadlinesHoldByShortcut(t *testing.T) {
 	}
 }
 
-// TestF142_AWorkerThatLiesByShortcut costs its connection; the client hears that its call may have run.
-func TestF142_AWorkerThatLiesByShortcut(t *testing.T) {
+// TestAWorkerThatLiesByShortcut costs its connection; the client hears that its call may have run.
+// Covers: F142.
+func TestAWorkerThatLiesByShortcut(t *testing.T) {
 	for name, lie := range map[string]func(channel *invoke.Channel, v *invoke.Invocation){
 		"another number": func(channel *invoke.Channel, v *invoke.Invocation) {
 			_ = channel.Send(&invoke.Result{ID: v.ID + 1, Output: []byte("lie")})
@@ -226,7 +228,7 @@ func TestF142_AWorkerThatLiesByShortcut(t *testing.T) {
 		"no frame":      func(channel *invoke.Channel, v *invoke.Invocation) { _ = channel.SendRaw([]byte{255}) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := launch(t, "epoll")
+			r := startDaemon(t, "epoll")
 			w := r.channelWorker("wasm.w", 0, "one")
 			w.mutex.Lock()
 			w.lie = lie
@@ -245,7 +247,7 @@ func TestF142_AWorkerThatLiesByShortcut(t *testing.T) {
 
 // TestAShortcutThatIsRefusedCostsNothing: a worker with all its channels taken, or of another mind.
 func TestAShortcutThatIsRefusedCostsNothing(t *testing.T) {
-	r := launch(t, "epoll")
+	r := startDaemon(t, "epoll")
 	refusing := r.connectWorker("wasm.w", 0, 0)
 	refusing.hello()
 	var offered atomic.Int64
@@ -290,7 +292,7 @@ func TestAShortcutThatIsRefusedCostsNothing(t *testing.T) {
 
 // TestAStoppingDaemonWaitsForNoShortcut.
 func TestAStoppingDaemonWaitsForNoShortcut(t *testing.T) {
-	r := launch(t, "epoll")
+	r := startDaemon(t, "epoll")
 	r.channelWorker("wasm.w", 0, "one")
 	r.connected("w")
 	c := r.client(t)
@@ -324,7 +326,7 @@ func TestShortcutsAndQueueTogetherAreBounded(t *testing.T) {
 
 // TestHelloNeedsNotTheReactor as long as that does its work, and waits for it when it does not.
 func TestHelloNeedsNotTheReactor(t *testing.T) {
-	r := launch(t, "epoll")
+	r := startDaemon(t, "epoll")
 	c := r.client(t)
 	hello := func() (reply api.HelloReply, err error) {
 		err = c.DoJSON(api.CodeHello, []byte{0, api.ProtocolVersion}, &reply)

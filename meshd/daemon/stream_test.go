@@ -58,7 +58,7 @@ func (e *echo) Closed(*stream.Stream, stream.Reason) {}
 
 // pair is two daemons that see each other; the second has the services of these tests, which no product has.
 func pair(t testing.TB, driver string) (a, b *running, target wire.CellID) {
-	a, b = launch(t, driver), launch(t, driver)
+	a, b = startDaemon(t, driver), launch(t, driver)
 	b.join(a)
 	eventually(t, "two cells see each other", allSee([]*running{a, b}, 2))
 	b.inspect(func(c *cell.Cell) {
@@ -97,7 +97,8 @@ func next(t testing.TB, c *api.StreamConnection) api.StreamEvent {
 }
 
 // A client of one cell has a stream with another, in both directions, to the orderly end.
-func TestF152_ClientsStreamBothWays(t *testing.T) {
+// Covers: F152.
+func TestClientsStreamBothWays(t *testing.T) {
 	for _, driver := range []string{reactor.DriverAuto, reactor.DriverEpoll} {
 		a, _, target := pair(t, driver)
 		c := dialStreams(t, a)
@@ -135,7 +136,8 @@ func TestF152_ClientsStreamBothWays(t *testing.T) {
 }
 
 // Refusals come back with their reason; the connection goes on (F152).
-func TestF152_RefusalsHaveReasons(t *testing.T) {
+// Covers: F152.
+func TestRefusalsHaveReasons(t *testing.T) {
 	a, _, target := pair(t, reactor.DriverAuto)
 	c := dialStreams(t, a)
 	for i, open := range []api.StreamOpen{
@@ -169,7 +171,8 @@ func TestF152_RefusalsHaveReasons(t *testing.T) {
 }
 
 // Who finds a cell full hears what is full, and what to do (F152).
-func TestF152_BusyCellsSayWhatIsFull(t *testing.T) {
+// Covers: F152.
+func TestBusyCellsSayWhatIsFull(t *testing.T) {
 	a, _, target := pair(t, reactor.DriverAuto)
 	var clients []*api.StreamConnection
 	for range stream.PeerStreamsMax/48 + 1 { // 64 streams of one client are its bound too
@@ -192,7 +195,8 @@ func TestF152_BusyCellsSayWhatIsFull(t *testing.T) {
 
 // A client that does not read stops the source, in another cell, and nothing piles up on the way. The cells
 // go on with everything else meanwhile.
-func TestF152_SlowClientsHoldTheSourceBack(t *testing.T) {
+// Covers: F152.
+func TestSlowClientsHoldTheSourceBack(t *testing.T) {
 	a, b, target := pair(t, reactor.DriverAuto)
 	c := dialStreams(t, a)
 	if err := c.Open(api.StreamOpen{Kind: api.StreamLogs, Cell: uint64(target), Name: "spread.web"}); err != nil {

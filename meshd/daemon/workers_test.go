@@ -121,8 +121,9 @@ func (r *running) connected(names string) {
 	}
 }
 
-func TestF144_InvocationsGoToAConnectedWorker(t *testing.T) {
-	r := launch(t, "epoll")
+// Covers: F144.
+func TestInvocationsGoToAConnectedWorker(t *testing.T) {
+	r := startDaemon(t, "epoll")
 	refused := func(name string, errno uint16, text string) {
 		t.Helper()
 		_, err := r.invoke(name, "f", "x")
@@ -153,9 +154,10 @@ func TestF144_InvocationsGoToAConnectedWorker(t *testing.T) {
 	refused("w", api.ErrorNotFound, "no workload is named \"w\"")
 }
 
-// TestF142_AWorkerThatEndsOrLiesCostsItsConnectionOnly: what waits for it is answered, others go on.
-func TestF142_AWorkerThatEndsOrLiesCostsItsConnectionOnly(t *testing.T) {
-	r := launch(t, "epoll")
+// TestAWorkerThatEndsOrLiesCostsItsConnectionOnly: what waits for it is answered, others go on.
+// Covers: F142.
+func TestAWorkerThatEndsOrLiesCostsItsConnectionOnly(t *testing.T) {
+	r := startDaemon(t, "epoll")
 	good := r.connectWorker("wasm.good", 1, 0)
 	good.hello()
 	r.connected("good")
@@ -204,9 +206,10 @@ func (f *fakeWorker) flood() {
 	f.conn.Close() // all were served in time: no harm done
 }
 
-// TestF19_CapabilitiesAndRatesHoldAtMeshd: a worker that was taken over gets no more than its workload.
-func TestF19_CapabilitiesAndRatesHoldAtMeshd(t *testing.T) {
-	r := launch(t, "epoll")
+// TestCapabilitiesAndRatesHoldAtMeshd: a worker that was taken over gets no more than its workload.
+// Covers: F19.
+func TestCapabilitiesAndRatesHoldAtMeshd(t *testing.T) {
+	r := startDaemon(t, "epoll")
 	none := r.connectWorker("wasm.none", 0, 0)
 	none.hello()
 	for _, request := range []*invoke.Request{

@@ -30,7 +30,8 @@ func (s sent) names(t *testing.T) []string {
 }
 
 // A lone change goes out as the delta it always was, at the next Tick, which is due at once.
-func TestF42_ALoneChangeDoesNotWait(t *testing.T) {
+// Covers: F42.
+func TestALoneChangeDoesNotWait(t *testing.T) {
 	b := newBench(1, 2, 3, 4, 5)
 	b.store["spread.a"] = []wire.Record{record("spread.a", "v", 1)}
 	b.Queue(b.now, []byte("spread.a"), 0)
@@ -59,7 +60,8 @@ func TestF42_ALoneChangeDoesNotWait(t *testing.T) {
 
 // Changes that are there together go to the same three cells, several in one datagram; one
 // acknowledgement answers for all that travelled in it, and what is lost is repeated one by one.
-func TestF42_ChangesTravelTogether(t *testing.T) {
+// Covers: F42.
+func TestChangesTravelTogether(t *testing.T) {
 	const changes = 40
 	b := newBench(1, 2, 3, 4, 5)
 	for i := range changes {
@@ -111,7 +113,8 @@ func TestF42_ChangesTravelTogether(t *testing.T) {
 }
 
 // A change is never sent back to the cell it came from, and still goes to three others.
-func TestF42_BundlesSpareTheirSource(t *testing.T) {
+// Covers: F42.
+func TestBundlesSpareTheirSource(t *testing.T) {
 	for source := wire.CellID(1); source <= 5; source++ {
 		b := newBench(1, 2, 3, 4, 5)
 		for i := range 6 {
@@ -151,7 +154,8 @@ func TestQueueIsBounded(t *testing.T) {
 }
 
 // Bundles allocate nothing once the tables have grown.
-func TestRES1_BundlesAllocateNothing(t *testing.T) {
+// Covers: RES-1.
+func TestBundlesAllocateNothing(t *testing.T) {
 	b := newBench(1, 2, 3, 4, 5)
 	b.options.Send = func(wire.CellID, wire.Type, uint32, []byte) {}
 	names := make([][]byte, 20)

@@ -7,12 +7,13 @@ import (
 	"time"
 )
 
-// TestF42_GossipReachesEveryCell writes one key at one cell and counts who has it in the end: with 5 %
+// TestGossipReachesEveryCell writes one key at one cell and counts who has it in the end: with 5 %
 // loss, also with cells dead that nobody knows of, 99 % of the runs must reach everybody alive. With a tenth
 // dead a write costs at most five datagrams per cell, and the longest path has at most 16 hops also with 30 %
 // dead, up to 1000 cells (150 runs of 1000: median 13 and p99 16; the few runs here allow one more). 3000
 // cells keep the datagrams and the coverage. What loses 20 % is beyond what the flaw asks for.
-func TestF42_GossipReachesEveryCell(t *testing.T) {
+// Covers: F42.
+func TestGossipReachesEveryCell(t *testing.T) {
 	for _, c := range []struct {
 		n, runs    int
 		loss, dead float64
@@ -81,9 +82,10 @@ func TestF42_GossipReachesEveryCell(t *testing.T) {
 	}
 }
 
-// TestF42_OldRuleFails is the regression: choosing targets from the k-bucket of the key hash reaches a
+// TestOldRuleFails is the regression: choosing targets from the k-bucket of the key hash reaches a
 // small part of the cluster, even without any loss.
-func TestF42_OldRuleFails(t *testing.T) {
+// Covers: F42.
+func TestOldRuleFails(t *testing.T) {
 	for _, c := range []struct {
 		n    int
 		most float64
@@ -106,9 +108,10 @@ func TestF42_OldRuleFails(t *testing.T) {
 	}
 }
 
-// TestF28_DeadPeerDoesNotFillTheRing: 100 writes a second beside one dead peer that nobody suspects
+// TestDeadPeerDoesNotFillTheRing: 100 writes a second beside one dead peer that nobody suspects
 // leave less than 10 % of the pending frames taken; once it is suspected, nothing is sent to it.
-func TestF28_DeadPeerDoesNotFillTheRing(t *testing.T) {
+// Covers: F28.
+func TestDeadPeerDoesNotFillTheRing(t *testing.T) {
 	for _, n := range []int{3, 5, 20} {
 		w := newNetwork(uint64(n), n, 0, 0)
 		writer := w.nodes[0]
@@ -142,9 +145,10 @@ func TestF28_DeadPeerDoesNotFillTheRing(t *testing.T) {
 	}
 }
 
-// TestF27_ForwardingEnds: many writes of one key, then silence: nothing circulates for ever, and each
+// TestForwardingEnds: many writes of one key, then silence: nothing circulates for ever, and each
 // change costs at most 3N frames plus retries.
-func TestF27_ForwardingEnds(t *testing.T) {
+// Covers: F27.
+func TestForwardingEnds(t *testing.T) {
 	w := newNetwork(3, 50, 0.05, 0)
 	for range 20 {
 		w.nodes[0].write("spread.web")

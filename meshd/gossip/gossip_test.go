@@ -69,8 +69,9 @@ func (b *bench) take() []sent {
 	return out
 }
 
-// TestF42_Targets: ring successor and two others, never the sender, nobody DEAD or GONE, nobody twice.
-func TestF42_Targets(t *testing.T) {
+// TestTargets: ring successor and two others, never the sender, nobody DEAD or GONE, nobody twice.
+// Covers: F42.
+func TestTargets(t *testing.T) {
 	b := newBench(50, 200, 300, 400, 500, 600)
 	b.members.Get(200).Life = state.Dead
 	b.members.Get(300).Life = state.Gone
@@ -91,9 +92,10 @@ func TestF42_Targets(t *testing.T) {
 	}
 }
 
-// TestF28_RetriesAndMovesOn follows one unanswered write: the ring edge tries four times with growing
+// TestRetriesAndMovesOn follows one unanswered write: the ring edge tries four times with growing
 // pauses and goes from successor to successor, twelve at most; random targets are tried once.
-func TestF28_RetriesAndMovesOn(t *testing.T) {
+// Covers: F28.
+func TestRetriesAndMovesOn(t *testing.T) {
 	const last = 200 + 100*(SuccessorsMax-1) // where the ring edge must end
 	var ids []wire.CellID
 	for id := wire.CellID(200); id <= 3000; id += 100 {
@@ -152,8 +154,9 @@ func TestF28_RetriesAndMovesOn(t *testing.T) {
 	}
 }
 
-// TestF42_RingEdgeStopsAtSelf: in a small cluster the ring edge does not go round twice.
-func TestF42_RingEdgeStopsAtSelf(t *testing.T) {
+// TestRingEdgeStopsAtSelf: in a small cluster the ring edge does not go round twice.
+// Covers: F42.
+func TestRingEdgeStopsAtSelf(t *testing.T) {
 	b := newBench(50, 200, 300, 400, 500)
 	b.put("spread.web", record("spread.web", "v", 1))
 	b.Spread(b.now, []byte("spread.web"), 0)
@@ -172,8 +175,9 @@ func TestF42_RingEdgeStopsAtSelf(t *testing.T) {
 	}
 }
 
-// TestF28_AckEndsRetries: the right acknowledgement from the right peer, once.
-func TestF28_AckEndsRetries(t *testing.T) {
+// TestAckEndsRetries: the right acknowledgement from the right peer, once.
+// Covers: F28.
+func TestAckEndsRetries(t *testing.T) {
 	b := newBench(200, 300)
 	b.put("spread.web", record("spread.web", "v", 1))
 	b.Spread(b.now, []byte("spread.web"), 0)
@@ -191,9 +195,10 @@ func TestF28_AckEndsRetries(t *testing.T) {
 	}
 }
 
-// TestF28_NewerReplacesOlder: one entry per (peer, key, frame); the retry carries the present value, and
+// TestNewerReplacesOlder: one entry per (peer, key, frame); the retry carries the present value, and
 // an acknowledgement of the older one does not end it.
-func TestF28_NewerReplacesOlder(t *testing.T) {
+// Covers: F28.
+func TestNewerReplacesOlder(t *testing.T) {
 	b := newBench(200)
 	b.put("spread.web", record("spread.web", "old", 1))
 	b.Spread(b.now, []byte("spread.web"), 0)
@@ -302,8 +307,9 @@ func TestForget(t *testing.T) {
 	}
 }
 
-// TestF18_TokenBucket: 200 at once, then 50 per second, per actor; other actors are not touched.
-func TestF18_TokenBucket(t *testing.T) {
+// TestTokenBucket: 200 at once, then 50 per second, per actor; other actors are not touched.
+// Covers: F18.
+func TestTokenBucket(t *testing.T) {
 	b := newBench(200)
 	count := func(actor wire.CellID, tries int) (n int) {
 		for range tries {
@@ -415,7 +421,8 @@ func TestPendingAgainstModel(t *testing.T) {
 
 // An acknowledgement counts for the cell that was written to and for no other, even under the same nonce
 // (F28).
-func TestF28_OnlyTheReceiverAcknowledges(t *testing.T) {
+// Covers: F28.
+func TestOnlyTheReceiverAcknowledges(t *testing.T) {
 	b := newBench(200, 300, 400)
 	b.options.Nonce = func() uint32 { return 77 }
 	b.put("spread.web", record("spread.web", "v", 1))

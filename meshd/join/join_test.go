@@ -49,7 +49,8 @@ func answer(t testing.TB, request []byte, door Door, w Welcome) ([]byte, bool) {
 	return bytes.Clone(reply), ok
 }
 
-func TestD1_JoinThroughEveryDoor(t *testing.T) {
+// Covers: D1.
+func TestJoinThroughEveryDoor(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		locked  bool
@@ -93,7 +94,8 @@ func TestD1_JoinThroughEveryDoor(t *testing.T) {
 	}
 }
 
-func TestF3_CollisionAndRefusalComeProven(t *testing.T) {
+// Covers: F3.
+func TestCollisionAndRefusalComeProven(t *testing.T) {
 	for _, w := range []Welcome{{Collision: true}, {Refused: "this cell is degraded"}} {
 		for _, psk := range []*seal.Key{nil, doorKey(cluster)} {
 			joiner := NewJoiner(chacha(1), hello, psk)
@@ -108,7 +110,8 @@ func TestF3_CollisionAndRefusalComeProven(t *testing.T) {
 	}
 }
 
-func TestD1_RepliesOfOtherHandshakesAreIgnored(t *testing.T) {
+// Covers: D1.
+func TestRepliesOfOtherHandshakesAreIgnored(t *testing.T) {
 	first, second := NewJoiner(chacha(1), hello, nil), NewJoiner(chacha(2), hello, nil)
 	reply, _ := answer(t, first.Request(), Door{Locked: false, Key: cluster}, accepted)
 	if _, err := second.Finish(reply); err != ErrUnrelated {
@@ -141,7 +144,8 @@ func TestD1_RepliesOfOtherHandshakesAreIgnored(t *testing.T) {
 	}
 }
 
-func TestD1_AnyFlippedBitOfTheHandshakeFails(t *testing.T) {
+// Covers: D1.
+func TestAnyFlippedBitOfTheHandshakeFails(t *testing.T) {
 	for _, psk := range []*seal.Key{nil, doorKey(cluster)} {
 		joiner := NewJoiner(chacha(1), hello, psk)
 		reply, _ := answer(t, joiner.Request(), Door{Locked: false, Key: cluster}, accepted)
@@ -192,7 +196,8 @@ func TestJoinerWorksOnABoundedNumberOfReplies(t *testing.T) {
 	}
 }
 
-func TestD1_SeedIgnoresWhatIsNotARequest(t *testing.T) {
+// Covers: D1.
+func TestSeedIgnoresWhatIsNotARequest(t *testing.T) {
 	request := NewJoiner(chacha(1), hello, nil).Request()
 	never := func(Hello) (Welcome, bool) { t.Fatal("welcome asked for"); return Welcome{}, false }
 	change := func(at int, b byte) []byte {
@@ -231,7 +236,8 @@ func TestD1_SeedIgnoresWhatIsNotARequest(t *testing.T) {
 	}
 }
 
-func TestF26_OtherVersionsAreToldSo(t *testing.T) {
+// Covers: F26.
+func TestOtherVersionsAreToldSo(t *testing.T) {
 	joiner := NewJoiner(chacha(1), hello, nil)
 	newer := bytes.Clone(joiner.Request())
 	newer[0] = 2
@@ -254,7 +260,8 @@ func TestF26_OtherVersionsAreToldSo(t *testing.T) {
 	}
 }
 
-func TestF22_WelcomeMembers(t *testing.T) {
+// Covers: F22.
+func TestWelcomeMembers(t *testing.T) {
 	var many []wire.Contact
 	for i := range 100 {
 		many = append(many, wire.Contact{ID: wire.CellID(i + 1),

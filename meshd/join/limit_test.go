@@ -16,9 +16,10 @@ func address(text string) netip.Addr { return netip.MustParseAddr(text) }
 // tight are limits of a source small enough to be met before the overall ones.
 var tight = Limits{SourceBurst: 20, SourcePerSecond: 5}
 
-// TestD1_SeedLimits holds what the limits mean: 256 burst and 200/s overall, and fewer per /24 or /56, of
+// TestSeedLimits holds what the limits mean: 256 burst and 200/s overall, and fewer per /24 or /56, of
 // which loopback is free.
-func TestD1_SeedLimits(t *testing.T) {
+// Covers: D1.
+func TestSeedLimits(t *testing.T) {
 	count := func(l *limiter, now clock.Instant, tries int, from func(i int) netip.Addr) (admitted int) {
 		for i := range tries {
 			if l.take(now, from(i)) == admit {
@@ -56,8 +57,9 @@ func TestD1_SeedLimits(t *testing.T) {
 	}
 }
 
-// TestD1_RefusalsAreLimited: under a flood the seed answers at most twice its overall rate.
-func TestD1_RefusalsAreLimited(t *testing.T) {
+// TestRefusalsAreLimited: under a flood the seed answers at most twice its overall rate.
+// Covers: D1.
+func TestRefusalsAreLimited(t *testing.T) {
 	l := newLimiter(Limits{})
 	counts := map[verdict]int{}
 	for i := range 10000 { // one second
@@ -69,9 +71,10 @@ func TestD1_RefusalsAreLimited(t *testing.T) {
 	}
 }
 
-// TestD1_SourceTableIsBounded: an endless stream of new sources never fills the table, because it
+// TestSourceTableIsBounded: an endless stream of new sources never fills the table, because it
 // cannot grow faster than the overall rate, and never lets one source exceed its own.
-func TestD1_SourceTableIsBounded(t *testing.T) {
+// Covers: D1.
+func TestSourceTableIsBounded(t *testing.T) {
 	l := newLimiter(Limits{})
 	admitted, largest := 0, 0
 	for i := range 200_000 { // 20 s at 10,000/s

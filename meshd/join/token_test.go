@@ -9,7 +9,8 @@ import (
 	"colloid.net/meshd/seal"
 )
 
-func TestD1_DoorKeyText(t *testing.T) {
+// Covers: D1.
+func TestDoorKeyText(t *testing.T) {
 	door := DoorKey(cluster)
 	if door == cluster || door.IsZero() || door == DoorKey(seal.Key{9}) {
 		t.Fatal("door key is not a key of its own")

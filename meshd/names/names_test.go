@@ -80,7 +80,8 @@ func describe(m dnsmessage.Message) string {
 	return fmt.Sprintf("%d %s", m.RCode, strings.Join(list, " "))
 }
 
-func TestF158_WorkloadsFindEachOther(t *testing.T) {
+// Covers: F158.
+func TestWorkloadsFindEachOther(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		kind dnsmessage.Type

@@ -11,7 +11,8 @@ import (
 
 // A coordinator names both sides as it sees them, whatever the request says, and only for cells it is in
 // touch with (F35, F37).
-func TestF35_F37_CoordinatorNamesWhatItSees(t *testing.T) {
+// Covers: F35, F37.
+func TestCoordinatorNamesWhatItSees(t *testing.T) {
 	b := newBench("198.51.100.1:12421")
 	asker := b.member(1, "203.0.113.1:1000", wire.ReachPunched, self)
 	target := b.member(2, "203.0.113.2:2000", wire.ReachPunched, self)

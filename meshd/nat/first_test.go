@@ -58,7 +58,8 @@ func (b *bench) pass(d time.Duration) {
 
 // Who asks sends nothing before the other one takes part, and repeats the question under the same number; when the
 // answer comes, that is one attempt, however often something was lost (F35).
-func TestF35_NobodyPunchesBeforeTheOtherTakesPart(t *testing.T) {
+// Covers: F35.
+func TestNobodyPunchesBeforeTheOtherTakesPart(t *testing.T) {
 	b, home := classed()
 	m := b.member(2, "203.0.113.2:2000", wire.ReachPunched, 1)
 	b.Route(b.now, m)
@@ -93,7 +94,8 @@ func TestF35_NobodyPunchesBeforeTheOtherTakesPart(t *testing.T) {
 
 // Who is asked says so to the coordinator, each time, since what it said may be lost; it is one attempt. When its window
 // is over it does not begin another one because it wanted one before (F35).
-func TestF35_WhoIsAskedSaysItTakesPart(t *testing.T) {
+// Covers: F35.
+func TestWhoIsAskedSaysItTakesPart(t *testing.T) {
 	b, home := classed()
 	m := b.member(2, "203.0.113.2:2000", wire.ReachPunched, 1)
 	b.Route(b.now, m) // wants one, too
@@ -116,7 +118,8 @@ func TestF35_WhoIsAskedSaysItTakesPart(t *testing.T) {
 
 // A cell that is kept unknown to the router, to find out its class (F31), is not punched to, and nobody is told that it
 // would be; the other side waits (F35).
-func TestF31_F35_AReservedCellIsNotPunchedTo(t *testing.T) {
+// Covers: F31, F35.
+func TestAReservedCellIsNotPunchedTo(t *testing.T) {
 	b, home := classed()
 	b.member(2, "203.0.113.2:2000", wire.ReachUnknown, 1)
 	b.reserved, b.reserveUntil = 2, b.now.Add(reserveFor)
@@ -138,7 +141,8 @@ func TestF31_F35_AReservedCellIsNotPunchedTo(t *testing.T) {
 
 // As long as one of the two is finding out its class nobody punches, unless anybody reaches the other one; and not for
 // ever. The time counts anew from the second observer on: one cannot tell what a router does (F32, F35).
-func TestF32_F35_ClassesComeFirst(t *testing.T) {
+// Covers: F32, F35.
+func TestClassesComeFirst(t *testing.T) {
 	b, home := classed()
 	b.class[globalV4] = wire.ReachUnknown
 	b.views[globalV4].agreed = 0
@@ -190,7 +194,8 @@ func TestF32_F35_ClassesComeFirst(t *testing.T) {
 }
 
 // While one observer is all there was, another one is asked where it sees this cell, and no longer than it is of use (F32).
-func TestF32_ASecondObserverIsAsked(t *testing.T) {
+// Covers: F32.
+func TestASecondObserverIsAsked(t *testing.T) {
 	b, home := classed()
 	v := &b.views[globalV4]
 	b.class[globalV4], v.agreed, v.observer, b.begun = wire.ReachUnknown, 0, home.Address.Addr(), b.now
@@ -226,7 +231,8 @@ func TestF32_ASecondObserverIsAsked(t *testing.T) {
 
 // Another observer is asked though dial-backs have settled that nobody gets through: what the router does with ports is
 // another question (F31, F32).
-func TestF32_SettledCallsDoNotKeepFromAsking(t *testing.T) {
+// Covers: F32.
+func TestSettledCallsDoNotKeepFromAsking(t *testing.T) {
 	b, home := classed()
 	v := &b.views[globalV4]
 	b.class[globalV4], v.agreed, v.observer = wire.ReachUnknown, 0, home.Address.Addr()
@@ -248,7 +254,8 @@ func TestF32_SettledCallsDoNotKeepFromAsking(t *testing.T) {
 
 // A cell with private addresses alone is not public because acquaintances got through before anybody told it where it is
 // seen: it must be behind a router (F31).
-func TestF31_NotPublicBeforeAnybodySawIt(t *testing.T) {
+// Covers: F31.
+func TestNotPublicBeforeAnybodySawIt(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	b.views[globalV4].dialled(true, false)
 	b.views[globalV4].dialled(true, false)
@@ -266,7 +273,8 @@ func TestF31_NotPublicBeforeAnybodySawIt(t *testing.T) {
 }
 
 // A cell that many ask at once, as all do when a cluster forms, takes part in all: each of them is told (F35).
-func TestF35_ManyAreIntroducedAtOnce(t *testing.T) {
+// Covers: F35.
+func TestManyAreIntroducedAtOnce(t *testing.T) {
 	b := newBench("198.51.100.1:12421")
 	target := b.member(2, "203.0.113.2:2000", wire.ReachPunched, self)
 	for i := range 40 {
@@ -286,7 +294,8 @@ func TestF35_ManyAreIntroducedAtOnce(t *testing.T) {
 
 // The two sides of a search agree through a relay: without one there is nothing to begin, and the hour in which no other
 // may follow is not used up (F35).
-func TestF35_NoSearchWithoutARelay(t *testing.T) {
+// Covers: F35.
+func TestNoSearchWithoutARelay(t *testing.T) {
 	b, _ := classed()
 	b.class[globalV4] = wire.ReachRelayed
 	m := b.member(2, "203.0.113.2:2000", wire.ReachPunched, 1)
@@ -309,7 +318,8 @@ func TestF35_NoSearchWithoutARelay(t *testing.T) {
 
 // What a neighbour on the own network showed settles nothing about the router: as soon as somebody beyond it is known, the
 // cell has itself called again, and until then it does not punch (F31, F35).
-func TestF31_F35_ANeighbourSettlesNothing(t *testing.T) {
+// Covers: F31, F35.
+func TestANeighbourSettlesNothing(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	lan := b.member(1, "192.168.1.11:12421", wire.ReachUnknown)
 	b.Heard(b.now, lan)

@@ -72,7 +72,8 @@ func (b *bench) take() []message {
 
 // Reports of observers beyond a router and of those on this side of it are never compared (F32): a home with
 // another cell in it and a friend far away is no symmetric router.
-func TestF32_LANAndWANObserversAreNoSymmetricRouter(t *testing.T) {
+// Covers: F32.
+func TestLANAndWANObserversAreNoSymmetricRouter(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	lan, wan := b.member(1, "192.168.1.11:12421", wire.ReachUnknown), b.member(2, "198.51.100.2:12421", wire.ReachPublic)
 	for range 10 {
@@ -95,7 +96,8 @@ func TestF32_LANAndWANObserversAreNoSymmetricRouter(t *testing.T) {
 }
 
 // A router that got another address is not taken for one that uses another port for everybody (F32).
-func TestF32_ANewAddressIsNoSymmetricRouter(t *testing.T) {
+// Covers: F32.
+func TestANewAddressIsNoSymmetricRouter(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	first, second := b.member(1, "198.51.100.1:12421", wire.ReachPublic), b.member(2, "198.51.100.2:12421", wire.ReachPublic)
 	for i := range 20 {
@@ -115,7 +117,8 @@ func TestF32_ANewAddressIsNoSymmetricRouter(t *testing.T) {
 }
 
 // PUBLIC takes two calls, and a call from an address this cell never sent to is worth more than others (F31).
-func TestF31_StrangersDecide(t *testing.T) {
+// Covers: F31.
+func TestStrangersDecide(t *testing.T) {
 	var v view
 	v.dialled(true, false)
 	if v.class(wire.ReachUnknown, false) != wire.ReachUnknown {
@@ -143,7 +146,8 @@ func TestF31_StrangersDecide(t *testing.T) {
 }
 
 // Both sides send five PUNCH_SYN at 0, 50, 100, 200 and 400 ms (F35).
-func TestF35_FiveSynsAtTheirMoments(t *testing.T) {
+// Covers: F35.
+func TestFiveSynsAtTheirMoments(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	b.class[globalV4], b.views[globalV4].at = wire.ReachPunched, b.now
 	home := b.member(1, "198.51.100.1:12421", wire.ReachPublic)
@@ -168,7 +172,8 @@ func TestF35_FiveSynsAtTheirMoments(t *testing.T) {
 
 // An open path that nobody answers on is doubted after a second and given up after five; meanwhile everything
 // goes both ways (F36).
-func TestF36_SilentPathIsDoubtedThenLost(t *testing.T) {
+// Covers: F36.
+func TestSilentPathIsDoubtedThenLost(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	b.member(1, "198.51.100.1:12421", wire.ReachPublic)
 	m := b.member(2, "203.0.113.2:2000", wire.ReachPunched, 1)
@@ -200,7 +205,8 @@ func TestF36_SilentPathIsDoubtedThenLost(t *testing.T) {
 }
 
 // Of a cell that needs help only its homes tell whether it is dead, or anybody once they are gone (F36).
-func TestF36_WhoMayAccuse(t *testing.T) {
+// Covers: F36.
+func TestWhoMayAccuse(t *testing.T) {
 	b := newBench("198.51.100.9:12421")
 	first, second := b.member(1, "198.51.100.1:12421", wire.ReachPublic), b.member(2, "198.51.100.2:12421", wire.ReachPublic)
 	m := b.member(3, "203.0.113.2:2000", wire.ReachRelayed, 1, 2)
@@ -223,7 +229,8 @@ func TestF36_WhoMayAccuse(t *testing.T) {
 
 // Candidates: own network first if the routers are the same, never a private address of somebody else's
 // network when they differ (F33).
-func TestF33_WhichCandidateIsDialled(t *testing.T) {
+// Covers: F33.
+func TestWhichCandidateIsDialled(t *testing.T) {
 	list := func(texts ...string) (out []state.Candidate) {
 		for _, text := range texts {
 			out = append(out, state.Candidate{Address: at(text)})
@@ -250,7 +257,8 @@ func TestF33_WhichCandidateIsDialled(t *testing.T) {
 }
 
 // What is passed on for one origin is limited, whatever the others do (F36, F14).
-func TestF36_RelayingIsLimitedPerOrigin(t *testing.T) {
+// Covers: F36.
+func TestRelayingIsLimitedPerOrigin(t *testing.T) {
 	var l Limiter
 	now := clock.Instant(time.Hour)
 	passed := 0
@@ -307,7 +315,8 @@ func TestRouteDoesNotAllocate(t *testing.T) {
 
 // A PING that says that this cell is seen elsewhere makes it ask its sender at once, not more often than four times
 // a second, and only the answer to the nonce counts (F32, F36).
-func TestF36_HintsAreCheckedBeforeTheyCount(t *testing.T) {
+// Covers: F36.
+func TestHintsAreCheckedBeforeTheyCount(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	by := b.member(1, "198.51.100.1:12421", wire.ReachPublic)
 	b.Observed(b.now, by, at("203.0.113.7:40001"))
@@ -340,7 +349,8 @@ func TestF36_HintsAreCheckedBeforeTheyCount(t *testing.T) {
 }
 
 // A move that follows another one at once is announced, too, when the pause is over (F36).
-func TestF36_AMoveAfterAMoveIsAnnounced(t *testing.T) {
+// Covers: F36.
+func TestAMoveAfterAMoveIsAnnounced(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	by := b.member(1, "198.51.100.1:12421", wire.ReachUnknown)
 	announced := 0
@@ -368,7 +378,8 @@ func TestF36_AMoveAfterAMoveIsAnnounced(t *testing.T) {
 
 // A member that has been taken over can name any address as the one where another cell is, as a coordinator does:
 // what that makes this cell send stays small, and what honest coordinators say is heard (F14, F37).
-func TestF14_F37_ForgedCoordinationIsNoFlood(t *testing.T) {
+// Covers: F14, F37.
+func TestForgedCoordinationIsNoFlood(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	hostile := b.member(1, "198.51.100.1:12421", wire.ReachPublic)
 	honest := b.member(2, "198.51.100.2:12421", wire.ReachPublic)
@@ -419,7 +430,8 @@ func TestF14_F37_ForgedCoordinationIsNoFlood(t *testing.T) {
 
 // A member that needs no help is sent to straight, but the path is called direct only once something came back: an
 // IPv4 address that a cell without IPv4 has read in a contact is no path.
-func TestF36_APathThatNothingCameBackOnIsUnproven(t *testing.T) {
+// Covers: F36.
+func TestAPathThatNothingCameBackOnIsUnproven(t *testing.T) {
 	b := newBench("[2600::1]:12421")
 	m := b.member(1, "198.51.100.2:12421", wire.ReachPublic)
 	if r := b.Report(b.now, m); r.Kind != KindUnproven || r.Kind.String() != "unproven" {
@@ -433,7 +445,8 @@ func TestF36_APathThatNothingCameBackOnIsUnproven(t *testing.T) {
 
 // What was observed at an address that the host no longer has says nothing about the next one (F32): the cell is
 // neither translated nor behind a filter.
-func TestF32_AnotherOwnAddressBeginsAnew(t *testing.T) {
+// Covers: F32.
+func TestAnotherOwnAddressBeginsAnew(t *testing.T) {
 	b := newBench("10.0.0.2:12421")
 	other, third := b.member(1, "10.0.0.1:12421", wire.ReachUnknown), b.member(2, "10.0.0.3:12421", wire.ReachUnknown)
 	observed := func(address string) {

@@ -41,7 +41,8 @@ func refuted() (b *bench, o [5]*overlay.Member) {
 // Two machines of one port behind a router such as Linux makes are seen at two ports each, if they met the others in different
 // order. That is no router which draws a port for each destination: the class is PUNCHED and stays so, whoever reports next, and
 // both places are published, since what the cell begins may leave by either (F32, F33).
-func TestF32_F33_TwoPortsOfOneRouterAreNoSymmetricRouter(t *testing.T) {
+// Covers: F32, F33.
+func TestTwoPortsOfOneRouterAreNoSymmetricRouter(t *testing.T) {
 	b, o := refuted()
 	reports := map[*overlay.Member]string{o[0]: "203.0.113.7:12421", o[1]: "203.0.113.7:40001", o[2]: "203.0.113.7:40001",
 		o[3]: "203.0.113.7:12421", o[4]: "203.0.113.7:40001"}
@@ -74,7 +75,8 @@ func TestF32_F33_TwoPortsOfOneRouterAreNoSymmetricRouter(t *testing.T) {
 }
 
 // A router that draws a port for each destination is one, even if two of many observers see the same by chance (F32).
-func TestF32_ASymmetricRouterStaysOne(t *testing.T) {
+// Covers: F32.
+func TestASymmetricRouterStaysOne(t *testing.T) {
 	b, o := refuted()
 	reports := map[*overlay.Member]string{o[0]: "203.0.113.7:1001", o[1]: "203.0.113.7:1002", o[2]: "203.0.113.7:1003",
 		o[3]: "203.0.113.7:1004", o[4]: "203.0.113.7:1005"}
@@ -95,7 +97,8 @@ func TestF32_ASymmetricRouterStaysOne(t *testing.T) {
 }
 
 // A search goes to both places that the easy side publishes, and keeps the one that answers (F35).
-func TestF35_ASearchTriesBothPortsOfTheEasySide(t *testing.T) {
+// Covers: F35.
+func TestASearchTriesBothPortsOfTheEasySide(t *testing.T) {
 	s := newSearcher(wire.ReachRelayed)
 	told, other := at("203.0.113.99:7777"), at("203.0.113.99:12421")
 	s.partner.Candidates = []state.Candidate{{Address: other, Reach: wire.ReachPunched}, {Address: told, Reach: wire.ReachPunched}}
@@ -125,7 +128,8 @@ func TestF35_ASearchTriesBothPortsOfTheEasySide(t *testing.T) {
 
 // The easy side says itself where else its router has it, since its contact may be older; what it says of another address
 // counts for nothing (F14, F35).
-func TestF14_F35_TheEasySideNamesItsOtherPort(t *testing.T) {
+// Covers: F14, F35.
+func TestTheEasySideNamesItsOtherPort(t *testing.T) {
 	for said, want := range map[string]string{"203.0.113.99:4000": "203.0.113.99:4000", "203.0.113.98:4000": "", "203.0.113.99:7777": ""} {
 		s := newSearcher(wire.ReachRelayed)
 		s.Confirmed(s.now, s.home)
@@ -154,7 +158,8 @@ func TestF14_F35_TheEasySideNamesItsOtherPort(t *testing.T) {
 
 // A PUNCH_SYN that comes when the five of this side have been sent is answered: they may all have come before the other
 // side's filter was open. So is one of a cell whose newest contact does not say yet that it needs help (F35).
-func TestF35_ALateSynIsAnswered(t *testing.T) {
+// Covers: F35.
+func TestALateSynIsAnswered(t *testing.T) {
 	for _, plain := range []bool{false, true} {
 		b, home := classed()
 		m := b.member(2, "203.0.113.2:1", wire.ReachPunched, 1)
@@ -183,7 +188,8 @@ func TestF35_ALateSynIsAnswered(t *testing.T) {
 }
 
 // When the class of the other one becomes another, what was in vain is tried again at once (F35).
-func TestF35_ANewClassIsTriedAtOnce(t *testing.T) {
+// Covers: F35.
+func TestANewClassIsTriedAtOnce(t *testing.T) {
 	b, _ := classed()
 	m := b.member(2, "203.0.113.2:2000", wire.ReachUnknown, 1)
 	p := b.path(2)
@@ -201,7 +207,8 @@ func TestF35_ANewClassIsTriedAtOnce(t *testing.T) {
 }
 
 // When two observers have seen this cell leave a place, what three others said of it before counts no more (F32, F36).
-func TestF36_WhatWasSeenBeforeAMoveIsOutdated(t *testing.T) {
+// Covers: F36.
+func TestWhatWasSeenBeforeAMoveIsOutdated(t *testing.T) {
 	b, o := refuted()
 	reports := map[*overlay.Member]string{o[0]: "203.0.113.7:12421", o[1]: "203.0.113.7:40001", o[2]: "203.0.113.7:40001",
 		o[3]: "203.0.113.7:40001", o[4]: "203.0.113.7:40001"}
@@ -214,7 +221,8 @@ func TestF36_WhatWasSeenBeforeAMoveIsOutdated(t *testing.T) {
 }
 
 // A cell that came a moment ago waits until it knows its own class, also before it has looked at the time (F35).
-func TestF35_ACellThatJustCameDoesNotPunch(t *testing.T) {
+// Covers: F35.
+func TestACellThatJustCameDoesNotPunch(t *testing.T) {
 	b, home := classed()
 	b.class[globalV4], b.views[globalV4].agreed = wire.ReachUnknown, 0
 	m := b.member(2, "203.0.113.2:2000", wire.ReachRelayed, home.ID)

@@ -118,7 +118,8 @@ func (s *searcher) begin() {
 
 // The easy side takes part only where a home of one of the two says so, for an address that the hard side itself has
 // published, that is global, and at which nobody is reached without help (F14, F35). It waits for the hard side.
-func TestF14_F35_NobodyAimsASearch(t *testing.T) {
+// Covers: F14, F35.
+func TestNobodyAimsASearch(t *testing.T) {
 	address := "203.0.113.99:5555"
 	stranger := func(s *searcher) *overlay.Member { return s.member(5, "198.51.100.5:12421", wire.ReachPublic) }
 	for name, test := range map[string]struct {
@@ -180,7 +181,8 @@ func TestF14_F35_NobodyAimsASearch(t *testing.T) {
 
 // The easy side sends to each port once in a search, to no privileged one, at most 1000 a second and 3072 in all, and for
 // one pair not again for a minute, then four minutes and so on, however often it is asked to (F14, F35).
-func TestF14_F35_ProbesAreBounded(t *testing.T) {
+// Covers: F14, F35.
+func TestProbesAreBounded(t *testing.T) {
 	s := newSearcher(wire.ReachPunched)
 	s.begin()
 	ports := make(map[uint16]bool)
@@ -226,7 +228,8 @@ func TestF14_F35_ProbesAreBounded(t *testing.T) {
 
 // Whoever asks, and for whom: in any hour a cell sends at most 16384 probes, and it says so to those it has no time
 // for (F14, F35).
-func TestF14_F35_ProbesOfACellAreBounded(t *testing.T) {
+// Covers: F14, F35.
+func TestProbesOfACellAreBounded(t *testing.T) {
 	s := newSearcher(wire.ReachPunched)
 	var moments []clock.Instant
 	busy := 0
@@ -300,7 +303,8 @@ func (s *searcher) begun(t *testing.T) {
 // The hard side opens 256 sockets and uses each once, later once more. They hear the partner from where it was told to
 // be, and nobody else; the first one that hears it is kept and all others are closed at once. It counts when the
 // partner has echoed a nonce, and is closed when the path is lost (F35, F155).
-func TestF35_F155_TheFirstSocketThatHearsIsKept(t *testing.T) {
+// Covers: F35, F155.
+func TestTheFirstSocketThatHearsIsKept(t *testing.T) {
 	s := newSearcher(wire.ReachRelayed)
 	s.begun(t)
 	partner := at("203.0.113.99:7777")
@@ -350,7 +354,8 @@ func TestF35_F155_TheFirstSocketThatHearsIsKept(t *testing.T) {
 }
 
 // Nothing is kept of a search that leads nowhere, of one whose way is not proven, or of a cell that is forgotten.
-func TestF35_SearchesGiveSocketsBack(t *testing.T) {
+// Covers: F35.
+func TestSearchesGiveSocketsBack(t *testing.T) {
 	for name, end := range map[string]func(s *searcher){
 		"nothing came":     func(*searcher) {},
 		"not proven":       func(s *searcher) { s.Arrived(s.now, 9, 2, at("203.0.113.99:7777")) },
@@ -375,7 +380,8 @@ func TestF35_SearchesGiveSocketsBack(t *testing.T) {
 
 // A hard side that opened its sockets too slowly, as on a busy machine, is told so and tries again soon: nobody has
 // probed, so the two need not wait for an hour. How often is bounded all the same (F14, F35).
-func TestF14_F35_TooLateForASearchIsSaid(t *testing.T) {
+// Covers: F14, F35.
+func TestTooLateForASearchIsSaid(t *testing.T) {
 	easy := newSearcher(wire.ReachPunched)
 	easy.says(easy.home, wire.PunchSearchGo, 2, "203.0.113.99:5555")
 	easy.run(beginWait+time.Second, func(message) {})

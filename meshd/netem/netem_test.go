@@ -62,11 +62,12 @@ func judge(t *testing.T, transfer Transfer) func(format string, arguments ...any
 	return t.Errorf
 }
 
-// TestF151_StreamsBesideCUBIC sends over 50 ms without loss and with 1 %. Everything must arrive as it was
+// TestStreamsBesideCUBIC sends over 50 ms without loss and with 1 %. Everything must arrive as it was
 // sent. With loss a stream must not be slower than kernel TCP unless the processors were the limit. Where the
 // clock counts instructions it must have what F151 wants at 1 %, and three quarters of it without loss, where
 // the limit is the processor.
-func TestF151_StreamsBesideCUBIC(t *testing.T) {
+// Covers: F151.
+func TestStreamsBesideCUBIC(t *testing.T) {
 	for _, c := range []struct {
 		name         string
 		loss         float32
@@ -101,10 +102,11 @@ func TestF151_StreamsBesideCUBIC(t *testing.T) {
 	}
 }
 
-// TestF151_TwoStreamsShareALink has two pairs of cells at the ends of a link that carries what an emulated
+// TestTwoStreamsShareALink has two pairs of cells at the ends of a link that carries what an emulated
 // processor can. The second starts later, and what arrives while both send is compared. It is judged like the
 // above.
-func TestF151_TwoStreamsShareALink(t *testing.T) {
+// Covers: F151.
+func TestTwoStreamsShareALink(t *testing.T) {
 	const bytesPerSecond = 400_000
 	l := newLink(t, Options{RoundTrip: roundTrip, BytesPerSecond: bytesPerSecond})
 	pairs := []*Pair{newPair(t, l, 12421), newPair(t, l, 12521)}

@@ -18,9 +18,10 @@ func addr(i int) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{198, byte(i >> 16), byte(i >> 8), byte(i)}), 4000)
 }
 
-// TestF14_AmplificationIsBounded plays random traffic with thousands of spoofed addresses, more than the
+// TestAmplificationIsBounded plays random traffic with thousands of spoofed addresses, more than the
 // table holds: to none that never echoed a nonce may more than three times its bytes go.
-func TestF14_AmplificationIsBounded(t *testing.T) {
+// Covers: F14.
+func TestAmplificationIsBounded(t *testing.T) {
 	g, random, now := newGuard(), rand.New(rand.NewPCG(2, 2)), start
 	in, out := map[netip.AddrPort]int{}, map[netip.AddrPort]int{}
 	for range 300000 {
@@ -46,8 +47,9 @@ func TestF14_AmplificationIsBounded(t *testing.T) {
 	}
 }
 
-// TestF14_Validation: after an echo everything may go there, for ten minutes.
-func TestF14_Validation(t *testing.T) {
+// TestValidation: after an echo everything may go there, for ten minutes.
+// Covers: F14.
+func TestValidation(t *testing.T) {
 	g, now := newGuard(), start
 	if g.AllowSend(now, addr(1), 1) {
 		t.Error("bytes allowed to an address nothing came from")
@@ -67,8 +69,9 @@ func TestF14_Validation(t *testing.T) {
 	}
 }
 
-// TestF14_CreditExpires: what came long ago is no credit, and what was sent no debt.
-func TestF14_CreditExpires(t *testing.T) {
+// TestCreditExpires: what came long ago is no credit, and what was sent no debt.
+// Covers: F14.
+func TestCreditExpires(t *testing.T) {
 	g := newGuard()
 	g.Received(start, addr(1), 1000)
 	later := start.Add(unvalidatedLifetime)
@@ -81,8 +84,9 @@ func TestF14_CreditExpires(t *testing.T) {
 	}
 }
 
-// TestF14_ValidatedOutliveSpoofed: a flood from made-up addresses does not push out a validated one.
-func TestF14_ValidatedOutliveSpoofed(t *testing.T) {
+// TestValidatedOutliveSpoofed: a flood from made-up addresses does not push out a validated one.
+// Covers: F14.
+func TestValidatedOutliveSpoofed(t *testing.T) {
 	g := newGuard()
 	g.Validate(start, addr(1))
 	for i := range 100000 {
@@ -96,8 +100,9 @@ func TestF14_ValidatedOutliveSpoofed(t *testing.T) {
 	}
 }
 
-// TestF14_RequestRate: five per second and requester, others are not touched.
-func TestF14_RequestRate(t *testing.T) {
+// TestRequestRate: five per second and requester, others are not touched.
+// Covers: F14.
+func TestRequestRate(t *testing.T) {
 	g, now := newGuard(), start
 	count := func(id wire.CellID, tries int) (n int) {
 		for range tries {

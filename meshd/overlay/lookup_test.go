@@ -81,9 +81,10 @@ func (d *dht) search(t *testing.T, target wire.CellID, lie func(query) []wire.Co
 	return l, now.Sub(start)
 }
 
-// TestF40_LookupWithDeadContacts: 30 % of all contacts are dead; the lookup ends and finds the living
+// TestLookupWithDeadContacts: 30 % of all contacts are dead; the lookup ends and finds the living
 // nodes nearest to the target.
-func TestF40_LookupWithDeadContacts(t *testing.T) {
+// Covers: F40.
+func TestLookupWithDeadContacts(t *testing.T) {
 	for _, deadShare := range []float64{0, 0.3} {
 		found, wanted, nearest := 0, 0, 0
 		for seed := range uint64(20) {
@@ -122,8 +123,9 @@ func TestF40_LookupWithDeadContacts(t *testing.T) {
 	}
 }
 
-// TestF40_HostileAnswers: nodes that name ever nearer made-up contacts cost at most QueriesMax queries.
-func TestF40_HostileAnswers(t *testing.T) {
+// TestHostileAnswers: nodes that name ever nearer made-up contacts cost at most QueriesMax queries.
+// Covers: F40.
+func TestHostileAnswers(t *testing.T) {
 	random := rand.New(rand.NewPCG(9, 1))
 	d := newDHT(random, 50, 0)
 	target := wire.CellID(random.Uint64())
@@ -145,8 +147,9 @@ func TestF40_HostileAnswers(t *testing.T) {
 	}
 }
 
-// TestF40_OnlyOutstandingAnswersCount: wrong sender, wrong nonce, second copy, and after the end.
-func TestF40_OnlyOutstandingAnswersCount(t *testing.T) {
+// TestOnlyOutstandingAnswersCount: wrong sender, wrong nonce, second copy, and after the end.
+// Covers: F40.
+func TestOnlyOutstandingAnswersCount(t *testing.T) {
 	var queries []query
 	l := NewLookup(LookupOptions{Self: 1, Nonce: func() uint32 { return uint32(len(queries)) + 70 },
 		Query: func(to wire.Contact, _ wire.CellID, n uint32) {

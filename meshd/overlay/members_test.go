@@ -13,9 +13,10 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestF41_MembersAgainstModel drives the list with random changes and questions and compares every
+// TestMembersAgainstModel drives the list with random changes and questions and compares every
 // answer with a plain sorted slice.
-func TestF41_MembersAgainstModel(t *testing.T) {
+// Covers: F41.
+func TestMembersAgainstModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const self = wire.CellID(500)
 		members := NewMembers(self)

@@ -16,9 +16,10 @@ func contact(id wire.CellID, subnet int) wire.Contact {
 	return wire.Contact{ID: id, Address: netip.AddrPortFrom(a, wire.Port)}
 }
 
-// TestF38_LiveContactsStay: a full bucket keeps contacts that answer, a failing one is replaced, the
+// TestLiveContactsStay: a full bucket keeps contacts that answer, a failing one is replaced, the
 // newest spare first.
-func TestF38_LiveContactsStay(t *testing.T) {
+// Covers: F38.
+func TestLiveContactsStay(t *testing.T) {
 	const high = wire.CellID(1) << 63 // all in bucket 0
 	table := NewTable(TableOptions{Self: 1, K: 4})
 	now := start
@@ -64,9 +65,10 @@ func TestF38_LiveContactsStay(t *testing.T) {
 	}
 }
 
-// TestF15_HostileContacts: a thousand contacts of one attacker's network leave the honest share of every
+// TestHostileContacts: a thousand contacts of one attacker's network leave the honest share of every
 // bucket unchanged, and get at most two places in each.
-func TestF15_HostileContacts(t *testing.T) {
+// Covers: F15.
+func TestHostileContacts(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 1))
 	table := NewTable(TableOptions{Self: 1})
 	honest := map[wire.CellID]bool{}
@@ -151,8 +153,9 @@ func TestClosestAgainstSort(t *testing.T) {
 	}
 }
 
-// TestF39_Estimate: within a factor of three for 16 to 4096 cells.
-func TestF39_Estimate(t *testing.T) {
+// TestEstimate: within a factor of three for 16 to 4096 cells.
+// Covers: F39.
+func TestEstimate(t *testing.T) {
 	random := rand.New(rand.NewPCG(4, 1))
 	for n := 16; n <= 4096; n *= 2 {
 		for range 50 {
@@ -187,7 +190,8 @@ func TestRefresh(t *testing.T) {
 }
 
 // Any proof of life forgets the failures before it: only those in a row count (F38).
-func TestF38_OnlyFailuresInARowCount(t *testing.T) {
+// Covers: F38.
+func TestOnlyFailuresInARowCount(t *testing.T) {
 	const high = wire.CellID(1) << 63
 	table := NewTable(TableOptions{Self: 1, K: 1})
 	table.Insert(start, contact(high, 1), 0)

@@ -9,7 +9,8 @@ import (
 )
 
 // Each reason has its sentence, with the figure an operator needs (F72 T: EXPLAIN).
-func TestF72_ExplainVerdicts(t *testing.T) {
+// Covers: F72.
+func TestExplainVerdicts(t *testing.T) {
 	base := workload.Spec{
 		Runtime: workload.RuntimeOCI, Replicas: 1, CPUMillicores: 500, MemoryMiB: 600, DiskMiB: 10,
 		Ports: []workload.Port{{Host: 53, Container: 53, Protocol: workload.UDP}},
@@ -132,7 +133,8 @@ func TestExplainOfKeepers(t *testing.T) {
 }
 
 // A volume whose owner has no room waits there and says so.
-func TestF79_FullOwnerIsReported(t *testing.T) {
+// Covers: F79.
+func TestFullOwnerIsReported(t *testing.T) {
 	cells, list := benchmarkInput(3, 1, 1)
 	spec := *list[0].Spec
 	spec.Stateful = true

@@ -124,7 +124,8 @@ func TestStandsBy_MovesOnAndEnds(t *testing.T) {
 }
 
 // One that is to be empty, leaves, or came back from the dead a moment ago stands by for nothing.
-func TestF64_WhoIsHeldBackOrDrainedDoesNotStandBy(t *testing.T) {
+// Covers: F64.
+func TestWhoIsHeldBackOrDrainedDoesNotStandBy(t *testing.T) {
 	cells, list := benchmarkInput(3, 1, 1)
 	key := list[0].KeyHash
 	first := standbysOf(NewPlanner(testKey0, testKey1).Compute(cells, list), cells, key)

@@ -21,7 +21,8 @@ func holders(plan *Plan, keyHash uint64) []wire.CellID {
 
 // A cell that is held back takes what nobody else takes, and nothing else (F64): while there are enough other
 // cells the plan is the one without it; where replicas are missing, those and only those are on it.
-func TestF64_HeldBackIsTheLastResort(t *testing.T) {
+// Covers: F64.
+func TestHeldBackIsTheLastResort(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		cells, workloads := benchmarkInput(rapid.IntRange(1, 8).Draw(t, "cells"), rapid.IntRange(1, 6).Draw(t, "workloads"),
 			rapid.IntRange(1, 6).Draw(t, "replicas"))
@@ -72,7 +73,8 @@ func TestF64_HeldBackIsTheLastResort(t *testing.T) {
 }
 
 // All cells of a cluster are held back: everything is placed on them, once around if the workload allows it.
-func TestF64_OnlyHeldBackCells(t *testing.T) {
+// Covers: F64.
+func TestOnlyHeldBackCells(t *testing.T) {
 	cells, workloads := benchmarkInput(2, 1, 5)
 	for i := range cells {
 		cells[i].HeldBack = true

@@ -56,7 +56,8 @@ func difference(a, b map[[2]uint64]bool) (list [][2]uint64) {
 
 // The class of runtime decides which cells can run a workload, and nothing else: on cells that can run all, the same
 // workload is placed alike whatever it is made of (EXEC-4).
-func TestEXEC4_EveryRuntimeIsPlacedAlike(t *testing.T) {
+// Covers: EXEC-4.
+func TestEveryRuntimeIsPlacedAlike(t *testing.T) {
 	cells, workloads := benchmarkInput(40, 60, 3)
 	flags := map[workload.Runtime]uint32{
 		workload.RuntimeOCI: state.FlagOCI, workload.RuntimeWasm: state.FlagWasm, workload.RuntimeProcess: state.FlagProcess,
@@ -98,7 +99,8 @@ func TestEXEC4_EveryRuntimeIsPlacedAlike(t *testing.T) {
 
 // Without shortage a death moves the dead cell's replicas and nothing else, and a join moves replicas
 // to the new cell only, over long histories that use up the kept rankings and grow complete ones.
-func TestEXEC3_MinimalMovement(t *testing.T) {
+// Covers: EXEC-3.
+func TestMinimalMovement(t *testing.T) {
 	for _, spare := range []int{1, spareLength} {
 		cells, list := benchmarkInput(60, 200, 3)
 		all, p, random := slices.Clone(cells), NewPlanner(testKey0, testKey1), rand.New(rand.NewPCG(3, 4))
@@ -150,7 +152,8 @@ func checkMovement(t *testing.T, before, after map[[2]uint64]bool, changed wire.
 }
 
 // The owner of a volume keeps its index whatever its score, for as long as it is in H.
-func TestF79_OwnerNeverChangesWhileInH(t *testing.T) {
+// Covers: F79.
+func TestOwnerNeverChangesWhileInH(t *testing.T) {
 	random, draws := rand.New(rand.NewPCG(5, 6)), 0
 	for draws < 1_000_000 {
 		cells, list := benchmarkInput(2+random.IntN(9), 5000, 1)
@@ -182,7 +185,8 @@ func TestF79_OwnerNeverChangesWhileInH(t *testing.T) {
 }
 
 // The death of a stateful workload's owner moves that index only.
-func TestF71_AnchoredDeathMovesOneIndex(t *testing.T) {
+// Covers: F71.
+func TestAnchoredDeathMovesOneIndex(t *testing.T) {
 	cells, list := benchmarkInput(9, 300, 3)
 	p := NewPlanner(testKey0, testKey1)
 	for i := range list {
@@ -208,7 +212,8 @@ func TestF71_AnchoredDeathMovesOneIndex(t *testing.T) {
 	}
 }
 
-func TestF78_MoreReplicasThanCells(t *testing.T) {
+// Covers: F78.
+func TestMoreReplicasThanCells(t *testing.T) {
 	cells, list := benchmarkInput(3, 1, 5)
 	p := NewPlanner(testKey0, testKey1)
 	plan := p.Compute(cells, list)
@@ -242,7 +247,8 @@ func TestF78_MoreReplicasThanCells(t *testing.T) {
 	}
 }
 
-func TestF73_FlagsAndLabelsDecide(t *testing.T) {
+// Covers: F73.
+func TestFlagsAndLabelsDecide(t *testing.T) {
 	cells, list := benchmarkInput(2, 1, 1)
 	p, key := NewPlanner(testKey0, testKey1), list[0].KeyHash
 	place := func(change func(*Cell, *workload.Spec)) bool {

@@ -92,7 +92,8 @@ func planDifference(plan *Plan, w *world, want map[uint64][]Replica) string {
 
 // The planner with all its caches, over a history of changes, equals the oracle that starts from
 // nothing each time.
-func TestF71F72F77F79_PlannerEqualsOracle(t *testing.T) {
+// Covers: F71, F72, F77, F79.
+func TestPlannerEqualsOracle(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w, p := drawWorld(t), NewPlanner(testKey0, testKey1)
 		p.spare = rapid.IntRange(1, 3).Draw(t, "spare") // so that incomplete rankings are the rule
@@ -108,7 +109,8 @@ func TestF71F72F77F79_PlannerEqualsOracle(t *testing.T) {
 	})
 }
 
-func TestF72_NoCellAboveCapacityAndNoCellTwice(t *testing.T) {
+// Covers: F72.
+func TestNoCellAboveCapacityAndNoCellTwice(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := drawWorld(t)
 		plan := NewPlanner(testKey0, testKey1).Compute(w.cells, w.workloads)
@@ -134,7 +136,8 @@ func TestF72_NoCellAboveCapacityAndNoCellTwice(t *testing.T) {
 	})
 }
 
-func TestF72_ShuffledInputGivesTheSamePlan(t *testing.T) {
+// Covers: F72.
+func TestShuffledInputGivesTheSamePlan(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := drawWorld(t)
 		want := runOracle(w.cells, w.workloads)
@@ -154,7 +157,8 @@ func TestF72_ShuffledInputGivesTheSamePlan(t *testing.T) {
 }
 
 // Explain agrees with the plan and leaves the planner as it was.
-func TestF72_ExplainAgreesWithThePlan(t *testing.T) {
+// Covers: F72.
+func TestExplainAgreesWithThePlan(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w, p := drawWorld(t), NewPlanner(testKey0, testKey1)
 		plan := p.Compute(w.cells, w.workloads)

@@ -17,7 +17,8 @@ const (
 
 // These values are part of the protocol: a cell that computes others runs other workloads than its
 // peers believe.
-func TestF80_GoldenVectors(t *testing.T) {
+// Covers: F80.
+func TestGoldenVectors(t *testing.T) {
 	for _, v := range []struct {
 		key   uint64
 		cell  wire.CellID
@@ -37,7 +38,8 @@ func TestF80_GoldenVectors(t *testing.T) {
 	}
 }
 
-func TestF80_ScoreIsSipHashOfTheConcatenation(t *testing.T) {
+// Covers: F80.
+func TestScoreIsSipHashOfTheConcatenation(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		k0, k1 := rapid.Uint64().Draw(t, "k0"), rapid.Uint64().Draw(t, "k1")
 		key, cell := rapid.Uint64().Draw(t, "key"), rapid.Uint64().Draw(t, "cell")

@@ -35,7 +35,8 @@ func (v *volley) Tick()                   {}
 func (v *volley) Deadline() clock.Instant { return v.r.Now().Add(time.Second) }
 
 // RES-1, F128: nothing is allocated per datagram, in both directions, timers included.
-func TestF128_NoAllocationPerDatagram(t *testing.T) {
+// Covers: F128.
+func TestNoAllocationPerDatagram(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		for _, bind := range []string{"127.0.0.1:0", "[::]:0"} {
 			datagrams := uint64(20000)
@@ -73,7 +74,8 @@ func TestF128_NoAllocationPerDatagram(t *testing.T) {
 	})
 }
 
-func TestF128_EncodingAllocatesNothing(t *testing.T) {
+// Covers: F128.
+func TestEncodingAllocatesNothing(t *testing.T) {
 	name := make([]byte, nameSize)
 	control := make([]byte, sendControlSize)
 	routes, err := newRouteTable()

@@ -22,7 +22,8 @@ func (s *several) DatagramVia(number int, from netip.AddrPort, local netip.Addr,
 
 // Each socket has a port of its own, and what comes in says on which one it did; the reactor's own goes on as
 // before. A socket that a handler closes while datagrams of it wait says nothing any more (F35).
-func TestF35_FurtherSockets(t *testing.T) {
+// Covers: F35.
+func TestFurtherSockets(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		for _, bind := range []string{"127.0.0.1:0", "[::]:0"} {
 			a := open(t, small(driver, netip.MustParseAddrPort(bind)))
@@ -82,7 +83,8 @@ func TestF35_FurtherSockets(t *testing.T) {
 }
 
 // Where the process has few descriptors left, the reactor leaves them to the others.
-func TestF35_FurtherSocketsLeaveDescriptors(t *testing.T) {
+// Covers: F35.
+func TestFurtherSocketsLeaveDescriptors(t *testing.T) {
 	r := open(t, small(DriverEpoll, loopback4))
 	var before unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &before); err != nil {
@@ -111,7 +113,8 @@ func TestF35_FurtherSocketsLeaveDescriptors(t *testing.T) {
 }
 
 // Nothing is allocated per datagram on further sockets either (RES-1, F128).
-func TestF128_NoAllocationOnFurtherSockets(t *testing.T) {
+// Covers: F128.
+func TestNoAllocationOnFurtherSockets(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		a, b := open(t, small(driver, netip.MustParseAddrPort("[::]:0"))), open(t, small(driver, loopback4))
 		run(t, b, echo(b))

@@ -22,7 +22,8 @@ func interrupted(gaps ...time.Duration) func(time.Time) reading {
 // beginning all the same. It once began at zero, and the next comparison was a jump by the age of the host,
 // at which a cell that had just started gave up waiting for the others and acted on an old snapshot (F5,
 // F11).
-func TestF5_F11_TheFirstInstantIsRightOnABusyHost(t *testing.T) {
+// Covers: F5, F11.
+func TestTheFirstInstantIsRightOnABusyHost(t *testing.T) {
 	for name, gaps := range map[string][]time.Duration{
 		"quiet":  {time.Microsecond},
 		"once":   {40 * time.Millisecond, time.Microsecond},

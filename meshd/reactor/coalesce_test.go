@@ -13,7 +13,8 @@ import (
 
 // What the kernel joins comes apart again as it was sent, whatever the sizes: a run whose last datagram is
 // shorter, single ones between. Both receivers with and without joining.
-func TestF129_JoinedDatagramsComeApart(t *testing.T) {
+// Covers: F129.
+func TestJoinedDatagramsComeApart(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		for _, single := range []bool{false, true} {
 			options := small(driver, loopback4)
@@ -74,7 +75,8 @@ func (s *taker) Datagram(_ netip.AddrPort, _ netip.Addr, d []byte) { s.sizes = a
 
 // A segment size is believed only as far as it makes sense, and no datagram longer than 1200 bytes gets
 // through.
-func TestF126_SegmentSizes(t *testing.T) {
+// Covers: F126.
+func TestSegmentSizes(t *testing.T) {
 	r := open(t, small(DriverEpoll, loopback4)).(*epoller)
 	var sink taker
 	r.handler = &sink
@@ -114,7 +116,8 @@ func equal(a, b []int) bool {
 }
 
 // A flood of joined datagrams keeps no timer from its turn and no answer from leaving: a batch is bounded.
-func TestF128_JoinedDatagramsKeepBatchesBounded(t *testing.T) {
+// Covers: F128.
+func TestJoinedDatagramsKeepBatchesBounded(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		options := small(driver, loopback4)
 		options.SendQueue = 100

@@ -16,7 +16,8 @@ import (
 )
 
 // F124: each rung of the ladder is taken when the ones above are refused, and works.
-func TestF124_SetupFlagsLadder(t *testing.T) {
+// Covers: F124.
+func TestSetupFlagsLadder(t *testing.T) {
 	for refused := range len(ringModes) {
 		tries := 0
 		options := small(DriverURing, loopback4)
@@ -37,7 +38,8 @@ func TestF124_SetupFlagsLadder(t *testing.T) {
 }
 
 // F126: the completion queue is twice the submission queue.
-func TestF126_CompletionQueueIsTwiceTheSubmissionQueue(t *testing.T) {
+// Covers: F126.
+func TestCompletionQueueIsTwiceTheSubmissionQueue(t *testing.T) {
 	options := small(DriverURing, loopback4)
 	open(t, options)
 	options.setup = func(entries uint32, p *ringParameters) (int, error) {
@@ -51,7 +53,8 @@ func TestF126_CompletionQueueIsTwiceTheSubmissionQueue(t *testing.T) {
 }
 
 // F111, F125: a refusal of any kind leads to epoll, and the status line says why.
-func TestF111_FallsBackAndSaysWhy(t *testing.T) {
+// Covers: F111.
+func TestFallsBackAndSaysWhy(t *testing.T) {
 	refuse := func(err error) func(uint32, *ringParameters) (int, error) {
 		return func(uint32, *ringParameters) (int, error) { return -1, err }
 	}
@@ -123,7 +126,8 @@ func inChild(t *testing.T, child func() error, test func(t *testing.T)) {
 }
 
 // F125: the way containers forbid io_uring, by a seccomp filter.
-func TestF125_SeccompDeniesURing(t *testing.T) {
+// Covers: F125.
+func TestSeccompDeniesURing(t *testing.T) {
 	inChild(t, denyURing, func(t *testing.T) {
 		r := open(t, small(DriverAuto, loopback4))
 		if want := "epoll (io_uring refused: operation not permitted)"; r.Driver() != want {
@@ -138,7 +142,8 @@ func TestF125_SeccompDeniesURing(t *testing.T) {
 }
 
 // F34: a kernel without IPv6, as ipv6.disable=1 makes it, gets an IPv4 socket.
-func TestF34_KernelWithoutIPv6(t *testing.T) {
+// Covers: F34.
+func TestKernelWithoutIPv6(t *testing.T) {
 	inChild(t, denyIPv6, func(t *testing.T) {
 		for _, driver := range []string{DriverURing, DriverEpoll} {
 			r := open(t, small(driver, netip.AddrPort{}))
@@ -187,7 +192,8 @@ func install(filter []unix.SockFilter) error {
 }
 
 // F30: datagrams carry DF, whatever the path's MTU is believed to be.
-func TestF30_DontFragmentIsSet(t *testing.T) {
+// Covers: F30.
+func TestDontFragmentIsSet(t *testing.T) {
 	for _, bind := range []string{"[::]:0", "127.0.0.1:0"} {
 		r := open(t, small(DriverEpoll, netip.MustParseAddrPort(bind)))
 		fd := coreOf(r).socket.fd
@@ -206,7 +212,8 @@ func TestF30_DontFragmentIsSet(t *testing.T) {
 
 // F30: on a link that cannot carry 1200 bytes the sender hears of it, with the address, instead of
 // losing datagrams in silence; small ones still go.
-func TestF30_NarrowPathIsReported(t *testing.T) {
+// Covers: F30.
+func TestNarrowPathIsReported(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can make a network namespace")
 	}
@@ -288,7 +295,8 @@ func narrowLoopback() error {
 
 // Datagrams that go the same way travel in runs, and arrive one by one as they were sent: long and short
 // ones, to two destinations, more than one run takes (F129).
-func TestF129_RunsArriveAsDatagrams(t *testing.T) {
+// Covers: F129.
+func TestRunsArriveAsDatagrams(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		bind := netip.MustParseAddrPort("127.0.0.1:0")
 		options := small(driver, bind)

@@ -12,7 +12,8 @@ import (
 )
 
 // F130: moving the deadline with each datagram costs no timer each, and an idle reactor sleeps.
-func TestF130_IdleReactorSleeps(t *testing.T) {
+// Covers: F130.
+func TestIdleReactorSleeps(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		r := open(t, small(driver, loopback4))
 		run(t, r, &script{deadline: func() clock.Instant { return r.Now().Add(time.Minute) }})
@@ -30,7 +31,8 @@ func TestF130_IdleReactorSleeps(t *testing.T) {
 }
 
 // F130: a batch that is as large as what was asked for and empties the socket is no reason to go on asking.
-func TestF130_ReactorSleepsAfterAFullBatch(t *testing.T) {
+// Covers: F130.
+func TestReactorSleepsAfterAFullBatch(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		r := open(t, small(driver, loopback4))
 		var received atomic.Int32

@@ -53,7 +53,8 @@ func TestEchoIPv6(t *testing.T) {
 
 // F34: a wildcard socket serves both families, reports the address that was reached, in unmapped
 // form, and answers from it: a connected client would not hear anything else.
-func TestF34_AnswersLeaveFromTheAddressThatWasReached(t *testing.T) {
+// Covers: F34.
+func TestAnswersLeaveFromTheAddressThatWasReached(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		for _, bind := range []string{"[::]:0", "0.0.0.0:0"} {
 			r := open(t, small(driver, netip.MustParseAddrPort(bind)))
@@ -80,7 +81,8 @@ func TestF34_AnswersLeaveFromTheAddressThatWasReached(t *testing.T) {
 	})
 }
 
-func TestF34_RouteIsForgottenWhenTheAddressIsGone(t *testing.T) {
+// Covers: F34.
+func TestRouteIsForgottenWhenTheAddressIsGone(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		r := open(t, small(driver, netip.MustParseAddrPort("[::]:0")))
 		c, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(loopback4))
@@ -143,7 +145,8 @@ func TestSendFrom(t *testing.T) {
 
 // F29, F126: a burst that overflows any default buffer arrives whole, although there are only 8
 // receive buffers, so that the multishot receive ends again and again.
-func TestF126_BurstOf5000LosesNothing(t *testing.T) {
+// Covers: F126.
+func TestBurstOf5000LosesNothing(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		const burst = 5000
 		options := small(driver, loopback4)
@@ -185,7 +188,8 @@ func TestF126_BurstOf5000LosesNothing(t *testing.T) {
 
 // F126: the kernel gets more receive buffers when it has used up those it has. The ring runs in the
 // mode in which the kernel goes on delivering while the handler works.
-func TestF126_ReceiveBuffersGrow(t *testing.T) {
+// Covers: F126.
+func TestReceiveBuffersGrow(t *testing.T) {
 	options := small(DriverURing, loopback4)
 	refusals := len(ringModes) - 1
 	options.setup = func(entries uint32, p *ringParameters) (int, error) {
@@ -251,7 +255,8 @@ func TestUnwatchReleasesTheDescriptor(t *testing.T) {
 }
 
 // F29: what the kernel dropped shows up.
-func TestF29_KernelDropsAreCounted(t *testing.T) {
+// Covers: F29.
+func TestKernelDropsAreCounted(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		options := small(driver, loopback4)
 		options.ReceiveBuffer = 4096
@@ -272,7 +277,8 @@ func TestF29_KernelDropsAreCounted(t *testing.T) {
 
 // F126: 1201 bytes are told from 1200, and a datagram larger than any buffer is not taken for a
 // shorter one.
-func TestF126_OversizeIsDroppedAndCounted(t *testing.T) {
+// Covers: F126.
+func TestOversizeIsDroppedAndCounted(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		r := open(t, small(driver, loopback4))
 		run(t, r, echo(r))
@@ -379,7 +385,8 @@ func TestWatchesAreBounded(t *testing.T) {
 }
 
 // The timer fires at the deadline, moves to an earlier one, and a later one is not missed.
-func TestF130_DeadlineIsMet(t *testing.T) {
+// Covers: F130.
+func TestDeadlineIsMet(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		r := open(t, small(driver, loopback4))
 		var mutex sync.Mutex
@@ -435,7 +442,8 @@ func TestOverdueDeadlineDoesNotStarveReceiving(t *testing.T) {
 
 // F127: garbage collections under load do not stop the loop, and the memory the kernel writes to
 // survives them.
-func TestF127_LoopLatencyUnderGarbageCollection(t *testing.T) {
+// Covers: F127.
+func TestLoopLatencyUnderGarbageCollection(t *testing.T) {
 	if os.Getenv("COLLOID_VM") != "" {
 		t.Skip("an emulated processor is too slow for its bound")
 	}

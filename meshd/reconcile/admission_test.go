@@ -7,7 +7,8 @@ import (
 )
 
 // D2, F75: what serves does not end for a successor that the host refuses, and is not asked about more than now and then.
-func TestF75_WhatServesOutlivesARefusedSuccessor(t *testing.T) {
+// Covers: F75.
+func TestWhatServesOutlivesARefusedSuccessor(t *testing.T) {
 	for _, change := range []func(*workload.Spec){
 		func(s *workload.Spec) { s.Ports = []workload.Port{{Host: 80, Container: 80}} },
 		func(s *workload.Spec) { s.Volumes = []workload.Volume{{Name: "v", MountPath: "/v"}} },
@@ -36,7 +37,8 @@ func TestF75_WhatServesOutlivesARefusedSuccessor(t *testing.T) {
 }
 
 // What does not serve is replaced without asking: there is nothing to lose.
-func TestF75_WhatDoesNotServeIsReplacedUnasked(t *testing.T) {
+// Covers: F75.
+func TestWhatDoesNotServeIsReplacedUnasked(t *testing.T) {
 	b := newBench(t, self)
 	b.spec(func(s *workload.Spec) { s.Ports = []workload.Port{{Host: 80, Container: 80}} })
 	b.actual = []Actual{instance(7, Backoff)}

@@ -12,7 +12,8 @@ import (
 
 // What serves is announced as draining for Linger, then stopped; a change of mind in between takes the
 // announcement back.
-func TestF75_ServingInstanceLingers(t *testing.T) {
+// Covers: F75.
+func TestServingInstanceLingers(t *testing.T) {
 	b := newBench(t, other)
 	b.actual, b.ready[other] = []Actual{instance(1, Ready)}, 1
 	id := b.actual[0].ID
@@ -44,7 +45,8 @@ func TestF75_ServingInstanceLingers(t *testing.T) {
 }
 
 // With a host port the old instance leaves first: it lingers only if other replicas serve meanwhile.
-func TestF75_BreakBeforeMakeLingersIfOthersServe(t *testing.T) {
+// Covers: F75.
+func TestBreakBeforeMakeLingersIfOthersServe(t *testing.T) {
 	for _, replicas := range []uint16{1, 2} {
 		b := newBench(t, self)
 		for i := range b.cells {
@@ -68,7 +70,8 @@ func TestF75_BreakBeforeMakeLingersIfOthersServe(t *testing.T) {
 }
 
 // A failed rollout replaces nothing that serves, and still mends what does not.
-func TestF75_HaltedRollout(t *testing.T) {
+// Covers: F75.
+func TestHaltedRollout(t *testing.T) {
 	b := newBench(t, self)
 	b.actual = []Actual{instance(7, Ready)}
 	run := func() []Action {
@@ -86,7 +89,8 @@ func TestF75_HaltedRollout(t *testing.T) {
 }
 
 // F83: nothing starts before its environment is here, and nothing stops for it.
-func TestF83_StartWaitsForTheEnvironment(t *testing.T) {
+// Covers: F83.
+func TestStartWaitsForTheEnvironment(t *testing.T) {
 	here := false
 	run := func(b *bench) []Action {
 		in := b.input()
@@ -120,7 +124,8 @@ func TestF83_StartWaitsForTheEnvironment(t *testing.T) {
 }
 
 // F72: on a full cell an update replaces in place, where a second instance would only be refused.
-func TestF72_UpdateOnAFullCell(t *testing.T) {
+// Covers: F72.
+func TestUpdateOnAFullCell(t *testing.T) {
 	for _, memory := range []uint32{100, 200} {
 		b := newBench(t, self)
 		b.spec(func(s *workload.Spec) { s.MemoryMiB = 100 })
@@ -143,7 +148,8 @@ func TestF72_UpdateOnAFullCell(t *testing.T) {
 }
 
 // F72: what lost its place stays until a higher priority needs its room; the start waits until it is gone.
-func TestF72_HigherPriorityTakesTheRoom(t *testing.T) {
+// Covers: F72.
+func TestHigherPriorityTakesTheRoom(t *testing.T) {
 	b := newBench(t, self)
 	b.cells = b.cells[:1]
 	b.cells[0].Capacity = state.CellCapacity{MemoryMiB: 100}
@@ -179,7 +185,8 @@ func TestF72_HigherPriorityTakesTheRoom(t *testing.T) {
 
 // F72: an instance that has lost its place for lack of room is told to leave at once only for a higher priority. For an
 // equal one it serves on until its replacement does or SurplusMax is over: two equals would drive each other out.
-func TestF72_EqualPriorityDoesNotTakeTheRoom(t *testing.T) {
+// Covers: F72.
+func TestEqualPriorityDoesNotTakeTheRoom(t *testing.T) {
 	for priority, stops := range map[int8]int{-1: 0, 0: 0, 1: 1} {
 		b := newBench(t, self)
 		b.cells = b.cells[:1]
@@ -206,7 +213,8 @@ func TestF72_EqualPriorityDoesNotTakeTheRoom(t *testing.T) {
 
 // F72: what only stays because no cell may run its workload makes way for what the plan puts here, whether that lacks
 // room or a port; a higher priority does not make way for a lower one.
-func TestF72_WhatNobodyMayRunMakesWay(t *testing.T) {
+// Covers: F72.
+func TestWhatNobodyMayRunMakesWay(t *testing.T) {
 	for _, test := range []struct {
 		name     string
 		priority int8 // of the one that stays
@@ -296,7 +304,8 @@ func TestDrainKeepsWhatNobodyTakes(t *testing.T) {
 
 // Property of F75 over the whole world: as long as nothing else fails, an update takes at most
 // max_unavailable replicas below ready, also when the endpoints reach the cells late.
-func TestF75_UpdateStaysWithinMaxUnavailable(t *testing.T) {
+// Covers: F75.
+func TestUpdateStaysWithinMaxUnavailable(t *testing.T) {
 	for _, unavailable := range []uint8{1, 2, 3} {
 		for _, port := range []uint16{0, 80} {
 			w := newWorld(t, 7)
@@ -328,7 +337,8 @@ func TestF75_UpdateStaysWithinMaxUnavailable(t *testing.T) {
 }
 
 // Two sides of a cut never take down more than their own share, and the bound holds within each side.
-func TestF75_UpdateDuringACut(t *testing.T) {
+// Covers: F75.
+func TestUpdateDuringACut(t *testing.T) {
 	w := newWorld(t, 5)
 	key := w.apply("web", 1, workload.Spec{Replicas: 5, Ports: []workload.Port{{Host: 80, Container: 80}}})
 	w.run(30 * time.Second)
@@ -349,7 +359,8 @@ func TestF75_UpdateDuringACut(t *testing.T) {
 }
 
 // F85: scaling down ends the highest indices.
-func TestF85_HighestIndexGoesFirst(t *testing.T) {
+// Covers: F85.
+func TestHighestIndexGoesFirst(t *testing.T) {
 	b := newBench(t, self)
 	b.workloads[0].Key = "stateful.db"
 	b.spec(func(s *workload.Spec) { s.Stateful, s.Replicas, s.Oversubscribe = true, 2, true })

@@ -7,7 +7,8 @@ import (
 )
 
 // What is frozen keeps its port, wherever it runs; who wants it waits, and does not ask for what cannot be (F57, F77).
-func TestF57_F77_StartWaitsForThePortOfWhatIsFrozen(t *testing.T) {
+// Covers: F57, F77.
+func TestStartWaitsForThePortOfWhatIsFrozen(t *testing.T) {
 	b := newBench(t, self)
 	b.spec(func(s *workload.Spec) { s.Ports = []workload.Port{{Host: 80, Container: 80}} })
 	raw, err := workload.Encode(&workload.Spec{
@@ -35,7 +36,8 @@ func TestF57_F77_StartWaitsForThePortOfWhatIsFrozen(t *testing.T) {
 
 // An older instance keeps its port until the new one of its slot is ready; whom the plan gives the port waits for that
 // (F77, simulator, seed 160).
-func TestF77_StartWaitsForThePortOfAnOlderInstance(t *testing.T) {
+// Covers: F77.
+func TestStartWaitsForThePortOfAnOlderInstance(t *testing.T) {
 	b := newBench(t, self)
 	b.spec(func(s *workload.Spec) { s.Ports = []workload.Port{{Host: 80, Container: 80}} })
 	next := b.workloads[0]

@@ -289,7 +289,8 @@ func TestStandBy_WhatIsNotWantedAnyMoreIsNotWaitedFor(t *testing.T) {
 }
 
 // While this cell may not start anything, or others update first, what is under way for an update goes on.
-func TestF75_APauseWithdrawsNothing(t *testing.T) {
+// Covers: F75.
+func TestAPauseWithdrawsNothing(t *testing.T) {
 	for _, pause := range []func(b *bench, is bool){
 		func(b *bench, is bool) { b.hold = is }, func(b *bench, is bool) { b.unsure = is },
 		func(b *bench, is bool) { b.unready = is },
@@ -369,7 +370,8 @@ func TestStandBy_WhatIsRemovedIsNotCalledPrepared(t *testing.T) {
 }
 
 // What serves goes on until its successor is prepared, as often as that fails (F75).
-func TestF75_WhatServesOutlivesASuccessorThatCannotBePrepared(t *testing.T) {
+// Covers: F75.
+func TestWhatServesOutlivesASuccessorThatCannotBePrepared(t *testing.T) {
 	for _, change := range []func(*workload.Spec){
 		func(s *workload.Spec) {},
 		func(s *workload.Spec) { s.Volumes = []workload.Volume{{Name: "v", MountPath: "/v"}} },
@@ -402,7 +404,8 @@ func TestF75_WhatServesOutlivesASuccessorThatCannotBePrepared(t *testing.T) {
 }
 
 // A helper that never answers holds an update up for a quarter of an hour; one that dies starts that anew.
-func TestF75_AnUpdateDoesNotWaitForEver(t *testing.T) {
+// Covers: F75.
+func TestAnUpdateDoesNotWaitForEver(t *testing.T) {
 	b := updating(t)
 	b.expect(prepare(1))
 	b.wait(PreparePatience - 1)
@@ -422,7 +425,8 @@ func TestF75_AnUpdateDoesNotWaitForEver(t *testing.T) {
 
 // A refusal is the answer to a request to prepare, and a rollout that has failed is asked about further, so that it is
 // known when it would go; what does not serve, a process and an older helper are as they were (D2, F84).
-func TestF75_RefusedHaltedAndOlder(t *testing.T) {
+// Covers: F75.
+func TestRefusedHaltedAndOlder(t *testing.T) {
 	b := updating(t)
 	b.expect(prepare(1))
 	b.actual = append(b.actual, instance(1, Denied))

@@ -11,7 +11,8 @@ import (
 // Random histories of what operators do on purpose: updates, scaling between 2 and 4 replicas,
 // draining cells and taking them back. Every workload keeps at least one READY instance throughout,
 // and when it is quiet exactly the placed instances run.
-func TestF75_RandomGracefulHistories(t *testing.T) {
+// Covers: F75.
+func TestRandomGracefulHistories(t *testing.T) {
 	for seed := range uint64(15) {
 		random := rand.New(rand.NewPCG(seed, 1))
 		w := newWorld(t, 6)
@@ -53,7 +54,8 @@ func TestF75_RandomGracefulHistories(t *testing.T) {
 
 // Random histories with cuts of single cells, crashes of instances and restarts of the daemon: when
 // everything is well again, exactly the placed instances run.
-func TestF131_RandomFaultsConverge(t *testing.T) {
+// Covers: F131.
+func TestRandomFaultsConverge(t *testing.T) {
 	for seed := range uint64(6) {
 		random := rand.New(rand.NewPCG(seed, 2))
 		w := newWorld(t, 5)

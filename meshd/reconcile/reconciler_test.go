@@ -105,7 +105,8 @@ func instance(digest uint64, s State, ports ...uint16) Actual {
 	return Actual{ID: InstanceID{10, 0, digest}, Key: "spread.web", State: s, Ports: ports}
 }
 
-func TestF131_ActionsAreRepeatedUntilTheyShow(t *testing.T) {
+// Covers: F131.
+func TestActionsAreRepeatedUntilTheyShow(t *testing.T) {
 	b := newBench(t, self)
 	b.expect(start(1))
 	if a := b.lastAction[0]; a.Key != "spread.web" || string(a.Spec) != "spec" {
@@ -139,7 +140,8 @@ func TestF131_ActionsAreRepeatedUntilTheyShow(t *testing.T) {
 }
 
 // An action that was not wanted for one Run is asked for at once when it is wanted again.
-func TestF131_RepetitionIsPerWish(t *testing.T) {
+// Covers: F131.
+func TestRepetitionIsPerWish(t *testing.T) {
 	b := newBench(t, self)
 	b.expect(start(1))
 	b.hold = true
@@ -148,7 +150,8 @@ func TestF131_RepetitionIsPerWish(t *testing.T) {
 	b.expect(start(1))
 }
 
-func TestF69_Settle(t *testing.T) {
+// Covers: F69.
+func TestSettle(t *testing.T) {
 	b := newBench(t, self)
 	begin := b.now
 	for b.now.Sub(begin) < SettleMax-time.Second {
@@ -172,7 +175,8 @@ func TestF69_Settle(t *testing.T) {
 }
 
 // An instance with the wanted identity is never started or stopped, whatever its state (F74, F76).
-func TestF74_WantedInstanceIsAdopted(t *testing.T) {
+// Covers: F74.
+func TestWantedInstanceIsAdopted(t *testing.T) {
 	for s := Unknown; s < Gone; s++ {
 		b := newBench(t, self)
 		b.actual = []Actual{instance(1, s)}
@@ -183,7 +187,8 @@ func TestF74_WantedInstanceIsAdopted(t *testing.T) {
 	b.expect(start(1))
 }
 
-func TestF57_FrozenKeyInTheList(t *testing.T) {
+// Covers: F57.
+func TestFrozenKeyInTheList(t *testing.T) {
 	b := newBench(t, self)
 	b.frozen = true
 	b.expect()
@@ -196,7 +201,8 @@ func TestF57_FrozenKeyInTheList(t *testing.T) {
 	}
 }
 
-func TestF75_SurplusIsKeptUntilReplaced(t *testing.T) {
+// Covers: F75.
+func TestSurplusIsKeptUntilReplaced(t *testing.T) {
 	b := newBench(t, other)
 	b.actual = []Actual{instance(1, Ready)}
 	b.expect()
@@ -211,7 +217,8 @@ func TestF75_SurplusIsKeptUntilReplaced(t *testing.T) {
 	b.expect(stop(1))
 }
 
-func TestF75_SurplusEnds(t *testing.T) {
+// Covers: F75.
+func TestSurplusEnds(t *testing.T) {
 	b := newBench(t, other)
 	b.actual = []Actual{instance(1, Ready)}
 	b.expect()
@@ -228,7 +235,8 @@ func TestF75_SurplusEnds(t *testing.T) {
 }
 
 // The time of a hold does not count, nor does a replacement seen in it (F64, F66).
-func TestF66_HoldKeepsSurplus(t *testing.T) {
+// Covers: F66.
+func TestHoldKeepsSurplus(t *testing.T) {
 	for _, unsure := range []bool{false, true} {
 		b := newBench(t, other)
 		b.actual, b.ready[other] = []Actual{instance(1, Ready)}, 1
@@ -244,7 +252,8 @@ func TestF66_HoldKeepsSurplus(t *testing.T) {
 }
 
 // During a hold an operator's deletion still works, and nothing is updated.
-func TestF66_HoldAndOperators(t *testing.T) {
+// Covers: F66.
+func TestHoldAndOperators(t *testing.T) {
 	b := newBench(t, self)
 	b.hold, b.actual = true, []Actual{instance(7, Ready)}
 	b.expect()
@@ -252,7 +261,8 @@ func TestF66_HoldAndOperators(t *testing.T) {
 	b.expect(stop(7))
 }
 
-func TestF75_WhatDoesNotRunIsNotKept(t *testing.T) {
+// Covers: F75.
+func TestWhatDoesNotRunIsNotKept(t *testing.T) {
 	for _, s := range []State{Denied, Exited} {
 		b := newBench(t, other)
 		b.actual = []Actual{instance(1, s)}
@@ -264,7 +274,8 @@ func TestF75_WhatDoesNotRunIsNotKept(t *testing.T) {
 }
 
 // max_unavailable counts higher ranks that have no READY instance at all.
-func TestF75_HigherRanksCount(t *testing.T) {
+// Covers: F75.
+func TestHigherRanksCount(t *testing.T) {
 	b := newBench(t, self)
 	b.cells[1].NoNew = false
 	b.spec(func(s *workload.Spec) { s.Replicas = 2 })
@@ -284,7 +295,8 @@ func TestF75_HigherRanksCount(t *testing.T) {
 }
 
 // The wait of min_ready starts anew when the lower ranks were not READY in between.
-func TestF75_MinReadyIsContinuous(t *testing.T) {
+// Covers: F75.
+func TestMinReadyIsContinuous(t *testing.T) {
 	b := newBench(t, self)
 	b.cells[1].NoNew = false
 	b.spec(func(s *workload.Spec) { s.Replicas, s.Update.MinReadySeconds = 2, 10 })
@@ -305,7 +317,8 @@ func TestF75_MinReadyIsContinuous(t *testing.T) {
 	b.expect(start(1))
 }
 
-func TestF75_StartFirstAndStopFirst(t *testing.T) {
+// Covers: F75.
+func TestStartFirstAndStopFirst(t *testing.T) {
 	b := newBench(t, self)
 	b.actual = []Actual{instance(7, Ready)}
 	b.expect(start(1))
@@ -336,7 +349,8 @@ func TestF75_StartFirstAndStopFirst(t *testing.T) {
 }
 
 // A third version comes while the second is not READY: the second goes, the first serves on.
-func TestF75_HalfwayVersionGoes(t *testing.T) {
+// Covers: F75.
+func TestHalfwayVersionGoes(t *testing.T) {
 	b := newBench(t, self)
 	b.actual = []Actual{instance(7, Ready), instance(8, Starting), instance(1, Starting)}
 	b.expect(stop(8))
@@ -346,7 +360,8 @@ func TestF75_HalfwayVersionGoes(t *testing.T) {
 }
 
 // A wanted instance that is stopping is started when it is gone, not before.
-func TestF131_StoppingInstanceIsAwaited(t *testing.T) {
+// Covers: F131.
+func TestStoppingInstanceIsAwaited(t *testing.T) {
 	b := newBench(t, self)
 	b.actual = []Actual{instance(1, Stopping)}
 	b.expect()
@@ -355,7 +370,8 @@ func TestF131_StoppingInstanceIsAwaited(t *testing.T) {
 }
 
 // A start waits for the host port of an instance that leaves (F77).
-func TestF77_StartWaitsForThePort(t *testing.T) {
+// Covers: F77.
+func TestStartWaitsForThePort(t *testing.T) {
 	b := newBench(t, self)
 	b.spec(func(s *workload.Spec) { s.Ports = []workload.Port{{Host: 80, Container: 80}} })
 	leaving := instance(5, Ready, 443, 80)
@@ -391,7 +407,8 @@ func TestStopGrace(t *testing.T) {
 }
 
 // Stops come first, then starts by priority (F66).
-func TestF66_OrderOfActions(t *testing.T) {
+// Covers: F66.
+func TestOrderOfActions(t *testing.T) {
 	b := newBench(t, self)
 	high := b.workloads[0]
 	spec := *high.Spec
@@ -405,7 +422,8 @@ func TestF66_OrderOfActions(t *testing.T) {
 }
 
 // Replicas of an oversubscribed workload on one cell are updated one after the other.
-func TestF75_OversubscribedSlots(t *testing.T) {
+// Covers: F75.
+func TestOversubscribedSlots(t *testing.T) {
 	b := newBench(t, self)
 	b.spec(func(s *workload.Spec) { s.Replicas, s.Oversubscribe = 3, true })
 	inSlot := func(slot uint16, digest uint64) Actual {

@@ -10,7 +10,8 @@ import (
 
 // F72: what only stays because no cell may run its workload ends also where nothing is to start, once the cell has less
 // than what is here takes; the lowest priority first, and no more than is needed.
-func TestF72_WhatNobodyMayRunLeavesASmallerCell(t *testing.T) {
+// Covers: F72.
+func TestWhatNobodyMayRunLeavesASmallerCell(t *testing.T) {
 	for name, test := range map[string]struct {
 		capacity state.CellCapacity
 		stops    []uint64 // key hashes

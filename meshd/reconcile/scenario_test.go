@@ -23,7 +23,8 @@ func applyMany(w *world, count int, replicas uint16) (keys []uint64) {
 // A cell is cut off for 5 s, 30 s or 5 min and comes back. What it keeps according to the placement
 // after the cut is not restarted, no workload is ever without a READY instance, and a surplus
 // instance goes only while the kept ones are READY.
-func TestF75_CutCellComesBack(t *testing.T) {
+// Covers: F75.
+func TestCutCellComesBack(t *testing.T) {
 	for _, length := range []time.Duration{5 * time.Second, 30 * time.Second, 5 * time.Minute} {
 		t.Run(length.String(), func(t *testing.T) {
 			w := newWorld(t, 5)
@@ -65,7 +66,8 @@ func TestF75_CutCellComesBack(t *testing.T) {
 }
 
 // While its replacement is not READY a surplus instance stays, but not longer than SurplusMax.
-func TestF75_SurplusWaitsForItsReplacement(t *testing.T) {
+// Covers: F75.
+func TestSurplusWaitsForItsReplacement(t *testing.T) {
 	for _, healthy := range []bool{true, false} {
 		w := newWorld(t, 3)
 		key := w.apply("web", 1, workload.Spec{Replicas: 1})
@@ -106,7 +108,8 @@ func (w *world) owner(key uint64) *testCell {
 
 // The only cell that may run a workload leaves or is cordoned: nothing replaces the instance, so it
 // stays.
-func TestF75_SurplusWithoutAnyReplacementStays(t *testing.T) {
+// Covers: F75.
+func TestSurplusWithoutAnyReplacementStays(t *testing.T) {
 	w := newWorld(t, 1)
 	w.apply("web", 1, workload.Spec{Replicas: 1})
 	w.run(10 * time.Second)
@@ -118,7 +121,8 @@ func TestF75_SurplusWithoutAnyReplacementStays(t *testing.T) {
 }
 
 // A workload that loses its place to a more important one goes after SurplusMax.
-func TestF72_PreemptedWorkloadGoes(t *testing.T) {
+// Covers: F72.
+func TestPreemptedWorkloadGoes(t *testing.T) {
 	w := newWorld(t, 1)
 	w.cells[0].offer.Capacity = state.CellCapacity{MemoryMiB: 100}
 	w.apply("low", 1, workload.Spec{Replicas: 1, MemoryMiB: 80})
@@ -133,7 +137,8 @@ func TestF72_PreemptedWorkloadGoes(t *testing.T) {
 
 // An image change rolls the replicas in rank order, at most max_unavailable of them unready, each
 // replaced exactly once, with host ports (stop first) and without (start first).
-func TestF74F75_RollingUpdate(t *testing.T) {
+// Covers: F74, F75.
+func TestRollingUpdate(t *testing.T) {
 	for _, unavailable := range []uint8{0, 1, 2} {
 		for _, ports := range [][]workload.Port{nil, {{Host: 8080, Container: 8080}}} {
 			w := newWorld(t, 6)
@@ -192,7 +197,8 @@ func (w *world) checkRankOrder(key, digest uint64, budget int) {
 }
 
 // A new version that never gets READY stops the update at rank 0.
-func TestF75_BrokenUpdateStopsAtTheFirstRank(t *testing.T) {
+// Covers: F75.
+func TestBrokenUpdateStopsAtTheFirstRank(t *testing.T) {
 	w := newWorld(t, 4)
 	key := w.apply("web", 1, workload.Spec{Replicas: 3})
 	w.run(10 * time.Second)
@@ -213,7 +219,8 @@ func TestF75_BrokenUpdateStopsAtTheFirstRank(t *testing.T) {
 }
 
 // min_ready delays every rank after the first.
-func TestF75_MinReady(t *testing.T) {
+// Covers: F75.
+func TestMinReady(t *testing.T) {
 	w := newWorld(t, 3)
 	spec := workload.Spec{Replicas: 3, Update: workload.Update{MinReadySeconds: 20}}
 	key := w.apply("web", 1, spec)
@@ -232,7 +239,8 @@ func TestF75_MinReady(t *testing.T) {
 }
 
 // No command is issued for a key in conflict, whatever happens to H, until it is resolved.
-func TestF57F58_ConflictFreezes(t *testing.T) {
+// Covers: F57, F58.
+func TestConflictFreezes(t *testing.T) {
 	w := newWorld(t, 4)
 	key := w.apply("web", 1, workload.Spec{Replicas: 2})
 	other := w.apply("other", 1, workload.Spec{Replicas: 2})
@@ -265,7 +273,8 @@ func TestF57F58_ConflictFreezes(t *testing.T) {
 }
 
 // Ten cells boot one by one, each holding starts while it settles: every replica is started once.
-func TestF69_BootOfTenStartsEachReplicaOnce(t *testing.T) {
+// Covers: F69.
+func TestBootOfTenStartsEachReplicaOnce(t *testing.T) {
 	w := newWorld(t, 0)
 	keys := applyMany(w, 30, 3)
 	for i := range 10 {
@@ -281,7 +290,8 @@ func TestF69_BootOfTenStartsEachReplicaOnce(t *testing.T) {
 }
 
 // A boot after a total restart adopts what runs at once, without a start, a stop or a wait.
-func TestF69_BootAdopts(t *testing.T) {
+// Covers: F69.
+func TestBootAdopts(t *testing.T) {
 	w := newWorld(t, 3)
 	applyMany(w, 9, 2)
 	w.run(15 * time.Second)
@@ -302,7 +312,8 @@ func (c *testCell) restart() {
 	c.seen, c.lastH, c.lastVersion = map[wire.CellID]map[InstanceID]State{}, nil, ""
 }
 
-func TestF78_DeletionAndScaleToZeroStop(t *testing.T) {
+// Covers: F78.
+func TestDeletionAndScaleToZeroStop(t *testing.T) {
 	w := newWorld(t, 3)
 	deleted := w.apply("deleted", 1, workload.Spec{Replicas: 2})
 	w.apply("idle", 1, workload.Spec{Replicas: 3})
@@ -320,7 +331,8 @@ func TestF78_DeletionAndScaleToZeroStop(t *testing.T) {
 }
 
 // meshd restarts with an empty store: nothing stops, however long it takes until it is authoritative.
-func TestF5_EmptyStoreStopsNothing(t *testing.T) {
+// Covers: F5.
+func TestEmptyStoreStopsNothing(t *testing.T) {
 	w := newWorld(t, 2)
 	keys := applyMany(w, 6, 2)
 	w.run(10 * time.Second)
@@ -349,7 +361,8 @@ func TestF5_EmptyStoreStopsNothing(t *testing.T) {
 }
 
 // Before the state is authoritative, what the snapshot lists is started.
-func TestF5_SnapshotIsStarted(t *testing.T) {
+// Covers: F5.
+func TestSnapshotIsStarted(t *testing.T) {
 	w := newWorld(t, 1)
 	w.cells[0].authoritative = false
 	key := w.apply("web", 1, workload.Spec{Replicas: 1})
@@ -360,7 +373,8 @@ func TestF5_SnapshotIsStarted(t *testing.T) {
 }
 
 // The death of a cell restarts only its replicas elsewhere.
-func TestEXEC3_DeathMovesOnlyTheDead(t *testing.T) {
+// Covers: EXEC-3.
+func TestDeathMovesOnlyTheDead(t *testing.T) {
 	w := newWorld(t, 6)
 	applyMany(w, 20, 3)
 	w.run(15 * time.Second)
@@ -375,7 +389,8 @@ func TestEXEC3_DeathMovesOnlyTheDead(t *testing.T) {
 }
 
 // A stateful replica never runs on two cells: the old one breaks before the new one makes.
-func TestSAFE5_StatefulBreaksBeforeItMakes(t *testing.T) {
+// Covers: SAFE-5.
+func TestStatefulBreaksBeforeItMakes(t *testing.T) {
 	w := newWorld(t, 3)
 	key := w.apply("db", 1, workload.Spec{Replicas: 1, Stateful: true})
 	w.check = func() {
@@ -397,7 +412,8 @@ func TestSAFE5_StatefulBreaksBeforeItMakes(t *testing.T) {
 }
 
 // A helper whose ring takes one action at a time only delays (F131).
-func TestF131_RingOfOne(t *testing.T) {
+// Covers: F131.
+func TestRingOfOne(t *testing.T) {
 	w := newWorld(t, 3)
 	for _, c := range w.cells {
 		c.ringSize = 1

@@ -144,7 +144,8 @@ func table() *names.Table {
 		"web": {{Label: "0", Addresses: []netip.Addr{netip.MustParseAddr("10.64.0.2")}, Near: true}}})
 }
 
-func TestF158_NamesAreAnsweredAndForwarded(t *testing.T) {
+// Covers: F158.
+func TestNamesAreAnsweredAndForwarded(t *testing.T) {
 	far := upstream(t, func(raw []byte) [][]byte {
 		other := good(raw)
 		other[0]++ // of another query

@@ -23,8 +23,9 @@ func (w *slowWindow) accept(counter uint64) bool {
 	return true
 }
 
-// TestF13_WindowAgainstDefinition walks counters in steps of all sizes, the ends of the range included.
-func TestF13_WindowAgainstDefinition(t *testing.T) {
+// TestWindowAgainstDefinition walks counters in steps of all sizes, the ends of the range included.
+// Covers: F13.
+func TestWindowAgainstDefinition(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		fast := window{}
 		slow := slowWindow{seen: make(map[uint64]bool)}
@@ -46,9 +47,10 @@ func TestF13_WindowAgainstDefinition(t *testing.T) {
 	})
 }
 
-// TestF13_WindowForgetsOldLaps fills the window, then strides on: every counter that was stepped over
+// TestWindowForgetsOldLaps fills the window, then strides on: every counter that was stepped over
 // must be fresh still, in every word and across all borders.
-func TestF13_WindowForgetsOldLaps(t *testing.T) {
+// Covers: F13.
+func TestWindowForgetsOldLaps(t *testing.T) {
 	for _, stride := range []uint64{1, 2, 63, 64, 65, 100, 127, 128, 129, 1000,
 		WindowSize - 1, WindowSize, WindowSize + 1} {
 		w := window{}
@@ -79,7 +81,8 @@ func sealWith(k Key, sender wire.CellID, counter uint64) []byte {
 	return s.Seal(datagram(sender, wire.TypeDelta, "payload"))
 }
 
-func TestF13_ReplaysAreRefused(t *testing.T) {
+// Covers: F13.
+func TestReplaysAreRefused(t *testing.T) {
 	opener := NewOpener(testKey(1), 4)
 	const base = uint64(1) << wire.CounterBits
 	accept := func(counter uint64, want error) {
@@ -106,7 +109,8 @@ func TestF13_ReplaysAreRefused(t *testing.T) {
 	}
 }
 
-func TestF13_ForgedCountersDoNotMoveTheWindow(t *testing.T) {
+// Covers: F13.
+func TestForgedCountersDoNotMoveTheWindow(t *testing.T) {
 	opener := NewOpener(testKey(1), 4)
 	const base = uint64(1) << wire.CounterBits
 	if _, _, err := opener.Open(sealWith(testKey(1), cellA, base+1)); err != nil {
@@ -121,9 +125,10 @@ func TestF13_ForgedCountersDoNotMoveTheWindow(t *testing.T) {
 	}
 }
 
-// TestF13_EvictedSendersCannotBeReplayed: the table is bounded, the memory of what was accepted is not
+// TestEvictedSendersCannotBeReplayed: the table is bounded, the memory of what was accepted is not
 // lost with a row.
-func TestF13_EvictedSendersCannotBeReplayed(t *testing.T) {
+// Covers: F13.
+func TestEvictedSendersCannotBeReplayed(t *testing.T) {
 	const senders, room = 20, 3
 	const base = uint64(1) << wire.CounterBits
 	opener := NewOpener(testKey(1), room)
@@ -148,9 +153,10 @@ func TestF13_EvictedSendersCannotBeReplayed(t *testing.T) {
 	}
 }
 
-// TestF13_FloorsAreBounded: far more senders than the table and the floors hold. The bound stays; the
+// TestFloorsAreBounded: far more senders than the table and the floors hold. The bound stays; the
 // last ones are still protected.
-func TestF13_FloorsAreBounded(t *testing.T) {
+// Covers: F13.
+func TestFloorsAreBounded(t *testing.T) {
 	const room = 2
 	const base = uint64(1) << wire.CounterBits
 	opener := NewOpener(testKey(1), room)
@@ -220,7 +226,8 @@ func checkList(t *rapid.T, o *Opener) {
 	}
 }
 
-func TestF13_RefuseBefore(t *testing.T) {
+// Covers: F13.
+func TestRefuseBefore(t *testing.T) {
 	const base = uint64(1) << wire.CounterBits
 	opener := NewOpener(testKey(1), 4)
 	opener.RefuseBefore(cellA, 3)

@@ -37,7 +37,8 @@ func clone(b []byte) []byte { return append([]byte(nil), b...) }
 // open opens a copy, because Open destroys what it is given.
 func open(o *Opener, sealed []byte) (wire.Header, []byte, error) { return o.Open(clone(sealed)) }
 
-func TestF12_SealedDatagramGolden(t *testing.T) {
+// Covers: F12.
+func TestSealedDatagramGolden(t *testing.T) {
 	// Computed once by an implementation of HKDF and RFC 8439 in another language; a change here is a
 	// change of the protocol.
 	sealed := NewSealer(testKey(1), cellA, 2).Seal(datagram(cellA, wire.TypeDeltaAck, "payload!"))
@@ -53,8 +54,9 @@ const goldenSealed = "010600080a0000000000000100000007" +
 	"dfc6279c252142ba" +
 	"00000200000000017db390ef659c1dda866faf7079491769"
 
-// TestF12_SealAgainstDefinition rebuilds a sealed datagram from the standard pieces.
-func TestF12_SealAgainstDefinition(t *testing.T) {
+// TestSealAgainstDefinition rebuilds a sealed datagram from the standard pieces.
+// Covers: F12.
+func TestSealAgainstDefinition(t *testing.T) {
 	plain := datagram(cellA, wire.TypeDelta, "some payload")
 	sealed := NewSealer(testKey(1), cellA, 5).Seal(clone(plain))
 	info := labelSender + string([]byte{0x0a, 0, 0, 0, 0, 0, 0, 1})
@@ -73,7 +75,8 @@ func TestF12_SealAgainstDefinition(t *testing.T) {
 	}
 }
 
-func TestF12_SealAndOpen(t *testing.T) {
+// Covers: F12.
+func TestSealAndOpen(t *testing.T) {
 	sealer, opener := NewSealer(testKey(1), cellA, 1), NewOpener(testKey(1), 4)
 	for _, payload := range []string{"", "x", strings.Repeat("p", wire.SealedPayloadMax)} {
 		plain := datagram(cellA, wire.TypeDelta, payload)
@@ -106,9 +109,10 @@ func TestSealWithoutSpareCapacity(t *testing.T) {
 	}
 }
 
-// TestF12_AnyFlippedBitFails: header, payload and trailer are all under the tag, and a refused
+// TestAnyFlippedBitFails: header, payload and trailer are all under the tag, and a refused
 // datagram leaves no trace.
-func TestF12_AnyFlippedBitFails(t *testing.T) {
+// Covers: F12.
+func TestAnyFlippedBitFails(t *testing.T) {
 	sealed := NewSealer(testKey(1), cellA, 1).Seal(datagram(cellA, wire.TypeDelta, "some payload"))
 	opener := NewOpener(testKey(1), 4)
 	for bit := range len(sealed) * 8 {
@@ -143,9 +147,10 @@ func TestF12_AnyFlippedBitFails(t *testing.T) {
 	}
 }
 
-// TestF12_UnauthenticatedDatagramsChangeNothing sends every type unsealed, with a trailer of zeros and
+// TestUnauthenticatedDatagramsChangeNothing sends every type unsealed, with a trailer of zeros and
 // sealed with a foreign key.
-func TestF12_UnauthenticatedDatagramsChangeNothing(t *testing.T) {
+// Covers: F12.
+func TestUnauthenticatedDatagramsChangeNothing(t *testing.T) {
 	opener := NewOpener(testKey(1), 4)
 	for i := range 256 {
 		if !wire.Type(i).Known() {
@@ -174,7 +179,8 @@ func TestF12_UnauthenticatedDatagramsChangeNothing(t *testing.T) {
 	}
 }
 
-func TestF13_CountersAreNeverUsedAgain(t *testing.T) {
+// Covers: F13.
+func TestCountersAreNeverUsedAgain(t *testing.T) {
 	seen := make(map[uint64]bool)
 	for incarnation := range uint32(100) { // a hundred starts
 		sealer := NewSealer(testKey(1), cellA, incarnation)
@@ -195,7 +201,8 @@ func TestF13_CountersAreNeverUsedAgain(t *testing.T) {
 	}
 }
 
-func TestF13_SealerStopsAtTheEndOfItsIncarnation(t *testing.T) {
+// Covers: F13.
+func TestSealerStopsAtTheEndOfItsIncarnation(t *testing.T) {
 	sealer := NewSealer(testKey(1), cellA, 3)
 	sealer.counter = sealer.last - 1
 	sealer.Seal(datagram(cellA, wire.TypeLeave, ""))
@@ -242,7 +249,8 @@ func TestKeysAreNotPrinted(t *testing.T) {
 	}
 }
 
-func TestF7_DerivedValuesGolden(t *testing.T) {
+// Covers: F7.
+func TestDerivedValuesGolden(t *testing.T) {
 	k := testKey(1)
 	k0, k1 := HashKey(k)
 	sum := sha256.Sum256(k[:])
@@ -271,7 +279,8 @@ func TestGenerateKey(t *testing.T) {
 	}
 }
 
-func TestRES1_NoAllocationsForKnownSenders(t *testing.T) {
+// Covers: RES-1.
+func TestNoAllocationsForKnownSenders(t *testing.T) {
 	sealer, opener := NewSealer(testKey(1), cellA, 1), NewOpener(testKey(1), 4)
 	buffer := make([]byte, wire.DatagramMax)
 	payload := bytes.Repeat([]byte("p"), 208)

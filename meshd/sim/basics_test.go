@@ -28,7 +28,8 @@ func heldBy(w *World, key string) (count int) {
 }
 
 // Any machine may go, one after the other: those that are left take writes and run what was asked for (AVAIL-3).
-func TestAVAIL3_AnyCellMayFail(t *testing.T) {
+// Covers: AVAIL-3.
+func TestAnyCellMayFail(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		run(t, w, 15*time.Second)
@@ -56,7 +57,8 @@ func TestAVAIL3_AnyCellMayFail(t *testing.T) {
 }
 
 // Both sides of a partition take writes and run them (AVAIL-1).
-func TestAVAIL1_BothSidesGoOn(t *testing.T) {
+// Covers: AVAIL-1.
+func TestBothSidesGoOn(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 6})
 	run(t, w, 15*time.Second)
 	w.Partition(func(i int) int { return i % 2 })
@@ -68,7 +70,8 @@ func TestAVAIL1_BothSidesGoOn(t *testing.T) {
 
 // A write is everywhere after a logarithmic number of hops: in a tenth of a second at a delay of 5 ms, without
 // loss (CONV-1); with loss after a few retries.
-func TestCONV1_WritesTravelInLogarithmicTime(t *testing.T) {
+// Covers: CONV-1.
+func TestWritesTravelInLogarithmicTime(t *testing.T) {
 	for _, cells := range []int{10, 40} {
 		for _, loss := range []float64{0, 0.05} {
 			w := form(t, Options{Seed: 1, Cells: cells, Network: NetworkOptions{DelayMin: 5 * time.Millisecond,
@@ -89,7 +92,8 @@ func TestCONV1_WritesTravelInLogarithmicTime(t *testing.T) {
 }
 
 // Every cell holds everything: cut off from all, it answers every question (RES-3).
-func TestRES3_EveryCellAnswersAlone(t *testing.T) {
+// Covers: RES-3.
+func TestEveryCellAnswersAlone(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 4})
 	run(t, w, 15*time.Second)
 	for i := range 20 {
@@ -113,7 +117,8 @@ func TestRES3_EveryCellAnswersAlone(t *testing.T) {
 
 // A hundred cells at 5 % loss: nobody is declared dead who is not, however long it goes on (F62). The short
 // form plays 5 minutes, the long one 24 hours.
-func TestF62_HundredCellsAtFivePercentLoss(t *testing.T) {
+// Covers: F62.
+func TestHundredCellsAtFivePercentLoss(t *testing.T) {
 	virtual := 5 * time.Minute
 	if long() {
 		virtual = 24 * time.Hour
@@ -129,7 +134,8 @@ func TestF62_HundredCellsAtFivePercentLoss(t *testing.T) {
 }
 
 // A crash is known everywhere within 8 s in 99 of 100 cases (F62).
-func TestF62_CrashIsKnownEverywhere(t *testing.T) {
+// Covers: F62.
+func TestCrashIsKnownEverywhere(t *testing.T) {
 	crashes := 8
 	if long() {
 		crashes = 300
@@ -171,7 +177,8 @@ func believesDead(n, victim *Node) bool {
 
 // A tenth of the cells gets little CPU and ticks late: they accuse nobody wrongly, and nobody gives them up
 // (F62 e).
-func TestF62_StarvedCellsAccuseNobody(t *testing.T) {
+// Covers: F62.
+func TestStarvedCellsAccuseNobody(t *testing.T) {
 	virtual := 10 * time.Minute
 	if long() {
 		virtual = 6 * time.Hour

@@ -11,7 +11,8 @@ import (
 // A machine whose filter lets it reach one cell only joins a large cluster, and is back soon after a restart, however many
 // others it knows of and asks in vain, and however far away they are (F4, F36). What it is told to connect to must be the cell
 // that it reaches.
-func TestF4_F36_BlockedCellJoinsALargeCluster(t *testing.T) {
+// Covers: F4, F36.
+func TestBlockedCellJoinsALargeCluster(t *testing.T) {
 	count := 3
 	if long() {
 		count = 40

@@ -12,7 +12,8 @@ import (
 // know only what was before do not take each other's word for the state while the author is still on its way: an
 // operator who writes then would have to resolve a conflict that need not be (F5, F69). If the author never comes,
 // the two go on after the hold.
-func TestF5_F69_CellsThatBootTogetherWaitForTheOthers(t *testing.T) {
+// Covers: F5, F69.
+func TestCellsThatBootTogetherWaitForTheOthers(t *testing.T) {
 	for _, seed := range seeds(40) {
 		for _, comes := range []bool{true, false} {
 			w := form(t, Options{Seed: seed, Cells: 3})

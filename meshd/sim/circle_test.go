@@ -8,7 +8,8 @@ import (
 // Cells that all try to join the next one of a ring, beginning within two seconds: three end in one cluster. Of more, two that do not
 // know of each other may let somebody in at the same time, and whoever has does not move, so there may be several clusters; but
 // nobody is left alone, and those of a cluster agree on who is in it (BOOT-2, D1).
-func TestBOOT2_RingsOfCells(t *testing.T) {
+// Covers: BOOT-2.
+func TestRingsOfCells(t *testing.T) {
 	count := 6
 	if long() {
 		count = 200

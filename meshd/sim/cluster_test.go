@@ -12,7 +12,8 @@ import (
 )
 
 // A machine without configuration is a cluster of one; the next needs one address (BOOT-1, BOOT-2).
-func TestBOOT1_BOOT2_ClusterForms(t *testing.T) {
+// Covers: BOOT-1, BOOT-2.
+func TestClusterForms(t *testing.T) {
 	for _, cells := range []int{1, 2, 3, 10} {
 		for _, seed := range seeds(3) {
 			w := form(t, Options{Seed: seed, Cells: cells})
@@ -46,7 +47,8 @@ func TestSim_SameSeedSameRun(t *testing.T) {
 }
 
 // A write reaches every cell and its replicas start, once each (EXEC-1, EXEC-2, F69).
-func TestEXEC1_WorkloadRunsOnce(t *testing.T) {
+// Covers: EXEC-1.
+func TestWorkloadRunsOnce(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		run(t, w, 15*time.Second)
@@ -64,7 +66,8 @@ func TestEXEC1_WorkloadRunsOnce(t *testing.T) {
 }
 
 // The replicas of a dead machine run elsewhere within 10 s, and nothing else moves (EXEC-3).
-func TestEXEC3_DeathMovesOnlyTheDeadCellsReplicas(t *testing.T) {
+// Covers: EXEC-3.
+func TestDeathMovesOnlyTheDeadCellsReplicas(t *testing.T) {
 	for _, seed := range seeds(10) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -93,7 +96,8 @@ func TestEXEC3_DeathMovesOnlyTheDeadCellsReplicas(t *testing.T) {
 }
 
 // A surplus copy stays while the cell of one that is to be kept is suspected: that one may be dead (F75).
-func TestF75_ASurplusCopyOutlivesASuspectedReplacement(t *testing.T) {
+// Covers: F75.
+func TestASurplusCopyOutlivesASuspectedReplacement(t *testing.T) {
 	for _, seed := range seeds(10) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -127,7 +131,8 @@ func TestF75_ASurplusCopyOutlivesASuspectedReplacement(t *testing.T) {
 }
 
 // meshd restarts while its workloads run: nothing is stopped or started (F5, F134).
-func TestF5_RestartTouchesNothing(t *testing.T) {
+// Covers: F5.
+func TestRestartTouchesNothing(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -152,7 +157,8 @@ func TestF5_RestartTouchesNothing(t *testing.T) {
 
 // A cell that is cut off for a while and returns: no kept replica restarts, surplus goes only after the
 // kept one answers.
-func TestAVAIL2_CutOffCellReturnsWithoutNeedlessRestarts(t *testing.T) {
+// Covers: AVAIL-2.
+func TestCutOffCellReturnsWithoutNeedlessRestarts(t *testing.T) {
 	for _, cut := range []time.Duration{5 * time.Second, 30 * time.Second, 5 * time.Minute} {
 		for _, seed := range seeds(4) {
 			w := form(t, Options{Seed: seed, Cells: 3})
@@ -194,7 +200,8 @@ func TestAVAIL2_CutOffCellReturnsWithoutNeedlessRestarts(t *testing.T) {
 
 // All machines lose power and come back in any order: one cluster, same configuration, same workloads
 // (D5, F4, F157).
-func TestF157_TotalOutage(t *testing.T) {
+// Covers: F157.
+func TestTotalOutage(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -225,7 +232,8 @@ func TestF157_TotalOutage(t *testing.T) {
 
 // Two operators edit one key in two partitions: both values are shown after healing, nothing is stopped,
 // resolve clears it (SAFE-1 to SAFE-4, AVAIL-1).
-func TestSAFE1_SAFE2_SAFE3_SAFE4_ConflictFreezesAndResolves(t *testing.T) {
+// Covers: SAFE-1, SAFE-2, SAFE-3, SAFE-4.
+func TestConflictFreezesAndResolves(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 4})
 		run(t, w, 15*time.Second)
@@ -257,7 +265,8 @@ func TestSAFE1_SAFE2_SAFE3_SAFE4_ConflictFreezesAndResolves(t *testing.T) {
 }
 
 // Leaving hands over first, then goes; the cell is a cluster of one afterwards (F8).
-func TestF8_LeaveHandsOver(t *testing.T) {
+// Covers: F8.
+func TestLeaveHandsOver(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)

@@ -10,7 +10,8 @@ import (
 
 // Every host refuses a workload, for a reason that passes: a registry did not have the image. It is asked for again
 // after one or two minutes and then more seldom, until it runs; a refusal that does no harm is never withdrawn (D2, F76).
-func TestD2_RefusalsAreEarnedAnew(t *testing.T) {
+// Covers: D2.
+func TestRefusalsAreEarnedAnew(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)

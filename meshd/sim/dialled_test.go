@@ -11,7 +11,8 @@ import (
 
 // A name may stand for several addresses of which not all answer. What is remembered of the seed is the one it
 // answered at (BOOT-2).
-func TestBOOT2_TheAddressThatAnsweredIsRemembered(t *testing.T) {
+// Covers: BOOT-2.
+func TestTheAddressThatAnsweredIsRemembered(t *testing.T) {
 	w := world(t, Options{Seed: 3, Cells: 2})
 	seed, joiner := w.Node(0), w.Node(1)
 	seed.Boot()

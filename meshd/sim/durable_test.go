@@ -10,7 +10,8 @@ import (
 
 // A write that was still on its way to the disk when a snapshot was taken is in neither, if the snapshot
 // covers the log up to it: the cell waits with the snapshot (F157).
-func TestF157_AcknowledgedWritesOutliveEveryCrash(t *testing.T) {
+// Covers: F157.
+func TestAcknowledgedWritesOutliveEveryCrash(t *testing.T) {
 	for _, seed := range seeds(60) {
 		w := form(t, Options{Seed: seed, Cells: 1})
 		n := w.Node(0)
@@ -42,7 +43,8 @@ func TestF157_AcknowledgedWritesOutliveEveryCrash(t *testing.T) {
 // Two members whose logs were damaged reach each other and nobody else. What is left of the state says of each that it
 // lives, but neither has all of it, so they do not take each other's word, however long nobody else answers (F5, F157).
 // One that has everything makes both whole; without such a one an operator's word does.
-func TestF5_F157_TwoThatLostStateDoNotVouchForEachOther(t *testing.T) {
+// Covers: F5, F157.
+func TestTwoThatLostStateDoNotVouchForEachOther(t *testing.T) {
 	for _, seed := range seeds(5) {
 		for _, comes := range []bool{true, false} {
 			w := form(t, Options{Seed: seed, Cells: 3})

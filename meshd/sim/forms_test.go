@@ -17,7 +17,8 @@ import (
 // Flaws whose tests are asked for in a simulation of whole cells.
 
 // Ten restarts leave the number of cells as it was, and every identity (F3).
-func TestF3_TenRestartsLeaveNoGhosts(t *testing.T) {
+// Covers: F3.
+func TestTenRestartsLeaveNoGhosts(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -46,7 +47,8 @@ func TestF3_TenRestartsLeaveNoGhosts(t *testing.T) {
 }
 
 // Any subset of the machines is switched off and comes back in any order: one cluster results (F4).
-func TestF4_AnySubsetRebootsInAnyOrder(t *testing.T) {
+// Covers: F4.
+func TestAnySubsetRebootsInAnyOrder(t *testing.T) {
 	orders := [][]int{{0}, {1}, {2}, {0, 1}, {1, 0}, {0, 2}, {2, 0}, {1, 2}, {2, 1},
 		{0, 1, 2}, {0, 2, 1}, {1, 0, 2}, {1, 2, 0}, {2, 0, 1}, {2, 1, 0}}
 	for _, seed := range seeds(2) {
@@ -74,7 +76,8 @@ func TestF4_AnySubsetRebootsInAnyOrder(t *testing.T) {
 }
 
 // Datagrams of all types without the cluster's key, with and without a trailer, change nothing in a cell (F12).
-func TestF12_UnauthenticatedDatagramsOfAllTypesChangeNothing(t *testing.T) {
+// Covers: F12.
+func TestUnauthenticatedDatagramsOfAllTypesChangeNothing(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	w.Node(0).Set("spread.web", spec(t, 2, "/bin/a"), api.ExpectAny, nil)
@@ -116,7 +119,8 @@ func TestF12_UnauthenticatedDatagramsOfAllTypesChangeNothing(t *testing.T) {
 }
 
 // A hundred restarts, orderly and not, never seal two datagrams under one counter (F13).
-func TestF13_HundredRestartsReuseNoCounter(t *testing.T) {
+// Covers: F13.
+func TestHundredRestartsReuseNoCounter(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 2})
 	n := w.Node(1)
 	used := make(map[uint64]string)
@@ -145,7 +149,8 @@ func TestF13_HundredRestartsReuseNoCounter(t *testing.T) {
 
 // Vectors of 75 and, in the long run, 200 actors are longer than one message; they arrive complete, and what
 // was deleted is freed (F44).
-func TestF44_GarbageIsFreedInLargeClusters(t *testing.T) {
+// Covers: F44.
+func TestGarbageIsFreedInLargeClusters(t *testing.T) {
 	cells := 75
 	if long() {
 		cells = 200 // freed after 12 minutes, which take half a minute to simulate
@@ -182,7 +187,8 @@ func TestF44_GarbageIsFreedInLargeClusters(t *testing.T) {
 // Nothing reaches one of five cells, and what it sends arrives: it is declared dead once, and nobody calls it
 // alive until it hears again. Between just two cells a drop in one direction changes no status at all: the
 // third reaches both (F64).
-func TestF64_DeafCellDiesOnce(t *testing.T) {
+// Covers: F64.
+func TestDeafCellDiesOnce(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		run(t, w, 20*time.Second)
@@ -223,7 +229,8 @@ func TestF64_DeafCellDiesOnce(t *testing.T) {
 }
 
 // Ten machines boot together after a power loss: each replica is started once (F69).
-func TestF69_TenMachinesBootAndStartEachReplicaOnce(t *testing.T) {
+// Covers: F69.
+func TestTenMachinesBootAndStartEachReplicaOnce(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 10})
 		run(t, w, 15*time.Second)
@@ -254,7 +261,8 @@ func TestF69_TenMachinesBootAndStartEachReplicaOnce(t *testing.T) {
 
 // Placement reads the replicated state only: cells that reach half of the others directly, each another half,
 // compute one plan, which knows what every host offers (F73, F77).
-func TestF73_F77_CellsThatReachFewPlanTheSame(t *testing.T) {
+// Covers: F73, F77.
+func TestCellsThatReachFewPlanTheSame(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := world(t, Options{Seed: seed, Cells: 8})
 		for i, n := range w.Nodes() {
@@ -308,7 +316,8 @@ func TestF73_F77_CellsThatReachFewPlanTheSame(t *testing.T) {
 }
 
 // A ring to runnerd that holds one command delays and loses nothing (F131).
-func TestF131_RingOfOneCommand(t *testing.T) {
+// Covers: F131.
+func TestRingOfOneCommand(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		for _, n := range w.Nodes() {
@@ -332,7 +341,8 @@ func TestF131_RingOfOneCommand(t *testing.T) {
 }
 
 // Every crash in a large cluster is detected by all, with 500 cells in the long run (F41).
-func TestF41_EveryCrashIsKnownInLargeClusters(t *testing.T) {
+// Covers: F41.
+func TestEveryCrashIsKnownInLargeClusters(t *testing.T) {
 	cells := 100
 	if long() {
 		cells = 500

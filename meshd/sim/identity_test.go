@@ -13,7 +13,8 @@ import (
 
 // A cell writes 57 times, restarts, and writes again, with and without a session in between: the new value
 // wins everywhere (F1).
-func TestF1_WriteAfterRestartWins(t *testing.T) {
+// Covers: F1.
+func TestWriteAfterRestartWins(t *testing.T) {
 	for _, cut := range []bool{false, true} {
 		for _, seed := range seeds(5) {
 			w := form(t, Options{Seed: seed, Cells: 3})
@@ -45,7 +46,8 @@ func TestF1_WriteAfterRestartWins(t *testing.T) {
 
 // A running twin of a cell, down to id and secret: both are told, no value of a third is touched, and when the
 // twin is stopped, as the alarm asks, the cluster is in order again (F2).
-func TestF2_ClonedCell(t *testing.T) {
+// Covers: F2.
+func TestClonedCell(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -82,7 +84,8 @@ func TestF2_ClonedCell(t *testing.T) {
 
 // Somebody with the key writes under the last dot there is of another cell. That cell cannot write any more
 // under its id; it draws a new one at its next start and goes on (F10).
-func TestF10_ForgedLastDot(t *testing.T) {
+// Covers: F10.
+func TestForgedLastDot(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	victim := w.Node(1)
@@ -106,7 +109,8 @@ func TestF10_ForgedLastDot(t *testing.T) {
 
 // A laptop sleeps for an hour. When it wakes it accuses nobody, and nobody is declared dead because of it but
 // itself (F11, F65).
-func TestF11_F65_SleepAccusesNobody(t *testing.T) {
+// Covers: F11, F65.
+func TestSleepAccusesNobody(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		deaths := countDeaths(w)
@@ -128,7 +132,8 @@ func TestF11_F65_SleepAccusesNobody(t *testing.T) {
 }
 
 // A clock that jumps forward by an hour expires everything at once and proves nothing (F11).
-func TestF11_ClockJump(t *testing.T) {
+// Covers: F11.
+func TestClockJump(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		deaths := countDeaths(w)
@@ -142,7 +147,8 @@ func TestF11_ClockJump(t *testing.T) {
 }
 
 // A LEAVE that anybody with the key can send in the name of another changes nothing (F8).
-func TestF8_ForgedLeaveChangesNothing(t *testing.T) {
+// Covers: F8.
+func TestForgedLeaveChangesNothing(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	victim, target := w.Node(1), w.Node(0)

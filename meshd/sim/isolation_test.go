@@ -21,7 +21,8 @@ func declared(t *testing.T, n *Node) int { return int(metric(t, n, "colloid_deat
 // A few that are cut off together, as by a switch that fails, reach each other and so are not deaf. Each of them has
 // asked only some of the others when its first verdict is due, however large the cluster is. They accuse nobody; the
 // others find out about them as always, and all are one cluster again at once when the cut ends (F64, F66).
-func TestF64_F66_AFewThatAreCutOffTogetherAccuseNobody(t *testing.T) {
+// Covers: F64, F66.
+func TestAFewThatAreCutOffTogetherAccuseNobody(t *testing.T) {
 	for _, size := range []struct{ cells, few int }{{7, 2}, {12, 2}, {20, 4}, {40, 5}} {
 		for _, seed := range seeds(2) {
 			w := form(t, Options{Seed: seed, Cells: size.cells})
@@ -50,7 +51,8 @@ func TestF64_F66_AFewThatAreCutOffTogetherAccuseNobody(t *testing.T) {
 // Neighbours behind a router that is off reach each other alone. Most of the others are behind routers themselves: that
 // nobody here accuses them, since only their homes may (F36), does not mean that they answer. Once right after the
 // cluster has formed, when hardly anybody has answered anybody, and once after a while.
-func TestF66_F36_NeighboursBehindARouterThatIsOffAccuseNobody(t *testing.T) {
+// Covers: F66, F36.
+func TestNeighboursBehindARouterThatIsOffAccuseNobody(t *testing.T) {
 	kinds := []NATKind{Public, Public, NoHairpin, NoHairpin, PortRestricted, FullCone, PortRestricted, Blocked, Symmetric, DoubleNAT}
 	for _, seed := range seeds(6) {
 		for _, wait := range []time.Duration{0, time.Minute} {
@@ -70,7 +72,8 @@ func TestF66_F36_NeighboursBehindARouterThatIsOffAccuseNobody(t *testing.T) {
 
 // However many die at once, as long as they are fewer than half: what keeps a few that are cut off from accusing anybody
 // does not keep the rest from finding out (F62, F66).
-func TestF62_F66_ManyThatDieAtOnceAreFound(t *testing.T) {
+// Covers: F62, F66.
+func TestManyThatDieAtOnceAreFound(t *testing.T) {
 	for _, size := range []struct{ cells, die int }{{3, 1}, {5, 2}, {7, 3}, {20, 8}, {30, 13}} {
 		for _, seed := range seeds(2) {
 			w := form(t, Options{Seed: seed, Cells: size.cells, Network: NetworkOptions{Loss: 0.05, DelayMax: 5 * time.Millisecond}})

@@ -41,7 +41,8 @@ func makeConflict(t *testing.T, w *World, key string) {
 
 // A cell does not leave with an instance of a key in CONFLICT: nobody would take it over. The refusal names the
 // key and both ways out; with force, the cell leaves and stops it (SAFE-1, F8).
-func TestSAFE1_F8_LeaveRefusesAConflict(t *testing.T) {
+// Covers: SAFE-1, F8.
+func TestLeaveRefusesAConflict(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := conflicted(t, seed)
 		n := w.Node(1)
@@ -73,7 +74,8 @@ func TestSAFE1_F8_LeaveRefusesAConflict(t *testing.T) {
 const leaveForce = 1
 
 // A key that gets into CONFLICT while a cell leaves ends the leaving: the cell is alive again and still runs it.
-func TestSAFE1_F8_ConflictDuringALeave(t *testing.T) {
+// Covers: SAFE-1, F8.
+func TestConflictDuringALeave(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)

@@ -26,7 +26,8 @@ func readyNow(w *World, image string) (n int) {
 
 // F75: updates one after the other, also while datagrams are lost, late and twice: never more than
 // max_unavailable are missing, and each update ends.
-func TestF75_UpdatesInBadWeather(t *testing.T) {
+// Covers: F75.
+func TestUpdatesInBadWeather(t *testing.T) {
 	for _, seed := range seeds(6) {
 		unavailable := uint8(1 + seed%2)
 		w := form(t, Options{Seed: seed, Cells: 7})
@@ -67,7 +68,8 @@ func portSpec(replicas int, image string, update workload.Update) []byte {
 
 // An update while the cluster is cut in two: each side has its own bound, and after the healing every replica runs
 // the new version.
-func TestF75_UpdateInAPartition(t *testing.T) {
+// Covers: F75.
+func TestUpdateInAPartition(t *testing.T) {
 	for _, seed := range seeds(4) {
 		w := form(t, Options{Seed: seed, Cells: 6})
 		run(t, w, 15*time.Second)
@@ -92,7 +94,8 @@ func TestF75_UpdateInAPartition(t *testing.T) {
 
 // F84: the way back to the last good digest needs no leader and no particular cell: it happens in bad weather, when the cell that noticed dies at
 // once, and when several notice. The operator's key stays what was written and is in no conflict.
-func TestF84_RollbackNeedsNobody(t *testing.T) {
+// Covers: F84.
+func TestRollbackNeedsNobody(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		w.AddChecker(checkSamePlan())
@@ -171,7 +174,8 @@ func TestGoodVersionsAreNotJudged(t *testing.T) {
 
 // F76 in virtual time: a crash loop of a first version has at most 8 starts in its first five minutes here, and an
 // update that crashes has at most 4 before it is taken back.
-func TestF76_CrashLoopOfAnUpdateIsShort(t *testing.T) {
+// Covers: F76.
+func TestCrashLoopOfAnUpdateIsShort(t *testing.T) {
 	w := form(t, Options{Seed: 2, Cells: 3})
 	run(t, w, 15*time.Second)
 	w.Node(0).Set("spread.web", RolloutSpec(3, "/bin/a", workload.Update{AutoRollback: true}), api.ExpectAny, nil)
@@ -198,7 +202,8 @@ func TestF76_CrashLoopOfAnUpdateIsShort(t *testing.T) {
 
 // F83: environments and specifications arrive in any order; what starts has the one that its specification names,
 // and a workload whose environment is missing keeps what it runs.
-func TestF83_ReorderedArrival(t *testing.T) {
+// Covers: F83.
+func TestReorderedArrival(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 4, Network: NetworkOptions{Loss: 0.2, Reorder: 0.5, Duplicate: 0.1,
 			DelayMin: time.Millisecond, DelayMax: 400 * time.Millisecond}})
@@ -251,7 +256,8 @@ func TestF83_ReorderedArrival(t *testing.T) {
 }
 
 // F83: nothing of an environment is readable in what a cell stores or sends, also not in its answers.
-func TestF83_NothingPlainOnDiskOrWire(t *testing.T) {
+// Covers: F83.
+func TestNothingPlainOnDiskOrWire(t *testing.T) {
 	const secret = "correct horse battery staple"
 	w := form(t, Options{Seed: 3, Cells: 3})
 	leaked := ""
@@ -396,7 +402,8 @@ func TestDrainConflictIsShown(t *testing.T) {
 }
 
 // Two clusters that become one: the sealed environment is sealed anew with the other key, and the workload runs.
-func TestF83_MergeTakesEnvironmentsAlong(t *testing.T) {
+// Covers: F83.
+func TestMergeTakesEnvironmentsAlong(t *testing.T) {
 	w := form(t, Options{Seed: 6, Cells: 2})
 	run(t, w, 15*time.Second)
 	stranger := w.AddNode()

@@ -41,7 +41,8 @@ func command(t *testing.T, w *World, n *Node, request cell.Request) (answer cell
 
 // A cell on its own whose log is damaged stops nothing, lets nobody in and takes no configuration, for as long as
 // nobody has said that what is left is all (F157).
-func TestF157_LonelyCellDoesNotActOnALoss(t *testing.T) {
+// Covers: F157.
+func TestLonelyCellDoesNotActOnALoss(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := world(t, Options{Seed: seed, Cells: 2})
 		n, stranger := w.Node(0), w.Node(1)
@@ -92,7 +93,8 @@ func TestF157_LonelyCellDoesNotActOnALoss(t *testing.T) {
 }
 
 // A member whose files are damaged has everything again from the others, and says nothing of it any more (F157).
-func TestF157_MemberRecoversFromTheOthers(t *testing.T) {
+// Covers: F157.
+func TestMemberRecoversFromTheOthers(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -115,7 +117,8 @@ func TestF157_MemberRecoversFromTheOthers(t *testing.T) {
 }
 
 // A cell on its own that gets a new id, for the files of the old one are damaged, has nobody to ask and needs nobody.
-func TestF1_LonelyCellWithANewID(t *testing.T) {
+// Covers: F1.
+func TestLonelyCellWithANewID(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := world(t, Options{Seed: seed, Cells: 1})
 		n := w.Node(0)
@@ -140,7 +143,8 @@ func TestF1_LonelyCellWithANewID(t *testing.T) {
 }
 
 // The same in a cluster: what the cell was before does not stay in the list as dead.
-func TestF1_MemberWithANewIDRetiresTheOldOne(t *testing.T) {
+// Covers: F1.
+func TestMemberWithANewIDRetiresTheOldOne(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -167,7 +171,8 @@ func TestF1_MemberWithANewIDRetiresTheOldOne(t *testing.T) {
 
 // A datagram of its own that comes back proves nothing. One that this cell cannot have sent does, for as long as
 // there is further proof (F2, F3).
-func TestF2_OwnDatagramThrownBackIsNoProof(t *testing.T) {
+// Covers: F2.
+func TestOwnDatagramThrownBackIsNoProof(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	n := w.Node(1)

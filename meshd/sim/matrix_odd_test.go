@@ -84,7 +84,8 @@ func (h *histories) of(a, b *Node) string {
 // The matrix of routers when cells come one by one over a minute, when their machines are slow, when two of one port share a Linux
 // router, when those that help die meanwhile, and when routers forget: in the first two every pair is direct at the first attempt
 // all the same, and in all of them it is within three minutes, so nobody stays with a relay that a hole would do for (F35, F36).
-func TestF35_F36_OddTimesOfRouters(t *testing.T) {
+// Covers: F35, F36.
+func TestOddTimesOfRouters(t *testing.T) {
 	count := 2
 	if long() {
 		count = 60

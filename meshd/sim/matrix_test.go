@@ -94,7 +94,8 @@ func pathsSettle(t *testing.T, w *World, limit time.Duration) {
 // Every pair of kinds: those that can talk directly do after the first attempt, or the first search where that takes
 // several sockets, the others through a relay (F33, F35, F36). No pair that a hole would do for stays with its relay (STREAM-6).
 // An attempt is what docs/networking.md says: one exchange and the window in which both send, whoever began.
-func TestSTREAM6_F35_F36_EveryPairOfRouters(t *testing.T) {
+// Covers: STREAM-6, F35, F36.
+func TestEveryPairOfRouters(t *testing.T) {
 	count := 4
 	if long() {
 		count = 300
@@ -149,7 +150,8 @@ func TestSTREAM6_F35_F36_EveryPairOfRouters(t *testing.T) {
 
 // Where datagrams are lost, those of an attempt are sent again in the same attempt: hardly any pair takes a second one
 // (F35). Pairs that search are not counted: a search may miss.
-func TestF35_LostDatagramsAreNoSecondAttempt(t *testing.T) {
+// Covers: F35.
+func TestLostDatagramsAreNoSecondAttempt(t *testing.T) {
 	count := 2
 	if long() {
 		count = 60

@@ -11,7 +11,8 @@ import (
 
 // F4: a cell that has decided to move waits for its disk, however long that takes. Giving up would leave it in one
 // cluster while its directory says another: what it acknowledged from then on would be gone with the process.
-func TestF4_ASlowDiskDoesNotSplitAMove(t *testing.T) {
+// Covers: F4.
+func TestASlowDiskDoesNotSplitAMove(t *testing.T) {
 	w := world(t, Options{Seed: 3, Cells: 2})
 	seed, joiner := w.Node(0), w.Node(1)
 	seed.Boot()
@@ -37,7 +38,8 @@ func TestF4_ASlowDiskDoesNotSplitAMove(t *testing.T) {
 
 // F7: after a crash just after a move the log still has the writes of the cluster before. They are no state of this
 // one, so a cell that finds nobody must not act on them as if they were a snapshot (F4, F5).
-func TestF7_WritesOfTheClusterBeforeAreNoState(t *testing.T) {
+// Covers: F7.
+func TestWritesOfTheClusterBeforeAreNoState(t *testing.T) {
 	w := world(t, Options{Seed: 3, Cells: 2})
 	seed, joiner := w.Node(0), w.Node(1)
 	seed.Boot()

@@ -23,7 +23,8 @@ func deletedBehindN3() []Fault {
 }
 
 // A cell that asks nobody frees what another one has never heard of.
-func TestF45_CheckerFiresForATombstoneFreedEarly(t *testing.T) {
+// Covers: F45.
+func TestCheckerFiresForATombstoneFreedEarly(t *testing.T) {
 	brokenIn(t, 4*time.Minute, nil, "F45", deletedBehindN3(), func(w *World) {
 		w.After(145*time.Second, func() {
 			if w.Node(0).cell.Store().Collect(nil) == 0 {
@@ -34,7 +35,8 @@ func TestF45_CheckerFiresForATombstoneFreedEarly(t *testing.T) {
 }
 
 // Cells that never tell each other what they have stably seen keep every tombstone.
-func TestF45_CheckerFiresForALeak(t *testing.T) {
+// Covers: F45.
+func TestCheckerFiresForALeak(t *testing.T) {
 	faults := append(quietWorkload(), Fault{At: 100 * time.Second, Verb: Delete, Node: 0, Key: "spread.web"})
 	broken(t, "F45", faults, func(w *World) {
 		w.After(90*time.Second, func() {
@@ -45,7 +47,8 @@ func TestF45_CheckerFiresForALeak(t *testing.T) {
 
 // What has an excuse to stay: the tombstone of a cell whose disk was lost, and all of them while a cell is away that may
 // come back.
-func TestF46_ExcusesOfTombstones(t *testing.T) {
+// Covers: F46.
+func TestExcusesOfTombstones(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	g := newGraves()
 	run(t, w, 15*time.Second)
@@ -104,7 +107,8 @@ func writesWhenCalm() []Fault {
 }
 
 // Gossip that sends everything four times, as one with a greater fan-out would in a cluster that is not that small.
-func TestF42_CheckerFiresForTooMany(t *testing.T) {
+// Covers: F42.
+func TestCheckerFiresForTooMany(t *testing.T) {
 	faults := []Fault{{At: 90 * time.Second, Verb: Write, Key: "spread.web", Image: "/bin/web"}} // nobody starts anything
 	broken(t, "F42", faults, func(w *World) {
 		again := false
@@ -121,7 +125,8 @@ func TestF42_CheckerFiresForTooMany(t *testing.T) {
 }
 
 // Gossip that passes one cell by: anti-entropy would bring it half a minute later.
-func TestF42_CheckerFiresForACellThatHearsNothing(t *testing.T) {
+// Covers: F42.
+func TestCheckerFiresForACellThatHearsNothing(t *testing.T) {
 	broken(t, "F42", writesWhenCalm(), func(w *World) {
 		w.After(80*time.Second, func() {
 			w.network.drop = func(_, to *Node, datagram []byte) bool {
@@ -133,7 +138,8 @@ func TestF42_CheckerFiresForACellThatHearsNothing(t *testing.T) {
 }
 
 // A cell that stops what is to move as soon as it is placed elsewhere.
-func TestF75Move_CheckerFires(t *testing.T) {
+// Covers: F75.
+func TestMove_CheckerFires(t *testing.T) {
 	faults := quietWorkload()
 	for i := range 2 { // one of them has a replica
 		faults = append(faults, Fault{At: 60 * time.Second, Verb: Drain, Node: 3, Other: i})
@@ -172,7 +178,8 @@ func startOf(key string, hash uint64, spec []byte) reconcile.Action {
 	return reconcile.Action{Kind: reconcile.Start, Key: key, ID: reconcile.InstanceID{KeyHash: hash}, Spec: spec}
 }
 
-func TestF72_CheckerFiresForMemory(t *testing.T) {
+// Covers: F72.
+func TestCheckerFiresForMemory(t *testing.T) {
 	broken(t, "F72", nil, func(w *World) {
 		w.After(20*time.Second, func() { w.Node(0).Set("spread.big", demandingSpec(t, 60000, 0), api.ExpectAny, nil) })
 		w.After(60*time.Second, func() {
@@ -183,7 +190,8 @@ func TestF72_CheckerFiresForMemory(t *testing.T) {
 	})
 }
 
-func TestF72_CheckerFiresForAPort(t *testing.T) {
+// Covers: F72.
+func TestCheckerFiresForAPort(t *testing.T) {
 	broken(t, "F72", nil, func(w *World) {
 		w.After(40*time.Second, func() {
 			w.Node(0).host.leave()
@@ -195,7 +203,8 @@ func TestF72_CheckerFiresForAPort(t *testing.T) {
 }
 
 // A plan that was made for other cells than those that there are.
-func TestF72_CheckerFiresForAPlan(t *testing.T) {
+// Covers: F72.
+func TestCheckerFiresForAPlan(t *testing.T) {
 	spec := func(change func(s *workload.Spec)) *workload.Spec {
 		s := &workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 2, Image: "/bin/x", MemoryMiB: 60}
 		change(s)
@@ -272,7 +281,8 @@ func TestDRAIN_CheckerFires(t *testing.T) {
 }
 
 // A disk that says that it has a write and never gave it a number: the cell shows what only its memory has.
-func TestF157_CheckerFiresForWhatIsNotOnTheDisk(t *testing.T) {
+// Covers: F157.
+func TestCheckerFiresForWhatIsNotOnTheDisk(t *testing.T) {
 	broken(t, "F157", quietWorkload(), func(w *World) {
 		w.After(40*time.Second, func() {
 			n := w.Node(0)
@@ -283,7 +293,8 @@ func TestF157_CheckerFiresForWhatIsNotOnTheDisk(t *testing.T) {
 }
 
 // A fact that a cell says of itself and does not log.
-func TestF157_CheckerFiresForWhatIsNotLogged(t *testing.T) {
+// Covers: F157.
+func TestCheckerFiresForWhatIsNotLogged(t *testing.T) {
 	broken(t, "F157", nil, func(w *World) {
 		w.After(40*time.Second, func() {
 			n := w.Node(0)

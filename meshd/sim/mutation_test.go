@@ -59,7 +59,8 @@ func conflict() []Fault {
 		Fault{At: 20200 * time.Millisecond, Verb: Write, Node: 1, Key: "spread.web", Replicas: 4, Image: "/bin/b"})
 }
 
-func TestSAFE1_CheckerFires(t *testing.T) {
+// Covers: SAFE-1.
+func TestConflictCheckerFires(t *testing.T) {
 	broken(t, "SAFE-1", conflict(), func(w *World) {
 		w.After(40*time.Second, func() { // a cell stops what is frozen
 			n := w.Node(0)
@@ -69,7 +70,8 @@ func TestSAFE1_CheckerFires(t *testing.T) {
 	})
 }
 
-func TestSAFE2_CheckerFires(t *testing.T) {
+// Covers: SAFE-2.
+func TestSafe2CheckerFires(t *testing.T) {
 	broken(t, "SAFE-2", conflict(), func(w *World) {
 		w.After(40*time.Second, func() { clear(w.Node(2).cell.ConflictKeys()) }) // a cell overlooks it
 	})
@@ -77,7 +79,8 @@ func TestSAFE2_CheckerFires(t *testing.T) {
 
 // A value is written again under its dot with other words, on one cell only, as a store would do that
 // breaks a tie by a rule of its own.
-func TestSAFE3_SAFE4_CheckerFiresForAValueNobodyWrote(t *testing.T) {
+// Covers: SAFE-3, SAFE-4.
+func TestCheckerFiresForAValueNobodyWrote(t *testing.T) {
 	broken(t, "SAFE-4", conflict(), func(w *World) {
 		w.After(40*time.Second, func() {
 			dot := wire.Dot{Actor: 77, Sequence: 1 << wire.CounterBits}
@@ -87,7 +90,8 @@ func TestSAFE3_SAFE4_CheckerFiresForAValueNobodyWrote(t *testing.T) {
 }
 
 // A value vanishes from all cells: last writer wins, or a full table.
-func TestSAFE4_CheckerFiresForALostValue(t *testing.T) {
+// Covers: SAFE-4.
+func TestCheckerFiresForALostValue(t *testing.T) {
 	breaks := false
 	lose := &Checker{Name: "nothing", Calm: func(w *World) error {
 		for _, n := range w.Nodes() {
@@ -106,7 +110,8 @@ func TestSAFE4_CheckerFiresForALostValue(t *testing.T) {
 
 // Even a storage that forgets to raise the incarnation loses nothing: what the others remember tells the cell
 // that it counts again where it was (F1).
-func TestF1_SAFE4_RepeatedIncarnationIsNoticed(t *testing.T) {
+// Covers: F1, SAFE-4.
+func TestRepeatedIncarnationIsNoticed(t *testing.T) {
 	faults := append(quietWorkload(),
 		Fault{At: 20 * time.Second, Verb: Write, Node: 1, Key: "spread.web", Replicas: 3, Image: "/bin/a"},
 		Fault{At: 40 * time.Second, For: time.Second, Verb: Crash, Node: 1},
@@ -123,7 +128,8 @@ func TestF1_SAFE4_RepeatedIncarnationIsNoticed(t *testing.T) {
 }
 
 // The storage says that a write is durable and does not write it.
-func TestF157_SAFE4_CheckerFiresForForgottenWrites(t *testing.T) {
+// Covers: F157, SAFE-4.
+func TestCheckerFiresForForgottenWrites(t *testing.T) {
 	faults := []Fault{
 		{At: 15 * time.Second, For: 40 * time.Second, Verb: Partition, Groups: []int{0, 0, 0, 1}},
 		{At: 16 * time.Second, Verb: Write, Node: 3, Key: "spread.web", Replicas: 1, Image: "/bin/a"},
@@ -137,7 +143,8 @@ func TestF157_SAFE4_CheckerFiresForForgottenWrites(t *testing.T) {
 	})
 }
 
-func TestF5_CheckerFires(t *testing.T) {
+// Covers: F5.
+func TestBootCheckerFires(t *testing.T) {
 	broken(t, "F5", append(quietWorkload(), Fault{At: 40 * time.Second, For: 5 * time.Second, Verb: Kill, Node: 1}),
 		func(w *World) {
 			w.After(45001*time.Millisecond, func() {
@@ -150,7 +157,8 @@ func TestF5_CheckerFires(t *testing.T) {
 		})
 }
 
-func TestSAFE5_CheckerFires(t *testing.T) {
+// Covers: SAFE-5.
+func TestSafe5CheckerFires(t *testing.T) {
 	broken(t, "SAFE-5", nil, func(w *World) {
 		hash := w.Node(0).cell.Store().Hash([]byte("stateful.db"))
 		start := reconcile.Action{Kind: reconcile.Start, Key: "stateful.db", ID: reconcile.InstanceID{KeyHash: hash}}
@@ -162,7 +170,8 @@ func TestSAFE5_CheckerFires(t *testing.T) {
 	})
 }
 
-func TestSAFE5_CheckerFiresForTwoOwners(t *testing.T) {
+// Covers: SAFE-5.
+func TestCheckerFiresForTwoOwners(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 20*time.Second)
 	for _, n := range w.Nodes()[:2] {
@@ -178,7 +187,8 @@ func TestSAFE5_CheckerFiresForTwoOwners(t *testing.T) {
 	}
 }
 
-func TestF62_CheckerFires(t *testing.T) {
+// Covers: F62.
+func TestFalseDeathCheckerFires(t *testing.T) {
 	broken(t, "F62", nil, func(w *World) {
 		w.After(50*time.Second, func() { // a cell buries one that is well
 			status := state.CellStatus{Life: state.Dead, Claimants: []wire.CellID{w.Node(0).ID()}}
@@ -191,7 +201,8 @@ func TestF62_CheckerFires(t *testing.T) {
 	})
 }
 
-func TestSEC_CONV2_CheckerFires(t *testing.T) {
+// Covers: CONV-2.
+func TestSEC_CheckerFires(t *testing.T) {
 	broken(t, "CONV-2", quietWorkload(), func(w *World) {
 		// One cell never hears of changes: both ways of propagation are broken.
 		drop := func(kind wire.Type) bool { return kind == wire.TypeDelta || kind == wire.TypeAEState }
@@ -211,7 +222,8 @@ func TestSEC_CheckerFires(t *testing.T) {
 	}
 }
 
-func TestEXEC2_CheckerFires(t *testing.T) {
+// Covers: EXEC-2.
+func TestSamePlanCheckerFires(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	w.Node(0).Set("spread.web", Spec(2, "/bin/a"), api.ExpectAny, nil)
@@ -226,7 +238,8 @@ func TestEXEC2_CheckerFires(t *testing.T) {
 	}
 }
 
-func TestEXEC1_CheckerFires(t *testing.T) {
+// Covers: EXEC-1.
+func TestReplicaCountCheckerFires(t *testing.T) {
 	broken(t, "EXEC-1", quietWorkload(), func(w *World) {
 		for _, n := range w.Nodes() { // hosts that never get a workload ready
 			n.host.StartDelay = time.Hour
@@ -234,7 +247,8 @@ func TestEXEC1_CheckerFires(t *testing.T) {
 	})
 }
 
-func TestAVAIL4_CheckerFires(t *testing.T) {
+// Covers: AVAIL-4.
+func TestAvail4CheckerFires(t *testing.T) {
 	broken(t, "AVAIL-4", nil, func(w *World) {
 		var chatter func()
 		chatter = func() {
@@ -245,7 +259,8 @@ func TestAVAIL4_CheckerFires(t *testing.T) {
 	})
 }
 
-func TestF14_CheckerFires(t *testing.T) {
+// Covers: F14.
+func TestAmplificationCheckerFires(t *testing.T) {
 	broken(t, "F14", []Fault{{At: 30 * time.Second, For: 20 * time.Second, Verb: Spoof, Node: 1}}, func(w *World) {
 		w.After(40*time.Second, func() { // a cell answers strangers generously
 			for source := range w.network.foreign {
@@ -257,7 +272,8 @@ func TestF14_CheckerFires(t *testing.T) {
 	})
 }
 
-func TestRES2_CheckerFires(t *testing.T) {
+// Covers: RES-2.
+func TestResourceBoundCheckerFires(t *testing.T) {
 	broken(t, "RES-2", nil, func(w *World) {
 		w.After(time.Second, func() { w.network.send(w.Node(0), w.Node(0).Address, w.Node(1).Address, make([]byte, 1201)) })
 	})
@@ -273,7 +289,8 @@ func forge(store *crdt.Store, key string, dot wire.Dot, value, context []byte) {
 	store.Merge(&record)
 }
 
-func TestF26_CheckerFires(t *testing.T) {
+// Covers: F26.
+func TestVersionCheckerFires(t *testing.T) {
 	broken(t, "F26", []Fault{{At: time.Second, For: time.Hour, Verb: Upgrade, Node: 1}}, func(w *World) {
 		w.After(110*time.Second, func() { // a cell that does not look at contacts
 			datagram := wire.AppendHeader(nil, wire.Header{
@@ -284,7 +301,8 @@ func TestF26_CheckerFires(t *testing.T) {
 }
 
 // A placement that ranks the cells anew whenever one dies: replicas of cells that live move too.
-func TestEXEC3_CheckerFires(t *testing.T) {
+// Covers: EXEC-3.
+func TestMinimalMoveCheckerFires(t *testing.T) {
 	faults := append(quietWorkload(), Fault{At: 40 * time.Second, For: 30 * time.Second, Verb: Crash, Node: 1})
 	for i := range 4 {
 		faults = append(faults, Fault{At: 16 * time.Second, Verb: Write, Key: "spread.w" + string(rune('a'+i)),
@@ -332,7 +350,8 @@ func TestBounds_CheckerFiresForEndlessWork(t *testing.T) {
 }
 
 // Operators resolve and nothing comes of it: the disks take no more writes.
-func TestSAFE3_CheckerFires(t *testing.T) {
+// Covers: SAFE-3.
+func TestSafe3CheckerFires(t *testing.T) {
 	broken(t, "SAFE-3", conflict(), func(w *World) {
 		w.After(100*time.Second, func() {
 			for _, n := range w.Nodes() {
@@ -342,7 +361,8 @@ func TestSAFE3_CheckerFires(t *testing.T) {
 	})
 }
 
-func TestBOOT2_CheckerFires(t *testing.T) {
+// Covers: BOOT-2.
+func TestJoinCheckerFires(t *testing.T) {
 	s := Scenario{Seed: 1, Cells: 3, Duration: time.Minute, Network: NetworkOptions{Loss: 1}}
 	if result := s.Run(nil); RuleOf(result.Failure) != "BOOT-2" {
 		t.Fatalf("nobody reaches anybody, and the rule that objects is: %v", result.Failure)
@@ -359,7 +379,8 @@ func TestStorage_CheckerFires(t *testing.T) {
 	})
 }
 
-func TestF75_CheckerFires(t *testing.T) {
+// Covers: F75.
+func TestHandoverCheckerFires(t *testing.T) {
 	broken(t, "F75", quietWorkload(), func(w *World) {
 		w.After(90*time.Second, func() { // two cells stop what serves at the same time
 			for _, n := range w.Nodes() {
@@ -372,7 +393,8 @@ func TestF75_CheckerFires(t *testing.T) {
 	})
 }
 
-func TestF83_CheckerFires(t *testing.T) {
+// Covers: F83.
+func TestEnvironmentCheckerFires(t *testing.T) {
 	broken(t, "F83", quietWorkload(), func(w *World) {
 		w.After(90*time.Second, func() { // a cell starts without the environment
 			raw, _ := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/x", EnvironmentDigest: [32]byte{1}})
@@ -382,7 +404,8 @@ func TestF83_CheckerFires(t *testing.T) {
 }
 
 // A cell starts something with the environment of another version, or of another workload.
-func TestF83_CheckerFiresForAnotherEnvironment(t *testing.T) {
+// Covers: F83.
+func TestCheckerFiresForAnotherEnvironment(t *testing.T) {
 	broken(t, "F83", quietWorkload(), func(w *World) {
 		w.After(90*time.Second, func() {
 			e := &workload.Environment{Variables: []workload.Variable{{Name: "TOKEN", Value: "old"}}}

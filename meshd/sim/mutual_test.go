@@ -98,7 +98,8 @@ func (c *circle) describe() string {
 
 // Cells that join each other at the same time end in one cluster, whoever was faster, and with --merge nothing of
 // what any of them had is lost. Any of them can leave again (D1, BOOT-2).
-func TestBOOT2_CellsThatJoinEachOther(t *testing.T) {
+// Covers: BOOT-2.
+func TestCellsThatJoinEachOther(t *testing.T) {
 	for _, cells := range []int{2, 3} {
 		for _, merge := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%d cells, merge %t", cells, merge), func(t *testing.T) {
@@ -125,7 +126,8 @@ func TestBOOT2_CellsThatJoinEachOther(t *testing.T) {
 }
 
 // The same while processes are killed at any moment of it: nothing that was acknowledged is lost.
-func TestBOOT2_CellsThatJoinEachOtherAndCrash(t *testing.T) {
+// Covers: BOOT-2.
+func TestCellsThatJoinEachOtherAndCrash(t *testing.T) {
 	for _, cells := range []int{2, 3} {
 		t.Run(fmt.Sprintf("%d cells", cells), func(t *testing.T) {
 			slowest := time.Duration(0)

@@ -12,7 +12,8 @@ import (
 // A cell behind a router that lets everybody in calls itself PUBLIC and keeps no home, so nobody keeps its address
 // for it, and among many cells that need help it rarely asks one straight where it is. When its router forgets and
 // gives it another port, or is switched off for some seconds, it learns so from whoever hears it first (F31, F36).
-func TestF31_F36_PublicConeComesBackAfterRebinding(t *testing.T) {
+// Covers: F31, F36.
+func TestPublicConeComesBackAfterRebinding(t *testing.T) {
 	for _, kind := range []NATKind{FullCone, OneToOne} {
 		slowest, slowestBack, public := time.Duration(0), time.Duration(0), 0
 		for _, seed := range seeds(8) {
@@ -58,7 +59,8 @@ func TestF31_F36_PublicConeComesBackAfterRebinding(t *testing.T) {
 }
 
 // A cell that reaches no other one than a cell that left finds it again when it is back (F66, seed 3732031993).
-func TestF66_TheOnlyWayLeavesAndReturns(t *testing.T) {
+// Covers: F66.
+func TestTheOnlyWayLeavesAndReturns(t *testing.T) {
 	for _, kinds := range [][]NATKind{
 		{Public, Public, Blocked, Symmetric, DoubleNAT, Symmetric, Public, FullCone},
 		{Public, Public, Blocked}, // with a single other cell nobody is isolated (seed 915173922)

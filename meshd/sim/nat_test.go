@@ -37,7 +37,8 @@ func formBehind(t *testing.T, seed uint64, kinds []NATKind, options NetworkOptio
 // Machines with addresses of IP version 6 need no translation, but their firewalls let in nothing but answers: two of
 // them go direct all the same, since both send at once, at the first attempt, and stay so after their firewalls have
 // forgotten everything (F33, F35).
-func TestF33_F35_Version6BehindFirewalls(t *testing.T) {
+// Covers: F33, F35.
+func TestVersion6BehindFirewalls(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := New(Options{Seed: seed, Cells: 6, NAT: []NATKind{Public, Public, Firewall, Firewall, Firewall, Firewall}, Version6: true})
 		if err := w.Form(2 * time.Minute); err != nil {
@@ -70,7 +71,8 @@ func TestF33_F35_Version6BehindFirewalls(t *testing.T) {
 // The class comes from dial-backs and from votes of observers, per scope (F31, F32): a machine that joins a
 // cluster which is there already is classified as what its router is, and everybody else reads in its contact at
 // which address the others see it, if that is not its own (BOOT-4).
-func TestBOOT4_F31_F32_ClassOfEveryRouter(t *testing.T) {
+// Covers: BOOT-4, F31, F32.
+func TestClassOfEveryRouter(t *testing.T) {
 	want := map[NATKind]wire.Reach{
 		Public: wire.ReachPublic, FullCone: wire.ReachPublic, OneToOne: wire.ReachPublic,
 		RestrictedCone: wire.ReachPunched, PortRestricted: wire.ReachPunched, NoHairpin: wire.ReachPunched,
@@ -106,7 +108,8 @@ func TestBOOT4_F31_F32_ClassOfEveryRouter(t *testing.T) {
 
 // A cell behind a symmetric router is a full member: ten idle minutes see no write about anybody's life, and
 // then a write reaches it within two seconds (F36).
-func TestF36_IdleRelayedCellStaysAMember(t *testing.T) {
+// Covers: F36.
+func TestIdleRelayedCellStaysAMember(t *testing.T) {
 	kinds := []NATKind{Public, Public, Public, Symmetric, Symmetric, Blocked, PortRestricted}
 	for _, seed := range seeds(4) {
 		w := formBehind(t, seed, kinds, NetworkOptions{})
@@ -137,7 +140,8 @@ func TestF36_IdleRelayedCellStaysAMember(t *testing.T) {
 
 // A router that forgets its mappings, or is switched off for some seconds, costs its cell at most 10 s, and
 // nobody is declared dead because of a mapping (F36).
-func TestF36_RebindingAndRebootRecover(t *testing.T) {
+// Covers: F36.
+func TestRebindingAndRebootRecover(t *testing.T) {
 	slowest := time.Duration(0)
 	defer func() { t.Logf("slowest write behind a router that forgot or came back: %v", slowest) }()
 	for _, kind := range []NATKind{FullCone, PortRestricted, Symmetric, DoubleNAT} {
@@ -177,7 +181,8 @@ func TestF36_RebindingAndRebootRecover(t *testing.T) {
 
 // A home dies: its clients go on through the other one, find a new one, and nobody takes them for dead.
 // Without any public cell left but one, everybody is still reached through it (AVAIL-5).
-func TestAVAIL5_F36_OnePublicCellIsEnough(t *testing.T) {
+// Covers: AVAIL-5, F36.
+func TestOnePublicCellIsEnough(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := formBehind(t, seed, []NATKind{Public, Public, Public, Symmetric, PortRestricted, Symmetric}, NetworkOptions{})
 		run(t, w, 45*time.Second)
@@ -216,7 +221,8 @@ func TestAVAIL5_F36_OnePublicCellIsEnough(t *testing.T) {
 }
 
 // A crash of a relayed cell is found through its homes, by nobody else (F36).
-func TestF36_OnlyHomesAccuseARelayedCell(t *testing.T) {
+// Covers: F36.
+func TestOnlyHomesAccuseARelayedCell(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := formBehind(t, seed, []NATKind{Public, Public, Public, Public, Symmetric, Symmetric, PortRestricted}, NetworkOptions{})
 		run(t, w, 45*time.Second)
@@ -244,7 +250,8 @@ func TestF36_OnlyHomesAccuseARelayedCell(t *testing.T) {
 
 // A home that a cell does not reach any more is replaced by one that answers, and nothing is published while
 // nobody does (F36).
-func TestF36_LostHomeIsReplaced(t *testing.T) {
+// Covers: F36.
+func TestLostHomeIsReplaced(t *testing.T) {
 	for _, kind := range []NATKind{Symmetric, PortRestricted} {
 		w := formBehind(t, 3, []NATKind{Public, Public, Public, Public, kind, Symmetric}, NetworkOptions{})
 		run(t, w, 45*time.Second)
@@ -273,7 +280,8 @@ func TestF36_LostHomeIsReplaced(t *testing.T) {
 }
 
 // What comes through a relay teaches nobody an address: nobody is ever looked for where its relay is (F155).
-func TestF155_RelayedDatagramsTeachNoAddress(t *testing.T) {
+// Covers: F155.
+func TestRelayedDatagramsTeachNoAddress(t *testing.T) {
 	w := formBehind(t, 1, behindAll(1), NetworkOptions{})
 	places := make(map[wire.CellID]map[string]bool) // by cell: where it may be looked for
 	for _, n := range w.Nodes() {
@@ -297,7 +305,8 @@ func TestF155_RelayedDatagramsTeachNoAddress(t *testing.T) {
 
 // What a cell behind a router says in a stream reaches every other cell, and theirs reach it, whatever is between
 // them: straight, through a home of either, or through both (STREAM-3, F36).
-func TestSTREAM3_F36_StreamsThroughAnyRouter(t *testing.T) {
+// Covers: STREAM-3, F36.
+func TestStreamsThroughAnyRouter(t *testing.T) {
 	kinds := []NATKind{Public, Public, Public, Symmetric, Symmetric, PortRestricted, Blocked, OneToOne}
 	for _, seed := range seeds(3) {
 		w := formBehind(t, seed, kinds, NetworkOptions{})
@@ -326,7 +335,8 @@ func TestSTREAM3_F36_StreamsThroughAnyRouter(t *testing.T) {
 
 // Behind routers, through relays and in relayed streams, nothing that was planted can be read from the wire: the
 // configuration, what a stream says, the cluster's key (F17, F36, F151).
-func TestF17_F36_NothingIsReadableThroughRelays(t *testing.T) {
+// Covers: F17, F36.
+func TestNothingIsReadableThroughRelays(t *testing.T) {
 	w := formBehind(t, 1, []NATKind{Public, Public, Symmetric, Symmetric, PortRestricted, Blocked}, NetworkOptions{})
 	run(t, w, 20*time.Second)
 	key := w.Node(0).disk.cluster.Key
@@ -386,7 +396,8 @@ func TestF17_F36_NothingIsReadableThroughRelays(t *testing.T) {
 
 // In a cluster of more cells than a cell hears from in ten seconds, routers that forget or fail cost their cells
 // no longer, whatever is going on (F36).
-func TestF36_RebindingAmongMany(t *testing.T) {
+// Covers: F36.
+func TestRebindingAmongMany(t *testing.T) {
 	slowest := time.Duration(0)
 	for _, seed := range seeds(2) {
 		w := formBehind(t, seed, behindAll(2), NetworkOptions{DelayMin: 100 * time.Microsecond, DelayMax: 30 * time.Millisecond})

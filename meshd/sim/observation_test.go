@@ -16,7 +16,8 @@ import (
 
 // A member may tell a cell in PINGs, and in PONGs that nobody asked for, that it was seen at any address: what it
 // knows of its own address and class stays the same (F23).
-func TestF23_ForgedPingsChangeNoClass(t *testing.T) {
+// Covers: F23.
+func TestForgedPingsChangeNoClass(t *testing.T) {
 	for kind, want := range map[NATKind]wire.Reach{Public: wire.ReachPublic, PortRestricted: wire.ReachPunched} {
 		w := formBehind(t, 1, []NATKind{Public, Public, Public, kind}, NetworkOptions{})
 		run(t, w, time.Minute)

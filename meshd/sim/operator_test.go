@@ -14,7 +14,8 @@ import (
 
 // What operators do every day must not look like a disk that went back in time: a key is written by several
 // cells in turn, the door is locked here and opened there, a cell leaves and comes back (F1).
-func TestF1_WritesInTurnRaiseNoAlarm(t *testing.T) {
+// Covers: F1.
+func TestWritesInTurnRaiseNoAlarm(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -53,7 +54,8 @@ func TestF1_WritesInTurnRaiseNoAlarm(t *testing.T) {
 
 // Connecting a cell to itself, as with one list of seeds for all machines, is refused and costs it nothing:
 // it is no sign of a cloned disk (F2).
-func TestF2_ConnectToItselfKeepsTheIdentity(t *testing.T) {
+// Covers: F2.
+func TestConnectToItselfKeepsTheIdentity(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 2})
 		run(t, w, 15*time.Second)
@@ -77,7 +79,8 @@ func TestF2_ConnectToItselfKeepsTheIdentity(t *testing.T) {
 
 // A machine that had to draw a new id is still listed under the old one, at the same address. What it sends
 // there comes back to it, which is no sign of a clone either (F2).
-func TestF2_OwnDatagramsAreNoClone(t *testing.T) {
+// Covers: F2.
+func TestOwnDatagramsAreNoClone(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -94,7 +97,8 @@ func TestF2_OwnDatagramsAreNoClone(t *testing.T) {
 
 // Whatever nobody can take over is stopped by leaving: on the last cell at once, elsewhere when the hand-over
 // has taken too long, and also when the workload is in conflict (F8).
-func TestF8_LeaveStopsWhatIsLeft(t *testing.T) {
+// Covers: F8.
+func TestLeaveStopsWhatIsLeft(t *testing.T) {
 	for _, seed := range seeds(3) {
 		for _, cells := range []int{1, 2} {
 			w := form(t, Options{Seed: seed, Cells: cells})
@@ -120,7 +124,8 @@ func TestF8_LeaveStopsWhatIsLeft(t *testing.T) {
 
 // A name belongs to one workload, whatever its kind: what a cell says of its instances and of what its host
 // denies is kept under the name, and a second workload would overwrite it.
-func TestF101_NamesAreUniqueAcrossKinds(t *testing.T) {
+// Covers: F101.
+func TestNamesAreUniqueAcrossKinds(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 2})
 	run(t, w, 15*time.Second)
 	n := w.Node(0)
@@ -144,7 +149,8 @@ func TestF101_NamesAreUniqueAcrossKinds(t *testing.T) {
 }
 
 // Whoever asks why a workload does not run is told, on its cell, how it ended.
-func TestF158_ExplainSaysHowAnInstanceEnded(t *testing.T) {
+// Covers: F158.
+func TestExplainSaysHowAnInstanceEnded(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 1})
 	run(t, w, 15*time.Second)
 	n := w.Node(0)
@@ -169,7 +175,8 @@ func TestF158_ExplainSaysHowAnInstanceEnded(t *testing.T) {
 
 // A cell that hears nobody when it starts says so, instead of catching up for ever without a word. So does the
 // copy of a directory whose original runs: the others take what it sends for repetitions (F2, F5).
-func TestF5_SilentBootIsAnAlarm(t *testing.T) {
+// Covers: F5.
+func TestSilentBootIsAnAlarm(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 2})
 	run(t, w, 30*time.Second)
 	n := w.Node(1)

@@ -217,7 +217,8 @@ func TestStandBy_OnePreparesAndExplainNamesIt(t *testing.T) {
 
 // A host that refuses what it would only stand by for says so once, the next stands by instead, and what runs is not
 // touched (D2).
-func TestD2_ARefusalMovesTheStandbyOnAndNothingElse(t *testing.T) {
+// Covers: D2.
+func TestARefusalMovesTheStandbyOnAndNothingElse(t *testing.T) {
 	w := standing(t, Options{Seed: 3, Cells: 6}, func(n *Node) {
 		n.host.Fetch = time.Second
 	})
@@ -259,7 +260,8 @@ func (w *World) starts() (total int) {
 
 // What serves goes on until its successor is fetched, however long that takes: not one moment longer without a copy than
 // a stop and a start take, and no rollout is failed for a long pull.
-func TestF75_AnUpdateEndsWhatServesWhenItsSuccessorIsHere(t *testing.T) {
+// Covers: F75.
+func TestAnUpdateEndsWhatServesWhenItsSuccessorIsHere(t *testing.T) {
 	w := standing(t, Options{Seed: 4, Cells: 3}, func(n *Node) { n.host.Fetch = 5 * time.Minute })
 	first := container("a", func(s *workload.Spec) { s.Update.DeadlineSeconds = 20 })
 	w.Node(0).Set("spread.web", encoded(t, first), api.ExpectAny, nil)
@@ -288,7 +290,8 @@ func TestF75_AnUpdateEndsWhatServesWhenItsSuccessorIsHere(t *testing.T) {
 
 // A helper says hello again when its policy or an alarm changes. That ends no connection, so the answer is as welcome as it
 // was before.
-func TestF75_AHelloInBetweenDelaysNoUpdate(t *testing.T) {
+// Covers: F75.
+func TestAHelloInBetweenDelaysNoUpdate(t *testing.T) {
 	w := standing(t, Options{Seed: 4, Cells: 3}, func(n *Node) { n.host.Fetch = time.Minute })
 	w.Node(0).Set("spread.web", encoded(t, container("a", nil)), api.ExpectAny, nil)
 	until(t, w, 2*time.Minute, "the first", func() bool { return serves(w, "registry.example/a") == 1 })
@@ -304,7 +307,8 @@ func TestF75_AHelloInBetweenDelaysNoUpdate(t *testing.T) {
 
 // An update to an image that does not exist ends nothing and says why. When its deadline is over it has failed: with
 // rollback the good version is what all want again, without it all stops where it is, until the image is there.
-func TestF75_F84_AnUpdateToWhatIsNotThereEndsNothing(t *testing.T) {
+// Covers: F75, F84.
+func TestAnUpdateToWhatIsNotThereEndsNothing(t *testing.T) {
 	for _, rollback := range []bool{true, false} {
 		w := standing(t, Options{Seed: 5, Cells: 3}, func(n *Node) { n.host.Fetch = time.Second })
 		missing := true
@@ -373,7 +377,8 @@ func TestF75_F84_AnUpdateToWhatIsNotThereEndsNothing(t *testing.T) {
 
 // What changes or is deleted while it is prepared is not waited for: the answer about a former version starts nothing, and
 // a runnerd that answers nothing holds an update up for a quarter of an hour.
-func TestF75_ChangesWhileItIsPrepared(t *testing.T) {
+// Covers: F75.
+func TestChangesWhileItIsPrepared(t *testing.T) {
 	w := standing(t, Options{Seed: 6, Cells: 3}, slowFetch)
 	specs := []*workload.Spec{container("a", nil), container("b", nil), container("c", nil)}
 	set := func(i int) { w.Node(0).Set("spread.web", encoded(t, specs[i]), api.ExpectAny, nil) }

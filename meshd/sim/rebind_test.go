@@ -15,7 +15,8 @@ const recoveryMax = 6 * time.Second
 
 // Routers of every kind that forget together, in a cluster of many, at any moment: how long until a write that was made
 // then has reached each of the cells behind them, and one of theirs another cell (F36).
-func TestF36_RecoveryAfterRebinding(t *testing.T) {
+// Covers: F36.
+func TestRecoveryAfterRebinding(t *testing.T) {
 	count, rounds := 2, 4
 	if long() {
 		count, rounds = 60, 10

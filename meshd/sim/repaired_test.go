@@ -15,7 +15,8 @@ import (
 
 // A cell writes, leaves, and joins again through a member that missed the write: it has lost its own writes,
 // so it must not tell the others that they are superseded (F45 i; sim seed 462).
-func TestF45_F8_LeaverWhoReturnsDoesNotVouchForItsLostWrites(t *testing.T) {
+// Covers: F45, F8.
+func TestLeaverWhoReturnsDoesNotVouchForItsLostWrites(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -57,7 +58,8 @@ func everywhere(w *World, key string, want []byte) func() bool {
 
 // While a write waits for the disk the cell says something about itself. What it vouches for must not reach over
 // the waiting write, which the store would then refuse as superseded (F45 i, F157; sim seed 5137).
-func TestF45_F157_WriteThatWaitsForTheDiskIsNotYetStable(t *testing.T) {
+// Covers: F45, F157.
+func TestWriteThatWaitsForTheDiskIsNotYetStable(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -78,7 +80,8 @@ func TestF45_F157_WriteThatWaitsForTheDiskIsNotYetStable(t *testing.T) {
 
 // A directory restored from an older copy lacks own writes that others hold. The cell vouches for none of its
 // writes before it has compared its state with somebody's (F1, F45 i; sim seed 10601).
-func TestF1_F45_RestoredCellVouchesForNothingBeforeItCompares(t *testing.T) {
+// Covers: F1, F45.
+func TestRestoredCellVouchesForNothingBeforeItCompares(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -102,7 +105,8 @@ func TestF1_F45_RestoredCellVouchesForNothingBeforeItCompares(t *testing.T) {
 
 // Both sides of a partition gave the other up. No cell looks for one that it was told to forget, so an operator
 // connects them; the cluster is the same, and that must be enough (sim seed 10026).
-func TestF54_ConnectHealsMutualForgetting(t *testing.T) {
+// Covers: F54.
+func TestConnectHealsMutualForgetting(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 4})
 		run(t, w, 15*time.Second)
@@ -127,7 +131,8 @@ func TestF54_ConnectHealsMutualForgetting(t *testing.T) {
 }
 
 // A cell that joined and has lost its list of peers asks whoever speaks to it: the others still look for it.
-func TestF4_CellWithoutPeersAsksWhoeverSpeaksToIt(t *testing.T) {
+// Covers: F4.
+func TestCellWithoutPeersAsksWhoeverSpeaksToIt(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, time.Second)
@@ -142,7 +147,8 @@ func TestF4_CellWithoutPeersAsksWhoeverSpeaksToIt(t *testing.T) {
 
 // The founder's directory is replaced by a copy from before it met anybody. What it then says of itself is
 // overruled by what the cluster remembers of it, so it has to say it again (F1).
-func TestF1_FounderRestoredFromBeforeItMetAnybody(t *testing.T) {
+// Covers: F1.
+func TestFounderRestoredFromBeforeItMetAnybody(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := world(t, Options{Seed: seed, Cells: 3})
 		founder := w.Node(0)
@@ -170,7 +176,8 @@ func TestF1_FounderRestoredFromBeforeItMetAnybody(t *testing.T) {
 
 // What placement reserves for a key in CONFLICT does not depend on which value a cell saw first, or on whether it
 // was there at all (EXEC-2; sim seeds 3 and 5).
-func TestEXEC2_F57_ConflictIsPlannedAlikeWhateverWasSeenFirst(t *testing.T) {
+// Covers: EXEC-2, F57.
+func TestConflictIsPlannedAlikeWhateverWasSeenFirst(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 4})
 		run(t, w, 15*time.Second)
@@ -198,7 +205,8 @@ func TestEXEC2_F57_ConflictIsPlannedAlikeWhateverWasSeenFirst(t *testing.T) {
 // A run of a cell sends and is never answered; then the directory is replaced by a copy from before it. The next
 // run counts where that one counted, though it wrote nothing: all it sends looks like a replay, and its status
 // tells it nothing new. It finds a free incarnation by itself (F1, F13; sim seed 32039).
-func TestF1_F13_CellBehindARunThatSaidNothing(t *testing.T) {
+// Covers: F1, F13.
+func TestCellBehindARunThatSaidNothing(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 20*time.Second)
@@ -224,7 +232,8 @@ func TestF1_F13_CellBehindARunThatSaidNothing(t *testing.T) {
 
 // A machine leaves by force while one of its workloads is in CONFLICT: nothing runs on where nobody watches it (F8; sim
 // seed 496).
-func TestF8_LeaverStopsWhatIsInConflict(t *testing.T) {
+// Covers: F8.
+func TestLeaverStopsWhatIsInConflict(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -249,7 +258,8 @@ func TestF8_LeaverStopsWhatIsInConflict(t *testing.T) {
 
 // A joiner is killed as soon as it is in. It has saved who let it in, and comes back to that cluster (F4; sim
 // seed 5205).
-func TestF4_JoinerKilledAtOnceComesBack(t *testing.T) {
+// Covers: F4.
+func TestJoinerKilledAtOnceComesBack(t *testing.T) {
 	for _, seed := range seeds(10) {
 		w := form(t, Options{Seed: seed, Cells: 2})
 		run(t, w, 15*time.Second)
@@ -270,7 +280,8 @@ func TestF4_JoinerKilledAtOnceComesBack(t *testing.T) {
 
 // What runnerd reports of an instance is said to the others at once, and not when the cell's next timer is due
 // (sim seeds 189 and 833).
-func TestF101_EndpointsAreSpreadAtOnce(t *testing.T) {
+// Covers: F101.
+func TestEndpointsAreSpreadAtOnce(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)

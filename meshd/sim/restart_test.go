@@ -8,7 +8,8 @@ import (
 
 // A restarted meshd is back in step within a moment: a cell that restarts under load must not be missed
 // for an anti-entropy interval (F4, F5).
-func TestF4_RestartedCellIsActiveWithinASecond(t *testing.T) {
+// Covers: F4.
+func TestRestartedCellIsActiveWithinASecond(t *testing.T) {
 	var times []time.Duration
 	for _, seed := range seeds(8) {
 		w := form(t, Options{Seed: seed, Cells: 3})

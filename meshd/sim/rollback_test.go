@@ -12,7 +12,8 @@ import (
 
 // F83, F84: after a verdict the good version runs again with the secrets that it had, not with those that came with
 // the version that failed; also where it is started only later, because another machine has died.
-func TestF83_F84_TheGoodVersionKeepsItsEnvironment(t *testing.T) {
+// Covers: F83, F84.
+func TestTheGoodVersionKeepsItsEnvironment(t *testing.T) {
 	w := form(t, Options{Seed: 12, Cells: 4})
 	w.AddChecker(checkEnvironments())
 	run(t, w, 15*time.Second)

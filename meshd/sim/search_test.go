@@ -43,7 +43,8 @@ func missChance(sockets, probes int) float64 {
 // A cell behind a router that uses another port for each destination and one behind a filter by address and port find
 // a way by several sockets, with the first search, but for a few in a million; then the sockets that did not meet are closed,
 // and what the cells say to each other goes straight (F35).
-func TestF35_SearchBySeveralSockets(t *testing.T) {
+// Covers: F35.
+func TestSearchBySeveralSockets(t *testing.T) {
 	if chance := missChance(256, 3072); chance > 0.00001 {
 		t.Errorf("a search misses with probability %v", chance)
 	}
@@ -114,7 +115,8 @@ func TestF35_SearchBySeveralSockets(t *testing.T) {
 // A router that forgets breaks a path that a search has found: it is relayed again as soon as any other, no socket stays
 // open, and the way is searched for again, after a minute at the earliest, then after four and so on (F35, F36). So a
 // path that was found and lost is found again, and a router that forgets all the time is not searched all the time.
-func TestF35_F36_LostSearchedPathIsSearchedAgain(t *testing.T) {
+// Covers: F35, F36.
+func TestLostSearchedPathIsSearchedAgain(t *testing.T) {
 	for _, seed := range seeds(4) {
 		for _, forgetful := range []int{2, 3} {
 			w, hard, easy := searchPair(t, Options{Seed: seed}, PortRestricted)
@@ -155,7 +157,8 @@ func TestF35_F36_LostSearchedPathIsSearchedAgain(t *testing.T) {
 
 // A search pair whose question stays without an answer has not lost its path: it is asked again by what is always
 // answered before it is given up (F35).
-func TestF35_AnUnansweredQuestionIsNoLostPath(t *testing.T) {
+// Covers: F35.
+func TestAnUnansweredQuestionIsNoLostPath(t *testing.T) {
 	for _, seed := range seeds(6) {
 		w, hard, easy := searchPair(t, Options{Seed: seed}, PortRestricted)
 		if _, ok := w.Until(90*time.Second, func() bool { return bySearch(hard, easy) }); !ok {
@@ -182,7 +185,8 @@ func TestF35_AnUnansweredQuestionIsNoLostPath(t *testing.T) {
 
 // Cells that were told not to search open no socket and send to no port that was drawn, whichever of the two it is; nor
 // do two cells of which each is behind a symmetric router. All stay relayed.
-func TestF35_NoSearch(t *testing.T) {
+// Covers: F35.
+func TestNoSearch(t *testing.T) {
 	for off := 2; off <= 3; off++ {
 		w := New(Options{Seed: 1, Cells: 4, NAT: []NATKind{Public, Public, Symmetric, PortRestricted}})
 		w.Node(off).noSearch = true
@@ -204,7 +208,8 @@ func TestF35_NoSearch(t *testing.T) {
 }
 
 // Where descriptors are short a search makes do with fewer sockets, and with very few does not begin to send.
-func TestF35_FewSockets(t *testing.T) {
+// Covers: F35.
+func TestFewSockets(t *testing.T) {
 	for _, few := range []int{100, 40} {
 		w, hard, easy := searchPair(t, Options{Seed: 2, SocketsMax: few}, PortRestricted)
 		_, ok := w.Until(3*time.Minute, func() bool { return bySearch(hard, easy) })
@@ -221,7 +226,8 @@ func TestF35_FewSockets(t *testing.T) {
 // One cell behind a symmetric router among many behind port filters: it searches for one after the other, keeps a bounded
 // number of sockets, and no cell sends more probes in an hour than its budget. The rest stays relayed, and nobody is
 // taken for dead meanwhile.
-func TestF35_SearchesAreBounded(t *testing.T) {
+// Covers: F35.
+func TestSearchesAreBounded(t *testing.T) {
 	kinds := []NATKind{Public, Public, Public, Symmetric}
 	for range 20 {
 		kinds = append(kinds, PortRestricted)
@@ -260,7 +266,8 @@ func TestF35_SearchesAreBounded(t *testing.T) {
 }
 
 // Once a way is found, the two need no third cell: with every public one gone they still write to each other (AVAIL-5).
-func TestAVAIL5_F35_SearchedPathOutlivesTheRelays(t *testing.T) {
+// Covers: AVAIL-5, F35.
+func TestSearchedPathOutlivesTheRelays(t *testing.T) {
 	for _, seed := range seeds(4) {
 		w, hard, easy := searchPair(t, Options{Seed: seed}, PortRestricted)
 		if _, ok := w.Until(90*time.Second, func() bool { return bySearch(hard, easy) }); !ok {

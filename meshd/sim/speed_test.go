@@ -35,7 +35,8 @@ func BenchmarkSim50(b *testing.B) {
 // What a quiet cell does must not grow with the cluster. Counted is what does not depend on the machine: how often
 // a cell is called, what it allocates, and at how many members it looks in search of one to keep unknown to its
 // router, once at every tick of which had halved the speed of BenchmarkSim50.
-func TestF60_QuietCellsDoLittle(t *testing.T) {
+// Covers: F60.
+func TestQuietCellsDoLittle(t *testing.T) {
 	const cells, virtual = 30, 5 * time.Minute
 	w := form(t, Options{Seed: 1, Cells: cells})
 	run(t, w, 2*time.Minute)

@@ -118,7 +118,8 @@ func streamWorld(t *testing.T, seed uint64, cells int, network NetworkOptions) *
 
 // Who hosts a workload is known on the spot, by every cell, cut off from all others too, and asking sends nothing
 // (STREAM-1).
-func TestSTREAM1_HostsAreKnownWithoutAsking(t *testing.T) {
+// Covers: STREAM-1.
+func TestHostsAreKnownWithoutAsking(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 5})
 	run(t, w, 15*time.Second)
 	w.Node(0).Set("spread.web", Spec(3, "/bin/a"), api.ExpectAny, nil)
@@ -146,7 +147,8 @@ func TestSTREAM1_HostsAreKnownWithoutAsking(t *testing.T) {
 
 // A stream between two cells of a cluster, over their sealed datagrams, with nothing of it in the store
 // (STREAM-2, STREAM-4, STREAM-5).
-func TestSTREAM2_STREAM4_F151_BetweenCells(t *testing.T) {
+// Covers: STREAM-2, STREAM-4, F151.
+func TestBetweenCells(t *testing.T) {
 	delay := 25 * time.Millisecond
 	for _, c := range []struct {
 		name string
@@ -199,7 +201,8 @@ func (w *World) rebind(n *Node, port uint16) {
 
 // Two cells that do not reach each other have a stream through others, which keep nothing of it; nobody learns
 // anything about an address from it, and no datagram shows what was said (STREAM-3, STREAM-5, F155, F17).
-func TestSTREAM3_STREAM5_F155_F17_RelayedStreamTeachesNothing(t *testing.T) {
+// Covers: STREAM-3, STREAM-5, F155, F17.
+func TestRelayedStreamTeachesNothing(t *testing.T) {
 	w := streamWorld(t, 3, 5, NetworkOptions{DelayMin: 2 * time.Millisecond, DelayMax: 3 * time.Millisecond})
 	a, b := w.Node(0), w.Node(1)
 	var before [5][5]netip.AddrPort
@@ -260,7 +263,8 @@ func TestSTREAM3_STREAM5_F155_F17_RelayedStreamTeachesNothing(t *testing.T) {
 
 // Sources behind routers that change their ports every 5 seconds, all with the same stream numbers, through the
 // same relays: each stream goes on (F149).
-func TestF149_RebindingSources(t *testing.T) {
+// Covers: F149.
+func TestRebindingSources(t *testing.T) {
 	w := streamWorld(t, 4, 16, NetworkOptions{DelayMin: 2 * time.Millisecond, DelayMax: 4 * time.Millisecond})
 	target := w.Node(0)
 	w.network.drop = func(from, to *Node, datagram []byte) bool {
@@ -316,7 +320,8 @@ func size(usual int) int {
 
 // Much data through one relay of several, each of which dies when its turn has come: it goes on, and no byte is
 // wrong. 16 MB, with COLLOID_SIM_LONG 1 GB.
-func TestSTREAM3_MuchDataThroughDyingRelays(t *testing.T) {
+// Covers: STREAM-3.
+func TestMuchDataThroughDyingRelays(t *testing.T) {
 	size := size(16 << 20)
 	w := streamWorld(t, 5, 8, NetworkOptions{DelayMin: 2 * time.Millisecond, DelayMax: 3 * time.Millisecond})
 	a, b := w.Node(0), w.Node(1)
@@ -347,7 +352,8 @@ func TestSTREAM3_MuchDataThroughDyingRelays(t *testing.T) {
 // Much data between two machines behind routers that can only be relayed, one of which talks to the machines 0 and
 // 1 alone, the other to 2 and 3: every byte passes two relays, and in each part of the data one of these is killed,
 // on this side or on that. 64 MB, with COLLOID_SIM_LONG 1 GB.
-func TestSTREAM3_F36_MuchDataThroughTwoRelaysThatDie(t *testing.T) {
+// Covers: STREAM-3, F36.
+func TestMuchDataThroughTwoRelaysThatDie(t *testing.T) {
 	const parts = 4
 	size := size(64<<20) / parts * parts
 	w := formBehind(t, 6, []NATKind{Public, Public, Public, Public, Symmetric, Symmetric},
@@ -420,7 +426,8 @@ func relayedBytes(w *World) (bytes [4]uint64) {
 
 // A stream on which nothing moves, such as a shell, ends soon after the daemon of the other end was restarted, and says
 // so: the cell hears that the other seals under another incarnation.
-func TestF152_IdleStreamsHearOfRestarts(t *testing.T) {
+// Covers: F152.
+func TestIdleStreamsHearOfRestarts(t *testing.T) {
 	w := streamWorld(t, 1, 3, NetworkOptions{DelayMin: time.Millisecond, DelayMax: 2 * time.Millisecond})
 	a, b := w.Node(0), w.Node(1)
 	took := listen(t, b, wire.StreamExec)

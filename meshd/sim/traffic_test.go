@@ -14,7 +14,8 @@ import (
 )
 
 // Whatever an attacker replays from false addresses, they get at most three bytes for one (F14).
-func TestF14_AddressesUnderReplay(t *testing.T) {
+// Covers: F14.
+func TestAddressesUnderReplay(t *testing.T) {
 	for _, seed := range seeds(20) {
 		w := form(t, Options{Seed: seed, Cells: 4, Network: NetworkOptions{Loss: 0.1}})
 		w.AddChecker(checkAmplification())
@@ -30,7 +31,8 @@ func TestF14_AddressesUnderReplay(t *testing.T) {
 }
 
 // Nothing that an operator wrote can be read from the wire (F17).
-func TestF17_NothingIsReadable(t *testing.T) {
+// Covers: F17.
+func TestNothingIsReadable(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	secret := []byte("planted-in-the-spec")
 	w.network.tap = func(_, _ *Node, datagram []byte) {
@@ -55,7 +57,8 @@ func TestF17_NothingIsReadable(t *testing.T) {
 // one, 3 ms in the median, less than twice the time is not to be had: a flood is a storm, and there every cell lets
 // changes wait up to 50 ms for company. So that time counts as quiet, once in the median and once for each of the two
 // hops in the longest. Measured: 15 ms and 102 ms.
-func TestF18_FloodOfOneActor(t *testing.T) {
+// Covers: F18.
+func TestFloodOfOneActor(t *testing.T) {
 	latency := func(seed uint64, flood bool) (times []time.Duration) {
 		w := form(t, Options{Seed: seed, Cells: 8})
 		run(t, w, 15*time.Second)
@@ -101,7 +104,8 @@ func TestF18_FloodOfOneActor(t *testing.T) {
 }
 
 // A quiet cluster sends a probe and an answer per cell and second, and little else (AVAIL-4, F60).
-func TestAVAIL4_F60_QuietCluster(t *testing.T) {
+// Covers: AVAIL-4, F60.
+func TestQuietCluster(t *testing.T) {
 	for _, cells := range []int{2, 5, 20} {
 		w := form(t, Options{Seed: 1, Cells: cells})
 		run(t, w, 10*time.Minute)
@@ -122,7 +126,8 @@ func withoutGossip(w *World) {
 }
 
 // Under steady writes and without gossip, every write is everywhere within two rounds (F52).
-func TestF52_AntiEntropyAlone(t *testing.T) {
+// Covers: F52.
+func TestAntiEntropyAlone(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 5})
 	run(t, w, 15*time.Second)
 	withoutGossip(w)
@@ -159,7 +164,8 @@ func TestF52_AntiEntropyAlone(t *testing.T) {
 }
 
 // A partition heals through anti-entropy alone, dead partners included (F54).
-func TestF54_PartitionHealsWithoutGossip(t *testing.T) {
+// Covers: F54.
+func TestPartitionHealsWithoutGossip(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 6})
 		run(t, w, 15*time.Second)
@@ -177,7 +183,8 @@ func TestF54_PartitionHealsWithoutGossip(t *testing.T) {
 
 // Half and half fall apart and find together again: nobody speaks for anybody else, so there are few writes
 // (F47).
-func TestF47_HealOf50(t *testing.T) {
+// Covers: F47.
+func TestHealOf50(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 50})
 	run(t, w, 20*time.Second)
 	w.Partition(func(i int) int { return i % 2 })
@@ -198,7 +205,8 @@ func TestF47_HealOf50(t *testing.T) {
 }
 
 // Cells of different size: the operator is refused before the smallest is full, and states stay equal (F50).
-func TestF50_SmallestCellLimitsAll(t *testing.T) {
+// Covers: F50.
+func TestSmallestCellLimitsAll(t *testing.T) {
 	w := world(t, Options{Seed: 1, Cells: 3})
 	w.Node(1).keysMax = 100
 	if err := w.Form(30 * time.Second); err != nil {
@@ -222,7 +230,8 @@ func TestF50_SmallestCellLimitsAll(t *testing.T) {
 }
 
 // More cells write one key than one record can name; the last write supersedes them all (F49).
-func TestF49_FortyActorsOfOneKey(t *testing.T) {
+// Covers: F49.
+func TestFortyActorsOfOneKey(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 40})
 	oracle := newOracle(w)
 	w.AddChecker(oracle.checker())

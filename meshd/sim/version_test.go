@@ -60,7 +60,8 @@ func alarmed(t *testing.T, n *Node, text string) (found bool) {
 
 // A running cluster is upgraded cell by cell while operators write and 5 % of the datagrams are lost, then
 // taken back to the old version: no instance is touched, nobody is taken for dead, every write is everywhere.
-func TestF26_D12_RollingUpgradeThereAndBack(t *testing.T) {
+// Covers: F26, D12.
+func TestRollingUpgradeThereAndBack(t *testing.T) {
 	for _, seed := range seeds(4) {
 		w := form(t, Options{Seed: seed, Cells: 5, Network: NetworkOptions{Loss: 0.05, DelayMax: 5 * time.Millisecond}})
 		for _, c := range Checkers() {
@@ -108,7 +109,8 @@ func TestF26_D12_RollingUpgradeThereAndBack(t *testing.T) {
 
 // Half of the cluster speaks the next version: equal state, equal plans, and each pair the greatest version
 // that both speak. What the newer contacts say beyond that is skipped by the older cells, kept and passed on.
-func TestF26_D12_MixedVersionsConverge(t *testing.T) {
+// Covers: F26, D12.
+func TestMixedVersionsConverge(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := world(t, Options{Seed: seed, Cells: 6})
 		for i, n := range w.Nodes() {
@@ -146,7 +148,8 @@ func TestF26_D12_MixedVersionsConverge(t *testing.T) {
 }
 
 // An operator downgrades one cell: the others go on in the version that it no longer speaks until they hear it.
-func TestF26_DowngradedCellIsHeardBeforeItsContact(t *testing.T) {
+// Covers: F26.
+func TestDowngradedCellIsHeardBeforeItsContact(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := world(t, Options{Seed: seed, Cells: 3})
 		for _, n := range w.Nodes() {
@@ -167,7 +170,8 @@ func TestF26_DowngradedCellIsHeardBeforeItsContact(t *testing.T) {
 }
 
 // Cells without a version in common say so instead of staying silent, and send nothing that cannot be read.
-func TestF26_NoCommonVersionIsAnAlarm(t *testing.T) {
+// Covers: F26.
+func TestNoCommonVersionIsAnAlarm(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 4})
 	run(t, w, 20*time.Second)
 	for i := range 4 { // the packages of two releases at once: the cells of the first round are cut off
@@ -198,7 +202,8 @@ func TestF26_NoCommonVersionIsAnAlarm(t *testing.T) {
 }
 
 // A joiner whose versions do not reach the cluster's is told so.
-func TestF26_JoinerOfAnotherVersionIsToldSo(t *testing.T) {
+// Covers: F26.
+func TestJoinerOfAnotherVersionIsToldSo(t *testing.T) {
 	for _, test := range []struct {
 		cluster, joiner wire.Versions
 		joins           bool
@@ -265,8 +270,9 @@ func withDot(context []byte, dot wire.Dot) (out []byte) {
 }
 
 // A field of a contact that must not be overlooked makes the cell unreadable to those that do not know it,
-// and they say why. One that may be overlooked is skipped (TestF26_D12_MixedVersionsConverge).
-func TestD12_CriticalFieldOfAContactIsRejectedVisibly(t *testing.T) {
+// and they say why. One that may be overlooked is skipped (TestMixedVersionsConverge).
+// Covers: D12.
+func TestCriticalFieldOfAContactIsRejectedVisibly(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 20*time.Second)
 	const stranger = wire.CellID(77)
@@ -289,7 +295,8 @@ func TestD12_CriticalFieldOfAContactIsRejectedVisibly(t *testing.T) {
 
 // A workload with an informative record of a later version runs. One with a critical record is frozen
 // everywhere: what runs of it goes on, and status says that an upgrade is missing (F57, F82).
-func TestD12_WorkloadsOfALaterVersion(t *testing.T) {
+// Covers: D12.
+func TestWorkloadsOfALaterVersion(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	informative := []byte{0x70, 2, 'x', 'y'}
@@ -328,7 +335,8 @@ func TestD12_WorkloadsOfALaterVersion(t *testing.T) {
 
 // What a cell drops because it does not know the type is counted for each type, what it drops for its version
 // beside that, and neither does anything else.
-func TestF26_DropsAreCountedByType(t *testing.T) {
+// Covers: F26.
+func TestDropsAreCountedByType(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	n := w.Node(0)
@@ -359,7 +367,8 @@ func TestF26_DropsAreCountedByType(t *testing.T) {
 
 // A machine that lost its disk is another cell at the same address. What the others still send to the dead one arrives
 // there, in the version that the dead one spoke, and must not tell the new one what they speak.
-func TestF26_EarlierIdentityOfAMachineSaysNothingOfVersions(t *testing.T) {
+// Covers: F26.
+func TestEarlierIdentityOfAMachineSaysNothingOfVersions(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 4})
 		w.AddChecker(checkVersions())

@@ -48,7 +48,8 @@ func equipped(t *testing.T, cells int, lines ...string) *World {
 }
 
 // What has no place is pending and starts nowhere; all that has one runs (F72, F77, F78).
-func TestF72_F77_F78_WhatHasNoPlaceIsPending(t *testing.T) {
+// Covers: F72, F77, F78.
+func TestWhatHasNoPlaceIsPending(t *testing.T) {
 	for _, test := range []struct {
 		name  string
 		lines []string
@@ -91,7 +92,8 @@ func TestF72_F77_F78_WhatHasNoPlaceIsPending(t *testing.T) {
 }
 
 // What is not as it should be is named, whatever the plans say.
-func TestEXEC1_TheWantedInstancesAreWorkedOutFromTheMachines(t *testing.T) {
+// Covers: EXEC-1.
+func TestTheWantedInstancesAreWorkedOutFromTheMachines(t *testing.T) {
 	for _, test := range []struct {
 		name   string
 		breaks func(w *World)
@@ -124,7 +126,8 @@ func TestEXEC1_TheWantedInstancesAreWorkedOutFromTheMachines(t *testing.T) {
 }
 
 // An environment comes again to a runnerd that has forgotten it: an instance that ends meanwhile starts again (F83).
-func TestF83_InstanceThatEndsWhileRunnerdIsAwayStartsAgain(t *testing.T) {
+// Covers: F83.
+func TestInstanceThatEndsWhileRunnerdIsAwayStartsAgain(t *testing.T) {
 	w := equipped(t, 2, "write 0 spread.a replicas=2 image=/bin/a secret=2")
 	n := w.Node(0)
 	n.host.leave()

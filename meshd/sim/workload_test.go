@@ -11,7 +11,8 @@ import (
 
 // What an expelled cell had forgotten stays deleted when it returns after the tombstones are gone, and what
 // was written on it survives (F46).
-func TestF46_ExpelledCellResurrectsNothing(t *testing.T) {
+// Covers: F46.
+func TestExpelledCellResurrectsNothing(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 4})
 		oracle := newOracle(w)
@@ -56,7 +57,8 @@ func TestF46_ExpelledCellResurrectsNothing(t *testing.T) {
 
 // An instance of a workload in conflict crashes, and its cell restarts: the instance runs on where it was, and
 // nowhere else (F57, F58).
-func TestF57_F58_CrashDuringConflict(t *testing.T) {
+// Covers: F57, F58.
+func TestCrashDuringConflict(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 4})
 		w.AddChecker(checkConflictFreezes())
@@ -95,7 +97,8 @@ func TestF57_F58_CrashDuringConflict(t *testing.T) {
 
 // A stateful workload moves when its machine dies, and is never started beside a running instance. A cell that
 // was paused comes back with its own and gives it up at the end of its re-admission at the latest (SAFE-5).
-func TestSAFE5_StatefulRunsOnceInAPartition(t *testing.T) {
+// Covers: SAFE-5.
+func TestStatefulRunsOnceInAPartition(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		w.AddChecker(checkStatefulOnce())
@@ -121,7 +124,8 @@ func TestSAFE5_StatefulRunsOnceInAPartition(t *testing.T) {
 }
 
 // A cell that is cut off from nine others starts nothing for 30 s, then what it can (F66).
-func TestF66_CutOffCellHoldsStarts(t *testing.T) {
+// Covers: F66.
+func TestCutOffCellHoldsStarts(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 10})
 		run(t, w, 15*time.Second)
@@ -146,7 +150,8 @@ func TestF66_CutOffCellHoldsStarts(t *testing.T) {
 }
 
 // A new image replaces each replica once; the same file again replaces none (F74).
-func TestF74_EachReplicaIsReplacedOnce(t *testing.T) {
+// Covers: F74.
+func TestEachReplicaIsReplacedOnce(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		run(t, w, 15*time.Second)

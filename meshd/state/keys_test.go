@@ -12,8 +12,9 @@ import (
 
 const cellA = wire.CellID(0x0a000000000000ff)
 
-// TestF61_KeysHaveOneForm holds builders and splitters to exactly one spelling of every key.
-func TestF61_KeysHaveOneForm(t *testing.T) {
+// TestKeysHaveOneForm holds builders and splitters to exactly one spelling of every key.
+// Covers: F61.
+func TestKeysHaveOneForm(t *testing.T) {
 	for _, test := range []struct{ got, want string }{
 		{StatusKey(cellA), "health.0a000000000000ff.status"},
 		{ContactKey(cellA), "health.0a000000000000ff.contact"},
@@ -50,7 +51,8 @@ func TestF61_KeysHaveOneForm(t *testing.T) {
 	}
 }
 
-func TestF61_SplittersUndoBuilders(t *testing.T) {
+// Covers: F61.
+func TestSplittersUndoBuilders(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		cell := wire.CellID(rapid.Uint64Range(1, 1<<64-2).Draw(t, "cell"))
 		workload := rapid.StringMatching(`[a-z0-9-]{1,63}`).Draw(t, "workload")
@@ -77,7 +79,8 @@ func TestF61_SplittersUndoBuilders(t *testing.T) {
 	})
 }
 
-func TestF61_WorkloadNames(t *testing.T) {
+// Covers: F61.
+func TestWorkloadNames(t *testing.T) {
 	for name, want := range map[string]bool{
 		"web": true, "a": true, "-": true, "web-2": true, strings.Repeat("a", 63): true,
 		"": false, "Web": false, "we.b": false, "we_b": false, "wéb": false, "we b": false, "web\x00": false,

@@ -10,7 +10,8 @@ import (
 )
 
 // Only the canonical form of these keys is what cells write about; anything else stays the operator's (F61).
-func TestF61_CategoriesOfTheLifeCycle(t *testing.T) {
+// Covers: F61.
+func TestCategoriesOfTheLifeCycle(t *testing.T) {
 	long := strings.Repeat("a", WorkloadNameMax)
 	for name, want := range map[string]Category{
 		RolloutKey("web", RolloutVerdict):   Derived,

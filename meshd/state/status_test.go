@@ -76,8 +76,9 @@ func drawStatus(t *rapid.T) []byte {
 	return value
 }
 
-// TestF47_StatusJoinIsALeastUpperBound: associative, commutative, idempotent, total, for any bytes.
-func TestF47_StatusJoinIsALeastUpperBound(t *testing.T) {
+// TestStatusJoinIsALeastUpperBound: associative, commutative, idempotent, total, for any bytes.
+// Covers: F47.
+func TestStatusJoinIsALeastUpperBound(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a, b, c := drawStatus(t), drawStatus(t), drawStatus(t)
 		join := func(x, y []byte) []byte { return JoinStatusValues(nil, x, y) }
@@ -100,8 +101,9 @@ func TestF47_StatusJoinIsALeastUpperBound(t *testing.T) {
 	})
 }
 
-// TestF47_StatusJoinAgainstModel compares the join with its definition on decoded values.
-func TestF47_StatusJoinAgainstModel(t *testing.T) {
+// TestStatusJoinAgainstModel compares the join with its definition on decoded values.
+// Covers: F47.
+func TestStatusJoinAgainstModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		x, y := drawStatus(t), drawStatus(t)
 		a, errA := ParseCellStatus(x)
@@ -127,7 +129,8 @@ func TestF47_StatusJoinAgainstModel(t *testing.T) {
 	})
 }
 
-func TestF47_LivesRankWithinAnIncarnation(t *testing.T) {
+// Covers: F47.
+func TestLivesRankWithinAnIncarnation(t *testing.T) {
 	order := []CellStatus{{Alive, 1, nil}, {Leaving, 1, nil}, {Suspect, 1, nil}, {Dead, 1, nil}, {Gone, 1, nil},
 		{Alive, 2, nil}, {Dead, 2, nil}, {Alive, 1<<32 - 1, nil}}
 	for i := range order {

@@ -104,17 +104,19 @@ func TestValuesComeBack(t *testing.T) {
 	}
 }
 
-// TestD12_UnknownTagsAreSkipped: a newer version adds facts, an older one still reads the rest.
-func TestD12_UnknownTagsAreSkipped(t *testing.T) {
+// TestUnknownTagsAreSkipped: a newer version adds facts, an older one still reads the rest.
+// Covers: D12.
+func TestUnknownTagsAreSkipped(t *testing.T) {
 	newer := append(AppendCellContact(nil, testContact()), 100, 2, 1, 2, 100, 0, 127, 1, 9)
 	if got, err := ParseCellContact(newer); err != nil || !reflect.DeepEqual(got, testContact()) {
 		t.Fatalf("contact of a newer version: %+v, %v", got, err)
 	}
 }
 
-// TestD12_UnknownCriticalTagIsAnErrorOfItsOwn: what a newer version marks as not to be overlooked is not
+// TestUnknownCriticalTagIsAnErrorOfItsOwn: what a newer version marks as not to be overlooked is not
 // skipped, and can be told from damage.
-func TestD12_UnknownCriticalTagIsAnErrorOfItsOwn(t *testing.T) {
+// Covers: D12.
+func TestUnknownCriticalTagIsAnErrorOfItsOwn(t *testing.T) {
 	newer := append(AppendCellContact(nil, testContact()), 200, 1, 7)
 	if got, err := ParseCellContact(newer); !errors.Is(err, ErrCritical) || !reflect.DeepEqual(got, CellContact{}) {
 		t.Fatalf("contact with a critical field: %+v, %v", got, err)
@@ -187,9 +189,10 @@ func TestValuesReject(t *testing.T) {
 	}
 }
 
-// TestF82_ValuesFitTheirRegister: whatever a cell has to say, its value has at most 512 bytes and can
+// TestValuesFitTheirRegister: whatever a cell has to say, its value has at most 512 bytes and can
 // be read back; what does not fit is left out, also when the buffer was not empty.
-func TestF82_ValuesFitTheirRegister(t *testing.T) {
+// Covers: F82.
+func TestValuesFitTheirRegister(t *testing.T) {
 	prefix := make([]byte, 300)
 	contact := testContact()
 	contact.Hostname, contact.Arch, contact.Software = strings.Repeat("h", 300), strings.Repeat("a", 300),
@@ -226,7 +229,8 @@ func TestF82_ValuesFitTheirRegister(t *testing.T) {
 	}
 }
 
-func TestF61_LabelsAreSortedAndUnique(t *testing.T) {
+// Covers: F61.
+func TestLabelsAreSortedAndUnique(t *testing.T) {
 	contact := testContact()
 	contact.Labels = [][2]string{{"zone", "a"}, {"rack", "7"}, {"zone", "b"}}
 	given := fmt.Sprint(contact.Labels)

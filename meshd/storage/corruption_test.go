@@ -42,7 +42,8 @@ func (f *fixture) file(name string) string { return filepath.Join(f.path, name) 
 // F157: what a crash cannot have done to the files is never taken for a crash. The file is kept under another
 // name, every entry of it that is whole is used, and each start says that something is missing until somebody
 // ends that.
-func TestF157_DamageIsNotACrash(t *testing.T) {
+// Covers: F157.
+func TestDamageIsNotACrash(t *testing.T) {
 	flip := func(f *fixture, name string, at func(size int) int) func(*testing.T) {
 		return func(t *testing.T) {
 			f.damage(t, name, func(data []byte) []byte {
@@ -135,7 +136,8 @@ func TestF157_DamageIsNotACrash(t *testing.T) {
 }
 
 // F157: what a killed process leaves behind is no damage: the beginning of what it was writing.
-func TestF157_KilledWhileWritingIsNoDamage(t *testing.T) {
+// Covers: F157.
+func TestKilledWhileWritingIsNoDamage(t *testing.T) {
 	whole := appendEntry(nil, 10, []byte("<write 10>"))
 	for size := range len(whole) {
 		f := lived(t)
@@ -169,7 +171,8 @@ func TestDirectoryWithoutInventory(t *testing.T) {
 
 // F4: a directory that has been in a cluster and does not say in which is refused, and nothing in it is
 // touched.
-func TestF4_MissingClusterStopsTheStart(t *testing.T) {
+// Covers: F4.
+func TestMissingClusterStopsTheStart(t *testing.T) {
 	for _, keep := range []string{nameSnapshot, nameSnapshotPrevious, nameLog, nameLogPrevious} {
 		f := lived(t)
 		for _, name := range []string{nameCluster, nameSnapshot, nameSnapshotPrevious, nameLog, nameLogPrevious, nameInventory} {
@@ -190,7 +193,8 @@ func TestF4_MissingClusterStopsTheStart(t *testing.T) {
 }
 
 // A new id because files of the old one are damaged is told apart from that of a copied directory.
-func TestF1_RenewedIdentityIsNamed(t *testing.T) {
+// Covers: F1.
+func TestRenewedIdentityIsNamed(t *testing.T) {
 	for name, c := range map[string]struct {
 		change  func(f *fixture)
 		renewed bool
@@ -211,7 +215,8 @@ func TestF1_RenewedIdentityIsNamed(t *testing.T) {
 
 // What a cell took along, but cannot understand, is put aside once like a damaged file. It is not there at
 // the next start.
-func TestF157_JoiningThatIsNotUnderstoodIsPutAside(t *testing.T) {
+// Covers: F157.
+func TestJoiningThatIsNotUnderstoodIsPutAside(t *testing.T) {
 	f := newFixture(t)
 	d, _ := f.open(t)
 	d.SaveJoining(1, []byte("strange"))

@@ -180,7 +180,8 @@ func (h *history) checkPeers(peers []wire.Contact) {
 // F1, F157: the power goes at each call of the file system in turn. The next start finds the old or
 // the new state of everything, never a mixture, no acknowledged write is missing, and no incarnation
 // comes twice. The start after a crash is cut off at random too.
-func TestF157_PowerCutAtEachCall(t *testing.T) {
+// Covers: F157.
+func TestPowerCutAtEachCall(t *testing.T) {
 	for seed := range uint64(16) {
 		for target := 1; ; target++ {
 			dice := rand.New(rand.NewPCG(seed, 1))
@@ -209,7 +210,8 @@ func TestF157_PowerCutAtEachCall(t *testing.T) {
 
 // F157: each call in turn fails, alone or with those after it. What was acknowledged is there after
 // a restart, and after a power cut.
-func TestF157_ErrorAtEachCall(t *testing.T) {
+// Covers: F157.
+func TestErrorAtEachCall(t *testing.T) {
 	for _, fault := range []error{unix.ENOSPC, unix.EIO} {
 		for _, length := range []int{1, 2, 7} {
 			for seed := range uint64(8) {
@@ -235,7 +237,8 @@ func TestF157_ErrorAtEachCall(t *testing.T) {
 }
 
 // F1: a kill between the write of the incarnation and its sync never leads to the same number again.
-func TestF1_IncarnationIsNeverReused(t *testing.T) {
+// Covers: F1.
+func TestIncarnationIsNeverReused(t *testing.T) {
 	dice := rand.New(rand.NewPCG(1, 3))
 	used := map[string]bool{}
 	disk := newMemoryDisk()
@@ -260,7 +263,8 @@ func TestF1_IncarnationIsNeverReused(t *testing.T) {
 
 // F157: a full disk refuses writes with an error that can be told from others, and when there is
 // space again the log goes on without a gap.
-func TestF157_NoSpaceIsRecognisable(t *testing.T) {
+// Covers: F157.
+func TestNoSpaceIsRecognisable(t *testing.T) {
 	disk := newMemoryDisk()
 	ended := make(chan error, 8)
 	options := Options{Window: -1, Completed: func(_ uint64, err error) { ended <- err }}
@@ -303,7 +307,8 @@ func TestF157_NoSpaceIsRecognisable(t *testing.T) {
 
 // F1: when the id has to be given up because its incarnation cannot be trusted, a power cut in the
 // middle of that does not bring it back together with a low incarnation.
-func TestF1_GivenUpIdentityStaysGivenUp(t *testing.T) {
+// Covers: F1.
+func TestGivenUpIdentityStaysGivenUp(t *testing.T) {
 	for name, break_ := range map[string]func(*memoryDisk){
 		"missing": func(disk *memoryDisk) { disk.Remove(nameIncarnation) },
 		"used up": func(disk *memoryDisk) {
@@ -346,7 +351,8 @@ func TestF1_GivenUpIdentityStaysGivenUp(t *testing.T) {
 
 // F157: an entry that was appended while a snapshot without it was under way stays in a log until
 // both snapshots contain it.
-func TestF157_LateEntriesOutliveARotation(t *testing.T) {
+// Covers: F157.
+func TestLateEntriesOutliveARotation(t *testing.T) {
 	disk := newMemoryDisk()
 	r := newResults()
 	options := Options{Window: -1, Completed: r.completed}

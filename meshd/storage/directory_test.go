@@ -162,7 +162,8 @@ func TestLockNamesTheHolder(t *testing.T) {
 	f.open(t)
 }
 
-func TestF2_StateOfAnotherMachineGetsANewID(t *testing.T) {
+// Covers: F2.
+func TestStateOfAnotherMachineGetsANewID(t *testing.T) {
 	f := newFixture(t)
 	d, first := f.open(t)
 	d.SaveCluster(1, Cluster{[32]byte{5}, true})
@@ -182,7 +183,8 @@ func TestF2_StateOfAnotherMachineGetsANewID(t *testing.T) {
 	}
 }
 
-func TestF3_RestartKeepsIdentity(t *testing.T) {
+// Covers: F3.
+func TestRestartKeepsIdentity(t *testing.T) {
 	f := newFixture(t)
 	var first Loaded
 	for i := range 10 {
@@ -197,7 +199,8 @@ func TestF3_RestartKeepsIdentity(t *testing.T) {
 	}
 }
 
-func TestF2_DiscardedIdentityIsNotUsedAgain(t *testing.T) {
+// Covers: F2.
+func TestDiscardedIdentityIsNotUsedAgain(t *testing.T) {
 	f := newFixture(t)
 	d, first := f.open(t)
 	d.DiscardIdentity(1)
@@ -226,7 +229,8 @@ func (f *fixture) damage(t *testing.T, name string, change func([]byte) []byte) 
 func flipLast(data []byte) []byte { data[len(data)-1] ^= 1; return data }
 
 // F1: without a trustworthy incarnation the old id is not used, since its dots might come twice.
-func TestF1_DamagedIncarnationMeansANewID(t *testing.T) {
+// Covers: F1.
+func TestDamagedIncarnationMeansANewID(t *testing.T) {
 	for name, break_ := range map[string]func(*fixture){
 		"damaged":  func(f *fixture) { f.damage(t, nameIncarnation, flipLast) },
 		"empty":    func(f *fixture) { f.damage(t, nameIncarnation, func([]byte) []byte { return nil }) },
@@ -245,7 +249,8 @@ func TestF1_DamagedIncarnationMeansANewID(t *testing.T) {
 	}
 }
 
-func TestF1_IncarnationsCanBeUsedUp(t *testing.T) {
+// Covers: F1.
+func TestIncarnationsCanBeUsedUp(t *testing.T) {
 	f := newFixture(t)
 	d, first := f.open(t)
 	d.SaveIncarnation(1, IncarnationMax+1)
@@ -261,7 +266,8 @@ func TestF1_IncarnationsCanBeUsedUp(t *testing.T) {
 }
 
 // F4: a cell that cannot read its cluster must not start, or it would found another one.
-func TestF4_DamagedClusterStopsTheStart(t *testing.T) {
+// Covers: F4.
+func TestDamagedClusterStopsTheStart(t *testing.T) {
 	f := newFixture(t)
 	d, _ := f.open(t)
 	d.SaveCluster(1, Cluster{[32]byte{1}, true})
@@ -274,7 +280,8 @@ func TestF4_DamagedClusterStopsTheStart(t *testing.T) {
 }
 
 // F159: files of a later version are not touched.
-func TestF159_NewerFormatIsRefused(t *testing.T) {
+// Covers: F159.
+func TestNewerFormatIsRefused(t *testing.T) {
 	for _, name := range []string{nameIdentity, nameIncarnation, nameCluster, namePeers, nameSnapshot, nameLog} {
 		f := newFixture(t)
 		d, _ := f.open(t)
@@ -295,7 +302,8 @@ func TestF159_NewerFormatIsRefused(t *testing.T) {
 }
 
 // F157: when the newest snapshot is damaged the one before and both logs still hold every own write.
-func TestF157_PreviousSnapshotAndLogsCoverForADamagedOne(t *testing.T) {
+// Covers: F157.
+func TestPreviousSnapshotAndLogsCoverForADamagedOne(t *testing.T) {
 	f := newFixture(t)
 	d, _ := f.open(t)
 	ticket := uint64(0)
@@ -336,7 +344,8 @@ func TestF157_PreviousSnapshotAndLogsCoverForADamagedOne(t *testing.T) {
 }
 
 // F157: whatever follows the last whole entry is cut off, and new entries follow that one.
-func TestF157_TornTailIsCutOff(t *testing.T) {
+// Covers: F157.
+func TestTornTailIsCutOff(t *testing.T) {
 	for _, tail := range []string{"x", "torn entry that is longer than a header", strings.Repeat("\x00", 5000)} {
 		f := newFixture(t)
 		f.bootID = "a boot"

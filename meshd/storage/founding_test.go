@@ -10,7 +10,8 @@ import (
 // F4: a cell that has left is in its new cluster whatever the disk says. While the directory still names the
 // one before, nothing that it writes in the new one may be acknowledged: the next start would not know it. A
 // cell that could not join stays where it was, and goes on writing there.
-func TestF4_NothingIsAcknowledgedInAClusterThatIsNotStored(t *testing.T) {
+// Covers: F4.
+func TestNothingIsAcknowledgedInAClusterThatIsNotStored(t *testing.T) {
 	for name, next := range map[string]Cluster{
 		"left":          {Key: [32]byte{2}},
 		"met the first": {Key: [32]byte{1}, Joined: true},

@@ -128,7 +128,8 @@ func (w *watched) holds(text string) bool {
 
 // Whatever file is deleted, replaced, cut or edited under a running daemon is there again, and somebody is
 // told.
-func TestF157_FilesTakenFromARunningDaemonComeBack(t *testing.T) {
+// Covers: F157.
+func TestFilesTakenFromARunningDaemonComeBack(t *testing.T) {
 	attacks := map[string]func(path string) error{
 		"deleted": os.Remove,
 		"cut":     func(path string) error { return os.Truncate(path, 1) },
@@ -165,7 +166,8 @@ func TestF157_FilesTakenFromARunningDaemonComeBack(t *testing.T) {
 }
 
 // All files at once, and then the directory with them: nothing is lost, and the directory is locked again.
-func TestF157_TheDirectoryItselfComesBack(t *testing.T) {
+// Covers: F157.
+func TestTheDirectoryItselfComesBack(t *testing.T) {
 	for how, attack := range map[string]func(path string) error{
 		"emptied": func(path string) error {
 			entries, err := os.ReadDir(path)
@@ -199,7 +201,8 @@ func TestF157_TheDirectoryItselfComesBack(t *testing.T) {
 
 // A directory may be exchanged in the middle of a look, which then finds some of its files missing and makes
 // them in the new one. That is no directory of somebody else afterwards, and no lock of another process.
-func TestF157_ALookInTheMiddleOfAnExchange(t *testing.T) {
+// Covers: F157.
+func TestALookInTheMiddleOfAnExchange(t *testing.T) {
 	for name, found := range map[string][]string{
 		"the lock last": {nameLock}, "the log and the lock": {nameLog, nameLock}, "everything": guarded[:],
 	} {
@@ -224,7 +227,8 @@ func TestF157_ALookInTheMiddleOfAnExchange(t *testing.T) {
 }
 
 // A write that comes between the loss and its repair is stored where it is found again, or refused.
-func TestF157_NoWriteIsAcknowledgedIntoADeletedFile(t *testing.T) {
+// Covers: F157.
+func TestNoWriteIsAcknowledgedIntoADeletedFile(t *testing.T) {
 	w := newWatched(t)
 	for i := range uint64(50) {
 		os.Remove(filepath.Join(w.path, nameLog))
@@ -248,7 +252,8 @@ func exchange(one, other string) error {
 
 // A directory that cannot be made again, or that holds somebody else's files, takes no writes; once it is
 // back, it does.
-func TestF157_ADirectoryThatCannotBeRepairedRefuses(t *testing.T) {
+// Covers: F157.
+func TestADirectoryThatCannotBeRepairedRefuses(t *testing.T) {
 	w := newWatched(t)
 	away := w.path + ".away"
 	if err := errors.Join(os.WriteFile(away, nil, 0o600), exchange(w.path, away)); err != nil {
@@ -289,7 +294,8 @@ func TestF157_ADirectoryThatCannotBeRepairedRefuses(t *testing.T) {
 }
 
 // An identity that was given up on purpose is not brought back.
-func TestF157_ADiscardedIdentityStaysAway(t *testing.T) {
+// Covers: F157.
+func TestADiscardedIdentityStaysAway(t *testing.T) {
 	w := newWatched(t)
 	w.directory.DiscardIdentity(5)
 	if err := w.results.wait(t, 5); err != nil {

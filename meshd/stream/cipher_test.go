@@ -10,7 +10,8 @@ import (
 
 // AES is used if both ends have instructions for it, ChaCha20 otherwise, and a relay that changes what was
 // offered or chosen breaks the stream instead of its encryption (F17).
-func TestF17_CipherIsWhatBothEndsHave(t *testing.T) {
+// Covers: F17.
+func TestCipherIsWhatBothEndsHave(t *testing.T) {
 	for _, c := range []struct{ first, second, want uint8 }{
 		{0, 0, 0}, {cipherAES, 0, 0}, {0, cipherAES, 0}, {cipherAES, cipherAES, cipherAES},
 		{cipherAES | 0x80, cipherAES | 0x40, cipherAES},
@@ -50,7 +51,8 @@ func TestF17_CipherIsWhatBothEndsHave(t *testing.T) {
 }
 
 // A stream that ended in order and is then reset with something unread ends for its reader as cut off (F152).
-func TestF152_ResetOfUnreadRestIsNoOrderlyEnd(t *testing.T) {
+// Covers: F152.
+func TestResetOfUnreadRestIsNoOrderlyEnd(t *testing.T) {
 	for _, target := range []wire.CellID{1, 2} {
 		b := newBench(t, 1, link{delay: time.Millisecond})
 		var peer *Stream

@@ -15,7 +15,8 @@ const deep = 24_000_000
 // seconds after the last began, use it, and do not fill the queue, whatever their round trips (F151). Streams
 // that trusted what they saw at their beginning once had 34 times as much as those before them, with 6 s of
 // queue.
-func TestF151_LatecomersShareDeepQueues(t *testing.T) {
+// Covers: F151.
+func TestLatecomersShareDeepQueues(t *testing.T) {
 	ms := time.Millisecond
 	for _, c := range []struct {
 		rate   float64 // bytes per second
@@ -94,7 +95,8 @@ func (b *bench) meet(t *testing.T, neck *link, delays []time.Duration, later tim
 
 // A stream leaves a connection of another kind, which fills queues until something is lost, more than half of
 // a narrow place with a queue, and has something of it. Where the queue is short it once left a tenth.
-func TestF151_LossBasedNeighboursAreNotStarved(t *testing.T) {
+// Covers: F151.
+func TestLossBasedNeighboursAreNotStarved(t *testing.T) {
 	const rate, roundTrip = 400e3, 50 * time.Millisecond
 	for _, products := range []float64{1, 4} { // of what the path holds
 		t.Run(fmt.Sprint(products), func(t *testing.T) {

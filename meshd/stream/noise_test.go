@@ -10,7 +10,8 @@ import (
 // without loss is what remains when either end does not run for a fifth to a third of the time, the start
 // included. With a loss of 1 % these runs once got stuck at 1.5 to 2.5 MB/s: a round in which little was
 // under way and a few datagrams were missing passed for congestion.
-func TestF151_BusyHostsStayFast(t *testing.T) {
+// Covers: F151.
+func TestBusyHostsStayFast(t *testing.T) {
 	path := link{delay: 25 * time.Millisecond}
 	lossy := link{delay: 25 * time.Millisecond, loss: 0.01}
 	for _, c := range []struct {

@@ -16,7 +16,8 @@ func discard(t *testing.T, ends *[]*end) func(*Stream) {
 
 // 50 sources that all use the same number have a stream each with one target through two relays in a row, and
 // every byte comes to where it belongs, in both directions (F149).
-func TestF149_EqualNumbersThroughTwoRelays(t *testing.T) {
+// Covers: F149.
+func TestEqualNumbersThroughTwoRelays(t *testing.T) {
 	b := newBench(t, 1, near)
 	const target = wire.CellID(0x1000)
 	var got []*end
@@ -76,7 +77,8 @@ func TestF149_EqualNumbersThroughTwoRelays(t *testing.T) {
 // What relays choose is checked by the one that chooses and by the one that is chosen: the target, its home,
 // or strictly nearer. Circles, detours and long ways are refused, and the source finds the way that is left
 // (F150).
-func TestF150_AdversarialNextHops(t *testing.T) {
+// Covers: F150.
+func TestAdversarialNextHops(t *testing.T) {
 	type choice = func(target, source, previous wire.CellID) wire.CellID
 	fixed := func(id wire.CellID) choice {
 		return func(_, _, _ wire.CellID) wire.CellID { return id }
@@ -135,7 +137,8 @@ func TestF150_AdversarialNextHops(t *testing.T) {
 
 // A relay that is lied to about reachability does not forward what comes from a hop that had no right to
 // choose it, nor more than eight hops (F150).
-func TestF150_HopsAreCounted(t *testing.T) {
+// Covers: F150.
+func TestHopsAreCounted(t *testing.T) {
 	b := newBench(t, 1, near)
 	var got []*end
 	b.add(1<<20, discard(t, &got))
@@ -168,7 +171,8 @@ func TestF150_HopsAreCounted(t *testing.T) {
 
 // Floods: strangers and unproven addresses get nothing, one source gets 8 entries, the last quarter is kept
 // for volumes and exec with a grant, half-open entries go after 5 s, and honest streams go on (F153).
-func TestF153_FloodsLeaveRoom(t *testing.T) {
+// Covers: F153.
+func TestFloodsLeaveRoom(t *testing.T) {
 	b := newBench(t, 1, near)
 	relay := b.add(0x100, nil)
 	var got []*end
@@ -241,7 +245,8 @@ func TestF153_FloodsLeaveRoom(t *testing.T) {
 }
 
 // A relay limits the bytes of one stream (F151, F153).
-func TestF153_RelaysLimitBytes(t *testing.T) {
+// Covers: F153.
+func TestRelaysLimitBytes(t *testing.T) {
 	b := newBench(t, 1, near)
 	var got []*end
 	b.add(0x10, discard(t, &got))
@@ -261,7 +266,8 @@ func TestF153_RelaysLimitBytes(t *testing.T) {
 
 // Relays die one after the other while data flows: the stream finds another way and no byte is wrong or
 // missing.
-func TestSTREAM3_F150_RelaysDieOnTheWay(t *testing.T) {
+// Covers: STREAM-3, F150.
+func TestRelaysDieOnTheWay(t *testing.T) {
 	b := newBench(t, 3, link{delay: 5 * time.Millisecond, loss: 0.001})
 	const size = 16 << 20
 	var got []*end
@@ -308,7 +314,8 @@ func TestSTREAM3_F150_RelaysDieOnTheWay(t *testing.T) {
 
 // Nothing that relays or the network see contains what was said, not even to a relay that has the cluster's
 // key: here nothing is sealed hop by hop, so the tap sees what a relay sees (F17, F154).
-func TestF17_F154_RelaysSeeNoPlaintext(t *testing.T) {
+// Covers: F17, F154.
+func TestRelaysSeeNoPlaintext(t *testing.T) {
 	b := newBench(t, 1, near)
 	secret := []byte("the password is swordfish")
 	var heard []byte
@@ -362,7 +369,8 @@ func (e *talk) Closed(_ *Stream, r Reason) { e.closed, e.reason = true, r }
 
 // A relay that has the cluster's key cannot change, invent, cut or end what it passes on without being
 // noticed: changed data and made-up ends are dropped (F17).
-func TestF17_RelaysCannotAlterOrTruncate(t *testing.T) {
+// Covers: F17.
+func TestRelaysCannotAlterOrTruncate(t *testing.T) {
 	b := newBench(t, 1, near)
 	var got []*end
 	b.add(0x10, discard(t, &got))
@@ -397,7 +405,8 @@ func TestF17_RelaysCannotAlterOrTruncate(t *testing.T) {
 }
 
 // RELAY_OFFERs and refusals by cells that have nothing to do with a stream change nothing (F154).
-func TestF154_VolunteersAttractNothing(t *testing.T) {
+// Covers: F154.
+func TestVolunteersAttractNothing(t *testing.T) {
 	b := newBench(t, 1, near)
 	var got []*end
 	b.add(0x10, discard(t, &got))
@@ -430,7 +439,8 @@ func TestF154_VolunteersAttractNothing(t *testing.T) {
 }
 
 // Two volumes of one follower at once, their chunks as VOL_REPL messages, direct and through a relay (F24).
-func TestF24_TwoVolumesAtOnce(t *testing.T) {
+// Covers: F24.
+func TestTwoVolumesAtOnce(t *testing.T) {
 	for _, relay := range []wire.CellID{0, 0x20} {
 		b := newBench(t, 1, near)
 		var got []*end

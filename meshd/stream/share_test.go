@@ -10,7 +10,8 @@ import (
 
 // Two streams that share a narrow link get within 2x of each other, also when one comes later, and together
 // they use it (F151).
-func TestF151_TwoFlowsShare(t *testing.T) {
+// Covers: F151.
+func TestTwoFlowsShare(t *testing.T) {
 	for name, later := range map[string]time.Duration{"together": 0, "one later": 3 * time.Second} {
 		t.Run(name, func(t *testing.T) {
 			b := newBench(t, 5, link{delay: 25 * time.Millisecond})
@@ -35,7 +36,8 @@ func TestF151_TwoFlowsShare(t *testing.T) {
 
 // A keystroke comes back within 2 ms more than the round trip while a bulk stream uses up the same path,
 // whether the path has a narrow place with a deep queue or not.
-func TestF151_KeystrokesOvertakeBulk(t *testing.T) {
+// Covers: F151.
+func TestKeystrokesOvertakeBulk(t *testing.T) {
 	for name, l := range map[string]link{
 		"wide":   {delay: 25 * time.Millisecond},
 		"narrow": {delay: 25 * time.Millisecond, rate: 6e6, queue: 1e6},
@@ -77,7 +79,8 @@ func TestF151_KeystrokesOvertakeBulk(t *testing.T) {
 }
 
 // One datagram from Write to Read, its acknowledgement and everything about them allocates nothing (RES-1).
-func TestRES1_F151_NothingIsAllocatedPerDatagram(t *testing.T) {
+// Covers: RES-1, F151.
+func TestNothingIsAllocatedPerDatagram(t *testing.T) {
 	a, b, s, peer := joined(t)
 	now := clock.Instant(2 * time.Hour)
 	piece := make([]byte, 8*dataMax)
@@ -164,7 +167,8 @@ func (*quiet) Writable(*Stream)       {}
 func (*quiet) Closed(*Stream, Reason) {}
 
 // A reader that stops costs a window, and all together cost what was agreed; others go on (F152, bounds).
-func TestF152_MemoryIsBounded(t *testing.T) {
+// Covers: F152.
+func TestMemoryIsBounded(t *testing.T) {
 	b := newBench(t, 1, link{delay: time.Millisecond})
 	var got []*end
 	b.add(1, nil)

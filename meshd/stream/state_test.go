@@ -69,7 +69,8 @@ func expected(p position, e event) (position, bool) {
 }
 
 // Every state against every event.
-func TestF152_StateMachineIsComplete(t *testing.T) {
+// Covers: F152.
+func TestStateMachineIsComplete(t *testing.T) {
 	if len(positions) != int(stateCount) {
 		t.Fatalf("%d positions for %d states", len(positions), stateCount)
 	}
@@ -155,7 +156,8 @@ func (a *actor) read(t *rapid.T, size int) {
 // Whatever two ends do, over a network that loses, doubles and reorders: each reads a prefix of what the
 // other wrote, the end comes exactly behind the last byte, an orderly end means that everything was read, and
 // nothing is left over. The slow oracle is a list of bytes (F152, STREAM-4).
-func TestF152_STREAM4_AnyScheduleAgainstAList(t *testing.T) {
+// Covers: F152, STREAM-4.
+func TestAnyScheduleAgainstAList(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		l := link{
 			delay:  time.Duration(rapid.IntRange(0, 50).Draw(t, "delay")) * time.Millisecond,

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-func TestF151_Throughput(t *testing.T) {
+// Covers: F151.
+func TestThroughput(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		link link

@@ -9,7 +9,8 @@ import (
 
 // A stream that began through a relay goes straight once its ends reach each other, and loses nothing by it.
 // Where the way that looks better is none, it goes on as it was.
-func TestSTREAM3_StreamsFindTheBetterWay(t *testing.T) {
+// Covers: STREAM-3.
+func TestStreamsFindTheBetterWay(t *testing.T) {
 	for name, works := range map[string]bool{"straight": true, "not so": false} {
 		t.Run(name, func(t *testing.T) {
 			b := newBench(t, 4, link{delay: 5 * time.Millisecond, rate: 1e6, queue: 100e3})
@@ -58,7 +59,8 @@ func TestSTREAM3_StreamsFindTheBetterWay(t *testing.T) {
 }
 
 // The second of two relays dies, and the first one passes the stream on through another as soon as it knows.
-func TestSTREAM3_F150_RelaysChooseAnew(t *testing.T) {
+// Covers: STREAM-3, F150.
+func TestRelaysChooseAnew(t *testing.T) {
 	b := newBench(t, 5, near)
 	var got []*end
 	b.add(0x10, discard(t, &got))
@@ -87,7 +89,8 @@ func TestSTREAM3_F150_RelaysChooseAnew(t *testing.T) {
 
 // A relay, which has the cluster's key and so can speak as either end, resets a stream and calls it orderly:
 // the reader does not take what it has for everything (F17).
-func TestF17_F152_AResetIsNoOrderlyEnd(t *testing.T) {
+// Covers: F17, F152.
+func TestAResetIsNoOrderlyEnd(t *testing.T) {
 	b := newBench(t, 1, near)
 	var got []*end
 	b.add(0x10, discard(t, &got))
@@ -108,7 +111,8 @@ func TestF17_F152_AResetIsNoOrderlyEnd(t *testing.T) {
 }
 
 // The daemon of the other end was restarted: the stream ends with that as its reason, and soon.
-func TestF152_RestartsAreTold(t *testing.T) {
+// Covers: F152.
+func TestRestartsAreTold(t *testing.T) {
 	b := newBench(t, 1, near)
 	var got []*end
 	b.add(0x10, discard(t, &got))
@@ -126,7 +130,8 @@ func TestF152_RestartsAreTold(t *testing.T) {
 // The same after an outage in which the end that opened the stream began to ask: its STREAM_OPEN begins a
 // stream in the other's new life, with another key. That is no sign of life of the old one (it held `cp` for
 // a minute).
-func TestF152_RestartsAreToldAlsoToWhoAsked(t *testing.T) {
+// Covers: F152.
+func TestRestartsAreToldAlsoToWhoAsked(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		outage time.Duration

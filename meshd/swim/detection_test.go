@@ -18,9 +18,10 @@ func virtualHours(short int) time.Duration {
 	return time.Duration(short) * time.Hour
 }
 
-// TestF62_NoFalseDeaths runs healthy clusters over bad networks: nobody may be declared DEAD, and
+// TestNoFalseDeaths runs healthy clusters over bad networks: nobody may be declared DEAD, and
 // every accusation must have been refuted in the end.
-func TestF62_NoFalseDeaths(t *testing.T) {
+// Covers: F62.
+func TestNoFalseDeaths(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		n     int
@@ -80,7 +81,8 @@ func detection(t *testing.T, n, runs int, loss float64) []time.Duration {
 
 func percentile(times []time.Duration, p int) time.Duration { return times[(len(times)-1)*p/100] }
 
-func TestF62_CrashIsFound(t *testing.T) {
+// Covers: F62.
+func TestCrashIsFound(t *testing.T) {
 	for _, c := range []struct {
 		n, runs           int
 		loss              float64

@@ -12,7 +12,8 @@ import (
 
 // A cell that doubts itself waits longer before it says that others are dead: everything but the one
 // extension grows with its multiplier (F62 e).
-func TestF62_PatienceGrowsWithTheDoubtInOneself(t *testing.T) {
+// Covers: F62.
+func TestPatienceGrowsWithTheDoubtInOneself(t *testing.T) {
 	b := newBench(peerA, peerB, peerC)
 	p := b.peer(peerA)
 	for doubt := 1; doubt <= healthMax; doubt++ {
@@ -45,7 +46,8 @@ func TestF62_PatienceGrowsWithTheDoubtInOneself(t *testing.T) {
 
 // A loop that ran late costs trust in oneself, and every scheduled probe that is answered gives some back
 // (F62 e).
-func TestF62_LateTicksCostTrust(t *testing.T) {
+// Covers: F62.
+func TestLateTicksCostTrust(t *testing.T) {
 	b := newBench(peerA)
 	answered := func() {
 		ping := b.probe(t)
@@ -83,7 +85,8 @@ func TestF62_LateTicksCostTrust(t *testing.T) {
 }
 
 // Whom this cell has no way to, through no fault of theirs, it accuses of nothing (F36).
-func TestF36_OutOfReachBehindARouterProvesNothing(t *testing.T) {
+// Covers: F36.
+func TestOutOfReachBehindARouterProvesNothing(t *testing.T) {
 	b := newBench(peerA, peerB, peerC)
 	b.options.MayAccuse = func(_ clock.Instant, m *overlay.Member) bool { return m.ID != peerB }
 	b.pass(time.Minute, peerB)

@@ -95,9 +95,10 @@ func (b *bench) probe(t *testing.T) message {
 	return message{}
 }
 
-// TestF23_PingIsNoObservation: forged PINGs with an address change nothing; a PONG to an outstanding
+// TestPingIsNoObservation: forged PINGs with an address change nothing; a PONG to an outstanding
 // nonce counts once, a PONG to no question never.
-func TestF23_PingIsNoObservation(t *testing.T) {
+// Covers: F23.
+func TestPingIsNoObservation(t *testing.T) {
 	b := newBench(peerA)
 	lie := wire.AppendPing(nil, netip.MustParseAddrPort("203.0.113.9:4444"))
 	for nonce := range uint32(50) {
@@ -118,8 +119,9 @@ func TestF23_PingIsNoObservation(t *testing.T) {
 	}
 }
 
-// TestF23_PingReportsOnlyFreshAddresses: zero unless the peer was heard in the last 60 s.
-func TestF23_PingReportsOnlyFreshAddresses(t *testing.T) {
+// TestPingReportsOnlyFreshAddresses: zero unless the peer was heard in the last 60 s.
+// Covers: F23.
+func TestPingReportsOnlyFreshAddresses(t *testing.T) {
 	b := newBench(peerA)
 	ping := b.probe(t)
 	if observed, err := wire.ParsePing(ping.payload); err != nil || observed.IsValid() {
@@ -155,9 +157,10 @@ func TestPingIsAnswered(t *testing.T) {
 	}
 }
 
-// TestF37_HelperUsesItsOwnAddress: the address in a PING_REQ has no effect; unknown targets, unknown
+// TestHelperUsesItsOwnAddress: the address in a PING_REQ has no effect; unknown targets, unknown
 // requesters and too frequent requests are met with silence.
-func TestF37_HelperUsesItsOwnAddress(t *testing.T) {
+// Covers: F37.
+func TestHelperUsesItsOwnAddress(t *testing.T) {
 	b := newBench(peerA, peerB)
 	b.take()
 	forged := wire.Contact{ID: peerB, Address: netip.MustParseAddrPort("10.0.0.1:22")}
@@ -194,8 +197,9 @@ func TestF37_HelperUsesItsOwnAddress(t *testing.T) {
 	}
 }
 
-// TestF37_PunchedTargetNeedsAnOpenMapping: a helper that was not in touch lately keeps silent.
-func TestF37_PunchedTargetNeedsAnOpenMapping(t *testing.T) {
+// TestPunchedTargetNeedsAnOpenMapping: a helper that was not in touch lately keeps silent.
+// Covers: F37.
+func TestPunchedTargetNeedsAnOpenMapping(t *testing.T) {
 	b := newBench(peerA, peerB)
 	m := b.members.Get(peerB)
 	open := false
@@ -213,8 +217,9 @@ func TestF37_PunchedTargetNeedsAnOpenMapping(t *testing.T) {
 	}
 }
 
-// TestF37_RefusalIsNoEvidence: helpers that say "unreachable" do not make a suspicion any shorter.
-func TestF37_RefusalIsNoEvidence(t *testing.T) {
+// TestRefusalIsNoEvidence: helpers that say "unreachable" do not make a suspicion any shorter.
+// Covers: F37.
+func TestRefusalIsNoEvidence(t *testing.T) {
 	b := newBench(peerA, peerB, peerC)
 	b.ProbeNow(b.now, peerA)
 	refusal := wire.AppendPingReqAck(nil, wire.PingReqAck{Target: peerA})
@@ -231,9 +236,10 @@ func TestF37_RefusalIsNoEvidence(t *testing.T) {
 	}
 }
 
-// TestF64_NobodySpeaksForAnother: PINGs and any other datagrams of a DEAD cell are answered with its
+// TestNobodySpeaksForAnother: PINGs and any other datagrams of a DEAD cell are answered with its
 // register, at most twice a second, and never with an ALIVE.
-func TestF64_NobodySpeaksForAnother(t *testing.T) {
+// Covers: F64.
+func TestNobodySpeaksForAnother(t *testing.T) {
 	b := newBench(peerA, peerB)
 	verdict := state.CellStatus{Life: state.Dead, Incarnation: 3, Claimants: []wire.CellID{peerB}}
 	b.StatusChanged(b.now, peerA, verdict)
@@ -250,9 +256,10 @@ func TestF64_NobodySpeaksForAnother(t *testing.T) {
 	}
 }
 
-// TestF63_Refutation: every accusation of self is answered with a higher incarnation, a stale register
+// TestRefutation: every accusation of self is answered with a higher incarnation, a stale register
 // with the present one, GONE with nothing.
-func TestF63_Refutation(t *testing.T) {
+// Covers: F63.
+func TestRefutation(t *testing.T) {
 	status := func(life state.Life, incarnation uint32) state.CellStatus {
 		return state.CellStatus{Life: life, Incarnation: incarnation}
 	}
@@ -290,8 +297,9 @@ func TestF63_Refutation(t *testing.T) {
 	}
 }
 
-// TestF62_OnlyPredecessorsJoinAtOnce: a cell far away on the ring does not probe on hearsay.
-func TestF62_OnlyPredecessorsJoinAtOnce(t *testing.T) {
+// TestOnlyPredecessorsJoinAtOnce: a cell far away on the ring does not probe on hearsay.
+// Covers: F62.
+func TestOnlyPredecessorsJoinAtOnce(t *testing.T) {
 	var ids []wire.CellID
 	for id := wire.CellID(200); id <= 2000; id += 100 {
 		ids = append(ids, id)
@@ -320,9 +328,10 @@ func TestF62_OnlyPredecessorsJoinAtOnce(t *testing.T) {
 	}
 }
 
-// TestF62_OnlookerLooksInTheEnd: a cell that only heard of a suspicion looks for itself when it is
+// TestOnlookerLooksInTheEnd: a cell that only heard of a suspicion looks for itself when it is
 // overdue and nobody has declared the target DEAD, and still claims nothing on hearsay.
-func TestF62_OnlookerLooksInTheEnd(t *testing.T) {
+// Covers: F62.
+func TestOnlookerLooksInTheEnd(t *testing.T) {
 	var ids []wire.CellID
 	for id := wire.CellID(200); id <= 2000; id += 100 {
 		ids = append(ids, id)
@@ -356,8 +365,9 @@ func TestF62_OnlookerLooksInTheEnd(t *testing.T) {
 	}
 }
 
-// TestF65_QuietAfterAPause: no DEAD until two scheduled probes have passed.
-func TestF65_QuietAfterAPause(t *testing.T) {
+// TestQuietAfterAPause: no DEAD until two scheduled probes have passed.
+// Covers: F65.
+func TestQuietAfterAPause(t *testing.T) {
 	b := newBench(peerA)
 	b.now = b.Deadline().Add(time.Minute)
 	b.Tick(b.now)

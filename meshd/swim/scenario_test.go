@@ -14,9 +14,10 @@ func (w *world) successorOf(c *simulated) *simulated {
 	return w.byID[c.members.Successor(c.id, nil).ID]
 }
 
-// TestF60_IdleTraffic counts what an idle cluster says: one PING and one PONG per second and cell, sent
+// TestIdleTraffic counts what an idle cluster says: one PING and one PONG per second and cell, sent
 // and received, make four.
-func TestF60_IdleTraffic(t *testing.T) {
+// Covers: F60.
+func TestIdleTraffic(t *testing.T) {
 	for _, n := range []int{2, 3, 50} {
 		w := newWorld(7, n, 0)
 		w.run(time.Minute)
@@ -51,9 +52,10 @@ func TestIdleDetectorSleeps(t *testing.T) {
 	}
 }
 
-// TestF62_DesignatedProber: the ring predecessor sends every cell a PING at least every two seconds, and
+// TestDesignatedProber: the ring predecessor sends every cell a PING at least every two seconds, and
 // the others come by as well.
-func TestF62_DesignatedProber(t *testing.T) {
+// Covers: F62.
+func TestDesignatedProber(t *testing.T) {
 	w := newWorld(10, 30, 0)
 	last, others := map[*simulated]clock.Instant{}, map[*simulated]int{}
 	w.onPing = func(from, to *simulated) {
@@ -75,9 +77,10 @@ func TestF62_DesignatedProber(t *testing.T) {
 	}
 }
 
-// TestF62_AccuserDiesToo kills the victim and, as soon as it has accused, the first accuser; then the
+// TestAccuserDiesToo kills the victim and, as soon as it has accused, the first accuser; then the
 // first two; then all five ring predecessors together with the victim.
-func TestF62_AccuserDiesToo(t *testing.T) {
+// Covers: F62.
+func TestAccuserDiesToo(t *testing.T) {
 	for _, kill := range []int{1, 2, 3} {
 		for seed := range uint64(10) {
 			w := newWorld(seed+100, 20, 0)
@@ -101,7 +104,8 @@ func TestF62_AccuserDiesToo(t *testing.T) {
 	}
 }
 
-func TestF62_VictimAndItsPredecessorsDie(t *testing.T) {
+// Covers: F62.
+func TestVictimAndItsPredecessorsDie(t *testing.T) {
 	for seed := range uint64(10) {
 		w := newWorld(seed+200, 30, 0)
 		w.run(10 * time.Second)
@@ -122,8 +126,9 @@ func TestF62_VictimAndItsPredecessorsDie(t *testing.T) {
 	}
 }
 
-// TestF41_EveryCrashIsDetected crashes every fifth of 200 cells, one after the other.
-func TestF41_EveryCrashIsDetected(t *testing.T) {
+// TestEveryCrashIsDetected crashes every fifth of 200 cells, one after the other.
+// Covers: F41.
+func TestEveryCrashIsDetected(t *testing.T) {
 	w := newWorld(11, 200, 0)
 	w.run(5 * time.Second)
 	for i := 0; i < len(w.cells); i += 5 {
@@ -153,8 +158,9 @@ func TestMassDeath(t *testing.T) {
 	}
 }
 
-// TestF63_AccusedRefutesBeforeDead makes one cell unreachable for the time it takes to be accused.
-func TestF63_AccusedRefutesBeforeDead(t *testing.T) {
+// TestAccusedRefutesBeforeDead makes one cell unreachable for the time it takes to be accused.
+// Covers: F63.
+func TestAccusedRefutesBeforeDead(t *testing.T) {
 	for seed := range uint64(20) {
 		w := newWorld(seed+300, 10, 0.2)
 		w.run(10 * time.Second)
@@ -179,9 +185,10 @@ func TestF63_AccusedRefutesBeforeDead(t *testing.T) {
 	}
 }
 
-// TestF64_DeafCell drops all inbound traffic of one of five cells: it must be declared DEAD once, say
+// TestDeafCell drops all inbound traffic of one of five cells: it must be declared DEAD once, say
 // nothing about anybody, and come back when the rule is removed.
-func TestF64_DeafCell(t *testing.T) {
+// Covers: F64.
+func TestDeafCell(t *testing.T) {
 	for seed := range uint64(10) {
 		w := newWorld(seed+400, 5, 0)
 		w.run(10 * time.Second)
@@ -230,8 +237,9 @@ func TestF64_DeafCell(t *testing.T) {
 	}
 }
 
-// TestF64_OneWayDropBetweenTwo: helpers see both ends, so nobody writes anything.
-func TestF64_OneWayDropBetweenTwo(t *testing.T) {
+// TestOneWayDropBetweenTwo: helpers see both ends, so nobody writes anything.
+// Covers: F64.
+func TestOneWayDropBetweenTwo(t *testing.T) {
 	for from := range 5 {
 		for to := range 5 {
 			if from == to {
@@ -247,8 +255,9 @@ func TestF64_OneWayDropBetweenTwo(t *testing.T) {
 	}
 }
 
-// TestF64_PartitionHeals splits a cluster until each half holds the other DEAD, then heals it.
-func TestF64_PartitionHeals(t *testing.T) {
+// TestPartitionHeals splits a cluster until each half holds the other DEAD, then heals it.
+// Covers: F64.
+func TestPartitionHeals(t *testing.T) {
 	for _, n := range []int{2, 3, 4, 10} {
 		w := newWorld(uint64(600+n), n, 0.05)
 		w.run(10 * time.Second)
@@ -273,9 +282,10 @@ func TestF64_PartitionHeals(t *testing.T) {
 	}
 }
 
-// TestF64_ThirdDeathNeedsTwoAccusers: a cell that died twice in ten minutes is not declared DEAD again on
+// TestThirdDeathNeedsTwoAccusers: a cell that died twice in ten minutes is not declared DEAD again on
 // the word of one.
-func TestF64_ThirdDeathNeedsTwoAccusers(t *testing.T) {
+// Covers: F64.
+func TestThirdDeathNeedsTwoAccusers(t *testing.T) {
 	w := newWorld(13, 5, 0)
 	w.run(5 * time.Second)
 	c, victim := w.cells[0], w.cells[1]
@@ -305,8 +315,9 @@ func TestF64_ThirdDeathNeedsTwoAccusers(t *testing.T) {
 	}
 }
 
-// TestF65_PausedDetectorAccusesNobody stops one cell as SIGSTOP does and lets it go on.
-func TestF65_PausedDetectorAccusesNobody(t *testing.T) {
+// TestPausedDetectorAccusesNobody stops one cell as SIGSTOP does and lets it go on.
+// Covers: F65.
+func TestPausedDetectorAccusesNobody(t *testing.T) {
 	for seed := range uint64(20) {
 		w := newWorld(seed+700, 8, 0)
 		w.run(10*time.Second + time.Duration(seed)*37*time.Millisecond)
@@ -324,8 +335,9 @@ func TestF65_PausedDetectorAccusesNobody(t *testing.T) {
 	}
 }
 
-// TestF11_SuspicionsAreDroppedAfterAJump lets the clock jump in the middle of a suspicion.
-func TestF11_SuspicionsAreDroppedAfterAJump(t *testing.T) {
+// TestSuspicionsAreDroppedAfterAJump lets the clock jump in the middle of a suspicion.
+// Covers: F11.
+func TestSuspicionsAreDroppedAfterAJump(t *testing.T) {
 	w := newWorld(14, 5, 0)
 	w.run(10 * time.Second)
 	c := w.cells[0]
@@ -350,8 +362,9 @@ func TestF11_SuspicionsAreDroppedAfterAJump(t *testing.T) {
 	}
 }
 
-// TestF70_SatelliteLink: a round trip of 700 ms is learnt, not punished.
-func TestF70_SatelliteLink(t *testing.T) {
+// TestSatelliteLink: a round trip of 700 ms is learnt, not punished.
+// Covers: F70.
+func TestSatelliteLink(t *testing.T) {
 	w := newWorld(15, 5, 0)
 	w.latency = 350 * time.Millisecond
 	w.run(time.Minute)
@@ -375,8 +388,9 @@ func TestF70_SatelliteLink(t *testing.T) {
 	}
 }
 
-// TestF66_IsolatedCellClaimsNothing pulls the cable of one of ten.
-func TestF66_IsolatedCellClaimsNothing(t *testing.T) {
+// TestIsolatedCellClaimsNothing pulls the cable of one of ten.
+// Covers: F66.
+func TestIsolatedCellClaimsNothing(t *testing.T) {
 	w := newWorld(16, 10, 0)
 	w.run(10 * time.Second)
 	cut := w.cells[5]

@@ -6,9 +6,10 @@ import (
 	"testing"
 )
 
-// TestRES1_NoAllocations holds every appender and parser to zero heap allocations, given a buffer to
+// TestNoAllocations holds every appender and parser to zero heap allocations, given a buffer to
 // append to and, for deltas, a Record that is used again.
-func TestRES1_NoAllocations(t *testing.T) {
+// Covers: RES-1.
+func TestNoAllocations(t *testing.T) {
 	failed := false
 	check := func(ok bool, err error) { failed = failed || !ok || err != nil }
 	families := []map[string]func(){probeMessages(check), storeMessages(check), streamMessages(check)}

@@ -67,7 +67,8 @@ const hexRecord = `1122334455667788 01 02 0a
 	0a00000000000001 0000010000000002 0b00000000000002 0000010000000003
 	7370726561642e776562`
 
-func TestF20_HeaderIsSixteenBytes(t *testing.T) {
+// Covers: F20.
+func TestHeaderIsSixteenBytes(t *testing.T) {
 	want := unhex(t, "01 05 00d0 0a00000000000001 deadbeef")
 	header := Header{Version: Version, Type: TypeDelta, PayloadLength: 0xd0, Sender: actorA, Nonce: 0xdeadbeef}
 	got := AppendHeader(nil, header)
@@ -84,9 +85,10 @@ func TestF20_HeaderIsSixteenBytes(t *testing.T) {
 	}
 }
 
-// TestF21_F24_GoldenPayloads holds the layout of every message; F21 is PUNCH_REQ with the nonce
+// TestGoldenPayloads holds the layout of every message; F21 is PUNCH_REQ with the nonce
 // behind the contact, F24 is VOL_REPL_REQ.
-func TestF21_F24_GoldenPayloads(t *testing.T) {
+// Covers: F21, F24.
+func TestGoldenPayloads(t *testing.T) {
 	merkle := MerkleRange{Depth: 7, Prefix: 0x55, Levels: 1}
 	vector := context(Dot{actorA, 5}, Dot{actorB, 6})
 	state := deltaRecord()
@@ -139,9 +141,10 @@ func TestF21_F24_GoldenPayloads(t *testing.T) {
 	}
 }
 
-// TestF43_F44_Sizes holds the arithmetic of SPEC-REVIEW Part 1 section 7.1: the largest of everything
+// TestSizes holds the arithmetic of SPEC-REVIEW Part 1 section 7.1: the largest of everything
 // still fits beside the trailer.
-func TestF43_F44_Sizes(t *testing.T) {
+// Covers: F43, F44.
+func TestSizes(t *testing.T) {
 	record := &Record{Name: bytes.Repeat([]byte("n"), NameMax), EntryCount: 1}
 	for i := range FrameContextMax {
 		record.Context = AppendDot(record.Context, Dot{CellID(i + 1), 1})

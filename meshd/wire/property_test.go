@@ -48,9 +48,10 @@ func drawRecord(t *rapid.T, entriesMax int) *Record {
 	return r
 }
 
-// TestF22_ParseOfAppendIsIdentity is the other half of what the fuzz targets hold: whatever valid
+// TestParseOfAppendIsIdentity is the other half of what the fuzz targets hold: whatever valid
 // thing is sent arrives as it was, whatever lies in the buffer before it.
-func TestF22_ParseOfAppendIsIdentity(t *testing.T) {
+// Covers: F22.
+func TestParseOfAppendIsIdentity(t *testing.T) {
 	prefix := []byte("before")
 	rapid.Check(t, func(t *rapid.T) {
 		var got Record

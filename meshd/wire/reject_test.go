@@ -18,7 +18,8 @@ func cut(n int) func([]byte) []byte { return func(b []byte) []byte { return b[:l
 
 func more(b []byte) []byte { return append(b, 0) }
 
-func TestF26_UnknownVersionAndTypeAreToldApart(t *testing.T) {
+// Covers: F26.
+func TestUnknownVersionAndTypeAreToldApart(t *testing.T) {
 	good := AppendHeader(nil, Header{Type: TypeLeave, Sender: actorA, Nonce: 9})
 	for _, test := range []struct {
 		name     string
@@ -85,7 +86,8 @@ func TestTypesOfTheTable(t *testing.T) {
 	}
 }
 
-func TestF22_DeltaRejects(t *testing.T) {
+// Covers: F22.
+func TestDeltaRejects(t *testing.T) {
 	good := AppendDelta(nil, deltaRecord())
 	nameAt := len(good) - 10
 	tests := []struct {
@@ -122,7 +124,8 @@ func TestF22_DeltaRejects(t *testing.T) {
 	}
 }
 
-func TestF22_NameAndContextBounds(t *testing.T) {
+// Covers: F22.
+func TestNameAndContextBounds(t *testing.T) {
 	long := deltaRecord()
 	long.Name = make([]byte, NameMax+1)
 	for i := range long.Name {
@@ -153,7 +156,8 @@ func TestF22_NameAndContextBounds(t *testing.T) {
 	}
 }
 
-func TestF22_StateRejects(t *testing.T) {
+// Covers: F22.
+func TestStateRejects(t *testing.T) {
 	two := deltaRecord()
 	two.EntryCount = 2
 	two.Entries = AppendEntry(AppendEntry(nil, Dot{actorA, 1<<40 | 2}, []byte("x")), Dot{actorB, 1<<40 | 3}, nil)
@@ -203,7 +207,8 @@ func raw(r *Record) []byte {
 	return append(append(append(b, r.Entries...), r.Context...), r.Name...)
 }
 
-func TestF22_ContactRejects(t *testing.T) {
+// Covers: F22.
+func TestContactRejects(t *testing.T) {
 	at := func(text string) Contact {
 		return Contact{ID: actorA, Address: netip.MustParseAddrPort(text), Reach: ReachPublic}
 	}
@@ -256,7 +261,8 @@ func TestNodesLeavesOutUnusableContacts(t *testing.T) {
 	}
 }
 
-func TestF25_MerkleRejects(t *testing.T) {
+// Covers: F25.
+func TestMerkleRejects(t *testing.T) {
 	good := AppendMerkleResp(nil, MerkleRange{9, 0x1ff, 7}, make([]uint64, 128))
 	for _, test := range []struct {
 		name    string
@@ -288,7 +294,8 @@ func TestF25_MerkleRejects(t *testing.T) {
 	}
 }
 
-func TestF44_VectorRejects(t *testing.T) {
+// Covers: F44.
+func TestVectorRejects(t *testing.T) {
 	part := largeVector(3)
 	good := AppendVector(nil, Vector{100, 71, part})
 	whole := AppendVector(nil, Vector{71, 71, nil})
@@ -317,7 +324,8 @@ func TestF44_VectorRejects(t *testing.T) {
 	}
 }
 
-func TestF152_StreamRejects(t *testing.T) {
+// Covers: F152.
+func TestStreamRejects(t *testing.T) {
 	open := AppendStreamOpen(nil, StreamOpen{1, actorA, StreamLogs, []byte("spread.a"), nil})
 	withKey := append(open[:len(open):len(open)], AppendExtension(nil, ExtensionKey, make([]byte, 32))...)
 	parseOpen := func(b []byte) error { _, err := ParseStreamOpen(b); return err }
@@ -384,7 +392,8 @@ func TestRestRejects(t *testing.T) {
 	}
 }
 
-func TestF61_CellIDForm(t *testing.T) {
+// Covers: F61.
+func TestCellIDForm(t *testing.T) {
 	for _, text := range []string{"", "0a0000000000001", "0A00000000000001", "0a000000000000011",
 		"0x00000000000001", " a00000000000001", "0000000000000000", "ffffffffffffffff", "0a0000000000000g"} {
 		if id, err := ParseCellID(text); err == nil {

@@ -6,7 +6,8 @@ import (
 )
 
 // What a relay adds leaves no datagram too long, and everything comes back as it was (F36, RES-2).
-func TestF36_RelayHeadFitsEveryDatagram(t *testing.T) {
+// Covers: F36.
+func TestRelayHeadFitsEveryDatagram(t *testing.T) {
 	if RelayHeadSize+HeaderSize+SealedPayloadMax+TrailerSize != DatagramMax {
 		t.Fatalf("a relayed datagram has up to %d bytes", RelayHeadSize+HeaderSize+SealedPayloadMax+TrailerSize)
 	}

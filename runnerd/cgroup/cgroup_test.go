@@ -69,7 +69,8 @@ func (f *fake) open(own string) *Manager {
 	return m
 }
 
-func TestF141_LimitsAreSetInAGroupBelowTheOwn(t *testing.T) {
+// Covers: F141.
+func TestLimitsAreSetInAGroupBelowTheOwn(t *testing.T) {
 	f := newFake(t, "/colloid.slice/runnerd.service", "cpuset cpu io memory pids")
 	m := f.open("/colloid.slice/runnerd.service")
 	if !m.Enforced() || len(m.Missing()) != 0 {
@@ -117,7 +118,8 @@ func TestF141_LimitsAreSetInAGroupBelowTheOwn(t *testing.T) {
 	}
 }
 
-func TestF141_DefaultsWithoutARequest(t *testing.T) {
+// Covers: F141.
+func TestDefaultsWithoutARequest(t *testing.T) {
 	f := newFake(t, "/", "cpu memory pids")
 	m := f.open("/")
 	if _, err := os.Stat(filepath.Join(f.root, "daemon")); err == nil {
@@ -136,7 +138,8 @@ func TestF141_DefaultsWithoutARequest(t *testing.T) {
 	}
 }
 
-func TestF141_MissingControllersAreNamed(t *testing.T) {
+// Covers: F141.
+func TestMissingControllersAreNamed(t *testing.T) {
 	f := newFake(t, "/own", "cpu")
 	m := f.open("/own")
 	if m.Enforced() || strings.Join(m.Missing(), ",") != "memory,pids" {

@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-func TestF141_VersionOneFillsWhatVersionTwoLacks(t *testing.T) {
+// Covers: F141.
+func TestVersionOneFillsWhatVersionTwoLacks(t *testing.T) {
 	f := newFake(t, "/unified", "hugetlb")
 	for _, path := range []string{"cpu,cpuacct", "memory/own", "pids", "freezer"} {
 		if err := os.MkdirAll(filepath.Join(f.root, path), 0o755); err != nil {
@@ -66,7 +67,8 @@ func TestF141_VersionOneFillsWhatVersionTwoLacks(t *testing.T) {
 	}
 }
 
-func TestF141_MemoryKillsAreCounted(t *testing.T) {
+// Covers: F141.
+func TestMemoryKillsAreCounted(t *testing.T) {
 	for file, text := range map[string]string{
 		"memory.events":      "low 0\nhigh 3\nmax 9\noom 2\noom_kill 5\noom_group_kill 1\n",
 		"memory.oom_control": "oom_kill_disable 0\nunder_oom 0\noom_kill 5\n",
@@ -82,9 +84,10 @@ func TestF141_MemoryKillsAreCounted(t *testing.T) {
 	}
 }
 
-// TestF141_WeakerIsToldByFile holds that a kernel that limits swap is believed, and that version 2 with all
+// TestWeakerIsToldByFile holds that a kernel that limits swap is believed, and that version 2 with all
 // controllers lacks nothing.
-func TestF141_WeakerIsToldByFile(t *testing.T) {
+// Covers: F141.
+func TestWeakerIsToldByFile(t *testing.T) {
 	parent := t.TempDir()
 	m := &Manager{controllers: []string{"cpu", "pids", "io"}, legacy: []legacy{{"memory", parent}}}
 	if weaker := m.Weaker(); len(weaker) != 2 {
@@ -104,8 +107,9 @@ func TestF141_WeakerIsToldByFile(t *testing.T) {
 	}
 }
 
-// TestF141_RealGroups needs a host that lets this process make groups.
-func TestF141_RealGroups(t *testing.T) {
+// TestRealGroups needs a host that lets this process make groups.
+// Covers: F141.
+func TestRealGroups(t *testing.T) {
 	m, err := Detect(os.Getpid())
 	if err != nil {
 		t.Skipf("no control groups to write to: %v", err)

@@ -16,9 +16,10 @@ import (
 	"colloid.net/workload"
 )
 
-// TestF141_LimitsOfContainers has the limits hold for containers with everything that belongs to them: own init, image
+// TestLimitsOfContainers has the limits hold for containers with everything that belongs to them: own init, image
 // on an overlay, user namespace, network.
-func TestF141_LimitsOfContainers(t *testing.T) {
+// Covers: F141.
+func TestLimitsOfContainers(t *testing.T) {
 	p := newPods(t)
 	t.Run("memory", p.memory)
 	t.Run("processor", p.processor)
@@ -172,9 +173,10 @@ func (p *pods) leavesNothing() {
 	}
 }
 
-// TestF134_LimitsSurviveTheDaemon kills runnerd and starts it again where a unit with DelegateSubgroup=daemon does:
+// TestLimitsSurviveTheDaemon kills runnerd and starts it again where a unit with DelegateSubgroup=daemon does:
 // the kernel takes no process into a group that hands controllers down.
-func TestF134_LimitsSurviveTheDaemon(t *testing.T) {
+// Covers: F134.
+func TestLimitsSurviveTheDaemon(t *testing.T) {
 	p := newPods(t)
 	id := p.run(t, "stays", "while true; do sleep 1; done", func(spec *workload.Spec) {
 		spec.MemoryMiB, spec.CPUMillicores = 32, 300
@@ -201,8 +203,9 @@ func TestF134_LimitsSurviveTheDaemon(t *testing.T) {
 	p.Await(other, ready)
 }
 
-// TestF158_ContainersReachEachOther has two containers on the bridge, by IPv4 and IPv6, and the way in from the host.
-func TestF158_ContainersReachEachOther(t *testing.T) {
+// TestContainersReachEachOther has two containers on the bridge, by IPv4 and IPv6, and the way in from the host.
+// Covers: F158.
+func TestContainersReachEachOther(t *testing.T) {
 	p := newPods(t)
 	web := p.run(t, "web", "httpd -f -p 80 -h /www", func(spec *workload.Spec) {
 		spec.Ports = []workload.Port{{Host: 8082, Container: 80}}

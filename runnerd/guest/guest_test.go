@@ -163,8 +163,9 @@ const (
 	exited  = runnerpb.InstanceState_INSTANCE_EXITED
 )
 
-// TestF141_MemoryLimitKillsTheRightInstance: the one that eats dies with code 137, the other lives on.
-func TestF141_MemoryLimitKillsTheRightInstance(t *testing.T) {
+// TestMemoryLimitKillsTheRightInstance: the one that eats dies with code 137, the other lives on.
+// Covers: F141.
+func TestMemoryLimitKillsTheRightInstance(t *testing.T) {
 	h := newHost(t)
 	limit := func(spec *workload.Spec) { spec.MemoryMiB = 32 }
 	calm := h.run("calm", "sleep 1000", limit)
@@ -183,8 +184,9 @@ func TestF141_MemoryLimitKillsTheRightInstance(t *testing.T) {
 	}
 }
 
-// TestF141_ProcessorLimitHoldsWithinTenPercent measures a busy loop over many periods.
-func TestF141_ProcessorLimitHoldsWithinTenPercent(t *testing.T) {
+// TestProcessorLimitHoldsWithinTenPercent measures a busy loop over many periods.
+// Covers: F141.
+func TestProcessorLimitHoldsWithinTenPercent(t *testing.T) {
 	h := newHost(t)
 	const millicores = 200
 	busy := h.run("busy", "while true; do :; done", func(spec *workload.Spec) { spec.CPUMillicores = millicores })
@@ -193,8 +195,9 @@ func TestF141_ProcessorLimitHoldsWithinTenPercent(t *testing.T) {
 	holdsShare(t, h.group(busy), millicores)
 }
 
-// TestF141_ProcessLimitStopsAForkBomb: the bomb stays within its limit and other instances can start.
-func TestF141_ProcessLimitStopsAForkBomb(t *testing.T) {
+// TestProcessLimitStopsAForkBomb: the bomb stays within its limit and other instances can start.
+// Covers: F141.
+func TestProcessLimitStopsAForkBomb(t *testing.T) {
 	h := newHost(t)
 	const limit = 32
 	bomb := h.run("bomb", "bomb() { bomb | bomb & }; bomb; sleep 1000", func(spec *workload.Spec) { spec.PidsMax = limit })
@@ -212,8 +215,9 @@ func TestF141_ProcessLimitStopsAForkBomb(t *testing.T) {
 	h.Await(other, ready)
 }
 
-// TestF141_FrozenGroupStandsStill: a frozen group uses no processor time, a thawed one goes on.
-func TestF141_FrozenGroupStandsStill(t *testing.T) {
+// TestFrozenGroupStandsStill: a frozen group uses no processor time, a thawed one goes on.
+// Covers: F141.
+func TestFrozenGroupStandsStill(t *testing.T) {
 	h := newHost(t)
 	busy := h.run("frozen", "while true; do :; done", nil)
 	h.Await(busy, ready)
@@ -235,8 +239,9 @@ func TestF141_FrozenGroupStandsStill(t *testing.T) {
 	}
 }
 
-// TestF141_NothingIsLeftOfAGroup: a tree of processes ends with its instance.
-func TestF141_NothingIsLeftOfAGroup(t *testing.T) {
+// TestNothingIsLeftOfAGroup: a tree of processes ends with its instance.
+// Covers: F141.
+func TestNothingIsLeftOfAGroup(t *testing.T) {
 	h := newHost(t)
 	id := h.Start("spread.tree", 0, &workload.Spec{
 		Runtime: workload.RuntimeProcess, Replicas: 1, Image: shell,

@@ -72,7 +72,8 @@ func server(t *testing.T, text *atomic.Pointer[string]) (port uint16, count *ato
 	return uint16(listener.Addr().(*net.TCPAddr).Port), count
 }
 
-func TestF158_DefaultIsATCPConnectionToTheFirstTCPPort(t *testing.T) {
+// Covers: F158.
+func TestDefaultIsATCPConnectionToTheFirstTCPPort(t *testing.T) {
 	port, count := server(t, new(atomic.Pointer[string]))
 	spec := &workload.Spec{Ports: []workload.Port{
 		{Host: 9, Container: 9, Protocol: workload.UDP}, {Host: port, Container: port}}}
@@ -87,7 +88,8 @@ func TestF158_DefaultIsATCPConnectionToTheFirstTCPPort(t *testing.T) {
 	}
 }
 
-func TestF158_WithoutPortsRunningIsReady(t *testing.T) {
+// Covers: F158.
+func TestWithoutPortsRunningIsReady(t *testing.T) {
 	began := time.Now()
 	if r := next(t, run(t, Check{Spec: &workload.Spec{}})); !r.ready || time.Since(began) < RunningIsReady {
 		t.Fatalf("%+v after %v", r, time.Since(began))
@@ -99,8 +101,9 @@ func TestF158_WithoutPortsRunningIsReady(t *testing.T) {
 	}
 }
 
-// TestF158_WhatHasToLoadIsReadyOnceItHas, and is not asked again.
-func TestF158_WhatHasToLoadIsReadyOnceItHas(t *testing.T) {
+// TestWhatHasToLoadIsReadyOnceItHas, and is not asked again.
+// Covers: F158.
+func TestWhatHasToLoadIsReadyOnceItHas(t *testing.T) {
 	var asked atomic.Int32
 	began := time.Now()
 	r := next(t, run(t, Check{Spec: &workload.Spec{}, Loaded: func() bool { return asked.Add(1) > 3 }}))
@@ -113,7 +116,8 @@ func TestF158_WhatHasToLoadIsReadyOnceItHas(t *testing.T) {
 	}
 }
 
-func TestF158_ThreeFailuresMakeUnready(t *testing.T) {
+// Covers: F158.
+func TestThreeFailuresMakeUnready(t *testing.T) {
 	var text atomic.Pointer[string]
 	good, bad := "HTTP/1.1 204 No Content\r\n\r\n", "HTTP/1.1 500 Oops\r\n\r\n"
 	text.Store(&good)
@@ -138,7 +142,8 @@ func TestF158_ThreeFailuresMakeUnready(t *testing.T) {
 	}
 }
 
-func TestF158_AdoptedReadinessHoldsUntilItFails(t *testing.T) {
+// Covers: F158.
+func TestAdoptedReadinessHoldsUntilItFails(t *testing.T) {
 	var healthy atomic.Bool
 	check := Check{Spec: &workload.Spec{Health: workload.Health{
 		Kind: workload.HealthExec, Command: []string{"/x"}, IntervalMillisecond: 100}}, Ready: true}

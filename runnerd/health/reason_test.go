@@ -40,9 +40,10 @@ func fails(t *testing.T, c Check) (reason func() string) {
 	}
 }
 
-// TestF158_AFailingCheckIsNamed: which check, and how it fails, in one printable line of bounded length, that is the
+// TestAFailingCheckIsNamed: which check, and how it fails, in one printable line of bounded length, that is the
 // same each time.
-func TestF158_AFailingCheckIsNamed(t *testing.T) {
+// Covers: F158.
+func TestAFailingCheckIsNamed(t *testing.T) {
 	missing, mute := "HTTP/1.1 404 Not Found\r\n\r\n", "220 mail\r\n"
 	var text, other atomic.Pointer[string]
 	text.Store(&missing)

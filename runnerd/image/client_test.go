@@ -155,7 +155,8 @@ func TestPullAndMount(t *testing.T) {
 }
 
 // F139: a state directory that lies on an overlay, as in a container, is named with the way out.
-func TestF139_StateDirectoryOnAnOverlayIsNamed(t *testing.T) {
+// Covers: F139.
+func TestStateDirectoryOnAnOverlayIsNamed(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "text")))

@@ -58,9 +58,10 @@ func writeCredentials(t *testing.T, text string) string {
 	return path
 }
 
-// TestF146_CredentialsGoToTheirHostOnly holds token authentication, and that a registry which asks for the
+// TestCredentialsGoToTheirHostOnly holds token authentication, and that a registry which asks for the
 // credentials to be sent elsewhere does not get them sent.
-func TestF146_CredentialsGoToTheirHostOnly(t *testing.T) {
+// Covers: F146.
+func TestCredentialsGoToTheirHostOnly(t *testing.T) {
 	needRoot(t)
 	r, thief := imagetest.NewRegistry(t), imagetest.NewRegistry(t)
 	image := small(t, runtime.GOARCH, "x")

@@ -13,8 +13,9 @@ import (
 	"colloid.net/runnerd/image/imagetest"
 )
 
-// TestF84_ModulesFromRegistries holds that the digest is that of the module, whatever the tag leads to.
-func TestF84_ModulesFromRegistries(t *testing.T) {
+// TestModulesFromRegistries holds that the digest is that of the module, whatever the tag leads to.
+// Covers: F84.
+func TestModulesFromRegistries(t *testing.T) {
 	r := imagetest.NewRegistry(t)
 	artifact := mutate.ConfigMediaType(mutate.MediaType(empty.Image, types.OCIManifestSchema1), "application/vnd.wasm.config.v0+json")
 	artifact, err := mutate.AppendLayers(artifact, static.NewLayer([]byte(module), "application/wasm"))

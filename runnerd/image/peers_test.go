@@ -139,9 +139,10 @@ func hangUp(http.Handler) http.Handler {
 	})
 }
 
-// TestF76_PeersComeBeforeTheRegistry holds that a registry is not even spoken to while other cells have all of an
+// TestPeersComeBeforeTheRegistry holds that a registry is not even spoken to while other cells have all of an
 // image, and that who got it from one of them gives it to the next.
-func TestF76_PeersComeBeforeTheRegistry(t *testing.T) {
+// Covers: F76.
+func TestPeersComeBeforeTheRegistry(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(3<<20))))
@@ -172,9 +173,10 @@ func TestF76_PeersComeBeforeTheRegistry(t *testing.T) {
 	}
 }
 
-// TestF76_PeersThatLie plays a cell that lies in one way each: the registry gives the image, the cell is not asked
+// TestPeersThatLie plays a cell that lies in one way each: the registry gives the image, the cell is not asked
 // again, and nothing that it sent stays.
-func TestF76_PeersThatLie(t *testing.T) {
+// Covers: F76.
+func TestPeersThatLie(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	image := small(t, runtime.GOARCH, incompressible(300<<10))
@@ -272,9 +274,10 @@ func TestF76_PeersThatLie(t *testing.T) {
 	}
 }
 
-// TestF76_AnHonestPeerGoesOnWhereALiarEnded holds that who finishes what another began is not blamed for the
+// TestAnHonestPeerGoesOnWhereALiarEnded holds that who finishes what another began is not blamed for the
 // beginning.
-func TestF76_AnHonestPeerGoesOnWhereALiarEnded(t *testing.T) {
+// Covers: F76.
+func TestAnHonestPeerGoesOnWhereALiarEnded(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(300<<10))))
@@ -305,8 +308,9 @@ func TestF76_AnHonestPeerGoesOnWhereALiarEnded(t *testing.T) {
 	}
 }
 
-// TestF76_WhatIsSharedFollowsThePolicy holds which blobs other cells get.
-func TestF76_WhatIsSharedFollowsThePolicy(t *testing.T) {
+// TestWhatIsSharedFollowsThePolicy holds which blobs other cells get.
+// Covers: F76.
+func TestWhatIsSharedFollowsThePolicy(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "content")))
@@ -364,9 +368,10 @@ func TestF76_WhatIsSharedFollowsThePolicy(t *testing.T) {
 	}
 }
 
-// TestF76_WhatIsKeptIsBounded holds that blobs for others go when there are too many, the disk is needed, or their
+// TestWhatIsKeptIsBounded holds that blobs for others go when there are too many, the disk is needed, or their
 // image goes.
-func TestF76_WhatIsKeptIsBounded(t *testing.T) {
+// Covers: F76.
+func TestWhatIsKeptIsBounded(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	first := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(300<<10))))

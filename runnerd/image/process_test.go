@@ -59,8 +59,9 @@ func statusOf(pid int) map[string]string {
 	return fields
 }
 
-// TestF140_TheStoreHasOnlyTheRightsItNeeds looks at the process from outside, at each of its threads.
-func TestF140_TheStoreHasOnlyTheRightsItNeeds(t *testing.T) {
+// TestTheStoreHasOnlyTheRightsItNeeds looks at the process from outside, at each of its threads.
+// Covers: F140.
+func TestTheStoreHasOnlyTheRightsItNeeds(t *testing.T) {
 	needRoot(t)
 	c := newClient(t, nil)
 	if _, err := c.List(testContext(t)); err != nil {
@@ -98,8 +99,9 @@ func TestF140_TheStoreHasOnlyTheRightsItNeeds(t *testing.T) {
 	}
 }
 
-// TestF146_TheFetcherHasNoRights looks at a fetcher while its registry keeps it waiting.
-func TestF146_TheFetcherHasNoRights(t *testing.T) {
+// TestTheFetcherHasNoRights looks at a fetcher while its registry keeps it waiting.
+// Covers: F146.
+func TestTheFetcherHasNoRights(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "x")))
@@ -188,9 +190,10 @@ func TestTheStoreEndsWhenIdle(t *testing.T) {
 	}
 }
 
-// TestF140_KilledWhileUnpacking holds that kill -9 at any moment leaves no layer that is not whole, and that
+// TestKilledWhileUnpacking holds that kill -9 at any moment leaves no layer that is not whole, and that
 // the next try succeeds.
-func TestF140_KilledWhileUnpacking(t *testing.T) {
+// Covers: F140.
+func TestKilledWhileUnpacking(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	content := map[string]string{}
@@ -247,8 +250,9 @@ func TestF140_KilledWhileUnpacking(t *testing.T) {
 	}
 }
 
-// TestF140_LoadArchives loads what tools write, then what they do not.
-func TestF140_LoadArchives(t *testing.T) {
+// TestLoadArchives loads what tools write, then what they do not.
+// Covers: F140.
+func TestLoadArchives(t *testing.T) {
 	needRoot(t)
 	c := newClient(t, nil)
 	image := imagetest.Busybox(t, runtime.GOARCH, v1.Config{Cmd: []string{"true"}})
@@ -345,8 +349,9 @@ func sha(text string) Digest { return sha256.Sum256([]byte(text)) }
 
 const module = "\x00asm\x01\x00\x00\x00"
 
-// TestF84_Modules holds that a module has the digest that the workload names, wherever it comes from.
-func TestF84_Modules(t *testing.T) {
+// TestModules holds that a module has the digest that the workload names, wherever it comes from.
+// Covers: F84.
+func TestModules(t *testing.T) {
 	r := imagetest.NewRegistry(t)
 	digest := sha(module)
 	var served atomic.Value // string
@@ -397,7 +402,8 @@ func TestF84_Modules(t *testing.T) {
 	}
 }
 
-func TestF84_ModulesFromFiles(t *testing.T) {
+// Covers: F84.
+func TestModulesFromFiles(t *testing.T) {
 	c := newClient(t, nil)
 	path := filepath.Join(t.TempDir(), "m.wasm")
 	os.WriteFile(path, []byte(module), 0o600)

@@ -92,9 +92,10 @@ func (s *said) String() string {
 	return strings.Join(s.texts, "; ")
 }
 
-// TestF76_SlowPullsGiveWay holds that two slow pulls stop nobody, that whoever waits is told so, and that what slow ones
+// TestSlowPullsGiveWay holds that two slow pulls stop nobody, that whoever waits is told so, and that what slow ones
 // brought stays: they go on from there, and other cells get it from this one in the end.
-func TestF76_SlowPullsGiveWay(t *testing.T) {
+// Covers: F76.
+func TestSlowPullsGiveWay(t *testing.T) {
 	needRoot(t)
 	r, slow, image, module := slowRegistry(t)
 	fast := digestOf(t, r.Push(t, "fast:1", small(t, runtime.GOARCH, "fast")))
@@ -163,9 +164,10 @@ func TestF76_SlowPullsGiveWay(t *testing.T) {
 	}
 }
 
-// TestF76_ASlowImageThatIsGivenUpHoldsNothing holds that the blobs of a pull that waits for its next turn are free when
+// TestASlowImageThatIsGivenUpHoldsNothing holds that the blobs of a pull that waits for its next turn are free when
 // there is none.
-func TestF76_ASlowImageThatIsGivenUpHoldsNothing(t *testing.T) {
+// Covers: F76.
+func TestASlowImageThatIsGivenUpHoldsNothing(t *testing.T) {
 	c := newClient(t, func(*Options) {})
 	digest := Digest{1}
 	ctx, cancel := context.WithCancel(testContext(t))
@@ -198,9 +200,10 @@ func TestF76_ASlowImageThatIsGivenUpHoldsNothing(t *testing.T) {
 	}
 }
 
-// TestF76_ASlowModuleThatIsGivenUpLeavesNothing holds that what is kept of a module for its next turn goes when there is
+// TestASlowModuleThatIsGivenUpLeavesNothing holds that what is kept of a module for its next turn goes when there is
 // none: nobody else would remove it before runnerd is started again.
-func TestF76_ASlowModuleThatIsGivenUpLeavesNothing(t *testing.T) {
+// Covers: F76.
+func TestASlowModuleThatIsGivenUpLeavesNothing(t *testing.T) {
 	r, _, _, module := slowRegistry(t)
 	c := newClient(t, func(o *Options) { o.Hosts, o.SlowAfter = hosts(r), 1500*time.Millisecond })
 	c.slots <- struct{}{} // others, one that runs and one that waits
@@ -253,8 +256,9 @@ func resumed(r *imagetest.Registry, path string) bool {
 	return false
 }
 
-// TestF76_ASlowPullAloneGoesOn holds that nobody is interrupted for nobody.
-func TestF76_ASlowPullAloneGoesOn(t *testing.T) {
+// TestASlowPullAloneGoesOn holds that nobody is interrupted for nobody.
+// Covers: F76.
+func TestASlowPullAloneGoesOn(t *testing.T) {
 	needRoot(t)
 	r, slow, image, _ := slowRegistry(t)
 	c := newClient(t, func(o *Options) { o.Hosts, o.SlowAfter = hosts(r), 200*time.Millisecond })

@@ -84,8 +84,9 @@ func onBlob(answer http.HandlerFunc) func(http.Handler) http.Handler {
 	}
 }
 
-// TestF146_HostileRegistry plays one that lies in one way each. Each is refused with a sentence and leaves nothing.
-func TestF146_HostileRegistry(t *testing.T) {
+// TestHostileRegistry plays one that lies in one way each. Each is refused with a sentence and leaves nothing.
+// Covers: F146.
+func TestHostileRegistry(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	image := small(t, runtime.GOARCH, incompressible(300<<10))
@@ -178,8 +179,9 @@ func sizeOf(t testing.TB, image v1.Image, path string) int64 {
 	return int64(len(config))
 }
 
-// TestF146_OnlyWhatThePolicyLists holds the two things that need the word of the host's administrator.
-func TestF146_OnlyWhatThePolicyLists(t *testing.T) {
+// TestOnlyWhatThePolicyLists holds the two things that need the word of the host's administrator.
+// Covers: F146.
+func TestOnlyWhatThePolicyLists(t *testing.T) {
 	needRoot(t)
 	secure, plain := imagetest.NewRegistry(t), imagetest.NewPlainRegistry(t)
 	image := small(t, runtime.GOARCH, "x")
@@ -208,8 +210,9 @@ func TestF146_OnlyWhatThePolicyLists(t *testing.T) {
 	}
 }
 
-// TestF84_TheTagMayMove holds that a start never asks what a tag means: what runs is what was applied.
-func TestF84_TheTagMayMove(t *testing.T) {
+// TestTheTagMayMove holds that a start never asks what a tag means: what runs is what was applied.
+// Covers: F84.
+func TestTheTagMayMove(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	first := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "first")))
@@ -246,8 +249,9 @@ func TestF84_TheTagMayMove(t *testing.T) {
 	}
 }
 
-// TestF77_TheIndexDecides holds that each host takes its own architecture of an image, and says what there is.
-func TestF77_TheIndexDecides(t *testing.T) {
+// TestTheIndexDecides holds that each host takes its own architecture of an image, and says what there is.
+// Covers: F77.
+func TestTheIndexDecides(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	index := mutate.AppendManifests(empty.Index,
@@ -299,8 +303,9 @@ func (c *cutting) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// TestF146_ABrokenPullGoesOn holds resuming: within a pull, in the next one, and from a beginning that is wrong.
-func TestF146_ABrokenPullGoesOn(t *testing.T) {
+// TestABrokenPullGoesOn holds resuming: within a pull, in the next one, and from a beginning that is wrong.
+// Covers: F146.
+func TestABrokenPullGoesOn(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	image := small(t, runtime.GOARCH, incompressible(1<<20))
@@ -348,8 +353,9 @@ func TestF146_ABrokenPullGoesOn(t *testing.T) {
 	}
 }
 
-// TestF146_AStalledRegistryIsGivenUp holds that a pull neither hangs nor keeps the others waiting for ever.
-func TestF146_AStalledRegistryIsGivenUp(t *testing.T) {
+// TestAStalledRegistryIsGivenUp holds that a pull neither hangs nor keeps the others waiting for ever.
+// Covers: F146.
+func TestAStalledRegistryIsGivenUp(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(100<<10))))
@@ -380,9 +386,10 @@ func TestF146_AStalledRegistryIsGivenUp(t *testing.T) {
 	}
 }
 
-// TestF76_OnePullForAll holds that instances which start together pull once, that at most two pulls run at a
+// TestOnePullForAll holds that instances which start together pull once, that at most two pulls run at a
 // time, and that progress reaches everybody.
-func TestF76_OnePullForAll(t *testing.T) {
+// Covers: F76.
+func TestOnePullForAll(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	var digests [][32]byte
@@ -459,7 +466,8 @@ func TestAPullEndsWithItsLastWaiter(t *testing.T) {
 }
 
 // An image of this machine alone comes from no registry, so nobody is sent to the policy of registries (F84).
-func TestF84_LocalImageThatIsNotLoadedSaysHowToLoadIt(t *testing.T) {
+// Covers: F84.
+func TestLocalImageThatIsNotLoadedSaysHowToLoadIt(t *testing.T) {
 	needRoot(t)
 	c := newClient(t, nil)
 	_, pulled := c.Pull(testContext(t), "localhost/x", Digest{1}, nil)

@@ -124,7 +124,8 @@ func TestLinesLongerThanAFrameAreCut(t *testing.T) {
 }
 
 // Who opens the log in the moment between its making and that of its stamps has the times of its lines all the same.
-func TestF147_StampsThatComeLaterAreFound(t *testing.T) {
+// Covers: F147.
+func TestStampsThatComeLaterAreFound(t *testing.T) {
 	directory := t.TempDir()
 	if err := os.WriteFile(filepath.Join(directory, shim.FileLog), nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -146,7 +147,8 @@ func TestF147_StampsThatComeLaterAreFound(t *testing.T) {
 }
 
 // A real shim's log writes; the reader sees each line once, in order, with its time, however it is rotated.
-func TestF147_FollowCrossesRotations(t *testing.T) {
+// Covers: F147.
+func TestFollowCrossesRotations(t *testing.T) {
 	directory := t.TempDir()
 	const lines = 600_000 // some 15 MiB: one change of files
 	pipe, feed := io.Pipe()

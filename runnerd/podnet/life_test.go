@@ -270,8 +270,9 @@ func TestABridgeOfSomebodyElseIsRefused(t *testing.T) {
 	s.empty()
 }
 
-// TestF100_TwoCellsMayHaveTheSameAddresses: what is inside of a host is not seen outside.
-func TestF100_TwoCellsMayHaveTheSameAddresses(t *testing.T) {
+// TestTwoCellsMayHaveTheSameAddresses: what is inside of a host is not seen outside.
+// Covers: F100.
+func TestTwoCellsMayHaveTheSameAddresses(t *testing.T) {
 	s := newStage(t)
 	first := s.prepare("a", workload.Port{Host: 8080, Container: 80})
 	s.serve(first.Namespace, "tcp", at(first.IPv4, 80))
@@ -318,7 +319,8 @@ func TestAFullPoolSaysSo(t *testing.T) {
 	s.empty()
 }
 
-func TestF77_APortIsPublishedOnce(t *testing.T) {
+// Covers: F77.
+func TestAPortIsPublishedOnce(t *testing.T) {
 	s := newStage(t)
 	port := workload.Port{Host: 8080, Container: 80}
 	s.prepare("a", port)

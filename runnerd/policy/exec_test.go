@@ -9,7 +9,8 @@ import (
 )
 
 // Without a statement nobody opens anything; with one, exactly what it names (F137).
-func TestF137_ExecIsOffUnlessThePolicyNamesTheWorkload(t *testing.T) {
+// Covers: F137.
+func TestExecIsOffUnlessThePolicyNamesTheWorkload(t *testing.T) {
 	if Empty().AllowsExec("spread.web") {
 		t.Fatal("allowed by nobody")
 	}
@@ -30,7 +31,8 @@ func TestF137_ExecIsOffUnlessThePolicyNamesTheWorkload(t *testing.T) {
 	}
 }
 
-func TestF137_OperatorsAreNamedByWholeKeys(t *testing.T) {
+// Covers: F137.
+func TestOperatorsAreNamedByWholeKeys(t *testing.T) {
 	key := strings.Repeat("ab", 31) + "cd"
 	p, err := Parse("policy", []byte("operator anna "+key+"\n"))
 	if err != nil {

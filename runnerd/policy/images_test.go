@@ -5,8 +5,9 @@ import (
 	"testing"
 )
 
-// TestF146_PolicyOfRegistriesAndImages holds the syntax, and which images it lets pass.
-func TestF146_PolicyOfRegistriesAndImages(t *testing.T) {
+// TestPolicyOfRegistriesAndImages holds the syntax, and which images it lets pass.
+// Covers: F146.
+func TestPolicyOfRegistriesAndImages(t *testing.T) {
 	p, err := Parse("policy", []byte(`
 registry Images.Example:5000 { http; private }
 registry other.example { ca /etc/colloid/other.pem }

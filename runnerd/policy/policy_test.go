@@ -108,7 +108,8 @@ func TestParseRefusesWhatItDoesNotUnderstand(t *testing.T) {
 	}
 }
 
-func TestF145_DefaultIsDeny(t *testing.T) {
+// Covers: F145.
+func TestDefaultIsDeny(t *testing.T) {
 	spec := &workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/true"}
 	for _, p := range []*Policy{Empty(), parse(t, ""), parse(t, "process /bin/false { sha256 any }")} {
 		if _, err := p.Check(spec); err == nil {
@@ -179,7 +180,8 @@ func TestContainersWithinTheirBounds(t *testing.T) {
 	}
 }
 
-func TestF145_RootOnlyWhereListed(t *testing.T) {
+// Covers: F145.
+func TestRootOnlyWhereListed(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can run processes as others")
 	}
@@ -195,7 +197,8 @@ func TestF145_RootOnlyWhereListed(t *testing.T) {
 	}
 }
 
-func TestF145_VariablesThatChangeLoadedCodeNeverPass(t *testing.T) {
+// Covers: F145.
+func TestVariablesThatChangeLoadedCodeNeverPass(t *testing.T) {
 	for _, name := range []string{"LD_PRELOAD", "LD_LIBRARY_PATH", "LD_AUDIT", "LD_", "GLIBC_TUNABLES", "GCONV_PATH",
 		"MALLOC_CHECK_", "PORT", "PORT_0", "COLLOID_CELL", "", "1A", "A-B"} {
 		if err := checkVariables([]string{name + "=x"}); err == nil {
@@ -223,7 +226,8 @@ func TestDigests(t *testing.T) {
 	}
 }
 
-func TestF132_LoadInsistsOnATrustedFile(t *testing.T) {
+// Covers: F132.
+func TestLoadInsistsOnATrustedFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "policy")
 	if _, err := Load(path, safepath.Own()); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("absent: %v", err)

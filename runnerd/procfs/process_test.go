@@ -23,7 +23,8 @@ func start(t *testing.T, script string) *exec.Cmd {
 	return command
 }
 
-func TestF134_IdentityIsPIDAndStartTime(t *testing.T) {
+// Covers: F134.
+func TestIdentityIsPIDAndStartTime(t *testing.T) {
 	command := start(t, "sleep 100")
 	p, err := Find(command.Process.Pid)
 	if err != nil || !p.Alive() {

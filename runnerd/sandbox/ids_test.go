@@ -11,8 +11,9 @@ import (
 	"colloid.net/runnerd/record"
 )
 
-// TestF139_RangesAreNeverShared takes, returns and restarts in any order.
-func TestF139_RangesAreNeverShared(t *testing.T) {
+// TestRangesAreNeverShared takes, returns and restarts in any order.
+// Covers: F139.
+func TestRangesAreNeverShared(t *testing.T) {
 	directory := t.TempDir()
 	round := 0
 	rapid.Check(t, func(t *rapid.T) {
@@ -60,7 +61,8 @@ func TestF139_RangesAreNeverShared(t *testing.T) {
 	})
 }
 
-func TestF139_RangesRunOutAndComeBackLate(t *testing.T) {
+// Covers: F139.
+func TestRangesRunOutAndComeBackLate(t *testing.T) {
 	a := &Allocator{path: filepath.Join(t.TempDir(), "ids"), taken: map[string]int{}}
 	for n := range rangesMax - 1 {
 		a.taken[fmt.Sprint("x", n)] = n
@@ -87,7 +89,8 @@ func TestF139_RangesRunOutAndComeBackLate(t *testing.T) {
 	}
 }
 
-func TestF139_ADamagedFileGivesNoRange(t *testing.T) {
+// Covers: F139.
+func TestADamagedFileGivesNoRange(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "ids")
 	for _, text := range []string{
 		"range \"1 a\"\nrange \"1 b\"\n", "range \"1\"\n", "range \"x a\"\n", "range \"4096 a\"\n", "next \"9999\"\n", "rubbish",
@@ -135,7 +138,8 @@ func FuzzParseRecord(f *testing.F) {
 	})
 }
 
-func TestF138_WhatWouldUndoTheSandboxIsRefused(t *testing.T) {
+// Covers: F138.
+func TestWhatWouldUndoTheSandboxIsRefused(t *testing.T) {
 	good := Config{UIDBase: idFirst, GIDBase: idFirst, Count: IDCount}
 	if err := good.Validate(); err != nil {
 		t.Fatal(err)

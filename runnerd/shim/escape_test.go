@@ -17,8 +17,9 @@ import (
 	"colloid.net/runnerd/sandbox"
 )
 
-// TestF138_EscapesAreRefused runs the checklist inside a container, as its root and as a user.
-func TestF138_EscapesAreRefused(t *testing.T) {
+// TestSandboxEscapesAreRefused runs the checklist inside a container, as its root and as a user.
+// Covers: F138.
+func TestSandboxEscapesAreRefused(t *testing.T) {
 	t.Parallel()
 	for _, user := range []string{"root", "app"} {
 		t.Run(user, func(t *testing.T) { tryEscapes(t, user, false) })
@@ -85,7 +86,8 @@ func (b *box) makeNode(path string, kind uint32, device uint64) {
 	}
 }
 
-func TestF138_TheWorldInside(t *testing.T) {
+// Covers: F138.
+func TestSandboxTheWorldInside(t *testing.T) {
 	t.Parallel()
 	t.Run("cold", func(t *testing.T) { theWorldInside(t, false) })
 	t.Run("prepared", func(t *testing.T) { theWorldInside(t, true) })
@@ -124,7 +126,8 @@ func theWorldInside(t *testing.T, spare bool) {
 	}
 }
 
-func TestF138_NamespacesAreItsOwn(t *testing.T) {
+// Covers: F138.
+func TestSandboxNamespacesAreItsOwn(t *testing.T) {
 	t.Parallel()
 	t.Run("cold", func(t *testing.T) { namespacesAreItsOwn(t, false) })
 	t.Run("prepared", func(t *testing.T) { namespacesAreItsOwn(t, true) })
@@ -161,8 +164,9 @@ func (b *box) child() int {
 	return pid
 }
 
-// TestF138_ADescriptorLeftOpenDoesNotLeak has a shim that inherited descriptors of who started it.
-func TestF138_ADescriptorLeftOpenDoesNotLeak(t *testing.T) {
+// TestSandboxADescriptorLeftOpenDoesNotLeak has a shim that inherited descriptors of who started it.
+// Covers: F138.
+func TestSandboxADescriptorLeftOpenDoesNotLeak(t *testing.T) {
 	t.Parallel()
 	b := newBox(t)
 	secret, err := os.Open(b.config.Directory)
@@ -177,8 +181,9 @@ func TestF138_ADescriptorLeftOpenDoesNotLeak(t *testing.T) {
 	}
 }
 
-// TestF138_AForkBombEndsAtItsLimit needs the pids controller, of either version.
-func TestF138_AForkBombEndsAtItsLimit(t *testing.T) {
+// TestSandboxAForkBombEndsAtItsLimit needs the pids controller, of either version.
+// Covers: F138.
+func TestSandboxAForkBombEndsAtItsLimit(t *testing.T) {
 	t.Parallel()
 	b := newBox(t)
 	groups, err := cgroup.Detect(os.Getpid())
@@ -198,7 +203,8 @@ func TestF138_AForkBombEndsAtItsLimit(t *testing.T) {
 	}
 }
 
-func TestF138_ReadOnlyRoot(t *testing.T) {
+// Covers: F138.
+func TestSandboxReadOnlyRoot(t *testing.T) {
 	t.Parallel()
 	b := newBox(t)
 	b.config.Sandbox.ReadOnlyRoot = true
@@ -213,8 +219,9 @@ func TestF138_ReadOnlyRoot(t *testing.T) {
 	}
 }
 
-// TestF138_LinksOfAnImageLeadNowhere has an image whose mount points are links to places of the host.
-func TestF138_LinksOfAnImageLeadNowhere(t *testing.T) {
+// TestSandboxLinksOfAnImageLeadNowhere has an image whose mount points are links to places of the host.
+// Covers: F138.
+func TestSandboxLinksOfAnImageLeadNowhere(t *testing.T) {
 	t.Parallel()
 	b := newBox(t)
 	rootfs := b.config.Sandbox.Rootfs
@@ -240,8 +247,9 @@ func TestF138_LinksOfAnImageLeadNowhere(t *testing.T) {
 	}
 }
 
-// TestF138_NothingIsLeftBehind starts and stops many times and looks for what the kernel still holds.
-func TestF138_NothingIsLeftBehind(t *testing.T) {
+// TestSandboxNothingIsLeftBehind starts and stops many times and looks for what the kernel still holds.
+// Covers: F138.
+func TestSandboxNothingIsLeftBehind(t *testing.T) {
 	b := newBox(t)
 	b.run("true")
 	runtime.GC()

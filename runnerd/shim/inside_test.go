@@ -17,7 +17,8 @@ import (
 	"colloid.net/runnerd/sandbox"
 )
 
-func TestF139_OwnersInsideAndOutside(t *testing.T) {
+// Covers: F139.
+func TestSandboxOwnersInsideAndOutside(t *testing.T) {
 	t.Parallel()
 	b := newBox(t)
 	b.config.Sandbox.User = "app"
@@ -49,7 +50,8 @@ func TestF139_OwnersInsideAndOutside(t *testing.T) {
 	}
 }
 
-func TestF139_UsersAreThoseOfTheImage(t *testing.T) {
+// Covers: F139.
+func TestSandboxUsersAreThoseOfTheImage(t *testing.T) {
 	t.Parallel()
 	for user, want := range map[string]string{
 		"app:root": "uid=1000(app) gid=0(root)", "1000": "uid=1000(app) gid=1000(app)", "77": "uid=77 gid=0",
@@ -75,7 +77,8 @@ func TestF139_UsersAreThoseOfTheImage(t *testing.T) {
 	}
 }
 
-func TestF138_ZombiesAreReaped(t *testing.T) {
+// Covers: F138.
+func TestSandboxZombiesAreReaped(t *testing.T) {
 	t.Parallel()
 	b := newBox(t)
 	output := b.run("/escape", "zombies")
@@ -84,8 +87,9 @@ func TestF138_ZombiesAreReaped(t *testing.T) {
 	}
 }
 
-// TestF138_TheInitKeepsStatusAndSignals covers the ways to end.
-func TestF138_TheInitKeepsStatusAndSignals(t *testing.T) {
+// TestSandboxTheInitKeepsStatusAndSignals covers the ways to end.
+// Covers: F138.
+func TestSandboxTheInitKeepsStatusAndSignals(t *testing.T) {
 	t.Parallel()
 	b := newBox(t)
 	b.config.Arguments = []string{"sh", "-c", "exit 42"}
@@ -136,7 +140,8 @@ func TestAProgramThatDoesNotExist(t *testing.T) {
 	}
 }
 
-func TestF158_AProbeRunsInside(t *testing.T) {
+// Covers: F158.
+func TestAProbeRunsInside(t *testing.T) {
 	t.Parallel()
 	b := newBox(t)
 	if err := b.start(); err != nil {
@@ -287,8 +292,9 @@ func TestASandboxWithoutAnImage(t *testing.T) {
 	}
 }
 
-// TestF83_AnExternalRuntimeKeepsSecretsInMemory drives runc through the life of a container.
-func TestF83_AnExternalRuntimeKeepsSecretsInMemory(t *testing.T) {
+// TestAnExternalRuntimeKeepsSecretsInMemory drives runc through the life of a container.
+// Covers: F83.
+func TestAnExternalRuntimeKeepsSecretsInMemory(t *testing.T) {
 	t.Parallel()
 	path, err := exec.LookPath("runc")
 	if err != nil {
@@ -362,8 +368,9 @@ func holds(directory, text string) (found string) {
 	return found
 }
 
-// TestF147_OutputOfAContainerIsBounded has a container that writes as fast as it can.
-func TestF147_OutputOfAContainerIsBounded(t *testing.T) {
+// TestOutputOfAContainerIsBounded has a container that writes as fast as it can.
+// Covers: F147.
+func TestOutputOfAContainerIsBounded(t *testing.T) {
 	t.Parallel()
 	b := newBox(t)
 	b.config.LogRate = 256 << 10

@@ -15,7 +15,8 @@ import (
 	"colloid.net/runnerd/record"
 )
 
-func TestF147_TwoFilesBoundTheLog(t *testing.T) {
+// Covers: F147.
+func TestTwoFilesBoundTheLog(t *testing.T) {
 	l, err := openLog(t.TempDir(), 0)
 	if err != nil {
 		t.Fatal(err)
@@ -44,7 +45,8 @@ func TestF147_TwoFilesBoundTheLog(t *testing.T) {
 	}
 }
 
-func TestF147_RateDropsCountsAndMarks(t *testing.T) {
+// Covers: F147.
+func TestRateDropsCountsAndMarks(t *testing.T) {
 	l, err := openLog(t.TempDir(), 100)
 	if err != nil {
 		t.Fatal(err)
@@ -113,7 +115,8 @@ func TestConfigTravelsAsARecord(t *testing.T) {
 }
 
 // What is dropped at the very end, as of a crash's last words, is said as well.
-func TestF147_DroppedAtTheEndIsSaid(t *testing.T) {
+// Covers: F147.
+func TestDroppedAtTheEndIsSaid(t *testing.T) {
 	directory := t.TempDir()
 	read, write := io.Pipe()
 	go func() {

@@ -14,7 +14,8 @@ import (
 
 // Two runnerds that see each other's processes and not each other's files, as in containers, may have state
 // directories of one name: none stops or adopts what the other runs.
-func TestF134_ShimsOfAnotherMountNamespaceAreNotFound(t *testing.T) {
+// Covers: F134.
+func TestShimsOfAnotherMountNamespaceAreNotFound(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: makes a mount namespace")
 	}

@@ -108,8 +108,9 @@ func TestASpareEndsWithWhoeverWantedIt(t *testing.T) {
 	}
 }
 
-// TestF134_ASpareIsFoundLikeEveryShim: by the directory in its environment, once it has one.
-func TestF134_ASpareIsFoundLikeEveryShim(t *testing.T) {
+// TestASpareIsFoundLikeEveryShim: by the directory in its environment, once it has one.
+// Covers: F134.
+func TestASpareIsFoundLikeEveryShim(t *testing.T) {
 	t.Parallel()
 	b := newBox(t)
 	spare := b.prepare()

@@ -8,7 +8,8 @@ import (
 
 // However slowly and long an instance writes, what is kept of its times is bounded, and they go on across
 // rotations and a new shim (F147).
-func TestF147_TimesAreBounded(t *testing.T) {
+// Covers: F147.
+func TestTimesAreBounded(t *testing.T) {
 	directory := t.TempDir()
 	log, err := openLog(directory, 0)
 	if err != nil {

@@ -135,9 +135,10 @@ func TestWrongInvocationsAreRefusedWithAReason(t *testing.T) {
 	}
 }
 
-// TestF144_RunawaysStopAtTheirDeadline: loops, sleeps and bulk operations end in time with ETIME, and the
+// TestRunawaysStopAtTheirDeadline: loops, sleeps and bulk operations end in time with ETIME, and the
 // next invocation has a new instance.
-func TestF144_RunawaysStopAtTheirDeadline(t *testing.T) {
+// Covers: F144.
+func TestRunawaysStopAtTheirDeadline(t *testing.T) {
 	for _, mode := range []func(*Settings){nil, deterministic} {
 		w := testWorker(t, fixture(t, "functions"), mode)
 		for _, function := range []string{"spin", "sleep", "fill_forever"} {
@@ -156,8 +157,9 @@ func TestF144_RunawaysStopAtTheirDeadline(t *testing.T) {
 	}
 }
 
-// TestF142_MemoryEndsAtTheLimit: growing answers -1 there, and all of it can be used.
-func TestF142_MemoryEndsAtTheLimit(t *testing.T) {
+// TestMemoryEndsAtTheLimit: growing answers -1 there, and all of it can be used.
+// Covers: F142.
+func TestMemoryEndsAtTheLimit(t *testing.T) {
 	w := testWorker(t, fixture(t, "functions"), nil)
 	if got := call(w, "grow", "1000"); string(got.Output) != "-1" {
 		t.Errorf("%+v", got)

@@ -102,9 +102,10 @@ func TestChannelsCarryInvocations(t *testing.T) {
 	}
 }
 
-// TestF144_ChannelsKeepDeadlines: what runs away is stopped, the error comes back, and the next call has a new
+// TestChannelsKeepDeadlines: what runs away is stopped, the error comes back, and the next call has a new
 // instance.
-func TestF144_ChannelsKeepDeadlines(t *testing.T) {
+// Covers: F144.
+func TestChannelsKeepDeadlines(t *testing.T) {
 	w := testWorker(t, fixture(t, "functions"), nil)
 	client, _ := connect(t, w).channel(t, 1)
 	if err := client.Send(&invoke.Invocation{ID: 1, Function: "spin", Milliseconds: 50}); err != nil {
@@ -123,8 +124,9 @@ func TestF144_ChannelsKeepDeadlines(t *testing.T) {
 	}
 }
 
-// TestF142_AHostileClientCostsItsChannelOnly: what it sends is parsed or ends the channel; another goes on.
-func TestF142_AHostileClientCostsItsChannelOnly(t *testing.T) {
+// TestAHostileClientCostsItsChannelOnly: what it sends is parsed or ends the channel; another goes on.
+// Covers: F142.
+func TestAHostileClientCostsItsChannelOnly(t *testing.T) {
 	w := testWorker(t, fixture(t, "functions"), nil)
 	f := connect(t, w)
 	good, _ := f.channel(t, 1)

@@ -7,9 +7,10 @@ import (
 	"time"
 )
 
-// TestF144_OneTimerServesAllDeadlines: the context ends when the present invocation misses its deadline, whatever
+// TestOneTimerServesAllDeadlines: the context ends when the present invocation misses its deadline, whatever
 // the deadlines before were, and an idle watchdog sleeps.
-func TestF144_OneTimerServesAllDeadlines(t *testing.T) {
+// Covers: F144.
+func TestOneTimerServesAllDeadlines(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var d watchdog
 		ended := func(c context.Context) bool {

@@ -57,7 +57,8 @@ const golden = "90ea377bba0b9f4e3a44350eb013724509a1a3fca6edf2157091870669ddd744
 
 // TestF143_TenThousandInvocationsAreIdentical runs them twice, in two workers: state of one invocation must
 // not reach another, and a restart must not show.
-func TestSAFE6_F143_TenThousandInvocationsAreIdentical(t *testing.T) {
+// Covers: SAFE-6, F143.
+func TestTenThousandInvocationsAreIdentical(t *testing.T) {
 	for range 2 {
 		if got := digestOf(t, 10_000, false); got != golden {
 			t.Fatalf("digest %s, expected %s", got, golden)
@@ -68,7 +69,8 @@ func TestSAFE6_F143_TenThousandInvocationsAreIdentical(t *testing.T) {
 	}
 }
 
-func TestF143_NaNsAreCanonical(t *testing.T) {
+// Covers: F143.
+func TestNaNsAreCanonical(t *testing.T) {
 	w := testWorker(t, fixture(t, "functions"), deterministic)
 	if got := call(w, "nan_bits"); string(got.Output) != fmt.Sprint(int64(canonicalNaN64)) {
 		t.Errorf("%q", got.Output)
@@ -78,8 +80,9 @@ func TestF143_NaNsAreCanonical(t *testing.T) {
 	}
 }
 
-// TestF143_FuelAndDepthEndAtFixedPlaces: neither depends on the clock or the machine.
-func TestF143_FuelAndDepthEndAtFixedPlaces(t *testing.T) {
+// TestFuelAndDepthEndAtFixedPlaces: neither depends on the clock or the machine.
+// Covers: F143.
+func TestFuelAndDepthEndAtFixedPlaces(t *testing.T) {
 	w := testWorker(t, fixture(t, "functions"), deterministic)
 	for range 3 {
 		began := time.Now()
@@ -100,7 +103,8 @@ func TestF143_FuelAndDepthEndAtFixedPlaces(t *testing.T) {
 	}
 }
 
-func TestF143_TheClockCountsInvocations(t *testing.T) {
+// Covers: F143.
+func TestTheClockCountsInvocations(t *testing.T) {
 	w := testWorker(t, fixture(t, "functions"), deterministic)
 	for n := range 3 {
 		got := call(w, "time")
@@ -120,8 +124,9 @@ func TestF143_TheClockCountsInvocations(t *testing.T) {
 	}
 }
 
-// TestF143_InterpreterAndCompilerAgree runs generated modules in both engines for a few seconds.
-func TestF143_InterpreterAndCompilerAgree(t *testing.T) {
+// TestInterpreterAndCompilerAgree runs generated modules in both engines for a few seconds.
+// Covers: F143.
+func TestInterpreterAndCompilerAgree(t *testing.T) {
 	seed := uint64(time.Now().UnixNano())
 	deadline, count := time.Now().Add(3*time.Second), 0
 	for ; time.Now().Before(deadline) && count < 10_000; seed, count = seed+1, count+1 {

@@ -30,9 +30,10 @@ func residentKiB(t *testing.T) (now, most int) {
 	return now, most
 }
 
-// TestF142_EndlessRecursionIsATrap: however calls nest, they end below a few MiB as a trap, the worker goes on, and the
+// TestEndlessRecursionIsATrap: however calls nest, they end below a few MiB as a trap, the worker goes on, and the
 // memory is given back.
-func TestF142_EndlessRecursionIsATrap(t *testing.T) {
+// Covers: F142.
+func TestEndlessRecursionIsATrap(t *testing.T) {
 	for _, change := range []func(*Settings){nil, deterministic} {
 		w := testWorker(t, fixture(t, "recursion"), change)
 		limit := (w.engine.stack.size + 8<<20) >> 10
@@ -65,8 +66,9 @@ func TestCallsNestDeep(t *testing.T) {
 	}
 }
 
-// TestF142_EndlessRecursionAtTheStart: a start function has the same stack and runs once, in its order.
-func TestF142_EndlessRecursionAtTheStart(t *testing.T) {
+// TestEndlessRecursionAtTheStart: a start function has the same stack and runs once, in its order.
+// Covers: F142.
+func TestEndlessRecursionAtTheStart(t *testing.T) {
 	w := testWorker(t, fixture(t, "start_recursion"), nil)
 	_, err := w.instantiate(context.Background(), [32]byte{})
 	if err == nil || !strings.Contains(err.Error(), "cannot be instantiated: stack overflow") {

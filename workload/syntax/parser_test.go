@@ -30,7 +30,8 @@ func render(list []Statement) string {
 	return b.String()
 }
 
-func TestF156_SyntaxTree(t *testing.T) {
+// Covers: F156.
+func TestSyntaxTree(t *testing.T) {
 	for _, test := range []struct{ source, want string }{
 		{"", ""},
 		{"\n\n;;\n", ""},
@@ -60,7 +61,8 @@ func TestF156_SyntaxTree(t *testing.T) {
 	}
 }
 
-func TestF156_SyntaxErrorsHavePositions(t *testing.T) {
+// Covers: F156.
+func TestSyntaxErrorsHavePositions(t *testing.T) {
 	for _, test := range []struct{ source, want string }{
 		{"a {", "f:1:4: unexpected end of the file, expected } for the block opened at 1:3"},
 		{"a {\n b\n", "f:3:1: unexpected end of the file, expected } for the block opened at 1:3"},

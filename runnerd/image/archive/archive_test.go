@@ -104,8 +104,9 @@ func TestAnImageHasAllItsNames(t *testing.T) {
 	}
 }
 
-// TestF140_NamesInArchivesAreNoPaths holds that nothing in an archive leads to a file of the host.
-func TestF140_NamesInArchivesAreNoPaths(t *testing.T) {
+// TestNamesInArchivesAreNoPaths holds that nothing in an archive leads to a file of the host.
+// Covers: F140.
+func TestNamesInArchivesAreNoPaths(t *testing.T) {
 	config := file{name: "config.json", content: "{}"}
 	for name, c := range map[string]struct {
 		want  string

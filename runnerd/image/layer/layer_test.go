@@ -75,8 +75,9 @@ func names(t testing.TB, text []byte) (list []string) {
 	}
 }
 
-// TestF140_FilterRefuses holds each trick that an archive is known for to its sentence.
-func TestF140_FilterRefuses(t *testing.T) {
+// TestFilterRefuses holds each trick that an archive is known for to its sentence.
+// Covers: F140.
+func TestFilterRefuses(t *testing.T) {
 	long := strings.Repeat("a/", 3000) + "b"
 	for name, c := range map[string]struct {
 		want    string
@@ -114,8 +115,9 @@ func TestF140_FilterRefuses(t *testing.T) {
 	}
 }
 
-// TestF140_FilterRefusesBombs holds sizes: what is announced, what comes, how much, and out of how little.
-func TestF140_FilterRefusesBombs(t *testing.T) {
+// TestFilterRefusesBombs holds sizes: what is announced, what comes, how much, and out of how little.
+// Covers: F140.
+func TestFilterRefusesBombs(t *testing.T) {
 	zeros := gzipped(t, pack(t, file("zeros", strings.Repeat("\x00", 8<<20))))
 	many := make([]entry, 200)
 	for i := range many {
@@ -154,8 +156,9 @@ func zstded(t testing.TB, text []byte) []byte {
 	return w.EncodeAll(text, nil)
 }
 
-// TestF140_FilterPassesWhatImagesNeed holds that nothing useful is lost and that digests are those of what came.
-func TestF140_FilterPassesWhatImagesNeed(t *testing.T) {
+// TestFilterPassesWhatImagesNeed holds that nothing useful is lost and that digests are those of what came.
+// Covers: F140.
+func TestFilterPassesWhatImagesNeed(t *testing.T) {
 	capability := "\x01\x00\x00\x02\x00\x04\x00\x00"
 	withAttributes := file("bin/ping", "elf")
 	withAttributes.Mode = 0o4755
@@ -212,8 +215,9 @@ func checkPing(t *testing.T, text []byte, capability string) {
 	}
 }
 
-// TestF140_TrailingBytesCount holds that the digest covers bytes behind the archive.
-func TestF140_TrailingBytesCount(t *testing.T) {
+// TestTrailingBytesCount holds that the digest covers bytes behind the archive.
+// Covers: F140.
+func TestTrailingBytesCount(t *testing.T) {
 	layer := append(pack(t, file("a", "x")), "behind the end"...)
 	result, err := Filter(io.Discard, bytes.NewReader(layer), Limits{})
 	if err != nil || result.Blob != sha256.Sum256(layer) || result.Diff != sha256.Sum256(layer) {
@@ -263,8 +267,9 @@ func inside(t interface{ Fatalf(string, ...any) }, text []byte) {
 	}
 }
 
-// TestF140_OutputStaysInside builds archives at random from few names, so that they get in each other's way.
-func TestF140_OutputStaysInside(t *testing.T) {
+// TestOutputStaysInside builds archives at random from few names, so that they get in each other's way.
+// Covers: F140.
+func TestOutputStaysInside(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		name := rapid.StringMatching(`[./]{0,2}[ab](/{1,2}([ab]|\.|\.\.|\.wh\.a)){0,3}/?`)
 		var out bytes.Buffer

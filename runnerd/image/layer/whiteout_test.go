@@ -22,9 +22,10 @@ func filtered(t *testing.T, entries ...entry) string {
 	return strings.Join(names(t, out.Bytes()), " ")
 }
 
-// TestF140_WhiteoutsRemoveNothingOfTheirOwnLayer, wherever they stand: what a layer both removes and has, it has, and
+// TestWhiteoutsRemoveNothingOfTheirOwnLayer, wherever they stand: what a layer both removes and has, it has, and
 // nothing of what was there below.
-func TestF140_WhiteoutsRemoveNothingOfTheirOwnLayer(t *testing.T) {
+// Covers: F140.
+func TestWhiteoutsRemoveNothingOfTheirOwnLayer(t *testing.T) {
 	bin, mark := directory("bin"), file(".wh.bin", "")
 	for name, c := range map[string]struct {
 		entries []entry
@@ -51,8 +52,9 @@ func TestF140_WhiteoutsRemoveNothingOfTheirOwnLayer(t *testing.T) {
 	}
 }
 
-// TestF140_ImpliedDirectoriesCount: each is made, so each is one of those that a layer may have.
-func TestF140_ImpliedDirectoriesCount(t *testing.T) {
+// TestImpliedDirectoriesCount: each is made, so each is one of those that a layer may have.
+// Covers: F140.
+func TestImpliedDirectoriesCount(t *testing.T) {
 	deep := pack(t, file(strings.Repeat("a/", 100)+"b", ""), file(strings.Repeat("a/", 100)+"c", ""))
 	for limit, fits := range map[int]bool{102: true, 101: false} {
 		_, err := Filter(io.Discard, bytes.NewReader(deep), Limits{EntriesMax: limit})
@@ -65,9 +67,10 @@ func TestF140_ImpliedDirectoriesCount(t *testing.T) {
 // under reports whether a name is another one or below it.
 func under(name, other string) bool { return name == other || strings.HasPrefix(name, other+"/") }
 
-// TestF140_WhiteoutsMeanWhatTheSpecificationSays: what an overlay shows of the filtered layer above one that has
+// TestWhiteoutsMeanWhatTheSpecificationSays: what an overlay shows of the filtered layer above one that has
 // everything is what the specification says of the layer as it came.
-func TestF140_WhiteoutsMeanWhatTheSpecificationSays(t *testing.T) {
+// Covers: F140.
+func TestWhiteoutsMeanWhatTheSpecificationSays(t *testing.T) {
 	var lower []string
 	for _, a := range []string{"a", "b"} {
 		lower = append(lower, a)

@@ -18,8 +18,9 @@ func manifest(config string, layers ...string) string {
 
 func configOf(mediaType string) string { return layer(mediaType, 10) }
 
-// TestF140_ManifestsAreReadStrictly holds which documents are refused, and why.
-func TestF140_ManifestsAreReadStrictly(t *testing.T) {
+// TestManifestsAreReadStrictly holds which documents are refused, and why.
+// Covers: F140.
+func TestManifestsAreReadStrictly(t *testing.T) {
 	config := configOf(TypeConfig)
 	for text, want := range map[string]string{
 		``:                                   "not understood",
@@ -63,8 +64,9 @@ func entry(architecture, variant string, number byte) Descriptor {
 	return Descriptor{Digest: Digest{number}, Platform: &Platform{Architecture: architecture, OS: "linux", Variant: variant}}
 }
 
-// TestF77_SelectByArchitecture holds which entry of an index a processor gets.
-func TestF77_SelectByArchitecture(t *testing.T) {
+// TestSelectByArchitecture holds which entry of an index a processor gets.
+// Covers: F77.
+func TestSelectByArchitecture(t *testing.T) {
 	d := &Document{Manifests: []Descriptor{
 		{Digest: Digest{9}}, entry("amd64", "v3", 1), entry("amd64", "", 2), entry("arm64", "v8", 3), entry("arm", "v7", 4),
 		{Digest: Digest{5}, Platform: &Platform{Architecture: "s390x", OS: "windows"}},
@@ -80,7 +82,8 @@ func TestF77_SelectByArchitecture(t *testing.T) {
 	}
 }
 
-func TestF140_ConfigurationsAreReadStrictly(t *testing.T) {
+// Covers: F140.
+func TestConfigurationsAreReadStrictly(t *testing.T) {
 	good := `{"architecture":"amd64","os":"linux","rootfs":{"type":"layers","diff_ids":["` + zero + `"]},"config":{"Env":["A=b"]}}`
 	config, diffs, _, err := ParseConfig([]byte(good), 1)
 	if err != nil || len(diffs) != 1 || config.Environment[0] != "A=b" {

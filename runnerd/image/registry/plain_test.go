@@ -44,9 +44,10 @@ func (c *firstByte) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// TestF146_PlainRegistriesAreAskedInPlainHTTP holds that a registry that the policy lists with http never sees another
+// TestPlainRegistriesAreAskedInPlainHTTP holds that a registry that the policy lists with http never sees another
 // protocol, at addresses that look local and at others, and that what is wrong with it is what the error says.
-func TestF146_PlainRegistriesAreAskedInPlainHTTP(t *testing.T) {
+// Covers: F146.
+func TestPlainRegistriesAreAskedInPlainHTTP(t *testing.T) {
 	hangUp := func(w http.ResponseWriter, _ *http.Request) {
 		conn, _, err := http.NewResponseController(w).Hijack()
 		if err == nil {

@@ -10,8 +10,9 @@ import (
 	"colloid.net/internal/safepath"
 )
 
-// TestF146_OnlyPublicAddresses holds the table of what is not the public internet, however it is spelled.
-func TestF146_OnlyPublicAddresses(t *testing.T) {
+// TestOnlyPublicAddresses holds the table of what is not the public internet, however it is spelled.
+// Covers: F146.
+func TestOnlyPublicAddresses(t *testing.T) {
 	for text, want := range map[string]bool{
 		"1.1.1.1": true, "8.8.8.8": true, "104.16.0.1": true, "2606:4700::1": true, "::ffff:1.1.1.1": true, "64:ff9b::101:101": true,
 		"127.0.0.1": false, "127.255.255.254": false, "0.0.0.0": false, "0.1.2.3": false, "10.0.0.1": false, "172.16.0.1": false,
@@ -58,8 +59,9 @@ func TestNormalize(t *testing.T) {
 	}
 }
 
-// TestF146_TheFileOfCredentials holds its format and who may read it.
-func TestF146_TheFileOfCredentials(t *testing.T) {
+// TestTheFileOfCredentials holds its format and who may read it.
+// Covers: F146.
+func TestTheFileOfCredentials(t *testing.T) {
 	good := "registry docker.io {\n username a\n password \"p w\"\n}\nregistry R.example:5000 {\n username b; password c\n token_host auth.example\n}\n"
 	found, err := ParseCredentials("credentials", []byte(good))
 	if err != nil {

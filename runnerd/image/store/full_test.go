@@ -10,8 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestF140_AFullDiskRefuses holds that images stop before the disk is full, and leave nothing.
-func TestF140_AFullDiskRefuses(t *testing.T) {
+// TestAFullDiskRefuses holds that images stop before the disk is full, and leave nothing.
+// Covers: F140.
+func TestAFullDiskRefuses(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: it mounts a small disk")
 	}
@@ -40,9 +41,10 @@ func TestF140_AFullDiskRefuses(t *testing.T) {
 	}
 }
 
-// TestF157_AFullDiskStopsNoStart holds that what stays free for others keeps images out, and no instance of an image that
+// TestAFullDiskStopsNoStart holds that what stays free for others keeps images out, and no instance of an image that
 // is here from starting again.
-func TestF157_AFullDiskStopsNoStart(t *testing.T) {
+// Covers: F157.
+func TestAFullDiskStopsNoStart(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: it mounts a small disk")
 	}

@@ -66,9 +66,10 @@ func asImages(t *testing.T, f func()) {
 // full reports whether an error says that a limit of space was met: ext4 and xfs name it differently.
 func full(err error) bool { return errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.ENOSPC) }
 
-// TestF147_ScratchSpaceIsAProject holds that the limit is one of the disk, not of memory, where the disk can hold it; that
+// TestScratchSpaceIsAProject holds that the limit is one of the disk, not of memory, where the disk can hold it; that
 // what an image brings does not count, what is changed of it does; and that nothing is left of it.
-func TestF147_ScratchSpaceIsAProject(t *testing.T) {
+// Covers: F147.
+func TestScratchSpaceIsAProject(t *testing.T) {
 	s := openStore(t)
 	needProjects(t, s.directory)
 	m := memory{}

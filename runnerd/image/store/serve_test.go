@@ -9,9 +9,10 @@ import (
 	"colloid.net/ipc/packet"
 )
 
-// TestF140_EveryRequestIsAnswered: an answer that is longer than a message is an error, and not silence in which a start of
+// TestEveryRequestIsAnswered: an answer that is longer than a message is an error, and not silence in which a start of
 // a container, or `colloid image ls`, waits for ever.
-func TestF140_EveryRequestIsAnswered(t *testing.T) {
+// Covers: F140.
+func TestEveryRequestIsAnswered(t *testing.T) {
 	s := openStore(t)
 	m := memory{}
 	digest := m.image(t, pack(t, file("a", "content")))

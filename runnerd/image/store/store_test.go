@@ -138,9 +138,10 @@ func owned(name string, uid, gid int) item {
 	return item{tar.Header{Name: name, Uid: uid, Gid: gid, Mode: 0o640}, "of " + name}
 }
 
-// TestF139_OwnersInsideAndOutside holds that files of an image belong to the ids of the container, on kernels
+// TestOwnersInsideAndOutside holds that files of an image belong to the ids of the container, on kernels
 // that map ids of mounts and on those that cannot, and that nothing of it reaches the shared layers.
-func TestF139_OwnersInsideAndOutside(t *testing.T) {
+// Covers: F139.
+func TestOwnersInsideAndOutside(t *testing.T) {
 	for name, fallback := range map[string]bool{"mapped": false, "copied": true} {
 		t.Run(name, func(t *testing.T) {
 			withoutMapping = fallback
@@ -217,8 +218,9 @@ func statOf(t *testing.T, path string) *syscall.Stat_t {
 	return info.Sys().(*syscall.Stat_t)
 }
 
-// TestF147_ScratchSpaceIsLimited holds that what a container writes ends at its limit, on any file system.
-func TestF147_ScratchSpaceIsLimited(t *testing.T) {
+// TestScratchSpaceIsLimited holds that what a container writes ends at its limit, on any file system.
+// Covers: F147.
+func TestScratchSpaceIsLimited(t *testing.T) {
 	s := openStore(t)
 	m := memory{}
 	digest := m.image(t, pack(t, file("etc/x", "lower")))
@@ -333,8 +335,9 @@ func (s *Store) everything(t *testing.T) (list []string) {
 	return list
 }
 
-// TestF140_ARefusalLeavesNothing imports images that are wrong in one thing each.
-func TestF140_ARefusalLeavesNothing(t *testing.T) {
+// TestARefusalLeavesNothing imports images that are wrong in one thing each.
+// Covers: F140.
+func TestARefusalLeavesNothing(t *testing.T) {
 	s := openStore(t)
 	good := pack(t, file("good", "x"))
 	for name, c := range map[string]struct {

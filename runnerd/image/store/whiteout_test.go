@@ -10,8 +10,9 @@ import (
 	"colloid.net/runnerd/image/manifest"
 )
 
-// TestF140_WhiteoutsStayInTheirLayer holds that a whiteout hides the layer below and removes nothing of it.
-func TestF140_WhiteoutsStayInTheirLayer(t *testing.T) {
+// TestWhiteoutsStayInTheirLayer holds that a whiteout hides the layer below and removes nothing of it.
+// Covers: F140.
+func TestWhiteoutsStayInTheirLayer(t *testing.T) {
 	s := openStore(t)
 	m := memory{}
 	below := pack(t, file("a", "1"), file("d/x", "1"), file("d/y", "1"))
@@ -39,9 +40,10 @@ func TestF140_WhiteoutsStayInTheirLayer(t *testing.T) {
 	}
 }
 
-// TestF140_WhiteoutsThatHideNothingAreNotSeen holds that a name that a layer removes is gone however the directory around
+// TestWhiteoutsThatHideNothingAreNotSeen holds that a name that a layer removes is gone however the directory around
 // it came to be: an overlay shows the mark where it merges nothing.
-func TestF140_WhiteoutsThatHideNothingAreNotSeen(t *testing.T) {
+// Covers: F140.
+func TestWhiteoutsThatHideNothingAreNotSeen(t *testing.T) {
 	s := openStore(t)
 	bottom := pack(t, file("d/a", "1"), file("d/b", "1"), file("d/e/a", "1"), file("f", "1"), file("o/e/a", "1"), file("o/b", "1"))
 	for name, c := range map[string]struct {

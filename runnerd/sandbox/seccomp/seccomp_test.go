@@ -13,9 +13,10 @@ import (
 	"golang.org/x/net/bpf"
 )
 
-// TestF138_TheFilterIsTheList compares the generated program with what go-seccomp-bpf makes of the same
+// TestTheFilterIsTheList compares the generated program with what go-seccomp-bpf makes of the same
 // list, for every number and for the arguments that matter.
-func TestF138_TheFilterIsTheList(t *testing.T) {
+// Covers: F138.
+func TestTheFilterIsTheList(t *testing.T) {
 	info, err := arch.GetInfo(runtime.GOARCH)
 	if err != nil {
 		t.Skip(err)
@@ -46,8 +47,9 @@ func TestF138_TheFilterIsTheList(t *testing.T) {
 	}
 }
 
-// TestF138_WhatIsLeftOutStaysOut names the calls that no revision of the list may let in.
-func TestF138_WhatIsLeftOutStaysOut(t *testing.T) {
+// TestWhatIsLeftOutStaysOut names the calls that no revision of the list may let in.
+// Covers: F138.
+func TestWhatIsLeftOutStaysOut(t *testing.T) {
 	for _, name := range []string{
 		"mount", "umount2", "move_mount", "open_tree", "fsopen", "fsmount", "fsconfig", "mount_setattr", "pivot_root", "chroot",
 		"setns", "unshare", "clone3", "bpf", "perf_event_open", "userfaultfd", "io_uring_setup", "io_uring_enter",
