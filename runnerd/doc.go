@@ -22,8 +22,6 @@
 // A Start may ask for no more than this host to be made ready for one (ahead.go): pulls and compilations that nobody waits
 // for, behind everything else. Nothing of it is an instance.
 //
-// While containers run, one more sandbox stands ready for the next one (spares.go).
-//
 // Limits: the policy's instances (at most 1024), 256 denials remembered, 10 launches a second, 2 at a
 // time; events are not queued but marked on the instance and sent when the ring has room.
 package runnerd

@@ -10,17 +10,14 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/image"
-	"colloid.net/runnerd/podnet"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
-	"colloid.net/runnerd/sandbox"
 	"colloid.net/runnerd/shim"
 	"colloid.net/workload"
 )
@@ -90,12 +87,6 @@ func (s *Supervisor) launchNow(i *instance) {
 		if ctx.Err() != nil {
 			return
 		}
-		s.do(func() {
-			if i := s.instances[id]; i != nil && i.epoch == epoch && s.spares != nil {
-				job.yield = s.spares.yield
-				s.useSpare(i, job)
-			}
-		})
 		started, err := job.run(ctx)
 		s.report(id, epoch, func(i *instance) { s.launched(i, job, started, err) })
 	}()
@@ -155,9 +146,6 @@ type launchJob struct {
 	// Its own addresses, after prepare; invalid = it has the cell's.
 	address, addressIPv6 netip.Addr
 	config               shim.Config // completed by the backend
-	spare                *spare      // a sandbox that waits for it, nil = none
-	// yield gives up the sandbox that waits for another one, and reports whether there was one; nil = cannot.
-	yield func() bool
 	// operator says that an operator wants a further process, not a health check.
 	operator bool
 }
@@ -180,45 +168,8 @@ func (s *Supervisor) newJob(i *instance, permit policy.Permit) (*launchJob, erro
 	}, nil
 }
 
-// run launches. A sandbox that was prepared must not be why a start fails: what failed in one is tried without it,
-// and what the one that stands ready holds is given up for a start that lacks it, once each.
+// run launches once. A failure leaves nothing behind.
 func (j *launchJob) run(ctx context.Context) (shim.Started, error) {
-	environment := j.config.Environment
-	started, err := j.attempt(ctx)
-	again := func() bool {
-		var refused denial
-		if err == nil || ctx.Err() != nil || errors.As(err, &refused) {
-			return false
-		}
-		taken := j.spare != nil
-		return isShortage(err) && j.yield != nil && j.yield() || taken
-	}
-	for range 2 {
-		if !again() {
-			break
-		}
-		// The control group keeps its name, which the instance's record has.
-		j.spare, j.config.Environment = nil, environment
-		started, err = j.attempt(ctx)
-	}
-	return started, err
-}
-
-// isShortage reports whether something was missing of which a host has only so much. What a shim says is text.
-func isShortage(err error) bool {
-	if errors.Is(err, podnet.ErrFull) || errors.Is(err, sandbox.ErrFull) {
-		return true
-	}
-	for _, cause := range [...]unix.Errno{unix.ENOMEM, unix.ENOSPC, unix.EDQUOT, unix.EAGAIN, unix.EMFILE, unix.ENFILE} {
-		if errors.Is(err, cause) || strings.Contains(err.Error(), cause.Error()) {
-			return true
-		}
-	}
-	return false
-}
-
-// attempt launches once. A failure leaves nothing behind.
-func (j *launchJob) attempt(ctx context.Context) (shim.Started, error) {
 	binary, err := j.backend.prepare(ctx, j)
 	if err != nil {
 		return shim.Started{}, j.giveUp(err)
@@ -231,12 +182,7 @@ func (j *launchJob) attempt(ctx context.Context) (shim.Started, error) {
 			return shim.Started{}, j.giveUp(err)
 		}
 	}
-	var started shim.Started
-	if j.spare != nil {
-		started, err = j.spare.shim.Launch(&j.config)
-	} else {
-		started, err = shim.Launch(&j.config, binary)
-	}
+	started, err := shim.Launch(&j.config, binary)
 	j.closeExtra()
 	if err != nil {
 		j.abandon(started.Shim)
@@ -247,12 +193,6 @@ func (j *launchJob) attempt(ctx context.Context) (shim.Started, error) {
 // giveUp cleans up behind a launch that did not come to its shim.
 func (j *launchJob) giveUp(err error) error {
 	j.closeExtra()
-	if j.spare != nil {
-		j.spare.shim.Close()
-		if j.groups != nil {
-			_ = j.groups.Remove(j.group)
-		}
-	}
 	j.release(j.config.Directory)
 	return err
 }

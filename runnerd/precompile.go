@@ -112,7 +112,7 @@ func (b *wasmBackend) compile(ctx context.Context, j *launchJob, module *os.File
 		return err
 	}
 	job.config.Extra = []*os.File{wasm.ExtraSettings: nil, wasm.ExtraModule: os.NewFile(uintptr(copied), "module")}
-	started, err := job.attempt(ctx)
+	started, err := job.run(ctx)
 	if err != nil {
 		return err
 	}

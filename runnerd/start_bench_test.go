@@ -17,16 +17,13 @@ import (
 
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/image/imagetest"
-	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/runnerdtest"
 	"colloid.net/workload"
 )
 
 // BenchmarkContainerStart measures what a start takes from the Start command to the execution of the program,
 // as meshd sees it: with the command of runnerd, its image store, the network of containers and control groups,
-// on a host where a container runs already and the image is here. It reports medians: ms/start is that of starts
-// that a prepared sandbox waited for, ms/cold that of the others. Their workload has a volume, which keeps it
-// from having one.
+// on a host where a container runs already and the image is here. It reports the median.
 func BenchmarkContainerStart(b *testing.B) {
 	const variable = "RUNNERD_TEST_OWN_NETWORK"
 	if os.Geteuid() != 0 || !imagetest.HasShell() {
@@ -40,19 +37,14 @@ func BenchmarkContainerStart(b *testing.B) {
 		return
 	}
 	s := newStarts(b)
-	s.start(0, false) // runs to the end
-	times := map[bool][]time.Duration{}
+	s.start(0) // runs to the end
+	var times []time.Duration
 	for n := range b.N {
 		time.Sleep(400 * time.Millisecond) // starts come seldom
-		took, prepared := s.start(uint32(n+1), n%2 == 1)
-		times[prepared] = append(times[prepared], took)
+		times = append(times, s.start(uint32(n+1)))
 	}
-	for prepared, unit := range map[bool]string{true: "ms/start", false: "ms/cold"} {
-		if list := times[prepared]; len(list) > 0 {
-			slices.Sort(list)
-			b.ReportMetric(float64(list[len(list)/2].Microseconds())/1000, unit)
-		}
-	}
+	slices.Sort(times)
+	b.ReportMetric(float64(times[len(times)/2].Microseconds())/1000, "ms/start")
 	s.client.Stop(s.first, 0)
 	s.client.AwaitGone(s.first)
 }
@@ -108,29 +100,20 @@ func newStarts(b *testing.B) *starts {
 	return s
 }
 
-// start starts a container that publishes a port, and ends it unless it is the first. Prepared says whether a
-// sandbox waited for it.
-func (s *starts) start(slot uint32, volume bool) (took time.Duration, prepared bool) {
+// start starts a container that publishes a port, and ends it unless it is the first.
+func (s *starts) start(slot uint32) (took time.Duration) {
 	spec := s.spec
 	spec.Ports = []workload.Port{{Host: uint16(20000 + slot), Container: 80}}
 	key := "spread.bench"
-	if volume {
-		key, spec.Stateful = "stateful.bench", true
-		spec.Volumes = []workload.Volume{{Name: "data", MountPath: "/data"}}
-	}
 	began := time.Now()
 	id := s.client.Start(key, slot, &spec)
 	s.client.Until("a process", func() bool { return s.client.Locked(id).GetPid() != 0 })
 	took = time.Since(began)
-	r, err := record.Load(filepath.Join(s.directory, "instances", id.String(), "container"))
-	if err != nil {
-		s.b.Fatal(err)
-	}
 	if slot == 0 {
 		s.first = id
-		return took, false
+		return took
 	}
 	s.client.Stop(id, 0)
 	s.client.AwaitGone(id)
-	return took, r.Get("seat") != ""
+	return took
 }

@@ -46,7 +46,6 @@ type Supervisor struct {
 	attachments attachments
 	blobs       blobRequests
 	grants      *grants
-	spares      *spares // nil = no containers
 	ahead       preparations
 	checking    bool            // the network is being looked at
 	allowing    bool            // a change of them is under way
@@ -97,7 +96,6 @@ func Open(options Options) (*Supervisor, error) {
 	s.emptyTrash()
 	s.reclaimOrphans()
 	s.sweepPreparations()
-	s.openSpares()
 	s.retainNetworks()
 	s.adoptAll()
 	go s.loop()
@@ -150,7 +148,6 @@ func (s *Supervisor) loop() {
 			return
 		}
 		s.allowPorts()
-		s.keepSpare()
 		s.answerLaunched()
 		s.flush()
 	}
@@ -167,9 +164,6 @@ func (s *Supervisor) end() {
 		s.retry.Stop()
 	}
 	s.cancelPreparations()
-	if s.spares != nil {
-		s.spares.close()
-	}
 	if s.options.Network != nil {
 		s.options.Network.Close()
 	}

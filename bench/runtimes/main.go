@@ -1,5 +1,5 @@
 // Command runtimes measures how long a container takes from a mounted root to the execution of its program,
-// with runnerd's own sandbox, made ahead (container_start_ms) and not (container_start_cold_ms), and, in the same run,
+// with runnerd's own sandbox (container_start_ms) and, in the same run,
 // with the command runc. What a start is in a running cell, with everything around the sandbox, is measured by
 // BenchmarkContainerStart of package runnerd. It needs root, a static busybox and runc; without them it says so and
 // prints nothing. One line per figure: "BENCH name value", the median.
@@ -53,8 +53,7 @@ func main() {
 	defer os.RemoveAll(directory)
 	_ = os.Chmod(directory, 0o755)
 	rootfs := makeRootfs(directory, busybox)
-	bench("container_start_ms", measure(func() time.Duration { return startOwn(directory, rootfs, true) }))
-	bench("container_start_cold_ms", measure(func() time.Duration { return startOwn(directory, rootfs, false) }))
+	bench("container_start_ms", measure(func() time.Duration { return startOwn(directory, rootfs) }))
 	if runc, err := exec.LookPath("runc"); err == nil {
 		bundle := makeBundle(directory, rootfs)
 		bench("runc_start_ms", measure(func() time.Duration { return startRunc(runc, directory, bundle) }))
@@ -101,24 +100,15 @@ func makeRootfs(directory, busybox string) string {
 }
 
 // startOwn starts a container as runnerd does: a shim that writes down who runs, then the sandbox.
-// It has been executed when Launch returns. Making a sandbox ahead is not in the time.
-func startOwn(directory, rootfs string, warm bool) time.Duration {
+// It has been executed when Launch returns.
+func startOwn(directory, rootfs string) time.Duration {
 	config := &shim.Config{
 		Directory: directory, Arguments: []string{"/bin/true"},
 		Sandbox: &sandbox.Config{Rootfs: rootfs, UIDBase: base, GIDBase: base, Count: sandbox.IDCount, Hostname: "bench",
 			Init: true},
 	}
-	launch := func() (shim.Started, error) { return shim.Launch(config, nil) }
-	if warm {
-		spare, err := shim.Prepare(&shim.Config{Directory: filepath.Dir(directory), Sandbox: &sandbox.Config{UIDBase: base,
-			GIDBase: base, Count: sandbox.IDCount, Init: true}})
-		if err != nil {
-			log.Fatal(err)
-		}
-		launch = func() (shim.Started, error) { return spare.Launch(config) }
-	}
 	began := time.Now()
-	started, err := launch()
+	started, err := shim.Launch(config, nil)
 	took := time.Since(began)
 	if err != nil {
 		log.Fatal(err)

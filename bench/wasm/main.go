@@ -22,7 +22,6 @@ import (
 
 	"colloid.net/e2e/cluster"
 	"colloid.net/ipc/api"
-	"colloid.net/ipc/caller"
 	"colloid.net/ipc/invoke"
 )
 
@@ -118,11 +117,8 @@ func apply(ctx context.Context, c *cluster.Cluster, count int) error {
 	})
 }
 
-// measureCalls takes turns between three things, so that they see the same load: the request HELLO over the command
-// socket, which asks for nothing (uds_rtt_us); a call by package caller, which is how a program calls again and again
-// (wasm_invoke_us); and the request WASM_INVOKE over the connection of the first, which is what `colloid wasm invoke` and
-// programs in other languages send (wasm_invoke_command_us). Printed are medians, and how far those of the calls lie
-// beyond the first.
+// measureCalls alternates between an empty HELLO request (uds_rtt_us) and a WASM_INVOKE request
+// (wasm_invoke_command_us) on one connection, so that both see the same load. It prints the medians.
 //
 // It measures on one goroutine that is bound to no thread: a command socket is a file, so the cell's
 // namespace does not matter, and a goroutine bound to a thread needs one more thread woken for each answer.
@@ -132,20 +128,11 @@ func measureCalls(cell *cluster.Cell) error {
 		return err
 	}
 	defer client.Close()
-	module, err := caller.Open(cell.Socket(), "small-0")
-	if err != nil {
-		return err
-	}
-	defer module.Close()
 	invocation := &invoke.Invocation{Function: "add", Milliseconds: 1000, Arguments: [][]byte{[]byte("2"), []byte("3")}}
 	command := invoke.AppendCall(nil, "small-0", invocation)
 	requests := []func() error{
 		func() error {
 			_, err := client.Do(api.CodeHello, []byte{0, api.ProtocolVersion})
-			return err
-		},
-		func() error {
-			_, err := module.Call(invocation)
 			return err
 		},
 		func() error {
@@ -165,7 +152,7 @@ func measureCalls(cell *cluster.Cell) error {
 	}
 	empty := median(took[0]).Seconds() * 1e6
 	bench("uds_rtt_us", empty)
-	for i, name := range []string{"wasm_invoke", "wasm_invoke_command"} {
+	for i, name := range []string{"wasm_invoke_command"} {
 		microseconds := median(took[i+1]).Seconds() * 1e6
 		bench(name+"_us", microseconds)
 		bench(name+"_beyond_rtt_us", microseconds-empty)

@@ -209,14 +209,11 @@ var unfuzzed = map[string]string{
 	"internal/cli session.setDrained": "reads an id that the same function has looked up in a status",
 
 	"ipc/attach/tree ReceiveInto":    handsOn + "receive",
-	"ipc/invoke Channel.Receive":     handsOn + "Parse",
 	"ipc/invoke Conn.Receive":        handsOn + "Parse",
 	"ipc/invoke Conn.ReceiveFile":    handsOn + "Parse",
 	"ipc/invoke Conn.receiveMessage": handsOn + "Descriptors",
-	"ipc/invoke receive":             "a system call, the caller looks at the bytes",
 	"ipc/ring Link.Receive":          handsOn + "receive",
 
-	"ipc/api blocking.readMessage": "a system call, the caller looks at the bytes",
 
 	"meshd/cell Cell.ReadValue":  "looks up a name that a module gave",
 	"meshd/cell Cell.ReadValues": "looks up a name that a module gave",

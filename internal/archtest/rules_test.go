@@ -13,7 +13,7 @@ const module = "colloid.net/"
 var layers = [][]string{
 	{"ipc/unixsock"},
 	{"internal/version", "workload/syntax", "ipc/api", "ipc/runnerpb", "ipc/launch", "ipc/packet", "ipc/invoke", "ipc/grant", "ipc/attach"},
-	{"workload", "ipc/ring", "ipc/operator", "ipc/caller"},
+	{"workload", "ipc/ring", "ipc/operator"},
 	{"meshd/clock"},
 	{"meshd/wire"},
 	{"meshd/state"},

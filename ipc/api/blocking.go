@@ -114,24 +114,17 @@ func (b *blocking) patience(fd, option int, known *time.Duration) error {
 	return nil
 }
 
-// yieldInterval is how often Read leaves the processor to others, see package invoke.
+// yieldInterval is how often Read leaves the processor to others.
 const yieldInterval = 5 * time.Millisecond
 
 // Read implements io.Reader.
 func (b *blocking) Read(p []byte) (int, error) {
-	n, _, err := b.readMessage(p, nil)
-	return n, err
-}
-
-// readMessage is Read that also takes descriptors, as far as control has room; length is what it holds of
-// them.
-func (b *blocking) readMessage(p, control []byte) (n, length int, err error) {
 	if len(p) == 0 {
-		return 0, 0, nil
+		return 0, nil
 	}
 	fd, err := b.enter()
 	if err != nil {
-		return 0, 0, err
+		return 0, err
 	}
 	defer b.leave()
 	if now := time.Now(); now.Sub(b.yielded) >= yieldInterval {
@@ -140,24 +133,20 @@ func (b *blocking) readMessage(p, control []byte) (n, length int, err error) {
 	}
 	for {
 		if err := b.patience(fd, unix.SO_RCVTIMEO, &b.readPatience); err != nil {
-			return 0, 0, err
+			return 0, err
 		}
-		if control == nil {
-			n, err = unix.Read(fd, p)
-		} else {
-			n, length, _, _, err = unix.Recvmsg(fd, p, control, unix.MSG_CMSG_CLOEXEC)
-		}
+		n, err := unix.Read(fd, p)
 		switch {
 		case err == unix.EINTR:
 			continue // with what is left of the patience
 		case err == unix.EAGAIN:
-			return 0, 0, os.ErrDeadlineExceeded
+			return 0, os.ErrDeadlineExceeded
 		case err != nil:
-			return 0, 0, os.NewSyscallError("read", err)
+			return 0, os.NewSyscallError("read", err)
 		case n == 0:
-			return 0, length, io.EOF
+			return 0, io.EOF
 		}
-		return n, length, nil
+		return n, nil
 	}
 }
 

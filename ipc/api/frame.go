@@ -27,8 +27,8 @@ const (
 	CodeStreamData  Code = 0x11 // as opened: handle u32, data
 	CodeStreamClose Code = 0x12 // as opened: StreamClose
 
-	CodeWasmInvoke  Code = 0x20 // w  package invoke, AppendCall -> AppendOutcome
-	CodeWasmChannel Code = 0x21 // w  name of the workload -> empty, with a descriptor: package invoke, Channel
+	CodeWasmInvoke Code = 0x20 // w  package invoke, AppendCall -> AppendOutcome
+	// 0x21 is reserved.
 	CodeDrain       Code = 0x28 // w  cell id u64, u8: 0 uncordon, 1 drain -> empty
 	CodeEnvironment Code = 0x29 // w  EnvironmentRequest -> digest, 32 bytes (F83)
 	CodeAcceptLoss  Code = 0x2a // w  empty -> empty

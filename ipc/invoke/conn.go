@@ -11,8 +11,6 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"colloid.net/ipc/unixsock"
 )
 
 // writePatience is how long a peer may leave the socket full before the connection ends.
@@ -70,29 +68,17 @@ func Open(file *os.File) (*Conn, error) {
 type appender interface{ Append(dst []byte) []byte }
 
 // Send sends one frame. It waits up to a second for room; an error ends the connection.
-func (c *Conn) Send(frame appender) error { return c.send(frame, nil) }
-
-// SendFile sends one frame with a descriptor, which stays the caller's.
-func (c *Conn) SendFile(frame appender, file *os.File) error {
-	raw, err := file.SyscallConn()
-	if err != nil {
-		return err
-	}
-	failed := raw.Control(func(fd uintptr) { err = c.send(frame, unix.UnixRights(int(fd))) })
-	return errors.Join(failed, err)
-}
-
-func (c *Conn) send(frame appender, rights []byte) error {
+func (c *Conn) Send(frame appender) error {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	c.frame = frame.Append(c.frame[:0])
 	if len(c.frame) > FrameMax {
 		panic(fmt.Sprintf("invoke: frame of %d bytes", len(c.frame))) // the bounds of all parts forbid it
 	}
-	n, err := c.sendNow(rights)
+	n, err := c.sendNow()
 	if err == unix.EAGAIN || err == unix.EINTR {
 		_ = c.socket.SetWriteDeadline(time.Now().Add(writePatience))
-		n, _, err = c.socket.WriteMsgUnix(c.frame, rights, nil)
+		n, err = c.socket.Write(c.frame)
 	}
 	if err == nil && n != len(c.frame) {
 		err = io.ErrShortWrite
@@ -104,9 +90,9 @@ func (c *Conn) send(frame appender, rights []byte) error {
 }
 
 // sendNow sends without waiting: a deadline for each frame would wake the thread that waits for the network.
-func (c *Conn) sendNow(rights []byte) (n int, err error) {
+func (c *Conn) sendNow() (n int, err error) {
 	if closed := c.raw.Write(func(fd uintptr) bool {
-		n, err = unix.SendmsgN(int(fd), c.frame, rights, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
+		n, err = unix.SendmsgN(int(fd), c.frame, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 		return true
 	}); closed != nil {
 		return 0, closed
@@ -130,57 +116,6 @@ func (c *Conn) Receive(buffer []byte) (any, error) {
 		return nil, err
 	}
 	return body, nil
-}
-
-// ReceiveFile is Receive for the worker: a ChannelOpen brings a descriptor, which is the caller's then, and
-// no other frame does. What else was passed is closed. (The kernel drops descriptors for which Receive gives
-// no room.)
-func (c *Conn) ReceiveFile(buffer []byte) (body any, file *os.File, err error) {
-	n, files, err := c.receiveMessage(buffer[:FrameMax+1])
-	if err == nil {
-		body, err = Parse(buffer[:n])
-	}
-	_, wants := body.(*ChannelOpen)
-	if err == nil && (wants != (len(files) == 1) || len(files) > 1) {
-		err = fmt.Errorf("%w: %d descriptors", ErrFrame, len(files))
-	}
-	if err != nil {
-		unixsock.Close(files)
-		c.socket.Close()
-		return nil, nil, err
-	}
-	if wants {
-		file = os.NewFile(uintptr(files[0]), "channel")
-	}
-	return body, file, nil
-}
-
-// passedMax is room for more descriptors than are allowed, so that surplus ones are seen.
-const passedMax = 4
-
-func (c *Conn) receiveMessage(buffer []byte) (n int, files []int, err error) {
-	var control [64]byte // CmsgSpace(passedMax * 4) is less
-	length, flags := 0, 0
-	closed := c.raw.Read(func(fd uintptr) bool {
-		n, length, flags, err = receive(int(fd), buffer, control[:unix.CmsgSpace(passedMax*4)])
-		return err != unix.EAGAIN
-	})
-	if err == nil {
-		err = closed
-	}
-	if err != nil {
-		return 0, nil, err
-	}
-	if length > 0 {
-		files, _ = unixsock.Descriptors(control[:length])
-	}
-	switch {
-	case flags&unix.MSG_CTRUNC != 0:
-		err = ErrFrame // the kernel has closed those that found no room
-	case n == 0 && length == 0:
-		err = io.EOF
-	}
-	return n, files, err
 }
 
 // Close ends the connection. It may be called twice and from any goroutine.

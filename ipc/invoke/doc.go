@@ -15,23 +15,13 @@
 // carry the same id; a snapshot has several. A Metric needs no answer. Hello is the first frame of the
 // worker.
 //
-// A Channel is a way for invocations of one client straight to a worker, without meshd in between:
-// ChannelOpen brings the worker its end, a descriptor, and ChannelEnd says that it is over. On it only
-// Invocations and Results travel. meshd makes it for a client that may invoke anything, and ends it
-// (EndChannel) with that client's connection, with the instance, and with its own connection to the worker.
-// For clients that invoke again and again through it, meshd has one of its own.
-//
 // A stream belongs to the connection over which it was opened: meshd ends it when that ends, and a worker
 // with a new connection forgets it. Data is asked for, never pushed, so who does not read holds the other end
 // back.
 package invoke
 
-// Version of the protocol; Hello carries it. Workers outlive meshd, so meshd takes those of every version.
-const (
-	Version         = 2
-	versionFirst    = 1
-	versionChannels = 2 // from it on a worker takes channels
-)
+// Version is the protocol version, which Hello carries.
+const Version = 1
 
 // Bounds of the protocol.
 const (
@@ -54,12 +44,6 @@ const (
 	InvocationsMax = 64
 	RequestsMax    = 16
 
-	// ChannelsMax is how many channels of clients one worker has at most. Each has one invocation under way,
-	// and what its socket holds waiting. WorkerChannelsMax is what it takes in all: meshd may have one of its
-	// own.
-	ChannelsMax       = 16
-	WorkerChannelsMax = ChannelsMax + 1
-
 	// WritesPerSecond and KeysMax bound what one workload writes on one cell, and owns (F19).
 	WritesPerSecond = 10
 	KeysMax         = 1000
@@ -79,14 +63,12 @@ type Kind uint8
 
 // Kinds of frames.
 const (
-	KindInvocation  Kind = 1 // to the worker
-	KindAnswer      Kind = 2 // to the worker
-	KindChannelOpen Kind = 3 // to the worker, with a descriptor
-	KindHello       Kind = 16
-	KindResult      Kind = 17
-	KindRequest     Kind = 18
-	KindMetric      Kind = 19
-	KindChannelEnd  Kind = 20
+	KindInvocation Kind = 1 // to the worker
+	KindAnswer     Kind = 2 // to the worker
+	KindHello      Kind = 16
+	KindResult     Kind = 17
+	KindRequest    Kind = 18
+	KindMetric     Kind = 19
 )
 
 // Error numbers in results and answers. They follow errno.

@@ -20,11 +20,6 @@ type Hello struct {
 	Deterministic bool
 }
 
-// TakesChannels reports whether a worker can be sent a ChannelOpen.
-func (h *Hello) TakesChannels() bool {
-	return h.Version >= versionChannels && h.Style == StyleFunctions
-}
-
 // Invocation asks for one call.
 type Invocation struct {
 	ID           uint64
@@ -68,15 +63,6 @@ type Answer struct {
 	Value []byte
 }
 
-// ChannelOpen hands the worker its end of a channel, the descriptor that comes with the frame.
-type ChannelOpen struct{ ID uint64 }
-
-// ChannelEnd says that a channel is over, and how many invocations came through it.
-type ChannelEnd struct {
-	ID          uint64
-	Invocations uint64
-}
-
 // Metric is a value that the module wants people to see.
 type Metric struct {
 	Name  string
@@ -87,8 +73,8 @@ func appendHeader(dst []byte, kind Kind, id uint64) []byte {
 	return binary.BigEndian.AppendUint64(append(dst, byte(kind)), id)
 }
 
-// Parse reads any frame: *Hello, *Invocation, *Result, *Request, *Answer, *Metric, *ChannelOpen or
-// *ChannelEnd. What it returns points into frame.
+// Parse reads any frame: *Hello, *Invocation, *Result, *Request, *Answer or *Metric.
+// What it returns points into frame.
 func Parse(frame []byte) (any, error) {
 	if len(frame) < headerSize || len(frame) > FrameMax {
 		return nil, ErrFrame
@@ -109,10 +95,6 @@ func Parse(frame []byte) (any, error) {
 		body = r.answer(id)
 	case KindMetric:
 		body = r.metric(id)
-	case KindChannelOpen:
-		body = &ChannelOpen{ID: id}
-	case KindChannelEnd:
-		body = &ChannelEnd{ID: id, Invocations: r.u64()}
 	default:
 		return nil, ErrFrame
 	}
@@ -197,7 +179,7 @@ func flag(b bool) byte {
 
 func (r *reader) hello(version uint64) *Hello {
 	h := &Hello{Version: version, Style: Style(r.u8()), Deterministic: r.boolean()}
-	r.need(version >= versionFirst && version <= Version && (h.Style == StyleFunctions || h.Style == StyleService))
+	r.need(version == Version && (h.Style == StyleFunctions || h.Style == StyleService))
 	return h
 }
 
@@ -373,14 +355,6 @@ func ValidMetricName(name string) bool {
 		}
 	}
 	return len(name) > 0 && len(name) <= MetricMax
-}
-
-// Append adds the frame.
-func (o *ChannelOpen) Append(dst []byte) []byte { return appendHeader(dst, KindChannelOpen, o.ID) }
-
-// Append adds the frame.
-func (e *ChannelEnd) Append(dst []byte) []byte {
-	return binary.BigEndian.AppendUint64(appendHeader(dst, KindChannelEnd, e.ID), e.Invocations)
 }
 
 // AppendPair adds one record of a snapshot.

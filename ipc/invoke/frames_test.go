@@ -33,8 +33,6 @@ func frames() []appender {
 		&Answer{ID: 6, More: true, Siblings: 3, Value: []byte("v")},
 		&Answer{ID: 6, Errno: ErrorNotFound, Value: []byte{}},
 		&Metric{Name: "requests_total", Value: -1.5},
-		&ChannelOpen{ID: 8},
-		&ChannelEnd{ID: 8, Invocations: 1 << 40},
 	}
 }
 
@@ -60,8 +58,6 @@ func TestFramesOutsideTheBoundsAreRefused(t *testing.T) {
 		"unknown kind":       appendHeader(nil, 99, 1),
 		"a later version":    append(appendHeader(nil, KindHello, Version+1), 1, 0),
 		"no version":         append(appendHeader(nil, KindHello, 0), 1, 0),
-		"a channel and more": append((&ChannelOpen{ID: 1}).Append(nil), 0),
-		"no count at an end": appendHeader(nil, KindChannelEnd, 1),
 		"no style":           append(appendHeader(nil, KindHello, Version), 3, 0),
 		"a flag of two":      append(appendHeader(nil, KindHello, Version), 1, 2),
 		"a longer frame":     append((&Hello{Style: StyleService}).Append(nil), 0),

@@ -8,8 +8,9 @@ import (
 	"strconv"
 	"unsafe"
 
-	"colloid.net/ipc/api"
 	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/api"
 )
 
 // level is what a client may do.
@@ -124,7 +125,6 @@ var levels = map[api.Code]level{
 	api.CodeDoor:    levelWrite,
 
 	api.CodeWasmInvoke:  levelWrite,
-	api.CodeWasmChannel: levelWrite,
 	api.CodeDrain:       levelWrite,
 	api.CodeEnvironment: levelWrite,
 	api.CodeAcceptLoss:  levelWrite,

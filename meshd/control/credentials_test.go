@@ -140,7 +140,6 @@ func TestEveryCommandHasALevel(t *testing.T) {
 		api.CodePeers: levelRead, api.CodeExplain: levelRead, api.CodeSet: levelWrite, api.CodeDelete: levelWrite,
 		api.CodeResolve: levelWrite, api.CodeConnect: levelWrite, api.CodeLeave: levelWrite,
 		api.CodeForget: levelWrite, api.CodeDoor: levelWrite, api.CodeWasmInvoke: levelWrite,
-		api.CodeWasmChannel: levelWrite,
 	} {
 		if levels[code] != want {
 			t.Errorf("command %#x: level %d, want %d", byte(code), levels[code], want)

@@ -12,9 +12,10 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
-	"golang.org/x/sys/unix"
 )
 
 // Request is one command, framed, authorised and, for Connect, resolved.
@@ -34,10 +35,6 @@ type Response struct {
 	Payload []byte
 	Errno   uint16
 	Text    string
-	// File goes to the client with the reply. It stays the handler's, who is told by Ended when the client's
-	// connection has ended, or the reply could not be sent.
-	File  *os.File
-	Ended func()
 }
 
 // Handler executes a request. It is called from a client's goroutine and may block; the context ends
@@ -351,7 +348,7 @@ const invokeLinesPerSecond = 10
 // note logs a change (F135). Invocations beyond invokeLinesPerSecond are counted in the next line about one.
 func (s *Server) note(who *credentials, code api.Code, payload []byte) {
 	more := ""
-	if code == api.CodeWasmInvoke || code == api.CodeWasmChannel {
+	if code == api.CodeWasmInvoke {
 		s.mutex.Lock()
 		now := time.Now()
 		if now.Sub(s.invokeSecond) >= time.Second {
@@ -423,8 +420,6 @@ func describe(code api.Code, payload []byte) string {
 			return fmt.Sprintf("invoke %q of %q", call.Function, name)
 		}
 		return "invoke"
-	case api.CodeWasmChannel:
-		return fmt.Sprintf("channel to %.80q", payload)
 	case api.CodeDoor:
 		return fmt.Sprintf("door %x", payload[:min(len(payload), 1)])
 	}

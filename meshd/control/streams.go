@@ -5,8 +5,9 @@ import (
 	"fmt"
 	"time"
 
-	"colloid.net/ipc/api"
 	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/api"
 )
 
 // Sink is where a stream's news go, on their way to the client. Its methods do not block and may be called
@@ -281,7 +282,7 @@ func (c *client) streamCount() int {
 	return c.streamCountLocked()
 }
 
-func (c *client) streamCountLocked() int { return len(c.streams.open) + len(c.files) }
+func (c *client) streamCountLocked() int { return len(c.streams.open) }
 
 // streamsTo counts the streams of a client, those of them to one cell, and what else makes it stay.
 func (c *client) streamsTo(cell uint64) (all, there, stays int) {
@@ -323,7 +324,7 @@ func (s *Server) streamsFull(c *client, cell uint64) string {
 		return fmt.Sprintf("%d streams of group %s to this cell are open already: close one", there, api.GroupRead)
 	case c.streamCount() > 0: // its place is counted
 	case all >= api.StreamingClientsMax:
-		return fmt.Sprintf("%d clients have streams or channels open already: close one", all)
+		return fmt.Sprintf("%d clients have streams open already: close one", all)
 	case s.privileged(&c.who):
 	case same >= api.StreamingUserMax:
 		return fmt.Sprintf("uid %d has %d clients with streams open already: close one", c.who.uid, same)

@@ -42,24 +42,13 @@ func (a absence) refusal(name, where string) string {
 
 // chosen is where an invocation goes.
 type chosen struct {
-	worker   *worker
-	conn     *invoke.Conn
-	result   chan *invoke.Result // comes here, unless by the shortcut
-	shortcut *shortcut           // the caller's until leaveShortcut
-	// warm: a shortcut is to be made, for later ones.
-	warm bool
+	worker *worker
+	conn   *invoke.Conn
+	result chan *invoke.Result
 }
 
-// load is how many invocations wait at a worker. The caller holds the lock.
-func (w *worker) load() int {
-	if w.shortcut != nil && w.shortcut.busy {
-		return len(w.pending) + 1
-	}
-	return len(w.pending)
-}
-
-// choose picks a connected worker of a workload and enters the invocation in it. direct: the caller can use a shortcut.
-func (w *workers) choose(name string, v *invoke.Invocation, direct bool) (to chosen, why absence) {
+// choose picks a connected worker of a workload and enters the invocation in it.
+func (w *workers) choose(name string, v *invoke.Invocation) (to chosen, why absence) {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	why = absenceMissing
@@ -71,10 +60,10 @@ func (w *workers) choose(name string, v *invoke.Invocation, direct bool) (to cho
 		switch {
 		case !candidate.connected:
 			why = max(why, absenceStarting)
-		case candidate.load() >= invoke.InvocationsMax:
+		case len(candidate.pending) >= invoke.InvocationsMax:
 			why = absenceBusy
-		case best == nil || candidate.load() < best.load() ||
-			candidate.load() == best.load() && candidate.id.Slot < best.id.Slot:
+		case best == nil || len(candidate.pending) < len(best.pending) ||
+			len(candidate.pending) == len(best.pending) && candidate.id.Slot < best.id.Slot:
 			best = candidate
 		}
 	}
@@ -83,11 +72,6 @@ func (w *workers) choose(name string, v *invoke.Invocation, direct bool) (to cho
 	}
 	now := time.Now()
 	to = chosen{worker: best, conn: best.conn}
-	if direct {
-		if to.shortcut, to.warm = w.offer(best, now); to.shortcut != nil {
-			return to, absenceNone
-		}
-	}
 	best.nextID++
 	v.ID = best.nextID
 	to.result = make(chan *invoke.Result, 1)
@@ -102,31 +86,14 @@ func (w *workers) giveUp(from *worker, id uint64) {
 	delete(from.pending, id)
 }
 
-// call runs one invocation on a worker of this cell. The result is nil where why says that none was reached. direct: it
-// is a client's, and ctx that of the command socket.
-func (w *workers) call(ctx context.Context, name string, v *invoke.Invocation, direct bool) (
-	_ *invoke.Result, why absence,
-) {
+// call runs one invocation on a worker of this cell. The result is nil where why says that none was reached.
+func (w *workers) call(ctx context.Context, name string, v *invoke.Invocation) (*invoke.Result, absence) {
 	if v.Milliseconds == 0 {
 		v.Milliseconds = invoke.DeadlineDefaultMilliseconds
 	}
-	to, why := w.choose(name, v, direct)
-	if why == absenceNone && to.shortcut != nil {
-		if result := w.callByShortcut(ctx, to.shortcut, to.conn, v); result != nil {
-			return result, absenceNone
-		}
-		to, why = w.choose(name, v, false) // the instance may be another one by now, or none
-	}
+	to, why := w.choose(name, v)
 	if why != absenceNone {
 		return nil, why
-	}
-	return w.callByConnection(ctx, to, v)
-}
-
-func (w *workers) callByConnection(ctx context.Context, to chosen, v *invoke.Invocation) (*invoke.Result, absence) {
-	var fresh *shortcut
-	if to.warm {
-		fresh = w.openShortcut(ctx, to.worker, to.conn)
 	}
 	if to.conn.Send(v) != nil {
 		w.giveUp(to.worker, v.ID)
@@ -137,9 +104,6 @@ func (w *workers) callByConnection(ctx context.Context, to chosen, v *invoke.Inv
 		if !open {
 			return &invoke.Result{Errno: invoke.ErrorGone, Output: []byte(textGone)}, absenceNone
 		}
-		if fresh != nil {
-			w.proveShortcut(fresh)
-		}
 		return r, absenceNone
 	case <-ctx.Done():
 	}
@@ -147,7 +111,7 @@ func (w *workers) callByConnection(ctx context.Context, to chosen, v *invoke.Inv
 	return &invoke.Result{Errno: invoke.ErrorTimeout, Output: []byte(textStopping)}, absenceNone
 }
 
-// guard looks after invocations that no worker answers and shortcuts that nobody uses, as long as there are any. A timer for each would wake
+// guard looks after invocations that no worker answers, as long as there are any. A timer for each would wake
 // a second thread for each. The caller holds the lock.
 func (w *workers) guard() {
 	if !w.guarded {
@@ -173,7 +137,7 @@ func (w *workers) expire() {
 			waiting.result <- &invoke.Result{Errno: invoke.ErrorTimeout, Output: []byte(textSilent)}
 		}
 	}
-	if left += w.sweepShortcuts(now); left > 0 {
+	if left > 0 {
 		w.guard()
 	}
 }

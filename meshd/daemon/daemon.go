@@ -19,6 +19,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/cpu"
+	"golang.org/x/sys/unix"
+
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/launch"
 	"colloid.net/meshd/cell"
@@ -30,8 +33,6 @@ import (
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/storage"
 	"colloid.net/meshd/wire"
-	"golang.org/x/sys/cpu"
-	"golang.org/x/sys/unix"
 )
 
 // Options of one daemon.
@@ -327,8 +328,6 @@ func (d *Daemon) handle(ctx context.Context, request control.Request) control.Re
 		}
 	case api.CodeWasmInvoke:
 		return d.workers.invoke(ctx, request.Payload)
-	case api.CodeWasmChannel:
-		return d.workers.openChannel(request)
 	}
 	answer := make(chan cell.Response, 1)
 	translated := cell.Request{

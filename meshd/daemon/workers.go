@@ -43,8 +43,6 @@ type workers struct {
 	byInstance map[reconcile.InstanceID]*worker
 	accounts   map[string]*account // by workload
 	guarded    bool                // expire will run
-	channels   int                 // of all workers
-	shortcuts  int                 // of all workers
 }
 
 // waiter is who waits for a result, and until when.
@@ -64,21 +62,13 @@ type worker struct {
 	channel      uint64 // of the connection that was asked for, 0 = none is
 	conn         *invoke.Conn
 	connected    bool // its Hello has come
-	// takesChannels: its version and its module do.
-	takesChannels bool
 	// retiring: it is being stopped. It gets nothing more to do, and the results of what it has.
 	retiring bool
 
-	nextID   uint64 // of invocations and channels
+	nextID   uint64 // of invocations
 	pending  map[uint64]waiter
-	channels map[uint64]*channel
-	ended    endedChannels
-	// shortcut is a channel of meshd's own, nil = there is none; when one last failed, and the last invocation came.
-	shortcut       *shortcut
-	shortcutFailed time.Time
-	called         time.Time
-	requests       int               // under way
-	seen           map[string][]byte // what the last read of each key saw (F148)
+	requests int               // under way
+	seen     map[string][]byte // what the last read of each key saw (F148)
 
 	streams map[uint16]*moduleStream // of the reactor's goroutine, not under the lock
 }
@@ -110,7 +100,7 @@ func (w *workers) observe(actual *reconcile.Actual) {
 	}
 	fresh := &worker{
 		id: actual.ID, pid: actual.PID, ticks: actual.StartTicks, name: state.WorkloadName(actual.Key),
-		capabilities: spec.Capabilities, pending: map[uint64]waiter{}, channels: map[uint64]*channel{},
+		capabilities: spec.Capabilities, pending: map[uint64]waiter{},
 		seen: map[string][]byte{}, streams: map[uint16]*moduleStream{},
 	}
 	w.mutex.Lock()
@@ -135,7 +125,7 @@ func (w *workers) drop(old *worker) {
 	}
 }
 
-// retire takes a worker that is being stopped out of the choice and ends its channels. What it has been sent it still
+// retire takes a worker that is being stopped out of the choice. What it has been sent it still
 // does (its stop_grace is for that), so the connection stays until it ends. false: there is nothing to wait for.
 func (w *workers) retire(old *worker) bool {
 	w.mutex.Lock()
@@ -144,12 +134,6 @@ func (w *workers) retire(old *worker) bool {
 		return false
 	}
 	old.retiring = true
-	for _, c := range old.channels {
-		w.shutChannel(c)
-	}
-	if old.shortcut != nil {
-		w.retireShortcut(old.shortcut)
-	}
 	return true
 }
 
@@ -172,13 +156,6 @@ func (w *workers) disconnect(old *worker) *invoke.Conn {
 	for id, waiting := range old.pending {
 		delete(old.pending, id)
 		close(waiting.result)
-	}
-	for id, c := range old.channels {
-		delete(old.channels, id)
-		w.shutChannel(c)
-	}
-	if old.shortcut != nil {
-		w.cutShort(old.shortcut)
 	}
 	return conn
 }
@@ -331,10 +308,10 @@ func (w *workers) take(to *worker, conn *invoke.Conn, body any) bool {
 	if to.conn != conn {
 		return false
 	}
-	if hello, is := body.(*invoke.Hello); is != !to.connected {
+	if _, is := body.(*invoke.Hello); is != !to.connected {
 		return false // the first frame is a Hello and no other is
 	} else if is {
-		to.connected, to.takesChannels = true, hello.TakesChannels()
+		to.connected = true
 		return true
 	}
 	switch frame := body.(type) {
@@ -357,9 +334,6 @@ func (w *workers) take(to *worker, conn *invoke.Conn, body any) bool {
 		return true
 	case *invoke.Metric:
 		w.measure(to, frame)
-		return true
-	case *invoke.ChannelEnd:
-		w.channelEnded(to, frame)
 		return true
 	}
 	return false

@@ -82,10 +82,7 @@ func (f *fakeWorker) echo() {
 		if err != nil {
 			return
 		}
-		v, is := body.(*invoke.Invocation)
-		if !is {
-			continue // a channel is offered, whose descriptor was not taken
-		}
+		v := body.(*invoke.Invocation)
 		_ = f.conn.Send(&invoke.Result{ID: v.ID, Output: append([]byte(v.Function+" "), v.Arguments[0]...)})
 	}
 }
@@ -255,3 +252,96 @@ func TestCapabilitiesAndRatesHoldAtMeshd(t *testing.T) {
 		t.Errorf("%d metrics: %s", len(metrics), raw)
 	}
 }
+
+// TestHelloNeedsNotTheReactor as long as that does its work, and waits for it when it does not.
+func TestHelloNeedsNotTheReactor(t *testing.T) {
+	r := startDaemon(t, "epoll")
+	c, err := api.Dial(r.options.Socket)
+if err != nil {
+t.Fatal(err)
+}
+defer c.Close()
+	hello := func() (reply api.HelloReply, err error) {
+		err = c.DoJSON(api.CodeHello, []byte{0, api.ProtocolVersion}, &reply)
+		return reply, err
+	}
+	if reply, err := hello(); err != nil || reply.State != "active" || reply.Cell == "" {
+		t.Fatalf("%+v, %v", reply, err)
+	}
+	for _, text := range []string{"no answer from seed", ""} {
+		set := make(chan struct{})
+		r.daemon.inbox.post(func() { r.daemon.cell.SetJoining(text, true, false); close(set) })
+		<-set
+		for limit := time.Now().Add(5 * time.Second); ; {
+			reply, err := hello()
+			if err == nil && reply.Joining == text {
+				break
+			}
+			if err != nil || time.Now().After(limit) {
+				t.Fatalf("%+v, %v", reply, err)
+			}
+		}
+	}
+	release, entered := make(chan struct{}), make(chan struct{})
+	r.daemon.inbox.post(func() { close(entered); <-release })
+	<-entered
+	r.daemon.greeting.due.Store(int64(r.daemon.reactor.Now()))
+	if _, err := hello(); err != nil {
+		t.Fatal(err)
+	}
+	r.daemon.greeting.due.Store(int64(r.daemon.reactor.Now().Add(-2 * greetingPatience)))
+	answered := make(chan error, 1)
+	go func() { _, err := hello(); answered <- err }()
+	select {
+	case err := <-answered:
+		t.Errorf("an answer for a reactor that hangs: %v", err)
+	case <-time.After(50 * time.Millisecond):
+	}
+	close(release)
+	if err := <-answered; err != nil {
+		t.Error(err)
+	}
+}
+
+// TestAWorkerThatIsStoppedGivesTheResultsOfWhatItHas: an instance that is being stopped is chosen no more, and
+// the calls it had been sent get their results as long as its connection lasts.
+func TestAWorkerThatIsStoppedGivesTheResultsOfWhatItHas(t *testing.T) {
+	r := startDaemon(t, "epoll")
+	f := r.connectWorker("wasm.x", 0, 0)
+	f.hello()
+	eventually(t, "the registry", func() bool { return len(r.daemon.workers.names()) == 1 })
+	type outcome struct {
+		output []byte
+		err    error
+	}
+	outcomes := make(chan outcome, 1)
+	go func() {
+		output, err := r.invoke("x", "slow", "1")
+		outcomes <- outcome{output, err}
+	}()
+	body, err := f.receive()
+	call, is := body.(*invoke.Invocation)
+	if err != nil || !is {
+		t.Fatalf("%v, %v", body, err)
+	}
+	f.actual.State = reconcile.Stopping
+	r.daemon.inbox.post(func() { r.daemon.workers.observe(&f.actual) })
+	eventually(t, "the registry", func() bool { return len(r.daemon.workers.names()) == 0 })
+	if output, err := r.invoke("x", "next", "1"); err == nil {
+		t.Errorf("an instance that is being stopped was called: %q", output)
+	}
+	if err := f.conn.Send(&invoke.Result{ID: call.ID, Output: []byte("done")}); err != nil {
+		t.Fatal(err)
+	}
+	if o := <-outcomes; o.err != nil || string(o.output) != "done" {
+		t.Errorf("%q, %v, want the result", o.output, o.err)
+	}
+	f.conn.Close()
+	w := &r.daemon.workers
+	eventually(t, "the registry", func() bool {
+		w.mutex.Lock()
+		defer w.mutex.Unlock()
+		return len(w.byInstance) == 0 && len(w.accounts) == 0
+	})
+}
+

@@ -251,30 +251,6 @@ func (n *Network) up() error {
 	return nil
 }
 
-// Publish gives a network that Prepare has made without ports to a container, with its ports. It keeps the name
-// that it was made under; owner is what messages call it.
-func (n *Network) Publish(name, owner string, wanted []workload.Port) error {
-	n.mutex.Lock()
-	defer n.mutex.Unlock()
-	ports := published(wanted)
-	if len(ports) > PortsMax {
-		return &Refusal{fmt.Sprintf("a container publishes %d ports, expected at most %d", len(ports), PortsMax)}
-	}
-	if l, known := n.pool.leases[name]; !known || len(l.ports) > 0 {
-		return fmt.Errorf("%s has no network without ports", name)
-	}
-	if err := portsFree(ports); err != nil {
-		return err
-	}
-	if _, err := n.pool.take(name, owner, ports); err != nil {
-		return err
-	}
-	if len(ports) == 0 || n.ready && publish(n.pool.bridge, n.pod(name)) == nil {
-		return nil
-	}
-	return n.applyRules()
-}
-
 // Release takes the network of a container away; there need not be one.
 func (n *Network) Release(name string) error {
 	n.mutex.Lock()

@@ -18,9 +18,6 @@ const (
 	rangesMax = 4096
 )
 
-// ErrFull means that every range has an owner.
-var ErrFull = errors.New("are in use")
-
 // Allocator gives each instance a range of IDCount user and group ids that no other instance of this host
 // has (F139). What it gave is durable before it is used. A range that was returned is given again as late
 // as possible: files that an instance left somewhere do not soon belong to another. Its methods may be
@@ -76,7 +73,7 @@ func (a *Allocator) Take(name string) (uint32, error) {
 		return baseOf(n), nil
 	}
 	if len(a.taken) >= rangesMax {
-		return 0, fmt.Errorf("all %d id ranges of this host %w", rangesMax, ErrFull)
+		return 0, fmt.Errorf("all %d id ranges of this host are in use", rangesMax)
 	}
 	used := make(map[int]bool, len(a.taken))
 	for _, n := range a.taken {
@@ -98,14 +95,6 @@ func (a *Allocator) Take(name string) (uint32, error) {
 
 func baseOf(n int) uint32 { return idFirst + uint32(n)*IDCount }
 
-// Has reports whether an instance has a range.
-func (a *Allocator) Has(name string) bool {
-	a.mutex.Lock()
-	defer a.mutex.Unlock()
-	_, taken := a.taken[name]
-	return taken
-}
-
 // Return gives the range of an instance back, once none of its processes and files is left.
 func (a *Allocator) Return(name string) error {
 	a.mutex.Lock()
@@ -120,17 +109,6 @@ func (a *Allocator) Return(name string) error {
 		return err
 	}
 	return nil
-}
-
-// Names are the instances that have a range.
-func (a *Allocator) Names() []string {
-	a.mutex.Lock()
-	defer a.mutex.Unlock()
-	names := make([]string, 0, len(a.taken))
-	for name := range a.taken {
-		names = append(names, name)
-	}
-	return names
 }
 
 func (a *Allocator) save() error {

@@ -179,3 +179,15 @@ func TestSignalNumber(t *testing.T) {
 		}
 	}
 }
+
+// Names are the instances that have a range.
+func (a *Allocator) Names() []string {
+	a.mutex.Lock()
+	defer a.mutex.Unlock()
+	names := make([]string, 0, len(a.taken))
+	for name := range a.taken {
+		names = append(names, name)
+	}
+	return names
+}
+

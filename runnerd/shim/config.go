@@ -18,7 +18,6 @@ import (
 type Config struct {
 	Directory string // the instance's
 	Watch     bool   // only watch the process Root
-	Spare     bool   // become a sandbox that waits for its instance, see Spare
 	Root      procfs.Process
 	Session   int // of the workload, for cleaning up
 
@@ -54,7 +53,6 @@ func (c *Config) record() record.Record {
 	r.Set("version", configVersion)
 	r.Set("directory", c.Directory)
 	r.Set("watch", strconv.FormatBool(c.Watch))
-	r.Set("spare", strconv.FormatBool(c.Spare))
 	r.SetInt("pid", int64(c.Root.PID))
 	r.SetUint("ticks", c.Root.StartTicks)
 	r.SetInt("session", int64(c.Session))
@@ -91,7 +89,6 @@ func parseConfig(r record.Record) (*Config, error) {
 	c := &Config{
 		Directory:   r.Get("directory"),
 		Watch:       r.Get("watch") == "true",
-		Spare:       r.Get("spare") == "true",
 		Root:        procfs.Process{PID: int(r.Int("pid")), StartTicks: r.Uint("ticks")},
 		Session:     int(r.Int("session")),
 		Cgroup:      r["cgroup"],
@@ -123,7 +120,7 @@ func parseConfig(r record.Record) (*Config, error) {
 	if c.extra < 0 || c.extra > extraMax || c.Nice < 0 || c.Nice > NiceMax {
 		return nil, errConfig
 	}
-	if c.Directory == "" || !c.Watch && !c.Spare && len(c.Arguments) == 0 || c.Spare && c.Sandbox == nil {
+	if c.Directory == "" || !c.Watch && len(c.Arguments) == 0 {
 		return nil, errConfig
 	}
 	return c, nil

@@ -11,8 +11,6 @@
 // killed shim therefore never leaves a workload behind that nobody knows of: without the shim's
 // word the stage ends.
 //
-// A spare is a shim with an init that were started before there was an instance for them (spare.go).
-//
 // A shim in watch mode replaces one that was killed: it drains and watches a workload that is not its
 // child, so the exit status is then unknown (-1).
 //

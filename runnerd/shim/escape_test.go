@@ -22,15 +22,13 @@ import (
 func TestSandboxEscapesAreRefused(t *testing.T) {
 	t.Parallel()
 	for _, user := range []string{"root", "app"} {
-		t.Run(user, func(t *testing.T) { tryEscapes(t, user, false) })
-		t.Run(user+" in a prepared sandbox", func(t *testing.T) { tryEscapes(t, user, true) })
+		t.Run(user, func(t *testing.T) { tryEscapes(t, user) })
 	}
 }
 
 // tryEscapes runs the checklist. The root and a volume hold device nodes that anybody may open by their modes.
-func tryEscapes(t *testing.T, user string, spare bool) {
+func tryEscapes(t *testing.T, user string) {
 	b := newBox(t)
-	b.spare = spare
 	b.config.Sandbox.User = user
 	volume := filepath.Join(b.config.Directory, "volume")
 	if err := os.Mkdir(volume, 0o755); err != nil {
@@ -89,13 +87,7 @@ func (b *box) makeNode(path string, kind uint32, device uint64) {
 // Covers: F138.
 func TestSandboxTheWorldInside(t *testing.T) {
 	t.Parallel()
-	t.Run("cold", func(t *testing.T) { theWorldInside(t, false) })
-	t.Run("prepared", func(t *testing.T) { theWorldInside(t, true) })
-}
-
-func theWorldInside(t *testing.T, spare bool) {
 	b := newBox(t)
-	b.spare = spare
 	b.config.Sandbox.Files = []sandbox.File{{Path: "/etc/made/greeting", Content: []byte("written by runnerd\n"), Mode: 0o444, ReadOnly: true}}
 	output := b.run("sh", "-c", `echo host $(hostname); cat /etc/made/greeting; echo pwd $(pwd); ls /dev | tr '\n' ' '; echo;
 		echo sys $(ls /sys /sys/fs | tr '\n' ' '); touch /sys/x; grep -c ' /sys/fs/cgroup ' /proc/self/mountinfo;
@@ -129,13 +121,7 @@ func theWorldInside(t *testing.T, spare bool) {
 // Covers: F138.
 func TestSandboxNamespacesAreItsOwn(t *testing.T) {
 	t.Parallel()
-	t.Run("cold", func(t *testing.T) { namespacesAreItsOwn(t, false) })
-	t.Run("prepared", func(t *testing.T) { namespacesAreItsOwn(t, true) })
-}
-
-func namespacesAreItsOwn(t *testing.T, spare bool) {
 	b := newBox(t)
-	b.spare = spare
 	if err := b.start(); err != nil {
 		t.Fatal(err)
 	}

@@ -19,7 +19,7 @@ func configs() []*Config {
 	return []*Config{
 		{Directory: "/d", Arguments: []string{"/bin/x", "a"}, Environment: []string{"A=b"}, Identity: true, UID: 5, GID: 6},
 		{Directory: "/d", Watch: true, Root: procfs.Process{PID: 7, StartTicks: 8}, Cgroup: []string{"/sys/fs/cgroup/a"}},
-		{Directory: "/d", Spare: true, Sandbox: &sandbox.Config{
+		{Directory: "/d", Arguments: []string{"x"}, Sandbox: &sandbox.Config{
 			Rootfs: "/r", UIDBase: 1 << 17, GIDBase: 1 << 17, Count: sandbox.IDCount, Hostname: "h", Init: true,
 			Mounts: []sandbox.Mount{{Target: "/tmp", Tmpfs: true}}, StopSignal: 15,
 		}},

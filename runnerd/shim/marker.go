@@ -15,15 +15,9 @@ import (
 // directory is exchanged or restored from a copy, this is how the next runnerd finds what still runs.
 const markVariable = "COLLOID_INSTANCE"
 
-// markUnnamed stands where a name will be.
-const markUnnamed = "#"
-
 func (c *Config) mark() string {
 	if c.Watch {
 		return fmt.Sprintf("%s=%d:%d:%s", markVariable, c.Root.PID, c.Root.StartTicks, c.Directory)
-	}
-	if c.Spare { // the name is written over it, see remark
-		return fmt.Sprintf("%s=0:0:%s/%s", markVariable, c.Directory, strings.Repeat(markUnnamed, nameSpace))
 	}
 	return fmt.Sprintf("%s=0:0:%s", markVariable, c.Directory)
 }
@@ -41,9 +35,6 @@ func FindAll(root string) []Found {
 	for _, marked := range procfs.FindMarked(ArgumentShim, markVariable) {
 		watched, directory, ok := parseMark(marked.Value)
 		if !ok || filepath.Dir(directory) != filepath.Clean(root) {
-			continue
-		}
-		if strings.HasPrefix(filepath.Base(directory), markUnnamed) { // a spare, which ends with its runnerd
 			continue
 		}
 		if elsewhere(marked.Process.PID, filepath.Dir(filepath.Clean(root))) {

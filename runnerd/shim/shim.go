@@ -34,12 +34,7 @@ func Main() int {
 	ready := os.NewFile(descriptorReady, "ready")
 	config, err := readConfig(os.NewFile(descriptorConfig, "config"))
 	var s *shim
-	if err == nil && config.Spare {
-		s, err = startSpare(config, ready)
-		if s == nil && err == nil { // nobody needed it
-			return 0
-		}
-	} else if err == nil {
+	if err == nil {
 		if s, err = prepare(config); err == nil {
 			err = s.start()
 		}

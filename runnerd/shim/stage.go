@@ -45,9 +45,6 @@ func stage() (int, error) {
 	if err := awaitWord(); err != nil {
 		return 0, err
 	}
-	if config.Spare {
-		return becomeSpare(config)
-	}
 	if err := config.keepExtra(); err != nil {
 		return 0, err
 	}

@@ -23,15 +23,10 @@ type connection struct {
 	queue  chan task
 	undone atomic.Int64 // invocations that are in queue, or were and have no result yet
 
-	// serve takes a channel, on a goroutine of its own; it returns how many invocations came.
-	serve func(*invoke.Channel) uint64
-
-	mutex    sync.Mutex // guards what follows
-	current  *invoke.Conn
-	channels map[*invoke.Channel]*invoke.Conn // which connection brought them
-	stopping bool                             // there will be no further ones
-	pending  map[uint64]chan *invoke.Answer
-	nextID   uint64
+	mutex   sync.Mutex // guards what follows
+	current *invoke.Conn
+	pending map[uint64]chan *invoke.Answer
+	nextID  uint64
 }
 
 // accept takes connections that runnerd makes, until the process ends. A new one replaces the old: it is
@@ -88,15 +83,11 @@ func (c *connection) dropPending() {
 func (c *connection) receive(conn *invoke.Conn) {
 	buffer := make([]byte, invoke.FrameMax+1)
 	for {
-		body, file, err := conn.ReceiveFile(buffer)
+		body, err := conn.Receive(buffer)
 		if err != nil {
 			break
 		}
 		switch frame := body.(type) {
-		case *invoke.ChannelOpen:
-			if !c.open(conn, frame.ID, file) {
-				conn.Close()
-			}
 		case *invoke.Invocation:
 			for i := range frame.Arguments {
 				frame.Arguments[i] = bytes.Clone(frame.Arguments[i])
@@ -116,7 +107,6 @@ func (c *connection) receive(conn *invoke.Conn) {
 			conn.Close()
 		}
 	}
-	c.finishChannels(conn)
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	if c.current == conn {

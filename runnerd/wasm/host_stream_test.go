@@ -19,7 +19,6 @@ type fakeMeshd struct {
 	asked  map[invoke.Operation]int
 	silent bool // reads are not answered
 
-	ended chan *invoke.ChannelEnd
 }
 
 // connect gives a worker a new connection to a fake meshd.
@@ -29,8 +28,7 @@ func connect(t testing.TB, w *worker) *fakeMeshd {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &fakeMeshd{open: map[uint16]*bytes.Buffer{}, asked: map[invoke.Operation]int{},
-		ended: make(chan *invoke.ChannelEnd, 100)}
+	f := &fakeMeshd{open: map[uint16]*bytes.Buffer{}, asked: map[invoke.Operation]int{}}
 	if f.conn, err = invoke.Open(one); err != nil {
 		t.Fatal(err)
 	}
@@ -53,8 +51,6 @@ func (f *fakeMeshd) serve() {
 			return
 		}
 		switch frame := body.(type) {
-		case *invoke.ChannelEnd:
-			f.ended <- frame
 		case *invoke.Request:
 			if answer := f.answer(frame); answer != nil {
 				_ = f.conn.Send(answer)
@@ -170,4 +166,23 @@ func TestModuleStreamsEndWithTheirInstanceAndConnection(t *testing.T) {
 	if got := call(w, "write", number); string(got.Output) != "-104" || f.count(invoke.OperationStreamWrite) != 0 {
 		t.Errorf("over a connection that is gone: %q", got.Output)
 	}
+}
+
+func TestStoppingWorkerFinishesQueuedCalls(t *testing.T) {
+w := testWorker(t, fixture(t, "functions"), nil)
+call := &invoke.Invocation{ID: 1, Function: "calls", Milliseconds: 1000}
+if err := connect(t, w).conn.Send(call); err != nil {
+t.Fatal(err)
+}
+queued := <-w.queue
+finished := make(chan struct{})
+go func() { w.finish(); close(finished) }()
+select {
+case <-finished:
+t.Fatal("the worker finished with a call pending")
+case <-time.After(3 * finishDelay):
+}
+w.perform(queued)
+<-finished
+w.executor.Unlock()
 }

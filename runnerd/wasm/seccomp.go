@@ -9,8 +9,7 @@ import (
 )
 
 // callsRun are the system calls of the Go runtime, the engine and the connection. Programs cannot be
-// executed and sockets not be made; threads can. For channels: RECVMSG brings the worker's end, SETSOCKOPT bounds
-// how long it may stay full, SHUTDOWN ends one in whose READ a thread waits.
+// executed and sockets not be made; threads can.
 var callsRun = []uint32{
 	unix.SYS_ACCEPT4, unix.SYS_BRK, unix.SYS_CLOCK_GETTIME, unix.SYS_CLOCK_NANOSLEEP, unix.SYS_CLONE,
 	unix.SYS_CLOSE, unix.SYS_EPOLL_CREATE1, unix.SYS_EPOLL_CTL, unix.SYS_EPOLL_PWAIT, unix.SYS_EVENTFD2,

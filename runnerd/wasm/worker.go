@@ -55,7 +55,6 @@ func newWorker(settings *Settings, log io.Writer) *worker {
 		settings: settings, log: log, stdout: os.Stdout, stderr: os.Stderr, callContext: context.Background(),
 	}
 	w.connection.queue = make(chan task, invoke.InvocationsMax)
-	w.connection.serve = w.serveChannel
 	w.rates.reads = newBucket(invoke.ReadsPerSecond)
 	w.rates.writes = newBucket(invoke.WritesPerSecond)
 	w.rates.metrics = newBucket(invoke.MetricsPerSecond)
@@ -91,10 +90,9 @@ const finishDelay = 100 * time.Millisecond
 // finish does what the worker has been sent, and returns with the executor held for good. It has no bound of its own: each
 // invocation has a deadline, and runnerd kills after the grace.
 func (w *worker) finish() {
-	w.refuseChannels()
 	for range time.Tick(finishDelay) {
 		w.executor.Lock()
-		if w.idle() && w.undone.Load() == 0 {
+		if w.undone.Load() == 0 {
 			return
 		}
 		w.executor.Unlock()

@@ -49,7 +49,7 @@ func (s *Store) mount(directory string, r *record, wanted rootDescription) (afte
 	if err := j.prepare(); err != nil {
 		return nil, err
 	}
-	mapped, err := j.mapLowers(&s.namespaces)
+	mapped, err := j.mapLowers()
 	if err != nil {
 		return nil, err
 	}
@@ -153,14 +153,14 @@ func (r IDRange) host(id uint32) uint32 {
 
 // mapLowers shows the layers with the ids of the container (F139), one mount each. On a kernel or file
 // system that cannot, it reports false.
-func (j *mountJob) mapLowers(namespaces *namespaces) (bool, error) {
+func (j *mountJob) mapLowers() (bool, error) {
 	if j.wanted.IDs.Count == 0 {
 		return true, nil
 	}
 	if j.withoutMapping {
 		return false, nil
 	}
-	namespace, err := namespaces.take(j.wanted.IDs)
+	namespace, err := makeNamespace(j.wanted.IDs)
 	if err != nil {
 		return false, err
 	}

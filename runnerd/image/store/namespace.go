@@ -4,60 +4,12 @@ import (
 	"fmt"
 	"os"
 	"strconv"
-	"sync"
 
 	"golang.org/x/sys/unix"
 
 	"go.podman.io/storage/pkg/idmap"
 	"go.podman.io/storage/pkg/idtools"
 )
-
-// namespaces are user namespaces for mapping the ids of mounts. Making one takes a process, so the next one can
-// be made ahead. One is kept, for ids that nobody has used yet.
-type namespaces struct {
-	mutex sync.Mutex
-	ids   IDRange
-	file  *os.File
-}
-
-// expect makes the namespace for ids that will soon be asked for, in place of the one before.
-func (n *namespaces) expect(ids IDRange) error {
-	n.mutex.Lock()
-	defer n.mutex.Unlock()
-	if n.file != nil && n.ids == ids {
-		return nil
-	}
-	file, err := makeNamespace(ids)
-	if err != nil {
-		return err
-	}
-	if n.file != nil {
-		n.file.Close()
-	}
-	n.ids, n.file = ids, file
-	return nil
-}
-
-// take gives the namespace for ids to the caller, who closes it.
-func (n *namespaces) take(ids IDRange) (*os.File, error) {
-	n.mutex.Lock()
-	defer n.mutex.Unlock()
-	if n.file != nil && n.ids == ids {
-		file := n.file
-		n.file = nil
-		return file, nil
-	}
-	return makeNamespace(ids)
-}
-
-func (n *namespaces) close() {
-	n.mutex.Lock()
-	defer n.mutex.Unlock()
-	if n.file != nil {
-		n.file.Close()
-		n.file = nil
-	}
-}
 
 func makeNamespace(ids IDRange) (*os.File, error) {
 	if ids.Count == 0 || ids.Base == 0 || uint64(ids.Base)+uint64(ids.Count) > 1<<32-1 {

@@ -46,8 +46,7 @@ type Store struct {
 	records sync.RWMutex // of images/, and mounting against removing
 	roots   roots
 
-	namespaces namespaces
-	afters     sync.WaitGroup // what mounts leave to be done behind the reply
+	afters sync.WaitGroup // what mounts leave to be done behind the reply
 }
 
 // ErrAbsent means that there is no such image.
@@ -107,7 +106,6 @@ func Open(directory string) (*Store, error) {
 // Close lets the directory go.
 func (s *Store) Close() {
 	s.afters.Wait()
-	s.namespaces.close()
 	s.lock.Close()
 }
 
