@@ -11,7 +11,7 @@ const module = "colloid.net/"
 // A path stands for itself and for everything below it; packages of one path may import each other.
 // The longest path that fits decides. A package that fits none fails the test: add it here.
 var layers = [][]string{
-	{"ipc/unixsock"},
+	{"ipc/unixsock", "internal/testtier"},
 	{"internal/version", "workload/syntax", "ipc/api", "ipc/runnerpb", "ipc/launch", "ipc/packet", "ipc/invoke", "ipc/grant", "ipc/attach"},
 	{"workload", "ipc/ring", "ipc/operator", "ipc/caller"},
 	{"meshd/clock"},
@@ -59,7 +59,8 @@ var forbidden = []struct {
 	{"internal/launcher", []string{"meshd", "runnerd", "workload", "ipc/api", "ipc/ring", "ipc/runnerpb"}, nil,
 		"the launcher only orchestrates processes"},
 	{"internal/cli", []string{"meshd", "runnerd"}, nil, "the command line talks to daemons over the socket"},
-	{"e2e", []string{"meshd", "runnerd", "internal"}, nil, "end-to-end tests see what an operator sees"},
+	{"e2e", []string{"meshd", "runnerd", "internal"}, []string{"internal/testtier"},
+		"end-to-end tests see what an operator sees"},
 	{"cmd/meshd", []string{"runnerd", "internal/cli", "internal/launcher"}, nil, "meshd never imports a helper"},
 	{"cmd/runnerd", []string{"meshd", "internal/cli", "internal/launcher"}, nil, "a helper never imports meshd"},
 	{"cmd/runnerd-shim", []string{"meshd", "internal/cli", "internal/launcher", "runnerd/image"}, nil,

@@ -202,7 +202,7 @@ func TestFalseDeathCheckerFires(t *testing.T) {
 }
 
 // Covers: CONV-2.
-func TestSEC_CheckerFires(t *testing.T) {
+func TestConvergenceTimeCheckerFires(t *testing.T) {
 	broken(t, "CONV-2", quietWorkload(), func(w *World) {
 		// One cell never hears of changes: both ways of propagation are broken.
 		drop := func(kind wire.Type) bool { return kind == wire.TypeDelta || kind == wire.TypeAEState }

@@ -11,8 +11,8 @@ import (
 //	go test ./meshd/sim -run Sim -seed N
 //
 // to see the same run again with its timeline; add -trace to see it while it happens.
-// Covers: CONV-2.
-func TestSim_SAFE4_EXEC2_RandomFaults(t *testing.T) {
+// Covers: SAFE-4, CONV-2, EXEC-2.
+func TestSimRandomFaults(t *testing.T) {
 	for _, seed := range seeds(testSeeds()) {
 		s := Small(seed)
 		var lines []string
