@@ -30,7 +30,7 @@ type blobCells struct {
 
 func newBlobCells(t *testing.T) *blobCells {
 	t.Helper()
-	p := &blobCells{t: t, a: startDaemon(t, reactor.DriverAuto), b: launch(t, reactor.DriverAuto)}
+	p := &blobCells{t: t, a: startDaemon(t, reactor.DriverAuto), b: startDaemon(t, reactor.DriverAuto)}
 	p.b.join(p.a)
 	eventually(t, "two cells see each other", allSee([]*running{p.a, p.b}, 2))
 	p.linkA, p.linkB = helperPair(t, p.a), helperPair(t, p.b)

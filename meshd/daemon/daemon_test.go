@@ -125,7 +125,7 @@ func allSee(cells []*running, n int) func() bool {
 func TestCellsOfOneProcess(t *testing.T) {
 	for _, driver := range []string{reactor.DriverAuto, reactor.DriverEpoll} {
 		t.Run(driver, func(t *testing.T) {
-			cells := []*running{startDaemon(t, driver), launch(t, driver), launch(t, driver)}
+			cells := []*running{startDaemon(t, driver), startDaemon(t, driver), startDaemon(t, driver)}
 			cells[1].join(cells[0])
 			cells[2].join(cells[1])
 			eventually(t, "three cells see each other", allSee(cells, 3))
@@ -184,7 +184,7 @@ func writeEverywhere(t *testing.T, cells []*running, key string) {
 // A daemon that is told a seed joins it by itself, also when the seed comes later (F4).
 // Covers: F4.
 func TestSeedsAreTriedUntilOneAnswers(t *testing.T) {
-	seed, joiner := startDaemon(t, ""), launch(t, "")
+	seed, joiner := startDaemon(t, ""), startDaemon(t, "")
 	joiner.stop()
 	seed.stop()
 	target, err := control.ParseTarget(seed.options.Bind.String())

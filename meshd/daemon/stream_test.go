@@ -58,7 +58,7 @@ func (e *echo) Closed(*stream.Stream, stream.Reason) {}
 
 // pair is two daemons that see each other; the second has the services of these tests, which no product has.
 func pair(t testing.TB, driver string) (a, b *running, target wire.CellID) {
-	a, b = startDaemon(t, driver), launch(t, driver)
+	a, b = startDaemon(t, driver), startDaemon(t, driver)
 	b.join(a)
 	eventually(t, "two cells see each other", allSee([]*running{a, b}, 2))
 	b.inspect(func(c *cell.Cell) {
