@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-func (a *app) applyCommand() *cobra.Command {
+func applyCommand(a *app) *cobra.Command {
 	var files fileFlags
 	var dryRun, force bool
 	command := &cobra.Command{
@@ -25,7 +25,7 @@ it is tried once more. Workloads that are not in the file
 stay; "colloid delete" removes them.`,
 		Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			all, err := a.load(files)
+			all, err := loadFiles(a, files)
 			if err != nil {
 				return err
 			}
@@ -35,9 +35,9 @@ stay; "colloid delete" removes them.`,
 					return err
 				}
 				if dryRun {
-					return a.printPlan(steps, force)
+					return printPlan(a, steps, force)
 				}
-				return a.carryOut(s, steps, force)
+				return carryOut(a, s, steps, force)
 			})
 		},
 	}
@@ -48,10 +48,10 @@ stay; "colloid delete" removes them.`,
 }
 
 // carryOut writes the steps one by one. A failure stops it: what is already written was reported.
-func (a *app) carryOut(s *session, steps []step, force bool) error {
+func carryOut(a *app, s *session, steps []step, force bool) error {
 	exit := ExitOK
 	for _, st := range steps {
-		result, err := a.write(s, st, force)
+		result, err := writeStep(a, s, st, force)
 		if err != nil {
 			return err
 		}
@@ -66,8 +66,8 @@ func (a *app) carryOut(s *session, steps []step, force bool) error {
 	return nil
 }
 
-// write does one step and tells what became of it.
-func (a *app) write(s *session, st step, force bool) (verdict, error) {
+// writeStep does one step and tells what became of it.
+func writeStep(a *app, s *session, st step, force bool) (verdict, error) {
 	if st.verdict == unchanged {
 		failed, err := s.hasFailed(st.key)
 		if err != nil || !failed {
@@ -76,7 +76,7 @@ func (a *app) write(s *session, st step, force bool) (verdict, error) {
 		st.verdict = retried
 	}
 	if st.verdict == conflicted && !force {
-		a.adviseConflict(st.held)
+		adviseConflict(a, st.held)
 		return conflicted, nil
 	}
 	if err := s.seal(&st.desired, true); err != nil {
@@ -100,32 +100,32 @@ func (a *app) write(s *session, st step, force bool) (verdict, error) {
 	case err == nil:
 		return done, nil
 	case errors.As(err, &changed):
-		return a.lostRace(st, &changed.Entries), nil
+		return lostRace(a, st, &changed.Entries), nil
 	}
 	return "", s.explain(st.key, err)
 }
 
 // lostRace handles a key that changed between reading and writing. If somebody wrote the very same
 // value, all is well.
-func (a *app) lostRace(st step, now *api.Entries) verdict {
+func lostRace(a *app, st step, now *api.Entries) verdict {
 	if len(now.Entries) == 1 && !now.Entries[0].Deleted && bytes.Equal(now.Entries[0].Value, st.encoded) {
 		return unchanged
 	}
 	if inConflict(now) {
-		a.adviseConflict(now)
+		adviseConflict(a, now)
 		return conflicted
 	}
 	a.talk("colloid: %s changed while this ran; look at it with `colloid diff` and apply again", st.key)
 	return conflicted
 }
 
-func (a *app) printPlan(steps []step, force bool) error {
+func printPlan(a *app, steps []step, force bool) error {
 	exit := ExitOK
 	for _, st := range steps {
 		a.data("%s %s (dry run, %d of %d bytes)", st.key, st.verdict, len(st.encoded), specSizeMax)
-		a.printChanges(st)
+		printChanges(a, st)
 		if st.verdict == conflicted && !force {
-			a.adviseConflict(st.held)
+			adviseConflict(a, st.held)
 			exit = ExitConflict
 		}
 	}
@@ -135,13 +135,13 @@ func (a *app) printPlan(steps []step, force bool) error {
 	return nil
 }
 
-func (a *app) printChanges(st step) {
+func printChanges(a *app, st step) {
 	for _, change := range st.changes {
 		a.data("  %s", printable(change))
 	}
 }
 
-func (a *app) diffCommand() *cobra.Command {
+func diffCommand(a *app) *cobra.Command {
 	var files fileFlags
 	command := &cobra.Command{
 		Use:   "diff -f FILE",
@@ -149,7 +149,7 @@ func (a *app) diffCommand() *cobra.Command {
 		Long:  `Prints what "colloid apply" would change, nothing if it would change nothing. Writes nothing.`,
 		Args:  cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			all, err := a.load(files)
+			all, err := loadFiles(a, files)
 			if err != nil {
 				return err
 			}
@@ -158,7 +158,7 @@ func (a *app) diffCommand() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				return a.printDifferences(steps)
+				return printDifferences(a, steps)
 			})
 		},
 	}
@@ -166,19 +166,19 @@ func (a *app) diffCommand() *cobra.Command {
 	return command
 }
 
-func (a *app) printDifferences(steps []step) error {
+func printDifferences(a *app, steps []step) error {
 	exit := ExitOK
 	for _, st := range steps {
 		switch st.verdict {
 		case unchanged:
 			continue
 		case conflicted:
-			a.adviseConflict(st.held)
+			adviseConflict(a, st.held)
 			exit = ExitConflict
 		}
 		a.data("%s %s", st.key, map[verdict]string{
 			created: "is new", updated: "differs", conflicted: "is in conflict"}[st.verdict])
-		a.printChanges(st)
+		printChanges(a, st)
 	}
 	if exit != ExitOK {
 		return silent(exit)

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-func (a *app) cellsCommand() *cobra.Command {
+func cellsCommand(a *app) *cobra.Command {
 	var format outputFormat
 	command := &cobra.Command{
 		Use:   "cells",
@@ -58,7 +58,7 @@ func printCells(w io.Writer, cells []api.CellInfo) error {
 	return t.flush()
 }
 
-func (a *app) forgetCommand() *cobra.Command {
+func forgetCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:               "forget CELL",
 		ValidArgsFunction: a.completeFirst(cellNames),
@@ -67,12 +67,12 @@ func (a *app) forgetCommand() *cobra.Command {
 and cleans up after it. A machine that is alive is refused: use "colloid leave" on it.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, arguments []string) error {
-			return a.with(func(s *session) error { return a.forget(s, arguments[0]) })
+			return a.with(func(s *session) error { return forgetCell(a, s, arguments[0]) })
 		},
 	}
 }
 
-func (a *app) forget(s *session, name string) error {
+func forgetCell(a *app, s *session, name string) error {
 	status, err := s.status(false)
 	if err != nil {
 		return err

@@ -10,7 +10,7 @@ import (
 // tests hold every command that the manuals show to it.
 func CheckArguments(arguments []string) error {
 	a := &app{Environment: Environment{Variable: func(string) string { return "" }}}
-	root := a.rootCommand()
+	root := rootCommand(a)
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
 	command, rest, err := root.Find(arguments)
@@ -38,7 +38,7 @@ func CheckArguments(arguments []string) error {
 // whether there is such a command.
 func Usage(name string) (text string, known bool) {
 	a := &app{Environment: Environment{Variable: func(string) string { return "" }}}
-	command := a.rootCommand()
+	command := rootCommand(a)
 	command.InitDefaultHelpCmd()
 	command.InitDefaultCompletionCmd()
 	if name != "" {

@@ -34,7 +34,7 @@ func Main(ctx context.Context, arguments []string, environment Environment) int 
 	out := newOutput(environment.Output)
 	environment.Output = out
 	a := &app{Environment: environment, out: out}
-	root := a.rootCommand()
+	root := rootCommand(a)
 	root.SetArgs(arguments)
 	root.SetIn(environment.Input)
 	root.SetOut(environment.Output)
@@ -43,7 +43,8 @@ func Main(ctx context.Context, arguments []string, environment Environment) int 
 	return a.execute(ctx, root.ExecuteContext)
 }
 
-// app is one run of the command line.
+// app holds the I/O streams, global flags and daemon connection settings of one CLI run. Commands are plain
+// functions that take it as an argument.
 type app struct {
 	Environment
 	out    *output // what Output is
@@ -57,7 +58,7 @@ type app struct {
 	watches atomic.Bool
 }
 
-func (a *app) rootCommand() *cobra.Command {
+func rootCommand(a *app) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "colloid",
 		Short: "Run workloads on a cluster of equal machines",
@@ -70,7 +71,7 @@ cluster of one. Further machines join with "colloid connect HOST".`,
 			return refuseEmptyFlags(command.Flags())
 		},
 		Version: version.String(),
-		RunE:    func(command *cobra.Command, _ []string) error { return a.runAppliance(command.Context(), nil) },
+		RunE:    func(command *cobra.Command, _ []string) error { return runAppliance(command.Context(), a, nil) },
 	}
 	root.SetVersionTemplate("colloid {{.Version}}\n")
 	root.SetFlagErrorFunc(func(command *cobra.Command, err error) error {
@@ -79,12 +80,33 @@ cluster of one. Further machines join with "colloid connect HOST".`,
 	root.PersistentFlags().StringVar(&a.socket, "socket", "", "command socket of the local daemon")
 	a.run.register(root.Flags())
 	root.AddCommand(
-		a.applyCommand(), a.diffCommand(), a.deleteCommand(), a.exportCommand(), a.getCommand(),
-		a.statusCommand(), a.cellsCommand(), a.netcheckCommand(), a.explainCommand(), a.resolveCommand(),
-		a.connectCommand(), a.leaveCommand(), a.forgetCommand(), a.lockCommand(), a.unlockCommand(),
-		a.logsCommand(), a.topCommand(), a.execCommand(), a.copyCommand(), a.operatorCommand(),
-		a.rolloutCommand(), a.drainCommand(), a.uncordonCommand(), a.acceptLossCommand(),
-		a.imageCommand(), a.wasmCommand(), a.versionCommand(),
+		applyCommand(a),
+		diffCommand(a),
+		deleteCommand(a),
+		exportCommand(a),
+		getCommand(a),
+		statusCommand(a),
+		cellsCommand(a),
+		netcheckCommand(a),
+		explainCommand(a),
+		resolveCommand(a),
+		connectCommand(a),
+		leaveCommand(a),
+		forgetCommand(a),
+		lockCommand(a),
+		unlockCommand(a),
+		logsCommand(a),
+		topCommand(a),
+		execCommand(a),
+		copyCommand(a),
+		operatorCommand(a),
+		rolloutCommand(a),
+		drainCommand(a),
+		uncordonCommand(a),
+		acceptLossCommand(a),
+		imageCommand(a),
+		wasmCommand(a),
+		versionCommand(a),
 		&cobra.Command{Use: "exit-codes", Short: "What the exit statuses mean", Long: exitCodesHelp},
 	)
 	sayWhatFits(root)

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-func (a *app) connectCommand() *cobra.Command {
+func connectCommand(a *app) *cobra.Command {
 	var merge bool
 	command := &cobra.Command{
 		Use:   "connect HOST[:PORT][#KEY]",
@@ -30,13 +30,13 @@ workloads would become one; --merge does it nevertheless.`,
 			s, err := a.dial()
 			var f *failure
 			if errors.As(err, &f) && f.exit == ExitUnreachable && a.socket == "" {
-				return a.runAppliance(command.Context(), func(s *session) error { return a.connect(s, target, merge) })
+				return runAppliance(command.Context(), a, func(s *session) error { return connectTo(a, s, target, merge) })
 			}
 			if err != nil {
 				return err
 			}
 			defer s.close()
-			return a.connect(s, target, merge)
+			return connectTo(a, s, target, merge)
 		},
 	}
 	command.Flags().BoolVar(&merge, "merge", false, "join although this cell holds workloads of its own")
@@ -46,7 +46,7 @@ workloads would become one; --merge does it nevertheless.`,
 
 const connectMerge = 1 // flag of a CONNECT request
 
-func (a *app) connect(s *session, target api.Target, merge bool) error {
+func connectTo(a *app, s *session, target api.Target, merge bool) error {
 	payload := []byte{0}
 	if merge {
 		payload[0] = connectMerge
@@ -68,7 +68,7 @@ func parseTarget(text string) (api.Target, error) {
 	return t, nil
 }
 
-func (a *app) leaveCommand() *cobra.Command {
+func leaveCommand(a *app) *cobra.Command {
 	var drain time.Duration
 	var force, abandon bool
 	command := &cobra.Command{
@@ -100,7 +100,7 @@ goes on; the files stay in the state directory of runnerd.`,
 				}
 				request = append(request, flags)
 			}
-			return a.with(func(s *session) error { return a.leave(command.Context(), s, request, drain) })
+			return a.with(func(s *session) error { return leaveCluster(command.Context(), a, s, request, drain) })
 		},
 	}
 	command.Flags().DurationVar(&drain, "drain", 30*time.Second, "longest wait for replacements elsewhere")
@@ -118,9 +118,9 @@ const (
 // leaveSlack is how much longer than the drain limit leaving may take: stopping has its own grace.
 const leaveSlack = 30 * time.Second
 
-// leave asks the daemon to leave and waits until it is gone. That it leaves is said when it does: a request
+// leaveCluster asks the daemon to leave and waits until it is gone. That it leaves is said when it does: a request
 // that is refused has begun nothing.
-func (a *app) leave(ctx context.Context, s *session, request []byte, drain time.Duration) error {
+func leaveCluster(ctx context.Context, a *app, s *session, request []byte, drain time.Duration) error {
 	last := lastCell{app: a}
 	last.look()
 	answer := make(chan error, 1)
@@ -132,7 +132,7 @@ func (a *app) leave(ctx context.Context, s *session, request []byte, drain time.
 		last.look()
 		select {
 		case err := <-answer:
-			if err != nil && !(said && a.gone()) {
+			if err != nil && !(said && daemonGone(a)) {
 				return s.explain("leave", err)
 			}
 			accepted, answer = true, nil
@@ -140,7 +140,7 @@ func (a *app) leave(ctx context.Context, s *session, request []byte, drain time.
 			return fail(ExitError, "interrupted; the cell goes on leaving")
 		case <-time.After(200 * time.Millisecond):
 		}
-		state, err := a.state()
+		state, err := daemonState(a)
 		if accepted || state == "leaving" {
 			last.say()
 		}
@@ -219,8 +219,8 @@ func leftRunning(left []api.LeftInstance) error {
 	return f
 }
 
-// state asks a daemon where it is in its life, over a connection of its own.
-func (a *app) state() (string, error) {
+// daemonState asks a daemon where it is in its life, over a connection of its own.
+func daemonState(a *app) (string, error) {
 	probe, err := a.dial()
 	if err != nil {
 		return "", err
@@ -233,33 +233,33 @@ func (a *app) state() (string, error) {
 	return reply.State, nil
 }
 
-// gone reports that no daemon answers any more.
-func (a *app) gone() bool {
-	_, err := a.state()
+// daemonGone reports that no daemon answers any more.
+func daemonGone(a *app) bool {
+	_, err := daemonState(a)
 	return err != nil
 }
 
-func (a *app) lockCommand() *cobra.Command {
+func lockCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:   "lock",
 		Short: "Let only those join who have the cluster's key",
 		Long: `Closes the door of the cluster: from now on joining needs HOST#KEY. Prints the key. Printing it again
 is harmless; whoever has it can join.`,
 		Args: cobra.NoArgs,
-		RunE: func(*cobra.Command, []string) error { return a.door(1) },
+		RunE: func(*cobra.Command, []string) error { return setJoinLock(a, 1) },
 	}
 }
 
-func (a *app) unlockCommand() *cobra.Command {
+func unlockCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:   "unlock",
 		Short: "Let everybody join who can reach a cell",
 		Args:  cobra.NoArgs,
-		RunE:  func(*cobra.Command, []string) error { return a.door(0) },
+		RunE:  func(*cobra.Command, []string) error { return setJoinLock(a, 0) },
 	}
 }
 
-func (a *app) door(lock byte) error {
+func setJoinLock(a *app, lock byte) error {
 	return a.with(func(s *session) error {
 		var reply api.DoorReply
 		if err := s.call(api.CodeDoor, []byte{lock}, &reply); err != nil {

@@ -212,7 +212,7 @@ func TestLauncherOptions(t *testing.T) {
 	a := &app{Environment: Environment{Errors: os.Stderr, Root: true,
 		Variable: func(n string) string { return map[string]string{"COLLOID_LIBEXEC": libexec}[n] }}}
 	a.run = runFlags{directory: "/srv/c", bind: "192.0.2.7", joins: []string{"seed#K", "[2001:db8::1]:5"}, user: "1234"}
-	o, err := a.launcherOptions()
+	o, err := launcherOptions(a)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -232,22 +232,22 @@ func TestLauncherOptions(t *testing.T) {
 	}
 	for _, label := range []string{"rack", "rack=", "=a", "rack=a=b", "rack=a b", "rack=\x1b[31m"} {
 		a.run.labels = []string{"zone=eu-1", label}
-		if _, err := a.launcherOptions(); err == nil {
+		if _, err := launcherOptions(a); err == nil {
 			t.Errorf("label %q was accepted: meshd would refuse it again and again, or no constraint could name it", label)
 		}
 	}
 	a.run.labels = nil
 	a.run.directory = "/srv/" + strings.Repeat("d", 100)
-	if _, err := a.launcherOptions(); err == nil {
+	if _, err := launcherOptions(a); err == nil {
 		t.Error("a directory was accepted in which no socket can be")
 	}
 	a.run.directory = "/srv/c"
 	a.run.joins = []string{"a#K", "b#L"}
-	if _, err := a.launcherOptions(); err == nil {
+	if _, err := launcherOptions(a); err == nil {
 		t.Error("seeds of two clusters were accepted")
 	}
 	a.Root, a.run.joins = false, nil
-	if _, err := a.launcherOptions(); err == nil {
+	if _, err := launcherOptions(a); err == nil {
 		t.Error("--user was accepted without root")
 	}
 }

@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func (a *app) copyCommand() *cobra.Command {
+func copyCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:   "cp SOURCE TARGET",
 		Short: "Copy files into a replica or out of it",
@@ -37,9 +37,9 @@ sockets and devices are left out, which is said. The host must allow it, as for 
 				return fail(ExitUsage, "one of both must be WORKLOAD/INDEX:PATH, the other a path of this machine (./NAME if "+
 					"its name has a colon)")
 			case fromInstance:
-				return a.copyFrom(command.Context(), name, inside, arguments[1])
+				return copyFrom(command.Context(), a, name, inside, arguments[1])
 			}
-			return a.copyInto(command.Context(), arguments[0], other, path)
+			return copyInto(command.Context(), a, arguments[0], other, path)
 		},
 	}
 }
@@ -54,9 +54,9 @@ func instancePath(text string) (replica, path string, ok bool) {
 }
 
 // copyRun opens the stream of a copy and runs it to its end.
-func (a *app) copyRun(ctx context.Context, name string, request *attach.Request, prepare func(*execution)) error {
+func copyRun(ctx context.Context, a *app, name string, request *attach.Request, prepare func(*execution)) error {
 	return a.with(func(s *session) error {
-		streams, stream, target, err := a.openInside(s, api.StreamCopy, name, request)
+		streams, stream, target, err := openInside(a, s, api.StreamCopy, name, request)
 		if err != nil {
 			return err
 		}
@@ -199,7 +199,7 @@ func ownDescriptor(local string) (number int, own bool) {
 	return 0, false
 }
 
-func (a *app) copyFrom(ctx context.Context, name, path, local string) error {
+func copyFrom(ctx context.Context, a *app, name, path, local string) error {
 	to, err := openTarget(local)
 	if err != nil {
 		return fail(ExitUsage, "%s: %s", printable(local), printable(withoutPath(err)))
@@ -218,7 +218,7 @@ func (a *app) copyFrom(ctx context.Context, name, path, local string) error {
 		}
 		received <- err
 	}()
-	err = a.copyRun(ctx, name, &attach.Request{Path: path}, func(x *execution) { x.output = write })
+	err = copyRun(ctx, a, name, &attach.Request{Path: path}, func(x *execution) { x.output = write })
 	write.CloseWithError(cmpOr(err, io.EOF))
 	receiveErr := <-received
 	switch {
@@ -239,7 +239,7 @@ func cmpOr(err, otherwise error) error {
 	return otherwise
 }
 
-func (a *app) copyInto(ctx context.Context, local, name, path string) error {
+func copyInto(ctx context.Context, a *app, local, name, path string) error {
 	base := filepath.Base(local)
 	if absolute, err := filepath.Abs(local); err == nil {
 		base = filepath.Base(absolute)
@@ -264,7 +264,7 @@ func (a *app) copyInto(ctx context.Context, local, name, path string) error {
 	}
 	var left tree.LeftOut
 	failed := make(chan error, 1)
-	err = a.copyRun(ctx, name, &attach.Request{Path: path, Into: true}, func(x *execution) {
+	err = copyRun(ctx, a, name, &attach.Request{Path: path, Into: true}, func(x *execution) {
 		x.input = func(frames *attach.Writer) error {
 			n, err := tree.Send(&frameInput{frames}, root, source, base)
 			if left = n; err != nil && !errors.Is(err, errPassed) {

@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-func (a *app) deleteCommand() *cobra.Command {
+func deleteCommand(a *app) *cobra.Command {
 	var files fileFlags
 	var force bool
 	command := &cobra.Command{
@@ -22,7 +22,7 @@ command line must exist; one of a file may be absent, so that deleting twice is 
 			}
 			mustExist := len(keys) > 0
 			if !mustExist {
-				all, err := a.loadKeys(files, named)
+				all, err := loadKeys(a, files, named)
 				if err != nil {
 					return err
 				}
@@ -30,7 +30,7 @@ command line must exist; one of a file may be absent, so that deleting twice is 
 					keys = append(keys, d.key)
 				}
 			}
-			return a.with(func(s *session) error { return a.deleteAll(s, keys, mustExist, force) })
+			return a.with(func(s *session) error { return deleteAll(a, s, keys, mustExist, force) })
 		},
 	}
 	files.register(command)
@@ -39,7 +39,7 @@ command line must exist; one of a file may be absent, so that deleting twice is 
 }
 
 // deleteAll checks every key before it deletes the first.
-func (a *app) deleteAll(s *session, names []string, mustExist, force bool) error {
+func deleteAll(a *app, s *session, names []string, mustExist, force bool) error {
 	var held []*api.Entries
 	for _, name := range names {
 		key, err := s.fullKey(name)
@@ -57,7 +57,7 @@ func (a *app) deleteAll(s *session, names []string, mustExist, force bool) error
 	}
 	exit := ExitOK
 	for _, entries := range held {
-		result, err := a.deleteOne(s, entries, force)
+		result, err := deleteOne(a, s, entries, force)
 		if err != nil {
 			return err
 		}
@@ -77,12 +77,12 @@ const (
 	absent  verdict = "absent"
 )
 
-func (a *app) deleteOne(s *session, entries *api.Entries, force bool) (verdict, error) {
+func deleteOne(a *app, s *session, entries *api.Entries, force bool) (verdict, error) {
 	if len(liveValues(entries)) == 0 {
 		return absent, nil
 	}
 	if inConflict(entries) && !force {
-		a.adviseConflict(entries)
+		adviseConflict(a, entries)
 		return conflicted, nil
 	}
 	expect, err := expectation(entries)

@@ -36,7 +36,7 @@ func TestManualHasEveryCommandAndFlag(t *testing.T) {
 		}
 	}
 	a := &app{Environment: Environment{Variable: func(string) string { return "" }}}
-	check(a.rootCommand())
+	check(rootCommand(a))
 }
 
 // sectionsOf returns the parts of a manual whose heading names a command: alone, or with its arguments.

@@ -15,7 +15,7 @@ import (
 // drainInterval is the pause between two looks of `drain`.
 const drainInterval = 500 * time.Millisecond
 
-func (a *app) drainCommand() *cobra.Command {
+func drainCommand(a *app) *cobra.Command {
 	var timeout time.Duration
 	var abandon bool
 	command := &cobra.Command{
@@ -31,7 +31,7 @@ A machine with volumes of stateful workloads is refused: what is in them does no
 goes on; the files stay on that machine.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
-			return a.with(func(s *session) error { return a.drain(command.Context(), s, arguments[0], timeout, abandon) })
+			return a.with(func(s *session) error { return drainCell(command.Context(), a, s, arguments[0], timeout, abandon) })
 		},
 	}
 	command.Flags().DurationVar(&timeout, "timeout", 5*time.Minute, "how long to wait; 0 = not at all")
@@ -39,7 +39,7 @@ goes on; the files stay on that machine.`,
 	return command
 }
 
-func (a *app) uncordonCommand() *cobra.Command {
+func uncordonCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:               "uncordon CELL",
 		ValidArgsFunction: a.completeFirst(cellNames),
@@ -85,7 +85,7 @@ func (s *session) setDrained(name string, wish byte) (string, error) {
 	return cell.ID, s.explain("cell "+cell.ID, s.call(api.CodeDrain, append(binary.BigEndian.AppendUint64(nil, id), wish), nil))
 }
 
-func (a *app) drain(ctx context.Context, s *session, name string, timeout time.Duration, abandon bool) error {
+func drainCell(ctx context.Context, a *app, s *session, name string, timeout time.Duration, abandon bool) error {
 	if timeout < 0 {
 		return fail(ExitUsage, "--timeout is %v, expected 0 (not at all) or more", timeout)
 	}
@@ -106,7 +106,7 @@ func (a *app) drain(ctx context.Context, s *session, name string, timeout time.D
 	last := ""
 	var left []string
 	for {
-		status, again, err := a.statusAgain(ctx, s)
+		status, again, err := statusAgain(ctx, a, s)
 		if err != nil {
 			return fail(ExitUnreachable, "%s takes no new work, and the local daemon is gone, so nobody knows here whether it is "+
 				"empty: %w", id, err)
@@ -137,7 +137,7 @@ func (a *app) drain(ctx context.Context, s *session, name string, timeout time.D
 }
 
 // statusAgain asks for the status, of a daemon that has restarted over a new connection. It ends with ctx.
-func (a *app) statusAgain(ctx context.Context, s *session) (*api.Status, *session, error) {
+func statusAgain(ctx context.Context, a *app, s *session) (*api.Status, *session, error) {
 	first := s
 	said := false
 	for {

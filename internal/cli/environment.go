@@ -12,10 +12,10 @@ import (
 
 // fetchSources reads the secrets and files of a block into the environment that the daemon seals. No error
 // shows a value (F83).
-func (a *app) fetchSources(d *desired, block workload.Block) error {
+func fetchSources(a *app, d *desired, block workload.Block) error {
 	environment := new(workload.Environment)
 	for _, source := range block.Sources {
-		content, err := a.fetch(block.File, source)
+		content, err := readSource(a, block.File, source)
 		if err != nil {
 			return fmt.Errorf("%s:%d: %s%s: %w", block.File, source.Line, source.Name, source.Path, err)
 		}
@@ -51,7 +51,7 @@ func moveVariables(spec *workload.Spec, environment *workload.Environment) {
 	spec.Environment = nil
 }
 
-func (a *app) fetch(configuration string, source workload.Source) ([]byte, error) {
+func readSource(a *app, configuration string, source workload.Source) ([]byte, error) {
 	switch source.Origin {
 	case workload.FromLiteral:
 		return []byte(source.From), nil

@@ -19,7 +19,7 @@ import (
 	"golang.org/x/term"
 )
 
-func (a *app) execCommand() *cobra.Command {
+func execCommand(a *app) *cobra.Command {
 	var interactive, terminal bool
 	command := &cobra.Command{
 		Use:               "exec WORKLOAD/INDEX -- COMMAND [ARGUMENT...]",
@@ -43,7 +43,7 @@ program; a second one of INT, TERM, HUP and QUIT ends the connection and with it
 			if len(words) == 0 || words[0] == "" {
 				return fail(ExitUsage, "no command was given: write the replica, --, and the command")
 			}
-			return a.exec(command.Context(), arguments[0], &attach.Request{
+			return runExec(command.Context(), a, arguments[0], &attach.Request{
 				Arguments: words, Terminal: terminal, Input: interactive,
 			})
 		},
@@ -61,12 +61,12 @@ const exitLost = 255
 const exitInterrupted = 130
 
 // openInside opens a stream of exec or copy to a replica.
-func (a *app) openInside(s *session, kind uint8, name string, request *attach.Request) (*multiplexer, *remote, *replica, error) {
-	target, _, err := a.one(s, name)
+func openInside(a *app, s *session, kind uint8, name string, request *attach.Request) (*multiplexer, *remote, *replica, error) {
+	target, _, err := findReplica(a, s, name)
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	permission, err := a.grant(target.key)
+	permission, err := signGrant(a, target.key)
 	if err != nil {
 		return nil, nil, nil, err
 	}
@@ -85,15 +85,15 @@ func (a *app) openInside(s *session, kind uint8, name string, request *attach.Re
 	return streams, stream, target, nil
 }
 
-func (a *app) exec(ctx context.Context, name string, request *attach.Request) error {
-	local := a.terminal()
+func runExec(ctx context.Context, a *app, name string, request *attach.Request) error {
+	local := openTerminal(a)
 	if request.Terminal && local != nil {
 		if columns, rows, err := term.GetSize(local.fd); err == nil {
 			request.Rows, request.Columns = uint16(rows), uint16(columns)
 		}
 	}
 	return a.with(func(s *session) error {
-		streams, stream, target, err := a.openInside(s, api.StreamExec, name, request)
+		streams, stream, target, err := openInside(a, s, api.StreamExec, name, request)
 		if err != nil {
 			return err
 		}
@@ -113,7 +113,7 @@ type localTerminal struct {
 	saved *term.State
 }
 
-func (a *app) terminal() *localTerminal {
+func openTerminal(a *app) *localTerminal {
 	if file, ok := a.Input.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
 		return &localTerminal{fd: int(file.Fd())}
 	}

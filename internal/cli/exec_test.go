@@ -271,7 +271,7 @@ func TestOperatorKeyIsAFile(t *testing.T) {
 		a := &app{Environment: Environment{Variable: func(name string) string {
 			return map[string]string{environmentOperatorKey: path}[name]
 		}}}
-		if _, err := a.operatorKey(); err == nil || !strings.Contains(err.Error(), "is no file") ||
+		if _, err := operatorKey(a); err == nil || !strings.Contains(err.Error(), "is no file") ||
 			strings.Contains(err.Error(), "chmod") {
 			t.Errorf("%s: %v", path, err)
 		}

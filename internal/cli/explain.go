@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-func (a *app) explainCommand() *cobra.Command {
+func explainCommand(a *app) *cobra.Command {
 	var format outputFormat
 	command := &cobra.Command{
 		Use:   "explain KEY",
@@ -17,14 +17,14 @@ or why it was passed over.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.completeKeys,
 		RunE: func(_ *cobra.Command, arguments []string) error {
-			return a.with(func(s *session) error { return a.explainWorkload(s, arguments[0], format) })
+			return a.with(func(s *session) error { return explainWorkload(a, s, arguments[0], format) })
 		},
 	}
 	format.register(command)
 	return command
 }
 
-func (a *app) explainWorkload(s *session, name string, format outputFormat) error {
+func explainWorkload(a *app, s *session, name string, format outputFormat) error {
 	key, err := s.fullKey(name)
 	if err != nil {
 		return err

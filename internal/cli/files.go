@@ -42,12 +42,12 @@ type desired struct {
 	environment []byte
 }
 
-// load reads and checks every file completely. It returns either all workloads or one failure that
+// loadFiles reads and checks every file completely. It returns either all workloads or one failure that
 // lists everything that is wrong (F156).
-func (a *app) load(flags fileFlags) ([]desired, error) {
-	all, err := a.loadKeys(flags, a.prepare)
+func loadFiles(a *app, flags fileFlags) ([]desired, error) {
+	all, err := loadKeys(a, flags, func(block workload.Block) (desired, error) { return prepareBlock(a, block) })
 	if err == nil {
-		err = a.resolveImages(all)
+		err = resolveImages(a, all)
 	}
 	if err != nil {
 		return nil, err
@@ -70,7 +70,7 @@ func named(block workload.Block) (desired, error) {
 
 func placeOf(block workload.Block) string { return fmt.Sprintf("%s:%d", block.File, block.Line) }
 
-func (a *app) loadKeys(flags fileFlags, prepare func(workload.Block) (desired, error)) ([]desired, error) {
+func loadKeys(a *app, flags fileFlags, prepare func(workload.Block) (desired, error)) ([]desired, error) {
 	if len(flags.files) == 0 {
 		return nil, fail(ExitUsage, "name a configuration file with -f FILE, or -f - for standard input")
 	}
@@ -126,12 +126,12 @@ func unusedVariables(variables map[string]string, used map[string]bool, files []
 	return complaints
 }
 
-func (a *app) prepare(block workload.Block) (desired, error) {
+func prepareBlock(a *app, block workload.Block) (desired, error) {
 	d := desired{key: block.Key(), spec: block.Spec, place: placeOf(block)}
-	if err := a.fillDigest(&d); err != nil {
+	if err := fillDigest(a, &d); err != nil {
 		return d, fmt.Errorf("%s: %w", d.place, err)
 	}
-	if err := a.fetchSources(&d, block); err != nil {
+	if err := fetchSources(a, &d, block); err != nil {
 		return d, err
 	}
 	if err := workload.CheckKey(d.key, d.spec); err != nil {
@@ -148,7 +148,7 @@ func (a *app) prepare(block workload.Block) (desired, error) {
 // fillDigest pins a process workload without a digest to the file that is here, so that every cell
 // runs the same binary or says that it has another one. A file that is not on this machine is left
 // to the cells that have it.
-func (a *app) fillDigest(d *desired) error {
+func fillDigest(a *app, d *desired) error {
 	if d.spec.Runtime != workload.RuntimeProcess || d.spec.ImageDigest != [32]byte{} {
 		return nil
 	}

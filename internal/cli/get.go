@@ -12,7 +12,7 @@ import (
 // specSizeMax is shown beside the size of a specification (F82).
 const specSizeMax = workload.SpecSizeMax
 
-func (a *app) getCommand() *cobra.Command {
+func getCommand(a *app) *cobra.Command {
 	var format outputFormat
 	command := &cobra.Command{
 		Use:   "get KEY",
@@ -22,14 +22,14 @@ concurrent values prints all of them and ends with status 5.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.completeKeys,
 		RunE: func(_ *cobra.Command, arguments []string) error {
-			return a.with(func(s *session) error { return a.get(s, arguments[0], format) })
+			return a.with(func(s *session) error { return printKey(a, s, arguments[0], format) })
 		},
 	}
 	format.register(command)
 	return command
 }
 
-func (a *app) get(s *session, name string, format outputFormat) error {
+func printKey(a *app, s *session, name string, format outputFormat) error {
 	key, err := s.fullKey(name)
 	if err != nil {
 		return err
@@ -49,7 +49,7 @@ func (a *app) get(s *session, name string, format outputFormat) error {
 		fmt.Fprint(a.Output, renderEntries(entries))
 	}
 	if inConflict(entries) {
-		a.adviseConflict(entries)
+		adviseConflict(a, entries)
 		return silent(ExitConflict)
 	}
 	return nil
@@ -78,18 +78,20 @@ func renderEntries(entries *api.Entries) string {
 	return b.String()
 }
 
-func (a *app) exportCommand() *cobra.Command {
+func exportCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:   "export",
 		Short: "Print all workloads as configuration text",
 		Long: `Prints every workload in the order of its key, ready for "colloid apply -f -". Workloads in conflict
 are printed as comments with all their values, and the command ends with status 5.`,
 		Args: cobra.NoArgs,
-		RunE: func(*cobra.Command, []string) error { return a.with(a.export) },
+		RunE: func(*cobra.Command, []string) error {
+			return a.with(func(s *session) error { return exportAll(a, s) })
+		},
 	}
 }
 
-func (a *app) export(s *session) error {
+func exportAll(a *app, s *session) error {
 	exit := ExitOK
 	for _, kind := range workloadKinds {
 		keys, err := s.list(string(kind) + ".")
@@ -106,7 +108,7 @@ func (a *app) export(s *session) error {
 			}
 			fmt.Fprintln(a.Output, renderEntries(entries))
 			if inConflict(entries) {
-				a.adviseConflict(entries)
+				adviseConflict(a, entries)
 				exit = ExitConflict
 			}
 		}

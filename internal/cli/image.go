@@ -16,7 +16,7 @@ import (
 	"colloid.net/ipc/operator"
 )
 
-func (a *app) imageCommand() *cobra.Command {
+func imageCommand(a *app) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "image",
 		Short: "Container images and modules of this machine",
@@ -26,11 +26,11 @@ pulling in advance, and for disk space.`,
 		Args: cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error { return command.Help() },
 	}
-	command.AddCommand(a.imagePull(), a.imageLoad(), a.imageList(), a.imageRemove(), a.imagePrune())
+	command.AddCommand(imagePull(a), imageLoad(a), imageList(a), imageRemove(a), imagePrune(a))
 	return command
 }
 
-func (a *app) imagePull() *cobra.Command {
+func imagePull(a *app) *cobra.Command {
 	var format outputFormat
 	command := &cobra.Command{
 		Use:   "pull REFERENCE",
@@ -40,7 +40,7 @@ interrupted goes on where it ended. Credentials come from /etc/colloid/registrie
 		Args: cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			request := operator.Request{Operation: operator.OperationPull, Reference: arguments[0]}
-			return a.showImages(command.Context(), request, nil, format, func(i *operator.Image) {
+			return showImages(command.Context(), a, request, nil, format, func(i *operator.Image) {
 				a.data("%s@%s", printable(cutDigest(arguments[0])), printable(i.Digest))
 			})
 		},
@@ -49,7 +49,7 @@ interrupted goes on where it ended. Credentials come from /etc/colloid/registrie
 	return command
 }
 
-func (a *app) imageLoad() *cobra.Command {
+func imageLoad(a *app) *cobra.Command {
 	var format outputFormat
 	command := &cobra.Command{
 		Use:   "load FILE",
@@ -68,7 +68,7 @@ its sha256.`,
 				return fail(ExitUsage, "%s is no regular file: write the archive to one first", arguments[0])
 			}
 			request := operator.Request{Operation: operator.OperationLoad}
-			err = a.showImages(command.Context(), request, file, format, func(i *operator.Image) {
+			err = showImages(command.Context(), a, request, file, format, func(i *operator.Image) {
 				for _, name := range imageNames(i) {
 					a.data("%s@%s", printable(name), printable(i.Digest))
 				}
@@ -84,7 +84,7 @@ its sha256.`,
 	return command
 }
 
-func (a *app) imageList() *cobra.Command {
+func imageList(a *app) *cobra.Command {
 	var format outputFormat
 	command := &cobra.Command{
 		Use:     "ls",
@@ -94,7 +94,7 @@ func (a *app) imageList() *cobra.Command {
 		RunE: func(command *cobra.Command, _ []string) error {
 			images := []operator.Image{}
 			request := operator.Request{Operation: operator.OperationList}
-			err := a.askRunnerd(command.Context(), request, nil, func(r operator.Reply) {
+			err := askRunnerd(command.Context(), a, request, nil, func(r operator.Reply) {
 				if r.Image != nil {
 					images = append(images, *r.Image)
 				}
@@ -116,7 +116,7 @@ func (a *app) imageList() *cobra.Command {
 	return command
 }
 
-func (a *app) imageRemove() *cobra.Command {
+func imageRemove(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:   "rm IMAGE",
 		Short: "Remove an image",
@@ -126,12 +126,12 @@ images need stay. An image that an instance uses stays too.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			request := operator.Request{Operation: operator.OperationRemove, Reference: arguments[0]}
-			return a.askRunnerd(command.Context(), request, nil, func(operator.Reply) {})
+			return askRunnerd(command.Context(), a, request, nil, func(operator.Reply) {})
 		},
 	}
 }
 
-func (a *app) imagePrune() *cobra.Command {
+func imagePrune(a *app) *cobra.Command {
 	var format outputFormat
 	command := &cobra.Command{
 		Use:   "prune",
@@ -139,7 +139,7 @@ func (a *app) imagePrune() *cobra.Command {
 		Args:  cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {
 			request := operator.Request{Operation: operator.OperationPrune}
-			return a.showImages(command.Context(), request, nil, format, func(i *operator.Image) {
+			return showImages(command.Context(), a, request, nil, format, func(i *operator.Image) {
 				a.data("removed %s (%s)", printable(strings.Join(imageNames(i), ", ")), shortDigest(printable(i.Digest)))
 			})
 		},
@@ -149,12 +149,12 @@ func (a *app) imagePrune() *cobra.Command {
 }
 
 // showImages asks for something that ends in images, with a line of progress on a terminal meanwhile.
-func (a *app) showImages(ctx context.Context, request operator.Request, file *os.File, format outputFormat,
+func showImages(ctx context.Context, a *app, request operator.Request, file *os.File, format outputFormat,
 	show func(*operator.Image),
 ) error {
 	images := []operator.Image{}
-	line := a.newProgressLine()
-	err := a.askRunnerd(ctx, request, file, func(r operator.Reply) {
+	line := newProgressLine(a)
+	err := askRunnerd(ctx, a, request, file, func(r operator.Reply) {
 		if r.Progress != nil {
 			line.show(printable(r.Progress.Text))
 		}
@@ -176,8 +176,8 @@ func (a *app) showImages(ctx context.Context, request operator.Request, file *os
 }
 
 // askRunnerd asks the runnerd of this machine.
-func (a *app) askRunnerd(ctx context.Context, request operator.Request, file *os.File, each func(operator.Reply)) error {
-	path, err := a.operatorSocket()
+func askRunnerd(ctx context.Context, a *app, request operator.Request, file *os.File, each func(operator.Reply)) error {
+	path, err := operatorSocket(a)
 	if err != nil {
 		return err
 	}
@@ -197,7 +197,7 @@ func (a *app) askRunnerd(ctx context.Context, request operator.Request, file *os
 }
 
 // operatorSocket finds runnerd's socket, which lies beside that of meshd.
-func (a *app) operatorSocket() (string, error) {
+func operatorSocket(a *app) (string, error) {
 	places := a.socketPlaces()
 	for _, place := range places {
 		path := filepath.Join(filepath.Dir(place), operator.SocketName)
@@ -215,7 +215,7 @@ type progressLine struct {
 	width int
 }
 
-func (a *app) newProgressLine() *progressLine {
+func newProgressLine(a *app) *progressLine {
 	file, ok := a.Errors.(*os.File)
 	if !ok {
 		return nil

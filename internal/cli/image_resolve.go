@@ -22,7 +22,7 @@ var architectures = []string{"amd64", "arm64"}
 // resolveImages pins every image that has a tag and no digest to what the tag means now, so that all cells
 // run the same, whenever they start it (F84). runnerd of this machine asks the registry. An image that
 // exists for one architecture only is placed on cells of that (F77).
-func (a *app) resolveImages(all []desired) error {
+func resolveImages(a *app, all []desired) error {
 	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
 	defer cancel()
 	known := map[string]*operator.Resolved{}
@@ -35,7 +35,7 @@ func (a *app) resolveImages(all []desired) error {
 		}
 		resolved, err := known[d.spec.Image], error(nil)
 		if resolved == nil {
-			resolved, err = a.resolveImage(ctx, d.spec.Image)
+			resolved, err = resolveImage(ctx, a, d.spec.Image)
 		}
 		if err == nil {
 			known[d.spec.Image] = resolved
@@ -56,10 +56,10 @@ func (a *app) resolveImages(all []desired) error {
 }
 
 // resolveImage asks runnerd what a reference means. The error names the way out that always works.
-func (a *app) resolveImage(ctx context.Context, reference string) (*operator.Resolved, error) {
+func resolveImage(ctx context.Context, a *app, reference string) (*operator.Resolved, error) {
 	var resolved *operator.Resolved
 	request := operator.Request{Operation: operator.OperationResolve, Reference: reference}
-	err := a.askRunnerd(ctx, request, nil, func(r operator.Reply) {
+	err := askRunnerd(ctx, a, request, nil, func(r operator.Reply) {
 		if r.Resolved != nil {
 			resolved = r.Resolved
 		}

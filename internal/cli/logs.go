@@ -26,7 +26,7 @@ const (
 	logsHeld = 64 << 10
 )
 
-func (a *app) logsCommand() *cobra.Command {
+func logsCommand(a *app) *cobra.Command {
 	var f follower
 	var since string
 	command := &cobra.Command{
@@ -51,7 +51,7 @@ and finds replicas that move or come back; of a replica by its number it goes on
 			if f.tail < -1 {
 				return fail(ExitUsage, "--tail is %d, expected a number of lines or -1 for all", f.tail)
 			}
-			return a.logs(command.Context(), &f)
+			return showLogs(command.Context(), a, &f)
 		},
 	}
 	flags := command.Flags()
@@ -119,7 +119,7 @@ type logEvent struct {
 	err  error
 }
 
-func (a *app) logs(ctx context.Context, f *follower) (err error) {
+func showLogs(ctx context.Context, a *app, f *follower) (err error) {
 	ctx, stop := a.out.while(ctx)
 	defer stop()
 	f.app, f.sources, f.events = a, map[instance]*source{}, make(chan logEvent, 64)

@@ -5,7 +5,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-func (a *app) acceptLossCommand() *cobra.Command {
+func acceptLossCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:   "accept-loss",
 		Short: "Go on without configuration that a damaged disk took",

@@ -15,7 +15,7 @@ type netcheckDocument struct {
 	Peers   []api.CellInfo  `json:"peers"`
 }
 
-func (a *app) netcheckCommand() *cobra.Command {
+func netcheckCommand(a *app) *cobra.Command {
 	var format outputFormat
 	command := &cobra.Command{
 		Use:   "netcheck",

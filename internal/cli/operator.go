@@ -26,7 +26,7 @@ const (
 	keyFilePrefix = "colloid-operator-key-1 "
 )
 
-func (a *app) operatorCommand() *cobra.Command {
+func operatorCommand(a *app) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "operator",
 		Short: "Your key for exec and cp",
@@ -46,16 +46,16 @@ of their own: COLLOID_OPERATOR_KEY, or colloid/operator.key in the configuration
 			Long: `Makes the file, which must not be there yet, and prints the line for the policy of each host. Whoever can
 read the file is you.`,
 			Args: cobra.NoArgs,
-			RunE: func(*cobra.Command, []string) error { return a.makeOperatorKey() },
+			RunE: func(*cobra.Command, []string) error { return makeOperatorKey(a) },
 		},
 		&cobra.Command{
 			Use:   "show",
 			Short: "Print the line for the policy of hosts",
 			Args:  cobra.NoArgs,
 			RunE: func(*cobra.Command, []string) error {
-				key, err := a.operatorKey()
+				key, err := operatorKey(a)
 				if err == nil {
-					a.data("%s", a.operatorLine(key))
+					a.data("%s", operatorLine(a, key))
 				}
 				return err
 			},
@@ -64,7 +64,7 @@ read the file is you.`,
 	return command
 }
 
-func (a *app) operatorKeyFile() (string, error) {
+func operatorKeyFile(a *app) (string, error) {
 	if path := a.Variable(environmentOperatorKey); path != "" {
 		return path, nil
 	}
@@ -80,7 +80,7 @@ func (a *app) operatorKeyFile() (string, error) {
 }
 
 // operatorLine is the statement of a policy.
-func (a *app) operatorLine(key ed25519.PrivateKey) string {
+func operatorLine(a *app, key ed25519.PrivateKey) string {
 	name := strings.Map(func(r rune) rune {
 		if r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '-' || r == '_' {
 			return r
@@ -93,8 +93,8 @@ func (a *app) operatorLine(key ed25519.PrivateKey) string {
 	return fmt.Sprintf("operator %s %x", name, key.Public())
 }
 
-func (a *app) makeOperatorKey() error {
-	path, err := a.operatorKeyFile()
+func makeOperatorKey(a *app) error {
+	path, err := operatorKeyFile(a)
 	if err != nil {
 		return err
 	}
@@ -116,13 +116,13 @@ func (a *app) makeOperatorKey() error {
 	}
 	a.talk("colloid: key written to %s; add this line to /etc/colloid/runnerd.policy of each host, and one like "+
 		"\"exec WORKLOAD\":", path)
-	a.data("%s", a.operatorLine(ed25519.NewKeyFromSeed(seed)))
+	a.data("%s", operatorLine(a, ed25519.NewKeyFromSeed(seed)))
 	return nil
 }
 
 // operatorKey reads the key, and refuses one that others can read.
-func (a *app) operatorKey() (ed25519.PrivateKey, error) {
-	path, err := a.operatorKeyFile()
+func operatorKey(a *app) (ed25519.PrivateKey, error) {
+	path, err := operatorKeyFile(a)
 	if err != nil {
 		return nil, err
 	}
@@ -154,9 +154,9 @@ func (a *app) operatorKey() (ed25519.PrivateKey, error) {
 	return ed25519.NewKeyFromSeed(seed), nil
 }
 
-// grant signs the permission for one program in a workload.
-func (a *app) grant(key string) ([]byte, error) {
-	private, err := a.operatorKey()
+// signGrant signs the permission for one program in a workload.
+func signGrant(a *app, key string) ([]byte, error) {
+	private, err := operatorKey(a)
 	if err != nil {
 		return nil, err
 	}

@@ -66,7 +66,7 @@ func compare(d desired, held *api.Entries) step {
 
 // adviseConflict tells on standard error which values compete and how to choose. Of a key that holds one
 // value it says nothing.
-func (a *app) adviseConflict(entries *api.Entries) {
+func adviseConflict(a *app, entries *api.Entries) {
 	if !inConflict(entries) {
 		return
 	}

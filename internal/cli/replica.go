@@ -116,8 +116,8 @@ func (r *reference) find(status *api.Status, key string) ([]replica, error) {
 	return all, nil
 }
 
-// one gives the single replica that a reference means.
-func (a *app) one(s *session, text string) (*replica, *api.Status, error) {
+// findReplica gives the single replica that a reference means.
+func findReplica(a *app, s *session, text string) (*replica, *api.Status, error) {
 	r, err := parseReference(text)
 	if err != nil {
 		return nil, nil, err

@@ -15,7 +15,7 @@ type resolveFlags struct {
 	seen      string
 }
 
-func (a *app) resolveCommand() *cobra.Command {
+func resolveCommand(a *app) *cobra.Command {
 	var flags resolveFlags
 	command := &cobra.Command{
 		Use:   "resolve KEY --take N | --from-file FILE",
@@ -30,7 +30,7 @@ is replaced is printed on standard error in full, so that none vanishes without 
 			if (flags.file != "") == command.Flags().Changed("take") {
 				return fail(ExitUsage, "choose with either --take N or --from-file FILE")
 			}
-			return a.with(func(s *session) error { return a.resolve(s, arguments[0], flags) })
+			return a.with(func(s *session) error { return resolveConflict(a, s, arguments[0], flags) })
 		},
 	}
 	command.Flags().StringVar(&flags.file, "from-file", "",
@@ -41,7 +41,7 @@ is replaced is printed on standard error in full, so that none vanishes without 
 	return command
 }
 
-func (a *app) resolve(s *session, name string, flags resolveFlags) error {
+func resolveConflict(a *app, s *session, name string, flags resolveFlags) error {
 	key, err := s.fullKey(name)
 	if err != nil {
 		return err
@@ -54,13 +54,13 @@ func (a *app) resolve(s *session, name string, flags resolveFlags) error {
 		if !inConflict(entries) {
 			return fail(ExitConflict, "%s is no longer in conflict, somebody has decided: see colloid get %s", key, key)
 		}
-		a.adviseConflict(entries)
+		adviseConflict(a, entries)
 		return fail(ExitConflict, "%s has changed since it was shown (now %s)", key, entries.Digest)
 	}
 	if !inConflict(entries) {
 		return fail(ExitError, "%s is not in conflict: change it with colloid apply", key)
 	}
-	chosen, err := a.choose(s, entries, flags)
+	chosen, err := chooseValue(a, s, entries, flags)
 	if err != nil {
 		return err
 	}
@@ -76,22 +76,22 @@ func (a *app) resolve(s *session, name string, flags resolveFlags) error {
 	var changed *api.ConflictError
 	err = s.write(code, request)
 	if errors.As(err, &changed) {
-		a.adviseConflict(&changed.Entries)
+		adviseConflict(a, &changed.Entries)
 		return fail(ExitConflict, "%s changed while this ran: look again and choose again", key)
 	}
 	if err != nil {
 		return s.explain(key, err)
 	}
-	a.showReplaced(entries, string(chosen))
+	showReplaced(a, entries, string(chosen))
 	a.data("%s resolved", key)
 	return nil
 }
 
-// choose returns the bytes to write, none for a deletion.
-func (a *app) choose(s *session, entries *api.Entries, flags resolveFlags) ([]byte, error) {
+// chooseValue returns the bytes to write, none for a deletion.
+func chooseValue(a *app, s *session, entries *api.Entries, flags resolveFlags) ([]byte, error) {
 	if flags.file == "" {
 		if flags.take < 1 || flags.take > len(entries.Entries) {
-			a.adviseConflict(entries)
+			adviseConflict(a, entries)
 			return nil, fail(ExitUsage, "--take %d: %s has values 1 to %d", flags.take, entries.Key,
 				len(entries.Entries))
 		}
@@ -101,7 +101,7 @@ func (a *app) choose(s *session, entries *api.Entries, flags resolveFlags) ([]by
 		}
 		return v.Value, nil
 	}
-	all, err := a.load(fileFlags{files: []string{flags.file}, variables: flags.variables})
+	all, err := loadFiles(a, fileFlags{files: []string{flags.file}, variables: flags.variables})
 	if err != nil {
 		return nil, err
 	}
@@ -117,7 +117,7 @@ func (a *app) choose(s *session, entries *api.Entries, flags resolveFlags) ([]by
 }
 
 // showReplaced leaves a trace of the values that lost.
-func (a *app) showReplaced(entries *api.Entries, chosen string) {
+func showReplaced(a *app, entries *api.Entries, chosen string) {
 	for _, v := range entries.Entries {
 		if string(v.Value) == chosen || v.Deleted {
 			continue

@@ -12,18 +12,18 @@ import (
 // rolloutInterval is the pause between two looks of `rollout status --watch`.
 const rolloutInterval = 500 * time.Millisecond
 
-func (a *app) rolloutCommand() *cobra.Command {
+func rolloutCommand(a *app) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "rollout",
 		Short: "Follow an update, or go back to a former version",
 		Args:  cobra.NoArgs,
 		RunE:  func(command *cobra.Command, _ []string) error { return command.Help() },
 	}
-	command.AddCommand(a.rolloutStatusCommand(), a.rolloutUndoCommand(), a.rolloutHistoryCommand())
+	command.AddCommand(rolloutStatusCommand(a), rolloutUndoCommand(a), rolloutHistoryCommand(a))
 	return command
 }
 
-func (a *app) rolloutStatusCommand() *cobra.Command {
+func rolloutStatusCommand(a *app) *cobra.Command {
 	var format outputFormat
 	var watch bool
 	var timeout time.Duration
@@ -49,7 +49,7 @@ it waits for one of the two: complete means then that all were ready for ten sec
 				ctx, cancel = context.WithTimeout(ctx, timeout)
 				defer cancel()
 			}
-			return a.with(func(s *session) error { return a.rolloutStatus(ctx, s, arguments[0], format, watch) })
+			return a.with(func(s *session) error { return rolloutStatus(ctx, a, s, arguments[0], format, watch) })
 		},
 	}
 	format.register(command)
@@ -58,7 +58,7 @@ it waits for one of the two: complete means then that all were ready for ten sec
 	return command
 }
 
-func (a *app) rolloutStatus(ctx context.Context, s *session, name string, format outputFormat, watch bool) error {
+func rolloutStatus(ctx context.Context, a *app, s *session, name string, format outputFormat, watch bool) error {
 	key, err := s.fullKey(name)
 	if err != nil {
 		return err
@@ -75,11 +75,11 @@ func (a *app) rolloutStatus(ctx context.Context, s *session, name string, format
 			last = line
 		}
 		if !watch || exit != ExitError {
-			return a.printRollout(w, format, exit)
+			return printRollout(a, w, format, exit)
 		}
 		select {
 		case <-ctx.Done():
-			return a.printRollout(w, format, ExitError)
+			return printRollout(a, w, format, ExitError)
 		case <-time.After(rolloutInterval):
 		}
 	}
@@ -126,12 +126,12 @@ func rolloutLine(w *api.WorkloadStatus) string {
 	return line
 }
 
-func (a *app) printRollout(w *api.WorkloadStatus, format outputFormat, exit int) error {
+func printRollout(a *app, w *api.WorkloadStatus, format outputFormat, exit int) error {
 	if format == formatJSON {
 		if err := a.printJSON(w); err != nil {
 			return err
 		}
-	} else if err := a.printReplicas(w); err != nil {
+	} else if err := printReplicas(a, w); err != nil {
 		return err
 	}
 	if exit != ExitOK {
@@ -140,7 +140,7 @@ func (a *app) printRollout(w *api.WorkloadStatus, format outputFormat, exit int)
 	return nil
 }
 
-func (a *app) printReplicas(w *api.WorkloadStatus) error {
+func printReplicas(a *app, w *api.WorkloadStatus) error {
 	a.data("%s", rolloutLine(w))
 	t := newTable(a.Output, "CELL", "SLOT", "VERSION", "STATE", "RESTARTS")
 	for _, i := range w.Instances {

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-func (a *app) rolloutHistoryCommand() *cobra.Command {
+func rolloutHistoryCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:               "history NAME",
 		Short:             "List the versions of a workload, newest first",
@@ -31,7 +31,7 @@ func (a *app) rolloutHistoryCommand() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				a.printHistory(present, versions)
+				printHistory(a, present, versions)
 				if len(versions) == 0 {
 					a.talk("%s has no former versions", key)
 				}
@@ -44,7 +44,7 @@ func (a *app) rolloutHistoryCommand() *cobra.Command {
 // printHistory names versions as status does, by what their instances run, and says what became of each.
 // Where only the number of replicas or their placement changed, several have one name: the newest of them
 // keeps it.
-func (a *app) printHistory(present *formerVersion, versions []formerVersion) {
+func printHistory(a *app, present *formerVersion, versions []formerVersion) {
 	seen := map[string]bool{}
 	line := func(v *formerVersion, mark string) {
 		text := fmt.Sprintf("%s  %-15s  %s", v.name(), mark, printable(workload.Summary(v.spec)))
@@ -186,7 +186,7 @@ func (s *session) version(name string) (*formerVersion, error) {
 	return nil, nil
 }
 
-func (a *app) rolloutUndoCommand() *cobra.Command {
+func rolloutUndoCommand(a *app) *cobra.Command {
 	var to string
 	command := &cobra.Command{
 		Use:   "undo NAME",
@@ -197,14 +197,14 @@ history", by the name that status shows, also one that failed.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.completeKeys,
 		RunE: func(_ *cobra.Command, arguments []string) error {
-			return a.with(func(s *session) error { return a.rolloutUndo(s, arguments[0], to) })
+			return a.with(func(s *session) error { return rolloutUndo(a, s, arguments[0], to) })
 		},
 	}
 	command.Flags().StringVar(&to, "to", "", "DIGEST, or its beginning, of the version to go back to")
 	return command
 }
 
-func (a *app) rolloutUndo(s *session, name, to string) error {
+func rolloutUndo(a *app, s *session, name, to string) error {
 	key, err := s.fullKey(name)
 	if err != nil {
 		return err
@@ -215,7 +215,7 @@ func (a *app) rolloutUndo(s *session, name, to string) error {
 	}
 	live := liveValues(held)
 	if inConflict(held) {
-		a.adviseConflict(held)
+		adviseConflict(a, held)
 		return silent(ExitConflict)
 	}
 	if len(live) == 0 {

@@ -60,8 +60,8 @@ const environmentJoinKey = "COLLOID_JOIN_KEY"
 
 // runAppliance starts this machine's cell and stays until it is stopped. first, if there is one, is done as
 // soon as the daemon answers; when it fails, the cell is stopped again and its error is the result.
-func (a *app) runAppliance(ctx context.Context, first func(*session) error) error {
-	options, err := a.launcherOptions()
+func runAppliance(ctx context.Context, a *app, first func(*session) error) error {
+	options, err := launcherOptions(a)
 	if err != nil {
 		return err
 	}
@@ -71,7 +71,7 @@ func (a *app) runAppliance(ctx context.Context, first func(*session) error) erro
 	announced := make(chan struct{})
 	go func() {
 		defer close(announced)
-		if err := a.announce(ctx, filepath.Join(options.RunDirectory, launcher.SocketName), first); err != nil {
+		if err := announce(ctx, a, filepath.Join(options.RunDirectory, launcher.SocketName), first); err != nil {
 			cancel(err)
 		}
 	}()
@@ -94,7 +94,7 @@ func (a *app) runAppliance(ctx context.Context, first func(*session) error) erro
 // socketPathMax is what the kernel takes for the address of a Unix socket, without the final zero.
 const socketPathMax = 107
 
-func (a *app) launcherOptions() (launcher.Options, error) {
+func launcherOptions(a *app) (launcher.Options, error) {
 	o := launcher.Options{Directory: a.run.directory, Output: os.Stderr, Log: log.New(a.Errors, "colloid: ", 0)}
 	if o.Directory == "" {
 		o.Directory = launcher.DefaultDirectory(a.Root, a.Variable)
@@ -121,14 +121,14 @@ func (a *app) launcherOptions() (launcher.Options, error) {
 	} else if a.run.user != "" {
 		return o, fail(ExitUsage, "--user %s: only root can start meshd as another user", a.run.user)
 	}
-	if o.Meshd, err = a.meshdProgram(o); err != nil {
+	if o.Meshd, err = meshdProgram(a, o); err != nil {
 		return o, err
 	}
-	o.Helpers, err = a.helperPrograms(o)
+	o.Helpers, err = helperPrograms(a, o)
 	return o, err
 }
 
-func (a *app) meshdProgram(o launcher.Options) (launcher.Program, error) {
+func meshdProgram(a *app, o launcher.Options) (launcher.Program, error) {
 	p := launcher.Program{Name: "meshd", Confinement: launcher.Confinement{Identity: o.Identity,
 		Bounded: a.Root, NoNewPrivileges: true}}
 	path, err := launcher.FindBinary("meshd", a.Variable)
@@ -195,12 +195,12 @@ func (a *app) meshdProgram(o launcher.Options) (launcher.Program, error) {
 	default:
 		return p, fail(ExitUsage, "--port-search %s: there are on and off", a.run.search)
 	}
-	return p, a.addJoins(&p)
+	return p, addJoins(a, &p)
 }
 
 // addJoins passes the seeds on the command line and the key, of which there is one, in the
 // environment of meshd alone.
-func (a *app) addJoins(p *launcher.Program) error {
+func addJoins(a *app, p *launcher.Program) error {
 	key := ""
 	for _, text := range a.run.joins {
 		t, err := parseTarget(text)
@@ -244,7 +244,7 @@ var runnerdCapabilities = []uintptr{
 
 // helperPrograms are the helpers that are installed. One that is missing is a degradation, not an
 // error: status shows it.
-func (a *app) helperPrograms(o launcher.Options) ([]launcher.Program, error) {
+func helperPrograms(a *app, o launcher.Options) ([]launcher.Program, error) {
 	path, err := launcher.FindBinary("runnerd", a.Variable)
 	if errors.Is(err, launcher.ErrNoBinary) {
 		a.talk("colloid: runnerd is not installed: this cell runs no workloads")
@@ -291,7 +291,7 @@ const announceInterval = 100 * time.Millisecond
 
 // announce tells the operator when the cell is up and what to do next, and what keeps it from being what was
 // asked for. The error is that of first.
-func (a *app) announce(ctx context.Context, socket string, first func(*session) error) error {
+func announce(ctx context.Context, a *app, socket string, first func(*session) error) error {
 	said := ""
 	for {
 		select {
@@ -317,7 +317,7 @@ func (a *app) announce(ctx context.Context, socket string, first func(*session) 
 		switch {
 		case err != nil || reply.State != "active":
 		case reply.Joining == "":
-			a.announceUp(reply, socket)
+			announceUp(a, reply, socket)
 			return nil
 		case said != reply.Joining && strings.HasPrefix(reply.Joining, "not "):
 			said = reply.Joining
@@ -326,7 +326,7 @@ func (a *app) announce(ctx context.Context, socket string, first func(*session) 
 	}
 }
 
-func (a *app) announceUp(reply *api.HelloReply, socket string) {
+func announceUp(a *app, reply *api.HelloReply, socket string) {
 	use := ""
 	if a.Variable(launcher.EnvironmentDirectory) == "" && a.run.directory != "" {
 		use = fmt.Sprintf(" --socket %s", socket)

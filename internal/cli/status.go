@@ -17,7 +17,7 @@ import (
 // watchInterval is the pause between two pictures of `status --watch`.
 const watchInterval = 2 * time.Second
 
-func (a *app) statusCommand() *cobra.Command {
+func statusCommand(a *app) *cobra.Command {
 	var format outputFormat
 	var metrics, watch bool
 	command := &cobra.Command{
@@ -32,9 +32,9 @@ repeats every two seconds until interrupted; -o json then prints one document pe
 				return fail(ExitUsage, "--metrics stands alone, without --watch and -o json")
 			}
 			if watch {
-				return a.watchStatus(command.Context(), format)
+				return watchStatus(command.Context(), a, format)
 			}
-			return a.with(func(s *session) error { return a.showStatus(s, format, metrics) })
+			return a.with(func(s *session) error { return showStatus(a, s, format, metrics) })
 		},
 	}
 	format.register(command)
@@ -43,7 +43,7 @@ repeats every two seconds until interrupted; -o json then prints one document pe
 	return command
 }
 
-func (a *app) showStatus(s *session, format outputFormat, metrics bool) error {
+func showStatus(a *app, s *session, format outputFormat, metrics bool) error {
 	status, err := s.status(metrics || format == formatJSON)
 	if err != nil {
 		return err
@@ -63,7 +63,7 @@ func (a *app) showStatus(s *session, format outputFormat, metrics bool) error {
 }
 
 // watchStatus repeats until ctx ends. A daemon that is restarting meanwhile is said and waited for.
-func (a *app) watchStatus(ctx context.Context, format outputFormat) error {
+func watchStatus(ctx context.Context, a *app, format outputFormat) error {
 	ctx, stop := a.out.while(ctx)
 	defer stop()
 	a.watches.Store(true)

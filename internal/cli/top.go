@@ -25,7 +25,7 @@ const (
 	topName = "cell.usage"
 )
 
-func (a *app) topCommand() *cobra.Command {
+func topCommand(a *app) *cobra.Command {
 	var format outputFormat
 	var once bool
 	command := &cobra.Command{

@@ -18,7 +18,7 @@ type versionDocument struct {
 	Daemon   *api.HelloReply `json:"daemon,omitempty"`
 }
 
-func (a *app) versionCommand() *cobra.Command {
+func versionCommand(a *app) *cobra.Command {
 	var format outputFormat
 	command := &cobra.Command{
 		Use:   "version",

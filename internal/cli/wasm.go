@@ -13,14 +13,14 @@ import (
 	"github.com/spf13/cobra"
 )
 
-func (a *app) wasmCommand() *cobra.Command {
+func wasmCommand(a *app) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "wasm",
 		Short: "Use workloads that are WebAssembly modules",
 		Args:  cobra.NoArgs,
 		RunE:  func(command *cobra.Command, _ []string) error { return command.Help() },
 	}
-	command.AddCommand(a.wasmInvokeCommand())
+	command.AddCommand(wasmInvokeCommand(a))
 	return command
 }
 
@@ -40,7 +40,7 @@ const (
 	wasmJSON = "json"
 )
 
-func (a *app) wasmInvokeCommand() *cobra.Command {
+func wasmInvokeCommand(a *app) *cobra.Command {
 	var c wasmCall
 	command := &cobra.Command{
 		Use:   "invoke NAME [ARGUMENT ...]",
@@ -59,7 +59,7 @@ takes numbers gets the arguments as numbers. A function that does not return in 
 			return a.completeKeys(command, arguments, prefix)
 		},
 		RunE: func(_ *cobra.Command, arguments []string) error {
-			return a.wasmInvoke(arguments[0], arguments[1:], &c)
+			return wasmInvoke(a, arguments[0], arguments[1:], &c)
 		},
 	}
 	flags := command.Flags()
@@ -88,8 +88,8 @@ type wasmOutcome struct {
 	Snapshot     string  `json:"kv_snapshot,omitempty"`
 }
 
-func (a *app) wasmInvoke(name string, arguments []string, c *wasmCall) error {
-	call, err := a.wasmInvocation(arguments, c)
+func wasmInvoke(a *app, name string, arguments []string, c *wasmCall) error {
+	call, err := wasmInvocation(a, arguments, c)
 	if err != nil {
 		return err
 	}
@@ -110,7 +110,7 @@ func (a *app) wasmInvoke(name string, arguments []string, c *wasmCall) error {
 		if err != nil {
 			return fail(ExitError, "the daemon's answer is not understood (%w): are colloid and meshd of one version?", err)
 		}
-		if err := a.printOutcome(result, c.format); err != nil {
+		if err := printOutcome(a, result, c.format); err != nil {
 			return err
 		}
 		if result.Status != 0 {
@@ -120,7 +120,7 @@ func (a *app) wasmInvoke(name string, arguments []string, c *wasmCall) error {
 	})
 }
 
-func (a *app) wasmInvocation(arguments []string, c *wasmCall) (*invoke.Invocation, error) {
+func wasmInvocation(a *app, arguments []string, c *wasmCall) (*invoke.Invocation, error) {
 	if c.format != wasmRaw && c.format != wasmHex && c.format != wasmJSON {
 		return nil, fail(ExitUsage, "%.80q is not an output format, use raw, hex or json", c.format)
 	}
@@ -149,7 +149,7 @@ func (a *app) wasmInvocation(arguments []string, c *wasmCall) (*invoke.Invocatio
 
 // printOutcome prints the output as it is, unless it is asked for otherwise: what a module returns may be
 // an image, and whoever wants to see it on a terminal says hex or json.
-func (a *app) printOutcome(result *invoke.Result, format string) error {
+func printOutcome(a *app, result *invoke.Result, format string) error {
 	switch format {
 	case wasmHex:
 		a.data("%s", hex.EncodeToString(result.Output))
