@@ -146,5 +146,3 @@ func TestClientsTakeLongRepliesAndManyCommands(t *testing.T) {
 		}
 	}
 }
-
-

@@ -57,7 +57,7 @@ type Client struct {
 
 	mutex      sync.Mutex // guards what follows
 	connection connection
-input *bufio.Reader
+	input      *bufio.Reader
 	broken     error
 }
 

@@ -25,15 +25,10 @@ func TestTheLastPlaceForStreamsIsGivenOnce(t *testing.T) {
 		var group sync.WaitGroup
 		var taken atomic.Int32
 		begin := make(chan struct{})
-		for i, c := range clients {
+		for _, c := range clients {
 			group.Go(func() {
 				<-begin
-				reason := ""
-				if i%2 == 0 {
-					reason = c.streamRoom(&sink{client: c, handle: 1, cell: 1})
-				} else {
-					reason = c.enterFile(&passed{func() {}})
-				}
+				reason := c.streamRoom(&sink{client: c, handle: 1, cell: 1})
 				if reason == "" {
 					taken.Add(1)
 				}

@@ -257,10 +257,10 @@ func TestCapabilitiesAndRatesHoldAtMeshd(t *testing.T) {
 func TestHelloNeedsNotTheReactor(t *testing.T) {
 	r := startDaemon(t, "epoll")
 	c, err := api.Dial(r.options.Socket)
-if err != nil {
-t.Fatal(err)
-}
-defer c.Close()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
 	hello := func() (reply api.HelloReply, err error) {
 		err = c.DoJSON(api.CodeHello, []byte{0, api.ProtocolVersion}, &reply)
 		return reply, err
@@ -344,4 +344,3 @@ func TestAWorkerThatIsStoppedGivesTheResultsOfWhatItHas(t *testing.T) {
 		return len(w.byInstance) == 0 && len(w.accounts) == 0
 	})
 }
-

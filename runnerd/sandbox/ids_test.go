@@ -190,4 +190,3 @@ func (a *Allocator) Names() []string {
 	}
 	return names
 }
-

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"colloid.net/ipc/invoke"
 )
@@ -169,20 +170,20 @@ func TestModuleStreamsEndWithTheirInstanceAndConnection(t *testing.T) {
 }
 
 func TestStoppingWorkerFinishesQueuedCalls(t *testing.T) {
-w := testWorker(t, fixture(t, "functions"), nil)
-call := &invoke.Invocation{ID: 1, Function: "calls", Milliseconds: 1000}
-if err := connect(t, w).conn.Send(call); err != nil {
-t.Fatal(err)
-}
-queued := <-w.queue
-finished := make(chan struct{})
-go func() { w.finish(); close(finished) }()
-select {
-case <-finished:
-t.Fatal("the worker finished with a call pending")
-case <-time.After(3 * finishDelay):
-}
-w.perform(queued)
-<-finished
-w.executor.Unlock()
+	w := testWorker(t, fixture(t, "functions"), nil)
+	call := &invoke.Invocation{ID: 1, Function: "calls", Milliseconds: 1000}
+	if err := connect(t, w).conn.Send(call); err != nil {
+		t.Fatal(err)
+	}
+	queued := <-w.queue
+	finished := make(chan struct{})
+	go func() { w.finish(); close(finished) }()
+	select {
+	case <-finished:
+		t.Fatal("the worker finished with a call pending")
+	case <-time.After(3 * finishDelay):
+	}
+	w.perform(queued)
+	<-finished
+	w.executor.Unlock()
 }
