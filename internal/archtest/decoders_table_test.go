@@ -208,12 +208,9 @@ var unfuzzed = map[string]string{
 	"internal/cli copyTarget.receive": handsOn + "ReceiveInto",
 	"internal/cli session.setDrained": "reads an id that the same function has looked up in a status",
 
-	"ipc/attach/tree ReceiveInto":    handsOn + "receive",
-	"ipc/invoke Conn.Receive":        handsOn + "Parse",
-	"ipc/invoke Conn.ReceiveFile":    handsOn + "Parse",
-	"ipc/invoke Conn.receiveMessage": handsOn + "Descriptors",
-	"ipc/ring Link.Receive":          handsOn + "receive",
-
+	"ipc/attach/tree ReceiveInto": handsOn + "receive",
+	"ipc/invoke Conn.Receive":     handsOn + "Parse",
+	"ipc/ring Link.Receive":       handsOn + "receive",
 
 	"meshd/cell Cell.ReadValue":  "looks up a name that a module gave",
 	"meshd/cell Cell.ReadValues": "looks up a name that a module gave",
@@ -281,7 +278,6 @@ var unfuzzed = map[string]string{
 	"runnerd/record Read":       handsOn + "Parse",
 
 	"runnerd/shim Restore":             "writes files",
-	"runnerd/shim awaitConfig":         handsOn + "parseConfig",
 	"runnerd/shim openLog":             "one number that is shown",
 	"runnerd/shim shim.callExternal":   "shows the last line of a log of the runtime that the administrator chose",
 	"runnerd/shim shim.inner":          "one number from the init of this release",
