@@ -133,6 +133,7 @@ func (d *disk) later(ticket uint64, apply func()) {
 
 // AppendWrite implements cell.Storage.
 func (d *disk) AppendWrite(ticket uint64, record []byte) {
+	d.world.hash.add(d.world.now, record)
 	copied := bytes.Clone(record)
 	d.appended++
 	number := d.appended
@@ -150,6 +151,7 @@ func (d *disk) AppendWrite(ticket uint64, record []byte) {
 // SaveSnapshot implements cell.Storage.
 func (d *disk) SaveSnapshot(ticket uint64, data []byte) {
 	copied := bytes.Clone(data)
+	d.world.hash.add(d.world.now, data)
 	covers := d.appended
 	d.later(ticket, func() {
 		d.snapshot = copied

@@ -111,6 +111,7 @@ func (h *host) Do(action reconcile.Action) bool {
 		return false
 	}
 	h.queued++
+	h.node.world.hash.add(h.node.world.now, append([]byte(action.Kind.String()+action.Key), action.Spec...))
 	action.Spec = slices.Clone(action.Spec)
 	h.node.world.acting(h.node, action)
 	run := h.run

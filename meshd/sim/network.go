@@ -167,6 +167,7 @@ func (n *network) groupOf(i int) int {
 }
 
 func (n *network) send(from *Node, source, to netip.AddrPort, datagram []byte) {
+	n.world.hash.add(n.world.now, datagram)
 	if len(datagram) > wire.DatagramMax/2 {
 		n.world.examined("RES-2")
 	}

@@ -40,6 +40,7 @@ const (
 
 // Result of a run.
 type Result struct {
+	Hash      uint64 // of everything the cells sent, stored and started
 	Failure   error
 	Virtual   time.Duration // simulated
 	Steps     uint64
@@ -108,6 +109,7 @@ func (s Scenario) Run(trace func(line string)) (result Result) {
 	if w.Run(s.Duration) == nil {
 		result.Converged, result.Settled = w.calmDown()
 	}
+	result.Hash = w.finalHash()
 	return result
 }
 

@@ -52,6 +52,7 @@ type World struct {
 	routers map[netip.Addr]*router // by global address
 	network network
 	Steps   uint64
+	hash    runHash
 	Failure error  // first violation; Run stops there
 	cluster uint64 // that was formed; machines outside are taken back by their operators
 
