@@ -21,7 +21,9 @@ var layers = [][]string{
 	{"meshd/overlay"},
 	{"meshd/names", "meshd/swim", "meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/placement", "meshd/nat", "meshd/stream"},
 	{"meshd/reconcile"},
+	{"meshd/controller"},
 	{"meshd/cell"},
+	{"meshd/assembly"},
 	{"meshd/sim"},
 	{"meshd/reactor", "meshd/resolver", "meshd/storage", "meshd/control", "meshd/pcp"},
 	{"meshd"},
@@ -75,7 +77,7 @@ var pure = []string{
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
 	"meshd/stream",
-	"meshd/cell",
+	"meshd/cell", "meshd/controller", "meshd/assembly",
 }
 
 // impureImports may not be imported by a pure package; a name that ends in / means all below it too.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -318,6 +319,7 @@ func (c *Cell) restate() {
 		c.publish(state.CapacityKey(self), state.AppendCellCapacity(nil, c.runner.capacity()))
 	}
 	c.publishEndpoints()
+	c.controllers.each(controller.Controller.Republish)
 	c.announceSelf()
 	if c.boot.joined && !c.boot.restated {
 		c.withdrawDrain()

@@ -5,6 +5,7 @@ import (
 
 	"colloid.net/meshd/antientropy"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/crdt"
 	"colloid.net/meshd/gossip"
 	"colloid.net/meshd/join"
@@ -41,8 +42,10 @@ type Cell struct {
 	config Config
 	timing Timing
 
+	controllers controllers
+	helpers     helpers
+
 	// What the cell is, whatever cluster it is in.
-	ownName           []byte        // its id as it stands in keys, with the dot behind it
 	ownLost           clock.Instant // end of the time in which it does not vouch for its own writes, 0 = it does
 	incarnation       uint32        // of the dots it issues; durable before use (F1)
 	counter           uint64        // of the last dot issued under incarnation
@@ -154,10 +157,10 @@ func New(config Config) *Cell {
 	}
 	c := &Cell{
 		config:      config,
+		helpers:     helpers{},
 		timing:      config.Timing.withDefaults(),
 		incarnation: config.Incarnation,
 		seed:        join.NewSeed(entropyReader(config.Entropy), join.Limits{}),
-		ownName:     []byte(config.Self.String() + "."),
 		scratch:     make([]byte, 0, wire.DatagramMax),
 		payload:     make([]byte, 0, wire.PayloadMax),
 		valueBuf:    make([]byte, 0, wire.ValueMax),
@@ -259,6 +262,7 @@ func (c *Cell) enter(cluster Cluster) {
 	c.sessionsWanted, c.returns = nil, make(map[wire.CellID]clock.Instant)
 	c.missed = make(map[wire.CellID]struct{})
 	c.detector.SetSelf(state.CellStatus{Life: state.Alive, Incarnation: c.statusIncarnation})
+	c.controllers.each(controller.Controller.Reset)
 }
 
 // Receive handles one datagram. It may decrypt in place; the slice is not kept.
@@ -356,7 +360,9 @@ func (c *Cell) dispatch(from netip.AddrPort, header wire.Header, payload []byte)
 	case wire.TypeLeave:
 		c.detector.ProbeNow(c.now, sender) // a hint only (F8)
 	default:
-		c.counters.unhandled++
+		if !c.controllers.datagram(header, payload) {
+			c.counters.unhandled++
+		}
 	}
 }
 
@@ -377,6 +383,7 @@ func (c *Cell) Tick(now clock.Instant) {
 	c.tickNetwork()
 	c.drain()
 	c.actuate()
+	c.controllers.each(controller.Controller.Tick)
 	c.tickLeave()
 	c.drain()
 }
@@ -396,6 +403,7 @@ func (c *Cell) Deadline() clock.Instant {
 	}
 	next = clock.Earliest(next, c.streams.mux.Deadline())
 	next = clock.Earliest(next, c.runner.holds)
+	next = clock.Earliest(next, c.controllers.deadline())
 	next = clock.Earliest(next, c.bootDeadline())
 	next = clock.Earliest(next, c.joinDeadline())
 	next = clock.Earliest(next, c.leaveDeadline())

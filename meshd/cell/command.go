@@ -1,14 +1,15 @@
 package cell
 
 import (
+	"cmp"
 	"encoding/binary"
-	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/join"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -59,21 +60,16 @@ func (c *Cell) command(request Request, reply func(Response)) {
 	case api.CodeEnvironment:
 		c.environmentCommand(request.Payload, reply)
 	default:
+		if c.controllers.command(request, reply) {
+			return
+		}
 		reply(failure(api.ErrorInvalid, fmt.Sprintf("command 0x%02x is not known to this version", uint8(request.Code))))
 	}
 }
 
-func document(v any) Response {
-	raw, err := json.Marshal(v)
-	if err != nil {
-		return failure(api.ErrorIO, err.Error())
-	}
-	return Response{Status: api.OK, Payload: raw}
-}
+func document(v any) Response { return controller.JSON(v) }
 
-func failure(errno uint16, text string) Response {
-	return Response{Status: api.Error, Errno: errno, Text: text}
-}
+func failure(errno uint16, text string) Response { return controller.Failure(errno, text) }
 
 // writeCommand checks a write completely before anything is changed: the name, the value, the caller's
 // knowledge of what it supersedes (F55), this cell's own (F56), and room (F50).
@@ -88,6 +84,10 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 	}
 	if response, ok := c.checkWrite(request.Code, write); !ok {
 		reply(response)
+		return
+	}
+	if err := c.controllers.validate(write.Key, write.Value); err != nil {
+		reply(failure(api.ErrorInvalid, write.Key+": "+err.Error()))
 		return
 	}
 	name, value := strings.Clone(write.Key), slices.Clone(write.Value)
@@ -243,7 +243,7 @@ func (c *Cell) entryValues(key string, r register) []api.EntryValue {
 		raw = rest
 		values = append(values, api.EntryValue{
 			Actor: dot.Actor.String(), Sequence: dot.Sequence, Value: slices.Clone(value),
-			Text: describeValue(key, value), Deleted: len(value) == 0, Sealed: c.environmentNames(key, value),
+			Text: state.Describe(key, value), Deleted: len(value) == 0, Sealed: c.environmentNames(key, value),
 		})
 	}
 	if len(values) > 1 && state.IsWorkload([]byte(key)) {
@@ -265,58 +265,6 @@ func tellApart(values []api.EntryValue) {
 			values[i].Text = text
 		}
 	}
-}
-
-// describeValue renders a value for people.
-func describeValue(key string, value []byte) string {
-	if len(value) == 0 {
-		return "deleted"
-	}
-	name := []byte(key)
-	if state.IsWorkload(name) {
-		spec, err := workload.Decode(value)
-		if err != nil {
-			return "unreadable: " + err.Error()
-		}
-		return workload.Summary(spec)
-	}
-	return describeFact(key, value)
-}
-
-func describeFact(key string, value []byte) string {
-	if _, field, ok := state.HealthKey(key); ok {
-		switch field {
-		case "status":
-			if s, err := state.ParseCellStatus(value); err == nil {
-				return fmt.Sprintf("%s, incarnation %d, said by %v", s.Life, s.Incarnation, s.Claimants)
-			}
-		case "contact":
-			if contact, err := state.ParseCellContact(value); err == nil {
-				return fmt.Sprintf("%s %s %v", contact.Hostname, contact.Software, contact.Candidates)
-			}
-		case "capacity":
-			if capacity, err := state.ParseCellCapacity(value); err == nil {
-				return fmt.Sprintf("cpu %dm, memory %d MiB", capacity.CPUMillicores, capacity.MemoryMiB)
-			}
-		}
-	}
-	if _, _, part, ok := state.SplitEnvironment(key); ok {
-		return fmt.Sprintf("sealed secrets and files, part %d, %d bytes", part+1, len(value))
-	}
-	if _, field, ok := state.SplitRollout(key); ok {
-		return describeRollout(field, value)
-	}
-	if _, _, ok := state.SplitEndpoint(key); ok {
-		if endpoint, err := state.ParseCellEndpoint(value); err == nil {
-			return fmt.Sprintf("%s, %d instances", endpoint.Address, len(endpoint.Instances))
-		}
-	}
-	if _, _, ok := state.SplitDeny(key); ok {
-		if denial, err := state.ParseCellDenial(value); err == nil {
-			return denial.Reason
-		}
-	}
-	return ""
 }
 
 // listMax bounds the names in one listing; more are cut, which the caller sees by the count.
@@ -372,22 +320,18 @@ func (c *Cell) declareGone(id wire.CellID) {
 	}
 }
 
-// keysOf lists what a forgotten cell said of its instances; nobody else would ever withdraw it.
+// keysOf lists the keys to delete when a cell is forgotten, ordered by family and name.
 func (c *Cell) keysOf(id wire.CellID) []string {
 	var names []string
-	for _, endpoint := range sortedEndpointIDs(c.views.endpoints) {
-		if endpoint.cell == id {
-			names = append(names, state.EndpointKey(id, endpoint.workload))
+	c.store.Walk("", func(r register) bool {
+		if subject := state.FamilyOf(r.Name()).DeleteOnForget; subject != nil && !r.Absent() && subject(r.Name()) == id {
+			names = append(names, string(r.Name()))
 		}
-	}
-	for _, denial := range sortedEndpointIDs(c.views.denials) {
-		if denial.cell == id {
-			names = append(names, state.DenyKey(id, denial.workload))
-		}
-	}
-	if c.isDrained(id) {
-		names = append(names, state.DrainKey(id))
-	}
+		return true
+	})
+	slices.SortFunc(names, func(a, b string) int {
+		return cmp.Or(cmp.Compare(state.FamilyOf([]byte(a)).ID, state.FamilyOf([]byte(b)).ID), cmp.Compare(a, b))
+	})
 	return names
 }
 

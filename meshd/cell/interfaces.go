@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
@@ -52,14 +53,14 @@ type Logger interface {
 }
 
 // Level of a log line.
-type Level uint8
+type Level = controller.Level
 
 // Levels.
 const (
-	LevelDebug Level = iota
-	LevelInfo
-	LevelWarning
-	LevelError
+	LevelDebug   = controller.LevelDebug
+	LevelInfo    = controller.LevelInfo
+	LevelWarning = controller.LevelWarning
+	LevelError   = controller.LevelError
 )
 
 // Cluster is the membership of a cell in a cluster.
@@ -141,13 +142,8 @@ type Request struct {
 	Merge     bool
 }
 
-// Response is the answer: a JSON document or raw bytes for OK, an error number and text for Error.
-type Response struct {
-	Status  api.ReplyStatus
-	Payload []byte
-	Errno   uint16
-	Text    string
-}
+// Response is the result of a Request.
+type Response = controller.Response
 
 // HelperAlarm is one sentence of runnerd for a person, and what can be done, "" if it does not say.
 type HelperAlarm struct{ Text, Hint string }

@@ -1,7 +1,6 @@
 package cell
 
 import (
-	"bytes"
 	"time"
 
 	"colloid.net/meshd/clock"
@@ -108,20 +107,6 @@ func (c *Cell) changed(name []byte, note change) {
 // bounds the quarrel with another instance of this cell, until somebody stops one of them (F2).
 const reclaimAfter = time.Second
 
-// isOwnFact reports whether only this cell says anything under a key. If others change it all the same,
-// then because the cluster has forgotten, or overruled by what an earlier life of this cell wrote, what it
-// said: after its directory was restored from an older copy, say (F1).
-func (c *Cell) isOwnFact(name []byte) bool {
-	rest, health := bytes.CutPrefix(name, []byte(state.PrefixHealth))
-	if !health {
-		var endpoint bool
-		if rest, endpoint = bytes.CutPrefix(name, []byte(state.PrefixEndpoint)); !endpoint {
-			return false
-		}
-	}
-	return bytes.HasPrefix(rest, c.ownName) && !bytes.HasSuffix(name, []byte(".status"))
-}
-
 // drain looks at what changed. Looking may write, which adds to the list.
 func (c *Cell) drain() {
 	if c.changes.draining {
@@ -137,7 +122,7 @@ func (c *Cell) drain() {
 		if c.config.Observe != nil {
 			c.config.Observe(c, name)
 		}
-		if note.from != 0 && c.isOwnFact(name) && c.schedule.reclaim == 0 {
+		if note.from != 0 && state.ReclaimedBy(name, c.config.Self) && c.schedule.reclaim == 0 {
 			c.schedule.reclaim = c.now.Add(reclaimAfter)
 		}
 		if note.spread {

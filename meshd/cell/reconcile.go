@@ -17,6 +17,7 @@ const planDelay = 100 * time.Millisecond
 
 // planChanged marks the inputs of placement as changed and opens the settle window (F69).
 func (c *Cell) planChanged() {
+	c.controllers.clusterChanged()
 	if !c.views.planDirty {
 		c.views.planDirty, c.views.planDue = true, c.now.Add(planDelay)
 	}

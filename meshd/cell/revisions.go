@@ -154,38 +154,3 @@ func (c *Cell) withdrawAll(prefix string) {
 		c.publish(name, nil)
 	}
 }
-
-// describeRollout renders what is known of a workload's roll-outs for people.
-func describeRollout(field string, value []byte) string {
-	switch field {
-	case state.RolloutVerdict:
-		if v, err := state.ParseVerdict(value); err == nil {
-			return "instances " + hex64(v.Digest) + " failed on cell " + v.Cell.String() + ": " + v.Reason
-		}
-	case state.RolloutPast:
-		digests, err := state.ParsePast(value)
-		texts := make([]string, 0, len(digests))
-		for _, digest := range digests {
-			texts = append(texts, hex64(digest))
-		}
-		if err == nil {
-			return strings.Join(texts, " ")
-		}
-	case state.RolloutMarks:
-		marks, err := state.ParseMarks(value)
-		texts := make([]string, 0, len(marks))
-		for _, mark := range marks {
-			if mark.Outcome.String() != "" {
-				texts = append(texts, hex64(mark.Digest)+"="+mark.Outcome.String())
-			}
-		}
-		if err == nil {
-			return strings.Join(texts, " ")
-		}
-	default:
-		if spec, err := workload.Decode(value); err == nil {
-			return workload.Summary(spec)
-		}
-	}
-	return ""
-}

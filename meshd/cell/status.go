@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -31,6 +32,8 @@ func (c *Cell) statusReply(payload []byte) Response {
 	})
 	status.Alarms = append(status.Alarms, c.alarms.list()...)
 	status.Alarms = append(status.Alarms, c.derivedAlarms(status.Workloads)...)
+	c.helpers.status(c.now, &status)
+	c.controllers.each(func(k controller.Controller) { k.Status(&status) })
 	status.NeedsHuman = len(status.Conflicts) > 0
 	for _, alarm := range status.Alarms {
 		status.NeedsHuman = status.NeedsHuman || alarm.Severity == "critical"

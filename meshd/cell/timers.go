@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -107,6 +108,7 @@ func (c *Cell) tickSchedule() {
 		}
 		c.forgetNarrow()
 		c.reviewDenials()
+		c.controllers.each(controller.Controller.Sweep)
 	}
 	// The founder that meets its first cell remembers it at once: from now on it never founds a cluster
 	// again, whatever happens in the next second (F4).

@@ -1,7 +1,6 @@
 package cell
 
 import (
-	"bytes"
 	"errors"
 	"net/netip"
 	"slices"
@@ -103,24 +102,10 @@ func (v *views) init() {
 	}
 }
 
-// viewed reports whether any mirror depends on a key. Figures that change all the time, like load and
-// metrics, are read where they are asked for, so that their changes cost nothing here (RES-1).
-func viewed(name []byte) bool {
-	switch {
-	case bytes.HasPrefix(name, []byte(state.PrefixHealth)):
-		return bytes.HasSuffix(name, []byte(".status")) || bytes.HasSuffix(name, []byte(".contact")) ||
-			bytes.HasSuffix(name, []byte(".capacity"))
-	case bytes.HasPrefix(name, []byte(state.PrefixEndpoint)), bytes.HasPrefix(name, []byte(state.PrefixDeny)),
-		bytes.HasPrefix(name, []byte(state.PrefixRollout)), bytes.HasPrefix(name, []byte(state.PrefixEnv)):
-		return true
-	}
-	category := state.CategoryOf(name)
-	return category == state.Operator || category == state.KV
-}
-
 // view brings the mirror of one key up to date.
 func (c *Cell) view(name []byte) {
-	if !viewed(name) {
+	family := state.FamilyOf(name)
+	if family.Quiet != nil && family.Quiet(name) {
 		return
 	}
 	key := string(name)
@@ -147,6 +132,7 @@ func (c *Cell) view(name []byte) {
 	if state.CategoryOf(name) == state.Operator {
 		c.viewConflict(key)
 	}
+	c.controllers.keyChanged(family.ID, name)
 }
 
 // viewAll rebuilds every mirror, after a snapshot was loaded.

@@ -21,6 +21,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/launch"
+	"colloid.net/meshd/assembly"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/control"
@@ -75,6 +76,7 @@ type Daemon struct {
 	control     *control.Server
 	supply      *launch.Receiver
 	cell        *cell.Cell
+	assembly    *assembly.Assembly
 	started     bool // the cell has had its Start
 	inbox       inbox
 	helper      helper
@@ -237,7 +239,10 @@ func (d *Daemon) open() (err error) {
 	if err != nil {
 		return err
 	}
-	d.cell = cell.New(config)
+	d.assembly = assembly.New(assembly.Config{
+		Cell: config,
+	})
+	d.cell = d.assembly.Cell
 	if len(loaded.Damaged) > 0 {
 		d.showTrouble(cell.AlarmDirectory, strings.Join(loaded.Damaged, "; "),
 			"nothing of the configuration is lost by that; look after the disk", true)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
+	"colloid.net/meshd/assembly"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/state"
@@ -22,6 +23,8 @@ type Node struct {
 	Address netip.AddrPort // of its own interface
 	NAT     NATKind
 	router  *router // nil: none
+
+	assembly *assembly.Assembly // valid while cell is not nil
 
 	cell    *cell.Cell
 	disk    *disk
@@ -97,7 +100,10 @@ func (n *Node) Boot() {
 	if n.keysMax != 0 {
 		config.KeysMax = n.keysMax
 	}
-	n.cell = cell.New(config)
+	n.assembly = assembly.New(assembly.Config{
+		Cell: config,
+	})
+	n.cell = n.assembly.Cell
 	w.Tracef("n%d %s boots, incarnation %d", n.Index, config.Self, config.Incarnation)
 	n.input(func(now clock.Instant) { n.cell.Start(now) })
 	n.host.connect()

@@ -47,63 +47,6 @@ const (
 	DoorKey = "cluster.door"
 )
 
-// CategoryOf classifies a key by its name. A name that this version does not know, or whose parts are
-// not canonical (F61), is an operator key: nothing about it is ever resolved silently. All replicas must
-// classify alike, because the category decides how they merge; it depends on the name alone and may
-// not change between versions for a name that is in use. It does not allocate.
-func CategoryOf(name []byte) Category {
-	switch {
-	case hasPrefix(name, PrefixHealth):
-		if _, field, ok := splitCell(name, PrefixHealth); !ok {
-			return Operator
-		} else if string(field) == fieldStatus {
-			return Status
-		}
-		return SingleWriter
-	case hasPrefix(name, PrefixKV):
-		return KV
-	case hasPrefix(name, PrefixGateway):
-		return Derived
-	case hasPrefix(name, PrefixRollout):
-		if _, _, ok := splitRollout(name); ok {
-			return Derived
-		}
-		return Operator
-	case hasPrefix(name, PrefixEnv):
-		if _, _, _, ok := splitEnvironment(name); ok {
-			return Derived
-		}
-		return Operator
-	}
-	if _, ok := WriterOf(name); ok {
-		return SingleWriter
-	}
-	return Operator
-}
-
-// WriterOf returns the only cell that may write a key: of SingleWriter keys the cell they name. ok is
-// false for all others, also for health.<id>.status, which any cell may raise.
-func WriterOf(name []byte) (cell wire.CellID, ok bool) {
-	switch {
-	case hasPrefix(name, PrefixHealth):
-		cell, field, ok := splitCell(name, PrefixHealth)
-		return cell, ok && string(field) != fieldStatus
-	case hasPrefix(name, PrefixEndpoint):
-		cell, _, ok = splitCell(name, PrefixEndpoint)
-		return cell, ok
-	case hasPrefix(name, PrefixDeny):
-		cell, _, ok = splitCell(name, PrefixDeny)
-		return cell, ok
-	case hasPrefix(name, PrefixMetric):
-		workload, cell, ok := cutLastCell(name[len(PrefixMetric):], ".")
-		return cell, ok && validWorkloadName(workload)
-	case hasPrefix(name, PrefixVolume):
-		volume, cell, ok := cutLastCell(name[len(PrefixVolume):], ".rep.")
-		return cell, ok && len(volume) > 0
-	}
-	return 0, false
-}
-
 // cutLastCell cuts "<rest><separator><cell>".
 func cutLastCell(name []byte, separator string) (rest []byte, cell wire.CellID, ok bool) {
 	const digits = 16

@@ -1,0 +1,72 @@
+package cell
+
+import (
+	"iter"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/stream"
+	"colloid.net/meshd/wire"
+)
+
+// host implements controller.Host.
+type host struct{ c *Cell }
+
+// Host returns the interface through which controllers use the cell.
+func (c *Cell) Host() controller.Host { return host{c} }
+
+func (h host) Now() clock.Instant                        { return h.c.now }
+func (h host) Store() controller.Reader                  { return h.c.store }
+func (h host) Value(name string) ([]byte, bool)          { return h.c.newest([]byte(name)) }
+func (h host) Streams() *stream.Mux                      { return h.c.Streams() }
+func (h host) Helper(name string) controller.HelperState { return h.c.helpers[name] }
+func (h host) Log(level Level, text string)              { h.c.log(level, text) }
+
+func (h host) Self() controller.Self {
+	c := h.c
+	return controller.Self{
+		ID: c.config.Self, Cluster: c.clusterID, Address: c.ownAddress(),
+		Booting: c.phase == Booting, Leaving: c.phase == Leaving,
+		Authoritative: c.boot.authoritative, MayStart: c.mayStart(), Isolated: c.isolation.since != 0,
+	}
+}
+
+func (h host) Member(id wire.CellID) (controller.Member, bool) {
+	c := h.c
+	view := c.views.cells[id]
+	if view == nil {
+		return controller.Member{}, false
+	}
+	health := c.healthOf(view)
+	m := controller.Member{
+		ID: id, Contact: &view.contact, Capacity: &view.capacity, Address: c.AddressOf(id),
+		InService: health != healthOut, Eligible: health == healthFull, Drained: c.isDrained(id),
+		Suspected: c.detector.Suspected(id),
+	}
+	if view.hasStatus {
+		m.State = view.status.Life
+	}
+	return m, true
+}
+
+func (h host) Members() iter.Seq[controller.Member] {
+	return func(yield func(controller.Member) bool) {
+		for _, id := range h.c.cellIDs() {
+			if m, _ := h.Member(id); !yield(m) {
+				return
+			}
+		}
+	}
+}
+
+func (h host) Publish(name string, value []byte) {
+	if h.c.phase != Booting {
+		h.c.publish(name, value)
+	}
+}
+
+func (h host) Write(name string, value []byte, done func(error)) {
+	h.c.operatorWrite(name, value, done)
+}
+
+func (h host) Send(to wire.CellID, kind wire.Type, payload []byte) { h.c.send(to, kind, 0, payload) }

@@ -1,0 +1,105 @@
+// Package controller defines how a cluster feature plugs into a cell.
+//
+// A controller is a deterministic state machine: it does no I/O, reads no clock and starts no goroutine. The cell calls
+// it on the cell's goroutine, in registration order, and it reaches the cell only through [Host]. Package assembly
+// registers the same controllers for meshd and for the simulator.
+package controller
+
+import (
+	"encoding/json"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
+)
+
+// Controller is one cluster feature. Embed [Base] to implement only some of the methods.
+//
+// KeyChanged and ClusterChanged should only update the controller's view and schedule a Tick through Deadline.
+type Controller interface {
+	// Reset discards all cluster state. It is called at startup and whenever the cell enters another cluster.
+	Reset()
+	// KeyChanged reports a changed or deleted key of a subscribed family, including each key loaded at startup. The
+	// name is valid only during the call.
+	KeyChanged(family state.FamilyID, name []byte)
+	// ClusterChanged reports a change of members, phase, drains, isolation or helper connections.
+	ClusterChanged()
+	// Tick does the work that is due. It is also called early, and must then be cheap and allocation-free.
+	Tick()
+	// Sweep is called about once a minute, for garbage collection.
+	Sweep()
+	// Deadline returns when Tick is next needed, or clock.Never. It is called after every datagram.
+	Deadline() clock.Instant
+	// Republish writes all self-owned keys again. It is called when the cell finishes booting, when another cell
+	// overwrote one of these keys, and after Publish had to drop a write.
+	Republish()
+	// Status adds the controller's section and alarms. A critical alarm makes "colloid status" exit 3.
+	Status(*api.Status)
+}
+
+// Registration describes a controller to the cell. Only Controller is required.
+type Registration struct {
+	Controller Controller
+	// Families selects the keys that KeyChanged reports.
+	Families []state.FamilyID
+	// Commands serves requests of the local API.
+	Commands map[api.Code]Command
+	// Datagrams receives the messages that members send with [Host.Send]. The payload is authenticated and valid only
+	// during the call.
+	Datagrams map[wire.Type]func(from wire.CellID, payload []byte)
+	// Validate may reject an operator's write before anything is stored. The value of a deletion is empty.
+	Validate func(key string, value []byte) error
+}
+
+// Command handles one authorized API request. It calls reply exactly once, immediately or later.
+type Command func(payload []byte, reply func(Response))
+
+// Response is the result of an API request: a payload for api.OK, or an error number and a message for api.Error.
+type Response struct {
+	Status  api.ReplyStatus
+	Payload []byte
+	Errno   uint16
+	Text    string
+}
+
+// JSON returns a successful response that carries v.
+func JSON(v any) Response {
+	raw, err := json.Marshal(v)
+	if err != nil {
+		return Failure(api.ErrorIO, err.Error())
+	}
+	return Response{Status: api.OK, Payload: raw}
+}
+
+// Failure returns an error response. The errno is one of the api.Error constants.
+func Failure(errno uint16, text string) Response {
+	return Response{Status: api.Error, Errno: errno, Text: text}
+}
+
+// Base is a Controller that does nothing.
+type Base struct{}
+
+// Reset implements Controller.
+func (Base) Reset() {}
+
+// KeyChanged implements Controller.
+func (Base) KeyChanged(state.FamilyID, []byte) {}
+
+// ClusterChanged implements Controller.
+func (Base) ClusterChanged() {}
+
+// Tick implements Controller.
+func (Base) Tick() {}
+
+// Sweep implements Controller.
+func (Base) Sweep() {}
+
+// Deadline implements Controller.
+func (Base) Deadline() clock.Instant { return clock.Never }
+
+// Republish implements Controller.
+func (Base) Republish() {}
+
+// Status implements Controller.
+func (Base) Status(*api.Status) {}

@@ -1,0 +1,103 @@
+package controller
+
+import (
+	"iter"
+	"net/netip"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/crdt"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/stream"
+	"colloid.net/meshd/wire"
+)
+
+// Host is a controller's only access to its cell. It is usable from the first call of Reset.
+type Host interface {
+	Self() Self
+	// Now returns the time of the input being handled. Instants of different cells are not comparable.
+	Now() clock.Instant
+	// Member returns a cell that the store knows, which may be this one, a dead one or a departed one.
+	Member(wire.CellID) (Member, bool)
+	// Members returns all such cells in ascending order of ID.
+	Members() iter.Seq[Member]
+
+	Store() Reader
+	// Value returns the newest value of a key, or false if the key is absent or deleted. The value is valid until the
+	// next write.
+	Value(name string) ([]byte, bool)
+	// Publish writes a self-owned or derived key, unless it has this value already. An empty value deletes the key;
+	// the limit is wire.ValueMax bytes. Publish does not wait for the disk. A booting cell drops the write and calls
+	// Republish later.
+	Publish(name string, value []byte)
+	// Write stores a value durably and only then makes it visible. It calls done exactly once, and fails while
+	// another write of the same key is in flight.
+	Write(name string, value []byte, done func(error))
+
+	// Send sends one encrypted datagram of at most wire.SealedPayloadMax bytes to another member. It may be lost.
+	Send(to wire.CellID, kind wire.Type, payload []byte)
+	// Streams returns the stream multiplexer of the current cluster.
+	Streams() *stream.Mux
+
+	// Helper returns the state of the connection to a helper, such as "bpfd".
+	Helper(name string) HelperState
+	Log(Level, string)
+}
+
+// Reader is read-only access to the replicated store. A register is valid until the next write.
+type Reader interface {
+	Get(name []byte) (crdt.Register, bool)
+	// Walk scans the whole store, in no particular order. Do not write during the walk.
+	Walk(prefix string, yield func(crdt.Register) bool)
+	// Hash returns the cluster-wide keyed hash of a name.
+	Hash(name []byte) uint64
+}
+
+// Self describes the local cell.
+type Self struct {
+	ID            wire.CellID
+	Cluster       uint64
+	Address       netip.Addr // advertised to peers
+	Booting       bool       // has not announced itself yet and cannot publish
+	Leaving       bool
+	Authoritative bool // the store is complete, so a missing key was really deleted
+	MayStart      bool // may start instances
+	Isolated      bool // cannot reach most members
+}
+
+// Member describes a cell of the cluster. Its pointers are never nil, and the values must not be modified.
+type Member struct {
+	ID        wire.CellID
+	State     state.Life // zero until the cell's status record arrives
+	Contact   *state.CellContact
+	Capacity  *state.CellCapacity
+	Address   netip.AddrPort // where this cell sends datagrams for the member
+	InService bool           // keeps its work: not dead, departed or degraded
+	Eligible  bool           // accepts new work: in service, and not drained, leaving or flapping
+	Drained   bool
+	Suspected bool // this cell's probes are unanswered; known before State changes
+}
+
+// HelperState is the state of meshd's connection to a helper.
+type HelperState struct {
+	Expected     bool // the helper is configured on this host
+	Connected    bool
+	Unresponsive bool          // connected, but heartbeats are unanswered
+	Since        clock.Instant // when Working last changed; set by the cell
+	Version      string
+	Degradations []string // features that the helper cannot provide on this host
+	Feature      string   // lost without the helper, for example "the cluster network"
+}
+
+// Working reports whether the helper is connected and responding.
+func (h HelperState) Working() bool { return h.Connected && !h.Unresponsive }
+
+// Level is the severity of a log message.
+type Level uint8
+
+// Log levels.
+const (
+	LevelDebug Level = iota
+	LevelInfo
+	LevelWarning
+	LevelError
+)
