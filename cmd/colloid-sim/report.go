@@ -55,6 +55,7 @@ type tally struct {
 	seeds    int
 	virtual  time.Duration
 	steps    uint64
+	hash     uint64 // sum of the runs' hashes
 	failed   []uint64
 	examined map[string]int // by rule
 }
@@ -83,6 +84,7 @@ func (a *arguments) many(ctx context.Context, count int) int {
 	}
 	workers.Wait()
 	t.show()
+	fmt.Printf("hash %016x\n", t.hash)
 	whole := a.set == "ci" && a.count == 0
 	switch {
 	case len(t.failed) > 0:
@@ -115,6 +117,7 @@ func (t *tally) add(ctx context.Context, a *arguments, scenario sim.Scenario, re
 	t.seeds++
 	t.virtual += result.Virtual
 	t.steps += result.Steps
+	t.hash += result.Hash
 	for rule, n := range result.Examined {
 		t.examined[rule] += n
 	}

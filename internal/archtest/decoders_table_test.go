@@ -201,10 +201,10 @@ const handsOn = "hands on to "
 
 // unfuzzed says why a decoder has no target of its own: "package function" and the reason.
 var unfuzzed = map[string]string{
-	"internal/cli app.fetch":          "takes a file of the operator as it is",
-	"internal/cli app.forget":         "reads an id that the same function has looked up in a status",
+	"internal/cli readSource":         "takes a file of the operator as it is",
+	"internal/cli forgetCell":         "reads an id that the same function has looked up in a status",
 	"internal/cli app.readInput":      handsOn + "readBounded",
-	"internal/cli app.wasmInvocation": "takes standard input as it is, bounded",
+	"internal/cli wasmInvocation":     "takes standard input as it is, bounded",
 	"internal/cli copyTarget.receive": handsOn + "ReceiveInto",
 	"internal/cli session.setDrained": "reads an id that the same function has looked up in a status",
 
