@@ -170,7 +170,7 @@ func TestUnknownRecords(t *testing.T) {
 			t.Errorf("%x: re-emitted as %x", encoded, again)
 		}
 	}
-	for _, kind := range []byte{0x80, 0x87, 0xff} {
+	for _, kind := range []byte{0x80, 0xf0, 0xff} {
 		if _, err := Decode(patched(t, kind, 0)); !errors.Is(err, ErrCritical) {
 			t.Errorf("critical record %#x: got %v", kind, err)
 		}
@@ -272,7 +272,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 	if !reflect.DeepEqual(before, *base) {
 		t.Error("computing the digest changed the specification")
 	}
-	placementOnly := map[string]bool{"Replicas": true, "Priority": true, "Constraints": true, "Update": true,
+	placementOnly := map[string]bool{"Replicas": true, "Priority": true, "Networks", "Aliases", "Constraints": true, "Update": true,
 		"SignatureKeyID": true, "Signature": true}
 	for i := range reflect.TypeFor[Spec]().NumField() {
 		name := reflect.TypeFor[Spec]().Field(i).Name

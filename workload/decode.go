@@ -162,6 +162,10 @@ func (s *Spec) decodeExtension(kind byte, r *reader) {
 		s.Environment = append(s.Environment, r.remainder())
 	case tlvRestart:
 		s.Restart = RestartPolicy(r.byte())
+	case tlvNetwork:
+		s.Networks = append(s.Networks, r.remainder())
+	case tlvAlias:
+		s.Aliases = append(s.Aliases, Alias{Name: string(r.text()), Network: r.remainder()})
 	case tlvVIPTargets:
 		for i := range s.VIPs {
 			s.VIPs[i].Target = r.uint16()

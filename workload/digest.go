@@ -21,6 +21,7 @@ func (s *Spec) InstanceDigest() uint64 {
 	instance.Replicas = 0
 	instance.Priority = 0
 	instance.Constraints = nil
+	instance.Networks, instance.Aliases = nil, nil // enforced outside the container
 	instance.Update = Update{}
 	instance.SignatureKeyID = [4]byte{}
 	instance.Signature = [64]byte{}

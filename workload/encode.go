@@ -173,6 +173,10 @@ func (w *tlvWriter) critical(s *Spec) {
 		any = any || vip.Target != 0
 	}
 	w.putIf(any, tlvVIPTargets, targets...)
+	w.putEach(tlvNetwork, s.Networks)
+	for _, alias := range s.Aliases {
+		w.put(tlvAlias, append(appendText(nil, alias.Name), alias.Network...))
+	}
 }
 
 func (s *Spec) signed() bool {

@@ -93,6 +93,10 @@ func (s *Spec) networkLines(w *lineWriter) {
 	for _, vip := range s.VIPs {
 		w.put("vip", vip.words()...)
 	}
+	w.putIf(len(s.Networks) > 0, "network", s.Networks...)
+	for _, alias := range s.Aliases {
+		w.put("alias", alias.words()...)
+	}
 }
 
 // words gives the arguments of the vip key.

@@ -17,6 +17,7 @@ func full() *Spec {
 		Ports: []Port{{80, 8080, TCP}, {0, 53, UDP}},
 		VIPs: []VIP{vip("10.0.0.100:80", 8080, VIPModeBoth, VIPPathDSR, TCP), vip("[fd00::1]:53", 0,
 			0, 0, UDP)},
+		Networks: []string{"a", "b"}, Aliases: []Alias{{"db", "a"}},
 		Volumes:           []Volume{{"data", "/data"}},
 		ReplicationFactor: 3, Command: []string{"redis-server"}, Arguments: []string{"--save", ""},
 		Environment: []string{"A=1", "B="}, EnvironmentDigest: [32]byte{3},

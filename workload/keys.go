@@ -41,6 +41,8 @@ func init() {
 		"replicas":           {"NUMBER", 1, 1, false, readReplicas},
 		"port":               {"[HOST:]CONTAINER[/udp]", 1, 1, true, readPort},
 		"vip":                {vipUsage, 1, 4, true, readVIP},
+		"network":            {"NAME...", 1, many, false, readNetworks},
+		"alias":              {"NAME [network=NAME]", 1, 2, true, readAlias},
 		"cpu":                {"500m|2|1.5", 1, 1, false, readCPU},
 		"mem":                {"256mb|1gb", 1, 1, false, readMemory},
 		"disk":               {"512mb|10gb", 1, 1, false, readDisk},

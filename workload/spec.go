@@ -141,6 +141,8 @@ type Spec struct {
 	ImageDigest   [32]byte
 	Ports         []Port
 	VIPs          []VIP
+	Networks      []string // see JoinedNetworks
+	Aliases       []Alias
 	Capabilities  uint32
 	Volumes       []Volume
 

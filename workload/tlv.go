@@ -30,6 +30,8 @@ const (
 	tlvEnvironment  = 0x84 // repeated, one NAME=value each
 	tlvRestart      = 0x85 // u8
 	tlvVIPTargets   = 0x86 // per VIP: port 2
+	tlvNetwork      = 0x87 // repeated, one name each
+	tlvAlias        = 0x88 // repeated: name length 1, name, network
 )
 
 // tlvSizeMax is the largest value of one record.
@@ -37,12 +39,13 @@ const tlvSizeMax = 255
 
 // tlvKnown reports whether this version gives the type a meaning.
 func tlvKnown(kind byte) bool {
-	return kind >= tlvReplicationFactor && kind <= tlvCPU || kind >= tlvCommand && kind <= tlvVIPTargets
+	return kind >= tlvReplicationFactor && kind <= tlvCPU || kind >= tlvCommand && kind <= tlvAlias
 }
 
 // tlvRepeats reports whether a known type may occur more than once.
 func tlvRepeats(kind byte) bool {
-	return kind == tlvArgument || kind == tlvCommand || kind == tlvConstraint || kind == tlvEnvironment
+	return kind == tlvArgument || kind == tlvCommand || kind == tlvConstraint || kind == tlvEnvironment ||
+		kind == tlvNetwork || kind == tlvAlias
 }
 
 // Bits of the flags byte. Bit 1 repeats whether there are VIPs, for readers of the fixed part alone.

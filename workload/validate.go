@@ -73,6 +73,7 @@ func (s *Spec) check() problems {
 	s.checkImage(&l)
 	s.checkPorts(&l)
 	s.checkVIPs(&l)
+	s.checkNetworks(&l)
 	s.checkSandbox(&l)
 	s.checkVolumes(&l)
 	s.checkWords(&l)

@@ -59,7 +59,7 @@ var forbidden = []struct {
 	{"internal/launcher", []string{"meshd", "runnerd", "workload", "ipc/api", "ipc/ring", "ipc/runnerpb"}, nil,
 		"the launcher only orchestrates processes"},
 	{"internal/cli", []string{"meshd", "runnerd"}, nil, "the command line talks to daemons over the socket"},
-	{"e2e", []string{"meshd", "runnerd", "internal"}, []string{"internal/testtier"},
+	{"e2e", []string{"meshd", "runnerd", "internal"}, []string{"internal/testtier", "runnerd/image/imagetest"},
 		"end-to-end tests see what an operator sees"},
 	{"cmd/meshd", []string{"runnerd", "internal/cli", "internal/launcher"}, nil, "meshd never imports a helper"},
 	{"cmd/runnerd", []string{"meshd", "internal/cli", "internal/launcher"}, nil, "a helper never imports meshd"},
