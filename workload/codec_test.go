@@ -272,7 +272,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 	if !reflect.DeepEqual(before, *base) {
 		t.Error("computing the digest changed the specification")
 	}
-	placementOnly := map[string]bool{"Replicas": true, "Priority": true, "Networks", "Aliases", "Constraints": true, "Update": true,
+	placementOnly := map[string]bool{"Replicas": true, "Priority": true, "Networks": true, "Aliases": true, "Constraints": true, "Update": true,
 		"SignatureKeyID": true, "Signature": true}
 	for i := range reflect.TypeFor[Spec]().NumField() {
 		name := reflect.TypeFor[Spec]().Field(i).Name
