@@ -215,33 +215,3 @@ func TestOtherClustersAddressIsRefused(t *testing.T) {
 		})
 	}
 }
-
-// A locked cluster lets in who has the key, and nobody else, until it is unlocked.
-// Covers: D1.
-func TestLockedDoor(t *testing.T) {
-	t.Parallel()
-	f := startWith(t, cluster.Options{Cells: 3, Apart: true})
-	inside, guest, late := f.Cells[0], f.Cells[1], f.Cells[2]
-	address := inside.Endpoint()
-	secret := strings.TrimSpace(f.run(inside, 0, "lock"))
-	if len(secret) < 16 || strings.ContainsAny(secret, " \n") {
-		t.Fatalf("lock prints %q instead of a key", secret)
-	}
-	result, err := guest.Run(t.Context(), "connect", address)
-	refused(t, "no key", result, err, 1, "locked")
-	wrong := secret[1:] + secret[:1]
-	result, err = guest.Run(t.Context(), "connect", address+"#"+wrong)
-	refused(t, "wrong key", result, err, 1)
-	f.run(guest, 0, "connect", address+"#"+secret)
-	f.run(guest, 0, "unlock")
-	f.wait("the door to open", func(ctx context.Context) error {
-		result, err := late.Run(ctx, "connect", address)
-		if err == nil && result.Exit != 0 {
-			err = fmt.Errorf("exit %d: %s", result.Exit, result.Errors)
-		}
-		return err
-	})
-	if err := f.WaitConverged(t.Context(), patience); err != nil {
-		t.Fatal(err)
-	}
-}

@@ -22,6 +22,7 @@ import (
 	"colloid.net/ipc/launch"
 	"colloid.net/meshd/control"
 	"colloid.net/meshd/daemon"
+	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
 )
 
@@ -84,9 +85,11 @@ func withPort(address netip.AddrPort) netip.AddrPort {
 	return netip.AddrPortFrom(address.Addr(), cmp.Or(address.Port(), 1))
 }
 
-// joinKeyVariable holds the key of a locked cluster to join: command lines are readable by every user of
-// a host, the environment of a process is not.
-const joinKeyVariable = "COLLOID_JOIN_KEY"
+// Tokens are passed in the environment, because every user of a host can read a command line.
+const (
+	joinTokenVariable   = "COLLOID_JOIN_TOKEN"        // presented to the seeds of --join
+	sharedTokenVariable = "COLLOID_SHARED_JOIN_TOKEN" // presented by default, and accepted from joiners
+)
 
 func parse(arguments []string) (daemon.Options, error) {
 	options := daemon.Options{Software: version.String(), SupplyFD: -1}
@@ -124,14 +127,25 @@ func parse(arguments []string) (daemon.Options, error) {
 		options.Labels = append(options.Labels, [2]string{name, value})
 		return nil
 	})
-	flags.Func("join", "`host`[:port] of a cell to join, unless this cell is in a cluster already; may be repeated", func(s string) error {
+	flags.Func("join", "`host`[:port] of a cell to join; may be repeated", func(s string) error {
 		target, err := control.ParseTarget(s)
 		if err == nil && target.Key == "" {
-			target.Key = os.Getenv(joinKeyVariable)
+			target.Key = os.Getenv(joinTokenVariable)
+		}
+		if err == nil && target.Key != "" {
+			_, err = api.ParseToken(target.Key)
 		}
 		options.Join = append(options.Join, target)
 		return err
 	})
+	flags.DurationVar(&options.JoinWindow, "join-window", 0, "`duration` for which a new cluster admits local networks without a token")
+	if text := os.Getenv(sharedTokenVariable); text != "" {
+		token, err := api.ParseToken(text)
+		if err != nil {
+			return options, fmt.Errorf("$%s: %w", sharedTokenVariable, err)
+		}
+		options.JoinToken = (*seal.Key)(&token)
+	}
 	var keysMax uint
 	flags.UintVar(&keysMax, "keys-max", 0, "most `keys` this cell stores (default 65536)")
 	if err := flags.Parse(arguments); err != nil {

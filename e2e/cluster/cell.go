@@ -24,7 +24,8 @@ import (
 type Cell struct {
 	Name      string
 	Address   netip.Addr
-	Directory string // state root
+	Directory string   // state root
+	Join      []string // if not nil, replaces the --join arguments at the next Start
 	cluster   *Cluster
 	number    int
 	group     string // control group, "" = none
@@ -96,7 +97,12 @@ func (c *Cell) arguments() []string {
 	}
 	arguments := []string{c.cluster.Program("colloid"), "--directory", c.Directory, "--bind", bind,
 		"--policy", c.cluster.policyPath(c.number)}
-	if c.number > 0 && !c.cluster.options.Apart {
+	if !c.cluster.options.NoToken {
+		arguments = append(arguments, "--join-token-file", c.cluster.tokenPath())
+	}
+	if c.Join != nil {
+		arguments = append(arguments, c.Join...)
+	} else if c.number > 0 && !c.cluster.options.Apart {
 		arguments = append(arguments, "--join", c.cluster.Cells[0].Endpoint())
 	}
 	return append(arguments, c.cluster.options.CellArguments...)

@@ -38,6 +38,8 @@ type Options struct {
 	BindAny bool
 	// Apart leaves every cell in a cluster of its own.
 	Apart bool
+	// NoToken starts the cells without a shared join token, so each opens the default join window.
+	NoToken bool
 	// Denied are the numbers of cells, counted from 0, whose policy allows none of the Programs.
 	Denied []int
 	// Policy gives the text of a cell's policy file instead of the one that allows the Programs; nil for that
@@ -109,7 +111,7 @@ func prepare(options Options) (*Cluster, error) {
 		}
 	}
 	if err == nil {
-		err = c.writePolicies()
+		err = errors.Join(c.writePolicies(), c.writeToken())
 	}
 	if err != nil {
 		return nil, errors.Join(err, c.Close())

@@ -35,6 +35,7 @@ var fuzzed = map[string]map[string]string{
 		"FuzzReadWords":   "ReadWords",
 	},
 	"ipc/api": {
+		"FuzzToken":                   "ParseToken",
 		"FuzzDocument":                "Client.DoJSON",
 		"FuzzParseAddresses":          "ParseTarget ParseEndpoint splitPort",
 		"FuzzParseEnvironmentRequest": "ParseEnvironmentRequest",
@@ -64,7 +65,7 @@ var fuzzed = map[string]map[string]string{
 		"FuzzParseForwarded": "parseForwarded",
 	},
 	"meshd/join": {
-		"FuzzDoorKey":   "ParseDoorKey",
+		"FuzzAdmission": "ParseWindow ParseInvitation ParseCode",
 		"FuzzHandshake": "parseHello",
 		"FuzzWelcome":   "parseWelcome parseAccepted",
 	},

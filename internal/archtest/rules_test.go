@@ -22,6 +22,7 @@ var layers = [][]string{
 	{"meshd/names", "meshd/swim", "meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/placement", "meshd/nat", "meshd/stream"},
 	{"meshd/reconcile"},
 	{"meshd/controller"},
+	{"meshd/admission"},
 	{"meshd/cell"},
 	{"meshd/assembly"},
 	{"meshd/sim"},
@@ -76,7 +77,7 @@ var pure = []string{
 	"workload",
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
-	"meshd/stream",
+	"meshd/stream", "meshd/admission",
 	"meshd/cell", "meshd/controller", "meshd/assembly",
 }
 

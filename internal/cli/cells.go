@@ -30,6 +30,7 @@ func cellsCommand(a *app) *cobra.Command {
 		},
 	}
 	format.register(command)
+	command.AddCommand(approveCommand(a))
 	return command
 }
 

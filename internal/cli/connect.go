@@ -3,61 +3,12 @@ package cli
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"time"
 
 	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
-
-func connectCommand(a *app) *cobra.Command {
-	var merge bool
-	command := &cobra.Command{
-		Use:   "connect HOST[:PORT][#KEY]",
-		Short: "Join the cluster of another machine",
-		Long: `Joins the cluster that the machine HOST belongs to. If no cell runs here yet, starts one that joins
-and stays in the foreground; where joining fails, it stops again and says why. KEY is needed when the door of that cluster is locked (colloid lock).
-
-A cell that already holds workloads of its own refuses to join another cluster, because both sets of
-workloads would become one; --merge does it nevertheless.`,
-		Args: cobra.ExactArgs(1),
-		RunE: func(command *cobra.Command, arguments []string) error {
-			target, err := parseTarget(arguments[0])
-			if err != nil {
-				return err
-			}
-			s, err := a.dial()
-			var f *failure
-			if errors.As(err, &f) && f.exit == ExitUnreachable && a.socket == "" {
-				return runAppliance(command.Context(), a, func(s *session) error { return connectTo(a, s, target, merge) })
-			}
-			if err != nil {
-				return err
-			}
-			defer s.close()
-			return connectTo(a, s, target, merge)
-		},
-	}
-	command.Flags().BoolVar(&merge, "merge", false, "join although this cell holds workloads of its own")
-	a.run.register(command.Flags())
-	return command
-}
-
-const connectMerge = 1 // flag of a CONNECT request
-
-func connectTo(a *app, s *session, target api.Target, merge bool) error {
-	payload := []byte{0}
-	if merge {
-		payload[0] = connectMerge
-	}
-	var reply api.ConnectReply
-	if err := s.call(api.CodeConnect, append(payload, target.String()...), &reply); err != nil {
-		return s.explain("connect "+target.Address(), err)
-	}
-	a.data("joined cluster %s, %s", printable(reply.Cluster), counted(reply.Members, "member"))
-	return nil
-}
 
 // parseTarget reads HOST[:PORT][#KEY].
 func parseTarget(text string) (api.Target, error) {
@@ -237,42 +188,4 @@ func daemonState(a *app) (string, error) {
 func daemonGone(a *app) bool {
 	_, err := daemonState(a)
 	return err != nil
-}
-
-func lockCommand(a *app) *cobra.Command {
-	return &cobra.Command{
-		Use:   "lock",
-		Short: "Let only those join who have the cluster's key",
-		Long: `Closes the door of the cluster: from now on joining needs HOST#KEY. Prints the key. Printing it again
-is harmless; whoever has it can join.`,
-		Args: cobra.NoArgs,
-		RunE: func(*cobra.Command, []string) error { return setJoinLock(a, 1) },
-	}
-}
-
-func unlockCommand(a *app) *cobra.Command {
-	return &cobra.Command{
-		Use:   "unlock",
-		Short: "Let everybody join who can reach a cell",
-		Args:  cobra.NoArgs,
-		RunE:  func(*cobra.Command, []string) error { return setJoinLock(a, 0) },
-	}
-}
-
-func setJoinLock(a *app, lock byte) error {
-	return a.with(func(s *session) error {
-		var reply api.DoorReply
-		if err := s.call(api.CodeDoor, []byte{lock}, &reply); err != nil {
-			return s.explain("door", err)
-		}
-		if !reply.Locked {
-			a.talk("the door is open: colloid connect HOST")
-			return nil
-		}
-		a.talk("the door is locked; join with: colloid connect HOST#KEY, where KEY is")
-		if reply.Key != "" {
-			a.data("%s", reply.Key)
-		}
-		return nil
-	})
 }

@@ -47,7 +47,8 @@ func TestConnectLeaveLock(t *testing.T) {
 	d.run("", "unlock").expect(t, 0, "")
 	d.run("", "leave", "--drain", "90s").expect(t, 0, "left the cluster\n")
 	d.requests = slices.DeleteFunc(d.requests, func(r string) bool { return strings.HasPrefix(r, "02 ") }) // looks at the status
-	want := []string{`08 "\x01host:99#KEY"`, `08 "\x00host"`, `0f "\x01"`, `0f "\x00"`, `09 "\x00Z"`}
+	want := []string{`08 "\x01host:99#KEY"`, `08 "\x00host"`, `0f "{\"action\":\"lock\"}"`,
+		`0f "{\"action\":\"unlock\"}"`, `09 "\x00Z"`}
 	if !slices.Equal(d.requests, want) {
 		t.Errorf("requests %q, want %q", d.requests, want)
 	}
@@ -220,7 +221,7 @@ func TestLauncherOptions(t *testing.T) {
 	if got := strings.Join(o.Meshd.Arguments, " "); got != want {
 		t.Errorf("meshd %s\nwant  %s", got, want)
 	}
-	if !slices.Equal(o.Meshd.Environment, []string{"COLLOID_JOIN_KEY=K"}) {
+	if !slices.Equal(o.Meshd.Environment, []string{"COLLOID_JOIN_TOKEN=K"}) {
 		t.Errorf("environment %q", o.Meshd.Environment)
 	}
 	c := o.Meshd.Confinement

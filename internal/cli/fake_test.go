@@ -162,8 +162,8 @@ func (d *fakeDaemon) answer(code api.Code, payload []byte) (api.ReplyStatus, []b
 		return d.invoke(payload)
 	case api.CodeConnect:
 		return document(api.ConnectReply{Cluster: "00000000000000cc", Members: 3})
-	case api.CodeDoor:
-		return document(api.DoorReply{Locked: payload[0] == 1, Key: strings.Repeat("k", 4)[:4*int(payload[0])]})
+	case api.CodeAdmission:
+		return document(api.AdmissionReply{Token: "kkkk"})
 	case api.CodeExplain:
 		return document(api.Explanation{Key: string(payload), State: "unsatisfied", Reason: "one cell lacks memory",
 			Ranking: []api.RankedCell{{Cell: ownActor, Score: "f0", Placed: true, Verdict: "placed"},

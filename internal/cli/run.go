@@ -28,6 +28,10 @@ type runFlags struct {
 	bind       string
 	advertises []string
 	joins      []string
+	tokenFile  string
+	token      string // content of tokenFile, once read
+	hasToken   bool   // connect was given a token
+	window     string
 	labels     []string
 	user       string
 	policy     string
@@ -41,7 +45,9 @@ func (f *runFlags) register(all *pflag.FlagSet) {
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	flags.StringVar(&f.directory, "directory", "", "state directory (default $COLLOID_DIR, or the system's)")
 	flags.StringVar(&f.bind, "bind", "", "ADDR[:PORT] to listen on (default every address, port 12421)")
-	flags.StringArrayVar(&f.joins, "join", nil, "HOST[:PORT][#KEY] of a cell to join; may be repeated")
+	flags.StringArrayVar(&f.joins, "join", nil, "HOST[:PORT][#TOKEN] of a cell to join; may be repeated")
+	flags.StringVar(&f.tokenFile, "join-token-file", "", "file with a join token that this cell presents and accepts")
+	flags.StringVar(&f.window, "join-window", "", "time for which a new cluster admits local networks (default 15m; 0 with a token)")
 	flags.StringArrayVar(&f.advertises, "advertise", nil, "ADDR[:PORT] where others reach this cell; may be repeated")
 	flags.StringArrayVar(&f.labels, "label", nil, "NAME=VALUE for constraints of workloads; may be repeated")
 	flags.StringVar(&f.user, "user", "", "who meshd runs as when root starts it (default colloid, else a spare user id)")
@@ -54,9 +60,9 @@ func (f *runFlags) register(all *pflag.FlagSet) {
 	all.AddFlagSet(flags)
 }
 
-// environmentJoinKey carries the key of a locked cluster to meshd; a command line can be read by
+// environmentJoinToken carries the key of a locked cluster to meshd; a command line can be read by
 // every user of the host.
-const environmentJoinKey = "COLLOID_JOIN_KEY"
+const environmentJoinToken = "COLLOID_JOIN_TOKEN"
 
 // runAppliance starts this machine's cell and stays until it is stopped. first, if there is one, is done as
 // soon as the daemon answers; when it fails, the cell is stopped again and its error is the result.
@@ -217,9 +223,9 @@ func addJoins(a *app, p *launcher.Program) error {
 		p.Arguments = append(p.Arguments, "--join", t.Address())
 	}
 	if key != "" {
-		p.Environment = append(p.Environment, environmentJoinKey+"="+key)
+		p.Environment = append(p.Environment, environmentJoinToken+"="+key)
 	}
-	return nil
+	return addAdmission(a, p, key != "" || a.run.hasToken)
 }
 
 // runnerdCapabilities are what runnerd and its children cannot do without. Making and filling control
@@ -292,7 +298,7 @@ const announceInterval = 100 * time.Millisecond
 // announce tells the operator when the cell is up and what to do next, and what keeps it from being what was
 // asked for. The error is that of first.
 func announce(ctx context.Context, a *app, socket string, first func(*session) error) error {
-	said := ""
+	said, warned := "", false
 	for {
 		select {
 		case <-ctx.Done():
@@ -305,6 +311,10 @@ func announce(ctx context.Context, a *app, socket string, first func(*session) e
 		}
 		s := &session{client, socket}
 		reply, err := s.hello()
+		if err == nil && !warned {
+			warned = true
+			announceWindow(a, s)
+		}
 		if err == nil && first != nil {
 			if err := first(s); err != nil {
 				client.Close()
@@ -321,7 +331,7 @@ func announce(ctx context.Context, a *app, socket string, first func(*session) e
 			return nil
 		case said != reply.Joining && strings.HasPrefix(reply.Joining, "not "):
 			said = reply.Joining
-			a.talk("colloid: cell %s runs but is %s; it is a cluster of its own for now", reply.Cell, printable(said))
+			a.talk("colloid: cell %s runs but is %s", reply.Cell, printable(said))
 		}
 	}
 }

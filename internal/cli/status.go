@@ -161,8 +161,8 @@ func lifeOf(c *api.CellInfo) string {
 }
 
 func printSelf(w io.Writer, c api.CellSelf) {
-	fmt.Fprintf(w, "cell %s  %s  cluster %s  door %s  up %s\n", c.ID, printable(c.State), printable(c.Cluster),
-		printable(c.Door), duration(c.UptimeSeconds))
+	fmt.Fprintf(w, "cell %s  %s  cluster %s  join %s  up %s\n", c.ID, printable(c.State), printable(c.Cluster),
+		printable(c.Join), duration(c.UptimeSeconds))
 	fmt.Fprintf(w, "  at %s, meshd %s, %s, %s, state in %s\n", printable(c.Address), printable(c.Version),
 		printable(c.Driver), counted(int(c.Keys), "key"), printable(c.StateDirectory))
 	if !c.Authoritative {

@@ -13,7 +13,7 @@ func sampleStatus(d *fakeDaemon) api.Status {
 	key := d.hold(web2, web5)
 	entries := d.entries(key)
 	return api.Status{
-		Cell: api.CellSelf{ID: ownActor, State: "active", Version: "1", Cluster: "00000000000000cc", Door: "open",
+		Cell: api.CellSelf{ID: ownActor, State: "active", Version: "1", Cluster: "00000000000000cc", Join: "open",
 			Address: "192.0.2.1:12421", Driver: "epoll", UptimeSeconds: 3700, Authoritative: true, Keys: 7,
 			StateDirectory: "/var/lib/colloid/meshd",
 			Helpers:        []api.HelperInfo{{Name: "runnerd", Connected: true, Degradations: []string{"no cgroups"}}}},

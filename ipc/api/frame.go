@@ -15,12 +15,13 @@ const (
 	CodeDelete  Code = 0x05 // w  expect u64, key -> dot
 	CodeResolve Code = 0x06 // w  as Set, expect required
 	CodeList    Code = 0x07 // r  prefix -> KeyList (JSON)
-	CodeConnect Code = 0x08 // w  flags u8 (1 = merge), address text -> ConnectReply (JSON)
+	CodeConnect Code = 0x08 // w  mode u8 (ConnectMove...), address text -> ConnectReply (JSON)
 	CodeLeave   Code = 0x09 // w  drain limit seconds u16, then, if any, flags u8 (1: force, 2: abandon volumes) -> empty or LeaveReply
 	CodeForget  Code = 0x0A // w  cell id u64 -> empty
 	CodePeers   Code = 0x0B // r  -> PeerList (JSON)
 	CodeExplain Code = 0x0E // r  workload key -> Explanation (JSON)
-	CodeDoor    Code = 0x0F // w  u8: 0 unlock, 1 lock -> DoorReply (JSON)
+
+	CodeAdmission Code = 0x0F // w  AdmissionRequest -> AdmissionReply (both JSON)
 
 	// Streams have no replies; the daemon sends these codes itself, see streams.go.
 	CodeStreamOpen  Code = 0x10 // r logs and metrics, w the rest: StreamOpen; from the daemon: handle u32
@@ -58,6 +59,7 @@ const (
 	ErrorDeadline    uint16 = 62  // ETIME: a function did not return before its deadline (F144)
 	ErrorTimeout     uint16 = 110 // ETIMEDOUT
 	ErrorUnreachable uint16 = 113 // EHOSTUNREACH
+	ErrorPending     uint16 = 115 // EINPROGRESS: the join needs approval; the text has the code
 )
 
 // Bounds of the protocol (F136).

@@ -13,6 +13,8 @@ type HelloReply struct {
 	// Joining says why the cell is not in the cluster it was told to join at its start; empty: it is, or
 	// was not told to.
 	Joining string `json:"joining,omitempty"`
+	// Member is true if the cell has ever shared its current cluster with another cell.
+	Member bool `json:"member,omitempty"`
 }
 
 // Status answers CodeStatus. NeedsHuman decides exit code 3.
@@ -33,7 +35,8 @@ type CellSelf struct {
 	State          string       `json:"state"`
 	Version        string       `json:"version"`
 	Cluster        string       `json:"cluster"`
-	Door           string       `json:"door"` // open, locked
+	Join           string       `json:"join"`                  // open or locked
+	JoinWindow     string       `json:"join_window,omitempty"` // networks and remaining time, if open
 	Address        string       `json:"address"`
 	CutOff         string       `json:"cut_off,omitempty"` // what it reaches, while that is less than half of the cluster
 	Driver         string       `json:"driver"`            // "io_uring (defer-taskrun)", "epoll (io_uring refused: ...)"
@@ -223,12 +226,6 @@ type PeerList struct {
 type ConnectReply struct {
 	Cluster string `json:"cluster"`
 	Members int    `json:"members"`
-}
-
-// DoorReply answers CodeDoor. Key is set when the door was locked: joiners need HOST#KEY.
-type DoorReply struct {
-	Locked bool   `json:"locked"`
-	Key    string `json:"key,omitempty"`
 }
 
 // Explanation answers CodeExplain: the ranking and the reason for each cell passed over.

@@ -50,25 +50,22 @@ func (c *Cell) HostAlarm(name, severity, text, hint string) {
 	}
 }
 
-// SetJoining notes how far the cell is with joining the cluster that its command line names; empty: it is in
-// it. With failed set, status shows it; with final set, nobody tries any more and a person has to act.
-func (c *Cell) SetJoining(text string, failed, final bool) {
+// SetJoining records the progress of joining the seeds on the command line; an empty text means done. With a
+// severity, status shows the text as an alarm.
+func (c *Cell) SetJoining(text, severity string) {
 	c.joiningText = text
-	switch {
-	case text == "" || !failed:
+	if text == "" || severity == "" {
 		c.alarms.clear(alarmJoining)
-	case final:
-		c.alarms.raise(alarmJoining, "critical", text, "this cell is a cluster of its own: `colloid connect HOST` when the reason is gone")
-	default:
-		c.alarms.raise(alarmJoining, "warning", text, "this cell is a cluster of its own until then; it keeps trying")
+		return
 	}
+	c.alarms.raise(alarmJoining, severity, text, "this cell keeps trying; `colloid connect HOST` overrides --join")
 }
 
 // Hello is what the cell answers to HELLO. It changes with Phase and Joining only.
 func (c *Cell) Hello() api.HelloReply {
 	return api.HelloReply{
 		Protocol: api.ProtocolVersion, Cell: c.config.Self.String(), Version: c.config.Software,
-		State: c.phase.String(), Joining: c.joiningText,
+		State: c.phase.String(), Joining: c.joiningText, Member: c.cluster.Joined,
 	}
 }
 

@@ -303,6 +303,9 @@ func (c *Cell) becomeAuthoritative(why string) {
 	c.dropFormer()
 	c.endLoss()
 	c.arrive()
+	if c.boot.joined {
+		c.finder.Bootstrap(c.now)
+	}
 }
 
 // restate publishes everything this cell alone is responsible for: contact, capacity, endpoints, its

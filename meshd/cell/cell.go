@@ -2,7 +2,9 @@ package cell
 
 import (
 	"net/netip"
+	"time"
 
+	"colloid.net/meshd/admission"
 	"colloid.net/meshd/antientropy"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
@@ -68,6 +70,7 @@ type Cell struct {
 	planner   *placement.Planner
 	plan      *placement.Plan
 	seed      *join.Seed
+	finder    *overlay.Finder
 	nat       *nat.Traversal
 	sockets   Sockets // nil: the network has no further ones
 
@@ -80,6 +83,9 @@ type Cell struct {
 	supervision supervision
 	writes      writeState
 	joining     *joinAttempt
+	admission   *admission.Controller
+	approval    approvalKey
+	invitations invitations
 	arrival     *arrival  // what came along from another cluster and may not be in a snapshot yet
 	guest       lastGuest // whom this cell has let in lately
 	founding    uint64    // ticket of a cluster of its own that is not durable yet: nobody may be let in
@@ -167,7 +173,13 @@ func New(config Config) *Cell {
 	}
 	c.statusIncarnation = config.Incarnation << statusIncarnationShift
 	c.runner.init()
-	c.writes.init()
+	if config.Wall == nil {
+		c.config.Wall = func() time.Time { return time.Unix(0, int64(c.now)) }
+	}
+	c.admission = admission.New(admission.Options{
+		Host: c.Host(), Key: func() seal.Key { return c.cluster.Key }, Wall: c.config.Wall, Token: config.JoinToken,
+	})
+	c.Register(c.admission.Registration())
 	return c
 }
 
@@ -202,6 +214,9 @@ func (c *Cell) Start(now clock.Instant) {
 	c.restore()
 	c.runner.ranBefore = c.ranBefore()
 	c.startBoot()
+	if c.config.Cluster.Key.IsZero() && !c.config.Renewed {
+		c.admission.OpenFirstWindow(c.config.JoinWindow, c.config.LocalNetworks)
+	}
 	c.drain()
 }
 
@@ -227,7 +242,10 @@ func (c *Cell) enter(cluster Cluster) {
 		Self: self, Random: c.config.Random, Members: c.members,
 		Loopback: c.config.Loopback,
 		Send:     c.send, Claim: c.claim, TellStatus: c.tellStatus,
-		Validated: func(now clock.Instant, m *member) { c.guard.Validate(now, m.Address) },
+		Validated: func(now clock.Instant, m *member) {
+			c.guard.Validate(now, m.Address)
+			c.finder.Reached(now, m)
+		},
 		Observed:  c.observedBy,
 		Direct:    func(now clock.Instant, m *member) bool { return c.nat.Direct(now, m) },
 		MayAccuse: func(now clock.Instant, m *member) bool { return c.nat.MayAccuse(now, m) },
@@ -331,6 +349,9 @@ func (c *Cell) dispatch(from netip.AddrPort, header wire.Header, payload []byte)
 	sender := header.Sender
 	switch header.Type {
 	case wire.TypePong:
+		if from.IsValid() && c.reconnected(sender, from, header.Nonce) {
+			return
+		}
 		if from.IsValid() && c.addressConfirmed(sender, from, header.Nonce) {
 			return
 		}
@@ -352,8 +373,10 @@ func (c *Cell) dispatch(from netip.AddrPort, header wire.Header, payload []byte)
 		}
 	case wire.TypeAEState, wire.TypeAEBegin, wire.TypeAEEnd, wire.TypeAEMerkleReq, wire.TypeAEMerkleResp, wire.TypeAEVector:
 		c.sessions.Receive(c.now, sender, header, payload)
-	case wire.TypeFindNode:
-		c.answerFindNode(sender, header, payload)
+	case wire.TypeFindNode, wire.TypeNodes:
+		if c.finder.Receive(c.now, header, payload) != nil {
+			c.counters.malformed++
+		}
 	case wire.TypePunchReq, wire.TypePunchSyn:
 		c.receivePunch(sender, from, header, payload)
 	case wire.TypePunchKeep:
@@ -377,6 +400,7 @@ func (c *Cell) Tick(now clock.Instant) {
 	c.tickIsolation()
 	c.tickBoot()
 	c.tickJoin()
+	c.tickInvitations()
 	c.tickEdge()
 	c.tickSupervision()
 	c.tickSchedule()
@@ -406,6 +430,7 @@ func (c *Cell) Deadline() clock.Instant {
 	next = clock.Earliest(next, c.controllers.deadline())
 	next = clock.Earliest(next, c.bootDeadline())
 	next = clock.Earliest(next, c.joinDeadline())
+	next = clock.Earliest(next, c.invitations.deadline())
 	next = clock.Earliest(next, c.leaveDeadline())
 	next = clock.Earliest(next, c.isolation.deadline())
 	next = clock.Earliest(next, c.networkDeadline())

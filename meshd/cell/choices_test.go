@@ -113,26 +113,9 @@ func TestReadyAndOccupied(t *testing.T) {
 	}
 }
 
-// A door over which operators disagree is shut (D1), and a contact under this cell's id with another secret is another
-// machine (F2).
-// Covers: D1, F2.
-func TestTheSaferReading(t *testing.T) {
+// Covers: F2.
+func TestOwnIDWithAnotherSecretIsADuplicate(t *testing.T) {
 	c := lonely(t)
-	put := func(actor wire.CellID, key string, value []byte) {
-		dot := wire.Dot{Actor: actor, Sequence: 1 << wire.CounterBits}
-		record := wire.Record{KeyHash: c.store.Hash([]byte(key)), Name: []byte(key), EntryCount: 1,
-			Entries: wire.AppendEntry(nil, dot, value), Context: wire.AppendDot(nil, dot)}
-		c.store.Merge(&record)
-		c.view([]byte(key))
-	}
-	put(20, state.DoorKey, nil)
-	if c.views.doorShut {
-		t.Error("a deleted lock shuts the door")
-	}
-	put(21, state.DoorKey, []byte("shut"))
-	if !c.views.doorShut {
-		t.Error("one says shut, one says nothing: open")
-	}
 	mine := state.CellContact{SecretHash: 9}
 	c.viewIdentity(&cellView{id: 7, hasContact: true, contact: mine})
 	if c.twinSeen != 0 {

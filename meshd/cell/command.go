@@ -10,7 +10,6 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/join"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 	"colloid.net/workload"
@@ -51,8 +50,6 @@ func (c *Cell) command(request Request, reply func(Response)) {
 		reply(document(api.PeerList{Peers: c.cellInfos()}))
 	case api.CodeExplain:
 		reply(c.explainReply(string(request.Payload)))
-	case api.CodeDoor:
-		c.door(request.Payload, reply)
 	case api.CodeAcceptLoss:
 		c.acceptLoss(reply)
 	case api.CodeDrain:
@@ -156,7 +153,7 @@ func (c *Cell) checkWriteName(code api.Code, write api.WriteRequest) (Response, 
 	if len(name) == 0 || len(name) > wire.NameMax {
 		return failure(api.ErrorInvalid, fmt.Sprintf("key name of %d bytes: want 1 to %d", len(name), wire.NameMax)), false
 	}
-	if state.CategoryOf(name) != state.Operator || write.Key == state.DoorKey {
+	if state.CategoryOf(name) != state.Operator {
 		return failure(api.ErrorInvalid, write.Key+": this key is written by the cells themselves"), false
 	}
 	if !state.IsWorkload(name) {
@@ -333,36 +330,4 @@ func (c *Cell) keysOf(id wire.CellID) []string {
 		return cmp.Or(cmp.Compare(state.FamilyOf([]byte(a)).ID, state.FamilyOf([]byte(b)).ID), cmp.Compare(a, b))
 	})
 	return names
-}
-
-// door opens or shuts the cluster to joiners without the key (decision D1).
-func (c *Cell) door(payload []byte, reply func(Response)) {
-	if len(payload) != 1 || payload[0] > 1 {
-		reply(failure(api.ErrorInvalid, "lock: malformed request"))
-		return
-	}
-	if c.phase == Booting {
-		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
-		return
-	}
-	shut := payload[0] == 1
-	answer := api.DoorReply{Locked: shut}
-	if shut {
-		answer.Key = join.FormatDoorKey(join.DoorKey(c.cluster.Key))
-	}
-	if shut == c.views.doorShut {
-		reply(document(answer))
-		return
-	}
-	var value []byte
-	if shut {
-		value = []byte("locked")
-	}
-	c.operatorWrite(state.DoorKey, value, func(err error) {
-		if err != nil {
-			reply(writeFailure(state.DoorKey, err))
-			return
-		}
-		reply(document(answer))
-	})
 }

@@ -10,8 +10,6 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/join"
-	"colloid.net/meshd/seal"
 	"colloid.net/meshd/sim"
 	"colloid.net/meshd/wire"
 	"colloid.net/workload"
@@ -158,7 +156,7 @@ func TestWritesAreChecked(t *testing.T) {
 		{strings.Repeat("x", 97), spec(t, 1), "1 to 96"},
 		{"health." + n.ID().String() + ".status", spec(t, 1), "written by the cells"},
 		{"ep." + n.ID().String() + ".web", spec(t, 1), "written by the cells"},
-		{"cluster.door", []byte("locked"), "written by the cells"},
+		{"join.window", []byte("locked"), "written by the cells"},
 		{"note.a", []byte("x"), "no workload key"},
 		{"spread.UPPER", spec(t, 1), "a-z"},
 		{"spread.a/b", spec(t, 1), "a-z"},
@@ -257,50 +255,6 @@ func TestConnectToNobody(t *testing.T) {
 		t.Fatal("the cluster changed")
 	}
 	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
-}
-
-// A locked cluster takes only who has the key (decision D1).
-// Covers: D1.
-func TestLockedDoor(t *testing.T) {
-	w := sim.New(sim.Options{Seed: 8, Cells: 4})
-	for _, n := range w.Nodes() {
-		n.Boot()
-	}
-	w.Run(time.Second)
-	var door api.DoorReply
-	r := ask(t, w, w.Node(0), cell.Request{Code: api.CodeDoor, Payload: []byte{1}})
-	if err := json.Unmarshal(r.Payload, &door); err != nil || !door.Locked || door.Key == "" {
-		t.Fatalf("lock: %+v %v", door, err)
-	}
-	key, err := join.ParseDoorKey(door.Key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	wrong := seal.Key{1, 2, 3}
-	seed := []netip.AddrPort{w.Node(0).Address}
-	for _, c := range []struct {
-		key    *seal.Key
-		reason string
-	}{{nil, "locked"}, {&wrong, "key"}} {
-		r := ask(t, w, w.Node(1), cell.Request{Code: api.CodeConnect, Addresses: seed, JoinKey: c.key})
-		if r.Status != api.Error || !strings.Contains(r.Text, c.reason) {
-			t.Fatalf("key %v: %d %s", c.key != nil, r.Status, r.Text)
-		}
-	}
-	if r := ask(t, w, w.Node(1), cell.Request{Code: api.CodeConnect, Addresses: seed, JoinKey: &key}); r.Status != api.OK {
-		t.Fatalf("right key: %s", r.Text)
-	}
-	w.Run(2 * time.Second)
-	// The new member locks out strangers as well.
-	r = ask(t, w, w.Node(2), cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{w.Node(1).Address}})
-	if r.Status != api.Error {
-		t.Fatal("a stranger came in through the second cell")
-	}
-	ask(t, w, w.Node(1), cell.Request{Code: api.CodeDoor, Payload: []byte{0}})
-	w.Run(time.Second)
-	if r := ask(t, w, w.Node(3), cell.Request{Code: api.CodeConnect, Addresses: seed}); r.Status != api.OK {
-		t.Fatalf("after unlock: %s", r.Text)
-	}
 }
 
 // Only who is dead or leaving can be forgotten, and nobody forgets oneself.

@@ -75,9 +75,7 @@ type Config struct {
 	Incarnation uint32 // already durable
 	SecretHash  uint64
 	Cluster     Cluster // Key zero: do genesis
-	Genesis     bool    // this run founded the cluster: authoritative at once (F5)
 	Peers       []wire.Contact
-	Seeds       []netip.AddrPort
 	Snapshot    []byte
 	Writes      [][]byte // own-write log after the snapshot, AE_STATE record form
 	Joining     []byte   // what SaveJoining was given last
@@ -105,6 +103,18 @@ type Config struct {
 	NoPortSearch     bool   // find no way through routers by many sockets, and help nobody to (F35)
 	Directory        string // for status
 	Driver           string // for status
+
+	// JoinToken is a pre-generated token that this cell presents and accepts; may be nil.
+	JoinToken *seal.Key
+	// JoinWindow is how long a cluster bootstrapped by this run admits LocalNetworks without a token.
+	JoinWindow    time.Duration
+	LocalNetworks []netip.Prefix
+	// FixedAddresses keeps Addresses in the given order, even if peers reach this cell at a later one.
+	FixedAddresses bool
+	// AddressChanged, if set, is called when the address at which instances are advertised changes.
+	AddressChanged func(netip.Addr)
+	// Wall returns the time of day. If nil, the cell's own clock is used.
+	Wall func() time.Time
 
 	Random  *rand.Rand
 	Entropy func([]byte) // cryptographic: nonces, handshakes
@@ -138,8 +148,9 @@ type Request struct {
 	Payload []byte
 	// Connect only:
 	Addresses []netip.AddrPort
-	JoinKey   *seal.Key
+	JoinToken *seal.Key
 	Merge     bool
+	Startup   bool // see api.ConnectStartup
 }
 
 // Response is the result of a Request.

@@ -15,12 +15,12 @@ import (
 // it is probably the one that is cut off: it accuses nobody and starts nothing for ISOLATION_HOLD, then
 // acts on what it sees, still without accusing (F64, F66, AVAIL-1).
 type isolationState struct {
-	since   clock.Instant // 0 = most members are reachable
-	until   clock.Instant // end of the hold
-	alone   bool          // the hold is over: unreachable cells are out of the local H
-	checked clock.Instant
-	knocked clock.Instant // when the latest of the cells that left was asked
-	door    wire.CellID   // which one that was
+	since      clock.Instant // 0 = most members are reachable
+	until      clock.Instant // end of the hold
+	alone      bool          // the hold is over: unreachable cells are out of the local H
+	checked    clock.Instant
+	knocked    clock.Instant // when the latest of the cells that left was asked
+	lastProbed wire.CellID   // which one that was
 }
 
 // knockInterval is how often a cell that is cut off asks one of those that left.
@@ -124,7 +124,7 @@ func (c *Cell) tickIsolation() {
 	case lost && s.since == 0:
 		s.begin(c)
 	case !lost && s.since != 0:
-		*s = isolationState{checked: c.now, door: s.door}
+		*s = isolationState{checked: c.now, lastProbed: s.lastProbed}
 		c.log(LevelInfo, "no longer isolated")
 		c.planChanged()
 	case lost && !s.alone && s.until.Reached(c.now):
@@ -148,7 +148,7 @@ func (c *Cell) knock() {
 		if !view.hasStatus || view.status.Life != state.Gone || !view.hasContact || id == c.config.Self {
 			continue
 		}
-		if id > s.door && (next == 0 || id < next) {
+		if id > s.lastProbed && (next == 0 || id < next) {
 			next = id
 		}
 		if first == 0 || id < first {
@@ -158,7 +158,7 @@ func (c *Cell) knock() {
 	if next == 0 {
 		next = first
 	}
-	if s.door = next; next == 0 {
+	if s.lastProbed = next; next == 0 {
 		return
 	}
 	candidates := c.views.cells[next].contact.Candidates

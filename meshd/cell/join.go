@@ -2,6 +2,7 @@ package cell
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"net/netip"
 	"slices"
@@ -32,7 +33,12 @@ const (
 )
 
 type joinAttempt struct {
-	key        *seal.Key // of a locked door, nil without
+	token      *seal.Key       // nil if there is none
+	cluster    *join.PublicKey // set once the seed has asked for approval
+	startup    bool            // see api.ConnectStartup
+	invited    bool            // started by an invitation
+	nonce      uint32          // of the PINGs that look for a member at the addresses
+	errno      uint16          // goes with refusal; 0 means a timeout
 	began      clock.Instant
 	handshake  *join.Joiner
 	shaken     clock.Instant // when the handshake under way began
@@ -57,6 +63,9 @@ type joinAttempt struct {
 
 // connect starts to join. Refusals come at once; everything else through reply.
 func (c *Cell) connect(request Request, reply func(Response)) {
+	if j := c.joining; j != nil && j.startup && j.ticket == 0 && !request.Startup {
+		c.finishJoin(failure(api.ErrorBusy, "interrupted by `colloid connect`"))
+	}
 	switch {
 	case c.joining != nil:
 		reply(failure(api.ErrorBusy, "another connect is under way: try again"))
@@ -64,7 +73,7 @@ func (c *Cell) connect(request Request, reply func(Response)) {
 	case c.phase == Leaving:
 		reply(failure(api.ErrorBusy, "this cell is leaving its cluster"))
 		return
-	case c.config.Lost != "":
+	case c.config.Lost != "" && !c.cluster.Joined:
 		reply(failure(api.ErrorBusy, "this cell lost a part of its state: see `colloid status`"))
 		return
 	case len(request.Addresses) == 0:
@@ -74,14 +83,16 @@ func (c *Cell) connect(request Request, reply func(Response)) {
 	c.joining = &joinAttempt{
 		began:     c.now,
 		alone:     c.members.Len() == 0,
-		key:       request.JoinKey,
+		token:     cmp.Or(request.JoinToken, c.config.JoinToken),
+		startup:   request.Startup,
+		nonce:     uint32(c.now),
 		addresses: request.Addresses,
 		merge:     request.Merge,
 		next:      c.now,
 		until:     c.now.Add(joinTimeout),
 		reply:     reply,
 	}
-	if c.awaitsGuest() {
+	if !request.Startup && c.awaitsGuest() {
 		c.joining.guest = c.guest.id
 		if c.guest.several {
 			c.waitForGuest()
@@ -95,7 +106,16 @@ func (c *Cell) connect(request Request, reply func(Response)) {
 func (c *Cell) handshake() {
 	j := c.joining
 	hello := join.Hello{Self: c.config.Self, SecretHash: c.config.SecretHash}
-	j.handshake = join.NewJoiner(entropyReader(c.config.Entropy), hello, j.key)
+	random := entropyReader(c.config.Entropy)
+	if j.cluster != nil {
+		var err error
+		if j.handshake, err = join.NewApprovalJoiner(random, hello, c.approval.private, *j.cluster); err != nil {
+			j.cluster = nil
+		}
+	}
+	if j.cluster == nil {
+		j.handshake = join.NewJoiner(random, hello, j.token)
+	}
 	j.handshake.Loopback = c.config.Loopback
 	j.shaken = c.now
 	j.request = j.handshake.Request()
@@ -122,13 +142,68 @@ func (c *Cell) tickJoin() {
 		c.handshake()
 	}
 	j.next = c.now.Add(joinRetry)
-	header := wire.Header{
-		Version: c.config.Versions.Max, Type: wire.TypeJoin, PayloadLength: uint16(len(j.request)), Sender: c.config.Self,
-	}
-	datagram := append(wire.AppendHeader(c.scratch[:0], header), j.request...)
 	for _, address := range j.addresses {
-		c.config.Network.Send(address, datagram)
+		// A member of this cell's own cluster answers a sealed PING, even while it boots and without any admission.
+		if c.cluster.Joined {
+			c.pingSeed(address)
+		}
+		if c.config.Lost == "" && (!c.cluster.Joined || c.now > j.began) {
+			c.sendJoin(address, wire.TypeJoin, 0, j.request)
+		}
 	}
+}
+
+func (c *Cell) pingSeed(address netip.AddrPort) {
+	c.sendAddress(0, address, wire.TypePing, c.joining.nonce, wire.AppendPing(nil, address))
+}
+
+// sendJoin sends a message of the join handshake, which is not sealed with the cluster key.
+func (c *Cell) sendJoin(to netip.AddrPort, kind wire.Type, nonce uint32, payload []byte) {
+	header := wire.Header{
+		Version: c.config.Versions.Max, Type: kind, PayloadLength: uint16(len(payload)), Sender: c.config.Self,
+		Nonce: nonce,
+	}
+	c.config.Network.Send(to, append(wire.AppendHeader(c.scratch[:0], header), payload...))
+}
+
+// reconnected consumes a PONG that shows the seed to be in this cell's cluster already. The address that answered
+// replaces the remembered one.
+func (c *Cell) reconnected(sender wire.CellID, from netip.AddrPort, nonce uint32) bool {
+	j := c.joining
+	if j == nil || j.ticket != 0 || nonce != j.nonce {
+		return false
+	}
+	c.confirmAddress(sender, from)
+	c.boot.attempt, c.boot.tries = c.now, 1 // an odd try prefers a peer that was heard
+	c.wantSession(sender)
+	c.finishJoin(c.connectReply())
+	return true
+}
+
+// approvalKeyLifetime is how long a waiting cell keeps its approval code.
+const approvalKeyLifetime = time.Hour
+
+// approvalKey is the private key behind this cell's approval code. It is never stored.
+type approvalKey struct {
+	private seal.Key
+	until   clock.Instant
+}
+
+// awaitApproval switches the attempt to the approval handshake. If that is not admitted either, the attempt fails
+// with the code and the caller tries again later.
+func (c *Cell) awaitApproval(cluster *join.PublicKey) {
+	j := c.joining
+	if j.cluster != nil {
+		return
+	}
+	if c.approval.until.Reached(c.now) {
+		c.config.Entropy(c.approval.private[:])
+		c.approval.until = c.now.Add(approvalKeyLifetime)
+	}
+	code := join.CodeFor(c.approval.private, *cluster)
+	j.errno, j.refusal = api.ErrorPending, "waiting for approval: on any member, run `colloid cells approve "+code.String()+"`"
+	j.cluster, j.next, j.until = cluster, c.now, min(j.until, c.now.Add(2*joinUnprovenWait))
+	c.handshake()
 }
 
 func (c *Cell) joinDeadline() clock.Instant {
@@ -150,7 +225,7 @@ func (c *Cell) joinTimedOut() {
 	case j.entered:
 		text = "joined, but the state has not arrived yet: see `colloid status`"
 	}
-	c.finishJoin(failure(api.ErrorTimeout, text))
+	c.finishJoin(failure(cmp.Or(j.errno, api.ErrorTimeout), text))
 }
 
 func (c *Cell) finishJoin(response Response) {
@@ -162,6 +237,10 @@ func (c *Cell) finishJoin(response Response) {
 // receiveJoin handles the two messages that travel without the cluster key.
 func (c *Cell) receiveJoin(from netip.AddrPort, header wire.Header, payload []byte) {
 	if !c.admissible(from) {
+		return
+	}
+	if header.Type == wire.TypeJoin && join.IsInvitation(payload) {
+		c.receiveInvitation(from, payload)
 		return
 	}
 	if header.Type == wire.TypeJoin {
@@ -198,8 +277,9 @@ func (c *Cell) answerJoin(from netip.AddrPort, header wire.Header, payload []byt
 	if c.phase != Active || c.moving() || c.founding != 0 || c.unfounded {
 		return // cannot vouch for a cluster yet, or not any more; the joiner repeats
 	}
-	door := join.Door{Locked: c.views.doorShut, Key: c.cluster.Key, Outdated: header.Version < c.config.Versions.Min}
-	answer, ok := c.seed.Answer(c.now, from, payload, door, func(hello join.Hello) (join.Welcome, bool) {
+	policy := c.admission.Policy(from.Addr())
+	policy.Outdated = header.Version < c.config.Versions.Min
+	answer, ok := c.seed.Answer(c.now, from, payload, policy, func(hello join.Hello) (join.Welcome, bool) {
 		if !c.mayWelcome(hello, from) {
 			return join.Welcome{}, false
 		}
@@ -211,10 +291,7 @@ func (c *Cell) answerJoin(from netip.AddrPort, header wire.Header, payload []byt
 		c.counters.joinsDropped++
 		return
 	}
-	reply := wire.Header{
-		Version: c.config.Versions.Max, Type: wire.TypeJoinReply, PayloadLength: uint16(len(answer)), Sender: c.config.Self, Nonce: header.Nonce,
-	}
-	c.config.Network.Send(from, append(wire.AppendHeader(c.scratch[:0], reply), answer...))
+	c.sendJoin(from, wire.TypeJoinReply, header.Nonce, answer)
 }
 
 // joinedItself: one of the addresses leads back here, which is no sign of a cloned disk. A name that stands for
@@ -247,7 +324,7 @@ func (c *Cell) welcome(hello join.Hello, from netip.AddrPort) join.Welcome {
 	}
 	c.guests.greet(c.now, hello.Self, from)
 	c.noteGuest(hello.Self)
-	welcome := join.Welcome{Key: c.cluster.Key}
+	welcome := join.Welcome{Key: c.cluster.Key, Empty: c.empty()}
 	for _, candidate := range c.config.Addresses[:min(1, len(c.config.Addresses))] {
 		welcome.Members = append(welcome.Members, wire.Contact{ID: c.config.Self, Address: candidate.Address})
 	}
@@ -264,6 +341,12 @@ func (c *Cell) welcome(hello join.Hello, from netip.AddrPort) join.Welcome {
 func (c *Cell) welcomed(welcome join.Welcome) {
 	j := c.joining
 	switch {
+	case welcome.Pending != nil:
+		c.awaitApproval(welcome.Pending)
+		return
+	case welcome.Collision && j.startup && c.cluster.Joined:
+		c.finishJoin(failure(api.ErrorExists, "another machine uses this cell's ID: remove the cell_id file on the clone"))
+		return
 	case welcome.Collision:
 		c.config.Storage.DiscardIdentity(c.nextTicket())
 		c.finishJoin(failure(api.ErrorExists, "the cluster already has a cell with the id "+c.config.Self.String()+
@@ -273,23 +356,20 @@ func (c *Cell) welcomed(welcome join.Welcome) {
 		j.refusal = welcome.Refused
 		j.next = max(j.next, c.now.Add(joinBusyWait))
 		return
-	case welcome.Refused != "" && welcome.Unproven:
+	case welcome.Refused != "" && welcome.Unauthenticated:
 		// Perhaps forged: a little time for a better answer.
-		j.refusal = welcome.Refused
+		j.errno, j.refusal = api.ErrorPermission, welcome.Refused
 		j.until = min(j.until, c.now.Add(joinUnprovenWait))
 		return
 	case welcome.Refused != "":
 		c.finishJoin(failure(api.ErrorPermission, welcome.Refused))
 		return
 	case welcome.Key == c.cluster.Key:
-		c.meet(welcome.Members, j.answered)
-		if len(welcome.Members) > 0 {
-			c.wantSession(welcome.Members[0].ID) // the two may have given each other up
-		}
-		c.finishJoin(c.connectReply())
+		c.pingSeed(j.answered)
 		return
 	}
-	if c.staysFor(welcome) {
+	j.errno, j.refusal = 0, ""
+	if j.startup && c.staysWithCluster(welcome) || !j.startup && c.staysFor(welcome) {
 		return
 	}
 	if len(c.writes.pending)+len(c.writes.held) > 0 {
@@ -375,6 +455,8 @@ func (c *Cell) clusterStored(err error) {
 	j.ticket, j.entered = ^uint64(0), true
 	j.until = c.now.Add(joinSyncTimeout)
 	c.arrival, c.guest, c.founding, c.unfounded = j.arrival, lastGuest{}, 0, false
+	c.approval = approvalKey{}
+	c.inviteFormerPeers()
 	c.dropPending()
 	c.enter(Cluster{Key: j.welcome.Key, Joined: true})
 	c.boot = bootState{joined: true}
@@ -404,11 +486,6 @@ func (c *Cell) meet(members []wire.Contact, dialled netip.AddrPort) {
 			if i == 0 {
 				c.guests.speaks(contact.ID, c.joining.seedSpeaks)
 			}
-		}
-		if c.phase == Booting && len(c.boot.peers) < guestsMax {
-			c.boot.peers = append(c.boot.peers, wire.Contact{ID: contact.ID, Address: address})
-		} else {
-			c.wantSession(contact.ID)
 		}
 	}
 }

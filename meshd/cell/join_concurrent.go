@@ -45,7 +45,7 @@ func (c *Cell) moving() bool {
 // mayWelcome reports whether a cell that is joining somebody itself lets another one in; that one repeats.
 func (c *Cell) mayWelcome(hello join.Hello, from netip.AddrPort) bool {
 	j := c.joining
-	if j == nil {
+	if j == nil || j.startup {
 		return true
 	}
 	waited := c.now.Sub(j.began)
@@ -65,7 +65,7 @@ func (c *Cell) noteGuest(id wire.CellID) {
 	g := &c.guest
 	g.several = !g.until.Reached(c.now) && g.until != 0 && (g.several || g.id != id)
 	g.id, g.until = id, c.now.Add(guestWait)
-	if j := c.joining; j != nil {
+	if j := c.joining; j != nil && !j.startup {
 		j.guest = id
 		c.handshake()
 	}

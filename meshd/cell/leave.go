@@ -274,6 +274,7 @@ func (c *Cell) left() {
 	c.saveCluster(cluster, &c.founding)
 	c.config.Storage.SavePeers(c.nextTicket(), nil)
 	c.dropArrival()
+	c.invitations = invitations{}
 	c.endLoss()
 	c.dropPending()
 	c.config.Peers = nil

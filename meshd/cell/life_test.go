@@ -51,7 +51,7 @@ func TestEnvironmentDigestIsKeyed(t *testing.T) {
 		t.Errorf("1800 bytes take %d keys, want 4", got)
 	}
 	for name, request := range map[string]cell.Request{
-		"no workload": sealed(t, "cluster.door", "geheim", true),
+		"no workload": sealed(t, "join.window", "geheim", true),
 		"empty":       {Code: api.CodeEnvironment},
 		"cut":         {Code: api.CodeEnvironment, Payload: []byte{1, 200, 'x'}},
 		"no environment": {Code: api.CodeEnvironment,

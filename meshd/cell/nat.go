@@ -8,6 +8,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/nat"
+	"colloid.net/meshd/overlay"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -53,6 +54,19 @@ func (c *Cell) enterNetwork() {
 	}
 	c.nat = nat.New(options)
 	c.nat.SetMapped(c.mapped)
+	c.finder = overlay.NewFinder(overlay.FinderOptions{
+		Self: c.config.Self, Members: c.members, Send: c.send,
+		Usable: c.carries,
+		Lost:   func(m *member) bool { return !c.answers(m) },
+		Found: func(id wire.CellID, address netip.AddrPort) {
+			if c.isPeerAddress(address) {
+				c.cancelCheck(id)
+				if c.canCheck(id) {
+					c.askAddress(id, address)
+				}
+			}
+		},
+	})
 	c.contactDue, c.contactSaid, c.againDue = 0, 0, 0
 }
 
@@ -262,6 +276,7 @@ func (c *Cell) receivePunch(sender wire.CellID, from netip.AddrPort, header wire
 func (c *Cell) observedBy(now clock.Instant, by wire.CellID, address netip.AddrPort) {
 	if m := c.members.Get(by); m != nil {
 		c.nat.Observed(now, m, address)
+		c.reachedAt(m, address)
 	}
 }
 
@@ -310,6 +325,7 @@ const (
 // tickNetwork runs the part that deals with routers and publishes what became different.
 func (c *Cell) tickNetwork() {
 	c.nat.Tick(c.now)
+	c.finder.Tick(c.now)
 	if peer := c.nat.Recovered(); peer != 0 && c.phase != Booting {
 		c.sessions.Abandon(c.now)
 		c.sessionsWanted = c.sessionsWanted[:0] // they were for less
@@ -360,10 +376,11 @@ func (c *Cell) chooseAgain() {
 // another of its candidates is asked, and counts if it answers.
 func (c *Cell) detour(m *member) {
 	c.nat.Detour(c.now, m)
+	c.finder.Find(c.now, m)
 	var others [state.CandidatesMax]netip.AddrPort
 	count := 0
 	for _, candidate := range m.Candidates {
-		if candidate.Address != m.Address && c.admissible(candidate.Address) && count < len(others) {
+		if candidate.Address != m.Address && c.isPeerAddress(candidate.Address) && count < len(others) {
 			others[count] = candidate.Address
 			count++
 		}
@@ -418,7 +435,7 @@ func (c *Cell) catchUp() {
 }
 
 func (c *Cell) networkDeadline() clock.Instant {
-	next := c.nat.Deadline()
+	next := clock.Earliest(c.nat.Deadline(), c.finder.Deadline())
 	if c.againDue != 0 {
 		next = clock.Earliest(next, c.againDue)
 	}

@@ -1,7 +1,6 @@
 package cell
 
 import (
-	"cmp"
 	"net/netip"
 	"slices"
 	"time"
@@ -373,8 +372,12 @@ func (c *Cell) checkAddress(id wire.CellID, address netip.AddrPort) {
 
 // recheckAddress is checkAddress that does not wait for the end of another check of the same cell.
 func (c *Cell) recheckAddress(id wire.CellID, address netip.AddrPort) {
-	c.checks.list = slices.DeleteFunc(c.checks.list, func(check addressCheck) bool { return check.id == id })
+	c.cancelCheck(id)
 	c.checkAddress(id, address)
+}
+
+func (c *Cell) cancelCheck(id wire.CellID) {
+	c.checks.list = slices.DeleteFunc(c.checks.list, func(check addressCheck) bool { return check.id == id })
 }
 
 // canCheck reports whether there is room for one more check and none of this cell is under way.
@@ -407,44 +410,28 @@ func (c *Cell) addressConfirmed(sender wire.CellID, from netip.AddrPort, nonce u
 			continue
 		}
 		c.checks.list = append(c.checks.list[:i], c.checks.list[i+1:]...)
-		if check.address != from {
-			return true
-		}
-		c.guard.Validate(c.now, from)
-		if member := c.members.Get(sender); member != nil {
-			member.Address = from
-			c.members.Revised()
-			c.nat.Confirmed(c.now, member)
-			c.persist.peersDirty = true
+		if check.address == from {
+			c.confirmAddress(sender, from)
 		}
 		return true
 	}
 	return false
 }
 
-// answerFindNode returns the members closest to the target (specification 4.5).
-func (c *Cell) answerFindNode(sender wire.CellID, header wire.Header, payload []byte) {
-	target, err := wire.ParseFindNode(payload)
-	if err != nil {
-		c.counters.malformed++
-		return
+// confirmAddress records that a cell echoed a nonce from an address.
+func (c *Cell) confirmAddress(sender wire.CellID, from netip.AddrPort) {
+	c.guard.Validate(c.now, from)
+	if member := c.members.Get(sender); member != nil {
+		member.Address = from
+		c.members.Revised()
+		c.nat.Confirmed(c.now, member)
+		c.finder.Reached(c.now, member)
+		c.persist.peersDirty = true
 	}
-	contacts := c.closest(target)
-	c.send(sender, wire.TypeNodes, header.Nonce, wire.AppendNodes(c.payload[:0], contacts))
 }
 
-// closest returns the members nearest to an id by XOR, as many as one NODES message holds.
-func (c *Cell) closest(target wire.CellID) []wire.Contact {
-	contacts := make([]wire.Contact, 0, c.members.Len())
-	c.members.Each(func(m *member) bool {
-		if m.Address.IsValid() {
-			contacts = append(contacts, wire.Contact{ID: m.ID, Address: m.Address, Flags: uint8(m.Flags)})
-		}
-		return true
-	})
-	slices.SortFunc(contacts, func(a, b wire.Contact) int { return cmp.Compare(a.ID^target, b.ID^target) })
-	return contacts[:min(len(contacts), wire.NodesMax, nodesMax)]
+// isPeerAddress reports whether another cell can be at an address. Hosts often share an address on an interface that
+// does not lead to the cluster.
+func (c *Cell) isPeerAddress(address netip.AddrPort) bool {
+	return c.admissible(address) && !listed(c.config.Addresses, address)
 }
-
-// nodesMax is k, the number of contacts that answer one question (specification 4.5).
-const nodesMax = 20

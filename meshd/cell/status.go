@@ -49,17 +49,13 @@ func (c *Cell) statusReply(payload []byte) Response {
 }
 
 func (c *Cell) selfStatus() api.CellSelf {
-	door := "open"
-	if c.views.doorShut || c.config.Lost != "" {
-		door = "locked"
-	}
 	address := ""
 	if len(c.config.Addresses) > 0 {
 		address = c.config.Addresses[0].Address.String()
 	}
 	return api.CellSelf{
 		ID: c.config.Self.String(), State: c.phase.String(), Version: c.config.Software,
-		Cluster: hex64(c.clusterID), Door: door, Address: address, Driver: c.config.Driver,
+		Cluster: hex64(c.clusterID), Address: address, Driver: c.config.Driver,
 		Incarnation: c.incarnation, UptimeSeconds: int64(c.now.Sub(c.started) / time.Second),
 		Authoritative: c.boot.authoritative, Keys: c.store.Len(), StateDirectory: c.config.Directory,
 		Helpers: []api.HelperInfo{{

@@ -38,8 +38,7 @@ type views struct {
 	values    map[string]map[string]struct{} // keys with a value in the space of a workload, see kv.go
 	rollouts  map[string]*rolloutView        // by workload name
 	drained   map[wire.CellID]struct{}       // cells that an operator wants empty
-	doorShut  bool
-	planDirty bool // membership or specifications changed
+	planDirty bool                           // membership or specifications changed
 	planDue   clock.Instant
 	runDirty  bool // something that only reconciliation looks at changed
 }
@@ -118,8 +117,6 @@ func (c *Cell) view(name []byte) {
 		c.viewDenial(key)
 	case state.IsWorkload(name):
 		c.viewWorkload(key)
-	case key == state.DoorKey:
-		c.viewDoor(name)
 	case strings.HasPrefix(key, state.PrefixKV):
 		c.viewValue(key)
 	case strings.HasPrefix(key, state.PrefixRollout):
@@ -280,6 +277,7 @@ func (c *Cell) viewMember(view *cellView) {
 			c.gossip.Forget(view.id)
 			c.sessions.Forget(view.id)
 			c.nat.Forget(view.id)
+			c.finder.Forget(view.id)
 			c.persist.peersDirty = true
 		}
 		return
@@ -326,7 +324,7 @@ const addressProven = time.Minute
 // chooseAddress takes the candidate of the contact that suits this cell best (F33), unless an address that
 // works is known already.
 func (c *Cell) chooseAddress(member *member, view *cellView, fresh, withdrawn bool) {
-	best := nat.Choose(c.nat.Candidates(c.candidates[:0]), view.contact.Candidates, c.admissible)
+	best := nat.Choose(c.nat.Candidates(c.candidates[:0]), view.contact.Candidates, c.isPeerAddress)
 	switch {
 	case !best.IsValid() || best == member.Address:
 		return
@@ -420,13 +418,6 @@ func (c *Cell) viewWorkload(key string) {
 		return
 	}
 	view.wanted, view.wantedRaw, view.wantedDigest = spec, slices.Clone(value), spec.InstanceDigest()
-}
-
-// viewDoor: anything but a single, deleted or empty value means shut; a conflict is answered by the
-// safer reading (decision D1).
-func (c *Cell) viewDoor(name []byte) {
-	register, found := c.store.Get(name)
-	c.views.doorShut = found && !register.Absent()
 }
 
 // cellIDs returns the ids of all cells the store knows, ascending, until a view changes. Nobody may change it.

@@ -54,8 +54,6 @@ type writeState struct {
 	spent   bool // there is no incarnation left; the next start draws another id
 }
 
-func (w *writeState) init() { w.ticket = 0 }
-
 func (c *Cell) nextTicket() uint64 {
 	c.writes.ticket++
 	return c.writes.ticket

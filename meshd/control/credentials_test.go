@@ -139,7 +139,7 @@ func TestEveryCommandHasALevel(t *testing.T) {
 		api.CodeHello: levelRead, api.CodeStatus: levelRead, api.CodeGet: levelRead, api.CodeList: levelRead,
 		api.CodePeers: levelRead, api.CodeExplain: levelRead, api.CodeSet: levelWrite, api.CodeDelete: levelWrite,
 		api.CodeResolve: levelWrite, api.CodeConnect: levelWrite, api.CodeLeave: levelWrite,
-		api.CodeForget: levelWrite, api.CodeDoor: levelWrite, api.CodeWasmInvoke: levelWrite,
+		api.CodeForget: levelWrite, api.CodeAdmission: levelWrite, api.CodeWasmInvoke: levelWrite,
 	} {
 		if levels[code] != want {
 			t.Errorf("command %#x: level %d, want %d", byte(code), levels[code], want)

@@ -40,7 +40,7 @@ func echo(ctx context.Context, r Request) Response {
 		return failure(api.ErrorTimeout, "stopping")
 	case api.CodeConnect:
 		return Response{Payload: fmt.Appendf(nil, "%v key=%q merge=%v uid=%d",
-			r.Addresses, r.JoinKey, r.Merge, r.UID)}
+			r.Addresses, r.JoinToken, r.Merge, r.UID)}
 	}
 	return Response{Payload: r.Payload}
 }

@@ -25,8 +25,9 @@ type Request struct {
 	UID     uint32 // of the client, from the kernel
 	// Connect only:
 	Addresses []netip.AddrPort
-	JoinKey   string // text behind #, empty if none
+	JoinToken string // text behind #, empty if none
 	Merge     bool
+	Startup   bool
 }
 
 // Response is the answer: raw bytes for OK and Conflict (JSON), number and text for Error.
@@ -374,7 +375,7 @@ func failure(errno uint16, text string) Response {
 
 // resolve fills in what Connect needs.
 func (s *Server) resolve(request *Request) error {
-	if len(request.Payload) < 1 || request.Payload[0] > 1 {
+	if len(request.Payload) < 1 || request.Payload[0] > api.ConnectStartup {
 		return errors.New("malformed connect request")
 	}
 	target, err := ParseTarget(string(request.Payload[1:]))
@@ -382,7 +383,8 @@ func (s *Server) resolve(request *Request) error {
 		return err
 	}
 	request.Addresses, err = Resolve(s.context, s.options.Resolver, target)
-	request.JoinKey, request.Merge = target.Key, request.Payload[0] == 1
+	request.JoinToken, request.Merge = target.Key, request.Payload[0] == api.ConnectMerge
+	request.Startup = request.Payload[0] == api.ConnectStartup
 	return err
 }
 
@@ -420,8 +422,8 @@ func describe(code api.Code, payload []byte) string {
 			return fmt.Sprintf("invoke %q of %q", call.Function, name)
 		}
 		return "invoke"
-	case api.CodeDoor:
-		return fmt.Sprintf("door %x", payload[:min(len(payload), 1)])
+	case api.CodeAdmission:
+		return fmt.Sprintf("admission %.300q", payload)
 	}
 	return fmt.Sprintf("command %#x", byte(code))
 }

@@ -100,10 +100,6 @@ func (d *Daemon) addressesChanged(now []netip.Addr) error {
 	}
 	d.setAddresses(candidates)
 	d.inbox.post(func() {
-		if address := candidates[0].Address.Addr().AsSlice(); !slices.Equal(address, d.helper.address) {
-			d.helper.address = address
-			d.helper.tellHost()
-		}
 		if d.started {
 			d.cell.SetAddresses(d.reactor.Now(), candidates)
 		}
@@ -164,4 +160,10 @@ func kernelAddresses() ([]netip.Addr, error) {
 	}
 	slices.SortFunc(list, netip.Addr.Compare)
 	return list, nil
+}
+
+// addressChanged tells runnerd the address at which instances are advertised.
+func (d *Daemon) addressChanged(address netip.Addr) {
+	d.helper.address = address.AsSlice()
+	d.helper.tellHost()
 }

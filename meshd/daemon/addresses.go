@@ -43,7 +43,7 @@ func advertised(chosen []netip.AddrPort, bound netip.AddrPort) ([]state.Candidat
 
 // insideOnly are the beginnings of the names of bridges that lead to containers and virtual machines of this host: an
 // address there is of no use to other cells, and may be the same on each of them.
-var insideOnly = []string{"colloid", "docker", "br-", "virbr", "cni", "lxcbr", "podman"}
+var insideOnly = []string{"colloid", "docker", "br-", "virbr", "cni", "lxcbr", "lxdbr", "incusbr", "flannel", "podman"}
 
 // hostAddresses lists the global addresses of this host's interfaces.
 func hostAddresses() ([]netip.Addr, error) {
@@ -53,7 +53,7 @@ func hostAddresses() ([]netip.Addr, error) {
 	}
 	var list []net.Addr
 	for _, one := range interfaces {
-		if !slices.ContainsFunc(insideOnly, func(begin string) bool { return strings.HasPrefix(one.Name, begin) }) {
+		if !isContainerBridge(one.Name) {
 			addresses, _ := one.Addrs() // it may have gone meanwhile
 			list = append(list, addresses...)
 		}
@@ -76,4 +76,30 @@ func hostAddresses() ([]netip.Addr, error) {
 		}
 	}
 	return append(v4, v6...), nil
+}
+
+// localNetworks returns loopback and the private subnets to which this host is directly attached, without those of
+// containers and tunnels. Interfaces that cannot be read are left out.
+func localNetworks() []netip.Prefix {
+	networks := []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}
+	interfaces, _ := net.Interfaces()
+	for _, one := range interfaces {
+		addresses, _ := one.Addrs()
+		for _, address := range addresses {
+			network, _ := netip.ParsePrefix(address.String())
+			if network = network.Masked(); isLocalNetwork(one, network) && !slices.Contains(networks, network) {
+				networks = append(networks, network)
+			}
+		}
+	}
+	return networks
+}
+
+func isLocalNetwork(link net.Interface, network netip.Prefix) bool {
+	return network.Addr().IsPrivate() && network.Bits() >= 8 && link.Flags&net.FlagUp != 0 &&
+		link.Flags&net.FlagPointToPoint == 0 && !isContainerBridge(link.Name)
+}
+
+func isContainerBridge(name string) bool {
+	return slices.ContainsFunc(insideOnly, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
 }

@@ -19,37 +19,37 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/cpu"
-	"golang.org/x/sys/unix"
-
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/launch"
 	"colloid.net/meshd/assembly"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/control"
-	"colloid.net/meshd/join"
 	"colloid.net/meshd/reactor"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/storage"
 	"colloid.net/meshd/wire"
+	"golang.org/x/sys/cpu"
+	"golang.org/x/sys/unix"
 )
 
 // Options of one daemon.
 type Options struct {
-	Directory string         // state directory of this cell
-	Socket    string         // path of the command socket
-	Bind      netip.AddrPort // zero address: all; port 0: the standard port
-	Advertise []netip.AddrPort
-	Driver    string // of the reactor: auto, io_uring, epoll
-	Hostname  string
-	Software  string
-	Labels    [][2]string
-	KeysMax   uint32
-	Join      []control.Target // seeds to join while the cell is in no cluster but its own
-	SupplyFD  int              // -1: not started by the launcher
-	Helpers   []string         // that the launcher starts
+	Directory  string         // state directory of this cell
+	Socket     string         // path of the command socket
+	Bind       netip.AddrPort // zero address: all; port 0: the standard port
+	Advertise  []netip.AddrPort
+	Driver     string // of the reactor: auto, io_uring, epoll
+	Hostname   string
+	Software   string
+	Labels     [][2]string
+	KeysMax    uint32
+	Join       []control.Target // seeds to join while the cell is in no cluster but its own
+	JoinToken  *seal.Key        // pre-generated token to present and accept; may be nil
+	JoinWindow time.Duration    // how long a new cluster admits local networks without a token; 0 opens no window
+	SupplyFD   int              // -1: not started by the launcher
+	Helpers    []string         // that the launcher starts
 	// PortMapping lets the daemon ask the host's router for an open port.
 	PortMapping bool
 	// NoPortSearch keeps the cell from finding ways through routers by many sockets.
@@ -92,8 +92,9 @@ type Daemon struct {
 	addresses      atomic.Pointer[[]netip.Addr]
 	addressTrouble string // the alarm about them; of the reactor's goroutine
 	// Timers that withdraw alarms, by name; of the reactor's goroutine.
-	troubles map[string]*time.Timer
-	stopped  chan struct{} // closed when Run ends
+	troubles        map[string]*time.Timer
+	seedsOverridden atomic.Bool   // an operator's connect has replaced Options.Join
+	stopped         chan struct{} // closed when Run ends
 }
 
 // Run serves until ctx ends, the cell leaves, the launcher goes away, or something breaks.
@@ -294,6 +295,8 @@ func (d *Daemon) configuration(loaded storage.Loaded) (cell.Config, error) {
 		KeysMax: d.options.KeysMax, Loopback: true, AES: hardwareAES, NoPortSearch: d.options.NoPortSearch,
 		RunnerExpected: slices.Contains(d.options.Helpers, "runnerd"),
 		Directory:      d.options.Directory, Driver: d.reactor.Driver(),
+		JoinToken: d.options.JoinToken, JoinWindow: d.options.JoinWindow, LocalNetworks: localNetworks(), Wall: time.Now,
+		FixedAddresses: len(d.options.Advertise) > 0, AddressChanged: d.addressChanged,
 		Random:  rand.New(rand.NewChaCha8(seed)),
 		Entropy: func(p []byte) { crand.Read(p) },
 		Network: network{d.reactor}, Storage: store{d.storage}, Runner: &d.helper, Logger: d.log,
@@ -337,13 +340,14 @@ func (d *Daemon) handle(ctx context.Context, request control.Request) control.Re
 	answer := make(chan cell.Response, 1)
 	translated := cell.Request{
 		Code: request.Code, Payload: request.Payload, Addresses: request.Addresses, Merge: request.Merge,
+		Startup: request.Startup,
 	}
-	if request.JoinKey != "" {
-		key, err := join.ParseDoorKey(request.JoinKey)
+	if request.JoinToken != "" {
+		key, err := api.ParseToken(request.JoinToken)
 		if err != nil {
 			return control.Response{Status: api.Error, Errno: api.ErrorInvalid, Text: err.Error()}
 		}
-		translated.JoinKey = &key
+		translated.JoinToken = (*seal.Key)(&key)
 	}
 	d.inbox.post(func() {
 		d.cell.Command(d.reactor.Now(), translated, func(r cell.Response) {
@@ -353,6 +357,9 @@ func (d *Daemon) handle(ctx context.Context, request control.Request) control.Re
 	})
 	select {
 	case r := <-answer:
+		if request.Code == api.CodeConnect && !request.Startup && r.Status == api.OK {
+			d.overrideSeeds()
+		}
 		if request.Code == api.CodeLeave && r.Status == api.OK {
 			d.stop(ErrLeft) // closing the storage writes what is queued
 		}

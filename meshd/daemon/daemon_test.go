@@ -16,6 +16,7 @@ import (
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/control"
 	"colloid.net/meshd/reactor"
+	"colloid.net/meshd/seal"
 	"colloid.net/workload"
 )
 
@@ -48,7 +49,7 @@ func launchWith(t testing.TB, driver string, sizes reactor.Options) *running {
 	directory := t.TempDir()
 	r := &running{t: t, options: Options{
 		Directory: filepath.Join(directory, "state"), Socket: filepath.Join(directory, "s", "colloid.sock"),
-		Bind: address, Driver: driver, Software: "test", SupplyFD: -1, Quiet: true,
+		Bind: address, Driver: driver, Software: "test", JoinToken: &seal.Key{1}, SupplyFD: -1, Quiet: true,
 		Reactor: sizes,
 	}}
 	r.start()

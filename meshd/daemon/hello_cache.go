@@ -20,6 +20,7 @@ const greetingPatience = time.Second
 type greeting struct {
 	phase   cell.Phase // of the reactor's goroutine, as joining
 	joining string
+	member  bool
 
 	reply atomic.Pointer[[]byte] // nil = none yet
 	due   atomic.Int64           // the clock.Instant by which the reactor's goroutine looks after it again
@@ -30,14 +31,14 @@ type greeting struct {
 func (d *Daemon) greet() {
 	g := &d.greeting
 	phase, joining := d.cell.Phase(), d.cell.Joining()
-	if g.reply.Load() != nil && phase == g.phase && joining == g.joining {
+	if g.reply.Load() != nil && phase == g.phase && joining == g.joining && d.cell.Joined() == g.member {
 		return
 	}
 	raw, err := json.Marshal(d.cell.Hello())
 	if err != nil {
 		return // HELLO asks the cell then, which says so
 	}
-	g.phase, g.joining = phase, joining
+	g.phase, g.joining, g.member = phase, joining, d.cell.Joined()
 	g.reply.Store(&raw)
 }
 

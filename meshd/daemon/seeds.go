@@ -2,7 +2,6 @@ package daemon
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"colloid.net/ipc/api"
@@ -10,58 +9,72 @@ import (
 	"colloid.net/meshd/control"
 )
 
-// Pauses between attempts to join by a seed of the command line (F4: 1..60 s).
+// Backoff between rounds over the seeds.
 const (
 	seedRetryMin = time.Second
 	seedRetryMax = time.Minute
 )
 
-// joinSeeds joins the first seed that answers, for as long as the cell is in no cluster but its own. A
-// refusal (locked, a configuration of its own) is final: trying again cannot change it. A seed that is this
-// cell itself, as in a list that all machines share, is left out from then on. Until it has joined, the cell
-// says so to everybody who asks: an operator who named a seed must not take a cluster of one for success.
+// joinSeeds retries each seed until it has been found in this cell's cluster, which also refreshes its address. A seed
+// that is this cell itself, as in a list shared by all hosts, is dropped. Failures appear in status, except that a
+// member does not report a seed that is merely down.
 func (d *Daemon) joinSeeds(ctx context.Context, seeds []control.Target) {
-	for attempt := 0; len(seeds) > 0; attempt++ {
-		seed := seeds[attempt%len(seeds)]
-		joined := false
-		if !d.Inspect(func(c *cell.Cell) { joined = c.Joined() }) || joined {
-			d.tellJoining("", false, false)
-			return
-		}
-		if attempt == 0 {
-			d.tellJoining("joining "+seed.Host, false, false)
-		}
-		response := d.joinSeed(ctx, seed)
-		if response.Status == api.OK {
-			d.log.printf("joined the cluster of %s", seed.Host)
-			d.tellJoining("", false, false)
-			return
-		}
-		d.log.printf("join %s: %s", seed.Host, response.Text)
-		final := response.Errno == api.ErrorPermission || response.Errno == api.ErrorExists
-		if response.Errno == api.ErrorInvalid {
-			seeds = slices.DeleteFunc(slices.Clone(seeds), func(other control.Target) bool { return other == seed })
-			if len(seeds) == 0 {
-				d.tellJoining("", false, false) // every seed is this cell: it is the first of its list
+	report := func(text, severity string, evenAsMember bool) {
+		d.Inspect(func(c *cell.Cell) {
+			if d.seedsOverridden.Load() || c.Joined() && !evenAsMember {
+				text = ""
 			}
-			continue
+			c.SetJoining(text, severity)
+		})
+	}
+	report("joining "+seeds[0].Host, "", false)
+	logged := map[control.Target]string{}
+	for backoff := seedRetryMin; len(seeds) > 0; backoff = min(2*backoff, seedRetryMax) {
+		var remaining []control.Target
+		var text, severity string
+		answered := false // text is about a seed that is up
+		for _, seed := range seeds {
+			if d.seedsOverridden.Load() {
+				return
+			}
+			r := d.joinSeed(ctx, seed)
+			if r.Status == api.OK {
+				d.log.printf("joined the cluster of %s", seed.Host)
+			} else if logged[seed] != r.Text {
+				logged[seed] = r.Text
+				d.log.printf("join %s: %s", seed.Host, r.Text)
+			}
+			if r.Status != api.OK && r.Errno != api.ErrorInvalid {
+				remaining = append(remaining, seed)
+				if !answered {
+					text, severity = "not joined to "+seed.Host+": "+r.Text, "warning"
+					answered = r.Errno != api.ErrorTimeout && r.Errno != api.ErrorUnreachable
+				}
+			}
+			switch r.Errno {
+			case api.ErrorPermission, api.ErrorExists:
+				severity = "critical"
+			case api.ErrorPending, api.ErrorBusy:
+				backoff = min(backoff, 2*seedRetryMin)
+			}
+			if r.Errno != api.ErrorInvalid {
+				report(text, severity, answered)
+			}
 		}
-		d.tellJoining("not joined to "+seed.Host+": "+response.Text, true, final)
-		if final {
-			return
-		}
+		report(text, severity, answered)
+		seeds = remaining
 		select {
-		case <-ctx.Done():
-			return
 		case <-d.stopped:
 			return
-		case <-time.After(min(seedRetryMin<<min(attempt/len(seeds), 6), seedRetryMax)):
+		case <-time.After(backoff):
 		}
 	}
 }
 
-func (d *Daemon) tellJoining(text string, failed, final bool) {
-	d.Inspect(func(c *cell.Cell) { c.SetJoining(text, failed, final) })
+// overrideSeeds stops joinSeeds after an operator has connected the cell.
+func (d *Daemon) overrideSeeds() {
+	d.seedsOverridden.Store(true)
+	d.Inspect(func(c *cell.Cell) { c.SetJoining("", "") })
 }
 
 func (d *Daemon) joinSeed(ctx context.Context, seed control.Target) control.Response {
@@ -69,5 +82,5 @@ func (d *Daemon) joinSeed(ctx context.Context, seed control.Target) control.Resp
 	if err != nil {
 		return control.Response{Status: api.Error, Errno: api.ErrorUnreachable, Text: err.Error()}
 	}
-	return d.handle(ctx, control.Request{Code: api.CodeConnect, Addresses: addresses, JoinKey: seed.Key})
+	return d.handle(ctx, control.Request{Code: api.CodeConnect, Addresses: addresses, JoinToken: seed.Key, Startup: true})
 }

@@ -270,7 +270,7 @@ func TestHelloNeedsNotTheReactor(t *testing.T) {
 	}
 	for _, text := range []string{"no answer from seed", ""} {
 		set := make(chan struct{})
-		r.daemon.inbox.post(func() { r.daemon.cell.SetJoining(text, true, false); close(set) })
+		r.daemon.inbox.post(func() { r.daemon.cell.SetJoining(text, ""); close(set) })
 		<-set
 		for limit := time.Now().Add(5 * time.Second); ; {
 			reply, err := hello()

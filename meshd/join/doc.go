@@ -1,32 +1,29 @@
-// Package join brings a cell into a cluster (decision D1). Nouns: the Joiner, one attempt of the cell
-// that wants in; the Seed, which answers for a member; the Door, open or locked; the door key, which a
-// locked cluster asks for. The package does no I/O: it makes and reads the payloads of JOIN and
-// JOIN_REPLY, the caller sends them.
+// Package join implements the handshake that gives a new cell the cluster key, and the rules that admit it. A Joiner
+// is one attempt by the new cell; a Seed answers on behalf of a member. The package does no I/O.
 //
-//	JOIN       version 1 | mode 1 | Noise message 1: e 32, hello 16 + zeros  (always 1184 bytes)
-//	JOIN_REPLY version 1 | kind 1 | echo 16 | Noise message 2: e 32, welcome, tag 16, or reason 1
+//	JOIN       version 1 | mode 1 | Noise message 1 with hello 16, padded with zeros to RequestSize
+//	JOIN_REPLY version 1 | kind 1 | echo 16 | Noise message 2 with a welcome, or reason 1, or public key 32
 //
-// The handshake is Noise_NN_25519_ChaChaPoly_BLAKE2s, or with a door key Noise_NNpsk0, in which both
-// sides prove that they know it. Echo is the first half of the joiner's ephemeral key, so that who does
-// not see the request cannot answer it. A reply is never larger than its request, so the seed is no
-// amplifier for forged source addresses; and the seed keeps nothing of a request but a rate limit.
+// There are three modes, all over 25519, ChaChaPoly and BLAKE2s:
 //
-// What it does not give: through an open door both sides are anonymous, and somebody on the path can
-// pose as the seed (D1 accepts that; a locked cluster does not have it). Refusals are sent in the clear
-// because there is no common key then; they are marked as such, and somebody on the path can forge
-// them to keep a cell out, as he could by dropping datagrams.
+//   - Token (Noise NNpsk0): both sides prove that they know a join token.
+//   - Open (Noise NN): the seed admits the joiner if a Window covers its source address. Otherwise it replies with
+//     the cluster's public join key, and the joiner switches to the third mode.
+//   - Approval (Noise IK): the seed admits the joiner once an operator has approved the Code of the two public keys.
 //
-// Limits: MembersMax contacts in a welcome, repliesMax replies per attempt, Limits of the seed.
+// Echo is the first half of the joiner's ephemeral key, so an off-path attacker cannot reply. A reply is never larger
+// than its request, and a seed keeps no state for a request other than a rate limit.
+//
+// Without a token, an on-path attacker can pose as a seed and admit the joiner to its own cluster; it cannot use the
+// joiner's approval to enter the real one. Refusals are unauthenticated, so it can also forge those.
 package join
 
 import (
 	"errors"
 	"io"
 
-	"github.com/flynn/noise"
-
-	"colloid.net/meshd/seal"
 	"colloid.net/meshd/wire"
+	"github.com/flynn/noise"
 )
 
 // RequestSize is the payload size of every JOIN.
@@ -38,11 +35,14 @@ const MembersMax = 32
 const (
 	joinVersion = 1
 
-	modeOpen   = 1 // Noise_NN
-	modeLocked = 2 // Noise_NNpsk0
+	modeOpen       = 1 // Noise_NN
+	modeToken      = 2 // Noise_NNpsk0
+	modeApproval   = 3 // Noise_IK
+	modeInvitation = 4 // not a handshake; see AppendInvitation
 
 	kindWelcome = 1
 	kindRefused = 2
+	kindPending = 3
 
 	dhSize          = 32
 	tagSize         = 16
@@ -57,18 +57,18 @@ const (
 var _ [RequestSize - replySizeMax]struct{}
 
 var (
-	// ErrMalformed: the payload is not what this version of the handshake sends.
+	// ErrMalformed means that the payload is not valid in this version of the handshake.
 	ErrMalformed = errors.New("join: malformed payload")
-	// ErrUnrelated: the reply does not belong to this attempt; wait for another.
+	// ErrUnrelated means that the reply does not belong to this attempt; wait for another.
 	ErrUnrelated = errors.New("join: reply to another request")
-	// ErrFinished: this attempt has had its welcome, or too many wrong replies; make a new Joiner.
+	// ErrFinished means that the attempt has received a welcome or too many invalid replies; make a new Joiner.
 	ErrFinished = errors.New("join: attempt is over")
 )
 
-// Hello is what a joiner says of itself.
+// Hello identifies the joiner.
 type Hello struct {
 	Self       wire.CellID
-	SecretHash uint64 // of its instance secret: tells a restart from a collision of ids (F3)
+	SecretHash uint64 // of its instance secret: distinguishes a restart from a duplicate ID
 }
 
 func appendHello(dst []byte, h Hello) []byte {
@@ -76,7 +76,7 @@ func appendHello(dst []byte, h Hello) []byte {
 	return dst
 }
 
-// parseHello reads the hello and demands zeros behind it.
+// parseHello decodes a hello followed by zero padding.
 func parseHello(raw []byte) (Hello, error) {
 	if len(raw) < helloSize {
 		return Hello{}, ErrMalformed
@@ -95,29 +95,27 @@ func parseHello(raw []byte) (Hello, error) {
 
 var suite = noise.NewCipherSuite(noise.DH25519, noise.CipherChaChaPoly, noise.HashBLAKE2s)
 
-// handshake starts one side. The prologue ties it to this protocol, so that its messages mean nothing
-// to another version or another use of the same keys.
-func handshake(random io.Reader, initiator bool, psk *seal.Key) *noise.HandshakeState {
-	config := noise.Config{
-		CipherSuite: suite,
-		Random:      random,
-		Pattern:     noise.HandshakeNN,
-		Initiator:   initiator,
-		Prologue:    append([]byte("colloid join"), wire.Version, byte(wire.TypeJoin), joinVersion, modeOf(psk)),
+// credentials select the mode and keys of one side of a handshake.
+type credentials struct {
+	mode   byte
+	token  []byte      // modeToken
+	static noise.DHKey // modeApproval: this side's key
+	peer   []byte      // modeApproval: the cluster's public key; joiner only
+}
+
+// handshake starts one side. The prologue binds it to this protocol, version and mode.
+func handshake(random io.Reader, initiator bool, c credentials) *noise.HandshakeState {
+	pattern := noise.HandshakeNN
+	if c.mode == modeApproval {
+		pattern = noise.HandshakeIK
 	}
-	if psk != nil {
-		config.PresharedKey = psk[:]
-	}
-	state, err := noise.NewHandshakeState(config)
+	state, err := noise.NewHandshakeState(noise.Config{
+		CipherSuite: suite, Random: random, Pattern: pattern, Initiator: initiator,
+		Prologue:     append([]byte("colloid join"), wire.Version, byte(wire.TypeJoin), joinVersion, c.mode),
+		PresharedKey: c.token, StaticKeypair: c.static, PeerStatic: c.peer,
+	})
 	if err != nil {
 		panic("join: " + err.Error()) // only for a bad configuration
 	}
 	return state
-}
-
-func modeOf(psk *seal.Key) byte {
-	if psk == nil {
-		return modeOpen
-	}
-	return modeLocked
 }

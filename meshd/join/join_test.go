@@ -32,12 +32,12 @@ var (
 	accepted = Welcome{Key: cluster, Members: members}
 )
 
-func doorKey(k seal.Key) *seal.Key { d := DoorKey(k); return &d }
+func tokenOf(k seal.Key) *seal.Key { d := Token(k); return &d }
 
 // answer lets a fresh seed answer and returns a copy of the reply.
-func answer(t testing.TB, request []byte, door Door, w Welcome) ([]byte, bool) {
+func answer(t testing.TB, request []byte, policy Policy, w Welcome) ([]byte, bool) {
 	t.Helper()
-	reply, ok := NewSeed(chacha(9), Limits{}).Answer(1, source, request, door, func(h Hello) (Welcome, bool) {
+	reply, ok := NewSeed(chacha(9), Limits{}).Answer(1, source, request, policy, func(h Hello) (Welcome, bool) {
 		if h != hello {
 			t.Fatalf("hello %+v arrived as %+v", hello, h)
 		}
@@ -50,26 +50,25 @@ func answer(t testing.TB, request []byte, door Door, w Welcome) ([]byte, bool) {
 }
 
 // Covers: D1.
-func TestJoinThroughEveryDoor(t *testing.T) {
+func TestTokensAndWindows(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		locked  bool
 		psk     *seal.Key
 		refused string
 	}{
-		{"open door, no key", false, nil, ""},
-		{"open door, key", false, doorKey(cluster), ""},
-		{"locked, key", true, doorKey(cluster), ""},
-		{"locked, no key", true, nil, RefusedLocked},
-		{"locked, wrong key", true, doorKey(seal.Key{9}), RefusedKey},
-		{"open door, wrong key", false, doorKey(seal.Key{9}), RefusedKey},
-		{"locked, cluster key itself", true, &cluster, RefusedKey},
+		{"open window, no key", false, nil, ""},
+		{"open window, key", false, tokenOf(cluster), ""},
+		{"locked, key", true, tokenOf(cluster), ""},
+		{"locked, wrong key", true, tokenOf(seal.Key{9}), RefusedToken},
+		{"open window, wrong key", false, tokenOf(seal.Key{9}), RefusedToken},
+		{"locked, cluster key itself", true, &cluster, RefusedToken},
 	} {
 		joiner := NewJoiner(chacha(1), hello, test.psk)
 		if len(joiner.Request()) != RequestSize || RequestSize != wire.PayloadMax {
 			t.Fatalf("%s: request of %d bytes", test.name, len(joiner.Request()))
 		}
-		reply, ok := answer(t, joiner.Request(), Door{Locked: test.locked, Key: cluster}, accepted)
+		reply, ok := answer(t, joiner.Request(), Policy{Open: !test.locked, Key: cluster}, accepted)
 		if !ok {
 			t.Fatalf("%s: no reply", test.name)
 		}
@@ -79,7 +78,7 @@ func TestJoinThroughEveryDoor(t *testing.T) {
 		got, err := joiner.Finish(reply)
 		want := accepted
 		if test.refused != "" {
-			want = Welcome{Refused: test.refused, Unproven: true}
+			want = Welcome{Refused: test.refused, Unauthenticated: true}
 			if len(reply) != replyHeadSize+1 {
 				t.Errorf("%s: refusal of %d bytes says more than its reason", test.name, len(reply))
 			}
@@ -97,12 +96,12 @@ func TestJoinThroughEveryDoor(t *testing.T) {
 // Covers: F3.
 func TestCollisionAndRefusalComeProven(t *testing.T) {
 	for _, w := range []Welcome{{Collision: true}, {Refused: "this cell is degraded"}} {
-		for _, psk := range []*seal.Key{nil, doorKey(cluster)} {
+		for _, psk := range []*seal.Key{nil, tokenOf(cluster)} {
 			joiner := NewJoiner(chacha(1), hello, psk)
 			// The seed's callback may say more; none of it travels.
 			said := w
 			said.Key, said.Members = cluster, members
-			reply, _ := answer(t, joiner.Request(), Door{Locked: false, Key: cluster}, said)
+			reply, _ := answer(t, joiner.Request(), Policy{Open: true, Key: cluster}, said)
 			if got, err := joiner.Finish(reply); err != nil || !reflect.DeepEqual(got, w) {
 				t.Errorf("%+v arrived as %+v, %v", w, got, err)
 			}
@@ -113,7 +112,7 @@ func TestCollisionAndRefusalComeProven(t *testing.T) {
 // Covers: D1.
 func TestRepliesOfOtherHandshakesAreIgnored(t *testing.T) {
 	first, second := NewJoiner(chacha(1), hello, nil), NewJoiner(chacha(2), hello, nil)
-	reply, _ := answer(t, first.Request(), Door{Locked: false, Key: cluster}, accepted)
+	reply, _ := answer(t, first.Request(), Policy{Open: true, Key: cluster}, accepted)
 	if _, err := second.Finish(reply); err != ErrUnrelated {
 		t.Fatalf("reply to another attempt: %v", err)
 	}
@@ -128,15 +127,15 @@ func TestRepliesOfOtherHandshakesAreIgnored(t *testing.T) {
 		t.Fatalf("low order: %v", err)
 	}
 	// Several seeds answer, the first real one counts, nothing before it spoiled it.
-	good, _ := answer(t, second.Request(), Door{Locked: false, Key: cluster}, accepted)
+	good, _ := answer(t, second.Request(), Policy{Open: true, Key: cluster}, accepted)
 	for _, bad := range [][]byte{nil, good[:replyHeadSize-1], good[:len(good)-1], append(bytes.Clone(good), 0)} {
 		if _, err := second.Finish(bad); err == nil {
 			t.Fatalf("damaged reply of %d bytes accepted", len(bad))
 		}
 	}
-	refusal := append(bytes.Clone(good[:replyHeadSize]), reasonLocked)
+	refusal := append(bytes.Clone(good[:replyHeadSize]), reasonToken)
 	refusal[1] = kindRefused
-	if got, err := second.Finish(refusal); err != nil || got.Refused != RefusedLocked || !got.Unproven {
+	if got, err := second.Finish(refusal); err != nil || got.Refused != RefusedToken || !got.Unauthenticated {
 		t.Fatalf("refusal: %+v, %v", got, err)
 	}
 	if got, err := second.Finish(good); err != nil || got.Key != cluster {
@@ -146,15 +145,15 @@ func TestRepliesOfOtherHandshakesAreIgnored(t *testing.T) {
 
 // Covers: D1.
 func TestAnyFlippedBitOfTheHandshakeFails(t *testing.T) {
-	for _, psk := range []*seal.Key{nil, doorKey(cluster)} {
+	for _, psk := range []*seal.Key{nil, tokenOf(cluster)} {
 		joiner := NewJoiner(chacha(1), hello, psk)
-		reply, _ := answer(t, joiner.Request(), Door{Locked: false, Key: cluster}, accepted)
+		reply, _ := answer(t, joiner.Request(), Policy{Open: true, Key: cluster}, accepted)
 		for bit := range len(reply) * 8 {
 			changed := bytes.Clone(reply)
 			changed[bit/8] ^= 1 << (bit % 8)
 			joiner.replies = 0
 			// The top bit of an X25519 key means nothing, but it is hashed into the handshake.
-			if got, err := joiner.Finish(changed); err == nil && (got.Refused == "" || !got.Unproven) {
+			if got, err := joiner.Finish(changed); err == nil && (got.Refused == "" || !got.Unauthenticated) {
 				t.Fatalf("reply, byte %d bit %d: %+v", bit/8, bit%8, got)
 			}
 		}
@@ -163,13 +162,13 @@ func TestAnyFlippedBitOfTheHandshakeFails(t *testing.T) {
 		for bit := 0; bit < len(request)*8; bit += 61 {
 			changed := bytes.Clone(request)
 			changed[bit/8] ^= 1 << (bit % 8)
-			reply, ok := NewSeed(chacha(9), Limits{}).Answer(1, source, changed, Door{Locked: false, Key: cluster},
+			reply, ok := NewSeed(chacha(9), Limits{}).Answer(1, source, changed, Policy{Open: true, Key: cluster},
 				func(Hello) (Welcome, bool) { return accepted, true })
 			if !ok {
 				continue
 			}
 			joiner.replies = 0
-			if got, err := joiner.Finish(reply); err == nil && !got.Unproven {
+			if got, err := joiner.Finish(reply); err == nil && !got.Unauthenticated {
 				t.Fatalf("request, byte %d bit %d: %+v", bit/8, bit%8, got)
 			}
 		}
@@ -178,7 +177,7 @@ func TestAnyFlippedBitOfTheHandshakeFails(t *testing.T) {
 
 func TestJoinerWorksOnABoundedNumberOfReplies(t *testing.T) {
 	joiner := NewJoiner(chacha(1), hello, nil)
-	good, _ := answer(t, joiner.Request(), Door{Locked: false, Key: cluster}, accepted)
+	good, _ := answer(t, joiner.Request(), Policy{Open: true, Key: cluster}, accepted)
 	bad := bytes.Clone(good)
 	bad[len(bad)-1] ^= 1
 	unrelated := bytes.Clone(good)
@@ -215,23 +214,23 @@ func TestSeedIgnoresWhatIsNotARequest(t *testing.T) {
 		"short":                  request[:RequestSize-1],
 		"long":                   append(bytes.Clone(request), 0),
 		"mode 0":                 change(1, 0),
-		"mode 3":                 change(1, 3),
+		"mode 9":                 change(1, 9),
 		"padding not zero":       change(RequestSize-1, 1),
 		"hello of reserved cell": noCell,
 	} {
-		if reply, ok := NewSeed(chacha(9), Limits{}).Answer(1, source, payload, Door{Locked: false, Key: cluster}, never); ok {
+		if reply, ok := NewSeed(chacha(9), Limits{}).Answer(1, source, payload, Policy{Open: true, Key: cluster}, never); ok {
 			t.Errorf("%s: answered with %x", name, reply)
 		}
 	}
 	seed := NewSeed(chacha(9), Limits{})
-	if _, ok := seed.Answer(1, source, lowOrder, Door{Locked: false, Key: cluster},
+	if _, ok := seed.Answer(1, source, lowOrder, Policy{Open: true, Key: cluster},
 		func(Hello) (Welcome, bool) { return accepted, true }); ok {
 		t.Error("answered a key of low order")
 	}
-	if _, ok := seed.Answer(1, source, request, Door{}, never); ok {
+	if _, ok := seed.Answer(1, source, request, Policy{}, never); ok {
 		t.Error("answered without a cluster")
 	}
-	if _, ok := seed.Answer(1, netip.AddrPort{}, request, Door{Locked: false, Key: cluster}, never); ok {
+	if _, ok := seed.Answer(1, netip.AddrPort{}, request, Policy{Open: true, Key: cluster}, never); ok {
 		t.Error("answered nobody")
 	}
 }
@@ -241,21 +240,21 @@ func TestOtherVersionsAreToldSo(t *testing.T) {
 	joiner := NewJoiner(chacha(1), hello, nil)
 	newer := bytes.Clone(joiner.Request())
 	newer[0] = 2
-	reply, ok := answer(t, newer, Door{Locked: true, Key: cluster}, Welcome{})
+	reply, ok := answer(t, newer, Policy{Key: cluster}, Welcome{})
 	if !ok {
 		t.Fatal("no reply")
 	}
 	if got, err := joiner.Finish(reply); err != nil || got.Refused != RefusedVersion {
 		t.Fatalf("%+v, %v", got, err)
 	}
-	if reply, ok = answer(t, joiner.Request(), Door{Key: cluster, Outdated: true}, Welcome{}); !ok {
+	if reply, ok = answer(t, joiner.Request(), Policy{Key: cluster, Outdated: true}, Welcome{}); !ok {
 		t.Fatal("no reply to a joiner without a protocol version in common")
 	}
 	if got, err := joiner.Finish(reply); err != nil || got.Refused != RefusedVersion {
 		t.Fatalf("%+v, %v", got, err)
 	}
 	reply[0], reply[len(reply)-1] = 9, 99 // a newer seed with a reason of its own
-	if got, err := joiner.Finish(reply); err != nil || got.Refused != refusalUnknown || !got.Unproven {
+	if got, err := joiner.Finish(reply); err != nil || got.Refused != refusalUnknown || !got.Unauthenticated {
 		t.Fatalf("%+v, %v", got, err)
 	}
 }
@@ -271,7 +270,7 @@ func TestWelcomeMembers(t *testing.T) {
 	for _, loopback := range []bool{false, true} {
 		joiner := NewJoiner(chacha(1), hello, nil)
 		joiner.Loopback = loopback
-		reply, _ := answer(t, joiner.Request(), Door{Locked: false, Key: cluster}, Welcome{Key: cluster, Members: many})
+		reply, _ := answer(t, joiner.Request(), Policy{Open: true, Key: cluster}, Welcome{Key: cluster, Members: many})
 		got, err := joiner.Finish(reply)
 		want := 0
 		if loopback {
@@ -285,8 +284,8 @@ func TestWelcomeMembers(t *testing.T) {
 
 func TestSameSeedSameHandshake(t *testing.T) {
 	one, two := NewJoiner(chacha(1), hello, nil), NewJoiner(chacha(1), hello, nil)
-	replyOne, _ := answer(t, one.Request(), Door{Locked: false, Key: cluster}, accepted)
-	replyTwo, _ := answer(t, two.Request(), Door{Locked: false, Key: cluster}, accepted)
+	replyOne, _ := answer(t, one.Request(), Policy{Open: true, Key: cluster}, accepted)
+	replyTwo, _ := answer(t, two.Request(), Policy{Open: true, Key: cluster}, accepted)
 	if !bytes.Equal(one.Request(), two.Request()) || !bytes.Equal(replyOne, replyTwo) {
 		t.Fatal("randomness from elsewhere")
 	}
@@ -314,7 +313,7 @@ func TestJoinerPanicsWithoutRandomnessOrName(t *testing.T) {
 	}
 }
 
-func TestWelcomeComesBack(t *testing.T) {
+func TestWelcomeRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := Welcome{Members: []wire.Contact{}}
 		switch rapid.IntRange(0, 2).Draw(t, "outcome") {
@@ -349,7 +348,7 @@ func TestRefusalTextsAreHarmless(t *testing.T) {
 	if _, err := parseWelcome([]byte{outcomeRefused, 1, 0x1b}, false); err == nil {
 		t.Fatal("escape accepted")
 	}
-	for _, text := range append(refusals[1:], refusalUnknown) {
+	for _, text := range append(refusals[reasonToken:], refusalUnknown) {
 		if text == "" || len(text) > refusedTextMax {
 			t.Errorf("text %q", text)
 		}
@@ -375,14 +374,14 @@ func FuzzWelcome(f *testing.F) {
 }
 
 func FuzzHandshake(f *testing.F) {
-	open, locked := NewJoiner(chacha(1), hello, nil), NewJoiner(chacha(1), hello, doorKey(cluster))
+	open, locked := NewJoiner(chacha(1), hello, nil), NewJoiner(chacha(1), hello, tokenOf(cluster))
 	for _, joiner := range []*Joiner{open, locked} {
-		reply, _ := answer(f, joiner.Request(), Door{Locked: false, Key: cluster}, accepted)
+		reply, _ := answer(f, joiner.Request(), Policy{Open: true, Key: cluster}, accepted)
 		f.Add(joiner.Request(), reply)
 	}
 	f.Fuzz(func(t *testing.T, request, reply []byte) {
 		seed := NewSeed(chacha(9), Limits{})
-		if got, ok := seed.Answer(1, source, request, Door{Locked: true, Key: cluster},
+		if got, ok := seed.Answer(1, source, request, Policy{Key: cluster},
 			func(Hello) (Welcome, bool) { return accepted, true }); ok {
 			if len(got) > len(request) {
 				t.Fatalf("reply of %d bytes to %d", len(got), len(request))
@@ -391,20 +390,20 @@ func FuzzHandshake(f *testing.F) {
 				t.Fatal("the cluster key is readable")
 			}
 		}
-		joiner := NewJoiner(chacha(1), hello, doorKey(cluster))
-		if w, err := joiner.Finish(reply); err == nil && !w.Unproven && w.Key != cluster {
+		joiner := NewJoiner(chacha(1), hello, tokenOf(cluster))
+		if w, err := joiner.Finish(reply); err == nil && !w.Unauthenticated && w.Key != cluster {
 			t.Fatalf("took %+v", w)
 		}
 	})
 }
 
 func BenchmarkAnswer(b *testing.B) {
-	joiner := NewJoiner(chacha(1), hello, doorKey(cluster))
+	joiner := NewJoiner(chacha(1), hello, tokenOf(cluster))
 	seed := NewSeed(chacha(9), Limits{})
 	loopback := netip.MustParseAddrPort("127.0.0.1:1")
 	for i := 0; b.Loop(); i++ {
 		now := clock.Instant(i) * 1e7
-		if _, ok := seed.Answer(now, loopback, joiner.Request(), Door{Locked: true, Key: cluster},
+		if _, ok := seed.Answer(now, loopback, joiner.Request(), Policy{Key: cluster},
 			func(Hello) (Welcome, bool) { return accepted, true }); !ok {
 			b.Fatal("no answer")
 		}

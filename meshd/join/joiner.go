@@ -5,6 +5,8 @@ import (
 	"crypto/subtle"
 	"io"
 
+	"github.com/flynn/noise"
+
 	"colloid.net/meshd/seal"
 )
 
@@ -16,68 +18,74 @@ const repliesMax = 64
 // welcome that proves itself ends the attempt. When to repeat and when to give up is the caller's
 // decision. For a new attempt make a new Joiner.
 type Joiner struct {
-	// Loopback accepts members on loopback addresses (F22); for tests and the demo on one machine.
+	// Loopback accepts members on loopback addresses; for tests and the demo on one machine.
 	Loopback bool
 
-	hello   Hello
-	psk     *seal.Key
-	secret  [dhSize]byte // what the ephemeral key is made from
-	request []byte
-	replies int
-	over    bool
+	hello       Hello
+	credentials credentials
+	secret      [dhSize]byte // ephemeral private key
+	request     []byte
+	replies     int
+	over        bool
 }
 
-// NewJoiner starts an attempt. psk is the door key of a locked cluster, nil without. random must be
-// cryptographic and is read here only; a failing one panics. So does a reserved cell id.
-func NewJoiner(random io.Reader, hello Hello, psk *seal.Key) *Joiner {
-	if !hello.Self.Valid() {
-		panic("join: reserved cell id " + hello.Self.String())
+// NewJoiner starts an attempt; token may be nil. random must be cryptographically secure. NewJoiner panics if random
+// fails or the cell ID is reserved.
+func NewJoiner(random io.Reader, hello Hello, token *seal.Key) *Joiner {
+	c := credentials{mode: modeOpen}
+	if token != nil {
+		c = credentials{mode: modeToken, token: bytes.Clone(token[:])}
 	}
-	j := &Joiner{hello: hello}
-	if psk != nil {
-		key := *psk
-		j.psk = &key
-	}
-	if _, err := io.ReadFull(random, j.secret[:]); err != nil {
-		panic("join: random source failed: " + err.Error())
-	}
-	j.request, _ = j.start()
-	if len(j.request) != RequestSize {
-		panic("join: request has the wrong size")
+	j, err := newJoiner(random, hello, c)
+	if err != nil {
+		panic("join: " + err.Error()) // these modes use no key from the peer
 	}
 	return j
 }
 
-// messageReader is the half of a handshake that Finish needs.
-type messageReader func(message []byte) (payload []byte, err error)
+// NewApprovalJoiner starts an attempt that succeeds once an operator has approved CodeFor(private, cluster). It
+// returns an error if cluster, which comes from Welcome.Pending, is not a valid key.
+func NewApprovalJoiner(random io.Reader, hello Hello, private seal.Key, cluster PublicKey) (*Joiner, error) {
+	return newJoiner(random, hello, credentials{mode: modeApproval, static: keyPair(private), peer: cluster[:]})
+}
 
-// start performs the joiner's first step. It gives the same request each time, because the ephemeral
-// key comes from j.secret; so every reply meets a fresh handshake, and a bad one can spoil nothing.
-func (j *Joiner) start() (request []byte, read messageReader) {
-	state := handshake(bytes.NewReader(j.secret[:]), true, j.psk)
+func newJoiner(random io.Reader, hello Hello, c credentials) (j *Joiner, err error) {
+	if !hello.Self.Valid() {
+		panic("join: reserved cell id " + hello.Self.String())
+	}
+	j = &Joiner{hello: hello, credentials: c}
+	if _, err := io.ReadFull(random, j.secret[:]); err != nil {
+		panic("join: random source failed: " + err.Error())
+	}
+	if j.request, _, err = j.start(); err != nil {
+		return nil, err
+	}
+	return j, nil
+}
+
+// start performs the joiner's first step. It is deterministic, so each reply can be checked against a fresh handshake
+// state and an invalid reply cannot corrupt the attempt.
+func (j *Joiner) start() (request []byte, state *noise.HandshakeState, err error) {
+	state = handshake(bytes.NewReader(j.secret[:]), true, j.credentials)
 	size := RequestSize - requestHeadSize - dhSize
-	if j.psk != nil {
+	switch j.credentials.mode {
+	case modeToken:
 		size -= tagSize
+	case modeApproval:
+		size -= dhSize + 2*tagSize
 	}
 	padded := make([]byte, size)
 	appendHello(padded[:0], j.hello)
-	request = append(make([]byte, 0, RequestSize), joinVersion, modeOf(j.psk))
-	request, _, _, err := state.WriteMessage(request, padded)
-	if err != nil {
-		panic("join: " + err.Error())
-	}
-	return request, func(message []byte) ([]byte, error) {
-		payload, _, _, err := state.ReadMessage(nil, message)
-		return payload, err
-	}
+	request = append(make([]byte, 0, RequestSize), joinVersion, j.credentials.mode)
+	request, _, _, err = state.WriteMessage(request, padded)
+	return request, state, err
 }
 
 // Request returns the payload of the JOIN to send.
 func (j *Joiner) Request() []byte { return j.request }
 
-// Finish takes the payload of a JOIN_REPLY. A welcome that comes back without an error ends the attempt,
-// unless it is an Unproven refusal: then other seeds may still say otherwise. After an error other than
-// ErrFinished the attempt stands as before; ignore the reply.
+// Finish processes the payload of a JOIN_REPLY. An authenticated welcome completes the attempt. After an
+// unauthenticated one, or an error other than ErrFinished, the attempt still accepts replies.
 func (j *Joiner) Finish(payload []byte) (Welcome, error) {
 	if j.over {
 		return Welcome{}, ErrFinished
@@ -92,8 +100,10 @@ func (j *Joiner) Finish(payload []byte) (Welcome, error) {
 	body := payload[replyHeadSize:]
 	switch {
 	case payload[1] == kindRefused && len(body) == 1:
-		// Readable whatever the version: it is how a seed of another version says so.
-		return Welcome{Refused: refusalText(body[0]), Unproven: true}, nil
+		// Refusals have the same format in every version, so that a version mismatch can be reported.
+		return Welcome{Refused: refusalText(body[0]), Unauthenticated: true}, nil
+	case payload[0] == joinVersion && payload[1] == kindPending && len(body) == dhSize && j.credentials.mode != modeToken:
+		return Welcome{Pending: (*PublicKey)(bytes.Clone(body)), Unauthenticated: true}, nil
 	case payload[0] != joinVersion || payload[1] != kindWelcome:
 		return Welcome{}, ErrMalformed
 	}
@@ -102,8 +112,11 @@ func (j *Joiner) Finish(payload []byte) (Welcome, error) {
 		return Welcome{}, ErrFinished
 	}
 	j.replies++
-	_, read := j.start()
-	raw, err := read(body)
+	_, state, err := j.start()
+	if err != nil {
+		return Welcome{}, err
+	}
+	raw, _, _, err := state.ReadMessage(nil, body)
 	if err != nil {
 		return Welcome{}, ErrUnrelated
 	}

@@ -132,9 +132,9 @@ func TestAnswerRefusesTooMany(t *testing.T) {
 	seed := NewSeed(chacha(9), tight)
 	joiner := NewJoiner(chacha(1), hello, nil)
 	for i := range 21 {
-		reply, ok := seed.Answer(1, source, joiner.Request(), Door{Locked: true, Key: cluster}, nil)
+		reply, ok := seed.Answer(1, source, joiner.Request(), Policy{Key: cluster}, nil)
 		got, err := joiner.Finish(reply)
-		want := RefusedLocked
+		want := "" // pending
 		if i == 20 {
 			want = RefusedTooMany
 		}

@@ -4,16 +4,19 @@ import (
 	"io"
 	"net/netip"
 
+	"github.com/flynn/noise"
+
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/seal"
 )
 
-// Door is what a seed's cluster demands of joiners.
-type Door struct {
-	Locked bool     // only joiners with the door key may come in
-	Key    seal.Key // of the cluster; zero answers nobody
-	// Outdated: joiner and cluster have no protocol version in common (F26).
-	Outdated bool
+// Policy decides whether a request is admitted. With only Key set, it admits holders of the cluster's token.
+type Policy struct {
+	Key      seal.Key        // cluster key; if zero, requests are ignored
+	Token    *seal.Key       // pre-generated token accepted in addition to the cluster's; may be nil
+	Open     bool            // a join window covers the source address
+	Approved func(Code) bool // reports whether an operator has approved a code; may be nil
+	Outdated bool            // the joiner and the cluster have no protocol version in common
 }
 
 // Seed answers joiners on behalf of a member. It belongs to one goroutine.
@@ -22,7 +25,9 @@ type Seed struct {
 	limiter *limiter
 	reply   [RequestSize]byte
 
-	doorOf, door seal.Key // door key of a cluster key, derived once
+	// token and static are derived from cluster and cached.
+	cluster, token seal.Key
+	static         noise.DHKey
 }
 
 // NewSeed returns a seed. random must be cryptographic; zero fields of limits mean DefaultLimits.
@@ -30,15 +35,13 @@ func NewSeed(random io.Reader, limits Limits) *Seed {
 	return &Seed{random: random, limiter: newLimiter(limits)}
 }
 
-// Answer takes the payload of a JOIN and returns that of the JOIN_REPLY, valid until the next call and
-// never larger than the request; ok is false when the request deserves no answer. It calls welcome at
-// most once, for a hello that came by the demanded door. The source address is not proven at that
-// point and through an open door neither is the hello, so welcome must only look things up. It
-// returns false for a joiner that gets no answer now and may ask again.
-func (s *Seed) Answer(now clock.Instant, from netip.AddrPort, payload []byte, door Door,
+// Answer returns the JOIN_REPLY payload for a JOIN payload, or false if the request is dropped. The reply is valid
+// until the next call. Answer calls welcome at most once, and only for an admitted joiner, whose source address is
+// still unverified. If welcome returns false, the request is dropped and the joiner retries.
+func (s *Seed) Answer(now clock.Instant, from netip.AddrPort, payload []byte, policy Policy,
 	welcome func(Hello) (Welcome, bool)) (reply []byte, ok bool) {
 	// Only full-size requests: the reply must not be larger, and the version may be another one.
-	if len(payload) != RequestSize || door.Key.IsZero() || !from.IsValid() {
+	if len(payload) != RequestSize || policy.Key.IsZero() || !from.IsValid() {
 		return nil, false
 	}
 	switch s.limiter.take(now, from.Addr()) {
@@ -47,24 +50,39 @@ func (s *Seed) Answer(now clock.Instant, from netip.AddrPort, payload []byte, do
 	case refuse:
 		return s.refuse(payload, reasonTooMany), true
 	}
-	if payload[0] != joinVersion || door.Outdated {
+	if payload[0] != joinVersion || policy.Outdated {
 		return s.refuse(payload, reasonVersion), true
 	}
-	var psk *seal.Key
+	if s.cluster != policy.Key {
+		s.cluster, s.token, s.static = policy.Key, Token(policy.Key), clusterKeyPair(policy.Key)
+	}
+	var state *noise.HandshakeState
+	var raw []byte
+	read := func(c credentials) bool {
+		var err error
+		c.mode = payload[1]
+		state = handshake(s.random, false, c)
+		raw, _, _, err = state.ReadMessage(nil, payload[requestHeadSize:])
+		return err == nil
+	}
 	switch payload[1] {
 	case modeOpen:
-		if door.Locked {
-			return s.refuse(payload, reasonLocked), true
+		if !policy.Open || !read(credentials{}) {
+			return s.pending(payload), true
 		}
-	case modeLocked:
-		psk = s.doorKey(door.Key)
+	case modeToken:
+		if !read(credentials{token: s.token[:]}) && (policy.Token == nil || !read(credentials{token: policy.Token[:]})) {
+			return s.refuse(payload, reasonToken), true
+		}
+	case modeApproval:
+		if !read(credentials{static: s.static}) {
+			return s.pending(payload), true
+		}
+		if !policy.Open && (policy.Approved == nil || !policy.Approved(newCode(state.PeerStatic(), s.static.Public))) {
+			return s.pending(payload), true
+		}
 	default:
 		return nil, false
-	}
-	state := handshake(s.random, false, psk)
-	raw, _, _, err := state.ReadMessage(nil, payload[requestHeadSize:])
-	if err != nil {
-		return s.refuse(payload, reasonKey), true
 	}
 	hello, err := parseHello(raw)
 	if err != nil {
@@ -85,11 +103,9 @@ func (s *Seed) Answer(now clock.Instant, from netip.AddrPort, payload []byte, do
 	return reply, true
 }
 
-func (s *Seed) doorKey(cluster seal.Key) *seal.Key {
-	if s.doorOf != cluster {
-		s.doorOf, s.door = cluster, DoorKey(cluster)
-	}
-	return &s.door
+// pending tells the joiner to wait for approval. The public key reveals neither the cluster ID nor any member.
+func (s *Seed) pending(payload []byte) []byte {
+	return append(s.head(payload, kindPending), s.static.Public...)
 }
 
 func (s *Seed) head(payload []byte, kind byte) []byte {
@@ -97,7 +113,7 @@ func (s *Seed) head(payload []byte, kind byte) []byte {
 	return append(reply, payload[requestHeadSize:requestHeadSize+echoSize]...)
 }
 
-// refuse answers in the clear. It says what the joiner must do and nothing of the cluster.
+// refuse builds an unauthenticated refusal, which holds only the reason.
 func (s *Seed) refuse(payload []byte, reason byte) []byte {
 	return append(s.head(payload, kindRefused), reason)
 }

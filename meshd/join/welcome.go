@@ -6,45 +6,48 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Texts of Welcome.Refused that this package itself gives. A seed may refuse for other reasons.
+// Values of Welcome.Refused that this package produces. A seed may refuse for other reasons.
 const (
-	RefusedLocked   = "the cluster is locked: use HOST#KEY, the key is shown by colloid lock"
-	RefusedKey      = "the key does not fit this cluster: compare it with the one shown by colloid lock"
-	RefusedTooMany  = "too many joins at the moment: try again in a few seconds"
-	RefusedVersion  = "the other cell joins by another version of the protocol: upgrade the older one"
-	refusalUnknown  = "the other cell refuses for a reason this version does not know: upgrade this cell"
-	refusedTextMax  = 160
-	outcomeAccepted = 1
-	outcomeCollided = 2
-	outcomeRefused  = 3
+	RefusedToken   = "the join token is not valid for this cluster: run `colloid token` on a member"
+	RefusedTooMany = "too many joins at the moment: try again in a few seconds"
+	RefusedVersion = "the other cell uses another version of the protocol: upgrade the older one"
+	refusalUnknown = "the other cell refused for a reason this version does not know: upgrade this cell"
 )
 
-// Reasons of refusals in the clear, as they travel.
 const (
-	reasonLocked  = 1
-	reasonKey     = 2
+	refusedTextMax       = 160
+	outcomeAccepted      = 1
+	outcomeCollided      = 2
+	outcomeRefused       = 3
+	outcomeAcceptedEmpty = 4
+)
+
+// Wire codes of unauthenticated refusals.
+const (
+	reasonToken   = 2
 	reasonTooMany = 3
 	reasonVersion = 4
 )
 
 var refusals = [...]string{
-	reasonLocked: RefusedLocked, reasonKey: RefusedKey,
+	reasonToken:   RefusedToken,
 	reasonTooMany: RefusedTooMany, reasonVersion: RefusedVersion,
 }
 
 const welcomeSizeMax = 1 + seal.KeySize + 1 + MembersMax*wire.ContactSize
 
-// Welcome is the answer of a seed. Exactly one holds: Key is set, Collision, or Refused is not empty.
+// Welcome is a seed's answer. Exactly one of Key, Collision, Refused and Pending is set.
 type Welcome struct {
-	Key     seal.Key       // of the cluster
-	Members []wire.Contact // some to begin with, at most MembersMax
-	// Collision: another instance lives under the joiner's id; draw a new id and join again (F3).
-	Collision bool
-	// Refused says why not, one line for people.
-	Refused string
-	// Unproven is set by Finish on a refusal that came in the clear, which somebody on the path may
-	// have forged: better wait for the answers of other seeds before giving up.
-	Unproven bool
+	Key     seal.Key       // cluster key
+	Members []wire.Contact // the seed, then other members; at most MembersMax
+	Empty   bool           // the cluster has no configuration, so its cells can move to another one
+
+	Collision bool       // another machine uses the joiner's cell ID
+	Refused   string     // one-line reason for the operator
+	Pending   *PublicKey // approval is required; continue with NewApprovalJoiner
+
+	// Unauthenticated marks an answer that an on-path attacker could have forged.
+	Unauthenticated bool
 }
 
 // appendWelcome encodes w. Members beyond MembersMax and such without a usable address are left out; a
@@ -59,7 +62,11 @@ func appendWelcome(dst []byte, w Welcome) []byte {
 	case w.Key.IsZero():
 		panic("join: welcome without a key")
 	}
-	dst = append(dst, outcomeAccepted)
+	outcome := byte(outcomeAccepted)
+	if w.Empty {
+		outcome = outcomeAcceptedEmpty
+	}
+	dst = append(dst, outcome)
 	dst = append(dst, w.Key[:]...)
 	at := len(dst)
 	dst = append(dst, 0)
@@ -75,7 +82,7 @@ func appendWelcome(dst []byte, w Welcome) []byte {
 	return dst
 }
 
-// parseWelcome decodes what appendWelcome wrote and nothing else. Loopback members are left out
+// parseWelcome is the strict inverse of appendWelcome. Loopback members are left out
 // unless asked for.
 func parseWelcome(raw []byte, loopback bool) (Welcome, error) {
 	if len(raw) == 0 {
@@ -91,14 +98,14 @@ func parseWelcome(raw []byte, loopback bool) (Welcome, error) {
 			return Welcome{}, ErrMalformed
 		}
 		return Welcome{Refused: text}, nil
-	case outcome == outcomeAccepted && len(raw) > seal.KeySize:
-		return parseAccepted(raw, loopback)
+	case (outcome == outcomeAccepted || outcome == outcomeAcceptedEmpty) && len(raw) > seal.KeySize:
+		return parseAccepted(raw, outcome == outcomeAcceptedEmpty, loopback)
 	}
 	return Welcome{}, ErrMalformed
 }
 
-func parseAccepted(raw []byte, loopback bool) (Welcome, error) {
-	w := Welcome{Key: seal.Key(raw[:seal.KeySize])}
+func parseAccepted(raw []byte, empty, loopback bool) (Welcome, error) {
+	w := Welcome{Key: seal.Key(raw[:seal.KeySize]), Empty: empty}
 	count, contacts := int(raw[seal.KeySize]), raw[seal.KeySize+1:]
 	if w.Key.IsZero() || count > MembersMax || len(contacts) != count*wire.ContactSize {
 		return Welcome{}, ErrMalformed

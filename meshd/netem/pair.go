@@ -12,6 +12,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/daemon"
+	"colloid.net/meshd/seal"
 	"colloid.net/meshd/stream"
 	"colloid.net/meshd/wire"
 )
@@ -88,6 +89,7 @@ func (p *Pair) start(ctx context.Context, i int, end End, directory string) erro
 		d, err = daemon.Open(daemon.Options{
 			Directory: filepath.Join(place, "state"), Socket: filepath.Join(place, "run", "s"),
 			Bind: end.Bind, Advertise: []netip.AddrPort{end.Bind}, Software: "netem", SupplyFD: -1, Quiet: true,
+			JoinToken: &seal.Key{1}, // reachable only inside the test network
 		})
 		return err
 	}

@@ -16,7 +16,7 @@ import (
 const KeySize = 32
 
 // Key is the secret that all cells of a cluster share. It prints as the id of its cluster, never as
-// itself: use the bytes to store it and join.FormatDoorKey to show what a joiner needs.
+// itself: use the bytes to store it and api.FormatToken to show what a joiner needs.
 type Key [KeySize]byte
 
 // Labels keep the uses of one key apart; changing one changes the protocol.

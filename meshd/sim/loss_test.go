@@ -51,7 +51,7 @@ func TestLonelyCellDoesNotActOnALoss(t *testing.T) {
 		run(t, w, time.Second)
 		n.Set("spread.a", Spec(1, "/bin/a"), api.ExpectAny, nil)
 		n.Set("spread.b", Spec(1, "/bin/b"), api.ExpectAny, nil)
-		command(t, w, n, cell.Request{Code: api.CodeDoor, Payload: []byte{1}})
+		command(t, w, n, request(api.CodeAdmission, `{"action":"lock"}`))
 		run(t, w, 20*time.Second)
 		if len(n.Running()) != 2 {
 			t.Fatalf("seed %d: runs %v", seed, n.Running())

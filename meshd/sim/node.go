@@ -12,6 +12,7 @@ import (
 	"colloid.net/meshd/assembly"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -99,6 +100,11 @@ func (n *Node) Boot() {
 	config.KeysMax = w.options.KeysMax
 	if n.keysMax != 0 {
 		config.KeysMax = n.keysMax
+	}
+	config.JoinToken = &seal.Key{1}
+	config.Wall = func() time.Time { return time.Unix(1e9, 0).Add(w.now) }
+	if w.options.Configure != nil {
+		w.options.Configure(n, &config)
 	}
 	n.assembly = assembly.New(assembly.Config{
 		Cell: config,

@@ -33,7 +33,7 @@ func TestWritesInTurnRaiseNoAlarm(t *testing.T) {
 		}
 		calm("writes in turn")
 		for i := range 6 {
-			w.Node(i%3).Command(cell.Request{Code: api.CodeDoor, Payload: []byte{byte((i + 1) % 2)}}, func(r cell.Response) {
+			w.Node(i%3).Command(request(api.CodeAdmission, []string{`{"action":"lock"}`, `{"action":"unlock"}`}[i%2]), func(r cell.Response) {
 				if r.Status != api.OK {
 					t.Fatalf("seed %d: door: %s", seed, r.Text)
 				}

@@ -39,6 +39,8 @@ type Options struct {
 	KeysMax uint32
 	// SocketsMax is how many further sockets a cell can open, 0 = as many as it wants.
 	SocketsMax int
+	// Configure, if set, adjusts a cell's configuration at each boot. By default all cells share a join token.
+	Configure func(*Node, *cell.Config)
 }
 
 // World is one simulated universe.

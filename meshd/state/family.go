@@ -15,6 +15,7 @@ const (
 	FamilyRollout
 	FamilyEnv
 	FamilyKV
+	FamilyJoin
 	FamilyMetric
 	FamilyVolume
 	FamilyGateway
@@ -57,6 +58,7 @@ var families = [...]Family{
 	{ID: FamilyRollout, Prefix: PrefixRollout, Classify: classifyRollout, Describe: describeRollout},
 	{ID: FamilyEnv, Prefix: PrefixEnv, Classify: classifyEnvironment, Describe: describeEnvironment},
 	{ID: FamilyKV, Prefix: PrefixKV, Classify: always(KV)},
+	{ID: FamilyJoin, Prefix: PrefixJoin, Classify: always(Derived)},
 	{ID: FamilyMetric, Prefix: PrefixMetric, Classify: classifyMetric, Quiet: func([]byte) bool { return true }},
 	{ID: FamilyVolume, Prefix: PrefixVolume, Classify: classifyVolume},
 	{ID: FamilyGateway, Prefix: PrefixGateway, Classify: always(Derived)},

@@ -43,8 +43,7 @@ const (
 	PrefixKV       = "kv."
 	PrefixRollout  = "rollout."
 	PrefixCell     = "cell."
-	// DoorKey holds whether the cluster accepts joiners without the key (decision D1).
-	DoorKey = "cluster.door"
+	PrefixJoin     = "join."
 )
 
 // cutLastCell cuts "<rest><separator><cell>".

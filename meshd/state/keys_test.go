@@ -113,7 +113,7 @@ func TestCategories(t *testing.T) {
 		"wasm.f":                         Operator,
 		"vip.10.0.0.1":                   Operator,
 		"env.web":                        Operator,
-		"cluster.door":                   Operator,
+		"cluster.other":                  Operator,
 		"volume.v.meta":                  Operator,
 		"":                               Operator,
 		"bgp.x":                          Operator,
