@@ -1,0 +1,163 @@
+// Package policyfile loads a helper's host policy and fails closed.
+//
+// A host that never had a policy file uses the defaults, which equal an empty file. Once a file has been seen, an
+// invalid or removed one is an error, also after a restart. The helper must then admit nothing new and raise a
+// critical alarm, while everything it already admitted continues under the last valid policy.
+package policyfile
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"colloid.net/internal/audit"
+	"colloid.net/internal/safepath"
+)
+
+// SizeMax is the largest policy file, in bytes.
+const SizeMax = 1 << 20
+
+// Hint is the remedy to show with the alarm for File.Err.
+const Hint = "repair or restore the file (an empty file selects the defaults); running workloads are not affected"
+
+// savedName is the copy of the last valid policy. Its existence records that the host has had a policy file.
+const savedName = "policy.last"
+
+// truncationGrace is how long a file must stay empty before it counts. Editors truncate before they write.
+const truncationGrace = 500 * time.Millisecond
+
+// Options locate a policy file.
+type Options struct {
+	Path      string
+	Directory string         // the helper's state directory
+	Owners    safepath.Users // who may own the file; nil means root and the current user
+	Audit     *audit.Log
+}
+
+// Parser parses the text of a policy file. name is for error messages. Empty text must yield the defaults.
+type Parser[P any] func(name string, text []byte) (P, error)
+
+// File tracks one policy file. It is not safe for concurrent use.
+type File[P any] struct {
+	options     Options
+	parse       Parser[P]
+	policy      P
+	text        []byte
+	seen, saved bool
+	err         error
+}
+
+// Open loads the policy. Problems with the file are reported by Err.
+func Open[P any](options Options, parse Parser[P]) *File[P] {
+	f := &File[P]{options: options, parse: parse}
+	text, err := os.ReadFile(filepath.Join(options.Directory, savedName))
+	f.seen = !errors.Is(err, fs.ErrNotExist)
+	f.text, f.saved = text, f.seen
+	if f.policy, err = parse(options.Path, text); err != nil {
+		f.policy, _ = parse(options.Path, nil)
+		f.text = nil
+	}
+	f.update(Read(options.Path, options.Owners))
+	return f
+}
+
+// Policy returns the last valid policy, or the defaults if there never was one. Check Err before using it to admit
+// anything new.
+func (f *File[P]) Policy() P { return f.policy }
+
+// Err returns a one-line error while the file is invalid or removed.
+func (f *File[P]) Err() error { return f.err }
+
+// Default reports whether this host has never had a policy file.
+func (f *File[P]) Default() bool { return !f.seen }
+
+// Refresh reads the file again and reports whether Policy, Err or Default changed.
+func (f *File[P]) Refresh() (changed bool) {
+	text, err := Read(f.options.Path, f.options.Owners)
+	if err == nil && len(text) == 0 {
+		if info, err := os.Stat(f.options.Path); err != nil || time.Since(info.ModTime()).Abs() < truncationGrace {
+			return false
+		}
+	}
+	return f.update(text, err)
+}
+
+func (f *File[P]) update(text []byte, err error) (changed bool) {
+	if err != nil {
+		if _, absent := os.Lstat(f.options.Path); errors.Is(absent, fs.ErrNotExist) {
+			if !f.seen {
+				return false
+			}
+			err = fmt.Errorf("%s was removed", f.options.Path)
+		}
+	} else if !bytes.Equal(text, f.text) {
+		var policy P
+		if policy, err = f.parse(f.options.Path, text); err == nil {
+			f.policy, f.text, f.saved, changed = policy, text, false, true
+		}
+	}
+	if err != nil {
+		err = errors.New("the policy file is unusable, so this host admits nothing new: " +
+			strings.ReplaceAll(err.Error(), "\n", "; "))
+	}
+	changed = changed || !f.seen || fmt.Sprint(err) != fmt.Sprint(f.err)
+	f.seen, f.err = true, err
+	if !f.saved {
+		failure := f.save()
+		if f.saved = failure == nil; !f.saved && changed {
+			slog.Warn("cannot save a copy of the policy", "error", failure)
+		}
+	}
+	if changed && err != nil {
+		slog.Error("policy rejected", "error", err)
+		f.options.Audit.Record(audit.Source{}, "policy "+f.options.Path, err.Error())
+	} else if changed {
+		f.options.Audit.Record(audit.Source{}, "policy "+f.options.Path, "loaded")
+	}
+	return changed
+}
+
+func (f *File[P]) save() error {
+	file, err := os.CreateTemp(f.options.Directory, savedName+".*")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(file.Name())
+	_, err = file.Write(f.text)
+	if err := errors.Join(err, file.Sync(), file.Close()); err != nil {
+		return err
+	}
+	if err := os.Rename(file.Name(), filepath.Join(f.options.Directory, savedName)); err != nil {
+		return err
+	}
+	directory, err := os.Open(f.options.Directory)
+	if err != nil {
+		return err
+	}
+	return errors.Join(directory.Sync(), directory.Close())
+}
+
+// Read returns the text of a policy file, provided that only owners can change it. A nil owners means root and the
+// current user.
+func Read(path string, owners safepath.Users) ([]byte, error) {
+	if owners == nil {
+		owners = safepath.Own()
+	}
+	file, _, err := owners.OpenFile(path)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	text, err := io.ReadAll(io.LimitReader(file, SizeMax+1))
+	if len(text) > SizeMax {
+		return nil, fmt.Errorf("%s is larger than %d bytes", path, SizeMax)
+	}
+	return text, err
+}

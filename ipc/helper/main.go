@@ -1,0 +1,188 @@
+// Package helper is the framework for the privileged daemons that meshd commands.
+//
+// A helper defines two protobuf messages, Command and Event. Field 1 of each is a uint64 that this package and
+// meshd/helperlink fill in: "sequence" and "acknowledged". A message with no other field is a heartbeat or its
+// answer, and neither side's handler sees it. Messages should describe state and not changes, so that either side
+// can restart and send everything again.
+//
+// A helper's main function is:
+//
+//	helper.Main("exampled", nil, policy.Parse, func(ctx context.Context, p *helper.Process) error {
+//		d := exampled.New(p.Directory, policyfile.Open(p.Policy, policy.Parse))
+//		return helper.Serve(ctx, p, d)
+//	})
+package helper
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/signal"
+	"os/user"
+	"path/filepath"
+	"strconv"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/audit"
+	"colloid.net/internal/policyfile"
+	"colloid.net/internal/service"
+	"colloid.net/ipc/launch"
+)
+
+// ErrMisconfigured marks an error that a restart cannot fix. The helper stays down until an operator acts.
+var ErrMisconfigured = errors.New("invalid configuration")
+
+// Process is the environment of a running helper. The zero value works with Attach, for tests.
+type Process struct {
+	Directory string             // state directory; it exists and is locked
+	Policy    policyfile.Options // for policyfile.Open
+	Audit     *audit.Log
+	// Loop, if set, runs a function on the helper's own event loop and waits for it. It returns false once the loop
+	// has stopped. By default a mutex serializes the calls.
+	Loop func(func()) bool
+
+	supplyFD, listenFD int
+	meshdUID           uint32
+	lock               *os.File
+	mutex              sync.Mutex
+	session            *Session
+}
+
+// Do runs f serialized with all Handler calls, and waits for it. It is for the helper's other goroutines: calling
+// it from a Handler method deadlocks.
+func (p *Process) Do(f func()) {
+	if p.Loop != nil {
+		p.Loop(f)
+		return
+	}
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
+	f()
+}
+
+// Main is the main function of the helper called name. It sets up the default slog logger, parses the common flags
+// and those added by flags (which may be nil), opens the state directory, calls run and exits. SIGTERM cancels the
+// context. parse implements --check-policy.
+func Main[P any](name string, flags func(*flag.FlagSet), parse policyfile.Parser[P],
+	run func(context.Context, *Process) error) {
+	report := launch.TakeWords()
+	slog.SetDefault(service.NewLogger(name, os.Stderr))
+	err := start(name, flags, parse, run)
+	if err == nil || errors.Is(err, flag.ErrHelp) {
+		os.Exit(0)
+	}
+	slog.Error("exiting", "error", err)
+	report(err)
+	if permanent(err) {
+		os.Exit(launch.ExitMisconfigured)
+	}
+	os.Exit(1)
+}
+
+// permanent reports whether err is about the configuration or an obstructed state directory.
+func permanent(err error) bool {
+	for _, cause := range [...]error{
+		ErrMisconfigured, unix.ENOTDIR, unix.EISDIR, unix.ELOOP, unix.EEXIST, unix.ENXIO, unix.EACCES, unix.EROFS,
+	} {
+		if errors.Is(err, cause) {
+			return true
+		}
+	}
+	return false
+}
+
+func start[P any](name string, extra func(*flag.FlagSet), parse policyfile.Parser[P],
+	run func(context.Context, *Process) error) error {
+	p := &Process{}
+	flags := flag.NewFlagSet(name, flag.ContinueOnError)
+	flags.IntVar(&p.supplyFD, "supply-fd", -1, "`descriptor` on which the launcher passes connections from meshd")
+	flags.IntVar(&p.listenFD, "listen-fd", -1, "`descriptor` of a listening Unix socket, as passed by systemd")
+	flags.StringVar(&p.Directory, "directory", "/var/lib/colloid/"+name, "state `directory`")
+	flags.StringVar(&p.Policy.Path, "policy", "/etc/colloid/"+name+".policy", "policy `file`")
+	flags.Func("meshd-user", "`user` who may connect, besides root and the helper's own", p.setMeshdUser)
+	check := flags.Bool("check-policy", false, "validate the policy file and exit")
+	if extra != nil {
+		extra(flags)
+	}
+	if err := flags.Parse(os.Args[1:]); err != nil {
+		return fmt.Errorf("%w: %w", ErrMisconfigured, err)
+	}
+	if *check {
+		text, err := policyfile.Read(p.Policy.Path, nil)
+		if err == nil {
+			_, err = parse(p.Policy.Path, text)
+		}
+		if err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			os.Exit(launch.ExitMisconfigured)
+		}
+		return nil
+	}
+	if flags.NArg() > 0 || (p.supplyFD < 0) == (p.listenFD < 0) {
+		return fmt.Errorf("%w: need exactly one of --supply-fd and --listen-fd, and no arguments", ErrMisconfigured)
+	}
+	unix.CloseOnExec(max(p.supplyFD, p.listenFD))
+	if err := p.Open(); err != nil {
+		return err
+	}
+	defer p.Close()
+	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGTERM, unix.SIGINT)
+	defer stop()
+	signal.Notify(make(chan os.Signal, 1), unix.SIGHUP, unix.SIGPIPE) // children would inherit signal.Ignore
+	return run(ctx, p)
+}
+
+func (p *Process) setMeshdUser(text string) error {
+	if account, err := user.Lookup(text); err == nil {
+		text = account.Uid
+	}
+	uid, err := strconv.ParseUint(text, 10, 32)
+	if err != nil {
+		return errors.New("no such user")
+	}
+	p.meshdUID = uint32(uid)
+	return nil
+}
+
+// lockTimeout is how long a helper waits for its predecessor to exit.
+const lockTimeout = 5 * time.Second
+
+// Open creates and locks Directory, opens the audit log and completes Policy. Main calls it.
+func (p *Process) Open() (err error) {
+	if p.Directory, err = filepath.Abs(p.Directory); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(p.Directory, 0o711); err != nil {
+		return fmt.Errorf("create state directory: %w", err)
+	}
+	path := filepath.Join(p.Directory, "lock")
+	if p.lock, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0o600); err != nil {
+		return fmt.Errorf("lock state directory: %w", err)
+	}
+	deadline := time.Now().Add(lockTimeout)
+	for unix.Flock(int(p.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil {
+		if time.Now().After(deadline) {
+			p.lock.Close()
+			return fmt.Errorf("lock state directory: another process uses %s", p.Directory)
+		}
+		time.Sleep(50 * time.Millisecond)
+	}
+	if p.Audit, err = audit.Open(filepath.Join(p.Directory, audit.FileName)); err != nil {
+		p.lock.Close()
+		return err
+	}
+	p.Policy.Directory, p.Policy.Audit = p.Directory, p.Audit
+	return nil
+}
+
+// Close closes the audit log and unlocks Directory.
+func (p *Process) Close() {
+	p.Audit.Close()
+	p.lock.Close()
+}

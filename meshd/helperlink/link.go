@@ -1,0 +1,238 @@
+// Package helperlink is meshd's end of the connection to a helper. It owns the rings, sequence numbers, heartbeats
+// and descriptor requests. Package ipc/helper is the other end and describes the message conventions.
+package helperlink
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/ipc/ring"
+)
+
+const (
+	// HeartbeatInterval is how often the owner of a Link must call Heartbeat.
+	HeartbeatInterval = 5 * time.Second
+	// Counting missed heartbeats, not time, keeps a suspended host from blaming its helpers.
+	missedMax = 2
+	// eventsPerWake bounds the time that one helper keeps the event loop from other work.
+	eventsPerWake = 256
+	sendRetry     = 20 * time.Millisecond
+)
+
+// Event is a helper's generated event message.
+type Event interface {
+	proto.Message
+	GetAcknowledged() uint64
+}
+
+// Client translates between one helper and its controllers. Its methods run on the event loop inside Loop.Do, so
+// they may call controllers directly.
+type Client[E Event] interface {
+	// Connected starts a connection. The helper may have restarted, so send the full desired state again.
+	Connected()
+	// Event handles an event. An error closes the connection.
+	Event(E) error
+	// Retry is called soon after a Send failed because the ring was full.
+	Retry()
+	Disconnected()
+}
+
+// Loop is meshd's event loop.
+type Loop interface {
+	// Post queues f for the loop. It may be called from any goroutine.
+	Post(f func())
+	// Do runs f at once with the cell's clock updated, then lets the cell process the changes.
+	Do(f func())
+	WatchEventfd(fd int, ready func()) error
+	Unwatch(fd int)
+	// HelperChanged reports a helper's health. silence is zero unless it is connected but unresponsive.
+	HelperChanged(name string, connected bool, silence time.Duration)
+}
+
+// Link is the channel to one helper. It outlives individual connections. Unless noted otherwise, its methods must be
+// called on the event loop.
+type Link struct {
+	name   string
+	loop   Loop
+	log    *slog.Logger
+	client interface {
+		Connected()
+		Retry()
+		Disconnected()
+	}
+	deliver func(record []byte) error
+
+	ring     *ring.Link // nil while disconnected
+	buffer   []byte
+	sequence uint64
+	waiting  time.Time // since when an acknowledgement is outstanding, or zero
+	missed   int
+	retrying bool
+	lastTag  uint64
+	requests map[uint64]*request
+}
+
+// New returns a disconnected link to the helper called name. Call Bind before Serve.
+func New(name string, loop Loop, log *slog.Logger) *Link {
+	return &Link{name: name, loop: loop, log: log.With("helper", name), requests: map[uint64]*request{}}
+}
+
+// Bind makes client the receiver of l's events.
+func Bind[E Event](l *Link, client Client[E]) {
+	l.client = client
+	l.deliver = func(record []byte) error {
+		event, empty, err := ring.Unmarshal[E](record)
+		if err != nil {
+			return err
+		}
+		l.acknowledged(event.GetAcknowledged())
+		if !empty {
+			l.loop.Do(func() { err = client.Event(event) })
+		}
+		return err
+	}
+}
+
+// Serve uses conn as the connection to the helper, replacing the previous one, and returns when it is closed. It
+// takes ownership of conn and must run on its own goroutine.
+func (l *Link) Serve(conn *net.UnixConn) {
+	r, err := ring.Accept(conn)
+	if err != nil {
+		l.log.Warn("helper handshake failed", "error", err)
+		conn.Close()
+		return
+	}
+	l.loop.Post(func() { l.attach(r) })
+	err = l.receiveFDs(r)
+	l.loop.Post(func() { l.fail(r, err) })
+}
+
+func (l *Link) attach(r *ring.Link) {
+	if r.Err() != nil { // it must not replace a newer connection whose handshake overtook it
+		r.Close()
+		return
+	}
+	l.Close()
+	if err := l.loop.WatchEventfd(r.Notify(), func() { l.drain(r) }); err != nil {
+		l.log.Error("cannot watch the helper connection", "error", err)
+		r.Close()
+		return
+	}
+	l.ring, l.buffer, l.sequence, l.waiting, l.missed = r, make([]byte, ring.RecordMax), 0, time.Time{}, 0
+	l.loop.HelperChanged(l.name, true, 0)
+	l.loop.Do(l.client.Connected)
+	l.drain(r)
+}
+
+func (l *Link) fail(r *ring.Link, err error) {
+	if l.ring != r {
+		return
+	}
+	if err != io.EOF && !errors.Is(err, ring.ErrClosed) {
+		l.log.Warn("helper connection closed", "error", err)
+	}
+	l.Close()
+}
+
+// Close drops the current connection, if there is one.
+func (l *Link) Close() {
+	if l.ring == nil {
+		return
+	}
+	l.loop.Unwatch(l.ring.Notify())
+	l.ring.Close()
+	l.ring = nil
+	for tag := range l.requests {
+		l.RejectFD(tag, fmt.Errorf("%s disconnected; try again", l.name))
+	}
+	l.loop.Do(l.client.Disconnected)
+	l.loop.HelperChanged(l.name, false, 0)
+}
+
+func (l *Link) drain(r *ring.Link) {
+	for range eventsPerWake {
+		if l.ring != r {
+			return
+		}
+		n, ok, err := r.Receive(l.buffer)
+		if ok {
+			err = l.deliver(l.buffer[:n])
+		}
+		if err != nil {
+			l.fail(r, err)
+		}
+		if !ok {
+			return
+		}
+	}
+	l.loop.Post(func() { l.drain(r) })
+}
+
+// Connected reports whether the helper is connected.
+func (l *Link) Connected() bool { return l.ring != nil }
+
+// Post runs f on the event loop, inside Loop.Do. It may be called from any goroutine.
+func (l *Link) Post(f func()) { l.loop.Post(func() { l.loop.Do(f) }) }
+
+// Send sends a command without blocking. If it returns false, try again in Client.Retry or Client.Connected. It
+// panics if the command is larger than ring.MessageMax.
+func (l *Link) Send(command proto.Message) bool {
+	if l.ring == nil {
+		return false
+	}
+	if !l.ring.Send(ring.Marshal(l.sequence+1, command)) {
+		if !l.retrying {
+			l.retrying = true
+			time.AfterFunc(sendRetry, func() { l.Post(l.retry) })
+		}
+		return false
+	}
+	l.sequence++
+	if l.waiting.IsZero() {
+		l.waiting = time.Now()
+	}
+	return true
+}
+
+func (l *Link) retry() {
+	l.retrying = false
+	if l.ring != nil {
+		l.client.Retry()
+	}
+}
+
+// Heartbeat probes the helper, and reports it as unresponsive if it has left commands unacknowledged for two calls.
+func (l *Link) Heartbeat() {
+	if l.ring != nil {
+		l.drain(l.ring) // the acknowledgement may be waiting
+	}
+	switch {
+	case l.ring == nil:
+	case l.waiting.IsZero():
+		l.Send(nil)
+	default:
+		if l.missed++; l.missed >= missedMax {
+			l.loop.HelperChanged(l.name, true, time.Since(l.waiting))
+		}
+	}
+}
+
+func (l *Link) acknowledged(sequence uint64) {
+	if sequence > l.sequence {
+		return
+	}
+	silent := l.missed >= missedMax
+	l.missed, l.waiting = 0, time.Time{}
+	if sequence < l.sequence {
+		l.waiting = time.Now()
+	}
+	if silent {
+		l.loop.HelperChanged(l.name, true, 0)
+	}
+}
