@@ -19,8 +19,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/cpu"
+	"golang.org/x/sys/unix"
+
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/launch"
+	"colloid.net/meshd/assembly"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/control"
@@ -30,8 +34,6 @@ import (
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/storage"
 	"colloid.net/meshd/wire"
-	"golang.org/x/sys/cpu"
-	"golang.org/x/sys/unix"
 )
 
 // Options of one daemon.
@@ -75,6 +77,7 @@ type Daemon struct {
 	control     *control.Server
 	supply      *launch.Receiver
 	cell        *cell.Cell
+	assembly    *assembly.Assembly
 	started     bool // the cell has had its Start
 	inbox       inbox
 	helper      helper
@@ -237,7 +240,10 @@ func (d *Daemon) open() (err error) {
 	if err != nil {
 		return err
 	}
-	d.cell = cell.New(config)
+	d.assembly = assembly.New(assembly.Config{
+		Cell: config,
+	})
+	d.cell = d.assembly.Cell
 	if len(loaded.Damaged) > 0 {
 		d.showTrouble(cell.AlarmDirectory, strings.Join(loaded.Damaged, "; "),
 			"nothing of the configuration is lost by that; look after the disk", true)
@@ -327,8 +333,6 @@ func (d *Daemon) handle(ctx context.Context, request control.Request) control.Re
 		}
 	case api.CodeWasmInvoke:
 		return d.workers.invoke(ctx, request.Payload)
-	case api.CodeWasmChannel:
-		return d.workers.openChannel(request)
 	}
 	answer := make(chan cell.Response, 1)
 	translated := cell.Request{
