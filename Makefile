@@ -9,7 +9,8 @@ DESTDIR  ?=
 T        ?= 60s
 PACKAGES ?= ./...
 LDFLAGS  := -s -w -X colloid.net/internal/version.Stamped=$(VERSION)
-PROGRAMS := ./cmd/colloid ./cmd/meshd ./cmd/runnerd ./cmd/runnerd-shim ./cmd/runnerd-wasm
+DAEMONS  := $(filter-out colloid% internal,$(notdir $(wildcard cmd/*)))
+PROGRAMS := ./cmd/colloid $(DAEMONS:%=./cmd/%)
 DEMO     := bin/demo -bin bin
 
 export CGO_ENABLED := 0
@@ -109,10 +110,7 @@ lint: ## gofmt, vet for amd64 and arm64, house rules
 .PHONY: install
 install: build ## programs and shell completions below $(DESTDIR)$(PREFIX)
 	install -D -m 0755 bin/colloid $(DESTDIR)$(PREFIX)/bin/colloid
-	install -D -m 0755 bin/meshd $(DESTDIR)$(PREFIX)/lib/colloid/meshd
-	install -D -m 0755 bin/runnerd $(DESTDIR)$(PREFIX)/lib/colloid/runnerd
-	install -D -m 0755 bin/runnerd-shim $(DESTDIR)$(PREFIX)/lib/colloid/runnerd-shim
-	install -D -m 0755 bin/runnerd-wasm $(DESTDIR)$(PREFIX)/lib/colloid/runnerd-wasm
+	install -D -m 0755 -t $(DESTDIR)$(PREFIX)/lib/colloid $(DAEMONS:%=bin/%)
 	bin/colloid completion bash > bin/colloid.bash
 	bin/colloid completion zsh > bin/_colloid
 	bin/colloid completion fish > bin/colloid.fish

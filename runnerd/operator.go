@@ -7,7 +7,6 @@ import (
 	"net"
 	"os"
 	"os/user"
-	"slices"
 	"strconv"
 	"time"
 
@@ -158,15 +157,12 @@ func limitText(text string, limit int) string {
 
 // admit looks at who connected.
 func (o *operators) admit(conn *packet.Conn) (peer, error) {
-	uid, pid, err := conn.Credentials()
+	c, err := conn.Credentials()
 	if err != nil {
 		return peer{}, errors.New("it cannot be told who asks")
 	}
-	who := peer{uid: int64(uid), pid: pid}
-	if uid == 0 || int(uid) == os.Geteuid() {
-		return who, nil
-	}
-	if groups, err := conn.Groups(); err == nil && o.group >= 0 && slices.Contains(groups, uint32(o.group)) {
+	who := peer{uid: int64(c.UID), pid: c.PID}
+	if c.UID == 0 || int(c.UID) == os.Geteuid() || c.InGroup(int(o.group)) {
 		return who, nil
 	}
 	return who, fmt.Errorf("permission denied: become root or a member of group %s", api.GroupWrite)

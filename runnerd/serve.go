@@ -9,7 +9,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/ring"
 	"colloid.net/ipc/unixsock"
 )
 
@@ -95,7 +94,7 @@ func (s *Supervisor) take(conn net.Conn, allowed func(uid uint32) bool) {
 		conn.Close()
 		return
 	}
-	credentials, err := ring.PeerCredentials(stream)
+	credentials, err := unixsock.PeerCredentials(stream)
 	if err != nil || !allowed(credentials.UID) {
 		s.options.Log.Printf("a connection by uid %d is refused", credentials.UID)
 		s.do(func() {

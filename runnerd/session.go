@@ -9,6 +9,7 @@ import (
 
 	"colloid.net/ipc/ring"
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/ipc/unixsock"
 )
 
 // peer is who is at the other end, for the audit log.
@@ -33,7 +34,7 @@ type session struct {
 // Attach takes a connected socket of a meshd and makes it the session, in place of the old one. It
 // owns the connection from now on.
 func (s *Supervisor) Attach(conn *net.UnixConn) error {
-	credentials, err := ring.PeerCredentials(conn)
+	credentials, err := unixsock.PeerCredentials(conn)
 	if err != nil {
 		conn.Close()
 		return err

@@ -8,11 +8,17 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
-// Appliance are the packages of the programs that make up a cell.
-var Appliance = []string{"./cmd/colloid", "./cmd/meshd", "./cmd/runnerd", "./cmd/runnerd-shim", "./cmd/runnerd-wasm"}
+// core lists the packages of the binaries that every cell has.
+var core = []string{"./cmd/colloid", "./cmd/meshd", "./cmd/runnerd", "./cmd/runnerd-shim", "./cmd/runnerd-wasm"}
+
+// Appliance lists the packages of all of a cell's binaries, including those that Options.Helpers can select.
+var Appliance = slices.Clip(slices.Concat(core, []string{
+	// Optional helpers, one per line.
+}))
 
 // Build compiles packages of this module into a directory, statically, and returns it.
 func Build(ctx context.Context, directory string, packages ...string) error {

@@ -95,7 +95,7 @@ func (c *Cell) arguments() []string {
 		}
 	}
 	arguments := []string{c.cluster.Program("colloid"), "--directory", c.Directory, "--bind", bind,
-		"--policy", c.cluster.policyPath(c.number)}
+		"--config-dir", c.cluster.ConfigDirectory(c.number)}
 	if c.number > 0 && !c.cluster.options.Apart {
 		arguments = append(arguments, "--join", c.cluster.Cells[0].Endpoint())
 	}

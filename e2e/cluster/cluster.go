@@ -25,6 +25,10 @@ type Options struct {
 	Binaries string // directory with colloid, meshd and runnerd
 	// Programs are executables in Binaries that the hosts' policy lets workloads run.
 	Programs []string
+	// Helpers names the helpers in Binaries to run in addition to runnerd.
+	Helpers []string
+	// HelperPolicies holds the text of their policy files, by name. A helper without an entry has no file.
+	HelperPolicies map[string]string
 	// Loopback forbids network namespaces even for root.
 	Loopback bool
 	// Version6 lets the cells have addresses of IP version 6 only. It needs root.
@@ -143,8 +147,8 @@ func (c *Cluster) installPrograms() error {
 	if err := os.Mkdir(c.programs(), 0o755); err != nil {
 		return err
 	}
-	names := slices.Clone(c.options.Programs)
-	for _, pkg := range Appliance {
+	names := slices.Concat(c.options.Programs, c.options.Helpers)
+	for _, pkg := range core {
 		names = append(names, filepath.Base(pkg))
 	}
 	for _, name := range append(names, c.options.Modules...) {

@@ -9,8 +9,9 @@ import (
 	"strings"
 )
 
-func (c *Cluster) policyPath(cell int) string {
-	return filepath.Join(c.Directory, fmt.Sprintf("policy.%d", cell+1))
+// ConfigDirectory returns the directory that stands in for /etc/colloid on a cell.
+func (c *Cluster) ConfigDirectory(cell int) string {
+	return filepath.Join(c.Directory, fmt.Sprintf("etc.%d", cell+1))
 }
 
 // writePolicies allows exactly the installed workload programs on every host (decision D2), on any
@@ -38,13 +39,24 @@ func (c *Cluster) writePolicies() error {
 			policy = "process /bin/true {\n    sha256 any\n}\n" // something else is allowed
 		}
 		problems = append(problems, err, c.WritePolicy(cell, policy))
+		for name, text := range c.options.HelperPolicies {
+			problems = append(problems, c.WriteHelperPolicy(cell, name, text))
+		}
 	}
 	return errors.Join(problems...)
 }
 
 // WritePolicy replaces the policy of a cell, at once for whoever reads it.
 func (c *Cluster) WritePolicy(cell int, text string) error {
-	path := c.policyPath(cell)
+	return c.WriteHelperPolicy(cell, "runnerd", text)
+}
+
+// WriteHelperPolicy atomically replaces the policy of one helper on a cell.
+func (c *Cluster) WriteHelperPolicy(cell int, helper, text string) error {
+	if err := os.MkdirAll(c.ConfigDirectory(cell), 0o755); err != nil {
+		return err
+	}
+	path := filepath.Join(c.ConfigDirectory(cell), helper+".policy")
 	if err := os.WriteFile(path+".new", []byte(text), 0o644); err != nil {
 		return err
 	}

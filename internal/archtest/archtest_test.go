@@ -119,7 +119,7 @@ func checkImport(f file, layer int, path, target string) string {
 			continue
 		}
 		for _, to := range rule.to {
-			if below(target, to) && !below(f.pkg, to) {
+			if below(target, to) && !below(f.pkg, to) && !slices.Contains(rule.except, target) {
 				return rule.reason
 			}
 		}

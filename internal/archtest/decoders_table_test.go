@@ -28,7 +28,8 @@ var fuzzed = map[string]map[string]string{
 		"FuzzReceive": "Conn.Receive",
 	},
 	"ipc/ring": {
-		"FuzzReceive": "direction.receive",
+		"FuzzReceive":   "direction.receive",
+		"FuzzUnmarshal": "Unmarshal",
 	},
 	"ipc/launch": {
 		"FuzzParseNotice": "parseNotice",

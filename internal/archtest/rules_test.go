@@ -11,9 +11,12 @@ const module = "colloid.net/"
 // A path stands for itself and for everything below it; packages of one path may import each other.
 // The longest path that fits decides. A package that fits none fails the test: add it here.
 var layers = [][]string{
+	{"internal/safepath", "internal/audit", "internal/service"},
+	{"internal/policyfile"},
 	{"ipc/unixsock", "internal/testtier"},
 	{"internal/version", "workload/syntax", "ipc/api", "ipc/runnerpb", "ipc/launch", "ipc/packet", "ipc/invoke", "ipc/grant", "ipc/attach"},
 	{"workload", "ipc/ring", "ipc/operator"},
+	{"ipc/helper"},
 	{"meshd/clock"},
 	{"meshd/wire"},
 	{"meshd/state"},
@@ -26,8 +29,9 @@ var layers = [][]string{
 	{"meshd/assembly"},
 	{"meshd/sim"},
 	{"meshd/reactor", "meshd/resolver", "meshd/storage", "meshd/control", "meshd/pcp"},
+	{"meshd/helperlink"},
 	{"meshd"},
-	{"internal/safepath", "runnerd/procfs"},
+	{"runnerd/procfs"},
 	{"runnerd/cgroup"},
 	{"runnerd/record", "runnerd/health"},
 	{"runnerd/sandbox"},
@@ -51,7 +55,8 @@ var forbidden = []struct {
 	except []string
 	reason string
 }{
-	{"ipc", []string{"meshd", "runnerd", "bpfd", "gwd", "volumed", "workload", "internal"}, nil,
+	{"ipc", []string{"meshd", "runnerd", "bpfd", "gwd", "volumed", "workload", "internal"},
+		[]string{"internal/audit", "internal/policyfile", "internal/service"},
 		"both sides of every socket import ipc, so it imports neither"},
 	{"workload", []string{"meshd", "runnerd", "ipc", "internal"}, nil, "command line, meshd and helpers share it"},
 	{"meshd", []string{"runnerd", "bpfd", "gwd", "volumed", "internal/launcher", "internal/cli"}, nil,

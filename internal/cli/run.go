@@ -8,15 +8,14 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
 	"colloid.net/internal/launcher"
 	"colloid.net/ipc/api"
-	"colloid.net/ipc/operator"
 	"colloid.net/workload"
 	"github.com/spf13/pflag"
-	"golang.org/x/sys/unix"
 )
 
 // PortDefault is the UDP port of a cell.
@@ -24,6 +23,8 @@ const PortDefault = 12421
 
 // runFlags describe the cell that the launcher starts.
 type runFlags struct {
+	config     string
+	disabled   []string
 	directory  string
 	bind       string
 	advertises []string
@@ -50,6 +51,8 @@ func (f *runFlags) register(all *pflag.FlagSet) {
 	flags.StringVar(&f.driver, "driver", "", "how meshd uses its socket: auto, io_uring or epoll")
 	flags.StringVar(&f.mapping, "port-mapping", "", "off: do not ask the router of a private network for an open port")
 	flags.StringVar(&f.search, "port-search", "", "off: find no way through routers by many sockets, stay relayed")
+	flags.StringVar(&f.config, "config-dir", launcher.SystemConfigDirectory, "directory of configuration and policy files")
+	flags.StringArrayVar(&f.disabled, "disable-helper", nil, "NAME of a helper not to start; may be repeated")
 	markDaemonFlags(flags)
 	all.AddFlagSet(flags)
 }
@@ -107,6 +110,9 @@ func launcherOptions(a *app) (launcher.Options, error) {
 		return o, fail(ExitUsage, "%w", err)
 	}
 	o.Directory = absolute
+	if o.ConfigDirectory, err = filepath.Abs(a.run.config); err != nil {
+		return o, fail(ExitUsage, "--config-dir: %w", err)
+	}
 	o.RunDirectory = launcher.RunDirectory(absolute)
 	if socket := filepath.Join(o.RunDirectory, launcher.SocketName); len(socket) > socketPathMax {
 		return o, fail(ExitUsage, "the socket %s would have a path of %d bytes, the kernel takes %d: choose a shorter --directory",
@@ -222,52 +228,37 @@ func addJoins(a *app, p *launcher.Program) error {
 	return nil
 }
 
-// runnerdCapabilities are what runnerd and its children cannot do without. Making and filling control
-// groups needs none, since root owns those files. runnerd's child that keeps images gives up all but its
-// own share, its child that fetches them has none.
-var runnerdCapabilities = []uintptr{
-	unix.CAP_KILL,         // stop workloads that run as other users
-	unix.CAP_SETUID,       // start a workload as its user
-	unix.CAP_SETGID,       // and with that user's groups only
-	unix.CAP_CHOWN,        // give a workload its scratch directory
-	unix.CAP_DAC_OVERRIDE, // read and remove what workloads left there
-	unix.CAP_SYS_ADMIN,    // images: mount the root of a container, map its ids; containers: copy mounts for them
-	unix.CAP_SYS_CHROOT,   // images: unpack a layer in a process that sees nothing else
-	unix.CAP_FOWNER,       // images: set modes and times of unpacked files
-	unix.CAP_FSETID,       // images: keep their set-user-id bits
-	unix.CAP_SETFCAP,      // images: keep their file capabilities
-	unix.CAP_MKNOD,        // images: whiteouts of overlays are device nodes 0/0
-	// Networks of containers.
-	unix.CAP_NET_ADMIN,        // bridge, addresses, rules of nf_tables
-	unix.CAP_NET_BIND_SERVICE, // port 53 of the bridge, for meshd
-}
-
-// helperPrograms are the helpers that are installed. One that is missing is a degradation, not an
-// error: status shows it.
-func helperPrograms(a *app, o launcher.Options) ([]launcher.Program, error) {
-	path, err := launcher.FindBinary("runnerd", a.Variable)
-	if errors.Is(err, launcher.ErrNoBinary) {
-		a.talk("colloid: runnerd is not installed: this cell runs no workloads")
-		return nil, nil
+// helperPrograms returns the helpers that are selected, installed and usable by the current user.
+func helperPrograms(a *app, o launcher.Options) (programs []launcher.Program, err error) {
+	for _, name := range a.run.disabled {
+		if !slices.ContainsFunc(launcher.Helpers, func(h launcher.HelperSpec) bool { return h.Name == name }) {
+			return nil, fail(ExitUsage, "--disable-helper %s: no such helper", name)
+		}
 	}
-	if err != nil {
-		return nil, fail(ExitError, "%w", err)
-	}
-	p := launcher.Program{Name: "runnerd", Path: path,
-		Arguments: []string{"--directory", launcher.ProgramDirectory(o.Directory, "runnerd"),
-			"--operator-socket", filepath.Join(o.RunDirectory, operator.SocketName)},
-		Confinement: launcher.Confinement{Bounded: a.Root, Capabilities: runnerdCapabilities}}
-	for _, file := range []struct{ flag, path string }{{"--policy", a.run.policy}, {"--credentials", a.run.accounts}} {
-		if file.path == "" {
+	for _, h := range launcher.Helpers {
+		if h.NeedsRoot && !a.Root || slices.Contains(a.run.disabled, h.Name) {
 			continue
 		}
-		path, err := filepath.Abs(file.path)
+		path, err := launcher.FindBinary(h.Name, a.Variable)
 		if err != nil {
-			return nil, fail(ExitUsage, "%s: %w", file.flag, err)
+			a.talk("colloid: %s is not installed: this cell has no %s", h.Name, h.Feature)
+			continue
 		}
-		p.Arguments = append(p.Arguments, file.flag, path)
+		p, err := h.Program(path, o)
+		if err != nil {
+			return nil, fail(ExitError, "%w", err)
+		}
+		for _, file := range [][2]string{{"--policy", a.run.policy}, {"--credentials", a.run.accounts}} {
+			if h.Name != "runnerd" || file[1] == "" {
+				continue
+			}
+			if p.Arguments[slices.Index(p.Arguments, file[0])+1], err = filepath.Abs(file[1]); err != nil {
+				return nil, fail(ExitUsage, "%s: %w", file[0], err)
+			}
+		}
+		programs = append(programs, p)
 	}
-	return []launcher.Program{p}, nil
+	return programs, nil
 }
 
 // parseEndpoint reads [ADDR][:PORT] and adds the default port.

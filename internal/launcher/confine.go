@@ -14,8 +14,7 @@ import (
 type Confinement struct {
 	// Identity is the user to become; nil keeps the launcher's.
 	Identity *Identity
-	// Bounded empties the bounding set except for Capabilities. A child that stays root then has
-	// exactly those; one that becomes another user has none.
+	// Bounded empties the bounding set except for Capabilities. The child then has exactly those, as root or not.
 	Bounded      bool
 	Capabilities []uintptr
 	// NoNewPrivileges makes set-user-id bits and file capabilities void for the child and for
@@ -32,6 +31,12 @@ func (c Confinement) start(command *exec.Cmd) error {
 			credential.Groups = []uint32{c.Identity.SocketGroup}
 		}
 		command.SysProcAttr.Credential = credential
+		for _, capability := range c.Capabilities {
+			// One that the kernel or the launcher lacks would fail the start; the helper reports what it misses.
+			if held, _ := unix.PrctlRetInt(unix.PR_CAPBSET_READ, capability, 0, 0, 0); held == 1 {
+				command.SysProcAttr.AmbientCaps = append(command.SysProcAttr.AmbientCaps, capability)
+			}
+		}
 	}
 	if !c.Bounded && !c.NoNewPrivileges {
 		return command.Start()

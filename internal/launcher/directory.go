@@ -137,7 +137,7 @@ func prepareOwned(path string, mode os.FileMode, id *Identity) error {
 		return fmt.Errorf("%s is not a directory", path)
 	}
 	if id != nil && info.Sys().(*syscall.Stat_t).Uid != id.User {
-		if err := chownTree(path, id); err != nil {
+		if err := chownTree(path, id, true); err != nil {
 			return fmt.Errorf("give %s to user %s: %w", path, id.Name, err)
 		}
 	}
@@ -149,7 +149,7 @@ const chownEntriesMax = 1 << 20
 
 // chownTree changes owners without following links. A file with several hard links is refused: one
 // of its names may be a file elsewhere that must not change hands.
-func chownTree(root string, id *Identity) error {
+func chownTree(root string, id *Identity, recursive bool) error {
 	entries := 0
 	return filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
@@ -165,7 +165,11 @@ func chownTree(root string, id *Identity) error {
 		if info.Mode().IsRegular() && info.Sys().(*syscall.Stat_t).Nlink > 1 {
 			return fmt.Errorf("%s has several hard links: remove it", path)
 		}
-		return os.Lchown(path, int(id.User), int(id.Group))
+		err = os.Lchown(path, int(id.User), int(id.Group))
+		if err == nil && !recursive && entry.IsDir() && path != root {
+			return fs.SkipDir
+		}
+		return err
 	})
 }
 
@@ -192,4 +196,17 @@ func FindBinary(name string, getenv func(string) string) (string, error) {
 	}
 	return "", fmt.Errorf("program %s %w in %q: install it there or set %s", name, ErrNoBinary, places,
 		EnvironmentLibexec)
+}
+
+// prepareHelper creates a helper's directory. If its user has changed, only the directory and its direct entries
+// change owner: files further down may belong to workloads.
+func prepareHelper(path string, id *Identity) error {
+	if err := prepareOwned(path, 0o711, nil); err != nil || id == nil {
+		return err
+	}
+	info, err := os.Lstat(path)
+	if err != nil || info.Sys().(*syscall.Stat_t).Uid == id.User {
+		return err
+	}
+	return chownTree(path, id, false)
 }

@@ -55,12 +55,7 @@ func LookupIdentity(text string) (Identity, error) {
 
 func lookupIdentity(text string) (Identity, error) {
 	if text == "" {
-		id, err := namedIdentity(DefaultUser)
-		var unknown user.UnknownUserError
-		if errors.As(err, &unknown) {
-			return spareIdentity()
-		}
-		return id, err
+		return serviceIdentity(DefaultUser, 0)
 	}
 	uid, gid, pair := strings.Cut(text, ":")
 	number, err := parseID(uid)
@@ -83,9 +78,13 @@ func lookupIdentity(text string) (Identity, error) {
 	return id, nil
 }
 
-// spareIdentity finds a number that is neither a user nor a group of this host.
-func spareIdentity() (Identity, error) {
-	for number := spareFirst; number < spareFirst+spareCount; number++ {
+// serviceIdentity returns the named account or, if there is none, the first unused ID in the given block of spare IDs.
+func serviceIdentity(name string, block int) (Identity, error) {
+	if id, err := namedIdentity(name); !errors.As(err, new(user.UnknownUserError)) {
+		return id, err
+	}
+	first := spareFirst + block*spareCount
+	for number := first; number < first+spareCount; number++ {
 		text := strconv.Itoa(number)
 		_, errUser := user.LookupId(text)
 		_, errGroup := user.LookupGroupId(text)
@@ -93,8 +92,7 @@ func spareIdentity() (Identity, error) {
 			return Identity{User: uint32(number), Group: uint32(number), Name: text}, nil
 		}
 	}
-	return Identity{}, fmt.Errorf("there is no user %s and no spare user id from %d on: create the user with `useradd --system %s`",
-		DefaultUser, spareFirst, DefaultUser)
+	return Identity{}, fmt.Errorf("user %s does not exist and no spare UID is free; run `useradd --system %[1]s`", name)
 }
 
 func namedIdentity(name string) (Identity, error) {

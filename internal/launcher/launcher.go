@@ -22,13 +22,14 @@ const StopGrace = 5 * time.Second
 
 // Options say what to run. Directory, RunDirectory and Meshd are required.
 type Options struct {
-	Directory    string // state root
-	RunDirectory string // of the command socket
-	Identity     *Identity
-	Meshd        Program
-	Helpers      []Program
-	Output       *os.File // standard output and error of the children; nil: os.Stderr
-	Log          *log.Logger
+	Directory       string // state root
+	RunDirectory    string // of the command socket
+	ConfigDirectory string // of the policy files
+	Identity        *Identity
+	Meshd           Program
+	Helpers         []Program
+	Output          *os.File // standard output and error of the children; nil: os.Stderr
+	Log             *log.Logger
 
 	// Shortened by tests; zero means the constants of this package.
 	StopGrace, BackoffMin, BackoffMax, BackoffReset, DirectoryCheck time.Duration
@@ -201,7 +202,7 @@ func (o *Options) prepareDirectories() error {
 	}
 	for _, h := range o.Helpers {
 		// 0711: workloads that run as other users must reach their own directories below.
-		if err := prepareOwned(ProgramDirectory(o.Directory, h.Name), 0o711, nil); err != nil {
+		if err := prepareHelper(ProgramDirectory(o.Directory, h.Name), h.Confinement.Identity); err != nil {
 			return err
 		}
 	}

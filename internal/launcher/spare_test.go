@@ -13,7 +13,7 @@ const nobody = 65534
 // workloads, cannot read the cluster key (F12, F132).
 // Covers: F132.
 func TestMeshdNeverRunsAsNobody(t *testing.T) {
-	id, err := spareIdentity()
+	id, err := serviceIdentity("no-such-user", 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -23,7 +23,7 @@ func TestMeshdNeverRunsAsNobody(t *testing.T) {
 	if account, err := user.LookupId(strconv.Itoa(int(id.User))); err == nil {
 		t.Errorf("user id %d belongs to %s", id.User, account.Username)
 	}
-	if again, err := spareIdentity(); err != nil || again != id {
+	if again, err := serviceIdentity("no-such-user", 0); err != nil || again != id {
 		t.Errorf("another identity at the next start: %+v, %v", again, err)
 	}
 }

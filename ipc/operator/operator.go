@@ -104,11 +104,11 @@ func Do(ctx context.Context, path string, request Request, file *os.File, each f
 		return fmt.Errorf("cannot connect to %s: %w", path, err)
 	}
 	defer conn.Close()
-	uid, _, err := conn.Credentials()
+	peer, err := conn.Credentials()
 	if err != nil {
 		return err
 	}
-	if uid != 0 && int(uid) != os.Geteuid() {
+	if uid := peer.UID; uid != 0 && int(uid) != os.Geteuid() {
 		return fmt.Errorf("%s is served by user %d, and not by root or you: nothing is asked of it", path, uid)
 	}
 	defer context.AfterFunc(ctx, func() { conn.Close() })()

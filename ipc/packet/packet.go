@@ -146,28 +146,5 @@ func (c *Conn) Receive(document any) (file *os.File, err error) {
 	return file, nil
 }
 
-// Credentials is who is at the other end, as the kernel remembers it (SO_PEERCRED). For a socketpair
-// that is whoever made the pair.
-func (c *Conn) Credentials() (uid uint32, pid int, err error) {
-	var credentials *unix.Ucred
-	err = c.control(func(fd int) (err error) {
-		credentials, err = unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
-		return err
-	})
-	if err != nil {
-		return 0, 0, fmt.Errorf("packet: peer credentials: %w", err)
-	}
-	return credentials.Uid, int(credentials.Pid), nil
-}
-
-func (c *Conn) control(f func(fd int) error) error {
-	raw, err := c.socket.SyscallConn()
-	if err != nil {
-		return err
-	}
-	var inner error
-	if err := raw.Control(func(fd uintptr) { inner = f(int(fd)) }); err != nil {
-		return err
-	}
-	return inner
-}
+// Credentials returns the credentials of the peer.
+func (c *Conn) Credentials() (unixsock.Credentials, error) { return unixsock.PeerCredentials(c.socket) }

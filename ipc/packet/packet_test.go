@@ -161,12 +161,9 @@ func TestCredentialsOfTheDialler(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer other.Close()
-	uid, pid, err := other.Credentials()
-	if err != nil || int(uid) != os.Geteuid() || pid != os.Getpid() {
-		t.Errorf("uid %d, pid %d, %v", uid, pid, err)
-	}
-	if groups, err := other.Groups(); err != nil || len(groups) == 0 || groups[len(groups)-1] != uint32(os.Getegid()) {
-		t.Errorf("groups %v, %v", groups, err)
+	peer, err := other.Credentials()
+	if err != nil || int(peer.UID) != os.Geteuid() || peer.PID != os.Getpid() || !peer.InGroup(os.Getegid()) {
+		t.Errorf("credentials %+v, %v", peer, err)
 	}
 }
 

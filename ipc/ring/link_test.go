@@ -215,14 +215,6 @@ func TestHangupAndCloseEndEverything(t *testing.T) {
 	helper.Interrupt()
 }
 
-func TestPeerCredentialsNameThisProcess(t *testing.T) {
-	a, _ := sockets(t)
-	credentials, err := PeerCredentials(a)
-	if err != nil || credentials.PID != os.Getpid() || int(credentials.UID) != os.Getuid() {
-		t.Fatalf("%+v, %v", credentials, err)
-	}
-}
-
 func BenchmarkOneWay200Bytes(b *testing.B) {
 	helper, meshd := links(b)
 	record, dst := make([]byte, 200), make([]byte, RecordMax)

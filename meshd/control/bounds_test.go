@@ -10,13 +10,14 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/unixsock"
 )
 
 // connectedAs is a client of a server as if it had been accepted from that user.
 func connectedAs(t *testing.T, s *Server, uid uint32, may level) (net.Conn, string) {
 	t.Helper()
 	ours, theirs := pairOf(t)
-	return ours, s.add(newClient(s, theirs, credentials{uid: uid}, may))
+	return ours, s.add(newClient(s, theirs, unixsock.Credentials{UID: uid}, may))
 }
 
 // F136: who may only look cannot lock others out, neither with connections nor with streams, nor can one

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/unixsock"
 )
 
 // inputBuffer holds ordinary requests, so that one system call reads one.
@@ -22,7 +23,7 @@ type client struct {
 	server     *Server
 	connection *net.UnixConn
 	raw        syscall.RawConn // of connection
-	who        credentials
+	who        unixsock.Credentials
 	may        level
 	input      *bufio.Reader // of the reading goroutine, as limited
 	limited    bool          // the connection has a deadline for reading
@@ -40,7 +41,7 @@ type client struct {
 	streams streams
 }
 
-func newClient(s *Server, connection *net.UnixConn, who credentials, may level) *client {
+func newClient(s *Server, connection *net.UnixConn, who unixsock.Credentials, may level) *client {
 	c := &client{
 		server: s, connection: connection, who: who, may: may, idle: time.Now(),
 		input: bufio.NewReaderSize(connection, inputBuffer),

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/unixsock"
 )
 
 const clientChild = "CONTROL_TEST_SOCKET"
@@ -97,21 +98,21 @@ func TestPeerCredentialsOfThisProcess(t *testing.T) {
 	}
 	defer a.Close()
 	defer b.Close()
-	got, err := peerCredentials(a)
+	got, err := unixsock.PeerCredentials(a)
 	if err != nil {
 		t.Fatal(err)
 	}
 	groups, _ := os.Getgroups()
-	if got.uid != uint32(os.Geteuid()) || got.gid != uint32(os.Getegid()) || got.pid != int32(os.Getpid()) ||
-		len(got.groups) != len(groups) {
+	if got.UID != uint32(os.Geteuid()) || got.GID != uint32(os.Getegid()) || got.PID != os.Getpid() ||
+		len(got.Groups) != len(groups) {
 		t.Errorf("%+v, groups %v", got, groups)
 	}
 	for _, g := range groups {
-		if !got.in(g) {
+		if !got.InGroup(g) {
 			t.Errorf("group %d is missing", g)
 		}
 	}
-	if got.in(NoGroup) {
+	if got.InGroup(NoGroup) {
 		t.Error("everybody is in no group")
 	}
 }

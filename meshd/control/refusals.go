@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"colloid.net/ipc/unixsock"
 )
 
 // Bounds of the lines about clients that are turned away. Anybody on this machine can be refused as often as
@@ -47,10 +49,10 @@ type toldRefusals struct {
 }
 
 // say writes a line, or counts it.
-func (r *refusals) say(now time.Time, kind refusalKind, who *credentials, format string, arguments ...any) {
+func (r *refusals) say(now time.Time, kind refusalKind, who *unixsock.Credentials, format string, arguments ...any) {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
-	told := r.of(now, refusalKey{kind, who.uid})
+	told := r.of(now, refusalKey{kind, who.UID})
 	if now.Sub(told.since) >= refusalWindow {
 		told.since, told.lines = now, 0
 	}
@@ -63,7 +65,7 @@ func (r *refusals) say(now time.Time, kind refusalKind, who *credentials, format
 		more = fmt.Sprintf(", and %d before that have no line", told.untold)
 		told.untold = 0
 	}
-	r.log(fmt.Sprintf("control: uid %d (pid %d) %s%s", who.uid, who.pid, fmt.Sprintf(format, arguments...), more))
+	r.log(fmt.Sprintf("control: uid %d (pid %d) %s%s", who.UID, who.PID, fmt.Sprintf(format, arguments...), more))
 }
 
 // of finds what was told of a kind and a user, and makes room for it in the place of what is over.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/unixsock"
 )
 
 // A client that opens streams which are refused, and reads none of the refusals, is disconnected: they may
@@ -14,7 +15,7 @@ import (
 func TestUnreadRefusalsOfStreamsAreBounded(t *testing.T) {
 	ours, theirs := pairOf(t)
 	s := streamServer(t)
-	c := newClient(s, theirs, credentials{uid: 12345}, levelRead)
+	c := newClient(s, theirs, unixsock.Credentials{UID: 12345}, levelRead)
 	if reason := s.add(c); reason != "" {
 		t.Fatal(reason)
 	}
@@ -45,24 +46,24 @@ func TestRefusalsDoNotFloodTheLog(t *testing.T) {
 	start := time.Now()
 	const each = 5000
 	for i := range each {
-		r.say(start.Add(time.Duration(i)*time.Millisecond), refusedStream, &credentials{uid: 7, pid: int32(i)}, "was refused a stream")
+		r.say(start.Add(time.Duration(i)*time.Millisecond), refusedStream, &unixsock.Credentials{UID: 7, PID: i}, "was refused a stream")
 	}
-	r.say(start, refusedStream, &credentials{uid: 8}, "was refused a stream")
-	r.say(start, refusedCommand, &credentials{uid: 7}, "was refused a command")
+	r.say(start, refusedStream, &unixsock.Credentials{UID: 8}, "was refused a stream")
+	r.say(start, refusedCommand, &unixsock.Credentials{UID: 7}, "was refused a command")
 	if text := j.text(); len(j.lines) != refusalLines+2 || !strings.Contains(text, "uid 8") || !strings.Contains(text, "a command") {
 		t.Fatalf("%d lines:\n%s", len(j.lines), text)
 	}
-	r.say(start.Add(refusalWindow), refusedStream, &credentials{uid: 7}, "was refused a stream")
+	r.say(start.Add(refusalWindow), refusedStream, &unixsock.Credentials{UID: 7}, "was refused a stream")
 	if last := j.lines[len(j.lines)-1]; !strings.HasSuffix(last, "and 4995 before that have no line") {
 		t.Error(last)
 	}
 	for uid := range uint32(each) { // a container has many users
-		r.say(start.Add(refusalWindow), refusedConnection, &credentials{uid: 100 + uid}, "was refused")
+		r.say(start.Add(refusalWindow), refusedConnection, &unixsock.Credentials{UID: 100 + uid}, "was refused")
 	}
 	if len(r.told) > refusalKeysMax+1 || len(j.lines) > 2*refusalKeysMax {
 		t.Errorf("%d told apart, %d lines", len(r.told), len(j.lines))
 	}
-	if r.say(start.Add(3*refusalWindow), refusedPlace, &credentials{uid: 3}, "was refused"); len(r.told) != 1 {
+	if r.say(start.Add(3*refusalWindow), refusedPlace, &unixsock.Credentials{UID: 3}, "was refused"); len(r.told) != 1 {
 		t.Errorf("%d are still told apart", len(r.told))
 	}
 }
@@ -74,7 +75,7 @@ func TestRefusedStreamsAndCommandsAreBounded(t *testing.T) {
 	ours, theirs := pairOf(t)
 	s := streamServer(t)
 	s.refusals.log = j.log
-	c := newClient(s, theirs, credentials{uid: 12345}, levelRead)
+	c := newClient(s, theirs, unixsock.Credentials{UID: 12345}, levelRead)
 	if reason := s.add(c); reason != "" {
 		t.Fatal(reason)
 	}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/unixsock"
 )
 
 // F136: clients that open their first stream at the same moment do not all get the last place.
@@ -16,7 +17,7 @@ func TestTheLastPlaceForStreamsIsGivenOnce(t *testing.T) {
 		var clients []*client
 		for range api.ClientsMax {
 			_, theirs := pairOf(t)
-			c := newClient(s, theirs, credentials{}, levelWrite)
+			c := newClient(s, theirs, unixsock.Credentials{}, levelWrite)
 			if reason := s.add(c); reason != "" {
 				t.Fatal(reason)
 			}

@@ -16,6 +16,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
+	"colloid.net/ipc/unixsock"
 )
 
 // Request is one command, framed, authorised and, for Connect, resolved.
@@ -228,7 +229,7 @@ func (s *Server) Close() error {
 
 // admit takes a client in or turns it away.
 func (s *Server) admit(connection *net.UnixConn) {
-	who, err := peerCredentials(connection)
+	who, err := unixsock.PeerCredentials(connection)
 	if err != nil {
 		s.refuse(connection, api.ErrorPermission, "the kernel does not say who you are: "+err.Error())
 		return
@@ -237,7 +238,7 @@ func (s *Server) admit(connection *net.UnixConn) {
 	if may == levelNone {
 		s.refusals.say(time.Now(), refusedConnection, &who, "was refused")
 		s.refuse(connection, api.ErrorPermission, fmt.Sprintf(
-			"uid %d may not use this daemon: run as root or join group %s", who.uid, api.GroupRead))
+			"uid %d may not use this daemon: run as root or join group %s", who.UID, api.GroupRead))
 		return
 	}
 	if reason := s.add(newClient(s, connection, who, may)); reason != "" {
@@ -256,7 +257,9 @@ func (s *Server) refuse(connection *net.UnixConn, errno uint16, text string) {
 }
 
 // privileged is who has all places (see api.RootClients).
-func (s *Server) privileged(who *credentials) bool { return who.uid == 0 || who.uid == s.options.UID }
+func (s *Server) privileged(who *unixsock.Credentials) bool {
+	return who.UID == 0 || who.UID == s.options.UID
+}
 
 // add takes a client in and starts it, or says why not. When all places are taken that there are for its
 // kind, the one of them that has idled longest gives way if it was idle for as long as a request may take; so
@@ -272,8 +275,8 @@ func (s *Server) add(c *client) (refusal string) {
 		if places -= api.RootClients; c.may < levelWrite {
 			places -= api.OperatorClients
 		}
-		if !s.makeRoom(api.UserClientsMax, func(other *client) bool { return other.who.uid == c.who.uid }) {
-			return fmt.Sprintf("uid %d has %d connections already: close one", c.who.uid, api.UserClientsMax)
+		if !s.makeRoom(api.UserClientsMax, func(other *client) bool { return other.who.UID == c.who.UID }) {
+			return fmt.Sprintf("uid %d has %d connections already: close one", c.who.UID, api.UserClientsMax)
 		}
 	}
 	if !s.makeRoom(places, func(*client) bool { return true }) {
@@ -318,7 +321,7 @@ func (s *Server) remove(c *client) {
 }
 
 // execute checks a request and has it done.
-func (s *Server) execute(who *credentials, may level, code api.Code, payload []byte) Response {
+func (s *Server) execute(who *unixsock.Credentials, may level, code api.Code, payload []byte) Response {
 	need, known := levels[code]
 	if !known {
 		return failure(api.ErrorInvalid,
@@ -327,9 +330,9 @@ func (s *Server) execute(who *credentials, may level, code api.Code, payload []b
 	if need > may {
 		s.refusals.say(time.Now(), refusedCommand, who, "was refused %s", describe(code, payload))
 		return failure(api.ErrorPermission, fmt.Sprintf(
-			"uid %d may read but not change: run as root or join group %s", who.uid, api.GroupWrite))
+			"uid %d may read but not change: run as root or join group %s", who.UID, api.GroupWrite))
 	}
-	request := Request{Code: code, Payload: payload, UID: who.uid}
+	request := Request{Code: code, Payload: payload, UID: who.UID}
 	if code == api.CodeConnect {
 		if err := s.resolve(&request); err != nil {
 			return failure(api.ErrorInvalid, err.Error())
@@ -346,7 +349,7 @@ func (s *Server) execute(who *credentials, may level, code api.Code, payload []b
 const invokeLinesPerSecond = 10
 
 // note logs a change (F135). Invocations beyond invokeLinesPerSecond are counted in the next line about one.
-func (s *Server) note(who *credentials, code api.Code, payload []byte) {
+func (s *Server) note(who *unixsock.Credentials, code api.Code, payload []byte) {
 	more := ""
 	if code == api.CodeWasmInvoke {
 		s.mutex.Lock()
@@ -365,7 +368,7 @@ func (s *Server) note(who *credentials, code api.Code, payload []byte) {
 		}
 		s.mutex.Unlock()
 	}
-	s.options.Log(fmt.Sprintf("control: uid %d (pid %d): %s%s", who.uid, who.pid, describe(code, payload), more))
+	s.options.Log(fmt.Sprintf("control: uid %d (pid %d): %s%s", who.UID, who.PID, describe(code, payload), more))
 }
 
 func failure(errno uint16, text string) Response {

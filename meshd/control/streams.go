@@ -209,15 +209,15 @@ func (c *client) openStream(payload []byte) bool {
 	case need > c.may:
 		c.server.refusals.say(time.Now(), refusedStream, &c.who, "was refused a stream of kind %d to %q", open.Kind, open.Name)
 		s.Closed(api.ErrorPermission, fmt.Sprintf("uid %d may read but not change: run as root or join group %s",
-			c.who.uid, api.GroupWrite))
+			c.who.UID, api.GroupWrite))
 	case c.server.options.OpenStream == nil:
 		s.Closed(api.ErrorInvalid, "this daemon has no streams")
 	default:
 		if need == levelWrite {
 			c.server.options.Log(fmt.Sprintf("control: uid %d (pid %d): stream of kind %d to %q",
-				c.who.uid, c.who.pid, open.Kind, open.Name))
+				c.who.UID, c.who.PID, open.Kind, open.Name))
 		}
-		stream := c.server.options.OpenStream(open, c.who.uid, s)
+		stream := c.server.options.OpenStream(open, c.who.UID, s)
 		c.mutex.Lock()
 		s.stream = stream
 		c.mutex.Unlock()
@@ -313,7 +313,7 @@ func (s *Server) streamsFull(c *client, cell uint64) string {
 		if other.may < levelWrite {
 			readers++
 		}
-		if other.who.uid == c.who.uid {
+		if other.who.UID == c.who.UID {
 			same++
 		}
 	}
@@ -327,7 +327,7 @@ func (s *Server) streamsFull(c *client, cell uint64) string {
 		return fmt.Sprintf("%d clients have streams open already: close one", all)
 	case s.privileged(&c.who):
 	case same >= api.StreamingUserMax:
-		return fmt.Sprintf("uid %d has %d clients with streams open already: close one", c.who.uid, same)
+		return fmt.Sprintf("uid %d has %d clients with streams open already: close one", c.who.UID, same)
 	case c.may < levelWrite && readers >= api.StreamingReadersMax:
 		return fmt.Sprintf("%d clients of group %s have streams open already: close one", readers, api.GroupRead)
 	}

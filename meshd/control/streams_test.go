@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/unixsock"
 	"golang.org/x/sys/unix"
 )
 
@@ -85,7 +86,7 @@ func connected(t *testing.T, may level, stuck bool) (net.Conn, chan *loop) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { s.Close() })
-	s.add(newClient(s, theirs, credentials{uid: 12345}, may))
+	s.add(newClient(s, theirs, unixsock.Credentials{UID: 12345}, may))
 	return ours, opened
 }
 

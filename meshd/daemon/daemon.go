@@ -28,6 +28,7 @@ import (
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/control"
+	"colloid.net/meshd/helperlink"
 	"colloid.net/meshd/join"
 	"colloid.net/meshd/reactor"
 	"colloid.net/meshd/reconcile"
@@ -81,6 +82,7 @@ type Daemon struct {
 	started     bool // the cell has had its Start
 	inbox       inbox
 	helper      helper
+	links       map[string]*helperlink.Link // by helper name; read-only once the daemon is open
 	workers     workers
 	attachments attachments
 	blobs       blobPulls
@@ -112,6 +114,7 @@ func Open(options Options) (*Daemon, error) {
 		daemon: d, byInstance: map[reconcile.InstanceID]*worker{}, accounts: map[string]*account{},
 	}
 	d.names.daemon = d
+	d.links = map[string]*helperlink.Link{}
 	if err := d.open(); err != nil {
 		return nil, err
 	}
@@ -248,6 +251,7 @@ func (d *Daemon) open() (err error) {
 		d.showTrouble(cell.AlarmDirectory, strings.Join(loaded.Damaged, "; "),
 			"nothing of the configuration is lost by that; look after the disk", true)
 	}
+	d.bindHelpers()
 	d.serveAttachments()
 	d.blobs = blobPulls{daemon: d, pulls: map[*blobPull]struct{}{}, silent: map[wire.CellID]clock.Instant{},
 		holders: d.cell.Holders}
@@ -303,6 +307,9 @@ func (d *Daemon) configuration(loaded storage.Loaded) (cell.Config, error) {
 
 func (d *Daemon) close() {
 	d.helper.detach(d)
+	for _, link := range d.links {
+		link.Close()
+	}
 	d.workers.close()
 	d.names.close()
 	if d.control != nil {
@@ -382,12 +389,20 @@ func (h *handler) DatagramVia(socket int, from netip.AddrPort, _ netip.Addr, dat
 	}
 }
 
-func (h *handler) Wake() { h.inbox.run() }
+func (h *handler) Wake() {
+	if !h.started {
+		h.Tick()
+	}
+	h.inbox.run()
+}
 
 func (h *handler) Tick() {
 	if !h.started {
 		h.started = true
 		h.cell.Start(h.reactor.Now())
+		for _, link := range h.links {
+			link.Report()
+		}
 	}
 	h.cell.Tick(h.reactor.Now())
 }

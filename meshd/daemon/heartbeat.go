@@ -24,6 +24,9 @@ func (d *Daemon) watchHelper() {
 			return
 		case <-ticker.C:
 			d.inbox.post(func() { d.helper.look(d) })
+			for _, link := range d.links {
+				d.inbox.post(link.Heartbeat)
+			}
 		}
 	}
 }

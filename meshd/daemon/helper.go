@@ -64,6 +64,10 @@ func (d *Daemon) programEnded(n launch.Notice) {
 }
 
 func (d *Daemon) connect(name string, connection *net.UnixConn) {
+	if link := d.links[name]; link != nil {
+		go link.Serve(connection)
+		return
+	}
 	if name != "runnerd" {
 		d.log.printf("supply socket: no use for helper %q", name)
 		connection.Close()

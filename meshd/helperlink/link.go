@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"colloid.net/ipc/ring"
+	"colloid.net/meshd/controller"
 )
 
 const (
@@ -51,8 +52,8 @@ type Loop interface {
 	Do(f func())
 	WatchEventfd(fd int, ready func()) error
 	Unwatch(fd int)
-	// HelperChanged reports a helper's health. silence is zero unless it is connected but unresponsive.
-	HelperChanged(name string, connected bool, silence time.Duration)
+	// SetHelper reports a change of the helper's state, except for the Expected field.
+	SetHelper(name string, state controller.HelperState)
 }
 
 // Link is the channel to one helper. It outlives individual connections. Unless noted otherwise, its methods must be
@@ -67,11 +68,12 @@ type Link struct {
 		Disconnected()
 	}
 	deliver func(record []byte) error
+	state   controller.HelperState
 
 	ring     *ring.Link // nil while disconnected
 	buffer   []byte
 	sequence uint64
-	waiting  time.Time // since when an acknowledgement is outstanding, or zero
+	waiting  bool // for an acknowledgement
 	missed   int
 	retrying bool
 	lastTag  uint64
@@ -83,9 +85,9 @@ func New(name string, loop Loop, log *slog.Logger) *Link {
 	return &Link{name: name, loop: loop, log: log.With("helper", name), requests: map[uint64]*request{}}
 }
 
-// Bind makes client the receiver of l's events.
-func Bind[E Event](l *Link, client Client[E]) {
-	l.client = client
+// Bind makes client the receiver of l's events. feature names, for status, what the cell lacks without the helper.
+func Bind[E Event](l *Link, feature string, client Client[E]) {
+	l.client, l.state.Feature = client, feature
 	l.deliver = func(record []byte) error {
 		event, empty, err := ring.Unmarshal[E](record)
 		if err != nil {
@@ -124,8 +126,8 @@ func (l *Link) attach(r *ring.Link) {
 		r.Close()
 		return
 	}
-	l.ring, l.buffer, l.sequence, l.waiting, l.missed = r, make([]byte, ring.RecordMax), 0, time.Time{}, 0
-	l.loop.HelperChanged(l.name, true, 0)
+	l.ring, l.buffer, l.sequence, l.waiting, l.missed = r, make([]byte, ring.RecordMax), 0, false, 0
+	l.Report()
 	l.loop.Do(l.client.Connected)
 	l.drain(r)
 }
@@ -152,7 +154,7 @@ func (l *Link) Close() {
 		l.RejectFD(tag, fmt.Errorf("%s disconnected; try again", l.name))
 	}
 	l.loop.Do(l.client.Disconnected)
-	l.loop.HelperChanged(l.name, false, 0)
+	l.Report()
 }
 
 func (l *Link) drain(r *ring.Link) {
@@ -172,6 +174,19 @@ func (l *Link) drain(r *ring.Link) {
 		}
 	}
 	l.loop.Post(func() { l.drain(r) })
+}
+
+// Describe records the helper's version and the features that it cannot provide on this host, for status.
+func (l *Link) Describe(version string, degradations []string) {
+	l.state.Version, l.state.Degradations = version, degradations
+	l.Report()
+}
+
+// Report passes the helper's current state to Loop.SetHelper.
+func (l *Link) Report() {
+	l.state.Connected = l.ring != nil
+	l.state.Unresponsive = l.ring != nil && l.missed >= missedMax
+	l.loop.Do(func() { l.loop.SetHelper(l.name, l.state) })
 }
 
 // Connected reports whether the helper is connected.
@@ -194,9 +209,7 @@ func (l *Link) Send(command proto.Message) bool {
 		return false
 	}
 	l.sequence++
-	if l.waiting.IsZero() {
-		l.waiting = time.Now()
-	}
+	l.waiting = true
 	return true
 }
 
@@ -214,11 +227,11 @@ func (l *Link) Heartbeat() {
 	}
 	switch {
 	case l.ring == nil:
-	case l.waiting.IsZero():
+	case !l.waiting:
 		l.Send(nil)
 	default:
-		if l.missed++; l.missed >= missedMax {
-			l.loop.HelperChanged(l.name, true, time.Since(l.waiting))
+		if l.missed++; l.missed == missedMax {
+			l.Report()
 		}
 	}
 }
@@ -228,11 +241,8 @@ func (l *Link) acknowledged(sequence uint64) {
 		return
 	}
 	silent := l.missed >= missedMax
-	l.missed, l.waiting = 0, time.Time{}
-	if sequence < l.sequence {
-		l.waiting = time.Now()
-	}
+	l.missed, l.waiting = 0, sequence < l.sequence
 	if silent {
-		l.loop.HelperChanged(l.name, true, 0)
+		l.Report()
 	}
 }

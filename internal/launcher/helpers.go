@@ -1,0 +1,86 @@
+package launcher
+
+import (
+	"path/filepath"
+	"slices"
+
+	"colloid.net/ipc/operator"
+	"golang.org/x/sys/unix"
+)
+
+// SystemConfigDirectory holds the host's configuration and one NAME.policy file per helper.
+const SystemConfigDirectory = "/etc/colloid"
+
+// HelperSpec describes how to run one helper.
+type HelperSpec struct {
+	Name string // of the binary, its state directory and its policy file
+	// Feature names what the cell lacks without the helper.
+	Feature string
+	// User is the helper's account when the launcher is root; empty keeps root. If the account does not exist, an
+	// unused UID takes its place.
+	User string
+	// Capabilities is the bounding set, and also the ambient set when User is set.
+	Capabilities []uintptr
+	// NeedsRoot skips the helper when the launcher is not root. Other helpers then run as the launcher's user.
+	NeedsRoot bool
+	// Args returns arguments in addition to --directory and --policy. It may be nil.
+	Args func(Options) []string
+}
+
+// Helpers lists every helper. Add new ones at the end: the position selects the fallback UID.
+var Helpers = []HelperSpec{
+	{
+		Name: "runnerd", Feature: "workloads", Capabilities: runnerdCapabilities,
+		Args: func(o Options) []string {
+			return []string{"--operator-socket", filepath.Join(o.RunDirectory, operator.SocketName),
+				"--credentials", filepath.Join(o.ConfigDirectory, "registries.credentials")}
+		},
+	},
+}
+
+// runnerdCapabilities are what runnerd and its children cannot do without. Making and filling control
+// groups needs none, since root owns those files. runnerd's child that keeps images gives up all but its
+// own share, its child that fetches them has none.
+var runnerdCapabilities = []uintptr{
+	unix.CAP_KILL,         // stop workloads that run as other users
+	unix.CAP_SETUID,       // start a workload as its user
+	unix.CAP_SETGID,       // and with that user's groups only
+	unix.CAP_CHOWN,        // give a workload its scratch directory
+	unix.CAP_DAC_OVERRIDE, // read and remove what workloads left there
+	unix.CAP_SYS_ADMIN,    // images: mount the root of a container, map its ids; containers: copy mounts for them
+	unix.CAP_SYS_CHROOT,   // images: unpack a layer in a process that sees nothing else
+	unix.CAP_FOWNER,       // images: set modes and times of unpacked files
+	unix.CAP_FSETID,       // images: keep their set-user-id bits
+	unix.CAP_SETFCAP,      // images: keep their file capabilities
+	unix.CAP_MKNOD,        // images: whiteouts of overlays are device nodes 0/0
+	// Networks of containers.
+	unix.CAP_NET_ADMIN,        // bridge, addresses, rules of nf_tables
+	unix.CAP_NET_BIND_SERVICE, // port 53 of the bridge, for meshd
+}
+
+// PolicyPath returns the helper's policy file in a configuration directory.
+func (h HelperSpec) PolicyPath(directory string) string {
+	return filepath.Join(directory, h.Name+".policy")
+}
+
+// Program returns the child that runs the helper's binary at path. It is confined if o.Identity is set, that is, if
+// the launcher is root.
+func (h HelperSpec) Program(path string, o Options) (Program, error) {
+	p := Program{Name: h.Name, Path: path,
+		Arguments:   []string{"--directory", ProgramDirectory(o.Directory, h.Name), "--policy", h.PolicyPath(o.ConfigDirectory)},
+		Confinement: Confinement{Bounded: o.Identity != nil, Capabilities: h.Capabilities, NoNewPrivileges: h.User != ""},
+	}
+	if h.Args != nil {
+		p.Arguments = append(p.Arguments, h.Args(o)...)
+	}
+	if o.Identity == nil || h.User == "" {
+		return p, nil
+	}
+	position := slices.IndexFunc(Helpers, func(other HelperSpec) bool { return other.Name == h.Name })
+	if position < 0 {
+		position = len(Helpers)
+	}
+	id, err := serviceIdentity(h.User, 1+position)
+	p.Confinement.Identity = &id
+	return p, err
+}
