@@ -1,4 +1,4 @@
-# Every target works on a machine with Go and this tree alone; `make help` lists them.
+# Run `make help` for a list of targets.
 .DEFAULT_GOAL := help
 SHELL := /bin/sh
 
@@ -13,18 +13,20 @@ PROGRAMS := ./cmd/colloid ./cmd/meshd ./cmd/runnerd ./cmd/runnerd-shim ./cmd/run
 DEMO     := bin/demo -bin bin
 
 export CGO_ENABLED := 0
+# Builds started by tests use the same flags, and so share the build cache.
+export GOFLAGS := $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath
 
 .PHONY: help
-help: ## this list
+help: ## list the targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 16
 
 .PHONY: build
-build: ## static programs in bin/, and the module of the examples
+build: ## build static binaries and the examples into bin/
 	$(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/ $(PROGRAMS) ./examples/hello
 	GOOS=wasip1 GOARCH=wasm $(GO) build -trimpath -ldflags "-s -w" -buildmode=c-shared -o bin/hello.wasm ./examples/hello-wasm
 
 .PHONY: demo
-demo: build ## three cells, workloads of each kind, a death, a failover; KEEP=1 leaves it running
+demo: build ## start three cells, kill one and watch the failover; KEEP=1 leaves them running
 	@$(GO) build -o bin/ ./e2e/demo
 	@$(DEMO) $(if $(KEEP),-keep)
 
@@ -33,17 +35,33 @@ demo-stop: ## stop and remove demos that were left running
 	@$(GO) build -o bin/ ./e2e/demo
 	@bin/demo -stop
 
+# Most end-to-end tests wait for timers, so more of them run in parallel than there are CPUs.
+RUN_TESTS = $(GO) test -json -vet=off -parallel 4 -timeout $(1) $(PACKAGES) | $(GO) run ./internal/testreport
+
 .PHONY: test
-test: ## every test this machine can run; says what was skipped and why
-	$(GO) vet $(PACKAGES)
-	@$(GO) test -json -timeout 20m $(PACKAGES) | $(GO) run ./internal/testreport
+test: ## run unit, simulator and end-to-end tests (under 12 minutes)
+	@.ci/install .ci/packages
+	@$(call RUN_TESTS,20m)
+
+.PHONY: test-full
+test-full: ## run make test plus the tests with VMs, routers and databases
+	@.ci/install .ci/packages .ci/packages-full
+	@COLLOID_TIER=full $(call RUN_TESTS,35m)
+	@$(MAKE) --no-print-directory vm
+
+.PHONY: soak
+soak: ## run full fault matrices and long repetitions (several hours)
+	@.ci/install .ci/packages .ci/packages-full .ci/packages-soak
+	@COLLOID_TIER=soak $(call RUN_TESTS,6h)
+	$(GO) run ./cmd/colloid-sim -set long -count 10000 -seed $(or $(SEED),$$(date +%s))
+	@$(MAKE) --no-print-directory demo-ten
 
 .PHONY: race
-race: ## the tests under the race detector (needs a C compiler)
+race: ## run the short tests with the race detector (needs a C compiler)
 	@CGO_ENABLED=1 $(GO) test -race -short -json -timeout 20m $(PACKAGES) | $(GO) run ./internal/testreport
 
 .PHONY: bench
-bench: build ## figures of the core and of modules, one line each: BENCH name value
+bench: build ## benchmark the core, streams and runtimes
 	cd bench && $(GO) run ./core && $(GO) run ./stream && $(GO) run ./runtimes && $(GO) run -ldflags=-checklinkname=0 ./giouring
 	cd bench && $(GO) run ./wasm -bin ../bin
 	@$(GO) test -run '^$$' -bench '^BenchmarkColdStart$$' -benchtime 200x ./runnerd/wasm | \
@@ -55,24 +73,24 @@ bench: build ## figures of the core and of modules, one line each: BENCH name va
 	@bin/vm -only netem -figures || { code=$$?; test $$code = 77; }
 
 .PHONY: bench-packages
-bench-packages: ## the Go benchmarks of all packages
+bench-packages: ## run the Go benchmarks of all packages
 	$(GO) test -run '^$$' -bench . -benchmem $(PACKAGES)
 
 .PHONY: bench-cluster
-bench-cluster: build ## 128 cells beside memberlist, failover, idle cost; ARGS="-only failover"
+bench-cluster: build ## benchmark failover, idle cost and 128 cells against memberlist; ARGS="-only failover"
 	cd bench && TMPDIR=$$(test -d /dev/shm && echo /dev/shm || echo $${TMPDIR:-/tmp}) $(GO) run ./cluster -bin ../bin $(ARGS)
 
 .PHONY: e2e
-e2e: build ## the end-to-end tests alone, the long parts too
-	COLLOID_E2E_LONG=1 $(GO) test -count=1 -v -timeout 60m ./e2e/...
+e2e: build ## run all end-to-end tests, including the long ones
+	COLLOID_TIER=soak $(GO) test -count=1 -v -timeout 60m ./e2e/...
 
 .PHONY: vm
-vm: ## the suites that need Linux 6.1 and control groups v2, in QEMU; says so where that cannot run
+vm: ## run the tests that need Linux 6.1 and cgroup v2 in QEMU
 	@$(GO) build -o bin/ ./e2e/vm
-	@bin/vm || { code=$$?; test $$code = 77; }
+	@bin/vm || { test $$? = 77 && test -z "$$CI"; }
 
 .PHONY: demo-ten
-demo-ten: build ## the demo ten times in a row, as it is run by this user
+demo-ten: build ## run the demo ten times
 	@$(GO) build -o bin/ ./e2e/demo
 	@for round in 1 2 3 4 5 6 7 8 9 10; do \
 		$(DEMO) > bin/demo.log 2>&1 || { cat bin/demo.log; echo "demo $$round of 10 failed"; exit 1; }; \
@@ -80,7 +98,7 @@ demo-ten: build ## the demo ten times in a row, as it is run by this user
 	done
 
 .PHONY: fuzz
-fuzz: ## every fuzz target for T each (default 60s)
+fuzz: ## run each fuzz target for T (default 60s)
 	@set -e; mkdir -p bin; cache=$$($(GO) env GOCACHE)/fuzz; \
 	$(GO) list -f '{{.ImportPath}} {{.Dir}}' $(PACKAGES) | while read -r package directory; do \
 		targets=$$(cd $$directory && sed -n 's/^func \(Fuzz[A-Za-z0-9_]*\)(f \*testing.F).*/\1/p' *_test.go 2>/dev/null) || true; \
@@ -93,22 +111,24 @@ fuzz: ## every fuzz target for T each (default 60s)
 				tries=$$((tries + 1)); \
 				if [ $$tries = 3 ] || ! grep -q '^ *context deadline exceeded$$' bin/fuzz.log || \
 					grep -q 'Failing input' bin/fuzz.log; then cat bin/fuzz.log; exit 1; fi; \
-				echo "once more: Go took the end of the time for a failure"; \
+				echo "retrying: Go reported the fuzz timeout as a failure"; \
 			done; tail -n 2 bin/fuzz.log; \
 		done; \
 	done; rm -f bin/fuzz.test bin/fuzz.log
 
 .PHONY: lint
-lint: ## gofmt, vet for amd64 and arm64, house rules
+lint: ## run gofmt, vet (amd64 and arm64), staticcheck and the architecture tests
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
 		if [ -n "$$unformatted" ]; then echo "not formatted with gofmt:"; echo "$$unformatted"; exit 1; fi
 	GOARCH=amd64 $(GO) vet $(PACKAGES)
 	GOARCH=arm64 $(GO) vet $(PACKAGES)
 	cd bench && $(GO) vet ./...
+	$(GO) -C tools build -o ../bin/ honnef.co/go/tools/cmd/staticcheck
+	bin/staticcheck $(PACKAGES)
 	$(GO) test ./internal/archtest
 
 .PHONY: install
-install: build ## programs and shell completions below $(DESTDIR)$(PREFIX)
+install: build ## install binaries and shell completions under $(DESTDIR)$(PREFIX)
 	install -D -m 0755 bin/colloid $(DESTDIR)$(PREFIX)/bin/colloid
 	install -D -m 0755 bin/meshd $(DESTDIR)$(PREFIX)/lib/colloid/meshd
 	install -D -m 0755 bin/runnerd $(DESTDIR)$(PREFIX)/lib/colloid/runnerd
@@ -122,17 +142,17 @@ install: build ## programs and shell completions below $(DESTDIR)$(PREFIX)
 	install -D -m 0644 bin/colloid.fish $(DESTDIR)$(PREFIX)/share/fish/vendor_completions.d/colloid.fish
 
 .PHONY: clean
-clean: ## remove what was built
+clean: ## remove build output
 	rm -rf bin dist
 
 .PHONY: sim
-sim: ## the simulated clusters that every change must pass; the first failure is shrunk and explained
+sim: ## run the fixed set of simulator seeds and shrink the first failure
 	$(GO) run ./cmd/colloid-sim -set ci
 
 .PHONY: sim-long
-sim-long: ## new simulated clusters until stopped; SEED=n where to begin
+sim-long: ## run simulator seeds until interrupted, starting at SEED
 	$(GO) run ./cmd/colloid-sim -set long -seed $(or $(SEED),1000000)
 
 .PHONY: invariants
-invariants: ## which tests hold which invariant and which flaw; fails if a landed one has none
+invariants: ## list the tests that cover each requirement; fail if one has none
 	$(GO) run ./internal/invariants

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 )
 
 // key is the workload of these tests, port where it listens.
@@ -116,7 +117,7 @@ func needRoot(t *testing.T, what string) {
 }
 
 // long says whether the parts that take minutes run too.
-func long() bool { return os.Getenv("COLLOID_E2E_LONG") != "" }
+func long() bool { return testtier.IsSoak() }
 
 // startWith starts a cluster with what the test wants different.
 func startWith(t *testing.T, options cluster.Options) *fixture {

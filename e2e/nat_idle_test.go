@@ -12,7 +12,7 @@ import (
 )
 
 // A cell behind a router that uses another port for each destination is a full member (F36): while nothing happens
-// nobody writes anything about it, for some seconds or, with COLLOID_E2E_LONG, for ten minutes; then it hears a write
+// nobody writes anything about it, for some seconds or, with COLLOID_TIER=soak, for ten minutes; then it hears a write
 // of every other cell within two seconds, and from every other cell its workload's logs are read and a program is run
 // in it (STREAM-3).
 // Covers: F36.

@@ -8,17 +8,16 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 )
 
 // Two machines of one port behind one Linux router, which came to know the others in different order, are each seen at two
 // ports. Their class is PUNCHED and stays so, and every pair is as theory has it, the one with a symmetric router
-// among them (F32, F35). With COLLOID_E2E_LONG, since nothing of it is new to the kernel: the simulator has such a router.
+// among them (F32, F35). With COLLOID_TIER=soak, since nothing of it is new to the kernel: the simulator has such a router.
 // Covers: F32, F35.
 func TestTwoMachinesOfOnePort(t *testing.T) {
 	needRoot(t, "makes namespaces with routers between them")
-	if !long() {
-		t.Skip("takes a minute and more: with COLLOID_E2E_LONG")
-	}
+	testtier.Soak(t)
 	t.Setenv("COLLOID_DEBUG", "1")
 	f := startWith(t, cluster.Options{Apart: true, Routers: []cluster.Router{cluster.NoRouter, cluster.NoRouter, cluster.NoRouter,
 		cluster.Symmetric, cluster.PortRestricted, cluster.NoHairpin, cluster.NoHairpin}})

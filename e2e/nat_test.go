@@ -229,7 +229,7 @@ func (f *fixture) reaches(from, to *cluster.Cell, name string, limit time.Durati
 }
 
 // rebinding lets routers forget everything, or lose power for a moment: once, or twenty times with
-// COLLOID_E2E_LONG, and prints how long it took until a write was there and one of its own was seen elsewhere.
+// COLLOID_TIER=soak, and prints how long it took until a write was there and one of its own was seen elsewhere.
 func (f *fixture) rebinding() {
 	f.t.Helper()
 	rounds := 1

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 )
 
 // Every frame on the links of three real cells is looked at while a cell joins, a secret and a file are distributed,
@@ -144,9 +145,7 @@ func received(cell *cluster.Cell) (bytes int) {
 // Covers: STREAM-3, F36.
 func TestCopyThroughTwoRelaysThatAreKilled(t *testing.T) {
 	needRoot(t, "makes namespaces with routers between them")
-	if !long() {
-		t.Skip("takes most of a minute: set COLLOID_E2E_LONG=1")
-	}
+	testtier.Soak(t)
 	const size, deaths = 1 << 30, 6
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Denied: []int{0, 1, 2, 3, 4}, PolicyLines: "exec *\n" + line,

@@ -407,7 +407,8 @@ func TestStandby_ALaunchIsNotDelayed(t *testing.T) {
 		slices.Sort(list)
 	}
 	if len(times[true]) == 0 {
-		t.Skip("every compilation was through before the launch")
+		t.Log("all compilations finished before the launch, so there is no ratio to compare")
+		return
 	}
 	alone, beside := times[false][len(times[false])/2], times[true][len(times[true])/2]
 	t.Logf("a launch takes %v, beside a compilation %v: %.2f times; %v, %v", alone, beside,

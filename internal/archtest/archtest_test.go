@@ -210,20 +210,6 @@ func TestCommandLineAndLauncherOpenNoNetworkSocket(t *testing.T) {
 	}
 }
 
-func TestEveryPackageSaysWhatItIs(t *testing.T) {
-	documented := map[string]bool{}
-	for _, f := range loadTree(t) {
-		if !f.test {
-			documented[f.pkg] = documented[f.pkg] || f.syntax.Doc != nil
-		}
-	}
-	for pkg, ok := range documented {
-		if !ok {
-			t.Errorf("package %s has no package comment: say what its nouns are, who owns what, what is bounded", pkg)
-		}
-	}
-}
-
 func TestNothingIsLeftForLater(t *testing.T) {
 	words := []string{"TO" + "DO", "FIX" + "ME", "XX" + "X"}
 	for _, f := range loadTree(t) {

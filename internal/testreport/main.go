@@ -12,10 +12,12 @@ import (
 	"os"
 	"slices"
 	"strings"
+
+	"colloid.net/internal/testtier"
 )
 
 func main() {
-	passed, err := report(os.Stdin, os.Stdout)
+	passed, err := report(os.Stdin, os.Stdout, os.Getenv("CI") != "")
 	if err != nil {
 		fmt.Fprintf(os.Stderr, "testreport: %v\n", err)
 		os.Exit(1)
@@ -42,6 +44,7 @@ const lineSizeMax = 16 << 20
 type reporter struct {
 	out       io.Writer
 	output    map[string][]string // of a test, by package and name; of a package, by package alone
+	strict    bool                // an unexpected skip is a failure
 	skipped   []string
 	tests     int
 	packages  int
@@ -50,8 +53,8 @@ type reporter struct {
 	subfailed map[string]bool // tests with a failed subtest: their own output says nothing new
 }
 
-func report(in io.Reader, out io.Writer) (passed bool, err error) {
-	r := &reporter{out: out, output: map[string][]string{}, subfailed: map[string]bool{}}
+func report(in io.Reader, out io.Writer, strict bool) (passed bool, err error) {
+	r := &reporter{out: out, strict: strict, output: map[string][]string{}, subfailed: map[string]bool{}}
 	lines := bufio.NewScanner(in)
 	lines.Buffer(make([]byte, 1<<16), lineSizeMax)
 	for lines.Scan() {
@@ -94,6 +97,10 @@ func (r *reporter) testDone(e event, key string) {
 	switch e.Action {
 	case "skip":
 		r.skipped = append(r.skipped, fmt.Sprintf("%s %s: %s", short(e.Package), e.Test, skipReason(r.output[key])))
+		if reason := skipReason(r.output[key]); r.strict && !strings.HasPrefix(reason, testtier.SkipPrefix) {
+			r.failures++
+			fmt.Fprintf(r.out, "FAIL  %s %s: unexpected skip: %s\n", short(e.Package), e.Test, reason)
+		}
 	case "fail":
 		if parent, _, ok := cutLast(e.Test, "/"); ok {
 			r.subfailed[e.Package+" "+parent] = true

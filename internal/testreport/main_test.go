@@ -1,8 +1,11 @@
 package main
 
 import (
+	"io"
 	"strings"
 	"testing"
+
+	"colloid.net/internal/testtier"
 )
 
 const good = `{"Action":"start","Package":"colloid.net/a"}
@@ -19,7 +22,7 @@ const good = `{"Action":"start","Package":"colloid.net/a"}
 func run(t *testing.T, input string) (bool, string) {
 	t.Helper()
 	var out strings.Builder
-	passed, err := report(strings.NewReader(input), &out)
+	passed, err := report(strings.NewReader(input), &out, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -61,5 +64,16 @@ func TestEveryKindOfFailureFailsTheRun(t *testing.T) {
 	}
 	if passed, _ := run(t, ""); passed {
 		t.Error("a run of nothing passed")
+	}
+}
+
+func TestStrictModeAcceptsOnlyTierSkips(t *testing.T) {
+	for input, want := range map[string]bool{
+		good: false,
+		strings.Replace(good, "needs root", testtier.SkipPrefix+"soak", 1): true,
+	} {
+		if passed, err := report(strings.NewReader(input), io.Discard, true); err != nil || passed != want {
+			t.Errorf("passed = %v, %v; want %v for\n%s", passed, err, want, input)
+		}
 	}
 }

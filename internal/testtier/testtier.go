@@ -28,3 +28,10 @@ func Soak(t testing.TB) {
 		t.Skip(SkipPrefix + "soak")
 	}
 }
+
+// SkipToVM skips a test because this host lacks a kernel feature. The test must belong to a suite of e2e/vm, where
+// the feature exists and a skip is a failure.
+func SkipToVM(t testing.TB, missing string) {
+	t.Helper()
+	t.Skip(SkipPrefix + "vm: needs " + missing)
+}

@@ -6,6 +6,8 @@ import (
 	"os"
 	"testing"
 	"time"
+
+	"colloid.net/internal/testtier"
 )
 
 // roundTrip is the one of the figures.
@@ -19,7 +21,7 @@ func newLink(t *testing.T, options Options) *Link {
 	}
 	l, err := New(options)
 	if err != nil {
-		t.Skipf("no such link here: %v", err)
+		testtier.SkipToVM(t, "netem: "+err.Error())
 	}
 	t.Cleanup(func() {
 		if err := l.Close(); err != nil {

@@ -2,18 +2,18 @@ package sim
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"testing"
 	"time"
 
+	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/state"
 )
 
-// long says whether the tests that simulate days are wanted: COLLOID_SIM_LONG=1.
-func long() bool { return os.Getenv("COLLOID_SIM_LONG") != "" }
+// long says whether the tests that simulate days are wanted: COLLOID_TIER=soak.
+func long() bool { return testtier.IsSoak() }
 
 // heldBy counts the cells that hold a key.
 func heldBy(w *World, key string) (count int) {

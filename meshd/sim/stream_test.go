@@ -3,11 +3,11 @@ package sim
 import (
 	"bytes"
 	"net/netip"
-	"os"
 	"slices"
 	"testing"
 	"time"
 
+	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/stream"
@@ -310,16 +310,16 @@ func TestRebindingSources(t *testing.T) {
 	}
 }
 
-// size is how much a test moves, or 1 GB with COLLOID_SIM_LONG.
+// size is how much a test moves, or 1 GB with COLLOID_TIER=soak.
 func size(usual int) int {
-	if os.Getenv("COLLOID_SIM_LONG") != "" {
+	if testtier.IsSoak() {
 		return 1 << 30
 	}
 	return usual
 }
 
 // Much data through one relay of several, each of which dies when its turn has come: it goes on, and no byte is
-// wrong. 16 MB, with COLLOID_SIM_LONG 1 GB.
+// wrong. 16 MB, with COLLOID_TIER=soak 1 GB.
 // Covers: STREAM-3.
 func TestMuchDataThroughDyingRelays(t *testing.T) {
 	size := size(16 << 20)
@@ -351,7 +351,7 @@ func TestMuchDataThroughDyingRelays(t *testing.T) {
 
 // Much data between two machines behind routers that can only be relayed, one of which talks to the machines 0 and
 // 1 alone, the other to 2 and 3: every byte passes two relays, and in each part of the data one of these is killed,
-// on this side or on that. 64 MB, with COLLOID_SIM_LONG 1 GB.
+// on this side or on that. 64 MB, with COLLOID_TIER=soak 1 GB.
 // Covers: STREAM-3, F36.
 func TestMuchDataThroughTwoRelaysThatDie(t *testing.T) {
 	const parts = 4

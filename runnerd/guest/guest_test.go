@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testtier"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/cgroup"
@@ -36,7 +37,7 @@ type host struct {
 func newHost(t *testing.T) *host {
 	t.Helper()
 	if os.Getenv("COLLOID_VM") == "" {
-		t.Skip("not in the machine of make vm")
+		testtier.SkipToVM(t, "a disposable Linux 6.1 host")
 	}
 	root, own, err := cgroup.Mount()
 	if err != nil {

@@ -16,6 +16,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 
+	"colloid.net/internal/testtier"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/image/imagetest"
@@ -48,7 +49,7 @@ const boxText = "of the image\n"
 func newPods(t *testing.T) *pods {
 	t.Helper()
 	if os.Getenv("COLLOID_VM") == "" {
-		t.Skip("not in the machine of make vm")
+		testtier.SkipToVM(t, "a disposable Linux 6.1 host")
 	}
 	base := t.TempDir()
 	p := &pods{t: t, directory: filepath.Join(base, "state")}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"unsafe"
 
+	"colloid.net/internal/testtier"
 	"golang.org/x/sys/unix"
 )
 
@@ -20,7 +21,7 @@ func needProjects(t *testing.T, directory string) {
 	}
 	defer unix.Close(fd)
 	if !projectsLimited(fd) {
-		t.Skip("needs a file system with project quotas for temporary files: ext4 or xfs, mounted with prjquota")
+		testtier.SkipToVM(t, "a file system mounted with prjquota")
 	}
 }
 
