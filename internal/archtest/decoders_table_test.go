@@ -202,6 +202,9 @@ const handsOn = "hands on to "
 
 // unfuzzed says why a decoder has no target of its own: "package function" and the reason.
 var unfuzzed = map[string]string{
+	"internal/policyfile Read": "returns the text unparsed, bounded",
+	"internal/policyfile Open": "passes the text to the parser of the helper",
+
 	"internal/cli readSource":         "takes a file of the operator as it is",
 	"internal/cli forgetCell":         "reads an id that the same function has looked up in a status",
 	"internal/cli app.readInput":      handsOn + "readBounded",
