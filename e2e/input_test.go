@@ -98,7 +98,6 @@ func TestEveryKindIsPlannedAndExplained(t *testing.T) {
 stateful redis {
     image docker.io/redis@`+digest+`
     replicas 1
-    replication_factor 3
     port 6379:6379
     volume data /data
     cpu 1000m

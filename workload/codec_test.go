@@ -53,8 +53,7 @@ func TestGoldenEncodings(t *testing.T) {
 	}{
 		{"minimal", &Spec{Runtime: RuntimeOCI, Replicas: 1, Image: "nginx"}},
 		{"full", full()},
-		{"process", &Spec{Runtime: RuntimeProcess, Replicas: 5, Image: "/usr/bin/x", Ports: []Port{{80, 80,
-			TCP}}}},
+		{"process", &Spec{Runtime: RuntimeProcess, Replicas: 5, Image: "/usr/bin/x", Ports: []Port{{Host: 80, Container: 80}}}},
 		{"wasm", &Spec{Runtime: RuntimeWasm, Replicas: 5, Image: "https://a/b.wasm", Deterministic: true,
 			Capabilities: CapabilityKVRead | CapabilityMetrics}},
 	}
@@ -79,7 +78,7 @@ func TestGoldenEncodings(t *testing.T) {
 	}
 	byHand := "0102" + "0003" + "0000" + "0100" + "016e" + "01" + "00501f90" +
 		"01" + "00000000000000000000ffff0a000064" + "0050" + "00000000" + "00" + "030103"
-	s := &Spec{Runtime: RuntimeOCI, Replicas: 3, MemoryMiB: 256, Image: "n", Ports: []Port{{80, 8080, TCP}},
+	s := &Spec{Runtime: RuntimeOCI, Replicas: 3, MemoryMiB: 256, Image: "n", Ports: []Port{{Host: 80, Container: 8080}},
 		VIPs: []VIP{vip("10.0.0.100:80", 0, VIPModeBoth, 0, TCP)}}
 	if encoded := hex.EncodeToString(mustEncode(t, s)); encoded != byHand {
 		t.Errorf("got %s, want %s as laid out by hand", encoded, byHand)
@@ -94,7 +93,7 @@ func TestFullSpecCoversEveryField(t *testing.T) {
 		if name == "Deterministic" || name == "NoFailover" || name == "Capabilities" {
 			continue // exclude others that are there
 		}
-		if s.Field(i).IsZero() {
+		if s.Field(i).IsZero() && reflect.ValueOf(*fullJob()).Field(i).IsZero() {
 			t.Errorf("full() leaves %s at its default", name)
 		}
 	}
@@ -127,13 +126,12 @@ func TestLimitsOfTheFixedFields(t *testing.T) {
 		{"image of 255", base(func(s *Spec) { s.Image = strings.Repeat("a", 255) }), ""},
 		{"image of 256", base(func(s *Spec) { s.Image = strings.Repeat("a", 256) }), "at most 255"},
 		{"17 ports", base(func(s *Spec) { s.Ports = make([]Port, 17) }), "at most 16"},
-		{"argument of 256", base(func(s *Spec) { s.Arguments = []string{strings.Repeat("a", 256)} }),
-			"at most 255"},
+		{"argument of 256", base(func(s *Spec) { s.Arguments = []string{strings.Repeat("a", 256)} }), ""},
 		{"512 bytes", base(func(s *Spec) {
-			s.Arguments = []string{strings.Repeat("a", 255), strings.Repeat("b", 512-21-257-2)}
+			s.Arguments = []string{strings.Repeat("a", 255), strings.Repeat("b", 512-21-259-2)}
 		}), ""},
 		{"513 bytes", base(func(s *Spec) {
-			s.Arguments = []string{strings.Repeat("a", 255), strings.Repeat("b", 512-21-257-1)}
+			s.Arguments = []string{strings.Repeat("a", 255), strings.Repeat("b", 512-21-259-1)}
 		}), "takes 513 bytes, expected at most 512"},
 	} {
 		encoded, err := Encode(test.spec)
@@ -273,11 +271,13 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		t.Error("computing the digest changed the specification")
 	}
 	placementOnly := map[string]bool{"Replicas": true, "Priority": true, "Networks": true, "Aliases": true, "Constraints": true, "Update": true,
-		"SignatureKeyID": true, "Signature": true}
+		"SignatureKeyID": true, "Signature": true, "EveryCell": true, "Schedule": true, "DependsOn": true}
 	for i := range reflect.TypeFor[Spec]().NumField() {
 		name := reflect.TypeFor[Spec]().Field(i).Name
 		s := full()
 		s.NoFailover, s.Deterministic, s.Capabilities = true, true, 1
+		s.Container.Init, s.StopSignal, s.Job, s.EveryCell, s.Schedule = true, 3, true, true, "@daily"
+		s.DependsOn = []Dependency{{Name: "db"}}
 		all := s.InstanceDigest()
 		reflect.ValueOf(s).Elem().Field(i).SetZero()
 		if changed := s.InstanceDigest() != all; changed == placementOnly[name] {
@@ -320,7 +320,8 @@ func FuzzDecode(f *testing.F) {
 	f.Add(append(bytes.Clone(minimal), 0x20, 1, 7))
 	f.Add(mustEncode(f, full()))
 	f.Add(mustEncode(f, &Spec{Runtime: RuntimeWasm, Image: "oci://a/b", Capabilities: 3}))
-	f.Add(mustEncode(f, &Spec{Runtime: RuntimeProcess, Image: "/b", Ports: []Port{{7, 7, UDP}},
+	f.Add(mustEncode(f, fullJob()))
+	f.Add(mustEncode(f, &Spec{Runtime: RuntimeProcess, Image: "/b", Ports: []Port{{Host: 7, Container: 7, Protocol: UDP}},
 		Health: Health{Kind: HealthHTTP, Port: 7, Path: "/"}}))
 	f.Fuzz(func(t *testing.T, encoded []byte) {
 		before := bytes.Clone(encoded)

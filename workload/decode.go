@@ -171,7 +171,7 @@ func (s *Spec) decodeExtension(kind byte, r *reader) {
 			s.VIPs[i].Target = r.uint16()
 		}
 	default:
-		panic(fmt.Sprintf("workload: known record %d has no decoder", kind))
+		codecOf(kind).decode(r, s)
 	}
 }
 
@@ -180,7 +180,7 @@ func (s *Spec) keepUnknown(kind byte, value []byte) error {
 	if kind&tlvCritical != 0 {
 		return fmt.Errorf("%w (record %d)", ErrCritical, kind)
 	}
-	record := append([]byte{kind, byte(len(value))}, value...)
+	record := appendText([]byte{kind}, string(value))
 	s.UnknownInformative = append(s.UnknownInformative, record)
 	return nil
 }
@@ -206,9 +206,9 @@ type reader struct {
 	short bool
 }
 
-var zeros [tlvSizeMax]byte
+var zeros [64]byte // as long as the largest fixed-size field
 
-// take gives the next n bytes, n <= tlvSizeMax, or n zeros when there are fewer.
+// take returns the next n bytes, or n zeros if fewer remain.
 func (r *reader) take(n int) []byte {
 	if n > len(r.rest) {
 		r.short, r.rest = true, nil
@@ -222,7 +222,24 @@ func (r *reader) take(n int) []byte {
 func (r *reader) byte() byte     { return r.take(1)[0] }
 func (r *reader) uint16() uint16 { return binary.BigEndian.Uint16(r.take(2)) }
 func (r *reader) uint32() uint32 { return binary.BigEndian.Uint32(r.take(4)) }
-func (r *reader) text() []byte   { return r.take(int(r.byte())) }
+func (r *reader) uvarint() uint64 {
+	value, n := binary.Uvarint(r.rest)
+	if n <= 0 {
+		r.short, r.rest = true, nil
+		return 0
+	}
+	r.rest = r.rest[n:]
+	return value
+}
+
+func (r *reader) text() []byte {
+	n := r.uvarint()
+	if n > uint64(len(r.rest)) {
+		r.short, r.rest = true, nil
+		return nil
+	}
+	return r.take(int(n))
+}
 
 func (r *reader) remainder() string { return string(r.take(len(r.rest))) }
 

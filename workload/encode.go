@@ -11,12 +11,12 @@ import (
 // refuses. Layout, all numbers big-endian:
 //
 //	runtime 1, flags 1, replicas 2, cpu millicores 2, memory 2,
-//	image length 1, image,
+//	image uvarint length, image,
 //	port count 1, each: host 2, container 2,
 //	vip count 1, each: address 16, port 2,
 //	capabilities 4,
-//	volume count 1, each: name length 1, name, mount length 1, mount path,
-//	records (type 1, length 1, value) of tlv.go, ascending; a default has none
+//	volume count 1, each: name uvarint length, name, mount uvarint length, mount path,
+//	records (type 1, uvarint length, value) of tlv.go, ascending; a default has none
 func Encode(s *Spec) ([]byte, error) {
 	if err := s.Validate(); err != nil {
 		return nil, err
@@ -85,10 +85,9 @@ func (s *Spec) flags() byte {
 	return flags
 }
 
-// appendText writes a length byte and the text.
+// appendText appends the length of text as a uvarint, then text.
 func appendText(dst []byte, text string) []byte {
-	text = text[:min(len(text), tlvSizeMax)]
-	return append(append(dst, byte(len(text))), text...)
+	return append(binary.AppendUvarint(dst, uint64(len(text))), text...)
 }
 
 // tlvWriter writes records in ascending order.
@@ -102,8 +101,7 @@ func (w *tlvWriter) put(kind byte, value []byte) {
 		panic(fmt.Sprintf("workload: record %d written after %d", kind, w.last))
 	}
 	w.last = kind
-	value = value[:min(len(value), tlvSizeMax)]
-	w.dst = append(w.dst, kind, byte(len(value)))
+	w.dst = binary.AppendUvarint(append(w.dst, kind), uint64(len(value)))
 	w.dst = append(w.dst, value...)
 }
 
@@ -177,6 +175,9 @@ func (w *tlvWriter) critical(s *Spec) {
 	for _, alias := range s.Aliases {
 		w.put(tlvAlias, append(appendText(nil, alias.Name), alias.Network...))
 	}
+	for _, codec := range recordCodecs {
+		codec.encode(w, codec.kind, s)
+	}
 }
 
 func (s *Spec) signed() bool {
@@ -185,7 +186,7 @@ func (s *Spec) signed() bool {
 
 func (h *Health) isZero() bool {
 	return h.Kind == HealthDefault && h.Port == 0 && h.Path == "" && len(h.Command) == 0 &&
-		h.IntervalMillisecond == 0 && h.TimeoutMillisecond == 0 && h.FailuresMax == 0
+		h.IntervalMillisecond == 0 && h.TimeoutMillisecond == 0 && h.FailuresMax == 0 && h.StartPeriodMillisecond == 0
 }
 
 func appendHealth(dst []byte, h *Health) []byte {

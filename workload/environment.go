@@ -24,6 +24,7 @@ type File struct {
 	Path    string
 	Mode    uint16 // permission bits
 	Content []byte
+	Owner   string // USER[:GROUP] inside a container; empty means the workload's user
 }
 
 // Bounds of an environment. The whole is bounded by what eight sealed values of the store hold.
@@ -31,14 +32,14 @@ const (
 	EnvironmentSizeMax      = 4000
 	EnvironmentVariablesMax = 64
 	EnvironmentFilesMax     = 16
-	FileModeDefault         = 0o400
+	FileModeDefault         = 0o444
 )
 
 // Kinds of records of an encoded environment.
 const (
 	environmentVersion  = 1
-	environmentVariable = 1 // name length 1, name, value length 2, value
-	environmentFile     = 2 // path length 1, path, mode 2, content length 2, content
+	environmentVariable = 1 // name, value; each text has a uvarint length
+	environmentFile     = 2 // path, mode (2 bytes), content, owner
 )
 
 // IsEmpty reports whether there is nothing in it.
@@ -66,14 +67,12 @@ func EncodeEnvironment(e *Environment) ([]byte, error) {
 	encoded := []byte{environmentVersion}
 	for _, v := range e.Variables {
 		encoded = appendText(append(encoded, environmentVariable), v.Name)
-		encoded = binary.BigEndian.AppendUint16(encoded, uint16(len(v.Value)))
-		encoded = append(encoded, v.Value...)
+		encoded = appendText(encoded, v.Value)
 	}
 	for _, f := range e.Files {
 		encoded = appendText(append(encoded, environmentFile), f.Path)
 		encoded = binary.BigEndian.AppendUint16(encoded, f.Mode)
-		encoded = binary.BigEndian.AppendUint16(encoded, uint16(len(f.Content)))
-		encoded = append(encoded, f.Content...)
+		encoded = appendText(appendText(encoded, string(f.Content)), f.Owner)
 	}
 	if len(encoded) > EnvironmentSizeMax {
 		return nil, fmt.Errorf("secrets and files take %d bytes with their names, expected at most %d: shorten them, or put large "+
@@ -89,7 +88,7 @@ func (e *Environment) check() error {
 	}
 	for i, v := range e.Variables {
 		switch {
-		case !validVariable(v.Name) || len(v.Name) > TextLengthMax:
+		case !validVariable(v.Name) || len(v.Name) > PathLengthMax:
 			return fmt.Errorf("%.80q is no variable, expected a name of letters, digits and _", v.Name)
 		case len(v.Value) > EnvironmentSizeMax || strings.IndexByte(v.Value, 0) >= 0:
 			return fmt.Errorf("variable %s has %d bytes or a zero byte, expected at most %d bytes of text", v.Name,
@@ -103,6 +102,8 @@ func (e *Environment) check() error {
 		case !ValidFilePath(f.Path):
 			return fmt.Errorf("%.80q is no place for a file, expected a clean absolute path outside /proc, /sys "+
 				"and /dev", f.Path)
+		case f.Owner != "" && !validUser(f.Owner):
+			return fmt.Errorf("file %s has an invalid owner, expected USER or USER:GROUP", f.Path)
 		case f.Mode > 0o777:
 			return fmt.Errorf("file %s has mode %o, expected permission bits up to 0777", f.Path, f.Mode)
 		case len(f.Content) > EnvironmentSizeMax:
@@ -138,52 +139,18 @@ func DecodeEnvironment(encoded []byte) (*Environment, error) {
 		return nil, ErrEnvironment
 	}
 	e := new(Environment)
-	rest, last := encoded[1:], byte(0)
-	take := func(width int) ([]byte, bool) { // a length of width bytes and as much behind it
-		if len(rest) < width {
-			return nil, false
-		}
-		length := int(rest[0])
-		if width == 2 {
-			length = int(binary.BigEndian.Uint16(rest))
-		}
-		if len(rest) < width+length {
-			return nil, false
-		}
-		taken := rest[width : width+length]
-		rest = rest[width+length:]
-		return taken, true
-	}
-	for len(rest) > 0 {
-		kind := rest[0]
-		rest = rest[1:]
-		name, ok := take(1)
-		if !ok || kind < last || kind != environmentVariable && kind != environmentFile {
-			return nil, ErrEnvironment
-		}
-		last = kind
-		mode := uint16(0)
-		if kind == environmentFile {
-			if len(rest) < 2 {
-				return nil, ErrEnvironment
-			}
-			mode, rest = binary.BigEndian.Uint16(rest), rest[2:]
-		}
-		content, ok := take(2)
-		if !ok {
-			return nil, ErrEnvironment
-		}
-		if kind == environmentVariable {
-			e.Variables = append(e.Variables, Variable{string(name), string(content)})
+	for r := (reader{rest: encoded[1:]}); len(r.rest) > 0; {
+		if r.byte() == environmentVariable {
+			e.Variables = append(e.Variables, Variable{string(r.text()), string(r.text())})
 		} else {
-			e.Files = append(e.Files, File{string(name), mode, slices.Clone(content)})
+			e.Files = append(e.Files, File{string(r.text()), r.uint16(), slices.Clone(r.text()), string(r.text())})
 		}
 		if len(e.Variables) > EnvironmentVariablesMax || len(e.Files) > EnvironmentFilesMax {
 			return nil, ErrEnvironment
 		}
 	}
-	if err := e.check(); err != nil {
-		return nil, err
+	if again, err := EncodeEnvironment(e); err != nil || !slices.Equal(again, encoded) {
+		return nil, ErrEnvironment
 	}
 	return e, nil
 }

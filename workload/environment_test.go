@@ -12,7 +12,7 @@ import (
 func someEnvironment() *Environment {
 	return &Environment{
 		Variables: []Variable{{"PASSWORD", "geheim"}, {"EMPTY", ""}},
-		Files:     []File{{"/etc/app/key.pem", 0o400, []byte{0, 1, 2}}, {"/etc/app.conf", 0o444, nil}},
+		Files:     []File{{"/etc/app/key.pem", 0o400, []byte{0, 1, 2}, "app:app"}, {"/etc/app.conf", 0o444, nil, ""}},
 	}
 }
 
@@ -27,7 +27,7 @@ func TestEnvironmentRoundTrip(t *testing.T) {
 		for _, path := range rapid.SliceOfNDistinct(rapid.StringMatching(`/etc/[a-z]{1,20}`), 0, 4, rapid.ID[string]).
 			Draw(t, "paths") {
 			e.Files = append(e.Files, File{path, rapid.Uint16Range(0, 0o777).Draw(t, "mode"),
-				rapid.SliceOfN(rapid.Byte(), 0, 200).Draw(t, "content")})
+				rapid.SliceOfN(rapid.Byte(), 0, 200).Draw(t, "content"), ""})
 		}
 		encoded, err := EncodeEnvironment(e)
 		if err != nil {
@@ -119,13 +119,13 @@ func TestSourcesOfABlock(t *testing.T) {
 		{Name: "TOKEN", Origin: FromVariable, From: "TOKEN", Line: 5},
 		{Name: "EMPTY", Origin: FromLiteral, Line: 6},
 		{Path: "/etc/x.conf", Mode: 0o440, Origin: FromFile, From: "x.conf", Line: 7},
-		{Path: "/etc/y.conf", Mode: FileModeDefault, Origin: FromLiteral, From: "a\nb", Line: 8},
+		{Path: "/etc/y.conf", Mode: 0o400, Origin: FromLiteral, From: "a\nb", Line: 8},
 	}
 	if !reflect.DeepEqual(blocks[0].Sources, want) {
 		t.Errorf("got %+v", blocks[0].Sources)
 	}
 	for statement, complaint := range map[string]string{
-		"secret A-B from env X":                         "unexpected A-B",
+		"secret A%B from env X":                         "unexpected A%B",
 		"secret A of env X":                             "unexpected of",
 		"secret A from vault X":                         "unexpected vault",
 		"secret A from env":                             "lacks an argument",

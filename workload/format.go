@@ -61,7 +61,12 @@ func (s *Spec) lines() []line {
 		w.put("env", name, quote(value))
 	}
 	w.putIf(s.EnvironmentDigest != [32]byte{}, "env_digest", hex.EncodeToString(s.EnvironmentDigest[:]))
-	w.put("replicas", decimal(uint32(s.Replicas)))
+	w.putIf(!s.EveryCell, "replicas", decimal(uint32(s.Replicas)))
+	w.putIf(s.EveryCell, "replicas", "all")
+	w.putIf(s.Schedule != "", "schedule", quote(s.Schedule))
+	for _, d := range s.DependsOn {
+		w.put("depends_on", d.Name, d.Condition.String())
+	}
 	s.networkLines(&w)
 	w.putIf(s.CPUMillicores != 0, "cpu", formatCPU(s.CPUMillicores))
 	w.putIf(s.MemoryMiB != 0, "mem", formatUnits(s.MemoryMiB, memoryUnits))
@@ -76,6 +81,7 @@ func (s *Spec) lines() []line {
 	s.policyLines(&w)
 	w.putIf(s.User != "", "user", quote(s.User))
 	w.putIf(s.ReadOnlyRoot, "read_only", "true")
+	s.Container.lines(&w)
 	w.putIf(s.signed(), "signature", hex.EncodeToString(s.SignatureKeyID[:]), hex.EncodeToString(s.Signature[:]))
 	for _, record := range s.UnknownInformative {
 		w.put("extension", hex.EncodeToString(record))
@@ -123,6 +129,7 @@ func (s *Spec) policyLines(w *lineWriter) {
 	w.putIf(s.NoFailover, "no_failover", "true")
 	w.putIf(s.Oversubscribe, "oversubscribe", "true")
 	w.putIf(s.StopGraceSeconds != 0, "stop_grace", strconv.Itoa(int(s.StopGraceSeconds))+"s")
+	w.putIf(s.StopSignal != 0, "stop_signal", signalName(s.StopSignal))
 	w.putIf(s.Priority != 0, "priority", strconv.Itoa(int(s.Priority)))
 	w.putIf(s.Architecture != "", "arch", syntax.Quote(s.Architecture))
 	for _, c := range s.Constraints {
@@ -158,6 +165,9 @@ func (h *Health) words() []string {
 	}
 	if h.FailuresMax != 0 {
 		words = append(words, "failures="+strconv.Itoa(int(h.FailuresMax)))
+	}
+	if h.StartPeriodMillisecond != 0 {
+		words = append(words, "start_period="+formatUnits(h.StartPeriodMillisecond, durationUnits))
 	}
 	return words
 }

@@ -14,7 +14,7 @@ func full() *Spec {
 	return &Spec{
 		Runtime: RuntimeOCI, Stateful: true, Oversubscribe: true, Replicas: 3,
 		CPUMillicores: 70000, MemoryMiB: 65552, Image: "docker.io/redis:7", ImageDigest: [32]byte{1, 31: 2},
-		Ports: []Port{{80, 8080, TCP}, {0, 53, UDP}},
+		Ports: []Port{{Host: 80, Container: 8080}, {Host: 0, Container: 53, Protocol: UDP}},
 		VIPs: []VIP{vip("10.0.0.100:80", 8080, VIPModeBoth, VIPPathDSR, TCP), vip("[fd00::1]:53", 0,
 			0, 0, UDP)},
 		Networks: []string{"a", "b"}, Aliases: []Alias{{"db", "a"}},
@@ -137,8 +137,8 @@ func drawNetwork(t *rapid.T, s *Spec) {
 	protocol := rapid.SampledFrom([]Protocol{TCP, UDP})
 	port := rapid.Uint16Range(1, math.MaxUint16)
 	s.Ports = listOf(t, "ports", 3, rapid.Custom(func(t *rapid.T) Port {
-		p := Port{sometimes(t, "host", port), port.Draw(t, "container"), protocol.Draw(t, "protocol")}
-		if s.Runtime == RuntimeProcess {
+		p := Port{sometimes(t, "host", port), port.Draw(t, "container"), protocol.Draw(t, "protocol"), netip.Addr{}}
+		if s.Runtime == RuntimeProcess || s.Runtime == RuntimeWasm && p.Host == 0 {
 			p.Host = p.Container
 		}
 		return p
@@ -203,4 +203,16 @@ func drawPolicies(t *rapid.T, s *Spec) {
 	s.PidsMax = sometimes(t, "pids", rapid.Uint32Range(0, PidsLimitMax))
 	s.DiskMiB = sometimes(t, "disk", rapid.Uint32())
 	s.ReadOnlyRoot = rapid.Bool().Draw(t, "read only")
+}
+
+// fullJob sets the fields that full leaves out.
+func fullJob() *Spec {
+	return &Spec{
+		Runtime: RuntimeOCI, Image: "a", Replicas: 1, Job: true, Restart: RestartNever, Schedule: "@daily",
+		EveryCell: true, DependsOn: []Dependency{{"db", ConditionHealthy}}, StopSignal: 3,
+		Container: Container{
+			ShmMiB: 128, Tmpfs: []Tmpfs{{"/t", 1, 0o700}}, Ulimits: []Ulimit{{"core", 1, Unlimited}}, WorkDir: "/w",
+			Hostname: "h", Init: true, Sysctls: []string{"net.a=1"}, CapAdd: []string{"KILL"}, CapDrop: []string{"ALL"},
+		},
+	}
 }

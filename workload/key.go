@@ -20,7 +20,7 @@ func ValidName(name string) bool {
 
 // ValidKind reports whether kind is one of those that hold workloads.
 func ValidKind(kind Kind) bool {
-	return kind == KindSpread || kind == KindStateful || kind == KindWasm
+	return kind == KindSpread || kind == KindStateful || kind == KindWasm || kind == KindJob
 }
 
 // Key gives the key of a workload, for instance "spread.web".
@@ -50,9 +50,13 @@ func CheckKey(key string, s *Spec) error {
 
 func checkKind(kind Kind, s *Spec) *problem {
 	switch {
+	case s.Job != (kind == KindJob):
+		return &problem{"", 0, "the job flag does not match the key, expected it exactly under job."}
+	case s.Job && s.Stateful != (len(s.Volumes) > 0):
+		return &problem{"", 0, "the stateful flag is wrong, expected it exactly for a job with volumes"}
 	case kind == KindStateful && !s.Stateful:
 		return &problem{"", 0, "specification lacks the stateful flag, expected it under stateful."}
-	case kind != KindStateful && s.Stateful:
+	case kind != KindStateful && s.Stateful && !s.Job:
 		return &problem{"", 0, "specification has the stateful flag, expected it only under stateful."}
 	case kind == KindWasm && s.Runtime != RuntimeWasm:
 		return &problem{runtimeKey(s.Runtime), 0, "a wasm workload does not run this, expected module URL"}

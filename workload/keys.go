@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"colloid.net/workload/syntax"
@@ -34,12 +35,12 @@ func init() {
 		"sha256":             {"64-HEX-DIGITS", 1, 1, false, readSHA256},
 		"command":            {"WORD...", 1, many, false, readCommand},
 		"args":               {"WORD...", 1, many, false, readArguments},
-		"env":                {"NAME VALUE", 2, 2, true, readEnvironment},
+		"env":                {"NAME VALUE", 1, 2, true, readEnvironment},
 		"secret":             {secretUsage, 4, 4, true, readSecret},
-		"file":               {fileUsage, 4, 5, true, readFile},
+		"file":               {fileUsage, 4, 6, true, readFile},
 		"env_digest":         {"64-HEX-DIGITS", 1, 1, false, readEnvironmentDigest},
-		"replicas":           {"NUMBER", 1, 1, false, readReplicas},
-		"port":               {"[HOST:]CONTAINER[/udp]", 1, 1, true, readPort},
+		"replicas":           {"NUMBER|all", 1, 1, false, readReplicas},
+		"port":               {"[[ADDRESS:]HOST:]CONTAINER[/udp]", 1, 1, true, readPort},
 		"vip":                {vipUsage, 1, 4, true, readVIP},
 		"network":            {"NAME...", 1, many, false, readNetworks},
 		"alias":              {"NAME [network=NAME]", 1, 2, true, readAlias},
@@ -65,6 +66,18 @@ func init() {
 		"priority":           {"NUMBER", 1, 1, false, readPriority},
 		"signature":          {"KEY SIGNATURE", 2, 2, false, readSignature},
 		"extension":          {"HEX", 1, 1, true, readExtension},
+		"workdir":            {"/PATH", 1, 1, false, readWorkDir},
+		"hostname":           {"NAME", 1, 1, false, readHostname},
+		"init":               {"true|false", 1, 1, false, readInit},
+		"shm_size":           {"64mb", 1, 1, false, readShmSize},
+		"tmpfs":              {tmpfsUsage, 1, 3, true, readTmpfs},
+		"ulimit":             {"NAME SOFT[:HARD]", 1, 2, true, readUlimit},
+		"sysctl":             {"NAME VALUE", 1, 2, true, readSysctl},
+		"cap_add":            {"NAME...", 1, many, false, readCapAdd},
+		"cap_drop":           {"NAME...", 1, many, false, readCapDrop},
+		"stop_signal":        {"SIGNAL", 1, 1, false, readStopSignal},
+		"schedule":           {"CRON", 1, 5, false, readSchedule},
+		"depends_on":         {"NAME [started|healthy|completed]", 1, 2, true, readDependsOn},
 	}
 }
 
@@ -207,7 +220,10 @@ func readCommand(r *blockReader, s *syntax.Statement)   { r.spec.Command = texts
 func readArguments(r *blockReader, s *syntax.Statement) { r.spec.Arguments = texts(s.Arguments) }
 
 func readEnvironment(r *blockReader, s *syntax.Statement) {
-	name, value := s.Arguments[0], s.Arguments[1].Text
+	name, value, ok := r.assignment(s)
+	if !ok {
+		return
+	}
 	if !validVariable(name.Text) {
 		r.expected(name, "the name of a variable: letters, digits and _")
 		return
@@ -219,6 +235,9 @@ func readEnvironment(r *blockReader, s *syntax.Statement) {
 }
 
 func readReplicas(r *blockReader, s *syntax.Statement) {
+	if r.spec.EveryCell = s.Arguments[0].Text == "all"; r.spec.EveryCell {
+		return
+	}
 	r.spec.Replicas = uint16(r.number(s.Arguments[0], 0, math.MaxUint16, "a number from 0 to 65535"))
 }
 
@@ -233,9 +252,14 @@ func cutProtocol(text string) (string, Protocol) {
 func readPort(r *blockReader, s *syntax.Statement) {
 	word := s.Arguments[0]
 	text, protocol := cutProtocol(word.Text)
-	host, container, mapped := strings.Cut(text, ":")
-	if !mapped {
-		host, container = "", host
+	colon := strings.LastIndexByte(text, ':')
+	host, container, mapped := text[:max(colon, 0)], text[colon+1:], colon >= 0
+	var address netip.Addr
+	if bound, err := netip.ParseAddrPort(host); err == nil {
+		host = strconv.Itoa(int(bound.Port()))
+		if !bound.Addr().IsUnspecified() {
+			address = bound.Addr().Unmap()
+		}
 	}
 	inside, ok := number(container, math.MaxUint16)
 	outside := uint64(0)
@@ -249,7 +273,7 @@ func readPort(r *blockReader, s *syntax.Statement) {
 		return
 	}
 	r.place(s)
-	r.spec.Ports = append(r.spec.Ports, Port{uint16(outside), uint16(inside), protocol})
+	r.spec.Ports = append(r.spec.Ports, Port{uint16(outside), uint16(inside), protocol, address})
 }
 
 const vipUsage = "ADDRESS:PORT[/udp] [mode=l2|l3|both] [path=tunnel|dsr|nat] [target=PORT]"
@@ -310,7 +334,7 @@ func readMemory(r *blockReader, s *syntax.Statement) { r.spec.MemoryMiB = r.mebi
 func readDisk(r *blockReader, s *syntax.Statement)   { r.spec.DiskMiB = r.mebibytes(s.Arguments[0]) }
 
 func (r *blockReader) mebibytes(word syntax.Word) uint32 {
-	value, ok := parseUnits(word.Text, memoryUnits)
+	value, ok := parseSize(word.Text)
 	if !ok || value == 0 {
 		r.expected(word, "a size as in 256mb or 1gb (1mb = 1048576 bytes)")
 	}
@@ -359,3 +383,19 @@ func readReadOnly(r *blockReader, s *syntax.Statement) {
 }
 
 func (r *blockReader) boolean(word syntax.Word) bool { return r.choice(word, "true", "false") == 0 }
+
+// assignment reads the arguments "NAME VALUE" or "NAME=VALUE".
+func (r *blockReader) assignment(s *syntax.Statement) (name syntax.Word, value string, ok bool) {
+	name = s.Arguments[0]
+	name.Text, value, ok = strings.Cut(name.Text, "=")
+	switch {
+	case len(s.Arguments) == 2 && ok:
+		r.expected(s.Arguments[0], "NAME VALUE or one NAME=VALUE")
+		return name, "", false
+	case len(s.Arguments) == 2:
+		return name, s.Arguments[1].Text, true
+	case !ok:
+		r.fail(s.End, "%s has no value, expected %s %s", s.Name, s.Name, keys[s.Name].usage)
+	}
+	return name, value, ok
+}

@@ -76,7 +76,7 @@ func parseBlock(s *syntax.Statement, names map[string]syntax.Statement, errors *
 	usage := fmt.Sprintf("%s NAME { ... }", s.Name)
 	switch {
 	case !ValidKind(block.Kind):
-		errors.Add(syntax.Errorf(s.Position, "unknown block %s, expected spread, stateful or wasm", s.Name))
+		errors.Add(syntax.Errorf(s.Position, "unknown block %s, expected spread, stateful, wasm or job", s.Name))
 		return block, false
 	case len(s.Arguments) == 0:
 		errors.Add(syntax.Errorf(s.End, "%s has no name, expected %s", s.Name, usage))
@@ -105,6 +105,9 @@ func parseBlock(s *syntax.Statement, names map[string]syntax.Statement, errors *
 	}
 	r := blockReader{kind: block.Kind, spec: block.Spec, errors: errors}
 	r.spec.Stateful = block.Kind == KindStateful
+	if block.Kind == KindJob {
+		r.spec.Job, r.spec.Restart = true, RestartNever
+	}
 	r.read(s)
 	block.Sources = r.sources
 	return block, len(*errors) == 0
@@ -152,7 +155,10 @@ func (r *blockReader) read(block *syntax.Statement) {
 	if r.failed {
 		return // what is missing now is likely what failed
 	}
-	if r.spec.Runtime == RuntimeProcess {
+	if r.spec.Job {
+		r.spec.Stateful = len(r.spec.Volumes) > 0
+	}
+	if r.spec.Runtime != RuntimeOCI {
 		for i := range r.spec.Ports {
 			if port := &r.spec.Ports[i]; port.Host == 0 {
 				port.Host = port.Container // it shares the host's network

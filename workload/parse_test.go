@@ -54,12 +54,12 @@ wasm transformer {
 	}
 	want := []Block{
 		{KindSpread, "nginx", &Spec{Runtime: RuntimeOCI, Replicas: 3, Image: "docker.io/nginx:latest",
-			Ports: []Port{{80, 8080, TCP}, {443, 8443, TCP}}, VIPs: []VIP{vip("10.0.0.100:80", 0, VIPModeBoth, 0,
+			Ports: []Port{{Host: 80, Container: 8080}, {Host: 443, Container: 8443}}, VIPs: []VIP{vip("10.0.0.100:80", 0, VIPModeBoth, 0,
 				TCP)},
 			CPUMillicores: 500, MemoryMiB: 256}, "f", 2, nil},
 		{KindStateful, "redis", &Spec{Runtime: RuntimeOCI, Stateful: true, Replicas: 1,
 			Image:             "docker.io/redis:7",
-			ReplicationFactor: 3, Ports: []Port{{6379, 6379, TCP}}, Volumes: []Volume{{"data", "/data"}},
+			ReplicationFactor: 3, Ports: []Port{{Host: 6379, Container: 6379}}, Volumes: []Volume{{"data", "/data"}},
 			CPUMillicores: 1000, MemoryMiB: 1024}, "f", 12, nil},
 		{KindWasm, "transformer", &Spec{Runtime: RuntimeWasm, Replicas: 5, Deterministic: true,
 			Image:        "https://wasm.example.com/transform.wasm",
@@ -105,10 +105,10 @@ func TestKeys(t *testing.T) {
 		{"image a; env_digest " + hex64, func(s *Spec) { s.EnvironmentDigest = digest }},
 		{"image a; replicas 0", func(s *Spec) { s.Replicas = 0 }},
 		{"image a; port 80; port 53/udp; port 80:53/tcp", func(s *Spec) {
-			s.Ports = []Port{{0, 80, TCP}, {0, 53, UDP}, {80, 53, TCP}}
+			s.Ports = []Port{{Host: 0, Container: 80}, {Host: 0, Container: 53, Protocol: UDP}, {Host: 80, Container: 53}}
 		}},
 		{"port 8080; process /b", func(s *Spec) {
-			s.Runtime, s.Image, s.Ports = RuntimeProcess, "/b", []Port{{8080, 8080, TCP}}
+			s.Runtime, s.Image, s.Ports = RuntimeProcess, "/b", []Port{{Host: 8080, Container: 8080}}
 		}},
 		{"image a; vip [fd00::1]:53/udp mode=l3 target=5353 path=nat", func(s *Spec) {
 			s.VIPs = []VIP{vip("[fd00::1]:53", 5353, VIPModeL3, VIPPathNAT, UDP)}
@@ -124,7 +124,7 @@ func TestKeys(t *testing.T) {
 		}},
 		{"image a; health tcp 80", func(s *Spec) { s.Health = Health{Kind: HealthTCP, Port: 80} }},
 		{"image a; health http 80 /x interval=500ms timeout=2s failures=4", func(s *Spec) {
-			s.Health = Health{HealthHTTP, 80, "/x", nil, 500, 2000, 4}
+			s.Health = Health{HealthHTTP, 80, "/x", nil, 500, 2000, 4, 0}
 		}},
 		{"image a; health exec c timeout=1s \"interval=3s\" timeout=1m", func(s *Spec) {
 			s.Health = Health{Kind: HealthExec, Command: []string{"c", "timeout=1s", "interval=3s"},
@@ -176,7 +176,7 @@ func TestErrorsNameThePlaceAndWhatWasExpected(t *testing.T) {
 		{"spread x { image a; replicas -1 }", "f:1:30: unexpected -1, expected a number"},
 		{"spread x { image a; mem 256 }",
 			"f:1:25: unexpected 256, expected a size as in 256mb or 1gb (1mb = 1048576 bytes)"},
-		{"spread x { image a; mem 256MB }", "f:1:25: unexpected 256MB, expected a size"},
+		{"spread x { image a; mem 256XB }", "f:1:25: unexpected 256XB, expected a size"},
 		{"spread x { image a; mem 4194304gb }", "f:1:25: unexpected 4194304gb, expected a size"},
 		{"spread x { image a; mem 70001mb }",
 			"f:1:21: mem: 70001 mb is not stored exactly, expected a multiple of 16 mb"},
@@ -209,7 +209,7 @@ func TestErrorsNameThePlaceAndWhatWasExpected(t *testing.T) {
 			"f:1:32: unexpected 1500ms, expected whole seconds from 1s to 3600s"},
 		{"spread x { image a; constraint zone }",
 			"f:1:32: unexpected zone, expected LABEL=VALUE or LABEL!=VALUE"},
-		{"spread x { image a; env 9A b }", "f:1:25: unexpected 9A, expected the name of a variable"},
+		{"spread x { image a; env %A b }", "f:1:25: unexpected %A, expected the name of a variable"},
 		{"spread x { image a; env A b\nenv A c }", "f:2:5: variable A is given twice, expected it once"},
 		{"spread x { image a; sha256 00 }", "f:1:28: unexpected 00, expected 64 hexadecimal digits"},
 		{"spread x { image a@md5:00 }", "f:1:18: unexpected a@md5:00, expected REFERENCE@sha256:64-HEX-DIGITS"},
@@ -231,7 +231,7 @@ func TestErrorsNameThePlaceAndWhatWasExpected(t *testing.T) {
 			"f:1:21: volume: only a stateful workload has volumes, expected none"},
 		{"stateful x { image a; failover quorum }",
 			"f:1:23: failover: quorum with 0 copies cannot outlive a cell, expected replication_factor 3"},
-		{"job x {}", "f:1:1: unknown block job, expected spread, stateful or wasm"},
+		{"pod x {}", "f:1:1: unknown block pod, expected spread, stateful, wasm or job"},
 		{"spread {}", "f:1:9: spread has no name, expected spread NAME { ... }"},
 		{"spread x y { image a }", "f:1:10: unexpected y, expected spread NAME { ... }"},
 		{"spread x", "f:1:9: spread has no body, expected spread NAME { ... }"},
@@ -239,7 +239,7 @@ func TestErrorsNameThePlaceAndWhatWasExpected(t *testing.T) {
 		{"spread x { image a; secret P from file \"\" }",
 			`f:1:40: from file "" names nothing, expected secret NAME from file FILE|env VARIABLE|literal VALUE`},
 		{"spread x { image a; file /a from file \"\" }",
-			`f:1:39: from file "" names nothing, expected file /PATH from file FILE|literal TEXT [mode=0400]`},
+			`f:1:39: from file "" names nothing, expected file /PATH from file FILE|literal TEXT [mode=0444] [owner=USER[:GROUP]]`},
 		{"spread X { image a }", `f:1:8: "X" is no workload name, expected 1 to 63 of a-z, 0-9 and -`},
 		{"spread x { image a }\nspread x { image a }",
 			"f:2:8: name x is already used by the spread block of line 1, expected another"},

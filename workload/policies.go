@@ -42,7 +42,7 @@ func readUpdate(r *blockReader, s *syntax.Statement) {
 
 // milliseconds reads a duration of least to most.
 func (r *blockReader) milliseconds(word syntax.Word, least, most uint32) uint32 {
-	value, ok := parseUnits(word.Text, durationUnits)
+	value, ok := parseDuration(word.Text)
 	if !ok || value < least || value > most {
 		r.expected(word, "a duration from "+formatUnits(least, durationUnits)+" to "+
 			formatUnits(most, durationUnits)+", as in 500ms, 2s, 5m or 1h")
@@ -53,7 +53,7 @@ func (r *blockReader) milliseconds(word syntax.Word, least, most uint32) uint32 
 
 // seconds reads a duration of least to most whole seconds.
 func (r *blockReader) seconds(word syntax.Word, least, most uint32) uint32 {
-	value, ok := parseUnits(word.Text, durationUnits)
+	value, ok := parseDuration(word.Text)
 	if !ok || value%1000 != 0 || value/1000 < least || value/1000 > most {
 		r.expected(word, "whole seconds from "+strconv.Itoa(int(least))+"s to "+strconv.Itoa(int(most))+
 			"s, as in 10s or 2m")
@@ -63,7 +63,7 @@ func (r *blockReader) seconds(word syntax.Word, least, most uint32) uint32 {
 }
 
 const healthUsage = "tcp PORT|http PORT PATH|exec WORD...|none|default " +
-	"[interval=2s] [timeout=1s] [failures=3]"
+	"[interval=2s] [timeout=1s] [failures=3] [start_period=0s]"
 
 // readHealth takes bare options off the end, since an exec check may have any number of words; a word
 // of the command that looks like one is written in quotes.
@@ -79,6 +79,8 @@ func readHealth(r *blockReader, s *syntax.Statement) {
 			h.IntervalMillisecond = r.milliseconds(value, healthIntervalMin, healthIntervalMax)
 		case "timeout":
 			h.TimeoutMillisecond = r.milliseconds(value, healthTimeoutMin, healthTimeoutMax)
+		case "start_period":
+			h.StartPeriodMillisecond = r.milliseconds(value, 0, healthIntervalMax)
 		case "failures":
 			h.FailuresMax = uint8(r.number(value, 1, math.MaxUint8, "a number from 1 to 255"))
 		}
@@ -110,7 +112,7 @@ func readHealth(r *blockReader, s *syntax.Statement) {
 // healthOption reports whether a bare word is an option of the health key.
 func healthOption(text string) bool {
 	name, _, assigned := strings.Cut(text, "=")
-	return assigned && (name == "interval" || name == "timeout" || name == "failures")
+	return assigned && (name == "interval" || name == "timeout" || name == "failures" || name == "start_period")
 }
 
 func readConstraint(r *blockReader, s *syntax.Statement) {

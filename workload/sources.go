@@ -2,7 +2,6 @@ package workload
 
 import (
 	"strconv"
-	"strings"
 
 	"colloid.net/workload/syntax"
 )
@@ -23,6 +22,7 @@ type Source struct {
 	Name   string // of the variable; "" for a file
 	Path   string // of the file; "" for a variable
 	Mode   uint16 // of the file
+	Owner  string // of the file; see File
 	Origin Origin
 	From   string // name of the file or variable, or the content itself
 	Line   int
@@ -49,7 +49,10 @@ func readSecret(r *blockReader, s *syntax.Statement) {
 	r.sources = append(r.sources, source)
 }
 
-const fileUsage = "/PATH from file FILE|literal TEXT [mode=0400]"
+// modeUnset marks a file without mode= until the runtime, which decides the default, is known.
+const modeUnset = 0xffff
+
+const fileUsage = "/PATH from file FILE|literal TEXT [mode=0444] [owner=USER[:GROUP]]"
 
 func readFile(r *blockReader, s *syntax.Statement) {
 	place := s.Arguments[0]
@@ -57,17 +60,17 @@ func readFile(r *blockReader, s *syntax.Statement) {
 		r.expected(place, "a clean absolute path outside /proc, /sys and /dev")
 		return
 	}
-	source := Source{Path: place.Text, Mode: FileModeDefault, Line: s.Position.Line}
-	if len(s.Arguments) == 5 {
-		option := s.Arguments[4]
-		text, ok := strings.CutPrefix(option.Text, "mode=")
-		mode, err := strconv.ParseUint(text, 8, 16)
-		if !ok || err != nil || mode > 0o777 {
-			r.expected(option, "mode= and permission bits in octal, as in mode=0440")
-			return
-		}
-		source.Mode = uint16(mode)
-	}
+	source := Source{Path: place.Text, Mode: modeUnset, Line: s.Position.Line}
+	r.options(s.Arguments[4:], "mode= with octal permission bits, as in mode=0440, or owner=USER[:GROUP]",
+		func(name string, value syntax.Word) bool {
+			if name == "owner" {
+				source.Owner = value.Text
+				return validUser(value.Text)
+			}
+			mode, err := strconv.ParseUint(value.Text, 8, 9)
+			source.Mode = uint16(mode)
+			return name == "mode" && err == nil
+		})
 	if !r.origin(s, &source, fileUsage, FromFile, FromLiteral) {
 		return
 	}
@@ -108,7 +111,18 @@ func (r *blockReader) checkSources() {
 	if at, given := r.first["env_digest"]; given {
 		r.fail(at, "env_digest besides secret or file, expected one: the digest is computed from them")
 	}
-	for _, source := range r.sources {
+	for i, source := range r.sources {
+		if source.Mode == modeUnset {
+			r.sources[i].Mode = FileModeDefault
+			if r.spec.Runtime == RuntimeProcess {
+				r.sources[i].Mode = 0o400 // other users of the host can reach a process's files
+			}
+		}
+		if source.Path != "" && r.spec.Runtime == RuntimeWasm {
+			r.fail(r.first["file"], "modules cannot be given files, expected secret or volume")
+		} else if source.Owner != "" && r.spec.Runtime == RuntimeProcess {
+			r.fail(r.first["file"], "a process owns its files, expected owner= only with image")
+		}
 		for _, v := range r.env {
 			if source.Name != "" && v.name == source.Name {
 				r.fail(v.at, "variable %s is a secret too (line %d), expected it once", v.name, source.Line)

@@ -1,5 +1,7 @@
 package workload
 
+import "net/netip"
+
 // Runtime is the runtime class that executes a workload (EXEC-4).
 type Runtime uint8
 
@@ -21,6 +23,7 @@ const (
 	KindSpread   Kind = "spread"
 	KindStateful Kind = "stateful"
 	KindWasm     Kind = "wasm"
+	KindJob      Kind = "job"
 )
 
 // Protocol of a port.
@@ -38,6 +41,7 @@ const (
 type Port struct {
 	Host, Container uint16
 	Protocol        Protocol
+	Address         netip.Addr // host address on which Host is published; the zero value means all
 }
 
 // Ways in which a VIP is announced to the network outside (section 14).
@@ -89,6 +93,8 @@ type Health struct {
 	IntervalMillisecond uint32   // 0 = default 2000
 	TimeoutMillisecond  uint32   // 0 = default 1000
 	FailuresMax         uint8    // 0 = default 3
+	// StartPeriodMillisecond is the time after a start during which failed checks do not count.
+	StartPeriodMillisecond uint32
 }
 
 // RestartPolicy says what happens when an instance exits.
@@ -166,4 +172,11 @@ type Spec struct {
 	SignatureKeyID     [4]byte
 	Signature          [64]byte
 	UnknownInformative [][]byte // TLVs of a newer version without the critical bit: type, length, value (F82)
+
+	Container  Container
+	StopSignal uint8  // 0 means the image's STOPSIGNAL, or SIGTERM
+	Job        bool   // runs to completion; a job is Stateful exactly if it has volumes
+	Schedule   string // cron expression of a job; see NextRun
+	EveryCell  bool   // one instance on every eligible cell; Replicas is then 1
+	DependsOn  []Dependency
 }

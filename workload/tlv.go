@@ -1,6 +1,6 @@
 package workload
 
-// Types of the records behind the fixed part of an encoded specification (type 1, length 1, value),
+// Types of the records behind the fixed part of an encoded specification (type 1, uvarint length, value),
 // in ascending order. A type with tlvCritical set must be understood; any other may be skipped by
 // a version that does not know it (F82). Types 1 to 14 are those of SPEC-REVIEW Part 1. The known types
 // of each half have no gaps, so that unknown ones stand behind them.
@@ -25,26 +25,25 @@ const (
 	tlvCritical = 0x80
 
 	tlvCommand      = 0x81 // repeated, one per word
-	tlvConstraint   = 0x82 // repeated: negate 1, label length 1, label, value
+	tlvConstraint   = 0x82 // repeated: negate 1, label uvarint length, label, value
 	tlvReadOnlyRoot = 0x83 // no value
 	tlvEnvironment  = 0x84 // repeated, one NAME=value each
 	tlvRestart      = 0x85 // u8
 	tlvVIPTargets   = 0x86 // per VIP: port 2
 	tlvNetwork      = 0x87 // repeated, one name each
-	tlvAlias        = 0x88 // repeated: name length 1, name, network
+	tlvAlias        = 0x88 // repeated: name uvarint length, name, network
 )
-
-// tlvSizeMax is the largest value of one record.
-const tlvSizeMax = 255
 
 // tlvKnown reports whether this version gives the type a meaning.
 func tlvKnown(kind byte) bool {
-	return kind >= tlvReplicationFactor && kind <= tlvCPU || kind >= tlvCommand && kind <= tlvAlias
+	return codecOf(kind) != nil ||
+		kind >= tlvReplicationFactor && kind <= tlvCPU || kind >= tlvCommand && kind <= tlvAlias
 }
 
 // tlvRepeats reports whether a known type may occur more than once.
 func tlvRepeats(kind byte) bool {
-	return kind == tlvArgument || kind == tlvCommand || kind == tlvConstraint || kind == tlvEnvironment ||
+	return codecOf(kind) != nil ||
+		kind == tlvArgument || kind == tlvCommand || kind == tlvConstraint || kind == tlvEnvironment ||
 		kind == tlvNetwork || kind == tlvAlias
 }
 

@@ -2,8 +2,10 @@ package workload
 
 import (
 	"math"
+	"regexp"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // number reads a decimal number of at most limit; signs and anything but digits are refused.
@@ -18,30 +20,36 @@ type unit struct {
 	factor uint64
 }
 
-// Units are listed from large to small, since the formatter takes the first that divides; the parser
-// looks for the longest suffix. mb and gb are powers of two (F156).
+// Units for formatUnits, from large to small.
 var (
 	durationUnits = []unit{{"h", 3600 * 1000}, {"m", 60 * 1000}, {"s", 1000}, {"ms", 1}}
 	memoryUnits   = []unit{{"gb", 1024}, {"mb", 1}}
 )
 
-// parseUnits reads a whole number with one of the units and gives it in the smallest.
-func parseUnits(text string, units []unit) (uint32, bool) {
-	best := unit{}
-	for _, u := range units {
-		if strings.HasSuffix(text, u.suffix) && len(u.suffix) > len(best.suffix) {
-			best = u
-		}
-	}
-	if best.suffix == "" {
-		return 0, false
-	}
-	value, ok := number(strings.TrimSuffix(text, best.suffix), math.MaxUint32)
-	value *= best.factor // below 2^32 * 3600000, which fits
-	return uint32(value), ok && value <= math.MaxUint32
+// parseDuration converts a duration such as 500ms, 1.5s or 1m30s to milliseconds.
+func parseDuration(text string) (uint32, bool) {
+	d, err := time.ParseDuration(text)
+	ok := err == nil && text[0] != '+' && text[0] != '-' && d%time.Millisecond == 0
+	return uint32(d.Milliseconds()), ok && d.Milliseconds() <= math.MaxUint32
 }
 
-// formatUnits is the inverse of parseUnits with the largest unit that divides value.
+var sizePattern = regexp.MustCompile(`^([0-9]+(?:\.[0-9]+)?)([kmgt])i?b?$`)
+
+// parseSize converts a size such as 512M, 256Mi or 1.5gb to MiB, rounding up. As in Docker, all units are binary.
+func parseSize(text string) (uint32, bool) {
+	match := sizePattern.FindStringSubmatch(strings.ToLower(text))
+	if match == nil {
+		return 0, false
+	}
+	value, err := strconv.ParseFloat(match[1], 64)
+	value = math.Ceil(math.Ldexp(value, 10*(strings.Index("kmgt", match[2])-1)))
+	if err != nil || value > math.MaxUint32 {
+		return 0, false
+	}
+	return uint32(value), true
+}
+
+// formatUnits prints value in the largest unit that divides it.
 func formatUnits(value uint32, units []unit) string {
 	for _, u := range units {
 		if uint64(value)%u.factor == 0 && value > 0 {

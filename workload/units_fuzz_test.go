@@ -8,12 +8,13 @@ func FuzzUnits(f *testing.F) {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		for _, units := range [][]unit{durationUnits, memoryUnits} {
-			value, ok := parseUnits(text, units)
+		for i, units := range [][]unit{durationUnits, memoryUnits} {
+			parse := []func(string) (uint32, bool){parseDuration, parseSize}[i]
+			value, ok := parse(text)
 			if !ok {
 				continue
 			}
-			if again, ok := parseUnits(formatUnits(value, units), units); !ok || again != value {
+			if again, ok := parse(formatUnits(value, units)); !ok || again != value {
 				t.Fatalf("%q is %d, written as %q that is %d", text, value, formatUnits(value, units), again)
 			}
 		}

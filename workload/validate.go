@@ -20,7 +20,8 @@ const (
 	ConstraintsMax       = 16
 	ReplicationFactorMax = 16
 	ImageLengthMax       = 255
-	TextLengthMax        = 255     // one argument, variable or mount path, in bytes
+	TextLengthMax        = 65535   // bytes of one argument or variable
+	PathLengthMax        = 255     // bytes of a path or the name of a secret
 	CPUMillicoresMax     = 4096000 // 4096 cores
 	MemoryMiBMax         = math.MaxUint16 * memoryUnitMiB
 	PidsLimitMax         = 4194304 // the kernel's own bound
@@ -31,7 +32,6 @@ const (
 	healthIntervalMax    = 3600 * 1000
 	healthTimeoutMin     = 10
 	healthTimeoutMax     = 600 * 1000
-	healthFixedSize      = 12 // bytes of the health record in front of path or words
 )
 
 // problem is one thing wrong with a Spec, named by the configuration key that sets it, so that the
@@ -81,6 +81,8 @@ func (s *Spec) check() problems {
 	s.checkPolicies(&l)
 	s.checkConstraints(&l)
 	s.checkLimits(&l)
+	s.checkContainer(&l)
+	s.checkScheduling(&l)
 	s.checkUnknown(&l)
 	if len(l) == 0 {
 		if size := EncodedSize(s); size > SpecSizeMax {
@@ -146,7 +148,7 @@ func validModule(module string) bool {
 
 // validPath accepts an absolute path in its shortest form, without control characters.
 func validPath(p string) bool {
-	return strings.HasPrefix(p, "/") && path.Clean(p) == p && validText(p) &&
+	return strings.HasPrefix(p, "/") && path.Clean(p) == p && validText(p) && len(p) <= PathLengthMax &&
 		!strings.ContainsFunc(p, func(r rune) bool { return r < ' ' || r == 0x7f })
 }
 
@@ -169,6 +171,14 @@ func (s *Spec) checkPorts(l *problems) {
 			l.add("port", i, "port %s of a process is mapped, expected a single number: it shares the host's network",
 				port)
 		}
+		if s.Runtime == RuntimeWasm && port.Host == 0 {
+			l.add("port", i, "port %s of a module is not published, expected a host port", port)
+		}
+		if a := port.Address; a.IsValid() && (port.Host == 0 || s.Runtime == RuntimeProcess || a.IsMulticast() ||
+			a.IsUnspecified() || a.Is4In6() || a.Zone() != "") {
+			l.add("port", i, "cannot bind port %s, expected ADDRESS:HOST:CONTAINER with a unicast address, "+
+				"for a container or module", port)
+		}
 		if slices.ContainsFunc(s.Ports[:i], port.collides) {
 			l.add("port", i, "port %s is given twice, expected it once", port)
 		}
@@ -177,7 +187,8 @@ func (s *Spec) checkPorts(l *problems) {
 
 // collides reports whether both cannot be had at once.
 func (p Port) collides(other Port) bool {
-	if p.Protocol != other.Protocol || p.Host != other.Host {
+	if p.Protocol != other.Protocol || p.Host != other.Host ||
+		p.Address.IsValid() && other.Address.IsValid() && p.Address != other.Address {
 		return false
 	}
 	return p.Host != 0 || p.Container == other.Container
@@ -186,10 +197,10 @@ func (p Port) collides(other Port) bool {
 // String gives the form of the configuration language.
 func (p Port) String() string {
 	text := strconv.Itoa(int(p.Container))
-	if p.Host != 0 && p.Host != p.Container {
-		text = strconv.Itoa(int(p.Host)) + ":" + text
+	if p.Address.IsValid() {
+		text = netip.AddrPortFrom(p.Address, p.Host).String() + ":" + text
 	} else if p.Host != 0 {
-		text = text + ":" + text
+		text = strconv.Itoa(int(p.Host)) + ":" + text
 	}
 	return text + p.Protocol.suffix()
 }
@@ -276,7 +287,7 @@ func (s *Spec) checkVolumes(l *problems) {
 			l.add("volume", i, "%q is no volume name, expected 1 to %d of a-z, 0-9 and -", volume.Name,
 				NameLengthMax)
 		}
-		if !validPath(volume.MountPath) || volume.MountPath == "/" {
+		if !validPath(volume.MountPath) || volume.MountPath == "/" && s.Runtime != RuntimeWasm {
 			l.add("volume", i, "%q is no place for a volume, expected a clean absolute path below /",
 				volume.MountPath)
 		}
@@ -322,15 +333,8 @@ func (s *Spec) checkWords(l *problems) {
 
 func invalidText(text string) bool { return !validText(text) }
 
-func validVariable(name string) bool {
-	for i, r := range []byte(name) {
-		letter := r == '_' || r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z'
-		if !letter && (i == 0 || r < '0' || r > '9') {
-			return false
-		}
-	}
-	return name != ""
-}
+// validVariable accepts more than a shell does, because images use names such as discovery.type.
+func validVariable(name string) bool { return validToken(name, ".-:/@[]") }
 
 func validUser(user string) bool {
 	name, group, split := strings.Cut(user, ":")
@@ -353,7 +357,8 @@ func validToken(text, others string) bool {
 func (s *Spec) checkUnknown(l *problems) {
 	last := byte(0)
 	for i, record := range s.UnknownInformative {
-		if len(record) < 2 || len(record) != 2+int(record[1]) || record[0] == 0 || record[0] < last ||
+		r := reader{rest: record}
+		if !slices.Equal(appendText([]byte{r.byte()}, string(r.text())), record) || record[0] == 0 || record[0] < last ||
 			record[0]&tlvCritical != 0 || tlvKnown(record[0]) {
 			l.add("extension", i, "record %x is malformed, expected type, length and value of an unknown type in "+
 				"ascending order", record)

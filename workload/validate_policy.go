@@ -25,11 +25,9 @@ func (s *Spec) checkHealth(l *problems) {
 		"a module has no programs, expected tcp, http or none")
 	l.need(len(h.Command) == 0 || h.Command[0] != "" && !slices.ContainsFunc(h.Command, invalidText), key,
 		"command is invalid, expected a program and words of at most %d bytes", TextLengthMax)
-	size := len(appendHealth(nil, h))
-	l.need(size <= tlvSizeMax, key, "path or command takes %d bytes, expected at most %d",
-		size-healthFixedSize,
-		tlvSizeMax-healthFixedSize)
-	times := h.IntervalMillisecond != 0 || h.TimeoutMillisecond != 0 || h.FailuresMax != 0
+	l.need(h.StartPeriodMillisecond <= healthIntervalMax, key, "start_period is too long, expected at most 1h")
+	times := h.IntervalMillisecond != 0 || h.TimeoutMillisecond != 0 || h.FailuresMax != 0 ||
+		h.StartPeriodMillisecond != 0
 	l.need(h.Kind != HealthNone || !times, key, "no check needs no times, expected none alone")
 	l.need(h.IntervalMillisecond == 0 ||
 		h.IntervalMillisecond >= healthIntervalMin && h.IntervalMillisecond <= healthIntervalMax, key,

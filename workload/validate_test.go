@@ -71,8 +71,8 @@ func TestValidateRefuses(t *testing.T) {
 			s.Deterministic, s.Capabilities = true,
 				CapabilityFSWrite
 		},
-		"port 0":                 func(s *Spec) { s.Ports = []Port{{80, 0, TCP}} },
-		"port of other protocol": func(s *Spec) { s.Ports = []Port{{80, 80, 2}} },
+		"port 0":                 func(s *Spec) { s.Ports = []Port{{Host: 80, Container: 0}} },
+		"port of other protocol": func(s *Spec) { s.Ports = []Port{{Host: 80, Container: 80, Protocol: 2}} },
 		"vip port 0":             func(s *Spec) { s.VIPs[0].Port = 0 },
 		"vip unspecified":        func(s *Spec) { s.VIPs[0].Address = [16]byte{} },
 		"vip 0.0.0.0":            func(s *Spec) { s.VIPs[0] = vip("0.0.0.0:80", 0, 0, 0, TCP) },
@@ -92,7 +92,7 @@ func TestValidateRefuses(t *testing.T) {
 		"argument with zero":     func(s *Spec) { s.Arguments = []string{"a\x00"} },
 		"argument not text":      func(s *Spec) { s.Arguments = []string{"\xff"} },
 		"variable without =":     func(s *Spec) { s.Environment = []string{"A"} },
-		"variable name":          func(s *Spec) { s.Environment = []string{"A-B=1"} },
+		"variable name":          func(s *Spec) { s.Environment = []string{"A B=1"} },
 		"variables unsorted":     func(s *Spec) { s.Environment = []string{"B=1", "A=1"} },
 		"variable twice":         func(s *Spec) { s.Environment = []string{"A=1", "A=2"} },
 		"user":                   func(s *Spec) { s.User = "a b" },
@@ -171,7 +171,7 @@ func TestCapabilityNames(t *testing.T) {
 }
 
 func TestTargetOf(t *testing.T) {
-	s := &Spec{Ports: []Port{{80, 8080, TCP}, {80, 5353, UDP}, {0, 9000, TCP}}}
+	s := &Spec{Ports: []Port{{Host: 80, Container: 8080}, {Host: 80, Container: 5353, Protocol: UDP}, {Host: 0, Container: 9000}}}
 	for _, test := range []struct {
 		vip  VIP
 		want uint16
@@ -189,16 +189,16 @@ func TestTargetOf(t *testing.T) {
 
 func TestUnits(t *testing.T) {
 	for _, value := range []uint32{1, 999, 1000, 1500, 60000, 3600000, 3600001, 1<<32 - 1} {
-		if got, ok := parseUnits(formatUnits(value, durationUnits), durationUnits); !ok || got != value {
+		if got, ok := parseDuration(formatUnits(value, durationUnits)); !ok || got != value {
 			t.Errorf("%d ms is written %s, which reads as %d", value, formatUnits(value, durationUnits), got)
 		}
-		if got, ok := parseUnits(formatUnits(value, memoryUnits), memoryUnits); !ok || got != value {
+		if got, ok := parseSize(formatUnits(value, memoryUnits)); !ok || got != value {
 			t.Errorf("%d mb is written %s, which reads as %d", value, formatUnits(value, memoryUnits), got)
 		}
 	}
-	for _, bad := range []string{"", "s", "1", "-1s", "+1s", "1 s", "1.5s", "4294967296ms",
+	for _, bad := range []string{"", "s", "1", "-1s", "+1s", "1 s", "1.5ms", "4294967296ms",
 		"99999999999999999999h", "0x1s"} {
-		if got, ok := parseUnits(bad, durationUnits); ok {
+		if got, ok := parseDuration(bad); ok {
 			t.Errorf("%q reads as %d", bad, got)
 		}
 	}

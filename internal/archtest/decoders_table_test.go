@@ -190,7 +190,7 @@ var fuzzed = map[string]map[string]string{
 		"FuzzDecodeEnvironment": "DecodeEnvironment",
 		"FuzzParse":             "Parse",
 		"FuzzFormatRoundTrip":   "SplitKey",
-		"FuzzUnits":             "parseUnits parseCPU",
+		"FuzzUnits":             "parseDuration parseSize parseCPU",
 	},
 	"workload/syntax": {
 		"FuzzParse": "Parse ParseWith",

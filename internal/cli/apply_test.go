@@ -42,7 +42,7 @@ func TestOneInvalidBlockMeansNoWriteAtAll(t *testing.T) {
 	for name, text := range map[string]string{
 		"syntax":      web2 + "spread broken {\n",
 		"unknown key": web2 + "spread broken {\n image a/b\n flavour sweet\n}\n",
-		"too large":   web2 + "spread broken {\n image a/b\n env A \"" + strings.Repeat("x", 600) + "\"\n}\n",
+		"too large":   web2 + "spread broken {\n image a/b\n env A \"" + strings.Repeat("x", 2<<20) + "\"\n}\n",
 		"twice":       web2 + web5,
 	} {
 		r := d.run(text, "apply", "-f", "-")

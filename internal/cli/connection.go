@@ -10,10 +10,11 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"colloid.net/internal/launcher"
 	"colloid.net/ipc/api"
 	"colloid.net/workload"
-	"golang.org/x/sys/unix"
 )
 
 // environmentSocket names the command socket.
@@ -196,7 +197,7 @@ func (s *session) hello() (*api.HelloReply, error) {
 	return reply, s.explain("hello", s.call(api.CodeHello, request, reply))
 }
 
-var workloadKinds = []workload.Kind{workload.KindSpread, workload.KindStateful, workload.KindWasm}
+var workloadKinds = []workload.Kind{workload.KindSpread, workload.KindStateful, workload.KindWasm, workload.KindJob}
 
 // fullKey completes the shorthand "web" to "spread.web" when only one kind of workload has the name.
 func (s *session) fullKey(name string) (string, error) {

@@ -21,7 +21,7 @@ func fetchSources(a *app, d *desired, block workload.Block) error {
 		}
 		if source.Path != "" {
 			environment.Files = append(environment.Files,
-				workload.File{Path: source.Path, Mode: source.Mode, Content: content})
+				workload.File{Path: source.Path, Mode: source.Mode, Owner: source.Owner, Content: content})
 			continue
 		}
 		environment.Variables = append(environment.Variables, workload.Variable{Name: source.Name, Value: string(content)})

@@ -11,8 +11,9 @@ import (
 	"strings"
 	"syscall"
 
-	"colloid.net/workload"
 	"github.com/spf13/cobra"
+
+	"colloid.net/workload"
 )
 
 // fileFlags are the flags of every command that reads configuration.
@@ -128,6 +129,9 @@ func unusedVariables(variables map[string]string, used map[string]bool, files []
 
 func prepareBlock(a *app, block workload.Block) (desired, error) {
 	d := desired{key: block.Key(), spec: block.Spec, place: placeOf(block)}
+	if err := d.spec.CheckSupported(); err != nil {
+		return d, fmt.Errorf("%s: %s: %w", d.place, d.key, err)
+	}
 	if err := fillDigest(a, &d); err != nil {
 		return d, fmt.Errorf("%s: %w", d.place, err)
 	}

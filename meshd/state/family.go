@@ -54,6 +54,7 @@ var families = [...]Family{
 	{ID: FamilyWorkload, Prefix: PrefixSpread, Describe: describeWorkload},
 	{ID: FamilyWorkload, Prefix: PrefixStateful, Describe: describeWorkload},
 	{ID: FamilyWorkload, Prefix: PrefixWasm, Describe: describeWorkload},
+	{ID: FamilyWorkload, Prefix: PrefixJob, Describe: describeWorkload},
 	{ID: FamilyRollout, Prefix: PrefixRollout, Classify: classifyRollout, Describe: describeRollout},
 	{ID: FamilyEnv, Prefix: PrefixEnv, Classify: classifyEnvironment, Describe: describeEnvironment},
 	{ID: FamilyKV, Prefix: PrefixKV, Classify: always(KV)},

@@ -32,6 +32,7 @@ const (
 	PrefixSpread   = "spread."
 	PrefixStateful = "stateful."
 	PrefixWasm     = "wasm."
+	PrefixJob      = "job."
 	PrefixVIP      = "vip."
 	PrefixEnv      = "env."
 	PrefixHealth   = "health."
@@ -87,7 +88,7 @@ func validWorkloadName[T text](name T) bool {
 
 // IsWorkload reports whether the key holds a workload specification: a workload prefix and a valid name.
 func IsWorkload(name []byte) bool {
-	for _, prefix := range [...]string{PrefixSpread, PrefixStateful, PrefixWasm} {
+	for _, prefix := range [...]string{PrefixSpread, PrefixStateful, PrefixWasm, PrefixJob} {
 		if hasPrefix(name, prefix) {
 			return validWorkloadName(name[len(prefix):])
 		}

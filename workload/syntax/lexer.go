@@ -83,8 +83,8 @@ func (l *lexer) next() token {
 		kind = tokenOpen
 	case '}':
 		kind = tokenClose
-	case '"':
-		return l.quoted()
+	case '"', '\'':
+		return l.quoted(rest[0])
 	default:
 		return l.bare()
 	}
@@ -164,7 +164,7 @@ func endsBare(rest string) bool {
 // bareProblem says why a character cannot stand in a word without quotes; empty means it can.
 func bareProblem(r rune) string {
 	switch {
-	case r == '"':
+	case r == '"', r == '\'':
 		return `unexpected quote inside a word, expected a blank before it or quotes around all of the word`
 	case r == '\\':
 		return `unexpected backslash, expected double quotes around a word that has one`
@@ -184,8 +184,8 @@ func blankLike(r rune) bool {
 	return r == '\u1680' || r >= '\u2000' && r <= '\u200a' || r == '\u202f' || r == '\u205f' || r == '\u3000'
 }
 
-// quoted reads a word in double quotes; it must end on its line.
-func (l *lexer) quoted() token {
+// quoted reads a quoted word, which must end on its line. Single quotes disable escapes and variables.
+func (l *lexer) quoted(quote byte) token {
 	start, at := l.offset, l.at
 	word := token{kind: tokenWord, at: at, quoted: true}
 	var text strings.Builder
@@ -193,20 +193,20 @@ func (l *lexer) quoted() token {
 	for {
 		rest := l.rest()
 		if rest == "" || rest[0] == '\n' || strings.HasPrefix(rest, "\r\n") {
-			l.errorf(at, `quote is never closed, expected " before the end of the line`)
+			l.errorf(at, `quote is never closed, expected %c before the end of the line`, quote)
 			word.broken = true
 			break
 		}
-		if rest[0] == '"' {
+		if rest[0] == quote {
 			l.advance(1)
 			l.checkBoundary(&word)
 			break
 		}
-		if strings.HasPrefix(rest, "${") {
+		if quote == '"' && strings.HasPrefix(rest, "${") {
 			word.broken = !l.variable(&text) || word.broken
 			continue
 		}
-		if rest[0] == '\\' {
+		if rest[0] == '\\' && quote == '"' {
 			word.broken = !l.escape(&text) || word.broken
 			continue
 		}
@@ -268,21 +268,26 @@ func (l *lexer) variable(text *strings.Builder) bool {
 	at := l.at
 	l.advance(2)
 	line := l.rest()[:lineLength(l.rest())]
-	name, _, closed := strings.Cut(line, "}")
-	if !closed || !ValidVariable(name) {
+	expression, _, closed := strings.Cut(line, "}")
+	name, fallback, hasFallback := strings.Cut(expression, ":-")
+	if !closed || !ValidVariable(name) || strings.Contains(fallback, "${") ||
+		strings.ContainsFunc(fallback, func(r rune) bool { return !printable(r) }) {
 		l.errorf(at, "bad variable, expected ${NAME} with letters, digits and _ in the name")
 		if closed { // so that its } is not taken for the end of a block
-			l.advance(len(name) + 1)
+			l.advance(len(expression) + 1)
 		}
 		return false
 	}
-	l.advance(len(name) + 1)
+	l.advance(len(expression) + 1)
 	value, set := l.options.Variables[name]
-	if !set {
+	if value == "" {
+		value = fallback
+	}
+	if !set && !hasFallback {
 		l.errorf(at, "variable %s is not set, expected a value for it%s", name, l.options.UnsetHint)
 		return false
 	}
-	if l.options.Used != nil {
+	if set && l.options.Used != nil {
 		l.options.Used(name)
 	}
 	if !utf8.ValidString(value) {

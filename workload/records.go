@@ -1,0 +1,108 @@
+package workload
+
+import (
+	"encoding/binary"
+	"net/netip"
+)
+
+// recordCodec encodes and decodes one record type. Decoders need not check ranges or repetition, because Decode
+// rejects any input that does not encode back to the same bytes.
+type recordCodec struct {
+	kind   byte
+	encode func(w *tlvWriter, kind byte, s *Spec)
+	decode func(r *reader, s *Spec)
+}
+
+// recordCodecs lists the critical records from type 0x90 on, in ascending order. Numbers are uvarints.
+var recordCodecs = []recordCodec{
+	numberRecord(0x90, func(s *Spec) *uint32 { return &s.Container.ShmMiB }),
+	textRecord(0x91, func(s *Spec) *string { return &s.Container.WorkDir }),
+	textRecord(0x92, func(s *Spec) *string { return &s.Container.Hostname }),
+	flagRecord(0x93, func(s *Spec) *bool { return &s.Container.Init }),
+	listRecord(0x94, func(s *Spec) *[]string { return &s.Container.Sysctls }),
+	listRecord(0x95, func(s *Spec) *[]string { return &s.Container.CapAdd }),
+	listRecord(0x96, func(s *Spec) *[]string { return &s.Container.CapDrop }),
+	numberRecord(0x97, func(s *Spec) *uint8 { return &s.StopSignal }),
+	numberRecord(0x98, func(s *Spec) *uint32 { return &s.Health.StartPeriodMillisecond }),
+	flagRecord(0x99, func(s *Spec) *bool { return &s.Job }),
+	textRecord(0x9a, func(s *Spec) *string { return &s.Schedule }),
+	flagRecord(0x9b, func(s *Spec) *bool { return &s.EveryCell }),
+	// tmpfs: MiB, mode, path
+	{0x9c, func(w *tlvWriter, kind byte, s *Spec) {
+		for _, t := range s.Container.Tmpfs {
+			w.put(kind, append(numbers(t.SizeMiB, uint32(t.Mode)), t.Path...))
+		}
+	}, func(r *reader, s *Spec) {
+		t := Tmpfs{SizeMiB: uint32(r.uvarint()), Mode: uint16(r.uvarint()), Path: r.remainder()}
+		s.Container.Tmpfs = append(s.Container.Tmpfs, t)
+	}},
+	// ulimit: soft, hard, name
+	{0x9d, func(w *tlvWriter, kind byte, s *Spec) {
+		for _, u := range s.Container.Ulimits {
+			w.put(kind, append(numbers(u.Soft, u.Hard), u.Name...))
+		}
+	}, func(r *reader, s *Spec) {
+		u := Ulimit{Soft: r.uvarint(), Hard: r.uvarint(), Name: r.remainder()}
+		s.Container.Ulimits = append(s.Container.Ulimits, u)
+	}},
+	// depends_on: condition, name
+	{0x9e, func(w *tlvWriter, kind byte, s *Spec) {
+		for _, d := range s.DependsOn {
+			w.put(kind, append([]byte{byte(d.Condition)}, d.Name...))
+		}
+	}, func(r *reader, s *Spec) {
+		s.DependsOn = append(s.DependsOn, Dependency{Condition: Condition(r.byte()), Name: r.remainder()})
+	}},
+	// host address of a port: index, 4 or 16 bytes
+	{0x9f, func(w *tlvWriter, kind byte, s *Spec) {
+		for i, p := range s.Ports {
+			if p.Address.IsValid() {
+				w.put(kind, append([]byte{byte(i)}, p.Address.AsSlice()...))
+			}
+		}
+	}, func(r *reader, s *Spec) {
+		if i := int(r.byte()); i < len(s.Ports) {
+			s.Ports[i].Address, _ = netip.AddrFromSlice([]byte(r.remainder()))
+		}
+	}},
+}
+
+func codecOf(kind byte) *recordCodec {
+	for i := range recordCodecs {
+		if recordCodecs[i].kind == kind {
+			return &recordCodecs[i]
+		}
+	}
+	return nil
+}
+
+func numbers[N uint8 | uint32 | uint64](values ...N) (encoded []byte) {
+	for _, n := range values {
+		encoded = binary.AppendUvarint(encoded, uint64(n))
+	}
+	return encoded
+}
+
+func numberRecord[N uint8 | uint32](kind byte, field func(*Spec) *N) recordCodec {
+	return recordCodec{kind,
+		func(w *tlvWriter, kind byte, s *Spec) { w.putIf(*field(s) != 0, kind, numbers(*field(s))...) },
+		func(r *reader, s *Spec) { *field(s) = N(r.uvarint()) }}
+}
+
+func textRecord(kind byte, field func(*Spec) *string) recordCodec {
+	return recordCodec{kind,
+		func(w *tlvWriter, kind byte, s *Spec) { w.putIf(*field(s) != "", kind, []byte(*field(s))...) },
+		func(r *reader, s *Spec) { *field(s) = r.remainder() }}
+}
+
+func flagRecord(kind byte, field func(*Spec) *bool) recordCodec {
+	return recordCodec{kind,
+		func(w *tlvWriter, kind byte, s *Spec) { w.putIf(*field(s), kind) },
+		func(r *reader, s *Spec) { *field(s) = true }}
+}
+
+func listRecord(kind byte, field func(*Spec) *[]string) recordCodec {
+	return recordCodec{kind,
+		func(w *tlvWriter, kind byte, s *Spec) { w.putEach(kind, *field(s)) },
+		func(r *reader, s *Spec) { *field(s) = append(*field(s), r.remainder()) }}
+}
