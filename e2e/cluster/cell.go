@@ -96,7 +96,7 @@ func (c *Cell) arguments() []string {
 		}
 	}
 	arguments := []string{c.cluster.Program("colloid"), "--directory", c.Directory, "--bind", bind,
-		"--policy", c.cluster.policyPath(c.number)}
+		"--config-dir", c.cluster.ConfigDirectory(c.number)}
 	if !c.cluster.options.NoToken {
 		arguments = append(arguments, "--join-token-file", c.cluster.tokenPath())
 	}

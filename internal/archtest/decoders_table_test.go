@@ -28,7 +28,8 @@ var fuzzed = map[string]map[string]string{
 		"FuzzReceive": "Conn.Receive",
 	},
 	"ipc/ring": {
-		"FuzzReceive": "direction.receive",
+		"FuzzReceive":   "direction.receive",
+		"FuzzUnmarshal": "Unmarshal",
 	},
 	"ipc/launch": {
 		"FuzzParseNotice": "parseNotice",
@@ -190,7 +191,7 @@ var fuzzed = map[string]map[string]string{
 		"FuzzDecodeEnvironment": "DecodeEnvironment",
 		"FuzzParse":             "Parse",
 		"FuzzFormatRoundTrip":   "SplitKey",
-		"FuzzUnits":             "parseUnits parseCPU",
+		"FuzzUnits":             "parseDuration parseSize parseCPU",
 	},
 	"workload/syntax": {
 		"FuzzParse": "Parse ParseWith",
@@ -202,6 +203,9 @@ const handsOn = "hands on to "
 
 // unfuzzed says why a decoder has no target of its own: "package function" and the reason.
 var unfuzzed = map[string]string{
+	"internal/policyfile Read": "returns the text unparsed, bounded",
+	"internal/policyfile Open": "passes the text to the parser of the helper",
+
 	"internal/cli readSource":         "takes a file of the operator as it is",
 	"internal/cli forgetCell":         "reads an id that the same function has looked up in a status",
 	"internal/cli app.readInput":      handsOn + "readBounded",
