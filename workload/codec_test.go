@@ -341,6 +341,8 @@ func FuzzDecode(f *testing.F) {
 		}
 		key := Key(KindSpread, "x")
 		switch {
+		case s.Job:
+			key = Key(KindJob, "x")
 		case s.Stateful:
 			key = Key(KindStateful, "x")
 		case s.Runtime == RuntimeWasm:

@@ -65,6 +65,7 @@ func readDependsOn(r *blockReader, s *syntax.Statement) {
 
 func (s *Spec) checkScheduling(l *problems) {
 	l.need(!s.Job || s.Restart != RestartAlways, "restart", "a job runs to completion, expected never or on-failure")
+	l.need(!s.Job || s.Stateful == (len(s.Volumes) > 0), "", "wrong stateful flag, expected it for jobs with volumes")
 	if s.Schedule != "" {
 		l.need(s.Job, "schedule", "only jobs can be scheduled, expected a job block")
 		l.need(len(s.Schedule) <= 255 && validText(s.Schedule) && s.NextRun(0) != 0, "schedule",

@@ -52,8 +52,6 @@ func checkKind(kind Kind, s *Spec) *problem {
 	switch {
 	case s.Job != (kind == KindJob):
 		return &problem{"", 0, "the job flag does not match the key, expected it exactly under job."}
-	case s.Job && s.Stateful != (len(s.Volumes) > 0):
-		return &problem{"", 0, "the stateful flag is wrong, expected it exactly for a job with volumes"}
 	case kind == KindStateful && !s.Stateful:
 		return &problem{"", 0, "specification lacks the stateful flag, expected it under stateful."}
 	case kind != KindStateful && s.Stateful && !s.Job:
