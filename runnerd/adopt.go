@@ -1,6 +1,7 @@
 package runnerd
 
 import (
+	"log/slog"
 	"os"
 	"path/filepath"
 	"time"
@@ -14,14 +15,14 @@ func (s *Supervisor) adoptAll() {
 	root := filepath.Join(s.options.Directory, instancesDirName)
 	entries, err := os.ReadDir(root)
 	if err != nil {
-		s.options.Log.Printf("cannot read %s: %v", root, err)
+		slog.Error("cannot list instances", "error", err)
 		return
 	}
 	for _, entry := range entries {
 		directory := filepath.Join(root, entry.Name())
 		id, ok := parseInstanceID(entry.Name())
 		if !ok || !entry.IsDir() {
-			s.options.Log.Printf("%s is no directory of an instance and is left alone", directory)
+			slog.Warn("ignoring an unexpected file", "path", directory)
 			continue
 		}
 		s.adopt(id, directory)
@@ -32,8 +33,11 @@ func (s *Supervisor) adopt(id InstanceID, directory string) {
 	shim.EndInside(directory)
 	i, boot, err := loadInstance(directory, id)
 	if err != nil || !boot {
+		if err == nil && i.phase != phaseStopping {
+			err = rememberAdmitted(s.options.Directory, i)
+		}
 		if err != nil {
-			s.options.Log.Printf("cannot adopt %s, it is removed: %v", id, err)
+			slog.Error("cannot adopt instance; removing it", "instance", id, "error", err)
 		}
 		s.discard(id, directory, i)
 		return
@@ -48,7 +52,7 @@ func (s *Supervisor) adopt(id InstanceID, directory string) {
 		i.phase = phaseLaunching // it may have been stopped while it was launched
 		s.stop(i, graceOf(i), i.reason, denied)
 	case i.process.Alive():
-		s.options.Log.Printf("adopted %s, process %d", id, i.process.PID)
+		slog.Info("adopted instance", "instance", i.id, "workload", i.key, "pid", i.process.PID)
 		i.phase = phaseRunning
 		s.running(i)
 	case i.phase == phaseExited:

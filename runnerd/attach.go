@@ -8,10 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-	"google.golang.org/protobuf/proto"
 
 	"colloid.net/ipc/attach"
-	"colloid.net/ipc/ring"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/logs"
 	"colloid.net/workload"
@@ -105,7 +103,7 @@ func (s *Supervisor) pass(from *session, channel uint64, open func() (*os.File, 
 	go func() {
 		file, err := open()
 		if err == nil {
-			err = from.link.SendDescriptor(channel, file)
+			err = from.SendFD(channel, file)
 			file.Close()
 		}
 		s.post(func() {
@@ -124,10 +122,7 @@ func (s *Supervisor) attached(to *session, channel uint64, err error) {
 	if err != nil {
 		answer.Error = shorten(err.Error())
 	}
-	event := &runnerpb.Event{Acknowledged: to.sequence, Body: &runnerpb.Event_Attached{Attached: answer}}
-	if record, err := proto.Marshal(event); err == nil && len(record) <= ring.RecordMax {
-		to.link.Send(record)
-	}
+	to.Send(&runnerpb.Event{Body: &runnerpb.Event_Attached{Attached: answer}})
 }
 
 // attachLogs serves the output of an instance in any phase, as long as it has a directory.

@@ -2,6 +2,7 @@ package runnerd
 
 import (
 	"context"
+	"log/slog"
 	"os"
 
 	"colloid.net/runnerd/shim"
@@ -55,7 +56,7 @@ func (s *Supervisor) containerImages() Images {
 func (s *Supervisor) release(directory string) {
 	for _, b := range s.backends {
 		if err := b.release(directory); err != nil {
-			s.options.Log.Printf("cannot clean up behind %s: %v", directory, err)
+			slog.Warn("cannot clean up", "directory", directory, "error", err)
 		}
 	}
 }

@@ -87,7 +87,7 @@ func (s *Supervisor) askForBlob(request *blobRequest, image, digest [32]byte, of
 	wanted := &runnerpb.Wanted{
 		Number: s.blobs.number, Image: image[:], Digest: digest[:], Offset: uint64(offset), Avoid: avoid,
 	}
-	if !s.send(&runnerpb.Event{Body: &runnerpb.Event_Wanted{Wanted: wanted}}) {
+	if !s.session.Send(&runnerpb.Event{Body: &runnerpb.Event_Wanted{Wanted: wanted}}) {
 		return 0, errors.New("meshd has too much to do")
 	}
 	if s.blobs.waiting == nil {
@@ -116,7 +116,6 @@ func (s *Supervisor) noBlob(from *session, m *runnerpb.NoBlob) {
 		}
 		request.answer <- blobAnswer{err: err}
 	}
-	from.acknowledge = true
 }
 
 // blobsGone ends what waits for a meshd that is not connected any more.
@@ -159,13 +158,7 @@ func (s *Supervisor) attachBlob(from *session, channel uint64, m *runnerpb.Blob)
 	digest := image.Digest(m.Digest)
 	s.pass(from, channel, func() (*os.File, error) {
 		file, err := s.images.Shared(digest, int64(m.Offset))
-		s.post(func() {
-			decision := "allowed: another cell pulls it"
-			if err != nil {
-				decision = "denied: " + err.Error()
-			}
-			s.audit.write(from.peer, from.sequence, "give blob "+digest.String(), decision)
-		})
+		s.post(func() { from.Audit("give blob "+digest.String(), err) })
 		return file, err
 	})
 	return nil

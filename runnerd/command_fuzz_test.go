@@ -1,8 +1,6 @@
 package runnerd
 
 import (
-	"io"
-	"log"
 	"net"
 	"os"
 	"path/filepath"
@@ -48,7 +46,7 @@ func FuzzCommand(f *testing.F) {
 		}
 		f.Add(raw)
 	}
-	s, err := Open(Options{Directory: filepath.Join(f.TempDir(), "state"), PolicyFile: "/nowhere/policy", Log: log.New(io.Discard, "", 0)})
+	s, err := Open(Options{Directory: filepath.Join(f.TempDir(), "state"), PolicyFile: "/nowhere/policy"})
 	if err != nil {
 		f.Fatal(err)
 	}

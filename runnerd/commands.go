@@ -16,10 +16,6 @@ import (
 // command carries out one command of a session. An error means that the peer breaks the protocol and
 // must be disconnected; everything else that is wrong with a command is an answer.
 func (s *Supervisor) command(from *session, c *runnerpb.Command) error {
-	if c.Sequence != from.sequence+1 {
-		return fmt.Errorf("command has sequence %d, expected %d", c.Sequence, from.sequence+1)
-	}
-	from.sequence = c.Sequence
 	switch body := c.Body.(type) {
 	case *runnerpb.Command_Start:
 		return s.start(from, body.Start)
@@ -37,8 +33,7 @@ func (s *Supervisor) command(from *session, c *runnerpb.Command) error {
 		s.noBlob(from, body.NoBlob)
 		return nil
 	}
-	s.audit.write(from.peer, c.Sequence, "unknown", "ignored: a command of a newer version")
-	from.acknowledge = true
+	s.audit.Denied(from.Source(), "command", "unknown to this version")
 	return nil
 }
 
@@ -50,7 +45,6 @@ func (s *Supervisor) host(from *session, m *runnerpb.Host) error {
 	if !ok {
 		return fmt.Errorf("address of the host has %d bytes, expected 4 or 16", len(m.Address))
 	}
-	from.acknowledge = true
 	address = address.Unmap()
 	for _, i := range s.instances {
 		if i.address == address || i.phase == phaseDenied {
@@ -101,7 +95,6 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 		_, err = s.check(i.spec) // of the image too, which a start asks about when it launches
 	}
 	if err == nil && (m.CheckOnly || m.PrepareOnly) {
-		from.acknowledge = true
 		if denied := s.instances[id]; denied != nil {
 			s.dropDenial(id)
 			s.forget(denied)
@@ -116,7 +109,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	}
 	if err != nil {
 		s.deny(i, err)
-		s.audit.write(from.peer, from.sequence, "start "+id.String()+" "+quoteKey(i.key), "denied: "+i.reason)
+		s.audit.Denied(from.Source(), "start "+id.String()+" "+quoteKey(i.key), i.reason)
 		return nil
 	}
 	s.dropDenial(id)
@@ -128,7 +121,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	}
 	s.instances[id] = i
 	s.endPreparation(id)
-	s.audit.write(from.peer, from.sequence, "start "+id.String()+" "+quoteKey(i.key),
+	s.audit.Record(from.Source(), "start "+id.String()+" "+quoteKey(i.key),
 		"allowed: "+permit.String())
 	s.beginLaunch(i, "")
 	return nil
@@ -162,6 +155,9 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 	} else {
 		i.address = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 	}
+	if err := s.policyFile.Err(); err != nil && !admittedBeforeReboot(s.options.Directory, i) {
+		return policy.Permit{}, err
+	}
 	permit, err := s.policy.Check(spec)
 	if err != nil {
 		return policy.Permit{}, err
@@ -186,7 +182,7 @@ func (s *Supervisor) supplyAgain(from *session, i *instance, m *runnerpb.Start) 
 		err = i.supply(m, permit)
 	}
 	if err != nil {
-		s.audit.write(from.peer, from.sequence, "start "+i.id.String()+" "+quoteKey(i.key), "environment refused: "+err.Error())
+		s.audit.Denied(from.Source(), "start "+i.id.String()+" "+quoteKey(i.key), "environment refused: "+err.Error())
 		return nil
 	}
 	if i.phase == phaseWaiting && i.next <= procfs.BootTime() {
@@ -255,7 +251,6 @@ func (s *Supervisor) stopCommand(from *session, m *runnerpb.Stop) error {
 	}
 	if m.PreparedOnly {
 		s.withdrawPreparation(id)
-		from.acknowledge = true
 		return nil
 	}
 	i := s.instances[id]
@@ -265,7 +260,7 @@ func (s *Supervisor) stopCommand(from *session, m *runnerpb.Stop) error {
 	}
 	grace := min(time.Duration(m.GraceMilliseconds)*time.Millisecond, graceMax)
 	if i.phase != phaseStopping {
-		s.audit.write(from.peer, from.sequence, "stop "+id.String()+" "+quoteKey(i.key),
+		s.audit.Record(from.Source(), "stop "+id.String()+" "+quoteKey(i.key),
 			fmt.Sprintf("allowed: grace %v", grace))
 	}
 	s.stop(i, grace, "stopped on request", "")

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/audit"
 	"colloid.net/ipc/attach"
 	"colloid.net/runnerd/shim"
 	"colloid.net/workload"
@@ -63,11 +64,11 @@ func (s *Supervisor) attachExec(from *session, channel uint64, i *instance, gran
 	what := fmt.Sprintf("%s in %s %s", r, i.id, quoteKey(i.key))
 	job, operator, err := s.permitExec(i, grant, r)
 	if err != nil {
-		s.audit.write(from.peer, from.sequence, what, "denied: "+err.Error())
+		s.audit.Denied(from.Source(), what, err.Error())
 		s.attached(from, channel, err)
 		return
 	}
-	s.audit.write(from.peer, from.sequence, what, "allowed: grant of operator "+operator)
+	s.audit.Record(from.Source(), what, "allowed: grant of operator "+operator)
 	s.attachments.execs++
 	s.pass(from, channel, func() (*os.File, error) {
 		ours, theirs, err := socketPair()
@@ -79,7 +80,7 @@ func (s *Supervisor) attachExec(from *session, channel uint64, i *instance, gran
 			outcome := s.execute(job, r, ours)
 			s.post(func() {
 				s.attachments.execs--
-				s.audit.write(peer{}, 0, what, "ended: "+outcome)
+				s.audit.Record(audit.Source{}, what, "ended: "+outcome)
 			})
 		}()
 		return theirs, nil
@@ -97,6 +98,9 @@ func (s *Supervisor) permitExec(i *instance, grant []byte, r *execRequest) (*lau
 		return nil, "", err
 	}
 	s.checkPolicy()
+	if err := s.policyFile.Err(); err != nil {
+		return nil, "", err
+	}
 	if i.phase != phaseRunning { // by checkPolicy
 		return nil, "", errors.New("the instance does not run")
 	}

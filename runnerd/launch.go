@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/audit"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/policy"
@@ -222,8 +224,8 @@ func (s *Supervisor) launched(i *instance, job *launchJob, started shim.Started,
 	if err != nil {
 		var refused denial
 		if errors.As(err, &refused) {
-			s.options.Log.Printf("%s is denied: %v", i.id, err)
-			s.audit.write(peer{}, 0, "launch "+i.id.String()+" "+quoteKey(i.key), "denied: "+err.Error())
+			slog.Warn("instance denied", "instance", i.id, "workload", i.key, "error", err)
+			s.audit.Denied(audit.Source{}, "launch "+i.id.String()+" "+quoteKey(i.key), err.Error())
 			s.stop(i, 0, "", err.Error())
 			return
 		}

@@ -2,6 +2,7 @@ package runnerd
 
 import (
 	"fmt"
+	"log/slog"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -31,7 +32,7 @@ func (s *Supervisor) giveUp(i *instance, after time.Duration) {
 		return
 	}
 	i.hung = fmt.Sprintf("ended because its health check failed for %v: %s", after, i.reason)
-	s.options.Log.Printf("%s: %s", i.id, i.hung)
+	slog.Warn("restarting unhealthy instance", "instance", i.id, "workload", i.key, "reason", i.hung)
 	r, grace := s.runOf(i), graceOf(i)
 	process := r.process
 	go func() {

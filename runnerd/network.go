@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -19,7 +20,7 @@ func (s *Supervisor) openNetwork() error {
 		return nil
 	}
 	network, err := podnet.Open(podnet.Options{
-		Directory: s.options.Directory, Log: s.options.Log, Changed: func() { go s.post(s.networkChanged) },
+		Directory: s.options.Directory, Changed: func() { go s.post(s.networkChanged) },
 	})
 	if err != nil {
 		return fmt.Errorf("runnerd: %w", err)
@@ -48,7 +49,7 @@ func (s *Supervisor) retainNetworks() {
 		}
 	}
 	if err := s.options.Network.Retain(names); err != nil {
-		s.options.Log.Printf("cannot put the network of containers right: %v", err)
+		slog.Error("cannot restore the container network", "error", err)
 		s.alarms = append(s.alarms, "the network of containers could not be put right: "+shorten(err.Error()))
 	}
 }
@@ -63,9 +64,9 @@ func (s *Supervisor) checkNetwork() {
 		defer s.post(func() { s.checking = false })
 		switch repaired, err := s.options.Network.Check(); {
 		case err != nil:
-			s.options.Log.Printf("cannot look after the network of containers: %v", err)
+			slog.Error("cannot check the container network", "error", err)
 		case repaired:
-			s.options.Log.Print("somebody has removed rules of the network of containers from the firewall: they are in force again")
+			slog.Warn("restored deleted firewall rules of the container network")
 		}
 	}()
 }
@@ -122,7 +123,7 @@ func (s *Supervisor) allowPorts() {
 	go func() {
 		defer s.post(func() { s.allowing = false }) // and what changed meanwhile is looked at again
 		if err := s.options.Network.Allow(ports); err != nil {
-			s.options.Log.Printf("cannot let containers reach the ports of processes: %v", err)
+			slog.Error("cannot open process ports to containers", "error", err)
 		}
 	}()
 }

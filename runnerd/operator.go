@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
 	"os/user"
@@ -12,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/audit"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
 	"colloid.net/ipc/packet"
@@ -75,7 +77,7 @@ func (o *operators) protect(path string) error {
 	name := fmt.Sprintf("/proc/self/fd/%d", fd)
 	if o.group >= 0 {
 		if err := os.Chown(name, -1, int(o.group)); err != nil {
-			o.supervisor.options.Log.Printf("group %s cannot use %s: %v", api.GroupWrite, path, err)
+			slog.Warn("cannot give the group access to the operator socket", "group", api.GroupWrite, "error", err)
 		}
 	}
 	return os.Chmod(name, operatorMode)
@@ -88,7 +90,7 @@ func (o *operators) serve() {
 			select {
 			case <-o.supervisor.quit:
 			default:
-				o.supervisor.options.Log.Printf("operators are served no more: %v", err)
+				slog.Error("the operator socket failed", "error", err)
 			}
 			return
 		}
@@ -156,12 +158,12 @@ func limitText(text string, limit int) string {
 }
 
 // admit looks at who connected.
-func (o *operators) admit(conn *packet.Conn) (peer, error) {
+func (o *operators) admit(conn *packet.Conn) (audit.Source, error) {
 	c, err := conn.Credentials()
 	if err != nil {
-		return peer{}, errors.New("it cannot be told who asks")
+		return audit.Source{}, errors.New("it cannot be told who asks")
 	}
-	who := peer{uid: int64(c.UID), pid: c.PID}
+	who := audit.Source{UID: c.UID, PID: c.PID}
 	if c.UID == 0 || int(c.UID) == os.Geteuid() || c.InGroup(int(o.group)) {
 		return who, nil
 	}
@@ -169,7 +171,7 @@ func (o *operators) admit(conn *packet.Conn) (peer, error) {
 }
 
 // note writes down what changed something.
-func (s *Supervisor) note(who peer, request *operator.Request, err error) {
+func (s *Supervisor) note(who audit.Source, request *operator.Request, err error) {
 	if request.Operation == operator.OperationList || request.Operation == operator.OperationResolve {
 		return
 	}
@@ -177,7 +179,7 @@ func (s *Supervisor) note(who peer, request *operator.Request, err error) {
 	if err != nil {
 		decision = err.Error()
 	}
-	s.do(func() { s.audit.write(who, 0, "image "+request.Operation+" "+quoteKey(request.Reference), decision) })
+	s.audit.Record(who, "image "+request.Operation+" "+quoteKey(request.Reference), decision)
 }
 
 func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.File, send func(operator.Reply)) error {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -182,7 +183,7 @@ const progressEvery = 250 * time.Millisecond
 func (s *Supervisor) openImages() error {
 	client, err := image.Open(image.Options{
 		Directory: filepath.Join(s.options.Directory, "images"), Credentials: s.options.Credentials,
-		Owners: s.options.Owners, Log: s.options.Log, Hosts: s.registryHosts, Command: s.options.ImagesCommand,
+		Owners: s.options.Owners, Hosts: s.registryHosts, Command: s.options.ImagesCommand,
 		Peers: peers{s}, Share: s.sharing,
 	})
 	s.images = client
@@ -208,7 +209,7 @@ func (s *Supervisor) registryHosts() []image.Host {
 		}
 		text, err := s.readTrusted(path, certificatesMax)
 		if err != nil {
-			s.options.Log.Printf("registry %s: %v", hosts[i].Name, err)
+			slog.Warn("cannot configure registry", "registry", hosts[i].Name, "error", err)
 			text = []byte("none") // not the system's: the policy says which
 		}
 		hosts[i].CA = text

@@ -1,18 +1,19 @@
 package runnerd
 
 import (
-	"log"
-	"os"
 	"time"
 
 	"colloid.net/internal/safepath"
+	"colloid.net/ipc/helper"
 	"colloid.net/runnerd/cgroup"
 )
 
 // Options of a Supervisor.
 type Options struct {
-	Directory  string          // state: instances, audit log
-	PolicyFile string          // absent = nothing may run
+	// Process is the helper process. If it is nil, Open makes one from Directory and PolicyFile.
+	Process    *helper.Process
+	Directory  string // state: instances, audit log
+	PolicyFile string
 	Owners     safepath.Users  // who may own the policy and the binaries; nil = safepath.Own()
 	Groups     *cgroup.Manager // nil = no control groups
 	// Credentials is the file with users and passwords of registries; absent = none.
@@ -21,11 +22,10 @@ type Options struct {
 	Network Network
 	// Images replaces the image store of Directory, for tests.
 	Images        Images
-	Software      string      // for Hello
-	Log           *log.Logger // for people; nil = standard error
-	Timing        Timing      // zero = the constants below
-	Worker        string      // the binary of Wasm workers, "" = this one; it must be static
-	ImagesCommand []string    // starts the children for images; nil = this program
+	Software      string   // for Hello
+	Timing        Timing   // zero = the constants below
+	Worker        string   // the binary of Wasm workers, "" = this one; it must be static
+	ImagesCommand []string // starts the children for images; nil = this program
 }
 
 // Timing lets tests shorten what production never changes. Zero fields mean the defaults.
@@ -64,7 +64,6 @@ const (
 	deniedMax        = 256
 	goneMax          = 1024
 	reasonMax        = 400 // bytes of a reason sentence
-	sendRetry        = 20 * time.Millisecond
 	binarySizeMax    = 1 << 30
 	protocolVersion  = 1
 	defaultPath      = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -77,9 +76,6 @@ const (
 func (o *Options) complete() {
 	if o.Owners == nil {
 		o.Owners = safepath.Own()
-	}
-	if o.Log == nil {
-		o.Log = log.New(os.Stderr, "runnerd: ", log.LstdFlags|log.LUTC)
 	}
 	o.Timing.complete()
 }

@@ -2,6 +2,7 @@ package runnerd
 
 import (
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"sync"
@@ -9,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/audit"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/shim"
@@ -42,7 +44,7 @@ func (s *Supervisor) reclaimOrphans() {
 			continue // it has just been started and is writing down who it is
 		}
 		if found.Workload.PID == 0 { // nothing runs: it would only be in the way of the next one
-			s.options.Log.Printf("a shim of %s (process %d) without a workload is stopped", name, found.Shim.PID)
+			slog.Info("stopping a shim without a workload", "instance", name, "pid", found.Shim.PID)
 			stops.Go(func() { stopOrphan(found) })
 			continue
 		}
@@ -54,7 +56,7 @@ func (s *Supervisor) reclaimOrphans() {
 					name, found.Workload.PID))
 				continue
 			}
-			s.options.Log.Printf("cannot adopt %s: %v", name, err)
+			slog.Error("cannot adopt instance", "instance", name, "error", err)
 		}
 		s.tellOrphan(fmt.Sprintf("%s (process %d) runs and the state directory does not know it: stopped",
 			name, found.Workload.PID))
@@ -85,8 +87,8 @@ func stopOrphan(found shim.Found) {
 }
 
 func (s *Supervisor) tellOrphan(text string) {
-	s.options.Log.Print(text)
-	s.audit.write(peer{}, 0, "orphan", text)
+	slog.Warn(text)
+	s.audit.Record(audit.Source{}, "orphan", text)
 	if len(s.alarms) < alarmsMax {
 		s.alarms = append(s.alarms, runnerpb.AlarmPrefix+shorten(text))
 	}
@@ -97,23 +99,14 @@ func (s *Supervisor) keepRecords() {
 	for _, name := range []string{instancesDirName, trashDirName} {
 		_ = os.MkdirAll(filepath.Join(s.options.Directory, name), directoryMode)
 	}
-	if _, err := os.Lstat(filepath.Join(s.options.Directory, "lock")); os.IsNotExist(err) {
-		if lock, err := lockDirectory(s.options.Directory); err == nil {
-			s.lock.Close()
-			s.lock = lock
-		}
-	}
-	if _, err := os.Lstat(s.audit.path); os.IsNotExist(err) {
-		s.audit.close()
-		_ = s.audit.open()
-	}
+	s.options.Process.Repair()
 	lost := 0
 	for _, i := range s.instances {
 		if i.directory == "" || i.phase == phaseDenied || s.recorded(i) {
 			continue
 		}
 		if err := s.recordAgain(i); err != nil {
-			s.options.Log.Printf("cannot write down the state of %s again: %v", i.id, err)
+			slog.Error("cannot restore the instance record", "instance", i.id, "workload", i.key, "error", err)
 			continue
 		}
 		lost++
@@ -123,8 +116,8 @@ func (s *Supervisor) keepRecords() {
 	}
 	text := fmt.Sprintf("records of instances were deleted from %s while runnerd runs, and written again: %d",
 		s.options.Directory, lost)
-	s.options.Log.Print(text)
-	s.audit.write(peer{}, 0, "records", text)
+	slog.Warn(text)
+	s.audit.Record(audit.Source{}, "records", text)
 	if len(s.alarms) < alarmsMax {
 		s.alarms = append(s.alarms, runnerpb.AlarmPrefix+shorten(text))
 	}

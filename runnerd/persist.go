@@ -3,7 +3,9 @@ package runnerd
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 
+	"colloid.net/internal/audit"
 	"colloid.net/ipc/runnerpb"
 	"golang.org/x/sys/unix"
 )
@@ -26,7 +28,7 @@ func (s *Supervisor) write(i *instance) {
 		return
 	}
 	if _, known := s.unwritten.instances[i.id]; !known {
-		s.options.Log.Printf("cannot write down the state of %s: %v", i.id, err)
+		slog.Error("cannot save the instance record", "instance", i.id, "workload", i.key, "error", err)
 	}
 	if s.unwritten.instances == nil {
 		s.unwritten.instances = make(map[InstanceID]struct{})
@@ -43,12 +45,12 @@ func (s *Supervisor) writeAgain() {
 			delete(s.unwritten.instances, id)
 		}
 	}
-	if s.audit.failed != nil {
-		s.audit.write(peer{}, 0, "audit", "lines before this one may be missing: "+s.audit.failed.Error())
+	if s.audit.Err() != nil {
+		s.audit.Record(audit.Source{}, "audit", "lines before this one may be missing: "+s.audit.Err().Error())
 	}
-	s.unwritten.audit = s.audit.failed != nil
+	s.unwritten.audit = s.audit.Err() != nil
 	if s.unwritten.audit {
-		s.unwritten.reason = s.audit.failed
+		s.unwritten.reason = s.audit.Err()
 	}
 	s.tellUnwritten()
 }
@@ -61,7 +63,7 @@ func (s *Supervisor) tellUnwritten() {
 	}
 	s.unwritten.told = failing
 	if !failing {
-		s.options.Log.Printf("everything is written down again")
+		slog.Info("the state directory is writable again")
 	}
 	if s.session != nil {
 		s.session.hello = true

@@ -28,7 +28,7 @@ func TestPolicyThatDisappearedMovesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	client.Until("degradation", func() bool {
-		return strings.Contains(strings.Join(client.Hello.Degradations, " "), "there is no policy file")
+		return strings.Contains(strings.Join(client.Hello.Degradations, " "), "was removed")
 	})
 	if !client.Hello.RunsProcess || client.Hello.CpuMillicores != 700 || client.Hello.InstancesMax == 0 {
 		t.Fatalf("%v", client.Hello)
@@ -55,7 +55,7 @@ func TestPolicyWithTypoAdmitsNoContainer(t *testing.T) {
 	client := runnerdtest.Attach(t, h.open())
 	spec := runnerdtest.Spec("")
 	spec.Runtime, spec.Image = workload.RuntimeOCI, "registry.invalid/app:1"
-	spec.Digest = [32]byte{1}
+	spec.ImageDigest = [32]byte{1}
 	if reason := client.Await(client.Start("spread.box", 0, spec), denied).Reason; !strings.Contains(reason, "instnaces") {
 		t.Fatalf("denied for another reason: %s", reason)
 	}

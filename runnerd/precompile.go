@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -237,7 +238,7 @@ func (s *Supervisor) sweepPreparations() {
 		if err == nil && s.options.Groups != nil && group != "" && filepath.Base(group) == group {
 			killGroup(s.options.Groups.Path(group))
 			if err := s.options.Groups.Remove(group); err != nil {
-				s.options.Log.Printf("cannot clean up behind %s: %v", directory, err)
+				slog.Warn("cannot clean up", "directory", directory, "error", err)
 				continue
 			}
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"time"
 	"unicode"
 
+	"colloid.net/internal/audit"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/policy"
@@ -84,7 +86,7 @@ func newPreparations() preparations {
 func (s *Supervisor) prepareAhead(from *session, i *instance, permit policy.Permit) {
 	what := "prepare " + i.id.String() + " " + quoteKey(i.key)
 	if i.spec.Runtime == workload.RuntimeProcess {
-		s.audit.write(from.peer, from.sequence, what, "allowed: nothing to do")
+		s.audit.Record(from.Source(), what, "allowed: nothing to do")
 		s.prepared(from, i.id, nil)
 		return
 	}
@@ -95,7 +97,7 @@ func (s *Supervisor) prepareAhead(from *session, i *instance, permit policy.Perm
 	}
 	if len(s.ahead.waiting[i.spec.Runtime]) >= aheadWaitingMax {
 		err := fmt.Errorf("%d others wait to be prepared here: ask again later", aheadWaitingMax)
-		s.audit.write(from.peer, from.sequence, what, "refused: "+err.Error())
+		s.audit.Denied(from.Source(), what, err.Error())
 		s.prepared(from, i.id, err)
 		return
 	}
@@ -104,7 +106,7 @@ func (s *Supervisor) prepareAhead(from *session, i *instance, permit policy.Perm
 		s.prepared(from, i.id, err)
 		return
 	}
-	s.audit.write(from.peer, from.sequence, what, "allowed: "+permit.String())
+	s.audit.Record(from.Source(), what, "allowed: "+permit.String())
 	p := &preparation{id: i.id, job: job, session: from}
 	s.ahead.byID[i.id] = p
 	s.ahead.waiting[i.spec.Runtime] = append(s.ahead.waiting[i.spec.Runtime], p)
@@ -153,7 +155,7 @@ func (s *Supervisor) takePreparation(kind workload.Runtime) *preparation {
 			return p
 		}
 		delete(s.ahead.byID, p.id)
-		s.audit.write(peer{}, 0, "prepare "+p.id.String()+" "+quoteKey(p.job.key), "denied: "+err.Error())
+		s.audit.Denied(audit.Source{}, "prepare "+p.id.String()+" "+quoteKey(p.job.key), err.Error())
 		s.prepared(p.session, p.id, err)
 	}
 	return nil
@@ -183,9 +185,9 @@ func (s *Supervisor) preparationOver(p *preparation, err error) {
 		outcome := "done"
 		if err != nil {
 			outcome = "failed: " + err.Error()
-			s.options.Log.Printf("cannot prepare %s of %s: %v", p.id, quoteKey(p.job.key), err)
+			slog.Warn("prefetch failed", "instance", p.id, "workload", p.job.key, "error", err)
 		}
-		s.audit.write(peer{}, 0, "prepare "+p.id.String()+" "+quoteKey(p.job.key), outcome)
+		s.audit.Record(audit.Source{}, "prepare "+p.id.String()+" "+quoteKey(p.job.key), outcome)
 		s.prepared(p.session, p.id, err)
 	}
 	s.nextPreparation(kind)

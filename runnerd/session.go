@@ -1,111 +1,55 @@
 package runnerd
 
 import (
-	"fmt"
+	"context"
 	"net"
-	"time"
 
-	"google.golang.org/protobuf/proto"
-
-	"colloid.net/ipc/ring"
+	"colloid.net/ipc/helper"
 	"colloid.net/ipc/runnerpb"
-	"colloid.net/ipc/unixsock"
 )
-
-// peer is who is at the other end, for the audit log.
-type peer struct {
-	uid int64
-	pid int
-}
 
 // session is one connection of a meshd. It belongs to the loop's goroutine.
 type session struct {
-	link     *ring.Link
-	peer     peer
-	sequence uint64 // of the last command
+	*helper.Session
 
-	hello       bool // Hello is to be sent
-	network     bool // Network is to be sent
-	listing     bool // Listing is to be sent, once nothing is dirty
-	acknowledge bool // an event must be sent, if only for its acknowledgement
-	attaching   int  // descriptors being made
+	hello     bool // Hello is to be sent
+	network   bool // Network is to be sent
+	listing   bool // Listing is to be sent, once nothing is dirty
+	attaching int  // descriptors being made
 }
 
-// Attach takes a connected socket of a meshd and makes it the session, in place of the old one. It
-// owns the connection from now on.
+// Serve serves meshd until ctx is cancelled or the launcher exits. It needs Options.Process.
+func (s *Supervisor) Serve(ctx context.Context) error {
+	return helper.Serve(ctx, s.options.Process, handler{s})
+}
+
+// Attach makes conn the connection to meshd, replacing the previous one. It takes ownership of conn.
 func (s *Supervisor) Attach(conn *net.UnixConn) error {
-	credentials, err := unixsock.PeerCredentials(conn)
-	if err != nil {
-		conn.Close()
-		return err
-	}
-	link, err := ring.Create(conn)
-	if err != nil {
-		conn.Close()
-		return err
-	}
-	fresh := &session{link: link, peer: peer{int64(credentials.UID), credentials.PID}, hello: true, network: true}
-	attached := s.post(func() {
-		if s.session != nil {
-			s.session.link.Close()
-			s.blobsGone(s.session)
-			s.dropPreparations(s.session)
-		}
-		s.session = fresh
-		s.checkPolicy()
-		s.relist()
-		s.audit.write(fresh.peer, 0, "connect", "allowed")
-	})
-	if !attached {
-		link.Close()
-		return nil
-	}
-	go func() { link.WaitHangup(); link.Close() }()
-	go s.receive(fresh)
-	return nil
+	return helper.Attach(s.options.Process, handler{s}, conn)
 }
 
-// receive reads commands until the link ends. A command is carried out before the next one is read,
-// so a flood waits in the ring.
-func (s *Supervisor) receive(from *session) {
-	buffer := make([]byte, ring.RecordMax)
-	err := s.receiveUntilError(from, buffer)
-	from.link.Close()
-	s.post(func() {
-		s.audit.write(from.peer, from.sequence, "disconnect", err.Error())
-		if s.session == from {
-			s.session = nil
-		}
-		s.blobsGone(from)
-		s.dropPreparations(from)
-	})
+// handler implements helper.Handler on the supervisor's loop.
+type handler struct{ s *Supervisor }
+
+func (h handler) Connected(fresh *helper.Session) {
+	h.s.session = &session{Session: fresh, network: true}
+	h.s.checkPolicy()
+	h.s.relist()
 }
 
-func (s *Supervisor) receiveUntilError(from *session, buffer []byte) error {
-	for {
-		n, ok, err := from.link.Receive(buffer)
-		if err != nil {
-			return err
-		}
-		if !ok {
-			from.link.Wait(-1)
-			continue
-		}
-		command := new(runnerpb.Command)
-		if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(buffer[:n], command); err != nil {
-			return fmt.Errorf("command of %d bytes is malformed", n)
-		}
-		err = ring.ErrClosed
-		s.do(func() {
-			if s.session == from {
-				err = s.command(from, command)
-			}
-		})
-		if err != nil {
-			return err
-		}
-	}
+func (h handler) Handle(_ *helper.Session, c *runnerpb.Command) error {
+	return h.s.command(h.s.session, c)
 }
+
+func (h handler) Disconnected(*helper.Session, error) {
+	s, from := h.s, h.s.session
+	s.session = nil
+	s.blobsGone(from)
+	s.dropPreparations(from)
+}
+
+// Tick has nothing to do, because the loop flushes after every call.
+func (handler) Tick() {}
 
 // relist marks everything to be sent again, between a Hello and a Listing: what meshd knows and does not find between
 // them does not exist.
@@ -126,28 +70,22 @@ func (s *Supervisor) flush() {
 		s.gone = nil // the listing of the next session says it
 		return
 	}
-	if !s.flushAll() && s.session.link.Err() == nil && s.retry == nil {
-		s.retry = time.AfterFunc(sendRetry, func() { s.post(func() { s.retry = nil }) })
-	}
-}
-
-func (s *Supervisor) flushAll() bool {
 	current := s.session
 	if current.hello {
-		if !s.send(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: s.helloMessage()}}) {
-			return false
+		if !current.Send(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: s.helloMessage()}}) {
+			return
 		}
 		current.hello = false
 	}
 	if current.network {
-		if !s.send(&runnerpb.Event{Body: &runnerpb.Event_Network{Network: s.networkMessage()}}) {
-			return false
+		if !current.Send(&runnerpb.Event{Body: &runnerpb.Event_Network{Network: s.networkMessage()}}) {
+			return
 		}
 		current.network = false
 	}
 	for len(s.gone) > 0 {
-		if !s.send(&runnerpb.Event{Body: &runnerpb.Event_Instance{Instance: s.gone[0]}}) {
-			return false
+		if !current.Send(&runnerpb.Event{Body: &runnerpb.Event_Instance{Instance: s.gone[0]}}) {
+			return
 		}
 		s.gone = s.gone[1:]
 	}
@@ -155,39 +93,22 @@ func (s *Supervisor) flushAll() bool {
 		if !i.dirty {
 			continue
 		}
-		if !s.send(&runnerpb.Event{Body: &runnerpb.Event_Instance{Instance: i.message()}}) {
-			return false
+		if !current.Send(&runnerpb.Event{Body: &runnerpb.Event_Instance{Instance: i.message()}}) {
+			return
 		}
 		i.dirty = false
 	}
 	for len(s.ahead.answers) > 0 {
-		if !s.send(&runnerpb.Event{Body: &runnerpb.Event_Prepared{Prepared: s.ahead.answers[0]}}) {
-			return false
+		if !current.Send(&runnerpb.Event{Body: &runnerpb.Event_Prepared{Prepared: s.ahead.answers[0]}}) {
+			return
 		}
 		s.ahead.answers = s.ahead.answers[1:]
 	}
 	if current.listing {
 		listing := &runnerpb.Listing{Count: uint32(len(s.instances))}
-		if !s.send(&runnerpb.Event{Body: &runnerpb.Event_Listing{Listing: listing}}) {
-			return false
+		if !current.Send(&runnerpb.Event{Body: &runnerpb.Event_Listing{Listing: listing}}) {
+			return
 		}
 		current.listing = false
 	}
-	if current.acknowledge {
-		return s.send(&runnerpb.Event{})
-	}
-	return true
-}
-
-func (s *Supervisor) send(event *runnerpb.Event) bool {
-	event.Acknowledged = s.session.sequence
-	record, err := proto.Marshal(event)
-	if err != nil || len(record) > ring.RecordMax {
-		panic(fmt.Sprintf("runnerd: event of %d bytes: %v", len(record), err)) // shorten bounds all parts
-	}
-	if !s.session.link.Send(record) {
-		return false
-	}
-	s.session.acknowledge = false
-	return true
 }

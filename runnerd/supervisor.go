@@ -2,13 +2,15 @@ package runnerd
 
 import (
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
+	"colloid.net/internal/audit"
+	"colloid.net/internal/policyfile"
+	"colloid.net/ipc/helper"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/policy"
@@ -19,8 +21,7 @@ import (
 // Supervisor runs the instances of one directory. Its methods may be called from any goroutine.
 type Supervisor struct {
 	options Options
-	lock    *os.File
-	audit   *audit
+	audit   *audit.Log
 	images  *image.Client // its methods may be called from any goroutine but the loop's
 	calls   chan func()
 	quit    chan struct{}
@@ -31,17 +32,14 @@ type Supervisor struct {
 	backends map[workload.Runtime]backend
 
 	// All below belongs to the loop's goroutine.
-	policy      *policy.Policy
-	policyFile  fileIdentity
-	offered     *policy.Policy // the last good one, from which meshd hears what this host can take
-	policyError string         // why the file was not taken, "" = it was
+	policyFile  *policyfile.File[*policy.Policy]
+	policy      *policy.Policy // the last valid one
 	instances   map[InstanceID]*instance
 	denials     []InstanceID // denied instances in the order they were denied
 	gone        []*runnerpb.Instance
 	alarms      []string // what a person has to know of this run
 	unwritten   unwritten
 	session     *session
-	retry       *time.Timer
 	launchSlot  time.Duration
 	attachments attachments
 	blobs       blobRequests
@@ -54,13 +52,18 @@ type Supervisor struct {
 
 // Open locks the directory, reads the policy and adopts what runs. Close it to let the directory go;
 // workloads live on.
-func Open(options Options) (*Supervisor, error) {
+func Open(options Options) (_ *Supervisor, err error) {
 	options.complete()
-	directory, err := filepath.Abs(options.Directory)
-	if err != nil {
-		return nil, err
+	if options.Process == nil {
+		options.Process = &helper.Process{
+			Directory: options.Directory, Policy: policyfile.Options{Path: options.PolicyFile, Owners: options.Owners},
+		}
+		if err := options.Process.Open(); err != nil {
+			return nil, err
+		}
 	}
-	options.Directory = directory
+	directory := options.Process.Directory
+	options.Directory, options.PolicyFile = directory, options.Process.Policy.Path
 	s := &Supervisor{
 		options: options, calls: make(chan func(), 64), quit: make(chan struct{}),
 		stopped: make(chan struct{}), launch: make(chan struct{}, launchesAtOnce),
@@ -71,55 +74,29 @@ func Open(options Options) (*Supervisor, error) {
 			return nil, fmt.Errorf("runnerd: create state directory: %w", err)
 		}
 	}
-	if s.lock, err = lockDirectory(directory); err != nil {
-		return nil, err
-	}
-	if s.audit, err = openAudit(filepath.Join(directory, "audit.log")); err != nil {
-		s.lock.Close()
-		return nil, err
-	}
+	s.audit, options.Process.Loop = options.Process.Audit, s.do
+	s.policyFile = policyfile.Open(options.Process.Policy, policy.Parse)
+	s.policy = s.policyFile.Policy()
 	if err := s.openImages(); err != nil {
-		s.audit.close()
-		s.lock.Close()
+		s.options.Process.Close()
 		return nil, err
 	}
 	if err := s.openNetwork(); err != nil {
-		s.audit.close()
-		s.lock.Close()
+		s.options.Process.Close()
 		return nil, err
 	}
 	s.backends = newBackends(&s.options, s.containerImages())
-	s.loadPolicy()
 	if s.grants, err = openGrants(filepath.Join(directory, "grants"), time.Now()); err != nil {
-		options.Log.Print(err)
+		slog.Error("cannot load used grants", "error", err)
 	}
 	s.emptyTrash()
 	s.reclaimOrphans()
 	s.sweepPreparations()
 	s.retainNetworks()
 	s.adoptAll()
+	s.enforcePolicy(s.policy.Check)
 	go s.loop()
 	return s, nil
-}
-
-// lockPatience is how long a new runnerd waits for the old one to end.
-const lockPatience = 5 * time.Second
-
-func lockDirectory(directory string) (*os.File, error) {
-	path := filepath.Join(directory, "lock")
-	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0o600)
-	if err != nil {
-		return nil, fmt.Errorf("runnerd: lock state directory: %w", err)
-	}
-	for deadline := time.Now().Add(lockPatience); ; time.Sleep(50 * time.Millisecond) {
-		if err := unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err == nil {
-			return file, nil
-		}
-		if time.Now().After(deadline) {
-			file.Close()
-			return nil, fmt.Errorf("runnerd: another runnerd uses %s, expected one per directory", directory)
-		}
-	}
 }
 
 // Close ends the supervisor and the session. Instances run on.
@@ -155,21 +132,17 @@ func (s *Supervisor) loop() {
 
 func (s *Supervisor) end() {
 	if s.session != nil {
-		s.session.link.Close()
+		s.session.Close()
 	}
 	for _, i := range s.instances {
 		i.stopTimers()
-	}
-	if s.retry != nil {
-		s.retry.Stop()
 	}
 	s.cancelPreparations()
 	if s.options.Network != nil {
 		s.options.Network.Close()
 	}
 	s.images.Close()
-	s.audit.close()
-	s.lock.Close()
+	s.options.Process.Close()
 }
 
 // post runs a function on the loop's goroutine, later. It reports false when the supervisor ended.
@@ -238,7 +211,7 @@ func (s *Supervisor) dispose(id InstanceID, directory string) {
 	for _, b := range s.backends {
 		if f, keeps := b.(forgetter); keeps {
 			if err := f.forget(id, directory); err != nil {
-				s.options.Log.Printf("cannot clean up behind %s: %v", id, err)
+				slog.Warn("cannot clean up", "directory", directory, "error", err)
 				return
 			}
 		}
@@ -266,7 +239,7 @@ func (s *Supervisor) removeDirectory(directory string) {
 	trash := filepath.Join(s.options.Directory, trashDirName, name)
 	if err := os.Rename(directory, trash); err != nil {
 		if !os.IsNotExist(err) {
-			s.options.Log.Printf("cannot remove %s: %v", directory, err)
+			slog.Warn("cannot clean up", "directory", directory, "error", err)
 		}
 		return
 	}

@@ -2,7 +2,6 @@ package runnerd_test
 
 import (
 	"fmt"
-	"log"
 	"net"
 	"os"
 	"path/filepath"
@@ -88,22 +87,12 @@ func (h *host) open() *runnerd.Supervisor {
 	h.t.Helper()
 	s, err := runnerd.Open(runnerd.Options{
 		Directory: h.directory, PolicyFile: h.policy, Groups: h.groups, Timing: h.timing, Worker: h.worker, ImagesCommand: h.images,
-		Log: log.New(testWriter{h.t}, "", 0),
 	})
 	if err != nil {
 		h.t.Fatal(err)
 	}
 	h.t.Cleanup(s.Close)
 	return s
-}
-
-type testWriter struct{ t *testing.T }
-
-func (w testWriter) Write(p []byte) (int, error) {
-	if testing.Verbose() {
-		fmt.Fprintf(os.Stderr, "%s: %s", w.t.Name(), p)
-	}
-	return len(p), nil
 }
 
 // killAll ends every process that was started from the host's files, however the test ended.
@@ -455,11 +444,11 @@ func TestPolicyChangesTakeEffect(t *testing.T) {
 	pid := client.Await(id, ready).Pid
 	h.replacePolicy("process {")
 	client.Until("degradation", func() bool {
-		return strings.Contains(strings.Join(client.Hello.Degradations, " "), "not in force")
+		return strings.Contains(strings.Join(client.Hello.Degradations, " "), "unusable")
 	})
 	os.Remove(h.policy)
 	client.Until("degradation", func() bool {
-		return strings.Contains(strings.Join(client.Hello.Degradations, " "), "there is no policy file")
+		return strings.Contains(strings.Join(client.Hello.Degradations, " "), "was removed")
 	})
 	if i := client.Instance(id); i.State != ready || i.Pid != pid {
 		t.Fatalf("%v", i)

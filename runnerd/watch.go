@@ -3,6 +3,7 @@ package runnerd
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"math"
 	"path/filepath"
 	"strconv"
@@ -88,7 +89,7 @@ func (s *Supervisor) watchShim(ctx context.Context, id InstanceID, epoch int, r 
 			Cgroup: r.groupPath(), LogRate: s.logRate(),
 		}, nil)
 		if err != nil {
-			s.options.Log.Printf("cannot replace the shim of %s: %v", id, err)
+			slog.Error("cannot replace shim", "instance", id, "error", err)
 			reapShim(started.Shim)
 			select {
 			case <-ctx.Done():
@@ -97,7 +98,7 @@ func (s *Supervisor) watchShim(ctx context.Context, id InstanceID, epoch int, r 
 			}
 			continue
 		}
-		s.options.Log.Printf("the shim of %s was killed and has been replaced", id)
+		slog.Warn("replaced a killed shim", "instance", id)
 		r.shim = started.Shim
 		s.report(id, epoch, func(i *instance) { i.shim = started.Shim })
 	}
@@ -248,9 +249,9 @@ func (s *Supervisor) healthChanged(i *instance, ready bool, reason string) {
 	changed := i.ready != next
 	switch {
 	case !ready:
-		s.options.Log.Printf("%s: unready: %s", i.id, reason)
+		slog.Warn("instance unready", "instance", i.id, "workload", i.key, "reason", reason)
 	case i.reason != "":
-		s.options.Log.Printf("%s: ready", i.id)
+		slog.Info("instance ready", "instance", i.id, "workload", i.key)
 	}
 	i.ready, i.reason, i.dirty = next, reason, true
 	if changed {
@@ -265,7 +266,7 @@ func (s *Supervisor) healthFails(i *instance, reason string) {
 	if i.reason == reason {
 		return
 	}
-	s.options.Log.Printf("%s: not ready: %s", i.id, reason)
+	slog.Info("instance not ready", "instance", i.id, "workload", i.key, "reason", reason)
 	i.reason, i.dirty = reason, true
 }
 

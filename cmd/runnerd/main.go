@@ -8,20 +8,19 @@
 package main
 
 import (
-	"errors"
+	"context"
 	"flag"
 	"fmt"
-	"log"
+	"log/slog"
 	"os"
-	"os/signal"
 	"path/filepath"
-	"syscall"
 
 	"colloid.net/internal/version"
-	"colloid.net/ipc/launch"
+	"colloid.net/ipc/helper"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/image"
+	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/shim"
 	"colloid.net/runnerd/wasm"
 	"golang.org/x/sys/unix"
@@ -37,85 +36,35 @@ func main() {
 	if len(os.Args) == 2 && os.Args[1] == wasm.Argument {
 		os.Exit(wasm.Main(shim.ExtraFirst))
 	}
-	say := launch.TakeWords()
-	if err := run(); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		say(err)
-		if permanent(err) {
-			os.Exit(launch.ExitMisconfigured)
-		}
-		os.Exit(1)
-	}
+	var credentials, operators string
+	helper.Main("runnerd", func(flags *flag.FlagSet) {
+		flags.StringVar(&credentials, "credentials", "/etc/colloid/registries.credentials", "`file` of registry credentials")
+		flags.StringVar(&operators, "operator-socket", "", "`path` of the socket for colloid image")
+	}, policy.Parse, func(ctx context.Context, p *helper.Process) error { return run(ctx, p, credentials, operators) })
 }
 
-var errArguments = errors.New("runnerd: wrong arguments")
-
-// permanent reports whether something lies in the state directory that only a person can move away, or the
-// command line is wrong.
-func permanent(err error) bool {
-	for _, cause := range [...]error{errArguments, unix.ENOTDIR, unix.EISDIR, unix.ELOOP, unix.EEXIST, unix.ENXIO, unix.EACCES, unix.EROFS} {
-		if errors.Is(err, cause) {
-			return true
-		}
-	}
-	return false
-}
-
-func run() error {
-	supply := flag.Int("supply-fd", -1,
-		"descriptor of the `socket` on which the launcher passes connections of meshd")
-	listen := flag.Int("listen-fd", -1, "descriptor of a listening unix `socket`, for systemd")
-	directory := flag.String("directory", "/var/lib/colloid/runnerd", "state `directory`")
-	policy := flag.String("policy", "/etc/colloid/runnerd.policy", "policy `file`")
-	credentials := flag.String("credentials", "/etc/colloid/registries.credentials",
-		"`file` with users and passwords of registries")
-	operators := flag.String("operator-socket", "", "`path` of the socket for colloid image")
-	meshd := flag.Int64("meshd-uid", -1, "`uid` of meshd; default: meshd_user of the policy, else the own uid")
-	flag.CommandLine.Init("runnerd", flag.ContinueOnError) // its own status for wrong arguments is that of a panic
-	if err := flag.CommandLine.Parse(os.Args[1:]); errors.Is(err, flag.ErrHelp) {
-		return nil
-	} else if err != nil {
-		return errArguments
-	}
-	if flag.NArg() > 0 || (*supply < 0) == (*listen < 0) {
-		return fmt.Errorf("%w: exactly one of --supply-fd and --listen-fd is needed, and no arguments", errArguments)
-	}
+func run(ctx context.Context, p *helper.Process, credentials, operators string) error {
 	shim.IsolateDescriptors()
 	useShim()
-	logger := log.New(os.Stderr, "runnerd: ", log.LstdFlags|log.LUTC)
-	manager := groups(logger)
+	groups, err := cgroup.Detect(os.Getpid())
+	if err != nil {
+		slog.Warn("cgroups are unavailable, so limits are not enforced", "error", err)
+		groups = nil
+	}
+	defer groups.Close()
 	supervisor, err := runnerd.Open(runnerd.Options{
-		Directory: *directory, PolicyFile: *policy, Groups: manager, Worker: worker(),
-		Software: version.String(), Log: logger,
-		Credentials: *credentials,
+		Process: p, Groups: groups, Worker: worker(), Software: version.String(), Credentials: credentials,
 	})
 	if err != nil {
 		return err
 	}
-	defer manager.Close()
 	defer supervisor.Close()
-	if *operators != "" {
-		if err := supervisor.ServeOperators(*operators); err != nil {
-			logger.Print(err) // the cell works without it
+	if operators != "" {
+		if err := supervisor.ServeOperators(operators); err != nil {
+			slog.Error("colloid image is unavailable", "error", err)
 		}
 	}
-	ended := make(chan error, 1)
-	go func() {
-		if *supply >= 0 {
-			ended <- supervisor.ServeSupply(os.NewFile(uintptr(*supply), "supply"), supervisor.Allowed(*meshd))
-			return
-		}
-		ended <- supervisor.ServeListener(os.NewFile(uintptr(*listen), "listen"), supervisor.Allowed(*meshd))
-	}()
-	signals := make(chan os.Signal, 1)
-	signal.Notify(signals, syscall.SIGTERM, syscall.SIGINT)
-	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP, syscall.SIGPIPE)
-	select {
-	case err := <-ended:
-		return err
-	case <-signals:
-		return nil
-	}
+	return supervisor.Serve(ctx)
 }
 
 // useShim takes the small program for shims that is installed beside this one. Without it runnerd is its own.
@@ -138,14 +87,4 @@ func worker() string {
 		return ""
 	}
 	return fmt.Sprintf("/proc/self/fd/%d", fd)
-}
-
-// groups prepares control groups where the host allows it. Without them runnerd works, and says so.
-func groups(logger *log.Logger) *cgroup.Manager {
-	manager, err := cgroup.Detect(os.Getpid())
-	if err == nil {
-		return manager
-	}
-	logger.Printf("no control groups: %v", err)
-	return nil
 }

@@ -159,6 +159,15 @@ func (l *Log) rotate() error {
 	return l.open()
 }
 
+// Repair creates the file again if it was deleted.
+func (l *Log) Repair() {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	if _, err := os.Lstat(l.path); os.IsNotExist(err) {
+		l.err = l.open()
+	}
+}
+
 // Close closes the file.
 func (l *Log) Close() {
 	l.mutex.Lock()

@@ -109,7 +109,7 @@ func (f *File[P]) update(text []byte, err error) (changed bool) {
 	}
 	changed = changed || !f.seen || fmt.Sprint(err) != fmt.Sprint(f.err)
 	f.seen, f.err = true, err
-	if !f.saved {
+	if _, lost := os.Lstat(filepath.Join(f.options.Directory, savedName)); !f.saved || lost != nil {
 		failure := f.save()
 		if f.saved = failure == nil; !f.saved && changed {
 			slog.Warn("cannot save a copy of the policy", "error", failure)

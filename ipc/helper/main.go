@@ -161,17 +161,8 @@ func (p *Process) Open() (err error) {
 	if err := os.MkdirAll(p.Directory, 0o711); err != nil {
 		return fmt.Errorf("create state directory: %w", err)
 	}
-	path := filepath.Join(p.Directory, "lock")
-	if p.lock, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0o600); err != nil {
-		return fmt.Errorf("lock state directory: %w", err)
-	}
-	deadline := time.Now().Add(lockTimeout)
-	for unix.Flock(int(p.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil {
-		if time.Now().After(deadline) {
-			p.lock.Close()
-			return fmt.Errorf("lock state directory: another process uses %s", p.Directory)
-		}
-		time.Sleep(50 * time.Millisecond)
+	if p.lock, err = lock(p.Directory); err != nil {
+		return err
 	}
 	if p.Audit, err = audit.Open(filepath.Join(p.Directory, audit.FileName)); err != nil {
 		p.lock.Close()
@@ -185,4 +176,31 @@ func (p *Process) Open() (err error) {
 func (p *Process) Close() {
 	p.Audit.Close()
 	p.lock.Close()
+}
+
+// Repair creates the lock and the audit log again if they were deleted. Serve calls it before each Tick.
+func (p *Process) Repair() {
+	if _, err := os.Lstat(p.lock.Name()); os.IsNotExist(err) {
+		if file, err := lock(p.Directory); err == nil {
+			p.lock.Close()
+			p.lock = file
+		}
+	}
+	p.Audit.Repair()
+}
+
+func lock(directory string) (*os.File, error) {
+	file, err := os.OpenFile(filepath.Join(directory, "lock"), os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0o600)
+	if err != nil {
+		return nil, fmt.Errorf("lock state directory: %w", err)
+	}
+	deadline := time.Now().Add(lockTimeout)
+	for unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil {
+		if time.Now().After(deadline) {
+			file.Close()
+			return nil, fmt.Errorf("lock state directory: another process uses %s", directory)
+		}
+		time.Sleep(50 * time.Millisecond)
+	}
+	return file, nil
 }

@@ -68,7 +68,7 @@ func Serve[C Command](ctx context.Context, p *Process, h Handler[C]) error {
 	for {
 		select {
 		case <-ticker.C:
-			p.Do(h.Tick)
+			p.Do(func() { p.Repair(); h.Tick() })
 		case err := <-done:
 			if ctx.Err() != nil || errors.Is(err, io.EOF) {
 				return nil

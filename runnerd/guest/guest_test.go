@@ -4,7 +4,6 @@ package guest
 
 import (
 	"fmt"
-	"log"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -59,7 +58,6 @@ func newHost(t *testing.T) *host {
 	supervisor, err := runnerd.Open(runnerd.Options{
 		Directory: filepath.Join(base, "state"), PolicyFile: policy, Groups: groups,
 		Timing: runnerd.Timing{BackoffFirst: time.Minute},
-		Log:    log.New(os.Stderr, t.Name()+": ", 0),
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"log"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -80,10 +79,9 @@ type Options struct {
 	Credentials string         // file of credentials, see registry.LoadCredentials; "" = none
 	Owners      safepath.Users // who may own the file of credentials and certificates
 	Hosts       func() []Host  // what the policy says of single registries; nil = nothing
-	Log         *log.Logger
-	Command     []string      // how to start this program; nil = /proc/self/exe
-	Idle        time.Duration // after which `runnerd images` ends; 0 = a minute
-	JitterMax   time.Duration // before a pull that nobody waits for in person; 0 = 2 s, negative = none
+	Command     []string       // how to start this program; nil = /proc/self/exe
+	Idle        time.Duration  // after which `runnerd images` ends; 0 = a minute
+	JitterMax   time.Duration  // before a pull that nobody waits for in person; 0 = 2 s, negative = none
 	Timing      registry.Timing
 	Peers       Peers          // other cells of the cluster; nil = there are none
 	Share       func() Sharing // what other cells may have; nil = nothing
@@ -119,9 +117,6 @@ type Client struct {
 
 // Open prepares the directory. It starts nothing.
 func Open(options Options) (*Client, error) {
-	if options.Log == nil {
-		options.Log = log.New(os.Stderr, "runnerd: ", log.LstdFlags|log.LUTC)
-	}
 	if options.Owners == nil {
 		options.Owners = safepath.Own()
 	}

@@ -3,7 +3,9 @@ package image
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -88,7 +90,7 @@ func (b *imageBlobs) lied(why string) {
 		return
 	}
 	c := b.client
-	c.options.Log.Printf("blob refused: %.300q", why)
+	slog.Warn("blob refused", "reason", fmt.Sprintf("%.300s", why))
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	if len(c.avoid) >= avoidMax {

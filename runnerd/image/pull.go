@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -172,7 +173,8 @@ func (c *Client) pullImage(ctx context.Context, reference string, digest Digest,
 		return err
 	}
 	if len(last.Sources) > 0 {
-		c.options.Log.Printf("image %s@%s: %.500s", full, digest, strings.Join(last.Sources, ", "))
+		slog.Info("image pulled", "image", full, "digest", digest,
+			"sources", fmt.Sprintf("%.500s", strings.Join(last.Sources, ", ")))
 	}
 	if err = c.importImage(ctx, full, digest, p); err != nil {
 		err = fmt.Errorf("image %s: %w", full, err)

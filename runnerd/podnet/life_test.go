@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"log"
 	"math/rand/v2"
 	"net/netip"
 	"os"
@@ -57,7 +55,7 @@ func TestStartsAndStopsLeaveNothing(t *testing.T) {
 const environmentChild = "PODNET_TEST_CHILD"
 
 func child() {
-	n, err := Open(Options{Directory: os.Getenv(environmentChild), Log: log.New(io.Discard, "", 0)})
+	n, err := Open(Options{Directory: os.Getenv(environmentChild)})
 	if err == nil {
 		err = n.Retain(n.pool.names())
 	}
@@ -244,7 +242,7 @@ func TestTwoCellsMayHaveTheSameAddresses(t *testing.T) {
 	s.serve(first.Namespace, "tcp", at(first.IPv4, 80))
 	var second *Network
 	var lease Lease
-	options := Options{Directory: t.TempDir(), Log: s.options.Log}
+	options := Options{Directory: t.TempDir()}
 	s.must(inNamespace(s.outside, func() (err error) {
 		if second, err = Open(options); err != nil {
 			return err

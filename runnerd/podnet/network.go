@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -21,7 +20,6 @@ import (
 // Options of a Network.
 type Options struct {
 	Directory string // state directory of runnerd, absolute
-	Log       *log.Logger
 	// Changed is called, on any goroutine, when the network or its resolver came or went.
 	Changed func()
 }

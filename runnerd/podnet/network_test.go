@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"log"
 	"net"
 	"net/netip"
 	"os"
@@ -70,7 +68,7 @@ func newStage(t testing.TB) *stage {
 	if os.Getenv(environmentInside) == "" {
 		t.Skip("needs root for a network namespace of its own")
 	}
-	s := &stage{t: t, options: Options{Directory: t.TempDir(), Log: log.New(io.Discard, "", 0)}}
+	s := &stage{t: t, options: Options{Directory: t.TempDir()}}
 	s.uplink()
 	s.open()
 	t.Cleanup(func() {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net/netip"
 	"os"
 	"strings"
@@ -70,7 +71,7 @@ func (n *Network) openResolver() {
 			address := addressOf(prefix, 1)
 			file, err := bindResolver(n.pool.bridge, address, stream)
 			if err != nil {
-				n.options.Log.Printf("no names for containers: %v", err)
+				slog.Error("DNS for containers is unavailable", "error", err)
 				fresh.close()
 				return
 			}

@@ -96,16 +96,10 @@ func (p *parser) statement(s *syntax.Statement) {
 		p.policy.LogRate = int(rate)
 	case "port_min":
 		p.policy.PortMin = uint16(p.number(s, "a port", 1, 65535, units{}))
-	case "meshd_user":
-		if word := p.word(s, "a user name or id"); word != nil {
-			if account, ok := p.account(word); ok {
-				p.policy.MeshdUID = int64(account.UID)
-			}
-		}
 	default:
 		p.complain(s.Position, "unknown statement %s, expected process, wasm, containers, runtime, bind, capability, "+
 			"pod_network, pod_bridge, allow_unlimited, registry, image_allow, image_deny, share_images, exec, operator, instances, cpu, memory, "+
-			"log_rate, port_min or meshd_user", s.Name)
+			"log_rate or port_min", s.Name)
 	}
 }
 

@@ -8,9 +8,6 @@ package policy
 
 import (
 	"math"
-
-	"colloid.net/internal/safepath"
-	"colloid.net/workload/syntax"
 )
 
 // Defaults and bounds.
@@ -32,7 +29,6 @@ type Policy struct {
 	MemoryMiB     uint32 // cap on the sum of limits, 0 = the host's
 	LogRate       int    // bytes per second and instance
 	PortMin       uint16 // no instance publishes a port below it
-	MeshdUID      int64  // who may connect, -1 = not said
 	Processes     []Process
 	Wasm          *Wasm // nil: no modules
 	Containers    Containers
@@ -77,29 +73,9 @@ type User struct {
 // Range is a range of ports, both ends included.
 type Range struct{ First, Last uint16 }
 
-// Empty is the policy of a host without a file: nothing may run.
+// Empty returns the default policy, which equals an empty file.
 func Empty() *Policy {
-	return &Policy{Instances: InstancesDefault, LogRate: LogRateDefault, PortMin: PortMinDefault, MeshdUID: -1}
-}
-
-// Load reads the file from a trusted place. An absent file gives an error for which errors.Is
-// reports fs.ErrNotExist.
-func Load(path string, owners safepath.Users) (*Policy, error) {
-	file, _, err := owners.OpenFile(path)
-	if err != nil {
-		return nil, err
-	}
-	defer file.Close()
-	content := make([]byte, syntax.SourceSizeMax+1)
-	n := 0
-	for n < len(content) {
-		read, err := file.Read(content[n:])
-		n += read
-		if err != nil || read == 0 {
-			break
-		}
-	}
-	return Parse(path, content[:n])
+	return &Policy{Instances: InstancesDefault, LogRate: LogRateDefault, PortMin: PortMinDefault}
 }
 
 func (p *Policy) process(path string) *Process {

@@ -1,15 +1,11 @@
 package policy
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
-	"colloid.net/internal/safepath"
 	"colloid.net/workload"
 )
 
@@ -35,7 +31,6 @@ cpu 1500m
 memory 2gb
 log_rate 64kb
 port_min 80
-meshd_user 123
 process /usr/bin/hello {
     sha256 `+digestA+` `+strings.Repeat("ab", 32)+`
     user 1000 2000
@@ -45,7 +40,7 @@ process /usr/bin/hello {
 process "/opt/with space" { sha256 any }
 `)
 	if p.Instances != 7 || p.CPUMillicores != 1500 || p.MemoryMiB != 2048 || p.LogRate != 64<<10 || p.PortMin != 80 ||
-		p.MeshdUID != 123 || len(p.Processes) != 2 {
+		len(p.Processes) != 2 {
 		t.Fatalf("%+v", p)
 	}
 	hello := p.process("/usr/bin/hello")
@@ -83,7 +78,6 @@ func TestParseRefusesWhatItDoesNotUnderstand(t *testing.T) {
 		"memory 4":                       "512mb",
 		"memory 99999999gb":              "512mb",
 		"port_min 65536":                 "a port",
-		"meshd_user no-such-user":        "does not exist",
 		"process":                        "needs a path and a block",
 		"process /a":                     "needs a path and a block",
 		"process a { sha256 any }":       "not a clean absolute path",
@@ -223,24 +217,6 @@ func TestDigests(t *testing.T) {
 		if err := process.Accepts(c.file, c.wanted); (err == nil) != c.ok {
 			t.Errorf("%x wanted %x: %v", c.file[31], c.wanted[31], err)
 		}
-	}
-}
-
-// Covers: F132.
-func TestLoadInsistsOnATrustedFile(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "policy")
-	if _, err := Load(path, safepath.Own()); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("absent: %v", err)
-	}
-	if err := os.WriteFile(path, []byte("instances 3"), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	if p, err := Load(path, safepath.Own()); err != nil || p.Instances != 3 {
-		t.Errorf("%v, %v", p, err)
-	}
-	os.Chmod(path, 0o666)
-	if _, err := Load(path, safepath.Own()); err == nil {
-		t.Error("a file that all may write was taken")
 	}
 }
 

@@ -147,7 +147,7 @@ func (d *Daemon) LeaveLauncher() error {
 
 // Supply passes any descriptors as the launcher does.
 func (d *Daemon) Supply(descriptors ...int) error {
-	return unix.Sendmsg(d.supply, []byte{1}, unix.UnixRights(descriptors...), nil, 0)
+	return unix.Sendmsg(d.supply, []byte("meshd"), unix.UnixRights(descriptors...), nil, 0)
 }
 
 // Connect starts a "meshd": a new connection by way of the supply socket.

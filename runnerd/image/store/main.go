@@ -2,7 +2,7 @@ package store
 
 import (
 	"fmt"
-	"log"
+	"log/slog"
 	"os"
 	"os/signal"
 	"syscall"
@@ -11,6 +11,7 @@ import (
 	"go.podman.io/storage/pkg/reexec"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/service"
 	"colloid.net/ipc/packet"
 )
 
@@ -41,9 +42,9 @@ func Reexec() bool { return reexec.Init() }
 
 // Main is the process `runnerd images DIRECTORY IDLE`.
 func Main(arguments []string) int {
-	logger := log.New(os.Stderr, "runnerd images: ", log.LstdFlags|log.LUTC)
+	slog.SetDefault(service.NewLogger("runnerd-images", os.Stderr))
 	if len(arguments) != 2 {
-		logger.Print("this is started by runnerd")
+		slog.Error("only runnerd starts this process")
 		return 2
 	}
 	idle, err := time.ParseDuration(arguments[1])
@@ -51,7 +52,7 @@ func Main(arguments []string) int {
 		err = run(arguments[0], idle)
 	}
 	if err != nil {
-		logger.Print(err)
+		slog.Error("exiting", "error", err)
 		return 1
 	}
 	return 0

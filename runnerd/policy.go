@@ -1,0 +1,62 @@
+package runnerd
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+
+	"colloid.net/internal/audit"
+	"colloid.net/runnerd/policy"
+	"colloid.net/workload"
+)
+
+// checkPolicy reloads the policy file and, if it changed, applies it and reports the new capacity to meshd.
+func (s *Supervisor) checkPolicy() {
+	if !s.policyFile.Refresh() {
+		return
+	}
+	s.policy = s.policyFile.Policy()
+	s.relist()
+	s.enforcePolicy(s.check)
+}
+
+// enforcePolicy stops the instances that fail check, and forgets denials so that meshd asks again. Only a valid
+// policy file ever stops anything.
+func (s *Supervisor) enforcePolicy(check func(*workload.Spec) (policy.Permit, error)) {
+	if s.policyFile.Err() != nil {
+		return
+	}
+	_ = os.RemoveAll(filepath.Join(s.options.Directory, admittedDirName))
+	if s.policyFile.Default() {
+		return
+	}
+	for _, id := range slices.Clone(s.denials) {
+		if i := s.instances[id]; i != nil {
+			s.dropDenial(id)
+			s.forget(i)
+		}
+	}
+	for _, i := range s.instances {
+		if _, err := check(i.spec); err != nil && i.phase != phaseStopping {
+			s.audit.Record(audit.Source{}, "policy "+i.id.String()+" "+quoteKey(i.key), "denied: "+err.Error())
+			s.stop(i, graceOf(i), "", err.Error())
+		}
+	}
+}
+
+// admittedDirName holds one file for each instance that a reboot stopped. These instances may start again while the
+// policy file is unusable.
+const admittedDirName = "admitted"
+
+func rememberAdmitted(directory string, i *instance) error {
+	directory = filepath.Join(directory, admittedDirName)
+	if err := os.MkdirAll(directory, 0o700); err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(directory, i.id.String()), []byte(i.key), 0o600)
+}
+
+func admittedBeforeReboot(directory string, i *instance) bool {
+	key, err := os.ReadFile(filepath.Join(directory, admittedDirName, i.id.String()))
+	return err == nil && string(key) == i.key
+}
