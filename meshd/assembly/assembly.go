@@ -1,20 +1,27 @@
 // Package assembly builds a cell with all of its controllers, so that meshd and the simulator run the same code.
 package assembly
 
-import "colloid.net/meshd/cell"
+import (
+	"colloid.net/meshd/cell"
+	"colloid.net/meshd/orchestrator"
+)
 
 // Config holds the cell's configuration and each controller's connection to its helper.
 type Config struct {
-	Cell cell.Config
+	Cell         cell.Config
+	Orchestrator orchestrator.Config
 }
 
 // Assembly is a cell and its controllers. Drivers call a controller only inside Cell.Do.
 type Assembly struct {
-	Cell *cell.Cell
+	Cell         *cell.Cell
+	Orchestrator *orchestrator.Orchestrator
 }
 
 // New builds the cell and registers the controllers. The caller starts the cell.
 func New(config Config) *Assembly {
 	a := &Assembly{Cell: cell.New(config.Cell)}
+	a.Orchestrator = orchestrator.New(a.Cell.Host(), config.Orchestrator)
+	a.Cell.Register(a.Orchestrator.Registration())
 	return a
 }

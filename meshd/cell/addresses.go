@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/state"
 )
 
@@ -60,8 +61,8 @@ func (c *Cell) tickAddresses() {
 
 // restateEndpoints follows a new contact.
 func (c *Cell) restateEndpoints() {
-	if c.addresses.restate && c.runner.listed {
+	if c.addresses.restate {
 		c.addresses.restate = false
-		c.publishEndpoints()
+		c.controllers.each(controller.Controller.Republish)
 	}
 }

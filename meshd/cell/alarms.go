@@ -112,7 +112,6 @@ type counters struct {
 	otherVersion, noVersion         uint64
 	suspects, deaths, refutations   uint64      // statuses written here: about others, and of this cell (F64)
 	unknownTypes                    [256]uint64 // by message type (F26)
-	actions, actionsDelayed         uint64
 }
 
 func (c *Cell) log(level Level, text string) {

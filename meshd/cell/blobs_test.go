@@ -40,7 +40,7 @@ func TestHoldersAreThoseThatRunTheImage(t *testing.T) {
 	all := func(wire.CellID) bool { return false }
 	firsts := map[wire.CellID]bool{}
 	for _, n := range w.Nodes() {
-		got := n.Cell().Holders(image, all, 10)
+		got := n.Orchestrator().Holders(image, all, 10)
 		firsts[got[0]] = true
 		slices.Sort(got)
 		want := slices.DeleteFunc(slices.Clone(runs), func(id wire.CellID) bool { return id == n.ID() })
@@ -48,10 +48,10 @@ func TestHoldersAreThoseThatRunTheImage(t *testing.T) {
 		if !slices.Equal(got, want) {
 			t.Errorf("n%d: %v, want %v", n.Index, got, want)
 		}
-		if got := n.Cell().Holders(image, all, 2); len(got) != 2 {
+		if got := n.Orchestrator().Holders(image, all, 2); len(got) != 2 {
 			t.Errorf("n%d: %d cells, want 2", n.Index, len(got))
 		}
-		if got := n.Cell().Holders([32]byte{8}, all, 10); len(got) != 0 {
+		if got := n.Orchestrator().Holders([32]byte{8}, all, 10); len(got) != 0 {
 			t.Errorf("n%d: %v have an image that nobody names", n.Index, got)
 		}
 	}
@@ -67,12 +67,12 @@ func TestHoldersAreThoseThatRunTheImage(t *testing.T) {
 		}
 	}
 	avoid := func(id wire.CellID) bool { return id == runs[1] }
-	if got := asker.Cell().Holders(image, avoid, 10); slices.Contains(got, runs[1]) {
+	if got := asker.Orchestrator().Holders(image, avoid, 10); slices.Contains(got, runs[1]) {
 		t.Errorf("%v with the one to avoid", got)
 	}
 	victim.PowerOff()
 	w.Run(30 * time.Second)
-	if got := asker.Cell().Holders(image, all, 10); slices.Contains(got, runs[0]) {
+	if got := asker.Orchestrator().Holders(image, all, 10); slices.Contains(got, runs[0]) {
 		t.Errorf("%v with a dead one", got)
 	}
 }

@@ -116,7 +116,6 @@ func (c *Cell) startBoot() {
 func (c *Cell) tickBoot() {
 	if c.boot.holding && c.boot.settled.Reached(c.now) {
 		c.boot.holding = false
-		c.views.runDirty = true
 	}
 	if c.boot.authoritative {
 		return
@@ -299,7 +298,7 @@ func (c *Cell) becomeAuthoritative(why string) {
 	c.phase = Active
 	c.log(LevelInfo, "active: "+why)
 	c.restate()
-	c.planChanged()
+	c.controllers.clusterChanged()
 	c.dropFormer()
 	c.endLoss()
 	c.arrive()
@@ -315,10 +314,9 @@ func (c *Cell) restate() {
 	c.schedule.restate = false
 	self := c.config.Self
 	c.publish(state.ContactKey(self), append(state.AppendCellContact(nil, c.ownContact()), c.config.ContactExtension...))
-	if c.runner.known {
-		c.publish(state.CapacityKey(self), state.AppendCellCapacity(nil, c.runner.capacity()))
+	if capacity := c.controllers.advertisement().Capacity; capacity != nil {
+		c.publish(state.CapacityKey(self), state.AppendCellCapacity(nil, *capacity))
 	}
-	c.publishEndpoints()
 	c.controllers.each(controller.Controller.Republish)
 	c.announceSelf()
 	if c.boot.joined && !c.boot.restated {
@@ -333,10 +331,14 @@ func (c *Cell) ownContact() state.CellContact {
 	if arch == "" {
 		arch = runtime.GOARCH
 	}
+	flags := c.controllers.advertisement().Flags
+	if c.store.Degraded() {
+		flags |= state.FlagDegraded
+	}
 	return state.CellContact{
 		SecretHash: c.config.SecretHash,
 		ClusterID:  c.clusterID,
-		Flags:      c.runnerFlags() | c.narrowFlag(),
+		Flags:      flags | c.narrowFlag(),
 		VersionMin: c.config.Versions.Min,
 		VersionMax: c.config.Versions.Max,
 		Features:   c.config.Features,

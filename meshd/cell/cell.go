@@ -11,8 +11,6 @@ import (
 	"colloid.net/meshd/join"
 	"colloid.net/meshd/nat"
 	"colloid.net/meshd/overlay"
-	"colloid.net/meshd/placement"
-	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/swim"
@@ -65,18 +63,14 @@ type Cell struct {
 	detector  *swim.Detector
 	gossip    *gossip.Gossip
 	sessions  *antientropy.Sessions
-	planner   *placement.Planner
-	plan      *placement.Plan
 	seed      *join.Seed
 	nat       *nat.Traversal
 	sockets   Sockets // nil: the network has no further ones
 
-	reconciler  *reconcile.Reconciler
 	views       views
 	changes     changes
 	boot        bootState
 	isolation   isolationState
-	runner      runnerState
 	supervision supervision
 	writes      writeState
 	joining     *joinAttempt
@@ -111,7 +105,6 @@ type Cell struct {
 	counters       counters
 	alarms         alarmBook
 	storageError   string // of the last storage call, "" if it succeeded
-	rollout        rolloutState
 
 	relayLimit  nat.Limiter
 	streamLimit nat.Limiter      // the same for what belongs to streams
@@ -166,7 +159,6 @@ func New(config Config) *Cell {
 		valueBuf:    make([]byte, 0, wire.ValueMax),
 	}
 	c.statusIncarnation = config.Incarnation << statusIncarnationShift
-	c.runner.init()
 	c.writes.init()
 	return c
 }
@@ -185,7 +177,7 @@ const keysMaxDefault = 65536
 // Start begins the life of the cell: genesis when it has no cluster, otherwise boot from the
 // snapshot, the own-write log and the saved peers (F4, F5).
 func (c *Cell) Start(now clock.Instant) {
-	c.now, c.started, c.runner.away = now, now, now
+	c.now, c.started = now, now
 	cluster := c.config.Cluster
 	if cluster.Key == (seal.Key{}) {
 		c.config.Entropy(cluster.Key[:])
@@ -200,7 +192,6 @@ func (c *Cell) Start(now clock.Instant) {
 	}
 	c.restoreArrival()
 	c.restore()
-	c.runner.ranBefore = c.ranBefore()
 	c.startBoot()
 	c.drain()
 }
@@ -243,12 +234,8 @@ func (c *Cell) enter(cluster Cluster) {
 		Self: self, Random: c.config.Random, Store: c.store,
 		Send: c.send, Merge: c.mergeSession, Completed: c.sessionCompleted,
 	})
-	c.planner = placement.NewPlanner(k0, k1)
-	c.plan = c.planner.Compute(nil, nil)
-	c.reconciler = reconcile.New(self)
 	c.enterStreams()
 	c.views.init()
-	c.rollout.init()
 	c.changes = changes{}
 	c.guests.init()
 	c.checks.init()
@@ -378,11 +365,9 @@ func (c *Cell) Tick(now clock.Instant) {
 	c.tickBoot()
 	c.tickJoin()
 	c.tickEdge()
-	c.tickSupervision()
 	c.tickSchedule()
 	c.tickNetwork()
 	c.drain()
-	c.actuate()
 	c.controllers.each(controller.Controller.Tick)
 	c.tickLeave()
 	c.drain()
@@ -391,25 +376,14 @@ func (c *Cell) Tick(now clock.Instant) {
 // Deadline returns when Tick wants to be called next.
 func (c *Cell) Deadline() clock.Instant {
 	next := clock.Earliest(c.detector.Deadline(), c.gossip.Deadline())
-	directs := c.runner.listed && c.runner.works()
 	next = clock.Earliest(next, c.sessions.Deadline())
-	switch {
-	case c.views.planDirty:
-		next = clock.Earliest(next, c.views.planDue)
-	case directs && c.views.runDirty:
-		return c.now
-	case directs: // without a helper there is nobody to do anything
-		next = clock.Earliest(next, clock.Earliest(c.reconciler.Deadline(), c.rollout.due))
-	}
 	next = clock.Earliest(next, c.streams.mux.Deadline())
-	next = clock.Earliest(next, c.runner.holds)
 	next = clock.Earliest(next, c.controllers.deadline())
 	next = clock.Earliest(next, c.bootDeadline())
 	next = clock.Earliest(next, c.joinDeadline())
 	next = clock.Earliest(next, c.leaveDeadline())
 	next = clock.Earliest(next, c.isolation.deadline())
 	next = clock.Earliest(next, c.networkDeadline())
-	next = clock.Earliest(next, c.supervisionDeadline())
 	return clock.Earliest(next, c.scheduleDeadline())
 }
 

@@ -72,47 +72,6 @@ func TestDrainedCellsTakeNothingNew(t *testing.T) {
 	}
 }
 
-// Ready is what has the wanted digest in the wanted slot, and says so (F75); a slot is occupied by whatever is in it on
-// a cell that counts, and on no other (SAFE-5).
-// Covers: F75, SAFE-5.
-func TestReadyAndOccupied(t *testing.T) {
-	c := lonely(t)
-	const hash = 99
-	c.views.byHash[hash] = &workloadView{key: "stateful.db", hash: hash}
-	view := &cellView{id: 8, hasContact: true, hasStatus: true, status: state.CellStatus{Life: state.Alive, Incarnation: 1}}
-	c.views.cells[8], c.views.ids = view, append(c.views.ids, 8)
-	instance := state.EndpointInstance{Slot: 1, Digest: 5, State: state.EndpointReady}
-	endpoint := &state.CellEndpoint{KeyHash: hash, Instances: []state.EndpointInstance{instance}}
-	c.views.endpoints[endpointID{8, "db"}] = endpoint
-	ready := func(slot uint16, digest uint64) bool { return c.isReady(hash, 8, slot, digest) }
-	if !ready(1, 5) || !ready(1, 0) || ready(1, 6) || ready(0, 5) || c.isReady(hash, 9, 1, 5) {
-		t.Error("ready is not what it should be")
-	}
-	serves := func() bool { return c.serves(hash, 8, 1, 5) && c.serves(hash, 8, 1, 0) }
-	if !serves() {
-		t.Error("what is ready does not serve")
-	}
-	if view.status.Life = state.Suspect; serves() || !ready(1, 5) {
-		t.Error("what a suspected cell said is a reason to end what serves elsewhere")
-	}
-	view.status.Life = state.Alive
-	endpoint.Instances[0].State = state.EndpointDraining
-	if ready(1, 5) || ready(1, 0) {
-		t.Error("what leaves service is ready")
-	}
-	if !c.isOccupied(hash, 1) || c.isOccupied(hash, 0) {
-		t.Error("occupied is not what it should be")
-	}
-	view.status.Life = state.Dead
-	if c.isOccupied(hash, 1) {
-		t.Error("a dead cell occupies a slot")
-	}
-	endpoint.KeyHash, view.status.Life = hash+1, state.Alive
-	if c.isOccupied(hash, 1) || ready(1, 5) {
-		t.Error("an endpoint of another cluster counts")
-	}
-}
-
 // A door over which operators disagree is shut (D1), and a contact under this cell's id with another secret is another
 // machine (F2).
 // Covers: D1, F2.

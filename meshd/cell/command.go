@@ -29,7 +29,7 @@ func (c *Cell) command(request Request, reply func(Response)) {
 	case api.CodeHello:
 		reply(document(c.Hello()))
 	case api.CodeStatus:
-		reply(c.statusReply(request.Payload))
+		reply(document(c.status(request.Payload)))
 	case api.CodeGet:
 		reply(c.getReply(string(request.Payload)))
 	case api.CodeList:
@@ -48,17 +48,13 @@ func (c *Cell) command(request Request, reply func(Response)) {
 	case api.CodeForget:
 		c.forget(request.Payload, reply)
 	case api.CodePeers:
-		reply(document(api.PeerList{Peers: c.cellInfos()}))
-	case api.CodeExplain:
-		reply(c.explainReply(string(request.Payload)))
+		reply(document(api.PeerList{Peers: c.status(nil).Cells}))
 	case api.CodeDoor:
 		c.door(request.Payload, reply)
 	case api.CodeAcceptLoss:
 		c.acceptLoss(reply)
 	case api.CodeDrain:
 		c.drainCommand(request.Payload, reply)
-	case api.CodeEnvironment:
-		c.environmentCommand(request.Payload, reply)
 	default:
 		if c.controllers.command(request, reply) {
 			return
@@ -91,22 +87,16 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 		return
 	}
 	name, value := strings.Clone(write.Key), slices.Clone(write.Value)
-	before, outcome := c.operatorValue(name), c.outcomeOf(name)
+	committed := c.controllers.writes(name).Replace(name, value)
 	c.operatorWrite(name, value, func(err error) {
 		if err != nil {
 			reply(writeFailure(name, err))
 			return
 		}
-		c.remember(name, before, value, outcome)
+		committed()
 		register, _ := c.store.Get([]byte(name))
 		reply(Response{Status: api.OK, Payload: binary.BigEndian.AppendUint64(nil, register.DotDigest())})
 	})
-}
-
-// operatorValue is what a write is about to replace: the newest of the values.
-func (c *Cell) operatorValue(name string) []byte {
-	value, _ := c.newest([]byte(name))
-	return slices.Clone(value)
 }
 
 func writeFailure(key string, err error) Response {
@@ -243,7 +233,8 @@ func (c *Cell) entryValues(key string, r register) []api.EntryValue {
 		raw = rest
 		values = append(values, api.EntryValue{
 			Actor: dot.Actor.String(), Sequence: dot.Sequence, Value: slices.Clone(value),
-			Text: state.Describe(key, value), Deleted: len(value) == 0, Sealed: c.environmentNames(key, value),
+			Text: state.Describe(key, value), Deleted: len(value) == 0,
+			Sealed: c.controllers.writes(key).SecretNames(key, value),
 		})
 	}
 	if len(values) > 1 && state.IsWorkload([]byte(key)) {

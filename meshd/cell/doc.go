@@ -1,5 +1,5 @@
 // Package cell is one member of the cluster as a pure state machine: it joins the protocol parts
-// (store, gossip, anti-entropy, failure detection, placement, reconciliation) into one Cell that
+// (store, gossip, anti-entropy, failure detection) into one Cell that
 // knows neither sockets nor files nor clocks. The reactor, the simulator and the fuzzer drive the
 // very same code (docs/ARCHITECTURE.md).
 //
@@ -26,7 +26,7 @@
 //	join.go       into another cluster; leave.go: out of it
 //	send.go       the only way out; whose address is believed
 //	isolation.go  who counts for placement: isolation, holds of returned cells
-//	actuate.go    plan and reconciliation; runner.go: what runnerd says; load.go: how busy the host is
+//	controllers.go  runs the controllers; host.go: their access to the cell; load.go: host load
 //	schedule.go   what is done periodically; snapshots, peers, garbage
 //	behind.go     cells that were restored from an older copy of their directory
 //	command.go    requests of the command socket; status.go: the answers
@@ -35,6 +35,6 @@
 // # Limits
 //
 // 8192 replay windows, 256 guests, 64 address checks, 64 wanted sessions, 256 operators' writes on
-// their way to the disk, 4096 instances reported by runnerd. Each constant says what happens there. The
+// their way to the disk. Each constant says what happens there. The
 // size of the store is bounded by Config.KeysMax.
 package cell

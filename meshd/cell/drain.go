@@ -25,7 +25,7 @@ func (c *Cell) viewDrain(key string) {
 	} else {
 		delete(c.views.drained, id)
 	}
-	c.planChanged()
+	c.controllers.clusterChanged()
 }
 
 func (c *Cell) isDrained(id wire.CellID) bool {
@@ -61,9 +61,11 @@ func (c *Cell) drainCommand(payload []byte, reply func(Response)) {
 		reply(Response{Status: api.NotFound})
 		return
 	}
-	if list := c.volumesAt(id); wish && len(list) > 0 && payload[8] != drainAbandon && !c.isDrained(id) {
-		reply(volumesRefusal(list, "colloid drain "+id.String()))
-		return
+	if wish {
+		if err := c.controllers.evacuator().BeforeDrain(id, payload[8] == drainAbandon); err != nil {
+			reply(failure(api.ErrorInvalid, err.Error()))
+			return
+		}
 	}
 	key := state.DrainKey(id)
 	register, found := c.store.Get([]byte(key))

@@ -5,6 +5,8 @@ import (
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
+	"colloid.net/meshd/seal"
+	"colloid.net/meshd/state"
 	"colloid.net/meshd/stream"
 	"colloid.net/meshd/wire"
 )
@@ -41,7 +43,7 @@ func (h host) Member(id wire.CellID) (controller.Member, bool) {
 	m := controller.Member{
 		ID: id, Contact: &view.contact, Capacity: &view.capacity, Address: c.AddressOf(id),
 		InService: health != healthOut, Eligible: health == healthFull, Drained: c.isDrained(id),
-		Suspected: c.detector.Suspected(id),
+		Suspected: c.detector.Suspected(id), Closed: health == healthKeep, HeldUntil: view.heldUntil,
 	}
 	if view.hasStatus {
 		m.State = view.status.Life
@@ -60,7 +62,7 @@ func (h host) Members() iter.Seq[controller.Member] {
 }
 
 func (h host) Publish(name string, value []byte) {
-	if h.c.phase != Booting {
+	if h.c.phase != Booting || state.FamilyOf([]byte(name)).ID == state.FamilyDeny {
 		h.c.publish(name, value)
 	}
 }
@@ -70,3 +72,23 @@ func (h host) Write(name string, value []byte, done func(error)) {
 }
 
 func (h host) Send(to wire.CellID, kind wire.Type, payload []byte) { h.c.send(to, kind, 0, payload) }
+
+func (h host) WriteFailure(name string, err error) Response { return writeFailure(name, err) }
+func (h host) KeyQuota() (used, limit int)                  { return h.c.store.Len(), h.c.keyRoom() }
+func (h host) UpdateHolds() clock.Instant                   { return h.c.trackHolds() }
+
+func (h host) Readvertise() {
+	if h.c.phase != Booting {
+		h.c.restate()
+	}
+}
+
+func (h host) Seal(workload string, plain []byte) ([32]byte, []byte) {
+	return seal.SealEnvironment(h.c.cluster.Key, workload, plain)
+}
+
+func (h host) Open(workload string, digest [32]byte, sealed []byte) ([]byte, error) {
+	return seal.OpenEnvironment(h.c.cluster.Key, workload, digest, sealed)
+}
+
+func (h host) HashKey() (k0, k1 uint64) { return seal.HashKey(h.c.cluster.Key) }

@@ -6,9 +6,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/stream"
@@ -39,12 +37,6 @@ type Storage interface {
 	SaveRecovered(ticket uint64)
 	// DiscardIdentity makes the next start draw a new cell id: another instance uses this one (F2).
 	DiscardIdentity(ticket uint64)
-}
-
-// Helper carries actions to runnerd. It reports false when the ring is full or absent; the action is
-// then asked for again later (F131).
-type Helper interface {
-	Do(action reconcile.Action) bool
 }
 
 // Logger takes one line for people. The wall clock is the logger's affair (F11).
@@ -100,7 +92,6 @@ type Config struct {
 	Features         uint32
 	ContactExtension []byte
 	AES              bool   // the processor has instructions for AES-GCM: streams use it with cells that have them too
-	RunnerExpected   bool   // the launcher starts a runnerd: until it speaks, what it offered last stays
 	Loopback         bool   // accept loopback contacts (tests, demo)
 	NoPortSearch     bool   // find no way through routers by many sockets, and help nobody to (F35)
 	Directory        string // for status
@@ -110,7 +101,6 @@ type Config struct {
 	Entropy func([]byte) // cryptographic: nonces, handshakes
 	Network Network
 	Storage Storage
-	Runner  Helper
 	Logger  Logger
 	Timing  Timing             // zero = Default
 	Relays  stream.RelayLimits // of streams between other cells; zero = defaults
@@ -144,17 +134,3 @@ type Request struct {
 
 // Response is the result of a Request.
 type Response = controller.Response
-
-// HelperAlarm is one sentence of runnerd for a person, and what can be done, "" if it does not say.
-type HelperAlarm struct{ Text, Hint string }
-
-// HelperHello is what runnerd says of itself and its host.
-type HelperHello struct {
-	Software       string
-	Flags          uint32 // state.FlagProcess, FlagOCI, FlagWasm
-	Capacity       state.CellCapacity
-	Degradations   []string
-	Alarms         []HelperAlarm // what a person has to know
-	ConnectionTime clock.Instant
-	TakesPrepare   bool // it fetches ahead of a start, and answers with HelperPrepared
-}

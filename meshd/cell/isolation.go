@@ -109,7 +109,7 @@ func (s *isolationState) begin(c *Cell) {
 	s.since, s.alone = c.now, false
 	s.until = c.now.Add(c.timing.IsolationHold)
 	c.log(LevelWarning, "isolated: more than half of the cells do not answer")
-	c.planChanged()
+	c.controllers.clusterChanged()
 }
 
 func (c *Cell) tickIsolation() {
@@ -126,11 +126,11 @@ func (c *Cell) tickIsolation() {
 	case !lost && s.since != 0:
 		*s = isolationState{checked: c.now, door: s.door}
 		c.log(LevelInfo, "no longer isolated")
-		c.planChanged()
+		c.controllers.clusterChanged()
 	case lost && !s.alone && s.until.Reached(c.now):
 		s.alone = true
 		c.log(LevelWarning, "still isolated: acting on the cells that answer")
-		c.planChanged()
+		c.controllers.clusterChanged()
 	}
 }
 
@@ -251,7 +251,7 @@ func (c *Cell) trackHolds() clock.Instant {
 			next = clock.Earliest(next, view.heldUntil)
 		} else if view.heldUntil != 0 {
 			view.heldUntil = 0
-			c.planChanged()
+			c.controllers.clusterChanged()
 		}
 	}
 	return next
@@ -271,4 +271,18 @@ func (c *Cell) readmit(view *cellView) {
 	view.lastOut = c.now
 	view.heldUntil = c.now.Add(hold)
 	c.log(LevelInfo, "cell "+view.id.String()+" is back; it counts again in "+hold.String())
+}
+
+// MayStart reports whether this cell may start anything now, for checkers.
+func (c *Cell) MayStart() bool { return c.mayStart() && c.boot.authoritative }
+
+// mayStart: a boot must settle, an isolated cell must wait (F66, F69).
+func (c *Cell) mayStart() bool {
+	if c.boot.settled > c.now {
+		return false
+	}
+	if !c.boot.authoritative && !c.boot.hadSnapshot {
+		return false
+	}
+	return c.isolation.since == 0 || c.isolation.alone
 }

@@ -204,7 +204,7 @@ func (c *Cell) mergeCarried(key carriedKey, since uint64) bool {
 			return true
 		}
 	}
-	key = c.reseal(key)
+	key.value = c.controllers.writes(key.name).Import(key.name, key.value, key.environment)
 	dot := c.nextDot()
 	record := wire.Record{
 		KeyHash: c.store.Hash([]byte(key.name)), Name: []byte(key.name), EntryCount: 1,
@@ -229,7 +229,7 @@ func (c *Cell) operatorKeys() []carriedKey {
 		}
 		if value, live := r.Live(); live {
 			name := string(r.Name())
-			keys = append(keys, carriedKey{name, slices.Clone(value), c.carriedEnvironment(name, value), false})
+			keys = append(keys, carriedKey{name, slices.Clone(value), c.controllers.writes(name).Export(name, value), false})
 		}
 		return len(keys) <= joinMergeMax
 	})

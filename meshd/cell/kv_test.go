@@ -216,7 +216,7 @@ func TestWhatIsNoModuleIsNamed(t *testing.T) {
 		"web":     "spread.web is no module: only modules have functions to invoke",
 		"unknown": "no workload is named \"unknown\": see `colloid status`",
 	} {
-		if got, again := n.Cell().WhyNotInvoked(name); got != want || again {
+		if got, again := n.Orchestrator().WhyNotInvoked(name); got != want || again {
 			t.Errorf("%s: %q, %v, want %q", name, got, again, want)
 		}
 	}
@@ -240,12 +240,12 @@ func TestWhatIsNoModuleIsNamed(t *testing.T) {
 	} {
 		actual := reconcile.Actual{Key: "wasm.thumbs", Spec: module, State: test.state, Reason: test.reason,
 			Restarts: test.restarts, PID: 7, ID: id}
-		n.Input(func(now clock.Instant) { n.Cell().HelperInstance(now, actual) })
+		n.Input(func(now clock.Instant) { n.Cell().Do(now, func() { n.Orchestrator().HelperInstance(actual) }) })
 		w.Run(time.Millisecond)
-		if got, again := n.Cell().WhyNotInvoked("thumbs"); got != test.want || again != test.again {
+		if got, again := n.Orchestrator().WhyNotInvoked("thumbs"); got != test.want || again != test.again {
 			t.Errorf("%v: %q, %v, want %q", test.state, got, again, test.want)
 		}
-		if got := n.Cell().Serves("thumbs", n.ID()); got != test.serves {
+		if got := n.Orchestrator().Serves("thumbs", n.ID()); got != test.serves {
 			t.Errorf("%v: serves %d, want %d", test.state, got, test.serves)
 		}
 	}

@@ -36,13 +36,10 @@ func (c *Cell) metrics() []api.Metric {
 		counter("deaths_declared_total", "cells that this cell wrote to be dead", n.deaths),
 		counter("refutations_total", "accusations of this cell that it contradicted", n.refutations),
 		counter("antientropy_sessions_total", "completed anti-entropy sessions", n.sessions),
-		counter("actions_total", "starts and stops given to runnerd", n.actions),
-		counter("actions_delayed_total", "starts and stops that runnerd could not take at once", n.actionsDelayed),
 		gauge("keys", "keys in the replicated store", float64(c.store.Len())),
 		gauge("store_bytes", "memory of the replicated store", float64(c.store.MemoryBytes())),
 		gauge("members", "other cells known", float64(c.members.Len())),
 		gauge("conflicts", "operator keys in CONFLICT", float64(len(c.views.conflicts))),
-		gauge("instances", "instances on this cell", float64(len(c.runner.actual))),
 	}
 	for kind, dropped := range n.unknownTypes {
 		if dropped > 0 {

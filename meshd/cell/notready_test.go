@@ -46,9 +46,9 @@ func TestWhyAnInstanceIsNotReadyReachesAllCells(t *testing.T) {
 		return one.Instances[0].State, one.Instances[0].Reason + " | " + one.Reason
 	}
 	report := func(change func(*reconcile.Actual)) {
-		actual := host.Cell().Instances("spread.web")[0]
+		actual := host.Orchestrator().Instances("spread.web")[0]
 		change(&actual)
-		host.Input(func(now clock.Instant) { host.Cell().HelperInstance(now, actual) })
+		host.Input(func(now clock.Instant) { host.Cell().Do(now, func() { host.Orchestrator().HelperInstance(actual) }) })
 		w.Run(5 * time.Second)
 	}
 	for _, s := range []reconcile.State{reconcile.Starting, reconcile.Unready} {

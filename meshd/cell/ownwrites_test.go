@@ -10,6 +10,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/crdt"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -114,8 +115,10 @@ func TestNobodySeesAWriteThatIsNotOnTheDisk(t *testing.T) {
 // Covers: F157.
 func TestEveryFactIsLogged(t *testing.T) {
 	c, p := onPaper(t)
-	c.HelperHello(c.now, HelperHello{Software: "x", Flags: state.FlagProcess, Capacity: state.CellCapacity{MemoryMiB: 64}})
-	c.HelperListing(c.now)
+	c.Register(controller.Registration{Controller: controller.Base{}, Advertise: func(a *controller.Advertisement) {
+		a.Capacity = &state.CellCapacity{MemoryMiB: 64}
+	}})
+	c.Do(c.now, c.Host().Readvertise)
 	facts := 0
 	c.store.Walk("", func(r crdt.Register) bool {
 		own := wire.ContextLookup(r.Context(), 7)

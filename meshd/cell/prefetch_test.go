@@ -51,9 +51,9 @@ func TestHelperPrepared_UnaskedIsIgnored(t *testing.T) {
 	n := w.Node(0)
 	for _, failure := range []string{"", "no", strings.Repeat("x", 1<<16)} {
 		n.Input(func(now clock.Instant) {
-			n.Cell().HelperPrepared(now, reconcile.InstanceID{KeyHash: 1, Digest: 2}, failure)
-			for _, i := range n.Cell().Instances("spread.web") {
-				n.Cell().HelperPrepared(now, i.ID, failure)
+			n.Cell().Do(now, func() { n.Orchestrator().HelperPrepared(reconcile.InstanceID{KeyHash: 1, Digest: 2}, failure) })
+			for _, i := range n.Orchestrator().Instances("spread.web") {
+				n.Cell().Do(now, func() { n.Orchestrator().HelperPrepared(i.ID, failure) })
 			}
 		})
 	}
@@ -61,7 +61,7 @@ func TestHelperPrepared_UnaskedIsIgnored(t *testing.T) {
 	if got := n.Workload("spread.web"); got.State != "ok" || got.Reason != "" {
 		t.Errorf("%+v", got)
 	}
-	for _, o := range n.Cell().Occupancies() {
+	for _, o := range n.Orchestrator().Occupancies() {
 		if o.Name == "preparations" && o.Used != 0 {
 			t.Errorf("%+v", o)
 		}

@@ -1,29 +1,25 @@
 package cell
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
-	"colloid.net/workload"
 )
 
 // statusFlagMetrics asks for the counters as well (SPEC-REVIEW Part 1 section 5.2).
 const statusFlagMetrics = 1
 
-func (c *Cell) statusReply(payload []byte) Response {
-	c.freshPlan()
+func (c *Cell) status(payload []byte) api.Status {
 	status := api.Status{
 		Cell:      c.selfStatus(),
 		Cells:     c.cellInfos(),
 		Network:   c.networkInfo(),
-		Workloads: c.workloadStatuses(),
+		Workloads: []api.WorkloadStatus{},
 		Conflicts: c.conflictInfos(),
 	}
 	c.isolationAlarm(func(severity, text, hint string) { // it casts doubt on all the rest
@@ -31,21 +27,18 @@ func (c *Cell) statusReply(payload []byte) Response {
 		status.Cell.CutOff = text
 	})
 	status.Alarms = append(status.Alarms, c.alarms.list()...)
-	status.Alarms = append(status.Alarms, c.derivedAlarms(status.Workloads)...)
+	if len(payload) == 1 && payload[0]&statusFlagMetrics != 0 {
+		status.Metrics = c.metrics()
+	}
+	own := len(status.Alarms)
 	c.helpers.status(c.now, &status)
 	c.controllers.each(func(k controller.Controller) { k.Status(&status) })
+	status.Alarms = slices.Insert(status.Alarms, own, c.derivedAlarms(status.Cell.Helpers)...)
 	status.NeedsHuman = len(status.Conflicts) > 0
 	for _, alarm := range status.Alarms {
 		status.NeedsHuman = status.NeedsHuman || alarm.Severity == "critical"
 	}
-	for i := range status.Workloads {
-		state := status.Workloads[i].State
-		status.NeedsHuman = status.NeedsHuman || state == "held" || state == "stalled"
-	}
-	if len(payload) == 1 && payload[0]&statusFlagMetrics != 0 {
-		status.Metrics = c.metrics()
-	}
-	return document(status)
+	return status
 }
 
 func (c *Cell) selfStatus() api.CellSelf {
@@ -62,18 +55,10 @@ func (c *Cell) selfStatus() api.CellSelf {
 		Cluster: hex64(c.clusterID), Door: door, Address: address, Driver: c.config.Driver,
 		Incarnation: c.incarnation, UptimeSeconds: int64(c.now.Sub(c.started) / time.Second),
 		Authoritative: c.boot.authoritative, Keys: c.store.Len(), StateDirectory: c.config.Directory,
-		Helpers: []api.HelperInfo{{
-			Name: "runnerd", Connected: c.runner.connected, Version: c.runner.hello.Software,
-			Degradations: c.runner.hello.Degradations, SilentSeconds: c.silence(),
-		}},
 	}
 }
 
 func (c *Cell) cellInfos() []api.CellInfo {
-	instances := make(map[wire.CellID]int)
-	for id, endpoint := range c.views.endpoints {
-		instances[id.cell] += len(endpoint.Instances)
-	}
 	infos := []api.CellInfo{}
 	for _, id := range c.cellIDs() {
 		view := c.views.cells[id]
@@ -85,7 +70,7 @@ func (c *Cell) cellInfos() []api.CellInfo {
 			InPlacement: c.healthOf(view) == healthFull, Drained: c.isDrained(id), Reach: view.contact.Reach.String(), HeardSeconds: -1,
 			Version: view.contact.Software, Arch: view.contact.Arch, Runtimes: runtimesOf(view.contact.Flags),
 			CPUMillicores: view.capacity.CPUMillicores, MemoryMiB: view.capacity.MemoryMiB,
-			LimitsEnforced: view.capacity.LimitsEnforced, Instances: instances[id],
+			LimitsEnforced: view.capacity.LimitsEnforced,
 		}
 		if view.hasStatus {
 			info.State = view.status.Life.String()
@@ -155,183 +140,6 @@ func runtimesOf(flags uint32) []string {
 	return names
 }
 
-func (c *Cell) workloadStatuses() []api.WorkloadStatus {
-	statuses := []api.WorkloadStatus{}
-	for _, key := range c.workloadKeys() {
-		statuses = append(statuses, c.workloadStatus(c.views.workloads[key]))
-	}
-	return statuses
-}
-
-func (c *Cell) workloadStatus(view *workloadView) api.WorkloadStatus {
-	status := api.WorkloadStatus{Key: view.key, Digest: hex64(view.digest), Instances: c.instancesOf(view)}
-	if view.spec != nil {
-		status.Runtime = runtimeName(view.spec.Runtime)
-		status.Image = view.spec.Image
-		status.Replicas = int(view.spec.Replicas)
-		status.Notes = workloadNotes(view.spec)
-	}
-	old := 0
-	for _, instance := range status.Instances {
-		if instance.State != state.EndpointReady.String() {
-			continue
-		}
-		status.Serving++
-		if instance.Placed && instance.Digest == status.Digest {
-			status.Ready++
-		} else if instance.Digest != status.Digest {
-			old++
-		}
-	}
-	c.describeRollout(&status, view)
-	unplaced, reason := c.plan.Unplaced(view.hash)
-	ended, how, hasEnded := endedState(&status)
-	_, conflicted := c.views.conflicts[view.key]
-	switch {
-	case conflicted:
-		status.State, status.Reason = "conflict", "frozen until `colloid resolve "+view.key+"`"
-	case view.invalid != "":
-		status.State, status.Reason = "invalid", view.invalid
-	case hasEnded && ended == stateFailed:
-		status.State, status.Reason = ended, how
-	case view.held:
-		status.State, status.Reason = "held", fmt.Sprintf("the last good version %s runs instead of %s, which failed on cell %s: %s",
-			status.Digest, status.Wanted, view.verdict.Cell, view.verdict.Reason)
-	case view.verdict != nil:
-		status.State, status.Reason = "stalled", fmt.Sprintf("the update failed on cell %s and was stopped: %s", view.verdict.Cell,
-			view.verdict.Reason)
-	case status.Ready < status.Replicas && unsupervisedReason(status.Instances) != "":
-		status.State, status.Reason = stateUnsupervised, unsupervisedReason(status.Instances)
-	case unplaced > 0:
-		status.State, status.Reason = "unsatisfied", reason
-	case status.Ready >= status.Replicas:
-		status.State = "ok"
-	case hasEnded:
-		status.State = ended
-	case old > 0:
-		status.State, status.Reason = "updating", notReadyReason(status.Instances)
-	default:
-		status.State, status.Reason = "starting", cmp.Or(endedReason(status.Instances), notReadyReason(status.Instances))
-	}
-	if reason := c.waitsForPreparation(view); reason != "" && (status.State == "updating" || status.State == "starting") {
-		status.Reason = reason
-	}
-	if reason := c.waitsForEnvironment(view); reason != "" && status.Reason == "" && status.State != "ok" {
-		status.Reason = reason
-	}
-	return status
-}
-
-func (c *Cell) describeRollout(status *api.WorkloadStatus, view *workloadView) {
-	if view.held {
-		status.Wanted = hex64(view.wantedDigest)
-	}
-	if rollout := c.views.rollouts[state.WorkloadName(view.key)]; rollout != nil {
-		good := goodSpec(view.key, rollout.good)
-		status.Good = good != nil && good.InstanceDigest() == view.digest
-	}
-}
-
-// endedReason says why an instance does not stay, or, where its cell had no room to say it, who knows.
-func endedReason(instances []api.InstanceInfo) string {
-	for _, instance := range instances {
-		switch {
-		case instance.State != state.EndpointBackoff.String():
-		case instance.Reason != "":
-			return "on cell " + instance.Cell + ": " + instance.Reason
-		default:
-			return "an instance has ended: `colloid explain` on " + instance.Cell + " says how"
-		}
-	}
-	return ""
-}
-
-// notReadyReason says why an instance is not ready: how its health check fails, or, of one of this cell, what it does
-// before it runs: how far the pull of its image is, for one. Other cells are not told that, since it changes all the
-// time.
-func notReadyReason(instances []api.InstanceInfo) string {
-	for _, instance := range instances {
-		if (instance.State == state.EndpointStarting.String() || instance.State == state.EndpointUnready.String()) &&
-			instance.Reason != "" {
-			return "on cell " + instance.Cell + ": " + instance.Reason
-		}
-	}
-	return ""
-}
-
-// instancesOf lists what all cells say of a workload's instances.
-func (c *Cell) instancesOf(view *workloadView) []api.InstanceInfo {
-	placed := make(map[wire.CellID]bool)
-	for _, replica := range c.plan.Of(view.hash) {
-		placed[replica.Cell] = true
-	}
-	infos := []api.InstanceInfo{}
-	name := state.WorkloadName(view.key)
-	for _, id := range c.cellIDs() {
-		endpoint := c.views.endpoints[endpointID{id, name}]
-		if endpoint == nil || endpoint.KeyHash != view.hash {
-			continue
-		}
-		unreachable, unsupervised := c.healthOf(c.views.cells[id]) == healthOut, c.unsupervisedAt(id)
-		for _, instance := range endpoint.Instances {
-			info := api.InstanceInfo{
-				Cell: id.String(), Slot: int(instance.Slot), State: instance.State.String(),
-				Ports: instance.Ports, Restarts: int(instance.Restarts), Digest: hex64(instance.Digest),
-				Placed: placed[id], Reason: instance.Reason,
-			}
-			if instance.DataOn != 0 {
-				info.DataOn = instance.DataOn.String()
-			}
-			if endpoint.Address.IsValid() {
-				info.Address = endpoint.Address.String()
-			}
-			if instance.State == state.EndpointExited {
-				code := int(instance.ExitCode)
-				info.State, info.ExitCode = stateEnded, &code
-				if code != 0 {
-					info.State = stateFailed
-				}
-			}
-			if unreachable {
-				info.State = "unreachable"
-			} else if unsupervised {
-				info.State = stateUnsupervised
-			}
-			if id == c.config.Self {
-				c.describeLocal(&info, view.hash, instance)
-			}
-			infos = append(infos, info)
-		}
-	}
-	return infos
-}
-
-func (c *Cell) describeLocal(info *api.InstanceInfo, keyHash uint64, instance state.EndpointInstance) {
-	actual, ok := c.runner.actual[reconcile.InstanceID{KeyHash: keyHash, Slot: instance.Slot, Digest: instance.Digest}]
-	if !ok {
-		return
-	}
-	info.PID, info.Reason, info.OOMKills = int(actual.PID), actual.Reason, int(actual.OOMKills)
-	if info.Reason == "" && (actual.State == reconcile.Backoff || actual.State == reconcile.Exited) {
-		info.Reason = whyEnded(&actual)
-	}
-	if actual.State == reconcile.Exited {
-		info.Reason += textNotAgain
-	}
-}
-
-func runtimeName(r workload.Runtime) string {
-	switch r {
-	case workload.RuntimeOCI:
-		return "oci"
-	case workload.RuntimeWasm:
-		return "wasm"
-	case workload.RuntimeProcess:
-		return "process"
-	}
-	return "unknown"
-}
-
 // conflictsShownMax bounds the conflicts listed in one status; an alarm counts the rest.
 const conflictsShownMax = 100
 
@@ -353,7 +161,7 @@ func (c *Cell) conflictInfos() []api.ConflictInfo {
 }
 
 // derivedAlarms are conditions, not events: they vanish with their cause.
-func (c *Cell) derivedAlarms(workloads []api.WorkloadStatus) []api.Alarm {
+func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 	var alarms []api.Alarm
 	add := func(severity, text, hint string) {
 		alarms = append(alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
@@ -372,14 +180,7 @@ func (c *Cell) derivedAlarms(workloads []api.WorkloadStatus) []api.Alarm {
 		add("warning", "no cell of this cluster has answered for "+waited.Round(time.Second).String()+
 			": this cell only keeps what runs", hint)
 	}
-	for _, alarm := range c.runner.hello.Alarms {
-		if alarm.Hint == "" {
-			alarm.Hint = "find out who changed the state directory; a restart of runnerd ends this alarm"
-		}
-		add("critical", "runnerd: "+alarm.Text, alarm.Hint)
-	}
-	c.endAlarms(add)
-	c.absenceAlarms(add)
+	c.endAlarms(helpers, add)
 	if c.nat.Restricted() && len(c.nat.Homes()) == 0 && c.members.Len() > 0 {
 		add("warning", "a router or firewall keeps strangers from this cell, and no other cell can be its home",
 			"make one cell of the cluster reachable: see `colloid netcheck`")
@@ -400,73 +201,5 @@ func (c *Cell) derivedAlarms(workloads []api.WorkloadStatus) []api.Alarm {
 				"raise the MTU of its link or tunnel; its own status names the path")
 		}
 	}
-	for i := range workloads {
-		volumeAlarms(&workloads[i], add)
-	}
-	for _, w := range workloads {
-		if w.State == "unsatisfied" || w.State == "invalid" {
-			add("warning", w.Key+": "+w.Reason, "colloid explain "+w.Key)
-		}
-		if w.State == stateFailed { // nobody starts it again: this waits for a person
-			add("critical", w.Key+": "+w.Reason, "read its log, then change the workload or delete it")
-		}
-		if w.State == "held" || w.State == "stalled" {
-			add("critical", w.Key+": "+w.Reason, "apply a version that works, or `colloid rollout undo "+w.Key+"`")
-		}
-		if other := c.namesake(w.Key); other > w.Key { // each pair once
-			add("critical", w.Key+" and "+other+" have one name: their instances are mixed up", "delete one of them")
-		}
-	}
 	return alarms
-}
-
-// explainReply tells why a workload runs where it runs (SPEC-REVIEW Part 1 section 5.2, D2).
-func (c *Cell) explainReply(key string) Response {
-	view := c.views.workloads[key]
-	if view == nil {
-		return Response{Status: api.NotFound}
-	}
-	c.freshPlan()
-	status := c.workloadStatus(view)
-	explanation := api.Explanation{Key: key, State: status.State, Reason: status.Reason, Notes: status.Notes, Ranking: []api.RankedCell{}}
-	for _, ranked := range c.planner.Explain(view.hash) {
-		line := api.RankedCell{
-			Cell: ranked.Cell.String(), Score: hex64(ranked.Score), Placed: ranked.Placed, Verdict: ranked.Verdict,
-		}
-		if ranked.StandsBy {
-			line.Verdict = c.standbyVerdict(view, &ranked)
-		}
-		if other := c.views.cells[ranked.Cell]; other != nil && other.heldUntil > c.now {
-			line.Verdict = heldVerdict(ranked.Placed, ranked.Verdict, other.heldUntil.Sub(c.now))
-		}
-		for _, instance := range status.Instances {
-			if instance.Cell == line.Cell {
-				line.Instance = instance.State
-				if instance.ExitCode != nil {
-					line.Instance = exitText(instance)
-				}
-				if instance.Reason != "" {
-					line.Instance += ": " + instance.Reason
-				}
-			}
-		}
-		explanation.Ranking = append(explanation.Ranking, line)
-	}
-	for _, id := range c.cellIDs() {
-		other := c.views.cells[id]
-		if other.hasStatus && c.healthOf(other) == healthOut && other.status.Life != state.Gone {
-			verdict := "not in placement: " + other.status.Life.String()
-			explanation.Ranking = append(explanation.Ranking, api.RankedCell{Cell: id.String(), Verdict: verdict})
-		}
-	}
-	return document(explanation)
-}
-
-// heldVerdict says of a cell that came back from the dead a moment ago what placement makes of it (F64).
-func heldVerdict(placed bool, verdict string, left time.Duration) string {
-	counts := fmt.Sprintf("died and is back, counts fully in %ds", int((left+time.Second-1)/time.Second))
-	if placed {
-		return verdict + " as last resort: " + counts
-	}
-	return counts
 }

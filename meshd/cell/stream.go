@@ -8,7 +8,6 @@ import (
 
 	"colloid.net/meshd/overlay"
 	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
 	"colloid.net/meshd/stream"
 	"colloid.net/meshd/wire"
 )
@@ -39,20 +38,6 @@ func (c *Cell) Serve(kind wire.StreamType, service func(s *stream.Stream)) {
 // cell's goroutine. It is another one after the cell changed its cluster; all streams of the old one have
 // been closed then.
 func (c *Cell) Streams() *stream.Mux { return c.streams.mux }
-
-// Hosts returns the cells that say they run instances of a workload, in order of their ids. Nothing is sent
-// for it (STREAM-1).
-func (c *Cell) Hosts(key string) []wire.CellID {
-	name := state.WorkloadName(key)
-	var hosts []wire.CellID
-	for id := range c.views.endpoints {
-		if id.workload == name {
-			hosts = append(hosts, id.cell)
-		}
-	}
-	slices.Sort(hosts)
-	return hosts
-}
 
 // enterStreams makes the streams of a new cluster, after those of the old one have ended.
 func (c *Cell) enterStreams() {

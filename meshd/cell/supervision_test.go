@@ -10,6 +10,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/orchestrator"
 	"colloid.net/meshd/sim"
 	"colloid.net/meshd/state"
 	"colloid.net/workload"
@@ -31,7 +32,9 @@ func alarmOf(status api.Status, part string) api.Alarm {
 	return status.Alarms[i]
 }
 
-func loseRunnerd(n *sim.Node) { n.Input(func(now clock.Instant) { n.Cell().HelperGone(now) }) }
+func loseRunnerd(n *sim.Node) {
+	n.Input(func(now clock.Instant) { n.Cell().Do(now, func() { n.Orchestrator().HelperGone() }) })
+}
 
 // running gives a cluster of which every cell runs one copy of spread.web.
 func running(t *testing.T, cells int) *sim.World {
@@ -77,7 +80,7 @@ func TestALostRunnerdIsCritical(t *testing.T) {
 		}
 	}
 	lost.Input(func(now clock.Instant) {
-		lost.Cell().HelperHello(now, cell.HelperHello{Flags: state.FlagProcess})
+		lost.Cell().Do(now, func() { lost.Orchestrator().HelperHello(orchestrator.HelperHello{Flags: state.FlagProcess}) })
 	})
 	w.Run(3 * time.Second)
 	if s := statusOf(t, w, other); alarmOf(s, "has lost its runnerd").Text != "" {
@@ -258,7 +261,9 @@ func TestAStartKeepsWhatRunnerdOffered(t *testing.T) {
 func TestASilentRunnerdIsCritical(t *testing.T) {
 	w := running(t, 2)
 	hung, other := w.Node(1), w.Node(0)
-	hung.Input(func(now clock.Instant) { hung.Cell().HelperSilent(now, 12*time.Second) })
+	hung.Input(func(now clock.Instant) {
+		hung.Cell().Do(now, func() { hung.Orchestrator().HelperSilent(12 * time.Second) })
+	})
 	w.Run(time.Second)
 	if s := statusOf(t, w, hung); s.NeedsHuman || alarmOf(s, "runnerd has not answered for 13s").Severity != "warning" {
 		t.Errorf("after 13 s: %+v", s.Alarms)
@@ -272,7 +277,7 @@ func TestASilentRunnerdIsCritical(t *testing.T) {
 	if a := alarmOf(statusOf(t, w, other), "cell "+hung.ID().String()+" has lost its runnerd"); a.Severity != "critical" {
 		t.Errorf("the other cell: %+v", statusOf(t, w, other).Alarms)
 	}
-	hung.Input(func(now clock.Instant) { hung.Cell().HelperAnswers(now) })
+	hung.Input(func(now clock.Instant) { hung.Cell().Do(now, func() { hung.Orchestrator().HelperAnswers() }) })
 	w.Run(5 * time.Second)
 	for _, n := range []*sim.Node{hung, other} {
 		if s := statusOf(t, w, n); s.NeedsHuman || n.Workload("spread.web").State != "ok" {

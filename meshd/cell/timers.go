@@ -107,7 +107,6 @@ func (c *Cell) tickSchedule() {
 			c.saveCluster(c.cluster, &c.founding)
 		}
 		c.forgetNarrow()
-		c.reviewDenials()
 		c.controllers.each(controller.Controller.Sweep)
 	}
 	// The founder that meets its first cell remembers it at once: from now on it never founds a cluster

@@ -13,7 +13,6 @@ import (
 	"colloid.net/meshd/overlay"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
-	"colloid.net/workload"
 )
 
 // What a cell handles most, by short names.
@@ -29,19 +28,10 @@ type views struct {
 	ids       []wire.CellID // of cells, ascending
 	alive     int           // of cells, valid if counted, see AliveCount
 	counted   bool
-	workloads map[string]*workloadView
-	byHash    map[uint64]*workloadView
-	endpoints map[endpointID]*state.CellEndpoint
-	holders   map[volumeSlot]wire.CellID // who had a replica last, as far as this cell has seen
-	denials   map[endpointID]*state.CellDenial
 	conflicts map[string]struct{}            // operator keys in CONFLICT
 	values    map[string]map[string]struct{} // keys with a value in the space of a workload, see kv.go
-	rollouts  map[string]*rolloutView        // by workload name
 	drained   map[wire.CellID]struct{}       // cells that an operator wants empty
 	doorShut  bool
-	planDirty bool // membership or specifications changed
-	planDue   clock.Instant
-	runDirty  bool // something that only reconciliation looks at changed
 }
 
 type cellView struct {
@@ -61,44 +51,12 @@ type cellView struct {
 	twins     twinWatch
 }
 
-type endpointID struct {
-	cell     wire.CellID
-	workload string
-}
-
-// workloadView is one workload key. A frozen one is neither started, stopped nor changed (F57).
-type workloadView struct {
-	key     string
-	hash    uint64
-	spec    *workload.Spec
-	raw     []byte
-	digest  uint64
-	frozen  bool
-	invalid string // why the specification cannot be used
-
-	// What the operator wrote. spec, raw and digest differ from it only while it is held back (rollout.go).
-	wanted       *workload.Spec
-	wantedRaw    []byte
-	wantedDigest uint64
-	dots         uint64         // digest of the dots of the operator's write
-	verdict      *state.Verdict // on this very write, nil = none
-	held         bool           // the last good specification counts instead
-}
-
 func (v *views) init() {
 	*v = views{
 		cells:     make(map[wire.CellID]*cellView),
-		workloads: make(map[string]*workloadView),
-		byHash:    make(map[uint64]*workloadView),
-		endpoints: make(map[endpointID]*state.CellEndpoint),
-		holders:   make(map[volumeSlot]wire.CellID),
-		denials:   make(map[endpointID]*state.CellDenial),
 		conflicts: make(map[string]struct{}),
 		values:    make(map[string]map[string]struct{}),
-		rollouts:  make(map[string]*rolloutView),
 		drained:   make(map[wire.CellID]struct{}),
-		planDirty: true,
-		runDirty:  true,
 	}
 }
 
@@ -112,20 +70,10 @@ func (c *Cell) view(name []byte) {
 	switch {
 	case strings.HasPrefix(key, state.PrefixHealth):
 		c.viewHealth(key)
-	case strings.HasPrefix(key, state.PrefixEndpoint):
-		c.viewEndpoint(key)
-	case strings.HasPrefix(key, state.PrefixDeny):
-		c.viewDenial(key)
-	case state.IsWorkload(name):
-		c.viewWorkload(key)
 	case key == state.DoorKey:
 		c.viewDoor(name)
 	case strings.HasPrefix(key, state.PrefixKV):
 		c.viewValue(key)
-	case strings.HasPrefix(key, state.PrefixRollout):
-		c.viewRollout(key)
-	case strings.HasPrefix(key, state.PrefixEnv):
-		c.views.runDirty = true // an instance may wait for it
 	case strings.HasPrefix(key, state.PrefixCell):
 		c.viewDrain(key)
 	}
@@ -219,7 +167,7 @@ func (c *Cell) viewHealth(key string) {
 		return
 	}
 	c.viewMember(view)
-	c.planChanged()
+	c.controllers.clusterChanged()
 }
 
 func (c *Cell) viewStatus(view *cellView, value []byte, live bool) {
@@ -347,81 +295,6 @@ func (c *Cell) chooseAddress(member *member, view *cellView, fresh, withdrawn bo
 	c.members.Revised()
 }
 
-func (c *Cell) viewEndpoint(key string) {
-	cell, name, ok := state.SplitEndpoint(key)
-	if !ok {
-		return
-	}
-	id := endpointID{cell, name}
-	value, live := c.newest([]byte(key))
-	endpoint, err := state.ParseCellEndpoint(value)
-	if !live || err != nil {
-		delete(c.views.endpoints, id)
-	} else {
-		c.views.endpoints[id] = &endpoint
-		c.noteHolders(id, &endpoint)
-	}
-	c.views.runDirty = true
-}
-
-func (c *Cell) viewDenial(key string) {
-	cell, name, ok := state.SplitDeny(key)
-	if !ok {
-		return
-	}
-	id := endpointID{cell, name}
-	value, live := c.newest([]byte(key))
-	denial, err := state.ParseCellDenial(value)
-	if !live || err != nil {
-		delete(c.views.denials, id)
-	} else {
-		c.views.denials[id] = &denial
-	}
-	c.planChanged()
-}
-
-// viewWorkload decodes a specification. A key in CONFLICT or with a value this version cannot use is
-// frozen (F57, F58). What placement reserves for a key in CONFLICT is the newest of its values: which of
-// them this cell knew first must not matter, or cells with equal state would plan differently (EXEC-2).
-func (c *Cell) viewWorkload(key string) {
-	register, found := c.store.Get([]byte(key))
-	view := c.views.workloads[key]
-	if !found || register.Absent() {
-		if view != nil {
-			delete(c.views.workloads, key)
-			delete(c.views.byHash, view.hash)
-			c.planChanged()
-		}
-		return
-	}
-	if view == nil {
-		view = &workloadView{key: key, hash: register.KeyHash()}
-		c.views.workloads[key] = view
-		c.views.byHash[view.hash] = view
-	}
-	c.planChanged()
-	value, single := register.Live()
-	view.invalid = ""
-	view.frozen = !single
-	if !single {
-		_, value, _ = register.Latest()
-	}
-	view.dots = register.DotDigest()
-	view.wanted, view.wantedRaw, view.wantedDigest = nil, nil, 0
-	defer c.applyRollout(view)
-	spec, err := workload.Decode(value)
-	if err == nil {
-		err = workload.CheckKey(key, spec)
-	}
-	if err != nil {
-		if single {
-			view.frozen, view.invalid = true, err.Error()
-		}
-		return
-	}
-	view.wanted, view.wantedRaw, view.wantedDigest = spec, slices.Clone(value), spec.InstanceDigest()
-}
-
 // viewDoor: anything but a single, deleted or empty value means shut; a conflict is answered by the
 // safer reading (decision D1).
 func (c *Cell) viewDoor(name []byte) {
@@ -431,16 +304,6 @@ func (c *Cell) viewDoor(name []byte) {
 
 // cellIDs returns the ids of all cells the store knows, ascending, until a view changes. Nobody may change it.
 func (c *Cell) cellIDs() []wire.CellID { return c.views.ids }
-
-// workloadKeys returns the keys of all workloads, ascending.
-func (c *Cell) workloadKeys() []string {
-	keys := make([]string, 0, len(c.views.workloads))
-	for key := range c.views.workloads {
-		keys = append(keys, key)
-	}
-	slices.Sort(keys)
-	return keys
-}
 
 // ownAddress is where this cell's instances answer.
 func (c *Cell) ownAddress() netip.Addr {

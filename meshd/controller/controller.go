@@ -50,6 +50,12 @@ type Registration struct {
 	Datagrams map[wire.Type]func(from wire.CellID, payload []byte)
 	// Validate may reject an operator's write before anything is stored. The value of a deletion is empty.
 	Validate func(key string, value []byte) error
+	// Advertise adds to the cell's contact and capacity records. Call [Host.Readvertise] after a change.
+	Advertise func(*Advertisement)
+	// Writes follows operator writes of the keys in Families. The first registration for a family is used.
+	Writes WriteHooks
+	// Evacuator empties the cell for drain and leave. At most one controller sets it.
+	Evacuator Evacuator
 }
 
 // Command handles one authorized API request. It calls reply exactly once, immediately or later.
@@ -103,3 +109,9 @@ func (Base) Republish() {}
 
 // Status implements Controller.
 func (Base) Status(*api.Status) {}
+
+// Occupancy is how full one bounded table is.
+type Occupancy struct {
+	Name       string
+	Used, Most int
+}

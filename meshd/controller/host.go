@@ -22,6 +22,8 @@ type Host interface {
 	Members() iter.Seq[Member]
 
 	Store() Reader
+	// HashKey returns the cluster-wide SipHash key, for rendezvous hashing.
+	HashKey() (k0, k1 uint64)
 	// Value returns the newest value of a key, or false if the key is absent or deleted. The value is valid until the
 	// next write.
 	Value(name string) ([]byte, bool)
@@ -32,6 +34,17 @@ type Host interface {
 	// Write stores a value durably and only then makes it visible. It calls done exactly once, and fails while
 	// another write of the same key is in flight.
 	Write(name string, value []byte, done func(error))
+	// WriteFailure converts an error from Write to an API response.
+	WriteFailure(name string, err error) Response
+	// KeyQuota returns the number of stored keys and the number above which operators may add none.
+	KeyQuota() (used, limit int)
+	// Readvertise publishes the cell's contact and capacity again, and calls Republish on every controller.
+	Readvertise()
+	// UpdateHolds starts and ends the flap damping of recovered cells. It returns when the next hold expires.
+	UpdateHolds() clock.Instant
+	// Seal encrypts a workload's secrets without exposing the cluster key, and Open decrypts them.
+	Seal(workload string, plain []byte) (digest [32]byte, sealed []byte)
+	Open(workload string, digest [32]byte, sealed []byte) ([]byte, error)
 
 	// Send sends one encrypted datagram of at most wire.SealedPayloadMax bytes to another member. It may be lost.
 	Send(to wire.CellID, kind wire.Type, payload []byte)
@@ -73,6 +86,8 @@ type Member struct {
 	Address   netip.AddrPort // where this cell sends datagrams for the member
 	InService bool           // keeps its work: not dead, departed or degraded
 	Eligible  bool           // accepts new work: in service, and not drained, leaving or flapping
+	Closed    bool           // in service, but drained, cordoned or leaving
+	HeldUntil clock.Instant  // end of flap damping
 	Drained   bool
 	Suspected bool // this cell's probes are unanswered; known before State changes
 }

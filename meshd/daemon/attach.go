@@ -225,7 +225,7 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 // instance finds the instance of this cell that a request means: with its digest, or the one that serves.
 func (a *attachments) instance(r *attach.Request) (reconcile.InstanceID, error) {
 	var found *reconcile.Actual
-	for _, actual := range a.daemon.cell.Instances(r.Key) {
+	for _, actual := range a.daemon.assembly.Orchestrator.Instances(r.Key) {
 		named := r.Digest == "" || fmt.Sprintf("%016x", actual.ID.Digest) == r.Digest
 		if actual.ID.Slot != r.Slot || !named {
 			continue

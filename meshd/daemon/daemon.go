@@ -30,6 +30,7 @@ import (
 	"colloid.net/meshd/control"
 	"colloid.net/meshd/helperlink"
 	"colloid.net/meshd/join"
+	"colloid.net/meshd/orchestrator"
 	"colloid.net/meshd/reactor"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/seal"
@@ -244,7 +245,8 @@ func (d *Daemon) open() (err error) {
 		return err
 	}
 	d.assembly = assembly.New(assembly.Config{
-		Cell: config,
+		Cell:         config,
+		Orchestrator: orchestrator.Config{Runner: &d.helper, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},
 	})
 	d.cell = d.assembly.Cell
 	if len(loaded.Damaged) > 0 {
@@ -254,8 +256,8 @@ func (d *Daemon) open() (err error) {
 	d.bindHelpers()
 	d.serveAttachments()
 	d.blobs = blobPulls{daemon: d, pulls: map[*blobPull]struct{}{}, silent: map[wire.CellID]clock.Instant{},
-		holders: d.cell.Holders}
-	d.workers.hosts = d.cell.Hosts
+		holders: d.assembly.Orchestrator.Holders}
+	d.workers.hosts = d.assembly.Orchestrator.Hosts
 	d.cell.Serve(wire.StreamInvoke, d.workers.serveForwarded)
 	d.helper.address = config.Addresses[0].Address.Addr().AsSlice()
 	d.helper.cellID = uint64(config.Self)
@@ -296,11 +298,10 @@ func (d *Daemon) configuration(loaded storage.Loaded) (cell.Config, error) {
 		Joining: loaded.Joining, Lost: loaded.Lost, Renewed: loaded.Renewed,
 		Addresses: addresses, Hostname: hostname, Software: d.options.Software, Labels: d.options.Labels,
 		KeysMax: d.options.KeysMax, Loopback: true, AES: hardwareAES, NoPortSearch: d.options.NoPortSearch,
-		RunnerExpected: slices.Contains(d.options.Helpers, "runnerd"),
-		Directory:      d.options.Directory, Driver: d.reactor.Driver(),
+		Directory: d.options.Directory, Driver: d.reactor.Driver(),
 		Random:  rand.New(rand.NewChaCha8(seed)),
 		Entropy: func(p []byte) { crand.Read(p) },
-		Network: network{d.reactor}, Storage: store{d.storage}, Runner: &d.helper, Logger: d.log,
+		Network: network{d.reactor}, Storage: store{d.storage}, Logger: d.log,
 		Observe: d.options.Observe, Metrics: d.workers.metrics,
 	}, nil
 }

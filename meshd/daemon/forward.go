@@ -75,7 +75,7 @@ func (w *workers) forward(ctx context.Context, name string, call *invoke.Invocat
 func (w *workers) hostsFor(name string) []wire.CellID {
 	var ready, others []wire.CellID
 	for _, host := range w.hosts(state.PrefixWasm + name) {
-		switch serves := w.daemon.cell.Serves(name, host); {
+		switch serves := w.daemon.assembly.Orchestrator.Serves(name, host); {
 		case host == w.daemon.cell.Self() || serves == 0:
 		case serves == 2:
 			ready = append(ready, host)

@@ -48,7 +48,7 @@ func (h *helper) look(d *Daemon) {
 		return
 	}
 	if h.missed++; h.missed >= helperMissed {
-		d.cell.HelperSilent(d.reactor.Now(), time.Since(h.asked))
+		d.cell.Do(d.reactor.Now(), func() { d.assembly.Orchestrator.HelperSilent(time.Since(h.asked)) })
 	}
 }
 
@@ -63,7 +63,7 @@ func (h *helper) acknowledged(d *Daemon, sequence uint64) {
 		h.asked = time.Now() // it works, and owes more
 	}
 	if silent {
-		d.cell.HelperAnswers(d.reactor.Now())
+		d.cell.Do(d.reactor.Now(), func() { d.assembly.Orchestrator.HelperAnswers() })
 	}
 }
 

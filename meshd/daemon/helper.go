@@ -12,6 +12,7 @@ import (
 	"colloid.net/ipc/ring"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/cell"
+	"colloid.net/meshd/orchestrator"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/state"
 	"google.golang.org/protobuf/proto"
@@ -129,7 +130,7 @@ func (h *helper) detach(d *Daemon) {
 	d.attachments.helperGone()
 	d.blobs.helperGone()
 	d.names.detached()
-	d.cell.HelperGone(d.reactor.Now())
+	d.cell.Do(d.reactor.Now(), func() { d.assembly.Orchestrator.HelperGone() })
 }
 
 // drain handles what runnerd published. The ring is only trusted to carry bytes; a record that does not
@@ -172,7 +173,7 @@ func (h *helper) deliver(d *Daemon, event *runnerpb.Event) error {
 		if body.Hello.Protocol != helperProtocol {
 			return fmt.Errorf("protocol %d: want %d; install matching versions", body.Hello.Protocol, helperProtocol)
 		}
-		d.cell.HelperHello(now, helloOf(body.Hello))
+		d.cell.Do(now, func() { d.assembly.Orchestrator.HelperHello(helloOf(body.Hello)) })
 		d.workers.listing()
 		h.takesHost, h.takesCheck, h.takesPrepare = body.Hello.TakesHost, body.Hello.TakesCheck, body.Hello.TakesPrepare
 		h.tellHost()
@@ -181,10 +182,10 @@ func (h *helper) deliver(d *Daemon, event *runnerpb.Event) error {
 		if err != nil {
 			return err
 		}
-		d.cell.HelperInstance(now, actual)
+		d.cell.Do(now, func() { d.assembly.Orchestrator.HelperInstance(actual) })
 		d.workers.observe(&actual)
 	case *runnerpb.Event_Listing:
-		d.cell.HelperListing(now)
+		d.cell.Do(now, func() { d.assembly.Orchestrator.HelperListing() })
 		d.workers.listed()
 	case *runnerpb.Event_Attached:
 		if !d.attachments.attached(body.Attached) {
@@ -197,7 +198,7 @@ func (h *helper) deliver(d *Daemon, event *runnerpb.Event) error {
 		if err != nil {
 			return err
 		}
-		d.cell.HelperPrepared(now, id, body.Prepared.Error)
+		d.cell.Do(now, func() { d.assembly.Orchestrator.HelperPrepared(id, body.Prepared.Error) })
 	case *runnerpb.Event_Wanted:
 		return d.blobs.wanted(body.Wanted)
 	case *runnerpb.Event_Network:
@@ -206,7 +207,7 @@ func (h *helper) deliver(d *Daemon, event *runnerpb.Event) error {
 	return nil
 }
 
-func helloOf(hello *runnerpb.Hello) cell.HelperHello {
+func helloOf(hello *runnerpb.Hello) orchestrator.HelperHello {
 	var flags uint32
 	if hello.RunsProcess {
 		flags |= state.FlagProcess
@@ -227,16 +228,16 @@ func helloOf(hello *runnerpb.Hello) cell.HelperHello {
 		flags |= state.FlagForbidsProcess
 	}
 	var degradations []string
-	var alarms []cell.HelperAlarm
+	var alarms []orchestrator.HelperAlarm
 	for _, text := range hello.Degradations {
 		if alarm, ok := strings.CutPrefix(text, runnerpb.AlarmPrefix); ok {
 			text, hint, _ := strings.Cut(alarm, runnerpb.HintMark)
-			alarms = append(alarms, cell.HelperAlarm{Text: text, Hint: hint})
+			alarms = append(alarms, orchestrator.HelperAlarm{Text: text, Hint: hint})
 		} else {
 			degradations = append(degradations, text)
 		}
 	}
-	return cell.HelperHello{
+	return orchestrator.HelperHello{
 		Software: hello.Software, Flags: flags, Degradations: degradations, Alarms: alarms, TakesPrepare: hello.TakesPrepare,
 		Capacity: state.CellCapacity{
 			CPUMillicores: hello.CpuMillicores, MemoryMiB: hello.MemoryMib, DiskMiB: hello.DiskMib,
@@ -271,7 +272,7 @@ func actualOf(instance *runnerpb.Instance) (reconcile.Actual, error) {
 	return actual, nil
 }
 
-// Do implements cell.Helper.
+// Do implements orchestrator.Helper.
 func (h *helper) Do(action reconcile.Action) bool {
 	if h.link == nil {
 		return false

@@ -114,7 +114,7 @@ func (w *workers) openStream(to *worker, conn *invoke.Conn, request *invoke.Requ
 	if own := w.daemon.cell.Self(); slices.Contains(hosts, own) {
 		others := w.hostsFor(name)
 		hosts = append([]wire.CellID{own}, others...)
-		if len(others) > 0 && w.daemon.cell.Serves(name, own) < w.daemon.cell.Serves(name, others[0]) {
+		if len(others) > 0 && w.daemon.assembly.Orchestrator.Serves(name, own) < w.daemon.assembly.Orchestrator.Serves(name, others[0]) {
 			hosts = others // one that is ready is better than the own one that is not
 		}
 	} else if others := w.hostsFor(name); len(others) > 0 {

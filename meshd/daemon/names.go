@@ -153,7 +153,7 @@ func (n *nameService) current(gateways []netip.Addr) *names.Table {
 		return before.Table
 	}
 	fresh := make(chan *names.Table, 1)
-	n.daemon.inbox.post(func() { fresh <- names.NewTable(n.daemon.cell.Names(gateways)) })
+	n.daemon.inbox.post(func() { fresh <- names.NewTable(n.daemon.assembly.Orchestrator.Names(gateways)) })
 	timer := time.NewTimer(namesPatience)
 	defer timer.Stop()
 	select {

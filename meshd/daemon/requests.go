@@ -91,7 +91,7 @@ func (w *workers) elsewhere(ctx context.Context, name string, call *invoke.Invoc
 		return response
 	}
 	known, again := "", false
-	answered := w.onReactor(ctx, func() { known, again = w.daemon.cell.WhyNotInvoked(name) })
+	answered := w.onReactor(ctx, func() { known, again = w.daemon.assembly.Orchestrator.WhyNotInvoked(name) })
 	switch {
 	case !answered:
 		return refuse(api.ErrorBusy, cmp.Or(text, "the daemon is stopping"))

@@ -37,7 +37,7 @@ func (s *clientStream) open(open api.StreamOpen) {
 	c := s.daemon.cell
 	target := wire.CellID(open.Cell)
 	if target == 0 {
-		hosts := c.Hosts(open.Name)
+		hosts := s.daemon.assembly.Orchestrator.Hosts(open.Name)
 		if len(hosts) == 0 {
 			s.close(api.ErrorInvalid, fmt.Sprintf("%s: no cell runs it: see `colloid explain`", open.Name))
 			return

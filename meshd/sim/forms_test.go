@@ -298,8 +298,8 @@ func TestCellsThatReachFewPlanTheSame(t *testing.T) {
 		})
 		run(t, w, 5*time.Second)
 		for _, n := range w.Nodes() {
-			if n.cell.Plan().Len() != 2+3+4+2 {
-				t.Errorf("seed %d: n%d places %d replicas", seed, n.Index, n.cell.Plan().Len())
+			if n.Orchestrator().Plan().Len() != 2+3+4+2 {
+				t.Errorf("seed %d: n%d places %d replicas", seed, n.Index, n.Orchestrator().Plan().Len())
 			}
 			if n.cell.Store().Root() == w.Node(0).cell.Store().Root() {
 				if err := samePlan(w.Node(0), n); err != nil {

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"time"
 
-	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/orchestrator"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/workload"
 )
@@ -72,14 +72,16 @@ func (h *host) connect() {
 func (h *host) greet() {
 	n := h.node
 	n.input(func(now clock.Instant) {
-		n.cell.HelperHello(now, cell.HelperHello{
-			Software: "sim", Flags: h.Flags,
-			Capacity: n.machine.capacity(), TakesPrepare: !h.Old,
+		n.cell.Do(now, func() {
+			n.Orchestrator().HelperHello(orchestrator.HelperHello{
+				Software: "sim", Flags: h.Flags,
+				Capacity: n.machine.capacity(), TakesPrepare: !h.Old,
+			})
 		})
 		for _, i := range h.sorted() {
-			n.cell.HelperInstance(now, h.actual(i))
+			n.cell.Do(now, func() { n.Orchestrator().HelperInstance(h.actual(i)) })
 		}
-		n.cell.HelperListing(now)
+		n.cell.Do(now, func() { n.Orchestrator().HelperListing() })
 	})
 }
 
@@ -102,10 +104,10 @@ func (h *host) report(i *instance) {
 		return
 	}
 	actual := h.actual(i)
-	h.node.input(func(now clock.Instant) { h.node.cell.HelperInstance(now, actual) })
+	h.node.input(func(now clock.Instant) { h.node.cell.Do(now, func() { h.node.Orchestrator().HelperInstance(actual) }) })
 }
 
-// Do implements cell.Helper. The cell is inside a call, so what follows happens later.
+// Do implements orchestrator.Helper. The cell is inside a call, so what follows happens later.
 func (h *host) Do(action reconcile.Action) bool {
 	if h.Room > 0 && h.queued >= h.Room {
 		return false
@@ -179,7 +181,7 @@ func (h *host) deny(i *instance, reason string) {
 	actual := h.actual(i)
 	actual.Reason = reason
 	h.node.world.Tracef("n%d refuses %s: %s", h.node.Index, i.key, reason)
-	h.node.input(func(now clock.Instant) { h.node.cell.HelperInstance(now, actual) })
+	h.node.input(func(now clock.Instant) { h.node.cell.Do(now, func() { h.node.Orchestrator().HelperInstance(actual) }) })
 }
 
 func (h *host) stop(action reconcile.Action) {
@@ -214,7 +216,7 @@ func (h *host) leave() {
 	h.away = true
 	h.forget()
 	h.dropPreparing()
-	h.node.input(func(now clock.Instant) { h.node.cell.HelperGone(now) })
+	h.node.input(func(now clock.Instant) { h.node.cell.Do(now, func() { h.node.Orchestrator().HelperGone() }) })
 }
 
 // comeBack is runnerd starting again.

@@ -24,16 +24,16 @@ type planned struct {
 func checkMovement() *Checker {
 	last := make(map[*Node]planned)
 	return &Checker{Name: "EXEC-3", Step: func(w *World, n *Node) error {
-		if n.cell == nil || n.cell.Plan() == last[n].plan {
+		if n.cell == nil || n.Orchestrator().Plan() == last[n].plan {
 			return nil
 		}
-		cells, workloads, current := n.cell.PlanInput()
+		cells, workloads, current := n.Orchestrator().PlanInput()
 		if !current {
 			delete(last, n)
 			return nil
 		}
 		before := last[n]
-		now := planned{n.cell.Plan(), cells, workloads}
+		now := planned{n.Orchestrator().Plan(), cells, workloads}
 		last[n] = now
 		if before.plan == nil {
 			return nil

@@ -45,10 +45,10 @@ func checkMoves() *Checker {
 
 // note keeps the times without a place.
 func (m *moves) note(w *World, n *Node) error {
-	if n.cell == nil || n.cell.Plan() == m.plans[n] {
+	if n.cell == nil || n.Orchestrator().Plan() == m.plans[n] {
 		return nil
 	}
-	plan := n.cell.Plan()
+	plan := n.Orchestrator().Plan()
 	m.plans[n] = plan
 	for id := range m.surplus {
 		if id.node == n && n.host.instances[id.id] == nil {
@@ -83,13 +83,13 @@ func (m *moves) stops(w *World, n *Node, action reconcile.Action) error {
 	stopped := n.host.instances[action.ID]
 	if action.Kind != reconcile.Stop || stopped == nil || stopped.state != reconcile.Ready ||
 		strings.HasPrefix(action.Key, state.PrefixStateful) || n.cell.Phase() == cell.Leaving ||
-		hasSlot(n.cell.Plan(), n, action.ID) {
+		hasSlot(n.Orchestrator().Plan(), n, action.ID) {
 		return nil
 	}
 	if s, known := m.surplus[surplusID{n, action.ID}]; known && w.now-s.since >= reconcile.SurplusMax {
 		return nil
 	}
-	_, workloads, current := n.cell.PlanInput()
+	_, workloads, current := n.Orchestrator().PlanInput()
 	if !current {
 		return nil
 	}
@@ -104,7 +104,7 @@ func (m *moves) stops(w *World, n *Node, action reconcile.Action) error {
 // served reports a replica that a cell has placed elsewhere and that does not serve there, although nothing has happened
 // to its machine.
 func (w *World) served(n *Node, wanted *placement.Workload) error {
-	replicas := n.cell.Plan().Of(wanted.KeyHash)
+	replicas := n.Orchestrator().Plan().Of(wanted.KeyHash)
 	if len(replicas) > 0 {
 		w.examined("F75-move")
 	}

@@ -150,7 +150,7 @@ func TestMove_CheckerFires(t *testing.T) {
 			return nil
 		}
 		for _, i := range n.host.sorted() {
-			if i.state == reconcile.Ready && !hasSlot(n.cell.Plan(), n, i.id) {
+			if i.state == reconcile.Ready && !hasSlot(n.Orchestrator().Plan(), n, i.id) {
 				breaks = false
 				n.host.Do(reconcile.Action{Kind: reconcile.Stop, ID: i.id, Key: i.key})
 			}

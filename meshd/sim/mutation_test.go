@@ -232,7 +232,7 @@ func TestSamePlanCheckerFires(t *testing.T) {
 	if err := check.Calm(w); err != nil {
 		t.Fatal(err)
 	}
-	*w.Node(1).cell.Plan() = *placement.NewPlanner(1, 2).Compute(nil, nil) // one cell plans nothing
+	*w.Node(1).Orchestrator().Plan() = *placement.NewPlanner(1, 2).Compute(nil, nil) // one cell plans nothing
 	if err := check.Calm(w); err == nil {
 		t.Fatal("different plans are taken for equal")
 	}
@@ -313,8 +313,8 @@ func TestMinimalMoveCheckerFires(t *testing.T) {
 		if !breaks || n.Index != 0 || n.cell == nil {
 			return nil
 		}
-		if cells, workloads, current := n.cell.PlanInput(); current && len(cells) == 3 {
-			*n.cell.Plan() = *placement.NewPlanner(uint64(len(cells)), 2).Compute(cells, workloads)
+		if cells, workloads, current := n.Orchestrator().PlanInput(); current && len(cells) == 3 {
+			*n.Orchestrator().Plan() = *placement.NewPlanner(uint64(len(cells)), 2).Compute(cells, workloads)
 		}
 		return nil
 	}}

@@ -12,6 +12,7 @@ import (
 	"colloid.net/meshd/assembly"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/orchestrator"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -59,6 +60,9 @@ type Node struct {
 // Cell is the running cell, nil while meshd is down.
 func (n *Node) Cell() *cell.Cell { return n.cell }
 
+// Orchestrator returns the workload controller of the running cell.
+func (n *Node) Orchestrator() *orchestrator.Orchestrator { return n.assembly.Orchestrator }
+
 // Up reports whether meshd runs.
 func (n *Node) Up() bool { return n.cell != nil }
 
@@ -92,7 +96,6 @@ func (n *Node) Boot() {
 	config.Network = (*port)(n)
 	config.NoPortSearch = n.noSearch
 	config.Storage = n.disk
-	config.Runner = n.host
 	config.Logger = (*nodeLogger)(n)
 	config.Timing = w.options.Timing
 	n.install(&config)
@@ -101,7 +104,8 @@ func (n *Node) Boot() {
 		config.KeysMax = n.keysMax
 	}
 	n.assembly = assembly.New(assembly.Config{
-		Cell: config,
+		Cell:         config,
+		Orchestrator: orchestrator.Config{Runner: n.host},
 	})
 	n.cell = n.assembly.Cell
 	w.Tracef("n%d %s boots, incarnation %d", n.Index, config.Self, config.Incarnation)

@@ -103,7 +103,9 @@ func (h *host) work() {
 
 func (h *host) answer(action reconcile.Action, failure string) {
 	if !h.away {
-		h.node.input(func(now clock.Instant) { h.node.cell.HelperPrepared(now, action.ID, failure) })
+		h.node.input(func(now clock.Instant) {
+			h.node.cell.Do(now, func() { h.node.Orchestrator().HelperPrepared(action.ID, failure) })
+		})
 	}
 }
 
@@ -141,7 +143,7 @@ func checkStandingBy() *Checker {
 		case len(n.host.line)+1 > reconcile.PreparesMax:
 			return fmt.Errorf("n%d has %d requests to prepare under way", n.Index, len(n.host.line)+1)
 		}
-		if _, ok := n.cell.Plan().StandsBy(action.ID.KeyHash, n.ID()); ok || n.updates(action.ID) {
+		if _, ok := n.Orchestrator().Plan().StandsBy(action.ID.KeyHash, n.ID()); ok || n.updates(action.ID) {
 			return nil
 		}
 		return fmt.Errorf("n%d prepares %s, for which it does not stand by", n.Index, action.Key)

@@ -167,7 +167,7 @@ func TestFounderRestoredFromBeforeItMetAnybody(t *testing.T) {
 		w.Apply(Fault{Verb: Restore, Node: 0, For: 2 * time.Second})
 		run(t, w, 2*time.Minute)
 		for _, n := range w.Nodes() {
-			if cells, _, current := n.cell.PlanInput(); !current || len(cells) != 3 {
+			if cells, _, current := n.Orchestrator().PlanInput(); !current || len(cells) != 3 {
 				t.Fatalf("seed %d: n%d places on %d cells: %s", seed, n.Index, len(cells), w.describe())
 			}
 		}

@@ -16,17 +16,17 @@ import (
 func checkRoom() *Checker {
 	plans := make(map[*Node]*placement.Plan)
 	return &Checker{Name: "F72", Action: overcommits, Step: func(w *World, n *Node) error {
-		if n.cell == nil || n.cell.Plan() == plans[n] {
+		if n.cell == nil || n.Orchestrator().Plan() == plans[n] {
 			return nil
 		}
-		cells, workloads, current := n.cell.PlanInput()
-		if plans[n] = n.cell.Plan(); !current || plans[n] == nil {
+		cells, workloads, current := n.Orchestrator().PlanInput()
+		if plans[n] = n.Orchestrator().Plan(); !current || plans[n] == nil {
 			return nil
 		}
 		if slices.ContainsFunc(workloads, demanding) {
 			w.examined("F72")
 		}
-		if err := fitting(cells, workloads, n.cell.Plan()); err != nil {
+		if err := fitting(cells, workloads, n.Orchestrator().Plan()); err != nil {
 			return fmt.Errorf("n%d plans: %w", n.Index, err)
 		}
 		return nil
@@ -144,7 +144,7 @@ func overcommits(w *World, n *Node, action reconcile.Action) error {
 	if action.Kind != reconcile.Start || err != nil || n.host.instances[action.ID] != nil {
 		return nil
 	}
-	cells, workloads, _ := n.cell.PlanInput()
+	cells, workloads, _ := n.Orchestrator().PlanInput()
 	at := slices.IndexFunc(cells, func(c placement.Cell) bool { return c.ID == n.cell.Self() })
 	if at < 0 {
 		return nil

@@ -218,7 +218,7 @@ func checkSamePlan() *Checker {
 	look := func(w *World) error {
 		plans := make(map[uint64]*Node)
 		for _, n := range w.nodes {
-			if n.cell == nil || n.paused || n.cell.ClusterID() != w.cluster || !n.cell.PlanIsShared() {
+			if n.cell == nil || n.paused || n.cell.ClusterID() != w.cluster || !n.Orchestrator().PlanIsShared() {
 				continue
 			}
 			root := n.cell.Store().Root()
@@ -227,7 +227,7 @@ func checkSamePlan() *Checker {
 				plans[root] = n
 				continue
 			}
-			if first.cell.Plan().Len() > 0 {
+			if first.Orchestrator().Plan().Len() > 0 {
 				w.examined("EXEC-2")
 			}
 			if err := samePlan(first, n); err != nil {
@@ -240,15 +240,15 @@ func checkSamePlan() *Checker {
 }
 
 func samePlan(a, b *Node) (problem error) {
-	if a.cell.Plan().Len() != b.cell.Plan().Len() {
+	if a.Orchestrator().Plan().Len() != b.Orchestrator().Plan().Len() {
 		return fmt.Errorf("equal state, but n%d places %d replicas and n%d %d",
-			a.Index, a.cell.Plan().Len(), b.Index, b.cell.Plan().Len())
+			a.Index, a.Orchestrator().Plan().Len(), b.Index, b.Orchestrator().Plan().Len())
 	}
 	a.cell.Store().Walk("", func(r crdt.Register) bool {
 		if !state.IsWorkload(r.Name()) {
 			return true
 		}
-		x, y := a.cell.Plan().Of(r.KeyHash()), b.cell.Plan().Of(r.KeyHash())
+		x, y := a.Orchestrator().Plan().Of(r.KeyHash()), b.Orchestrator().Plan().Of(r.KeyHash())
 		for i := range x {
 			if i >= len(y) || x[i] != y[i] {
 				problem = fmt.Errorf("equal state, but n%d and n%d place %s differently", a.Index, b.Index, r.Name())
@@ -308,7 +308,9 @@ func checkAmplification() *Checker {
 
 // checkBounds holds every table and queue to its limit, and the cells to finite work per moment.
 func checkBounds() *Checker {
-	return checkOccupancies(func(n *Node) []cell.Occupancy { return n.cell.Occupancies() })
+	return checkOccupancies(func(n *Node) []cell.Occupancy {
+		return append(n.cell.Occupancies(), n.Orchestrator().Occupancies()...)
+	})
 }
 
 func checkOccupancies(of func(n *Node) []cell.Occupancy) *Checker {

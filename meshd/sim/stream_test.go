@@ -136,7 +136,7 @@ func TestHostsAreKnownWithoutAsking(t *testing.T) {
 	steps := w.Steps
 	for _, n := range w.Nodes() {
 		w.Isolate(n)
-		if got := n.cell.Hosts("spread.web"); !slices.Equal(got, want) || len(n.cell.Hosts("spread.none")) != 0 {
+		if got := n.Orchestrator().Hosts("spread.web"); !slices.Equal(got, want) || len(n.Orchestrator().Hosts("spread.none")) != 0 {
 			t.Errorf("n%d knows %v, they are %v", n.Index, got, want)
 		}
 	}

@@ -1,4 +1,4 @@
-package cell
+package orchestrator
 
 import "colloid.net/meshd/state"
 
@@ -19,38 +19,38 @@ type denialAge struct {
 // file that was missing may be there. The first time that is after one or two periods, then after twice as many as
 // the last time. While every copy has a place elsewhere nothing is gained by asking again, and a refusal stays. One
 // of a workload that is no more goes. It runs once per garbageInterval.
-func (c *Cell) reviewDenials() {
-	for id := range c.runner.denials {
-		if view := c.views.byHash[id.keyHash]; view == nil || view.digest != id.digest {
-			delete(c.runner.denials, id) // so there are at most as many as workloads
+func (o *Orchestrator) reviewDenials() {
+	for id := range o.runner.denials {
+		if view := o.views.byHash[id.keyHash]; view == nil || view.digest != id.digest {
+			delete(o.runner.denials, id) // so there are at most as many as workloads
 		}
 	}
-	if !c.runner.listed || c.phase == Booting {
+	if !o.runner.listed || o.host.Self().Booting {
 		return
 	}
-	for _, at := range sortedEndpointIDs(c.views.denials) {
-		if at.cell != c.config.Self {
+	for _, at := range sortedEndpointIDs(o.views.denials) {
+		if at.cell != o.self {
 			continue
 		}
-		denial := c.views.denials[at]
-		view := c.views.byHash[denial.KeyHash]
+		denial := o.views.denials[at]
+		view := o.views.byHash[denial.KeyHash]
 		if view == nil {
-			c.publish(state.DenyKey(at.cell, at.workload), nil)
+			o.host.Publish(state.DenyKey(at.cell, at.workload), nil)
 			continue
 		}
-		if unplaced, _ := c.plan.Unplaced(view.hash); unplaced == 0 || view.digest != denial.Digest {
+		if unplaced, _ := o.plan.Unplaced(view.hash); unplaced == 0 || view.digest != denial.Digest {
 			continue
 		}
 		id := denialID{view.hash, view.digest}
-		age := c.runner.denials[id]
+		age := o.runner.denials[id]
 		if age.pause == 0 {
 			age = denialAge{left: 1, pause: 1}
 		}
 		if age.left--; age.left <= 0 {
-			c.publish(state.DenyKey(at.cell, at.workload), nil)
+			o.host.Publish(state.DenyKey(at.cell, at.workload), nil)
 			age.pause = min(2*age.pause, denialPauseMax)
 			age.left = age.pause
 		}
-		c.runner.denials[id] = age
+		o.runner.denials[id] = age
 	}
 }

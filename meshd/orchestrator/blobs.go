@@ -1,4 +1,4 @@
-package cell
+package orchestrator
 
 import (
 	"cmp"
@@ -19,31 +19,31 @@ const (
 // Holders lists other cells that may have an image, because they run or ran a workload with it, at most so many
 // and the likeliest first (F76). Nothing is sent for it. Cells of the same likelihood are in an order that
 // depends on who asks, so that not all ask the same one.
-func (c *Cell) Holders(image [32]byte, avoid func(wire.CellID) bool, most int) []wire.CellID {
+func (o *Orchestrator) Holders(image [32]byte, avoid func(wire.CellID) bool, most int) []wire.CellID {
 	ranks := make(map[wire.CellID]int)
-	for _, view := range c.views.workloads {
+	for _, view := range o.views.workloads {
 		for _, spec := range []*workload.Spec{view.spec, view.wanted} {
 			if spec != nil && spec.Runtime == workload.RuntimeOCI && spec.ImageDigest == image {
-				c.rankHolders(ranks, state.WorkloadName(view.key), spec.InstanceDigest())
+				o.rankHolders(ranks, state.WorkloadName(view.key), spec.InstanceDigest())
 			}
 		}
 	}
 	var holders []wire.CellID
 	for id := range ranks {
-		if m := c.members.Get(id); m != nil && c.answers(m) && !avoid(id) {
+		if m := o.member(id); m.InService && m.Address.IsValid() && !m.Suspected && !avoid(id) {
 			holders = append(holders, id)
 		}
 	}
 	slices.SortFunc(holders, func(a, b wire.CellID) int {
-		return cmp.Or(cmp.Compare(ranks[a], ranks[b]), cmp.Compare(a^c.config.Self, b^c.config.Self))
+		return cmp.Or(cmp.Compare(ranks[a], ranks[b]), cmp.Compare(a^o.self, b^o.self))
 	})
 	return holders[:min(len(holders), most)]
 }
 
 // rankHolders notes the cells with an endpoint of a workload.
-func (c *Cell) rankHolders(ranks map[wire.CellID]int, name string, digest uint64) {
-	for id, endpoint := range c.views.endpoints {
-		if id.workload != name || id.cell == c.config.Self {
+func (o *Orchestrator) rankHolders(ranks map[wire.CellID]int, name string, digest uint64) {
+	for id, endpoint := range o.views.endpoints {
+		if id.workload != name || id.cell == o.self {
 			continue
 		}
 		for _, instance := range endpoint.Instances {

@@ -1,6 +1,7 @@
-package cell
+package orchestrator
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -25,14 +26,14 @@ const volumeHoldersMax = 4096
 
 // noteHolders remembers which cell has the replicas that an endpoint lists. Others than stateful ones have no volumes,
 // and would fill the table.
-func (c *Cell) noteHolders(id endpointID, endpoint *state.CellEndpoint) {
-	if endpoint.KeyHash != c.store.Hash([]byte(state.PrefixStateful+id.workload)) {
+func (o *Orchestrator) noteHolders(id endpointID, endpoint *state.CellEndpoint) {
+	if endpoint.KeyHash != o.host.Store().Hash([]byte(state.PrefixStateful+id.workload)) {
 		return
 	}
 	for _, instance := range endpoint.Instances {
 		at := volumeSlot{id.workload, instance.Slot}
-		if _, known := c.views.holders[at]; known || len(c.views.holders) < volumeHoldersMax {
-			c.views.holders[at] = id.cell
+		if _, known := o.views.holders[at]; known || len(o.views.holders) < volumeHoldersMax {
+			o.views.holders[at] = id.cell
 		}
 	}
 }
@@ -44,13 +45,13 @@ func (v *workloadView) hasVolumes() bool {
 
 // markMoved notes on the instances of this cell's endpoint which other cell has the data of their volumes: the one that
 // had the replica before it came here. What was noted once stays as long as the replica is here.
-func (c *Cell) markMoved(key string, endpoint *state.CellEndpoint) {
-	view := c.views.workloads[key]
+func (o *Orchestrator) markMoved(key string, endpoint *state.CellEndpoint) {
+	view := o.views.workloads[key]
 	if view == nil || !view.hasVolumes() {
 		return
 	}
 	name := state.WorkloadName(key)
-	before := c.views.endpoints[endpointID{c.config.Self, name}]
+	before := o.views.endpoints[endpointID{o.self, name}]
 	for i := range endpoint.Instances {
 		instance := &endpoint.Instances[i]
 		here := false
@@ -61,24 +62,24 @@ func (c *Cell) markMoved(key string, endpoint *state.CellEndpoint) {
 				}
 			}
 		}
-		if holder := c.views.holders[volumeSlot{name, instance.Slot}]; !here && holder != c.config.Self {
+		if holder := o.views.holders[volumeSlot{name, instance.Slot}]; !here && holder != o.self {
 			instance.DataOn = holder
 		}
 	}
 }
 
 // volumesAt lists the replicas with volumes on a cell, sorted: "stateful.db/1".
-func (c *Cell) volumesAt(id wire.CellID) []string {
+func (o *Orchestrator) volumesAt(id wire.CellID) []string {
 	var list []string
 	add := func(key string, slot uint16) {
-		if view := c.views.workloads[key]; view != nil && view.hasVolumes() {
+		if view := o.views.workloads[key]; view != nil && view.hasVolumes() {
 			if text := fmt.Sprintf("%s/%d", key, slot); !slices.Contains(list, text) {
 				list = append(list, text)
 			}
 		}
 	}
-	for at, endpoint := range c.views.endpoints {
-		if view := c.views.byHash[endpoint.KeyHash]; at.cell == id && view != nil {
+	for at, endpoint := range o.views.endpoints {
+		if view := o.views.byHash[endpoint.KeyHash]; at.cell == id && view != nil {
 			for _, instance := range endpoint.Instances {
 				add(view.key, instance.Slot)
 			}
@@ -89,13 +90,13 @@ func (c *Cell) volumesAt(id wire.CellID) []string {
 }
 
 // volumesRefusal says why a cell is not taken away, and how to go on.
-func volumesRefusal(list []string, command string) Response {
+func volumesRefusal(list []string, command string) error {
 	shown := strings.Join(list[:min(len(list), replicasNamed)], ", ")
 	if more := len(list) - replicasNamed; more > 0 {
 		shown += fmt.Sprintf(" and %d more", more)
 	}
-	return failure(api.ErrorInvalid, "the volumes of "+shown+" are on this cell alone, and where these replicas go they begin "+
-		"without their data: save it first, then `"+command+" --abandon-volumes`; the files stay on this machine")
+	return errors.New("the volumes of " + shown + " are on this cell alone, and where these replicas go they begin " +
+		"without their data: save it first, then `" + command + " --abandon-volumes`; the files stay on this machine")
 }
 
 // replicasNamed bounds the names in one message.

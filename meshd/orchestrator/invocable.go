@@ -1,8 +1,9 @@
-package cell
+package orchestrator
 
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -11,8 +12,8 @@ import (
 
 // Serves reports what a cell says of its instances of a module: 2 = one is ready or, on its way out, still serves;
 // 1 = one runs and may be soon, or nothing is known; 0 = all have ended.
-func (c *Cell) Serves(workloadName string, on wire.CellID) int {
-	endpoint := c.views.endpoints[endpointID{on, workloadName}]
+func (o *Orchestrator) Serves(workloadName string, on wire.CellID) int {
+	endpoint := o.views.endpoints[endpointID{on, workloadName}]
 	if endpoint == nil || len(endpoint.Instances) == 0 {
 		return 1
 	}
@@ -30,10 +31,10 @@ func (c *Cell) Serves(workloadName string, on wire.CellID) int {
 
 // WhyNotInvoked says why no instance of a workload of this bare name takes an invocation, as far as this cell knows.
 // again: in a moment one may.
-func (c *Cell) WhyNotInvoked(workloadName string) (text string, again bool) {
+func (o *Orchestrator) WhyNotInvoked(workloadName string) (text string, again bool) {
 	var view *workloadView
 	for _, kind := range workloadKinds {
-		if other := c.views.workloads[kind+workloadName]; other != nil && (view == nil || isModule(other)) {
+		if other := o.views.workloads[kind+workloadName]; other != nil && (view == nil || isModule(other)) {
 			view = other
 		}
 	}
@@ -43,8 +44,8 @@ func (c *Cell) WhyNotInvoked(workloadName string) (text string, again bool) {
 	case !isModule(view):
 		return view.key + " is no module: only modules have functions to invoke", false
 	}
-	c.freshPlan()
-	status := c.workloadStatus(view)
+	o.freshPlan()
+	status := o.reporter.workloadStatus(view)
 	ended := ""
 	for _, instance := range status.Instances {
 		of := fmt.Sprintf("the instance of %s on cell %s", view.key, instance.Cell)
@@ -78,4 +79,18 @@ func (c *Cell) WhyNotInvoked(workloadName string) (text string, again bool) {
 // isModule reports whether a workload holds a module, or what cannot be read and may be one.
 func isModule(view *workloadView) bool {
 	return view.spec == nil || view.spec.Runtime == workload.RuntimeWasm
+}
+
+// Hosts returns the cells that say they run instances of a workload, in order of their ids. Nothing is sent
+// for it (STREAM-1).
+func (o *Orchestrator) Hosts(key string) []wire.CellID {
+	name := state.WorkloadName(key)
+	var hosts []wire.CellID
+	for id := range o.views.endpoints {
+		if id.workload == name {
+			hosts = append(hosts, id.cell)
+		}
+	}
+	slices.Sort(hosts)
+	return hosts
 }

@@ -1,4 +1,4 @@
-package cell
+package orchestrator
 
 import (
 	"fmt"
@@ -13,28 +13,27 @@ import (
 // Names lists the ready instances of all workloads by name, as containers of this host reach them (F158).
 // gateways are addresses of the host that containers reach, for what runs in the host's own network where
 // the cell's address is a loopback one. Two kinds of workloads with one name share it.
-func (c *Cell) Names(gateways []netip.Addr) map[string][]names.Target {
+func (o *Orchestrator) Names(gateways []netip.Addr) map[string][]names.Target {
 	table := make(map[string][]names.Target)
-	for _, actual := range c.actualSorted() {
-		if actual.State != reconcile.Ready || c.reconciler.Draining(actual.ID) {
+	for _, actual := range o.actualSorted() {
+		if actual.State != reconcile.Ready || o.reconciler.Draining(actual.ID) {
 			continue
 		}
 		name := state.WorkloadName(actual.Key)
-		if target := c.nearTarget(&actual, gateways); len(target.Addresses) > 0 {
+		if target := o.nearTarget(&actual, gateways); len(target.Addresses) > 0 {
 			table[name] = append(table[name], target)
 		}
 	}
-	for _, id := range sortedEndpointIDs(c.views.endpoints) {
-		view := c.views.cells[id.cell]
-		if id.cell == c.config.Self || view == nil || c.healthOf(view) == healthOut {
+	for _, id := range sortedEndpointIDs(o.views.endpoints) {
+		if id.cell == o.self || !o.member(id.cell).InService {
 			continue
 		}
-		endpoint := c.views.endpoints[id]
+		endpoint := o.views.endpoints[id]
 		if !endpoint.Address.IsValid() || endpoint.Address.IsLoopback() {
 			continue
 		}
 		var spec *workload.Spec
-		if w := c.views.byHash[endpoint.KeyHash]; w != nil {
+		if w := o.views.byHash[endpoint.KeyHash]; w != nil {
 			spec = w.spec
 		}
 		for i := range endpoint.Instances {
@@ -52,8 +51,8 @@ func (c *Cell) Names(gateways []netip.Addr) map[string][]names.Target {
 
 func targetLabel(slot uint16, cell string) string { return fmt.Sprintf("%d-%s", slot, cell) }
 
-func (c *Cell) nearTarget(actual *reconcile.Actual, gateways []netip.Addr) names.Target {
-	target := names.Target{Label: targetLabel(actual.ID.Slot, c.config.Self.String()), Near: true}
+func (o *Orchestrator) nearTarget(actual *reconcile.Actual, gateways []netip.Addr) names.Target {
+	target := names.Target{Label: targetLabel(actual.ID.Slot, o.self.String()), Near: true}
 	own := actual.Address.IsValid()
 	switch {
 	case own:
@@ -61,8 +60,8 @@ func (c *Cell) nearTarget(actual *reconcile.Actual, gateways []netip.Addr) names
 		if actual.AddressIPv6.IsValid() {
 			target.Addresses = append(target.Addresses, actual.AddressIPv6)
 		}
-	case c.ownAddress().IsValid() && !c.ownAddress().IsLoopback():
-		target.Addresses = append(target.Addresses, c.ownAddress())
+	case o.host.Self().Address.IsValid() && !o.host.Self().Address.IsLoopback():
+		target.Addresses = append(target.Addresses, o.host.Self().Address)
 	default:
 		target.Addresses = append(target.Addresses, gateways...)
 	}

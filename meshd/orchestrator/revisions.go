@@ -1,17 +1,28 @@
-package cell
+package orchestrator
 
 import (
 	"bytes"
 	"slices"
 	"strings"
 
+	"colloid.net/meshd/crdt"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 	"colloid.net/workload"
 )
 
+// history keeps the previous revisions of workloads.
+type history struct{ o *Orchestrator }
+
+// Replace implements controller.WriteHooks.
+func (h *history) Replace(key string, value []byte) (committed func()) {
+	before, _ := h.o.host.Value(key)
+	before, outcome := slices.Clone(before), h.outcomeOf(key)
+	return func() { h.remember(key, before, value, outcome) }
+}
+
 // entriesOf gives the entries of a register that may be absent.
-func entriesOf(r register, found bool) []byte {
+func entriesOf(r crdt.Register, found bool) []byte {
 	if !found {
 		return nil
 	}
@@ -19,7 +30,7 @@ func entriesOf(r register, found bool) []byte {
 }
 
 // latestOf gives the value with the greatest dot of a register that may be absent.
-func latestOf(r register, found bool) (dot wire.Dot, value []byte, ok bool) {
+func latestOf(r crdt.Register, found bool) (dot wire.Dot, value []byte, ok bool) {
 	if !found {
 		return dot, nil, false
 	}
@@ -28,8 +39,8 @@ func latestOf(r register, found bool) (dot wire.Dot, value []byte, ok bool) {
 
 // pastOf lists the digests of the former specifications of a workload, newest first. Where two cells wrote at the
 // same time both lists count.
-func (c *Cell) pastOf(name string) []uint64 {
-	r, found := c.store.Get([]byte(state.RolloutKey(name, state.RolloutPast)))
+func (h *history) pastOf(name string) []uint64 {
+	r, found := h.o.host.Store().Get([]byte(state.RolloutKey(name, state.RolloutPast)))
 	_, newest, _ := latestOf(r, found)
 	digests, _ := state.ParsePast(newest)
 	for raw := entriesOf(r, found); len(raw) > 0; {
@@ -49,23 +60,23 @@ func (c *Cell) pastOf(name string) []uint64 {
 }
 
 // outcomeOf says what has become of the specification that an operator wrote under a key, 0 if that is open.
-func (c *Cell) outcomeOf(key string) state.Outcome {
-	view := c.views.workloads[key]
+func (h *history) outcomeOf(key string) state.Outcome {
+	view := h.o.views.workloads[key]
 	if view == nil || view.wanted == nil {
 		return 0
 	}
 	if view.verdict != nil {
 		return state.OutcomeFailed
 	}
-	if rollout := c.views.rollouts[state.WorkloadName(key)]; rollout != nil && bytes.Equal(rollout.good, view.wantedRaw) {
+	if rollout := h.o.views.rollouts[state.WorkloadName(key)]; rollout != nil && bytes.Equal(rollout.good, view.wantedRaw) {
 		return state.OutcomeGood
 	}
 	return 0
 }
 
 // mark keeps the outcome of a former specification, and forgets those of specifications that are not kept.
-func (c *Cell) mark(name string, digest uint64, outcome state.Outcome, kept []uint64) {
-	r, found := c.store.Get([]byte(state.RolloutKey(name, state.RolloutMarks)))
+func (h *history) mark(name string, digest uint64, outcome state.Outcome, kept []uint64) {
+	r, found := h.o.host.Store().Get([]byte(state.RolloutKey(name, state.RolloutMarks)))
 	_, value, _ := latestOf(r, found)
 	before, _ := state.ParseMarks(value)
 	var marks []state.Mark
@@ -79,21 +90,21 @@ func (c *Cell) mark(name string, digest uint64, outcome state.Outcome, kept []ui
 		}
 	}
 	if !slices.Equal(before, marks) {
-		c.publish(state.RolloutKey(name, state.RolloutMarks), state.AppendMarks(nil, marks))
+		h.o.host.Publish(state.RolloutKey(name, state.RolloutMarks), state.AppendMarks(nil, marks))
 	}
 }
 
 // remember keeps what an operator's write has replaced, and what had become of that, for `rollout undo`, and lets go of
 // what is too old. After a deletion, and before a workload of the name exists anew, everything known of the name goes.
-func (c *Cell) remember(key string, before, after []byte, outcome state.Outcome) {
+func (h *history) remember(key string, before, after []byte, outcome state.Outcome) {
 	name := state.WorkloadName(key)
 	switch {
 	case len(after) == 0:
-		c.withdrawAll(state.PrefixRollout + name + ".")
-		c.withdrawAll(state.PrefixEnv + name + ".")
+		h.withdrawAll(state.PrefixRollout + name + ".")
+		h.withdrawAll(state.PrefixEnv + name + ".")
 		return
 	case len(before) == 0:
-		c.withdrawAll(state.PrefixRollout + name + ".")
+		h.withdrawAll(state.PrefixRollout + name + ".")
 		return
 	case bytes.Equal(before, after):
 		return
@@ -103,24 +114,24 @@ func (c *Cell) remember(key string, before, after []byte, outcome state.Outcome)
 		return
 	}
 	digest := spec.Digest()
-	past := c.pastOf(name)
+	past := h.pastOf(name)
 	past = slices.DeleteFunc(past, func(other uint64) bool { return other == digest })
 	past = slices.Insert(past, 0, digest)
 	kept := past[:min(len(past), state.PastMax)]
-	c.publish(state.RolloutKey(name, state.PastField(digest)), before)
-	c.publish(state.RolloutKey(name, state.RolloutPast), state.AppendPast(nil, kept))
-	c.mark(name, digest, outcome, kept)
+	h.o.host.Publish(state.RolloutKey(name, state.PastField(digest)), before)
+	h.o.host.Publish(state.RolloutKey(name, state.RolloutPast), state.AppendPast(nil, kept))
+	h.mark(name, digest, outcome, kept)
 	for _, old := range past[len(kept):] {
-		c.forgetPast(key, name, old, kept)
+		h.forgetPast(key, name, old, kept)
 	}
 }
 
 // forgetPast removes a former specification, and its environment unless somebody still refers to it.
-func (c *Cell) forgetPast(key, name string, digest uint64, kept []uint64) {
+func (h *history) forgetPast(key, name string, digest uint64, kept []uint64) {
 	field := state.RolloutKey(name, state.PastField(digest))
-	value, _ := c.newest([]byte(field))
+	value, _ := h.o.host.Value(field)
 	spec, err := workload.Decode(value)
-	c.publish(field, nil)
+	h.o.host.Publish(field, nil)
 	if err != nil || spec.EnvironmentDigest == [32]byte{} {
 		return
 	}
@@ -129,20 +140,20 @@ func (c *Cell) forgetPast(key, name string, digest uint64, kept []uint64) {
 		referring = append(referring, state.RolloutKey(name, state.PastField(other)))
 	}
 	for _, reference := range referring {
-		value, _ := c.newest([]byte(reference))
+		value, _ := h.o.host.Value(reference)
 		if other, err := workload.Decode(value); err == nil && other.EnvironmentDigest == spec.EnvironmentDigest {
 			return
 		}
 	}
 	for part := range state.EnvironmentPartsMax {
-		c.publish(state.EnvironmentKey(name, environmentID(spec.EnvironmentDigest), part), nil)
+		h.o.host.Publish(state.EnvironmentKey(name, environmentID(spec.EnvironmentDigest), part), nil)
 	}
 }
 
 // withdrawAll deletes what cells wrote under a prefix.
-func (c *Cell) withdrawAll(prefix string) {
+func (h *history) withdrawAll(prefix string) {
 	var names []string
-	c.store.Walk(prefix, func(r register) bool {
+	h.o.host.Store().Walk(prefix, func(r crdt.Register) bool {
 		if name := string(r.Name()); !r.Absent() && state.CategoryOf(r.Name()) == state.Derived &&
 			strings.HasPrefix(name, prefix) {
 			names = append(names, name)
@@ -151,6 +162,6 @@ func (c *Cell) withdrawAll(prefix string) {
 	})
 	slices.Sort(names)
 	for _, name := range names {
-		c.publish(name, nil)
+		h.o.host.Publish(name, nil)
 	}
 }

@@ -1,4 +1,4 @@
-package cell
+package orchestrator
 
 import (
 	"fmt"
@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/placement"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/state"
@@ -17,53 +18,51 @@ const prepareFailureMax = 200
 
 // HelperPrepared is runnerd's answer to a Prepare: all that a start needs is here, or failure says why not. What nobody
 // waits for, because the specification has changed meanwhile, is ignored: the id has its digest.
-func (c *Cell) HelperPrepared(now clock.Instant, id reconcile.InstanceID, failure string) {
-	c.now = now
+func (o *Orchestrator) HelperPrepared(id reconcile.InstanceID, failure string) {
 	if failure != "" {
 		failure = string(state.Printable(failure, prepareFailureMax))
 	}
-	if !c.reconciler.Prepared(now, id, failure) {
+	if !o.reconciler.Prepared(o.host.Now(), id, failure) {
 		return
 	}
-	if view := c.views.byHash[id.KeyHash]; view != nil && failure != "" {
-		c.log(LevelWarning, "cannot prepare "+view.key+" ("+hex64(id.Digest)+"): "+failure)
+	if view := o.views.byHash[id.KeyHash]; view != nil && failure != "" {
+		o.host.Log(controller.LevelWarning, "cannot prepare "+view.key+" ("+hex64(id.Digest)+"): "+failure)
 	}
-	c.views.runDirty = true
-	c.drain()
+	o.views.runDirty = true
 }
 
 // Preparation returns what this cell knows of an instance that it prepares, for tests.
-func (c *Cell) Preparation(id reconcile.InstanceID) (reconcile.Preparation, bool) {
-	return c.reconciler.Preparation(id)
+func (o *Orchestrator) Preparation(id reconcile.InstanceID) (reconcile.Preparation, bool) {
+	return o.reconciler.Preparation(id)
 }
 
 // preparing returns what this cell prepares of a workload in the version that counts, for an update of what it runs or
 // because it stands by.
-func (c *Cell) preparing(view *workloadView) (reconcile.InstanceID, reconcile.Preparation, bool) {
-	for _, replica := range c.plan.Of(view.hash) {
-		if replica.Cell != c.config.Self {
+func (o *Orchestrator) preparing(view *workloadView) (reconcile.InstanceID, reconcile.Preparation, bool) {
+	for _, replica := range o.plan.Of(view.hash) {
+		if replica.Cell != o.self {
 			continue
 		}
 		id := reconcile.InstanceID{KeyHash: view.hash, Slot: replica.Slot, Digest: view.digest}
-		if p, ok := c.reconciler.Preparation(id); ok && p.ForUpdate {
+		if p, ok := o.reconciler.Preparation(id); ok && p.ForUpdate {
 			return id, p, true
 		}
 	}
-	if slot, ok := c.plan.StandsBy(view.hash, c.config.Self); ok {
+	if slot, ok := o.plan.StandsBy(view.hash, o.self); ok {
 		id := reconcile.InstanceID{KeyHash: view.hash, Slot: slot, Digest: view.digest}
-		p, ok := c.reconciler.Preparation(id)
+		p, ok := o.reconciler.Preparation(id)
 		return id, p, ok
 	}
 	return reconcile.InstanceID{}, reconcile.Preparation{}, false
 }
 
 // waitsForPreparation says why what serves here is not replaced yet, "" if the preparation is not the reason.
-func (c *Cell) waitsForPreparation(view *workloadView) string {
-	_, p, ok := c.preparing(view)
+func (r *reporter) waitsForPreparation(view *workloadView) string {
+	_, p, ok := r.o.preparing(view)
 	if !ok || !p.ForUpdate || p.Done {
 		return ""
 	}
-	text := "on cell " + c.config.Self.String() + ": the update waits, "
+	text := "on cell " + r.o.self.String() + ": the update waits, "
 	if p.Failure != "" {
 		return text + "it cannot be prepared: " + p.Failure
 	}
@@ -71,12 +70,12 @@ func (c *Cell) waitsForPreparation(view *workloadView) string {
 }
 
 // standbyVerdict adds to a verdict that a cell stands by, and for this cell how far it is. Of others nobody is told.
-func (c *Cell) standbyVerdict(view *workloadView, ranked *placement.Ranked) string {
+func (r *reporter) standbyVerdict(view *workloadView, ranked *placement.Ranked) string {
 	text := ranked.Verdict + "; stands by"
-	if ranked.Cell != c.config.Self {
+	if ranked.Cell != r.o.self {
 		return text
 	}
-	_, p, _ := c.preparing(view)
+	_, p, _ := r.o.preparing(view)
 	switch {
 	case p.Failure != "":
 		return text + ", cannot be prepared: " + p.Failure
@@ -84,7 +83,7 @@ func (c *Cell) standbyVerdict(view *workloadView, ranked *placement.Ranked) stri
 		return text + ", prepared"
 	case p.Asked:
 		return text + ", is being prepared"
-	case c.runner.known && !c.runner.hello.TakesPrepare:
+	case r.o.runner.known && !r.o.runner.hello.TakesPrepare:
 		return text + ", its runnerd is too old to prepare"
 	}
 	return text + ", not prepared yet"
@@ -94,40 +93,40 @@ func (c *Cell) standbyVerdict(view *workloadView, ranked *placement.Ranked) stri
 const unprepared = "could not be prepared"
 
 // saysUnprepared reports whether a rollout has failed because this cell could not prepare it.
-func (c *Cell) saysUnprepared(view *workloadView) bool {
+func (r *rolloutState) saysUnprepared(view *workloadView) bool {
 	v := view.verdict
-	return v != nil && v.Cell == c.config.Self && strings.HasPrefix(v.Reason, unprepared)
+	return v != nil && v.Cell == r.o.self && strings.HasPrefix(v.Reason, unprepared)
 }
 
 // judgePreparation looks at what cannot be prepared for an update here. It has failed when it could not for as long as an
 // instance may take to become ready. What takes long and does not fail is not judged: what serves goes on meanwhile.
-func (c *Cell) judgePreparation(view *workloadView) {
-	if c.reconciler.Preparations() == 0 || !placement.Fetches(view.spec) {
+func (r *rolloutState) judgePreparation(view *workloadView) {
+	if r.o.reconciler.Preparations() == 0 || !placement.Fetches(view.spec) {
 		return
 	}
-	id, p, ok := c.preparing(view)
-	if !ok || !p.ForUpdate || !c.onTrial(view) {
+	id, p, ok := r.o.preparing(view)
+	if !ok || !p.ForUpdate || !r.onTrial(view) {
 		return
 	}
 	if p.Failure == "" {
-		if p.Done && c.saysUnprepared(view) {
-			c.publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict), nil) // now it would go
+		if p.Done && r.saysUnprepared(view) {
+			r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict), nil) // now it would go
 		}
 		return
 	}
-	a := c.rollout.attempts[id]
+	a := r.attempts[id]
 	if a == nil || a.dots != view.dots {
-		a = &attempt{dots: view.dots, since: c.now}
-		c.rollout.attempts[id] = a
+		a = &attempt{dots: view.dots, since: r.o.host.Now()}
+		r.attempts[id] = a
 	}
 	a.seen = true
 	limit := rolloutDeadline(view.spec)
-	if end := a.since.Add(limit); !end.Reached(c.now) {
-		c.rollout.due = clock.Earliest(c.rollout.due, end)
+	if end := a.since.Add(limit); !end.Reached(r.o.host.Now()) {
+		r.due = clock.Earliest(r.due, end)
 		return
 	}
 	if view.verdict == nil {
-		c.condemn(view, &reconcile.Actual{Reason: p.Failure}, fmt.Sprintf("%s for %s", unprepared, limit))
+		r.condemn(view, &reconcile.Actual{Reason: p.Failure}, fmt.Sprintf("%s for %s", unprepared, limit))
 	}
 }
 

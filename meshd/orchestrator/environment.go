@@ -1,4 +1,4 @@
-package cell
+package orchestrator
 
 import (
 	"encoding/binary"
@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"colloid.net/ipc/api"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/placement"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/seal"
@@ -13,6 +14,9 @@ import (
 	"colloid.net/meshd/wire"
 	"colloid.net/workload"
 )
+
+// secrets stores and opens the sealed environments of workloads.
+type secrets struct{ host controller.Host }
 
 // environmentID is the part of a digest that stands in keys.
 func environmentID(digest [32]byte) uint64 { return binary.BigEndian.Uint64(digest[:]) }
@@ -22,40 +26,40 @@ const partSizeMax = wire.ValueMax - 1
 
 // environmentCommand seals what the command line read, and stores it unless only the digest is asked for. The
 // plain values go no further than this call: not to the log, not to the store (F83).
-func (c *Cell) environmentCommand(payload []byte, reply func(Response)) {
+func (s *secrets) environmentCommand(payload []byte, reply func(controller.Response)) {
 	request, err := api.ParseEnvironmentRequest(payload)
 	if err != nil {
-		reply(failure(api.ErrorInvalid, err.Error()))
+		reply(controller.Failure(api.ErrorInvalid, err.Error()))
 		return
 	}
 	if !state.IsWorkload([]byte(request.Key)) {
-		reply(failure(api.ErrorInvalid, fmt.Sprintf("%.80q is no workload key", request.Key)))
+		reply(controller.Failure(api.ErrorInvalid, fmt.Sprintf("%.80q is no workload key", request.Key)))
 		return
 	}
 	if _, err := workload.DecodeEnvironment(request.Plain); err != nil {
-		reply(failure(api.ErrorInvalid, request.Key+": "+err.Error()))
+		reply(controller.Failure(api.ErrorInvalid, request.Key+": "+err.Error()))
 		return
 	}
-	if c.phase == Booting {
-		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
+	if s.host.Self().Booting {
+		reply(controller.Failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
 	}
 	name := state.WorkloadName(request.Key)
-	digest, sealed := seal.SealEnvironment(c.cluster.Key, name, request.Plain)
-	done := Response{Status: api.OK, Payload: digest[:]}
-	if _, err := c.openEnvironment(name, digest); err == nil || !request.Store {
+	digest, sealed := s.host.Seal(name, request.Plain)
+	done := controller.Response{Status: api.OK, Payload: digest[:]}
+	if _, err := s.openEnvironment(name, digest); err == nil || !request.Store {
 		reply(done)
 		return
 	}
 	keys, values := environmentParts(name, digest, sealed)
-	if c.store.Len()+len(keys) > c.keyRoom() {
-		reply(failure(api.ErrorNoSpace, fmt.Sprintf("%s: the cluster holds %d keys, 90 %% of what its smallest cell can",
-			request.Key, c.store.Len())))
+	if used, limit := s.host.KeyQuota(); used+len(keys) > limit {
+		reply(controller.Failure(api.ErrorNoSpace, fmt.Sprintf("%s: the cluster holds %d keys, 90 %% of what its smallest cell can",
+			request.Key, used)))
 		return
 	}
-	c.storeParts(request.Key, keys, values, func(failed error) {
+	s.storeParts(request.Key, keys, values, func(failed error) {
 		if failed != nil {
-			reply(writeFailure(request.Key, failed))
+			reply(s.host.WriteFailure(request.Key, failed))
 			return
 		}
 		reply(done)
@@ -63,11 +67,11 @@ func (c *Cell) environmentCommand(payload []byte, reply func(Response)) {
 }
 
 // storeParts makes all parts durable and visible before it calls done, once.
-func (c *Cell) storeParts(key string, keys []string, values [][]byte, done func(error)) {
+func (s *secrets) storeParts(key string, keys []string, values [][]byte, done func(error)) {
 	waiting := len(keys)
 	var failed error
 	for i := range keys {
-		c.operatorWrite(keys[i], values[i], func(err error) {
+		s.host.Write(keys[i], values[i], func(err error) {
 			waiting--
 			if err != nil {
 				failed = err
@@ -83,7 +87,7 @@ func (c *Cell) storeParts(key string, keys []string, values [][]byte, done func(
 func environmentParts(name string, digest [32]byte, sealed []byte) (keys []string, values [][]byte) {
 	count := (len(sealed) + partSizeMax - 1) / partSizeMax
 	if count > state.EnvironmentPartsMax {
-		panic(fmt.Sprintf("cell: sealed environment of %d bytes", len(sealed)))
+		panic(fmt.Sprintf("orchestrator: sealed environment of %d bytes", len(sealed)))
 	}
 	for part := range count {
 		share := sealed[part*partSizeMax : min((part+1)*partSizeMax, len(sealed))]
@@ -95,10 +99,10 @@ func environmentParts(name string, digest [32]byte, sealed []byte) (keys []strin
 
 // openEnvironment puts the parts together and opens them. While parts are missing, or are not what the digest
 // names, there is no environment: it comes whole or not at all (F83).
-func (c *Cell) openEnvironment(name string, digest [32]byte) (*workload.Environment, error) {
+func (s *secrets) openEnvironment(name string, digest [32]byte) (*workload.Environment, error) {
 	var sealed []byte
 	for part, count := 0, 1; part < count; part++ {
-		value, ok := c.newest([]byte(state.EnvironmentKey(name, environmentID(digest), part)))
+		value, ok := s.host.Value(state.EnvironmentKey(name, environmentID(digest), part))
 		if !ok {
 			return nil, fmt.Errorf("part %d of its secrets and files has not arrived", part+1)
 		}
@@ -108,7 +112,7 @@ func (c *Cell) openEnvironment(name string, digest [32]byte) (*workload.Environm
 		}
 		sealed = append(sealed, value[1:]...)
 	}
-	plain, err := seal.OpenEnvironment(c.cluster.Key, name, digest, sealed)
+	plain, err := s.host.Open(name, digest, sealed)
 	if err != nil {
 		return nil, err
 	}
@@ -116,38 +120,38 @@ func (c *Cell) openEnvironment(name string, digest [32]byte) (*workload.Environm
 }
 
 // startable reports whether the environment of a workload is here.
-func (c *Cell) startable(w *placement.Workload) bool {
+func (s *secrets) startable(w *placement.Workload) bool {
 	if w.Spec.EnvironmentDigest == ([32]byte{}) {
 		return true
 	}
-	_, err := c.openEnvironment(state.WorkloadName(w.Key), w.Spec.EnvironmentDigest)
+	_, err := s.openEnvironment(state.WorkloadName(w.Key), w.Spec.EnvironmentDigest)
 	return err == nil
 }
 
 // fillEnvironment adds to a start what its specification only names. It reports false when that is gone. To stand by none of
 // it is needed, so it goes nowhere before an instance does; before an update the host's policy looks at it.
-func (c *Cell) fillEnvironment(action *reconcile.Action) bool {
+func (o *Orchestrator) fillEnvironment(action *reconcile.Action) bool {
 	if action.Kind == reconcile.Stop || action.Kind == reconcile.Withdraw {
 		return true
 	}
-	if p, _ := c.reconciler.Preparation(action.ID); action.Kind == reconcile.Prepare && !p.ForUpdate {
+	if p, _ := o.reconciler.Preparation(action.ID); action.Kind == reconcile.Prepare && !p.ForUpdate {
 		return true
 	}
 	spec, err := workload.Decode(action.Spec)
 	if err != nil || spec.EnvironmentDigest == ([32]byte{}) {
 		return true
 	}
-	action.Environment, err = c.openEnvironment(state.WorkloadName(action.Key), spec.EnvironmentDigest)
+	action.Environment, err = o.secrets.openEnvironment(state.WorkloadName(action.Key), spec.EnvironmentDigest)
 	return err == nil
 }
 
-// environmentNames tells people what is in the environment of a specification, without values.
-func (c *Cell) environmentNames(key string, value []byte) []string {
+// SecretNames tells people what is in the environment of a specification, without values.
+func (s *secrets) SecretNames(key string, value []byte) []string {
 	spec, err := workload.Decode(value)
 	if err != nil || spec.EnvironmentDigest == ([32]byte{}) {
 		return nil
 	}
-	environment, err := c.openEnvironment(state.WorkloadName(key), spec.EnvironmentDigest)
+	environment, err := s.openEnvironment(state.WorkloadName(key), spec.EnvironmentDigest)
 	if err != nil {
 		return []string{"secrets and files: " + err.Error()}
 	}
@@ -155,19 +159,19 @@ func (c *Cell) environmentNames(key string, value []byte) []string {
 }
 
 // waitsForEnvironment says why nothing of a workload starts, "" if its environment is not the reason.
-func (c *Cell) waitsForEnvironment(view *workloadView) string {
+func (s *secrets) waitsForEnvironment(view *workloadView) string {
 	if view.spec == nil || view.spec.EnvironmentDigest == ([32]byte{}) {
 		return ""
 	}
-	if _, err := c.openEnvironment(state.WorkloadName(view.key), view.spec.EnvironmentDigest); err != nil {
+	if _, err := s.openEnvironment(state.WorkloadName(view.key), view.spec.EnvironmentDigest); err != nil {
 		return "waits: " + err.Error()
 	}
 	return ""
 }
 
-// carriedEnvironment gives the plain environment of a specification that is taken into another cluster, whose key
+// Export gives the plain environment of a specification that is taken into another cluster, whose key
 // seals it anew.
-func (c *Cell) carriedEnvironment(key string, value []byte) []byte {
+func (s *secrets) Export(key string, value []byte) []byte {
 	if !state.IsWorkload([]byte(key)) {
 		return nil
 	}
@@ -175,7 +179,7 @@ func (c *Cell) carriedEnvironment(key string, value []byte) []byte {
 	if err != nil || spec.EnvironmentDigest == ([32]byte{}) {
 		return nil
 	}
-	environment, err := c.openEnvironment(state.WorkloadName(key), spec.EnvironmentDigest)
+	environment, err := s.openEnvironment(state.WorkloadName(key), spec.EnvironmentDigest)
 	if err != nil {
 		return nil
 	}
@@ -186,23 +190,22 @@ func (c *Cell) carriedEnvironment(key string, value []byte) []byte {
 	return plain
 }
 
-// reseal seals a carried environment with the key of this cluster, in which it has another digest.
-func (c *Cell) reseal(key carriedKey) carriedKey {
-	spec, err := workload.Decode(key.value)
-	if key.environment == nil || err != nil {
-		return key
+// Import seals a carried environment with the key of this cluster, in which it has another digest.
+func (s *secrets) Import(key string, original, plain []byte) []byte {
+	spec, err := workload.Decode(original)
+	if plain == nil || err != nil {
+		return original
 	}
-	name := state.WorkloadName(key.name)
-	digest, sealed := seal.SealEnvironment(c.cluster.Key, name, key.environment)
+	name := state.WorkloadName(key)
+	digest, sealed := s.host.Seal(name, plain)
 	spec.EnvironmentDigest = digest
 	value, err := workload.Encode(spec)
 	if err != nil {
-		return key
+		return original
 	}
 	keys, values := environmentParts(name, digest, sealed)
 	for i := range keys {
-		c.publish(keys[i], slices.Clone(values[i]))
+		s.host.Publish(keys[i], slices.Clone(values[i]))
 	}
-	key.value = value
-	return key
+	return value
 }

@@ -1,4 +1,4 @@
-package cell
+package orchestrator
 
 import (
 	"bytes"
@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -32,6 +33,7 @@ type rolloutView struct {
 
 // rolloutState is what this cell times itself. Both maps have at most one entry per instance or workload here.
 type rolloutState struct {
+	o        *Orchestrator
 	attempts map[reconcile.InstanceID]*attempt
 	proofs   map[uint64]*proof // by key hash
 	due      clock.Instant
@@ -55,23 +57,23 @@ type proof struct {
 	seen     bool
 }
 
-func (r *rolloutState) init() {
-	*r = rolloutState{attempts: make(map[reconcile.InstanceID]*attempt), proofs: make(map[uint64]*proof),
+func (r *rolloutState) init(o *Orchestrator) {
+	*r = rolloutState{o: o, attempts: make(map[reconcile.InstanceID]*attempt), proofs: make(map[uint64]*proof),
 		due: clock.Never}
 }
 
 // viewRollout mirrors one rollout key and applies it to the workload of that name.
-func (c *Cell) viewRollout(name string) {
+func (r *rolloutState) viewRollout(name string) {
 	short, field, ok := state.SplitRollout(name)
 	if !ok || field != state.RolloutVerdict && field != state.RolloutGood {
 		return
 	}
-	view := c.views.rollouts[short]
+	view := r.o.views.rollouts[short]
 	if view == nil {
 		view = new(rolloutView)
-		c.views.rollouts[short] = view
+		r.o.views.rollouts[short] = view
 	}
-	register, found := c.store.Get([]byte(name))
+	register, found := r.o.host.Store().Get([]byte(name))
 	switch {
 	case field == state.RolloutGood:
 		view.good = nil
@@ -93,14 +95,14 @@ func (c *Cell) viewRollout(name string) {
 		slices.SortFunc(view.verdicts, func(a, b state.Verdict) int { return strings.Compare(a.Cell.String(), b.Cell.String()) })
 	}
 	if view.good == nil && len(view.verdicts) == 0 {
-		delete(c.views.rollouts, short)
+		delete(r.o.views.rollouts, short)
 	}
 	for _, kind := range workloadKinds {
-		if w := c.views.workloads[kind+short]; w != nil {
-			c.applyRollout(w)
+		if w := r.o.views.workloads[kind+short]; w != nil {
+			r.applyRollout(w)
 		}
 	}
-	c.views.runDirty = true
+	r.o.views.runDirty = true
 }
 
 // workloadKinds are the prefixes under which a workload name may stand.
@@ -108,12 +110,12 @@ var workloadKinds = [...]string{state.PrefixSpread, state.PrefixStateful, state.
 
 // applyRollout decides which specification of a workload counts: the operator's, or, after a verdict on that very
 // write, the last good one. It depends on the store alone, so equal stores plan alike (EXEC-2).
-func (c *Cell) applyRollout(view *workloadView) {
+func (r *rolloutState) applyRollout(view *workloadView) {
 	before := view.digest
 	wasHeld := view.held
 	view.spec, view.raw, view.digest = view.wanted, view.wantedRaw, view.wantedDigest
 	view.verdict, view.held = nil, false
-	rollout := c.views.rollouts[state.WorkloadName(view.key)]
+	rollout := r.o.views.rollouts[state.WorkloadName(view.key)]
 	if rollout != nil && !view.frozen && view.wanted != nil {
 		for i := range rollout.verdicts {
 			if v := &rollout.verdicts[i]; v.Dots == view.dots && v.Digest == view.wantedDigest {
@@ -122,15 +124,15 @@ func (c *Cell) applyRollout(view *workloadView) {
 			}
 		}
 		if view.verdict != nil && view.wanted.Update.AutoRollback {
-			c.hold(view, rollout.good)
+			r.hold(view, rollout.good)
 		}
 	}
 	if view.digest != before || view.held != wasHeld {
-		c.planChanged()
+		r.o.planChanged()
 	}
 }
 
-func (c *Cell) hold(view *workloadView, good []byte) {
+func (r *rolloutState) hold(view *workloadView, good []byte) {
 	spec := goodSpec(view.key, good)
 	if spec == nil || spec.InstanceDigest() == view.wantedDigest {
 		return
@@ -151,17 +153,16 @@ func goodSpec(key string, good []byte) *workload.Spec {
 }
 
 // isHalted reports whether what serves of a workload must not be replaced.
-func (c *Cell) isHalted(keyHash uint64) bool {
-	view := c.views.byHash[keyHash]
+func (r *rolloutState) isHalted(keyHash uint64) bool {
+	view := r.o.views.byHash[keyHash]
 	return view != nil && view.verdict != nil && !view.held
 }
 
 // watchRollouts judges this cell's own instances and writes down what is good. It follows every
 // reconciliation.
-func (c *Cell) watchRollouts() {
-	r := &c.rollout
+func (r *rolloutState) watchRollouts() {
 	r.due = clock.Never
-	if c.phase != Active || !c.boot.authoritative {
+	if self := r.o.host.Self(); self.Booting || self.Leaving {
 		return
 	}
 	for _, a := range r.attempts {
@@ -170,15 +171,15 @@ func (c *Cell) watchRollouts() {
 	for _, p := range r.proofs {
 		p.seen = false
 	}
-	for _, actual := range c.actualSorted() {
-		if view := c.views.byHash[actual.ID.KeyHash]; view != nil && actual.ID.Digest == view.digest && !view.frozen {
-			c.judge(view, &actual)
+	for _, actual := range r.o.actualSorted() {
+		if view := r.o.views.byHash[actual.ID.KeyHash]; view != nil && actual.ID.Digest == view.digest && !view.frozen {
+			r.judge(view, &actual)
 		}
 	}
-	for _, key := range c.workloadKeys() {
-		if view := c.views.workloads[key]; !view.frozen && view.spec != nil && !view.held {
-			c.judgePreparation(view)
-			c.prove(view)
+	for _, key := range r.o.workloadKeys() {
+		if view := r.o.views.workloads[key]; !view.frozen && view.spec != nil && !view.held {
+			r.judgePreparation(view)
+			r.prove(view)
 		}
 	}
 	for id, a := range r.attempts {
@@ -195,14 +196,14 @@ func (c *Cell) watchRollouts() {
 
 // judge looks at one instance of this cell that runs what the operator wants. Only what has a good predecessor is
 // judged: the first specification has nothing to go back to.
-func (c *Cell) judge(view *workloadView, actual *reconcile.Actual) {
-	if actual.State == reconcile.Denied || actual.State == reconcile.Stopping || !c.onTrial(view) {
+func (r *rolloutState) judge(view *workloadView, actual *reconcile.Actual) {
+	if actual.State == reconcile.Denied || actual.State == reconcile.Stopping || !r.onTrial(view) {
 		return
 	}
-	a := c.rollout.attempts[actual.ID]
+	a := r.attempts[actual.ID]
 	if a == nil || a.dots != view.dots {
-		a = &attempt{dots: view.dots, restarts: actual.Restarts, since: c.now}
-		c.rollout.attempts[actual.ID] = a
+		a = &attempt{dots: view.dots, restarts: actual.Restarts, since: r.o.host.Now()}
+		r.attempts[actual.ID] = a
 	}
 	a.seen = true
 	limit := rolloutDeadline(view.spec)
@@ -210,7 +211,7 @@ func (c *Cell) judge(view *workloadView, actual *reconcile.Actual) {
 		a.readySince = 0
 	}
 	if actual.State == reconcile.Ready && a.readySince == 0 {
-		a.readySince, a.lastReady = c.now, actual.Restarts
+		a.readySince, a.lastReady = r.o.host.Now(), actual.Restarts
 	}
 	reason := ""
 	switch end := a.since.Add(limit); {
@@ -219,22 +220,22 @@ func (c *Cell) judge(view *workloadView, actual *reconcile.Actual) {
 	case actual.State == reconcile.Exited && actual.ExitCode != 0:
 		reason = "ended"
 	case actual.State == reconcile.Ready:
-		c.withdraw(view, a)
+		r.withdraw(view, a)
 		return
-	case end.Reached(c.now):
+	case end.Reached(r.o.host.Now()):
 		reason = fmt.Sprintf("not ready within %s of its start", limit)
 	default:
-		c.rollout.due = clock.Earliest(c.rollout.due, end)
+		r.due = clock.Earliest(r.due, end)
 		return
 	}
 	if view.verdict == nil {
-		c.condemn(view, actual, reason)
+		r.condemn(view, actual, reason)
 	}
 }
 
 // onTrial reports whether what is wanted of a workload follows on something good, and is not known to be good itself.
-func (c *Cell) onTrial(view *workloadView) bool {
-	rollout := c.views.rollouts[state.WorkloadName(view.key)]
+func (r *rolloutState) onTrial(view *workloadView) bool {
+	rollout := r.o.views.rollouts[state.WorkloadName(view.key)]
 	if view.held || rollout == nil {
 		return false
 	}
@@ -242,68 +243,68 @@ func (c *Cell) onTrial(view *workloadView) bool {
 	return good != nil && good.InstanceDigest() != view.digest
 }
 
-func (c *Cell) condemn(view *workloadView, actual *reconcile.Actual, reason string) {
+func (r *rolloutState) condemn(view *workloadView, actual *reconcile.Actual, reason string) {
 	if actual.Reason != "" {
 		reason += ": " + actual.Reason
 	} else if actual.ExitCode != 0 {
 		reason += fmt.Sprintf(": exit code %d", actual.ExitCode)
 	}
-	c.log(LevelWarning, "update of "+view.key+" has failed here: "+reason)
-	c.publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict),
-		state.AppendVerdict(nil, state.Verdict{Dots: view.dots, Digest: view.wantedDigest, Cell: c.config.Self, Reason: reason}))
+	r.o.host.Log(controller.LevelWarning, "update of "+view.key+" has failed here: "+reason)
+	r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict),
+		state.AppendVerdict(nil, state.Verdict{Dots: view.dots, Digest: view.wantedDigest, Cell: r.o.self, Reason: reason}))
 }
 
 // withdraw takes this cell's verdict back when its instance has recovered for good.
-func (c *Cell) withdraw(view *workloadView, a *attempt) {
-	if view.verdict == nil || view.verdict.Cell != c.config.Self {
+func (r *rolloutState) withdraw(view *workloadView, a *attempt) {
+	if view.verdict == nil || view.verdict.Cell != r.o.self {
 		return
 	}
-	if end := a.readySince.Add(goodAfter); !end.Reached(c.now) {
-		c.rollout.due = clock.Earliest(c.rollout.due, end)
+	if end := a.readySince.Add(goodAfter); !end.Reached(r.o.host.Now()) {
+		r.due = clock.Earliest(r.due, end)
 		return
 	}
 	a.restarts = a.lastReady
-	c.publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict), nil)
+	r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict), nil)
 }
 
 // prove writes a specification down as good once all its replicas have been ready for long enough. The cell of
 // rank 0 does; while two plans differ two cells may, and write the same.
-func (c *Cell) prove(view *workloadView) {
-	replicas := c.plan.Of(view.hash)
-	if unplaced, _ := c.plan.Unplaced(view.hash); len(replicas) == 0 || unplaced > 0 ||
-		replicas[0].Cell != c.config.Self {
+func (r *rolloutState) prove(view *workloadView) {
+	replicas := r.o.plan.Of(view.hash)
+	if unplaced, _ := r.o.plan.Unplaced(view.hash); len(replicas) == 0 || unplaced > 0 ||
+		replicas[0].Cell != r.o.self {
 		return
 	}
 	name := state.WorkloadName(view.key)
-	rollout := c.views.rollouts[name]
+	rollout := r.o.views.rollouts[name]
 	if rollout != nil && bytes.Equal(rollout.good, view.raw) {
 		return
 	}
 	restarts := 0
 	for i := range replicas {
 		replica := &replicas[i]
-		if !c.isReady(view.hash, replica.Cell, replica.Slot, view.digest) {
+		if !r.o.isReady(view.hash, replica.Cell, replica.Slot, view.digest) {
 			return
 		}
-		for _, instance := range c.endpointOf(view.hash, replica.Cell).Instances {
+		for _, instance := range r.o.endpointOf(view.hash, replica.Cell).Instances {
 			if instance.Slot == replica.Slot && instance.Digest == view.digest {
 				restarts += int(instance.Restarts)
 			}
 		}
 	}
-	p := c.rollout.proofs[view.hash]
+	p := r.proofs[view.hash]
 	if p == nil || p.dots != view.dots || p.restarts != restarts {
-		p = &proof{dots: view.dots, restarts: restarts, since: c.now}
-		c.rollout.proofs[view.hash] = p
+		p = &proof{dots: view.dots, restarts: restarts, since: r.o.host.Now()}
+		r.proofs[view.hash] = p
 	}
 	p.seen = true
 	end := p.since.Add(goodAfter + time.Duration(view.spec.Update.MinReadySeconds)*time.Second)
-	if !end.Reached(c.now) {
-		c.rollout.due = clock.Earliest(c.rollout.due, end)
+	if !end.Reached(r.o.host.Now()) {
+		r.due = clock.Earliest(r.due, end)
 		return
 	}
-	c.publish(state.RolloutKey(name, state.RolloutGood), view.raw)
+	r.o.host.Publish(state.RolloutKey(name, state.RolloutGood), view.raw)
 	if rollout != nil && len(rollout.verdicts) > 0 {
-		c.publish(state.RolloutKey(name, state.RolloutVerdict), nil)
+		r.o.host.Publish(state.RolloutKey(name, state.RolloutVerdict), nil)
 	}
 }

@@ -1,4 +1,4 @@
-package cell
+package orchestrator
 
 import (
 	"fmt"
@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/state"
 	"colloid.net/workload"
@@ -40,17 +41,6 @@ func (r *runnerState) init() {
 const runnerFlagsMask = state.FlagProcess | state.FlagOCI | state.FlagWasm | state.FlagForbidsProcess |
 	state.FlagForbidsOCI | state.FlagForbidsWasm
 
-func (r *runnerState) flags(degraded bool) uint32 {
-	flags := uint32(0)
-	if r.known {
-		flags = r.hello.Flags & runnerFlagsMask
-	}
-	if degraded {
-		flags |= state.FlagDegraded
-	}
-	return flags
-}
-
 func (r *runnerState) capacity() state.CellCapacity {
 	if !r.known {
 		return state.CellCapacity{}
@@ -59,39 +49,33 @@ func (r *runnerState) capacity() state.CellCapacity {
 }
 
 // HelperHello starts a connection with runnerd, or a whole listing in one. What the helper does not list afterwards is gone.
-func (c *Cell) HelperHello(now clock.Instant, hello HelperHello) {
-	c.now = now
-	c.reconciler.Greeted(now, !c.runner.connected)
-	c.runner.connected, c.runner.known, c.runner.listed, c.runner.marked = true, true, false, false
-	c.runner.silent = false
-	c.runner.hello = hello
-	c.runner.unlisted = make(map[reconcile.InstanceID]struct{}, len(c.runner.actual))
-	for id := range c.runner.actual {
-		c.runner.unlisted[id] = struct{}{}
+func (o *Orchestrator) HelperHello(hello HelperHello) {
+	o.reconciler.Greeted(o.host.Now(), !o.runner.connected)
+	o.runner.connected, o.runner.known, o.runner.listed, o.runner.marked = true, true, false, false
+	o.runner.silent = false
+	o.runner.hello = hello
+	o.runner.unlisted = make(map[reconcile.InstanceID]struct{}, len(o.runner.actual))
+	for id := range o.runner.actual {
+		o.runner.unlisted[id] = struct{}{}
 	}
-	if c.phase != Booting {
-		c.restate()
-	}
+	o.host.Readvertise()
 	// The policy may have changed: earlier refusals are withdrawn and earned again (D2).
-	for _, id := range sortedEndpointIDs(c.views.denials) {
-		if id.cell == c.config.Self {
-			c.publish(state.DenyKey(id.cell, id.workload), nil)
+	for _, id := range sortedEndpointIDs(o.views.denials) {
+		if id.cell == o.self {
+			o.host.Publish(state.DenyKey(id.cell, id.workload), nil)
 		}
 	}
-	c.views.runDirty = true
-	c.drain()
+	o.views.runDirty = true
 }
 
 // HelperInstance reports one instance.
-func (c *Cell) HelperInstance(now clock.Instant, actual reconcile.Actual) {
-	c.now = now
-	delete(c.runner.unlisted, actual.ID)
+func (o *Orchestrator) HelperInstance(actual reconcile.Actual) {
+	delete(o.runner.unlisted, actual.ID)
 	switch actual.State {
 	case reconcile.Gone:
-		delete(c.runner.actual, actual.ID)
+		delete(o.runner.actual, actual.ID)
 	default:
-		if _, known := c.runner.actual[actual.ID]; !known && len(c.runner.actual) >= instancesMax {
-			c.counters.rejected++
+		if _, known := o.runner.actual[actual.ID]; !known && len(o.runner.actual) >= instancesMax {
 			return
 		}
 		if spec, err := workload.Decode(actual.Spec); err == nil {
@@ -100,81 +84,75 @@ func (c *Cell) HelperInstance(now clock.Instant, actual reconcile.Actual) {
 				actual.Grace = time.Duration(spec.StopGraceSeconds) * time.Second
 			}
 		}
-		c.runner.actual[actual.ID] = actual
+		o.runner.actual[actual.ID] = actual
 	}
 	if actual.State == reconcile.Denied {
-		c.publishDenial(actual)
+		o.publishDenial(actual)
 	}
-	c.views.runDirty = true
-	c.publishEndpoint(actual.Key)
-	c.drain()
+	o.views.runDirty = true
+	o.publishEndpoint(actual.Key)
 }
 
 // instancesMax bounds what a helper may report; more are ignored and counted.
 const instancesMax = 4096
 
 // HelperListing ends the list of instances that follows a Hello.
-func (c *Cell) HelperListing(now clock.Instant) {
-	c.now = now
-	for id := range c.runner.unlisted {
-		delete(c.runner.actual, id)
+func (o *Orchestrator) HelperListing() {
+	for id := range o.runner.unlisted {
+		delete(o.runner.actual, id)
 	}
-	c.runner.unlisted = nil
-	c.runner.listed = true
-	c.views.runDirty = true
-	if c.phase != Booting {
-		c.publishEndpoints()
+	o.runner.unlisted = nil
+	o.runner.listed = true
+	o.views.runDirty = true
+	if !o.host.Self().Booting {
+		o.publishEndpoints()
 	}
-	c.drain()
 }
 
 // HelperGone notes that runnerd is not connected. Its instances go on living (F134).
-func (c *Cell) HelperGone(now clock.Instant) {
-	c.now = now
-	if c.runner.connected && !c.runner.silent {
-		c.runner.away = now
+func (o *Orchestrator) HelperGone() {
+	if o.runner.connected && !o.runner.silent {
+		o.runner.away = o.host.Now()
 	}
-	c.runner.connected, c.runner.listed, c.runner.silent = false, false, false
+	o.runner.connected, o.runner.listed, o.runner.silent = false, false, false
 }
 
 // HelperSilent notes that runnerd is connected but has answered nothing for a while: it hangs, and nobody looks after
 // what runs here, as if it were gone.
-func (c *Cell) HelperSilent(now clock.Instant, since time.Duration) {
-	c.now = now
-	if c.runner.connected && !c.runner.silent {
-		c.runner.silent, c.runner.away = true, max(c.started, now.Add(-since))
-		c.log(LevelWarning, "runnerd is connected but does not answer")
+func (o *Orchestrator) HelperSilent(since time.Duration) {
+	if o.runner.connected && !o.runner.silent {
+		o.runner.silent, o.runner.away = true, max(o.started, o.host.Now().Add(-since))
+		o.host.Log(controller.LevelWarning, "runnerd is connected but does not answer")
 	}
 }
 
 // HelperAnswers ends what HelperSilent said.
-func (c *Cell) HelperAnswers(now clock.Instant) {
-	c.now = now
-	if c.runner.silent {
-		c.runner.silent, c.views.runDirty = false, true
-		c.log(LevelInfo, "runnerd answers again")
+func (o *Orchestrator) HelperAnswers() {
+	if o.runner.silent {
+		o.runner.silent, o.views.runDirty = false, true
+		o.host.Log(controller.LevelInfo, "runnerd answers again")
 	}
 }
 
 // works reports whether runnerd is there and does what it is told.
 func (r *runnerState) works() bool { return r.connected && !r.silent }
 
-func (c *Cell) publishDenial(actual reconcile.Actual) {
+func (o *Orchestrator) publishDenial(actual reconcile.Actual) {
 	denial := state.CellDenial{KeyHash: actual.ID.KeyHash, Digest: actual.ID.Digest, Reason: actual.Reason}
-	c.publish(state.DenyKey(c.config.Self, state.WorkloadName(actual.Key)), state.AppendCellDenial(nil, denial))
+	o.host.Publish(state.DenyKey(o.self, state.WorkloadName(actual.Key)), state.AppendCellDenial(nil, denial))
 }
 
 // publishEndpoints states where all instances of this cell answer, and withdraws what is no more.
-func (c *Cell) publishEndpoints() {
-	if !c.runner.listed {
+func (o *Orchestrator) publishEndpoints() {
+	if !o.runner.listed {
 		return
 	}
 	names := make(map[string]struct{})
-	for _, actual := range c.runner.actual {
+	for _, actual := range o.runner.actual {
 		names[actual.Key] = struct{}{}
 	}
-	for _, id := range sortedEndpointIDs(c.views.endpoints) {
-		if id.cell != c.config.Self {
+	for _, id := range sortedEndpointIDs(o.views.endpoints) {
+		if id.cell != o.self {
 			continue
 		}
 		alive := false
@@ -182,7 +160,7 @@ func (c *Cell) publishEndpoints() {
 			alive = alive || state.WorkloadName(key) == id.workload
 		}
 		if !alive {
-			c.publish(state.EndpointKey(id.cell, id.workload), nil)
+			o.host.Publish(state.EndpointKey(id.cell, id.workload), nil)
 		}
 	}
 	keys := make([]string, 0, len(names))
@@ -191,34 +169,34 @@ func (c *Cell) publishEndpoints() {
 	}
 	slices.Sort(keys)
 	for _, key := range keys {
-		c.publishEndpoint(key)
+		o.publishEndpoint(key)
 	}
 }
 
 // publishEndpoint states where this cell's instances of one workload answer (F101, F158).
-func (c *Cell) publishEndpoint(key string) {
-	if c.phase == Booting || !c.runner.listed {
+func (o *Orchestrator) publishEndpoint(key string) {
+	if o.host.Self().Booting || !o.runner.listed {
 		return
 	}
 	name := state.WorkloadName(key)
-	endpoint := state.CellEndpoint{KeyHash: c.store.Hash([]byte(key)), Address: c.ownAddress()}
-	for _, actual := range c.actualSorted() {
+	endpoint := state.CellEndpoint{KeyHash: o.host.Store().Hash([]byte(key)), Address: o.host.Self().Address}
+	for _, actual := range o.actualSorted() {
 		if actual.Key != key {
 			continue
 		}
 		if instance, ok := endpointInstance(actual); ok {
-			if instance.State == state.EndpointReady && c.reconciler.Draining(actual.ID) {
+			if instance.State == state.EndpointReady && o.reconciler.Draining(actual.ID) {
 				instance.State = state.EndpointDraining
 			}
 			endpoint.Instances = append(endpoint.Instances, instance)
 		}
 	}
 	if len(endpoint.Instances) == 0 {
-		c.publish(state.EndpointKey(c.config.Self, name), nil)
+		o.host.Publish(state.EndpointKey(o.self, name), nil)
 		return
 	}
-	c.markMoved(key, &endpoint)
-	c.publish(state.EndpointKey(c.config.Self, name), state.AppendCellEndpoint(nil, endpoint))
+	o.markMoved(key, &endpoint)
+	o.host.Publish(state.EndpointKey(o.self, name), state.AppendCellEndpoint(nil, endpoint))
 }
 
 func endpointInstance(actual reconcile.Actual) (state.EndpointInstance, bool) {
@@ -258,15 +236,35 @@ func whyEnded(actual *reconcile.Actual) string {
 
 // actualSorted returns the instances in a fixed order: decisions must not depend on a map's.
 // Instances lists what runnerd reports of the instances of a workload on this cell, in order.
-func (c *Cell) Instances(key string) []reconcile.Actual {
-	return slices.DeleteFunc(c.actualSorted(), func(a reconcile.Actual) bool { return a.Key != key })
+func (o *Orchestrator) Instances(key string) []reconcile.Actual {
+	return slices.DeleteFunc(o.actualSorted(), func(a reconcile.Actual) bool { return a.Key != key })
 }
 
-func (c *Cell) actualSorted() []reconcile.Actual {
-	list := make([]reconcile.Actual, 0, len(c.runner.actual))
-	for _, actual := range c.runner.actual {
+func (o *Orchestrator) actualSorted() []reconcile.Actual {
+	list := make([]reconcile.Actual, 0, len(o.runner.actual))
+	for _, actual := range o.runner.actual {
 		list = append(list, actual)
 	}
 	slices.SortFunc(list, func(a, b reconcile.Actual) int { return a.ID.Compare(b.ID) })
 	return list
+}
+
+// Helper carries actions to runnerd. It reports false when the ring is full or absent; the action is
+// then asked for again later (F131).
+type Helper interface {
+	Do(action reconcile.Action) bool
+}
+
+// HelperAlarm is one sentence of runnerd for a person, and what can be done, "" if it does not say.
+type HelperAlarm struct{ Text, Hint string }
+
+// HelperHello is what runnerd says of itself and its host.
+type HelperHello struct {
+	Software       string
+	Flags          uint32 // state.FlagProcess, FlagOCI, FlagWasm
+	Capacity       state.CellCapacity
+	Degradations   []string
+	Alarms         []HelperAlarm // what a person has to know
+	ConnectionTime clock.Instant
+	TakesPrepare   bool // it fetches ahead of a start, and answers with HelperPrepared
 }

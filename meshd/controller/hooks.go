@@ -1,0 +1,39 @@
+package controller
+
+import (
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
+)
+
+// Advertisement is what the cell offers to the cluster.
+type Advertisement struct {
+	Flags    uint32              // state.Flag*
+	Capacity *state.CellCapacity // nil keeps the published value
+}
+
+// WriteHooks maintains the data that accompanies an operator key, such as its secrets and history.
+type WriteHooks interface {
+	// Replace is called before a write. The returned function is called once the write is durable.
+	Replace(key string, value []byte) (committed func())
+	// SecretNames lists the secrets that a value refers to.
+	SecretNames(key string, value []byte) []string
+	// Export returns the plaintext that must accompany a value into another cluster, or nil.
+	Export(key string, value []byte) []byte
+	// Import stores the result of Export in the current cluster and returns the value to write.
+	Import(key string, value, exported []byte) []byte
+}
+
+// Evacuator moves work off a cell. Its errors are shown to the operator.
+type Evacuator interface {
+	// BeforeDrain may veto draining a cell. With abandon, the operator accepts that volumes stay behind.
+	BeforeDrain(cell wire.CellID, abandon bool) error
+	// BeginLeave vetoes or starts the handover of the local cell's work, which may take up to limit.
+	BeginLeave(limit time.Duration, force, abandon bool) error
+	// ContinueLeave is called on every tick until it reports completion or an error, which cancels the leave.
+	ContinueLeave() (done bool, err error)
+	// Remaining lists the local instances that may still be running.
+	Remaining() []api.LeftInstance
+}

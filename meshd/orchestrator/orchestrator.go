@@ -1,0 +1,150 @@
+// Package orchestrator is the workload controller. It mirrors specs and instance records, computes the placement,
+// tells runnerd what to start and stop, judges rollouts and reports workload status.
+//
+// The Helper methods deliver runnerd's events and must be called inside cell.Do. All other methods must be called on
+// the cell's goroutine.
+package orchestrator
+
+import (
+	"fmt"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/placement"
+	"colloid.net/meshd/reconcile"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
+)
+
+// Config connects the orchestrator to runnerd.
+type Config struct {
+	Runner Helper
+	// RunnerExpected is set if this host starts a runnerd, whose previous offer then stays valid until it connects.
+	RunnerExpected bool
+}
+
+// Orchestrator implements controller.Controller for workloads.
+type Orchestrator struct {
+	host    controller.Host
+	config  Config
+	self    wire.CellID
+	started clock.Instant
+	runner  runnerState // survives a change of cluster
+
+	views      views
+	planner    *placement.Planner
+	plan       *placement.Plan
+	reconciler *reconcile.Reconciler
+	rollout    rolloutState
+	evacuation evacuation
+	secrets    secrets
+	history    history
+	reporter   reporter
+	couldStart bool
+
+	actions, actionsDelayed uint64
+}
+
+// New returns an orchestrator. Pass its Registration to the cell.
+func New(host controller.Host, config Config) *Orchestrator {
+	o := &Orchestrator{host: host, config: config, secrets: secrets{host}}
+	o.history, o.reporter = history{o}, reporter{o}
+	o.runner.init()
+	return o
+}
+
+// Registration describes the orchestrator to the cell.
+func (o *Orchestrator) Registration() controller.Registration {
+	return controller.Registration{
+		Controller: o,
+		Families: []state.FamilyID{
+			state.FamilyWorkload, state.FamilyEndpoint, state.FamilyDeny, state.FamilyRollout, state.FamilyEnv,
+		},
+		Commands: map[api.Code]controller.Command{
+			api.CodeEnvironment: o.secrets.environmentCommand,
+			api.CodeExplain:     func(key []byte, reply func(controller.Response)) { reply(o.reporter.explainReply(string(key))) },
+		},
+		Advertise: o.advertise,
+		Writes: struct {
+			*history
+			*secrets
+		}{&o.history, &o.secrets},
+		Evacuator: &o.evacuation,
+	}
+}
+
+// Reset implements controller.Controller.
+func (o *Orchestrator) Reset() {
+	if o.self == 0 {
+		o.self, o.started, o.runner.away = o.host.Self().ID, o.host.Now(), o.host.Now()
+	}
+	o.planner = placement.NewPlanner(o.host.HashKey())
+	o.plan = o.planner.Compute(nil, nil)
+	o.reconciler = reconcile.New(o.self)
+	o.views = newViews()
+	o.rollout.init(o)
+	o.evacuation = evacuation{o: o, until: clock.Never}
+}
+
+// KeyChanged implements controller.Controller.
+func (o *Orchestrator) KeyChanged(family state.FamilyID, name []byte) {
+	switch key := string(name); family {
+	case state.FamilyWorkload:
+		if state.IsWorkload(name) {
+			o.viewWorkload(key)
+		}
+	case state.FamilyEndpoint:
+		o.viewEndpoint(key)
+	case state.FamilyDeny:
+		o.viewDenial(key)
+	case state.FamilyRollout:
+		o.rollout.viewRollout(key)
+	case state.FamilyEnv:
+		o.views.runDirty = true // a start may be waiting for it
+	}
+}
+
+// ClusterChanged implements controller.Controller.
+func (o *Orchestrator) ClusterChanged() {
+	if o.reconciler != nil {
+		o.planChanged()
+	}
+}
+
+// Tick implements controller.Controller.
+func (o *Orchestrator) Tick() {
+	if may := o.host.Self().MayStart; may != o.couldStart {
+		o.couldStart, o.views.runDirty = may, true
+	}
+	o.tickSupervision()
+	o.actuate()
+}
+
+// Sweep implements controller.Controller.
+func (o *Orchestrator) Sweep() { o.reviewDenials() }
+
+// Republish implements controller.Controller.
+func (o *Orchestrator) Republish() { o.publishEndpoints() }
+
+// Deadline implements controller.Controller.
+func (o *Orchestrator) Deadline() clock.Instant {
+	next := min(o.runner.holds, o.supervisionDeadline(), o.evacuation.until)
+	switch {
+	case o.views.planDirty:
+		return min(next, o.views.planDue)
+	case !o.runner.listed || !o.runner.works():
+		return next
+	case o.views.runDirty:
+		return o.host.Now()
+	}
+	return min(next, o.reconciler.Deadline(), o.rollout.due)
+}
+
+// member returns a cell, or the zero Member if it is unknown.
+func (o *Orchestrator) member(id wire.CellID) controller.Member {
+	m, _ := o.host.Member(id)
+	return m
+}
+
+func hex64(v uint64) string { return fmt.Sprintf("%016x", v) }

@@ -1,0 +1,303 @@
+package orchestrator
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/reconcile"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
+	"colloid.net/workload"
+)
+
+// reporter renders the orchestrator's state for status and explain.
+type reporter struct{ o *Orchestrator }
+
+// Status implements controller.Controller.
+func (o *Orchestrator) Status(status *api.Status) {
+	o.freshPlan()
+	status.Workloads = o.reporter.workloadStatuses()
+	status.Cell.Helpers = slices.Insert(status.Cell.Helpers, 0, api.HelperInfo{
+		Name: "runnerd", Connected: o.runner.connected, Version: o.runner.hello.Software,
+		Degradations: o.runner.hello.Degradations, SilentSeconds: o.reporter.silence(),
+	})
+	instances := make(map[string]int)
+	for id, endpoint := range o.views.endpoints {
+		instances[id.cell.String()] += len(endpoint.Instances)
+	}
+	for i := range status.Cells {
+		status.Cells[i].Instances = instances[status.Cells[i].ID]
+	}
+	o.reporter.alarms(status.Workloads, func(severity, text, hint string) {
+		status.Alarms = append(status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
+	})
+	if status.Metrics != nil {
+		status.Metrics = append(status.Metrics, []api.Metric{
+			{Name: "colloid_actions_total", Help: "commands sent to runnerd", Kind: "counter", Value: float64(o.actions)},
+			{Name: "colloid_actions_delayed_total", Help: "commands that runnerd could not accept immediately",
+				Kind: "counter", Value: float64(o.actionsDelayed)},
+			{Name: "colloid_instances", Help: "instances on this cell", Kind: "gauge", Value: float64(len(o.runner.actual))},
+		}...)
+	}
+}
+
+func (r *reporter) alarms(workloads []api.WorkloadStatus, add func(severity, text, hint string)) {
+	for _, alarm := range r.o.runner.hello.Alarms {
+		if alarm.Hint == "" {
+			alarm.Hint = "find out who changed the state directory; a restart of runnerd ends this alarm"
+		}
+		add("critical", "runnerd: "+alarm.Text, alarm.Hint)
+	}
+	r.absenceAlarms(add)
+	for i := range workloads {
+		volumeAlarms(&workloads[i], add)
+	}
+	for _, w := range workloads {
+		if w.State == "unsatisfied" || w.State == "invalid" {
+			add("warning", w.Key+": "+w.Reason, "colloid explain "+w.Key)
+		}
+		if w.State == stateFailed { // nobody starts it again: this waits for a person
+			add("critical", w.Key+": "+w.Reason, "read its log, then change the workload or delete it")
+		}
+		if w.State == "held" || w.State == "stalled" {
+			add("critical", w.Key+": "+w.Reason, "apply a version that works, or `colloid rollout undo "+w.Key+"`")
+		}
+		for _, kind := range workloadKinds {
+			if other := kind + state.WorkloadName(w.Key); other > w.Key && r.o.views.workloads[other] != nil { // each pair once
+				add("critical", w.Key+" and "+other+" have one name: their instances are mixed up", "delete one of them")
+			}
+		}
+	}
+}
+
+func (r *reporter) workloadStatuses() []api.WorkloadStatus {
+	statuses := []api.WorkloadStatus{}
+	for _, key := range r.o.workloadKeys() {
+		statuses = append(statuses, r.workloadStatus(r.o.views.workloads[key]))
+	}
+	return statuses
+}
+
+func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
+	status := api.WorkloadStatus{Key: view.key, Digest: hex64(view.digest), Instances: r.instancesOf(view)}
+	if view.spec != nil {
+		status.Runtime = runtimeName(view.spec.Runtime)
+		status.Image = view.spec.Image
+		status.Replicas = int(view.spec.Replicas)
+		status.Notes = workloadNotes(view.spec)
+	}
+	old := 0
+	for _, instance := range status.Instances {
+		if instance.State != state.EndpointReady.String() {
+			continue
+		}
+		status.Serving++
+		if instance.Placed && instance.Digest == status.Digest {
+			status.Ready++
+		} else if instance.Digest != status.Digest {
+			old++
+		}
+	}
+	r.describeRollout(&status, view)
+	unplaced, reason := r.o.plan.Unplaced(view.hash)
+	ended, how, hasEnded := endedState(&status)
+	switch {
+	case view.conflicted():
+		status.State, status.Reason = "conflict", "frozen until `colloid resolve "+view.key+"`"
+	case view.invalid != "":
+		status.State, status.Reason = "invalid", view.invalid
+	case hasEnded && ended == stateFailed:
+		status.State, status.Reason = ended, how
+	case view.held:
+		status.State, status.Reason = "held", fmt.Sprintf("the last good version %s runs instead of %s, which failed on cell %s: %s",
+			status.Digest, status.Wanted, view.verdict.Cell, view.verdict.Reason)
+	case view.verdict != nil:
+		status.State, status.Reason = "stalled", fmt.Sprintf("the update failed on cell %s and was stopped: %s", view.verdict.Cell,
+			view.verdict.Reason)
+	case status.Ready < status.Replicas && unsupervisedReason(status.Instances) != "":
+		status.State, status.Reason = stateUnsupervised, unsupervisedReason(status.Instances)
+	case unplaced > 0:
+		status.State, status.Reason = "unsatisfied", reason
+	case status.Ready >= status.Replicas:
+		status.State = "ok"
+	case hasEnded:
+		status.State = ended
+	case old > 0:
+		status.State, status.Reason = "updating", notReadyReason(status.Instances)
+	default:
+		status.State, status.Reason = "starting", cmp.Or(endedReason(status.Instances), notReadyReason(status.Instances))
+	}
+	if reason := r.waitsForPreparation(view); reason != "" && (status.State == "updating" || status.State == "starting") {
+		status.Reason = reason
+	}
+	if reason := r.o.secrets.waitsForEnvironment(view); reason != "" && status.Reason == "" && status.State != "ok" {
+		status.Reason = reason
+	}
+	return status
+}
+
+func (r *reporter) describeRollout(status *api.WorkloadStatus, view *workloadView) {
+	if view.held {
+		status.Wanted = hex64(view.wantedDigest)
+	}
+	if rollout := r.o.views.rollouts[state.WorkloadName(view.key)]; rollout != nil {
+		good := goodSpec(view.key, rollout.good)
+		status.Good = good != nil && good.InstanceDigest() == view.digest
+	}
+}
+
+// endedReason says why an instance does not stay, or, where its cell had no room to say it, who knows.
+func endedReason(instances []api.InstanceInfo) string {
+	for _, instance := range instances {
+		switch {
+		case instance.State != state.EndpointBackoff.String():
+		case instance.Reason != "":
+			return "on cell " + instance.Cell + ": " + instance.Reason
+		default:
+			return "an instance has ended: `colloid explain` on " + instance.Cell + " says how"
+		}
+	}
+	return ""
+}
+
+// notReadyReason says why an instance is not ready: how its health check fails, or, of one of this cell, what it does
+// before it runs: how far the pull of its image is, for one. Other cells are not told that, since it changes all the
+// time.
+func notReadyReason(instances []api.InstanceInfo) string {
+	for _, instance := range instances {
+		if (instance.State == state.EndpointStarting.String() || instance.State == state.EndpointUnready.String()) &&
+			instance.Reason != "" {
+			return "on cell " + instance.Cell + ": " + instance.Reason
+		}
+	}
+	return ""
+}
+
+// instancesOf lists what all cells say of a workload's instances.
+func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
+	placed := make(map[wire.CellID]bool)
+	for _, replica := range r.o.plan.Of(view.hash) {
+		placed[replica.Cell] = true
+	}
+	infos := []api.InstanceInfo{}
+	name := state.WorkloadName(view.key)
+	for m := range r.o.host.Members() {
+		id := m.ID
+		endpoint := r.o.views.endpoints[endpointID{id, name}]
+		if endpoint == nil || endpoint.KeyHash != view.hash {
+			continue
+		}
+		unreachable, unsupervised := !m.InService, r.o.unsupervisedAt(id)
+		for _, instance := range endpoint.Instances {
+			info := api.InstanceInfo{
+				Cell: id.String(), Slot: int(instance.Slot), State: instance.State.String(),
+				Ports: instance.Ports, Restarts: int(instance.Restarts), Digest: hex64(instance.Digest),
+				Placed: placed[id], Reason: instance.Reason,
+			}
+			if instance.DataOn != 0 {
+				info.DataOn = instance.DataOn.String()
+			}
+			if endpoint.Address.IsValid() {
+				info.Address = endpoint.Address.String()
+			}
+			if instance.State == state.EndpointExited {
+				code := int(instance.ExitCode)
+				info.State, info.ExitCode = stateEnded, &code
+				if code != 0 {
+					info.State = stateFailed
+				}
+			}
+			if unreachable {
+				info.State = "unreachable"
+			} else if unsupervised {
+				info.State = stateUnsupervised
+			}
+			if id == r.o.self {
+				r.describeLocal(&info, view.hash, instance)
+			}
+			infos = append(infos, info)
+		}
+	}
+	return infos
+}
+
+func (r *reporter) describeLocal(info *api.InstanceInfo, keyHash uint64, instance state.EndpointInstance) {
+	actual, ok := r.o.runner.actual[reconcile.InstanceID{KeyHash: keyHash, Slot: instance.Slot, Digest: instance.Digest}]
+	if !ok {
+		return
+	}
+	info.PID, info.Reason, info.OOMKills = int(actual.PID), actual.Reason, int(actual.OOMKills)
+	if info.Reason == "" && (actual.State == reconcile.Backoff || actual.State == reconcile.Exited) {
+		info.Reason = whyEnded(&actual)
+	}
+	if actual.State == reconcile.Exited {
+		info.Reason += textNotAgain
+	}
+}
+
+func runtimeName(r workload.Runtime) string {
+	switch r {
+	case workload.RuntimeOCI:
+		return "oci"
+	case workload.RuntimeWasm:
+		return "wasm"
+	case workload.RuntimeProcess:
+		return "process"
+	}
+	return "unknown"
+}
+
+// explainReply tells why a workload runs where it runs (SPEC-REVIEW Part 1 section 5.2, D2).
+func (r *reporter) explainReply(key string) controller.Response {
+	view := r.o.views.workloads[key]
+	if view == nil {
+		return controller.Response{Status: api.NotFound}
+	}
+	r.o.freshPlan()
+	status := r.workloadStatus(view)
+	explanation := api.Explanation{Key: key, State: status.State, Reason: status.Reason, Notes: status.Notes, Ranking: []api.RankedCell{}}
+	for _, ranked := range r.o.planner.Explain(view.hash) {
+		line := api.RankedCell{
+			Cell: ranked.Cell.String(), Score: hex64(ranked.Score), Placed: ranked.Placed, Verdict: ranked.Verdict,
+		}
+		if ranked.StandsBy {
+			line.Verdict = r.standbyVerdict(view, &ranked)
+		}
+		if other := r.o.member(ranked.Cell); other.HeldUntil > r.o.host.Now() {
+			line.Verdict = heldVerdict(ranked.Placed, ranked.Verdict, other.HeldUntil.Sub(r.o.host.Now()))
+		}
+		for _, instance := range status.Instances {
+			if instance.Cell == line.Cell {
+				line.Instance = instance.State
+				if instance.ExitCode != nil {
+					line.Instance = exitText(instance)
+				}
+				if instance.Reason != "" {
+					line.Instance += ": " + instance.Reason
+				}
+			}
+		}
+		explanation.Ranking = append(explanation.Ranking, line)
+	}
+	for m := range r.o.host.Members() {
+		id := m.ID
+		if m.State != 0 && !m.InService && m.State != state.Gone {
+			verdict := "not in placement: " + m.State.String()
+			explanation.Ranking = append(explanation.Ranking, api.RankedCell{Cell: id.String(), Verdict: verdict})
+		}
+	}
+	return controller.JSON(explanation)
+}
+
+// heldVerdict says of a cell that came back from the dead a moment ago what placement makes of it (F64).
+func heldVerdict(placed bool, verdict string, left time.Duration) string {
+	counts := fmt.Sprintf("died and is back, counts fully in %ds", int((left+time.Second-1)/time.Second))
+	if placed {
+		return verdict + " as last resort: " + counts
+	}
+	return counts
+}

@@ -1,0 +1,149 @@
+package orchestrator
+
+import (
+	"slices"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
+	"colloid.net/workload"
+)
+
+// views mirror the workload keys of the store in decoded form.
+type views struct {
+	workloads map[string]*workloadView
+	byHash    map[uint64]*workloadView
+	endpoints map[endpointID]*state.CellEndpoint
+	holders   map[volumeSlot]wire.CellID
+	denials   map[endpointID]*state.CellDenial
+	rollouts  map[string]*rolloutView // by workload name
+	planDirty bool                    // an input of placement changed
+	planDue   clock.Instant
+	runDirty  bool // an input of reconciliation changed
+}
+
+func newViews() views {
+	return views{
+		workloads: make(map[string]*workloadView),
+		byHash:    make(map[uint64]*workloadView),
+		endpoints: make(map[endpointID]*state.CellEndpoint),
+		holders:   make(map[volumeSlot]wire.CellID),
+		denials:   make(map[endpointID]*state.CellDenial),
+		rollouts:  make(map[string]*rolloutView),
+		planDirty: true,
+		runDirty:  true,
+	}
+}
+
+type endpointID struct {
+	cell     wire.CellID
+	workload string
+}
+
+// workloadView is one workload key. A frozen one is neither started, stopped nor changed (F57).
+type workloadView struct {
+	key     string
+	hash    uint64
+	spec    *workload.Spec
+	raw     []byte
+	digest  uint64
+	frozen  bool
+	invalid string // why the specification cannot be used
+
+	// What the operator wrote. spec, raw and digest differ from it only while it is held back (rollout.go).
+	wanted       *workload.Spec
+	wantedRaw    []byte
+	wantedDigest uint64
+	dots         uint64         // digest of the dots of the operator's write
+	verdict      *state.Verdict // on this very write, nil = none
+	held         bool           // the last good specification counts instead
+}
+
+func (o *Orchestrator) viewEndpoint(key string) {
+	cell, name, ok := state.SplitEndpoint(key)
+	if !ok {
+		return
+	}
+	id := endpointID{cell, name}
+	value, live := o.host.Value(key)
+	endpoint, err := state.ParseCellEndpoint(value)
+	if !live || err != nil {
+		delete(o.views.endpoints, id)
+	} else {
+		o.views.endpoints[id] = &endpoint
+		o.runner.ranBefore = o.runner.ranBefore || cell == o.self && o.host.Now() == o.started
+		o.noteHolders(id, &endpoint)
+	}
+	o.views.runDirty = true
+}
+
+func (o *Orchestrator) viewDenial(key string) {
+	cell, name, ok := state.SplitDeny(key)
+	if !ok {
+		return
+	}
+	id := endpointID{cell, name}
+	value, live := o.host.Value(key)
+	denial, err := state.ParseCellDenial(value)
+	if !live || err != nil {
+		delete(o.views.denials, id)
+	} else {
+		o.views.denials[id] = &denial
+	}
+	o.planChanged()
+}
+
+// viewWorkload decodes a specification. A key in CONFLICT or with a value this version cannot use is
+// frozen (F57, F58). What placement reserves for a key in CONFLICT is the newest of its values: which of
+// them this cell knew first must not matter, or cells with equal state would plan differently (EXEC-2).
+func (o *Orchestrator) viewWorkload(key string) {
+	register, found := o.host.Store().Get([]byte(key))
+	view := o.views.workloads[key]
+	if !found || register.Absent() {
+		if view != nil {
+			delete(o.views.workloads, key)
+			delete(o.views.byHash, view.hash)
+			o.planChanged()
+		}
+		return
+	}
+	if view == nil {
+		view = &workloadView{key: key, hash: register.KeyHash()}
+		o.views.workloads[key] = view
+		o.views.byHash[view.hash] = view
+	}
+	o.planChanged()
+	value, single := register.Live()
+	view.invalid = ""
+	view.frozen = !single
+	if !single {
+		_, value, _ = register.Latest()
+	}
+	view.dots = register.DotDigest()
+	view.wanted, view.wantedRaw, view.wantedDigest = nil, nil, 0
+	defer o.rollout.applyRollout(view)
+	spec, err := workload.Decode(value)
+	if err == nil {
+		err = workload.CheckKey(key, spec)
+	}
+	if err != nil {
+		if single {
+			view.frozen, view.invalid = true, err.Error()
+		}
+		return
+	}
+	view.wanted, view.wantedRaw, view.wantedDigest = spec, slices.Clone(value), spec.InstanceDigest()
+}
+
+// workloadKeys returns the keys of all workloads, ascending.
+func (o *Orchestrator) workloadKeys() []string {
+	keys := make([]string, 0, len(o.views.workloads))
+	for key := range o.views.workloads {
+		keys = append(keys, key)
+	}
+	slices.Sort(keys)
+	return keys
+}
+
+// conflicted reports whether the workload has concurrent specs.
+func (v *workloadView) conflicted() bool { return v.frozen && v.invalid == "" }
