@@ -127,24 +127,8 @@ func parse(arguments []string) (daemon.Options, error) {
 		options.Labels = append(options.Labels, [2]string{name, value})
 		return nil
 	})
-	flags.Func("join", "`host`[:port] of a cell to join; may be repeated", func(s string) error {
-		target, err := control.ParseTarget(s)
-		if err == nil && target.Key == "" {
-			target.Key = os.Getenv(joinTokenVariable)
-		}
-		if err == nil && target.Key != "" {
-			_, err = api.ParseToken(target.Key)
-		}
-		options.Join = append(options.Join, target)
-		return err
-	})
-	flags.DurationVar(&options.JoinWindow, "join-window", 0, "`duration` for which a new cluster admits local networks without a token")
-	if text := os.Getenv(sharedTokenVariable); text != "" {
-		token, err := api.ParseToken(text)
-		if err != nil {
-			return options, fmt.Errorf("$%s: %w", sharedTokenVariable, err)
-		}
-		options.JoinToken = (*seal.Key)(&token)
+	if err := joinFlags(flags, &options); err != nil {
+		return options, err
 	}
 	var keysMax uint
 	flags.UintVar(&keysMax, "keys-max", 0, "most `keys` this cell stores (default 65536)")
@@ -171,4 +155,27 @@ func parse(arguments []string) (daemon.Options, error) {
 	options.KeysMax = uint32(keysMax)
 	options.Helpers = strings.FieldsFunc(os.Getenv(launch.HelpersVariable), func(r rune) bool { return r == ',' })
 	return options, nil
+}
+
+func joinFlags(flags *flag.FlagSet, options *daemon.Options) error {
+	flags.Func("join", "`host`[:port] of a cell to join; may be repeated", func(s string) error {
+		target, err := control.ParseTarget(s)
+		if err == nil && target.Key == "" {
+			target.Key = os.Getenv(joinTokenVariable)
+		}
+		if err == nil && target.Key != "" {
+			_, err = api.ParseToken(target.Key)
+		}
+		options.Join = append(options.Join, target)
+		return err
+	})
+	flags.DurationVar(&options.JoinWindow, "join-window", 0, "`duration` for which a new cluster admits local networks without a token")
+	if text := os.Getenv(sharedTokenVariable); text != "" {
+		token, err := api.ParseToken(text)
+		if err != nil {
+			return fmt.Errorf("$%s: %w", sharedTokenVariable, err)
+		}
+		options.JoinToken = (*seal.Key)(&token)
+	}
+	return nil
 }

@@ -26,7 +26,7 @@ var layers = [][]string{
 	{"meshd/reconcile"},
 	{"meshd/controller"},
 	{"meshd/admission"},
-	{"meshd/cell"},
+	{"meshd/cell", "meshd/orchestrator"},
 	{"meshd/assembly"},
 	{"meshd/sim"},
 	{"meshd/reactor", "meshd/resolver", "meshd/storage", "meshd/control", "meshd/pcp"},
@@ -82,7 +82,7 @@ var pure = []string{
 	"workload",
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
-	"meshd/stream", "meshd/admission",
+	"meshd/stream", "meshd/admission", "meshd/orchestrator",
 	"meshd/cell", "meshd/controller", "meshd/assembly",
 }
 

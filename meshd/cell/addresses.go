@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/state"
 )
 
@@ -96,8 +97,8 @@ func (c *Cell) tickAddresses() {
 
 // restateEndpoints follows a new contact.
 func (c *Cell) restateEndpoints() {
-	if c.addresses.restate && c.runner.listed {
+	if c.addresses.restate {
 		c.addresses.restate = false
-		c.publishEndpoints()
+		c.controllers.each(controller.Controller.Republish)
 	}
 }

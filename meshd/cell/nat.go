@@ -13,12 +13,6 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Alternate is a Network that can also send from another port than the cell's: what a filter lets in from
-// there, it lets in from anybody (F31). A Network without it calls nobody back.
-type Alternate interface {
-	SendAlternate(to netip.AddrPort, datagram []byte)
-}
-
 // enterNetwork makes the part that deals with routers, for the cluster just entered.
 func (c *Cell) enterNetwork() {
 	options := nat.Options{
@@ -76,15 +70,6 @@ func (c *Cell) logPath(id wire.CellID, text string) {
 		text = "path to " + id.String() + ": " + text
 	}
 	c.log(LevelDebug, text)
-}
-
-// question reports whether a message is answered by whoever gets it.
-func question(kind wire.Type) bool {
-	switch kind {
-	case wire.TypePing, wire.TypeDelta, wire.TypeAEBegin:
-		return true
-	}
-	return false
 }
 
 // Hop is the next station of a datagram.

@@ -42,3 +42,18 @@ func (c *Cell) ReceiveVia(now clock.Instant, socket int, from netip.AddrPort, da
 	c.Receive(now, from, datagram)
 	c.arrivedVia = 0
 }
+
+// Alternate is a Network that can also send from another port than the cell's: what a filter lets in from
+// there, it lets in from anybody (F31). A Network without it calls nobody back.
+type Alternate interface {
+	SendAlternate(to netip.AddrPort, datagram []byte)
+}
+
+// question reports whether a message is answered by whoever gets it.
+func question(kind wire.Type) bool {
+	switch kind {
+	case wire.TypePing, wire.TypeDelta, wire.TypeAEBegin:
+		return true
+	}
+	return false
+}
