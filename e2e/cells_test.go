@@ -397,7 +397,7 @@ func (f *fixture) joinUnderLoad(joiner, witness *cluster.Cell) {
 		result, err := joiner.Run(ctx, "connect", witness.Endpoint())
 		if err == nil && result.Exit != 0 {
 			err = errors.New(result.Errors)
-			if !strings.Contains(result.Errors, "another connect is under way") {
+			if !strings.Contains(result.Errors, "another connect is in progress") {
 				t.Fatal(err)
 			}
 		}

@@ -168,7 +168,7 @@ func TestACellThatIsCutOffSaysSoFirst(t *testing.T) {
 	}
 	f.wait("the cell to say so", func(ctx context.Context) error {
 		result, err := cell.Run(ctx, "status")
-		if err != nil || result.Exit != 3 || !strings.HasPrefix(result.Output, "ATTENTION: this cell is cut off: it reaches 0 of") ||
+		if err != nil || result.Exit != 3 || !strings.HasPrefix(result.Output, "ATTENTION: this cell is isolated: it has reached only 0 of") ||
 			!strings.Contains(result.Output, "CELLS  1 of 3 alive") {
 			return fmt.Errorf("exit %d, %v: %s", result.Exit, err, result.Output)
 		}
@@ -187,7 +187,7 @@ func TestACellThatIsCutOffSaysSoFirst(t *testing.T) {
 	}
 	f.wait("it to be over", func(ctx context.Context) error {
 		result, err := cell.Run(ctx, "status")
-		if err != nil || result.Exit != 0 || strings.Contains(result.Output, "cut off") {
+		if err != nil || result.Exit != 0 || strings.Contains(result.Output, "is isolated") {
 			return fmt.Errorf("exit %d, %v: %s", result.Exit, err, result.Output)
 		}
 		return nil

@@ -76,7 +76,7 @@ func (c *containers) updateWaits(words ...string) {
 			if err != nil {
 				return err
 			}
-			found := strings.Contains(text, "the update waits, it cannot be prepared: ")
+			found := strings.Contains(text, "the update is waiting, prefetch failed: ")
 			for _, word := range words {
 				found = found && strings.Contains(text, word)
 			}

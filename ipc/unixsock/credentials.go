@@ -45,7 +45,7 @@ func PeerCredentials(conn syscall.Conn) (c Credentials, err error) {
 // groupsMax bounds the supplementary groups that are asked for; the kernel's own limit is 65536.
 const groupsMax = 65536
 
-// peerGroups asks once with room for most and once more with what the kernel says it needs.
+// peerGroups returns the peer's supplementary groups, retrying once if the buffer is too small.
 func peerGroups(fd int) ([]uint32, error) {
 	groups := make([]uint32, 64)
 	for range 2 {

@@ -8,20 +8,19 @@ import (
 	"colloid.net/meshd/state"
 )
 
-// addressPause is the least time between two changes of this cell's own addresses: each costs a contact and one write
-// for every workload that runs here. What flaps within it is never said at all.
-const addressPause = 10 * time.Second
+// addressChangeInterval is the minimum interval between changes of this cell's addresses. Each change rewrites the
+// contact and every local endpoint, so shorter flaps are never published.
+const addressChangeInterval = 10 * time.Second
 
-// ownAddresses follows the addresses of the host (F101, F158).
+// ownAddresses tracks the host's addresses.
 type ownAddresses struct {
-	wanted  []state.Candidate // that the host has now; nil = those of the configuration
-	due     clock.Instant     // when they count, 0 = they do
-	changed clock.Instant     // the last time they did, 0 = never
-	restate bool              // the endpoints still name the ones before
+	wanted    []state.Candidate // current host addresses; nil means the configured ones
+	due       clock.Instant     // when they take effect; 0 if they already have
+	changed   clock.Instant     // time of the last change, or 0
+	republish bool              // published endpoints still have the old addresses
 }
 
-// SetAddresses takes the addresses at which others reach this cell, best first, whenever the host's may have changed.
-// An empty list changes nothing: with nobody to tell, what was said last stays.
+// SetAddresses updates the addresses at which peers can reach this cell, best first. An empty list is ignored.
 func (c *Cell) SetAddresses(now clock.Instant, addresses []state.Candidate) {
 	c.now = now
 	a := &c.addresses
@@ -33,14 +32,14 @@ func (c *Cell) SetAddresses(now clock.Instant, addresses []state.Candidate) {
 	if a.due == 0 {
 		a.due = now
 		if a.changed != 0 {
-			a.due = max(now, a.changed.Add(addressPause))
+			a.due = max(now, a.changed.Add(addressChangeInterval))
 		}
 	}
 	c.tickAddresses()
 	c.drain()
 }
 
-// tickAddresses makes the new addresses count when they are due. Contact and endpoints follow together.
+// tickAddresses applies a due address change to the contact and the endpoints.
 func (c *Cell) tickAddresses() {
 	a := &c.addresses
 	if a.due == 0 || !a.due.Reached(c.now) {
@@ -48,20 +47,20 @@ func (c *Cell) tickAddresses() {
 	}
 	before := c.config.Addresses
 	c.config.Addresses, a.wanted = a.wanted, nil
-	a.due, a.changed, a.restate = 0, c.now, true
+	a.due, a.changed, a.republish = 0, c.now, true
 	text := "this cell is at " + c.config.Addresses[0].Address.String() + " now"
 	if len(before) > 0 {
 		text += "; it was at " + before[0].Address.String()
 	}
 	c.log(LevelInfo, text)
 	c.nat.SetOwn(c.now, c.config.Addresses)
-	c.contactChanged() // also while there is no other cell
+	c.contactChanged() // even in a one-cell cluster
 }
 
-// restateEndpoints follows a new contact.
-func (c *Cell) restateEndpoints() {
-	if c.addresses.restate && c.runner.listed {
-		c.addresses.restate = false
+// republishEndpoints republishes the endpoints after an address change.
+func (c *Cell) republishEndpoints() {
+	if c.addresses.republish && c.runner.listed {
+		c.addresses.republish = false
 		c.publishEndpoints()
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// Names of alarms. One name is raised once, whatever happens how often.
+// Alarm names. At most one alarm per name is active.
 const (
 	alarmDuplicateDot = "duplicate-dot"
 	alarmIdentity     = "identity"
@@ -27,18 +27,18 @@ const (
 	alarmJoining      = "joining"
 )
 
-// Names of alarms about what the process around the cell sees.
+// Names of the alarms that the daemon raises through HostAlarm.
 const (
 	AlarmDirectory = "directory" // files of the state directory
 	AlarmSocket    = "socket"    // the command socket
 	AlarmAddress   = "address"   // the host lacks the address of this cell
 )
 
-// HostAlarm shows or, with an empty text, withdraws an alarm of the process around the cell. The names are
-// the constants above.
+// HostAlarm raises an alarm for the daemon, or clears it if text is empty. It panics unless name is one of the Alarm
+// constants.
 func (c *Cell) HostAlarm(name, severity, text, hint string) {
 	if name != AlarmDirectory && name != AlarmSocket && name != AlarmAddress {
-		panic("cell: no alarm of the host is named " + name)
+		panic("cell: unknown host alarm " + name)
 	}
 	if text == "" {
 		c.alarms.clear(name)
@@ -46,25 +46,25 @@ func (c *Cell) HostAlarm(name, severity, text, hint string) {
 	}
 	c.alarms.raise(name, severity, text, hint)
 	if name == AlarmDirectory && c.storageError != "" && strings.Contains(c.storageError, text) {
-		c.alarms.clear(alarmStorage) // one cause, one alarm
+		c.alarms.clear(alarmStorage) // avoid two alarms for one cause
 	}
 }
 
-// SetJoining notes how far the cell is with joining the cluster that its command line names; empty: it is in
-// it. With failed set, status shows it; with final set, nobody tries any more and a person has to act.
+// SetJoining records the progress of the join requested on the command line; empty text means it succeeded. If failed
+// is set, status shows an alarm. If final is set, the join will not be retried.
 func (c *Cell) SetJoining(text string, failed, final bool) {
 	c.joiningText = text
 	switch {
 	case text == "" || !failed:
 		c.alarms.clear(alarmJoining)
 	case final:
-		c.alarms.raise(alarmJoining, "critical", text, "this cell is a cluster of its own: `colloid connect HOST` when the reason is gone")
+		c.alarms.raise(alarmJoining, "critical", text, "this cell remains in its own cluster: fix the cause, then run `colloid connect HOST`")
 	default:
-		c.alarms.raise(alarmJoining, "warning", text, "this cell is a cluster of its own until then; it keeps trying")
+		c.alarms.raise(alarmJoining, "warning", text, "this cell remains in its own cluster while it keeps trying")
 	}
 }
 
-// Hello is what the cell answers to HELLO. It changes with Phase and Joining only.
+// Hello returns the reply to HELLO. It changes only when Phase or Joining does.
 func (c *Cell) Hello() api.HelloReply {
 	return api.HelloReply{
 		Protocol: api.ProtocolVersion, Cell: c.config.Self.String(), Version: c.config.Software,
@@ -72,10 +72,10 @@ func (c *Cell) Hello() api.HelloReply {
 	}
 }
 
-// Joining says what keeps the cell from joining, "" if nothing does.
+// Joining returns the reason the cell has not joined yet, or "".
 func (c *Cell) Joining() string { return c.joiningText }
 
-// alarmBook holds what an operator should know. Its size is bounded by the number of names above.
+// alarmBook holds the active alarms by name.
 type alarmBook struct{ raised map[string]api.Alarm }
 
 func (b *alarmBook) raise(name, severity, text, hint string) {
@@ -107,11 +107,11 @@ type counters struct {
 	malformed, unsealed, rejected   uint64
 	unhandled, unroutable, guarded  uint64
 	joinsDropped, sessions          uint64
-	tooNarrow                       uint64
+	mtuErrors                       uint64
 	relayed, passedOn, relayRefused uint64
 	otherVersion, noVersion         uint64
-	suspects, deaths, refutations   uint64      // statuses written here: about others, and of this cell (F64)
-	unknownTypes                    [256]uint64 // by message type (F26)
+	suspects, deaths, refutations   uint64      // status changes written by this cell
+	unknownTypes                    [256]uint64 // by message type
 	actions, actionsDelayed         uint64
 }
 
@@ -121,7 +121,7 @@ func (c *Cell) log(level Level, text string) {
 	}
 }
 
-// hex64 is how 64-bit digests and ids look everywhere (F61).
+// hex64 formats a 64-bit digest or ID.
 func hex64(v uint64) string { return fmt.Sprintf("%016x", v) }
 
 func isNoSpace(err error) bool {

@@ -9,16 +9,15 @@ import (
 	"colloid.net/workload"
 )
 
-// How likely a cell has the image of a workload that it has an instance of.
+// Ranks of cells that may have an image, most likely first.
 const (
-	holderRuns    = iota // it runs what has this image
-	holderRan            // it has started it before, and may be starting it for the first time
-	holderAnother        // it runs another version of the workload
+	holderRuns    = iota // runs an instance with the image
+	holderRan            // has started one, but may still be pulling
+	holderAnother        // runs another revision of the workload
 )
 
-// Holders lists other cells that may have an image, because they run or ran a workload with it, at most so many
-// and the likeliest first (F76). Nothing is sent for it. Cells of the same likelihood are in an order that
-// depends on who asks, so that not all ask the same one.
+// Holders returns up to most peers that run or ran a workload with the image, most likely first. It uses only local
+// state. Each cell breaks ties differently, which spreads the load.
 func (c *Cell) Holders(image [32]byte, avoid func(wire.CellID) bool, most int) []wire.CellID {
 	ranks := make(map[wire.CellID]int)
 	for _, view := range c.views.workloads {
@@ -40,7 +39,7 @@ func (c *Cell) Holders(image [32]byte, avoid func(wire.CellID) bool, most int) [
 	return holders[:min(len(holders), most)]
 }
 
-// rankHolders notes the cells with an endpoint of a workload.
+// rankHolders ranks the cells that have an endpoint for the workload.
 func (c *Cell) rankHolders(ranks map[wire.CellID]int, name string, digest uint64) {
 	for id, endpoint := range c.views.endpoints {
 		if id.workload != name || id.cell == c.config.Self {

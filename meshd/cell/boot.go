@@ -12,58 +12,57 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Boot: from a process with some files to a member others can rely on (F4, F5, F53, F69).
+// A cell boots until its state is authoritative:
 //
-//	genesis ───────────────────────────────────────────► authoritative
-//	snapshot or join ──► sessions with peers ──(one done)──► authoritative
-//	snapshot, nobody answers for 5 min ────────────────► authoritative
+//	bootstrap                             -> authoritative at once
+//	snapshot or join                      -> authoritative after one anti-entropy session
+//	snapshot, no peer responds for 5 min  -> authoritative
 //
-// A session with a cell that boots itself is not enough: after a power cut both may have lost what a third one wrote and
-// still has. Then every known peer has to answer, or the hold on starts to end (F69).
+// A session with a peer that is also booting is not enough: after a power cut, both may have lost writes that a third
+// cell still has. In that case every known peer must respond, or the settle time must pass.
 //
-// While booting the cell keeps what runs, starts only what its snapshot lists, and refuses operators'
-// writes (F56).
+// A booting cell stops nothing, starts only the workloads in its snapshot, and rejects operator writes.
 const (
-	// bootAloneAfter is how long a cell with a snapshot waits for anybody before it acts alone (F5).
+	// bootAloneAfter is how long a cell with a snapshot waits for a peer before it acts alone.
 	bootAloneAfter = 5 * time.Minute
-	// bootSilenceShown is how long a boot without any answer goes on before status speaks of it.
+	// bootSilenceShown is how long a booting cell waits for a response before raising an alarm.
 	bootSilenceShown = 20 * time.Second
-	// bootRetryMin and bootRetryMax bound the pause between attempts to reach a peer (F4: 1..60 s).
-	// The first rounds over all peers are faster, because a restart under load is the common case.
+	// bootRetryMin and bootRetryMax bound the backoff between attempts to reach a peer. The first rounds are fast
+	// because a restart into a live cluster is the common case.
 	bootRetryMin = 250 * time.Millisecond
 	bootRetryMax = 60 * time.Second
-	// bootAnswerMin is how long a peer has to answer at least before the next one is asked in its place; it grows with
-	// the pauses, for paths that are slower.
+	// bootAnswerMin is the minimum wait for a peer before trying the next. The wait grows with the backoff to allow for
+	// slow paths.
 	bootAnswerMin = 2 * time.Second
-	// bootCalls candidates are called at each attempt, beside the one that is asked for the state: whoever answers is asked next.
+	// bootCalls is the number of extra peers pinged per attempt. One that responds gets the next session.
 	bootCalls = 3
 )
 
 type bootState struct {
 	authoritative bool
 	hadSnapshot   bool
-	compared      bool // with another cell, or this run founded the cluster
-	together      bool // only cells that boot too have answered
-	joined        bool // this boot follows a join: there is nothing of an earlier life to protect
-	restated      bool // it has said what it alone is responsible for
+	compared      bool // synced with a peer, or bootstrapped the cluster in this run
+	together      bool // only booting peers have responded
+	joined        bool // this boot follows a join, so there is no earlier state to protect
+	republished   bool // the self-owned keys have been republished
 	since         clock.Instant
 	attempt       clock.Instant // next attempt to open a session
-	tries         int           // sessions
-	calls         int           // of members, see bootCalls
-	settled       clock.Instant // starts are held until then (F69)
-	holding       bool          // the hold has not ended yet
+	tries         int           // sessions attempted
+	calls         int           // peers pinged; see bootCalls
+	settled       clock.Instant // instance starts are delayed until this time
+	holding       bool          // starts are still delayed
 	answered      map[wire.CellID]struct{}
 	peers         []wire.Contact
 }
 
-// restore brings back what the directory held. A snapshot that does not load is reported, not trusted.
+// restore loads the snapshot and the write log. An invalid snapshot raises an alarm and is ignored.
 func (c *Cell) restore() {
 	if data := c.config.Snapshot; len(data) >= 8 && binary.BigEndian.Uint64(data) != c.clusterID {
-		c.log(LevelWarning, "the state snapshot is of another cluster and is left out")
+		c.log(LevelWarning, "ignoring a state snapshot from another cluster")
 	} else if len(data) >= 8 {
 		if err := c.store.LoadSnapshot(data[8:]); err != nil {
 			c.alarms.raise(alarmSnapshot, "warning", "the state snapshot is unusable: "+err.Error(),
-				"state comes from the other cells; nothing is stopped before it is complete")
+				"the state will be fetched from other cells; no instance is stopped until then")
 		} else {
 			c.boot.hadSnapshot = true
 			if c.snapshotWithholds() {
@@ -75,11 +74,11 @@ func (c *Cell) restore() {
 		for len(raw) > 0 {
 			rest, err := wire.NextStateRecord(raw, &c.record)
 			if err != nil {
-				c.log(LevelWarning, "own-write log: a record does not parse and is left out")
+				c.log(LevelWarning, "write log: skipping a malformed record")
 				break
 			}
 			raw = rest
-			if outcome := c.store.Merge(&c.record); !outcome.Rejected { // else of the cluster before (F7)
+			if outcome := c.store.Merge(&c.record); !outcome.Rejected { // rejected records belong to a previous cluster
 				c.boot.hadSnapshot = true
 			}
 		}
@@ -88,7 +87,7 @@ func (c *Cell) restore() {
 	c.viewAll()
 }
 
-// startBoot decides how much has to happen before the state is authoritative.
+// startBoot begins the boot phase, which ends at once if there is no peer to sync with.
 func (c *Cell) startBoot() {
 	c.boot.since, c.boot.attempt, c.boot.tries = c.now, c.now, 0
 	c.boot.answered = make(map[wire.CellID]struct{})
@@ -100,7 +99,7 @@ func (c *Cell) startBoot() {
 		}
 	}
 	if c.config.Lost != "" {
-		c.boot.hadSnapshot = false // what is left of the state is not one to act on
+		c.boot.hadSnapshot = false // partial state is not safe to act on
 		c.ownWritesLost()
 		c.showLost()
 	} else if c.wholeCluster() {
@@ -122,11 +121,11 @@ func (c *Cell) tickBoot() {
 		return
 	}
 	if c.boot.together && c.boot.settled.Reached(c.now) {
-		c.becomeAuthoritative("state is in step with those that boot too; nobody else has answered")
+		c.becomeAuthoritative("synced with the other booting cells; no other cell responded")
 		return
 	}
 	if c.boot.hadSnapshot && !c.boot.joined && c.now.Sub(c.boot.since) >= bootAloneAfter {
-		c.becomeAuthoritative("nobody answered for 5 minutes; acting on the snapshot")
+		c.becomeAuthoritative("no cell responded for 5 minutes; using the local snapshot")
 		return
 	}
 	if !c.boot.attempt.Reached(c.now) {
@@ -165,10 +164,10 @@ func (c *Cell) contactPeer() {
 	peer := c.bootPeer(candidates)
 	c.sessions.AbandonFor(c.now, peer, max(pause, bootAnswerMin))
 	if c.sessions.Start(c.now, peer, true) {
-		c.boot.tries++ // else the one asked before still has time
+		c.boot.tries++ // otherwise the previous peer has not timed out yet
 	}
 	if c.boot.joined {
-		return // who joins keeps strangers unknown to its router (F31), and one cell at least has just answered
+		return // NAT classification needs uncontacted peers, and the seed has just responded
 	}
 	for i := range min(bootCalls, len(candidates)) {
 		id := candidates[(c.boot.calls+i)%len(candidates)]
@@ -176,15 +175,15 @@ func (c *Cell) contactPeer() {
 		if m := c.members.Get(id); m != nil {
 			address, named = m.Address, true
 		}
-		if named && address.IsValid() && c.canCheck(id) { // an address of this cell's own directory, so none to guard
+		if named && address.IsValid() && c.canCheck(id) { // a saved address needs no amplification limit
 			c.askAddress(id, address)
 		}
 	}
 	c.boot.calls += bootCalls
 }
 
-// bootPeer returns who is asked next: all candidates in turn, and every other time one that was heard since this boot
-// began, if there is any. Of a large cluster a cell behind a filter may reach one only.
+// bootPeer returns the next peer to sync with. It alternates between round-robin and peers that have sent something
+// during this boot, since a cell behind a firewall may reach only one member of a large cluster.
 func (c *Cell) bootPeer(candidates []wire.CellID) wire.CellID {
 	turn := c.boot.tries / 2
 	if c.boot.tries%2 == 1 {
@@ -194,7 +193,7 @@ func (c *Cell) bootPeer(candidates []wire.CellID) wire.CellID {
 				return id
 			}
 		}
-		turn += len(candidates) / 2 // so nobody is asked twice in a row
+		turn += len(candidates) / 2 // avoid picking the same peer twice in a row
 	}
 	return candidates[turn%len(candidates)]
 }
@@ -219,7 +218,7 @@ func (c *Cell) bootCandidates() []wire.CellID {
 		}
 		return len(ids) < guestsMax
 	})
-	for i := range c.guests.list { // whoever speaks to this cell knows the cluster key
+	for i := range c.guests.list { // pending peers have proved that they hold the cluster key
 		if id := c.guests.list[i].id; !slices.Contains(ids, id) {
 			ids = append(ids, id)
 		}
@@ -227,10 +226,10 @@ func (c *Cell) bootCandidates() []wire.CellID {
 	return ids
 }
 
-// sessionCompleted is told by anti-entropy that all differences with a peer were exchanged.
+// sessionCompleted is called when an anti-entropy session has exchanged all differences.
 func (c *Cell) sessionCompleted(_ clock.Instant, peer wire.CellID, _ bool) {
 	c.counters.sessions++
-	// What the others know to be superseded may have left no other trace of this cell's later dots (F1, F45).
+	// If our later writes were superseded, the stability vector may be the only trace of their dots.
 	if own := c.store.Stable(c.config.Self); own > uint64(c.incarnation)<<wire.CounterBits|c.counter {
 		c.changes.ownAhead = max(c.changes.ownAhead, own)
 	}
@@ -239,7 +238,7 @@ func (c *Cell) sessionCompleted(_ clock.Instant, peer wire.CellID, _ bool) {
 	}
 	if !c.boot.compared {
 		c.boot.compared = true
-		if c.boot.joined && c.livedHere() {
+		if c.boot.joined && c.wasMember() {
 			c.ownWritesLost()
 		}
 		c.ownStable()
@@ -253,27 +252,27 @@ func (c *Cell) sessionCompleted(_ clock.Instant, peer wire.CellID, _ bool) {
 		return
 	}
 	if !c.boot.hadSnapshot && !c.boot.joined && !(c.knowsAlive(peer) && c.settledIn(peer)) {
-		// Two cells without memory cannot vouch for each other, however long they wait (F5). What is left of a damaged state
-		// says that the other one lives, not that it has lost nothing itself (F157).
+		// Two cells that both lost their state cannot confirm each other. Partial state shows that the peer is alive,
+		// not that the peer's state is complete.
 		return
 	}
 	if !c.boot.joined && !c.settledIn(peer) && !c.boot.settled.Reached(c.now) {
-		c.boot.together = true // until the others have answered, see tickBoot
+		c.boot.together = true // wait for the other peers; see tickBoot
 		return
 	}
-	c.becomeAuthoritative("state is in step with cell " + peer.String())
+	c.becomeAuthoritative("synced with cell " + peer.String())
 }
 
-// settledIn reports whether a cell has spoken for itself since it started, which it does not while it boots.
+// settledIn reports whether peer has published its status since it started, meaning it has finished booting.
 func (c *Cell) settledIn(peer wire.CellID) bool {
 	view := c.views.cells[peer]
 	return view != nil && view.hasStatus && view.status.Incarnation >= c.opener.Newest(peer)<<statusIncarnationShift
 }
 
-// expelled: an operator declared this cell gone while it was out of reach. It is here, so it comes back,
-// but like a cell that boots: it hears all that was said in its absence before it says anything (F46).
+// expelled handles the discovery that an operator forgot this cell while it was unreachable. The cell boots again, so
+// that it syncs before it writes anything.
 func (c *Cell) expelled() {
-	c.log(LevelWarning, "the others have given this cell up: coming back")
+	c.log(LevelWarning, "this cell was removed from the cluster while unreachable; rejoining")
 	c.phase = Booting
 	c.boot = bootState{hadSnapshot: true}
 	c.startBoot()
@@ -284,7 +283,7 @@ func (c *Cell) knowsAlive(peer wire.CellID) bool {
 	return view != nil && view.hasStatus && view.status.Life == state.Alive
 }
 
-// bootSettled ends the hold on starts once every persisted peer has answered (F69).
+// bootSettled allows instance starts once every saved peer has responded.
 func (c *Cell) bootSettled() {
 	for _, contact := range c.boot.peers {
 		if _, ok := c.boot.answered[contact.ID]; !ok && contact.ID != c.config.Self {
@@ -298,21 +297,21 @@ func (c *Cell) becomeAuthoritative(why string) {
 	c.boot.authoritative = true
 	c.phase = Active
 	c.log(LevelInfo, "active: "+why)
-	c.restate()
+	c.republish()
 	c.planChanged()
-	c.dropFormer()
+	c.dropPreviousIDs()
 	c.endLoss()
 	c.arrive()
 }
 
-// restate publishes everything this cell alone is responsible for: contact, capacity, endpoints, its
-// refusals, its life. Called when the state becomes authoritative and after a new incarnation.
-func (c *Cell) restate() {
+// republish writes all self-owned keys: contact, capacity, endpoints, denials and status. It runs when the state
+// becomes authoritative and after the incarnation is raised.
+func (c *Cell) republish() {
 	if c.writes.raising != 0 {
-		c.schedule.restate = true
+		c.schedule.republish = true
 		return
 	}
-	c.schedule.restate = false
+	c.schedule.republish = false
 	self := c.config.Self
 	c.publish(state.ContactKey(self), append(state.AppendCellContact(nil, c.ownContact()), c.config.ContactExtension...))
 	if c.runner.known {
@@ -321,10 +320,10 @@ func (c *Cell) restate() {
 	c.publishEndpoints()
 	c.controllers.each(controller.Controller.Republish)
 	c.announceSelf()
-	if c.boot.joined && !c.boot.restated {
+	if c.boot.joined && !c.boot.republished {
 		c.withdrawDrain()
 	}
-	c.boot.restated = true
+	c.boot.republished = true
 }
 
 func (c *Cell) ownContact() state.CellContact {
@@ -336,7 +335,7 @@ func (c *Cell) ownContact() state.CellContact {
 	return state.CellContact{
 		SecretHash: c.config.SecretHash,
 		ClusterID:  c.clusterID,
-		Flags:      c.runnerFlags() | c.narrowFlag(),
+		Flags:      c.runnerFlags() | c.lowMTUFlag(),
 		VersionMin: c.config.Versions.Min,
 		VersionMax: c.config.Versions.Max,
 		Features:   c.config.Features,

@@ -19,10 +19,10 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Phase is where a cell stands in its own life (specification 2.2, F5).
+// Phase is a cell's lifecycle stage.
 type Phase uint8
 
-// Phases. A cell is Booting until its state is authoritative; only then does it call itself alive.
+// Phases. A cell is Booting until its state is authoritative, and only then announces that it is alive.
 const (
 	Booting Phase = iota
 	Active
@@ -34,7 +34,7 @@ var phaseNames = [...]string{"booting", "active", "leaving"}
 // String returns the name used in status output.
 func (p Phase) String() string { return phaseNames[p] }
 
-// sendersMax bounds the replay windows kept (F13): one per member that ever spoke to us.
+// sendersMax limits the number of replay windows, one per sender.
 const sendersMax = 8192
 
 // Cell is one member of a cluster. All methods must be called from one goroutine.
@@ -45,16 +45,16 @@ type Cell struct {
 	controllers controllers
 	helpers     helpers
 
-	// What the cell is, whatever cluster it is in.
-	ownLost           clock.Instant // end of the time in which it does not vouch for its own writes, 0 = it does
-	incarnation       uint32        // of the dots it issues; durable before use (F1)
-	counter           uint64        // of the last dot issued under incarnation
-	statusIncarnation uint32        // of its own status (F47)
+	// State that survives a change of cluster.
+	ownLost           clock.Instant // until this time some of our own writes may be missing locally; 0 if none are
+	incarnation       uint32        // incarnation for new dots; persisted before use
+	counter           uint64        // counter of the last dot issued
+	statusIncarnation uint32        // incarnation of this cell's SWIM status
 	started           clock.Instant
-	now               clock.Instant // of the input being handled
+	now               clock.Instant // time of the current input
 	phase             Phase
 
-	// The cluster and the protocol parts; replaced as a whole by enter.
+	// Per-cluster state, replaced by enter.
 	cluster   Cluster
 	clusterID uint64
 	sealer    *seal.Sealer
@@ -69,70 +69,69 @@ type Cell struct {
 	plan      *placement.Plan
 	seed      *join.Seed
 	nat       *nat.Traversal
-	sockets   Sockets // nil: the network has no further ones
+	sockets   Sockets // nil if the network has no auxiliary sockets
 
-	reconciler  *reconcile.Reconciler
-	views       views
-	changes     changes
-	boot        bootState
-	isolation   isolationState
-	runner      runnerState
-	supervision supervision
-	writes      writeState
-	joining     *joinAttempt
-	arrival     *arrival  // what came along from another cluster and may not be in a snapshot yet
-	guest       lastGuest // whom this cell has let in lately
-	founding    uint64    // ticket of a cluster of its own that is not durable yet: nobody may be let in
-	unfounded   bool      // that could not be stored
-	lossOver    bool      // the directory does not know yet that what Config.Lost said is over
-	sentLately  sentRing
-	twinSeen    clock.Instant // last proof of another machine with this id
-	// What SetJoining was told last.
+	reconciler      *reconcile.Reconciler
+	views           views
+	changes         changes
+	boot            bootState
+	isolation       isolationState
+	runner          runnerState
+	supervision     supervision
+	writes          writeState
+	joining         *joinAttempt
+	arrival         *arrival  // pending join whose imported keys may not be in a snapshot yet
+	guest           lastGuest // the most recently admitted joiner
+	founding        uint64    // ticket for saving a new cluster key; no joins are accepted meanwhile
+	unfounded       bool      // saving the new cluster key failed; retried periodically
+	lossOver        bool      // recovery from Config.Lost has yet to be persisted
+	sentLately      sentRing
+	duplicateIDSeen clock.Instant // last evidence of another machine with this ID
+	// Last value passed to SetJoining.
 	joiningText string
-	narrowAt    clock.Instant // last datagram that did not fit a path, 0 = none
-	narrowLink  bool          // a link of this host is too narrow
+	mtuErrorAt  clock.Instant // when a datagram last exceeded a path MTU, or 0
+	lowMTULink  bool          // a local link's MTU is too small
 	leaving     *leaveAttempt
 	guests      guestTable
 	checks      addressChecks
 	load        loadState
 	streams     streamState
 	schedule    schedule
-	// Cells that deserve a session before their turn.
-	sessionsWanted []wire.CellID
-	stranger       stranger
-	successor      wire.CellID                   // on the ring
-	edgeDue        clock.Instant                 // of the session with it, 0 = had
-	passedOver     wire.CellID                   // a successor that is or was suspected, 0 = none
-	returns        map[wire.CellID]clock.Instant // last session because a cell came back
-	missed         map[wire.CellID]struct{}      // members that gossip could not tell something, see missedNews
-	behind         map[wire.CellID]clock.Instant // last hint to a cell that counts again
-	spoken         map[wire.CellID]spoken
-	persist        persistState
-	counters       counters
-	alarms         alarmBook
-	storageError   string // of the last storage call, "" if it succeeded
-	rollout        rolloutState
+	// Peers queued for an unscheduled anti-entropy session.
+	sessionsWanted  []wire.CellID
+	stranger        stranger
+	successor       wire.CellID                   // next cell on the gossip ring
+	edgeDue         clock.Instant                 // when to sync with the successor; 0 if done
+	passedOver      wire.CellID                   // successor that gossip skipped while it was suspected, or 0
+	returns         map[wire.CellID]clock.Instant // last session triggered by each peer's return
+	missed          map[wire.CellID]struct{}      // members that did not acknowledge gossip; see missedNews
+	behind          map[wire.CellID]clock.Instant // last hint sent to each cell restored from a backup
+	observedVersion map[wire.CellID]observedVersion
+	persist         persistState
+	counters        counters
+	alarms          alarmBook
+	storageError    string // error from the last storage call, or ""
+	rollout         rolloutState
 
 	relayLimit  nat.Limiter
-	streamLimit nat.Limiter      // the same for what belongs to streams
-	relayCopy   []byte           // a datagram to be passed on, opened to check it
+	streamLimit nat.Limiter      // rate limit for relayed stream datagrams
+	relayCopy   []byte           // scratch copy for authenticating a relayed datagram
 	mapped      []netip.AddrPort // see SetMapped
 	addresses   ownAddresses
 	candidates  [state.CandidatesMax]state.Candidate
-	contactDue  clock.Instant // of publishing the own contact, 0 = it is as published
+	contactDue  clock.Instant // when to publish the contact; 0 if it is current
 	contactSaid clock.Instant
 	againFrom   wire.CellID // see recoverAgain
 	againDue    clock.Instant
 	againCount  int
-	caughtUp    clock.Instant // next time, see catchUp
-	caughtUntil clock.Instant // 0 = not begun
+	caughtUp    clock.Instant // next catch-up session; see catchUp
+	caughtUntil clock.Instant // end of the catch-up period; 0 before it begins
 
-	// The sender of the datagram being handled: messages to it are answers and go where it came from. No
-	// address: it came through a relay.
+	// Sender of the current datagram. Replies go to its source address, which is invalid if it was relayed.
 	replyTo      wire.CellID
 	replyAddress netip.AddrPort
-	replyVia     netip.AddrPort // the relay it came through, if the sender is no member
-	arrivedVia   int            // the further socket on which it came in, 0 = the cell's own
+	replyVia     netip.AddrPort // the relay used, if the sender is not a member
+	arrivedVia   int            // auxiliary socket it arrived on; 0 for the main socket
 
 	scratch  []byte // one outgoing datagram
 	payload  []byte // one outgoing payload
@@ -140,7 +139,7 @@ type Cell struct {
 	valueBuf []byte
 }
 
-// New builds a cell from what its storage directory held. It sends nothing before Start.
+// New returns a cell for config. It sends nothing before Start, and panics if config is incomplete.
 func New(config Config) *Cell {
 	if !config.Self.Valid() || config.Random == nil || config.Entropy == nil ||
 		config.Network == nil || config.Storage == nil {
@@ -153,7 +152,7 @@ func New(config Config) *Cell {
 		config.Versions = wire.Spoken
 	}
 	if !config.Versions.Valid() {
-		panic("cell: least protocol version above the greatest")
+		panic("cell: minimum protocol version exceeds the maximum")
 	}
 	c := &Cell{
 		config:      config,
@@ -171,7 +170,7 @@ func New(config Config) *Cell {
 	return c
 }
 
-// entropyReader gives libraries that want an io.Reader the cell's source of randomness.
+// entropyReader adapts Config.Entropy to io.Reader.
 type entropyReader func([]byte)
 
 func (e entropyReader) Read(p []byte) (int, error) {
@@ -179,11 +178,11 @@ func (e entropyReader) Read(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// keysMaxDefault is MAX_KEYS of a full cell (SPEC-REVIEW Part 1 section 4.1).
+// keysMaxDefault is the default for Config.KeysMax.
 const keysMaxDefault = 65536
 
-// Start begins the life of the cell: genesis when it has no cluster, otherwise boot from the
-// snapshot, the own-write log and the saved peers (F4, F5).
+// Start bootstraps a new cluster if the cell has none. Otherwise it boots from the snapshot, the write log and the
+// saved peers.
 func (c *Cell) Start(now clock.Instant) {
 	c.now, c.started, c.runner.away = now, now, now
 	cluster := c.config.Cluster
@@ -192,7 +191,7 @@ func (c *Cell) Start(now clock.Instant) {
 		cluster.Joined = false
 		c.boot.compared = true
 		c.saveCluster(cluster, &c.founding)
-		c.log(LevelInfo, "no cluster yet: founding cluster "+hex64(seal.ClusterID(cluster.Key)))
+		c.log(LevelInfo, "no cluster yet: bootstrapping cluster "+hex64(seal.ClusterID(cluster.Key)))
 		c.enter(cluster)
 	} else {
 		c.enter(cluster)
@@ -205,7 +204,7 @@ func (c *Cell) Start(now clock.Instant) {
 	c.drain()
 }
 
-// enter makes the cell part of a cluster with empty state and fresh protocol parts.
+// enter switches to cluster, with an empty store and fresh protocol state.
 func (c *Cell) enter(cluster Cluster) {
 	k0, k1 := seal.HashKey(cluster.Key)
 	self := c.config.Self
@@ -213,13 +212,13 @@ func (c *Cell) enter(cluster Cluster) {
 	if c.sealer == nil {
 		c.sealer = seal.NewSealer(cluster.Key, self, c.incarnation)
 	} else {
-		c.sealer.Rekey(cluster.Key) // its counter goes on: this cell may have used the key before (F13)
+		c.sealer.Rekey(cluster.Key) // keeps the nonce counter, since the key may have been used before
 	}
 	c.opener = seal.NewOpener(cluster.Key, sendersMax)
 	c.opener.Speak(c.config.Versions)
 	c.store = crdt.New(crdt.Options{
 		Self: self, HashKey0: k0, HashKey1: k1, KeysMax: c.config.KeysMax,
-		OwnSequence: c.issued(), // a cluster that is entered again knows the writes of this run
+		OwnSequence: c.issued(), // a rejoined cluster may hold writes from this run
 	})
 	c.members = overlay.NewMembers(self)
 	c.guard = overlay.NewGuard(c.config.Random)
@@ -257,7 +256,7 @@ func (c *Cell) enter(cluster Cluster) {
 	c.schedule = schedule{}
 	c.successor, c.edgeDue, c.passedOver = 0, 0, 0
 	c.stranger = stranger{}
-	c.spoken = nil
+	c.observedVersion = nil
 	c.ownLost = 0
 	c.sessionsWanted, c.returns = nil, make(map[wire.CellID]clock.Instant)
 	c.missed = make(map[wire.CellID]struct{})
@@ -283,7 +282,7 @@ func (c *Cell) Receive(now clock.Instant, from netip.AddrPort, datagram []byte) 
 		return
 	}
 	c.keepSealed(header.Type, datagram)
-	mine := header.Sender != c.config.Self || c.mayHaveSent(trailer) // opening moves the seal
+	mine := header.Sender != c.config.Self || c.mayHaveSent(trailer) // check first: opening overwrites the tag
 	header, payload, hop, err := c.opener.OpenHop(datagram)
 	if err != nil {
 		c.counters.unsealed++
@@ -319,7 +318,7 @@ func (c *Cell) Receive(now clock.Instant, from netip.AddrPort, datagram []byte) 
 	}
 	c.heardVersion(header.Sender, header.Version)
 	c.heard(header.Sender, from, header.Type)
-	c.heardLife(header.Sender)
+	c.detectRestart(header.Sender)
 	c.guests.speaks(header.Sender, header.Version)
 	c.replyTo, c.replyAddress = header.Sender, from
 	c.dispatch(from, header, payload)
@@ -358,7 +357,7 @@ func (c *Cell) dispatch(from netip.AddrPort, header wire.Header, payload []byte)
 		c.receivePunch(sender, from, header, payload)
 	case wire.TypePunchKeep:
 	case wire.TypeLeave:
-		c.detector.ProbeNow(c.now, sender) // a hint only (F8)
+		c.detector.ProbeNow(c.now, sender) // the message is only a hint
 	default:
 		if !c.controllers.datagram(header, payload) {
 			c.counters.unhandled++
@@ -366,7 +365,7 @@ func (c *Cell) dispatch(from netip.AddrPort, header wire.Header, payload []byte)
 	}
 }
 
-// Tick does what is due. Calling it early is harmless.
+// Tick runs the timers that are due. Calling it early is harmless.
 func (c *Cell) Tick(now clock.Instant) {
 	c.now = now
 	c.streams.mux.Tick(now)
@@ -388,7 +387,7 @@ func (c *Cell) Tick(now clock.Instant) {
 	c.drain()
 }
 
-// Deadline returns when Tick wants to be called next.
+// Deadline returns the time of the next Tick.
 func (c *Cell) Deadline() clock.Instant {
 	next := clock.Earliest(c.detector.Deadline(), c.gossip.Deadline())
 	directs := c.runner.listed && c.runner.works()
@@ -398,7 +397,7 @@ func (c *Cell) Deadline() clock.Instant {
 		next = clock.Earliest(next, c.views.planDue)
 	case directs && c.views.runDirty:
 		return c.now
-	case directs: // without a helper there is nobody to do anything
+	case directs: // actions need a connected helper
 		next = clock.Earliest(next, clock.Earliest(c.reconciler.Deadline(), c.rollout.due))
 	}
 	next = clock.Earliest(next, c.streams.mux.Deadline())
@@ -413,16 +412,16 @@ func (c *Cell) Deadline() clock.Instant {
 	return clock.Earliest(next, c.scheduleDeadline())
 }
 
-// Self returns the id of the cell.
+// Self returns the cell's ID.
 func (c *Cell) Self() wire.CellID { return c.config.Self }
 
-// Phase returns where the cell stands in its life.
+// Phase returns the cell's lifecycle stage.
 func (c *Cell) Phase() Phase { return c.phase }
 
-// Store gives tests and checkers a look at the replicated state. Nobody else may change it.
+// Store returns the replicated state, for tests. The caller must not modify it.
 func (c *Cell) Store() *crdt.Store { return c.store }
 
-// AliveCount returns how many cells, this one included, the store calls alive.
+// AliveCount returns the number of cells with status alive, including this one.
 func (c *Cell) AliveCount() int {
 	v := &c.views
 	if !v.counted {
@@ -436,8 +435,8 @@ func (c *Cell) AliveCount() int {
 	return v.alive
 }
 
-// Joined reports whether the cell is in a cluster that it will not leave by itself.
+// Joined reports whether the cell has joined a cluster or been joined by another cell.
 func (c *Cell) Joined() bool { return c.cluster.Joined }
 
-// ClusterID returns the identity of the cluster the cell is in (F7).
+// ClusterID returns the ID of the cell's cluster.
 func (c *Cell) ClusterID() uint64 { return c.clusterID }

@@ -35,7 +35,7 @@ func TestWhichVersionIsSpoken(t *testing.T) {
 	}
 	m.Versions = wire.Versions{Min: 2, Max: 4}
 	begin := c.now
-	for c.now = begin; c.now < begin.Add(spokenFor); c.now = c.now.Add(time.Second) {
+	for c.now = begin; c.now < begin.Add(observedVersionTTL); c.now = c.now.Add(time.Second) {
 		c.heardVersion(20, 3)
 		if got, _ := c.versionFor(20); got != 3 {
 			t.Fatalf("%v after it was heard in 3 it is written to in %d", c.now.Sub(begin), got)
@@ -43,9 +43,9 @@ func TestWhichVersionIsSpoken(t *testing.T) {
 	}
 	c.heardVersion(20, 3) // both may say so because the other does: for a second the contact counts
 	if got, _ := c.versionFor(20); got != 4 {
-		t.Errorf("after %v the contact does not count: %d", spokenFor, got)
+		t.Errorf("after %v the contact does not count: %d", observedVersionTTL, got)
 	}
-	c.now = c.now.Add(spokenPause)
+	c.now = c.now.Add(observedVersionGap)
 	c.heardVersion(20, 3)
 	if got, _ := c.versionFor(20); got != 3 {
 		t.Errorf("heard in 3 again after a pause: written to in %d", got)
@@ -135,16 +135,16 @@ func TestTheSaferReading(t *testing.T) {
 	}
 	mine := state.CellContact{SecretHash: 9}
 	c.viewIdentity(&cellView{id: 7, hasContact: true, contact: mine})
-	if c.twinSeen != 0 {
+	if c.duplicateIDSeen != 0 {
 		t.Fatal("the cell takes itself for another one")
 	}
 	mine.SecretHash = 10
 	c.viewIdentity(&cellView{id: 8, hasContact: true, contact: mine})
-	if c.twinSeen != 0 {
+	if c.duplicateIDSeen != 0 {
 		t.Fatal("another cell is taken for a twin")
 	}
 	c.viewIdentity(&cellView{id: 7, hasContact: true, contact: mine})
-	if c.twinSeen == 0 {
+	if c.duplicateIDSeen == 0 {
 		t.Error("a twin is not noticed")
 	}
 }

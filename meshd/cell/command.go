@@ -16,8 +16,7 @@ import (
 	"colloid.net/workload"
 )
 
-// Command carries out one request of the local socket. reply is called exactly once, at once or later:
-// after a write is durable, after a join, after a leave.
+// Command executes a request from the control socket. It calls reply exactly once, possibly after returning.
 func (c *Cell) Command(now clock.Instant, request Request, reply func(Response)) {
 	c.now = now
 	c.command(request, reply)
@@ -71,8 +70,8 @@ func document(v any) Response { return controller.JSON(v) }
 
 func failure(errno uint16, text string) Response { return controller.Failure(errno, text) }
 
-// writeCommand checks a write completely before anything is changed: the name, the value, the caller's
-// knowledge of what it supersedes (F55), this cell's own (F56), and room (F50).
+// writeCommand validates a write before changing anything: the key, the value, the values it supersedes, whether this
+// cell has synced, and the key limit.
 func (c *Cell) writeCommand(request Request, reply func(Response)) {
 	write, err := api.ParseWriteRequest(request.Payload)
 	if err != nil {
@@ -103,7 +102,7 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 	})
 }
 
-// operatorValue is what a write is about to replace: the newest of the values.
+// operatorValue returns the newest value of a key.
 func (c *Cell) operatorValue(name string) []byte {
 	value, _ := c.newest([]byte(name))
 	return slices.Clone(value)
@@ -135,7 +134,7 @@ func (c *Cell) checkWrite(code api.Code, write api.WriteRequest) (Response, bool
 		return Response{Status: api.NotFound}, false
 	}
 	if code == api.CodeResolve && write.Expect <= api.ExpectAbsent {
-		return failure(api.ErrorInvalid, write.Key+": resolve must say which values it supersedes"), false
+		return failure(api.ErrorInvalid, write.Key+": resolve must list the values it supersedes"), false
 	}
 	switch {
 	case write.Expect == api.ExpectAny:
@@ -144,8 +143,8 @@ func (c *Cell) checkWrite(code api.Code, write api.WriteRequest) (Response, bool
 	default:
 		return Response{Status: api.Conflict, Payload: c.getReply(write.Key).Payload}, false
 	}
-	if !found && c.store.Len() >= c.keyRoom() {
-		return failure(api.ErrorNoSpace, fmt.Sprintf("%s: the cluster holds %d keys, 90 %% of what its smallest cell can",
+	if !found && c.store.Len() >= c.keyLimit() {
+		return failure(api.ErrorNoSpace, fmt.Sprintf("%s: the cluster holds %d keys, 90 %% of its smallest cell's limit",
 			write.Key, c.store.Len())), false
 	}
 	return Response{}, true
@@ -157,11 +156,11 @@ func (c *Cell) checkWriteName(code api.Code, write api.WriteRequest) (Response, 
 		return failure(api.ErrorInvalid, fmt.Sprintf("key name of %d bytes: want 1 to %d", len(name), wire.NameMax)), false
 	}
 	if state.CategoryOf(name) != state.Operator || write.Key == state.DoorKey {
-		return failure(api.ErrorInvalid, write.Key+": this key is written by the cells themselves"), false
+		return failure(api.ErrorInvalid, write.Key+": this key is read-only; the cells manage it"), false
 	}
 	if !state.IsWorkload(name) {
-		return failure(api.ErrorInvalid, fmt.Sprintf("%q is no workload key: want spread.NAME, stateful.NAME or "+
-			"wasm.NAME, where NAME is 1 to 63 of a-z, 0-9 and -", write.Key)), false
+		return failure(api.ErrorInvalid, fmt.Sprintf("%q is not a workload key: want spread.NAME, stateful.NAME or "+
+			"wasm.NAME, where NAME is 1 to 63 characters from a-z, 0-9 and -", write.Key)), false
 	}
 	if len(write.Value) > wire.ValueMax {
 		return failure(api.ErrorInvalid, fmt.Sprintf("%s: specification of %d bytes: at most %d",
@@ -182,13 +181,13 @@ func (c *Cell) checkWriteName(code api.Code, write api.WriteRequest) (Response, 
 	}
 	if other := c.namesake(write.Key); other != "" && !c.holds(write.Key) {
 		return failure(api.ErrorExists, write.Key+": "+other+
-			" has this name: workloads of all kinds share their names, delete it first or choose another"), false
+			" has this name, and names must be unique across workload kinds: delete it or choose another name"), false
 	}
 	return Response{}, true
 }
 
-// namesake returns a workload of another kind with the name of key, "" if there is none. What a cell says of its
-// instances and denials is kept under the name alone, so two would overwrite each other's.
+// namesake returns the key of a workload of another kind with the same name, or "". Endpoints and denials are keyed by
+// name alone, so the two would overwrite each other's.
 func (c *Cell) namesake(key string) string {
 	name := state.WorkloadName(key)
 	for _, kind := range []string{state.PrefixSpread, state.PrefixStateful, state.PrefixWasm} {
@@ -199,7 +198,7 @@ func (c *Cell) namesake(key string) string {
 	return ""
 }
 
-// holds reports whether a key has a value, or is about to.
+// holds reports whether key has a value or a pending write.
 func (c *Cell) holds(key string) bool {
 	if register, found := c.store.Get([]byte(key)); found && !register.Absent() {
 		return true
@@ -207,8 +206,8 @@ func (c *Cell) holds(key string) bool {
 	return slices.ContainsFunc(c.writes.pending, func(w pendingWrite) bool { return w.key == key })
 }
 
-// keyRoom is 90 % of the smallest store of any member (F50).
-func (c *Cell) keyRoom() int {
+// keyLimit returns 90% of the smallest key limit among the members.
+func (c *Cell) keyLimit() int {
 	smallest := c.config.KeysMax
 	for _, view := range c.views.cells {
 		if view.hasContact && view.contact.KeysMax > 0 && view.contact.KeysMax < smallest &&
@@ -247,13 +246,13 @@ func (c *Cell) entryValues(key string, r register) []api.EntryValue {
 		})
 	}
 	if len(values) > 1 && state.IsWorkload([]byte(key)) {
-		tellApart(values)
+		annotateDifferences(values)
 	}
 	return values
 }
 
-// tellApart adds to the texts of competing specifications in what they differ.
-func tellApart(values []api.EntryValue) {
+// annotateDifferences annotates conflicting specs with their differences.
+func annotateDifferences(values []api.EntryValue) {
 	versions := make([]*workload.Spec, len(values))
 	for i := range values {
 		if spec, err := workload.Decode(values[i].Value); err == nil {
@@ -267,7 +266,7 @@ func tellApart(values []api.EntryValue) {
 	}
 }
 
-// listMax bounds the names in one listing; more are cut, which the caller sees by the count.
+// listMax limits the keys in one listing. The caller detects truncation from the count.
 const listMax = 100000
 
 func (c *Cell) listReply(prefix string) Response {
@@ -282,7 +281,7 @@ func (c *Cell) listReply(prefix string) Response {
 	return document(list)
 }
 
-// forget declares a cell gone for good (SPEC-REVIEW Part 1 section 2.2).
+// forget permanently removes a dead or leaving cell.
 func (c *Cell) forget(payload []byte, reply func(Response)) {
 	if len(payload) != 8 {
 		reply(failure(api.ErrorInvalid, "forget: malformed request"))
@@ -295,7 +294,7 @@ func (c *Cell) forget(payload []byte, reply func(Response)) {
 		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
 	case id == c.config.Self:
-		reply(failure(api.ErrorInvalid, "a cell does not forget itself: use `colloid leave`"))
+		reply(failure(api.ErrorInvalid, "a cell cannot forget itself: use `colloid leave`"))
 		return
 	case view == nil || !view.hasStatus:
 		reply(Response{Status: api.NotFound})
@@ -309,7 +308,7 @@ func (c *Cell) forget(payload []byte, reply func(Response)) {
 	reply(Response{Status: api.OK})
 }
 
-// declareGone states that a cell does not come back, and withdraws what it said.
+// declareGone marks a cell as gone and deletes its keys.
 func (c *Cell) declareGone(id wire.CellID) {
 	status := state.CellStatus{
 		Life: state.Gone, Incarnation: c.views.cells[id].status.Incarnation, Claimants: []wire.CellID{c.config.Self},
@@ -335,7 +334,7 @@ func (c *Cell) keysOf(id wire.CellID) []string {
 	return names
 }
 
-// door opens or shuts the cluster to joiners without the key (decision D1).
+// door sets or clears the join lock.
 func (c *Cell) door(payload []byte, reply func(Response)) {
 	if len(payload) != 1 || payload[0] > 1 {
 		reply(failure(api.ErrorInvalid, "lock: malformed request"))

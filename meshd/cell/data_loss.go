@@ -8,21 +8,21 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A cell whose files are damaged must not take what is left for all there is: it would stop what it no longer knows
-// of and let in whom a lost lock kept out. It stays booting, which keeps what runs, lets nobody in and takes no
-// configuration, until another member of its cluster has told it everything or an operator does without (F157).
+// A cell with corrupt state must not treat it as complete: it would stop workloads whose specs were lost and, if the
+// join lock was lost, accept joins without a token. It stays in Booting until it has synced with a peer or an operator
+// accepts the loss.
 
-// showLost raises the alarm about it.
+// showLost raises the data-loss alarm.
 func (c *Cell) showLost() {
-	hint := "put the file back from a backup, if there is one, with colloid stopped; then say that this is all: `colloid accept-loss`"
+	hint := "stop colloid and restore the file from a backup if you have one; then run `colloid accept-loss`"
 	if c.cluster.Joined {
-		hint = "it takes the state from the first cell of its cluster that answers; if none is left: `colloid accept-loss`"
+		hint = "the state will be recovered from the first cell that responds; if none is left, run `colloid accept-loss`"
 	}
 	c.alarms.raise(alarmLost, "critical", "configuration of this cell may be lost: "+c.config.Lost+
-		". It stops and starts nothing, lets nobody in and takes no configuration", hint)
+		". Until it recovers, it starts and stops no instances and rejects joins and writes", hint)
 }
 
-// endLoss: the state is complete again, or is taken to be.
+// endLoss marks the state as complete again.
 func (c *Cell) endLoss() {
 	if c.config.Lost == "" {
 		return
@@ -30,20 +30,20 @@ func (c *Cell) endLoss() {
 	c.config.Lost = ""
 	c.alarms.clear(alarmLost)
 	c.lossOver, c.persist.stateDirty = true, true
-	c.saveSnapshot() // before the directory forgets that it lost something, see snapshotStored
+	c.saveSnapshot() // must precede clearing the loss marker; see snapshotStored
 }
 
-// acceptLoss is the operator's word for it.
+// acceptLoss handles `colloid accept-loss`.
 func (c *Cell) acceptLoss(reply func(Response)) {
 	if c.config.Lost == "" || c.phase != Booting {
-		reply(failure(api.ErrorInvalid, "nothing is lost here: see `colloid status`"))
+		reply(failure(api.ErrorInvalid, "this cell has not lost any state: see `colloid status`"))
 		return
 	}
 	c.becomeAuthoritative("an operator accepted the loss of " + c.config.Lost)
 	reply(Response{Status: api.OK})
 }
 
-// wholeCluster reports whether there is nobody else to ask.
+// wholeCluster reports whether this cell is the only member.
 func (c *Cell) wholeCluster() bool {
 	if !c.cluster.Joined && c.members.Len() == 0 {
 		return true
@@ -52,7 +52,7 @@ func (c *Cell) wholeCluster() bool {
 		return false
 	}
 	for _, id := range c.cellIDs() {
-		if view := c.views.cells[id]; id != c.config.Self && view.hasContact && !c.isFormer(view) &&
+		if view := c.views.cells[id]; id != c.config.Self && view.hasContact && !c.isPreviousID(view) &&
 			(!view.hasStatus || view.status.Life != state.Gone) {
 			return false
 		}
@@ -60,9 +60,9 @@ func (c *Cell) wholeCluster() bool {
 	return true
 }
 
-// isFormer reports whether a cell is what this one was before it got a new id. In a cluster that never had a second
-// cell every other one is; elsewhere the one that was on this host, under this address.
-func (c *Cell) isFormer(view *cellView) bool {
+// isPreviousID reports whether view is this cell under a previous ID. In a cluster that never had a second machine, any
+// other ID is; otherwise the host and address must match.
+func (c *Cell) isPreviousID(view *cellView) bool {
 	if !c.cluster.Joined {
 		return true
 	}
@@ -70,21 +70,21 @@ func (c *Cell) isFormer(view *cellView) bool {
 		view.contact.Candidates[0].Address == c.config.Addresses[0].Address
 }
 
-// dropFormer declares what this cell was before gone: nobody else ever would while it is alone.
-func (c *Cell) dropFormer() {
+// dropPreviousIDs marks this cell's previous IDs as gone. In a one-cell cluster no peer would do so.
+func (c *Cell) dropPreviousIDs() {
 	if !c.config.Renewed {
 		return
 	}
 	var former []wire.CellID
 	for _, id := range slices.Clone(c.cellIDs()) {
-		if view := c.views.cells[id]; id != c.config.Self && view.hasContact && c.isFormer(view) &&
+		if view := c.views.cells[id]; id != c.config.Self && view.hasContact && c.isPreviousID(view) &&
 			(!view.hasStatus || view.status.Life != state.Gone) {
 			former = append(former, id)
 		}
 	}
 	c.config.Renewed = false
 	for _, id := range former {
-		c.log(LevelInfo, "cell "+id.String()+" was this one before it got a new id: gone")
+		c.log(LevelInfo, "cell "+id.String()+" is a previous ID of this cell; marking it gone")
 		c.declareGone(id)
 	}
 }

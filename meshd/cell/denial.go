@@ -2,27 +2,25 @@ package cell
 
 import "colloid.net/meshd/state"
 
-// denialPauseMax bounds how long a refusal is believed, in periods of garbageInterval.
-const denialPauseMax = 16
+// denialBackoffMax is the maximum lifetime of a denial, in units of garbageInterval.
+const denialBackoffMax = 16
 
-// denialID is what a host refused: a workload in one version.
+// denialID identifies a workload revision that the host denied.
 type denialID struct{ keyHash, digest uint64 }
 
-// denialAge is how a refusal of this cell grows old, in periods of garbageInterval.
+// denialAge is the retry backoff of a denial, in units of garbageInterval.
 type denialAge struct {
-	left  int // until it is withdrawn
-	pause int // how long it was believed the last time
+	left  int // time until it is withdrawn
+	pause int // previous backoff
 }
 
-// reviewDenials withdraws refusals of this cell once in a while, so that they are earned anew. Not all of them come
-// from a policy, whose change withdraws them at once: a registry that had no such image may have it now, and a
-// file that was missing may be there. The first time that is after one or two periods, then after twice as many as
-// the last time. While every copy has a place elsewhere nothing is gained by asking again, and a refusal stays. One
-// of a workload that is no more goes. It runs once per garbageInterval.
+// reviewDenials withdraws this cell's denials with exponential backoff so that the workloads are retried: a missing
+// image or file may have appeared. A denial stays while all replicas are placed elsewhere, and is deleted with its
+// workload. It runs once per garbageInterval.
 func (c *Cell) reviewDenials() {
 	for id := range c.runner.denials {
 		if view := c.views.byHash[id.keyHash]; view == nil || view.digest != id.digest {
-			delete(c.runner.denials, id) // so there are at most as many as workloads
+			delete(c.runner.denials, id) // keeps the map bounded by the number of workloads
 		}
 	}
 	if !c.runner.listed || c.phase == Booting {
@@ -48,7 +46,7 @@ func (c *Cell) reviewDenials() {
 		}
 		if age.left--; age.left <= 0 {
 			c.publish(state.DenyKey(at.cell, at.workload), nil)
-			age.pause = min(2*age.pause, denialPauseMax)
+			age.pause = min(2*age.pause, denialBackoffMax)
 			age.left = age.pause
 		}
 		c.runner.denials[id] = age

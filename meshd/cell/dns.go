@@ -10,9 +10,8 @@ import (
 	"colloid.net/workload"
 )
 
-// Names lists the ready instances of all workloads by name, as containers of this host reach them (F158).
-// gateways are addresses of the host that containers reach, for what runs in the host's own network where
-// the cell's address is a loopback one. Two kinds of workloads with one name share it.
+// Names returns the ready instances of each workload name, with addresses that local containers can reach. For
+// host-network instances, gateways replace the cell's address if that is a loopback address.
 func (c *Cell) Names(gateways []netip.Addr) map[string][]names.Target {
 	table := make(map[string][]names.Target)
 	for _, actual := range c.actualSorted() {
@@ -80,8 +79,7 @@ func (c *Cell) nearTarget(actual *reconcile.Actual, gateways []netip.Addr) names
 	return target
 }
 
-// farPorts fills in the ports at which an instance of another cell answers. Without one it cannot be reached
-// from here.
+// farPorts sets the published ports of a remote instance and reports whether it has any.
 func farPorts(target *names.Target, spec *workload.Spec, published []uint16) bool {
 	for i, number := range published {
 		if number == 0 {

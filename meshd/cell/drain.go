@@ -8,8 +8,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// viewDrain mirrors an operator's wish that a cell be empty. Several values at once, of which one says so, mean
-// yes: the safer reading until somebody resolves it (decision D1 does the same for the door).
+// viewDrain updates the view of a drain key. If concurrent values disagree, the cell counts as drained.
 func (c *Cell) viewDrain(key string) {
 	id, ok := state.SplitDrain(key)
 	if !ok {
@@ -33,19 +32,18 @@ func (c *Cell) isDrained(id wire.CellID) bool {
 	return drained
 }
 
-// withdrawDrain ends the wish that this cell be empty: it belongs to a life in the cluster, which ends when the cell
-// leaves, as it does when it is forgotten (see keysOf). Where the cluster did not hear of the end, as the cell left
-// out of reach, the wish is withdrawn when the cell has joined again: whoever connects a machine wants it in use.
+// withdrawDrain clears this cell's drain flag when it leaves. It also runs after a join, in case the cell left while
+// unreachable: an operator who connects a machine expects it to be used.
 func (c *Cell) withdrawDrain() {
 	if c.isDrained(c.config.Self) {
 		c.publish(state.DrainKey(c.config.Self), nil)
 	}
 }
 
-// drainAbandon is the wish of a DRAIN request that goes on although volumes stay behind; 1 is a plain yes.
+// drainAbandon is the DRAIN mode that allows leaving volumes behind. Mode 1 is a normal drain.
 const drainAbandon = 2
 
-// drainCommand closes a cell for new work and moves what it runs, or ends that. Any cell can be meant.
+// drainCommand starts or cancels the drain of any cell.
 func (c *Cell) drainCommand(payload []byte, reply func(Response)) {
 	if len(payload) != 9 || payload[8] > drainAbandon {
 		reply(failure(api.ErrorInvalid, "drain: malformed request"))

@@ -8,34 +8,32 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Two machines with one id, as a cloned disk gives them, overrule each other: the contact of the cell leads to
-// one and to the other in turns, each time under a higher incarnation. Every cell sees that in the store, so
-// every cell's status can say it, not only that of the two (F2, F3). A machine that moves between networks
-// changes its address without a new incarnation; one that is restarted elsewhere does not come back to the old
-// address again and again.
+// Two machines with the same ID, typically from a cloned disk, keep overwriting each other's contact, each time with a
+// higher incarnation. Every cell can see the address alternate and raise an alarm. By contrast, a roaming machine keeps
+// its incarnation, and one restarted elsewhere does not keep returning to its old address.
 const (
-	twinReturns = 3
-	twinWindow  = 10 * time.Minute
+	duplicateIDSwitches = 3
+	duplicateIDWindow   = 10 * time.Minute
 )
 
-// twinWatch follows the addresses of one cell.
-type twinWatch struct {
-	address     netip.AddrPort // where its contact leads
-	earlier     netip.AddrPort // where it led before
-	incarnation uint32         // under which that was written
-	returns     int            // to the earlier address, within the window
-	since       clock.Instant  // of the first of them
+// duplicateIDWatch tracks one cell's address changes.
+type duplicateIDWatch struct {
+	address     netip.AddrPort // current address
+	earlier     netip.AddrPort // previous address
+	incarnation uint32         // incarnation that wrote the contact
+	returns     int            // switches back to the previous address within the window
+	since       clock.Instant  // time of the first switch
 	last        clock.Instant
 }
 
-// saw takes the next contact of the cell. It reports whether two machines seem to be behind it.
-func (t *twinWatch) saw(now clock.Instant, address netip.AddrPort, incarnation uint32) {
+// saw records a new contact for the cell.
+func (t *duplicateIDWatch) saw(now clock.Instant, address netip.AddrPort, incarnation uint32) {
 	if address == t.address || incarnation < t.incarnation {
 		t.incarnation = max(t.incarnation, incarnation)
 		return
 	}
 	if address == t.earlier && incarnation > t.incarnation {
-		if t.returns == 0 || now.Sub(t.since) > twinWindow {
+		if t.returns == 0 || now.Sub(t.since) > duplicateIDWindow {
 			t.returns, t.since = 0, now
 		}
 		t.returns++
@@ -44,14 +42,13 @@ func (t *twinWatch) saw(now clock.Instant, address netip.AddrPort, incarnation u
 	t.earlier, t.address, t.incarnation = t.address, address, incarnation
 }
 
-// twins reports whether two machines are taken to use the id; it is forgotten when they have been quiet for the
-// length of the window.
-func (t *twinWatch) twins(now clock.Instant) bool {
-	return t.returns >= twinReturns && now.Sub(t.last) <= twinWindow
+// duplicated reports whether two machines appeared to use the ID within the last duplicateIDWindow.
+func (t *duplicateIDWatch) duplicated(now clock.Instant) bool {
+	return t.returns >= duplicateIDSwitches && now.Sub(t.last) <= duplicateIDWindow
 }
 
-// watchTwins looks at a contact that has changed.
-func (c *Cell) watchTwins(view *cellView, key string) {
+// watchDuplicateID checks a changed contact for signs of a duplicate ID.
+func (c *Cell) watchDuplicateID(view *cellView, key string) {
 	register, found := c.store.Get([]byte(key))
 	if !found || !view.hasContact || len(view.contact.Candidates) == 0 {
 		return
@@ -60,11 +57,11 @@ func (c *Cell) watchTwins(view *cellView, key string) {
 	if !ok || dot.Actor != view.id {
 		return
 	}
-	view.twins.saw(c.now, view.contact.Candidates[0].Address, dot.Incarnation())
+	view.duplicated.saw(c.now, view.contact.Candidates[0].Address, dot.Incarnation())
 }
 
-// alarm is the text about a cell behind which two machines are.
-func (t *twinWatch) alarm(id wire.CellID) (text, hint string) {
+// alarm returns the duplicate ID alarm.
+func (t *duplicateIDWatch) alarm(id wire.CellID) (text, hint string) {
 	return "two machines use the id of cell " + id.String() + ", one at " + t.address.String() + " and one at " +
 			t.earlier.String(),
 		"a disk image was cloned: stop colloid on one of them, remove its cell_id file, start it again"

@@ -14,7 +14,7 @@ import (
 func TestTwinsAreToldFromTravellers(t *testing.T) {
 	a, b, c := netip.MustParseAddrPort("10.0.0.1:1"), netip.MustParseAddrPort("10.0.0.2:1"), netip.MustParseAddrPort("10.0.0.3:1")
 	at := func(d time.Duration) clock.Instant { return clock.Instant(0).Add(d) }
-	run := func(pause time.Duration, raise uint32, addresses ...netip.AddrPort) (w twinWatch, end clock.Instant) {
+	run := func(pause time.Duration, raise uint32, addresses ...netip.AddrPort) (w duplicateIDWatch, end clock.Instant) {
 		for i, address := range addresses {
 			end = at(time.Duration(i+1) * pause)
 			w.saw(end, address, 1+uint32(i)*raise)
@@ -22,17 +22,17 @@ func TestTwinsAreToldFromTravellers(t *testing.T) {
 		return w, end
 	}
 	turns := []netip.AddrPort{a, b, a, b, a}
-	if w, end := run(time.Second, 1, turns...); !w.twins(end) || w.twins(end.Add(twinWindow+1)) {
+	if w, end := run(time.Second, 1, turns...); !w.duplicated(end) || w.duplicated(end.Add(duplicateIDWindow+1)) {
 		t.Errorf("twins: %+v", w)
 	}
-	for name, w := range map[string]func() (twinWatch, clock.Instant){
-		"roams":           func() (twinWatch, clock.Instant) { return run(time.Second, 0, turns...) },
-		"moves":           func() (twinWatch, clock.Instant) { return run(time.Second, 1, a, b, c, b, c) },
-		"there and back":  func() (twinWatch, clock.Instant) { return run(time.Second, 1, a, b, a) },
-		"stays":           func() (twinWatch, clock.Instant) { return run(time.Second, 1, a, a, a, a, a) },
-		"once in a while": func() (twinWatch, clock.Instant) { return run(twinWindow, 1, turns...) },
+	for name, w := range map[string]func() (duplicateIDWatch, clock.Instant){
+		"roams":           func() (duplicateIDWatch, clock.Instant) { return run(time.Second, 0, turns...) },
+		"moves":           func() (duplicateIDWatch, clock.Instant) { return run(time.Second, 1, a, b, c, b, c) },
+		"there and back":  func() (duplicateIDWatch, clock.Instant) { return run(time.Second, 1, a, b, a) },
+		"stays":           func() (duplicateIDWatch, clock.Instant) { return run(time.Second, 1, a, a, a, a, a) },
+		"once in a while": func() (duplicateIDWatch, clock.Instant) { return run(duplicateIDWindow, 1, turns...) },
 	} {
-		if w, end := w(); w.twins(end) {
+		if w, end := w(); w.duplicated(end) {
 			t.Errorf("%s: %+v", name, w)
 		}
 	}

@@ -14,14 +14,14 @@ import (
 	"colloid.net/workload"
 )
 
-// environmentID is the part of a digest that stands in keys.
+// environmentID returns the digest prefix used in keys.
 func environmentID(digest [32]byte) uint64 { return binary.BigEndian.Uint64(digest[:]) }
 
-// partSizeMax is what one key holds of a sealed environment, behind the number of parts.
+// partSizeMax is the number of sealed bytes per key, after the one-byte part count.
 const partSizeMax = wire.ValueMax - 1
 
-// environmentCommand seals what the command line read, and stores it unless only the digest is asked for. The
-// plain values go no further than this call: not to the log, not to the store (F83).
+// environmentCommand seals a workload's secrets and files and stores them, unless only the digest is requested. The
+// plaintext is never logged or stored.
 func (c *Cell) environmentCommand(payload []byte, reply func(Response)) {
 	request, err := api.ParseEnvironmentRequest(payload)
 	if err != nil {
@@ -29,7 +29,7 @@ func (c *Cell) environmentCommand(payload []byte, reply func(Response)) {
 		return
 	}
 	if !state.IsWorkload([]byte(request.Key)) {
-		reply(failure(api.ErrorInvalid, fmt.Sprintf("%.80q is no workload key", request.Key)))
+		reply(failure(api.ErrorInvalid, fmt.Sprintf("%.80q is not a workload key", request.Key)))
 		return
 	}
 	if _, err := workload.DecodeEnvironment(request.Plain); err != nil {
@@ -48,8 +48,8 @@ func (c *Cell) environmentCommand(payload []byte, reply func(Response)) {
 		return
 	}
 	keys, values := environmentParts(name, digest, sealed)
-	if c.store.Len()+len(keys) > c.keyRoom() {
-		reply(failure(api.ErrorNoSpace, fmt.Sprintf("%s: the cluster holds %d keys, 90 %% of what its smallest cell can",
+	if c.store.Len()+len(keys) > c.keyLimit() {
+		reply(failure(api.ErrorNoSpace, fmt.Sprintf("%s: the cluster holds %d keys, 90 %% of its smallest cell's limit",
 			request.Key, c.store.Len())))
 		return
 	}
@@ -62,7 +62,7 @@ func (c *Cell) environmentCommand(payload []byte, reply func(Response)) {
 	})
 }
 
-// storeParts makes all parts durable and visible before it calls done, once.
+// storeParts writes all parts and calls done once they are durable and visible.
 func (c *Cell) storeParts(key string, keys []string, values [][]byte, done func(error)) {
 	waiting := len(keys)
 	var failed error
@@ -79,7 +79,7 @@ func (c *Cell) storeParts(key string, keys []string, values [][]byte, done func(
 	}
 }
 
-// environmentParts spreads a sealed environment over keys: how many there are, then a share of the bytes.
+// environmentParts splits a sealed environment across keys. Each value starts with the part count.
 func environmentParts(name string, digest [32]byte, sealed []byte) (keys []string, values [][]byte) {
 	count := (len(sealed) + partSizeMax - 1) / partSizeMax
 	if count > state.EnvironmentPartsMax {
@@ -93,8 +93,7 @@ func environmentParts(name string, digest [32]byte, sealed []byte) (keys []strin
 	return keys, values
 }
 
-// openEnvironment puts the parts together and opens them. While parts are missing, or are not what the digest
-// names, there is no environment: it comes whole or not at all (F83).
+// openEnvironment reassembles and decrypts an environment. It fails if a part is missing or the digest does not match.
 func (c *Cell) openEnvironment(name string, digest [32]byte) (*workload.Environment, error) {
 	var sealed []byte
 	for part, count := 0, 1; part < count; part++ {
@@ -115,7 +114,7 @@ func (c *Cell) openEnvironment(name string, digest [32]byte) (*workload.Environm
 	return workload.DecodeEnvironment(plain)
 }
 
-// startable reports whether the environment of a workload is here.
+// startable reports whether the workload's environment has been replicated to this cell.
 func (c *Cell) startable(w *placement.Workload) bool {
 	if w.Spec.EnvironmentDigest == ([32]byte{}) {
 		return true
@@ -124,8 +123,8 @@ func (c *Cell) startable(w *placement.Workload) bool {
 	return err == nil
 }
 
-// fillEnvironment adds to a start what its specification only names. It reports false when that is gone. To stand by none of
-// it is needed, so it goes nowhere before an instance does; before an update the host's policy looks at it.
+// fillEnvironment attaches the decrypted environment to an action and reports false if it is unavailable. A failover
+// candidate's prefetch gets no secrets; a prefetch for an update does, so that host policy can check them.
 func (c *Cell) fillEnvironment(action *reconcile.Action) bool {
 	if action.Kind == reconcile.Stop || action.Kind == reconcile.Withdraw {
 		return true
@@ -141,7 +140,7 @@ func (c *Cell) fillEnvironment(action *reconcile.Action) bool {
 	return err == nil
 }
 
-// environmentNames tells people what is in the environment of a specification, without values.
+// environmentNames lists the names, but not the values, in a spec's environment.
 func (c *Cell) environmentNames(key string, value []byte) []string {
 	spec, err := workload.Decode(value)
 	if err != nil || spec.EnvironmentDigest == ([32]byte{}) {
@@ -154,7 +153,7 @@ func (c *Cell) environmentNames(key string, value []byte) []string {
 	return environment.Names()
 }
 
-// waitsForEnvironment says why nothing of a workload starts, "" if its environment is not the reason.
+// waitsForEnvironment returns the reason a workload's environment is unavailable, or "".
 func (c *Cell) waitsForEnvironment(view *workloadView) string {
 	if view.spec == nil || view.spec.EnvironmentDigest == ([32]byte{}) {
 		return ""
@@ -165,8 +164,7 @@ func (c *Cell) waitsForEnvironment(view *workloadView) string {
 	return ""
 }
 
-// carriedEnvironment gives the plain environment of a specification that is taken into another cluster, whose key
-// seals it anew.
+// carriedEnvironment returns the plaintext environment of a spec being imported into another cluster.
 func (c *Cell) carriedEnvironment(key string, value []byte) []byte {
 	if !state.IsWorkload([]byte(key)) {
 		return nil
@@ -186,7 +184,7 @@ func (c *Cell) carriedEnvironment(key string, value []byte) []byte {
 	return plain
 }
 
-// reseal seals a carried environment with the key of this cluster, in which it has another digest.
+// reseal encrypts an imported environment with this cluster's key, which changes its digest.
 func (c *Cell) reseal(key carriedKey) carriedKey {
 	spec, err := workload.Decode(key.value)
 	if key.environment == nil || err != nil {

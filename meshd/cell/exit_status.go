@@ -8,14 +8,14 @@ import (
 	"colloid.net/workload"
 )
 
-// States of instances that ended and that their restart policy does not start again.
+// States of instances that exited and will not be restarted.
 const (
-	stateEnded  = "ended"  // with exit code 0
-	stateFailed = "failed" // otherwise
+	stateEnded  = "ended"  // exit code 0
+	stateFailed = "failed" // any other exit
 )
 
-// endedState judges a workload by its instances that have ended for good. ok is false while that says nothing
-// of the workload as a whole: one failure is said at once, success only when every replica has come to it.
+// endedState derives a workload's state from its finished instances. One failure fails the workload, while success
+// requires every replica. ok is false if neither applies.
 func endedState(status *api.WorkloadStatus) (name, reason string, ok bool) {
 	ended := 0
 	for _, instance := range status.Instances {
@@ -24,7 +24,7 @@ func endedState(status *api.WorkloadStatus) (name, reason string, ok bool) {
 		}
 		switch instance.State {
 		case stateFailed:
-			return stateFailed, fmt.Sprintf("%s on cell %s%s, is not started again", exitText(instance), instance.Cell,
+			return stateFailed, fmt.Sprintf("%s on cell %s%s, will not be restarted", exitText(instance), instance.Cell,
 				whyUnknown(instance)), true
 		case stateEnded:
 			ended++
@@ -36,30 +36,30 @@ func endedState(status *api.WorkloadStatus) (name, reason string, ok bool) {
 	return "", "", false
 }
 
-// exitText says how an instance ended.
+// exitText describes how an instance exited.
 func exitText(instance api.InstanceInfo) string {
 	switch {
 	case instance.ExitCode == nil || *instance.ExitCode < 0:
-		return "ended, exit code unknown"
+		return "exited, exit code unknown"
 	case *instance.ExitCode == 0:
 		return "ended (exit 0)"
 	}
 	return fmt.Sprintf("failed (exit %d)", *instance.ExitCode)
 }
 
-// whyUnknown is the reason of an instance that has no exit code: it never ran, or was killed, and no log of its own says why.
+// whyUnknown explains a missing exit code. The instance never ran or was killed, so its own log will not help.
 func whyUnknown(instance api.InstanceInfo) string {
-	reason := strings.TrimSuffix(instance.Reason, textNotAgain)
+	reason := strings.TrimSuffix(instance.Reason, textNoRestart)
 	if reason == "" || instance.ExitCode != nil && *instance.ExitCode >= 0 {
 		return ""
 	}
 	return ": " + reason
 }
 
-// textNotAgain ends the reason of an instance of this cell that has ended for good.
-const textNotAgain = ", is not started again"
+// textNoRestart is appended to the reason of a finished local instance.
+const textNoRestart = ", will not be restarted"
 
-// workloadNotes says what of a specification nobody enforces: a number in a file must not be taken for a wall.
+// workloadNotes warns about limits in spec that are not enforced.
 func workloadNotes(spec *workload.Spec) []string {
 	if spec == nil || spec.DiskMiB == 0 || spec.Runtime != workload.RuntimeProcess {
 		return nil

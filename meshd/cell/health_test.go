@@ -65,8 +65,8 @@ func TestWhoIsInH(t *testing.T) {
 		{"degraded", func(v *cellView) { v.contact.Flags = state.FlagDegraded }, healthOut},
 		{"ephemeral", func(v *cellView) { v.contact.Flags = state.FlagEphemeral }, healthOut},
 		{"cordoned", func(v *cellView) { v.capacity.Cordoned = true }, healthKeep},
-		{"on hold", func(v *cellView) { v.heldUntil = c.now + 1 }, healthHeld},
-		{"after the hold", func(v *cellView) { v.heldUntil = c.now }, healthFull},
+		{"on hold", func(v *cellView) { v.dampedUntil = c.now + 1 }, healthDamped},
+		{"after the hold", func(v *cellView) { v.dampedUntil = c.now }, healthFull},
 	}
 	for _, test := range cases {
 		view := base()
@@ -99,12 +99,12 @@ func TestReadmissionHoldDoubles(t *testing.T) {
 		c.now = c.now.Add(length)
 		view.status.Life = state.Alive
 		c.trackHolds()
-		if view.heldUntil <= c.now {
+		if view.dampedUntil <= c.now {
 			return 0
 		}
-		hold := view.heldUntil.Sub(c.now)
-		c.now = view.heldUntil
-		if next := c.trackHolds(); next != clock.Never || view.heldUntil != 0 {
+		hold := view.dampedUntil.Sub(c.now)
+		c.now = view.dampedUntil
+		if next := c.trackHolds(); next != clock.Never || view.dampedUntil != 0 {
 			t.Fatalf("the hold does not end: %v", next)
 		}
 		return hold

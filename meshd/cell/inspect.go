@@ -12,10 +12,10 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Plan returns what placement said last, for checkers. It is valid until the next input.
+// Plan returns the latest placement, for tests. It is valid until the next input.
 func (c *Cell) Plan() *placement.Plan { return c.plan }
 
-// PlanInput returns, for checkers, what Plan was computed from; current is false if that has changed since.
+// PlanInput returns the inputs of Plan, for tests. current is false if they have since changed.
 func (c *Cell) PlanInput() (cells []placement.Cell, workloads []placement.Workload, current bool) {
 	if c.views.planDirty {
 		return nil, nil, false
@@ -23,9 +23,8 @@ func (c *Cell) PlanInput() (cells []placement.Cell, workloads []placement.Worklo
 	return c.placementCells(), c.placementWorkloads(), true
 }
 
-// PlanIsShared reports whether the plan follows from the replicated state alone: it is up to date, and
-// none of the local exceptions applies (isolation, re-admission, a full store; F50, F64, F66; a cell that
-// others call dead counts on itself until its refutation is out).
+// PlanIsShared reports whether the plan is current and depends only on replicated state. The local exceptions are
+// isolation, flap damping, a full store, and a report of this cell's death that it has yet to refute.
 func (c *Cell) PlanIsShared() bool {
 	self := c.views.cells[c.config.Self]
 	return self != nil && self.hasContact && self.hasStatus && self.status.Life == state.Alive &&
@@ -33,13 +32,13 @@ func (c *Cell) PlanIsShared() bool {
 		c.runner.holds == clock.Never && !c.store.Degraded()
 }
 
-// Occupancy is how full one bounded table is.
+// Occupancy is the fill level of a bounded table.
 type Occupancy struct {
 	Name       string
 	Used, Most int
 }
 
-// Occupancies lists every table and queue of the cell that input from outside can fill.
+// Occupancies lists every table and queue that external input can fill.
 func (c *Cell) Occupancies() []Occupancy {
 	return []Occupancy{
 		{"guests", len(c.guests.list), guestsMax},
@@ -56,13 +55,13 @@ func (c *Cell) Occupancies() []Occupancy {
 	}
 }
 
-// Traversal returns the counters of the part that deals with routers, for tests.
+// Traversal returns the NAT traversal counters, for tests.
 func (c *Cell) Traversal() nat.Stats { return c.nat.Stats() }
 
-// ConflictKeys returns the operator keys that the cell shows as in CONFLICT. Nobody else may change it.
+// ConflictKeys returns the operator keys that are in conflict. The caller must not modify the map.
 func (c *Cell) ConflictKeys() map[string]struct{} { return c.views.conflicts }
 
-// AddressOf returns where this cell sends what is for another, for tests.
+// AddressOf returns the address used to reach a peer, for tests.
 func (c *Cell) AddressOf(id wire.CellID) netip.AddrPort {
 	if m := c.members.Get(id); m != nil {
 		return m.Address

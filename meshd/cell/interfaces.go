@@ -20,39 +20,38 @@ type Network interface {
 	Send(to netip.AddrPort, datagram []byte)
 }
 
-// Storage makes things durable. No call blocks; each ends in exactly one Cell.Stored with its ticket.
-// Data is copied before return.
+// Storage persists the cell's state. Each call copies its data, returns without blocking, and results in exactly one
+// call to Cell.Stored with the same ticket.
 type Storage interface {
-	// AppendWrite adds one own write to the log; Stored comes after it is on disk (F157).
+	// AppendWrite appends a local write to the write log and syncs it.
 	AppendWrite(ticket uint64, record []byte)
 	// SaveSnapshot replaces the state snapshot and drops log entries appended before the call.
 	SaveSnapshot(ticket uint64, data []byte)
-	// SavePeers replaces the list of last known contacts (F4).
+	// SavePeers replaces the list of last known contacts.
 	SavePeers(ticket uint64, peers []wire.Contact)
-	// SaveCluster remembers the cluster this cell belongs to and that it has joined it (F4).
+	// SaveCluster persists the cell's cluster membership.
 	SaveCluster(ticket uint64, cluster Cluster)
-	// SaveIncarnation raises the incarnation; no dot of it may be issued before Stored (F1).
+	// SaveIncarnation persists a higher incarnation, which must not be used before Stored.
 	SaveIncarnation(ticket uint64, incarnation uint32)
-	// SaveJoining keeps what a cell on its way into another cluster must not forget; empty data removes it.
+	// SaveJoining persists the state of a pending join. Empty data removes it.
 	SaveJoining(ticket uint64, data []byte)
-	// SaveRecovered ends what Config.Lost says.
+	// SaveRecovered clears the loss marker reported in Config.Lost.
 	SaveRecovered(ticket uint64)
-	// DiscardIdentity makes the next start draw a new cell id: another instance uses this one (F2).
+	// DiscardIdentity makes the next start generate a new cell ID.
 	DiscardIdentity(ticket uint64)
 }
 
-// Helper carries actions to runnerd. It reports false when the ring is full or absent; the action is
-// then asked for again later (F131).
+// Helper sends actions to runnerd. Do returns false if the ring is full or disconnected; the action is retried later.
 type Helper interface {
 	Do(action reconcile.Action) bool
 }
 
-// Logger takes one line for people. The wall clock is the logger's affair (F11).
+// Logger receives log lines and adds its own timestamps.
 type Logger interface {
 	Log(level Level, text string)
 }
 
-// Level of a log line.
+// Level is the severity of a log line.
 type Level = controller.Level
 
 // Levels.
@@ -66,63 +65,60 @@ const (
 // Cluster is the membership of a cell in a cluster.
 type Cluster struct {
 	Key    seal.Key
-	Joined bool // it has completed a join, or did genesis and met another cell: never found another cluster
+	Joined bool // the cell has joined or been joined, so it must never bootstrap again
 }
 
-// Config is everything a cell is born with. Loaded parts come from Storage's directory.
+// Config holds a cell's settings, dependencies and persisted state.
 type Config struct {
 	Self        wire.CellID
 	Incarnation uint32 // already durable
 	SecretHash  uint64
-	Cluster     Cluster // Key zero: do genesis
-	Genesis     bool    // this run founded the cluster: authoritative at once (F5)
+	Cluster     Cluster // a zero Key bootstraps a new cluster
+	Genesis     bool    // this run bootstrapped the cluster, so its state is authoritative
 	Peers       []wire.Contact
 	Seeds       []netip.AddrPort
 	Snapshot    []byte
-	Writes      [][]byte // own-write log after the snapshot, AE_STATE record form
-	Joining     []byte   // what SaveJoining was given last
-	// Lost names files that are damaged or missing, so that acknowledged configuration may be gone: this cell must
-	// not take what is left for all there is. Empty: none.
+	Writes      [][]byte // write log since the snapshot, as AE_STATE records
+	Joining     []byte   // data last passed to SaveJoining
+	// Lost names corrupt or missing state files. If it is set, acknowledged writes may be missing.
 	Lost string
-	// Renewed: the id is a new one because files of the one before were damaged. Nobody uses that one any more.
+	// Renewed is set if the ID was regenerated because the identity files were corrupt.
 	Renewed bool
 
-	Addresses []state.Candidate // where others reach this cell, best first
+	Addresses []state.Candidate // advertised addresses, best first
 	Hostname  string
 	Arch      string
 	Software  string
 	Labels    [][2]string
 	KeysMax   uint32 // 0 = 65536
-	// Versions of the protocol that this cell speaks, zero = wire.Spoken; Features are those that its contact
-	// lists. ContactExtension is appended to it: fields as a later version would write them. A simulation
-	// makes cells of a later version with these three (F26, D12).
+	// Versions is the supported protocol range; zero selects this build's. Features and ContactExtension are added to
+	// the contact. The simulator uses all three to model future versions.
 	Versions         wire.Versions
 	Features         uint32
 	ContactExtension []byte
-	AES              bool   // the processor has instructions for AES-GCM: streams use it with cells that have them too
-	RunnerExpected   bool   // the launcher starts a runnerd: until it speaks, what it offered last stays
+	AES              bool   // the CPU accelerates AES-GCM; streams use it if the peer's does too
+	RunnerExpected   bool   // the launcher starts runnerd; keep its last capabilities until it connects
 	Loopback         bool   // accept loopback contacts (tests, demo)
-	NoPortSearch     bool   // find no way through routers by many sockets, and help nobody to (F35)
+	NoPortSearch     bool   // neither start nor assist NAT port searches
 	Directory        string // for status
 	Driver           string // for status
 
 	Random  *rand.Rand
-	Entropy func([]byte) // cryptographic: nonces, handshakes
+	Entropy func([]byte) // cryptographic randomness for nonces and handshakes
 	Network Network
 	Storage Storage
 	Runner  Helper
 	Logger  Logger
 	Timing  Timing             // zero = Default
-	Relays  stream.RelayLimits // of streams between other cells; zero = defaults
-	// Observe, if set, hears the name of every key whose register changed, after the cell has taken notice
-	// itself. It may look at the cell but not call its inputs. For tests and measurements.
+	Relays  stream.RelayLimits // limits on relayed streams; zero selects the defaults
+	// Observe, if set, is called after each key change is processed. It may inspect the cell but must not call its
+	// input methods. It is for tests and benchmarks.
 	Observe func(c *Cell, name []byte)
-	// Metrics, if set, adds to those of the cell in status.
+	// Metrics, if set, returns additional metrics for status.
 	Metrics func() []api.Metric
 }
 
-// Timing lets tests shorten what production never changes. Zero fields mean the constants of
-// SPEC-REVIEW Part 1 section 5.4.
+// Timing overrides intervals in tests. Zero fields select the defaults shown.
 type Timing struct {
 	AntiEntropyInterval time.Duration // 30 s, jitter 20 %
 	SnapshotInterval    time.Duration // 10 s
@@ -132,7 +128,7 @@ type Timing struct {
 	BootSettle          time.Duration // 10 s
 }
 
-// Request is one command of the local socket, already framed, authorised and (for Connect) resolved.
+// Request is an authorized command from the control socket, with host names already resolved.
 type Request struct {
 	Code    api.Code
 	Payload []byte
@@ -145,16 +141,16 @@ type Request struct {
 // Response is the result of a Request.
 type Response = controller.Response
 
-// HelperAlarm is one sentence of runnerd for a person, and what can be done, "" if it does not say.
+// HelperAlarm is an alarm from runnerd, with an optional remedy.
 type HelperAlarm struct{ Text, Hint string }
 
-// HelperHello is what runnerd says of itself and its host.
+// HelperHello describes runnerd and its host.
 type HelperHello struct {
 	Software       string
 	Flags          uint32 // state.FlagProcess, FlagOCI, FlagWasm
 	Capacity       state.CellCapacity
 	Degradations   []string
-	Alarms         []HelperAlarm // what a person has to know
+	Alarms         []HelperAlarm // shown in status
 	ConnectionTime clock.Instant
-	TakesPrepare   bool // it fetches ahead of a start, and answers with HelperPrepared
+	TakesPrepare   bool // runnerd supports prefetching; see HelperPrepared
 }

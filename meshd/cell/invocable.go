@@ -9,8 +9,8 @@ import (
 	"colloid.net/workload"
 )
 
-// Serves reports what a cell says of its instances of a module: 2 = one is ready or, on its way out, still serves;
-// 1 = one runs and may be soon, or nothing is known; 0 = all have ended.
+// Serves ranks a cell as a target for invoking a module: 2 if an instance is ready or draining, 1 if one is starting or
+// the state is unknown, and 0 if all have exited.
 func (c *Cell) Serves(workloadName string, on wire.CellID) int {
 	endpoint := c.views.endpoints[endpointID{on, workloadName}]
 	if endpoint == nil || len(endpoint.Instances) == 0 {
@@ -28,8 +28,8 @@ func (c *Cell) Serves(workloadName string, on wire.CellID) int {
 	return best
 }
 
-// WhyNotInvoked says why no instance of a workload of this bare name takes an invocation, as far as this cell knows.
-// again: in a moment one may.
+// WhyNotInvoked explains why no instance of the workload accepts invocations. again reports whether a retry may
+// succeed.
 func (c *Cell) WhyNotInvoked(workloadName string) (text string, again bool) {
 	var view *workloadView
 	for _, kind := range workloadKinds {
@@ -41,7 +41,7 @@ func (c *Cell) WhyNotInvoked(workloadName string) (text string, again bool) {
 	case view == nil:
 		return fmt.Sprintf("no workload is named %.80q: see `colloid status`", workloadName), false
 	case !isModule(view):
-		return view.key + " is no module: only modules have functions to invoke", false
+		return view.key + " is not a Wasm module: only modules can be invoked", false
 	}
 	c.freshPlan()
 	status := c.workloadStatus(view)
@@ -50,7 +50,7 @@ func (c *Cell) WhyNotInvoked(workloadName string) (text string, again bool) {
 		of := fmt.Sprintf("the instance of %s on cell %s", view.key, instance.Cell)
 		switch instance.State {
 		case state.EndpointReady.String(), state.EndpointDraining.String():
-			return of + " does not answer or has just ended: try again", true
+			return of + " is not responding or has just exited: try again", true
 		case state.EndpointStarting.String(), state.EndpointUnready.String():
 			text = of + " is starting"
 			if instance.Restarts > 0 {
@@ -63,7 +63,7 @@ func (c *Cell) WhyNotInvoked(workloadName string) (text string, again bool) {
 		case "unreachable":
 			ended = cmp.Or(ended, fmt.Sprintf("cell %s, which has an instance of %s, is unreachable", instance.Cell, view.key))
 		default:
-			ended = cmp.Or(ended, of+" has ended: "+cmp.Or(instance.Reason, "see `colloid explain "+view.key+"`"))
+			ended = cmp.Or(ended, of+" has exited: "+cmp.Or(instance.Reason, "see `colloid explain "+view.key+"`"))
 		}
 	}
 	if ended != "" {
@@ -75,7 +75,7 @@ func (c *Cell) WhyNotInvoked(workloadName string) (text string, again bool) {
 	return fmt.Sprintf("%s has no instance yet (%s): try again", view.key, status.State), true
 }
 
-// isModule reports whether a workload holds a module, or what cannot be read and may be one.
+// isModule reports whether a workload is a Wasm module, or might be because its spec is unreadable.
 func isModule(view *workloadView) bool {
 	return view.spec == nil || view.spec.Runtime == workload.RuntimeWasm
 }

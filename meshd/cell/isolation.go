@@ -11,22 +11,22 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// isolationState follows how much of the cluster this cell can reach. A cell that lost more than half of
-// it is probably the one that is cut off: it accuses nobody and starts nothing for ISOLATION_HOLD, then
-// acts on what it sees, still without accusing (F64, F66, AVAIL-1).
+// isolationState tracks how much of the cluster is reachable. A cell that cannot reach half of the members assumes that
+// it is the isolated one. It publishes no suspicions and starts nothing for Timing.IsolationHold, then places workloads
+// on the cells that it can reach (AVAIL-1).
 type isolationState struct {
-	since   clock.Instant // 0 = most members are reachable
-	until   clock.Instant // end of the hold
-	alone   bool          // the hold is over: unreachable cells are out of the local H
-	checked clock.Instant
-	knocked clock.Instant // when the latest of the cells that left was asked
-	door    wire.CellID   // which one that was
+	since    clock.Instant // 0 = most members are reachable
+	until    clock.Instant // end of the hold
+	alone    bool          // the hold has expired; placement excludes unreachable cells
+	checked  clock.Instant
+	probedAt clock.Instant // when a departed cell was last probed
+	door     wire.CellID   // the departed cell probed last
 }
 
-// knockInterval is how often a cell that is cut off asks one of those that left.
-const knockInterval = 5 * time.Second
+// departedProbeInterval is how often an isolated cell probes a departed cell.
+const departedProbeInterval = 5 * time.Second
 
-// isolationCheck is how often the question is asked while nothing points at it.
+// isolationCheck is the interval between routine isolation checks.
 const isolationCheck = 500 * time.Millisecond
 
 func (s *isolationState) deadline() clock.Instant {
@@ -36,23 +36,22 @@ func (s *isolationState) deadline() clock.Instant {
 	return s.until
 }
 
-// silentMin is how many must be silent before the answers of few are held against them: as many as a cell asks in the
-// time until its first verdict. With three, bad weather makes whole cells doubt themselves ten times as often.
+// silentMin is the minimum number of unresponsive peers for inferring isolation from a sample. It equals the number
+// probed before the first suspicion is published. With 3, packet loss causes ten times as many false positives.
 const silentMin = 5
 
-// minority reports whether this cell is probably the one that is cut off: more than half of the members, this cell
-// included, do not answer, or more than half of those that it asked since it began to doubt somebody. The second
-// matters to large clusters and to neighbours that are cut off together: a cell asks one more every second, so while
-// most have not been asked yet nothing is known of them, and the first verdict is due after five seconds.
+// minority reports whether this cell is probably isolated: more than half of all members are unresponsive, or more than
+// half of those probed since the first failure. Large clusters need the second test, because a cell probes one peer per
+// second and must decide within five seconds.
 //
-// The silence of those whom this cell cannot accuse (F36) says something about this cell all the same. But that it
-// suspects none of them says nothing: only their homes do. The long dead do not count as lost now.
+// Peers that only their home relays may suspect count when they are silent, but not being suspected does not make them
+// reachable. Long-dead members are ignored.
 func (c *Cell) minority() bool {
 	since := c.detector.Doubted()
 	if since == 0 {
 		return c.detector.Isolated(c.now)
 	}
-	lost, silent, answered, unknown := 0, 0, 1, 0 // it answers itself
+	lost, silent, answered, unknown := 0, 0, 1, 0 // count this cell as responsive
 	for i := range c.members.Len() {
 		switch m := c.members.At(i); {
 		case c.detector.Suspected(m.ID):
@@ -69,7 +68,7 @@ func (c *Cell) minority() bool {
 	return lost > silent+answered+unknown || lost+silent >= silentMin && lost+silent > answered || c.detector.Isolated(c.now)
 }
 
-// unreached reports whether this cell fails to reach a member at present, whatever the store says of it.
+// unreached reports whether m is currently unreachable from this cell.
 func (c *Cell) unreached(m *member) bool {
 	if c.detector.Suspected(m.ID) || !m.InService() {
 		return true
@@ -78,7 +77,7 @@ func (c *Cell) unreached(m *member) bool {
 	return c.isolation.since != 0 && since != 0 && m.Answered < since && swim.Silent(c.now, since, m)
 }
 
-// isolationAlarm says that this cell is cut off, and what it still reaches.
+// isolationAlarm adds an alarm if this cell is isolated.
 func (c *Cell) isolationAlarm(add func(severity, text, hint string)) {
 	if c.isolation.since == 0 {
 		return
@@ -89,15 +88,15 @@ func (c *Cell) isolationAlarm(add func(severity, text, hint string)) {
 			reached++
 		}
 	}
-	add("critical", fmt.Sprintf("this cell is cut off: it reaches %d of the %d other cells since %v ago; what it shows of "+
-		"the rest is what they said last", reached, all, c.now.Sub(c.isolation.since).Round(time.Second)),
-		"check its network; it keeps what it runs and starts nothing for a while")
+	add("critical", fmt.Sprintf("this cell is isolated: it has reached only %d of the %d other cells for %v; "+
+		"information about the rest may be stale", reached, all, c.now.Sub(c.isolation.since).Round(time.Second)),
+		"check its network; running instances continue, but new starts are delayed")
 }
 
-// muted reports whether accusations must be kept private because this cell is the isolated one.
+// muted reports whether this cell is isolated and so must not publish suspicions.
 func (s *isolationState) muted(c *Cell) bool {
 	if c.phase == Booting {
-		return false // it claims nothing then
+		return false // a booting cell publishes no statuses anyway
 	}
 	if s.since == 0 && c.minority() {
 		s.begin(c)
@@ -118,7 +117,7 @@ func (c *Cell) tickIsolation() {
 		return
 	}
 	s.checked = c.now
-	c.knock()
+	c.probeDeparted()
 	lost := c.minority()
 	switch {
 	case lost && s.since == 0:
@@ -129,20 +128,19 @@ func (c *Cell) tickIsolation() {
 		c.planChanged()
 	case lost && !s.alone && s.until.Reached(c.now):
 		s.alone = true
-		c.log(LevelWarning, "still isolated: acting on the cells that answer")
+		c.log(LevelWarning, "still isolated: placing workloads on the reachable cells")
 		c.planChanged()
 	}
 }
 
-// knock asks a cell that left whether it is there again. Nobody else probes those that are no members, but one may
-// have come back meanwhile, and be the only one that a cell behind a narrow filter can reach: none of the others
-// could tell it so. Its answer makes it a stranger, whom a session makes a member.
-func (c *Cell) knock() {
+// probeDeparted pings a cell that left the cluster. It may have rejoined and be the only peer that our firewall lets us
+// reach, in which case no other member could tell us. A response triggers a session, which restores its membership.
+func (c *Cell) probeDeparted() {
 	s := &c.isolation
-	if c.now.Sub(s.knocked) < knockInterval || s.since == 0 && !c.nobodyAnswers() {
+	if c.now.Sub(s.probedAt) < departedProbeInterval || s.since == 0 && !c.allPeersUnreachable() {
 		return
 	}
-	s.knocked = c.now
+	s.probedAt = c.now
 	next, first := wire.CellID(0), wire.CellID(0)
 	for id, view := range c.views.cells {
 		if !view.hasStatus || view.status.Life != state.Gone || !view.hasContact || id == c.config.Self {
@@ -163,13 +161,13 @@ func (c *Cell) knock() {
 	}
 	candidates := c.views.cells[next].contact.Candidates
 	if address := nat.Choose(c.nat.Candidates(c.candidates[:0]), candidates, c.admissible); address.IsValid() && c.canCheck(next) {
-		c.askAddress(next, address) // the store named it: the guard has nothing to say (F14)
+		c.askAddress(next, address) // an address from the store needs no amplification limit
 	}
 }
 
-// nobodyAnswers reports whether this cell has members and reaches none of them. With a single one that is no
-// isolation, see minority.
-func (c *Cell) nobodyAnswers() bool {
+// allPeersUnreachable reports whether this cell has peers but reaches none. With a single peer this does not count as
+// isolation; see minority.
+func (c *Cell) allPeersUnreachable() bool {
 	for i := range c.members.Len() {
 		if m := c.members.At(i); m.InService() && !c.detector.Suspected(m.ID) {
 			return false
@@ -178,17 +176,17 @@ func (c *Cell) nobodyAnswers() bool {
 	return c.members.Len() > 0
 }
 
-// health is what H says of one cell (F68).
+// health is a cell's eligibility for placement.
 type health uint8
 
 const (
-	healthOut  health = iota
-	healthHeld        // back from the dead a moment ago: gets what nobody else takes (F64)
-	healthKeep        // keeps what it runs, gets nothing new
+	healthOut    health = iota
+	healthDamped        // flap damping: used only as a last resort
+	healthKeep          // keeps its instances but gets no new ones
 	healthFull
 )
 
-// healthOf computes membership in H, with the local hold of re-admitted cells (F64).
+// healthOf returns a cell's eligibility for placement, including local flap damping.
 func (c *Cell) healthOf(view *cellView) health {
 	if view.id == c.config.Self {
 		return c.healthOfSelf(view)
@@ -209,13 +207,13 @@ func (c *Cell) healthOf(view *cellView) health {
 	if view.hasCapacity && view.capacity.Cordoned || c.isDrained(view.id) {
 		return healthKeep
 	}
-	if view.heldUntil > c.now {
-		return healthHeld
+	if view.dampedUntil > c.now {
+		return healthDamped
 	}
 	return healthFull
 }
 
-// healthOfSelf: a cell always counts on itself, whatever others wrote; what they wrote is being refuted.
+// healthOfSelf is healthOf for this cell. It ignores suspicions, which the cell is about to refute.
 func (c *Cell) healthOfSelf(view *cellView) health {
 	switch {
 	case c.store.Degraded():
@@ -226,13 +224,13 @@ func (c *Cell) healthOfSelf(view *cellView) health {
 	return healthFull
 }
 
-// flapMemory is how long a cell's earlier absences count against it when it returns.
+// flapMemory is how long earlier failures prolong a cell's flap damping.
 const flapMemory = 10 * time.Minute
 
-// brieflyOut is how short an absence must be to be forgiven at once: a refuted accusation, not a death.
+// brieflyOut is the longest absence that does not trigger flap damping.
 const brieflyOut = 2 * time.Second
 
-// trackHolds starts and ends the re-admission holds. It returns the earliest end of a hold.
+// trackHolds starts and expires flap damping and returns the next expiry.
 func (c *Cell) trackHolds() clock.Instant {
 	next := clock.Never
 	for _, id := range c.cellIDs() {
@@ -243,14 +241,14 @@ func (c *Cell) trackHolds() clock.Instant {
 		out := view.status.Life == state.Dead || view.status.Life == state.Gone
 		switch {
 		case out && view.outSince == 0:
-			view.outSince, view.heldUntil = c.now, 0
+			view.outSince, view.dampedUntil = c.now, 0
 		case !out && view.outSince != 0:
 			c.readmit(view)
 		}
-		if view.heldUntil > c.now {
-			next = clock.Earliest(next, view.heldUntil)
-		} else if view.heldUntil != 0 {
-			view.heldUntil = 0
+		if view.dampedUntil > c.now {
+			next = clock.Earliest(next, view.dampedUntil)
+		} else if view.dampedUntil != 0 {
+			view.dampedUntil = 0
 			c.planChanged()
 		}
 	}
@@ -269,6 +267,6 @@ func (c *Cell) readmit(view *cellView) {
 	hold := min(c.timing.ReadmissionHold<<min(view.holdTimes, 5), max(readmissionHoldMax, c.timing.ReadmissionHold))
 	view.holdTimes++
 	view.lastOut = c.now
-	view.heldUntil = c.now.Add(hold)
-	c.log(LevelInfo, "cell "+view.id.String()+" is back; it counts again in "+hold.String())
+	view.dampedUntil = c.now.Add(hold)
+	c.log(LevelInfo, "cell "+view.id.String()+" is back; eligible for placement in "+hold.String())
 }

@@ -38,7 +38,7 @@ func TestACutOffCellSaysSoFirst(t *testing.T) {
 	w.Isolate(n)
 	w.Run(16 * time.Second)
 	s := statusOf(t, w, n)
-	if !strings.HasPrefix(s.Cell.CutOff, "this cell is cut off: it reaches 0 of the 5 other cells") ||
+	if !strings.HasPrefix(s.Cell.CutOff, "this cell is isolated: it has reached only 0 of the 5 other cells") ||
 		len(s.Alarms) == 0 || s.Alarms[0].Text != s.Cell.CutOff || s.Alarms[0].Severity != "critical" || !s.NeedsHuman {
 		t.Errorf("%q, %+v", s.Cell.CutOff, s.Alarms)
 	}

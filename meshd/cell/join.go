@@ -15,51 +15,50 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Joining another cluster (decision D1, BOOT-2): a Noise handshake with any member gives the cluster
-// key and some members; then this cell drops the cluster it founded, enters the other one empty, and
-// catches up. Its id and what it runs stay.
+// To join, a cell performs a Noise handshake with any member and receives the cluster key and some contacts (BOOT-2).
+// It then discards its own cluster's state and syncs. It keeps its ID and running instances.
 const (
 	joinRetry   = 300 * time.Millisecond
 	joinTimeout = 10 * time.Second
-	// joinBusyWait is the pause after a seed said that too many join at the moment.
+	// joinBusyWait is the retry delay after the seed reports too many concurrent joins.
 	joinBusyWait = time.Second
-	// joinUnprovenWait is how long an attempt goes on after a refusal that anybody could have sent.
+	// joinUnprovenWait is how long an attempt continues after an unauthenticated refusal.
 	joinUnprovenWait = time.Second
 	// joinSyncTimeout bounds the first session after the handshake.
 	joinSyncTimeout = 60 * time.Second
-	// joinMergeMax bounds the keys taken along by a merge.
+	// joinMergeMax limits the keys imported by a merge.
 	joinMergeMax = 10000
 )
 
 type joinAttempt struct {
-	key        *seal.Key // of a locked door, nil without
+	key        *seal.Key // join token, or nil
 	began      clock.Instant
 	handshake  *join.Joiner
-	shaken     clock.Instant // when the handshake under way began
+	shaken     clock.Instant // start of the current handshake
 	addresses  []netip.AddrPort
-	answered   netip.AddrPort // of these, whence the welcome came
+	answered   netip.AddrPort // the address that sent the welcome
 	request    []byte
 	next       clock.Instant
 	until      clock.Instant
 	merge      bool
-	ticket     uint64   // of what is being stored, 0 before it is decided that this cell moves
-	arrival    *arrival // once that is decided
-	stored     bool     // the arrival is durable, the cluster is next
+	ticket     uint64   // pending storage call; 0 until the cell commits to the join
+	arrival    *arrival // set once the cell commits to the join
+	stored     bool     // the pending join is durable; the cluster key is saved next
 	welcome    join.Welcome
 	entered    bool
-	alone      bool        // when it began
-	guest      wire.CellID // whom this cell let in meanwhile, 0 = nobody
-	waits      bool        // for the guest: until then it asks nobody to count on it
+	alone      bool        // the cell had no peers when the attempt began
+	guest      wire.CellID // cell admitted during the attempt, or 0
+	waits      bool        // handshakes are suspended until that cell arrives
 	refusal    string
-	seedSpeaks uint8 // greatest version that the seed and this cell speak
+	seedSpeaks uint8 // highest protocol version shared with the seed
 	reply      func(Response)
 }
 
-// connect starts to join. Refusals come at once; everything else through reply.
+// connect starts a join and reports the result through reply.
 func (c *Cell) connect(request Request, reply func(Response)) {
 	switch {
 	case c.joining != nil:
-		reply(failure(api.ErrorBusy, "another connect is under way: try again"))
+		reply(failure(api.ErrorBusy, "another connect is in progress: try again"))
 		return
 	case c.phase == Leaving:
 		reply(failure(api.ErrorBusy, "this cell is leaving its cluster"))
@@ -91,7 +90,7 @@ func (c *Cell) connect(request Request, reply func(Response)) {
 	c.tickJoin()
 }
 
-// handshake begins a Noise handshake for the attempt under way.
+// handshake starts a Noise handshake for the current attempt.
 func (c *Cell) handshake() {
 	j := c.joining
 	hello := join.Hello{Self: c.config.Self, SecretHash: c.config.SecretHash}
@@ -103,7 +102,7 @@ func (c *Cell) handshake() {
 
 func (c *Cell) tickJoin() {
 	j := c.joining
-	if j == nil || c.moving() { // who has decided waits for the disk: it may say the other cluster already (F4)
+	if j == nil || c.moving() { // a committed join cannot time out: the new cluster may already be on disk
 		return
 	}
 	if j.until.Reached(c.now) {
@@ -159,7 +158,7 @@ func (c *Cell) finishJoin(response Response) {
 	reply(response)
 }
 
-// receiveJoin handles the two messages that travel without the cluster key.
+// receiveJoin handles the two handshake messages, which are not sealed with the cluster key.
 func (c *Cell) receiveJoin(from netip.AddrPort, header wire.Header, payload []byte) {
 	if !c.admissible(from) {
 		return
@@ -173,7 +172,7 @@ func (c *Cell) receiveJoin(from netip.AddrPort, header wire.Header, payload []by
 		return
 	}
 	if c.now.Sub(j.shaken) > joinHandshakeLife {
-		return // the one who sent it does not count on this cell any more
+		return // the seed has stopped waiting for this cell
 	}
 	if header.Version < c.config.Versions.Min {
 		j.refusal = join.RefusedVersion
@@ -181,7 +180,7 @@ func (c *Cell) receiveJoin(from netip.AddrPort, header wire.Header, payload []by
 	}
 	welcome, err := j.handshake.Finish(payload)
 	if errors.Is(err, join.ErrFinished) {
-		c.handshake() // somebody sent so many wrong answers that this attempt is over
+		c.handshake() // too many invalid responses; start over
 	}
 	if err == nil {
 		j.seedSpeaks, j.answered = min(header.Version, c.config.Versions.Max), from
@@ -189,14 +188,14 @@ func (c *Cell) receiveJoin(from netip.AddrPort, header wire.Header, payload []by
 	}
 }
 
-// answerJoin is the seed's side.
+// answerJoin handles a join request on the seed.
 func (c *Cell) answerJoin(from netip.AddrPort, header wire.Header, payload []byte) {
 	if j := c.joining; j != nil && j.ticket == 0 && bytes.Equal(payload, j.request) {
 		c.joinedItself(from)
 		return
 	}
 	if c.phase != Active || c.moving() || c.founding != 0 || c.unfounded {
-		return // cannot vouch for a cluster yet, or not any more; the joiner repeats
+		return // cannot admit cells right now; the joiner will retry
 	}
 	door := join.Door{Locked: c.views.doorShut, Key: c.cluster.Key, Outdated: header.Version < c.config.Versions.Min}
 	answer, ok := c.seed.Answer(c.now, from, payload, door, func(hello join.Hello) (join.Welcome, bool) {
@@ -217,14 +216,14 @@ func (c *Cell) answerJoin(from netip.AddrPort, header wire.Header, payload []byt
 	c.config.Network.Send(from, append(wire.AppendHeader(c.scratch[:0], reply), answer...))
 }
 
-// joinedItself: one of the addresses leads back here, which is no sign of a cloned disk. A name that stands for
-// several cells may be this one's too, so only the last address left ends the attempt.
+// joinedItself handles a join request that looped back to this cell. A DNS name may resolve to several cells including
+// this one, so the attempt fails only if no other address remains.
 func (c *Cell) joinedItself(from netip.AddrPort) {
 	j := c.joining
 	refusal, errno := "that is this cell itself: name another machine of the cluster", api.ErrorInvalid
 	if !c.isOwnAddress(from) {
-		refusal = from.String() + " sends back what it is sent: no colloid answers there, unless it is this cell " +
-			"itself behind a router; name another machine of the cluster"
+		refusal = from.String() + " echoed the request: it is either not running colloid or is this cell " +
+			"behind a NAT; name another machine of the cluster"
 		errno = api.ErrorUnreachable
 	}
 	if len(j.addresses) == 1 && j.ticket == 0 {
@@ -234,7 +233,7 @@ func (c *Cell) joinedItself(from netip.AddrPort) {
 	j.refusal = refusal
 }
 
-// welcomeMembers bounds the contacts handed to a joiner; one that answers is enough (BOOT-2).
+// welcomeMembers limits the contacts sent to a joiner. One reachable contact is enough (BOOT-2).
 const welcomeMembers = 20
 
 func (c *Cell) welcome(hello join.Hello, from netip.AddrPort) join.Welcome {
@@ -267,14 +266,14 @@ func (c *Cell) welcomed(welcome join.Welcome) {
 	case welcome.Collision:
 		c.config.Storage.DiscardIdentity(c.nextTicket())
 		c.finishJoin(failure(api.ErrorExists, "the cluster already has a cell with the id "+c.config.Self.String()+
-			": this disk was cloned; stop colloid and start it again, it then draws a new id"))
+			": this disk was cloned; restart colloid to generate a new ID"))
 		return
 	case welcome.Refused == join.RefusedTooMany:
 		j.refusal = welcome.Refused
 		j.next = max(j.next, c.now.Add(joinBusyWait))
 		return
 	case welcome.Refused != "" && welcome.Unproven:
-		// Perhaps forged: a little time for a better answer.
+		// The refusal may be forged, so wait briefly for a valid response.
 		j.refusal = welcome.Refused
 		j.until = min(j.until, c.now.Add(joinUnprovenWait))
 		return
@@ -284,7 +283,7 @@ func (c *Cell) welcomed(welcome join.Welcome) {
 	case welcome.Key == c.cluster.Key:
 		c.meet(welcome.Members, j.answered)
 		if len(welcome.Members) > 0 {
-			c.wantSession(welcome.Members[0].ID) // the two may have given each other up
+			c.wantSession(welcome.Members[0].ID) // each may have declared the other dead
 		}
 		c.finishJoin(c.connectReply())
 		return
@@ -293,7 +292,7 @@ func (c *Cell) welcomed(welcome join.Welcome) {
 		return
 	}
 	if len(c.writes.pending)+len(c.writes.held) > 0 {
-		c.handshake() // once they are stored
+		c.handshake() // retry after the pending writes are stored
 		return
 	}
 	keys := c.operatorKeys()
@@ -304,34 +303,33 @@ func (c *Cell) welcomed(welcome join.Welcome) {
 	c.move(welcome, keys)
 }
 
-// carryRefusal says why this cell cannot leave its configuration, or take it along; "" if it can.
+// carryRefusal returns the reason this cell's configuration prevents the join, or "".
 func (c *Cell) carryRefusal(keys []carriedKey) string {
 	if key := c.conflictedKey(); key != "" {
 		return key + " has two versions here: `colloid resolve " + key + "` first"
 	}
 	switch {
 	case len(keys) > 0 && !c.joining.merge:
-		return "this cell has configuration of its own (" + keys[0].name + "): delete it, or take it along with --merge"
+		return "this cell has configuration of its own (" + keys[0].name + "): delete it, or import it with --merge"
 	case len(keys) > joinMergeMax:
-		return "this cell has more configuration than it can take along: delete some"
+		return "this cell has too much configuration to import: delete some workloads"
 	}
 	return ""
 }
 
-// move gives up this cluster for another. From here on nobody is let in and nothing is written, and what the cell
-// takes along is durable first.
+// move commits to joining another cluster. It blocks further joins and writes, and first persists the keys to import.
 func (c *Cell) move(welcome join.Welcome, keys []carriedKey) {
 	j := c.joining
 	contacts := slices.Clone(welcome.Members[:min(len(welcome.Members), peersMax)])
 	if len(contacts) > 0 {
-		contacts[0].Address = j.answered // it answers where it was dialled
+		contacts[0].Address = j.answered // the dialed address is known to work
 	}
 	moving := &arrival{
 		cluster: seal.ClusterID(welcome.Key), from: c.clusterID, sequence: c.issued(), contacts: contacts, keys: keys,
 	}
 	data := appendArrival(nil, moving)
 	if len(data) > arrivalSizeMax {
-		c.finishJoin(failure(api.ErrorExists, "this cell has more configuration than it can take along: delete some"))
+		c.finishJoin(failure(api.ErrorExists, "this cell has too much configuration to import: delete some workloads"))
 		return
 	}
 	j.welcome, j.arrival = welcome, moving
@@ -339,7 +337,7 @@ func (c *Cell) move(welcome join.Welcome, keys []carriedKey) {
 	c.config.Storage.SaveJoining(j.ticket, data)
 }
 
-// joinStored goes on when what was to be stored for the join is, or is not.
+// joinStored continues a join after a storage call completes.
 func (c *Cell) joinStored(err error) {
 	j := c.joining
 	if j.stored {
@@ -354,7 +352,7 @@ func (c *Cell) joinStored(err error) {
 	c.saveCluster(Cluster{Key: j.welcome.Key, Joined: true}, &j.ticket)
 }
 
-// joinUnstored ends a join that the disk prevents; this cell stays where it is.
+// joinUnstored aborts a join after a storage error. The cell stays in its current cluster.
 func (c *Cell) joinUnstored(err error) {
 	c.noteStorage(err)
 	var data []byte
@@ -365,7 +363,7 @@ func (c *Cell) joinUnstored(err error) {
 	c.finishJoin(failure(api.ErrorIO, "cannot store the cluster: "+err.Error()))
 }
 
-// clusterStored continues a join once the directory says so too: a cell never forgets which cluster it is in (F4).
+// clusterStored enters the new cluster once the membership is durable.
 func (c *Cell) clusterStored(err error) {
 	j := c.joining
 	if err != nil {
@@ -382,14 +380,14 @@ func (c *Cell) clusterStored(err error) {
 	c.meet(j.welcome.Members, j.answered)
 	c.startBoot()
 	c.boot.peers = slices.Clone(j.arrival.contacts)
-	// Whoever let this cell in is remembered before anything else can happen (F4).
+	// Save the seed's address first, so that the cell can find the cluster after a crash.
 	c.config.Storage.SavePeers(c.nextTicket(), c.boot.peers)
-	c.saveSnapshot() // what the directory holds is another cluster's
+	c.saveSnapshot() // replace the previous cluster's snapshot
 	c.tickBoot()
 	c.log(LevelInfo, "joining cluster "+hex64(c.clusterID))
 }
 
-// meet notes addresses of cells that are not members in our store yet.
+// meet records the addresses of cells that are not in the store yet.
 func (c *Cell) meet(members []wire.Contact, dialled netip.AddrPort) {
 	for i, contact := range members {
 		if contact.ID == c.config.Self || !contact.ID.Valid() {
@@ -397,7 +395,7 @@ func (c *Cell) meet(members []wire.Contact, dialled netip.AddrPort) {
 		}
 		address := contact.Address
 		if i == 0 {
-			address = dialled // the seed itself answers where it was dialled
+			address = dialled // the dialed address is known to work
 		}
 		if c.members.Get(contact.ID) == nil {
 			c.guests.put(c.now, contact.ID, address, true)

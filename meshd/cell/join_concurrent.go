@@ -12,37 +12,37 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Cells that join each other at once, in pairs or in a ring, must not each enter the cluster that the other has just
-// left. Three rules see to that. A cell that has decided to move lets nobody in. A cell that has let somebody in
-// does not move until that one is there, or its handshake is too old to be used. And so that not all of a ring wait
-// for each other, one that tries to join lets in only greater ids: at once whom it is calling itself, others once
-// nobody has answered it for a while.
+// Cells that join each other concurrently, in pairs or in a ring, must not each enter the cluster that the other has
+// just left. Three rules prevent this:
+//
+//   - A cell that has committed to a join admits no joiners.
+//   - A cell that has admitted a joiner stays until the joiner arrives or its handshake expires.
+//   - To avoid deadlock, a joining cell admits only higher IDs: its own seed at once, and others after a delay.
 const (
-	// joinHandshakeLife is how long an answer to a handshake counts.
+	// joinHandshakeLife is how long a handshake response is valid.
 	joinHandshakeLife = 3 * time.Second
-	// guestWait is how long a cell stays where it is for one that it let in: its handshake and its disk.
+	// guestWait is how long a cell waits for an admitted joiner to finish its handshake and disk writes.
 	guestWait = 2 * joinHandshakeLife
-	// joinReserve is how long a cell that tries to join lets in nobody but whom it calls: a seed that is there has
-	// answered by then. Then the cells of a ring, which all wait, begin to let greater ids in one after the other,
-	// the least id first, within joinSpread: one is enough, and all others follow it.
+	// joinReserve is how long a joining cell admits only its own seed. After that, the cells of a ring start admitting
+	// higher IDs, staggered by ID over joinSpread. One admission breaks the deadlock.
 	joinReserve = 3 * time.Second
 	joinSpread  = 6 * time.Second
 )
 
-// lastGuest is whom this cell let in lately.
+// lastGuest is the most recently admitted joiner.
 type lastGuest struct {
 	id      wire.CellID
-	until   clock.Instant // it may still be on its way
-	several bool          // others may be, too
+	until   clock.Instant // it may arrive until this time
+	several bool          // other joiners may also be in flight
 }
 
-// moving reports whether the cell has decided to leave its cluster for another and is storing that.
+// moving reports whether the cell has committed to a join and is persisting it.
 func (c *Cell) moving() bool {
 	j := c.joining
 	return j != nil && j.ticket != 0 && !j.entered
 }
 
-// mayWelcome reports whether a cell that is joining somebody itself lets another one in; that one repeats.
+// mayWelcome reports whether this cell may admit a joiner during its own join. An ignored joiner retries.
 func (c *Cell) mayWelcome(hello join.Hello, from netip.AddrPort) bool {
 	j := c.joining
 	if j == nil {
@@ -54,13 +54,13 @@ func (c *Cell) mayWelcome(hello join.Hello, from netip.AddrPort) bool {
 	case waited >= joinTimeout:
 		return true
 	case waited >= turn, slices.Contains(j.addresses, from):
-		return hello.Self >= c.config.Self // an equal one is told that its disk was cloned
+		return hello.Self >= c.config.Self // an equal ID gets the duplicate ID refusal
 	}
 	return false
 }
 
-// noteGuest remembers who was let in. Answers to this cell's own request were given before, by cells that may have
-// moved since: they count no more.
+// noteGuest records an admitted joiner and invalidates responses to this cell's own request, whose senders may since
+// have changed cluster.
 func (c *Cell) noteGuest(id wire.CellID) {
 	g := &c.guest
 	g.several = !g.until.Reached(c.now) && g.until != 0 && (g.several || g.id != id)
@@ -71,14 +71,14 @@ func (c *Cell) noteGuest(id wire.CellID) {
 	}
 }
 
-// awaitsGuest reports whether somebody who was let in may still be on the way.
+// awaitsGuest reports whether an admitted joiner may still arrive.
 func (c *Cell) awaitsGuest() bool {
 	g := &c.guest
 	return g.until != 0 && !g.until.Reached(c.now) && (g.several || c.members.Get(g.id) == nil)
 }
 
-// staysFor reports whether somebody who was let in keeps this cell from moving to the cluster that welcomes it. The
-// guest itself does not: whoever welcomes has not moved, and does not while it waits for this cell.
+// staysFor reports whether an admitted joiner prevents this cell from accepting welcome. A welcome from that same
+// joiner is safe, because it stays in its cluster while it waits for us.
 func (c *Cell) staysFor(welcome join.Welcome) bool {
 	g := &c.guest
 	seed := wire.CellID(0)
@@ -97,22 +97,22 @@ func (c *Cell) staysFor(welcome join.Welcome) bool {
 	return true
 }
 
-// waitForGuest lets nobody count on this cell until the guest is there or does not come any more.
+// waitForGuest suspends this cell's join until the admitted joiner arrives or times out.
 func (c *Cell) waitForGuest() {
 	j := c.joining
 	j.waits, j.until = true, max(j.until, c.guest.until.Add(joinTimeout/2))
 	c.handshake()
 }
 
-// guestsOfBefore: an earlier run may have let somebody in just before it ended.
+// guestsOfBefore allows for a joiner that the previous run admitted just before it exited.
 func (c *Cell) guestsOfBefore() {
 	if !c.cluster.Joined {
 		c.guest = lastGuest{until: c.now.Add(guestWait), several: true}
 	}
 }
 
-// metMeanwhile names a cell that came while this one tried to join another, 0 if there is none: one that was let in,
-// or one of an earlier life of a cell that believed to be alone.
+// metMeanwhile returns a peer that appeared during this cell's join attempt, or 0. The peer was admitted by this run or
+// a previous one.
 func (c *Cell) metMeanwhile(seed wire.CellID) (id wire.CellID) {
 	j := c.joining
 	if j.guest != 0 && j.guest != seed && c.members.Get(j.guest) != nil {

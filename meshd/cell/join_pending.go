@@ -10,26 +10,25 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// arrival is what a cell on its way into another cluster must not forget: where the members are, and with --merge
-// the configuration of the cluster it leaves. It is durable before the old cluster is given up, and stays in the
-// directory until a snapshot in the new one holds everything (F4, F157).
+// arrival is the persisted state of a pending join: the new cluster's contacts and, with --merge, the keys to import.
+// It is saved before leaving the old cluster and removed once a snapshot of the new one contains the keys.
 type arrival struct {
-	cluster  uint64 // that is entered
-	from     uint64 // that is left
-	sequence uint64 // of the last dot of this cell before
+	cluster  uint64 // ID of the new cluster
+	from     uint64 // ID of the old cluster
+	sequence uint64 // this cell's last dot before the join
 	contacts []wire.Contact
 	keys     []carriedKey
 	merged   bool   // the keys are in the store
-	snapshot uint64 // ticket of a snapshot that has them, 0 = none is under way
+	snapshot uint64 // ticket of an in-flight snapshot with the keys, or 0
 }
 
-// carriedKey is a key of the cluster left behind.
+// carriedKey is a key to import from the old cluster.
 type carriedKey struct {
 	name  string
 	value []byte
-	// environment is what the specification in value names, plain: the other cluster's key seals it anew (F83).
+	// environment is the spec's plaintext environment, to be sealed with the new cluster's key.
 	environment []byte
-	// waiting: it had not entered the cluster left behind either; it came along from the one before.
+	// waiting is set if the key is left over from an earlier, unfinished import.
 	waiting bool
 }
 
@@ -40,7 +39,7 @@ const (
 	arrivalSizeMax = 64 << 20
 )
 
-var errArrival = errors.New("unexpected form")
+var errArrival = errors.New("malformed data")
 
 func appendArrival(dst []byte, a *arrival) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, a.cluster)
@@ -68,7 +67,7 @@ func appendArrival(dst []byte, a *arrival) []byte {
 	return dst
 }
 
-// parseArrival decodes what appendArrival wrote and nothing else. The result points into raw.
+// parseArrival is the inverse of appendArrival. The result aliases raw.
 func parseArrival(raw []byte) (*arrival, error) {
 	if len(raw) < arrivalFixed {
 		return nil, errArrival
@@ -109,14 +108,14 @@ func parseArrival(raw []byte) (*arrival, error) {
 	return a, nil
 }
 
-// CheckJoining reports whether data is what Storage.SaveJoining was given at some time.
+// CheckJoining validates data saved by Storage.SaveJoining.
 func CheckJoining(data []byte) error {
 	_, err := parseArrival(data)
 	return err
 }
 
-// restoreArrival takes up a join that an earlier run of this cell began. Where it did not come as far as the other
-// cluster, only what had been waiting then is still to be written.
+// restoreArrival resumes a join begun by a previous run. If that run never entered the new cluster, only keys left over
+// from an earlier import remain to be written.
 func (c *Cell) restoreArrival() {
 	if len(c.config.Joining) == 0 {
 		return
@@ -125,7 +124,7 @@ func (c *Cell) restoreArrival() {
 	c.config.Joining = nil
 	switch {
 	case err != nil:
-		c.log(LevelWarning, "what was taken along from another cluster does not parse: "+err.Error())
+		c.log(LevelWarning, "cannot parse the pending join: "+err.Error())
 		return
 	case a.cluster == c.clusterID:
 		c.arrival = a
@@ -135,7 +134,7 @@ func (c *Cell) restoreArrival() {
 		c.arrival = a
 		return
 	default:
-		c.log(LevelWarning, "what was taken along is meant for another cluster and is left out")
+		c.log(LevelWarning, "ignoring a pending join for another cluster")
 		c.config.Storage.SaveJoining(c.nextTicket(), nil)
 		return
 	}
@@ -145,20 +144,20 @@ func (c *Cell) restoreArrival() {
 		}
 	}
 	c.config.Peers = a.contacts[:min(len(a.contacts), peersMax)]
-	c.log(LevelInfo, fmt.Sprintf("on the way into cluster %s, with %d keys taken along", hex64(a.cluster), len(a.keys)))
+	c.log(LevelInfo, fmt.Sprintf("resuming the join of cluster %s with %d keys to import", hex64(a.cluster), len(a.keys)))
 }
 
-// arrive writes what was taken along once this cell may write, and ends the command.
+// arrive writes the imported keys and completes the connect command.
 func (c *Cell) arrive() {
 	if c.writes.raising != 0 {
-		return // no dot may be issued now; it is called again
+		return // called again once the new incarnation is durable
 	}
 	if a := c.arrival; a != nil && !a.merged {
 		a.keys = slices.DeleteFunc(a.keys, func(key carriedKey) bool { return c.mergeCarried(key, a.sequence) })
 		if a.merged, c.persist.stateDirty = len(a.keys) == 0, true; !a.merged {
-			c.alarms.raise(alarmArrival, "critical", fmt.Sprintf("%d keys taken along into this cluster are not in it, for its "+
-				"store is full; the first is %s", len(a.keys), a.keys[0].name), "delete what is not needed, then start colloid "+
-				"again on this machine: the keys are kept in its directory")
+			c.alarms.raise(alarmArrival, "critical", fmt.Sprintf("%d keys could not be imported because the cluster's "+
+				"store is full; the first is %s", len(a.keys), a.keys[0].name), "delete unused keys, then restart colloid "+
+				"on this machine; the keys are kept in its state directory")
 		}
 	}
 	if c.joining != nil && c.joining.entered {
@@ -166,8 +165,8 @@ func (c *Cell) arrive() {
 	}
 }
 
-// snapshotStored has the directory forget what a snapshot makes good: what was taken along, and that something was lost.
-// One that could not be stored is made again.
+// snapshotStored removes the pending join and the loss marker once a snapshot makes them obsolete. A failed snapshot is
+// retried.
 func (c *Cell) snapshotStored(ticket uint64, err error) {
 	if err != nil {
 		c.persist.stateDirty = true
@@ -186,15 +185,15 @@ func (c *Cell) dropArrival() {
 	if c.arrival != nil {
 		c.arrival = nil
 		c.alarms.clear(alarmArrival)
-		if !c.moving() { // else the directory has what is taken along next
+		if !c.moving() { // otherwise the file belongs to the next join
 			c.config.Storage.SaveJoining(c.nextTicket(), nil)
 		}
 	}
 }
 
-// mergeCarried writes a key of the cluster left behind without any causal knowledge of this one's, so
-// that a difference shows as CONFLICT instead of overwriting (SAFE-4). since is the last dot of this cell before
-// it came: a later one says that an earlier run has done this already. It reports false where the store is full.
+// mergeCarried imports a key with an empty causal context, so that a differing value causes a conflict instead of being
+// overwritten (SAFE-4). A local dot after since means that a previous run already imported it. It returns false if the
+// store is full.
 func (c *Cell) mergeCarried(key carriedKey, since uint64) bool {
 	if register, found := c.store.Get([]byte(key.name)); found {
 		if wire.ContextLookup(register.Context(), c.config.Self) > since {
@@ -220,7 +219,7 @@ func (c *Cell) mergeCarried(key carriedKey, since uint64) bool {
 	return true
 }
 
-// operatorKeys lists the configuration of this cell: that of its cluster, and what came along and is not in it yet.
+// operatorKeys returns the operator-written keys, including those still waiting to be imported.
 func (c *Cell) operatorKeys() []carriedKey {
 	var keys []carriedKey
 	c.store.Walk("", func(r register) bool {
@@ -250,7 +249,7 @@ func (c *Cell) operatorKeys() []carriedKey {
 	return keys
 }
 
-// conflictedKey names configuration of which there are two versions, so that none can be taken along.
+// conflictedKey returns the first key in conflict, or "". Such a key cannot be imported.
 func (c *Cell) conflictedKey() (first string) {
 	for key := range c.views.conflicts {
 		if state.CategoryOf([]byte(key)) == state.Operator && (first == "" || key < first) {

@@ -10,27 +10,27 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// valuesPendingMax bounds writes of workloads that wait for the disk. It leaves room for people.
+// valuesPendingMax limits pending writes by workloads, reserving the rest of the queue for operators.
 const valuesPendingMax = writesPendingMax / 2
 
-// Errors of the key-value space of a workload.
+// Errors returned by the workload key-value store.
 var (
 	ErrValueAbsent = errors.New("the key has no value")
 	ErrValueKey    = errors.New("the key is empty, too long or not printable ASCII")
-	ErrValueRoom   = errors.New("the workload or the cluster holds as many keys as it may")
-	ErrValueLater  = errors.New("the cell cannot do this now: try again")
+	ErrValueRoom   = errors.New("the key limit of the workload or cluster has been reached")
+	ErrValueLater  = errors.New("the cell is busy: try again")
 )
 
-// Value is one of the concurrent values of a key in the space of a workload.
+// Value is one of the concurrent values of a workload's key.
 type Value struct {
 	Data     []byte
-	Siblings int // how many concurrent values there are
-	// Seen covers what was there: a write that is given it supersedes just that (F148).
+	Siblings int // number of concurrent values
+	// Seen is the causal context of the read. Pass it to WriteValue to supersede exactly these values.
 	Seen []byte
 }
 
-// valueName puts the workload's prefix before a key. Whatever the key is, the result lies below that
-// prefix: names have no parts that lead elsewhere (F19).
+// valueName returns the store key for a workload's key. Keys have no path syntax, so the result cannot escape the
+// workload's prefix.
 func valueName(workload, key string) (string, error) {
 	name := state.PrefixKV + workload + "." + key
 	if !state.ValidWorkloadName(workload) || key == "" || !wire.ValidName([]byte(name)) {
@@ -39,13 +39,13 @@ func valueName(workload, key string) (string, error) {
 	return name, nil
 }
 
-// splitValue takes "kv.<workload>.<key>" apart.
+// splitValue parses "kv.<workload>.<key>".
 func splitValue(name string) (workload, key string, ok bool) {
 	workload, key, ok = strings.Cut(strings.TrimPrefix(name, state.PrefixKV), ".")
 	return workload, key, ok && state.ValidWorkloadName(workload) && key != ""
 }
 
-// viewValue keeps the list of keys of each workload, so that nobody searches the whole store for them.
+// viewValue maintains the per-workload key index.
 func (c *Cell) viewValue(name string) {
 	workload, key, ok := splitValue(name)
 	if !ok {
@@ -66,8 +66,8 @@ func (c *Cell) viewValue(name string) {
 	keys[key] = struct{}{}
 }
 
-// ReadValue returns one value of a key in the space of a workload: index 0 is the one with the greatest
-// dot, the reading rule for those who do not care, greater ones follow in that order (F148).
+// ReadValue returns the index'th concurrent value of a workload's key, in descending dot order. Callers that ignore
+// conflicts use index 0.
 func (c *Cell) ReadValue(workload, key string, index int) (Value, error) {
 	name, err := valueName(workload, key)
 	if err != nil {
@@ -114,7 +114,7 @@ func compare(a, b uint64) int {
 	return 0
 }
 
-// ReadValues calls yield with all keys of a workload and their values, in the order of their names.
+// ReadValues calls yield for each of a workload's keys, in sorted order.
 func (c *Cell) ReadValues(workload string, yield func(key string, value Value)) {
 	keys := make([]string, 0, len(c.views.values[workload]))
 	for key := range c.views.values[workload] {
@@ -128,9 +128,9 @@ func (c *Cell) ReadValues(workload string, yield func(key string, value Value)) 
 	}
 }
 
-// WriteValue stores a value in the space of a workload, or deletes it if value is empty; keysMax bounds
-// the keys of one workload. It supersedes what seen covers and what this cell wrote; other values stay
-// beside it. done is called exactly once, when the write is durable and in the store, or refused.
+// WriteValue sets a workload's key, or deletes it if value is empty. keysMax limits the workload's keys. The write
+// supersedes the values covered by seen and this cell's earlier writes; others remain as siblings. done is called
+// exactly once, when the write is durable and visible or has failed.
 func (c *Cell) WriteValue(now clock.Instant, workload, key string, value, seen []byte, keysMax int,
 	done func(error),
 ) {
@@ -155,7 +155,7 @@ func (c *Cell) writeValue(workload, key string, value, seen []byte, keysMax int,
 		return
 	}
 	_, found := c.store.Get([]byte(name))
-	if !present && len(c.views.values[workload]) >= keysMax || !found && c.store.Len() >= c.keyRoom() {
+	if !present && len(c.views.values[workload]) >= keysMax || !found && c.store.Len() >= c.keyLimit() {
 		done(ErrValueRoom)
 		return
 	}

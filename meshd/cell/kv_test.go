@@ -213,7 +213,7 @@ func TestWhatIsNoModuleIsNamed(t *testing.T) {
 	}
 	digest(t, ask(t, w, n, write(api.CodeSet, "wasm.thumbs", module, api.ExpectAbsent)))
 	for name, want := range map[string]string{
-		"web":     "spread.web is no module: only modules have functions to invoke",
+		"web":     "spread.web is not a Wasm module: only modules can be invoked",
 		"unknown": "no workload is named \"unknown\": see `colloid status`",
 	} {
 		if got, again := n.Cell().WhyNotInvoked(name); got != want || again {
@@ -232,7 +232,7 @@ func TestWhatIsNoModuleIsNamed(t *testing.T) {
 		want     string
 		again    bool
 	}{
-		{reconcile.Ready, "", 0, 2, on + "does not answer or has just ended: try again", true},
+		{reconcile.Ready, "", 0, 2, on + "is not responding or has just exited: try again", true},
 		{reconcile.Starting, "", 0, 1, on + "is starting: try again", true},
 		{reconcile.Starting, "", 3, 1, on + "is starting, after 3 restarts: try again", true},
 		{reconcile.Backoff, "the module cannot be instantiated: unreachable", 4, 0,

@@ -16,28 +16,28 @@ import (
 
 var errLeft = errors.New("this cell has left")
 
-// leaveAttempt hands over and then departs (F8).
+// leaveAttempt is a leave in progress.
 type leaveAttempt struct {
-	until clock.Instant // end of the hand-over, then of the stopping
-	stop  bool          // what is left here is being stopped
-	force bool          // also what is frozen, and what cannot be stopped runs on
+	until clock.Instant // deadline of the handover, then of the stop phase
+	stop  bool          // the remaining instances are being stopped
+	force bool          // stop frozen workloads too, and abandon instances that cannot be stopped
 	gone  bool
-	left  []api.LeftInstance // what runs on
+	left  []api.LeftInstance // instances left running
 	sent  int
 	next  clock.Instant
 	reply func(Response)
 }
 
-// leaveLinger is how long the GONE status may travel before the cell forgets the cluster.
+// leaveLinger is how long the cell gossips its GONE status before it discards the cluster.
 const leaveLinger = 500 * time.Millisecond
 
 // Flags of a LEAVE request.
 const (
-	leaveForce   = 1 // stop what is frozen, too, and leave without runnerd
-	leaveAbandon = 2 // though volumes stay behind
+	leaveForce   = 1 // stop frozen workloads too, and leave even without runnerd
+	leaveAbandon = 2 // leave even if volumes stay behind
 )
 
-// parseLeave reads a LEAVE request: the drain limit and, if there is one, a byte of flags.
+// parseLeave decodes a LEAVE request: the drain timeout and an optional flags byte.
 func parseLeave(payload []byte) (drain time.Duration, flags byte, ok bool) {
 	if len(payload) < 2 || len(payload) > 3 || len(payload) == 3 && payload[2]&^(leaveForce|leaveAbandon) != 0 {
 		return 0, 0, false
@@ -48,8 +48,8 @@ func parseLeave(payload []byte) (drain time.Duration, flags byte, ok bool) {
 	return time.Duration(binary.BigEndian.Uint16(payload)) * time.Second, flags, true
 }
 
-// frozenHere names the first frozen key of which something runs here. Nobody takes such an instance over, and
-// without an operator's word nobody may stop it either (SAFE-1, F57).
+// frozenHere returns the first frozen workload with a local instance. No peer takes over such an instance, and only an
+// operator may stop it (SAFE-1).
 func (c *Cell) frozenHere() (key string, found bool) {
 	for _, actual := range c.actualSorted() {
 		if actual.State != reconcile.Denied && c.isFrozen(actual.ID.KeyHash) && (!found || actual.Key < key) {
@@ -64,7 +64,7 @@ func (c *Cell) frozenRefusal(key string) Response {
 	if _, conflict := c.views.conflicts[key]; conflict {
 		way = "`colloid resolve " + key + "`"
 	}
-	return failure(api.ErrorInvalid, key+" is frozen and runs here, nobody takes it over: "+way+
+	return failure(api.ErrorInvalid, key+" is frozen and runs here, so no other cell can take it over: "+way+
 		" first, or stop it with `colloid leave --force`")
 }
 
@@ -87,11 +87,11 @@ func (c *Cell) leave(limit time.Duration, flags byte, reply func(Response)) {
 		return
 	}
 	if c.joining != nil {
-		c.finishJoin(failure(api.ErrorBusy, "this cell is told to leave"))
+		c.finishJoin(failure(api.ErrorBusy, "the join was cancelled because this cell is leaving"))
 	}
 	if c.phase == Booting {
-		limit = 0                   // it knows nobody who would take over
-		c.boot.authoritative = true // as far as it will get
+		limit = 0                   // no known peer can take over
+		c.boot.authoritative = true // it will not sync any further
 	}
 	c.phase = Leaving
 	c.leaving = &leaveAttempt{until: c.now.Add(limit), force: force, reply: reply}
@@ -127,7 +127,7 @@ func (c *Cell) tickLeave() {
 				return
 			}
 		case len(c.runner.actual) > 0 && c.runner.connected:
-			if !l.stop && (l.until.Reached(c.now) || !c.hasHeirs()) {
+			if !l.stop && (l.until.Reached(c.now) || !c.hasHandoverTarget()) {
 				if key, found := c.frozenHere(); found && !l.force {
 					c.stay(key)
 					return
@@ -157,21 +157,21 @@ func (c *Cell) tickLeave() {
 	}
 }
 
-// bootingRefusal says what would be lost if a cell that is not in step with its cluster left, "" if nothing.
+// bootingRefusal returns the reason it is unsafe to leave before syncing, or "".
 func (c *Cell) bootingRefusal() string {
-	const force = ": wait until it is, or give it up with `colloid leave --force`"
+	const force = ": wait, or use `colloid leave --force`"
 	switch {
 	case c.phase != Booting:
 	case c.arrival != nil && !c.arrival.merged && len(c.arrival.keys) > 0:
-		return "what this cell took along (" + c.arrival.keys[0].name + ") is not in the cluster yet" + force
+		return "the imported configuration (" + c.arrival.keys[0].name + ") is not in the cluster yet" + force
 	case len(c.runner.actual) > 0:
-		return "this cell is not in step with its cluster yet, so nobody would take over what runs here" + force
+		return "this cell has not synced with its cluster yet, so no other cell would take over its instances" + force
 	}
 	return ""
 }
 
-// hasHeirs reports whether there is another cell that workloads can be handed over to.
-func (c *Cell) hasHeirs() bool {
+// hasHandoverTarget reports whether another cell can take over workloads.
+func (c *Cell) hasHandoverTarget() bool {
 	for id, view := range c.views.cells {
 		if id != c.config.Self && view.hasStatus &&
 			(view.status.Life == state.Alive || view.status.Life == state.Suspect) {
@@ -181,24 +181,24 @@ func (c *Cell) hasHeirs() bool {
 	return false
 }
 
-// stopSlack is what stopping may take on top of the longest grace among the instances.
+// stopSlack is added to the longest stop grace period to get the stop timeout.
 const stopSlack = 5 * time.Second
 
-// stay takes a leave back: a key became frozen meanwhile. What has moved comes back by placement.
+// stay cancels a leave because a workload became frozen. Placement moves the other workloads back.
 func (c *Cell) stay(key string) {
 	reply := c.takeBack(key + " is frozen and runs here")
 	reply(c.frozenRefusal(key))
 }
 
-// stayUnstopped takes a leave back that would leave instances behind which nobody here can stop.
+// stayUnstopped cancels a leave because runnerd is not available to stop the local instances.
 func (c *Cell) stayUnstopped() {
 	left := c.runsHereAll()
-	reply := c.takeBack("runnerd is gone, and instances run here")
-	reply(failure(api.ErrorInvalid, "runnerd is gone, so nothing here can be stopped, and these run on: "+leftText(left)+
-		": start colloid again so that runnerd comes back, or end them yourself; `colloid leave --force` leaves them running"))
+	reply := c.takeBack("runnerd is down and instances are still running")
+	reply(failure(api.ErrorInvalid, "runnerd is down, so these instances cannot be stopped: "+leftText(left)+
+		": restart colloid or stop them manually; `colloid leave --force` leaves them running"))
 }
 
-// leftText names instances, so that a person can end them.
+// leftText lists instances so that an operator can stop them manually.
 func leftText(left []api.LeftInstance) string {
 	var names []string
 	for _, l := range left[:min(len(left), replicasNamed)] {
@@ -215,8 +215,8 @@ func leftText(left []api.LeftInstance) string {
 	return text
 }
 
-// runsHereAll lists the instances on this host that may run, by what runnerd said last; of a runnerd that has not spoken
-// yet, by what this cell published before.
+// runsHereAll returns the local instances that may be running, according to runnerd's last report or, failing that, the
+// published endpoints.
 func (c *Cell) runsHereAll() []api.LeftInstance {
 	var list []api.LeftInstance
 	for _, actual := range c.actualSorted() {
@@ -240,7 +240,7 @@ func (c *Cell) runsHereAll() []api.LeftInstance {
 	return list
 }
 
-// takeBack ends a leave that cannot be completed.
+// takeBack cancels the leave and returns its reply function.
 func (c *Cell) takeBack(why string) (reply func(Response)) {
 	reply = c.leaving.reply
 	c.leaving = nil
@@ -252,20 +252,20 @@ func (c *Cell) takeBack(why string) (reply func(Response)) {
 	return reply
 }
 
-// stopRest begins to stop what nobody took over in time. With force that includes what is frozen: it would run
-// on unwatched, and the operator said so.
+// stopRest stops the instances that were not handed over in time. A forced leave includes frozen workloads, which would
+// otherwise run unsupervised.
 func (c *Cell) stopRest() {
 	longest := reconcile.GraceDefault
 	for _, actual := range c.runner.actual {
 		longest = max(longest, actual.Grace)
 	}
 	c.leaving.stop, c.leaving.until = true, c.now.Add(longest+stopSlack)
-	c.log(LevelInfo, "leaving: stopping what is left here")
+	c.log(LevelInfo, "leaving: stopping the remaining instances")
 	c.views.runDirty = true
 	c.actuate()
 }
 
-// left founds a fresh cluster of one: the daemon goes on, without configuration or members.
+// left completes a leave by bootstrapping an empty one-cell cluster.
 func (c *Cell) left() {
 	reply, left := c.leaving.reply, c.leaving.left
 	c.leaving = nil
@@ -284,7 +284,7 @@ func (c *Cell) left() {
 	c.saveSnapshot()
 	c.log(LevelInfo, "left; this cell is a cluster of one again: "+hex64(c.clusterID))
 	if len(left) > 0 {
-		c.log(LevelWarning, "left, and these run on: "+leftText(left))
+		c.log(LevelWarning, "left the cluster with these instances still running: "+leftText(left))
 		reply(document(api.LeaveReply{Left: left}))
 		return
 	}

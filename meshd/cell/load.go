@@ -8,42 +8,40 @@ import (
 	"colloid.net/meshd/state"
 )
 
-// Load of the host is shown to people. It is published seldom: a figure that follows every breath of a
-// machine would cost a thousand cells three thousand writes a second (F59).
+// Host load is for display only and is published rarely. Publishing it every second would cost a 1,000-cell cluster
+// 3,000 writes per second.
 const (
 	// loadSmoothing is the time constant of the moving average.
 	loadSmoothing = 30 * time.Second
-	// loadPublishInterval is the least time between two writes of one figure.
+	// loadPublishInterval is the minimum interval between writes of one metric.
 	loadPublishInterval = 30 * time.Second
-	// A figure is written when it moved by 15 % of the last one written and by 5 points at least; the
-	// second bound also covers a last one of zero.
+	// A metric is published when it has changed by at least 15% and at least 5 percentage points.
 	loadRelativePercent = 15
 	loadPoints          = 5
-	// hundredth: figures are kept in hundredths of a point, so that smoothing is exact integer arithmetic
-	// and equal on every machine.
+	// hundredth is the fixed-point scale. Integer arithmetic makes smoothing identical on every machine.
 	hundredth = 100
 )
 
 // HostLoad is one sample, in hundredths of a percent.
 type HostLoad struct{ CPU, Memory, Disk int }
 
-// loadFigure is one smoothed figure and what was last said of it.
-type loadFigure struct {
-	known     bool
-	average   int // hundredths of a point
-	said      int // points
-	saidAt    clock.Instant
-	published bool
+// loadMetric is a smoothed metric and its last published value.
+type loadMetric struct {
+	known       bool
+	average     int // hundredths of a point
+	said        int // last published value, in percent
+	publishedAt clock.Instant
+	published   bool
 }
 
 type loadState struct {
 	sampled clock.Instant
-	figures [3]loadFigure
+	figures [3]loadMetric
 }
 
 var loadFields = [3]string{state.LoadCPU, state.LoadMemory, state.LoadDisk}
 
-// Load takes a sample of the host's load, about every 5 s.
+// Load records a sample of the host's load. Call it about every 5 s.
 func (c *Cell) Load(now clock.Instant, sample HostLoad) {
 	c.now = now
 	elapsed := now.Sub(c.load.sampled)
@@ -52,30 +50,29 @@ func (c *Cell) Load(now clock.Instant, sample HostLoad) {
 	for i, value := range [3]int{sample.CPU, sample.Memory, sample.Disk} {
 		f := &c.load.figures[i]
 		if !f.known {
-			f.saidAt = now // an average over less than the interval says nothing
+			f.publishedAt = now // wait a full interval for a meaningful average
 		}
 		f.add(min(max(value, 0), 100*hundredth), elapsed)
 		if c.phase == Active && f.worthSaying(now) {
-			f.said, f.saidAt, f.published = (f.average+hundredth/2)/hundredth, now, true
+			f.said, f.publishedAt, f.published = (f.average+hundredth/2)/hundredth, now, true
 			c.publish(state.LoadKey(c.config.Self, loadFields[i]), state.AppendLoad(nil, uint8(f.said)))
 		}
 	}
 	c.drain()
 }
 
-// A disk that fills up is an alarm before writes fail, and no longer one when it is clearly below that: in
-// hundredths of a percent of the file system that holds the state directory.
+// Thresholds of the disk alarm, with hysteresis, in hundredths of a percent of the state directory's file system.
 const (
 	diskFull      = 100 * hundredth
 	diskShort     = 95 * hundredth
 	diskShortOver = 94 * hundredth
 )
 
-// noteDisk shows a disk that is full, or nearly so, as it is now and not on average.
+// noteDisk updates the disk alarm from the current, unsmoothed usage.
 func (c *Cell) noteDisk(used int) {
 	const hint = "free space there, for instance with `colloid image prune`, or start with another --directory"
 	switch {
-	case used >= diskFull: // the next write fails, and nobody may be writing now
+	case used >= diskFull: // do not wait for a write to fail
 		c.alarms.raise(alarmDisk, "critical", "the file system of the state directory "+c.config.Directory+" is full", hint)
 	case used >= diskShort, used >= diskShortOver && c.alarms.has(alarmDisk):
 		c.alarms.raise(alarmDisk, "warning", fmt.Sprintf("the file system of the state directory %s is %d %% full",
@@ -85,8 +82,8 @@ func (c *Cell) noteDisk(used int) {
 	}
 }
 
-// add moves the average towards a sample by the share of the time constant that has passed.
-func (f *loadFigure) add(value int, elapsed time.Duration) {
+// add updates the moving average, weighting the sample by the elapsed time.
+func (f *loadMetric) add(value int, elapsed time.Duration) {
 	if !f.known || elapsed >= loadSmoothing {
 		f.known, f.average = true, value
 		return
@@ -94,8 +91,8 @@ func (f *loadFigure) add(value int, elapsed time.Duration) {
 	f.average += (value - f.average) * int(elapsed/time.Millisecond) / int(loadSmoothing/time.Millisecond)
 }
 
-func (f *loadFigure) worthSaying(now clock.Instant) bool {
-	if now.Sub(f.saidAt) < loadPublishInterval {
+func (f *loadMetric) worthSaying(now clock.Instant) bool {
+	if now.Sub(f.publishedAt) < loadPublishInterval {
 		return false
 	}
 	if !f.published {

@@ -9,8 +9,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// receiveDelta merges one fresh write, acknowledges it whatever became of it (F28), and passes it on
-// if and only if it changed something (F27).
+// receiveDelta merges a gossiped write. It always acknowledges it, and forwards it only if it changed the store.
 func (c *Cell) receiveDelta(from wire.CellID, header wire.Header, payload []byte) {
 	record := &c.record
 	if err := wire.ParseDelta(payload, record); err != nil {
@@ -30,14 +29,13 @@ func (c *Cell) receiveDelta(from wire.CellID, header wire.Header, payload []byte
 	c.send(from, wire.TypeDeltaAck, header.Nonce, wire.AppendDeltaAck(c.payload[:0], record.KeyHash))
 }
 
-// mergeSession is the merge path of anti-entropy, which answers stale entries itself.
+// mergeSession merges a record from anti-entropy, which responds to stale entries itself.
 func (c *Cell) mergeSession(_ clock.Instant, from wire.CellID, record *wire.Record) crdt.Outcome {
 	return c.merge(from, record)
 }
 
-// merge is the only way foreign records enter the store. What changed something is news for others too,
-// however it came, except while this cell itself is catching up. What the change means for this cell is
-// looked at later, see drain: the caller may be in the middle of a session.
+// merge is the only path by which remote records enter the store. Changes are gossiped unless this cell is catching up.
+// Views are updated at the end of the input, because the caller may be in the middle of a session.
 func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 	outcome := c.store.Merge(record)
 	if outcome.Rejected {
@@ -57,8 +55,8 @@ func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 	return outcome
 }
 
-// mayForward charges the forwarding of a record to its actor. What is above the allowance of one actor
-// reaches the others by anti-entropy (F18). A cell's status is never held back: it decides what runs.
+// mayForward applies the per-actor gossip rate limit. Records over the limit spread by anti-entropy. Status records are
+// exempt because placement depends on them.
 func (c *Cell) mayForward(record *wire.Record) bool {
 	if state.CategoryOf(record.Name) == state.Status {
 		return true
@@ -67,35 +65,34 @@ func (c *Cell) mayForward(record *wire.Record) bool {
 	return !ok || c.gossip.Allow(c.now, dot.Actor)
 }
 
-// answerStale tells the sender of a superseded entry that it is superseded (F45 iii). It must follow the
-// merge directly.
+// answerStale notifies a sender that its entry is superseded. It must be called directly after the merge.
 func (c *Cell) answerStale(to wire.CellID) {
 	var answer wire.Record
 	c.store.StaleAnswer(&answer)
 	if wire.RecordSize(&answer) > wire.SealedPayloadMax {
-		return // anti-entropy says it in parts
+		return // too large for one datagram; left to anti-entropy
 	}
 	c.send(to, wire.TypeAEState, c.config.Random.Uint32(), wire.AppendStateRecord(c.payload[:0], &answer))
 }
 
-// change is a key whose register changed and whose meaning has not been looked at yet.
+// change is a modified key that has not been processed yet.
 type change struct {
-	end    int // of its name in changes.text
+	end    int // end offset of the name in changes.text
 	from   wire.CellID
-	spread bool // it is news for others; not for the cell it came from
+	spread bool // gossip it to peers other than its source
 }
 
-// changes are emptied at the end of every input. Spreading waits until the meaning is known, so that a
-// member whose contact has just arrived counts among those to be told.
+// changes is the queue processed at the end of each input. Gossip follows the view updates so that it includes members
+// whose contacts have just arrived.
 type changes struct {
-	text     []byte // the names one after the other
+	text     []byte // concatenated key names
 	list     []change
 	draining bool
-	members  bool   // the member list or a member's life changed
-	ownAhead uint64 // greatest own sequence seen in somebody's state that this run has not used (F1)
+	members  bool   // the member list or a member's state changed
+	ownAhead uint64 // highest sequence of ours that a peer holds but this run has not issued
 }
 
-// changed notes that a register differs from before.
+// changed queues a modified key.
 func (c *Cell) changed(name []byte, note change) {
 	c.persist.stateDirty = true
 	c.changes.text = append(c.changes.text, name...)
@@ -103,11 +100,11 @@ func (c *Cell) changed(name []byte, note change) {
 	c.changes.list = append(c.changes.list, note)
 }
 
-// reclaimAfter is how long after a foreign change of an own fact this cell states its facts again. It also
-// bounds the quarrel with another instance of this cell, until somebody stops one of them (F2).
+// reclaimAfter is the delay before republishing self-owned keys that a peer changed. It also limits how fast two
+// machines with the same ID overwrite each other.
 const reclaimAfter = time.Second
 
-// drain looks at what changed. Looking may write, which adds to the list.
+// processChanges handles the queued key changes, including any that it causes itself.
 func (c *Cell) drain() {
 	if c.changes.draining {
 		return
@@ -137,12 +134,11 @@ func (c *Cell) drain() {
 	c.watchSuccessor()
 }
 
-// watchSuccessor begins every new ring edge with a session. Gossip promises that a cell hears what its
-// predecessor hears (F42), but only from the moment the predecessor lists it; what passed before, while
-// a new cell was known to few, is made up for here. So by induction along the ring nobody is missed,
-// however many join at once.
+// watchSuccessor schedules a session with each new ring successor. Gossip delivers everything to the successor, but
+// only from the time it is known; the session covers earlier writes. By induction along the ring, no cell misses a
+// write, however many join at once.
 //
-// While many cells join, the successor changes again and again; only the edge that stays is worth it.
+// The session is delayed because the successor changes often during a mass join.
 func (c *Cell) watchSuccessor() {
 	if c.phase == Booting || !c.changes.members {
 		return
@@ -155,12 +151,11 @@ func (c *Cell) watchSuccessor() {
 	c.successor, c.edgeDue = successor.ID, c.now.Add(edgeDelay)
 }
 
-// edgeDelay is how long a ring edge must have stood before its session.
+// edgeDelay is how long the successor must be unchanged before its session starts.
 const edgeDelay = 200 * time.Millisecond
 
-// mendEdge begins a session with the ring successor once it is no longer suspected: gossip passed it over until
-// then, and a cell that was cut off for a moment suspects everybody, so what it wrote meanwhile missed exactly the
-// one whom nobody else tells for sure.
+// mendEdge syncs with the ring successor once it is no longer suspected. Gossip skips suspects, and no other cell is
+// guaranteed to have sent it the writes it missed.
 func (c *Cell) mendEdge() {
 	switch {
 	case c.successor == 0 || c.phase == Booting:
@@ -168,7 +163,7 @@ func (c *Cell) mendEdge() {
 	case c.detector.Suspected(c.successor):
 		c.passedOver = c.successor
 	case c.passedOver == c.successor:
-		// That others reach it ends the suspicion, too, but a session would only wait for an answer.
+		// An indirect probe also clears suspicion, but a session needs a working path.
 		if m := c.members.Get(c.successor); m != nil && m.Heard != 0 && c.now.Sub(m.Heard) < edgeHeard {
 			c.passedOver = 0
 			c.wantSession(c.successor)
@@ -176,10 +171,10 @@ func (c *Cell) mendEdge() {
 	}
 }
 
-// edgeHeard is how recently a successor must have been heard itself.
+// edgeHeard is how recently a datagram must have arrived from the successor.
 const edgeHeard = time.Second
 
-// tickEdge begins the session of a ring edge that has stood for long enough.
+// tickEdge starts the session with a new successor when it is due.
 func (c *Cell) tickEdge() {
 	c.mendEdge()
 	if c.edgeDue == 0 || !c.edgeDue.Reached(c.now) {

@@ -10,53 +10,52 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// narrowShown is how long after the last datagram that did not fit a path is called unusable.
-const narrowShown = time.Hour
+// mtuAlarmDuration is how long the MTU alarm lasts after the last failure.
+const mtuAlarmDuration = time.Hour
 
-// PathTooNarrow notes that the path to an address does not carry a full datagram. Nothing is made smaller
-// for it (RES-2): the operator is told, and the cells go on by other ways (F30). The other side may lose what is
-// sent to us without any error, so the contact says it to all.
+// PathTooNarrow records that the path MTU to an address is too small for a full datagram. Datagrams are never shrunk
+// (RES-2): the cell raises an alarm and relies on other paths. It also flags its contact, because peers may lose
+// datagrams to it without seeing an error.
 func (c *Cell) PathTooNarrow(now clock.Instant, to netip.AddrPort) {
 	c.now = now
-	c.counters.tooNarrow++
-	first := c.narrowFlag() == 0
-	c.narrowAt = now
-	c.alarms.raise(alarmPath, "critical", fmt.Sprintf("the path to %v is unusable: it does not carry %d bytes", to, wire.DatagramMax),
-		"raise the MTU of the link or tunnel in between; this alarm ends an hour after the last failure")
+	c.counters.mtuErrors++
+	first := c.lowMTUFlag() == 0
+	c.mtuErrorAt = now
+	c.alarms.raise(alarmPath, "critical", fmt.Sprintf("the path to %v is unusable: its MTU is too small for %d bytes", to, wire.DatagramMax),
+		"raise the MTU of the link or tunnel in between; this alarm clears an hour after the last failure")
 	if first {
-		c.schedule.restate = true
+		c.schedule.republish = true
 	}
 }
 
-// LinkTooNarrow notes that a link of this host carries fewer bytes than a full datagram needs; an empty name: all
-// are wide enough.
+// LinkTooNarrow records that a local link's MTU is below need. An empty name clears the alarm.
 func (c *Cell) LinkTooNarrow(now clock.Instant, name string, mtu, need int) {
 	c.now = now
-	before := c.narrowFlag()
-	c.narrowLink = name != ""
-	if c.narrowLink {
+	before := c.lowMTUFlag()
+	c.lowMTULink = name != ""
+	if c.lowMTULink {
 		c.alarms.raise(alarmLink, "critical", fmt.Sprintf(
-			"link %s carries %d bytes, a full datagram needs %d: paths over it are unusable", name, mtu, need),
-			"raise its MTU; what is sent over it is lost in part")
+			"link %s has MTU %d but needs %d: paths over it are unusable", name, mtu, need),
+			"raise its MTU; large datagrams are being dropped")
 	} else {
 		c.alarms.clear(alarmLink)
 	}
-	if c.narrowFlag() != before {
-		c.schedule.restate = true
+	if c.lowMTUFlag() != before {
+		c.schedule.republish = true
 	}
 }
 
-// forgetNarrow withdraws the alarm when everything has fitted for long.
-func (c *Cell) forgetNarrow() {
-	if c.narrowAt != 0 && c.now.Sub(c.narrowAt) > narrowShown {
-		c.narrowAt = 0
+// expireMTUAlarm clears the MTU alarm after mtuAlarmDuration without a failure.
+func (c *Cell) expireMTUAlarm() {
+	if c.mtuErrorAt != 0 && c.now.Sub(c.mtuErrorAt) > mtuAlarmDuration {
+		c.mtuErrorAt = 0
 		c.alarms.clear(alarmPath)
-		c.schedule.restate = true
+		c.schedule.republish = true
 	}
 }
 
-func (c *Cell) narrowFlag() uint32 {
-	if c.narrowAt == 0 && !c.narrowLink {
+func (c *Cell) lowMTUFlag() uint32 {
+	if c.mtuErrorAt == 0 && !c.lowMTULink {
 		return 0
 	}
 	return state.FlagNarrow

@@ -12,13 +12,13 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Alternate is a Network that can also send from another port than the cell's: what a filter lets in from
-// there, it lets in from anybody (F31). A Network without it calls nobody back.
+// Alternate is a Network that can also send from a second port, to test whether a peer accepts unsolicited traffic.
+// Without it, the cell ignores dial-back requests.
 type Alternate interface {
 	SendAlternate(to netip.AddrPort, datagram []byte)
 }
 
-// enterNetwork makes the part that deals with routers, for the cluster just entered.
+// enterNetwork sets up NAT traversal for a new cluster.
 func (c *Cell) enterNetwork() {
 	options := nat.Options{
 		Self: c.config.Self, Random: c.config.Random, Members: c.members, Guard: c.guard,
@@ -56,7 +56,7 @@ func (c *Cell) enterNetwork() {
 	c.contactDue, c.contactSaid, c.againDue = 0, 0, 0
 }
 
-// logPath logs what happens to the path to a cell, 0 for what this one finds out about itself.
+// logPath logs an event on the path to a peer, or about this cell's own reachability if id is 0.
 func (c *Cell) logPath(id wire.CellID, text string) {
 	if id != 0 {
 		text = "path to " + id.String() + ": " + text
@@ -64,7 +64,7 @@ func (c *Cell) logPath(id wire.CellID, text string) {
 	c.log(LevelDebug, text)
 }
 
-// question reports whether a message is answered by whoever gets it.
+// question reports whether a message type expects a response.
 func question(kind wire.Type) bool {
 	switch kind {
 	case wire.TypePing, wire.TypeDelta, wire.TypeAEBegin:
@@ -73,14 +73,13 @@ func question(kind wire.Type) bool {
 	return false
 }
 
-// Hop is the next station of a datagram.
+// Hop is the next hop of a datagram.
 type Hop struct {
 	Address netip.AddrPort
-	Relay   wire.CellID // 0 = the member itself is at Address
+	Relay   wire.CellID // 0 for a direct path
 }
 
-// route returns where a datagram to a member goes: straight, through a relay, or both ways while the
-// straight one is in doubt. hops[1] is set only then.
+// route returns the next hop to m, direct or relayed. It returns both while the direct path is in doubt.
 func (c *Cell) route(m *member) (hops [2]Hop, count int) {
 	route := c.nat.Route(c.now, m)
 	if route.Direct {
@@ -94,7 +93,7 @@ func (c *Cell) route(m *member) (hops [2]Hop, count int) {
 	return hops, count
 }
 
-// sendMember sends a message to a member on whatever way there is.
+// sendMember sends a message to m, directly or through a relay.
 func (c *Cell) sendMember(m *member, kind wire.Type, nonce uint32, payload []byte) {
 	hops, count := c.route(m)
 	asks := question(kind)
@@ -115,7 +114,7 @@ func (c *Cell) sendMember(m *member, kind wire.Type, nonce uint32, payload []byt
 	}
 }
 
-// receiveRelayed handles a datagram that came through a relay, or that this cell is to pass on (F36).
+// receiveRelayed handles a relayed datagram, addressed either to this cell or to a peer.
 func (c *Cell) receiveRelayed(from netip.AddrPort, datagram []byte) {
 	kind, target, inner, err := wire.ParseRelay(datagram)
 	if err != nil {
@@ -123,7 +122,7 @@ func (c *Cell) receiveRelayed(from netip.AddrPort, datagram []byte) {
 		return
 	}
 	if target != c.config.Self {
-		c.passOn(from, kind, target, datagram, inner)
+		c.relayDatagram(from, kind, target, datagram, inner)
 		return
 	}
 	c.keepSealed(wire.Type(inner[1]), inner)
@@ -137,7 +136,7 @@ func (c *Cell) receiveRelayed(from netip.AddrPort, datagram []byte) {
 		c.drain()
 		return
 	}
-	// Who the sender is, is sure; where it is, a relay cannot say (F155).
+	// The sender is authenticated, but the source address is the relay's.
 	c.heardVersion(header.Sender, header.Version)
 	if m := c.members.Get(header.Sender); m != nil {
 		returned := c.returned(m)
@@ -149,7 +148,7 @@ func (c *Cell) receiveRelayed(from netip.AddrPort, datagram []byte) {
 			c.wantSession(m.ID)
 		}
 	} else if relay := c.memberAt(from); relay != nil {
-		c.replyVia = from // a stranger: only the relay knows the way back
+		c.replyVia = from // only the relay can reach an unknown peer
 		if c.stranger.id == 0 {
 			c.stranger = stranger{header.Sender, c.now.Add(strangerDelay), relay.ID}
 		}
@@ -160,8 +159,7 @@ func (c *Cell) receiveRelayed(from netip.AddrPort, datagram []byte) {
 	c.drain()
 }
 
-// memberAt returns the member that has an address, nil if none. Relays are few, so looking for them is rare
-// enough: a stranger is one for a second, a home is found first.
+// memberAt returns the member with the address, or nil. It is called rarely enough for a linear scan.
 func (c *Cell) memberAt(address netip.AddrPort) (found *member) {
 	c.members.Each(func(m *member) bool {
 		if m.Address == address {
@@ -172,7 +170,7 @@ func (c *Cell) memberAt(address netip.AddrPort) (found *member) {
 	return found
 }
 
-// sendBack sends an answer to a stranger through the relay that its question came through.
+// sendBack replies to an unknown peer through the relay that delivered its request.
 func (c *Cell) sendBack(to wire.CellID, kind wire.Type, nonce uint32, payload []byte) {
 	head := wire.AppendRelay(c.scratch[:0], wire.RelayFirst, to)
 	c.counters.relayed++
@@ -181,7 +179,7 @@ func (c *Cell) sendBack(to wire.CellID, kind wire.Type, nonce uint32, payload []
 	}
 }
 
-// creditRelay notes that the home at this address is there.
+// creditRelay records that the home relay at from is alive.
 func (c *Cell) creditRelay(from netip.AddrPort) {
 	for _, id := range c.nat.Homes() {
 		if m := c.members.Get(id); m != nil && m.Address == from {
@@ -190,15 +188,14 @@ func (c *Cell) creditRelay(from netip.AddrPort) {
 	}
 }
 
-// passOn relays a datagram, if a member sealed it and it was not here before: replay windows keep it from
-// going round in circles, and strangers from being served (F14).
-func (c *Cell) passOn(from netip.AddrPort, kind wire.Type, target wire.CellID, datagram, inner []byte) {
+// relayDatagram relays a datagram if it is authentic and not a replay, which prevents loops and use by outsiders.
+func (c *Cell) relayDatagram(from netip.AddrPort, kind wire.Type, target wire.CellID, datagram, inner []byte) {
 	m := c.members.Get(target)
 	if m == nil || !m.InService() || !m.Address.IsValid() || c.phase == Booting {
 		c.counters.relayRefused++
 		return
 	}
-	c.relayCopy = append(c.relayCopy[:0], inner...) // opening destroys it
+	c.relayCopy = append(c.relayCopy[:0], inner...) // opening decrypts in place
 	header, _, hop, err := c.opener.OpenHop(c.relayCopy)
 	if err != nil || header.Sender == c.config.Self || header.Sender == target {
 		c.counters.relayRefused++
@@ -209,13 +206,13 @@ func (c *Cell) passOn(from netip.AddrPort, kind wire.Type, target wire.CellID, d
 		c.counters.relayRefused++
 		return
 	}
-	// Streams of one cell may come from others that relay them, and must not use up what carries its probes.
+	// Streams have a separate rate limit so that they cannot starve the sender's probes.
 	streams := header.Type.Relayable() || header.Type == wire.TypeRelayOffer
 	limit := &c.relayLimit
 	if streams {
 		limit = &c.streamLimit
 	}
-	if kind == wire.RelayFirst && !streams { // the origin itself is at from
+	if kind == wire.RelayFirst && !streams { // first hop, so from is the sender's address
 		c.guard.Received(c.now, from, len(datagram))
 		c.heard(header.Sender, from, wire.TypePunchKeep)
 	}
@@ -226,12 +223,12 @@ func (c *Cell) passOn(from netip.AddrPort, kind wire.Type, target wire.CellID, d
 	next := m.Address
 	if !c.nat.Direct(c.now, m) {
 		if kind == wire.RelayLast {
-			// A home that has lost its client for the moment tries all the same.
+			// A home relay still tries if it has temporarily lost its client.
 			if !m.HasHome(c.config.Self) {
 				c.counters.relayRefused++
 				return
 			}
-		} else if home := c.homeOf(m, origin.ID); home != nil {
+		} else if home := c.homeRelayOf(m, origin.ID); home != nil {
 			next = home.Address
 		}
 	}
@@ -240,8 +237,8 @@ func (c *Cell) passOn(from netip.AddrPort, kind wire.Type, target wire.CellID, d
 	c.transmit(next, datagram)
 }
 
-// homeOf returns a home of a member that this cell reaches.
-func (c *Cell) homeOf(m *member, except wire.CellID) *member {
+// homeRelayOf returns a reachable home relay of m.
+func (c *Cell) homeRelayOf(m *member, except wire.CellID) *member {
 	for _, id := range m.Homes {
 		if home := c.members.Get(id); id != except && home != nil && home.InService() && home.Address.IsValid() &&
 			!c.detector.Suspected(id) && c.nat.Direct(c.now, home) {
@@ -251,21 +248,21 @@ func (c *Cell) homeOf(m *member, except wire.CellID) *member {
 	return nil
 }
 
-// receivePunch hands PUNCH_REQ and PUNCH_SYN of members on.
+// receivePunch passes a member's PUNCH_REQ or PUNCH_SYN to NAT traversal.
 func (c *Cell) receivePunch(sender wire.CellID, from netip.AddrPort, header wire.Header, payload []byte) {
 	if m := c.members.Get(sender); m != nil {
 		c.nat.Receive(c.now, m, from, header, payload)
 	}
 }
 
-// observedBy takes this cell's own address as a member sees it (F32).
+// observedBy records this cell's address as seen by a member.
 func (c *Cell) observedBy(now clock.Instant, by wire.CellID, address netip.AddrPort) {
 	if m := c.members.Get(by); m != nil {
 		c.nat.Observed(now, m, address)
 	}
 }
 
-// hinted takes from a PING where its sender sees this cell.
+// hinted records the observed address in a PING.
 func (c *Cell) hinted(sender wire.CellID, from netip.AddrPort, payload []byte) {
 	if m := c.members.Get(sender); m != nil && from.IsValid() {
 		if observed, err := wire.ParsePing(payload); err == nil {
@@ -274,18 +271,18 @@ func (c *Cell) hinted(sender wire.CellID, from netip.AddrPort, payload []byte) {
 	}
 }
 
-// SetMapped sets the addresses that a router opened for this cell on request.
+// SetMapped sets the external addresses obtained by port mapping.
 func (c *Cell) SetMapped(now clock.Instant, addresses []netip.AddrPort) {
 	c.now = now
 	c.mapped = slices.Clone(addresses)
 	c.nat.SetMapped(c.mapped)
 }
 
-// recoverAgain is when a cell whose router gave it another place asks more cells what it missed: until they know where
-// it is, some send to where it was, for as long as a new contact takes to reach them.
+// recoverAgain holds the delays of the extra sessions after a NAT rebinding. Peers keep sending to the old address
+// until the new contact reaches them.
 var recoverAgain = [...]time.Duration{1500 * time.Millisecond, 2500 * time.Millisecond}
 
-// recoverMore asks again, another cell that was heard straight just now if there is one.
+// recoverMore requests another session, preferably with a different, directly reachable peer.
 func (c *Cell) recoverMore() {
 	var found [1]*member
 	for _, m := range c.members.Random(c.config.Random, 1, found[:0], func(m *member) bool {
@@ -301,18 +298,18 @@ func (c *Cell) recoverMore() {
 	}
 }
 
-// contactDelay collects changes of the own contact; contactPause is the least time between two of them.
+// contactDelay batches changes to this cell's contact. contactInterval is the minimum interval between writes.
 const (
-	contactDelay = 100 * time.Millisecond
-	contactPause = 2 * time.Second
+	contactDelay    = 100 * time.Millisecond
+	contactInterval = 2 * time.Second
 )
 
-// tickNetwork runs the part that deals with routers and publishes what became different.
+// tickNetwork runs NAT traversal and publishes contact changes.
 func (c *Cell) tickNetwork() {
 	c.nat.Tick(c.now)
 	if peer := c.nat.Recovered(); peer != 0 && c.phase != Booting {
 		c.sessions.Abandon(c.now)
-		c.sessionsWanted = c.sessionsWanted[:0] // they were for less
+		c.sessionsWanted = c.sessionsWanted[:0] // the recovery session covers these
 		c.wantSession(peer)
 		c.againFrom, c.againDue, c.againCount = peer, c.now.Add(recoverAgain[0]), 0
 	}
@@ -331,22 +328,22 @@ func (c *Cell) tickNetwork() {
 	c.contactDue = 0
 	c.contactSaid = c.now
 	c.publish(state.ContactKey(c.config.Self), append(state.AppendCellContact(nil, c.ownContact()), c.config.ContactExtension...))
-	c.restateEndpoints()
+	c.republishEndpoints()
 }
 
-// contactChanged has the own contact published soon.
+// contactChanged schedules publication of this cell's contact.
 func (c *Cell) contactChanged() {
 	if c.contactDue != 0 {
 		return
 	}
 	c.contactDue = c.now.Add(contactDelay)
 	if c.contactSaid != 0 {
-		c.contactDue = max(c.contactDue, c.contactSaid.Add(contactPause))
+		c.contactDue = max(c.contactDue, c.contactSaid.Add(contactInterval))
 	}
 }
 
-// chooseAgain looks at the candidates of all members anew: which of them are on this side of a router depends
-// on what this cell knows of its own (F33).
+// chooseAgain reselects every member's address. Which candidates are behind the same NAT depends on this cell's
+// external address.
 func (c *Cell) chooseAgain() {
 	c.members.Each(func(m *member) bool {
 		if view := c.views.cells[m.ID]; view != nil && view.hasContact {
@@ -356,8 +353,7 @@ func (c *Cell) chooseAgain() {
 	})
 }
 
-// detour hears that others reach a member which did not answer this cell. The address may be the wrong one:
-// another of its candidates is asked, and counts if it answers.
+// detour handles a member that responds only to indirect probes by trying another of its addresses.
 func (c *Cell) detour(m *member) {
 	c.nat.Detour(c.now, m)
 	var others [state.CandidatesMax]netip.AddrPort
@@ -373,13 +369,13 @@ func (c *Cell) detour(m *member) {
 	}
 }
 
-// A cell behind a router misses some of what is sent to it while the others do not know its homes yet. For
-// catchUpFor after it became active, and for as long as it has no home, it asks one of them whether there is
-// more, every catchUpPause; without a home, the cell that was heard last: who may become one, it must be told.
+// A cell behind NAT misses gossip until peers learn its home relays. It therefore syncs with a home relay every
+// catchUpInterval for catchUpFor after becoming active. While it has no relay, it keeps syncing with the most recently
+// seen peer to discover one.
 const (
-	catchUpFor   = 20 * time.Second
-	catchUpPause = 2500 * time.Millisecond
-	catchUpSlow  = 20 * time.Second // after that
+	catchUpFor      = 20 * time.Second
+	catchUpInterval = 2500 * time.Millisecond
+	catchUpSlow     = 20 * time.Second // interval after catchUpFor
 )
 
 func (c *Cell) catchUp() {
@@ -397,7 +393,7 @@ func (c *Cell) catchUp() {
 	if len(homes) > 0 && c.caughtUntil.Reached(c.now) {
 		return
 	}
-	c.caughtUp = c.now.Add(catchUpPause)
+	c.caughtUp = c.now.Add(catchUpInterval)
 	if c.caughtUntil.Reached(c.now) {
 		c.caughtUp = c.now.Add(catchUpSlow)
 	}
@@ -431,7 +427,7 @@ func (c *Cell) networkDeadline() clock.Instant {
 	return next
 }
 
-// networkInfo tells people how others reach this cell.
+// networkInfo describes this cell's reachability for status.
 func (c *Cell) networkInfo() api.NetworkInfo {
 	finding := c.nat.Finding()
 	info := api.NetworkInfo{
@@ -462,7 +458,7 @@ func (c *Cell) networkInfo() api.NetworkInfo {
 	return info
 }
 
-// describePath tells people how this cell reaches a member.
+// describePath describes the path to m for status.
 func (c *Cell) describePath(info *api.CellInfo, m *member) {
 	report := c.nat.Report(c.now, m)
 	info.Path, info.PathAttempts = report.Kind.String(), report.Attempts
@@ -473,7 +469,7 @@ func (c *Cell) describePath(info *api.CellInfo, m *member) {
 	}
 }
 
-// PathTo returns how this cell reaches another, for tests and checkers: false if it does not know it.
+// PathTo returns the path to a peer, or false if the peer is unknown. It is for tests.
 func (c *Cell) PathTo(id wire.CellID) (nat.Report, bool) {
 	m := c.members.Get(id)
 	if m == nil {
@@ -482,8 +478,8 @@ func (c *Cell) PathTo(id wire.CellID) (nat.Report, bool) {
 	return c.nat.Report(c.now, m), true
 }
 
-// Finding returns what this cell knows of its own router, for tests and checkers.
+// Finding returns this cell's NAT classification, for tests.
 func (c *Cell) Finding() nat.Finding { return c.nat.Finding() }
 
-// Homes returns the cell's homes, for tests and checkers.
+// HomeRelays returns the cell's home relays, for tests.
 func (c *Cell) Homes() []wire.CellID { return slices.Clone(c.nat.Homes()) }

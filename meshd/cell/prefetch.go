@@ -12,11 +12,11 @@ import (
 	"colloid.net/workload"
 )
 
-// prepareFailureMax bounds what is kept of a sentence of runnerd about a preparation, in bytes.
+// prepareFailureMax limits a stored prefetch error, in bytes.
 const prepareFailureMax = 200
 
-// HelperPrepared is runnerd's answer to a Prepare: all that a start needs is here, or failure says why not. What nobody
-// waits for, because the specification has changed meanwhile, is ignored: the id has its digest.
+// HelperPrepared records the result of a Prepare action; failure is empty on success. Results for outdated specs are
+// ignored.
 func (c *Cell) HelperPrepared(now clock.Instant, id reconcile.InstanceID, failure string) {
 	c.now = now
 	if failure != "" {
@@ -32,13 +32,12 @@ func (c *Cell) HelperPrepared(now clock.Instant, id reconcile.InstanceID, failur
 	c.drain()
 }
 
-// Preparation returns what this cell knows of an instance that it prepares, for tests.
+// Preparation returns the prefetch state of an instance, for tests.
 func (c *Cell) Preparation(id reconcile.InstanceID) (reconcile.Preparation, bool) {
 	return c.reconciler.Preparation(id)
 }
 
-// preparing returns what this cell prepares of a workload in the version that counts, for an update of what it runs or
-// because it stands by.
+// preparing returns this cell's prefetch of the workload's effective spec, for an update or as a failover candidate.
 func (c *Cell) preparing(view *workloadView) (reconcile.InstanceID, reconcile.Preparation, bool) {
 	for _, replica := range c.plan.Of(view.hash) {
 		if replica.Cell != c.config.Self {
@@ -57,50 +56,50 @@ func (c *Cell) preparing(view *workloadView) (reconcile.InstanceID, reconcile.Pr
 	return reconcile.InstanceID{}, reconcile.Preparation{}, false
 }
 
-// waitsForPreparation says why what serves here is not replaced yet, "" if the preparation is not the reason.
+// waitsForPreparation returns the status reason for an update that is blocked on a prefetch, or "".
 func (c *Cell) waitsForPreparation(view *workloadView) string {
 	_, p, ok := c.preparing(view)
 	if !ok || !p.ForUpdate || p.Done {
 		return ""
 	}
-	text := "on cell " + c.config.Self.String() + ": the update waits, "
+	text := "on cell " + c.config.Self.String() + ": the update is waiting, "
 	if p.Failure != "" {
-		return text + "it cannot be prepared: " + p.Failure
+		return text + "prefetch failed: " + p.Failure
 	}
-	return text + "what it needs is being fetched"
+	return text + "its image or module is being fetched"
 }
 
-// standbyVerdict adds to a verdict that a cell stands by, and for this cell how far it is. Of others nobody is told.
-func (c *Cell) standbyVerdict(view *workloadView, ranked *placement.Ranked) string {
-	text := ranked.Verdict + "; stands by"
+// failoverReason returns the placement reason for a failover candidate. Prefetch progress is known only for this cell.
+func (c *Cell) failoverReason(view *workloadView, ranked *placement.Ranked) string {
+	text := ranked.Verdict + "; failover candidate"
 	if ranked.Cell != c.config.Self {
 		return text
 	}
 	_, p, _ := c.preparing(view)
 	switch {
 	case p.Failure != "":
-		return text + ", cannot be prepared: " + p.Failure
+		return text + ", prefetch failed: " + p.Failure
 	case p.Done:
 		return text + ", prepared"
 	case p.Asked:
-		return text + ", is being prepared"
+		return text + ", prefetching"
 	case c.runner.known && !c.runner.hello.TakesPrepare:
-		return text + ", its runnerd is too old to prepare"
+		return text + ", its runnerd is too old to prefetch"
 	}
 	return text + ", not prepared yet"
 }
 
-// unprepared begins the reason of a verdict about what could not be prepared.
+// unprepared prefixes the reason of a rollout that failed to prefetch. It is matched in replicated data.
 const unprepared = "could not be prepared"
 
-// saysUnprepared reports whether a rollout has failed because this cell could not prepare it.
+// saysUnprepared reports whether the rollout failed because this cell's prefetch did.
 func (c *Cell) saysUnprepared(view *workloadView) bool {
 	v := view.verdict
 	return v != nil && v.Cell == c.config.Self && strings.HasPrefix(v.Reason, unprepared)
 }
 
-// judgePreparation looks at what cannot be prepared for an update here. It has failed when it could not for as long as an
-// instance may take to become ready. What takes long and does not fail is not judged: what serves goes on meanwhile.
+// judgePreparation fails a rollout whose prefetch has kept failing for the rollout deadline. A slow prefetch is not a
+// failure, since the old instances keep serving.
 func (c *Cell) judgePreparation(view *workloadView) {
 	if c.reconciler.Preparations() == 0 || !placement.Fetches(view.spec) {
 		return
@@ -111,7 +110,7 @@ func (c *Cell) judgePreparation(view *workloadView) {
 	}
 	if p.Failure == "" {
 		if p.Done && c.saysUnprepared(view) {
-			c.publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict), nil) // now it would go
+			c.publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict), nil) // the prefetch has recovered
 		}
 		return
 	}
@@ -131,7 +130,7 @@ func (c *Cell) judgePreparation(view *workloadView) {
 	}
 }
 
-// rolloutDeadline is how long an instance of a specification may take to become ready.
+// rolloutDeadline returns how long an instance may take to become ready.
 func rolloutDeadline(spec *workload.Spec) time.Duration {
 	if spec.Update.DeadlineSeconds != 0 {
 		return time.Duration(spec.Update.DeadlineSeconds) * time.Second

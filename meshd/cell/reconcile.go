@@ -11,11 +11,11 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// planDelay gathers the changes that come together, for instance while many cells join. It is far below
-// the settle time of reconciliation, so nothing waits for it.
+// planDelay batches changes before placement is recomputed. It is well below the reconciler's settle time, so it adds
+// no latency.
 const planDelay = 100 * time.Millisecond
 
-// planChanged marks the inputs of placement as changed and opens the settle window (F69).
+// planChanged invalidates the plan and starts the settle window.
 func (c *Cell) planChanged() {
 	c.controllers.clusterChanged()
 	if !c.views.planDirty {
@@ -42,7 +42,7 @@ func (c *Cell) actuate() {
 		c.views.runDirty = true
 	}
 	if c.runner.holds.Reached(c.now) {
-		c.runner.holds = clock.Never // the fresh plan finds the next one
+		c.runner.holds = clock.Never // recomputed with the plan
 		c.planChanged()
 	}
 	if c.views.planDirty && c.views.planDue.Reached(c.now) {
@@ -58,7 +58,7 @@ func (c *Cell) actuate() {
 	input := c.reconcileInput()
 	for _, action := range c.reconciler.Run(c.now, &input) {
 		if !c.fillEnvironment(&action) {
-			c.reconciler.Unsent(action) // it was here a moment ago: the next change looks again
+			c.reconciler.Unsent(action) // the environment just vanished; retry on the next change
 			continue
 		}
 		if c.config.Runner == nil || !c.config.Runner.Do(action) {
@@ -67,7 +67,7 @@ func (c *Cell) actuate() {
 			continue
 		}
 		c.counters.actions++
-		if action.Kind != reconcile.Withdraw { // whose end is nothing to be told of
+		if action.Kind != reconcile.Withdraw { // Withdraw has no completion report
 			c.logAction(action)
 		}
 	}
@@ -83,10 +83,10 @@ func (c *Cell) logAction(action reconcile.Action) {
 	c.log(LevelInfo, action.Kind.String()+" "+action.Key+" ("+hex64(action.ID.Digest)+")")
 }
 
-// MayStart reports whether this cell may start anything now, for checkers.
+// MayStart reports whether this cell may start instances now, for tests.
 func (c *Cell) MayStart() bool { return c.mayStart() && c.boot.authoritative }
 
-// mayStart: a boot must settle, an isolated cell must wait (F66, F69).
+// mayStart reports false during the boot settle time and the isolation hold.
 func (c *Cell) mayStart() bool {
 	if c.boot.settled > c.now {
 		return false
@@ -130,8 +130,7 @@ func (c *Cell) isFrozen(keyHash uint64) bool {
 	if view := c.views.byHash[keyHash]; view != nil {
 		return view.frozen
 	}
-	// An instance that was started in another cluster has another hash of the same key (F16): what counts
-	// is the key.
+	// Key hashes differ between clusters, so an instance started before a join must be matched by key.
 	for id, actual := range c.runner.actual {
 		if id.KeyHash == keyHash {
 			view := c.views.workloads[actual.Key]
@@ -141,7 +140,7 @@ func (c *Cell) isFrozen(keyHash uint64) bool {
 	return false
 }
 
-// isReady reports whether a cell says that it has a READY instance in a slot; digest 0 means any.
+// isReady reports whether a cell has published a ready instance in the slot. Digest 0 matches any revision.
 func (c *Cell) isReady(keyHash uint64, cell wire.CellID, slot uint16, digest uint64) bool {
 	endpoint := c.endpointOf(keyHash, cell)
 	if endpoint == nil {
@@ -157,8 +156,8 @@ func (c *Cell) isReady(keyHash uint64, cell wire.CellID, slot uint16, digest uin
 	return false
 }
 
-// serves is isReady on a cell that nobody suspects. What a cell said before it went silent is no reason to end or to
-// replace what serves elsewhere: within seconds it has refuted that, or is dead.
+// serves is like isReady but ignores suspected cells. Their endpoints may be stale and must not justify stopping an
+// instance elsewhere.
 func (c *Cell) serves(keyHash uint64, cell wire.CellID, slot uint16, digest uint64) bool {
 	view := c.views.cells[cell]
 	suspect := cell != c.config.Self && view != nil && view.hasStatus && view.status.Life == state.Suspect
@@ -196,12 +195,12 @@ func (c *Cell) isOccupied(keyHash uint64, slot uint16) bool {
 	return false
 }
 
-// computePlan hands the replicated facts, and nothing else, to placement (F72, F73).
+// computePlan runs placement on the replicated state.
 func (c *Cell) computePlan() {
 	c.plan = c.planner.Compute(c.placementCells(), c.placementWorkloads())
 }
 
-// placementCells lists the cells that count for placement, by id.
+// placementCells returns the cells eligible for placement, sorted by ID.
 func (c *Cell) placementCells() (cells []placement.Cell) {
 	cells = make([]placement.Cell, 0, len(c.cellIDs()))
 	for _, id := range c.cellIDs() {
@@ -212,7 +211,7 @@ func (c *Cell) placementCells() (cells []placement.Cell) {
 		}
 		cells = append(cells, placement.Cell{
 			ID: id, Flags: view.contact.Flags, Arch: view.contact.Arch, Labels: view.contact.Labels,
-			Capacity: view.capacity, NoNew: h == healthKeep, HeldBack: h == healthHeld,
+			Capacity: view.capacity, NoNew: h == healthKeep, HeldBack: h == healthDamped,
 			Drained: c.isDrained(id),
 		})
 	}
@@ -245,7 +244,7 @@ func (c *Cell) placementWorkloads() []placement.Workload {
 	return list
 }
 
-// deniedBy lists the cells whose host refuses what the workload now is, with their reasons (D2).
+// deniedBy returns the cells that deny the workload's current spec, and their reasons.
 func (c *Cell) deniedBy(view *workloadView) (denied []wire.CellID, reasons []string) {
 	if len(c.views.denials) == 0 {
 		return nil, nil

@@ -7,17 +7,17 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A datagram with this cell's own id is either its own, thrown back by whoever captured it, or that of another
-// machine with a copy of its disk. Counters tell: no run uses one twice, so what this run has not sent yet is
-// somebody else's, and so is what has a counter of this run and another seal.
+// A datagram with this cell's ID is either a reflected copy of its own or comes from a machine with a cloned disk.
+// Counters are never reused, so it is a clone's if this run has not reached its counter, or sent that counter with a
+// different tag.
 
-// sentKept is how many of the last datagrams are remembered; of older ones nothing can be said.
+// sentKept is the number of recent datagrams whose tags are kept.
 const sentKept = 1024
 
-// twinShown is how long an alarm about another machine with this id outlives the last proof of it.
-const twinShown = 10 * time.Minute
+// duplicateIDAlarmDuration is how long the duplicate ID alarm lasts after the last evidence.
+const duplicateIDAlarmDuration = 10 * time.Minute
 
-// sentRing remembers the seals of the last datagrams by counter.
+// sentRing holds the tags of recent datagrams, indexed by counter.
 type sentRing [sentKept]struct{ counter, seal uint64 }
 
 func (r *sentRing) note(trailer []byte) {
@@ -38,9 +38,9 @@ func (c *Cell) mayHaveSent(trailer []byte) bool {
 	return counter <= c.sealer.Counter()
 }
 
-// forgetTwin ends the alarm when there is no further proof.
-func (c *Cell) forgetTwin() {
-	if c.alarms.has(alarmIdentity) && c.now.Sub(c.twinSeen) >= twinShown {
+// expireDuplicateIDAlarm clears an expired duplicate ID alarm.
+func (c *Cell) expireDuplicateIDAlarm() {
+	if c.alarms.has(alarmIdentity) && c.now.Sub(c.duplicateIDSeen) >= duplicateIDAlarmDuration {
 		c.alarms.clear(alarmIdentity)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"colloid.net/workload"
 )
 
-// entriesOf gives the entries of a register that may be absent.
+// entriesOf returns the entries of a register that may be absent.
 func entriesOf(r register, found bool) []byte {
 	if !found {
 		return nil
@@ -18,7 +18,7 @@ func entriesOf(r register, found bool) []byte {
 	return r.Entries()
 }
 
-// latestOf gives the value with the greatest dot of a register that may be absent.
+// latestOf returns the value with the highest dot in a register that may be absent.
 func latestOf(r register, found bool) (dot wire.Dot, value []byte, ok bool) {
 	if !found {
 		return dot, nil, false
@@ -26,9 +26,8 @@ func latestOf(r register, found bool) (dot wire.Dot, value []byte, ok bool) {
 	return r.Latest()
 }
 
-// pastOf lists the digests of the former specifications of a workload, newest first. Where two cells wrote at the
-// same time both lists count.
-func (c *Cell) pastOf(name string) []uint64 {
+// revisionsOf returns the digests of a workload's previous revisions, newest first. Concurrent lists are merged.
+func (c *Cell) revisionsOf(name string) []uint64 {
 	r, found := c.store.Get([]byte(state.RolloutKey(name, state.RolloutPast)))
 	_, newest, _ := latestOf(r, found)
 	digests, _ := state.ParsePast(newest)
@@ -48,7 +47,7 @@ func (c *Cell) pastOf(name string) []uint64 {
 	return digests
 }
 
-// outcomeOf says what has become of the specification that an operator wrote under a key, 0 if that is open.
+// outcomeOf returns the outcome of the workload's current rollout, or 0 if it is undecided.
 func (c *Cell) outcomeOf(key string) state.Outcome {
 	view := c.views.workloads[key]
 	if view == nil || view.wanted == nil {
@@ -63,7 +62,7 @@ func (c *Cell) outcomeOf(key string) state.Outcome {
 	return 0
 }
 
-// mark keeps the outcome of a former specification, and forgets those of specifications that are not kept.
+// mark records a revision's outcome and drops the outcomes of revisions not in kept.
 func (c *Cell) mark(name string, digest uint64, outcome state.Outcome, kept []uint64) {
 	r, found := c.store.Get([]byte(state.RolloutKey(name, state.RolloutMarks)))
 	_, value, _ := latestOf(r, found)
@@ -83,8 +82,8 @@ func (c *Cell) mark(name string, digest uint64, outcome state.Outcome, kept []ui
 	}
 }
 
-// remember keeps what an operator's write has replaced, and what had become of that, for `rollout undo`, and lets go of
-// what is too old. After a deletion, and before a workload of the name exists anew, everything known of the name goes.
+// remember adds a replaced spec and its outcome to the revision history and prunes old revisions. Deleting or
+// recreating a workload clears its history.
 func (c *Cell) remember(key string, before, after []byte, outcome state.Outcome) {
 	name := state.WorkloadName(key)
 	switch {
@@ -103,7 +102,7 @@ func (c *Cell) remember(key string, before, after []byte, outcome state.Outcome)
 		return
 	}
 	digest := spec.Digest()
-	past := c.pastOf(name)
+	past := c.revisionsOf(name)
 	past = slices.DeleteFunc(past, func(other uint64) bool { return other == digest })
 	past = slices.Insert(past, 0, digest)
 	kept := past[:min(len(past), state.PastMax)]
@@ -111,12 +110,12 @@ func (c *Cell) remember(key string, before, after []byte, outcome state.Outcome)
 	c.publish(state.RolloutKey(name, state.RolloutPast), state.AppendPast(nil, kept))
 	c.mark(name, digest, outcome, kept)
 	for _, old := range past[len(kept):] {
-		c.forgetPast(key, name, old, kept)
+		c.deleteRevision(key, name, old, kept)
 	}
 }
 
-// forgetPast removes a former specification, and its environment unless somebody still refers to it.
-func (c *Cell) forgetPast(key, name string, digest uint64, kept []uint64) {
+// deleteRevision deletes a revision, and its environment unless another revision uses it.
+func (c *Cell) deleteRevision(key, name string, digest uint64, kept []uint64) {
 	field := state.RolloutKey(name, state.PastField(digest))
 	value, _ := c.newest([]byte(field))
 	spec, err := workload.Decode(value)
@@ -139,7 +138,7 @@ func (c *Cell) forgetPast(key, name string, digest uint64, kept []uint64) {
 	}
 }
 
-// withdrawAll deletes what cells wrote under a prefix.
+// withdrawAll deletes all keys with the prefix.
 func (c *Cell) withdrawAll(prefix string) {
 	var names []string
 	c.store.Walk(prefix, func(r register) bool {

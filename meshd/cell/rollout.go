@@ -14,23 +14,23 @@ import (
 	"colloid.net/workload"
 )
 
-// When a specification is good and when it has failed (docs/decisions.md).
+// Thresholds for rollout success and failure.
 const (
 	// goodAfter is how long all replicas must have been ready, on top of min_ready.
 	goodAfter = 10 * time.Second
-	// deadlineDefault is how long an instance may take to become ready before its specification was good.
+	// deadlineDefault is how long an instance of an unproven spec may take to become ready.
 	deadlineDefault = 2 * time.Minute
-	// crashesMax is how often it may have been restarted by then.
+	// crashesMax is the restart limit for an instance of an unproven spec.
 	crashesMax = 3
 )
 
-// rolloutView mirrors what the cluster knows of the roll-outs of one workload name.
+// rolloutView is the replicated rollout state of one workload.
 type rolloutView struct {
 	verdicts []state.Verdict // sorted by cell
 	good     []byte          // encoded specification
 }
 
-// rolloutState is what this cell times itself. Both maps have at most one entry per instance or workload here.
+// rolloutState holds the local rollout timers, at most one per instance and workload.
 type rolloutState struct {
 	attempts map[reconcile.InstanceID]*attempt
 	proofs   map[uint64]*proof // by key hash
@@ -40,14 +40,14 @@ type rolloutState struct {
 // attempt is an instance of a specification that is not known to be good.
 type attempt struct {
 	dots       uint64
-	restarts   uint32 // when it was first seen
+	restarts   uint32 // restart count when first seen
 	since      clock.Instant
 	lastReady  uint32 // restarts when it was last seen ready
 	readySince clock.Instant
 	seen       bool
 }
 
-// proof is a specification of which every replica is ready.
+// proof tracks how long all replicas of a spec have been ready.
 type proof struct {
 	dots     uint64
 	restarts int
@@ -103,11 +103,11 @@ func (c *Cell) viewRollout(name string) {
 	c.views.runDirty = true
 }
 
-// workloadKinds are the prefixes under which a workload name may stand.
+// workloadKinds lists the workload key prefixes.
 var workloadKinds = [...]string{state.PrefixSpread, state.PrefixStateful, state.PrefixWasm}
 
-// applyRollout decides which specification of a workload counts: the operator's, or, after a verdict on that very
-// write, the last good one. It depends on the store alone, so equal stores plan alike (EXEC-2).
+// applyRollout selects a workload's effective spec: the desired one or, if its rollout failed, the last good one. It
+// depends only on the store, so all cells agree (EXEC-2).
 func (c *Cell) applyRollout(view *workloadView) {
 	before := view.digest
 	wasHeld := view.held
@@ -145,19 +145,18 @@ func goodSpec(key string, good []byte) *workload.Spec {
 	}
 	spec, err := workload.Decode(good)
 	if err != nil || workload.CheckKey(key, spec) != nil {
-		return nil // of another kind of workload with this name
+		return nil // belongs to another workload kind with the same name
 	}
 	return spec
 }
 
-// isHalted reports whether what serves of a workload must not be replaced.
+// isHalted reports whether a failed rollout forbids replacing the workload's serving instances.
 func (c *Cell) isHalted(keyHash uint64) bool {
 	view := c.views.byHash[keyHash]
 	return view != nil && view.verdict != nil && !view.held
 }
 
-// watchRollouts judges this cell's own instances and writes down what is good. It follows every
-// reconciliation.
+// watchRollouts publishes rollout failures and successes. It runs after every reconciliation.
 func (c *Cell) watchRollouts() {
 	r := &c.rollout
 	r.due = clock.Never
@@ -193,8 +192,8 @@ func (c *Cell) watchRollouts() {
 	}
 }
 
-// judge looks at one instance of this cell that runs what the operator wants. Only what has a good predecessor is
-// judged: the first specification has nothing to go back to.
+// judge checks a local instance of the desired spec for rollout failure. A first revision is exempt because there is
+// nothing to roll back to.
 func (c *Cell) judge(view *workloadView, actual *reconcile.Actual) {
 	if actual.State == reconcile.Denied || actual.State == reconcile.Stopping || !c.onTrial(view) {
 		return
@@ -232,7 +231,7 @@ func (c *Cell) judge(view *workloadView, actual *reconcile.Actual) {
 	}
 }
 
-// onTrial reports whether what is wanted of a workload follows on something good, and is not known to be good itself.
+// onTrial reports whether the desired spec is unproven and has a good predecessor.
 func (c *Cell) onTrial(view *workloadView) bool {
 	rollout := c.views.rollouts[state.WorkloadName(view.key)]
 	if view.held || rollout == nil {
@@ -253,7 +252,7 @@ func (c *Cell) condemn(view *workloadView, actual *reconcile.Actual, reason stri
 		state.AppendVerdict(nil, state.Verdict{Dots: view.dots, Digest: view.wantedDigest, Cell: c.config.Self, Reason: reason}))
 }
 
-// withdraw takes this cell's verdict back when its instance has recovered for good.
+// withdraw retracts this cell's rollout failure once its instance is stable again.
 func (c *Cell) withdraw(view *workloadView, a *attempt) {
 	if view.verdict == nil || view.verdict.Cell != c.config.Self {
 		return
@@ -266,8 +265,8 @@ func (c *Cell) withdraw(view *workloadView, a *attempt) {
 	c.publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict), nil)
 }
 
-// prove writes a specification down as good once all its replicas have been ready for long enough. The cell of
-// rank 0 does; while two plans differ two cells may, and write the same.
+// prove records a spec as good once all replicas have been ready for long enough. The cell with rank 0 does this; if
+// plans differ, two cells may write the same value.
 func (c *Cell) prove(view *workloadView) {
 	replicas := c.plan.Of(view.hash)
 	if unplaced, _ := c.plan.Unplaced(view.hash); len(replicas) == 0 || unplaced > 0 ||

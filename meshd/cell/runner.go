@@ -11,22 +11,22 @@ import (
 	"colloid.net/workload"
 )
 
-// runnerState is what this cell knows of its runnerd and of the instances on this host.
+// runnerState tracks runnerd and the local instances.
 type runnerState struct {
 	connected bool
 	hello     HelperHello
 	known     bool                                      // a Hello was seen in this run
 	listed    bool                                      // the list of instances is complete
 	actual    map[reconcile.InstanceID]reconcile.Actual // instances that exist here
-	unlisted  map[reconcile.InstanceID]struct{}         // known before this connection, not yet named in it
+	unlisted  map[reconcile.InstanceID]struct{}         // known before this connection but not yet listed on it
 	published map[string]struct{}                       // workloads with an ep.* key of this cell
-	denials   map[denialID]denialAge                    // refusals of this cell that were looked at
-	holds     clock.Instant                             // end of the next re-admission hold
+	denials   map[denialID]denialAge                    // backoff of this cell's denials
+	holds     clock.Instant                             // next flap damping expiry
 	retry     clock.Instant
-	away      clock.Instant // since when it is not connected or does not answer, while it is so
-	silent    bool          // it is connected and answers nothing
-	marked    bool          // the contact says that it is away
-	ranBefore bool          // what the state had at the start says that instances are here
+	away      clock.Instant // when runnerd disconnected or stopped responding
+	silent    bool          // connected but unresponsive
+	marked    bool          // the contact reports runnerd as down
+	ranBefore bool          // the restored state lists local instances
 }
 
 func (r *runnerState) init() {
@@ -36,7 +36,7 @@ func (r *runnerState) init() {
 	r.holds = clock.Never
 }
 
-// runnerFlagsMask are the flags that runnerd decides about.
+// runnerFlagsMask selects the contact flags that runnerd controls.
 const runnerFlagsMask = state.FlagProcess | state.FlagOCI | state.FlagWasm | state.FlagForbidsProcess |
 	state.FlagForbidsOCI | state.FlagForbidsWasm
 
@@ -58,7 +58,7 @@ func (r *runnerState) capacity() state.CellCapacity {
 	return r.hello.Capacity
 }
 
-// HelperHello starts a connection with runnerd, or a whole listing in one. What the helper does not list afterwards is gone.
+// HelperHello begins a full instance listing from runnerd. Instances not reported before HelperListing are dropped.
 func (c *Cell) HelperHello(now clock.Instant, hello HelperHello) {
 	c.now = now
 	c.reconciler.Greeted(now, !c.runner.connected)
@@ -70,9 +70,9 @@ func (c *Cell) HelperHello(now clock.Instant, hello HelperHello) {
 		c.runner.unlisted[id] = struct{}{}
 	}
 	if c.phase != Booting {
-		c.restate()
+		c.republish()
 	}
-	// The policy may have changed: earlier refusals are withdrawn and earned again (D2).
+	// Host policy may have changed, so withdraw the denials and retry.
 	for _, id := range sortedEndpointIDs(c.views.denials) {
 		if id.cell == c.config.Self {
 			c.publish(state.DenyKey(id.cell, id.workload), nil)
@@ -110,7 +110,7 @@ func (c *Cell) HelperInstance(now clock.Instant, actual reconcile.Actual) {
 	c.drain()
 }
 
-// instancesMax bounds what a helper may report; more are ignored and counted.
+// instancesMax limits the instances that runnerd may report. Any more are counted and ignored.
 const instancesMax = 4096
 
 // HelperListing ends the list of instances that follows a Hello.
@@ -128,7 +128,7 @@ func (c *Cell) HelperListing(now clock.Instant) {
 	c.drain()
 }
 
-// HelperGone notes that runnerd is not connected. Its instances go on living (F134).
+// HelperGone records that runnerd disconnected. Its instances keep running.
 func (c *Cell) HelperGone(now clock.Instant) {
 	c.now = now
 	if c.runner.connected && !c.runner.silent {
@@ -137,8 +137,7 @@ func (c *Cell) HelperGone(now clock.Instant) {
 	c.runner.connected, c.runner.listed, c.runner.silent = false, false, false
 }
 
-// HelperSilent notes that runnerd is connected but has answered nothing for a while: it hangs, and nobody looks after
-// what runs here, as if it were gone.
+// HelperSilent records that runnerd is connected but unresponsive, leaving its instances unsupervised.
 func (c *Cell) HelperSilent(now clock.Instant, since time.Duration) {
 	c.now = now
 	if c.runner.connected && !c.runner.silent {
@@ -147,7 +146,7 @@ func (c *Cell) HelperSilent(now clock.Instant, since time.Duration) {
 	}
 }
 
-// HelperAnswers ends what HelperSilent said.
+// HelperAnswers records that runnerd is responding again.
 func (c *Cell) HelperAnswers(now clock.Instant) {
 	c.now = now
 	if c.runner.silent {
@@ -156,7 +155,7 @@ func (c *Cell) HelperAnswers(now clock.Instant) {
 	}
 }
 
-// works reports whether runnerd is there and does what it is told.
+// works reports whether runnerd is connected and responsive.
 func (r *runnerState) works() bool { return r.connected && !r.silent }
 
 func (c *Cell) publishDenial(actual reconcile.Actual) {
@@ -164,7 +163,7 @@ func (c *Cell) publishDenial(actual reconcile.Actual) {
 	c.publish(state.DenyKey(c.config.Self, state.WorkloadName(actual.Key)), state.AppendCellDenial(nil, denial))
 }
 
-// publishEndpoints states where all instances of this cell answer, and withdraws what is no more.
+// publishEndpoints publishes the endpoints of all local instances and deletes stale ones.
 func (c *Cell) publishEndpoints() {
 	if !c.runner.listed {
 		return
@@ -195,7 +194,7 @@ func (c *Cell) publishEndpoints() {
 	}
 }
 
-// publishEndpoint states where this cell's instances of one workload answer (F101, F158).
+// publishEndpoint publishes the address, ports and states of a workload's local instances.
 func (c *Cell) publishEndpoint(key string) {
 	if c.phase == Booting || !c.runner.listed {
 		return
@@ -229,7 +228,7 @@ func endpointInstance(actual reconcile.Actual) (state.EndpointInstance, bool) {
 	switch actual.State {
 	case reconcile.Starting:
 		instance.State = state.EndpointStarting
-		if actual.PID != 0 { // before that: how far a pull is, which changes all the time
+		if actual.PID != 0 { // until then the reason is pull progress, which changes too often
 			instance.Reason = actual.Reason
 		}
 	case reconcile.Ready:
@@ -239,7 +238,7 @@ func endpointInstance(actual reconcile.Actual) (state.EndpointInstance, bool) {
 	case reconcile.Stopping:
 		instance.State = state.EndpointDraining
 	case reconcile.Backoff:
-		instance.State, instance.Reason = state.EndpointBackoff, whyEnded(&actual)
+		instance.State, instance.Reason = state.EndpointBackoff, exitReason(&actual)
 	case reconcile.Exited:
 		instance.State, instance.ExitCode, instance.Reason = state.EndpointExited, actual.ExitCode, actual.Reason
 	default:
@@ -248,16 +247,15 @@ func endpointInstance(actual reconcile.Actual) (state.EndpointInstance, bool) {
 	return instance, true
 }
 
-// whyEnded is the reason of an instance that has ended and will be started again.
-func whyEnded(actual *reconcile.Actual) string {
+// exitReason returns the exit reason of an instance that will be restarted.
+func exitReason(actual *reconcile.Actual) string {
 	if actual.Reason == "" {
-		return fmt.Sprintf("ended with exit code %d", actual.ExitCode)
+		return fmt.Sprintf("exited with exit code %d", actual.ExitCode)
 	}
 	return actual.Reason
 }
 
-// actualSorted returns the instances in a fixed order: decisions must not depend on a map's.
-// Instances lists what runnerd reports of the instances of a workload on this cell, in order.
+// Instances returns the local instances of a workload in a deterministic order.
 func (c *Cell) Instances(key string) []reconcile.Actual {
 	return slices.DeleteFunc(c.actualSorted(), func(a reconcile.Actual) bool { return a.Key != key })
 }

@@ -13,9 +13,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// send is the way out of every protocol part: it finds the address of the addressee, adds the
-// header, seals, and hands the datagram to the network. A message to somebody unknown is dropped and
-// counted; every protocol above repeats what matters.
+// send routes, seals and transmits a message. Messages to unknown cells are counted and dropped; the protocols
+// retransmit as needed.
 func (c *Cell) send(to wire.CellID, kind wire.Type, nonce uint32, payload []byte) {
 	if member := c.members.Get(to); member != nil && member.Address.IsValid() {
 		if to != c.replyTo || !c.replyAddress.IsValid() {
@@ -23,7 +22,7 @@ func (c *Cell) send(to wire.CellID, kind wire.Type, nonce uint32, payload []byte
 			return
 		}
 		address := c.replyAddress
-		// The cell may have moved, or somebody replays its datagrams from an address of his choice.
+		// The peer may have moved, or an attacker may be replaying its datagrams from a spoofed address.
 		if address != member.Address &&
 			!c.guard.AllowSend(c.now, address, wire.HeaderSize+len(payload)+wire.TrailerSize) {
 			c.counters.guarded++
@@ -41,8 +40,7 @@ func (c *Cell) send(to wire.CellID, kind wire.Type, nonce uint32, payload []byte
 		c.counters.unroutable++
 		return
 	}
-	// Where nobody vouches for a guest's address but the guest, it gets little until it has echoed a
-	// nonce (F14).
+	// Limit traffic to an unverified address until it has echoed a nonce.
 	if !named && !c.guard.AllowSend(c.now, address, wire.HeaderSize+len(payload)+wire.TrailerSize) {
 		c.counters.guarded++
 		return
@@ -68,10 +66,10 @@ func (c *Cell) sendAddress(to wire.CellID, address netip.AddrPort, kind wire.Typ
 	}
 }
 
-// seal appends a sealed datagram of this cell in a version that the addressee understands; nil if there is none.
+// seal appends a sealed datagram to dst. It returns nil if the recipient shares no protocol version.
 func (c *Cell) seal(dst []byte, to wire.CellID, kind wire.Type, nonce uint32, payload []byte) []byte {
 	if len(payload) > wire.SealedPayloadMax {
-		panic("cell: payload longer than a sealed datagram holds")
+		panic("cell: payload too large for a sealed datagram")
 	}
 	version, ok := c.versionFor(to)
 	if !ok {
@@ -104,37 +102,35 @@ func (c *Cell) emit(address netip.AddrPort, datagram []byte) {
 	c.config.Network.Send(address, datagram)
 }
 
-// vouched reports whether a member answered from an address lately enough that the guard has nothing to count
-// there: what it received from a proven address it never looks at.
+// vouched reports whether a member's address was validated recently enough to skip amplification accounting.
 func (c *Cell) vouched(id wire.CellID, from netip.AddrPort) bool {
 	m := c.members.Get(id)
 	return m != nil && m.Address == from && m.Validated != 0 && c.now.Sub(m.Validated) < vouchedFor
 }
 
-// vouchedFor is well below overlay.ValidationLifetime: when the proof ends, the count has begun anew for long.
+// vouchedFor is well below overlay.ValidationLifetime so that accounting resumes before the validation expires.
 const vouchedFor = overlay.ValidationLifetime / 2
 
-// admissible refuses source addresses that cannot be a cell's.
+// admissible reports whether from is a plausible cell address.
 func (c *Cell) admissible(from netip.AddrPort) bool {
 	address := from.Addr()
 	return from.Port() != 0 && !address.IsMulticast() && !address.IsUnspecified() &&
 		(c.config.Loopback || !address.IsLoopback())
 }
 
-// guestsMax bounds the cells that spoke to us before their contact reached the store. The guest that
-// was heard least recently is replaced.
+// guestsMax limits the pending peers. The least recently seen one is evicted.
 const guestsMax = 256
 
 type guest struct {
 	id      wire.CellID
 	address netip.AddrPort
-	named   bool // by an operator, a welcome or our own directory, not by the guest itself
-	greeted bool // was sent the cluster key at this address: what it seals proves that it arrived there
+	named   bool // the address came from an operator, a welcome or the saved peers
+	greeted bool // the cluster key was sent here, so a sealed datagram validates the address
 	heard   clock.Instant
-	speaks  uint8 // version of its last message, 0 = not heard
+	speaks  uint8 // protocol version of its last message, or 0
 }
 
-// guestTable holds addresses of cells that own the cluster key but are not members yet: joiners.
+// guestTable holds the pending peers: cells that have the cluster key but no contact record yet.
 type guestTable struct{ list []guest }
 
 func (t *guestTable) init() { t.list = t.list[:0] }
@@ -169,7 +165,7 @@ func (t *guestTable) put(now clock.Instant, id wire.CellID, address netip.AddrPo
 	}
 }
 
-// speaks notes in which version a guest was heard.
+// speaks records a pending peer's protocol version.
 func (t *guestTable) speaks(id wire.CellID, version uint8) {
 	for i := range t.list {
 		if t.list[i].id == id {
@@ -179,7 +175,7 @@ func (t *guestTable) speaks(id wire.CellID, version uint8) {
 	}
 }
 
-// version returns the version in which a guest was heard, 0 if it was not.
+// version returns a pending peer's protocol version, or 0 if unknown.
 func (t *guestTable) version(id wire.CellID) uint8 {
 	for i := range t.list {
 		if t.list[i].id == id {
@@ -189,7 +185,7 @@ func (t *guestTable) version(id wire.CellID) uint8 {
 	return 0
 }
 
-// greet notes that the guest is being sent the cluster key.
+// greet records that the cluster key is being sent to a joiner.
 func (t *guestTable) greet(now clock.Instant, id wire.CellID, address netip.AddrPort) {
 	t.put(now, id, address, false)
 	for i := range t.list {
@@ -199,7 +195,7 @@ func (t *guestTable) greet(now clock.Instant, id wire.CellID, address netip.Addr
 	}
 }
 
-// greeted reports whether the guest was sent the cluster key at this address.
+// greeted reports whether the joiner was sent the cluster key at this address.
 func (t *guestTable) greeted(id wire.CellID, address netip.AddrPort) bool {
 	for i := range t.list {
 		if t.list[i].id == id {
@@ -219,12 +215,11 @@ func (t *guestTable) remove(id wire.CellID) {
 	}
 }
 
-// returnInterval is the least time between two sessions because a cell came back: its first datagrams
-// arrive before the suspicion is cleared.
+// returnInterval rate-limits sessions with a returning peer, which sends several datagrams before its suspicion clears.
 const returnInterval = 5 * time.Second
 
-// returned reports whether a cell that was out of reach is heard again: it has missed gossip, which gives
-// up after 1.75 s, and so have we.
+// returned reports whether m has just become reachable again. Gossip gives up after 1.75 s, so both sides need a
+// session.
 func (c *Cell) returned(m *member) bool {
 	_, missed := c.missed[m.ID]
 	if c.phase == Booting || m.Life != state.Dead && !missed && !c.detector.Suspected(m.ID) {
@@ -241,8 +236,8 @@ func (c *Cell) returned(m *member) bool {
 	return true
 }
 
-// missedNews notes a member that did not acknowledge what gossip told it, though it is no suspect: its router may have
-// forgotten it, and by its next probe it is there again. As soon as it is heard it gets what it missed.
+// missedNews records an unsuspected member that did not acknowledge gossip, perhaps because its NAT mapping expired.
+// Its next datagram triggers a session.
 func (c *Cell) missedNews(id wire.CellID) {
 	if len(c.missed) >= sessionsWantedMax {
 		clear(c.missed)
@@ -250,8 +245,8 @@ func (c *Cell) missedNews(id wire.CellID) {
 	c.missed[id] = struct{}{}
 }
 
-// heard notes a verified datagram. Streams and volumes are relayed under their originator's id, so
-// they say nothing about where or whether the sender lives (F155).
+// heard records an authenticated datagram. Stream and volume messages are relayed under the originator's ID, so they
+// prove neither its address nor its liveness.
 func (c *Cell) heard(sender wire.CellID, from netip.AddrPort, kind wire.Type) {
 	if kind >= wire.TypeStreamOpen && kind <= wire.TypeVolumeDone && kind != wire.TypeAEMerkleReq &&
 		kind != wire.TypeAEMerkleResp && kind != wire.TypeAEVector {
@@ -276,7 +271,7 @@ func (c *Cell) heard(sender wire.CellID, from netip.AddrPort, kind wire.Type) {
 	switch {
 	case member.Address == from:
 		c.nat.Heard(c.now, member)
-	case kind != wire.TypePunchSyn: // those are looked at with what they belong to
+	case kind != wire.TypePunchSyn: // handled by hole punching
 		c.checkAddress(sender, from)
 	}
 	if returned {
@@ -284,25 +279,25 @@ func (c *Cell) heard(sender wire.CellID, from netip.AddrPort, kind wire.Type) {
 	}
 }
 
-// strangerDelay is how long a cell that is no member yet may take to become one by gossip. One stranger is
-// looked at after the other: a cluster that grows fast has many, none of which stays one.
+// strangerDelay is how long to wait for gossip to deliver an unknown peer's contact. Only one is tracked at a time,
+// since a growing cluster has many that resolve by themselves.
 const strangerDelay = 500 * time.Millisecond
 
 type stranger struct {
 	id  wire.CellID // 0 = none
 	due clock.Instant
-	via wire.CellID // who relays for it, and hence knows it; 0 = it speaks for itself
+	via wire.CellID // its relay, which must know it; 0 if direct
 }
 
-// noticeStranger notes a cell that owns the cluster's key and is unknown: our state may be older than its
-// membership, as when cells that met it last were killed before their snapshot was written.
+// noticeStranger records an authenticated but unknown peer. Our state may predate its join, for example after a crash
+// before the next snapshot.
 func (c *Cell) noticeStranger(sender wire.CellID, from netip.AddrPort) {
 	if c.stranger.id == 0 && !c.guests.greeted(sender, from) {
 		c.stranger = stranger{id: sender, due: c.now.Add(strangerDelay)}
 	}
 }
 
-// tickStranger wants a session with a cell that is still unknown.
+// tickStranger requests a session if the peer is still unknown.
 func (c *Cell) tickStranger() {
 	if c.stranger.id == 0 || !c.stranger.due.Reached(c.now) {
 		return
@@ -317,8 +312,7 @@ func (c *Cell) tickStranger() {
 	c.stranger = stranger{}
 }
 
-// sessionsWantedMax bounds the cells that wait for a session out of turn; the periodic rounds reach the
-// rest.
+// sessionsWantedMax limits the queue of unscheduled sessions. Periodic rounds cover any overflow.
 const sessionsWantedMax = 64
 
 // wantSession asks for an anti-entropy session as soon as one can be started.
@@ -329,9 +323,8 @@ func (c *Cell) wantSession(peer wire.CellID) {
 	c.startWanted()
 }
 
-// startWanted starts the first session that is wanted and can begin, if none of ours is under way. One with a peer
-// whose own session with this cell still runs has to wait, since that one knows only what was before; the others
-// do not wait for it.
+// startWanted starts the first queued session that can run, unless an outgoing one is active. A peer with an incoming
+// session in progress stays queued, because that session may miss newer writes.
 func (c *Cell) startWanted() {
 	if c.phase == Booting {
 		return
@@ -354,8 +347,7 @@ type addressCheck struct {
 	until   clock.Instant
 }
 
-// addressChecks are PINGs sent to the new address of a member; the address counts only once it has
-// echoed the nonce (F155).
+// addressChecks tracks PINGs to members' new addresses. An address is used only after it echoes the nonce.
 type addressChecks struct{ list []addressCheck }
 
 func (a *addressChecks) init() { a.list = a.list[:0] }
@@ -371,13 +363,13 @@ func (c *Cell) checkAddress(id wire.CellID, address netip.AddrPort) {
 	c.askAddress(id, address)
 }
 
-// recheckAddress is checkAddress that does not wait for the end of another check of the same cell.
+// recheckAddress is like checkAddress but replaces any pending check of the cell.
 func (c *Cell) recheckAddress(id wire.CellID, address netip.AddrPort) {
 	c.checks.list = slices.DeleteFunc(c.checks.list, func(check addressCheck) bool { return check.id == id })
 	c.checkAddress(id, address)
 }
 
-// canCheck reports whether there is room for one more check and none of this cell is under way.
+// canCheck reports whether the table has space and no check of id is pending.
 func (c *Cell) canCheck(id wire.CellID) bool {
 	kept := c.checks.list[:0]
 	pending := false
@@ -392,8 +384,7 @@ func (c *Cell) canCheck(id wire.CellID) bool {
 	return !pending && len(kept) < addressChecksMax
 }
 
-// askAddress sends the PING of a check. It says where it goes: a cell whose router has forgotten it learns that from
-// the first one who notices.
+// askAddress sends an address check. The PING includes its destination so that the peer can detect a NAT rebinding.
 func (c *Cell) askAddress(id wire.CellID, address netip.AddrPort) {
 	nonce := c.config.Random.Uint32()
 	c.checks.list = append(c.checks.list, addressCheck{id, address, nonce, c.now.Add(2 * time.Second)})
@@ -422,7 +413,7 @@ func (c *Cell) addressConfirmed(sender wire.CellID, from netip.AddrPort, nonce u
 	return false
 }
 
-// answerFindNode returns the members closest to the target (specification 4.5).
+// answerFindNode replies with the members closest to the target.
 func (c *Cell) answerFindNode(sender wire.CellID, header wire.Header, payload []byte) {
 	target, err := wire.ParseFindNode(payload)
 	if err != nil {
@@ -446,5 +437,5 @@ func (c *Cell) closest(target wire.CellID) []wire.Contact {
 	return contacts[:min(len(contacts), wire.NodesMax, nodesMax)]
 }
 
-// nodesMax is k, the number of contacts that answer one question (specification 4.5).
+// nodesMax is Kademlia's k, the number of contacts per response.
 const nodesMax = 20

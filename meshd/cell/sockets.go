@@ -7,19 +7,18 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Sockets is a Network that can have further sockets beside the cell's own: a router that uses another port for each
-// destination gives each of them other ports (F35). What comes in on them goes to Cell.ReceiveVia. A Network without
-// them reaches some cells through relays only.
+// Sockets is a Network with auxiliary sockets, which port search uses to traverse NATs with endpoint-dependent mapping.
+// Their datagrams go to Cell.ReceiveVia. Without them, some peers are reachable only through relays.
 type Sockets interface {
-	// OpenSocket opens the socket with a number from 1 to nat.SocketsMax, which is free, and reports whether it could.
+	// OpenSocket opens an unused socket number from 1 to nat.SocketsMax and reports success.
 	OpenSocket(socket int) bool
-	// CloseSocket closes it; nothing of it is handed over any more.
+	// CloseSocket closes the socket. No more of its datagrams are delivered.
 	CloseSocket(socket int)
-	// SendVia is Send through it.
+	// SendVia is like Send but uses the given socket.
 	SendVia(socket int, to netip.AddrPort, datagram []byte)
 }
 
-// sendVia sends to a cell at an address through one of the further sockets.
+// sendVia sends a message through an auxiliary socket.
 func (c *Cell) sendVia(socket int, to wire.CellID, address netip.AddrPort, kind wire.Type, nonce uint32, payload []byte) {
 	datagram := c.seal(c.scratch[:0], to, kind, nonce, payload)
 	if datagram == nil {
@@ -31,7 +30,7 @@ func (c *Cell) sendVia(socket int, to wire.CellID, address netip.AddrPort, kind 
 	c.sockets.SendVia(socket, address, datagram)
 }
 
-// ReceiveVia is Receive for what came in on a further socket. Members alone are heard there, and none through a relay.
+// ReceiveVia is like Receive for an auxiliary socket. It accepts only direct datagrams from members.
 func (c *Cell) ReceiveVia(now clock.Instant, socket int, from netip.AddrPort, datagram []byte) {
 	if wire.IsRelay(datagram) {
 		c.counters.received++

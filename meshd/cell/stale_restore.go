@@ -10,19 +10,18 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A cell whose state directory was replaced by an older copy counts again where the copy ends. What it
-// sends looks like a replay to everybody (F13), so it would never learn that it is behind (F1). Whoever
-// refuses such a datagram therefore shows its sender the cluster's memory of it: its own status register,
-// whose context holds its greatest dot. The sender then raises its incarnation and is heard again.
+// A cell restored from a backup reuses old counters, so peers drop its datagrams as replays. To let it recover, a peer
+// responds with the sender's status register, whose context holds the sender's highest dot. The sender then raises its
+// incarnation.
 const (
-	// behindInterval is the least time between two hints to one cell.
+	// behindInterval is the minimum interval between hints to one cell.
 	behindInterval = time.Second
-	// behindMax bounds the memory of hints; when it is full it starts anew.
+	// behindMax limits the hint table, which is cleared when full.
 	behindMax = 64
 )
 
-// refusedReplay looks at a datagram that was refused as a replay. Nothing in it is authenticated: the hint
-// tells no secret, and goes out only as far as the address has paid for it (F14).
+// refusedReplay sends a hint if a replayed datagram suggests a restore from backup. The datagram is unauthenticated, so
+// the hint holds no secrets and is subject to the amplification limit.
 func (c *Cell) refusedReplay(from netip.AddrPort, header wire.Header, size int, trailer []byte) {
 	name := []byte(state.StatusKey(header.Sender))
 	if _, found := c.store.Get(name); !found || len(trailer) != wire.TrailerSize || header.Sender == c.config.Self || !c.admissible(from) {
@@ -30,7 +29,7 @@ func (c *Cell) refusedReplay(from netip.AddrPort, header wire.Header, size int, 
 	}
 	counts := binary.BigEndian.Uint64(trailer) >> wire.CounterBits
 	if uint64(c.opener.Newest(header.Sender)) <= counts {
-		return // an ordinary repetition
+		return // an ordinary duplicate
 	}
 	if last, told := c.behind[header.Sender]; told && c.now.Sub(last) < behindInterval {
 		return
@@ -52,15 +51,14 @@ func (c *Cell) refusedReplay(from netip.AddrPort, header wire.Header, size int, 
 	})
 }
 
-// behindRaisesMax bounds how far a booting cell feels its way in one run.
+// behindRaisesMax limits the incarnations that a booting cell tries in one run.
 const behindRaisesMax = 64
 
-// toldOwnStatus: somebody shows a booting cell its own status, which holds nothing new. If nobody answers it
-// otherwise, it counts under an incarnation that was used already, though not for any write that is known: by
-// a run that ended before it could say anything. The next one may be free.
+// toldOwnStatus handles a hint that contains nothing new. If peers otherwise ignore this booting cell, its incarnation
+// was used by a run that exited before writing anything, so it tries the next one.
 func (c *Cell) toldOwnStatus() {
 	last, told := c.behind[c.config.Self]
-	if c.phase != Booting || c.writes.raising != 0 || c.writes.felt >= behindRaisesMax ||
+	if c.phase != Booting || c.writes.raising != 0 || c.writes.blindRaises >= behindRaisesMax ||
 		c.now.Sub(c.boot.since) < behindInterval || told && c.now.Sub(last) < behindInterval {
 		return
 	}
@@ -68,6 +66,6 @@ func (c *Cell) toldOwnStatus() {
 		c.behind = make(map[wire.CellID]clock.Instant)
 	}
 	c.behind[c.config.Self] = c.now
-	c.writes.felt++
+	c.writes.blindRaises++
 	c.raise(c.incarnation + 1)
 }

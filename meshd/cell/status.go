@@ -14,7 +14,7 @@ import (
 	"colloid.net/workload"
 )
 
-// statusFlagMetrics asks for the counters as well (SPEC-REVIEW Part 1 section 5.2).
+// statusFlagMetrics requests metrics in the status reply.
 const statusFlagMetrics = 1
 
 func (c *Cell) statusReply(payload []byte) Response {
@@ -26,7 +26,7 @@ func (c *Cell) statusReply(payload []byte) Response {
 		Workloads: c.workloadStatuses(),
 		Conflicts: c.conflictInfos(),
 	}
-	c.isolationAlarm(func(severity, text, hint string) { // it casts doubt on all the rest
+	c.isolationAlarm(func(severity, text, hint string) { // first, since the rest may be stale
 		status.Alarms = append(status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
 		status.Cell.CutOff = text
 	})
@@ -90,11 +90,11 @@ func (c *Cell) cellInfos() []api.CellInfo {
 		if view.hasStatus {
 			info.State = view.status.Life.String()
 		}
-		if view.heldUntil > c.now {
-			info.HeldSeconds = int((view.heldUntil.Sub(c.now) + time.Second - 1) / time.Second)
+		if view.dampedUntil > c.now {
+			info.HeldSeconds = int((view.dampedUntil.Sub(c.now) + time.Second - 1) / time.Second)
 		}
 		c.describeContact(&info, view)
-		if m := c.members.Get(id); info.Self || m != nil && !c.unreached(m) { // else they are of the past
+		if m := c.members.Get(id); info.Self || m != nil && !c.unreached(m) { // otherwise the values are stale
 			info.CPUPercent = c.loadOf(id, state.LoadCPU)
 			info.MemoryPercent = c.loadOf(id, state.LoadMemory)
 			info.DiskPercent = c.loadOf(id, state.LoadDisk)
@@ -127,7 +127,7 @@ func (c *Cell) describeContact(info *api.CellInfo, view *cellView) {
 	}
 }
 
-// loadOf returns a load figure of a cell, nil if it has not said one.
+// loadOf returns a cell's load metric, or nil if it has not published one.
 func (c *Cell) loadOf(id wire.CellID, field string) *int {
 	value, ok := c.newest([]byte(state.LoadKey(id, field)))
 	if !ok {
@@ -137,8 +137,8 @@ func (c *Cell) loadOf(id wire.CellID, field string) *int {
 	if err != nil {
 		return nil
 	}
-	figure := int(percent)
-	return &figure
+	metric := int(percent)
+	return &metric
 }
 
 func runtimesOf(flags uint32) []string {
@@ -232,7 +232,7 @@ func (c *Cell) describeRollout(status *api.WorkloadStatus, view *workloadView) {
 	}
 }
 
-// endedReason says why an instance does not stay, or, where its cell had no room to say it, who knows.
+// endedReason explains why an instance exited, or names the cell to ask if the reason did not fit in its endpoint.
 func endedReason(instances []api.InstanceInfo) string {
 	for _, instance := range instances {
 		switch {
@@ -240,15 +240,14 @@ func endedReason(instances []api.InstanceInfo) string {
 		case instance.Reason != "":
 			return "on cell " + instance.Cell + ": " + instance.Reason
 		default:
-			return "an instance has ended: `colloid explain` on " + instance.Cell + " says how"
+			return "an instance has exited: run `colloid explain` on " + instance.Cell + " for details"
 		}
 	}
 	return ""
 }
 
-// notReadyReason says why an instance is not ready: how its health check fails, or, of one of this cell, what it does
-// before it runs: how far the pull of its image is, for one. Other cells are not told that, since it changes all the
-// time.
+// notReadyReason returns an instance's health check failure or, for a local instance, its startup progress. Progress
+// changes too often to replicate.
 func notReadyReason(instances []api.InstanceInfo) string {
 	for _, instance := range instances {
 		if (instance.State == state.EndpointStarting.String() || instance.State == state.EndpointUnready.String()) &&
@@ -259,7 +258,7 @@ func notReadyReason(instances []api.InstanceInfo) string {
 	return ""
 }
 
-// instancesOf lists what all cells say of a workload's instances.
+// instancesOf returns a workload's instances on all cells.
 func (c *Cell) instancesOf(view *workloadView) []api.InstanceInfo {
 	placed := make(map[wire.CellID]bool)
 	for _, replica := range c.plan.Of(view.hash) {
@@ -313,10 +312,10 @@ func (c *Cell) describeLocal(info *api.InstanceInfo, keyHash uint64, instance st
 	}
 	info.PID, info.Reason, info.OOMKills = int(actual.PID), actual.Reason, int(actual.OOMKills)
 	if info.Reason == "" && (actual.State == reconcile.Backoff || actual.State == reconcile.Exited) {
-		info.Reason = whyEnded(&actual)
+		info.Reason = exitReason(&actual)
 	}
 	if actual.State == reconcile.Exited {
-		info.Reason += textNotAgain
+		info.Reason += textNoRestart
 	}
 }
 
@@ -352,7 +351,7 @@ func (c *Cell) conflictInfos() []api.ConflictInfo {
 	return infos
 }
 
-// derivedAlarms are conditions, not events: they vanish with their cause.
+// derivedAlarms returns the alarms computed from the current state.
 func (c *Cell) derivedAlarms(workloads []api.WorkloadStatus) []api.Alarm {
 	var alarms []api.Alarm
 	add := func(severity, text, hint string) {
@@ -370,18 +369,18 @@ func (c *Cell) derivedAlarms(workloads []api.WorkloadStatus) []api.Alarm {
 			hint += " It acts alone after " + bootAloneAfter.String()
 		}
 		add("warning", "no cell of this cluster has answered for "+waited.Round(time.Second).String()+
-			": this cell only keeps what runs", hint)
+			": existing instances keep running, but changes are on hold", hint)
 	}
 	for _, alarm := range c.runner.hello.Alarms {
 		if alarm.Hint == "" {
-			alarm.Hint = "find out who changed the state directory; a restart of runnerd ends this alarm"
+			alarm.Hint = "find out who changed the state directory; restarting runnerd clears this alarm"
 		}
 		add("critical", "runnerd: "+alarm.Text, alarm.Hint)
 	}
-	c.endAlarms(add)
+	c.exitAlarms(add)
 	c.absenceAlarms(add)
 	if c.nat.Restricted() && len(c.nat.Homes()) == 0 && c.members.Len() > 0 {
-		add("warning", "a router or firewall keeps strangers from this cell, and no other cell can be its home",
+		add("warning", "this cell is behind a NAT or firewall and no relay is available",
 			"make one cell of the cluster reachable: see `colloid netcheck`")
 	}
 	c.versionAlarms(add)
@@ -391,13 +390,13 @@ func (c *Cell) derivedAlarms(workloads []api.WorkloadStatus) []api.Alarm {
 		}
 	}
 	for _, id := range c.cellIDs() {
-		if t := &c.views.cells[id].twins; t.twins(c.now) {
+		if t := &c.views.cells[id].duplicated; t.duplicated(c.now) {
 			text, hint := t.alarm(id)
 			add("critical", text, hint)
 		}
 		if view := c.views.cells[id]; id != c.config.Self && view.hasContact && view.contact.Flags&state.FlagNarrow != 0 {
-			add("critical", "cell "+id.String()+" cannot send full datagrams: a path of it is unusable",
-				"raise the MTU of its link or tunnel; its own status names the path")
+			add("critical", "cell "+id.String()+" cannot send full datagrams: a path MTU is too small",
+				"raise the MTU of its link or tunnel; `colloid status` on that cell shows the path")
 		}
 	}
 	for i := range workloads {
@@ -407,20 +406,20 @@ func (c *Cell) derivedAlarms(workloads []api.WorkloadStatus) []api.Alarm {
 		if w.State == "unsatisfied" || w.State == "invalid" {
 			add("warning", w.Key+": "+w.Reason, "colloid explain "+w.Key)
 		}
-		if w.State == stateFailed { // nobody starts it again: this waits for a person
+		if w.State == stateFailed { // will not be restarted, so it needs an operator
 			add("critical", w.Key+": "+w.Reason, "read its log, then change the workload or delete it")
 		}
 		if w.State == "held" || w.State == "stalled" {
 			add("critical", w.Key+": "+w.Reason, "apply a version that works, or `colloid rollout undo "+w.Key+"`")
 		}
 		if other := c.namesake(w.Key); other > w.Key { // each pair once
-			add("critical", w.Key+" and "+other+" have one name: their instances are mixed up", "delete one of them")
+			add("critical", w.Key+" and "+other+" have the same name, so their instances cannot be told apart", "delete one of them")
 		}
 	}
 	return alarms
 }
 
-// explainReply tells why a workload runs where it runs (SPEC-REVIEW Part 1 section 5.2, D2).
+// explainReply explains a workload's placement.
 func (c *Cell) explainReply(key string) Response {
 	view := c.views.workloads[key]
 	if view == nil {
@@ -434,10 +433,10 @@ func (c *Cell) explainReply(key string) Response {
 			Cell: ranked.Cell.String(), Score: hex64(ranked.Score), Placed: ranked.Placed, Verdict: ranked.Verdict,
 		}
 		if ranked.StandsBy {
-			line.Verdict = c.standbyVerdict(view, &ranked)
+			line.Verdict = c.failoverReason(view, &ranked)
 		}
-		if other := c.views.cells[ranked.Cell]; other != nil && other.heldUntil > c.now {
-			line.Verdict = heldVerdict(ranked.Placed, ranked.Verdict, other.heldUntil.Sub(c.now))
+		if other := c.views.cells[ranked.Cell]; other != nil && other.dampedUntil > c.now {
+			line.Verdict = dampedReason(ranked.Placed, ranked.Verdict, other.dampedUntil.Sub(c.now))
 		}
 		for _, instance := range status.Instances {
 			if instance.Cell == line.Cell {
@@ -462,9 +461,9 @@ func (c *Cell) explainReply(key string) Response {
 	return document(explanation)
 }
 
-// heldVerdict says of a cell that came back from the dead a moment ago what placement makes of it (F64).
-func heldVerdict(placed bool, verdict string, left time.Duration) string {
-	counts := fmt.Sprintf("died and is back, counts fully in %ds", int((left+time.Second-1)/time.Second))
+// dampedReason returns the placement reason for a cell under flap damping.
+func dampedReason(placed bool, verdict string, left time.Duration) string {
+	counts := fmt.Sprintf("recently recovered, fully eligible in %ds", int((left+time.Second-1)/time.Second))
 	if placed {
 		return verdict + " as last resort: " + counts
 	}

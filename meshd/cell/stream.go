@@ -13,35 +13,32 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// labelStreams keeps the salt of the streams' end-to-end encryption apart from other uses of the key.
+// labelStreams is the key derivation label for the stream encryption salt.
 const labelStreams = "colloid v1 streams"
 
-// relayCandidates is how many relays a source tries for one target besides the direct way.
+// relayCandidates is the number of relays tried per target, in addition to the direct path.
 const relayCandidates = 6
 
-// streamState is what a cell has to do with streams.
+// streamState holds the stream multiplexer and its services.
 type streamState struct {
 	mux      *stream.Mux
-	services [256]func(s *stream.Stream) // by kind; they outlive a change of cluster
+	services [256]func(s *stream.Stream) // by stream type; kept when the cluster changes
 	datagram stream.Datagram
-	sealed   []byte // the datagram being handled as it came, while this cell relays
+	sealed   []byte // undecrypted copy of the current datagram, for relaying
 	routes   []*member
 }
 
-// Serve names who takes the streams of one kind that are opened to this cell, before Start or at any time.
-// The service must call Accept or Reject, at once or within 5 seconds, and must not act on a stream before
-// it has read something from it.
+// Serve registers the handler for incoming streams of one type. It may be called at any time. The handler must call
+// Accept or Reject within 5 seconds, and must not act on a stream before reading from it.
 func (c *Cell) Serve(kind wire.StreamType, service func(s *stream.Stream)) {
 	c.streams.services[kind] = service
 }
 
-// Streams gives access to the streams of this cell. Whoever opens one uses Mux.Open; calls belong to the
-// cell's goroutine. It is another one after the cell changed its cluster; all streams of the old one have
-// been closed then.
+// Streams returns the stream multiplexer, for use on the cell's goroutine only. Changing cluster closes all streams and
+// replaces it.
 func (c *Cell) Streams() *stream.Mux { return c.streams.mux }
 
-// Hosts returns the cells that say they run instances of a workload, in order of their ids. Nothing is sent
-// for it (STREAM-1).
+// Hosts returns the cells that have instances of a workload, sorted by ID. It uses only local state (STREAM-1).
 func (c *Cell) Hosts(key string) []wire.CellID {
 	name := state.WorkloadName(key)
 	var hosts []wire.CellID
@@ -54,7 +51,7 @@ func (c *Cell) Hosts(key string) []wire.CellID {
 	return hosts
 }
 
-// enterStreams makes the streams of a new cluster, after those of the old one have ended.
+// enterStreams closes the old cluster's streams and creates a new multiplexer.
 func (c *Cell) enterStreams() {
 	if c.streams.mux != nil {
 		c.streams.mux.Shutdown(stream.ReasonStopping)
@@ -86,9 +83,8 @@ func (c *Cell) enterStreams() {
 	})
 }
 
-// heardLife notices by the incarnation under which a cell seals that it was restarted, and has it asked for the streams
-// of its earlier life.
-func (c *Cell) heardLife(id wire.CellID) {
+// detectRestart detects a peer's restart from its incarnation and probes the streams that were open to it.
+func (c *Cell) detectRestart(id wire.CellID) {
 	m := c.members.Get(id)
 	if m == nil {
 		return
@@ -113,22 +109,21 @@ func (c *Cell) incomingStream(s *stream.Stream) {
 	}
 }
 
-// receiveStream takes the messages of streams. They may come through relays, so the address they come from
-// is believed in nothing: not where a cell is, not that it lives (F155). from is the zero AddrPort for what
-// came behind the head of a relay.
+// receiveStream handles a stream message. It may have been relayed, so it proves neither the sender's address nor its
+// liveness. from is zero if the message had a relay header.
 func (c *Cell) receiveStream(from netip.AddrPort, header wire.Header, payload []byte, hop wire.CellID) {
 	c.streams.datagram = stream.Datagram{
 		Header: header, Payload: payload, Hop: hop, Validated: c.guard.Validated(c.now, from),
 		Sealed: c.streams.sealed,
 	}
 	if m := c.members.Get(hop); m != nil && (m.Address == from || !from.IsValid()) {
-		c.streams.datagram.Validated = true // the store or a PONG named it, or answers go the way to m
+		c.streams.datagram.Validated = true // the address is known, or replies use the route to m
 	}
 	c.streams.mux.Receive(c.now, &c.streams.datagram)
 	if !from.IsValid() {
 		return
 	}
-	// A hop that has moved is asked at its new address; only its PONG counts.
+	// If the hop has moved, verify its new address with a PING.
 	if hop = c.streams.mux.HopOf(&c.streams.datagram); hop != 0 {
 		if m := c.members.Get(hop); m != nil && m.Address.IsValid() && m.Address != from {
 			c.checkAddress(hop, from)
@@ -136,7 +131,7 @@ func (c *Cell) receiveStream(from netip.AddrPort, header wire.Header, payload []
 	}
 }
 
-// keepSealed copies what may have to be passed on before it is decrypted in place.
+// keepSealed copies a datagram that may need relaying, before it is decrypted in place.
 func (c *Cell) keepSealed(kind wire.Type, datagram []byte) {
 	c.streams.sealed = c.streams.sealed[:0]
 	if kind.Relayable() && c.streams.mux.Relaying() {
@@ -144,7 +139,7 @@ func (c *Cell) keepSealed(kind wire.Type, datagram []byte) {
 	}
 }
 
-// sendStreamOpen passes on the STREAM_OPEN of another cell under its name and this cell's seal.
+// sendStreamOpen forwards a STREAM_OPEN with the originator's ID and this cell's seal.
 func (c *Cell) sendStreamOpen(to, originator wire.CellID, nonce uint32, payload []byte) {
 	if wire.RelayHeadSize+wire.HeaderSize+len(payload)+wire.HopTrailerSize > wire.DatagramMax {
 		c.counters.malformed++
@@ -162,8 +157,7 @@ func (c *Cell) sendStreamOpen(to, originator wire.CellID, nonce uint32, payload 
 	c.forward(to, c.sealer.SealHop(datagram))
 }
 
-// forward sends a sealed datagram on as it is, on the way there is to the next hop: relays keep nothing and
-// change nothing.
+// forward sends a sealed datagram unchanged to the next hop.
 func (c *Cell) forward(to wire.CellID, sealed []byte) {
 	m := c.members.Get(to)
 	if m == nil || !m.Address.IsValid() {
@@ -185,29 +179,28 @@ func (c *Cell) forward(to wire.CellID, sealed []byte) {
 	}
 }
 
-// heardLately is how long ago a cell must have been heard to be expected to relay.
+// heardLately is how recently a peer must have been seen to be tried as a relay.
 const heardLately = 60 * time.Second
 
-// answers reports whether a member can be expected to take datagrams.
+// answers reports whether m appears reachable.
 func (c *Cell) answers(m *member) bool {
 	return m.InService() && m.Address.IsValid() && !c.detector.Suspected(m.ID)
 }
 
-// carries reports whether a member can be a hop of a stream: it answers, and is reached straight, so that
-// streams do not use up what relays of single datagrams carry.
+// carries reports whether m can be a stream hop. It must be directly reachable, so that streams do not exhaust the
+// datagram relays.
 func (c *Cell) carries(m *member) bool { return c.answers(m) && c.nat.Direct(c.now, m) }
 
-// streamRoute lists the ways to a target: to itself where it is reached straight, else through its homes and
-// this cell's own, then to itself on whatever way there is, then by the cells nearest to it in the overlay
-// that this cell has heard from lately.
+// streamRoute returns the first hop for the given attempt. The order is: the target if directly reachable, its home
+// relays and ours, the target by any path, then recently seen members closest to it in the overlay.
 func (c *Cell) streamRoute(target wire.CellID, attempt int) wire.CellID {
 	routes := c.streams.routes[:0]
 	direct := c.members.Get(target)
 	if direct != nil && direct.Address.IsValid() {
 		if !c.nat.Direct(c.now, direct) {
-			c.nat.Route(c.now, direct) // traffic makes it try to become so
-			routes = c.streamHomes(routes, direct.ID, direct.Homes)
-			routes = c.streamHomes(routes, direct.ID, c.nat.Homes())
+			c.nat.Route(c.now, direct) // triggers hole punching
+			routes = c.appendHomeRelays(routes, direct.ID, direct.Homes)
+			routes = c.appendHomeRelays(routes, direct.ID, c.nat.Homes())
 		}
 		routes = append(routes, direct)
 	}
@@ -230,8 +223,8 @@ func (c *Cell) streamRoute(target wire.CellID, attempt int) wire.CellID {
 	return routes[attempt%len(routes)].ID
 }
 
-// streamHomes appends those of some homes that can be a hop.
-func (c *Cell) streamHomes(routes []*member, target wire.CellID, homes []wire.CellID) []*member {
+// appendHomeRelays appends the home relays that can be stream hops.
+func (c *Cell) appendHomeRelays(routes []*member, target wire.CellID, homes []wire.CellID) []*member {
 	for _, id := range homes {
 		if m := c.members.Get(id); m != nil && id != target && c.carries(m) && !slices.Contains(routes, m) {
 			routes = append(routes, m)
@@ -240,9 +233,8 @@ func (c *Cell) streamHomes(routes []*member, target wire.CellID, homes []wire.Ce
 	return routes
 }
 
-// nextHop chooses where a stream that this cell relays goes: to the target if it answers, through a home of
-// it if it is not reached otherwise, else to the member nearest to it, which the rule of F150 wants nearer
-// than this cell.
+// nextHop picks the next hop of a relayed stream: the target, one of its home relays, or the member closest to it. That
+// member must be closer than this cell, which prevents loops.
 func (c *Cell) nextHop(target, source, previous wire.CellID) wire.CellID {
 	if m := c.members.Get(target); m != nil && c.answers(m) {
 		if !c.nat.Direct(c.now, m) && !m.HasHome(c.config.Self) {
@@ -265,5 +257,5 @@ func (c *Cell) nextHop(target, source, previous wire.CellID) wire.CellID {
 	return best
 }
 
-// Members gives tests and checkers a look at the other cells. Nobody else may change them.
+// Members returns the member list, for tests. The caller must not modify it.
 func (c *Cell) Members() *overlay.Members { return c.members }

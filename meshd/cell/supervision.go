@@ -10,29 +10,29 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// runnerdGrace is how long runnerd may be away before its absence counts: the launcher's longest pause before a start
-// is 10 s, and then it has its instances to list.
+// runnerdGrace is how long runnerd may be down before its instances count as unsupervised. It covers the launcher's
+// maximum backoff of 10 s and the instance listing.
 const runnerdGrace = 20 * time.Second
 
-// endsShown is from how many ends within the launcher's window on status speaks of a program that keeps ending.
-const endsShown = 3
+// crashLoopExits is the number of exits within the launcher's window that raises a crash loop alarm.
+const crashLoopExits = 3
 
-// ProgramNotice is what the launcher saw of a program of this cell that ended without being told to.
+// ProgramNotice is the launcher's report of a daemon's unexpected exit.
 type ProgramNotice struct {
 	Program     string        // "meshd" or "runnerd"; others are ignored
-	Ends        int           // within Window
-	Window, Ago time.Duration // Ago is since the last end
-	Reason      string        // of the last one, a line
-	Down        bool          // nobody starts it again
+	Ends        int           // number of exits within Window
+	Window, Ago time.Duration // Ago is the time since the last exit
+	Reason      string        // one-line reason for the last exit
+	Down        bool          // the daemon will not be restarted
 }
 
-// supervision is what this cell knows of the ends of its own programs, at most two.
+// supervision holds the latest exit notice for each daemon.
 type supervision struct {
 	notices map[string]ProgramNotice
-	until   map[string]clock.Instant // a notice is shown
+	until   map[string]clock.Instant // when each notice expires
 }
 
-// ProgramEnded takes a notice of the launcher; it replaces the earlier one about the program.
+// ProgramEnded records a launcher notice, replacing the previous one for that daemon.
 func (c *Cell) ProgramEnded(now clock.Instant, notice ProgramNotice) {
 	c.now = now
 	if notice.Program != "meshd" && notice.Program != "runnerd" {
@@ -47,36 +47,36 @@ func (c *Cell) ProgramEnded(now clock.Instant, notice ProgramNotice) {
 	c.drain()
 }
 
-// endAlarms speaks of programs that keep ending, and of one that nobody starts any more.
-func (c *Cell) endAlarms(add func(severity, text, hint string)) {
+// exitAlarms adds alarms for daemons that are crash looping or will not be restarted.
+func (c *Cell) exitAlarms(add func(severity, text, hint string)) {
 	for _, name := range [...]string{"meshd", "runnerd"} {
 		n, noticed := c.supervision.notices[name]
 		switch {
 		case !noticed:
 		case n.Down && !c.runner.connected:
-			add("critical", name+" cannot run with its configuration and is not started again: "+orSeeLog(n.Reason),
-				"put right what it names, then start colloid again; instances run on meanwhile")
-		case n.Ends >= endsShown && !c.supervision.until[name].Reached(c.now):
-			add("critical", fmt.Sprintf("%s ended %d times within %v and was started again, the last time: %s", name, n.Ends,
-				n.Window.Round(time.Minute), orSeeLog(n.Reason)), "the launcher's output has all that it said")
+			add("critical", name+" cannot run with its configuration and will not be restarted: "+orSeeLog(n.Reason),
+				"fix the configuration, then restart colloid; instances keep running meanwhile")
+		case n.Ends >= crashLoopExits && !c.supervision.until[name].Reached(c.now):
+			add("critical", fmt.Sprintf("%s exited %d times within %v and was restarted; last error: %s", name, n.Ends,
+				n.Window.Round(time.Minute), orSeeLog(n.Reason)), "see the launcher's output for details")
 		}
 	}
 }
 
 func orSeeLog(reason string) string {
 	if reason == "" {
-		return "it did not say why"
+		return "no reason given"
 	}
 	return reason
 }
 
-// runnerExpected reports whether there should be a runnerd: there was one, the launcher starts one, or an earlier life of
-// this cell has said that instances are here.
+// runnerExpected reports whether runnerd should be running: it has connected before, the launcher starts it, or the
+// restored state lists local instances.
 func (c *Cell) runnerExpected() bool {
 	return c.runner.known || c.config.RunnerExpected || c.runner.ranBefore
 }
 
-// ranBefore reports whether the cell's own endpoints list instances. Only runnerd can say that they are no more.
+// ranBefore reports whether this cell's endpoints list instances. Only runnerd can confirm that they are gone.
 func (c *Cell) ranBefore() bool {
 	for id, endpoint := range c.views.endpoints {
 		if id.cell == c.config.Self && len(endpoint.Instances) > 0 {
@@ -86,13 +86,12 @@ func (c *Cell) ranBefore() bool {
 	return false
 }
 
-// unsupervised reports whether runnerd is away or hangs for longer than a restart takes, so that nobody looks after what runs
-// on this host.
+// unsupervised reports whether runnerd has been down or unresponsive for runnerdGrace.
 func (c *Cell) unsupervised() bool {
 	return !c.runner.works() && c.runnerExpected() && c.now.Sub(c.runner.away) >= runnerdGrace
 }
 
-// silence is for how many seconds a connected runnerd has not answered, 0 = it does.
+// silence returns the seconds for which a connected runnerd has been unresponsive, or 0.
 func (c *Cell) silence() int64 {
 	if !c.runner.silent {
 		return 0
@@ -100,11 +99,11 @@ func (c *Cell) silence() int64 {
 	return max(1, int64(c.now.Sub(c.runner.away)/time.Second))
 }
 
-// tickSupervision tells the others when that changes.
+// tickSupervision republishes the contact when the result of unsupervised changes.
 func (c *Cell) tickSupervision() {
 	if now := c.unsupervised(); now != c.runner.marked {
 		c.runner.marked = now
-		c.schedule.restate = true
+		c.schedule.republish = true
 	}
 }
 
@@ -115,8 +114,8 @@ func (c *Cell) supervisionDeadline() clock.Instant {
 	return c.runner.away.Add(runnerdGrace)
 }
 
-// runnerFlags are the flags of this cell's contact that come from runnerd. Until the first word of one that is to be
-// expected, they stay what they were: a start of the cell does not take away what runs on it.
+// runnerFlags returns the contact flags that come from runnerd. The previous flags are kept until runnerd connects, so
+// that a restart does not move workloads away.
 func (c *Cell) runnerFlags() uint32 {
 	flags := c.runner.flags(c.store.Degraded())
 	if view := c.views.cells[c.config.Self]; !c.runner.known && c.runnerExpected() && view != nil && view.hasContact {
@@ -128,7 +127,7 @@ func (c *Cell) runnerFlags() uint32 {
 	return flags
 }
 
-// unsupervisedAt reports whether nobody looks after the instances of a cell.
+// unsupervisedAt reports whether a cell's instances are unsupervised.
 func (c *Cell) unsupervisedAt(id wire.CellID) bool {
 	if id == c.config.Self {
 		return c.unsupervised()
@@ -137,28 +136,28 @@ func (c *Cell) unsupervisedAt(id wire.CellID) bool {
 	return view != nil && view.hasContact && view.contact.Flags&state.FlagUnsupervised != 0
 }
 
-// absenceAlarms speaks of a runnerd that is not there, of this cell or of another.
+// absenceAlarms adds an alarm for each cell whose runnerd is down.
 func (c *Cell) absenceAlarms(add func(severity, text, hint string)) {
 	away := c.now.Sub(c.runner.away).Round(time.Second)
 	switch {
 	case c.unsupervised() && c.runner.silent:
 		add("critical", fmt.Sprintf("runnerd has not answered for %v: nothing is started, stopped or watched here; %s",
-			away, c.runsOn(c.config.Self)), "look at its process and the disk; ending it lets the launcher start another, instances run on")
+			away, c.runsOn(c.config.Self)), "check the process and the disk; if you kill runnerd, it is restarted and instances keep running")
 	case c.runner.silent:
 		add("warning", fmt.Sprintf("runnerd has not answered for %v", away), "")
 	case c.unsupervised():
 		add("critical", fmt.Sprintf("runnerd has been gone for %v: nothing is started, stopped or watched here; %s",
 			away, c.runsOn(c.config.Self)),
-			"the launcher's output says why it does not come back; when that is repaired, start colloid again")
+			"see the launcher's output for the cause, fix it, then restart colloid")
 	case !c.runner.connected:
-		add("warning", "runnerd is not connected: this cell runs workloads but starts and stops none", "")
+		add("warning", "runnerd is not connected: instances keep running but cannot be started or stopped", "")
 	}
 	for _, id := range c.cellIDs() {
 		view := c.views.cells[id]
 		alive := view.hasStatus && (view.status.Life == state.Alive || view.status.Life == state.Suspect)
 		if id != c.config.Self && alive && c.unsupervisedAt(id) {
 			add("critical", "cell "+id.String()+" has lost its runnerd: nothing is started, stopped or watched there; "+c.runsOn(id),
-				"look at `colloid status` on that machine")
+				"run `colloid status` on that machine")
 		}
 	}
 }
@@ -171,20 +170,20 @@ func (c *Cell) runsOn(id wire.CellID) string {
 		}
 	}
 	if n == 1 {
-		return "1 instance was there last"
+		return "1 instance at the last report"
 	}
-	return fmt.Sprintf("%d instances were there last", n)
+	return fmt.Sprintf("%d instances at the last report", n)
 }
 
-// stateUnsupervised is the state of an instance of which nobody knows whether it still runs, and of a workload that
-// lacks nothing but such news.
+// stateUnsupervised is the state of an instance whose runnerd is down, and of an otherwise healthy workload with such
+// an instance.
 const stateUnsupervised = "unsupervised"
 
-// unsupervisedReason names the cell of the first such instance, "" if there is none.
+// unsupervisedReason returns a reason naming the first unsupervised instance's cell, or "".
 func unsupervisedReason(instances []api.InstanceInfo) string {
 	for _, instance := range instances {
 		if instance.State == stateUnsupervised {
-			return "not known, since cell " + instance.Cell + " has lost its runnerd; what ran there probably runs on"
+			return "unknown because cell " + instance.Cell + " has lost its runnerd; its instances are probably still running"
 		}
 	}
 	return ""

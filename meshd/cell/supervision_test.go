@@ -109,7 +109,7 @@ func TestAProgramThatKeepsEndingIsCritical(t *testing.T) {
 	notice = cell.ProgramNotice{Program: "runnerd", Down: true, Reason: "no such policy"}
 	tell()
 	loseRunnerd(n)
-	if a := alarmOf(statusOf(t, w, n), "is not started again: no such policy"); a.Severity != "critical" {
+	if a := alarmOf(statusOf(t, w, n), "will not be restarted: no such policy"); a.Severity != "critical" {
 		t.Errorf("%+v", statusOf(t, w, n).Alarms)
 	}
 	n.Input(func(now clock.Instant) { n.Cell().ProgramEnded(now, cell.ProgramNotice{Program: "x", Down: true}) })
@@ -194,7 +194,7 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 				t.Fatal("the replica does not start")
 			}
 			first := holder
-			if s := statusOf(t, w, first); alarmOf(s, "without the data").Text != "" {
+			if s := statusOf(t, w, first); alarmOf(s, "without its volume data").Text != "" {
 				t.Errorf("a first start: %+v", s.Alarms)
 			}
 			take(w, first)
@@ -202,7 +202,7 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 				t.Fatal("the replica does not start elsewhere")
 			}
 			w.Run(5 * time.Second)
-			want := "stateful.st/0 began on cell " + holder.ID().String() + " without the data of its volumes: that is on cell " +
+			want := "stateful.st/0 began on cell " + holder.ID().String() + " without its volume data, which is on cell " +
 				first.ID().String()
 			for range 2 {
 				for _, n := range w.Nodes() {

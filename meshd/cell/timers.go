@@ -12,7 +12,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Periods of what the cell itself does (SPEC-REVIEW Part 1 section 5.4). Timing overrides some in tests.
+// Intervals of periodic tasks. Timing overrides some in tests.
 const (
 	antiEntropyInterval = 30 * time.Second
 	snapshotInterval    = 10 * time.Second
@@ -21,13 +21,13 @@ const (
 	readmissionHold     = 10 * time.Second
 	readmissionHoldMax  = 5 * time.Minute
 	bootSettle          = 10 * time.Second
-	// peersInterval is how long changes of the contact list may wait before they are saved (F4).
+	// peersInterval is the maximum delay before a changed contact list is saved.
 	peersInterval = 2 * time.Second
-	// wantedInterval is how often a session that is wanted is tried while another one is under way.
+	// wantedInterval is the retry interval for queued sessions.
 	wantedInterval = 100 * time.Millisecond
-	// tombstoneGrace is how long a dead cell still counts in the garbage collection of tombstones (F46).
+	// tombstoneGrace is how long a dead cell blocks tombstone collection.
 	tombstoneGrace = 24 * time.Hour
-	// peersMax bounds the saved contacts (F4).
+	// peersMax limits the saved contacts.
 	peersMax = 64
 )
 
@@ -53,15 +53,15 @@ type schedule struct {
 	snapshot    clock.Instant
 	garbage     clock.Instant
 	peers       clock.Instant
-	restate     bool
-	reclaim     clock.Instant // state everything again then, 0 = no need
+	republish   bool
+	reclaim     clock.Instant // when to republish the self-owned keys, or 0
 }
 
 type persistState struct {
 	stateDirty     bool
 	peersDirty     bool
 	snapshotTicket uint64
-	snapshotWanted bool // as soon as no operator's write is under way
+	snapshotWanted bool // take a snapshot once no operator write is pending
 }
 
 // due reports whether a periodic deadline has come, and sets the next one.
@@ -80,10 +80,10 @@ func (c *Cell) due(deadline *clock.Instant, period time.Duration) bool {
 func (c *Cell) tickSchedule() {
 	s := &c.schedule
 	if s.reclaim != 0 && s.reclaim.Reached(c.now) {
-		s.restate, s.reclaim = true, 0
+		s.republish, s.reclaim = true, 0
 	}
-	if s.restate && c.phase != Booting && c.writes.raising == 0 {
-		c.restate()
+	if s.republish && c.phase != Booting && c.writes.raising == 0 {
+		c.republish()
 	}
 	c.tickStranger()
 	if c.phase != Booting && c.members.Len() > 0 {
@@ -101,17 +101,16 @@ func (c *Cell) tickSchedule() {
 	}
 	if c.due(&s.garbage, c.timing.GarbageInterval) {
 		c.collectGarbage()
-		c.forgetTwin()
+		c.expireDuplicateIDAlarm()
 		if c.unfounded {
 			c.unfounded = false
 			c.saveCluster(c.cluster, &c.founding)
 		}
-		c.forgetNarrow()
+		c.expireMTUAlarm()
 		c.reviewDenials()
 		c.controllers.each(controller.Controller.Sweep)
 	}
-	// The founder that meets its first cell remembers it at once: from now on it never founds a cluster
-	// again, whatever happens in the next second (F4).
+	// Save the first peer immediately, so that after a crash the cell knows it is no longer alone.
 	if c.persist.peersDirty && (c.due(&s.peers, peersInterval) || !c.cluster.Joined && c.members.Len() > 0) {
 		c.savePeers()
 	}
@@ -137,13 +136,12 @@ func (c *Cell) scheduleDeadline() clock.Instant {
 	consider(true, s.garbage)
 	consider(c.persist.peersDirty, s.peers)
 	consider(c.persist.peersDirty && !c.cluster.Joined && c.members.Len() > 0, c.now)
-	consider(s.restate && c.phase != Booting && c.writes.raising == 0, c.now)
+	consider(s.republish && c.phase != Booting && c.writes.raising == 0, c.now)
 	consider(s.reclaim != 0, s.reclaim)
 	return next
 }
 
-// antiEntropyRound picks a partner uniformly among the living, every tenth time among the dead, which
-// heals silent partitions (F54).
+// antiEntropyRound syncs with a random live peer. Every tenth round picks a dead one, which heals partitions.
 func (c *Cell) antiEntropyRound() {
 	c.schedule.rounds++
 	wantDead := c.schedule.rounds%10 == 0
@@ -163,14 +161,14 @@ func (c *Cell) antiEntropyRound() {
 	}
 }
 
-// saveSnapshot hands a copy of the state to the storage. At most one is under way.
+// saveSnapshot starts saving a snapshot, unless one is in flight.
 func (c *Cell) saveSnapshot() {
 	if c.persist.snapshotTicket != 0 || c.config.Lost != "" {
-		return // of a part of the state none is made: a file put back from a backup must still count
+		return // a snapshot of partial state would mask a file restored from backup
 	}
 	if len(c.writes.pending) > 0 {
-		// A write that is in the log but not in the store yet must not be taken for part of the snapshot.
-		// New writes wait until it is made, so this cannot go on for longer than one sync.
+		// The snapshot truncates the log, so wait for logged writes to reach the store. New writes are held meanwhile,
+		// which limits the wait to one sync.
 		c.persist.snapshotWanted = true
 		return
 	}
@@ -179,22 +177,20 @@ func (c *Cell) saveSnapshot() {
 	if c.arrival != nil && c.arrival.merged {
 		c.arrival.snapshot = c.persist.snapshotTicket
 	}
-	// The cluster's id goes in front: after a crash between joining a cluster and the first snapshot in it,
-	// the directory holds the state of the one before, which must never enter this one (F7).
+	// Prefix the cluster ID, so that a crash just after a join cannot load the old cluster's state into the new one.
 	data := binary.BigEndian.AppendUint64(nil, c.clusterID)
 	c.config.Storage.SaveSnapshot(c.persist.snapshotTicket, c.store.AppendSnapshot(data))
 }
 
-// SaveState saves a snapshot out of turn, because the directory no longer holds the last one.
+// SaveState saves a snapshot now. Call it when the snapshot file has been lost.
 func (c *Cell) SaveState(now clock.Instant) {
 	c.now = now
-	c.persist.stateDirty = true // also where one is under way, which may be lost, too
+	c.persist.stateDirty = true // an in-flight snapshot may be lost too
 	c.saveSnapshot()
 	c.drain()
 }
 
-// savePeers remembers up to 64 contacts: those in service before the dead, and of more than fit those heard most
-// recently (F4).
+// savePeers saves up to peersMax contacts, preferring live and then recently seen members.
 func (c *Cell) savePeers() {
 	c.persist.peersDirty = false
 	var kept []*member
@@ -239,7 +235,7 @@ func (c *Cell) saveCluster(cluster Cluster, t *uint64) {
 	c.config.Storage.SaveCluster(ticket, cluster)
 }
 
-// collectGarbage frees tombstones that every counting member has stably seen (F45, F46).
+// collectGarbage frees the tombstones that all members have seen, ignoring members dead for tombstoneGrace.
 func (c *Cell) collectGarbage() {
 	ids := make([]wire.CellID, 0, c.members.Len())
 	for _, id := range c.cellIDs() {

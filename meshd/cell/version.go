@@ -9,27 +9,25 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Cells of several versions live in one cluster while it is upgraded (F26, D12). Every contact says which
-// protocol versions its cell speaks; a message goes out in the greatest version that both ends speak, and
-// not at all if there is none. A contact may be behind its cell: it was upgraded, or taken back to an older
-// version, and its new contact is still on its way, perhaps through this very cell. So what a cell was heard
-// to speak counts more than its contact for a while. That is not prolonged meanwhile, or two cells that each
-// believe the other to be old would never find out.
+// Versions are mixed during an upgrade. Each contact lists its cell's supported protocol versions, and messages use the
+// highest common one. A contact can be stale after an upgrade or downgrade, so an observed version overrides it for a
+// limited time. The override is not extended; otherwise two cells that each think the other is old would never find
+// out.
 
 const (
-	// spokenFor is how long the version of a received datagram overrides a contact.
-	spokenFor = 10 * time.Second
-	// spokenMax bounds the cells for which this is remembered; above it, all are forgotten.
-	spokenMax = 256
+	// observedVersionTTL is how long the version of a received datagram overrides a contact.
+	observedVersionTTL = 10 * time.Second
+	// observedVersionsMax limits the table of observed versions, which is cleared when full.
+	observedVersionsMax = 256
 )
 
-// spoken is the version in which a cell was heard although its contact says otherwise.
-type spoken struct {
+// observedVersion is a version that a peer used, contrary to its contact.
+type observedVersion struct {
 	version uint8
 	until   clock.Instant
 }
 
-// versionsOf returns what a contact says; one without a statement is of the first version.
+// versionsOf returns a contact's supported versions, defaulting to the first version.
 func versionsOf(contact *state.CellContact) wire.Versions {
 	if contact.VersionMax == 0 {
 		return wire.Versions{Min: 1, Max: 1}
@@ -37,12 +35,12 @@ func versionsOf(contact *state.CellContact) wire.Versions {
 	return wire.Versions{Min: contact.VersionMin, Max: contact.VersionMax}
 }
 
-// versionFor returns the version in which a cell understands this one. Of a cell without a contact that was
-// not heard yet nothing is known: every protocol repeats its messages, so each version has its turn.
+// versionFor returns the protocol version to use with a peer. For an unknown peer it varies the version, relying on
+// retransmission.
 func (c *Cell) versionFor(to wire.CellID) (version uint8, ok bool) {
 	own := c.config.Versions
-	if len(c.spoken) > 0 {
-		if s, heard := c.spoken[to]; heard && !s.until.Reached(c.now) {
+	if len(c.observedVersion) > 0 {
+		if s, heard := c.observedVersion[to]; heard && !s.until.Reached(c.now) {
 			return s.version, true
 		}
 	}
@@ -58,44 +56,44 @@ func (c *Cell) versionFor(to wire.CellID) (version uint8, ok bool) {
 	return own.Min + uint8(c.config.Random.UintN(uint(own.Max-own.Min)+1)), true
 }
 
-// contactVersions returns what the contact of a cell says, false if there is none.
+// contactVersions returns the versions in a cell's contact, or false if it has no contact.
 func (c *Cell) contactVersions(id wire.CellID) (wire.Versions, bool) {
 	if m := c.members.Get(id); m != nil {
 		return m.Versions, true
 	}
-	if view := c.views.cells[id]; view != nil && view.hasContact { // it is gone
+	if view := c.views.cells[id]; view != nil && view.hasContact { // a departed cell
 		return versionsOf(&view.contact), true
 	}
 	return wire.Versions{}, false
 }
 
-// heardVersion compares the version of a verified datagram with what its sender is expected to speak.
+// heardVersion records the version of an authenticated datagram if it is unexpected.
 func (c *Cell) heardVersion(sender wire.CellID, version uint8) {
 	versions, said := c.contactVersions(sender)
 	if !said {
-		return // a guest's is kept with its address
+		return // pending peers store theirs with the address
 	}
 	expected, ok := c.config.Versions.Common(versions)
-	if ok && version == expected && len(c.spoken) == 0 {
+	if ok && version == expected && len(c.observedVersion) == 0 {
 		return
 	}
-	s, heard := c.spoken[sender]
+	s, heard := c.observedVersion[sender]
 	switch {
 	case ok && version == expected:
 		if heard {
-			delete(c.spoken, sender)
+			delete(c.observedVersion, sender)
 		}
-	case heard && s.version == version && !s.until.Reached(c.now.Add(-spokenPause)):
+	case heard && s.version == version && !s.until.Reached(c.now.Add(-observedVersionGap)):
 	default:
-		if c.spoken == nil || len(c.spoken) >= spokenMax {
-			c.spoken = make(map[wire.CellID]spoken)
+		if c.observedVersion == nil || len(c.observedVersion) >= observedVersionsMax {
+			c.observedVersion = make(map[wire.CellID]observedVersion)
 		}
-		c.spoken[sender] = spoken{version, c.now.Add(spokenFor)}
+		c.observedVersion[sender] = observedVersion{version, c.now.Add(observedVersionTTL)}
 	}
 }
 
-// spokenPause is how long the contact is believed again before what is heard counts more once again.
-const spokenPause = time.Second
+// observedVersionGap is how long the contact is trusted between two overrides.
+const observedVersionGap = time.Second
 
 // countUnknown counts a datagram that was dropped because of its version or its type.
 func (c *Cell) countUnknown(header wire.Header, err error) {
@@ -109,7 +107,7 @@ func (c *Cell) countUnknown(header wire.Header, err error) {
 	}
 }
 
-// versionAlarms says which cells this one cannot talk to.
+// versionAlarms adds an alarm for each incompatible cell.
 func (c *Cell) versionAlarms(add func(severity, text, hint string)) {
 	for _, id := range c.cellIDs() {
 		view := c.views.cells[id]
@@ -117,7 +115,7 @@ func (c *Cell) versionAlarms(add func(severity, text, hint string)) {
 			continue
 		}
 		if view.contactNewer {
-			add("critical", "cell "+id.String()+" demands what this version does not know: they do not talk to each other",
+			add("critical", "cell "+id.String()+" requires features that this version lacks: the cells cannot communicate",
 				"upgrade this cell")
 			continue
 		}
@@ -132,7 +130,7 @@ func (c *Cell) versionAlarms(add func(severity, text, hint string)) {
 		if theirs.Max < c.config.Versions.Min {
 			older = "upgrade that cell"
 		}
-		add("critical", fmt.Sprintf("cell %s speaks protocol versions %d to %d and this cell %d to %d: they do not "+
-			"talk to each other", id, theirs.Min, theirs.Max, c.config.Versions.Min, c.config.Versions.Max), older)
+		add("critical", fmt.Sprintf("cell %s supports protocol versions %d to %d and this cell %d to %d: they cannot "+
+			"communicate", id, theirs.Min, theirs.Max, c.config.Versions.Min, c.config.Versions.Max), older)
 	}
 }

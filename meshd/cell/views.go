@@ -16,49 +16,48 @@ import (
 	"colloid.net/workload"
 )
 
-// What a cell handles most, by short names.
+// Short names for frequently used types.
 type (
 	member   = overlay.Member
 	register = crdt.Register
 )
 
-// views mirror the store decoded, by meaning instead of by key. They are rebuilt from the store alone,
-// so two cells with equal stores have equal views (EXEC-2).
+// views holds the decoded store. It derives from the store alone, so equal stores have equal views (EXEC-2).
 type views struct {
 	cells     map[wire.CellID]*cellView
-	ids       []wire.CellID // of cells, ascending
-	alive     int           // of cells, valid if counted, see AliveCount
+	ids       []wire.CellID // keys of cells, ascending
+	alive     int           // cached AliveCount; valid if counted
 	counted   bool
 	workloads map[string]*workloadView
 	byHash    map[uint64]*workloadView
 	endpoints map[endpointID]*state.CellEndpoint
-	holders   map[volumeSlot]wire.CellID // who had a replica last, as far as this cell has seen
+	holders   map[volumeSlot]wire.CellID // last known cell of each replica
 	denials   map[endpointID]*state.CellDenial
 	conflicts map[string]struct{}            // operator keys in CONFLICT
-	values    map[string]map[string]struct{} // keys with a value in the space of a workload, see kv.go
+	values    map[string]map[string]struct{} // key-value keys by workload; see kv.go
 	rollouts  map[string]*rolloutView        // by workload name
-	drained   map[wire.CellID]struct{}       // cells that an operator wants empty
+	drained   map[wire.CellID]struct{}       // cells drained by an operator
 	doorShut  bool
 	planDirty bool // membership or specifications changed
 	planDue   clock.Instant
-	runDirty  bool // something that only reconciliation looks at changed
+	runDirty  bool // a reconciler input changed
 }
 
 type cellView struct {
 	id           wire.CellID
 	hasContact   bool
 	contact      state.CellContact
-	contactNewer bool // it holds something that must be understood and is not (D12)
+	contactNewer bool // the contact has an unknown critical field
 	hasCapacity  bool
 	capacity     state.CellCapacity
 	hasStatus    bool
 	status       state.CellStatus
 
-	outSince  clock.Instant // first moment it was seen out of H, 0 = it is in
-	heldUntil clock.Instant // re-admission (F64)
-	holdTimes int           // consecutive re-admissions, doubles the hold
-	lastOut   clock.Instant
-	twins     twinWatch
+	outSince    clock.Instant // when it became ineligible for placement, or 0
+	dampedUntil clock.Instant // end of flap damping
+	holdTimes   int           // consecutive recoveries; each doubles the damping
+	lastOut     clock.Instant
+	duplicated  duplicateIDWatch
 }
 
 type endpointID struct {
@@ -66,7 +65,7 @@ type endpointID struct {
 	workload string
 }
 
-// workloadView is one workload key. A frozen one is neither started, stopped nor changed (F57).
+// workloadView is a decoded workload key. Instances of a frozen workload are not started, stopped or updated.
 type workloadView struct {
 	key     string
 	hash    uint64
@@ -76,13 +75,13 @@ type workloadView struct {
 	frozen  bool
 	invalid string // why the specification cannot be used
 
-	// What the operator wrote. spec, raw and digest differ from it only while it is held back (rollout.go).
+	// The desired spec. spec, raw and digest differ from it only after a rollback.
 	wanted       *workload.Spec
 	wantedRaw    []byte
 	wantedDigest uint64
 	dots         uint64         // digest of the dots of the operator's write
-	verdict      *state.Verdict // on this very write, nil = none
-	held         bool           // the last good specification counts instead
+	verdict      *state.Verdict // rollout failure of this write, or nil
+	held         bool           // rolled back to the last good spec
 }
 
 func (v *views) init() {
@@ -102,7 +101,7 @@ func (v *views) init() {
 	}
 }
 
-// view brings the mirror of one key up to date.
+// view updates the view of one key.
 func (c *Cell) view(name []byte) {
 	family := state.FamilyOf(name)
 	if family.Quiet != nil && family.Quiet(name) {
@@ -135,7 +134,7 @@ func (c *Cell) view(name []byte) {
 	c.controllers.keyChanged(family.ID, name)
 }
 
-// viewAll rebuilds every mirror, after a snapshot was loaded.
+// viewAll rebuilds all views after a snapshot is loaded.
 func (c *Cell) viewAll() {
 	var names []string
 	c.store.Walk("", func(register register) bool {
@@ -148,8 +147,8 @@ func (c *Cell) viewAll() {
 	}
 }
 
-// newest returns the value with the greatest dot: the reading rule of single-writer keys. ok is false
-// for absent and deleted keys.
+// newest returns the value with the highest dot, which is how single-writer keys are read. ok is false for absent and
+// deleted keys.
 func (c *Cell) newest(name []byte) (value []byte, ok bool) {
 	register, found := c.store.Get(name)
 	if !found {
@@ -196,8 +195,7 @@ func (c *Cell) viewHealth(key string) {
 	case "status":
 		c.viewStatus(view, value, live)
 	case "contact":
-		// Another cell may say that the contact known here is superseded before its successor arrives (F45): until then
-		// it is the best that is known, and its cell no stranger.
+		// A peer may report the contact as superseded before its replacement arrives. Keep the old one until then.
 		if register, found := c.store.Get([]byte(key)); found && view.hasContact && register.EntryCount() == 0 {
 			return
 		}
@@ -208,7 +206,7 @@ func (c *Cell) viewHealth(key string) {
 			view.contact = contact
 		}
 		c.viewIdentity(view)
-		c.watchTwins(view, key)
+		c.watchDuplicateID(view, key)
 	case "capacity":
 		capacity, err := state.ParseCellCapacity(value)
 		view.hasCapacity = live && err == nil
@@ -236,15 +234,15 @@ func (c *Cell) viewStatus(view *cellView, value []byte, live bool) {
 	}
 }
 
-// viewIdentity notices another instance that uses this cell's id (F2, F3).
+// viewIdentity detects another machine using this cell's ID.
 func (c *Cell) viewIdentity(view *cellView) {
 	if view.id == c.config.Self && view.hasContact && view.contact.SecretHash != c.config.SecretHash {
 		c.sawOwnIdentity()
 	}
 }
 
-// isOwnAddress reports whether datagrams from an address are this cell's own. It writes to itself while somebody
-// still lists an earlier id of this machine, or another name of it, under its address.
+// isOwnAddress reports whether from is one of this cell's addresses. A cell sends to itself while a previous ID is
+// still listed at its address.
 func (c *Cell) isOwnAddress(from netip.AddrPort) bool {
 	if len(c.config.Addresses) == 0 {
 		return false
@@ -256,17 +254,17 @@ func (c *Cell) isOwnAddress(from netip.AddrPort) bool {
 		}
 		loopback = loopback || candidate.Address.Addr().IsLoopback()
 	}
-	// A socket bound to every address holds the port of the loopback ones too.
+	// A wildcard socket also owns the port on loopback addresses.
 	return !loopback && from.Addr().IsLoopback() && from.Port() == c.config.Addresses[0].Address.Port()
 }
 
 func (c *Cell) sawOwnIdentity() {
-	c.twinSeen = c.now
+	c.duplicateIDSeen = c.now
 	c.alarms.raise(alarmIdentity, "critical", "another machine uses the id of this cell, "+c.config.Self.String(),
 		"a disk image was cloned: stop one of them, remove its cell_id file, start it again")
 }
 
-// viewMember keeps the overlay's member list equal to "has a contact and is not gone" (F41).
+// viewMember keeps a cell in the member list exactly when it has a contact and is not gone.
 func (c *Cell) viewMember(view *cellView) {
 	if view.id == c.config.Self {
 		return
@@ -299,7 +297,7 @@ func (c *Cell) viewMember(view *cellView) {
 		}
 	}
 	if member.ID == c.successor && len(member.Homes) == 0 && len(view.contact.Homes) > 0 {
-		c.edgeDue = c.now.Add(edgeDelay) // what was sent to it before had no way to arrive
+		c.edgeDue = c.now.Add(edgeDelay) // earlier gossip could not reach it
 	}
 	withdrawn := listed(member.Candidates, member.Address) && !listed(view.contact.Candidates, member.Address)
 	member.Flags, member.Candidates = view.contact.Flags, view.contact.Candidates
@@ -312,7 +310,7 @@ func (c *Cell) viewMember(view *cellView) {
 	c.members.Revised()
 	c.chooseAddress(member, view, fresh, withdrawn)
 	if fresh && view.hasStatus {
-		c.detector.StatusChanged(c.now, view.id, view.status) // it came before the contact
+		c.detector.StatusChanged(c.now, view.id, view.status) // the status arrived before the contact
 	}
 }
 
@@ -320,11 +318,10 @@ func listed(candidates []state.Candidate, address netip.AddrPort) bool {
 	return slices.ContainsFunc(candidates, func(o state.Candidate) bool { return o.Address == address })
 }
 
-// addressProven is how long an answer from an address keeps candidates of the contact from replacing it.
+// addressProven is how long a responding address takes precedence over the contact's candidates.
 const addressProven = time.Minute
 
-// chooseAddress takes the candidate of the contact that suits this cell best (F33), unless an address that
-// works is known already.
+// chooseAddress selects the best candidate in the contact, unless a working address is known.
 func (c *Cell) chooseAddress(member *member, view *cellView, fresh, withdrawn bool) {
 	best := nat.Choose(c.nat.Candidates(c.candidates[:0]), view.contact.Candidates, c.admissible)
 	switch {
@@ -333,15 +330,15 @@ func (c *Cell) chooseAddress(member *member, view *cellView, fresh, withdrawn bo
 	case !member.Address.IsValid():
 	case c.detector.Suspected(member.ID):
 		if member.NeedsHelp() && (member.HasHome(c.config.Self) || c.nat.Direct(c.now, member)) {
-			return // it told where it is; no contact knows better
+			return // the peer's own report is more recent than its contact
 		}
-	case withdrawn && !member.NeedsHelp(): // it says itself that it is elsewhere now
+	case withdrawn && !member.NeedsHelp(): // the peer no longer advertises this address
 	case !fresh && member.Validated != 0 && c.now.Sub(member.Validated) < addressProven:
 		return
 	case c.guard.Validated(c.now, member.Address) && (member.NeedsHelp() || fresh):
 		return
 	case !fresh && member.InService() && !listed(view.contact.Candidates, member.Address):
-		return // an operator named it, or it came from there
+		return // given by an operator, or seen as a source address
 	}
 	member.Address = best
 	c.members.Revised()
@@ -380,9 +377,8 @@ func (c *Cell) viewDenial(key string) {
 	c.planChanged()
 }
 
-// viewWorkload decodes a specification. A key in CONFLICT or with a value this version cannot use is
-// frozen (F57, F58). What placement reserves for a key in CONFLICT is the newest of its values: which of
-// them this cell knew first must not matter, or cells with equal state would plan differently (EXEC-2).
+// viewWorkload decodes a spec. A conflicting or unusable spec freezes the workload. In a conflict, placement reserves
+// capacity for the newest value, so that the plan does not depend on arrival order (EXEC-2).
 func (c *Cell) viewWorkload(key string) {
 	register, found := c.store.Get([]byte(key))
 	view := c.views.workloads[key]
@@ -422,14 +418,13 @@ func (c *Cell) viewWorkload(key string) {
 	view.wanted, view.wantedRaw, view.wantedDigest = spec, slices.Clone(value), spec.InstanceDigest()
 }
 
-// viewDoor: anything but a single, deleted or empty value means shut; a conflict is answered by the
-// safer reading (decision D1).
+// viewDoor updates the join lock. To be safe, a conflict counts as locked.
 func (c *Cell) viewDoor(name []byte) {
 	register, found := c.store.Get(name)
 	c.views.doorShut = found && !register.Absent()
 }
 
-// cellIDs returns the ids of all cells the store knows, ascending, until a view changes. Nobody may change it.
+// cellIDs returns all known cell IDs in ascending order. The slice is read-only and valid until a view changes.
 func (c *Cell) cellIDs() []wire.CellID { return c.views.ids }
 
 // workloadKeys returns the keys of all workloads, ascending.
@@ -442,7 +437,7 @@ func (c *Cell) workloadKeys() []string {
 	return keys
 }
 
-// ownAddress is where this cell's instances answer.
+// ownAddress returns the address of this cell's endpoints.
 func (c *Cell) ownAddress() netip.Addr {
 	if len(c.config.Addresses) == 0 {
 		return netip.Addr{}

@@ -10,9 +10,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A volume is a directory of one host, and nothing carries what is in it to another. So a replica with volumes that
-// comes to run on another cell begins there without its data. An operator who takes a cell away has to say that this
-// is meant; where a cell dies, whoever continues says so for as long as it has the replica.
+// A local volume is not replicated, so a replica that moves starts without its data. Draining or leaving therefore
+// needs the operator's confirmation, and after a failover the new cell shows a warning for as long as it has the
+// replica.
 
 // volumeSlot is one replica of a stateful workload.
 type volumeSlot struct {
@@ -20,11 +20,10 @@ type volumeSlot struct {
 	slot     uint16
 }
 
-// volumeHoldersMax bounds the replicas of which a cell remembers who had them last.
+// volumeHoldersMax limits the replicas whose last cell is tracked.
 const volumeHoldersMax = 4096
 
-// noteHolders remembers which cell has the replicas that an endpoint lists. Others than stateful ones have no volumes,
-// and would fill the table.
+// noteHolders records the cell of each stateful replica in an endpoint.
 func (c *Cell) noteHolders(id endpointID, endpoint *state.CellEndpoint) {
 	if endpoint.KeyHash != c.store.Hash([]byte(state.PrefixStateful+id.workload)) {
 		return
@@ -42,8 +41,8 @@ func (v *workloadView) hasVolumes() bool {
 	return v.spec != nil && v.spec.Stateful && len(v.spec.Volumes) > 0
 }
 
-// markMoved notes on the instances of this cell's endpoint which other cell has the data of their volumes: the one that
-// had the replica before it came here. What was noted once stays as long as the replica is here.
+// markMoved records, for each local replica that moved here, the cell that still has its volume data. The mark lasts as
+// long as the replica stays.
 func (c *Cell) markMoved(key string, endpoint *state.CellEndpoint) {
 	view := c.views.workloads[key]
 	if view == nil || !view.hasVolumes() {
@@ -88,26 +87,26 @@ func (c *Cell) volumesAt(id wire.CellID) []string {
 	return list
 }
 
-// volumesRefusal says why a cell is not taken away, and how to go on.
+// volumesRefusal returns the error for a drain or leave that would abandon volumes.
 func volumesRefusal(list []string, command string) Response {
 	shown := strings.Join(list[:min(len(list), replicasNamed)], ", ")
 	if more := len(list) - replicasNamed; more > 0 {
 		shown += fmt.Sprintf(" and %d more", more)
 	}
-	return failure(api.ErrorInvalid, "the volumes of "+shown+" are on this cell alone, and where these replicas go they begin "+
-		"without their data: save it first, then `"+command+" --abandon-volumes`; the files stay on this machine")
+	return failure(api.ErrorInvalid, "the volumes of "+shown+" exist only on this cell, so the replicas would restart elsewhere "+
+		"without their data: back it up, then run `"+command+" --abandon-volumes`; the files stay on this machine")
 }
 
 // replicasNamed bounds the names in one message.
 const replicasNamed = 5
 
-// volumeAlarms names the replicas of a workload that go on without their data.
+// volumeAlarms adds an alarm for each replica that moved without its data.
 func volumeAlarms(w *api.WorkloadStatus, add func(severity, text, hint string)) {
 	for _, instance := range w.Instances {
 		if instance.DataOn != "" {
-			add("warning", fmt.Sprintf("%s/%d began on cell %s without the data of its volumes: that is on cell %s", w.Key,
+			add("warning", fmt.Sprintf("%s/%d started on cell %s without its volume data, which is on cell %s", w.Key,
 				instance.Slot, instance.Cell, instance.DataOn),
-				"volumes are not replicated: bring that cell back or copy the data; the warning stays as long as this copy")
+				"volumes are not replicated: bring that cell back or copy the data; the warning lasts as long as this instance")
 		}
 	}
 }

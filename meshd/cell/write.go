@@ -24,17 +24,15 @@ var (
 // writesPendingMax bounds operator writes that wait for the disk. More are refused, not queued.
 const writesPendingMax = 256
 
-// raisesMax is how often in one run a cell may find itself behind before it concludes that another instance
-// uses its id at the same time (F2).
+// raisesMax is how often one run may find its dots already used before it assumes a duplicate ID.
 const raisesMax = 3
 
-// statusIncarnationShift leaves room for refutations within one run below the run's incarnation, so
-// that a restarted cell outranks every status of its earlier runs (F47).
+// statusIncarnationShift reserves the low bits of the status incarnation for refutations, so that a restarted cell
+// outranks all statuses of its earlier runs.
 const statusIncarnationShift = 8
 
-// pendingWrite is an operator's write on its way to the own-write log. It enters the store only once it
-// is durable: a value that anybody saw can therefore always be found again in this cell's log, which is
-// what its stability vector promises (F45 i, F157).
+// pendingWrite is an operator write waiting for the write log. It enters the store only once durable, because the
+// stability vector promises that this cell can recover every write that a peer has seen.
 type pendingWrite struct {
 	ticket   uint64
 	sequence uint64 // of its dot
@@ -44,14 +42,14 @@ type pendingWrite struct {
 }
 
 type writeState struct {
-	ticket  uint64
-	pending []pendingWrite
-	held    []func() // writes that wait for a snapshot to be made
-	raising uint64   // ticket of an incarnation on its way to the disk, 0 = none
-	raiseTo uint32
-	raises  int  // of the incarnation in this run, because others had seen more of this cell
-	felt    int  // incarnations tried by a booting cell that nobody answers
-	spent   bool // there is no incarnation left; the next start draws another id
+	ticket      uint64
+	pending     []pendingWrite
+	held        []func() // writes that wait for a snapshot to be made
+	raising     uint64   // ticket of a pending SaveIncarnation, or 0
+	raiseTo     uint32
+	raises      int  // incarnation raises in this run caused by peers holding later dots
+	blindRaises int  // incarnations tried while booting without a response
+	spent       bool // incarnations are exhausted; the next start generates a new ID
 }
 
 func (w *writeState) init() { w.ticket = 0 }
@@ -61,25 +59,25 @@ func (c *Cell) nextTicket() uint64 {
 	return c.writes.ticket
 }
 
-// nextDot issues a dot. Sequences of one run never repeat and never wrap (F1, F10).
+// nextDot issues a dot. Sequences never repeat or wrap.
 func (c *Cell) nextDot() wire.Dot {
 	c.counter++
 	if c.counter >= 1<<wire.CounterBits {
 		panic("cell: dot counter exhausted within one incarnation")
 	}
 	dot := wire.Dot{Actor: c.config.Self, Sequence: c.issued()}
-	c.store.RaiseOwnSequence(dot.Sequence) // by whatever way it comes back, this run has used it
+	c.store.RaiseOwnSequence(dot.Sequence) // so that the dot is recognized when a peer sends it back
 	return dot
 }
 
-// issued is the sequence of the last dot of this run.
+// issued returns the sequence of the last dot issued.
 func (c *Cell) issued() uint64 { return uint64(c.incarnation)<<wire.CounterBits | c.counter }
 
-// publish writes a fact this cell alone is responsible for, if it is not in the store already. It is
-// logged without waiting: such facts are restated at every start.
+// publish writes a self-owned key if its value changed. It does not wait for the log, because these keys are
+// republished at every start.
 func (c *Cell) publish(name string, value []byte) {
 	if c.writes.raising != 0 {
-		c.schedule.restate = true // no dot may be issued now; everything is restated afterwards
+		c.schedule.republish = true // no dots until the new incarnation is durable
 		return
 	}
 	key := []byte(name)
@@ -96,11 +94,11 @@ func (c *Cell) publish(name string, value []byte) {
 	c.writeNow(key, value)
 }
 
-// claim writes a status of any cell: its own, or an accusation the detector is sure of. The register is
-// a max-register, so a claim that adds nothing is not written (F47).
+// claim writes a cell's status for the failure detector. Status is a max-register, so a claim that adds nothing is
+// skipped.
 func (c *Cell) claim(_ clock.Instant, target wire.CellID, status state.CellStatus) {
 	if target == c.config.Self {
-		c.restateSelf(status)
+		c.republishStatus(status)
 		return
 	}
 	if c.phase == Booting || c.writes.raising != 0 || c.isolation.muted(c) {
@@ -112,7 +110,7 @@ func (c *Cell) claim(_ clock.Instant, target wire.CellID, status state.CellStatu
 		if present, live := register.Live(); live {
 			if now, err := state.ParseCellStatus(present); err == nil && now.Life == state.Dead &&
 				now.Incarnation == status.Incarnation {
-				return // who else says so does not matter any more
+				return // further reporters add nothing
 			}
 			joined := state.JoinStatusValues(nil, present, value)
 			if bytes.Equal(joined, present) {
@@ -130,8 +128,7 @@ func (c *Cell) claim(_ clock.Instant, target wire.CellID, status state.CellStatu
 	c.writeNow(name, value)
 }
 
-// tellStatus shows a cell the status register of another, or its own: that is how the accused hears of the
-// accusation (F63, F64).
+// tellStatus sends a status register to a peer. This is how a suspect learns that it must refute.
 func (c *Cell) tellStatus(_ clock.Instant, to, about wire.CellID) {
 	c.store.Frames([]byte(state.StatusKey(about)), wire.SealedPayloadMax, func(record *wire.Record) bool {
 		if record.EntryCount == 1 {
@@ -141,8 +138,8 @@ func (c *Cell) tellStatus(_ clock.Instant, to, about wire.CellID) {
 	})
 }
 
-// restateSelf answers an accusation, or announces this cell's own state, with a greater incarnation.
-func (c *Cell) restateSelf(status state.CellStatus) {
+// republishStatus publishes this cell's status with a higher incarnation, refuting any suspicion.
+func (c *Cell) republishStatus(status state.CellStatus) {
 	if status.Incarnation > c.statusIncarnation {
 		c.statusIncarnation = status.Incarnation
 		c.counters.refutations++
@@ -153,7 +150,7 @@ func (c *Cell) restateSelf(status state.CellStatus) {
 	c.announceSelf()
 }
 
-// announceSelf publishes this cell's life under its present incarnation.
+// announceSelf publishes this cell's status with its current incarnation.
 func (c *Cell) announceSelf() {
 	life := state.Alive
 	if c.phase == Leaving {
@@ -183,8 +180,8 @@ func (c *Cell) writeNow(name, value []byte) {
 	c.changed(name, change{spread: true})
 }
 
-// renderOwn returns the register in AE_STATE form for the own-write log. Registers of own facts have one
-// entry and few actors; one that outgrew a frame is covered by the next snapshot.
+// renderOwn encodes a register as an AE_STATE record for the write log. The rare register that exceeds one frame is
+// left to the next snapshot.
 func (c *Cell) renderOwn(name []byte) []byte {
 	var rendered []byte
 	c.store.Frames(name, wire.SealedPayloadMax, func(record *wire.Record) bool {
@@ -194,13 +191,11 @@ func (c *Cell) renderOwn(name []byte) []byte {
 	return rendered
 }
 
-// ownStable states that every own write so far is reflected here (F45 i). What still waits for the disk is
-// not: a vector that covered it would make the store refuse it as superseded when it comes.
+// ownStable advances this cell's entry in the stability vector. It excludes pending writes, which the store would
+// otherwise reject as superseded.
 //
-// Until the state was compared with somebody's, or while there never was anybody else, nothing is stated: a
-// directory restored from an older copy lacks own writes that others hold, and claiming them would make this
-// cell tell the others that they are superseded (F1). The same goes, for a day, where own writes are known to
-// be lost.
+// It does nothing before the first sync, or for a day after writes are known to be lost. A cell restored from a backup
+// lacks some of its own writes, and covering them would make peers discard them.
 func (c *Cell) ownStable() {
 	if !c.boot.compared || c.ownLost != 0 && !c.ownLost.Reached(c.now) {
 		return
@@ -212,18 +207,18 @@ func (c *Cell) ownStable() {
 	c.store.OwnStable(sequence)
 }
 
-// ownWritesLost notes that earlier writes of this cell may be with others only: it left and joined again, or
-// its directory is an older copy. Until tombstoneGrace has passed what the others say about them counts (F45 i).
+// ownWritesLost records that only peers may hold some of this cell's writes, after a rejoin or a restore from backup.
+// The cell accepts those writes back for tombstoneGrace.
 func (c *Cell) ownWritesLost() { c.ownLost = c.now.Add(tombstoneGrace) }
 
-// livedHere reports whether the cluster that this cell has joined knows an earlier life of it.
-func (c *Cell) livedHere() bool {
+// wasMember reports whether this cell was a member of the cluster before.
+func (c *Cell) wasMember() bool {
 	_, known := c.store.Get([]byte(state.StatusKey(c.config.Self)))
 	return known || c.store.Stable(c.config.Self) > 0
 }
 
-// snapshotWithholds reports whether the snapshot just loaded has own writes that its vector does not cover:
-// then the run that made it did not vouch for them, and this one does not either.
+// snapshotWithholds reports whether the loaded snapshot has local writes beyond its stability vector. If so, the
+// previous run had suspended ownStable and this run must too.
 func (c *Cell) snapshotWithholds() (withholds bool) {
 	stable := c.store.Stable(c.config.Self)
 	c.store.Walk("", func(r register) bool {
@@ -233,17 +228,17 @@ func (c *Cell) snapshotWithholds() (withholds bool) {
 	return withholds
 }
 
-// operatorWrite stores and then applies a write of a person. An empty value deletes. done is called
-// exactly once.
+// operatorWrite persists and then applies an operator's write. An empty value deletes the key. done is called exactly
+// once.
 func (c *Cell) operatorWrite(name string, value []byte, done func(error)) {
 	compose := func(dot wire.Dot) []byte { return c.composeWrite([]byte(name), value, dot) }
 	c.durableWrite(name, compose, done)
 }
 
-// durableWrite is operatorWrite for a record that compose renders when its turn has come.
+// durableWrite is like operatorWrite but calls compose to encode the record once it has a dot.
 func (c *Cell) durableWrite(name string, compose func(wire.Dot) []byte, done func(error)) {
 	if c.moving() {
-		done(errMoving) // what it takes along is fixed already
+		done(errMoving) // the set of keys to import is already fixed
 		return
 	}
 	if c.persist.snapshotWanted && len(c.writes.held) < writesPendingMax {
@@ -267,8 +262,8 @@ func (c *Cell) durableWrite(name string, compose func(wire.Dot) []byte, done fun
 	c.config.Storage.AppendWrite(ticket, record)
 }
 
-// composeWrite renders a write that supersedes everything this cell holds for the key: one record with the
-// entry, and further ones without entries where more actors have written than one record can name (F49).
+// composeWrite encodes a write that supersedes all local values of the key. A context too large for one record
+// continues in records without entries.
 func (c *Cell) composeWrite(name, value []byte, dot wire.Dot) []byte {
 	var context []byte
 	if register, found := c.store.Get(name); found {
@@ -277,7 +272,7 @@ func (c *Cell) composeWrite(name, value []byte, dot wire.Dot) []byte {
 	return c.composeOver(name, value, dot, context)
 }
 
-// composeOver renders a write that supersedes what the context covers, and whatever this cell wrote before.
+// composeOver encodes a write that supersedes context and this cell's earlier writes.
 func (c *Cell) composeOver(name, value []byte, dot wire.Dot, context []byte) []byte {
 	var others []wire.Dot
 	for raw := context; len(raw) > 0; raw = raw[wire.DotSize:] {
@@ -308,7 +303,7 @@ func appendDots(dst []byte, dots []wire.Dot) []byte {
 	return dst
 }
 
-// Stored is the completion of one Storage call.
+// Stored reports the completion of a Storage call.
 func (c *Cell) Stored(now clock.Instant, ticket uint64, err error) {
 	c.now = now
 	c.stored(ticket, err)
@@ -341,7 +336,7 @@ func (c *Cell) stored(ticket uint64, err error) {
 	}
 }
 
-// dropPending refuses all writes that wait for the disk: the cluster they were meant for is left behind.
+// dropPending fails all pending writes when the cell changes cluster.
 func (c *Cell) dropPending() {
 	c.persist.snapshotWanted = false
 	for _, write := range c.writes.held {
@@ -354,7 +349,7 @@ func (c *Cell) dropPending() {
 	c.writes.pending = nil
 }
 
-// releaseHeld makes the snapshot that waited for the last pending write, then lets new ones go on.
+// releaseHeld takes a deferred snapshot and resumes the writes held for it.
 func (c *Cell) releaseHeld() {
 	if !c.persist.snapshotWanted || len(c.writes.pending) > 0 {
 		return
@@ -393,7 +388,7 @@ func (c *Cell) applyWrite(write pendingWrite, err error) {
 	write.done(nil)
 }
 
-// noteStorage shows a failing disk in status until it works again (F157).
+// noteStorage raises or clears the storage alarm.
 func (c *Cell) noteStorage(err error) {
 	c.storageError = ""
 	if err == nil {
@@ -403,19 +398,18 @@ func (c *Cell) noteStorage(err error) {
 	c.storageError = err.Error()
 	if shown := c.alarms.raised[AlarmDirectory]; shown.Text != "" && strings.Contains(c.storageError, shown.Text) {
 		c.alarms.clear(alarmStorage)
-		return // one cause, one alarm
+		return // avoid two alarms for one cause
 	}
 	c.alarms.raise(alarmStorage, "critical", "cannot write to the state directory: "+err.Error(),
 		"free space or repair the disk; gossip continues, new configuration is refused")
 }
 
-// noteOwnDotAhead remembers that somebody holds a write of ours that we never issued in this run.
+// noteOwnDotAhead records that a peer holds a dot of ours that this run has not issued.
 func (c *Cell) noteOwnDotAhead(record *wire.Record) {
 	c.changes.ownAhead = max(c.changes.ownAhead, wire.ContextLookup(record.Context, c.config.Self))
 }
 
-// ownDotAhead: our disk went back in time. Raise the incarnation above what was seen before writing
-// anything else (F1).
+// ownDotAhead handles a restore from backup by raising the incarnation above all dots seen, before any further write.
 func (c *Cell) ownDotAhead() {
 	seen := wire.Dot{Actor: c.config.Self, Sequence: c.changes.ownAhead}
 	c.changes.ownAhead = 0
@@ -424,8 +418,8 @@ func (c *Cell) ownDotAhead() {
 		return
 	}
 	if target >= 1<<24-1 {
-		c.alarms.raise(alarmSpent, "critical", "the dots of this cell are used up",
-			"start colloid again: the cell then gets a new id (F10)")
+		c.alarms.raise(alarmSpent, "critical", "this cell has run out of write sequence numbers",
+			"restart colloid to give the cell a new ID")
 		if !c.writes.spent {
 			c.writes.spent = true
 			c.config.Storage.DiscardIdentity(c.nextTicket())
@@ -433,15 +427,15 @@ func (c *Cell) ownDotAhead() {
 		return
 	}
 	if c.writes.raises++; c.writes.raises > raisesMax {
-		c.sawOwnIdentity() // a restored disk is behind once, not again and again
+		c.sawOwnIdentity() // a restore from backup would cause this only once
 	}
 	c.ownWritesLost()
-	c.alarms.raise(alarmOwnDot, "warning", "the cluster remembers writes that this cell's disk does not",
-		"the state directory was restored from an older copy; its writes go on under a new incarnation")
+	c.alarms.raise(alarmOwnDot, "warning", "the cluster has writes from this cell that are missing from its disk",
+		"the state directory was restored from a backup; the cell continues with a new incarnation")
 	c.raise(target)
 }
 
-// raise makes an incarnation durable; it is used from then on.
+// raise persists a new incarnation and then switches to it.
 func (c *Cell) raise(target uint32) {
 	c.writes.raiseTo = target
 	c.writes.raising = c.nextTicket()
@@ -459,7 +453,7 @@ func (c *Cell) incarnationStored(err error) {
 	c.statusIncarnation = max(c.statusIncarnation, c.incarnation<<statusIncarnationShift)
 	c.sealer = seal.NewSealer(c.cluster.Key, c.config.Self, c.incarnation)
 	if c.phase != Booting {
-		c.restate()
+		c.republish()
 	}
 	if c.phase != Booting {
 		c.arrive()

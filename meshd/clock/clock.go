@@ -1,7 +1,7 @@
-// Package clock gives the core its only notion of time: an Instant handed in by the driver.
+// Package clock defines the time type of the pure packages, which never read a clock themselves.
 //
-// The core never reads a clock. The reactor passes CLOCK_BOOTTIME (which goes on during suspend,
-// F11), the simulator passes virtual time. Instants of different cells are not comparable.
+// The reactor supplies CLOCK_BOOTTIME, which advances during suspend, and the simulator supplies virtual time. Instants
+// of different cells are not comparable.
 package clock
 
 import "time"
@@ -9,7 +9,7 @@ import "time"
 // Instant is a moment in nanoseconds since an arbitrary origin of one cell. Zero means "never".
 type Instant int64
 
-// Never is the deadline of a part that has nothing to wait for.
+// Never is the deadline when no timer is pending.
 const Never Instant = 1<<63 - 1
 
 // Add returns the instant d later; it saturates at Never.

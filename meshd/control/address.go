@@ -13,7 +13,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Target is a HOST[:PORT][#KEY] with the port that is meant.
+// Target is a parsed HOST[:PORT][#KEY] with the default port filled in.
 type Target struct {
 	Host string
 	Port uint16

@@ -173,7 +173,7 @@ func TestRefusalsArriveWhole(t *testing.T) {
 func TestAStoppingDaemonSaysSo(t *testing.T) {
 	s := streamServer(t)
 	s.Close()
-	if _, refusal := connectedAs(t, s, 0, levelWrite); !strings.Contains(refusal, "stops") {
+	if _, refusal := connectedAs(t, s, 0, levelWrite); !strings.Contains(refusal, "is stopping") {
 		t.Errorf("%q", refusal)
 	}
 }

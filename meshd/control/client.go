@@ -15,29 +15,29 @@ import (
 	"colloid.net/ipc/unixsock"
 )
 
-// inputBuffer holds ordinary requests, so that one system call reads one.
+// inputBuffer is large enough to read a typical request in one system call.
 const inputBuffer = 4 << 10
 
 // client is one connection.
 type client struct {
 	server     *Server
 	connection *net.UnixConn
-	raw        syscall.RawConn // of connection
+	raw        syscall.RawConn
 	who        unixsock.Credentials
 	may        level
-	input      *bufio.Reader // of the reading goroutine, as limited
-	limited    bool          // the connection has a deadline for reading
+	input      *bufio.Reader // input and limited are for the reader goroutine only
+	limited    bool          // a read deadline is set
 
-	mutex   sync.Mutex // guards what follows
-	ready   sync.Cond  // the output queue or ended has changed
-	output  [][]byte   // replies that wait, without the one being written
+	mutex   sync.Mutex // guards the fields below
+	ready   sync.Cond  // signaled when output or ended changes
+	output  [][]byte   // queued replies, excluding the one being written
 	waiting int        // bytes in output
-	sending bool       // the writing goroutine has something in hand
-	writing bool       // the reading goroutine writes its reply itself
-	ended   bool       // no more replies come
-	broken  bool       // nobody takes them any more
+	sending bool       // the writer goroutine is writing
+	writing bool       // the reader goroutine is writing a reply directly
+	ended   bool       // no more replies will be queued
+	broken  bool       // the client can no longer receive replies
 	busy    bool       // a request is being read or executed, or a reply written
-	idle    time.Time  // since when not busy
+	idle    time.Time  // when it last became idle
 	streams streams
 }
 
@@ -47,11 +47,11 @@ func newClient(s *Server, connection *net.UnixConn, who unixsock.Credentials, ma
 		input: bufio.NewReaderSize(connection, inputBuffer),
 	}
 	c.ready.L = &c.mutex
-	c.raw, _ = connection.SyscallConn() // nil: the connection is closed, reading says so
+	c.raw, _ = connection.SyscallConn() // nil if closed, which the first read reports
 	return c
 }
 
-// idleSince is zero while the client has something going on.
+// idleSince returns when the client became idle, or zero if it is active.
 func (c *client) idleSince() time.Time {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
@@ -68,7 +68,7 @@ func (c *client) setBusy(busy bool) {
 	c.idle = time.Now()
 }
 
-// read is the goroutine that takes requests. When it ends, the replies that are queued still go out.
+// read is the reader goroutine. Queued replies are still sent after it returns.
 func (c *client) read() {
 	defer c.finish()
 	defer c.cancelStreams()
@@ -95,8 +95,8 @@ func (c *client) read() {
 	}
 }
 
-// next reads one request. It waits as long as it likes for the first byte and 5 seconds for the rest,
-// so that a slow sender cannot hold its place (F136). What has come as a whole needs no deadline.
+// next reads a request. It waits indefinitely for the first byte and 5 seconds for the rest, so that a slow sender
+// cannot hold a connection slot.
 func (c *client) next() (code byte, payload []byte, err error) {
 	if c.input.Buffered() == 0 && c.limited {
 		c.limited = false
@@ -124,26 +124,26 @@ func (c *client) requestBuffered() bool {
 	return err == nil
 }
 
-// explain tells a client why it is disconnected, if it is worth telling.
+// explain sends the client the reason for its disconnection, if useful.
 func (c *client) explain(err error) {
 	var timeout net.Error
 	switch {
 	case errors.Is(err, api.ErrFrameTooLarge):
-		c.queue(api.AppendError(nil, api.ErrorInvalid, fmt.Sprintf("a request may have %d bytes", api.RequestMax)))
+		c.queue(api.AppendError(nil, api.ErrorInvalid, fmt.Sprintf("a request may have at most %d bytes", api.RequestMax)))
 	case errors.As(err, &timeout) && timeout.Timeout():
 		c.server.refusals.say(time.Now(), refusedSlow, &c.who, "took too long to send a request: disconnected")
 		c.queue(api.AppendError(nil, api.ErrorTimeout, "the request did not arrive in time"))
 	}
 }
 
-// queue puts a reply behind the others. It reports false when the client is gone or is to go.
+// queue enqueues a reply. It returns false if the client is gone or must be disconnected.
 func (c *client) queue(reply []byte) bool {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	if reply = c.writeNow(reply); len(reply) == 0 && !c.broken {
 		return true
 	}
-	// A single large reply is no offence; letting replies pile up is.
+	// Allow one large reply, but not a backlog.
 	if len(c.output) > 0 && c.waiting+len(reply) > api.OutputQueueMax {
 		c.server.refusals.say(time.Now(), refusedUnread, &c.who, "does not read its replies: disconnected")
 		c.broken = true
@@ -191,8 +191,7 @@ func (c *client) finish() {
 	c.ready.Signal()
 }
 
-// write is the goroutine that sends replies and what streams bring. It closes the connection when the last
-// reply is out.
+// write is the writer goroutine. It sends replies and stream frames, and closes the connection after the last reply.
 func (c *client) write() {
 	defer c.server.remove(c)
 	defer c.connection.Close()
@@ -201,9 +200,8 @@ func (c *client) write() {
 		if !ok {
 			return
 		}
-		// A client may look at a stream as slowly as it likes: the stream waits. Replies it must take. The
-		// deadline is of this reply alone: one that had passed would break the next reply, which writeNow
-		// writes.
+		// Only replies have a write deadline; streams use backpressure. Clear it afterwards, or it would fail a later
+		// writeNow.
 		if !streamed {
 			_ = c.connection.SetWriteDeadline(time.Now().Add(c.server.options.requestTimeout))
 		}
@@ -225,7 +223,7 @@ func (c *client) write() {
 	}
 }
 
-// written accounts for what was sent and reports whether streams may go on that had no room.
+// written records a completed write and reports whether blocked streams can resume.
 func (c *client) written(reply []byte, streamed bool, err error) (resume bool) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
@@ -239,7 +237,7 @@ func (c *client) written(reply []byte, streamed bool, err error) (resume bool) {
 	return resume
 }
 
-// take waits for something to write: a reply, or all frames of streams that have gathered.
+// take waits for the next reply or batch of stream frames.
 func (c *client) take() (data []byte, streamed, ok bool) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()

@@ -8,7 +8,7 @@ import (
 	"colloid.net/ipc/unixsock"
 )
 
-// level is what a client may do.
+// level is a client's access level.
 type level int
 
 const (
@@ -17,7 +17,7 @@ const (
 	levelWrite
 )
 
-// levelOf applies the rules of F135.
+// levelOf returns the access level for the credentials; see the package documentation.
 func (s *Server) levelOf(c *unixsock.Credentials) level {
 	switch {
 	case c.UID == 0 || c.UID == s.options.UID || c.InGroup(s.options.WriteGroup):
@@ -44,7 +44,7 @@ func LookupGroup(name string) int {
 	return number
 }
 
-// levels of the commands. What is not here does not exist.
+// levels maps each command to its required access level. Unlisted commands are rejected.
 var levels = map[api.Code]level{
 	api.CodeHello:   levelRead,
 	api.CodeStatus:  levelRead,

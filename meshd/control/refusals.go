@@ -8,34 +8,34 @@ import (
 	"colloid.net/ipc/unixsock"
 )
 
-// Bounds of the lines about clients that are turned away. Anybody on this machine can be refused as often as
-// they like, and must not fill the disk with that, nor push everything else out of the log (F135).
+// Rate limits for logging rejected clients. Any local user can cause rejections and must not be able to flood the log.
 const (
-	// refusalLines of a kind and a user have a line in refusalWindow; the next line counts the others.
+	// At most refusalLines are logged per kind and user in each refusalWindow. The next line reports how many were
+	// suppressed.
 	refusalLines  = 5
 	refusalWindow = 10 * time.Second
-	// refusalKeysMax bounds the kinds and users that are told apart. The others share what one has.
+	// refusalKeysMax limits the (kind, user) pairs tracked. The rest share one budget.
 	refusalKeysMax = 64
 )
 
-// refusalKind is why somebody is turned away.
+// refusalKind is the reason a client was rejected.
 type refusalKind byte
 
 const (
 	refusedConnection refusalKind = iota
-	refusedPlace                  // all are taken
+	refusedPlace                  // no free connection slot
 	refusedCommand
 	refusedStream
-	refusedSlow   // a request did not come in time
+	refusedSlow   // the request timed out
 	refusedUnread // replies are not read
 	refusedSharing
 )
 
-// refusals writes lines about clients that are turned away. Its lock is taken last.
+// refusals is a rate-limited log of rejected clients. Its lock is acquired last.
 type refusals struct {
 	log   func(line string)
 	mutex sync.Mutex
-	told  map[refusalKey]*toldRefusals
+	told  map[refusalKey]*refusalCount
 }
 
 type refusalKey struct {
@@ -43,12 +43,12 @@ type refusalKey struct {
 	uid  uint32
 }
 
-type toldRefusals struct {
-	since         time.Time
-	lines, untold int
+type refusalCount struct {
+	since             time.Time
+	lines, suppressed int
 }
 
-// say writes a line, or counts it.
+// say logs a line or counts it as suppressed.
 func (r *refusals) say(now time.Time, kind refusalKind, who *unixsock.Credentials, format string, arguments ...any) {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
@@ -57,19 +57,19 @@ func (r *refusals) say(now time.Time, kind refusalKind, who *unixsock.Credential
 		told.since, told.lines = now, 0
 	}
 	if told.lines++; told.lines > refusalLines {
-		told.untold++
+		told.suppressed++
 		return
 	}
 	more := ""
-	if told.untold > 0 {
-		more = fmt.Sprintf(", and %d before that have no line", told.untold)
-		told.untold = 0
+	if told.suppressed > 0 {
+		more = fmt.Sprintf(", and %d earlier lines were suppressed", told.suppressed)
+		told.suppressed = 0
 	}
 	r.log(fmt.Sprintf("control: uid %d (pid %d) %s%s", who.UID, who.PID, fmt.Sprintf(format, arguments...), more))
 }
 
-// of finds what was told of a kind and a user, and makes room for it in the place of what is over.
-func (r *refusals) of(now time.Time, key refusalKey) *toldRefusals {
+// of returns the counters for key, evicting expired entries if needed.
+func (r *refusals) of(now time.Time, key refusalKey) *refusalCount {
 	if told := r.told[key]; told != nil {
 		return told
 	}
@@ -86,9 +86,9 @@ func (r *refusals) of(now time.Time, key refusalKey) *toldRefusals {
 	told := r.told[key]
 	if told == nil {
 		if r.told == nil {
-			r.told = map[refusalKey]*toldRefusals{}
+			r.told = map[refusalKey]*refusalCount{}
 		}
-		told = &toldRefusals{since: now}
+		told = &refusalCount{since: now}
 		r.told[key] = told
 	}
 	return told

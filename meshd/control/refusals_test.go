@@ -54,7 +54,7 @@ func TestRefusalsDoNotFloodTheLog(t *testing.T) {
 		t.Fatalf("%d lines:\n%s", len(j.lines), text)
 	}
 	r.say(start.Add(refusalWindow), refusedStream, &unixsock.Credentials{UID: 7}, "was refused a stream")
-	if last := j.lines[len(j.lines)-1]; !strings.HasSuffix(last, "and 4995 before that have no line") {
+	if last := j.lines[len(j.lines)-1]; !strings.HasSuffix(last, "and 4995 earlier lines were suppressed") {
 		t.Error(last)
 	}
 	for uid := range uint32(each) { // a container has many users

@@ -29,7 +29,7 @@ func TestTheLastPlaceForStreamsIsGivenOnce(t *testing.T) {
 		for _, c := range clients {
 			group.Go(func() {
 				<-begin
-				reason := c.streamRoom(&sink{client: c, handle: 1, cell: 1})
+				reason := c.registerStream(&sink{client: c, handle: 1, cell: 1})
 				if reason == "" {
 					taken.Add(1)
 				}

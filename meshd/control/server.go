@@ -23,10 +23,10 @@ import (
 type Request struct {
 	Code    api.Code
 	Payload []byte
-	UID     uint32 // of the client, from the kernel
+	UID     uint32 // client's UID, from the kernel
 	// Connect only:
 	Addresses []netip.AddrPort
-	JoinKey   string // text behind #, empty if none
+	JoinKey   string // text after "#", if any
 	Merge     bool
 }
 
@@ -38,34 +38,34 @@ type Response struct {
 	Text    string
 }
 
-// Handler executes a request. It is called from a client's goroutine and may block; the context ends
-// when the server closes.
+// Handler executes a request on the client's goroutine and may block. The context is cancelled when the server closes.
 type Handler func(ctx context.Context, request Request) Response
 
-// Options of Listen.
+// Options configures Listen.
 type Options struct {
 	// Path of the socket. Its directory is created with mode 0750 if missing.
 	Path   string
 	Handle Handler
-	// OpenStream starts a stream for a client and returns at once. nil: this daemon has no streams.
+	// OpenStream starts a stream without blocking. If it is nil, streams are rejected.
 	OpenStream func(open api.StreamOpen, uid uint32, sink Sink) Handle
-	// Log takes one line for people: each change, and each client that was turned away.
+	// Log receives a line for each write and each rejected client.
 	Log func(line string)
-	// UID of the daemon, who may do everything.
+	// UID is the daemon's user, who has full access.
 	UID uint32
 	// ReadGroup and WriteGroup are group numbers, NoGroup for none.
 	ReadGroup, WriteGroup int
 	// Resolver is net.DefaultResolver if nil.
 	Resolver Resolver
 
-	// Trouble hears that the socket's file was taken away: what, what to do, and whether it is there again.
-	Trouble func(text, hint string, repaired bool)
+	// OnFault is called when the socket file was removed or replaced, with a message, a remedy and whether it was
+	// recreated.
+	OnFault func(text, hint string, repaired bool)
 
 	// Shortened in tests.
 	requestTimeout, watchInterval time.Duration
 }
 
-// DefaultOptions are those of this host: the user of this process, groups colloid and colloid-admin.
+// DefaultOptions returns options for the current user and the groups colloid and colloid-admin.
 func DefaultOptions(path string, handle Handler) Options {
 	return Options{
 		Path: path, Handle: handle, UID: uint32(os.Geteuid()),
@@ -73,7 +73,7 @@ func DefaultOptions(path string, handle Handler) Options {
 	}
 }
 
-// ErrObstructed means that something lies at the socket's place that only a person can judge.
+// ErrObstructed means that the socket path is occupied by a file that an operator must remove.
 var ErrObstructed = errors.New("control")
 
 // Server owns the socket.
@@ -85,18 +85,18 @@ type Server struct {
 
 	refusals refusals
 
-	mutex    sync.Mutex // guards what follows
+	mutex    sync.Mutex // guards the fields below
 	listener *net.UnixListener
-	place    place // of its file
+	place    place // identity of the socket file
 	clients  map[*client]struct{}
 	closed   bool
 
-	invokeSecond time.Time // since when lines about invocations are counted
-	invokeLines  int
-	invokeUntold int // invocations without a line since the last one that had one
+	invokeSecond     time.Time // start of the invocation log's rate limit window
+	invokeLines      int
+	invokeSuppressed int // invocations not logged since the last line
 }
 
-// Listen creates the socket. A socket that a dead daemon has left is replaced; one that answers is not.
+// Listen creates the socket, replacing a stale one. It fails if another daemon is listening.
 func Listen(options Options) (*Server, error) {
 	if err := api.CheckPath(options.Path); err != nil {
 		return nil, err
@@ -110,8 +110,8 @@ func Listen(options Options) (*Server, error) {
 	if options.requestTimeout == 0 {
 		options.requestTimeout = api.RequestTimeoutSec * time.Second
 	}
-	if options.Trouble == nil {
-		options.Trouble = func(string, string, bool) {}
+	if options.OnFault == nil {
+		options.OnFault = func(string, string, bool) {}
 	}
 	if options.watchInterval == 0 {
 		options.watchInterval = watchInterval
@@ -144,8 +144,8 @@ func bind(options *Options) (*net.UnixListener, place, error) {
 	return listenAt(options)
 }
 
-// giveToGroup lets the reading group reach the socket. An unprivileged daemon outside that group
-// cannot; then the file stays with its own group.
+// giveToGroup changes the group of path to ReadGroup. Failure, as for an unprivileged daemon outside that group, is
+// only logged.
 func (o *Options) giveToGroup(path string) {
 	if o.ReadGroup == NoGroup {
 		return
@@ -192,7 +192,7 @@ func (s *Server) Serve() error {
 			if errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE) || errors.Is(err, unix.ECONNABORTED) ||
 				errors.Is(err, unix.ENOMEM) || errors.Is(err, unix.ENOBUFS) {
 				s.options.Log(fmt.Sprintf("control: accept: %v", err))
-				time.Sleep(100 * time.Millisecond) // descriptors come back when clients leave
+				time.Sleep(100 * time.Millisecond) // wait for clients to free descriptors
 				continue
 			}
 			return fmt.Errorf("control: %w", err)
@@ -227,11 +227,11 @@ func (s *Server) Close() error {
 	return err
 }
 
-// admit takes a client in or turns it away.
+// admit accepts or rejects a new connection.
 func (s *Server) admit(connection *net.UnixConn) {
 	who, err := unixsock.PeerCredentials(connection)
 	if err != nil {
-		s.refuse(connection, api.ErrorPermission, "the kernel does not say who you are: "+err.Error())
+		s.refuse(connection, api.ErrorPermission, "cannot read the client's credentials: "+err.Error())
 		return
 	}
 	may := s.levelOf(&who)
@@ -247,50 +247,47 @@ func (s *Server) admit(connection *net.UnixConn) {
 	}
 }
 
-// refuse answers with one error and hangs up. The frame fits any socket buffer, so this waits for nobody.
-// What the client writes then fails, and what it reads is the answer: package uds and the command line look
-// there for the reason.
+// refuse sends an error and closes the connection. The frame fits in the socket buffer, so it does not block. Clients
+// look for this frame when their write fails.
 func (s *Server) refuse(connection *net.UnixConn, errno uint16, text string) {
 	_ = connection.SetWriteDeadline(time.Now().Add(100 * time.Millisecond))
 	_, _ = connection.Write(api.AppendError(nil, errno, text))
 	connection.Close()
 }
 
-// privileged is who has all places (see api.RootClients).
+// privileged reports whether the client may use the reserved slots; see api.RootClients.
 func (s *Server) privileged(who *unixsock.Credentials) bool {
 	return who.UID == 0 || who.UID == s.options.UID
 }
 
-// add takes a client in and starts it, or says why not. When all places are taken that there are for its
-// kind, the one of them that has idled longest gives way if it was idle for as long as a request may take; so
-// nobody can block the socket by sitting on it.
+// add registers and starts a client, or returns the reason it cannot. If no slot is free, it evicts the longest-idle
+// client that has been idle for the request timeout.
 func (s *Server) add(c *client) (refusal string) {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 	if s.closed {
-		return "this daemon stops"
+		return "the daemon is stopping"
 	}
 	places := api.ClientsMax
 	if !s.privileged(&c.who) {
 		if places -= api.RootClients; c.may < levelWrite {
 			places -= api.OperatorClients
 		}
-		if !s.makeRoom(api.UserClientsMax, func(other *client) bool { return other.who.UID == c.who.UID }) {
+		if !s.freeSlot(api.UserClientsMax, func(other *client) bool { return other.who.UID == c.who.UID }) {
 			return fmt.Sprintf("uid %d has %d connections already: close one", c.who.UID, api.UserClientsMax)
 		}
 	}
-	if !s.makeRoom(places, func(*client) bool { return true }) {
+	if !s.freeSlot(places, func(*client) bool { return true }) {
 		return fmt.Sprintf("%d clients are connected already: close one", len(s.clients))
 	}
 	s.clients[c] = struct{}{}
-	s.group.Go(c.read) // under the lock: Close must not wait before they are counted
+	s.group.Go(c.read) // start under the lock so that Close waits for them
 	s.group.Go(c.write)
 	return ""
 }
 
-// makeRoom reports whether there are less than places clients of a kind, after one that idles was sent away
-// if need be.
-func (s *Server) makeRoom(places int, kind func(*client) bool) bool {
+// freeSlot reports whether fewer than places clients match kind, evicting an idle one if necessary.
+func (s *Server) freeSlot(places int, kind func(*client) bool) bool {
 	count := 0
 	var idlest *client
 	var idle time.Time
@@ -320,7 +317,7 @@ func (s *Server) remove(c *client) {
 	delete(s.clients, c)
 }
 
-// execute checks a request and has it done.
+// execute authorizes and executes a request.
 func (s *Server) execute(who *unixsock.Credentials, may level, code api.Code, payload []byte) Response {
 	need, known := levels[code]
 	if !known {
@@ -344,11 +341,10 @@ func (s *Server) execute(who *unixsock.Credentials, may level, code api.Code, pa
 	return s.options.Handle(s.context, request)
 }
 
-// invokeLinesPerSecond bounds the lines about invocations: there can be thousands a second, and they must not
-// push everything else out of the log.
+// invokeLinesPerSecond limits the logging of invocations, which can number thousands per second.
 const invokeLinesPerSecond = 10
 
-// note logs a change (F135). Invocations beyond invokeLinesPerSecond are counted in the next line about one.
+// note logs a write. Invocations over the rate limit are counted in the next logged one.
 func (s *Server) note(who *unixsock.Credentials, code api.Code, payload []byte) {
 	more := ""
 	if code == api.CodeWasmInvoke {
@@ -358,13 +354,13 @@ func (s *Server) note(who *unixsock.Credentials, code api.Code, payload []byte) 
 			s.invokeSecond, s.invokeLines = now, 0
 		}
 		if s.invokeLines++; s.invokeLines > invokeLinesPerSecond {
-			s.invokeUntold++
+			s.invokeSuppressed++
 			s.mutex.Unlock()
 			return
 		}
-		if s.invokeUntold > 0 {
-			more = fmt.Sprintf(", and %d invocations before that have no line", s.invokeUntold)
-			s.invokeUntold = 0
+		if s.invokeSuppressed > 0 {
+			more = fmt.Sprintf(", and %d earlier invocations were not logged", s.invokeSuppressed)
+			s.invokeSuppressed = 0
 		}
 		s.mutex.Unlock()
 	}
@@ -375,7 +371,7 @@ func failure(errno uint16, text string) Response {
 	return Response{Status: api.Error, Errno: errno, Text: text}
 }
 
-// resolve fills in what Connect needs.
+// resolve parses and resolves the target of a Connect request.
 func (s *Server) resolve(request *Request) error {
 	if len(request.Payload) < 1 || request.Payload[0] > 1 {
 		return errors.New("malformed connect request")
@@ -389,7 +385,7 @@ func (s *Server) resolve(request *Request) error {
 	return err
 }
 
-// describe names a change for the log, without values and without keys of clusters.
+// describe summarizes a request for the log, omitting values and secrets.
 func describe(code api.Code, payload []byte) string {
 	switch code {
 	case api.CodeSet, api.CodeDelete, api.CodeResolve:
@@ -437,14 +433,14 @@ func frame(r Response) []byte {
 			return api.AppendReply(nil, r.Payload)
 		}
 		return api.AppendError(nil, api.ErrorIO,
-			fmt.Sprintf("the reply has %d bytes, %d are possible", len(r.Payload), api.ReplyMax))
+			fmt.Sprintf("the reply has %d bytes; the limit is %d", len(r.Payload), api.ReplyMax))
 	case api.NotFound:
 		return api.AppendFrame(nil, byte(api.NotFound), nil)
 	case api.Conflict:
 		if len(r.Payload) <= api.OutputQueueMax {
 			return api.AppendFrame(nil, byte(api.Conflict), r.Payload)
 		}
-		small, _ := json.Marshal(api.Entries{}) // too many values to show: the refusal itself counts
+		small, _ := json.Marshal(api.Entries{}) // too many values to list; still report the conflict
 		return api.AppendFrame(nil, byte(api.Conflict), small)
 	case api.Error:
 		return api.AppendError(nil, r.Errno, r.Text)

@@ -350,7 +350,7 @@ func TestInvocationsAreLogged(t *testing.T) {
 	text := j.text()
 	lines := strings.Count(text, `invoke "make" of "thumbs"`)
 	if lines < invokeLinesPerSecond || lines > 100 || strings.Contains(text, "secret") ||
-		!strings.Contains(text, "invocations before that have no line") {
+		!strings.Contains(text, "earlier invocations were not logged") {
 		t.Fatalf("%d lines:\n%s", lines, text)
 	}
 }

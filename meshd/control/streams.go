@@ -10,45 +10,44 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// Sink is where a stream's news go, on their way to the client. Its methods do not block and may be called
-// from any goroutine.
+// Sink delivers stream events to a client. Its methods do not block and are safe for concurrent use.
 type Sink interface {
-	// Opened: the other end has accepted.
+	// Opened reports that the peer accepted the stream.
 	Opened()
-	// Data takes a copy of p, or nothing: then Handle.Resume is called when there is room.
+	// Data queues a copy of p. If the queue is full it returns false, and Handle.Resume is called later.
 	Data(p []byte) bool
-	// Fin: the other end sends no more.
+	// Fin reports EOF from the peer.
 	Fin()
-	// Closed is the last call. errno 0 is an orderly end.
+	// Closed is the last call. errno is 0 for a normal close.
 	Closed(errno uint16, text string)
 }
 
 // Handle is a client's stream. Its methods are called from the client's goroutines.
 type Handle interface {
-	// Write keeps p until the stream has taken it; then the channel yields, also when the stream is over.
-	// One Write at a time.
+	// Write sends p and retains it until the returned channel is signaled, which also happens if the stream closes.
+	// Calls must not overlap.
 	Write(p []byte) <-chan struct{}
-	// CloseWrite ends the client's direction.
+	// CloseWrite half-closes the stream.
 	CloseWrite()
-	// Cancel ends the stream. Closed follows.
+	// Cancel aborts the stream. Sink.Closed follows.
 	Cancel()
-	// Resume says that Data may be called again.
+	// Resume signals that Sink.Data may be called again.
 	Resume()
 }
 
-// streams is what one client has open.
+// streams holds a client's open streams.
 type streams struct {
 	open    map[uint32]*sink
-	buffer  []byte // frames for the client, at most StreamQueueMax of data, and closingMax of others
+	buffer  []byte // outgoing frames: up to StreamQueueMax of data and closingMax of control frames
 	spare   []byte
-	blocked bool // somebody was refused room
+	blocked bool // a stream is waiting for buffer space
 }
 
 // sink implements Sink for one stream of a client.
 type sink struct {
 	client *client
 	handle uint32
-	cell   uint64 // where to, 0 = wherever the workload runs
+	cell   uint64 // target cell; 0 for any cell that runs the workload
 	stream Handle
 }
 
@@ -75,7 +74,7 @@ func (s *sink) Data(p []byte) bool {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	if c.broken {
-		return true // nobody reads it; Cancel is on its way
+		return true // the client is gone; Cancel will follow
 	}
 	if len(c.streams.buffer)+len(p) > api.StreamQueueMax {
 		c.streams.blocked = true
@@ -107,8 +106,8 @@ func (s *sink) Closed(errno uint16, text string) {
 // isStream reports whether a request is about streams.
 func isStream(code api.Code) bool { return code >= api.CodeStreamOpen && code <= api.CodeStreamClose }
 
-// stream handles one request about streams; it reports false when the client is to go. While a stream does
-// not take data, no further request of this client is read.
+// stream handles a stream request and returns false to disconnect the client. A blocked write also blocks the client's
+// later requests.
 func (c *client) stream(code api.Code, payload []byte) bool {
 	switch code {
 	case api.CodeStreamOpen:
@@ -127,7 +126,7 @@ func (c *client) stream(code api.Code, payload []byte) bool {
 		}
 		stream := c.find(end.Handle)
 		switch {
-		case stream == nil: // it has ended meanwhile
+		case stream == nil: // already closed
 		case end.Flag == api.StreamReset:
 			stream.Cancel()
 		default:
@@ -137,11 +136,11 @@ func (c *client) stream(code api.Code, payload []byte) bool {
 	return true
 }
 
-// hangupInterval is how often a client whose stream takes nothing is looked after.
+// hangupInterval is how often a blocked client is checked for disconnection.
 const hangupInterval = time.Second
 
-// waitWritten waits until a stream has taken what the client wrote, or the client is gone: nobody reads from
-// its connection meanwhile, so the kernel is asked.
+// waitWritten waits until the stream accepts a write or the client disconnects. It polls because the connection is not
+// being read.
 func (c *client) waitWritten(stream Handle, taken <-chan struct{}) bool {
 	timer := time.NewTicker(hangupInterval)
 	defer timer.Stop()
@@ -168,7 +167,7 @@ func (c *client) hungUp() bool {
 		return true
 	}
 	err = raw.Control(func(fd uintptr) {
-		list := []unix.PollFd{{Fd: int32(fd)}} // hang-up and errors are reported unasked
+		list := []unix.PollFd{{Fd: int32(fd)}} // hangups and errors are always reported
 		_, err := unix.Poll(list, 0)
 		gone = err == nil && list[0].Revents&(unix.POLLHUP|unix.POLLERR) != 0
 	})
@@ -189,13 +188,13 @@ func (c *client) find(handle uint32) Handle {
 	return nil
 }
 
-// openStream checks who may open what (F135) and has it opened.
+// openStream authorizes and opens a stream.
 func (c *client) openStream(payload []byte) bool {
 	open, err := api.ParseStreamOpen(payload)
 	if err != nil {
 		return c.malformed()
 	}
-	if c.refusalsPile() {
+	if c.controlFramesOverflow() {
 		return false
 	}
 	s := &sink{client: c, handle: open.Handle, cell: open.Cell}
@@ -203,7 +202,7 @@ func (c *client) openStream(payload []byte) bool {
 	if open.Kind == api.StreamLogs || open.Kind == api.StreamMetrics {
 		need = levelRead
 	}
-	switch reason := c.streamRoom(s); {
+	switch reason := c.registerStream(s); {
 	case reason != "":
 		s.refuse(api.ErrorBusy, reason)
 	case need > c.may:
@@ -221,23 +220,23 @@ func (c *client) openStream(payload []byte) bool {
 		c.mutex.Lock()
 		s.stream = stream
 		c.mutex.Unlock()
-		stream.Resume() // what came before there was a handle
+		stream.Resume() // deliver data that arrived before the handle was set
 	}
 	return true
 }
 
-// closingMax bounds the frames beside data that wait for a client: a few for each of its streams.
+// closingMax limits the bytes of control frames queued for a client.
 const closingMax = 128 << 10
 
-// refusalsPile reports whether a client goes on opening streams but does not read what becomes of them; then
-// it is to go.
-func (c *client) refusalsPile() bool {
+// controlFramesOverflow reports whether the client keeps opening streams without reading the responses, and must be
+// disconnected.
+func (c *client) controlFramesOverflow() bool {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	if len(c.streams.buffer) <= api.StreamQueueMax+closingMax {
 		return false
 	}
-	c.server.refusals.say(time.Now(), refusedUnread, &c.who, "does not read what its streams say: disconnected")
+	c.server.refusals.say(time.Now(), refusedUnread, &c.who, "does not read its stream frames: disconnected")
 	c.broken = true
 	c.connection.Close()
 	c.ready.Signal()
@@ -253,9 +252,9 @@ func (s *sink) refuse(errno uint16, text string) {
 	}).Append(nil))
 }
 
-// streamRoom enters a stream into the client's table, or says why not.
-func (c *client) streamRoom(s *sink) string {
-	c.server.mutex.Lock() // until it is entered: others ask at the same time
+// registerStream registers a stream, or returns the reason it cannot.
+func (c *client) registerStream(s *sink) string {
+	c.server.mutex.Lock() // make the quota check and the insertion atomic
 	defer c.server.mutex.Unlock()
 	if reason := c.server.streamsFull(c, s.cell); reason != "" {
 		return reason
@@ -296,11 +295,10 @@ func (c *client) streamsTo(cell uint64) (all, there, stays int) {
 	return len(c.streams.open), there, c.streamCountLocked()
 }
 
-// streamsFull says why a client cannot have another stream to a cell, "" if it can. The caller holds the
-// server's lock.
+// streamsFull returns the reason c may not open another stream to cell, or "". The caller holds the server's lock.
 func (s *Server) streamsFull(c *client, cell uint64) string {
 	all, readers, same := 0, 0, 0 // clients
-	streams, there := 0, 0        // of readers
+	streams, there := 0, 0        // streams of read-only clients
 	for other := range s.clients {
 		open, to, stays := other.streamsTo(cell)
 		if other.may < levelWrite {
@@ -322,7 +320,7 @@ func (s *Server) streamsFull(c *client, cell uint64) string {
 		return fmt.Sprintf("%d streams of group %s are open already: close one", streams, api.GroupRead)
 	case c.may < levelWrite && there >= api.StreamsReadersCellMax:
 		return fmt.Sprintf("%d streams of group %s to this cell are open already: close one", there, api.GroupRead)
-	case c.streamCount() > 0: // its place is counted
+	case c.streamCount() > 0: // already counted
 	case all >= api.StreamingClientsMax:
 		return fmt.Sprintf("%d clients have streams open already: close one", all)
 	case s.privileged(&c.who):
@@ -334,14 +332,14 @@ func (s *Server) streamsFull(c *client, cell uint64) string {
 	return ""
 }
 
-// cancelStreams ends what the client has open, because it is gone.
+// cancelStreams cancels the streams of a disconnected client.
 func (c *client) cancelStreams() {
 	for _, stream := range c.handles() {
 		stream.Cancel()
 	}
 }
 
-// resumeStreams lets the streams go on that were refused room.
+// resumeStreams resumes the streams that were waiting for buffer space.
 func (c *client) resumeStreams() {
 	for _, stream := range c.handles() {
 		stream.Resume()

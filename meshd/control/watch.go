@@ -11,13 +11,13 @@ import (
 	"time"
 )
 
-// A socket whose file is deleted goes on listening and can be reached by nobody. So the server looks at its
-// file every watchInterval and listens again when it is not there or another one is in its place.
+// A socket whose file is deleted keeps listening but is unreachable, so the server polls the file and recreates it when
+// necessary.
 
 // watchInterval is the longest time that a daemon stays unreachable because its socket was deleted.
 const watchInterval = 2 * time.Second
 
-// place names the file of a socket: whatever others put under its name has another.
+// place identifies a file by device and inode.
 type place struct{ device, inode uint64 }
 
 func placeOf(path string) place {
@@ -32,20 +32,20 @@ func placeOf(path string) place {
 	return place{uint64(stat.Dev), stat.Ino}
 }
 
-// listenAt makes a socket with its final owner and mode under a name that nobody knows, and moves it to its
-// place: nobody can connect before the permissions are right, and nobody can slip something else in between.
+// listenAt creates the socket under a random name, sets its owner and mode, and renames it into place. This prevents
+// early connections and substitution races.
 func listenAt(options *Options) (*net.UnixListener, place, error) {
 	var random [6]byte
 	_, _ = rand.Read(random[:]) // never fails
 	temporary := options.Path + "." + hex.EncodeToString(random[:])
 	if len(temporary) > socketPathMax {
-		temporary = options.Path // too long for another name; the directory is ours alone
+		temporary = options.Path // a temporary name would be too long; the directory is private anyway
 	}
 	listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: temporary, Net: "unix"})
 	if err != nil {
 		return nil, place{}, fmt.Errorf("control: %w", err)
 	}
-	listener.SetUnlinkOnClose(false) // Close removes the file, if it is still this one
+	listener.SetUnlinkOnClose(false) // Close removes the file only if it is still ours
 	// Until here the umask has kept others out: connecting needs write permission.
 	options.giveToGroup(temporary)
 	err = os.Chmod(temporary, 0o660)
@@ -61,10 +61,10 @@ func listenAt(options *Options) (*net.UnixListener, place, error) {
 	return listener, mine, nil
 }
 
-// socketPathMax is what the kernel takes for the path of a socket, without the final zero.
+// socketPathMax is the maximum length of a Unix socket path, excluding the NUL.
 const socketPathMax = 107
 
-// watch listens again whenever the file of the socket is not the server's any more.
+// watch recreates the socket whenever its file is deleted or replaced.
 func (s *Server) watch() {
 	ticker := time.NewTicker(s.options.watchInterval)
 	defer ticker.Stop()
@@ -85,11 +85,11 @@ func (s *Server) watch() {
 		switch {
 		case err == nil:
 			said = ""
-			s.options.Trouble("the command socket "+s.options.Path+" was deleted or replaced while meshd runs, and made again",
-				"find out who did that", true)
+			s.options.OnFault("the command socket "+s.options.Path+" was deleted or replaced while meshd was running and has been recreated",
+				"find the process that removed it", true)
 		case said != err.Error():
 			said = err.Error()
-			s.options.Trouble("the command socket is gone: "+said, "meshd tries again every few seconds", false)
+			s.options.OnFault("the command socket is gone: "+said, "meshd tries again every few seconds", false)
 		}
 	}
 }
@@ -107,10 +107,10 @@ func (s *Server) listenAgain() error {
 	}
 	old := s.listener
 	s.listener, s.place = listener, mine
-	return old.Close() // Serve goes on with the new one
+	return old.Close() // Serve continues with the new listener
 }
 
-// accept waits for a client on whichever listener is the present one.
+// accept waits for a client on the current listener.
 func (s *Server) accept() (*net.UnixConn, error) {
 	for {
 		s.mutex.Lock()

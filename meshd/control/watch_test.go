@@ -50,7 +50,7 @@ func TestADeletedSocketComesBack(t *testing.T) {
 			var repairs atomic.Int32
 			path, _ := serve(t, func(o *Options) {
 				o.watchInterval = 5 * time.Millisecond
-				o.Trouble = func(_, _ string, repaired bool) {
+				o.OnFault = func(_, _ string, repaired bool) {
 					if repaired {
 						repairs.Add(1)
 					}
@@ -85,7 +85,7 @@ func TestASquatterIsNotTakenOver(t *testing.T) {
 	var said atomic.Value
 	path, _ := serve(t, func(o *Options) {
 		o.watchInterval = 5 * time.Millisecond
-		o.Trouble = func(text, _ string, repaired bool) { said.Store(text) }
+		o.OnFault = func(text, _ string, repaired bool) { said.Store(text) }
 	})
 	if err := errors.Join(os.Remove(path), os.WriteFile(path, []byte("mine"), 0o600)); err != nil {
 		// The server may have listened again between the two.

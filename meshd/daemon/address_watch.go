@@ -11,15 +11,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// addressInterval is the pause between two looks at the host's addresses. A change counts when two looks have seen
-// it, so that what flaps faster is never told to anybody; a cell is on its new address within twice this.
+// addressInterval is the polling interval for host addresses. A change must be seen twice, which filters out brief
+// flaps.
 const addressInterval = 3 * time.Second
 
-// addressRetryMax bounds the pause before a change is looked at again that could not be followed.
+// addressRetryMax is the maximum backoff after failing to apply an address change.
 const addressRetryMax = time.Minute
 
-// watchAddresses follows the addresses of the host until the daemon stops. It asks the kernel for the list of
-// addresses, one small dump, and looks at the interfaces only if that is another one than the last time.
+// watchAddresses polls the host's addresses until the daemon stops. It lists the interfaces only when the cheaper
+// address dump has changed.
 func (d *Daemon) watchAddresses() {
 	ticker := time.NewTicker(addressInterval)
 	defer ticker.Stop()
@@ -28,7 +28,7 @@ func (d *Daemon) watchAddresses() {
 		if list, err := kernelAddresses(); err == nil {
 			first, err := watch.look(time.Now(), list, d.addressesChanged)
 			if err != nil && first {
-				d.log.printf("the addresses of this host changed, but cannot be told to the others: %v: it is tried again", err)
+				d.log.printf("cannot advertise the host's new addresses: %v; retrying", err)
 			}
 		}
 		select {
@@ -39,15 +39,15 @@ func (d *Daemon) watchAddresses() {
 	}
 }
 
-// addressWatch decides which lists of addresses count.
+// addressWatch debounces address changes.
 type addressWatch struct {
 	before, counted, failed []netip.Addr
-	pause                   time.Duration // after the last failure
+	pause                   time.Duration // current backoff
 	retry                   time.Time
 }
 
-// look takes a list and follows a change that two looks have seen. One that could not be followed is tried again after
-// a pause, which doubles up to addressRetryMax. first: that list failed for the first time.
+// look calls follow once a changed list has been seen twice, and retries failures with exponential backoff. first is
+// set on a list's first failure.
 func (w *addressWatch) look(now time.Time, list []netip.Addr, follow func([]netip.Addr) error) (first bool, err error) {
 	steady := slices.Equal(list, w.before)
 	w.before = list
@@ -70,27 +70,27 @@ func (w *addressWatch) look(now time.Time, list []netip.Addr, follow func([]neti
 	return first, err
 }
 
-// addressesChanged tells the cell what the addresses of this host mean to it.
+// addressesChanged updates the cell's advertised addresses and the address alarm.
 func (d *Daemon) addressesChanged(now []netip.Addr) error {
 	bound := d.reactor.LocalAddress()
 	if address := bound.Addr().Unmap(); !address.IsUnspecified() {
 		text := ""
 		if !address.IsLoopback() && !slices.Contains(now, address.WithZone("")) {
-			text = "this host no longer has the address " + address.String() + ", to which --bind ties this cell: nobody reaches it"
+			text = "this host no longer has the address " + address.String() + " given with --bind: this cell is unreachable"
 		}
-		d.showAddress(text, "give the host that address again, or start colloid with another --bind")
+		d.showAddress(text, "restore the address, or restart colloid with a different --bind")
 		return nil
 	}
 	if len(d.options.Advertise) > 0 {
-		return nil // an operator said where the cell is; whether that leads here, nobody can see from here
+		return nil // an explicitly advertised address cannot be verified locally
 	}
 	found, err := hostAddresses()
 	if err != nil {
 		return err
 	}
 	if before := *d.addresses.Load(); len(found) == 0 && !before[0].IsLoopback() {
-		d.showAddress("this host has no address any more, the last one was "+before[0].String()+": nobody reaches this cell",
-			"check the host's network; the cell takes the next address that comes")
+		d.showAddress("this host has no address any more, the last one was "+before[0].String()+": this cell is unreachable",
+			"check the host's network; the cell will use the next address assigned")
 		return nil
 	}
 	d.showAddress("", "")
@@ -111,13 +111,13 @@ func (d *Daemon) addressesChanged(now []netip.Addr) error {
 	return nil
 }
 
-// showAddress shows an alarm about the host's addresses, or withdraws it with an empty text.
+// showAddress raises the address alarm, or clears it if text is empty.
 func (d *Daemon) showAddress(text, hint string) {
 	d.inbox.post(func() {
-		if d.addressTrouble == text {
+		if d.addressAlarm == text {
 			return
 		}
-		if d.addressTrouble = text; text != "" {
+		if d.addressAlarm = text; text != "" {
 			d.log.printf("%s: %s", text, hint)
 		}
 		d.cell.HostAlarm(cell.AlarmAddress, "critical", text, hint)
@@ -153,7 +153,7 @@ func kernelAddresses() ([]netip.Addr, error) {
 		}
 		address := netip.Addr{}
 		for _, attribute := range attributes {
-			// Of a link between two hosts IFA_ADDRESS is the other end's.
+			// On a point-to-point link, IFA_ADDRESS is the peer's address.
 			if kind := attribute.Attr.Type; kind == unix.IFA_LOCAL || kind == unix.IFA_ADDRESS && !address.IsValid() {
 				address, _ = netip.AddrFromSlice(attribute.Value)
 			}

@@ -11,8 +11,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// advertised lists where other cells may reach this one, best first: what the operator said, else the
-// bound address, else every global address of the host, IPv4 first because every network has it.
+// advertised returns the addresses to advertise, best first: the operator's choice, else the bound address, else all
+// global host addresses with IPv4 first.
 func advertised(chosen []netip.AddrPort, bound netip.AddrPort) ([]state.Candidate, error) {
 	addresses := chosen
 	if len(addresses) == 0 && !bound.Addr().IsUnspecified() {
@@ -41,8 +41,8 @@ func advertised(chosen []netip.AddrPort, bound netip.AddrPort) ([]state.Candidat
 	return candidates, nil
 }
 
-// insideOnly are the beginnings of the names of bridges that lead to containers and virtual machines of this host: an
-// address there is of no use to other cells, and may be the same on each of them.
+// insideOnly lists name prefixes of container and VM bridges. Their addresses are local to the host and often identical
+// across hosts.
 var insideOnly = []string{"colloid", "docker", "br-", "virbr", "cni", "lxcbr", "podman"}
 
 // hostAddresses lists the global addresses of this host's interfaces.
@@ -54,7 +54,7 @@ func hostAddresses() ([]netip.Addr, error) {
 	var list []net.Addr
 	for _, one := range interfaces {
 		if !slices.ContainsFunc(insideOnly, func(begin string) bool { return strings.HasPrefix(one.Name, begin) }) {
-			addresses, _ := one.Addrs() // it may have gone meanwhile
+			addresses, _ := one.Addrs() // the interface may have been removed
 			list = append(list, addresses...)
 		}
 	}

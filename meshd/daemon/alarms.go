@@ -6,40 +6,39 @@ import (
 	"colloid.net/meshd/cell"
 )
 
-// troubleShown is how long status speaks of a mishap that was repaired: long enough to be seen by whoever looks
-// every day at the office, short enough not to hide the next one. What is not repaired is shown until it is.
-const troubleShown = time.Hour
+// faultAlarmDuration is how long an alarm remains after its fault was repaired.
+const faultAlarmDuration = time.Hour
 
-// directoryTrouble hears from the storage that others changed its files.
-func (d *Daemon) directoryTrouble(text, hint string, repaired bool) {
-	d.showTrouble(cell.AlarmDirectory, text, hint, repaired)
+// directoryFault reports outside changes to the state directory.
+func (d *Daemon) directoryFault(text, hint string, repaired bool) {
+	d.showFault(cell.AlarmDirectory, text, hint, repaired)
 }
 
-// socketTrouble hears from the command socket that its file was taken away.
-func (d *Daemon) socketTrouble(text, hint string, repaired bool) {
-	d.showTrouble(cell.AlarmSocket, text, hint, repaired)
+// socketFault reports that the control socket file was removed.
+func (d *Daemon) socketFault(text, hint string, repaired bool) {
+	d.showFault(cell.AlarmSocket, text, hint, repaired)
 }
 
-func (d *Daemon) showTrouble(name, text, hint string, repaired bool) {
+func (d *Daemon) showFault(name, text, hint string, repaired bool) {
 	d.log.printf("%s: %s", text, hint)
 	d.inbox.post(func() {
-		if d.troubles == nil {
-			d.troubles = make(map[string]*time.Timer)
+		if d.alarmTimers == nil {
+			d.alarmTimers = make(map[string]*time.Timer)
 		}
-		if timer := d.troubles[name]; timer != nil {
+		if timer := d.alarmTimers[name]; timer != nil {
 			timer.Stop()
-			d.troubles[name] = nil
+			d.alarmTimers[name] = nil
 		}
 		d.cell.HostAlarm(name, "critical", text, hint)
 		if repaired {
-			d.troubles[name] = time.AfterFunc(troubleShown, func() {
+			d.alarmTimers[name] = time.AfterFunc(faultAlarmDuration, func() {
 				d.inbox.post(func() { d.cell.HostAlarm(name, "", "", "") })
 			})
 		}
 	})
 }
 
-// saveState has the cell save a snapshot: the storage lost the one it had.
+// saveState requests a snapshot to replace a lost one.
 func (d *Daemon) saveState() {
 	d.inbox.post(func() { d.cell.SaveState(d.reactor.Now()) })
 }

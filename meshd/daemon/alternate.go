@@ -9,8 +9,7 @@ import (
 	"colloid.net/meshd/reactor"
 )
 
-// network is the cell's socket, which can also send from another port: to call a cell back that wants to
-// know whether strangers reach it (F31). For a search behind a router it has further ones (F35).
+// network adapts the reactor to cell.Network, cell.Alternate and cell.Sockets.
 type network struct {
 	reactor.Reactor
 }
@@ -18,8 +17,8 @@ type network struct {
 // OpenSocket implements cell.Sockets.
 func (n network) OpenSocket(socket int) bool { return n.Reactor.OpenSocket(socket) == nil }
 
-// SendAlternate sends one datagram from a port that is used for nothing else. It is needed a few times a
-// minute at most (overlay.RequestsPerSecond bounds what others can ask for), so a socket is made for each.
+// SendAlternate sends a datagram from a temporary socket. Dial-backs are rare and limited by overlay.RequestsPerSecond,
+// so the socket is not reused.
 func (n network) SendAlternate(to netip.AddrPort, datagram []byte) {
 	local := net.UDPAddrFromAddrPort(netip.AddrPortFrom(n.LocalAddress().Addr(), 0))
 	kind := "udp4"
@@ -31,13 +30,13 @@ func (n network) SendAlternate(to netip.AddrPort, datagram []byte) {
 	}
 	socket, err := net.ListenUDP(kind, local)
 	if err != nil {
-		return // the call does not come, and the caller asks again
+		return // the peer will retry
 	}
 	defer socket.Close()
 	_, _ = socket.WriteToUDPAddrPort(datagram, to)
 }
 
-// A search and the sockets kept need no more than the reactor has.
+// Assert that the reactor has enough sockets for NAT traversal.
 const _ = uint(reactor.SocketsMax - nat.SocketsMax)
 
 var _ cell.Sockets = network{}

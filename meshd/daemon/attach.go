@@ -16,30 +16,29 @@ import (
 )
 
 const (
-	// AttachmentsMax bounds the streams of this cell that runnerd serves; more are refused with the reason.
+	// AttachmentsMax limits the concurrent streams served by runnerd. Further streams are rejected.
 	AttachmentsMax = 192
-	// requestPatience is how long the opener of a stream may take to say what it wants.
-	requestPatience = 10 * time.Second
-	// blobsServedMax bounds those of them that give blobs of images to other cells: what is above goes to the
-	// registry (F76).
+	// requestTimeout is how long a stream's opener has to send its request.
+	requestTimeout = 10 * time.Second
+	// blobsServedMax limits the attachments that serve image blobs. Rejected peers fall back to the registry.
 	blobsServedMax = 4
-	// attachBlock is what an attachment holds in each direction at most.
+	// attachBlock is an attachment's buffer size in each direction.
 	attachBlock = 32 << 10
-	// lingerPatience is how long an attachment whose descriptor ended waits until the opener has all of it.
-	lingerPatience = time.Minute
+	// lingerTimeout is how long the opener has to read the remaining data after EOF.
+	lingerTimeout = time.Minute
 )
 
-// attachments are the streams of logs, exec, copy, metrics and blobs that end in this cell, each connected to a
-// descriptor of runnerd. It belongs to the reactor's goroutine.
+// attachments connects incoming log, exec, copy, metrics and blob streams to descriptors from runnerd. It is owned by
+// the reactor goroutine.
 type attachments struct {
 	daemon *Daemon
-	// waiting are those for which runnerd has not answered, by channel.
+	// waiting holds the attachments awaiting runnerd's response, by channel.
 	waiting map[uint64]*attachment
 	count   int
-	blobs   int // of count
+	blobs   int // attachments serving blobs, included in count
 }
 
-// serveAttachments names this cell's service for the kinds of streams that runnerd answers.
+// serveAttachments registers the stream types that runnerd serves.
 func (d *Daemon) serveAttachments() {
 	d.attachments = attachments{daemon: d, waiting: map[uint64]*attachment{}}
 	for _, kind := range []wire.StreamType{
@@ -49,30 +48,29 @@ func (d *Daemon) serveAttachments() {
 	}
 }
 
-// attachment connects one stream with one descriptor. Each direction has one buffer: while it is not taken,
-// nothing more is read, so who does not read makes the other end wait. Everything belongs to the reactor's
-// goroutine but what the two goroutines of the descriptor do with their buffer.
+// attachment copies between a stream and a descriptor. One buffer per direction provides backpressure. The reactor
+// goroutine owns everything except a buffer lent to the reader or writer goroutine.
 type attachment struct {
 	owner   *attachments
 	stream  *stream.Stream
-	head    []byte // of the request, until it is complete
-	channel uint64 // asked of runnerd, 0 before and after
+	head    []byte // partial request
+	channel uint64 // ID of the pending runnerd request, or 0
 	file    *os.File
 	timer   *time.Timer
 	over    bool
-	failed  bool // the last frame has been written by us
+	failed  bool // an error frame has been sent
 
-	down     []byte // read of the descriptor, not yet taken by the stream
+	down     []byte // read from the descriptor but not yet written to the stream
 	taken    chan struct{}
-	ended    bool          // the descriptor has no more
-	up       chan []byte   // to the goroutine that writes; nil until there is one
-	writing  bool          // it has a buffer
-	upEnded  bool          // the opener sends no more, and up is closed
-	closing  sync.Once     // of file
-	finished chan struct{} // closed when over
+	ended    bool          // the descriptor reached EOF
+	up       chan []byte   // feeds the writer goroutine; nil until it starts
+	writing  bool          // the writer holds a buffer
+	upEnded  bool          // the opener closed its side, and up is closed
+	closing  sync.Once     // closes file
+	finished chan struct{} // closed when the attachment is done
 }
 
-// accept takes a stream. Nothing is done for it before it has said what it wants.
+// accept accepts a stream and waits for its request.
 func (a *attachments) accept(s *stream.Stream) {
 	blob := s.Kind() == wire.StreamBlob
 	if a.count >= AttachmentsMax || blob && a.blobs >= blobsServedMax {
@@ -84,10 +82,10 @@ func (a *attachments) accept(s *stream.Stream) {
 		a.blobs++
 	}
 	t := &attachment{owner: a, stream: s, taken: make(chan struct{}, 1), finished: make(chan struct{})}
-	t.timer = time.AfterFunc(requestPatience, func() {
+	t.timer = time.AfterFunc(requestTimeout, func() {
 		a.daemon.inbox.post(func() {
 			if t.head != nil || t.channel == 0 && t.file == nil {
-				t.fail("nothing was asked for within " + requestPatience.String())
+				t.fail("no request received within " + requestTimeout.String())
 			}
 		})
 	})
@@ -107,7 +105,7 @@ func (t *attachment) Readable(s *stream.Stream) {
 		t.readRequest()
 	case t.file != nil:
 		t.pump()
-	case t.failed: // what was on its way meanwhile is of no use to anybody
+	case t.failed: // discard data that was in flight
 		for piece := s.Peek(); piece != nil; piece = s.Peek() {
 			s.Discard(len(piece))
 		}
@@ -116,12 +114,12 @@ func (t *attachment) Readable(s *stream.Stream) {
 
 func (t *attachment) readRequest() {
 	for piece := t.stream.Peek(); piece != nil; piece = t.stream.Peek() {
-		// The request ends within a piece: what is behind it stays in the stream.
+		// Leave any data after the request in the stream.
 		had := len(t.head)
 		t.head = append(t.head, piece...)
 		kind, payload, size, err := attach.Decode(t.head)
 		if err != nil || size != 0 && kind != attach.KindRequest {
-			t.fail("the stream does not begin with a request: are the cells of one version?")
+			t.fail("the stream does not begin with a request: do both cells run the same version?")
 			return
 		}
 		if size == 0 {
@@ -132,7 +130,7 @@ func (t *attachment) readRequest() {
 		t.stream.Discard(size - had)
 		t.head = nil
 		if err != nil {
-			t.fail("the request is not understood (" + err.Error() + "): are the cells of one version?")
+			t.fail("malformed request (" + err.Error() + "): do both cells run the same version?")
 			return
 		}
 		t.request(request)
@@ -162,11 +160,11 @@ func (t *attachment) request(r *attach.Request) {
 		d.inbox.post(func() { t.connect(file) })
 	})
 	if !d.helper.command(&runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: command}}) {
-		t.refused(fmt.Sprintf("runnerd of cell %v has too much to do: try again", d.cell.Self()))
+		t.refused(fmt.Sprintf("runnerd of cell %v is busy: try again", d.cell.Self()))
 		return
 	}
 	t.timer.Stop()
-	t.timer = time.AfterFunc(attachPatience, func() {
+	t.timer = time.AfterFunc(attachTimeout, func() {
 		d.inbox.post(func() {
 			if t.channel != 0 {
 				t.refused(fmt.Sprintf("runnerd of cell %v does not answer", d.cell.Self()))
@@ -175,7 +173,7 @@ func (t *attachment) request(r *attach.Request) {
 	})
 }
 
-// command translates a request, for the instance that it means.
+// command converts a request into a runnerd command.
 func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 	kind := t.stream.Kind()
 	if kind == wire.StreamMetrics {
@@ -188,12 +186,12 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 		if err != nil || len(digest) != 32 {
 			return nil, fmt.Errorf("the request names blob %.80q, expected a digest", r.Blob)
 		}
-		return &runnerpb.Attach{Id: &runnerpb.InstanceID{}, What: &runnerpb.Attach_Blob{ // an id: older ones insist on it
+		return &runnerpb.Attach{Id: &runnerpb.InstanceID{}, What: &runnerpb.Attach_Blob{ // older runnerd versions require an ID
 			Blob: &runnerpb.Blob{Digest: digest, Offset: uint64(r.Offset)},
 		}}, nil
 	}
 	if r.Key != t.stream.Name() {
-		return nil, fmt.Errorf("the request is about %.96q, the stream about %.96q", r.Key, t.stream.Name())
+		return nil, fmt.Errorf("the request is for %.96q but the stream is for %.96q", r.Key, t.stream.Name())
 	}
 	id, err := t.owner.instance(r)
 	if err != nil {
@@ -222,7 +220,7 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 	return command, nil
 }
 
-// instance finds the instance of this cell that a request means: with its digest, or the one that serves.
+// instance finds the requested local instance by digest, defaulting to the serving one.
 func (a *attachments) instance(r *attach.Request) (reconcile.InstanceID, error) {
 	var found *reconcile.Actual
 	for _, actual := range a.daemon.cell.Instances(r.Key) {
@@ -241,8 +239,8 @@ func (a *attachments) instance(r *attach.Request) (reconcile.InstanceID, error) 
 	return found.ID, nil
 }
 
-// attached takes runnerd's answer; it reports whether the channel is one of these. Only a refusal matters:
-// the descriptor comes by itself.
+// attached handles runnerd's response and reports whether it was for an attachment. Only errors need action; the
+// descriptor arrives separately.
 func (a *attachments) attached(answer *runnerpb.Attached) bool {
 	t := a.waiting[answer.Channel]
 	if t != nil && answer.Error != "" {
@@ -251,20 +249,20 @@ func (a *attachments) attached(answer *runnerpb.Attached) bool {
 	return t != nil
 }
 
-// helperGone ends those that wait for an answer; the descriptors of the others say it themselves.
+// helperGone fails the waiting attachments. Connected ones will see their descriptors close.
 func (a *attachments) helperGone() {
 	for _, t := range a.waiting {
-		t.refused(fmt.Sprintf("runnerd of cell %v has ended: try again", a.daemon.cell.Self()))
+		t.refused(fmt.Sprintf("runnerd of cell %v has exited: try again", a.daemon.cell.Self()))
 	}
 }
 
-// refused ends what runnerd does not serve.
+// refused fails an attachment that runnerd will not serve.
 func (t *attachment) refused(reason string) {
 	t.release()
 	t.fail(reason)
 }
 
-// release forgets the claim of a descriptor.
+// release stops waiting for the descriptor.
 func (t *attachment) release() {
 	if t.channel == 0 {
 		return
@@ -276,7 +274,7 @@ func (t *attachment) release() {
 	t.channel = 0
 }
 
-// fail says why there is nothing, as the last frame.
+// fail sends a final error frame.
 func (t *attachment) fail(reason string) {
 	if t.over || t.failed {
 		return
@@ -291,10 +289,10 @@ func (t *attachment) fail(reason string) {
 	t.linger()
 }
 
-// linger ends the stream if the opener does not within a while.
+// linger closes the stream after lingerTimeout unless the opener does so first.
 func (t *attachment) linger() {
 	t.timer.Stop()
-	t.timer = time.AfterFunc(lingerPatience, func() {
+	t.timer = time.AfterFunc(lingerTimeout, func() {
 		t.owner.daemon.inbox.post(func() {
 			if !t.over {
 				t.stream.Reset(stream.ReasonTimeout)

@@ -132,8 +132,8 @@ func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 	}{
 		{api.StreamLogs, []byte("noise of a client"), "does not begin with a request"},
 		{api.StreamLogs, attach.Append(nil, attach.KindInput, []byte("x")), "does not begin with a request"},
-		{api.StreamExec, attach.Append(nil, attach.KindRequest, []byte(`{"root":true}`)), "not understood"},
-		{api.StreamLogs, requestFrame(t, &attach.Request{Key: "spread.other"}), "the stream about"},
+		{api.StreamExec, attach.Append(nil, attach.KindRequest, []byte(`{"root":true}`)), "malformed request"},
+		{api.StreamLogs, requestFrame(t, &attach.Request{Key: "spread.other"}), "the stream is for"},
 		{api.StreamLogs, requestFrame(t, &attach.Request{Key: "spread.web"}), "no such instance"},
 		{api.StreamCopy, requestFrame(t, &attach.Request{Key: "spread.web", Slot: 9}), "no such instance"},
 		{api.StreamMetrics, requestFrame(t, &attach.Request{}), "not connected"},
@@ -161,7 +161,7 @@ func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 		nextAttach(t, link)
 		link.Close()
 	}()
-	if got := refusal(api.StreamMetrics, requestFrame(t, &attach.Request{})); !strings.Contains(got, "has ended") {
+	if got := refusal(api.StreamMetrics, requestFrame(t, &attach.Request{})); !strings.Contains(got, "has exited") {
 		t.Errorf("%q", got)
 	}
 	noAttachments(t, r)

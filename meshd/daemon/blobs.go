@@ -16,55 +16,52 @@ import (
 )
 
 const (
-	// blobPullsMax bounds the blobs that this host fetches from other cells at a time: runnerd pulls two
-	// images at once, one blob of each. More are refused, and come from the registry.
+	// blobPullsMax limits concurrent blob fetches from peers. Further blobs come from the registry.
 	blobPullsMax = 4
-	// holdersMax is how many cells are asked for one blob before the registry is (F76).
+	// holdersMax is the number of peers tried per blob before falling back to the registry.
 	holdersMax = 3
-	// holderPatience is how long a cell may take to say whether it has a blob.
-	holderPatience = 2500 * time.Millisecond
-	// silentLife is how long a cell that did not say so is not asked again, silentMax how many are remembered.
-	silentLife = time.Minute
-	silentMax  = 64
-	avoidMax   = 64
-	// blobName stands where other streams name their workload: relays need not know what is fetched.
+	// holderTimeout is how long a peer has to report whether it has a blob.
+	holderTimeout = 2500 * time.Millisecond
+	// silentTTL is how long a peer is skipped after a timeout. silentMax limits the skip list.
+	silentTTL = time.Minute
+	silentMax = 64
+	avoidMax  = 64
+	// blobName replaces the workload name in blob streams, so that relays do not learn it.
 	blobName = "blob"
 )
 
-// blobPulls are the blobs of images that this host's runnerd fetches from other cells. It belongs to the
-// reactor's goroutine.
+// blobPulls tracks the image blobs being fetched from peers for runnerd. It is owned by the reactor goroutine.
 type blobPulls struct {
 	daemon *Daemon
 	pulls  map[*blobPull]struct{}
-	silent map[wire.CellID]clock.Instant // until when not to ask
+	silent map[wire.CellID]clock.Instant // peers to skip, with expiry
 	// holders is Cell.Holders.
 	holders func(image [32]byte, avoid func(wire.CellID) bool, most int) []wire.CellID
 }
 
-// blobPull is one of them: one cell after the other is asked until one has the blob; then its bytes go to
-// the descriptor that runnerd gives. Nothing is looked at on the way: the fetcher compares the digest. One
-// block is held; while the fetcher does not take it, the stream's window closes.
+// blobPull tries peers in turn until one has the blob, then copies it to a descriptor from runnerd. The fetcher
+// verifies the digest. A single buffer provides backpressure.
 type blobPull struct {
 	owner    *blobPulls
-	number   uint64 // of Wanted
-	request  []byte // the frame that asks
+	number   uint64 // runnerd's request number
+	request  []byte // encoded request frame
 	holders  []wire.CellID
-	why      string // what the last cell said
-	alone    bool   // there was none to ask
+	why      string // why the last peer failed
+	alone    bool   // there was no peer to try
 	stream   *stream.Stream
-	head     []byte // of the answer, until it is complete
+	head     []byte // partial response
 	accepted bool
-	channel  uint64 // asked of runnerd, 0 before and after
+	channel  uint64 // ID of the pending runnerd request, or 0
 	timer    *time.Timer
 	over     bool
 
 	file    *os.File
-	up      chan []byte // to the goroutine that writes
-	writing bool        // it has a block
-	ended   bool        // the cell sends no more, and up is closed
+	up      chan []byte // feeds the writer goroutine
+	writing bool        // the writer holds a block
+	ended   bool        // the peer closed its side, and up is closed
 }
 
-var errNoWanted = errors.New("a wanted blob without number, image or digest")
+var errNoWanted = errors.New("blob request without a number, image or digest")
 
 // wanted begins a pull for runnerd.
 func (b *blobPulls) wanted(w *runnerpb.Wanted) error {
@@ -96,16 +93,16 @@ func (b *blobPulls) wanted(w *runnerpb.Wanted) error {
 	return nil
 }
 
-// attached takes runnerd's answer to the question for a descriptor; only a refusal matters.
+// attached handles runnerd's response to a descriptor request. Only errors need action.
 func (b *blobPulls) attached(answer *runnerpb.Attached) {
 	for p := range b.pulls {
 		if p.channel == answer.Channel && answer.Error != "" {
-			p.finish(stream.ReasonCanceled) // nobody wants it any more
+			p.finish(stream.ReasonCanceled) // the pull was cancelled
 		}
 	}
 }
 
-// helperGone ends all of them.
+// helperGone cancels all pulls.
 func (b *blobPulls) helperGone() {
 	for p := range b.pulls {
 		p.finish(stream.ReasonCanceled)
@@ -116,9 +113,9 @@ func (b *blobPulls) helperGone() {
 func (b *blobPulls) remember(id wire.CellID) {
 	now := b.daemon.reactor.Now()
 	if len(b.silent) >= silentMax {
-		clear(b.silent) // they are asked again, which costs a wait and nothing else
+		clear(b.silent) // at worst these peers time out again
 	}
-	b.silent[id] = now.Add(silentLife)
+	b.silent[id] = now.Add(silentTTL)
 }
 
 // next asks the next cell.
@@ -146,7 +143,7 @@ func (p *blobPull) next() {
 		return
 	}
 	opened.CloseWrite()
-	p.timer = time.AfterFunc(holderPatience, func() {
+	p.timer = time.AfterFunc(holderTimeout, func() {
 		d.inbox.post(func() {
 			if p.stream == opened && !p.accepted && !p.over {
 				p.owner.remember(holder)
@@ -156,7 +153,7 @@ func (p *blobPull) next() {
 	})
 }
 
-// giveUp leaves the cell that is being asked and turns to the next one.
+// giveUp abandons the current peer and tries the next.
 func (p *blobPull) giveUp(why string) {
 	p.why = why
 	asked := p.stream
@@ -165,10 +162,10 @@ func (p *blobPull) giveUp(why string) {
 	p.next()
 }
 
-// none tells runnerd that no cell gives the blob.
+// none reports to runnerd that no peer has the blob.
 func (p *blobPull) none(reason string) {
 	h := &p.owner.daemon.helper
-	if h.link != nil { // a ring without room loses it; runnerd does not wait for ever
+	if h.link != nil { // dropped if the ring is full; runnerd then times out
 		h.command(&runnerpb.Command{Body: &runnerpb.Command_NoBlob{NoBlob: &runnerpb.NoBlob{
 			Wanted: p.number, Reason: reason, Alone: p.alone,
 		}}})
@@ -189,7 +186,7 @@ func (p *blobPull) Readable(s *stream.Stream) {
 	}
 }
 
-// readAnswer waits for the frame that says whether the cell has the blob. What is behind it stays in the stream.
+// readAnswer reads the response frame, leaving the blob data in the stream.
 func (p *blobPull) readAnswer() {
 	for piece := p.stream.Peek(); piece != nil; piece = p.stream.Peek() {
 		had := len(p.head)
@@ -198,7 +195,7 @@ func (p *blobPull) readAnswer() {
 		switch {
 		case err != nil, size == 0 && len(p.head) > attach.HeaderSize+attach.PayloadMax:
 			p.owner.remember(p.stream.Peer())
-			p.giveUp(fmt.Sprintf("cell %v answers with something else", p.stream.Peer()))
+			p.giveUp(fmt.Sprintf("cell %v sent a malformed response", p.stream.Peer()))
 			return
 		case size == 0:
 			p.stream.Discard(len(piece))
@@ -208,7 +205,7 @@ func (p *blobPull) readAnswer() {
 			return
 		case kind != attach.KindAccepted:
 			p.owner.remember(p.stream.Peer())
-			p.giveUp(fmt.Sprintf("cell %v answers with frame %d", p.stream.Peer(), kind))
+			p.giveUp(fmt.Sprintf("cell %v sent unexpected frame type %d", p.stream.Peer(), kind))
 			return
 		}
 		p.stream.Discard(size - had)
@@ -217,11 +214,11 @@ func (p *blobPull) readAnswer() {
 		return
 	}
 	if p.stream.End() {
-		p.giveUp(fmt.Sprintf("cell %v ends without an answer", p.stream.Peer()))
+		p.giveUp(fmt.Sprintf("cell %v closed the stream without a response", p.stream.Peer()))
 	}
 }
 
-// connect asks runnerd where the bytes shall go.
+// connect requests the destination descriptor from runnerd.
 func (p *blobPull) connect() {
 	p.accepted = true
 	p.stopTimer()
@@ -239,7 +236,7 @@ func (p *blobPull) connect() {
 		p.finish(stream.ReasonCanceled)
 		return
 	}
-	p.timer = time.AfterFunc(attachPatience, func() {
+	p.timer = time.AfterFunc(attachTimeout, func() {
 		d.inbox.post(func() {
 			if p.channel != 0 {
 				p.finish(stream.ReasonCanceled)
@@ -248,7 +245,7 @@ func (p *blobPull) connect() {
 	})
 }
 
-// carry joins the descriptor to the stream.
+// carry starts copying the stream to file.
 func (p *blobPull) carry(file *os.File) {
 	if p.over || p.channel == 0 {
 		file.Close()
@@ -263,7 +260,7 @@ func (p *blobPull) carry(file *os.File) {
 	p.pump()
 }
 
-// pump gives the writing goroutine what came, one block at a time.
+// pump passes received data to the writer goroutine, one block at a time.
 func (p *blobPull) pump() {
 	if p.file == nil || p.writing || p.ended || p.over {
 		return
@@ -276,14 +273,14 @@ func (p *blobPull) pump() {
 	switch {
 	case len(block) > 0:
 		p.writing = true
-		p.up <- block // has room: one at a time
+		p.up <- block // cannot block: only one block is outstanding
 	case p.stream.End():
 		p.ended = true
 		close(p.up)
 	}
 }
 
-// write writes to the descriptor until the cell has sent everything; then the fetcher reads the end.
+// write copies blocks to file and then signals EOF.
 func (p *blobPull) write(file *os.File, up <-chan []byte) {
 	for block := range up {
 		_, err := file.Write(block)
@@ -299,13 +296,13 @@ func (p *blobPull) write(file *os.File, up <-chan []byte) {
 	shutdownWrite(file)
 }
 
-// watch notices that the fetcher wants no more, also while nothing comes for it.
+// watch detects the fetcher closing its end, even while no data flows.
 func (p *blobPull) watch(file *os.File) {
 	_, _ = io.Copy(io.Discard, file)
 	p.owner.daemon.inbox.post(func() { p.finish(stream.ReasonCanceled) })
 }
 
-// Writable implements stream.Endpoint: the request is always taken at once.
+// Writable implements stream.Endpoint. The request always fits in the send buffer.
 func (p *blobPull) Writable(*stream.Stream) {}
 
 // Closed implements stream.Endpoint.
@@ -316,7 +313,7 @@ func (p *blobPull) Closed(s *stream.Stream, reason stream.Reason) {
 		p.why = fmt.Sprintf("cell %v: %v", s.Peer(), reason)
 		p.next()
 	case reason != stream.ReasonNone:
-		p.finish(reason) // the fetcher finds that bytes are missing
+		p.finish(reason) // the fetcher detects the truncation
 	}
 }
 
@@ -327,7 +324,7 @@ func (p *blobPull) stopTimer() {
 	}
 }
 
-// finish ends everything that belongs to the pull. It may be called again.
+// finish releases the pull's resources. It is idempotent.
 func (p *blobPull) finish(reason stream.Reason) {
 	if p.over {
 		return

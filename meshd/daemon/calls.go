@@ -8,39 +8,39 @@ import (
 	"colloid.net/ipc/invoke"
 )
 
-// guardInterval is how often invocations are looked at that may have waited too long.
-const guardInterval = time.Second
+// sweepInterval is the interval of the invocation timeout sweep.
+const sweepInterval = time.Second
 
-// Why an invocation that a worker may have begun has no result.
+// Errors for invocations that may have started but produced no result.
 const (
-	textGone     = "the worker ended while the function ran"
+	textGone     = "the worker exited while the function was running"
 	textSilent   = "the worker does not answer"
 	textStopping = "the daemon is stopping"
 )
 
-// absence is why no worker of this cell took an invocation.
+// absence is the reason no local worker accepted an invocation.
 type absence uint8
 
 const (
-	absenceNone     absence = iota // one did
-	absenceMissing                 // there is no instance that runs
-	absenceStarting                // there is one that is not connected yet
-	absenceBusy                    // all have as much to do as they take
+	absenceNone     absence = iota // a worker accepted it
+	absenceMissing                 // no instance is running
+	absenceStarting                // an instance is not connected yet
+	absenceBusy                    // all workers are at their limit
 )
 
-// refusal is the sentence for an absence that passes, "" for absenceMissing.
+// refusal returns the message for a temporary absence, or "" for absenceMissing.
 func (a absence) refusal(name, where string) string {
 	switch a {
 	case absenceStarting:
 		return fmt.Sprintf("the instance of %s on %s is starting: try again", name, where)
 	case absenceBusy:
-		return fmt.Sprintf("the instance of %s on %s has %d invocations to do already: try again", name, where,
+		return fmt.Sprintf("the instance of %s on %s already has %d invocations pending: try again", name, where,
 			invoke.InvocationsMax)
 	}
 	return ""
 }
 
-// chosen is where an invocation goes.
+// chosen is the destination of an invocation.
 type chosen struct {
 	worker *worker
 	conn   *invoke.Conn
@@ -116,11 +116,11 @@ func (w *workers) call(ctx context.Context, name string, v *invoke.Invocation) (
 func (w *workers) guard() {
 	if !w.guarded {
 		w.guarded = true
-		time.AfterFunc(guardInterval, w.expire)
+		time.AfterFunc(sweepInterval, w.expire)
 	}
 }
 
-// expire answers the invocations that have waited too long.
+// expire fails the invocations that have timed out.
 func (w *workers) expire() {
 	now := time.Now()
 	w.mutex.Lock()

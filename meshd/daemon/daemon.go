@@ -1,9 +1,7 @@
-// Package daemon runs one cell as a process: it joins the pure state machine of package cell to the
-// reactor (sockets and time), the storage (files), the control socket (people) and the helper rings
-// (hands). It decides nothing itself.
+// Package daemon runs a cell as a process. It connects the state machine in package cell to the reactor, the state
+// directory, the control socket and the helpers, and makes no decisions itself.
 //
-// One goroutine, the reactor's, owns the cell. Everything else that happens in the process posts a
-// closure to that goroutine and wakes it.
+// The reactor goroutine owns the cell. Other goroutines reach it by posting closures.
 package daemon
 
 import (
@@ -37,34 +35,33 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Options of one daemon.
+// Options configures a Daemon.
 type Options struct {
 	Directory string         // state directory of this cell
 	Socket    string         // path of the command socket
 	Bind      netip.AddrPort // zero address: all; port 0: the standard port
 	Advertise []netip.AddrPort
-	Driver    string // of the reactor: auto, io_uring, epoll
+	Driver    string // reactor driver: auto, io_uring or epoll
 	Hostname  string
 	Software  string
 	Labels    [][2]string
 	KeysMax   uint32
-	Join      []control.Target // seeds to join while the cell is in no cluster but its own
-	SupplyFD  int              // -1: not started by the launcher
-	Helpers   []string         // that the launcher starts
-	// PortMapping lets the daemon ask the host's router for an open port.
+	Join      []control.Target // seeds to join if the cell has not joined a cluster yet
+	SupplyFD  int              // launcher socket, or -1
+	Helpers   []string         // helpers that the launcher starts
+	// PortMapping enables requesting a port mapping from the NAT gateway.
 	PortMapping bool
-	// NoPortSearch keeps the cell from finding ways through routers by many sockets.
+	// NoPortSearch disables port search through symmetric NATs.
 	NoPortSearch bool
 	Quiet        bool                            // log nothing (benchmarks)
 	Observe      func(c *cell.Cell, name []byte) // see cell.Config
 	Reactor      reactor.Options                 // sizes; Bind and Driver are set from the fields above
 }
 
-// ErrLeft means that the cell left its cluster on an operator's command; the daemon has nothing to do.
+// ErrLeft is returned by Run after an operator made the cell leave its cluster.
 var ErrLeft = errors.New("the cell has left its cluster")
 
-// ConfigurationError says that the daemon cannot run until a person has changed something: trying again
-// would fail in the same way.
+// ConfigurationError is a startup error that a restart cannot fix.
 type ConfigurationError struct{ cause error }
 
 func (e *ConfigurationError) Error() string { return e.cause.Error() }
@@ -79,7 +76,7 @@ type Daemon struct {
 	supply      *launch.Receiver
 	cell        *cell.Cell
 	assembly    *assembly.Assembly
-	started     bool // the cell has had its Start
+	started     bool // Cell.Start has been called
 	inbox       inbox
 	helper      helper
 	links       map[string]*helperlink.Link // by helper name; read-only once the daemon is open
@@ -87,18 +84,18 @@ type Daemon struct {
 	attachments attachments
 	blobs       blobPulls
 	names       nameService
-	greeting    greeting
+	helloCache  helloCache
 	log         *logger
 	failure     atomic.Pointer[error]
-	// Where other cells reach this one; see watchAddresses.
-	addresses      atomic.Pointer[[]netip.Addr]
-	addressTrouble string // the alarm about them; of the reactor's goroutine
-	// Timers that withdraw alarms, by name; of the reactor's goroutine.
-	troubles map[string]*time.Timer
-	stopped  chan struct{} // closed when Run ends
+	// Advertised addresses; see watchAddresses.
+	addresses    atomic.Pointer[[]netip.Addr]
+	addressAlarm string // current address alarm; reactor goroutine only
+	// Timers that clear alarms, by name; reactor goroutine only.
+	alarmTimers map[string]*time.Timer
+	stopped     chan struct{} // closed when Run returns
 }
 
-// Run serves until ctx ends, the cell leaves, the launcher goes away, or something breaks.
+// Run runs a daemon until ctx is cancelled, the cell leaves, the launcher exits or a fatal error occurs.
 func Run(ctx context.Context, options Options) error {
 	d, err := Open(options)
 	if err != nil {
@@ -107,7 +104,7 @@ func Run(ctx context.Context, options Options) error {
 	return d.Run(ctx)
 }
 
-// Open takes the state directory, binds the socket and builds the cell. The caller must call Run.
+// Open locks the state directory, binds the socket and creates the cell. The caller must call Run.
 func Open(options Options) (*Daemon, error) {
 	d := &Daemon{options: options, log: newLogger(options.Quiet), stopped: make(chan struct{})}
 	d.workers = workers{
@@ -121,7 +118,7 @@ func Open(options Options) (*Daemon, error) {
 	return d, nil
 }
 
-// Run serves; see the function of the same name. It frees everything before it returns.
+// Run is like the package-level Run. It releases all resources before returning.
 func (d *Daemon) Run(ctx context.Context) error {
 	defer close(d.stopped)
 	defer d.close()
@@ -153,13 +150,12 @@ func (d *Daemon) Run(ctx context.Context) error {
 		return *stored
 	}
 	if errors.Is(err, reactor.ErrClosed) {
-		return nil // told to stop before the reactor ran: that is no failure
+		return nil // stopped before the reactor started
 	}
 	return err
 }
 
-// Inspect runs f on the reactor's goroutine and waits for it: tests and benchmarks look at the cell this
-// way. It reports false when the daemon has stopped.
+// Inspect runs f on the reactor goroutine and waits for it. It returns false if the daemon has stopped.
 func (d *Daemon) Inspect(f func(c *cell.Cell)) bool {
 	done := make(chan struct{})
 	d.inbox.post(func() {
@@ -174,7 +170,7 @@ func (d *Daemon) Inspect(f func(c *cell.Cell)) bool {
 	}
 }
 
-// Command carries out one request as if it came from the command socket, and waits for the answer.
+// Command executes a request as if it came from the control socket and waits for the response.
 func (d *Daemon) Command(request cell.Request) cell.Response {
 	answer := make(chan cell.Response, 1)
 	d.inbox.post(func() {
@@ -188,7 +184,7 @@ func (d *Daemon) Command(request cell.Request) cell.Response {
 	}
 }
 
-// stop ends Run with err. The first reason wins.
+// stop makes Run return err. The first error wins.
 func (d *Daemon) stop(err error) {
 	if err != nil {
 		d.failure.CompareAndSwap(nil, &err)
@@ -204,7 +200,7 @@ func (d *Daemon) open() (err error) {
 	}()
 	var loaded storage.Loaded
 	d.storage, loaded, err = storage.Open(d.options.Directory, storage.Options{
-		Completed: d.stored, Trouble: d.directoryTrouble, Rewrite: d.saveState,
+		Completed: d.stored, OnFault: d.directoryFault, Rewrite: d.saveState,
 		CheckJoining: cell.CheckJoining,
 	})
 	if err != nil {
@@ -231,7 +227,7 @@ func (d *Daemon) open() (err error) {
 	serve := control.DefaultOptions(d.options.Socket, d.handle)
 	serve.OpenStream = d.openStream
 	serve.Log = func(line string) { d.log.printf("%s", line) }
-	serve.Trouble = d.socketTrouble
+	serve.OnFault = d.socketFault
 	d.control, err = control.Listen(serve)
 	if errors.Is(err, control.ErrObstructed) {
 		return &ConfigurationError{err}
@@ -248,8 +244,8 @@ func (d *Daemon) open() (err error) {
 	})
 	d.cell = d.assembly.Cell
 	if len(loaded.Damaged) > 0 {
-		d.showTrouble(cell.AlarmDirectory, strings.Join(loaded.Damaged, "; "),
-			"nothing of the configuration is lost by that; look after the disk", true)
+		d.showFault(cell.AlarmDirectory, strings.Join(loaded.Damaged, "; "),
+			"no configuration was lost; check the disk", true)
 	}
 	d.bindHelpers()
 	d.serveAttachments()
@@ -331,7 +327,7 @@ func (d *Daemon) stored(ticket uint64, err error) {
 	d.inbox.post(func() { d.cell.Stored(d.reactor.Now(), ticket, err) })
 }
 
-// handle carries one request of the command socket to the cell and waits for its answer.
+// handle passes a control request to the cell and waits for the response.
 func (d *Daemon) handle(ctx context.Context, request control.Request) control.Response {
 	switch request.Code {
 	case api.CodeHello:
@@ -361,7 +357,7 @@ func (d *Daemon) handle(ctx context.Context, request control.Request) control.Re
 	select {
 	case r := <-answer:
 		if request.Code == api.CodeLeave && r.Status == api.OK {
-			d.stop(ErrLeft) // closing the storage writes what is queued
+			d.stop(ErrLeft) // closing the storage flushes its queue
 		}
 		return control.Response{Status: r.Status, Payload: r.Payload, Errno: r.Errno, Text: r.Text}
 	case <-ctx.Done():
@@ -369,7 +365,7 @@ func (d *Daemon) handle(ctx context.Context, request control.Request) control.Re
 	}
 }
 
-// hardwareAES: the processor has instructions for AES and for the multiplication of GCM.
+// hardwareAES is true if the CPU accelerates AES-GCM.
 var hardwareAES = cpu.X86.HasAES && cpu.X86.HasPCLMULQDQ && cpu.X86.HasSSE41 || cpu.ARM64.HasAES && cpu.ARM64.HasPMULL
 
 // handler is the reactor's view of the daemon.
@@ -382,7 +378,7 @@ func (h *handler) Datagram(from netip.AddrPort, _ netip.Addr, datagram []byte) {
 	h.cell.Receive(h.reactor.Now(), from, datagram)
 }
 
-// DatagramVia takes what came in on a further socket of a search (F35).
+// DatagramVia handles a datagram from an auxiliary socket.
 func (h *handler) DatagramVia(socket int, from netip.AddrPort, _ netip.Addr, datagram []byte) {
 	if h.started {
 		h.cell.ReceiveVia(h.reactor.Now(), socket, from, datagram)
@@ -407,19 +403,18 @@ func (h *handler) Tick() {
 	h.cell.Tick(h.reactor.Now())
 }
 
-// Deadline is the cell's; the first Tick, due at once, starts it.
+// Deadline returns the cell's deadline. The first Tick is due at once and starts the cell.
 func (h *handler) Deadline() clock.Instant {
 	if !h.started {
 		return 0
 	}
 	deadline := h.cell.Deadline()
 	(*Daemon)(h).greet()
-	h.greeting.due.Store(int64(deadline))
+	h.helloCache.due.Store(int64(deadline))
 	return deadline
 }
 
-// SendFailed hears of datagrams that the kernel refused to send. Only one reason says something lasting:
-// the path is too narrow (F30).
+// SendFailed reports MTU errors to the cell. Other send errors are transient.
 func (h *handler) SendFailed(to netip.AddrPort, reason unix.Errno) {
 	if reason == unix.EMSGSIZE {
 		h.cell.PathTooNarrow(h.reactor.Now(), to)

@@ -257,10 +257,10 @@ func TestStatusNamesDriverAndDirectory(t *testing.T) {
 // Load is read from this very host.
 // Covers: F59.
 func TestLoadOfThisHost(t *testing.T) {
-	before := readProcessorTime()
+	before := readCPUTime()
 	for end := time.Now().Add(60 * time.Millisecond); time.Now().Before(end); {
 	}
-	now := readProcessorTime()
+	now := readCPUTime()
 	if now.total <= before.total || now.since(before) <= 0 || now.since(before) > 10000 {
 		t.Errorf("processor: %+v, %+v: %d", before, now, now.since(before))
 	}
@@ -320,7 +320,7 @@ func TestEverythingIsDeletedUnderARunningDaemon(t *testing.T) {
 		}
 		found := 0
 		for _, alarm := range status.Alarms {
-			if alarm.Severity == "critical" && (strings.Contains(alarm.Text, "written again") || strings.Contains(alarm.Text, "made again")) {
+			if alarm.Severity == "critical" && (strings.Contains(alarm.Text, "written again") || strings.Contains(alarm.Text, "recreated")) {
 				found++
 			}
 		}

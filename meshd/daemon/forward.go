@@ -14,45 +14,44 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// An invocation on a cell without an instance goes by a stream of kind StreamInvoke to one that has some (F144).
-// The stream carries the payload of WASM_INVOKE one way, to its end, and the other way an error number of two
-// bytes, then the outcome or, if the number is not 0, a sentence. The deadline travels in the invocation. A cell
-// that is asked this way asks no further one.
+// A cell with no instance forwards an invocation over a StreamInvoke stream, at most one hop. The request is the
+// WASM_INVOKE payload, which includes the deadline, followed by EOF. The response is a two-byte error number followed
+// by the outcome or, if the number is not 0, a message.
 const (
-	// forwardsMax is how many invocations of other cells this one runs at a time; more are refused as busy.
+	// forwardsMax limits concurrent invocations from other cells. Further ones are rejected as busy.
 	forwardsMax = 64
-	// forwardTries is how many cells are asked, one after the other, as long as none has begun.
+	// forwardTries is the number of cells tried, provided that none has started the invocation.
 	forwardTries = 3
-	// forwardPatience is how long a stream may take in addition to what the other cell grants its worker.
-	forwardPatience = 5 * time.Second
-	// forwardReplyMax bounds an answer: the longest outcome is well below.
+	// forwardTimeout is the time allowed for the stream, on top of the invocation's own timeout.
+	forwardTimeout = 5 * time.Second
+	// forwardReplyMax limits the size of a response.
 	forwardReplyMax = invoke.FrameMax
-	// Sentences behind EBUSY. A cell of an earlier version says none.
-	sentenceBusy     = "the instance has too much to do"
-	sentenceStarting = "the instance is starting"
+	// Messages that accompany EBUSY. Older versions send none.
+	messageBusy     = "the instance is busy"
+	messageStarting = "the instance is starting"
 )
 
-// forwarder is the asking end. All but done belongs to the reactor's goroutine.
+// forwarder is the client side of a forwarded invocation. The reactor goroutine owns all fields except done.
 type forwarder struct {
 	target  wire.CellID
 	stream  *stream.Stream
-	request []byte // what the stream has not taken yet
+	request []byte // unsent data
 	reply   []byte
-	// accepted: the other cell may have begun. Before it accepts, nothing of the request reaches it.
+	// accepted is set once the peer may have started the invocation. No request data reaches it earlier.
 	accepted bool
 	over     bool
-	done     chan forwardEnd // with room for one
+	done     chan forwardEnd // capacity 1
 }
 
-// forwardEnd is how it ended: an answer, or a reason why none came.
+// forwardEnd is the response to a forwarded invocation, or the reason there is none.
 type forwardEnd struct {
 	reply    []byte
 	reason   stream.Reason
 	accepted bool
 }
 
-// forward has an invocation done by another cell, on the client's goroutine: by one with an instance that is ready, as
-// far as is known, before others. began is false if none has begun it; r is then the most telling refusal, if any.
+// forward runs an invocation on another cell, preferring cells with a ready instance. If none started it, began is
+// false and r is the most informative error, if any. It runs on the client's goroutine.
 func (w *workers) forward(ctx context.Context, name string, call *invoke.Invocation) (r control.Response, began bool) {
 	var hosts []wire.CellID
 	if !w.onReactor(ctx, func() { hosts = w.hostsFor(name) }) {
@@ -60,7 +59,7 @@ func (w *workers) forward(ctx context.Context, name string, call *invoke.Invocat
 	}
 	request := invoke.AppendCall(nil, name, call)
 	for _, host := range hosts[:min(len(hosts), forwardTries)] {
-		answer, again := w.forwardTo(ctx, host, name, request, call.Patience()+forwardPatience)
+		answer, again := w.forwardTo(ctx, host, name, request, call.Patience()+forwardTimeout)
 		if !again {
 			return answer, true
 		}
@@ -84,7 +83,7 @@ func (w *workers) hostsFor(name string) []wire.CellID {
 		}
 	}
 	w.forwarded++
-	turn := func(hosts []wire.CellID) []wire.CellID { // not always the same one
+	turn := func(hosts []wire.CellID) []wire.CellID { // rotate to spread the load
 		if len(hosts) < 2 {
 			return hosts
 		}
@@ -94,7 +93,7 @@ func (w *workers) hostsFor(name string) []wire.CellID {
 	return append(turn(ready), turn(others)...)
 }
 
-// forwardTo asks one cell. again says that it did not begin, so another may be asked.
+// forwardTo tries one cell. again is true if the invocation did not start and may be retried elsewhere.
 func (w *workers) forwardTo(ctx context.Context, target wire.CellID, name string, request []byte,
 	patience time.Duration,
 ) (r control.Response, again bool) {
@@ -129,7 +128,7 @@ func (w *workers) forwardTo(ctx context.Context, target wire.CellID, name string
 	return parseForwarded(name, target, end.reply)
 }
 
-// parseForwarded reads the answer of another cell. Its own refusals come before it begins anything.
+// parseForwarded decodes a peer's response. A refusal means that the invocation did not start.
 func parseForwarded(name string, target wire.CellID, reply []byte) (r control.Response, again bool) {
 	errno, outcome := uint16(0), []byte(nil)
 	if len(reply) >= 2 {
@@ -138,12 +137,12 @@ func parseForwarded(name string, target wire.CellID, reply []byte) (r control.Re
 	switch {
 	case len(reply) < 2, errno != 0 && len(outcome) > invoke.TextMax:
 		return control.Response{Status: api.Error, Errno: invoke.ErrorIO,
-			Text: fmt.Sprintf("%s on cell %v: the answer is not understood", name, target)}, false
-	case errno == api.ErrorNotFound && len(outcome) == 0: // it has none, or none any more: that is no reason to tell
+			Text: fmt.Sprintf("%s on cell %v: malformed response", name, target)}, false
+	case errno == api.ErrorNotFound && len(outcome) == 0: // the peer has no instance; not worth reporting
 		return control.Response{}, true
 	case errno == api.ErrorBusy:
 		why := absenceStarting
-		if string(outcome) == sentenceBusy {
+		if string(outcome) == messageBusy {
 			why = absenceBusy
 		}
 		return control.Response{Status: api.Error, Errno: api.ErrorBusy,
@@ -154,7 +153,7 @@ func parseForwarded(name string, target wire.CellID, reply []byte) (r control.Re
 	}
 	if _, err := invoke.ParseOutcome(outcome); err != nil {
 		return control.Response{Status: api.Error, Errno: invoke.ErrorIO,
-			Text: fmt.Sprintf("%s on cell %v: the answer is not understood", name, target)}, false
+			Text: fmt.Sprintf("%s on cell %v: malformed response", name, target)}, false
 	}
 	return control.Response{Status: api.OK, Payload: outcome}, false
 }
@@ -176,7 +175,7 @@ func (f *forwarder) finish(reason stream.Reason) {
 	}
 }
 
-// cancel ends a stream that nobody waits for any more; one that has ended is not harmed.
+// cancel aborts the stream if it is still open.
 func (f *forwarder) cancel() {
 	if f.stream != nil && !f.over {
 		f.over = true
@@ -215,12 +214,12 @@ func (f *forwarder) Readable(s *stream.Stream) {
 // Closed implements stream.Endpoint.
 func (f *forwarder) Closed(_ *stream.Stream, reason stream.Reason) {
 	if reason == stream.ReasonNone {
-		reason = stream.ReasonFailed // the answer's end would have come before
+		reason = stream.ReasonFailed // closed without a complete response
 	}
 	f.finish(reason)
 }
 
-// gather reads what there is, as long as it is not more than limit in all.
+// gather appends the available data to got and returns false if the total exceeds limit.
 func gather(s *stream.Stream, got []byte, limit int) ([]byte, bool) {
 	for piece := s.Peek(); piece != nil; piece = s.Peek() {
 		if len(got)+len(piece) > limit {
@@ -232,18 +231,18 @@ func gather(s *stream.Stream, got []byte, limit int) ([]byte, bool) {
 	return got, true
 }
 
-// forwarded is the end that was asked. All of it belongs to the reactor's goroutine.
+// forwarded is the server side of a forwarded invocation. It is owned by the reactor goroutine.
 type forwarded struct {
 	workers *workers
 	stream  *stream.Stream
 	request []byte
-	reply   []byte // what the stream has not taken yet
+	reply   []byte // unsent data
 	cancel  context.CancelFunc
 	running bool
 	over    bool
 }
 
-// serveForwarded takes an invocation of another cell, on the reactor's goroutine.
+// serveForwarded accepts an invocation from another cell. It runs on the reactor goroutine.
 func (w *workers) serveForwarded(s *stream.Stream) {
 	if w.serving >= forwardsMax {
 		s.Reject(stream.ReasonBusy)
@@ -278,8 +277,7 @@ func (f *forwarded) Readable(s *stream.Stream) {
 	go f.run(ctx, name, call)
 }
 
-// run has the invocation done, on a goroutine of its own: at most forwardsMax of them, each as long as
-// workers.call allows.
+// run executes the invocation on its own goroutine.
 func (f *forwarded) run(ctx context.Context, name string, call *invoke.Invocation) {
 	result, why := f.workers.call(ctx, name, call)
 	var reply []byte
@@ -287,9 +285,9 @@ func (f *forwarded) run(ctx context.Context, name string, call *invoke.Invocatio
 	case why == absenceMissing:
 		reply = binary.BigEndian.AppendUint16(nil, api.ErrorNotFound)
 	case why == absenceBusy:
-		reply = append(binary.BigEndian.AppendUint16(nil, api.ErrorBusy), sentenceBusy...)
+		reply = append(binary.BigEndian.AppendUint16(nil, api.ErrorBusy), messageBusy...)
 	case why == absenceStarting:
-		reply = append(binary.BigEndian.AppendUint16(nil, api.ErrorBusy), sentenceStarting...)
+		reply = append(binary.BigEndian.AppendUint16(nil, api.ErrorBusy), messageStarting...)
 	case result.Errno != 0:
 		reply = binary.BigEndian.AppendUint16(nil, deadlineErrno(result.Errno))
 		reply = append(reply, result.Output[:min(len(result.Output), invoke.TextMax)]...)
@@ -318,7 +316,7 @@ func (f *forwarded) Writable(s *stream.Stream) {
 	}
 }
 
-// Closed implements stream.Endpoint. A function that runs goes on to its end; nobody waits for it.
+// Closed implements stream.Endpoint. A running function completes, and its result is discarded.
 func (f *forwarded) Closed(*stream.Stream, stream.Reason) {
 	f.over = true
 	switch {

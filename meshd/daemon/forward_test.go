@@ -150,11 +150,11 @@ func TestAnotherCellServesWhileTheOwnInstanceCannot(t *testing.T) {
 	}
 	empty := fill(b)
 	_, err = a.invoke("w", "f", "y")
-	refusedWith(t, err, api.ErrorBusy, "this cell has 64 invocations to do already")
+	refusedWith(t, err, api.ErrorBusy, "this cell already has 64 invocations pending")
 	emptyOwn()
 	a.daemon.workers.drop(a.daemon.workers.byInstance[own.actual.ID])
 	_, err = a.invoke("w", "f", "y")
-	refusedWith(t, err, api.ErrorBusy, "on cell "+target.String()+" has 64 invocations to do already")
+	refusedWith(t, err, api.ErrorBusy, "on cell "+target.String()+" already has 64 invocations pending")
 	empty()
 	waitIdle(t, a, b)
 }
@@ -174,7 +174,7 @@ func TestAForwardedCallRunsOnce(t *testing.T) {
 		f.conn.Close()
 	}()
 	_, err := a.invoke("w", "f", "x")
-	refusedWith(t, err, invoke.ErrorGone, "ended while")
+	refusedWith(t, err, invoke.ErrorGone, "exited while")
 	if calls.Load() != 1 {
 		t.Fatalf("%d calls", calls.Load())
 	}

@@ -16,7 +16,7 @@ func FuzzParseForwarded(f *testing.F) {
 	f.Add(invoke.AppendOutcome([]byte{0, 0}, &invoke.Result{Output: []byte("x")}))
 	f.Add([]byte{0})
 	f.Add(binary.BigEndian.AppendUint16(nil, api.ErrorNotFound))
-	f.Add(append(binary.BigEndian.AppendUint16(nil, api.ErrorBusy), sentenceBusy...))
+	f.Add(append(binary.BigEndian.AppendUint16(nil, api.ErrorBusy), messageBusy...))
 	f.Add(append(binary.BigEndian.AppendUint16(nil, invoke.ErrorIO), "it\ntrapped\x1b[2J"...))
 	f.Fuzz(func(t *testing.T, reply []byte) {
 		response, again := parseForwarded("f", 0xabc, reply)
@@ -44,7 +44,7 @@ func FuzzLoad(f *testing.F) {
 	f.Add([]byte("cpu 9 x -3"), []byte("MemAvailable: 5 MemTotal: 3"))
 	f.Fuzz(func(t *testing.T, stat, meminfo []byte) {
 		now := parseProcessorTime(stat)
-		if share := now.since(processorTime{}); share < 0 || share > 10_000 {
+		if share := now.since(cpuTime{}); share < 0 || share > 10_000 {
 			t.Fatalf("%q is %d of 10000", stat, share)
 		}
 		if share := now.since(now); share != 0 {

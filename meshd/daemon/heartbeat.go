@@ -6,15 +6,15 @@ import (
 	"colloid.net/ipc/runnerpb"
 )
 
-// A helper that hangs keeps its connection. It is asked something every helperInterval and has to acknowledge it; one
-// that owes an answer at helperMissed looks in a row, 10 to 15 s, does not work. All commands count, but only looks of
-// this process are counted: after a pause of the whole host or cell both begin anew.
+// A hung helper keeps its connection open, so meshd sends a heartbeat every helperInterval. The helper is unresponsive
+// after helperMissed consecutive checks with an unacknowledged command. Counting checks instead of elapsed time avoids
+// false alarms after the host is suspended.
 const (
 	helperInterval = 5 * time.Second
 	helperMissed   = 2
 )
 
-// watchHelper looks after runnerd until the daemon stops.
+// watchHelper sends heartbeats to runnerd until the daemon stops.
 func (d *Daemon) watchHelper() {
 	ticker := time.NewTicker(helperInterval)
 	defer ticker.Stop()
@@ -31,8 +31,7 @@ func (d *Daemon) watchHelper() {
 	}
 }
 
-// look counts the answers that are owed and asks again. It does not ask while one is owed: the ring stays empty for
-// what matters.
+// look counts a missed acknowledgment, or sends a heartbeat if none is outstanding.
 func (h *helper) look(d *Daemon) {
 	if h.link == nil || !h.takesHost {
 		return // a helper of another version does not acknowledge
@@ -52,22 +51,22 @@ func (h *helper) look(d *Daemon) {
 	}
 }
 
-// acknowledged notes that the helper has carried out what was sent up to a sequence.
+// acknowledged records that the helper has processed all commands up to sequence.
 func (h *helper) acknowledged(d *Daemon, sequence uint64) {
 	if sequence > h.sequence {
-		return // it cannot have seen that; nothing follows from it
+		return // never sent; ignore it
 	}
 	silent := h.missed >= helperMissed
 	h.missed, h.asked = 0, time.Time{}
 	if sequence < h.sequence {
-		h.asked = time.Now() // it works, and owes more
+		h.asked = time.Now() // making progress, with more outstanding
 	}
 	if silent {
 		d.cell.HelperAnswers(d.reactor.Now())
 	}
 }
 
-// tellHost says where the instances answer.
+// tellHost sends runnerd the address of this cell's endpoints.
 func (h *helper) tellHost() {
 	if h.link != nil && h.takesHost {
 		h.command(&runnerpb.Command{Body: &runnerpb.Command_Host{Host: &runnerpb.Host{Address: h.address}}})

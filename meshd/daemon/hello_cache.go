@@ -11,40 +11,39 @@ import (
 	"colloid.net/meshd/control"
 )
 
-// greetingPatience is how late the reactor's goroutine may be before HELLO waits for it: the answer says that the
-// cell works, not only that its command socket does.
-const greetingPatience = time.Second
+// helloCacheGrace is how late the reactor may be before HELLO bypasses the cache. A reply must show that the cell
+// works, not just the control socket.
+const helloCacheGrace = time.Second
 
-// greeting is the answer to HELLO as the cell would give it. It changes a few times in the life of a daemon, so the
-// reactor's goroutine leaves it here instead of being woken for each.
-type greeting struct {
-	phase   cell.Phase // of the reactor's goroutine, as joining
+// helloCache holds the HELLO reply, which rarely changes, so that HELLO need not wake the reactor.
+type helloCache struct {
+	phase   cell.Phase // phase and joining are for the reactor goroutine only
 	joining string
 
 	reply atomic.Pointer[[]byte] // nil = none yet
-	due   atomic.Int64           // the clock.Instant by which the reactor's goroutine looks after it again
+	due   atomic.Int64           // clock.Instant of the reactor's next refresh
 }
 
-// greet renews the greeting if something has changed. It runs on the reactor's goroutine, after all that changes the
-// cell and before the answers to commands.
+// greet refreshes the HELLO cache. It runs on the reactor goroutine, after changes to the cell and before command
+// replies.
 func (d *Daemon) greet() {
-	g := &d.greeting
+	g := &d.helloCache
 	phase, joining := d.cell.Phase(), d.cell.Joining()
 	if g.reply.Load() != nil && phase == g.phase && joining == g.joining {
 		return
 	}
 	raw, err := json.Marshal(d.cell.Hello())
 	if err != nil {
-		return // HELLO asks the cell then, which says so
+		return // HELLO falls back to the cell, which reports the error
 	}
 	g.phase, g.joining = phase, joining
 	g.reply.Store(&raw)
 }
 
-// answerHello answers HELLO on its client's goroutine; false: the cell must be asked.
+// answerHello returns the cached HELLO reply, or false if it is missing or stale.
 func (d *Daemon) answerHello() (control.Response, bool) {
-	reply := d.greeting.reply.Load()
-	if reply == nil || d.reactor.Now() > clock.Instant(d.greeting.due.Load()).Add(greetingPatience) {
+	reply := d.helloCache.reply.Load()
+	if reply == nil || d.reactor.Now() > clock.Instant(d.helloCache.due.Load()).Add(helloCacheGrace) {
 		return control.Response{}, false
 	}
 	return control.Response{Status: api.OK, Payload: *reply}, true

@@ -24,26 +24,26 @@ type helper struct {
 	buffer   []byte
 	address  []byte
 	cellID   uint64
-	// descriptors are those that runnerd passes beside the rings; they live as long as the link.
+	// descriptors holds the file descriptors passed by runnerd over this link.
 	descriptors  *ring.Descriptors
-	channel      uint64    // of the last Attach
-	takesHost    bool      // it acknowledges Host, see watchHelper
-	takesCheck   bool      // it knows a Start that only asks
-	takesPrepare bool      // it knows a Start that only prepares
-	asked        time.Time // when the first command was sent that it has not, zero = none
-	missed       int       // looks in a row that found it owing an answer
+	channel      uint64    // ID of the last Attach
+	takesHost    bool      // runnerd acknowledges Host commands; see watchHelper
+	takesCheck   bool      // runnerd supports admission checks
+	takesPrepare bool      // runnerd supports prefetching
+	asked        time.Time // when the oldest unacknowledged command was sent, or zero
+	missed       int       // consecutive checks with an unacknowledged command
 }
 
-// helperEventsPerWake bounds the records handled before the reactor looks at its socket again.
+// helperEventsPerWake limits the records handled before the reactor returns to its socket.
 const helperEventsPerWake = 256
 
-// serveSupply takes connections from the launcher until the launcher is gone.
+// serveSupply receives helper connections from the launcher until it exits.
 func (d *Daemon) serveSupply() {
 	for {
 		name, connection, err := d.supply.Next()
 		switch {
 		case errors.Is(err, launch.ErrMalformed):
-			d.log.printf("supply socket: %v", err)
+			d.log.printf("launcher socket: %v", err)
 			continue
 		case errors.Is(err, io.EOF):
 			d.log.printf("the launcher is gone: stopping")
@@ -56,7 +56,7 @@ func (d *Daemon) serveSupply() {
 	}
 }
 
-// programEnded carries what the launcher saw to the cell.
+// programEnded forwards a launcher exit notice to the cell.
 func (d *Daemon) programEnded(n launch.Notice) {
 	notice := cell.ProgramNotice{Program: n.Program, Ends: n.Ends, Window: time.Duration(n.WindowSeconds) * time.Second,
 		Ago: time.Duration(n.AgoSeconds) * time.Second, Reason: n.Reason, Down: n.Down}
@@ -69,7 +69,7 @@ func (d *Daemon) connect(name string, connection *net.UnixConn) {
 		return
 	}
 	if name != "runnerd" {
-		d.log.printf("supply socket: no use for helper %q", name)
+		d.log.printf("launcher socket: unknown helper %q", name)
 		connection.Close()
 		return
 	}
@@ -94,7 +94,7 @@ func (h *helper) attach(d *Daemon, link *ring.Link) {
 	h.takesHost, h.takesCheck, h.takesPrepare, h.asked, h.missed = false, false, false, time.Time{}, 0
 	go func() {
 		if err := receiveDescriptors(link, descriptors); err != io.EOF {
-			d.log.printf("runnerd: connection ended: %v", err)
+			d.log.printf("runnerd: connection closed: %v", err)
 		}
 		d.inbox.post(func() {
 			if h.link == link {
@@ -105,7 +105,7 @@ func (h *helper) attach(d *Daemon, link *ring.Link) {
 	h.drain(d, link)
 }
 
-// receiveDescriptors takes what runnerd passes until the link ends, and says why it did.
+// receiveDescriptors receives descriptors from runnerd until the link fails, and returns the error.
 func receiveDescriptors(link *ring.Link, descriptors *ring.Descriptors) error {
 	for {
 		tag, file, err := link.ReceiveDescriptor()
@@ -132,8 +132,8 @@ func (h *helper) detach(d *Daemon) {
 	d.cell.HelperGone(d.reactor.Now())
 }
 
-// drain handles what runnerd published. The ring is only trusted to carry bytes; a record that does not
-// parse ends the connection, and the launcher makes a new one with a restarted helper.
+// drain handles pending events from runnerd. A malformed record closes the connection, and the launcher restarts the
+// helper.
 func (h *helper) drain(d *Daemon, link *ring.Link) {
 	if h.link != link {
 		return
@@ -154,7 +154,7 @@ func (h *helper) drain(d *Daemon, link *ring.Link) {
 			err = h.deliver(d, &event)
 		}
 		if err != nil {
-			d.log.printf("runnerd: connection ended: %v", err)
+			d.log.printf("runnerd: connection closed: %v", err)
 			h.detach(d)
 			return
 		}
@@ -311,7 +311,7 @@ func (h *helper) Do(action reconcile.Action) bool {
 	return h.command(command)
 }
 
-// command sends one command; false means "not now". There must be a link.
+// command sends a command and returns false if the ring is full. The helper must be connected.
 func (h *helper) command(command *runnerpb.Command) bool {
 	command.Sequence = h.sequence + 1
 	record, err := proto.Marshal(command)

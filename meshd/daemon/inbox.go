@@ -2,11 +2,9 @@ package daemon
 
 import "sync"
 
-// inbox holds closures for the reactor's goroutine, in order. Its length is bounded by its sources:
-// 160 clients of the command socket with one request each, at most forwardsMax invocations of other cells, the
-// storage calls of the cell (at most 256 writes of people, plus its own facts), one event per helper connection, at
-// most invoke.RequestsMax requests of each worker, and for each of at most 96 times 64 streams of clients one of
-// each kind: opening, written data, resumption, end.
+// inbox is a FIFO queue of closures for the reactor goroutine. It has no limit of its own because every source is
+// bounded: control clients and their streams, forwarded invocations, storage calls, helper connections and worker
+// requests.
 type inbox struct {
 	wake func()
 
@@ -15,7 +13,7 @@ type inbox struct {
 	spare   []func() // used by run only
 }
 
-// attach says how the reactor is woken. What was posted before waits for it.
+// attach sets the function that wakes the reactor. Closures posted earlier stay queued.
 func (b *inbox) attach(wake func()) {
 	b.mutex.Lock()
 	b.wake = wake
@@ -37,7 +35,7 @@ func (b *inbox) post(f func()) {
 	}
 }
 
-// run calls what was posted. Closures posted meanwhile run at the next wake.
+// run calls the queued closures. Those posted meanwhile run at the next wakeup.
 func (b *inbox) run() {
 	b.mutex.Lock()
 	b.waiting, b.spare = b.spare[:0], b.waiting

@@ -10,20 +10,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// loadInterval is how often the host's load is sampled (SPEC-REVIEW Part 1 section 5.4).
+// loadInterval is how often the host's load is sampled.
 const loadInterval = 5 * time.Second
 
-// sampleLoad feeds the cell with the load of the host until the daemon stops. What cannot be read counts
-// as zero: these figures are for people.
+// sampleLoad reports host load to the cell until the daemon stops. Unreadable values count as zero, since they are only
+// displayed.
 func (d *Daemon) sampleLoad() {
 	ticker := time.NewTicker(loadInterval)
 	defer ticker.Stop()
-	var before processorTime
+	var before cpuTime
 	for round := 0; ; round++ {
 		if round%linkRounds == 1 {
 			d.checkLinks()
 		}
-		now := readProcessorTime()
+		now := readCPUTime()
 		sample := cell.HostLoad{CPU: now.since(before), Memory: memoryInUse(), Disk: diskInUse(d.options.Directory)}
 		if before.total != 0 {
 			d.inbox.post(func() { d.cell.Load(d.reactor.Now(), sample) })
@@ -37,10 +37,10 @@ func (d *Daemon) sampleLoad() {
 	}
 }
 
-// processorTime is the first line of /proc/stat, in ticks.
-type processorTime struct{ total, idle uint64 }
+// cpuTime is the first line of /proc/stat, in ticks.
+type cpuTime struct{ total, idle uint64 }
 
-func readProcessorTime() (t processorTime) {
+func readCPUTime() (t cpuTime) {
 	raw, err := os.ReadFile("/proc/stat")
 	if err != nil {
 		return t
@@ -48,10 +48,10 @@ func readProcessorTime() (t processorTime) {
 	return parseProcessorTime(raw)
 }
 
-func parseProcessorTime(raw []byte) (t processorTime) {
+func parseProcessorTime(raw []byte) (t cpuTime) {
 	line, _, _ := bytes.Cut(raw, []byte("\n"))
 	for i, field := range bytes.Fields(line) {
-		if i == 0 || i > 8 { // the name; guest time is contained in user time
+		if i == 0 || i > 8 { // skip the label and guest time, which user time includes
 			continue
 		}
 		ticks, _ := strconv.ParseUint(string(field), 10, 64)
@@ -64,7 +64,7 @@ func parseProcessorTime(raw []byte) (t processorTime) {
 }
 
 // since returns the share of busy time after before, in hundredths of a percent.
-func (t processorTime) since(before processorTime) int {
+func (t cpuTime) since(before cpuTime) int {
 	total, idle := t.total-before.total, t.idle-before.idle
 	if t.total <= before.total || idle > total {
 		return 0
@@ -80,7 +80,7 @@ func memoryInUse() int {
 	return parseMemory(raw)
 }
 
-// parseMemory gives the share of memory in use, in hundredths of a percent, 0 where it is not known.
+// parseMemory returns memory usage in hundredths of a percent, or 0 if unknown.
 func parseMemory(raw []byte) int {
 	total, available := memoryLine(raw, "MemTotal:"), memoryLine(raw, "MemAvailable:")
 	if total == 0 || available > total {

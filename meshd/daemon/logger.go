@@ -8,14 +8,13 @@ import (
 	"colloid.net/meshd/cell"
 )
 
-// logger writes lines to standard error, where the launcher or the journal picks them up. The wall clock
-// appears here and nowhere else (F11).
+// logger writes timestamped lines to standard error.
 type logger struct {
 	out   *log.Logger
 	debug bool
 }
 
-// debugVariable has the daemon print what is of interest only when something is looked into, unless it is empty.
+// debugVariable is the environment variable that enables debug logging.
 const debugVariable = "COLLOID_DEBUG"
 
 func newLogger(quiet bool) *logger {

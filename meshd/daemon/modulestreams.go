@@ -12,10 +12,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A module opens streams to functions of other modules with colloid_stream_open (section 13.5). It asks for each
-// step with a request (ipc/invoke), and the answer comes when the step is done; so nothing is buffered here but the
-// one chunk that is being written, and the stream's window holds back whoever is faster. Only streams of kind
-// StreamInvoke may be opened: the others give people a look into instances, which modules have no business with.
+// Modules call other modules through colloid_stream_open. Each operation is a request (see ipc/invoke) that is answered
+// on completion, so only one chunk is buffered and the stream window provides backpressure. Modules may open only
+// StreamInvoke streams; the other types give operator access to instances.
 
 // moduleStreamsMax bounds the streams of all modules of this cell, of the 256 that a cell may have.
 const moduleStreamsMax = 64
@@ -24,21 +23,21 @@ const moduleStreamsMax = 64
 type moduleStream struct {
 	owner  *workers
 	worker *worker
-	conn   *invoke.Conn // that it belongs to
-	name   string       // of the workload at the other end
+	conn   *invoke.Conn // the owning worker connection
+	name   string       // target workload
 	hosts  []wire.CellID
 	stream *stream.Stream
 	number uint16
 
 	accepted bool
-	over     bool          // Closed has come
-	reason   stream.Reason // why
+	over     bool          // Closed was called
+	reason   stream.Reason // why it closed
 
-	opening chan *invoke.Answer // who waits for the other end, nil = nobody; all have room for one
+	opening chan *invoke.Answer // pending operations, or nil; each has capacity 1
 	reading chan *invoke.Answer
-	limit   int // of reading
+	limit   int // size of the pending read
 	writing chan *invoke.Answer
-	data    []byte // of writing, what the stream has not taken yet
+	data    []byte // unsent data of the pending write
 }
 
 // streamRequest carries out one request about a stream, on a goroutine of its own.
@@ -48,7 +47,7 @@ func (w *workers) streamRequest(to *worker, conn *invoke.Conn, request *invoke.R
 		w.mutex.Lock()
 		current := to.conn == conn
 		w.mutex.Unlock()
-		if !current { // what it had was ended, and nothing must come after that
+		if !current { // the connection's streams have already been closed
 			done <- &invoke.Answer{Errno: invoke.ErrorGone}
 			return
 		}
@@ -62,7 +61,7 @@ func (w *workers) streamRequest(to *worker, conn *invoke.Conn, request *invoke.R
 	}
 }
 
-// streamStep begins a step; done gets the answer, at once or when the stream allows it.
+// streamStep starts a stream operation and sends the result to done when it completes.
 func (w *workers) streamStep(to *worker, conn *invoke.Conn, request *invoke.Request, done chan *invoke.Answer) {
 	if request.Operation == invoke.OperationStreamOpen {
 		w.openStream(to, conn, request, done)
@@ -86,13 +85,13 @@ func (w *workers) streamStep(to *worker, conn *invoke.Conn, request *invoke.Requ
 	case request.Operation == invoke.OperationStreamClose:
 		m.drop(stream.ReasonCanceled)
 		done <- &invoke.Answer{}
-	default: // an honest worker waits for the step before
+	default: // a well-behaved worker waits for the previous operation
 		done <- &invoke.Answer{Errno: invoke.ErrorBusy}
 	}
 }
 
-// openStream opens a stream to an instance of another module: one of this cell if there is one, else of up to
-// forwardTries cells, one after the other until one accepts.
+// openStream opens a stream to another module. It prefers a local instance and otherwise tries up to forwardTries
+// cells.
 func (w *workers) openStream(to *worker, conn *invoke.Conn, request *invoke.Request, done chan *invoke.Answer) {
 	name := bareName(request.Key)
 	hosts := w.hosts(state.PrefixWasm + name)
@@ -115,7 +114,7 @@ func (w *workers) openStream(to *worker, conn *invoke.Conn, request *invoke.Requ
 		others := w.hostsFor(name)
 		hosts = append([]wire.CellID{own}, others...)
 		if len(others) > 0 && w.daemon.cell.Serves(name, own) < w.daemon.cell.Serves(name, others[0]) {
-			hosts = others // one that is ready is better than the own one that is not
+			hosts = others // prefer a ready remote instance to an unready local one
 		}
 	} else if others := w.hostsFor(name); len(others) > 0 {
 		hosts = others
@@ -131,7 +130,7 @@ func (w *workers) openStream(to *worker, conn *invoke.Conn, request *invoke.Requ
 	m.next(stream.ReasonNotFound)
 }
 
-// next asks the next cell; reason is why there is no other.
+// next tries the next cell, or fails with reason if none is left.
 func (m *moduleStream) next(reason stream.Reason) {
 	for len(m.hosts) > 0 {
 		host := m.hosts[0]
@@ -148,12 +147,12 @@ func (m *moduleStream) next(reason stream.Reason) {
 	m.forget()
 }
 
-// end remembers that nothing more happens and answers who waits.
+// end marks the stream as closed and completes its pending operations.
 func (m *moduleStream) end(reason stream.Reason) {
 	m.over, m.reason = true, reason
 	errno := errnoOfReason(reason)
 	if errno == 0 {
-		errno = invoke.ErrorGone // of what can no longer be done
+		errno = invoke.ErrorGone // for operations that can no longer complete
 	}
 	for _, waiting := range []*chan *invoke.Answer{&m.opening, &m.writing} {
 		if *waiting != nil {
@@ -165,7 +164,7 @@ func (m *moduleStream) end(reason stream.Reason) {
 	m.pumpRead()
 }
 
-// forget takes the stream from its worker.
+// forget removes the stream from its worker.
 func (m *moduleStream) forget() {
 	if m.worker.streams[m.number] == m {
 		delete(m.worker.streams, m.number)
@@ -173,7 +172,7 @@ func (m *moduleStream) forget() {
 	}
 }
 
-// drop ends the stream for its module, whatever it is doing.
+// drop aborts the stream.
 func (m *moduleStream) drop(reason stream.Reason) {
 	m.forget()
 	if !m.over {
@@ -183,7 +182,7 @@ func (m *moduleStream) drop(reason stream.Reason) {
 	}
 }
 
-// endStreams ends the streams of a connection that has ended.
+// endStreams aborts the streams of a closed connection.
 func (w *workers) endStreams(of *worker, conn *invoke.Conn) {
 	for _, m := range of.streams {
 		if m.conn == conn {
@@ -192,14 +191,14 @@ func (w *workers) endStreams(of *worker, conn *invoke.Conn) {
 	}
 }
 
-// pumpRead answers a read if there is something to say.
+// pumpRead completes the pending read if there is data, EOF or an error.
 func (m *moduleStream) pumpRead() {
 	if m.reading == nil {
 		return
 	}
 	answer := &invoke.Answer{}
 	if m.over {
-		answer.Errno = errnoOfReason(m.reason) // 0: the end, no bytes
+		answer.Errno = errnoOfReason(m.reason) // 0 with no data means EOF
 	} else {
 		block := make([]byte, m.limit)
 		n, err := m.stream.Read(block)
@@ -207,7 +206,7 @@ func (m *moduleStream) pumpRead() {
 		case n > 0:
 			answer.Value = block[:n]
 		case err == nil:
-			return // it waits
+			return // keep waiting
 		case !errors.Is(err, io.EOF):
 			answer.Errno = invoke.ErrorGone
 		}
@@ -216,7 +215,7 @@ func (m *moduleStream) pumpRead() {
 	m.reading = nil
 }
 
-// pumpWrite answers a write once the stream has taken all of it.
+// pumpWrite completes the pending write once the stream has accepted all of it.
 func (m *moduleStream) pumpWrite() {
 	if m.writing == nil {
 		return
@@ -255,14 +254,14 @@ func (m *moduleStream) Writable(*stream.Stream) { m.pumpWrite() }
 func (m *moduleStream) Closed(_ *stream.Stream, reason stream.Reason) {
 	switch {
 	case m.over: // the module has closed it
-	case !m.accepted: // it did not begin there
+	case !m.accepted: // the invocation did not start there
 		m.next(reason)
 	default:
 		m.end(reason)
 	}
 }
 
-// errnoOfReason translates why a stream ended, 0 for an orderly end.
+// errnoOfReason converts a close reason to an error number; a normal close is 0.
 func errnoOfReason(reason stream.Reason) uint16 {
 	switch reason {
 	case stream.ReasonNone:

@@ -7,24 +7,24 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// linkRounds is how many samples of load go by between two looks at the links: ten seconds.
+// linkRounds is the number of load samples between MTU checks.
 const linkRounds = 2
 
-// Bytes that the network puts around a datagram.
+// IP and UDP header sizes.
 const (
 	headersVersion4 = 20 + 8
 	headersVersion6 = 40 + 8
 )
 
-// checkLinks tells the cell of a link of this host that does not carry a full datagram. Waiting until one is
-// sent would not do: those that come this way are lost without an error anywhere (F30).
+// checkLinks reports a local link whose MTU is too small. Send errors are not enough, because oversized incoming
+// datagrams are dropped silently.
 func (d *Daemon) checkLinks() {
-	name, mtu, need := narrowLink(*d.addresses.Load())
+	name, mtu, need := lowMTULink(*d.addresses.Load())
 	d.inbox.post(func() { d.cell.LinkTooNarrow(d.reactor.Now(), name, mtu, need) })
 }
 
-// narrowLink finds a link with one of the addresses and too small an MTU; no name: there is none.
-func narrowLink(addresses []netip.Addr) (name string, mtu, need int) {
+// lowMTULink returns a link that has one of the addresses and too small an MTU. name is empty if there is none.
+func lowMTULink(addresses []netip.Addr) (name string, mtu, need int) {
 	links, err := net.Interfaces()
 	if err != nil {
 		return "", 0, 0

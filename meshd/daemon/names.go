@@ -14,27 +14,27 @@ import (
 )
 
 const (
-	// namesKept is how long a table of names is used before the cell is asked again.
+	// namesKept is how long the DNS table is cached.
 	namesKept = 200 * time.Millisecond
-	// namesPatience is how long a query waits for a table; then it gets the one before.
-	namesPatience = time.Second
-	// namesOverlap is how long sockets of an earlier runnerd are still read when there are newer ones.
+	// namesTimeout is how long a query waits for a fresh table before using the old one.
+	namesTimeout = time.Second
+	// namesOverlap is how long old sockets are served after a new runnerd replaces them.
 	namesOverlap = time.Second
-	// namesChannel marks tags of descriptors that are not the workers'.
+	// namesChannel is the channel bit that distinguishes DNS sockets from worker connections.
 	namesChannel = 1 << 63
 )
 
-// nameService answers the names of workloads to the containers of this host, on sockets that runnerd passes.
-// It goes on without runnerd. Its fields but the table belong to the reactor's goroutine.
+// nameService serves DNS to local containers on sockets passed by runnerd, and keeps running while runnerd is down. The
+// reactor goroutine owns all fields except the table.
 type nameService struct {
 	daemon     *Daemon
 	server     *resolver.Server
 	generation uint64
-	linked     bool // the sockets are of the present link
+	linked     bool // the sockets came from the current runnerd
 	channel    uint64
 	asked      map[uint64]*runnerpb.Resolver
 
-	refresh sync.Mutex // one asks the cell at a time
+	refresh sync.Mutex // serializes table refreshes
 	table   atomic.Pointer[datedTable]
 }
 
@@ -43,7 +43,7 @@ type datedTable struct {
 	made time.Time
 }
 
-// network takes what runnerd says of the network of its containers.
+// network handles runnerd's report of the container network.
 func (n *nameService) network(h *helper, m *runnerpb.Network) error {
 	ranges, err := rangesOf(m)
 	if err != nil {
@@ -92,18 +92,18 @@ func rangesOf(m *runnerpb.Network) ([]netip.Prefix, error) {
 	return list, nil
 }
 
-// ask asks runnerd for a socket, until there is one or the server has been replaced.
+// ask requests a socket from runnerd, retrying until it succeeds or the server is replaced.
 func (n *nameService) ask(server *resolver.Server, wanted *runnerpb.Resolver) {
 	h := &n.daemon.helper
 	if n.server != server || h.link == nil {
-		return // the next Network of the next runnerd begins anew
+		return // retried when the next runnerd reports its network
 	}
 	n.channel++
 	channel := namesChannel | n.channel
 	n.asked[channel] = wanted
 	h.descriptors.Claim(channel, func(file *os.File) {
 		if err := server.Serve(file, wanted.Stream); err != nil {
-			n.daemon.log.printf("names for containers: %v", err)
+			n.daemon.log.printf("container DNS: %v", err)
 		}
 	})
 	sent := h.command(&runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: &runnerpb.Attach{
@@ -114,7 +114,7 @@ func (n *nameService) ask(server *resolver.Server, wanted *runnerpb.Resolver) {
 	}
 }
 
-// again asks for a socket once more, after a while.
+// again retries a socket request after a delay.
 func (n *nameService) again(channel uint64) {
 	wanted, server := n.asked[channel], n.server
 	delete(n.asked, channel)
@@ -125,14 +125,14 @@ func (n *nameService) again(channel uint64) {
 	time.AfterFunc(attachRetry, func() { n.daemon.inbox.post(func() { n.ask(server, wanted) }) })
 }
 
-// attached takes runnerd's answer; sockets come by themselves.
+// attached handles runnerd's response. The sockets arrive separately.
 func (n *nameService) attached(answer *runnerpb.Attached) {
 	if answer.Error != "" && answer.Channel&namesChannel != 0 {
 		n.again(answer.Channel)
 	}
 }
 
-// detached notes that runnerd has gone. Its sockets are still heard.
+// detached records that runnerd disconnected. Its sockets remain in use.
 func (n *nameService) detached() { n.linked = false }
 
 func (n *nameService) close() {
@@ -141,7 +141,7 @@ func (n *nameService) close() {
 	}
 }
 
-// current gives a table that is young enough. It is called on goroutines of the server.
+// current returns a recent table. It is called from the server's goroutines.
 func (n *nameService) current(gateways []netip.Addr) *names.Table {
 	if t := n.table.Load(); t != nil && time.Since(t.made) < namesKept {
 		return t.Table
@@ -154,7 +154,7 @@ func (n *nameService) current(gateways []netip.Addr) *names.Table {
 	}
 	fresh := make(chan *names.Table, 1)
 	n.daemon.inbox.post(func() { fresh <- names.NewTable(n.daemon.cell.Names(gateways)) })
-	timer := time.NewTimer(namesPatience)
+	timer := time.NewTimer(namesTimeout)
 	defer timer.Stop()
 	select {
 	case t := <-fresh:
@@ -169,7 +169,7 @@ func (n *nameService) current(gateways []netip.Addr) *names.Table {
 	return names.NewTable(nil)
 }
 
-// ownAddress reads an address that runnerd gave an instance; what is none counts as the cell's.
+// ownAddress decodes an instance address from runnerd. An invalid one means that the instance uses the cell's.
 func ownAddress(raw []byte) netip.Addr {
 	a, ok := netip.AddrFromSlice(raw)
 	if !ok || a.IsUnspecified() || a.IsMulticast() || a.IsLoopback() {

@@ -18,15 +18,15 @@ import (
 	natpmp "github.com/jackpal/go-nat-pmp"
 )
 
-// Times of port mapping.
+// Port mapping intervals.
 const (
-	mapLifetime = time.Hour        // asked for; routers may give less
-	mapPatience = 3 * time.Second  // for one answer of a router
-	mapRetry    = 10 * time.Minute // after a failure; routers get replaced
-	mapStart    = 5 * time.Second  // the cell comes first
+	mapLifetime = time.Hour        // requested; the gateway may grant less
+	mapTimeout  = 3 * time.Second  // per gateway response
+	mapRetry    = 10 * time.Minute // after a failure
+	mapStart    = 5 * time.Second  // initial delay, to let the cell start first
 )
 
-// mapping is a port that a router opened.
+// mapping is a port mapping on the NAT gateway.
 type mapping struct {
 	address  netip.AddrPort
 	lifetime time.Duration
@@ -34,8 +34,8 @@ type mapping struct {
 	remove   func()
 }
 
-// mapPort keeps a port of the router open, where the host is on a private network behind one that offers it
-// (PCP, else NAT-PMP, else UPnP). It runs beside the cell: routers take seconds to answer, or do not.
+// mapPort maintains a port mapping on the NAT gateway, trying PCP, NAT-PMP and UPnP in that order. It has its own
+// goroutine because gateways can be slow.
 func (d *Daemon) mapPort(ctx context.Context) {
 	var held *mapping
 	asker := newAsker(d.reactor.LocalAddress())
@@ -71,9 +71,9 @@ func (d *Daemon) setMapped(found *mapping, err error) {
 	var addresses []netip.AddrPort
 	if found != nil {
 		addresses = []netip.AddrPort{found.address}
-		d.log.printf("the router opened %v for this cell (%s)", found.address, found.protocol)
+		d.log.printf("the NAT gateway mapped %v to this cell (%s)", found.address, found.protocol)
 	} else {
-		d.log.printf("the router does not keep its port open any more: %v", err)
+		d.log.printf("cannot renew the port mapping: %v", err)
 	}
 	d.inbox.post(func() {
 		if d.started {
@@ -82,12 +82,12 @@ func (d *Daemon) setMapped(found *mapping, err error) {
 	})
 }
 
-var errNoRouter = errors.New("no router on a private network")
+var errNoRouter = errors.New("no default gateway on a private network")
 
-// asker asks the default router for a port.
+// asker requests port mappings from the default gateway.
 type asker struct {
 	bound netip.AddrPort
-	nonce pcp.Nonce // by which a router knows that it is the same host that asks again
+	nonce pcp.Nonce // identifies this host when renewing
 }
 
 func newAsker(bound netip.AddrPort) *asker {
@@ -96,7 +96,7 @@ func newAsker(bound netip.AddrPort) *asker {
 	return a
 }
 
-// openPort asks for a port, or for more time for the one that is held.
+// openPort requests a mapping, or renews held.
 func (a *asker) openPort(ctx context.Context, held *mapping) (*mapping, error) {
 	table, err := os.Open("/proc/thread-self/net/route")
 	if err != nil {
@@ -126,17 +126,17 @@ func (a *asker) openPort(ctx context.Context, held *mapping) (*mapping, error) {
 		}
 		if address := found.address.Addr(); !address.IsGlobalUnicast() || address.IsPrivate() || sharedSpace.Contains(address) {
 			found.remove()
-			return nil, fmt.Errorf("the router itself has the private address %v", address)
+			return nil, fmt.Errorf("the gateway itself has the private address %v", address)
 		}
 		return found, nil
 	}
 	return nil, errors.Join(problems...)
 }
 
-// sharedSpace are the addresses that providers give routers behind one of their own (RFC 6598).
+// sharedSpace is the carrier-grade NAT range (RFC 6598).
 var sharedSpace = netip.MustParsePrefix("100.64.0.0/10")
 
-// defaultGateway reads the kernel's routing table. Only a router on a private network is asked for anything.
+// defaultGateway returns the default gateway in the routing table, if it has a private address.
 func defaultGateway(table io.Reader) (netip.Addr, error) {
 	lines := bufio.NewScanner(table)
 	for lines.Scan() {
@@ -148,7 +148,7 @@ func defaultGateway(table io.Reader) (netip.Addr, error) {
 		if err != nil || len(raw) != 4 {
 			continue
 		}
-		slices.Reverse(raw) // the kernel prints the number as a little-endian machine holds it
+		slices.Reverse(raw) // printed in little-endian order
 		if gateway := netip.AddrFrom4([4]byte(raw)); gateway.IsPrivate() {
 			return gateway, nil
 		}
@@ -156,7 +156,7 @@ func defaultGateway(table io.Reader) (netip.Addr, error) {
 	return netip.Addr{}, errNoRouter
 }
 
-// localAddress is the address of this host on the router's network.
+// localAddress returns this host's address on the gateway's network.
 func localAddress(gateway, bound netip.Addr) (netip.Addr, error) {
 	if !bound.IsUnspecified() {
 		if !bound.IsPrivate() {
@@ -173,7 +173,7 @@ func localAddress(gateway, bound netip.Addr) (netip.Addr, error) {
 		switch {
 		case !address.Is4():
 		case !address.IsPrivate():
-			return netip.Addr{}, errNoRouter // reachable as it is
+			return netip.Addr{}, errNoRouter // no mapping needed
 		case !best.IsValid() || address.As4()[0] == gateway.As4()[0] && address.As4()[1] == gateway.As4()[1]:
 			best = address
 		}
@@ -197,7 +197,7 @@ func (a *asker) openPCP(ctx context.Context, gateway netip.Addr, held *mapping) 
 	return &mapping{
 		address: found.External, lifetime: found.Lifetime, protocol: "PCP",
 		remove: func() {
-			ctx, cancel := context.WithTimeout(context.Background(), mapPatience)
+			ctx, cancel := context.WithTimeout(context.Background(), mapTimeout)
 			defer cancel()
 			_ = client.Unmap(ctx, a.bound.Port())
 		},
@@ -205,7 +205,7 @@ func (a *asker) openPCP(ctx context.Context, gateway netip.Addr, held *mapping) 
 }
 
 func openPMP(gateway netip.Addr, port uint16) (*mapping, error) {
-	client := natpmp.NewClientWithTimeout(gateway.AsSlice(), mapPatience)
+	client := natpmp.NewClientWithTimeout(gateway.AsSlice(), mapTimeout)
 	outside, err := client.GetExternalAddress()
 	if err != nil {
 		return nil, err
@@ -215,7 +215,7 @@ func openPMP(gateway netip.Addr, port uint16) (*mapping, error) {
 		return nil, err
 	}
 	if opened.MappedExternalPort == 0 {
-		return nil, errors.New("the router opened no port")
+		return nil, errors.New("the gateway mapped no port")
 	}
 	return &mapping{
 		address:  netip.AddrPortFrom(netip.AddrFrom4(outside.ExternalIPAddress), opened.MappedExternalPort),

@@ -18,21 +18,21 @@ import (
 	"github.com/huin/goupnp/dcps/internetgateway2"
 )
 
-// Bounds of UPnP. Anybody on the network can answer a search and name any address to connect to; so the search is
-// ours, only what the default router itself says counts, and it is connected to and nobody else.
+// UPnP limits. Any host on the LAN can answer a discovery with any URL, so we do discovery ourselves and talk only to
+// the default gateway.
 const (
 	searchWait    = 2 * time.Second
-	answersMax    = 64        // datagrams looked at for one search
-	documentMax   = 256 << 10 // of a description or answer
+	answersMax    = 64        // responses read per discovery
+	documentMax   = 256 << 10 // size of a description or response
 	headersMax    = 16 << 10
-	portTries     = 3 // another cell behind the router may have the port already
+	portTries     = 3 // another cell behind the gateway may have the port
 	portFirst     = 20000
 	portCount     = 40000
 	searchAddress = "239.255.255.250:1900"
 	servicePort   = 1900
 )
 
-// connection is what the services of the different versions of UPnP have in common.
+// connection is the interface shared by the UPnP WAN connection services.
 type connection interface {
 	GetExternalIPAddressCtx(context.Context) (string, error)
 	AddPortMappingCtx(ctx context.Context, remoteHost string, externalPort uint16, protocol string,
@@ -40,9 +40,9 @@ type connection interface {
 	DeletePortMappingCtx(ctx context.Context, remoteHost string, externalPort uint16, protocol string) error
 }
 
-// openUPnP asks the gateway device.
+// openUPnP requests a mapping by UPnP.
 func openUPnP(ctx context.Context, gateway netip.Addr, local netip.AddrPort, held *mapping) (*mapping, error) {
-	ctx, cancel := context.WithTimeout(context.WithValue(ctx, routerKey{}, gateway), 3*mapPatience)
+	ctx, cancel := context.WithTimeout(context.WithValue(ctx, routerKey{}, gateway), 3*mapTimeout)
 	defer cancel()
 	location, err := searchRouter(ctx, gateway, local.Addr())
 	if err != nil {
@@ -50,9 +50,9 @@ func openUPnP(ctx context.Context, gateway netip.Addr, local netip.AddrPort, hel
 	}
 	root, err := goupnp.DeviceByURLCtx(ctx, location)
 	if err != nil {
-		return nil, fmt.Errorf("the router's description for UPnP: %w", err)
+		return nil, fmt.Errorf("read the gateway's UPnP description: %w", err)
 	}
-	err = errors.New("the router's description for UPnP names no service that opens ports")
+	err = errors.New("the gateway's UPnP description lists no port mapping service")
 	for _, c := range services(root, location) {
 		var found *mapping
 		if found, err = askUPnP(ctx, c, local, held); err == nil {
@@ -69,7 +69,7 @@ func askUPnP(ctx context.Context, c connection, local netip.AddrPort, held *mapp
 	}
 	outside, err := netip.ParseAddr(text)
 	if err != nil || !outside.Is4() {
-		return nil, fmt.Errorf("the router has the address %.40q", text)
+		return nil, fmt.Errorf("the gateway reported the invalid address %.40q", text)
 	}
 	port := local.Port()
 	if held != nil && held.address.Addr() == outside {
@@ -82,7 +82,7 @@ func askUPnP(ctx context.Context, c connection, local netip.AddrPort, held *mapp
 			return &mapping{
 				address: netip.AddrPortFrom(outside, port), lifetime: mapLifetime, protocol: "UPnP",
 				remove: func() {
-					ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), mapPatience)
+					ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), mapTimeout)
 					defer cancel()
 					_ = c.DeletePortMappingCtx(ctx, "", port, "UDP")
 				},
@@ -93,7 +93,7 @@ func askUPnP(ctx context.Context, c connection, local netip.AddrPort, held *mapp
 	return nil, err
 }
 
-// services lists what a router's description offers, best first.
+// services returns the gateway's port mapping services, best first.
 func services(root *goupnp.RootDevice, location *url.URL) (list []connection) {
 	second, _ := internetgateway2.NewWANIPConnection2ClientsFromRootDevice(root, location)
 	for _, c := range second {
@@ -113,7 +113,7 @@ func services(root *goupnp.RootDevice, location *url.URL) (list []connection) {
 	return list[:min(len(list), 3)]
 }
 
-// searchRouter asks for gateway devices and returns where the default router's description is.
+// searchRouter discovers the URL of the default gateway's UPnP description.
 func searchRouter(ctx context.Context, gateway, local netip.Addr) (*url.URL, error) {
 	socket, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(netip.AddrPortFrom(local, 0)))
 	if err != nil {
@@ -144,10 +144,10 @@ func searchRouter(ctx context.Context, gateway, local netip.Addr) (*url.URL, err
 			}
 		}
 	}
-	return nil, errors.New("the router does not answer by UPnP")
+	return nil, errors.New("the gateway does not answer UPnP discovery")
 }
 
-// describedAt returns the address of a description on the router itself that an answer to a search names, or nil.
+// describedAt returns the description URL in a discovery response, or nil unless it points to the gateway.
 func describedAt(answer []byte, gateway netip.Addr) *url.URL {
 	response, err := http.ReadResponse(bufio.NewReader(bytes.NewReader(answer)), nil)
 	if err != nil {
@@ -161,17 +161,17 @@ func describedAt(answer []byte, gateway netip.Addr) *url.URL {
 	return location
 }
 
-// routerKey is where the context of a request has the router that it may go to.
+// routerKey is the context key for the only address that a request may connect to.
 type routerKey struct{}
 
-// routerClient is an HTTP client for one router: no proxy, no other host, no redirect, short documents.
+// routerClient connects only to the gateway, without proxies or redirects, and limits response sizes.
 var routerClient = &http.Client{
-	Timeout: mapPatience,
+	Timeout: mapTimeout,
 	Transport: short{&http.Transport{
 		DialContext: dialRouter, DisableKeepAlives: true, MaxResponseHeaderBytes: headersMax,
-		ResponseHeaderTimeout: mapPatience, DisableCompression: true,
+		ResponseHeaderTimeout: mapTimeout, DisableCompression: true,
 	}},
-	CheckRedirect: func(*http.Request, []*http.Request) error { return errors.New("the router redirects") },
+	CheckRedirect: func(*http.Request, []*http.Request) error { return errors.New("unexpected redirect from the gateway") },
 }
 
 func init() { goupnp.HTTPClientDefault = routerClient }
@@ -180,12 +180,12 @@ func dialRouter(ctx context.Context, kind, address string) (net.Conn, error) {
 	host, _, err := net.SplitHostPort(address)
 	gateway, known := ctx.Value(routerKey{}).(netip.Addr)
 	if err != nil || !known || host != gateway.String() {
-		return nil, fmt.Errorf("the router's description names %.60q, which is not the router", address)
+		return nil, fmt.Errorf("the UPnP description names %.60q, which is not the gateway", address)
 	}
 	return new(net.Dialer).DialContext(ctx, kind, address)
 }
 
-// short ends documents where no honest one goes on.
+// short limits response bodies to documentMax.
 type short struct{ http.RoundTripper }
 
 func (s short) RoundTrip(request *http.Request) (*http.Response, error) {

@@ -78,7 +78,7 @@ func TestHostileDescriptionsEnd(t *testing.T) {
 	}
 	router := httptest.NewServer(http.HandlerFunc(serve))
 	defer router.Close()
-	ctx, cancel := context.WithTimeout(context.WithValue(t.Context(), routerKey{}, netip.MustParseAddr("127.0.0.1")), 3*mapPatience)
+	ctx, cancel := context.WithTimeout(context.WithValue(t.Context(), routerKey{}, netip.MustParseAddr("127.0.0.1")), 3*mapTimeout)
 	defer cancel()
 	for _, path := range []string{"/redirects", "/endless", "/elsewhere", "/base", "/silent"} {
 		at, err := url.Parse(router.URL + path)
@@ -94,11 +94,11 @@ func TestHostileDescriptionsEnd(t *testing.T) {
 			}
 			_, err = askUPnP(ctx, list[0], netip.MustParseAddrPort("127.0.0.1:12421"), nil)
 		}
-		if err == nil || elsewhere != 0 || time.Since(begin) > mapPatience+time.Second {
+		if err == nil || elsewhere != 0 || time.Since(begin) > mapTimeout+time.Second {
 			t.Errorf("%s: %v after %v, %d requests to others", path, err, time.Since(begin), elsewhere)
 		}
 	}
-	if _, err := routerClient.Get(router.URL); err == nil || !strings.Contains(err.Error(), "not the router") {
+	if _, err := routerClient.Get(router.URL); err == nil || !strings.Contains(err.Error(), "not the gateway") {
 		t.Errorf("without a router: %v", err)
 	}
 }

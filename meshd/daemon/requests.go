@@ -16,13 +16,13 @@ import (
 	"colloid.net/workload"
 )
 
-// account is what one workload may do on this cell, over all its instances and connections.
+// account holds a workload's rate limits and metrics, shared by its local instances.
 type account struct {
 	reads, writes, metrics, streams rate
-	values                          map[string]float64 // of its metrics
+	values                          map[string]float64 // metric values
 }
 
-// rate is a number of things a second with a burst of as many.
+// rate is a token bucket with a burst of one second.
 type rate struct {
 	tokens   float64
 	refilled time.Time
@@ -39,12 +39,11 @@ func (r *rate) take(perSecond, count float64) bool {
 	if r.tokens < 1 {
 		return false
 	}
-	r.tokens -= count // may go below zero: what is large is paid for afterwards
+	r.tokens -= count // a large request may overdraw the bucket
 	return true
 }
 
-// accountOf finds or makes the account of a workload. The caller holds the lock of workers; there are as
-// many as instances at most.
+// accountOf returns a workload's account, creating it if needed. The caller holds the lock.
 func (w *workers) accountOf(name string) *account {
 	a := w.accounts[name]
 	if a == nil {
@@ -74,7 +73,7 @@ func (w *workers) invoke(ctx context.Context, payload []byte) control.Response {
 	return control.Response{Status: api.OK, Payload: invoke.AppendOutcome(nil, result)}
 }
 
-// elsewhere has an invocation done by another cell when no worker of this one took it, and says why nobody does.
+// elsewhere forwards an invocation that no local worker accepted, or explains why no cell can run it.
 func (w *workers) elsewhere(ctx context.Context, name string, call *invoke.Invocation, why absence) control.Response {
 	response, began := w.forward(ctx, name, call)
 	if began {
@@ -87,7 +86,7 @@ func (w *workers) elsewhere(ctx context.Context, name string, call *invoke.Invoc
 	switch {
 	case why == absenceBusy:
 		return refuse(api.ErrorBusy, text)
-	case response.Errno != 0: // the most telling refusal of others
+	case response.Errno != 0: // the most informative error from a peer
 		return response
 	}
 	known, again := "", false
@@ -111,8 +110,8 @@ func deadlineErrno(errno uint16) uint16 {
 	return errno
 }
 
-// onReactor runs f on the goroutine that owns the cell and waits. It reports false when that, or the caller's time, has
-// ended; f may still run then, so the caller must not look at what f writes to.
+// onReactor runs f on the reactor goroutine and waits. It returns false if the daemon stops or ctx is done. f may still
+// run after that, so the caller must not read its results.
 func (w *workers) onReactor(ctx context.Context, f func()) bool {
 	done := make(chan struct{})
 	w.daemon.inbox.post(func() {
@@ -149,12 +148,12 @@ func (w *workers) answer(to *worker, conn *invoke.Conn, request *invoke.Request)
 	for _, answer := range answers {
 		answer.ID = request.ID
 		if conn.Send(answer) != nil {
-			return // its reader notices
+			return // the reader handles the broken connection
 		}
 	}
 }
 
-// admit checks right and rate. The worker does as well, but it may have been taken over.
+// admit checks permissions and rate limits. The worker checks them too, but may be compromised.
 func (w *workers) admit(to *worker, request *invoke.Request) uint16 {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
@@ -170,14 +169,14 @@ func (w *workers) admit(to *worker, request *invoke.Request) uint16 {
 	case to.capabilities&needed == 0:
 		return invoke.ErrorPermission
 	case request.Operation.IsStream() && request.Operation != invoke.OperationStreamOpen:
-		return 0 // the stream's window holds it back
+		return 0 // limited by the stream window
 	case !used.take(perSecond, 1):
 		return invoke.ErrorTryAgain
 	}
 	return 0
 }
 
-// read gives one value and remembers what was seen: the next write of this instance supersedes that (F148).
+// read returns a value and saves its causal context for the instance's next write.
 func (w *workers) read(to *worker, request *invoke.Request) *invoke.Answer {
 	var value cell.Value
 	err := cell.ErrValueLater
@@ -193,8 +192,7 @@ func (w *workers) read(to *worker, request *invoke.Request) *invoke.Answer {
 	return &invoke.Answer{Siblings: uint16(min(value.Siblings, 1<<16-1)), Value: value.Data}
 }
 
-// remember keeps what a worker saw under a key. Beyond KeysMax keys all is forgotten, which costs nothing
-// but siblings.
+// remember saves the context of a read. The table is cleared at KeysMax keys, which at worst creates siblings.
 func (w *workers) remember(to *worker, key string, seen []byte) {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
@@ -222,14 +220,14 @@ func (w *workers) write(to *worker, request *invoke.Request) uint16 {
 	}
 }
 
-// snapshot gives all keys of the workload as of one moment (F143).
+// snapshot returns a consistent copy of the workload's keys.
 func (w *workers) snapshot(to *worker) []*invoke.Answer {
 	answers := []*invoke.Answer{{}}
 	count := 0
 	if !w.onReactor(context.Background(), func() {
 		w.daemon.cell.ReadValues(to.name, func(key string, value cell.Value) {
 			if count++; count > invoke.KeysMax || len(key) > invoke.KeyMax {
-				return // concurrent writers on many cells may have made more
+				return // concurrent writes on other cells can exceed the limit
 			}
 			last := answers[len(answers)-1]
 			if len(last.Value)+len(key)+len(value.Data)+3 > invoke.OutputMax {
@@ -265,7 +263,7 @@ func errnoOf(err error) uint16 {
 	return invoke.ErrorIO
 }
 
-// measure keeps a metric of a worker. The caller holds the lock.
+// measure records a worker's metric. The caller holds the lock.
 func (w *workers) measure(to *worker, metric *invoke.Metric) {
 	a := w.accountOf(to.name)
 	_, known := a.values[metric.Name]

@@ -10,7 +10,7 @@ import (
 	"colloid.net/meshd/stream"
 )
 
-// connect joins the descriptor that came with the stream.
+// connect starts copying between file and the stream.
 func (t *attachment) connect(file *os.File) {
 	if t.channel == 0 || t.over {
 		file.Close()
@@ -26,7 +26,7 @@ func (t *attachment) connect(file *os.File) {
 	}
 	if err != nil || !nonblocking {
 		file.Close()
-		t.fail("runnerd passed something that cannot be read")
+		t.fail("runnerd passed an unreadable descriptor")
 		return
 	}
 	t.file = pollable(file)
@@ -40,7 +40,7 @@ func (t *attachment) connect(file *os.File) {
 	t.pump()
 }
 
-// pollable wraps a descriptor again, now that it does not block, so that reads of it can be ended.
+// pollable rewraps a descriptor as non-blocking so that Close interrupts reads.
 func pollable(file *os.File) *os.File {
 	fd, err := unix.FcntlInt(file.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
@@ -74,7 +74,7 @@ func (t *attachment) readFile(file *os.File) {
 	}
 }
 
-// drain writes what was read as far as the stream takes it.
+// drain writes as much buffered data as the stream accepts.
 func (t *attachment) drain() {
 	if t.over {
 		return
@@ -83,7 +83,7 @@ func (t *attachment) drain() {
 		n, err := t.stream.Write(t.down)
 		t.down = t.down[n:]
 		if err != nil || len(t.down) > 0 {
-			return // the rest in Writable, an end in Closed
+			return // continued by Writable or Closed
 		}
 	}
 	if t.ended {
@@ -104,7 +104,7 @@ func (t *attachment) Writable(*stream.Stream) {
 	}
 }
 
-// pump gives the writing goroutine what the opener sent.
+// pump passes the opener's data to the writer goroutine.
 func (t *attachment) pump() {
 	if t.writing || t.upEnded || t.over {
 		return
@@ -116,7 +116,7 @@ func (t *attachment) pump() {
 	}
 	if len(block) > 0 {
 		t.writing = true
-		t.up <- block // has room: one at a time
+		t.up <- block // cannot block: only one block is outstanding
 		return
 	}
 	if t.stream.End() {
@@ -125,7 +125,7 @@ func (t *attachment) pump() {
 	}
 }
 
-// writeFile writes to the descriptor. If that fails, the other direction says why.
+// writeFile writes to the descriptor. The read side reports any failure.
 func (t *attachment) writeFile(file *os.File) {
 	for block := range t.up {
 		_, _ = file.Write(block)
@@ -137,14 +137,14 @@ func (t *attachment) writeFile(file *os.File) {
 	shutdownWrite(file)
 }
 
-// shutdownWrite tells runnerd that the opener sends no more. A pipe has no such direction.
+// shutdownWrite half-closes a socket. It has no effect on a pipe.
 func shutdownWrite(file *os.File) {
 	if raw, err := file.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) { _ = unix.Shutdown(int(fd), unix.SHUT_WR) })
 	}
 }
 
-// closeFile ends both goroutines.
+// closeFile closes the descriptor, which stops both goroutines.
 func (t *attachment) closeFile() {
 	t.closing.Do(func() {
 		if t.file != nil {

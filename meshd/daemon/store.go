@@ -5,7 +5,7 @@ import (
 	"colloid.net/meshd/storage"
 )
 
-// store makes a storage.Directory a cell.Storage.
+// store adapts storage.Directory to cell.Storage.
 type store struct{ *storage.Directory }
 
 // SaveCluster implements cell.Storage.

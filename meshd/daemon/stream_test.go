@@ -187,7 +187,7 @@ func TestBusyCellsSayWhatIsFull(t *testing.T) {
 		if i < stream.PeerStreamsMax && !event.Opened {
 			t.Fatalf("%d: %+v", i, event)
 		}
-		if i == stream.PeerStreamsMax && (event.Err == nil || !strings.Contains(event.Err.Error(), "64 of them from one other: end some")) {
+		if i == stream.PeerStreamsMax && (event.Err == nil || !strings.Contains(event.Err.Error(), "at most 64 per peer: close some")) {
 			t.Fatalf("%+v", event)
 		}
 	}

@@ -10,20 +10,19 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// clientStream joins a stream of the cell to a client of the command socket. The stream and everything not
-// marked otherwise belong to the reactor's goroutine. In neither direction more than one frame of the client
-// and the buffer of control.Sink is kept: what does not fit stays in the stream, whose window closes.
+// clientStream connects a stream to a control client. The reactor goroutine owns its fields unless noted. It buffers
+// only one client frame and the control.Sink queue; beyond that the stream window provides backpressure.
 type clientStream struct {
 	daemon *Daemon
 	sink   control.Sink
-	stream *stream.Stream // nil until opened, and when it could not be
-	up     []byte         // of the client's frame, not yet taken
-	taken  chan struct{}  // yields when up is empty
-	fin    bool           // the client closes its direction after up
-	ended  bool           // the other end's direction was reported as ended
+	stream *stream.Stream // nil unless opened successfully
+	up     []byte         // unsent part of the client's frame
+	taken  chan struct{}  // signaled when up is empty
+	fin    bool           // half-close after sending up
+	ended  bool           // the peer's EOF has been delivered
 	over   bool           // Closed was called
 
-	resuming atomic.Bool // a Resume is on its way
+	resuming atomic.Bool // a Resume is queued
 }
 
 // openStream implements control.Options.OpenStream, on a client's goroutine.
@@ -66,7 +65,7 @@ func (s *clientStream) close(errno uint16, text string) {
 	s.sink.Closed(errno, text)
 }
 
-// release lets a waiting Write go.
+// release unblocks a pending Write.
 func (s *clientStream) release() {
 	if s.up != nil || s.over {
 		s.up = nil
@@ -79,7 +78,7 @@ func (s *clientStream) release() {
 
 // Write implements control.Handle, on the client's goroutine.
 func (s *clientStream) Write(p []byte) <-chan struct{} {
-	select { // left by a stream that ended
+	select { // discard a stale signal from a closed stream
 	case <-s.taken:
 	default:
 	}
@@ -90,7 +89,7 @@ func (s *clientStream) Write(p []byte) <-chan struct{} {
 	return s.taken
 }
 
-// flush writes what the stream takes.
+// flush writes as much as the stream accepts.
 func (s *clientStream) flush() {
 	if s.stream == nil || s.over {
 		s.release()
@@ -99,7 +98,7 @@ func (s *clientStream) flush() {
 	if len(s.up) > 0 {
 		n, err := s.stream.Write(s.up)
 		if s.up = s.up[n:]; err != nil {
-			s.up = s.up[:0] // the end is reported by Closed
+			s.up = s.up[:0] // Closed reports the error
 		}
 	}
 	if len(s.up) == 0 {
@@ -181,14 +180,13 @@ func (s *clientStream) Closed(from *stream.Stream, reason stream.Reason) {
 	}
 	why := reason.String()
 	if reason == stream.ReasonBusy {
-		why = fmt.Sprintf("busy: a cell takes %d streams, %d of them from one other: end some that are open (logs -f, exec, top) "+
+		why = fmt.Sprintf("busy: a cell accepts %d streams, at most %d per peer: close some (logs -f, exec, top) "+
 			"and try again", stream.StreamsMax, stream.PeerStreamsMax)
 	}
 	s.close(errno, fmt.Sprintf("stream to %s on cell %v: %s", from.Name(), from.Peer(), why))
 }
 
-// Serve names who takes the streams of one kind that are opened to this cell; see cell.Cell.Serve. It must be
-// called before Run.
+// Serve registers a stream handler; see [cell.Cell.Serve]. It must be called before Run.
 func (d *Daemon) Serve(kind wire.StreamType, service func(s *stream.Stream)) {
 	d.cell.Serve(kind, service)
 }

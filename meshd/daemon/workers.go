@@ -17,63 +17,61 @@ import (
 )
 
 const (
-	// attachRetry is how long after a lost connection, or one that could not be asked for, the next is.
+	// attachRetry is the delay before reconnecting to a worker.
 	attachRetry = time.Second
-	// attachPatience is how long an asked-for connection may take before it is asked for again.
-	attachPatience = 5 * time.Second
+	// attachTimeout is how long to wait for a requested connection before retrying.
+	attachTimeout = 5 * time.Second
 )
 
-// workers is the registry of this cell's Wasm workers: the connections over which invocations go to them
-// and requests for their key-value spaces come (ipc/invoke). Connections are made by runnerd when it is
-// asked to, and then work without it. Requests of the command socket go from their client's goroutine to the
-// worker and back, without the reactor's; only key-value requests need the cell and so its goroutine.
+// workers tracks the connections to local Wasm workers (see ipc/invoke). runnerd creates each connection on request and
+// is not needed afterwards. Invocations run on the client's goroutine; only requests that need the cell use the reactor
+// goroutine.
 type workers struct {
 	daemon *Daemon
 	hosts  func(key string) []wire.CellID // cell.Hosts
 
-	// Of the reactor's goroutine: how many invocations of other cells are under way here, how many of this cell
-	// were sent to others, and how many streams this cell's modules have.
+	// Counts of active invocations from peers, invocations forwarded to peers, and module streams. Reactor goroutine
+	// only.
 	serving   int
 	forwarded uint64
-	streams   int // of modules
-	// unlisted are those that the list under way has not named yet, nil outside of one.
+	streams   int
+	// unlisted holds the instances missing so far from the current listing. It is nil between listings.
 	unlisted map[reconcile.InstanceID]struct{}
 
-	mutex      sync.Mutex // guards what follows; never held while anything is sent
+	mutex      sync.Mutex // guards the fields below; never held while sending
 	byInstance map[reconcile.InstanceID]*worker
 	accounts   map[string]*account // by workload
-	guarded    bool                // expire will run
+	guarded    bool                // a timeout sweep is scheduled
 }
 
-// waiter is who waits for a result, and until when.
+// waiter is a pending invocation and its deadline.
 type waiter struct {
-	result chan *invoke.Result // with room for one
+	result chan *invoke.Result // capacity 1
 	until  time.Time
 }
 
-// worker is one instance and, once connected says so, its connection. It is replaced, not changed, when the
-// instance has another process.
+// worker is a Wasm instance and its connection. A restarted instance gets a new worker.
 type worker struct {
 	id           reconcile.InstanceID
 	pid          uint32
 	ticks        uint64
-	name         string // of the workload, without its kind
+	name         string // workload name without the kind prefix
 	capabilities uint32
-	channel      uint64 // of the connection that was asked for, 0 = none is
+	channel      uint64 // ID of the requested connection, or 0
 	conn         *invoke.Conn
-	connected    bool // its Hello has come
-	// retiring: it is being stopped. It gets nothing more to do, and the results of what it has.
+	connected    bool // Hello has been received
+	// retiring is set while the worker stops. It finishes pending invocations but gets no new ones.
 	retiring bool
 
 	nextID   uint64 // of invocations
 	pending  map[uint64]waiter
-	requests int               // under way
-	seen     map[string][]byte // what the last read of each key saw (F148)
+	requests int               // in flight
+	seen     map[string][]byte // causal context of the last read of each key
 
-	streams map[uint16]*moduleStream // of the reactor's goroutine, not under the lock
+	streams map[uint16]*moduleStream // reactor goroutine only; not guarded by the lock
 }
 
-// observe looks at what runnerd reports of an instance. It runs on the reactor's goroutine.
+// observe handles an instance report from runnerd. It runs on the reactor goroutine.
 func (w *workers) observe(actual *reconcile.Actual) {
 	delete(w.unlisted, actual.ID)
 	running := actual.PID != 0 && (actual.State == reconcile.Starting || actual.State == reconcile.Ready ||
@@ -109,7 +107,7 @@ func (w *workers) observe(actual *reconcile.Actual) {
 	w.ask(fresh)
 }
 
-// drop forgets a worker and ends its connection; whoever waits for it is told.
+// drop removes a worker, closes its connection and fails its pending invocations.
 func (w *workers) drop(old *worker) {
 	w.mutex.Lock()
 	if w.byInstance[old.id] == old {
@@ -146,7 +144,7 @@ func (w *workers) hasName(name string) bool {
 	return false
 }
 
-// disconnect takes the connection from a worker and gives it back to be closed. The caller holds the lock.
+// disconnect detaches a worker's connection and returns it for closing. The caller holds the lock.
 func (w *workers) disconnect(old *worker) *invoke.Conn {
 	conn := old.conn
 	if conn != nil {
@@ -173,21 +171,21 @@ func (w *workers) ask(to *worker) {
 	to.channel = channel
 	w.mutex.Unlock()
 	if h.link == nil {
-		return // the next listing of the next runnerd asks again, see listed
+		return // retried after the next listing; see listed
 	}
 	h.descriptors.Claim(channel, func(file *os.File) { w.connect(to, channel, file) })
 	sent := h.command(&runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: &runnerpb.Attach{
 		Channel: channel, What: &runnerpb.Attach_Invoke{Invoke: &runnerpb.Invoke{}},
 		Id: &runnerpb.InstanceID{KeyHash: to.id.KeyHash, Slot: uint32(to.id.Slot), Digest: to.id.Digest},
 	}}})
-	patience := attachPatience
+	patience := attachTimeout
 	if !sent {
 		patience = attachRetry
 	}
 	w.later(to, channel, patience)
 }
 
-// later asks again after a while unless there is a connection by then.
+// later retries after a delay unless the worker has connected.
 func (w *workers) later(to *worker, channel uint64, after time.Duration) {
 	time.AfterFunc(after, func() {
 		w.daemon.inbox.post(func() {
@@ -204,7 +202,7 @@ func (w *workers) later(to *worker, channel uint64, after time.Duration) {
 	})
 }
 
-// listing begins: a runnerd that has connected, or has lost count of what is gone, names all instances.
+// listing begins a full instance listing from runnerd.
 func (w *workers) listing() {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
@@ -214,7 +212,7 @@ func (w *workers) listing() {
 	}
 }
 
-// listed ends it: what was not named does not exist. It asks for all connections that are missing.
+// listed drops the workers missing from the listing and requests any missing connections.
 func (w *workers) listed() {
 	w.mutex.Lock()
 	var gone []*worker
@@ -241,7 +239,7 @@ func (w *workers) listed() {
 	}
 }
 
-// attached takes runnerd's answer. Only a refusal matters: the connection comes by itself.
+// attached handles runnerd's response. Only errors need action; the connection arrives separately.
 func (w *workers) attached(answer *runnerpb.Attached) {
 	if answer.Error == "" {
 		return
@@ -257,7 +255,7 @@ func (w *workers) attached(answer *runnerpb.Attached) {
 	}
 }
 
-// connect takes a connection that came, on the goroutine that receives descriptors.
+// connect adopts a worker connection. It runs on the goroutine that receives descriptors.
 func (w *workers) connect(to *worker, channel uint64, file *os.File) {
 	conn, err := invoke.Open(file)
 	if err != nil {
@@ -277,7 +275,7 @@ func (w *workers) connect(to *worker, channel uint64, file *os.File) {
 	go w.serve(to, conn, channel)
 }
 
-// serve reads from a worker until the connection ends. What a worker sends is as hostile as what it runs.
+// serve reads frames until the connection closes. Workers are untrusted.
 func (w *workers) serve(to *worker, conn *invoke.Conn, channel uint64) {
 	buffer := make([]byte, invoke.FrameMax+1)
 	for {
@@ -301,7 +299,7 @@ func (w *workers) serve(to *worker, conn *invoke.Conn, channel uint64) {
 	w.later(to, channel, attachRetry)
 }
 
-// take handles one frame; false ends the connection.
+// take handles a frame and returns false to close the connection.
 func (w *workers) take(to *worker, conn *invoke.Conn, body any) bool {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
@@ -309,7 +307,7 @@ func (w *workers) take(to *worker, conn *invoke.Conn, body any) bool {
 		return false
 	}
 	if _, is := body.(*invoke.Hello); is != !to.connected {
-		return false // the first frame is a Hello and no other is
+		return false // Hello must come first, and only once
 	} else if is {
 		to.connected = true
 		return true
@@ -326,7 +324,7 @@ func (w *workers) take(to *worker, conn *invoke.Conn, body any) bool {
 		return true
 	case *invoke.Request:
 		if to.requests >= invoke.RequestsMax {
-			return false // an honest worker has one under way
+			return false // a well-behaved worker stays within the limit
 		}
 		to.requests++
 		frame.Value = bytes.Clone(frame.Value)
@@ -353,7 +351,7 @@ func (w *workers) names() []string {
 	return list
 }
 
-// close ends all connections.
+// close closes all connections.
 func (w *workers) close() {
 	w.mutex.Lock()
 	list := make([]*worker, 0, len(w.byInstance))
@@ -366,7 +364,7 @@ func (w *workers) close() {
 	}
 }
 
-// bareName accepts "thumbs" and "wasm.thumbs": workloads of all kinds share their names.
+// bareName strips the optional kind prefix, as in "wasm.thumbs".
 func bareName(name string) string {
 	for _, kind := range []string{state.PrefixWasm, state.PrefixSpread, state.PrefixStateful} {
 		if bare, found := strings.CutPrefix(name, kind); found {

@@ -1,15 +1,12 @@
-// Package names answers DNS queries of containers for the names of workloads, <workload>.colloid, from
-// what the cell knows (F158). It is a function of a query and a table; sockets are package resolver's.
+// Package names answers containers' DNS queries for <workload>.colloid. It is a pure function of a query and an
+// immutable [Table]; package resolver does the I/O.
 //
-// Nouns. A Target is one ready instance as a container on this host reaches it: near ones by their own
-// addresses, those of other cells by the cell's address and the ports that are published there. A Table
-// holds the targets of all workloads; it is built at once and never changed.
+// A [Target] is a ready instance. Local targets use their own addresses; remote ones use their cell's address and
+// published ports. A and AAAA queries return the local targets, or the remote ones if there are none. SRV queries
+// return all targets, local first, and _<port>._tcp.<workload>.colloid selects one container port. Other names in the
+// zone do not exist.
 //
-// Answers: A and AAAA have the near targets, or without any those of other cells. SRV has all of them, near
-// ones first, with the port to connect to; _<port>._tcp.<workload>.colloid asks for one port of the
-// container alone. Everything else below colloid does not exist. Nothing may be kept longer than TTL.
-//
-// Limits: queries of QuerySizeMax bytes with one question, AnswersMax records per answer.
+// A query has one question and at most QuerySizeMax bytes. A response has at most AnswersMax records.
 package names
 
 import (
@@ -26,23 +23,23 @@ const (
 	QuerySizeMax = 1024
 	AnswersMax   = 64
 	TTL          = 2 // seconds
-	// SizeMax is the largest datagram, which passes every path; SizePlain that without EDNS.
+	// SizeMax is the UDP response limit that avoids fragmentation. SizePlain applies without EDNS.
 	SizeMax   = 1232
 	SizePlain = 512
 )
 
-// Zone is below which the names of workloads are.
+// Zone is the DNS zone of workload names.
 const Zone = "colloid."
 
 // Target is one ready instance.
 type Target struct {
-	Label     string // of the instance, unique in its workload
+	Label     string // instance label, unique within the workload
 	Addresses []netip.Addr
 	Ports     []Port
 	Near      bool // on this host
 }
 
-// Port is where a target takes connections for a port of its container.
+// Port maps a container port to the port that clients connect to.
 type Port struct {
 	Service, Number uint16
 	UDP             bool
@@ -51,29 +48,29 @@ type Port struct {
 // Table holds the targets by the name of the workload.
 type Table struct{ workloads map[string][]Target }
 
-// NewTable makes a table; it owns the map from now on. Lists are kept in their order.
+// NewTable returns a table that takes ownership of workloads. Target order is preserved.
 func NewTable(workloads map[string][]Target) *Table { return &Table{workloads} }
 
-// Outcome says what to do with a query.
+// Outcome is the action to take for a query.
 type Outcome uint8
 
 // Outcomes of Respond.
 const (
-	Drop    Outcome = iota // it is no query: say nothing
+	Drop    Outcome = iota // not a query; do not respond
 	Answer                 // send the response
-	Forward                // it is about names that others know
+	Forward                // forward it to an upstream resolver
 )
 
-// query is a parsed one.
+// query is a parsed DNS query.
 type query struct {
 	header   dnsmessage.Header
 	question dnsmessage.Question
 	edns     bool
-	size     int // of the largest datagram that the client takes
+	size     int // the client's maximum UDP response size
 }
 
-// Respond answers a query. stream says that it came over TCP, which has no limit on the size; turn rotates
-// the addresses. The response is appended to buffer.
+// Respond appends the response to a query to buffer. stream is true for TCP, which lifts the size limit. turn rotates
+// the addresses.
 func Respond(t *Table, raw []byte, stream bool, turn uint32, buffer []byte) ([]byte, Outcome) {
 	q, failure, ok := parse(raw)
 	if !ok {
@@ -87,7 +84,7 @@ func Respond(t *Table, raw []byte, stream bool, turn uint32, buffer []byte) ([]b
 		return nil, Forward
 	}
 	switch q.question.Type {
-	case dnsmessage.TypeALL, dnsmessage.TypeAXFR, 251: // IXFR; ANY is for amplifiers
+	case dnsmessage.TypeALL, dnsmessage.TypeAXFR, 251: // 251 is IXFR; ANY invites amplification
 		return q.reply(buffer, dnsmessage.RCodeRefused, nil, nil, stream), Answer
 	}
 	answers, extra, found := t.answers(strings.TrimSuffix(strings.TrimSuffix(name, Zone), "."), q.question, turn)
@@ -98,7 +95,7 @@ func Respond(t *Table, raw []byte, stream bool, turn uint32, buffer []byte) ([]b
 	return q.reply(buffer, code, answers, extra, stream), Answer
 }
 
-// Fail makes a response without an answer: for what could not be forwarded, and what was too long.
+// Fail builds an error or truncated response to a query.
 func Fail(raw []byte, code dnsmessage.RCode, truncated bool, buffer []byte) ([]byte, bool) {
 	q, failure, ok := parse(raw)
 	if !ok || failure != dnsmessage.RCodeSuccess {
@@ -108,7 +105,7 @@ func Fail(raw []byte, code dnsmessage.RCode, truncated bool, buffer []byte) ([]b
 	return q.reply(buffer, code, nil, nil, true), true
 }
 
-// Size is how long a datagram may be that answers a query.
+// Size returns the maximum UDP response size for a query.
 func Size(raw []byte) int {
 	q, _, _ := parse(raw)
 	return max(q.size, SizePlain)
@@ -127,7 +124,7 @@ func Matches(raw, response []byte) bool {
 		strings.EqualFold(question.Name.String(), q.question.Name.String())
 }
 
-// parse takes a query apart. Without ok there is nothing to answer to, with a failure nothing to look up.
+// parse decodes a query. If ok is false it must be dropped; a non-zero failure is the response code.
 func parse(raw []byte) (q query, failure dnsmessage.RCode, ok bool) {
 	if len(raw) > QuerySizeMax {
 		return q, 0, false
@@ -167,7 +164,7 @@ func parse(raw []byte) (q query, failure dnsmessage.RCode, ok bool) {
 	}
 }
 
-// answers finds what a name below the zone stands for; found is false for one that does not exist.
+// answers looks up a name in the zone. found is false if it does not exist.
 func (t *Table) answers(name string, question dnsmessage.Question, turn uint32) (answers, extra []dnsmessage.Resource,
 	found bool) {
 	if name == "" {
@@ -212,7 +209,7 @@ func parseService(port, protocol string) (Port, bool) {
 	return Port{Service: uint16(number), UDP: protocol == "_udp"}, ok
 }
 
-// preferred are the near targets, or all if there are none: those of other cells answer at other ports.
+// preferred returns the local targets, or all if there are none. Remote targets use different ports.
 func preferred(targets []Target) []Target {
 	near := slices.DeleteFunc(slices.Clone(targets), func(t Target) bool { return !t.Near })
 	if len(near) > 0 {
@@ -253,7 +250,7 @@ func bodyOf(a netip.Addr) dnsmessage.ResourceBody {
 	return &dnsmessage.AAAAResource{AAAA: a.As16()}
 }
 
-// services lists where connections are taken, with the addresses beside them.
+// services returns the SRV records and their address records.
 func services(targets []Target, name dnsmessage.Name, workload string, wanted *Port) (answers, extra []dnsmessage.Resource) {
 	for _, target := range targets {
 		priority := uint16(10)
@@ -282,8 +279,8 @@ func services(targets []Target, name dnsmessage.Name, workload string, wanted *P
 	return answers, extra
 }
 
-// reply builds a response. What does not fit loses its additional records, and then its answers: the
-// client comes back over TCP.
+// reply builds a response. If it is too large, the additional records are dropped, then the answers, which makes the
+// client retry over TCP.
 func (q *query) reply(buffer []byte, code dnsmessage.RCode, answers, extra []dnsmessage.Resource, stream bool) []byte {
 	limit := q.size
 	if stream {
@@ -315,7 +312,7 @@ func (q *query) build(buffer []byte, code dnsmessage.RCode, answers, extra []dns
 		message.Questions = []dnsmessage.Question{q.question}
 	}
 	if len(answers) == 0 && !truncated && q.inZone() {
-		// Without it a resolver would keep the absence as long as it likes (RFC 2308).
+		// The SOA record limits negative caching (RFC 2308).
 		zone := dnsmessage.MustNewName(Zone)
 		message.Authoritative = true
 		message.Authorities = []dnsmessage.Resource{{Header: header(zone, dnsmessage.TypeSOA), Body: &dnsmessage.SOAResource{
@@ -324,13 +321,13 @@ func (q *query) build(buffer []byte, code dnsmessage.RCode, answers, extra []dns
 	}
 	if q.edns {
 		var option dnsmessage.ResourceHeader
-		_ = option.SetEDNS0(SizeMax, code, false) // fails for no size and code that there is
+		_ = option.SetEDNS0(SizeMax, code, false) // never fails
 		message.Additionals = append(slices.Clone(message.Additionals),
 			dnsmessage.Resource{Header: option, Body: &dnsmessage.OPTResource{}})
 	}
 	response, err := message.AppendPack(buffer)
 	if err != nil {
-		panic("names: a response that cannot be packed: " + err.Error())
+		panic("names: cannot pack response: " + err.Error())
 	}
 	return response
 }

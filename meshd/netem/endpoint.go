@@ -11,8 +11,7 @@ import (
 	"colloid.net/meshd/stream"
 )
 
-// pattern is what is sent, again and again. Its length is a prime, so that a piece at the wrong place
-// differs.
+// pattern is the repeating test data. Its length is prime so that misplaced data is detected.
 var pattern = func() []byte {
 	block := make([]byte, 65521)
 	random := rand.NewChaCha8([32]byte{1})
@@ -20,17 +19,17 @@ var pattern = func() []byte {
 	return block
 }()
 
-// at gives the pattern from a place in the stream on.
+// at returns the pattern starting at a stream offset.
 func at(place int64) []byte { return pattern[place%int64(len(pattern)):] }
 
-// Source writes the pattern as fast as its stream takes it: an amount of it, or until a time.
+// Source writes the pattern as fast as possible, up to a size or a deadline.
 type Source struct {
-	until  time.Time // zero: an amount
+	until  time.Time // zero if limited by size
 	amount int64
 	sent   atomic.Int64
 }
 
-// NewSource returns a source of so many bytes.
+// NewSource returns a source of amount bytes.
 func NewSource(amount int64) *Source { return &Source{amount: amount} }
 
 // left is how much is still to be written.
@@ -44,10 +43,10 @@ func (e *Source) left() int64 {
 	return 0
 }
 
-// Accepted begins.
+// Accepted starts writing.
 func (e *Source) Accepted(s *stream.Stream) { e.Writable(s) }
 
-// Writable goes on.
+// Writable continues writing.
 func (e *Source) Writable(s *stream.Stream) {
 	for left := e.left(); left > 0; left = e.left() {
 		piece := at(e.sent.Load())
@@ -61,15 +60,15 @@ func (e *Source) Writable(s *stream.Stream) {
 	s.CloseWrite()
 }
 
-// Readable expects nothing.
+// Readable implements stream.Endpoint.
 func (e *Source) Readable(*stream.Stream) {}
 
-// Closed leaves it to the other end to tell.
+// Closed implements stream.Endpoint.
 func (e *Source) Closed(*stream.Stream, stream.Reason) {}
 
-// Sink compares what it reads with the pattern.
+// Sink verifies received data against the pattern.
 type Sink struct {
-	Done chan error // of each stream that ended, nil if all was as it was sent; it must be read
+	Done chan error // receives the result of each stream; must be drained
 	got  atomic.Int64
 	err  error
 }
@@ -77,13 +76,13 @@ type Sink struct {
 // NewSink returns a sink that has read nothing.
 func NewSink() *Sink { return &Sink{Done: make(chan error, 1)} }
 
-// Got is how many bytes were read.
+// Got returns the number of bytes read.
 func (e *Sink) Got() int64 { return e.got.Load() }
 
-// Accepted does not come.
+// Accepted implements stream.Endpoint.
 func (e *Sink) Accepted(*stream.Stream) {}
 
-// Writable does not come.
+// Writable implements stream.Endpoint.
 func (e *Sink) Writable(*stream.Stream) {}
 
 // Readable reads and compares.
@@ -94,7 +93,7 @@ func (e *Sink) Readable(s *stream.Stream) {
 			want := at(place)
 			n := min(len(want), len(left))
 			if !bytes.Equal(left[:n], want[:n]) {
-				e.err = fmt.Errorf("what arrived at byte %d is not what was sent", place)
+				e.err = fmt.Errorf("data mismatch at byte %d", place)
 			}
 			left, place = left[n:], place+int64(n)
 		}
@@ -106,19 +105,19 @@ func (e *Sink) Readable(s *stream.Stream) {
 	}
 }
 
-// Closed tells Done.
+// Closed sends the result to Done.
 func (e *Sink) Closed(*stream.Stream, stream.Reason) { e.Done <- e.err }
 
-// Echo says back what it reads, as long as that is little.
+// Echo echoes small amounts of data.
 type Echo struct{}
 
-// Accepted waits for something to read.
+// Accepted implements stream.Endpoint.
 func (Echo) Accepted(*stream.Stream) {}
 
-// Writable does not come where little is written.
+// Writable implements stream.Endpoint.
 func (Echo) Writable(*stream.Stream) {}
 
-// Readable says it back.
+// Readable echoes the available data.
 func (Echo) Readable(s *stream.Stream) {
 	for p := s.Peek(); p != nil; p = s.Peek() {
 		_, _ = s.Write(p)
@@ -126,5 +125,5 @@ func (Echo) Readable(s *stream.Stream) {
 	}
 }
 
-// Closed needs nothing.
+// Closed implements stream.Endpoint.
 func (Echo) Closed(*stream.Stream, stream.Reason) {}

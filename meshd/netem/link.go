@@ -12,14 +12,14 @@ import (
 	"github.com/vishvananda/netns"
 )
 
-// queuePackets bounds what is under way in one direction: a second of 25 MB/s.
+// queuePackets limits the packets in flight per direction: one second at 25 MB/s.
 const queuePackets = 20_000
 
-// Options of a Link.
+// Options configures a Link.
 type Options struct {
 	RoundTrip      time.Duration
 	LossPercent    float32 // in each direction
-	BytesPerSecond uint64  // of each direction, 0 = as fast as the host
+	BytesPerSecond uint64  // per direction; 0 is unlimited
 }
 
 // Link joins two network namespaces.
@@ -34,7 +34,7 @@ var routers = [2]netip.Addr{netip.MustParseAddr("10.251.7.254"), netip.MustParse
 
 const router = 2
 
-// New makes a link. The error says what this host lacks.
+// New creates a link. It fails if the host lacks the privileges or kernel support.
 func New(options Options) (*Link, error) {
 	l := &Link{spaces: [3]netns.NsHandle{netns.None(), netns.None(), netns.None()}}
 	err := apart(func() (err error) {
@@ -85,7 +85,7 @@ func (l *Link) join(end int, options Options) error {
 			return err
 		}
 		if err := netlink.LinkSetGSOMaxSegs(device, 1); err != nil {
-			return fmt.Errorf("have single packets: %w", err)
+			return fmt.Errorf("disable segmentation offload: %w", err)
 		}
 		return netlink.RouteAdd(&netlink.Route{LinkIndex: device.Attrs().Index, Gw: routers[end].AsSlice()})
 	})
@@ -107,7 +107,7 @@ func prepare(name string, address netip.Addr) (netlink.Link, error) {
 	return device, netlink.LinkSetUp(device)
 }
 
-// slow makes what leaves by a device late.
+// slow applies netem to a device's egress.
 func slow(device netlink.Link, options Options) error {
 	if options == (Options{}) {
 		return nil
@@ -125,7 +125,7 @@ func slow(device netlink.Link, options Options) error {
 	return nil
 }
 
-// Enter calls a function on a thread that is at one of the ends, 0 or 1. Sockets that it opens stay there.
+// Enter runs f in the namespace of end 0 or 1. Sockets that f opens stay in that namespace.
 func (l *Link) Enter(end int, f func() error) error {
 	return apart(func() error {
 		if err := netns.Set(l.spaces[end]); err != nil {
@@ -135,8 +135,7 @@ func (l *Link) Enter(end int, f func() error) error {
 	})
 }
 
-// apart calls a function on a thread that ends with it, so that nothing else runs in the namespace that it
-// enters.
+// apart runs f on a disposable thread, so that namespace changes do not leak.
 func apart(f func() error) error {
 	done := make(chan error)
 	go func() {
@@ -146,7 +145,7 @@ func apart(f func() error) error {
 	return <-done
 }
 
-// Close gives the namespaces up. They go with the last socket in them.
+// Close releases the namespaces, which vanish when their last socket closes.
 func (l *Link) Close() error {
 	var failures []error
 	for i := range l.spaces {

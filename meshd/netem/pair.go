@@ -19,11 +19,11 @@ import (
 // End is where one cell of a Pair runs.
 type End struct {
 	Bind netip.AddrPort
-	// Enter calls a function where sockets shall be opened, nil = here.
+	// Enter, if set, runs a function in the cell's network namespace.
 	Enter func(func() error) error
 }
 
-// Ends gives the ends of a link, with a port for the cells.
+// Ends returns the link's ends, bound to port.
 func (l *Link) Ends(port uint16) [2]End {
 	var ends [2]End
 	for i := range ends {
@@ -35,7 +35,7 @@ func (l *Link) Ends(port uint16) [2]End {
 	return ends
 }
 
-// Loopback gives two ends on loopback, with ports that were free.
+// Loopback returns two ends on free loopback ports.
 func Loopback() ([2]End, error) {
 	var ends [2]End
 	for i := range ends {
@@ -49,8 +49,7 @@ func Loopback() ([2]End, error) {
 	return ends, nil
 }
 
-// Pair is two cells of this process that know each other. The second compares what streams of kind volume
-// bring, and says back what those of kind exec bring.
+// Pair is a cluster of two in-process cells. The second verifies volume streams and echoes exec streams.
 type Pair struct {
 	cells  [2]*daemon.Daemon
 	cancel context.CancelFunc
@@ -59,8 +58,8 @@ type Pair struct {
 	sink   *Sink
 }
 
-// joinPatience bounds how long two cells may take to find each other.
-const joinPatience = time.Minute
+// joinTimeout bounds how long two cells may take to find each other.
+const joinTimeout = time.Minute
 
 // NewPair starts a cell at each end, with its files below a directory.
 func NewPair(ends [2]End, directory string) (*Pair, error) {
@@ -72,9 +71,9 @@ func NewPair(ends [2]End, directory string) (*Pair, error) {
 			return nil, errors.Join(err, p.Close())
 		}
 	}
-	for deadline := time.Now().Add(joinPatience); !p.joined(ends[0].Bind); {
+	for deadline := time.Now().Add(joinTimeout); !p.joined(ends[0].Bind); {
 		if time.Now().After(deadline) {
-			return nil, errors.Join(fmt.Errorf("the cells do not know each other after %v", joinPatience), p.Close())
+			return nil, errors.Join(fmt.Errorf("the cells do not know each other after %v", joinTimeout), p.Close())
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
@@ -118,7 +117,7 @@ func (p *Pair) joined(seed netip.AddrPort) bool {
 	return alive == 4
 }
 
-// Close ends both cells.
+// Close stops both cells.
 func (p *Pair) Close() error {
 	p.cancel()
 	var failures []error
@@ -141,13 +140,12 @@ func (p *Pair) Open(kind wire.StreamType, endpoint stream.Endpoint) (s *stream.S
 	return s, err
 }
 
-// Send sends for so long as fast as a stream takes it, and waits until all of it is there. It is an error
-// if not every byte arrives as it was sent.
+// Send sends at full speed for howLong and waits for delivery. It fails if any data is lost or corrupted.
 func (p *Pair) Send(ctx context.Context, howLong time.Duration) (Transfer, error) {
 	return p.send(ctx, &Source{until: time.Now().Add(howLong)})
 }
 
-// SendBytes is Send for an amount.
+// SendBytes is like Send but sends amount bytes.
 func (p *Pair) SendBytes(ctx context.Context, amount int64) (Transfer, error) {
 	return p.send(ctx, NewSource(amount))
 }
@@ -171,8 +169,8 @@ func (p *Pair) send(ctx context.Context, from *Source) (Transfer, error) {
 	}
 }
 
-// Arrived is how much of what is being sent has arrived.
+// Arrived returns the number of bytes received so far.
 func (p *Pair) Arrived() int64 { return p.sink.Got() }
 
-// Done tells of each stream of kind volume that ended at the second cell.
+// Done returns a channel with the result of each volume stream.
 func (p *Pair) Done() <-chan error { return p.sink.Done }

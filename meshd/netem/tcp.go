@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// SendTCP sends for so long over kernel TCP with congestion control CUBIC, and reads until the end.
+// SendTCP sends over kernel TCP with CUBIC for howLong.
 func (l *Link) SendTCP(ctx context.Context, howLong time.Duration) (Transfer, error) {
 	var listener net.Listener
 	err := l.Enter(1, func() (err error) {
@@ -50,7 +50,7 @@ func (l *Link) SendTCP(ctx context.Context, howLong time.Duration) (Transfer, er
 		}
 		_ = from.(*net.TCPConn).CloseWrite()
 	}()
-	// What waits in buffers when the time is over is not waited for: at 1 % loss that would be minutes.
+	// Do not wait for buffered data: at 1% loss that would take minutes.
 	_ = to.SetReadDeadline(time.Now().Add(howLong))
 	got, err := io.Copy(io.Discard, to)
 	if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
@@ -59,8 +59,7 @@ func (l *Link) SendTCP(ctx context.Context, howLong time.Duration) (Transfer, er
 	return began.until(sample(), got), nil
 }
 
-// CUBIC is a Control function that chooses the congestion control of a socket: the default of a host may be
-// another.
+// CUBIC is a socket Control function that selects CUBIC congestion control.
 func CUBIC(_, _ string, c syscall.RawConn) error {
 	var failure error
 	err := c.Control(func(fd uintptr) {

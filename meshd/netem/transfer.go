@@ -7,26 +7,26 @@ import (
 	"time"
 )
 
-// Transfer is what came of sending.
+// Transfer is the result of a throughput test.
 type Transfer struct {
 	Bytes int64
 	Took  time.Duration
-	Busy  float64 // share of the processors' time that was used meanwhile, 0 to 1; 1 means that they were the limit
+	Busy  float64 // CPU utilization, from 0 to 1
 }
 
-// Rate is in MB/s, of a million bytes.
+// Rate returns the throughput in MB/s (10^6 bytes).
 func (t Transfer) Rate() float64 { return float64(t.Bytes) / t.Took.Seconds() / 1e6 }
 
-// String gives figures for people.
+// String formats the result for display.
 func (t Transfer) String() string {
-	return fmt.Sprintf("%.2f MB/s (%.1f MB in %.1f s, processors busy %.0f %%)",
+	return fmt.Sprintf("%.2f MB/s (%.1f MB in %.1f s, CPU %.0f %%)",
 		t.Rate(), float64(t.Bytes)/1e6, t.Took.Seconds(), t.Busy*100)
 }
 
-// moment is a time and what the processors had done by then.
+// moment is a timestamped sample of CPU time.
 type moment struct {
 	at          time.Time
-	idle, total uint64 // ticks of all processors
+	idle, total uint64 // ticks summed over all CPUs
 }
 
 func sample() moment {

@@ -10,30 +10,30 @@ import (
 )
 
 const (
-	// Port is where routers listen.
+	// Port is the PCP server port.
 	Port = 5351
-	// AnswersMax bounds the datagrams that are looked at for one question.
+	// AnswersMax limits the datagrams read per request.
 	AnswersMax = 32
-	// firstWait is how long the first question waits for its answer; it doubles for each of triesMax. The
-	// standard begins with 3 s for networks of a continent; a router is in the same building.
+	// firstWait is the initial retransmission timeout, doubled on each of triesMax attempts. It is shorter than the
+	// RFC's 3 s because the gateway is on the LAN.
 	firstWait = 250 * time.Millisecond
 	triesMax  = 4
 )
 
-// Client asks one router for one port.
+// Client manages one port mapping on a NAT gateway.
 type Client struct {
 	router netip.AddrPort
 	nonce  Nonce
 }
 
-// NewClient returns a client that asks a router. The nonce must be unpredictable for others and the same for
-// each Client of the same port, or the router takes a restarted one for somebody else.
+// NewClient returns a client for a gateway. The nonce proves ownership of the mapping, so it must be unpredictable and
+// the same for all clients of one port.
 func NewClient(router netip.Addr, nonce Nonce) *Client {
 	return &Client{router: netip.AddrPortFrom(router, Port), nonce: nonce}
 }
 
-// Map asks for a port that leads to an internal one. Asking again renews. wanted is what the router gave
-// before, or zero. The answer takes four seconds at most.
+// Map creates or renews a mapping to the internal port. wanted is the previous external address, or zero. It takes at
+// most four seconds.
 func (c *Client) Map(ctx context.Context, internal uint16, wanted netip.AddrPort, lifetime time.Duration) (Mapping, error) {
 	if internal == 0 || lifetime < time.Second {
 		panic(fmt.Sprintf("pcp: mapping of port %d for %v", internal, lifetime))
@@ -41,14 +41,14 @@ func (c *Client) Map(ctx context.Context, internal uint16, wanted netip.AddrPort
 	return c.ask(ctx, Request{Nonce: c.nonce, Internal: internal, Wanted: wanted, Lifetime: lifetime})
 }
 
-// Unmap ends a mapping.
+// Unmap deletes a mapping.
 func (c *Client) Unmap(ctx context.Context, internal uint16) error {
 	_, err := c.ask(ctx, Request{Nonce: c.nonce, Internal: internal})
 	return err
 }
 
 func (c *Client) ask(ctx context.Context, request Request) (Mapping, error) {
-	// Connected, so that the kernel drops what others send and tells that nobody listens there.
+	// A connected socket filters other senders and reports ICMP port unreachable.
 	connection, err := new(net.Dialer).DialContext(ctx, "udp", c.router.String())
 	if err != nil {
 		return Mapping{}, err
@@ -75,10 +75,10 @@ func (c *Client) ask(ctx context.Context, request Request) (Mapping, error) {
 			return mapping, err
 		}
 	}
-	return Mapping{}, fmt.Errorf("the router %v does not answer by PCP", c.router.Addr())
+	return Mapping{}, fmt.Errorf("the gateway %v does not answer PCP requests", c.router.Addr())
 }
 
-// await reads until an answer to the request comes or the time is over.
+// await reads until the response arrives or the deadline passes.
 func await(connection net.Conn, request Request, looked *int) (Mapping, error) {
 	var buffer [datagramMax + 1]byte
 	for *looked < AnswersMax {
@@ -92,5 +92,5 @@ func await(connection net.Conn, request Request, looked *int) (Mapping, error) {
 			return mapping, err
 		}
 	}
-	return Mapping{}, errors.New("the router sends nothing but what was not asked for")
+	return Mapping{}, errors.New("too many unrelated responses from the gateway")
 }

@@ -24,28 +24,28 @@ const (
 	NonceSize = 12
 )
 
-// Nonce is what the owner of a mapping is recognized by.
+// Nonce identifies the owner of a mapping.
 type Nonce [NonceSize]byte
 
-// Request asks for a mapping, or for its end with a Lifetime of zero.
+// Request is a MAP request. A zero Lifetime deletes the mapping.
 type Request struct {
 	Nonce    Nonce
-	Client   netip.Addr     // of this host, as the router sees it
+	Client   netip.Addr     // this host's address as the gateway sees it
 	Internal uint16         // port of this host
-	Wanted   netip.AddrPort // what the router should give if it can; zero for no wish
+	Wanted   netip.AddrPort // suggested external address, or zero
 	Lifetime time.Duration  // in whole seconds
 }
 
-// Mapping is what a router granted.
+// Mapping is a port mapping granted by the gateway.
 type Mapping struct {
 	External netip.AddrPort
 	Lifetime time.Duration
 }
 
-// Errors of answers. ErrVersion is said by routers that speak NAT-PMP or nothing like it.
+// Response errors. Gateways that support only NAT-PMP cause ErrVersion.
 var (
-	ErrVersion = errors.New("the router does not speak PCP version 2")
-	errForeign = errors.New("no answer to what was asked")
+	ErrVersion = errors.New("the gateway does not support PCP version 2")
+	errForeign = errors.New("response does not match the request")
 )
 
 // resultNames are the results of RFC 6887 7.4, in its order; 0 is success.
@@ -54,14 +54,14 @@ var resultNames = [...]string{"success", "unsupported version", "not authorized"
 	"unsupported protocol", "quota exceeded", "cannot provide the external address", "address mismatch",
 	"excessive remote peers"}
 
-// Refusal is a router's answer that it does not do what was asked.
+// Refusal is a PCP error result code.
 type Refusal uint8
 
 func (r Refusal) Error() string {
 	if int(r) < len(resultNames) {
-		return "the router refuses: " + resultNames[r]
+		return "the gateway refused: " + resultNames[r]
 	}
-	return fmt.Sprintf("the router refuses with result %d", uint8(r))
+	return fmt.Sprintf("the gateway refused with result %d", uint8(r))
 }
 
 // Append appends the request.
@@ -74,7 +74,7 @@ func (r Request) Append(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint16(dst, r.Internal)
 	dst = binary.BigEndian.AppendUint16(dst, r.Wanted.Port())
 	wanted := r.Wanted.Addr()
-	if !wanted.IsValid() { // no wish, in the family of the client
+	if !wanted.IsValid() { // the unspecified address of the client's family
 		wanted = netip.IPv6Unspecified()
 		if r.Client.Unmap().Is4() {
 			wanted = netip.IPv4Unspecified()
@@ -83,14 +83,14 @@ func (r Request) Append(dst []byte) []byte {
 	return appendAddress(dst, wanted)
 }
 
-// appendAddress appends 16 bytes; addresses of version 4 are mapped ones.
+// appendAddress appends a 16-byte address, IPv4-mapped if necessary.
 func appendAddress(dst []byte, address netip.Addr) []byte {
 	raw := address.As16()
 	return append(dst, raw[:]...)
 }
 
-// Parse decodes the answer to a request. It accepts nothing but an answer to exactly this one: errForeign
-// says that another may still come, every other error is the router's.
+// Parse decodes the response to r. It returns errForeign for an unrelated datagram, in which case the caller should
+// keep waiting.
 func (r Request) Parse(datagram []byte) (Mapping, error) {
 	if len(datagram) < 4 || len(datagram) > datagramMax || datagram[1]&answerBit == 0 {
 		return Mapping{}, errForeign
@@ -113,7 +113,7 @@ func (r Request) Parse(datagram []byte) (Mapping, error) {
 		return Mapping{}, result
 	}
 	if len(datagram) != MessageSize {
-		return Mapping{}, errForeign // an option that nobody asked for
+		return Mapping{}, errForeign // unrequested option
 	}
 	if r.Lifetime == 0 {
 		return Mapping{}, nil
@@ -122,9 +122,9 @@ func (r Request) Parse(datagram []byte) (Mapping, error) {
 		binary.BigEndian.Uint16(datagram[headerSize+18:]))
 	switch {
 	case lifetime == 0:
-		return Mapping{}, errors.New("the router opened a port for no time")
+		return Mapping{}, errors.New("the gateway granted a lifetime of zero")
 	case external.Port() == 0 || !external.Addr().IsGlobalUnicast():
-		return Mapping{}, fmt.Errorf("the router opened %v, where nobody can be", external)
+		return Mapping{}, fmt.Errorf("the gateway mapped the unusable address %v", external)
 	}
 	return Mapping{External: external, Lifetime: min(lifetime, r.Lifetime)}, nil
 }

@@ -7,8 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Control messages travel beside a datagram: the local address it was sent to or is to leave from
-// (F34), and the number of datagrams the kernel has dropped on this socket so far (F29).
+// Control messages carry a datagram's local address and the socket's drop count.
 const (
 	controlHeader = unix.SizeofCmsghdr
 	packetInfo4   = 12 // interface index 4, local address 4, header address 4

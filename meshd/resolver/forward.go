@@ -16,11 +16,11 @@ import (
 	"colloid.net/meshd/names"
 )
 
-// ask gives the answer of the host's resolvers, one after the other until one answers, or a failure.
+// ask tries the host's resolvers in order and returns the first response, or an error response.
 func (s *Server) ask(query []byte, stream bool) []byte {
 	for _, upstream := range s.options.Upstreams() {
 		if s.serves(upstream.Addr()) {
-			continue // that would be this resolver
+			continue // do not forward to ourselves
 		}
 		response := exchange(upstream, query, stream)
 		if response == nil {
@@ -36,20 +36,19 @@ func (s *Server) ask(query []byte, stream bool) []byte {
 	return failure
 }
 
-// exchange sends a query on and waits for what belongs to it. Each has a socket of its own, with a port that
-// nobody can guess, connected so that nobody else can answer; the query goes on as it came, but for the
-// number, which the client chose and a neighbour may have seen.
+// exchange forwards a query and waits for the matching response. To resist spoofing, it uses a new connected socket
+// with a random port and replaces the client's query ID.
 func exchange(upstream netip.AddrPort, query []byte, stream bool) []byte {
 	network := "udp"
 	if stream {
 		network = "tcp"
 	}
-	conn, err := net.DialTimeout(network, upstream.String(), forwardPatience)
+	conn, err := net.DialTimeout(network, upstream.String(), forwardTimeout)
 	if err != nil {
 		return nil
 	}
 	defer conn.Close()
-	_ = conn.SetDeadline(time.Now().Add(forwardPatience))
+	_ = conn.SetDeadline(time.Now().Add(forwardTimeout))
 	own := bytes.Clone(query)
 	number := newNumber()
 	own[0], own[1] = byte(number>>8), byte(number)
@@ -78,7 +77,7 @@ func exchange(upstream netip.AddrPort, query []byte, stream bool) []byte {
 	}
 }
 
-// datagramMax bounds what is taken from a resolver of the host over UDP: more than any client is given.
+// datagramMax limits UDP responses from upstream resolvers.
 const datagramMax = 4096
 
 func renumbered(response, query []byte) []byte {
@@ -87,7 +86,7 @@ func renumbered(response, query []byte) []byte {
 	return list
 }
 
-// upstreams reads the file of the host's resolvers when it has changed.
+// upstreams caches the host's resolv.conf.
 type upstreams struct {
 	path  string
 	mutex sync.Mutex
@@ -95,7 +94,7 @@ type upstreams struct {
 	now   []netip.AddrPort
 }
 
-// upstreamsKept is how long the file is believed.
+// upstreamsKept is how long the file is cached.
 const upstreamsKept = 2 * time.Second
 
 func (u *upstreams) list() []netip.AddrPort {

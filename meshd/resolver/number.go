@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 )
 
-// newNumber is the number of a forwarded query, which an attacker must not guess.
+// newNumber returns an unpredictable query ID.
 func newNumber() uint16 {
 	var b [2]byte
 	_, _ = rand.Read(b[:]) // never fails

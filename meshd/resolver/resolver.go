@@ -1,12 +1,10 @@
-// Package resolver serves name resolution to the containers of this host on sockets that runnerd opened on
-// their bridge: package names answers for workloads, other names go to the resolvers of the host.
+// Package resolver serves DNS to local containers, on bridge sockets opened by runnerd. Package names answers for
+// workloads, and other queries go to the host's resolvers. Nothing is cached.
 //
-// It is no open resolver: a Server answers only to addresses in the ranges of this host's containers, its
-// sockets hear nothing that does not come over the bridge, and each address has a budget.
+// It is not an open resolver: it answers only container addresses, and only on the bridge.
 //
-// Limits: ForwardsMax forwarded queries at a time, StreamsMax connections and StreamsPerSource per address,
-// QueriesPerSecond per address with a burst of as many again. Beyond them datagrams are dropped and
-// connections closed. Nothing is cached.
+// It allows ForwardsMax concurrent forwarded queries and StreamsMax TCP connections. Each address may have
+// StreamsPerSource connections and send QueriesPerSecond. Excess datagrams are dropped and excess connections closed.
 package resolver
 
 import (
@@ -32,20 +30,20 @@ const (
 	QueriesPerSecond = 200
 	sourcesMax       = 2048
 	streamIdle       = 5 * time.Second
-	forwardPatience  = 2 * time.Second
+	forwardTimeout   = 2 * time.Second
 	upstreamsMax     = 3
 )
 
-// Options of a Server.
+// Options configures a Server.
 type Options struct {
 	Ranges []netip.Prefix
-	// Table gives the present table; it may wait a moment, and is called on several goroutines.
+	// Table returns the current table. It may block briefly and must be safe for concurrent use.
 	Table func() *names.Table
-	// Upstreams gives the host's resolvers; nil = those of /etc/resolv.conf.
+	// Upstreams returns the upstream resolvers. If nil, /etc/resolv.conf is used.
 	Upstreams func() []netip.AddrPort
 }
 
-// Server answers until it is closed.
+// Server is a DNS server for containers.
 type Server struct {
 	options  Options
 	turn     atomic.Uint32
@@ -68,7 +66,7 @@ func New(options Options) *Server {
 		streams: map[netip.Addr]int{}, budgets: map[netip.Addr]*budget{}}
 }
 
-// Serve takes a socket of either kind and answers on it. The server owns the file.
+// Serve starts serving on a UDP socket or, if stream is set, a TCP listener. It takes ownership of file.
 func (s *Server) Serve(file *os.File, stream bool) error {
 	defer file.Close()
 	if stream {
@@ -96,7 +94,7 @@ func (s *Server) Serve(file *os.File, stream bool) error {
 	return nil
 }
 
-// Close ends everything.
+// Close closes all sockets and connections.
 func (s *Server) Close() {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
@@ -124,7 +122,7 @@ func (s *Server) forgetCloser(c io.Closer) {
 	delete(s.open, c)
 }
 
-// serves reports whether an address may ask.
+// serves reports whether queries from a are allowed.
 func (s *Server) serves(a netip.Addr) bool {
 	for _, r := range s.options.Ranges {
 		if r.Contains(a) {
@@ -171,7 +169,7 @@ func (s *Server) datagrams(conn *net.UDPConn) {
 			if s.isClosed() {
 				return
 			}
-			time.Sleep(10 * time.Millisecond) // an error of one datagram, reported late
+			time.Sleep(10 * time.Millisecond) // a delayed error for an earlier datagram
 			continue
 		}
 		if a := from.Addr().Unmap(); !s.serves(a) || !s.spend(a) {
@@ -198,7 +196,7 @@ func (s *Server) isClosed() bool {
 	return s.closed
 }
 
-// forward runs a query to the outside, unless too many run: the client asks again.
+// forward runs an upstream query, or drops it if too many are in flight.
 func (s *Server) forward(call func()) {
 	select {
 	case s.forwards <- struct{}{}:
@@ -272,7 +270,7 @@ func (s *Server) stream(conn net.Conn, from netip.Addr) {
 		if outcome == names.Forward {
 			select {
 			case s.forwards <- struct{}{}:
-				_ = conn.SetDeadline(time.Now().Add(upstreamsMax*forwardPatience + time.Second))
+				_ = conn.SetDeadline(time.Now().Add(upstreamsMax*forwardTimeout + time.Second))
 				answer = s.ask(query[:n], true)
 				<-s.forwards
 			default:
@@ -285,7 +283,7 @@ func (s *Server) stream(conn net.Conn, from netip.Addr) {
 	}
 }
 
-// readFrame reads a message with its length before it. Longer ones than there is room for are refused.
+// readFrame reads a length-prefixed message. It fails if the message does not fit.
 func readFrame(r io.Reader, into []byte) (int, error) {
 	var length [2]byte
 	if _, err := io.ReadFull(r, length[:]); err != nil {

@@ -70,10 +70,10 @@ func TestHeldCellIsTheLastResort(t *testing.T) {
 			}
 			return all.String()
 		}
-		if v := verdicts("spread.web"); !strings.Contains(v, "placed as last resort: died and is back, counts fully in") {
+		if v := verdicts("spread.web"); !strings.Contains(v, "placed as last resort: recently recovered, fully eligible in") {
 			t.Errorf("seed %d: %q", seed, v)
 		}
-		if v := verdicts("spread.one"); !strings.HasPrefix(v, "died and is back, counts fully in") {
+		if v := verdicts("spread.one"); !strings.HasPrefix(v, "recently recovered, fully eligible in") {
 			t.Errorf("seed %d: %q", seed, v)
 		}
 		until(t, w, time.Minute, "all run", func() bool { return settled(w) && running(w) == 4 })

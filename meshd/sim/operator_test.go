@@ -165,10 +165,10 @@ func TestExplainSaysHowAnInstanceEnded(t *testing.T) {
 			t.Fatal(err)
 		}
 	})
-	if !strings.Contains(explanation.Reason, "ended with exit code 0") || !strings.Contains(explanation.Reason, n.ID().String()) {
+	if !strings.Contains(explanation.Reason, "exited with exit code 0") || !strings.Contains(explanation.Reason, n.ID().String()) {
 		t.Errorf("reason %q", explanation.Reason)
 	}
-	if got := explanation.Ranking[0].Instance; got != "backoff: ended with exit code 0" {
+	if got := explanation.Ranking[0].Instance; got != "backoff: exited with exit code 0" {
 		t.Fatalf("%q", got)
 	}
 }

@@ -149,7 +149,7 @@ func TestStandBy_AnOlderRunnerdIsAskedNothing(t *testing.T) {
 	w.Node(0).Set("spread.web", encoded(t, s), api.ExpectAny, nil)
 	until(t, w, 2*time.Minute, "2 replicas", func() bool { return serves(w, s.Image) == 2 })
 	run(t, w, time.Minute)
-	if v := verdictOf(t, w.standbyOf("spread.web"), w.standbyOf("spread.web")); !strings.HasSuffix(v, "stands by, its runnerd is too old to prepare") {
+	if v := verdictOf(t, w.standbyOf("spread.web"), w.standbyOf("spread.web")); !strings.HasSuffix(v, "failover candidate, its runnerd is too old to prefetch") {
 		t.Errorf("%q", v)
 	}
 	w.runner(t, "spread.web").PowerOff()
@@ -174,7 +174,7 @@ func TestStandBy_OnePreparesAndExplainNamesIt(t *testing.T) {
 	w.Node(0).Set("spread.web", encoded(t, s), api.ExpectAny, nil)
 	run(t, w, 18*time.Second)
 	next := w.standbyOf("spread.web")
-	if v := verdictOf(t, next, next); !strings.HasSuffix(v, "; stands by, is being prepared") {
+	if v := verdictOf(t, next, next); !strings.HasSuffix(v, "; failover candidate, prefetching") {
 		t.Errorf("%q", v)
 	}
 	run(t, w, 3*time.Hour)
@@ -191,10 +191,10 @@ func TestStandBy_OnePreparesAndExplainNamesIt(t *testing.T) {
 	if total != 1 || next.host.Prepared != 1 {
 		t.Errorf("asked %v times", asked())
 	}
-	if v := verdictOf(t, next, next); !strings.HasSuffix(v, "; stands by, prepared") {
+	if v := verdictOf(t, next, next); !strings.HasSuffix(v, "; failover candidate, prepared") {
 		t.Errorf("%q", v)
 	}
-	if v := verdictOf(t, w.runner(t, "spread.web"), next); !strings.HasSuffix(v, "; stands by") {
+	if v := verdictOf(t, w.runner(t, "spread.web"), next); !strings.HasSuffix(v, "; failover candidate") {
 		t.Errorf("%q", v)
 	}
 	next.Kill()
@@ -206,7 +206,7 @@ func TestStandBy_OnePreparesAndExplainNamesIt(t *testing.T) {
 	next.host.comeBack()
 	until(t, w, time.Minute, "asked after a restart of runnerd", func() bool { return next.host.Prepared == 3 })
 	run(t, w, time.Second)
-	if v := verdictOf(t, next, next); !strings.HasSuffix(v, "; stands by, prepared") {
+	if v := verdictOf(t, next, next); !strings.HasSuffix(v, "; failover candidate, prepared") {
 		t.Errorf("%q", v)
 	}
 	run(t, w, 7*time.Hour)
@@ -271,7 +271,7 @@ func TestAnUpdateEndsWhatServesWhenItsSuccessorIsHere(t *testing.T) {
 	w.Node(0).Set("spread.web", encoded(t, second), api.ExpectAny, nil)
 	n := w.runner(t, "spread.web")
 	run(t, w, 10*time.Second)
-	if got := n.Workload("spread.web"); got.State != "updating" || !strings.Contains(got.Reason, "what it needs is being fetched") {
+	if got := n.Workload("spread.web"); got.State != "updating" || !strings.Contains(got.Reason, "its image or module is being fetched") {
 		t.Errorf("%s: %s", got.State, got.Reason)
 	}
 	gone := w.now
@@ -331,7 +331,7 @@ func TestAnUpdateToWhatIsNotThereEndsNothing(t *testing.T) {
 		said := false
 		for _, n := range w.nodes {
 			got := n.Workload("spread.web")
-			said = said || strings.Contains(got.Reason, "it cannot be prepared: the registry has no such image")
+			said = said || strings.Contains(got.Reason, "prefetch failed: the registry has no such image")
 			if got.State != "updating" || got.Serving != 2 {
 				t.Errorf("n%d: %s, %d serve: %s", n.Index, got.State, got.Serving, got.Reason)
 			}

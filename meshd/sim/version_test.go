@@ -186,7 +186,7 @@ func TestNoCommonVersionIsAnAlarm(t *testing.T) {
 	w.change(w.Node(2), wire.Spoken)
 	run(t, w, time.Minute)
 	for _, pair := range [][2]int{{2, 3}, {3, 2}} {
-		if n := w.Node(pair[0]); !alarmed(t, n, w.Node(pair[1]).ID().String()+" speaks protocol versions") {
+		if n := w.Node(pair[0]); !alarmed(t, n, w.Node(pair[1]).ID().String()+" supports protocol versions") {
 			t.Errorf("n%d does not say that it cannot talk to n%d", pair[0], pair[1])
 		}
 	}
@@ -284,7 +284,7 @@ func TestCriticalFieldOfAContactIsRejectedVisibly(t *testing.T) {
 		if register, found := n.cell.Store().Get([]byte(key)); !found || register.EntryCount() != 1 {
 			t.Errorf("n%d does not keep and pass on what it cannot read", n.Index)
 		}
-		if !alarmed(t, n, stranger.String()+" demands what this version does not know") {
+		if !alarmed(t, n, stranger.String()+" requires features that this version lacks") {
 			t.Errorf("n%d says nothing", n.Index)
 		}
 		if n.cell.AliveCount() != 3 {

@@ -9,7 +9,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Flags of a contact (F73). Placement reads them from the store only.
+// Contact flags.
 const (
 	FlagBGP       = 1 << 0
 	FlagGateway   = 1 << 1
@@ -17,28 +17,25 @@ const (
 	FlagWasm      = 1 << 3
 	FlagProcess   = 1 << 4
 	FlagEphemeral = 1 << 5
-	// FlagDegraded marks a cell whose store is at its hard limit: it leaves H (F50).
+	// FlagDegraded marks a cell whose store is full. It is excluded from placement.
 	FlagDegraded = 1 << 6
-	// FlagForbidsOCI, FlagForbidsWasm and FlagForbidsProcess say that the host's policy is why a runtime is
-	// not offered.
+	// FlagForbidsOCI, FlagForbidsWasm and FlagForbidsProcess mark runtimes that host policy disables.
 	FlagForbidsOCI     = 1 << 8
 	FlagForbidsWasm    = 1 << 9
 	FlagForbidsProcess = 1 << 10
-	// FlagUnsupervised marks a cell whose runnerd is gone: nobody looks after what runs there. For people;
-	// placement does not read it, since what runs there runs on.
+	// FlagUnsupervised marks a cell whose runnerd is down. Placement ignores it because the instances keep running.
 	FlagUnsupervised = 1 << 11
-	// FlagNarrow marks a cell that could not send a full datagram lately: what it cannot send, it may not
-	// receive either, and nobody would tell (F30).
+	// FlagNarrow marks a cell that recently exceeded a path MTU. Large datagrams sent to it may be lost silently.
 	FlagNarrow = 1 << 15
 )
 
-// CandidatesMax bounds the addresses of a contact (F33).
+// CandidatesMax limits the addresses in a contact.
 const CandidatesMax = 4
 
-// HomesMax bounds the home cells of a contact (F36).
+// HomesMax limits the home relays in a contact.
 const HomesMax = 2
 
-// Candidate is one way to reach a cell.
+// Candidate is an address at which a cell may be reachable.
 type Candidate struct {
 	Address netip.AddrPort
 	Reach   wire.Reach
@@ -46,21 +43,21 @@ type Candidate struct {
 
 // CellContact is the value of health.<id>.contact.
 type CellContact struct {
-	SecretHash uint64 // of the instance secret: two instances with one id differ here (F2, F3)
+	SecretHash uint64 // hash of the identity secret; distinguishes machines with the same ID
 	ClusterID  uint64
 	Flags      uint32
 	VersionMin uint8
 	VersionMax uint8
 	Features   uint32
-	KeysMax    uint32 // the store limit of this cell (F50)
+	KeysMax    uint32 // the cell's key limit
 	Arch       string
 	Hostname   string
-	Software   string // version of the program, for people
+	Software   string // software version, for display
 	Candidates []Candidate
-	// Reach is the class of the cell as a whole (specification 6.1), by dial-back and not by guessing (F31).
+	// Reach is the cell's reachability, as measured by dial-back.
 	Reach wire.Reach
-	// Homes are the cells through which this one is reached as long as there is no direct path, best first
-	// (F36). A ReachRelayed cell without any is out of placement.
+	// HomeRelays relay for this cell when there is no direct path, best first. A ReachRelayed cell with none is
+	// excluded from placement.
 	Homes  []wire.CellID
 	Labels [][2]string // sorted by name
 }
@@ -85,7 +82,7 @@ const (
 const contactSingle tags = 1<<tagSecret | 1<<tagCluster | 1<<tagFlags | 1<<tagVersions |
 	1<<tagFeatures | 1<<tagKeysMax | 1<<tagArch | 1<<tagHostname | 1<<tagSoftware | 1<<tagReach
 
-// LabelSizeMax bounds one label, name and value with the sign between them.
+// LabelSizeMax is the maximum length of "name=value", in bytes.
 const LabelSizeMax = 128
 
 // ValidLabel reports whether a label can be published: a name of printable ASCII without "=", a value
@@ -99,20 +96,20 @@ func ValidLabel(name, value string) bool {
 	return errName == nil && errValue == nil
 }
 
-// AppendCellContact encodes c. Texts are cut (architecture 16 bytes, hostname 63, software 31) and
-// made printable. Labels are sorted; invalid ones, all but the first of a name, and those for which the
-// value of 512 bytes has no room are left out. It panics on more than CandidatesMax candidates, on
-// candidates without a usable address and on VersionMin > VersionMax: a contact that nobody can read
-// would hide the cell.
+// AppendCellContact appends the encoding of c to dst. It truncates the architecture to 16 bytes, the hostname to 63 and
+// the software version to 31, and makes them printable. It sorts the labels and omits those that are invalid,
+// duplicated or beyond the 512-byte value limit.
+//
+// It panics if peers would reject the contact: too many candidates, an unusable address, or VersionMin > VersionMax.
 func AppendCellContact(dst []byte, c CellContact) []byte {
 	if len(c.Candidates) > CandidatesMax {
 		panic("state: too many candidates")
 	}
 	if len(c.Homes) > HomesMax || c.Reach > wire.ReachRelayed {
-		panic("state: homes or reachability class that nobody would accept")
+		panic("state: invalid home relays or reachability")
 	}
 	if c.VersionMin > c.VersionMax {
-		panic("state: least version above the greatest")
+		panic("state: minimum version exceeds the maximum")
 	}
 	start := len(dst)
 	dst = append(dst, valueVersion)
@@ -133,7 +130,7 @@ func AppendCellContact(dst []byte, c CellContact) []byte {
 		field := binary.BigEndian.AppendUint16(raw[:], candidate.Address.Port())
 		dst = appendTLV(dst, tagCandidate, append(field, byte(candidate.Reach)))
 	}
-	var tail []byte // behind the labels, which take the room that is left
+	var tail []byte // follows the labels, which get the remaining space
 	if c.Reach != wire.ReachUnknown {
 		tail = appendTLV(tail, tagReach, []byte{byte(c.Reach)})
 	}
@@ -155,19 +152,16 @@ func AppendCellContact(dst []byte, c CellContact) []byte {
 	return append(dst, tail...)
 }
 
-// valid reports whether a candidate may be published: loopback may, tests live there; whether it is
-// used is for the reader to say, see wire.Options.
+// valid reports whether the candidate may be published. Loopback is allowed; readers filter it with wire.Options.
 func (c Candidate) valid() bool { return c.Check() == nil }
 
-// Check says why nobody can be reached at the candidate's address. What an operator chose has to be checked
-// before it is encoded.
+// Check returns an error if the candidate's address is unusable. Check operator input before encoding it.
 func (c Candidate) Check() error {
-	// The rules are those of a contact; any valid id will do.
+	// Reuse the contact rules with an arbitrary valid ID.
 	return wire.Contact{ID: 1, Address: c.Address, Reach: c.Reach}.Check(wire.Options{Loopback: true})
 }
 
-// ParseCellContact decodes what AppendCellContact wrote; tags of later versions are skipped. Loopback
-// candidates are let through (see Candidate); everything else that F22 forbids is an error.
+// ParseCellContact decodes a contact, skipping unknown tags. It rejects candidates that fail Check.
 func ParseCellContact(value []byte) (CellContact, error) {
 	var c CellContact
 	err := eachTLV(value, contactSingle, func(tag byte, field []byte) (err error) {

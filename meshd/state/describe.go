@@ -30,7 +30,7 @@ func describeHealth(name string, value []byte) string {
 	switch _, field, _ := HealthKey(name); field {
 	case fieldStatus:
 		if s, err := ParseCellStatus(value); err == nil {
-			return fmt.Sprintf("%s, incarnation %d, said by %v", s.Life, s.Incarnation, s.Claimants)
+			return fmt.Sprintf("%s, incarnation %d, reported by %v", s.Life, s.Incarnation, s.Claimants)
 		}
 	case fieldContact:
 		if contact, err := ParseCellContact(value); err == nil {

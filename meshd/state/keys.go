@@ -1,6 +1,5 @@
-// Package state says what the keys of the replicated store mean and how their values are encoded
-// (SPEC-REVIEW Part 1 section 7.6). Everything that reads or writes a key goes through here, so
-// that one name exists for one thing (F61).
+// Package state defines the keys of the replicated store and the encoding of their values. All keys are built and
+// parsed here, so that each has one canonical form.
 package state
 
 import (
@@ -15,15 +14,15 @@ type Category uint8
 
 // Categories of keys.
 const (
-	// Operator keys are written by people: conflicts block and are shown (SAFE-1).
+	// Operator keys are written by operators. A conflict freezes the key and is shown in status (SAFE-1).
 	Operator Category = iota
-	// Status keys are max-registers: one entry always, no conflict possible (F47).
+	// Status keys are max-registers, which cannot conflict.
 	Status
 	// SingleWriter keys are written by the one cell they name.
 	SingleWriter
-	// KV keys belong to a Wasm workload; siblings are handed to the module (F148).
+	// KV keys belong to a Wasm workload, which resolves concurrent values itself.
 	KV
-	// Derived keys resolve by rule at reading (F113).
+	// Derived keys resolve concurrent values with a fixed rule when read.
 	Derived
 )
 
@@ -43,11 +42,11 @@ const (
 	PrefixKV       = "kv."
 	PrefixRollout  = "rollout."
 	PrefixCell     = "cell."
-	// DoorKey holds whether the cluster accepts joiners without the key (decision D1).
+	// DoorKey holds the join lock.
 	DoorKey = "cluster.door"
 )
 
-// cutLastCell cuts "<rest><separator><cell>".
+// cutLastCell splits "<rest><separator><cell>".
 func cutLastCell(name []byte, separator string) (rest []byte, cell wire.CellID, ok bool) {
 	const digits = 16
 	at := len(name) - digits - len(separator)
@@ -58,8 +57,7 @@ func cutLastCell(name []byte, separator string) (rest []byte, cell wire.CellID, 
 	return name[:at], cell, ok
 }
 
-// text is what keys come as: bytes from the store, strings from everybody else. Nothing below converts
-// one into the other, so nothing allocates.
+// text lets the parsers accept strings and byte slices without allocating.
 type text interface{ ~string | ~[]byte }
 
 func hasPrefix[T text](name T, prefix string) bool {
@@ -69,8 +67,7 @@ func hasPrefix[T text](name T, prefix string) bool {
 // WorkloadNameMax bounds the name of a workload, so that every key about it fits wire.NameMax.
 const WorkloadNameMax = 63
 
-// ValidWorkloadName reports whether name is the canonical name of a workload: 1 to 63 of a-z, 0-9 and
-// "-" (F61).
+// ValidWorkloadName reports whether name consists of 1 to 63 characters from a-z, 0-9 and "-".
 func ValidWorkloadName(name string) bool { return validWorkloadName(name) }
 
 func validWorkloadName[T text](name T) bool {
@@ -95,7 +92,7 @@ func IsWorkload(name []byte) bool {
 	return false
 }
 
-// WorkloadName returns the part of a workload key behind its kind: "spread.web" gives "web".
+// WorkloadName strips the kind from a workload key: "spread.web" becomes "web".
 func WorkloadName(key string) string {
 	_, name, _ := strings.Cut(key, ".")
 	return name
@@ -107,30 +104,30 @@ const (
 	fieldCapacity = "capacity"
 )
 
-// StatusKey names the max-register of a cell's life (F47).
+// StatusKey returns the key of a cell's membership status.
 func StatusKey(cell wire.CellID) string { return PrefixHealth + cell.String() + "." + fieldStatus }
 
-// ContactKey names a cell's contact.
+// ContactKey returns the key of a cell's contact.
 func ContactKey(cell wire.CellID) string { return PrefixHealth + cell.String() + "." + fieldContact }
 
-// CapacityKey names a cell's allocatable resources (F72).
+// CapacityKey returns the key of a cell's allocatable resources.
 func CapacityKey(cell wire.CellID) string { return PrefixHealth + cell.String() + "." + fieldCapacity }
 
-// EndpointKey names where a cell's instances of a workload answer (F101). The workload name must be valid.
+// EndpointKey returns the key listing a cell's instances of a workload. The workload name must be valid.
 func EndpointKey(cell wire.CellID, workload string) string {
 	return PrefixEndpoint + cell.String() + "." + workload
 }
 
-// DenyKey names a cell's refusal of a workload (decision D2). The workload name must be valid.
+// DenyKey returns the key of a cell's denial of a workload. The workload name must be valid.
 func DenyKey(cell wire.CellID, workload string) string {
 	return PrefixDeny + cell.String() + "." + workload
 }
 
-// VIPKey names a service address. The address is written as RFC 5952 says, an IPv4 address that came
-// mapped into IPv6 as IPv4, so that there is one key for one address (F61). It panics on an invalid one.
+// VIPKey returns the key of a service address, in RFC 5952 form with IPv4-mapped addresses unmapped. It panics if vip
+// is invalid.
 func VIPKey(vip netip.Addr) string { return PrefixVIP + canonicalAddress(vip) }
 
-// GatewayKey names the claim of the cell that answers for a service address; same form as VIPKey.
+// GatewayKey returns the key with which a cell claims a service address. The address is formatted as in VIPKey.
 func GatewayKey(vip netip.Addr) string { return PrefixGateway + canonicalAddress(vip) }
 
 func canonicalAddress(a netip.Addr) string {
@@ -140,10 +137,10 @@ func canonicalAddress(a netip.Addr) string {
 	return a.Unmap().WithZone("").String()
 }
 
-// SplitVIP splits "vip.<address>"; only the form that VIPKey gives is accepted.
+// SplitVIP parses "vip.<address>" in canonical form.
 func SplitVIP(name string) (vip netip.Addr, ok bool) { return splitAddress(name, PrefixVIP) }
 
-// SplitGateway splits "gateway.<address>"; only the form that GatewayKey gives is accepted.
+// SplitGateway parses "gateway.<address>" in canonical form.
 func SplitGateway(name string) (vip netip.Addr, ok bool) { return splitAddress(name, PrefixGateway) }
 
 func splitAddress(name, prefix string) (netip.Addr, bool) {
@@ -173,8 +170,7 @@ func SplitDeny(name string) (cell wire.CellID, workload string, ok bool) {
 	return splitCell(name, PrefixDeny)
 }
 
-// splitCell splits "<prefix><cell>.<tail>", where tail has the form of a workload name. Like the
-// builders it knows exactly one form (F61).
+// splitCell parses "<prefix><cell>.<tail>" in canonical form. tail must be a valid workload name.
 func splitCell[T text](name T, prefix string) (cell wire.CellID, tail T, ok bool) {
 	const digits = 16
 	var none T

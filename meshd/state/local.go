@@ -7,15 +7,15 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// CellCapacity is the value of health.<id>.capacity: what a cell offers to workloads, changed by
-// configuration only, never by load (F72).
+// CellCapacity is the value of health.<id>.capacity: the resources available to workloads. It depends on configuration,
+// not on load.
 type CellCapacity struct {
 	CPUMillicores  uint32
 	MemoryMiB      uint32
 	DiskMiB        uint32
 	InstancesMax   uint32
-	LimitsEnforced bool // false: the host lacks the cgroup controllers, limits are wishes
-	// Cordoned says that an operator keeps new work away from this cell.
+	LimitsEnforced bool // false if the host lacks the cgroup controllers
+	// Cordoned is set if the cell accepts no new replicas.
 	Cordoned bool
 }
 
@@ -48,7 +48,7 @@ func AppendCellCapacity(dst []byte, c CellCapacity) []byte {
 	return appendTLV32(dst, tagBits, bits)
 }
 
-// ParseCellCapacity decodes what AppendCellCapacity wrote.
+// ParseCellCapacity is the inverse of AppendCellCapacity.
 func ParseCellCapacity(value []byte) (CellCapacity, error) {
 	var c CellCapacity
 	err := eachTLV(value, capacitySingle, func(tag byte, field []byte) (err error) {
@@ -74,7 +74,7 @@ func ParseCellCapacity(value []byte) (CellCapacity, error) {
 	return c, nil
 }
 
-// EndpointState is the condition of one instance as others may rely on it (F158).
+// EndpointState is the published state of an instance.
 type EndpointState uint8
 
 // States of an endpoint.
@@ -83,8 +83,8 @@ const (
 	EndpointReady    EndpointState = 2
 	EndpointUnready  EndpointState = 3 // runs, but its health check fails
 	EndpointDraining EndpointState = 4
-	EndpointBackoff  EndpointState = 5 // exited, waits for its next start
-	EndpointExited   EndpointState = 6 // exited and is not started again
+	EndpointBackoff  EndpointState = 5 // exited and waiting to restart
+	EndpointExited   EndpointState = 6 // exited and will not be restarted
 )
 
 var endpointNames = [...]string{"unknown", "starting", "ready", "unready", "draining", "backoff", "exited"}
@@ -105,15 +105,12 @@ type EndpointInstance struct {
 	State    EndpointState
 	Restarts uint16
 	ExitCode int32 // of EndpointExited; -1 = unknown
-	// Reason is for people: why one in EndpointExited or EndpointBackoff ended, or one in EndpointStarting or
-	// EndpointUnready is not ready; "" = not said.
+	// Reason optionally explains why the instance exited or is not ready.
 	Reason string
-	Ports  []uint16 // as they answer on Address, in the order of the specification
-	// Pod is its own address in the network of its host's containers, which is not reached from elsewhere
-	// and may occur on other hosts too (F100); invalid = it has none.
+	Ports  []uint16 // ports published on Address, in spec order
+	// Pod is the instance's address on the container network, if it has one.
 	Pod netip.Addr
-	// DataOn is the cell that had the replica before, and has what is in its volumes; 0 = this one, as far as
-	// known.
+	// DataOn is the cell that previously ran the replica and has its volume data, or 0.
 	DataOn wire.CellID
 }
 
@@ -121,12 +118,12 @@ type EndpointInstance struct {
 const (
 	EndpointInstancesMax = 16
 	EndpointPortsMax     = 16
-	EndpointReasonMax    = 120 // bytes; a value has room for three or four
+	EndpointReasonMax    = 120 // bytes; three or four fit in a value
 )
 
 // CellEndpoint is the value of ep.<cell>.<workload>.
 type CellEndpoint struct {
-	KeyHash   uint64 // of the workload's key: one name may exist under two kinds
+	KeyHash   uint64 // hash of the workload key, since two kinds may share a name
 	Address   netip.Addr
 	Instances []EndpointInstance
 }
@@ -137,15 +134,15 @@ const (
 	tagInstance = 3
 	tagExit     = 4 // slot, digest and exit code of an instance that has exited
 	tagPod      = 5 // slot, digest and own address of an instance that has one
-	tagDataOn   = 7 // slot, digest and cell: where the data of an instance's volumes is, if elsewhere
-	tagWhy      = 6 // slot, digest and text: why an instance has ended
+	tagDataOn   = 7 // slot, digest and the other cell that has the volume data
+	tagWhy      = 6 // slot, digest and exit reason
 	tagNotReady = 8 // slot, digest and text: why an instance that runs is not ready
 
 	endpointSingle tags = 1<<tagKeyHash | 1<<tagAddress
 )
 
-// AppendCellEndpoint encodes e. Instances and ports beyond the bounds, and instances and then reasons for
-// which the value of 512 bytes has no room, are left out. It panics on an address that nothing can answer at.
+// AppendCellEndpoint appends the encoding of e to dst. It omits instances and ports beyond the limits, and anything
+// that does not fit in 512 bytes, reasons first. It panics on an unspecified or multicast address.
 func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
 	start := len(dst)
 	dst = append(dst, valueVersion)
@@ -190,8 +187,7 @@ func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
 	return appendEndpointDetails(dst, start, e.Instances[:listed])
 }
 
-// appendEndpointDetails adds what not every instance has, the most important first, as far as the value that
-// begins at start has room.
+// appendEndpointDetails appends the optional fields, by priority, while they fit in the value that begins at start.
 func appendEndpointDetails(dst []byte, start int, instances []EndpointInstance) []byte {
 	head := func(instance *EndpointInstance) []byte {
 		field := binary.BigEndian.AppendUint16(nil, instance.Slot)
@@ -222,7 +218,7 @@ func appendEndpointDetails(dst []byte, start int, instances []EndpointInstance) 
 		if instance := &instances[i]; instance.Reason != "" && instance.reasonTag() != 0 {
 			field := append(head(instance), Printable(instance.Reason, EndpointReasonMax)...)
 			if !room(field) {
-				break // the texts are the first thing to do without
+				break // reasons have the lowest priority
 			}
 			if instance.reasonTag() == tagWhy {
 				dst = appendTLV(dst, tagWhy, field)
@@ -234,8 +230,8 @@ func appendEndpointDetails(dst []byte, start int, instances []EndpointInstance) 
 	return append(dst, tail...)
 }
 
-// reasonTag is the tag under which the reason of an instance stands, 0 if one in its state has none. Cells of
-// an earlier version know of those that have ended, and refuse the others under that tag.
+// reasonTag returns the tag for the instance's reason, or 0 if its state has none. There are two tags because older
+// versions accept tagWhy only for exited instances.
 func (i *EndpointInstance) reasonTag() byte {
 	switch i.State {
 	case EndpointExited, EndpointBackoff:
@@ -246,7 +242,7 @@ func (i *EndpointInstance) reasonTag() byte {
 	return 0
 }
 
-// ParseCellEndpoint decodes what AppendCellEndpoint wrote.
+// ParseCellEndpoint is the inverse of AppendCellEndpoint.
 func ParseCellEndpoint(value []byte) (CellEndpoint, error) {
 	var e CellEndpoint
 	err := eachTLV(value, endpointSingle, func(tag byte, field []byte) (err error) {
@@ -280,8 +276,7 @@ func ParseCellEndpoint(value []byte) (CellEndpoint, error) {
 	return e, nil
 }
 
-// answerable reports whether a may be the address of an endpoint. Loopback may: an unprivileged
-// single-machine cluster has nothing else.
+// answerable reports whether a is a valid endpoint address. Loopback is allowed for single-machine clusters.
 func answerable(a netip.Addr) bool { return !a.Unmap().IsUnspecified() && !a.Unmap().IsMulticast() }
 
 func (e *CellEndpoint) addInstance(field []byte) error {
@@ -303,7 +298,7 @@ func (e *CellEndpoint) addInstance(field []byte) error {
 	return nil
 }
 
-// addDataOn notes where the data of an instance is that was listed before.
+// addDataOn sets DataOn of an already decoded instance.
 func (e *CellEndpoint) addDataOn(field []byte) error {
 	if len(field) != 18 {
 		return errTLV
@@ -319,7 +314,7 @@ func (e *CellEndpoint) addDataOn(field []byte) error {
 	return errTLV
 }
 
-// addReason notes why an instance that was listed before does not run or is not ready.
+// addReason sets the reason of an already decoded instance.
 func (e *CellEndpoint) addReason(tag byte, field []byte) error {
 	const head = 10
 	if len(field) <= head || len(field) > head+EndpointReasonMax {
@@ -339,7 +334,7 @@ func (e *CellEndpoint) addReason(tag byte, field []byte) error {
 	return errTLV
 }
 
-// addExit notes the exit code of an instance that was listed before as exited.
+// addExit sets the exit code of an already decoded instance.
 func (e *CellEndpoint) addExit(field []byte) error {
 	if len(field) != 14 {
 		return errTLV
@@ -354,7 +349,7 @@ func (e *CellEndpoint) addExit(field []byte) error {
 	return errTLV
 }
 
-// addPod notes the own address of an instance that was listed before.
+// addPod sets the pod address of an already decoded instance.
 func (e *CellEndpoint) addPod(field []byte) error {
 	if len(field) != 26 {
 		return errTLV
@@ -370,8 +365,8 @@ func (e *CellEndpoint) addPod(field []byte) error {
 	return errTLV
 }
 
-// CellDenial is the value of deny.<cell>.<workload>: this host will not run this specification
-// (decision D2). Placement passes the cell over while the digest matches.
+// CellDenial is the value of deny.<cell>.<workload>: the host refuses to run a spec. Placement skips the cell while the
+// digest matches.
 type CellDenial struct {
 	KeyHash uint64
 	Digest  uint64 // workload.InstanceDigest of the refused specification
@@ -393,7 +388,7 @@ func AppendCellDenial(dst []byte, d CellDenial) []byte {
 	return appendTLV(dst, tagReason, Printable(d.Reason, 200))
 }
 
-// ParseCellDenial decodes what AppendCellDenial wrote.
+// ParseCellDenial is the inverse of AppendCellDenial.
 func ParseCellDenial(value []byte) (CellDenial, error) {
 	var d CellDenial
 	err := eachTLV(value, denialSingle, func(tag byte, field []byte) (err error) {

@@ -8,32 +8,29 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Fields of the keys rollout.<workload>.<field>. All are Derived: cells write them, several values side by
-// side are read by a rule, and none of them is an operator's word (docs/decisions.md).
+// Fields of the rollout.<workload>.<field> keys. Cells write them, and all are Derived.
 const (
-	// RolloutVerdict holds a Verdict on one write of the workload's key.
+	// RolloutVerdict holds the RolloutFailure of one write of the workload key.
 	RolloutVerdict = "verdict"
-	// RolloutGood holds the encoded specification that was last ready everywhere. Of several values the one
-	// with the greatest dot counts.
+	// RolloutGood holds the last spec whose replicas were all ready. The highest dot wins.
 	RolloutGood = "good"
-	// RolloutPast holds the digests of former specifications, newest first. Several values are united.
+	// RolloutPast holds the digests of previous revisions, newest first. Concurrent values are merged.
 	RolloutPast = "past"
-	// RolloutMarks holds what became of former specifications, as far as it is known. Of several values the
-	// one with the greatest dot counts.
+	// RolloutMarks holds the outcomes of previous revisions. The highest dot wins.
 	RolloutMarks = "marks"
-	// rolloutPastPrefix begins the fields that hold former specifications, each under its digest.
+	// rolloutPastPrefix, followed by a digest, names the field that holds a previous revision.
 	rolloutPastPrefix = "past-"
 )
 
-// PastMax bounds the former specifications that are kept of one workload.
+// PastMax limits the previous revisions kept per workload.
 const PastMax = 8
 
 const hexDigits = 16
 
-// RolloutKey names one field of what is known of a workload's roll-outs.
+// RolloutKey returns the key of a workload's rollout field.
 func RolloutKey(workload, field string) string { return PrefixRollout + workload + "." + field }
 
-// PastField is the field that holds the former specification with a digest.
+// PastField returns the rollout field that holds the revision with the digest.
 func PastField(digest uint64) string { return rolloutPastPrefix + hexOf(digest) }
 
 // SplitRollout splits "rollout.<workload>.<field>".
@@ -51,7 +48,7 @@ func splitRollout[T text](name T) (workload, field T, ok bool) {
 	return workload, field, hasPrefix(field, rolloutPastPrefix) && isHex(field[len(rolloutPastPrefix):])
 }
 
-// cutDot cuts "<prefix><workload>.<tail>".
+// cutDot splits "<prefix><workload>.<tail>".
 func cutDot[T text](name T, prefix string) (workload, tail T, ok bool) {
 	if !hasPrefix(name, prefix) {
 		return workload, tail, false
@@ -65,7 +62,7 @@ func cutDot[T text](name T, prefix string) (workload, tail T, ok bool) {
 	return workload, tail, false
 }
 
-// isHex reports whether digits are exactly 16 hexadecimal ones, lower case (F61).
+// isHex reports whether digits is exactly 16 lowercase hexadecimal digits.
 func isHex[T text](digits T) bool {
 	if len(digits) != hexDigits {
 		return false
@@ -83,11 +80,11 @@ func hexOf(digest uint64) string {
 	return strings.Repeat("0", hexDigits-len(text)) + text
 }
 
-// EnvironmentPartsMax bounds the keys over which one sealed environment is spread (F83).
+// EnvironmentPartsMax limits the number of keys per sealed environment.
 const EnvironmentPartsMax = 8
 
-// EnvironmentKey names one part of a sealed environment. The digest is the beginning of the one in the
-// specification; the workload name must be valid.
+// EnvironmentKey returns the key of one part of a sealed environment. digest is the first 8 bytes of the digest in the
+// spec. The workload name must be valid.
 func EnvironmentKey(workload string, digest uint64, part int) string {
 	return PrefixEnv + workload + "." + hexOf(digest) + "." + strconv.Itoa(part)
 }
@@ -106,7 +103,7 @@ func splitEnvironment[T text](name T) (workload, digest T, part int, ok bool) {
 	return workload, rest[:hexDigits], part, part >= 0 && part < EnvironmentPartsMax
 }
 
-// DrainKey names the operator's wish that a cell be empty. A value means yes.
+// DrainKey returns the key that marks a cell as drained. Any value means drained.
 func DrainKey(cell wire.CellID) string { return PrefixCell + cell.String() + ".drain" }
 
 // SplitDrain splits "cell.<id>.drain".
@@ -115,10 +112,10 @@ func SplitDrain(name string) (cell wire.CellID, ok bool) {
 	return cell, ok && field == "drain"
 }
 
-// Verdict says that one write of a workload's key did not work. Those on other writes mean nothing.
+// RolloutFailure records that the rollout of one write of a workload key failed. It does not apply to other writes.
 type Verdict struct {
-	Dots   uint64 // digest of the dots of the write that is judged
-	Digest uint64 // workload.InstanceDigest of what failed
+	Dots   uint64 // digest of the failed write's dots
+	Digest uint64 // workload.InstanceDigest of the failed spec
 	Cell   wire.CellID
 	Reason string
 }
@@ -141,7 +138,7 @@ func AppendVerdict(dst []byte, v Verdict) []byte {
 	return appendTLV(dst, tagVerdictReason, Printable(v.Reason, 200))
 }
 
-// ParseVerdict decodes what AppendVerdict wrote.
+// ParseVerdict is the inverse of AppendVerdict.
 func ParseVerdict(value []byte) (Verdict, error) {
 	var v Verdict
 	err := eachTLV(value, verdictSingle, func(tag byte, field []byte) (err error) {
@@ -165,7 +162,7 @@ func ParseVerdict(value []byte) (Verdict, error) {
 	return v, nil
 }
 
-// AppendPast encodes a list of digests, at most PastMax.
+// AppendPast encodes at most PastMax revision digests.
 func AppendPast(dst []byte, digests []uint64) []byte {
 	dst = append(dst, valueVersion)
 	for _, digest := range digests[:min(len(digests), PastMax)] {
@@ -174,7 +171,7 @@ func AppendPast(dst []byte, digests []uint64) []byte {
 	return dst
 }
 
-// ParsePast decodes what AppendPast wrote.
+// ParsePast is the inverse of AppendPast.
 func ParsePast(value []byte) ([]uint64, error) {
 	if len(value) == 0 || value[0] != valueVersion || (len(value)-1)%8 != 0 || len(value) > 1+8*PastMax {
 		return nil, errTLV
@@ -186,13 +183,13 @@ func ParsePast(value []byte) ([]uint64, error) {
 	return digests, nil
 }
 
-// Outcome is what became of a former specification.
+// Outcome is the result of a revision's rollout.
 type Outcome uint8
 
-// Outcomes. One that was replaced before it was either has none.
+// Outcomes. A revision that was replaced mid-rollout has none.
 const (
-	OutcomeGood   Outcome = 1 // it was ready everywhere
-	OutcomeFailed Outcome = 2 // a cell gave a verdict on it
+	OutcomeGood   Outcome = 1 // all replicas became ready
+	OutcomeFailed Outcome = 2 // a cell reported a rollout failure
 )
 
 // String returns the name used in output, "" for an outcome that this version does not know.
@@ -206,7 +203,7 @@ func (o Outcome) String() string {
 	return ""
 }
 
-// Mark is the outcome of one former specification, by the digest of all of it.
+// Mark is the outcome of a revision, identified by the digest of its whole spec.
 type Mark struct {
 	Digest  uint64
 	Outcome Outcome
@@ -223,7 +220,7 @@ func AppendMarks(dst []byte, marks []Mark) []byte {
 	return dst
 }
 
-// ParseMarks decodes what AppendMarks wrote.
+// ParseMarks is the inverse of AppendMarks.
 func ParseMarks(value []byte) ([]Mark, error) {
 	if len(value) == 0 || value[0] != valueVersion || (len(value)-1)%markSize != 0 || len(value) > 1+markSize*PastMax {
 		return nil, errTLV

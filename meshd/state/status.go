@@ -10,10 +10,10 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Life is the state of a cell; its code is its rank within one incarnation (F47).
+// MemberState is a cell's membership state. Within one incarnation, the higher value wins.
 type Life uint8
 
-// Lives of a cell.
+// Membership states.
 const (
 	Alive   Life = 1
 	Leaving Life = 2
@@ -32,27 +32,27 @@ func (l Life) String() string {
 	return "invalid"
 }
 
-// ClaimantsMax bounds the accusers kept in a status. The greatest ids are kept, which makes the
-// truncated union associative, commutative and idempotent.
+// ClaimantsMax limits the reporters in a status. Keeping the highest IDs makes the truncated union associative,
+// commutative and idempotent.
 const ClaimantsMax = 4
 
-// CellStatus is the value of health.<id>.status: who says what about which run of a cell.
-// Claimants are sorted ascending and unique; a cell's own statement has itself as the claimant.
+// CellStatus is the value of health.<id>.status. Claimants are the cells that reported the state, sorted and unique. A
+// cell that announces its own state is the only claimant.
 type CellStatus struct {
 	Life        Life
-	Incarnation uint32 // of the cell's status, raised only by the cell itself
+	Incarnation uint32 // raised only by the cell itself
 	Claimants   []wire.CellID
 }
 
-// statusVersion can never change: a replica that ranked a status of version 2 as malformed would join
-// differently from one that knows it. New facts about a cell go into its contact.
+// statusVersion must never change, because cells that disagreed on which values are valid would diverge. Add new fields
+// to the contact instead.
 const statusVersion = 1
 
 var errStatus = errors.New("state: malformed cell status")
 
-// AppendCellStatus encodes s: version 1, life 1, incarnation 4, count 1, claimants 8 each. Claimants are
-// sorted and doubles dropped. It panics on more than ClaimantsMax of them, on reserved ids and on an
-// unknown life: such a value would lose against every other. It does not allocate beyond dst.
+// AppendCellStatus appends the encoding of s to dst: version (1 byte), state (1), incarnation (4), count (1) and
+// sorted, unique claimants (8 each). It panics on too many claimants, a reserved ID or an unknown state. It allocates
+// only to grow dst.
 func AppendCellStatus(dst []byte, s CellStatus) []byte {
 	if len(s.Claimants) > ClaimantsMax || s.Life < Alive || s.Life > Gone {
 		panic(fmt.Sprintf("state: status %d with %d claimants", s.Life, len(s.Claimants)))
@@ -76,7 +76,7 @@ func appendClaimantList(dst []byte, claimants []wire.CellID) []byte {
 	return dst
 }
 
-// ParseCellStatus decodes what AppendCellStatus wrote and nothing else.
+// ParseCellStatus is the inverse of AppendCellStatus. It accepts only the canonical encoding.
 func ParseCellStatus(value []byte) (CellStatus, error) {
 	if statusRank(value) == 0 {
 		return CellStatus{}, errStatus
@@ -86,7 +86,7 @@ func ParseCellStatus(value []byte) (CellStatus, error) {
 	return s, nil
 }
 
-// Outranks compares two statuses by (incarnation, life) and reports whether s is the greater.
+// Outranks reports whether s is greater than other, ordered by incarnation and then state.
 func (s CellStatus) Outranks(other CellStatus) bool {
 	if s.Incarnation != other.Incarnation {
 		return s.Incarnation > other.Incarnation
@@ -94,11 +94,9 @@ func (s CellStatus) Outranks(other CellStatus) bool {
 	return s.Life > other.Life
 }
 
-// JoinStatusValues merges two encoded statuses into dst (usually dst[:0] of a scratch buffer): the
-// greater (incarnation, life) wins; equal ones unite their claimants. The result is the least upper
-// bound of both, whatever the order of merging. A malformed value ranks below every valid one; of
-// two malformed ones the bytewise greater is kept, so that the join stays total. It does not
-// allocate beyond dst.
+// JoinStatusValues appends the least upper bound of two encoded statuses to dst. The greater (incarnation, state) wins,
+// and equal ones merge their claimants. To keep the join total, malformed values rank below valid ones and are ordered
+// bytewise. It allocates only to grow dst.
 func JoinStatusValues(dst, a, b []byte) []byte {
 	rankA, rankB := statusRank(a), statusRank(b)
 	switch {
@@ -123,9 +121,8 @@ func JoinStatusValues(dst, a, b []byte) []byte {
 	return appendClaimantList(dst, all)
 }
 
-// statusRank orders values by (incarnation, life); 0 means malformed. What it lets pass must be exactly
-// what AppendCellStatus writes: the join of a value with itself must be that value, and that does not
-// hold for claimants out of order.
+// statusRank orders values by (incarnation, state) and returns 0 for malformed ones. It must accept only the canonical
+// encoding: with unsorted claimants the join would not be idempotent.
 func statusRank(value []byte) uint64 {
 	if len(value) < 7 || value[0] != statusVersion || value[1] < byte(Alive) || value[1] > byte(Gone) ||
 		value[6] > ClaimantsMax || len(value) != 7+8*int(value[6]) {

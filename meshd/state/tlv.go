@@ -8,11 +8,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Values are a version byte and a list of (tag 1, length 1, bytes), tags ascending. Only the tags of
-// lists repeat. Unknown tags are skipped, so that later versions may add facts without breaking
-// earlier readers (D12); a later version that adds what nobody may overlook uses a tag with the high bit,
-// which makes the whole value unreadable to those that do not know it. Everything else that a writer of
-// this version would not produce is an error.
+// A value is a version byte followed by fields of tag (1 byte), length (1 byte) and data, in ascending tag order. Only
+// list tags repeat. Unknown tags are skipped for forward compatibility, unless the high bit marks them as critical. Any
+// other non-canonical encoding is an error.
 
 const (
 	valueVersion = 1
@@ -22,8 +20,8 @@ const (
 
 var errTLV = errors.New("state: malformed value")
 
-// ErrCritical: a value holds a field that must be understood and that this version does not know (D12).
-var ErrCritical = errors.New("state: a field that must be understood is not known to this version")
+// ErrCritical is returned for a value with an unknown critical field.
+var ErrCritical = errors.New("state: value has a critical field that this version does not support")
 
 func appendTLV(dst []byte, tag byte, value []byte) []byte {
 	if len(value) > tlvLengthMax {
@@ -50,8 +48,7 @@ type tags uint32
 
 func (s tags) has(tag byte) bool { return tag < 32 && s>>tag&1 != 0 }
 
-// eachTLV calls f for every record behind the version byte. Of the tags in single one record at most
-// may be there.
+// eachTLV calls f for each field of a value. Tags in single must not repeat.
 func eachTLV(value []byte, single tags, f func(tag byte, field []byte) error) error {
 	if len(value) < 1 || len(value) > wire.ValueMax || value[0] != valueVersion {
 		return errTLV
@@ -76,7 +73,7 @@ func eachTLV(value []byte, single tags, f func(tag byte, field []byte) error) er
 	return nil
 }
 
-// textOf decodes a text for people. Only printable ASCII is accepted: these texts end up on terminals.
+// textOf decodes display text. It accepts only printable ASCII, which is safe for terminals.
 func textOf(field []byte) (string, error) {
 	for _, b := range field {
 		if !isPrintable(b) {
@@ -88,8 +85,8 @@ func textOf(field []byte) (string, error) {
 
 func isPrintable(b byte) bool { return b >= 0x20 && b <= 0x7e }
 
-// Printable cuts a text to limit bytes and replaces what is not printable ASCII by question marks. All texts
-// for people that travel between cells have this form: they end up on terminals.
+// Printable truncates text to limit bytes and replaces bytes that are not printable ASCII with "?". All display text
+// sent between cells has this form, so that it is safe for terminals.
 func Printable(text string, limit int) []byte {
 	out := []byte(text[:min(len(text), limit)])
 	for i, b := range out {

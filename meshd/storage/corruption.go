@@ -7,11 +7,10 @@ import (
 	"strconv"
 )
 
-// Damage that a crash cannot have done is somebody's doing or the disk's, and what it took may be the only
-// copy there is. So nothing is written over it: the file is put aside under another name, what is whole of it
-// is used, and Loaded.Lost keeps the cell from taking the rest for all there is.
+// Corruption that a crash cannot explain may affect the only copy of the data, so a corrupt file is never overwritten.
+// It is kept under another name, its intact parts are used, and Loaded.Lost marks the state as incomplete.
 
-// damagedMax bounds the files put aside of one name.
+// damagedMax limits the corrupt copies kept per file.
 const damagedMax = 9
 
 // lost notes that acknowledged state may be gone.
@@ -27,14 +26,14 @@ func (l *loader) lost(text string) {
 	}
 }
 
-// harmless notes damage that costs nothing that matters.
+// harmless records corruption that lost no acknowledged state.
 func (l *loader) harmless(format string, arguments ...any) {
 	text := fmt.Sprintf(format, arguments...)
 	l.loaded.Damaged = append(l.loaded.Damaged, text)
 	l.loaded.Notes = append(l.loaded.Notes, text)
 }
 
-// saveLost makes the loss durable before anything hides it.
+// saveLost persists the loss marker before a repair removes the evidence.
 func (l *loader) saveLost() error {
 	now := l.writer.inventory
 	now.lost = l.loaded.Lost
@@ -44,8 +43,7 @@ func (l *loader) saveLost() error {
 	return l.writer.saveInventory(now)
 }
 
-// putAside keeps the content of a file under another name, which it returns. data is nil where the file
-// cannot be read as one; then it is renamed.
+// putAside saves data under a new name and returns that name. If data is nil, it renames the file instead.
 func (l *loader) putAside(name string, data []byte) (aside string, err error) {
 	for n := 1; n <= damagedMax; n++ {
 		if aside = name + suffixDamaged; n > 1 {
@@ -53,7 +51,7 @@ func (l *loader) putAside(name string, data []byte) (aside string, err error) {
 		}
 		present, err := l.disk.Read(aside, SnapshotMax+envelopeSize+8)
 		if err == nil && data != nil && bytes.Equal(present, data) {
-			return aside, nil // an earlier start came as far as here
+			return aside, nil // already saved by an earlier start
 		}
 		if !missing(err) {
 			continue
@@ -72,27 +70,27 @@ func (l *loader) putAside(name string, data []byte) (aside string, err error) {
 		name, ErrDamaged, name, suffixDamaged)
 }
 
-// logContent is what could be read of a log.
+// logContent is the readable part of a log.
 type logContent struct {
 	present bool
-	damaged string // what is wrong with it, other than a torn end
+	damaged string // describes any corruption other than a torn tail
 	entries [][]byte
-	records [][]byte // of the entries above what the snapshot contains
+	records [][]byte // records newer than the snapshot
 	last    uint64   // number of the last entry
-	whole   int64    // bytes up to a torn end; of use only if not damaged
+	whole   int64    // length without the torn tail; valid only if not damaged
 	torn    int
 	data    []byte
 }
 
-// parseLog takes a log apart. durable is the number up to which entries are known to have been complete.
+// parseLog decodes a log. Entries up to durable are known to have been synced.
 func (l *loader) parseLog(data []byte, name string, durable uint64) (logContent, error) {
 	content := logContent{present: true, data: data}
 	_, rest, err := openEnvelope(data, name, kindLog)
 	if newer(err) {
 		return content, err
 	}
-	if err != nil { // a log is put in its place as a whole, header and all
-		content.damaged = "its beginning is not that of a log"
+	if err != nil { // the header is written atomically, so it cannot be torn
+		content.damaged = "invalid log header"
 		rest = data
 	}
 	for {
@@ -108,9 +106,9 @@ func (l *loader) parseLog(data []byte, name string, durable uint64) (logContent,
 	switch {
 	case content.damaged != "":
 	case len(rest) > 0 && max(content.last, l.covers, l.writer.previousLogLast) < durable:
-		content.damaged = fmt.Sprintf("entries up to %d were complete, the one after %d is not", durable, content.last)
+		content.damaged = fmt.Sprintf("entries up to %d were synced, but the one after %d is unreadable", durable, content.last)
 	case len(rest) > 0 && !l.tornEnd(rest, len(later) > 0):
-		content.damaged = fmt.Sprintf("the entry after %d is wrong, and more follows", content.last)
+		content.damaged = fmt.Sprintf("the entry after %d is corrupt and is not the last", content.last)
 	}
 	if content.damaged != "" {
 		for _, entry := range later {
@@ -128,8 +126,8 @@ func (l *loader) takeEntry(content *logContent, sequence uint64, entry []byte) {
 	content.last = sequence
 }
 
-// tornEnd reports whether a crash can have left the bytes after the last good entry. A killed process leaves
-// the beginning of what it was writing. A power cut leaves any of its pages, whose sum is that of one batch.
+// tornEnd reports whether a crash can explain the bytes after the last valid entry. A killed process leaves a prefix of
+// its write; a power cut leaves any subset of the pages of one batch.
 func (l *loader) tornEnd(rest []byte, followed bool) bool {
 	if l.writer.bootID == "" || l.writer.bootID != l.expected.bootID {
 		return len(rest) <= appendBytesMax+appendsMax*entryHeaderSize
@@ -141,10 +139,10 @@ func (l *loader) tornEnd(rest []byte, followed bool) bool {
 	return !followed && length > 0 && length <= RecordMax && length > int64(len(rest)-entryHeaderSize)
 }
 
-// laterEntries finds the whole entries behind damage, wherever they begin.
+// laterEntries scans past corruption for valid entries at any offset.
 func laterEntries(data []byte, last uint64) (entries [][]byte) {
 	for len(data) >= entryHeaderSize {
-		// Most offsets fail here already: a length has few bits, and numbers go on from the last.
+		// Reject implausible lengths and sequence numbers before computing a checksum.
 		sequence := binary.BigEndian.Uint64(data[8:])
 		if data[0] != 0 || sequence <= last || sequence-last > 1<<24 {
 			data = data[1:]

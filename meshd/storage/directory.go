@@ -35,7 +35,7 @@ const (
 	RecordMax   = 1 << 20   // one log entry
 	SnapshotMax = 256 << 20 // one snapshot
 	LogMax      = 64 << 20  // the log; snapshots keep it far below
-	BallastSize = 1 << 20   // F157
+	BallastSize = 1 << 20   // reserved for small files when the disk is full
 
 	smallFileMax   = 64 << 10
 	appendsMax     = 1024
@@ -46,53 +46,49 @@ const (
 // DefaultWindow is the shortest time between two syncs of the log: appends within it share one.
 const DefaultWindow = 20 * time.Millisecond
 
-// Options of Open.
+// Options configures Open.
 type Options struct {
-	// Completed hears the end of each save, err nil when it is on disk. It is called from the
-	// writer's goroutine, or from the calling one when the queue is full, and must not block.
+	// Completed is called once per save, with a nil error if the data is durable. It runs on the writer goroutine, or
+	// the caller's if the queue is full, and must not block.
 	Completed func(ticket uint64, err error)
 	// MachineIDPath is /etc/machine-id by default.
 	MachineIDPath string
-	// BootID names the run of the kernel, which tells a killed process from a power cut; empty: unknown. It
-	// is that of the system by default.
+	// BootID is the kernel boot ID, which distinguishes a process crash from a power cut. It defaults to the system's.
 	BootID string
 	// Window is DefaultWindow if zero.
 	Window time.Duration
 	// Random is crypto/rand by default.
 	Random io.Reader
-	// Trouble hears that files were deleted or changed by others: what, what to do, and whether it could be
-	// repaired. Rewrite asks for a snapshot of all that is to be kept. Both are called from the writer's
-	// goroutine and must not block.
-	Trouble func(text, hint string, repaired bool)
+	// OnFault is called when another process deletes or modifies files, with a message, a remedy and whether they were
+	// repaired. Rewrite requests a new snapshot. Both run on the writer goroutine and must not block.
+	OnFault func(text, hint string, repaired bool)
 	Rewrite func()
 	// WatchInterval is watchInterval if zero.
 	WatchInterval time.Duration
-	// CheckJoining says whether what SaveJoining was given can be understood; what cannot is damaged. nil:
-	// all can.
+	// CheckJoining, if set, validates the data saved by SaveJoining. Invalid data counts as corruption.
 	CheckJoining func(data []byte) error
 }
 
-// Loaded is what the directory held.
+// Loaded is the state read by Open.
 type Loaded struct {
 	Self wire.CellID
-	// Incarnation is that of this run, already durable (F1).
+	// Incarnation is this run's incarnation, which is already durable.
 	Incarnation uint32
 	SecretHash  uint64
-	Cluster     Cluster // Key zero: never in one
+	Cluster     Cluster // the Key is zero if the cell has no cluster yet
 	Peers       []wire.Contact
 	Snapshot    []byte   // nil: none
 	Writes      [][]byte // own writes that the snapshot does not contain, oldest first
-	// Joining is what SaveJoining was given last, nil: nothing.
+	// Joining is the data last passed to SaveJoining, or nil.
 	Joining []byte
-	// Renewed: the id is a new one because the files of the one before were missing or damaged. Nobody else
-	// has it.
+	// Renewed is set if the ID was regenerated because the identity files were missing or corrupt.
 	Renewed bool
-	// Lost says which files are damaged or missing so that part of what was acknowledged may be gone; empty:
-	// none. It stays, also across starts, until SaveRecovered.
+	// Lost, if not empty, names corrupt or missing files that may have held acknowledged writes. It persists across
+	// restarts until SaveRecovered.
 	Lost string
-	// Damaged are sentences about damage that cost nothing that matters.
+	// Damaged describes corruption that lost no acknowledged state.
 	Damaged []string
-	// Notes are lines for the log about what was repaired or given up.
+	// Notes are log messages about repairs and discarded data.
 	Notes []string
 }
 
@@ -103,31 +99,30 @@ type Directory struct {
 	path    string
 	options Options
 
-	mutex    sync.Mutex // guards what follows
+	mutex    sync.Mutex // guards the fields below
 	queue    queue
-	sequence uint64 // of the last log entry given a number
+	sequence uint64 // last log sequence number assigned
 	closed   bool
 
-	wake chan struct{} // of length one: something was queued
-	done chan struct{} // closed when the writer has ended
+	wake chan struct{} // signals new work; capacity 1
+	done chan struct{} // closed when the writer exits
 
-	// Of the writer's goroutine.
-	writer writer
-	guard  *guard // nil in tests without a real directory
+	// Owned by the writer goroutine.
+	writer      writer
+	fileWatcher *fileWatcher // nil in tests without a real directory
 }
 
 // Errors of saving, besides those of the file system.
 var (
-	ErrQueueFull = errors.New("storage: too much is waiting to be written")
+	ErrQueueFull = errors.New("storage: write queue is full")
 	ErrClosed    = errors.New("storage: closed")
-	ErrLogFull   = errors.New("storage: writes.log has reached 64 MiB: no snapshot could be saved for long")
+	ErrLogFull   = errors.New("storage: writes.log has reached 64 MiB because snapshots keep failing")
 	ErrTooLarge  = errors.New("storage: too large to be stored")
 )
 
-// Open locks the directory, creating it if need be, and reads everything. The incarnation is raised
-// and durable when it returns, so that dots of this run were never used before (F1). A cell_id of
-// another machine is replaced (F2). It fails rather than start with part of the state, except where
-// a note says so.
+// Open creates the directory if needed, locks it and loads its state. It persists a new incarnation so that dots are
+// never reused, and replaces a cell ID copied from another machine. Missing or corrupt data is either an error or
+// reported in Loaded.
 func Open(path string, options Options) (*Directory, Loaded, error) {
 	if options.MachineIDPath == "" {
 		options.MachineIDPath = "/etc/machine-id"
@@ -154,12 +149,12 @@ func Open(path string, options Options) (*Directory, Loaded, error) {
 		lock.Close()
 		return nil, Loaded{}, err
 	}
-	d.lock, d.guard = lock, newGuard(path)
+	d.lock, d.fileWatcher = lock, newFileWatcher(path)
 	go d.write()
 	return d, loaded, nil
 }
 
-// openDisk is Open without the operating system.
+// openDisk is like Open but uses the given disk.
 func openDisk(disk disk, path, machineID string, options Options) (*Directory, Loaded, error) {
 	d, loaded, err := prepare(disk, path, machineID, options)
 	if err == nil {
@@ -168,7 +163,7 @@ func openDisk(disk disk, path, machineID string, options Options) (*Directory, L
 	return d, loaded, err
 }
 
-// prepare reads everything; the writer's goroutine is yet to be started.
+// prepare loads the state without starting the writer goroutine.
 func prepare(disk disk, path, machineID string, options Options) (*Directory, Loaded, error) {
 	if options.Window == 0 {
 		options.Window = DefaultWindow
@@ -179,8 +174,8 @@ func prepare(disk disk, path, machineID string, options Options) (*Directory, Lo
 	if options.Completed == nil {
 		options.Completed = func(uint64, error) {}
 	}
-	if options.Trouble == nil {
-		options.Trouble = func(string, string, bool) {}
+	if options.OnFault == nil {
+		options.OnFault = func(string, string, bool) {}
 	}
 	if options.Rewrite == nil {
 		options.Rewrite = func() {}
@@ -204,7 +199,7 @@ func prepare(disk disk, path, machineID string, options Options) (*Directory, Lo
 	return d, l.loaded, nil
 }
 
-// Close writes what is queued and unlocks the directory.
+// Close flushes the queue and unlocks the directory.
 func (d *Directory) Close() error {
 	d.mutex.Lock()
 	if d.closed {
@@ -230,7 +225,7 @@ func (d *Directory) signal() {
 	}
 }
 
-// located puts the directory and a way out into an error of the file system.
+// located adds the directory and a remedy to a disk-full error.
 func (d *Directory) located(err error) error {
 	if err != nil && IsNoSpace(err) {
 		return fmt.Errorf("%w: free some space in %s", err, d.path)

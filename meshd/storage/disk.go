@@ -11,10 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// disk is the file system below the directory, so that tests can make each call fail or be the last
-// one before a power cut. Names have no path.
+// disk abstracts the state directory so that tests can inject errors and power cuts. Names are base names.
 type disk interface {
-	// Create opens an empty file for writing, in the place of an old one of this name.
+	// Create creates or truncates a file for writing.
 	Create(name string) (diskFile, error)
 	// Append opens an existing file for writing at its end.
 	Append(name string) (diskFile, error)
@@ -34,12 +33,12 @@ type diskFile interface {
 	// Sync makes content and size durable.
 	Sync() error
 	Truncate(size int64) error
-	// Allocate reserves blocks, so that the file really takes up that space.
+	// Allocate reserves disk blocks for the file.
 	Allocate(size int64) error
 	Close() error
 }
 
-// systemDisk is a directory of the operating system.
+// systemDisk implements disk with a real directory.
 type systemDisk struct{ path string }
 
 type systemFile struct{ *os.File }
@@ -61,7 +60,7 @@ func (d systemDisk) Append(name string) (diskFile, error) {
 }
 
 func (d systemDisk) Read(name string, limit int64) ([]byte, error) {
-	// Neither waits for the other end of a FIFO nor follows a link: nothing but files belongs here.
+	// Do not block on a FIFO or follow a symlink.
 	f, err := os.OpenFile(filepath.Join(d.path, name), os.O_RDONLY|unix.O_NONBLOCK|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return nil, err
@@ -72,7 +71,7 @@ func (d systemDisk) Read(name string, limit int64) ([]byte, error) {
 		return nil, err
 	}
 	if !info.Mode().IsRegular() || info.Size() > limit {
-		return nil, fmt.Errorf("%s: %w: %v of %d bytes, at most %d are possible",
+		return nil, fmt.Errorf("%s: %w: %v of %d bytes; the limit is %d",
 			name, ErrDamaged, info.Mode().Type(), info.Size(), limit)
 	}
 	return io.ReadAll(io.LimitReader(f, limit))
@@ -108,7 +107,7 @@ func (f systemFile) Sync() error {
 	}
 }
 
-// Allocate falls back to writing where the file system cannot reserve.
+// Allocate writes filler if the file system lacks fallocate.
 func (f systemFile) Allocate(size int64) error {
 	err := unix.Fallocate(int(f.Fd()), 0, 0, size)
 	if err != unix.EOPNOTSUPP && err != unix.ENOSYS {
@@ -116,7 +115,7 @@ func (f systemFile) Allocate(size int64) error {
 	}
 	filler := make([]byte, 64<<10)
 	for i := range filler {
-		filler[i] = byte(i*7 + 1) // not to be taken for a hole
+		filler[i] = byte(i*7 + 1) // non-zero, so that it is not stored as a hole
 	}
 	for written := int64(0); written < size; written += int64(len(filler)) {
 		if _, err := f.Write(filler); err != nil {

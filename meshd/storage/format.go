@@ -33,10 +33,10 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// ErrDamaged is wrapped by errors about content that does not fit its checksum or form.
+// ErrDamaged is wrapped by checksum and format errors.
 var ErrDamaged = errors.New("content is damaged")
 
-// NewerError says that a later version of the program has written a file.
+// NewerError reports a file written by a newer version of Colloid.
 type NewerError struct {
 	Name    string
 	Version int
@@ -67,7 +67,7 @@ func appendEnvelope(dst []byte, kind byte, parts ...[]byte) []byte {
 	return dst
 }
 
-// openEnvelope returns the payload, which points into data, and what follows the envelope.
+// openEnvelope returns the payload, which aliases data, and the bytes after the envelope.
 func openEnvelope(data []byte, name string, kind byte) (payload, rest []byte, err error) {
 	if len(data) < envelopeSize || string(data[:4]) != envelopeMagic || data[4] != kind {
 		return nil, nil, fmt.Errorf("storage: %s: %w: no header", name, ErrDamaged)
@@ -97,8 +97,8 @@ func parseFile(data []byte, name string, kind byte) ([]byte, error) {
 	return payload, err
 }
 
-// A log entry is length 4 of the record, crc32c 4, sequence 8, record. The checksum covers length,
-// sequence and record, so that a block of zeros is no entry.
+// A log entry is the record length (4 bytes), CRC-32C (4), sequence number (8) and record. The checksum covers the
+// other three, so a block of zeros is invalid.
 const entryHeaderSize = 16
 
 func appendEntry(dst []byte, sequence uint64, record []byte) []byte {
@@ -115,7 +115,7 @@ func entrySum(entry []byte) uint32 {
 	return crc32.Update(crc32.Checksum(entry[:4], castagnoli), castagnoli, entry[8:])
 }
 
-// nextEntry takes the first entry off data. ok is false at the end of what is readable.
+// nextEntry decodes the first entry in data. ok is false if there is no valid one.
 func nextEntry(data []byte) (sequence uint64, record, rest []byte, ok bool) {
 	if len(data) < entryHeaderSize {
 		return 0, nil, nil, false

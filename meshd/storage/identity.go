@@ -17,25 +17,25 @@ const (
 	machineIDMax = 64
 )
 
-// identity is the content of cell_id (F2): id 8, secret 32, MAC 32, machine-id.
+// identity is the content of cell_id: ID (8 bytes), secret (32), MAC (32) and machine-id.
 type identity struct {
 	cell      wire.CellID
 	secret    [secretSize]byte
 	machineID string
 }
 
-// newIdentity draws an id that names no cell yet and is not reserved.
+// newIdentity generates a secret and a random, unreserved ID.
 func newIdentity(random io.Reader, machineID string) (identity, error) {
 	id := identity{machineID: machineID}
 	for !id.cell.Valid() {
 		var raw [8]byte
 		if _, err := io.ReadFull(random, raw[:]); err != nil {
-			return id, fmt.Errorf("storage: random numbers for a cell id: %w", err)
+			return id, fmt.Errorf("storage: generate cell ID: %w", err)
 		}
 		id.cell = wire.CellID(binary.BigEndian.Uint64(raw[:]))
 	}
 	if _, err := io.ReadFull(random, id.secret[:]); err != nil {
-		return id, fmt.Errorf("storage: random numbers for a secret: %w", err)
+		return id, fmt.Errorf("storage: generate secret: %w", err)
 	}
 	return id, nil
 }
@@ -47,7 +47,7 @@ func (id *identity) mac() []byte {
 	return mac.Sum(nil)
 }
 
-// hash is what the cell publishes of its secret: two instances with one id differ in it (F2, F3).
+// hash returns the published hash of the secret, which distinguishes machines with the same ID.
 func (id *identity) hash() uint64 {
 	sum := sha256.Sum256(append([]byte("colloid instance"), id.secret[:]...))
 	return binary.BigEndian.Uint64(sum[:])
@@ -70,7 +70,7 @@ func parseIdentity(payload []byte) (identity, error) {
 	copy(id.secret[:], payload[8:])
 	id.machineID = string(payload[fixed:])
 	if !id.cell.Valid() || !hmac.Equal(id.mac(), payload[8+secretSize:fixed]) {
-		return id, fmt.Errorf("storage: %s: %w: it was edited or put together from two", nameIdentity, ErrDamaged)
+		return id, fmt.Errorf("storage: %s: %w: MAC mismatch; the file was edited", nameIdentity, ErrDamaged)
 	}
 	return id, nil
 }

@@ -8,17 +8,16 @@ import (
 	"strings"
 )
 
-// inventory says what the directory held at a moment, so that the next start can tell a file that never was
-// from one that somebody took away, and the torn end of a log from damage to what was once complete. It is
-// written after what it promises: whatever a crash leaves behind, it promises no more than is there.
+// inventory records the directory's contents, so that Open can tell a deleted file from one that never existed, and
+// corruption from a torn log tail. It is written after the data it describes, so it never overstates after a crash.
 type inventory struct {
 	snapshot    bool   // there is a snapshot
-	log         bool   // there is a log; the versions that keep an inventory never leave a moment without one
+	log         bool   // there is a log, even during rotation
 	sequence    uint64 // entries up to this number were durable, in a snapshot or a log
 	previousLog uint64 // number of the last entry in writes.log.previous, 0: none
-	bootID      string // of the run of the kernel that wrote it
+	bootID      string // kernel boot ID at the time of writing
 	lost        string // see Loaded.Lost
-	// moved: what is older than the next snapshot belongs to another cluster, see forgetMoved.
+	// moved is set if data older than the next snapshot belongs to another cluster; see forgetMoved.
 	moved bool
 }
 
@@ -50,7 +49,7 @@ func (i *inventory) marshal() []byte {
 }
 
 func parseInventory(payload []byte) (i inventory, err error) {
-	damaged := fmt.Errorf("storage: %s: %w: unexpected form", nameInventory, ErrDamaged)
+	damaged := fmt.Errorf("storage: %s: %w: invalid format", nameInventory, ErrDamaged)
 	if len(payload) < inventoryFixed || payload[0]&^(inventorySnapshot|inventoryLog|inventoryMoved) != 0 {
 		return i, damaged
 	}
@@ -70,8 +69,8 @@ func parseInventory(payload []byte) (i inventory, err error) {
 	return i, nil
 }
 
-// takeStock brings the inventory up to date. That it fails costs only knowledge.
-func (w *writer) takeStock() {
+// updateInventory updates the inventory. A failure only weakens corruption detection.
+func (w *writer) updateInventory() {
 	now := inventory{
 		snapshot: w.snapshot, log: w.logNamed, previousLog: w.previousLogLast, bootID: w.bootID, lost: w.inventory.lost,
 		sequence: max(w.logLast, w.previousLogLast), moved: w.moved,
@@ -99,14 +98,14 @@ func (w *writer) saveRecovered() error {
 	return w.saveInventory(now)
 }
 
-// loadInventory can do without: then only damage is noticed, not absence.
+// loadInventory reads the inventory. Without one, deleted files go undetected.
 func (l *loader) loadInventory() error {
 	payload, err := l.read(nameInventory, kindInventory, smallFileMax)
 	if err == nil && payload != nil {
 		l.writer.inventory, err = parseInventory(payload)
 	}
 	if errors.Is(err, ErrDamaged) {
-		l.harmless("%v: it is written again", err)
+		l.harmless("%v: rewriting it", err)
 		return nil
 	}
 	l.expected = l.writer.inventory
@@ -115,7 +114,7 @@ func (l *loader) loadInventory() error {
 	return err
 }
 
-// readBootID names the run of the kernel, empty where there is no such thing.
+// readBootID returns the kernel boot ID, or "" if unavailable.
 func readBootID() string {
 	data, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	text := strings.TrimSpace(string(data))

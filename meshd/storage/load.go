@@ -8,13 +8,13 @@ import (
 	"strings"
 )
 
-// loader reads the directory and repairs what a crash has left.
+// loader reads the directory and performs crash recovery.
 type loader struct {
 	disk     disk
 	writer   *writer
 	loaded   Loaded
-	covers   uint64 // of the loaded snapshot
-	sequence uint64 // the highest that was ever used
+	covers   uint64 // last log entry in the loaded snapshot
+	sequence uint64 // highest sequence number ever used
 	expected inventory
 
 	checkJoining func(data []byte) error // see Options
@@ -52,7 +52,7 @@ func (l *loader) load(machineID string, random io.Reader) error {
 	if err := l.saveLost(); err != nil {
 		return err
 	}
-	l.writer.takeStock()
+	l.writer.updateInventory()
 	l.writer.ensureBallast()
 	return nil
 }
@@ -73,8 +73,8 @@ func (l *loader) read(name string, kind byte, limit int64) ([]byte, error) {
 	return payload, err
 }
 
-// identify reads or makes cell_id and raises the incarnation. Without a readable incarnation the id
-// cannot be kept: its dots might be used twice (F1).
+// identify loads or creates cell_id and raises the incarnation. If the incarnation is unreadable it generates a new ID,
+// to avoid reusing dots.
 func (l *loader) identify(machineID string, random io.Reader) error {
 	incarnation, known, err := l.readIncarnation()
 	if err != nil {
@@ -105,7 +105,7 @@ func (l *loader) identify(machineID string, random io.Reader) error {
 		if incarnation == IncarnationMax {
 			incarnation = 0
 		}
-		// The old id goes first: nothing may bring it together with a lower incarnation.
+		// Remove the old ID first, so that a crash cannot pair it with a lower incarnation.
 		if err := l.writer.removeIdentity(); err != nil {
 			return err
 		}
@@ -136,7 +136,7 @@ func (l *loader) readIncarnation() (n uint32, known bool, err error) {
 		n, err = parseIncarnation(payload)
 	}
 	if errors.Is(err, ErrDamaged) {
-		return 0, false, nil // identify says what follows from it
+		return 0, false, nil // handled by identify
 	}
 	return n, err == nil && payload != nil, err
 }
@@ -148,13 +148,13 @@ func (l *loader) readIdentity() (id identity, found bool, err error) {
 	}
 	if errors.Is(err, ErrDamaged) {
 		l.note("%v", err)
-		return identity{}, false, nil // identify says what follows from it
+		return identity{}, false, nil // handled by identify
 	}
 	return id, err == nil && payload != nil, err
 }
 
-// loadCluster fails on damage: a cell that forgot its cluster might found another one (F4). The same goes for
-// a directory that holds what only a cell in a cluster has.
+// loadCluster fails if the cluster file is corrupt, or missing while other state exists. Continuing would bootstrap a
+// second cluster.
 func (l *loader) loadCluster() error {
 	const way = "restore it from a backup, or move the state directory away to start as a new cell"
 	payload, err := l.read(nameCluster, kindCluster, smallFileMax)
@@ -172,8 +172,7 @@ func (l *loader) loadCluster() error {
 	return l.hint(err, way)
 }
 
-// evidence names a file that only a cell that has been in a cluster has, "" if there is none. The log is made
-// before, but nothing is written to it.
+// evidence returns the name of a file that proves earlier cluster membership, or "". An empty log does not count.
 func (l *loader) evidence() string {
 	for _, name := range [...]string{nameSnapshot, nameSnapshotPrevious, nameLogPrevious, nameLog, namePeers} {
 		size, err := l.disk.Size(name)
@@ -184,7 +183,7 @@ func (l *loader) evidence() string {
 	return ""
 }
 
-// loadJoining: without it the cell is in the cluster that the file of this name says, or was on its way.
+// loadJoining reads the pending join. Corruption loses the keys to import, but not the cluster membership.
 func (l *loader) loadJoining() error {
 	payload, err := l.read(nameJoining, kindJoining, SnapshotMax+envelopeSize)
 	if err == nil && payload != nil && l.checkJoining != nil && l.checkJoining(payload) != nil {
@@ -196,7 +195,7 @@ func (l *loader) loadJoining() error {
 		if asideErr != nil {
 			return asideErr
 		}
-		l.lost(fmt.Sprintf("%s is damaged and kept as %s: the configuration taken along by connect --merge", nameJoining, aside))
+		l.lost(fmt.Sprintf("%s is damaged and kept as %s: it held the configuration imported by connect --merge", nameJoining, aside))
 		return l.saveLost()
 	}
 	l.loaded.Joining = payload
@@ -210,21 +209,21 @@ func (l *loader) hint(err error, way string) error {
 	return err
 }
 
-// loadPeers can do without: other seeds are configured or heard of.
+// loadPeers reads the saved contacts. Corruption is tolerated because peers can be rediscovered.
 func (l *loader) loadPeers() error {
 	payload, err := l.read(namePeers, kindPeers, smallFileMax)
 	if err == nil {
 		l.loaded.Peers, err = parsePeers(payload)
 	}
 	if errors.Is(err, ErrDamaged) {
-		l.note("%v: known peers are forgotten", err)
+		l.note("%v: discarding the saved peers", err)
 		return nil
 	}
 	return err
 }
 
-// loadSnapshot takes the newest that is whole and makes it state.snapshot. Where only the newest is damaged
-// the one before and the logs hold every own write.
+// loadSnapshot loads the newest intact snapshot and installs it as state.snapshot. The previous snapshot plus both logs
+// contain every local write.
 func (l *loader) loadSnapshot() error {
 	found, err := l.trySnapshot(nameSnapshot)
 	damaged := errors.Is(err, ErrDamaged)
@@ -259,7 +258,7 @@ func (l *loader) loadSnapshot() error {
 		}
 		l.note("%s is damaged and kept as %s", name, aside)
 		if found {
-			l.harmless("%v: it is kept as %s, the one before is used", firstErr, aside)
+			l.harmless("%v: kept as %s; using the previous snapshot", firstErr, aside)
 		}
 	}
 	if !found {
@@ -271,7 +270,7 @@ func (l *loader) loadSnapshot() error {
 	return l.disk.Sync()
 }
 
-// noSnapshot: no snapshot can be used. That is a loss unless there never was one.
+// noSnapshot records the lack of a usable snapshot as a loss, unless none ever existed.
 func (l *loader) noSnapshot(damaged []string) error {
 	switch {
 	case len(damaged) > 0:
@@ -319,33 +318,30 @@ func (l *loader) loadLogs() error {
 	if log.damaged != "" {
 		return l.renewLog(log)
 	}
-	// Rewritten from the part that is whole, it has no torn end that a new entry could follow, and
-	// no page that the kernel once failed to write and took for clean.
+	// Rewriting drops a torn tail, and any page that the kernel failed to write but marked clean.
 	err = l.writer.rebuildLog()
 	if !IsNoSpace(err) {
 		return err
 	}
 	if l.writer.logSize == 0 {
-		l.note("%v: own writes are refused until there is space", err)
+		l.note("%v: writes are rejected until space is freed", err)
 		return nil
 	}
 	return l.writer.reuseLog()
 }
 
-// readLog reads one log and puts it aside if it is damaged. durable is the number up to which entries are
-// known to have been complete in it, or in a snapshot.
+// readLog reads a log and sets it aside if corrupt. Entries up to durable are known to have been synced.
 func (l *loader) readLog(name string, durable uint64) (logContent, error) {
 	data, err := l.disk.Read(name, logReadMax)
 	var content logContent
 	switch {
 	case missing(err):
-		// Before there was an inventory, the log was without a name for a moment; then the previous one has
-		// all.
+		// Versions without an inventory briefly had no log during rotation; the previous log then has everything.
 		if name == nameLog && l.expected.log || name == nameLogPrevious && l.expected.previousLog > l.covers {
 			l.lost(name + " missing")
 		}
 		return content, l.saveLost()
-	case errors.Is(err, ErrDamaged): // it is too long to be one
+	case errors.Is(err, ErrDamaged): // too large to be a log
 		content.damaged = plain(err).Error()
 	case err != nil:
 		return content, fmt.Errorf("storage: %s: %w", name, err)
@@ -354,14 +350,14 @@ func (l *loader) readLog(name string, durable uint64) (logContent, error) {
 			return content, err
 		}
 		if content.damaged == "" && name == nameLog && max(content.last, l.covers, l.writer.previousLogLast) < durable {
-			content.damaged = fmt.Sprintf("entries up to %d were in it", durable)
+			content.damaged = fmt.Sprintf("it should contain entries up to %d", durable)
 		}
 	}
 	if content.damaged != "" {
 		return content, l.setAside(name, &content)
 	}
 	if content.torn > 0 {
-		l.note("%s: %d bytes at the end were never completely written and are cut off", name, content.torn)
+		l.note("%s: truncated %d bytes of an incomplete write", name, content.torn)
 	}
 	l.sequence = max(l.sequence, content.last)
 	return content, nil
@@ -372,7 +368,7 @@ func (l *loader) setAside(name string, content *logContent) error {
 	l.sequence = max(l.sequence, content.last)
 	text := fmt.Sprintf("%s damaged (%s), kept as %s", name, content.damaged, name+suffixDamaged)
 	if name == nameLogPrevious && l.expected.log && l.expected.previousLog <= l.covers {
-		l.harmless("%s: the snapshot holds what was in it", text)
+		l.harmless("%s: the snapshot contains all of its entries", text)
 	} else {
 		l.lost(text)
 	}
@@ -382,7 +378,7 @@ func (l *loader) setAside(name string, content *logContent) error {
 	if _, err := l.putAside(name, content.data); err != nil {
 		return err
 	}
-	if name == nameLogPrevious { // what is whole of it is in the next snapshot
+	if name == nameLogPrevious { // its intact entries go into the next snapshot
 		if err := l.disk.Remove(name); err != nil && !missing(err) {
 			return fmt.Errorf("storage: %s: %w", name, err)
 		}
@@ -392,7 +388,7 @@ func (l *loader) setAside(name string, content *logContent) error {
 	return nil
 }
 
-// renewLog writes a log from the entries of a damaged one that are whole.
+// renewLog writes a new log from the intact entries of a corrupt one.
 func (l *loader) renewLog(content logContent) error {
 	data := append([]byte{}, logHeader...)
 	for _, entry := range content.entries {
@@ -403,7 +399,7 @@ func (l *loader) renewLog(content logContent) error {
 	l.writer.logNamed = sizeErr == nil
 	err := l.writer.installLog(data)
 	if IsNoSpace(err) {
-		l.note("%v: own writes are refused until there is space", err)
+		l.note("%v: writes are rejected until space is freed", err)
 		l.writer.logLast = 0
 		return nil
 	}

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// makeDirectory creates the state directory for its owner alone.
+// makeDirectory creates the state directory, accessible only to its owner.
 func makeDirectory(path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return fmt.Errorf("storage: %w", err)
@@ -23,7 +23,7 @@ func makeDirectory(path string) error {
 	info, statErr := os.Stat(path)
 	if statErr != nil {
 		if link, linkErr := os.Lstat(path); linkErr == nil && link.Mode()&os.ModeSymlink != 0 {
-			return fmt.Errorf("%w: %s is a symbolic link to nothing: remove it or mount what it leads to", ErrUnusable, path)
+			return fmt.Errorf("%w: %s is a dangling symbolic link: remove it or mount its target", ErrUnusable, path)
 		}
 		return fmt.Errorf("storage: %w", err)
 	}
@@ -32,14 +32,14 @@ func makeDirectory(path string) error {
 	}
 	if info.Mode().Perm()&0o077 != 0 {
 		if err := os.Chmod(path, 0o700); err != nil {
-			return fmt.Errorf("storage: %s is open to others (%v) and this cannot be changed: %w",
+			return fmt.Errorf("storage: %s is accessible to other users (%v) and chmod failed: %w",
 				path, info.Mode().Perm(), err)
 		}
 	}
 	return nil
 }
 
-// writeHolder names this process in its lock.
+// writeHolder writes this process's PID to the lock file.
 func writeHolder(f *os.File) error {
 	err := f.Truncate(0)
 	if err == nil {
@@ -48,7 +48,7 @@ func writeHolder(f *os.File) error {
 	return err
 }
 
-// parseHolder reads who holds the lock, in words.
+// parseHolder describes the lock holder for an error message.
 func parseHolder(text []byte) string {
 	if pid, err := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 31); err == nil && pid > 0 {
 		return fmt.Sprintf("process %d", pid)
@@ -56,8 +56,7 @@ func parseHolder(text []byte) string {
 	return "another process"
 }
 
-// lockDirectory makes sure that one process at a time uses the directory. The lock goes with the
-// process; the file stays and names the last holder.
+// lockDirectory takes the exclusive directory lock. It is released when the process exits, but the file remains.
 func lockDirectory(path string) (*os.File, error) {
 	f, err := os.OpenFile(filepath.Join(path, nameLock), os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0o600)
 	if err != nil {
@@ -73,7 +72,7 @@ func lockDirectory(path string) (*os.File, error) {
 	if err == nil {
 		err = writeHolder(f)
 	}
-	if err != nil && !IsNoSpace(err) { // a full disk does not make the lock less of a lock
+	if err != nil && !IsNoSpace(err) { // the lock works even if the PID cannot be written
 		f.Close()
 		return nil, fmt.Errorf("storage: lock in %s: %w", path, err)
 	}

@@ -5,14 +5,14 @@ import (
 	"fmt"
 )
 
-// logReadMax is more than any log can hold with a batch that was not completely written.
+// logReadMax exceeds the size of a full log plus a torn batch.
 const logReadMax = LogMax + 2*appendBytesMax
 
 // logHeader starts every log.
 var logHeader = appendEnvelope(nil, kindLog)
 
-// appendAll adds entries with one sync. After an error the log is what it was before, or is put
-// aside to be rebuilt: nothing may follow bytes of which nobody knows whether they are on disk.
+// appendAll appends entries with a single sync. On error the log is rolled back or marked for rebuilding, since new
+// entries must not follow bytes that may not be on disk.
 func (w *writer) appendAll(jobs []appendJob) error {
 	if w.log == nil {
 		if err := w.rebuildLog(); err != nil {
@@ -34,8 +34,7 @@ func (w *writer) appendAll(jobs []appendJob) error {
 		return fmt.Errorf("storage: %s: %w", nameLog, err)
 	}
 	if err := w.log.Sync(); err != nil {
-		// The kernel may have dropped the pages and call them clean: a second sync that succeeds
-		// would prove nothing.
+		// After a failed sync the kernel may mark the lost pages clean, so retrying would prove nothing.
 		w.abandonLog()
 		return fmt.Errorf("storage: %s: %w", nameLog, err)
 	}
@@ -64,7 +63,7 @@ func (w *writer) rebuildLog() error {
 	return w.installLog(data)
 }
 
-// installLog makes data the log and keeps it open: what is appended later goes into this very file.
+// installLog replaces the log with data and keeps the file open for appending.
 func (w *writer) installLog(data []byte) error {
 	const temporary = nameLog + suffixTemporary
 	w.written[nameLog] = struct{}{}
@@ -80,7 +79,7 @@ func (w *writer) installLog(data []byte) error {
 	}
 	if err != nil {
 		_ = f.Close()
-		_ = w.disk.Remove(temporary) // it is overwritten next time if it stays
+		_ = w.disk.Remove(temporary) // a leftover is overwritten next time
 		return fmt.Errorf("storage: %s: %w", nameLog, err)
 	}
 	w.logNamed = true
@@ -89,13 +88,13 @@ func (w *writer) installLog(data []byte) error {
 	}
 	if err := w.disk.Sync(); err != nil {
 		_ = f.Close()
-		return fmt.Errorf("storage: directory after %s: %w", nameLog, err)
+		return fmt.Errorf("storage: sync directory after writing %s: %w", nameLog, err)
 	}
 	w.log, w.logSize = f, int64(len(data))
 	return nil
 }
 
-// reuseLog is rebuildLog for a full disk: it cuts the file where it lies.
+// reuseLog is like rebuildLog but truncates in place, for a full disk.
 func (w *writer) reuseLog() error {
 	if err := w.openLog(); err != nil {
 		return err
@@ -119,12 +118,11 @@ func (w *writer) openLog() (err error) {
 	return nil
 }
 
-// rotateLog makes a copy of the log the previous one and puts an empty one in its place, so that there is a
-// writes.log at every moment: that it is missing then proves that somebody took it. If that fails, appending
-// goes on in the old one; numbers tell what the snapshot contains.
+// rotateLog copies the log to the previous generation and replaces it with an empty one. writes.log always exists, so
+// its absence proves deletion. On failure the old log stays in use, which sequence numbers make safe.
 func (w *writer) rotateLog() {
 	data, err := w.disk.Read(nameLog, logReadMax)
-	if missing(err) && w.log != nil { // somebody deleted it just now; it may hold more than the snapshot
+	if missing(err) && w.log != nil { // just deleted, and may hold writes newer than the snapshot
 		_ = w.salvageLog()
 		return
 	}
@@ -139,12 +137,12 @@ func (w *writer) rotateLog() {
 		return
 	}
 	w.logLast = 0
-	if w.log == nil { // nobody knows which of the two has the name; the next append makes it the empty one
+	if w.log == nil { // unknown whether the rename happened; the next append installs the empty log
 		w.logSize = 0
 	}
 }
 
-// newer reports that a file is of a later version of the program.
+// newer reports whether err is a NewerError.
 func newer(err error) bool {
 	var e *NewerError
 	return errors.As(err, &e)

@@ -4,7 +4,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// queue is what waits for the writer.
+// queue holds the writer's pending work.
 type queue struct {
 	appends     []appendJob
 	appendBytes int
@@ -65,8 +65,8 @@ func full(ok bool) error {
 	return ErrQueueFull
 }
 
-// AppendWrite adds one own write to the log. After an error it may be in the log all the same: a dot
-// whose write failed must not be used for another one.
+// AppendWrite appends a record to the write log. The record may persist even after an error, so its dot must not be
+// reused.
 func (d *Directory) AppendWrite(ticket uint64, record []byte) {
 	d.submit(ticket, func(q *queue) error {
 		if len(record) == 0 || len(record) > RecordMax {
@@ -83,7 +83,7 @@ func (d *Directory) AppendWrite(ticket uint64, record []byte) {
 	})
 }
 
-// SaveSnapshot replaces the snapshot. Log entries appended before the call are taken to be in it.
+// SaveSnapshot replaces the snapshot, which must include all log entries appended before the call.
 func (d *Directory) SaveSnapshot(ticket uint64, data []byte) {
 	if len(data) > SnapshotMax {
 		d.options.Completed(ticket, ErrTooLarge)
@@ -115,12 +115,12 @@ func (d *Directory) SaveIncarnation(ticket uint64, incarnation uint32) {
 	})
 }
 
-// DiscardIdentity makes the next Open draw a new cell id: another instance uses this one (F2).
+// DiscardIdentity makes the next Open generate a new cell ID.
 func (d *Directory) DiscardIdentity(ticket uint64) {
 	d.submit(ticket, func(q *queue) error { return full(q.discard.put(struct{}{}, ticket)) })
 }
 
-// SaveJoining keeps what a cell on its way into another cluster must not forget; empty data removes it.
+// SaveJoining persists the state of a pending join. Empty data removes it.
 func (d *Directory) SaveJoining(ticket uint64, data []byte) {
 	if len(data) > SnapshotMax {
 		d.options.Completed(ticket, ErrTooLarge)
@@ -130,8 +130,7 @@ func (d *Directory) SaveJoining(ticket uint64, data []byte) {
 	d.submit(ticket, func(q *queue) error { return full(q.joining.put(data, ticket)) })
 }
 
-// SaveRecovered notes that what Loaded.Lost said is over: the state came from others, or a person did without
-// it.
+// SaveRecovered clears Loaded.Lost, after the state was recovered or an operator accepted the loss.
 func (d *Directory) SaveRecovered(ticket uint64) {
 	d.submit(ticket, func(q *queue) error { return full(q.recovered.put(struct{}{}, ticket)) })
 }

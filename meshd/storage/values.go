@@ -11,7 +11,7 @@ import (
 // Cluster is the membership of a cell in a cluster. The zero Key means none.
 type Cluster struct {
 	Key [32]byte
-	// Joined is set once the cell has met another one: it never founds a cluster again (F4).
+	// Joined is set once the cell has had a peer. It must then never bootstrap again.
 	Joined bool
 }
 
@@ -25,14 +25,14 @@ func marshalCluster(c Cluster) []byte {
 
 func parseCluster(payload []byte) (c Cluster, err error) {
 	if len(payload) != len(c.Key)+1 || payload[len(c.Key)] > 1 {
-		return c, fmt.Errorf("storage: %s: %w: unexpected form", nameCluster, ErrDamaged)
+		return c, fmt.Errorf("storage: %s: %w: invalid format", nameCluster, ErrDamaged)
 	}
 	copy(c.Key[:], payload)
 	c.Joined = payload[len(c.Key)] == 1
 	return c, nil
 }
 
-// PeersMax is how many contacts are remembered (F4).
+// PeersMax limits the saved contacts.
 const PeersMax = 64
 
 // marshalPeers writes the contacts as they are on the wire: id 8, address 16, port 2, reach 1, flags 1.
@@ -65,14 +65,14 @@ func parsePeers(payload []byte) ([]wire.Contact, error) {
 	return peers, nil
 }
 
-// IncarnationMax is the last run that dots have room for (24 bits, F1).
+// IncarnationMax is the highest incarnation that fits in a dot.
 const IncarnationMax = 1<<24 - 1
 
 func marshalIncarnation(n uint32) []byte { return binary.BigEndian.AppendUint32(nil, n) }
 
 func parseIncarnation(payload []byte) (uint32, error) {
 	if len(payload) != 4 || binary.BigEndian.Uint32(payload) > IncarnationMax {
-		return 0, fmt.Errorf("storage: %s: %w: unexpected form", nameIncarnation, ErrDamaged)
+		return 0, fmt.Errorf("storage: %s: %w: invalid format", nameIncarnation, ErrDamaged)
 	}
 	return binary.BigEndian.Uint32(payload), nil
 }

@@ -15,22 +15,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What others do to the files of a running daemon would show at its next start only, when it is too late. So
-// before each round of writing, and every watchInterval without one, the writer compares what is there with
-// what it left there: a handful of lstat calls. What is missing, replaced or edited is written again from
-// memory; the state itself from a fresh snapshot that the cell is asked for. A directory that is gone is made
-// again. Where it cannot be, or holds the files of somebody else, every save fails and says so, because a
-// write that would be lost with the process must not be acknowledged.
+// Outside changes to the state files would otherwise go unnoticed until the next start, when it is too late. The writer
+// therefore stats them before each round of writes and every watchInterval. It restores changed files from memory,
+// requests a new snapshot, and recreates a missing directory. If it cannot, or the directory holds another cell's
+// files, every save fails, so that no unsafe write is acknowledged.
 
 // watchInterval is the longest time until a change is noticed.
 const watchInterval = 2 * time.Second
 
-// guarded are the files that are compared.
+// guarded lists the watched files.
 var guarded = [...]string{
 	nameIdentity, nameIncarnation, nameCluster, namePeers, nameInventory, nameJoining, nameSnapshot, nameLog, nameLock,
 }
 
-// stamp tells a file from what others put in its place or make of it. The zero stamp stands for no file.
+// stamp is the metadata used to detect a changed file. The zero stamp means that there is no file.
 type stamp struct {
 	device, inode uint64
 	size          int64
@@ -50,26 +48,26 @@ func stampOf(path string) stamp {
 	return stamp{uint64(stat.Dev), stat.Ino, stat.Size, stat.Mode, stat.Mtim}
 }
 
-// guard belongs to the writer's goroutine.
-type guard struct {
+// fileWatcher detects outside changes. It is owned by the writer goroutine.
+type fileWatcher struct {
 	path   string
-	home   stamp // of the directory; only device and inode count
+	home   stamp // the directory; only device and inode are compared
 	stamps map[string]stamp
-	failed string // what it said last could not be repaired
+	failed string // last repair error reported
 }
 
-func newGuard(path string) *guard {
-	g := &guard{path: path, home: stampOf(path), stamps: map[string]stamp{}}
+func newFileWatcher(path string) *fileWatcher {
+	g := &fileWatcher{path: path, home: stampOf(path), stamps: map[string]stamp{}}
 	for _, name := range guarded {
 		g.note(name)
 	}
 	return g
 }
 
-func (g *guard) note(name string) { g.stamps[name] = stampOf(filepath.Join(g.path, name)) }
+func (g *fileWatcher) note(name string) { g.stamps[name] = stampOf(filepath.Join(g.path, name)) }
 
-// changed lists the files that are not as they were left. A file that was not there may come.
-func (g *guard) changed() (names []string) {
+// changed returns the files that were modified or deleted. New files are ignored.
+func (g *fileWatcher) changed() (names []string) {
 	for _, name := range guarded {
 		if left := g.stamps[name]; left != (stamp{}) && left != stampOf(filepath.Join(g.path, name)) {
 			names = append(names, name)
@@ -80,7 +78,7 @@ func (g *guard) changed() (names []string) {
 
 // inspect looks for changes and repairs them. While it returns an error nothing can be stored.
 func (d *Directory) inspect() error {
-	g := d.guard
+	g := d.fileWatcher
 	if g == nil {
 		return nil
 	}
@@ -99,39 +97,39 @@ func (d *Directory) inspect() error {
 	switch {
 	case err != nil && err.Error() != g.failed:
 		g.failed = err.Error()
-		d.options.Trouble(g.failed, "nothing can be stored until that is repaired: new configuration is refused", false)
+		d.options.OnFault(g.failed, "nothing can be stored until that is repaired: new configuration is refused", false)
 	case err == nil && len(names) > 0:
 		g.failed = ""
-		d.options.Trouble(fmt.Sprintf("%s of the state directory %s: deleted or changed while meshd runs, and written again",
-			strings.Join(names, ", "), g.path), "find out who did that; stop colloid before you work on its files", true)
+		d.options.OnFault(fmt.Sprintf("%s in the state directory %s: deleted or changed while meshd was running, and written again",
+			strings.Join(names, ", "), g.path), "find the process responsible; stop colloid before modifying its files", true)
 	case err == nil && g.failed != "":
 		g.failed = ""
-		d.options.Trouble("the state directory "+g.path+" could not be written to for a while", "it can again", true)
+		d.options.OnFault("the state directory "+g.path+" could not be written to for a while", "it is writable again", true)
 	}
 	return err
 }
 
-// inspectDirectory makes the directory again if it is gone, and takes it over if it is another, empty one.
+// inspectDirectory recreates a missing directory, or adopts an empty replacement.
 func (d *Directory) inspectDirectory() error {
-	g := d.guard
+	g := d.fileWatcher
 	now := stampOf(g.path)
 	if now.device == g.home.device && now.inode == g.home.inode {
 		return nil
 	}
-	if d.holdsLock() { // the last look came in the middle of an exchange, and began to fill this directory
+	if d.holdsLock() { // the previous check raced with the swap and started filling this directory
 		g.home = now
 		return nil
 	}
 	if now == (stamp{}) {
 		if err := makeDirectory(g.path); err != nil {
-			return fmt.Errorf("storage: the state directory %s is gone and cannot be made again (%w): restart colloid", g.path,
+			return fmt.Errorf("storage: the state directory %s is gone and cannot be recreated (%w): restart colloid", g.path,
 				plain(err))
 		}
 	}
 	for _, name := range guarded[:len(guarded)-1] {
 		if stampOf(filepath.Join(g.path, name)) != (stamp{}) {
-			return fmt.Errorf("storage: %s was exchanged while meshd runs and holds another %s: put the old directory back, "+
-				"or restart colloid to go on with this one", g.path, name)
+			return fmt.Errorf("storage: %s was replaced while meshd was running and holds another %s: restore the old directory, "+
+				"or restart colloid to use this one", g.path, name)
 		}
 	}
 	if err := d.lockAgain(); err != nil {
@@ -141,7 +139,7 @@ func (d *Directory) inspectDirectory() error {
 	return nil
 }
 
-// lockAgain locks the file that bears the name of the lock now.
+// lockAgain locks the current lock file.
 func (d *Directory) lockAgain() error {
 	lock, err := lockDirectory(d.path)
 	if err != nil {
@@ -151,11 +149,11 @@ func (d *Directory) lockAgain() error {
 		d.lock.Close()
 	}
 	d.lock = lock
-	d.guard.note(nameLock)
+	d.fileWatcher.note(nameLock)
 	return nil
 }
 
-// holdsLock reports whether the file that bears the name of the lock is the one that is locked.
+// holdsLock reports whether the lock path still refers to the file that we locked.
 func (d *Directory) holdsLock() bool {
 	if d.lock == nil {
 		return false
@@ -165,7 +163,7 @@ func (d *Directory) holdsLock() bool {
 	return err == nil && heldErr == nil && os.SameFile(info, held)
 }
 
-// repairLock makes the file that others look at the locked one again.
+// repairLock restores and relocks the lock file.
 func (d *Directory) repairLock() error {
 	path := filepath.Join(d.path, nameLock)
 	info, err := os.Lstat(path)
@@ -177,13 +175,13 @@ func (d *Directory) repairLock() error {
 	}
 	if d.holdsLock() {
 		err := errors.Join(d.lock.Chmod(0o600), writeHolder(d.lock))
-		d.guard.note(nameLock)
+		d.fileWatcher.note(nameLock)
 		return err
 	}
 	return d.lockAgain()
 }
 
-// repair writes files again, the lock first: it tells the next look whose directory this is.
+// repair rewrites the named files. The lock comes first because it marks the directory as ours.
 func (d *Directory) repair(names []string) error {
 	w, rewrite := &d.writer, false
 	if at := slices.Index(names, nameLock); at > 0 {
@@ -195,32 +193,32 @@ func (d *Directory) repair(names []string) error {
 		case nameLock:
 			err = d.repairLock()
 		case nameSnapshot:
-			// What lies there is not what was saved: it must not become the previous snapshot.
+			// The modified file must not become the previous snapshot.
 			err = w.disk.Rename(nameSnapshot, nameSnapshot+suffixDamaged)
 			if missing(err) {
 				err = nil
 			}
 			w.snapshot, rewrite = false, true
-			d.guard.stamps[nameSnapshot] = stamp{}
+			d.fileWatcher.stamps[nameSnapshot] = stamp{}
 		case nameLog:
 			rewrite = true
 			err = w.salvageLog()
 		default:
 			small, known := w.small[name]
 			if !known {
-				d.guard.stamps[name] = stamp{}
+				d.fileWatcher.stamps[name] = stamp{}
 				continue
 			}
 			err = w.replace(name, small.kind, small.payload)
 		}
 		if err != nil {
-			d.guard.stamps[name] = taken // tried again
+			d.fileWatcher.stamps[name] = taken // retry next time
 			delete(w.written, name)
 			return d.located(err)
 		}
 	}
 	if stampOf(filepath.Join(d.path, nameBallast)) == (stamp{}) {
-		w.ballast = 0 // made again after this round
+		w.ballast = 0 // recreated after this round
 	}
 	d.noteWritten()
 	if rewrite {
@@ -229,23 +227,23 @@ func (d *Directory) repair(names []string) error {
 	return nil
 }
 
-// noteWritten remembers what this round has left.
+// noteWritten records the stamps of the files just written.
 func (d *Directory) noteWritten() {
-	if d.guard != nil {
+	if d.fileWatcher != nil {
 		for name := range d.writer.written {
-			d.guard.note(name)
-			if d.guard.stamps[name] == (stamp{}) && d.writer.keeps(name) {
-				d.guard.stamps[name] = taken // in the moment after it was written
+			d.fileWatcher.note(name)
+			if d.fileWatcher.stamps[name] == (stamp{}) && d.writer.keeps(name) {
+				d.fileWatcher.stamps[name] = taken // deleted right after it was written
 			}
 		}
 	}
 	clear(d.writer.written)
 }
 
-// taken is the stamp of no file: what bears it is written again.
+// taken matches no file, which forces a rewrite.
 var taken = stamp{inode: ^uint64(0)}
 
-// keeps reports whether a file is meant to be there.
+// keeps reports whether the file should exist.
 func (w *writer) keeps(name string) bool {
 	switch name {
 	case nameLog:
@@ -257,7 +255,7 @@ func (w *writer) keeps(name string) bool {
 	return small
 }
 
-// salvageLog writes the log again. The old file, deleted or not, is still open: what is whole of it is kept.
+// salvageLog rewrites the log from the intact entries of the still open file.
 func (w *writer) salvageLog() error {
 	var data []byte
 	if file, ok := w.log.(systemFile); ok {
@@ -266,7 +264,7 @@ func (w *writer) salvageLog() error {
 	return w.installLog(wholeEntries(data[:min(int64(len(data)), w.logSize)]))
 }
 
-// wholeEntries is the beginning of a log that can be read.
+// wholeEntries returns the valid prefix of a log.
 func wholeEntries(data []byte) []byte {
 	_, rest, err := openEnvelope(data, nameLog, kindLog)
 	if err != nil {
@@ -282,12 +280,11 @@ func wholeEntries(data []byte) []byte {
 	}
 }
 
-// ErrUnusable means that something lies in the directory which is no file of the daemon's, and which only a
-// person can judge.
+// ErrUnusable means that the directory contains an unexpected file that an operator must remove.
 var ErrUnusable = errors.New("storage: unusable")
 
-// checkFiles refuses a directory in which one of the names is something else than a file: opening it could
-// block, a rename could not replace it, and following a link could lead to an empty disk.
+// checkFiles requires the state files to be regular files. Other types could block an open, break a rename, or link to
+// an unmounted disk.
 func checkFiles(path string) error {
 	for _, name := range [...]string{
 		nameIdentity, nameIncarnation, nameCluster, namePeers, nameSnapshot, nameSnapshotPrevious, nameLog,
@@ -318,7 +315,7 @@ func describe(mode fs.FileMode) string {
 	return "a device"
 }
 
-// plain is the cause of a file system error without the repeated path.
+// plain strips the path from a file system error.
 func plain(err error) error {
 	var path *fs.PathError
 	if errors.As(err, &path) {
@@ -327,7 +324,7 @@ func plain(err error) error {
 	return err
 }
 
-// Permanent reports whether an error of Open will be the same at every start until a person acts.
+// Permanent reports whether an error from Open will recur until an operator fixes it.
 func Permanent(err error) bool {
 	for _, cause := range [...]error{ErrUnusable, ErrDamaged, fs.ErrPermission, unix.EROFS, unix.ENOTDIR, unix.EISDIR, unix.ELOOP} {
 		if errors.Is(err, cause) {

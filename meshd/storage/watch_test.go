@@ -41,7 +41,7 @@ func newWatchedEvery(t *testing.T, interval time.Duration) *watched {
 			}
 			w.results.completed(ticket, err)
 		},
-		Trouble: func(text, hint string, repaired bool) {
+		OnFault: func(text, hint string, repaired bool) {
 			w.mutex.Lock()
 			defer w.mutex.Unlock()
 			w.said, w.repaired = append(w.said, text+": "+hint), repaired
@@ -277,7 +277,7 @@ func TestADirectoryThatCannotBeRepairedRefuses(t *testing.T) {
 	if err := exchange(w.path, other.path); err != nil {
 		t.Fatal(err)
 	}
-	w.hears(t, false, "exchanged", nameIdentity, "put the old directory back")
+	w.hears(t, false, "exchanged", nameIdentity, "restore the old directory")
 	w.directory.AppendWrite(6, []byte("refused"))
 	if err := w.results.wait(t, 6); err == nil {
 		t.Error("a write into another cell's directory was acknowledged")
@@ -341,7 +341,7 @@ func TestOpenRefusesWhatIsNoFile(t *testing.T) {
 	if err := os.Symlink("/nowhere", f.path); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := f.try(); !Permanent(err) || !strings.Contains(err.Error(), "symbolic link to nothing") {
+	if _, _, err := f.try(); !Permanent(err) || !strings.Contains(err.Error(), "dangling symbolic link") {
 		t.Errorf("a link to nothing: %v", err)
 	}
 }

@@ -15,22 +15,22 @@ type writer struct {
 	ballast     int64 // bytes that the ballast still holds
 
 	log      diskFile // nil: it must be rebuilt before the next append
-	logSize  int64    // up to here the log is on disk and whole
-	logNamed bool     // there is a file with the name
+	logSize  int64    // length of the durable, valid prefix
+	logNamed bool     // the log file exists
 	logLast  uint64   // sequence of its last entry, 0 if none
 
-	// For the older generation: its log may go when no snapshot that is kept needs it.
+	// The previous log can be deleted once no kept snapshot needs it.
 	previousLogLast uint64
-	snapshot        bool   // state.snapshot exists and is whole
-	snapshotCovers  uint64 // what it contains of the log
+	snapshot        bool   // state.snapshot exists and is intact
+	snapshotCovers  uint64 // last log entry in the snapshot
 
 	inventory inventory // as it is on disk
 
-	cluster Cluster  // the last one that was stored or found, without a key if none
-	unsaved *Cluster // one that could not be stored: nothing of it is stored before it is
-	moved   bool     // what is older than the next snapshot belongs to another cluster
+	cluster Cluster  // last saved or loaded; zero if none
+	unsaved *Cluster // failed to save; must be saved before any of its state
+	moved   bool     // data older than the next snapshot belongs to another cluster
 
-	small   map[string]smallFile // what the files that are replaced as a whole hold, by name
+	small   map[string]smallFile // contents of the small files, by name
 	written map[string]struct{}  // names written in this round
 }
 
@@ -71,7 +71,7 @@ func (d *Directory) write() {
 	}
 }
 
-// gather waits for more appends to share a sync with; anything else ends it.
+// gather waits for more appends to batch into one sync. Any other work ends the wait.
 func (d *Directory) gather(wait time.Duration) {
 	timer := time.NewTimer(wait)
 	defer timer.Stop()
@@ -93,7 +93,7 @@ func (d *Directory) onlyAppends() bool {
 			len(q.snapshot.tickets)+len(q.discard.tickets)+len(q.joining.tickets)+len(q.recovered.tickets) == 0
 }
 
-// perform writes one round. What dots depend on comes first, the longest comes last.
+// perform executes one round of writes, with the prerequisites for dots first and the slowest last.
 func (d *Directory) perform(q *queue) {
 	w := &d.writer
 	unusable := d.inspect()
@@ -105,7 +105,7 @@ func (d *Directory) perform(q *queue) {
 		err := unusable
 		if err == nil {
 			err = d.located(job())
-			d.noteWritten() // before anybody hears of it
+			d.noteWritten() // before reporting completion
 		}
 		for _, ticket := range tickets {
 			d.options.Completed(ticket, err)
@@ -132,7 +132,7 @@ func (d *Directory) perform(q *queue) {
 		}
 	}
 	complete(q.snapshot.tickets, func() error { return w.saveSnapshot(q.snapshot.value) })
-	if len(q.joining.value) == 0 { // what it held may be in this very snapshot
+	if len(q.joining.value) == 0 { // remove it only after the snapshot that has its keys
 		complete(q.joining.tickets, func() error { return w.remove(nameJoining) })
 	}
 	complete(q.recovered.tickets, w.saveRecovered)
@@ -141,17 +141,15 @@ func (d *Directory) perform(q *queue) {
 	}
 }
 
-// saveCluster replaces the cluster. What is older is of no use in another one: its snapshot bears the other
-// cluster's number, and the hashes of its writes do not fit, so neither comes in, even where damage makes it
-// the newest there is. But it is to be removed. That this is still to be done must be known after a crash, so
-// it is noted before.
+// saveCluster replaces the cluster file. The old cluster's snapshot and log cannot load into the new one, because the
+// cluster ID and key hashes differ, but they must still be deleted. That is recorded first so that it survives a crash.
 func (w *writer) saveCluster(c Cluster) error {
 	moved := w.moved
 	if w.moved = w.moved || w.cluster.Key != c.Key && w.cluster.Key != (Cluster{}).Key; w.moved != moved {
-		w.takeStock()
+		w.updateInventory()
 	}
 	if err := w.replace(nameCluster, kindCluster, marshalCluster(c)); err != nil {
-		if !c.Joined || c.Key == w.cluster.Key { // the cell is there already; who could not join stays where it was
+		if !c.Joined || c.Key == w.cluster.Key { // the cell already uses this key; after a failed join it keeps the old one
 			w.unsaved = &c
 		}
 		w.moved = moved
@@ -162,7 +160,7 @@ func (w *writer) saveCluster(c Cluster) error {
 	return nil
 }
 
-// replace writes a small file as a whole. On a full disk it spends ballast until that succeeds.
+// replace atomically writes a small file, releasing ballast if the disk is full.
 func (w *writer) replace(name string, kind byte, payload []byte) error {
 	data := appendEnvelope(nil, kind, payload)
 	err := w.install(name, data)
@@ -175,8 +173,7 @@ func (w *writer) replace(name string, kind byte, payload []byte) error {
 	return err
 }
 
-// install makes data the content of a file: afterwards, and after any crash meanwhile, the file is
-// the old one or the new one.
+// install atomically and durably replaces a file's content.
 func (w *writer) install(name string, data []byte) error {
 	temporary := name + suffixTemporary
 	w.written[name] = struct{}{}
@@ -185,11 +182,11 @@ func (w *writer) install(name string, data []byte) error {
 		err = w.disk.Rename(temporary, name)
 	}
 	if err != nil {
-		_ = w.disk.Remove(temporary) // it is overwritten next time if it stays
+		_ = w.disk.Remove(temporary) // a leftover is overwritten next time
 		return fmt.Errorf("storage: %s: %w", name, err)
 	}
 	if err := w.disk.Sync(); err != nil {
-		return fmt.Errorf("storage: directory after %s: %w", name, err)
+		return fmt.Errorf("storage: sync directory after writing %s: %w", name, err)
 	}
 	return nil
 }
@@ -229,7 +226,7 @@ func (w *writer) remove(name string) error {
 	return w.disk.Sync()
 }
 
-// ballastStep is given up at a time: enough for any small file, and the rest stays reserved.
+// ballastStep is the amount released at a time, enough for any small file.
 const ballastStep = 64 << 10
 
 // spendBallast frees a part of the ballast and reports whether there was any.
@@ -250,7 +247,7 @@ func (w *writer) spendBallast() bool {
 	return err == nil
 }
 
-// ensureBallast tries to reserve what the ballast lacks; that it cannot is no error.
+// ensureBallast refills the ballast, ignoring failure.
 func (w *writer) ensureBallast() {
 	if w.ballast == BallastSize {
 		return
@@ -265,7 +262,7 @@ func (w *writer) ensureBallast() {
 	}
 	if err := f.Allocate(BallastSize); err == nil {
 		w.ballast = BallastSize
-	} else if f.Truncate(w.ballast) != nil { // a failed attempt may have taken a part
+	} else if f.Truncate(w.ballast) != nil { // undo a partial allocation
 		w.ballast = 0
 	}
 	_ = f.Close()
@@ -293,7 +290,7 @@ func (w *writer) saveSnapshot(job snapshotJob) error {
 	}
 	w.snapshot, w.snapshotCovers = true, job.covers
 	if err := w.disk.Sync(); err != nil {
-		return fmt.Errorf("storage: directory after %s: %w", nameSnapshot, err)
+		return fmt.Errorf("storage: sync directory after writing %s: %w", nameSnapshot, err)
 	}
 	var err error
 	if w.moved && w.logLast <= job.covers && w.previousLogLast <= job.covers {
@@ -301,12 +298,12 @@ func (w *writer) saveSnapshot(job snapshotJob) error {
 	} else if w.logLast > 0 && w.previousLogLast <= previousCovers {
 		w.rotateLog()
 	}
-	w.takeStock()
+	w.updateInventory()
 	return err
 }
 
-// forgetMoved removes the older generation once the first snapshot in another cluster holds everything: who
-// has left a cluster must not find its configuration here, and who reads this disk later must not either.
+// forgetMoved deletes the previous generation after the first snapshot in a new cluster, so that the old cluster's
+// configuration does not remain on disk.
 func (w *writer) forgetMoved() error {
 	if w.logLast > 0 {
 		w.rotateLog()
@@ -327,7 +324,7 @@ func (w *writer) close() error {
 	if w.log == nil {
 		return nil
 	}
-	w.takeStock()
+	w.updateInventory()
 	err := w.log.Close()
 	w.log = nil
 	return err

@@ -114,7 +114,7 @@ func New(options Options) *Detector {
 	return d
 }
 
-// Tick does what is due. Calling it early is harmless.
+// Tick runs the timers that are due. Calling it early is harmless.
 func (d *Detector) Tick(now clock.Instant) {
 	d.enter(now)
 	for i := 0; i < len(d.active); {
