@@ -190,7 +190,7 @@ func TestPanicsAreCrashes(t *testing.T) {
 	same(t, "processes after panics", before, f.instances())
 	f.wait("the alarm", func(ctx context.Context) error {
 		result, err := first.Run(ctx, "status")
-		const want = "runnerd ended 3 times within 10m0s and was started again, the last time: exit status 2: SIGABRT: abort"
+		const want = "runnerd exited 3 times within 10m0s and was restarted; last error: exit status 2: SIGABRT: abort"
 		if err == nil && (result.Exit != 3 || !strings.Contains(result.Output, want)) {
 			err = fmt.Errorf("exit %d: %s", result.Exit, result.Output)
 		}

@@ -24,7 +24,7 @@ func (f *fixture) standsBy(name, state string) (cell *cluster.Cell) {
 		var said strings.Builder
 		for _, cell = range f.Running() {
 			text, err := cell.Command(ctx, "explain", name)
-			if err != nil || strings.Contains(text, "; stands by, "+state) {
+			if err != nil || strings.Contains(text, "; failover candidate, "+state) {
 				return err
 			}
 			said.WriteString(text)

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/state"
 )
 
@@ -59,8 +60,8 @@ func (c *Cell) tickAddresses() {
 
 // republishEndpoints republishes the endpoints after an address change.
 func (c *Cell) republishEndpoints() {
-	if c.addresses.republish && c.runner.listed {
+	if c.addresses.republish {
 		c.addresses.republish = false
-		c.publishEndpoints()
+		c.controllers.each(controller.Controller.Republish)
 	}
 }

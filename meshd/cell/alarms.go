@@ -112,7 +112,6 @@ type counters struct {
 	otherVersion, noVersion         uint64
 	suspects, deaths, refutations   uint64      // status changes written by this cell
 	unknownTypes                    [256]uint64 // by message type
-	actions, actionsDelayed         uint64
 }
 
 func (c *Cell) log(level Level, text string) {

@@ -115,7 +115,6 @@ func (c *Cell) startBoot() {
 func (c *Cell) tickBoot() {
 	if c.boot.holding && c.boot.settled.Reached(c.now) {
 		c.boot.holding = false
-		c.views.runDirty = true
 	}
 	if c.boot.authoritative {
 		return
@@ -298,7 +297,7 @@ func (c *Cell) becomeAuthoritative(why string) {
 	c.phase = Active
 	c.log(LevelInfo, "active: "+why)
 	c.republish()
-	c.planChanged()
+	c.controllers.clusterChanged()
 	c.dropPreviousIDs()
 	c.endLoss()
 	c.arrive()
@@ -314,10 +313,9 @@ func (c *Cell) republish() {
 	c.schedule.republish = false
 	self := c.config.Self
 	c.publish(state.ContactKey(self), append(state.AppendCellContact(nil, c.ownContact()), c.config.ContactExtension...))
-	if c.runner.known {
-		c.publish(state.CapacityKey(self), state.AppendCellCapacity(nil, c.runner.capacity()))
+	if capacity := c.controllers.advertisement().Capacity; capacity != nil {
+		c.publish(state.CapacityKey(self), state.AppendCellCapacity(nil, *capacity))
 	}
-	c.publishEndpoints()
 	c.controllers.each(controller.Controller.Republish)
 	c.announceSelf()
 	if c.boot.joined && !c.boot.republished {
@@ -332,10 +330,14 @@ func (c *Cell) ownContact() state.CellContact {
 	if arch == "" {
 		arch = runtime.GOARCH
 	}
+	flags := c.controllers.advertisement().Flags
+	if c.store.Degraded() {
+		flags |= state.FlagDegraded
+	}
 	return state.CellContact{
 		SecretHash: c.config.SecretHash,
 		ClusterID:  c.clusterID,
-		Flags:      c.runnerFlags() | c.lowMTUFlag(),
+		Flags:      flags | c.lowMTUFlag(),
 		VersionMin: c.config.Versions.Min,
 		VersionMax: c.config.Versions.Max,
 		Features:   c.config.Features,

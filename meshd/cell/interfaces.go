@@ -6,9 +6,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/stream"
@@ -39,11 +37,6 @@ type Storage interface {
 	SaveRecovered(ticket uint64)
 	// DiscardIdentity makes the next start generate a new cell ID.
 	DiscardIdentity(ticket uint64)
-}
-
-// Helper sends actions to runnerd. Do returns false if the ring is full or disconnected; the action is retried later.
-type Helper interface {
-	Do(action reconcile.Action) bool
 }
 
 // Logger receives log lines and adds its own timestamps.
@@ -97,7 +90,6 @@ type Config struct {
 	Features         uint32
 	ContactExtension []byte
 	AES              bool   // the CPU accelerates AES-GCM; streams use it if the peer's does too
-	RunnerExpected   bool   // the launcher starts runnerd; keep its last capabilities until it connects
 	Loopback         bool   // accept loopback contacts (tests, demo)
 	NoPortSearch     bool   // neither start nor assist NAT port searches
 	Directory        string // for status
@@ -107,7 +99,6 @@ type Config struct {
 	Entropy func([]byte) // cryptographic randomness for nonces and handshakes
 	Network Network
 	Storage Storage
-	Runner  Helper
 	Logger  Logger
 	Timing  Timing             // zero = Default
 	Relays  stream.RelayLimits // limits on relayed streams; zero selects the defaults
@@ -140,17 +131,3 @@ type Request struct {
 
 // Response is the result of a Request.
 type Response = controller.Response
-
-// HelperAlarm is an alarm from runnerd, with an optional remedy.
-type HelperAlarm struct{ Text, Hint string }
-
-// HelperHello describes runnerd and its host.
-type HelperHello struct {
-	Software       string
-	Flags          uint32 // state.FlagProcess, FlagOCI, FlagWasm
-	Capacity       state.CellCapacity
-	Degradations   []string
-	Alarms         []HelperAlarm // shown in status
-	ConnectionTime clock.Instant
-	TakesPrepare   bool // runnerd supports prefetching; see HelperPrepared
-}

@@ -108,7 +108,7 @@ func (s *isolationState) begin(c *Cell) {
 	s.since, s.alone = c.now, false
 	s.until = c.now.Add(c.timing.IsolationHold)
 	c.log(LevelWarning, "isolated: more than half of the cells do not answer")
-	c.planChanged()
+	c.controllers.clusterChanged()
 }
 
 func (c *Cell) tickIsolation() {
@@ -125,11 +125,11 @@ func (c *Cell) tickIsolation() {
 	case !lost && s.since != 0:
 		*s = isolationState{checked: c.now, door: s.door}
 		c.log(LevelInfo, "no longer isolated")
-		c.planChanged()
+		c.controllers.clusterChanged()
 	case lost && !s.alone && s.until.Reached(c.now):
 		s.alone = true
 		c.log(LevelWarning, "still isolated: placing workloads on the reachable cells")
-		c.planChanged()
+		c.controllers.clusterChanged()
 	}
 }
 
@@ -249,7 +249,7 @@ func (c *Cell) trackHolds() clock.Instant {
 			next = clock.Earliest(next, view.dampedUntil)
 		} else if view.dampedUntil != 0 {
 			view.dampedUntil = 0
-			c.planChanged()
+			c.controllers.clusterChanged()
 		}
 	}
 	return next
@@ -269,4 +269,18 @@ func (c *Cell) readmit(view *cellView) {
 	view.lastOut = c.now
 	view.dampedUntil = c.now.Add(hold)
 	c.log(LevelInfo, "cell "+view.id.String()+" is back; eligible for placement in "+hold.String())
+}
+
+// MayStart reports whether this cell may start instances now, for tests.
+func (c *Cell) MayStart() bool { return c.mayStart() && c.boot.authoritative }
+
+// mayStart reports false during the boot settle time and the isolation hold.
+func (c *Cell) mayStart() bool {
+	if c.boot.settled > c.now {
+		return false
+	}
+	if !c.boot.authoritative && !c.boot.hadSnapshot {
+		return false
+	}
+	return c.isolation.since == 0 || c.isolation.alone
 }

@@ -4,12 +4,10 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -18,9 +16,6 @@ var errLeft = errors.New("this cell has left")
 
 // leaveAttempt is a leave in progress.
 type leaveAttempt struct {
-	until clock.Instant // deadline of the handover, then of the stop phase
-	stop  bool          // the remaining instances are being stopped
-	force bool          // stop frozen workloads too, and abandon instances that cannot be stopped
 	gone  bool
 	left  []api.LeftInstance // instances left running
 	sent  int
@@ -48,26 +43,6 @@ func parseLeave(payload []byte) (drain time.Duration, flags byte, ok bool) {
 	return time.Duration(binary.BigEndian.Uint16(payload)) * time.Second, flags, true
 }
 
-// frozenHere returns the first frozen workload with a local instance. No peer takes over such an instance, and only an
-// operator may stop it (SAFE-1).
-func (c *Cell) frozenHere() (key string, found bool) {
-	for _, actual := range c.actualSorted() {
-		if actual.State != reconcile.Denied && c.isFrozen(actual.ID.KeyHash) && (!found || actual.Key < key) {
-			key, found = actual.Key, true
-		}
-	}
-	return key, found
-}
-
-func (c *Cell) frozenRefusal(key string) Response {
-	way := "apply a specification that all versions here can read"
-	if _, conflict := c.views.conflicts[key]; conflict {
-		way = "`colloid resolve " + key + "`"
-	}
-	return failure(api.ErrorInvalid, key+" is frozen and runs here, so no other cell can take it over: "+way+
-		" first, or stop it with `colloid leave --force`")
-}
-
 func (c *Cell) leave(limit time.Duration, flags byte, reply func(Response)) {
 	force := flags&leaveForce != 0
 	if c.phase == Leaving || c.moving() {
@@ -78,12 +53,8 @@ func (c *Cell) leave(limit time.Duration, flags byte, reply func(Response)) {
 		reply(failure(api.ErrorBusy, text))
 		return
 	}
-	if key, found := c.frozenHere(); found && !force {
-		reply(c.frozenRefusal(key))
-		return
-	}
-	if list := c.volumesAt(c.config.Self); len(list) > 0 && flags&leaveAbandon == 0 {
-		reply(volumesRefusal(list, "colloid leave"))
+	if err := c.controllers.evacuator().BeginLeave(limit, force, flags&leaveAbandon != 0); err != nil {
+		reply(failure(api.ErrorInvalid, err.Error()))
 		return
 	}
 	if c.joining != nil {
@@ -94,11 +65,11 @@ func (c *Cell) leave(limit time.Duration, flags byte, reply func(Response)) {
 		c.boot.authoritative = true // it will not sync any further
 	}
 	c.phase = Leaving
-	c.leaving = &leaveAttempt{until: c.now.Add(limit), force: force, reply: reply}
+	c.leaving = &leaveAttempt{reply: reply}
 	c.statusIncarnation++
 	c.log(LevelInfo, "leaving: handing over for up to "+limit.String())
 	c.announceSelf()
-	c.planChanged()
+	c.controllers.clusterChanged()
 }
 
 func (c *Cell) leaveDeadline() clock.Instant {
@@ -108,7 +79,7 @@ func (c *Cell) leaveDeadline() clock.Instant {
 	case c.leaving.gone:
 		return c.leaving.next
 	}
-	return c.leaving.until
+	return clock.Never
 }
 
 func (c *Cell) tickLeave() {
@@ -117,28 +88,15 @@ func (c *Cell) tickLeave() {
 		return
 	}
 	if !l.gone {
-		switch {
-		case (!c.runner.listed || c.runner.silent) && len(c.runsHereAll()) > 0: // nothing can be stopped; runnerd may be about to come back
-			if !l.until.Reached(c.now) && !c.unsupervised() {
-				return
-			}
-			if !l.force {
-				c.stayUnstopped()
-				return
-			}
-		case len(c.runner.actual) > 0 && c.runner.connected:
-			if !l.stop && (l.until.Reached(c.now) || !c.hasHandoverTarget()) {
-				if key, found := c.frozenHere(); found && !l.force {
-					c.stay(key)
-					return
-				}
-				c.stopRest()
-			}
-			if !l.until.Reached(c.now) {
-				return
-			}
+		evacuator := c.controllers.evacuator()
+		done, err := evacuator.ContinueLeave()
+		if err != nil {
+			c.takeBack(err.Error())(failure(api.ErrorInvalid, err.Error()))
 		}
-		l.gone, l.left = true, c.runsHereAll()
+		if !done {
+			return
+		}
+		l.gone, l.left = true, evacuator.Remaining()
 		l.next = c.now.Add(leaveLinger)
 		status := state.CellStatus{
 			Life: state.Gone, Incarnation: c.statusIncarnation, Claimants: []wire.CellID{c.config.Self},
@@ -164,80 +122,10 @@ func (c *Cell) bootingRefusal() string {
 	case c.phase != Booting:
 	case c.arrival != nil && !c.arrival.merged && len(c.arrival.keys) > 0:
 		return "the imported configuration (" + c.arrival.keys[0].name + ") is not in the cluster yet" + force
-	case len(c.runner.actual) > 0:
+	case len(c.controllers.evacuator().Remaining()) > 0:
 		return "this cell has not synced with its cluster yet, so no other cell would take over its instances" + force
 	}
 	return ""
-}
-
-// hasHandoverTarget reports whether another cell can take over workloads.
-func (c *Cell) hasHandoverTarget() bool {
-	for id, view := range c.views.cells {
-		if id != c.config.Self && view.hasStatus &&
-			(view.status.Life == state.Alive || view.status.Life == state.Suspect) {
-			return true
-		}
-	}
-	return false
-}
-
-// stopSlack is added to the longest stop grace period to get the stop timeout.
-const stopSlack = 5 * time.Second
-
-// stay cancels a leave because a workload became frozen. Placement moves the other workloads back.
-func (c *Cell) stay(key string) {
-	reply := c.takeBack(key + " is frozen and runs here")
-	reply(c.frozenRefusal(key))
-}
-
-// stayUnstopped cancels a leave because runnerd is not available to stop the local instances.
-func (c *Cell) stayUnstopped() {
-	left := c.runsHereAll()
-	reply := c.takeBack("runnerd is down and instances are still running")
-	reply(failure(api.ErrorInvalid, "runnerd is down, so these instances cannot be stopped: "+leftText(left)+
-		": restart colloid or stop them manually; `colloid leave --force` leaves them running"))
-}
-
-// leftText lists instances so that an operator can stop them manually.
-func leftText(left []api.LeftInstance) string {
-	var names []string
-	for _, l := range left[:min(len(left), replicasNamed)] {
-		name := fmt.Sprintf("%s/%d", l.Key, l.Slot)
-		if l.PID != 0 {
-			name += fmt.Sprintf(" (process %d)", l.PID)
-		}
-		names = append(names, name)
-	}
-	text := strings.Join(names, ", ")
-	if more := len(left) - replicasNamed; more > 0 {
-		text += fmt.Sprintf(" and %d more", more)
-	}
-	return text
-}
-
-// runsHereAll returns the local instances that may be running, according to runnerd's last report or, failing that, the
-// published endpoints.
-func (c *Cell) runsHereAll() []api.LeftInstance {
-	var list []api.LeftInstance
-	for _, actual := range c.actualSorted() {
-		if actual.State != reconcile.Denied && actual.State != reconcile.Exited {
-			list = append(list, api.LeftInstance{Key: actual.Key, Slot: int(actual.ID.Slot), PID: int(actual.PID)})
-		}
-	}
-	if c.runner.listed || len(list) > 0 || !c.runnerExpected() {
-		return list
-	}
-	for _, id := range sortedEndpointIDs(c.views.endpoints) {
-		endpoint := c.views.endpoints[id]
-		if view := c.views.byHash[endpoint.KeyHash]; id.cell == c.config.Self && view != nil {
-			for _, instance := range endpoint.Instances {
-				if instance.State != state.EndpointExited {
-					list = append(list, api.LeftInstance{Key: view.key, Slot: int(instance.Slot)})
-				}
-			}
-		}
-	}
-	return list
 }
 
 // takeBack cancels the leave and returns its reply function.
@@ -248,21 +136,8 @@ func (c *Cell) takeBack(why string) (reply func(Response)) {
 	c.statusIncarnation++
 	c.log(LevelWarning, "not leaving: "+why)
 	c.announceSelf()
-	c.planChanged()
+	c.controllers.clusterChanged()
 	return reply
-}
-
-// stopRest stops the instances that were not handed over in time. A forced leave includes frozen workloads, which would
-// otherwise run unsupervised.
-func (c *Cell) stopRest() {
-	longest := reconcile.GraceDefault
-	for _, actual := range c.runner.actual {
-		longest = max(longest, actual.Grace)
-	}
-	c.leaving.stop, c.leaving.until = true, c.now.Add(longest+stopSlack)
-	c.log(LevelInfo, "leaving: stopping the remaining instances")
-	c.views.runDirty = true
-	c.actuate()
 }
 
 // left completes a leave by bootstrapping an empty one-cell cluster.
@@ -284,7 +159,7 @@ func (c *Cell) left() {
 	c.saveSnapshot()
 	c.log(LevelInfo, "left; this cell is a cluster of one again: "+hex64(c.clusterID))
 	if len(left) > 0 {
-		c.log(LevelWarning, "left the cluster with these instances still running: "+leftText(left))
+		c.log(LevelWarning, fmt.Sprintf("left the cluster with %d instances still running", len(left)))
 		reply(document(api.LeaveReply{Left: left}))
 		return
 	}

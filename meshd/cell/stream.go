@@ -8,7 +8,6 @@ import (
 
 	"colloid.net/meshd/overlay"
 	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
 	"colloid.net/meshd/stream"
 	"colloid.net/meshd/wire"
 )
@@ -37,19 +36,6 @@ func (c *Cell) Serve(kind wire.StreamType, service func(s *stream.Stream)) {
 // Streams returns the stream multiplexer, for use on the cell's goroutine only. Changing cluster closes all streams and
 // replaces it.
 func (c *Cell) Streams() *stream.Mux { return c.streams.mux }
-
-// Hosts returns the cells that have instances of a workload, sorted by ID. It uses only local state (STREAM-1).
-func (c *Cell) Hosts(key string) []wire.CellID {
-	name := state.WorkloadName(key)
-	var hosts []wire.CellID
-	for id := range c.views.endpoints {
-		if id.workload == name {
-			hosts = append(hosts, id.cell)
-		}
-	}
-	slices.Sort(hosts)
-	return hosts
-}
 
 // enterStreams closes the old cluster's streams and creates a new multiplexer.
 func (c *Cell) enterStreams() {

@@ -107,7 +107,6 @@ func (c *Cell) tickSchedule() {
 			c.saveCluster(c.cluster, &c.founding)
 		}
 		c.expireMTUAlarm()
-		c.reviewDenials()
 		c.controllers.each(controller.Controller.Sweep)
 	}
 	// Save the first peer immediately, so that after a crash the cell knows it is no longer alone.

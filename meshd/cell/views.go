@@ -13,7 +13,6 @@ import (
 	"colloid.net/meshd/overlay"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
-	"colloid.net/workload"
 )
 
 // Short names for frequently used types.
@@ -28,19 +27,10 @@ type views struct {
 	ids       []wire.CellID // keys of cells, ascending
 	alive     int           // cached AliveCount; valid if counted
 	counted   bool
-	workloads map[string]*workloadView
-	byHash    map[uint64]*workloadView
-	endpoints map[endpointID]*state.CellEndpoint
-	holders   map[volumeSlot]wire.CellID // last known cell of each replica
-	denials   map[endpointID]*state.CellDenial
 	conflicts map[string]struct{}            // operator keys in CONFLICT
 	values    map[string]map[string]struct{} // key-value keys by workload; see kv.go
-	rollouts  map[string]*rolloutView        // by workload name
 	drained   map[wire.CellID]struct{}       // cells drained by an operator
 	doorShut  bool
-	planDirty bool // membership or specifications changed
-	planDue   clock.Instant
-	runDirty  bool // a reconciler input changed
 }
 
 type cellView struct {
@@ -60,44 +50,12 @@ type cellView struct {
 	duplicated  duplicateIDWatch
 }
 
-type endpointID struct {
-	cell     wire.CellID
-	workload string
-}
-
-// workloadView is a decoded workload key. Instances of a frozen workload are not started, stopped or updated.
-type workloadView struct {
-	key     string
-	hash    uint64
-	spec    *workload.Spec
-	raw     []byte
-	digest  uint64
-	frozen  bool
-	invalid string // why the specification cannot be used
-
-	// The desired spec. spec, raw and digest differ from it only after a rollback.
-	wanted       *workload.Spec
-	wantedRaw    []byte
-	wantedDigest uint64
-	dots         uint64         // digest of the dots of the operator's write
-	verdict      *state.Verdict // rollout failure of this write, or nil
-	held         bool           // rolled back to the last good spec
-}
-
 func (v *views) init() {
 	*v = views{
 		cells:     make(map[wire.CellID]*cellView),
-		workloads: make(map[string]*workloadView),
-		byHash:    make(map[uint64]*workloadView),
-		endpoints: make(map[endpointID]*state.CellEndpoint),
-		holders:   make(map[volumeSlot]wire.CellID),
-		denials:   make(map[endpointID]*state.CellDenial),
 		conflicts: make(map[string]struct{}),
 		values:    make(map[string]map[string]struct{}),
-		rollouts:  make(map[string]*rolloutView),
 		drained:   make(map[wire.CellID]struct{}),
-		planDirty: true,
-		runDirty:  true,
 	}
 }
 
@@ -111,20 +69,10 @@ func (c *Cell) view(name []byte) {
 	switch {
 	case strings.HasPrefix(key, state.PrefixHealth):
 		c.viewHealth(key)
-	case strings.HasPrefix(key, state.PrefixEndpoint):
-		c.viewEndpoint(key)
-	case strings.HasPrefix(key, state.PrefixDeny):
-		c.viewDenial(key)
-	case state.IsWorkload(name):
-		c.viewWorkload(key)
 	case key == state.DoorKey:
 		c.viewDoor(name)
 	case strings.HasPrefix(key, state.PrefixKV):
 		c.viewValue(key)
-	case strings.HasPrefix(key, state.PrefixRollout):
-		c.viewRollout(key)
-	case strings.HasPrefix(key, state.PrefixEnv):
-		c.views.runDirty = true // an instance may wait for it
 	case strings.HasPrefix(key, state.PrefixCell):
 		c.viewDrain(key)
 	}
@@ -217,7 +165,7 @@ func (c *Cell) viewHealth(key string) {
 		return
 	}
 	c.viewMember(view)
-	c.planChanged()
+	c.controllers.clusterChanged()
 }
 
 func (c *Cell) viewStatus(view *cellView, value []byte, live bool) {
@@ -344,80 +292,6 @@ func (c *Cell) chooseAddress(member *member, view *cellView, fresh, withdrawn bo
 	c.members.Revised()
 }
 
-func (c *Cell) viewEndpoint(key string) {
-	cell, name, ok := state.SplitEndpoint(key)
-	if !ok {
-		return
-	}
-	id := endpointID{cell, name}
-	value, live := c.newest([]byte(key))
-	endpoint, err := state.ParseCellEndpoint(value)
-	if !live || err != nil {
-		delete(c.views.endpoints, id)
-	} else {
-		c.views.endpoints[id] = &endpoint
-		c.noteHolders(id, &endpoint)
-	}
-	c.views.runDirty = true
-}
-
-func (c *Cell) viewDenial(key string) {
-	cell, name, ok := state.SplitDeny(key)
-	if !ok {
-		return
-	}
-	id := endpointID{cell, name}
-	value, live := c.newest([]byte(key))
-	denial, err := state.ParseCellDenial(value)
-	if !live || err != nil {
-		delete(c.views.denials, id)
-	} else {
-		c.views.denials[id] = &denial
-	}
-	c.planChanged()
-}
-
-// viewWorkload decodes a spec. A conflicting or unusable spec freezes the workload. In a conflict, placement reserves
-// capacity for the newest value, so that the plan does not depend on arrival order (EXEC-2).
-func (c *Cell) viewWorkload(key string) {
-	register, found := c.store.Get([]byte(key))
-	view := c.views.workloads[key]
-	if !found || register.Absent() {
-		if view != nil {
-			delete(c.views.workloads, key)
-			delete(c.views.byHash, view.hash)
-			c.planChanged()
-		}
-		return
-	}
-	if view == nil {
-		view = &workloadView{key: key, hash: register.KeyHash()}
-		c.views.workloads[key] = view
-		c.views.byHash[view.hash] = view
-	}
-	c.planChanged()
-	value, single := register.Live()
-	view.invalid = ""
-	view.frozen = !single
-	if !single {
-		_, value, _ = register.Latest()
-	}
-	view.dots = register.DotDigest()
-	view.wanted, view.wantedRaw, view.wantedDigest = nil, nil, 0
-	defer c.applyRollout(view)
-	spec, err := workload.Decode(value)
-	if err == nil {
-		err = workload.CheckKey(key, spec)
-	}
-	if err != nil {
-		if single {
-			view.frozen, view.invalid = true, err.Error()
-		}
-		return
-	}
-	view.wanted, view.wantedRaw, view.wantedDigest = spec, slices.Clone(value), spec.InstanceDigest()
-}
-
 // viewDoor updates the join lock. To be safe, a conflict counts as locked.
 func (c *Cell) viewDoor(name []byte) {
 	register, found := c.store.Get(name)
@@ -426,16 +300,6 @@ func (c *Cell) viewDoor(name []byte) {
 
 // cellIDs returns all known cell IDs in ascending order. The slice is read-only and valid until a view changes.
 func (c *Cell) cellIDs() []wire.CellID { return c.views.ids }
-
-// workloadKeys returns the keys of all workloads, ascending.
-func (c *Cell) workloadKeys() []string {
-	keys := make([]string, 0, len(c.views.workloads))
-	for key := range c.views.workloads {
-		keys = append(keys, key)
-	}
-	slices.Sort(keys)
-	return keys
-}
 
 // ownAddress returns the address of this cell's endpoints.
 func (c *Cell) ownAddress() netip.Addr {

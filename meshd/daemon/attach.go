@@ -223,7 +223,7 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 // instance finds the requested local instance by digest, defaulting to the serving one.
 func (a *attachments) instance(r *attach.Request) (reconcile.InstanceID, error) {
 	var found *reconcile.Actual
-	for _, actual := range a.daemon.cell.Instances(r.Key) {
+	for _, actual := range a.daemon.assembly.Orchestrator.Instances(r.Key) {
 		named := r.Digest == "" || fmt.Sprintf("%016x", actual.ID.Digest) == r.Digest
 		if actual.ID.Slot != r.Slot || !named {
 			continue

@@ -47,7 +47,7 @@ func (h *helper) look(d *Daemon) {
 		return
 	}
 	if h.missed++; h.missed >= helperMissed {
-		d.cell.HelperSilent(d.reactor.Now(), time.Since(h.asked))
+		d.cell.Do(d.reactor.Now(), func() { d.assembly.Orchestrator.HelperSilent(time.Since(h.asked)) })
 	}
 }
 
@@ -62,7 +62,7 @@ func (h *helper) acknowledged(d *Daemon, sequence uint64) {
 		h.asked = time.Now() // making progress, with more outstanding
 	}
 	if silent {
-		d.cell.HelperAnswers(d.reactor.Now())
+		d.cell.Do(d.reactor.Now(), func() { d.assembly.Orchestrator.HelperAnswers() })
 	}
 }
 

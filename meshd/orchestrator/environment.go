@@ -1,4 +1,4 @@
-package cell
+package orchestrator
 
 import (
 	"encoding/binary"
@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"colloid.net/ipc/api"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/placement"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/seal"
@@ -13,6 +14,9 @@ import (
 	"colloid.net/meshd/wire"
 	"colloid.net/workload"
 )
+
+// secrets stores and opens the sealed environments of workloads.
+type secrets struct{ host controller.Host }
 
 // environmentID returns the digest prefix used in keys.
 func environmentID(digest [32]byte) uint64 { return binary.BigEndian.Uint64(digest[:]) }
@@ -22,40 +26,40 @@ const partSizeMax = wire.ValueMax - 1
 
 // environmentCommand seals a workload's secrets and files and stores them, unless only the digest is requested. The
 // plaintext is never logged or stored.
-func (c *Cell) environmentCommand(payload []byte, reply func(Response)) {
+func (s *secrets) environmentCommand(payload []byte, reply func(controller.Response)) {
 	request, err := api.ParseEnvironmentRequest(payload)
 	if err != nil {
-		reply(failure(api.ErrorInvalid, err.Error()))
+		reply(controller.Failure(api.ErrorInvalid, err.Error()))
 		return
 	}
 	if !state.IsWorkload([]byte(request.Key)) {
-		reply(failure(api.ErrorInvalid, fmt.Sprintf("%.80q is not a workload key", request.Key)))
+		reply(controller.Failure(api.ErrorInvalid, fmt.Sprintf("%.80q is not a workload key", request.Key)))
 		return
 	}
 	if _, err := workload.DecodeEnvironment(request.Plain); err != nil {
-		reply(failure(api.ErrorInvalid, request.Key+": "+err.Error()))
+		reply(controller.Failure(api.ErrorInvalid, request.Key+": "+err.Error()))
 		return
 	}
-	if c.phase == Booting {
-		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
+	if s.host.Self().Booting {
+		reply(controller.Failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
 	}
 	name := state.WorkloadName(request.Key)
-	digest, sealed := seal.SealEnvironment(c.cluster.Key, name, request.Plain)
-	done := Response{Status: api.OK, Payload: digest[:]}
-	if _, err := c.openEnvironment(name, digest); err == nil || !request.Store {
+	digest, sealed := s.host.Seal(name, request.Plain)
+	done := controller.Response{Status: api.OK, Payload: digest[:]}
+	if _, err := s.openEnvironment(name, digest); err == nil || !request.Store {
 		reply(done)
 		return
 	}
 	keys, values := environmentParts(name, digest, sealed)
-	if c.store.Len()+len(keys) > c.keyLimit() {
-		reply(failure(api.ErrorNoSpace, fmt.Sprintf("%s: the cluster holds %d keys, 90 %% of its smallest cell's limit",
-			request.Key, c.store.Len())))
+	if used, limit := s.host.KeyQuota(); used+len(keys) > limit {
+		reply(controller.Failure(api.ErrorNoSpace, fmt.Sprintf("%s: the cluster holds %d keys, 90 %% of its smallest cell's limit",
+			request.Key, used)))
 		return
 	}
-	c.storeParts(request.Key, keys, values, func(failed error) {
+	s.storeParts(request.Key, keys, values, func(failed error) {
 		if failed != nil {
-			reply(writeFailure(request.Key, failed))
+			reply(s.host.WriteFailure(request.Key, failed))
 			return
 		}
 		reply(done)
@@ -63,11 +67,11 @@ func (c *Cell) environmentCommand(payload []byte, reply func(Response)) {
 }
 
 // storeParts writes all parts and calls done once they are durable and visible.
-func (c *Cell) storeParts(key string, keys []string, values [][]byte, done func(error)) {
+func (s *secrets) storeParts(key string, keys []string, values [][]byte, done func(error)) {
 	waiting := len(keys)
 	var failed error
 	for i := range keys {
-		c.operatorWrite(keys[i], values[i], func(err error) {
+		s.host.Write(keys[i], values[i], func(err error) {
 			waiting--
 			if err != nil {
 				failed = err
@@ -83,7 +87,7 @@ func (c *Cell) storeParts(key string, keys []string, values [][]byte, done func(
 func environmentParts(name string, digest [32]byte, sealed []byte) (keys []string, values [][]byte) {
 	count := (len(sealed) + partSizeMax - 1) / partSizeMax
 	if count > state.EnvironmentPartsMax {
-		panic(fmt.Sprintf("cell: sealed environment of %d bytes", len(sealed)))
+		panic(fmt.Sprintf("orchestrator: sealed environment of %d bytes", len(sealed)))
 	}
 	for part := range count {
 		share := sealed[part*partSizeMax : min((part+1)*partSizeMax, len(sealed))]
@@ -94,10 +98,10 @@ func environmentParts(name string, digest [32]byte, sealed []byte) (keys []strin
 }
 
 // openEnvironment reassembles and decrypts an environment. It fails if a part is missing or the digest does not match.
-func (c *Cell) openEnvironment(name string, digest [32]byte) (*workload.Environment, error) {
+func (s *secrets) openEnvironment(name string, digest [32]byte) (*workload.Environment, error) {
 	var sealed []byte
 	for part, count := 0, 1; part < count; part++ {
-		value, ok := c.newest([]byte(state.EnvironmentKey(name, environmentID(digest), part)))
+		value, ok := s.host.Value(state.EnvironmentKey(name, environmentID(digest), part))
 		if !ok {
 			return nil, fmt.Errorf("part %d of its secrets and files has not arrived", part+1)
 		}
@@ -107,7 +111,7 @@ func (c *Cell) openEnvironment(name string, digest [32]byte) (*workload.Environm
 		}
 		sealed = append(sealed, value[1:]...)
 	}
-	plain, err := seal.OpenEnvironment(c.cluster.Key, name, digest, sealed)
+	plain, err := s.host.Open(name, digest, sealed)
 	if err != nil {
 		return nil, err
 	}
@@ -115,38 +119,38 @@ func (c *Cell) openEnvironment(name string, digest [32]byte) (*workload.Environm
 }
 
 // startable reports whether the workload's environment has been replicated to this cell.
-func (c *Cell) startable(w *placement.Workload) bool {
+func (s *secrets) startable(w *placement.Workload) bool {
 	if w.Spec.EnvironmentDigest == ([32]byte{}) {
 		return true
 	}
-	_, err := c.openEnvironment(state.WorkloadName(w.Key), w.Spec.EnvironmentDigest)
+	_, err := s.openEnvironment(state.WorkloadName(w.Key), w.Spec.EnvironmentDigest)
 	return err == nil
 }
 
 // fillEnvironment attaches the decrypted environment to an action and reports false if it is unavailable. A failover
 // candidate's prefetch gets no secrets; a prefetch for an update does, so that host policy can check them.
-func (c *Cell) fillEnvironment(action *reconcile.Action) bool {
+func (o *Orchestrator) fillEnvironment(action *reconcile.Action) bool {
 	if action.Kind == reconcile.Stop || action.Kind == reconcile.Withdraw {
 		return true
 	}
-	if p, _ := c.reconciler.Preparation(action.ID); action.Kind == reconcile.Prepare && !p.ForUpdate {
+	if p, _ := o.reconciler.Preparation(action.ID); action.Kind == reconcile.Prepare && !p.ForUpdate {
 		return true
 	}
 	spec, err := workload.Decode(action.Spec)
 	if err != nil || spec.EnvironmentDigest == ([32]byte{}) {
 		return true
 	}
-	action.Environment, err = c.openEnvironment(state.WorkloadName(action.Key), spec.EnvironmentDigest)
+	action.Environment, err = o.secrets.openEnvironment(state.WorkloadName(action.Key), spec.EnvironmentDigest)
 	return err == nil
 }
 
-// environmentNames lists the names, but not the values, in a spec's environment.
-func (c *Cell) environmentNames(key string, value []byte) []string {
+// SecretNames tells people what is in the environment of a specification, without values.
+func (s *secrets) SecretNames(key string, value []byte) []string {
 	spec, err := workload.Decode(value)
 	if err != nil || spec.EnvironmentDigest == ([32]byte{}) {
 		return nil
 	}
-	environment, err := c.openEnvironment(state.WorkloadName(key), spec.EnvironmentDigest)
+	environment, err := s.openEnvironment(state.WorkloadName(key), spec.EnvironmentDigest)
 	if err != nil {
 		return []string{"secrets and files: " + err.Error()}
 	}
@@ -154,18 +158,19 @@ func (c *Cell) environmentNames(key string, value []byte) []string {
 }
 
 // waitsForEnvironment returns the reason a workload's environment is unavailable, or "".
-func (c *Cell) waitsForEnvironment(view *workloadView) string {
+func (s *secrets) waitsForEnvironment(view *workloadView) string {
 	if view.spec == nil || view.spec.EnvironmentDigest == ([32]byte{}) {
 		return ""
 	}
-	if _, err := c.openEnvironment(state.WorkloadName(view.key), view.spec.EnvironmentDigest); err != nil {
+	if _, err := s.openEnvironment(state.WorkloadName(view.key), view.spec.EnvironmentDigest); err != nil {
 		return "waits: " + err.Error()
 	}
 	return ""
 }
 
-// carriedEnvironment returns the plaintext environment of a spec being imported into another cluster.
-func (c *Cell) carriedEnvironment(key string, value []byte) []byte {
+// Export gives the plain environment of a specification that is taken into another cluster, whose key
+// seals it anew.
+func (s *secrets) Export(key string, value []byte) []byte {
 	if !state.IsWorkload([]byte(key)) {
 		return nil
 	}
@@ -173,7 +178,7 @@ func (c *Cell) carriedEnvironment(key string, value []byte) []byte {
 	if err != nil || spec.EnvironmentDigest == ([32]byte{}) {
 		return nil
 	}
-	environment, err := c.openEnvironment(state.WorkloadName(key), spec.EnvironmentDigest)
+	environment, err := s.openEnvironment(state.WorkloadName(key), spec.EnvironmentDigest)
 	if err != nil {
 		return nil
 	}
@@ -184,23 +189,22 @@ func (c *Cell) carriedEnvironment(key string, value []byte) []byte {
 	return plain
 }
 
-// reseal encrypts an imported environment with this cluster's key, which changes its digest.
-func (c *Cell) reseal(key carriedKey) carriedKey {
-	spec, err := workload.Decode(key.value)
-	if key.environment == nil || err != nil {
-		return key
+// Import seals a carried environment with the key of this cluster, in which it has another digest.
+func (s *secrets) Import(key string, original, plain []byte) []byte {
+	spec, err := workload.Decode(original)
+	if plain == nil || err != nil {
+		return original
 	}
-	name := state.WorkloadName(key.name)
-	digest, sealed := seal.SealEnvironment(c.cluster.Key, name, key.environment)
+	name := state.WorkloadName(key)
+	digest, sealed := s.host.Seal(name, plain)
 	spec.EnvironmentDigest = digest
 	value, err := workload.Encode(spec)
 	if err != nil {
-		return key
+		return original
 	}
 	keys, values := environmentParts(name, digest, sealed)
 	for i := range keys {
-		c.publish(keys[i], slices.Clone(values[i]))
+		s.host.Publish(keys[i], slices.Clone(values[i]))
 	}
-	key.value = value
-	return key
+	return value
 }

@@ -1,8 +1,9 @@
-package cell
+package orchestrator
 
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -11,8 +12,8 @@ import (
 
 // Serves ranks a cell as a target for invoking a module: 2 if an instance is ready or draining, 1 if one is starting or
 // the state is unknown, and 0 if all have exited.
-func (c *Cell) Serves(workloadName string, on wire.CellID) int {
-	endpoint := c.views.endpoints[endpointID{on, workloadName}]
+func (o *Orchestrator) Serves(workloadName string, on wire.CellID) int {
+	endpoint := o.views.endpoints[endpointID{on, workloadName}]
 	if endpoint == nil || len(endpoint.Instances) == 0 {
 		return 1
 	}
@@ -30,10 +31,10 @@ func (c *Cell) Serves(workloadName string, on wire.CellID) int {
 
 // WhyNotInvoked explains why no instance of the workload accepts invocations. again reports whether a retry may
 // succeed.
-func (c *Cell) WhyNotInvoked(workloadName string) (text string, again bool) {
+func (o *Orchestrator) WhyNotInvoked(workloadName string) (text string, again bool) {
 	var view *workloadView
 	for _, kind := range workloadKinds {
-		if other := c.views.workloads[kind+workloadName]; other != nil && (view == nil || isModule(other)) {
+		if other := o.views.workloads[kind+workloadName]; other != nil && (view == nil || isModule(other)) {
 			view = other
 		}
 	}
@@ -43,8 +44,8 @@ func (c *Cell) WhyNotInvoked(workloadName string) (text string, again bool) {
 	case !isModule(view):
 		return view.key + " is not a Wasm module: only modules can be invoked", false
 	}
-	c.freshPlan()
-	status := c.workloadStatus(view)
+	o.freshPlan()
+	status := o.reporter.workloadStatus(view)
 	ended := ""
 	for _, instance := range status.Instances {
 		of := fmt.Sprintf("the instance of %s on cell %s", view.key, instance.Cell)
@@ -78,4 +79,17 @@ func (c *Cell) WhyNotInvoked(workloadName string) (text string, again bool) {
 // isModule reports whether a workload is a Wasm module, or might be because its spec is unreadable.
 func isModule(view *workloadView) bool {
 	return view.spec == nil || view.spec.Runtime == workload.RuntimeWasm
+}
+
+// Hosts returns the cells that have instances of a workload, sorted by ID. It uses only local state (STREAM-1).
+func (o *Orchestrator) Hosts(key string) []wire.CellID {
+	name := state.WorkloadName(key)
+	var hosts []wire.CellID
+	for id := range o.views.endpoints {
+		if id.workload == name {
+			hosts = append(hosts, id.cell)
+		}
+	}
+	slices.Sort(hosts)
+	return hosts
 }
