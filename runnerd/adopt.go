@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/shim"
 )
 
@@ -20,7 +21,7 @@ func (s *Supervisor) adoptAll() {
 	}
 	for _, entry := range entries {
 		directory := filepath.Join(root, entry.Name())
-		id, ok := parseInstanceID(entry.Name())
+		id, ok := backend.ParseInstanceID(entry.Name())
 		if !ok || !entry.IsDir() {
 			slog.Warn("ignoring an unexpected file", "path", directory)
 			continue
@@ -44,8 +45,8 @@ func (s *Supervisor) adopt(id InstanceID, directory string) {
 	}
 	s.instances[id] = i
 	i.dirty = true
-	i.process = loadProcess(i.path(shim.FileRun))
-	i.shim = loadProcess(i.path(shim.FileShim))
+	i.process = backend.LoadProcess(i.path(shim.FileRun))
+	i.shim = backend.LoadProcess(i.path(shim.FileShim))
 	switch {
 	case i.phase == phaseStopping:
 		denied := i.denied
@@ -70,37 +71,37 @@ func (s *Supervisor) adoptUnsettled(i *instance) {
 	i.phase = phaseLaunching
 	id, epoch, r := i.id, i.epoch, s.runOf(i)
 	go func() {
-		if r.await() {
+		if r.Await() {
 			s.report(id, epoch, func(i *instance) {
-				i.process, i.shim = r.process, r.shim
+				i.process, i.shim = r.Process, r.Shim
 				s.running(i)
 			})
 			return
 		}
-		if r.process.PID == 0 {
+		if r.Process.PID == 0 {
 			s.report(id, epoch, func(i *instance) { s.beginLaunch(i, "") })
 			return
 		}
-		code, reason := r.settle()
-		s.report(id, epoch, func(i *instance) { s.ended(i, code, i.countKills(r.oomKills, reason), 0) })
+		code, reason := r.Settle()
+		s.report(id, epoch, func(i *instance) { s.ended(i, code, i.countKills(r.OOMKills, reason), 0) })
 	}()
 }
 
 // discard removes an instance that cannot be adopted: one of another boot, or with a broken record.
 // In the latter case something may still run.
 func (s *Supervisor) discard(id InstanceID, directory string, i *instance) {
-	r := run{directory: directory, process: loadProcess(filepath.Join(directory, shim.FileRun)),
-		shim: loadProcess(filepath.Join(directory, shim.FileShim)), groups: s.options.Groups, release: s.release}
-	gone := &runnerpb.Instance{Id: id.message(), State: runnerpb.InstanceState_INSTANCE_GONE,
+	r := backend.Run{Directory: directory, Process: backend.LoadProcess(filepath.Join(directory, shim.FileRun)),
+		Shim: backend.LoadProcess(filepath.Join(directory, shim.FileShim)), Groups: s.options.Groups, Release: s.release}
+	gone := &runnerpb.Instance{Id: id.Message(), State: runnerpb.InstanceState_INSTANCE_GONE,
 		ExitCode: shim.UnknownCode, Reason: "the host was restarted"}
 	if i != nil {
-		gone.Key, r.group = i.key, i.group
+		gone.Key, r.Group = i.key, i.group
 	}
-	if r.process.Alive() {
-		r.kill()
-		r.settle()
+	if r.Process.Alive() {
+		r.Kill()
+		r.Settle()
 	} else {
-		r.release(directory)
+		r.Release(directory)
 	}
 	s.dispose(id, directory)
 	s.announceGone(gone)

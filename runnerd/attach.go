@@ -11,6 +11,7 @@ import (
 
 	"colloid.net/ipc/attach"
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/backend/module"
 	"colloid.net/runnerd/logs"
 	"colloid.net/workload"
 )
@@ -23,37 +24,39 @@ const (
 	usagesMax   = 32  // figures being watched
 )
 
-// attached counts what is attached in this run of runnerd, over all sessions. It belongs to the loop's
-// goroutine.
-type attachments struct{ logs, execs, usages int }
+// attachments serves Attach commands and counts the open ones across sessions. It belongs to the loop's goroutine.
+type attachments struct {
+	supervisor          *Supervisor
+	logs, execs, usages int
+}
 
 // attach connects a descriptor to an instance and passes it to meshd (message Attach).
-func (s *Supervisor) attach(from *session, m *runnerpb.Attach) error {
+func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 	if m.Channel == 0 {
 		return errors.New("attach has no channel")
 	}
 	if usage, ok := m.What.(*runnerpb.Attach_Usage); ok {
-		s.attachUsage(from, m.Channel, usage.Usage)
+		a.attachUsage(from, m.Channel, usage.Usage)
 		return nil
 	}
 	if wanted, ok := m.What.(*runnerpb.Attach_Resolver); ok {
-		s.attachResolver(from, m.Channel, wanted.Resolver)
+		a.supervisor.attachResolver(from, m.Channel, wanted.Resolver)
 		return nil
 	}
 	if blob, ok := m.What.(*runnerpb.Attach_Blob); ok {
-		return s.attachBlob(from, m.Channel, blob.Blob)
+		return a.attachBlob(from, m.Channel, blob.Blob)
 	}
 	if sink, ok := m.What.(*runnerpb.Attach_BlobSink); ok {
-		s.attachSink(from, m.Channel, sink.BlobSink)
+		a.attachSink(from, m.Channel, sink.BlobSink)
 		return nil
 	}
 	id, err := instanceID(m.Id)
 	if err != nil {
 		return err
 	}
-	i := s.instances[id]
+	i := a.supervisor.instances[id]
 	refuse := func(format string, arguments ...any) error {
-		s.attached(from, m.Channel, fmt.Errorf(format, arguments...))
+		a.attached(from, m.Channel, fmt.Errorf(format, arguments...))
 		return nil
 	}
 	if from.attaching >= attachesMax {
@@ -63,7 +66,7 @@ func (s *Supervisor) attach(from *session, m *runnerpb.Attach) error {
 		return refuse("instance %s does not exist on this host", id)
 	}
 	if what, ok := m.What.(*runnerpb.Attach_Logs); ok {
-		s.attachLogs(from, m.Channel, i, what.Logs)
+		a.attachLogs(from, m.Channel, i, what.Logs)
 		return nil
 	}
 	if i.phase != phaseRunning {
@@ -72,18 +75,18 @@ func (s *Supervisor) attach(from *session, m *runnerpb.Attach) error {
 	switch what := m.What.(type) {
 	case *runnerpb.Attach_Exec:
 		x := what.Exec
-		s.attachExec(from, m.Channel, i, x.Grant, &execRequest{
+		a.attachExec(from, m.Channel, i, x.Grant, &execRequest{
 			arguments: x.Arguments, terminal: x.Terminal, input: x.Input, rows: uint16(x.Rows), columns: uint16(x.Columns),
 		})
 		return nil
 	case *runnerpb.Attach_Copy:
 		x := what.Copy
-		s.attachExec(from, m.Channel, i, x.Grant, &execRequest{copy: true, path: x.Path, into: x.Into, input: x.Into})
+		a.attachExec(from, m.Channel, i, x.Grant, &execRequest{copy: true, path: x.Path, into: x.Into, input: x.Into})
 		return nil
 	case *runnerpb.Attach_Invoke:
 		if i.spec.Runtime == workload.RuntimeWasm {
 			directory := i.directory
-			s.pass(from, m.Channel, func() (*os.File, error) { return connectWorker(directory) })
+			a.pass(from, m.Channel, func() (*os.File, error) { return module.Connect(directory) })
 			return nil
 		}
 	}
@@ -98,7 +101,7 @@ func because(reason string) string {
 }
 
 // pass makes a descriptor and sends it, on a goroutine of its own: both may take a while.
-func (s *Supervisor) pass(from *session, channel uint64, open func() (*os.File, error)) {
+func (a *attachments) pass(from *session, channel uint64, open func() (*os.File, error)) {
 	from.attaching++
 	go func() {
 		file, err := open()
@@ -106,16 +109,16 @@ func (s *Supervisor) pass(from *session, channel uint64, open func() (*os.File, 
 			err = from.SendFD(channel, file)
 			file.Close()
 		}
-		s.post(func() {
+		a.supervisor.post(func() {
 			from.attaching--
-			s.attached(from, channel, err)
+			a.attached(from, channel, err)
 		})
 	}()
 }
 
 // attached answers an Attach. An answer that finds no room in the ring is lost, as meshd expects of any.
-func (s *Supervisor) attached(to *session, channel uint64, err error) {
-	if s.session != to {
+func (a *attachments) attached(to *session, channel uint64, err error) {
+	if a.supervisor.session != to {
 		return
 	}
 	answer := &runnerpb.Attached{Channel: channel}
@@ -126,30 +129,30 @@ func (s *Supervisor) attached(to *session, channel uint64, err error) {
 }
 
 // attachLogs serves the output of an instance in any phase, as long as it has a directory.
-func (s *Supervisor) attachLogs(from *session, channel uint64, i *instance, m *runnerpb.Logs) {
+func (a *attachments) attachLogs(from *session, channel uint64, i *instance, m *runnerpb.Logs) {
 	switch {
 	case i.directory == "":
-		s.attached(from, channel, fmt.Errorf("it never ran on this host%s", because(i.reason)))
+		a.attached(from, channel, fmt.Errorf("it never ran on this host%s", because(i.reason)))
 		return
-	case s.attachments.logs >= logsMax:
-		s.attached(from, channel, fmt.Errorf("%d logs are being read on this host already: end one", logsMax))
+	case a.logs >= logsMax:
+		a.attached(from, channel, fmt.Errorf("%d logs are being read on this host already: end one", logsMax))
 		return
 	}
 	directory := i.directory
 	options := logs.Options{
 		TailLines: m.TailLines, SinceUnixMilliseconds: int64(min(m.SinceUnixMilliseconds, 1<<48)), Follow: m.Follow,
 	}
-	s.attachPipe(from, channel, &s.attachments.logs, func(to *pipeSink) error {
+	a.attachPipe(from, channel, &a.logs, func(to *pipeSink) error {
 		return logs.Copy(to.context, directory, options, to)
 	})
 }
 
 // attachPipe gives meshd the reading end of a pipe and runs serve on a goroutine with the other, until it
 // returns, the reader is gone or runnerd ends. count is one of s.attachments.
-func (s *Supervisor) attachPipe(from *session, channel uint64, count *int, serve func(*pipeSink) error) {
+func (a *attachments) attachPipe(from *session, channel uint64, count *int, serve func(*pipeSink) error) {
 	*count++
-	over := func() { s.post(func() { *count-- }) }
-	s.pass(from, channel, func() (*os.File, error) {
+	over := func() { a.supervisor.post(func() { *count-- }) }
+	a.pass(from, channel, func() (*os.File, error) {
 		read, write, err := os.Pipe()
 		if err != nil {
 			over()
@@ -165,7 +168,7 @@ func (s *Supervisor) attachPipe(from *session, channel uint64, count *int, serve
 			defer close(stop)
 			go func() { // a runnerd that ends does not wait for readers
 				select {
-				case <-s.quit:
+				case <-a.supervisor.quit:
 					cancel()
 					write.Close()
 				case <-stop:

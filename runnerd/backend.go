@@ -1,62 +1,91 @@
 package runnerd
 
 import (
-	"context"
+	"fmt"
 	"log/slog"
-	"os"
+	"slices"
 
-	"colloid.net/runnerd/shim"
+	"golang.org/x/sys/unix"
+
+	"colloid.net/runnerd/backend"
+	"colloid.net/runnerd/backend/module"
+	"colloid.net/runnerd/backend/oci"
+	"colloid.net/runnerd/backend/process"
+	"colloid.net/runnerd/image"
+	"colloid.net/runnerd/policy"
 	"colloid.net/workload"
 )
 
-// backend prepares what a shim executes; there is one per runtime class. Its methods run on goroutines
-// of launches and probes, several at a time for different instances.
-type backend interface {
-	// prepare gives the descriptor to execute, nil where the sandbox finds its program itself, and
-	// completes job.config. What it makes on the host is written down in the instance's directory first.
-	prepare(ctx context.Context, job *launchJob) (binary *os.File, err error)
-	// release undoes what prepare made on the host (mounts, network) once nothing of the instance runs,
-	// also in a later runnerd: it depends on the instance's directory alone. It is called for every
-	// instance and more than once; without a trace of prepare it does nothing.
-	release(directory string) error
-	// exec configures a further process inside a running instance.
-	exec(job *launchJob, arguments []string) (*shim.Config, *os.File, error)
-}
-
-// forgetter is a backend that keeps something of an instance from run to run.
-type forgetter interface {
-	// forget lets go of it when the instance does not exist any more and its directory is about to be
-	// removed. It runs on the loop's goroutine. An error keeps the directory.
-	forget(id InstanceID, directory string) error
-}
-
-// newBackends are the runtime classes that this runnerd can run at all; the policy says which it may.
-func newBackends(options *Options, images Images) map[workload.Runtime]backend {
-	return map[workload.Runtime]backend{
-		workload.RuntimeProcess: &processBackend{owners: options.Owners},
-		workload.RuntimeWasm:    newWasmBackend(options, images),
-		workload.RuntimeOCI:     newOCIBackend(options, images),
-	}
-}
-
 // containerImages is where containers come from, nil where this runnerd can run none: their ids can only
 // be given by root.
-func (s *Supervisor) containerImages() Images {
+func (s *Supervisor) containerImages() oci.Images {
 	if s.options.Images != nil {
 		return s.options.Images
 	}
-	if !canSwitchUser() || s.images == nil {
+	if !backend.CanSwitchUser() || s.images == nil {
 		return nil
 	}
 	return s.images
 }
 
-// release undoes what a launch made on the host. The runtime class is not asked: a directory whose
-// state cannot be read is cleaned as well.
-func (s *Supervisor) release(directory string) {
-	for _, b := range s.backends {
-		if err := b.release(directory); err != nil {
-			slog.Warn("cannot clean up", "directory", directory, "error", err)
+// checkLimits refuses a container whose limits this host cannot hold (F141).
+func (s *Supervisor) checkLimits(spec *workload.Spec) error {
+	if spec.Runtime != workload.RuntimeOCI || s.policy.AllowUnlimited {
+		return nil
+	}
+	missing := s.options.Groups.Missing()
+	for _, limit := range [...]struct {
+		controller string
+		wanted     bool
+	}{{"cpu", spec.CPUMillicores > 0}, {"memory", spec.MemoryMiB > 0}, {"pids", spec.PidsMax > 0}} {
+		if limit.wanted && slices.Contains(missing, limit.controller) {
+			return fmt.Errorf("this host has no control group controller %s for the limit that the workload asks for: "+
+				"give runnerd one (Delegate=yes), or write allow_unlimited in its policy", limit.controller)
 		}
 	}
+	return nil
+}
+
+// check asks the policy about a specification, and about the image and the limits of a container.
+func (s *Supervisor) check(spec *workload.Spec) (policy.Permit, error) {
+	permit, err := s.policy.Check(spec)
+	if err != nil || spec.Runtime != workload.RuntimeOCI {
+		return permit, err
+	}
+	_, repository, err := image.Normalize(spec.Image)
+	if err != nil {
+		return policy.Permit{}, fmt.Errorf("%.200q is no reference of an image: %w", spec.Image, err)
+	}
+	if err := s.policy.CheckImage(repository); err != nil {
+		return policy.Permit{}, err
+	}
+	return permit, s.checkLimits(spec)
+}
+
+// openBackends creates one backend per runtime class. The policy decides which of them may be used.
+func openBackends(o *Options, images oci.Images, modules module.Modules) (map[workload.Runtime]backend.Backend, *oci.Backend) {
+	containers := oci.New(o.Directory, o.Owners, images, o.Network)
+	if replaced, ok := images.(module.Modules); ok {
+		modules = replaced
+	}
+	return map[workload.Runtime]backend.Backend{
+		workload.RuntimeProcess: process.New(o.Owners),
+		workload.RuntimeWasm:    module.New(o.Directory, o.Owners, modules, o.Worker, o.Timing.AheadLeast),
+		workload.RuntimeOCI:     containers,
+	}, containers
+}
+
+// release removes the mounts and network of an instance. It does not need the instance's record, so it also cleans
+// up directories whose record is corrupt.
+func (s *Supervisor) release(directory string) {
+	if err := s.containers.Release(directory); err != nil {
+		slog.Warn("cannot clean up", "directory", directory, "error", err)
+	}
+}
+
+func stopSignal(i *instance) unix.Signal {
+	if i.spec != nil && i.spec.Runtime == workload.RuntimeProcess && i.spec.StopSignal != 0 {
+		return unix.Signal(i.spec.StopSignal)
+	}
+	return oci.StopSignal(i.directory)
 }

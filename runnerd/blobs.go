@@ -22,8 +22,6 @@ const blobPatience = 12 * time.Second
 type blobRequests struct {
 	number  uint64
 	waiting map[uint64]*blobRequest
-	// deaf is a session that did not answer: an older meshd knows nothing of blobs.
-	deaf *session
 }
 
 type blobRequest struct {
@@ -65,9 +63,6 @@ func (p peers) Blob(ctx context.Context, image, digest [32]byte, offset int64, a
 		return nil, 0, os.ErrClosed
 	}
 	s.do(func() {
-		if s.blobs.waiting[number] == request && ctx.Err() == nil {
-			s.blobs.deaf = request.session
-		}
 		delete(s.blobs.waiting, number)
 	})
 	select { // it came at the last moment
@@ -79,7 +74,7 @@ func (p peers) Blob(ctx context.Context, image, digest [32]byte, offset int64, a
 }
 
 func (s *Supervisor) askForBlob(request *blobRequest, image, digest [32]byte, offset int64, avoid []uint64) (uint64, error) {
-	if s.session == nil || s.session == s.blobs.deaf {
+	if s.session == nil {
 		return 0, errNoMeshd
 	}
 	s.blobs.number++
@@ -98,18 +93,18 @@ func (s *Supervisor) askForBlob(request *blobRequest, image, digest [32]byte, of
 }
 
 // take gives an answer to who waits for it, if somebody does.
-func (s *Supervisor) takeBlobRequest(from *session, number uint64) *blobRequest {
-	request := s.blobs.waiting[number]
+func (b *blobRequests) take(from *session, number uint64) *blobRequest {
+	request := b.waiting[number]
 	if request == nil || request.session != from {
 		return nil
 	}
-	delete(s.blobs.waiting, number)
+	delete(b.waiting, number)
 	return request
 }
 
-// noBlob takes the answer that no cell gives it.
-func (s *Supervisor) noBlob(from *session, m *runnerpb.NoBlob) {
-	if request := s.takeBlobRequest(from, m.Wanted); request != nil {
+// refused takes the answer that no cell gives it.
+func (b *blobRequests) refused(from *session, m *runnerpb.NoBlob) {
+	if request := b.take(from, m.Wanted); request != nil {
 		err := fmt.Errorf("%.200q", m.Reason)
 		if m.Alone {
 			err = image.ErrAlone
@@ -118,24 +113,24 @@ func (s *Supervisor) noBlob(from *session, m *runnerpb.NoBlob) {
 	}
 }
 
-// blobsGone ends what waits for a meshd that is not connected any more.
-func (s *Supervisor) blobsGone(from *session) {
-	for number, request := range s.blobs.waiting {
+// disconnected ends what waits for a meshd that is not connected any more.
+func (b *blobRequests) disconnected(from *session) {
+	for number, request := range b.waiting {
 		if request.session == from {
-			delete(s.blobs.waiting, number)
+			delete(b.waiting, number)
 			request.answer <- blobAnswer{err: errNoMeshd}
 		}
 	}
 }
 
 // attachSink makes the socket through which a blob comes: meshd writes, the fetcher reads.
-func (s *Supervisor) attachSink(from *session, channel uint64, m *runnerpb.BlobSink) {
-	request := s.takeBlobRequest(from, m.Wanted)
+func (a *attachments) attachSink(from *session, channel uint64, m *runnerpb.BlobSink) {
+	request := a.supervisor.blobs.take(from, m.Wanted)
 	if request == nil {
-		s.attached(from, channel, errors.New("nobody waits for this blob any more"))
+		a.attached(from, channel, errors.New("nobody waits for this blob any more"))
 		return
 	}
-	s.pass(from, channel, func() (*os.File, error) {
+	a.pass(from, channel, func() (*os.File, error) {
 		pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 		if err != nil {
 			request.answer <- blobAnswer{err: err}
@@ -147,18 +142,18 @@ func (s *Supervisor) attachSink(from *session, channel uint64, m *runnerpb.BlobS
 }
 
 // attachBlob gives a blob that another cell asked for, if the policy shares it.
-func (s *Supervisor) attachBlob(from *session, channel uint64, m *runnerpb.Blob) error {
+func (a *attachments) attachBlob(from *session, channel uint64, m *runnerpb.Blob) error {
 	if len(m.Digest) != 32 || m.Offset > 1<<62 {
 		return fmt.Errorf("attach names a blob by %d bytes at %d", len(m.Digest), m.Offset)
 	}
 	if from.attaching >= attachesMax {
-		s.attached(from, channel, fmt.Errorf("%d descriptors are being made already: try again", attachesMax))
+		a.attached(from, channel, fmt.Errorf("%d descriptors are being made already: try again", attachesMax))
 		return nil
 	}
 	digest := image.Digest(m.Digest)
-	s.pass(from, channel, func() (*os.File, error) {
-		file, err := s.images.Shared(digest, int64(m.Offset))
-		s.post(func() { from.Audit("give blob "+digest.String(), err) })
+	a.pass(from, channel, func() (*os.File, error) {
+		file, err := a.supervisor.images.Shared(digest, int64(m.Offset))
+		a.supervisor.post(func() { from.Audit("give blob "+digest.String(), err) })
 		return file, err
 	})
 	return nil

@@ -76,7 +76,7 @@ func FuzzCommand(f *testing.F) {
 		first.Close()
 		listed(t, sessionOf(t, s), 0)
 		s.do(func() {
-			if n := len(s.ahead.byID) + len(s.ahead.launching) + len(s.ahead.answers); n > 1 {
+			if n := s.prefetch.Len(); n > 1 {
 				t.Errorf("%d preparations", n)
 			}
 			if len(s.instances) > deniedMax+1 {

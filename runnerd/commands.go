@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/workload"
@@ -26,11 +27,11 @@ func (s *Supervisor) command(from *session, c *runnerpb.Command) error {
 		s.relist()
 		return nil
 	case *runnerpb.Command_Attach:
-		return s.attach(from, body.Attach)
+		return s.attachments.attach(from, body.Attach)
 	case *runnerpb.Command_Host:
 		return s.host(from, body.Host)
 	case *runnerpb.Command_NoBlob:
-		s.noBlob(from, body.NoBlob)
+		s.blobs.refused(from, body.NoBlob)
 		return nil
 	}
 	s.audit.Denied(from.Source(), "command", "unknown to this version")
@@ -83,7 +84,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	s.checkPolicy()
 	if i := s.instances[id]; i != nil && i.phase != phaseDenied {
 		if m.PrepareOnly {
-			s.prepareExisting(from, i)
+			s.prefetch.Follow(id)
 			return nil
 		}
 		i.dirty = true // the answer to a repeated command is the state
@@ -100,7 +101,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 			s.forget(denied)
 		}
 		if m.PrepareOnly {
-			s.prepareAhead(from, i, permit)
+			s.prefetch.Add(from.Source(), s.newJob(i, permit))
 		}
 		return nil
 	}
@@ -115,12 +116,12 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	s.dropDenial(id)
 	i.directory = filepath.Join(s.options.Directory, instancesDirName, id.String())
 	i.phase = phaseLaunching
-	if err := i.makeDirectory(permit.User.UID, permit.User.GID, canSwitchUser()); err != nil {
+	if err := i.makeDirectory(permit.User.UID, permit.User.GID, backend.CanSwitchUser()); err != nil {
 		s.deny(i, fmt.Errorf("cannot make the instance's directory: %w", err))
 		return nil
 	}
 	s.instances[id] = i
-	s.endPreparation(id)
+	s.prefetch.Started(id)
 	s.audit.Record(from.Source(), "start "+id.String()+" "+quoteKey(i.key),
 		"allowed: "+permit.String())
 	s.beginLaunch(i, "")
@@ -217,7 +218,7 @@ func (s *Supervisor) room(spec *workload.Spec) error {
 // deny remembers a refusal. Beyond deniedMax the oldest is forgotten.
 func (s *Supervisor) deny(i *instance, reason error) {
 	s.dropDenial(i.id)
-	delete(s.ahead.standby, i.id)
+	s.prefetch.Unpin(i.id)
 	s.instances[i.id] = i
 	s.dispose(i.id, i.directory)
 	i.directory = ""
@@ -250,12 +251,12 @@ func (s *Supervisor) stopCommand(from *session, m *runnerpb.Stop) error {
 		return err
 	}
 	if m.PreparedOnly {
-		s.withdrawPreparation(id)
+		s.prefetch.Withdraw(id)
 		return nil
 	}
 	i := s.instances[id]
 	if i == nil {
-		s.announceGone(&runnerpb.Instance{Id: id.message(), State: runnerpb.InstanceState_INSTANCE_GONE})
+		s.announceGone(&runnerpb.Instance{Id: id.Message(), State: runnerpb.InstanceState_INSTANCE_GONE})
 		return nil
 	}
 	grace := min(time.Duration(m.GraceMilliseconds)*time.Millisecond, graceMax)

@@ -3,8 +3,6 @@ package runnerd
 import (
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 
 	"colloid.net/ipc/runnerpb"
@@ -12,12 +10,8 @@ import (
 	"colloid.net/workload"
 )
 
-// dirFiles is the directory of an instance that holds the files of its environment; variableFiles tells a
-// process where it is.
-const (
-	dirFiles      = "files"
-	variableFiles = "COLLOID_FILES"
-)
+// variableFiles tells a process where its files are.
+const variableFiles = "COLLOID_FILES"
 
 // awaitsEnvironment reports whether the instance cannot be started before a Start command brings what its
 // specification only names. Variables are kept in memory: on the disk they would be plain (F83).
@@ -74,37 +68,4 @@ func secretsOf(e *workload.Environment) []string {
 		list = append(list, v.Name+"="+v.Value)
 	}
 	return list
-}
-
-// writeFiles puts the files of an environment below an instance's directory, owned by its user. What an earlier
-// run left there is replaced.
-func writeFiles(directory string, files []workload.File, identity bool, uid, gid uint32) error {
-	root := filepath.Join(directory, dirFiles)
-	if err := os.RemoveAll(root); err != nil {
-		return fmt.Errorf("remove the files of the last run: %w", err)
-	}
-	for _, f := range files {
-		path := filepath.Join(root, filepath.FromSlash(f.Path))
-		if err := os.MkdirAll(filepath.Dir(path), directoryMode); err != nil {
-			return fmt.Errorf("make the directory of file %s: %w", f.Path, err)
-		}
-		file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-		if err != nil {
-			return fmt.Errorf("write file %s: %w", f.Path, err)
-		}
-		_, err = file.Write(f.Content)
-		if err == nil { // before the file is another user's: runnerd has no CAP_FOWNER
-			err = file.Chmod(os.FileMode(f.Mode))
-		}
-		if err == nil && identity {
-			err = file.Chown(int(uid), int(gid))
-		}
-		if closed := file.Close(); err == nil {
-			err = closed
-		}
-		if err != nil {
-			return fmt.Errorf("write file %s: %w", f.Path, err)
-		}
-	}
-	return nil
 }

@@ -12,6 +12,7 @@ import (
 
 	"colloid.net/internal/audit"
 	"colloid.net/ipc/attach"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/shim"
 	"colloid.net/workload"
 )
@@ -60,66 +61,63 @@ func (r *execRequest) validate() error {
 
 // attachExec starts a program in an instance for whoever has a grant of one of the host's operators (F137). It
 // runs as the workload's user, in its control group and its world, without new privileges.
-func (s *Supervisor) attachExec(from *session, channel uint64, i *instance, grant []byte, r *execRequest) {
+func (a *attachments) attachExec(from *session, channel uint64, i *instance, grant []byte, r *execRequest) {
 	what := fmt.Sprintf("%s in %s %s", r, i.id, quoteKey(i.key))
-	job, operator, err := s.permitExec(i, grant, r)
+	job, operator, err := a.permitExec(i, grant, r)
 	if err != nil {
-		s.audit.Denied(from.Source(), what, err.Error())
-		s.attached(from, channel, err)
+		a.supervisor.audit.Denied(from.Source(), what, err.Error())
+		a.attached(from, channel, err)
 		return
 	}
-	s.audit.Record(from.Source(), what, "allowed: grant of operator "+operator)
-	s.attachments.execs++
-	s.pass(from, channel, func() (*os.File, error) {
+	a.supervisor.audit.Record(from.Source(), what, "allowed: grant of operator "+operator)
+	a.execs++
+	a.pass(from, channel, func() (*os.File, error) {
 		ours, theirs, err := socketPair()
 		if err != nil {
-			s.post(func() { s.attachments.execs-- })
+			a.supervisor.post(func() { a.execs-- })
 			return nil, err
 		}
 		go func() {
-			outcome := s.execute(job, r, ours)
-			s.post(func() {
-				s.attachments.execs--
-				s.audit.Record(audit.Source{}, what, "ended: "+outcome)
+			outcome := a.execute(job, r, ours)
+			a.supervisor.post(func() {
+				a.execs--
+				a.supervisor.audit.Record(audit.Source{}, what, "ended: "+outcome)
 			})
 		}()
 		return theirs, nil
 	})
 }
 
-func (s *Supervisor) permitExec(i *instance, grant []byte, r *execRequest) (*launchJob, string, error) {
+func (a *attachments) permitExec(i *instance, grant []byte, r *execRequest) (*backend.Job, string, error) {
 	switch {
 	case i.spec.Runtime == workload.RuntimeWasm:
 		return nil, "", errors.New("a module has no programs to execute and no files to copy")
-	case s.attachments.execs >= execsMax:
+	case a.execs >= execsMax:
 		return nil, "", fmt.Errorf("%d programs of operators run on this host already: end one", execsMax)
 	}
 	if err := r.validate(); err != nil {
 		return nil, "", err
 	}
-	s.checkPolicy()
-	if err := s.policyFile.Err(); err != nil {
+	a.supervisor.checkPolicy()
+	if err := a.supervisor.policyFile.Err(); err != nil {
 		return nil, "", err
 	}
 	if i.phase != phaseRunning { // by checkPolicy
 		return nil, "", errors.New("the instance does not run")
 	}
-	permit, err := s.check(i.spec)
+	permit, err := a.supervisor.check(i.spec)
 	if err != nil {
 		return nil, "", err
 	}
-	operator, err := s.grants.use(grant, i.key, s.policy, s.options.PolicyFile, time.Now())
+	operator, err := a.supervisor.grants.use(grant, i.key, a.supervisor.policy, a.supervisor.options.PolicyFile, time.Now())
 	if err != nil {
 		return nil, "", err
 	}
-	job, err := s.newJob(i, permit)
-	if err != nil {
-		return nil, "", err
+	job := a.supervisor.newJob(i, permit)
+	if job.Group != "" && job.Groups != nil {
+		job.Config.Cgroup = job.Groups.Path(job.Group)
 	}
-	if job.group != "" && job.groups != nil {
-		job.config.Cgroup = job.groups.Path(job.group)
-	}
-	job.operator = true
+	job.Operator = true
 	return job, operator, nil
 }
 
@@ -132,31 +130,31 @@ func socketPair() (ours, theirs *os.File, err error) {
 }
 
 // program configures what is started.
-func (r *execRequest) program(job *launchJob) (*shim.Config, *os.File, error) {
+func (r *execRequest) program(job *backend.Job) (*shim.Config, *os.File, error) {
 	if !r.copy {
-		config, binary, err := job.backend.exec(job, r.arguments)
+		config, binary, err := job.Backend.Exec(job, r.arguments)
 		if err == nil && r.terminal && !slices.ContainsFunc(config.Environment, isTerm) {
 			config.Environment = append(slices.Clone(config.Environment), "TERM=xterm-256color")
 		}
 		return config, binary, err
 	}
-	if job.spec.Runtime == workload.RuntimeOCI {
+	if job.Spec.Runtime == workload.RuntimeOCI {
 		arguments := shim.CopyArguments(r.into, "/", r.path)
 		arguments[0] = "/proc/self/exe" // of the init, which is the same program
-		return job.backend.exec(job, arguments)
+		return job.Backend.Exec(job, arguments)
 	}
 	binary, err := shim.OpenProgram()
-	job.config.Identity, job.config.UID, job.config.GID = canSwitchUser(), job.permit.User.UID, job.permit.User.GID
-	job.config.Arguments = shim.CopyArguments(r.into, ".", r.path) // a stage begins in the scratch directory
-	return &job.config, binary, err
+	job.Config.Identity, job.Config.UID, job.Config.GID = backend.CanSwitchUser(), job.Permit.User.UID, job.Permit.User.GID
+	job.Config.Arguments = shim.CopyArguments(r.into, ".", r.path) // a stage begins in the scratch directory
+	return &job.Config, binary, err
 }
 
 func isTerm(variable string) bool { return strings.HasPrefix(variable, "TERM=") }
 
 // execute runs a program to its end over a connection, and says how that was.
-func (s *Supervisor) execute(job *launchJob, r *execRequest, connection *os.File) string {
+func (a *attachments) execute(job *backend.Job, r *execRequest, connection *os.File) string {
 	defer connection.Close()
-	e := &execution{connection: connection, frames: attach.NewWriter(connection), gone: make(chan struct{}), quit: s.quit,
+	e := &execution{connection: connection, frames: attach.NewWriter(connection), gone: make(chan struct{}), quit: a.supervisor.quit,
 		tidies: r.copy && r.into}
 	if !r.copy {
 		e.queue = newInputQueue()

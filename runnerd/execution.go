@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/ipc/attach"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/shim"
 )
 
@@ -38,7 +39,7 @@ type output struct {
 }
 
 // start makes the standard files and starts the program.
-func (e *execution) start(job *launchJob, r *execRequest) (attach.Exit, error) {
+func (e *execution) start(job *backend.Job, r *execRequest) (attach.Exit, error) {
 	config, binary, err := r.program(job)
 	if err != nil {
 		return attach.Exit{}, err

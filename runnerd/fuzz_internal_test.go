@@ -2,30 +2,14 @@ package runnerd
 
 import (
 	"bytes"
-	"fmt"
-	"math"
 	"reflect"
 	"strings"
 	"testing"
 
 	"colloid.net/ipc/grant"
-	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/record"
-	"colloid.net/runnerd/shim"
-	"colloid.net/runnerd/wasm"
 	"colloid.net/workload"
 )
-
-func FuzzParseInstanceID(f *testing.F) {
-	f.Add(InstanceID{1, 2, 3}.String())
-	f.Add("0000000000000001-02-0000000000000003")
-	f.Add("0000000000000001-65536-0000000000000003")
-	f.Fuzz(func(t *testing.T, name string) {
-		if id, ok := parseInstanceID(name); ok && id.String() != name {
-			t.Fatalf("%q became %s", name, id)
-		}
-	})
-}
 
 // someInstance is the record of a running instance.
 func someInstance(t testing.TB) (record.Record, InstanceID) {
@@ -84,28 +68,6 @@ func TestAnInstanceOfUnknownPhaseIsRefused(t *testing.T) {
 	}
 }
 
-// FuzzParseExit holds how a process ended: a code that a process can have, about this one, or nothing.
-func FuzzParseExit(f *testing.F) {
-	for _, code := range []string{"0", "137", "-1", "256", "4294967296", "x"} {
-		f.Add([]byte("boot \"b\"\ncode \"" + code + "\"\npid \"5\"\nreason \"r\"\nticks \"6\"\n"))
-	}
-	p := procfs.Process{PID: 5, StartTicks: 6}
-	f.Fuzz(func(t *testing.T, text []byte) {
-		r, err := record.Parse(text)
-		if err != nil {
-			return
-		}
-		code, reason := parseExit(r, "b", p)
-		if code < shim.UnknownCode || code > exitCodeMax || code == shim.UnknownCode && reason == "" && r.Get("code") != "-1" {
-			t.Fatalf("%q became %d %q", text, code, reason)
-		}
-		if found := parseProcess(r, "b"); found.PID < 0 || found.PID > math.MaxInt32 || found == (procfs.Process{}) &&
-			code != shim.UnknownCode {
-			t.Fatalf("%q is about %+v", text, found)
-		}
-	})
-}
-
 // FuzzParseGrants holds the file of used grants: a nonce that was read is not forgotten.
 func FuzzParseGrants(f *testing.F) {
 	g := &grants{floor: 5, used: map[[grant.NonceSize]byte]int64{{1}: 7, {2}: 8}}
@@ -138,20 +100,6 @@ func FuzzParseTraffic(f *testing.F) {
 		double := append(append(bytes.Clone(text), '\n'), text...)
 		if in, out := parseTraffic(double); in != 2*received || out != 2*sent {
 			t.Fatalf("%d and %d, twice as much is %d and %d", received, sent, in, out)
-		}
-	})
-}
-
-// FuzzParseReason: the last of several lines, never the prefix alone, always one that is there.
-func FuzzParseReason(f *testing.F) {
-	f.Add("x\n" + wasm.ReasonPrefix + "it is no module\n" + wasm.ReasonPrefix + "\n")
-	f.Fuzz(func(t *testing.T, tail string) {
-		reason := parseReason(tail)
-		if reason != "" && (strings.Contains(reason, "\n") || !strings.Contains(tail, wasm.ReasonPrefix+reason)) {
-			t.Fatalf("%q out of %q", reason, tail)
-		}
-		if got := parseReason(fmt.Sprintf("%s\n%slast\n", tail, wasm.ReasonPrefix)); got != "last" {
-			t.Fatalf("%q", got)
 		}
 	})
 }

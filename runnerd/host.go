@@ -10,6 +10,7 @@ import (
 
 	"colloid.net/internal/policyfile"
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/procfs"
 )
 
@@ -53,7 +54,7 @@ func (s *Supervisor) degradations() []string {
 	} else if s.policyFile.Default() {
 		list = append(list, shorten("there is no policy file "+s.options.PolicyFile+": the defaults apply"))
 	}
-	if !canSwitchUser() {
+	if !backend.CanSwitchUser() {
 		list = append(list, fmt.Sprintf("runnerd runs without root: every process runs as uid %d, "+
 			"and modules without namespaces of their own", os.Geteuid()))
 	}

@@ -11,20 +11,20 @@ import (
 	"testing"
 
 	"colloid.net/ipc/runnerpb"
-	"colloid.net/runnerd/shim"
+	"colloid.net/runnerd/backend"
+	"colloid.net/runnerd/backend/process"
 	"colloid.net/workload"
 )
 
 // noBackend fails every launch and says which environment it was asked for.
-type noBackend struct{ asked chan []string }
-
-func (b noBackend) prepare(_ context.Context, job *launchJob) (*os.File, error) {
-	b.asked <- job.config.Environment
-	return nil, errors.New("not now")
+type noBackend struct {
+	*process.Backend
+	asked chan []string
 }
-func (noBackend) release(string) error { return nil }
-func (noBackend) exec(*launchJob, []string) (*shim.Config, *os.File, error) {
-	return nil, nil, errors.New("not now")
+
+func (b noBackend) Prepare(_ context.Context, job *backend.Job) (*os.File, error) {
+	b.asked <- job.Config.Environment
+	return nil, errors.New("not now")
 }
 
 // F158: an instance whose turn to start comes after its host has moved is told the new address. It is not taken for one
@@ -42,10 +42,10 @@ func TestWhoStartsAfterTheMoveHasNotMissedIt(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	backend := noBackend{make(chan []string, 16)}
-	id := InstanceID{1, 2, 3}
+	fake := noBackend{asked: make(chan []string, 16)}
+	id := InstanceID{KeyHash: 1, Slot: 2, Digest: 3}
 	s.do(func() {
-		s.backends[workload.RuntimeProcess] = backend
+		s.backends[workload.RuntimeProcess] = fake
 		i := &instance{id: id, key: "spread.a", phase: phaseLaunching, address: netip.MustParseAddr("192.0.2.1"),
 			directory: filepath.Join(directory, "state", "instances", id.String()),
 			spec:      &workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 1, Image: "/bin/true", ImageDigest: [32]byte{31: 1}}}
@@ -62,7 +62,7 @@ func TestWhoStartsAfterTheMoveHasNotMissedIt(t *testing.T) {
 		}
 	})
 	want := "COLLOID_ADDRESS=192.0.2.7"
-	if environment := <-backend.asked; !slices.Contains(environment, want) {
+	if environment := <-fake.asked; !slices.Contains(environment, want) {
 		t.Errorf("%q lacks %s", environment, want)
 	}
 }
@@ -77,7 +77,7 @@ func TestContainersDoNotMoveWithTheirHost(t *testing.T) {
 	}
 	defer s.Close()
 	s.do(func() {
-		id := InstanceID{1, 2, 3}
+		id := InstanceID{KeyHash: 1, Slot: 2, Digest: 3}
 		i := &instance{id: id, key: "spread.a", phase: phaseRunning, epoch: 7, address: netip.MustParseAddr("192.0.2.1"),
 			directory: t.TempDir(), spec: &workload.Spec{Runtime: workload.RuntimeOCI, Replicas: 1}}
 		s.instances[id] = i

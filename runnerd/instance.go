@@ -7,47 +7,21 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/record"
 	"colloid.net/workload"
 )
 
-// InstanceID names an instance on this host (F74). It is comparable.
-type InstanceID struct {
-	KeyHash uint64
-	Slot    uint16
-	Digest  uint64
-}
-
-// String is the name of the instance's directory.
-func (id InstanceID) String() string {
-	return fmt.Sprintf("%016x-%d-%016x", id.KeyHash, id.Slot, id.Digest)
-}
-
-// parseInstanceID accepts exactly what String prints.
-func parseInstanceID(name string) (InstanceID, bool) {
-	parts := strings.Split(name, "-")
-	if len(parts) != 3 {
-		return InstanceID{}, false
-	}
-	keyHash, err1 := strconv.ParseUint(parts[0], 16, 64)
-	slot, err2 := strconv.ParseUint(parts[1], 10, 16)
-	digest, err3 := strconv.ParseUint(parts[2], 16, 64)
-	id := InstanceID{keyHash, uint16(slot), digest}
-	return id, err1 == nil && err2 == nil && err3 == nil && id.String() == name
-}
-
-func (id InstanceID) message() *runnerpb.InstanceID {
-	return &runnerpb.InstanceID{KeyHash: id.KeyHash, Slot: uint32(id.Slot), Digest: id.Digest}
-}
-
 // phase is where an instance is in its life; see the package comment.
 type phase string
+
+// InstanceID identifies an instance on this host.
+type InstanceID = backend.InstanceID
 
 const (
 	phaseLaunching phase = "launching"
@@ -190,7 +164,7 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 
 // makeDirectory makes the directory with the scratch space of the workload's user.
 func (i *instance) makeDirectory(uid, gid uint32, identity bool) error {
-	if err := os.MkdirAll(i.directory, directoryMode); err != nil {
+	if err := os.MkdirAll(i.directory, backend.DirectoryMode); err != nil {
 		return err
 	}
 	scratch := i.path("scratch")
@@ -230,7 +204,7 @@ func (i *instance) state() runnerpb.InstanceState {
 
 func (i *instance) message() *runnerpb.Instance {
 	m := &runnerpb.Instance{
-		Id: i.id.message(), Key: i.key, State: i.state(), ExitCode: int32(i.exitCode),
+		Id: i.id.Message(), Key: i.key, State: i.state(), ExitCode: int32(i.exitCode),
 		Restarts: i.restarts, Reason: shorten(i.reason), Spec: i.specBytes, NeedsEnvironment: i.awaitsEnvironment(),
 		OomKills: i.oomKills + i.oomNow,
 	}

@@ -2,32 +2,23 @@ package runnerd
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"strconv"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"colloid.net/internal/audit"
+	"colloid.net/runnerd/backend"
+	"colloid.net/runnerd/backend/process"
 	"colloid.net/runnerd/cgroup"
-	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/shim"
 	"colloid.net/workload"
 )
-
-// denial is an error that starting again cannot mend.
-type denial struct{ error }
-
-func canSwitchUser() bool { return os.Geteuid() == 0 }
 
 // beginLaunch starts the workload once, as soon as the pace of launches allows.
 func (s *Supervisor) beginLaunch(i *instance, reason string) {
@@ -55,16 +46,12 @@ func (s *Supervisor) launchNow(i *instance) {
 	}
 	groups := s.options.Groups
 	if groups != nil && i.group == "" {
-		i.group = fmt.Sprintf("%016x-%d-%s", i.id.KeyHash, i.id.Slot, nonce())
+		i.group = fmt.Sprintf("%016x-%d-%s", i.id.KeyHash, i.id.Slot, backend.Nonce())
 		s.write(i)
 	}
-	job, err := s.newJob(i, permit)
-	if err != nil {
-		s.stop(i, 0, "", err.Error())
-		return
-	}
+	job := s.newJob(i, permit)
 	i.moved = false // it is told the address of now
-	job.limits = cgroup.Limits{
+	job.Limits = cgroup.Limits{
 		CPUMillicores: i.spec.CPUMillicores, MemoryMiB: i.spec.MemoryMiB, PIDs: i.spec.PidsMax,
 	}
 	id, epoch := i.id, i.epoch
@@ -74,11 +61,9 @@ func (s *Supervisor) launchNow(i *instance) {
 	i.launchOver = over
 	go func() {
 		defer close(over)
-		if f, slow := job.backend.(fetcher); slow {
-			if err := f.fetch(ctx, job, s.progressReporter(id, epoch)); err != nil {
-				s.report(id, epoch, func(i *instance) { s.launched(i, job, shim.Started{}, err) })
-				return
-			}
+		if err := job.Backend.Fetch(ctx, job, s.progressReporter(id, epoch)); err != nil {
+			s.report(id, epoch, func(i *instance) { s.launched(i, job, shim.Started{}, err) })
+			return
 		}
 		select {
 		case s.launch <- struct{}{}:
@@ -89,7 +74,7 @@ func (s *Supervisor) launchNow(i *instance) {
 		if ctx.Err() != nil {
 			return
 		}
-		started, err := job.run(ctx)
+		started, err := job.Run(ctx)
 		s.report(id, epoch, func(i *instance) { s.launched(i, job, started, err) })
 	}()
 }
@@ -101,16 +86,10 @@ func (s *Supervisor) progressReporter(id InstanceID, epoch int) func(text string
 	}
 }
 
-func nonce() string {
-	var bytes [8]byte
-	_, _ = rand.Read(bytes[:]) // never fails
-	return hex.EncodeToString(bytes[:])
-}
-
 // environment is all that a workload gets (F145).
 func environment(i *instance) []string {
 	list := []string{
-		"PATH=" + defaultPath,
+		"PATH=" + backend.DefaultPath,
 		fmt.Sprintf("COLLOID_CELL=%016x", i.cell),
 		"COLLOID_WORKLOAD=" + i.key,
 		"COLLOID_SLOT=" + strconv.Itoa(int(i.id.Slot)),
@@ -124,105 +103,29 @@ func environment(i *instance) []string {
 		list = append(list, "PORT_"+strconv.Itoa(n)+"="+value)
 	}
 	if i.supplied != nil && len(i.supplied.Files) > 0 && i.spec.Runtime == workload.RuntimeProcess {
-		list = append(list, variableFiles+"="+filepath.Join(i.directory, dirFiles))
+		list = append(list, variableFiles+"="+filepath.Join(i.directory, process.DirFiles))
 	}
 	return append(append(list, i.spec.Environment...), secretsOf(i.supplied)...)
 }
 
-// launchJob is one launch, or one further process in a running instance, on a goroutine of its own. It
-// holds copies: nothing in it is shared with the supervisor's goroutine but what never changes.
-type launchJob struct {
-	backend backend
-	release func(directory string)
-	id      InstanceID
-	key     string
-	spec    *workload.Spec
-	permit  policy.Permit
-	groups  *cgroup.Manager
-	group   string
-	limits  cgroup.Limits
-	files   []workload.File // of its environment
-	secrets []string        // its variables, which no file may hold
-	image   image.Config    // of a container, after fetch
-	cell    uint64
-	// Its own addresses, after prepare; invalid = it has the cell's.
-	address, addressIPv6 netip.Addr
-	config               shim.Config // completed by the backend
-	// operator says that an operator wants a further process, not a health check.
-	operator bool
-}
-
 // newJob makes the job of an instance with all that the runtimes have in common.
-func (s *Supervisor) newJob(i *instance, permit policy.Permit) (*launchJob, error) {
-	chosen := s.backends[i.spec.Runtime]
-	if chosen == nil {
-		return nil, fmt.Errorf("this runnerd cannot run the runtime class of %s", i.key)
-	}
+func (s *Supervisor) newJob(i *instance, permit policy.Permit) *backend.Job {
 	var files []workload.File
 	if i.supplied != nil {
 		files = i.supplied.Files
 	}
-	return &launchJob{
-		files: files, secrets: secretsOf(i.supplied), backend: chosen, release: s.release,
-		id: i.id, key: i.key, spec: i.spec, permit: permit,
-		groups: s.options.Groups, group: i.group, cell: i.cell,
-		config: shim.Config{Directory: i.directory, LogRate: s.policy.LogRate, Environment: environment(i)},
-	}, nil
-}
-
-// run launches once. A failure leaves nothing behind.
-func (j *launchJob) run(ctx context.Context) (shim.Started, error) {
-	binary, err := j.backend.prepare(ctx, j)
-	if err != nil {
-		return shim.Started{}, j.giveUp(err)
+	return &backend.Job{
+		Files: files, Secrets: secretsOf(i.supplied), Backend: s.backends[i.spec.Runtime], Release: s.release,
+		ID: i.id, Key: i.key, Spec: i.spec, Permit: permit,
+		Groups: s.options.Groups, Group: i.group, Cell: i.cell,
+		Config: shim.Config{Directory: i.directory, LogRate: s.policy.LogRate, Environment: environment(i)},
 	}
-	if binary != nil {
-		defer binary.Close()
-	}
-	if j.groups != nil {
-		if j.config.Cgroup, err = j.groups.Create(j.group, j.limits); err != nil {
-			return shim.Started{}, j.giveUp(err)
-		}
-	}
-	started, err := shim.Launch(&j.config, binary)
-	j.closeExtra()
-	if err != nil {
-		j.abandon(started.Shim)
-	}
-	return started, err
-}
-
-// giveUp cleans up behind a launch that did not come to its shim.
-func (j *launchJob) giveUp(err error) error {
-	j.closeExtra()
-	j.release(j.config.Directory)
-	return err
-}
-
-// closeExtra closes what the workload inherits and has, or will never have.
-func (j *launchJob) closeExtra() {
-	for _, file := range j.config.Extra {
-		file.Close()
-	}
-	j.config.Extra = nil
-}
-
-// abandon makes sure that nothing of a failed launch runs.
-func (j *launchJob) abandon(launched procfs.Process) {
-	_ = launched.Signal(unix.SIGKILL)
-	launched.Wait(time.Second, nil)
-	r := run{
-		directory: j.config.Directory, shim: launched, groups: j.groups, group: j.group, release: j.release,
-		process: loadProcess(filepath.Join(j.config.Directory, shim.FileRun)),
-	}
-	reapShim(launched)
-	r.clean()
 }
 
 // launched takes the result of a launch.
-func (s *Supervisor) launched(i *instance, job *launchJob, started shim.Started, err error) {
+func (s *Supervisor) launched(i *instance, job *backend.Job, started shim.Started, err error) {
 	if err != nil {
-		var refused denial
+		var refused backend.Denial
 		if errors.As(err, &refused) {
 			slog.Warn("instance denied", "instance", i.id, "workload", i.key, "error", err)
 			s.audit.Denied(audit.Source{}, "launch "+i.id.String()+" "+quoteKey(i.key), err.Error())
@@ -233,23 +136,20 @@ func (s *Supervisor) launched(i *instance, job *launchJob, started shim.Started,
 		s.ended(i, shim.UnknownCode, i.failed, 0)
 		return
 	}
-	i.process, i.shim, i.ownAddress = started.Workload, started.Shim, job.address
-	i.ownAddressIPv6 = job.addressIPv6
+	i.process, i.shim, i.ownAddress = started.Workload, started.Shim, job.Address
+	i.ownAddressIPv6 = job.AddressIPv6
 	s.running(i)
 }
 
 // runProbe executes the program of an exec health check.
 func (s *Supervisor) runProbe(i *instance, permit policy.Permit) (func(time.Duration) (int, error), error) {
-	job, err := s.newJob(i, permit)
-	if err != nil {
-		return nil, err
-	}
-	if job.group != "" && job.groups != nil {
-		job.config.Cgroup = job.groups.Path(job.group)
+	job := s.newJob(i, permit)
+	if job.Group != "" && job.Groups != nil {
+		job.Config.Cgroup = job.Groups.Path(job.Group)
 	}
 	return func(timeout time.Duration) (int, error) {
 		probe := *job
-		config, binary, err := probe.backend.exec(&probe, probe.spec.Health.Command)
+		config, binary, err := probe.Backend.Exec(&probe, probe.Spec.Health.Command)
 		if err != nil {
 			return shim.UnknownCode, err
 		}

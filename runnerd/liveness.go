@@ -5,8 +5,6 @@ import (
 	"log/slog"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"colloid.net/workload"
 )
 
@@ -34,14 +32,14 @@ func (s *Supervisor) giveUp(i *instance, after time.Duration) {
 	i.hung = fmt.Sprintf("ended because its health check failed for %v: %s", after, i.reason)
 	slog.Warn("restarting unhealthy instance", "instance", i.id, "workload", i.key, "reason", i.hung)
 	r, grace := s.runOf(i), graceOf(i)
-	process := r.process
+	process := r.Process
 	go func() {
 		if process.Alive() {
-			_ = process.Signal(unix.SIGTERM)
+			_ = process.Signal(r.StopSignal)
 			process.Wait(grace, nil)
 		}
 		if process.Alive() {
-			r.kill()
+			r.Kill()
 		}
 	}()
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/podnet"
 	"colloid.net/workload"
 )
@@ -44,7 +45,7 @@ func (s *Supervisor) retainNetworks() {
 	var names []string
 	entries, _ := os.ReadDir(filepath.Join(s.options.Directory, instancesDirName))
 	for _, entry := range entries {
-		if _, ok := parseInstanceID(entry.Name()); ok {
+		if _, ok := backend.ParseInstanceID(entry.Name()); ok {
 			names = append(names, entry.Name())
 		}
 	}
@@ -89,11 +90,11 @@ func (s *Supervisor) networkMessage() *runnerpb.Network {
 func (s *Supervisor) attachResolver(from *session, channel uint64, m *runnerpb.Resolver) {
 	switch network := s.options.Network; {
 	case from.attaching >= attachesMax:
-		s.attached(from, channel, fmt.Errorf("%d descriptors are being made already: try again", attachesMax))
+		s.attachments.attached(from, channel, fmt.Errorf("%d descriptors are being made already: try again", attachesMax))
 	case network == nil:
-		s.attached(from, channel, errors.New("there is no network of containers"))
+		s.attachments.attached(from, channel, errors.New("there is no network of containers"))
 	default:
-		s.pass(from, channel, func() (*os.File, error) { return network.ResolverSocket(m.Ipv6, m.Stream) })
+		s.attachments.pass(from, channel, func() (*os.File, error) { return network.ResolverSocket(m.Ipv6, m.Stream) })
 	}
 }
 

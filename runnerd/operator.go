@@ -137,7 +137,7 @@ func (o *operators) connection(socket net.Conn) {
 	}()
 	send := func(r operator.Reply) { _ = conn.Send(r, nil) }
 	err = o.carryOut(ctx, &request, file, send)
-	o.supervisor.note(who, &request, err)
+	o.note(who, &request, err)
 	if err != nil {
 		send(operator.Reply{Error: limitText(err.Error(), operatorErrorMax), Usage: errors.As(err, new(usageError))})
 		return
@@ -171,7 +171,7 @@ func (o *operators) admit(conn *packet.Conn) (audit.Source, error) {
 }
 
 // note writes down what changed something.
-func (s *Supervisor) note(who audit.Source, request *operator.Request, err error) {
+func (o *operators) note(who audit.Source, request *operator.Request, err error) {
 	if request.Operation == operator.OperationList || request.Operation == operator.OperationResolve {
 		return
 	}
@@ -179,7 +179,7 @@ func (s *Supervisor) note(who audit.Source, request *operator.Request, err error
 	if err != nil {
 		decision = err.Error()
 	}
-	s.audit.Record(who, "image "+request.Operation+" "+quoteKey(request.Reference), decision)
+	o.supervisor.audit.Record(who, "image "+request.Operation+" "+quoteKey(request.Reference), decision)
 }
 
 func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.File, send func(operator.Reply)) error {

@@ -12,7 +12,9 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/safepath"
 	"colloid.net/ipc/operator"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/image/manifest"
 	"colloid.net/workload"
@@ -90,7 +92,7 @@ func (o *operators) prune(ctx context.Context) (removed []image.Image, err error
 	list, err := o.list(ctx)
 	for _, i := range list {
 		standby := false
-		o.supervisor.do(func() { standby = o.supervisor.standsBy(i.Digest) })
+		o.supervisor.do(func() { standby = o.supervisor.prefetch.Pinned(i.Digest) })
 		if i.Users > 0 || standby || err != nil {
 			continue
 		}
@@ -124,7 +126,7 @@ func (o *operators) remove(ctx context.Context, what string) error {
 	}
 	switch len(found) {
 	case 0:
-		if digest, err := manifest.ParseHex(digits); err == nil && canSwitchUser() { // one with a damaged record is in no list
+		if digest, err := manifest.ParseHex(digits); err == nil && backend.CanSwitchUser() { // one with a damaged record is in no list
 			if err := o.supervisor.images.Remove(ctx, digest); !errors.Is(err, image.ErrAbsent) {
 				return err
 			}
@@ -139,7 +141,7 @@ func (o *operators) remove(ctx context.Context, what string) error {
 		}
 		err := o.supervisor.images.Remove(ctx, found[0].Digest)
 		if err == nil {
-			o.supervisor.do(func() { o.supervisor.preparedRemoved(found[0].Digest) })
+			o.supervisor.do(func() { o.supervisor.prefetch.Removed(found[0].Digest) })
 		}
 		return err
 	}
@@ -207,7 +209,7 @@ func (s *Supervisor) registryHosts() []image.Host {
 		if path == "" {
 			continue
 		}
-		text, err := s.readTrusted(path, certificatesMax)
+		text, err := readTrusted(s.options.Owners, path, certificatesMax)
 		if err != nil {
 			slog.Warn("cannot configure registry", "registry", hosts[i].Name, "error", err)
 			text = []byte("none") // not the system's: the policy says which
@@ -217,8 +219,8 @@ func (s *Supervisor) registryHosts() []image.Host {
 	return hosts
 }
 
-func (s *Supervisor) readTrusted(path string, limit int) ([]byte, error) {
-	file, _, err := s.options.Owners.OpenFile(path)
+func readTrusted(owners safepath.Users, path string, limit int) ([]byte, error) {
+	file, _, err := owners.OpenFile(path)
 	if err != nil {
 		return nil, err
 	}

@@ -5,6 +5,7 @@ import (
 
 	"colloid.net/internal/safepath"
 	"colloid.net/ipc/helper"
+	"colloid.net/runnerd/backend/oci"
 	"colloid.net/runnerd/cgroup"
 )
 
@@ -19,9 +20,9 @@ type Options struct {
 	// Credentials is the file with users and passwords of registries; absent = none.
 	Credentials string
 	// Network gives containers a network; nil = they have nothing but lo.
-	Network Network
+	Network oci.Network
 	// Images replaces the image store of Directory, for tests.
-	Images        Images
+	Images        oci.Images
 	Software      string   // for Hello
 	Timing        Timing   // zero = the constants below
 	Worker        string   // the binary of Wasm workers, "" = this one; it must be static
@@ -55,19 +56,13 @@ const (
 	graceDefault = 10 * time.Second
 	graceMax     = time.Hour
 
-	// shimPatience is how long a shim may take to clean up behind its workload before it is killed.
-	shimPatience = 10 * time.Second
-
 	launchesAtOnce   = 2
 	launchInterval   = 100 * time.Millisecond
 	launchBurst      = 32
 	deniedMax        = 256
 	goneMax          = 1024
 	reasonMax        = 400 // bytes of a reason sentence
-	binarySizeMax    = 1 << 30
 	protocolVersion  = 1
-	defaultPath      = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-	directoryMode    = 0o711 // workloads may pass, not look
 	scratchMode      = 0o700
 	instancesDirName = "instances"
 	trashDirName     = "trash"

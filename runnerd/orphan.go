@@ -8,11 +8,9 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"colloid.net/internal/audit"
 	"colloid.net/ipc/runnerpb"
-	"colloid.net/runnerd/procfs"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/shim"
 )
 
@@ -20,9 +18,6 @@ import (
 // somebody has restored or exchanged the directory. Where the directory still says what the instance is, the
 // orphan is adopted; otherwise it is stopped, since the cluster believes that it does not run and would start
 // it a second time.
-
-// orphanGrace is how long orphans have between SIGTERM and SIGKILL; runnerd takes no commands meanwhile.
-const orphanGrace = 5 * time.Second
 
 // orphanAge is longer than a launch takes.
 const orphanAge = 30 * time.Second
@@ -35,8 +30,8 @@ func (s *Supervisor) reclaimOrphans() {
 	var stops sync.WaitGroup
 	for _, found := range shim.FindAll(filepath.Join(s.options.Directory, instancesDirName)) {
 		name := filepath.Base(found.Directory)
-		run := loadProcess(filepath.Join(found.Directory, shim.FileRun))
-		watcher := loadProcess(filepath.Join(found.Directory, shim.FileShim))
+		run := backend.LoadProcess(filepath.Join(found.Directory, shim.FileRun))
+		watcher := backend.LoadProcess(filepath.Join(found.Directory, shim.FileShim))
 		if watcher == found.Shim && (run == found.Workload || found.Workload.PID == 0) {
 			continue // known
 		}
@@ -45,7 +40,7 @@ func (s *Supervisor) reclaimOrphans() {
 		}
 		if found.Workload.PID == 0 { // nothing runs: it would only be in the way of the next one
 			slog.Info("stopping a shim without a workload", "instance", name, "pid", found.Shim.PID)
-			stops.Go(func() { stopOrphan(found) })
+			stops.Go(func() { backend.StopOrphan(found) })
 			continue
 		}
 		known := watcher != found.Shim && watcher.Alive() && run.Alive() // of another shim: there is one too many
@@ -60,30 +55,19 @@ func (s *Supervisor) reclaimOrphans() {
 		}
 		s.tellOrphan(fmt.Sprintf("%s (process %d) runs and the state directory does not know it: stopped",
 			name, found.Workload.PID))
-		stops.Go(func() { stopOrphan(found) })
+		stops.Go(func() { backend.StopOrphan(found) })
 	}
 	stops.Wait()
 }
 
 // describes reports whether a directory says what the instance is, for this boot.
 func describes(directory string) bool {
-	id, ok := parseInstanceID(filepath.Base(directory))
+	id, ok := backend.ParseInstanceID(filepath.Base(directory))
 	if !ok {
 		return false
 	}
 	_, boot, err := loadInstance(directory, id)
 	return err == nil && boot
-}
-
-func stopOrphan(found shim.Found) {
-	if found.Workload.PID != 0 {
-		_ = found.Workload.Signal(unix.SIGTERM)
-		found.Workload.Wait(orphanGrace, nil)
-	}
-	_ = found.Shim.Signal(unix.SIGSTOP) // it stays the parent of what is left until that is found
-	procfs.Tree{Session: found.Workload.PID, Root: found.Workload, Adopter: found.Shim, Keep: found.Shim.PID}.Kill()
-	_ = found.Shim.Signal(unix.SIGKILL)
-	found.Shim.Wait(time.Second, nil)
 }
 
 func (s *Supervisor) tellOrphan(text string) {
@@ -97,15 +81,15 @@ func (s *Supervisor) tellOrphan(text string) {
 // keepRecords writes down again what somebody has deleted: what runs must be found by the next runnerd.
 func (s *Supervisor) keepRecords() {
 	for _, name := range []string{instancesDirName, trashDirName} {
-		_ = os.MkdirAll(filepath.Join(s.options.Directory, name), directoryMode)
+		_ = os.MkdirAll(filepath.Join(s.options.Directory, name), backend.DirectoryMode)
 	}
 	s.options.Process.Repair()
 	lost := 0
 	for _, i := range s.instances {
-		if i.directory == "" || i.phase == phaseDenied || s.recorded(i) {
+		if i.directory == "" || i.phase == phaseDenied || i.recorded() {
 			continue
 		}
-		if err := s.recordAgain(i); err != nil {
+		if err := i.recordAgain(); err != nil {
 			slog.Error("cannot restore the instance record", "instance", i.id, "workload", i.key, "error", err)
 			continue
 		}
@@ -124,7 +108,7 @@ func (s *Supervisor) keepRecords() {
 	s.relist()
 }
 
-func (s *Supervisor) recorded(i *instance) bool {
+func (i *instance) recorded() bool {
 	names := []string{fileState}
 	if i.phase == phaseRunning {
 		names = append(names, shim.FileRun, shim.FileShim)
@@ -137,8 +121,8 @@ func (s *Supervisor) recorded(i *instance) bool {
 	return true
 }
 
-func (s *Supervisor) recordAgain(i *instance) error {
-	if err := os.MkdirAll(i.directory, directoryMode); err != nil {
+func (i *instance) recordAgain() error {
+	if err := os.MkdirAll(i.directory, backend.DirectoryMode); err != nil {
 		return err
 	}
 	if err := i.save(); err != nil {

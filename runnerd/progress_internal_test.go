@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/image"
 )
 
@@ -16,10 +17,10 @@ func TestPullProgressIsTheReason(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	id := InstanceID{1, 2, 3}
+	id := InstanceID{KeyHash: 1, Slot: 2, Digest: 3}
 	s.do(func() { s.instances[id] = &instance{id: id, phase: phaseLaunching, epoch: 7} })
-	sayProgress(s.progressReporter(id, 6))(image.Progress{Bytes: 1, Total: 2, Layer: 1, Layers: 1})
-	say := sayProgress(s.progressReporter(id, 7))
+	backend.ReportProgress(s.progressReporter(id, 6))(image.Progress{Bytes: 1, Total: 2, Layer: 1, Layers: 1})
+	say := backend.ReportProgress(s.progressReporter(id, 7))
 	say(image.Progress{Bytes: 34, Total: 100, Layer: 2, Layers: 5})
 	say(image.Progress{Bytes: 35, Total: 100, Layer: 2, Layers: 5}) // within a second of the other
 	for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(time.Millisecond) {

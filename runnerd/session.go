@@ -33,6 +33,7 @@ type handler struct{ s *Supervisor }
 
 func (h handler) Connected(fresh *helper.Session) {
 	h.s.session = &session{Session: fresh, network: true}
+	h.s.prefetch.Connected()
 	h.s.checkPolicy()
 	h.s.relist()
 }
@@ -44,8 +45,8 @@ func (h handler) Handle(_ *helper.Session, c *runnerpb.Command) error {
 func (h handler) Disconnected(*helper.Session, error) {
 	s, from := h.s, h.s.session
 	s.session = nil
-	s.blobsGone(from)
-	s.dropPreparations(from)
+	s.blobs.disconnected(from)
+	s.prefetch.Disconnected()
 }
 
 // Tick has nothing to do, because the loop flushes after every call.
@@ -98,11 +99,8 @@ func (s *Supervisor) flush() {
 		}
 		i.dirty = false
 	}
-	for len(s.ahead.answers) > 0 {
-		if !current.Send(&runnerpb.Event{Body: &runnerpb.Event_Prepared{Prepared: s.ahead.answers[0]}}) {
-			return
-		}
-		s.ahead.answers = s.ahead.answers[1:]
+	if !s.prefetch.Flush(current.sendPrepared) {
+		return
 	}
 	if current.listing {
 		listing := &runnerpb.Listing{Count: uint32(len(s.instances))}

@@ -12,8 +12,12 @@ import (
 	"colloid.net/internal/policyfile"
 	"colloid.net/ipc/helper"
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/backend"
+	"colloid.net/runnerd/backend/module"
+	"colloid.net/runnerd/backend/oci"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/policy"
+	"colloid.net/runnerd/prefetch"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/workload"
 )
@@ -29,7 +33,8 @@ type Supervisor struct {
 	once    sync.Once
 	launch  chan struct{} // one token per launch under way
 	// backends never changes: goroutines of launches read it.
-	backends map[workload.Runtime]backend
+	backends   map[workload.Runtime]backend.Backend
+	containers *oci.Backend
 
 	// All below belongs to the loop's goroutine.
 	policyFile  *policyfile.File[*policy.Policy]
@@ -44,7 +49,7 @@ type Supervisor struct {
 	attachments attachments
 	blobs       blobRequests
 	grants      *grants
-	ahead       preparations
+	prefetch    *prefetch.Queue
 	checking    bool            // the network is being looked at
 	allowing    bool            // a change of them is under way
 	allowed     []workload.Port // ports of the host that containers may reach
@@ -67,10 +72,10 @@ func Open(options Options) (_ *Supervisor, err error) {
 	s := &Supervisor{
 		options: options, calls: make(chan func(), 64), quit: make(chan struct{}),
 		stopped: make(chan struct{}), launch: make(chan struct{}, launchesAtOnce),
-		instances: map[InstanceID]*instance{}, ahead: newPreparations(),
+		instances: map[InstanceID]*instance{},
 	}
 	for _, name := range []string{"", instancesDirName, trashDirName} {
-		if err := os.MkdirAll(filepath.Join(directory, name), directoryMode); err != nil {
+		if err := os.MkdirAll(filepath.Join(directory, name), backend.DirectoryMode); err != nil {
 			return nil, fmt.Errorf("runnerd: create state directory: %w", err)
 		}
 	}
@@ -85,13 +90,15 @@ func Open(options Options) (_ *Supervisor, err error) {
 		s.options.Process.Close()
 		return nil, err
 	}
-	s.backends = newBackends(&s.options, s.containerImages())
+	s.backends, s.containers = openBackends(&s.options, s.containerImages(), s.images)
+	s.attachments.supervisor = s
+	s.prefetch = prefetch.New(prefetchHost{s}, s.audit)
 	if s.grants, err = openGrants(filepath.Join(directory, "grants"), time.Now()); err != nil {
 		slog.Error("cannot load used grants", "error", err)
 	}
 	s.emptyTrash()
 	s.reclaimOrphans()
-	s.sweepPreparations()
+	module.Sweep(directory, options.Groups)
 	s.retainNetworks()
 	s.adoptAll()
 	s.enforcePolicy(s.policy.Check)
@@ -103,7 +110,7 @@ func Open(options Options) (_ *Supervisor, err error) {
 func (s *Supervisor) Close() {
 	s.once.Do(func() { close(s.quit) })
 	<-s.stopped
-	s.ahead.work.Wait() // not in the loop: what is prepared may ask it something
+	s.prefetch.Wait() // not in the loop: what is prepared may ask it something
 }
 
 func (s *Supervisor) loop() {
@@ -125,7 +132,7 @@ func (s *Supervisor) loop() {
 			return
 		}
 		s.allowPorts()
-		s.answerLaunched()
+		s.prefetch.Poll()
 		s.flush()
 	}
 }
@@ -137,7 +144,7 @@ func (s *Supervisor) end() {
 	for _, i := range s.instances {
 		i.stopTimers()
 	}
-	s.cancelPreparations()
+	s.prefetch.Close()
 	if s.options.Network != nil {
 		s.options.Network.Close()
 	}
@@ -197,7 +204,7 @@ func (s *Supervisor) forget(i *instance) {
 	delete(s.instances, i.id)
 	s.dispose(i.id, i.directory)
 	s.announceGone(&runnerpb.Instance{
-		Id: i.id.message(), Key: i.key, State: runnerpb.InstanceState_INSTANCE_GONE,
+		Id: i.id.Message(), Key: i.key, State: runnerpb.InstanceState_INSTANCE_GONE,
 		ExitCode: int32(i.exitCode), Restarts: i.restarts, Reason: shorten(i.reason),
 	})
 }
@@ -208,13 +215,9 @@ func (s *Supervisor) dispose(id InstanceID, directory string) {
 	if directory == "" {
 		return
 	}
-	for _, b := range s.backends {
-		if f, keeps := b.(forgetter); keeps {
-			if err := f.forget(id, directory); err != nil {
-				slog.Warn("cannot clean up", "directory", directory, "error", err)
-				return
-			}
-		}
+	if err := s.containers.Forget(id, directory); err != nil {
+		slog.Warn("cannot clean up", "directory", directory, "error", err)
+		return
 	}
 	s.removeDirectory(directory)
 }

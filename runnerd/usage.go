@@ -19,15 +19,15 @@ const usageIntervalMin = time.Second
 
 // attachUsage sends what the instances of this host use, as long as somebody looks. Nothing is measured
 // otherwise.
-func (s *Supervisor) attachUsage(from *session, channel uint64, m *runnerpb.Usage) {
-	if s.attachments.usages >= usagesMax {
-		s.attached(from, channel, fmt.Errorf("%d readers watch the figures of this host already: end one", usagesMax))
+func (a *attachments) attachUsage(from *session, channel uint64, m *runnerpb.Usage) {
+	if a.usages >= usagesMax {
+		a.attached(from, channel, fmt.Errorf("%d readers watch the figures of this host already: end one", usagesMax))
 		return
 	}
 	interval := time.Duration(m.GetIntervalMilliseconds()) * time.Millisecond
-	s.attachPipe(from, channel, &s.attachments.usages, func(to *pipeSink) error {
+	a.attachPipe(from, channel, &a.usages, func(to *pipeSink) error {
 		for {
-			picture := s.usage()
+			picture := a.usage()
 			if err := to.frame(attach.KindUsage, picture.Encode()); err != nil {
 				return err
 			}
@@ -49,15 +49,15 @@ type measured struct {
 }
 
 // usage looks at all running instances. It runs on a goroutine of its own.
-func (s *Supervisor) usage() attach.Usage {
+func (a *attachments) usage() attach.Usage {
 	var list []measured
-	s.do(func() {
-		for _, i := range s.instances {
+	a.supervisor.do(func() {
+		for _, i := range a.supervisor.instances {
 			if i.phase != phaseRunning {
 				continue
 			}
-			r := s.runOf(i)
-			list = append(list, measured{process: i.process, group: r.groupPath(), usage: attach.InstanceUsage{
+			r := a.supervisor.runOf(i)
+			list = append(list, measured{process: i.process, group: r.GroupPath(), usage: attach.InstanceUsage{
 				Key: i.key, Slot: i.id.Slot, Digest: fmt.Sprintf("%016x", i.id.Digest), PID: i.process.PID,
 				Restarts: i.restarts,
 			}})

@@ -4,20 +4,14 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"math"
-	"path/filepath"
-	"strconv"
 	"time"
 
-	"golang.org/x/sys/unix"
-
-	"colloid.net/runnerd/cgroup"
+	"colloid.net/runnerd/backend"
+	"colloid.net/runnerd/backend/module"
 	"colloid.net/runnerd/health"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
-	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/shim"
-	"colloid.net/runnerd/wasm"
 	"colloid.net/workload"
 )
 
@@ -41,56 +35,45 @@ func (s *Supervisor) running(i *instance) {
 	s.watchHealth(ctx, i, wasReady)
 }
 
-// run is the copy of an instance that its goroutines work on.
-type run struct {
-	directory string
-	process   procfs.Process
-	shim      procfs.Process
-	groups    *cgroup.Manager
-	group     string
-	release   func(directory string) // undoes what the backend made on the host
-	oomKills  uint32                 // of the group when it was removed
-}
-
-func (s *Supervisor) runOf(i *instance) run {
-	return run{
-		directory: i.directory, process: i.process, shim: i.shim, groups: s.options.Groups, group: i.group,
-		release: s.release,
+func (s *Supervisor) runOf(i *instance) backend.Run {
+	return backend.Run{
+		Directory: i.directory, Process: i.process, Shim: i.shim, Groups: s.options.Groups, Group: i.group,
+		Release: s.release, StopSignal: stopSignal(i),
 	}
 }
 
 func (s *Supervisor) watch(ctx context.Context, i *instance) {
 	id, epoch, r := i.id, i.epoch, s.runOf(i)
 	go func() {
-		if !r.process.Wait(-1, ctx.Done()) {
+		if !r.Process.Wait(-1, ctx.Done()) {
 			return
 		}
-		age := r.process.Age()
-		code, reason := r.settle()
+		age := r.Process.Age()
+		code, reason := r.Settle()
 		s.report(id, epoch, func(i *instance) {
-			s.ended(i, code, i.countKills(r.oomKills, reason), age)
+			s.ended(i, code, i.countKills(r.OOMKills, reason), age)
 		})
 	}()
 	go s.watchShim(ctx, id, epoch, r)
 }
 
 // watchShim replaces a shim that was killed while its workload lives (crash independence, docs/ARCHITECTURE.md).
-func (s *Supervisor) watchShim(ctx context.Context, id InstanceID, epoch int, r run) {
+func (s *Supervisor) watchShim(ctx context.Context, id InstanceID, epoch int, r backend.Run) {
 	for {
-		if !r.shim.Wait(-1, ctx.Done()) {
+		if !r.Shim.Wait(-1, ctx.Done()) {
 			return
 		}
-		reapShim(r.shim)
-		if !r.process.Alive() {
+		backend.ReapShim(r.Shim)
+		if !r.Process.Alive() {
 			return
 		}
 		started, err := shim.Launch(&shim.Config{
-			Directory: r.directory, Watch: true, Root: r.process, Session: r.process.PID,
-			Cgroup: r.groupPath(), LogRate: s.logRate(),
+			Directory: r.Directory, Watch: true, Root: r.Process, Session: r.Process.PID,
+			Cgroup: r.GroupPath(), LogRate: s.logRate(),
 		}, nil)
 		if err != nil {
 			slog.Error("cannot replace shim", "instance", id, "error", err)
-			reapShim(started.Shim)
+			backend.ReapShim(started.Shim)
 			select {
 			case <-ctx.Done():
 				return
@@ -99,7 +82,7 @@ func (s *Supervisor) watchShim(ctx context.Context, id InstanceID, epoch int, r 
 			continue
 		}
 		slog.Warn("replaced a killed shim", "instance", id)
-		r.shim = started.Shim
+		r.Shim = started.Shim
 		s.report(id, epoch, func(i *instance) { i.shim = started.Shim })
 	}
 }
@@ -108,104 +91,6 @@ func (s *Supervisor) logRate() (rate int) {
 	rate = policy.LogRateDefault
 	s.do(func() { rate = s.policy.LogRate })
 	return rate
-}
-
-func (r *run) groupPath() cgroup.Group {
-	if r.groups == nil || r.group == "" {
-		return nil
-	}
-	return r.groups.Path(r.group)
-}
-
-// settle waits until the shim has cleaned up behind an ended workload, and reads the exit status.
-func (r *run) settle() (code int, reason string) {
-	for deadline := time.Now().Add(shimPatience); shim.Locked(r.directory); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			if now := loadProcess(filepath.Join(r.directory, shim.FileShim)); now.PID != 0 {
-				_ = now.Signal(unix.SIGKILL)
-			}
-			break
-		}
-	}
-	reapShim(r.shim)
-	r.clean()
-	return readExit(r.directory, r.process)
-}
-
-// clean kills what is left of the workload's processes and removes its control group.
-func (r *run) clean() {
-	if group := r.groupPath(); len(group) > 0 {
-		killGroup(group)
-	}
-	if r.process.PID > 0 {
-		tree := procfs.Tree{Session: r.process.PID, Root: r.process, Adopter: r.shim, Keep: r.shim.PID}
-		tree.Kill()
-	}
-	if r.groups != nil && r.group != "" {
-		r.oomKills = max(r.oomKills, r.groupPath().OOMKills())
-		_ = r.groups.Remove(r.group)
-	}
-	r.release(r.directory)
-}
-
-// killGroup ends all processes of a control group.
-func killGroup(group cgroup.Group) {
-	if group.Kill() {
-		return
-	}
-	// Before Linux 5.14, and with version 1 alone: nobody forks while they are killed one by one.
-	_ = group.Freeze()
-	defer func() { _ = group.Thaw() }()
-	for _, pid := range group.Members() {
-		if p, err := procfs.Find(pid); err == nil {
-			_ = p.Signal(unix.SIGKILL)
-		}
-	}
-}
-
-// reapShim collects a shim that is a child of this runnerd and has ended.
-func reapShim(p procfs.Process) {
-	if p.PID > 0 && !p.Alive() {
-		_, _ = unix.Wait4(p.PID, nil, unix.WNOHANG, nil)
-	}
-}
-
-// loadProcess reads a process of this boot from a record, the zero Process if there is none.
-func loadProcess(path string) procfs.Process {
-	r, err := record.Load(path)
-	if err != nil {
-		return procfs.Process{}
-	}
-	return parseProcess(r, procfs.BootID())
-}
-
-func parseProcess(r record.Record, boot string) procfs.Process {
-	pid := r.Int("pid")
-	if r.Get("boot") != boot || pid <= 0 || pid > math.MaxInt32 {
-		return procfs.Process{}
-	}
-	return procfs.Process{PID: int(pid), StartTicks: r.Uint("ticks")}
-}
-
-// parseExit reads how a process ended, if the record is about it.
-func parseExit(r record.Record, boot string, p procfs.Process) (code int, reason string) {
-	number, err := strconv.ParseInt(r.Get("code"), 10, 16)
-	if err != nil || number < shim.UnknownCode || number > exitCodeMax || parseProcess(r, boot) != p {
-		return shim.UnknownCode, "ended, its exit code is unknown"
-	}
-	return int(number), r.Get("reason")
-}
-
-// exitCodeMax is the greatest of a process; 128+n stands for signal n.
-const exitCodeMax = 255
-
-func readExit(directory string, p procfs.Process) (code int, reason string) {
-	r, _ := record.Load(filepath.Join(directory, shim.FileExit))
-	code, reason = parseExit(r, procfs.BootID(), p)
-	if code == wasm.ExitModule || code == wasm.ExitTrap {
-		reason = wasmReason(directory, reason)
-	}
-	return code, reason
 }
 
 func (s *Supervisor) watchHealth(ctx context.Context, i *instance, wasReady bool) {
@@ -223,7 +108,7 @@ func (s *Supervisor) watchHealth(ctx context.Context, i *instance, wasReady bool
 		},
 	}
 	if i.spec.Runtime == workload.RuntimeWasm {
-		check.Loaded = moduleLoaded(cacheOf(s.options.Directory, id), i.process)
+		check.Loaded = module.Loaded(s.options.Directory, id, i.process)
 	}
 	if i.spec.Health.Kind == workload.HealthExec {
 		permit, err := s.check(i.spec)

@@ -1,4 +1,4 @@
-package runnerd
+package module
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/wasm"
 )
 
@@ -32,7 +33,7 @@ const (
 )
 
 // cacheOf is the directory of a replica's compile cache.
-func cacheOf(directory string, id InstanceID) string {
+func cacheOf(directory string, id backend.InstanceID) string {
 	return filepath.Join(directory, wasmCacheName, fmt.Sprintf("%016x-%d", id.KeyHash, id.Slot))
 }
 
@@ -85,7 +86,7 @@ func (c *compileCaches) end(directory string) {
 }
 
 // await waits for a compilation of the same module that is under way, and makes it one that somebody waits for.
-func (c *compileCaches) await(ctx context.Context, id InstanceID, digest [32]byte, progress func(string)) {
+func (c *compileCaches) await(ctx context.Context, id backend.InstanceID, digest [32]byte, progress func(string)) {
 	c.mutex.Lock()
 	this := c.busy[c.standbyOf(id.KeyHash, digest)]
 	c.mutex.Unlock()

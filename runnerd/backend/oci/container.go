@@ -1,4 +1,4 @@
-package runnerd
+package oci
 
 import (
 	"errors"
@@ -12,12 +12,10 @@ import (
 	"strings"
 	"syscall"
 
-	"colloid.net/runnerd/image"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/podnet"
-	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/sandbox"
-	"colloid.net/workload"
 )
 
 // fileVariables is where the environment of a container's program is kept for probes, in the instance's
@@ -26,38 +24,38 @@ const fileVariables = "variables"
 
 // describe fills in the world of a container: what the image says, and what the specification says
 // instead.
-func (j *launchJob) describe(rootfs string, base uint32, lease podnet.Lease, mounts []sandbox.Mount) {
-	spec := j.spec
+func describe(j *backend.Job, rootfs string, base uint32, lease podnet.Lease, mounts []sandbox.Mount) {
+	spec := j.Spec
 	entrypoint, arguments := programOf(j)
-	j.config.Arguments = append(slices.Clone(entrypoint), arguments...)
-	j.config.Environment = mergeVariables([]string{"PATH=" + defaultPath}, j.image.Environment,
-		withoutDefaults(j.config.Environment))
+	j.Config.Arguments = append(slices.Clone(entrypoint), arguments...)
+	j.Config.Environment = mergeVariables([]string{"PATH=" + backend.DefaultPath}, j.Image.Environment,
+		withoutDefaults(j.Config.Environment))
 	user := spec.User
 	if user == "" {
-		user = j.image.User
+		user = j.Image.User
 	}
-	hostname := hostnameOf(j.key, j.id.Slot, j.cell)
-	j.config.Name = j.id.String()
-	j.config.Sandbox = &sandbox.Config{
+	hostname := hostnameOf(j.Key, j.ID.Slot, j.Cell)
+	j.Config.Name = j.ID.String()
+	j.Config.Sandbox = &sandbox.Config{
 		Rootfs: rootfs, ReadOnlyRoot: spec.ReadOnlyRoot, UIDBase: base, GIDBase: base, Count: sandbox.IDCount,
-		User: user, Hostname: hostname, WorkingDirectory: workingDirectory(j.image.WorkingDirectory),
-		NetworkNamespace: lease.Namespace, Mounts: mounts, Files: j.sandboxFiles(hostname, lease),
-		Capabilities: append(slices.Clone(sandbox.DefaultCapabilities), j.permit.Containers.Capabilities...),
-		Init:         true, StopSignal: sandbox.SignalNumber(j.image.StopSignal),
+		User: user, Hostname: hostname, WorkingDirectory: workingDirectory(j.Image.WorkingDirectory),
+		NetworkNamespace: lease.Namespace, Mounts: mounts, Files: sandboxFiles(j, hostname, lease),
+		Capabilities: append(slices.Clone(sandbox.DefaultCapabilities), j.Permit.Containers.Capabilities...),
+		Init:         true, StopSignal: sandbox.SignalNumber(j.Image.StopSignal),
 	}
 	r := record.Record{}
-	r["variable"] = withoutNames(j.config.Environment, j.secrets)
-	_ = record.Keep(filepath.Join(j.config.Directory, fileVariables), r) // a probe then runs with less
+	r["variable"] = withoutNames(j.Config.Environment, j.Secrets)
+	_ = record.Keep(filepath.Join(j.Config.Directory, fileVariables), r) // a probe then runs with less
 }
 
 // programOf is what a container runs, and with which arguments.
-func programOf(j *launchJob) (entrypoint, arguments []string) {
-	entrypoint, arguments = j.image.Entrypoint, j.image.Command
-	if len(j.spec.Command) > 0 { // the image's arguments were meant for its own program
-		entrypoint, arguments = j.spec.Command, nil
+func programOf(j *backend.Job) (entrypoint, arguments []string) {
+	entrypoint, arguments = j.Image.Entrypoint, j.Image.Command
+	if len(j.Spec.Command) > 0 { // the image's arguments were meant for its own program
+		entrypoint, arguments = j.Spec.Command, nil
 	}
-	if len(j.spec.Arguments) > 0 {
-		arguments = j.spec.Arguments
+	if len(j.Spec.Arguments) > 0 {
+		arguments = j.Spec.Arguments
 	}
 	return entrypoint, arguments
 }
@@ -71,7 +69,7 @@ func workingDirectory(image string) string {
 
 // withoutDefaults drops the search path that processes of the host get: an image has its own.
 func withoutDefaults(environment []string) []string {
-	if len(environment) > 0 && environment[0] == "PATH="+defaultPath {
+	if len(environment) > 0 && environment[0] == "PATH="+backend.DefaultPath {
 		return environment[1:]
 	}
 	return environment
@@ -124,7 +122,7 @@ func hostnameOf(key string, slot uint16, cell uint64) string {
 }
 
 // sandboxFiles are what runnerd puts in front of the image: names, resolvers, and the environment's files.
-func (j *launchJob) sandboxFiles(hostname string, lease podnet.Lease) []sandbox.File {
+func sandboxFiles(j *backend.Job, hostname string, lease podnet.Lease) []sandbox.File {
 	own := "127.0.1.1"
 	if lease.IPv4.IsValid() {
 		own = lease.IPv4.String()
@@ -138,7 +136,7 @@ func (j *launchJob) sandboxFiles(hostname string, lease podnet.Lease) []sandbox.
 		{Path: "/etc/hostname", Mode: 0o644, Content: []byte(hostname + "\n")},
 		{Path: "/etc/resolv.conf", Mode: 0o644, Content: []byte(resolvers(lease.Resolvers))},
 	}
-	for _, f := range j.files {
+	for _, f := range j.Files {
 		files = append(files, sandbox.File{
 			Path: f.Path, Mode: uint32(f.Mode), Content: f.Content, ReadOnly: true, Owned: true,
 		})
@@ -162,14 +160,14 @@ func resolvers(list []netip.Addr) string {
 const volumesDirName = "volumes"
 
 // volumes gives the mounts of a container: what the policy binds to the volume's name, or a directory.
-func (b *ociBackend) volumes(j *launchJob, base uint32) ([]sandbox.Mount, error) {
+func (b *Backend) volumes(j *backend.Job, base uint32) ([]sandbox.Mount, error) {
 	var mounts []sandbox.Mount
-	for _, v := range j.spec.Volumes {
-		if bind, listed := j.permit.Containers.Bind(v.Name); listed {
+	for _, v := range j.Spec.Volumes {
+		if bind, listed := j.Permit.Containers.Bind(v.Name); listed {
 			mounts = append(mounts, sandbox.Mount{Source: bind.Path, Target: v.MountPath, ReadOnly: bind.ReadOnly})
 			continue
 		}
-		place := filepath.Join(b.directory, volumesDirName, j.key, strconv.Itoa(int(j.id.Slot)), v.Name)
+		place := filepath.Join(b.directory, volumesDirName, j.Key, strconv.Itoa(int(j.ID.Slot)), v.Name)
 		if err := makeVolume(b.directory, place, base); err != nil {
 			return nil, fmt.Errorf("make volume %s: %w", v.Name, err)
 		}
@@ -218,38 +216,4 @@ func makeVolume(top, place string, base uint32) error {
 		}
 		return nil
 	})
-}
-
-// checkLimits refuses a container whose limits this host cannot hold (F141).
-func (s *Supervisor) checkLimits(spec *workload.Spec) error {
-	if spec.Runtime != workload.RuntimeOCI || s.policy.AllowUnlimited {
-		return nil
-	}
-	missing := s.options.Groups.Missing()
-	for _, limit := range [...]struct {
-		controller string
-		wanted     bool
-	}{{"cpu", spec.CPUMillicores > 0}, {"memory", spec.MemoryMiB > 0}, {"pids", spec.PidsMax > 0}} {
-		if limit.wanted && slices.Contains(missing, limit.controller) {
-			return fmt.Errorf("this host has no control group controller %s for the limit that the workload asks for: "+
-				"give runnerd one (Delegate=yes), or write allow_unlimited in its policy", limit.controller)
-		}
-	}
-	return nil
-}
-
-// check asks the policy about a specification, and about the image and the limits of a container.
-func (s *Supervisor) check(spec *workload.Spec) (policy.Permit, error) {
-	permit, err := s.policy.Check(spec)
-	if err != nil || spec.Runtime != workload.RuntimeOCI {
-		return permit, err
-	}
-	_, repository, err := image.Normalize(spec.Image)
-	if err != nil {
-		return policy.Permit{}, fmt.Errorf("%.200q is no reference of an image: %w", spec.Image, err)
-	}
-	if err := s.policy.CheckImage(repository); err != nil {
-		return policy.Permit{}, err
-	}
-	return permit, s.checkLimits(spec)
 }

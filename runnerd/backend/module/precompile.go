@@ -1,4 +1,4 @@
-package runnerd
+package module
 
 import (
 	"context"
@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/record"
@@ -39,30 +40,30 @@ const (
 
 // moduleCompiler is the backend of workers that compile only.
 type moduleCompiler struct {
-	*wasmBackend
+	*Backend
 	cache string
 	user  uint32
 }
 
 // standbyUser is the id outside of the worker that compiles what stands by.
-func standbyUser(id InstanceID, digest [32]byte) uint32 {
-	return wasmUser(InstanceID{KeyHash: id.KeyHash ^ binary.BigEndian.Uint64(digest[:8]), Slot: 1<<16 - 1})
+func standbyUser(id backend.InstanceID, digest [32]byte) uint32 {
+	return wasmUser(backend.InstanceID{KeyHash: id.KeyHash ^ binary.BigEndian.Uint64(digest[:8]), Slot: 1<<16 - 1})
 }
 
-// ahead makes the module be here, compiled. here are the instances of this host.
-func (b *wasmBackend) ahead(ctx context.Context, j *launchJob, here []InstanceID) error {
+// Prefetch makes the module be here, compiled. here are the instances of this host.
+func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, here []backend.InstanceID) error {
 	module, err := b.openAhead(ctx, j)
 	if err != nil {
-		return fmt.Errorf("fetch module %.200s: %w", j.spec.Image, err)
+		return fmt.Errorf("fetch module %.200s: %w", j.Spec.Image, err)
 	}
 	defer module.Close()
-	digest := j.spec.ImageDigest
-	if b.caches.find(j.id.KeyHash, digest) != "" {
+	digest := j.Spec.ImageDigest
+	if b.caches.find(j.ID.KeyHash, digest) != "" {
 		return nil
 	}
-	cache := b.caches.standbyOf(j.id.KeyHash, digest)
+	cache := b.caches.standbyOf(j.ID.KeyHash, digest)
 	keep := func(path string) bool {
-		return path == cache || slices.ContainsFunc(here, func(id InstanceID) bool { return path == cacheOf(b.directory, id) })
+		return path == cache || slices.ContainsFunc(here, func(id backend.InstanceID) bool { return path == cacheOf(b.directory, id) })
 	}
 	if !b.caches.prune(keep) {
 		return nil // what runs here needs all of the room, and compiles when it starts
@@ -74,7 +75,7 @@ func (b *wasmBackend) ahead(ctx context.Context, j *launchJob, here []InstanceID
 	defer b.caches.end(cache)
 	if err := b.compile(ctx, j, module, cache, this); err != nil {
 		b.caches.remove(cache)
-		return fmt.Errorf("compile module %.200s: %w", j.spec.Image, err)
+		return fmt.Errorf("compile module %.200s: %w", j.Spec.Image, err)
 	}
 	if !b.caches.holds(cache, digest) || !b.caches.prune(keep) {
 		b.caches.remove(cache) // too large for a cache: each start compiles
@@ -82,48 +83,48 @@ func (b *wasmBackend) ahead(ctx context.Context, j *launchJob, here []InstanceID
 	return nil
 }
 
-func (b *wasmBackend) openAhead(ctx context.Context, j *launchJob) (*os.File, error) {
+func (b *Backend) openAhead(ctx context.Context, j *backend.Job) (*os.File, error) {
 	modules, can := b.modules.(interface {
 		ModuleAhead(ctx context.Context, reference string, digest [32]byte) (*os.File, error)
 	})
-	if address, err := url.Parse(j.spec.Image); can && err == nil && address.Scheme != "file" {
-		return modules.ModuleAhead(ctx, j.spec.Image, j.spec.ImageDigest)
+	if address, err := url.Parse(j.Spec.Image); can && err == nil && address.Scheme != "file" {
+		return modules.ModuleAhead(ctx, j.Spec.Image, j.Spec.ImageDigest)
 	}
 	return b.openModule(ctx, j, nil)
 }
 
 // compile runs a worker that compiles into a cache, until it has ended and nothing of it is left.
-func (b *wasmBackend) compile(ctx context.Context, j *launchJob, module *os.File, cache string, this *compilation) error {
-	compiler := &moduleCompiler{b, cache, standbyUser(j.id, j.spec.ImageDigest)}
-	if err := ownDirectory(cache, compiler.user, canSwitchUser()); err != nil {
+func (b *Backend) compile(ctx context.Context, j *backend.Job, module *os.File, cache string, this *compilation) error {
+	compiler := &moduleCompiler{b, cache, standbyUser(j.ID, j.Spec.ImageDigest)}
+	if err := ownDirectory(cache, compiler.user, backend.CanSwitchUser()); err != nil {
 		return err
 	}
-	if err := b.caches.claim(cache, j.spec.ImageDigest); err != nil {
+	if err := b.caches.claim(cache, j.Spec.ImageDigest); err != nil {
 		return err
 	}
 	job := *j
-	job.backend, job.release = compiler, func(string) {}
+	job.Backend, job.Release = compiler, func(string) {}
 	var err error
-	if job.config.Directory, job.group, err = b.makePreparation(j); err != nil {
+	if job.Config.Directory, job.Group, err = b.makePreparation(j); err != nil {
 		return err
 	}
-	defer os.RemoveAll(job.config.Directory)
+	defer os.RemoveAll(job.Config.Directory)
 	copied, err := unix.FcntlInt(module.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
-	job.config.Extra = []*os.File{wasm.ExtraSettings: nil, wasm.ExtraModule: os.NewFile(uintptr(copied), "module")}
-	started, err := job.run(ctx)
+	job.Config.Extra = []*os.File{wasm.ExtraSettings: nil, wasm.ExtraModule: os.NewFile(uintptr(copied), "module")}
+	started, err := job.Run(ctx)
 	if err != nil {
 		return err
 	}
-	r := run{
-		directory: job.config.Directory, process: started.Workload, shim: started.Shim, groups: job.groups, group: job.group,
-		release: job.release,
+	r := backend.Run{
+		Directory: job.Config.Directory, Process: started.Workload, Shim: started.Shim, Groups: job.Groups, Group: job.Group,
+		Release: job.Release,
 	}
-	code, reason := r.compiled(ctx, this, b.least)
-	r.shim.Wait(time.Second, nil) // nobody else collects it
-	reapShim(r.shim)
+	code, reason := compiled(ctx, &r, this, b.least)
+	r.Shim.Wait(time.Second, nil) // nobody else collects it
+	backend.ReapShim(r.Shim)
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
@@ -134,15 +135,15 @@ func (b *wasmBackend) compile(ctx context.Context, j *launchJob, module *os.File
 }
 
 // compiled waits for the end of a worker that compiles only, and ends it when it is in the way.
-func (r *run) compiled(ctx context.Context, this *compilation, least time.Duration) (code int, reason string) {
+func compiled(ctx context.Context, r *backend.Run, this *compilation, least time.Duration) (code int, reason string) {
 	// Where the kernel shares processors among sessions, priorities mean nothing to processes of others.
-	writeAutogroup(r.process.PID, shim.NiceMax)
+	writeAutogroup(r.Process.PID, shim.NiceMax)
 	patience, cancel := context.WithTimeout(ctx, compilePatience)
 	defer cancel()
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		r.process.Wait(-1, patience.Done())
+		r.Process.Wait(-1, patience.Done())
 	}()
 	later := time.NewTimer(least)
 	defer later.Stop()
@@ -151,23 +152,23 @@ func (r *run) compiled(ctx context.Context, this *compilation, least time.Durati
 		case <-ended:
 			over = true
 		case <-later.C:
-			raiseSession(r.process.PID, niceLater)
-			r.groupPath().Weigh(weightLater)
+			raiseSession(r.Process.PID, niceLater)
+			r.GroupPath().Weigh(weightLater)
 		case <-hurry:
 			hurry = nil
 			later.Stop()
-			r.groupPath().Weigh(100)
-			if !raiseSession(r.process.PID, 0) { // then the start that waits is faster with a worker of its own
+			r.GroupPath().Weigh(100)
+			if !raiseSession(r.Process.PID, 0) { // then the start that waits is faster with a worker of its own
 				cancel()
 			}
 		}
 	}
-	if r.process.Alive() {
-		r.kill()
-		code, _ = r.settle()
+	if r.Process.Alive() {
+		r.Kill()
+		code, _ = r.Settle()
 		return code, fmt.Sprintf("given up, for a start that needs it or after %v", compilePatience)
 	}
-	return r.settle()
+	return r.Settle()
 }
 
 func writeAutogroup(leader, nice int) {
@@ -181,14 +182,14 @@ func raiseSession(leader, nice int) bool {
 }
 
 // makePreparation makes the directory of a worker that compiles only, and writes down its control group.
-func (b *wasmBackend) makePreparation(j *launchJob) (directory, group string, err error) {
-	name := nonce()
+func (b *Backend) makePreparation(j *backend.Job) (directory, group string, err error) {
+	name := backend.Nonce()
 	directory = filepath.Join(b.directory, preparationsName, name)
-	if err := os.MkdirAll(filepath.Join(directory, shim.DirScratch), directoryMode); err != nil {
+	if err := os.MkdirAll(filepath.Join(directory, shim.DirScratch), backend.DirectoryMode); err != nil {
 		return "", "", err
 	}
 	r := record.Record{}
-	if j.groups != nil {
+	if j.Groups != nil {
 		group = "preparation-" + name
 		r.Set("group", group)
 	}
@@ -199,45 +200,46 @@ func (b *wasmBackend) makePreparation(j *launchJob) (directory, group string, er
 	return directory, group, nil
 }
 
-func (b *moduleCompiler) prepare(_ context.Context, j *launchJob) (*os.File, error) {
+// Prepare implements backend.Backend.
+func (b *moduleCompiler) Prepare(_ context.Context, j *backend.Job) (*os.File, error) {
 	key, err := b.cacheKey(j)
 	if err != nil {
 		return nil, err
 	}
 	settings := &wasm.Settings{
-		Workload: j.key, Digest: fmt.Sprintf("%x", j.spec.ImageDigest), Capabilities: j.spec.Capabilities,
-		Deterministic: j.spec.Deterministic, MemoryPages: policy.WasmMemoryMiB(j.spec) << 20 >> 16,
+		Workload: j.Key, Digest: fmt.Sprintf("%x", j.Spec.ImageDigest), Capabilities: j.Spec.Capabilities,
+		Deterministic: j.Spec.Deterministic, MemoryPages: policy.WasmMemoryMiB(j.Spec) << 20 >> 16,
 		CacheDirectory: b.cache, CacheKey: key, CompileOnly: true,
 	}
-	if canSwitchUser() {
-		j.config.Sandbox = workerWorld(b.user, b.cache)
+	if backend.CanSwitchUser() {
+		j.Config.Sandbox = workerWorld(b.user, b.cache)
 		settings.CacheDirectory = insideCache
 	}
 	file, err := settings.File()
 	if err != nil {
 		return nil, err
 	}
-	j.config.Extra[wasm.ExtraSettings] = file
-	j.config.Nice = shim.NiceMax
-	j.limits = cgroup.Limits{CPUMillicores: j.spec.CPUMillicores, PIDs: j.spec.PidsMax, WeightPercent: weightLeast}
+	j.Config.Extra[wasm.ExtraSettings] = file
+	j.Config.Nice = shim.NiceMax
+	j.Limits = cgroup.Limits{CPUMillicores: j.Spec.CPUMillicores, PIDs: j.Spec.PidsMax, WeightPercent: weightLeast}
 	return b.program(j)
 }
 
-// sweepPreparations ends and removes what a runnerd left that was killed.
-func (s *Supervisor) sweepPreparations() {
-	root := filepath.Join(s.options.Directory, preparationsName)
+// Sweep ends and removes what a runnerd left that was killed.
+func Sweep(state string, groups *cgroup.Manager) {
+	root := filepath.Join(state, preparationsName)
 	for _, found := range shim.FindAll(root) {
 		_ = found.Workload.Signal(unix.SIGKILL) // there is nothing that it should end in peace
-		stopOrphan(found)
+		backend.StopOrphan(found)
 	}
 	entries, _ := os.ReadDir(root)
 	for _, entry := range entries {
 		directory := filepath.Join(root, entry.Name())
 		r, err := record.Load(filepath.Join(directory, filePreparation))
 		group := r.Get("group")
-		if err == nil && s.options.Groups != nil && group != "" && filepath.Base(group) == group {
-			killGroup(s.options.Groups.Path(group))
-			if err := s.options.Groups.Remove(group); err != nil {
+		if err == nil && groups != nil && group != "" && filepath.Base(group) == group {
+			backend.KillGroup(groups.Path(group))
+			if err := groups.Remove(group); err != nil {
 				slog.Warn("cannot clean up", "directory", directory, "error", err)
 				continue
 			}

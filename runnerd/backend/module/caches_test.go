@@ -1,4 +1,4 @@
-package runnerd
+package module
 
 import (
 	"fmt"
@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/wasm"
 )
 
@@ -42,7 +43,7 @@ func newCaches(t *testing.T) *compileCaches {
 func TestStandby_ACacheIsFilledFromAnother(t *testing.T) {
 	c := newCaches(t)
 	digest, older := [32]byte{1}, [32]byte{2}
-	id := InstanceID{KeyHash: 7, Slot: 3}
+	id := backend.InstanceID{KeyHash: 7, Slot: 3}
 	own := cacheOf(filepath.Dir(c.root), id)
 	cacheWith(t, c, "0000000000000007-3", older, "of the last version")
 	cacheWith(t, c, "0000000000000008-3", digest, "of another workload")

@@ -1,4 +1,5 @@
-package runnerd
+// Package oci runs containers: it assembles the root file system, network, volumes and sandbox configuration.
+package oci
 
 import (
 	"context"
@@ -10,7 +11,10 @@ import (
 	"path/filepath"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"colloid.net/internal/safepath"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/podnet"
 	"colloid.net/runnerd/record"
@@ -45,14 +49,8 @@ type Network interface {
 	Close()
 }
 
-// fetcher is a backend with work before the launch that may take minutes and holds no place among the
-// launches meanwhile.
-type fetcher interface {
-	fetch(ctx context.Context, job *launchJob, progress func(string)) error
-}
-
-// ociBackend runs containers.
-type ociBackend struct {
+// Backend runs containers.
+type Backend struct {
 	directory string // of the supervisor
 	owners    safepath.Users
 	images    Images // nil = none can be run
@@ -61,10 +59,21 @@ type ociBackend struct {
 	idsErr    error
 }
 
-func newOCIBackend(options *Options, images Images) *ociBackend {
-	b := &ociBackend{directory: options.Directory, owners: options.Owners, images: images, network: options.Network}
-	b.ids, b.idsErr = sandbox.OpenAllocator(filepath.Join(options.Directory, "ids"))
+// New returns a backend that keeps its state in directory. With nil images it denies every container.
+func New(directory string, owners safepath.Users, images Images, network Network) *Backend {
+	b := &Backend{directory: directory, owners: owners, images: images, network: network}
+	b.ids, b.idsErr = sandbox.OpenAllocator(filepath.Join(directory, "ids"))
 	return b
+}
+
+// StopSignal returns the signal that stops the container in directory. The built-in runtime translates SIGTERM
+// into the container's stop signal; an external runtime does not.
+func StopSignal(directory string) unix.Signal {
+	r, err := record.Load(filepath.Join(directory, fileContainer))
+	if err == nil && r.Get("runtime") != "" && r.Int("stop") > 0 {
+		return unix.Signal(r.Int("stop"))
+	}
+	return unix.SIGTERM
 }
 
 // fileContainer in an instance's directory says what release has to undo.
@@ -73,43 +82,32 @@ const fileContainer = "container"
 // unmountPatience bounds how long taking a root away may take.
 const unmountPatience = 30 * time.Second
 
-// fetch makes the image be here.
-func (b *ociBackend) fetch(ctx context.Context, j *launchJob, progress func(string)) error {
+// Fetch makes the image be here.
+func (b *Backend) Fetch(ctx context.Context, j *backend.Job, progress func(string)) error {
 	if b.images == nil {
-		return denial{errors.New("this runnerd cannot run containers: it does not run as root")}
+		return backend.Denial{Err: errors.New("this runnerd cannot run containers: it does not run as root")}
 	}
-	config, err := b.images.Ensure(ctx, j.spec.Image, j.spec.ImageDigest, sayProgress(progress))
+	config, err := b.images.Ensure(ctx, j.Spec.Image, j.Spec.ImageDigest, backend.ReportProgress(progress))
 	var refused *image.Refusal
 	if errors.As(err, &refused) {
-		return denial{refused}
+		return backend.Denial{Err: refused}
 	}
 	if err != nil {
 		return err
 	}
-	j.image = config
+	j.Image = config
 	return nil
 }
 
-// sayProgress makes the progress of a pull a reason, once a second, and at once where it begins or ends to wait.
-func sayProgress(progress func(string)) func(image.Progress) {
-	var said time.Time
-	queued := false
-	return func(p image.Progress) {
-		if now := time.Now(); now.Sub(said) >= time.Second || p.Queued != queued {
-			said, queued = now, p.Queued
-			progress(p.String())
-		}
-	}
-}
-
-func (b *ociBackend) prepare(ctx context.Context, j *launchJob) (*os.File, error) {
+// Prepare implements backend.Backend.
+func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error) {
 	if b.idsErr != nil {
-		return nil, denial{b.idsErr}
+		return nil, backend.Denial{Err: b.idsErr}
 	}
 	if entrypoint, arguments := programOf(j); len(entrypoint)+len(arguments) == 0 {
-		return nil, denial{errors.New("the image names no program to run, and neither does the workload: give it a command")}
+		return nil, backend.Denial{Err: errors.New("the image names no program to run, and neither does the workload: give it a command")}
 	}
-	base, err := b.ids.Take(j.id.String())
+	base, err := b.ids.Take(j.ID.String())
 	if err != nil {
 		return nil, err
 	}
@@ -117,14 +115,14 @@ func (b *ociBackend) prepare(ctx context.Context, j *launchJob) (*os.File, error
 	if err != nil {
 		return nil, err
 	}
-	if err := b.release(j.config.Directory); err != nil {
+	if err := b.Release(j.Config.Directory); err != nil {
 		return nil, err
 	}
 	r := record.Record{}
-	r.Set("id", j.id.String())
+	r.Set("id", j.ID.String())
 	r.Set("runtime", runtime)
-	r.SetInt("stop", int64(sandbox.SignalNumber(j.image.StopSignal)))
-	if err := record.Keep(filepath.Join(j.config.Directory, fileContainer), r); err != nil {
+	r.SetInt("stop", int64(sandbox.SignalNumber(j.Image.StopSignal)))
+	if err := record.Keep(filepath.Join(j.Config.Directory, fileContainer), r); err != nil {
 		return nil, err
 	}
 	// The root and the network have nothing to do with each other.
@@ -135,8 +133,8 @@ func (b *ociBackend) prepare(ctx context.Context, j *launchJob) (*os.File, error
 		lease, err = b.join(ctx, j)
 		joined <- err
 	}()
-	rootfs, err := b.images.Mount(ctx, j.id.String(), j.spec.ImageDigest,
-		image.IDRange{Base: base, Count: sandbox.IDCount}, j.spec.DiskMiB)
+	rootfs, err := b.images.Mount(ctx, j.ID.String(), j.Spec.ImageDigest,
+		image.IDRange{Base: base, Count: sandbox.IDCount}, j.Spec.DiskMiB)
 	if err := errors.Join(err, <-joined); err != nil {
 		return nil, err
 	}
@@ -144,45 +142,46 @@ func (b *ociBackend) prepare(ctx context.Context, j *launchJob) (*os.File, error
 	if err != nil {
 		return nil, err
 	}
-	j.describe(rootfs, base, lease, mounts)
-	j.config.Runtime = runtime
+	describe(j, rootfs, base, lease, mounts)
+	j.Config.Runtime = runtime
 	return nil, nil
 }
 
 // join gives a container its network.
-func (b *ociBackend) join(ctx context.Context, j *launchJob) (podnet.Lease, error) {
-	settings := j.permit.Containers.Network
+func (b *Backend) join(ctx context.Context, j *backend.Job) (podnet.Lease, error) {
+	settings := j.Permit.Containers.Network
 	if settings.None || b.network == nil {
 		return podnet.Lease{}, nil
 	}
-	lease, err := b.network.Prepare(ctx, j.id.String(),
-		podnet.Request{Settings: settings, Cell: j.cell, Ports: j.spec.Ports})
+	lease, err := b.network.Prepare(ctx, j.ID.String(),
+		podnet.Request{Settings: settings, Cell: j.Cell, Ports: j.Spec.Ports})
 	var refused *podnet.Refusal
 	if errors.As(err, &refused) {
-		return lease, denial{refused}
+		return lease, backend.Denial{Err: refused}
 	}
 	if err != nil {
 		return lease, fmt.Errorf("prepare the network: %w", err)
 	}
-	j.address, j.addressIPv6 = lease.IPv4, lease.IPv6
+	j.Address, j.AddressIPv6 = lease.IPv4, lease.IPv6
 	return lease, nil
 }
 
 // runtime is the external runtime of the policy, checked like every binary of the host that is run.
-func (b *ociBackend) runtime(j *launchJob) (string, error) {
-	path := j.permit.Containers.Runtime
+func (b *Backend) runtime(j *backend.Job) (string, error) {
+	path := j.Permit.Containers.Runtime
 	if path == "" {
 		return "", nil
 	}
 	file, resolved, err := b.owners.OpenFile(path)
 	if err != nil {
-		return "", denial{fmt.Errorf("the runtime %s may not run: %w", path, err)}
+		return "", backend.Denial{Err: fmt.Errorf("the runtime %s may not run: %w", path, err)}
 	}
 	file.Close()
 	return resolved, nil
 }
 
-func (b *ociBackend) release(directory string) error {
+// Release removes the root file system and network of the instance in directory. It is idempotent.
+func (b *Backend) Release(directory string) error {
 	path := filepath.Join(directory, fileContainer)
 	r, err := record.Load(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -192,7 +191,7 @@ func (b *ociBackend) release(directory string) error {
 	if err == nil && r.Get("id") != "" {
 		name = r.Get("id")
 	}
-	if _, ok := parseInstanceID(name); !ok {
+	if _, ok := backend.ParseInstanceID(name); !ok {
 		return fmt.Errorf("%s is no record of a container", path)
 	}
 	if runtime := r.Get("runtime"); runtime != "" {
@@ -216,8 +215,8 @@ func (b *ociBackend) release(directory string) error {
 	return nil
 }
 
-// forget gives the ids of an instance back that does not exist any more, unless files of it are left.
-func (b *ociBackend) forget(id InstanceID, directory string) error {
+// Forget gives the ids of an instance back that does not exist any more, unless files of it are left.
+func (b *Backend) Forget(id backend.InstanceID, directory string) error {
 	if b.ids == nil {
 		return nil
 	}
@@ -227,17 +226,36 @@ func (b *ociBackend) forget(id InstanceID, directory string) error {
 	return b.ids.Return(id.String())
 }
 
-// exec leaves finding the program and entering to the init of the sandbox.
-func (b *ociBackend) exec(j *launchJob, arguments []string) (*shim.Config, *os.File, error) {
-	r, err := record.Load(filepath.Join(j.config.Directory, fileContainer))
+// Exec leaves finding the program and entering to the init of the sandbox.
+func (b *Backend) Exec(j *backend.Job, arguments []string) (*shim.Config, *os.File, error) {
+	r, err := record.Load(filepath.Join(j.Config.Directory, fileContainer))
 	if err != nil {
 		return nil, nil, err
 	}
-	j.config.Runtime, j.config.Name = r.Get("runtime"), j.id.String()
-	j.config.Arguments, j.config.Sandbox = arguments, &sandbox.Config{}
-	text, err := record.Load(filepath.Join(j.config.Directory, fileVariables))
+	j.Config.Runtime, j.Config.Name = r.Get("runtime"), j.ID.String()
+	j.Config.Arguments, j.Config.Sandbox = arguments, &sandbox.Config{}
+	text, err := record.Load(filepath.Join(j.Config.Directory, fileVariables))
 	if err == nil {
-		j.config.Environment = text["variable"]
+		j.Config.Environment = text["variable"]
 	}
-	return &j.config, nil, nil
+	return &j.Config, nil, nil
+}
+
+// Prefetch makes the image be here, unpacked.
+func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, _ []backend.InstanceID) (err error) {
+	if b.images == nil {
+		return errors.New("this runnerd cannot run containers: it does not run as root")
+	}
+	images, can := b.images.(interface {
+		EnsureAhead(ctx context.Context, reference string, digest [32]byte) error
+	})
+	if can {
+		err = images.EnsureAhead(ctx, j.Spec.Image, j.Spec.ImageDigest)
+	} else {
+		_, err = b.images.Ensure(ctx, j.Spec.Image, j.Spec.ImageDigest, nil)
+	}
+	if err != nil {
+		err = fmt.Errorf("pull %.200s@sha256:%.6x...: %w", j.Spec.Image, j.Spec.ImageDigest, err)
+	}
+	return err
 }

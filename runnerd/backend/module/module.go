@@ -1,7 +1,7 @@
-package runnerd
+// Package module runs WebAssembly modules in worker processes and manages their compilation caches.
+package module
 
 import (
-	"cmp"
 	"context"
 	"crypto/hmac"
 	"crypto/rand"
@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/safepath"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
@@ -29,24 +30,23 @@ import (
 )
 
 const (
-	wasmCacheName   = "wasm-cache"
-	wasmKeyName     = "wasm-cache.key"
-	volumesName     = "volumes"
-	fileInvoke      = "invoke" // the worker's listening socket, in the instance's directory
-	wasmCacheMax    = 1 << 30  // bytes of all workloads together
-	wasmEngineMiB   = 96       // beside the module's own memory
-	wasmUserFirst   = 0x70000000
-	wasmUserBits    = 26
-	insideCache     = "/cache"
-	insideVolumes   = "/volumes/"
-	reasonTailBytes = 16 << 10
+	wasmCacheName = "wasm-cache"
+	wasmKeyName   = "wasm-cache.key"
+	volumesName   = "volumes"
+	fileInvoke    = "invoke" // the worker's listening socket, in the instance's directory
+	wasmCacheMax  = 1 << 30  // bytes of all workloads together
+	wasmEngineMiB = 96       // beside the module's own memory
+	wasmUserFirst = 0x70000000
+	wasmUserBits  = 26
+	insideCache   = "/cache"
+	insideVolumes = "/volumes/"
 )
 
-// wasmBackend runs modules, each in a worker process of its own (F142): this binary again, in a sandbox
+// Backend runs modules, each in a worker process of its own (F142): this binary again, in a sandbox
 // without network, of which it sees nothing but its cache and its volumes. The module comes as an open
 // descriptor. Without root there is no sandbox: then the worker's own filter of system calls is what
 // confines it, and it may have no volumes.
-type wasmBackend struct {
+type Backend struct {
 	owners    safepath.Users
 	directory string
 	worker    string // the binary that the worker is
@@ -60,62 +60,63 @@ type Modules interface {
 	Module(ctx context.Context, reference string, digest [32]byte, progress func(image.Progress)) (*os.File, error)
 }
 
-func newWasmBackend(options *Options, images Images) *wasmBackend {
-	b := &wasmBackend{owners: options.Owners, directory: options.Directory, worker: options.Worker, least: options.Timing.AheadLeast,
-		caches: newCompileCaches(filepath.Join(options.Directory, wasmCacheName))}
-	b.modules, _ = images.(Modules)
-	return b
+// New returns a backend that keeps its state in directory. worker is the worker binary, or empty for this one.
+// Precompilation runs at the lowest priority for the duration least.
+func New(directory string, owners safepath.Users, modules Modules, worker string, least time.Duration) *Backend {
+	return &Backend{owners: owners, directory: directory, modules: modules, worker: worker, least: least,
+		caches: newCompileCaches(filepath.Join(directory, wasmCacheName))}
 }
 
-// fetch makes the module be here. It takes no place among the launches: a server that sends it slowly would hold up
+// Fetch makes the module be here. It takes no place among the launches: a server that sends it slowly would hold up
 // those of all other workloads.
-func (b *wasmBackend) fetch(ctx context.Context, j *launchJob, progress func(string)) error {
-	if address, err := url.Parse(j.spec.Image); err == nil && address.Scheme != "file" { // prepare opens files
-		module, err := b.openModule(ctx, j, sayProgress(progress))
+func (b *Backend) Fetch(ctx context.Context, j *backend.Job, progress func(string)) error {
+	if address, err := url.Parse(j.Spec.Image); err == nil && address.Scheme != "file" { // prepare opens files
+		module, err := b.openModule(ctx, j, backend.ReportProgress(progress))
 		if err != nil {
 			return err
 		}
 		module.Close()
 	}
-	b.caches.await(ctx, j.id, j.spec.ImageDigest, progress)
+	b.caches.await(ctx, j.ID, j.Spec.ImageDigest, progress)
 	return ctx.Err()
 }
 
-func (b *wasmBackend) prepare(ctx context.Context, j *launchJob) (*os.File, error) {
+// Prepare implements backend.Backend.
+func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error) {
 	module, err := b.openModule(ctx, j, nil)
 	if err != nil {
 		return nil, err
 	}
-	j.config.Extra = append(j.config.Extra, module) // wasm.ExtraModule, once the settings stand before it
+	j.Config.Extra = append(j.Config.Extra, module) // wasm.ExtraModule, once the settings stand before it
 	settings := &wasm.Settings{
-		Workload: j.key, Digest: fmt.Sprintf("%x", j.spec.ImageDigest), Capabilities: j.spec.Capabilities,
-		Deterministic: j.spec.Deterministic, MemoryPages: policy.WasmMemoryMiB(j.spec) << 20 >> 16,
-		Arguments: j.spec.Arguments, Environment: moduleEnvironment(j.config.Environment),
+		Workload: j.Key, Digest: fmt.Sprintf("%x", j.Spec.ImageDigest), Capabilities: j.Spec.Capabilities,
+		Deterministic: j.Spec.Deterministic, MemoryPages: policy.WasmMemoryMiB(j.Spec) << 20 >> 16,
+		Arguments: j.Spec.Arguments, Environment: moduleEnvironment(j.Config.Environment),
 	}
 	if err := b.places(j, settings); err != nil {
 		return nil, err
 	}
-	listener, err := listenWorker(j.config.Directory)
+	listener, err := listenWorker(j.Config.Directory)
 	if err != nil {
 		return nil, err
 	}
-	j.config.Extra = append(j.config.Extra, listener)
+	j.Config.Extra = append(j.Config.Extra, listener)
 	file, err := settings.File()
 	if err != nil {
 		return nil, err
 	}
-	j.config.Extra = []*os.File{wasm.ExtraSettings: file, wasm.ExtraModule: module, wasm.ExtraListener: listener}
+	j.Config.Extra = []*os.File{wasm.ExtraSettings: file, wasm.ExtraModule: module, wasm.ExtraListener: listener}
 	return b.program(j)
 }
 
 // program completes a job with the worker's program and limits.
-func (b *wasmBackend) program(j *launchJob) (*os.File, error) {
-	j.config.Arguments = []string{"runnerd", wasm.Argument}
+func (b *Backend) program(j *backend.Job) (*os.File, error) {
+	j.Config.Arguments = []string{"runnerd", wasm.Argument}
 	// With one processor of the runtime, what waits in the kernel for an invocation had it taken away after 20 us and had
 	// to wait for it afterwards, as a rule; a second one makes a short call faster by 10 to 30 us.
-	j.config.Environment = []string{"GOMAXPROCS=2", "GOGC=50", "GOTRACEBACK=none",
+	j.Config.Environment = []string{"GOMAXPROCS=2", "GOGC=50", "GOTRACEBACK=none",
 		fmt.Sprintf("GOMEMLIMIT=%dMiB", wasmEngineMiB*3/4)}
-	j.limits.MemoryMiB = policy.WasmMemoryMiB(j.spec) + wasmEngineMiB
+	j.Limits.MemoryMiB = policy.WasmMemoryMiB(j.Spec) + wasmEngineMiB
 	worker := b.worker
 	if worker == "" {
 		worker = "/proc/self/exe"
@@ -140,24 +141,24 @@ func moduleEnvironment(environment []string) []string {
 
 // openModule opens the module and checks the digest of what it opened. What is wrong with a file stays
 // wrong; fetching is tried again.
-func (b *wasmBackend) openModule(ctx context.Context, j *launchJob, progress func(image.Progress)) (*os.File, error) {
-	address, err := url.Parse(j.spec.Image)
+func (b *Backend) openModule(ctx context.Context, j *backend.Job, progress func(image.Progress)) (*os.File, error) {
+	address, err := url.Parse(j.Spec.Image)
 	if err != nil {
-		return nil, denial{fmt.Errorf("module %s is no URL", quoteKey(j.spec.Image))}
+		return nil, backend.Denial{Err: fmt.Errorf("module %.100q is no URL", j.Spec.Image)}
 	}
 	if address.Scheme != "file" {
 		if b.modules == nil {
-			return nil, denial{fmt.Errorf("this runnerd cannot fetch %s: use a file URL", quoteKey(j.spec.Image))}
+			return nil, backend.Denial{Err: fmt.Errorf("this runnerd cannot fetch %.100q: use a file URL", j.Spec.Image)}
 		}
-		return b.modules.Module(ctx, j.spec.Image, j.spec.ImageDigest, progress)
+		return b.modules.Module(ctx, j.Spec.Image, j.Spec.ImageDigest, progress)
 	}
 	file, path, err := b.owners.OpenFile(address.Path)
 	if err != nil {
-		return nil, denial{fmt.Errorf("%s may not run: %w", address.Path, err)}
+		return nil, backend.Denial{Err: fmt.Errorf("%s may not run: %w", address.Path, err)}
 	}
-	if err := checkModule(file, path, j.spec.ImageDigest); err != nil {
+	if err := checkModule(file, path, j.Spec.ImageDigest); err != nil {
 		file.Close()
-		return nil, denial{err}
+		return nil, backend.Denial{Err: err}
 	}
 	return file, nil
 }
@@ -178,19 +179,19 @@ func checkModule(file *os.File, path string, wanted [32]byte) error {
 
 // wasmUser is the id outside of a replica's worker: the same at each start, so that it owns its volumes
 // again. The range lies above those that distributions give to people and containers.
-func wasmUser(id InstanceID) uint32 {
+func wasmUser(id backend.InstanceID) uint32 {
 	hash := (id.KeyHash ^ uint64(id.Slot)) * 0x9E3779B97F4A7C15
 	return wasmUserFirst + uint32(hash>>(64-wasmUserBits))
 }
 
 // places makes the directories of the worker and, with root, its sandbox.
-func (b *wasmBackend) places(j *launchJob, settings *wasm.Settings) error {
-	uid, confined := wasmUser(j.id), canSwitchUser()
+func (b *Backend) places(j *backend.Job, settings *wasm.Settings) error {
+	uid, confined := wasmUser(j.ID), backend.CanSwitchUser()
 	key, err := b.cacheKey(j)
 	if err != nil {
 		return err
 	}
-	own := cacheOf(b.directory, j.id)
+	own := cacheOf(b.directory, j.ID)
 	b.caches.prune(func(path string) bool { return path == own })
 	if err := ownDirectory(own, uid, confined); err != nil {
 		return err
@@ -199,18 +200,18 @@ func (b *wasmBackend) places(j *launchJob, settings *wasm.Settings) error {
 	if err := os.RemoveAll(filepath.Join(own, wasm.LoadedMark)); err != nil {
 		return err
 	}
-	b.caches.fill(own, j.id.KeyHash, j.spec.ImageDigest, cacheOwner{uid, confined})
+	b.caches.fill(own, j.ID.KeyHash, j.Spec.ImageDigest, cacheOwner{uid, confined})
 	settings.CacheDirectory, settings.CacheKey = own, key
 	if !confined {
-		if len(j.spec.Volumes) > 0 {
-			return denial{errors.New("modules have no volumes where runnerd runs without root")}
+		if len(j.Spec.Volumes) > 0 {
+			return backend.Denial{Err: errors.New("modules have no volumes where runnerd runs without root")}
 		}
 		return nil
 	}
 	world := workerWorld(uid, own)
 	settings.CacheDirectory = insideCache
-	for n, volume := range j.spec.Volumes {
-		place := filepath.Join(b.directory, volumesName, j.key, strconv.Itoa(int(j.id.Slot)), volume.Name)
+	for n, volume := range j.Spec.Volumes {
+		place := filepath.Join(b.directory, volumesName, j.Key, strconv.Itoa(int(j.ID.Slot)), volume.Name)
 		if err := ownDirectory(place, uid, true); err != nil {
 			return err
 		}
@@ -218,7 +219,7 @@ func (b *wasmBackend) places(j *launchJob, settings *wasm.Settings) error {
 		world.Mounts = append(world.Mounts, sandbox.Mount{Source: place, Target: inside})
 		settings.Volumes = append(settings.Volumes, wasm.Volume{Directory: inside, Mount: volume.MountPath})
 	}
-	j.config.Sandbox = world
+	j.Config.Sandbox = world
 	return nil
 }
 
@@ -230,18 +231,18 @@ func workerWorld(uid uint32, cache string) *sandbox.Config {
 	}
 }
 
-// moduleLoaded tells whether a worker has compiled its module, which takes a second or more for a large one: until
+// Loaded tells whether a worker has compiled its module, which takes a second or more for a large one: until
 // then it takes no invocations. One that cannot leave its mark, on a full disk, counts when it would have given up.
-func moduleLoaded(cache string, worker procfs.Process) func() bool {
+func Loaded(directory string, id backend.InstanceID, worker procfs.Process) func() bool {
 	return func() bool {
-		_, err := os.Lstat(filepath.Join(cache, wasm.LoadedMark))
+		_, err := os.Lstat(filepath.Join(cacheOf(directory, id), wasm.LoadedMark))
 		return err == nil || worker.Age() > wasm.LoadPatience
 	}
 }
 
 // ownDirectory makes a directory that belongs to the worker alone.
 func ownDirectory(path string, uid uint32, chown bool) error {
-	if err := os.MkdirAll(filepath.Dir(path), directoryMode); err != nil {
+	if err := os.MkdirAll(filepath.Dir(path), backend.DirectoryMode); err != nil {
 		return err
 	}
 	if err := os.Mkdir(path, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
@@ -255,7 +256,7 @@ func ownDirectory(path string, uid uint32, chown bool) error {
 
 // cacheKey is the key of the codes over a workload's cache: other workloads have others, and so has
 // another module.
-func (b *wasmBackend) cacheKey(j *launchJob) ([]byte, error) {
+func (b *Backend) cacheKey(j *backend.Job) ([]byte, error) {
 	path := filepath.Join(b.directory, wasmKeyName)
 	master, err := os.ReadFile(path)
 	if err != nil || len(master) != sha256.Size {
@@ -266,7 +267,7 @@ func (b *wasmBackend) cacheKey(j *launchJob) ([]byte, error) {
 		}
 	}
 	code := hmac.New(sha256.New, master)
-	fmt.Fprintf(code, "%s\x00%x", j.key, j.spec.ImageDigest)
+	fmt.Fprintf(code, "%s\x00%x", j.Key, j.Spec.ImageDigest)
 	return code.Sum(nil), nil
 }
 
@@ -313,8 +314,8 @@ func listenWorker(directory string) (*os.File, error) {
 	return socket, nil
 }
 
-// connectWorker makes a new connection to a running worker.
-func connectWorker(directory string) (*os.File, error) {
+// Connect makes a new connection to a running worker.
+func Connect(directory string) (*os.File, error) {
 	address, parent, err := workerAddress(directory)
 	if err != nil {
 		return nil, err
@@ -333,38 +334,7 @@ func connectWorker(directory string) (*os.File, error) {
 	return socket, nil
 }
 
-func (b *wasmBackend) release(string) error { return nil }
-
-func (b *wasmBackend) exec(*launchJob, []string) (*shim.Config, *os.File, error) {
+// Exec implements backend.Backend.
+func (b *Backend) Exec(*backend.Job, []string) (*shim.Config, *os.File, error) {
 	return nil, nil, errors.New("a module has no programs to execute")
-}
-
-// wasmReason finds what a worker said last about why it ends. The module may have written such a line
-// itself: it is shown to people and decides nothing.
-func wasmReason(directory, otherwise string) string {
-	file, err := os.OpenFile(filepath.Join(directory, shim.FileLog), os.O_RDONLY|unix.O_NOFOLLOW, 0)
-	if err != nil {
-		return otherwise
-	}
-	defer file.Close()
-	info, err := file.Stat()
-	if err != nil {
-		return otherwise
-	}
-	tail, err := io.ReadAll(io.NewSectionReader(file, max(0, info.Size()-reasonTailBytes), reasonTailBytes))
-	if err != nil {
-		return otherwise
-	}
-	return cmp.Or(parseReason(string(tail)), otherwise)
-}
-
-// parseReason gives the last line that is a reason, "" if there is none.
-func parseReason(tail string) string {
-	lines := strings.Split(tail, "\n")
-	for n := len(lines) - 1; n >= 0; n-- {
-		if reason, found := strings.CutPrefix(lines[n], wasm.ReasonPrefix); found && reason != "" {
-			return reason
-		}
-	}
-	return ""
 }

@@ -1,0 +1,40 @@
+// Package backend defines what runnerd's supervisor shares with the runtime classes in the packages below: a Job
+// describes one launch, a Backend completes it, and a Run is the handle to the resulting processes.
+package backend
+
+import (
+	"context"
+	"os"
+	"time"
+
+	"colloid.net/runnerd/shim"
+)
+
+// Backend prepares the program that a shim executes. Its methods are called concurrently for different instances.
+type Backend interface {
+	// Fetch downloads what the job needs. It may take minutes, so it does not occupy a launch slot.
+	Fetch(ctx context.Context, job *Job, progress func(string)) error
+	// Prefetch downloads and compiles at low priority. It must not evict anything that the instances here use.
+	Prefetch(ctx context.Context, job *Job, here []InstanceID) error
+	// Prepare completes job.Config and returns the binary to execute, or nil if the sandbox looks it up. It records
+	// host resources in the instance's directory before it creates them.
+	Prepare(ctx context.Context, job *Job) (*os.File, error)
+	// Exec configures an additional process in a running instance.
+	Exec(job *Job, arguments []string) (*shim.Config, *os.File, error)
+}
+
+// Denial is a launch error that retrying on this host cannot fix.
+type Denial struct{ Err error }
+
+func (d Denial) Error() string { return d.Err.Error() }
+
+const (
+	// DefaultPath is the PATH of a workload that sets none.
+	DefaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+	// DirectoryMode lets workloads traverse runnerd's directories but not list them.
+	DirectoryMode = 0o711
+
+	// shimPatience is how long a shim may clean up after its workload before it is killed.
+	shimPatience    = 10 * time.Second
+	reasonTailBytes = 16 << 10
+)

@@ -1,0 +1,148 @@
+package backend
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/cgroup"
+	"colloid.net/runnerd/image"
+	"colloid.net/runnerd/policy"
+	"colloid.net/runnerd/procfs"
+	"colloid.net/runnerd/shim"
+	"colloid.net/workload"
+)
+
+// Job is one launch, or one further process in a running instance, on a goroutine of its own. It
+// holds copies: nothing in it is shared with the supervisor's goroutine but what never changes.
+type Job struct {
+	Backend Backend
+	Release func(directory string)
+	ID      InstanceID
+	Key     string
+	Spec    *workload.Spec
+	Permit  policy.Permit
+	Groups  *cgroup.Manager
+	Group   string
+	Limits  cgroup.Limits
+	Files   []workload.File // of its environment
+	Secrets []string        // its variables, which no file may hold
+	Image   image.Config    // of a container, after fetch
+	Cell    uint64
+	// Its own addresses, after prepare; invalid = it has the cell's.
+	Address, AddressIPv6 netip.Addr
+	Config               shim.Config // completed by the backend
+	// Operator says that an operator wants a further process, not a health check.
+	Operator bool
+}
+
+// Run launches once. A failure leaves nothing behind.
+func (j *Job) Run(ctx context.Context) (shim.Started, error) {
+	binary, err := j.Backend.Prepare(ctx, j)
+	if err != nil {
+		return shim.Started{}, j.giveUp(err)
+	}
+	if binary != nil {
+		defer binary.Close()
+	}
+	if j.Groups != nil {
+		if j.Config.Cgroup, err = j.Groups.Create(j.Group, j.Limits); err != nil {
+			return shim.Started{}, j.giveUp(err)
+		}
+	}
+	started, err := shim.Launch(&j.Config, binary)
+	j.closeExtra()
+	if err != nil {
+		j.abandon(started.Shim)
+	}
+	return started, err
+}
+
+// giveUp cleans up behind a launch that did not come to its shim.
+func (j *Job) giveUp(err error) error {
+	j.closeExtra()
+	j.Release(j.Config.Directory)
+	return err
+}
+
+// closeExtra closes what the workload inherits and has, or will never have.
+func (j *Job) closeExtra() {
+	for _, file := range j.Config.Extra {
+		file.Close()
+	}
+	j.Config.Extra = nil
+}
+
+// abandon makes sure that nothing of a failed launch runs.
+func (j *Job) abandon(launched procfs.Process) {
+	_ = launched.Signal(unix.SIGKILL)
+	launched.Wait(time.Second, nil)
+	r := Run{
+		Directory: j.Config.Directory, Shim: launched, Groups: j.Groups, Group: j.Group, Release: j.Release,
+		Process: LoadProcess(filepath.Join(j.Config.Directory, shim.FileRun)),
+	}
+	ReapShim(launched)
+	r.clean()
+}
+
+// Nonce returns 16 random hexadecimal digits.
+func Nonce() string {
+	var bytes [8]byte
+	_, _ = rand.Read(bytes[:]) // never fails
+	return hex.EncodeToString(bytes[:])
+}
+
+// CanSwitchUser reports whether runnerd runs as root.
+func CanSwitchUser() bool { return os.Geteuid() == 0 }
+
+// ReportProgress makes the progress of a pull a reason, once a second, and at once where it begins or ends to wait.
+func ReportProgress(progress func(string)) func(image.Progress) {
+	var said time.Time
+	queued := false
+	return func(p image.Progress) {
+		if now := time.Now(); now.Sub(said) >= time.Second || p.Queued != queued {
+			said, queued = now, p.Queued
+			progress(p.String())
+		}
+	}
+}
+
+// InstanceID names an instance on this host (F74). It is comparable.
+type InstanceID struct {
+	KeyHash uint64
+	Slot    uint16
+	Digest  uint64
+}
+
+// String is the name of the instance's directory.
+func (id InstanceID) String() string {
+	return fmt.Sprintf("%016x-%d-%016x", id.KeyHash, id.Slot, id.Digest)
+}
+
+// ParseInstanceID accepts exactly what String prints.
+func ParseInstanceID(name string) (InstanceID, bool) {
+	parts := strings.Split(name, "-")
+	if len(parts) != 3 {
+		return InstanceID{}, false
+	}
+	keyHash, err1 := strconv.ParseUint(parts[0], 16, 64)
+	slot, err2 := strconv.ParseUint(parts[1], 10, 16)
+	digest, err3 := strconv.ParseUint(parts[2], 16, 64)
+	id := InstanceID{keyHash, uint16(slot), digest}
+	return id, err1 == nil && err2 == nil && err3 == nil && id.String() == name
+}
+
+// Message returns the protobuf form of id.
+func (id InstanceID) Message() *runnerpb.InstanceID {
+	return &runnerpb.InstanceID{KeyHash: id.KeyHash, Slot: uint32(id.Slot), Digest: id.Digest}
+}

@@ -1,0 +1,219 @@
+package backend
+
+import (
+	"cmp"
+	"io"
+	"math"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/runnerd/cgroup"
+	"colloid.net/runnerd/procfs"
+	"colloid.net/runnerd/record"
+	"colloid.net/runnerd/shim"
+	"colloid.net/runnerd/wasm"
+)
+
+// Run is the copy of an instance that its goroutines work on.
+type Run struct {
+	Directory  string
+	Process    procfs.Process
+	Shim       procfs.Process
+	Groups     *cgroup.Manager
+	Group      string
+	Release    func(directory string) // undoes what the backend made on the host
+	StopSignal unix.Signal            // asks the workload to exit
+	OOMKills   uint32                 // of the group when it was removed
+}
+
+// GroupPath returns the cgroup of the run, or nil.
+func (r *Run) GroupPath() cgroup.Group {
+	if r.Groups == nil || r.Group == "" {
+		return nil
+	}
+	return r.Groups.Path(r.Group)
+}
+
+// Settle waits until the shim has cleaned up behind an ended workload, and reads the exit status.
+func (r *Run) Settle() (code int, reason string) {
+	for deadline := time.Now().Add(shimPatience); shim.Locked(r.Directory); time.Sleep(5 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			if now := LoadProcess(filepath.Join(r.Directory, shim.FileShim)); now.PID != 0 {
+				_ = now.Signal(unix.SIGKILL)
+			}
+			break
+		}
+	}
+	ReapShim(r.Shim)
+	r.clean()
+	return ReadExit(r.Directory, r.Process)
+}
+
+// clean kills what is left of the workload's processes and removes its control group.
+func (r *Run) clean() {
+	if group := r.GroupPath(); len(group) > 0 {
+		KillGroup(group)
+	}
+	if r.Process.PID > 0 {
+		tree := procfs.Tree{Session: r.Process.PID, Root: r.Process, Adopter: r.Shim, Keep: r.Shim.PID}
+		tree.Kill()
+	}
+	if r.Groups != nil && r.Group != "" {
+		r.OOMKills = max(r.OOMKills, r.GroupPath().OOMKills())
+		_ = r.Groups.Remove(r.Group)
+	}
+	r.Release(r.Directory)
+}
+
+// KillGroup ends all processes of a control group.
+func KillGroup(group cgroup.Group) {
+	if group.Kill() {
+		return
+	}
+	// Before Linux 5.14, and with version 1 alone: nobody forks while they are killed one by one.
+	_ = group.Freeze()
+	defer func() { _ = group.Thaw() }()
+	for _, pid := range group.Members() {
+		if p, err := procfs.Find(pid); err == nil {
+			_ = p.Signal(unix.SIGKILL)
+		}
+	}
+}
+
+// ReapShim collects a shim that is a child of this runnerd and has ended.
+func ReapShim(p procfs.Process) {
+	if p.PID > 0 && !p.Alive() {
+		_, _ = unix.Wait4(p.PID, nil, unix.WNOHANG, nil)
+	}
+}
+
+// LoadProcess reads a process of this boot from a record, the zero Process if there is none.
+func LoadProcess(path string) procfs.Process {
+	r, err := record.Load(path)
+	if err != nil {
+		return procfs.Process{}
+	}
+	return parseProcess(r, procfs.BootID())
+}
+
+func parseProcess(r record.Record, boot string) procfs.Process {
+	pid := r.Int("pid")
+	if r.Get("boot") != boot || pid <= 0 || pid > math.MaxInt32 {
+		return procfs.Process{}
+	}
+	return procfs.Process{PID: int(pid), StartTicks: r.Uint("ticks")}
+}
+
+// parseExit reads how a process ended, if the record is about it.
+func parseExit(r record.Record, boot string, p procfs.Process) (code int, reason string) {
+	number, err := strconv.ParseInt(r.Get("code"), 10, 16)
+	if err != nil || number < shim.UnknownCode || number > exitCodeMax || parseProcess(r, boot) != p {
+		return shim.UnknownCode, "ended, its exit code is unknown"
+	}
+	return int(number), r.Get("reason")
+}
+
+// exitCodeMax is the greatest of a process; 128+n stands for signal n.
+const exitCodeMax = 255
+
+// ReadExit returns the exit status that the shim recorded for p.
+func ReadExit(directory string, p procfs.Process) (code int, reason string) {
+	r, _ := record.Load(filepath.Join(directory, shim.FileExit))
+	code, reason = parseExit(r, procfs.BootID(), p)
+	if code == wasm.ExitModule || code == wasm.ExitTrap {
+		reason = wasmReason(directory, reason)
+	}
+	return code, reason
+}
+
+// Await waits while a shim is at work whose workload does not run yet, or no longer, and reads what it
+// wrote down. It reports whether the workload runs.
+func (r *Run) Await() bool {
+	for deadline := time.Now().Add(shimPatience); ; time.Sleep(10 * time.Millisecond) {
+		locked := shim.Locked(r.Directory)
+		r.Process = LoadProcess(filepath.Join(r.Directory, shim.FileRun))
+		r.Shim = LoadProcess(filepath.Join(r.Directory, shim.FileShim))
+		if r.Process.Alive() {
+			return true
+		}
+		if !locked || time.Now().After(deadline) {
+			return false
+		}
+	}
+}
+
+// End asks the workload to end, makes it end, and cleans up.
+func (r *Run) End(grace time.Duration, hurry <-chan struct{}) {
+	if r.Process.Alive() && grace > 0 {
+		_ = r.Process.Signal(r.StopSignal)
+		r.Process.Wait(grace, hurry)
+	}
+	if r.Process.Alive() {
+		r.Kill()
+	}
+	if r.Process.PID > 0 || shim.Locked(r.Directory) {
+		r.Settle()
+		return
+	}
+	r.clean()
+}
+
+// Kill ends the whole tree, the shim excepted, which takes the last output.
+func (r *Run) Kill() {
+	if group := r.GroupPath(); len(group) > 0 {
+		KillGroup(group)
+	}
+	_ = r.Process.Signal(unix.SIGKILL)
+	tree := procfs.Tree{Session: r.Process.PID, Root: r.Process, Adopter: r.Shim, Keep: r.Shim.PID}
+	tree.Kill()
+}
+
+// orphanGrace is how long orphans have between SIGTERM and SIGKILL; runnerd takes no commands meanwhile.
+const orphanGrace = 5 * time.Second
+
+// StopOrphan stops a shim and its workload that belong to no known instance.
+func StopOrphan(found shim.Found) {
+	if found.Workload.PID != 0 {
+		_ = found.Workload.Signal(unix.SIGTERM)
+		found.Workload.Wait(orphanGrace, nil)
+	}
+	_ = found.Shim.Signal(unix.SIGSTOP) // it stays the parent of what is left until that is found
+	procfs.Tree{Session: found.Workload.PID, Root: found.Workload, Adopter: found.Shim, Keep: found.Shim.PID}.Kill()
+	_ = found.Shim.Signal(unix.SIGKILL)
+	found.Shim.Wait(time.Second, nil)
+}
+
+// wasmReason finds what a worker said last about why it ends. The module may have written such a line
+// itself: it is shown to people and decides nothing.
+func wasmReason(directory, otherwise string) string {
+	file, err := os.OpenFile(filepath.Join(directory, shim.FileLog), os.O_RDONLY|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return otherwise
+	}
+	defer file.Close()
+	info, err := file.Stat()
+	if err != nil {
+		return otherwise
+	}
+	tail, err := io.ReadAll(io.NewSectionReader(file, max(0, info.Size()-reasonTailBytes), reasonTailBytes))
+	if err != nil {
+		return otherwise
+	}
+	return cmp.Or(parseReason(string(tail)), otherwise)
+}
+
+// parseReason gives the last line that is a reason, "" if there is none.
+func parseReason(tail string) string {
+	lines := strings.Split(tail, "\n")
+	for n := len(lines) - 1; n >= 0; n-- {
+		if reason, found := strings.CutPrefix(lines[n], wasm.ReasonPrefix); found && reason != "" {
+			return reason
+		}
+	}
+	return ""
+}
