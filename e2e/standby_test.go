@@ -24,7 +24,7 @@ func (f *fixture) standsBy(name, state string) (cell *cluster.Cell) {
 		var said strings.Builder
 		for _, cell = range f.Running() {
 			text, err := cell.Command(ctx, "explain", name)
-			if err != nil || strings.Contains(text, "; stands by, "+state) {
+			if err != nil || strings.Contains(text, "; failover candidate, "+state) {
 				return err
 			}
 			said.WriteString(text)
@@ -76,7 +76,7 @@ func (c *containers) updateWaits(words ...string) {
 			if err != nil {
 				return err
 			}
-			found := strings.Contains(text, "the update waits, it cannot be prepared: ")
+			found := strings.Contains(text, "the update is waiting, prefetch failed: ")
 			for _, word := range words {
 				found = found && strings.Contains(text, word)
 			}

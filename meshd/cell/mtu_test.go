@@ -20,7 +20,7 @@ func TestEveryCellShowsANarrowPath(t *testing.T) {
 	shown := func() (count int) {
 		for _, m := range w.Nodes() {
 			m.Command(cell.Request{Code: api.CodeStatus}, func(r cell.Response) {
-				if strings.Contains(string(r.Payload), "unusable") {
+				if strings.Contains(string(r.Payload), "MTU") {
 					count++
 				}
 			})

@@ -12,22 +12,22 @@ import (
 	"colloid.net/workload"
 )
 
-// runnerState is what this cell knows of its runnerd and of the instances on this host.
+// runnerState tracks runnerd and the local instances.
 type runnerState struct {
 	connected bool
 	hello     HelperHello
 	known     bool                                      // a Hello was seen in this run
 	listed    bool                                      // the list of instances is complete
 	actual    map[reconcile.InstanceID]reconcile.Actual // instances that exist here
-	unlisted  map[reconcile.InstanceID]struct{}         // known before this connection, not yet named in it
+	unlisted  map[reconcile.InstanceID]struct{}         // known before this connection but not yet listed on it
 	published map[string]struct{}                       // workloads with an ep.* key of this cell
-	denials   map[denialID]denialAge                    // refusals of this cell that were looked at
-	holds     clock.Instant                             // end of the next re-admission hold
+	denials   map[denialID]denialAge                    // backoff of this cell's denials
+	holds     clock.Instant                             // next flap damping expiry
 	retry     clock.Instant
-	away      clock.Instant // since when it is not connected or does not answer, while it is so
-	silent    bool          // it is connected and answers nothing
-	marked    bool          // the contact says that it is away
-	ranBefore bool          // what the state had at the start says that instances are here
+	away      clock.Instant // when runnerd disconnected or stopped responding
+	silent    bool          // connected but unresponsive
+	marked    bool          // the contact reports runnerd as down
+	ranBefore bool          // the restored state lists local instances
 }
 
 func (r *runnerState) init() {
@@ -37,7 +37,7 @@ func (r *runnerState) init() {
 	r.holds = clock.Never
 }
 
-// runnerFlagsMask are the flags that runnerd decides about.
+// runnerFlagsMask selects the contact flags that runnerd controls.
 const runnerFlagsMask = state.FlagProcess | state.FlagOCI | state.FlagWasm | state.FlagForbidsProcess |
 	state.FlagForbidsOCI | state.FlagForbidsWasm
 
@@ -48,7 +48,7 @@ func (r *runnerState) capacity() state.CellCapacity {
 	return r.hello.Capacity
 }
 
-// HelperHello starts a connection with runnerd, or a whole listing in one. What the helper does not list afterwards is gone.
+// HelperHello begins a full instance listing from runnerd. Instances not reported before HelperListing are dropped.
 func (o *Orchestrator) HelperHello(hello HelperHello) {
 	o.reconciler.Greeted(o.host.Now(), !o.runner.connected)
 	o.runner.connected, o.runner.known, o.runner.listed, o.runner.marked = true, true, false, false
@@ -59,7 +59,7 @@ func (o *Orchestrator) HelperHello(hello HelperHello) {
 		o.runner.unlisted[id] = struct{}{}
 	}
 	o.host.Readvertise()
-	// The policy may have changed: earlier refusals are withdrawn and earned again (D2).
+	// Host policy may have changed, so withdraw the denials and retry.
 	for _, id := range sortedEndpointIDs(o.views.denials) {
 		if id.cell == o.self {
 			o.host.Publish(state.DenyKey(id.cell, id.workload), nil)
@@ -93,7 +93,7 @@ func (o *Orchestrator) HelperInstance(actual reconcile.Actual) {
 	o.publishEndpoint(actual.Key)
 }
 
-// instancesMax bounds what a helper may report; more are ignored and counted.
+// instancesMax limits the instances that runnerd may report. Any more are counted and ignored.
 const instancesMax = 4096
 
 // HelperListing ends the list of instances that follows a Hello.
@@ -109,7 +109,7 @@ func (o *Orchestrator) HelperListing() {
 	}
 }
 
-// HelperGone notes that runnerd is not connected. Its instances go on living (F134).
+// HelperGone records that runnerd disconnected. Its instances keep running.
 func (o *Orchestrator) HelperGone() {
 	if o.runner.connected && !o.runner.silent {
 		o.runner.away = o.host.Now()
@@ -117,8 +117,7 @@ func (o *Orchestrator) HelperGone() {
 	o.runner.connected, o.runner.listed, o.runner.silent = false, false, false
 }
 
-// HelperSilent notes that runnerd is connected but has answered nothing for a while: it hangs, and nobody looks after
-// what runs here, as if it were gone.
+// HelperSilent records that runnerd is connected but unresponsive, leaving its instances unsupervised.
 func (o *Orchestrator) HelperSilent(since time.Duration) {
 	if o.runner.connected && !o.runner.silent {
 		o.runner.silent, o.runner.away = true, max(o.started, o.host.Now().Add(-since))
@@ -126,7 +125,7 @@ func (o *Orchestrator) HelperSilent(since time.Duration) {
 	}
 }
 
-// HelperAnswers ends what HelperSilent said.
+// HelperAnswers records that runnerd is responding again.
 func (o *Orchestrator) HelperAnswers() {
 	if o.runner.silent {
 		o.runner.silent, o.views.runDirty = false, true
@@ -134,7 +133,7 @@ func (o *Orchestrator) HelperAnswers() {
 	}
 }
 
-// works reports whether runnerd is there and does what it is told.
+// works reports whether runnerd is connected and responsive.
 func (r *runnerState) works() bool { return r.connected && !r.silent }
 
 func (o *Orchestrator) publishDenial(actual reconcile.Actual) {
@@ -142,7 +141,7 @@ func (o *Orchestrator) publishDenial(actual reconcile.Actual) {
 	o.host.Publish(state.DenyKey(o.self, state.WorkloadName(actual.Key)), state.AppendCellDenial(nil, denial))
 }
 
-// publishEndpoints states where all instances of this cell answer, and withdraws what is no more.
+// publishEndpoints publishes the endpoints of all local instances and deletes stale ones.
 func (o *Orchestrator) publishEndpoints() {
 	if !o.runner.listed {
 		return
@@ -173,7 +172,7 @@ func (o *Orchestrator) publishEndpoints() {
 	}
 }
 
-// publishEndpoint states where this cell's instances of one workload answer (F101, F158).
+// publishEndpoint publishes the address, ports and states of a workload's local instances.
 func (o *Orchestrator) publishEndpoint(key string) {
 	if o.host.Self().Booting || !o.runner.listed {
 		return
@@ -207,7 +206,7 @@ func endpointInstance(actual reconcile.Actual) (state.EndpointInstance, bool) {
 	switch actual.State {
 	case reconcile.Starting:
 		instance.State = state.EndpointStarting
-		if actual.PID != 0 { // before that: how far a pull is, which changes all the time
+		if actual.PID != 0 { // until then the reason is pull progress, which changes too often
 			instance.Reason = actual.Reason
 		}
 	case reconcile.Ready:
@@ -217,7 +216,7 @@ func endpointInstance(actual reconcile.Actual) (state.EndpointInstance, bool) {
 	case reconcile.Stopping:
 		instance.State = state.EndpointDraining
 	case reconcile.Backoff:
-		instance.State, instance.Reason = state.EndpointBackoff, whyEnded(&actual)
+		instance.State, instance.Reason = state.EndpointBackoff, exitReason(&actual)
 	case reconcile.Exited:
 		instance.State, instance.ExitCode, instance.Reason = state.EndpointExited, actual.ExitCode, actual.Reason
 	default:
@@ -226,16 +225,15 @@ func endpointInstance(actual reconcile.Actual) (state.EndpointInstance, bool) {
 	return instance, true
 }
 
-// whyEnded is the reason of an instance that has ended and will be started again.
-func whyEnded(actual *reconcile.Actual) string {
+// exitReason returns the exit reason of an instance that will be restarted.
+func exitReason(actual *reconcile.Actual) string {
 	if actual.Reason == "" {
-		return fmt.Sprintf("ended with exit code %d", actual.ExitCode)
+		return fmt.Sprintf("exited with exit code %d", actual.ExitCode)
 	}
 	return actual.Reason
 }
 
-// actualSorted returns the instances in a fixed order: decisions must not depend on a map's.
-// Instances lists what runnerd reports of the instances of a workload on this cell, in order.
+// Instances returns the local instances of a workload in a deterministic order.
 func (o *Orchestrator) Instances(key string) []reconcile.Actual {
 	return slices.DeleteFunc(o.actualSorted(), func(a reconcile.Actual) bool { return a.Key != key })
 }
@@ -249,22 +247,21 @@ func (o *Orchestrator) actualSorted() []reconcile.Actual {
 	return list
 }
 
-// Helper carries actions to runnerd. It reports false when the ring is full or absent; the action is
-// then asked for again later (F131).
+// Helper sends actions to runnerd. Do returns false if the ring is full or disconnected; the action is retried later.
 type Helper interface {
 	Do(action reconcile.Action) bool
 }
 
-// HelperAlarm is one sentence of runnerd for a person, and what can be done, "" if it does not say.
+// HelperAlarm is an alarm from runnerd, with an optional remedy.
 type HelperAlarm struct{ Text, Hint string }
 
-// HelperHello is what runnerd says of itself and its host.
+// HelperHello describes runnerd and its host.
 type HelperHello struct {
 	Software       string
 	Flags          uint32 // state.FlagProcess, FlagOCI, FlagWasm
 	Capacity       state.CellCapacity
 	Degradations   []string
-	Alarms         []HelperAlarm // what a person has to know
+	Alarms         []HelperAlarm // shown in status
 	ConnectionTime clock.Instant
-	TakesPrepare   bool // it fetches ahead of a start, and answers with HelperPrepared
+	TakesPrepare   bool // runnerd supports prefetching; see HelperPrepared
 }
