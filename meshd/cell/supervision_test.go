@@ -205,7 +205,7 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 				t.Fatal("the replica does not start elsewhere")
 			}
 			w.Run(5 * time.Second)
-			want := "stateful.st/0 began on cell " + holder.ID().String() + " without its volume data, which is on cell " +
+			want := "stateful.st/0 started on cell " + holder.ID().String() + " without its volume data, which is on cell " +
 				first.ID().String()
 			for range 2 {
 				for _, n := range w.Nodes() {
