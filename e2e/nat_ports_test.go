@@ -45,7 +45,7 @@ func TestTwoMachinesOfOnePort(t *testing.T) {
 	}
 	changes := func() (count int) {
 		for _, cell := range f.Cells[5:] {
-			count += strings.Count(cell.LogTail(8<<20), "debug: global IPv4: ")
+			count += strings.Count(cell.LogTail(8<<20), `DEBUG msg="global IPv4: `)
 		}
 		return count
 	}

@@ -124,9 +124,9 @@ func (f *fixture) history(seen matrix) {
 		for side, cell := range pair {
 			other := seen.ids[pair[1-side]]
 			for line := range strings.Lines(cell.LogTail(8 << 20)) {
-				_, path, about := strings.Cut(line, "debug: path to ")
-				if !about && strings.Contains(line, "debug: ") || strings.HasPrefix(path, other) {
-					lines = append(lines, line[:min(len(line), 26)]+" "+cell.Name+line[min(len(line), 26):])
+				_, path, about := strings.Cut(line, `DEBUG msg="path to `)
+				if !about && strings.Contains(line, "level=DEBUG") || strings.HasPrefix(path, other) {
+					lines = append(lines, line[:min(len(line), 29)]+" "+cell.Name+line[min(len(line), 29):])
 				}
 			}
 		}

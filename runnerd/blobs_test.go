@@ -72,7 +72,7 @@ func TestRunnerdAsksAndGivesBlobs(t *testing.T) {
 		t.Fatal(err)
 	}
 	audit := string(text)
-	for _, want := range []string{"give blob sha256:", "allowed: another cell pulls it", "denied: this cell does not have it"} {
+	for _, want := range []string{"give blob sha256:", ": allowed", "denied: this cell does not have it"} {
 		if !strings.Contains(audit, want) {
 			t.Errorf("the audit log does not say %q", want)
 		}

@@ -15,9 +15,6 @@ func TestACheckStartsNothingAndRefusesWhatAStartWould(t *testing.T) {
 	h := newHost(t)
 	h.writePolicy("instances 1\n")
 	client := runnerdtest.Attach(t, h.open())
-	if !client.Hello.TakesCheck {
-		t.Fatal("it does not say that it takes checks")
-	}
 	spec := func(port uint16) *workload.Spec {
 		s := runnerdtest.Spec(h.binary, "sleep")
 		s.Ports = []workload.Port{{Host: port, Container: port}}

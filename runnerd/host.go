@@ -23,8 +23,7 @@ func (s *Supervisor) helloMessage() *runnerpb.Hello {
 		RunsOci:       s.containerImages() != nil && !s.policy.Containers.Denied,
 		CpuMillicores: cpu, MemoryMib: memory,
 		DiskMib: diskMiB(s.options.Directory), InstancesMax: uint32(s.policy.Instances),
-		LimitsEnforced: s.options.Groups.Enforced(), Degradations: s.degradations(), Forbids: s.forbids(), TakesHost: true, TakesCheck: true,
-		TakesPrepare: true,
+		LimitsEnforced: s.options.Groups.Enforced(), Degradations: s.degradations(), Forbids: s.forbids(),
 	}
 }
 

@@ -105,9 +105,6 @@ func (h *host) untilLoaded(client *runnerdtest.Client, key string, slot uint32, 
 func TestStandby_APreparedModuleStartsAtOnce(t *testing.T) {
 	h, spec := largeModuleHost(t)
 	client := runnerdtest.Attach(t, h.open())
-	if !client.Hello.TakesPrepare {
-		t.Fatal("it does not say that it prepares")
-	}
 	other := *spec
 	other.Environment = []string{"A=b"} // another workload, so that nothing is shared
 	took := h.untilLoaded(client, "wasm.cold", 0, &other)

@@ -59,9 +59,13 @@ var fuzzed = map[string]map[string]string{
 		"FuzzLoadSnapshot": "Store.LoadSnapshot Store.load Store.loadRegister",
 	},
 	"meshd/daemon": {
+		"FuzzLoad": "parseProcessorTime parseMemory",
+	},
+	"meshd/portmap": {
 		"FuzzDefaultGateway": "defaultGateway",
 		"FuzzDescribedAt":    "describedAt",
-		"FuzzLoad":           "parseProcessorTime parseMemory",
+	},
+	"meshd/wasmproxy": {
 		"FuzzParseForwarded": "parseForwarded",
 	},
 	"meshd/join": {
@@ -75,7 +79,7 @@ var fuzzed = map[string]map[string]string{
 	"meshd/nat": {
 		"FuzzReceive": "Traversal.Receive",
 	},
-	"meshd/pcp": {
+	"meshd/portmap/pcp": {
 		"FuzzParse": "Request.Parse",
 	},
 	"meshd/reactor": {
@@ -225,7 +229,6 @@ var unfuzzed = map[string]string{
 
 	"meshd/control ParseTarget": "adds a port to what ipc/api has parsed",
 
-	"meshd/daemon helper.drain":      "protobuf into a message; its fields are checked where they are used, by tests of meshd/reconcile",
 	"meshd/daemon memoryInUse":       handsOn + "parseMemory",
 	"meshd/daemon readProcessorTime": handsOn + "parseProcessorTime",
 

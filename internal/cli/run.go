@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -13,6 +12,7 @@ import (
 	"time"
 
 	"colloid.net/internal/launcher"
+	"colloid.net/internal/service"
 	"colloid.net/ipc/api"
 	"colloid.net/workload"
 	"github.com/spf13/pflag"
@@ -98,7 +98,7 @@ func runAppliance(ctx context.Context, a *app, first func(*session) error) error
 const socketPathMax = 107
 
 func launcherOptions(a *app) (launcher.Options, error) {
-	o := launcher.Options{Directory: a.run.directory, Output: os.Stderr, Log: log.New(a.Errors, "colloid: ", 0)}
+	o := launcher.Options{Directory: a.run.directory, Output: os.Stderr, Log: service.NewLogger("launcher", a.Errors)}
 	if o.Directory == "" {
 		o.Directory = launcher.DefaultDirectory(a.Root, a.Variable)
 	}

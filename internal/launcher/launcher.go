@@ -5,7 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"colloid.net/internal/service"
 	"colloid.net/ipc/launch"
 	"golang.org/x/sys/unix"
 )
@@ -29,7 +30,7 @@ type Options struct {
 	Meshd           Program
 	Helpers         []Program
 	Output          *os.File // standard output and error of the children; nil: os.Stderr
-	Log             *log.Logger
+	Log             *slog.Logger
 
 	// Shortened by tests; zero means the constants of this package.
 	StopGrace, BackoffMin, BackoffMax, BackoffReset, DirectoryCheck time.Duration
@@ -134,7 +135,7 @@ func (l *launcher) keepDirectories() {
 		l.unfinished = missing
 	}
 	if text != l.trouble {
-		l.options.Log.Print(text)
+		l.options.Log.Warn(text)
 	}
 	l.trouble = text
 }
@@ -177,7 +178,7 @@ func (o *Options) complete() error {
 		o.Output = os.Stderr
 	}
 	if o.Log == nil {
-		o.Log = log.New(o.Output, "colloid: ", 0)
+		o.Log = service.NewLogger("launcher", o.Output)
 	}
 	for _, d := range []struct {
 		value    *time.Duration
@@ -266,7 +267,7 @@ func (l *launcher) startDue(now time.Time) error {
 		}
 		pause := c.pause.after(0)
 		c.startAt = now.Add(pause)
-		l.options.Log.Printf("%v; next try in %v", err, pause)
+		l.options.Log.Error("cannot start process", "error", err, "retry_in", pause)
 	}
 	return nil
 }
@@ -293,7 +294,7 @@ func (l *launcher) connect() {
 		}
 		if err := l.supplyBoth(h); err != nil {
 			// A child that just died or does not read: its exit, or the operator, will settle it.
-			l.options.Log.Printf("connect meshd with %s: %v", h.program.Name, err)
+			l.options.Log.Warn("cannot connect meshd to helper", "helper", h.program.Name, "error", err)
 		}
 		h.peerRun, h.ownRun = l.meshd.run, h.run
 	}
@@ -342,14 +343,14 @@ func (l *launcher) handleExit(e exit) (done bool, err error) {
 	switch {
 	case c == l.meshd && status == launch.ExitLeft:
 		c.state = down
-		l.options.Log.Print("this cell has left its cluster")
+		l.options.Log.Info("this cell has left its cluster")
 		return true, nil
 	case c == l.meshd && status == launch.ExitMisconfigured:
 		c.state = down
 		return true, ErrMisconfigured
 	case status == launch.ExitMisconfigured:
 		c.state, c.reason, c.told = down, words, 0
-		l.options.Log.Printf("%s cannot run with its configuration; the cell goes on without it", c.program.Name)
+		l.options.Log.Error("helper is misconfigured; continuing without it", "helper", c.program.Name)
 		return false, nil
 	}
 	reason := describeExit(e.err)
@@ -359,7 +360,7 @@ func (l *launcher) handleExit(e exit) (done bool, err error) {
 	c.count(now, reason)
 	pause := c.pause.after(now.Sub(c.startedAt))
 	c.state, c.startAt = waiting, now.Add(pause)
-	l.options.Log.Printf("%s ended (%s); starting it again in %v", c.program.Name, describeExit(e.err), pause)
+	l.options.Log.Warn("process exited", "process", c.program.Name, "status", describeExit(e.err), "restart_in", pause)
 	return false, nil
 }
 
@@ -400,7 +401,7 @@ func (l *launcher) stopChildren(children []*child) {
 		case <-deadline.C:
 			for _, c := range children {
 				if c.state == running {
-					l.options.Log.Printf("%s does not stop, killing it", c.program.Name)
+					l.options.Log.Warn("process did not stop in time; killing it", "process", c.program.Name)
 					c.signal(unix.SIGKILL)
 				}
 			}

@@ -3,8 +3,7 @@ package launcher
 import (
 	"context"
 	"errors"
-	"io"
-	"log"
+	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -36,7 +35,7 @@ func testOptions(directory, meshdRole string, helperRole string) Options {
 		RunDirectory: filepath.Join(directory, "state", "run"),
 		Meshd:        testProgram(directory, "meshd", meshdRole),
 		Helpers:      []Program{testProgram(directory, "runnerd", helperRole)},
-		Log:          log.New(io.Discard, "", 0),
+		Log:          slog.New(slog.DiscardHandler),
 		BackoffMin:   5 * time.Millisecond, BackoffMax: 40 * time.Millisecond,
 		StopGrace: 10 * time.Second,
 	}

@@ -1702,9 +1702,6 @@ type Hello struct {
 	Degradations   []string               `protobuf:"bytes,12,rep,name=degradations,proto3" json:"degradations,omitempty"` // one sentence each, for status
 	// The runtime classes that this host's policy forbids, one bit each: 1 OCI, 2 Wasm, 4 process.
 	Forbids       uint32 `protobuf:"varint,150,opt,name=forbids,proto3" json:"forbids,omitempty"`
-	TakesHost     bool   `protobuf:"varint,160,opt,name=takes_host,json=takesHost,proto3" json:"takes_host,omitempty"`          // Host is understood and acknowledged
-	TakesCheck    bool   `protobuf:"varint,170,opt,name=takes_check,json=takesCheck,proto3" json:"takes_check,omitempty"`       // Start.check_only is understood
-	TakesPrepare  bool   `protobuf:"varint,180,opt,name=takes_prepare,json=takesPrepare,proto3" json:"takes_prepare,omitempty"` // Start.prepare_only is understood
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1828,27 +1825,6 @@ func (x *Hello) GetForbids() uint32 {
 		return x.Forbids
 	}
 	return 0
-}
-
-func (x *Hello) GetTakesHost() bool {
-	if x != nil {
-		return x.TakesHost
-	}
-	return false
-}
-
-func (x *Hello) GetTakesCheck() bool {
-	if x != nil {
-		return x.TakesCheck
-	}
-	return false
-}
-
-func (x *Hello) GetTakesPrepare() bool {
-	if x != nil {
-		return x.TakesPrepare
-	}
-	return false
 }
 
 // Network is sent after Hello, and when it changes: the ranges of addresses that this host's containers
@@ -2257,7 +2233,7 @@ const file_runner_proto_rawDesc = "" +
 	"\x05avoid\x18\x05 \x03(\x06R\x05avoid\":\n" +
 	"\bAttached\x12\x18\n" +
 	"\achannel\x18\x01 \x01(\x04R\achannel\x12\x14\n" +
-	"\x05error\x18\x02 \x01(\tR\x05error\"\x88\x04\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\"\xa0\x03\n" +
 	"\x05Hello\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\rR\bprotocol\x12\x16\n" +
 	"\x06helper\x18\x02 \x01(\tR\x06helper\x12\x1a\n" +
@@ -2273,12 +2249,7 @@ const file_runner_proto_rawDesc = "" +
 	" \x01(\rR\finstancesMax\x12'\n" +
 	"\x0flimits_enforced\x18\v \x01(\bR\x0elimitsEnforced\x12\"\n" +
 	"\fdegradations\x18\f \x03(\tR\fdegradations\x12\x19\n" +
-	"\aforbids\x18\x96\x01 \x01(\rR\aforbids\x12\x1e\n" +
-	"\n" +
-	"takes_host\x18\xa0\x01 \x01(\bR\ttakesHost\x12 \n" +
-	"\vtakes_check\x18\xaa\x01 \x01(\bR\n" +
-	"takesCheck\x12$\n" +
-	"\rtakes_prepare\x18\xb4\x01 \x01(\bR\ftakesPrepare\"U\n" +
+	"\aforbids\x18\x96\x01 \x01(\rR\aforbids\"U\n" +
 	"\aNetwork\x12*\n" +
 	"\x06ranges\x18\x01 \x03(\v2\x12.colloid.ipc.RangeR\x06ranges\x12\x1e\n" +
 	"\n" +

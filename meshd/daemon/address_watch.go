@@ -28,7 +28,7 @@ func (d *Daemon) watchAddresses() {
 		if list, err := kernelAddresses(); err == nil {
 			first, err := watch.look(time.Now(), list, d.addressesChanged)
 			if err != nil && first {
-				d.log.printf("the addresses of this host changed, but cannot be told to the others: %v: it is tried again", err)
+				d.log.Warn("cannot advertise the changed host addresses; retrying", "error", err)
 			}
 		}
 		select {
@@ -100,10 +100,7 @@ func (d *Daemon) addressesChanged(now []netip.Addr) error {
 	}
 	d.setAddresses(candidates)
 	d.inbox.post(func() {
-		if address := candidates[0].Address.Addr().AsSlice(); !slices.Equal(address, d.helper.address) {
-			d.helper.address = address
-			d.helper.tellHost()
-		}
+		d.runner.SetAddress(candidates[0].Address.Addr())
 		if d.started {
 			d.cell.SetAddresses(d.reactor.Now(), candidates)
 		}
@@ -118,7 +115,7 @@ func (d *Daemon) showAddress(text, hint string) {
 			return
 		}
 		if d.addressTrouble = text; text != "" {
-			d.log.printf("%s: %s", text, hint)
+			d.log.Warn(text, "hint", hint)
 		}
 		d.cell.HostAlarm(cell.AlarmAddress, "critical", text, hint)
 	})

@@ -77,3 +77,7 @@ func hostAddresses() ([]netip.Addr, error) {
 	}
 	return append(v4, v6...), nil
 }
+
+func (d *Daemon) setMapped(addresses []netip.AddrPort) {
+	d.inbox.post(func() { d.cell.SetMapped(d.reactor.Now(), addresses) })
+}

@@ -21,7 +21,7 @@ func (d *Daemon) socketTrouble(text, hint string, repaired bool) {
 }
 
 func (d *Daemon) showTrouble(name, text, hint string, repaired bool) {
-	d.log.printf("%s: %s", text, hint)
+	d.log.Warn(text, "hint", hint)
 	d.inbox.post(func() {
 		if d.troubles == nil {
 			d.troubles = make(map[string]*time.Timer)

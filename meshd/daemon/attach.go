@@ -33,15 +33,13 @@ const (
 // descriptor of runnerd. It belongs to the reactor's goroutine.
 type attachments struct {
 	daemon *Daemon
-	// waiting are those for which runnerd has not answered, by channel.
-	waiting map[uint64]*attachment
-	count   int
-	blobs   int // of count
+	count  int
+	blobs  int // of count
 }
 
 // serveAttachments names this cell's service for the kinds of streams that runnerd answers.
 func (d *Daemon) serveAttachments() {
-	d.attachments = attachments{daemon: d, waiting: map[uint64]*attachment{}}
+	d.attachments = attachments{daemon: d}
 	for _, kind := range []wire.StreamType{
 		wire.StreamLogs, wire.StreamExec, wire.StreamMetrics, wire.StreamCopy, wire.StreamBlob,
 	} {
@@ -53,14 +51,14 @@ func (d *Daemon) serveAttachments() {
 // nothing more is read, so who does not read makes the other end wait. Everything belongs to the reactor's
 // goroutine but what the two goroutines of the descriptor do with their buffer.
 type attachment struct {
-	owner   *attachments
-	stream  *stream.Stream
-	head    []byte // of the request, until it is complete
-	channel uint64 // asked of runnerd, 0 before and after
-	file    *os.File
-	timer   *time.Timer
-	over    bool
-	failed  bool // the last frame has been written by us
+	owner  *attachments
+	stream *stream.Stream
+	head   []byte // of the request, until it is complete
+	cancel func() // of the descriptor request; nil unless one is pending
+	file   *os.File
+	timer  *time.Timer
+	over   bool
+	failed bool // the last frame has been written by us
 
 	down     []byte // read of the descriptor, not yet taken by the stream
 	taken    chan struct{}
@@ -86,7 +84,7 @@ func (a *attachments) accept(s *stream.Stream) {
 	t := &attachment{owner: a, stream: s, taken: make(chan struct{}, 1), finished: make(chan struct{})}
 	t.timer = time.AfterFunc(requestPatience, func() {
 		a.daemon.inbox.post(func() {
-			if t.head != nil || t.channel == 0 && t.file == nil {
+			if t.head != nil || t.cancel == nil && t.file == nil {
 				t.fail("nothing was asked for within " + requestPatience.String())
 			}
 		})
@@ -103,7 +101,7 @@ func (t *attachment) Readable(s *stream.Stream) {
 	switch {
 	case t.over:
 		return
-	case t.channel == 0 && t.file == nil && !t.failed:
+	case t.cancel == nil && t.file == nil && !t.failed:
 		t.readRequest()
 	case t.file != nil:
 		t.pump()
@@ -147,31 +145,18 @@ func (t *attachment) readRequest() {
 func (t *attachment) request(r *attach.Request) {
 	d := t.owner.daemon
 	command, err := t.command(r)
-	if err == nil && d.helper.link == nil {
-		err = fmt.Errorf("runnerd of cell %v is not connected: try again", d.cell.Self())
-	}
 	if err != nil {
 		t.fail(err.Error())
 		return
 	}
-	d.helper.channel++
-	t.channel = d.helper.channel
-	command.Channel = t.channel
-	t.owner.waiting[t.channel] = t
-	d.helper.descriptors.Claim(t.channel, func(file *os.File) {
-		d.inbox.post(func() { t.connect(file) })
-	})
-	if !d.helper.command(&runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: command}}) {
-		t.refused(fmt.Sprintf("runnerd of cell %v has too much to do: try again", d.cell.Self()))
-		return
-	}
 	t.timer.Stop()
-	t.timer = time.AfterFunc(attachPatience, func() {
-		d.inbox.post(func() {
-			if t.channel != 0 {
-				t.refused(fmt.Sprintf("runnerd of cell %v does not answer", d.cell.Self()))
-			}
-		})
+	t.cancel = d.runner.Attach(command, func(file *os.File, err error) {
+		t.cancel = nil
+		if err != nil {
+			t.fail(err.Error())
+			return
+		}
+		t.connect(file)
 	})
 }
 
@@ -188,7 +173,7 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 		if err != nil || len(digest) != 32 {
 			return nil, fmt.Errorf("the request names blob %.80q, expected a digest", r.Blob)
 		}
-		return &runnerpb.Attach{Id: &runnerpb.InstanceID{}, What: &runnerpb.Attach_Blob{ // an id: older ones insist on it
+		return &runnerpb.Attach{What: &runnerpb.Attach_Blob{
 			Blob: &runnerpb.Blob{Digest: digest, Offset: uint64(r.Offset)},
 		}}, nil
 	}
@@ -241,41 +226,6 @@ func (a *attachments) instance(r *attach.Request) (reconcile.InstanceID, error) 
 	return found.ID, nil
 }
 
-// attached takes runnerd's answer; it reports whether the channel is one of these. Only a refusal matters:
-// the descriptor comes by itself.
-func (a *attachments) attached(answer *runnerpb.Attached) bool {
-	t := a.waiting[answer.Channel]
-	if t != nil && answer.Error != "" {
-		t.refused(answer.Error)
-	}
-	return t != nil
-}
-
-// helperGone ends those that wait for an answer; the descriptors of the others say it themselves.
-func (a *attachments) helperGone() {
-	for _, t := range a.waiting {
-		t.refused(fmt.Sprintf("runnerd of cell %v has ended: try again", a.daemon.cell.Self()))
-	}
-}
-
-// refused ends what runnerd does not serve.
-func (t *attachment) refused(reason string) {
-	t.release()
-	t.fail(reason)
-}
-
-// release forgets the claim of a descriptor.
-func (t *attachment) release() {
-	if t.channel == 0 {
-		return
-	}
-	delete(t.owner.waiting, t.channel)
-	if h := &t.owner.daemon.helper; h.descriptors != nil {
-		h.descriptors.Abandon(t.channel)
-	}
-	t.channel = 0
-}
-
 // fail says why there is nothing, as the last frame.
 func (t *attachment) fail(reason string) {
 	if t.over || t.failed {
@@ -314,7 +264,9 @@ func (t *attachment) Closed(*stream.Stream, stream.Reason) {
 		t.owner.blobs--
 	}
 	t.timer.Stop()
-	t.release()
+	if t.cancel != nil {
+		t.cancel()
+	}
 	close(t.finished)
 	if t.up != nil && !t.upEnded {
 		close(t.up)

@@ -18,6 +18,7 @@ import (
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/reactor"
+	"colloid.net/meshd/runnerclient"
 )
 
 // helperPair connects a runnerd that the test plays to a daemon.
@@ -42,7 +43,7 @@ func helperPair(t *testing.T, r *running) *ring.Link {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { link.Close() })
-	hello, err := proto.Marshal(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: helperProtocol}}})
+	hello, err := proto.Marshal(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: runnerclient.Protocol}}})
 	if err != nil || !link.Send(hello) {
 		t.Fatal(err)
 	}
@@ -144,7 +145,7 @@ func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 	}
 	link := helperPair(t, r)
 	eventually(t, "a runnerd", func() (there bool) {
-		r.inspect(func(*cell.Cell) { there = r.daemon.helper.link != nil })
+		r.inspect(func(*cell.Cell) { there = r.daemon.links["runnerd"].Connected() })
 		return there
 	})
 	go func() {
@@ -170,7 +171,7 @@ func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 func noAttachments(t *testing.T, r *running) {
 	t.Helper()
 	eventually(t, "no attachment is left", func() (none bool) {
-		r.inspect(func(*cell.Cell) { none = r.daemon.attachments.count == 0 && len(r.daemon.attachments.waiting) == 0 })
+		r.inspect(func(*cell.Cell) { none = r.daemon.attachments.count == 0 })
 		return none
 	})
 }
@@ -184,7 +185,7 @@ func TestAttachmentsPassEverythingOn(t *testing.T) {
 	eventually(t, "two cells see each other", allSee([]*running{a, b}, 2))
 	link, target := helperPair(t, b), selfOf(b)
 	eventually(t, "a runnerd", func() (there bool) {
-		b.inspect(func(*cell.Cell) { there = b.daemon.helper.link != nil })
+		b.inspect(func(*cell.Cell) { there = b.daemon.links["runnerd"].Connected() })
 		return there
 	})
 	attached := func(handle uint32, c *api.StreamConnection) *os.File {

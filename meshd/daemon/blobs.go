@@ -54,7 +54,7 @@ type blobPull struct {
 	stream   *stream.Stream
 	head     []byte // of the answer, until it is complete
 	accepted bool
-	channel  uint64 // asked of runnerd, 0 before and after
+	cancel   func() // of the descriptor request
 	timer    *time.Timer
 	over     bool
 
@@ -94,15 +94,6 @@ func (b *blobPulls) wanted(w *runnerpb.Wanted) error {
 	b.pulls[p] = struct{}{}
 	p.next()
 	return nil
-}
-
-// attached takes runnerd's answer to the question for a descriptor; only a refusal matters.
-func (b *blobPulls) attached(answer *runnerpb.Attached) {
-	for p := range b.pulls {
-		if p.channel == answer.Channel && answer.Error != "" {
-			p.finish(stream.ReasonCanceled) // nobody wants it any more
-		}
-	}
 }
 
 // helperGone ends all of them.
@@ -167,12 +158,10 @@ func (p *blobPull) giveUp(why string) {
 
 // none tells runnerd that no cell gives the blob.
 func (p *blobPull) none(reason string) {
-	h := &p.owner.daemon.helper
-	if h.link != nil { // a ring without room loses it; runnerd does not wait for ever
-		h.command(&runnerpb.Command{Body: &runnerpb.Command_NoBlob{NoBlob: &runnerpb.NoBlob{
-			Wanted: p.number, Reason: reason, Alone: p.alone,
-		}}})
-	}
+	// If this is lost, runnerd times out.
+	p.owner.daemon.runner.Send(&runnerpb.Command{Body: &runnerpb.Command_NoBlob{NoBlob: &runnerpb.NoBlob{
+		Wanted: p.number, Reason: reason, Alone: p.alone,
+	}}})
 }
 
 // Accepted implements stream.Endpoint.
@@ -226,36 +215,16 @@ func (p *blobPull) connect() {
 	p.accepted = true
 	p.stopTimer()
 	d := p.owner.daemon
-	d.helper.channel++
-	p.channel = d.helper.channel
-	d.helper.descriptors.Claim(p.channel, func(file *os.File) {
-		d.inbox.post(func() { p.carry(file) })
-	})
-	sent := d.helper.command(&runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: &runnerpb.Attach{
-		Channel: p.channel, Id: &runnerpb.InstanceID{},
-		What: &runnerpb.Attach_BlobSink{BlobSink: &runnerpb.BlobSink{Wanted: p.number, Cell: uint64(p.stream.Peer())}},
-	}}})
-	if !sent {
-		p.finish(stream.ReasonCanceled)
-		return
-	}
-	p.timer = time.AfterFunc(attachPatience, func() {
-		d.inbox.post(func() {
-			if p.channel != 0 {
-				p.finish(stream.ReasonCanceled)
-			}
-		})
-	})
+	sink := &runnerpb.BlobSink{Wanted: p.number, Cell: uint64(p.stream.Peer())}
+	p.cancel = d.runner.Attach(&runnerpb.Attach{What: &runnerpb.Attach_BlobSink{BlobSink: sink}}, p.carry)
 }
 
 // carry joins the descriptor to the stream.
-func (p *blobPull) carry(file *os.File) {
-	if p.over || p.channel == 0 {
-		file.Close()
+func (p *blobPull) carry(file *os.File, err error) {
+	if err != nil {
+		p.finish(stream.ReasonCanceled)
 		return
 	}
-	p.channel = 0
-	p.stopTimer()
 	p.file = pollable(file)
 	p.up = make(chan []byte, 1)
 	go p.write(p.file, p.up)
@@ -335,10 +304,9 @@ func (p *blobPull) finish(reason stream.Reason) {
 	p.over = true
 	delete(p.owner.pulls, p)
 	p.stopTimer()
-	if h := &p.owner.daemon.helper; p.channel != 0 && h.descriptors != nil {
-		h.descriptors.Abandon(p.channel)
+	if p.cancel != nil {
+		p.cancel()
 	}
-	p.channel = 0
 	if p.stream != nil {
 		p.stream.Reset(reason)
 	}

@@ -36,7 +36,7 @@ func newBlobCells(t *testing.T) *blobCells {
 	p.linkA, p.linkB = helperPair(t, p.a), helperPair(t, p.b)
 	for _, r := range []*running{p.a, p.b} {
 		eventually(t, "a runnerd", func() (there bool) {
-			r.inspect(func(*cell.Cell) { there = r.daemon.helper.link != nil })
+			r.inspect(func(*cell.Cell) { there = r.daemon.links["runnerd"].Connected() })
 			return there
 		})
 	}
@@ -249,7 +249,7 @@ func TestBlobsWantedAreBounded(t *testing.T) {
 	}
 	p.want(func(w *runnerpb.Wanted) { w.Digest = nil })
 	eventually(t, "the end of the connection", func() (gone bool) {
-		p.a.inspect(func(*cell.Cell) { gone = p.a.daemon.helper.link == nil })
+		p.a.inspect(func(*cell.Cell) { gone = !p.a.daemon.links["runnerd"].Connected() })
 		return gone
 	})
 	p.nothingLeft()

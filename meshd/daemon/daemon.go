@@ -11,6 +11,7 @@ import (
 	crand "crypto/rand"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"net/netip"
 	"os"
@@ -31,10 +32,12 @@ import (
 	"colloid.net/meshd/helperlink"
 	"colloid.net/meshd/join"
 	"colloid.net/meshd/orchestrator"
+	"colloid.net/meshd/portmap"
 	"colloid.net/meshd/reactor"
-	"colloid.net/meshd/reconcile"
+	"colloid.net/meshd/runnerclient"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/storage"
+	"colloid.net/meshd/wasmproxy"
 	"colloid.net/meshd/wire"
 )
 
@@ -82,14 +85,14 @@ type Daemon struct {
 	assembly    *assembly.Assembly
 	started     bool // the cell has had its Start
 	inbox       inbox
-	helper      helper
+	runner      *runnerclient.Client
 	links       map[string]*helperlink.Link // by helper name; read-only once the daemon is open
-	workers     workers
+	wasm        wasmproxy.Proxy
 	attachments attachments
 	blobs       blobPulls
 	names       nameService
 	greeting    greeting
-	log         *logger
+	log         *slog.Logger
 	failure     atomic.Pointer[error]
 	// Where other cells reach this one; see watchAddresses.
 	addresses      atomic.Pointer[[]netip.Addr]
@@ -111,9 +114,6 @@ func Run(ctx context.Context, options Options) error {
 // Open takes the state directory, binds the socket and builds the cell. The caller must call Run.
 func Open(options Options) (*Daemon, error) {
 	d := &Daemon{options: options, log: newLogger(options.Quiet), stopped: make(chan struct{})}
-	d.workers = workers{
-		daemon: d, byInstance: map[reconcile.InstanceID]*worker{}, accounts: map[string]*account{},
-	}
 	d.names.daemon = d
 	d.links = map[string]*helperlink.Link{}
 	if err := d.open(); err != nil {
@@ -126,6 +126,8 @@ func Open(options Options) (*Daemon, error) {
 func (d *Daemon) Run(ctx context.Context) error {
 	defer close(d.stopped)
 	defer d.close()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	stop := context.AfterFunc(ctx, func() { d.stop(nil) })
 	defer stop()
 	if d.supply != nil {
@@ -133,9 +135,9 @@ func (d *Daemon) Run(ctx context.Context) error {
 	}
 	go d.sampleLoad()
 	go d.watchAddresses()
-	go d.watchHelper()
+	go d.watchHelpers()
 	if d.options.PortMapping {
-		go d.mapPort(ctx)
+		go portmap.Keep(ctx, d.log, d.reactor.LocalAddress(), hostAddresses, d.setMapped)
 	}
 	if len(d.options.Join) > 0 {
 		go d.joinSeeds(ctx, d.options.Join)
@@ -224,14 +226,14 @@ func (d *Daemon) open() (err error) {
 		d.supply.Notices = d.programEnded
 	}
 	for _, note := range loaded.Notes {
-		d.log.printf("%s", note)
+		d.log.Warn(note)
 	}
 	if loaded.Lost != "" {
-		d.log.printf("configuration may be lost: %s: see `colloid status`", loaded.Lost)
+		d.log.Error("configuration may be lost; see `colloid status`", "reason", loaded.Lost)
 	}
 	serve := control.DefaultOptions(d.options.Socket, d.handle)
 	serve.OpenStream = d.openStream
-	serve.Log = func(line string) { d.log.printf("%s", line) }
+	serve.Log = func(line string) { d.log.Info(line) }
 	serve.Trouble = d.socketTrouble
 	d.control, err = control.Listen(serve)
 	if errors.Is(err, control.ErrObstructed) {
@@ -244,23 +246,21 @@ func (d *Daemon) open() (err error) {
 	if err != nil {
 		return err
 	}
+	d.runner = runnerclient.New(d.link(runnerclient.Name), config.Self, config.Addresses[0].Address.Addr())
 	d.assembly = assembly.New(assembly.Config{
 		Cell:         config,
-		Orchestrator: orchestrator.Config{Runner: &d.helper, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},
+		Orchestrator: orchestrator.Config{Runner: d.runner, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},
 	})
 	d.cell = d.assembly.Cell
 	if len(loaded.Damaged) > 0 {
 		d.showTrouble(cell.AlarmDirectory, strings.Join(loaded.Damaged, "; "),
 			"nothing of the configuration is lost by that; look after the disk", true)
 	}
+	d.bindRunner()
 	d.bindHelpers()
 	d.serveAttachments()
 	d.blobs = blobPulls{daemon: d, pulls: map[*blobPull]struct{}{}, silent: map[wire.CellID]clock.Instant{},
 		holders: d.assembly.Orchestrator.Holders}
-	d.workers.hosts = d.assembly.Orchestrator.Hosts
-	d.cell.Serve(wire.StreamInvoke, d.workers.serveForwarded)
-	d.helper.address = config.Addresses[0].Address.Addr().AsSlice()
-	d.helper.cellID = uint64(config.Self)
 	d.setAddresses(config.Addresses)
 	return nil
 }
@@ -301,17 +301,16 @@ func (d *Daemon) configuration(loaded storage.Loaded) (cell.Config, error) {
 		Directory: d.options.Directory, Driver: d.reactor.Driver(),
 		Random:  rand.New(rand.NewChaCha8(seed)),
 		Entropy: func(p []byte) { crand.Read(p) },
-		Network: network{d.reactor}, Storage: store{d.storage}, Logger: d.log,
-		Observe: d.options.Observe, Metrics: d.workers.metrics,
+		Network: network{d.reactor}, Storage: store{d.storage}, Logger: cellLogger{d.log},
+		Observe: d.options.Observe, Metrics: d.wasm.Metrics,
 	}, nil
 }
 
 func (d *Daemon) close() {
-	d.helper.detach(d)
 	for _, link := range d.links {
 		link.Close()
 	}
-	d.workers.close()
+	d.wasm.Close()
 	d.names.close()
 	if d.control != nil {
 		d.control.Close()
@@ -340,7 +339,7 @@ func (d *Daemon) handle(ctx context.Context, request control.Request) control.Re
 			return response
 		}
 	case api.CodeWasmInvoke:
-		return d.workers.invoke(ctx, request.Payload)
+		return d.wasm.Invoke(ctx, request.Payload)
 	}
 	answer := make(chan cell.Response, 1)
 	translated := cell.Request{

@@ -1,11 +1,18 @@
 package daemon
 
 import (
-	"log/slog"
+	"errors"
+	"io"
+	"net"
 	"slices"
+	"time"
 
+	"colloid.net/ipc/launch"
+	"colloid.net/meshd/cell"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/helperlink"
+	"colloid.net/meshd/runnerclient"
+	"colloid.net/meshd/wasmproxy"
 )
 
 // bindHelpers gives each helper's link its client. It runs once, after the cell is built.
@@ -15,7 +22,7 @@ func (d *Daemon) bindHelpers() {
 // link returns the link to the named helper. Call it only while the daemon is being opened.
 func (d *Daemon) link(name string) *helperlink.Link {
 	if d.links[name] == nil {
-		d.links[name] = helperlink.New(name, loop{d}, slog.Default())
+		d.links[name] = helperlink.New(name, loop{d}, d.log)
 	}
 	return d.links[name]
 }
@@ -29,6 +36,80 @@ func (l loop) WatchEventfd(fd int, ready func()) error { return l.d.reactor.Watc
 func (l loop) Unwatch(fd int)                          { l.d.reactor.Unwatch(fd) }
 
 func (l loop) SetHelper(name string, state controller.HelperState) {
+	if name == runnerclient.Name { // the orchestrator reports on runnerd, along with the instances it affects
+		l.d.runner.SetUnresponsive(state.Unresponsive)
+		return
+	}
 	state.Expected = slices.Contains(l.d.options.Helpers, name)
 	l.d.cell.SetHelper(name, state)
 }
+
+// serveSupply takes connections from the launcher until the launcher is gone.
+func (d *Daemon) serveSupply() {
+	for {
+		name, connection, err := d.supply.Next()
+		switch {
+		case errors.Is(err, launch.ErrMalformed):
+			d.log.Warn("bad message from the launcher", "error", err)
+			continue
+		case errors.Is(err, io.EOF):
+			d.log.Info("the launcher exited; stopping")
+			d.stop(nil)
+			return
+		case err != nil:
+			return // closed by us
+		}
+		d.connect(name, connection)
+	}
+}
+
+// programEnded carries what the launcher saw to the cell.
+func (d *Daemon) programEnded(n launch.Notice) {
+	notice := cell.ProgramNotice{Program: n.Program, Ends: n.Ends, Window: time.Duration(n.WindowSeconds) * time.Second,
+		Ago: time.Duration(n.AgoSeconds) * time.Second, Reason: n.Reason, Down: n.Down}
+	d.inbox.post(func() { d.cell.ProgramEnded(d.reactor.Now(), notice) })
+}
+
+func (d *Daemon) connect(name string, connection *net.UnixConn) {
+	if link := d.links[name]; link != nil {
+		go link.Serve(connection)
+		return
+	}
+	d.log.Warn("ignoring an unknown helper", "helper", name)
+	connection.Close()
+}
+
+// watchHelpers sends heartbeats until the daemon stops.
+func (d *Daemon) watchHelpers() {
+	ticker := time.NewTicker(helperlink.HeartbeatInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-d.stopped:
+			return
+		case <-ticker.C:
+			for _, link := range d.links {
+				d.inbox.post(link.Heartbeat)
+			}
+		}
+	}
+}
+
+// bindRunner connects runnerd's events to the orchestrator and to the services that use its descriptors.
+func (d *Daemon) bindRunner() {
+	d.wasm.Bind(wasmproxy.Config{
+		Cell: d.cell, Workloads: d.assembly.Orchestrator, Runner: d.runner,
+		Post: d.inbox.post, Now: d.reactor.Now, Stopped: d.stopped, Log: d.log,
+	})
+	d.runner.Bind(d.assembly.Orchestrator, runnerclient.Observers{
+		BeginListing: d.wasm.BeginListing, Instance: d.wasm.Observe, EndListing: d.wasm.EndListing,
+		Wanted: d.blobs.wanted, Network: d.names.network,
+		Disconnected: func() {
+			d.blobs.helperGone()
+			d.names.detached()
+		},
+	})
+}
+
+// Wasm returns the daemon's Wasm proxy.
+func (d *Daemon) Wasm() *wasmproxy.Proxy { return &d.wasm }

@@ -1,39 +1,25 @@
 package daemon
 
 import (
-	"io"
-	"log"
+	"context"
+	"log/slog"
 	"os"
 
+	"colloid.net/internal/service"
 	"colloid.net/meshd/cell"
 )
 
-// logger writes lines to standard error, where the launcher or the journal picks them up. The wall clock
-// appears here and nowhere else (F11).
-type logger struct {
-	out   *log.Logger
-	debug bool
-}
-
-// debugVariable has the daemon print what is of interest only when something is looked into, unless it is empty.
-const debugVariable = "COLLOID_DEBUG"
-
-func newLogger(quiet bool) *logger {
-	out := io.Writer(os.Stderr)
+func newLogger(quiet bool) *slog.Logger {
 	if quiet {
-		out = io.Discard
+		return slog.New(slog.DiscardHandler)
 	}
-	return &logger{log.New(out, "meshd: ", log.LstdFlags|log.Lmicroseconds|log.Lmsgprefix), os.Getenv(debugVariable) != ""}
+	return service.NewLogger("meshd", os.Stderr)
 }
 
-func (l *logger) printf(format string, arguments ...any) { l.out.Printf(format, arguments...) }
+// cellLogger implements cell.Logger.
+type cellLogger struct{ log *slog.Logger }
 
-var levelNames = [...]string{"debug: ", "", "warning: ", "error: "}
-
-// Log implements cell.Logger.
-func (l *logger) Log(level cell.Level, text string) {
-	if level == cell.LevelDebug && !l.debug {
-		return
-	}
-	l.out.Print(levelNames[level] + text)
+func (l cellLogger) Log(level cell.Level, text string) {
+	levels := [...]slog.Level{slog.LevelDebug, slog.LevelInfo, slog.LevelWarn, slog.LevelError}
+	l.log.Log(context.Background(), levels[level], text)
 }

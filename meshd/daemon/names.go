@@ -20,8 +20,8 @@ const (
 	namesPatience = time.Second
 	// namesOverlap is how long sockets of an earlier runnerd are still read when there are newer ones.
 	namesOverlap = time.Second
-	// namesChannel marks tags of descriptors that are not the workers'.
-	namesChannel = 1 << 63
+	// namesRetry is the delay before a socket is requested again.
+	namesRetry = time.Second
 )
 
 // nameService answers the names of workloads to the containers of this host, on sockets that runnerd passes.
@@ -31,8 +31,6 @@ type nameService struct {
 	server     *resolver.Server
 	generation uint64
 	linked     bool // the sockets are of the present link
-	channel    uint64
-	asked      map[uint64]*runnerpb.Resolver
 
 	refresh sync.Mutex // one asks the cell at a time
 	table   atomic.Pointer[datedTable]
@@ -44,7 +42,7 @@ type datedTable struct {
 }
 
 // network takes what runnerd says of the network of its containers.
-func (n *nameService) network(h *helper, m *runnerpb.Network) error {
+func (n *nameService) network(m *runnerpb.Network) error {
 	ranges, err := rangesOf(m)
 	if err != nil {
 		return err
@@ -53,7 +51,7 @@ func (n *nameService) network(h *helper, m *runnerpb.Network) error {
 		return nil
 	}
 	old := n.server
-	n.server, n.generation, n.asked, n.linked = nil, m.Generation, nil, true
+	n.server, n.generation, n.linked = nil, m.Generation, true
 	if old != nil {
 		time.AfterFunc(namesOverlap, old.Close)
 	}
@@ -68,7 +66,6 @@ func (n *nameService) network(h *helper, m *runnerpb.Network) error {
 	n.server = resolver.New(resolver.Options{
 		Ranges: ranges, Table: func() *names.Table { return n.current(gateways) },
 	})
-	n.asked = map[uint64]*runnerpb.Resolver{}
 	for _, r := range ranges {
 		for _, stream := range []bool{false, true} {
 			n.ask(n.server, &runnerpb.Resolver{Ipv6: r.Addr().Is6(), Stream: stream})
@@ -94,42 +91,17 @@ func rangesOf(m *runnerpb.Network) ([]netip.Prefix, error) {
 
 // ask asks runnerd for a socket, until there is one or the server has been replaced.
 func (n *nameService) ask(server *resolver.Server, wanted *runnerpb.Resolver) {
-	h := &n.daemon.helper
-	if n.server != server || h.link == nil {
+	if n.server != server || !n.linked {
 		return // the next Network of the next runnerd begins anew
 	}
-	n.channel++
-	channel := namesChannel | n.channel
-	n.asked[channel] = wanted
-	h.descriptors.Claim(channel, func(file *os.File) {
-		if err := server.Serve(file, wanted.Stream); err != nil {
-			n.daemon.log.printf("names for containers: %v", err)
+	request := &runnerpb.Attach{What: &runnerpb.Attach_Resolver{Resolver: wanted}}
+	n.daemon.runner.Attach(request, func(file *os.File, err error) {
+		if err != nil {
+			time.AfterFunc(namesRetry, func() { n.daemon.inbox.post(func() { n.ask(server, wanted) }) })
+		} else if err := server.Serve(file, wanted.Stream); err != nil {
+			n.daemon.log.Error("cannot serve DNS to containers", "error", err)
 		}
 	})
-	sent := h.command(&runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: &runnerpb.Attach{
-		Channel: channel, What: &runnerpb.Attach_Resolver{Resolver: wanted},
-	}}})
-	if !sent {
-		n.again(channel)
-	}
-}
-
-// again asks for a socket once more, after a while.
-func (n *nameService) again(channel uint64) {
-	wanted, server := n.asked[channel], n.server
-	delete(n.asked, channel)
-	n.daemon.helper.descriptors.Abandon(channel)
-	if wanted == nil || server == nil {
-		return
-	}
-	time.AfterFunc(attachRetry, func() { n.daemon.inbox.post(func() { n.ask(server, wanted) }) })
-}
-
-// attached takes runnerd's answer; sockets come by themselves.
-func (n *nameService) attached(answer *runnerpb.Attached) {
-	if answer.Error != "" && answer.Channel&namesChannel != 0 {
-		n.again(answer.Channel)
-	}
 }
 
 // detached notes that runnerd has gone. Its sockets are still heard.
@@ -167,13 +139,4 @@ func (n *nameService) current(gateways []netip.Addr) *names.Table {
 		return before.Table
 	}
 	return names.NewTable(nil)
-}
-
-// ownAddress reads an address that runnerd gave an instance; what is none counts as the cell's.
-func ownAddress(raw []byte) netip.Addr {
-	a, ok := netip.AddrFromSlice(raw)
-	if !ok || a.IsUnspecified() || a.IsMulticast() || a.IsLoopback() {
-		return netip.Addr{}
-	}
-	return a.Unmap()
 }

@@ -10,6 +10,7 @@ import (
 
 	"colloid.net/ipc/ring"
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/meshd/runnerclient"
 	"colloid.net/workload"
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
@@ -40,7 +41,7 @@ func (r *running) connectRunnerd(t *testing.T, generation uint64) *fakeRunnerd {
 	<-accepted
 	f := &fakeRunnerd{t: t, link: link}
 	t.Cleanup(func() { link.Close() })
-	f.send(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: helperProtocol, RunsOci: true}}})
+	f.send(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: runnerclient.Protocol, RunsOci: true}}})
 	f.send(&runnerpb.Event{Body: &runnerpb.Event_Network{Network: &runnerpb.Network{Generation: generation,
 		Ranges: []*runnerpb.Range{{Address: []byte{127, 0, 0, 0}, Bits: 8}}}}})
 	return f

@@ -10,6 +10,7 @@ import (
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/reconcile"
+	"colloid.net/meshd/runnerclient"
 	"colloid.net/workload"
 	"google.golang.org/protobuf/proto"
 )
@@ -57,8 +58,7 @@ func (r *running) set(key string, spec *workload.Spec) {
 func TestAnUpdateAsksRunnerdToPrepare(t *testing.T) {
 	r := startDaemon(t, "epoll")
 	f := r.connectRunnerd(t, 0)
-	f.send(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: helperProtocol, RunsOci: true,
-		TakesCheck: true, TakesPrepare: true}}})
+	f.send(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: runnerclient.Protocol, RunsOci: true}}})
 	f.send(&runnerpb.Event{Body: &runnerpb.Event_Listing{Listing: &runnerpb.Listing{}}})
 	spec := &workload.Spec{Runtime: workload.RuntimeOCI, Replicas: 1, Image: "registry.example/a",
 		Ports: []workload.Port{{Host: 80, Container: 80}}}
@@ -95,8 +95,7 @@ func TestAnUpdateAsksRunnerdToPrepare(t *testing.T) {
 	}
 	// The same again after a new connection, and this time all is there.
 	f = r.connectRunnerd(t, 0)
-	f.send(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: helperProtocol, RunsOci: true,
-		TakesCheck: true, TakesPrepare: true}}})
+	f.send(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: runnerclient.Protocol, RunsOci: true}}})
 	f.send(&runnerpb.Event{Body: &runnerpb.Event_Instance{Instance: &runnerpb.Instance{Id: first.Id, Key: first.Key,
 		Spec: first.Spec, State: runnerpb.InstanceState_INSTANCE_READY, Pid: 1, Ports: []uint32{80}}}})
 	f.send(&runnerpb.Event{Body: &runnerpb.Event_Listing{Listing: &runnerpb.Listing{}}})
@@ -110,39 +109,7 @@ func TestAnUpdateAsksRunnerdToPrepare(t *testing.T) {
 	prepared(&runnerpb.InstanceID{Slot: 1 << 16}, "")
 	eventually(t, "the end of the connection", func() bool {
 		connected := true
-		r.inspect(func(*cell.Cell) { connected = r.daemon.helper.link != nil })
+		r.inspect(func(*cell.Cell) { connected = r.daemon.links["runnerd"].Connected() })
 		return !connected
 	})
-}
-
-// A runnerd that does not know a Start that only prepares, or only asks, is not sent one: it would start it.
-// Covers: F134.
-func TestAnOlderRunnerdIsNotAskedToPrepare(t *testing.T) {
-	r := startDaemon(t, "epoll")
-	f := r.connectRunnerd(t, 0)
-	do := func(kind reconcile.Kind) (sent bool) {
-		eventually(t, "the connection", func() bool {
-			var before, after uint64
-			done := make(chan bool)
-			r.daemon.inbox.post(func() {
-				if before = r.daemon.helper.sequence; r.daemon.helper.link != nil {
-					done <- r.daemon.helper.Do(reconcile.Action{Kind: kind, ID: reconcile.InstanceID{KeyHash: 1}, Key: "spread.x"})
-				} else {
-					done <- false
-				}
-				after = r.daemon.helper.sequence
-				done <- true
-			})
-			taken := <-done
-			<-done
-			sent = after > before
-			return taken
-		})
-		return sent
-	}
-	if do(reconcile.Prepare) || do(reconcile.Check) {
-		t.Error("an older runnerd is sent what it takes for a start")
-	}
-	f.send(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: helperProtocol, RunsOci: true, TakesPrepare: true}}})
-	eventually(t, "a prepare", func() bool { return do(reconcile.Prepare) })
 }

@@ -33,11 +33,11 @@ func (d *Daemon) joinSeeds(ctx context.Context, seeds []control.Target) {
 		}
 		response := d.joinSeed(ctx, seed)
 		if response.Status == api.OK {
-			d.log.printf("joined the cluster of %s", seed.Host)
+			d.log.Info("joined the cluster", "seed", seed.Host)
 			d.tellJoining("", false, false)
 			return
 		}
-		d.log.printf("join %s: %s", seed.Host, response.Text)
+		d.log.Warn("join failed", "seed", seed.Host, "reason", response.Text)
 		final := response.Errno == api.ErrorPermission || response.Errno == api.ErrorExists
 		if response.Errno == api.ErrorInvalid {
 			seeds = slices.DeleteFunc(slices.Clone(seeds), func(other control.Target) bool { return other == seed })

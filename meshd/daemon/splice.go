@@ -12,13 +12,6 @@ import (
 
 // connect joins the descriptor that came with the stream.
 func (t *attachment) connect(file *os.File) {
-	if t.channel == 0 || t.over {
-		file.Close()
-		return
-	}
-	delete(t.owner.waiting, t.channel)
-	t.channel = 0
-	t.timer.Stop()
 	raw, err := file.SyscallConn()
 	nonblocking := err == nil
 	if err == nil {

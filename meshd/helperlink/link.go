@@ -21,6 +21,8 @@ const (
 	HeartbeatInterval = 5 * time.Second
 	// Counting missed heartbeats, not time, keeps a suspended host from blaming its helpers.
 	missedMax = 2
+	// UnresponsiveAfter is how long an idle helper may leave a heartbeat unanswered.
+	UnresponsiveAfter = missedMax * HeartbeatInterval
 	// eventsPerWake bounds the time that one helper keeps the event loop from other work.
 	eventsPerWake = 256
 	sendRetry     = 20 * time.Millisecond

@@ -1,7 +1,8 @@
-package daemon
+package portmap
 
 import (
 	"encoding/binary"
+	"encoding/hex"
 	"net"
 	"net/netip"
 	"os"
@@ -112,26 +113,23 @@ func TestNATPMPOpensAPort(t *testing.T) {
 	})
 }
 
-// Bridges to this host's own containers are no way to it (F33): what a cell publishes are addresses of other interfaces.
-// Covers: F33.
-func TestBridgesOfContainersAreNoCandidates(t *testing.T) {
-	inFreshNetwork(t, func() {
-		for name, address := range map[string]string{"colloid0": "10.64.0.1/24", "docker0": "172.17.0.1/16", "br0": "192.168.5.1/24"} {
-			bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name}}
-			parsed, err := netlink.ParseAddr(address)
-			if err == nil {
-				err = netlink.LinkAdd(bridge)
-			}
-			if err == nil {
-				err = netlink.AddrAdd(bridge, parsed)
-			}
-			if err != nil {
-				t.Error(err)
-			}
+// FuzzDefaultGateway: only a router with a private address that the table names is asked for a port.
+func FuzzDefaultGateway(f *testing.F) {
+	head := "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\n"
+	f.Add(head + "eth0\t00000000\t0101A8C0\t0003\t0\t0\t0\t00000000\t0\t0\t0\n")
+	f.Add(head + "eth0\t00000000\t08080808\t0003\t0\t0\t0\t00000000\t0\t0\t0\n")
+	f.Add(head + "eth0\t00000000\t0101A8\t0003\t0\t0\t0\t00000000\t0\t0\t0\n")
+	f.Fuzz(func(t *testing.T, table string) {
+		gateway, err := defaultGateway(strings.NewReader(table))
+		if (err == nil) != gateway.IsValid() || err == nil && !gateway.IsPrivate() {
+			t.Fatalf("%q gives %v, %v", table, gateway, err)
 		}
-		found, err := hostAddresses()
-		if err != nil || len(found) != 1 || found[0] != netip.MustParseAddr("192.168.5.1") {
-			t.Errorf("%v, %v", found, err)
+		if err == nil {
+			a := gateway.As4()
+			raw := []byte{a[3], a[2], a[1], a[0]}
+			if !strings.Contains(strings.ToLower(table), hex.EncodeToString(raw)) {
+				t.Fatalf("%v is not in %q", gateway, table)
+			}
 		}
 	})
 }

@@ -1,9 +1,8 @@
-package daemon
+package wasmproxy
 
 import (
 	"bytes"
 	"os"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -19,16 +18,14 @@ import (
 const (
 	// attachRetry is how long after a lost connection, or one that could not be asked for, the next is.
 	attachRetry = time.Second
-	// attachPatience is how long an asked-for connection may take before it is asked for again.
-	attachPatience = 5 * time.Second
 )
 
-// workers is the registry of this cell's Wasm workers: the connections over which invocations go to them
+// Proxy is the registry of this cell's Wasm workers: the connections over which invocations go to them
 // and requests for their key-value spaces come (ipc/invoke). Connections are made by runnerd when it is
 // asked to, and then work without it. Requests of the command socket go from their client's goroutine to the
 // worker and back, without the reactor's; only key-value requests need the cell and so its goroutine.
-type workers struct {
-	daemon *Daemon
+type Proxy struct {
+	config Config
 	hosts  func(key string) []wire.CellID // cell.Hosts
 
 	// Of the reactor's goroutine: how many invocations of other cells are under way here, how many of this cell
@@ -59,7 +56,7 @@ type worker struct {
 	ticks        uint64
 	name         string // of the workload, without its kind
 	capabilities uint32
-	channel      uint64 // of the connection that was asked for, 0 = none is
+	requesting   bool // a request for a connection is pending
 	conn         *invoke.Conn
 	connected    bool // its Hello has come
 	// retiring: it is being stopped. It gets nothing more to do, and the results of what it has.
@@ -73,8 +70,8 @@ type worker struct {
 	streams map[uint16]*moduleStream // of the reactor's goroutine, not under the lock
 }
 
-// observe looks at what runnerd reports of an instance. It runs on the reactor's goroutine.
-func (w *workers) observe(actual *reconcile.Actual) {
+// Observe looks at what runnerd reports of an instance. It runs on the reactor's goroutine.
+func (w *Proxy) Observe(actual *reconcile.Actual) {
 	delete(w.unlisted, actual.ID)
 	running := actual.PID != 0 && (actual.State == reconcile.Starting || actual.State == reconcile.Ready ||
 		actual.State == reconcile.Unready)
@@ -110,7 +107,7 @@ func (w *workers) observe(actual *reconcile.Actual) {
 }
 
 // drop forgets a worker and ends its connection; whoever waits for it is told.
-func (w *workers) drop(old *worker) {
+func (w *Proxy) drop(old *worker) {
 	w.mutex.Lock()
 	if w.byInstance[old.id] == old {
 		delete(w.byInstance, old.id)
@@ -127,7 +124,7 @@ func (w *workers) drop(old *worker) {
 
 // retire takes a worker that is being stopped out of the choice. What it has been sent it still
 // does (its stop_grace is for that), so the connection stays until it ends. false: there is nothing to wait for.
-func (w *workers) retire(old *worker) bool {
+func (w *Proxy) retire(old *worker) bool {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	if !old.connected {
@@ -137,7 +134,7 @@ func (w *workers) retire(old *worker) bool {
 	return true
 }
 
-func (w *workers) hasName(name string) bool {
+func (w *Proxy) hasName(name string) bool {
 	for _, other := range w.byInstance {
 		if other.name == name {
 			return true
@@ -147,12 +144,12 @@ func (w *workers) hasName(name string) bool {
 }
 
 // disconnect takes the connection from a worker and gives it back to be closed. The caller holds the lock.
-func (w *workers) disconnect(old *worker) *invoke.Conn {
+func (w *Proxy) disconnect(old *worker) *invoke.Conn {
 	conn := old.conn
 	if conn != nil {
-		w.daemon.inbox.post(func() { w.endStreams(old, conn) })
+		w.config.Post(func() { w.endStreams(old, conn) })
 	}
-	old.conn, old.connected, old.channel = nil, false, 0
+	old.conn, old.connected = nil, false
 	for id, waiting := range old.pending {
 		delete(old.pending, id)
 		close(waiting.result)
@@ -160,52 +157,34 @@ func (w *workers) disconnect(old *worker) *invoke.Conn {
 	return conn
 }
 
-// ask asks runnerd for a connection to a worker. It runs on the reactor's goroutine.
-func (w *workers) ask(to *worker) {
+// ask requests a connection to a worker from runnerd, unless it has one. It runs on the event loop.
+func (w *Proxy) ask(to *worker) {
 	w.mutex.Lock()
-	if w.byInstance[to.id] != to || to.conn != nil {
-		w.mutex.Unlock()
+	needed := w.byInstance[to.id] == to && to.conn == nil && !to.requesting
+	w.mutex.Unlock()
+	if !needed {
 		return
 	}
-	h := &w.daemon.helper
-	h.channel++
-	channel := h.channel
-	to.channel = channel
-	w.mutex.Unlock()
-	if h.link == nil {
-		return // the next listing of the next runnerd asks again, see listed
-	}
-	h.descriptors.Claim(channel, func(file *os.File) { w.connect(to, channel, file) })
-	sent := h.command(&runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: &runnerpb.Attach{
-		Channel: channel, What: &runnerpb.Attach_Invoke{Invoke: &runnerpb.Invoke{}},
-		Id: &runnerpb.InstanceID{KeyHash: to.id.KeyHash, Slot: uint32(to.id.Slot), Digest: to.id.Digest},
-	}}})
-	patience := attachPatience
-	if !sent {
-		patience = attachRetry
-	}
-	w.later(to, channel, patience)
-}
-
-// later asks again after a while unless there is a connection by then.
-func (w *workers) later(to *worker, channel uint64, after time.Duration) {
-	time.AfterFunc(after, func() {
-		w.daemon.inbox.post(func() {
-			w.mutex.Lock()
-			again := to.conn == nil && to.channel == channel
-			w.mutex.Unlock()
-			if again {
-				if descriptors := w.daemon.helper.descriptors; descriptors != nil { // a runnerd has connected once
-					descriptors.Abandon(channel)
-				}
-				w.ask(to)
-			}
-		})
+	to.requesting = true
+	w.config.Runner.Attach(&runnerpb.Attach{
+		What: &runnerpb.Attach_Invoke{Invoke: &runnerpb.Invoke{}},
+		Id:   &runnerpb.InstanceID{KeyHash: to.id.KeyHash, Slot: uint32(to.id.Slot), Digest: to.id.Digest},
+	}, func(file *os.File, err error) {
+		to.requesting = false
+		if err != nil {
+			w.later(to)
+			return
+		}
+		w.connect(to, file)
 	})
 }
 
-// listing begins: a runnerd that has connected, or has lost count of what is gone, names all instances.
-func (w *workers) listing() {
+func (w *Proxy) later(to *worker) {
+	time.AfterFunc(attachRetry, func() { w.config.Post(func() { w.ask(to) }) })
+}
+
+// BeginListing begins: a runnerd that has connected, or has lost count of what is gone, names all instances.
+func (w *Proxy) BeginListing() {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	w.unlisted = make(map[reconcile.InstanceID]struct{}, len(w.byInstance))
@@ -214,8 +193,8 @@ func (w *workers) listing() {
 	}
 }
 
-// listed ends it: what was not named does not exist. It asks for all connections that are missing.
-func (w *workers) listed() {
+// EndListing ends it: what was not named does not exist. It asks for all connections that are missing.
+func (w *Proxy) EndListing() {
 	w.mutex.Lock()
 	var gone []*worker
 	for id := range w.unlisted {
@@ -241,31 +220,16 @@ func (w *workers) listed() {
 	}
 }
 
-// attached takes runnerd's answer. Only a refusal matters: the connection comes by itself.
-func (w *workers) attached(answer *runnerpb.Attached) {
-	if answer.Error == "" {
-		return
-	}
-	w.daemon.helper.descriptors.Abandon(answer.Channel)
-	w.mutex.Lock()
-	defer w.mutex.Unlock()
-	for _, to := range w.byInstance {
-		if to.channel == answer.Channel {
-			w.later(to, answer.Channel, attachRetry)
-			return
-		}
-	}
-}
-
-// connect takes a connection that came, on the goroutine that receives descriptors.
-func (w *workers) connect(to *worker, channel uint64, file *os.File) {
+// connect starts serving the connection that runnerd passed.
+func (w *Proxy) connect(to *worker, file *os.File) {
 	conn, err := invoke.Open(file)
 	if err != nil {
-		w.daemon.log.printf("worker of %s: %v", to.name, err)
+		w.config.Log.Warn("cannot connect to Wasm worker", "workload", to.name, "error", err)
+		w.later(to)
 		return
 	}
 	w.mutex.Lock()
-	wanted := w.byInstance[to.id] == to && to.channel == channel && to.conn == nil
+	wanted := w.byInstance[to.id] == to && to.conn == nil
 	if wanted {
 		to.conn = conn
 	}
@@ -274,11 +238,11 @@ func (w *workers) connect(to *worker, channel uint64, file *os.File) {
 		conn.Close()
 		return
 	}
-	go w.serve(to, conn, channel)
+	go w.serve(to, conn)
 }
 
 // serve reads from a worker until the connection ends. What a worker sends is as hostile as what it runs.
-func (w *workers) serve(to *worker, conn *invoke.Conn, channel uint64) {
+func (w *Proxy) serve(to *worker, conn *invoke.Conn) {
 	buffer := make([]byte, invoke.FrameMax+1)
 	for {
 		body, err := conn.Receive(buffer)
@@ -290,7 +254,6 @@ func (w *workers) serve(to *worker, conn *invoke.Conn, channel uint64) {
 	w.mutex.Lock()
 	if to.conn == conn {
 		w.disconnect(to)
-		to.channel = channel
 	}
 	retiring := to.retiring
 	w.mutex.Unlock()
@@ -298,11 +261,11 @@ func (w *workers) serve(to *worker, conn *invoke.Conn, channel uint64) {
 		w.drop(to)
 		return
 	}
-	w.later(to, channel, attachRetry)
+	w.later(to)
 }
 
 // take handles one frame; false ends the connection.
-func (w *workers) take(to *worker, conn *invoke.Conn, body any) bool {
+func (w *Proxy) take(to *worker, conn *invoke.Conn, body any) bool {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	if to.conn != conn {
@@ -339,22 +302,8 @@ func (w *workers) take(to *worker, conn *invoke.Conn, body any) bool {
 	return false
 }
 
-// names lists the workloads with a connected worker, for tests.
-func (w *workers) names() []string {
-	w.mutex.Lock()
-	defer w.mutex.Unlock()
-	var list []string
-	for _, candidate := range w.byInstance {
-		if candidate.connected && !candidate.retiring {
-			list = append(list, candidate.name)
-		}
-	}
-	slices.Sort(list)
-	return list
-}
-
-// close ends all connections.
-func (w *workers) close() {
+// Close ends all connections.
+func (w *Proxy) Close() {
 	w.mutex.Lock()
 	list := make([]*worker, 0, len(w.byInstance))
 	for _, one := range w.byInstance {

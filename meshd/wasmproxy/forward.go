@@ -1,4 +1,4 @@
-package daemon
+package wasmproxy
 
 import (
 	"context"
@@ -53,7 +53,7 @@ type forwardEnd struct {
 
 // forward has an invocation done by another cell, on the client's goroutine: by one with an instance that is ready, as
 // far as is known, before others. began is false if none has begun it; r is then the most telling refusal, if any.
-func (w *workers) forward(ctx context.Context, name string, call *invoke.Invocation) (r control.Response, began bool) {
+func (w *Proxy) forward(ctx context.Context, name string, call *invoke.Invocation) (r control.Response, began bool) {
 	var hosts []wire.CellID
 	if !w.onReactor(ctx, func() { hosts = w.hostsFor(name) }) {
 		return r, false
@@ -72,11 +72,11 @@ func (w *workers) forward(ctx context.Context, name string, call *invoke.Invocat
 }
 
 // hostsFor lists the other cells that may do an invocation, the best first. It runs on the reactor's goroutine.
-func (w *workers) hostsFor(name string) []wire.CellID {
+func (w *Proxy) hostsFor(name string) []wire.CellID {
 	var ready, others []wire.CellID
 	for _, host := range w.hosts(state.PrefixWasm + name) {
-		switch serves := w.daemon.assembly.Orchestrator.Serves(name, host); {
-		case host == w.daemon.cell.Self() || serves == 0:
+		switch serves := w.config.Workloads.Serves(name, host); {
+		case host == w.config.Cell.Self() || serves == 0:
 		case serves == 2:
 			ready = append(ready, host)
 		default:
@@ -95,11 +95,11 @@ func (w *workers) hostsFor(name string) []wire.CellID {
 }
 
 // forwardTo asks one cell. again says that it did not begin, so another may be asked.
-func (w *workers) forwardTo(ctx context.Context, target wire.CellID, name string, request []byte,
+func (w *Proxy) forwardTo(ctx context.Context, target wire.CellID, name string, request []byte,
 	patience time.Duration,
 ) (r control.Response, again bool) {
 	f := &forwarder{target: target, request: request, done: make(chan forwardEnd, 1)}
-	w.daemon.inbox.post(func() { f.open(w.daemon, name) })
+	w.config.Post(func() { f.open(w.config, name) })
 	timer := time.NewTimer(patience)
 	defer timer.Stop()
 	var end forwardEnd
@@ -107,12 +107,12 @@ func (w *workers) forwardTo(ctx context.Context, target wire.CellID, name string
 	case end = <-f.done:
 	case <-timer.C:
 		end = forwardEnd{reason: stream.ReasonTimeout, accepted: true}
-	case <-w.daemon.stopped:
+	case <-w.config.Stopped:
 		end = forwardEnd{reason: stream.ReasonStopping, accepted: true}
 	case <-ctx.Done():
 		end = forwardEnd{reason: stream.ReasonStopping, accepted: true}
 	}
-	w.daemon.inbox.post(f.cancel)
+	w.config.Post(f.cancel)
 	if end.reason != stream.ReasonNone {
 		errno := api.ErrorUnreachable
 		switch {
@@ -159,8 +159,8 @@ func parseForwarded(name string, target wire.CellID, reply []byte) (r control.Re
 	return control.Response{Status: api.OK, Payload: outcome}, false
 }
 
-func (f *forwarder) open(d *Daemon, name string) {
-	opened, err := d.cell.Streams().Open(f.target, wire.StreamInvoke, []byte(state.PrefixWasm+name), nil, f)
+func (f *forwarder) open(d Config, name string) {
+	opened, err := d.Cell.Streams().Open(f.target, wire.StreamInvoke, []byte(state.PrefixWasm+name), nil, f)
 	if err != nil {
 		f.finish(stream.ReasonBusy)
 		return
@@ -234,7 +234,7 @@ func gather(s *stream.Stream, got []byte, limit int) ([]byte, bool) {
 
 // forwarded is the end that was asked. All of it belongs to the reactor's goroutine.
 type forwarded struct {
-	workers *workers
+	workers *Proxy
 	stream  *stream.Stream
 	request []byte
 	reply   []byte // what the stream has not taken yet
@@ -244,7 +244,7 @@ type forwarded struct {
 }
 
 // serveForwarded takes an invocation of another cell, on the reactor's goroutine.
-func (w *workers) serveForwarded(s *stream.Stream) {
+func (w *Proxy) serveForwarded(s *stream.Stream) {
 	if w.serving >= forwardsMax {
 		s.Reject(stream.ReasonBusy)
 		return
@@ -296,7 +296,7 @@ func (f *forwarded) run(ctx context.Context, name string, call *invoke.Invocatio
 	default:
 		reply = invoke.AppendOutcome([]byte{0, 0}, result)
 	}
-	f.workers.daemon.inbox.post(func() {
+	f.workers.config.Post(func() {
 		f.cancel()
 		f.workers.serving--
 		f.running = false

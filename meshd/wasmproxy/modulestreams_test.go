@@ -1,4 +1,4 @@
-package daemon
+package wasmproxy
 
 import (
 	"bytes"
@@ -48,13 +48,13 @@ func (f *fakeWorker) callThrough(name, function, argument string) (reply []byte,
 }
 
 func moduleStreams(r *running) (count int) {
-	r.inspect(func(*cell.Cell) { count = r.daemon.workers.streams })
+	r.inspect(func(*cell.Cell) { count = r.proxy.streams })
 	return count
 }
 
 // TestModulesOpenStreamsToOtherCells: a module calls one of another cell, and one of its own, and nothing is left.
 func TestModulesOpenStreamsToOtherCells(t *testing.T) {
-	a, b, target := pair(t, "epoll")
+	a, b, target := pair(t)
 	caller := a.connectWorker("wasm.caller", 0, workload.CapabilityStreams)
 	caller.hello()
 	a.connected("caller")
@@ -93,7 +93,7 @@ func TestModulesOpenStreamsToOtherCells(t *testing.T) {
 
 // TestModuleStreamsNeedTheirCapabilityAndEndWithTheirWorker: meshd does not rely on the worker.
 func TestModuleStreamsNeedTheirCapabilityAndEndWithTheirWorker(t *testing.T) {
-	a, b, target := pair(t, "epoll")
+	a, b, target := pair(t)
 	callee := b.connectWorker("wasm.w", 0, 0)
 	callee.hello()
 	b.connected("w")
@@ -137,7 +137,7 @@ func TestModuleStreamsNeedTheirCapabilityAndEndWithTheirWorker(t *testing.T) {
 	_ = f.conn.Send(read)
 	eventually(t, "the read waits", func() (waits bool) {
 		a.inspect(func(*cell.Cell) {
-			for _, of := range a.daemon.workers.byInstance {
+			for _, of := range a.proxy.byInstance {
 				waits = waits || of.streams[3] != nil && of.streams[3].reading != nil
 			}
 		})

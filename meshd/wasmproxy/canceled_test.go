@@ -1,4 +1,4 @@
-package daemon
+package wasmproxy
 
 import (
 	"context"
@@ -13,16 +13,16 @@ import (
 // An invocation whose client's server closes while the reactor is busy ends at once, and does not look at what the
 // reactor fills in for it later. The race detector is the judge of the second.
 func TestACanceledInvocationLeavesTheReactorAlone(t *testing.T) {
-	r := startDaemon(t, "epoll")
+	r := startDaemon(t)
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	begun := make(chan struct{})
-	r.daemon.inbox.post(func() {
+	r.proxy.config.Post(func() {
 		close(begun)
 		time.Sleep(50 * time.Millisecond) // no channel: it would order the accesses, and so hide the race
 	})
 	<-begun
-	response := r.daemon.workers.invoke(ctx, invoke.AppendCall(nil, "w", &invoke.Invocation{Function: "f"}))
+	response := r.proxy.Invoke(ctx, invoke.AppendCall(nil, "w", &invoke.Invocation{Function: "f"}))
 	if response.Errno != api.ErrorBusy || !strings.Contains(response.Text, "stopping") {
 		t.Errorf("%+v", response)
 	}

@@ -1,4 +1,4 @@
-package daemon
+package wasmproxy
 
 import (
 	"cmp"
@@ -45,7 +45,7 @@ func (r *rate) take(perSecond, count float64) bool {
 
 // accountOf finds or makes the account of a workload. The caller holds the lock of workers; there are as
 // many as instances at most.
-func (w *workers) accountOf(name string) *account {
+func (w *Proxy) accountOf(name string) *account {
 	a := w.accounts[name]
 	if a == nil {
 		a = &account{values: map[string]float64{}}
@@ -54,8 +54,8 @@ func (w *workers) accountOf(name string) *account {
 	return a
 }
 
-// invoke carries out WASM_INVOKE of the command socket, on the client's goroutine.
-func (w *workers) invoke(ctx context.Context, payload []byte) control.Response {
+// Invoke carries out WASM_INVOKE of the command socket, on the client's goroutine.
+func (w *Proxy) Invoke(ctx context.Context, payload []byte) control.Response {
 	refuse := func(errno uint16, text string) control.Response {
 		return control.Response{Status: api.Error, Errno: errno, Text: text}
 	}
@@ -75,7 +75,7 @@ func (w *workers) invoke(ctx context.Context, payload []byte) control.Response {
 }
 
 // elsewhere has an invocation done by another cell when no worker of this one took it, and says why nobody does.
-func (w *workers) elsewhere(ctx context.Context, name string, call *invoke.Invocation, why absence) control.Response {
+func (w *Proxy) elsewhere(ctx context.Context, name string, call *invoke.Invocation, why absence) control.Response {
 	response, began := w.forward(ctx, name, call)
 	if began {
 		return response
@@ -91,7 +91,7 @@ func (w *workers) elsewhere(ctx context.Context, name string, call *invoke.Invoc
 		return response
 	}
 	known, again := "", false
-	answered := w.onReactor(ctx, func() { known, again = w.daemon.assembly.Orchestrator.WhyNotInvoked(name) })
+	answered := w.onReactor(ctx, func() { known, again = w.config.Workloads.WhyNotInvoked(name) })
 	switch {
 	case !answered:
 		return refuse(api.ErrorBusy, cmp.Or(text, "the daemon is stopping"))
@@ -113,23 +113,23 @@ func deadlineErrno(errno uint16) uint16 {
 
 // onReactor runs f on the goroutine that owns the cell and waits. It reports false when that, or the caller's time, has
 // ended; f may still run then, so the caller must not look at what f writes to.
-func (w *workers) onReactor(ctx context.Context, f func()) bool {
+func (w *Proxy) onReactor(ctx context.Context, f func()) bool {
 	done := make(chan struct{})
-	w.daemon.inbox.post(func() {
+	w.config.Post(func() {
 		f()
 		close(done)
 	})
 	select {
 	case <-done:
 		return true
-	case <-w.daemon.stopped:
+	case <-w.config.Stopped:
 	case <-ctx.Done():
 	}
 	return false
 }
 
 // answer carries out one request of a worker, on a goroutine of its own.
-func (w *workers) answer(to *worker, conn *invoke.Conn, request *invoke.Request) {
+func (w *Proxy) answer(to *worker, conn *invoke.Conn, request *invoke.Request) {
 	var answers []*invoke.Answer
 	switch errno := w.admit(to, request); {
 	case errno != 0:
@@ -155,7 +155,7 @@ func (w *workers) answer(to *worker, conn *invoke.Conn, request *invoke.Request)
 }
 
 // admit checks right and rate. The worker does as well, but it may have been taken over.
-func (w *workers) admit(to *worker, request *invoke.Request) uint16 {
+func (w *Proxy) admit(to *worker, request *invoke.Request) uint16 {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	needed, a := workload.CapabilityKVRead, w.accountOf(to.name)
@@ -178,11 +178,11 @@ func (w *workers) admit(to *worker, request *invoke.Request) uint16 {
 }
 
 // read gives one value and remembers what was seen: the next write of this instance supersedes that (F148).
-func (w *workers) read(to *worker, request *invoke.Request) *invoke.Answer {
+func (w *Proxy) read(to *worker, request *invoke.Request) *invoke.Answer {
 	var value cell.Value
 	err := cell.ErrValueLater
 	if !w.onReactor(context.Background(), func() {
-		value, err = w.daemon.cell.ReadValue(to.name, request.Key, int(request.Index))
+		value, err = w.config.Cell.ReadValue(to.name, request.Key, int(request.Index))
 	}) {
 		return &invoke.Answer{Errno: invoke.ErrorTryAgain}
 	}
@@ -195,7 +195,7 @@ func (w *workers) read(to *worker, request *invoke.Request) *invoke.Answer {
 
 // remember keeps what a worker saw under a key. Beyond KeysMax keys all is forgotten, which costs nothing
 // but siblings.
-func (w *workers) remember(to *worker, key string, seen []byte) {
+func (w *Proxy) remember(to *worker, key string, seen []byte) {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	if len(to.seen) >= invoke.KeysMax {
@@ -204,30 +204,30 @@ func (w *workers) remember(to *worker, key string, seen []byte) {
 	to.seen[key] = seen
 }
 
-func (w *workers) write(to *worker, request *invoke.Request) uint16 {
+func (w *Proxy) write(to *worker, request *invoke.Request) uint16 {
 	w.mutex.Lock()
 	seen := to.seen[request.Key]
 	w.mutex.Unlock()
 	stored := make(chan error, 1)
-	d := w.daemon
-	d.inbox.post(func() {
-		d.cell.WriteValue(d.reactor.Now(), to.name, request.Key, request.Value, seen, invoke.KeysMax,
+	d := w.config
+	d.Post(func() {
+		d.Cell.WriteValue(d.Now(), to.name, request.Key, request.Value, seen, invoke.KeysMax,
 			func(err error) { stored <- err })
 	})
 	select {
 	case err := <-stored:
 		return errnoOf(err)
-	case <-d.stopped:
+	case <-d.Stopped:
 		return invoke.ErrorTryAgain
 	}
 }
 
 // snapshot gives all keys of the workload as of one moment (F143).
-func (w *workers) snapshot(to *worker) []*invoke.Answer {
+func (w *Proxy) snapshot(to *worker) []*invoke.Answer {
 	answers := []*invoke.Answer{{}}
 	count := 0
 	if !w.onReactor(context.Background(), func() {
-		w.daemon.cell.ReadValues(to.name, func(key string, value cell.Value) {
+		w.config.Cell.ReadValues(to.name, func(key string, value cell.Value) {
 			if count++; count > invoke.KeysMax || len(key) > invoke.KeyMax {
 				return // concurrent writers on many cells may have made more
 			}
@@ -266,7 +266,7 @@ func errnoOf(err error) uint16 {
 }
 
 // measure keeps a metric of a worker. The caller holds the lock.
-func (w *workers) measure(to *worker, metric *invoke.Metric) {
+func (w *Proxy) measure(to *worker, metric *invoke.Metric) {
 	a := w.accountOf(to.name)
 	_, known := a.values[metric.Name]
 	if to.capabilities&workload.CapabilityMetrics == 0 || !known && len(a.values) >= invoke.MetricNamesMax ||
@@ -276,8 +276,8 @@ func (w *workers) measure(to *worker, metric *invoke.Metric) {
 	a.values[metric.Name] = metric.Value
 }
 
-// metrics lists the last values for status, on the reactor's goroutine.
-func (w *workers) metrics() []api.Metric {
+// Metrics lists the last values for status, on the reactor's goroutine.
+func (w *Proxy) Metrics() []api.Metric {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	var list []api.Metric

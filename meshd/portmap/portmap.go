@@ -1,4 +1,5 @@
-package daemon
+// Package portmap asks the NAT gateway of a private network to forward the mesh port, by PCP, NAT-PMP or UPnP.
+package portmap
 
 import (
 	"bufio"
@@ -8,13 +9,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net/netip"
 	"os"
 	"slices"
 	"strings"
 	"time"
 
-	"colloid.net/meshd/pcp"
+	"colloid.net/meshd/portmap/pcp"
 	natpmp "github.com/jackpal/go-nat-pmp"
 )
 
@@ -34,11 +36,13 @@ type mapping struct {
 	remove   func()
 }
 
-// mapPort keeps a port of the router open, where the host is on a private network behind one that offers it
-// (PCP, else NAT-PMP, else UPnP). It runs beside the cell: routers take seconds to answer, or do not.
-func (d *Daemon) mapPort(ctx context.Context) {
+// Keep maintains a mapping for the bound port until ctx is cancelled, and then removes it. It calls changed with the
+// external address, or with nil when the mapping is lost. addresses lists the host's addresses.
+func Keep(ctx context.Context, log *slog.Logger, bound netip.AddrPort, addresses func() ([]netip.Addr, error),
+	changed func([]netip.AddrPort)) {
 	var held *mapping
-	asker := newAsker(d.reactor.LocalAddress())
+	asker := newAsker(bound)
+	asker.addresses = addresses
 	defer func() {
 		if held != nil {
 			held.remove()
@@ -48,8 +52,6 @@ func (d *Daemon) mapPort(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-d.stopped:
-			return
 		case <-time.After(pause):
 		}
 		found, err := asker.openPort(ctx, held)
@@ -57,8 +59,12 @@ func (d *Daemon) mapPort(ctx context.Context) {
 			pause = mapRetry
 			continue
 		}
-		if err != nil || held == nil || held.address != found.address {
-			d.setMapped(found, err)
+		if err != nil {
+			log.Warn("port mapping lost", "error", err)
+			changed(nil)
+		} else if held == nil || held.address != found.address {
+			log.Info("port mapped", "address", found.address, "protocol", found.protocol)
+			changed([]netip.AddrPort{found.address})
 		}
 		held, pause = found, mapRetry
 		if found != nil {
@@ -67,27 +73,13 @@ func (d *Daemon) mapPort(ctx context.Context) {
 	}
 }
 
-func (d *Daemon) setMapped(found *mapping, err error) {
-	var addresses []netip.AddrPort
-	if found != nil {
-		addresses = []netip.AddrPort{found.address}
-		d.log.printf("the router opened %v for this cell (%s)", found.address, found.protocol)
-	} else {
-		d.log.printf("the router does not keep its port open any more: %v", err)
-	}
-	d.inbox.post(func() {
-		if d.started {
-			d.cell.SetMapped(d.reactor.Now(), addresses)
-		}
-	})
-}
-
 var errNoRouter = errors.New("no router on a private network")
 
 // asker asks the default router for a port.
 type asker struct {
-	bound netip.AddrPort
-	nonce pcp.Nonce // by which a router knows that it is the same host that asks again
+	addresses func() ([]netip.Addr, error) // needed if bound is a wildcard
+	bound     netip.AddrPort
+	nonce     pcp.Nonce // by which a router knows that it is the same host that asks again
 }
 
 func newAsker(bound netip.AddrPort) *asker {
@@ -107,7 +99,7 @@ func (a *asker) openPort(ctx context.Context, held *mapping) (*mapping, error) {
 	if err != nil {
 		return nil, err
 	}
-	local, err := localAddress(gateway, a.bound.Addr())
+	local, err := a.localAddress(gateway, a.bound.Addr())
 	if err != nil {
 		return nil, err
 	}
@@ -157,14 +149,14 @@ func defaultGateway(table io.Reader) (netip.Addr, error) {
 }
 
 // localAddress is the address of this host on the router's network.
-func localAddress(gateway, bound netip.Addr) (netip.Addr, error) {
+func (a *asker) localAddress(gateway, bound netip.Addr) (netip.Addr, error) {
 	if !bound.IsUnspecified() {
 		if !bound.IsPrivate() {
 			return netip.Addr{}, errNoRouter
 		}
 		return bound, nil
 	}
-	addresses, err := hostAddresses()
+	addresses, err := a.addresses()
 	if err != nil {
 		return netip.Addr{}, err
 	}

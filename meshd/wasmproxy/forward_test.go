@@ -1,4 +1,4 @@
-package daemon
+package wasmproxy
 
 import (
 	"bytes"
@@ -18,7 +18,7 @@ import (
 // elsewhere makes a cell believe that others have instances of everything.
 func (r *running) elsewhere(hosts ...wire.CellID) {
 	r.inspect(func(*cell.Cell) {
-		r.daemon.workers.hosts = func(string) []wire.CellID { return hosts }
+		r.proxy.hosts = func(string) []wire.CellID { return hosts }
 	})
 }
 
@@ -28,7 +28,7 @@ func waitIdle(t *testing.T, cells ...*running) {
 	eventually(t, "nothing is left of the invocations", func() bool {
 		left := 0
 		for _, r := range cells {
-			r.inspect(func(c *cell.Cell) { left += c.Streams().Len() + r.daemon.workers.serving })
+			r.inspect(func(c *cell.Cell) { left += c.Streams().Len() + r.proxy.serving })
 		}
 		return left == 0
 	})
@@ -46,7 +46,7 @@ func refusedWith(t *testing.T, err error, errno uint16, text string) {
 // comes of it: output, trap, deadline, and why there is nobody.
 // Covers: F144.
 func TestInvocationsReachOtherCells(t *testing.T) {
-	a, b, target := pair(t, "epoll")
+	a, b, target := pair(t)
 	a.elsewhere(target)
 	_, err := a.invoke("w", "f", "x")
 	refusedWith(t, err, api.ErrorNotFound, "no workload is named \"w\"") // b has none any more, and nobody knows it
@@ -107,7 +107,7 @@ func TestInvocationsReachOtherCells(t *testing.T) {
 // one elsewhere does the invocation; without one the reason says which of the two it is, and where.
 // Covers: F144.
 func TestAnotherCellServesWhileTheOwnInstanceCannot(t *testing.T) {
-	a, b, target := pair(t, "epoll")
+	a, b, target := pair(t)
 	own := a.connectWorker("wasm.w", 0, 0) // no Hello yet: it starts
 	a.elsewhere(target)
 	_, err := a.invoke("w", "f", "x")
@@ -126,7 +126,7 @@ func TestAnotherCellServesWhileTheOwnInstanceCannot(t *testing.T) {
 	own.hello()
 	a.connected("w")
 	fill := func(r *running) (empty func()) {
-		w := &r.daemon.workers
+		w := r.proxy
 		w.mutex.Lock()
 		defer w.mutex.Unlock()
 		for _, one := range w.byInstance {
@@ -152,7 +152,7 @@ func TestAnotherCellServesWhileTheOwnInstanceCannot(t *testing.T) {
 	_, err = a.invoke("w", "f", "y")
 	refusedWith(t, err, api.ErrorBusy, "this cell has 64 invocations to do already")
 	emptyOwn()
-	a.daemon.workers.drop(a.daemon.workers.byInstance[own.actual.ID])
+	a.proxy.drop(a.proxy.byInstance[own.actual.ID])
 	_, err = a.invoke("w", "f", "y")
 	refusedWith(t, err, api.ErrorBusy, "on cell "+target.String()+" has 64 invocations to do already")
 	empty()
@@ -162,7 +162,7 @@ func TestAnotherCellServesWhileTheOwnInstanceCannot(t *testing.T) {
 // TestAForwardedCallRunsOnce: when the worker ends under it, no other cell is asked: it may have had effects.
 // Covers: F144.
 func TestAForwardedCallRunsOnce(t *testing.T) {
-	a, b, target := pair(t, "epoll")
+	a, b, target := pair(t)
 	a.elsewhere(target, target, target)
 	f := b.connectWorker("wasm.w", 0, 0)
 	f.hello()
@@ -185,7 +185,7 @@ func TestAForwardedCallRunsOnce(t *testing.T) {
 // forwardsMax at a time.
 // Covers: F144.
 func TestForwardedCallsAreBounded(t *testing.T) {
-	a, b, target := pair(t, "epoll")
+	a, b, target := pair(t)
 	call := invoke.AppendCall(nil, "w", &invoke.Invocation{Function: "f"})
 	for name, request := range map[string][]byte{
 		"another name": invoke.AppendCall(nil, "v", &invoke.Invocation{Function: "f"}),
@@ -211,17 +211,17 @@ func TestForwardedCallsAreBounded(t *testing.T) {
 		}
 	}
 	waitIdle(t, a, b)
-	b.inspect(func(*cell.Cell) { b.daemon.workers.serving = forwardsMax })
+	b.inspect(func(*cell.Cell) { b.proxy.serving = forwardsMax })
 	a.elsewhere(target)
 	_, err := a.invoke("w", "f", "x")
 	refusedWith(t, err, api.ErrorBusy, stream.ReasonBusy.String())
-	b.inspect(func(*cell.Cell) { b.daemon.workers.serving = 0 })
+	b.inspect(func(*cell.Cell) { b.proxy.serving = 0 })
 }
 
 // TestAWorkerThatDoesNotAnswerIsGivenUp: expire answers for it.
 // Covers: F144.
 func TestAWorkerThatDoesNotAnswerIsGivenUp(t *testing.T) {
-	r := startDaemon(t, "epoll")
+	r := startDaemon(t)
 	f := r.connectWorker("wasm.w", 0, 0)
 	f.hello()
 	r.connected("w")
@@ -233,7 +233,7 @@ func TestAWorkerThatDoesNotAnswerIsGivenUp(t *testing.T) {
 	if _, err := f.receive(); err != nil {
 		t.Fatal(err)
 	}
-	w := &r.daemon.workers
+	w := r.proxy
 	w.mutex.Lock()
 	for id, waiting := range w.byInstance[f.actual.ID].pending {
 		waiting.until = time.Now()

@@ -1,4 +1,4 @@
-package daemon
+package wasmproxy
 
 import (
 	"context"
@@ -48,7 +48,7 @@ type chosen struct {
 }
 
 // choose picks a connected worker of a workload and enters the invocation in it.
-func (w *workers) choose(name string, v *invoke.Invocation) (to chosen, why absence) {
+func (w *Proxy) choose(name string, v *invoke.Invocation) (to chosen, why absence) {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	why = absenceMissing
@@ -80,14 +80,14 @@ func (w *workers) choose(name string, v *invoke.Invocation) (to chosen, why abse
 	return to, absenceNone
 }
 
-func (w *workers) giveUp(from *worker, id uint64) {
+func (w *Proxy) giveUp(from *worker, id uint64) {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	delete(from.pending, id)
 }
 
 // call runs one invocation on a worker of this cell. The result is nil where why says that none was reached.
-func (w *workers) call(ctx context.Context, name string, v *invoke.Invocation) (*invoke.Result, absence) {
+func (w *Proxy) call(ctx context.Context, name string, v *invoke.Invocation) (*invoke.Result, absence) {
 	if v.Milliseconds == 0 {
 		v.Milliseconds = invoke.DeadlineDefaultMilliseconds
 	}
@@ -113,7 +113,7 @@ func (w *workers) call(ctx context.Context, name string, v *invoke.Invocation) (
 
 // guard looks after invocations that no worker answers, as long as there are any. A timer for each would wake
 // a second thread for each. The caller holds the lock.
-func (w *workers) guard() {
+func (w *Proxy) guard() {
 	if !w.guarded {
 		w.guarded = true
 		time.AfterFunc(guardInterval, w.expire)
@@ -121,7 +121,7 @@ func (w *workers) guard() {
 }
 
 // expire answers the invocations that have waited too long.
-func (w *workers) expire() {
+func (w *Proxy) expire() {
 	now := time.Now()
 	w.mutex.Lock()
 	defer w.mutex.Unlock()

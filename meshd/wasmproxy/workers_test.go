@@ -1,8 +1,9 @@
-package daemon
+package wasmproxy
 
 import (
 	"encoding/json"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -33,9 +34,9 @@ func (r *running) connectWorker(key string, slot uint16, capabilities uint32) *f
 	f := &fakeWorker{t: r.t, actual: reconcile.Actual{
 		ID: reconcile.InstanceID{KeyHash: 1, Slot: slot, Digest: 2}, Key: key, State: reconcile.Ready, PID: 100, Spec: spec,
 	}}
-	w := &r.daemon.workers
+	w := r.proxy
 	done := make(chan struct{})
-	r.daemon.inbox.post(func() { w.observe(&f.actual); close(done) })
+	r.proxy.config.Post(func() { w.Observe(&f.actual); close(done) })
 	<-done
 	one, other, err := invoke.Pair()
 	if err != nil {
@@ -43,9 +44,8 @@ func (r *running) connectWorker(key string, slot uint16, capabilities uint32) *f
 	}
 	w.mutex.Lock()
 	to := w.byInstance[f.actual.ID]
-	channel := to.channel
 	w.mutex.Unlock()
-	w.connect(to, channel, one)
+	w.connect(to, one)
 	if f.conn, err = invoke.Open(other); err != nil {
 		r.t.Fatal(err)
 	}
@@ -89,7 +89,7 @@ func (f *fakeWorker) echo() {
 
 func (r *running) invoke(name, function, argument string) ([]byte, error) {
 	r.t.Helper()
-	client, err := api.Dial(r.options.Socket)
+	client, err := api.Dial(r.socket)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -109,18 +109,18 @@ func (r *running) invoke(name, function, argument string) ([]byte, error) {
 func (r *running) connected(names string) {
 	r.t.Helper()
 	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
-		if strings.Join(r.daemon.workers.names(), " ") == names {
+		if strings.Join(r.proxy.names(), " ") == names {
 			return
 		}
 		if time.Now().After(deadline) {
-			r.t.Fatalf("connected are %q", r.daemon.workers.names())
+			r.t.Fatalf("connected are %q", r.proxy.names())
 		}
 	}
 }
 
 // Covers: F144.
 func TestInvocationsGoToAConnectedWorker(t *testing.T) {
-	r := startDaemon(t, "epoll")
+	r := startDaemon(t)
 	refused := func(name string, errno uint16, text string) {
 		t.Helper()
 		_, err := r.invoke(name, "f", "x")
@@ -146,7 +146,7 @@ func TestInvocationsGoToAConnectedWorker(t *testing.T) {
 	f.actual.State = reconcile.Exited
 	f.actual.PID = 0
 	done := make(chan struct{})
-	r.daemon.inbox.post(func() { r.daemon.workers.observe(&f.actual); close(done) })
+	r.proxy.config.Post(func() { r.proxy.Observe(&f.actual); close(done) })
 	<-done
 	refused("w", api.ErrorNotFound, "no workload is named \"w\"")
 }
@@ -154,7 +154,7 @@ func TestInvocationsGoToAConnectedWorker(t *testing.T) {
 // TestAWorkerThatEndsOrLiesCostsItsConnectionOnly: what waits for it is answered, others go on.
 // Covers: F142.
 func TestAWorkerThatEndsOrLiesCostsItsConnectionOnly(t *testing.T) {
-	r := startDaemon(t, "epoll")
+	r := startDaemon(t)
 	good := r.connectWorker("wasm.good", 1, 0)
 	good.hello()
 	r.connected("good")
@@ -176,7 +176,7 @@ func TestAWorkerThatEndsOrLiesCostsItsConnectionOnly(t *testing.T) {
 		if output, err := r.invoke("good", "f", name); err != nil || string(output) != "f "+name {
 			t.Fatalf("%s: %q, %v", name, output, err)
 		}
-		r.daemon.workers.drop(r.daemon.workers.byInstance[f.actual.ID])
+		r.proxy.drop(r.proxy.byInstance[f.actual.ID])
 	}
 	f := r.connectWorker("wasm.evil", 0, 0)
 	f.hello()
@@ -206,7 +206,7 @@ func (f *fakeWorker) flood() {
 // TestCapabilitiesAndRatesHoldAtMeshd: a worker that was taken over gets no more than its workload.
 // Covers: F19.
 func TestCapabilitiesAndRatesHoldAtMeshd(t *testing.T) {
-	r := startDaemon(t, "epoll")
+	r := startDaemon(t)
 	none := r.connectWorker("wasm.none", 0, 0)
 	none.hello()
 	for _, request := range []*invoke.Request{
@@ -246,70 +246,20 @@ func TestCapabilitiesAndRatesHoldAtMeshd(t *testing.T) {
 	}
 	_ = all.ask(&invoke.Request{ID: 101, Operation: invoke.OperationGet, Key: "k"}) // behind the metrics
 	_ = none.ask(&invoke.Request{ID: 102, Operation: invoke.OperationGet, Key: "k"})
-	metrics := r.daemon.workers.metrics()
+	metrics := r.proxy.Metrics()
 	if len(metrics) != invoke.MetricNamesMax || metrics[0].Name != "colloid_workload_all_maa" {
 		raw, _ := json.Marshal(metrics)
 		t.Errorf("%d metrics: %s", len(metrics), raw)
 	}
 }
 
-// TestHelloNeedsNotTheReactor as long as that does its work, and waits for it when it does not.
-func TestHelloNeedsNotTheReactor(t *testing.T) {
-	r := startDaemon(t, "epoll")
-	c, err := api.Dial(r.options.Socket)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-	hello := func() (reply api.HelloReply, err error) {
-		err = c.DoJSON(api.CodeHello, []byte{0, api.ProtocolVersion}, &reply)
-		return reply, err
-	}
-	if reply, err := hello(); err != nil || reply.State != "active" || reply.Cell == "" {
-		t.Fatalf("%+v, %v", reply, err)
-	}
-	for _, text := range []string{"no answer from seed", ""} {
-		set := make(chan struct{})
-		r.daemon.inbox.post(func() { r.daemon.cell.SetJoining(text, true, false); close(set) })
-		<-set
-		for limit := time.Now().Add(5 * time.Second); ; {
-			reply, err := hello()
-			if err == nil && reply.Joining == text {
-				break
-			}
-			if err != nil || time.Now().After(limit) {
-				t.Fatalf("%+v, %v", reply, err)
-			}
-		}
-	}
-	release, entered := make(chan struct{}), make(chan struct{})
-	r.daemon.inbox.post(func() { close(entered); <-release })
-	<-entered
-	r.daemon.greeting.due.Store(int64(r.daemon.reactor.Now()))
-	if _, err := hello(); err != nil {
-		t.Fatal(err)
-	}
-	r.daemon.greeting.due.Store(int64(r.daemon.reactor.Now().Add(-2 * greetingPatience)))
-	answered := make(chan error, 1)
-	go func() { _, err := hello(); answered <- err }()
-	select {
-	case err := <-answered:
-		t.Errorf("an answer for a reactor that hangs: %v", err)
-	case <-time.After(50 * time.Millisecond):
-	}
-	close(release)
-	if err := <-answered; err != nil {
-		t.Error(err)
-	}
-}
-
 // TestAWorkerThatIsStoppedGivesTheResultsOfWhatItHas: an instance that is being stopped is chosen no more, and
 // the calls it had been sent get their results as long as its connection lasts.
 func TestAWorkerThatIsStoppedGivesTheResultsOfWhatItHas(t *testing.T) {
-	r := startDaemon(t, "epoll")
+	r := startDaemon(t)
 	f := r.connectWorker("wasm.x", 0, 0)
 	f.hello()
-	eventually(t, "the registry", func() bool { return len(r.daemon.workers.names()) == 1 })
+	eventually(t, "the registry", func() bool { return len(r.proxy.names()) == 1 })
 	type outcome struct {
 		output []byte
 		err    error
@@ -325,8 +275,8 @@ func TestAWorkerThatIsStoppedGivesTheResultsOfWhatItHas(t *testing.T) {
 		t.Fatalf("%v, %v", body, err)
 	}
 	f.actual.State = reconcile.Stopping
-	r.daemon.inbox.post(func() { r.daemon.workers.observe(&f.actual) })
-	eventually(t, "the registry", func() bool { return len(r.daemon.workers.names()) == 0 })
+	r.proxy.config.Post(func() { r.proxy.Observe(&f.actual) })
+	eventually(t, "the registry", func() bool { return len(r.proxy.names()) == 0 })
 	if output, err := r.invoke("x", "next", "1"); err == nil {
 		t.Errorf("an instance that is being stopped was called: %q", output)
 	}
@@ -337,10 +287,24 @@ func TestAWorkerThatIsStoppedGivesTheResultsOfWhatItHas(t *testing.T) {
 		t.Errorf("%q, %v, want the result", o.output, o.err)
 	}
 	f.conn.Close()
-	w := &r.daemon.workers
+	w := r.proxy
 	eventually(t, "the registry", func() bool {
 		w.mutex.Lock()
 		defer w.mutex.Unlock()
 		return len(w.byInstance) == 0 && len(w.accounts) == 0
 	})
+}
+
+// names lists the workloads with a connected worker, for tests.
+func (w *Proxy) names() []string {
+	w.mutex.Lock()
+	defer w.mutex.Unlock()
+	var list []string
+	for _, candidate := range w.byInstance {
+		if candidate.connected && !candidate.retiring {
+			list = append(list, candidate.name)
+		}
+	}
+	slices.Sort(list)
+	return list
 }

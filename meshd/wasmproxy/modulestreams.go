@@ -1,4 +1,4 @@
-package daemon
+package wasmproxy
 
 import (
 	"encoding/binary"
@@ -22,7 +22,7 @@ const moduleStreamsMax = 64
 
 // moduleStream is one stream of a module. It belongs to the reactor's goroutine.
 type moduleStream struct {
-	owner  *workers
+	owner  *Proxy
 	worker *worker
 	conn   *invoke.Conn // that it belongs to
 	name   string       // of the workload at the other end
@@ -42,9 +42,9 @@ type moduleStream struct {
 }
 
 // streamRequest carries out one request about a stream, on a goroutine of its own.
-func (w *workers) streamRequest(to *worker, conn *invoke.Conn, request *invoke.Request) *invoke.Answer {
+func (w *Proxy) streamRequest(to *worker, conn *invoke.Conn, request *invoke.Request) *invoke.Answer {
 	done := make(chan *invoke.Answer, 1)
-	w.daemon.inbox.post(func() {
+	w.config.Post(func() {
 		w.mutex.Lock()
 		current := to.conn == conn
 		w.mutex.Unlock()
@@ -57,13 +57,13 @@ func (w *workers) streamRequest(to *worker, conn *invoke.Conn, request *invoke.R
 	select {
 	case answer := <-done:
 		return answer
-	case <-w.daemon.stopped:
+	case <-w.config.Stopped:
 		return &invoke.Answer{Errno: invoke.ErrorGone}
 	}
 }
 
 // streamStep begins a step; done gets the answer, at once or when the stream allows it.
-func (w *workers) streamStep(to *worker, conn *invoke.Conn, request *invoke.Request, done chan *invoke.Answer) {
+func (w *Proxy) streamStep(to *worker, conn *invoke.Conn, request *invoke.Request, done chan *invoke.Answer) {
 	if request.Operation == invoke.OperationStreamOpen {
 		w.openStream(to, conn, request, done)
 		return
@@ -93,7 +93,7 @@ func (w *workers) streamStep(to *worker, conn *invoke.Conn, request *invoke.Requ
 
 // openStream opens a stream to an instance of another module: one of this cell if there is one, else of up to
 // forwardTries cells, one after the other until one accepts.
-func (w *workers) openStream(to *worker, conn *invoke.Conn, request *invoke.Request, done chan *invoke.Answer) {
+func (w *Proxy) openStream(to *worker, conn *invoke.Conn, request *invoke.Request, done chan *invoke.Answer) {
 	name := bareName(request.Key)
 	hosts := w.hosts(state.PrefixWasm + name)
 	errno := uint16(0)
@@ -111,10 +111,10 @@ func (w *workers) openStream(to *worker, conn *invoke.Conn, request *invoke.Requ
 		done <- &invoke.Answer{Errno: errno}
 		return
 	}
-	if own := w.daemon.cell.Self(); slices.Contains(hosts, own) {
+	if own := w.config.Cell.Self(); slices.Contains(hosts, own) {
 		others := w.hostsFor(name)
 		hosts = append([]wire.CellID{own}, others...)
-		if len(others) > 0 && w.daemon.assembly.Orchestrator.Serves(name, own) < w.daemon.assembly.Orchestrator.Serves(name, others[0]) {
+		if len(others) > 0 && w.config.Workloads.Serves(name, own) < w.config.Workloads.Serves(name, others[0]) {
 			hosts = others // one that is ready is better than the own one that is not
 		}
 	} else if others := w.hostsFor(name); len(others) > 0 {
@@ -136,7 +136,7 @@ func (m *moduleStream) next(reason stream.Reason) {
 	for len(m.hosts) > 0 {
 		host := m.hosts[0]
 		m.hosts = m.hosts[1:]
-		opened, err := m.owner.daemon.cell.Streams().Open(host, wire.StreamInvoke,
+		opened, err := m.owner.config.Cell.Streams().Open(host, wire.StreamInvoke,
 			[]byte(state.PrefixWasm+m.name), nil, m)
 		if err == nil {
 			m.stream = opened
@@ -184,7 +184,7 @@ func (m *moduleStream) drop(reason stream.Reason) {
 }
 
 // endStreams ends the streams of a connection that has ended.
-func (w *workers) endStreams(of *worker, conn *invoke.Conn) {
+func (w *Proxy) endStreams(of *worker, conn *invoke.Conn) {
 	for _, m := range of.streams {
 		if m.conn == conn {
 			m.drop(stream.ReasonCanceled)

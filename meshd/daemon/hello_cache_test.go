@@ -1,0 +1,58 @@
+package daemon
+
+import (
+	"testing"
+	"time"
+
+	"colloid.net/ipc/api"
+)
+
+// TestHelloNeedsNotTheReactor as long as that does its work, and waits for it when it does not.
+func TestHelloNeedsNotTheReactor(t *testing.T) {
+	r := startDaemon(t, "epoll")
+	c, err := api.Dial(r.options.Socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	hello := func() (reply api.HelloReply, err error) {
+		err = c.DoJSON(api.CodeHello, []byte{0, api.ProtocolVersion}, &reply)
+		return reply, err
+	}
+	if reply, err := hello(); err != nil || reply.State != "active" || reply.Cell == "" {
+		t.Fatalf("%+v, %v", reply, err)
+	}
+	for _, text := range []string{"no answer from seed", ""} {
+		set := make(chan struct{})
+		r.daemon.inbox.post(func() { r.daemon.cell.SetJoining(text, true, false); close(set) })
+		<-set
+		for limit := time.Now().Add(5 * time.Second); ; {
+			reply, err := hello()
+			if err == nil && reply.Joining == text {
+				break
+			}
+			if err != nil || time.Now().After(limit) {
+				t.Fatalf("%+v, %v", reply, err)
+			}
+		}
+	}
+	release, entered := make(chan struct{}), make(chan struct{})
+	r.daemon.inbox.post(func() { close(entered); <-release })
+	<-entered
+	r.daemon.greeting.due.Store(int64(r.daemon.reactor.Now()))
+	if _, err := hello(); err != nil {
+		t.Fatal(err)
+	}
+	r.daemon.greeting.due.Store(int64(r.daemon.reactor.Now().Add(-2 * greetingPatience)))
+	answered := make(chan error, 1)
+	go func() { _, err := hello(); answered <- err }()
+	select {
+	case err := <-answered:
+		t.Errorf("an answer for a reactor that hangs: %v", err)
+	case <-time.After(50 * time.Millisecond):
+	}
+	close(release)
+	if err := <-answered; err != nil {
+		t.Error(err)
+	}
+}
