@@ -43,7 +43,7 @@ func (h host) Member(id wire.CellID) (controller.Member, bool) {
 	m := controller.Member{
 		ID: id, Contact: &view.contact, Capacity: &view.capacity, Address: c.AddressOf(id),
 		InService: health != healthOut, Eligible: health == healthFull, Drained: c.isDrained(id),
-		Suspected: c.detector.Suspected(id), Closed: health == healthKeep, HeldUntil: view.heldUntil,
+		Suspected: c.detector.Suspected(id), Closed: health == healthKeep, HeldUntil: view.dampedUntil,
 	}
 	if view.hasStatus {
 		m.State = view.status.Life
@@ -74,12 +74,12 @@ func (h host) Write(name string, value []byte, done func(error)) {
 func (h host) Send(to wire.CellID, kind wire.Type, payload []byte) { h.c.send(to, kind, 0, payload) }
 
 func (h host) WriteFailure(name string, err error) Response { return writeFailure(name, err) }
-func (h host) KeyQuota() (used, limit int)                  { return h.c.store.Len(), h.c.keyRoom() }
+func (h host) KeyQuota() (used, limit int)                  { return h.c.store.Len(), h.c.keyLimit() }
 func (h host) UpdateHolds() clock.Instant                   { return h.c.trackHolds() }
 
 func (h host) Readvertise() {
 	if h.c.phase != Booting {
-		h.c.restate()
+		h.c.republish()
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 // Occupancy is the fill level of a bounded table.
 type Occupancy = controller.Occupancy
 
-// Occupancies lists every table and queue of the cell that input from outside can fill.
+// Occupancies lists every table and queue that external input can fill.
 func (c *Cell) Occupancies() []Occupancy {
 	return []Occupancy{
 		{Name: "guests", Used: len(c.guests.list), Most: guestsMax},
@@ -27,13 +27,13 @@ func (c *Cell) Occupancies() []Occupancy {
 	}
 }
 
-// Traversal returns the counters of the part that deals with routers, for tests.
+// Traversal returns the NAT traversal counters, for tests.
 func (c *Cell) Traversal() nat.Stats { return c.nat.Stats() }
 
-// ConflictKeys returns the operator keys that the cell shows as in CONFLICT. Nobody else may change it.
+// ConflictKeys returns the operator keys that are in conflict. The caller must not modify the map.
 func (c *Cell) ConflictKeys() map[string]struct{} { return c.views.conflicts }
 
-// AddressOf returns where this cell sends what is for another, for tests.
+// AddressOf returns the address used to reach a peer, for tests.
 func (c *Cell) AddressOf(id wire.CellID) netip.AddrPort {
 	if m := c.members.Get(id); m != nil {
 		return m.Address

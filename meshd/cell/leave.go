@@ -14,25 +14,25 @@ import (
 
 var errLeft = errors.New("this cell has left")
 
-// leaveAttempt hands over and then departs (F8).
+// leaveAttempt is a leave in progress.
 type leaveAttempt struct {
 	gone  bool
-	left  []api.LeftInstance // what runs on
+	left  []api.LeftInstance // instances left running
 	sent  int
 	next  clock.Instant
 	reply func(Response)
 }
 
-// leaveLinger is how long the GONE status may travel before the cell forgets the cluster.
+// leaveLinger is how long the cell gossips its GONE status before it discards the cluster.
 const leaveLinger = 500 * time.Millisecond
 
 // Flags of a LEAVE request.
 const (
-	leaveForce   = 1 // stop what is frozen, too, and leave without runnerd
-	leaveAbandon = 2 // though volumes stay behind
+	leaveForce   = 1 // stop frozen workloads too, and leave even without runnerd
+	leaveAbandon = 2 // leave even if volumes stay behind
 )
 
-// parseLeave reads a LEAVE request: the drain limit and, if there is one, a byte of flags.
+// parseLeave decodes a LEAVE request: the drain timeout and an optional flags byte.
 func parseLeave(payload []byte) (drain time.Duration, flags byte, ok bool) {
 	if len(payload) < 2 || len(payload) > 3 || len(payload) == 3 && payload[2]&^(leaveForce|leaveAbandon) != 0 {
 		return 0, 0, false
@@ -58,11 +58,11 @@ func (c *Cell) leave(limit time.Duration, flags byte, reply func(Response)) {
 		return
 	}
 	if c.joining != nil {
-		c.finishJoin(failure(api.ErrorBusy, "this cell is told to leave"))
+		c.finishJoin(failure(api.ErrorBusy, "the join was cancelled because this cell is leaving"))
 	}
 	if c.phase == Booting {
-		limit = 0                   // it knows nobody who would take over
-		c.boot.authoritative = true // as far as it will get
+		limit = 0                   // no known peer can take over
+		c.boot.authoritative = true // it will not sync any further
 	}
 	c.phase = Leaving
 	c.leaving = &leaveAttempt{reply: reply}
@@ -115,20 +115,20 @@ func (c *Cell) tickLeave() {
 	}
 }
 
-// bootingRefusal says what would be lost if a cell that is not in step with its cluster left, "" if nothing.
+// bootingRefusal returns the reason it is unsafe to leave before syncing, or "".
 func (c *Cell) bootingRefusal() string {
-	const force = ": wait until it is, or give it up with `colloid leave --force`"
+	const force = ": wait, or use `colloid leave --force`"
 	switch {
 	case c.phase != Booting:
 	case c.arrival != nil && !c.arrival.merged && len(c.arrival.keys) > 0:
-		return "what this cell took along (" + c.arrival.keys[0].name + ") is not in the cluster yet" + force
+		return "the imported configuration (" + c.arrival.keys[0].name + ") is not in the cluster yet" + force
 	case len(c.controllers.evacuator().Remaining()) > 0:
-		return "this cell is not in step with its cluster yet, so nobody would take over what runs here" + force
+		return "this cell has not synced with its cluster yet, so no other cell would take over its instances" + force
 	}
 	return ""
 }
 
-// takeBack ends a leave that cannot be completed.
+// takeBack cancels the leave and returns its reply function.
 func (c *Cell) takeBack(why string) (reply func(Response)) {
 	reply = c.leaving.reply
 	c.leaving = nil
@@ -140,7 +140,7 @@ func (c *Cell) takeBack(why string) (reply func(Response)) {
 	return reply
 }
 
-// left founds a fresh cluster of one: the daemon goes on, without configuration or members.
+// left completes a leave by bootstrapping an empty one-cell cluster.
 func (c *Cell) left() {
 	reply, left := c.leaving.reply, c.leaving.left
 	c.leaving = nil

@@ -110,7 +110,7 @@ func (Base) Republish() {}
 // Status implements Controller.
 func (Base) Status(*api.Status) {}
 
-// Occupancy is how full one bounded table is.
+// Occupancy is the fill level of a bounded table.
 type Occupancy struct {
 	Name       string
 	Used, Most int

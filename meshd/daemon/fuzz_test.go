@@ -11,7 +11,7 @@ func FuzzLoad(f *testing.F) {
 	f.Add([]byte("cpu 9 x -3"), []byte("MemAvailable: 5 MemTotal: 3"))
 	f.Fuzz(func(t *testing.T, stat, meminfo []byte) {
 		now := parseProcessorTime(stat)
-		if share := now.since(processorTime{}); share < 0 || share > 10_000 {
+		if share := now.since(cpuTime{}); share < 0 || share > 10_000 {
 			t.Fatalf("%q is %d of 10000", stat, share)
 		}
 		if share := now.since(now); share != 0 {

@@ -43,7 +43,7 @@ func TestHelloNeedsNotTheReactor(t *testing.T) {
 	if _, err := hello(); err != nil {
 		t.Fatal(err)
 	}
-	r.daemon.greeting.due.Store(int64(r.daemon.reactor.Now().Add(-2 * greetingPatience)))
+	r.daemon.greeting.due.Store(int64(r.daemon.reactor.Now().Add(-2 * helloCacheGrace)))
 	answered := make(chan error, 1)
 	go func() { _, err := hello(); answered <- err }()
 	select {

@@ -44,7 +44,7 @@ func (l loop) SetHelper(name string, state controller.HelperState) {
 	l.d.cell.SetHelper(name, state)
 }
 
-// serveSupply takes connections from the launcher until the launcher is gone.
+// serveSupply receives helper connections from the launcher until it exits.
 func (d *Daemon) serveSupply() {
 	for {
 		name, connection, err := d.supply.Next()
@@ -63,7 +63,7 @@ func (d *Daemon) serveSupply() {
 	}
 }
 
-// programEnded carries what the launcher saw to the cell.
+// programEnded forwards a launcher exit notice to the cell.
 func (d *Daemon) programEnded(n launch.Notice) {
 	notice := cell.ProgramNotice{Program: n.Program, Ends: n.Ends, Window: time.Duration(n.WindowSeconds) * time.Second,
 		Ago: time.Duration(n.AgoSeconds) * time.Second, Reason: n.Reason, Down: n.Down}

@@ -14,25 +14,25 @@ import (
 )
 
 const (
-	// namesKept is how long a table of names is used before the cell is asked again.
+	// namesKept is how long the DNS table is cached.
 	namesKept = 200 * time.Millisecond
-	// namesPatience is how long a query waits for a table; then it gets the one before.
-	namesPatience = time.Second
-	// namesOverlap is how long sockets of an earlier runnerd are still read when there are newer ones.
+	// namesTimeout is how long a query waits for a fresh table before using the old one.
+	namesTimeout = time.Second
+	// namesOverlap is how long old sockets are served after a new runnerd replaces them.
 	namesOverlap = time.Second
 	// namesRetry is the delay before a socket is requested again.
 	namesRetry = time.Second
 )
 
-// nameService answers the names of workloads to the containers of this host, on sockets that runnerd passes.
-// It goes on without runnerd. Its fields but the table belong to the reactor's goroutine.
+// nameService serves DNS to local containers on sockets passed by runnerd, and keeps running while runnerd is down. The
+// reactor goroutine owns all fields except the table.
 type nameService struct {
 	daemon     *Daemon
 	server     *resolver.Server
 	generation uint64
-	linked     bool // the sockets are of the present link
+	linked     bool // the sockets came from the current runnerd
 
-	refresh sync.Mutex // one asks the cell at a time
+	refresh sync.Mutex // serializes table refreshes
 	table   atomic.Pointer[datedTable]
 }
 
@@ -41,7 +41,7 @@ type datedTable struct {
 	made time.Time
 }
 
-// network takes what runnerd says of the network of its containers.
+// network handles runnerd's report of the container network.
 func (n *nameService) network(m *runnerpb.Network) error {
 	ranges, err := rangesOf(m)
 	if err != nil {
@@ -89,10 +89,10 @@ func rangesOf(m *runnerpb.Network) ([]netip.Prefix, error) {
 	return list, nil
 }
 
-// ask asks runnerd for a socket, until there is one or the server has been replaced.
+// ask requests a socket from runnerd, retrying until it succeeds or the server is replaced.
 func (n *nameService) ask(server *resolver.Server, wanted *runnerpb.Resolver) {
 	if n.server != server || !n.linked {
-		return // the next Network of the next runnerd begins anew
+		return // retried when the next runnerd reports its network
 	}
 	request := &runnerpb.Attach{What: &runnerpb.Attach_Resolver{Resolver: wanted}}
 	n.daemon.runner.Attach(request, func(file *os.File, err error) {
@@ -104,7 +104,7 @@ func (n *nameService) ask(server *resolver.Server, wanted *runnerpb.Resolver) {
 	})
 }
 
-// detached notes that runnerd has gone. Its sockets are still heard.
+// detached records that runnerd disconnected. Its sockets remain in use.
 func (n *nameService) detached() { n.linked = false }
 
 func (n *nameService) close() {
@@ -113,7 +113,7 @@ func (n *nameService) close() {
 	}
 }
 
-// current gives a table that is young enough. It is called on goroutines of the server.
+// current returns a recent table. It is called from the server's goroutines.
 func (n *nameService) current(gateways []netip.Addr) *names.Table {
 	if t := n.table.Load(); t != nil && time.Since(t.made) < namesKept {
 		return t.Table
@@ -126,7 +126,7 @@ func (n *nameService) current(gateways []netip.Addr) *names.Table {
 	}
 	fresh := make(chan *names.Table, 1)
 	n.daemon.inbox.post(func() { fresh <- names.NewTable(n.daemon.assembly.Orchestrator.Names(gateways)) })
-	timer := time.NewTimer(namesPatience)
+	timer := time.NewTimer(namesTimeout)
 	defer timer.Stop()
 	select {
 	case t := <-fresh:

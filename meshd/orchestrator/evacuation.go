@@ -90,13 +90,13 @@ func (e *evacuation) stopRest() {
 		longest = max(longest, actual.Grace)
 	}
 	e.stop, e.until = true, e.o.host.Now().Add(longest+stopSlack)
-	e.o.host.Log(controller.LevelInfo, "leaving: stopping what is left here")
+	e.o.host.Log(controller.LevelInfo, "leaving: stopping the remaining instances")
 	e.o.views.runDirty = true
 	e.o.actuate()
 }
 
-// frozenHere names the first frozen key of which something runs here. Nobody takes such an instance over, and
-// without an operator's word nobody may stop it either (SAFE-1, F57).
+// frozenHere returns the first frozen workload with a local instance. No peer takes over such an instance, and only an
+// operator may stop it (SAFE-1).
 func (e *evacuation) frozenHere() (key string, found bool) {
 	for _, actual := range e.o.actualSorted() {
 		if actual.State != reconcile.Denied && e.o.isFrozen(actual.ID.KeyHash) && (!found || actual.Key < key) {
@@ -111,14 +111,14 @@ func (e *evacuation) frozenRefusal(key string) error {
 	if view := e.o.views.workloads[key]; view != nil && view.conflicted() {
 		way = "`colloid resolve " + key + "`"
 	}
-	return errors.New(key + " is frozen and runs here, nobody takes it over: " + way +
+	return errors.New(key + " is frozen and runs here, so no other cell can take it over: " + way +
 		" first, or stop it with `colloid leave --force`")
 }
 
-// stopSlack is what stopping may take on top of the longest grace among the instances.
+// stopSlack is added to the longest stop grace period to get the stop timeout.
 const stopSlack = 5 * time.Second
 
-// leftText names instances, so that a person can end them.
+// leftText lists instances so that an operator can stop them manually.
 func leftText(left []api.LeftInstance) string {
 	var names []string
 	for _, l := range left[:min(len(left), replicasNamed)] {

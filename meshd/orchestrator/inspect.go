@@ -8,10 +8,10 @@ import (
 	"colloid.net/meshd/state"
 )
 
-// Plan returns what placement said last, for checkers. It is valid until the next input.
+// Plan returns the latest placement, for tests. It is valid until the next input.
 func (o *Orchestrator) Plan() *placement.Plan { return o.plan }
 
-// PlanInput returns, for checkers, what Plan was computed from; current is false if that has changed since.
+// PlanInput returns the inputs of Plan, for tests. current is false if they have since changed.
 func (o *Orchestrator) PlanInput() (cells []placement.Cell, workloads []placement.Workload, current bool) {
 	if o.views.planDirty {
 		return nil, nil, false
@@ -19,9 +19,8 @@ func (o *Orchestrator) PlanInput() (cells []placement.Cell, workloads []placemen
 	return o.placementCells(), o.placementWorkloads(), true
 }
 
-// PlanIsShared reports whether the plan follows from the replicated state alone: it is up to date, and
-// none of the local exceptions applies (isolation, re-admission, a full store; F50, F64, F66; a cell that
-// others call dead counts on itself until its refutation is out).
+// PlanIsShared reports whether the plan is current and depends only on replicated state. The local exceptions are
+// isolation, flap damping, a full store, and a report of this cell's death that it has yet to refute.
 func (o *Orchestrator) PlanIsShared() bool {
 	self, m := o.host.Self(), o.member(o.self)
 	return m.State == state.Alive && m.InService && !self.Booting && !self.Leaving && !self.Isolated &&

@@ -13,11 +13,11 @@ import (
 	"colloid.net/workload"
 )
 
-// prepareFailureMax bounds what is kept of a sentence of runnerd about a preparation, in bytes.
+// prepareFailureMax limits a stored prefetch error, in bytes.
 const prepareFailureMax = 200
 
-// HelperPrepared is runnerd's answer to a Prepare: all that a start needs is here, or failure says why not. What nobody
-// waits for, because the specification has changed meanwhile, is ignored: the id has its digest.
+// HelperPrepared records the result of a Prepare action; failure is empty on success. Results for outdated specs are
+// ignored.
 func (o *Orchestrator) HelperPrepared(id reconcile.InstanceID, failure string) {
 	if failure != "" {
 		failure = string(state.Printable(failure, prepareFailureMax))
@@ -31,13 +31,12 @@ func (o *Orchestrator) HelperPrepared(id reconcile.InstanceID, failure string) {
 	o.views.runDirty = true
 }
 
-// Preparation returns what this cell knows of an instance that it prepares, for tests.
+// Preparation returns the prefetch state of an instance, for tests.
 func (o *Orchestrator) Preparation(id reconcile.InstanceID) (reconcile.Preparation, bool) {
 	return o.reconciler.Preparation(id)
 }
 
-// preparing returns what this cell prepares of a workload in the version that counts, for an update of what it runs or
-// because it stands by.
+// preparing returns this cell's prefetch of the workload's effective spec, for an update or as a failover candidate.
 func (o *Orchestrator) preparing(view *workloadView) (reconcile.InstanceID, reconcile.Preparation, bool) {
 	for _, replica := range o.plan.Of(view.hash) {
 		if replica.Cell != o.self {
@@ -56,50 +55,50 @@ func (o *Orchestrator) preparing(view *workloadView) (reconcile.InstanceID, reco
 	return reconcile.InstanceID{}, reconcile.Preparation{}, false
 }
 
-// waitsForPreparation says why what serves here is not replaced yet, "" if the preparation is not the reason.
+// waitsForPreparation returns the status reason for an update that is blocked on a prefetch, or "".
 func (r *reporter) waitsForPreparation(view *workloadView) string {
 	_, p, ok := r.o.preparing(view)
 	if !ok || !p.ForUpdate || p.Done {
 		return ""
 	}
-	text := "on cell " + r.o.self.String() + ": the update waits, "
+	text := "on cell " + r.o.self.String() + ": the update is waiting, "
 	if p.Failure != "" {
-		return text + "it cannot be prepared: " + p.Failure
+		return text + "prefetch failed: " + p.Failure
 	}
-	return text + "what it needs is being fetched"
+	return text + "its image or module is being fetched"
 }
 
-// standbyVerdict adds to a verdict that a cell stands by, and for this cell how far it is. Of others nobody is told.
-func (r *reporter) standbyVerdict(view *workloadView, ranked *placement.Ranked) string {
-	text := ranked.Verdict + "; stands by"
+// failoverReason returns the placement reason for a failover candidate. Prefetch progress is known only for this cell.
+func (r *reporter) failoverReason(view *workloadView, ranked *placement.Ranked) string {
+	text := ranked.Verdict + "; failover candidate"
 	if ranked.Cell != r.o.self {
 		return text
 	}
 	_, p, _ := r.o.preparing(view)
 	switch {
 	case p.Failure != "":
-		return text + ", cannot be prepared: " + p.Failure
+		return text + ", prefetch failed: " + p.Failure
 	case p.Done:
 		return text + ", prepared"
 	case p.Asked:
-		return text + ", is being prepared"
+		return text + ", prefetching"
 	case r.o.runner.known && !r.o.runner.hello.TakesPrepare:
-		return text + ", its runnerd is too old to prepare"
+		return text + ", its runnerd is too old to prefetch"
 	}
 	return text + ", not prepared yet"
 }
 
-// unprepared begins the reason of a verdict about what could not be prepared.
+// unprepared prefixes the reason of a rollout that failed to prefetch. It is matched in replicated data.
 const unprepared = "could not be prepared"
 
-// saysUnprepared reports whether a rollout has failed because this cell could not prepare it.
+// saysUnprepared reports whether the rollout failed because this cell's prefetch did.
 func (r *rolloutState) saysUnprepared(view *workloadView) bool {
 	v := view.verdict
 	return v != nil && v.Cell == r.o.self && strings.HasPrefix(v.Reason, unprepared)
 }
 
-// judgePreparation looks at what cannot be prepared for an update here. It has failed when it could not for as long as an
-// instance may take to become ready. What takes long and does not fail is not judged: what serves goes on meanwhile.
+// judgePreparation fails a rollout whose prefetch has kept failing for the rollout deadline. A slow prefetch is not a
+// failure, since the old instances keep serving.
 func (r *rolloutState) judgePreparation(view *workloadView) {
 	if r.o.reconciler.Preparations() == 0 || !placement.Fetches(view.spec) {
 		return
@@ -110,7 +109,7 @@ func (r *rolloutState) judgePreparation(view *workloadView) {
 	}
 	if p.Failure == "" {
 		if p.Done && r.saysUnprepared(view) {
-			r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict), nil) // now it would go
+			r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict), nil) // the prefetch has recovered
 		}
 		return
 	}
@@ -130,7 +129,7 @@ func (r *rolloutState) judgePreparation(view *workloadView) {
 	}
 }
 
-// rolloutDeadline is how long an instance of a specification may take to become ready.
+// rolloutDeadline returns how long an instance may take to become ready.
 func rolloutDeadline(spec *workload.Spec) time.Duration {
 	if spec.Update.DeadlineSeconds != 0 {
 		return time.Duration(spec.Update.DeadlineSeconds) * time.Second

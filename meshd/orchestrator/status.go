@@ -48,7 +48,7 @@ func (o *Orchestrator) Status(status *api.Status) {
 func (r *reporter) alarms(workloads []api.WorkloadStatus, add func(severity, text, hint string)) {
 	for _, alarm := range r.o.runner.hello.Alarms {
 		if alarm.Hint == "" {
-			alarm.Hint = "find out who changed the state directory; a restart of runnerd ends this alarm"
+			alarm.Hint = "find out who changed the state directory; restarting runnerd clears this alarm"
 		}
 		add("critical", "runnerd: "+alarm.Text, alarm.Hint)
 	}
@@ -60,7 +60,7 @@ func (r *reporter) alarms(workloads []api.WorkloadStatus, add func(severity, tex
 		if w.State == "unsatisfied" || w.State == "invalid" {
 			add("warning", w.Key+": "+w.Reason, "colloid explain "+w.Key)
 		}
-		if w.State == stateFailed { // nobody starts it again: this waits for a person
+		if w.State == stateFailed { // will not be restarted, so it needs an operator
 			add("critical", w.Key+": "+w.Reason, "read its log, then change the workload or delete it")
 		}
 		if w.State == "held" || w.State == "stalled" {
@@ -68,7 +68,7 @@ func (r *reporter) alarms(workloads []api.WorkloadStatus, add func(severity, tex
 		}
 		for _, kind := range workloadKinds {
 			if other := kind + state.WorkloadName(w.Key); other > w.Key && r.o.views.workloads[other] != nil { // each pair once
-				add("critical", w.Key+" and "+other+" have one name: their instances are mixed up", "delete one of them")
+				add("critical", w.Key+" and "+other+" have the same name, so their instances cannot be told apart", "delete one of them")
 			}
 		}
 	}
@@ -150,7 +150,7 @@ func (r *reporter) describeRollout(status *api.WorkloadStatus, view *workloadVie
 	}
 }
 
-// endedReason says why an instance does not stay, or, where its cell had no room to say it, who knows.
+// endedReason explains why an instance exited, or names the cell to ask if the reason did not fit in its endpoint.
 func endedReason(instances []api.InstanceInfo) string {
 	for _, instance := range instances {
 		switch {
@@ -158,15 +158,14 @@ func endedReason(instances []api.InstanceInfo) string {
 		case instance.Reason != "":
 			return "on cell " + instance.Cell + ": " + instance.Reason
 		default:
-			return "an instance has ended: `colloid explain` on " + instance.Cell + " says how"
+			return "an instance has exited: run `colloid explain` on " + instance.Cell + " for details"
 		}
 	}
 	return ""
 }
 
-// notReadyReason says why an instance is not ready: how its health check fails, or, of one of this cell, what it does
-// before it runs: how far the pull of its image is, for one. Other cells are not told that, since it changes all the
-// time.
+// notReadyReason returns an instance's health check failure or, for a local instance, its startup progress. Progress
+// changes too often to replicate.
 func notReadyReason(instances []api.InstanceInfo) string {
 	for _, instance := range instances {
 		if (instance.State == state.EndpointStarting.String() || instance.State == state.EndpointUnready.String()) &&
@@ -177,7 +176,7 @@ func notReadyReason(instances []api.InstanceInfo) string {
 	return ""
 }
 
-// instancesOf lists what all cells say of a workload's instances.
+// instancesOf returns a workload's instances on all cells.
 func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
 	placed := make(map[wire.CellID]bool)
 	for _, replica := range r.o.plan.Of(view.hash) {
@@ -232,10 +231,10 @@ func (r *reporter) describeLocal(info *api.InstanceInfo, keyHash uint64, instanc
 	}
 	info.PID, info.Reason, info.OOMKills = int(actual.PID), actual.Reason, int(actual.OOMKills)
 	if info.Reason == "" && (actual.State == reconcile.Backoff || actual.State == reconcile.Exited) {
-		info.Reason = whyEnded(&actual)
+		info.Reason = exitReason(&actual)
 	}
 	if actual.State == reconcile.Exited {
-		info.Reason += textNotAgain
+		info.Reason += textNoRestart
 	}
 }
 
@@ -251,7 +250,7 @@ func runtimeName(r workload.Runtime) string {
 	return "unknown"
 }
 
-// explainReply tells why a workload runs where it runs (SPEC-REVIEW Part 1 section 5.2, D2).
+// explainReply explains a workload's placement.
 func (r *reporter) explainReply(key string) controller.Response {
 	view := r.o.views.workloads[key]
 	if view == nil {
@@ -265,10 +264,10 @@ func (r *reporter) explainReply(key string) controller.Response {
 			Cell: ranked.Cell.String(), Score: hex64(ranked.Score), Placed: ranked.Placed, Verdict: ranked.Verdict,
 		}
 		if ranked.StandsBy {
-			line.Verdict = r.standbyVerdict(view, &ranked)
+			line.Verdict = r.failoverReason(view, &ranked)
 		}
 		if other := r.o.member(ranked.Cell); other.HeldUntil > r.o.host.Now() {
-			line.Verdict = heldVerdict(ranked.Placed, ranked.Verdict, other.HeldUntil.Sub(r.o.host.Now()))
+			line.Verdict = dampedReason(ranked.Placed, ranked.Verdict, other.HeldUntil.Sub(r.o.host.Now()))
 		}
 		for _, instance := range status.Instances {
 			if instance.Cell == line.Cell {
@@ -293,9 +292,9 @@ func (r *reporter) explainReply(key string) controller.Response {
 	return controller.JSON(explanation)
 }
 
-// heldVerdict says of a cell that came back from the dead a moment ago what placement makes of it (F64).
-func heldVerdict(placed bool, verdict string, left time.Duration) string {
-	counts := fmt.Sprintf("died and is back, counts fully in %ds", int((left+time.Second-1)/time.Second))
+// dampedReason returns the placement reason for a cell under flap damping.
+func dampedReason(placed bool, verdict string, left time.Duration) string {
+	counts := fmt.Sprintf("recently recovered, fully eligible in %ds", int((left+time.Second-1)/time.Second))
 	if placed {
 		return verdict + " as last resort: " + counts
 	}

@@ -40,7 +40,7 @@ type endpointID struct {
 	workload string
 }
 
-// workloadView is one workload key. A frozen one is neither started, stopped nor changed (F57).
+// workloadView is a decoded workload key. Instances of a frozen workload are not started, stopped or updated.
 type workloadView struct {
 	key     string
 	hash    uint64
@@ -50,13 +50,13 @@ type workloadView struct {
 	frozen  bool
 	invalid string // why the specification cannot be used
 
-	// What the operator wrote. spec, raw and digest differ from it only while it is held back (rollout.go).
+	// The desired spec. spec, raw and digest differ from it only after a rollback.
 	wanted       *workload.Spec
 	wantedRaw    []byte
 	wantedDigest uint64
 	dots         uint64         // digest of the dots of the operator's write
-	verdict      *state.Verdict // on this very write, nil = none
-	held         bool           // the last good specification counts instead
+	verdict      *state.Verdict // rollout failure of this write, or nil
+	held         bool           // rolled back to the last good spec
 }
 
 func (o *Orchestrator) viewEndpoint(key string) {
@@ -93,9 +93,8 @@ func (o *Orchestrator) viewDenial(key string) {
 	o.planChanged()
 }
 
-// viewWorkload decodes a specification. A key in CONFLICT or with a value this version cannot use is
-// frozen (F57, F58). What placement reserves for a key in CONFLICT is the newest of its values: which of
-// them this cell knew first must not matter, or cells with equal state would plan differently (EXEC-2).
+// viewWorkload decodes a spec. A conflicting or unusable spec freezes the workload. In a conflict, placement reserves
+// capacity for the newest value, so that the plan does not depend on arrival order (EXEC-2).
 func (o *Orchestrator) viewWorkload(key string) {
 	register, found := o.host.Store().Get([]byte(key))
 	view := o.views.workloads[key]

@@ -234,7 +234,7 @@ func (c *Client) Do(action reconcile.Action) bool {
 	return c.Send(command)
 }
 
-// ownAddress reads an address that runnerd gave an instance; what is none counts as the cell's.
+// ownAddress decodes an instance address from runnerd. An invalid one means that the instance uses the cell's.
 func ownAddress(raw []byte) netip.Addr {
 	a, ok := netip.AddrFromSlice(raw)
 	if !ok || a.IsUnspecified() || a.IsMulticast() || a.IsLoopback() {

@@ -16,61 +16,59 @@ import (
 )
 
 const (
-	// attachRetry is how long after a lost connection, or one that could not be asked for, the next is.
+	// attachRetry is the delay before reconnecting to a worker.
 	attachRetry = time.Second
 )
 
-// Proxy is the registry of this cell's Wasm workers: the connections over which invocations go to them
-// and requests for their key-value spaces come (ipc/invoke). Connections are made by runnerd when it is
-// asked to, and then work without it. Requests of the command socket go from their client's goroutine to the
-// worker and back, without the reactor's; only key-value requests need the cell and so its goroutine.
+// Proxy tracks the connections to local Wasm workers (see ipc/invoke). runnerd creates each connection on request and
+// is not needed afterwards. Invocations run on the client's goroutine; only requests that need the cell use the reactor
+// goroutine.
 type Proxy struct {
 	config Config
 	hosts  func(key string) []wire.CellID // cell.Hosts
 
-	// Of the reactor's goroutine: how many invocations of other cells are under way here, how many of this cell
-	// were sent to others, and how many streams this cell's modules have.
+	// Counts of active invocations from peers, invocations forwarded to peers, and module streams. Reactor goroutine
+	// only.
 	serving   int
 	forwarded uint64
-	streams   int // of modules
-	// unlisted are those that the list under way has not named yet, nil outside of one.
+	streams   int
+	// unlisted holds the instances missing so far from the current listing. It is nil between listings.
 	unlisted map[reconcile.InstanceID]struct{}
 
-	mutex      sync.Mutex // guards what follows; never held while anything is sent
+	mutex      sync.Mutex // guards the fields below; never held while sending
 	byInstance map[reconcile.InstanceID]*worker
 	accounts   map[string]*account // by workload
-	guarded    bool                // expire will run
+	guarded    bool                // a timeout sweep is scheduled
 }
 
-// waiter is who waits for a result, and until when.
+// waiter is a pending invocation and its deadline.
 type waiter struct {
-	result chan *invoke.Result // with room for one
+	result chan *invoke.Result // capacity 1
 	until  time.Time
 }
 
-// worker is one instance and, once connected says so, its connection. It is replaced, not changed, when the
-// instance has another process.
+// worker is a Wasm instance and its connection. A restarted instance gets a new worker.
 type worker struct {
 	id           reconcile.InstanceID
 	pid          uint32
 	ticks        uint64
-	name         string // of the workload, without its kind
+	name         string // workload name without the kind prefix
 	capabilities uint32
 	requesting   bool // a request for a connection is pending
 	conn         *invoke.Conn
-	connected    bool // its Hello has come
-	// retiring: it is being stopped. It gets nothing more to do, and the results of what it has.
+	connected    bool // Hello has been received
+	// retiring is set while the worker stops. It finishes pending invocations but gets no new ones.
 	retiring bool
 
 	nextID   uint64 // of invocations
 	pending  map[uint64]waiter
-	requests int               // under way
-	seen     map[string][]byte // what the last read of each key saw (F148)
+	requests int               // in flight
+	seen     map[string][]byte // causal context of the last read of each key
 
-	streams map[uint16]*moduleStream // of the reactor's goroutine, not under the lock
+	streams map[uint16]*moduleStream // reactor goroutine only; not guarded by the lock
 }
 
-// Observe looks at what runnerd reports of an instance. It runs on the reactor's goroutine.
+// Observe handles an instance report from runnerd. It runs on the reactor goroutine.
 func (w *Proxy) Observe(actual *reconcile.Actual) {
 	delete(w.unlisted, actual.ID)
 	running := actual.PID != 0 && (actual.State == reconcile.Starting || actual.State == reconcile.Ready ||
@@ -106,7 +104,7 @@ func (w *Proxy) Observe(actual *reconcile.Actual) {
 	w.ask(fresh)
 }
 
-// drop forgets a worker and ends its connection; whoever waits for it is told.
+// drop removes a worker, closes its connection and fails its pending invocations.
 func (w *Proxy) drop(old *worker) {
 	w.mutex.Lock()
 	if w.byInstance[old.id] == old {
@@ -143,7 +141,7 @@ func (w *Proxy) hasName(name string) bool {
 	return false
 }
 
-// disconnect takes the connection from a worker and gives it back to be closed. The caller holds the lock.
+// disconnect detaches a worker's connection and returns it for closing. The caller holds the lock.
 func (w *Proxy) disconnect(old *worker) *invoke.Conn {
 	conn := old.conn
 	if conn != nil {
@@ -183,7 +181,7 @@ func (w *Proxy) later(to *worker) {
 	time.AfterFunc(attachRetry, func() { w.config.Post(func() { w.ask(to) }) })
 }
 
-// BeginListing begins: a runnerd that has connected, or has lost count of what is gone, names all instances.
+// BeginListing begins a full instance listing from runnerd.
 func (w *Proxy) BeginListing() {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
@@ -193,7 +191,7 @@ func (w *Proxy) BeginListing() {
 	}
 }
 
-// EndListing ends it: what was not named does not exist. It asks for all connections that are missing.
+// EndListing drops the workers missing from the listing and requests any missing connections.
 func (w *Proxy) EndListing() {
 	w.mutex.Lock()
 	var gone []*worker
@@ -241,7 +239,7 @@ func (w *Proxy) connect(to *worker, file *os.File) {
 	go w.serve(to, conn)
 }
 
-// serve reads from a worker until the connection ends. What a worker sends is as hostile as what it runs.
+// serve reads frames until the connection closes. Workers are untrusted.
 func (w *Proxy) serve(to *worker, conn *invoke.Conn) {
 	buffer := make([]byte, invoke.FrameMax+1)
 	for {
@@ -264,7 +262,7 @@ func (w *Proxy) serve(to *worker, conn *invoke.Conn) {
 	w.later(to)
 }
 
-// take handles one frame; false ends the connection.
+// take handles a frame and returns false to close the connection.
 func (w *Proxy) take(to *worker, conn *invoke.Conn, body any) bool {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
@@ -272,7 +270,7 @@ func (w *Proxy) take(to *worker, conn *invoke.Conn, body any) bool {
 		return false
 	}
 	if _, is := body.(*invoke.Hello); is != !to.connected {
-		return false // the first frame is a Hello and no other is
+		return false // Hello must come first, and only once
 	} else if is {
 		to.connected = true
 		return true
@@ -289,7 +287,7 @@ func (w *Proxy) take(to *worker, conn *invoke.Conn, body any) bool {
 		return true
 	case *invoke.Request:
 		if to.requests >= invoke.RequestsMax {
-			return false // an honest worker has one under way
+			return false // a well-behaved worker stays within the limit
 		}
 		to.requests++
 		frame.Value = bytes.Clone(frame.Value)
@@ -302,7 +300,7 @@ func (w *Proxy) take(to *worker, conn *invoke.Conn, body any) bool {
 	return false
 }
 
-// Close ends all connections.
+// Close closes all connections.
 func (w *Proxy) Close() {
 	w.mutex.Lock()
 	list := make([]*worker, 0, len(w.byInstance))
@@ -315,7 +313,7 @@ func (w *Proxy) Close() {
 	}
 }
 
-// bareName accepts "thumbs" and "wasm.thumbs": workloads of all kinds share their names.
+// bareName strips the optional kind prefix, as in "wasm.thumbs".
 func bareName(name string) string {
 	for _, kind := range []string{state.PrefixWasm, state.PrefixSpread, state.PrefixStateful} {
 		if bare, found := strings.CutPrefix(name, kind); found {
