@@ -39,11 +39,11 @@ func TestHelloNeedsNotTheReactor(t *testing.T) {
 	release, entered := make(chan struct{}), make(chan struct{})
 	r.daemon.inbox.post(func() { close(entered); <-release })
 	<-entered
-	r.daemon.greeting.due.Store(int64(r.daemon.reactor.Now()))
+	r.daemon.helloCache.due.Store(int64(r.daemon.reactor.Now()))
 	if _, err := hello(); err != nil {
 		t.Fatal(err)
 	}
-	r.daemon.greeting.due.Store(int64(r.daemon.reactor.Now().Add(-2 * helloCacheGrace)))
+	r.daemon.helloCache.due.Store(int64(r.daemon.reactor.Now().Add(-2 * helloCacheGrace)))
 	answered := make(chan error, 1)
 	go func() { _, err := hello(); answered <- err }()
 	select {
