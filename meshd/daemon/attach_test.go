@@ -162,7 +162,7 @@ func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 		nextAttach(t, link)
 		link.Close()
 	}()
-	if got := refusal(api.StreamMetrics, requestFrame(t, &attach.Request{})); !strings.Contains(got, "has exited") {
+	if got := refusal(api.StreamMetrics, requestFrame(t, &attach.Request{})); !strings.Contains(got, "disconnected") {
 		t.Errorf("%q", got)
 	}
 	noAttachments(t, r)

@@ -266,6 +266,7 @@ func TestARealRouterOpensAPort(t *testing.T) {
 	h.serve(t)
 	gateway := netip.MustParseAddr("192.168.77.1")
 	asker := newAsker(netip.MustParseAddrPort("0.0.0.0:12421"))
+	asker.addresses = func() ([]netip.Addr, error) { return []netip.Addr{netip.MustParseAddr("192.168.77.10")}, nil }
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	for _, test := range []struct {
