@@ -138,11 +138,11 @@ func TestLogsOfEveryReplicaFromAnyCell(t *testing.T) {
 	}
 	f.waitSeen(follow, "listening on", 3)
 	text = follow.seen()
-	if !strings.Contains(text, "does not answer") || !strings.Contains(text, "now on") {
+	if !strings.Contains(text, "is unreachable") || !strings.Contains(text, "now on") {
 		t.Fatalf("nobody said what happened:\n%s", text)
 	}
 	// One replica was followed: that it runs elsewhere now is said, and of the other one nothing is mixed in.
-	f.waitSeen(one, "goes on as hello/", 1)
+	f.waitSeen(one, "was replaced by hello/", 1)
 	f.waitSeen(one, "listening on", 2)
 	if text := other.seen(); strings.Count(text, "listening on") != 1 {
 		t.Errorf("the output of another replica came as well:\n%s", text)

@@ -63,7 +63,7 @@ func (c *containers) specialTargets(small, sum string) {
 		c.t.Errorf("the link is now %q, %v", to, err)
 	}
 	os.Remove(file)
-	c.fails(from, 2, "does not exist", "cp", "web/0:/www/file", link)
+	c.fails(from, 2, "dangling", "cp", "web/0:/www/file", link)
 
 	inside := func(script string) string { return c.run(from, 0, "exec", "web/0", "--", "sh", "-c", script) }
 	inside("rm /www/file; echo before > /www/real; ln -s real /www/link; ln -s /../../www/real /www/far; mkfifo /www/pipe")

@@ -18,7 +18,7 @@ func refused(t *testing.T, what string, result cluster.Result, err error, exit i
 	t.Helper()
 	var reasons []string
 	for line := range strings.Lines(result.Errors) {
-		if line != "colloid: nothing was written\n" && !strings.Contains(line, ": pinned to the file here") {
+		if line != "colloid: nothing was written\n" && !strings.Contains(line, ": pinned to the local binary") {
 			reasons = append(reasons, strings.TrimSuffix(line, "\n"))
 		}
 	}
@@ -74,9 +74,9 @@ func TestWrongInputChangesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	result, err = cell.Run(t.Context(), "apply", "-f", f.config(1, ""))
-	refused(t, "daemon down", result, err, 4, "no daemon")
+	refused(t, "daemon down", result, err, 4, "daemon")
 	result, err = cell.Run(t.Context(), "status")
-	refused(t, "status, daemon down", result, err, 4, "no daemon")
+	refused(t, "status, daemon down", result, err, 4, "daemon")
 }
 
 // The blocks of the specification's example become keys of three kinds, each of which is planned: what this host cannot

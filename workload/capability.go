@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Capabilities of a Wasm workload (section 13.5). Bits above are reserved and refused.
+// Capabilities of a Wasm workload. Higher bits are reserved and rejected.
 const (
 	CapabilityKVRead  uint32 = 1 << 0 // read keys of the workload's own kv space
 	CapabilityKVWrite uint32 = 1 << 1 // write them
@@ -18,10 +18,10 @@ const (
 	CapabilityEnv     uint32 = 1 << 8 // environment and arguments
 	CapabilityStdio   uint32 = 1 << 9 // standard output and error, to the log
 
-	// CapabilitiesKnown are all bits that this version gives a meaning.
+	// CapabilitiesKnown is the mask of all defined capabilities.
 	CapabilitiesKnown uint32 = 1<<10 - 1
-	// CapabilitiesNondeterministic cannot be had together with Deterministic: what they return
-	// depends on more than the inputs of an invocation (F143).
+	// CapabilitiesNondeterministic cannot be combined with Deterministic, because their results depend on more than the
+	// inputs of an invocation.
 	CapabilitiesNondeterministic = CapabilityStreams | CapabilityFSWrite | CapabilityRandom
 )
 
@@ -30,8 +30,7 @@ var capabilityNames = [...]string{
 	"kv_read", "kv_write", "metrics", "streams", "fs_read", "fs_write", "clock", "random", "env", "stdio",
 }
 
-// CapabilityNames gives the names of the set bits in bit order, joined by commas; a reserved bit is
-// shown as its number.
+// CapabilityNames returns the comma-separated names of the bits in mask. Reserved bits appear as numbers.
 func CapabilityNames(mask uint32) string {
 	var names []string
 	for bit := range 32 {
@@ -46,7 +45,7 @@ func CapabilityNames(mask uint32) string {
 	return strings.Join(names, ",")
 }
 
-// CapabilityOf gives the bit of a name, 0 for an unknown one.
+// CapabilityOf returns the bit for a capability name, or 0 if the name is unknown.
 func CapabilityOf(name string) uint32 {
 	for bit, known := range capabilityNames {
 		if known == name {

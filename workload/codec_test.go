@@ -92,7 +92,7 @@ func TestFullSpecCoversEveryField(t *testing.T) {
 	for i := range s.NumField() {
 		name := s.Type().Field(i).Name
 		if name == "Deterministic" || name == "NoFailover" || name == "Capabilities" {
-			continue // exclude others that are there
+			continue // mutually exclusive with fields that are set
 		}
 		if s.Field(i).IsZero() {
 			t.Errorf("full() leaves %s at its default", name)
@@ -150,7 +150,7 @@ func TestLimitsOfTheFixedFields(t *testing.T) {
 	}
 }
 
-// patched gives a valid encoding with records appended.
+// patched returns a valid encoding with records appended.
 func patched(t *testing.T, records ...byte) []byte {
 	return append(mustEncode(t, &Spec{Runtime: RuntimeOCI, Image: "nginx"}), records...)
 }
@@ -183,7 +183,7 @@ func TestUnknownRecords(t *testing.T) {
 }
 
 // Covers: F82.
-func TestDecodeRefusesWhatEncodeDoesNotWrite(t *testing.T) {
+func TestDecodeRejectsNonCanonicalSpec(t *testing.T) {
 	good := patched(t)
 	for i := range good {
 		if _, err := Decode(good[:i]); err == nil {
@@ -199,7 +199,7 @@ func TestDecodeRefusesWhatEncodeDoesNotWrite(t *testing.T) {
 		return append(mustEncode(t, &Spec{Runtime: RuntimeOCI, Image: "a", CPUMillicores: millicores}), record...)
 	}
 	for name, encoded := range map[string][]byte{
-		"cpu record for what fits":       cpu(65535, tlvCPU, 4, 0, 0, 0xff, 0xff),
+		"unnecessary cpu record":         cpu(65535, tlvCPU, 4, 0, 0, 0xff, 0xff),
 		"cpu record beside another":      cpu(65534, tlvCPU, 4, 0, 1, 0, 0),
 		"a default spelled out":          patched(t, tlvRestart, 1, 0),
 		"records out of order":           patched(t, 0x21, 0, 0x20, 0),
@@ -236,7 +236,7 @@ func TestDecodeRefusesWhatEncodeDoesNotWrite(t *testing.T) {
 }
 
 // Covers: F82.
-func TestClaimedCountsDriveNoLoop(t *testing.T) {
+func TestDecodeChecksListCounts(t *testing.T) {
 	r := reader{rest: []byte{2, 0, 0, 0, 0, 0, 0, 0, 0}}
 	if n := r.count(4); n != 2 || r.short {
 		t.Errorf("got %d, short %v for two entries of 4 bytes", n, r.short)

@@ -7,19 +7,19 @@ import (
 	"fmt"
 )
 
-// Errors of Decode that a caller may want to tell apart.
+// Errors returned by Decode.
 var (
 	// ErrTruncated means that the bytes end inside a field.
-	ErrTruncated = errors.New("workload: specification is cut short")
-	// ErrNotCanonical means that the bytes say something that Encode writes differently.
+	ErrTruncated = errors.New("workload: specification is truncated")
+	// ErrNotCanonical means that Encode would produce different bytes for the same spec.
 	ErrNotCanonical = errors.New("workload: specification is not in canonical form")
-	// ErrCritical means that the specification needs a newer version (F82).
+	// ErrCritical means that the spec requires a newer version of Colloid.
 	ErrCritical = errors.New("workload: specification has a critical record unknown to this version, " +
 		"upgrade colloid on this cell")
 )
 
-// Decode reads what Encode wrote, from an untrusted source. It accepts exactly the bytes that Encode
-// can write: Encode(Decode(b)) equals b. The result does not alias encoded.
+// Decode parses an untrusted encoded spec. It accepts only canonical input, so Encode(Decode(b)) equals b. The result
+// does not alias encoded.
 func Decode(encoded []byte) (*Spec, error) {
 	if len(encoded) > SpecSizeMax {
 		return nil, fmt.Errorf("workload: specification has %d bytes, expected at most %d", len(encoded),
@@ -48,14 +48,14 @@ func Decode(encoded []byte) (*Spec, error) {
 	if err := s.Validate(); err != nil {
 		return nil, err
 	}
-	// Defaults spelled out, flags that contradict the rest and reserved bits all show here.
+	// Re-encoding detects explicit defaults, inconsistent flags and reserved bits.
 	if !bytes.Equal(appendSpec(make([]byte, 0, SpecSizeMax), &s), encoded) {
 		return nil, ErrNotCanonical
 	}
 	return &s, nil
 }
 
-// decodeFixed reads everything in front of the records.
+// decodeFixed decodes the fields that precede the TLV records.
 func (s *Spec) decodeFixed(r *reader) {
 	s.Runtime = Runtime(r.byte())
 	flags := r.byte()
@@ -86,8 +86,7 @@ func (s *Spec) decodeFixed(r *reader) {
 	}
 }
 
-// decodeTLV reads one record. A known record of the wrong length is an error; one that spells out a
-// default is found by the comparison at the end of Decode.
+// decodeTLV decodes one record. It checks the length; Decode checks that the record is canonical.
 func (s *Spec) decodeTLV(kind byte, value []byte) error {
 	if !tlvKnown(kind) {
 		return s.keepUnknown(kind, value)
@@ -130,7 +129,7 @@ func (s *Spec) decodeTLV(kind byte, value []byte) error {
 		s.decodeExtension(kind, &r)
 	}
 	if r.short || len(r.rest) > 0 {
-		return fmt.Errorf("workload: record %d of the specification has %d bytes, which is not its length",
+		return fmt.Errorf("workload: specification record %d has invalid length %d",
 			kind, len(value))
 	}
 	return nil
@@ -175,7 +174,7 @@ func (s *Spec) decodeExtension(kind byte, r *reader) {
 	}
 }
 
-// keepUnknown stores a record of a newer version, or refuses the specification.
+// keepUnknown preserves an unknown record, or returns an error if it is critical.
 func (s *Spec) keepUnknown(kind byte, value []byte) error {
 	if kind&tlvCritical != 0 {
 		return fmt.Errorf("%w (record %d)", ErrCritical, kind)
@@ -200,7 +199,7 @@ func (h *Health) decode(r *reader) {
 	}
 }
 
-// reader takes fields off the front of a slice. Once it runs short it gives zeros and remembers it.
+// reader consumes fields from a slice. After a short read it returns zeros and records the failure.
 type reader struct {
 	rest  []byte
 	short bool
@@ -208,7 +207,7 @@ type reader struct {
 
 var zeros [tlvSizeMax]byte
 
-// take gives the next n bytes, n <= tlvSizeMax, or n zeros when there are fewer.
+// take returns the next n bytes, or n zeros if fewer remain. n must not exceed tlvSizeMax.
 func (r *reader) take(n int) []byte {
 	if n > len(r.rest) {
 		r.short, r.rest = true, nil
@@ -226,8 +225,7 @@ func (r *reader) text() []byte   { return r.take(int(r.byte())) }
 
 func (r *reader) remainder() string { return string(r.take(len(r.rest))) }
 
-// count reads the number of entries of a list and makes sure that the bytes for them are there, each
-// entry having at least size, so that a claimed count never drives a loop.
+// count reads a list length and checks that enough input remains for entries of at least size bytes.
 func (r *reader) count(size int) int {
 	n := int(r.byte())
 	if n*size > len(r.rest) {

@@ -7,9 +7,8 @@ import (
 	"strings"
 )
 
-// Diff tells people what changes from old to new, one line per change in the order of Format:
-// "replicas 3 -> 5" where one value replaces another, "+ port 443:8443" and "- port 443:8443" for what
-// comes and goes. Equal specifications give nothing; nil stands for no specification.
+// Diff returns one line per change from old to new, in Format order: "replicas 3 -> 5" for a changed value, "+ port
+// 443:8443" or "- port 443:8443" for an added or removed one. Either spec may be nil.
 func Diff(old, new *Spec) []string {
 	var before, after []line
 	if old != nil {
@@ -40,8 +39,7 @@ func Diff(old, new *Spec) []string {
 	return changes
 }
 
-// Summary shows a specification on one line, for instance "replicas=5, image=nginx:1.25", for lists
-// and conflicts; Diff says everything in which two of them differ.
+// Summary describes a spec in one line, such as "replicas=5, image=nginx:1.25". It omits most settings.
 func Summary(s *Spec) string {
 	parts := []string{
 		fmt.Sprintf("replicas=%d", s.Replicas),
@@ -59,12 +57,11 @@ func Summary(s *Spec) string {
 	return strings.Join(parts, ", ")
 }
 
-// differenceMax bounds what Summaries adds to one summary, in bytes.
+// differenceMax is the maximum number of bytes that Summaries appends to a summary.
 const differenceMax = 240
 
-// Summaries shows the versions of one workload so that people can choose between them: the Summary of each,
-// followed by the statements that not all of them share, as in "replicas=1, process=/b, args 7". What is
-// longer than a line is cut; a nil version gives "".
+// Summaries returns the Summary of each version, followed by the statements that distinguish it, such as "replicas=1,
+// process=/b, args 7". Long results are truncated, and a nil version yields "".
 func Summaries(versions []*Spec) []string {
 	all := make([][]line, len(versions))
 	for i, s := range versions {

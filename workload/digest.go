@@ -5,17 +5,15 @@ import (
 	"encoding/binary"
 )
 
-// Digest names the whole specification: the first 8 bytes of SHA-256 over its canonical encoding, as
-// a big-endian number. Two cells that decoded the same bytes compute the same digest.
+// Digest returns the first 8 bytes of the SHA-256 of the canonical encoding, as a big-endian number.
 func (s *Spec) Digest() uint64 {
 	sum := sha256.Sum256(appendSpec(make([]byte, 0, SpecSizeMax), s))
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// InstanceDigest names what an instance runs (F74): Digest with the fields left out that only decide
-// how many instances there are and where. An instance is replaced when it changes, so scaling, moving
-// or re-prioritising a workload restarts nothing. The operator's signature is left out as well: it
-// covers the replica count and so changes with it.
+// InstanceDigest is like Digest but ignores the fields that only affect replica count and placement. Instances are
+// replaced when it changes, so scaling or reprioritising a workload restarts nothing. It also ignores the signature,
+// which covers the replica count.
 func (s *Spec) InstanceDigest() uint64 {
 	instance := *s
 	instance.Replicas = 0

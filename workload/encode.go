@@ -7,8 +7,8 @@ import (
 	"slices"
 )
 
-// Encode gives the canonical binary form of s, at most SpecSizeMax bytes. It refuses what Validate
-// refuses. Layout, all numbers big-endian:
+// Encode validates s and returns its canonical encoding, of at most SpecSizeMax bytes. The layout, with sizes in bytes
+// and big-endian numbers, is:
 //
 //	runtime 1, flags 1, replicas 2, cpu millicores 2, memory 2,
 //	image length 1, image,
@@ -16,7 +16,7 @@ import (
 //	vip count 1, each: address 16, port 2,
 //	capabilities 4,
 //	volume count 1, each: name length 1, name, mount length 1, mount path,
-//	records (type 1, length 1, value) of tlv.go, ascending; a default has none
+//	TLV records (see tlv.go) in ascending order, omitted for default values
 func Encode(s *Spec) ([]byte, error) {
 	if err := s.Validate(); err != nil {
 		return nil, err
@@ -24,12 +24,10 @@ func Encode(s *Spec) ([]byte, error) {
 	return appendSpec(make([]byte, 0, SpecSizeMax), s), nil
 }
 
-// EncodedSize gives the length that Encode would need, also for a Spec that is too long or otherwise
-// invalid, so that the command line can say by how much.
+// EncodedSize returns the encoded length of s in bytes, even if s is too large or otherwise invalid.
 func EncodedSize(s *Spec) int { return len(appendSpec(nil, s)) }
 
-// appendSpec writes s without any check of it. Lengths that do not fit their byte are cut; Validate
-// has refused them before the result matters.
+// appendSpec encodes s without validating it. It truncates overlong fields, which Validate rejects.
 func appendSpec(dst []byte, s *Spec) []byte {
 	memory, flags := s.MemoryMiB, s.flags()
 	if flags&flagMemoryUnits != 0 {
@@ -58,7 +56,7 @@ func appendSpec(dst []byte, s *Spec) []byte {
 	}
 	w := tlvWriter{dst: dst}
 	w.informative(s)
-	for _, record := range s.UnknownInformative { // types above those of informative, below tlvCritical
+	for _, record := range s.UnknownInformative { // these sort between the known informative and critical types
 		w.dst = append(w.dst, record...)
 	}
 	w.critical(s)
@@ -156,7 +154,7 @@ func (w *tlvWriter) informative(s *Spec) {
 	w.putIf(s.CPUMillicores > math.MaxUint16, tlvCPU, u32(nil, s.CPUMillicores)...)
 }
 
-// critical writes the records without which the wrong thing would run.
+// critical writes the records that a reader must understand to run the workload correctly.
 func (w *tlvWriter) critical(s *Spec) {
 	w.putEach(tlvCommand, s.Command)
 	for _, c := range s.Constraints {
@@ -213,7 +211,7 @@ func vipOptions(vips []VIP) (options []byte, any bool) {
 	return options, any
 }
 
-// portProtocols gives a bit per port; any is false when all are TCP.
+// portProtocols returns one bit per port; any is false if all are TCP.
 func portProtocols(ports []Port) (bitmap []byte, any bool) {
 	bitmap = make([]byte, (len(ports)+7)/8)
 	for i, port := range ports {

@@ -9,8 +9,7 @@ import (
 	"strings"
 )
 
-// Environment is what an instance gets besides its specification: variables and files that are secret or too
-// large for it. The cluster keeps it sealed; a specification names it by its digest (F83).
+// Environment holds an instance's secrets and files. The cluster stores it sealed, and the spec refers to it by digest.
 type Environment struct {
 	Variables []Variable // sorted by name
 	Files     []File     // sorted by path
@@ -19,14 +18,14 @@ type Environment struct {
 // Variable is one environment variable.
 type Variable struct{ Name, Value string }
 
-// File is a file that an instance finds: in its image at Path, as a process below $COLLOID_FILES.
+// File is a file provided to an instance: at Path in a container, or under $COLLOID_FILES for a process.
 type File struct {
 	Path    string
 	Mode    uint16 // permission bits
 	Content []byte
 }
 
-// Bounds of an environment. The whole is bounded by what eight sealed values of the store hold.
+// Limits of an environment. The total must fit in eight sealed values in the store.
 const (
 	EnvironmentSizeMax      = 4000
 	EnvironmentVariablesMax = 64
@@ -34,17 +33,17 @@ const (
 	FileModeDefault         = 0o400
 )
 
-// Kinds of records of an encoded environment.
+// Record types in an encoded environment.
 const (
 	environmentVersion  = 1
 	environmentVariable = 1 // name length 1, name, value length 2, value
 	environmentFile     = 2 // path length 1, path, mode 2, content length 2, content
 )
 
-// IsEmpty reports whether there is nothing in it.
+// IsEmpty reports whether e has no variables or files.
 func (e *Environment) IsEmpty() bool { return len(e.Variables) == 0 && len(e.Files) == 0 }
 
-// Names lists what is in it without the values, for people.
+// Names describes the variables and files without revealing their contents.
 func (e *Environment) Names() []string {
 	var names []string
 	for _, v := range e.Variables {
@@ -56,7 +55,7 @@ func (e *Environment) Names() []string {
 	return names
 }
 
-// EncodeEnvironment gives the one encoding of e. It sorts e and refuses what DecodeEnvironment would.
+// EncodeEnvironment sorts e in place, validates it and returns its canonical encoding.
 func EncodeEnvironment(e *Environment) ([]byte, error) {
 	slices.SortFunc(e.Variables, func(a, b Variable) int { return cmp.Compare(a.Name, b.Name) })
 	slices.SortFunc(e.Files, func(a, b File) int { return cmp.Compare(a.Path, b.Path) })
@@ -90,7 +89,7 @@ func (e *Environment) check() error {
 	for i, v := range e.Variables {
 		switch {
 		case !validVariable(v.Name) || len(v.Name) > TextLengthMax:
-			return fmt.Errorf("%.80q is no variable, expected a name of letters, digits and _", v.Name)
+			return fmt.Errorf("invalid variable name %.80q, expected letters, digits and _", v.Name)
 		case len(v.Value) > EnvironmentSizeMax || strings.IndexByte(v.Value, 0) >= 0:
 			return fmt.Errorf("variable %s has %d bytes or a zero byte, expected at most %d bytes of text", v.Name,
 				len(v.Value), EnvironmentSizeMax)
@@ -101,7 +100,7 @@ func (e *Environment) check() error {
 	for i, f := range e.Files {
 		switch {
 		case !ValidFilePath(f.Path):
-			return fmt.Errorf("%.80q is no place for a file, expected a clean absolute path outside /proc, /sys "+
+			return fmt.Errorf("invalid file path %.80q, expected a clean absolute path outside /proc, /sys "+
 				"and /dev", f.Path)
 		case f.Mode > 0o777:
 			return fmt.Errorf("file %s has mode %o, expected permission bits up to 0777", f.Path, f.Mode)
@@ -110,13 +109,13 @@ func (e *Environment) check() error {
 		case i > 0 && f.Path <= e.Files[i-1].Path:
 			return fmt.Errorf("file %s is given twice or out of order, expected each once", f.Path)
 		case slices.ContainsFunc(e.Files[:i], func(o File) bool { return strings.HasPrefix(f.Path, o.Path+"/") }):
-			return fmt.Errorf("file %s lies below another file, expected a directory there", f.Path)
+			return fmt.Errorf("a parent of file %s is also a file, expected a directory", f.Path)
 		}
 	}
 	return nil
 }
 
-// ValidFilePath reports whether a file of an environment may have the path.
+// ValidFilePath reports whether path is allowed as a File's path.
 func ValidFilePath(path string) bool {
 	if !validPath(path) || path == "/" {
 		return false
@@ -129,17 +128,17 @@ func ValidFilePath(path string) bool {
 	return true
 }
 
-// ErrEnvironment is returned for bytes that EncodeEnvironment does not write.
+// ErrEnvironment is returned for a malformed or non-canonical environment.
 var ErrEnvironment = errors.New("workload: environment is not in canonical form")
 
-// DecodeEnvironment reads exactly what EncodeEnvironment writes. The result does not alias encoded.
+// DecodeEnvironment is the inverse of EncodeEnvironment. The result does not alias encoded.
 func DecodeEnvironment(encoded []byte) (*Environment, error) {
 	if len(encoded) > EnvironmentSizeMax || len(encoded) == 0 || encoded[0] != environmentVersion {
 		return nil, ErrEnvironment
 	}
 	e := new(Environment)
 	rest, last := encoded[1:], byte(0)
-	take := func(width int) ([]byte, bool) { // a length of width bytes and as much behind it
+	take := func(width int) ([]byte, bool) { // a field with a width-byte length prefix
 		if len(rest) < width {
 			return nil, false
 		}

@@ -46,7 +46,7 @@ func TestEnvironmentRoundTrip(t *testing.T) {
 
 // Covers: F83.
 func TestEnvironmentRefuses(t *testing.T) {
-	// What docs/configuration.md says of the bytes that names take.
+	// Check the documented per-entry overhead.
 	for size, fits := range map[int]bool{EnvironmentSizeMax - 1 - 4 - len("P") - 6 - len("/f"): true, EnvironmentSizeMax - 1 - 4 - len("P") - 6 - len("/f") + 1: false} {
 		e := &Environment{Variables: []Variable{{"P", strings.Repeat("x", size-1)}}, Files: []File{{Path: "/f", Content: []byte("y")}}}
 		if _, err := EncodeEnvironment(e); (err == nil) != fits {
@@ -137,7 +137,7 @@ func TestSourcesOfABlock(t *testing.T) {
 		"file /etc/x from file y mode=9":                "unexpected mode=9",
 		"file /etc/x from file y mode=4755":             "unexpected mode=4755",
 		"file /x from file a; file /x from file b":      "given twice",
-		"secret A from env X; env_digest " + zeros64(1): "besides secret or file",
+		"secret A from env X; env_digest " + zeros64(1): "conflicts with secret and file",
 	} {
 		_, err := Parse("f", []byte("spread x { process /bin/x; "+statement+" }"), ParseOptions{})
 		if err == nil || !strings.Contains(err.Error(), complaint) {

@@ -8,7 +8,6 @@ import (
 	"testing"
 )
 
-// What the repository shows to newcomers has to work.
 // Covers: F156.
 func TestExamples(t *testing.T) {
 	files, err := filepath.Glob("../examples/*.colloid")
@@ -42,7 +41,7 @@ func TestExamples(t *testing.T) {
 	}
 }
 
-// The manual has every key with the arguments that the parser's own messages give, and no other key.
+// The reference must list exactly the parser's keys, with the same usage strings.
 // Covers: F156.
 func TestManualHasEveryKey(t *testing.T) {
 	raw, err := os.ReadFile("../docs/configuration.md")

@@ -13,9 +13,8 @@ import (
 // line is one statement of a block as Format writes it.
 type line struct{ key, text string }
 
-// Format writes a workload as a block that Parse reads back to an equal Spec: canonical text, one
-// statement per line in a fixed order, defaults left out. The key has to fit s (CheckKey) and s has to
-// be valid; what Decode returned is.
+// Format returns a workload as a block that Parse converts back to an equal Spec. Statements are in a fixed order, one
+// per line, with defaults omitted. s must pass Validate and CheckKey.
 func Format(key string, s *Spec) string {
 	kind, name, _ := strings.Cut(key, ".")
 	var b strings.Builder
@@ -27,10 +26,10 @@ func Format(key string, s *Spec) string {
 	return b.String()
 }
 
-// quoteName writes the name of a block. One that begins with - is in quotes, since Parse takes no other.
+// quoteName quotes a block name that starts with "-", as Parse requires.
 func quoteName(name string) string {
 	if strings.HasPrefix(name, "-") {
-		return `"` + name + `"` // a name has no character that needs more
+		return `"` + name + `"` // names never need escaping
 	}
 	return syntax.Quote(name)
 }
@@ -42,7 +41,7 @@ func (w *lineWriter) put(key string, words ...string) {
 	*w = append(*w, line{key, strings.Join(words, " ")})
 }
 
-// putIf writes a line only for what is not the default.
+// putIf writes a line if present is true.
 func (w *lineWriter) putIf(present bool, key string, words ...string) {
 	if present {
 		w.put(key, words...)
@@ -99,7 +98,7 @@ func (s *Spec) networkLines(w *lineWriter) {
 	}
 }
 
-// words gives the arguments of the vip key.
+// words returns the arguments of the vip key.
 func (v VIP) words() []string {
 	address := netip.AddrPortFrom(netip.AddrFrom16(v.Address).Unmap(), v.Port)
 	words := []string{address.String() + v.Protocol.suffix()}
@@ -134,7 +133,7 @@ func (s *Spec) policyLines(w *lineWriter) {
 	}
 }
 
-// words gives the arguments of the health key.
+// words returns the arguments of the health key.
 func (h *Health) words() []string {
 	words := []string{h.Kind.String()}
 	if h.Port != 0 {
@@ -162,7 +161,7 @@ func (h *Health) words() []string {
 	return words
 }
 
-// words gives the arguments of the update key.
+// words returns the arguments of the update key.
 func (u Update) words() []string {
 	var words []string
 	if u.UnavailableMax != 0 {
@@ -188,7 +187,7 @@ func quoteAll(list []string) []string {
 	return quoted
 }
 
-// nameOf gives the name of an enumeration's value, "invalid" beyond its end.
+// nameOf returns names[value], or "invalid" if value is out of range.
 func nameOf(value int, names ...string) string {
 	if value < len(names) {
 		return names[value]
@@ -196,19 +195,19 @@ func nameOf(value int, names ...string) string {
 	return "invalid"
 }
 
-// String gives the word of the configuration language.
+// String returns the keyword used in configuration files.
 func (k HealthKind) String() string {
 	return nameOf(int(k), "default", "tcp", "http", "exec", "none")
 }
 
-// String gives the word of the configuration language.
+// String returns the keyword used in configuration files.
 func (p RestartPolicy) String() string { return nameOf(int(p), "always", "on-failure", "never") }
 
-// String gives the word of the configuration language.
+// String returns the keyword used in configuration files.
 func (f Failover) String() string { return nameOf(int(f), "ap", "quorum", "none") }
 
-// String gives the name of the runtime class.
+// String returns the name of the runtime class.
 func (r Runtime) String() string { return nameOf(int(r), "invalid", "oci", "wasm", "process") }
 
-// String gives the name of the protocol.
+// String returns "tcp" or "udp".
 func (p Protocol) String() string { return nameOf(int(p), "tcp", "udp") }

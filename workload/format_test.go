@@ -36,8 +36,7 @@ func checkFormatRoundTrip(t *rapid.T) {
 // Covers: F156.
 func TestExportRoundTrip(t *testing.T) { rapid.Check(t, checkFormatRoundTrip) }
 
-// A cluster may hold names that commands take for flags, from before they were refused: what is exported can
-// be applied.
+// Names that start with a hyphen must survive export and apply.
 // Covers: F156.
 func TestExportedNamesCanBeApplied(t *testing.T) {
 	s := &Spec{Runtime: RuntimeProcess, Replicas: 1, Image: "/bin/true"}
@@ -50,7 +49,7 @@ func TestExportedNamesCanBeApplied(t *testing.T) {
 	}
 }
 
-// FuzzFormatRoundTrip lets the fuzzer choose the draws; the seeds are long enough for whole specs.
+// FuzzFormatRoundTrip drives the spec generator from fuzz input. The seeds are long enough for complete specs.
 func FuzzFormatRoundTrip(f *testing.F) {
 	for seed := range uint64(4) {
 		random := rand.New(rand.NewPCG(seed, 0))
@@ -93,7 +92,7 @@ func TestEveryKeyIsFormatted(t *testing.T) {
 		Format("spread.x", &Spec{Runtime: RuntimeProcess, Image: "/b"})
 	for key := range keys {
 		if key == "secret" || key == "file" {
-			continue // their values never come back: the specification has a digest
+			continue // the spec stores only their digest
 		}
 		if !strings.Contains(all, "    "+key+" ") {
 			t.Errorf("Format never writes %s", key)
@@ -150,8 +149,8 @@ func TestSummary(t *testing.T) {
 	}
 }
 
-// Versions in conflict must not look alike: somebody has to choose between them.
-func TestSummariesShowWhatDiffers(t *testing.T) {
+// The operator must be able to tell conflicting versions apart.
+func TestSummariesShowDifferences(t *testing.T) {
 	var versions []*Spec
 	for _, source := range []string{
 		"spread x { process /b; args 711; env A 1; stop_grace 3s }",

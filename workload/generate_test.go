@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// full has a value in every field, and still fits.
+// full returns a valid spec with every field set.
 func full() *Spec {
 	return &Spec{
 		Runtime: RuntimeOCI, Stateful: true, Oversubscribe: true, Replicas: 3,
@@ -67,7 +67,7 @@ var (
 	})
 )
 
-// drawSpec gives a Spec that is valid under the returned key, or fails the draw.
+// drawSpec generates a valid key and Spec.
 func drawSpec(t *rapid.T) (string, *Spec) {
 	kind := rapid.SampledFrom([]Kind{KindSpread, KindStateful, KindWasm}).Draw(t, "kind")
 	s := &Spec{

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// NameLengthMax bounds the name of a workload or volume (F61).
+// NameLengthMax is the maximum length of a workload or volume name.
 const NameLengthMax = 63
 
 // ValidName reports whether name can name a workload or a volume: 1 to 63 of a-z, 0-9 and -.
@@ -18,28 +18,27 @@ func ValidName(name string) bool {
 	return name != "" && len(name) <= NameLengthMax
 }
 
-// ValidKind reports whether kind is one of those that hold workloads.
+// ValidKind reports whether kind is a workload kind.
 func ValidKind(kind Kind) bool {
 	return kind == KindSpread || kind == KindStateful || kind == KindWasm
 }
 
-// Key gives the key of a workload, for instance "spread.web".
+// Key returns the key of a workload, such as "spread.web".
 func Key(kind Kind, name string) string { return string(kind) + "." + name }
 
-// SplitKey takes a workload key apart; ok is false when it is not one.
+// SplitKey splits a workload key into kind and name. ok is false for any other key.
 func SplitKey(key string) (kind Kind, name string, ok bool) {
 	prefix, name, found := strings.Cut(key, ".")
 	kind = Kind(prefix)
 	return kind, name, found && ValidKind(kind) && ValidName(name)
 }
 
-// CheckKey reports whether s may stand under key (F81): what is under stateful. has the stateful flag
-// and nothing else has it; what is under wasm. is a module, and under spread. it is not. A stateful
-// workload may have any runtime. It does not validate s itself.
+// CheckKey returns an error if s cannot be stored under key. The Stateful flag must be set for stateful keys and no
+// others. A wasm key requires a module and a spread key forbids one. CheckKey does not call Validate.
 func CheckKey(key string, s *Spec) error {
 	kind, _, ok := SplitKey(key)
 	if !ok {
-		return fmt.Errorf("workload: %q is no workload key, expected spread.NAME, stateful.NAME or wasm.NAME "+
+		return fmt.Errorf("workload: invalid key %q, expected spread.NAME, stateful.NAME or wasm.NAME "+
 			"with 1 to %d of a-z, 0-9 and - in NAME", key, NameLengthMax)
 	}
 	if p := checkKind(kind, s); p != nil {
@@ -55,7 +54,7 @@ func checkKind(kind Kind, s *Spec) *problem {
 	case kind != KindStateful && s.Stateful:
 		return &problem{"", 0, "specification has the stateful flag, expected it only under stateful."}
 	case kind == KindWasm && s.Runtime != RuntimeWasm:
-		return &problem{runtimeKey(s.Runtime), 0, "a wasm workload does not run this, expected module URL"}
+		return &problem{runtimeKey(s.Runtime), 0, "not allowed in a wasm workload, expected module URL"}
 	case kind == KindSpread && s.Runtime == RuntimeWasm:
 		return &problem{"module", 0, "a spread workload does not run modules, expected image or process " +
 			"(or a wasm or stateful block)"}
@@ -63,7 +62,7 @@ func checkKind(kind Kind, s *Spec) *problem {
 	return nil
 }
 
-// runtimeKey is the configuration key that chooses a runtime.
+// runtimeKey returns the configuration key that selects r.
 func runtimeKey(r Runtime) string {
 	switch r {
 	case RuntimeOCI:

@@ -11,19 +11,18 @@ import (
 	"colloid.net/workload/syntax"
 )
 
-// keySyntax is one key of a block: how it is written and how its statement changes the Spec.
+// keySyntax describes a configuration key's syntax and how it is stored in the Spec.
 type keySyntax struct {
 	usage       string // arguments as in docs/configuration.md
 	least, most int    // number of arguments
-	repeats     bool   // may stand several times
+	repeats     bool   // may be repeated
 	read        func(*blockReader, *syntax.Statement)
 }
 
-// many stands for "no bound of its own": the size of the encoded Spec is one.
+// many means that only the spec size limits the number of arguments.
 const many = math.MaxInt
 
-// keys is the vocabulary of a block. It is filled in init because its functions refer back to it
-// through the reader.
+// keys lists the keys allowed in a block. It is set in init to avoid an initialization cycle.
 var keys map[string]keySyntax
 
 func init() {
@@ -68,17 +67,17 @@ func init() {
 	}
 }
 
-// place notes the statement that made the last entry of a list.
+// place records the position of the statement that added the latest list entry.
 func (r *blockReader) place(s *syntax.Statement) {
 	r.places[s.Name] = append(r.places[s.Name], s.Position)
 }
 
-// expected reports a bad argument with the form its key wants.
+// expected reports an invalid argument and the expected form.
 func (r *blockReader) expected(word syntax.Word, what string) {
 	r.fail(word.Position, "unexpected %s, expected %s", syntax.Quote(word.Text), what)
 }
 
-// number reads an argument from least to most.
+// number parses an integer in the range [least, most].
 func (r *blockReader) number(word syntax.Word, least, most uint64, what string) uint64 {
 	value, ok := number(word.Text, most)
 	if !ok || value < least {
@@ -97,7 +96,7 @@ func (r *blockReader) hex(word syntax.Word, dst []byte, what string) {
 	copy(dst, raw)
 }
 
-// choice reads one of several words and gives its index.
+// choice returns the index of word in choices.
 func (r *blockReader) choice(word syntax.Word, choices ...string) int {
 	index := slices.Index(choices, word.Text)
 	if index < 0 {
@@ -107,10 +106,10 @@ func (r *blockReader) choice(word syntax.Word, choices ...string) int {
 	return max(index, 0)
 }
 
-// run sets what is run, once per block.
+// run sets the runtime and image. A block may set them only once.
 func (r *blockReader) run(s *syntax.Statement, runtime Runtime, image string) {
 	if r.spec.Runtime != 0 {
-		r.fail(s.Position, "%s besides %s, expected one of them", s.Name, runtimeKey(r.spec.Runtime))
+		r.fail(s.Position, "%s conflicts with %s, expected only one of them", s.Name, runtimeKey(r.spec.Runtime))
 		return
 	}
 	r.spec.Runtime, r.spec.Image = runtime, image
@@ -125,15 +124,15 @@ func readImage(r *blockReader, s *syntax.Statement) {
 	word := s.Arguments[0]
 	reference, digest, pinned := strings.Cut(word.Text, "@")
 	r.run(s, RuntimeOCI, reference)
-	if validReference(reference) && !wellFormedReference(reference) { // else the whole is judged below
-		r.fail(word.Position, "%q is no image reference, expected [HOST[:PORT]/]NAME[:TAG] with the name in lower case, "+
+	if validReference(reference) && !wellFormedReference(reference) { // Validate reports other errors
+		r.fail(word.Position, "invalid image reference %q, expected [HOST[:PORT]/]NAME[:TAG] with the name in lower case, "+
 			"for instance docker.io/nginx:1.27", reference)
 	}
 	if !pinned {
 		return
 	}
 	if first, given := r.first["sha256"]; given {
-		r.fail(word.Position, "digest is given twice (before in line %d), expected it once", first.Line)
+		r.fail(word.Position, "digest is given twice (first on line %d), expected it once", first.Line)
 		return
 	}
 	r.first["sha256"] = s.Position
@@ -143,18 +142,18 @@ func readImage(r *blockReader, s *syntax.Statement) {
 		return
 	}
 	word.Text = hexDigits
-	r.hex(word, r.spec.ImageDigest[:], "64 hexadecimal digits behind @sha256:")
+	r.hex(word, r.spec.ImageDigest[:], "64 hexadecimal digits after @sha256:")
 }
 
-// The parts of a reference, as registries take them.
+// Components of an image reference.
 var (
 	registryName  = regexp.MustCompile(`^[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?$`)
 	referenceName = regexp.MustCompile(`^[a-z0-9][a-z0-9._-]*(/[a-z0-9][a-z0-9._-]*)*$`)
 	referenceTag  = regexp.MustCompile(`^[a-zA-Z0-9_.-]{1,128}$`)
 )
 
-// wellFormedReference judges what a person wrote. What is stored is judged less strictly, by validReference:
-// a cell must be able to keep what another version of this program let through.
+// wellFormedReference validates a reference in a file. Stored specs use the more lenient validReference, because a cell
+// must accept specs that other versions allowed.
 func wellFormedReference(reference string) bool {
 	if i := strings.LastIndexByte(reference, ':'); i >= 0 && !strings.Contains(reference[i:], "/") {
 		if !referenceTag.MatchString(reference[i+1:]) {
@@ -169,8 +168,8 @@ func wellFormedReference(reference string) bool {
 	return ValidRegistryHost(host) && referenceName.MatchString(name)
 }
 
-// ValidRegistryHost reports whether a text is the HOST[:PORT] of a registry: a name, an IPv4 address, or an
-// IPv6 address in brackets, with nothing left over.
+// ValidRegistryHost reports whether text is HOST[:PORT], where HOST is a name, an IPv4 address or a bracketed IPv6
+// address.
 func ValidRegistryHost(text string) bool {
 	host := text
 	if i := strings.LastIndexByte(text, ':'); i > strings.LastIndexByte(text, ']') {
@@ -222,7 +221,7 @@ func readReplicas(r *blockReader, s *syntax.Statement) {
 	r.spec.Replicas = uint16(r.number(s.Arguments[0], 0, math.MaxUint16, "a number from 0 to 65535"))
 }
 
-// cutProtocol takes /udp or /tcp off a port.
+// cutProtocol removes a /udp or /tcp suffix.
 func cutProtocol(text string) (string, Protocol) {
 	if port, udp := strings.CutSuffix(text, "/udp"); udp {
 		return port, UDP

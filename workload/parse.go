@@ -9,31 +9,29 @@ import (
 	"colloid.net/workload/syntax"
 )
 
-// Block is one workload as it stood in a file.
+// Block is a workload parsed from a file.
 type Block struct {
 	Kind Kind
 	Name string
 	Spec *Spec
 	File string
 	Line int // of the block's first word, from 1
-	// Sources are the secrets and files of the block, in its order. Their digest is not in Spec yet.
+	// Sources lists the block's secrets and files in order. Spec does not include their digest yet.
 	Sources []Source
 }
 
-// Key is the key under which the block's specification is stored, for instance "spread.web".
+// Key returns the workload's key, such as "spread.web".
 func (b Block) Key() string { return Key(b.Kind, b.Name) }
 
-// ParseOptions of Parse. The zero value means a file without variables.
+// ParseOptions configures Parse. The zero value defines no variables.
 type ParseOptions struct {
-	Variables map[string]string // values of ${NAME}; a variable that is used but not here is an error
-	Used      func(name string) // called for each use of a variable that is set; nil = nobody asks
+	Variables map[string]string // values for ${NAME}; using an undefined variable is an error
+	Used      func(name string) // optional; called for each use of a defined variable
 }
 
-// Parse reads a file of the configuration language (docs/configuration.md); file is its name for
-// messages. The whole file is read and every block checked before anything is returned, so that a
-// caller never writes the first half of a broken file (F156). The error is of type syntax.Errors: up
-// to syntax.ErrorsMax complaints in the order of the file, each "file:line:column: what was expected"
-// on one line. There are either blocks or an error, never both; they keep the order of the file.
+// Parse parses and validates a workload file and returns its blocks in order. file is used only in messages. If any
+// block is invalid, Parse returns no blocks and a syntax.Errors with up to syntax.ErrorsMax entries in file order, so a
+// broken file is never partly applied.
 func Parse(file string, source []byte, options ...ParseOptions) ([]Block, error) {
 	var chosen ParseOptions
 	for _, o := range options {
@@ -69,7 +67,7 @@ func Parse(file string, source []byte, options ...ParseOptions) ([]Block, error)
 	return blocks, nil
 }
 
-// parseBlock reads one statement of the file itself. names has the blocks seen so far.
+// parseBlock parses a top-level statement. names holds the blocks seen so far.
 func parseBlock(s *syntax.Statement, names map[string]syntax.Statement, errors *syntax.Errors) (Block,
 	bool) {
 	block := Block{Kind: Kind(s.Name), Spec: &Spec{Replicas: 1}, File: s.File, Line: s.Line}
@@ -91,10 +89,10 @@ func parseBlock(s *syntax.Statement, names map[string]syntax.Statement, errors *
 	name := s.Arguments[0]
 	block.Name = name.Text
 	if !ValidName(block.Name) {
-		errors.Add(syntax.Errorf(name.Position, "%q is no workload name, expected 1 to %d of a-z, 0-9 and -",
+		errors.Add(syntax.Errorf(name.Position, "invalid workload name %q, expected 1 to %d of a-z, 0-9 and -",
 			block.Name, NameLengthMax))
-	} else if block.Name[0] == '-' && !name.Quoted { // Format quotes those that a cluster holds from before
-		errors.Add(syntax.Errorf(name.Position, "name %s begins with -, which every command takes for a flag: expected "+
+	} else if block.Name[0] == '-' && !name.Quoted { // Format quotes such names, so exports still parse
+		errors.Add(syntax.Errorf(name.Position, "name %s begins with - and would be mistaken for a flag, expected "+
 			"another first character, or the name in quotes", block.Name))
 	} else if first, taken := names[block.Name]; taken {
 		errors.Add(syntax.Errorf(name.Position,
@@ -117,7 +115,7 @@ type blockReader struct {
 	errors *syntax.Errors
 	failed bool
 	first  map[string]syntax.Position   // where a key was first given
-	places map[string][]syntax.Position // of all statements of a key, one per entry of its list
+	places map[string][]syntax.Position // position of each list entry, by key
 	env    []variable
 
 	sources []Source
@@ -133,7 +131,7 @@ func (r *blockReader) fail(at syntax.Position, format string, arguments ...any) 
 	r.errors.Add(syntax.Errorf(at, format, arguments...))
 }
 
-// read reads all statements, then checks what they make together.
+// read parses the statements and validates the resulting Spec.
 func (r *blockReader) read(block *syntax.Statement) {
 	r.first = make(map[string]syntax.Position)
 	r.places = make(map[string][]syntax.Position)
@@ -150,7 +148,7 @@ func (r *blockReader) read(block *syntax.Statement) {
 	}
 	r.checkSources()
 	if r.failed {
-		return // what is missing now is likely what failed
+		return // avoid follow-on errors
 	}
 	if r.spec.Runtime == RuntimeProcess {
 		for i := range r.spec.Ports {
@@ -160,7 +158,7 @@ func (r *blockReader) read(block *syntax.Statement) {
 		}
 	}
 	if r.spec.Runtime == 0 {
-		r.fail(block.Position, "%s block says nothing to run, expected %s", r.kind, runnable(r.kind))
+		r.fail(block.Position, "%s block has nothing to run, expected %s", r.kind, runnable(r.kind))
 		return
 	}
 	if p := checkKind(r.kind, r.spec); p != nil {
@@ -169,14 +167,14 @@ func (r *blockReader) read(block *syntax.Statement) {
 	}
 	checked := *r.spec
 	if len(checked.Environment) > 0 && EncodedSize(&checked) > SpecSizeMax {
-		checked.Environment, checked.EnvironmentDigest = nil, [32]byte{1} // the command line seals them (F83)
+		checked.Environment, checked.EnvironmentDigest = nil, [32]byte{1} // the CLI will seal them
 	}
 	for _, p := range checked.check() {
 		r.problem(block, p)
 	}
 }
 
-// runnable names the keys that choose a runtime in a block of the kind.
+// runnable lists the runtime keys allowed in a block of the given kind.
 func runnable(kind Kind) string {
 	switch kind {
 	case KindWasm:
@@ -187,7 +185,7 @@ func runnable(kind Kind) string {
 	return "image REFERENCE, process PATH or module URL"
 }
 
-// problem reports what Validate found at the statement that caused it, else at the block.
+// problem reports a validation error at the statement that caused it, or else at the block.
 func (r *blockReader) problem(block *syntax.Statement, p problem) {
 	at, text := block.Position, p.text
 	if places := r.places[p.key]; p.index < len(places) {
@@ -212,7 +210,7 @@ func (r *blockReader) statement(s *syntax.Statement) {
 		return
 	}
 	if first, given := r.first[s.Name]; given && !key.repeats {
-		r.fail(s.Position, "%s is given twice (before in line %d), expected it once", s.Name, first.Line)
+		r.fail(s.Position, "%s is given twice (first on line %d), expected it once", s.Name, first.Line)
 		return
 	} else if !given {
 		r.first[s.Name] = s.Position

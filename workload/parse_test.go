@@ -18,9 +18,8 @@ func parseOne(t *testing.T, source string) Block {
 	return blocks[0]
 }
 
-// The three blocks that section 15.2 shows have to work as they stand there.
 // Covers: F81.
-func TestBlocksOfTheSpecification(t *testing.T) {
+func TestParseBlockOfEachKind(t *testing.T) {
 	blocks, err := Parse("f", []byte(`
 spread nginx {
     image docker.io/nginx:latest
@@ -78,7 +77,7 @@ wasm transformer {
 	}
 }
 
-// Every key once, against the field it sets.
+// Each key sets the expected field.
 // Covers: F156.
 func TestKeys(t *testing.T) {
 	const hex64 = "00000000000000000000000000000000000000000000000000000000000000ff"
@@ -163,12 +162,12 @@ func TestKeys(t *testing.T) {
 }
 
 // Covers: F156.
-func TestErrorsNameThePlaceAndWhatWasExpected(t *testing.T) {
+func TestParseErrorMessages(t *testing.T) {
 	for _, test := range []struct{ source, want string }{
 		{"spread x {\n  image a\n  imgae b\n}", "f:3:3: unknown key imgae, expected image"},
 		{"spread x {\n  image a\n  zzz\n}", "f:3:3: unknown key zzz, expected one of alias, arch, "},
 		{"spread x {\n image a\n replicas 1\n replicas 2\n}",
-			"f:4:2: replicas is given twice (before in line 3), expected it once"},
+			"f:4:2: replicas is given twice (first on line 3), expected it once"},
 		{"spread x { image a; replicas }", "f:1:30: replicas lacks an argument, expected replicas NUMBER"},
 		{"spread x { image a; replicas 1 2 }", "f:1:32: unexpected 2, expected replicas NUMBER"},
 		{"spread x { image a; replicas 65536 }", "f:1:30: unexpected 65536, expected a number from 0 to 65535"},
@@ -215,32 +214,32 @@ func TestErrorsNameThePlaceAndWhatWasExpected(t *testing.T) {
 		{"spread x { image a@md5:00 }", "f:1:18: unexpected a@md5:00, expected REFERENCE@sha256:64-HEX-DIGITS"},
 		{"spread x { image a { } }", "f:1:12: image has a block, expected image REFERENCE"},
 		{"spread x { replicas 1 }",
-			"f:1:1: spread block says nothing to run, expected image REFERENCE or process PATH"},
-		{"spread x { image a\nprocess /b }", "f:2:1: process besides image, expected one of them"},
-		{"spread x { process b }", `f:1:12: process: "b" is no program, expected a clean absolute path`},
+			"f:1:1: spread block has nothing to run, expected image REFERENCE or process PATH"},
+		{"spread x { image a\nprocess /b }", "f:2:1: process conflicts with image, expected only one of them"},
+		{"spread x { process b }", `f:1:12: process: invalid executable path "b", expected a clean absolute path`},
 		{"spread x { module https://a/b }",
 			"f:1:12: module: a spread workload does not run modules, expected image or process"},
-		{"wasm x { image a }", "f:1:10: image: a wasm workload does not run this, expected module URL"},
+		{"wasm x { image a }", "f:1:10: image: not allowed in a wasm workload, expected module URL"},
 		{"wasm x { module https://a/b; capabilities kv_read,fly }",
 			"f:1:43: unexpected kv_read,fly, expected names separated by commas"},
 		{"wasm x { module https://a/b; deterministic true\ncapabilities random }",
-			"f:2:1: capabilities: random cannot be had by a deterministic"},
+			"f:2:1: capabilities: random is not allowed in a deterministic"},
 		{"wasm x { module https://me:secret@a/b }",
-			"f:1:10: module: \"https://me:secret@a/b\" is no module address, expected"},
+			"f:1:10: module: invalid module address \"https://me:secret@a/b\", expected"},
 		{"spread x { image a; volume d /d }",
 			"f:1:21: volume: only a stateful workload has volumes, expected none"},
 		{"stateful x { image a; failover quorum }",
-			"f:1:23: failover: quorum with 0 copies cannot outlive a cell, expected replication_factor 3"},
+			"f:1:23: failover: quorum with 0 copies cannot survive a cell failure, expected replication_factor 3"},
 		{"job x {}", "f:1:1: unknown block job, expected spread, stateful or wasm"},
 		{"spread {}", "f:1:9: spread has no name, expected spread NAME { ... }"},
 		{"spread x y { image a }", "f:1:10: unexpected y, expected spread NAME { ... }"},
 		{"spread x", "f:1:9: spread has no body, expected spread NAME { ... }"},
-		{"spread -a { image a }", "f:1:8: name -a begins with -, which every command takes for a flag: expected another first character, or the name in quotes"},
+		{"spread -a { image a }", "f:1:8: name -a begins with - and would be mistaken for a flag, expected another first character, or the name in quotes"},
 		{"spread x { image a; secret P from file \"\" }",
-			`f:1:40: from file "" names nothing, expected secret NAME from file FILE|env VARIABLE|literal VALUE`},
+			`f:1:40: from file has an empty name, expected secret NAME from file FILE|env VARIABLE|literal VALUE`},
 		{"spread x { image a; file /a from file \"\" }",
-			`f:1:39: from file "" names nothing, expected file /PATH from file FILE|literal TEXT [mode=0400]`},
-		{"spread X { image a }", `f:1:8: "X" is no workload name, expected 1 to 63 of a-z, 0-9 and -`},
+			`f:1:39: from file has an empty name, expected file /PATH from file FILE|literal TEXT [mode=0400]`},
+		{"spread X { image a }", `f:1:8: invalid workload name "X", expected 1 to 63 of a-z, 0-9 and -`},
 		{"spread x { image a }\nspread x { image a }",
 			"f:2:8: name x is already used by the spread block of line 1, expected another"},
 		{"spread x { image a }\nstateful x { image a }",
@@ -260,7 +259,7 @@ func TestErrorsNameThePlaceAndWhatWasExpected(t *testing.T) {
 	}
 }
 
-// A specification that does not fit a register is refused where it is written, with its size (F82).
+// An oversized spec is a parse error that includes its size.
 // Covers: F82.
 func TestSpecOf600BytesIsAnErrorOfTheFile(t *testing.T) {
 	source := "# big\n  spread x {\n image a\n args"
@@ -308,8 +307,8 @@ func TestVariables(t *testing.T) {
 
 // Covers: F156.
 func TestSameFileSameBytes(t *testing.T) {
-	// The order of variables, blanks, comments and spellings of a value must not matter: equal bytes are
-	// what keeps a second apply from writing.
+	// Variable order, whitespace, comments and equivalent values must not change the encoding, or apply would not be
+	// idempotent.
 	a := parseOne(t, "spread x { image a; env B 1; env A 2; cpu 1000m; mem 1024mb; vip [::ffff:a00:1]:80 }").Spec
 	b := parseOne(t, "spread x {\n # c\n mem 1gb\n cpu \"1\"\n image a\n env A 2\n env B 1\n vip 10.0.0.1:80/tcp\n}").Spec
 	if string(mustEncode(t, a)) != string(mustEncode(t, b)) || len(Diff(a, b)) != 0 {
@@ -348,10 +347,8 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// F84: a reference that no registry can have is a mistake of the file, with its place; what one can have is
-// not.
 // Covers: F84.
-func TestImageReferencesAreJudgedWhereTheyStand(t *testing.T) {
+func TestParseValidatesImageReferences(t *testing.T) {
 	for _, bad := range []string{"NGINX::", "NGINX", "a:", "a//b", "a/B", "a:b:c", "host.x:port/a", "host.x:/a", "a:1/", "x/-a",
 		"[::1]:5000", "[::1/a", "[1.2.3.4]/a", "[::::]/a", "[::1]9/a", "[::1]:/a", "10.0.0.1:0/a", "x.y:65536/a", "a:" + strings.Repeat("t", 129)} {
 		_, err := Parse("f", []byte("spread x {\n  image "+bad+"\n}"))

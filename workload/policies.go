@@ -9,7 +9,7 @@ import (
 	"colloid.net/workload/syntax"
 )
 
-// The keys that say how a workload lives rather than what it is.
+// This file parses the lifecycle and placement keys.
 
 func readFailover(r *blockReader, s *syntax.Statement) {
 	r.spec.Failover = Failover(r.choice(s.Arguments[0], "ap", "quorum", "none"))
@@ -40,7 +40,7 @@ func readUpdate(r *blockReader, s *syntax.Statement) {
 	})
 }
 
-// milliseconds reads a duration of least to most.
+// milliseconds parses a duration in the range [least, most] milliseconds.
 func (r *blockReader) milliseconds(word syntax.Word, least, most uint32) uint32 {
 	value, ok := parseUnits(word.Text, durationUnits)
 	if !ok || value < least || value > most {
@@ -51,7 +51,7 @@ func (r *blockReader) milliseconds(word syntax.Word, least, most uint32) uint32 
 	return value
 }
 
-// seconds reads a duration of least to most whole seconds.
+// seconds parses a whole number of seconds in the range [least, most].
 func (r *blockReader) seconds(word syntax.Word, least, most uint32) uint32 {
 	value, ok := parseUnits(word.Text, durationUnits)
 	if !ok || value%1000 != 0 || value/1000 < least || value/1000 > most {
@@ -65,8 +65,8 @@ func (r *blockReader) seconds(word syntax.Word, least, most uint32) uint32 {
 const healthUsage = "tcp PORT|http PORT PATH|exec WORD...|none|default " +
 	"[interval=2s] [timeout=1s] [failures=3]"
 
-// readHealth takes bare options off the end, since an exec check may have any number of words; a word
-// of the command that looks like one is written in quotes.
+// readHealth parses options from the end, because an exec check has any number of arguments. An argument that looks
+// like an option must be quoted.
 func readHealth(r *blockReader, s *syntax.Statement) {
 	h, words := &r.spec.Health, s.Arguments
 	first := len(words)

@@ -7,7 +7,7 @@ import (
 	"colloid.net/workload/syntax"
 )
 
-// Origin says where the content of a Source comes from.
+// Origin identifies where the content of a Source comes from.
 type Origin string
 
 // Origins.
@@ -17,8 +17,7 @@ const (
 	FromLiteral  Origin = "literal"
 )
 
-// Source is a secret or a file of a block whose content the command line still has to fetch: this package
-// reads no files.
+// Source is a secret or file whose content the caller must fetch, because this package does no I/O.
 type Source struct {
 	Name   string // of the variable; "" for a file
 	Path   string // of the file; "" for a variable
@@ -42,7 +41,7 @@ func readSecret(r *blockReader, s *syntax.Statement) {
 	}
 	for _, other := range r.sources {
 		if other.Name == source.Name {
-			r.fail(name.Position, "secret %s is given twice (before in line %d), expected it once", name.Text, other.Line)
+			r.fail(name.Position, "secret %s is given twice (first on line %d), expected it once", name.Text, other.Line)
 			return
 		}
 	}
@@ -73,14 +72,14 @@ func readFile(r *blockReader, s *syntax.Statement) {
 	}
 	for _, other := range r.sources {
 		if other.Path == source.Path {
-			r.fail(place.Position, "file %s is given twice (before in line %d), expected it once", place.Text, other.Line)
+			r.fail(place.Position, "file %s is given twice (first on line %d), expected it once", place.Text, other.Line)
 			return
 		}
 	}
 	r.sources = append(r.sources, source)
 }
 
-// origin reads "from KIND VALUE" behind the name.
+// origin parses "from KIND VALUE" after the name.
 func (r *blockReader) origin(s *syntax.Statement, source *Source, usage string, kinds ...Origin) bool {
 	if from := s.Arguments[1]; from.Text != "from" {
 		r.expected(from, usage)
@@ -90,7 +89,7 @@ func (r *blockReader) origin(s *syntax.Statement, source *Source, usage string, 
 		if s.Arguments[2].Text == string(kind) {
 			source.Origin, source.From = kind, s.Arguments[3].Text
 			if source.From == "" && kind != FromLiteral {
-				r.fail(s.Arguments[3].Position, "from %s \"\" names nothing, expected %s %s", kind, s.Name, usage)
+				r.fail(s.Arguments[3].Position, "from %s has an empty name, expected %s %s", kind, s.Name, usage)
 				return false
 			}
 			return true
@@ -100,13 +99,13 @@ func (r *blockReader) origin(s *syntax.Statement, source *Source, usage string, 
 	return false
 }
 
-// checkSources checks what secrets and files make together with the rest of the block.
+// checkSources checks secrets and files for conflicts with the rest of the block.
 func (r *blockReader) checkSources() {
 	if len(r.sources) == 0 {
 		return
 	}
 	if at, given := r.first["env_digest"]; given {
-		r.fail(at, "env_digest besides secret or file, expected one: the digest is computed from them")
+		r.fail(at, "env_digest conflicts with secret and file, expected only one: the digest is computed from them")
 	}
 	for _, source := range r.sources {
 		for _, v := range r.env {

@@ -10,37 +10,37 @@ const (
 	RuntimeProcess Runtime = 3
 )
 
-// SpecSizeMax bounds the encoded form; it equals the largest value of a register (F82).
+// SpecSizeMax is the maximum size of an encoded spec in bytes. It equals the maximum size of a register value.
 const SpecSizeMax = 512
 
 // Kind is the key prefix under which a workload is stored.
 type Kind string
 
-// Kinds of workload (F81).
+// Workload kinds.
 const (
 	KindSpread   Kind = "spread"
 	KindStateful Kind = "stateful"
 	KindWasm     Kind = "wasm"
 )
 
-// Protocol of a port.
+// Protocol is a transport protocol.
 type Protocol uint8
 
-// Protocols of a port.
+// Transport protocols.
 const (
 	TCP Protocol = 0
 	UDP Protocol = 1
 )
 
-// Port is a port on which the workload listens. Host publishes it on the cell and is one of the
-// things placement counts (F77); Host 0 leaves it to VIPs and the pod network. A process has no
-// network of its own, so for RuntimeProcess Host and Container are equal.
+// Port is a port on which the workload listens. A nonzero Host publishes it on the cell and constrains placement;
+// otherwise it is reachable only through VIPs and the pod network. For RuntimeProcess, which uses the host network,
+// Host equals Container.
 type Port struct {
 	Host, Container uint16
 	Protocol        Protocol
 }
 
-// Ways in which a VIP is announced to the network outside (section 14).
+// Modes of announcing a VIP to the external network.
 const (
 	VIPModeDefault uint8 = 0 // L2
 	VIPModeL2      uint8 = 1 // ARP and neighbour discovery
@@ -48,7 +48,7 @@ const (
 	VIPModeBoth    uint8 = 3
 )
 
-// Ways of a packet from the gateway to a backend on another cell (F100).
+// Forwarding paths from the gateway to a backend on another cell.
 const (
 	VIPPathTunnel uint8 = 0
 	VIPPathDSR    uint8 = 1
@@ -68,7 +68,7 @@ type VIP struct {
 // Volume is a named directory tree of the workload.
 type Volume struct{ Name, MountPath string }
 
-// HealthKind says how readiness is probed (F158).
+// HealthKind selects the type of readiness probe.
 type HealthKind uint8
 
 // Kinds of health check.
@@ -91,7 +91,7 @@ type Health struct {
 	FailuresMax         uint8    // 0 = default 3
 }
 
-// RestartPolicy says what happens when an instance exits.
+// RestartPolicy determines whether an instance is restarted when it exits.
 type RestartPolicy uint8
 
 // Restart policies.
@@ -101,7 +101,7 @@ const (
 	RestartNever     RestartPolicy = 2
 )
 
-// Failover is the policy of a stateful workload when its owner is unreachable (F91).
+// Failover is a stateful workload's policy for when its owner is unreachable.
 type Failover uint8
 
 // Failover policies.
@@ -111,7 +111,7 @@ const (
 	FailoverNone   Failover = 2
 )
 
-// Update is the rolling-update policy (F75, D7).
+// Update is the rolling update policy.
 type Update struct {
 	UnavailableMax  uint8  // 0 = default 1
 	MinReadySeconds uint16 // 0 = none
@@ -126,16 +126,15 @@ type Constraint struct {
 	Negate       bool
 }
 
-// Spec is one workload. The zero value of every field means "default". Limits are checked by
-// Validate; Encode refuses what Validate refuses.
+// Spec describes one workload. A zero field selects the default. Validate checks the limits.
 type Spec struct {
 	Runtime       Runtime
 	Stateful      bool
 	Deterministic bool
 	NoFailover    bool
 	Oversubscribe bool
-	Replicas      uint16 // 0 is scale-to-zero, not deletion (F78)
-	CPUMillicores uint32 // request and limit; 0 = none asked
+	Replicas      uint16 // 0 stops all instances but keeps the workload
+	CPUMillicores uint32 // request and limit; 0 = none
 	MemoryMiB     uint32
 	Image         string // OCI reference, module URL, or absolute path of the binary
 	ImageDigest   [32]byte
@@ -150,7 +149,7 @@ type Spec struct {
 	Command            []string // replaces the image's entrypoint (OCI); for a process: not used
 	Arguments          []string
 	Environment        []string // NAME=value, sorted by name
-	EnvironmentDigest  [32]byte // of the sealed environment, zero = none (F83)
+	EnvironmentDigest  [32]byte // digest of the sealed environment; zero = none
 	Health             Health
 	Restart            RestartPolicy
 	Update             Update
@@ -165,5 +164,5 @@ type Spec struct {
 	ReadOnlyRoot       bool
 	SignatureKeyID     [4]byte
 	Signature          [64]byte
-	UnknownInformative [][]byte // TLVs of a newer version without the critical bit: type, length, value (F82)
+	UnknownInformative [][]byte // complete non-critical TLV records from a newer version
 }

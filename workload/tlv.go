@@ -1,9 +1,7 @@
 package workload
 
-// Types of the records behind the fixed part of an encoded specification (type 1, length 1, value),
-// in ascending order. A type with tlvCritical set must be understood; any other may be skipped by
-// a version that does not know it (F82). Types 1 to 14 are those of SPEC-REVIEW Part 1. The known types
-// of each half have no gaps, so that unknown ones stand behind them.
+// TLV record types. Records follow the fixed part of an encoded spec in ascending order. A decoder may skip an unknown
+// type unless tlvCritical is set. Both ranges are assigned without gaps, so unknown types sort after known ones.
 const (
 	tlvReplicationFactor = 1  // u8
 	tlvImageDigest       = 2  // SHA-256
@@ -34,10 +32,10 @@ const (
 	tlvAlias        = 0x88 // repeated: name length 1, name, network
 )
 
-// tlvSizeMax is the largest value of one record.
+// tlvSizeMax is the maximum length of a record's value in bytes.
 const tlvSizeMax = 255
 
-// tlvKnown reports whether this version gives the type a meaning.
+// tlvKnown reports whether this version understands the record type.
 func tlvKnown(kind byte) bool {
 	return kind >= tlvReplicationFactor && kind <= tlvCPU || kind >= tlvCommand && kind <= tlvAlias
 }

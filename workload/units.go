@@ -6,26 +6,26 @@ import (
 	"strings"
 )
 
-// number reads a decimal number of at most limit; signs and anything but digits are refused.
+// number parses an unsigned decimal number no greater than limit.
 func number(text string, limit uint64) (uint64, bool) {
 	value, err := strconv.ParseUint(text, 10, 64)
 	return value, err == nil && value <= limit && text[0] != '+'
 }
 
-// unit is one suffix and how many of the smallest unit it stands for.
+// unit is a suffix and its value in the smallest unit.
 type unit struct {
 	suffix string
 	factor uint64
 }
 
-// Units are listed from large to small, since the formatter takes the first that divides; the parser
-// looks for the longest suffix. mb and gb are powers of two (F156).
+// Units are listed largest first, because the formatter uses the first that divides the value. The parser matches the
+// longest suffix. mb and gb are powers of two.
 var (
 	durationUnits = []unit{{"h", 3600 * 1000}, {"m", 60 * 1000}, {"s", 1000}, {"ms", 1}}
 	memoryUnits   = []unit{{"gb", 1024}, {"mb", 1}}
 )
 
-// parseUnits reads a whole number with one of the units and gives it in the smallest.
+// parseUnits parses an integer with a unit suffix and converts it to the smallest unit.
 func parseUnits(text string, units []unit) (uint32, bool) {
 	best := unit{}
 	for _, u := range units {

@@ -2,7 +2,7 @@ package workload
 
 import "testing"
 
-// FuzzUnits holds numbers with units: what is read is written in a form that reads the same.
+// FuzzUnits checks that parsed values survive formatting and parsing again.
 func FuzzUnits(f *testing.F) {
 	for _, text := range []string{"5m", "500ms", "2h", "1gb", "4294967296mb", "1.5", "500m", "1.", ".5", "0s", "1193h", "-1s", "+1s"} {
 		f.Add(text)

@@ -12,9 +12,9 @@ import (
 	"unicode/utf8"
 )
 
-// Bounds of single fields; the whole is bounded by SpecSizeMax.
+// Limits of individual fields. SpecSizeMax limits the total.
 const (
-	PortsMax             = 16 // an endpoint value reports as many
+	PortsMax             = 16 // the capacity of an endpoint record
 	VIPsMax              = 16
 	VolumesMax           = 16
 	ConstraintsMax       = 16
@@ -31,18 +31,17 @@ const (
 	healthIntervalMax    = 3600 * 1000
 	healthTimeoutMin     = 10
 	healthTimeoutMax     = 600 * 1000
-	healthFixedSize      = 12 // bytes of the health record in front of path or words
+	healthFixedSize      = 12 // bytes in the health record before the path or command
 )
 
-// problem is one thing wrong with a Spec, named by the configuration key that sets it, so that the
-// parser can show the line. index counts the statements of a key that may stand several times.
+// problem is a validation error. The parser uses key, and index for a repeated key, to find the offending line.
 type problem struct {
 	key   string
 	index int
 	text  string
 }
 
-// problems collects what Validate finds.
+// problems collects validation errors.
 type problems []problem
 
 func (l *problems) add(key string, index int, format string, arguments ...any) {
@@ -56,8 +55,7 @@ func (l *problems) need(ok bool, key string, format string, arguments ...any) {
 	}
 }
 
-// Validate reports the first thing that keeps s from being run or encoded, nil if there is none. The
-// checks that need the key are in CheckKey.
+// Validate returns the first error that prevents s from being run or encoded. See also CheckKey.
 func (s *Spec) Validate() error {
 	for _, p := range s.check() {
 		if p.key == "" {
@@ -103,19 +101,18 @@ func (s *Spec) checkImage(l *problems) {
 	}
 	switch s.Runtime {
 	case RuntimeOCI:
-		l.need(validReference(s.Image), key, "%q is no image reference, expected for instance docker.io/nginx:1.27",
+		l.need(validReference(s.Image), key, "invalid image reference %q, expected for instance docker.io/nginx:1.27",
 			s.Image)
 	case RuntimeWasm:
-		l.need(validModule(s.Image), key, "%q is no module address, expected an http, https or oci URL, or "+
+		l.need(validModule(s.Image), key, "invalid module address %q, expected an http, https or oci URL, or "+
 			"file:///PATH", s.Image)
 	case RuntimeProcess:
-		l.need(validPath(s.Image) && s.Image != "/", key, "%q is no program, expected a clean absolute path",
+		l.need(validPath(s.Image) && s.Image != "/", key, "invalid executable path %q, expected a clean absolute path",
 			s.Image)
 	}
 }
 
-// validReference accepts what can be an OCI reference without a digest; the registry client judges the
-// rest. The digest has a field of its own.
+// validReference loosely checks an OCI reference without a digest. The registry client validates it fully.
 func validReference(image string) bool {
 	for _, r := range []byte(image) {
 		letter := r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9'
@@ -126,7 +123,7 @@ func validReference(image string) bool {
 	return image != "" && strings.IndexByte("._-/:", image[0]) < 0
 }
 
-// validModule accepts a URL without user information: a specification is public in the cluster.
+// validModule checks a module URL. Credentials are not allowed, because specs are visible to the whole cluster.
 func validModule(module string) bool {
 	if strings.ContainsFunc(module, func(r rune) bool { return r <= ' ' || r >= 0x7f }) {
 		return false
@@ -150,7 +147,7 @@ func validPath(p string) bool {
 		!strings.ContainsFunc(p, func(r rune) bool { return r < ' ' || r == 0x7f })
 }
 
-// validText accepts what can be a C string and a word of the configuration language.
+// validText reports whether text is valid both as a C string and as a configuration word.
 func validText(text string) bool {
 	return len(text) <= TextLengthMax && utf8.ValidString(text) && strings.IndexByte(text, 0) < 0
 }
@@ -175,7 +172,7 @@ func (s *Spec) checkPorts(l *problems) {
 	}
 }
 
-// collides reports whether both cannot be had at once.
+// collides reports whether the two ports cannot be used together.
 func (p Port) collides(other Port) bool {
 	if p.Protocol != other.Protocol || p.Host != other.Host {
 		return false
@@ -183,7 +180,7 @@ func (p Port) collides(other Port) bool {
 	return p.Host != 0 || p.Container == other.Container
 }
 
-// String gives the form of the configuration language.
+// String returns the port in configuration syntax.
 func (p Port) String() string {
 	text := strconv.Itoa(int(p.Container))
 	if p.Host != 0 && p.Host != p.Container {
@@ -194,7 +191,7 @@ func (p Port) String() string {
 	return text + p.Protocol.suffix()
 }
 
-// suffix is what stands behind a port number.
+// suffix returns the protocol suffix for a port number.
 func (p Protocol) suffix() string {
 	if p == UDP {
 		return "/udp"
@@ -231,9 +228,8 @@ func validVIP(address netip.Addr) bool {
 		!address.IsLinkLocalUnicast() && address != netip.AddrFrom4([4]byte{255, 255, 255, 255})
 }
 
-// TargetOf gives the container port behind a VIP of s: its own target; else the container port of the
-// published port with the VIP's number, so that `port 80:8080` with `vip A:80` reaches 8080; else the
-// VIP's number.
+// TargetOf returns the container port for a VIP: its explicit target, or else the container port published under the
+// VIP's port number, or else that number itself. For example, `port 80:8080` with `vip A:80` reaches 8080.
 func (s *Spec) TargetOf(vip VIP) uint16 {
 	if vip.Target != 0 {
 		return vip.Target
@@ -246,7 +242,7 @@ func (s *Spec) TargetOf(vip VIP) uint16 {
 	return vip.Port
 }
 
-// checkSandbox checks what only modules have (section 13.5, F143).
+// checkSandbox checks the Wasm-only settings.
 func (s *Spec) checkSandbox(l *problems) {
 	if s.Runtime != RuntimeWasm {
 		l.need(s.Capabilities == 0, "capabilities", "only a module has capabilities, expected none")
@@ -256,7 +252,7 @@ func (s *Spec) checkSandbox(l *problems) {
 	l.need(s.Capabilities&^CapabilitiesKnown == 0, "capabilities", "bits %#x are reserved, expected only %s",
 		s.Capabilities&^CapabilitiesKnown, CapabilityNames(CapabilitiesKnown))
 	if denied := s.Capabilities & CapabilitiesNondeterministic; s.Deterministic && denied != 0 {
-		l.add("capabilities", 0, "%s cannot be had by a deterministic module, expected others",
+		l.add("capabilities", 0, "%s is not allowed in a deterministic module, expected only deterministic capabilities",
 			CapabilityNames(denied))
 	}
 }
@@ -273,11 +269,11 @@ func (s *Spec) checkVolumes(l *problems) {
 	}
 	for i, volume := range s.Volumes {
 		if !ValidName(volume.Name) {
-			l.add("volume", i, "%q is no volume name, expected 1 to %d of a-z, 0-9 and -", volume.Name,
+			l.add("volume", i, "invalid volume name %q, expected 1 to %d of a-z, 0-9 and -", volume.Name,
 				NameLengthMax)
 		}
 		if !validPath(volume.MountPath) || volume.MountPath == "/" {
-			l.add("volume", i, "%q is no place for a volume, expected a clean absolute path below /",
+			l.add("volume", i, "invalid mount path %q, expected a clean absolute path other than /",
 				volume.MountPath)
 		}
 		same := func(other Volume) bool {
@@ -293,31 +289,31 @@ func (s *Spec) checkVolumes(l *problems) {
 func (s *Spec) checkWords(l *problems) {
 	l.need(len(s.Command) == 0 || s.Runtime == RuntimeOCI, "command",
 		"only an image has a command to replace, expected args")
-	l.need(len(s.Command) == 0 || s.Command[0] != "", "command", "program is empty, expected its name")
+	l.need(len(s.Command) == 0 || s.Command[0] != "", "command", "command is empty, expected an executable name")
 	l.need(!slices.ContainsFunc(s.Command, invalidText), "command",
-		"word is invalid, expected text of at most %d bytes",
+		"invalid argument, expected text of at most %d bytes",
 		TextLengthMax)
 	l.need(!slices.ContainsFunc(s.Arguments, invalidText), "args",
-		"word is invalid, expected text of at most %d bytes",
+		"invalid argument, expected text of at most %d bytes",
 		TextLengthMax)
 	last := ""
 	for i, variable := range s.Environment {
 		name, _, assigned := strings.Cut(variable, "=")
 		switch {
 		case !assigned || !validVariable(name):
-			l.add("env", i, "%q is no variable, expected a name of letters, digits and _ and a value", name)
+			l.add("env", i, "invalid variable %q, expected a name of letters, digits and _ and a value", name)
 		case invalidText(variable):
 			l.add("env", i, "variable %s is invalid, expected text of at most %d bytes, the name included", name,
 				TextLengthMax)
 		case i > 0 && name == last:
 			l.add("env", i, "variable %s is given twice, expected it once", name)
 		case i > 0 && name < last:
-			l.add("env", i, "variable %s stands behind %s, expected them sorted by name", name, last)
+			l.add("env", i, "variable %s comes after %s, expected them sorted by name", name, last)
 		}
 		last = name
 	}
 	l.need(s.User == "" || validUser(s.User), "user",
-		"%q is no user, expected NAME, UID, NAME:GROUP or UID:GID", s.User)
+		"invalid user %q, expected NAME, UID, NAME:GROUP or UID:GID", s.User)
 }
 
 func invalidText(text string) bool { return !validText(text) }
@@ -337,8 +333,8 @@ func validUser(user string) bool {
 	return len(user) <= userLengthMax && validToken(name, "_.-") && (!split || validToken(group, "_.-"))
 }
 
-// validToken accepts one or more letters, digits and characters of others, beginning with none of them
-// but _.
+// validToken reports whether text is a non-empty string of letters, digits and characters in others. Of those in
+// others, only "_" may come first.
 func validToken(text, others string) bool {
 	for i, r := range []byte(text) {
 		letter := r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '_'
@@ -349,7 +345,7 @@ func validToken(text, others string) bool {
 	return text != ""
 }
 
-// checkUnknown checks the kept records of newer versions: they must be exactly what Decode keeps.
+// checkUnknown checks that the preserved unknown records are ones that Decode would preserve.
 func (s *Spec) checkUnknown(l *problems) {
 	last := byte(0)
 	for i, record := range s.UnknownInformative {

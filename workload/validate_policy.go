@@ -12,25 +12,25 @@ func (s *Spec) checkHealth(l *problems) {
 	const key = "health"
 	l.need(h.Kind <= HealthNone, key, "kind %d is unknown, expected tcp, http, exec or none", h.Kind)
 	l.need((h.Port != 0) == (h.Kind == HealthTCP || h.Kind == HealthHTTP), key,
-		"port %d does not fit the kind of check, expected a port with tcp and http only", h.Port)
-	l.need((h.Path != "") == (h.Kind == HealthHTTP), key, "path %q does not fit the kind of check, expected "+
-		"one with http only", h.Path)
+		"port %d is invalid for this check type, expected a port with tcp and http only", h.Port)
+	l.need((h.Path != "") == (h.Kind == HealthHTTP), key, "path %q is invalid for this check type, expected "+
+		"a path with http only", h.Path)
 	l.need(h.Path == "" || validRequestPath(h.Path), key,
 		"path %q is invalid, expected / and printable ASCII "+
 			"without blanks", h.Path)
 	l.need((len(h.Command) > 0) == (h.Kind == HealthExec), key,
-		"command does not fit the kind of check, expected "+
-			"one with exec only")
+		"command is invalid for this check type, expected "+
+			"a command with exec only")
 	l.need(h.Kind != HealthExec || s.Runtime != RuntimeWasm, key,
-		"a module has no programs, expected tcp, http or none")
+		"a module cannot run exec checks, expected tcp, http or none")
 	l.need(len(h.Command) == 0 || h.Command[0] != "" && !slices.ContainsFunc(h.Command, invalidText), key,
-		"command is invalid, expected a program and words of at most %d bytes", TextLengthMax)
+		"command is invalid, expected an executable and arguments of at most %d bytes each", TextLengthMax)
 	size := len(appendHealth(nil, h))
 	l.need(size <= tlvSizeMax, key, "path or command takes %d bytes, expected at most %d",
 		size-healthFixedSize,
 		tlvSizeMax-healthFixedSize)
 	times := h.IntervalMillisecond != 0 || h.TimeoutMillisecond != 0 || h.FailuresMax != 0
-	l.need(h.Kind != HealthNone || !times, key, "no check needs no times, expected none alone")
+	l.need(h.Kind != HealthNone || !times, key, "the check is disabled, expected no options after none")
 	l.need(h.IntervalMillisecond == 0 ||
 		h.IntervalMillisecond >= healthIntervalMin && h.IntervalMillisecond <= healthIntervalMax, key,
 		"interval is %d ms, expected 100ms to 1h", h.IntervalMillisecond)
@@ -52,12 +52,12 @@ func (s *Spec) checkPolicies(l *problems) {
 		"only a stateful workload has a failover policy, "+
 			"expected none (no_failover keeps a replica on its cell)")
 	l.need(s.Failover != FailoverQuorum || s.ReplicationFactor >= 3, "failover",
-		"quorum with %d copies cannot outlive a cell, expected replication_factor 3 or more", s.ReplicationFactor)
+		"quorum with %d copies cannot survive a cell failure, expected replication_factor 3 or more", s.ReplicationFactor)
 	l.need(s.Failover != FailoverQuorum || !s.NoFailover, "failover",
 		"quorum contradicts no_failover, expected one")
 	l.need(s.Architecture == "" || len(s.Architecture) <= 16 && validToken(s.Architecture, "") &&
 		strings.ToLower(s.Architecture) == s.Architecture, "arch",
-		"%q is no architecture, expected for instance amd64 "+
+		"invalid architecture %q, expected for instance amd64 "+
 			"or arm64", s.Architecture)
 }
 
@@ -69,7 +69,7 @@ func (s *Spec) checkConstraints(l *problems) {
 	}
 	for i, c := range s.Constraints {
 		if !validLabel(c.Label) || !validLabel(c.Value) {
-			l.add("constraint", i, "%q and %q are no label and value, expected 1 to %d letters, digits, _ . - / each",
+			l.add("constraint", i, "invalid label %q or value %q, expected 1 to %d letters, digits, _ . - / each",
 				c.Label, c.Value, labelLengthMax)
 		}
 		if slices.Contains(s.Constraints[:i], c) {
@@ -78,11 +78,11 @@ func (s *Spec) checkConstraints(l *problems) {
 	}
 }
 
-// CheckLabel checks the text of a label of a cell, NAME=VALUE: only what a constraint can name is of use.
+// CheckLabel returns an error unless text is a NAME=VALUE cell label that a constraint could match.
 func CheckLabel(text string) error {
 	name, value, ok := strings.Cut(text, "=")
 	if !ok || !validLabel(name) || !validLabel(value) {
-		return fmt.Errorf("%q is no label: write NAME=VALUE with 1 to %d letters, digits, _ . - / in both", text,
+		return fmt.Errorf("invalid label %q: expected NAME=VALUE with 1 to %d letters, digits, _ . - / in both", text,
 			labelLengthMax)
 	}
 	return nil

@@ -143,12 +143,12 @@ func TestValidateRefuses(t *testing.T) {
 			continue
 		}
 		if !strings.HasPrefix(err.Error(), "workload: ") || !strings.Contains(err.Error(), "expected") {
-			t.Errorf("%s: error does not say what was expected: %v", name, err)
+			t.Errorf("%s: error lacks the expected form: %v", name, err)
 		}
 		if _, encodeErr := Encode(s); encodeErr == nil || encodeErr.Error() != err.Error() {
 			t.Errorf("%s: Encode says %v, Validate %v", name, encodeErr, err)
 		}
-		EncodedSize(s) // whatever is in it, measuring and hashing must not panic
+		EncodedSize(s) // must not panic on an invalid spec
 		s.InstanceDigest()
 		Format("spread.x", s)
 		Summary(s)

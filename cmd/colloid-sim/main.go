@@ -1,12 +1,12 @@
-// Command colloid-sim runs simulated clusters (package meshd/sim): one scenario with a timeline and a
-// shrunk list of faults if it fails, or many seeds. It is a tool for developers and is not installed.
+// Command colloid-sim is a developer tool that runs simulated clusters (see package meshd/sim). It runs many seeds, or
+// a single scenario whose faults it shrinks on failure.
 //
 //	go run ./cmd/colloid-sim -cells 50 -hours 1 -seed 7 -faults all
-//	go run ./cmd/colloid-sim -set ci          the seeds that every change must pass
-//	go run ./cmd/colloid-sim -set long        new seeds until it is stopped
+//	go run ./cmd/colloid-sim -set ci      # the seeds that every change must pass
+//	go run ./cmd/colloid-sim -set long    # new seeds until interrupted
 //
-// Ctrl-C ends what is going on, shrinking included, and shows what there is; a second one ends the program.
-// Exit status: 1 something failed, 2 wrong arguments, 130 interrupted before the end.
+// Ctrl-C stops the run and prints the results so far; a second Ctrl-C exits immediately. The exit status is 1 for a
+// failure, 2 for invalid arguments and 130 if interrupted.
 package main
 
 import (
@@ -30,7 +30,7 @@ const (
 	ciHours = 200
 )
 
-// Bounds of what is asked for: cells keep a list of all others, and virtual time is counted in nanoseconds.
+// Limits on the flags. Memory is quadratic in the number of cells, and virtual time must fit in a Duration.
 const (
 	cellsMax = 1000
 	hoursMax = 10_000
@@ -57,7 +57,7 @@ type arguments struct {
 	jobs   int
 }
 
-// Flags that mean something for one scenario only, and for a set only.
+// Flags that apply only to a single scenario, or only to a set.
 var (
 	ofOne = []string{"cells", "hours", "faults", "trace"}
 	ofSet = []string{"count", "jobs"}
@@ -65,14 +65,14 @@ var (
 
 func parse() *arguments {
 	a := &arguments{}
-	flag.IntVar(&a.cells, "cells", 5, "machines of the cluster; not with -set")
+	flag.IntVar(&a.cells, "cells", 5, "number of cells; not with -set")
 	flag.Float64Var(&a.hours, "hours", 1, "virtual hours with faults; not with -set")
-	flag.Uint64Var(&a.seed, "seed", 1, "seed; with -set the first one")
-	flag.StringVar(&a.faults, "faults", "all", "all, none, or verbs separated by commas; not with -set")
-	flag.BoolVar(&a.trace, "trace", false, "print the timeline while it happens; not with -set")
-	flag.StringVar(&a.set, "set", "", "ci: the set of continuous integration; long: seeds until stopped")
-	flag.IntVar(&a.count, "count", 0, "seeds to play, with -set (0: what the set says)")
-	flag.IntVar(&a.jobs, "jobs", runtime.GOMAXPROCS(0), "scenarios at the same time, with -set")
+	flag.Uint64Var(&a.seed, "seed", 1, "random seed, or the first seed with -set")
+	flag.StringVar(&a.faults, "faults", "all", "all, none, or a comma-separated list of fault types; not with -set")
+	flag.BoolVar(&a.trace, "trace", false, "print the timeline during the run; not with -set")
+	flag.StringVar(&a.set, "set", "", "seed set: ci, or long to run until interrupted")
+	flag.IntVar(&a.count, "count", 0, "number of seeds to run with -set (0 uses the set's default)")
+	flag.IntVar(&a.jobs, "jobs", runtime.GOMAXPROCS(0), "number of parallel scenarios with -set")
 	flag.Parse()
 	switch {
 	case flag.NArg() > 0:
@@ -85,12 +85,12 @@ func parse() *arguments {
 		refuse("-jobs %d: want 1 to %d", a.jobs, jobsMax)
 	case a.cells < 1 || a.cells > cellsMax:
 		refuse("-cells %d: want 1 to %d", a.cells, cellsMax)
-	case !(a.hours > 0 && a.hours <= hoursMax): // not a number neither
+	case !(a.hours > 0 && a.hours <= hoursMax): // also rejects NaN
 		refuse("-hours %v: want more than 0 and at most %d", a.hours, hoursMax)
 	case a.set != "" && a.set != "ci" && a.set != "long":
 		refuse("unknown set %q: want ci or long", a.set)
 	}
-	flag.Visit(func(f *flag.Flag) { // a flag that is overlooked lets people believe in a run that never was
+	flag.Visit(func(f *flag.Flag) { // never ignore a flag silently
 		if a.set != "" && slices.Contains(ofOne, f.Name) {
 			refuse("-%s has no effect with -set, whose scenarios come from their seeds: leave out one of the two", f.Name)
 		}
@@ -101,7 +101,7 @@ func parse() *arguments {
 	return a
 }
 
-// refuse ends the program because of a wrong argument.
+// refuse prints a usage error and exits.
 func refuse(format string, values ...any) {
 	fmt.Fprintf(os.Stderr, "colloid-sim: "+format+"\n", values...)
 	os.Exit(exitUsage)
@@ -110,7 +110,7 @@ func refuse(format string, values ...any) {
 func main() {
 	a := parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // the next one ends the program at once
+	context.AfterFunc(ctx, stop) // a second signal kills the process
 	switch a.set {
 	case "ci":
 		os.Exit(a.many(ctx, cmp.Or(a.count, ciSeeds)))
@@ -120,10 +120,10 @@ func main() {
 	os.Exit(a.single(ctx))
 }
 
-// prepare is done to every cluster before its first fault. Tests break rules with it.
+// prepare runs on each cluster before its first fault. Tests use it to violate invariants.
 var prepare func(w *sim.World)
 
-// replay is the command that plays a scenario of these arguments with a seed again.
+// replay returns the command that reproduces the scenario for seed.
 func (a *arguments) replay(seed uint64) string {
 	if a.set != "" {
 		return fmt.Sprintf("go run ./cmd/colloid-sim -set %s -seed %d -count 1", a.set, seed)
@@ -150,7 +150,7 @@ func (a *arguments) single(ctx context.Context) int {
 		len(scenario.Faults))
 	switch {
 	case sim.RuleOf(result.Failure) == sim.RuleInterrupted:
-		fmt.Printf("interrupted after %v of the cluster's time\n", result.Virtual.Round(time.Second))
+		fmt.Printf("interrupted after %v of virtual time\n", result.Virtual.Round(time.Second))
 		return exitInterrupted
 	case result.Failure == nil:
 		return exitOK

@@ -14,7 +14,7 @@ import (
 	"colloid.net/meshd/sim"
 )
 
-// TestMain plays the program when a test runs it, with a rule that is always broken if the test says so.
+// TestMain runs main when a test re-executes the binary, optionally with a checker that always fails.
 func TestMain(m *testing.M) {
 	switch os.Getenv("COLLOID_SIM_MAIN") {
 	case "":
@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 	main()
 }
 
-// broken fails after two minutes, whatever happens, and takes its time for it.
+// broken returns a slow checker that always fails after two virtual minutes.
 func broken(pause time.Duration) *sim.Checker {
 	return &sim.Checker{Name: "always", Every: 2 * time.Minute, Periodic: func(*sim.World) error {
 		time.Sleep(pause)
@@ -47,8 +47,7 @@ func program(mode, line string) *exec.Cmd {
 	return command
 }
 
-// Numbers that cannot be meant end with one line and status 2: a run that simulated nothing is no success. So
-// do flags that would change nothing.
+// Out-of-range values and flags that have no effect exit with status 2.
 func TestWrongArgumentsAreRefused(t *testing.T) {
 	for line, names := range map[string]string{
 		"-hours NaN": "-hours", "-hours +Inf": "-hours", "-hours 1e300": "-hours", "-hours -1": "-hours", "-hours 0": "-hours",
@@ -69,7 +68,7 @@ func TestWrongArgumentsAreRefused(t *testing.T) {
 	}
 }
 
-// again finds the command that a failure prints.
+// again extracts the replay command from failure output.
 func again(t *testing.T, output string) string {
 	t.Helper()
 	_, rest, found := strings.Cut(output, "\nagain: go run ./cmd/colloid-sim ")
@@ -80,8 +79,7 @@ func again(t *testing.T, output string) string {
 	return line
 }
 
-// A failure prints one command that plays it again, with everything that made the scenario.
-func TestAFailureSaysHowToPlayItAgain(t *testing.T) {
+func TestFailurePrintsReplayCommand(t *testing.T) {
 	if testing.Short() {
 		t.Skip("plays scenarios")
 	}
@@ -117,13 +115,13 @@ func failure(output string) string {
 	return ""
 }
 
-// Ctrl-C ends a scenario, many of them, and the shrinking of one, at once and with what is known by then.
-func TestInterruptsEndEverything(t *testing.T) {
+// Ctrl-C promptly stops a scenario, a set or shrinking, and prints partial results.
+func TestInterruptStopsSimulation(t *testing.T) {
 	if testing.Short() {
 		t.Skip("plays scenarios")
 	}
 	for _, c := range []struct {
-		mode, line, after string // the output after which it comes, "" = some time
+		mode, line, after string // interrupt after this output, or after a delay if empty
 		status            int
 		want              string
 	}{
@@ -149,7 +147,7 @@ func TestInterruptsEndEverything(t *testing.T) {
 		}
 		for deadline := time.Now().Add(time.Minute); c.after != "" && !contains(path, c.after); {
 			if time.Now().After(deadline) {
-				break // what is wrong is seen below
+				break // reported below
 			}
 			time.Sleep(20 * time.Millisecond)
 		}

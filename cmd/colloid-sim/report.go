@@ -15,13 +15,12 @@ const (
 	linesShown = 200
 )
 
-// fail prints a failure and how to see it again.
+// fail prints a failure and the command that reproduces it.
 func (a *arguments) fail(scenario sim.Scenario, failure error) {
 	fmt.Printf("FAIL %v\nagain: %s\n", failure, a.replay(scenario.Seed))
 }
 
-// report prints what somebody needs who repairs it: the failure, the faults that are enough for it, and
-// what happened.
+// report prints the failure, a minimal set of faults that causes it, and the timeline.
 func (a *arguments) report(ctx context.Context, scenario sim.Scenario, failure error) {
 	a.fail(scenario, failure)
 	shrunk, runs := sim.Shrink(ctx, scenario, shrinkRuns)
@@ -60,8 +59,8 @@ type tally struct {
 	examined map[string]int // by rule
 }
 
-// many plays scenarios of the CI kind, count of them or until interrupted (0). All have to pass, and the
-// whole set has to be enough.
+// many runs count CI scenarios, or runs until interrupted if count is 0. It fails if any scenario fails or the set's
+// coverage is too low.
 func (a *arguments) many(ctx context.Context, count int) int {
 	t := &tally{begin: time.Now(), reported: time.Now(), next: a.seed, examined: make(map[string]int)}
 	var workers sync.WaitGroup
@@ -96,7 +95,7 @@ func (a *arguments) many(ctx context.Context, count int) int {
 		fmt.Printf("FAIL only %.0f cluster-hours: want %d\n", t.virtual.Hours(), ciHours)
 		return exitFailed
 	case whole && len(sim.Unexamined(t.examined)) > 0:
-		fmt.Printf("FAIL these rules found nothing to look at in the whole set, so it proves nothing about them: %v\n",
+		fmt.Printf("FAIL no scenario in the set exercised these invariants: %v\n",
 			sim.Unexamined(t.examined))
 		return exitFailed
 	}

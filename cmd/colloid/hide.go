@@ -6,18 +6,17 @@ import (
 	"unsafe"
 )
 
-// keyLengthMin is shorter than any key of a cluster, and longer than what else might stand behind a #.
+// keyLengthMin distinguishes join tokens from other text after a "#".
 const keyLengthMin = 40
 
-// takeArguments returns the arguments and overwrites the keys of HOST#KEY where the kernel shows them: every
-// user of the host can read /proc/PID/cmdline, and `colloid connect` stays as long as the cell. A moment
-// remains in which the key can be seen.
+// takeArguments returns a copy of the arguments and erases join tokens from /proc/PID/cmdline, which every user can
+// read for as long as the cell runs. A token is still visible briefly at startup.
 func takeArguments() []string {
 	arguments := make([]string, 0, len(os.Args))
 	for _, shown := range os.Args[1:] {
 		arguments = append(arguments, strings.Clone(shown))
 		if at := strings.LastIndexByte(shown, '#'); at >= 0 && len(shown)-at > keyLengthMin {
-			// The runtime does not copy what the kernel put on the first stack, so this is that memory.
+			// The strings in os.Args point directly at the memory behind /proc/PID/cmdline.
 			for i, bytes := at+1, unsafe.Slice(unsafe.StringData(shown), len(shown)); i < len(bytes); i++ {
 				bytes[i] = '.'
 			}

@@ -19,9 +19,8 @@ func TestMain(m *testing.M) {
 	fmt.Printf("%s\n%s\n%v\n", strings.Join(arguments, " "), strings.ReplaceAll(string(shown), "\x00", " "), err)
 }
 
-// The key of a locked cluster is used, and cannot be read by every user of the host as long as the cell runs.
 // Covers: F132.
-func TestTheKeyDoesNotStayOnTheCommandLine(t *testing.T) {
+func TestJoinTokenIsErasedFromCmdline(t *testing.T) {
 	key := strings.Repeat("k2", 26)
 	given := []string{"connect", "host:1#" + key, "--join=other#" + key, "--label", "a=b#c"}
 	c := exec.Command(os.Args[0], given...)
@@ -35,6 +34,6 @@ func TestTheKeyDoesNotStayOnTheCommandLine(t *testing.T) {
 		t.Errorf("the program gets %q", lines[0])
 	}
 	if strings.Contains(lines[1], "k2") || !strings.Contains(lines[1], "host:1#....") || !strings.Contains(lines[1], "a=b#c") {
-		t.Errorf("everybody reads %q", lines[1])
+		t.Errorf("/proc/PID/cmdline contains %q", lines[1])
 	}
 }

@@ -1,5 +1,4 @@
-// Command colloid is the command line of Colloid and, without arguments, the launcher of this
-// machine's cell. See docs/commands.md.
+// Command colloid is the Colloid CLI. Without arguments, it runs this machine's cell.
 package main
 
 import (

@@ -1,5 +1,5 @@
-// Command meshd is the brain of a cell: it speaks to other cells, holds the replicated state, decides
-// what runs here, and asks the helpers to do it. It needs no privilege. The launcher starts it.
+// Command meshd is a cell's unprivileged daemon. It communicates with other cells, stores the replicated state,
+// computes placement and directs the helpers. The launcher starts it.
 package main
 
 import (
@@ -54,19 +54,19 @@ func main() {
 	}
 }
 
-// Bounds of the Go runtime (F127, F128).
+// Go runtime settings.
 const (
-	// processorsMin: the reactor's thread sleeps inside the kernel with a processor of the runtime in hand;
-	// with a second one files and the command socket need not wait until it is taken away from it.
+	// processorsMin is the minimum GOMAXPROCS. The reactor holds a P while blocked in the kernel; a second P lets file
+	// I/O and the API run without waiting for the runtime to retake the first.
 	processorsMin = 2
-	// memoryBase and memoryPerKey make a limit that a healthy daemon never touches and a leaking one
-	// reaches before it takes the host down: the collector then works harder instead of growing.
+	// memoryBase and memoryPerKey set a soft memory limit that a healthy daemon never reaches. If memory leaks, the
+	// garbage collector works harder before the host runs out.
 	memoryBase   = 256 << 20
 	memoryPerKey = 4096
 	keysDefault  = 65536
 )
 
-// tune applies them, unless the environment says otherwise.
+// tune applies the runtime settings unless environment variables override them.
 func tune(keys uint32) {
 	if os.Getenv("GOMAXPROCS") == "" && runtime.GOMAXPROCS(0) < processorsMin {
 		runtime.GOMAXPROCS(processorsMin)
@@ -79,13 +79,12 @@ func tune(keys uint32) {
 	}
 }
 
-// withPort stands for an address whose port is that of the socket, which is not known yet.
+// withPort substitutes a placeholder for port 0, so that the address can be validated before the socket is bound.
 func withPort(address netip.AddrPort) netip.AddrPort {
 	return netip.AddrPortFrom(address.Addr(), cmp.Or(address.Port(), 1))
 }
 
-// joinKeyVariable holds the key of a locked cluster to join: command lines are readable by every user of
-// a host, the environment of a process is not.
+// joinKeyVariable holds the join token. Unlike the command line, the environment is hidden from other users.
 const joinKeyVariable = "COLLOID_JOIN_KEY"
 
 func parse(arguments []string) (daemon.Options, error) {
@@ -94,8 +93,8 @@ func parse(arguments []string) (daemon.Options, error) {
 	flags.StringVar(&options.Directory, "directory", "", "state `directory` of this cell (required)")
 	flags.StringVar(&options.Socket, "socket", "", "`path` of the command socket (default DIRECTORY/colloid.sock)")
 	flags.StringVar(&options.Driver, "driver", "auto", "socket `driver`: auto, io_uring or epoll")
-	mapping := flags.String("port-mapping", "on", "`on` asks the router of a private network for an open port, off does not")
-	search := flags.String("port-search", "on", "`on` finds a way through routers by many sockets where nothing else does, off stays relayed")
+	mapping := flags.String("port-mapping", "on", "request a port mapping from the NAT gateway (`on` or off)")
+	search := flags.String("port-search", "on", "probe ports to traverse symmetric NATs (`on` or off); when off, those peers use a relay")
 	flags.StringVar(&options.Hostname, "hostname", "", "`name` shown to operators (default: the host's)")
 	flags.IntVar(&options.SupplyFD, "supply-fd", -1, "inherited `descriptor` on which the launcher sends helper connections")
 	flags.Func("bind", "`address`[:port] to listen on (default: all addresses, port 12421)", func(s string) (err error) {
@@ -112,7 +111,7 @@ func parse(arguments []string) (daemon.Options, error) {
 		}
 		options.Advertise = append(options.Advertise, address)
 		if reachable := (state.Candidate{Address: withPort(address)}); reachable.Check() != nil {
-			return fmt.Errorf("nobody can be reached at %s: want the address of one machine", address.Addr())
+			return fmt.Errorf("cannot advertise %s: want a unicast address", address.Addr())
 		}
 		return nil
 	})
@@ -133,7 +132,7 @@ func parse(arguments []string) (daemon.Options, error) {
 		return err
 	})
 	var keysMax uint
-	flags.UintVar(&keysMax, "keys-max", 0, "most `keys` this cell stores (default 65536)")
+	flags.UintVar(&keysMax, "keys-max", 0, "maximum number of stored `keys` (default 65536)")
 	if err := flags.Parse(arguments); err != nil {
 		return options, err
 	}

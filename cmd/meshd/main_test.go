@@ -8,9 +8,8 @@ import (
 
 func TestMain(m *testing.M) { daemontest.Main(m, main) }
 
-func TestHelpIsNoMistake(t *testing.T) { daemontest.HelpIsNoMistake(t) }
+func TestDaemonUsage(t *testing.T) { daemontest.CheckUsage(t) }
 
-// Addresses that nobody can be reached at are wrong arguments; they were a panic.
 func TestAdvertisedAddressesAreChecked(t *testing.T) {
 	one := "--advertise=192.0.2.1"
 	for _, flags := range [][]string{

@@ -1,8 +1,7 @@
-// Command runnerd-shim is what runnerd puts between itself and a workload: "runnerd-shim shim" watches one
-// instance, "runnerd-shim stage" becomes it. It is a program of its own because there is one for each
-// instance and runnerd carries much that these need not: see docs/decisions.md. Nobody starts it by hand.
+// Command runnerd-shim is started by runnerd for each instance. "runnerd-shim shim" supervises the instance, and
+// "runnerd-shim stage" sets it up and executes the workload. It is separate from runnerd to reduce per-instance memory.
 //
-// The Go runtime otherwise keeps files of the host's control groups open, in sandboxes too.
+// The go:debug setting stops the Go runtime from holding host cgroup files open inside sandboxes.
 //
 //go:debug containermaxprocs=0
 package main
@@ -18,6 +17,6 @@ func main() {
 	if exit, is := shim.Children(); is {
 		os.Exit(exit)
 	}
-	fmt.Fprintln(os.Stderr, "runnerd-shim: started by runnerd, not by hand")
+	fmt.Fprintln(os.Stderr, "runnerd-shim is an internal command started by runnerd")
 	os.Exit(2)
 }

@@ -1,9 +1,8 @@
-// Command runnerd-wasm is the worker process of a Wasm instance (package runnerd/wasm). It is a program of
-// its own because there is one per instance: without the image store and the rings of runnerd it takes
-// less memory and starts earlier. runnerd finds it beside its own file; without it, runnerd starts itself
-// instead.
+// Command runnerd-wasm is the worker process of a Wasm instance (see package runnerd/wasm). It is separate from runnerd
+// so that each worker uses less memory and starts faster. If it is not installed next to runnerd, runnerd re-executes
+// itself instead.
 //
-// The Go runtime otherwise keeps files of the host's control groups open, in sandboxes too.
+// The go:debug setting stops the Go runtime from holding host cgroup files open inside sandboxes.
 //
 //go:debug containermaxprocs=0
 package main
@@ -20,6 +19,6 @@ func main() {
 	if len(os.Args) == 2 && os.Args[1] == wasm.Argument {
 		os.Exit(wasm.Main(shim.ExtraFirst))
 	}
-	fmt.Fprintln(os.Stderr, "runnerd-wasm is started by runnerd, not by hand")
+	fmt.Fprintln(os.Stderr, "runnerd-wasm is an internal command started by runnerd")
 	os.Exit(2)
 }

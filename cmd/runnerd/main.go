@@ -1,8 +1,7 @@
-// Command runnerd runs workloads for meshd within the bounds of the host's policy. See
-// docs/runnerd.md. "runnerd shim", "runnerd stage", "runnerd wasm-worker", "runnerd images" and "runnerd
-// fetch" are internal.
+// Command runnerd runs workloads for meshd, subject to host policy. The subcommands shim, stage, wasm-worker, images
+// and fetch are internal.
 //
-// The Go runtime otherwise keeps files of the host's control groups open, in sandboxes too.
+// The go:debug setting stops the Go runtime from holding host cgroup files open inside sandboxes.
 //
 //go:debug containermaxprocs=0
 package main
@@ -48,10 +47,9 @@ func main() {
 	}
 }
 
-var errArguments = errors.New("runnerd: wrong arguments")
+var errArguments = errors.New("runnerd: invalid arguments")
 
-// permanent reports whether something lies in the state directory that only a person can move away, or the
-// command line is wrong.
+// permanent reports whether err needs an operator to fix the arguments or the state directory.
 func permanent(err error) bool {
 	for _, cause := range [...]error{errArguments, unix.ENOTDIR, unix.EISDIR, unix.ELOOP, unix.EEXIST, unix.ENXIO, unix.EACCES, unix.EROFS} {
 		if errors.Is(err, cause) {
@@ -68,10 +66,10 @@ func run() error {
 	directory := flag.String("directory", "/var/lib/colloid/runnerd", "state `directory`")
 	policy := flag.String("policy", "/etc/colloid/runnerd.policy", "policy `file`")
 	credentials := flag.String("credentials", "/etc/colloid/registries.credentials",
-		"`file` with users and passwords of registries")
+		"registry credentials `file`")
 	operators := flag.String("operator-socket", "", "`path` of the socket for colloid image")
-	meshd := flag.Int64("meshd-uid", -1, "`uid` of meshd; default: meshd_user of the policy, else the own uid")
-	flag.CommandLine.Init("runnerd", flag.ContinueOnError) // its own status for wrong arguments is that of a panic
+	meshd := flag.Int64("meshd-uid", -1, "`uid` of meshd (default: meshd_user in the host policy, or the current user)")
+	flag.CommandLine.Init("runnerd", flag.ContinueOnError) // package flag would exit with 2, the same as a panic
 	if err := flag.CommandLine.Parse(os.Args[1:]); errors.Is(err, flag.ErrHelp) {
 		return nil
 	} else if err != nil {
@@ -118,7 +116,7 @@ func run() error {
 	}
 }
 
-// useShim takes the small program for shims that is installed beside this one. Without it runnerd is its own.
+// useShim selects the runnerd-shim binary next to this one, if installed. Otherwise runnerd re-executes itself.
 func useShim() {
 	self, err := os.Executable()
 	if err == nil {
@@ -126,8 +124,8 @@ func useShim() {
 	}
 }
 
-// worker opens the small program for Wasm workers that is installed beside this one, once, as useShim does.
-// Without it runnerd is its own. The descriptor is kept for good.
+// worker opens the runnerd-wasm binary next to this one, if installed, and keeps it open. Otherwise runnerd re-executes
+// itself.
 func worker() string {
 	self, err := os.Executable()
 	if err != nil {
@@ -140,12 +138,12 @@ func worker() string {
 	return fmt.Sprintf("/proc/self/fd/%d", fd)
 }
 
-// groups prepares control groups where the host allows it. Without them runnerd works, and says so.
+// groups sets up cgroups. If they are unavailable, it logs a warning and runnerd runs without them.
 func groups(logger *log.Logger) *cgroup.Manager {
 	manager, err := cgroup.Detect(os.Getpid())
 	if err == nil {
 		return manager
 	}
-	logger.Printf("no control groups: %v", err)
+	logger.Printf("cgroups are unavailable: %v", err)
 	return nil
 }

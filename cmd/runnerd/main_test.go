@@ -8,4 +8,4 @@ import (
 
 func TestMain(m *testing.M) { daemontest.Main(m, main) }
 
-func TestHelpIsNoMistake(t *testing.T) { daemontest.HelpIsNoMistake(t) }
+func TestDaemonUsage(t *testing.T) { daemontest.CheckUsage(t) }

@@ -13,17 +13,17 @@ func applyCommand(a *app) *cobra.Command {
 	var dryRun, force bool
 	command := &cobra.Command{
 		Use:   "apply -f FILE",
-		Short: "Make the cluster hold the workloads of a file",
-		Long: `Reads all files, checks every block, compares with what the cluster holds and writes what differs.
-Nothing is written when any block is invalid. Each key is reported on standard output:
+		Short: "Create or update workloads from a file",
+		Long: `Validates all files, compares them with the cluster and writes the workloads that differ. Nothing is written
+if any block is invalid. The result for each key is printed on standard output:
 
   spread.web created|updated|unchanged|retried|conflict
 
-A key that holds concurrent values, or that changed while this ran, is a conflict and stays as it is
-unless --force is given. Applying a file again changes nothing, unless the update of a workload had failed: then
-it is tried once more. Workloads that are not in the file
-stay; "colloid delete" removes them.`,
-		Args: cobra.NoArgs,
+A key that has concurrent values, or that changed during the command, is a conflict and is left unchanged
+unless --force is given. Applying the same file again changes nothing, except that a failed rollout is retried.
+Workloads that are not in the file are kept; remove them with "colloid delete".`,
+		Example: "  colloid apply -f web.colloid\n  colloid apply -f web.colloid --set TAG=1.27 --dry-run",
+		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			all, err := loadFiles(a, files)
 			if err != nil {
@@ -37,18 +37,18 @@ stay; "colloid delete" removes them.`,
 				if dryRun {
 					return printPlan(a, steps, force)
 				}
-				return carryOut(a, s, steps, force)
+				return applySteps(a, s, steps, force)
 			})
 		},
 	}
 	files.register(command)
-	command.Flags().BoolVar(&dryRun, "dry-run", false, "say what would be done and write nothing")
-	command.Flags().BoolVar(&force, "force", false, "replace whatever the key holds, concurrent values too")
+	command.Flags().BoolVar(&dryRun, "dry-run", false, "print the changes without applying them")
+	command.Flags().BoolVar(&force, "force", false, "overwrite the current value, even if it is in conflict")
 	return command
 }
 
-// carryOut writes the steps one by one. A failure stops it: what is already written was reported.
-func carryOut(a *app, s *session, steps []step, force bool) error {
+// applySteps writes and reports the steps in order. It stops at the first error.
+func applySteps(a *app, s *session, steps []step, force bool) error {
 	exit := ExitOK
 	for _, st := range steps {
 		result, err := writeStep(a, s, st, force)
@@ -105,8 +105,7 @@ func writeStep(a *app, s *session, st step, force bool) (verdict, error) {
 	return "", s.explain(st.key, err)
 }
 
-// lostRace handles a key that changed between reading and writing. If somebody wrote the very same
-// value, all is well.
+// lostRace handles a key that changed between the read and the write. An identical value is not a conflict.
 func lostRace(a *app, st step, now *api.Entries) verdict {
 	if len(now.Entries) == 1 && !now.Entries[0].Deleted && bytes.Equal(now.Entries[0].Value, st.encoded) {
 		return unchanged
@@ -115,7 +114,7 @@ func lostRace(a *app, st step, now *api.Entries) verdict {
 		adviseConflict(a, now)
 		return conflicted
 	}
-	a.talk("colloid: %s changed while this ran; look at it with `colloid diff` and apply again", st.key)
+	a.talk("colloid: %s was modified concurrently; review it with `colloid diff` and apply again", st.key)
 	return conflicted
 }
 
@@ -144,10 +143,11 @@ func printChanges(a *app, st step) {
 func diffCommand(a *app) *cobra.Command {
 	var files fileFlags
 	command := &cobra.Command{
-		Use:   "diff -f FILE",
-		Short: "Show how a file differs from what the cluster holds",
-		Long:  `Prints what "colloid apply" would change, nothing if it would change nothing. Writes nothing.`,
-		Args:  cobra.NoArgs,
+		Use:     "diff -f FILE",
+		Short:   "Compare a file with the workloads in the cluster",
+		Long:    `Prints the changes that "colloid apply" would make, without making them.`,
+		Example: "  colloid diff -f web.colloid",
+		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			all, err := loadFiles(a, files)
 			if err != nil {
@@ -186,7 +186,7 @@ func printDifferences(a *app, steps []step) error {
 	return nil
 }
 
-// hasFailed reports whether the update of a workload waits for a person.
+// hasFailed reports whether the workload's rollout has failed.
 func (s *session) hasFailed(key string) (bool, error) {
 	entries, err := s.get(rolloutKey(key, "verdict"))
 	if err != nil || len(liveValues(entries)) == 0 {

@@ -20,7 +20,7 @@ const (
 )
 
 // Covers: F156.
-func TestApplyReportsPerKeyAndWritesNothingTwice(t *testing.T) {
+func TestApplyIsIdempotent(t *testing.T) {
 	d := newFake(t)
 	d.run(web2+api1, "apply", "-f", "-").expect(t, 0, "spread.web created\nspread.api created\n")
 	if d.writes != 2 {
@@ -37,7 +37,7 @@ func TestApplyReportsPerKeyAndWritesNothingTwice(t *testing.T) {
 }
 
 // Covers: F156.
-func TestOneInvalidBlockMeansNoWriteAtAll(t *testing.T) {
+func TestInvalidBlockPreventsAllWrites(t *testing.T) {
 	d := newFake(t)
 	for name, text := range map[string]string{
 		"syntax":      web2 + "spread broken {\n",
@@ -54,7 +54,7 @@ func TestOneInvalidBlockMeansNoWriteAtAll(t *testing.T) {
 	if err := os.WriteFile(first, []byte(web2), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	d.run(web5, "apply", "-f", first, "-f", "-").expectError(t, ExitUsage, "already in")
+	d.run(web5, "apply", "-f", first, "-f", "-").expectError(t, ExitUsage, "already defined at")
 	d.run(web5, "apply", "-f", first, "-f", "/nonexistent").expectError(t, ExitUsage, "/nonexistent")
 	if d.writes != 0 {
 		t.Fatalf("%d writes", d.writes)
@@ -62,7 +62,7 @@ func TestOneInvalidBlockMeansNoWriteAtAll(t *testing.T) {
 }
 
 // Covers: F55.
-func TestApplyNeverReplacesWhatItDidNotSee(t *testing.T) {
+func TestApplyDetectsConcurrentWrite(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
 	d.beforeWrite = func() { // another operator is faster
@@ -71,13 +71,13 @@ func TestApplyNeverReplacesWhatItDidNotSee(t *testing.T) {
 	}
 	r := d.run(web5, "apply", "-f", "-")
 	r.expect(t, ExitConflict, "spread.web conflict\n")
-	r.expectError(t, ExitConflict, "changed while this ran", "apply again")
+	r.expectError(t, ExitConflict, "modified concurrently", "apply again")
 	if image := d.held("spread.web").Image; image != "example.org/web:7" {
 		t.Fatalf("the other operator's write was lost: %s", image)
 	}
 	d.beforeWrite = func() { d.keys["spread.new"] = nil; d.hold("spread new {\n image x/other\n}\n") }
 	d.run("spread new {\n image x/mine\n}\n", "apply", "-f", "-").expect(t, ExitConflict, "spread.new conflict\n")
-	// The same value from two operators is no quarrel.
+	// Concurrent writes of the same value do not conflict.
 	d.beforeWrite = func() { d.keys["spread.web"] = nil; d.hold(web5) }
 	d.run(web5, "apply", "-f", "-").expect(t, 0, "spread.web unchanged\n")
 }
@@ -136,11 +136,11 @@ func TestVariables(t *testing.T) {
 	}
 	d.run(text, "apply", "-f", "-").expectError(t, ExitUsage, "TAG", "--set")
 	d.run(text, "apply", "-f", "-", "--set", "TAG").expectError(t, ExitUsage, "NAME=VALUE")
-	d.run(text, "apply", "-f", "-", "--set", "A=1", "--set", "A=2").expectError(t, ExitUsage, "once")
+	d.run(text, "apply", "-f", "-", "--set", "A=1", "--set", "A=2").expectError(t, ExitUsage, "unique")
 }
 
 // Covers: F132.
-func TestApplyPinsAProcessToTheFileThatIsHere(t *testing.T) {
+func TestApplyPinsLocalBinary(t *testing.T) {
 	d := newFake(t)
 	program := filepath.Join(t.TempDir(), "program")
 	if err := os.WriteFile(program, []byte("binary"), 0o755); err != nil {
@@ -155,7 +155,7 @@ func TestApplyPinsAProcessToTheFileThatIsHere(t *testing.T) {
 		t.Fatal("the digest is not that of the file")
 	}
 	d.run(text, "apply", "-f", "-").expect(t, 0, "spread.web unchanged\n")
-	// A file that is not here is left to the cells that have it.
+	// A binary that does not exist locally stays unpinned.
 	d.run("spread other {\n process /nonexistent/program\n}\n", "apply", "-f", "-").
 		expect(t, 0, "spread.other created\n")
 	if d.held("spread.other").ImageDigest != [32]byte{} {
@@ -163,10 +163,9 @@ func TestApplyPinsAProcessToTheFileThatIsHere(t *testing.T) {
 	}
 }
 
-// What is no program has no digest: a device has no end, a pipe no beginning, and an empty file was a
-// mistake.
+// Devices, pipes and empty files are rejected instead of hashed.
 // Covers: F132.
-func TestOnlyProgramsArePinned(t *testing.T) {
+func TestOnlyExecutablesArePinned(t *testing.T) {
 	directory := t.TempDir()
 	pipe, empty := filepath.Join(directory, "pipe"), filepath.Join(directory, "empty")
 	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
@@ -178,13 +177,12 @@ func TestOnlyProgramsArePinned(t *testing.T) {
 	for _, path := range []string{pipe, empty, directory, "/dev/zero"} {
 		d := newFake(t)
 		r := d.run(fmt.Sprintf("spread web {\n process %s\n}\n", path), "apply", "-f", "-")
-		r.expectError(t, ExitUsage, "is no program", "nothing was written")
+		r.expectError(t, ExitUsage, "is not an executable", "nothing was written")
 	}
 }
 
-// A thousand blocks of one large program cost one reading of it: the second run would see another file.
 // Covers: F132.
-func TestAProgramIsReadOnceForAllItsBlocks(t *testing.T) {
+func TestBinaryIsHashedOnce(t *testing.T) {
 	program := filepath.Join(t.TempDir(), "program")
 	if err := os.WriteFile(program, []byte("first"), 0o755); err != nil {
 		t.Fatal(err)
@@ -201,9 +199,9 @@ func TestAProgramIsReadOnceForAllItsBlocks(t *testing.T) {
 	}
 }
 
-// Only what is going to be written is announced, and nothing of it where only the keys count.
+// Pinning is reported only for workloads that will be written.
 // Covers: F132.
-func TestPinningIsNotAnnouncedInVain(t *testing.T) {
+func TestPinningIsReportedOnlyOnWrite(t *testing.T) {
 	d := newFake(t)
 	program := filepath.Join(t.TempDir(), "program")
 	if err := os.WriteFile(program, []byte("binary"), 0o755); err != nil {
@@ -216,7 +214,7 @@ func TestPinningIsNotAnnouncedInVain(t *testing.T) {
 			t.Errorf("exit %d, errors %q", run.exit, run.errors)
 		}
 	}
-	d.run("", "apply", "-f", "-").expectError(t, 0, "no workloads in it")
+	d.run("", "apply", "-f", "-").expectError(t, 0, "no workloads defined")
 }
 
 // Covers: F56.
@@ -244,7 +242,7 @@ func TestDelete(t *testing.T) {
 }
 
 // Covers: F55.
-func TestDeleteNeverRemovesWhatItDidNotSee(t *testing.T) {
+func TestDeleteDetectsConcurrentWrite(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
 	d.beforeWrite = func() { d.keys["spread.web"] = nil; d.hold(web5) }

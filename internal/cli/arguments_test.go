@@ -8,18 +8,17 @@ import (
 	"colloid.net/ipc/operator"
 )
 
-// A wrong number of arguments gets the line that would be right, and never success.
-func TestWrongArgumentsAreToldWhatFits(t *testing.T) {
+func TestWrongArgumentCountPrintsUsage(t *testing.T) {
 	d := newFake(t)
 	for arguments, want := range map[string]string{
-		"get":                 "colloid get: 0 arguments do not fit: write colloid get KEY",
-		"get a b":             "colloid get: 2 arguments do not fit: write colloid get KEY",
-		"status web":          "colloid status: 1 argument does not fit: write colloid status [flags]",
-		"rollout undo":        "write colloid rollout undo NAME",
-		"image rm":            "write colloid image rm IMAGE",
+		"get":                 "colloid get: got 0 arguments; usage: colloid get KEY",
+		"get a b":             "colloid get: got 2 arguments; usage: colloid get KEY",
+		"status web":          "colloid status: got 1 argument; usage: colloid status [flags]",
+		"rollout undo":        "usage: colloid rollout undo NAME",
+		"image rm":            "usage: colloid image rm IMAGE",
 		"wasm nosuch":         `unknown command "nosuch" for "colloid wasm"`,
 		"rollout nosuch":      `unknown command "nosuch" for "colloid rollout"`,
-		"connect a b --merge": "write colloid connect HOST",
+		"connect a b --merge": "usage: colloid connect HOST",
 	} {
 		_, errors, code := d.words(strings.Fields(arguments)...)
 		if code != ExitUsage || !strings.Contains(errors, want) {
@@ -28,16 +27,15 @@ func TestWrongArgumentsAreToldWhatFits(t *testing.T) {
 	}
 }
 
-// What stands behind -- is no flag, whatever it looks like: a cluster may hold a workload whose name begins
-// with a hyphen.
+// A workload name may start with a hyphen.
 func TestTwoHyphensEndTheFlags(t *testing.T) {
 	d := newFake(t)
 	d.run(web2, "apply", "-f", "-")
 	for arguments, want := range map[string]string{
-		"get -- -a":              "no workload is named -a",
-		"delete -- -a":           "no workload is named -a",
+		"get -- -a":              "workload -a not found",
+		"delete -- -a":           "workload -a not found",
 		"explain -- -a":          "-a",
-		"resolve --take 1 -- -a": "no workload is named -a",
+		"resolve --take 1 -- -a": "workload -a not found",
 		"rollout status -- -a":   "-a",
 		"rollout undo -- -a":     "-a",
 		"rollout history -- -a":  "-a",
@@ -58,7 +56,6 @@ func TestTwoHyphensEndTheFlags(t *testing.T) {
 	}
 }
 
-// A time that cannot be meant is refused before anything is done.
 func TestNegativeTimeoutsAreRefused(t *testing.T) {
 	d := newFake(t)
 	for _, arguments := range []string{"drain cell --timeout -1s", "rollout status web --watch --timeout -1s"} {
@@ -72,16 +69,15 @@ func TestNegativeTimeoutsAreRefused(t *testing.T) {
 	}
 }
 
-// An image of which nobody knows when it was built has no date, rather than one long before computers.
 // Covers: F84.
-func TestAnUnknownDateIsLeftOut(t *testing.T) {
+func TestUnknownImageDateIsOmitted(t *testing.T) {
 	text, err := json.Marshal(operator.Image{Digest: "sha256:00"})
 	if err != nil || strings.Contains(string(text), "0001-01-01") {
 		t.Errorf("%s, %v", text, err)
 	}
 }
 
-func TestNoDaemonNamesThePlacesPlainly(t *testing.T) {
+func TestNoDaemonErrorListsSocketPaths(t *testing.T) {
 	d := newFake(t)
 	missing := t.TempDir() + "/missing"
 	_, errors, code := d.words("--socket", missing, "status")
@@ -90,8 +86,8 @@ func TestNoDaemonNamesThePlacesPlainly(t *testing.T) {
 	}
 }
 
-// One rule for all commands: what does not exist is status 1, what cannot be meant is 2.
-func TestWhatDoesNotExistIsStatusOne(t *testing.T) {
+// Every command exits with 1 for a missing object and 2 for an invalid argument.
+func TestNotFoundExitsWithStatusOne(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
 	for _, arguments := range []string{"get nothing", "get spread.nothing", "explain nothing", "delete nothing",
@@ -108,18 +104,18 @@ func TestWhatDoesNotExistIsStatusOne(t *testing.T) {
 	}
 }
 
-// F156: what is wrong with a file or with --set is said with its place, once, and nothing is written.
+// Each error in a file or in --set is reported once, with its position, and nothing is written.
 // Covers: F156.
-func TestApplyNamesThePlaceOfAMistake(t *testing.T) {
+func TestApplyErrorsIncludePosition(t *testing.T) {
 	d := newFake(t)
 	file := "spread web {\n  image a/b\n  env A ${A}\n}\n"
 	for _, c := range []struct {
 		file, arguments, want string
 	}{
-		{"", "apply -f /etc", "colloid: /etc is a directory: name a file\n"},
-		{file, "apply -f - --set A=1 --set B=2", "--set B: ${B} is nowhere in -: leave it out"},
+		{"", "apply -f /etc", "colloid: /etc is a directory, expected a file\n"},
+		{file, "apply -f - --set A=1 --set B=2", "--set B: ${B} is not used in -"},
 		{file, "diff -f - --set A=1 --set B=2", "--set B: "},
-		{"spread web {\n  image NGINX::\n}\n", "apply -f -", `-:2:9: "NGINX::" is no image reference`},
+		{"spread web {\n  image NGINX::\n}\n", "apply -f -", `-:2:9: invalid image reference "NGINX::"`},
 		{"spread web {\n  image a/b\n  file /a from literal x\n  file /a/b from literal y\n}\n", "apply -f -", "-:1: spread.web: "},
 	} {
 		r := d.run(c.file, strings.Fields(c.arguments)...)

@@ -13,9 +13,10 @@ import (
 func cellsCommand(a *app) *cobra.Command {
 	var format outputFormat
 	command := &cobra.Command{
-		Use:   "cells",
-		Short: "List the machines of the cluster as this one sees them",
-		Args:  cobra.NoArgs,
+		Use:     "cells",
+		Short:   "List the cells (machines) in the cluster",
+		Example: "  colloid cells\n  colloid cells -o json",
+		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return a.with(func(s *session) error {
 				status, err := s.status(false)
@@ -37,7 +38,7 @@ func printCells(w io.Writer, cells []api.CellInfo) error {
 	t := newTable(w, "CELL", "HOST", "ADDRESS", "STATE", "REACH", "PATH", "RTT", "HEARD", "CPU", "MEMORY", "RUNTIMES",
 		"INSTANCES", "VERSION")
 	for _, c := range cells {
-		state := lifeOf(&c)
+		state := memberStateOf(&c)
 		switch {
 		case c.Drained:
 			state += " (drained)"
@@ -62,10 +63,11 @@ func forgetCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:               "forget CELL",
 		ValidArgsFunction: a.completeFirst(cellNames),
-		Short:             "Declare a dead machine gone for good",
-		Long: `CELL is an id, a unique beginning of one, or a host name. The cluster stops waiting for the machine
-and cleans up after it. A machine that is alive is refused: use "colloid leave" on it.`,
-		Args: cobra.ExactArgs(1),
+		Short:             "Permanently remove a dead cell from the cluster",
+		Long: `CELL is a cell ID, a unique ID prefix or a host name. The cluster stops waiting for the cell and deletes its
+records. To remove a cell that is alive, run "colloid leave" on it instead.`,
+		Example: "  colloid forget node3",
+		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, arguments []string) error {
 			return a.with(func(s *session) error { return forgetCell(a, s, arguments[0]) })
 		},
@@ -85,12 +87,12 @@ func forgetCell(a *app, s *session, name string) error {
 		return fail(ExitError, "cell %s is %s: run `colloid leave` on that machine", cell.ID, printable(cell.State))
 	}
 	if cell.State == "gone" {
-		a.data("%s was forgotten already, or has left", cell.ID)
+		a.data("%s has already left or been forgotten", cell.ID)
 		return nil
 	}
 	var id uint64
 	if _, err := fmt.Sscanf(cell.ID, "%016x", &id); err != nil {
-		return fail(ExitError, "the daemon sent the cell id %q: %w", printable(cell.ID), err)
+		return fail(ExitError, "invalid cell ID %q from the daemon: %w", printable(cell.ID), err)
 	}
 	if err := s.call(api.CodeForget, binary.BigEndian.AppendUint64(nil, id), nil); err != nil {
 		return s.explain("forget "+cell.ID, err)
@@ -99,7 +101,7 @@ func forgetCell(a *app, s *session, name string) error {
 	return nil
 }
 
-// findCell finds the one cell that a name means.
+// findCell returns the cell with the given ID, ID prefix or host name. The match must be unique.
 func findCell(cells []api.CellInfo, name string) (api.CellInfo, error) {
 	var found []api.CellInfo
 	for _, c := range cells {
@@ -112,14 +114,14 @@ func findCell(cells []api.CellInfo, name string) (api.CellInfo, error) {
 	}
 	switch len(found) {
 	case 0:
-		return api.CellInfo{}, fail(ExitError, "no cell is called %q: see colloid cells", name)
+		return api.CellInfo{}, fail(ExitError, "cell %q not found: see colloid cells", name)
 	case 1:
 		return found[0], nil
 	}
-	return api.CellInfo{}, fail(ExitUsage, "%q means %d cells: write more of the id", name, len(found))
+	return api.CellInfo{}, fail(ExitUsage, "%q matches %d cells: use a longer ID prefix", name, len(found))
 }
 
-// describeReach is what strangers can expect of a cell. Of one that is not there it says nothing.
+// describeReach formats a cell's reachability, which is unknown for dead and departed cells.
 func describeReach(c api.CellInfo) string {
 	if c.State == "dead" || c.State == "gone" {
 		return "-"

@@ -6,8 +6,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// CheckArguments parses a command line like Main and says what is wrong with it, but runs nothing. The
-// tests hold every command that the manuals show to it.
+// CheckArguments parses and validates a command line without running it. Tests use it to check the commands shown in
+// the documentation.
 func CheckArguments(arguments []string) error {
 	a := &app{Environment: Environment{Variable: func(string) string { return "" }}}
 	root := rootCommand(a)
@@ -34,8 +34,8 @@ func CheckArguments(arguments []string) error {
 	return command.ValidateArgs(command.Flags().Args())
 }
 
-// Usage returns the help text of a command, "" being colloid itself and "image pull" one below another, and
-// whether there is such a command.
+// Usage returns the help text of a command such as "image pull", and whether the command exists. The empty name selects
+// the root command.
 func Usage(name string) (text string, known bool) {
 	a := &app{Environment: Environment{Variable: func(string) string { return "" }}}
 	command := rootCommand(a)

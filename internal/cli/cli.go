@@ -17,15 +17,14 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Environment is what the command line gets from the process it runs in.
+// Environment holds the process resources that the CLI uses.
 type Environment struct {
 	Input    io.Reader
 	Output   io.Writer
 	Errors   io.Writer
 	Variable func(string) string // os.Getenv
 	Root     bool                // effective user is root
-	// Abandon ends the process with a status while Main still runs: what os.Exit does. Nil: commands are not
-	// abandoned.
+	// Abandon exits the process while Main is still running, like os.Exit. If nil, Main always waits for the command.
 	Abandon func(status int)
 }
 
@@ -38,7 +37,7 @@ func Main(ctx context.Context, arguments []string, environment Environment) int 
 	root.SetArgs(arguments)
 	root.SetIn(environment.Input)
 	root.SetOut(environment.Output)
-	refuseUnknownTopics(root) // once it is known where output goes
+	refuseUnknownTopics(root) // must follow the output setup
 	root.SetErr(environment.Errors)
 	return a.execute(ctx, root.ExecuteContext)
 }
@@ -47,23 +46,24 @@ func Main(ctx context.Context, arguments []string, environment Environment) int 
 // functions that take it as an argument.
 type app struct {
 	Environment
-	out    *output // what Output is
+	out    *output // the same writer as Output
 	socket string  // --socket
 	run    runFlags
-	// digests of programs that this run has read, by path
+	// digests caches the hashes of binaries by path.
 	digests map[string][sha256.Size]byte
-	// endsItself: the command answers an interruption by itself, however long that takes; see execute.
-	endsItself atomic.Bool
-	// watches: the command goes on until it is interrupted, so that is no failure.
+	// handlesInterrupt is set by commands that must be allowed to finish after an interrupt; see execute.
+	handlesInterrupt atomic.Bool
+	// watches is set by commands that run until interrupted, for which an interrupt is not a failure.
 	watches atomic.Bool
 }
 
 func rootCommand(a *app) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "colloid",
-		Short: "Run workloads on a cluster of equal machines",
-		Long: `Without a command, colloid starts this machine's cell and stays in the foreground: a complete
-cluster of one. Further machines join with "colloid connect HOST".`,
+		Short: "Run workloads on a cluster with no control plane",
+		Long: `Without a command, colloid runs this machine's cell (a cluster node) in the foreground, as a cluster of one.
+Other machines join it with "colloid connect HOST".`,
+		Example:       "  colloid --label zone=a\n  colloid apply -f web.colloid\n  colloid status",
 		Args:          cobra.NoArgs,
 		SilenceErrors: true,
 		SilenceUsage:  true,
@@ -77,7 +77,7 @@ cluster of one. Further machines join with "colloid connect HOST".`,
 	root.SetFlagErrorFunc(func(command *cobra.Command, err error) error {
 		return fail(ExitUsage, "%w; see %s --help", err, command.CommandPath())
 	})
-	root.PersistentFlags().StringVar(&a.socket, "socket", "", "command socket of the local daemon")
+	root.PersistentFlags().StringVar(&a.socket, "socket", "", "path of the local daemon's API socket")
 	a.run.register(root.Flags())
 	root.AddCommand(
 		applyCommand(a),
@@ -107,18 +107,18 @@ cluster of one. Further machines join with "colloid connect HOST".`,
 		imageCommand(a),
 		wasmCommand(a),
 		versionCommand(a),
-		&cobra.Command{Use: "exit-codes", Short: "What the exit statuses mean", Long: exitCodesHelp},
+		&cobra.Command{Use: "exit-codes", Short: "Exit statuses of colloid commands", Long: exitCodesHelp},
 	)
-	sayWhatFits(root)
+	addUsageToArgErrors(root)
 	splitHelp(root)
 	return root
 }
 
-// sayWhatFits: the library counts arguments without saying what they should be, and takes one too many for an
-// unknown command also where there are none.
-func sayWhatFits(command *cobra.Command) {
+// addUsageToArgErrors adds the usage line to argument count errors. Cobra omits it, and reports an extra argument as an
+// unknown subcommand even for commands that have none.
+func addUsageToArgErrors(command *cobra.Command) {
 	for _, sub := range command.Commands() {
-		sayWhatFits(sub)
+		addUsageToArgErrors(sub)
 	}
 	count := command.Args
 	if count == nil || command.HasSubCommands() {
@@ -128,32 +128,27 @@ func sayWhatFits(command *cobra.Command) {
 		if count(command, arguments) == nil {
 			return refuseEmptyArguments(command, arguments)
 		}
-		do := "do"
-		if len(arguments) == 1 {
-			do = "does"
-		}
-		return fail(ExitUsage, "%s: %s %s not fit: write %s; see %s --help", command.CommandPath(),
-			counted(len(arguments), "argument"), do, command.UseLine(), command.CommandPath())
+		return fail(ExitUsage, "%s: got %s; usage: %s; see %s --help", command.CommandPath(),
+			counted(len(arguments), "argument"), command.UseLine(), command.CommandPath())
 	}
 }
 
-// takesWords marks a command whose arguments behind the first belong to somebody else, who may want empty
-// ones.
+// takesWords annotates a command that passes all arguments after the first to a workload. They may be empty.
 const takesWords = "takes-words"
 
-// refuseEmptyArguments: an argument with nothing in it is most often a variable of a script that is not set,
-// and would mean the working directory, or everything.
+// refuseEmptyArguments rejects empty arguments. They usually come from an unset shell variable and would otherwise
+// select the working directory or match everything.
 func refuseEmptyArguments(command *cobra.Command, arguments []string) error {
 	for i, argument := range arguments {
 		if argument == "" && (i == 0 || command.Annotations[takesWords] == "") {
-			return fail(ExitUsage, "%s: argument %d is empty: write %s", command.CommandPath(), i+1, command.UseLine())
+			return fail(ExitUsage, "%s: argument %d is empty; usage: %s", command.CommandPath(), i+1, command.UseLine())
 		}
 	}
 	return nil
 }
 
-// refuseEmptyFlags: an option with nothing behind it is most often a variable of a script that is not set. To
-// take the default then could be another directory or another daemon than was meant.
+// refuseEmptyFlags rejects empty flag values. They usually come from an unset shell variable, and falling back to the
+// default could select the wrong directory or daemon.
 func refuseEmptyFlags(flags *pflag.FlagSet) (err error) {
 	flags.Visit(func(f *pflag.Flag) {
 		empty := f.Value.String() == ""
@@ -161,14 +156,14 @@ func refuseEmptyFlags(flags *pflag.FlagSet) (err error) {
 			empty = slices.Contains(list.GetSlice(), "")
 		}
 		if empty && err == nil && f.Value.Type() != "FORMAT" {
-			err = fail(ExitUsage, "--%s is empty: give it a value or leave it out", f.Name)
+			err = fail(ExitUsage, "--%s is empty: set a value or omit the flag", f.Name)
 		}
 	})
 	return err
 }
 
-// refuseUnknownTopics adds the commands of the library that parse the command line, which would answer a
-// topic or shell that does not exist with a text about something else, and success.
+// refuseUnknownTopics adds cobra's help and completion commands and makes them fail on an unknown topic or shell. By
+// default they print unrelated help and succeed.
 func refuseUnknownTopics(root *cobra.Command) {
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
@@ -177,25 +172,25 @@ func refuseUnknownTopics(root *cobra.Command) {
 		case "help":
 			command.Args = func(_ *cobra.Command, topic []string) error {
 				if found, rest, err := root.Find(topic); err != nil || found == root && len(rest) > 0 {
-					return fmt.Errorf("there is no help on %.80q", strings.Join(topic, " "))
+					return fmt.Errorf("unknown help topic %.80q", strings.Join(topic, " "))
 				}
 				return nil
 			}
 		case "completion":
-			command.Args = cobra.NoArgs // a known shell is a command of its own
+			command.Args = cobra.NoArgs // supported shells are subcommands
 			command.RunE = func(command *cobra.Command, _ []string) error { return command.Help() }
 		}
 	}
 }
 
-// talk prints a line for people on standard error.
+// talk prints a diagnostic line on standard error.
 func (a *app) talk(format string, arguments ...any) {
-	fmt.Fprintln(a.Errors, harmlessText(format, arguments...))
+	fmt.Fprintln(a.Errors, safeSprintf(format, arguments...))
 }
 
 // data prints a line of the result on standard output.
 func (a *app) data(format string, arguments ...any) {
-	fmt.Fprintln(a.Output, harmlessText(format, arguments...))
+	fmt.Fprintln(a.Output, safeSprintf(format, arguments...))
 }
 
 // outputFormat is the value of -o.
@@ -205,10 +200,10 @@ const formatJSON outputFormat = "json"
 
 func (f *outputFormat) String() string { return string(*f) }
 
-// Type names the value in help texts.
+// Type implements pflag.Value.
 func (f *outputFormat) Type() string { return "FORMAT" }
 
-// Set accepts json, and text for the default.
+// Set implements pflag.Value. It accepts "json" and "text".
 func (f *outputFormat) Set(text string) error {
 	switch text {
 	case "json":
@@ -227,7 +222,7 @@ func (f *outputFormat) register(command *cobra.Command) {
 		[]cobra.Completion{"text", "json"}, cobra.ShellCompDirectiveNoFileComp))
 }
 
-// printJSON prints a document, indented.
+// printJSON prints document as indented JSON.
 func (a *app) printJSON(document any) error {
 	encoder := json.NewEncoder(a.Output)
 	encoder.SetIndent("", "  ")
@@ -235,7 +230,7 @@ func (a *app) printJSON(document any) error {
 	return encoder.Encode(document)
 }
 
-// readInput reads a file, or standard input for "-", up to a bound.
+// readInput reads a file of at most inputSizeMax bytes. The name "-" selects standard input.
 func (a *app) readInput(name string) ([]byte, error) {
 	if name == "-" {
 		return readBounded(a.Input, "standard input")
@@ -246,24 +241,24 @@ func (a *app) readInput(name string) ([]byte, error) {
 	}
 	defer file.Close()
 	if info, err := file.Stat(); err == nil && info.IsDir() {
-		return nil, fail(ExitUsage, "%s is a directory: name a file", printable(name))
+		return nil, fail(ExitUsage, "%s is a directory, expected a file", printable(name))
 	}
 	return readBounded(file, name)
 }
 
-// inputSizeMax bounds a configuration file.
+// inputSizeMax is the maximum size of a configuration file in bytes.
 const inputSizeMax = 16 << 20
 
 func readBounded(r io.Reader, name string) ([]byte, error) {
 	text, err := io.ReadAll(io.LimitReader(r, inputSizeMax+1))
-	if broken := new(os.PathError); errors.As(err, &broken) { // names the file as well
+	if broken := new(os.PathError); errors.As(err, &broken) { // avoid repeating the file name
 		err = broken.Err
 	}
 	if err != nil {
 		return nil, fail(ExitUsage, "read %s: %w", name, err)
 	}
 	if len(text) > inputSizeMax {
-		return nil, fail(ExitUsage, "%s has more than %d MiB, split it", name, inputSizeMax>>20)
+		return nil, fail(ExitUsage, "%s is larger than %d MiB; split it into several files", name, inputSizeMax>>20)
 	}
 	return text, nil
 }

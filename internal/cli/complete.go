@@ -8,8 +8,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// completeFirst offers for the first argument, and nothing for those behind it, what names gives for the
-// present status.
+// completeFirst completes only the first argument, with the names derived from the current status.
 func (a *app) completeFirst(names func(*api.Status) []string) cobra.CompletionFunc {
 	return func(_ *cobra.Command, arguments []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		if len(arguments) > 0 {
@@ -35,7 +34,7 @@ func (a *app) completeFirst(names func(*api.Status) []string) cobra.CompletionFu
 	}
 }
 
-// cellNames are the ids of the other cells and of this one: host names need not be unique.
+// cellNames returns cell IDs, because host names may not be unique.
 func cellNames(status *api.Status) (names []string) {
 	for i := range status.Cells {
 		names = append(names, status.Cells[i].ID)
@@ -43,7 +42,7 @@ func cellNames(status *api.Status) (names []string) {
 	return names
 }
 
-// workloadNames are keys; everything that wants a workload takes them.
+// workloadNames returns the keys of all workloads.
 func workloadNames(status *api.Status) (names []string) {
 	for i := range status.Workloads {
 		names = append(names, status.Workloads[i].Key)
@@ -51,7 +50,7 @@ func workloadNames(status *api.Status) (names []string) {
 	return names
 }
 
-// replicaNames are what exec takes: keys with a number.
+// replicaNames returns KEY/INDEX for every replica.
 func replicaNames(status *api.Status) (names []string) {
 	for i := range status.Workloads {
 		w := &status.Workloads[i]
@@ -62,7 +61,6 @@ func replicaNames(status *api.Status) (names []string) {
 	return names
 }
 
-// workloadAndReplicaNames are what logs takes.
 func workloadAndReplicaNames(status *api.Status) []string {
 	return append(workloadNames(status), replicaNames(status)...)
 }

@@ -8,9 +8,8 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// The shell is told what a command takes: cells, workloads or replicas, and no files of the working
-// directory.
-func TestCompletionOffersWhatACommandTakes(t *testing.T) {
+// Completion offers cells, workloads or replicas, never file names.
+func TestArgumentCompletion(t *testing.T) {
 	d := newFake(t)
 	d.status.Cells = []api.CellInfo{{ID: "a1b2c3d4e5f60718"}}
 	d.status.Workloads = []api.WorkloadStatus{{Key: "spread.web", Instances: make([]api.InstanceInfo, 2)}}

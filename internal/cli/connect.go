@@ -16,12 +16,12 @@ func connectCommand(a *app) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "connect HOST[:PORT][#KEY]",
 		Short: "Join the cluster of another machine",
-		Long: `Joins the cluster that the machine HOST belongs to. If no cell runs here yet, starts one that joins
-and stays in the foreground; where joining fails, it stops again and says why. KEY is needed when the door of that cluster is locked (colloid lock).
+		Long: `Joins the cluster that HOST belongs to. If no cell is running on this machine, starts one in the foreground,
+and stops it if the join fails. KEY is the join token, required if the cluster is locked (see "colloid lock").
 
-A cell that already holds workloads of its own refuses to join another cluster, because both sets of
-workloads would become one; --merge does it nevertheless.`,
-		Args: cobra.ExactArgs(1),
+Joining merges the workloads of both clusters, so a cell that already has workloads requires --merge.`,
+		Example: "  colloid connect 192.0.2.10",
+		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			target, err := parseTarget(arguments[0])
 			if err != nil {
@@ -39,7 +39,7 @@ workloads would become one; --merge does it nevertheless.`,
 			return connectTo(a, s, target, merge)
 		},
 	}
-	command.Flags().BoolVar(&merge, "merge", false, "join although this cell holds workloads of its own")
+	command.Flags().BoolVar(&merge, "merge", false, "merge this cell's workloads into the cluster being joined")
 	a.run.register(command.Flags())
 	return command
 }
@@ -59,7 +59,7 @@ func connectTo(a *app, s *session, target api.Target, merge bool) error {
 	return nil
 }
 
-// parseTarget reads HOST[:PORT][#KEY].
+// parseTarget parses HOST[:PORT][#KEY].
 func parseTarget(text string) (api.Target, error) {
 	t, err := api.ParseTarget(text)
 	if err != nil {
@@ -73,17 +73,18 @@ func leaveCommand(a *app) *cobra.Command {
 	var force, abandon bool
 	command := &cobra.Command{
 		Use:   "leave",
-		Short: "Take this machine out of its cluster",
-		Long: `Hands this cell's workloads over to the others, waits at most --drain for their replacements to
-answer, stops what runs here and ends the daemon. The last cell of a cluster stops its workloads.
+		Short: "Remove this cell from its cluster",
+		Long: `Moves this cell's workloads to other cells, waits up to --drain for the replacements to become ready, stops the
+local instances and shuts down the daemon. If this is the last cell, its workloads stop.
 
-While a key in CONFLICT, or one that cannot be read, has an instance here, the cell stays: nobody would take
-that instance over. Resolve the key first, or give it up with --force. It also stays while runnerd is gone, since
-nothing could be stopped; --force leaves what runs then, and says what that is, with status 1.
+A cell refuses to leave while it runs a workload that is in conflict or cannot be decoded, because no other cell
+would take over. Resolve the key first, or use --force to stop the instance anyway. It also refuses while runnerd
+is down; --force then leaves the instances running, lists them and exits with status 1.
 
-A cell with volumes of stateful workloads stays as well: what is in them does not go with the copies. --abandon-volumes
-goes on; the files stay in the state directory of runnerd.`,
-		Args: cobra.NoArgs,
+Volume data does not move with replicas, so a cell with volumes requires --abandon-volumes. The files remain in
+runnerd's state directory.`,
+		Example: "  colloid leave --drain 2m",
+		Args:    cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {
 			seconds := int64((drain + time.Second - 1) / time.Second)
 			if drain < 0 || seconds > 1<<16-1 {
@@ -103,9 +104,9 @@ goes on; the files stay in the state directory of runnerd.`,
 			return a.with(func(s *session) error { return leaveCluster(command.Context(), a, s, request, drain) })
 		},
 	}
-	command.Flags().DurationVar(&drain, "drain", 30*time.Second, "longest wait for replacements elsewhere")
-	command.Flags().BoolVar(&force, "force", false, "also stop what runs here of keys in CONFLICT; leave though runnerd is gone")
-	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "leave though volumes of stateful workloads stay behind")
+	command.Flags().DurationVar(&drain, "drain", 30*time.Second, "maximum time to wait for replacements on other cells")
+	command.Flags().BoolVar(&force, "force", false, "leave even if local workloads are in conflict or runnerd is down")
+	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "leave even if volume data stays behind on this cell")
 	return command
 }
 
@@ -115,7 +116,7 @@ const (
 	leaveAbandon = 2
 )
 
-// leaveSlack is how much longer than the drain limit leaving may take: stopping has its own grace.
+// leaveSlack is added to the drain timeout to cover the stop grace period.
 const leaveSlack = 30 * time.Second
 
 // leaveCluster asks the daemon to leave and waits until it is gone. That it leaves is said when it does: a request
@@ -124,7 +125,7 @@ func leaveCluster(ctx context.Context, a *app, s *session, request []byte, drain
 	last := lastCell{app: a}
 	last.look()
 	answer := make(chan error, 1)
-	var left api.LeaveReply // read after an answer
+	var left api.LeaveReply // valid after the reply
 	go func() { answer <- s.callOptional(api.CodeLeave, request, &left) }()
 	limit := time.Now().Add(drain + leaveSlack)
 	said, accepted := false, false
@@ -137,7 +138,7 @@ func leaveCluster(ctx context.Context, a *app, s *session, request []byte, drain
 			}
 			accepted, answer = true, nil
 		case <-ctx.Done():
-			return fail(ExitError, "interrupted; the cell goes on leaving")
+			return fail(ExitError, "interrupted; the cell is still leaving")
 		case <-time.After(200 * time.Millisecond):
 		}
 		state, err := daemonState(a)
@@ -152,7 +153,7 @@ func leaveCluster(ctx context.Context, a *app, s *session, request []byte, drain
 			return nil
 		}
 		if !said && state == "leaving" {
-			a.talk("leaving, at most %v for the hand-over", drain)
+			a.talk("leaving; waiting up to %v for workloads to move", drain)
 			said = true
 		}
 		if time.Now().After(limit) {
@@ -161,11 +162,10 @@ func leaveCluster(ctx context.Context, a *app, s *session, request []byte, drain
 	}
 }
 
-// lastCell warns when nobody is left who would keep the configuration: the cell is the only one, or all
-// others are leaving as well, also if they began at the same moment.
+// lastCell warns that the configuration will be lost because this is the only cell or all others are leaving too.
 type lastCell struct {
 	app  *app
-	text string // the warning, once there is one
+	text string // empty if no warning is needed
 	said bool
 }
 
@@ -184,14 +184,14 @@ func (l *lastCell) look() {
 	}
 	for _, c := range status.Cells {
 		if !c.Self && c.State != "leaving" && c.State != "gone" {
-			return // one that does not answer may come back, and has what this one has
+			return // even an unreachable cell has the configuration and may return
 		}
 	}
-	l.text = fmt.Sprintf("no other cell stays: the configuration of %s ends with this cell",
+	l.text = fmt.Sprintf("no other cell remains: the configuration of %s will be lost",
 		counted(len(status.Workloads), "workload"))
 }
 
-// say prints the warning once it is certain that the cell leaves.
+// say prints the warning, at most once. Call it when the leave has been accepted.
 func (l *lastCell) say() {
 	if l.text != "" && !l.said {
 		l.said = true
@@ -199,7 +199,7 @@ func (l *lastCell) say() {
 	}
 }
 
-// leftRunning says what nobody looks after any more, and how to end it.
+// leftRunning returns an error that lists the orphaned instances and how to stop them.
 func leftRunning(left []api.LeftInstance) error {
 	run := "run"
 	if len(left) == 1 {
@@ -211,11 +211,11 @@ func leftRunning(left []api.LeftInstance) error {
 	for _, l := range left {
 		line := fmt.Sprintf("%s/%d", printable(l.Key), l.Slot)
 		if l.PID > 0 {
-			line += fmt.Sprintf(", process %d: end it with `kill %d`", l.PID, l.PID)
+			line += fmt.Sprintf(", process %d: stop it with `kill %d`", l.PID, l.PID)
 		}
 		f.lines = append(f.lines, line)
 	}
-	f.lines = append(f.lines, "the next `colloid` with this state directory finds them again and stops them, since nobody wants them then")
+	f.lines = append(f.lines, "starting `colloid` again with this state directory also stops them")
 	return f
 }
 
@@ -242,20 +242,22 @@ func daemonGone(a *app) bool {
 func lockCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:   "lock",
-		Short: "Let only those join who have the cluster's key",
-		Long: `Closes the door of the cluster: from now on joining needs HOST#KEY. Prints the key. Printing it again
-is harmless; whoever has it can join.`,
-		Args: cobra.NoArgs,
-		RunE: func(*cobra.Command, []string) error { return setJoinLock(a, 1) },
+		Short: "Require a token to join the cluster",
+		Long: `Locks the cluster and prints its join token. New cells must then join with HOST#KEY, where KEY is the token.
+Run the command again to print the same token. Keep it secret: anyone who has it can join.`,
+		Example: "  colloid lock",
+		Args:    cobra.NoArgs,
+		RunE:    func(*cobra.Command, []string) error { return setJoinLock(a, 1) },
 	}
 }
 
 func unlockCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use:   "unlock",
-		Short: "Let everybody join who can reach a cell",
-		Args:  cobra.NoArgs,
-		RunE:  func(*cobra.Command, []string) error { return setJoinLock(a, 0) },
+		Use:     "unlock",
+		Short:   "Allow machines to join without a token",
+		Example: "  colloid unlock",
+		Args:    cobra.NoArgs,
+		RunE:    func(*cobra.Command, []string) error { return setJoinLock(a, 0) },
 	}
 }
 
@@ -266,10 +268,10 @@ func setJoinLock(a *app, lock byte) error {
 			return s.explain("door", err)
 		}
 		if !reply.Locked {
-			a.talk("the door is open: colloid connect HOST")
+			a.talk("the cluster is unlocked; join with: colloid connect HOST")
 			return nil
 		}
-		a.talk("the door is locked; join with: colloid connect HOST#KEY, where KEY is")
+		a.talk("the cluster is locked; join with: colloid connect HOST#KEY, where KEY is this join token:")
 		if reply.Key != "" {
 			a.data("%s", reply.Key)
 		}

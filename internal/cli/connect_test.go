@@ -11,20 +11,19 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// halfUnderstood are addresses that are none, and were read as one that they resemble.
-var halfUnderstood = []string{"[::1", "::1]", "[[::1]]", "]::1[", "[192.0.2.1]", "[192.0.2.1]:1", "192.0.2.1]", "[::1]9", "[::1]:9:9", "[::1]]:9",
+// malformedAddresses resemble valid addresses closely enough to fool a lenient parser.
+var malformedAddresses = []string{"[::1", "::1]", "[[::1]]", "]::1[", "[192.0.2.1]", "[192.0.2.1]:1", "192.0.2.1]", "[::1]9", "[::1]:9:9", "[::1]]:9",
 	"[::1 ]", "::1%", "[fe80::1%a]b]:9", "::ffff:192.0.2.1%e", "192.0.2.1:", "192.0.2.1:0", "192.0.2.1:+9", "192.0.2.1:09", "192.0.2.1:65536"}
 
-// An address that is not understood to its end is refused, wherever one is given.
-func TestAddressesThatAreHalfUnderstood(t *testing.T) {
+func TestMalformedAddressesAreRejected(t *testing.T) {
 	names := []string{"a..b", ".a", "a%b", "192.0.2.256", "192.0.2.01", "192.0.2", "0x7f.1", "3221225985", "0.0.0.0", "::", "224.0.0.1", "[ff02::1]:9"}
-	for _, text := range append(names, halfUnderstood...) {
+	for _, text := range append(names, malformedAddresses...) {
 		for _, arguments := range [][]string{{"connect", text}, {"--join", text}} {
 			runCommand("", map[string]string{"COLLOID_DIR": t.TempDir(), "COLLOID_LIBEXEC": fakePrograms(t)}, arguments...).
 				expectError(t, ExitUsage, text)
 		}
 	}
-	for _, text := range halfUnderstood {
+	for _, text := range malformedAddresses {
 		for _, flag := range []string{"--bind", "--advertise"} {
 			runCommand("", map[string]string{"COLLOID_DIR": t.TempDir(), "COLLOID_LIBEXEC": fakePrograms(t)}, flag, text).
 				expectError(t, ExitUsage, flag, text)
@@ -46,22 +45,22 @@ func TestConnectLeaveLock(t *testing.T) {
 	d.run("", "lock").expect(t, 0, "kkkk\n")
 	d.run("", "unlock").expect(t, 0, "")
 	d.run("", "leave", "--drain", "90s").expect(t, 0, "left the cluster\n")
-	d.requests = slices.DeleteFunc(d.requests, func(r string) bool { return strings.HasPrefix(r, "02 ") }) // looks at the status
+	d.requests = slices.DeleteFunc(d.requests, func(r string) bool { return strings.HasPrefix(r, "02 ") }) // status polls
 	want := []string{`08 "\x01host:99#KEY"`, `08 "\x00host"`, `0f "\x01"`, `0f "\x00"`, `09 "\x00Z"`}
 	if !slices.Equal(d.requests, want) {
 		t.Errorf("requests %q, want %q", d.requests, want)
 	}
-	for _, wrong := range []string{"100h", "-1s", "-1ns"} { // a round number of seconds or not
+	for _, wrong := range []string{"100h", "-1s", "-1ns"} { // including fractions of a second
 		d.run("", "leave", "--drain", wrong).expectError(t, ExitUsage, "--drain")
 	}
-	d.refuse[api.CodeConnect] = refusal{api.ErrorUnreachable, "nobody answers at host"}
+	d.refuse[api.CodeConnect] = refusal{api.ErrorUnreachable, "no response from host"}
 	r := d.run("", "connect", "host#SECRET")
-	if r.expectError(t, ExitError, "nobody answers"); strings.Contains(r.errors, "SECRET") {
+	if r.expectError(t, ExitError, "no response"); strings.Contains(r.errors, "SECRET") {
 		t.Errorf("the key of a cluster is in a message: %q", r.errors)
 	}
 }
 
-func TestForgetFindsTheCellAndRefusesTheLiving(t *testing.T) {
+func TestForgetRejectsLiveCell(t *testing.T) {
 	d := newFake(t)
 	d.status = sampleStatus(d)
 	d.run("", "forget", "two").expect(t, 0, "00000000000000b2 forgotten\n")
@@ -71,11 +70,11 @@ func TestForgetFindsTheCellAndRefusesTheLiving(t *testing.T) {
 	}
 	d.run("", "forget", "one").expectError(t, ExitError, "colloid leave")
 	d.run("", "forget", "0000").expectError(t, ExitUsage, "2 cells")
-	d.run("", "forget", "nine").expectError(t, ExitError, "no cell")
+	d.run("", "forget", "nine").expectError(t, ExitError, "not found")
 	d.run("", "forget", "").expectError(t, ExitUsage, "empty")
 }
 
-// What left or was forgotten is that for every command, and to forget it again is no news.
+// All commands treat a departed cell as gone, and forgetting it again succeeds.
 func TestGoneCellsAreGoneForEveryCommand(t *testing.T) {
 	d := newFake(t)
 	d.status = sampleStatus(d)
@@ -83,20 +82,19 @@ func TestGoneCellsAreGoneForEveryCommand(t *testing.T) {
 	for _, command := range []string{"drain", "uncordon"} {
 		d.run("", command, "two").expectError(t, ExitError, "cell 00000000000000b2 is gone: it left the cluster or was forgotten")
 	}
-	d.run("", "forget", "two").expect(t, 0, "00000000000000b2 was forgotten already, or has left\n")
+	d.run("", "forget", "two").expect(t, 0, "00000000000000b2 has already left or been forgotten\n")
 	for _, request := range d.requests {
 		if !strings.HasPrefix(request, "02 ") {
 			t.Errorf("request %s", request)
 		}
 	}
 	d.status.Cells[1].Drained = true
-	d.run("", "uncordon", "two").expect(t, 0, "00000000000000b2 takes work again\n")
+	d.run("", "uncordon", "two").expect(t, 0, "00000000000000b2 uncordoned\n")
 }
 
-// The configuration does not end without a word: neither with the only cell, nor when the last ones leave
-// together.
+// The warning also appears when the last cells leave at the same time.
 func TestTheLastCellWarnsWhenItLeaves(t *testing.T) {
-	const warning = "no other cell stays: the configuration of 1 workload ends"
+	const warning = "no other cell remains: the configuration of 1 workload will be lost"
 	for state, warns := range map[string]bool{"leaving": true, "gone": true, "alive": false, "dead": false} {
 		d := newFake(t)
 		d.status = sampleStatus(d)
@@ -120,10 +118,10 @@ func TestNoDaemonIsExplained(t *testing.T) {
 	runCommand("", nil, "--socket", dead, "status").expectError(t, ExitUnreachable, "/dead")
 }
 
-func TestSocketPlaces(t *testing.T) {
+func TestSocketPathCandidates(t *testing.T) {
 	places := func(flag string, variables map[string]string) []string {
 		a := &app{socket: flag, Environment: Environment{Variable: func(n string) string { return variables[n] }}}
-		return a.socketPlaces()
+		return a.socketPaths()
 	}
 	all := map[string]string{"COLLOID_SOCKET": "/s", "COLLOID_DIR": "/d", "HOME": "/h"}
 	for _, c := range []struct{ got, want []string }{
@@ -150,7 +148,7 @@ func TestUsageErrors(t *testing.T) {
 }
 
 func TestHelpExitCodesAndCompletion(t *testing.T) {
-	if r := runCommand("", nil, "help", "exit-codes"); r.exit != 0 || !strings.Contains(r.output, "no daemon answers") {
+	if r := runCommand("", nil, "help", "exit-codes"); r.exit != 0 || !strings.Contains(r.output, "the daemon is unreachable") {
 		t.Errorf("exit %d, output %q", r.exit, r.output)
 	}
 	for _, shell := range []string{"bash", "zsh", "fish"} {
@@ -188,14 +186,14 @@ func TestVersion(t *testing.T) {
 		!strings.Contains(r.output, "meshd not running") {
 		t.Errorf("without a daemon: exit %d, output %q", r.exit, r.output)
 	}
-	// One that is there and gives no answer is not called "not running".
+	// A daemon that returns an error is not reported as "not running".
 	d.refuse[api.CodeHello] = refusal{1, "too busy"}
 	if r := d.run("", "version"); r.exit != 0 || !strings.Contains(r.output, "meshd not known: ") {
 		t.Errorf("a daemon that does not answer: exit %d, output %q", r.exit, r.output)
 	}
 }
 
-// fakePrograms is a directory with programs that do nothing.
+// fakePrograms returns a directory of stub executables.
 func fakePrograms(t *testing.T) string {
 	t.Helper()
 	libexec := t.TempDir()
@@ -268,28 +266,27 @@ func TestParseEndpoint(t *testing.T) {
 	}
 }
 
-// What cannot be told to other cells is refused before a cell is started: meshd would stop at it (it did,
-// with a panic, again and again).
-func TestWhatACellSaysOfItselfIsChecked(t *testing.T) {
+// Invalid addresses and labels are rejected before meshd starts, to avoid a crash loop.
+func TestAdvertiseAndLabelFlagsAreValidated(t *testing.T) {
 	one, two := "--advertise=192.0.2.1", "--label=zone=a"
 	for want, flags := range map[string][]string{
-		"every address is none":                {"--advertise", "0.0.0.0"},
-		"none to be reached at":                {"--advertise", "::"},
-		"name one":                             {"--advertise", "::ffff:0.0.0.0"},
+		"wildcard":                             {"--advertise", "0.0.0.0"},
+		"cannot advertise":                     {"--advertise", "::"},
+		"specific IP":                          {"--advertise", "::ffff:0.0.0.0"},
 		"address of many":                      {"--advertise", "224.0.0.1"},
 		"of many machines":                     {"--advertise", "[ff02::1]:9"},
 		"name one: want ADDRESS, ADDRESS:PORT": {"--advertise", "255.255.255.255"},
 		"that is the address of":               {"--bind", "224.0.0.1"},
 		"at most 4 addresses":                  {one, one, one, one, one},
-		"has another already":                  {two, "--label=zone=b"},
-		`--label "zone=a": a cell h`:           {two, two},
+		"different value":                      {two, "--label=zone=b"},
+		`--label "zone=a": the label`:          {two, two},
 	} {
 		r := runCommand("", map[string]string{"COLLOID_DIR": t.TempDir(), "COLLOID_LIBEXEC": fakePrograms(t)}, flags...)
 		r.expectError(t, ExitUsage, want)
 	}
 }
 
-// An option with nothing behind it is refused, whatever the command: a script's variable was not set.
+// An empty flag value usually comes from an unset shell variable.
 func TestEmptyOptionsAreRefused(t *testing.T) {
 	for _, arguments := range [][]string{
 		{"--directory", ""}, {"--directory="}, {"--bind", ""}, {"--join", ""}, {"--advertise="}, {"--label", ""},
@@ -297,18 +294,17 @@ func TestEmptyOptionsAreRefused(t *testing.T) {
 		{"status", "--socket="},
 	} {
 		r := runCommand("", map[string]string{"COLLOID_DIR": t.TempDir()}, arguments...)
-		r.expectError(t, ExitUsage, "is empty: give it a value or leave it out")
+		r.expectError(t, ExitUsage, "is empty: set a value or omit the flag")
 	}
 }
 
-// What runs on after a leave is named, with how to end it, and is no success.
 // Covers: F8.
-func TestLeaveNamesWhatRunsOn(t *testing.T) {
+func TestLeaveReportsOrphanedInstances(t *testing.T) {
 	d := newFake(t)
 	d.status.Cell.State = "active"
 	d.left = []api.LeftInstance{{Key: "spread.q", Slot: 1, PID: 4242}, {Key: "spread.\x1bq"}}
 	r := d.run("", "leave", "--force")
-	r.expectError(t, ExitError, "2 instances still run here", "spread.q/1, process 4242: end it with `kill 4242`")
+	r.expectError(t, ExitError, "2 instances still run here", "spread.q/1, process 4242: stop it with `kill 4242`")
 	if r.output != "" || strings.Contains(r.errors, "\x1b") {
 		t.Errorf("%q %q", r.output, r.errors)
 	}
@@ -320,8 +316,7 @@ func TestLeaveNamesWhatRunsOn(t *testing.T) {
 	}
 }
 
-// Leaving is announced when it has begun: a refusal stands alone.
-func TestLeaveAnnouncesNothingThatIsRefused(t *testing.T) {
+func TestRejectedLeavePrintsNoProgress(t *testing.T) {
 	d := newFake(t)
 	d.status.Cell.State = "active"
 	d.refuse[api.CodeLeave] = refusal{api.ErrorPermission, "uid 5 may read but not change"}

@@ -16,12 +16,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// environmentSocket names the command socket.
+// environmentSocket is the environment variable that holds the API socket path.
 const environmentSocket = "COLLOID_SOCKET"
 
-// socketPlaces lists where the command socket may be, best first. A place that was named on purpose
-// is the only one.
-func (a *app) socketPlaces() []string {
+// socketPaths returns the candidate API socket paths in order of preference. An explicit path is the only candidate.
+func (a *app) socketPaths() []string {
 	if a.socket != "" {
 		return []string{plainPath(a.socket)}
 	}
@@ -39,8 +38,7 @@ func (a *app) socketPlaces() []string {
 	return places
 }
 
-// plainPath makes of a path below the working directory one that says so: package uds refuses names that the
-// kernel or another program could take for something else than a file (F135, F136).
+// plainPath prefixes a relative path with "./", because package unixsock rejects names that are not clearly file paths.
 func plainPath(path string) string {
 	if filepath.IsAbs(path) || strings.HasPrefix(path, ".") || strings.HasPrefix(path, "@") {
 		return path
@@ -54,16 +52,16 @@ type session struct {
 	path   string
 }
 
-// dial connects to the first place where a daemon answers.
+// dial connects to the first socket on which a daemon responds.
 func (a *app) dial() (*session, error) {
 	var refused error
-	places := a.socketPlaces()
+	places := a.socketPaths()
 	for _, path := range places {
 		if _, err := os.Lstat(path); errors.Is(err, os.ErrNotExist) {
 			continue
 		}
 		if errors.Is(unix.Access(path, unix.W_OK), unix.EACCES) {
-			refused = fmt.Errorf("%s: %w: become root or a member of group %s, for changes %s too", path,
+			refused = fmt.Errorf("%s: %w: run as root or join group %s (and %s to make changes)", path,
 				os.ErrPermission, api.GroupRead, api.GroupWrite)
 			continue
 		}
@@ -72,21 +70,21 @@ func (a *app) dial() (*session, error) {
 			return &session{client, path}, nil
 		}
 		if !errors.Is(refused, os.ErrPermission) {
-			refused = err // says what to do
+			refused = err // includes the remedy
 		}
 	}
 	switch {
-	case errors.Is(refused, os.ErrPermission): // somebody may well answer there
+	case errors.Is(refused, os.ErrPermission): // a daemon may be listening
 		return nil, fail(ExitError, "%w", refused)
 	case refused != nil:
 		return nil, fail(ExitUnreachable, "%w", refused)
 	}
 	return nil, fail(ExitUnreachable, "%w (no socket at %s): start it with `colloid`, "+
-		"or name the socket with --socket", errNoDaemon, strings.Join(places, " or "))
+		"or set --socket", errNoDaemon, strings.Join(places, " or "))
 }
 
-// errNoDaemon: there is no socket at any of the places.
-var errNoDaemon = errors.New("no daemon runs here")
+// errNoDaemon means that none of the candidate sockets exists.
+var errNoDaemon = errors.New("the daemon is not running")
 
 func (s *session) close() { s.client.Close() }
 
@@ -100,7 +98,7 @@ func (a *app) with(f func(*session) error) error {
 	return f(s)
 }
 
-// call sends a request and decodes the JSON document of the answer; nil means that there is none.
+// call sends a request and decodes the JSON reply into document, which is nil if no reply body is expected.
 func (s *session) call(code api.Code, payload []byte, document any) error {
 	reply, err := s.client.Do(code, payload)
 	if err != nil || document == nil {
@@ -109,7 +107,7 @@ func (s *session) call(code api.Code, payload []byte, document any) error {
 	return understand(reply, document)
 }
 
-// callOptional is call for a request whose answer may be empty, which leaves the document as it is.
+// callOptional is like call, but an empty reply leaves document unchanged.
 func (s *session) callOptional(code api.Code, payload []byte, document any) error {
 	reply, err := s.client.Do(code, payload)
 	if err != nil || len(reply) == 0 {
@@ -120,13 +118,12 @@ func (s *session) callOptional(code api.Code, payload []byte, document any) erro
 
 func understand(reply []byte, document any) error {
 	if err := json.Unmarshal(reply, document); err != nil {
-		return fail(ExitError, "the daemon's answer is not understood (%w): are colloid and meshd of one version?", err)
+		return fail(ExitError, "cannot decode the daemon's reply (%w): check that colloid and meshd are the same version", err)
 	}
 	return nil
 }
 
-// explain turns an error of call into a failure. What is the thing asked for; key errors are handled
-// before.
+// explain converts an error from call into a failure prefixed with the subject of the request.
 func (s *session) explain(what string, err error) error {
 	var f *failure
 	var refused *api.ReplyError
@@ -136,20 +133,20 @@ func (s *session) explain(what string, err error) error {
 	case errors.Is(err, api.ErrNotFound):
 		return fail(ExitError, "%s: not found", what)
 	case errors.As(err, &refused):
-		text := strings.TrimPrefix(refused.Error(), what+": ") // meshd names the key as well
+		text := strings.TrimPrefix(refused.Error(), what+": ") // avoid repeating the key
 		return fail(ExitError, "%s: %s%s", what, printable(text), hint(refused.Errno, text))
 	}
 	return fail(ExitUnreachable, "%s: the daemon at %s: %w", what, s.path, err)
 }
 
-// keyLengthMax is the longest name that a cell stores, in bytes.
+// keyLengthMax is the maximum length of a key in bytes.
 const keyLengthMax = 96
 
-// hint is the way out of an error number, where the daemon's text does not name it.
+// hint returns the remedy for an API error code, unless the daemon's message already includes it.
 func hint(number uint16, text string) string {
 	switch {
 	case number == api.ErrorPermission && !strings.Contains(text, api.GroupWrite):
-		return ": become root or a member of group " + api.GroupWrite
+		return ": run as root or join group " + api.GroupWrite
 	case number == api.ErrorBusy && !strings.Contains(text, "try again"):
 		return ": try again in a few seconds"
 	case number == api.ErrorNoSpace && strings.Contains(text, "disk"):
@@ -158,7 +155,7 @@ func hint(number uint16, text string) string {
 	return ""
 }
 
-// get reads a key. A key that does not exist gives entries without values.
+// get reads a key. For a missing key it returns no values and no error.
 func (s *session) get(key string) (*api.Entries, error) {
 	entries := &api.Entries{Key: key}
 	err := s.call(api.CodeGet, []byte(key), entries)
@@ -202,9 +199,9 @@ var workloadKinds = []workload.Kind{workload.KindSpread, workload.KindStateful, 
 func (s *session) fullKey(name string) (string, error) {
 	if !workload.ValidName(name) {
 		if !strings.Contains(name, ".") || len(name) > keyLengthMax || printable(name) != name {
-			return "", fail(ExitUsage, "%.80q is no key: write the name of a workload, or a key as in spread.web", name)
+			return "", fail(ExitUsage, "invalid key %.80q: use a workload name, or a key such as spread.web", name)
 		}
-		return name, nil // has a dot: a full key; the daemon judges the rest
+		return name, nil // a full key, which the daemon validates
 	}
 	var found []string
 	for _, kind := range workloadKinds {
@@ -219,7 +216,7 @@ func (s *session) fullKey(name string) (string, error) {
 	}
 	switch len(found) {
 	case 0:
-		return "", fail(ExitError, "no workload is named %s: see colloid status", name)
+		return "", fail(ExitError, "workload %s not found: see colloid status", name)
 	case 1:
 		return found[0], nil
 	}

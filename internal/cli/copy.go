@@ -20,13 +20,14 @@ import (
 func copyCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:   "cp SOURCE TARGET",
-		Short: "Copy files into a replica or out of it",
-		Long: `One of SOURCE and TARGET is WORKLOAD/INDEX:PATH, the other a path of this machine. Directories are copied with
-what is in them. A target that is a directory gets the source inside, any other becomes its copy; files that
-were there are replaced. PATH is absolute in a container, and below the scratch directory of a host process.
-Files are read and written as the workload's user. A link named as SOURCE or as TARGET is followed, and a file
-is written into a device or a pipe. Owners are not kept; in a directory, links that lead out of what is copied,
-sockets and devices are left out, which is said. The host must allow it, as for "colloid exec".`,
+		Short: "Copy files to or from a replica",
+		Long: `Either SOURCE or TARGET is WORKLOAD/INDEX:PATH; the other is a local path. PATH is absolute in a container and
+relative to the scratch directory for a host process. Directories are copied recursively. If TARGET is a
+directory, SOURCE is copied into it. Existing files are replaced; a device or pipe is written to.
+
+Files are read and written as the workload's user, and ownership is not preserved. SOURCE and TARGET may be
+symbolic links. Inside a directory, sockets, devices and links that point outside it are skipped with a warning.
+Host policy must allow access, as for "colloid exec".`,
 		Example: "  colloid cp web/0:/etc/nginx nginx-of-web\n  colloid cp fix.conf web/0:/etc/nginx/conf.d",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(command *cobra.Command, arguments []string) error {
@@ -34,8 +35,8 @@ sockets and devices are left out, which is said. The host must allow it, as for 
 			other, path, intoInstance := instancePath(arguments[1])
 			switch {
 			case fromInstance == intoInstance:
-				return fail(ExitUsage, "one of both must be WORKLOAD/INDEX:PATH, the other a path of this machine (./NAME if "+
-					"its name has a colon)")
+				return fail(ExitUsage, "one argument must be WORKLOAD/INDEX:PATH and the other a local path (use ./NAME if "+
+					"it contains a colon)")
 			case fromInstance:
 				return copyFrom(command.Context(), a, name, inside, arguments[1])
 			}
@@ -44,7 +45,7 @@ sockets and devices are left out, which is said. The host must allow it, as for 
 	}
 }
 
-// instancePath takes WORKLOAD/INDEX:PATH apart. A name that begins with / or . is a path of this machine.
+// instancePath splits WORKLOAD/INDEX:PATH. Text that starts with "/" or "." is always a local path.
 func instancePath(text string) (replica, path string, ok bool) {
 	if strings.HasPrefix(text, "/") || strings.HasPrefix(text, ".") {
 		return "", "", false
@@ -53,7 +54,7 @@ func instancePath(text string) (replica, path string, ok bool) {
 	return replica, path, ok && replica != "" && path != ""
 }
 
-// copyRun opens the stream of a copy and runs it to its end.
+// copyRun opens a copy stream and waits for the copy to finish.
 func copyRun(ctx context.Context, a *app, name string, request *attach.Request, prepare func(*execution)) error {
 	return a.with(func(s *session) error {
 		streams, stream, target, err := openInside(a, s, api.StreamCopy, name, request)
@@ -68,17 +69,17 @@ func copyRun(ctx context.Context, a *app, name string, request *attach.Request, 
 		prepare(x)
 		err = x.run(ctx)
 		var f *failure
-		if errors.As(err, &f) && len(f.lines) == 0 { // the program has said why
+		if errors.As(err, &f) && len(f.lines) == 0 { // the remote process printed the cause
 			return fail(ExitError, "%s: %s", target.name(), said)
 		}
-		if err == nil && len(said.text) > 0 { // what was left out
+		if err == nil && len(said.text) > 0 { // warnings about skipped files
 			a.talk("colloid: %s: %s", target.name(), said)
 		}
 		return err
 	})
 }
 
-// remarks keeps the beginning of what the program on the other side says, in one line.
+// remarks collects the start of the remote process's error output as one line.
 type remarks struct{ text []byte }
 
 const remarksMax = 1000
@@ -92,7 +93,7 @@ func (r *remarks) String() string {
 	return printable(strings.ReplaceAll(strings.TrimSpace(string(r.text)), "\n", "; "))
 }
 
-// rootOf opens the directory that a path of this machine lies in.
+// rootOf opens the parent directory of a local path.
 func rootOf(path string) (*os.Root, string, error) {
 	path, err := filepath.Abs(path)
 	if err != nil {
@@ -106,7 +107,7 @@ func rootOf(path string) (*os.Root, string, error) {
 	return root, filepath.Base(path), err
 }
 
-// copyTarget is where a copy goes on this machine: a name below a directory, or what is open already.
+// copyTarget is the local destination of a copy: a name under a directory, or an open file.
 type copyTarget struct {
 	root *os.Root
 	name string
@@ -129,12 +130,12 @@ func (t *copyTarget) receive(from io.Reader) (tree.Result, error) {
 	return tree.Receive(from, t.root, t.name)
 }
 
-// openTarget opens what a path of this machine means, through links, which are this machine's own. The kernel
-// follows them, with what it knows of links that strangers put into common directories.
+// openTarget opens a local destination. The kernel follows any symlinks, so that fs.protected_symlinks applies to links
+// that other users plant in shared directories.
 func openTarget(local string) (*copyTarget, error) {
 	info, err := os.Lstat(local)
 	if errors.Is(err, fs.ErrNotExist) && strings.HasSuffix(local, "/") {
-		return nil, errors.New("there is no such directory")
+		return nil, errors.New("no such directory")
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		root, name, err := rootOf(local)
@@ -142,7 +143,7 @@ func openTarget(local string) (*copyTarget, error) {
 	}
 	if err == nil && info.Mode()&fs.ModeSymlink != 0 {
 		if info, err = os.Stat(local); errors.Is(err, fs.ErrNotExist) {
-			return nil, errors.New("is a link to what does not exist: remove the link or make that file first")
+			return nil, errors.New("is a dangling symbolic link: remove the link or create its target")
 		}
 	}
 	if err != nil {
@@ -167,7 +168,7 @@ func openTarget(local string) (*copyTarget, error) {
 		file, err := open(os.O_WRONLY)
 		return &copyTarget{file: file}, err
 	case !mode.IsRegular():
-		return nil, errors.New("is neither a file, a directory, a pipe nor a device")
+		return nil, errors.New("is not a file, directory, pipe or device")
 	}
 	place, err := os.OpenFile(local, unix.O_PATH, 0)
 	if err != nil {
@@ -182,8 +183,8 @@ func openTarget(local string) (*copyTarget, error) {
 	return &copyTarget{root: root, name: name}, err
 }
 
-// ownDescriptor tells a path that means what is open already, such as standard output. What that is may be a
-// file that others write to as well: it must not be replaced by another one of its name.
+// ownDescriptor recognizes paths of open descriptors, such as /dev/stdout. Other processes may be writing to the same
+// file, so it must not be replaced.
 func ownDescriptor(local string) (number int, own bool) {
 	for name, number := range map[string]int{"/dev/stdin": 0, "/dev/stdout": 1, "/dev/stderr": 2} {
 		if local == name {
@@ -213,7 +214,7 @@ func copyFrom(ctx context.Context, a *app, name, path, local string) error {
 		result, err = to.receive(read)
 		if err != nil {
 			read.CloseWithError(err)
-		} else { // what pads the archive
+		} else { // archive padding
 			_, _ = io.Copy(io.Discard, read)
 		}
 		received <- err
@@ -227,7 +228,7 @@ func copyFrom(ctx context.Context, a *app, name, path, local string) error {
 	case receiveErr != nil:
 		return fail(ExitError, "%s: %s", local, withoutName(receiveErr, filepath.Base(local)))
 	case result.Skipped > 0:
-		a.talk("colloid: left out, since they lead out of what was copied: %s", counted(int(result.Skipped), "link"))
+		a.talk("colloid: skipped %s pointing outside the copied directory", counted(int(result.Skipped), "link"))
 	}
 	return nil
 }
@@ -250,7 +251,7 @@ func copyInto(ctx context.Context, a *app, local, name, path string) error {
 	if info, err := os.Stat(local); err == nil && !info.Mode().IsRegular() && !info.IsDir() {
 		return fail(ExitUsage, "%s is a socket, a pipe or a device: only files and directories are copied", printable(local))
 	}
-	resolved, err := filepath.EvalSymlinks(local) // what is named is copied, not the link to it
+	resolved, err := filepath.EvalSymlinks(local) // copy the link's target
 	if err != nil {
 		return fail(ExitUsage, "%s: %s", printable(local), printable(withoutPath(err)))
 	}
@@ -267,7 +268,7 @@ func copyInto(ctx context.Context, a *app, local, name, path string) error {
 	err = copyRun(ctx, a, name, &attach.Request{Path: path, Into: true}, func(x *execution) {
 		x.input = func(frames *attach.Writer) error {
 			n, err := tree.Send(&frameInput{frames}, root, source, base)
-			if left = n; err != nil && !errors.Is(err, errPassed) {
+			if left = n; err != nil && !errors.Is(err, errStreamClosed) {
 				failed <- fail(ExitError, "%s: %s", local, withoutName(err, source))
 				x.abandon()
 			}
@@ -285,20 +286,20 @@ func copyInto(ctx context.Context, a *app, local, name, path string) error {
 	return err
 }
 
-// frameInput writes to the input of the program on the other side.
+// frameInput writes to the remote process's standard input.
 type frameInput struct{ frames *attach.Writer }
 
 func (f *frameInput) Write(p []byte) (int, error) {
 	if f.frames.Write(attach.KindInput, p) != nil {
-		return 0, errPassed
+		return 0, errStreamClosed
 	}
 	return len(p), nil
 }
 
-// errPassed: nothing can be sent any more; why, is said where the answers are read.
-var errPassed = errors.New("the stream has ended")
+// errStreamClosed means that a write failed. The goroutine that reads replies reports the cause.
+var errStreamClosed = errors.New("stream closed")
 
-// withoutName is an error of package tree about what the operator named himself, which stands in front of it.
+// withoutName strips name from an error of package tree, for messages that already start with the name.
 func withoutName(err error, name string) string {
 	text := err.Error()
 	for _, front := range []string{"write ", "create ", ""} {
@@ -309,7 +310,7 @@ func withoutName(err error, name string) string {
 	return text
 }
 
-// withoutPath is the reason in an error about a file, for messages that name the file as the operator did.
+// withoutPath returns the cause of a file error without its path.
 func withoutPath(err error) string {
 	var of *fs.PathError
 	if errors.As(err, &of) {

@@ -13,12 +13,13 @@ func deleteCommand(a *app) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "delete KEY... | -f FILE",
 		Short: "Delete workloads",
-		Long: `Deletes the named workloads, or those of a file. Their instances stop on every cell. A key of the
-command line must exist; one of a file may be absent, so that deleting twice is no error.`,
+		Long: `Deletes the named workloads, or all workloads in a file, and stops their instances. A workload named on the
+command line must exist. Missing workloads in a file are ignored.`,
+		Example:           "  colloid delete web\n  colloid delete -f web.colloid",
 		ValidArgsFunction: a.completeKeys,
 		RunE: func(_ *cobra.Command, keys []string) error {
 			if (len(keys) > 0) == (len(files.files) > 0) {
-				return fail(ExitUsage, "name either keys or -f FILE")
+				return fail(ExitUsage, "specify either keys or -f FILE")
 			}
 			mustExist := len(keys) > 0
 			if !mustExist {
@@ -34,7 +35,7 @@ command line must exist; one of a file may be absent, so that deleting twice is 
 		},
 	}
 	files.register(command)
-	command.Flags().BoolVar(&force, "force", false, "delete concurrent values too")
+	command.Flags().BoolVar(&force, "force", false, "delete even if the key is in conflict")
 	return command
 }
 
@@ -95,7 +96,7 @@ func deleteOne(a *app, s *session, entries *api.Entries, force bool) (verdict, e
 	var changed *api.ConflictError
 	err = s.write(api.CodeDelete, api.WriteRequest{Expect: expect, Key: entries.Key})
 	if errors.As(err, &changed) {
-		a.talk("colloid: %s changed while this ran; look at it with `colloid get` and delete again", entries.Key)
+		a.talk("colloid: %s was modified concurrently; review it with `colloid get` and delete again", entries.Key)
 		return conflicted, nil
 	}
 	return deleted, s.explain(entries.Key, err)

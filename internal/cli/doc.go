@@ -1,20 +1,14 @@
-// Package cli is the command line of Colloid: it parses and validates what an operator writes, talks
-// to the local meshd over its Unix socket and prints what comes back. It opens no network socket and
-// holds no state (F9); everything it knows it asks for.
+// Package cli implements the colloid command. It validates the operator's input, sends requests to the local meshd over
+// its Unix socket and prints the replies. It holds no cluster state.
 //
-// # Rules of output
+// # Output
 //
-// Data goes to standard output, talk to standard error. An error is one line that starts with
-// "colloid:" and says what to do. `-o json` prints the documents of package ipc/api unchanged. The
-// exit status is part of the interface: see the constants Exit... and `colloid help exit-codes`.
+// Results go to standard output and diagnostics to standard error. An error is one line that starts with "colloid:" and
+// includes the remedy. With -o json, commands print the documents of package ipc/api unchanged. Exit statuses are part
+// of the interface; see `colloid help exit-codes`.
 //
-// # Writing
+// # Writes
 //
-// A write always carries the digest of what this run has read (F55), so it can never replace a value
-// nobody looked at: either it succeeds on what was seen or the cluster answers CONFLICT and the
-// command says how to go on. A file is parsed and checked as a whole before the first write, and a
-// workload that the cluster already holds in the same form is not written at all (F156).
-//
-// One file per command; connection.go finds the daemon, failure.go maps errors to exit statuses,
-// run.go starts the appliance through internal/launcher.
+// Every write is a compare-and-swap against the digest of the values that the command read, so it never overwrites an
+// unseen change. Files are validated completely before the first write, and unchanged workloads are not written.
 package cli

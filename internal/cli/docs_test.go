@@ -9,7 +9,6 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// docs/commands.md is the reference: what is in the program is in there.
 func TestManualHasEveryCommandAndFlag(t *testing.T) {
 	text, err := os.ReadFile("../../docs/commands.md")
 	if err != nil {
@@ -39,7 +38,7 @@ func TestManualHasEveryCommandAndFlag(t *testing.T) {
 	check(rootCommand(a))
 }
 
-// sectionsOf returns the parts of a manual whose heading names a command: alone, or with its arguments.
+// sectionsOf returns the sections of manual whose heading names command.
 func sectionsOf(manual, command string) string {
 	found := ""
 	for _, section := range strings.Split(manual, "\n### ")[1:] {

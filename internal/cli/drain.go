@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// drainInterval is the pause between two looks of `drain`.
+// drainInterval is how often drain polls the status.
 const drainInterval = 500 * time.Millisecond
 
 func drainCommand(a *app) *cobra.Command {
@@ -21,21 +21,22 @@ func drainCommand(a *app) *cobra.Command {
 	command := &cobra.Command{
 		Use:               "drain CELL",
 		ValidArgsFunction: a.completeFirst(cellNames),
-		Short:             "Empty a machine and keep new work away from it",
-		Long: `CELL is an id, a unique beginning of one, or a host name; the command can be given on any machine of the
-cluster. Each copy stops when its successor elsewhere is ready. Waits until the machine is empty; at --timeout it
-says what is left and ends with status 1. The machine gets no new work until "colloid uncordon". When the local daemon
-restarts meanwhile, the command waits for it.
+		Short:             "Move all workloads off a cell and stop scheduling on it",
+		Long: `CELL is a cell ID, a unique ID prefix or a host name. The command can run on any cell. Each instance stops once
+its replacement is ready, and the cell gets no new work until "colloid uncordon". The command waits until the cell
+is empty, even if the local daemon restarts. After --timeout it lists the remaining instances and exits with
+status 1.
 
-A machine with volumes of stateful workloads is refused: what is in them does not go with the copies. --abandon-volumes
-goes on; the files stay on that machine.`,
-		Args: cobra.ExactArgs(1),
+Volume data does not move with replicas, so a cell with volumes requires --abandon-volumes. The files remain on
+that cell.`,
+		Example: "  colloid drain node2 --timeout 10m",
+		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			return a.with(func(s *session) error { return drainCell(command.Context(), a, s, arguments[0], timeout, abandon) })
 		},
 	}
-	command.Flags().DurationVar(&timeout, "timeout", 5*time.Minute, "how long to wait; 0 = not at all")
-	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "drain though volumes of stateful workloads stay behind")
+	command.Flags().DurationVar(&timeout, "timeout", 5*time.Minute, "maximum time to wait (0 returns immediately)")
+	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "drain even if volume data stays behind on the cell")
 	return command
 }
 
@@ -43,7 +44,8 @@ func uncordonCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:               "uncordon CELL",
 		ValidArgsFunction: a.completeFirst(cellNames),
-		Short:             "Let a drained machine have work again",
+		Short:             "Resume scheduling on a drained cell",
+		Example:           "  colloid uncordon node2",
 		Args:              cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, arguments []string) error {
 			return a.with(func(s *session) error {
@@ -51,22 +53,22 @@ func uncordonCommand(a *app) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				a.data("%s takes work again", id)
+				a.data("%s uncordoned", id)
 				return nil
 			})
 		},
 	}
 }
 
-// Wishes of a DRAIN request.
+// Modes of a DRAIN request.
 const (
 	drainNo      = 0
 	drainYes     = 1
-	drainAbandon = 2 // though volumes stay behind
+	drainAbandon = 2 // drain even if volumes stay behind
 )
 
-// setDrained writes the wish and returns the id of the cell that was meant.
-func (s *session) setDrained(name string, wish byte) (string, error) {
+// setDrained sets the drain mode of the named cell and returns its ID.
+func (s *session) setDrained(name string, drainMode byte) (string, error) {
 	status, err := s.status(false)
 	if err != nil {
 		return "", err
@@ -75,25 +77,25 @@ func (s *session) setDrained(name string, wish byte) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if cell.State == "gone" && !cell.Drained { // a wish that is left of its life can be taken back
+	if cell.State == "gone" && !cell.Drained { // a departed cell's drain flag can still be cleared
 		return "", fail(ExitError, "cell %s is gone: it left the cluster or was forgotten", cell.ID)
 	}
 	var id uint64
 	if _, err := fmt.Sscanf(cell.ID, "%016x", &id); err != nil {
-		return "", fail(ExitError, "the daemon sent the cell id %q: %w", printable(cell.ID), err)
+		return "", fail(ExitError, "invalid cell ID %q from the daemon: %w", printable(cell.ID), err)
 	}
-	return cell.ID, s.explain("cell "+cell.ID, s.call(api.CodeDrain, append(binary.BigEndian.AppendUint64(nil, id), wish), nil))
+	return cell.ID, s.explain("cell "+cell.ID, s.call(api.CodeDrain, append(binary.BigEndian.AppendUint64(nil, id), drainMode), nil))
 }
 
 func drainCell(ctx context.Context, a *app, s *session, name string, timeout time.Duration, abandon bool) error {
 	if timeout < 0 {
-		return fail(ExitUsage, "--timeout is %v, expected 0 (not at all) or more", timeout)
+		return fail(ExitUsage, "--timeout is %v, expected 0 (do not wait) or more", timeout)
 	}
-	wish := byte(drainYes)
+	drainMode := byte(drainYes)
 	if abandon {
-		wish = drainAbandon
+		drainMode = drainAbandon
 	}
-	id, err := s.setDrained(name, wish)
+	id, err := s.setDrained(name, drainMode)
 	if err != nil {
 		return err
 	}
@@ -108,10 +110,10 @@ func drainCell(ctx context.Context, a *app, s *session, name string, timeout tim
 	for {
 		status, again, err := statusAgain(ctx, a, s)
 		if err != nil {
-			return fail(ExitUnreachable, "%s takes no new work, and the local daemon is gone, so nobody knows here whether it is "+
-				"empty: %w", id, err)
+			return fail(ExitUnreachable, "%s takes no new work, but cannot check its progress because the local daemon is "+
+				"down: %w", id, err)
 		}
-		if again != s { // the first one is closed by whoever opened it
+		if again != s { // the caller closes the original session
 			defer again.close()
 			s = again
 		}
@@ -127,7 +129,7 @@ func drainCell(ctx context.Context, a *app, s *session, name string, timeout tim
 		select {
 		case <-ctx.Done():
 			if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
-				return fail(ExitError, "%s takes no new work, and nobody waits any more until it is empty: still there %s",
+				return fail(ExitError, "interrupted; %s is still draining, remaining: %s",
 					id, strings.Join(left, ", "))
 			}
 			return fail(ExitError, "%s takes no new work but is not empty after %v: %s", id, timeout, strings.Join(left, ", "))
@@ -136,7 +138,7 @@ func drainCell(ctx context.Context, a *app, s *session, name string, timeout tim
 	}
 }
 
-// statusAgain asks for the status, of a daemon that has restarted over a new connection. It ends with ctx.
+// statusAgain fetches the status, reconnecting to a restarted daemon until ctx is done.
 func statusAgain(ctx context.Context, a *app, s *session) (*api.Status, *session, error) {
 	first := s
 	said := false
@@ -149,7 +151,7 @@ func statusAgain(ctx context.Context, a *app, s *session) (*api.Status, *session
 		if err == nil {
 			if status, err = s.status(false); err == nil {
 				if said {
-					a.talk("colloid: connected to the daemon again")
+					a.talk("colloid: reconnected to the daemon")
 				}
 				return status, s, nil
 			}
@@ -159,7 +161,7 @@ func statusAgain(ctx context.Context, a *app, s *session) (*api.Status, *session
 			s = nil
 		}
 		if !said {
-			a.talk("colloid: the local daemon is gone, waiting for it")
+			a.talk("colloid: lost the connection to the local daemon; reconnecting")
 			said = true
 		}
 		select {
@@ -170,17 +172,17 @@ func statusAgain(ctx context.Context, a *app, s *session) (*api.Status, *session
 	}
 }
 
-// ranPlan reports whether the answering cell has seen the wish.
+// ranPlan reports whether status reflects the drain request.
 func ranPlan(status *api.Status, id string) bool {
 	for _, c := range status.Cells {
 		if c.ID == id {
 			return c.Drained
 		}
 	}
-	return true // it has gone meanwhile
+	return true // the cell has left
 }
 
-// leftOn lists the instances of a cell, with the reason why one stays.
+// leftOn lists the instances still on a cell, with the reason if known.
 func leftOn(status *api.Status, id string) []string {
 	var left []string
 	for _, w := range status.Workloads {
@@ -198,7 +200,7 @@ func leftOn(status *api.Status, id string) []string {
 	return left
 }
 
-// drainedCell takes the key of an operator's wish apart.
+// drainedCell returns the cell ID in a drain key.
 func drainedCell(key string) (cell string, ok bool) {
 	cell, ok = strings.CutPrefix(key, "cell.")
 	if !ok {

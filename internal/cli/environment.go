@@ -10,8 +10,8 @@ import (
 	"colloid.net/workload"
 )
 
-// fetchSources reads the secrets and files of a block into the environment that the daemon seals. No error
-// shows a value (F83).
+// fetchSources reads a block's secrets and files into the environment that the daemon will seal. Errors never include
+// their values.
 func fetchSources(a *app, d *desired, block workload.Block) error {
 	environment := new(workload.Environment)
 	for _, source := range block.Sources {
@@ -35,11 +35,11 @@ func fetchSources(a *app, d *desired, block workload.Block) error {
 		return fmt.Errorf("%s: %s: %w", d.place, d.key, err)
 	}
 	d.environment = plain
-	d.spec.EnvironmentDigest = [32]byte{1} // as long as the real one, which the daemon computes
+	d.spec.EnvironmentDigest = [32]byte{1} // placeholder; the daemon computes the digest
 	return nil
 }
 
-// moveVariables seals the variables of a specification too when it is too long with them.
+// moveVariables moves plain variables into the sealed environment if they make the spec too large.
 func moveVariables(spec *workload.Spec, environment *workload.Environment) {
 	if len(spec.Environment) == 0 || workload.EncodedSize(spec) <= workload.SpecSizeMax {
 		return
@@ -58,7 +58,7 @@ func readSource(a *app, configuration string, source workload.Source) ([]byte, e
 	case workload.FromVariable:
 		value := a.Variable(source.From)
 		if value == "" {
-			return nil, fmt.Errorf("variable %s is not set here, or empty", source.From)
+			return nil, fmt.Errorf("environment variable %s is not set or is empty", source.From)
 		}
 		return []byte(value), nil
 	}
@@ -71,16 +71,16 @@ func readSource(a *app, configuration string, source workload.Source) ([]byte, e
 		return nil, err
 	}
 	if !info.Mode().IsRegular() || info.Size() > workload.EnvironmentSizeMax {
-		return nil, fmt.Errorf("%s is no regular file of at most %d bytes", name, workload.EnvironmentSizeMax)
+		return nil, fmt.Errorf("%s must be a regular file of at most %d bytes", name, workload.EnvironmentSizeMax)
 	}
 	content, err := os.ReadFile(name)
 	if err == nil && source.Path == "" {
-		content = bytes.TrimSuffix(content, []byte("\n")) // editors add it, passwords do not have it
+		content = bytes.TrimSuffix(content, []byte("\n")) // added by editors, not part of the secret
 	}
 	return content, err
 }
 
-// seal has the daemon compute the digest of an environment and, with store, keep it.
+// seal asks the daemon for the environment's digest. If store is set, the daemon also stores the environment.
 func (s *session) seal(d *desired, store bool) error {
 	if d.environment == nil {
 		return nil
@@ -91,7 +91,7 @@ func (s *session) seal(d *desired, store bool) error {
 		return s.explain(d.key, err)
 	}
 	if len(reply) != len(d.spec.EnvironmentDigest) {
-		return fail(ExitError, "%s: the daemon's answer is not understood: are colloid and meshd of one version?", d.key)
+		return fail(ExitError, "%s: cannot decode the daemon's reply: check that colloid and meshd are the same version", d.key)
 	}
 	d.spec.EnvironmentDigest = [32]byte(reply)
 	encoded, err := workload.Encode(d.spec)

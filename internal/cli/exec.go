@@ -24,24 +24,25 @@ func execCommand(a *app) *cobra.Command {
 	command := &cobra.Command{
 		Use:               "exec WORKLOAD/INDEX -- COMMAND [ARGUMENT...]",
 		ValidArgsFunction: a.completeFirst(replicaNames),
-		Short:             "Run a program in a replica",
-		Long: `Runs a program beside a replica, wherever that runs, as its user, in its control group and its namespaces. Ends
-with the exit status of the program, 128+n for signal n, 127 if it could not be started, and 255 if the
-connection was lost. INDEX is the number of the replica in "colloid status"; one of several on one machine is
-WORKLOAD@CELL. The host must allow it and know your key: see "colloid help operator".
+		Short:             "Run a command in a replica",
+		Long: `Runs a command in a replica on any cell, with the replica's user, cgroup and namespaces. Select the replica with
+WORKLOAD/INDEX, as numbered by "colloid status", or with WORKLOAD@CELL. Host policy must allow exec and list your
+key; see "colloid help operator". Use -it for an interactive shell.
 
-With -i your input goes to the program, with -t it has a terminal; a shell wants both: -it. Signals go to the
-program; a second one of INT, TERM, HUP and QUIT ends the connection and with it the program.`,
+Signals are forwarded to the command. A second INT, TERM, HUP or QUIT closes the connection and kills it.
+
+The exit status is the command's, 128+n if signal n killed it, 127 if it could not be started, or 255 if the
+connection was lost.`,
 		Example:     "  colloid exec -it web/0 -- sh",
 		Args:        cobra.MinimumNArgs(2),
 		Annotations: map[string]string{takesWords: "yes"},
 		RunE: func(command *cobra.Command, arguments []string) error {
 			words := arguments[1:]
-			if words[0] == "--" { // options end with the replica, so it is one of the words
+			if words[0] == "--" { // flag parsing stops at the replica, so "--" is still here
 				words = words[1:]
 			}
 			if len(words) == 0 || words[0] == "" {
-				return fail(ExitUsage, "no command was given: write the replica, --, and the command")
+				return fail(ExitUsage, "missing command: use colloid exec REPLICA -- COMMAND")
 			}
 			return runExec(command.Context(), a, arguments[0], &attach.Request{
 				Arguments: words, Terminal: terminal, Input: interactive,
@@ -49,18 +50,18 @@ program; a second one of INT, TERM, HUP and QUIT ends the connection and with it
 		},
 	}
 	command.Flags().SetInterspersed(false)
-	command.Flags().BoolVarP(&interactive, "interactive", "i", false, "pass standard input on")
-	command.Flags().BoolVarP(&terminal, "tty", "t", false, "give the program a terminal")
+	command.Flags().BoolVarP(&interactive, "interactive", "i", false, "forward standard input")
+	command.Flags().BoolVarP(&terminal, "tty", "t", false, "allocate a terminal")
 	return command
 }
 
-// exitLost is the status of exec when it is not known how the program ended.
+// exitLost is the exit status of exec when the command's own status is unknown.
 const exitLost = 255
 
-// exitInterrupted is the status of what a person interrupted, as shells have it.
+// exitInterrupted is the conventional shell exit status after SIGINT.
 const exitInterrupted = 130
 
-// openInside opens a stream of exec or copy to a replica.
+// openInside opens an exec or copy stream to a replica.
 func openInside(a *app, s *session, kind uint8, name string, request *attach.Request) (*multiplexer, *remote, *replica, error) {
 	target, _, err := findReplica(a, s, name)
 	if err != nil {
@@ -98,7 +99,7 @@ func runExec(ctx context.Context, a *app, name string, request *attach.Request) 
 			return err
 		}
 		defer streams.close()
-		s.close() // one connection for each command that stays
+		s.close() // long-running commands hold only one connection
 		x := &execution{app: a, stream: stream, frames: attach.NewWriter(stream), name: target.name(), request: request}
 		if request.Terminal && local != nil && request.Input {
 			x.local = local
@@ -141,19 +142,19 @@ type execution struct {
 	request *attach.Request
 	begin   sync.Once
 
-	allowance *allowance
+	inputWindow *inputWindow
 
-	// For copies, instead of the app's and of what a person types.
+	// The cp command sets these to replace the standard streams.
 	output      io.Writer
 	errors      io.Writer
 	input       func(*attach.Writer) error
-	interrupted atomic.Bool // the copy, by a person
-	cut         atomic.Bool // the connection, from here
+	interrupted atomic.Bool // the operator interrupted a copy
+	cut         atomic.Bool // this side closed the connection
 }
 
 func (x *execution) run(ctx context.Context) error {
-	x.app.endsItself.Store(true)
-	x.allowance = newAllowance()
+	x.app.handlesInterrupt.Store(true)
+	x.inputWindow = newInputWindow()
 	stop := make(chan struct{})
 	defer close(stop)
 	go x.signals(ctx, stop)
@@ -175,28 +176,28 @@ func (x *execution) run(ctx context.Context) error {
 		case err != nil && (ctx.Err() != nil || x.cut.Load()):
 			return fail(exitLost, "%s: interrupted", x.name)
 		case err != nil:
-			return fail(lostOrRefused(err, accepted), "%s: %s", x.name, streamTrouble(err))
+			return fail(lostOrRefused(err, accepted), "%s: %s", x.name, describeStreamError(err))
 		case kind == attach.KindAccepted:
 			accepted = true
 			x.begin.Do(x.started)
 			if limit, ok := attach.ParseLimit(payload); ok {
-				x.allowance.raise(limit)
+				x.inputWindow.raise(limit)
 			}
 		case kind == attach.KindOutput:
 			if err := x.write(payload, x.app.Output); err != nil {
-				return err // x.output's, or remembered
+				return err // from x.output or standard output
 			}
 		case kind == attach.KindErrors:
 			_, _ = cmp.Or(x.errors, x.app.Errors).Write(payload)
 		case kind == attach.KindExit:
 			return x.exited(payload)
 		default:
-			return fail(exitLost, "%s: the host sent something that is not understood: are the cells of one version?", x.name)
+			return fail(exitLost, "%s: cannot decode the host's reply: check that the cells run the same version", x.name)
 		}
 	}
 }
 
-// lostOrRefused is the status for a stream that ended: refused if surely nothing was started, and else lost.
+// lostOrRefused returns the exit status for a failed stream: exitLost, unless the command certainly never started.
 func lostOrRefused(err error, accepted bool) int {
 	var reply *api.ReplyError
 	if !accepted && errors.As(err, &reply) && (reply.Errno == api.ErrorBusy || reply.Errno == api.ErrorPermission ||
@@ -229,7 +230,7 @@ func (x *execution) exited(payload []byte) error {
 	return nil
 }
 
-// started is called when the program runs: from now on the keys are its.
+// started begins forwarding input once the remote command is running.
 func (x *execution) started() {
 	if x.local != nil {
 		if err := x.local.raw(); err != nil {
@@ -256,14 +257,14 @@ func (x *execution) passInput() {
 			last = buffer[n-1]
 		}
 		for rest := buffer[:n]; len(rest) > 0; {
-			size := x.allowance.take(len(rest))
+			size := x.inputWindow.take(len(rest))
 			if x.frames.Write(attach.KindInput, rest[:size]) != nil {
 				return
 			}
 			rest = rest[size:]
 		}
 		if err != nil {
-			if x.request.Terminal && last != '\n' { // behind half a line the host's character for the end only sends the line
+			if x.request.Terminal && last != '\n' { // after a partial line, the host's Ctrl-D only flushes the line
 				_ = x.frames.Write(attach.KindInput, []byte{endOfTransmission})
 			}
 			_ = x.frames.Write(attach.KindInputEnd, nil)
@@ -272,35 +273,34 @@ func (x *execution) passInput() {
 	}
 }
 
-// endOfTransmission is control-D, which a terminal takes for the end of the input at the beginning of a line.
+// endOfTransmission is Ctrl-D, which a terminal treats as end of input at the start of a line.
 const endOfTransmission = 4
 
-// allowance is how much input the host takes without waiting for the program, so that what is behind it in
-// the stream, signals above all, arrives also while the program does not read. Hosts of earlier versions say
-// nothing about it.
-type allowance struct {
+// inputWindow limits input to the amount that the host can buffer, so that signals later in the stream arrive even if
+// the command is not reading. Older hosts advertise no window.
+type inputWindow struct {
 	mutex sync.Mutex
 	more  sync.Cond
 	sent  uint64
 	limit uint64 // 0 = not known
-	free  bool   // the host does not say
+	free  bool   // the host advertises no window
 }
 
-// allowancePatience is how long the host may need to say its limit once attach.InputFirst bytes were sent.
-const allowancePatience = time.Second
+// inputWindowTimeout is how long to wait for the host's window after sending attach.InputFirst bytes.
+const inputWindowTimeout = time.Second
 
-func newAllowance() *allowance {
-	a := &allowance{}
+func newInputWindow() *inputWindow {
+	a := &inputWindow{}
 	a.more.L = &a.mutex
 	return a
 }
 
-// take waits until something may be sent, and returns how much of n.
-func (a *allowance) take(n int) int {
+// take waits for the window to open and returns how many of n bytes may be sent.
+func (a *inputWindow) take(n int) int {
 	a.mutex.Lock()
 	defer a.mutex.Unlock()
 	if a.limit == 0 && a.sent >= attach.InputFirst && !a.free {
-		timer := time.AfterFunc(allowancePatience, func() {
+		timer := time.AfterFunc(inputWindowTimeout, func() {
 			a.mutex.Lock()
 			defer a.mutex.Unlock()
 			a.free = true
@@ -325,29 +325,28 @@ func (a *allowance) take(n int) int {
 	}
 }
 
-// raise takes what the host says.
-func (a *allowance) raise(limit uint64) {
+// raise records the limit advertised by the host.
+func (a *inputWindow) raise(limit uint64) {
 	a.mutex.Lock()
 	defer a.mutex.Unlock()
 	a.limit = max(a.limit, limit)
 	a.more.Broadcast()
 }
 
-// passed are the signals that go to the program: all that somebody could mean for it. Left out are those that
-// cannot be caught, those that this process raises itself (SIGPIPE, SIGURG, SIGCHLD, faults), and what stops
-// and continues jobs, which is about this command.
+// passed returns the signals to forward. It excludes uncatchable signals, job control signals, and those that this
+// process causes itself (SIGPIPE, SIGURG, SIGCHLD and faults).
 func passed() []os.Signal {
 	list := []os.Signal{unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM, unix.SIGUSR1, unix.SIGUSR2, unix.SIGALRM,
 		unix.SIGVTALRM, unix.SIGWINCH, unix.SIGIO, unix.SIGPWR, unix.SIGXCPU, unix.SIGXFSZ}
-	const firstRealTime = 34 // those below belong to C libraries
+	const firstRealTime = 34 // 32 and 33 are reserved by libc
 	for number := firstRealTime; number <= attach.SignalMax; number++ {
 		list = append(list, syscall.Signal(number))
 	}
 	return list
 }
 
-// signals passes on what a person or a script sends to the command; the second of those that ask to end ends
-// the connection, and the program with it. Nothing in here waits for the stream, which may take nothing.
+// signals forwards signals to the remote command. A second termination signal closes the connection, which kills the
+// command. It never blocks on the stream, which may be stalled.
 func (x *execution) signals(ctx context.Context, stop <-chan struct{}) {
 	received := make(chan os.Signal, 16)
 	signal.Notify(received, passed()...)
@@ -362,7 +361,7 @@ func (x *execution) signals(ctx context.Context, stop <-chan struct{}) {
 	send := func(kind attach.Kind, payload []byte) {
 		select {
 		case out <- attachFrame{kind, payload}:
-		default: // the stream takes nothing for long: it is no loss beside the first sixteen
+		default: // the stream is stalled and the queue is full: drop the signal
 		}
 	}
 	interrupts := 0
@@ -379,11 +378,11 @@ func (x *execution) signals(ctx context.Context, stop <-chan struct{}) {
 				if columns, rows, err := term.GetSize(x.local.fd); err == nil {
 					send(attach.KindResize, attach.AppendSize(nil, uint16(rows), uint16(columns)))
 				}
-			case x.output != nil || x.input != nil: // a copy hears of it by the end of its input
+			case x.output != nil || x.input != nil: // a copy is cancelled by closing its input
 				if ends {
 					x.interrupted.Store(true)
 					x.abandon()
-					x.endAnyway(stop, exitInterrupted)
+					x.forceExit(stop, exitInterrupted)
 					return
 				}
 			default:
@@ -392,7 +391,7 @@ func (x *execution) signals(ctx context.Context, stop <-chan struct{}) {
 				}
 				if interrupts > 1 && ends || ctx.Err() != nil && number == unix.SIGHUP {
 					x.abandon()
-					x.endAnyway(stop, exitLost)
+					x.forceExit(stop, exitLost)
 					return
 				}
 				send(attach.KindSignal, []byte{byte(number)})
@@ -406,9 +405,9 @@ type attachFrame struct {
 	payload []byte
 }
 
-// endAnyway ends this command if it does not end by itself after abandon: whoever reads its output may not
-// do so any more, and a signal that was caught would then be of no use.
-func (x *execution) endAnyway(stop <-chan struct{}, status int) {
+// forceExit exits the process if the command does not return after abandon. It may be blocked writing to a pipe that is
+// no longer read.
+func (x *execution) forceExit(stop <-chan struct{}, status int) {
 	select {
 	case <-stop:
 	case <-time.After(abandonGrace):
@@ -419,10 +418,10 @@ func (x *execution) endAnyway(stop <-chan struct{}, status int) {
 	}
 }
 
-// abandonGrace is what a copy may need to remove what is not complete.
+// abandonGrace gives a copy time to remove incomplete files.
 const abandonGrace = 2 * time.Second
 
-// abandon ends the connection, also while somebody waits to write to it; the cell then ends the stream.
+// abandon closes the connection, even during a blocked write. The cell then closes the stream.
 func (x *execution) abandon() {
 	x.cut.Store(true)
 	_ = x.stream.of.connection.Close()

@@ -19,10 +19,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Input goes as far as the host says. Before it has said anything it is little, and of a host that never
-// does, all.
-func TestInputKeepsToWhatTheHostTakes(t *testing.T) {
-	a := newAllowance()
+// Input is limited to a small initial window, then to the host's window. It is unlimited if the host advertises none.
+func TestInputRespectsHostWindow(t *testing.T) {
+	a := newInputWindow()
 	if n := a.take(attach.InputFirst + 1000); n != attach.InputFirst {
 		t.Fatalf("%d bytes at first", n)
 	}
@@ -41,21 +40,20 @@ func TestInputKeepsToWhatTheHostTakes(t *testing.T) {
 	select {
 	case n := <-taken:
 		t.Fatalf("%d bytes beyond the limit", n)
-	case <-time.After(allowancePatience + 200*time.Millisecond): // that a host of an earlier version says nothing is another thing
+	case <-time.After(inputWindowTimeout + 200*time.Millisecond): // the timeout applies only to hosts that never advertise a window
 	}
 	a.raise(1 << 20)
 	if n := <-taken; n != 5000 {
 		t.Fatalf("%d bytes", n)
 	}
-	a = newAllowance()
+	a = newInputWindow()
 	a.take(attach.InputFirst)
 	if n := a.take(5000); n != 5000 {
 		t.Fatalf("%d bytes to a host that says nothing", n)
 	}
 }
 
-// Nothing that ends, stops or faults this command is passed on, and everything that people send programs is.
-func TestSignalsThatArePassedOn(t *testing.T) {
+func TestForwardedSignals(t *testing.T) {
 	list := passed()
 	for _, signal := range []os.Signal{unix.SIGINT, unix.SIGTERM, unix.SIGHUP, unix.SIGQUIT, unix.SIGUSR1, unix.SIGUSR2, unix.SIGWINCH,
 		unix.SIGALRM, syscall.Signal(34), syscall.Signal(attach.SignalMax)} {
@@ -71,7 +69,7 @@ func TestSignalsThatArePassedOn(t *testing.T) {
 	}
 }
 
-// What was refused before it began is a refusal, and the rest is lost.
+// A rejected request and a lost connection have different exit statuses.
 func TestRefusedIsNotLost(t *testing.T) {
 	busy := &api.ReplyError{Errno: api.ErrorBusy, Text: "32 clients"}
 	for _, c := range []struct {
@@ -88,8 +86,7 @@ func TestRefusedIsNotLost(t *testing.T) {
 	}
 }
 
-// Names that people and other machines chose say nothing to a terminal, whatever prints them.
-func TestNamesDoNotSpeakToTheTerminal(t *testing.T) {
+func TestNamesAreSanitized(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
 	d.status = sampleStatus(d)
@@ -119,8 +116,7 @@ func TestNamesDoNotSpeakToTheTerminal(t *testing.T) {
 	}
 }
 
-// An error names what the operator named, once.
-func TestErrorsOfCopiesNameThingsOnce(t *testing.T) {
+func TestCopyErrorsMentionPathOnce(t *testing.T) {
 	for text, want := range map[string]string{
 		"write rnd: no space left on device": "no space left on device", "create rnd: x": "x", "rnd: permission denied": "permission denied",
 		"write d/rnd: no space left on device": "write d/rnd: no space left on device", "the archive is broken": "the archive is broken",
@@ -131,8 +127,7 @@ func TestErrorsOfCopiesNameThingsOnce(t *testing.T) {
 	}
 }
 
-// What is named must be something that can be copied.
-func TestCopyRefusesWhatCannotBeCopied(t *testing.T) {
+func TestCopyRejectsSpecialFiles(t *testing.T) {
 	d := newFake(t)
 	directory := t.TempDir()
 	if err := unix.Mkfifo(directory+"/pipe", 0o600); err != nil {
@@ -149,7 +144,7 @@ func TestCopyRefusesWhatCannotBeCopied(t *testing.T) {
 	}
 }
 
-// What the copy's own descriptors lead to is written to where others write to it as well, and never replaced.
+// A file behind /dev/stdout may have other writers, so it must be written to, not replaced.
 func TestCopyIntoOwnDescriptors(t *testing.T) {
 	path := t.TempDir() + "/log"
 	file, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR|os.O_APPEND, 0o600)
@@ -185,8 +180,8 @@ func TestCopyIntoOwnDescriptors(t *testing.T) {
 	}
 }
 
-// A daemon that refuses a connection has said why, also where that is noticed by a write that fails.
-func TestRefusedConnectionsSayWhy(t *testing.T) {
+// The daemon's reason is reported even if a failed write detects the rejection first.
+func TestRejectedConnectionReportsReason(t *testing.T) {
 	path := t.TempDir() + "/s"
 	listener, err := net.Listen("unix", path)
 	if err != nil {
@@ -214,7 +209,7 @@ func TestRefusedConnectionsSayWhy(t *testing.T) {
 		t.Errorf("exit %d, %q", exit, text.String())
 	}
 
-	// A write that fails before that was read.
+	// The write fails before the reason is read.
 	late := &multiplexer{over: make(chan struct{})}
 	go func() {
 		time.Sleep(50 * time.Millisecond)
@@ -226,8 +221,7 @@ func TestRefusedConnectionsSayWhy(t *testing.T) {
 	}
 }
 
-// A terminal takes control-D for the end only at the beginning of a line: behind half a line it takes two,
-// of which the host sends one.
+// After a partial line a terminal needs two Ctrl-Ds to signal EOF. The host sends only one.
 func TestTheEndOfInputReachesATerminal(t *testing.T) {
 	for input, want := range map[string]string{"half": "half\x04", "line\n": "line\n", "": ""} {
 		for _, terminal := range []bool{true, false} {
@@ -235,7 +229,7 @@ func TestTheEndOfInputReachesATerminal(t *testing.T) {
 			go func() {
 				defer server.Close()
 				x := &execution{
-					app: &app{Environment: Environment{Input: strings.NewReader(input)}}, allowance: newAllowance(),
+					app: &app{Environment: Environment{Input: strings.NewReader(input)}}, inputWindow: newInputWindow(),
 					request: &attach.Request{Terminal: terminal}, frames: attach.NewWriter(server),
 				}
 				x.passInput()
@@ -255,8 +249,7 @@ func TestTheEndOfInputReachesATerminal(t *testing.T) {
 	}
 }
 
-// A name with a slash in the end means a directory, so no file takes it.
-func TestCopyMakesNoFileOfADirectorysName(t *testing.T) {
+func TestCopyTrailingSlashRequiresDirectory(t *testing.T) {
 	d := newFake(t)
 	directory := t.TempDir()
 	r := d.run("", "cp", "web/0:x", directory+"/absent/")
@@ -265,13 +258,13 @@ func TestCopyMakesNoFileOfADirectorysName(t *testing.T) {
 	}
 }
 
-// What is no file is not recommended to be made one's own.
+// The error must not suggest chmod for a device or directory.
 func TestOperatorKeyIsAFile(t *testing.T) {
 	for _, path := range []string{"/dev/null", t.TempDir()} {
 		a := &app{Environment: Environment{Variable: func(name string) string {
 			return map[string]string{environmentOperatorKey: path}[name]
 		}}}
-		if _, err := operatorKey(a); err == nil || !strings.Contains(err.Error(), "is no file") ||
+		if _, err := operatorKey(a); err == nil || !strings.Contains(err.Error(), "not a regular file") ||
 			strings.Contains(err.Error(), "chmod") {
 			t.Errorf("%s: %v", path, err)
 		}

@@ -10,10 +10,10 @@ import (
 func explainCommand(a *app) *cobra.Command {
 	var format outputFormat
 	command := &cobra.Command{
-		Use:   "explain KEY",
-		Short: "Say why a workload runs where it runs",
-		Long: `Prints the ranking of the cells for a workload, best first, and for each cell whether it was chosen
-or why it was passed over.`,
+		Use:               "explain KEY",
+		Short:             "Explain the placement of a workload",
+		Long:              `Ranks the cells for a workload, best first, and shows why each was chosen or skipped.`,
+		Example:           "  colloid explain web",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.completeKeys,
 		RunE: func(_ *cobra.Command, arguments []string) error {
@@ -47,7 +47,7 @@ func explainWorkload(a *app, s *session, name string, format outputFormat) error
 	return t.flush()
 }
 
-// reason appends a reason if there is one.
+// reason formats text as a suffix, or returns "" if it is empty.
 func reason(text string) string {
 	if text == "" {
 		return ""

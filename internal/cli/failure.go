@@ -13,30 +13,27 @@ import (
 const (
 	ExitOK          = 0
 	ExitError       = 1 // the command failed; also if there is no such cell, workload, version or key
-	ExitUsage       = 2 // wrong arguments, an invalid file; also how Go ends a program that panics
-	ExitNeedsHuman  = 3 // `status` shows something that waits for a person
-	ExitUnreachable = 4 // no daemon answers on the socket
+	ExitUsage       = 2 // invalid arguments or file; also Go's status after a panic
+	ExitNeedsHuman  = 3 // the cluster needs an operator's attention
+	ExitUnreachable = 4 // the daemon is unreachable
 	ExitConflict    = 5 // the key holds concurrent values, or changed since it was read
-	// ExitConfiguration: the cell cannot run as it is configured, or its directory is unusable; trying again
-	// cannot help. No panic ends a program with it.
+	// ExitConfiguration means that the cell's configuration or state directory is unusable, so a restart will not help.
 	ExitConfiguration = launch.ExitMisconfigured
 )
 
 const exitCodesHelp = `Exit statuses of every command:
 
-  0  success
-  1  the command failed; the message says why and what to do. Also: there is no cell, workload,
-     key or version of the given name
-  2  wrong arguments, or an invalid file (nothing was written)
-  3  status, rollout status: something waits for a person (a conflict, a failed update, a critical alarm)
-  4  no daemon answers on the socket
-  5  the key holds concurrent values, or changed since it was read
-  130 interrupted by control-C or SIGTERM before it was done
-  78 the cell cannot run as it is configured, or its state directory cannot be used; trying again
-     does not help: an init system should not restart
+    0  success
+    1  the command failed, or the cell, workload, key or version was not found
+    2  invalid arguments or an invalid file (nothing was written)
+    3  status, rollout status: a conflict, failed rollout or critical alarm needs attention
+    4  the daemon is unreachable
+    5  the key has concurrent values, or changed since it was read
+   78  the cell's configuration or state directory is unusable; an init system should not restart it
+  130  interrupted by Ctrl-C or SIGTERM
 `
 
-// failure is an error with an exit status. Lines are printed one by one, each as a message.
+// failure is an error with an exit status. Each line is printed as a separate message.
 type failure struct {
 	exit  int
 	lines []string
@@ -46,23 +43,23 @@ type failure struct {
 func (f *failure) Error() string { return strings.Join(f.lines, "\n") }
 func (f *failure) Unwrap() error { return f.cause }
 
-// fail makes a failure of one line.
+// fail returns a one-line failure.
 func fail(exit int, format string, arguments ...any) error {
 	err := fmt.Errorf(format, arguments...)
 	return &failure{exit: exit, lines: []string{printable(err.Error())}, cause: err}
 }
 
-// silent ends the command with a status without saying anything more.
+// silent returns a failure that sets the exit status and prints nothing.
 func silent(exit int) error { return &failure{exit: exit} }
 
-// report prints an error and returns the exit status that it means.
+// report prints err and returns the corresponding exit status.
 func report(w io.Writer, err error) int {
 	if err == nil {
 		return ExitOK
 	}
 	var f *failure
 	if !errors.As(err, &f) {
-		// What is not a failure comes from cobra or pflag: wrong arguments.
+		// Other errors are usage errors from cobra or pflag.
 		f = &failure{exit: ExitUsage, lines: []string{err.Error() + "; see colloid help"}}
 	}
 	for _, line := range f.lines {

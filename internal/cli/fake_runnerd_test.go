@@ -16,16 +16,16 @@ import (
 	"colloid.net/ipc/packet"
 )
 
-// fakeRunnerd answers operators on a real socket. What a tag means can be changed between two commands.
+// fakeRunnerd serves the operator protocol on a real socket. Tests can move a tag between commands.
 type fakeRunnerd struct {
 	t             *testing.T
 	mutex         sync.Mutex
-	generation    string   // part of what digests depend on
-	architectures []string // that every image exists for
-	refuse        string   // error of every answer, "" = none
-	usage         bool     // what refuse is
-	some          bool     // refuse comes behind an image
-	references    []string // of all images, nil = what was asked for
+	generation    string   // changing it changes all digests
+	architectures []string // offered by every image
+	refuse        string   // if set, every request fails with this error
+	usage         bool     // refuse is a usage error
+	some          bool     // send one image before the error
+	references    []string // names of every image; nil echoes the request
 	loaded        string   // content of the last file
 	requests      []string
 }
@@ -50,14 +50,14 @@ func newFakeRunnerd(t *testing.T, directory string) *fakeRunnerd {
 	return d
 }
 
-// locked looks at its fields, or changes them, while it answers nobody.
+// locked runs f while holding the fake's lock.
 func (d *fakeRunnerd) locked(f func()) {
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
 	f()
 }
 
-// asked is how many requests have come.
+// asked returns the number of requests received.
 func (d *fakeRunnerd) asked() (count int) {
 	d.locked(func() { count = len(d.requests) })
 	return count
@@ -116,8 +116,7 @@ func (d *fakeRunnerd) serve(socket net.Conn) {
 	send(operator.Reply{Done: true})
 }
 
-// TestImagesAreShownWithAllTheirNames holds it for what is printed, and that errors name the file and say
-// with their status whether another try can help.
+// It also checks that errors include the file name and that the exit status distinguishes transient errors.
 // Covers: F84.
 func TestImagesAreShownWithAllTheirNames(t *testing.T) {
 	d := newFake(t)
@@ -148,7 +147,7 @@ func TestImagesAreShownWithAllTheirNames(t *testing.T) {
 	d.run(web2, "apply", "-f", "-").expectError(t, ExitUsage, "no reference", "nothing was written")
 }
 
-// TestApplyPinsATag holds that a tag is resolved once, at apply, and that a tag that moved is an update.
+// A tag is resolved at apply time, and a moved tag counts as an update.
 // Covers: F84.
 func TestApplyPinsATag(t *testing.T) {
 	d := newFake(t)
@@ -185,10 +184,9 @@ func TestATagThatCannotBeResolvedWritesNothing(t *testing.T) {
 	if err := os.Remove(filepath.Join(filepath.Dir(d.path), operator.SocketName)); err != nil {
 		t.Fatal(err)
 	}
-	d.run(web2, "apply", "-f", "-").expectError(t, ExitError, "no runnerd runs here", "@sha256:")
+	d.run(web2, "apply", "-f", "-").expectError(t, ExitError, "runnerd is not running", "@sha256:")
 }
 
-// TestApplyRecordsTheOnlyArchitecture holds that an image for one architecture goes to cells of that.
 // Covers: F77.
 func TestApplyRecordsTheOnlyArchitecture(t *testing.T) {
 	d := newFake(t)
@@ -198,7 +196,7 @@ func TestApplyRecordsTheOnlyArchitecture(t *testing.T) {
 		t.Errorf("arch %q", held.Architecture)
 	}
 	d.run("spread web {\n image a.org/b\n arch amd64\n}\n", "apply", "-f", "-").
-		expectError(t, ExitError, `exists for ["arm64" "s390x"]`, "arch amd64")
+		expectError(t, ExitError, `available for ["arm64" "s390x"]`, "arch amd64")
 	d.runnerd.locked(func() { d.runnerd.architectures = []string{"riscv64"} })
 	d.run(web2, "apply", "-f", "-").expectError(t, ExitError, "riscv64", "amd64 or arm64")
 }
@@ -228,7 +226,7 @@ func TestImageCommands(t *testing.T) {
 	if r = d.run("", "image", "prune"); !strings.Contains(r.output, "removed example.org/web:1") {
 		t.Errorf("%+v", r)
 	}
-	d.run("", "image", "load", filepath.Dir(file)).expectError(t, ExitUsage, "no regular file")
+	d.run("", "image", "load", filepath.Dir(file)).expectError(t, ExitUsage, "regular file")
 	d.runnerd.locked(func() { d.runnerd.refuse = "bad\x1b[2J" })
 	r = d.run("", "image", "pull", "x")
 	r.expectError(t, ExitError, "bad?[2J")

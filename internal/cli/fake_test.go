@@ -21,10 +21,9 @@ import (
 	"colloid.net/workload"
 )
 
-// fakeDaemon answers on a real Unix socket with a store that knows dots and expectations, which is
-// what the command line's promises are about.
+// fakeDaemon serves the API on a real Unix socket, backed by a store with dots and compare-and-swap.
 type fakeDaemon struct {
-	left     []api.LeftInstance // of a leave
+	left     []api.LeftInstance // returned by LEAVE
 	listener net.Listener
 	dying    bool // see restart
 	drained  bool // a drain was asked for
@@ -34,12 +33,12 @@ type fakeDaemon struct {
 	mutex    sync.Mutex
 	keys     map[string][]api.EntryValue
 	sequence uint64
-	writes   int      // SET, DELETE and RESOLVE that were carried out
+	writes   int      // successful SET, DELETE and RESOLVE requests
 	requests []string // code and payload of everything but GET, LIST and HELLO
 	status   api.Status
 	refuse   map[api.Code]refusal
 	sealed   []string // environments that were stored
-	// beforeWrite runs once before the next write is judged: what another operator does meanwhile.
+	// beforeWrite runs once before the next write, to simulate a concurrent operator.
 	beforeWrite func()
 }
 
@@ -77,7 +76,7 @@ func (d *fakeDaemon) accept(listener net.Listener) {
 	}()
 }
 
-// restart ends all connections after the next request of status, and answers again a moment later.
+// restart closes all connections after the next status request and resumes serving shortly afterwards.
 func (d *fakeDaemon) restart() {
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
@@ -195,7 +194,7 @@ func (d *fakeDaemon) list(prefix string) []string {
 		}
 	}
 	slices.Sort(keys)
-	slices.Reverse(keys) // the order of key hashes looks random to an operator
+	slices.Reverse(keys) // the real daemon does not sort keys
 	return keys
 }
 
@@ -270,7 +269,7 @@ func (d *fakeDaemon) held(key string) *workload.Spec {
 	return spec
 }
 
-// result of one run of the command line.
+// result is the outcome of one CLI invocation.
 type result struct {
 	exit           int
 	output, errors string
@@ -296,7 +295,7 @@ func (r result) expect(t *testing.T, exit int, output string) {
 	}
 }
 
-// expectError demands an exit status and words on standard error, each line in the house's form.
+// expectError checks the exit status, and that standard error is well-formed and contains words.
 func (r result) expectError(t *testing.T, exit int, words ...string) {
 	t.Helper()
 	if r.exit != exit {

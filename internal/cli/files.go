@@ -31,14 +31,14 @@ func registerVariables(command *cobra.Command, variables *[]string) {
 	command.Flags().StringArrayVar(variables, "set", nil, "NAME=VALUE for ${NAME} in the file; may be repeated")
 }
 
-// desired is one workload as a file wants it.
+// desired is a workload as defined in a file.
 type desired struct {
 	key     string
 	spec    *workload.Spec
 	encoded []byte
 	place   string // file:line
-	note    string // for people, once everything is valid
-	// environment holds secrets and files, plain, until the daemon has sealed them (F83).
+	note    string // printed once all files are valid
+	// environment holds plaintext secrets and files until the daemon seals them.
 	environment []byte
 }
 
@@ -53,7 +53,7 @@ func loadFiles(a *app, flags fileFlags) ([]desired, error) {
 		return nil, err
 	}
 	if len(all) == 0 {
-		a.talk("%s: no workloads in it", strings.Join(flags.files, ", "))
+		a.talk("%s: no workloads defined", strings.Join(flags.files, ", "))
 	}
 	for _, d := range all {
 		if d.note != "" {
@@ -63,7 +63,7 @@ func loadFiles(a *app, flags fileFlags) ([]desired, error) {
 	return all, nil
 }
 
-// named is the preparation of a block of which only the key counts.
+// named prepares a block for commands that need only its key.
 func named(block workload.Block) (desired, error) {
 	return desired{key: block.Key(), place: placeOf(block)}, nil
 }
@@ -72,14 +72,14 @@ func placeOf(block workload.Block) string { return fmt.Sprintf("%s:%d", block.Fi
 
 func loadKeys(a *app, flags fileFlags, prepare func(workload.Block) (desired, error)) ([]desired, error) {
 	if len(flags.files) == 0 {
-		return nil, fail(ExitUsage, "name a configuration file with -f FILE, or -f - for standard input")
+		return nil, fail(ExitUsage, "specify a configuration file with -f FILE, or -f - for standard input")
 	}
 	variables, err := parseVariables(flags.variables)
 	if err != nil {
 		return nil, err
 	}
 	var all []desired
-	var complaints []string
+	var problems []string
 	places, used := map[string]string{}, map[string]bool{}
 	options := workload.ParseOptions{Variables: variables, Used: func(name string) { used[name] = true }}
 	for _, name := range flags.files {
@@ -89,41 +89,40 @@ func loadKeys(a *app, flags fileFlags, prepare func(workload.Block) (desired, er
 		}
 		blocks, err := workload.Parse(printable(name), text, options)
 		if err != nil {
-			complaints = append(complaints, err.Error())
+			problems = append(problems, err.Error())
 			continue
 		}
 		for _, block := range blocks {
 			d, err := prepare(block)
 			if err == nil && places[d.key] != "" {
-				err = fmt.Errorf("%s: %s is already in %s", d.place, d.key, places[d.key])
+				err = fmt.Errorf("%s: %s is already defined at %s", d.place, d.key, places[d.key])
 			}
 			if err != nil {
-				complaints = append(complaints, err.Error())
+				problems = append(problems, err.Error())
 				continue
 			}
 			places[d.key] = d.place
 			all = append(all, d)
 		}
 	}
-	if len(complaints) == 0 { // else not all of the files was read
-		complaints = unusedVariables(variables, used, flags.files)
+	if len(problems) == 0 { // after an error, some uses may have been missed
+		problems = unusedVariables(variables, used, flags.files)
 	}
-	if len(complaints) > 0 {
-		return nil, &failure{exit: ExitUsage, lines: append(complaints, "nothing was written")}
+	if len(problems) > 0 {
+		return nil, &failure{exit: ExitUsage, lines: append(problems, "nothing was written")}
 	}
 	return all, nil
 }
 
-// unusedVariables complains about what --set gave for nothing: most often the name is misspelt, here or in
-// the file.
-func unusedVariables(variables map[string]string, used map[string]bool, files []string) (complaints []string) {
+// unusedVariables returns an error message for each --set variable that no file uses, which is usually a typo.
+func unusedVariables(variables map[string]string, used map[string]bool, files []string) (problems []string) {
 	for _, name := range slices.Sorted(maps.Keys(variables)) {
 		if !used[name] {
-			complaints = append(complaints, fmt.Sprintf("--set %s: ${%s} is nowhere in %s: leave it out, or correct the name",
+			problems = append(problems, fmt.Sprintf("--set %s: ${%s} is not used in %s: remove the flag or correct the name",
 				printable(name), printable(name), printable(strings.Join(files, ", "))))
 		}
 	}
-	return complaints
+	return problems
 }
 
 func prepareBlock(a *app, block workload.Block) (desired, error) {
@@ -145,14 +144,13 @@ func prepareBlock(a *app, block workload.Block) (desired, error) {
 	return d, nil
 }
 
-// fillDigest pins a process workload without a digest to the file that is here, so that every cell
-// runs the same binary or says that it has another one. A file that is not on this machine is left
-// to the cells that have it.
+// fillDigest pins a process workload that has no digest to the local binary, so that every cell runs the same binary or
+// reports a mismatch. If the binary does not exist locally, the workload stays unpinned.
 func fillDigest(a *app, d *desired) error {
 	if d.spec.Runtime != workload.RuntimeProcess || d.spec.ImageDigest != [32]byte{} {
 		return nil
 	}
-	digest, known := a.digests[d.spec.Image] // a thousand blocks may name one program
+	digest, known := a.digests[d.spec.Image] // many blocks may use one binary
 	if !known {
 		var err error
 		digest, err = digestOf(d.spec.Image)
@@ -168,13 +166,13 @@ func fillDigest(a *app, d *desired) error {
 		a.digests[d.spec.Image] = digest
 	}
 	d.spec.ImageDigest = digest
-	d.note = fmt.Sprintf("%s: pinned to the file here, sha256 %x", d.key, d.spec.ImageDigest)
+	d.note = fmt.Sprintf("%s: pinned to the local binary, sha256 %x", d.key, d.spec.ImageDigest)
 	return nil
 }
 
-// digestOf hashes a program of this machine.
+// digestOf hashes a local binary.
 func digestOf(path string) (digest [sha256.Size]byte, err error) {
-	// Not blocking: what has the name may be a pipe or a device, which has no end to hash up to.
+	// O_NONBLOCK avoids hanging if the path is a pipe or a device.
 	file, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
 		return digest, fmt.Errorf("its file cannot be read: %w", err)
@@ -185,7 +183,7 @@ func digestOf(path string) (digest [sha256.Size]byte, err error) {
 		return digest, fmt.Errorf("its file cannot be read: %w", err)
 	}
 	if !info.Mode().IsRegular() || info.Size() == 0 {
-		return digest, fmt.Errorf("%s is no program (mode %v, %d bytes): name an executable file",
+		return digest, fmt.Errorf("%s is not an executable file (mode %v, %d bytes)",
 			path, info.Mode(), info.Size())
 	}
 	hash := sha256.New()
@@ -201,7 +199,7 @@ func parseVariables(settings []string) (map[string]string, error) {
 	for _, setting := range settings {
 		name, value, ok := strings.Cut(setting, "=")
 		if _, twice := variables[name]; !ok || name == "" || twice {
-			return nil, fail(ExitUsage, "--set %q: write NAME=VALUE, each name once", setting)
+			return nil, fail(ExitUsage, "--set %q: expected NAME=VALUE with a unique name", setting)
 		}
 		variables[name] = value
 	}

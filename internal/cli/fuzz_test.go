@@ -10,13 +10,12 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// oneLine is what an operator can be shown.
+// oneLine reports whether err is a single printable line.
 func oneLine(err error) bool {
 	return err != nil && err.Error() != "" && strings.IndexFunc(err.Error(), func(r rune) bool { return r < ' ' }) < 0
 }
 
-// FuzzWords holds the words of command lines: what is understood is a thing that can be named again the same
-// way, and what is not is refused in one line.
+// FuzzWords checks that command-line arguments either round-trip or fail with a one-line error.
 func FuzzWords(f *testing.F) {
 	for _, text := range []string{"host", "host:1#k", "[::1]:1", "#", ":", "10m", "2026-01-02T15:04:05Z", "web/2", "web@a", "web/02",
 		"192.0.2.1", ":9", "a=b", "\n", "-1h", "[", "host:", "[::1", "::1%\n"} {
@@ -53,7 +52,7 @@ func FuzzWords(f *testing.F) {
 	})
 }
 
-// FuzzReadBounded: all of an input or an error that names it, never a part.
+// FuzzReadBounded checks that input is never silently truncated.
 func FuzzReadBounded(f *testing.F) {
 	f.Add([]byte("spread web { }"))
 	f.Add([]byte{})
@@ -65,8 +64,7 @@ func FuzzReadBounded(f *testing.F) {
 	})
 }
 
-// FuzzUnderstand holds the documents of the daemon: understood, they can be written and read again, and else
-// one line says what to compare.
+// FuzzUnderstand checks that daemon replies either round-trip or fail with a one-line error.
 func FuzzUnderstand(f *testing.F) {
 	f.Add([]byte(`{"cells":[{"id":"00000000000000aa"}],"workloads":[{"key":"spread.web"}]}`))
 	f.Add([]byte(`{"cells":5}`))
@@ -74,7 +72,7 @@ func FuzzUnderstand(f *testing.F) {
 	f.Fuzz(func(t *testing.T, reply []byte) {
 		var status api.Status
 		if err := understand(reply, &status); err != nil {
-			if !oneLine(err) || !strings.Contains(err.Error(), "of one version") {
+			if !oneLine(err) || !strings.Contains(err.Error(), "the same version") {
 				t.Fatalf("%q", err)
 			}
 			return

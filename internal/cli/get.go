@@ -9,16 +9,17 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// specSizeMax is shown beside the size of a specification (F82).
+// specSizeMax is the limit shown next to the size of a spec.
 const specSizeMax = workload.SpecSizeMax
 
 func getCommand(a *app) *cobra.Command {
 	var format outputFormat
 	command := &cobra.Command{
 		Use:   "get KEY",
-		Short: "Print what the cluster holds under a key",
-		Long: `Prints a workload as configuration text, any other key as text or hexadecimal digits. A key with
-concurrent values prints all of them and ends with status 5.`,
+		Short: "Print a workload or the value of another key",
+		Long: `Prints a workload as configuration text, and any other key as text or hexadecimal. If the key is in conflict,
+prints all its values and exits with status 5.`,
+		Example:           "  colloid get web",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.completeKeys,
 		RunE: func(_ *cobra.Command, arguments []string) error {
@@ -55,15 +56,15 @@ func printKey(a *app, s *session, name string, format outputFormat) error {
 	return nil
 }
 
-// renderEntries shows one value as it is and several as comments, so that the text of a conflict is
-// never applied by accident.
+// renderEntries formats a key's values. Conflicting values are commented out so that they cannot be applied by
+// accident.
 func renderEntries(entries *api.Entries) string {
 	var b strings.Builder
 	several := inConflict(entries)
 	for _, v := range entries.Entries {
 		text, err := formatValue(entries.Key, v)
 		if err != nil {
-			fmt.Fprintf(&b, "# %s: %d bytes that are no valid specification\n", entries.Key, len(v.Value))
+			fmt.Fprintf(&b, "# %s: invalid specification (%d bytes)\n", entries.Key, len(v.Value))
 			continue
 		}
 		fmt.Fprintf(&b, "# %s: %d of %d bytes, written by cell %s\n", entries.Key, len(v.Value), specSizeMax, v.Actor)
@@ -82,9 +83,10 @@ func exportCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:   "export",
 		Short: "Print all workloads as configuration text",
-		Long: `Prints every workload in the order of its key, ready for "colloid apply -f -". Workloads in conflict
-are printed as comments with all their values, and the command ends with status 5.`,
-		Args: cobra.NoArgs,
+		Long: `Prints all workloads, sorted by key, in the format that "colloid apply -f -" reads. Conflicting values are
+printed as comments, and the command then exits with status 5.`,
+		Example: "  colloid export > backup.colloid",
+		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return a.with(func(s *session) error { return exportAll(a, s) })
 		},
@@ -119,7 +121,7 @@ func exportAll(a *app, s *session) error {
 	return nil
 }
 
-// completeKeys offers the workloads' keys to the shell.
+// completeKeys provides shell completion for workload keys.
 func (a *app) completeKeys(_ *cobra.Command, _ []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
 	var found []cobra.Completion
 	err := a.with(func(s *session) error {

@@ -10,19 +10,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The launcher prepares the socket's group and the daemon checks it: both must mean the same one (F135).
+// The launcher sets the socket's group and the daemon checks it, so they must agree on its name.
 // Covers: F135.
-func TestOneNameForTheReadingGroup(t *testing.T) {
+func TestReadGroupNameIsConsistent(t *testing.T) {
 	if launcher.SocketGroup != api.GroupRead {
 		t.Errorf("launcher %q, socket %q", launcher.SocketGroup, api.GroupRead)
 	}
 }
 
-// A socket that the caller may not use is no daemon that does not answer: the groups are named (F135).
 // Covers: F135.
-func TestAForbiddenSocketNamesTheGroups(t *testing.T) {
+func TestPermissionErrorListsGroups(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root, to become somebody else")
+		t.Skip("needs root to switch users")
 	}
 	d := newFake(t)
 	if err := os.Chmod(d.path, 0o600); err != nil {
@@ -30,7 +29,7 @@ func TestAForbiddenSocketNamesTheGroups(t *testing.T) {
 	}
 	done := make(chan result)
 	go func() {
-		runtime.LockOSThread() // and never unlocked: the thread ends with the goroutine
+		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 		const nobody = 65534
 		if _, _, errno := unix.RawSyscall(unix.SYS_SETRESUID, nobody, nobody, nobody); errno != 0 {
 			done <- result{errors: errno.Error()}

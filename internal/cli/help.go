@@ -7,27 +7,27 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// annotationDaemon marks the flags of the cell that a command starts. Help lists them by themselves.
+// annotationDaemon marks flags that configure the daemon. Help lists them in a separate section.
 const annotationDaemon = "colloid_daemon"
 
-// markDaemonFlags marks all flags that are there by now.
+// markDaemonFlags marks all flags defined so far as daemon flags.
 func markDaemonFlags(flags *pflag.FlagSet) {
 	flags.VisitAll(func(f *pflag.Flag) { _ = flags.SetAnnotation(f.Name, annotationDaemon, []string{"true"}) })
 }
 
-// flagsOfHelp is the place of the flags in the library's usage text.
+// flagsOfHelp is the flags section of cobra's usage template.
 const flagsOfHelp = "Flags:\n{{.LocalFlags.FlagUsages | trimTrailingWhitespaces}}"
 
-// splitHelp has usage texts list the flags of the daemon in a section of their own.
+// splitHelp changes the usage template to list daemon flags in a separate section.
 func splitHelp(root *cobra.Command) {
 	text := root.UsageTemplate()
 	if !strings.Contains(text, flagsOfHelp) {
-		panic("cli: the usage text of cobra has no place for flags: " + text)
+		panic("cli: cobra's usage template has no flags section: " + text)
 	}
 	root.SetUsageTemplate(strings.Replace(text, flagsOfHelp, "{{colloidFlags .LocalFlags | trimTrailingWhitespaces}}", 1))
 }
 
-func init() { cobra.AddTemplateFunc("colloidFlags", flagSections) } // the library knows no other place than a global one
+func init() { cobra.AddTemplateFunc("colloidFlags", flagSections) } // cobra only has global template functions
 
 func flagSections(all *pflag.FlagSet) string {
 	own, daemon := pflag.NewFlagSet("", pflag.ContinueOnError), pflag.NewFlagSet("", pflag.ContinueOnError)
@@ -40,7 +40,7 @@ func flagSections(all *pflag.FlagSet) string {
 	})
 	text := "Flags:\n" + own.FlagUsages()
 	if daemon.HasAvailableFlags() {
-		text += "\nFlags of the daemon:\n" + daemon.FlagUsages()
+		text += "\nDaemon Flags:\n" + daemon.FlagUsages()
 	}
 	return text
 }

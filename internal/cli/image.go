@@ -19,12 +19,12 @@ import (
 func imageCommand(a *app) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "image",
-		Short: "Container images and modules of this machine",
-		Long: `Images belong to one machine: these commands talk to runnerd here and to no other cell. A workload
-needs none of them, since each cell pulls what it runs. They are for machines without a registry, for
-pulling in advance, and for disk space.`,
-		Args: cobra.NoArgs,
-		RunE: func(command *cobra.Command, _ []string) error { return command.Help() },
+		Short: "Manage container images and Wasm modules on this machine",
+		Long: `These commands affect only the local machine. Cells pull the images they need automatically; use these commands
+to work without a registry, to prefetch images or to free disk space.`,
+		Example: "  colloid image ls\n  colloid image pull nginx:1.27",
+		Args:    cobra.NoArgs,
+		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
 	}
 	command.AddCommand(imagePull(a), imageLoad(a), imageList(a), imageRemove(a), imagePrune(a))
 	return command
@@ -35,9 +35,10 @@ func imagePull(a *app) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "pull REFERENCE",
 		Short: "Pull an image from its registry",
-		Long: `Pulls an image by tag, or by digest as in docker.io/library/nginx@sha256:..., and prints its digest. What is
-interrupted goes on where it ended. Credentials come from /etc/colloid/registries.credentials.`,
-		Args: cobra.ExactArgs(1),
+		Long: `Pulls an image by tag or digest (docker.io/library/nginx@sha256:...) and prints its digest. An interrupted pull
+resumes where it stopped. Credentials are read from /etc/colloid/registries.credentials.`,
+		Example: "  colloid image pull nginx:1.27",
+		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			request := operator.Request{Operation: operator.OperationPull, Reference: arguments[0]}
 			return showImages(command.Context(), a, request, nil, format, func(i *operator.Image) {
@@ -54,10 +55,10 @@ func imageLoad(a *app) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "load FILE",
 		Short: "Load images, or a Wasm module, from a file",
-		Long: `FILE is a tar of an OCI layout, a docker archive (docker save), or a WebAssembly module. Prints the digest
-of each image, with which workloads name it: image NAME@sha256:... A module is named by any address and
-its sha256.`,
-		Args: cobra.ExactArgs(1),
+		Long: `FILE is an OCI layout tarball, a "docker save" archive or a WebAssembly module. Prints the digest of each image.
+Workloads refer to a loaded image as NAME@sha256:DIGEST, and to a loaded module by any URL plus its sha256.`,
+		Example: "  colloid image load web.tar",
+		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			file, err := os.OpenFile(arguments[0], os.O_RDONLY|unix.O_NONBLOCK, 0)
 			if err != nil {
@@ -65,7 +66,7 @@ its sha256.`,
 			}
 			defer file.Close()
 			if info, err := file.Stat(); err != nil || !info.Mode().IsRegular() {
-				return fail(ExitUsage, "%s is no regular file: write the archive to one first", arguments[0])
+				return fail(ExitUsage, "%s is not a regular file: save the archive to a file first", arguments[0])
 			}
 			request := operator.Request{Operation: operator.OperationLoad}
 			err = showImages(command.Context(), a, request, file, format, func(i *operator.Image) {
@@ -89,7 +90,8 @@ func imageList(a *app) *cobra.Command {
 	command := &cobra.Command{
 		Use:     "ls",
 		Aliases: []string{"list"},
-		Short:   "List the images that are here",
+		Short:   "List local images",
+		Example: "  colloid image ls",
 		Args:    cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {
 			images := []operator.Image{}
@@ -120,10 +122,10 @@ func imageRemove(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:   "rm IMAGE",
 		Short: "Remove an image",
-		Long: `IMAGE is a name or the beginning of a digest as "colloid image ls" shows them. A name of an image that has
-others is taken away alone; the image goes with its last name, or at once by its digest. Layers that other
-images need stay. An image that an instance uses stays too.`,
-		Args: cobra.ExactArgs(1),
+		Long: `IMAGE is a name or digest prefix from "colloid image ls". Removing one of several names only untags the image;
+removing the last name, or the digest, deletes it. Images in use and layers shared with other images are kept.`,
+		Example: "  colloid image rm docker.io/library/nginx:1.27",
+		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			request := operator.Request{Operation: operator.OperationRemove, Reference: arguments[0]}
 			return askRunnerd(command.Context(), a, request, nil, func(operator.Reply) {})
@@ -134,9 +136,10 @@ images need stay. An image that an instance uses stays too.`,
 func imagePrune(a *app) *cobra.Command {
 	var format outputFormat
 	command := &cobra.Command{
-		Use:   "prune",
-		Short: "Remove every image that no instance uses",
-		Args:  cobra.NoArgs,
+		Use:     "prune",
+		Short:   "Remove all unused images",
+		Example: "  colloid image prune",
+		Args:    cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {
 			request := operator.Request{Operation: operator.OperationPrune}
 			return showImages(command.Context(), a, request, nil, format, func(i *operator.Image) {
@@ -148,7 +151,7 @@ func imagePrune(a *app) *cobra.Command {
 	return command
 }
 
-// showImages asks for something that ends in images, with a line of progress on a terminal meanwhile.
+// showImages sends a request and prints the resulting images. On a terminal it also shows progress.
 func showImages(ctx context.Context, a *app, request operator.Request, file *os.File, format outputFormat,
 	show func(*operator.Image),
 ) error {
@@ -169,13 +172,13 @@ func showImages(ctx context.Context, a *app, request operator.Request, file *os.
 	if format == formatJSON {
 		return errors.Join(a.printJSON(images), err)
 	}
-	for i := range images { // those that there are, also where not all came
+	for i := range images { // print partial results too
 		show(&images[i])
 	}
 	return err
 }
 
-// askRunnerd asks the runnerd of this machine.
+// askRunnerd sends a request to the local runnerd and calls each for every reply.
 func askRunnerd(ctx context.Context, a *app, request operator.Request, file *os.File, each func(operator.Reply)) error {
 	path, err := operatorSocket(a)
 	if err != nil {
@@ -196,20 +199,20 @@ func askRunnerd(ctx context.Context, a *app, request operator.Request, file *os.
 	return fail(ExitUnreachable, "%w", err)
 }
 
-// operatorSocket finds runnerd's socket, which lies beside that of meshd.
+// operatorSocket returns the path of runnerd's socket, which is next to meshd's.
 func operatorSocket(a *app) (string, error) {
-	places := a.socketPlaces()
+	places := a.socketPaths()
 	for _, place := range places {
 		path := filepath.Join(filepath.Dir(place), operator.SocketName)
 		if _, err := os.Lstat(path); err == nil || errors.Is(err, os.ErrPermission) {
-			return path, nil // one that cannot be seen is refused with the group that is needed
+			return path, nil // on a permission error, dialing reports the required group
 		}
 	}
-	return "", fail(ExitUnreachable, "no runnerd runs here (no socket %s beside %q): start the cell with `colloid`",
+	return "", fail(ExitUnreachable, "runnerd is not running (no socket %s next to %q): start the cell with `colloid`",
 		operator.SocketName, places)
 }
 
-// progressLine is one line on a terminal that is written over. Elsewhere it is nothing.
+// progressLine updates one terminal line in place. It prints nothing if the output is not a terminal.
 type progressLine struct {
 	a     *app
 	width int
@@ -244,7 +247,7 @@ func cutDigest(reference string) string {
 	return name
 }
 
-// imageRows has a line for each name of each image, by name; those without one come last.
+// imageRows returns one row per image name, sorted, with unnamed images last.
 func imageRows(images []operator.Image) (rows [][]string) {
 	for i := range images {
 		m := &images[i]
@@ -255,7 +258,7 @@ func imageRows(images []operator.Image) (rows [][]string) {
 	}
 	slices.SortStableFunc(rows, func(a, b []string) int {
 		if (a[0] == noName) != (b[0] == noName) {
-			return strings.Compare(b[0], a[0]) // a bracket comes before every letter
+			return strings.Compare(b[0], a[0]) // reversed, because "(" sorts before letters
 		}
 		return strings.Compare(a[0], b[0])
 	})
@@ -264,7 +267,7 @@ func imageRows(images []operator.Image) (rows [][]string) {
 
 const noName = "(no name)"
 
-// imageNames are the names of an image for people.
+// imageNames returns the display names of an image.
 func imageNames(i *operator.Image) []string {
 	if len(i.References) == 0 {
 		return []string{noName}
@@ -272,7 +275,7 @@ func imageNames(i *operator.Image) []string {
 	return i.References
 }
 
-// shortDigest is enough of a digest to name an image by.
+// shortDigest abbreviates a digest to 12 hex digits.
 func shortDigest(digest string) string {
 	return digest[:min(len(digest), len("sha256:")+12)]
 }

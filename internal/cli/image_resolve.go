@@ -13,21 +13,20 @@ import (
 	"colloid.net/workload"
 )
 
-// resolveTimeout bounds how long all tags of a command may take.
+// resolveTimeout is the total time allowed for resolving image tags.
 const resolveTimeout = 2 * time.Minute
 
-// architectures that a workload may ask for (workload: arch).
+// architectures lists the supported values of the arch key.
 var architectures = []string{"amd64", "arm64"}
 
-// resolveImages pins every image that has a tag and no digest to what the tag means now, so that all cells
-// run the same, whenever they start it (F84). runnerd of this machine asks the registry. An image that
-// exists for one architecture only is placed on cells of that (F77).
+// resolveImages pins each image tag to its current digest, so that all cells run the same image whenever they start it.
+// The local runnerd queries the registry. A single-architecture image restricts the workload to that architecture.
 func resolveImages(a *app, all []desired) error {
 	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
 	defer cancel()
 	known := map[string]*operator.Resolved{}
-	var complaints []string
-	exit := ExitUsage // unless another try may help
+	var problems []string
+	exit := ExitUsage // unless the error is transient
 	for i := range all {
 		d := &all[i]
 		if d.spec.Runtime != workload.RuntimeOCI || d.spec.ImageDigest != [32]byte{} {
@@ -46,16 +45,16 @@ func resolveImages(a *app, all []desired) error {
 			if !errors.As(err, &f) || f.exit != ExitUsage {
 				exit = ExitError
 			}
-			complaints = append(complaints, fmt.Sprintf("%s: %s: %v", d.place, d.key, err))
+			problems = append(problems, fmt.Sprintf("%s: %s: %v", d.place, d.key, err))
 		}
 	}
-	if len(complaints) > 0 {
-		return &failure{exit: exit, lines: append(complaints, "nothing was written")}
+	if len(problems) > 0 {
+		return &failure{exit: exit, lines: append(problems, "nothing was written")}
 	}
 	return nil
 }
 
-// resolveImage asks runnerd what a reference means. The error names the way out that always works.
+// resolveImage asks runnerd to resolve an image reference.
 func resolveImage(ctx context.Context, a *app, reference string) (*operator.Resolved, error) {
 	var resolved *operator.Resolved
 	request := operator.Request{Operation: operator.OperationResolve, Reference: reference}
@@ -65,21 +64,21 @@ func resolveImage(ctx context.Context, a *app, reference string) (*operator.Reso
 		}
 	})
 	if err == nil && resolved == nil {
-		err = fmt.Errorf("runnerd gives no answer")
+		err = fmt.Errorf("no reply from runnerd")
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot find out what image %s is: %w; or write its digest: image %s@sha256:...",
+		return nil, fmt.Errorf("cannot resolve image %s: %w; or specify its digest: image %s@sha256:...",
 			reference, err, reference)
 	}
 	return resolved, nil
 }
 
-// pin writes the answer into the specification.
+// pin stores the resolved digest and architecture in the spec.
 func (d *desired) pin(r *operator.Resolved) error {
 	digits, _ := strings.CutPrefix(r.Digest, "sha256:")
 	raw, err := hex.DecodeString(digits)
 	if err != nil || len(raw) != len(d.spec.ImageDigest) {
-		return fmt.Errorf("runnerd says that %s has the digest %.80q: are colloid and runnerd of one version?",
+		return fmt.Errorf("resolve %s: invalid digest %.80q from runnerd: check that colloid and runnerd are the same version",
 			d.spec.Image, printable(r.Digest))
 	}
 	copy(d.spec.ImageDigest[:], raw)
@@ -94,7 +93,7 @@ func (d *desired) pin(r *operator.Resolved) error {
 	return err
 }
 
-// chooseArchitecture compares what there is with what the workload asks for.
+// chooseArchitecture checks the image's architectures against the workload's.
 func (d *desired) chooseArchitecture(offered []string) error {
 	if len(offered) == 0 {
 		return nil
@@ -107,9 +106,9 @@ func (d *desired) chooseArchitecture(offered []string) error {
 	}
 	switch wanted := d.spec.Architecture; {
 	case wanted != "" && !slices.Contains(offered, wanted):
-		return fmt.Errorf("image %s exists for %q, the workload asks for arch %s", d.spec.Image, offered, wanted)
+		return fmt.Errorf("image %s is available for %q, but the workload requires arch %s", d.spec.Image, offered, wanted)
 	case len(usable) == 0:
-		return fmt.Errorf("image %s exists for %q, expected %s", d.spec.Image, offered, strings.Join(architectures, " or "))
+		return fmt.Errorf("image %s is available for %q, expected %s", d.spec.Image, offered, strings.Join(architectures, " or "))
 	case wanted == "" && len(usable) == 1:
 		d.spec.Architecture = usable[0]
 		d.note += fmt.Sprintf(", for %s only", usable[0])

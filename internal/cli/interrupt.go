@@ -7,14 +7,13 @@ import (
 	"time"
 )
 
-// interruptGrace is how long a command may take to end in its own way after control-C or SIGTERM.
+// interruptGrace is how long a command has to return after Ctrl-C or SIGTERM.
 const interruptGrace = 500 * time.Millisecond
 
-var errInterrupted = fail(exitInterrupted, "interrupted; what the daemon has been asked for it may do yet")
+var errInterrupted = fail(exitInterrupted, "interrupted; the daemon may still complete the request")
 
-// execute runs one command, and abandons it soon after ctx. A command may wait for something that knows
-// nothing of ctx: a pipe that nobody writes, a terminal, the answer of a daemon. Those that have to clean up,
-// or know better what an interruption means, say so with a.endsItself and are waited for.
+// execute runs a command and exits the process shortly after ctx is cancelled, because the command may be blocked on a
+// pipe, terminal or socket that ignores ctx. Commands that need to clean up set a.handlesInterrupt.
 func (a *app) execute(ctx context.Context, command func(context.Context) error) int {
 	done := make(chan struct{})
 	if a.Abandon != nil {
@@ -28,7 +27,7 @@ func (a *app) execute(ctx context.Context, command func(context.Context) error) 
 	return report(a.Errors, err)
 }
 
-// abandonAfter ends the process for a command that does not end by itself.
+// abandonAfter exits the process if the command does not return soon after ctx is cancelled.
 func (a *app) abandonAfter(ctx context.Context, done <-chan struct{}) {
 	select {
 	case <-done:
@@ -39,8 +38,8 @@ func (a *app) abandonAfter(ctx context.Context, done <-chan struct{}) {
 	case <-done:
 	case <-time.After(interruptGrace):
 		switch {
-		case a.endsItself.Load():
-		case a.watches.Load(): // that is how it ends
+		case a.handlesInterrupt.Load():
+		case a.watches.Load(): // an interrupt is the normal way to stop watching
 			a.abandon(nil)
 		default:
 			a.abandon(errInterrupted)
@@ -48,8 +47,7 @@ func (a *app) abandonAfter(ctx context.Context, done <-chan struct{}) {
 	}
 }
 
-// abandon ends the process with an error. Whoever does not read standard output may not read what is said
-// either, so that is not waited for.
+// abandon prints err and exits the process, even if standard error is blocked.
 func (a *app) abandon(err error) {
 	if a.Abandon == nil {
 		return

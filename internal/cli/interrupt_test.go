@@ -13,15 +13,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Control-C ends every command, also one that waits for a pipe, for what a person types, or for a daemon that
-// hangs.
-func TestControlCEndsWhatWaits(t *testing.T) {
+// Ctrl-C stops a command that is blocked on a pipe, a terminal or a hung daemon.
+func TestInterruptStopsBlockedCommand(t *testing.T) {
 	directory := t.TempDir()
 	pipe, deaf := filepath.Join(directory, "pipe"), filepath.Join(directory, "deaf.sock")
 	if err := unix.Mkfifo(pipe, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	listener, err := net.Listen("unix", deaf) // what connects waits in the backlog
+	listener, err := net.Listen("unix", deaf) // connections stay in the backlog
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -53,8 +52,7 @@ func TestControlCEndsWhatWaits(t *testing.T) {
 	}
 }
 
-// What watches has not failed when it is interrupted, also while it waits for a daemon that hangs.
-func TestControlCIsHowWatchingEnds(t *testing.T) {
+func TestInterruptedWatchSucceeds(t *testing.T) {
 	deaf := filepath.Join(t.TempDir(), "deaf.sock")
 	listener, err := net.Listen("unix", deaf)
 	if err != nil {
@@ -74,23 +72,22 @@ func TestControlCIsHowWatchingEnds(t *testing.T) {
 	}
 }
 
-// Whoever reads neither output nor errors does not hold a command that has been told to end.
-func TestNobodyReadsTheLastWords(t *testing.T) {
+func TestInterruptWithBlockedOutput(t *testing.T) {
 	_, write := io.Pipe()
 	exit := make(chan int, 1)
 	a := &app{Environment: Environment{Errors: write, Abandon: func(status int) { exit <- status }}}
 	x := &execution{app: a, name: "web/0"}
 	begin := time.Now()
-	x.endAnyway(make(chan struct{}), exitLost)
+	x.forceExit(make(chan struct{}), exitLost)
 	if status := <-exit; status != exitLost || time.Since(begin) < abandonGrace {
 		t.Errorf("status %d after %v", status, time.Since(begin))
 	}
 	ended := make(chan struct{})
 	close(ended)
-	x.endAnyway(ended, exitLost)
+	x.forceExit(ended, exitLost)
 	select {
 	case <-exit:
-		t.Error("what has ended was abandoned")
+		t.Error("a finished command was abandoned")
 	default:
 	}
 }

@@ -12,17 +12,17 @@ import (
 )
 
 const (
-	// logsLook is how often a followed workload is looked for on other cells.
-	logsLook = time.Second
-	// logsGather is how long what is kept is waited for, to print it in the order of its times; from
-	// logsGatherMax bytes on it is printed as it comes.
+	// logsPollInterval is how often --follow checks for new or moved replicas.
+	logsPollInterval = time.Second
+	// Stored lines are buffered for up to logsGather, or logsGatherMax bytes, to sort them by time. Later lines are
+	// printed as they arrive.
 	logsGather    = 3 * time.Second
 	logsGatherMax = 8 << 20
-	// logsRetry is the pause before a log is asked for again.
+	// logsRetry is the delay before a failed log stream is reopened.
 	logsRetry = 2 * time.Second
-	// logsNever is a time, in Unix milliseconds, that no clock has yet.
+	// logsNever is a time in the far future, in Unix milliseconds.
 	logsNever = 1 << 48
-	// logsHeld bounds a line that is printed in one piece.
+	// logsHeld is the longest line, in bytes, that is printed without splitting.
 	logsHeld = 64 << 10
 )
 
@@ -32,12 +32,15 @@ func logsCommand(a *app) *cobra.Command {
 	command := &cobra.Command{
 		Use:               "logs WORKLOAD[/INDEX | @CELL]",
 		ValidArgsFunction: a.completeFirst(workloadAndReplicaNames),
-		Short:             "Show what a workload writes, of all its replicas",
-		Long: `Shows standard output and standard error of every replica, wherever it runs, line by line with the replica in
-front. WORKLOAD/INDEX is one replica by its number in "colloid status", WORKLOAD@CELL those on one machine.
-Each replica keeps its last 10 to 20 MiB, across restarts. With --follow the command goes on with what comes,
-and finds replicas that move or come back; of a replica by its number it goes on with the one that takes its place. Ends with status 1 if the output of a replica cannot be had.`,
-		Args: cobra.ExactArgs(1),
+		Short:             "Print the logs of a workload",
+		Long: `Prints the standard output and standard error of all replicas, prefixing each line with the replica's name.
+WORKLOAD/INDEX selects one replica, as numbered by "colloid status"; WORKLOAD@CELL selects those on one cell.
+Each replica keeps its last 10 to 20 MiB of output, across restarts.
+
+--follow streams new output and tracks replicas as they move, restart or are replaced. Exits with status 1 if
+the log of any replica is unavailable.`,
+		Example: "  colloid logs web --since 10m\n  colloid logs web/0 --follow --tail 20",
+		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			var err error
 			if f.reference, err = parseReference(arguments[0]); err != nil {
@@ -55,14 +58,14 @@ and finds replicas that move or come back; of a replica by its number it goes on
 		},
 	}
 	flags := command.Flags()
-	flags.BoolVarP(&f.follow, "follow", "f", false, "go on with what comes")
-	flags.StringVar(&since, "since", "", "not before this: a duration as in 10m, or a time as in 2026-01-02T15:04:05Z")
-	flags.IntVar(&f.tail, "tail", -1, "last lines of each replica, -1 = all that is kept")
-	flags.BoolVarP(&f.timestamps, "timestamps", "t", false, "show when each line was written, to 0.1 s")
+	flags.BoolVarP(&f.follow, "follow", "f", false, "stream new output")
+	flags.StringVar(&since, "since", "", "show lines since a duration ago (10m) or a time (2026-01-02T15:04:05Z)")
+	flags.IntVar(&f.tail, "tail", -1, "number of recent lines to show per replica (-1 for all)")
+	flags.BoolVarP(&f.timestamps, "timestamps", "t", false, "show timestamps (accurate to 0.1s)")
 	return command
 }
 
-// parseSince reads a point in time, or how long ago it was.
+// parseSince converts a timestamp, or a duration before now, to Unix milliseconds.
 func parseSince(text string, now time.Time) (int64, error) {
 	if ago, err := time.ParseDuration(text); err == nil && ago >= 0 {
 		return max(1, now.Add(-ago).UnixMilli()), nil
@@ -75,7 +78,7 @@ func parseSince(text string, now time.Time) (int64, error) {
 	return at.UnixMilli(), nil
 }
 
-// follower is one run of `logs`. Its fields belong to the goroutine that prints.
+// follower holds the state of the logs command. Only the printing goroutine accesses its fields.
 type follower struct {
 	reference  reference
 	follow     bool
@@ -89,8 +92,8 @@ type follower struct {
 	sources map[instance]*source
 	events  chan logEvent
 	printer logPrinter
-	chain   *chain // where one replica by its number was asked for
-	failed  bool   // the output of a replica could not be had
+	chain   *chain // set if a replica was selected by index
+	failed  bool   // some replica's log was unavailable
 	said    string
 }
 
@@ -100,20 +103,20 @@ type source struct {
 	host    string
 	remote  *remote
 	open    bool
-	fresh   bool      // it was not there at first
-	present bool      // what was kept has come
-	retry   time.Time // not before, after a failure
-	gone    bool      // its cell does not answer, which was said
-	// Where to go on: lines of this time were seen so often.
+	fresh   bool      // appeared after the command started
+	present bool      // all stored lines have arrived
+	retry   time.Time // earliest retry after a failure
+	gone    bool      // its cell was reported as unreachable
+	// The resume position: the last timestamp, and the number of lines seen with it.
 	last int64
 	seen int
-	skip int // of them to be left out after opening again
+	skip int // lines to skip after reopening
 	held []byte
 }
 
 type logEvent struct {
 	from *source
-	by   *remote // the stream it came by: an event of an old one is void
+	by   *remote // events from a replaced stream are ignored
 	line attach.Line
 	kind attach.Kind // KindLine, KindPresent or, at the end, 0
 	err  error
@@ -144,10 +147,10 @@ func showLogs(ctx context.Context, a *app, f *follower) (err error) {
 		return err
 	}
 	if len(replicas) == 0 && !f.follow {
-		return fail(ExitError, "%s runs nowhere yet: `colloid explain %s` says why", printable(f.key), printable(f.key))
+		return fail(ExitError, "%s has no instances yet: see `colloid explain %s`", printable(f.key), printable(f.key))
 	}
 	f.printer.single = f.reference.index >= 0 || f.reference.cell != "" && len(replicas) == 1
-	f.printer.gathering = !f.printer.single // one has nothing to be put in order with
+	f.printer.gathering = !f.printer.single // a single log needs no sorting
 	if f.reference.index >= 0 {
 		f.chain = newChain(&replicas[0], f.key, status)
 	}
@@ -156,7 +159,7 @@ func showLogs(ctx context.Context, a *app, f *follower) (err error) {
 		return err
 	}
 	defer f.disconnect()
-	s.close() // one connection for each command that stays
+	s.close() // long-running commands hold only one connection
 	f.look(status, replicas)
 	f.printer.started = f.printer.started || !f.printer.gathering
 	err = f.run(ctx)
@@ -178,11 +181,11 @@ func (f *follower) disconnect() {
 	}
 }
 
-// run prints until everything has ended, or ctx does.
+// run prints lines until all streams close or ctx is done.
 func (f *follower) run(ctx context.Context) error {
 	gather := time.NewTimer(logsGather)
 	defer gather.Stop()
-	look := time.NewTicker(logsLook)
+	look := time.NewTicker(logsPollInterval)
 	defer look.Stop()
 	for {
 		if f.printer.gathering && f.allPresent() {
@@ -194,7 +197,7 @@ func (f *follower) run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			if !f.follow {
-				return ctx.Err() // not all of it was shown
+				return ctx.Err() // the output is incomplete
 			}
 			return nil
 		case event := <-f.events:
@@ -205,7 +208,7 @@ func (f *follower) run(ctx context.Context) error {
 			if !f.follow {
 				continue
 			}
-			if over := f.lookAgain(); over {
+			if over := f.refresh(); over {
 				return nil
 			}
 		}
@@ -230,7 +233,7 @@ func (f *follower) allEnded() bool {
 	return true
 }
 
-// say prints a remark once until another follows.
+// say prints a diagnostic unless it repeats the previous one.
 func (f *follower) say(format string, arguments ...any) {
 	f.printer.flush()
 	f.app.talk("colloid: "+format, arguments...)
@@ -240,10 +243,10 @@ func (f *follower) open(s *source) {
 	request := s.replica.request()
 	request.Follow, request.SinceUnixMilliseconds = f.follow, uint64(f.since)
 	switch {
-	case s.last > 0: // again: from where it ended
+	case s.last > 0: // resume
 		request.SinceUnixMilliseconds, s.skip = uint64(s.last), s.seen
-	case s.fresh: // so all of it is
-	case f.tail == 0: // nothing of what is kept, whatever the clock of its cell says
+	case s.fresh: // read a new replica's whole log
+	case f.tail == 0: // skip stored lines, regardless of clock skew
 		request.SinceUnixMilliseconds = logsNever
 	case f.tail > 0:
 		request.TailLines = uint32(min(f.tail, 1<<31))
@@ -257,7 +260,7 @@ func (f *follower) open(s *source) {
 	go f.read(s, opened)
 }
 
-// read turns a stream into events, on a goroutine of its own.
+// read converts a stream into events. It runs in its own goroutine.
 func (f *follower) read(s *source, from *remote) {
 	defer from.Close()
 	if !f.follow {
@@ -309,7 +312,7 @@ func (f *follower) line(s *source, line attach.Line) {
 			return
 		}
 		if line.UnixMilliseconds == s.last {
-			if !line.Partial { // parts of a line are one
+			if !line.Partial { // count a split line once
 				s.skip--
 			}
 			return
@@ -325,7 +328,7 @@ func (f *follower) line(s *source, line attach.Line) {
 	f.printer.line(s, line)
 }
 
-// ended takes the end of a log: the orderly one of a log that is not followed, or trouble.
+// ended handles a log stream that finished or failed.
 func (f *follower) ended(s *source, err error) {
 	s.open = false
 	f.printer.finish(s)
@@ -334,7 +337,7 @@ func (f *follower) ended(s *source, err error) {
 		return
 	}
 	s.retry = time.Now().Add(logsRetry)
-	reason := streamTrouble(err)
+	reason := describeStreamError(err)
 	f.failed = true
 	if text := s.replica.name() + " on " + s.host + ": " + reason; text != f.said {
 		f.said = text

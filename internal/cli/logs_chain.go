@@ -2,22 +2,21 @@ package cli
 
 import "colloid.net/ipc/api"
 
-// chain follows one replica, and whoever takes its place. A number of status belongs to a place in a list
-// that changes when others come and go, so the number counts once, at the beginning.
+// chain follows one replica and its replacements. Indexes shift as replicas come and go, so the index is used only to
+// select the first replica.
 type chain struct {
 	key     string
 	current instance
-	index   int  // its number now
-	away    bool // it has gone, and nobody has taken its place
-	// others were there when current was found, and beside those when it was well the last time: no successors
-	// of it.
+	index   int  // current index
+	away    bool // gone and not yet replaced
+	// others and beside hold the replicas that existed when current was selected and when it was last healthy. They
+	// cannot be its replacement.
 	others, beside map[instance]bool
-	// former are those that were followed before, the last one last: one of them may come back and its
-	// successor go.
+	// former lists previously followed replicas, oldest first. One may return and displace its replacement.
 	former []instance
 }
 
-// chainMax bounds the replicas that are remembered.
+// chainMax is the maximum length of chain.former.
 const chainMax = 64
 
 func newChain(r *replica, key string, status *api.Status) *chain {
@@ -35,7 +34,7 @@ func instancesOf(all []replica) map[instance]bool {
 	return of
 }
 
-// next gives the replica to follow in a new status, nil while there is none, and what is to be said about it.
+// next returns the replica to follow, or nil if there is none, and a message describing any change.
 func (c *chain) next(status *api.Status) (*replica, string) {
 	all := replicasOf(status, c.key)
 	var current *replica
@@ -59,7 +58,7 @@ func (c *chain) next(status *api.Status) (*replica, string) {
 		c.current, c.index, c.away = r.instance(), r.index, false
 		c.others = instancesOf(all)
 		c.beside = c.others
-		return r, before.name() + " goes on as " + r.name() + " on " + hostOf(status, r.info.Cell)
+		return r, before.name() + " was replaced by " + r.name() + " on " + hostOf(status, r.info.Cell)
 	}
 	if current != nil {
 		return current, ""
@@ -68,11 +67,11 @@ func (c *chain) next(status *api.Status) (*replica, string) {
 		return nil, ""
 	}
 	c.away = true
-	return nil, before.name() + " has gone: waiting for another one in its place"
+	return nil, before.name() + " is gone; waiting for its replacement"
 }
 
-// successor chooses among those that came later, nearest first, and then among those that were followed
-// before. Where current only does not answer, later is after that: it may come back.
+// successor picks the closest match among newer replicas, or else a previously followed one. If current is only
+// unreachable, it may return, so only replicas that appeared since then count as newer.
 func (c *chain) successor(all []replica, silent bool) (best *replica) {
 	score := 0
 	for i := range all {
@@ -82,7 +81,7 @@ func (c *chain) successor(all []replica, silent bool) (best *replica) {
 		switch {
 		case id == c.current || r.info.State == "unreachable":
 			continue
-		case id.cell == c.current.cell && id.digest != c.current.digest: // an update of it
+		case id.cell == c.current.cell && id.digest != c.current.digest: // updated in place
 			if n = 3; id.slot == c.current.slot {
 				n = 4
 			}

@@ -7,8 +7,7 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// listOf is a status with the replicas of spread.web: "a1" runs on cell a with digest 1, "b1?" does not
-// answer.
+// listOf builds a status for spread.web. "a1" is a replica on cell a with digest 1; "b1?" is unreachable.
 func listOf(text string) *api.Status {
 	w := api.WorkloadStatus{Key: "spread.web"}
 	for _, word := range strings.Fields(text) {
@@ -21,21 +20,20 @@ func listOf(text string) *api.Status {
 	return &api.Status{Workloads: []api.WorkloadStatus{w}}
 }
 
-// A replica that was named by its number is followed as such, whatever its number becomes, and then whoever
-// took its place: never another one that was there all the time. Each step is a list, what is followed
-// then, and what is said.
-func TestFollowedReplicaIsOneAndItsSuccessors(t *testing.T) {
+// A replica selected by index is followed through renumbering and replacement, never switching to an existing sibling.
+// Each step lists the replicas, the one to follow and the expected message.
+func TestLogsFollowReplacementReplica(t *testing.T) {
 	for name, steps := range map[string][]string{
 		"its number changes":                  {"a1 c1", "1", "a1 b1 c1 = c1 web/1 is now web/2", "a1 c1 = c1 web/2 is now web/1", "a1 c1 = c1"},
-		"its cell dies":                       {"a1 c1", "0", "a1? c1 = a1", "a1? b1 c1 = b1 web/0 goes on as web/1 on b", "b1 c1 = b1 web/1 is now web/0"},
+		"its cell dies":                       {"a1 c1", "0", "a1? c1 = a1", "a1? b1 c1 = b1 web/0 was replaced by web/1 on b", "b1 c1 = b1 web/1 is now web/0"},
 		"its cell comes back":                 {"a1 c1", "0", "a1? c1 = a1", "a1 c1 = a1"},
-		"its cell comes back too late":        {"a1 c1", "0", "a1? b1 c1 = b1 web/0 goes on as web/1 on b", "a1 b1 c1 = b1", "a1 c1 = a1 web/1 goes on as web/0 on a", "a1 c1 = a1"},
+		"its cell comes back too late":        {"a1 c1", "0", "a1? b1 c1 = b1 web/0 was replaced by web/1 on b", "a1 b1 c1 = b1", "a1 c1 = a1 web/1 was replaced by web/0 on a", "a1 c1 = a1"},
 		"another cell dies":                   {"a1 c1", "0", "a1 b1 c1? = a1", "a1 b1 = a1", "a1? b1 = a1"},
-		"it is updated":                       {"a1 c1", "1", "a1 c1 c2 = c1", "a1 c2 = c2 web/1 goes on as web/1 on c", "a2 c2 = c2"},
-		"it is being updated already":         {"a1 c1 c2", "1", "a1 c2 = c2 web/1 goes on as web/1 on c", "a2 c2 = c2"},
-		"it is updated to another cell":       {"a1 c1", "1", "a1 b2 c1 = c1 web/1 is now web/2", "a1 b2 = b2 web/2 goes on as web/1 on b"},
-		"it is one too many":                  {"a1 b1 c1", "2", "a1 b1 = - web/2 has gone: waiting for another one in its place", "a1 b1 = -", "a1 b1 d1 = d1 web/2 goes on as web/2 on d"},
-		"it is one too many, and comes again": {"a1 b1", "1", "a1 = - web/1 has gone: waiting for another one in its place", "a1 b1 = b1 web/1 is now web/1"},
+		"it is updated":                       {"a1 c1", "1", "a1 c1 c2 = c1", "a1 c2 = c2 web/1 was replaced by web/1 on c", "a2 c2 = c2"},
+		"it is being updated already":         {"a1 c1 c2", "1", "a1 c2 = c2 web/1 was replaced by web/1 on c", "a2 c2 = c2"},
+		"it is updated to another cell":       {"a1 c1", "1", "a1 b2 c1 = c1 web/1 is now web/2", "a1 b2 = b2 web/2 was replaced by web/1 on b"},
+		"it is one too many":                  {"a1 b1 c1", "2", "a1 b1 = - web/2 is gone; waiting for its replacement", "a1 b1 = -", "a1 b1 d1 = d1 web/2 was replaced by web/2 on d"},
+		"it is one too many, and comes again": {"a1 b1", "1", "a1 = - web/1 is gone; waiting for its replacement", "a1 b1 = b1 web/1 is now web/1"},
 	} {
 		status := listOf(steps[0])
 		r, err := parseReference("web/" + steps[1])

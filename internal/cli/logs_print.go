@@ -10,20 +10,19 @@ import (
 	"colloid.net/ipc/attach"
 )
 
-// logPrinter prints lines of several replicas. While it gathers, lines wait to be put in the order of their
-// times.
+// logPrinter merges the logs of several replicas. While gathering, it buffers lines to sort them by time.
 type logPrinter struct {
 	app        *app
 	timestamps bool
-	single     bool // one replica was asked for: nothing stands in front of its lines
+	single     bool // only one replica was selected, so lines have no prefix
 	terminal   bool
 	colour     bool
 	gathering  bool
-	started    bool // something was printed, or could have been
+	started    bool // the initial gathering is over
 	waiting    []printedLine
 	size       int
 	colours    map[instance]int
-	open       *source // of a single replica, whose line has no end yet
+	open       *source // source of the unterminated line, in single mode
 }
 
 type printedLine struct {
@@ -40,7 +39,7 @@ func newLogPrinter(a *app, timestamps bool) logPrinter {
 	}
 }
 
-// line takes one line, or part of one. Parts are put together unless a person waits for the single replica's.
+// line handles a line or a fragment. Fragments are joined, except that those of a single replica are printed at once.
 func (p *logPrinter) line(s *source, line attach.Line) {
 	if p.single && !p.gathering {
 		p.print(printedLine{s, line.UnixMilliseconds, line.Text}, !line.Partial)
@@ -54,7 +53,7 @@ func (p *logPrinter) line(s *source, line attach.Line) {
 	s.held = nil
 }
 
-// finish prints what a replica that ended has not finished.
+// finish prints the unterminated last line of a closed log.
 func (p *logPrinter) finish(s *source) {
 	if len(s.held) > 0 {
 		p.add(printedLine{s, s.last, s.held})
@@ -65,7 +64,7 @@ func (p *logPrinter) finish(s *source) {
 	}
 }
 
-// endLine ends a line that has no end yet.
+// endLine terminates a partially printed line.
 func (p *logPrinter) endLine() {
 	if p.open != nil {
 		fmt.Fprintln(p.app.Output)
@@ -84,7 +83,7 @@ func (p *logPrinter) add(line printedLine) {
 	}
 }
 
-// flush prints what waits and ends the gathering.
+// flush prints the buffered lines and stops gathering.
 func (p *logPrinter) flush() {
 	p.endLine()
 	p.gathering, p.started, p.size = false, true, 0
@@ -111,7 +110,7 @@ func (p *logPrinter) print(line printedLine, whole bool) {
 		p.open = nil
 		out.WriteByte('\n')
 	}
-	_, _ = p.app.Output.Write(out.Bytes()) // remembered, see output
+	_, _ = p.app.Output.Write(out.Bytes()) // output records the error
 }
 
 func (p *logPrinter) front(out *bytes.Buffer, line printedLine) {
@@ -137,7 +136,7 @@ func (p *logPrinter) front(out *bytes.Buffer, line printedLine) {
 	}
 }
 
-// harmless leaves of a line what cannot do more to a terminal than show text in colour.
+// harmless neutralizes terminal control sequences in line, except for colours.
 func harmless(line []byte) []byte {
 	line = bytes.TrimSuffix(line, []byte("\r"))
 	if !bytes.ContainsFunc(line, func(r rune) bool { return r < ' ' || r >= 0x7f }) {
@@ -169,7 +168,7 @@ func harmless(line []byte) []byte {
 	return []byte(out.String())
 }
 
-// colourSequence is the length of ESC [ numbers m at the beginning of a text, 0 if there is none.
+// colourSequence returns the length of the SGR sequence (ESC [ ... m) at the start of text, or 0.
 func colourSequence(text string) int {
 	if !strings.HasPrefix(text, "\x1b[") {
 		return 0

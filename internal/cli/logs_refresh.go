@@ -6,15 +6,15 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// lookAgain finds what has changed in the cluster; it reports true when there is nothing to follow any more.
-func (f *follower) lookAgain() bool {
+// refresh updates the set of followed replicas. It returns true when there is nothing left to follow.
+func (f *follower) refresh() bool {
 	if f.streams != nil && f.streams.ended() {
-		f.say("%s: waiting for the daemon", streamTrouble(f.streams.broken))
+		f.say("%s: waiting for the daemon", describeStreamError(f.streams.broken))
 		f.disconnect()
 	}
 	s, err := f.app.dial()
 	if err != nil {
-		return false // what carries the streams ends as well
+		return false // the stream connection will fail too
 	}
 	defer s.close()
 	status, err := s.status(false)
@@ -25,7 +25,7 @@ func (f *follower) lookAgain() bool {
 		if f.streams, err = dialStreams(s); err != nil {
 			return false
 		}
-		f.say("connected to the daemon again")
+		f.say("reconnected to the daemon")
 	}
 	exists := false
 	for _, w := range status.Workloads {
@@ -39,7 +39,7 @@ func (f *follower) lookAgain() bool {
 	return false
 }
 
-// wanted are the replicas to be followed now.
+// wanted returns the replicas to follow.
 func (f *follower) wanted(status *api.Status) []replica {
 	if f.chain != nil {
 		before := f.chain.current
@@ -57,7 +57,7 @@ func (f *follower) wanted(status *api.Status) []replica {
 	}
 	replicas, err := f.reference.find(status, f.key)
 	if err != nil {
-		return nil // a cell that is not there now
+		return nil // the cell is not currently a member
 	}
 	if f.printer.single && len(replicas) > 1 {
 		f.say("%s has %d replicas now", f.reference.name(f.key), len(replicas))
@@ -71,10 +71,10 @@ func (f *follower) close(s *source) {
 	s.open = false
 	f.printer.finish(s)
 	s.remote.Close()
-	s.remote = nil // what is on its way still is void
+	s.remote = nil // ignore events still in flight
 }
 
-// look opens what is not open. What has gone from the list ends by itself.
+// look opens the missing log streams. Streams of removed replicas close by themselves.
 func (f *follower) look(status *api.Status, replicas []replica) {
 	listed := map[instance]bool{}
 	for _, r := range replicas {
@@ -93,18 +93,18 @@ func (f *follower) look(status *api.Status, replicas []replica) {
 			if !s.gone {
 				s.gone = true
 				f.failed = true
-				f.say("%s: its cell %s does not answer", r.name(), s.host)
+				f.say("%s: cell %s is unreachable", r.name(), s.host)
 			}
 		case s.gone:
 			s.gone = false
-			f.say("%s: its cell %s answers again", r.name(), s.host)
+			f.say("%s: cell %s is reachable again", r.name(), s.host)
 		}
 		if !s.open && !s.gone && !time.Now().Before(s.retry) {
 			f.open(s)
 		}
 	}
 	for id, s := range f.sources {
-		if !listed[id] && !s.open && f.chain == nil { // of a chain's, one may come back and goes on where it ended
+		if !listed[id] && !s.open && f.chain == nil { // a chain keeps positions in case a replica returns
 			delete(f.sources, id)
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"colloid.net/ipc/attach"
 )
 
-// Of what a workload writes, a terminal gets text and colours, nothing that moves, names or asks.
+// Only text and colour sequences reach the terminal.
 func TestLogsCannotDriveTheTerminal(t *testing.T) {
 	for in, want := range map[string]string{
 		"plain text":                             "plain text",
@@ -28,7 +28,7 @@ func TestLogsCannotDriveTheTerminal(t *testing.T) {
 		"grün 日本":                                "grün 日本",
 	} {
 		got := string(harmless([]byte(in)))
-		if in == "\x9b2Jx" || strings.HasPrefix(in, "\xff") { // bytes that are no text become U+FFFD
+		if in == "\x9b2Jx" || strings.HasPrefix(in, "\xff") { // invalid UTF-8 becomes U+FFFD
 			if strings.Contains(got, "\x9b") || strings.Contains(got, "\u202e") {
 				t.Errorf("%q gave %q", in, got)
 			}
@@ -40,7 +40,7 @@ func TestLogsCannotDriveTheTerminal(t *testing.T) {
 	}
 }
 
-func TestReplicasAreNamedByPlace(t *testing.T) {
+func TestReplicaReferences(t *testing.T) {
 	status := &api.Status{
 		Cells: []api.CellInfo{{ID: "00000000000000a1", Hostname: "one"}, {ID: "00000000000000b2", Hostname: "two"}},
 		Workloads: []api.WorkloadStatus{{Key: "spread.web", Instances: []api.InstanceInfo{
@@ -49,8 +49,8 @@ func TestReplicasAreNamedByPlace(t *testing.T) {
 	}
 	for text, want := range map[string]string{
 		"web": "web/0 web/1 web/2", "web/1": "web/1", "web@two": "web/2", "web@00000000000000a1": "web/0 web/1",
-		"web/3": "!no replica 3, only 3 (web/0 to web/2)", "web@three": "!no cell", "web/x": "!expected WORKLOAD/INDEX", "web/01": "!expected",
-		"web/-1": "!expected", "web@": "!names no cell", "web/": "!expected",
+		"web/3": "!no replica 3, only 3 (web/0 to web/2)", "web@three": "!not found", "web/x": "!expected WORKLOAD/INDEX", "web/01": "!expected",
+		"web/-1": "!expected", "web@": "!missing cell", "web/": "!expected",
 	} {
 		r, err := parseReference(text)
 		var found []replica
@@ -83,8 +83,7 @@ func TestSinceIsADurationOrATime(t *testing.T) {
 	}
 }
 
-// What is kept is printed in the order of its times, parts of a line together, and what comes afterwards as
-// it comes. A log that is opened again goes on where it ended.
+// Stored lines are sorted by time with fragments joined; later lines print as they arrive. A reopened log resumes.
 func TestLinesOfReplicasAreMerged(t *testing.T) {
 	var output bytes.Buffer
 	a := &app{Environment: Environment{Output: &output, Errors: &output, Variable: func(string) string { return "" }}}
@@ -114,7 +113,7 @@ func TestLinesOfReplicasAreMerged(t *testing.T) {
 	}
 }
 
-// Parts of a line are one line where a log is opened again.
+// A split line counts as one line when a log is resumed.
 func TestPartsOfALineAreSkippedTogether(t *testing.T) {
 	var output bytes.Buffer
 	a := &app{Environment: Environment{Output: &output, Errors: &output, Variable: func(string) string { return "" }}}
@@ -135,9 +134,8 @@ func TestPartsOfALineAreSkippedTogether(t *testing.T) {
 	}
 }
 
-// The output of one replica is as it was written, whatever the length of its lines; where another one goes
-// on, that begins on a line of its own.
-func TestOneReplicaIsPrintedAsItIs(t *testing.T) {
+// A single replica's output is verbatim, and its replacement's output starts on a new line.
+func TestSingleReplicaLogIsVerbatim(t *testing.T) {
 	var output bytes.Buffer
 	a := &app{Environment: Environment{Output: &output, Errors: &output, Variable: func(string) string { return "" }}}
 	f := &follower{app: a, printer: newLogPrinter(a, false)}
@@ -155,14 +153,14 @@ func TestOneReplicaIsPrintedAsItIs(t *testing.T) {
 	}
 }
 
-// A full key of a workload that does not exist was never deleted, and runs nowhere "yet" neither.
+// An unknown full key is reported as not found, rather than as deleted or not yet running.
 func TestKeysThatDoNotExist(t *testing.T) {
 	d := newFake(t)
 	d.status = sampleStatus(d)
 	for _, arguments := range []string{"logs spread.nothing", "logs -f spread.nothing", "logs spread.nothing/0", "exec spread.nothing/0 -- id",
 		"cp spread.nothing/0:x x"} {
 		r := d.run("", strings.Fields(arguments)...)
-		if r.exit != ExitError || r.errors != "colloid: no workload is named spread.nothing: see colloid status\n" {
+		if r.exit != ExitError || r.errors != "colloid: workload spread.nothing not found: see colloid status\n" {
 			t.Errorf("%s: exit %d, %q", arguments, r.exit, r.errors)
 		}
 	}

@@ -10,9 +10,8 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// writeMetrics prints the daemon's metrics in the Prometheus text format, version 0.0.4, and those
-// that follow from the rest of the status. A metric whose name the format does not allow is left
-// out: a broken line would make the whole answer unreadable.
+// writeMetrics prints the daemon's metrics, and others derived from the status, in Prometheus text format 0.0.4. It
+// skips metrics with invalid names, because one bad line fails the whole scrape.
 func writeMetrics(w io.Writer, status *api.Status) error {
 	b := bufio.NewWriter(w)
 	seen := map[string]bool{}
@@ -46,7 +45,7 @@ func derivedMetrics(status *api.Status) []api.Metric {
 		gauge("colloid_cells", "Members of the cluster, dead ones included.", float64(len(status.Cells))),
 		gauge("colloid_cells_alive", "Members that this cell believes alive.", float64(alive)),
 		gauge("colloid_conflicts", "Keys with concurrent values.", float64(len(status.Conflicts))),
-		gauge("colloid_needs_human", "1 when something waits for a person.", needsHuman),
+		gauge("colloid_needs_human", "1 if the cluster needs an operator's attention.", needsHuman),
 		gauge("colloid_uptime_seconds", "Time since meshd started.", float64(status.Cell.UptimeSeconds)),
 	}
 }
@@ -55,11 +54,11 @@ func writeWorkloadMetrics(b *bufio.Writer, workloads []api.WorkloadStatus) {
 	if len(workloads) == 0 {
 		return
 	}
-	writeHead(b, "colloid_workload_replicas", "Instances that the configuration asks for.", "gauge")
+	writeHead(b, "colloid_workload_replicas", "Desired number of replicas.", "gauge")
 	for _, l := range workloads {
 		fmt.Fprintf(b, "colloid_workload_replicas{key=\"%s\"} %d\n", escapeLabel(l.Key), l.Replicas)
 	}
-	writeHead(b, "colloid_workload_ready", "Instances that answer.", "gauge")
+	writeHead(b, "colloid_workload_ready", "Number of ready instances.", "gauge")
 	for _, l := range workloads {
 		fmt.Fprintf(b, "colloid_workload_ready{key=\"%s\"} %d\n", escapeLabel(l.Key), l.Ready)
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// netcheckDocument is what `netcheck -o json` prints.
+// netcheckDocument is the output of `netcheck -o json`.
 type netcheckDocument struct {
 	Network api.NetworkInfo `json:"network"`
 	Peers   []api.CellInfo  `json:"peers"`
@@ -19,11 +19,12 @@ func netcheckCommand(a *app) *cobra.Command {
 	var format outputFormat
 	command := &cobra.Command{
 		Use:   "netcheck",
-		Short: "Show what stands between this machine and the others",
-		Long: `Shows whether strangers reach this machine, what its router does with its datagrams, which cells
-relay for it, and the way to every other cell: direct, punched (through a hole in a router that both sides
-keep open; "by search" if it took many sockets to find one) or relayed, with its age and round trip.`,
-		Args: cobra.NoArgs,
+		Short: "Diagnose NAT, firewall and connectivity to other cells",
+		Long: `Shows whether this cell is publicly reachable, how its NAT or firewall behaves, and which cells relay for it.
+For each peer it shows the path, its age and its round-trip time. A path is direct, punched (NAT hole punching;
+"by search" if it needed a port search) or relayed.`,
+		Example: "  colloid netcheck",
+		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return a.with(func(s *session) error {
 				status, err := s.status(false)
@@ -50,12 +51,12 @@ keep open; "by search" if it took many sockets to find one) or relayed, with its
 func printNetcheck(w io.Writer, d netcheckDocument) error {
 	n := d.Network
 	fmt.Fprintf(w, "reach     %s (%s): %s\n", printable(n.Reach), printable(n.Scope), reachMeaning(n))
-	fmt.Fprintf(w, "router    %s\n", routerMeaning(n))
+	fmt.Fprintf(w, "nat       %s\n", routerMeaning(n))
 	if n.Observed != "" {
 		fmt.Fprintf(w, "seen as   %s\n", printable(n.Observed))
 	}
 	for _, address := range n.Mapped {
-		fmt.Fprintf(w, "opened    %s, by the router on request\n", printable(address))
+		fmt.Fprintf(w, "mapped    %s, by the NAT gateway\n", printable(address))
 	}
 	for _, candidate := range n.Candidates {
 		if candidate.Address != n.Observed {
@@ -63,14 +64,14 @@ func printNetcheck(w io.Writer, d netcheckDocument) error {
 		}
 	}
 	if len(n.Homes) == 0 && n.Reach == "relayed" {
-		fmt.Fprintln(w, "home      none: no public cell answers, so nobody reaches this one")
+		fmt.Fprintln(w, "relay     none: no public cell is available, so this cell is unreachable")
 	}
 	for _, home := range n.Homes {
 		heard := "not heard"
 		if home.HeardSeconds >= 0 {
 			heard = fmt.Sprintf("heard %.1fs ago", home.HeardSeconds)
 		}
-		fmt.Fprintf(w, "home      %s %s, %s\n", printable(home.Cell), orDash(home.Hostname), heard)
+		fmt.Fprintf(w, "relay     %s %s, %s\n", printable(home.Cell), orDash(home.Hostname), heard)
 	}
 	fmt.Fprintln(w)
 	if len(d.Peers) == 0 {
@@ -92,34 +93,34 @@ func printNetcheck(w io.Writer, d netcheckDocument) error {
 func reachMeaning(n api.NetworkInfo) string {
 	switch n.Reach {
 	case "public":
-		return "strangers reach this cell"
+		return "this cell accepts unsolicited traffic"
 	case "punched":
-		return "others reach this cell after both have sent"
+		return "peers reach this cell by hole punching"
 	case "relayed":
-		return "others reach this cell through its homes, unless their own router keeps one port"
+		return "peers use a relay unless their own NAT has endpoint-independent mapping"
 	}
-	return "not known yet: it takes other cells to find out"
+	return "not known yet: detection requires other cells"
 }
 
 func routerMeaning(n api.NetworkInfo) string {
 	mapping := map[string]string{
-		"none": "does not translate addresses", "one-port": "gives this cell one port for all destinations",
-		"per-destination": "gives this cell another port for each destination",
+		"none": "no NAT", "one-port": "NAT with endpoint-independent mapping",
+		"per-destination": "NAT with endpoint-dependent mapping",
 	}[n.Mapping]
 	if mapping == "" && n.Filter != "open" && n.Filter != "closed" {
 		return "not known yet"
 	}
 	if mapping == "" {
-		mapping = "translates in a way that is not known yet"
+		mapping = "NAT mapping not known yet"
 	}
-	filter := map[string]string{"open": "lets strangers in", "closed": "keeps strangers out"}[n.Filter]
+	filter := map[string]string{"open": "allows unsolicited traffic", "closed": "blocks unsolicited traffic"}[n.Filter]
 	if filter == "" {
-		filter = "may or may not let strangers in"
+		filter = "filtering not known yet"
 	}
 	return mapping + ", " + filter
 }
 
-// describePath says how a cell is reached, with the relay, and whether it took many sockets to find the way.
+// describePath formats the path to a cell, including any relay or port search.
 func describePath(c api.CellInfo) string {
 	if c.Path == "punched" && c.PathSearched {
 		return "punched by search"

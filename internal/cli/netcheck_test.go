@@ -9,8 +9,8 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// behindRouter is what a cell behind a symmetric router knows: two homes, and one peer of each kind.
-func behindRouter() api.Status {
+// behindNAT returns the status of a cell behind a symmetric NAT, with two home relays and one peer of each kind.
+func behindNAT() api.Status {
 	return api.Status{
 		Cell: api.CellSelf{ID: ownActor, State: "active"},
 		Network: api.NetworkInfo{
@@ -36,18 +36,17 @@ func behindRouter() api.Status {
 	}
 }
 
-// What stands before this machine, what works, and the way to each other cell with age and round trip.
-func TestNetcheckSaysWhatWorks(t *testing.T) {
+func TestNetcheckOutput(t *testing.T) {
 	d := newFake(t)
-	d.status = behindRouter()
+	d.status = behindNAT()
 	r := d.run("", "netcheck")
-	want := `reach     relayed (global IPv4): others reach this cell through its homes, unless their own router keeps one port
-router    gives this cell another port for each destination, keeps strangers out
+	want := `reach     relayed (global IPv4): peers use a relay unless their own NAT has endpoint-independent mapping
+nat       NAT with endpoint-dependent mapping, blocks unsolicited traffic
 seen as   203.0.113.7:40001
-opened    203.0.113.7:12421, by the router on request
+mapped    203.0.113.7:12421, by the NAT gateway
 address   192.168.1.10:12421
-home      00000000000000b2 two, heard 1.2s ago
-home      00000000000000c3 -, not heard
+relay     00000000000000b2 two, heard 1.2s ago
+relay     00000000000000c3 -, not heard
 
 CELL              HOST        REACH    PATH                  AGE     RTT      ATTEMPTS  ADDRESS
 00000000000000b2  two         public   direct                -       20.35ms  0         198.51.100.2:12421
@@ -61,7 +60,7 @@ CELL              HOST        REACH    PATH                  AGE     RTT      AT
 	}
 }
 
-// squeeze forgets how wide columns are.
+// squeeze collapses column padding.
 func squeeze(text string) string {
 	var lines []string
 	for line := range strings.Lines(text) {
@@ -70,22 +69,21 @@ func squeeze(text string) string {
 	return strings.Join(lines, "\n")
 }
 
-// Each kind of router has its sentence, and so has a cell that is alone or has nobody to be reached through.
-func TestNetcheckSentences(t *testing.T) {
+func TestNetcheckDescribesEachNATType(t *testing.T) {
 	for _, test := range []struct {
 		network api.NetworkInfo
 		want    []string
 	}{
 		{api.NetworkInfo{Reach: "public", Scope: "private IPv4", Mapping: "none", Filter: "open"},
-			[]string{"reach     public (private IPv4): strangers reach this cell", "does not translate addresses, lets strangers in"}},
+			[]string{"reach     public (private IPv4): this cell accepts unsolicited traffic", "no NAT, allows unsolicited traffic"}},
 		{api.NetworkInfo{Reach: "punched", Scope: "global IPv6", Mapping: "none", Filter: "closed"},
-			[]string{"punched (global IPv6): others reach this cell after both have sent", "does not translate addresses, keeps strangers out"}},
+			[]string{"punched (global IPv6): peers reach this cell by hole punching", "no NAT, blocks unsolicited traffic"}},
 		{api.NetworkInfo{Reach: "punched", Mapping: "one-port", Filter: "closed"},
-			[]string{"gives this cell one port for all destinations, keeps strangers out"}},
+			[]string{"NAT with endpoint-independent mapping, blocks unsolicited traffic"}},
 		{api.NetworkInfo{Reach: "relayed", Mapping: "per-destination", Filter: "unknown"},
-			[]string{"another port for each destination, may or may not let strangers in", "home      none: no public cell answers"}},
+			[]string{"endpoint-dependent mapping, filtering not known yet", "relay     none: no public cell is available"}},
 		{api.NetworkInfo{Reach: "unknown", Scope: "private IPv4", Mapping: "unknown", Filter: "unknown"},
-			[]string{"not known yet: it takes other cells to find out", "router    not known yet\n", "no other cell yet: colloid connect HOST"}},
+			[]string{"not known yet: detection requires other cells", "nat       not known yet\n", "no other cell yet: colloid connect HOST"}},
 	} {
 		d := newFake(t)
 		d.status = api.Status{Cell: api.CellSelf{ID: ownActor, State: "active"}, Network: test.network}
@@ -98,11 +96,10 @@ func TestNetcheckSentences(t *testing.T) {
 	}
 }
 
-// Programs get the same as a document: what is known of the own router, and the peers without this cell and
-// without those that are gone.
+// The JSON output omits the local cell and departed cells from the peers.
 func TestNetcheckDocument(t *testing.T) {
 	d := newFake(t)
-	d.status = behindRouter()
+	d.status = behindNAT()
 	r := d.run("", "netcheck", "-o", "json")
 	var got netcheckDocument
 	if err := json.Unmarshal([]byte(r.output), &got); err != nil || r.exit != 0 {
@@ -118,10 +115,9 @@ func TestNetcheckDocument(t *testing.T) {
 	}
 }
 
-// cells shows the path to each cell beside its class, and the relay.
 func TestCellsShowPaths(t *testing.T) {
 	d := newFake(t)
-	d.status = behindRouter()
+	d.status = behindNAT()
 	r := d.run("", "cells")
 	for _, want := range []string{"REACH PATH RTT", "public direct 20.35ms", "punched punched - 0.5s ago",
 		"suspect (no new work)|suspect", "punched punched by search - 0.5s ago", "relayed relayed via 00000000", "dead - none"} {
@@ -135,7 +131,6 @@ func TestCellsShowPaths(t *testing.T) {
 	}
 }
 
-// Wrong flags and arguments are status 2 with what fits.
 func TestNetcheckWrongFlags(t *testing.T) {
 	d := newFake(t)
 	for _, arguments := range [][]string{{"netcheck", "-o", "yaml"}, {"netcheck", "peer"}, {"netcheck", "--port-mapping", "maybe"},

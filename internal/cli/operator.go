@@ -18,40 +18,43 @@ import (
 )
 
 const (
-	// environmentOperatorKey names the file with the operator's key.
+	// environmentOperatorKey is the environment variable that holds the path of the operator key.
 	environmentOperatorKey = "COLLOID_OPERATOR_KEY"
-	// grantLifetime is how long a grant holds.
+	// grantLifetime is how long a grant is valid.
 	grantLifetime = time.Minute
-	// keyFilePrefix begins the one line of the key file.
+	// keyFilePrefix precedes the key in the key file.
 	keyFilePrefix = "colloid-operator-key-1 "
 )
 
 func operatorCommand(a *app) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "operator",
-		Short: "Your key for exec and cp",
-		Long: `Programs and files of an instance are open only to operators that its host knows. Each has a key in a file
-of their own: COLLOID_OPERATOR_KEY, or colloid/operator.key in the configuration directory. The host's policy
-(/etc/colloid/runnerd.policy) names the public half and the workloads:
+		Short: "Manage your operator key for exec and cp",
+		Long: `exec and cp require an operator key that the replica's host trusts. Your key is read from $COLLOID_OPERATOR_KEY,
+or from colloid/operator.key in your configuration directory. Host policy (/etc/colloid/runnerd.policy) lists the
+trusted public keys and the workloads they can access:
 
   operator anna 5b1f...
   exec web db-*`,
-		Args: cobra.NoArgs,
-		RunE: func(command *cobra.Command, _ []string) error { return command.Help() },
+		Example: "  colloid operator keygen",
+		Args:    cobra.NoArgs,
+		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
 	}
 	command.AddCommand(
 		&cobra.Command{
 			Use:   "keygen",
-			Short: "Make a key",
-			Long: `Makes the file, which must not be there yet, and prints the line for the policy of each host. Whoever can
-read the file is you.`,
-			Args: cobra.NoArgs,
-			RunE: func(*cobra.Command, []string) error { return makeOperatorKey(a) },
+			Short: "Generate an operator key",
+			Long: `Creates the key file, which must not exist, and prints the line to add to each host's policy. Keep the file
+private: anyone who can read it can act as you.`,
+			Example: "  colloid operator keygen",
+			Args:    cobra.NoArgs,
+			RunE:    func(*cobra.Command, []string) error { return makeOperatorKey(a) },
 		},
 		&cobra.Command{
-			Use:   "show",
-			Short: "Print the line for the policy of hosts",
-			Args:  cobra.NoArgs,
+			Use:     "show",
+			Short:   "Print the host policy line for your key",
+			Example: "  colloid operator show",
+			Args:    cobra.NoArgs,
 			RunE: func(*cobra.Command, []string) error {
 				key, err := operatorKey(a)
 				if err == nil {
@@ -72,14 +75,14 @@ func operatorKeyFile(a *app) (string, error) {
 	if base == "" {
 		home := a.Variable("HOME")
 		if home == "" {
-			return "", fail(ExitUsage, "neither %s nor HOME says where your operator key is", environmentOperatorKey)
+			return "", fail(ExitUsage, "cannot locate your operator key: set %s or HOME", environmentOperatorKey)
 		}
 		base = filepath.Join(home, ".config")
 	}
 	return filepath.Join(base, "colloid", "operator.key"), nil
 }
 
-// operatorLine is the statement of a policy.
+// operatorLine returns the host policy statement that trusts key.
 func operatorLine(a *app, key ed25519.PrivateKey) string {
 	name := strings.Map(func(r rune) rune {
 		if r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '-' || r == '_' {
@@ -105,7 +108,7 @@ func makeOperatorKey(a *app) error {
 	}
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL|unix.O_NOFOLLOW, 0o600)
 	if errors.Is(err, fs.ErrExist) {
-		return fail(ExitError, "%s is there already: `colloid operator show` prints its line; remove it to make another", path)
+		return fail(ExitError, "%s already exists: print its policy line with `colloid operator show`, or remove it first", path)
 	}
 	if err != nil {
 		return fail(ExitError, "%w", err)
@@ -120,7 +123,7 @@ func makeOperatorKey(a *app) error {
 	return nil
 }
 
-// operatorKey reads the key, and refuses one that others can read.
+// operatorKey reads the key file. It fails if other users can read the file.
 func operatorKey(a *app) (ed25519.PrivateKey, error) {
 	path, err := operatorKeyFile(a)
 	if err != nil {
@@ -128,7 +131,7 @@ func operatorKey(a *app) (ed25519.PrivateKey, error) {
 	}
 	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fail(ExitUsage, "you have no operator key (%s): make one with `colloid operator keygen`", path)
+		return nil, fail(ExitUsage, "no operator key at %s: create one with `colloid operator keygen`", path)
 	}
 	if err != nil {
 		return nil, fail(ExitUsage, "%w", err)
@@ -138,18 +141,18 @@ func operatorKey(a *app) (ed25519.PrivateKey, error) {
 	if err != nil {
 		return nil, fail(ExitUsage, "%w", err)
 	}
-	if !info.Mode().IsRegular() { // to make a device or a directory one's own would be bad advice
-		return nil, fail(ExitUsage, "%s is no file: name your operator key with $%s", path, environmentOperatorKey)
+	if !info.Mode().IsRegular() { // never suggest chmod for a device or directory
+		return nil, fail(ExitUsage, "%s is not a regular file: set $%s to the path of your operator key", path, environmentOperatorKey)
 	}
 	if info.Mode().Perm()&0o077 != 0 {
-		return nil, fail(ExitUsage, "%s may be read by others: make it yours with chmod 600", path)
+		return nil, fail(ExitUsage, "%s is accessible to other users: restrict it with chmod 600", path)
 	}
 	text := make([]byte, 256)
 	n, _ := file.Read(text)
 	digits, found := strings.CutPrefix(strings.TrimSpace(string(text[:n])), keyFilePrefix)
 	seed, err := hex.DecodeString(digits)
 	if !found || err != nil || len(seed) != ed25519.SeedSize {
-		return nil, fail(ExitUsage, "%s is no operator key: make one with `colloid operator keygen`", path)
+		return nil, fail(ExitUsage, "%s is not a valid operator key: create one with `colloid operator keygen`", path)
 	}
 	return ed25519.NewKeyFromSeed(seed), nil
 }

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// output is standard output of one run. It remembers the first error, and nothing is written after it: what
-// prints need not look, because every command ends in check.
+// output wraps standard output. It records the first error and discards later writes. Callers can ignore write errors
+// because every command finishes by calling check.
 type output struct {
 	to     io.Writer
 	failed chan struct{} // closed at the first error
@@ -38,11 +38,11 @@ func (o *output) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// while gives a context that also ends when nothing can be written any more, for commands that only look.
+// while returns a context that is also cancelled when output fails. It is meant for read-only commands.
 func (o *output) while(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
-		tick := time.NewTicker(readerLook)
+		tick := time.NewTicker(readerPollInterval)
 		defer tick.Stop()
 		for {
 			select {
@@ -61,10 +61,10 @@ func (o *output) while(ctx context.Context) (context.Context, context.CancelFunc
 	return ctx, cancel
 }
 
-// readerLook is how often a command that has nothing to write looks whether anybody would read it.
-const readerLook = time.Second
+// readerPollInterval is how often an idle command checks whether its output was closed.
+const readerPollInterval = time.Second
 
-// readerLeft reports that a pipe, socket or terminal is closed at its other end.
+// readerLeft reports whether the other end of the output pipe, socket or terminal is closed.
 func (o *output) readerLeft() (left bool) {
 	file, ok := o.to.(*os.File)
 	if !ok {
@@ -82,7 +82,7 @@ func (o *output) readerLeft() (left bool) {
 	return left
 }
 
-// fail notes an error as Write does.
+// fail records err as a write error.
 func (o *output) fail(err error) {
 	o.mutex.Lock()
 	defer o.mutex.Unlock()
@@ -92,7 +92,7 @@ func (o *output) fail(err error) {
 	}
 }
 
-// flush hears what some file systems say of what was written only when a descriptor is closed.
+// flush collects write errors that some file systems report only on close.
 func (o *output) flush() {
 	file, ok := o.to.(*os.File)
 	if !ok || o.err != nil {
@@ -109,8 +109,8 @@ func (o *output) flush() {
 	})
 }
 
-// check makes of what a command returned, and of what became of its output, the result. What cannot be
-// written is a failure of any command; a reader that left is none to talk about.
+// check combines the command's error with any output error. A write error fails the command, but a broken pipe prints
+// no message.
 func (o *output) check(err error) error {
 	o.mutex.Lock()
 	defer o.mutex.Unlock()

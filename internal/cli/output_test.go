@@ -32,9 +32,8 @@ func (d *fakeDaemon) into(output io.Writer, arguments ...string) result {
 	return result{exit: exit, errors: errors.String()}
 }
 
-// What cannot be written is a failure of every command, said once, and never success (data loss of `export
-// >file`).
-func TestOutputThatCannotBeWrittenIsAFailure(t *testing.T) {
+// Ignoring a write error would make `export >file` lose data silently.
+func TestOutputErrorFailsCommand(t *testing.T) {
 	full := fullDevice(t)
 	for _, arguments := range []string{"export", "get spread.web", "version", "diff -f -", "apply -f -", "status", "status -o json",
 		"status --metrics", "status --watch", "cells", "cells -o json", "explain spread.web", "completion bash", "help",
@@ -58,8 +57,7 @@ func TestOutputThatCannotBeWrittenIsAFailure(t *testing.T) {
 	}
 }
 
-// A reader that left is nothing to talk about.
-func TestAReaderThatLeftEndsTheCommandQuietly(t *testing.T) {
+func TestBrokenPipeExitsQuietly(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
 	read, write, err := os.Pipe()
@@ -73,8 +71,7 @@ func TestAReaderThatLeftEndsTheCommandQuietly(t *testing.T) {
 	}
 }
 
-// It is noticed also while there is nothing to write.
-func TestAReaderThatLeftEndsWhatIsQuiet(t *testing.T) {
+func TestBrokenPipeStopsIdleCommand(t *testing.T) {
 	read, write, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
@@ -85,14 +82,14 @@ func TestAReaderThatLeftEndsWhatIsQuiet(t *testing.T) {
 	defer stop()
 	select {
 	case <-ctx.Done():
-		t.Fatal("ended while somebody reads")
-	case <-time.After(readerLook + 200*time.Millisecond):
+		t.Fatal("cancelled while the pipe is open")
+	case <-time.After(readerPollInterval + 200*time.Millisecond):
 	}
 	read.Close()
 	select {
 	case <-ctx.Done():
 	case <-time.After(5 * time.Second):
-		t.Fatal("goes on for nobody")
+		t.Fatal("not cancelled after the pipe closed")
 	}
 	var text strings.Builder
 	if exit := report(&text, o.check(nil)); exit != ExitError || text.String() != "" {
@@ -100,7 +97,7 @@ func TestAReaderThatLeftEndsWhatIsQuiet(t *testing.T) {
 	}
 }
 
-// An error of the command is still said, and the one of its output is not said twice.
+// The command's error and the output error are each reported once.
 func TestOutputErrorsHideNoOtherError(t *testing.T) {
 	o := newOutput(failingWriter{})
 	_, err := o.Write([]byte("x"))
@@ -122,7 +119,7 @@ type failingWriter struct{}
 
 func (failingWriter) Write([]byte) (int, error) { return 0, unix.EIO }
 
-// An empty argument is a variable of a script that is not set, and not the working directory.
+// An empty argument usually comes from an unset shell variable and must not select the working directory.
 func TestEmptyArgumentsAreRefused(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)

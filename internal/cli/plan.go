@@ -7,7 +7,7 @@ import (
 	"colloid.net/workload"
 )
 
-// verdict says what applying a workload does to its key.
+// verdict is the effect that applying a workload has on its key.
 type verdict string
 
 const (
@@ -18,15 +18,15 @@ const (
 	conflicted verdict = "conflict"
 )
 
-// step is one workload of a file compared with what the cluster holds.
+// step compares one workload in a file with its value in the cluster.
 type step struct {
 	desired
 	verdict verdict
 	held    *api.Entries
-	changes []string // for people, from held to desired
+	changes []string // readable diff from current to desired
 }
 
-// plan compares without writing.
+// plan compares the desired workloads with the cluster. It writes nothing.
 func (s *session) plan(all []desired) ([]step, error) {
 	steps := make([]step, 0, len(all))
 	for _, d := range all {
@@ -58,22 +58,21 @@ func compare(d desired, held *api.Entries) step {
 		if old, err := workload.Decode(live[0].Value); err == nil {
 			st.changes = workload.Diff(old, d.spec)
 		} else {
-			st.changes = []string{"replaces a value that is no valid specification"}
+			st.changes = []string{"replaces an invalid specification"}
 		}
 	}
 	return st
 }
 
-// adviseConflict tells on standard error which values compete and how to choose. Of a key that holds one
-// value it says nothing.
+// adviseConflict prints a key's conflicting values, if any, and how to resolve them on standard error.
 func adviseConflict(a *app, entries *api.Entries) {
 	if !inConflict(entries) {
 		return
 	}
-	a.talk("colloid: %s holds %d concurrent values; what runs is left as it is:", entries.Key, len(entries.Entries))
+	a.talk("colloid: %s has %d concurrent values; running instances are unchanged:", entries.Key, len(entries.Entries))
 	texts := describeValues(entries.Key, entries.Entries)
 	for i, v := range entries.Entries {
-		a.talk("  %d  %s  (written by cell %s, its write %d)", i+1, texts[i], v.Actor, v.Sequence)
+		a.talk("  %d  %s  (written by cell %s, sequence %d)", i+1, texts[i], v.Actor, v.Sequence)
 	}
 	a.talk("colloid: choose one with `colloid resolve %s --seen %s --take N`, or write another with --from-file FILE",
 		entries.Key, entries.Digest)

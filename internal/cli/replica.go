@@ -16,7 +16,7 @@ type replica struct {
 	info  api.InstanceInfo
 }
 
-// instance identifies a replica however the others come and go.
+// instance identifies a replica independently of its index.
 type instance struct {
 	cell, digest string
 	slot         int
@@ -24,7 +24,7 @@ type instance struct {
 
 func (r *replica) instance() instance { return instance{r.info.Cell, r.info.Digest, r.info.Slot} }
 
-// name is what people type: web/2.
+// name returns the display name, such as "web/2".
 func (r *replica) name() string {
 	_, name, _ := strings.Cut(r.key, ".")
 	return fmt.Sprintf("%s/%d", printable(name), r.index)
@@ -35,7 +35,7 @@ func (r *replica) cellID() uint64 {
 	return id
 }
 
-// request begins a request about this replica.
+// request returns a request addressed to this replica.
 func (r *replica) request() *attach.Request {
 	return &attach.Request{Key: r.key, Slot: uint16(r.info.Slot), Digest: r.info.Digest}
 }
@@ -52,7 +52,7 @@ func parseReference(text string) (reference, error) {
 	if before, after, found := strings.Cut(text, "@"); found {
 		r.workload, r.cell = before, after
 		if after == "" {
-			return r, fail(ExitUsage, "%.80q names no cell behind the @", text)
+			return r, fail(ExitUsage, "%.80q: missing cell after the @", text)
 		}
 	} else if before, after, found := strings.Cut(text, "/"); found {
 		n, err := strconv.Atoi(after)
@@ -64,23 +64,23 @@ func parseReference(text string) (reference, error) {
 	return r, nil
 }
 
-// known is an error if there is no such workload. A full key is not looked up before.
+// known returns an error if the workload does not exist. fullKey checks only short names.
 func known(status *api.Status, key string) error {
 	for _, w := range status.Workloads {
 		if w.Key == key {
 			return nil
 		}
 	}
-	return fail(ExitError, "no workload is named %s: see colloid status", printable(key))
+	return fail(ExitError, "workload %s not found: see colloid status", printable(key))
 }
 
-// name is the reference as people type it, with what is short of the key.
+// name formats the reference with the workload's short name.
 func (r *reference) name(key string) string {
 	_, name, _ := strings.Cut(key, ".")
 	return printable(name + "@" + r.cell)
 }
 
-// find gives the replicas that a reference means.
+// find returns the replicas that match the reference.
 func (r *reference) find(status *api.Status, key string) ([]replica, error) {
 	var all []replica
 	for _, w := range status.Workloads {
@@ -104,7 +104,7 @@ func (r *reference) find(status *api.Status, key string) ([]replica, error) {
 		}
 		return there, nil
 	case r.index >= len(all) && len(all) == 0:
-		return nil, fail(ExitError, "%s runs nowhere yet: `colloid explain %s` says why", printable(key), printable(key))
+		return nil, fail(ExitError, "%s has no instances yet: see `colloid explain %s`", printable(key), printable(key))
 	case r.index >= 1 && len(all) == 1:
 		return nil, fail(ExitError, "%s has no replica %d, only %s: see colloid status", printable(key), r.index, all[0].name())
 	case r.index >= len(all):
@@ -138,15 +138,15 @@ func findReplica(a *app, s *session, text string) (*replica, *api.Status, error)
 	case err != nil:
 		return nil, nil, err
 	case len(found) == 0:
-		return nil, nil, fail(ExitError, "%s runs nowhere yet: `colloid explain %s` says why", printable(text), printable(key))
+		return nil, nil, fail(ExitError, "%s has no instances yet: see `colloid explain %s`", printable(text), printable(key))
 	case len(found) > 1:
-		return nil, nil, fail(ExitUsage, "%s means %d replicas: write %s to %s", printable(text), len(found),
+		return nil, nil, fail(ExitUsage, "%s matches %d replicas: choose one from %s to %s", printable(text), len(found),
 			found[0].name(), found[len(found)-1].name())
 	}
 	return &found[0], status, nil
 }
 
-// hostOf names the cell of a replica as people know it.
+// hostOf returns the display name of a cell.
 func hostOf(status *api.Status, id string) string {
 	for _, c := range status.Cells {
 		if c.ID == id && c.Hostname != "" {

@@ -19,24 +19,24 @@ func resolveCommand(a *app) *cobra.Command {
 	var flags resolveFlags
 	command := &cobra.Command{
 		Use:   "resolve KEY --take N | --from-file FILE",
-		Short: "End a conflict by choosing a value",
-		Long: `Replaces the concurrent values of a key by one of them (--take, counted as "colloid status" shows
-them) or by the block of this key in a file (--from-file). With --seen, as printed by status, the
-choice is only carried out if the key still holds exactly the values that were shown. Every value that
-is replaced is printed on standard error in full, so that none vanishes without a trace.`,
+		Short: "Resolve a conflict by choosing a value",
+		Long: `Replaces the concurrent values of a key with one of them (--take, numbered as in "colloid status") or with the
+key's block in a file (--from-file). With --seen, the command fails if the values have changed since status printed
+that digest. Replaced values are printed in full on standard error.`,
+		Example:           "  colloid resolve web --take 2\n  colloid resolve web --from-file web.colloid",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.completeKeys,
 		RunE: func(command *cobra.Command, arguments []string) error {
 			if (flags.file != "") == command.Flags().Changed("take") {
-				return fail(ExitUsage, "choose with either --take N or --from-file FILE")
+				return fail(ExitUsage, "specify either --take N or --from-file FILE")
 			}
 			return a.with(func(s *session) error { return resolveConflict(a, s, arguments[0], flags) })
 		},
 	}
 	command.Flags().StringVar(&flags.file, "from-file", "",
-		"take the block of this key from a file, - for standard input")
+		"read the new value from a file, - for standard input")
 	registerVariables(command, &flags.variables)
-	command.Flags().IntVar(&flags.take, "take", 0, "take value number `N` of those that status shows")
+	command.Flags().IntVar(&flags.take, "take", 0, "keep value `N`, as numbered by colloid status")
 	command.Flags().StringVar(&flags.seen, "seen", "", "`DIGEST` of the values the choice is based on")
 	return command
 }
@@ -52,7 +52,7 @@ func resolveConflict(a *app, s *session, name string, flags resolveFlags) error 
 	}
 	if flags.seen != "" && flags.seen != entries.Digest {
 		if !inConflict(entries) {
-			return fail(ExitConflict, "%s is no longer in conflict, somebody has decided: see colloid get %s", key, key)
+			return fail(ExitConflict, "%s is no longer in conflict: see colloid get %s", key, key)
 		}
 		adviseConflict(a, entries)
 		return fail(ExitConflict, "%s has changed since it was shown (now %s)", key, entries.Digest)
@@ -77,7 +77,7 @@ func resolveConflict(a *app, s *session, name string, flags resolveFlags) error 
 	err = s.write(code, request)
 	if errors.As(err, &changed) {
 		adviseConflict(a, &changed.Entries)
-		return fail(ExitConflict, "%s changed while this ran: look again and choose again", key)
+		return fail(ExitConflict, "%s was modified concurrently: review its values and choose again", key)
 	}
 	if err != nil {
 		return s.explain(key, err)
@@ -116,7 +116,7 @@ func chooseValue(a *app, s *session, entries *api.Entries, flags resolveFlags) (
 	return nil, fail(ExitUsage, "%s has no block for %s", strconv.Quote(flags.file), entries.Key)
 }
 
-// showReplaced leaves a trace of the values that lost.
+// showReplaced prints the discarded values so that the operator can recover them.
 func showReplaced(a *app, entries *api.Entries, chosen string) {
 	for _, v := range entries.Entries {
 		if string(v.Value) == chosen || v.Deleted {
@@ -126,6 +126,6 @@ func showReplaced(a *app, entries *api.Entries, chosen string) {
 		if err != nil {
 			text = describeValue(entries.Key, v)
 		}
-		a.talk("# replaced value, written by cell %s, its write %d:\n%s", v.Actor, v.Sequence, commented(text))
+		a.talk("# replaced value, written by cell %s, sequence %d:\n%s", v.Actor, v.Sequence, commented(text))
 	}
 }

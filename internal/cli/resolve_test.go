@@ -7,7 +7,7 @@ import (
 	"colloid.net/ipc/api"
 )
 
-func TestResolveTakesAValueAndKeepsATraceOfTheOther(t *testing.T) {
+func TestResolvePrintsDiscardedValue(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2, web5)
 	seen := d.entries("spread.web").Digest
@@ -40,13 +40,13 @@ func TestResolveRefusesWhenAThirdValueArrived(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2, web5)
 	seen := d.entries("spread.web").Digest
-	d.hold(third) // between the operator's look and the decision
+	d.hold(third) // after the operator ran status
 	d.run("", "resolve", "web", "--seen", seen, "--take", "1").
 		expectError(t, ExitConflict, "has changed since it was shown", "replicas=9")
-	d.beforeWrite = func() { d.hold(third) } // between the command's look and its write
-	d.run("", "resolve", "web", "--take", "1").expectError(t, ExitConflict, "changed while this ran")
+	d.beforeWrite = func() { d.hold(third) } // between the command's read and write
+	d.run("", "resolve", "web", "--take", "1").expectError(t, ExitConflict, "modified concurrently")
 	if d.writes != 0 {
-		t.Fatal("values nobody saw were replaced")
+		t.Fatal("unseen values were replaced")
 	}
 }
 
@@ -89,8 +89,8 @@ func TestGetShowsAllValuesOfAConflict(t *testing.T) {
 	d.run("", "get", "spread.none").expectError(t, ExitError, "not found")
 }
 
-// Two values that differ only in what a summary leaves out must not look alike where one is to be chosen.
-func TestConflictShowsInWhatTheValuesDiffer(t *testing.T) {
+// Values must be distinguishable even if their summaries are equal.
+func TestConflictShowsDifferences(t *testing.T) {
 	d := newFake(t)
 	d.hold("spread web {\n process /b\n args 711\n}\n")
 	d.hold("spread web {\n process /b\n args 723\n}\n")
@@ -100,14 +100,14 @@ func TestConflictShowsInWhatTheValuesDiffer(t *testing.T) {
 	}
 }
 
-// What is no key at all is a wrong argument, said without letting it at the terminal or filling the screen.
-func TestWhatIsNoKeyIsRefusedHere(t *testing.T) {
+// The error is sanitized and truncated.
+func TestInvalidKeyIsUsageError(t *testing.T) {
 	d := newFake(t)
 	for _, name := range []string{"A_B", "\x1b[31mred", "spread.\x1b]0;title\x07", strings.Repeat("a", 100000),
 		"spread." + strings.Repeat("a", 100)} {
 		for _, command := range []string{"get", "delete", "explain"} {
 			r := d.run("", command, name)
-			r.expectError(t, ExitUsage, "is no key")
+			r.expectError(t, ExitUsage, "invalid key")
 			if len(r.errors) > 500 || strings.Contains(r.errors, "\x1b") {
 				t.Errorf("%s: %d bytes, %.100q", command, len(r.errors), r.errors)
 			}
@@ -115,8 +115,7 @@ func TestWhatIsNoKeyIsRefusedHere(t *testing.T) {
 	}
 }
 
-// The way out is named once, and it is the right one.
-func TestRefusalsAreNotSaidTwice(t *testing.T) {
+func TestRemedyIsNotRepeated(t *testing.T) {
 	for _, c := range []struct {
 		refusal
 		want string
@@ -140,7 +139,7 @@ func TestRefusalsAreNotSaidTwice(t *testing.T) {
 func TestShorthandMustBeUnambiguous(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
-	d.run("", "get", "nothing").expectError(t, ExitError, "no workload is named nothing")
+	d.run("", "get", "nothing").expectError(t, ExitError, "workload nothing not found")
 	d.hold("stateful web {\n image example.org/db:1\n volume data /data\n}\n")
 	d.run("", "get", "web").expectError(t, ExitUsage, "ambiguous", "spread.web", "stateful.web")
 	if r := d.run("", "get", "stateful.web"); r.exit != 0 {
@@ -148,7 +147,7 @@ func TestShorthandMustBeUnambiguous(t *testing.T) {
 	}
 }
 
-func TestValuesThatAreNoWorkloadAreShownHarmlessly(t *testing.T) {
+func TestRawValuesAreSanitized(t *testing.T) {
 	d := newFake(t)
 	d.keys["health.x.contact"] = []api.EntryValue{{Actor: ownActor, Sequence: 1, Value: []byte{1, 0x1b}}}
 	r := d.run("", "get", "health.x.contact")
@@ -156,9 +155,9 @@ func TestValuesThatAreNoWorkloadAreShownHarmlessly(t *testing.T) {
 		t.Errorf("exit %d, output %q", r.exit, r.output)
 	}
 	d.keys["spread.bad"] = []api.EntryValue{{Actor: ownActor, Sequence: 2, Value: []byte("\xff garbage")}}
-	if r := d.run("", "get", "bad"); !strings.Contains(r.output, "no valid specification") {
+	if r := d.run("", "get", "bad"); !strings.Contains(r.output, "invalid specification") {
 		t.Errorf("output %q", r.output)
 	}
 	d.run("spread bad {\n image a/b\n}\n", "diff", "-f", "-").
-		expect(t, 0, "spread.bad differs\n  replaces a value that is no valid specification\n")
+		expect(t, 0, "spread.bad differs\n  replaces an invalid specification\n")
 }

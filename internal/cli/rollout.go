@@ -9,15 +9,16 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// rolloutInterval is the pause between two looks of `rollout status --watch`.
+// rolloutInterval is how often `rollout status --watch` polls.
 const rolloutInterval = 500 * time.Millisecond
 
 func rolloutCommand(a *app) *cobra.Command {
 	command := &cobra.Command{
-		Use:   "rollout",
-		Short: "Follow an update, or go back to a former version",
-		Args:  cobra.NoArgs,
-		RunE:  func(command *cobra.Command, _ []string) error { return command.Help() },
+		Use:     "rollout",
+		Short:   "Watch or undo the rollout of a workload",
+		Example: "  colloid rollout status web --watch\n  colloid rollout undo web",
+		Args:    cobra.NoArgs,
+		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
 	}
 	command.AddCommand(rolloutStatusCommand(a), rolloutUndoCommand(a), rolloutHistoryCommand(a))
 	return command
@@ -29,15 +30,16 @@ func rolloutStatusCommand(a *app) *cobra.Command {
 	var timeout time.Duration
 	command := &cobra.Command{
 		Use:   "status NAME",
-		Short: "Show how far the update of a workload is",
-		Long: `Shows each replica with the version it runs. Ends with 0 when all replicas are ready in the wanted
-version, with 1 while they are not, and with 3 when the update has failed or the key is in conflict. With --watch
-it waits for one of the two: complete means then that all were ready for ten seconds.`,
+		Short: "Show the progress of a rollout",
+		Long: `Shows the version that each replica runs. Exits with status 0 if all replicas are ready at the desired version,
+1 if the rollout is in progress, and 3 if it has failed or the key is in conflict. --watch waits until the rollout
+fails or all replicas have been ready for ten seconds.`,
+		Example:           "  colloid rollout status web --watch --timeout 5m",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.completeKeys,
 		RunE: func(command *cobra.Command, arguments []string) error {
 			if timeout != 0 && !watch {
-				return fail(ExitUsage, "--timeout is for --watch")
+				return fail(ExitUsage, "--timeout requires --watch")
 			}
 			if timeout < 0 {
 				return fail(ExitUsage, "--timeout is %v, expected 0 (never) or more", timeout)
@@ -54,7 +56,7 @@ it waits for one of the two: complete means then that all were ready for ten sec
 	}
 	format.register(command)
 	command.Flags().BoolVarP(&watch, "watch", "w", false, "wait until the update is complete or has failed")
-	command.Flags().DurationVar(&timeout, "timeout", 0, "end --watch after this time with status 1; 0 = never")
+	command.Flags().DurationVar(&timeout, "timeout", 0, "with --watch, exit with status 1 after this long (0 waits forever)")
 	return command
 }
 
@@ -85,7 +87,7 @@ func rolloutStatus(ctx context.Context, a *app, s *session, name string, format 
 	}
 }
 
-// workloadStatus finds one workload in the status of the cell.
+// workloadStatus returns the status of one workload.
 func (s *session) workloadStatus(key string) (*api.WorkloadStatus, error) {
 	status, err := s.status(false)
 	if err != nil {
@@ -99,7 +101,7 @@ func (s *session) workloadStatus(key string) (*api.WorkloadStatus, error) {
 	return nil, fail(ExitError, "%s: not found: see colloid status", key)
 }
 
-// rolloutExit is the exit status that a workload's state means: ExitError while the update is under way.
+// rolloutExit returns the exit status for a workload's state: ExitError while the rollout is in progress.
 func rolloutExit(w *api.WorkloadStatus, settled bool) int {
 	switch w.State {
 	case "held", "stalled", "conflict", "invalid":
@@ -107,7 +109,7 @@ func rolloutExit(w *api.WorkloadStatus, settled bool) int {
 	case "ok":
 		for _, instance := range w.Instances {
 			if instance.Digest != w.Digest && instance.State != "unreachable" {
-				return ExitError // an old copy still has to go
+				return ExitError // an old instance is still running
 			}
 		}
 		if !settled || w.Good || w.Replicas == 0 {
@@ -121,7 +123,7 @@ func rolloutLine(w *api.WorkloadStatus) string {
 	line := fmt.Sprintf("%s: %s%s, %d of %d ready in version %s", w.Key, printable(w.State), reason(w.Reason), w.Ready,
 		w.Replicas, printable(w.Digest))
 	if w.Ready < w.Replicas && w.Serving > w.Ready {
-		line += fmt.Sprintf(", %d serve in all", w.Serving)
+		line += fmt.Sprintf(", %d serving in total", w.Serving)
 	}
 	return line
 }

@@ -12,8 +12,7 @@ import (
 	"colloid.net/workload"
 )
 
-// F83: values go to the daemon's seal and nowhere else; equal values are unchanged, another value is an
-// update.
+// Secret values are sent only in the seal request. Changing one counts as an update.
 // Covers: F83.
 func TestApplySealsSecretsAndFiles(t *testing.T) {
 	d := newFake(t)
@@ -81,8 +80,8 @@ func TestUnreadableSourcesAreErrorsWithoutValues(t *testing.T) {
 	for statement, complaint := range map[string]string{
 		"secret A from file /nonexistent": "-:1: A: stat /nonexistent",
 		"secret A from env NOT_SET":       "NOT_SET is not set",
-		"file /etc/x from file /dev/zero": "no regular file",
-		`secret A from file ""`:           `from file "" names nothing`,
+		"file /etc/x from file /dev/zero": "regular file",
+		`secret A from file ""`:           `from file has an empty name`,
 		"secret A from literal geheim; file /a from literal x; file /a/b from literal y": "-:1: spread.web: ",
 		"secret A from literal " + strings.Repeat("geheim", 800):                         "expected at most",
 	} {
@@ -94,7 +93,6 @@ func TestUnreadableSourcesAreErrorsWithoutValues(t *testing.T) {
 	}
 }
 
-// F82, F83: variables that do not fit into the specification are sealed with the secrets.
 // Covers: F82.
 func TestVariablesThatDoNotFitAreSealed(t *testing.T) {
 	d := newFake(t)
@@ -108,7 +106,7 @@ func TestVariablesThatDoNotFitAreSealed(t *testing.T) {
 	}
 }
 
-// status gives the fake one workload.
+// workload sets the fake's status to a single workload.
 func (d *fakeDaemon) workload(state string, change func(*api.WorkloadStatus)) {
 	w := api.WorkloadStatus{Key: "spread.web", Replicas: 2, Ready: 2, State: state, Digest: "00000000000000d2",
 		Instances: []api.InstanceInfo{{Cell: ownActor, State: "ready", Digest: "00000000000000d2", Placed: true}}}
@@ -143,7 +141,7 @@ func TestRolloutStatusExits(t *testing.T) {
 			t.Errorf("%s: exit %d, %q, want %d, %q", test.state, r.exit, r.output, test.exit, test.says)
 		}
 	}
-	d.workload("ok", nil) // ready, and not for ten seconds yet
+	d.workload("ok", nil) // ready for less than ten seconds
 	if r := d.run("", "rollout", "status", "web", "--watch", "--timeout", "50ms"); r.exit != ExitError {
 		t.Errorf("watch: exit %d", r.exit)
 	}
@@ -153,11 +151,11 @@ func TestRolloutStatusExits(t *testing.T) {
 	if err := json.Unmarshal([]byte(r.output), &w); err != nil || r.exit != ExitOK || !w.Good {
 		t.Errorf("exit %d, %v, %q", r.exit, err, r.output)
 	}
-	d.run("", "rollout", "status", "other").expectError(t, ExitError, "no workload is named other")
+	d.run("", "rollout", "status", "other").expectError(t, ExitError, "workload other not found")
 	d.run("", "rollout", "status", "web", "--timeout", "1s").expectError(t, ExitUsage, "--watch")
 }
 
-// former puts a version among those that the cluster remembers.
+// former adds a revision to the history.
 func (d *fakeDaemon) former(text string) string {
 	d.t.Helper()
 	blocks, err := workload.Parse("test", []byte(text), workload.ParseOptions{})
@@ -179,12 +177,12 @@ func (d *fakeDaemon) former(text string) string {
 	return digest
 }
 
-// instances is the digest under which status shows the instances of a specification.
+// instances returns the instance digest of the spec under key.
 func (d *fakeDaemon) instances(key string) string {
 	return fmt.Sprintf("%016x", d.held(key).InstanceDigest())
 }
 
-// F74: status, history and --to name a version alike; versions of one name differ in what no instance sees.
+// Status, history and --to use the same version names.
 // Covers: F74.
 func TestHistoryNamesVersionsAsStatusDoes(t *testing.T) {
 	d := newFake(t)
@@ -198,7 +196,7 @@ func TestHistoryNamesVersionsAsStatusDoes(t *testing.T) {
 	d.run("", "rollout", "history", "web").expect(t, 0,
 		d.instances("spread.web")+"  current          replicas=2, image=example.org/web:3, sha256=f2d887004394\n"+
 			name+"  unproven         replicas=2, image=example.org/web:1\n"+
-			name+"  unproven         replicas=5, image=example.org/web:1  (the same with other replicas or placement: --to "+five+")\n")
+			name+"  unproven         replicas=5, image=example.org/web:1 (differs only in replicas or placement: --to "+five+")\n")
 	for to, replicas := range map[string]int{name: 2, name[:8]: 2, five: 5, two: 2} {
 		d.run("", "rollout", "undo", "web", "--to", to).expect(t, 0,
 			fmt.Sprintf("spread.web back to %s: replicas=%d, image=example.org/web:1\n", name, replicas))
@@ -208,7 +206,7 @@ func TestHistoryNamesVersionsAsStatusDoes(t *testing.T) {
 func TestRolloutUndo(t *testing.T) {
 	d := newFake(t)
 	d.hold(web5)
-	d.run("", "rollout", "undo", "web").expectError(t, ExitError, "no former version")
+	d.run("", "rollout", "undo", "web").expectError(t, ExitError, "no previous version")
 	oldestStored := d.former(strings.Replace(web2, "web:1", "web:0", 1))
 	beforeStored := d.former(web2)
 	oldest, before := d.instances("rollout.web.past-"+oldestStored), d.instances("rollout.web.past-"+beforeStored)
@@ -236,28 +234,28 @@ func TestRolloutUndo(t *testing.T) {
 	d.hold(web5)
 	writes := d.writes
 	d.beforeWrite = func() { d.keys["spread.web"][0].Sequence++ }
-	d.run("", "rollout", "undo", "web").expectError(t, ExitConflict, "changed while this ran")
+	d.run("", "rollout", "undo", "web").expectError(t, ExitConflict, "modified concurrently")
 	if d.writes != writes {
-		t.Error("written over somebody's change")
+		t.Error("overwrote a concurrent change")
 	}
 }
 
-// marks is what cells keep of the outcomes of former versions.
+// marks stores the outcomes of previous revisions.
 func (d *fakeDaemon) marks(words ...string) {
 	value := d.value(ownActor, []byte{1})
 	value.Text = strings.Join(words, " ")
 	d.keys["rollout.web.marks"] = []api.EntryValue{value}
 }
 
-// TestUndoNeverChoosesWhatFailed: after an update that failed, undo goes back to the good version, and once
-// more does nothing but say why; history says what became of each; --to goes to a failed one on purpose.
-func TestUndoNeverChoosesWhatFailed(t *testing.T) {
+// After a failed rollout, undo restores the good revision and a second undo is an error. Only --to selects a failed
+// revision.
+func TestUndoSkipsFailedRevisions(t *testing.T) {
 	d := newFake(t)
 	bad := strings.Replace(web2, "web:1", "web:bad", 1)
 	goodStored := d.former(web2)
 	earlier := d.keys["rollout.web.past"]
 	badStored := d.former(bad)
-	later := d.keys["rollout.web.past"] // what cells keep of the bad one once it is undone
+	later := d.keys["rollout.web.past"] // the history after undoing the bad revision
 	d.keys["rollout.web.past"] = earlier
 	d.keys["spread.web"] = d.keys["rollout.web.past-"+badStored]
 	d.keys["rollout.web.good"] = d.keys["rollout.web.past-"+goodStored]
@@ -272,7 +270,7 @@ func TestUndoNeverChoosesWhatFailed(t *testing.T) {
 	d.workload("ok", nil)
 	writes := d.writes
 	d.run("", "rollout", "undo", "web").expectError(t, ExitError, "no other version that is known to be good", "history")
-	d.marks() // it was undone before there was a verdict
+	d.marks() // undone before the rollout had an outcome
 	d.run("", "rollout", "undo", "web").expectError(t, ExitError, "no other version that is known to be good")
 	if d.writes != writes {
 		t.Error("something was written")
@@ -290,7 +288,7 @@ func TestApplyRetriesAFailedUpdate(t *testing.T) {
 	d := newFake(t)
 	d.run(web2, "apply", "-f", "-").expect(t, 0, "spread.web created\n")
 	d.keys["rollout.web.verdict"] = []api.EntryValue{d.value(ownActor, []byte("v"))}
-	d.workload("ok", nil) // an old verdict
+	d.workload("ok", nil) // the failure record is stale
 	d.run(web2, "apply", "-f", "-").expect(t, 0, "spread.web unchanged\n")
 	d.workload("held", nil)
 	d.run(web2, "apply", "-f", "-").expect(t, 0, "spread.web retried\n")
@@ -299,16 +297,15 @@ func TestApplyRetriesAFailedUpdate(t *testing.T) {
 	}
 }
 
-// A local daemon that restarts while a drain waits is waited for: the wish is written down, and others go on.
 // Covers: F134.
-func TestDrainOutlivesARestartOfTheDaemon(t *testing.T) {
+func TestDrainSurvivesDaemonRestart(t *testing.T) {
 	d := newFake(t)
 	d.status.Cells = []api.CellInfo{{ID: ownActor, Hostname: "one", State: "alive", Drained: true}}
 	d.workload("ok", func(*api.WorkloadStatus) {})
 	d.restart()
 	r := d.run("", "drain", "one", "--timeout", "20s")
 	r.expect(t, 0, ownActor+" is empty and takes no new work\n")
-	if !strings.Contains(r.errors, "connected to the daemon again") {
+	if !strings.Contains(r.errors, "reconnected to the daemon") {
 		t.Errorf("%q", r.errors)
 	}
 	d.status.Cells[0].Drained = true
@@ -324,9 +321,9 @@ func TestDrainWaitsAndReports(t *testing.T) {
 	cell := api.CellInfo{ID: ownActor, Hostname: "one", State: "alive", Drained: true}
 	d.status.Cells = []api.CellInfo{cell}
 	d.run("", "drain", "one").expect(t, 0, ownActor+" is empty and takes no new work\n")
-	d.run("", "uncordon", "one").expect(t, 0, ownActor+" takes work again\n")
+	d.run("", "uncordon", "one").expect(t, 0, ownActor+" uncordoned\n")
 	d.run("", "drain", "one", "--timeout", "0").expect(t, 0, ownActor+" takes no new work\n")
-	d.run("", "drain", "two").expectError(t, ExitError, `no cell is called "two"`)
+	d.run("", "drain", "two").expectError(t, ExitError, `cell "two" not found`)
 	d.workload("unsatisfied", func(w *api.WorkloadStatus) { w.Reason = "no cell for 1 of 2 replicas" })
 	d.run("", "drain", "one", "--timeout", "10ms").expectError(t, ExitError, "not empty after 10ms",
 		"spread.web (ready, no cell for 1 of 2 replicas)")

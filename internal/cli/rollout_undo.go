@@ -15,6 +15,7 @@ func rolloutHistoryCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:               "history NAME",
 		Short:             "List the versions of a workload, newest first",
+		Example:           "  colloid rollout history web",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.completeKeys,
 		RunE: func(_ *cobra.Command, arguments []string) error {
@@ -23,17 +24,17 @@ func rolloutHistoryCommand(a *app) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				present, err := s.presentVersion(key)
+				present, err := s.currentRevision(key)
 				if err != nil {
 					return err
 				}
-				versions, err := s.formerVersions(key)
+				versions, err := s.previousRevisions(key)
 				if err != nil {
 					return err
 				}
 				printHistory(a, present, versions)
 				if len(versions) == 0 {
-					a.talk("%s has no former versions", key)
+					a.talk("%s has no previous versions", key)
 				}
 				return nil
 			})
@@ -41,15 +42,14 @@ func rolloutHistoryCommand(a *app) *cobra.Command {
 	}
 }
 
-// printHistory names versions as status does, by what their instances run, and says what became of each.
-// Where only the number of replicas or their placement changed, several have one name: the newest of them
-// keeps it.
-func printHistory(a *app, present *formerVersion, versions []formerVersion) {
+// printHistory lists revisions and their outcomes. Like status, it names them by instance digest. Revisions that differ
+// only in replicas or placement share that name, which then selects the newest.
+func printHistory(a *app, present *specRevision, versions []specRevision) {
 	seen := map[string]bool{}
-	line := func(v *formerVersion, mark string) {
+	line := func(v *specRevision, mark string) {
 		text := fmt.Sprintf("%s  %-15s  %s", v.name(), mark, printable(workload.Summary(v.spec)))
 		if seen[v.name()] {
-			text += "  (the same with other replicas or placement: --to " + v.digest + ")"
+			text += " (differs only in replicas or placement: --to " + v.digest + ")"
 		}
 		seen[v.name()] = true
 		a.data("%s", text)
@@ -64,39 +64,37 @@ func printHistory(a *app, present *formerVersion, versions []formerVersion) {
 	}
 }
 
-// formerVersion is a former specification of a workload.
-type formerVersion struct {
+// specRevision is one revision of a workload's spec.
+type specRevision struct {
 	digest  string // of the whole specification
 	spec    *workload.Spec
 	encoded []byte
-	outcome string // outcomeGood or outcomeFailed, "" = it was replaced before it was either
+	outcome string // outcomeGood, outcomeFailed, or "" if replaced before the rollout finished
 }
 
-// Outcomes of versions, as cells write them, and as history calls one without.
+// Rollout outcomes, as stored by cells and shown in the history.
 const (
 	outcomeGood   = "good"
 	outcomeFailed = "failed"
 	outcomeOpen   = "unproven"
 )
 
-// name is the digest under which status shows the instances of the version.
-func (v *formerVersion) name() string { return fmt.Sprintf("%016x", v.spec.InstanceDigest()) }
+// name returns the instance digest, which status shows as the version.
+func (v *specRevision) name() string { return fmt.Sprintf("%016x", v.spec.InstanceDigest()) }
 
-// is reports whether to, in lower case, is the beginning of a digest of the version: of its instances or of
-// the whole specification.
-func (v *formerVersion) is(to string) bool {
+// is reports whether to, in lower case, is a prefix of the revision's instance digest or spec digest.
+func (v *specRevision) is(to string) bool {
 	return strings.HasPrefix(v.name(), to) || strings.HasPrefix(v.digest, to)
 }
 
-// rolloutKey names what cells keep about the roll-outs of a workload.
+// rolloutKey returns the key of one field of a workload's rollout state.
 func rolloutKey(key, field string) string {
 	_, name, _ := workload.SplitKey(key)
 	return "rollout." + name + "." + field
 }
 
-// presentVersion is what was applied, with what has become of it; nil if several values are in conflict or it
-// cannot be read.
-func (s *session) presentVersion(key string) (*formerVersion, error) {
+// currentRevision returns the applied revision and its outcome, or nil if the key is in conflict or undecodable.
+func (s *session) currentRevision(key string) (*specRevision, error) {
 	present, err := s.version(key)
 	if err != nil || present == nil {
 		return nil, err
@@ -120,7 +118,7 @@ func (s *session) presentVersion(key string) (*formerVersion, error) {
 	return present, nil
 }
 
-// outcomes reads what became of former versions, by their digests.
+// outcomes returns the outcomes of previous revisions by digest.
 func (s *session) outcomes(key string) (map[string]string, error) {
 	entries, err := s.get(rolloutKey(key, "marks"))
 	if err != nil {
@@ -141,8 +139,8 @@ func (s *session) outcomes(key string) (map[string]string, error) {
 	return outcomes, err
 }
 
-// formerVersions lists what the cluster remembers, newest first.
-func (s *session) formerVersions(key string) ([]formerVersion, error) {
+// previousRevisions returns the revision history, newest first.
+func (s *session) previousRevisions(key string) ([]specRevision, error) {
 	outcomes, err := s.outcomes(key)
 	if err != nil {
 		return nil, err
@@ -151,7 +149,7 @@ func (s *session) formerVersions(key string) ([]formerVersion, error) {
 	if err != nil {
 		return nil, err
 	}
-	var versions []formerVersion
+	var versions []specRevision
 	seen := map[string]bool{}
 	for _, value := range liveValues(entries) {
 		for digest := range strings.FieldsSeq(value.Text) {
@@ -172,15 +170,15 @@ func (s *session) formerVersions(key string) ([]formerVersion, error) {
 	return versions, nil
 }
 
-// version reads a specification that cells keep, nil if there is none.
-func (s *session) version(name string) (*formerVersion, error) {
+// version reads the revision stored under a key, or returns nil if there is none.
+func (s *session) version(name string) (*specRevision, error) {
 	entries, err := s.get(name)
 	if err != nil {
 		return nil, err
 	}
 	for _, value := range liveValues(entries) {
 		if spec, err := workload.Decode(value.Value); err == nil {
-			return &formerVersion{digest: fmt.Sprintf("%016x", spec.Digest()), spec: spec, encoded: value.Value}, nil
+			return &specRevision{digest: fmt.Sprintf("%016x", spec.Digest()), spec: spec, encoded: value.Value}, nil
 		}
 	}
 	return nil, nil
@@ -190,17 +188,17 @@ func rolloutUndoCommand(a *app) *cobra.Command {
 	var to string
 	command := &cobra.Command{
 		Use:   "undo NAME",
-		Short: "Write the last good version of a workload again",
-		Long: `Writes a former version as if it had been applied: the last one besides the present one that was good, which
-means ready everywhere for ten seconds. If there is none it writes nothing. --to chooses any other of "colloid rollout
-history", by the name that status shows, also one that failed.`,
+		Short: "Roll a workload back to its last good version",
+		Long: `Applies the most recent previous version whose replicas were all ready for ten seconds. If there is none, nothing
+changes. --to selects any version in "colloid rollout history", including a failed one.`,
+		Example:           "  colloid rollout undo web\n  colloid rollout undo web --to 3f9a",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.completeKeys,
 		RunE: func(_ *cobra.Command, arguments []string) error {
 			return a.with(func(s *session) error { return rolloutUndo(a, s, arguments[0], to) })
 		},
 	}
-	command.Flags().StringVar(&to, "to", "", "DIGEST, or its beginning, of the version to go back to")
+	command.Flags().StringVar(&to, "to", "", "digest or digest prefix of the version to roll back to")
 	return command
 }
 
@@ -236,7 +234,7 @@ func rolloutUndo(a *app, s *session, name, to string) error {
 	var changed *api.ConflictError
 	err = s.write(api.CodeSet, api.WriteRequest{Expect: expect, Key: key, Value: chosen.encoded})
 	if errors.As(err, &changed) {
-		return fail(ExitConflict, "%s changed while this ran: look at it with `colloid get` and undo again", key)
+		return fail(ExitConflict, "%s was modified concurrently: review it with `colloid get` and undo again", key)
 	}
 	if err != nil {
 		return s.explain(key, err)
@@ -245,9 +243,9 @@ func rolloutUndo(a *app, s *session, name, to string) error {
 	return nil
 }
 
-// chooseVersion finds the version that `rollout undo` means.
-func (s *session) chooseVersion(key, present, to string) (*formerVersion, error) {
-	versions, err := s.formerVersions(key)
+// chooseVersion returns the revision to roll back to.
+func (s *session) chooseVersion(key, present, to string) (*specRevision, error) {
+	versions, err := s.previousRevisions(key)
 	if err != nil {
 		return nil, err
 	}
@@ -257,12 +255,12 @@ func (s *session) chooseVersion(key, present, to string) (*formerVersion, error)
 	}
 	if good != nil {
 		good.outcome = outcomeGood
-		versions = append([]formerVersion{*good}, versions...)
+		versions = append([]specRevision{*good}, versions...)
 	}
 	if to == "" {
 		return lastGood(key, present, versions)
 	}
-	var found *formerVersion
+	var found *specRevision
 	for i := range versions {
 		v := &versions[i]
 		switch {
@@ -270,18 +268,18 @@ func (s *session) chooseVersion(key, present, to string) (*formerVersion, error)
 		case found == nil:
 			found = v
 		case v.name() != found.name():
-			return nil, fail(ExitUsage, "%q means several versions of %s: write more of the digest", to, key)
+			return nil, fail(ExitUsage, "%q matches several versions of %s: use a longer digest prefix", to, key)
 		}
 	}
 	if found == nil {
-		return nil, fail(ExitError, "%s has no former version %q: see `colloid rollout history %s`", key, to, key)
+		return nil, fail(ExitError, "%s has no previous version %q: see `colloid rollout history %s`", key, to, key)
 	}
 	return found, nil
 }
 
-// lastGood is the newest good version besides the present one. What failed, or was replaced before anybody
-// knew, is never chosen without being named.
-func lastGood(key, present string, versions []formerVersion) (*formerVersion, error) {
+// lastGood returns the newest good revision other than the current one. Failed and unfinished revisions must be
+// selected explicitly.
+func lastGood(key, present string, versions []specRevision) (*specRevision, error) {
 	others := 0
 	for i := range versions {
 		v := &versions[i]
@@ -294,7 +292,7 @@ func lastGood(key, present string, versions []formerVersion) (*formerVersion, er
 		others++
 	}
 	if others == 0 {
-		return nil, fail(ExitError, "%s has no former version", key)
+		return nil, fail(ExitError, "%s has no previous version", key)
 	}
 	return nil, fail(ExitError, "%s has no other version that is known to be good: choose one of "+
 		"`colloid rollout history %s` with --to", key, key)

@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// PortDefault is the UDP port of a cell.
+// PortDefault is the default UDP port of a cell.
 const PortDefault = 12421
 
 // runFlags describe the cell that the launcher starts.
@@ -31,7 +31,7 @@ type runFlags struct {
 	labels     []string
 	user       string
 	policy     string
-	accounts   string // file of credentials
+	accounts   string // registry credentials file
 	driver     string
 	mapping    string
 	search     string
@@ -43,29 +43,28 @@ func (f *runFlags) register(all *pflag.FlagSet) {
 	flags.StringVar(&f.bind, "bind", "", "ADDR[:PORT] to listen on (default every address, port 12421)")
 	flags.StringArrayVar(&f.joins, "join", nil, "HOST[:PORT][#KEY] of a cell to join; may be repeated")
 	flags.StringArrayVar(&f.advertises, "advertise", nil, "ADDR[:PORT] where others reach this cell; may be repeated")
-	flags.StringArrayVar(&f.labels, "label", nil, "NAME=VALUE for constraints of workloads; may be repeated")
-	flags.StringVar(&f.user, "user", "", "who meshd runs as when root starts it (default colloid, else a spare user id)")
-	flags.StringVar(&f.policy, "policy", "", "file that says what this host lets workloads do")
-	flags.StringVar(&f.accounts, "credentials", "", "file with users and passwords of registries")
-	flags.StringVar(&f.driver, "driver", "", "how meshd uses its socket: auto, io_uring or epoll")
-	flags.StringVar(&f.mapping, "port-mapping", "", "off: do not ask the router of a private network for an open port")
-	flags.StringVar(&f.search, "port-search", "", "off: find no way through routers by many sockets, stay relayed")
+	flags.StringArrayVar(&f.labels, "label", nil, "NAME=VALUE label for placement constraints; may be repeated")
+	flags.StringVar(&f.user, "user", "", "user to run meshd as when started by root (default colloid, or an unused UID)")
+	flags.StringVar(&f.policy, "policy", "", "host policy file that restricts workloads")
+	flags.StringVar(&f.accounts, "credentials", "", "registry credentials file")
+	flags.StringVar(&f.driver, "driver", "", "network I/O driver: auto, io_uring or epoll")
+	flags.StringVar(&f.mapping, "port-mapping", "", "request a port mapping from the NAT gateway (on or off)")
+	flags.StringVar(&f.search, "port-search", "", "probe ports to traverse symmetric NATs (on or off); when off, those peers use a relay")
 	markDaemonFlags(flags)
 	all.AddFlagSet(flags)
 }
 
-// environmentJoinKey carries the key of a locked cluster to meshd; a command line can be read by
-// every user of the host.
+// environmentJoinKey passes the join token to meshd. A command line would be visible to every user on the host.
 const environmentJoinKey = "COLLOID_JOIN_KEY"
 
-// runAppliance starts this machine's cell and stays until it is stopped. first, if there is one, is done as
-// soon as the daemon answers; when it fails, the cell is stopped again and its error is the result.
+// runAppliance runs the local cell until it is stopped. If first is not nil, it is called once the daemon responds; if
+// it fails, runAppliance stops the cell and returns the error.
 func runAppliance(ctx context.Context, a *app, first func(*session) error) error {
 	options, err := launcherOptions(a)
 	if err != nil {
 		return err
 	}
-	a.endsItself.Store(true) // it stops daemons
+	a.handlesInterrupt.Store(true) // the daemons must be stopped first
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	announced := make(chan struct{})
@@ -91,7 +90,7 @@ func runAppliance(ctx context.Context, a *app, first func(*session) error) error
 	return nil
 }
 
-// socketPathMax is what the kernel takes for the address of a Unix socket, without the final zero.
+// socketPathMax is the kernel's limit on a Unix socket path, excluding the final NUL.
 const socketPathMax = 107
 
 func launcherOptions(a *app) (launcher.Options, error) {
@@ -109,7 +108,7 @@ func launcherOptions(a *app) (launcher.Options, error) {
 	o.Directory = absolute
 	o.RunDirectory = launcher.RunDirectory(absolute)
 	if socket := filepath.Join(o.RunDirectory, launcher.SocketName); len(socket) > socketPathMax {
-		return o, fail(ExitUsage, "the socket %s would have a path of %d bytes, the kernel takes %d: choose a shorter --directory",
+		return o, fail(ExitUsage, "socket path %s is %d bytes long, the limit is %d: choose a shorter --directory",
 			socket, len(socket), socketPathMax)
 	}
 	if a.Root {
@@ -152,10 +151,10 @@ func meshdProgram(a *app, o launcher.Options) (launcher.Program, error) {
 		}
 		switch address := advertise.Addr(); {
 		case address.IsUnspecified():
-			return p, fail(ExitUsage, "--advertise %q: every address is none to be reached at: name one", text)
+			return p, fail(ExitUsage, "--advertise %q: cannot advertise a wildcard address; use a specific IP", text)
 		case address.Zone() != "":
-			return p, fail(ExitUsage, "--advertise %q: the zone behind %% says nothing to other machines: name an address "+
-				"that is the same everywhere", text)
+			return p, fail(ExitUsage, "--advertise %q: an IPv6 zone (%% suffix) is only valid on this machine; use an address "+
+				"without one", text)
 		}
 		p.Arguments = append(p.Arguments, "--advertise", advertise.String())
 	}
@@ -169,7 +168,7 @@ func meshdProgram(a *app, o launcher.Options) (launcher.Program, error) {
 		}
 		name, _, _ := strings.Cut(label, "=")
 		if labels[name] {
-			return p, fail(ExitUsage, "--label %q: a cell has one value of each label, and this one has another already", label)
+			return p, fail(ExitUsage, "--label %q: the label already has a different value", label)
 		}
 		labels[name] = true
 		p.Arguments = append(p.Arguments, "--label", label)
@@ -179,27 +178,26 @@ func meshdProgram(a *app, o launcher.Options) (launcher.Program, error) {
 	case "auto", "io_uring", "epoll":
 		p.Arguments = append(p.Arguments, "--driver", a.run.driver)
 	default:
-		return p, fail(ExitUsage, "--driver %s: there are auto, io_uring and epoll", a.run.driver)
+		return p, fail(ExitUsage, "--driver %s: expected auto, io_uring or epoll", a.run.driver)
 	}
 	switch a.run.mapping {
 	case "":
 	case "on", "off":
 		p.Arguments = append(p.Arguments, "--port-mapping", a.run.mapping)
 	default:
-		return p, fail(ExitUsage, "--port-mapping %s: there are on and off", a.run.mapping)
+		return p, fail(ExitUsage, "--port-mapping %s: expected on or off", a.run.mapping)
 	}
 	switch a.run.search {
 	case "":
 	case "on", "off":
 		p.Arguments = append(p.Arguments, "--port-search", a.run.search)
 	default:
-		return p, fail(ExitUsage, "--port-search %s: there are on and off", a.run.search)
+		return p, fail(ExitUsage, "--port-search %s: expected on or off", a.run.search)
 	}
 	return p, addJoins(a, &p)
 }
 
-// addJoins passes the seeds on the command line and the key, of which there is one, in the
-// environment of meshd alone.
+// addJoins passes the join addresses to meshd as arguments and the join token in its environment.
 func addJoins(a *app, p *launcher.Program) error {
 	key := ""
 	for _, text := range a.run.joins {
@@ -208,7 +206,7 @@ func addJoins(a *app, p *launcher.Program) error {
 			return err
 		}
 		if t.Key != "" && key != "" && t.Key != key {
-			return fail(ExitUsage, "--join %s: this key differs from that of another --join, and a cell joins one cluster",
+			return fail(ExitUsage, "--join %s: all --join flags must use the same join token",
 				t.Address())
 		}
 		if t.Key != "" {
@@ -222,32 +220,30 @@ func addJoins(a *app, p *launcher.Program) error {
 	return nil
 }
 
-// runnerdCapabilities are what runnerd and its children cannot do without. Making and filling control
-// groups needs none, since root owns those files. runnerd's child that keeps images gives up all but its
-// own share, its child that fetches them has none.
+// runnerdCapabilities are the capabilities that runnerd and its children need. Managing cgroups needs none, because
+// root owns those files. The image store process drops all but its own, and the fetcher has none.
 var runnerdCapabilities = []uintptr{
 	unix.CAP_KILL,         // stop workloads that run as other users
 	unix.CAP_SETUID,       // start a workload as its user
-	unix.CAP_SETGID,       // and with that user's groups only
+	unix.CAP_SETGID,       // set a workload's groups
 	unix.CAP_CHOWN,        // give a workload its scratch directory
-	unix.CAP_DAC_OVERRIDE, // read and remove what workloads left there
+	unix.CAP_DAC_OVERRIDE, // read and remove workloads' files
 	unix.CAP_SYS_ADMIN,    // images: mount the root of a container, map its ids; containers: copy mounts for them
-	unix.CAP_SYS_CHROOT,   // images: unpack a layer in a process that sees nothing else
+	unix.CAP_SYS_CHROOT,   // images: unpack layers in a chroot
 	unix.CAP_FOWNER,       // images: set modes and times of unpacked files
 	unix.CAP_FSETID,       // images: keep their set-user-id bits
 	unix.CAP_SETFCAP,      // images: keep their file capabilities
 	unix.CAP_MKNOD,        // images: whiteouts of overlays are device nodes 0/0
-	// Networks of containers.
-	unix.CAP_NET_ADMIN,        // bridge, addresses, rules of nf_tables
+	// Container networking.
+	unix.CAP_NET_ADMIN,        // bridge, addresses, nftables rules
 	unix.CAP_NET_BIND_SERVICE, // port 53 of the bridge, for meshd
 }
 
-// helperPrograms are the helpers that are installed. One that is missing is a degradation, not an
-// error: status shows it.
+// helperPrograms returns the installed helpers. A missing helper is not an error; status reports it.
 func helperPrograms(a *app, o launcher.Options) ([]launcher.Program, error) {
 	path, err := launcher.FindBinary("runnerd", a.Variable)
 	if errors.Is(err, launcher.ErrNoBinary) {
-		a.talk("colloid: runnerd is not installed: this cell runs no workloads")
+		a.talk("colloid: runnerd is not installed: this cell cannot run workloads")
 		return nil, nil
 	}
 	if err != nil {
@@ -283,14 +279,14 @@ func parseEndpoint(flag, text string) (netip.AddrPort, error) {
 	return pair, nil
 }
 
-// advertisesMax is how many addresses meshd can tell others.
+// advertisesMax is the maximum number of advertised addresses.
 const advertisesMax = 4
 
-// announceInterval is the pause between two looks at a daemon that starts or joins.
+// announceInterval is how often a starting or joining daemon is polled.
 const announceInterval = 100 * time.Millisecond
 
-// announce tells the operator when the cell is up and what to do next, and what keeps it from being what was
-// asked for. The error is that of first.
+// announce waits for the cell to start, then prints the next steps or any join problem. It returns the error from
+// first.
 func announce(ctx context.Context, a *app, socket string, first func(*session) error) error {
 	said := ""
 	for {
@@ -321,7 +317,7 @@ func announce(ctx context.Context, a *app, socket string, first func(*session) e
 			return nil
 		case said != reply.Joining && strings.HasPrefix(reply.Joining, "not "):
 			said = reply.Joining
-			a.talk("colloid: cell %s runs but is %s; it is a cluster of its own for now", reply.Cell, printable(said))
+			a.talk("colloid: cell %s is running but is %s; until then it is a cluster of one", reply.Cell, printable(said))
 		}
 	}
 }
@@ -331,7 +327,7 @@ func announceUp(a *app, reply *api.HelloReply, socket string) {
 	if a.Variable(launcher.EnvironmentDirectory) == "" && a.run.directory != "" {
 		use = fmt.Sprintf(" --socket %s", socket)
 	}
-	a.talk("colloid: cell %s is up. Look: colloid%s status. Run something: colloid%s apply -f FILE.\n"+
-		"colloid: control-C stops the daemons, workloads go on; `colloid%s leave` stops both",
+	a.talk("colloid: cell %s is up. Check it with `colloid%s status`; deploy with `colloid%s apply -f FILE`.\n"+
+		"colloid: Ctrl-C stops the daemons and leaves workloads running; `colloid%s leave` stops both",
 		reply.Cell, use, use, use)
 }

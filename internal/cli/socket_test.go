@@ -2,10 +2,9 @@ package cli
 
 import "testing"
 
-// A socket may be named by a path below the working directory; what could be an abstract one stays what it is
-// and is refused (F135).
+// Relative paths are accepted; abstract socket names are rejected.
 // Covers: F135.
-func TestSocketsBelowTheWorkingDirectory(t *testing.T) {
+func TestRelativeSocketPaths(t *testing.T) {
 	for path, want := range map[string]string{
 		"/run/colloid/colloid.sock": "/run/colloid/colloid.sock", "run/colloid.sock": "./run/colloid.sock",
 		"colloid.sock": "./colloid.sock", "./colloid.sock": "./colloid.sock", "../s": "../s", "@colloid": "@colloid",

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// watchInterval is the pause between two pictures of `status --watch`.
+// watchInterval is the refresh interval of `status --watch`.
 const watchInterval = 2 * time.Second
 
 func statusCommand(a *app) *cobra.Command {
@@ -23,13 +23,14 @@ func statusCommand(a *app) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "status",
 		Short: "Show cells, workloads, conflicts and alarms",
-		Long: `Shows the cluster as this cell sees it. Ends with status 3 when something waits for a person. With
---metrics it prints counters and gauges in the text format that Prometheus reads. With --watch it
-repeats every two seconds until interrupted; -o json then prints one document per line.`,
-		Args: cobra.NoArgs,
+		Long: `Shows the cluster as this cell sees it. Exits with status 3 if something needs an operator's attention.
+--metrics prints Prometheus metrics instead. --watch refreshes every two seconds until interrupted; with -o json
+it prints one document per line.`,
+		Example: "  colloid status\n  colloid status --watch -o json",
+		Args:    cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {
 			if metrics && (watch || format == formatJSON) {
-				return fail(ExitUsage, "--metrics stands alone, without --watch and -o json")
+				return fail(ExitUsage, "--metrics cannot be combined with --watch or -o json")
 			}
 			if watch {
 				return watchStatus(command.Context(), a, format)
@@ -39,7 +40,7 @@ repeats every two seconds until interrupted; -o json then prints one document pe
 	}
 	format.register(command)
 	command.Flags().BoolVar(&metrics, "metrics", false, "print metrics in Prometheus text format")
-	command.Flags().BoolVarP(&watch, "watch", "w", false, "repeat every two seconds")
+	command.Flags().BoolVarP(&watch, "watch", "w", false, "refresh every two seconds")
 	return command
 }
 
@@ -62,7 +63,7 @@ func showStatus(a *app, s *session, format outputFormat, metrics bool) error {
 	return err
 }
 
-// watchStatus repeats until ctx ends. A daemon that is restarting meanwhile is said and waited for.
+// watchStatus prints the status until ctx is done, reconnecting if the daemon restarts.
 func watchStatus(ctx context.Context, a *app, format outputFormat) error {
 	ctx, stop := a.out.while(ctx)
 	defer stop()
@@ -108,7 +109,7 @@ func isTerminal(w io.Writer) bool {
 	return err == nil
 }
 
-// printStatus is the picture for people.
+// printStatus prints the status as text.
 func printStatus(w io.Writer, status *api.Status) error {
 	if status.Cell.CutOff != "" {
 		fmt.Fprintf(w, "ATTENTION: %s\n\n", printable(status.Cell.CutOff))
@@ -130,12 +131,12 @@ func printStatus(w io.Writer, status *api.Status) error {
 		case c.HeardSeconds >= 0:
 			heard = fmt.Sprintf("%.1fs ago", c.HeardSeconds)
 		}
-		state := lifeOf(&c)
+		state := memberStateOf(&c)
 		if c.Drained {
 			state += " (drained)"
 		}
 		if c.HeldSeconds > 0 {
-			state += fmt.Sprintf(", held back %ds", c.HeldSeconds)
+			state += fmt.Sprintf(", flap damping %ds", c.HeldSeconds)
 		}
 		t.row(c.ID, orDash(c.Hostname), c.Address, state, describeReach(c), heard, fmt.Sprint(c.Instances))
 	}
@@ -152,8 +153,8 @@ func printStatus(w io.Writer, status *api.Status) error {
 	return nil
 }
 
-// lifeOf is the state of a cell, with a mark while it is not known to be so any more.
-func lifeOf(c *api.CellInfo) string {
+// memberStateOf formats a cell's membership state, noting if it may be stale.
+func memberStateOf(c *api.CellInfo) string {
 	if c.Unreached && c.State == "alive" {
 		return "no answer, last alive"
 	}
@@ -166,7 +167,7 @@ func printSelf(w io.Writer, c api.CellSelf) {
 	fmt.Fprintf(w, "  at %s, meshd %s, %s, %s, state in %s\n", printable(c.Address), printable(c.Version),
 		printable(c.Driver), counted(int(c.Keys), "key"), printable(c.StateDirectory))
 	if !c.Authoritative {
-		fmt.Fprintln(w, "  still catching up: it stops nothing and takes no configuration yet")
+		fmt.Fprintln(w, "  syncing: this cell does not stop instances or accept configuration yet")
 	}
 	for _, h := range c.Helpers {
 		connected := "not connected"
@@ -174,7 +175,7 @@ func printSelf(w io.Writer, c api.CellSelf) {
 			connected = "connected"
 		}
 		if h.SilentSeconds > 0 {
-			connected = "does not answer, for " + duration(h.SilentSeconds)
+			connected = "not responding for " + duration(h.SilentSeconds)
 		}
 		fmt.Fprintf(w, "  %s %s\n", printable(strings.TrimSpace(h.Name+" "+h.Version)), connected)
 		for _, d := range h.Degradations {
@@ -216,8 +217,8 @@ func printWorkloads(w io.Writer, workloads []api.WorkloadStatus) error {
 	return nil
 }
 
-// readiness counts the copies that answer. Those of another version serve too while an update or a conflict
-// lasts, so they count up to what is wanted, and are said to be old.
+// readiness formats the ready count. During a rollout or conflict, ready instances of other versions count too, up to
+// the desired number, and are noted separately.
 func readiness(w *api.WorkloadStatus) string {
 	old := 0
 	for _, i := range w.Instances {
@@ -230,7 +231,7 @@ func readiness(w *api.WorkloadStatus) string {
 	switch {
 	case old == 0:
 		return text
-	case w.State == "conflict": // which of the versions is the old one is not decided
+	case w.State == "conflict": // neither version is the old one
 		return text + fmt.Sprintf(" (%d in another version)", old)
 	case w.Ready == 0:
 		return text + " (old version)"
@@ -238,7 +239,7 @@ func readiness(w *api.WorkloadStatus) string {
 	return text + fmt.Sprintf(" (%d in the old version)", old)
 }
 
-// describeInstance shows where an instance answers and, unless it is ready, what is wrong.
+// describeInstance formats an instance's address and, unless it is ready, its state.
 func describeInstance(i api.InstanceInfo) string {
 	where := shortID(i.Cell)
 	if i.Address != "" {
@@ -247,7 +248,7 @@ func describeInstance(i api.InstanceInfo) string {
 	separator := ":"
 	for _, port := range i.Ports {
 		if port == 0 {
-			continue // of a container, and not published
+			continue // unpublished container port
 		}
 		where += fmt.Sprintf("%s%d", separator, port)
 		separator = ","
@@ -268,7 +269,7 @@ func describeInstance(i api.InstanceInfo) string {
 		notes = append(notes, counted(int(i.Restarts), "restart"))
 	}
 	if i.OOMKills > 0 {
-		notes = append(notes, fmt.Sprintf("%d killed for their memory limit", i.OOMKills))
+		notes = append(notes, fmt.Sprintf("%d OOM-killed", i.OOMKills))
 	}
 	if len(notes) > 0 {
 		where += " (" + strings.Join(notes, ", ") + ")"
@@ -286,7 +287,7 @@ func printConflict(w io.Writer, c api.ConflictInfo) {
 		fmt.Fprintf(w, "  it takes no new work meanwhile; decide with `colloid drain %s` or `colloid uncordon %s`\n", cell, cell)
 		return
 	}
-	fmt.Fprintf(w, "  what runs is left as it is; choose with\n"+
+	fmt.Fprintf(w, "  running instances are unchanged; choose a value with\n"+
 		"    colloid resolve %s --seen %s --take N\n    colloid resolve %s --seen %s --from-file FILE\n",
 		printable(c.Key), c.Digest, printable(c.Key), c.Digest)
 }

@@ -37,7 +37,7 @@ func sampleStatus(d *fakeDaemon) api.Status {
 	}
 }
 
-func TestStatusPictureAndNeedsHuman(t *testing.T) {
+func TestStatusOutputAndExitCode(t *testing.T) {
 	d := newFake(t)
 	d.status = sampleStatus(d)
 	r := d.run("", "status")
@@ -128,9 +128,8 @@ func TestExplain(t *testing.T) {
 	}
 }
 
-// Copies of an old version serve while an update or a conflict lasts, and are counted.
 // Covers: F78.
-func TestReadyCountsCopiesOfOldVersions(t *testing.T) {
+func TestReadyCountIncludesOldInstances(t *testing.T) {
 	d := newFake(t)
 	instance := func(digest, state string) api.InstanceInfo {
 		return api.InstanceInfo{Cell: ownActor, State: state, Digest: digest, Placed: true}
@@ -157,15 +156,14 @@ func TestReadyCountsCopiesOfOldVersions(t *testing.T) {
 		}
 	}
 	d.workload("updating", func(w *api.WorkloadStatus) { w.Ready, w.Serving = 0, 2 })
-	if r := d.run("", "rollout", "status", "spread.web"); !strings.Contains(r.output, "0 of 2 ready in version 00000000000000d2, 2 serve in all") {
+	if r := d.run("", "rollout", "status", "spread.web"); !strings.Contains(r.output, "0 of 2 ready in version 00000000000000d2, 2 serving in total") {
 		t.Errorf("%q", r.output)
 	}
 }
 
-// A cell that is cut off says so before anything else, and counts nobody alive who gives no answer; `top`
-// shows no figures of them.
+// An isolated cell reports that first. It does not count unreachable peers as alive or show their usage.
 // Covers: F66.
-func TestStatusOfACellThatIsCutOff(t *testing.T) {
+func TestStatusOutputOfIsolatedCell(t *testing.T) {
 	d := newFake(t)
 	half := 50
 	d.status = api.Status{

@@ -10,9 +10,9 @@ import (
 	"colloid.net/ipc/attach"
 )
 
-// streamRoom is how many pieces of one stream wait for their reader; a slow one makes all streams of the
-// connection wait, up to their sources.
-const streamRoom = 8
+// streamQueueSize is the number of chunks buffered per stream. A full queue applies backpressure to all streams on the
+// connection.
+const streamQueueSize = 8
 
 // multiplexer carries several streams over one connection to the daemon.
 type multiplexer struct {
@@ -24,7 +24,7 @@ type multiplexer struct {
 	over       chan struct{} // closed once broken is set
 }
 
-// remote is one stream. Reading belongs to one goroutine, writing to another.
+// remote is one stream. One goroutine may read while another writes.
 type remote struct {
 	of     *multiplexer
 	handle uint32
@@ -32,10 +32,10 @@ type remote struct {
 	rest   []byte
 	quit   chan struct{} // closed by Close
 	once   sync.Once
-	err    error // valid when pieces is closed; nil is an orderly end
+	err    error // valid once pieces is closed; nil after a clean close
 }
 
-// dialStreams connects to the daemon of a session for streams.
+// dialStreams opens a stream connection to the session's daemon.
 func dialStreams(s *session) (*multiplexer, error) {
 	connection, err := api.DialStreams(s.path)
 	if err != nil {
@@ -46,7 +46,7 @@ func dialStreams(s *session) (*multiplexer, error) {
 	return m, nil
 }
 
-// ended reports that the connection is over; then broken says why.
+// ended reports whether the connection has closed. If so, m.broken holds the cause.
 func (m *multiplexer) ended() bool {
 	select {
 	case <-m.over:
@@ -75,7 +75,7 @@ func (m *multiplexer) receive() {
 		}
 		m.mutex.Lock()
 		r := m.streams[event.Handle]
-		if event.Closed || event.Fin { // after its end there is nothing to hear of a stream
+		if event.Closed || event.Fin { // the stream's last event
 			delete(m.streams, event.Handle)
 		}
 		m.mutex.Unlock()
@@ -107,7 +107,7 @@ func (m *multiplexer) open(kind uint8, cell uint64, name string, grant []byte, r
 		return nil, m.broken
 	}
 	m.last++
-	r := &remote{of: m, handle: m.last, pieces: make(chan []byte, streamRoom), quit: make(chan struct{})}
+	r := &remote{of: m, handle: m.last, pieces: make(chan []byte, streamQueueSize), quit: make(chan struct{})}
 	m.streams[r.handle] = r
 	m.mutex.Unlock()
 	err = m.connection.Open(api.StreamOpen{Handle: r.handle, Kind: kind, Cell: cell, Name: name, Grant: grant})
@@ -120,15 +120,15 @@ func (m *multiplexer) open(kind uint8, cell uint64, name string, grant []byte, r
 	return r, err
 }
 
-// reasonPatience is how long what the daemon has said before it hung up may take to be read.
-const reasonPatience = time.Second
+// reasonTimeout is how long to wait for the daemon's error message after a failed write.
+const reasonTimeout = time.Second
 
-// reason is why a write failed: the daemon has said it, or else the error of the write.
+// reason returns the daemon's explanation for a failed write, or else err.
 func (m *multiplexer) reason(err error) error {
 	select {
 	case <-m.over:
 		return m.broken
-	case <-time.After(reasonPatience):
+	case <-time.After(reasonTimeout):
 		return err
 	}
 }
@@ -158,10 +158,10 @@ func (r *remote) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// CloseWrite ends this direction.
+// CloseWrite closes the sending side.
 func (r *remote) CloseWrite() error { return r.of.connection.CloseWrite(r.handle) }
 
-// Close ends the stream.
+// Close closes the stream.
 func (r *remote) Close() {
 	r.once.Do(func() {
 		close(r.quit)
@@ -169,7 +169,7 @@ func (r *remote) Close() {
 	})
 }
 
-// refused is what the cell or the host of an instance answers instead of serving.
+// refused is the error for a request that the remote cell rejected.
 type refused struct{ reason string }
 
 func (r *refused) Error() string { return r.reason }
@@ -183,8 +183,8 @@ func next(reader *attach.Reader) (attach.Kind, []byte, error) {
 	return kind, payload, err
 }
 
-// streamTrouble puts into words why a stream ended that should not have.
-func streamTrouble(err error) string {
+// describeStreamError formats the cause of an unexpected stream close.
+func describeStreamError(err error) string {
 	var reply *api.ReplyError
 	var no *refused
 	switch {
@@ -193,7 +193,7 @@ func streamTrouble(err error) string {
 	case errors.As(err, &reply):
 		return printable(reply.Error())
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-		return "the connection ended without a reason: runnerd of that cell may have been restarted"
+		return "connection closed unexpectedly: runnerd on that cell may have restarted"
 	case err == nil:
 		return "ended"
 	}

@@ -26,8 +26,8 @@ func (t *table) row(cells ...string) {
 
 func (t *table) flush() error { return t.writer.Flush() }
 
-// printable makes one harmless line of a text that came from another machine: no control characters
-// that could move the cursor or fake output. Whoever prints more than one line does it with harmlessText.
+// printable replaces control characters, including newlines, so that untrusted text cannot move the cursor or forge
+// output. Use safeSprintf for multi-line text.
 func printable(text string) string {
 	return strings.Map(func(r rune) rune {
 		if r < ' ' || r == 0x7f || (r >= 0x80 && r < 0xa0) || r == 0x2028 || r == 0x2029 ||
@@ -38,9 +38,8 @@ func printable(text string) string {
 	}, text)
 }
 
-// harmlessText is Sprintf for a terminal: names that people and other machines chose add no control
-// characters and, unless the format has several lines itself, no lines.
-func harmlessText(format string, arguments ...any) string {
+// safeSprintf is like fmt.Sprintf but replaces control characters. It keeps newlines only if format contains one.
+func safeSprintf(format string, arguments ...any) string {
 	text := fmt.Sprintf(format, arguments...)
 	if !strings.Contains(format, "\n") {
 		return printable(text)
@@ -52,7 +51,7 @@ func harmlessText(format string, arguments ...any) string {
 	return strings.Join(lines, "\n")
 }
 
-// orDash shows an empty cell.
+// orDash returns text, or "-" if it is empty.
 func orDash(text string) string {
 	if text == "" {
 		return "-"
@@ -60,7 +59,7 @@ func orDash(text string) string {
 	return text
 }
 
-// shortID abbreviates a cell id for tables; forget and others accept any unique beginning.
+// shortID abbreviates a cell ID. Commands accept any unique prefix.
 func shortID(id string) string { return id[:min(8, len(id))] }
 
 // duration shows seconds in the two largest units: "3h12m", "45s".

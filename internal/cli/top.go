@@ -17,11 +17,11 @@ import (
 
 const (
 	topInterval = 2 * time.Second
-	// topFirst is the time between the two looks that the first rates come from.
+	// topFirst is the interval between the first two samples.
 	topFirst = time.Second
-	// topCells bounds the cells that are asked for the figures of their instances.
+	// topCells is the maximum number of cells queried for instance usage.
 	topCells = 60
-	// topName stands where streams name a workload: figures are of a whole cell.
+	// topName replaces the workload key in usage streams, which cover a whole cell.
 	topName = "cell.usage"
 )
 
@@ -31,11 +31,12 @@ func topCommand(a *app) *cobra.Command {
 	command := &cobra.Command{
 		Use:               "top [WORKLOAD]",
 		ValidArgsFunction: a.completeFirst(workloadNames),
-		Short:             "Show what cells and workloads use, live",
-		Long: `Shows processor, memory, network where a replica has its own, and restarts, of every cell and every replica. On a
-terminal it goes on until interrupted; otherwise, with --once and with -o json, it looks twice within a second
-and prints one picture. The figures come from the cells themselves, which measure only while somebody looks.`,
-		Args: cobra.MaximumNArgs(1),
+		Short:             "Show live resource usage of cells and workloads",
+		Long: `Shows CPU, memory, network traffic and restarts for each cell and replica. Network traffic is available only for
+replicas with their own network. On a terminal the display refreshes until interrupted. Otherwise, or with --once
+or -o json, the command samples for one second and prints the result.`,
+		Example: "  colloid top\n  colloid top web --once",
+		Args:    cobra.MaximumNArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			live := isTerminal(a.Output) && !once && format != formatJSON
 			ctx, stop := a.out.while(command.Context())
@@ -54,7 +55,7 @@ and prints one picture. The figures come from the cells themselves, which measur
 		},
 	}
 	format.register(command)
-	command.Flags().BoolVar(&once, "once", false, "print one picture")
+	command.Flags().BoolVar(&once, "once", false, "print one sample and exit")
 	return command
 }
 
@@ -68,15 +69,15 @@ type top struct {
 	usage map[uint64]*cellUsage
 }
 
-// cellUsage is what one cell said last, and before that.
+// cellUsage holds the last two usage samples from a cell.
 type cellUsage struct {
 	stream      *remote
 	last, first *attach.Usage
 	problem     string
 }
 
-// topPicture is the document of -o json.
-type topPicture struct {
+// topSnapshot is the output of `top -o json`.
+type topSnapshot struct {
 	Cells     []topCell     `json:"cells"`
 	Instances []topInstance `json:"instances"`
 }
@@ -88,7 +89,7 @@ type topCell struct {
 	CPUPercent    *int   `json:"cpu_percent,omitempty"`
 	MemoryPercent *int   `json:"memory_percent,omitempty"`
 	Instances     int    `json:"instances"`
-	Problem       string `json:"problem,omitempty"` // why the figures of its instances are missing
+	Problem       string `json:"problem,omitempty"` // why instance usage is unavailable
 }
 
 type topInstance struct {
@@ -113,7 +114,7 @@ func (t *top) run(ctx context.Context, s *session, live bool, format outputForma
 	if err != nil {
 		return err
 	}
-	s.close() // one connection for each command that stays
+	s.close() // long-running commands hold only one connection
 	t.ask(status)
 	for wait := topFirst + topFirst/2; ; wait = topInterval {
 		select {
@@ -150,7 +151,7 @@ func (t *top) run(ctx context.Context, s *session, live bool, format outputForma
 	}
 }
 
-// ask opens streams to the cells that have none.
+// ask opens a usage stream to each cell that lacks one.
 func (t *top) ask(status *api.Status) {
 	for n, c := range status.Cells {
 		id, err := strconv.ParseUint(c.ID, 16, 64)
@@ -172,7 +173,7 @@ func (t *top) ask(status *api.Status) {
 		stream, err := t.streams.open(api.StreamMetrics, id, topName, nil, request)
 		t.mutex.Lock()
 		if err != nil {
-			known.problem = streamTrouble(err)
+			known.problem = describeStreamError(err)
 		} else {
 			known.stream = stream
 			go t.read(known, stream)
@@ -192,7 +193,7 @@ func (t *top) read(into *cellUsage, stream *remote) {
 		t.mutex.Lock()
 		switch {
 		case err != nil:
-			into.problem, into.stream, into.first, into.last = streamTrouble(err), nil, nil, nil
+			into.problem, into.stream, into.first, into.last = describeStreamError(err), nil, nil, nil
 		case usage != nil:
 			into.first, into.last, into.problem = into.last, usage, ""
 		}
@@ -204,15 +205,15 @@ func (t *top) read(into *cellUsage, stream *remote) {
 	}
 }
 
-// picture joins the status with the figures.
-func (t *top) picture(status *api.Status) *topPicture {
+// picture combines the status with the usage samples.
+func (t *top) picture(status *api.Status) *topSnapshot {
 	t.mutex.Lock()
 	defer t.mutex.Unlock()
-	p := &topPicture{Cells: []topCell{}, Instances: []topInstance{}}
+	p := &topSnapshot{Cells: []topCell{}, Instances: []topInstance{}}
 	for _, c := range status.Cells {
 		id, _ := strconv.ParseUint(c.ID, 16, 64)
 		row := topCell{
-			Cell: c.ID, Hostname: c.Hostname, State: lifeOf(&c), CPUPercent: c.CPUPercent, MemoryPercent: c.MemoryPercent,
+			Cell: c.ID, Hostname: c.Hostname, State: memberStateOf(&c), CPUPercent: c.CPUPercent, MemoryPercent: c.MemoryPercent,
 			Instances: c.Instances,
 		}
 		if u := t.usage[id]; u != nil {
@@ -236,7 +237,7 @@ func (t *top) picture(status *api.Status) *topPicture {
 				}
 			}
 			if u := t.usage[r.cellID()]; u != nil && !old {
-				row.figures(&r, u)
+				row.setUsage(&r, u)
 			}
 			p.Instances = append(p.Instances, row)
 		}
@@ -265,8 +266,8 @@ func findUsage(u *attach.Usage, r *replica) *attach.InstanceUsage {
 	return nil
 }
 
-// figures fills in what the cell of a replica said of it, rates from two looks at the same process.
-func (i *topInstance) figures(r *replica, u *cellUsage) {
+// setUsage fills in a replica's usage. Rates need two samples of the same process.
+func (i *topInstance) setUsage(r *replica, u *cellUsage) {
 	now, before := findUsage(u.last, r), findUsage(u.first, r)
 	if now == nil {
 		return
@@ -288,7 +289,7 @@ func (i *topInstance) figures(r *replica, u *cellUsage) {
 	i.SendRate = rate(before.SentBytes, now.SentBytes, 1000)
 }
 
-func (p *topPicture) print(w io.Writer) error {
+func (p *topSnapshot) print(w io.Writer) error {
 	percent := func(n *int) string {
 		if n == nil {
 			return "-"
@@ -323,7 +324,7 @@ func (p *topPicture) print(w io.Writer) error {
 	}
 	for _, c := range p.Cells {
 		if c.Problem != "" {
-			fmt.Fprintf(w, "no figures of %s: %s\n", orDash(printable(c.Hostname)), printable(c.Problem))
+			fmt.Fprintf(w, "no usage data from %s: %s\n", orDash(printable(c.Hostname)), printable(c.Problem))
 		}
 	}
 	return nil

@@ -10,7 +10,7 @@ import (
 	"colloid.net/workload"
 )
 
-// counted is a number of things. what is the word for one of them, which takes an s for several.
+// counted formats n and a noun, adding "s" unless n is 1.
 func counted(n int, what string) string {
 	if n == 1 {
 		return "1 " + what
@@ -18,7 +18,7 @@ func counted(n int, what string) string {
 	return strconv.Itoa(n) + " " + what + "s"
 }
 
-// liveValues are the entries that are not deletions.
+// liveValues returns the entries that are not deletions.
 func liveValues(entries *api.Entries) []api.EntryValue {
 	var live []api.EntryValue
 	for _, v := range entries.Entries {
@@ -29,17 +29,17 @@ func liveValues(entries *api.Entries) []api.EntryValue {
 	return live
 }
 
-// inConflict reports whether concurrent values wait for a person.
+// inConflict reports whether the key has concurrent values.
 func inConflict(entries *api.Entries) bool { return len(entries.Entries) > 1 }
 
-// expectation is the number with which a write says what it has seen (F55).
+// expectation returns the digest for a compare-and-swap against entries.
 func expectation(entries *api.Entries) (uint64, error) {
 	if len(entries.Entries) == 0 && entries.Digest == "" {
 		return api.ExpectAbsent, nil
 	}
 	digest, err := strconv.ParseUint(entries.Digest, 16, 64)
 	if err != nil || digest == api.ExpectAny {
-		return 0, fail(ExitError, "%s: the daemon sent the digest %q: are colloid and meshd of one version?",
+		return 0, fail(ExitError, "%s: invalid digest %q from the daemon: check that colloid and meshd are the same version",
 			entries.Key, printable(entries.Digest))
 	}
 	return digest, nil
@@ -54,7 +54,7 @@ func describeValue(key string, v api.EntryValue) string {
 		if spec, err := workload.Decode(v.Value); err == nil {
 			return printable(workload.Summary(spec))
 		}
-		return fmt.Sprintf("%d bytes that are no valid specification", len(v.Value))
+		return fmt.Sprintf("invalid specification (%d bytes)", len(v.Value))
 	}
 	if v.Text != "" {
 		return printable(v.Text)
@@ -62,7 +62,7 @@ func describeValue(key string, v api.EntryValue) string {
 	return hex.EncodeToString(v.Value)
 }
 
-// describeValues shows each of the values of a key on one line. Workloads show in what they differ.
+// describeValues summarizes each value of a key on one line, including the settings in which workloads differ.
 func describeValues(key string, values []api.EntryValue) []string {
 	texts := make([]string, len(values))
 	specs := make([]*workload.Spec, len(values))
@@ -80,7 +80,7 @@ func describeValues(key string, values []api.EntryValue) []string {
 	return texts
 }
 
-// dotOf names the write that made a value: its cell and that cell's count.
+// dotOf formats a value's dot as CELL:SEQUENCE.
 func dotOf(v api.EntryValue) string { return fmt.Sprintf("%s:%d", v.Actor, v.Sequence) }
 
 // formatValue shows a value in full, as configuration text if it is a workload.

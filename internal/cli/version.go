@@ -21,9 +21,10 @@ type versionDocument struct {
 func versionCommand(a *app) *cobra.Command {
 	var format outputFormat
 	command := &cobra.Command{
-		Use:   "version",
-		Short: "Print the versions of this program and of the daemon",
-		Args:  cobra.NoArgs,
+		Use:     "version",
+		Short:   "Print the client and daemon versions",
+		Example: "  colloid version",
+		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			document := versionDocument{Version: version.String(), Go: runtime.Version(),
 				Platform: runtime.GOOS + "/" + runtime.GOARCH}
@@ -42,7 +43,7 @@ func versionCommand(a *app) *cobra.Command {
 			if document.Daemon == nil {
 				if errors.Is(silence, errNoDaemon) || errors.Is(silence, unix.ECONNREFUSED) {
 					a.data("meshd not running")
-				} else { // it is there and hangs, or does not let this user in
+				} else { // the daemon is hung or denies access
 					a.data("meshd not known: %s", silence)
 				}
 				return nil

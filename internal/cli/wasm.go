@@ -15,16 +15,17 @@ import (
 
 func wasmCommand(a *app) *cobra.Command {
 	command := &cobra.Command{
-		Use:   "wasm",
-		Short: "Use workloads that are WebAssembly modules",
-		Args:  cobra.NoArgs,
-		RunE:  func(command *cobra.Command, _ []string) error { return command.Help() },
+		Use:     "wasm",
+		Short:   "Work with WebAssembly workloads",
+		Example: "  colloid wasm invoke hello world",
+		Args:    cobra.NoArgs,
+		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
 	}
 	command.AddCommand(wasmInvokeCommand(a))
 	return command
 }
 
-// wasmCall is what the flags of wasm invoke say.
+// wasmCall holds the flags of wasm invoke.
 type wasmCall struct {
 	function string
 	timeout  time.Duration
@@ -44,10 +45,11 @@ func wasmInvokeCommand(a *app) *cobra.Command {
 	var c wasmCall
 	command := &cobra.Command{
 		Use:   "invoke NAME [ARGUMENT ...]",
-		Short: "Call a function of a module and print what it returns",
-		Long: `Calls a function of the instance that runs on this cell, or else of one on another cell, and prints its
-output. Without --function that is colloid_invoke, which reads the arguments as it likes; a function that
-takes numbers gets the arguments as numbers. A function that does not return in time is stopped.`,
+		Short: "Call a module's function and print the result",
+		Long: `Calls a function and prints its output, preferring an instance on this cell. The default function,
+colloid_invoke, receives the arguments as bytes. For a function with numeric parameters, they are parsed as
+numbers. The function is stopped after --timeout.`,
+		Example:     "  colloid wasm invoke hello world\n  colloid wasm invoke --function add calc 2 3",
 		Args:        cobra.MinimumNArgs(1),
 		Annotations: map[string]string{takesWords: "yes"},
 		ValidArgsFunction: func(command *cobra.Command, arguments []string, prefix string) (
@@ -68,8 +70,8 @@ takes numbers gets the arguments as numbers. A function that does not return in 
 		"how long the function may run")
 	flags.Uint64Var(&c.clock, "clock", 0, "logical clock of a deterministic module, 0 = the next")
 	flags.StringVarP(&c.format, "output", "o", wasmRaw, "output format: raw, hex or json")
-	flags.BoolVar(&c.standard, "stdin", false, "standard input is one more argument")
-	flags.SetInterspersed(false) // what follows NAME are arguments of the function, also with dashes
+	flags.BoolVar(&c.standard, "stdin", false, "pass standard input as the last argument")
+	flags.SetInterspersed(false) // everything after NAME is passed to the function
 	_ = command.RegisterFlagCompletionFunc("output", cobra.FixedCompletions(
 		[]cobra.Completion{wasmRaw, wasmHex, wasmJSON}, cobra.ShellCompDirectiveNoFileComp))
 	for _, name := range []string{"function", "timeout", "clock"} {
@@ -94,21 +96,21 @@ func wasmInvoke(a *app, name string, arguments []string, c *wasmCall) error {
 		return err
 	}
 	if len(name) > keyLengthMax || printable(name) != name {
-		return fail(ExitUsage, "%.80q is no name of a workload", name)
+		return fail(ExitUsage, "invalid workload name %.80q", name)
 	}
 	return a.with(func(s *session) error {
-		s.client.Timeout = 2*api.DefaultTimeout + 12*c.timeout // the daemon ends it long before
+		s.client.Timeout = 2*api.DefaultTimeout + 12*c.timeout // the daemon times out first
 		reply, err := s.client.Do(api.CodeWasmInvoke, invoke.AppendCall(nil, name, call))
 		var refused *api.ReplyError
 		if errors.As(err, &refused) && refused.Errno == api.ErrorDeadline {
-			return fail(ExitError, "%s: allow more with --timeout", printable(refused.Error()))
+			return fail(ExitError, "%s: increase --timeout", printable(refused.Error()))
 		}
 		if err != nil {
 			return s.explain(name, err)
 		}
 		result, err := invoke.ParseOutcome(reply)
 		if err != nil {
-			return fail(ExitError, "the daemon's answer is not understood (%w): are colloid and meshd of one version?", err)
+			return fail(ExitError, "cannot decode the daemon's reply (%w): check that colloid and meshd are the same version", err)
 		}
 		if err := printOutcome(a, result, c.format); err != nil {
 			return err
@@ -147,8 +149,7 @@ func wasmInvocation(a *app, arguments []string, c *wasmCall) (*invoke.Invocation
 	return call, nil
 }
 
-// printOutcome prints the output as it is, unless it is asked for otherwise: what a module returns may be
-// an image, and whoever wants to see it on a terminal says hex or json.
+// printOutcome prints the result in the given format. Raw output is not sanitized, because it may be binary data.
 func printOutcome(a *app, result *invoke.Result, format string) error {
 	switch format {
 	case wasmHex:

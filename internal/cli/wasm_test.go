@@ -9,7 +9,7 @@ import (
 	"colloid.net/ipc/invoke"
 )
 
-// TestWasmInvokeSendsTheCallAndPrintsTheOutput: the fake daemon echoes the arguments, joined by commas.
+// The fake daemon echoes the arguments, joined by commas.
 func TestWasmInvokeSendsTheCallAndPrintsTheOutput(t *testing.T) {
 	d := newFake(t)
 	for _, c := range []struct{ arguments, output string }{
@@ -31,14 +31,14 @@ func TestWasmInvokeSendsTheCallAndPrintsTheOutput(t *testing.T) {
 	}
 }
 
-func TestWasmInvokeSaysWhatIsWrong(t *testing.T) {
+func TestWasmInvokeErrors(t *testing.T) {
 	d := newFake(t)
 	for _, c := range []struct {
 		arguments string
 		exit      int
 		message   string
 	}{
-		{"wasm invoke", ExitUsage, "0 arguments do not fit: write colloid wasm invoke NAME [ARGUMENT ...]"},
+		{"wasm invoke", ExitUsage, "got 0 arguments; usage: colloid wasm invoke NAME [ARGUMENT ...]"},
 		{"wasm invoke -o text thumbs", ExitUsage, "use raw, hex or json"},
 		{"wasm invoke --timeout 2h thumbs", ExitUsage, "expected 1ms to 1m0s"},
 		{"wasm invoke --function " + strings.Repeat("f", 129) + " thumbs", ExitUsage, "function name of 129 bytes"},
@@ -51,7 +51,7 @@ func TestWasmInvokeSaysWhatIsWrong(t *testing.T) {
 	}
 	d.refuse[api.CodeWasmInvoke] = refusal{api.ErrorDeadline, "thumbs: spin took longer than its deadline of 1000 ms"}
 	if _, errors, code := d.words("wasm", "invoke", "thumbs"); code != ExitError ||
-		!strings.Contains(errors, "took longer than its deadline of 1000 ms: allow more with --timeout") {
+		!strings.Contains(errors, "took longer than its deadline of 1000 ms: increase --timeout") {
 		t.Errorf("exit %d, %q", code, errors)
 	}
 	d.refuse[api.CodeWasmInvoke] = refusal{api.ErrorNotFound, "thumbs has no instance that can be invoked"}
@@ -61,7 +61,7 @@ func TestWasmInvokeSaysWhatIsWrong(t *testing.T) {
 	}
 }
 
-// words runs a command line and takes its result apart.
+// words runs a command and returns its output, diagnostics and exit status.
 func (d *fakeDaemon) words(arguments ...string) (output, errors string, exit int) {
 	r := d.run("", arguments...)
 	return r.output, r.errors, r.exit

@@ -54,7 +54,7 @@ type Caller struct {
 // are those of api.Dial. The workload need not run yet.
 func Open(path, workload string) (*Caller, error) {
 	if len(workload) == 0 || len(workload) > 255 {
-		return nil, fmt.Errorf("%.80q is no name of a workload", workload)
+		return nil, fmt.Errorf("invalid workload name %.80q", workload)
 	}
 	client, err := api.Dial(path)
 	if err != nil {

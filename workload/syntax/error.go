@@ -5,36 +5,35 @@ import (
 	"strings"
 )
 
-// ErrorsMax bounds how many errors one reading of a file reports; later ones are dropped, because the
-// first ones have to be mended anyway and often explain the rest.
+// ErrorsMax is the maximum number of errors reported for one file.
 const ErrorsMax = 10
 
-// Position is a place in a source. Line and Column count from 1; a column is one character (not one
-// byte), a tab too. The zero Position means "no place".
+// Position is a location in a source file. Line and Column start at 1. Column counts characters, not bytes, and a tab
+// counts as one. The zero Position is unknown.
 type Position struct {
 	File         string
 	Line, Column int
 }
 
-// String gives "file:line:column".
+// String returns "file:line:column".
 func (p Position) String() string { return fmt.Sprintf("%s:%d:%d", p.File, p.Line, p.Column) }
 
-// Before reports whether p stands earlier in the same file than q.
+// Before reports whether p precedes q in the same file.
 func (p Position) Before(q Position) bool {
 	return p.Line < q.Line || p.Line == q.Line && p.Column < q.Column
 }
 
-// Error is one complaint about one place.
+// Error is a parse error at a position.
 type Error struct {
 	Position
 	Text string
 }
 
-// Error gives "file:line:column: text" on one line.
+// Error returns "file:line:column: text" on one line.
 func (e *Error) Error() string { return e.Position.String() + ": " + e.Text }
 
-// Errorf makes an Error; at is the Position that every Word and Statement carries. Characters that
-// would break the line or command a terminal are replaced, since arguments often come from the file.
+// Errorf returns an Error at the given position. It replaces control characters, because arguments often come from the
+// file.
 func Errorf(at Position, format string, arguments ...any) *Error {
 	return &Error{Position: at, Text: strings.Map(func(r rune) rune {
 		switch {
@@ -47,7 +46,7 @@ func Errorf(at Position, format string, arguments ...any) *Error {
 	}, fmt.Sprintf(format, arguments...))}
 }
 
-// Errors are the complaints about one source, in the order they were found, at most ErrorsMax.
+// Errors lists up to ErrorsMax errors in the order they were found.
 type Errors []*Error
 
 // Add appends e unless the list is full; a nil e is ignored.
@@ -60,7 +59,7 @@ func (l *Errors) Add(e *Error) {
 // Full reports whether further errors would be dropped, so that a reader may stop.
 func (l Errors) Full() bool { return len(l) >= ErrorsMax }
 
-// Err is the list as an error, nil when it is empty.
+// Err returns the list as an error, or nil if it is empty.
 func (l Errors) Err() error {
 	if len(l) == 0 {
 		return nil
@@ -68,7 +67,7 @@ func (l Errors) Err() error {
 	return l
 }
 
-// Error gives one line per complaint.
+// Error returns one line per error.
 func (l Errors) Error() string {
 	lines := make([]string, len(l))
 	for i, e := range l {
@@ -77,7 +76,7 @@ func (l Errors) Error() string {
 	return strings.Join(lines, "\n")
 }
 
-// Unwrap gives the single errors to errors.As and errors.Is.
+// Unwrap returns the individual errors for errors.Is and errors.As.
 func (l Errors) Unwrap() []error {
 	all := make([]error, len(l))
 	for i, e := range l {

@@ -17,15 +17,14 @@ const (
 	tokenWord
 )
 
-// token is one lexical unit. A word keeps its text already unescaped and substituted; raw is what
-// stood in the source, for messages.
+// token is a lexical token. A word's text is unescaped and expanded; raw is its source text, for messages.
 type token struct {
 	kind   tokenKind
 	at     Position
 	text   string
 	raw    string
 	quoted bool
-	broken bool // an error was reported for it; what it says must not be complained about again
+	broken bool // already reported; suppresses further errors
 }
 
 func (t token) String() string {
@@ -40,13 +39,13 @@ func (t token) String() string {
 	panic(fmt.Sprintf("syntax: token of unknown kind %d", t.kind))
 }
 
-// lexer cuts a source into tokens. The source is known to be valid UTF-8.
+// lexer splits valid UTF-8 source into tokens.
 type lexer struct {
 	source   string
 	offset   int
 	at       Position
 	options  *Options
-	expanded int // bytes of variable values put in so far
+	expanded int // bytes added by variable expansion so far
 	errors   Errors
 }
 
@@ -92,7 +91,7 @@ func (l *lexer) next() token {
 	return token{kind: kind, at: at, raw: rest[:1]}
 }
 
-// skipBlanks passes blanks, continued lines and comments, but not the end of a line.
+// skipBlanks skips spaces, line continuations and comments, but not newlines.
 func (l *lexer) skipBlanks() {
 	for {
 		rest := l.rest()
@@ -161,7 +160,7 @@ func endsBare(rest string) bool {
 	return false
 }
 
-// bareProblem says why a character cannot stand in a word without quotes; empty means it can.
+// bareProblem returns the error message for a character that is invalid in a bare word, or "".
 func bareProblem(r rune) string {
 	switch {
 	case r == '"':
@@ -174,8 +173,8 @@ func bareProblem(r rune) string {
 	return ""
 }
 
-// printable excludes what an editor or terminal would hide or act upon: such characters have to be
-// written as escapes, so that a file does what it looks like.
+// printable reports whether r may appear unescaped. Invisible and control characters may not, because they could
+// disguise a file's meaning.
 func printable(r rune) bool {
 	return r == ' ' || strconv.IsGraphic(r) && r != '\u00a0' && !blankLike(r)
 }
@@ -222,7 +221,7 @@ func (l *lexer) quoted() token {
 	return word
 }
 
-// checkBoundary refuses "a"b and "a""b", which would be read differently by different people.
+// checkBoundary rejects the ambiguous forms "a"b and "a""b".
 func (l *lexer) checkBoundary(word *token) {
 	rest := l.rest()
 	if rest == "" || strings.IndexByte(" \t\r\n;{}", rest[0]) >= 0 {
@@ -309,7 +308,7 @@ func ValidVariable(name string) bool {
 	return name != "" && len(name) <= 64
 }
 
-// shorten makes a piece of source fit for a message.
+// shorten truncates source text for an error message.
 func shorten(raw string) string {
 	const lengthMax = 40
 	if utf8.RuneCountInString(raw) <= lengthMax {

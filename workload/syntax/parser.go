@@ -13,7 +13,7 @@ const (
 	DepthMax = 8
 	// StatementsMax bounds the statements of a source, those in blocks included.
 	StatementsMax = 1 << 16
-	// ExpandedSizeMax bounds the bytes that values of variables add, all together.
+	// ExpandedSizeMax is the maximum total number of bytes added by variable expansion.
 	ExpandedSizeMax = 1 << 20
 )
 
@@ -21,7 +21,7 @@ const (
 type Word struct {
 	Position
 	Text   string // unescaped, variables replaced
-	Quoted bool   // it stood in quotes: an owner of a file kind may want keywords bare
+	Quoted bool   // lets callers distinguish keywords from quoted text
 }
 
 // Statement is a name with its arguments and perhaps a body in braces.
@@ -29,17 +29,17 @@ type Statement struct {
 	Position
 	Name      string
 	Arguments []Word
-	Block     bool // braces were there, perhaps empty
+	Block     bool // has braces, possibly empty
 	Body      []Statement
-	End       Position // of the end of the statement: the place where a missing argument was expected
+	End       Position // end of the statement, where a missing argument is reported
 }
 
-// Options of ParseWith. The zero value means a file without variables.
+// Options configures ParseWith. The zero value defines no variables.
 type Options struct {
 	Variables map[string]string // values of ${NAME}
-	// Used is called for each use of a variable that is set; nil = nobody asks.
+	// Used, if not nil, is called for each use of a defined variable.
 	Used      func(name string)
-	UnsetHint string // put behind the complaint about an unset variable, for instance how to set it
+	UnsetHint string // appended to the error for an unset variable
 }
 
 // Parse reads a source without variables; see ParseWith.
@@ -47,8 +47,7 @@ func Parse(file string, source []byte) ([]Statement, error) {
 	return ParseWith(file, source, Options{})
 }
 
-// ParseWith reads a source. The file name is only used in positions. The error, if any, is of type
-// Errors; the tree is then nil, because what follows a broken line is guesswork.
+// ParseWith parses source, using file only in positions. On failure it returns a nil tree and an error of type Errors.
 func ParseWith(file string, source []byte, options Options) ([]Statement, error) {
 	start := Position{File: file, Line: 1, Column: 1}
 	if len(source) > SourceSizeMax {
@@ -104,7 +103,7 @@ func (p *parser) statements(depth int) []Statement {
 			if depth > 0 {
 				return list
 			}
-			if len(p.errors) == 0 { // else it is likely the echo of an earlier complaint
+			if len(p.errors) == 0 { // otherwise it is probably a follow-on error
 				p.errorf(p.token.at, "unexpected }, expected a statement: no block is open here")
 			}
 			p.step()
@@ -140,7 +139,7 @@ func (p *parser) statement(depth int) Statement {
 	return s
 }
 
-// body reads { ... } and checks that the statement ends behind it.
+// body parses { ... } and checks that the statement ends after it.
 func (p *parser) body(s *Statement, depth int) {
 	open := p.token.at
 	if depth >= DepthMax {
@@ -161,7 +160,7 @@ func (p *parser) body(s *Statement, depth int) {
 	s.End = p.token.at
 	p.step()
 	if p.token.kind == tokenWord || p.token.kind == tokenOpen {
-		p.errorf(p.token.at, "unexpected %s behind }, expected a new line or ;", p.token)
+		p.errorf(p.token.at, "unexpected %s after }, expected a new line or ;", p.token)
 	}
 }
 

@@ -68,7 +68,7 @@ func TestSyntaxErrorsHavePositions(t *testing.T) {
 		{"a {\n b\n", "f:3:1: unexpected end of the file, expected } for the block opened at 1:3"},
 		{"a\n}", "f:2:1: unexpected }, expected a statement: no block is open here"},
 		{"a\n{\n}", "f:2:1: unexpected {, expected it on the line of the statement it belongs to"},
-		{"a {} b", "f:1:6: unexpected b behind }, expected a new line or ;"},
+		{"a {} b", "f:1:6: unexpected b after }, expected a new line or ;"},
 		{"9a x", "f:1:1: unexpected 9a, expected the name of a statement"},
 		{`"a" x`, `f:1:1: unexpected "a", expected the name of a statement`},
 		{"${V} x", "f:1:1: unexpected ${V}, expected the name of a statement"},
@@ -198,7 +198,7 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// write gives the tree as source, keeping which words were quoted.
+// write formats the tree as source, preserving quoting.
 func write(list []Statement) string {
 	var b strings.Builder
 	for _, s := range list {

@@ -6,8 +6,8 @@ import (
 	"unicode/utf8"
 )
 
-// Quote writes text as one word that Parse reads back as the same text: bare where that is possible,
-// else in quotes with escapes. Bytes that are not UTF-8 have no written form; they become U+FFFD.
+// Quote returns text as a single word that Parse reads back unchanged, quoted only if necessary. Invalid UTF-8 becomes
+// U+FFFD.
 func Quote(text string) string {
 	if bareSafe(text) {
 		return text

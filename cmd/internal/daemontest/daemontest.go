@@ -1,5 +1,4 @@
-// Package daemontest is what the tests of the daemons' commands have in common: a test's binary that plays
-// the program.
+// Package daemontest tests a daemon's main function by re-executing the test binary.
 package daemontest
 
 import (
@@ -14,7 +13,7 @@ import (
 
 const asProgram = "COLLOID_TEST_AS_PROGRAM"
 
-// Main is the TestMain of a command: the tests, or the program where one of them runs it.
+// Main implements TestMain. It runs program if the binary was re-executed, and the tests otherwise.
 func Main(m *testing.M, program func()) {
 	if os.Getenv(asProgram) != "" {
 		program()
@@ -23,9 +22,8 @@ func Main(m *testing.M, program func()) {
 	os.Exit(m.Run())
 }
 
-// HelpIsNoMistake checks that who asks for help gets it and has done nothing wrong, and that wrong arguments
-// are told as what trying again cannot mend.
-func HelpIsNoMistake(t *testing.T) {
+// CheckUsage checks that --help succeeds and that invalid arguments exit with the misconfiguration status.
+func CheckUsage(t *testing.T) {
 	t.Helper()
 	for argument, want := range map[string]int{
 		"--help": 0, "--nonsense": launch.ExitMisconfigured, "nonsense": launch.ExitMisconfigured,
