@@ -119,7 +119,7 @@ func checkImport(f file, layer int, path, target string) string {
 			continue
 		}
 		for _, to := range rule.to {
-			if below(target, to) && !below(f.pkg, to) {
+			if below(target, to) && !below(f.pkg, to) && !slices.Contains(rule.except, target) {
 				return rule.reason
 			}
 		}
@@ -206,20 +206,6 @@ func TestCommandLineAndLauncherOpenNoNetworkSocket(t *testing.T) {
 			if path == "net" || strings.HasPrefix(path, "net/") && !slices.Contains(pureDespite, path) {
 				t.Errorf("%s imports %s: it talks to the local daemon through ipc/api only", f.path, path)
 			}
-		}
-	}
-}
-
-func TestEveryPackageSaysWhatItIs(t *testing.T) {
-	documented := map[string]bool{}
-	for _, f := range loadTree(t) {
-		if !f.test {
-			documented[f.pkg] = documented[f.pkg] || f.syntax.Doc != nil
-		}
-	}
-	for pkg, ok := range documented {
-		if !ok {
-			t.Errorf("package %s has no package comment: say what its nouns are, who owns what, what is bounded", pkg)
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/unixsock"
 )
 
 // F136: clients that open their first stream at the same moment do not all get the last place.
@@ -16,7 +17,7 @@ func TestTheLastPlaceForStreamsIsGivenOnce(t *testing.T) {
 		var clients []*client
 		for range api.ClientsMax {
 			_, theirs := pairOf(t)
-			c := newClient(s, theirs, credentials{}, levelWrite)
+			c := newClient(s, theirs, unixsock.Credentials{}, levelWrite)
 			if reason := s.add(c); reason != "" {
 				t.Fatal(reason)
 			}
@@ -25,15 +26,10 @@ func TestTheLastPlaceForStreamsIsGivenOnce(t *testing.T) {
 		var group sync.WaitGroup
 		var taken atomic.Int32
 		begin := make(chan struct{})
-		for i, c := range clients {
+		for _, c := range clients {
 			group.Go(func() {
 				<-begin
-				reason := ""
-				if i%2 == 0 {
-					reason = c.streamRoom(&sink{client: c, handle: 1, cell: 1})
-				} else {
-					reason = c.enterFile(&passed{func() {}})
-				}
+				reason := c.streamRoom(&sink{client: c, handle: 1, cell: 1})
 				if reason == "" {
 					taken.Add(1)
 				}

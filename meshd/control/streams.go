@@ -5,8 +5,9 @@ import (
 	"fmt"
 	"time"
 
-	"colloid.net/ipc/api"
 	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/api"
 )
 
 // Sink is where a stream's news go, on their way to the client. Its methods do not block and may be called
@@ -208,15 +209,15 @@ func (c *client) openStream(payload []byte) bool {
 	case need > c.may:
 		c.server.refusals.say(time.Now(), refusedStream, &c.who, "was refused a stream of kind %d to %q", open.Kind, open.Name)
 		s.Closed(api.ErrorPermission, fmt.Sprintf("uid %d may read but not change: run as root or join group %s",
-			c.who.uid, api.GroupWrite))
+			c.who.UID, api.GroupWrite))
 	case c.server.options.OpenStream == nil:
 		s.Closed(api.ErrorInvalid, "this daemon has no streams")
 	default:
 		if need == levelWrite {
 			c.server.options.Log(fmt.Sprintf("control: uid %d (pid %d): stream of kind %d to %q",
-				c.who.uid, c.who.pid, open.Kind, open.Name))
+				c.who.UID, c.who.PID, open.Kind, open.Name))
 		}
-		stream := c.server.options.OpenStream(open, c.who.uid, s)
+		stream := c.server.options.OpenStream(open, c.who.UID, s)
 		c.mutex.Lock()
 		s.stream = stream
 		c.mutex.Unlock()
@@ -281,7 +282,7 @@ func (c *client) streamCount() int {
 	return c.streamCountLocked()
 }
 
-func (c *client) streamCountLocked() int { return len(c.streams.open) + len(c.files) }
+func (c *client) streamCountLocked() int { return len(c.streams.open) }
 
 // streamsTo counts the streams of a client, those of them to one cell, and what else makes it stay.
 func (c *client) streamsTo(cell uint64) (all, there, stays int) {
@@ -312,7 +313,7 @@ func (s *Server) streamsFull(c *client, cell uint64) string {
 		if other.may < levelWrite {
 			readers++
 		}
-		if other.who.uid == c.who.uid {
+		if other.who.UID == c.who.UID {
 			same++
 		}
 	}
@@ -323,10 +324,10 @@ func (s *Server) streamsFull(c *client, cell uint64) string {
 		return fmt.Sprintf("%d streams of group %s to this cell are open already: close one", there, api.GroupRead)
 	case c.streamCount() > 0: // its place is counted
 	case all >= api.StreamingClientsMax:
-		return fmt.Sprintf("%d clients have streams or channels open already: close one", all)
+		return fmt.Sprintf("%d clients have streams open already: close one", all)
 	case s.privileged(&c.who):
 	case same >= api.StreamingUserMax:
-		return fmt.Sprintf("uid %d has %d clients with streams open already: close one", c.who.uid, same)
+		return fmt.Sprintf("uid %d has %d clients with streams open already: close one", c.who.UID, same)
 	case c.may < levelWrite && readers >= api.StreamingReadersMax:
 		return fmt.Sprintf("%d clients of group %s have streams open already: close one", readers, api.GroupRead)
 	}
