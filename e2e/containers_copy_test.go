@@ -51,7 +51,7 @@ func (c *containers) specialTargets(small, sum string) {
 	os.Symlink("file", link)
 	c.run(from, 0, "cp", small, "web/0:/www/file")
 	c.run(from, 0, "cp", "web/0:/www/file", null)
-	c.fails(from, 1, "no file", "cp", "web/0:/www", null)
+	c.fails(from, 1, "only a regular file", "cp", "web/0:/www", null)
 	if info, err := os.Lstat(null); err != nil || info.Mode()&os.ModeCharDevice == 0 {
 		c.t.Errorf("the device is now %v, %v", info.Mode(), err)
 	}

@@ -90,7 +90,7 @@ func (h *host) untilLoaded(client *runnerdtest.Client, key string, slot uint32, 
 	id := client.Start(key, slot, spec)
 	mark := filepath.Join(h.directory, "wasm-cache", fmt.Sprintf("%016x-%d", id.KeyHash, slot), wasm.LoadedMark)
 	for _, err := os.Lstat(mark); err != nil; _, err = os.Lstat(mark) {
-		if time.Since(start) > runnerdtest.Patience {
+		if time.Since(start) > runnerdtest.Timeout {
 			h.t.Fatal("it is not compiled")
 		}
 		time.Sleep(2 * time.Millisecond)

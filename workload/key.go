@@ -20,7 +20,7 @@ func ValidName(name string) bool {
 
 // ValidKind reports whether kind is a workload kind.
 func ValidKind(kind Kind) bool {
-	return kind == KindSpread || kind == KindStateful || kind == KindWasm
+	return kind == KindSpread || kind == KindStateful || kind == KindWasm || kind == KindJob
 }
 
 // Key returns the key of a workload, such as "spread.web".
@@ -49,9 +49,11 @@ func CheckKey(key string, s *Spec) error {
 
 func checkKind(kind Kind, s *Spec) *problem {
 	switch {
+	case s.Job != (kind == KindJob):
+		return &problem{"", 0, "the job flag does not match the key, expected it exactly under job."}
 	case kind == KindStateful && !s.Stateful:
 		return &problem{"", 0, "specification lacks the stateful flag, expected it under stateful."}
-	case kind != KindStateful && s.Stateful:
+	case kind != KindStateful && s.Stateful && !s.Job:
 		return &problem{"", 0, "specification has the stateful flag, expected it only under stateful."}
 	case kind == KindWasm && s.Runtime != RuntimeWasm:
 		return &problem{runtimeKey(s.Runtime), 0, "not allowed in a wasm workload, expected module URL"}

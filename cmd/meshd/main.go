@@ -26,7 +26,7 @@ import (
 )
 
 func main() {
-	say := launch.TakeWords()
+	say := launch.CaptureCrashOutput()
 	options, err := parse(os.Args[1:])
 	if errors.Is(err, flag.ErrHelp) {
 		return

@@ -189,13 +189,13 @@ func TestHostileSpecifications(t *testing.T) {
 		{"writable file", "writable by group or others", func(s *workload.Spec) { s.Image = v.base + "/loose" }},
 		{"set-user-id file", "set-user-id", func(s *workload.Spec) { s.Image = v.base + "/setuid" }},
 		{"absent file", "no such file", func(s *workload.Spec) { s.Image = v.base + "/absent" }},
-		{"arguments not allowed", "no arguments", func(s *workload.Spec) { s.Image = "/bin/false" }},
-		{"environment not allowed", "no environment", func(s *workload.Spec) {
+		{"arguments not allowed", "does not allow arguments", func(s *workload.Spec) { s.Image = "/bin/false" }},
+		{"environment not allowed", "does not allow environment", func(s *workload.Spec) {
 			s.Image, s.Arguments, s.Environment = "/bin/false", nil, []string{"A=b"}
 		}},
-		{"LD_PRELOAD", "never passed on", func(s *workload.Spec) { s.Environment = []string{"LD_PRELOAD=/tmp/x.so"} }},
-		{"LD_AUDIT", "never passed on", func(s *workload.Spec) { s.Environment = []string{"LD_AUDIT=/tmp/x.so"} }},
-		{"GLIBC_TUNABLES", "never passed on", func(s *workload.Spec) { s.Environment = []string{"GLIBC_TUNABLES=x"} }},
+		{"LD_PRELOAD", "never allowed", func(s *workload.Spec) { s.Environment = []string{"LD_PRELOAD=/tmp/x.so"} }},
+		{"LD_AUDIT", "never allowed", func(s *workload.Spec) { s.Environment = []string{"LD_AUDIT=/tmp/x.so"} }},
+		{"GLIBC_TUNABLES", "never allowed", func(s *workload.Spec) { s.Environment = []string{"GLIBC_TUNABLES=x"} }},
 		{"own variables", "set by runnerd", func(s *workload.Spec) { s.Environment = []string{"COLLOID_CELL=0"} }},
 		{"own port", "set by runnerd", func(s *workload.Spec) { s.Environment = []string{"PORT=1"} }},
 		{"user root", "run as user", func(s *workload.Spec) { s.User = "root" }},

@@ -13,12 +13,12 @@ import (
 	"colloid.net/internal/cli"
 )
 
-// manual is one text for people: README.md and docs/*.md.
+// manual is a parsed Markdown document.
 type manual struct {
 	path   string // relative to the root
 	text   string
-	blocks []string // code set apart, fenced or indented
-	spans  []string // code within a line, also headings
+	blocks []string // fenced or indented code blocks
+	spans  []string // inline code, including in headings
 }
 
 const root = "../../"
@@ -88,7 +88,6 @@ func shellLines(block string) (lines []string) {
 	return lines
 }
 
-// Commands that a manual shows must be commands that the program takes.
 func TestManualsShowCommandsThatParse(t *testing.T) {
 	checked := 0
 	for _, m := range loadManuals(t) {
@@ -116,7 +115,7 @@ func TestManualsShowCommandsThatParse(t *testing.T) {
 	}
 }
 
-// Daemons are started by the launcher; where a manual shows them all the same, the flags must exist.
+// This covers the daemons' flags.
 func TestManualsShowFlagsThatExist(t *testing.T) {
 	for _, m := range loadManuals(t) {
 		for _, block := range m.blocks {
@@ -157,7 +156,7 @@ func TestArchitectureListsEveryPackage(t *testing.T) {
 	}
 }
 
-// arguments drops what the shell would take: redirections, and everything behind them.
+// arguments drops the first shell redirection and everything after it.
 func arguments(words []string) []string {
 	for i, word := range words {
 		if strings.HasPrefix(word, ">") || strings.HasPrefix(word, "2>") || word == "&" {
@@ -219,7 +218,7 @@ var (
 	heading    = regexp.MustCompile(`(?m)^#+ (.*)$`)
 )
 
-// notPaths look like paths of the tree in what a cell keeps or prints.
+// notPaths are names in the documentation that only look like source paths.
 var notPaths = []string{"runnerd.policy"}
 
 func TestManualsNamePathsThatExist(t *testing.T) {
@@ -278,7 +277,7 @@ func checkLink(m manual, link string) string {
 	return "there is no such heading"
 }
 
-// anchorOf makes the anchor of a heading as web front ends of repositories do.
+// anchorOf returns a heading's GitHub-style anchor.
 func anchorOf(heading string) string {
 	heading = strings.ReplaceAll(strings.ToLower(heading), " ", "-")
 	return regexp.MustCompile(`[^\p{L}\p{N}_-]`).ReplaceAllString(heading, "")
@@ -289,8 +288,7 @@ var (
 	testName   = regexp.MustCompile(`\b(?:Test|Fuzz|Benchmark)[A-Z][A-Za-z0-9_]*\b`)
 )
 
-// Whoever looks for a flaw or a test that a manual names must find it in the code with grep.
-func TestManualsNameFlawsAndTestsThatExist(t *testing.T) {
+func TestManualsCiteExistingTestsAndIDs(t *testing.T) {
 	flaws, tests := map[string]bool{}, map[string]bool{}
 	for _, f := range loadTree(t) {
 		if strings.HasPrefix(f.path, "internal/archtest/") {
@@ -323,8 +321,7 @@ func TestManualsNameFlawsAndTestsThatExist(t *testing.T) {
 	}
 }
 
-// The checks themselves are tested on what they must refuse.
-func TestManualChecksRefuseWhatTheyShould(t *testing.T) {
+func TestManualChecksRejectErrors(t *testing.T) {
 	m := parseManual("docs/x.md", "# A b\n\ntext `colloid get KEY`\n\n    $ colloid get a \\\n      -o json | sort # why\n\n```\nsudo colloid lock > f\n```\n")
 	if want := []string{"colloid get a    -o json", "sort", "colloid lock > f"}; !slices.Equal(
 		append(shellLines(m.blocks[0]), shellLines(m.blocks[1])...), want) {

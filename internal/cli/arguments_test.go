@@ -50,7 +50,7 @@ func TestTwoHyphensEndTheFlags(t *testing.T) {
 	} {
 		_, errors, code := d.words(strings.Fields(arguments)...)
 		if code == ExitOK || strings.Contains(errors, "unknown shorthand flag") || strings.Contains(errors, "unknown flag") ||
-			strings.Contains(errors, "do not fit") || !strings.Contains(errors, want) {
+			strings.Contains(errors, "; usage:") || !strings.Contains(errors, want) {
 			t.Errorf("%s: exit %d, %q lacks %q", arguments, code, errors, want)
 		}
 	}

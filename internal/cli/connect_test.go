@@ -270,16 +270,16 @@ func TestParseEndpoint(t *testing.T) {
 func TestAdvertiseAndLabelFlagsAreValidated(t *testing.T) {
 	one, two := "--advertise=192.0.2.1", "--label=zone=a"
 	for want, flags := range map[string][]string{
-		"wildcard":                             {"--advertise", "0.0.0.0"},
-		"cannot advertise":                     {"--advertise", "::"},
-		"specific IP":                          {"--advertise", "::ffff:0.0.0.0"},
-		"address of many":                      {"--advertise", "224.0.0.1"},
-		"of many machines":                     {"--advertise", "[ff02::1]:9"},
-		"name one: want ADDRESS, ADDRESS:PORT": {"--advertise", "255.255.255.255"},
-		"that is the address of":               {"--bind", "224.0.0.1"},
-		"at most 4 addresses":                  {one, one, one, one, one},
-		"different value":                      {two, "--label=zone=b"},
-		`--label "zone=a": the label`:          {two, two},
+		"wildcard":         {"--advertise", "0.0.0.0"},
+		"cannot advertise": {"--advertise", "::"},
+		"specific IP":      {"--advertise", "::ffff:0.0.0.0"},
+		"multicast":        {"--advertise", "224.0.0.1"},
+		"broadcast":        {"--advertise", "[ff02::1]:9"},
+		"not allowed: want ADDRESS, ADDRESS:PORT": {"--advertise", "255.255.255.255"},
+		"addresses are not allowed":               {"--bind", "224.0.0.1"},
+		"at most 4 addresses":                     {one, one, one, one, one},
+		"different value":                         {two, "--label=zone=b"},
+		`--label "zone=a": the label`:             {two, two},
 	} {
 		r := runCommand("", map[string]string{"COLLOID_DIR": t.TempDir(), "COLLOID_LIBEXEC": fakePrograms(t)}, flags...)
 		r.expectError(t, ExitUsage, want)

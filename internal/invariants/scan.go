@@ -18,13 +18,11 @@ var (
 	idInText = regexp.MustCompile(`\b(SAFE|AVAIL|CONV|EXEC|STREAM|RES|BOOT|F)-?([0-9]+)\b`)
 )
 
-// stories is where the simulator's scenario files are. What stands in the test data of other packages is no
-// story.
-const stories = "meshd/sim/testdata/"
+// scenarios is the directory of the simulator's scenario files.
+const scenarios = "meshd/sim/testdata/"
 
-// scan returns the tests and stories of a tree by the ids they hold. What does not run holds nothing: a test
-// in another's comment or text, in a file that no build on Linux includes, without a statement that calls
-// anything, or that skips whatever happens. A benchmark is no test.
+// scan maps IDs to the tests and scenarios that cover them. It ignores benchmarks and tests that cannot run: those
+// excluded on Linux, without any call, or skipped unconditionally.
 func scan(tree fs.FS) (map[string][]string, error) {
 	found := make(map[string][]string)
 	err := fs.WalkDir(tree, ".", func(path string, d fs.DirEntry, err error) error {
@@ -37,7 +35,7 @@ func scan(tree fs.FS) (map[string][]string, error) {
 			return tests(tree, path, func(name, doc string) {
 				hold(found, ids(idInText, strings.Join(covers.FindAllString(doc, -1), " ")), filepath.Dir(path)+"."+name)
 			})
-		case strings.HasPrefix(path, stories) && strings.HasSuffix(path, ".txt"):
+		case strings.HasPrefix(path, scenarios) && strings.HasSuffix(path, ".txt"):
 			return lines(tree, path, func(line string) {
 				if strings.HasPrefix(line, "#") {
 					hold(found, ids(idInText, line), path)
@@ -49,7 +47,7 @@ func scan(tree fs.FS) (map[string][]string, error) {
 	return found, err
 }
 
-// tests names the tests of a file that run.
+// tests calls each for every runnable test in a file.
 func tests(tree fs.FS, path string, each func(name, doc string)) error {
 	raw, err := fs.ReadFile(tree, path)
 	if err != nil {
@@ -71,7 +69,7 @@ func tests(tree fs.FS, path string, each func(name, doc string)) error {
 	return nil
 }
 
-// built reports whether a build for Linux, on one of the processors that are supported, includes a file.
+// built reports whether file is built on Linux for a supported architecture.
 func built(file *ast.File) bool {
 	for _, group := range file.Comments {
 		if group.Pos() > file.Package {
@@ -94,7 +92,7 @@ func tagsOf(processor string) func(tag string) bool {
 	}
 }
 
-// runs reports whether a test takes what it reports to, does not begin with leaving, and calls something.
+// runs reports whether f has a test's signature, does not skip or return immediately, and makes a call.
 func runs(f *ast.FuncDecl) bool {
 	if f.Body == nil || len(f.Body.List) == 0 || f.Type.Params.NumFields() != 1 {
 		return false

@@ -18,23 +18,23 @@ type Program struct {
 	Name        string // of the process and of its connections: "meshd", "runnerd"
 	Path        string
 	Arguments   []string // --supply-fd is added
-	Environment []string // NAME=value, on top of what every child gets
+	Environment []string // NAME=value, added to the inherited environment
 	Confinement Confinement
 }
 
-// A child finds its supply socket as the first descriptor after standard error, and then where to write why it ends.
+// Descriptor numbers in the child: the launcher socket, then the crash output file.
 const (
 	supplyDescriptor = 3
 	wordsDescriptor  = 4
 )
 
-// state of a child.
+// state is a child's lifecycle state.
 type state uint8
 
 const (
 	waiting state = iota // for startAt
 	running
-	down // for good
+	down // will not be restarted
 )
 
 // child is one Program under supervision. All fields belong to the launcher's goroutine.
@@ -49,10 +49,10 @@ type child struct {
 	pause     backoff
 	peerRun   uint64      // helpers: the run of meshd that this run is connected to
 	ownRun    uint64      // helpers: the run of its own that this connection belongs to
-	words     *os.File    // what it says about its end
-	ends      []time.Time // without being told to, oldest first, at most endsMax in endsWindow
+	words     *os.File    // crash output
+	ends      []time.Time // unexpected exits within exitsWindow, oldest first
 	reason    string      // of the last one
-	told      uint64      // the run of meshd that was told of the last end; 0 = none
+	told      uint64      // the meshd run that was notified of the last exit; 0 = none
 }
 
 // exit reports the end of one run.
@@ -62,14 +62,14 @@ type exit struct {
 	err   error
 }
 
-// start runs the program once; its end arrives on exits.
+// start starts the child. Its exit is reported on exits.
 func (c *child) start(now time.Time, output *os.File, exits chan<- exit) error {
 	ours, theirs, err := launch.Pair()
 	if err != nil {
 		return err
 	}
 	defer theirs.Close()
-	words, variable, err := launch.Words(wordsDescriptor)
+	words, variable, err := launch.NewCrashOutput(wordsDescriptor)
 	if err != nil {
 		ours.Close()
 		return err
@@ -80,7 +80,7 @@ func (c *child) start(now time.Time, output *os.File, exits chan<- exit) error {
 	command.Env = append(append(inheritedEnvironment(os.Environ()), c.program.Environment...), variable)
 	command.Dir = "/"
 	command.ExtraFiles = []*os.File{theirs, words}
-	// A process group of its own: control-C reaches the launcher alone, which then stops in order.
+	// With a separate process group, Ctrl-C reaches only the launcher, which stops its children in order.
 	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := c.program.Confinement.start(command); err != nil {
 		ours.Close()
@@ -94,22 +94,22 @@ func (c *child) start(now time.Time, output *os.File, exits chan<- exit) error {
 	return nil
 }
 
-// ended records the end of a run, closes what belonged to it, and gives the first line of what it said last.
+// ended releases the resources of a finished run and returns the first line of its crash output.
 func (c *child) ended() (words string) {
-	words = launch.ReadWords(c.words)
+	words = launch.ReadCrashOutput(c.words)
 	c.supply.Close()
 	c.words.Close()
 	c.command, c.supply, c.words = nil, nil, nil
 	return words
 }
 
-// Ends are counted over endsWindow, and up to endsMax: what is more is as bad.
+// At most exitsMax exits are counted, over exitsWindow.
 const (
-	endsWindow = 10 * time.Minute
-	endsMax    = 100
+	exitsWindow = 10 * time.Minute
+	exitsMax    = 100
 )
 
-// count notes an end that nobody asked for.
+// count records an unexpected exit.
 func (c *child) count(now time.Time, reason string) {
 	c.ends = append(c.ends, now)
 	c.forgetEnds(now)
@@ -117,18 +117,18 @@ func (c *child) count(now time.Time, reason string) {
 }
 
 func (c *child) forgetEnds(now time.Time) {
-	for len(c.ends) > endsMax || len(c.ends) > 0 && now.Sub(c.ends[0]) > endsWindow {
+	for len(c.ends) > exitsMax || len(c.ends) > 0 && now.Sub(c.ends[0]) > exitsWindow {
 		c.ends = c.ends[1:]
 	}
 }
 
-// notice is what meshd is told about the child; none if there is nothing to tell.
+// notice returns the notice for meshd about recent exits, if there is one.
 func (c *child) notice(now time.Time) (n launch.Notice, any bool) {
 	c.forgetEnds(now)
 	if len(c.ends) == 0 && c.state != down {
 		return n, false
 	}
-	n = launch.Notice{Program: c.program.Name, Ends: len(c.ends), WindowSeconds: int(endsWindow / time.Second),
+	n = launch.Notice{Program: c.program.Name, Exits: len(c.ends), WindowSeconds: int(exitsWindow / time.Second),
 		Reason: c.reason, Down: c.state == down}
 	if len(c.ends) > 0 {
 		n.AgoSeconds = int(now.Sub(c.ends[len(c.ends)-1]) / time.Second)
@@ -136,10 +136,10 @@ func (c *child) notice(now time.Time) (n launch.Notice, any bool) {
 	return n, true
 }
 
-// signal sends s to a running child. A child that is already gone is no error.
+// signal sends s to the child, if it is running.
 func (c *child) signal(s os.Signal) {
 	if c.state == running {
-		_ = c.command.Process.Signal(s) // fails only if it has ended, which arrives on exits
+		_ = c.command.Process.Signal(s) // fails only if it has already exited
 	}
 }
 
@@ -155,7 +155,7 @@ func exitStatus(err error) int {
 	return -1
 }
 
-// explainStart adds the way out to the commonest failure: a program that meshd's user cannot reach.
+// explainStart adds a remedy to common start errors, such as a binary that the child's user cannot access.
 func explainStart(p Program, err error) error {
 	id := p.Confinement.Identity
 	if id != nil && errors.Is(err, unix.EACCES) {
@@ -169,8 +169,7 @@ func explainStart(p Program, err error) error {
 	return fmt.Errorf("start %s: %w", p.Name, err)
 }
 
-// inheritedEnvironment keeps the variables that a child has a use for. The rest of an operator's
-// environment, credentials among it, is nobody's business here.
+// inheritedEnvironment returns only the variables that children need. The rest may contain the operator's credentials.
 func inheritedEnvironment(all []string) []string {
 	var kept []string
 	for _, variable := range all {

@@ -9,17 +9,16 @@ import (
 	"strings"
 )
 
-// SocketGroup may read the command socket (F135); it is uds.GroupRead, which the launcher does not import.
+// SocketGroup has read access to the API socket. It must equal api.GroupRead.
 const SocketGroup = "colloid"
 
 // DefaultUser is the account under which meshd runs when the launcher is root.
 const DefaultUser = "colloid"
 
-// Without a user colloid, meshd gets a number that no account of the host has, the first free one of a
-// few; the same at the next start. It must not be nobody: other programs run as nobody too, workloads
-// among them, and could read the cluster key or send signals to meshd.
+// If the colloid user does not exist, meshd uses the first unassigned UID in a fixed range. It must not share the
+// overflow UID with workloads, which could then read the cluster key or signal meshd.
 const (
-	spareFirst = 61184 // the range that service managers hand out for a run
+	spareFirst = 61184 // systemd's dynamic user range
 	spareCount = 16
 )
 
@@ -27,8 +26,8 @@ const (
 type Identity struct {
 	User, Group uint32
 	Name        string // for messages
-	// SocketGroup is the group that may read through the command socket, 0 if the host has none. Only a
-	// member can give the socket to it (F135); no other right comes with it.
+	// SocketGroup is the GID with read access to the API socket, or 0 if there is none. meshd must be a member to
+	// assign the socket to it.
 	SocketGroup uint32
 }
 
@@ -45,8 +44,8 @@ func lookupSocketGroup() uint32 {
 	return number
 }
 
-// LookupIdentity resolves who meshd runs as when the launcher is root. Text is a name, a numeric id
-// or UID:GID; empty means the user colloid if it exists, else a number of no account.
+// LookupIdentity resolves meshd's user from a name, UID or UID:GID. Empty text selects the colloid user, or an
+// unassigned UID if it does not exist.
 func LookupIdentity(text string) (Identity, error) {
 	id, err := lookupIdentity(text)
 	id.SocketGroup = lookupSocketGroup()

@@ -6,11 +6,10 @@ import (
 	"testing"
 )
 
-// nobody stands for any account that is not root.
+// nobody is the overflow UID, used as an arbitrary non-root user.
 const nobody = 65534
 
-// Without a user colloid, meshd shares its user id with nobody else on the host: what runs as nobody, like
-// workloads, cannot read the cluster key (F12, F132).
+// meshd must not share a UID with workloads, which could then read the cluster key.
 // Covers: F132.
 func TestMeshdNeverRunsAsNobody(t *testing.T) {
 	id, err := serviceIdentity("no-such-user", 0)

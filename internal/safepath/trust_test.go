@@ -22,9 +22,8 @@ func write(t *testing.T, path string, mode os.FileMode) {
 	}
 }
 
-// TestOnlyWhatNobodyElseCanChangeIsTrusted goes through every way to own a path.
 // Covers: F132.
-func TestOnlyWhatNobodyElseCanChangeIsTrusted(t *testing.T) {
+func TestPathTrust(t *testing.T) {
 	root := t.TempDir()
 	at := func(name string) string { return filepath.Join(root, name) }
 	write(t, at("good/file"), 0o644)

@@ -1,7 +1,5 @@
-// Command testreport reads `go test -json` from standard input and prints what a person wants to know:
-// one line per package, the full output of what failed, and every test that was skipped with its
-// reason. It exits with status 1 if anything failed, did not build, or nothing ran at all, so that a
-// pipe into it keeps the result of the test run.
+// Command testreport summarizes `go test -json` from standard input: one line per package, the full output of failures,
+// and the reason for each skip. It exits with status 1 if a test or build failed or no test ran.
 package main
 
 import (
@@ -60,7 +58,7 @@ func report(in io.Reader, out io.Writer, strict bool) (passed bool, err error) {
 	for lines.Scan() {
 		var e event
 		if err := json.Unmarshal(lines.Bytes(), &e); err != nil {
-			fmt.Fprintf(out, "%s\n", lines.Text()) // the go command itself, complaining
+			fmt.Fprintf(out, "%s\n", lines.Text()) // an error from the go command itself
 			r.failures++
 			continue
 		}
@@ -130,7 +128,7 @@ func (r *reporter) packageDone(e event) {
 func (r *reporter) summary() {
 	if len(r.skipped) > 0 {
 		slices.Sort(r.skipped)
-		fmt.Fprintf(r.out, "\nskipped, because this machine cannot run them or was told not to:\n")
+		fmt.Fprintf(r.out, "\nskipped:\n")
 		for _, line := range r.skipped {
 			fmt.Fprintf(r.out, "  %s\n", line)
 		}
@@ -139,7 +137,7 @@ func (r *reporter) summary() {
 		r.tests, len(r.skipped), r.failures)
 }
 
-// skipReason finds what t.Skip was given among the lines of a test.
+// skipReason extracts the t.Skip message from a test's output.
 func skipReason(output []string) string {
 	for _, line := range slices.Backward(output) {
 		text := strings.TrimSpace(line)

@@ -10,49 +10,49 @@ import (
 	"unicode/utf8"
 )
 
-// Bounds of a Request.
+// Limits of a Request.
 const (
-	ArgumentsMax     = 256      // words of a command
-	ArgumentsSizeMax = 16 << 10 // bytes of them together
+	ArgumentsMax     = 256      // number of arguments
+	ArgumentsSizeMax = 16 << 10 // total bytes
 	PathMax          = 4096
 	keyMax           = 96
 	InstancesMax     = 1024 // in one Usage
 )
 
-// Request says what the opener of a stream wants. Fields that the kind of stream has no use for are empty.
+// Request is the first frame of a stream. Fields that do not apply to the stream's kind are empty.
 type Request struct {
-	// Key is the workload, such as spread.web: the same as in STREAM_OPEN. Empty for figures.
+	// Key is the workload key from STREAM_OPEN, such as spread.web. It is empty for usage streams.
 	Key string `json:"key,omitempty"`
-	// Slot and Digest name the instance among those of the cell; without Digest the one that serves.
+	// Slot and Digest select an instance on the cell. An empty Digest selects the serving instance.
 	Slot   uint16 `json:"slot,omitempty"`
 	Digest string `json:"digest,omitempty"`
 
-	// Logs: the last lines (0 = all that is kept), not before a time, and whether to go on.
+	// Logs: the number of recent lines (0 = all), the start time, and whether to follow.
 	TailLines             uint32 `json:"tail_lines,omitempty"`
 	SinceUnixMilliseconds uint64 `json:"since_unix_ms,omitempty"`
 	Follow                bool   `json:"follow,omitempty"`
 
-	// Exec: argv; Terminal gives the program a terminal of the given size, Input an input that stays open.
+	// Exec: the argv. Terminal allocates a terminal of the given size, and Input keeps stdin open.
 	Arguments []string `json:"arguments,omitempty"`
 	Terminal  bool     `json:"terminal,omitempty"`
 	Input     bool     `json:"input,omitempty"`
 	Rows      uint16   `json:"rows,omitempty"`
 	Columns   uint16   `json:"columns,omitempty"`
 
-	// Copy: the path in the instance, and whether the archive goes towards it.
+	// Copy: the path in the instance and the direction.
 	Path string `json:"path,omitempty"`
 	Into bool   `json:"into,omitempty"`
 
-	// Figures: how often, 0 = once.
+	// Usage: the sampling interval; 0 samples once.
 	IntervalMilliseconds uint32 `json:"interval_ms,omitempty"`
 
-	// Blob of an image (F76): its sha256 in hexadecimal, and from which byte on. After KindAccepted come its
-	// bytes, without frames, up to the end of the stream.
+	// Blob: the hex SHA-256 of an image blob and the starting offset. Its bytes follow KindAccepted, unframed, until
+	// the stream closes.
 	Blob   string `json:"blob,omitempty"`
 	Offset int64  `json:"offset,omitempty"`
 }
 
-// Encode gives the payload of a KindRequest, or says what is out of bounds.
+// Encode validates r and returns the payload of a KindRequest frame.
 func (r *Request) Encode() ([]byte, error) {
 	if err := r.validate(); err != nil {
 		return nil, err
@@ -64,7 +64,7 @@ func (r *Request) Encode() ([]byte, error) {
 	return payload, err
 }
 
-// ParseRequest decodes a payload. Fields it does not know are an error: they might forbid something.
+// ParseRequest decodes a request. It rejects unknown fields, because they might be restrictions.
 func ParseRequest(payload []byte) (*Request, error) {
 	decoder := json.NewDecoder(bytes.NewReader(payload))
 	decoder.DisallowUnknownFields()
@@ -72,8 +72,8 @@ func ParseRequest(payload []byte) (*Request, error) {
 	if err := decoder.Decode(r); err != nil {
 		return nil, fmt.Errorf("request: %w", ErrMalformed)
 	}
-	if _, err := decoder.Token(); err != io.EOF { // More says no to a bracket too many
-		return nil, fmt.Errorf("request with more behind it: %w", ErrMalformed)
+	if _, err := decoder.Token(); err != io.EOF { // More would miss a stray closing bracket
+		return nil, fmt.Errorf("trailing data after request: %w", ErrMalformed)
 	}
 	return r, r.validate()
 }
@@ -83,12 +83,12 @@ func (r *Request) validate() error {
 	for _, word := range r.Arguments {
 		size += len(word)
 		if strings.ContainsRune(word, 0) || !utf8.ValidString(word) {
-			return fmt.Errorf("argument %.80q is no text without zero bytes", word)
+			return fmt.Errorf("argument %.80q must be UTF-8 without NUL bytes", word)
 		}
 	}
 	switch {
 	case len(r.Arguments) > ArgumentsMax || size > ArgumentsSizeMax:
-		return fmt.Errorf("%d arguments of together %d bytes, expected at most %d and %d", len(r.Arguments), size,
+		return fmt.Errorf("%d arguments totalling %d bytes, expected at most %d and %d", len(r.Arguments), size,
 			ArgumentsMax, ArgumentsSizeMax)
 	case len(r.Path) > PathMax || strings.ContainsRune(r.Path, 0) || !utf8.ValidString(r.Path): // JSON would change it
 		return fmt.Errorf("path %.80q of %d bytes, expected text of at most %d without zero bytes", r.Path, len(r.Path), PathMax)
@@ -97,7 +97,7 @@ func (r *Request) validate() error {
 	case len(r.Digest) != 0 && !isHexadecimal(r.Digest, 16):
 		return fmt.Errorf("digest %.40q, expected 16 hexadecimal digits", r.Digest)
 	case len(r.Blob) != 0 && !isHexadecimal(r.Blob, 64) || r.Offset < 0:
-		return fmt.Errorf("blob %.80q from byte %d, expected 64 hexadecimal digits and no negative number", r.Blob, r.Offset)
+		return fmt.Errorf("blob %.80q at offset %d, expected 64 hexadecimal digits and a non-negative offset", r.Blob, r.Offset)
 	}
 	return nil
 }
@@ -109,7 +109,7 @@ func isHexadecimal(text string, digits int) bool {
 // Line is one line of a log, without its newline.
 type Line struct {
 	UnixMilliseconds int64 // when its first byte was written, 0 = not known
-	Partial          bool  // more of the same line follows, or it has no end yet
+	Partial          bool  // the line continues in a later frame
 	Text             []byte
 }
 
@@ -125,22 +125,22 @@ func (l *Line) Append(dst []byte) []byte {
 	return append(dst, l.Text...)
 }
 
-// ParseLine decodes it. The text points into the payload.
+// ParseLine decodes a Line. Its text aliases payload.
 func ParseLine(payload []byte) (Line, error) {
 	if len(payload) < lineHead || payload[0] > 1 || len(payload)-lineHead > LineMax {
 		return Line{}, fmt.Errorf("line of %d bytes: %w", len(payload), ErrMalformed)
 	}
 	milliseconds := int64(binary.BigEndian.Uint64(payload[1:]))
 	if milliseconds < 0 || milliseconds > 1<<48 {
-		return Line{}, fmt.Errorf("line of time %d: %w", milliseconds, ErrMalformed)
+		return Line{}, fmt.Errorf("line timestamp %d: %w", milliseconds, ErrMalformed)
 	}
 	return Line{UnixMilliseconds: milliseconds, Partial: payload[0] == 1, Text: payload[lineHead:]}, nil
 }
 
-// Exit is how a program ended. Code is 128+n for signal n; -1 with a reason where it is not known.
+// Exit is a command's exit status. Code is 128+n for signal n, or -1 with a Reason if unknown.
 type Exit struct {
 	Code   int32
-	Reason string // empty: it ended by itself
+	Reason string // empty for a normal exit
 }
 
 // Append encodes the payload of a KindExit.
@@ -148,7 +148,7 @@ func (e *Exit) Append(dst []byte) []byte {
 	return append(binary.BigEndian.AppendUint32(dst, uint32(e.Code)), cut(e.Reason)...)
 }
 
-// ParseExit decodes it.
+// ParseExit decodes an Exit.
 func ParseExit(payload []byte) (Exit, error) {
 	if len(payload) < 4 || len(payload) > 4+1<<10 {
 		return Exit{}, fmt.Errorf("exit of %d bytes: %w", len(payload), ErrMalformed)
@@ -160,19 +160,18 @@ func ParseExit(payload []byte) (Exit, error) {
 	return Exit{Code: code, Reason: string(payload[4:])}, nil
 }
 
-// Input of a program. The host says in KindAccepted how many bytes of it, counted from the first, it takes
-// without waiting for the program, and says it again when the program has read: so what comes behind input in
-// the stream, such as signals, arrives also while the program does not read. Openers that do not look at it
-// wait, as ever. Before the first limit has come, an opener sends InputFirst bytes at most.
+// Input flow control. The host sends KindAccepted frames with the cumulative number of input bytes it can buffer,
+// raising the limit as the command reads. A client that respects the limit can always deliver later frames, such as
+// signals. Until the first limit arrives, a client sends at most InputFirst bytes.
 const (
 	InputFirst = 64 << 10
 	InputAhead = 1 << 20
 )
 
-// AppendLimit encodes the payload of a KindAccepted that says a limit.
+// AppendLimit encodes an input limit as the payload of a KindAccepted frame.
 func AppendLimit(dst []byte, limit uint64) []byte { return binary.BigEndian.AppendUint64(dst, limit) }
 
-// ParseLimit decodes it; the first KindAccepted of a stream says none.
+// ParseLimit decodes an input limit. A stream's first KindAccepted frame has none.
 func ParseLimit(payload []byte) (limit uint64, ok bool) {
 	if len(payload) != 8 {
 		return 0, false
@@ -185,7 +184,7 @@ func AppendSize(dst []byte, rows, columns uint16) []byte {
 	return binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(dst, rows), columns)
 }
 
-// ParseSize decodes it.
+// ParseSize decodes a terminal size.
 func ParseSize(payload []byte) (rows, columns uint16, err error) {
 	if len(payload) != 4 {
 		return 0, 0, fmt.Errorf("size of %d bytes: %w", len(payload), ErrMalformed)
@@ -193,8 +192,7 @@ func ParseSize(payload []byte) (rows, columns uint16, err error) {
 	return binary.BigEndian.Uint16(payload), binary.BigEndian.Uint16(payload[2:]), nil
 }
 
-// Usage is what the instances of a cell use, at one moment. Counters only grow while an instance runs; two
-// pictures give rates.
+// Usage is a sample of the resource usage of a cell's instances. Counters are cumulative while an instance runs.
 type Usage struct {
 	UnixMilliseconds int64           `json:"unix_ms"`
 	Instances        []InstanceUsage `json:"instances"`
@@ -202,7 +200,7 @@ type Usage struct {
 	Omitted int `json:"omitted,omitempty"`
 }
 
-// InstanceUsage is one instance of it. A pointer is nil where the host does not tell.
+// InstanceUsage is the resource usage of one instance. A nil field is unavailable on that host.
 type InstanceUsage struct {
 	Key             string  `json:"key"`
 	Slot            uint16  `json:"slot"`
@@ -215,7 +213,7 @@ type InstanceUsage struct {
 	SentBytes       *uint64 `json:"sent_bytes,omitempty"`
 }
 
-// Encode gives the payload of a KindUsage; what does not fit is counted in Omitted.
+// Encode returns the payload of a KindUsage frame. Instances that do not fit are counted in Omitted.
 func (u Usage) Encode() []byte {
 	for {
 		payload, err := json.Marshal(u)
@@ -231,7 +229,7 @@ func (u Usage) Encode() []byte {
 	}
 }
 
-// ParseUsage decodes it.
+// ParseUsage decodes a Usage.
 func ParseUsage(payload []byte) (*Usage, error) {
 	u := new(Usage)
 	if err := json.Unmarshal(payload, u); err != nil || len(u.Instances) > InstancesMax {

@@ -8,8 +8,7 @@ import (
 	"unicode/utf8"
 )
 
-// FuzzDocuments holds the payloads: what one side understands the other can have written, and nothing is left
-// over.
+// FuzzDocuments checks that accepted payloads round-trip.
 func FuzzDocuments(f *testing.F) {
 	f.Add([]byte(`{"key":"spread.web","slot":1,"arguments":["a","b"]}`))
 	f.Add([]byte(`{"key":"spread.web"}}`))
@@ -43,7 +42,7 @@ func FuzzDocuments(f *testing.F) {
 	})
 }
 
-// equalRequests: no arguments are no arguments, whichever way they are written.
+// equalRequests compares requests, treating nil and empty argument lists as equal.
 func equalRequests(a, b *Request) bool {
 	if len(a.Arguments) == 0 && len(b.Arguments) == 0 {
 		one, other := *a, *b
@@ -53,7 +52,7 @@ func equalRequests(a, b *Request) bool {
 	return reflect.DeepEqual(a, b)
 }
 
-// FuzzRequest holds the other direction: what can be encoded arrives as it was.
+// FuzzRequest checks that every encodable request decodes unchanged.
 func FuzzRequest(f *testing.F) {
 	f.Add("spread.web", "/tmp/x", "ls", "0123456789abcdef", int64(0))
 	f.Add("spread.web", "/tmp/\xff", "", "", int64(5))
@@ -62,7 +61,7 @@ func FuzzRequest(f *testing.F) {
 		payload, err := r.Encode()
 		if err != nil {
 			if strings.Contains(err.Error(), "\n") || !utf8.ValidString(err.Error()) {
-				t.Fatalf("an error that nobody reads: %q", err)
+				t.Fatalf("unreadable error: %q", err)
 			}
 			return
 		}

@@ -1,10 +1,9 @@
 package runnerpb
 
-// AlarmPrefix begins a degradation in a Hello that is more than that: meshd shows it as a critical alarm,
-// without the prefix.
+// AlarmPrefix marks a degradation in a Hello that meshd shows as a critical alarm.
 const AlarmPrefix = "alarm: "
 
-// HintMark stands between an alarm and what its reader can do, if something is said about that.
+// HintMark separates an alarm from its optional remedy.
 const HintMark = " | "
 
 // Bits of Hello.Forbids.

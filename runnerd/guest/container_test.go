@@ -16,8 +16,7 @@ import (
 	"colloid.net/workload"
 )
 
-// TestLimitsOfContainers has the limits hold for containers with everything that belongs to them: own init, image
-// on an overlay, user namespace, network.
+// This uses complete containers, with init, overlay root, user namespace and network.
 // Covers: F141.
 func TestLimitsOfContainers(t *testing.T) {
 	p := newPods(t)
@@ -30,7 +29,7 @@ func TestLimitsOfContainers(t *testing.T) {
 	p.leavesNothing()
 }
 
-// memory: the one that eats dies and says why, the other lives on; the daemon counts it.
+// memory checks that only the container over its limit is killed, and that the OOM kill is reported.
 func (p *pods) memory(t *testing.T) {
 	const limit = 32
 	change := func(spec *workload.Spec) { spec.MemoryMiB, spec.Restart = limit, workload.RestartNever }
@@ -46,12 +45,12 @@ func (p *pods) memory(t *testing.T) {
 	if now.GetState() != ready || now.Pid != before.Pid || now.OomKills != 0 || now.Restarts != 0 {
 		t.Errorf("the other one is %v", now)
 	}
-	if kills := figureOf(t, groupOf(t, p.groups, calm), "memory.events", "oom_kill"); kills != 0 {
+	if kills := counterOf(t, groupOf(t, p.groups, calm), "memory.events", "oom_kill"); kills != 0 {
 		t.Errorf("%d kills in the other's group", kills)
 	}
 }
 
-// processor: two busy programs of one container share what the container may have.
+// processor checks that two busy processes share their container's CPU limit.
 func (p *pods) processor(t *testing.T) {
 	const millicores = 200
 	busy := p.run(t, "busy", "(while true; do :; done) & while true; do :; done", func(spec *workload.Spec) {
@@ -69,15 +68,15 @@ func (p *pods) processes(t *testing.T) {
 		spec.PidsMax = limit
 	})
 	group := groupOf(t, p.groups, bomb)
-	eventually(t, "the limit", func() bool { return figureOf(t, group, "pids.events", "max") > 0 })
-	if most := figureOf(t, group, "pids.current", ""); most > limit {
+	eventually(t, "the limit", func() bool { return counterOf(t, group, "pids.events", "max") > 0 })
+	if most := counterOf(t, group, "pids.current", ""); most > limit {
 		t.Errorf("%d processes, allowed %d", most, limit)
 	}
 	other := p.run(t, "other", "while true; do sleep 1; done", nil)
 	p.Await(other, ready)
 }
 
-// freezer: a frozen server answers nobody and uses nothing, a thawed one goes on.
+// freezer checks that a frozen server neither responds nor uses CPU, and resumes when thawed.
 func (p *pods) freezer(t *testing.T) {
 	web := p.run(t, "frozen", "httpd -f -p 80 -h /www", func(spec *workload.Spec) {
 		spec.Ports = []workload.Port{{Host: 8081, Container: 80}}
@@ -88,11 +87,11 @@ func (p *pods) freezer(t *testing.T) {
 	if err := group.Freeze(); err != nil {
 		t.Fatal(err)
 	}
-	used := figureOf(t, group, "cpu.stat", "usage_usec")
+	used := counterOf(t, group, "cpu.stat", "usage_usec")
 	if text, err := get(at, 2*time.Second); err == nil {
 		t.Errorf("frozen it answers %q", text)
 	}
-	if more := figureOf(t, group, "cpu.stat", "usage_usec") - used; more > 0 {
+	if more := counterOf(t, group, "cpu.stat", "usage_usec") - used; more > 0 {
 		t.Errorf("used %d microseconds while frozen", more)
 	}
 	if err := group.Thaw(); err != nil {
@@ -104,7 +103,7 @@ func (p *pods) freezer(t *testing.T) {
 	})
 }
 
-// get asks a web server.
+// get makes an HTTP GET request.
 func get(at netip.AddrPort, patience time.Duration) (string, error) {
 	conn, err := net.DialTimeout("tcp", at.String(), patience)
 	if err != nil {
@@ -117,7 +116,7 @@ func get(at netip.AddrPort, patience time.Duration) (string, error) {
 	return string(text), err
 }
 
-// traffic: the controller io counts what a container writes, and gives each the same share.
+// traffic checks I/O accounting and weights.
 func (p *pods) traffic(t *testing.T) {
 	const mebibytes = 4
 	writer := p.run(t, "writer", fmt.Sprintf("dd if=/dev/zero of=/big bs=1M count=%d && echo written; "+
@@ -129,7 +128,7 @@ func (p *pods) traffic(t *testing.T) {
 	if err != nil || string(weight) != "default 100\n" {
 		t.Errorf("io.weight is %q, %v", weight, err)
 	}
-	// What is written reaches the disk when the kernel sees fit, at the latest when all is written back.
+	// Writes are counted only after writeback.
 	eventually(t, "the container's writing in io.stat", func() bool {
 		unix.Sync()
 		text, _ := os.ReadFile(filepath.Join(group[0], "io.stat"))
@@ -144,7 +143,7 @@ func (p *pods) traffic(t *testing.T) {
 	})
 }
 
-// space: what a container writes ends at its limit of disk, which is not one of memory, and it lives on.
+// space checks that writes fail at the disk limit without killing the container.
 func (p *pods) space(t *testing.T) {
 	const disk, memory = 48, 24
 	filler := p.run(t, "filler", "dd if=/dev/zero of=/big bs=1M count=40 && echo fits; "+
@@ -159,11 +158,11 @@ func (p *pods) space(t *testing.T) {
 	}
 }
 
-// leavesNothing looks at what the host still has when all containers are gone.
+// leavesNothing checks for leaked resources after all containers have stopped.
 func (p *pods) leavesNothing() {
 	p.t.Helper()
 	if names := p.groups.Names(); len(names) > 0 {
-		p.t.Errorf("control groups are left: %v", names)
+		p.t.Errorf("leaked cgroups: %v", names)
 	}
 	text, _ := os.ReadFile("/proc/self/mountinfo")
 	for line := range strings.Lines(string(text)) {
@@ -173,8 +172,8 @@ func (p *pods) leavesNothing() {
 	}
 }
 
-// TestLimitsSurviveTheDaemon kills runnerd and starts it again where a unit with DelegateSubgroup=daemon does:
-// the kernel takes no process into a group that hands controllers down.
+// runnerd restarts in its leaf cgroup, as with DelegateSubgroup=daemon, because a cgroup that delegates controllers
+// cannot contain processes.
 // Covers: F134.
 func TestLimitsSurviveTheDaemon(t *testing.T) {
 	p := newPods(t)
@@ -185,7 +184,7 @@ func TestLimitsSurviveTheDaemon(t *testing.T) {
 	p.daemon.Kill()
 	p.daemon.ControlGroup = groupsRoot + p.leaf()
 	p.start()
-	defer func() { // while there is the new connection
+	defer func() { // must run while the new connection is open
 		p.Stop(id, 0)
 		p.AwaitGone(id)
 	}()
@@ -203,7 +202,7 @@ func TestLimitsSurviveTheDaemon(t *testing.T) {
 	p.Await(other, ready)
 }
 
-// TestContainersReachEachOther has two containers on the bridge, by IPv4 and IPv6, and the way in from the host.
+// This covers IPv4 and IPv6 between containers, and access from the host.
 // Covers: F158.
 func TestContainersReachEachOther(t *testing.T) {
 	p := newPods(t)

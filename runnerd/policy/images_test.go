@@ -5,7 +5,6 @@ import (
 	"testing"
 )
 
-// TestPolicyOfRegistriesAndImages holds the syntax, and which images it lets pass.
 // Covers: F146.
 func TestPolicyOfRegistriesAndImages(t *testing.T) {
 	p, err := Parse("policy", []byte(`

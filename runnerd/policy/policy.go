@@ -1,16 +1,11 @@
-// Package policy is the host's own rule over what the mesh may run on it (decision D2, F132, F145):
-// the file /etc/colloid/runnerd.policy, owned by root. What it does not allow is denied; without a
-// file no host process runs at all. docs/runnerd.md is the reference for people.
+// Package policy implements runnerd's host policy, the root-owned file /etc/colloid/runnerd.policy that limits the
+// workloads the cluster may run on a host. Without the file, no host process may run.
 //
-// A Policy is immutable once parsed. Check compares a specification with it and answers with a
-// Permit or with the sentence that tells the operator what would have to change.
+// A parsed Policy is immutable. Check returns either a Permit or an error that names the setting to change.
 package policy
 
 import (
 	"math"
-
-	"colloid.net/internal/safepath"
-	"colloid.net/workload/syntax"
 )
 
 // Defaults and bounds.
@@ -25,14 +20,13 @@ const (
 	usersMax         = 16
 )
 
-// Policy is what a host allows.
+// Policy is a parsed host policy.
 type Policy struct {
 	Instances     int    // instances at a time
 	CPUMillicores uint32 // cap on the sum of requests, 0 = the host's
 	MemoryMiB     uint32 // cap on the sum of limits, 0 = the host's
 	LogRate       int    // bytes per second and instance
 	PortMin       uint16 // no instance publishes a port below it
-	MeshdUID      int64  // who may connect, -1 = not said
 	Processes     []Process
 	Wasm          *Wasm // nil: no modules
 	Containers    Containers
@@ -43,18 +37,18 @@ type Policy struct {
 	ImagesDenied   []string
 	ImagesShared   Sharing
 
-	Exec      []string // patterns of workloads in which operators may open programs; none = nobody may
+	Exec      []string // patterns of workloads that allow exec; empty allows none
 	Operators []Operator
 
 	paths map[string]int
 }
 
-// Wasm says which modules may run.
+// Wasm is the host's policy for modules.
 type Wasm struct {
 	Files        []string // that file: URLs may name
 	Addresses    bool     // http, https and oci URLs, by their digest
 	Capabilities uint32   // that a module may have
-	MemoryMiB    uint32   // greatest memory of one instance
+	MemoryMiB    uint32   // maximum per instance
 }
 
 // Process is one host binary that may run.
@@ -77,29 +71,9 @@ type User struct {
 // Range is a range of ports, both ends included.
 type Range struct{ First, Last uint16 }
 
-// Empty is the policy of a host without a file: nothing may run.
+// Empty returns the default policy, which equals an empty file.
 func Empty() *Policy {
-	return &Policy{Instances: InstancesDefault, LogRate: LogRateDefault, PortMin: PortMinDefault, MeshdUID: -1}
-}
-
-// Load reads the file from a trusted place. An absent file gives an error for which errors.Is
-// reports fs.ErrNotExist.
-func Load(path string, owners safepath.Users) (*Policy, error) {
-	file, _, err := owners.OpenFile(path)
-	if err != nil {
-		return nil, err
-	}
-	defer file.Close()
-	content := make([]byte, syntax.SourceSizeMax+1)
-	n := 0
-	for n < len(content) {
-		read, err := file.Read(content[n:])
-		n += read
-		if err != nil || read == 0 {
-			break
-		}
-	}
-	return Parse(path, content[:n])
+	return &Policy{Instances: InstancesDefault, LogRate: LogRateDefault, PortMin: PortMinDefault}
 }
 
 func (p *Policy) process(path string) *Process {
@@ -109,7 +83,7 @@ func (p *Policy) process(path string) *Process {
 	return nil
 }
 
-// Capacity is the smaller of what the host has and what the policy gives away.
+// capAt returns the smaller of limit and host. A zero limit means none.
 func capAt(limit, host uint32) uint32 {
 	if limit == 0 {
 		limit = math.MaxUint32
@@ -117,7 +91,7 @@ func capAt(limit, host uint32) uint32 {
 	return min(limit, host)
 }
 
-// Capacity is what instances may use on a host that has the given amounts.
+// Capacity returns the CPU and memory available to instances, given the host's totals.
 func (p *Policy) Capacity(hostMillicores, hostMiB uint32) (millicores, mebibytes uint32) {
 	return capAt(p.CPUMillicores, hostMillicores), capAt(p.MemoryMiB, hostMiB)
 }

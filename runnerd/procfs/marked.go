@@ -11,12 +11,12 @@ import (
 type Marked struct {
 	Process
 	Value string // of the variable
-	// Leader is the process that the marked one started first in a session of its own; zero if there is none.
+	// Leader is the marked process's first child that leads its own session, or zero.
 	Leader Process
 }
 
-// FindMarked lists the processes of this user that were started with the first argument and the environment
-// variable. Both are as the program was started: nobody else can have set them.
+// FindMarked returns this user's processes that were started with the given first argument and environment variable.
+// Other users cannot forge either.
 func FindMarked(argument, variable string) []Marked {
 	var found []Marked
 	all := scan()
@@ -60,7 +60,7 @@ func ours(pid int) bool {
 	return ok && int(stat.Uid) == os.Geteuid()
 }
 
-// procFields reads a file of fields that end with zero bytes.
+// procFields reads a file of NUL-terminated fields.
 func procFields(pid int, name string) []string {
 	raw, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/" + name)
 	if err != nil {

@@ -23,7 +23,7 @@ func TestEncodeAndParseAreInverse(t *testing.T) {
 	})
 }
 
-func TestSaveReplacesAsAWhole(t *testing.T) {
+func TestSaveIsAtomic(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state")
 	for i := range int64(3) {
 		r := Record{}

@@ -14,8 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The device nodes of these tests are made in directories of their own, never those of the machine: a copy
-// that is wrong destroys what it goes to.
+// null creates a private null device, so that a bug cannot destroy the host's /dev/null.
 
 func null(t *testing.T, path string) {
 	t.Helper()
@@ -40,7 +39,7 @@ func one(t *testing.T, name, content string) io.Reader {
 	return &archive
 }
 
-// What the operator names as the target is written into, as cp(1) does: replacing it would destroy it.
+// As with cp(1), a special target is written to, not replaced.
 func TestFilesGoIntoDevicesAndPipes(t *testing.T) {
 	directory := t.TempDir()
 	null(t, filepath.Join(directory, "null"))
@@ -69,7 +68,7 @@ func TestFilesGoIntoDevicesAndPipes(t *testing.T) {
 		t.Error("nothing came through the pipe")
 	}
 	start := time.Now()
-	if _, err := Receive(one(t, "f", "content"), open(t, directory), "pipe"); err == nil || !strings.Contains(err.Error(), "nobody reads") {
+	if _, err := Receive(one(t, "f", "content"), open(t, directory), "pipe"); err == nil || !strings.Contains(err.Error(), "no reader") {
 		t.Errorf("a pipe without a reader: %v after %v", err, time.Since(start))
 	}
 	file, err := os.OpenFile(filepath.Join(directory, "null"), os.O_WRONLY, 0)
@@ -84,8 +83,7 @@ func TestFilesGoIntoDevicesAndPipes(t *testing.T) {
 	}
 }
 
-// What cannot be written into such a target is refused, and so is a target that only the archive named:
-// nothing is changed.
+// A special file accepts only a single regular file, and only if the caller named it.
 func TestSpecialFilesAreNeverReplaced(t *testing.T) {
 	directory := t.TempDir()
 	null(t, filepath.Join(directory, "null"))
@@ -107,15 +105,15 @@ func TestSpecialFilesAreNeverReplaced(t *testing.T) {
 		target, want string
 		headers      []tar.Header
 	}{
-		"a directory onto a device":   {"null", "no directory", []tar.Header{dir("x/"), file("x/y")}},
-		"a directory onto a pipe":     {"pipe", "no directory", []tar.Header{dir("x/")}},
+		"a directory onto a device":   {"null", "not a directory", []tar.Header{dir("x/"), file("x/y")}},
+		"a directory onto a pipe":     {"pipe", "not a directory", []tar.Header{dir("x/")}},
 		"a link onto a device":        {"null", "a device", []tar.Header{{Typeflag: tar.TypeSymlink, Name: "x", Linkname: "x"}}},
 		"a file onto a socket":        {"socket", "a socket", []tar.Header{file("x")}},
 		"a device that was not named": {".", "a device", []tar.Header{file("null")}},
 		"a pipe that was not named":   {".", "a pipe", []tar.Header{file("pipe")}},
 		"a device below a directory":  {".", "a device", []tar.Header{dir("d/"), file("d/null")}},
 		"a link below, onto a device": {".", "a device", []tar.Header{dir("d/"), {Typeflag: tar.TypeSymlink, Name: "d/null", Linkname: "x"}}},
-		"a directory below, on it":    {".", "no directory", []tar.Header{dir("d/"), dir("d/null/")}},
+		"a directory below, on it":    {".", "not a directory", []tar.Header{dir("d/"), dir("d/null/")}},
 		"two files onto one device":   {"null", "beside", []tar.Header{file("x"), file("y")}},
 	} {
 		_, err := Receive(bytes.NewReader(hostile(t, c.headers...)), open(t, directory), c.target)
@@ -128,8 +126,7 @@ func TestSpecialFilesAreNeverReplaced(t *testing.T) {
 	}
 }
 
-// A link that was named is followed to the file, as far as it stays below the root; one to nothing is
-// refused.
+// A symlink target is followed within the root. A dangling one is rejected.
 func TestNamedLinksAreFollowed(t *testing.T) {
 	for name, c := range map[string]struct{ link, to, target, want, refused string }{
 		"to a file":             {"l", "sub/file", "l", "sub/file", ""},

@@ -1,12 +1,10 @@
-// Package tree writes files and directories as a tar archive and makes them again from one, where whoever
-// made the archive, or owns the directory, may be hostile. It runs on both ends of a copy: in the instance,
-// as the workload's user, and on the machine of the operator.
+// Package tree packs and unpacks tar archives for colloid cp, trusting neither the archive nor the directory's owner.
+// It runs both on the operator's machine and in the instance, as the workload's user.
 //
-// Both ends work below an os.Root, which no name and no link leaves. From an archive come regular files,
-// directories, and links that stay inside what is copied; anything else ends the copy. Owners are not kept,
-// nor are bits beyond the permissions.
+// All access is confined to an os.Root. Only regular files, directories and symlinks that stay inside the tree are
+// extracted; any other entry type is an error. Ownership and setuid, setgid and sticky bits are not preserved.
 //
-// Limits: EntriesMax entries, BytesMax bytes, DepthMax levels, names of NameMax bytes.
+// A copy is limited by EntriesMax, BytesMax, DepthMax and NameMax.
 package tree
 
 import (
@@ -24,7 +22,7 @@ import (
 	"time"
 )
 
-// Bounds of one copy.
+// Limits of one copy.
 const (
 	EntriesMax = 1 << 20
 	BytesMax   = 64 << 30
@@ -33,18 +31,16 @@ const (
 	nestedMax  = 1 << 16 // entries of one directory
 )
 
-// Result says what Receive made.
+// Result summarizes an extraction.
 type Result struct {
 	Entries int
 	Bytes   int64
 	Skipped int // links that lead out
 }
 
-// Receive makes what an archive holds at name below root: inside it, if that is a directory, and under that
-// name otherwise. A link at name is followed within root; one that leads to nothing, or out, ends the copy. A
-// file replaces what was there under the same name, but is written into a pipe or a device that the caller
-// named. Directories, and under names that the archive chose also pipes, devices and sockets, are never
-// replaced.
+// Receive extracts an archive to name under root, or into name if it is a directory. A symlink at name is followed
+// within root, and is an error if it dangles or escapes. Existing files are replaced, but directories and special files
+// never are. If name itself is a pipe or device, the file is written to it.
 func Receive(from io.Reader, root *os.Root, name string) (Result, error) {
 	name, err := follow(root, name)
 	if err != nil {
@@ -83,30 +79,30 @@ func (r *receiver) receive(from io.Reader) (Result, error) {
 }
 
 type receiver struct {
-	made   []directory // around the last entry: they get modes and times when all that is in them is there
+	made   []directory // ancestors of the last entry; modes and times are set on leaving them
 	root   *os.Root
 	parent string
-	rename string // of the first part of all names; "" = as they are
-	top    string // that first part, which all entries share
-	// checked is the directory of the last entry, which no link leads to.
+	rename string // replacement for top, or ""
+	top    string // first path component of every entry
+	// checked is the last entry's directory, whose path is known to contain no symlinks.
 	checked string
-	into    *os.File // takes the content of the one file, instead of a name
+	into    *os.File // if set, receives the single file's content
 	result  Result
 }
 
-// directory is one that was made here. Before it is complete, its mode might let no files in.
+// directory is a newly created directory. Its mode is applied last, because it may forbid writing.
 type directory struct {
 	name string
 	mode fs.FileMode
 	time time.Time
 }
 
-// leave completes the directories that an entry of the given name does not lie in.
+// leave finalizes the directories that are not ancestors of name.
 func (r *receiver) leave(name string) error {
 	for n := len(r.made) - 1; n >= 0 && (name == "" || !within(name, r.made[n].name)); n-- {
 		d := r.made[n]
 		r.made = r.made[:n]
-		if err := r.root.Chmod(d.name, d.mode); err != nil { // whatever the mask of new files
+		if err := r.root.Chmod(d.name, d.mode); err != nil { // regardless of the umask
 			return fmt.Errorf("%s: %w", d.name, bare(err))
 		}
 		_ = r.root.Chtimes(d.name, d.time, d.time)
@@ -114,7 +110,7 @@ func (r *receiver) leave(name string) error {
 	return nil
 }
 
-// place gives the name below root of an entry.
+// place returns an entry's destination under root.
 func (r *receiver) place(header *tar.Header) (string, error) {
 	name := strings.TrimSuffix(header.Name, "/")
 	if name == "" || len(name) > NameMax || strings.ContainsRune(name, 0) || path.Clean(name) != name ||
@@ -137,8 +133,7 @@ func (r *receiver) place(header *tar.Header) (string, error) {
 	return path.Join(r.parent, first), nil
 }
 
-// throughDirectories refuses what lies behind a link, one of the archive's own above all: it would come to be
-// elsewhere in root.
+// throughDirectories rejects a path that passes through a symlink, which could redirect it elsewhere in root.
 func (r *receiver) throughDirectories(name string) error {
 	if r.into != nil || path.Dir(name) == r.checked {
 		return nil
@@ -149,10 +144,10 @@ func (r *receiver) throughDirectories(name string) error {
 			return fmt.Errorf("%s: %w", at, bare(err))
 		}
 		if !info.IsDir() {
-			return fmt.Errorf("%s is there and no directory", at)
+			return fmt.Errorf("%s exists and is not a directory", at)
 		}
 	}
-	r.checked = path.Dir(name) // directories stay
+	r.checked = path.Dir(name) // directories are never replaced
 	return nil
 }
 
@@ -177,7 +172,7 @@ func (r *receiver) entry(header *tar.Header, content io.Reader) error {
 	}
 	mode := fs.FileMode(header.Mode) & fs.ModePerm
 	if r.into != nil && header.Typeflag != tar.TypeReg {
-		return errors.New("what is copied is no file, so it cannot be written there")
+		return errors.New("only a regular file can be copied to a pipe or device")
 	}
 	switch header.Typeflag {
 	case tar.TypeDir:
@@ -188,7 +183,7 @@ func (r *receiver) entry(header *tar.Header, content io.Reader) error {
 		if errors.Is(err, fs.ErrExist) {
 			info, statErr := r.root.Lstat(name)
 			if statErr == nil && !info.IsDir() {
-				return fmt.Errorf("%s is there and no directory", name)
+				return fmt.Errorf("%s exists and is not a directory", name)
 			}
 			err = statErr
 		}
@@ -222,7 +217,7 @@ func (r *receiver) entry(header *tar.Header, content io.Reader) error {
 
 func within(name, top string) bool { return name == top || strings.HasPrefix(name, top+"/") }
 
-// replaceable reports why what is there under a name stays.
+// replaceable returns an error if the existing entry at name must not be replaced.
 func (r *receiver) replaceable(name string) error {
 	info, err := r.root.Lstat(name)
 	switch {
@@ -231,12 +226,12 @@ func (r *receiver) replaceable(name string) error {
 	case err != nil:
 		return fmt.Errorf("%s: %w", name, bare(err))
 	case !info.Mode().IsRegular() && info.Mode()&fs.ModeSymlink == 0:
-		return fmt.Errorf("%s is there and %s", name, kindOf(info.Mode()))
+		return fmt.Errorf("%s exists and is %s", name, kindOf(info.Mode()))
 	}
 	return nil
 }
 
-// clear removes what is there under a name, if it may be replaced.
+// clear removes the entry at name if it may be replaced.
 func (r *receiver) clear(name string) error {
 	if err := r.replaceable(name); err != nil {
 		return err
@@ -247,8 +242,7 @@ func (r *receiver) clear(name string) error {
 	return nil
 }
 
-// file writes beside the name and takes the name when everything is there: a full disk or a connection that
-// ends leaves what was there before.
+// file writes a temporary file and renames it, so a failed copy leaves the old file intact.
 func (r *receiver) file(header *tar.Header, name string, mode fs.FileMode, content io.Reader) error {
 	if err := r.replaceable(name); err != nil {
 		return err
@@ -276,10 +270,10 @@ func (r *receiver) file(header *tar.Header, name string, mode fs.FileMode, conte
 	return nil
 }
 
-// partPrefix begins the names of files that are not complete.
+// partPrefix is the name prefix of temporary files.
 const partPrefix = ".colloid-cp-"
 
-// bare takes the name that nobody gave out of an error.
+// bare removes the temporary file's name from err.
 func bare(err error) error {
 	var of *fs.PathError
 	var link *os.LinkError
