@@ -18,14 +18,14 @@ import (
 // secrets stores and opens the sealed environments of workloads.
 type secrets struct{ host controller.Host }
 
-// environmentID is the part of a digest that stands in keys.
+// environmentID returns the digest prefix used in keys.
 func environmentID(digest [32]byte) uint64 { return binary.BigEndian.Uint64(digest[:]) }
 
-// partSizeMax is what one key holds of a sealed environment, behind the number of parts.
+// partSizeMax is the number of sealed bytes per key, after the one-byte part count.
 const partSizeMax = wire.ValueMax - 1
 
-// environmentCommand seals what the command line read, and stores it unless only the digest is asked for. The
-// plain values go no further than this call: not to the log, not to the store (F83).
+// environmentCommand seals a workload's secrets and files and stores them, unless only the digest is requested. The
+// plaintext is never logged or stored.
 func (s *secrets) environmentCommand(payload []byte, reply func(controller.Response)) {
 	request, err := api.ParseEnvironmentRequest(payload)
 	if err != nil {
@@ -33,7 +33,7 @@ func (s *secrets) environmentCommand(payload []byte, reply func(controller.Respo
 		return
 	}
 	if !state.IsWorkload([]byte(request.Key)) {
-		reply(controller.Failure(api.ErrorInvalid, fmt.Sprintf("%.80q is no workload key", request.Key)))
+		reply(controller.Failure(api.ErrorInvalid, fmt.Sprintf("%.80q is not a workload key", request.Key)))
 		return
 	}
 	if _, err := workload.DecodeEnvironment(request.Plain); err != nil {
@@ -53,7 +53,7 @@ func (s *secrets) environmentCommand(payload []byte, reply func(controller.Respo
 	}
 	keys, values := environmentParts(name, digest, sealed)
 	if used, limit := s.host.KeyQuota(); used+len(keys) > limit {
-		reply(controller.Failure(api.ErrorNoSpace, fmt.Sprintf("%s: the cluster holds %d keys, 90 %% of what its smallest cell can",
+		reply(controller.Failure(api.ErrorNoSpace, fmt.Sprintf("%s: the cluster holds %d keys, 90 %% of its smallest cell's limit",
 			request.Key, used)))
 		return
 	}
@@ -66,7 +66,7 @@ func (s *secrets) environmentCommand(payload []byte, reply func(controller.Respo
 	})
 }
 
-// storeParts makes all parts durable and visible before it calls done, once.
+// storeParts writes all parts and calls done once they are durable and visible.
 func (s *secrets) storeParts(key string, keys []string, values [][]byte, done func(error)) {
 	waiting := len(keys)
 	var failed error
@@ -83,7 +83,7 @@ func (s *secrets) storeParts(key string, keys []string, values [][]byte, done fu
 	}
 }
 
-// environmentParts spreads a sealed environment over keys: how many there are, then a share of the bytes.
+// environmentParts splits a sealed environment across keys. Each value starts with the part count.
 func environmentParts(name string, digest [32]byte, sealed []byte) (keys []string, values [][]byte) {
 	count := (len(sealed) + partSizeMax - 1) / partSizeMax
 	if count > state.EnvironmentPartsMax {
@@ -97,8 +97,7 @@ func environmentParts(name string, digest [32]byte, sealed []byte) (keys []strin
 	return keys, values
 }
 
-// openEnvironment puts the parts together and opens them. While parts are missing, or are not what the digest
-// names, there is no environment: it comes whole or not at all (F83).
+// openEnvironment reassembles and decrypts an environment. It fails if a part is missing or the digest does not match.
 func (s *secrets) openEnvironment(name string, digest [32]byte) (*workload.Environment, error) {
 	var sealed []byte
 	for part, count := 0, 1; part < count; part++ {
@@ -119,7 +118,7 @@ func (s *secrets) openEnvironment(name string, digest [32]byte) (*workload.Envir
 	return workload.DecodeEnvironment(plain)
 }
 
-// startable reports whether the environment of a workload is here.
+// startable reports whether the workload's environment has been replicated to this cell.
 func (s *secrets) startable(w *placement.Workload) bool {
 	if w.Spec.EnvironmentDigest == ([32]byte{}) {
 		return true
@@ -128,8 +127,8 @@ func (s *secrets) startable(w *placement.Workload) bool {
 	return err == nil
 }
 
-// fillEnvironment adds to a start what its specification only names. It reports false when that is gone. To stand by none of
-// it is needed, so it goes nowhere before an instance does; before an update the host's policy looks at it.
+// fillEnvironment attaches the decrypted environment to an action and reports false if it is unavailable. A failover
+// candidate's prefetch gets no secrets; a prefetch for an update does, so that host policy can check them.
 func (o *Orchestrator) fillEnvironment(action *reconcile.Action) bool {
 	if action.Kind == reconcile.Stop || action.Kind == reconcile.Withdraw {
 		return true
@@ -158,7 +157,7 @@ func (s *secrets) SecretNames(key string, value []byte) []string {
 	return environment.Names()
 }
 
-// waitsForEnvironment says why nothing of a workload starts, "" if its environment is not the reason.
+// waitsForEnvironment returns the reason a workload's environment is unavailable, or "".
 func (s *secrets) waitsForEnvironment(view *workloadView) string {
 	if view.spec == nil || view.spec.EnvironmentDigest == ([32]byte{}) {
 		return ""

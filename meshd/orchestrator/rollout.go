@@ -15,23 +15,23 @@ import (
 	"colloid.net/workload"
 )
 
-// When a specification is good and when it has failed (docs/decisions.md).
+// Thresholds for rollout success and failure.
 const (
 	// goodAfter is how long all replicas must have been ready, on top of min_ready.
 	goodAfter = 10 * time.Second
-	// deadlineDefault is how long an instance may take to become ready before its specification was good.
+	// deadlineDefault is how long an instance of an unproven spec may take to become ready.
 	deadlineDefault = 2 * time.Minute
-	// crashesMax is how often it may have been restarted by then.
+	// crashesMax is the restart limit for an instance of an unproven spec.
 	crashesMax = 3
 )
 
-// rolloutView mirrors what the cluster knows of the roll-outs of one workload name.
+// rolloutView is the replicated rollout state of one workload.
 type rolloutView struct {
 	verdicts []state.Verdict // sorted by cell
 	good     []byte          // encoded specification
 }
 
-// rolloutState is what this cell times itself. Both maps have at most one entry per instance or workload here.
+// rolloutState holds the local rollout timers, at most one per instance and workload.
 type rolloutState struct {
 	o        *Orchestrator
 	attempts map[reconcile.InstanceID]*attempt
@@ -42,14 +42,14 @@ type rolloutState struct {
 // attempt is an instance of a specification that is not known to be good.
 type attempt struct {
 	dots       uint64
-	restarts   uint32 // when it was first seen
+	restarts   uint32 // restart count when first seen
 	since      clock.Instant
 	lastReady  uint32 // restarts when it was last seen ready
 	readySince clock.Instant
 	seen       bool
 }
 
-// proof is a specification of which every replica is ready.
+// proof tracks how long all replicas of a spec have been ready.
 type proof struct {
 	dots     uint64
 	restarts int
@@ -105,11 +105,11 @@ func (r *rolloutState) viewRollout(name string) {
 	r.o.views.runDirty = true
 }
 
-// workloadKinds are the prefixes under which a workload name may stand.
+// workloadKinds lists the workload key prefixes.
 var workloadKinds = [...]string{state.PrefixSpread, state.PrefixStateful, state.PrefixWasm}
 
-// applyRollout decides which specification of a workload counts: the operator's, or, after a verdict on that very
-// write, the last good one. It depends on the store alone, so equal stores plan alike (EXEC-2).
+// applyRollout selects a workload's effective spec: the desired one or, if its rollout failed, the last good one. It
+// depends only on the store, so all cells agree (EXEC-2).
 func (r *rolloutState) applyRollout(view *workloadView) {
 	before := view.digest
 	wasHeld := view.held
@@ -147,19 +147,18 @@ func goodSpec(key string, good []byte) *workload.Spec {
 	}
 	spec, err := workload.Decode(good)
 	if err != nil || workload.CheckKey(key, spec) != nil {
-		return nil // of another kind of workload with this name
+		return nil // belongs to another workload kind with the same name
 	}
 	return spec
 }
 
-// isHalted reports whether what serves of a workload must not be replaced.
+// isHalted reports whether a failed rollout forbids replacing the workload's serving instances.
 func (r *rolloutState) isHalted(keyHash uint64) bool {
 	view := r.o.views.byHash[keyHash]
 	return view != nil && view.verdict != nil && !view.held
 }
 
-// watchRollouts judges this cell's own instances and writes down what is good. It follows every
-// reconciliation.
+// watchRollouts publishes rollout failures and successes. It runs after every reconciliation.
 func (r *rolloutState) watchRollouts() {
 	r.due = clock.Never
 	if self := r.o.host.Self(); self.Booting || self.Leaving {
@@ -194,8 +193,8 @@ func (r *rolloutState) watchRollouts() {
 	}
 }
 
-// judge looks at one instance of this cell that runs what the operator wants. Only what has a good predecessor is
-// judged: the first specification has nothing to go back to.
+// judge checks a local instance of the desired spec for rollout failure. A first revision is exempt because there is
+// nothing to roll back to.
 func (r *rolloutState) judge(view *workloadView, actual *reconcile.Actual) {
 	if actual.State == reconcile.Denied || actual.State == reconcile.Stopping || !r.onTrial(view) {
 		return
@@ -233,7 +232,7 @@ func (r *rolloutState) judge(view *workloadView, actual *reconcile.Actual) {
 	}
 }
 
-// onTrial reports whether what is wanted of a workload follows on something good, and is not known to be good itself.
+// onTrial reports whether the desired spec is unproven and has a good predecessor.
 func (r *rolloutState) onTrial(view *workloadView) bool {
 	rollout := r.o.views.rollouts[state.WorkloadName(view.key)]
 	if view.held || rollout == nil {
@@ -254,7 +253,7 @@ func (r *rolloutState) condemn(view *workloadView, actual *reconcile.Actual, rea
 		state.AppendVerdict(nil, state.Verdict{Dots: view.dots, Digest: view.wantedDigest, Cell: r.o.self, Reason: reason}))
 }
 
-// withdraw takes this cell's verdict back when its instance has recovered for good.
+// withdraw retracts this cell's rollout failure once its instance is stable again.
 func (r *rolloutState) withdraw(view *workloadView, a *attempt) {
 	if view.verdict == nil || view.verdict.Cell != r.o.self {
 		return
@@ -267,8 +266,8 @@ func (r *rolloutState) withdraw(view *workloadView, a *attempt) {
 	r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict), nil)
 }
 
-// prove writes a specification down as good once all its replicas have been ready for long enough. The cell of
-// rank 0 does; while two plans differ two cells may, and write the same.
+// prove records a spec as good once all replicas have been ready for long enough. The cell with rank 0 does this; if
+// plans differ, two cells may write the same value.
 func (r *rolloutState) prove(view *workloadView) {
 	replicas := r.o.plan.Of(view.hash)
 	if unplaced, _ := r.o.plan.Unplaced(view.hash); len(replicas) == 0 || unplaced > 0 ||
