@@ -177,7 +177,7 @@ func TestPanicsAreCrashes(t *testing.T) {
 		}
 		endProgram(t, first, program, signal)
 		f.wait("its end", func(context.Context) error {
-			if ends := strings.Count(first.LogTail(1<<20), " ended (exit status 2); starting it again"); ends != n+1 {
+			if ends := strings.Count(first.LogTail(1<<20), " exited (exit status 2); restarting"); ends != n+1 {
 				return fmt.Errorf("%d ends with status 2", ends)
 			}
 			return nil

@@ -32,8 +32,8 @@ var fuzzed = map[string]map[string]string{
 		"FuzzUnmarshal": "Unmarshal",
 	},
 	"ipc/launch": {
-		"FuzzParseNotice": "parseNotice",
-		"FuzzReadWords":   "ReadWords",
+		"FuzzParseNotice":     "parseNotice",
+		"FuzzReadCrashOutput": "ReadCrashOutput",
 	},
 	"ipc/api": {
 		"FuzzDocument":                "Client.DoJSON",

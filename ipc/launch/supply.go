@@ -58,7 +58,7 @@ func Connection() (a, b *os.File, err error) {
 func pair(kind int) (a, b *os.File, err error) {
 	ends, err := unix.Socketpair(unix.AF_UNIX, kind|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return nil, nil, fmt.Errorf("supply: socketpair: %w", err)
+		return nil, nil, fmt.Errorf("launch: socketpair: %w", err)
 	}
 	return os.NewFile(uintptr(ends[0]), "supply"), os.NewFile(uintptr(ends[1]), "supply"), nil
 }
@@ -75,7 +75,7 @@ func Send(ours *os.File, name string, connection *os.File) error {
 		return ErrFull
 	}
 	if err != nil {
-		return fmt.Errorf("supply: send %s: %w", name, err)
+		return fmt.Errorf("launch: send %s: %w", name, err)
 	}
 	return nil
 }
@@ -97,7 +97,7 @@ func NewReceiver(descriptor int) (*Receiver, error) {
 	defer file.Close() // net.FileConn works on a copy
 	connection, err := net.FileConn(file)
 	if err != nil {
-		return nil, fmt.Errorf("supply: descriptor %d: %w", descriptor, err)
+		return nil, fmt.Errorf("launch: descriptor %d: %w", descriptor, err)
 	}
 	socket, ok := connection.(*net.UnixConn)
 	if !ok {
