@@ -153,7 +153,7 @@ func freePort(t *testing.T) uint16 {
 
 func eventually(t *testing.T, what string, condition func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(runnerdtest.Patience); !condition(); time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(runnerdtest.Timeout); !condition(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("%s did not happen", what)
 		}

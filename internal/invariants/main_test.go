@@ -9,7 +9,6 @@ import (
 	"testing/fstest"
 )
 
-// Every invariant and flaw that has landed is held by a test that says so.
 func TestLandedInvariantsHaveTests(t *testing.T) {
 	entries, err := parse(list)
 	if err != nil {
@@ -24,8 +23,8 @@ func TestLandedInvariantsHaveTests(t *testing.T) {
 	}
 }
 
-// What is written holds something only if it is run.
-func TestScanReadsNamesAndStories(t *testing.T) {
+// Only tests that run count as coverage.
+func TestScanFindsTestsAndScenarios(t *testing.T) {
 	test := func(ids, body string) string {
 		return "// Covers: " + ids + ".\nfunc TestCase(t *testing.T) {" + body + "}\n"
 	}
@@ -38,14 +37,14 @@ func TestScanReadsNamesAndStories(t *testing.T) {
 			"var text = `\n" + test("F7", " check(t) ") + "`\n/*\n" + test("F8", " check(t) ") + "*/\n" +
 			"// Covers: F10.\nfunc BenchmarkCase(b *testing.B) { check(b) }\n" +
 			"// Covers: F11.\nfunc (s suite) TestMethod(t *testing.T) { check(t) }\n")},
-		"a/never_test.go":    {Data: []byte("//go:build never\n\npackage a\n" + test("F12", " check(t) "))},
-		"a/arm_test.go":      {Data: []byte("//go:build arm64 && linux\n\npackage a\n" + test("F61", " check(t) "))},
-		"a/norace_test.go":   {Data: []byte("// Words.\n\n//go:build !race\n\npackage a\n" + test("F62", " check(t) "))},
-		"a/x.go":             {Data: []byte("package a\n" + test("F1", " check(t) "))},
-		stories + "one.txt":  {Data: []byte("# a story about (AVAIL-2, F46)\nshow F9\n")},
-		"a/testdata/one.txt": {Data: []byte("# no story (F13)\n")},
-		".git/y_test.go":     {Data: []byte("package a\n" + test("F2", " check(t) "))},
-		"_old/y_test.go":     {Data: []byte("package a\n" + test("F14", " check(t) "))},
+		"a/never_test.go":     {Data: []byte("//go:build never\n\npackage a\n" + test("F12", " check(t) "))},
+		"a/arm_test.go":       {Data: []byte("//go:build arm64 && linux\n\npackage a\n" + test("F61", " check(t) "))},
+		"a/norace_test.go":    {Data: []byte("// Words.\n\n//go:build !race\n\npackage a\n" + test("F62", " check(t) "))},
+		"a/x.go":              {Data: []byte("package a\n" + test("F1", " check(t) "))},
+		scenarios + "one.txt": {Data: []byte("# a story about (AVAIL-2, F46)\nshow F9\n")},
+		"a/testdata/one.txt":  {Data: []byte("# no story (F13)\n")},
+		".git/y_test.go":      {Data: []byte("package a\n" + test("F2", " check(t) "))},
+		"_old/y_test.go":      {Data: []byte("package a\n" + test("F14", " check(t) "))},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -59,7 +58,7 @@ func TestScanReadsNamesAndStories(t *testing.T) {
 	}
 }
 
-func TestReportNamesWhatIsMissing(t *testing.T) {
+func TestReportListsUncoveredIDs(t *testing.T) {
 	entries, err := parse("F1 landed # a comment\nF2 later: not built\nSAFE-1 landed\n")
 	if err != nil {
 		t.Fatal(err)
@@ -71,7 +70,7 @@ func TestReportNamesWhatIsMissing(t *testing.T) {
 	}
 }
 
-func TestParseRefusesWhatItDoesNotUnderstand(t *testing.T) {
+func TestParseRejectsInvalidInput(t *testing.T) {
 	for _, text := range []string{"F1", "F1 later:", "G1 landed", "F1 landed\nF1 landed", "F1 soon"} {
 		if _, err := parse(text); err == nil {
 			t.Errorf("%q was accepted", text)

@@ -5,8 +5,8 @@ import (
 	"errors"
 )
 
-// ExpectAny makes a write unconditional; ExpectAbsent demands that the key holds nothing (F55).
-// Any other number is the digest of the dot set that the writer saw.
+// ExpectAny makes a write unconditional, and ExpectAbsent requires that the key has no value. Any other value is the
+// digest of the dot set that the writer read.
 const (
 	ExpectAny    uint64 = 0
 	ExpectAbsent uint64 = 1
@@ -19,7 +19,7 @@ type WriteRequest struct {
 	Value  []byte
 }
 
-var errWrite = errors.New("uds: malformed write request")
+var errWrite = errors.New("api: malformed write request")
 
 // Append encodes w. The key must have at most 255 bytes.
 func (w WriteRequest) Append(dst []byte) []byte {
@@ -29,7 +29,7 @@ func (w WriteRequest) Append(dst []byte) []byte {
 	return append(dst, w.Value...)
 }
 
-// ParseWriteRequest decodes what Append wrote; Value points into payload.
+// ParseWriteRequest decodes a request. Value aliases payload.
 func ParseWriteRequest(payload []byte) (WriteRequest, error) {
 	if len(payload) < 9 || len(payload) < 9+int(payload[8]) {
 		return WriteRequest{}, errWrite

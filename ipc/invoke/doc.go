@@ -23,20 +23,19 @@ package invoke
 // Version is the protocol version, which Hello carries.
 const Version = 1
 
-// Bounds of the protocol.
+// Protocol limits.
 const (
-	FrameMax     = 64 << 10 // of one frame, and so of arguments and of output with what describes them
+	FrameMax     = 64 << 10 // bytes in a frame, including arguments or output
 	FunctionMax  = 128      // bytes of the name of a function
 	ArgumentsMax = 64
 	ArgumentSum  = 48 << 10 // bytes of all arguments
 	OutputMax    = 60 << 10
-	TextMax      = 512 // bytes of an error sentence
-	KeyMax       = 92  // bytes of a key behind "kv.<workload>."; what fits depends on the workload's name
+	TextMax      = 512 // bytes in an error message
+	KeyMax       = 92  // bytes after "kv.<workload>."; a long workload name lowers the limit
 	ValueMax     = 512
 	MetricMax    = 64 // bytes of the name of a metric
 
-	// DeadlineDefaultMilliseconds bounds an invocation that names no deadline (F144), DeadlineMaxMilliseconds
-	// any other.
+	// The default and maximum deadline of an invocation.
 	DeadlineDefaultMilliseconds = 1000
 	DeadlineMaxMilliseconds     = 60_000
 
@@ -44,7 +43,7 @@ const (
 	InvocationsMax = 64
 	RequestsMax    = 16
 
-	// WritesPerSecond and KeysMax bound what one workload writes on one cell, and owns (F19).
+	// WritesPerSecond limits a workload's writes on one cell, and KeysMax its number of keys.
 	WritesPerSecond = 10
 	KeysMax         = 1000
 	// StreamsMax is how many streams one worker may have, StreamChunkMax how many bytes one request reads or
@@ -52,7 +51,7 @@ const (
 	StreamsMax       = 16
 	StreamChunkMax   = 32 << 10
 	StreamsPerSecond = 20
-	// ReadsPerSecond and MetricsPerSecond keep a module from occupying meshd.
+	// ReadsPerSecond and MetricsPerSecond keep a module from overloading meshd.
 	ReadsPerSecond   = 1000
 	MetricsPerSecond = 100
 	MetricNamesMax   = 32
@@ -76,16 +75,16 @@ const (
 	ErrorPermission  uint16 = 1   // EPERM: the capability is not granted
 	ErrorNotFound    uint16 = 2   // ENOENT: no such function or key
 	ErrorIO          uint16 = 5   // EIO: the module trapped, or the disk failed
-	ErrorTryAgain    uint16 = 11  // EAGAIN: over a rate, or the cell is not ready
-	ErrorBusy        uint16 = 16  // EBUSY: too many wait already
+	ErrorTryAgain    uint16 = 11  // EAGAIN: rate limited, or the cell is not ready
+	ErrorBusy        uint16 = 16  // EBUSY: the queue is full
 	ErrorInvalid     uint16 = 22  // EINVAL
 	ErrorNoSpace     uint16 = 28  // ENOSPC: KeysMax, or the store is full
-	ErrorTimeout     uint16 = 62  // ETIME: the deadline passed (F144)
+	ErrorTimeout     uint16 = 62  // ETIME: deadline exceeded
 	ErrorUnsupported uint16 = 95  // EOPNOTSUPP
 	ErrorGone        uint16 = 104 // ECONNRESET: the connection between worker and meshd ended
 )
 
-// Style says how a module is used.
+// Style is the execution model of a module.
 type Style uint8
 
 // Styles of modules.
@@ -94,26 +93,25 @@ const (
 	StyleService   Style = 2 // its _start runs as the workload and takes no invocations
 )
 
-// Operation of a Request.
+// Operation is the type of a Request.
 type Operation uint8
 
-// StreamInvoke is the kind of the streams that modules open, as meshd's wire format numbers it: to a function
-// of another module. What travels in it is described in docs/wasm.md.
+// StreamInvoke is the wire-format kind of a stream from a module to a function of another module.
 const StreamInvoke = 5
 
-// Operations on the workload's own key-value space (F148).
+// Operations on the workload's key-value space.
 const (
 	OperationGet      Operation = 1
 	OperationSet      Operation = 2
 	OperationDelete   Operation = 3
-	OperationSnapshot Operation = 4 // all keys as of one moment, for deterministic modules (F143)
+	OperationSnapshot Operation = 4 // a consistent snapshot, for deterministic modules
 )
 
-// Operations on streams (section 13.5). They name a stream by the number that StreamOpen gave.
+// Operations on streams, identified by the number that StreamOpen returned.
 const (
 	OperationStreamOpen   Operation = 5 // answered when the other end has accepted
-	OperationStreamRead   Operation = 6 // answered when there is something, or the end: no bytes
-	OperationStreamWrite  Operation = 7 // answered when all was taken
+	OperationStreamRead   Operation = 6 // blocks for data; an empty answer means EOF
+	OperationStreamWrite  Operation = 7 // answered once all data is accepted
 	OperationStreamFinish Operation = 8 // nothing more will be written
 	OperationStreamClose  Operation = 9 // in both directions; its number is free then
 )

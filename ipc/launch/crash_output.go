@@ -11,36 +11,35 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Last words: what a child says about its own end, for the launcher and with it for `colloid status`. The
-// child inherits a piece of memory of a fixed size, into which the Go runtime writes a panic, and the child
-// an error that ends it. Standard error shows the same, but belongs to whoever started the launcher.
+// Each child inherits a fixed-size memory file that receives its panic or fatal error, so that `colloid status` can
+// show why it exited. The launcher cannot use standard error for this, because it does not read it.
 
-// wordsVariable names the descriptor in the environment of a child.
-const wordsVariable = "COLLOID_LAST_WORDS_FD"
+// crashOutputVariable passes the descriptor number to the child.
+const crashOutputVariable = "COLLOID_LAST_WORDS_FD"
 
-// wordsSize is all that a child can write: the beginning of a panic says what happened.
-const wordsSize = 16 << 10
+// crashOutputSize is enough for the start of a panic, which has the cause.
+const crashOutputSize = 16 << 10
 
-// Words makes the memory; the launcher keeps it and the child inherits it as a descriptor and its variable.
-func Words(descriptor int) (file *os.File, variable string, err error) {
+// NewCrashOutput creates the memory file, and the environment entry for a child that inherits it as descriptor.
+func NewCrashOutput(descriptor int) (file *os.File, variable string, err error) {
 	fd, err := unix.MemfdCreate("last-words", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
-		return nil, "", fmt.Errorf("supply: memory for last words: %w", err)
+		return nil, "", fmt.Errorf("launch: create crash output file: %w", err)
 	}
 	file = os.NewFile(uintptr(fd), "last-words")
-	if err = file.Truncate(wordsSize); err == nil {
+	if err = file.Truncate(crashOutputSize); err == nil {
 		_, err = unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_GROW|unix.F_SEAL_SHRINK|unix.F_SEAL_SEAL)
 	}
 	if err != nil {
 		file.Close()
-		return nil, "", fmt.Errorf("supply: memory for last words: %w", err)
+		return nil, "", fmt.Errorf("launch: create crash output file: %w", err)
 	}
-	return file, wordsVariable + "=" + strconv.Itoa(descriptor), nil
+	return file, crashOutputVariable + "=" + strconv.Itoa(descriptor), nil
 }
 
-// ReadWords gives the first line of what a child said, "" if nothing. The child may have written anything.
-func ReadWords(file io.ReaderAt) string {
-	text := make([]byte, wordsSize)
+// ReadCrashOutput returns the sanitized first line of a child's crash output, or "".
+func ReadCrashOutput(file io.ReaderAt) string {
+	text := make([]byte, crashOutputSize)
 	n, _ := file.ReadAt(text, 0)
 	for line := range bytes.Lines(text[:n]) {
 		line = bytes.TrimSpace(bytes.TrimRight(line, "\x00\n"))
@@ -51,11 +50,11 @@ func ReadWords(file io.ReaderAt) string {
 	return ""
 }
 
-// TakeWords is the child's side: panics are written down from now on. What it returns writes down an error
-// that is about to end the process. Without a launcher it does nothing.
-func TakeWords() (say func(error)) {
-	text, given := os.LookupEnv(wordsVariable)
-	_ = os.Unsetenv(wordsVariable)
+// CaptureCrashOutput directs this process's panics to the launcher and returns a function that records a fatal error.
+// Without a launcher it does nothing.
+func CaptureCrashOutput() (say func(error)) {
+	text, given := os.LookupEnv(crashOutputVariable)
+	_ = os.Unsetenv(crashOutputVariable)
 	descriptor, err := strconv.Atoi(text)
 	if !given || err != nil || descriptor < 3 {
 		return func(error) {}

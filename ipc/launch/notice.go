@@ -10,21 +10,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Notice is what the launcher tells meshd about a program that ends by itself. It travels on the supply
-// socket as a datagram of its own, JSON without a descriptor, and again to each new meshd.
+// Notice reports a child's unexpected exits to meshd. The launcher sends it as a JSON datagram without a descriptor,
+// and repeats it when meshd restarts.
 type Notice struct {
-	Program string `json:"program"` // like a name of a connection
-	Ends    int    `json:"ends"`    // in the last WindowSeconds
-	// WindowSeconds is also how long a reader shows the notice after the last end.
+	Program string `json:"program"` // the child's name
+	Exits   int    `json:"ends"`    // in the last WindowSeconds
+	// WindowSeconds is also how long the notice is shown after the last exit.
 	WindowSeconds int `json:"window_seconds"`
-	AgoSeconds    int `json:"ago_seconds"` // since the last end
-	// Reason is how it ended the last time and the first line of what it said about that, at most ReasonMax
-	// bytes.
+	AgoSeconds    int `json:"ago_seconds"` // since the last exit
+	// Reason is the last exit status and the first line of crash output, in at most ReasonMax bytes.
 	Reason string `json:"reason"`
-	Down   bool   `json:"down,omitempty"` // nobody starts it again
+	Down   bool   `json:"down,omitempty"` // will not be restarted
 }
 
-// ReasonMax bounds the reason of a notice; noticeMax the datagram, with room for what JSON escapes.
+// Size limits of a notice's reason and of its datagram, which allows for JSON escaping.
 const (
 	ReasonMax = 300
 	noticeMax = 8 * ReasonMax
@@ -35,14 +34,14 @@ func SendNotice(ours *os.File, n Notice) error {
 	n.Reason = Printable(n.Reason)
 	text, err := json.Marshal(n)
 	if err != nil || !validName([]byte(n.Program)) || len(text) > noticeMax {
-		return fmt.Errorf("supply: invalid notice about %q of %d bytes: %w", n.Program, len(text), err)
+		return fmt.Errorf("launch: invalid notice about %q of %d bytes: %w", n.Program, len(text), err)
 	}
 	err = unix.Sendmsg(int(ours.Fd()), text, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 	if errors.Is(err, unix.EAGAIN) {
 		return ErrFull
 	}
 	if err != nil {
-		return fmt.Errorf("supply: send a notice about %s: %w", n.Program, err)
+		return fmt.Errorf("launch: send a notice about %s: %w", n.Program, err)
 	}
 	return nil
 }
@@ -52,7 +51,7 @@ func parseNotice(text []byte) (n Notice, ok bool) {
 		return Notice{}, false
 	}
 	n.Reason = Printable(n.Reason)
-	return n, validName([]byte(n.Program)) && n.Ends >= 0 && n.WindowSeconds >= 0 && n.AgoSeconds >= 0
+	return n, validName([]byte(n.Program)) && n.Exits >= 0 && n.WindowSeconds >= 0 && n.AgoSeconds >= 0
 }
 
 // Printable makes one line of printable ASCII of at most ReasonMax bytes.

@@ -65,7 +65,7 @@ func (d *Daemon) serveSupply() {
 
 // programEnded forwards a launcher exit notice to the cell.
 func (d *Daemon) programEnded(n launch.Notice) {
-	notice := cell.ProgramNotice{Program: n.Program, Ends: n.Ends, Window: time.Duration(n.WindowSeconds) * time.Second,
+	notice := cell.ProgramNotice{Program: n.Program, Exits: n.Exits, Window: time.Duration(n.WindowSeconds) * time.Second,
 		Ago: time.Duration(n.AgoSeconds) * time.Second, Reason: n.Reason, Down: n.Down}
 	d.inbox.post(func() { d.cell.ProgramEnded(d.reactor.Now(), notice) })
 }

@@ -75,7 +75,7 @@ func (w *Proxy) choose(name string, v *invoke.Invocation) (to chosen, why absenc
 	best.nextID++
 	v.ID = best.nextID
 	to.result = make(chan *invoke.Result, 1)
-	best.pending[v.ID] = waiter{to.result, now.Add(v.Patience())}
+	best.pending[v.ID] = waiter{to.result, now.Add(v.Timeout())}
 	w.guard()
 	return to, absenceNone
 }

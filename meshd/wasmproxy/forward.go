@@ -59,7 +59,7 @@ func (w *Proxy) forward(ctx context.Context, name string, call *invoke.Invocatio
 	}
 	request := invoke.AppendCall(nil, name, call)
 	for _, host := range hosts[:min(len(hosts), forwardTries)] {
-		answer, again := w.forwardTo(ctx, host, name, request, call.Patience()+forwardTimeout)
+		answer, again := w.forwardTo(ctx, host, name, request, call.Timeout()+forwardTimeout)
 		if !again {
 			return answer, true
 		}

@@ -25,15 +25,14 @@ import (
 	"colloid.net/workload"
 )
 
-// pods is the daemon runnerd as it is shipped, in a control group of its own as a unit of systemd gives it one, with an
-// image that the command line loaded from a file.
+// pods runs the real runnerd binary in a delegated cgroup, with an image loaded through the CLI.
 type pods struct {
 	*runnerdtest.Client
 	t         *testing.T
 	daemon    *runnerdtest.Daemon
 	directory string
 	socket    string // for operators
-	unit      string // control group, as from the root
+	unit      string // cgroup path relative to the root
 	groups    *cgroup.Manager
 	digest    [32]byte
 }
@@ -43,7 +42,7 @@ const (
 	boxName    = "localhost/box:1"
 )
 
-// boxText is what the image serves.
+// boxText is the content that the image serves.
 const boxText = "of the image\n"
 
 func newPods(t *testing.T) *pods {
@@ -79,7 +78,7 @@ func newPods(t *testing.T) *pods {
 	return p
 }
 
-// start starts the daemon and connects to it once it is there: an emulated processor takes its time.
+// start starts the daemon and connects to it, allowing for a slow emulated CPU.
 func (p *pods) start() {
 	p.t.Helper()
 	_ = os.Remove(p.socket)
@@ -88,10 +87,10 @@ func (p *pods) start() {
 	p.Client = p.daemon.Connect()
 }
 
-// units counts the control groups of daemons.
+// units numbers the daemons' cgroups.
 var units atomic.Int32
 
-// makeUnit makes the control group that systemd would make for a unit with Delegate=yes.
+// makeUnit creates the cgroup that systemd would create for a unit with Delegate=yes.
 func (p *pods) makeUnit() {
 	p.t.Helper()
 	p.unit = fmt.Sprintf("/colloid-%d.service", units.Add(1))
@@ -105,10 +104,10 @@ func (p *pods) makeUnit() {
 	}
 }
 
-// leaf is where runnerd moves itself, since a group that hands controllers down holds no processes.
+// leaf returns the cgroup that runnerd moves itself into.
 func (p *pods) leaf() string { return p.unit + "/daemon" }
 
-// load has the command line load an image, as an operator without a registry does.
+// load loads an image through the CLI.
 func (p *pods) load(base string) {
 	p.t.Helper()
 	path := filepath.Join(base, "box.tar")
@@ -150,12 +149,12 @@ func (p *pods) run(t *testing.T, name, script string, change func(*workload.Spec
 	return id
 }
 
-// file is one of an instance's directory.
+// file returns the path of a file in the instance's directory.
 func (p *pods) file(id runnerd.InstanceID, name string) string {
 	return filepath.Join(p.directory, "instances", id.String(), name)
 }
 
-// output is what the container has written.
+// output returns the container's log.
 func (p *pods) output(id runnerd.InstanceID) string {
 	text, _ := os.ReadFile(p.file(id, shim.FileLog))
 	return string(text)
@@ -169,7 +168,7 @@ func (p *pods) awaitOutput(t *testing.T, id runnerd.InstanceID, want string) {
 
 func eventually(t *testing.T, what string, condition func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(runnerdtest.Patience); !condition(); time.Sleep(20 * time.Millisecond) {
+	for deadline := time.Now().Add(runnerdtest.Timeout); !condition(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("%s did not come", what)
 		}

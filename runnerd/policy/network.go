@@ -7,8 +7,7 @@ import (
 	"colloid.net/workload/syntax"
 )
 
-// Network is what a host says of the network of its containers. The zero value means the defaults of
-// package podnet.
+// Network is the host's container network policy. The zero value selects the defaults of package podnet.
 type Network struct {
 	None   bool         // containers have nothing but lo
 	Bridge string       // "" = colloid0
@@ -16,10 +15,10 @@ type Network struct {
 	IPv6   netip.Prefix
 }
 
-// CheckPrefix tells whether addresses of containers may come out of a range.
+// CheckPrefix returns an error if p cannot be used for container addresses.
 func CheckPrefix(p netip.Prefix) error {
 	if p != p.Masked() {
-		return fmt.Errorf("%s has bits behind its length, expected %s", p, p.Masked())
+		return fmt.Errorf("%s has host bits set, expected %s", p, p.Masked())
 	}
 	least, most := 16, 29
 	if p.Addr().Is6() {
@@ -30,12 +29,12 @@ func CheckPrefix(p netip.Prefix) error {
 	}
 	a := p.Addr()
 	if a.Is4In6() || a.IsLoopback() || a.IsMulticast() || a.IsUnspecified() || a.IsLinkLocalUnicast() {
-		return fmt.Errorf("%s is no range for hosts", p)
+		return fmt.Errorf("%s is not a usable unicast range", p)
 	}
 	return nil
 }
 
-// CheckBridge tells whether a bridge may have a name.
+// CheckBridge returns an error if name is not a valid bridge name.
 func CheckBridge(name string) error {
 	if len(name) == 0 || len(name) > 15 {
 		return fmt.Errorf("bridge name %q has %d bytes, expected 1 to 15", name, len(name))
@@ -54,14 +53,14 @@ func (p *parser) networkStatement(s *syntax.Statement) {
 	if s.Name == "pod_bridge" {
 		if word := p.word(s, "the name of a bridge"); word != nil {
 			if err := CheckBridge(word.Text); err != nil {
-				p.complain(word.Position, "%v", err)
+				p.errorf(word.Position, "%v", err)
 			}
 			n.Bridge = word.Text
 		}
 		return
 	}
 	if s.Block || len(s.Arguments) == 0 || len(s.Arguments) > 2 {
-		p.complain(s.Position, "pod_network needs a range for IPv4, one for IPv6, or both, or none")
+		p.errorf(s.Position, "pod_network needs a range for IPv4, one for IPv6, or both, or none")
 		return
 	}
 	if s.Arguments[0].Text == "none" && len(s.Arguments) == 1 {
@@ -82,7 +81,7 @@ func (p *parser) networkStatement(s *syntax.Statement) {
 			err = fmt.Errorf("there are two ranges of one family")
 		}
 		if err != nil {
-			p.complain(word.Position, "pod_network %s: %v", syntax.Quote(word.Text), err)
+			p.errorf(word.Position, "pod_network %s: %v", syntax.Quote(word.Text), err)
 			continue
 		}
 		*place = prefix

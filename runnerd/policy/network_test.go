@@ -18,10 +18,10 @@ func TestNetworkStatements(t *testing.T) {
 	for text, words := range map[string]string{
 		"pod_network":                          "needs a range",
 		"pod_network 10.0.0.0/8":               "too large or too small",
-		"pod_network 10.0.0.1/24":              "bits behind its length",
+		"pod_network 10.0.0.1/24":              "host bits set",
 		"pod_network 10.0.0.0/24 10.0.1.0/24":  "two ranges of one family",
-		"pod_network 127.0.0.0/16":             "no range for hosts",
-		"pod_network ::ffff:10.0.0.0/120":      "no range for hosts",
+		"pod_network 127.0.0.0/16":             "not a usable unicast range",
+		"pod_network ::ffff:10.0.0.0/120":      "not a usable unicast range",
 		"pod_network fd00::/124":               "too large or too small",
 		"pod_bridge a/b":                       "has a character other",
 		"pod_bridge averyveryverylongname":     "expected 1 to 15",

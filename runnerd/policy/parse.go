@@ -11,7 +11,7 @@ import (
 	"colloid.net/workload/syntax"
 )
 
-// Parse reads the text of a policy. The error names every complaint with its line.
+// Parse parses a policy. The error lists each problem with its line.
 func Parse(file string, source []byte) (*Policy, error) {
 	tree, err := syntax.Parse(file, source)
 	if err != nil {
@@ -37,12 +37,12 @@ type parser struct {
 	seen   map[string]bool
 }
 
-func (p *parser) complain(at syntax.Position, format string, arguments ...any) {
+func (p *parser) errorf(at syntax.Position, format string, arguments ...any) {
 	p.errors.Add(syntax.Errorf(at, format, arguments...))
 }
 
 func (p *parser) statement(s *syntax.Statement) {
-	switch s.Name { // what may stand several times
+	switch s.Name { // repeatable statements
 	case "process":
 		p.process(s)
 		return
@@ -66,7 +66,7 @@ func (p *parser) statement(s *syntax.Statement) {
 		return
 	}
 	if p.seen[s.Name] {
-		p.complain(s.Position, "%s is given twice, expected once", s.Name)
+		p.errorf(s.Position, "%s is given twice, expected once", s.Name)
 		return
 	}
 	p.seen[s.Name] = true
@@ -81,7 +81,7 @@ func (p *parser) statement(s *syntax.Statement) {
 		p.sharing(s)
 	case "allow_unlimited":
 		if s.Block || len(s.Arguments) > 0 {
-			p.complain(s.Position, "allow_unlimited stands alone")
+			p.errorf(s.Position, "allow_unlimited takes no arguments")
 		}
 		p.policy.AllowUnlimited = true
 	case "instances":
@@ -97,7 +97,7 @@ func (p *parser) statement(s *syntax.Statement) {
 	case "port_min":
 		p.policy.PortMin = uint16(p.number(s, "a port", 1, 65535, units{}))
 	default:
-		p.complain(s.Position, "unknown statement %s, expected process, wasm, containers, runtime, bind, capability, "+
+		p.errorf(s.Position, "unknown statement %s, expected process, wasm, containers, runtime, bind, capability, "+
 			"pod_network, pod_bridge, allow_unlimited, registry, image_allow, image_deny, share_images, exec, operator, instances, cpu, memory, "+
 			"log_rate or port_min", s.Name)
 	}
@@ -106,13 +106,13 @@ func (p *parser) statement(s *syntax.Statement) {
 // word is the one argument of a statement without a block.
 func (p *parser) word(s *syntax.Statement, expected string) *syntax.Word {
 	if s.Block || len(s.Arguments) != 1 {
-		p.complain(s.Position, "%s has %d arguments, expected %s", s.Name, len(s.Arguments), expected)
+		p.errorf(s.Position, "%s has %d arguments, expected %s", s.Name, len(s.Arguments), expected)
 		return nil
 	}
 	return &s.Arguments[0]
 }
 
-// units are the suffixes of a number and what one of them is worth; none given means a bare number.
+// units maps suffixes to multipliers. An empty map accepts a bare number.
 type units map[string]uint64
 
 func (p *parser) number(s *syntax.Statement, expected string, least, most uint64, u units) uint64 {
@@ -127,7 +127,7 @@ func (p *parser) number(s *syntax.Statement, expected string, least, most uint64
 	}
 	n, err := strconv.ParseUint(digits, 10, 32)
 	if err != nil || !known || n*worth < least || n*worth > most {
-		p.complain(word.Position, "%s is %s, expected %s, from %d to %d", s.Name, syntax.Quote(word.Text),
+		p.errorf(word.Position, "%s is %s, expected %s, from %d to %d", s.Name, syntax.Quote(word.Text),
 			expected, least, most)
 		return least
 	}
@@ -136,18 +136,18 @@ func (p *parser) number(s *syntax.Statement, expected string, least, most uint64
 
 func (p *parser) process(s *syntax.Statement) {
 	if len(s.Arguments) != 1 || !s.Block {
-		p.complain(s.Position, "process needs a path and a block, as in process /usr/bin/hello { sha256 any }")
+		p.errorf(s.Position, "process needs a path and a block, as in process /usr/bin/hello { sha256 any }")
 		return
 	}
 	path := s.Arguments[0].Text
 	if !filepath.IsAbs(path) || filepath.Clean(path) != path {
-		p.complain(s.Arguments[0].Position, "path %s is not a clean absolute path", syntax.Quote(path))
+		p.errorf(s.Arguments[0].Position, "path %s is not a clean absolute path", syntax.Quote(path))
 	}
 	if _, twice := p.policy.paths[path]; twice {
-		p.complain(s.Position, "process %s is given twice, expected once", syntax.Quote(path))
+		p.errorf(s.Position, "process %s is given twice, expected once", syntax.Quote(path))
 	}
 	if len(p.policy.Processes) >= ProcessesMax {
-		p.complain(s.Position, "more than %d processes", ProcessesMax)
+		p.errorf(s.Position, "more than %d processes", ProcessesMax)
 		return
 	}
 	process := Process{Path: path}
@@ -155,13 +155,13 @@ func (p *parser) process(s *syntax.Statement) {
 	for i := range s.Body {
 		body := &s.Body[i]
 		if seen[body.Name] && body.Name != "sha256" && body.Name != "port" {
-			p.complain(body.Position, "%s is given twice, expected once", body.Name)
+			p.errorf(body.Position, "%s is given twice, expected once", body.Name)
 		}
 		seen[body.Name] = true
 		p.processStatement(&process, body)
 	}
 	if len(process.Digests) == 0 && !process.AnyDigest {
-		p.complain(s.End, "process %s has no sha256, expected the digest of the file or the word any", path)
+		p.errorf(s.End, "process %s has no sha256, expected the digest of the file or the word any", path)
 	}
 	if len(process.Users) == 0 {
 		process.Users = []User{defaultUser()}
@@ -172,7 +172,7 @@ func (p *parser) process(s *syntax.Statement) {
 
 func (p *parser) processStatement(process *Process, s *syntax.Statement) {
 	if s.Block || len(s.Arguments) == 0 {
-		p.complain(s.Position, "%s needs an argument and no block", s.Name)
+		p.errorf(s.Position, "%s needs an argument and no block", s.Name)
 		return
 	}
 	switch s.Name {
@@ -195,7 +195,7 @@ func (p *parser) processStatement(process *Process, s *syntax.Statement) {
 			}
 		}
 	default:
-		p.complain(s.Position, "unknown statement %s, expected sha256, user, args, env or port", s.Name)
+		p.errorf(s.Position, "unknown statement %s, expected sha256, user, args, env or port", s.Name)
 	}
 }
 
@@ -208,14 +208,14 @@ func (p *parser) digests(process *Process, s *syntax.Statement) {
 		}
 		digest, err := hex.DecodeString(word.Text)
 		if err != nil || len(digest) != 32 || len(process.Digests) >= digestsMax {
-			p.complain(word.Position, "sha256 is %s, expected 64 hexadecimal digits or any, at most %d of them",
+			p.errorf(word.Position, "sha256 is %s, expected 64 hexadecimal digits or any, at most %d of them",
 				syntax.Quote(word.Text), digestsMax)
 			continue
 		}
 		process.Digests = append(process.Digests, [32]byte(digest))
 	}
 	if process.AnyDigest && len(process.Digests) > 0 {
-		p.complain(s.Position, "sha256 has a digest and any, expected one of both")
+		p.errorf(s.Position, "sha256 has both a digest and any, expected only one")
 	}
 }
 
@@ -226,7 +226,7 @@ func (p *parser) anyOrNone(s *syntax.Statement) bool {
 			return true
 		case "none":
 		default:
-			p.complain(word.Position, "%s is %s, expected any or none", s.Name, syntax.Quote(word.Text))
+			p.errorf(word.Position, "%s is %s, expected any or none", s.Name, syntax.Quote(word.Text))
 		}
 	}
 	return false
@@ -240,19 +240,19 @@ func (p *parser) ports(word *syntax.Word) (Range, bool) {
 	from, err := strconv.ParseUint(first, 10, 16)
 	to, err2 := strconv.ParseUint(last, 10, 16)
 	if err != nil || err2 != nil || from == 0 || from > to {
-		p.complain(word.Position, "port is %s, expected a port or a range as in 8000-8999", syntax.Quote(word.Text))
+		p.errorf(word.Position, "port is %s, expected a port or a range as in 8000-8999", syntax.Quote(word.Text))
 		return Range{}, false
 	}
 	return Range{uint16(from), uint16(to)}, true
 }
 
-// account looks a user up. An id needs no entry in the host's table; its group is then the same number.
+// account looks up a user. A numeric UID need not exist; its GID is then the same number.
 func (p *parser) account(word *syntax.Word) (User, bool) {
 	entry, err := user.Lookup(word.Text)
 	if err != nil {
 		uid, numberErr := strconv.ParseUint(word.Text, 10, 32)
 		if numberErr != nil || uid == 1<<32-1 {
-			p.complain(word.Position, "user %s does not exist on this host", syntax.Quote(word.Text))
+			p.errorf(word.Position, "user %s does not exist on this host", syntax.Quote(word.Text))
 			return User{}, false
 		}
 		if entry, err = user.LookupId(word.Text); err != nil {
@@ -262,7 +262,7 @@ func (p *parser) account(word *syntax.Word) (User, bool) {
 	uid, uidErr := strconv.ParseUint(entry.Uid, 10, 32)
 	gid, gidErr := strconv.ParseUint(entry.Gid, 10, 32)
 	if uidErr != nil || gidErr != nil {
-		p.complain(word.Position, "user %s has no numeric id", syntax.Quote(word.Text))
+		p.errorf(word.Position, "user %s has no numeric id", syntax.Quote(word.Text))
 		return User{}, false
 	}
 	return User{Name: word.Text, UID: uint32(uid), GID: uint32(gid)}, true
@@ -271,8 +271,8 @@ func (p *parser) account(word *syntax.Word) (User, bool) {
 // nobody is the overflow id, which owns nothing on any distribution.
 const nobody = 65534
 
-// defaultUser is who runs a process without a user statement: nobody, or whoever started runnerd
-// without root.
+// defaultUser returns the user for processes without a user statement: the overflow user, or runnerd's own if it is not
+// root.
 func defaultUser() User {
 	if euid := os.Geteuid(); euid != 0 {
 		return User{Name: strconv.Itoa(euid), UID: uint32(euid), GID: uint32(os.Getegid())}
