@@ -317,7 +317,7 @@ func TestModulesRunByTheirDigest(t *testing.T) {
 	}
 	spec.ImageDigest = [32]byte{}
 	id = client.Start("wasm.test", 1, spec)
-	if i := client.Await(id, denied); !strings.Contains(i.Reason, "by its digest only") {
+	if i := client.Await(id, denied); !strings.Contains(i.Reason, "pinned by digest") {
 		t.Fatalf("%v", i)
 	}
 }

@@ -1,8 +1,7 @@
-// Command invariants prints which tests hold which invariant of the specification and which flaw of its
-// review, and fails if one that is listed as landed has none. A test lists its ids in a
-// "Covers:" line of its doc comment; a scenario file in testdata says it in its comments.
+// Command invariants lists the tests that cover each invariant and requirement, and fails if an implemented one has
+// none. A test cites IDs in a "Covers:" line of its doc comment, and a scenario file in its comments.
 //
-// The list is list.txt: one line each, an id and "landed", or "later:" and why.
+// Each line of list.txt has an ID followed by "landed", or by "later:" and a reason.
 package main
 
 import (
@@ -34,7 +33,7 @@ func main() {
 
 // entry is one line of the list.
 type entry struct {
-	id     string // SAFE-1, F42
+	id     string // for example SAFE-1
 	landed bool
 	reason string // why later
 }
@@ -53,7 +52,7 @@ func parse(text string) ([]entry, error) {
 		e := entry{id: fields[0]}
 		switch {
 		case !idForm.MatchString(e.id):
-			return nil, fmt.Errorf("list.txt:%d: %q is no id", number+1, e.id)
+			return nil, fmt.Errorf("list.txt:%d: invalid id %q", number+1, e.id)
 		case seen[e.id]:
 			return nil, fmt.Errorf("list.txt:%d: %s is listed twice", number+1, e.id)
 		case len(fields) == 2 && fields[1] == "landed":
@@ -69,7 +68,7 @@ func parse(text string) ([]entry, error) {
 	return entries, nil
 }
 
-// ids returns the ids in a name or text; those of the specification get their hyphen.
+// ids returns the IDs in text, normalizing invariant names to include the hyphen.
 func ids(form *regexp.Regexp, text string) []string {
 	var list []string
 	for _, m := range form.FindAllStringSubmatch(text, -1) {
@@ -90,8 +89,7 @@ func hold(found map[string][]string, ids []string, by string) {
 	}
 }
 
-// report prints the list and returns an error that names what is landed without a test, or tested under an
-// id that is not listed.
+// report prints the coverage. It returns an error if a landed ID has no test or a test cites an unlisted ID.
 func report(out io.Writer, entries []entry, found map[string][]string) error {
 	var missing []string
 	listed := make(map[string]bool)

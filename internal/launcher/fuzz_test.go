@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// FuzzParseID holds ids of users: never the one that means "unchanged" to the kernel.
+// FuzzParseID checks that the reserved ID 2^32-1 is never accepted.
 func FuzzParseID(f *testing.F) {
 	for _, text := range []string{"0", "1000", "4294967295", "4294967296", "-1", "+5", "0x10", "05", ""} {
 		f.Add(text)

@@ -20,8 +20,7 @@ func within(t *testing.T, what string, done func() bool) {
 	}
 }
 
-// The directories of a running cell, the root with its lock among them, are made again when they are deleted.
-func TestDeletedDirectoriesAreMadeAgain(t *testing.T) {
+func TestDeletedDirectoriesAreRecreated(t *testing.T) {
 	r := startLauncher(t, func(o *Options) { o.DirectoryCheck = 5 * time.Millisecond }, "meshd", "runnerd")
 	root := filepath.Join(r.directory, "state")
 	places := []string{"run", "meshd", "runnerd", lockName}
@@ -33,7 +32,7 @@ func TestDeletedDirectoriesAreMadeAgain(t *testing.T) {
 		}
 		return true
 	}
-	// Before the first start all is made once, and what is deleted meanwhile is an error.
+	// Wait for startup: deleting a directory before then is a fatal error.
 	within(t, "both programs run", func() bool { return len(events(r.directory)) >= 2 })
 	for _, place := range append(places, "") {
 		_ = os.RemoveAll(filepath.Join(root, place)) // it may be filled again meanwhile
@@ -53,9 +52,8 @@ func locked(root string) bool {
 	return errors.Is(err, errBusy)
 }
 
-// Whoever holds the lock for a moment when it is made again does not keep the launcher from it for good, and
-// what could not be made is tried again although it is there by now.
-func TestWhatCouldNotBeMadeAgainIsTriedAgain(t *testing.T) {
+// Recreation is retried after a failure or a briefly held lock, even if the path exists by then.
+func TestDirectoryRecreationIsRetried(t *testing.T) {
 	l := &launcher{options: testOptions(t.TempDir(), "meshd", "runnerd")}
 	if err := l.takeDirectory(); err != nil {
 		t.Fatal(err)
@@ -70,30 +68,29 @@ func TestWhatCouldNotBeMadeAgainIsTriedAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.keepDirectories()
-	if !strings.Contains(l.trouble, "cannot be made again") {
-		t.Errorf("said %q", l.trouble)
+	if !strings.Contains(l.lastProblem, "cannot be recreated") {
+		t.Errorf("said %q", l.lastProblem)
 	}
 	other.Close()
 	l.keepDirectories()
-	if !locked(root) || strings.Contains(l.trouble, "cannot") {
-		t.Errorf("a second launcher could start; said %q", l.trouble)
+	if !locked(root) || strings.Contains(l.lastProblem, "cannot") {
+		t.Errorf("a second launcher could start; said %q", l.lastProblem)
 	}
 	place := ProgramDirectory(root, "meshd")
 	os.Remove(place)
-	os.WriteFile(place, nil, 0o600) // what fails
+	os.WriteFile(place, nil, 0o600) // makes recreation fail
 	l.unfinished = place
 	l.keepDirectories()
 	os.Remove(place)
 	os.Mkdir(place, 0o700)
-	os.Chmod(place, 0) // what was begun
+	os.Chmod(place, 0) // a partly recreated directory
 	l.keepDirectories()
 	if info, err := os.Lstat(place); err != nil || info.Mode().Perm() != 0o700 {
 		t.Errorf("left as it was: %v, %v", info, err)
 	}
 }
 
-// What is no directory, or no file, is one line and not worth another try.
-func TestUnusableDirectoriesAreConfiguration(t *testing.T) {
+func TestUnusableDirectoryIsConfigurationError(t *testing.T) {
 	for name, put := range map[string]func(root string) error{
 		"a file as root":       func(root string) error { return os.WriteFile(root, nil, 0o600) },
 		"a link to nothing":    func(root string) error { return os.Symlink("/nowhere", root) },

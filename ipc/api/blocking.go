@@ -11,18 +11,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// blocking is a connection whose descriptor blocks: a thread waits in the kernel for the reply to a command.
-// The Go runtime's poller would be woken a second time when the daemon reads the request, and hands what it
-// finds from one thread to another as often as not; that took half of the time of a short command.
+// blocking is a connection that uses blocking system calls. The runtime's poller adds a wakeup and often a thread
+// handoff per request, which doubles the latency of a short command.
 //
-// One goroutine reads and writes, and sets deadlines; Close may be called by any.
+// One goroutine reads, writes and sets deadlines. Any goroutine may call Close.
 type blocking struct {
 	deadline time.Time
-	// What the kernel knows of the deadline: it costs a system call only when it changes.
-	readPatience, writePatience time.Duration
-	yielded                     time.Time // when Read last left the processor to others
+	// The current socket timeouts, cached to avoid system calls.
+	readTimeout, writeTimeout time.Duration
+	yielded                   time.Time // when Read last yielded to the scheduler
 
-	mutex  sync.Mutex // guards what follows
+	mutex  sync.Mutex // guards the fields below
 	fd     int
 	users  int // in a system call
 	closed bool
@@ -30,7 +29,7 @@ type blocking struct {
 
 // newBlocking takes over a connection.
 func newBlocking(connection *net.UnixConn) (*blocking, error) {
-	defer connection.Close() // which takes it from the poller
+	defer connection.Close() // removes it from the poller
 	raw, err := connection.SyscallConn()
 	if err != nil {
 		return nil, err
@@ -50,13 +49,13 @@ func newBlocking(connection *net.UnixConn) (*blocking, error) {
 	return b, nil
 }
 
-// SetDeadline bounds the reads and writes that begin from now on; zero is none.
+// SetDeadline sets the deadline for future reads and writes. Zero means none.
 func (b *blocking) SetDeadline(deadline time.Time) error {
 	b.deadline = deadline
 	return nil
 }
 
-// enter keeps the descriptor from being closed, and so from being another's, during a system call.
+// enter prevents the descriptor from being closed and reused during a system call.
 func (b *blocking) enter() (fd int, err error) {
 	b.mutex.Lock()
 	defer b.mutex.Unlock()
@@ -75,7 +74,7 @@ func (b *blocking) leave() {
 	}
 }
 
-// Close ends the connection, and what is under way.
+// Close closes the connection and interrupts any pending I/O.
 func (b *blocking) Close() error {
 	b.mutex.Lock()
 	defer b.mutex.Unlock()
@@ -83,25 +82,24 @@ func (b *blocking) Close() error {
 		return net.ErrClosed
 	}
 	b.closed = true
-	_ = unix.Shutdown(b.fd, unix.SHUT_RDWR) // it fails only if there is no other end any more
+	_ = unix.Shutdown(b.fd, unix.SHUT_RDWR) // fails only if the peer has closed
 	if b.users == 0 {
 		unix.Close(b.fd)
 	}
 	return nil
 }
 
-// patienceStep is to what the kernel's patience is rounded up: commands of one timeout need not set it anew.
-const patienceStep = time.Millisecond
+// timeoutStep is the granularity of socket timeouts. Rounding lets consecutive commands reuse the setting.
+const timeoutStep = time.Millisecond
 
-// patience has the kernel wait no longer than the deadline says. known is what it has been told, 0 = for
-// ever.
-func (b *blocking) patience(fd, option int, known *time.Duration) error {
+// setTimeout sets a socket timeout from the deadline. known is the current setting; 0 means none.
+func (b *blocking) setTimeout(fd, option int, known *time.Duration) error {
 	left := time.Duration(0)
 	if !b.deadline.IsZero() {
 		if left = time.Until(b.deadline); left <= 0 {
 			return os.ErrDeadlineExceeded
 		}
-		left = (left + patienceStep - 1) / patienceStep * patienceStep
+		left = (left + timeoutStep - 1) / timeoutStep * timeoutStep
 	}
 	if left == *known {
 		return nil
@@ -132,13 +130,13 @@ func (b *blocking) Read(p []byte) (int, error) {
 		runtime.Gosched()
 	}
 	for {
-		if err := b.patience(fd, unix.SO_RCVTIMEO, &b.readPatience); err != nil {
+		if err := b.setTimeout(fd, unix.SO_RCVTIMEO, &b.readTimeout); err != nil {
 			return 0, err
 		}
 		n, err := unix.Read(fd, p)
 		switch {
 		case err == unix.EINTR:
-			continue // with what is left of the patience
+			continue // retry with the remaining timeout
 		case err == unix.EAGAIN:
 			return 0, os.ErrDeadlineExceeded
 		case err != nil:
@@ -158,7 +156,7 @@ func (b *blocking) Write(p []byte) (written int, err error) {
 	}
 	defer b.leave()
 	for written < len(p) {
-		if err := b.patience(fd, unix.SO_SNDTIMEO, &b.writePatience); err != nil {
+		if err := b.setTimeout(fd, unix.SO_SNDTIMEO, &b.writeTimeout); err != nil {
 			return written, err
 		}
 		n, err := unix.SendmsgN(fd, p[written:], nil, nil, unix.MSG_NOSIGNAL)

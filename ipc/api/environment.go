@@ -2,17 +2,16 @@ package api
 
 import "errors"
 
-// EnvironmentRequest is the payload of CodeEnvironment: store u8, key length u8, key, plain environment as
-// workload.EncodeEnvironment writes it. The answer is the digest, 32 bytes, that goes into the specification
-// (F83). Without Store nothing is written: the digest tells whether a file differs from what the cluster
-// holds.
+// EnvironmentRequest is the payload of CodeEnvironment: store u8, key length u8, key, and the plaintext from
+// workload.EncodeEnvironment. The reply is the 32-byte digest for the spec. If Store is false, the daemon only computes
+// the digest.
 type EnvironmentRequest struct {
 	Store bool
 	Key   string // of the workload
 	Plain []byte
 }
 
-var errEnvironment = errors.New("uds: malformed environment request")
+var errEnvironment = errors.New("api: malformed environment request")
 
 // Append encodes r. The key must have at most 255 bytes.
 func (r EnvironmentRequest) Append(dst []byte) []byte {
@@ -24,7 +23,7 @@ func (r EnvironmentRequest) Append(dst []byte) []byte {
 	return append(append(dst, r.Key...), r.Plain...)
 }
 
-// ParseEnvironmentRequest decodes what Append wrote; Plain points into payload.
+// ParseEnvironmentRequest decodes a request. Plain aliases payload.
 func ParseEnvironmentRequest(payload []byte) (EnvironmentRequest, error) {
 	if len(payload) < 2 || payload[0] > 1 || len(payload) < 2+int(payload[1]) {
 		return EnvironmentRequest{}, errEnvironment

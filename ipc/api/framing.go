@@ -7,28 +7,28 @@ import (
 	"io"
 )
 
-// Errors of framing.
+// Framing errors.
 var (
-	// ErrFrameTooLarge is returned for a frame above its bound, before anything of it is read.
-	ErrFrameTooLarge = errors.New("uds: frame is larger than allowed")
-	// ErrPath is wrapped by errors about socket paths that cannot work.
-	ErrPath = errors.New("uds: unusable socket path")
+	// ErrFrameTooLarge is returned for an oversized frame, before its payload is read.
+	ErrFrameTooLarge = errors.New("api: frame is larger than allowed")
+	// ErrPath is wrapped by errors for unusable socket paths.
+	ErrPath = errors.New("unusable socket path")
 )
 
-// payloadLimit is what the three length bytes can say.
+// payloadLimit is the largest value of the length field.
 const payloadLimit = 1<<24 - 1
 
-// AppendFrame appends one frame. It panics on a payload that no length field can hold.
+// AppendFrame appends one frame. It panics if the payload is 16 MiB or larger.
 func AppendFrame(dst []byte, code byte, payload []byte) []byte {
 	if len(payload) > payloadLimit {
-		panic(fmt.Sprintf("uds: frame of %d bytes", len(payload)))
+		panic(fmt.Sprintf("api: frame of %d bytes", len(payload)))
 	}
 	dst = binary.BigEndian.AppendUint32(dst, uint32(code)<<24|uint32(len(payload)))
 	return append(dst, payload...)
 }
 
-// ParseFrame takes the first frame off data; payload points into it. io.ErrUnexpectedEOF means that
-// more bytes are needed.
+// ParseFrame parses the first frame in data; payload aliases data. It returns io.ErrUnexpectedEOF if the frame is
+// incomplete.
 func ParseFrame(data []byte, payloadMax int) (code byte, payload, rest []byte, err error) {
 	if len(data) < FrameHeaderSize {
 		return 0, nil, data, io.ErrUnexpectedEOF
@@ -49,9 +49,8 @@ func parseHeader(header []byte) (code byte, length int) {
 	return byte(word >> 24), int(word & payloadLimit)
 }
 
-// ReadFrame reads one frame, using buffer's capacity for the payload if it suffices. The payload
-// grows as bytes arrive, not by the length that was announced. io.EOF means that the other side has
-// closed between frames, io.ErrUnexpectedEOF in the middle of one.
+// ReadFrame reads one frame, reusing buffer if it is large enough. Memory grows with the bytes received, not the
+// declared length. It returns io.EOF if the peer closed between frames and io.ErrUnexpectedEOF within one.
 func ReadFrame(r io.Reader, payloadMax int, buffer []byte) (code byte, payload []byte, err error) {
 	var header [FrameHeaderSize]byte
 	if _, err := io.ReadFull(r, header[:]); err != nil {
@@ -103,17 +102,17 @@ func AppendReply(dst, payload []byte) []byte {
 	return AppendFrame(dst, byte(OK), nil)
 }
 
-// AppendError appends an ERROR frame; the text is cut to 4 KiB.
+// AppendError appends an ERROR frame, truncating text to 4 KiB.
 func AppendError(dst []byte, errno uint16, text string) []byte {
 	payload := binary.BigEndian.AppendUint16(nil, errno)
 	return AppendFrame(dst, byte(Error), append(payload, text[:min(len(text), 4<<10)]...))
 }
 
-// PathMax is the longest socket path that the kernel takes.
+// PathMax is the kernel's limit on the length of a socket path.
 const PathMax = 107
 
-// CheckPath refuses paths that cannot be bound or that the file system's permissions do not protect:
-// abstract sockets belong to no directory (F135), and the kernel cuts long names (F136).
+// CheckPath rejects paths that cannot be bound, that the kernel would truncate, or that name abstract sockets, which
+// have no file permissions.
 func CheckPath(path string) error {
 	switch {
 	case path == "":

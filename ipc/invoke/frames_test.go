@@ -36,14 +36,14 @@ func frames() []appender {
 	}
 }
 
-func TestFramesSurviveTheWay(t *testing.T) {
+func TestInvokeFramesRoundTrip(t *testing.T) {
 	for _, frame := range frames() {
 		raw := frame.Append(nil)
 		got, err := Parse(raw)
 		if err != nil || !reflect.DeepEqual(got, frame) {
 			t.Errorf("%T: %v, %v", frame, got, err)
 		}
-		for n := range raw { // no beginning of a frame is a frame of the same content
+		for n := range raw { // no prefix may decode to the same frame
 			if short, err := Parse(raw[:n]); err == nil && reflect.DeepEqual(short, frame) {
 				t.Errorf("%T cut to %d of %d bytes was taken", frame, n, len(raw))
 			}
@@ -54,34 +54,34 @@ func TestFramesSurviveTheWay(t *testing.T) {
 // Covers: F142.
 func TestFramesOutsideTheBoundsAreRefused(t *testing.T) {
 	for name, raw := range map[string][]byte{
-		"nothing":            {},
-		"unknown kind":       appendHeader(nil, 99, 1),
-		"a later version":    append(appendHeader(nil, KindHello, Version+1), 1, 0),
-		"no version":         append(appendHeader(nil, KindHello, 0), 1, 0),
-		"no style":           append(appendHeader(nil, KindHello, Version), 3, 0),
-		"a flag of two":      append(appendHeader(nil, KindHello, Version), 1, 2),
-		"a longer frame":     append((&Hello{Style: StyleService}).Append(nil), 0),
-		"key too long":       (&Request{Operation: OperationGet, Key: strings.Repeat("k", KeyMax+1)}).Append(nil),
-		"no key":             (&Request{Operation: OperationGet}).Append(nil),
-		"set of nothing":     (&Request{Operation: OperationSet, Key: "k"}).Append(nil),
-		"value too long":     (&Request{Operation: OperationSet, Key: "k", Value: make([]byte, ValueMax+1)}).Append(nil),
-		"unknown operation":  (&Request{Operation: 10, Key: "k"}).Append(nil),
-		"a stream to nobody": (&Request{Operation: OperationStreamOpen, Index: 5}).Append(nil),
-		"a read of nothing":  (&Request{Operation: OperationStreamRead, Value: []byte{0, 0}}).Append(nil),
-		"a read of all":      (&Request{Operation: OperationStreamRead, Value: []byte{0x80, 1}}).Append(nil),
-		"a read, unlimited":  (&Request{Operation: OperationStreamRead}).Append(nil),
-		"a write of nothing": (&Request{Operation: OperationStreamWrite}).Append(nil),
-		"a write too long":   (&Request{Operation: OperationStreamWrite, Value: make([]byte, StreamChunkMax+1)}).Append(nil),
-		"a close with a key": (&Request{Operation: OperationStreamClose, Key: "k"}).Append(nil),
-		"snapshot of a key":  (&Request{Operation: OperationSnapshot, Key: "k"}).Append(nil),
-		"output too long":    (&Result{Output: make([]byte, OutputMax+1)}).Append(nil),
-		"a book as an error": (&Result{Errno: 5, Output: make([]byte, TextMax+1)}).Append(nil),
-		"metric not finite":  (&Metric{Name: "a", Value: math.Inf(1)}).Append(nil),
-		"metric of no name":  (&Metric{Value: 1}).Append(nil),
-		"metric of ill name": (&Metric{Name: "a b", Value: 1}).Append(nil),
-		"deadline too long":  (&Invocation{Milliseconds: DeadlineMaxMilliseconds + 1}).Append(nil),
-		"too many arguments": (&Invocation{Arguments: make([][]byte, ArgumentsMax+1)}).Append(nil),
-		"arguments too long": (&Invocation{Arguments: [][]byte{make([]byte, ArgumentSum+1)}}).Append(nil),
+		"nothing":                 {},
+		"unknown kind":            appendHeader(nil, 99, 1),
+		"a later version":         append(appendHeader(nil, KindHello, Version+1), 1, 0),
+		"no version":              append(appendHeader(nil, KindHello, 0), 1, 0),
+		"no style":                append(appendHeader(nil, KindHello, Version), 3, 0),
+		"a flag of two":           append(appendHeader(nil, KindHello, Version), 1, 2),
+		"a longer frame":          append((&Hello{Style: StyleService}).Append(nil), 0),
+		"key too long":            (&Request{Operation: OperationGet, Key: strings.Repeat("k", KeyMax+1)}).Append(nil),
+		"no key":                  (&Request{Operation: OperationGet}).Append(nil),
+		"set of nothing":          (&Request{Operation: OperationSet, Key: "k"}).Append(nil),
+		"value too long":          (&Request{Operation: OperationSet, Key: "k", Value: make([]byte, ValueMax+1)}).Append(nil),
+		"unknown operation":       (&Request{Operation: 10, Key: "k"}).Append(nil),
+		"stream without a target": (&Request{Operation: OperationStreamOpen, Index: 5}).Append(nil),
+		"a read of nothing":       (&Request{Operation: OperationStreamRead, Value: []byte{0, 0}}).Append(nil),
+		"a read of all":           (&Request{Operation: OperationStreamRead, Value: []byte{0x80, 1}}).Append(nil),
+		"a read, unlimited":       (&Request{Operation: OperationStreamRead}).Append(nil),
+		"a write of nothing":      (&Request{Operation: OperationStreamWrite}).Append(nil),
+		"a write too long":        (&Request{Operation: OperationStreamWrite, Value: make([]byte, StreamChunkMax+1)}).Append(nil),
+		"a close with a key":      (&Request{Operation: OperationStreamClose, Key: "k"}).Append(nil),
+		"snapshot of a key":       (&Request{Operation: OperationSnapshot, Key: "k"}).Append(nil),
+		"output too long":         (&Result{Output: make([]byte, OutputMax+1)}).Append(nil),
+		"a book as an error":      (&Result{Errno: 5, Output: make([]byte, TextMax+1)}).Append(nil),
+		"metric not finite":       (&Metric{Name: "a", Value: math.Inf(1)}).Append(nil),
+		"metric of no name":       (&Metric{Value: 1}).Append(nil),
+		"metric of ill name":      (&Metric{Name: "a b", Value: 1}).Append(nil),
+		"deadline too long":       (&Invocation{Milliseconds: DeadlineMaxMilliseconds + 1}).Append(nil),
+		"too many arguments":      (&Invocation{Arguments: make([][]byte, ArgumentsMax+1)}).Append(nil),
+		"arguments too long":      (&Invocation{Arguments: [][]byte{make([]byte, ArgumentSum+1)}}).Append(nil),
 	} {
 		if body, err := Parse(raw); err != ErrFrame {
 			t.Errorf("%s: %v, %v", name, body, err)
@@ -89,7 +89,7 @@ func TestFramesOutsideTheBoundsAreRefused(t *testing.T) {
 	}
 }
 
-func TestCallsAndOutcomesSurviveTheWay(t *testing.T) {
+func TestCallAndOutcomeRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		call := &Invocation{
 			Milliseconds: rapid.Uint32Range(0, DeadlineMaxMilliseconds).Draw(t, "deadline"),
@@ -167,14 +167,13 @@ func TestConnCarriesFramesOfEverySize(t *testing.T) {
 	}
 }
 
-// TestAPeerThatDoesNotReadIsLeft: neither side may hold up the other for long.
 // Covers: F142.
-func TestAPeerThatDoesNotReadIsLeft(t *testing.T) {
+func TestSendTimesOutOnStalledPeer(t *testing.T) {
 	a, _ := ends(t)
 	began := time.Now()
 	for range 1000 {
 		if err := a.Send(&Result{Output: make([]byte, OutputMax)}); err != nil {
-			if took := time.Since(began); took > 3*writePatience {
+			if took := time.Since(began); took > 3*writeTimeout {
 				t.Fatal(took)
 			}
 			return
@@ -184,7 +183,7 @@ func TestAPeerThatDoesNotReadIsLeft(t *testing.T) {
 }
 
 // Covers: F142.
-func TestAForeignFrameEndsTheConnection(t *testing.T) {
+func TestMalformedFrameClosesConnection(t *testing.T) {
 	a, b := ends(t)
 	for _, raw := range [][]byte{{1, 2, 3}, make([]byte, FrameMax+100)} {
 		if _, err := a.socket.Write(raw); err != nil {

@@ -19,7 +19,7 @@ func FuzzParseNotice(f *testing.F) {
 		if validName(text) {
 			t.Fatalf("%q is a name and a notice", text)
 		}
-		if !validName([]byte(n.Program)) || !presentable(n.Reason) || min(n.Ends, n.WindowSeconds, n.AgoSeconds) < 0 {
+		if !validName([]byte(n.Program)) || !presentable(n.Reason) || min(n.Exits, n.WindowSeconds, n.AgoSeconds) < 0 {
 			t.Fatalf("%q became %+v", text, n)
 		}
 		again, err := json.Marshal(n)
@@ -35,19 +35,19 @@ func FuzzParseNotice(f *testing.F) {
 func FuzzReadWords(f *testing.F) {
 	f.Add([]byte("panic: no\n\ngoroutine 1"))
 	f.Add([]byte("\x00\x00\n \n\x1b[31mred\x00"))
-	f.Add(bytes.Repeat([]byte{0xff}, wordsSize+5))
+	f.Add(bytes.Repeat([]byte{0xff}, crashOutputSize+5))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		line := ReadWords(bytes.NewReader(text))
+		line := ReadCrashOutput(bytes.NewReader(text))
 		if !presentable(line) {
 			t.Fatalf("%q", line)
 		}
-		if line == "" && bytes.ContainsFunc(text[:min(len(text), wordsSize)], func(r rune) bool { return r > ' ' && r <= '~' }) {
+		if line == "" && bytes.ContainsFunc(text[:min(len(text), crashOutputSize)], func(r rune) bool { return r > ' ' && r <= '~' }) {
 			t.Fatalf("nothing of %q", text)
 		}
 	})
 }
 
-// presentable is what a terminal may be given: one line, bounded.
+// presentable reports whether line is a single printable line of bounded length.
 func presentable(line string) bool {
 	return len(line) <= ReasonMax && strings.IndexFunc(line, func(r rune) bool { return r < ' ' || r > '~' }) < 0
 }

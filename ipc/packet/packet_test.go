@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ends gives both ends of a pair, and the raw descriptor of the second for what no Conn would send.
+// ends returns a connected pair, and the second end's raw descriptor for sending malformed packets.
 func ends(t testing.TB) (*Conn, *Conn, int) {
 	t.Helper()
 	a, file, err := Pair()
@@ -80,7 +80,7 @@ func TestEndOfFile(t *testing.T) {
 	}
 }
 
-// TestHostilePackets sends what no Conn would, and counts descriptors before and after.
+// Malformed packets must not leak descriptors.
 // Covers: F133.
 func TestHostilePackets(t *testing.T) {
 	a, b, raw := ends(t)

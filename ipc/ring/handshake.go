@@ -17,11 +17,11 @@ import (
 const Version = 1
 
 const (
-	// handshakeTimeout bounds how long the helper may find no room for its half.
+	// handshakeTimeout limits how long the helper may block sending its hello.
 	handshakeTimeout = 5 * time.Second
-	// helloPatience bounds how long meshd waits for it. The helper may be starting on a machine that is very
-	// busy, and nobody connects the two a second time while both run; if it ends, so does the wait.
-	helloPatience = 10 * time.Minute
+	// helloTimeout limits how long meshd waits for the hello. It is generous because a helper may start slowly and the
+	// launcher does not reconnect running processes. If the helper exits, the wait ends at once.
+	helloTimeout = 10 * time.Minute
 )
 
 const (
@@ -37,7 +37,7 @@ const (
 
 // Errors of the handshake.
 var (
-	ErrHello       = errors.New("ring: hello record is not of this version")
+	ErrHello       = errors.New("ring: unsupported hello version")
 	ErrDescriptors = errors.New("ring: hello must come with exactly three descriptors")
 	ErrSeals       = errors.New("ring: shared memory is not sealed against resizing, or has the wrong size")
 	ErrEventfd     = errors.New("ring: a passed descriptor is not an eventfd")
@@ -59,7 +59,7 @@ func Create(conn *net.UnixConn) (*Link, error) {
 	n, control, err := conn.WriteMsgUnix(hello, rights, nil)
 	_ = conn.SetWriteDeadline(time.Time{})
 	if err == nil && (n != len(hello) || control != len(rights)) {
-		err = errors.New("ring: hello was sent in part")
+		err = errors.New("ring: short write of hello")
 	}
 	if err != nil {
 		unixsock.Close(descriptors[:])
@@ -76,7 +76,7 @@ func Create(conn *net.UnixConn) (*Link, error) {
 // Accept takes the rings the helper passes; meshd calls it. On success the link owns the
 // connection; on an error the caller still does.
 func Accept(conn *net.UnixConn) (*Link, error) {
-	_ = conn.SetReadDeadline(time.Now().Add(helloPatience))
+	_ = conn.SetReadDeadline(time.Now().Add(helloTimeout))
 	defer conn.SetReadDeadline(time.Time{})
 	var hello [helloSize]byte
 	control := make([]byte, unix.CmsgSpace(4*helloFDs))
@@ -183,7 +183,7 @@ func newLink(conn *net.UnixConn, descriptors [helloFDs]int, side int) (*Link, er
 	region := func(i int) []byte { return memory[i*regionSize : (i+1)*regionSize : (i+1)*regionSize] }
 	link.outgoing.memory = region(side)
 	link.incoming.memory = region(1 - side)
-	if side == 0 { // nobody has looked yet, so both sides count as asleep
+	if side == 0 { // both sides start out waiting
 		*link.outgoing.word(waitingOffset) = 1
 		*link.incoming.word(waitingOffset) = 1
 	}

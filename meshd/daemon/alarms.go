@@ -20,7 +20,7 @@ func (d *Daemon) socketFault(text, hint string, repaired bool) {
 }
 
 func (d *Daemon) showFault(name, text, hint string, repaired bool) {
-	d.log.printf("%s: %s", text, hint)
+	d.log.Warn(text, "hint", hint)
 	d.inbox.post(func() {
 		if d.alarmTimers == nil {
 			d.alarmTimers = make(map[string]*time.Timer)

@@ -11,7 +11,7 @@ import (
 	"colloid.net/workload/syntax"
 )
 
-// Permit is what Check allows: the listed binary and the account that runs it.
+// Permit describes a workload that Check allowed.
 type Permit struct {
 	Process *Process
 	User    User
@@ -21,11 +21,11 @@ type Permit struct {
 	Module string
 	// Image is the reference of an allowed container, "" for a process.
 	Image string
-	// Containers is what the policy says of containers, where Image is set.
+	// Containers is the container policy, if Image is set.
 	Containers Containers
 }
 
-// String says what is allowed, for the audit log.
+// String describes the permit for the audit log.
 func (p Permit) String() string {
 	if p.Module != "" {
 		return "module " + p.Module
@@ -36,8 +36,8 @@ func (p Permit) String() string {
 	return fmt.Sprintf("%s as %s", p.Process.Path, p.User.Name)
 }
 
-// Check compares a decoded specification with the policy. It reads no file: the digest of the binary
-// is compared at each start (Process.Accepts). The error is one sentence for the operator.
+// Check returns a Permit if the policy allows spec, or else a one-line error for the operator. It reads no files;
+// Process.Accepts checks the binary's digest at each start.
 func (p *Policy) Check(spec *workload.Spec) (Permit, error) {
 	switch spec.Runtime {
 	case workload.RuntimeProcess:
@@ -50,10 +50,10 @@ func (p *Policy) Check(spec *workload.Spec) (Permit, error) {
 	return Permit{}, fmt.Errorf("runtime class %d is unknown to this runnerd", spec.Runtime)
 }
 
-// Variables checks the variables that come beside the specification (F83). Errors never show a value.
+// Variables checks the variables from the sealed environment. Errors never include values.
 func (p Permit) Variables(variables []string) error {
 	if len(variables) > 0 && p.Process != nil && !p.Process.Variables {
-		return fmt.Errorf("the host's policy allows %s no environment variables (env any)", p.Process.Path)
+		return fmt.Errorf("the host's policy does not allow environment variables for %s (env any)", p.Process.Path)
 	}
 	if p.Module != "" {
 		return checkModuleVariables(variables)
@@ -74,13 +74,13 @@ func (p *Policy) checkProcess(spec *workload.Spec) (Permit, error) {
 	permit.User = account
 	switch {
 	case len(spec.Arguments) > 0 && !process.Arguments:
-		return Permit{}, fmt.Errorf("the host's policy allows %s no arguments (args any)", process.Path)
+		return Permit{}, fmt.Errorf("the host's policy does not allow arguments for %s (args any)", process.Path)
 	case len(spec.Environment) > 0 && !process.Variables:
-		return Permit{}, fmt.Errorf("the host's policy allows %s no environment variables (env any)", process.Path)
+		return Permit{}, fmt.Errorf("the host's policy does not allow environment variables for %s (env any)", process.Path)
 	case len(spec.Volumes) > 0:
 		return Permit{}, errors.New("volumes are not supported for host processes: they see the host's files")
 	case len(spec.Command) > 0:
-		return Permit{}, errors.New("a host process has no command: its path is the process, its words are args")
+		return Permit{}, errors.New("a host process has no command: use process for its path and args for its arguments")
 	}
 	if err := p.checkHealth(&permit, spec); err != nil {
 		return Permit{}, err
@@ -118,7 +118,7 @@ func (p *Policy) checkHealth(permit *Permit, spec *workload.Spec) error {
 		return nil
 	}
 	if len(spec.Health.Command) == 0 {
-		return errors.New("the exec health check names no program")
+		return errors.New("the exec health check has no command")
 	}
 	path := spec.Health.Command[0]
 	process := p.process(path)
@@ -126,7 +126,7 @@ func (p *Policy) checkHealth(permit *Permit, spec *workload.Spec) error {
 		return fmt.Errorf("the host's policy does not list %s, which the health check runs", syntax.Quote(path))
 	}
 	if len(spec.Health.Command) > 1 && !process.Arguments {
-		return fmt.Errorf("the host's policy allows %s no arguments (args any), the health check passes some", path)
+		return fmt.Errorf("the host's policy does not allow arguments for %s (args any), but the health check passes some", path)
 	}
 	if !slices.ContainsFunc(process.Users, func(u User) bool { return u.UID == permit.User.UID }) {
 		return fmt.Errorf("the host's policy does not let %s, which the health check runs, run as user %s",
@@ -156,7 +156,7 @@ func (p *Policy) checkPorts(process *Process, spec *workload.Spec) error {
 // reserved are the variables that runnerd sets itself.
 var reserved = []string{"COLLOID_", "PORT_"}
 
-// loaders change what code a program loads before its first instruction. No policy allows them.
+// loaders are prefixes of variables that can inject code into a process. No policy allows them.
 var loaders = []string{"LD_", "GLIBC_TUNABLES", "GCONV_PATH", "NLSPATH", "LOCPATH", "MALLOC_"}
 
 func checkVariables(environment []string) error {
@@ -167,7 +167,7 @@ func checkVariables(environment []string) error {
 		}
 		for _, prefix := range loaders {
 			if strings.HasPrefix(name, prefix) {
-				return fmt.Errorf("environment variable %s is never passed on: it changes what a program loads", name)
+				return fmt.Errorf("environment variable %s is never allowed: it can inject code into the process", name)
 			}
 		}
 		for _, prefix := range reserved {
@@ -188,8 +188,8 @@ func checkWords(words []string) error {
 	return nil
 }
 
-// Accepts reports whether a file with this digest is one of those listed; wanted is the digest the
-// specification asks for, zero for none.
+// Accepts returns an error unless the policy lists digest and it equals wanted, the spec's digest. A zero wanted
+// matches any.
 func (process *Process) Accepts(digest, wanted [32]byte) error {
 	if !process.AnyDigest && !slices.Contains(process.Digests, digest) {
 		return fmt.Errorf("%s has sha256 %x, which the host's policy does not list", process.Path, digest)

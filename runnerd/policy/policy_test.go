@@ -64,7 +64,7 @@ process "/opt/with space" { sha256 any }
 	}
 }
 
-func TestParseRefusesWhatItDoesNotUnderstand(t *testing.T) {
+func TestParseRejectsInvalidInput(t *testing.T) {
 	for text, want := range map[string]string{
 		"instance 7":                     "policy:1:1: unknown statement instance, expected process,",
 		"instances":                      "instances has 0 arguments",
@@ -84,7 +84,7 @@ func TestParseRefusesWhatItDoesNotUnderstand(t *testing.T) {
 		"process /a/../b { sha256 any }": "not a clean absolute path",
 		"process /a {}":                  "has no sha256",
 		"process /a { sha256 12 }":       "64 hexadecimal digits",
-		"process /a { sha256 any " + digestA + " }":            "expected one of both",
+		"process /a { sha256 any " + digestA + " }":            "expected only one",
 		"process /a { sha256 any }\nprocess /a { sha256 any }": "given twice",
 		"process /a { sha256 any; args some }":                 "expected any or none",
 		"process /a { sha256 any; env any; env any }":          "given twice",
@@ -131,8 +131,7 @@ func TestDefaultIsDeny(t *testing.T) {
 	}
 }
 
-// TestContainersWithinTheirBounds is the shipped default of decision D2 and what a host may change of it.
-func TestContainersWithinTheirBounds(t *testing.T) {
+func TestContainerPolicy(t *testing.T) {
 	spec := &workload.Spec{Runtime: workload.RuntimeOCI, Image: "registry.example/web", Replicas: 1}
 	permit, err := Empty().Check(spec)
 	if err != nil || permit.String() != "container registry.example/web" || len(permit.Containers.Capabilities) > 0 {
@@ -192,7 +191,7 @@ func TestRootOnlyWhereListed(t *testing.T) {
 }
 
 // Covers: F145.
-func TestVariablesThatChangeLoadedCodeNeverPass(t *testing.T) {
+func TestLoaderVariablesAreRejected(t *testing.T) {
 	for _, name := range []string{"LD_PRELOAD", "LD_LIBRARY_PATH", "LD_AUDIT", "LD_", "GLIBC_TUNABLES", "GCONV_PATH",
 		"MALLOC_CHECK_", "PORT", "PORT_0", "COLLOID_CELL", "", "1A", "A-B"} {
 		if err := checkVariables([]string{name + "=x"}); err == nil {

@@ -9,20 +9,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Tree describes the processes of one instance where no cgroup can: the members of its session and
-// the descendants of its roots. A process that leaves the session and loses its parent is still
-// found as a descendant of the shim, which adopts orphans.
+// Tree identifies an instance's processes when cgroups are unavailable: the members of its session and the descendants
+// of its roots. The shim is a subreaper, so a process that daemonizes is still found.
 type Tree struct {
 	Session int     // session id, 0 = none
-	Root    Process // descendants of it belong, itself too
-	Adopter Process // descendants of it belong, itself not
+	Root    Process // included, with its descendants
+	Adopter Process // only its descendants are included
 	Keep    int     // never touched
 }
 
 const (
 	// processesMax bounds one scan; pid_max is at most 4194304, real hosts are far below.
 	processesMax = 1 << 17
-	// killRounds bounds how often the tree is looked at again; a fork bomb without a cgroup may win.
+	// killRounds limits the rescans in Kill. Without a cgroup, a fork bomb may survive them.
 	killRounds = 200
 )
 
@@ -54,12 +53,12 @@ func (t Tree) Members() []Process {
 	return members
 }
 
-// descends reports whether s is ancestor or comes from it.
+// descends reports whether s is ancestor or one of its descendants.
 func descends(s, ancestor *stat, byPID map[int]*stat) bool {
 	if ancestor == nil {
 		return false
 	}
-	for range 1 << 12 { // parents cannot form a ring, but the scan is no snapshot
+	for range 1 << 12 { // the scan is not atomic, so it may contain a cycle
 		if s == nil {
 			return false
 		}
@@ -71,8 +70,8 @@ func descends(s, ancestor *stat, byPID map[int]*stat) bool {
 	return false
 }
 
-// Kill sends SIGKILL to the tree until nothing of it is left, and reports whether that was reached. What was signalled
-// counts until it has ended, also when the death of its parent has taken it out of the tree meanwhile.
+// Kill sends SIGKILL until the tree is empty and reports whether it succeeded. It waits for every signalled process,
+// even one that was reparented out of the tree.
 func (t Tree) Kill() bool {
 	members := map[Process]bool{}
 	for round := range killRounds {

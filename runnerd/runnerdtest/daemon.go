@@ -139,7 +139,7 @@ func (d *Daemon) LeaveLauncher() error {
 	select {
 	case err := <-done:
 		return err
-	case <-time.After(Patience):
+	case <-time.After(Timeout):
 		_ = d.command.Process.Kill()
 		return <-done
 	}

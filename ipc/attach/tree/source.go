@@ -16,26 +16,26 @@ import (
 )
 
 const (
-	// peek is how much of a file is read before its size is believed: those of /proc and /sys say nothing of
-	// what is in them, and are read to their end, up to pseudoMax.
+	// peek is how many bytes are read before a file's reported size is trusted. Files in /proc and /sys misreport their
+	// size and are read to EOF, up to pseudoMax.
 	peek      = 64 << 10
 	pseudoMax = 16 << 20
 )
 
-// LeftOut counts what a copy does not take along.
+// LeftOut counts the entries that a copy skipped.
 type LeftOut struct {
 	Special int // sockets, pipes and devices
-	Links   int // links that lead out of what is copied
+	Links   int // symlinks that point outside the tree
 }
 
-// String is for people; it is empty if nothing was left out.
+// String describes the skipped entries, or returns "" if there are none.
 func (l LeftOut) String() string {
 	var parts []string
 	if l.Special > 0 {
 		parts = append(parts, fmt.Sprintf("%d sockets, pipes or devices", l.Special))
 	}
 	if l.Links > 0 {
-		parts = append(parts, fmt.Sprintf("%d links that lead out of what is copied", l.Links))
+		parts = append(parts, fmt.Sprintf("%d links pointing outside the copied directory", l.Links))
 	}
 	if len(parts) == 0 {
 		return ""
@@ -43,9 +43,9 @@ func (l LeftOut) String() string {
 	return "left out: " + strings.Join(parts, ", ")
 }
 
-// Send writes what lies at name below root as an archive; base is the name it has in there. A link at name
-// itself is followed, within root. Sockets, pipes, devices, and links that lead out, are left out of a
-// directory and counted; to send nothing else is an error.
+// Send writes the file or directory at name under root as a tar archive whose top entry is base. If name is a symlink,
+// it is followed within root. Inside a directory, special files and escaping symlinks are skipped and counted. It is an
+// error if name itself is one.
 func Send(to io.Writer, root *os.Root, name, base string) (LeftOut, error) {
 	s := &sender{root: root, archive: tar.NewWriter(to), top: base}
 	if err := s.entry(name, base, 0); err != nil {
@@ -89,13 +89,13 @@ func (s *sender) entry(name, as string, depth int) error {
 	return nil
 }
 
-// unreadable is the reason in an error about a name; for the link that was named itself, where it leads.
+// unreadable explains why name cannot be read. For a top-level symlink it includes the target.
 func (s *sender) unreadable(name string, depth int, err error) error {
 	if depth == 0 {
 		if target, linkErr := s.root.Readlink(name); linkErr == nil && errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("%s is a link to %s, which does not exist", name, target)
 		} else if linkErr == nil {
-			return fmt.Errorf("%s is a link to %s, which leads out of where files may be copied from", name, target)
+			return fmt.Errorf("%s is a link to %s, which leads outside the allowed directory", name, target)
 		}
 	}
 	return fmt.Errorf("%s: %w", name, bare(err))
@@ -114,8 +114,8 @@ func (s *sender) link(header *tar.Header, name, as string) error {
 	return s.archive.WriteHeader(header)
 }
 
-// leadsOut reports whether a link, by the name it has in an archive, leads out of what the archive holds, or
-// may: behind another link, .. is not what it looks like.
+// leadsOut reports whether a symlink may point outside the archive. It is conservative, because ".." after another
+// symlink cannot be resolved lexically.
 func leadsOut(as, target, top string) bool {
 	down := false
 	for part := range strings.SplitSeq(target, "/") {
@@ -147,15 +147,14 @@ func (s *sender) directory(header *tar.Header, name, as string, depth int) error
 	}
 	for _, inside := range list {
 		err := s.entry(path.Join(name, inside.Name()), path.Join(as, inside.Name()), depth+1)
-		if err != nil && !errors.Is(err, fs.ErrNotExist) { // it went away meanwhile
+		if err != nil && !errors.Is(err, fs.ErrNotExist) { // ignore files deleted during the copy
 			return err
 		}
 	}
 	return nil
 }
 
-// file writes as many bytes as the file had when it was opened, or, of one that says nothing of its size,
-// all.
+// file writes a file up to its size at open, or to EOF if it misreports its size.
 func (s *sender) file(header *tar.Header, name string, depth int) error {
 	flags := os.O_RDONLY | unix.O_NONBLOCK
 	if depth > 0 {
@@ -171,7 +170,7 @@ func (s *sender) file(header *tar.Header, name string, depth int) error {
 		return fmt.Errorf("%s: %w", name, bare(err))
 	}
 	if !info.Mode().IsRegular() {
-		return fmt.Errorf("%s is no file any more", name)
+		return fmt.Errorf("%s is no longer a regular file", name)
 	}
 	var begin bytes.Buffer
 	n, err := io.Copy(&begin, io.LimitReader(file, peek))
@@ -185,7 +184,7 @@ func (s *sender) file(header *tar.Header, name string, depth int) error {
 	header.Typeflag, header.Size = tar.TypeReg, n
 	switch {
 	case n > pseudoMax:
-		return fmt.Errorf("%s says that it has %d bytes and has more than %d: not copied", name, info.Size(), pseudoMax)
+		return fmt.Errorf("cannot copy %s: it reports %d bytes but contains more than %d", name, info.Size(), pseudoMax)
 	case n == peek:
 		header.Size = max(n, info.Size())
 	}

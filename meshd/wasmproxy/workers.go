@@ -1,9 +1,8 @@
-package daemon
+package wasmproxy
 
 import (
 	"bytes"
 	"os"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -19,15 +18,13 @@ import (
 const (
 	// attachRetry is the delay before reconnecting to a worker.
 	attachRetry = time.Second
-	// attachTimeout is how long to wait for a requested connection before retrying.
-	attachTimeout = 5 * time.Second
 )
 
-// workers tracks the connections to local Wasm workers (see ipc/invoke). runnerd creates each connection on request and
+// Proxy tracks the connections to local Wasm workers (see ipc/invoke). runnerd creates each connection on request and
 // is not needed afterwards. Invocations run on the client's goroutine; only requests that need the cell use the reactor
 // goroutine.
-type workers struct {
-	daemon *Daemon
+type Proxy struct {
+	config Config
 	hosts  func(key string) []wire.CellID // cell.Hosts
 
 	// Counts of active invocations from peers, invocations forwarded to peers, and module streams. Reactor goroutine
@@ -57,7 +54,7 @@ type worker struct {
 	ticks        uint64
 	name         string // workload name without the kind prefix
 	capabilities uint32
-	channel      uint64 // ID of the requested connection, or 0
+	requesting   bool // a request for a connection is pending
 	conn         *invoke.Conn
 	connected    bool // Hello has been received
 	// retiring is set while the worker stops. It finishes pending invocations but gets no new ones.
@@ -71,8 +68,8 @@ type worker struct {
 	streams map[uint16]*moduleStream // reactor goroutine only; not guarded by the lock
 }
 
-// observe handles an instance report from runnerd. It runs on the reactor goroutine.
-func (w *workers) observe(actual *reconcile.Actual) {
+// Observe handles an instance report from runnerd. It runs on the reactor goroutine.
+func (w *Proxy) Observe(actual *reconcile.Actual) {
 	delete(w.unlisted, actual.ID)
 	running := actual.PID != 0 && (actual.State == reconcile.Starting || actual.State == reconcile.Ready ||
 		actual.State == reconcile.Unready)
@@ -108,7 +105,7 @@ func (w *workers) observe(actual *reconcile.Actual) {
 }
 
 // drop removes a worker, closes its connection and fails its pending invocations.
-func (w *workers) drop(old *worker) {
+func (w *Proxy) drop(old *worker) {
 	w.mutex.Lock()
 	if w.byInstance[old.id] == old {
 		delete(w.byInstance, old.id)
@@ -125,7 +122,7 @@ func (w *workers) drop(old *worker) {
 
 // retire takes a worker that is being stopped out of the choice. What it has been sent it still
 // does (its stop_grace is for that), so the connection stays until it ends. false: there is nothing to wait for.
-func (w *workers) retire(old *worker) bool {
+func (w *Proxy) retire(old *worker) bool {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	if !old.connected {
@@ -135,7 +132,7 @@ func (w *workers) retire(old *worker) bool {
 	return true
 }
 
-func (w *workers) hasName(name string) bool {
+func (w *Proxy) hasName(name string) bool {
 	for _, other := range w.byInstance {
 		if other.name == name {
 			return true
@@ -145,12 +142,12 @@ func (w *workers) hasName(name string) bool {
 }
 
 // disconnect detaches a worker's connection and returns it for closing. The caller holds the lock.
-func (w *workers) disconnect(old *worker) *invoke.Conn {
+func (w *Proxy) disconnect(old *worker) *invoke.Conn {
 	conn := old.conn
 	if conn != nil {
-		w.daemon.inbox.post(func() { w.endStreams(old, conn) })
+		w.config.Post(func() { w.endStreams(old, conn) })
 	}
-	old.conn, old.connected, old.channel = nil, false, 0
+	old.conn, old.connected = nil, false
 	for id, waiting := range old.pending {
 		delete(old.pending, id)
 		close(waiting.result)
@@ -158,52 +155,34 @@ func (w *workers) disconnect(old *worker) *invoke.Conn {
 	return conn
 }
 
-// ask asks runnerd for a connection to a worker. It runs on the reactor's goroutine.
-func (w *workers) ask(to *worker) {
+// ask requests a connection to a worker from runnerd, unless it has one. It runs on the event loop.
+func (w *Proxy) ask(to *worker) {
 	w.mutex.Lock()
-	if w.byInstance[to.id] != to || to.conn != nil {
-		w.mutex.Unlock()
+	needed := w.byInstance[to.id] == to && to.conn == nil && !to.requesting
+	w.mutex.Unlock()
+	if !needed {
 		return
 	}
-	h := &w.daemon.helper
-	h.channel++
-	channel := h.channel
-	to.channel = channel
-	w.mutex.Unlock()
-	if h.link == nil {
-		return // retried after the next listing; see listed
-	}
-	h.descriptors.Claim(channel, func(file *os.File) { w.connect(to, channel, file) })
-	sent := h.command(&runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: &runnerpb.Attach{
-		Channel: channel, What: &runnerpb.Attach_Invoke{Invoke: &runnerpb.Invoke{}},
-		Id: &runnerpb.InstanceID{KeyHash: to.id.KeyHash, Slot: uint32(to.id.Slot), Digest: to.id.Digest},
-	}}})
-	patience := attachTimeout
-	if !sent {
-		patience = attachRetry
-	}
-	w.later(to, channel, patience)
-}
-
-// later retries after a delay unless the worker has connected.
-func (w *workers) later(to *worker, channel uint64, after time.Duration) {
-	time.AfterFunc(after, func() {
-		w.daemon.inbox.post(func() {
-			w.mutex.Lock()
-			again := to.conn == nil && to.channel == channel
-			w.mutex.Unlock()
-			if again {
-				if descriptors := w.daemon.helper.descriptors; descriptors != nil { // a runnerd has connected once
-					descriptors.Abandon(channel)
-				}
-				w.ask(to)
-			}
-		})
+	to.requesting = true
+	w.config.Runner.Attach(&runnerpb.Attach{
+		What: &runnerpb.Attach_Invoke{Invoke: &runnerpb.Invoke{}},
+		Id:   &runnerpb.InstanceID{KeyHash: to.id.KeyHash, Slot: uint32(to.id.Slot), Digest: to.id.Digest},
+	}, func(file *os.File, err error) {
+		to.requesting = false
+		if err != nil {
+			w.later(to)
+			return
+		}
+		w.connect(to, file)
 	})
 }
 
-// listing begins a full instance listing from runnerd.
-func (w *workers) listing() {
+func (w *Proxy) later(to *worker) {
+	time.AfterFunc(attachRetry, func() { w.config.Post(func() { w.ask(to) }) })
+}
+
+// BeginListing begins a full instance listing from runnerd.
+func (w *Proxy) BeginListing() {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	w.unlisted = make(map[reconcile.InstanceID]struct{}, len(w.byInstance))
@@ -212,8 +191,8 @@ func (w *workers) listing() {
 	}
 }
 
-// listed drops the workers missing from the listing and requests any missing connections.
-func (w *workers) listed() {
+// EndListing drops the workers missing from the listing and requests any missing connections.
+func (w *Proxy) EndListing() {
 	w.mutex.Lock()
 	var gone []*worker
 	for id := range w.unlisted {
@@ -239,31 +218,16 @@ func (w *workers) listed() {
 	}
 }
 
-// attached handles runnerd's response. Only errors need action; the connection arrives separately.
-func (w *workers) attached(answer *runnerpb.Attached) {
-	if answer.Error == "" {
-		return
-	}
-	w.daemon.helper.descriptors.Abandon(answer.Channel)
-	w.mutex.Lock()
-	defer w.mutex.Unlock()
-	for _, to := range w.byInstance {
-		if to.channel == answer.Channel {
-			w.later(to, answer.Channel, attachRetry)
-			return
-		}
-	}
-}
-
-// connect adopts a worker connection. It runs on the goroutine that receives descriptors.
-func (w *workers) connect(to *worker, channel uint64, file *os.File) {
+// connect starts serving the connection that runnerd passed.
+func (w *Proxy) connect(to *worker, file *os.File) {
 	conn, err := invoke.Open(file)
 	if err != nil {
-		w.daemon.log.printf("worker of %s: %v", to.name, err)
+		w.config.Log.Warn("cannot connect to Wasm worker", "workload", to.name, "error", err)
+		w.later(to)
 		return
 	}
 	w.mutex.Lock()
-	wanted := w.byInstance[to.id] == to && to.channel == channel && to.conn == nil
+	wanted := w.byInstance[to.id] == to && to.conn == nil
 	if wanted {
 		to.conn = conn
 	}
@@ -272,11 +236,11 @@ func (w *workers) connect(to *worker, channel uint64, file *os.File) {
 		conn.Close()
 		return
 	}
-	go w.serve(to, conn, channel)
+	go w.serve(to, conn)
 }
 
 // serve reads frames until the connection closes. Workers are untrusted.
-func (w *workers) serve(to *worker, conn *invoke.Conn, channel uint64) {
+func (w *Proxy) serve(to *worker, conn *invoke.Conn) {
 	buffer := make([]byte, invoke.FrameMax+1)
 	for {
 		body, err := conn.Receive(buffer)
@@ -288,7 +252,6 @@ func (w *workers) serve(to *worker, conn *invoke.Conn, channel uint64) {
 	w.mutex.Lock()
 	if to.conn == conn {
 		w.disconnect(to)
-		to.channel = channel
 	}
 	retiring := to.retiring
 	w.mutex.Unlock()
@@ -296,11 +259,11 @@ func (w *workers) serve(to *worker, conn *invoke.Conn, channel uint64) {
 		w.drop(to)
 		return
 	}
-	w.later(to, channel, attachRetry)
+	w.later(to)
 }
 
 // take handles a frame and returns false to close the connection.
-func (w *workers) take(to *worker, conn *invoke.Conn, body any) bool {
+func (w *Proxy) take(to *worker, conn *invoke.Conn, body any) bool {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	if to.conn != conn {
@@ -337,22 +300,8 @@ func (w *workers) take(to *worker, conn *invoke.Conn, body any) bool {
 	return false
 }
 
-// names lists the workloads with a connected worker, for tests.
-func (w *workers) names() []string {
-	w.mutex.Lock()
-	defer w.mutex.Unlock()
-	var list []string
-	for _, candidate := range w.byInstance {
-		if candidate.connected && !candidate.retiring {
-			list = append(list, candidate.name)
-		}
-	}
-	slices.Sort(list)
-	return list
-}
-
-// close closes all connections.
-func (w *workers) close() {
+// Close closes all connections.
+func (w *Proxy) Close() {
 	w.mutex.Lock()
 	list := make([]*worker, 0, len(w.byInstance))
 	for _, one := range w.byInstance {

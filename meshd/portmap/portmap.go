@@ -1,4 +1,5 @@
-package daemon
+// Package portmap asks the NAT gateway of a private network to forward the mesh port, by PCP, NAT-PMP or UPnP.
+package portmap
 
 import (
 	"bufio"
@@ -8,13 +9,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net/netip"
 	"os"
 	"slices"
 	"strings"
 	"time"
 
-	"colloid.net/meshd/pcp"
+	"colloid.net/meshd/portmap/pcp"
 	natpmp "github.com/jackpal/go-nat-pmp"
 )
 
@@ -34,11 +36,13 @@ type mapping struct {
 	remove   func()
 }
 
-// mapPort maintains a port mapping on the NAT gateway, trying PCP, NAT-PMP and UPnP in that order. It has its own
-// goroutine because gateways can be slow.
-func (d *Daemon) mapPort(ctx context.Context) {
+// Keep maintains a mapping for the bound port until ctx is cancelled, and then removes it. It calls changed with the
+// external address, or with nil when the mapping is lost. addresses lists the host's addresses.
+func Keep(ctx context.Context, log *slog.Logger, bound netip.AddrPort, addresses func() ([]netip.Addr, error),
+	changed func([]netip.AddrPort)) {
 	var held *mapping
-	asker := newAsker(d.reactor.LocalAddress())
+	asker := newAsker(bound)
+	asker.addresses = addresses
 	defer func() {
 		if held != nil {
 			held.remove()
@@ -48,8 +52,6 @@ func (d *Daemon) mapPort(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-d.stopped:
-			return
 		case <-time.After(pause):
 		}
 		found, err := asker.openPort(ctx, held)
@@ -57,8 +59,12 @@ func (d *Daemon) mapPort(ctx context.Context) {
 			pause = mapRetry
 			continue
 		}
-		if err != nil || held == nil || held.address != found.address {
-			d.setMapped(found, err)
+		if err != nil {
+			log.Warn("port mapping lost", "error", err)
+			changed(nil)
+		} else if held == nil || held.address != found.address {
+			log.Info("port mapped", "address", found.address, "protocol", found.protocol)
+			changed([]netip.AddrPort{found.address})
 		}
 		held, pause = found, mapRetry
 		if found != nil {
@@ -67,27 +73,13 @@ func (d *Daemon) mapPort(ctx context.Context) {
 	}
 }
 
-func (d *Daemon) setMapped(found *mapping, err error) {
-	var addresses []netip.AddrPort
-	if found != nil {
-		addresses = []netip.AddrPort{found.address}
-		d.log.printf("the NAT gateway mapped %v to this cell (%s)", found.address, found.protocol)
-	} else {
-		d.log.printf("cannot renew the port mapping: %v", err)
-	}
-	d.inbox.post(func() {
-		if d.started {
-			d.cell.SetMapped(d.reactor.Now(), addresses)
-		}
-	})
-}
-
 var errNoRouter = errors.New("no default gateway on a private network")
 
 // asker requests port mappings from the default gateway.
 type asker struct {
-	bound netip.AddrPort
-	nonce pcp.Nonce // identifies this host when renewing
+	addresses func() ([]netip.Addr, error) // needed if bound is a wildcard
+	bound     netip.AddrPort
+	nonce     pcp.Nonce // identifies this host when renewing
 }
 
 func newAsker(bound netip.AddrPort) *asker {
@@ -107,7 +99,7 @@ func (a *asker) openPort(ctx context.Context, held *mapping) (*mapping, error) {
 	if err != nil {
 		return nil, err
 	}
-	local, err := localAddress(gateway, a.bound.Addr())
+	local, err := a.localAddress(gateway, a.bound.Addr())
 	if err != nil {
 		return nil, err
 	}
@@ -157,14 +149,14 @@ func defaultGateway(table io.Reader) (netip.Addr, error) {
 }
 
 // localAddress returns this host's address on the gateway's network.
-func localAddress(gateway, bound netip.Addr) (netip.Addr, error) {
+func (a *asker) localAddress(gateway, bound netip.Addr) (netip.Addr, error) {
 	if !bound.IsUnspecified() {
 		if !bound.IsPrivate() {
 			return netip.Addr{}, errNoRouter
 		}
 		return bound, nil
 	}
-	addresses, err := hostAddresses()
+	addresses, err := a.addresses()
 	if err != nil {
 		return netip.Addr{}, err
 	}
