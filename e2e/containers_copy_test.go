@@ -51,7 +51,7 @@ func (c *containers) specialTargets(small, sum string) {
 	os.Symlink("file", link)
 	c.run(from, 0, "cp", small, "web/0:/www/file")
 	c.run(from, 0, "cp", "web/0:/www/file", null)
-	c.fails(from, 1, "no file", "cp", "web/0:/www", null)
+	c.fails(from, 1, "only a regular file", "cp", "web/0:/www", null)
 	if info, err := os.Lstat(null); err != nil || info.Mode()&os.ModeCharDevice == 0 {
 		c.t.Errorf("the device is now %v, %v", info.Mode(), err)
 	}
@@ -63,7 +63,7 @@ func (c *containers) specialTargets(small, sum string) {
 		c.t.Errorf("the link is now %q, %v", to, err)
 	}
 	os.Remove(file)
-	c.fails(from, 2, "does not exist", "cp", "web/0:/www/file", link)
+	c.fails(from, 2, "dangling", "cp", "web/0:/www/file", link)
 
 	inside := func(script string) string { return c.run(from, 0, "exec", "web/0", "--", "sh", "-c", script) }
 	inside("rm /www/file; echo before > /www/real; ln -s real /www/link; ln -s /../../www/real /www/far; mkfifo /www/pipe")

@@ -60,7 +60,7 @@ func TestProcessGetsSecretsAndFiles(t *testing.T) {
 		t.Error("asks for an environment that it has")
 	}
 	var shown []byte
-	for deadline := time.Now().Add(runnerdtest.Patience); shown == nil && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(runnerdtest.Timeout); shown == nil && time.Now().Before(deadline); {
 		shown, _ = os.ReadFile(h.instanceFile(id, "scratch/shown"))
 		time.Sleep(10 * time.Millisecond)
 	}

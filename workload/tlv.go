@@ -34,7 +34,7 @@ const (
 	tlvAlias        = 0x88 // repeated: name uvarint length, name, network
 )
 
-// tlvKnown reports whether this version gives the type a meaning.
+// tlvKnown reports whether this version understands the record type.
 func tlvKnown(kind byte) bool {
 	return codecOf(kind) != nil ||
 		kind >= tlvReplicationFactor && kind <= tlvCPU || kind >= tlvCommand && kind <= tlvAlias

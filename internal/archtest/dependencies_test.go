@@ -31,7 +31,6 @@ func direct(t *testing.T, path string) (modules []string) {
 	return modules
 }
 
-// A dependency is taken in knowing what it is for and what it weighs, or not at all.
 func TestEveryDependencyIsExplained(t *testing.T) {
 	text, err := os.ReadFile(root + "docs/dependencies.md")
 	if err != nil {
@@ -44,7 +43,7 @@ func TestEveryDependencyIsExplained(t *testing.T) {
 		}
 		for _, module := range modules {
 			if !strings.Contains(string(text), "\n| `"+module+"` |") {
-				t.Errorf("docs/dependencies.md does not say what %s of %s is for", module, path)
+				t.Errorf("docs/dependencies.md does not explain %s, required by %s", module, path)
 			}
 		}
 	}
@@ -52,8 +51,8 @@ func TestEveryDependencyIsExplained(t *testing.T) {
 
 var programLine = regexp.MustCompile("(?m)^\\| `(colloid|meshd|runnerd)` \\| ([^|]*) \\|")
 
-// What reads the network and what runs as root link few modules, and exactly those that are written down.
-func TestProgramsLinkWhatIsWrittenDown(t *testing.T) {
+// Network-facing and privileged binaries link exactly the documented modules.
+func TestBinariesLinkDocumentedModules(t *testing.T) {
 	text, err := os.ReadFile(root + "docs/dependencies.md")
 	if err != nil {
 		t.Fatal(err)

@@ -10,20 +10,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Confinement is what a child may not do. The zero value changes nothing.
+// Confinement restricts a child's privileges. The zero value changes nothing.
 type Confinement struct {
 	// Identity is the user to become; nil keeps the launcher's.
 	Identity *Identity
 	// Bounded empties the bounding set except for Capabilities. The child then has exactly those, as root or not.
 	Bounded      bool
 	Capabilities []uintptr
-	// NoNewPrivileges makes set-user-id bits and file capabilities void for the child and for
-	// everything it starts.
+	// NoNewPrivileges sets no_new_privs, which disables setuid bits and file capabilities for the child and its
+	// descendants.
 	NoNewPrivileges bool
 }
 
-// start starts a command under a confinement. Bounding set and no_new_privs belong to the thread
-// that forks, so a thread is spent on it: the goroutine stays locked to it and both end together.
+// start starts a confined command. The bounding set and no_new_privs are per thread, so it forks from a locked thread
+// that is then discarded.
 func (c Confinement) start(command *exec.Cmd) error {
 	if c.Identity != nil {
 		credential := &syscall.Credential{Uid: c.Identity.User, Gid: c.Identity.Group}
@@ -32,7 +32,7 @@ func (c Confinement) start(command *exec.Cmd) error {
 		}
 		command.SysProcAttr.Credential = credential
 		for _, capability := range c.Capabilities {
-			// One that the kernel or the launcher lacks would fail the start; the helper reports what it misses.
+			// Requesting an unavailable capability would fail the start. The helper reports any that it lacks.
 			if held, _ := unix.PrctlRetInt(unix.PR_CAPBSET_READ, capability, 0, 0, 0); held == 1 {
 				command.SysProcAttr.AmbientCaps = append(command.SysProcAttr.AmbientCaps, capability)
 			}

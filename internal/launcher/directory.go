@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Standard places (decision D13).
+// Default paths.
 const (
 	SystemDirectory    = "/var/lib/colloid"
 	SystemRunDirectory = "/run/colloid"
@@ -19,7 +19,7 @@ const (
 	SocketName         = "colloid.sock"
 )
 
-// Environment variables that move the standard places.
+// Environment variables that override the default paths.
 const (
 	EnvironmentDirectory = "COLLOID_DIR"
 	EnvironmentLibexec   = "COLLOID_LIBEXEC"
@@ -48,7 +48,7 @@ func UserDirectory(getenv func(string) string) string {
 	return ""
 }
 
-// RunDirectory returns where the command socket lies for a state root.
+// RunDirectory returns the directory of the API socket for a state root.
 func RunDirectory(directory string) string {
 	if filepath.Clean(directory) == SystemDirectory {
 		return SystemRunDirectory
@@ -69,7 +69,7 @@ func prepareRoot(path string) error {
 	}
 	switch err := os.Mkdir(path, 0o711); {
 	case err == nil:
-		if err := os.Chmod(path, 0o711); err != nil { // whatever the umask
+		if err := os.Chmod(path, 0o711); err != nil { // regardless of the umask
 			return err
 		}
 	case !errors.Is(err, fs.ErrExist):
@@ -93,7 +93,7 @@ func prepareRoot(path string) error {
 	return nil
 }
 
-// checkReachable finds a directory on the way to path that id may not pass through.
+// checkReachable returns an error if id lacks search permission on an ancestor of path.
 func checkReachable(path string, id Identity) error {
 	for dir := filepath.Clean(path); ; dir = filepath.Dir(dir) {
 		info, err := os.Stat(dir)
@@ -111,8 +111,8 @@ func checkReachable(path string, id Identity) error {
 			search = 0o010
 		}
 		if info.Mode().Perm()&search == 0 {
-			return fmt.Errorf("meshd runs as user %s, who may not pass through %s (mode %04o): chmod o+x it, "+
-				"choose another place, or another user with --user", id.Name, dir, info.Mode().Perm())
+			return fmt.Errorf("meshd runs as user %s, which cannot access %s (mode %04o): chmod o+x it, "+
+				"choose another directory, or set --user", id.Name, dir, info.Mode().Perm())
 		}
 		if dir == filepath.Dir(dir) {
 			return nil
@@ -120,8 +120,8 @@ func checkReachable(path string, id Identity) error {
 	}
 }
 
-// prepareOwned creates a directory that belongs to id (nil: to the caller) with exactly this mode.
-// If it belonged to somebody else before, its contents change hands too.
+// prepareOwned creates a directory with the given mode, owned by id or, if id is nil, by the caller. If the owner
+// changes, so does the owner of its contents.
 func prepareOwned(path string, mode os.FileMode, id *Identity) error {
 	if info, err := os.Lstat(path); err == nil && !info.IsDir() {
 		return fmt.Errorf("%s is not a directory (mode %v): move it away", path, info.Mode())
@@ -138,7 +138,7 @@ func prepareOwned(path string, mode os.FileMode, id *Identity) error {
 	}
 	if id != nil && info.Sys().(*syscall.Stat_t).Uid != id.User {
 		if err := chownTree(path, id, true); err != nil {
-			return fmt.Errorf("give %s to user %s: %w", path, id.Name, err)
+			return fmt.Errorf("chown %s to user %s: %w", path, id.Name, err)
 		}
 	}
 	return os.Chmod(path, mode)
@@ -147,8 +147,8 @@ func prepareOwned(path string, mode os.FileMode, id *Identity) error {
 // chownEntriesMax bounds a walk over a tree whose contents an attacker may have made.
 const chownEntriesMax = 1 << 20
 
-// chownTree changes owners without following links. A file with several hard links is refused: one
-// of its names may be a file elsewhere that must not change hands.
+// chownTree changes ownership without following symlinks. It rejects hard-linked files, which may also exist outside
+// the tree.
 func chownTree(root string, id *Identity, recursive bool) error {
 	entries := 0
 	return filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
@@ -173,11 +173,11 @@ func chownTree(root string, id *Identity, recursive bool) error {
 	})
 }
 
-// ErrNoBinary means that a program of the appliance is not installed.
+// ErrNoBinary means that a Colloid binary is not installed.
 var ErrNoBinary = errors.New("not found")
 
-// FindBinary looks for a program of the appliance: $COLLOID_LIBEXEC, the directory of the running
-// executable, /usr/lib/colloid.
+// FindBinary searches for a Colloid binary in $COLLOID_LIBEXEC, next to the running executable, and in
+// /usr/lib/colloid.
 func FindBinary(name string, getenv func(string) string) (string, error) {
 	var places []string
 	if dir := getenv(EnvironmentLibexec); dir != "" {

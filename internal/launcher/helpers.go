@@ -14,7 +14,7 @@ const SystemConfigDirectory = "/etc/colloid"
 // HelperSpec describes how to run one helper.
 type HelperSpec struct {
 	Name string // of the binary, its state directory and its policy file
-	// Feature names what the cell lacks without the helper.
+	// Feature names the functionality that the helper provides.
 	Feature string
 	// User is the helper's account when the launcher is root; empty keeps root. If the account does not exist, an
 	// unused UID takes its place.
@@ -38,23 +38,22 @@ var Helpers = []HelperSpec{
 	},
 }
 
-// runnerdCapabilities are what runnerd and its children cannot do without. Making and filling control
-// groups needs none, since root owns those files. runnerd's child that keeps images gives up all but its
-// own share, its child that fetches them has none.
+// runnerdCapabilities are the capabilities that runnerd and its children need. Managing cgroups needs none, because
+// root owns those files. The image store process drops all but its own, and the fetcher has none.
 var runnerdCapabilities = []uintptr{
 	unix.CAP_KILL,         // stop workloads that run as other users
 	unix.CAP_SETUID,       // start a workload as its user
-	unix.CAP_SETGID,       // and with that user's groups only
+	unix.CAP_SETGID,       // set a workload's groups
 	unix.CAP_CHOWN,        // give a workload its scratch directory
-	unix.CAP_DAC_OVERRIDE, // read and remove what workloads left there
+	unix.CAP_DAC_OVERRIDE, // read and remove workloads' files
 	unix.CAP_SYS_ADMIN,    // images: mount the root of a container, map its ids; containers: copy mounts for them
-	unix.CAP_SYS_CHROOT,   // images: unpack a layer in a process that sees nothing else
+	unix.CAP_SYS_CHROOT,   // images: unpack layers in a chroot
 	unix.CAP_FOWNER,       // images: set modes and times of unpacked files
 	unix.CAP_FSETID,       // images: keep their set-user-id bits
 	unix.CAP_SETFCAP,      // images: keep their file capabilities
 	unix.CAP_MKNOD,        // images: whiteouts of overlays are device nodes 0/0
-	// Networks of containers.
-	unix.CAP_NET_ADMIN,        // bridge, addresses, rules of nf_tables
+	// Container networking.
+	unix.CAP_NET_ADMIN,        // bridge, addresses, nftables rules
 	unix.CAP_NET_BIND_SERVICE, // port 53 of the bridge, for meshd
 }
 

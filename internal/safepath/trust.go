@@ -1,10 +1,9 @@
-// Package safepath answers one question: can anybody but the trusted users change what is behind a
-// path? It is asked of the policy file and of every host binary (F132, F145). The answer is yes, they
-// cannot, when the file and each directory and symbolic link on the way to it belong to a trusted
-// user and are writable by nobody else.
+// Package safepath opens files that only trusted users can modify, such as host policy and host binaries. A path is
+// trusted if the file and every directory and symlink leading to it are owned by a trusted user and not writable by
+// others.
 //
-// A directory that all may write to but that has the sticky bit (/tmp) counts as safe, because there
-// nobody can replace another user's entry, and each entry on the path is checked as well.
+// A world-writable directory with the sticky bit, such as /tmp, is allowed, because users cannot replace each other's
+// entries in it.
 package safepath
 
 import (
@@ -20,10 +19,10 @@ import (
 // linksMax bounds the symbolic links of one path, as the kernel does.
 const linksMax = 40
 
-// Users are the user ids that may own what is trusted.
+// Users is a set of trusted UIDs.
 type Users []uint32
 
-// Own gives uid 0, and the calling user when that is another (decision D2).
+// Own returns root and the current user.
 func Own() Users {
 	if euid := os.Geteuid(); euid != 0 {
 		return Users{0, uint32(euid)}
@@ -31,8 +30,8 @@ func Own() Users {
 	return Users{0}
 }
 
-// OpenFile opens a trusted regular file for reading and returns it with its real path. What is read
-// from the descriptor is what was checked, since nobody else could have changed it in between.
+// OpenFile opens a trusted regular file for reading and returns it with its resolved path. Untrusted users cannot
+// change it after the check.
 func (u Users) OpenFile(path string) (*os.File, string, error) {
 	real, err := u.resolve(path)
 	if err != nil {
@@ -43,7 +42,7 @@ func (u Users) OpenFile(path string) (*os.File, string, error) {
 		Resolve: unix.RESOLVE_NO_SYMLINKS,
 	}
 	fd, err := unix.Openat2(unix.AT_FDCWD, real, &how)
-	if err == unix.ENOSYS || err == unix.EPERM { // before Linux 5.6, or a seccomp filter of old times
+	if err == unix.ENOSYS || err == unix.EPERM { // before Linux 5.6, or under an old seccomp filter
 		fd, err = unix.Open(real, int(how.Flags), 0)
 	}
 	if err != nil {

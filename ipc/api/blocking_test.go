@@ -52,10 +52,10 @@ func dialed(t *testing.T, path string, timeout time.Duration) *Client {
 	return c
 }
 
-// TestAClientGivesUpOnADaemon that answers nothing, too slowly, or does not take the request: in its
-// time, the time of all parts together, and for good.
+// The timeout covers the whole command, whether the daemon is silent, slow or not reading, and breaks the client
+// permanently.
 // Covers: F136.
-func TestAClientGivesUpOnADaemon(t *testing.T) {
+func TestClientTimeout(t *testing.T) {
 	for name, serve := range map[string]func(connection *net.UnixConn){
 		"silent": func(connection *net.UnixConn) {
 			_, _, _ = ReadFrame(connection, RequestMax, nil)
@@ -88,8 +88,7 @@ func TestAClientGivesUpOnADaemon(t *testing.T) {
 	}
 }
 
-// TestClosingAClientEndsItsCommand, whose thread waits in the kernel, and later ones.
-func TestClosingAClientEndsItsCommand(t *testing.T) {
+func TestClientCloseInterruptsCommand(t *testing.T) {
 	path := listening(t, func(connection *net.UnixConn) {
 		for {
 			if _, _, err := ReadFrame(connection, RequestMax, nil); err != nil {
@@ -125,8 +124,7 @@ func TestClosingAClientEndsItsCommand(t *testing.T) {
 	}
 }
 
-// TestClientsTakeLongRepliesAndManyCommands, one after the other over one connection.
-func TestClientsTakeLongRepliesAndManyCommands(t *testing.T) {
+func TestClientLongRepliesAndManyCommands(t *testing.T) {
 	path := listening(t, func(connection *net.UnixConn) {
 		for {
 			_, payload, err := ReadFrame(connection, RequestMax, nil)

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// answering is a client whose daemon answers each connection with fixed bytes.
+// answering returns a client whose daemon always sends reply.
 func answering(t testing.TB, reply []byte) *Client {
 	t.Helper()
 	near, far := net.Pipe()
@@ -25,7 +25,7 @@ func answering(t testing.TB, reply []byte) *Client {
 	return withTimeout(near, 5*time.Second)
 }
 
-func TestDoUnderstandsReplies(t *testing.T) {
+func TestDoDecodesReplies(t *testing.T) {
 	part := AppendFrame(nil, byte(OK), []byte("part"))
 	conflict := []byte(`{"key":"web","entries":[{"actor":"a"},{"actor":"b"}]}`)
 	for name, test := range map[string]struct {
@@ -36,11 +36,11 @@ func TestDoUnderstandsReplies(t *testing.T) {
 		"empty":               {AppendReply(nil, nil), 0, ""},
 		"chunks":              {AppendReply(nil, make([]byte, 200_000)), 200_000, ""},
 		"not found":           {AppendFrame(nil, byte(NotFound), nil), 0, "not found"},
-		"error":               {AppendError(nil, ErrorBusy, "syncing"), 0, "*uds.ReplyError: syncing"},
+		"error":               {AppendError(nil, ErrorBusy, "syncing"), 0, "*api.ReplyError: syncing"},
 		"short error":         {AppendFrame(nil, byte(Error), []byte{1}), 0, "refused with error 5"},
-		"conflict":            {AppendFrame(nil, byte(Conflict), conflict), 0, "ConflictError: web has"},
+		"conflict":            {AppendFrame(nil, byte(Conflict), conflict), 0, "ConflictError: web was"},
 		"bad conflict":        {AppendFrame(nil, byte(Conflict), []byte("{")), 0, "not understood"},
-		"error in the middle": {AppendError(part, ErrorIO, "broke"), 0, "*uds.ReplyError: broke"},
+		"error in the middle": {AppendError(part, ErrorIO, "broke"), 0, "*api.ReplyError: broke"},
 		"nothing":             {nil, 0, "closed the connection"},
 		"cut":                 {part, 0, "closed the connection"},
 		"unknown status":      {AppendFrame(nil, 9, nil), 0, "status 9"},
@@ -72,7 +72,7 @@ func TestDoTimesOut(t *testing.T) {
 	}
 }
 
-func TestDoRefusesWhatTheDaemonWould(t *testing.T) {
+func TestDoRejectsOversizedRequest(t *testing.T) {
 	_, err := answering(t, nil).Do(CodeSet, make([]byte, RequestMax+1))
 	if err == nil || !strings.Contains(err.Error(), "65536") {
 		t.Errorf("%v", err)
@@ -90,7 +90,7 @@ func TestDoJSON(t *testing.T) {
 	}
 }
 
-func TestDialErrorsNameTheWayOut(t *testing.T) {
+func TestDialErrorsIncludeRemedy(t *testing.T) {
 	directory, err := os.MkdirTemp("", "uds")
 	if err != nil {
 		t.Fatal(err)
@@ -126,7 +126,7 @@ func TestDialErrorsNameTheWayOut(t *testing.T) {
 	}
 }
 
-// The reply comes from a daemon that may be of any version, or be something else.
+// The server may be any version of the daemon, or another program.
 func FuzzReply(f *testing.F) {
 	f.Add(AppendReply(nil, []byte("x")))
 	f.Add(AppendError(nil, 1, "text"))

@@ -62,7 +62,6 @@ func TestTruncatedFrames(t *testing.T) {
 	}
 }
 
-// F136: a length that was only announced costs no memory.
 // Covers: F136.
 func TestAnnouncedLengthIsNotAllocated(t *testing.T) {
 	announced := []byte{1, 0x0f, 0xff, 0xff} // 1 MiB - 1, and nothing follows

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// FuzzStreams holds what a client says about its streams, both ways.
+// FuzzStreams checks that stream requests round-trip.
 func FuzzStreams(f *testing.F) {
 	f.Add((&StreamOpen{Handle: 1, Kind: 2, Cell: 3, Name: "a", Grant: []byte{1}}).Append(nil))
 	f.Add((&StreamClose{Handle: 1, Flag: StreamReset, Errno: 5, Text: "no"}).Append(nil))
@@ -26,8 +26,7 @@ func FuzzStreams(f *testing.F) {
 	})
 }
 
-// FuzzDocument holds the replies that carry JSON: a document or an error, and a conflict says which entries
-// there are.
+// FuzzDocument checks that a JSON reply yields a document or an error, and that a conflict includes its entries.
 func FuzzDocument(f *testing.F) {
 	f.Add(AppendReply(nil, []byte(`{"key":"spread.web","digest":"00","entries":[]}`)))
 	f.Add(AppendReply(nil, []byte(`{"key":5}`)))

@@ -10,8 +10,7 @@ type HelloReply struct {
 	Cell     string `json:"cell"`
 	Version  string `json:"version"`
 	State    string `json:"state"` // booting, syncing, active, leaving, gone
-	// Joining says why the cell is not in the cluster it was told to join at its start; empty: it is, or
-	// was not told to.
+	// Joining explains why a join requested at startup has not completed. It is otherwise empty.
 	Joining string `json:"joining,omitempty"`
 	// Member is true if the cell has ever shared its current cluster with another cell.
 	Member bool `json:"member,omitempty"`
@@ -29,7 +28,7 @@ type Status struct {
 	Metrics    []Metric         `json:"metrics,omitempty"`
 }
 
-// CellSelf describes the answering cell.
+// CellSelf describes the local cell.
 type CellSelf struct {
 	ID             string       `json:"id"`
 	State          string       `json:"state"`
@@ -38,7 +37,7 @@ type CellSelf struct {
 	Join           string       `json:"join"`                  // open or locked
 	JoinWindow     string       `json:"join_window,omitempty"` // networks and remaining time, if open
 	Address        string       `json:"address"`
-	CutOff         string       `json:"cut_off,omitempty"` // what it reaches, while that is less than half of the cluster
+	CutOff         string       `json:"cut_off,omitempty"` // set while this cell reaches less than half of the cluster
 	Driver         string       `json:"driver"`            // "io_uring (defer-taskrun)", "epoll (io_uring refused: ...)"
 	Incarnation    uint32       `json:"incarnation"`
 	UptimeSeconds  int64        `json:"uptime_seconds"`
@@ -48,23 +47,22 @@ type CellSelf struct {
 	Helpers        []HelperInfo `json:"helpers"`
 }
 
-// HelperInfo describes one helper of the answering cell.
+// HelperInfo describes a helper on the local cell.
 type HelperInfo struct {
 	Name      string `json:"name"`
 	Connected bool   `json:"connected"`
-	// SilentSeconds is for how long a connected helper has answered nothing, 0 = it answers.
+	// SilentSeconds is how long a connected helper has been unresponsive, or 0.
 	SilentSeconds int64    `json:"silent_seconds,omitempty"`
 	Version       string   `json:"version,omitempty"`
 	Degradations  []string `json:"degradations,omitempty"`
 }
 
-// LeaveReply answers CodeLeave, unless there is nothing to say: the cell has left, and these instances run
-// on.
+// LeaveReply lists the instances still running after a leave. If there are none, the reply is empty.
 type LeaveReply struct {
 	Left []LeftInstance `json:"left"`
 }
 
-// LeftInstance is one that nobody looks after any more.
+// LeftInstance is an instance left running without supervision.
 type LeftInstance struct {
 	Key  string `json:"key"`
 	Slot int    `json:"slot"`
@@ -77,17 +75,17 @@ type CellInfo struct {
 	Hostname       string   `json:"hostname,omitempty"`
 	Address        string   `json:"address"`
 	State          string   `json:"state"`               // alive, suspect, dead, leaving, gone
-	Unreached      bool     `json:"unreached,omitempty"` // the answering cell gets no answer from it, whatever its state says
+	Unreached      bool     `json:"unreached,omitempty"` // not responding to the local cell, regardless of State
 	Self           bool     `json:"self,omitempty"`
 	InPlacement    bool     `json:"in_placement"`
-	HeldSeconds    int      `json:"held_seconds,omitempty"`  // back from the dead, counts fully after that
-	Drained        bool     `json:"drained,omitempty"`       // an operator wants it empty
-	Reach          string   `json:"reach"`                   // public, punched, relayed, unknown: what strangers can expect
+	HeldSeconds    int      `json:"held_seconds,omitempty"`  // remaining flap damping after recovery
+	Drained        bool     `json:"drained,omitempty"`       // drained by an operator
+	Reach          string   `json:"reach"`                   // reachability: public, punched, relayed, unknown
 	Path           string   `json:"path,omitempty"`          // direct, punched, relayed, unproven, none: from this cell to it
 	Relay          string   `json:"relay,omitempty"`         // the cell a relayed path goes through
 	PathSeconds    float64  `json:"path_seconds"`            // age of the path, 0 = not known
-	PathAttempts   int      `json:"path_attempts"`           // to make it direct, whoever began
-	PathSearched   bool     `json:"path_searched,omitempty"` // a punched path that was found by several sockets
+	PathAttempts   int      `json:"path_attempts"`           // hole punching attempts by either side
+	PathSearched   bool     `json:"path_searched,omitempty"` // found by port search
 	RTTMicrosecond int64    `json:"rtt_us"`
 	HeardSeconds   float64  `json:"heard_seconds"` // since the last verified datagram, -1 = never
 	Version        string   `json:"version,omitempty"`
@@ -102,24 +100,24 @@ type CellInfo struct {
 	DiskPercent    *int     `json:"disk_percent,omitempty"`
 }
 
-// NetworkInfo says how others reach the answering cell.
+// NetworkInfo describes how peers reach the local cell.
 type NetworkInfo struct {
 	Reach      string        `json:"reach"`      // public, punched, relayed, unknown
-	Scope      string        `json:"scope"`      // the kind of network that was judged
-	Translated bool          `json:"translated"` // others see another address than this cell has
+	Scope      string        `json:"scope"`      // the address scope that was probed
+	Translated bool          `json:"translated"` // behind a NAT
 	Observed   string        `json:"observed,omitempty"`
 	Mapping    string        `json:"mapping"` // none, one-port, per-destination, unknown
 	Filter     string        `json:"filter"`  // open, closed, unknown
-	Mapped     []string      `json:"mapped"`  // addresses that a router opened on request
+	Mapped     []string      `json:"mapped"`  // port mappings granted by the NAT gateway
 	Homes      []HomeInfo    `json:"homes"`
 	Candidates []AddressInfo `json:"candidates"`
 }
 
-// HomeInfo is a cell through which others reach the answering one.
+// HomeInfo describes a home relay of the local cell.
 type HomeInfo struct {
 	Cell         string  `json:"cell"`
 	Hostname     string  `json:"hostname,omitempty"`
-	HeardSeconds float64 `json:"heard_seconds"` // straight from it, -1 = never
+	HeardSeconds float64 `json:"heard_seconds"` // since its last direct datagram; -1 = never
 }
 
 // AddressInfo is one published address.
@@ -128,23 +126,26 @@ type AddressInfo struct {
 	Reach   string `json:"reach"`
 }
 
-// WorkloadStatus is one workload. State: ok, starting, updating, unsatisfied, conflict, invalid, and where
-// the restart policy leaves it at that, ended (all that has ended did so with exit code 0) and failed; held:
-// its last good version runs instead of what was applied; stalled: its update has failed and was stopped;
-// unsupervised: the cell of a copy has lost its runnerd, so nobody knows. Digest is of what shall run now.
+// WorkloadStatus describes one workload. Digest identifies the version that should be running. State is ok, starting,
+// updating, unsatisfied, conflict, invalid, or one of:
+//   - ended: instances exited with code 0 and will not be restarted
+//   - failed: an instance failed and will not be restarted
+//   - held: rolled back to the last good version
+//   - stalled: the rollout failed and was stopped
+//   - unsupervised: an instance's state is unknown because its cell's runnerd is down
 type WorkloadStatus struct {
 	Key       string         `json:"key"`
 	Runtime   string         `json:"runtime"`
 	Image     string         `json:"image"`
 	Replicas  int            `json:"replicas"`
-	Ready     int            `json:"ready"`   // copies that answer, in the version of Digest and where they belong
-	Serving   int            `json:"serving"` // copies that answer, in whatever version and place
+	Ready     int            `json:"ready"`   // ready instances of version Digest on their assigned cells
+	Serving   int            `json:"serving"` // ready instances of any version, on any cell
 	State     string         `json:"state"`
 	Reason    string         `json:"reason,omitempty"`
 	Digest    string         `json:"digest"`
 	Instances []InstanceInfo `json:"instances"`
-	Notes     []string       `json:"notes,omitempty"`  // what of the specification is not enforced
-	Wanted    string         `json:"wanted,omitempty"` // digest of what was applied, while it is held back
+	Notes     []string       `json:"notes,omitempty"`  // settings that are not enforced
+	Wanted    string         `json:"wanted,omitempty"` // the applied digest, while rolled back
 	Good      bool           `json:"good,omitempty"`   // this version was ready everywhere
 }
 
@@ -158,14 +159,14 @@ type InstanceInfo struct {
 	Restarts int      `json:"restarts"`
 	Digest   string   `json:"digest"`
 	ExitCode *int     `json:"exit_code,omitempty"` // of an instance in state ended or failed; -1 = unknown
-	Placed   bool     `json:"placed"`              // false: surplus, kept until its successor answers
-	PID      int      `json:"pid,omitempty"`       // of instances on the answering cell
-	DataOn   string   `json:"data_on,omitempty"`   // the cell that has what its volumes held before it came here
-	OOMKills int      `json:"oom_kills,omitempty"` // likewise: processes killed because of the memory limit
+	Placed   bool     `json:"placed"`              // false for a surplus instance waiting for its replacement
+	PID      int      `json:"pid,omitempty"`       // local instances only
+	DataOn   string   `json:"data_on,omitempty"`   // the cell that holds its earlier volume data
+	OOMKills int      `json:"oom_kills,omitempty"` // local instances only
 	Reason   string   `json:"reason,omitempty"`
 }
 
-// ConflictInfo is one key in CONFLICT (specification 15.3).
+// ConflictInfo describes a key with concurrent values.
 type ConflictInfo struct {
 	Key    string       `json:"key"`
 	Digest string       `json:"digest"` // of the dot set, for resolve
@@ -179,7 +180,7 @@ type EntryValue struct {
 	Value    []byte `json:"value"` // base64 in JSON
 	Text     string `json:"text,omitempty"`
 	Deleted  bool   `json:"deleted,omitempty"`
-	// Sealed names the secrets and files of a specification, never their values (F83).
+	// Sealed lists the names of a spec's secrets and files, never their values.
 	Sealed []string `json:"sealed,omitempty"`
 }
 
@@ -202,7 +203,7 @@ type KeyList struct {
 	Keys []string `json:"keys"`
 }
 
-// Alarm is something an operator should know. Severity: info, warning, critical; critical needs a human.
+// Alarm is a condition reported to the operator. Severity is info, warning or critical; critical alarms require action.
 type Alarm struct {
 	Severity string `json:"severity"`
 	Text     string `json:"text"`
@@ -233,7 +234,7 @@ type Explanation struct {
 	Key     string       `json:"key"`
 	State   string       `json:"state"`
 	Reason  string       `json:"reason,omitempty"`
-	Notes   []string     `json:"notes,omitempty"` // what of the specification is not enforced
+	Notes   []string     `json:"notes,omitempty"` // settings that are not enforced
 	Ranking []RankedCell `json:"ranking"`
 }
 
@@ -242,6 +243,6 @@ type RankedCell struct {
 	Cell     string `json:"cell"`
 	Score    string `json:"score"`
 	Placed   bool   `json:"placed"`
-	Verdict  string `json:"verdict"` // "placed", "not needed", or why it was passed over
+	Verdict  string `json:"verdict"` // "placed", "not needed", or the reason it was skipped.
 	Instance string `json:"instance,omitempty"`
 }

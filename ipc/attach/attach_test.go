@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func TestFramesSurviveEveryCut(t *testing.T) {
+func TestFramesDecodeFromShortReads(t *testing.T) {
 	var wire bytes.Buffer
 	w := NewWriter(&wire)
 	big := bytes.Repeat([]byte("0123456789abcdef"), 5000)
@@ -64,7 +64,7 @@ func readAll(b []byte) (Kind, []byte, error) {
 	}
 }
 
-// iotest gives a reader that returns at most step bytes at a time.
+// iotest returns a reader that yields at most step bytes at a time.
 func iotest(b []byte, step int) io.Reader { return &stepReader{b, step} }
 
 type stepReader struct {
@@ -183,9 +183,8 @@ func FuzzFrames(f *testing.F) {
 	})
 }
 
-// Something behind a request was overlooked if it began with a bracket, and JSON wrote another path than was
-// given.
-func TestARequestIsTakenWhollyOrNotAtAll(t *testing.T) {
+// Trailing data is rejected, as is a path that JSON encoding would alter.
+func TestRequestParsingIsStrict(t *testing.T) {
 	for _, payload := range []string{`{"key":"spread.web"}}`, `{"key":"spread.web"}]`, `{} {}`, `{}x`,
 		`{"digest":"0123456789abcdeX"}`, `{"blob":"` + strings.Repeat("/", 64) + `"}`} {
 		if r, err := ParseRequest([]byte(payload)); err == nil {

@@ -1,10 +1,9 @@
-// Package grant is the one-time permission of an operator for one exec stream (F137). An operator signs it
-// with a private key that no cell has; it travels in STREAM_OPEN; runnerd, which knows the operators' public
-// keys from its own policy file, checks it and remembers its nonce until it expires, so that it opens one
-// shell once.
+// Package grant implements single-use authorizations for exec streams. An operator signs a grant with a private key
+// that no cell has and sends it in STREAM_OPEN. runnerd verifies it against the public keys in host policy and
+// remembers its nonce until it expires.
 //
-// Relays can read a grant. What protects it from a relay that would use it first is its short life and the
-// workload it names, and that its use is logged on the host.
+// A relay can read a grant and use it first. The risk is limited by the grant's short lifetime, its restriction to one
+// workload, and the host's audit log.
 package grant
 
 import (
@@ -22,11 +21,11 @@ const (
 	NameMax     = 96
 	version     = 1
 	fixedSize   = 1 + KeyIDSize + 8 + NonceSize + 1
-	Size        = fixedSize + NameMax + ed25519.SignatureSize // the most
+	Size        = fixedSize + NameMax + ed25519.SignatureSize // maximum
 	LifetimeMax = time.Hour
 )
 
-// signedPrefix keeps signatures of grants apart from all others.
+// signedPrefix provides domain separation for grant signatures.
 const signedPrefix = "colloid v1 exec grant\x00"
 
 // Errors.
@@ -44,7 +43,7 @@ type Grant struct {
 	Nonce    [NonceSize]byte
 }
 
-// KeyID names a public key: its first eight bytes.
+// KeyID returns the first eight bytes of key.
 func KeyID(key ed25519.PublicKey) (id [KeyIDSize]byte) {
 	copy(id[:], key)
 	return id
@@ -70,7 +69,7 @@ func Sign(g Grant, key ed25519.PrivateKey) ([]byte, error) {
 	return append(body, ed25519.Sign(key, append([]byte(signedPrefix), body...))...), nil
 }
 
-// Parse decodes a grant without believing it: KeyID says with which key Verify has to be called.
+// Parse decodes a grant without verifying it, so that the caller can look up the key for Verify.
 func Parse(raw []byte) (Grant, error) {
 	if len(raw) < fixedSize || raw[0] != version {
 		return Grant{}, ErrMalformed
@@ -89,8 +88,8 @@ func Parse(raw []byte) (Grant, error) {
 	return g, nil
 }
 
-// Verify decodes a grant and checks its signature and its time. The caller has to refuse a nonce that was
-// used before, until Expiry, and a workload that is not the one it was asked for.
+// Verify decodes a grant and checks its signature and expiry. The caller must check the workload and reject reuse of
+// the nonce until Expiry.
 func Verify(raw []byte, key ed25519.PublicKey, now time.Time) (Grant, error) {
 	g, err := Parse(raw)
 	if err != nil {

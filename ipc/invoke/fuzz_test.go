@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// FuzzPayloads holds what comes in the payloads of the command socket, and of a snapshot.
+// FuzzPayloads fuzzes the call, outcome and snapshot decoders.
 func FuzzPayloads(f *testing.F) {
 	f.Add(AppendCall(nil, "f", &Invocation{Function: "add", Milliseconds: 5, Arguments: [][]byte{[]byte("1")}}))
 	f.Add(AppendOutcome(nil, &Result{Status: -1, Clock: 2, Nanos: 3, Output: []byte("x")}))

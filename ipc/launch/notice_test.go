@@ -13,7 +13,7 @@ func TestANoticeArrivesBetweenConnections(t *testing.T) {
 	ours, receiver := newPair(t)
 	var heard []Notice
 	receiver.Notices = func(n Notice) { heard = append(heard, n) }
-	want := Notice{Program: "runnerd", Ends: 3, WindowSeconds: 600, AgoSeconds: 7, Reason: "exit status 2: panic: x", Down: true}
+	want := Notice{Program: "runnerd", Exits: 3, WindowSeconds: 600, AgoSeconds: 7, Reason: "exit status 2: panic: x", Down: true}
 	if err := SendNotice(ours, want); err != nil {
 		t.Fatal(err)
 	}
@@ -43,7 +43,6 @@ func TestANoticeArrivesBetweenConnections(t *testing.T) {
 	}
 }
 
-// TestHostileNoticesAreMalformed: only what is wholly understood is told.
 func TestHostileNoticesAreMalformed(t *testing.T) {
 	ours, receiver := newPair(t)
 	receiver.Notices = func(n Notice) { t.Errorf("told %+v", n) }
@@ -61,25 +60,24 @@ func TestHostileNoticesAreMalformed(t *testing.T) {
 	}
 }
 
-// TestLastWordsAreBounded: a child writes what it likes, and no more than there is room for.
-func TestLastWordsAreBounded(t *testing.T) {
-	file, variable, err := Words(4)
+func TestCrashOutputIsBounded(t *testing.T) {
+	file, variable, err := NewCrashOutput(4)
 	if err != nil || variable != "COLLOID_LAST_WORDS_FD=4" {
 		t.Fatal(variable, err)
 	}
 	defer file.Close()
-	if words := ReadWords(file); words != "" {
+	if words := ReadCrashOutput(file); words != "" {
 		t.Errorf("nothing was said, read %q", words)
 	}
-	if _, err := file.WriteAt([]byte("x"), wordsSize); err == nil {
+	if _, err := file.WriteAt([]byte("x"), crashOutputSize); err == nil {
 		t.Error("the memory grows")
 	}
 	if _, err := file.WriteAt([]byte("\n\n panic: \x1b[2J\xff\nmore"), 0); err != nil {
 		t.Fatal(err)
 	}
-	if words := ReadWords(file); words != "panic: ?[2J?" {
+	if words := ReadCrashOutput(file); words != "panic: ?[2J?" {
 		t.Errorf("read %q", words)
 	}
-	_ = os.Unsetenv(wordsVariable)
-	TakeWords()(errors.New("nobody listens")) // without a launcher
+	_ = os.Unsetenv(crashOutputVariable)
+	CaptureCrashOutput()(errors.New("discarded")) // without a launcher
 }

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// rights is one control message whose data has the given length, whatever that means.
+// rights builds a control message with arbitrary data.
 func rights(level, kind int32, data []byte) []byte {
 	control := make([]byte, unix.CmsgSpace(len(data)))
 	binary.NativeEndian.PutUint64(control, uint64(unix.CmsgLen(len(data))))
@@ -31,7 +31,7 @@ func TestDescriptorsOfSeveralMessages(t *testing.T) {
 	}
 }
 
-// A message of rights that ends within a descriptor made the function of the library panic.
+// A truncated descriptor makes unix.ParseUnixRights panic.
 func TestHalfADescriptorIsRefused(t *testing.T) {
 	if list, err := Descriptors(rights(unix.SOL_SOCKET, unix.SCM_RIGHTS, make([]byte, 5))); err == nil || len(list) > 0 {
 		t.Fatalf("%v, %v", list, err)

@@ -14,7 +14,7 @@ const crashLoopExits = 3
 // ProgramNotice is the launcher's report of a daemon's unexpected exit.
 type ProgramNotice struct {
 	Program     string        // "meshd" or a helper; others are ignored
-	Ends        int           // number of exits within Window
+	Exits       int           // number of exits within Window
 	Window, Ago time.Duration // Ago is the time since the last exit
 	Reason      string        // one-line reason for the last exit
 	Down        bool          // the daemon will not be restarted
@@ -51,8 +51,8 @@ func (c *Cell) exitAlarms(helpers []api.HelperInfo, add func(severity, text, hin
 		case n.Down && !program.Connected:
 			add("critical", name+" cannot run with its configuration and will not be restarted: "+orSeeLog(n.Reason),
 				"fix the configuration, then restart colloid; instances keep running meanwhile")
-		case n.Ends >= crashLoopExits && !c.supervision.until[name].Reached(c.now):
-			add("critical", fmt.Sprintf("%s exited %d times within %v and was restarted; last error: %s", name, n.Ends,
+		case n.Exits >= crashLoopExits && !c.supervision.until[name].Reached(c.now):
+			add("critical", fmt.Sprintf("%s exited %d times within %v and was restarted; last error: %s", name, n.Exits,
 				n.Window.Round(time.Minute), orSeeLog(n.Reason)), "see the launcher's output for details")
 		}
 	}

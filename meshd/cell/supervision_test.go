@@ -93,13 +93,13 @@ func TestALostRunnerdIsCritical(t *testing.T) {
 func TestAProgramThatKeepsEndingIsCritical(t *testing.T) {
 	w := running(t, 1)
 	n := w.Node(0)
-	notice := cell.ProgramNotice{Program: "runnerd", Ends: 2, Window: 10 * time.Minute, Reason: "exit status 2: panic: nil"}
+	notice := cell.ProgramNotice{Program: "runnerd", Exits: 2, Window: 10 * time.Minute, Reason: "exit status 2: panic: nil"}
 	tell := func() { n.Input(func(now clock.Instant) { n.Cell().ProgramEnded(now, notice) }) }
 	tell()
 	if s := statusOf(t, w, n); s.NeedsHuman {
 		t.Errorf("two ends: %+v", s.Alarms)
 	}
-	notice.Ends, notice.Ago = 7, time.Minute
+	notice.Exits, notice.Ago = 7, time.Minute
 	tell()
 	a := alarmOf(statusOf(t, w, n), "runnerd exited 7 times within 10m0s")
 	if a.Severity != "critical" || !strings.HasSuffix(a.Text, "exit status 2: panic: nil") {
@@ -205,7 +205,7 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 				t.Fatal("the replica does not start elsewhere")
 			}
 			w.Run(5 * time.Second)
-			want := "stateful.st/0 began on cell " + holder.ID().String() + " without its volume data, which is on cell " +
+			want := "stateful.st/0 started on cell " + holder.ID().String() + " without its volume data, which is on cell " +
 				first.ID().String()
 			for range 2 {
 				for _, n := range w.Nodes() {

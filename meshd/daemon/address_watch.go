@@ -28,7 +28,7 @@ func (d *Daemon) watchAddresses() {
 		if list, err := kernelAddresses(); err == nil {
 			first, err := watch.look(time.Now(), list, d.addressesChanged)
 			if err != nil && first {
-				d.log.printf("cannot advertise the host's new addresses: %v; retrying", err)
+				d.log.Warn("cannot advertise the changed host addresses; retrying", "error", err)
 			}
 		}
 		select {
@@ -114,7 +114,7 @@ func (d *Daemon) showAddress(text, hint string) {
 			return
 		}
 		if d.addressAlarm = text; text != "" {
-			d.log.printf("%s: %s", text, hint)
+			d.log.Warn(text, "hint", hint)
 		}
 		d.cell.HostAlarm(cell.AlarmAddress, "critical", text, hint)
 	})
@@ -164,6 +164,5 @@ func kernelAddresses() ([]netip.Addr, error) {
 
 // addressChanged tells runnerd the address at which instances are advertised.
 func (d *Daemon) addressChanged(address netip.Addr) {
-	d.helper.address = address.AsSlice()
-	d.helper.tellHost()
+	d.runner.SetAddress(address)
 }

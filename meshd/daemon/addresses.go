@@ -103,3 +103,7 @@ func isLocalNetwork(link net.Interface, network netip.Prefix) bool {
 func isContainerBridge(name string) bool {
 	return slices.ContainsFunc(insideOnly, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
 }
+
+func (d *Daemon) setMapped(addresses []netip.AddrPort) {
+	d.inbox.post(func() { d.cell.SetMapped(d.reactor.Now(), addresses) })
+}

@@ -39,10 +39,10 @@ func (d *Daemon) joinSeeds(ctx context.Context, seeds []control.Target) {
 			}
 			r := d.joinSeed(ctx, seed)
 			if r.Status == api.OK {
-				d.log.printf("joined the cluster of %s", seed.Host)
+				d.log.Info("joined the cluster", "seed", seed.Host)
 			} else if logged[seed] != r.Text {
 				logged[seed] = r.Text
-				d.log.printf("join %s: %s", seed.Host, r.Text)
+				d.log.Warn("join failed", "seed", seed.Host, "reason", r.Text)
 			}
 			if r.Status != api.OK && r.Errno != api.ErrorInvalid {
 				remaining = append(remaining, seed)

@@ -426,7 +426,7 @@ type Report struct {
 	Kind     Kind
 	Relay    wire.CellID
 	Age      time.Duration // since the path is as it is; 0 = not known
-	Attempts int           // to make it direct, whoever began
+	Attempts int           // hole punching attempts by either side
 	Searched bool          // it was found by a search for a port
 }
 

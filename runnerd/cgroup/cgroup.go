@@ -1,12 +1,10 @@
-// Package cgroup keeps each instance in a control group of its own (F141), below the group that
-// runnerd itself was given:
+// Package cgroup puts each instance in its own cgroup, under runnerd's:
 //
-//	<own group>/daemon                                runnerd, where controllers are handed down
-//	<own group>/colloid/<key hash>-<slot>-<nonce>     one instance
+//	<own group>/daemon                               runnerd itself, if controllers are delegated
+//	<own group>/colloid/<key hash>-<slot>-<nonce>    one instance
 //
-// Version 2 comes first. Where it lacks a controller, as on hybrid hosts, the hierarchy of version 1 that
-// has it is used beside it, with a group of the same name. What neither has is named by Missing, and
-// Enforced is then false. Where nothing can be written, Manager is nil and instances run without groups.
+// It prefers cgroup v2. On hybrid hosts, controllers missing from v2 use a v1 group of the same name. Missing lists the
+// controllers that neither has. If no hierarchy is writable, the Manager is nil and instances run without cgroups.
 package cgroup
 
 import (
@@ -21,17 +19,16 @@ import (
 	"time"
 )
 
-// Limits of one instance. Zero means none, except PIDs: zero is PIDsDefault.
+// Limits are the resource limits of an instance. Zero means unlimited, except that zero PIDs means PIDsDefault.
 type Limits struct {
 	CPUMillicores uint32
 	MemoryMiB     uint32
 	PIDs          uint32
-	// WeightPercent is the share of processors and disks beside the others, where there is not enough of them: 100 is an even
-	// one, as 0 is.
+	// WeightPercent is the relative share of CPU and I/O under contention. Zero means 100.
 	WeightPercent uint32
 }
 
-// PIDsDefault bounds the processes of an instance whose specification says nothing.
+// PIDsDefault is the default process limit of an instance.
 const PIDsDefault = 512
 
 const (
@@ -40,8 +37,8 @@ const (
 	ioWeight           = 100   // all instances share a disk evenly
 	cpuWeight          = 100   // the kernel's own default
 	cpuShares          = 1024  // the same, version 1
-	// highFraction of the limit is a brake: from there on the kernel takes page cache back before it kills.
-	// It is small, because what is not cache is slowed down there for nothing.
+	// memory.high is 1/highFraction below the limit, so the kernel reclaims page cache before it kills. The margin is
+	// small because it also throttles anonymous memory.
 	highFraction  = 64
 	instancesName = "colloid"
 	daemonName    = "daemon"
@@ -50,16 +47,16 @@ const (
 
 var controllersWanted = []string{"cpu", "memory", "pids"}
 
-// Manager makes and removes groups. Its methods may be called from several goroutines.
+// Manager creates and removes cgroups. It is safe for concurrent use.
 type Manager struct {
 	parent      string // directory of the instances' groups, "" = no version 2
 	controllers []string
-	legacy      []legacy                // of version 1, for what version 2 lacks
-	mkdir       func(path string) error // os.Mkdir, or that of a fake
+	legacy      []legacy                // v1 hierarchies for controllers that v2 lacks
+	mkdir       func(path string) error // replaced in tests
 	rmdir       func(path string) error
 }
 
-// Mount finds where version 2 is mounted and which group this process is in there.
+// Mount returns the cgroup v2 mount point and this process's cgroup.
 func Mount() (root, own string, err error) {
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -83,7 +80,7 @@ func find(mounts, groups string) (root, own string, err error) {
 			break
 		}
 	}
-	if root == "" || strings.Contains(root, `\`) { // an escaped path: nobody mounts it there
+	if root == "" || strings.Contains(root, `\`) { // escaped mount points are not supported
 		return "", "", errAbsent
 	}
 	for line := range strings.SplitSeq(groups, "\n") {
@@ -94,7 +91,7 @@ func find(mounts, groups string) (root, own string, err error) {
 	return "", "", errAbsent
 }
 
-// Open prepares the hierarchy. A nil Manager with an error means that there will be no groups.
+// Open prepares the hierarchy. If cgroups are unavailable, it returns a nil Manager and the reason.
 func Open(root, own string, pid int) (*Manager, error) {
 	return open(root, own, pid, mkdir, os.Remove)
 }
@@ -110,7 +107,7 @@ func open(root, own string, pid int, mkdir, rmdir func(string) error) (*Manager,
 	if err := m.ensure(m.parent); err != nil {
 		return nil, fmt.Errorf("cgroup: create %s: %w", m.parent, err)
 	}
-	// It may be there and belong to somebody else.
+	// The directory may exist but belong to another user.
 	probe := filepath.Join(m.parent, fmt.Sprintf("probe-%d", pid))
 	if err := m.ensureBelow(probe); err != nil {
 		return nil, fmt.Errorf("cgroup: create %s: %w", probe, err)

@@ -13,8 +13,8 @@ import (
 	"colloid.net/workload"
 )
 
-// reason says in one bounded, printable line which check failed and how: the same for the same failure, without
-// addresses, ports of the prober or times of day, so that it is told once.
+// reason describes a failed check in one short, printable line. It omits addresses and times, so that repeated failures
+// produce the same text.
 func (c *Check) reason(err error, timeout time.Duration) string {
 	var answer answerError
 	separator := ": "
@@ -24,7 +24,7 @@ func (c *Check) reason(err error, timeout time.Duration) string {
 	return printable(c.name()+separator+c.failure(err, timeout), reasonMax)
 }
 
-// name is the check as the configuration writes it.
+// name returns the check in configuration syntax.
 func (c *Check) name() string {
 	h := &c.Spec.Health
 	switch h.Kind {
@@ -49,7 +49,7 @@ func (c *Check) failure(err error, timeout time.Duration) string {
 	}
 	switch {
 	case late && c.Spec.Health.Kind == workload.HealthExec:
-		return fmt.Sprintf("no end within %s", seconds(timeout))
+		return fmt.Sprintf("did not exit within %s", seconds(timeout))
 	case late && connecting:
 		return fmt.Sprintf("no connection within %s", seconds(timeout))
 	case late:
@@ -68,7 +68,7 @@ func seconds(d time.Duration) string {
 	return fmt.Sprintf("%d ms", d/time.Millisecond)
 }
 
-// printable cuts a text and replaces what is not printable ASCII: it ends up in logs and on terminals.
+// printable truncates text and replaces everything but printable ASCII.
 func printable(text string, limit int) string {
 	cut := len(text) > limit
 	text = strings.Map(func(r rune) rune {

@@ -96,7 +96,7 @@ func TestParseStatSurvivesHostileNames(t *testing.T) {
 	}
 }
 
-func TestHostFigures(t *testing.T) {
+func TestHostInformation(t *testing.T) {
 	if MemoryMiB() < 16 || len(BootID()) != 36 {
 		t.Fatal(MemoryMiB(), BootID())
 	}

@@ -14,34 +14,32 @@ import (
 )
 
 const (
-	linksMax = 40 // that lead from one name to the next, as in the kernel
-	// pipePatience is how long somebody may take to open a pipe for reading that a file is to be written
-	// into.
-	pipePatience = 5 * time.Second
-	pipeRetry    = 20 * time.Millisecond
+	linksMax = 40 // the kernel's limit on a symlink chain
+	// pipeTimeout is how long to wait for a reader when the target is a named pipe.
+	pipeTimeout = 5 * time.Second
+	pipeRetry   = 20 * time.Millisecond
 )
 
-// ReceiveInto writes the one file that an archive holds into what is open already: a pipe, a device.
+// ReceiveInto writes the single file in an archive to an open pipe or device.
 func ReceiveInto(from io.Reader, file *os.File) (Result, error) {
 	r := &receiver{into: file, rename: path.Base(file.Name()), parent: "."}
 	return r.receive(from)
 }
 
-// OpenPipe opens a pipe for writing, by a function that opens it with flags, and waits for somebody who reads
-// it.
+// OpenPipe opens a named pipe for writing by calling open, waiting briefly for a reader.
 func OpenPipe(open func(flags int) (*os.File, error)) (*os.File, error) {
-	for end := time.Now().Add(pipePatience); ; time.Sleep(pipeRetry) {
+	for end := time.Now().Add(pipeTimeout); ; time.Sleep(pipeRetry) {
 		file, err := open(os.O_WRONLY | unix.O_NONBLOCK)
 		if !errors.Is(err, unix.ENXIO) {
 			return file, err
 		}
 		if time.Now().After(end) {
-			return nil, errors.New("is a pipe that nobody reads")
+			return nil, errors.New("is a pipe with no reader")
 		}
 	}
 }
 
-// special opens the pipe or the device that the caller named as the target. It is nil where there is none.
+// special opens the caller's target if it is a pipe or device. Otherwise it returns nil.
 func (r *receiver) special(name string) (*os.File, error) {
 	if r.into != nil {
 		if r.result.Entries > 1 {
@@ -51,7 +49,7 @@ func (r *receiver) special(name string) (*os.File, error) {
 	}
 	info, err := r.root.Lstat(name)
 	if err != nil || r.rename == "" || name != path.Join(r.parent, r.rename) {
-		return nil, nil // below a directory the archive chose the name
+		return nil, nil // the archive, not the caller, chose this name
 	}
 	open := func(flags int) (*os.File, error) {
 		return r.root.OpenFile(name, flags|unix.O_NOCTTY|unix.O_NOFOLLOW, 0)
@@ -70,7 +68,7 @@ func (r *receiver) special(name string) (*os.File, error) {
 	}
 	if now, err := file.Stat(); err != nil || !os.SameFile(info, now) {
 		file.Close()
-		return nil, fmt.Errorf("%s became something else", name)
+		return nil, fmt.Errorf("%s changed type during the copy", name)
 	}
 	return file, nil
 }
@@ -83,7 +81,7 @@ func writeInto(special *os.File, name string, content io.Reader) error {
 	return nil
 }
 
-// kindOf names what is no regular file.
+// kindOf describes the type of a non-regular file.
 func kindOf(mode fs.FileMode) string {
 	switch {
 	case mode.IsDir():
@@ -96,11 +94,11 @@ func kindOf(mode fs.FileMode) string {
 	return "a device"
 }
 
-// follow gives the name below root that a name means when its links are followed. What does not exist has its
-// own name; a link to it is refused, as is one that leads out of root: replacing it would lose the link.
+// follow resolves the symlinks in name under root. name need not exist, but a dangling or escaping symlink is an error,
+// because replacing it would destroy the link.
 func follow(root *os.Root, name string) (string, error) {
 	done, rest, links := ".", strings.Split(path.Clean(name), "/"), 0
-	own := len(rest) + 1 // so many parts at the end of rest are not of a link
+	own := len(rest) + 1 // trailing components of rest that did not come from a link
 	for len(rest) > 0 {
 		part := rest[0]
 		rest = rest[1:]
@@ -108,7 +106,7 @@ func follow(root *os.Root, name string) (string, error) {
 		case part == "." || part == "":
 			continue
 		case part == ".." && done == ".":
-			return "", fmt.Errorf("%s leads out of where the copy may go", name)
+			return "", fmt.Errorf("%s leads outside the allowed directory", name)
 		case part == "..":
 			done = path.Dir(done)
 			continue
@@ -132,7 +130,7 @@ func follow(root *os.Root, name string) (string, error) {
 			return "", fmt.Errorf("%s: %w", name, bare(err))
 		}
 		if path.IsAbs(target) {
-			return "", fmt.Errorf("%s is a link to %s, which leads out of where the copy may go", name, target)
+			return "", fmt.Errorf("%s is a link to %s, which leads outside the allowed directory", name, target)
 		}
 		if links++; links > linksMax {
 			return "", fmt.Errorf("%s leads through more than %d links", name, linksMax)

@@ -116,7 +116,7 @@ func FuzzParse(f *testing.F) {
 		mapping, err := question.Parse(datagram)
 		if err != nil {
 			if len(err.Error()) > 200 || strings.Contains(err.Error(), "\n") {
-				t.Fatalf("an error that nobody reads: %q", err)
+				t.Fatalf("unreadable error: %q", err)
 			}
 			return
 		}
