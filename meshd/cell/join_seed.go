@@ -10,14 +10,14 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// answerJoin is the seed's side.
+// answerJoin handles a join request on the seed.
 func (c *Cell) answerJoin(from netip.AddrPort, header wire.Header, payload []byte) {
 	if j := c.joining; j != nil && j.ticket == 0 && bytes.Equal(payload, j.request) {
 		c.joinedItself(from)
 		return
 	}
 	if c.phase != Active || c.moving() || c.founding != 0 || c.unfounded {
-		return // cannot vouch for a cluster yet, or not any more; the joiner repeats
+		return // cannot admit cells right now; the joiner will retry
 	}
 	policy := c.admission.Policy(from.Addr())
 	policy.Outdated = header.Version < c.config.Versions.Min
@@ -36,14 +36,14 @@ func (c *Cell) answerJoin(from netip.AddrPort, header wire.Header, payload []byt
 	c.sendJoin(from, wire.TypeJoinReply, header.Nonce, answer)
 }
 
-// joinedItself: one of the addresses leads back here, which is no sign of a cloned disk. A name that stands for
-// several cells may be this one's too, so only the last address left ends the attempt.
+// joinedItself handles a join request that looped back to this cell. A DNS name may resolve to several cells including
+// this one, so the attempt fails only if no other address remains.
 func (c *Cell) joinedItself(from netip.AddrPort) {
 	j := c.joining
 	refusal, errno := "that is this cell itself: name another machine of the cluster", api.ErrorInvalid
 	if !c.isOwnAddress(from) {
-		refusal = from.String() + " sends back what it is sent: no colloid answers there, unless it is this cell " +
-			"itself behind a router; name another machine of the cluster"
+		refusal = from.String() + " echoed the request: it is either not running colloid or is this cell " +
+			"behind a NAT; name another machine of the cluster"
 		errno = api.ErrorUnreachable
 	}
 	if len(j.addresses) == 1 && j.ticket == 0 {
@@ -53,7 +53,7 @@ func (c *Cell) joinedItself(from netip.AddrPort) {
 	j.refusal = refusal
 }
 
-// welcomeMembers bounds the contacts handed to a joiner; one that answers is enough (BOOT-2).
+// welcomeMembers limits the contacts sent to a joiner. One reachable contact is enough (BOOT-2).
 const welcomeMembers = 20
 
 func (c *Cell) welcome(hello join.Hello, from netip.AddrPort) join.Welcome {
