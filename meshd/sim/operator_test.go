@@ -33,7 +33,7 @@ func TestWritesInTurnRaiseNoAlarm(t *testing.T) {
 		}
 		calm("writes in turn")
 		for i := range 6 {
-			w.Node(i%3).Command(request(api.CodeAdmission, []string{`{"action":"lock"}`, `{"action":"unlock"}`}[i%2]), func(r cell.Response) {
+			w.Node(i%3).Command(request(api.CodeAdmission, []string{`{"action":"lock"}`, `{"action":"unlock","from":["10.0.0.0/8"],"for":60000000000}`}[i%2]), func(r cell.Response) {
 				if r.Status != api.OK {
 					t.Fatalf("seed %d: door: %s", seed, r.Text)
 				}
