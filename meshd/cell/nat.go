@@ -50,7 +50,8 @@ func (c *Cell) enterNetwork() {
 	c.nat.SetMapped(c.mapped)
 	c.finder = overlay.NewFinder(overlay.FinderOptions{
 		Self: c.config.Self, Members: c.members, Send: c.send,
-		Usable: c.carries,
+		// NAT classification needs members that this cell has not contacted yet.
+		Usable: func(m *member) bool { return c.carries(m) && (m.Heard != 0 || c.nat.Class() == wire.ReachPublic) },
 		Lost:   func(m *member) bool { return !c.answers(m) },
 		Found: func(id wire.CellID, address netip.AddrPort) {
 			if c.isPeerAddress(address) {

@@ -270,6 +270,9 @@ const addressProven = time.Minute
 // chooseAddress selects the best candidate in the contact, unless a working address is known.
 func (c *Cell) chooseAddress(member *member, view *cellView, fresh, withdrawn bool) {
 	best := nat.Choose(c.nat.Candidates(c.candidates[:0]), view.contact.Candidates, c.isPeerAddress)
+	if !best.IsValid() { // a member needs some address to be reached through a relay
+		best = nat.Choose(c.nat.Candidates(c.candidates[:0]), view.contact.Candidates, c.admissible)
+	}
 	switch {
 	case !best.IsValid() || best == member.Address:
 		return
