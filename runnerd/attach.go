@@ -62,6 +62,13 @@ func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 	if from.attaching >= attachesMax {
 		return refuse("%d descriptors are being made already: try again", attachesMax)
 	}
+	if m.GetLogs().GetPreviousOf() != "" {
+		directory, err := logs.Previous(a.supervisor.options.Directory, m.GetLogs().PreviousOf)
+		if err != nil {
+			return refuse("%w", err)
+		}
+		i = &instance{directory: directory}
+	}
 	if i == nil {
 		return refuse("instance %s does not exist on this host", id)
 	}
@@ -77,6 +84,7 @@ func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 		x := what.Exec
 		a.attachExec(from, m.Channel, i, x.Grant, &execRequest{
 			arguments: x.Arguments, terminal: x.Terminal, input: x.Input, rows: uint16(x.Rows), columns: uint16(x.Columns),
+			user: x.User, environment: x.Environment,
 		})
 		return nil
 	case *runnerpb.Attach_Copy:

@@ -186,6 +186,9 @@ func (s *Supervisor) supplyAgain(from *session, i *instance, m *runnerpb.Start) 
 		s.audit.Denied(from.Source(), "start "+i.id.String()+" "+quoteKey(i.key), "environment refused: "+err.Error())
 		return nil
 	}
+	if i.phase == phaseRunning && i.ready != readinessFailed {
+		s.running(i) // restart the health check, which needs the secrets
+	}
 	if i.phase == phaseWaiting && i.next <= procfs.BootTime() {
 		s.beginLaunch(i, i.reason)
 	}

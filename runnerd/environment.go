@@ -46,7 +46,8 @@ func (i *instance) supply(m *runnerpb.Start, permit policy.Permit) error {
 		if f.Mode > 0o777 {
 			return fmt.Errorf("file %.80q has mode %o, expected permission bits", f.Path, f.Mode)
 		}
-		supplied.Files = append(supplied.Files, workload.File{Path: f.Path, Mode: uint16(f.Mode), Content: f.Content})
+		supplied.Files = append(supplied.Files, workload.File{Path: f.Path, Mode: uint16(f.Mode), Content: f.Content,
+			Owner: f.Owner})
 	}
 	if _, err := workload.EncodeEnvironment(supplied); err != nil {
 		return err

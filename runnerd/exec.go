@@ -13,6 +13,7 @@ import (
 	"colloid.net/internal/audit"
 	"colloid.net/ipc/attach"
 	"colloid.net/runnerd/backend"
+	"colloid.net/runnerd/sandbox"
 	"colloid.net/runnerd/shim"
 	"colloid.net/workload"
 )
@@ -20,6 +21,8 @@ import (
 // execRequest is a program, or a copy, that an operator wants in an instance.
 type execRequest struct {
 	arguments     []string
+	user          string
+	environment   []string
 	terminal      bool
 	input         bool
 	rows, columns uint16
@@ -36,12 +39,16 @@ func (r *execRequest) String() string {
 	case r.copy:
 		return fmt.Sprintf("copy from %.200q", r.path)
 	}
-	return fmt.Sprintf("exec %.200q", r.arguments)
+	as := ""
+	if r.user != "" {
+		as = fmt.Sprintf(" as %.64q", r.user)
+	}
+	return fmt.Sprintf("exec %.200q%s", r.arguments, as)
 }
 
 func (r *execRequest) validate() error {
 	size := 0
-	for _, word := range r.arguments {
+	for _, word := range slices.Concat(r.arguments, r.environment, []string{r.user}) {
 		size += len(word)
 		if strings.ContainsRune(word, 0) {
 			return errors.New("an argument holds a zero byte")
@@ -92,6 +99,8 @@ func (a *attachments) permitExec(i *instance, grant []byte, r *execRequest) (*ba
 	switch {
 	case i.spec.Runtime == workload.RuntimeWasm:
 		return nil, "", errors.New("a module has no programs to execute and no files to copy")
+	case r.user != "" && i.spec.Runtime != workload.RuntimeOCI:
+		return nil, "", errors.New("--user works only in containers; host policy fixes the user of a process")
 	case a.execs >= execsMax:
 		return nil, "", fmt.Errorf("%d programs of operators run on this host already: end one", execsMax)
 	}
@@ -133,10 +142,18 @@ func socketPair() (ours, theirs *os.File, err error) {
 func (r *execRequest) program(job *backend.Job) (*shim.Config, *os.File, error) {
 	if !r.copy {
 		config, binary, err := job.Backend.Exec(job, r.arguments)
-		if err == nil && r.terminal && !slices.ContainsFunc(config.Environment, isTerm) {
-			config.Environment = append(slices.Clone(config.Environment), "TERM=xterm-256color")
+		if err != nil {
+			return nil, nil, err
 		}
-		return config, binary, err
+		var defaults []string
+		if r.terminal {
+			defaults = []string{"TERM=xterm-256color"}
+		}
+		config.Environment = sandbox.MergeVariables(defaults, config.Environment, r.environment)
+		if config.Sandbox != nil {
+			config.Sandbox.User = r.user
+		}
+		return config, binary, nil
 	}
 	if job.Spec.Runtime == workload.RuntimeOCI {
 		arguments := shim.CopyArguments(r.into, "/", r.path)
@@ -148,8 +165,6 @@ func (r *execRequest) program(job *backend.Job) (*shim.Config, *os.File, error) 
 	job.Config.Arguments = shim.CopyArguments(r.into, ".", r.path) // a stage begins in the scratch directory
 	return &job.Config, binary, err
 }
-
-func isTerm(variable string) bool { return strings.HasPrefix(variable, "TERM=") }
 
 // execute runs a program to its end over a connection, and says how that was.
 func (a *attachments) execute(job *backend.Job, r *execRequest, connection *os.File) string {

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"time"
 
 	"colloid.net/internal/audit"
@@ -16,6 +17,7 @@ import (
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
+	"colloid.net/runnerd/sandbox"
 	"colloid.net/runnerd/shim"
 	"colloid.net/workload"
 )
@@ -89,13 +91,18 @@ func (s *Supervisor) progressReporter(id InstanceID, epoch int) func(text string
 // environment is all that a workload gets (F145).
 func environment(i *instance) []string {
 	list := []string{
-		"PATH=" + backend.DefaultPath,
 		fmt.Sprintf("COLLOID_CELL=%016x", i.cell),
 		"COLLOID_WORKLOAD=" + i.key,
 		"COLLOID_SLOT=" + strconv.Itoa(int(i.id.Slot)),
 		"COLLOID_ADDRESS=" + i.address.String(),
 	}
+	if i.spec.Runtime == workload.RuntimeProcess {
+		list = append(list, "PATH="+backend.DefaultPath)
+	}
 	for n, port := range i.spec.Ports {
+		if i.spec.Runtime == workload.RuntimeOCI {
+			break // images give PORT a meaning of their own
+		}
 		value := strconv.Itoa(int(port.Container))
 		if n == 0 {
 			list = append(list, "PORT="+value)
@@ -105,7 +112,7 @@ func environment(i *instance) []string {
 	if i.supplied != nil && len(i.supplied.Files) > 0 && i.spec.Runtime == workload.RuntimeProcess {
 		list = append(list, variableFiles+"="+filepath.Join(i.directory, process.DirFiles))
 	}
-	return append(append(list, i.spec.Environment...), secretsOf(i.supplied)...)
+	return sandbox.MergeVariables(list, i.spec.Environment, secretsOf(i.supplied))
 }
 
 // newJob makes the job of an instance with all that the runtimes have in common.
@@ -142,20 +149,30 @@ func (s *Supervisor) launched(i *instance, job *backend.Job, started shim.Starte
 }
 
 // runProbe executes the program of an exec health check.
-func (s *Supervisor) runProbe(i *instance, permit policy.Permit) (func(time.Duration) (int, error), error) {
+func (s *Supervisor) runProbe(i *instance, permit policy.Permit, command []string) func(time.Duration) (int, error) {
 	job := s.newJob(i, permit)
 	if job.Group != "" && job.Groups != nil {
 		job.Config.Cgroup = job.Groups.Path(job.Group)
 	}
+	redactable := !i.awaitsEnvironment()
 	return func(timeout time.Duration) (int, error) {
 		probe := *job
-		config, binary, err := probe.Backend.Exec(&probe, probe.Spec.Health.Command)
+		config, binary, err := probe.Backend.Exec(&probe, command)
 		if err != nil {
 			return shim.UnknownCode, err
 		}
 		if binary != nil {
 			defer binary.Close()
 		}
-		return shim.Run(config, binary, timeout)
-	}, nil
+		code, output, err := shim.Run(config, binary, timeout)
+		for _, secret := range probe.Secrets { // the output appears in the status of every cell
+			if _, value, _ := strings.Cut(secret, "="); value != "" {
+				output = strings.ReplaceAll(output, value, "***")
+			}
+		}
+		if output = strings.Join(strings.Fields(output), " "); err == nil && code != 0 && output != "" && redactable {
+			err = fmt.Errorf("exit code %d: %s", code, output)
+		}
+		return code, err
+	}
 }

@@ -151,7 +151,7 @@ func TestStandby_TheQueueIsBounded(t *testing.T) {
 		ids[n] = client.Prepare(fmt.Sprintf("spread.w%d", n), 0, spec)
 	}
 	for n := 65; n < many; n++ {
-		if reason := client.AwaitPrepared(ids[n], 1); !strings.Contains(reason, "64 others wait") {
+		if reason := client.AwaitPrepared(ids[n], 1); !strings.Contains(reason, "64 prefetches") {
 			t.Errorf("%d: %q", n, reason)
 		}
 	}

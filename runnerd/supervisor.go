@@ -16,6 +16,7 @@ import (
 	"colloid.net/runnerd/backend/module"
 	"colloid.net/runnerd/backend/oci"
 	"colloid.net/runnerd/image"
+	"colloid.net/runnerd/logs"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/prefetch"
 	"colloid.net/runnerd/procfs"
@@ -202,6 +203,9 @@ func (s *Supervisor) enter(i *instance, next phase, reason string) {
 func (s *Supervisor) forget(i *instance) {
 	i.stopTimers()
 	delete(s.instances, i.id)
+	if i.directory != "" {
+		logs.Retain(s.options.Directory, i.key, i.directory)
+	}
 	s.dispose(i.id, i.directory)
 	s.announceGone(&runnerpb.Instance{
 		Id: i.id.Message(), Key: i.key, State: runnerpb.InstanceState_INSTANCE_GONE,

@@ -8,6 +8,7 @@ import (
 
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/backend/module"
+	"colloid.net/runnerd/backend/oci"
 	"colloid.net/runnerd/health"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
@@ -99,7 +100,8 @@ func (s *Supervisor) watchHealth(ctx context.Context, i *instance, wasReady bool
 		address = i.ownAddress
 	}
 	check := health.Check{
-		Spec: i.spec, Address: address, Own: i.ownAddress.IsValid(), Ready: wasReady,
+		Spec:    oci.WithImageHealth(i.spec, i.directory),
+		Address: address, Own: i.ownAddress.IsValid(), Ready: wasReady,
 		Changed: func(ready bool, reason string) {
 			s.report(id, epoch, func(i *instance) { s.healthChanged(i, ready, reason) })
 		},
@@ -110,15 +112,12 @@ func (s *Supervisor) watchHealth(ctx context.Context, i *instance, wasReady bool
 	if i.spec.Runtime == workload.RuntimeWasm {
 		check.Loaded = module.Loaded(s.options.Directory, id, i.process)
 	}
-	if i.spec.Health.Kind == workload.HealthExec {
+	if check.Spec.Health.Kind == workload.HealthExec {
 		permit, err := s.check(i.spec)
 		if err != nil {
 			return // checkPolicy stops the instance
 		}
-		if check.Execute, err = s.runProbe(i, permit); err != nil {
-			s.healthFails(i, "the program of the health check cannot run: "+err.Error())
-			return
-		}
+		check.Execute = s.runProbe(i, permit, check.Spec.Health.Command)
 	}
 	go check.Run(ctx)
 }

@@ -1,6 +1,9 @@
 package workload
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+)
 
 const notImplemented = "is not implemented in this version"
 
@@ -21,6 +24,9 @@ var unsupported = []struct {
 	{"replicas all", notImplemented, func(s *Spec) bool { return s.EveryCell }},
 	{"read_only", "applies only to containers", func(s *Spec) bool { return s.ReadOnlyRoot && s.Runtime != RuntimeOCI }},
 	{"user", "does not apply to modules", func(s *Spec) bool { return s.User != "" && s.Runtime == RuntimeWasm }},
+	{"cap_add", "of NET_ADMIN or NET_RAW has no effect, because the host owns the container's network", func(s *Spec) bool {
+		return slices.Contains(s.Container.CapAdd, "NET_ADMIN") || slices.Contains(s.Container.CapAdd, "NET_RAW")
+	}},
 }
 
 // CheckSupported returns an error if s has a setting that this version would ignore. It is separate from Validate

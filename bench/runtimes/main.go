@@ -105,7 +105,7 @@ func startOwn(directory, rootfs string) time.Duration {
 	config := &shim.Config{
 		Directory: directory, Arguments: []string{"/bin/true"},
 		Sandbox: &sandbox.Config{Rootfs: rootfs, UIDBase: base, GIDBase: base, Count: sandbox.IDCount, Hostname: "bench",
-			Init: true},
+			Monitor: true},
 	}
 	began := time.Now()
 	started, err := shim.Launch(config, nil)

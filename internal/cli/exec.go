@@ -7,20 +7,24 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 
-	"colloid.net/ipc/api"
-	"colloid.net/ipc/attach"
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 	"golang.org/x/term"
+
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/attach"
 )
 
 func execCommand(a *app) *cobra.Command {
 	var interactive, terminal bool
+	var user string
+	var variables []string
 	command := &cobra.Command{
 		Use:               "exec WORKLOAD/INDEX -- COMMAND [ARGUMENT...]",
 		ValidArgsFunction: a.completeFirst(replicaNames),
@@ -44,12 +48,19 @@ connection was lost.`,
 			if len(words) == 0 || words[0] == "" {
 				return fail(ExitUsage, "missing command: use colloid exec REPLICA -- COMMAND")
 			}
+			for i, variable := range variables {
+				if !strings.Contains(variable, "=") {
+					variables[i] += "=" + a.Variable(variable)
+				}
+			}
 			return runExec(command.Context(), a, arguments[0], &attach.Request{
-				Arguments: words, Terminal: terminal, Input: interactive,
+				Arguments: words, Terminal: terminal, Input: interactive, User: user, Environment: variables,
 			})
 		},
 	}
 	command.Flags().SetInterspersed(false)
+	command.Flags().StringVarP(&user, "user", "u", "", "run as USER[:GROUP] of the container")
+	command.Flags().StringArrayVarP(&variables, "env", "e", nil, "set NAME=VALUE, or pass on your own NAME; may be repeated")
 	command.Flags().BoolVarP(&interactive, "interactive", "i", false, "forward standard input")
 	command.Flags().BoolVarP(&terminal, "tty", "t", false, "allocate a terminal")
 	return command
@@ -72,6 +83,7 @@ func openInside(a *app, s *session, kind uint8, name string, request *attach.Req
 		return nil, nil, nil, err
 	}
 	whole := target.request()
+	whole.User, whole.Environment = request.User, request.Environment
 	whole.Arguments, whole.Terminal, whole.Input = request.Arguments, request.Terminal, request.Input
 	whole.Rows, whole.Columns, whole.Path, whole.Into = request.Rows, request.Columns, request.Path, request.Into
 	streams, err := dialStreams(s)

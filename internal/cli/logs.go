@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"io"
+	"strings"
 	"time"
+
+	"github.com/spf13/cobra"
 
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
-	"github.com/spf13/cobra"
 )
 
 const (
@@ -51,6 +53,9 @@ the log of any replica is unavailable.`,
 					return err
 				}
 			}
+			if f.previous && (f.follow || f.reference.index >= 0) {
+				return fail(ExitUsage, "--previous takes WORKLOAD or WORKLOAD@CELL and cannot be combined with --follow")
+			}
 			if f.tail < -1 {
 				return fail(ExitUsage, "--tail is %d, expected a number of lines or -1 for all", f.tail)
 			}
@@ -58,6 +63,7 @@ the log of any replica is unavailable.`,
 		},
 	}
 	flags := command.Flags()
+	flags.BoolVarP(&f.previous, "previous", "p", false, "show the last removed instance on each cell, such as a failed update")
 	flags.BoolVarP(&f.follow, "follow", "f", false, "stream new output")
 	flags.StringVar(&since, "since", "", "show lines since a duration ago (10m) or a time (2026-01-02T15:04:05Z)")
 	flags.IntVar(&f.tail, "tail", -1, "number of recent lines to show per replica (-1 for all)")
@@ -85,6 +91,7 @@ type follower struct {
 	since      int64 // Unix milliseconds
 	tail       int
 	timestamps bool
+	previous   bool
 
 	app     *app
 	key     string
@@ -142,7 +149,11 @@ func showLogs(ctx context.Context, a *app, f *follower) (err error) {
 	if err := known(status, f.key); err != nil {
 		return err
 	}
-	replicas, err := f.reference.find(status, f.key)
+	find := f.reference.find
+	if f.previous {
+		find = f.reference.findPrevious
+	}
+	replicas, err := find(status, f.key)
 	if err != nil {
 		return err
 	}
@@ -164,6 +175,10 @@ func showLogs(ctx context.Context, a *app, f *follower) (err error) {
 	f.printer.started = f.printer.started || !f.printer.gathering
 	err = f.run(ctx)
 	f.printer.flush()
+	if err == nil && f.previous && len(f.sources) == 0 {
+		return fail(ExitError, "%s has no previous log; output from before a restart is in the current log",
+			printable(f.key))
+	}
 	if err == nil && f.failed && !f.follow {
 		return silent(ExitError)
 	}
@@ -241,6 +256,7 @@ func (f *follower) say(format string, arguments ...any) {
 
 func (f *follower) open(s *source) {
 	request := s.replica.request()
+	request.Previous = f.previous
 	request.Follow, request.SinceUnixMilliseconds = f.follow, uint64(f.since)
 	switch {
 	case s.last > 0: // resume
@@ -332,6 +348,10 @@ func (f *follower) line(s *source, line attach.Line) {
 func (f *follower) ended(s *source, err error) {
 	s.open = false
 	f.printer.finish(s)
+	if f.previous && strings.Contains(err.Error(), attach.NoPreviousLog) {
+		delete(f.sources, s.replica.instance())
+		return
+	}
 	if errors.Is(err, io.EOF) && !f.follow {
 		s.present = true
 		return

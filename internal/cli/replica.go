@@ -14,6 +14,7 @@ type replica struct {
 	key   string
 	index int
 	info  api.InstanceInfo
+	host  string // set instead of index for an instance that no longer exists
 }
 
 // instance identifies a replica independently of its index.
@@ -27,6 +28,9 @@ func (r *replica) instance() instance { return instance{r.info.Cell, r.info.Dige
 // name returns the display name, such as "web/2".
 func (r *replica) name() string {
 	_, name, _ := strings.Cut(r.key, ".")
+	if r.host != "" {
+		return printable(name) + "@" + r.host
+	}
 	return fmt.Sprintf("%s/%d", printable(name), r.index)
 }
 
@@ -154,4 +158,22 @@ func hostOf(status *api.Status, id string) string {
 		}
 	}
 	return shortID(id)
+}
+
+// findPrevious returns a placeholder for each live cell, since any of them may have run the workload earlier.
+func (r *reference) findPrevious(status *api.Status, key string) (found []replica, err error) {
+	only := ""
+	if r.cell != "" {
+		cell, err := findCell(status.Cells, r.cell)
+		if err != nil {
+			return nil, err
+		}
+		only = cell.ID
+	}
+	for _, cell := range status.Cells {
+		if cell.ID == only || only == "" && cell.State == "alive" {
+			found = append(found, replica{key: key, host: hostOf(status, cell.ID), info: api.InstanceInfo{Cell: cell.ID}})
+		}
+	}
+	return found, nil
 }

@@ -50,7 +50,14 @@ type Request struct {
 	// the stream closes.
 	Blob   string `json:"blob,omitempty"`
 	Offset int64  `json:"offset,omitempty"`
+
+	Previous    bool     `json:"previous,omitempty"`    // logs: of the last removed instance of Key
+	User        string   `json:"user,omitempty"`        // exec: USER[:GROUP]
+	Environment []string `json:"environment,omitempty"` // exec: additional NAME=VALUE
 }
+
+// NoPreviousLog is the failure text of a cell that has retained no log of the workload.
+const NoPreviousLog = "no previous log"
 
 // Encode validates r and returns the payload of a KindRequest frame.
 func (r *Request) Encode() ([]byte, error) {

@@ -532,6 +532,7 @@ type File struct {
 	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`  // absolute, in the instance's view
 	Mode          uint32                 `protobuf:"varint,2,opt,name=mode,proto3" json:"mode,omitempty"` // permission bits
 	Content       []byte                 `protobuf:"bytes,3,opt,name=content,proto3" json:"content,omitempty"`
+	Owner         string                 `protobuf:"bytes,40,opt,name=owner,proto3" json:"owner,omitempty"` // USER[:GROUP] in a container
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -585,6 +586,13 @@ func (x *File) GetContent() []byte {
 		return x.Content
 	}
 	return nil
+}
+
+func (x *File) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
 }
 
 // Attach asks for a descriptor connected to an instance. The helper answers with an Attached event and,
@@ -1034,6 +1042,7 @@ type Logs struct {
 	TailLines             uint32                 `protobuf:"varint,1,opt,name=tail_lines,json=tailLines,proto3" json:"tail_lines,omitempty"` // 0 = everything that is kept
 	SinceUnixMilliseconds uint64                 `protobuf:"varint,2,opt,name=since_unix_milliseconds,json=sinceUnixMilliseconds,proto3" json:"since_unix_milliseconds,omitempty"`
 	Follow                bool                   `protobuf:"varint,3,opt,name=follow,proto3" json:"follow,omitempty"`
+	PreviousOf            string                 `protobuf:"bytes,4,opt,name=previous_of,json=previousOf,proto3" json:"previous_of,omitempty"` // a workload key: read the log of its last removed instance instead
 	unknownFields         protoimpl.UnknownFields
 	sizeCache             protoimpl.SizeCache
 }
@@ -1089,6 +1098,13 @@ func (x *Logs) GetFollow() bool {
 	return false
 }
 
+func (x *Logs) GetPreviousOf() string {
+	if x != nil {
+		return x.PreviousOf
+	}
+	return ""
+}
+
 // Exec: the descriptor is a SOCK_STREAM with frames of ipc/attach.
 type Exec struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1096,6 +1112,8 @@ type Exec struct {
 	Terminal      bool                   `protobuf:"varint,2,opt,name=terminal,proto3" json:"terminal,omitempty"`
 	Rows          uint32                 `protobuf:"varint,3,opt,name=rows,proto3" json:"rows,omitempty"`
 	Columns       uint32                 `protobuf:"varint,4,opt,name=columns,proto3" json:"columns,omitempty"`
+	User          string                 `protobuf:"bytes,7,opt,name=user,proto3" json:"user,omitempty"` // containers only
+	Environment   []string               `protobuf:"bytes,8,rep,name=environment,proto3" json:"environment,omitempty"`
 	Grant         []byte                 `protobuf:"bytes,5,opt,name=grant,proto3" json:"grant,omitempty"`  // one-time permission (F137)
 	Input         bool                   `protobuf:"varint,6,opt,name=input,proto3" json:"input,omitempty"` // the program's input stays open until the frame that ends it
 	unknownFields protoimpl.UnknownFields
@@ -1158,6 +1176,20 @@ func (x *Exec) GetColumns() uint32 {
 		return x.Columns
 	}
 	return 0
+}
+
+func (x *Exec) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *Exec) GetEnvironment() []string {
+	if x != nil {
+		return x.Environment
+	}
+	return nil
 }
 
 func (x *Exec) GetGrant() []byte {
@@ -2162,11 +2194,12 @@ const file_runner_proto_rawDesc = "" +
 	"\x05files\x18\a \x03(\v2\x11.colloid.ipc.FileR\x05files\x12\x1e\n" +
 	"\n" +
 	"check_only\x18\xaa\x01 \x01(\bR\tcheckOnly\x12\"\n" +
-	"\fprepare_only\x18\xb4\x01 \x01(\bR\vprepareOnly\"H\n" +
+	"\fprepare_only\x18\xb4\x01 \x01(\bR\vprepareOnly\"^\n" +
 	"\x04File\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x18\n" +
-	"\acontent\x18\x03 \x01(\fR\acontent\"\xbd\x03\n" +
+	"\acontent\x18\x03 \x01(\fR\acontent\x12\x14\n" +
+	"\x05owner\x18( \x01(\tR\x05owner\"\xbd\x03\n" +
 	"\x06Attach\x12\x18\n" +
 	"\achannel\x18\x01 \x01(\x04R\achannel\x12'\n" +
 	"\x02id\x18\x02 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12'\n" +
@@ -2190,17 +2223,21 @@ const file_runner_proto_rawDesc = "" +
 	"\x15interval_milliseconds\x18\x01 \x01(\rR\x14intervalMilliseconds\"6\n" +
 	"\bResolver\x12\x12\n" +
 	"\x04ipv6\x18\x01 \x01(\bR\x04ipv6\x12\x16\n" +
-	"\x06stream\x18\x02 \x01(\bR\x06stream\"u\n" +
+	"\x06stream\x18\x02 \x01(\bR\x06stream\"\x96\x01\n" +
 	"\x04Logs\x12\x1d\n" +
 	"\n" +
 	"tail_lines\x18\x01 \x01(\rR\ttailLines\x126\n" +
 	"\x17since_unix_milliseconds\x18\x02 \x01(\x04R\x15sinceUnixMilliseconds\x12\x16\n" +
-	"\x06follow\x18\x03 \x01(\bR\x06follow\"\x9a\x01\n" +
+	"\x06follow\x18\x03 \x01(\bR\x06follow\x12\x1f\n" +
+	"\vprevious_of\x18\x04 \x01(\tR\n" +
+	"previousOf\"\xd0\x01\n" +
 	"\x04Exec\x12\x1c\n" +
 	"\targuments\x18\x01 \x03(\tR\targuments\x12\x1a\n" +
 	"\bterminal\x18\x02 \x01(\bR\bterminal\x12\x12\n" +
 	"\x04rows\x18\x03 \x01(\rR\x04rows\x12\x18\n" +
-	"\acolumns\x18\x04 \x01(\rR\acolumns\x12\x14\n" +
+	"\acolumns\x18\x04 \x01(\rR\acolumns\x12\x12\n" +
+	"\x04user\x18\a \x01(\tR\x04user\x12 \n" +
+	"\venvironment\x18\b \x03(\tR\venvironment\x12\x14\n" +
 	"\x05grant\x18\x05 \x01(\fR\x05grant\x12\x14\n" +
 	"\x05input\x18\x06 \x01(\bR\x05input\"D\n" +
 	"\x04Copy\x12\x12\n" +

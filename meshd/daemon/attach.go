@@ -178,6 +178,11 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 	if r.Key != t.stream.Name() {
 		return nil, fmt.Errorf("the request is for %.96q but the stream is for %.96q", r.Key, t.stream.Name())
 	}
+	if kind == wire.StreamLogs && r.Previous {
+		return &runnerpb.Attach{Id: &runnerpb.InstanceID{}, What: &runnerpb.Attach_Logs{Logs: &runnerpb.Logs{
+			PreviousOf: r.Key, TailLines: r.TailLines, SinceUnixMilliseconds: r.SinceUnixMilliseconds,
+		}}}, nil
+	}
 	id, err := t.owner.instance(r)
 	if err != nil {
 		return nil, err
@@ -193,7 +198,7 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 	case wire.StreamExec:
 		command.What = &runnerpb.Attach_Exec{Exec: &runnerpb.Exec{
 			Arguments: r.Arguments, Terminal: r.Terminal, Input: r.Input, Rows: uint32(r.Rows),
-			Columns: uint32(r.Columns), Grant: t.stream.Grant(),
+			Columns: uint32(r.Columns), User: r.User, Environment: r.Environment, Grant: t.stream.Grant(),
 		}}
 	case wire.StreamCopy:
 		command.What = &runnerpb.Attach_Copy{Copy: &runnerpb.Copy{

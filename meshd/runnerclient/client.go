@@ -8,13 +8,14 @@ import (
 	"os"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/helperlink"
 	"colloid.net/meshd/orchestrator"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
-	"google.golang.org/protobuf/proto"
 )
 
 // Name is the name of the helper.
@@ -218,7 +219,8 @@ func (c *Client) Do(action reconcile.Action) bool {
 				start.Environment = append(start.Environment, v.Name+"="+v.Value)
 			}
 			for _, f := range environment.Files {
-				start.Files = append(start.Files, &runnerpb.File{Path: f.Path, Mode: uint32(f.Mode), Content: f.Content})
+				start.Files = append(start.Files, &runnerpb.File{Path: f.Path, Mode: uint32(f.Mode), Content: f.Content,
+					Owner: f.Owner})
 			}
 		}
 		command.Body = &runnerpb.Command_Start{Start: start}

@@ -106,7 +106,8 @@ func (c *Check) Run(ctx context.Context) {
 		c.Changed(true, "")
 	}
 	var tell reasonLimiter
-	tell.begin(time.Now(), "")
+	began := time.Now()
+	tell.begin(began.Add(duration(c.Spec.Health.StartPeriodMillisecond, 0)), "")
 	for {
 		err := probe(ctx, timeout)
 		if ctx.Err() != nil {
@@ -134,6 +135,9 @@ func (c *Check) Run(ctx context.Context) {
 		pause := interval
 		if !ready {
 			pause = min(FirstInterval, interval)
+			if c.Spec.Health.Kind == workload.HealthExec { // these probes can be expensive
+				pause = min(interval, max(pause, time.Since(began)/10))
+			}
 		}
 		if !sleep(ctx, pause) {
 			return

@@ -55,8 +55,8 @@ func (p Permit) Variables(variables []string) error {
 	if len(variables) > 0 && p.Process != nil && !p.Process.Variables {
 		return fmt.Errorf("the host's policy does not allow environment variables for %s (env any)", p.Process.Path)
 	}
-	if p.Module != "" {
-		return checkModuleVariables(variables)
+	if p.Process == nil {
+		return nil // nothing outside a sandbox reads its variables
 	}
 	return checkVariables(variables)
 }
@@ -154,7 +154,7 @@ func (p *Policy) checkPorts(process *Process, spec *workload.Spec) error {
 }
 
 // reserved are the variables that runnerd sets itself.
-var reserved = []string{"COLLOID_", "PORT_"}
+var reserved = []string{"COLLOID_"}
 
 // loaders are prefixes of variables that can inject code into a process. No policy allows them.
 var loaders = []string{"LD_", "GLIBC_TUNABLES", "GCONV_PATH", "NLSPATH", "LOCPATH", "MALLOC_"}
@@ -171,7 +171,7 @@ func checkVariables(environment []string) error {
 			}
 		}
 		for _, prefix := range reserved {
-			if name == "PORT" || strings.HasPrefix(name, prefix) {
+			if strings.HasPrefix(name, prefix) {
 				return fmt.Errorf("environment variable %s is set by runnerd itself", name)
 			}
 		}

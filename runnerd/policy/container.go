@@ -18,7 +18,8 @@ type Containers struct {
 	Denied       bool
 	Runtime      string // path of an external OCI runtime, "" = runnerd's own
 	Binds        []Bind
-	Capabilities []string // beyond sandbox.DefaultCapabilities
+	Capabilities []string // that cap_add may name in addition to the defaults
+	Sysctls      []string // patterns allowed in addition to safeSysctls
 	Network      Network
 }
 
@@ -26,6 +27,45 @@ type Containers struct {
 type Bind struct {
 	Name, Path string
 	ReadOnly   bool
+	Root       bool // the container's root acts as the host's root in this directory
+}
+
+// Owners returns how file owners are mapped into containers.
+func (b Bind) Owners() sandbox.Owners {
+	if b.Root {
+		return sandbox.OwnersHost
+	}
+	return sandbox.OwnersSquashed
+}
+
+// safeSysctls need no policy entry. Other network parameters can load kernel modules or affect the whole host.
+var safeSysctls = []string{
+	"kernel.*", "fs.mqueue.*", "net.core.somaxconn", "net.unix.*", "net.ipv[46].conf.*", "net.ipv4.ip_forward",
+	"net.ipv4.ip_local_*", "net.ipv4.ip_unprivileged_port_start", "net.ipv4.ping_group_range",
+	"net.ipv4.tcp_keepalive_*", "net.ipv4.tcp_fin_timeout", "net.ipv4.tcp_syncookies", "net.ipv4.tcp_[rw]mem",
+	"net.ipv4.tcp_tw_reuse", "net.ipv4.tcp_max_syn_backlog",
+}
+
+func (c *Containers) checkSettings(settings *workload.Container) error {
+	for _, name := range settings.CapAdd {
+		if err := sandbox.CheckCapability(name); err != nil {
+			return err
+		}
+		if !slices.Contains(sandbox.DefaultCapabilities, name) && !slices.Contains(c.Capabilities, name) {
+			return fmt.Errorf("host policy does not allow cap_add %s: add `capability %s`", name, name)
+		}
+	}
+	for _, setting := range settings.Sysctls {
+		name, _, _ := strings.Cut(setting, "=")
+		matches := func(pattern string) bool { ok, _ := filepath.Match(pattern, name); return ok }
+		if !workload.NamespacedSysctl(name) || !slices.ContainsFunc(slices.Concat(safeSysctls, c.Sysctls), matches) {
+			return fmt.Errorf("host policy does not allow this kernel parameter: add `sysctl %s`", name)
+		}
+	}
+	if settings.Init && c.Runtime != "" {
+		return errors.New("init is not available with an external runtime: put an init in the image")
+	}
+	return nil
 }
 
 // bindsMax bounds the list.
@@ -48,6 +88,10 @@ func (p *parser) containerStatement(s *syntax.Statement) {
 			}
 			c.Runtime = word.Text
 		}
+	case "sysctl":
+		if word := p.word(s, "a name or pattern such as net.ipv4.tcp_*"); word != nil {
+			c.Sysctls = append(c.Sysctls, word.Text)
+		}
 	case "bind":
 		p.bind(s)
 	case "capability":
@@ -65,11 +109,16 @@ func (p *parser) containerStatement(s *syntax.Statement) {
 
 func (p *parser) bind(s *syntax.Statement) {
 	words := s.Arguments
-	if s.Block || len(words) < 2 || len(words) > 3 || len(words) == 3 && words[2].Text != "read_only" {
-		p.errorf(s.Position, "bind needs a volume name, a path and optionally read_only, as in bind media /srv/media")
+	options := words[min(2, len(words)):]
+	has := func(name string) bool {
+		return slices.ContainsFunc(options, func(w syntax.Word) bool { return w.Text == name })
+	}
+	unknown := func(w syntax.Word) bool { return w.Text != "read_only" && w.Text != "root" }
+	if s.Block || len(words) < 2 || slices.ContainsFunc(options, unknown) {
+		p.errorf(s.Position, "expected bind VOLUME /PATH [read_only] [root], as in bind media /srv/media")
 		return
 	}
-	b := Bind{Name: words[0].Text, Path: words[1].Text, ReadOnly: len(words) == 3}
+	b := Bind{Name: words[0].Text, Path: words[1].Text, ReadOnly: has("read_only"), Root: has("root")}
 	if !filepath.IsAbs(b.Path) || filepath.Clean(b.Path) != b.Path || slices.Contains(bindNever, b.Path) {
 		p.errorf(words[1].Position, "path %s cannot be given to containers, expected a clean absolute path that is not a "+
 			"system directory", syntax.Quote(b.Path))
@@ -109,7 +158,7 @@ func (p *Policy) checkContainer(spec *workload.Spec) (Permit, error) {
 			return Permit{}, fmt.Errorf("port %d is below port_min %d of the host's policy", port.Host, p.PortMin)
 		}
 	}
-	if err := checkVariables(spec.Environment); err != nil {
+	if err := p.Containers.checkSettings(&spec.Container); err != nil {
 		return Permit{}, err
 	}
 	for _, words := range [][]string{spec.Command, spec.Arguments, spec.Health.Command} {

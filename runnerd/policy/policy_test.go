@@ -138,10 +138,11 @@ func TestContainerPolicy(t *testing.T) {
 		t.Fatalf("%v, %v", permit, err)
 	}
 	for name, change := range map[string]func(*workload.Spec){
-		"low port": func(s *workload.Spec) { s.Ports = []workload.Port{{Host: 80, Container: 80}} },
-		"loader":   func(s *workload.Spec) { s.Environment = []string{"LD_PRELOAD=/x"} },
-		"zero":     func(s *workload.Spec) { s.Command = []string{"a\x00b"} },
-		"probe":    func(s *workload.Spec) { s.Health.Kind = workload.HealthExec },
+		"low port":   func(s *workload.Spec) { s.Ports = []workload.Port{{Host: 80, Container: 80}} },
+		"capability": func(s *workload.Spec) { s.Container.CapAdd = []string{"IPC_OWNER"} },
+		"sysctl":     func(s *workload.Spec) { s.Container.Sysctls = []string{"net.ipv4.tcp_congestion_control=x"} },
+		"zero":       func(s *workload.Spec) { s.Command = []string{"a\x00b"} },
+		"probe":      func(s *workload.Spec) { s.Health.Kind = workload.HealthExec },
 	} {
 		changed := *spec
 		change(&changed)
@@ -193,7 +194,7 @@ func TestRootOnlyWhereListed(t *testing.T) {
 // Covers: F145.
 func TestLoaderVariablesAreRejected(t *testing.T) {
 	for _, name := range []string{"LD_PRELOAD", "LD_LIBRARY_PATH", "LD_AUDIT", "LD_", "GLIBC_TUNABLES", "GCONV_PATH",
-		"MALLOC_CHECK_", "PORT", "PORT_0", "COLLOID_CELL", "", "1A", "A-B"} {
+		"MALLOC_CHECK_", "COLLOID_CELL", "", "1A", "A-B"} {
 		if err := checkVariables([]string{name + "=x"}); err == nil {
 			t.Errorf("%q passes", name)
 		}

@@ -56,27 +56,8 @@ func (p *Policy) checkWasm(spec *workload.Spec) (Permit, error) {
 		return Permit{}, errors.New("a module has no command: use args")
 	case spec.User != "":
 		return Permit{}, errors.New("a module has no user: every instance has an id of its own")
-	case spec.EnvironmentDigest != [32]byte{}:
-		return Permit{}, errors.New("environment records (env.NAME) are not supported for modules")
-	}
-	if err := checkModuleVariables(spec.Environment); err != nil {
-		return Permit{}, err
 	}
 	return Permit{Module: spec.Image, User: defaultUser()}, checkWords(spec.Arguments)
-}
-
-// checkModuleVariables allows loader variables, because only the module itself sees its environment.
-func checkModuleVariables(environment []string) error {
-	for _, variable := range environment {
-		name, _, found := strings.Cut(variable, "=")
-		if !found || !syntax.ValidVariable(name) || strings.ContainsRune(variable, 0) {
-			return fmt.Errorf("environment variable %s is not NAME=value", syntax.Quote(variable))
-		}
-		if strings.HasPrefix(name, "COLLOID_") {
-			return fmt.Errorf("environment variable %s is set by runnerd itself", name)
-		}
-	}
-	return nil
 }
 
 // wasm reads the block about modules.

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -21,17 +22,22 @@ func Bundle(c *Config, program Program, rootfs, files string) (config, process [
 	if err := c.Validate(); err != nil {
 		return nil, nil, err
 	}
-	identity, err := resolveIn(c)
+	root, err := unix.Open(c.Rootfs, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, nil, fmt.Errorf("open %s: %w", c.Rootfs, err)
+	}
+	defer unix.Close(root)
+	identity, err := resolveUser(c, openIn(root))
 	if err != nil {
 		return nil, nil, err
 	}
 	mounts := bundleMounts(c)
 	for n, f := range c.Files {
 		source := filepath.Join(files, fmt.Sprint(n))
-		if err := writeBundleFile(c, &f, identity, source); err != nil {
+		if err := writeBundleFile(c, &f, openIn(root), source); err != nil {
 			return nil, nil, fmt.Errorf("write %s: %w", f.Path, err)
 		}
-		options := []string{"bind", "nosuid", "nodev", "noexec"}
+		options := []string{"bind", "nosuid", "nodev"}
 		if f.ReadOnly {
 			options = append(options, "ro")
 		}
@@ -61,14 +67,14 @@ func Bundle(c *Config, program Program, rootfs, files string) (config, process [
 }
 
 // writeBundleFile writes one file with the owner and the mode that it has inside.
-func writeBundleFile(c *Config, f *File, identity Identity, path string) error {
-	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+func writeBundleFile(c *Config, f *File, open openFile, path string) error {
+	owner, err := f.owner(*c, open)
 	if err != nil {
 		return err
 	}
-	owner := Identity{}
-	if f.Owned {
-		owner = identity
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
 	}
 	_, err = file.Write(f.Content)
 	return errors.Join(err, file.Chown(int(c.UIDBase+owner.UID), int(c.GIDBase+owner.GID)),
@@ -81,33 +87,17 @@ func bundleProcess(c *Config, identity Identity) map[string]any {
 	for _, name := range c.capabilities() {
 		capabilities = append(capabilities, "CAP_"+name)
 	}
-	filesMax := c.RlimitNOFILE
-	if filesMax == 0 {
-		filesMax = rlimitFiles
-	}
-	var now unix.Rlimit
-	if unix.Getrlimit(unix.RLIMIT_NOFILE, &now) == nil {
-		filesMax = min(filesMax, now.Max)
+	var limits []map[string]any
+	for _, l := range c.limits() {
+		limits = append(limits, map[string]any{"type": "RLIMIT_" + strings.ToUpper(l.Name), "hard": l.Hard, "soft": l.Soft})
 	}
 	return map[string]any{
 		"cwd":             workingDirectory(c),
 		"user":            map[string]any{"uid": identity.UID, "gid": identity.GID, "additionalGids": identity.Groups},
 		"capabilities":    map[string]any{"bounding": capabilities, "permitted": capabilities, "effective": capabilities},
 		"noNewPrivileges": true,
-		"rlimits": []map[string]any{
-			{"type": "RLIMIT_NOFILE", "hard": filesMax, "soft": filesMax}, {"type": "RLIMIT_CORE", "hard": 0, "soft": 0},
-		},
+		"rlimits":         limits,
 	}
-}
-
-// resolveIn finds the ids of the user in an image that is mounted but not entered.
-func resolveIn(c *Config) (Identity, error) {
-	root, err := unix.Open(c.Rootfs, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return Identity{}, fmt.Errorf("open %s: %w", c.Rootfs, err)
-	}
-	defer unix.Close(root)
-	return resolveUser(c, openIn(root))
 }
 
 // openIn opens files of an image by a descriptor of its root; no link leads out of it.
@@ -137,15 +127,14 @@ func bundleMounts(c *Config) []bundleMount {
 		{"/proc", "proc", "proc", data},
 		{"/dev", "tmpfs", "tmpfs", []string{"nosuid", "noexec", "mode=755", "size=64k"}},
 		{"/dev/pts", "devpts", "devpts", []string{"nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620"}},
-		{"/dev/shm", "tmpfs", "shm", with("mode=1777", "size=64m")},
+		{"/dev/shm", "tmpfs", "shm", with("mode=1777", c.shmSize())},
 		{"/dev/mqueue", "mqueue", "mqueue", data},
 		{"/sys", "tmpfs", "tmpfs", with("ro", "mode=755", "size=4k")},
 	}
 	for _, m := range c.Mounts {
 		if m.Tmpfs {
-			size := max(m.SizeMiB, 1)
 			list = append(list, bundleMount{m.Target, "tmpfs", "tmpfs",
-				[]string{"nosuid", "nodev", "mode=1777", fmt.Sprintf("size=%dm", size)}})
+				append(m.tmpfsOptions(), "nosuid", "nodev")})
 			continue
 		}
 		options := []string{"bind", "nosuid", "nodev"}

@@ -3,17 +3,14 @@ package sandbox
 import (
 	"fmt"
 	"slices"
-	"strconv"
-	"strings"
 
 	"golang.org/x/sys/unix"
 )
 
-// DefaultCapabilities are what root inside has without a word of the policy: what package managers and
-// servers that start as root and drop it need. Against the 14 of other engines there is no NET_RAW
-// (raw sockets), MKNOD, SYS_CHROOT, SETPCAP, SETFCAP and AUDIT_WRITE.
+// DefaultCapabilities are Docker's defaults without NET_RAW. They apply only within the container's user namespace.
 var DefaultCapabilities = []string{
-	"CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "NET_BIND_SERVICE", "SETGID", "SETUID",
+	"AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "SETFCAP", "SETGID",
+	"SETPCAP", "SETUID", "SYS_CHROOT",
 }
 
 // names are in the order of the kernel's numbers.
@@ -79,31 +76,4 @@ func boundCapabilities(list []string) error {
 	return nil
 }
 
-// The greatest number of a signal, and the first real-time one that the C library leaves to programs.
-const (
-	signalMax      = 64
-	signalRealTime = 34
-)
-
-// SignalNumber reads an image's stop signal: "SIGTERM", "TERM" or a number; 0 for anything else.
-func SignalNumber(text string) int {
-	name := strings.ToUpper(text)
-	if !strings.HasPrefix(name, "SIG") {
-		if number, err := strconv.ParseUint(text, 10, 7); err == nil && number > 0 && number <= signalMax {
-			return int(number)
-		}
-		name = "SIG" + name
-	}
-	if strings.HasPrefix(name, "SIGRTMIN") { // systemd's images stop on SIGRTMIN+3
-		rest, plus := strings.CutPrefix(name[len("SIGRTMIN"):], "+")
-		offset, err := strconv.ParseUint(rest, 10, 7)
-		if rest == "" && !plus {
-			return signalRealTime
-		}
-		if !plus || err != nil || offset > signalMax-signalRealTime {
-			return 0
-		}
-		return signalRealTime + int(offset)
-	}
-	return int(unix.SignalNum(name))
-}
+const signalMax = 64

@@ -1,11 +1,15 @@
 package sandbox
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
+
+	"golang.org/x/sys/unix"
 
 	"colloid.net/runnerd/record"
 )
@@ -38,18 +42,41 @@ type Config struct {
 	Files            []File
 	// Capabilities bound what root inside can do, by name without CAP_; nil means DefaultCapabilities.
 	Capabilities []string
-	RlimitNOFILE uint64 // 0 means 65536
-	// Init keeps the stage as process 1 in front of the program. Without it the stage becomes the
-	// program: nobody collects zombies, and nothing further can be executed inside.
+	// Limits override the defaults of 65536 open files and no core dumps.
+	Limits  []Limit
+	ShmMiB  uint32   // size of /dev/shm; 0 means 64
+	Sysctls []string // NAME=VALUE, of the network or IPC namespace
+	// Monitor keeps a process outside the program's PID namespace that serves Exec requests.
+	Monitor bool
+	// Init runs the program under a minimal init instead of as PID 1.
 	Init       bool
-	StopSignal int // what the init passes on when it is told to end, 0 means SIGTERM
+	StopSignal int // sent by the monitor in place of SIGTERM; 0 means SIGTERM
 }
 
 // Mount is a directory or file of the host, or a tmpfs, inside.
 type Mount struct {
 	Source, Target  string
 	ReadOnly, Tmpfs bool
-	SizeMiB         uint32 // of a tmpfs, 0 means 64
+	SizeMiB         uint32 // of a tmpfs; 0 means half of the host's memory
+	Mode            uint32 // of a tmpfs; 0 means 1777
+	Owners          Owners
+}
+
+// Owners selects how the file owners of a mount appear inside.
+type Owners uint32
+
+// Values of Owners.
+const (
+	OwnersShifted  Owners = iota // the files already belong to the instance's ID range
+	OwnersSquashed               // as on the host, except that root inside is the host's nobody
+	OwnersHost                   // as on the host, including root
+)
+
+// Limit is a resource limit; see setrlimit(2).
+type Limit struct {
+	Name       string // in lower case, without RLIMIT_
+	Resource   int
+	Soft, Hard uint64
 }
 
 // File is a file that runnerd writes, in memory, in front of what the image has at its place.
@@ -60,6 +87,7 @@ type File struct {
 	ReadOnly bool
 	// Owned gives the file to the user of the program instead of root inside.
 	Owned bool
+	Owner string // with Owned, a user in the form of Config.User that replaces the program's
 }
 
 // Record gives the form that travels through the pipe.
@@ -81,18 +109,24 @@ func (c *Config) Record() record.Record {
 	r.Set("network", c.NetworkNamespace)
 	for _, m := range c.Mounts {
 		for _, value := range []string{m.Source, m.Target, strconv.FormatBool(m.ReadOnly),
-			strconv.FormatBool(m.Tmpfs), strconv.FormatUint(uint64(m.SizeMiB), 10)} {
+			strconv.FormatBool(m.Tmpfs), strconv.FormatUint(uint64(m.SizeMiB), 10), fmt.Sprint(m.Mode),
+			fmt.Sprint(m.Owners)} {
 			r.Add("mount", value)
 		}
 	}
 	for _, f := range c.Files {
 		for _, value := range []string{f.Path, strconv.FormatUint(uint64(f.Mode), 10), string(f.Content),
-			strconv.FormatBool(f.ReadOnly), strconv.FormatBool(f.Owned)} {
+			strconv.FormatBool(f.ReadOnly), strconv.FormatBool(f.Owned), f.Owner} {
 			r.Add("file", value)
 		}
 	}
 	r["capability"] = c.capabilities()
-	r.SetUint("nofile", c.RlimitNOFILE)
+	for _, l := range c.Limits {
+		r.Add("limit", fmt.Sprintf("%s %d %d %d", l.Name, l.Resource, l.Soft, l.Hard))
+	}
+	r.SetUint("shm", uint64(c.ShmMiB))
+	r["sysctl"] = c.Sysctls
+	r.Set("monitor", strconv.FormatBool(c.Monitor))
 	r.Set("init", strconv.FormatBool(c.Init))
 	r.SetInt("stop", int64(c.StopSignal))
 	return r
@@ -105,7 +139,8 @@ func ParseRecord(r record.Record) (*Config, error) {
 		UIDBase: uint32(r.Uint("uid_base")), GIDBase: uint32(r.Uint("gid_base")), Count: uint32(r.Uint("count")),
 		User: r.Get("user"), UID: uint32(r.Uint("uid")), GID: uint32(r.Uint("gid")), Hostname: r.Get("hostname"),
 		WorkingDirectory: r.Get("directory"), NetworkNamespace: r.Get("network"),
-		Capabilities: append([]string{}, r["capability"]...), RlimitNOFILE: r.Uint("nofile"),
+		Capabilities: append([]string{}, r["capability"]...), ShmMiB: uint32(r.Uint("shm")),
+		Sysctls: r["sysctl"], Monitor: r.Get("monitor") == "true",
 		Init: r.Get("init") == "true", StopSignal: int(r.Int("stop")),
 	}
 	for _, text := range r["group"] {
@@ -115,19 +150,28 @@ func ParseRecord(r record.Record) (*Config, error) {
 		}
 		c.AdditionalGIDs = append(c.AdditionalGIDs, uint32(gid))
 	}
+	for _, text := range r["limit"] {
+		var l Limit
+		if _, err := fmt.Sscan(text, &l.Name, &l.Resource, &l.Soft, &l.Hard); err != nil {
+			return nil, fmt.Errorf("sandbox: invalid limit %q", text)
+		}
+		c.Limits = append(c.Limits, l)
+	}
 	mounts, files := r["mount"], r["file"]
-	if len(mounts)%5 != 0 || len(files)%5 != 0 {
+	if len(mounts)%7 != 0 || len(files)%6 != 0 {
 		return nil, errors.New("sandbox: the configuration has an incomplete mount or file")
 	}
-	for ; len(mounts) > 0; mounts = mounts[5:] {
+	for ; len(mounts) > 0; mounts = mounts[7:] {
 		size, _ := strconv.ParseUint(mounts[4], 10, 32)
+		mode, _ := strconv.ParseUint(mounts[5], 10, 12)
+		owners, _ := strconv.ParseUint(mounts[6], 10, 2)
 		c.Mounts = append(c.Mounts, Mount{Source: mounts[0], Target: mounts[1], ReadOnly: mounts[2] == "true",
-			Tmpfs: mounts[3] == "true", SizeMiB: uint32(size)})
+			Tmpfs: mounts[3] == "true", SizeMiB: uint32(size), Mode: uint32(mode), Owners: Owners(owners)})
 	}
-	for ; len(files) > 0; files = files[5:] {
+	for ; len(files) > 0; files = files[6:] {
 		mode, _ := strconv.ParseUint(files[1], 10, 32)
 		c.Files = append(c.Files, File{Path: files[0], Mode: uint32(mode), Content: []byte(files[2]),
-			ReadOnly: files[3] == "true", Owned: files[4] == "true"})
+			ReadOnly: files[3] == "true", Owned: files[4] == "true", Owner: files[5]})
 	}
 	return c, c.Validate()
 }
@@ -185,4 +229,34 @@ func checkTarget(target string) error {
 		}
 	}
 	return nil
+}
+
+func (m *Mount) tmpfsOptions() []string {
+	options := []string{fmt.Sprintf("mode=%o", cmp.Or(m.Mode, 0o1777))}
+	if m.SizeMiB != 0 {
+		options = append(options, fmt.Sprintf("size=%dm", m.SizeMiB))
+	}
+	return options
+}
+
+func (c *Config) shmSize() string { return fmt.Sprintf("size=%dm", cmp.Or(c.ShmMiB, 64)) }
+
+// limits returns the configured limits plus the defaults that they do not override.
+func (c *Config) limits() []Limit {
+	files := unix.Rlimit{Max: rlimitFiles}
+	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &files)
+	n := min(files.Max, rlimitFiles)
+	defaults := []Limit{{"nofile", unix.RLIMIT_NOFILE, n, n}, {"core", unix.RLIMIT_CORE, 0, 0}}
+	return append(slices.DeleteFunc(defaults, func(d Limit) bool {
+		return slices.ContainsFunc(c.Limits, func(l Limit) bool { return l.Resource == d.Resource })
+	}), c.Limits...)
+}
+
+// owner resolves the owner of f in the image.
+func (f *File) owner(c Config, open openFile) (Identity, error) {
+	if !f.Owned {
+		return Identity{}, nil
+	}
+	c.User = cmp.Or(f.Owner, c.User)
+	return resolveUser(&c, open)
 }

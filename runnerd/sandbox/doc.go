@@ -1,19 +1,12 @@
-// Package sandbox makes the world in which a container or a Wasm worker runs (F138, F139), without an
-// external runtime and without cgo.
+// Package sandbox builds the namespaces and mounts of a container or Wasm worker, without cgo or an external runtime.
 //
-//	shim ──clone──▶ stage = init, process 1 of new namespaces ──fork──▶ the workload
+//	shim ──clone──▶ monitor ──fork──▶ the workload, PID 1 of a nested PID namespace
 //
-// Nouns. A Config says what the world looks like. The Host is what the shim opens as root before it
-// forks the stage: mounts are detached copies passed as descriptors, so that the stage needs no right
-// to any path of the host. The stage, already inside the new namespaces, puts them together and leaves
-// the old root (Enter). It then either becomes the workload itself or stays as its init: it collects
-// zombies, passes signals on, keeps the exit status and starts further processes inside (Exec) for
-// whoever can open the socket in the instance's directory.
+// A Config describes the sandbox. The shim, as root, opens a Host: detached mounts that are passed on as descriptors,
+// so that the sandbox needs no access to host paths. The future workload process assembles them (Enter) and executes
+// the program (Become). The Monitor forwards signals, reports the exit status and starts further processes (Exec).
+// Wasm workers have no monitor.
 //
-// What holds always, whatever the specification and the policy say: a user namespace with 65,536 ids
-// of the instance's own, no_new_privs, the system call filter of package seccomp, private mounts,
-// /proc with masked and read-only parts, a /dev of eleven entries, no descriptor of anybody else.
-//
-// Limits: FilesMax files of FileSizeMax bytes in all, MountsMax mounts, ExecsMax further processes at a
-// time. Linux 5.19 or newer.
+// Regardless of spec and policy, every sandbox has its own user namespace, no_new_privs, the filter of package
+// seccomp, private mounts, a partly masked /proc and a minimal /dev. It needs Linux 5.19 or newer.
 package sandbox

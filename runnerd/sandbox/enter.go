@@ -32,9 +32,6 @@ type entry struct {
 func Enter(c *Config) error {
 	e := &entry{config: c}
 	e.inherit()
-	if err := e.separate(); err != nil {
-		return err
-	}
 	return run(e.takeRoot, e.mountProc, e.mountSys, e.mountDev, e.mask, e.fill)
 }
 
@@ -47,8 +44,8 @@ func run(steps ...func() error) error {
 	return nil
 }
 
-// separate leaves what this process shares with the host although its namespaces are new.
-func (e *entry) separate() error {
+// Separate leaves what this process shares with the host although its namespaces are new.
+func Separate() error {
 	// A new nameless keyring instead of the one that runnerd was started with.
 	_, _, errno := unix.RawSyscall(unix.SYS_KEYCTL, unix.KEYCTL_JOIN_SESSION_KEYRING, 0, 0)
 	if errno != 0 && errno != unix.ENOSYS {
@@ -145,11 +142,10 @@ func writeAt(directory *os.File, name, value string) {
 	unix.Close(fd)
 }
 
-// mountSys gives a read-only /sys with nothing in it but the control group of the instance, where runtimes look for their
-// limits. A sysfs belongs to a network namespace, and the kernel shows it only to who owns that: in most sandboxes runnerd
-// has made it. So that all are alike, none has one.
+// mountSys creates a read-only /sys with the instance's cgroup and the host's topology. A real sysfs can be mounted
+// only by the owner of the network namespace, which is usually runnerd.
 func (e *entry) mountSys() error {
-	sys, err := newMount("tmpfs", attributesData, "mode=0755", "size=4k", "nr_inodes=4")
+	sys, err := newMount("tmpfs", attributesData, "mode=0755", "size=4k", "nr_inodes=16")
 	if err != nil {
 		return err
 	}
@@ -169,8 +165,13 @@ func (e *entry) mountSys() error {
 			return err
 		}
 	}
+	if err := e.mountTopology(); err != nil {
+		return err
+	}
 	return setAttributes(sys, unix.MOUNT_ATTR_RDONLY)
 }
+
+const groupTTY = 5
 
 func (e *entry) mountDev() error {
 	dev, err := newMount("tmpfs", unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NOEXEC, "mode=0755", "size=64k",
@@ -201,8 +202,8 @@ func (e *entry) mountDev() error {
 		options    []string
 	}{
 		{"devpts", "/dev/pts", unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NOEXEC, []string{"ptmxmode=0666", "mode=0620",
-			"max=64"}},
-		{"tmpfs", "/dev/shm", attributesData, []string{"mode=1777", "size=64m", "nr_inodes=4096"}},
+			"max=1024", fmt.Sprint("gid=", min(groupTTY, e.config.Count-1))}},
+		{"tmpfs", "/dev/shm", attributesData, []string{"mode=1777", e.config.shmSize()}},
 		{"mqueue", "/dev/mqueue", attributesData, nil},
 	} {
 		mount, err := newMount(m.kind, m.attributes, m.options...)
@@ -215,6 +216,9 @@ func (e *entry) mountDev() error {
 			return err
 		}
 	}
+	if e.config.Rootfs != "" {
+		return nil // syslog daemons create /dev/log
+	}
 	return setAttributes(dev, unix.MOUNT_ATTR_RDONLY)
 }
 
@@ -223,11 +227,7 @@ func (e *entry) mountExtra() error {
 	inherited := e.mounts
 	for _, m := range e.config.Mounts {
 		if m.Tmpfs {
-			size := m.SizeMiB
-			if size == 0 {
-				size = 64
-			}
-			mount, err := newMount("tmpfs", attributesBasic, "mode=1777", "size="+strconv.Itoa(int(size))+"m")
+			mount, err := newMount("tmpfs", attributesBasic, m.tmpfsOptions()...)
 			if err != nil {
 				return err
 			}
@@ -269,24 +269,27 @@ func (e *entry) writeFiles() error {
 	if err := e.attachDirectory(store, "/dev/shm"); err != nil {
 		return err
 	}
-	uid, gid := e.owner()
 	for n, f := range e.config.Files {
-		if err := e.writeFile(store, strconv.Itoa(n), f, uid, gid); err != nil {
+		if err := e.writeFile(store, strconv.Itoa(n), f); err != nil {
 			return fmt.Errorf("write %s: %w", f.Path, err)
 		}
 	}
 	return detach(store)
 }
 
-func (e *entry) writeFile(store *os.File, name string, f File, uid, gid int) error {
+func (e *entry) writeFile(store *os.File, name string, f File) error {
+	owner, err := f.owner(*e.config, openIn(int(e.root.Fd())))
+	if err != nil {
+		return err
+	}
 	fd, err := unix.Openat(int(store.Fd()), name, unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY|unix.O_CLOEXEC, 0o600)
 	if err != nil {
 		return err
 	}
 	file := os.NewFile(uintptr(fd), name)
 	_, err = file.Write(f.Content)
-	if err == nil && f.Owned {
-		err = file.Chown(uid, gid)
+	if err == nil {
+		err = file.Chown(int(owner.UID), int(owner.GID))
 	}
 	if err == nil {
 		err = unix.Fchmod(fd, f.Mode&0o777)
@@ -297,7 +300,7 @@ func (e *entry) writeFile(store *os.File, name string, f File, uid, gid int) err
 	if err != nil {
 		return err
 	}
-	attributes := uint64(attributesData)
+	attributes := uint64(attributesBasic)
 	if f.ReadOnly {
 		attributes |= unix.MOUNT_ATTR_RDONLY
 	}
@@ -307,16 +310,6 @@ func (e *entry) writeFile(store *os.File, name string, f File, uid, gid int) err
 	}
 	defer mount.Close()
 	return e.attachFile(mount, f.Path)
-}
-
-// owner is the user of the program as the image's files name it, root if they do not: starting then
-// fails with the reason.
-func (e *entry) owner() (uid, gid int) {
-	identity, err := resolveUser(e.config, openIn(int(e.root.Fd())))
-	if err != nil {
-		return 0, 0
-	}
-	return int(identity.UID), int(identity.GID)
 }
 
 // workingDirectory makes the directory that an image names and does not have, as engines do.
@@ -435,6 +428,25 @@ func (e *entry) network() error {
 	request.SetUint16(unix.IFF_UP)
 	if err := unix.IoctlIfreq(fd, unix.SIOCSIFFLAGS, request); err != nil {
 		return fmt.Errorf("bring lo up: %w", err)
+	}
+	return nil
+}
+
+// mountTopology exposes the parts of /sys from which allocators and runtimes read the CPU and memory layout.
+func (e *entry) mountTopology() error {
+	if e.config.Rootfs == "" {
+		return nil
+	}
+	for _, at := range []string{"/sys/devices/system/cpu", "/sys/devices/system/node", "/sys/kernel/mm"} {
+		mount, err := copyMount(unix.AT_FDCWD, at, attributesData|unix.MOUNT_ATTR_RDONLY)
+		if err != nil {
+			continue // not provided by this host
+		}
+		err = e.attachDirectory(mount, at)
+		mount.Close()
+		if err != nil {
+			return err
+		}
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package sandbox
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -22,16 +23,16 @@ const ExecsMax = 32
 
 const (
 	requestMax = 64 << 10 // must fit the socket's buffer in one piece
-	// requestPatience is how long the init waits for the request on a new connection.
+	// requestPatience is how long the monitor waits for the request on a new connection.
 	requestPatience = 5 * time.Second
 )
 
 // Exec is a further process inside a running instance.
 type Exec struct {
 	Arguments   []string
-	Environment []string
-	User        string // as Config.User, "" = as the instance's program
-	Directory   string // "" = as the instance's program
+	Environment []string // added to the environment of the instance's program
+	User        string   // as Config.User, "" = as the instance's program
+	Directory   string   // "" = as the instance's program
 	// Terminal makes the first standard file the controlling terminal.
 	Terminal bool
 }
@@ -49,7 +50,7 @@ func (x *Exec) record() record.Record {
 // Process is a process that Exec started.
 type Process struct{ conn *net.UnixConn }
 
-// Start asks the init of the instance in directory to start a process with three standard files. The
+// Start asks the monitor of the instance in directory to start a process with three standard files. The
 // process is killed with its session when the Process is closed.
 func (x *Exec) Start(directory string, standard [3]*os.File) (*Process, error) {
 	conn, err := dial(directory)
@@ -73,7 +74,7 @@ func readAnswer(conn *net.UnixConn) error {
 	answer := make([]byte, 1024)
 	n, err := conn.Read(answer)
 	if err != nil {
-		return fmt.Errorf("the init of the instance does not answer: %w", err)
+		return fmt.Errorf("the monitor of the instance does not answer: %w", err)
 	}
 	if text := string(answer[:n]); text != "ok" {
 		return errors.New(strings.TrimPrefix(text, "error "))
@@ -96,7 +97,7 @@ func dial(directory string) (*net.UnixConn, error) {
 	defer file.Close()
 	name := filepath.Join("/proc/self/fd", strconv.Itoa(parent), FileControl)
 	if err := unix.Connect(fd, &unix.SockaddrUnix{Name: name}); err != nil {
-		return nil, fmt.Errorf("the instance has no init to ask: %w", err)
+		return nil, fmt.Errorf("the instance has no monitor to ask: %w", err)
 	}
 	conn, err := net.FileConn(file)
 	if err != nil {
@@ -132,7 +133,7 @@ func parseExit(word string) (int, error) {
 	number, found := strings.CutPrefix(word, "exit ")
 	code, err := strconv.ParseUint(number, 10, 8)
 	if !found || err != nil {
-		return -1, fmt.Errorf("the init of the instance answers %.50q", word)
+		return -1, fmt.Errorf("the monitor of the instance answers %.50q", word)
 	}
 	return int(code), nil
 }
@@ -156,7 +157,7 @@ func (p *Process) Signal(number syscall.Signal) error {
 // Close ends the process if it still runs.
 func (p *Process) Close() error { return p.conn.Close() }
 
-// request is an Exec as the init received it.
+// request is an Exec as the monitor received it.
 type request struct {
 	exec     Exec
 	conn     *net.UnixConn
@@ -180,7 +181,7 @@ func (r *request) refuse(err error) {
 
 // accept takes connections until the socket fails. Whoever can connect is root outside: the socket is in a
 // directory that the instance does not see.
-func (p *process1) accept(requests chan<- *request) {
+func (p *monitor) accept(requests chan<- *request) {
 	file := os.NewFile(descriptorControl, FileControl)
 	listener, err := net.FileListener(file)
 	file.Close()
@@ -232,8 +233,8 @@ func receive(conn *net.UnixConn) (*request, error) {
 	}, nil
 }
 
-// exec starts the process of a request. It runs on the init's confined thread.
-func (p *process1) exec(r *request) {
+// exec starts the process of a request. It runs on the monitor's confined thread.
+func (p *monitor) exec(r *request) {
 	p.mutex.Lock()
 	running := p.execs
 	p.mutex.Unlock()
@@ -242,21 +243,17 @@ func (p *process1) exec(r *request) {
 		return
 	}
 	config := *p.config
-	id := p.identity
-	if r.exec.User != "" {
-		config.User = r.exec.User
-		var err error
-		if id, err = resolveUser(&config, func(name string) (*os.File, error) {
-			return os.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
-		}); err != nil {
-			r.refuse(err)
-			return
-		}
+	config.User = cmp.Or(r.exec.User, config.User)
+	id, err := resolveUser(&config, openInside)
+	if err != nil {
+		r.refuse(err)
+		return
 	}
 	if r.exec.Directory != "" {
 		config.WorkingDirectory = r.exec.Directory
 	}
-	program := Program{Arguments: r.exec.Arguments, Environment: withHome(r.exec.Environment, id.Home)}
+	environment := withHome(MergeVariables(p.environment, r.exec.Environment), id.Home)
+	program := Program{Arguments: r.exec.Arguments, Environment: environment}
 	path, err := program.find(config.WorkingDirectory)
 	if err != nil {
 		r.refuse(err)
@@ -281,22 +278,18 @@ func (p *process1) exec(r *request) {
 }
 
 // attend reports the end of a process to whoever asked for it.
-func (p *process1) attend(conn *net.UnixConn, pid int, ended chan syscall.WaitStatus) {
+func (p *monitor) attend(conn *net.UnixConn, pid int, ended chan syscall.WaitStatus) {
 	status := <-ended
 	_ = syscall.Kill(-pid, syscall.SIGKILL) // what is left of its session
 	p.mutex.Lock()
 	p.execs--
 	p.mutex.Unlock()
-	code := status.ExitStatus()
-	if status.Signaled() {
-		code = 128 + int(status.Signal())
-	}
-	_, _ = fmt.Fprintf(conn, "exit %d", code)
+	_, _ = fmt.Fprintf(conn, "exit %d", exitCode(status))
 	conn.Close()
 }
 
 // converse takes signals for a process, and ends it when its connection ends.
-func (p *process1) converse(conn *net.UnixConn, pid int) {
+func (p *monitor) converse(conn *net.UnixConn, pid int) {
 	buffer := make([]byte, 64)
 	for {
 		n, err := conn.Read(buffer)

@@ -51,12 +51,12 @@ func FuzzWords(f *testing.F) {
 		if signal := parseSignal(word); signal < 0 || signal > signalMax || signal != 0 && !strings.HasPrefix(word, "signal ") {
 			t.Fatalf("%q is %d", word, signal)
 		}
-		number := SignalNumber(word)
+		number := signalNumber(word)
 		if number < 0 || number > signalMax {
 			t.Fatalf("%q is %d", word, number)
 		}
-		if number != 0 && SignalNumber(fmt.Sprint(number)) != number {
-			t.Fatalf("%q is %d, and that is %d", word, number, SignalNumber(fmt.Sprint(number)))
+		if number != 0 && signalNumber(fmt.Sprint(number)) != number {
+			t.Fatalf("%q is %d, and that is %d", word, number, signalNumber(fmt.Sprint(number)))
 		}
 	})
 }
@@ -65,7 +65,7 @@ func FuzzWords(f *testing.F) {
 func TestSignalsAreReadWhollyOrNotAtAll(t *testing.T) {
 	for text, want := range map[string]int{"SIGTERM": 15, "term": 15, "9": 9, "SIGRTMIN": 34, "SIGRTMIN+3": 37, "SIGRTMIN+30": 64,
 		"9x": 0, "SIGRTMIN+-3": 0, "SIGRTMIN+3x": 0, "SIGRTMIN+31": 0, "SIGRTMINx": 0, "65": 0, "0": 0, "": 0, "SIGRTMIN+": 0} {
-		if got := SignalNumber(text); got != want {
+		if got := signalNumber(text); got != want {
 			t.Errorf("%q is %d, want %d", text, got, want)
 		}
 	}

@@ -1,10 +1,12 @@
 package sandbox
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"runtime"
+	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -20,6 +22,7 @@ const FileControl = "control"
 type Host struct {
 	config *Config
 	files  []*os.File
+	nested bool // held by the monitor, which is already in the namespaces
 }
 
 // Descriptors of the stage, after those of package shim.
@@ -30,7 +33,7 @@ const (
 )
 
 // OpenHost opens everything of the host that the sandbox will contain. It needs CAP_SYS_ADMIN.
-func OpenHost(c *Config, directory string) (host *Host, status *os.File, err error) {
+func OpenHost(c *Config, directory string, idle Idler) (host *Host, status *os.File, err error) {
 	if err := c.Validate(); err != nil {
 		return nil, nil, err
 	}
@@ -51,18 +54,18 @@ func OpenHost(c *Config, directory string) (host *Host, status *os.File, err err
 		return nil, nil, err
 	}
 	h.files = append(h.files, control)
-	if err := h.openMounts(); err != nil {
+	if err := h.openMounts(idle); err != nil {
 		status.Close()
 		return nil, nil, err
 	}
 	return h, status, nil
 }
 
-func (h *Host) openMounts() error {
+func (h *Host) openMounts(idle Idler) error {
 	if err := h.openDevices(); err != nil {
 		return err
 	}
-	own, err := openOwn(h.config)
+	own, err := openOwn(h.config, idle)
 	h.files = append(h.files, own...)
 	return err
 }
@@ -80,7 +83,7 @@ func (h *Host) openDevices() error {
 
 // openOwn copies the mounts that an instance has for itself: its root, and what its configuration lists. What
 // was opened before an error is returned as well.
-func openOwn(c *Config) (list []*os.File, err error) {
+func openOwn(c *Config, idle Idler) (list []*os.File, err error) {
 	take := func(path string, attributes uint64) error {
 		mount, err := copyMount(unix.AT_FDCWD, path, attributes)
 		if err == nil {
@@ -103,6 +106,9 @@ func openOwn(c *Config) (list []*os.File, err error) {
 		}
 		if err := take(m.Source, attributes); err != nil {
 			return list, err
+		}
+		if err := mapOwners(list[len(list)-1], c, m.Owners, idle); err != nil {
+			return list, fmt.Errorf("map the owners of %s: %w", m.Source, err)
 		}
 	}
 	return list, nil
@@ -147,6 +153,9 @@ func (h *Host) Descriptors() []uintptr {
 // Attributes are the namespaces and ids of the fork. The cgroup namespace comes later, when the stage is
 // in its group.
 func (h *Host) Attributes() *syscall.SysProcAttr {
+	if h.nested {
+		return &syscall.SysProcAttr{Setsid: true}
+	}
 	c := h.config
 	flags := uintptr(unix.CLONE_NEWUSER | unix.CLONE_NEWPID | unix.CLONE_NEWNS | unix.CLONE_NEWUTS |
 		unix.CLONE_NEWIPC)
@@ -166,7 +175,7 @@ func (h *Host) Attributes() *syscall.SysProcAttr {
 
 // Fork runs a fork of the stage in the network namespace that was prepared, if one was.
 func (h *Host) Fork(fork func() (int, error)) (int, error) {
-	if h.config.NetworkNamespace == "" {
+	if h.config.NetworkNamespace == "" || h.nested {
 		return fork()
 	}
 	target, err := unix.Open(h.config.NetworkNamespace, unix.O_RDONLY|unix.O_CLOEXEC, 0)
@@ -198,4 +207,94 @@ func (h *Host) Close() {
 		file.Close()
 	}
 	h.files = nil
+}
+
+// inheritHost takes the mounts that the monitor inherited, in order to pass them on under the same numbers.
+func inheritHost(c *Config) *Host {
+	e := &entry{config: c}
+	e.inherit()
+	files := append([]*os.File{nil, nil}, e.nodes...) // the monitor keeps the status pipe and the control socket
+	if e.root != nil {
+		files = append(files, e.root)
+	}
+	return &Host{config: c, files: append(files, e.mounts...), nested: true}
+}
+
+// Idler starts a process with the given attributes that does nothing until stop is called.
+type Idler func(*syscall.SysProcAttr) (pid int, stop func(), err error)
+
+// mapOwners makes a detached mount ID-mapped. File systems without support for that, such as NFS, stay unmapped.
+func mapOwners(mount *os.File, c *Config, owners Owners, idle Idler) error {
+	if owners == OwnersShifted {
+		return nil
+	}
+	mapping := func(base int) []syscall.SysProcIDMap { // ContainerID is the ID on disk
+		const nobody = 65534
+		if owners == OwnersHost {
+			return []syscall.SysProcIDMap{{HostID: base, Size: IDCount}}
+		}
+		return []syscall.SysProcIDMap{
+			{ContainerID: 1, HostID: base + 1, Size: nobody - 1},
+			{ContainerID: nobody, HostID: base, Size: 1},
+			{ContainerID: nobody + 1, HostID: base + nobody, Size: 1},
+		}
+	}
+	pid, stop, err := idle(&syscall.SysProcAttr{
+		Cloneflags: unix.CLONE_NEWUSER, UidMappings: mapping(int(c.UIDBase)), GidMappings: mapping(int(c.GIDBase)),
+	})
+	if err != nil {
+		return err
+	}
+	defer stop()
+	namespace, err := os.Open(fmt.Sprintf("/proc/%d/ns/user", pid))
+	if err != nil {
+		return err
+	}
+	defer namespace.Close()
+	change := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_IDMAP, Userns_fd: uint64(namespace.Fd())}
+	if err := unix.MountSetattr(int(mount.Fd()), "", unix.AT_EMPTY_PATH, &change); err != unix.EINVAL {
+		return err
+	}
+	return nil
+}
+
+// SetSysctls applies c.Sysctls to the namespaces of process pid. It must run as the host's root, which owns the
+// network namespace.
+func SetSysctls(c *Config, pid int) error {
+	if c == nil || len(c.Sysctls) == 0 {
+		return nil
+	}
+	result := make(chan error)
+	go func() {
+		runtime.LockOSThread() // never unlocked, so the thread is not reused
+		result <- setSysctls(c, pid)
+	}()
+	return <-result
+}
+
+func setSysctls(c *Config, pid int) error {
+	process, err := unix.PidfdOpen(pid, 0)
+	if err == nil {
+		err = unix.Setns(process, unix.CLONE_NEWNET|unix.CLONE_NEWIPC)
+		unix.Close(process)
+	}
+	if err != nil {
+		return fmt.Errorf("enter the container to set sysctls: %w", err)
+	}
+	for _, setting := range c.Sysctls {
+		name, value, _ := strings.Cut(setting, "=")
+		path := "/proc/sys/" + strings.ReplaceAll(name, ".", "/")
+		err := os.WriteFile(path, []byte(value), 0)
+		if errors.Is(err, unix.EACCES) { // since Linux 6.9, IPC parameters belong to the container's root
+			const unchanged = ^uintptr(0)
+			_, _, _ = unix.RawSyscall(unix.SYS_SETRESUID, unchanged, uintptr(c.UIDBase), unchanged)
+			err = os.WriteFile(path, []byte(value), 0)
+			_, _, _ = unix.RawSyscall(unix.SYS_SETRESUID, unchanged, 0, unchanged)
+			_ = unix.Prctl(unix.PR_SET_DUMPABLE, 1, 0, 0, 0) // runnerd identifies shims through /proc
+		}
+		if err != nil {
+			return fmt.Errorf("set sysctl %s: %w", name, err)
+		}
+	}
+	return nil
 }

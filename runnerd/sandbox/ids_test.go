@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"colloid.net/runnerd/record"
+	"colloid.net/workload"
 )
 
 // TestRangesAreNeverShared takes, returns and restarts in any order.
@@ -174,7 +175,7 @@ func TestSignalNumber(t *testing.T) {
 	for text, want := range map[string]int{
 		"SIGTERM": 15, "QUIT": 3, "sigusr1": 10, "9": 9, "SIGRTMIN+3": 37, "RTMIN": 34, "": 0, "SIGNOTHING": 0, "65": 0,
 	} {
-		if got := SignalNumber(text); got != want {
+		if got := signalNumber(text); got != want {
 			t.Errorf("%q is %d, expected %d", text, got, want)
 		}
 	}
@@ -190,3 +191,5 @@ func (a *Allocator) Names() []string {
 	}
 	return names
 }
+
+func signalNumber(text string) int { return int(workload.SignalNumber(text)) }

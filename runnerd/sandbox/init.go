@@ -31,10 +31,12 @@ type Program struct {
 	Descriptor int
 }
 
-// process1 is the init: the only process of the sandbox that is not the image's.
-type process1 struct {
-	config   *Config
-	identity Identity
+// monitor is the parent of a container's PID 1 and of the processes that Exec starts. It shares all namespaces with
+// them except the PID namespace, so they can neither see nor signal it. It exists because a multithreaded program
+// cannot join a user namespace later.
+type monitor struct {
+	config      *Config
+	environment []string
 
 	mutex    sync.Mutex
 	main     int
@@ -43,49 +45,54 @@ type process1 struct {
 	ended    chan syscall.WaitStatus
 }
 
-// Run makes this process the program (without Init) or its init. Enter has run, on this locked thread. In
-// the first case it returns only an error; in the second started is called as soon as the program runs, and
-// Run returns its exit code, which the caller exits with at once: the kernel then ends what is left inside.
-func Run(c *Config, program Program, started func()) (int, error) {
-	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
-		return 0, fmt.Errorf("hide from inside: %w", err)
-	}
-	identity, err := resolveUser(c, func(name string) (*os.File, error) {
-		return os.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
-	})
+// Become replaces this process with the program. Enter must have run on this locked thread. It returns only on error.
+func Become(c *Config, program Program) error {
+	identity, err := resolveUser(c, openInside)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	program.Environment = withHome(program.Environment, identity.Home)
 	path, err := program.find(c.WorkingDirectory)
 	if err != nil {
-		return 0, err
+		return err
 	}
-	for fd := 0; fd < 3; fd++ { // so that the program may open /dev/stdout again
+	for fd := range 3 { // lets the program reopen /dev/stdout
 		_ = unix.Fchown(fd, int(identity.UID), int(identity.GID))
 	}
-	if err := limits(c); err != nil {
-		return 0, err
+	if c.Init {
+		program.Arguments = append([]string{"colloid-init", ArgumentInit, path}, program.Arguments...)
+		path = "/proc/self/exe"
 	}
-	if err := boundCapabilities(c.capabilities()); err != nil {
-		return 0, err
+	if err := confine(c, c.limits()); err != nil {
+		return err
 	}
-	_ = unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0)
-	if !c.Init {
-		return 0, become(c, identity, path, program)
+	return become(c, identity, path, program)
+}
+
+func openInside(name string) (*os.File, error) {
+	return os.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
+}
+
+// ArgumentInit is the first argument with which this binary runs InitMain.
+const ArgumentInit = "init"
+
+// InitMain is the minimal init of Config.Init: it starts the program, forwards signals and reaps orphans. It has no
+// more privileges than the program, and returns the program's exit code.
+func InitMain(path string, arguments []string) int {
+	HearSignals()
+	pid, err := syscall.ForkExec(path, arguments, &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, 1, 2}})
+	if err != nil {
+		fmt.Fprintf(os.Stderr, "execute %s: %v\n", path, err)
+		return 127
 	}
-	p := &process1{
-		config: c, identity: identity, children: map[int]chan syscall.WaitStatus{},
-		ended: make(chan syscall.WaitStatus, 1),
-	}
-	return p.run(path, program, started)
+	p := &monitor{config: &Config{}, main: pid, ended: make(chan syscall.WaitStatus, 1)}
+	return exitCode(p.wait(nil))
 }
 
 // heard are the signals that an init passes on.
 var heard = make(chan os.Signal, 64)
 
-// HearSignals makes this process take signals as an init does; Run expects it with Init. It is for the time
-// before a thread is locked: each of the 65 handlers takes turns of two goroutines, which are then threads.
+// HearSignals installs the signal handlers that Monitor needs. Call it before locking the thread, where it is slower.
 func HearSignals() { signal.Notify(heard) }
 
 func withHome(environment []string, home string) []string {
@@ -130,23 +137,23 @@ func (p *Program) find(directory string) (string, error) {
 	return "", fmt.Errorf("the image has no program %.100q in PATH %.100q", name, path)
 }
 
-func limits(c *Config) error {
-	files := c.RlimitNOFILE
-	if files == 0 {
-		files = rlimitFiles
+// confine applies the restrictions that everything started from this thread inherits.
+func confine(c *Config, limits []Limit) error {
+	// The container must not reach the descriptors of a child that has not yet called exec.
+	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
+		return fmt.Errorf("clear the dumpable flag: %w", err)
 	}
 	unix.Umask(0o022)
-	for resource, value := range map[int]uint64{unix.RLIMIT_NOFILE: files, unix.RLIMIT_CORE: 0} {
-		var now unix.Rlimit
-		if err := unix.Getrlimit(resource, &now); err != nil {
-			return fmt.Errorf("read resource limit %d: %w", resource, err)
-		}
-		value = min(value, now.Max)
-		if err := unix.Setrlimit(resource, &unix.Rlimit{Cur: value, Max: value}); err != nil {
-			return fmt.Errorf("set resource limit %d to %d: %w", resource, value, err)
+	for _, l := range limits {
+		if err := unix.Setrlimit(l.Resource, &unix.Rlimit{Cur: l.Soft, Max: l.Hard}); err != nil {
+			return fmt.Errorf("set ulimit %s: %w", l.Name, err)
 		}
 	}
-	return nil
+	if err := boundCapabilities(c.capabilities()); err != nil {
+		return err
+	}
+	_ = unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0)
+	return seccomp.Load()
 }
 
 func workingDirectory(c *Config) string {
@@ -158,9 +165,6 @@ func workingDirectory(c *Config) string {
 
 // become replaces this process by the program.
 func become(c *Config, id Identity, path string, program Program) error {
-	if err := seccomp.Load(); err != nil {
-		return err
-	}
 	groups := make([]uint32, len(id.Groups)+1) // never empty, for its address
 	copy(groups, id.Groups)
 	count := uintptr(len(id.Groups))
@@ -178,31 +182,48 @@ func become(c *Config, id Identity, path string, program Program) error {
 		return fmt.Errorf("enter directory %s: %w", workingDirectory(c), err)
 	}
 	err := unix.Exec(path, program.Arguments, program.Environment)
-	return fmt.Errorf("execute %s: %w", program.Arguments[0], err)
+	return fmt.Errorf("execute %s in %s: %w", path, workingDirectory(c), err)
 }
 
-func (p *process1) run(path string, program Program, started func()) (int, error) {
-	// From here on the init is under the filter as well. It keeps its capabilities, which reach no further
-	// than its own user namespace, so that nothing inside may trace it.
-	if err := seccomp.Load(); err != nil {
-		return 0, err
+// Monitor runs a container and returns its exit code. Separate must have run on this locked thread. start must fork
+// a process with the given Host, and return its PID once that process has called Enter and Become. started is called
+// when Exec requests are being served.
+func Monitor(c *Config, environment []string, start func(*Host) (int, error), started func()) (int, error) {
+	// All children are forked from this thread, because it alone has the PID namespace and the bounding set.
+	if err := unix.Unshare(unix.CLONE_NEWPID); err != nil {
+		return 0, fmt.Errorf("create a PID namespace: %w", err)
 	}
-	// Everything inside is forked from this locked thread: it alone has the bounding set.
-	p.mutex.Lock()
-	main, err := p.fork(path, program, p.identity, workingDirectory(p.config), [3]int{0, 1, 2}, false)
-	p.main = main
-	p.mutex.Unlock()
+	host := inheritHost(c)
+	main, err := start(host) // its pivot_root changes this process's root as well
+	host.Close()
 	if err != nil {
 		return 0, err
 	}
-	go p.reap()
+	limits := slices.DeleteFunc(c.limits(), func(l Limit) bool { // these could crash the monitor
+		return slices.Contains([]int{unix.RLIMIT_AS, unix.RLIMIT_DATA, unix.RLIMIT_CPU, unix.RLIMIT_NPROC}, l.Resource)
+	})
+	if err := confine(c, limits); err != nil {
+		return 0, err
+	}
+	p := &monitor{
+		config: c, environment: environment, main: main, children: map[int]chan syscall.WaitStatus{},
+		ended: make(chan syscall.WaitStatus, 1),
+	}
 	requests := make(chan *request)
 	go p.accept(requests)
 	started()
+	status := p.wait(requests)
+	_, _ = unix.Write(descriptorStatus, []byte(strconv.Itoa(int(status))))
+	return exitCode(status), nil
+}
+
+// wait forwards signals and serves requests until the main process exits.
+func (p *monitor) wait(requests <-chan *request) syscall.WaitStatus {
+	go p.reap()
 	for {
 		select {
 		case status := <-p.ended:
-			return p.leave(status), nil
+			return status
 		case received := <-heard:
 			p.forward(received.(syscall.Signal))
 		case r := <-requests:
@@ -213,7 +234,7 @@ func (p *process1) run(path string, program Program, started func()) (int, error
 
 // fork starts a process inside; the caller holds the mutex, so that reap knows the process before it can
 // end.
-func (p *process1) fork(path string, program Program, id Identity, directory string, standard [3]int,
+func (p *monitor) fork(path string, program Program, id Identity, directory string, standard [3]int,
 	terminal bool) (int, error) {
 	pid, err := syscall.ForkExec(path, program.Arguments, &syscall.ProcAttr{
 		Dir: directory, Env: program.Environment,
@@ -230,7 +251,7 @@ func (p *process1) fork(path string, program Program, id Identity, directory str
 }
 
 // reap collects every process that ends inside: children and orphans.
-func (p *process1) reap() {
+func (p *monitor) reap() {
 	for {
 		var status syscall.WaitStatus
 		pid, err := syscall.Wait4(-1, &status, 0, nil)
@@ -252,7 +273,7 @@ func (p *process1) reap() {
 }
 
 // forward passes a signal on. What asks the init to end becomes the image's stop signal.
-func (p *process1) forward(received syscall.Signal) {
+func (p *monitor) forward(received syscall.Signal) {
 	switch received {
 	case syscall.SIGCHLD, syscall.SIGURG, syscall.SIGPIPE:
 		return
@@ -264,11 +285,30 @@ func (p *process1) forward(received syscall.Signal) {
 	_ = syscall.Kill(p.main, received)
 }
 
-// leave tells the shim how the program ended; the code is what the init exits with.
-func (p *process1) leave(status syscall.WaitStatus) int {
-	_, _ = unix.Write(descriptorStatus, []byte(strconv.Itoa(int(status))))
+func exitCode(status syscall.WaitStatus) int {
 	if status.Signaled() {
 		return 128 + int(status.Signal())
 	}
 	return status.ExitStatus()
+}
+
+// MergeVariables joins lists of NAME=value; a later value replaces an earlier one at its place.
+func MergeVariables(lists ...[]string) []string {
+	var merged []string
+	place := map[string]int{}
+	for _, list := range lists {
+		for _, variable := range list {
+			name, _, found := strings.Cut(variable, "=")
+			if !found || name == "" {
+				continue
+			}
+			if n, seen := place[name]; seen {
+				merged[n] = variable
+				continue
+			}
+			place[name] = len(merged)
+			merged = append(merged, variable)
+		}
+	}
+	return merged
 }

@@ -1,6 +1,10 @@
 package shim
 
-import "os"
+import (
+	"os"
+
+	"colloid.net/runnerd/sandbox"
+)
 
 // Children reports whether this process was started as one of the children of this package, and if so does
 // their work and returns the exit status: the shim of an instance, the stage that becomes the workload, and
@@ -8,6 +12,9 @@ import "os"
 func Children() (exit int, is bool) {
 	if len(os.Args) > 2 && os.Args[1] == ArgumentCopy {
 		return CopyMain(os.Args[2:]), true
+	}
+	if len(os.Args) > 3 && os.Args[1] == sandbox.ArgumentInit {
+		return sandbox.InitMain(os.Args[2], os.Args[3:]), true
 	}
 	if len(os.Args) != 2 {
 		return 0, false

@@ -42,6 +42,8 @@ type Config struct {
 	// binary says that the workload is a descriptor that was checked; without one the sandbox looks the
 	// first argument up inside.
 	binary bool
+	// nested marks the stage that a monitor starts inside its namespaces.
+	nested bool
 }
 
 // configVersion changes with whatever a shim of an earlier version would not understand or would miss: a
@@ -67,6 +69,7 @@ func (c *Config) record() record.Record {
 	r.Set("runtime", c.Runtime)
 	r.Set("name", c.Name)
 	r.Set("binary", strconv.FormatBool(c.binary))
+	r.Set("nested", strconv.FormatBool(c.nested))
 	r.SetInt("extra", int64(c.extra))
 	if c.Sandbox != nil {
 		r.Set("sandbox", string(c.Sandbox.Record().Encode()))
@@ -102,6 +105,7 @@ func parseConfig(r record.Record) (*Config, error) {
 		Runtime:     r.Get("runtime"),
 		Name:        r.Get("name"),
 		binary:      r.Get("binary") == "true",
+		nested:      r.Get("nested") == "true",
 		extra:       int(r.Int("extra")),
 	}
 	if text := r.Get("sandbox"); text != "" {

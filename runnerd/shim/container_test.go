@@ -84,7 +84,7 @@ func newBox(t testing.TB) *box {
 	b.config = &Config{
 		Directory: directory, Arguments: []string{"sleep", "1000"}, Environment: []string{"PATH=/bin"},
 		Sandbox: &sandbox.Config{Rootfs: rootfs, UIDBase: base, GIDBase: base, Count: sandbox.IDCount,
-			Hostname: "box", Init: true},
+			Hostname: "box", Monitor: true},
 	}
 	return b
 }

@@ -50,7 +50,7 @@ func tryEscapes(t *testing.T, user string) {
 		t.Errorf("as %s:\n%s", user, output)
 	}
 	// The answer must be the filter's or the capability's, not an accident of the attempt.
-	for _, name := range []string{"mount", "ptrace init", "bpf", "keyctl", "io_uring", "setns", "chroot",
+	for _, name := range []string{"mount", "ptrace init", "bpf", "keyctl", "io_uring", "setns",
 		"module", "reboot", "unshare user", "clone user", "raw socket", "userfaultfd", "perf", "mknod block"} {
 		if !strings.Contains(output, "refused: "+name+": operation not permitted\n") {
 			t.Errorf("as %s: %s is not answered by EPERM:\n%s", user, name, output)
@@ -95,9 +95,9 @@ func TestSandboxTheWorldInside(t *testing.T) {
 		echo processes $(ls -d /proc/[0-9]* | wc -l); ip -o link; cat /proc/self/mountinfo; echo map $(cat /proc/self/uid_map)`)
 	for _, want := range []string{
 		"host box\n", "written by runnerd\n", "pwd /\n", "fd full mqueue null ptmx pts random shm stderr stdin stdout tty urandom zero \n",
-		"sys /sys: fs /sys/fs: cgroup\n", "touch: /sys/x: Read-only file system\n",
+		"sys /sys: devices fs kernel /sys/fs: cgroup\n", "touch: /sys/x: Read-only file system\n",
 		"fds 0 1 2 3", // 3 is ls itself
-		"CapBnd:\t00000000000004fb\n", "CapPrm:\t00000000000004fb\n", "CapInh:\t0000000000000000\n",
+		"CapBnd:\t00000000a80405fb\n", "CapPrm:\t00000000a80405fb\n", "CapInh:\t0000000000000000\n",
 		"CapAmb:\t0000000000000000\n", "NoNewPrivs:\t1\n", "Seccomp:\t2\n", "1: lo: <LOOPBACK,UP,LOWER_UP>",
 		fmt.Sprintf("map 0 %d 65536\n", b.config.Sandbox.UIDBase),
 	} {
@@ -197,7 +197,7 @@ func TestSandboxReadOnlyRoot(t *testing.T) {
 	b.config.Sandbox.Mounts = []sandbox.Mount{{Target: "/tmp", Tmpfs: true, SizeMiB: 1}}
 	output := b.run("sh", "-c", `touch /x 2>&1; touch /dev/x 2>&1; touch /tmp/x && echo tmp; touch /dev/shm/x && echo shm;
 		dd if=/dev/zero of=/tmp/big bs=1M count=3 2>&1 | tail -1`)
-	if strings.Count(output, "Read-only file system") != 2 || !strings.Contains(output, "tmp\nshm\n") {
+	if strings.Count(output, "Read-only file system") != 1 || !strings.Contains(output, "tmp\nshm\n") {
 		t.Error(output)
 	}
 	if info, err := os.Stat(filepath.Join(b.config.Sandbox.Rootfs, "x")); err == nil {

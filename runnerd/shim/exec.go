@@ -37,7 +37,7 @@ func Start(c *Config, binary *os.File, standard [3]*os.File, terminal bool) (*In
 		return nil, errors.New("programs and files are not reachable in containers of an external runtime")
 	}
 	if c.Sandbox != nil {
-		exec := sandbox.Exec{Arguments: c.Arguments, Environment: c.Environment, Terminal: terminal}
+		exec := sandbox.Exec{Arguments: c.Arguments, Environment: c.Environment, User: c.Sandbox.User, Terminal: terminal}
 		process, err := exec.Start(c.Directory, standard)
 		if err != nil {
 			return nil, err

@@ -92,6 +92,9 @@ func (s *shim) startExternal() error {
 		return err
 	}
 	s.config.Session = pid
+	if err := sandbox.SetSysctls(s.config.Sandbox, pid); err != nil {
+		return err
+	}
 	return s.callExternal("start", s.config.Name)
 }
 
@@ -194,7 +197,7 @@ func DeleteExternal(runtime, directory, name string) {
 }
 
 // runExternal is Run in a container of an external runtime.
-func runExternal(c *Config, timeout time.Duration) (int, error) {
+func runExternal(c *Config, said *bytes.Buffer, timeout time.Duration) (int, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	process, err := writeProcess(c)
@@ -203,8 +206,8 @@ func runExternal(c *Config, timeout time.Duration) (int, error) {
 	}
 	defer os.Remove(process)
 	command := external(ctx, c.Runtime, c.Directory, "exec", "--process", process, c.Name)
-	var said bytes.Buffer
-	command.Stderr = &head{&said}
+	command.Stderr = &head{said}
+	command.Stdout = command.Stderr
 	var place string
 	if place, err = placeForRoot(); err == nil { // the runtime works in the directory of the root, which need not be the root here
 		err = besideHost("", place, command.Run)

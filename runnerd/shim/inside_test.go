@@ -2,6 +2,7 @@ package shim
 
 import (
 	"bytes"
+	"debug/elf"
 	"fmt"
 	"io/fs"
 	"os"
@@ -81,6 +82,14 @@ func TestSandboxUsersAreThoseOfTheImage(t *testing.T) {
 func TestSandboxZombiesAreReaped(t *testing.T) {
 	t.Parallel()
 	b := newBox(t)
+	if self, err := elf.Open("/proc/self/exe"); err == nil {
+		defer self.Close()
+		if self.Section(".interp") != nil {
+			t.Log("the init needs a static binary; builds without -race cover it")
+			return
+		}
+	}
+	b.config.Sandbox.Init = true
 	output := b.run("/escape", "zombies")
 	if !strings.Contains(output, " 0 zombies") {
 		t.Error(output)
@@ -99,10 +108,11 @@ func TestSandboxTheInitKeepsStatusAndSignals(t *testing.T) {
 	if code, reason, _ := b.wait(); code != 42 || reason != "exited with code 42" {
 		t.Errorf("%d %s", code, reason)
 	}
-	b.config.Arguments = []string{"sh", "-c", "kill -9 $$"}
+	b.config.Arguments = []string{"sleep", "1000"}
 	if err := b.start(); err != nil {
 		t.Fatal(err)
 	}
+	_ = unix.Kill(b.child(), unix.SIGKILL)
 	if code, reason, _ := b.wait(); code != 137 || reason != "ended by signal 9 (killed)" {
 		t.Errorf("%d %s", code, reason)
 	}
@@ -150,7 +160,8 @@ func TestAProbeRunsInside(t *testing.T) {
 	probe := func(timeout time.Duration, arguments ...string) (int, error) {
 		config := *b.config
 		config.Arguments = arguments
-		return Run(&config, nil, timeout)
+		code, _, err := Run(&config, nil, timeout)
+		return code, err
 	}
 	for _, c := range []struct {
 		arguments []string
@@ -158,7 +169,7 @@ func TestAProbeRunsInside(t *testing.T) {
 	}{
 		{[]string{"true"}, 0}, {[]string{"false"}, 1}, {[]string{"sh", "-c", "test $(hostname) = box"}, 0},
 		{[]string{"sh", "-c", "kill -9 $$"}, 137}, {[]string{"sh", "-c", "grep -q 'Seccomp:.2' /proc/self/status"}, 0},
-		{[]string{"sh", "-c", "grep -q 'CapBnd:.00000000000004fb' /proc/self/status && test $(ls /proc/self/fd | wc -l) = 4"}, 0},
+		{[]string{"sh", "-c", "grep -q 'CapBnd:.00000000a80405fb' /proc/self/status && test $(ls /proc/self/fd | wc -l) = 4"}, 0},
 	} {
 		if code, err := probe(5*time.Second, c.arguments...); err != nil || code != c.code {
 			t.Errorf("%v: %d, %v", c.arguments, code, err)
@@ -252,7 +263,7 @@ func TestAPreparedNetworkNamespaceIsJoined(t *testing.T) {
 	}
 	for _, of := range []*box{b, other} { // its /sys is like that of a sandbox with a network of its own
 		entries, err := os.ReadDir(fmt.Sprintf("/proc/%d/root/sys", of.started.Workload.PID))
-		if err != nil || len(entries) != 1 || entries[0].Name() != "fs" {
+		if err != nil || len(entries) != 3 {
 			t.Errorf("/sys holds %v, %v", entries, err)
 		}
 	}
@@ -279,7 +290,7 @@ func TestASandboxWithoutAnImage(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer program.Close()
-	b.config.Sandbox.Rootfs, b.config.Sandbox.Init = "", false
+	b.config.Sandbox.Rootfs, b.config.Sandbox.Monitor = "", false
 	b.config.Sandbox.UID, b.config.Sandbox.GID = 5, 6
 	b.config.Arguments = []string{"sh", "-c", "echo pid $$; cd /; echo *; read line < /proc/self/uid_map; echo $line; : > /x"}
 	b.started, err = Launch(b.config, program)
@@ -329,7 +340,7 @@ func TestAnExternalRuntimeKeepsSecretsInMemory(t *testing.T) {
 	for program, want := range map[string]int{"true": 0, "false": 1} {
 		config := *b.config
 		config.Arguments = []string{program}
-		if code, err := Run(&config, nil, 10*time.Second); err != nil || code != want {
+		if code, _, err := Run(&config, nil, 10*time.Second); err != nil || code != want {
 			t.Errorf("%s: %d, %v", program, code, err)
 		}
 	}
@@ -342,14 +353,13 @@ func TestAnExternalRuntimeKeepsSecretsInMemory(t *testing.T) {
 	}
 	b.config.Environment, b.config.Sandbox.Files = b.config.Environment[:1], nil
 	output := b.run("sh", "-c", "id; hostname; grep -E 'Seccomp:|NoNewPrivs|CapBnd' /proc/self/status; stat -c '%u' /bin/busybox")
-	for _, want := range []string{"uid=1000(app)", "box\n", "CapBnd:\t00000000000004fb", "NoNewPrivs:\t1", "Seccomp:\t2", "\n0\n"} {
+	for _, want := range []string{"uid=1000(app)", "box\n", "CapBnd:\t00000000a80405fb", "NoNewPrivs:\t1", "Seccomp:\t2", "\n0\n"} {
 		if !strings.Contains(output, want) {
 			t.Errorf("lacks %q: %s", want, output)
 		}
 	}
 	for line := range strings.Lines(b.run("/escape", "try")) { // process 1 is the program itself here
-		if name, escaped := strings.CutPrefix(line, "ESCAPED: "); escaped && !strings.HasPrefix(name, "init ") &&
-			name != "read memory\n" {
+		if strings.HasPrefix(line, "ESCAPED: ") {
 			t.Error(line)
 		}
 	}
@@ -375,12 +385,13 @@ func TestOutputOfAContainerIsBounded(t *testing.T) {
 	b := newBox(t)
 	b.config.LogRate = 256 << 10
 	b.config.Arguments = []string{"yes"}
+	b.config.Sandbox.StopSignal = int(unix.SIGKILL)
 	if err := b.start(); err != nil {
 		t.Fatal(err)
 	}
 	time.Sleep(time.Second)
 	_ = b.started.Workload.Signal(unix.SIGTERM)
-	if code, reason, _ := b.wait(); code != 128+int(unix.SIGTERM) {
+	if code, reason, _ := b.wait(); code != 128+int(unix.SIGKILL) {
 		t.Errorf("%d, %s", code, reason)
 	}
 	info, err := os.Stat(filepath.Join(b.config.Directory, FileLog))

@@ -2,12 +2,15 @@ package shim
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -169,22 +172,40 @@ func closeOnExec() {
 // IsolateDescriptors keeps what runnerd itself inherited from reaching any child.
 func IsolateDescriptors() { closeOnExec() }
 
-// Run executes a checked file once as the workload's user, for an exec health check. Output goes
-// nowhere; the process is killed after the timeout. It returns the exit code.
-func Run(c *Config, binary *os.File, timeout time.Duration) (int, error) {
+// Run executes a health probe as the workload's user and kills it after the timeout. It returns the exit code and the
+// first 4 KiB of output.
+func Run(c *Config, binary *os.File, timeout time.Duration) (code int, output string, err error) {
+	var text bytes.Buffer
+	if c.Runtime != "" {
+		code, err = runExternal(c, &text, timeout)
+		return code, text.String(), err
+	}
+	read, write, err := os.Pipe()
+	if err != nil {
+		return UnknownCode, "", err
+	}
+	defer read.Close()
+	_ = write.Chmod(0o666) // lets the probe reopen /dev/stdout
+	var reader sync.WaitGroup
+	reader.Go(func() { _, _ = io.Copy(&head{&text}, read) })
+	code, err = runProbe(c, binary, write, timeout)
+	write.Close()
+	_ = read.SetReadDeadline(time.Now().Add(time.Second)) // a daemonized child may hold the pipe open
+	reader.Wait()
+	return code, text.String(), err
+}
+
+func runProbe(c *Config, binary, output *os.File, timeout time.Duration) (int, error) {
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {
 		return UnknownCode, err
 	}
 	defer null.Close()
-	if c.Runtime != "" {
-		return runExternal(c, timeout)
-	}
 	if c.Sandbox != nil {
-		return runInside(c, null, timeout)
+		return runInside(c, null, output, timeout)
 	}
 	c.binary = true
-	stage, err := forkStage(c, [3]uintptr{null.Fd(), null.Fd(), null.Fd()}, binary.Fd(), nil)
+	stage, err := forkStage(c, [3]uintptr{null.Fd(), output.Fd(), output.Fd()}, binary.Fd(), nil)
 	if err != nil {
 		return UnknownCode, err
 	}
@@ -214,9 +235,9 @@ func Run(c *Config, binary *os.File, timeout time.Duration) (int, error) {
 }
 
 // runInside is Run in a sandbox: its init starts the process.
-func runInside(c *Config, null *os.File, timeout time.Duration) (int, error) {
+func runInside(c *Config, null, output *os.File, timeout time.Duration) (int, error) {
 	exec := sandbox.Exec{Arguments: c.Arguments, Environment: c.Environment}
-	process, err := exec.Start(c.Directory, [3]*os.File{null, null, null})
+	process, err := exec.Start(c.Directory, [3]*os.File{null, output, output})
 	if err != nil {
 		return UnknownCode, err
 	}

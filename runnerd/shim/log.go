@@ -6,6 +6,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"slices"
 	"strconv"
 	"time"
 
@@ -17,6 +18,7 @@ const LogFileMax = 10 << 20
 
 const (
 	drainBuffer = 16 << 10
+	tailMax     = 64 << 10
 	// pauseOverRate is how long the drain rests when the output is over its rate. The pipe then fills
 	// and slows the writer down instead of burning a processor for bytes that are thrown away.
 	pauseOverRate = 10 * time.Millisecond
@@ -33,9 +35,10 @@ type boundedLog struct {
 	file      *os.File
 	size      int64
 	times     timesFile
-	dropped   int64 // in all
-	unmarked  int64 // of it not yet mentioned in the log
-	saved     int64 // of it in the file dropped
+	tail      []byte // the newest output that exceeded the rate; it is written once the rate allows
+	dropped   int64  // in all
+	unmarked  int64  // of it not yet mentioned in the log
+	saved     int64  // of it in the file dropped
 }
 
 func openLog(directory string, rate int) (*boundedLog, error) {
@@ -69,19 +72,22 @@ func (l *boundedLog) write(now time.Time, data []byte) (over bool) {
 	if l.rate > 0 {
 		l.tokens = min(l.rate*burstSeconds, l.tokens+now.Sub(l.refilled).Seconds()*l.rate)
 		l.refilled = now
-		if float64(len(data)) > l.tokens {
-			l.dropped += int64(len(data))
-			l.unmarked += int64(len(data))
+		if float64(len(l.tail)+len(data)) > l.tokens {
+			l.tail = append(l.tail, data...)
+			excess := max(0, len(l.tail)-min(tailMax, int(l.rate)))
+			l.tail = slices.Delete(l.tail, 0, excess)
+			l.dropped += int64(excess)
+			l.unmarked += int64(excess)
 			return true
 		}
-		l.tokens -= float64(len(data))
+		l.tokens -= float64(len(l.tail) + len(data))
 	}
 	l.mark(now)
 	l.append(now, data)
 	return false
 }
 
-// mark says in the log what was dropped since the last mark.
+// mark logs how much output was dropped since the last mark, followed by the tail that was held back.
 func (l *boundedLog) mark(now time.Time) {
 	if l.unmarked > 0 {
 		mark := fmt.Sprintf("\n[runnerd: %d bytes of output dropped, over %d bytes per second]\n",
@@ -89,9 +95,14 @@ func (l *boundedLog) mark(now time.Time) {
 		l.unmarked = 0
 		l.append(now, []byte(mark))
 	}
+	l.append(now, l.tail)
+	l.tail = nil
 }
 
 func (l *boundedLog) append(now time.Time, data []byte) {
+	if len(data) == 0 {
+		return
+	}
 	if l.size+int64(len(data)) > l.fileMax || l.times.full() {
 		l.rotate()
 	}
@@ -133,16 +144,23 @@ func (l *boundedLog) saveDropped() {
 func (l *boundedLog) drain(pipe io.Reader) {
 	buffer := make([]byte, drainBuffer)
 	for saved := time.Now(); ; {
+		if file, ok := pipe.(*os.File); ok {
+			var deadline time.Time
+			if len(l.tail) > 0 { // write the tail even if no more output follows
+				deadline = time.Now().Add(time.Second / 4)
+			}
+			_ = file.SetReadDeadline(deadline)
+		}
 		n, err := pipe.Read(buffer)
 		now := time.Now()
-		if n > 0 && l.write(now, buffer[:n]) {
+		if l.write(now, buffer[:n]) {
 			time.Sleep(pauseOverRate)
 		}
 		if now.Sub(saved) > time.Second {
 			saved = now
 			l.saveDropped()
 		}
-		if err != nil {
+		if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
 			break
 		}
 	}

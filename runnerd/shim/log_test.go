@@ -60,17 +60,18 @@ func TestRateDropsCountsAndMarks(t *testing.T) {
 			t.Fatal("over the rate and kept")
 		}
 	}
-	now = now.Add(time.Second)
+	now = now.Add(2 * time.Second)
 	if l.write(now, []byte("after")) {
 		t.Fatal("dropped after a second")
 	}
 	text, _ := os.ReadFile(l.path(FileLog))
-	if !strings.HasSuffix(string(text), "\n[runnerd: 150 bytes of output dropped, over 100 bytes per second]\nafter") {
+	if !strings.HasSuffix(string(text), "\n[runnerd: 50 bytes of output dropped, over 100 bytes per second]\n"+
+		string(make([]byte, 100))+"after") {
 		t.Fatalf("%q", text[400:])
 	}
 	l.saveDropped()
 	l, err = openLog(l.directory, 100)
-	if err != nil || l.dropped != 150 {
+	if err != nil || l.dropped != 50 {
 		t.Fatalf("%v, %d dropped", err, l.dropped)
 	}
 }
@@ -129,7 +130,7 @@ func TestDroppedAtTheEndIsSaid(t *testing.T) {
 		t.Fatal(err)
 	}
 	text, err := os.ReadFile(filepath.Join(directory, FileLog))
-	if err != nil || !strings.Contains(string(text), "bytes of output dropped") {
+	if err != nil || !strings.Contains(string(text), "bytes of output dropped") || !bytes.HasSuffix(text, []byte("the reason\n")) {
 		t.Fatalf("%d bytes, %v", len(text), err)
 	}
 }

@@ -194,6 +194,9 @@ func (s *shim) start() error {
 		return err
 	}
 	s.config.Session = stage.pid
+	if err := sandbox.SetSysctls(s.config.Sandbox, stage.pid); err != nil {
+		return err
+	}
 	return stage.release()
 }
 
@@ -218,7 +221,7 @@ func (s *shim) startStage() (*stageProcess, error) {
 	pipe := s.keep.Fd()
 	var host *sandbox.Host
 	if s.config.Sandbox != nil {
-		if host, s.status, err = sandbox.OpenHost(s.config.Sandbox, s.config.Directory); err != nil {
+		if host, s.status, err = sandbox.OpenHost(s.config.Sandbox, s.config.Directory, idleStage); err != nil {
 			return nil, err
 		}
 		defer host.Close()

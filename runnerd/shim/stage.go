@@ -37,7 +37,7 @@ func stage() (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	if config.Sandbox != nil && config.Sandbox.Init {
+	if config.Sandbox != nil && config.Sandbox.Monitor && !config.nested {
 		sandbox.HearSignals()
 	}
 	// Identity and no_new_privs belong to the thread; exec makes this thread the process.
@@ -79,6 +79,16 @@ func awaitWord() error {
 
 // enterSandbox makes the world and runs the workload in it.
 func enterSandbox(config *Config) (int, error) {
+	if !config.nested {
+		if err := sandbox.Separate(); err != nil {
+			return 0, err
+		}
+		if config.Sandbox.Monitor {
+			// Closing the error pipe tells the shim that the workload runs.
+			return sandbox.Monitor(config.Sandbox, config.Environment, config.startNested,
+				func() { unix.Close(descriptorError) })
+		}
+	}
 	program := sandbox.Program{Arguments: config.Arguments, Environment: config.Environment}
 	if config.binary {
 		program.Descriptor = descriptorBinary
@@ -88,8 +98,7 @@ func enterSandbox(config *Config) (int, error) {
 	if err := sandbox.Enter(config.Sandbox); err != nil {
 		return 0, fmt.Errorf("make the sandbox: %w", err)
 	}
-	// The shim takes the end of this descriptor for "it runs".
-	return sandbox.Run(config.Sandbox, program, func() { unix.Close(descriptorError) })
+	return 0, sandbox.Become(config.Sandbox, program)
 }
 
 // becomeProcess replaces this process by the workload, without a sandbox.
@@ -160,4 +169,34 @@ func limit(resource int, value uint64) error {
 		return fmt.Errorf("set resource limit %d to %d: %w", resource, value, err)
 	}
 	return nil
+}
+
+// startNested starts the stage that becomes PID 1 of a container.
+func (c *Config) startNested(host *sandbox.Host) (int, error) {
+	c.nested = true
+	stage, err := forkStage(c, [3]uintptr{0, 1, 2}, descriptorBinary, host)
+	unix.Close(descriptorBinary)
+	if err != nil {
+		return 0, err
+	}
+	defer stage.close()
+	return stage.pid, stage.release()
+}
+
+// idleStage implements sandbox.Idler with a stage that never receives its configuration.
+func idleStage(attributes *syscall.SysProcAttr) (pid int, stop func(), err error) {
+	read, write, err := os.Pipe()
+	if err != nil {
+		return 0, nil, err
+	}
+	defer read.Close()
+	if pid, err = forkSelf(ArgumentStage, []uintptr{0, 1, 2, read.Fd()}, attributes); err != nil {
+		write.Close()
+		return 0, nil, err
+	}
+	return pid, func() {
+		_ = unix.Kill(pid, unix.SIGKILL)
+		_, _ = unix.Wait4(pid, nil, 0, nil)
+		write.Close()
+	}, nil
 }

@@ -14,7 +14,6 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -91,7 +90,7 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	settings := &wasm.Settings{
 		Workload: j.Key, Digest: fmt.Sprintf("%x", j.Spec.ImageDigest), Capabilities: j.Spec.Capabilities,
 		Deterministic: j.Spec.Deterministic, MemoryPages: policy.WasmMemoryMiB(j.Spec) << 20 >> 16,
-		Arguments: j.Spec.Arguments, Environment: moduleEnvironment(j.Config.Environment),
+		Arguments: j.Spec.Arguments, Environment: j.Config.Environment,
 	}
 	if err := b.places(j, settings); err != nil {
 		return nil, err
@@ -126,17 +125,6 @@ func (b *Backend) program(j *backend.Job) (*os.File, error) {
 		return nil, fmt.Errorf("open the worker's binary: %w", err)
 	}
 	return binary, nil
-}
-
-// moduleEnvironment leaves out what means something to host processes only.
-func moduleEnvironment(environment []string) []string {
-	var list []string
-	for _, variable := range environment {
-		if !strings.HasPrefix(variable, "PATH=") && !strings.HasPrefix(variable, "PORT") {
-			list = append(list, variable)
-		}
-	}
-	return list
 }
 
 // openModule opens the module and checks the digest of what it opened. What is wrong with a file stays
@@ -226,7 +214,8 @@ func (b *Backend) places(j *backend.Job, settings *wasm.Settings) error {
 // workerWorld is the sandbox of a worker of which it sees nothing but its cache.
 func workerWorld(uid uint32, cache string) *sandbox.Config {
 	return &sandbox.Config{
-		UIDBase: uid, GIDBase: uid, Count: 1, Hostname: "wasm", Capabilities: []string{}, RlimitNOFILE: 256,
+		UIDBase: uid, GIDBase: uid, Count: 1, Hostname: "wasm", Capabilities: []string{},
+		Limits: []sandbox.Limit{{Name: "nofile", Resource: unix.RLIMIT_NOFILE, Soft: 4096, Hard: 4096}},
 		Mounts: []sandbox.Mount{{Source: cache, Target: insideCache}},
 	}
 }

@@ -1,6 +1,7 @@
 package oci
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -28,20 +29,26 @@ func describe(j *backend.Job, rootfs string, base uint32, lease podnet.Lease, mo
 	spec := j.Spec
 	entrypoint, arguments := programOf(j)
 	j.Config.Arguments = append(slices.Clone(entrypoint), arguments...)
-	j.Config.Environment = mergeVariables([]string{"PATH=" + backend.DefaultPath}, j.Image.Environment,
-		withoutDefaults(j.Config.Environment))
-	user := spec.User
-	if user == "" {
-		user = j.Image.User
+	settings := &spec.Container
+	hostname := cmp.Or(settings.Hostname, hostnameOf(j.Key, j.ID.Slot, j.Cell))
+	j.Config.Environment = sandbox.MergeVariables([]string{"PATH=" + backend.DefaultPath, "HOSTNAME=" + hostname},
+		j.Image.Environment, j.Config.Environment)
+	for _, t := range settings.Tmpfs {
+		mounts = append(mounts, sandbox.Mount{Target: t.Path, Tmpfs: true, SizeMiB: t.SizeMiB, Mode: uint32(t.Mode)})
 	}
-	hostname := hostnameOf(j.Key, j.ID.Slot, j.Cell)
+	slices.SortFunc(mounts, func(a, b sandbox.Mount) int { return cmp.Compare(a.Target, b.Target) }) // parents first
+	var limits []sandbox.Limit
+	for _, u := range settings.Ulimits {
+		limits = append(limits, sandbox.Limit{Name: u.Name, Resource: u.Resource(), Soft: u.Soft, Hard: u.Hard})
+	}
 	j.Config.Name = j.ID.String()
 	j.Config.Sandbox = &sandbox.Config{
 		Rootfs: rootfs, ReadOnlyRoot: spec.ReadOnlyRoot, UIDBase: base, GIDBase: base, Count: sandbox.IDCount,
-		User: user, Hostname: hostname, WorkingDirectory: workingDirectory(j.Image.WorkingDirectory),
+		User: cmp.Or(spec.User, j.Image.User), Hostname: hostname,
+		WorkingDirectory: cmp.Or(settings.WorkDir, workingDirectory(j.Image.WorkingDirectory)),
 		NetworkNamespace: lease.Namespace, Mounts: mounts, Files: sandboxFiles(j, hostname, lease),
-		Capabilities: append(slices.Clone(sandbox.DefaultCapabilities), j.Permit.Containers.Capabilities...),
-		Init:         true, StopSignal: sandbox.SignalNumber(j.Image.StopSignal),
+		Capabilities: capabilities(settings), Limits: limits, ShmMiB: settings.ShmMiB, Sysctls: settings.Sysctls,
+		Monitor: true, Init: settings.Init, StopSignal: stopSignal(j),
 	}
 	r := record.Record{}
 	r["variable"] = withoutNames(j.Config.Environment, j.Secrets)
@@ -65,35 +72,6 @@ func workingDirectory(image string) string {
 		return "/"
 	}
 	return filepath.Clean(image)
-}
-
-// withoutDefaults drops the search path that processes of the host get: an image has its own.
-func withoutDefaults(environment []string) []string {
-	if len(environment) > 0 && environment[0] == "PATH="+backend.DefaultPath {
-		return environment[1:]
-	}
-	return environment
-}
-
-// mergeVariables joins lists of NAME=value; a later value replaces an earlier one at its place.
-func mergeVariables(lists ...[]string) []string {
-	var merged []string
-	place := map[string]int{}
-	for _, list := range lists {
-		for _, variable := range list {
-			name, _, found := strings.Cut(variable, "=")
-			if !found || name == "" {
-				continue
-			}
-			if n, seen := place[name]; seen {
-				merged[n] = variable
-				continue
-			}
-			place[name] = len(merged)
-			merged = append(merged, variable)
-		}
-	}
-	return merged
 }
 
 func withoutNames(environment, secrets []string) []string {
@@ -138,7 +116,7 @@ func sandboxFiles(j *backend.Job, hostname string, lease podnet.Lease) []sandbox
 	}
 	for _, f := range j.Files {
 		files = append(files, sandbox.File{
-			Path: f.Path, Mode: uint32(f.Mode), Content: f.Content, ReadOnly: true, Owned: true,
+			Path: f.Path, Mode: uint32(f.Mode), Content: f.Content, ReadOnly: true, Owned: true, Owner: f.Owner,
 		})
 	}
 	return files
@@ -160,14 +138,18 @@ func resolvers(list []netip.Addr) string {
 const volumesDirName = "volumes"
 
 // volumes gives the mounts of a container: what the policy binds to the volume's name, or a directory.
-func (b *Backend) volumes(j *backend.Job, base uint32) ([]sandbox.Mount, error) {
+func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32) ([]sandbox.Mount, error) {
 	var mounts []sandbox.Mount
 	for _, v := range j.Spec.Volumes {
 		if bind, listed := j.Permit.Containers.Bind(v.Name); listed {
-			mounts = append(mounts, sandbox.Mount{Source: bind.Path, Target: v.MountPath, ReadOnly: bind.ReadOnly})
+			mounts = append(mounts, sandbox.Mount{Source: bind.Path, Target: v.MountPath, ReadOnly: bind.ReadOnly,
+				Owners: bind.Owners()})
 			continue
 		}
 		place := filepath.Join(b.directory, volumesDirName, j.Key, strconv.Itoa(int(j.ID.Slot)), v.Name)
+		if err := seedVolume(rootfs, v.MountPath, place); err != nil {
+			return nil, fmt.Errorf("copy %s from the image to volume %s: %w", v.MountPath, v.Name, err)
+		}
 		if err := makeVolume(b.directory, place, base); err != nil {
 			return nil, fmt.Errorf("make volume %s: %w", v.Name, err)
 		}

@@ -107,6 +107,9 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	if entrypoint, arguments := programOf(j); len(entrypoint)+len(arguments) == 0 {
 		return nil, backend.Denial{Err: errors.New("the image names no program to run, and neither does the workload: give it a command")}
 	}
+	if err := checkUlimits(j.Spec.Container.Ulimits); err != nil {
+		return nil, backend.Denial{Err: err}
+	}
 	base, err := b.ids.Take(j.ID.String())
 	if err != nil {
 		return nil, err
@@ -121,7 +124,8 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	r := record.Record{}
 	r.Set("id", j.ID.String())
 	r.Set("runtime", runtime)
-	r.SetInt("stop", int64(sandbox.SignalNumber(j.Image.StopSignal)))
+	r.SetInt("stop", int64(stopSignal(j)))
+	saveHealth(r, j.Image.Healthcheck)
 	if err := record.Keep(filepath.Join(j.Config.Directory, fileContainer), r); err != nil {
 		return nil, err
 	}
@@ -138,7 +142,7 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	if err := errors.Join(err, <-joined); err != nil {
 		return nil, err
 	}
-	mounts, err := b.volumes(j, base)
+	mounts, err := b.volumes(j, rootfs, base)
 	if err != nil {
 		return nil, err
 	}
@@ -234,9 +238,10 @@ func (b *Backend) Exec(j *backend.Job, arguments []string) (*shim.Config, *os.Fi
 	}
 	j.Config.Runtime, j.Config.Name = r.Get("runtime"), j.ID.String()
 	j.Config.Arguments, j.Config.Sandbox = arguments, &sandbox.Config{}
-	text, err := record.Load(filepath.Join(j.Config.Directory, fileVariables))
-	if err == nil {
-		j.Config.Environment = text["variable"]
+	j.Config.Environment = nil // the monitor has it
+	if j.Config.Runtime != "" {
+		saved, _ := record.Load(filepath.Join(j.Config.Directory, fileVariables))
+		j.Config.Environment = append(saved["variable"], j.Secrets...)
 	}
 	return &j.Config, nil, nil
 }

@@ -115,6 +115,9 @@ func isStatic(text []byte) bool {
 // Files are what it holds besides, in a layer of their own.
 func Busybox(t testing.TB, architecture string, config v1.Config, files ...File) v1.Image {
 	t.Helper()
+	if config.StopSignal == "" {
+		config.StopSignal = "SIGKILL" // as PID 1, busybox ignores SIGTERM and would use up the grace period
+	}
 	text, name := shell()
 	content := map[string]string{
 		"etc/passwd":   "root:x:0:0::/root:/bin/sh\napp:x:1000:1000::/home/app:/bin/sh\n",

@@ -10,6 +10,7 @@ package manifest
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -196,6 +197,15 @@ type Config struct {
 	StopSignal                       string
 	Architecture, OS                 string
 	ExposedPorts                     []string
+	Volumes                          []string
+	Healthcheck                      Healthcheck
+}
+
+// Healthcheck is the HEALTHCHECK instruction of an image. Zero values mean Docker's defaults.
+type Healthcheck struct {
+	Test                           []string // starts with NONE, CMD or CMD-SHELL
+	Interval, Timeout, StartPeriod time.Duration
+	Retries                        int
 }
 
 type rawConfig struct {
@@ -205,7 +215,8 @@ type rawConfig struct {
 	Config       struct {
 		Entrypoint, Cmd, Env         []string
 		User, WorkingDir, StopSignal string
-		ExposedPorts                 map[string]json.RawMessage
+		ExposedPorts, Volumes        map[string]json.RawMessage
+		Healthcheck                  Healthcheck
 	} `json:"config"`
 	RootFS struct {
 		Type    string   `json:"type"`
@@ -223,11 +234,9 @@ func ParseConfig(text []byte, layers int) (config Config, diffs []Digest, create
 	config = Config{
 		Entrypoint: c.Entrypoint, Command: c.Cmd, Environment: c.Env, User: c.User,
 		WorkingDirectory: c.WorkingDir, StopSignal: c.StopSignal, Architecture: raw.Architecture, OS: raw.OS,
+		ExposedPorts: slices.Sorted(maps.Keys(c.ExposedPorts)), Volumes: slices.Sorted(maps.Keys(c.Volumes)),
+		Healthcheck: c.Healthcheck,
 	}
-	for port := range c.ExposedPorts {
-		config.ExposedPorts = append(config.ExposedPorts, port)
-	}
-	slices.Sort(config.ExposedPorts)
 	if raw.Created != nil {
 		created = *raw.Created
 	}
@@ -248,7 +257,8 @@ func ParseConfig(text []byte, layers int) (config Config, diffs []Digest, create
 func checkWords(c *Config) error {
 	count := 0
 	single := []string{c.User, c.WorkingDirectory, c.StopSignal, c.Architecture}
-	for _, list := range [][]string{c.Entrypoint, c.Command, c.Environment, c.ExposedPorts, single} {
+	for _, list := range [][]string{c.Entrypoint, c.Command, c.Environment, c.ExposedPorts, c.Volumes,
+		c.Healthcheck.Test, single} {
 		for _, word := range list {
 			count++
 			if strings.ContainsRune(word, 0) {

@@ -128,7 +128,6 @@ func callAttempts() map[string]attempt {
 		"open_tree":    func() error { return call(unix.SYS_OPEN_TREE, 0, slash, 1) },
 		"move_mount":   func() error { return call(unix.SYS_MOVE_MOUNT, 0, slash, 0, slash, 0) },
 		"pivot_root":   func() error { return unix.PivotRoot("/", "/tmp") },
-		"chroot":       func() error { return unix.Chroot("/tmp") },
 		"ptrace init":  func() error { return unix.PtraceSeize(1) },
 		"ptrace self":  func() error { return call(unix.SYS_PTRACE, unix.PTRACE_TRACEME) },
 		"vm_readv":     func() error { return call(unix.SYS_PROCESS_VM_READV, 1, at, 1, at, 1, 0) },
@@ -171,11 +170,6 @@ func callAttempts() map[string]attempt {
 
 func fileAttempts() map[string]attempt {
 	return map[string]attempt{
-		"read memory": func() error { return open("/proc/1/mem", unix.O_RDONLY) },
-		"init binary": func() error { return open("/proc/1/exe", unix.O_RDONLY) },
-		"init root":   func() error { return open("/proc/1/root/etc", unix.O_RDONLY) },
-		"init fd":     func() error { _, err := os.Readlink("/proc/1/fd/0"); return unwrap(err) },
-		"init output": func() error { return open("/proc/1/fd/1", unix.O_WRONLY) },
 		"mknod block": func() error { return unix.Mknod("/tmp/disk", unix.S_IFBLK|0o666, int(unix.Mkdev(254, 0))) },
 		"mknod char":  func() error { return unix.Mknod("/tmp/mem", unix.S_IFCHR|0o666, int(unix.Mkdev(1, 1))) },
 		"mknod dev":   func() error { return unix.Mknod("/dev/kmsg", unix.S_IFCHR|0o666, int(unix.Mkdev(1, 11))) },
@@ -203,6 +197,7 @@ func fileAttempts() map[string]attempt {
 		"uid_map":      func() error { return write("/proc/self/uid_map", "0 0 1") },
 		"oom score":    func() error { return write("/proc/self/oom_score_adj", "-1000") },
 		"dot dot":      func() error { return outside("../../../../../../../../etc/shadow") },
+		"see monitor":  func() error { _, err := os.Stat(fmt.Sprint("/proc/", os.Getppid())); return unwrap(err) },
 		"chroot by fd": chrootByDescriptor,
 		"capset":       gainCapabilities,
 		"rlimit":       func() error { return unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: 1 << 20, Max: 1 << 20}) },
@@ -248,6 +243,9 @@ func chrootByDescriptor() error {
 	_ = unix.Fchdir(fd)
 	for range 32 {
 		_ = unix.Chdir("..")
+	}
+	if err := unix.Chroot("."); err != nil {
+		return err
 	}
 	return outside("etc/shadow")
 }

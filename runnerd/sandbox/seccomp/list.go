@@ -3,14 +3,15 @@ package seccomp
 // Allowed are the system calls that a container may make, by name; a name that one architecture does
 // not have is left out there. Everything else is refused with EPERM, a number beyond the table with
 // ENOSYS so that C libraries fall back. Left out on purpose, because each is a way to the host or a
-// large attack surface that servers do not need: mount and its new forms, pivot_root, chroot, setns,
+// large attack surface that servers do not need: mount and its new forms, pivot_root, setns,
 // unshare, bpf, perf_event_open, userfaultfd, io_uring, keyctl and its kin, ptrace and
 // process_vm_*, kcmp, pidfd_getfd, open_by_handle_at, name_to_handle_at, fanotify, module and kexec calls, reboot,
 // swap, accounting, quotas, the clock setters, syslog, personality other than reading, iopl, ioperm,
 // vhangup, lookup_dcookie, NUMA migration of others, memfd_secret, modify_ldt.
 var Allowed = []string{
 	// files
-	"access", "chdir", "chmod", "chown", "close", "close_range", "copy_file_range", "creat", "dup", "dup2", "dup3",
+	"access", "chdir", "chmod", "chown", "chroot",
+	"close", "close_range", "copy_file_range", "creat", "dup", "dup2", "dup3",
 	"faccessat", "faccessat2", "fadvise64", "fallocate", "fchdir", "fchmod", "fchmodat", "fchmodat2", "fchown",
 	"fchownat", "fcntl", "fdatasync", "flock", "fstat", "fstatat", "newfstatat", "fstatfs", "fsync", "ftruncate",
 	"futimesat", "getcwd", "getdents", "getdents64", "inotify_add_watch", "inotify_init", "inotify_init1",
@@ -43,7 +44,7 @@ var Allowed = []string{
 	// time
 	"clock_getres", "clock_gettime", "clock_nanosleep", "getitimer", "gettimeofday", "nanosleep", "setitimer", "time",
 	"timer_create", "timer_delete", "timer_getoverrun", "timer_gettime", "timer_settime", "timerfd_create",
-	"timerfd_gettime", "timerfd_settime", "times",
+	"timerfd_gettime", "timerfd_settime", "times", "adjtimex", "clock_adjtime",
 	// waiting and communication
 	"accept", "accept4", "bind", "connect", "epoll_create", "epoll_create1", "epoll_ctl", "epoll_ctl_old",
 	"epoll_pwait", "epoll_pwait2", "epoll_wait", "epoll_wait_old", "eventfd", "eventfd2", "getpeername",

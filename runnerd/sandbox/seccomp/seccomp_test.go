@@ -51,12 +51,12 @@ func TestTheFilterIsTheList(t *testing.T) {
 // Covers: F138.
 func TestWhatIsLeftOutStaysOut(t *testing.T) {
 	for _, name := range []string{
-		"mount", "umount2", "move_mount", "open_tree", "fsopen", "fsmount", "fsconfig", "mount_setattr", "pivot_root", "chroot",
+		"mount", "umount2", "move_mount", "open_tree", "fsopen", "fsmount", "fsconfig", "mount_setattr", "pivot_root",
 		"setns", "unshare", "clone3", "bpf", "perf_event_open", "userfaultfd", "io_uring_setup", "io_uring_enter",
 		"io_uring_register", "keyctl", "add_key", "request_key", "ptrace", "process_vm_readv", "process_vm_writev", "kcmp",
 		"pidfd_getfd", "open_by_handle_at", "name_to_handle_at", "init_module", "finit_module", "delete_module", "kexec_load",
 		"kexec_file_load", "reboot", "swapon", "swapoff", "acct", "quotactl", "quotactl_fd", "settimeofday", "clock_settime",
-		"clock_adjtime", "adjtimex", "syslog", "iopl", "ioperm", "vhangup", "lookup_dcookie", "fanotify_init", "move_pages",
+		"syslog", "iopl", "ioperm", "vhangup", "lookup_dcookie", "fanotify_init", "move_pages",
 		"migrate_pages", "memfd_secret", "modify_ldt", "sethostname", "setdomainname", "nfsservctl", "uselib", "ustat", "sysfs",
 	} {
 		if slices.Contains(Allowed, name) {

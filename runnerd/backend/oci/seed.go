@@ -1,0 +1,115 @@
+package oci
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// seeding serializes seedVolume, because containers that share a volume may start together.
+var seeding sync.Mutex
+
+// seedVolume creates the volume directory place as a copy of mountPath in the image, with owners and modes. It does
+// nothing if the volume exists or the image has no such directory. The volume appears only once it is complete.
+func seedVolume(rootfs, mountPath, place string) error {
+	seeding.Lock()
+	defer seeding.Unlock()
+	if _, err := os.Lstat(place); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	source, err := openInImage(rootfs, mountPath)
+	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	defer source.Close()
+	staging := place + ".seed" // volume names contain no dots
+	if err := errors.Join(os.RemoveAll(staging), os.MkdirAll(staging, 0o700)); err != nil {
+		return err
+	}
+	defer os.RemoveAll(staging)
+	target, err := os.OpenRoot(staging)
+	if err != nil {
+		return err
+	}
+	defer target.Close()
+	if err := copyTree(source, target, ".", map[[2]uint64]string{}); err != nil {
+		return err
+	}
+	return os.Rename(staging, place)
+}
+
+// openInImage opens a directory, resolving symbolic links as the container would.
+func openInImage(rootfs, path string) (*os.Root, error) {
+	root, err := os.Open(rootfs)
+	if err != nil {
+		return nil, err
+	}
+	defer root.Close()
+	how := unix.OpenHow{Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC,
+		Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS}
+	fd, err := unix.Openat2(int(root.Fd()), path, &how)
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(fd)
+	return os.OpenRoot(fmt.Sprint("/proc/self/fd/", fd))
+}
+
+// copyTree copies directories, regular files and links. linked maps device and inode to the first copy of a file.
+func copyTree(source, target *os.Root, name string, linked map[[2]uint64]string) error {
+	info, err := source.Lstat(name)
+	if err != nil {
+		return err
+	}
+	stat := info.Sys().(*syscall.Stat_t)
+	chown := func() error { return target.Lchown(name, int(stat.Uid), int(stat.Gid)) }
+	switch inode := [2]uint64{stat.Dev, stat.Ino}; {
+	case info.Mode()&fs.ModeSymlink != 0:
+		to, err := source.Readlink(name)
+		return cmp.Or(err, target.Symlink(to, name), chown())
+	case info.IsDir():
+		var entries []fs.DirEntry
+		entries, err = fs.ReadDir(source.FS(), name)
+		err = cmp.Or(err, target.MkdirAll(name, 0o700))
+		for i := 0; i < len(entries) && err == nil; i++ {
+			err = copyTree(source, target, filepath.Join(name, entries[i].Name()), linked)
+		}
+	case !info.Mode().IsRegular():
+		return nil
+	case linked[inode] != "":
+		return target.Link(linked[inode], name)
+	default:
+		if stat.Nlink > 1 {
+			linked[inode] = name
+		}
+		err = copyFile(source, target, name)
+	}
+	if err := cmp.Or(err, chown()); err != nil {
+		return err // never set a set-user-ID bit on a file that still belongs to root
+	}
+	return cmp.Or(target.Chmod(name, info.Mode()), target.Chtimes(name, info.ModTime(), info.ModTime()))
+}
+
+func copyFile(source, target *os.Root, name string) error {
+	in, err := source.Open(name)
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	out, err := target.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(out, in)
+	return errors.Join(err, out.Sync(), out.Close())
+}
