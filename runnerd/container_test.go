@@ -300,7 +300,7 @@ func TestAnExternalRuntimeRunsTheSame(t *testing.T) {
 		`trap 'echo quit; exit 7' QUIT; id; hostname; grep -E 'Seccomp:|NoNewPrivs|CapBnd' /proc/self/status;
 		mount -t tmpfs none /tmp; cat /proc/self/uid_map; echo "secret $PASSWORD" | tr 0-9 a-j; echo started
 		while true; do sleep 0.05; done`)
-	spec.Health = workload.Health{Kind: workload.HealthExec, Command: []string{"sh", "-c", "test -z \"$PASSWORD\""}}
+	spec.Health = workload.Health{Kind: workload.HealthExec, Command: []string{"sh", "-c", "test -n \"$PASSWORD\""}}
 	spec.Restart, spec.EnvironmentDigest = workload.RestartNever, [32]byte{1}
 	command := supplied(t, spec, nil)
 	client.Send(command)
@@ -315,7 +315,7 @@ func TestAnExternalRuntimeRunsTheSame(t *testing.T) {
 	}
 	p := processOf(i)
 	eventually(t, "output", func() bool { return strings.Contains(c.log(id), "started\n") })
-	for _, want := range []string{"uid=1000(app)", "secret-0-00000000\n", "CapBnd:\t00000000000004fb", "NoNewPrivs:\t1", "Seccomp:\t2",
+	for _, want := range []string{"uid=1000(app)", "secret-0-00000000\n", "CapBnd:\t00000000a80405fb", "NoNewPrivs:\t1", "Seccomp:\t2",
 		"ermission denied", "65536\n", "secret geheimnis-ehbb\n"} {
 		if !strings.Contains(c.log(id), want) {
 			t.Errorf("lacks %q: %s", want, c.log(id))

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -97,7 +98,7 @@ func environment(i *instance) []string {
 		"COLLOID_ADDRESS=" + i.address.String(),
 	}
 	if i.spec.Runtime == workload.RuntimeProcess {
-		list = append(list, "PATH="+backend.DefaultPath)
+		list = slices.Insert(list, 0, "PATH="+backend.DefaultPath)
 	}
 	for n, port := range i.spec.Ports {
 		if i.spec.Runtime == workload.RuntimeOCI {
