@@ -34,7 +34,7 @@ func oddImages() []oddImage {
 		many = append(many, fmt.Sprintf("VARIABLE_%d=%s", n, strings.Repeat("x", 20)))
 	}
 	return []oddImage{
-		{"empty", v1.Config{}, []string{"names no program"}, ""},
+		{"empty", v1.Config{}, []string{"specifies a command"}, ""},
 		{"relative", v1.Config{Entrypoint: []string{"./bin/sleep", "1000"}}, nil, ""},
 		{"elsewhere", v1.Config{Entrypoint: []string{"./sleep", "1000"}, WorkingDir: "/bin"}, nil, ""},
 		{"missing", v1.Config{Cmd: []string{"/no/such/program"}}, []string{"/no/such/program"}, ""},

@@ -147,7 +147,7 @@ func TestBlobsComeFromPeersBeforeTheRegistry(t *testing.T) {
 	if c.asked() == before {
 		t.Error("the registry was not asked though the only cell with the image lies")
 	}
-	if c.logs("another digest: nothing of it is used") == 0 {
+	if c.logs("digest mismatch") == 0 {
 		t.Error("no log says what was refused")
 	}
 }

@@ -104,7 +104,7 @@ func TestHostileRegistryEndsInAReason(t *testing.T) {
 			case <-q.Context().Done():
 			case <-c.t.Context().Done():
 			}
-		}), []string{"sends nothing any more"}, 6 * time.Minute, true})
+		}), []string{"sent no data for"}, 6 * time.Minute, true})
 	}
 	for _, test := range cases {
 		t.Run(test.name, func(t *testing.T) {

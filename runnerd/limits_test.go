@@ -27,7 +27,7 @@ func TestStatusTellsWhatIsNotEnforced(t *testing.T) {
 		h := newHost(t)
 		var err error
 		if h.groups, err = cgroup.Detect(os.Getpid()); err != nil {
-			t.Skipf("no control groups to write to: %v", err)
+			t.Skipf("no writable cgroups: %v", err)
 		}
 		client := runnerdtest.Attach(t, h.open())
 		if client.Hello.LimitsEnforced != (len(h.groups.Missing()) == 0) {

@@ -98,7 +98,7 @@ func TestOperatorsResolveAndPull(t *testing.T) {
 	h.refused(operator.OperationResolve, h.registry.Host+"/denied:1", "the host's policy denies image")
 	h.refused(operator.OperationPull, h.registry.Host+"/denied:1", "the host's policy denies image")
 	h.refused(operator.OperationPull, h.registry.Host+"/nothing:1", "has no")
-	h.refused(operator.OperationPull, "UPPER CASE", "no reference")
+	h.refused(operator.OperationPull, "UPPER CASE", "invalid image reference")
 	h.refused(operator.OperationRemove, reference, "there is no image")
 	h.refused("dance", "", `operation "dance" is unknown`)
 	for _, name := range []string{reference, h.registry.Host + "/team/web@" + digest.String()} {

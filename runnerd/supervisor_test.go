@@ -220,7 +220,7 @@ func TestStopKillsTheWholeTree(t *testing.T) {
 			if grouped {
 				var err error
 				if h.groups, err = cgroup.Detect(os.Getpid()); err != nil {
-					t.Skipf("no control groups to write to: %v", err)
+					t.Skipf("no writable cgroups: %v", err)
 				}
 			}
 			client := runnerdtest.Attach(t, h.open())

@@ -113,7 +113,7 @@ func open(root, own string, pid int, mkdir, rmdir func(string) error) (*Manager,
 		return nil, fmt.Errorf("cgroup: create %s: %w", probe, err)
 	}
 	_ = m.rmdir(probe)
-	m.handDown(base, own, pid)
+	m.delegate(base, own, pid)
 	return m, nil
 }
 
@@ -124,8 +124,7 @@ func (m *Manager) ensure(path string) error {
 	return nil
 }
 
-// ensureBelow makes a group in a parent that another runnerd may be removing, which shares it and has no instances any
-// more (Close).
+// ensureBelow creates a cgroup, recreating its parent if another runnerd that shares it removes it concurrently.
 func (m *Manager) ensureBelow(path string) (err error) {
 	for range removeTries {
 		if err = m.ensure(path); !errors.Is(err, fs.ErrNotExist) {
@@ -137,26 +136,26 @@ func (m *Manager) ensureBelow(path string) (err error) {
 		}
 		if parent == m.parent {
 			for _, name := range m.controllers {
-				_ = write(filepath.Join(parent, "cgroup.subtree_control"), "+"+name) // its absence is an error of the limits
+				_ = write(filepath.Join(parent, "cgroup.subtree_control"), "+"+name) // a missing controller is reported when limits are set
 			}
 		}
 	}
 	return err
 }
 
-// Close removes the groups that hold those of instances, where nobody has instances any more.
+// Close removes the parent cgroups if they contain no instances.
 func (m *Manager) Close() {
 	if m == nil {
 		return
 	}
 	for _, parent := range m.parents() {
-		_ = m.rmdir(parent) // refused while there is a group in it
+		_ = m.rmdir(parent) // fails if not empty
 	}
 }
 
-// handDown enables what controllers there are for base/colloid/*. A group with processes cannot hand
-// controllers down, so runnerd moves to a leaf first, except out of the root group, which may.
-func (m *Manager) handDown(base, own string, pid int) {
+// delegate enables the available controllers for base/colloid/*. A non-root cgroup with processes cannot delegate
+// controllers, so runnerd first moves to a leaf.
+func (m *Manager) delegate(base, own string, pid int) {
 	available := words(filepath.Join(base, "cgroup.controllers"))
 	var wanted []string
 	for _, name := range append(slices.Clone(controllersWanted), "io") {
@@ -202,7 +201,7 @@ func write(path, value string) error {
 	return err
 }
 
-// Enforced reports whether all three limits hold here.
+// Enforced reports whether the CPU, memory and PID limits can all be enforced.
 func (m *Manager) Enforced() bool { return m != nil && len(m.Missing()) == 0 }
 
 // Missing names the controllers that are not available.
@@ -216,8 +215,7 @@ func (m *Manager) Missing() []string {
 	return missing
 }
 
-// Weaker says in words what of version 2 this host lacks although every limit holds: what status prints after
-// "without".
+// Weaker lists the cgroup v2 features that this host lacks, as phrases that status prints after "without".
 func (m *Manager) Weaker() []string {
 	if m == nil {
 		return nil
@@ -227,13 +225,13 @@ func (m *Manager) Weaker() []string {
 		if l.controller != "memory" {
 			continue
 		}
-		list = append(list, "the end of a whole instance at its memory limit: control groups of version 1 kill one of its processes")
+		list = append(list, "whole-instance OOM kills: cgroup v1 can only kill one process at a time")
 		if _, err := os.Stat(filepath.Join(l.parent, legacySwapFile)); err != nil {
-			list = append(list, "a bound on swap: control groups of version 1 limit memory alone on this kernel")
+			list = append(list, "a swap limit: cgroup v1 has no swap accounting on this kernel")
 		}
 	}
 	if !slices.Contains(m.controllers, "io") {
-		list = append(list, "even shares of the disk: there is no control group controller io of version 2")
+		list = append(list, "fair disk sharing: the cgroup v2 controller io is unavailable")
 	}
 	return list
 }
@@ -267,7 +265,7 @@ func (m *Manager) Create(name string, limits Limits) (Group, error) {
 
 type control struct {
 	file, value string
-	optional    bool // a kernel without the file is no reason not to start
+	optional    bool // ignored if the kernel lacks the file
 }
 
 func (m *Manager) controls(limits Limits) []control {
@@ -301,7 +299,7 @@ func (m *Manager) controls(limits Limits) []control {
 	return list
 }
 
-// weightOf is a part of a weight that is even.
+// weightOf scales the default weight by percent.
 func weightOf(percent uint32, even uint64) string {
 	if percent == 0 {
 		percent = 100
@@ -309,7 +307,7 @@ func weightOf(percent uint32, even uint64) string {
 	return strconv.FormatUint(max(1, even*uint64(percent)/100), 10)
 }
 
-// quotaOf is the share of one period.
+// quotaOf returns the CPU quota per period.
 func quotaOf(millicores uint32) uint64 {
 	return max(quotaMinimum, uint64(millicores)*periodMicroseconds/1000)
 }
@@ -321,10 +319,10 @@ func pidsOf(limits Limits) string {
 	return strconv.FormatUint(uint64(limits.PIDs), 10)
 }
 
-// Remove removes the group with what the instance made below it. It waits for killed processes.
+// Remove removes a cgroup and its descendants, waiting for killed processes to exit.
 func (m *Manager) Remove(name string) error {
 	if name == "" || filepath.Base(name) != name || name == "." || name == ".." {
-		return fmt.Errorf("cgroup: %q is no name of a group", name)
+		return fmt.Errorf("cgroup: invalid group name %q", name)
 	}
 	for _, path := range m.Path(name) {
 		var err error
@@ -353,7 +351,7 @@ func (m *Manager) removeTree(path string, depth int) error {
 	return m.rmdir(path)
 }
 
-// Names are the groups that exist, for finding those nobody remembers.
+// Names lists the existing instance cgroups, so that orphans can be found.
 func (m *Manager) Names() []string {
 	var names []string
 	for _, parent := range m.parents() {
@@ -381,7 +379,7 @@ func (m *Manager) parents() []string {
 	return list
 }
 
-// Path is the group of a name.
+// Path returns the Group with the given name.
 func (m *Manager) Path(name string) Group {
 	var group Group
 	for _, parent := range m.parents() {

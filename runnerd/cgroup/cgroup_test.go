@@ -70,7 +70,7 @@ func (f *fake) open(own string) *Manager {
 }
 
 // Covers: F141.
-func TestLimitsAreSetInAGroupBelowTheOwn(t *testing.T) {
+func TestLimitsAreSetInChildCgroup(t *testing.T) {
 	f := newFake(t, "/colloid.slice/runnerd.service", "cpuset cpu io memory pids")
 	m := f.open("/colloid.slice/runnerd.service")
 	if !m.Enforced() || len(m.Missing()) != 0 {
@@ -181,9 +181,8 @@ func TestFindReadsMountsAndGroups(t *testing.T) {
 	_, _, _ = Mount()
 }
 
-// TestCloseRemovesWhatNobodyUses: the group above those of instances goes with the last runnerd, not before the last
-// instance, and another runnerd that shares it makes it again.
-func TestCloseRemovesWhatNobodyUses(t *testing.T) {
+// The parent cgroup is removed only when empty, and a runnerd that shares it recreates it.
+func TestCloseRemovesEmptyParent(t *testing.T) {
 	f := newFake(t, "/own", "cpu io memory pids")
 	m, other := f.open("/own"), f.open("/own")
 	parent := filepath.Join(f.root, "own", instancesName)
@@ -210,8 +209,7 @@ func TestCloseRemovesWhatNobodyUses(t *testing.T) {
 	(*Manager)(nil).Close()
 }
 
-// TestStandby_WhatNobodyWaitsForWeighsLittle, until it is weighed again.
-func TestStandby_WhatNobodyWaitsForWeighsLittle(t *testing.T) {
+func TestLowCgroupWeightCanBeRaised(t *testing.T) {
 	f := newFake(t, "/r", "cpu io memory pids")
 	m := f.open("/r")
 	for _, c := range []struct {

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// FuzzFind holds where groups are looked for: in absolute directories below a mount, in both versions.
+// FuzzFind checks that cgroup paths are absolute and under the mount point, for v1 and v2.
 func FuzzFind(f *testing.F) {
 	f.Add("30 23 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/user.slice\n")
 	f.Add("31 23 0:27 /a /sys/fs/cgroup/pids rw - cgroup cgroup rw,pids\n", "5:pids:/a/b\n0::/../x\n")

@@ -11,8 +11,7 @@ import (
 	"time"
 )
 
-// Group is the control group of one instance: its directories, that of version 2 first if there is one.
-// The empty Group is none.
+// Group lists an instance's cgroup directories, with v2 first. It is empty if cgroups are unavailable.
 type Group []string
 
 // Add moves a process into the group.
@@ -58,27 +57,26 @@ func parseMembers(pids []int, words []string) []int {
 	return pids
 }
 
-// Kill ends every process of the group and of groups below it at once, and reports whether the
-// kernel can (cgroup.kill, version 2, Linux 5.14).
+// Kill kills all processes in the cgroup and its descendants. It returns false if the kernel lacks cgroup.kill (v2,
+// Linux 5.14).
 func (g Group) Kill() bool {
 	return len(g) > 0 && write(filepath.Join(g[0], "cgroup.kill"), "1") == nil
 }
 
-// freezePatience bounds how long a group may take to stand still: a process in the middle of a system
-// call is stopped at its end.
-const freezePatience = 2 * time.Second
+// freezeTimeout is how long to wait for processes to finish their system calls and freeze.
+const freezeTimeout = 2 * time.Second
 
-// Freeze stops every process of the group until Thaw. The error says that the kernel cannot, or that
-// not all of them stand still yet; the group is thawed then.
+// Freeze suspends all processes until Thaw. If freezing is unsupported or times out, it leaves them running and returns
+// an error.
 func (g Group) Freeze() error {
 	err := g.freeze("1", "FROZEN")
 	if err == nil {
-		for deadline := time.Now().Add(freezePatience); ; time.Sleep(time.Millisecond) {
+		for deadline := time.Now().Add(freezeTimeout); ; time.Sleep(time.Millisecond) {
 			if g.frozen() {
 				return nil
 			}
 			if time.Now().After(deadline) {
-				err = fmt.Errorf("cgroup: processes of %s do not stand still after %v", g[0], freezePatience)
+				err = fmt.Errorf("cgroup: processes in %s did not freeze within %v", g[0], freezeTimeout)
 				break
 			}
 		}
@@ -87,7 +85,7 @@ func (g Group) Freeze() error {
 	return err
 }
 
-// Thaw lets a frozen group run on.
+// Thaw resumes a frozen cgroup.
 func (g Group) Thaw() error { return g.freeze("0", "THAWED") }
 
 func (g Group) freeze(state, legacy string) error {

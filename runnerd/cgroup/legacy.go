@@ -9,14 +9,13 @@ import (
 	"strings"
 )
 
-// legacy is one hierarchy of version 1 that stands in for a controller which version 2 lacks here.
+// legacy is a v1 hierarchy for a controller that v2 lacks on this host.
 type legacy struct {
 	controller string
 	parent     string // directory of the instances' groups
 }
 
-// legacyWanted are the controllers that are looked for in version 1, with the freezer, which version 2
-// has without a controller.
+// legacyWanted lists the v1 controllers to look for. It adds freezer, which is built into v2.
 var legacyWanted = append(slices.Clone(controllersWanted), "freezer")
 
 // findLegacy finds where a controller of version 1 is mounted and which group this process is in there.
@@ -44,8 +43,8 @@ func findLegacy(mounts, groups, controller string) (path string, found bool) {
 	return "", false
 }
 
-// Detect opens what this host has: version 2 first, version 1 for the controllers that are missing there
-// (hybrid hosts). A nil Manager with an error means that there will be no groups.
+// Detect opens cgroup v2, plus v1 for any missing controllers. If neither is usable, it returns a nil Manager and the
+// reason.
 func Detect(pid int) (*Manager, error) {
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -101,8 +100,8 @@ func (m *Manager) addLegacy(controller, path string, pid int) {
 // legacySwapFile limits memory and swap together.
 const legacySwapFile = "memory.memsw.limit_in_bytes"
 
-// controls are the files of a group of version 1 and what they are set to. In memory the limit of memory
-// and swap together can only be set after the one of memory, and only where swap is accounted.
+// controls returns the v1 settings in write order. The memory+swap limit must follow the memory limit and exists only
+// with swap accounting.
 func (l legacy) controls(limits Limits) []control {
 	switch l.controller {
 	case "cpu":

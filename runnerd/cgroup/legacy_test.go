@@ -8,7 +8,7 @@ import (
 )
 
 // Covers: F141.
-func TestVersionOneFillsWhatVersionTwoLacks(t *testing.T) {
+func TestHybridHostFallsBackToV1(t *testing.T) {
 	f := newFake(t, "/unified", "hugetlb")
 	for _, path := range []string{"cpu,cpuacct", "memory/own", "pids", "freezer"} {
 		if err := os.MkdirAll(filepath.Join(f.root, path), 0o755); err != nil {
@@ -34,7 +34,7 @@ func TestVersionOneFillsWhatVersionTwoLacks(t *testing.T) {
 	if err != nil || !m.Enforced() {
 		t.Fatal(err, m.Missing())
 	}
-	// Every limit holds, and what is worse than with version 2 is said.
+	// All limits are enforced, and the missing v2 features are reported.
 	if weaker := strings.Join(m.Weaker(), "\n"); strings.Count(weaker, "\n") != 2 || !strings.Contains(weaker, "kill one") ||
 		!strings.Contains(weaker, "swap") || !strings.Contains(weaker, "controller io") {
 		t.Errorf("weaker: %s", weaker)
@@ -57,7 +57,7 @@ func TestVersionOneFillsWhatVersionTwoLacks(t *testing.T) {
 	if err := m.Remove("a"); err != nil || len(m.Names()) != 0 {
 		t.Error(err, m.Names())
 	}
-	// Without the memory hierarchy it is said to be missing.
+	// A missing memory hierarchy is reported.
 	m, err = detect(strings.ReplaceAll(mounts, "rw,memory", "rw,net_cls"), groups, 4711, mkdir, f.rmdir)
 	if err != nil || m.Enforced() || strings.Join(m.Missing(), ",") != "memory" {
 		t.Error(err, m.Missing())
@@ -84,10 +84,9 @@ func TestMemoryKillsAreCounted(t *testing.T) {
 	}
 }
 
-// TestWeakerIsToldByFile holds that a kernel that limits swap is believed, and that version 2 with all
-// controllers lacks nothing.
+// Swap accounting is detected by its control file, and a full v2 hierarchy lacks nothing.
 // Covers: F141.
-func TestWeakerIsToldByFile(t *testing.T) {
+func TestWeakerDetectsSwapAccounting(t *testing.T) {
 	parent := t.TempDir()
 	m := &Manager{controllers: []string{"cpu", "pids", "io"}, legacy: []legacy{{"memory", parent}}}
 	if weaker := m.Weaker(); len(weaker) != 2 {
@@ -101,7 +100,7 @@ func TestWeakerIsToldByFile(t *testing.T) {
 	if weaker := f.open("/").Weaker(); len(weaker) > 0 {
 		t.Errorf("%q", weaker)
 	}
-	var none *Manager // what is missing altogether is said by Missing
+	var none *Manager // Missing covers this case
 	if weaker := none.Weaker(); len(weaker) > 0 {
 		t.Errorf("%q", weaker)
 	}
@@ -112,7 +111,7 @@ func TestWeakerIsToldByFile(t *testing.T) {
 func TestRealGroups(t *testing.T) {
 	m, err := Detect(os.Getpid())
 	if err != nil {
-		t.Skipf("no control groups to write to: %v", err)
+		t.Skipf("no writable cgroups: %v", err)
 	}
 	name := "test-" + filepath.Base(t.TempDir()) + "-" + strings.ReplaceAll(filepath.Base(filepath.Dir(t.TempDir())), "/", "")
 	group, err := m.Create(name, Limits{CPUMillicores: 500, MemoryMiB: 64, PIDs: 20})

@@ -7,9 +7,8 @@ import (
 	"colloid.net/runnerd/procfs"
 )
 
-// Usage is the processor time in microseconds that the group's processes have used since it was made, and the
-// memory in bytes that they need now: without the part of the page cache that could be dropped at once. Where the
-// host has no controller for memory, it is the sum of what its processes have resident.
+// Usage returns the cgroup's cumulative CPU time and its working set, which excludes reclaimable page cache. Without a
+// memory controller, it sums the processes' resident memory.
 func (g Group) Usage() (cpuMicroseconds, memoryBytes uint64, ok bool) {
 	for _, path := range g {
 		if n, found := counter(filepath.Join(path, "cpu.stat"), "usage_usec"); found {

@@ -7,8 +7,8 @@ import (
 	"colloid.net/runnerd/image/store"
 )
 
-// Children runs this process as one of the children of a Client if it was started as such, and gives its
-// exit status. It is the first thing in main of every program that has a Client, tests included.
+// Children runs the image store or fetcher if this process was started as one, and returns its exit status. Any binary
+// that uses a Client must call it first in main or TestMain.
 func Children() (exit int, is bool) {
 	if store.Reexec() {
 		return 0, true

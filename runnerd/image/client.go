@@ -19,21 +19,21 @@ import (
 	"colloid.net/runnerd/policy"
 )
 
-// Bounds and pauses.
+// Limits and delays.
 const (
-	pullsAtOnce   = 2 // F76
+	pullsAtOnce   = 2
 	queuedText    = "waits for two other pulls"
 	jitterMax     = 2 * time.Second
 	idleDefault   = time.Minute
 	ModuleSizeMax = 256 << 20
-	blobAgeMax    = 24 * time.Hour // of what a pull left that never came to its end
+	blobAgeMax    = 24 * time.Hour // for blobs of abandoned pulls
 )
 
 // Types that the store defines.
 type (
-	// Config is what an image asks of its containers.
+	// Config is an image's container configuration.
 	Config = manifest.Config
-	// IDRange is what ids from 0 of a container are on the host; Count 0 = no mapping.
+	// IDRange maps a container's IDs to host IDs. A zero Count means no mapping.
 	IDRange = store.IDRange
 	// Image is one image of this host.
 	Image = store.Image
@@ -41,21 +41,21 @@ type (
 	Digest = manifest.Digest
 )
 
-// Progress of a pull. Total is 0 until it is known.
+// Progress is the state of a pull. Total is 0 until known.
 type Progress struct {
 	Bytes, Total  int64
 	Layer, Layers int
-	Unpacking     bool   // all is here and becomes layers
-	Queued        bool   // others have their turn
-	Slow          bool   // with Queued: it was too slow to keep them waiting
-	From          string // "cell ..." while another cell gives it (F76)
+	Unpacking     bool   // the download is complete
+	Queued        bool   // waiting for a slot
+	Slow          bool   // with Queued: preempted for being slow
+	From          string // "cell ..." while downloading from a peer
 }
 
-// String is the progress as the reason of an instance that waits for it.
+// String formats the progress for an instance's status.
 func (p Progress) String() string {
 	switch {
 	case p.Queued && p.Slow:
-		return fmt.Sprintf("%s: it came at less than %d KiB/s", queuedText, slowRate>>10)
+		return fmt.Sprintf("%s: preempted for being slower than %d KiB/s", queuedText, slowRate>>10)
 	case p.Queued:
 		return queuedText
 	case p.Unpacking:
@@ -73,29 +73,29 @@ func (p Progress) from() string {
 	return ", from " + p.From
 }
 
-// Options of a Client.
+// Options configures a Client.
 type Options struct {
-	Directory   string         // of images, blobs and modules; made if it is not there
+	Directory   string         // holds images, blobs and modules; created if missing
 	Credentials string         // file of credentials, see registry.LoadCredentials; "" = none
 	Owners      safepath.Users // who may own the file of credentials and certificates
-	Hosts       func() []Host  // what the policy says of single registries; nil = nothing
+	Hosts       func() []Host  // per-registry policy; may be nil
 	Command     []string       // how to start this program; nil = /proc/self/exe
-	Idle        time.Duration  // after which `runnerd images` ends; 0 = a minute
-	JitterMax   time.Duration  // before a pull that nobody waits for in person; 0 = 2 s, negative = none
+	Idle        time.Duration  // idle timeout of `runnerd images`; 0 = a minute
+	JitterMax   time.Duration  // maximum delay before a non-interactive pull; 0 = 2 s, negative = none
 	Timing      registry.Timing
 	Peers       Peers          // other cells of the cluster; nil = there are none
-	Share       func() Sharing // what other cells may have; nil = nothing
+	Share       func() Sharing // which blobs to serve to peers; nil = none
 	KeptMax     int64          // bytes of blobs kept for them; 0 = 4 GiB, or 5 % of a smaller disk
 	SlowAfter   time.Duration  // how long a pull may be slow while others wait; 0 = half a minute
 }
 
-// Host is what the policy says of one registry or server.
+// Host is the host policy for one registry or server.
 type Host = registry.Host
 
 // ErrNoRoot means that this runnerd can run no containers.
 var ErrNoRoot = errors.New("containers need a runnerd that runs as root: their file systems cannot be mounted otherwise")
 
-// Client is runnerd's access to images. Its methods may be called from any goroutine.
+// Client manages images for runnerd. It is safe for concurrent use.
 type Client struct {
 	options Options
 	floor   uint64
@@ -106,11 +106,11 @@ type Client struct {
 	mutex    sync.Mutex
 	pulls    map[Digest]*pull
 	blobs    map[Digest]*blobUse
-	reserved uint64               // bytes that pulls under way will still write
-	avoid    map[uint64]time.Time // cells that did not give what they said they had, until when
+	reserved uint64               // bytes that active pulls have yet to write
+	avoid    map[uint64]time.Time // misbehaving peers, and when to try them again
 	slots    chan struct{}
 	queued   int                // pulls that wait for a slot
-	awaiting map[*pull]struct{} // pulls that somebody waits for
+	awaiting map[*pull]struct{} // active pulls other than prefetches
 	calm     chan struct{}      // closed when awaiting becomes empty; nil while it is
 	closed   bool
 }
@@ -155,7 +155,7 @@ func Open(options Options) (*Client, error) {
 	return c, nil
 }
 
-// Close ends the children. What is mounted stays mounted.
+// Close stops the child processes. Mounts remain.
 func (c *Client) Close() {
 	c.mutex.Lock()
 	c.closed = true
@@ -170,9 +170,8 @@ func (c *Client) Close() {
 	c.storeMutex.Unlock()
 }
 
-// Ensure makes an image be here, from the store or by pulling it, and gives its configuration. Several
-// callers share one pull; it ends when the last of them gives up. Errors say in one sentence what is
-// wrong and what to do; errors.As with *Refusal tells that trying again cannot help.
+// Ensure pulls an image unless it is already stored, and returns its configuration. Concurrent callers share one pull,
+// which is cancelled when the last of them cancels. A *Refusal error is permanent.
 func (c *Client) Ensure(ctx context.Context, reference string, digest [32]byte, progress func(Progress)) (Config, error) {
 	return c.ensure(ctx, reference, digest, false, progress)
 }
@@ -196,7 +195,7 @@ func (c *Client) ensure(ctx context.Context, reference string, digest [32]byte, 
 	return config, err
 }
 
-// jitter keeps the cells that a dead one's work moves to from asking a registry all at once (F76).
+// jitter spreads out the registry requests that follow a failover.
 func (c *Client) jitter(ctx context.Context) error {
 	if c.options.JitterMax <= 0 {
 		return nil
@@ -209,7 +208,7 @@ func (c *Client) jitter(ctx context.Context) error {
 	}
 }
 
-// Refusal is an error that trying again cannot mend.
+// Refusal is a permanent error.
 type Refusal struct{ Text string }
 
 func (r *Refusal) Error() string { return r.Text }
@@ -222,22 +221,22 @@ func (c *Client) find(ctx context.Context, digest Digest) (Image, Config, error)
 	return *reply.Image, *reply.Config, nil
 }
 
-// Mount gives the root file system of one instance: an image with a writable layer of its own. name is
-// the instance's, [a-z0-9-]. ids map the files' owners (F139); diskMiB bounds what is written, 0 = only
-// the disk does. Asking again for what is mounted gives the same path; after a reboot it begins anew.
+// Mount mounts an image with a writable layer and returns the root's path. name identifies the instance and must match
+// [a-z0-9-]+. ids maps file ownership, and diskMiB limits the writable layer (0 = unlimited). Mount is idempotent, but
+// the writable layer is reset by a reboot.
 func (c *Client) Mount(ctx context.Context, name string, digest [32]byte, ids IDRange, diskMiB uint32) (string, error) {
 	reply, err := c.request(ctx, store.Request{Operation: store.OperationMount, Name: name, Digest: digest, IDs: ids,
 		DiskMiB: diskMiB}, nil, nil)
 	return reply.Path, err
 }
 
-// Unmount takes a root away with everything that was written to it. There need not be one.
+// Unmount removes a root and its writable layer. A missing root is not an error.
 func (c *Client) Unmount(ctx context.Context, name string) error {
 	_, err := c.request(ctx, store.Request{Operation: store.OperationUnmount, Name: name}, nil, nil)
 	return err
 }
 
-// List gives the images and modules that are here. Without root there are no images.
+// List returns the local images and modules. Without root, there are only modules.
 func (c *Client) List(ctx context.Context) ([]Image, error) {
 	modules, err := c.modules()
 	if err != nil || os.Geteuid() != 0 {
@@ -247,7 +246,7 @@ func (c *Client) List(ctx context.Context) ([]Image, error) {
 	return append(images, modules...), err
 }
 
-// Remove deletes one image or module; with names those of an image, and the image with the last one.
+// Remove deletes an image or module. Given names, it removes only those, and deletes the image if none remain.
 func (c *Client) Remove(ctx context.Context, digest [32]byte, names ...string) error {
 	if err := os.Remove(c.modulePath(digest)); !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -270,5 +269,5 @@ func (c *Client) images(ctx context.Context, q store.Request, file *os.File, pro
 	return list, err
 }
 
-// architecture is that of this program, by the names that images use.
+// architecture is the host's OCI architecture name.
 const architecture = runtime.GOARCH

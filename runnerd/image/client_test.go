@@ -31,7 +31,7 @@ func TestMain(m *testing.M) {
 	if err != nil {
 		panic(err)
 	}
-	// The children give up rights in all their threads, which a test binary with cgo cannot.
+	// The children drop privileges on all threads, which a cgo test binary cannot do.
 	program = filepath.Join(directory, "runnerd")
 	build := exec.Command("go", "build", "-o", program, "colloid.net/cmd/runnerd")
 	build.Env, build.Stderr = append(os.Environ(), "CGO_ENABLED=0"), os.Stderr
@@ -43,7 +43,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// program is what starts the children.
+// program is the path of the children's binary.
 var program string
 
 func needRoot(t testing.TB) {
@@ -53,7 +53,7 @@ func needRoot(t testing.TB) {
 	}
 }
 
-// newClient gives a client with a directory of its own. Whatever it mounted is unmounted at the end.
+// newClient returns a client with its own directory, and unmounts its roots at cleanup.
 func newClient(t testing.TB, change func(*Options)) *Client {
 	t.Helper()
 	directory := filepath.Join(t.TempDir(), "images")
@@ -98,7 +98,6 @@ func digestOf(t testing.TB, hash v1.Hash) (digest [32]byte) {
 	return digest
 }
 
-// TestPullAndMount goes the whole way once: registry, fetcher, store, a mounted root that can be written.
 func TestPullAndMount(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
@@ -130,7 +129,7 @@ func TestPullAndMount(t *testing.T) {
 	if config.User != "app" || len(config.Command) != 1 {
 		t.Errorf("config %+v", config)
 	}
-	for range 2 { // asking again changes nothing
+	for range 2 { // Mount is idempotent
 		start = time.Now()
 		rootfs, err := c.Mount(testContext(t), "web-0", digest, IDRange{Base: 1 << 20, Count: 65536}, 0)
 		if err != nil {
@@ -154,9 +153,8 @@ func TestPullAndMount(t *testing.T) {
 	}
 }
 
-// F139: a state directory that lies on an overlay, as in a container, is named with the way out.
 // Covers: F139.
-func TestStateDirectoryOnAnOverlayIsNamed(t *testing.T) {
+func TestStateDirectoryOnOverlayIsReported(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "text")))

@@ -14,7 +14,7 @@ import (
 	"colloid.net/runnerd/image/imagetest"
 )
 
-// tokenServer is a registry that wants a token which only a user gets; realm says where.
+// tokenServer is a registry that requires token authentication at realm.
 type tokenServer struct {
 	mutex sync.Mutex
 	seen  []string // Authorization headers by host
@@ -58,8 +58,7 @@ func writeCredentials(t *testing.T, text string) string {
 	return path
 }
 
-// TestCredentialsGoToTheirHostOnly holds token authentication, and that a registry which asks for the
-// credentials to be sent elsewhere does not get them sent.
+// A registry cannot redirect credentials to another host's token server.
 // Covers: F146.
 func TestCredentialsGoToTheirHostOnly(t *testing.T) {
 	needRoot(t)

@@ -16,8 +16,8 @@ import (
 	"colloid.net/runnerd/image/registry"
 )
 
-// The user of fetchers: the first number of a few that is no account and no group of this host. Not
-// nobody, whose processes belong to many services.
+// Fetchers run as the first unassigned ID in this range. The overflow UID is unsuitable because other services share
+// it.
 const (
 	fetcherFirst = 61216
 	fetcherCount = 16
@@ -35,22 +35,22 @@ var fetcherUser = sync.OnceValues(func() (uint32, error) {
 	return 0, fmt.Errorf("there is no spare user id from %d on for fetching images", fetcherFirst)
 })
 
-// watchEvery is how often the files of a fetcher are looked at.
+// watchEvery is how often the size of a fetcher's files is checked.
 const watchEvery = 200 * time.Millisecond
 
-// granter answers what a fetcher asks for. Its methods run on the goroutine of the job.
+// granter serves a fetcher's requests. Its methods run on the job's goroutine.
 type granter interface {
-	// blob opens the file of a blob and says how much of it is there. The file is closed by the caller.
+	// blob opens a blob's file and returns its current size. The caller closes the file.
 	blob(ctx context.Context, digest Digest, size int64) (*os.File, int64, error)
 	layers(ctx context.Context, layers []registry.Layer) ([]bool, error)
-	// peer asks other cells for a blob, from an offset on; the file is nil where none gives it.
+	// peer requests a blob from other cells, starting at offset. The file is nil if none has it.
 	peer(ctx context.Context, digest Digest, size, offset int64) (*os.File, registry.Grant)
 	lied(why string)
 	progress(Progress)
 }
 
-// fetch runs one job in a process of its own, and returns when that has ended: what it wrote will not
-// change any more. It lasts no longer than the present turn of a pull.
+// fetch runs a job in a child process for at most the pull's current turn. It waits for the child to exit, after which
+// the files cannot change.
 func (c *Client) fetch(job *registry.Job, g granter, p *pull) (registry.Message, error) {
 	ctx := p.turn
 	if err := c.completeJob(job); err != nil {
@@ -71,11 +71,11 @@ func (c *Client) fetch(job *registry.Job, g granter, p *pull) (registry.Message,
 		return registry.Message{}, fmt.Errorf("cannot start a fetcher: %w", err)
 	}
 	if ahead {
-		defer p.unhurried(func(nice int) { raise(command.Process.Pid, nice) })()
+		defer p.managePriority(func(nice int) { raise(command.Process.Pid, nice) })()
 	}
 	stop := context.AfterFunc(ctx, func() { _ = command.Process.Kill() })
 	w := &watcher{process: command.Process, pace: pace{after: c.options.SlowAfter, mark: time.Now()}}
-	if job.Kind != registry.JobResolve { // somebody waits for the answer, and it takes no place
+	if job.Kind != registry.JobResolve { // resolving uses no slot, so it is never preempted
 		w.pace.awaited = c.awaited
 	}
 	quit := make(chan struct{})
@@ -86,7 +86,7 @@ func (c *Client) fetch(job *registry.Job, g granter, p *pull) (registry.Message,
 	}
 	conn.Close()
 	if err != nil {
-		_ = command.Process.Kill() // it may have more to say, which nobody hears
+		_ = command.Process.Kill() // ignore any further messages
 	}
 	_ = command.Wait()
 	stop()
@@ -100,7 +100,7 @@ func (c *Client) fetch(job *registry.Job, g granter, p *pull) (registry.Message,
 	return last, err
 }
 
-// completeJob adds what the policy and the file of credentials say.
+// completeJob adds the registry policy and credentials to job.
 func (c *Client) completeJob(job *registry.Job) error {
 	job.Version = registry.Version
 	if c.options.Hosts != nil {
@@ -150,7 +150,7 @@ func (c *Client) converse(ctx context.Context, conn *packet.Conn, g granter, w *
 			surplus.Close()
 		}
 		if err != nil {
-			return m, errors.New("the fetcher ended without a word")
+			return m, errors.New("the fetcher exited unexpectedly")
 		}
 		switch m.Kind {
 		case registry.MessageBlob:
@@ -200,8 +200,8 @@ func (c *Client) converse(ctx context.Context, conn *packet.Conn, g granter, w *
 	}
 }
 
-// watcher ends a fetcher that writes more into its files than it asked for: it counts as taken over. It also ends one
-// that is slow while others wait.
+// watcher kills a fetcher that writes more than it declared, which suggests that it is compromised, or that is slow
+// while other pulls wait.
 type watcher struct {
 	process *os.Process
 	mutex   sync.Mutex
@@ -228,7 +228,7 @@ func (w *watcher) add(file *os.File, size int64) error {
 	defer w.mutex.Unlock()
 	w.files = append(w.files, watchedFile{os.NewFile(uintptr(fd), file.Name()), size})
 	if info, err := file.Stat(); err == nil {
-		w.pace.bytes += info.Size() // what is there was not brought now
+		w.pace.bytes += info.Size() // exclude resumed bytes from the rate
 	}
 	if len(w.files) > grantsMax {
 		return fmt.Errorf("the fetcher asks for more than %d blobs", grantsMax)

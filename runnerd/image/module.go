@@ -18,16 +18,14 @@ import (
 	"colloid.net/runnerd/image/store"
 )
 
-// modulesName is where verified modules lie, by digest.
+// modulesName is the directory of verified modules, named by digest.
 const modulesName = "modules"
 
 // moduleMagic begins every WebAssembly module.
 const moduleMagic = "\x00asm"
 
-// Module gives a Wasm module as a descriptor that can only be read: from what is here already, by https
-// (http where the policy lists the host), oci, or from a file of this host, file:///PATH. Whether the
-// policy allows the reference is the caller's question. The digest is always that of the module itself, also
-// for oci, where the reference leads to it (F84). The file behind the descriptor never changes.
+// Module returns a read-only descriptor of an immutable Wasm module, fetching it from an https, http, oci or file URL
+// if it is not cached. digest is always that of the module itself. The caller must check reference against host policy.
 func (c *Client) Module(ctx context.Context, reference string, digest [32]byte, progress func(Progress)) (*os.File, error) {
 	return c.module(ctx, reference, digest, false, progress)
 }
@@ -72,7 +70,7 @@ func (c *Client) unfinishedPath(digest Digest) string {
 	return filepath.Join(c.options.Directory, modulesName, unfinishedPrefix+digest.Hex())
 }
 
-// removeUnfinishedModules removes what a process left that was killed.
+// removeUnfinishedModules removes partial downloads left by a killed process.
 func (c *Client) removeUnfinishedModules() {
 	directory := filepath.Join(c.options.Directory, modulesName)
 	entries, _ := os.ReadDir(directory)
@@ -97,8 +95,7 @@ func (c *Client) modules() (list []Image, err error) {
 	return list, err
 }
 
-// copyModule takes a module from a file of this host. It is copied while it is hashed, since whoever owns
-// the file may change it at any time.
+// copyModule imports a local module. It hashes while copying, because the source may change at any time.
 func (c *Client) copyModule(path string, digest Digest) error {
 	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
 	if err != nil {
@@ -118,7 +115,7 @@ func (c *Client) keepModule(file *os.File, wanted Digest) (Digest, error) {
 	if err != nil {
 		return wanted, err
 	} else if !info.Mode().IsRegular() || info.Size() > ModuleSizeMax {
-		return wanted, &Refusal{fmt.Sprintf("it is no regular file of at most %d bytes (mode %v, %d bytes)", ModuleSizeMax,
+		return wanted, &Refusal{fmt.Sprintf("not a regular file of at most %d bytes (mode %v, %d bytes)", ModuleSizeMax,
 			info.Mode(), info.Size())}
 	}
 	if err := store.CheckRoom(c.options.Directory, c.floor, uint64(info.Size())); err != nil {
@@ -149,7 +146,7 @@ func (c *Client) keepModule(file *os.File, wanted Digest) (Digest, error) {
 func (c *Client) adoptModule(stage *os.File, digest Digest) error {
 	var magic [len(moduleMagic)]byte
 	if _, err := stage.ReadAt(magic[:], 0); err != nil || string(magic[:]) != moduleMagic {
-		return &Refusal{"it is no WebAssembly module: it does not begin with \\0asm"}
+		return &Refusal{"not a WebAssembly module: it does not begin with \\0asm"}
 	}
 	if err := errors.Join(stage.Chmod(0o444), stage.Sync()); err != nil {
 		return err
@@ -167,7 +164,7 @@ func (c *Client) fetchModule(reference string, digest Digest, p *pull) (err erro
 	}
 	defer stage.Close()
 	defer func() {
-		if !gaveWay(err) { // its next turn goes on with it
+		if !preempted(err) { // a preempted download resumes later
 			_ = os.Remove(path)
 		}
 	}()

@@ -13,7 +13,7 @@ import (
 	"colloid.net/runnerd/image/imagetest"
 )
 
-// TestModulesFromRegistries holds that the digest is that of the module, whatever the tag leads to.
+// The digest is the module's, not the manifest's.
 // Covers: F84.
 func TestModulesFromRegistries(t *testing.T) {
 	r := imagetest.NewRegistry(t)
@@ -26,9 +26,9 @@ func TestModulesFromRegistries(t *testing.T) {
 	r.Push(t, "image:1", small(t, runtime.GOARCH, "x"))
 	c := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
 	for reference, want := range map[string]string{
-		"oci://" + r.Host + "/image:1": "no WebAssembly module",
+		"oci://" + r.Host + "/image:1": "not a WebAssembly module",
 		"oci://" + r.Host + "/gone:1":  "has no",
-		"oci://../../x":                "no reference",
+		"oci://../../x":                "invalid image reference",
 	} {
 		if _, err := c.Module(testContext(t), reference, sha(module), nil); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", reference, err, want)

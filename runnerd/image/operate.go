@@ -9,23 +9,23 @@ import (
 	"colloid.net/runnerd/image/store"
 )
 
-// Resolved is what a tag means at the moment (F84).
+// Resolved is the result of resolving a tag.
 type Resolved struct {
-	Reference     string // complete
+	Reference     string // fully qualified
 	Digest        Digest
-	Architectures []string // what the image exists for (F77)
+	Architectures []string // supported architectures
 	Loaded        bool     // it is an image that an operator loaded here
 }
 
-// localHost is in the names of images that come from no registry: an operator loads them on each machine.
+// localHost is the registry name of images that an operator loads on each machine.
 const localHost = "localhost"
 
-// Resolve asks the registry what a tag means. Nothing is stored. An image that was loaded here under that
-// very name counts where the registry does not answer or does not know it.
+// Resolve resolves a tag at its registry without storing anything. If the registry is unreachable or lacks the tag, it
+// falls back to a loaded image of that name.
 func (c *Client) Resolve(ctx context.Context, reference string) (Resolved, error) {
 	full, _, host, err := registry.Normalize(reference)
 	if err != nil {
-		return Resolved{}, &Refusal{fmt.Sprintf("%.200q is no reference of an image: %v", reference, err)}
+		return Resolved{}, &Refusal{fmt.Sprintf("invalid image reference %.200q: %v", reference, err)}
 	}
 	r := Resolved{Reference: full}
 	if host == localHost {
@@ -72,7 +72,7 @@ func (noBlobs) layers(context.Context, []registry.Layer) ([]bool, error) {
 
 func (noBlobs) progress(Progress) {}
 
-// Pull is Ensure for an operator: at once, and by tag too. It gives the image that is here then.
+// Pull is the interactive form of Ensure: it has no jitter, accepts a tag and returns the image.
 func (c *Client) Pull(ctx context.Context, reference string, digest Digest, progress func(Progress)) (Image, error) {
 	if digest == (Digest{}) {
 		resolved, err := c.Resolve(ctx, reference)
@@ -94,7 +94,7 @@ func (c *Client) Pull(ctx context.Context, reference string, digest Digest, prog
 	return image, err
 }
 
-// ErrAbsent is what Remove gives of an image that is not here.
+// ErrAbsent is returned by Remove if the image does not exist.
 var ErrAbsent = store.ErrAbsent
 
 // IsModule reports whether a file begins as a WebAssembly module does.

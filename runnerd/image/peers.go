@@ -19,12 +19,11 @@ import (
 	"colloid.net/runnerd/policy"
 )
 
-// Blobs for other cells (F76). What a pull brought is kept as it came, beside the layers that were made of
-// it: its digest is of the compressed bytes, and no two compressors give the same. Where room is short, what
-// is kept goes first. docs/decisions.md has the figures behind this.
+// Pulled blobs are cached for other cells in their compressed form, because recompressing a layer would change its
+// digest. The cache is evicted first when disk space is low.
 const (
 	keptMax = 4 << 30
-	// unpackedEstimate is how many times its size a blob may need in all until it is unpacked.
+	// unpackedEstimate is the disk space needed to unpack a blob, as a multiple of its size.
 	unpackedEstimate = 4
 	// avoidFor is how long a cell that gave something wrong, or stalled, is not asked again; avoidMax how many
 	// are remembered.
@@ -32,23 +31,23 @@ const (
 	avoidMax = 64
 )
 
-// Sharing is what the policy says of other cells.
+// Sharing selects the blobs that are served to other cells.
 type Sharing = policy.Sharing
 
 // Peers are the other cells of the cluster. Its methods may be called from any goroutine.
 type Peers interface {
-	// Blob asks cells that may have an image for a blob of it, from an offset on. It gives a socket from which
-	// what one of them sends can be read, or says why none does; ErrAlone if there is none to ask.
+	// Blob requests a blob of image from other cells, starting at offset, and returns a socket to read it from. It
+	// returns ErrAlone if no cell is known to have the image.
 	Blob(ctx context.Context, image, digest [32]byte, offset int64, avoid []uint64) (file *os.File, cell uint64, err error)
 }
 
 // ErrAlone means that no cell is known to have an image.
 var ErrAlone = errors.New("no cell is known to have it")
 
-// ErrUnshared means that this host does not give a blob to other cells, because it has it not or must not.
+// ErrUnshared means that a blob is missing or that policy forbids sharing it.
 var ErrUnshared = errors.New("this cell does not have it, or does not share it")
 
-// noPeers is the part of a granter that asks nobody.
+// noPeers implements granter.peer without contacting any cell.
 type noPeers struct{}
 
 func (noPeers) peer(context.Context, Digest, int64, int64) (*os.File, registry.Grant) {
@@ -83,8 +82,7 @@ func cellName(cell uint64) string {
 	return string(text[:])
 }
 
-// lied remembers the cell that gave the last blob. What the fetcher says of it costs that cell nothing but to
-// be asked.
+// lied avoids the cell that served the last blob. A false report from the fetcher only stops requests to that cell.
 func (b *imageBlobs) lied(why string) {
 	if b.asked == 0 {
 		return
@@ -145,7 +143,7 @@ func (c *Client) Shared(digest [32]byte, offset int64) (*os.File, error) {
 			return nil, err
 		}
 		now := time.Now()
-		_ = os.Chtimes(path, now, now) // what is asked for stays longest
+		_ = os.Chtimes(path, now, now) // for LRU eviction
 		return file, nil
 	}
 	return nil, ErrUnshared
@@ -155,14 +153,14 @@ func (c *Client) keptPath(digest Digest, private bool) string {
 	return filepath.Join(c.options.Directory, store.KeptName, store.KeptBlobName(digest, private))
 }
 
-// keep puts a blob that became part of an image where other cells may have it. It reports false where the
-// policy shares nothing of the kind. Nobody writes to the file any more: its last fetcher has ended.
+// keep moves an imported blob into the peer cache. It returns false if policy forbids sharing it. No fetcher may still
+// have the file open.
 func (c *Client) keep(digest Digest, private bool, sharing Sharing) bool {
 	if sharing == policy.ShareNone || private && sharing != policy.ShareAll {
 		return false
 	}
 	if _, err := os.Lstat(c.keptPath(digest, false)); err == nil {
-		return false // it is there already, for everybody
+		return false // already cached as public
 	}
 	path := c.keptPath(digest, private)
 	if err := os.Rename(c.blobPath(digest), path); err != nil {
@@ -184,8 +182,8 @@ func keptLimit(directory string) int64 {
 	return min(keptMax, int64(stat.Blocks)*stat.Bsize/20)
 }
 
-// trimKept removes the blobs that were asked for least recently until the rest is within its bound and the
-// disk has so many bytes free beside what images leave to others.
+// trimKept evicts the least recently used blobs until the cache is within its limit and wanted bytes are free above the
+// disk reserve.
 func (c *Client) trimKept(wanted uint64) {
 	directory := filepath.Join(c.options.Directory, store.KeptName)
 	entries, _ := os.ReadDir(directory)

@@ -24,14 +24,14 @@ import (
 	"colloid.net/runnerd/policy"
 )
 
-// cells are the other cells of a test, in the order in which they are asked. Each sends what it likes.
+// cells is a fake Peers that tries its cells in order.
 type cells struct {
 	mutex sync.Mutex
 	list  []cell
 	asked []string // "CELL DIGEST OFFSET"
 }
 
-// cell writes the blob, or whatever it calls so, from an offset on. An error means that it has it not.
+// cell writes a blob, possibly corrupted, from offset. An error means that it lacks the blob.
 type cell func(digest Digest, offset int64, out io.Writer) error
 
 var errHasNot = errors.New("has it not")
@@ -92,7 +92,7 @@ func containsNumber(list []uint64, number uint64) bool {
 	return false
 }
 
-// honest is a cell that gives what its runnerd shares.
+// honest returns a cell that serves the blobs that from shares.
 func honest(from *Client) cell {
 	return func(digest Digest, offset int64, out io.Writer) error {
 		file, err := from.Shared(digest, offset)
@@ -108,7 +108,7 @@ func honest(from *Client) cell {
 
 func sharing(mode Sharing) func() Sharing { return func() Sharing { return mode } }
 
-// holder is a client that has pulled an image, and what the image's layer is.
+// holder returns a client that has pulled the image.
 func holder(t *testing.T, r *imagetest.Registry, reference string, digest [32]byte) *Client {
 	t.Helper()
 	c := newClient(t, func(o *Options) { o.Hosts, o.Share = hosts(r), sharing(policy.SharePublic) })
@@ -130,7 +130,7 @@ func kept(t *testing.T, c *Client) (list []string) {
 	return list
 }
 
-// hangUp is a registry that nobody reaches.
+// hangUp makes a registry unreachable.
 func hangUp(http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		if conn, _, err := w.(http.Hijacker).Hijack(); err == nil {
@@ -139,8 +139,7 @@ func hangUp(http.Handler) http.Handler {
 	})
 }
 
-// TestPeersComeBeforeTheRegistry holds that a registry is not even spoken to while other cells have all of an
-// image, and that who got it from one of them gives it to the next.
+// The registry is not contacted if peers have the whole image, and the image is shared onwards.
 // Covers: F76.
 func TestPeersComeBeforeTheRegistry(t *testing.T) {
 	needRoot(t)
@@ -173,8 +172,7 @@ func TestPeersComeBeforeTheRegistry(t *testing.T) {
 	}
 }
 
-// TestPeersThatLie plays a cell that lies in one way each: the registry gives the image, the cell is not asked
-// again, and nothing that it sent stays.
+// After a peer sends bad data, the data is discarded, the peer is avoided and the registry is used.
 // Covers: F76.
 func TestPeersThatLie(t *testing.T) {
 	needRoot(t)
@@ -194,7 +192,7 @@ func TestPeersThatLie(t *testing.T) {
 	}
 	for name, test := range map[string]struct {
 		send   cell
-		ranges bool // what came before is not fetched again
+		ranges bool // the download resumes
 	}{
 		"another blob": {func(digest Digest, _ int64, out io.Writer) error {
 			text := read(digest, 0)
@@ -240,7 +238,7 @@ func TestPeersThatLie(t *testing.T) {
 		}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			// Documents honestly, so that the layer is what it lies about; then all.
+			// First corrupt only the layer, then everything.
 			for _, layersOnly := range []bool{true, false} {
 				peers := &cells{list: []cell{func(digest Digest, offset int64, out io.Writer) error {
 					if layersOnly && len(read(digest, 0)) < 100<<10 {
@@ -263,7 +261,7 @@ func TestPeersThatLie(t *testing.T) {
 				if layersOnly && ranged != test.ranges {
 					t.Errorf("the registry was asked for %q", r.Requests()[asked:])
 				}
-				for _, name := range kept(t, c) { // what it gives on is right
+				for _, name := range kept(t, c) { // only verified blobs are shared
 					text, err := os.ReadFile(filepath.Join(c.options.Directory, store.KeptName, name))
 					if err != nil || store.KeptBlobName(sha256.Sum256(text), false) != name {
 						t.Errorf("%s is kept with other content (%v)", name, err)
@@ -274,10 +272,9 @@ func TestPeersThatLie(t *testing.T) {
 	}
 }
 
-// TestAnHonestPeerGoesOnWhereALiarEnded holds that who finishes what another began is not blamed for the
-// beginning.
+// A peer that resumes a download is not blamed for a corrupt beginning.
 // Covers: F76.
-func TestAnHonestPeerGoesOnWhereALiarEnded(t *testing.T) {
+func TestResumingPeerIsNotBlamed(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(300<<10))))
@@ -304,13 +301,12 @@ func TestAnHonestPeerGoesOnWhereALiarEnded(t *testing.T) {
 	}
 	all := strings.Join(peers.asked, "\n")
 	if !strings.Contains(all, " 20480") {
-		t.Errorf("nobody went on where the liar ended: %q", peers.asked)
+		t.Errorf("the download was not resumed: %q", peers.asked)
 	}
 }
 
-// TestWhatIsSharedFollowsThePolicy holds which blobs other cells get.
 // Covers: F76.
-func TestWhatIsSharedFollowsThePolicy(t *testing.T) {
+func TestBlobSharingFollowsPolicy(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "content")))
@@ -350,14 +346,14 @@ func TestWhatIsSharedFollowsThePolicy(t *testing.T) {
 		for _, mode = range []Sharing{policy.SharePublic, policy.ShareNone} {
 			if file, err := c.Shared(digest, 0); err == nil {
 				file.Close()
-				t.Errorf("sharing %d gives what was got with credentials", mode)
+				t.Errorf("sharing mode %d serves a private blob", mode)
 			}
 		}
 	}
 	r.Wrap(nil)
 	c := newClient(t, func(o *Options) { o.Hosts, o.Share = hosts(r), sharing(policy.SharePublic) })
 	blob := c.blobPath(digest)
-	if err := os.WriteFile(blob, []byte("x"), 0o600); err != nil { // of an earlier run, got nobody knows how
+	if err := os.WriteFile(blob, []byte("x"), 0o600); err != nil { // left by an earlier run, so its origin is unknown
 		t.Fatal(err)
 	}
 	if _, err := c.Ensure(testContext(t), r.Host+"/x:1", digest, nil); err != nil {
@@ -368,10 +364,9 @@ func TestWhatIsSharedFollowsThePolicy(t *testing.T) {
 	}
 }
 
-// TestWhatIsKeptIsBounded holds that blobs for others go when there are too many, the disk is needed, or their
-// image goes.
+// Cached blobs are evicted when the cache or disk is full or their image is removed.
 // Covers: F76.
-func TestWhatIsKeptIsBounded(t *testing.T) {
+func TestBlobCacheIsBounded(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	first := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(300<<10))))
@@ -401,10 +396,10 @@ func TestWhatIsKeptIsBounded(t *testing.T) {
 	}
 	if file, err := c.Shared(second, 1<<20); err == nil {
 		file.Close()
-		t.Error("it gives what is behind the end")
+		t.Error("accepted an offset past the end")
 	}
 	if _, err := c.Shared(second, -1); err == nil {
-		t.Error("it gives what is before the beginning")
+		t.Error("accepted a negative offset")
 	}
 	if err := c.Remove(testContext(t), second); err != nil {
 		t.Fatal(err)

@@ -23,20 +23,18 @@ type process struct {
 	mutex   sync.Mutex
 	next    uint64
 	waiting map[uint64]chan store.Reply
-	over    error // once ended is closed: why no answer will come any more
+	over    error // valid once ended is closed
 	ended   chan struct{}
 }
 
-// repliesQueued bounds the replies to one request that wait to be looked at. Beyond it the reader waits,
-// and with it the store.
+// repliesQueued is the number of replies buffered per request before the store blocks.
 const repliesQueued = 64
 
-// errEnded means that the process ended before it answered. Whatever was asked may be asked again: every
-// request says how things should be, and not how they should change.
-var errEnded = errors.New("the image store ended")
+// errEnded means that the store exited before replying. All requests are idempotent and can be retried.
+var errEnded = errors.New("the image store exited")
 
-// request asks the store and gives its last reply; others go to each. A store that just ended, because it
-// was idle or killed, is started once more.
+// request sends q to the store, passes intermediate replies to each and returns the last. It retries once if the store
+// exits.
 func (c *Client) request(ctx context.Context, q store.Request, file *os.File, each func(store.Reply)) (store.Reply, error) {
 	if os.Geteuid() != 0 {
 		return store.Reply{}, &Refusal{ErrNoRoot.Error()}
@@ -54,7 +52,7 @@ func (c *Client) request(ctx context.Context, q store.Request, file *os.File, ea
 	}
 }
 
-// connect gives the running process or starts one.
+// connect returns the store process, starting it if necessary.
 func (c *Client) connect() (*process, error) {
 	c.storeMutex.Lock()
 	defer c.storeMutex.Unlock()
@@ -93,7 +91,7 @@ func (c *Client) start() (*process, error) {
 	command.Dir = "/"
 	command.Env = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "GOTRACEBACK=single"}
 	command.ExtraFiles = []*os.File{theirs}
-	// It needs no network, so it gets an empty one. A session of its own: no terminal, no control-C.
+	// The store gets an empty network namespace, and its own session so that Ctrl-C does not reach it.
 	command.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Cloneflags: unix.CLONE_NEWNET}
 	if err := command.Start(); err != nil {
 		conn.Close()
@@ -102,20 +100,20 @@ func (c *Client) start() (*process, error) {
 	p := &process{conn: conn, pid: command.Process.Pid, waiting: map[uint64]chan store.Reply{}, ended: make(chan struct{})}
 	go func() {
 		p.over = p.read()
-		close(p.ended) // before it is waited for: the next one may start, and waits for this one itself
+		close(p.ended) // a new store may start now; it waits for this one's lock
 		conn.Close()
-		_ = command.Wait() // what it had to say is on standard error
+		_ = command.Wait() // it logs its own errors
 	}()
 	return p, nil
 }
 
-// read hands replies to those who wait for them until the connection ends.
+// read dispatches replies until the connection closes.
 func (p *process) read() error {
 	for {
 		var reply store.Reply
 		file, err := p.conn.Receive(&reply)
 		if file != nil {
-			file.Close() // the store has none to give
+			file.Close() // the store never passes descriptors
 		}
 		if err != nil {
 			return errEnded
@@ -154,7 +152,7 @@ func (p *process) request(ctx context.Context, q store.Request, file *os.File, e
 			}
 		case <-p.ended:
 			select {
-			case reply := <-replies: // its last words
+			case reply := <-replies: // sent just before it exited
 				if reply.Done {
 					return reply, replyError(&reply)
 				}
@@ -168,7 +166,7 @@ func (p *process) request(ctx context.Context, q store.Request, file *os.File, e
 	}
 }
 
-// forget stops waiting for a reply, and keeps the reader from waiting for a place in its queue.
+// forget abandons a request and unblocks the reader if its queue is full.
 func (p *process) forget(id uint64, replies chan store.Reply) {
 	p.mutex.Lock()
 	delete(p.waiting, id)

@@ -59,9 +59,9 @@ func statusOf(pid int) map[string]string {
 	return fields
 }
 
-// TestTheStoreHasOnlyTheRightsItNeeds looks at the process from outside, at each of its threads.
+// This inspects every thread through /proc.
 // Covers: F140.
-func TestTheStoreHasOnlyTheRightsItNeeds(t *testing.T) {
+func TestStoreHasMinimalPrivileges(t *testing.T) {
 	needRoot(t)
 	c := newClient(t, nil)
 	if _, err := c.List(testContext(t)); err != nil {
@@ -99,9 +99,9 @@ func TestTheStoreHasOnlyTheRightsItNeeds(t *testing.T) {
 	}
 }
 
-// TestTheFetcherHasNoRights looks at a fetcher while its registry keeps it waiting.
+// The registry stalls so that the fetcher can be inspected.
 // Covers: F146.
-func TestTheFetcherHasNoRights(t *testing.T) {
+func TestFetcherIsUnprivileged(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "x")))
@@ -146,7 +146,7 @@ func TestTheFetcherHasNoRights(t *testing.T) {
 			t.Errorf("the password is in its %s", name)
 		}
 	}
-	// Nobody with its user id can look into it, since it is not dumpable: its files belong to root.
+	// The /proc files of a non-dumpable process belong to root.
 	if info, err := os.Stat(fmt.Sprintf("/proc/%d/mem", pids[0])); err != nil || info.Sys().(*syscall.Stat_t).Uid != 0 {
 		t.Errorf("its memory belongs to %+v, %v", info, err)
 	}
@@ -156,9 +156,8 @@ func TestTheFetcherHasNoRights(t *testing.T) {
 	}
 }
 
-// TestTheStoreEndsWhenIdle holds that a runnerd without containers carries no image store, that the next
-// request finds another, and that mounts survive.
-func TestTheStoreEndsWhenIdle(t *testing.T) {
+// Mounts survive, and the next request restarts the store.
+func TestStoreExitsWhenIdle(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "x")))
@@ -178,7 +177,7 @@ func TestTheStoreEndsWhenIdle(t *testing.T) {
 	if text, err := os.ReadFile(filepath.Join(rootfs, "file")); err != nil || string(text) != "x" {
 		t.Errorf("%q, %v", text, err)
 	}
-	for range 20 { // also just when it ends
+	for range 20 { // race with the idle exit
 		again, err := c.Mount(testContext(t), "x-0", digest, IDRange{}, 0)
 		if err != nil || again != rootfs {
 			t.Fatalf("%q, %v", again, err)
@@ -190,8 +189,7 @@ func TestTheStoreEndsWhenIdle(t *testing.T) {
 	}
 }
 
-// TestKilledWhileUnpacking holds that kill -9 at any moment leaves no layer that is not whole, and that
-// the next try succeeds.
+// SIGKILL at any point leaves no partial layer, and a retry succeeds.
 // Covers: F140.
 func TestKilledWhileUnpacking(t *testing.T) {
 	needRoot(t)
@@ -225,7 +223,7 @@ func TestKilledWhileUnpacking(t *testing.T) {
 		for _, pid := range childrenOf(t, "images") {
 			_ = unix.Kill(pid, unix.SIGKILL)
 		}
-		err := <-done // it is asked once more by itself
+		err := <-done // the client retries once
 		if err != nil && !strings.Contains(err.Error(), "ended") {
 			t.Errorf("after %v: %v", pause, err)
 		}
@@ -250,7 +248,6 @@ func TestKilledWhileUnpacking(t *testing.T) {
 	}
 }
 
-// TestLoadArchives loads what tools write, then what they do not.
 // Covers: F140.
 func TestLoadArchives(t *testing.T) {
 	needRoot(t)
@@ -277,7 +274,7 @@ func TestLoadArchives(t *testing.T) {
 		if err != nil || len(images) != 1 || !images[0].Loaded || images[0].Architecture != runtime.GOARCH {
 			t.Fatalf("%s: %+v, %v", path, images, err)
 		}
-		// What is loaded needs no registry, whatever its name.
+		// A loaded image needs no registry, regardless of its name.
 		if _, err := c.Ensure(testContext(t), "nowhere.invalid/x", images[0].Digest, nil); err != nil {
 			t.Error(err)
 		}
@@ -291,7 +288,7 @@ func TestLoadArchives(t *testing.T) {
 		t.Errorf("an image of another name was found: %+v", resolved)
 	}
 	for name, c2 := range map[string]struct{ content, want string }{
-		"nonsense":   {"nonsense", "no valid tar"},
+		"nonsense":   {"nonsense", "not a valid tar"},
 		"compressed": {"\x1f\x8b\x08", "gunzip"},
 		"no image":   {string(imagetest.TarWith(t, nil, tar.Header{Name: "x"})), "neither an OCI layout"},
 	} {
@@ -349,7 +346,7 @@ func sha(text string) Digest { return sha256.Sum256([]byte(text)) }
 
 const module = "\x00asm\x01\x00\x00\x00"
 
-// TestModules holds that a module has the digest that the workload names, wherever it comes from.
+// The digest is verified for every kind of source.
 // Covers: F84.
 func TestModules(t *testing.T) {
 	r := imagetest.NewRegistry(t)
@@ -379,7 +376,7 @@ func TestModules(t *testing.T) {
 		t.Errorf("no digest: %v", err)
 	}
 	served.Store("no module")
-	if _, err := c.Module(testContext(t), address, sha("no module"), nil); err == nil || !strings.Contains(err.Error(), "no WebAssembly module") {
+	if _, err := c.Module(testContext(t), address, sha("no module"), nil); err == nil || !strings.Contains(err.Error(), "not a WebAssembly module") {
 		t.Errorf("no wasm: %v", err)
 	}
 	if left := c.remains(t); len(left) > 0 {
@@ -443,8 +440,7 @@ func TestModulesFromFiles(t *testing.T) {
 	}
 }
 
-// TestProgressIsASentence holds what colloid status shows.
-func TestProgressIsASentence(t *testing.T) {
+func TestProgressString(t *testing.T) {
 	for want, p := range map[string]Progress{
 		"pulling":                    {},
 		"pulling 34 %, layer 2 of 5": {Bytes: 34, Total: 100, Layer: 2, Layers: 5},

@@ -18,24 +18,24 @@ import (
 	"colloid.net/runnerd/image/store"
 )
 
-// pull is one that several callers may wait for.
+// pull is a download shared by one or more callers.
 type pull struct {
 	cancel context.CancelFunc
 	over   chan struct{}
 	err    error // once over is closed
 	// held are blobs that it uses between two of its turns, see imageBlobs.end.
 	held map[Digest]bool
-	// turn ends with the present turn, before the pull itself does.
+	// turn is cancelled when the pull is preempted.
 	turn context.Context
-	// wanted is closed once a start or an operator waits for it. Until then it is one that is made ahead (ahead.go).
+	// wanted is closed once a start or an operator waits for the pull. Until then it is a prefetch.
 	wanted chan struct{}
 
-	mutex   sync.Mutex
-	waiters map[int]func(Progress)
-	next    int
-	last    Progress
-	yield   context.CancelCauseFunc // ends the turn of a pull that is made ahead, nil without one
-	hurries []func()                // what is to be done when wanted is closed
+	mutex        sync.Mutex
+	waiters      map[int]func(Progress)
+	next         int
+	last         Progress
+	yield        context.CancelCauseFunc // preempts a running prefetch; otherwise nil
+	promoteHooks []func()                // run when wanted is closed
 }
 
 func (p *pull) report(progress Progress) {
@@ -64,7 +64,7 @@ func (p *pull) join(progress func(Progress)) (id int, ok bool) {
 	return p.next, true
 }
 
-// leave takes a waiter away; without one the pull ends.
+// leave removes a waiter and cancels the pull if it was the last.
 func (p *pull) leave(id int) {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
@@ -75,9 +75,8 @@ func (p *pull) leave(id int) {
 	}
 }
 
-// share runs work once for everybody who wants the same digest at the same time.
-// pause is what the pull waits for before it takes its place among those that run, nil for nothing. Who asks ahead waits
-// for what nobody needs yet.
+// share runs work once for all concurrent callers with the same digest. pause, if not nil, runs before the pull queues
+// for a slot. ahead marks the caller as prefetching.
 func (c *Client) share(ctx context.Context, digest Digest, ahead bool, progress func(Progress),
 	pause func(context.Context) error, work func(context.Context, *pull) error,
 ) error {
@@ -90,7 +89,7 @@ func (c *Client) share(ctx context.Context, digest Digest, ahead bool, progress 
 			return err
 		}
 		if p == nil {
-			continue // that one was just given up
+			continue // that pull was just cancelled
 		}
 		select {
 		case <-p.over:
@@ -134,13 +133,13 @@ func (c *Client) joinPull(digest Digest, ahead bool, progress func(Progress), pa
 	go func() {
 		defer cancel()
 		if !ahead {
-			_ = pause(ctx) // an error is that ctx is over
+			_ = pause(ctx) // fails only if ctx is done
 		}
 		if p.err = c.turns(ctx, p, work); p.err != nil {
-			_ = os.Remove(c.unfinishedPath(digest)) // of a module that waited for another turn when it was given up
+			_ = os.Remove(c.unfinishedPath(digest)) // a preempted module's partial download
 		}
 		c.mutex.Lock()
-		for blob := range p.held { // it was given up between two turns
+		for blob := range p.held { // cancelled between turns
 			c.letGo(blob)
 		}
 		delete(c.pulls, digest)
@@ -158,10 +157,10 @@ func (c *Client) pullImage(ctx context.Context, reference string, digest Digest,
 	}
 	full, _, host, err := registry.Normalize(reference)
 	if err != nil {
-		return &Refusal{fmt.Sprintf("%.200q is no reference of an image: %v", reference, err)}
+		return &Refusal{fmt.Sprintf("invalid image reference %.200q: %v", reference, err)}
 	}
 	if host == localHost {
-		return &Refusal{fmt.Sprintf("image %s is not loaded on this machine: colloid image load FILE there", full)}
+		return &Refusal{fmt.Sprintf("image %s is not loaded on this machine: run colloid image load FILE there", full)}
 	}
 	job := &registry.Job{Kind: registry.JobImage, Reference: full, Digest: digest, Architecture: architecture,
 		Peers: c.options.Peers != nil}
@@ -182,17 +181,17 @@ func (c *Client) pullImage(ctx context.Context, reference string, digest Digest,
 	return err
 }
 
-// importImage makes an image of blobs that are here.
+// importImage imports downloaded blobs into the store.
 func (c *Client) importImage(ctx context.Context, full string, digest Digest, p *pull) error {
 	q := store.Request{Operation: store.OperationImport, Reference: full, Digest: digest, Architecture: architecture,
 		Ahead: !p.isWanted()}
 	if q.Ahead {
-		defer p.unhurried(c.raiseStore)()
+		defer p.managePriority(c.raiseStore)()
 	}
 	reply, err := c.request(ctx, q, nil, func(r store.Reply) {
 		p.report(Progress{Layer: r.Layer, Layers: r.Layers, Bytes: r.Bytes, Unpacking: true})
 	})
-	if err != nil && reply.GaveWay {
+	if err != nil && reply.Preempted {
 		return errYield
 	}
 	return err
@@ -201,12 +200,12 @@ func (c *Client) importImage(ctx context.Context, full string, digest Digest, p 
 // blobUse is a file in blobs/ that pulls use.
 type blobUse struct {
 	users int
-	turn  chan struct{} // holds one token: who has it may give the file to its fetcher
-	// private: somebody may have got something of it with credentials.
+	turn  chan struct{} // lock held while a fetcher has the file
+	// private is set if any part may have been downloaded with credentials.
 	private, opened bool
 }
 
-// imageBlobs grants what belongs to one image.
+// imageBlobs is the granter for an image pull.
 type imageBlobs struct {
 	client   *Client
 	image    Digest
@@ -214,7 +213,7 @@ type imageBlobs struct {
 	asked    uint64 // cell that gave the last blob
 	pull     *pull
 	used     map[Digest]bool
-	current  *blobUse // whose turn this pull has
+	current  *blobUse // the blob whose lock this pull holds
 	reserved uint64
 }
 
@@ -247,7 +246,7 @@ func (b *imageBlobs) blob(ctx context.Context, digest Digest, size int64) (*os.F
 	}
 	offset := info.Size()
 	b.client.mutex.Lock()
-	// Of what an earlier run left, nobody knows any more how it was got.
+	// Data left by an earlier run has an unknown origin, so treat it as private.
 	use.private = use.private || b.job.Credentials != nil || offset > 0 && !use.opened
 	use.opened = true
 	b.client.mutex.Unlock()
@@ -285,7 +284,7 @@ func (b *imageBlobs) passOn() {
 	}
 }
 
-// layers asks the store which layers it lacks, and reserves room for them.
+// layers asks the store which layers are missing and reserves space for them.
 func (b *imageBlobs) layers(ctx context.Context, layers []registry.Layer) ([]bool, error) {
 	diffs := make([]Digest, len(layers))
 	for i, l := range layers {
@@ -310,12 +309,12 @@ func (b *imageBlobs) layers(ctx context.Context, layers []registry.Layer) ([]boo
 	return reply.Missing, b.reserve(wanted)
 }
 
-// reserve keeps two pulls from both counting on the same room.
+// reserve reserves disk space, so that concurrent pulls cannot overcommit it.
 func (b *imageBlobs) reserve(wanted uint64) error {
 	c := b.client
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	c.trimKept(c.reserved + unpackedEstimate*wanted) // what is kept for others gives way
+	c.trimKept(c.reserved + unpackedEstimate*wanted) // evict the peer cache first
 	if err := store.CheckRoom(c.options.Directory, c.floor, c.reserved+wanted); err != nil {
 		return err
 	}
@@ -326,17 +325,16 @@ func (b *imageBlobs) reserve(wanted uint64) error {
 
 func (b *imageBlobs) progress(p Progress) { b.pull.report(p) }
 
-// end gives back what the pull held. What it brought is in the store now, or was refused; an interrupted
-// pull leaves its blobs, and the next one goes on from there. One that gave way as slow goes on itself: how it got what
-// it has stays known.
+// end releases the pull's blobs and reservation. An interrupted pull leaves its files for the next attempt. A preempted
+// one keeps holding them, so that their origin stays known.
 func (b *imageBlobs) end(err error) {
 	b.passOn()
 	c := b.client
-	sharing := c.options.Share() // not with the lock: who answers may wait for it
+	sharing := c.options.Share() // call without the lock, which the callback may need
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	c.reserved -= b.reserved
-	if gaveWay(err) {
+	if preempted(err) {
 		b.pull.held = b.used
 		return
 	}
@@ -353,7 +351,7 @@ func (b *imageBlobs) end(err error) {
 	c.trimKept(0)
 }
 
-// letGo ends the use of a blob by a pull, with the lock held. It reports whether no other uses it.
+// letGo drops a reference to a blob and reports whether it was the last. The caller holds the lock.
 func (c *Client) letGo(digest Digest) (use *blobUse, last bool) {
 	use = c.blobs[digest]
 	if use.users--; use.users > 0 {
@@ -367,7 +365,7 @@ func (c *Client) blobPath(digest Digest) string {
 	return filepath.Join(c.options.Directory, "blobs", store.BlobName(digest))
 }
 
-// removeOldBlobs removes what pulls left that nobody went on with.
+// removeOldBlobs removes abandoned partial downloads.
 func (c *Client) removeOldBlobs() {
 	directory := filepath.Join(c.options.Directory, "blobs")
 	entries, _ := os.ReadDir(directory)

@@ -9,31 +9,28 @@ import (
 	"colloid.net/runnerd/image/registry"
 )
 
-// A pull that is slow must not keep those that could be fast from their turn: two registries that send a byte every
-// ten seconds would stop all others for an hour. While somebody waits, a pull that brought less than slowRate on
-// average over SlowAfter gives its place away and goes to the end of the queue. What it brought stays, and it goes on
-// from there. While nobody waits, it may be as slow as it likes.
+// Two very slow registries could otherwise block all pulls for an hour. While another pull is queued, one that averages
+// less than slowRate over SlowAfter moves to the back of the queue and resumes later.
 const (
-	// slowRate is in bytes a second. An image that comes slower has brought 112 MiB at most when the hour is over that a
-	// pull may take, so most would never be whole.
+	// slowRate is in bytes per second. At this rate, the one-hour pull timeout allows only 112 MiB.
 	slowRate  = 32 << 10
 	slowAfter = 30 * time.Second
 )
 
-// errSlow ends the turn of a pull.
-var errSlow = errors.New("it is slow, and others wait")
+// errSlow preempts a slow pull.
+var errSlow = errors.New("slow pull preempted")
 
-// gaveWay reports whether a turn ended for others, so that what it brought stays for the next one.
-func gaveWay(err error) bool { return errors.Is(err, errSlow) || errors.Is(err, errYield) }
+// preempted reports whether err means that the pull yielded and will resume.
+func preempted(err error) bool { return errors.Is(err, errSlow) || errors.Is(err, errYield) }
 
-// turns runs work until it is done, each time when a place is free.
+// turns runs work in a pull slot, requeueing it after each preemption.
 func (c *Client) turns(ctx context.Context, p *pull, work func(context.Context, *pull) error) error {
 	whole := registry.Whole(c.options.Timing)
 	slow := false
 	for spent := time.Duration(0); ; {
 		if !p.isWanted() {
-			if err := c.workAhead(ctx, p, work); !gaveWay(err) {
-				return err // it may have given way as slow after a start had joined it
+			if err := c.runPrefetch(ctx, p, work); !preempted(err) {
+				return err // a promoted prefetch may also be preempted as slow
 			}
 			continue
 		}
@@ -53,10 +50,10 @@ func (c *Client) turns(ctx context.Context, p *pull, work func(context.Context, 
 	}
 }
 
-// takeTurn waits for a free place, behind those who wait already.
+// takeTurn waits for a slot in FIFO order.
 func (c *Client) takeTurn(ctx context.Context, p *pull, slow bool) error {
 	select {
-	case c.slots <- struct{}{}: // nobody waits, else the place would be taken
+	case c.slots <- struct{}{}: // a free slot implies an empty queue
 		return nil
 	default:
 	}
@@ -78,7 +75,7 @@ func (c *Client) count(change int) {
 	c.mutex.Unlock()
 }
 
-// awaited reports whether a pull waits for a place.
+// awaited reports whether any pull is queued.
 func (c *Client) awaited() bool {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
@@ -88,14 +85,14 @@ func (c *Client) awaited() bool {
 // pace is how fast the files of a fetcher grow, on average since mark.
 type pace struct {
 	after   time.Duration
-	awaited func() bool // nil: nobody ever waits
+	awaited func() bool // nil disables preemption
 	mark    time.Time
 	bytes   int64 // at mark
 }
 
-// slow looks at how much there is now. It reports true when the fetcher has to give way.
+// slow records the current byte count and reports whether the fetcher should be preempted.
 func (p *pace) slow(now time.Time, bytes int64) bool {
-	if p.awaited == nil || bytes < p.bytes { // something began again
+	if p.awaited == nil || bytes < p.bytes { // a download restarted
 		p.mark, p.bytes = now, bytes
 		return false
 	}

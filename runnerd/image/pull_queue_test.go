@@ -72,7 +72,7 @@ func slowRegistry(t *testing.T) (r *imagetest.Registry, slow *atomic.Bool, image
 	return r, slow, image, module
 }
 
-// said collects what is told of a pull, without repetitions.
+// said collects distinct progress messages.
 type said struct {
 	mutex sync.Mutex
 	texts []string
@@ -92,10 +92,9 @@ func (s *said) String() string {
 	return strings.Join(s.texts, "; ")
 }
 
-// TestSlowPullsGiveWay holds that two slow pulls stop nobody, that whoever waits is told so, and that what slow ones
-// brought stays: they go on from there, and other cells get it from this one in the end.
+// Two slow pulls do not block a third. They report that they are queued, resume later, and share their blobs.
 // Covers: F76.
-func TestSlowPullsGiveWay(t *testing.T) {
+func TestSlowPullsArePreempted(t *testing.T) {
 	needRoot(t)
 	r, slow, image, module := slowRegistry(t)
 	fast := digestOf(t, r.Push(t, "fast:1", small(t, runtime.GOARCH, "fast")))
@@ -130,11 +129,11 @@ func TestSlowPullsGiveWay(t *testing.T) {
 	if !strings.HasPrefix(ofFast.String(), "waits for two other pulls; ") {
 		t.Errorf("of the fast one was said: %s", ofFast.String())
 	}
-	if text := ofImage.String() + ofModule.String(); !strings.Contains(text, "waits for two other pulls: it came at less than 32 KiB/s") {
+	if text := ofImage.String() + ofModule.String(); !strings.Contains(text, "waits for two other pulls: preempted for being slower than 32 KiB/s") {
 		t.Errorf("of the slow ones was said: %s", text)
 	}
-	// Each of them gives way to the other now; what they brought is there.
-	c.count(1) // somebody waits for ever
+	// The slow pulls now preempt each other and keep their data.
+	c.count(1) // simulate a permanently queued pull
 	defer c.count(-1)
 	for _, path := range []string{"/blobs/", "/slow.wasm"} {
 		for end := time.Now().Add(40 * time.Second); !resumed(r, path); time.Sleep(20 * time.Millisecond) {
@@ -164,10 +163,8 @@ func TestSlowPullsGiveWay(t *testing.T) {
 	}
 }
 
-// TestASlowImageThatIsGivenUpHoldsNothing holds that the blobs of a pull that waits for its next turn are free when
-// there is none.
 // Covers: F76.
-func TestASlowImageThatIsGivenUpHoldsNothing(t *testing.T) {
+func TestCancelledSlowPullReleasesBlobs(t *testing.T) {
 	c := newClient(t, func(*Options) {})
 	digest := Digest{1}
 	ctx, cancel := context.WithCancel(testContext(t))
@@ -179,7 +176,7 @@ func TestASlowImageThatIsGivenUpHoldsNothing(t *testing.T) {
 		b := &imageBlobs{client: c, pull: p, used: p.held}
 		b.use(Digest{2})
 		b.end(errSlow)
-		for range cap(c.slots) { // others take the places
+		for range cap(c.slots) { // fill the slots
 			go func() { c.slots <- struct{}{} }()
 		}
 		return errSlow
@@ -200,17 +197,15 @@ func TestASlowImageThatIsGivenUpHoldsNothing(t *testing.T) {
 	}
 }
 
-// TestASlowModuleThatIsGivenUpLeavesNothing holds that what is kept of a module for its next turn goes when there is
-// none: nobody else would remove it before runnerd is started again.
 // Covers: F76.
-func TestASlowModuleThatIsGivenUpLeavesNothing(t *testing.T) {
+func TestCancelledSlowModuleIsRemoved(t *testing.T) {
 	r, _, _, module := slowRegistry(t)
 	c := newClient(t, func(o *Options) { o.Hosts, o.SlowAfter = hosts(r), 1500*time.Millisecond })
 	c.slots <- struct{}{} // others, one that runs and one that waits
 	c.count(1)
 	ctx, cancel := context.WithCancel(testContext(t))
 	defer cancel()
-	gaveWay := make(chan struct{})
+	preempted := make(chan struct{})
 	var once sync.Once
 	done := make(chan error, 1)
 	go func() {
@@ -219,13 +214,13 @@ func TestASlowModuleThatIsGivenUpLeavesNothing(t *testing.T) {
 			case !p.Queued:
 				go func() { c.slots <- struct{}{} }()
 			case p.Slow:
-				once.Do(func() { close(gaveWay) })
+				once.Do(func() { close(preempted) })
 			}
 		})
 		done <- err
 	}()
 	select {
-	case <-gaveWay:
+	case <-preempted:
 	case err := <-done:
 		t.Fatal(err)
 	}
@@ -241,12 +236,12 @@ func TestASlowModuleThatIsGivenUpLeavesNothing(t *testing.T) {
 			return
 		}
 		if time.Now().After(end) {
-			t.Fatal("what was brought is still there")
+			t.Fatal("the partial download was not removed")
 		}
 	}
 }
 
-// resumed reports whether a request for a part of something was made.
+// resumed reports whether path received a range request.
 func resumed(r *imagetest.Registry, path string) bool {
 	for _, line := range r.Requests() {
 		if strings.Contains(line, path) && strings.Contains(line, " bytes=") {
@@ -256,9 +251,8 @@ func resumed(r *imagetest.Registry, path string) bool {
 	return false
 }
 
-// TestASlowPullAloneGoesOn holds that nobody is interrupted for nobody.
 // Covers: F76.
-func TestASlowPullAloneGoesOn(t *testing.T) {
+func TestLoneSlowPullIsNotPreempted(t *testing.T) {
 	needRoot(t)
 	r, slow, image, _ := slowRegistry(t)
 	c := newClient(t, func(o *Options) { o.Hosts, o.SlowAfter = hosts(r), 200*time.Millisecond })
@@ -277,7 +271,6 @@ func TestASlowPullAloneGoesOn(t *testing.T) {
 	}
 }
 
-// TestPaceIsAnAverage holds the arithmetic of slow, on times that are given.
 func TestPaceIsAnAverage(t *testing.T) {
 	start := time.Unix(1000, 0)
 	at := func(seconds float64) time.Time { return start.Add(time.Duration(seconds * float64(time.Second))) }
@@ -289,18 +282,18 @@ func TestPaceIsAnAverage(t *testing.T) {
 		waits   bool
 		want    bool
 	}{
-		{1, 1 << 20, true, false},                  // too early to tell
-		{10, 1<<20 + 10*slowRate, true, false},     // just fast enough
-		{20, 1<<20 + 20*slowRate - 1, true, true},  // a byte less
-		{30, 1<<20 + 21*slowRate, false, false},    // slow, but nobody waits
-		{35, 0, true, false},                       // it began again
-		{44, slowRate, true, false},                // not long ago
-		{45.5, slowRate, true, true},               //
-		{56, 1000 * slowRate, true, false},         // fast
-		{66.5, 1000*slowRate + 1000, true, true},   //
-		{77, 1000*slowRate + 1000, false, false},   //
-		{88, 1000*slowRate + 1000, true, true},     //
-		{90, 1000*slowRate + 1000000, true, false}, //
+		{1, 1 << 20, true, false},                 // too early to tell
+		{10, 1<<20 + 10*slowRate, true, false},    // just fast enough
+		{20, 1<<20 + 20*slowRate - 1, true, true}, // a byte less
+		{30, 1<<20 + 21*slowRate, false, false},   // slow, but nothing is queued
+		{35, 0, true, false},                      // restarted
+		{44, slowRate, true, false},               // not long ago
+		{45.5, slowRate, true, true},
+		{56, 1000 * slowRate, true, false}, // fast
+		{66.5, 1000*slowRate + 1000, true, true},
+		{77, 1000*slowRate + 1000, false, false},
+		{88, 1000*slowRate + 1000, true, true},
+		{90, 1000*slowRate + 1000000, true, false},
 	} {
 		waits = c.waits
 		if got := p.slow(at(c.seconds), c.bytes); got != c.want {
@@ -309,6 +302,6 @@ func TestPaceIsAnAverage(t *testing.T) {
 	}
 	p.awaited = nil
 	if p.slow(at(1000), 0) {
-		t.Error("slow, where nobody ever waits")
+		t.Error("preempted with preemption disabled")
 	}
 }

@@ -40,7 +40,7 @@ func incompressible(size int) string {
 	return out.String()[:size]
 }
 
-// remains lists what a client's directory holds beside the directories themselves.
+// remains lists the files left in the client's directory.
 func (c *Client) remains(t testing.TB) (list []string) {
 	t.Helper()
 	for _, name := range []string{"layers", "images", "blobs", "modules"} {
@@ -84,7 +84,7 @@ func onBlob(answer http.HandlerFunc) func(http.Handler) http.Handler {
 	}
 }
 
-// TestHostileRegistry plays one that lies in one way each. Each is refused with a sentence and leaves nothing.
+// Each kind of misbehaviour yields a clear error and leaves no files.
 // Covers: F146.
 func TestHostileRegistry(t *testing.T) {
 	needRoot(t)
@@ -179,9 +179,8 @@ func sizeOf(t testing.TB, image v1.Image, path string) int64 {
 	return int64(len(config))
 }
 
-// TestOnlyWhatThePolicyLists holds the two things that need the word of the host's administrator.
 // Covers: F146.
-func TestOnlyWhatThePolicyLists(t *testing.T) {
+func TestHTTPAndPrivateRegistriesRequirePolicy(t *testing.T) {
 	needRoot(t)
 	secure, plain := imagetest.NewRegistry(t), imagetest.NewPlainRegistry(t)
 	image := small(t, runtime.GOARCH, "x")
@@ -210,7 +209,7 @@ func TestOnlyWhatThePolicyLists(t *testing.T) {
 	}
 }
 
-// TestTheTagMayMove holds that a start never asks what a tag means: what runs is what was applied.
+// A start uses the pinned digest and never resolves the tag.
 // Covers: F84.
 func TestTheTagMayMove(t *testing.T) {
 	needRoot(t)
@@ -249,9 +248,8 @@ func TestTheTagMayMove(t *testing.T) {
 	}
 }
 
-// TestTheIndexDecides holds that each host takes its own architecture of an image, and says what there is.
 // Covers: F77.
-func TestTheIndexDecides(t *testing.T) {
+func TestPullSelectsHostArchitecture(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	index := mutate.AppendManifests(empty.Index,
@@ -303,9 +301,9 @@ func (c *cutting) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// TestABrokenPullGoesOn holds resuming: within a pull, in the next one, and from a beginning that is wrong.
+// This covers resuming within a pull, in a later pull, and after a corrupt beginning.
 // Covers: F146.
-func TestABrokenPullGoesOn(t *testing.T) {
+func TestInterruptedPullResumes(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	image := small(t, runtime.GOARCH, incompressible(1<<20))
@@ -327,12 +325,11 @@ func TestABrokenPullGoesOn(t *testing.T) {
 	if left := c.remains(t); len(left) != 2 { // a layer and an image
 		t.Errorf("left %q", left)
 	}
-	// A registry that always breaks off at the same place and knows no ranges cannot be pulled from. What has
-	// come stays for the next try.
+	// Without range support, a registry that always disconnects cannot be pulled from. The partial blob is kept.
 	second := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
 	r.Wrap(cut(300<<10, false))
 	_, err := second.Ensure(testContext(t), r.Host+"/x:1", digest, nil)
-	if err == nil || !strings.Contains(err.Error(), "broke off") {
+	if err == nil || !strings.Contains(err.Error(), "disconnected") {
 		t.Fatalf("%v", err)
 	}
 	var blob string
@@ -344,7 +341,7 @@ func TestABrokenPullGoesOn(t *testing.T) {
 	if blob == "" {
 		t.Fatalf("nothing was kept: %q", second.remains(t))
 	}
-	if err := os.WriteFile(blob, make([]byte, 200<<10), 0o600); err != nil { // not what had come
+	if err := os.WriteFile(blob, make([]byte, 200<<10), 0o600); err != nil { // corrupt it
 		t.Fatal(err)
 	}
 	r.Wrap(nil)
@@ -353,9 +350,8 @@ func TestABrokenPullGoesOn(t *testing.T) {
 	}
 }
 
-// TestAStalledRegistryIsGivenUp holds that a pull neither hangs nor keeps the others waiting for ever.
 // Covers: F146.
-func TestAStalledRegistryIsGivenUp(t *testing.T) {
+func TestStalledRegistryTimesOut(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(100<<10))))
@@ -376,7 +372,7 @@ func TestAStalledRegistryIsGivenUp(t *testing.T) {
 	})
 	start := time.Now()
 	_, err := c.Ensure(testContext(t), r.Host+"/x:1", digest, nil)
-	if err == nil || !strings.Contains(err.Error(), "sends nothing any more") || time.Since(start) > 12*time.Second {
+	if err == nil || !strings.Contains(err.Error(), "sent no data for") || time.Since(start) > 12*time.Second {
 		t.Errorf("%v after %v", err, time.Since(start))
 	}
 	c.options.Timing.Whole, c.options.Timing.Stall = 500*time.Millisecond, time.Minute
@@ -386,10 +382,9 @@ func TestAStalledRegistryIsGivenUp(t *testing.T) {
 	}
 }
 
-// TestOnePullForAll holds that instances which start together pull once, that at most two pulls run at a
-// time, and that progress reaches everybody.
+// At most two pulls run at once, and every waiter receives progress.
 // Covers: F76.
-func TestOnePullForAll(t *testing.T) {
+func TestConcurrentCallersSharePull(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	var digests [][32]byte
@@ -432,8 +427,7 @@ func TestOnePullForAll(t *testing.T) {
 	}
 }
 
-// TestAPullEndsWithItsLastWaiter holds that nobody's pull goes on when nobody wants it any more.
-func TestAPullEndsWithItsLastWaiter(t *testing.T) {
+func TestPullIsCancelledWithLastWaiter(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "x")))
@@ -465,16 +459,16 @@ func TestAPullEndsWithItsLastWaiter(t *testing.T) {
 	}
 }
 
-// An image of this machine alone comes from no registry, so nobody is sent to the policy of registries (F84).
+// The error must not point to registry policy.
 // Covers: F84.
-func TestLocalImageThatIsNotLoadedSaysHowToLoadIt(t *testing.T) {
+func TestMissingLocalImageSuggestsLoad(t *testing.T) {
 	needRoot(t)
 	c := newClient(t, nil)
 	_, pulled := c.Pull(testContext(t), "localhost/x", Digest{1}, nil)
 	_, ensured := c.Ensure(testContext(t), "localhost/x", Digest{1}, nil)
 	for _, err := range []error{pulled, ensured} {
 		var refused *Refusal
-		if !errors.As(err, &refused) || !strings.Contains(err.Error(), "is not loaded on this machine: colloid image load") {
+		if !errors.As(err, &refused) || !strings.Contains(err.Error(), "is not loaded on this machine: run colloid image load") {
 			t.Errorf("%v", err)
 		}
 	}

@@ -1,5 +1,4 @@
-// Package runnerdtest drives a runnerd from tests: a Client speaks as meshd does, a Daemon is the
-// real command as a process that can be killed and started again.
+// Package runnerdtest drives runnerd from tests. A Client acts as meshd, and a Daemon runs the real binary.
 package runnerdtest
 
 import (
@@ -22,7 +21,7 @@ import (
 	"colloid.net/workload"
 )
 
-// Patience is how long tests wait for what must come. Under an emulated processor that is longer.
+// Timeout is how long tests wait for an expected event. It is longer under CPU emulation.
 var Timeout = func() time.Duration {
 	if os.Getenv("COLLOID_VM") != "" {
 		return time.Minute
@@ -30,11 +29,11 @@ var Timeout = func() time.Duration {
 	return 20 * time.Second
 }()
 
-// Client is one connection as meshd. Its methods may be called from any goroutine.
+// Client is a fake meshd connection. It is safe for concurrent use.
 type Client struct {
 	t    testing.TB
 	Link *ring.Link
-	// Reading is locked by a test that wants nothing to be read for a while.
+	// Tests lock Reading to stop the client from reading.
 	Reading sync.Mutex
 
 	mutex        sync.Mutex
@@ -48,8 +47,8 @@ type Client struct {
 	err          error
 	states       []string // every state seen, in order: "id STATE"
 	attached     map[uint64]string
-	prepared     map[runnerd.InstanceID][]string // errors of what was prepared, "" = it is
-	// Wanted are the blobs of other cells that runnerd asked for. Nobody has them.
+	prepared     map[runnerd.InstanceID][]string // prefetch results; "" = success
+	// Wanted lists runnerd's peer blob requests. The client declines them all.
 	Wanted      []*runnerpb.Wanted
 	channel     uint64
 	descriptors ring.Descriptors
@@ -65,7 +64,7 @@ func Pair(t testing.TB) (ours, theirs *net.UnixConn) {
 	return FileConn(t, pair[0]), FileConn(t, pair[1])
 }
 
-// FileConn makes a connection of a descriptor and takes it over.
+// FileConn converts fd to a connection, taking ownership of it.
 func FileConn(t testing.TB, fd int) *net.UnixConn {
 	t.Helper()
 	file := os.NewFile(uintptr(fd), "pair")
@@ -224,7 +223,7 @@ func (c *Client) Send(command *runnerpb.Command) uint64 {
 	}
 	for deadline := time.Now().Add(Timeout); !c.Link.Send(record); time.Sleep(time.Millisecond) {
 		if c.Link.Err() != nil || time.Now().After(deadline) {
-			break // the test sees it by what does not come
+			break // the test will time out
 		}
 	}
 	return c.sequence
@@ -238,7 +237,7 @@ func (c *Client) Start(key string, slot uint32, spec *workload.Spec) runnerd.Ins
 	return IDOf(m.Id)
 }
 
-// Prepare asks for an instance to be made ready for.
+// Prepare requests a prefetch for an instance.
 func (c *Client) Prepare(key string, slot uint32, spec *workload.Spec) runnerd.InstanceID {
 	c.t.Helper()
 	m := StartOf(c.t, key, slot, spec)
@@ -247,12 +246,12 @@ func (c *Client) Prepare(key string, slot uint32, spec *workload.Spec) runnerd.I
 	return IDOf(m.Id)
 }
 
-// AwaitPrepared waits for the answer to the n-th Prepare of an instance, counted from 1, and gives its error.
+// AwaitPrepared waits for the result of an instance's nth Prepare, counting from 1, and returns its error.
 func (c *Client) AwaitPrepared(id runnerd.InstanceID, n int) string {
 	c.t.Helper()
-	for end := time.Now().Add(preparedPatience); c.Prepared(id) < n; time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(prefetchTimeout); c.Prepared(id) < n; time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
-			c.t.Fatalf("preparation %d of %s did not come to an end", n, id)
+			c.t.Fatalf("prefetch %d of %s did not finish", n, id)
 		}
 	}
 	c.mutex.Lock()
@@ -260,10 +259,10 @@ func (c *Client) AwaitPrepared(id runnerd.InstanceID, n int) string {
 	return c.prepared[id][n-1]
 }
 
-// preparedPatience is longer than Patience: what is prepared gets what others leave of the machine.
-var preparedPatience = 6 * Timeout
+// prefetchTimeout is longer than Timeout because prefetches run at the lowest priority.
+var prefetchTimeout = 6 * Timeout
 
-// Prepared is how many answers came for an instance.
+// Prepared returns the number of prefetch results for an instance.
 func (c *Client) Prepared(id runnerd.InstanceID) int {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
@@ -287,7 +286,7 @@ func StartOf(t testing.TB, key string, slot uint32, spec *workload.Spec) *runner
 	}
 }
 
-// Stop asks for an instance not to be.
+// Stop asks runnerd to stop and remove an instance.
 func (c *Client) Stop(id runnerd.InstanceID, grace time.Duration) {
 	c.Send(&runnerpb.Command{Body: &runnerpb.Command_Stop{Stop: &runnerpb.Stop{
 		Id:                &runnerpb.InstanceID{KeyHash: id.KeyHash, Slot: uint32(id.Slot), Digest: id.Digest},
@@ -295,7 +294,7 @@ func (c *Client) Stop(id runnerd.InstanceID, grace time.Duration) {
 	}}})
 }
 
-// Withdraw takes a Prepare back.
+// Withdraw cancels a Prepare.
 func (c *Client) Withdraw(id runnerd.InstanceID) {
 	c.Send(&runnerpb.Command{Body: &runnerpb.Command_Stop{Stop: &runnerpb.Stop{
 		Id: &runnerpb.InstanceID{KeyHash: id.KeyHash, Slot: uint32(id.Slot), Digest: id.Digest}, PreparedOnly: true,
@@ -317,7 +316,7 @@ func (c *Client) Until(what string, condition func() bool) {
 	defer timer.Stop()
 	for !condition() {
 		if late || c.err != nil {
-			c.t.Fatalf("%s did not come (link: %v); seen: %v; now: %v", what, c.err, last(c.states), c.instances)
+			c.t.Fatalf("timed out waiting for %s (link: %v); seen: %v; now: %v", what, c.err, last(c.states), c.instances)
 		}
 		c.changed.Wait()
 	}
@@ -350,7 +349,7 @@ func (c *Client) AwaitAcknowledged(sequence uint64) {
 	c.Until(fmt.Sprintf("acknowledgement of %d", sequence), func() bool { return c.acknowledged >= sequence })
 }
 
-// Instance is what is known of an instance, nil for nothing.
+// Instance returns the last reported state of an instance, or nil.
 func (c *Client) Instance(id runnerd.InstanceID) *runnerpb.Instance {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// EnvironmentPrograms names the directory with the programs as they are shipped, where there is no Go to build
-// them: the machine of make vm.
+// EnvironmentPrograms is the environment variable for a directory of prebuilt binaries. make vm sets it, because the VM
+// has no Go toolchain.
 const EnvironmentPrograms = "COLLOID_TEST_PROGRAMS"
 
 // build builds cmd/runnerd once per test binary, unless it is there already.
@@ -49,10 +49,10 @@ func Static(t testing.TB) string {
 	return path
 }
 
-// built is what Cleanup removes.
+// built is the directory that Cleanup removes.
 var built string
 
-// Cleanup removes what Daemon built; TestMain calls it.
+// Cleanup removes the built binaries. Call it from TestMain.
 func Cleanup() {
 	if built != "" {
 		os.RemoveAll(built)
@@ -65,8 +65,8 @@ type Daemon struct {
 	Directory string
 	Policy    string
 	UID       int      // 0 = as the test
-	Arguments []string // beside those that every one needs
-	// ControlGroup is the directory that the daemon is started in, "" = that of the test. A unit of systemd is one.
+	Arguments []string // additional arguments
+	// ControlGroup is the cgroup directory to start the daemon in. Empty means the test's own.
 	ControlGroup string
 	Log          string
 	command      *exec.Cmd
@@ -119,7 +119,7 @@ func (d *Daemon) Run(t testing.TB) {
 // PID is the process of the daemon.
 func (d *Daemon) PID() int { return d.command.Process.Pid }
 
-// Kill ends the daemon at once, as kill -9 does.
+// Kill sends SIGKILL to the daemon.
 func (d *Daemon) Kill() {
 	if d.command == nil {
 		return
@@ -130,7 +130,7 @@ func (d *Daemon) Kill() {
 	d.command = nil
 }
 
-// LeaveLauncher closes the launcher's end and waits for the daemon to end by itself.
+// LeaveLauncher closes the launcher socket and waits for the daemon to exit.
 func (d *Daemon) LeaveLauncher() error {
 	unix.Close(d.supply)
 	defer func() { d.command = nil }()
@@ -150,7 +150,7 @@ func (d *Daemon) Supply(descriptors ...int) error {
 	return unix.Sendmsg(d.supply, []byte("meshd"), unix.UnixRights(descriptors...), nil, 0)
 }
 
-// Connect starts a "meshd": a new connection by way of the supply socket.
+// Connect passes the daemon a new meshd connection over the launcher socket.
 func (d *Daemon) Connect() *Client {
 	d.t.Helper()
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)

@@ -38,7 +38,7 @@ func Main() {
 	}
 }
 
-// workloadMain is the test workload: one word says what it does.
+// workloadMain is the test workload. The first argument selects its behaviour.
 func workloadMain(words []string) int {
 	switch words[0] {
 	case "sleep":
@@ -47,7 +47,7 @@ func workloadMain(words []string) int {
 	case "exit":
 		fmt.Println("leaving")
 		return len(words) - 2 // "exit" = -1 -> 255, "exit x" = 0, "exit x y" = 1
-	case "stubborn": // does not end on SIGTERM
+	case "stubborn": // ignores SIGTERM
 		signal.Ignore(syscall.SIGTERM)
 		fmt.Println("stubborn")
 		time.Sleep(time.Hour)
@@ -95,7 +95,7 @@ func listenMain() int {
 	return 1
 }
 
-// show writes what it is to the file "shown" in its working directory.
+// show describes the process in the file "shown" in its working directory.
 func show() {
 	status, _ := os.ReadFile("/proc/self/status")
 	descriptors, _ := os.ReadDir("/proc/self/fd")
@@ -119,7 +119,7 @@ func show() {
 	os.Rename("shown.new", "shown")
 }
 
-// Binary copies the test binary to a place where policies accept it, and gives path and digest.
+// Binary copies the test binary to a trusted location and returns its path and digest.
 func Binary(t testing.TB, directory string) (path, digest string) {
 	t.Helper()
 	self, err := os.Open("/proc/self/exe")

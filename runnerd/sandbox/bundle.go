@@ -13,10 +13,9 @@ import (
 	"colloid.net/runnerd/sandbox/seccomp"
 )
 
-// Bundle gives the config.json of the OCI runtime specification that describes the same world to an
-// external runtime, and its process alone, without program and environment, for further processes in the
-// same container. rootfs is where the runtime finds the root. files is a directory in which Bundle writes
-// what the container finds as files; it and the result hold secrets, so neither may lie on a disk (F83).
+// Bundle converts c to an OCI config.json for an external runtime, and returns a process template for exec. rootfs is
+// the root's path as the runtime sees it, and c.Files are written to the directory files. That directory and the result
+// contain secrets and must not be stored on disk.
 func Bundle(c *Config, program Program, rootfs, files string) (config, process []byte, err error) {
 	if err := c.Validate(); err != nil {
 		return nil, nil, err
@@ -75,7 +74,7 @@ func writeBundleFile(c *Config, f *File, identity Identity, path string) error {
 		file.Chmod(os.FileMode(f.Mode&0o777)), file.Close())
 }
 
-// bundleProcess is the part of a process that does not depend on what it runs.
+// bundleProcess returns an OCI process without arguments or environment.
 func bundleProcess(c *Config, identity Identity) map[string]any {
 	var capabilities []string
 	for _, name := range c.capabilities() {
@@ -110,7 +109,7 @@ func resolveIn(c *Config) (Identity, error) {
 	return resolveUser(c, openIn(root))
 }
 
-// openIn opens files of an image by a descriptor of its root; no link leads out of it.
+// openIn returns a function that opens files under root, with symlinks confined to it.
 func openIn(root int) openFile {
 	return func(name string) (*os.File, error) {
 		how := unix.OpenHow{Flags: unix.O_RDONLY | unix.O_CLOEXEC | unix.O_NONBLOCK | unix.O_NOCTTY,

@@ -9,9 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// DefaultCapabilities are what root inside has without a word of the policy: what package managers and
-// servers that start as root and drop it need. Against the 14 of other engines there is no NET_RAW
-// (raw sockets), MKNOD, SYS_CHROOT, SETPCAP, SETFCAP and AUDIT_WRITE.
+// DefaultCapabilities are the capabilities of root in a container. They are Docker's defaults without NET_RAW, MKNOD,
+// SYS_CHROOT, SETPCAP, SETFCAP and AUDIT_WRITE.
 var DefaultCapabilities = []string{
 	"CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "NET_BIND_SERVICE", "SETGID", "SETUID",
 }
@@ -26,11 +25,11 @@ var names = []string{
 	"CHECKPOINT_RESTORE",
 }
 
-// never are not for sale: each is a way to undo the sandbox from inside.
+// never lists capabilities that no policy can grant, because they allow escaping the sandbox.
 var never = []string{"SYS_ADMIN", "SYS_MODULE", "SYS_RAWIO", "SYS_BOOT", "SYS_PTRACE", "BPF", "PERFMON",
 	"CHECKPOINT_RESTORE", "MAC_ADMIN", "MAC_OVERRIDE", "DAC_READ_SEARCH"}
 
-// CheckCapability reports whether a policy may list a capability.
+// CheckCapability returns an error if name is unknown or can never be granted.
 func CheckCapability(name string) error {
 	if !slices.Contains(names, name) {
 		return fmt.Errorf("capability %q is unknown, expected a name as NET_RAW", name)
@@ -59,8 +58,7 @@ func capabilityNumbers(list []string) ([]uintptr, error) {
 	return numbers, nil
 }
 
-// boundCapabilities empties the bounding set of this thread but for the listed ones. What it executes
-// as root inside then has exactly those.
+// boundCapabilities reduces this thread's bounding set to list.
 func boundCapabilities(list []string) error {
 	keep, err := capabilityNumbers(list)
 	if err != nil {
@@ -79,7 +77,7 @@ func boundCapabilities(list []string) error {
 	return nil
 }
 
-// The greatest number of a signal, and the first real-time one that the C library leaves to programs.
+// The highest signal number, and glibc's SIGRTMIN.
 const (
 	signalMax      = 64
 	signalRealTime = 34

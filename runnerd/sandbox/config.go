@@ -18,15 +18,14 @@ const (
 	IDCount     = 65536    // ids of one instance
 )
 
-// Config describes the world of one instance.
+// Config describes the sandbox of one instance.
 type Config struct {
 	// Rootfs is a mounted directory of the host, owned by the instance's ids; "" means an empty tmpfs.
 	Rootfs       string
 	ReadOnlyRoot bool
-	// UIDBase and GIDBase are what 0 inside is outside; Count ids follow each other.
+	// UIDBase and GIDBase are the host IDs of the container's root. Count consecutive IDs are mapped.
 	UIDBase, GIDBase, Count uint32
-	// User is "user", "user:group", names of the image's passwd and group files or numbers. If it is
-	// empty, UID, GID and AdditionalGIDs (all ids inside) say who runs the program.
+	// User is "user" or "user:group", by name or number. If it is empty, UID, GID and AdditionalGIDs are used.
 	User             string
 	UID, GID         uint32
 	AdditionalGIDs   []uint32
@@ -36,23 +35,23 @@ type Config struct {
 	NetworkNamespace string
 	Mounts           []Mount
 	Files            []File
-	// Capabilities bound what root inside can do, by name without CAP_; nil means DefaultCapabilities.
+	// Capabilities is the bounding set, by name without "CAP_". Nil means DefaultCapabilities.
 	Capabilities []string
 	RlimitNOFILE uint64 // 0 means 65536
-	// Init keeps the stage as process 1 in front of the program. Without it the stage becomes the
-	// program: nobody collects zombies, and nothing further can be executed inside.
+	// Init keeps the stage running as PID 1. Otherwise the stage executes the workload directly, so zombies are not
+	// reaped and Exec is unavailable.
 	Init       bool
-	StopSignal int // what the init passes on when it is told to end, 0 means SIGTERM
+	StopSignal int // sent to the workload on stop; 0 means SIGTERM
 }
 
-// Mount is a directory or file of the host, or a tmpfs, inside.
+// Mount is a bind mount or tmpfs in the sandbox.
 type Mount struct {
 	Source, Target  string
 	ReadOnly, Tmpfs bool
 	SizeMiB         uint32 // of a tmpfs, 0 means 64
 }
 
-// File is a file that runnerd writes, in memory, in front of what the image has at its place.
+// File is an in-memory file mounted over the image.
 type File struct {
 	Path     string
 	Mode     uint32
@@ -62,7 +61,7 @@ type File struct {
 	Owned bool
 }
 
-// Record gives the form that travels through the pipe.
+// Record encodes c for the pipe to the shim.
 func (c *Config) Record() record.Record {
 	r := record.Record{}
 	r.Set("rootfs", c.Rootfs)
@@ -98,7 +97,7 @@ func (c *Config) Record() record.Record {
 	return r
 }
 
-// ParseRecord reads what Record wrote and validates it.
+// ParseRecord decodes and validates a Config.
 func ParseRecord(r record.Record) (*Config, error) {
 	c := &Config{
 		Rootfs: r.Get("rootfs"), ReadOnlyRoot: r.Get("read_only") == "true",
@@ -111,7 +110,7 @@ func ParseRecord(r record.Record) (*Config, error) {
 	for _, text := range r["group"] {
 		gid, err := strconv.ParseUint(text, 10, 32)
 		if err != nil {
-			return nil, fmt.Errorf("sandbox: group %q is no number", text)
+			return nil, fmt.Errorf("sandbox: group %q is not a number", text)
 		}
 		c.AdditionalGIDs = append(c.AdditionalGIDs, uint32(gid))
 	}
@@ -132,10 +131,10 @@ func ParseRecord(r record.Record) (*Config, error) {
 	return c, c.Validate()
 }
 
-// idLowest is the lowest id outside that may belong to an instance: below are the host's own accounts.
+// idLowest is the lowest host ID for instances. Lower IDs are reserved for host accounts.
 const idLowest = 65536
 
-// Validate checks what a mistake in would cost the host.
+// Validate rejects settings that would endanger the host.
 func (c *Config) Validate() error {
 	for _, base := range []uint32{c.UIDBase, c.GIDBase} {
 		if base < idLowest || uint64(base)+uint64(c.Count) > 1<<31 {
@@ -174,10 +173,10 @@ func (c *Config) Validate() error {
 	return err
 }
 
-// checkTarget refuses what would cover the parts of the world that confine.
+// checkTarget rejects mount targets that would cover the sandbox's protective mounts.
 func checkTarget(target string) error {
 	if !path.IsAbs(target) || path.Clean(target) != target || target == "/" || strings.ContainsRune(target, 0) {
-		return fmt.Errorf("sandbox: %q is no clean absolute path below /", target)
+		return fmt.Errorf("sandbox: %q must be a clean absolute path other than /", target)
 	}
 	for _, kept := range []string{"/proc", "/sys"} {
 		if target == kept || strings.HasPrefix(target, kept+"/") {

@@ -1,19 +1,14 @@
-// Package sandbox makes the world in which a container or a Wasm worker runs (F138, F139), without an
-// external runtime and without cgo.
+// Package sandbox isolates containers and Wasm workers, without an external runtime or cgo.
 //
-//	shim ──clone──▶ stage = init, process 1 of new namespaces ──fork──▶ the workload
+//	shim ──clone──▶ stage = init, PID 1 in new namespaces ──fork──▶ workload
 //
-// Nouns. A Config says what the world looks like. The Host is what the shim opens as root before it
-// forks the stage: mounts are detached copies passed as descriptors, so that the stage needs no right
-// to any path of the host. The stage, already inside the new namespaces, puts them together and leaves
-// the old root (Enter). It then either becomes the workload itself or stays as its init: it collects
-// zombies, passes signals on, keeps the exit status and starts further processes inside (Exec) for
-// whoever can open the socket in the instance's directory.
+// A Config describes the sandbox. The shim, as root, opens its mounts as detached descriptors (Host), so the stage
+// needs no access to host paths. The stage assembles them and pivots to the new root (Enter). It then either executes
+// the workload or stays as its init, which reaps zombies, forwards signals, reports the exit status and serves Exec
+// requests.
 //
-// What holds always, whatever the specification and the policy say: a user namespace with 65,536 ids
-// of the instance's own, no_new_privs, the system call filter of package seccomp, private mounts,
-// /proc with masked and read-only parts, a /dev of eleven entries, no descriptor of anybody else.
+// Every sandbox has a user namespace with its own 65,536 IDs, no_new_privs, a seccomp filter, private mounts, a masked
+// /proc, a minimal /dev and no stray descriptors. No spec or policy can disable these.
 //
-// Limits: FilesMax files of FileSizeMax bytes in all, MountsMax mounts, ExecsMax further processes at a
-// time. Linux 5.19 or newer.
+// The limits are FilesMax, FileSizeMax, MountsMax and ExecsMax. Linux 5.19 or newer is required.
 package sandbox

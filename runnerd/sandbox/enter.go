@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// masked are the parts of /proc, and of a /sys that an external runtime makes, that tell about the host or reach into
-// it, readOnly those that configure it; both as the OCI runtime specification lists them, and those added since.
+// masked lists the paths in /proc and /sys that expose the host, and readOnly those that configure it. They extend the
+// usual OCI lists.
 var (
 	masked = []string{
 		"/proc/acpi", "/proc/asound", "/proc/kcore", "/proc/keys", "/proc/latency_stats", "/proc/sched_debug",
@@ -18,12 +18,12 @@ var (
 	readOnly = []string{"/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"}
 )
 
-// entry is the work of Enter.
+// entry holds the state of Enter.
 type entry struct {
 	view
 	config *Config
 	nodes  []*os.File // the devices, inherited
-	mounts []*os.File // what the configuration lists, in order
+	mounts []*os.File // in the order of Config.Mounts
 	null   *os.File
 }
 
@@ -47,7 +47,7 @@ func run(steps ...func() error) error {
 	return nil
 }
 
-// separate leaves what this process shares with the host although its namespaces are new.
+// separate unshares the keyring, cgroup namespace and mount propagation from the host.
 func (e *entry) separate() error {
 	// A new nameless keyring instead of the one that runnerd was started with.
 	_, _, errno := unix.RawSyscall(unix.SYS_KEYCTL, unix.KEYCTL_JOIN_SESSION_KEYRING, 0, 0)
@@ -55,7 +55,7 @@ func (e *entry) separate() error {
 		return fmt.Errorf("leave the session keyring: %w", errno)
 	}
 	if err := unix.Unshare(unix.CLONE_NEWCGROUP); err != nil {
-		return fmt.Errorf("make a control group namespace: %w", err)
+		return fmt.Errorf("create cgroup namespace: %w", err)
 	}
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("make mounts private: %w", err)
@@ -63,7 +63,7 @@ func (e *entry) separate() error {
 	return nil
 }
 
-// fill completes a root that has what every sandbox has.
+// fill adds the instance-specific parts to the root.
 func (e *entry) fill() error {
 	if err := run(e.mountExtra, e.writeFiles, e.workingDirectory, e.finishRoot); err != nil {
 		return err
@@ -109,7 +109,7 @@ func (e *entry) takeRoot() error {
 	return e.coverRoot()
 }
 
-// coverRoot mounts the new root where paths begin.
+// coverRoot mounts the new root over /.
 func (e *entry) coverRoot() error {
 	place, err := os.OpenFile("/", unix.O_PATH|unix.O_DIRECTORY, 0)
 	if err != nil {
@@ -135,7 +135,7 @@ func (e *entry) mountProc() error {
 	return e.attachDirectory(proc, "/proc")
 }
 
-// writeAt is for settings that make life easier: without them the sandbox is as safe.
+// writeAt writes an optional setting that does not affect security. It ignores errors.
 func writeAt(directory *os.File, name, value string) {
 	fd, err := unix.Openat(int(directory.Fd()), name, unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -145,9 +145,8 @@ func writeAt(directory *os.File, name, value string) {
 	unix.Close(fd)
 }
 
-// mountSys gives a read-only /sys with nothing in it but the control group of the instance, where runtimes look for their
-// limits. A sysfs belongs to a network namespace, and the kernel shows it only to who owns that: in most sandboxes runnerd
-// has made it. So that all are alike, none has one.
+// mountSys mounts a read-only /sys that contains only the instance's cgroup, where language runtimes find their limits.
+// A real sysfs requires owning the network namespace, which most sandboxes do not.
 func (e *entry) mountSys() error {
 	sys, err := newMount("tmpfs", attributesData, "mode=0755", "size=4k", "nr_inodes=4")
 	if err != nil {
@@ -218,7 +217,7 @@ func (e *entry) mountDev() error {
 	return setAttributes(dev, unix.MOUNT_ATTR_RDONLY)
 }
 
-// mountExtra mounts what the configuration lists, in its order.
+// mountExtra attaches the configured mounts in order.
 func (e *entry) mountExtra() error {
 	inherited := e.mounts
 	for _, m := range e.config.Mounts {
@@ -242,7 +241,7 @@ func (e *entry) mountExtra() error {
 		inherited = inherited[1:]
 		var stat unix.Stat_t
 		if err := unix.Fstat(int(mount.Fd()), &stat); err != nil {
-			return fmt.Errorf("look at %s: %w", m.Source, err)
+			return fmt.Errorf("stat %s: %w", m.Source, err)
 		}
 		put := e.attachFile
 		if stat.Mode&unix.S_IFMT == unix.S_IFDIR {
@@ -265,7 +264,7 @@ func (e *entry) writeFiles() error {
 		return err
 	}
 	defer store.Close()
-	// Kernels before 6.15 copy no part of a mount that is attached nowhere.
+	// Before Linux 6.15, part of a detached mount cannot be cloned.
 	if err := e.attachDirectory(store, "/dev/shm"); err != nil {
 		return err
 	}
@@ -309,8 +308,7 @@ func (e *entry) writeFile(store *os.File, name string, f File, uid, gid int) err
 	return e.attachFile(mount, f.Path)
 }
 
-// owner is the user of the program as the image's files name it, root if they do not: starting then
-// fails with the reason.
+// owner returns the workload's UID and GID, or root if they cannot be resolved. The start reports that error later.
 func (e *entry) owner() (uid, gid int) {
 	identity, err := resolveUser(e.config, openIn(int(e.root.Fd())))
 	if err != nil {
@@ -319,7 +317,7 @@ func (e *entry) owner() (uid, gid int) {
 	return int(identity.UID), int(identity.GID)
 }
 
-// workingDirectory makes the directory that an image names and does not have, as engines do.
+// workingDirectory creates the working directory if the image lacks it, as Docker does.
 func (e *entry) workingDirectory() error {
 	if e.config.WorkingDirectory == "" {
 		return nil
@@ -385,7 +383,7 @@ func (e *entry) copyNull() (*os.File, error) {
 	return copyMount(int(e.null.Fd()), "", unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NOEXEC)
 }
 
-// finishRoot makes the new root as writable as it should be, and the only one.
+// finishRoot applies the read-only setting and pivots to the new root.
 func (e *entry) finishRoot() error {
 	if e.config.ReadOnlyRoot || e.config.Rootfs == "" {
 		if err := setAttributes(e.root, unix.MOUNT_ATTR_RDONLY); err != nil {
@@ -401,7 +399,7 @@ func (e *entry) finishRoot() error {
 	return nil
 }
 
-// leaveOldRoot makes the new root the only one.
+// leaveOldRoot pivots to the new root and unmounts the old one.
 func (e *entry) leaveOldRoot() error {
 	if err := unix.Fchdir(int(e.root.Fd())); err != nil {
 		return fmt.Errorf("enter the new root: %w", err)

@@ -17,16 +17,16 @@ import (
 	"colloid.net/runnerd/record"
 )
 
-// ExecsMax bounds the processes that Exec started and that have not ended.
+// ExecsMax is the maximum number of concurrent Exec processes.
 const ExecsMax = 32
 
 const (
 	requestMax = 64 << 10 // must fit the socket's buffer in one piece
-	// requestPatience is how long the init waits for the request on a new connection.
-	requestPatience = 5 * time.Second
+	// requestTimeout is how long the init waits for a request on a new connection.
+	requestTimeout = 5 * time.Second
 )
 
-// Exec is a further process inside a running instance.
+// Exec describes an additional process to run in an instance.
 type Exec struct {
 	Arguments   []string
 	Environment []string
@@ -57,7 +57,7 @@ func (x *Exec) Start(directory string, standard [3]*os.File) (*Process, error) {
 		return nil, err
 	}
 	rights := unix.UnixRights(int(standard[0].Fd()), int(standard[1].Fd()), int(standard[2].Fd()))
-	_ = conn.SetDeadline(time.Now().Add(requestPatience))
+	_ = conn.SetDeadline(time.Now().Add(requestTimeout))
 	if _, _, err = conn.WriteMsgUnix(x.record().Encode(), rights, nil); err == nil {
 		err = readAnswer(conn)
 	}
@@ -81,7 +81,7 @@ func readAnswer(conn *net.UnixConn) error {
 	return nil
 }
 
-// dial connects by way of a descriptor: the path may be longer than an address of a Unix socket.
+// dial connects through a directory descriptor, because the path may exceed the socket address limit.
 func dial(directory string) (*net.UnixConn, error) {
 	parent, err := unix.Open(directory, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -96,7 +96,7 @@ func dial(directory string) (*net.UnixConn, error) {
 	defer file.Close()
 	name := filepath.Join("/proc/self/fd", strconv.Itoa(parent), FileControl)
 	if err := unix.Connect(fd, &unix.SockaddrUnix{Name: name}); err != nil {
-		return nil, fmt.Errorf("the instance has no init to ask: %w", err)
+		return nil, fmt.Errorf("connect to the instance's init: %w", err)
 	}
 	conn, err := net.FileConn(file)
 	if err != nil {
@@ -105,13 +105,12 @@ func dial(directory string) (*net.UnixConn, error) {
 	unixConn, ok := conn.(*net.UnixConn)
 	if !ok {
 		conn.Close()
-		return nil, errors.New("the control socket is no unix socket")
+		return nil, errors.New("the control socket is not a unix socket")
 	}
 	return unixConn, nil
 }
 
-// Wait waits for the end and gives the exit code, 128+n for signal n; after the timeout (0 = none) the
-// process is killed.
+// Wait returns the exit code, or 128+n for signal n. It kills the process after timeout, unless that is 0.
 func (p *Process) Wait(timeout time.Duration) (int, error) {
 	if timeout > 0 {
 		_ = p.conn.SetReadDeadline(time.Now().Add(timeout))
@@ -153,7 +152,7 @@ func (p *Process) Signal(number syscall.Signal) error {
 	return err
 }
 
-// Close ends the process if it still runs.
+// Close kills the process if it is still running.
 func (p *Process) Close() error { return p.conn.Close() }
 
 // request is an Exec as the init received it.
@@ -178,8 +177,7 @@ func (r *request) refuse(err error) {
 	r.conn.Close()
 }
 
-// accept takes connections until the socket fails. Whoever can connect is root outside: the socket is in a
-// directory that the instance does not see.
+// accept serves the control socket. Only root on the host can connect, because the socket is outside the sandbox.
 func (p *process1) accept(requests chan<- *request) {
 	file := os.NewFile(descriptorControl, FileControl)
 	listener, err := net.FileListener(file)
@@ -209,7 +207,7 @@ func (p *process1) accept(requests chan<- *request) {
 }
 
 func receive(conn *net.UnixConn) (*request, error) {
-	_ = conn.SetDeadline(time.Now().Add(requestPatience))
+	_ = conn.SetDeadline(time.Now().Add(requestTimeout))
 	buffer, control := make([]byte, requestMax), make([]byte, unix.CmsgSpace(4*4))
 	n, controlLength, flags, _, err := conn.ReadMsgUnix(buffer, control)
 	if err != nil {
@@ -280,10 +278,10 @@ func (p *process1) exec(r *request) {
 	go p.converse(r.conn, pid)
 }
 
-// attend reports the end of a process to whoever asked for it.
+// attend reports a process's exit to the client.
 func (p *process1) attend(conn *net.UnixConn, pid int, ended chan syscall.WaitStatus) {
 	status := <-ended
-	_ = syscall.Kill(-pid, syscall.SIGKILL) // what is left of its session
+	_ = syscall.Kill(-pid, syscall.SIGKILL) // kill any remaining children
 	p.mutex.Lock()
 	p.execs--
 	p.mutex.Unlock()
@@ -295,14 +293,14 @@ func (p *process1) attend(conn *net.UnixConn, pid int, ended chan syscall.WaitSt
 	conn.Close()
 }
 
-// converse takes signals for a process, and ends it when its connection ends.
+// converse forwards signals to a process and kills it when the connection closes.
 func (p *process1) converse(conn *net.UnixConn, pid int) {
 	buffer := make([]byte, 64)
 	for {
 		n, err := conn.Read(buffer)
 		p.mutex.Lock()
 		_, runs := p.children[pid]
-		if !runs { // the number may belong to somebody else by now
+		if !runs { // the PID may have been reused
 			p.mutex.Unlock()
 			return
 		}

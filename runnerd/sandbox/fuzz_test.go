@@ -9,7 +9,7 @@ import (
 	"colloid.net/runnerd/record"
 )
 
-// FuzzAllocator holds the file of id ranges: no range is given twice, and what is read is written the same.
+// FuzzAllocator checks that the range file round-trips and never assigns a range twice.
 func FuzzAllocator(f *testing.F) {
 	f.Add([]byte("next \"3\"\nrange \"1 a\"\nrange \"2 b\"\n"))
 	f.Add([]byte("next \"x\"\nrange \"01 a\"\n"))
@@ -61,8 +61,8 @@ func FuzzWords(f *testing.F) {
 	})
 }
 
-// What stood behind the number of a signal was overlooked, and a minus moved it below the real-time ones.
-func TestSignalsAreReadWhollyOrNotAtAll(t *testing.T) {
+// Trailing text and negative real-time offsets are rejected.
+func TestSignalParsingIsStrict(t *testing.T) {
 	for text, want := range map[string]int{"SIGTERM": 15, "term": 15, "9": 9, "SIGRTMIN": 34, "SIGRTMIN+3": 37, "SIGRTMIN+30": 64,
 		"9x": 0, "SIGRTMIN+-3": 0, "SIGRTMIN+3x": 0, "SIGRTMIN+31": 0, "SIGRTMINx": 0, "65": 0, "0": 0, "": 0, "SIGRTMIN+": 0} {
 		if got := SignalNumber(text); got != want {
@@ -71,7 +71,7 @@ func TestSignalsAreReadWhollyOrNotAtAll(t *testing.T) {
 	}
 }
 
-// FuzzAccounts holds the user of an image in the image's own files, which are anybody's: ids of the instance or an error.
+// FuzzAccounts checks that untrusted passwd and group files yield IDs in range or an error.
 func FuzzAccounts(f *testing.F) {
 	f.Add("root:x:0:0:root:/root:/bin/sh\nbuild:x:1000:100::/home:/bin/sh\n", "app:x:7:build,root\n", "build:app")
 	f.Add("x:x:4294967296:0:::\n", "", "x")

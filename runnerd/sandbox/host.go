@@ -16,7 +16,7 @@ var devices = []string{"null", "zero", "full", "random", "urandom", "tty"}
 // FileControl is the socket in the instance's directory on which its init takes Exec requests.
 const FileControl = "control"
 
-// Host is what the shim holds for the stage: descriptors in a fixed order, and how to fork it.
+// Host holds the descriptors and clone attributes that the shim prepares for the stage.
 type Host struct {
 	config *Config
 	files  []*os.File
@@ -78,8 +78,7 @@ func (h *Host) openDevices() error {
 	return nil
 }
 
-// openOwn copies the mounts that an instance has for itself: its root, and what its configuration lists. What
-// was opened before an error is returned as well.
+// openOwn clones the instance's root and configured mounts. On error it also returns those already opened.
 func openOwn(c *Config) (list []*os.File, err error) {
 	take := func(path string, attributes uint64) error {
 		mount, err := copyMount(unix.AT_FDCWD, path, attributes)
@@ -135,7 +134,7 @@ func listen(directory string) (*os.File, error) {
 	return os.NewFile(uintptr(fd), FileControl), nil
 }
 
-// Descriptors are what the stage inherits after descriptor 6, in order.
+// Descriptors returns the descriptors that the stage inherits, starting at 7.
 func (h *Host) Descriptors() []uintptr {
 	list := make([]uintptr, 0, len(h.files))
 	for _, file := range h.files {
@@ -158,7 +157,7 @@ func (h *Host) Attributes() *syscall.SysProcAttr {
 		Cloneflags:  flags,
 		UidMappings: []syscall.SysProcIDMap{{ContainerID: 0, HostID: int(c.UIDBase), Size: int(c.Count)}},
 		GidMappings: []syscall.SysProcIDMap{{ContainerID: 0, HostID: int(c.GIDBase), Size: int(c.Count)}},
-		// Without these ids the stage would be nobody inside and lose its capabilities with exec.
+		// Without a mapping, the stage would run as the overflow user and lose its capabilities on exec.
 		GidMappingsEnableSetgroups: true,
 		Credential:                 &syscall.Credential{Uid: 0, Gid: 0},
 	}
@@ -187,7 +186,7 @@ func (h *Host) Fork(fork func() (int, error)) (int, error) {
 	}
 	pid, err := fork()
 	if unix.Setns(own, unix.CLONE_NEWNET) == nil {
-		runtime.UnlockOSThread() // else the thread ends with its goroutine and nobody uses it again
+		runtime.UnlockOSThread() // otherwise the thread is discarded with its goroutine
 	}
 	return pid, err
 }

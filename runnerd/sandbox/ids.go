@@ -11,17 +11,16 @@ import (
 	"colloid.net/runnerd/record"
 )
 
-// The ids of all instances of a host: 4096 ranges above those that systemd-nspawn and the usual
-// /etc/subuid take theirs from, and below 2^31, from where on old file systems and programs stumble.
+// Instances use 4096 ID ranges above those of systemd-nspawn and a typical /etc/subuid. They stay below 2^31, because
+// some software mishandles larger IDs.
 const (
 	idFirst   = 0x70000000
 	rangesMax = 4096
 )
 
-// Allocator gives each instance a range of IDCount user and group ids that no other instance of this host
-// has (F139). What it gave is durable before it is used. A range that was returned is given again as late
-// as possible: files that an instance left somewhere do not soon belong to another. Its methods may be
-// called from any goroutine.
+// Allocator assigns each instance a unique range of IDCount UIDs and GIDs. Assignments are persisted before use.
+// Released ranges are reused as late as possible, so leftover files do not soon belong to another instance. It is safe
+// for concurrent use.
 type Allocator struct {
 	path  string
 	mutex sync.Mutex
@@ -29,8 +28,8 @@ type Allocator struct {
 	taken map[string]int // number of the range by the instance's name
 }
 
-// OpenAllocator reads the file of an allocator; it need not exist. A damaged file is an error: guessing
-// would give a range twice.
+// OpenAllocator loads an allocator's file, which need not exist. A corrupt file is an error, because a range could be
+// assigned twice.
 func OpenAllocator(path string) (*Allocator, error) {
 	a := &Allocator{path: path, taken: map[string]int{}}
 	r, err := record.Load(path)
@@ -46,7 +45,7 @@ func OpenAllocator(path string) (*Allocator, error) {
 	return a, nil
 }
 
-// parse reads what save wrote.
+// parse is the inverse of save.
 func (a *Allocator) parse(r record.Record) error {
 	a.next = int(r.Uint("next"))
 	used := map[int]bool{}
@@ -54,18 +53,18 @@ func (a *Allocator) parse(r record.Record) error {
 		number, name, found := strings.Cut(text, " ")
 		n, err := strconv.Atoi(number)
 		if !found || name == "" || err != nil || n < 0 || n >= rangesMax || used[n] {
-			return fmt.Errorf("the id ranges in %s are damaged at %.80q: end all containers and remove the file", a.path, text)
+			return fmt.Errorf("the id ranges in %s are damaged at %.80q: stop all containers and remove the file", a.path, text)
 		}
 		used[n] = true
 		a.taken[name] = n
 	}
 	if a.next < 0 || a.next >= rangesMax || len(a.taken) != len(r["range"]) {
-		return fmt.Errorf("the id ranges in %s are damaged: end all containers and remove the file", a.path)
+		return fmt.Errorf("the id ranges in %s are damaged: stop all containers and remove the file", a.path)
 	}
 	return nil
 }
 
-// Take gives the first id of the range of an instance, the same one each time until Return.
+// Take returns the first ID of an instance's range, assigning one if necessary.
 func (a *Allocator) Take(name string) (uint32, error) {
 	a.mutex.Lock()
 	defer a.mutex.Unlock()
@@ -95,7 +94,7 @@ func (a *Allocator) Take(name string) (uint32, error) {
 
 func baseOf(n int) uint32 { return idFirst + uint32(n)*IDCount }
 
-// Return gives the range of an instance back, once none of its processes and files is left.
+// Return releases an instance's range. Its processes and files must be gone.
 func (a *Allocator) Return(name string) error {
 	a.mutex.Lock()
 	defer a.mutex.Unlock()
@@ -113,7 +112,7 @@ func (a *Allocator) Return(name string) error {
 
 func (a *Allocator) save() error {
 	if err := record.Save(a.path, a.record()); err != nil {
-		return fmt.Errorf("write down the id ranges: %w", err)
+		return fmt.Errorf("save the id ranges: %w", err)
 	}
 	return nil
 }

@@ -11,7 +11,7 @@ import (
 	"colloid.net/runnerd/record"
 )
 
-// TestRangesAreNeverShared takes, returns and restarts in any order.
+// This runs random sequences of Take, Return and reopening.
 // Covers: F139.
 func TestRangesAreNeverShared(t *testing.T) {
 	directory := t.TempDir()
@@ -62,7 +62,7 @@ func TestRangesAreNeverShared(t *testing.T) {
 }
 
 // Covers: F139.
-func TestRangesRunOutAndComeBackLate(t *testing.T) {
+func TestRangeExhaustionAndReuse(t *testing.T) {
 	a := &Allocator{path: filepath.Join(t.TempDir(), "ids"), taken: map[string]int{}}
 	for n := range rangesMax - 1 {
 		a.taken[fmt.Sprint("x", n)] = n
@@ -90,7 +90,7 @@ func TestRangesRunOutAndComeBackLate(t *testing.T) {
 }
 
 // Covers: F139.
-func TestADamagedFileGivesNoRange(t *testing.T) {
+func TestCorruptRangeFileIsRejected(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "ids")
 	for _, text := range []string{
 		"range \"1 a\"\nrange \"1 b\"\n", "range \"1\"\n", "range \"x a\"\n", "range \"4096 a\"\n", "next \"9999\"\n", "rubbish",
@@ -139,7 +139,7 @@ func FuzzParseRecord(f *testing.F) {
 }
 
 // Covers: F138.
-func TestWhatWouldUndoTheSandboxIsRefused(t *testing.T) {
+func TestUnsafeSandboxConfigIsRejected(t *testing.T) {
 	good := Config{UIDBase: idFirst, GIDBase: idFirst, Count: IDCount}
 	if err := good.Validate(); err != nil {
 		t.Fatal(err)

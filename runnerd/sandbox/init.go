@@ -18,12 +18,12 @@ import (
 	"colloid.net/runnerd/sandbox/seccomp"
 )
 
-// rlimitFiles is the number of descriptors of a program whose configuration says nothing.
+// rlimitFiles is the default RLIMIT_NOFILE.
 const rlimitFiles = 65536
 
 const searchPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-// Program is what runs inside: argv with a name or path first, and all of its environment.
+// Program is the argv and complete environment of a process in the sandbox.
 type Program struct {
 	Arguments   []string
 	Environment []string
@@ -43,12 +43,12 @@ type process1 struct {
 	ended    chan syscall.WaitStatus
 }
 
-// Run makes this process the program (without Init) or its init. Enter has run, on this locked thread. In
-// the first case it returns only an error; in the second started is called as soon as the program runs, and
-// Run returns its exit code, which the caller exits with at once: the kernel then ends what is left inside.
+// Run starts the workload. It must follow Enter on the same locked thread. Without Init it executes the workload and
+// returns only on error. With Init it calls started once the workload is running and returns its exit code. The caller
+// should then exit, which kills the remaining processes.
 func Run(c *Config, program Program, started func()) (int, error) {
 	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
-		return 0, fmt.Errorf("hide from inside: %w", err)
+		return 0, fmt.Errorf("make init non-dumpable: %w", err)
 	}
 	identity, err := resolveUser(c, func(name string) (*os.File, error) {
 		return os.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
@@ -81,11 +81,11 @@ func Run(c *Config, program Program, started func()) (int, error) {
 	return p.run(path, program, started)
 }
 
-// heard are the signals that an init passes on.
+// heard receives the signals that the init forwards.
 var heard = make(chan os.Signal, 64)
 
-// HearSignals makes this process take signals as an init does; Run expects it with Init. It is for the time
-// before a thread is locked: each of the 65 handlers takes turns of two goroutines, which are then threads.
+// HearSignals installs the init's signal handlers, which Run requires with Init. Call it before locking the thread, or
+// each of the 65 handlers costs two thread switches.
 func HearSignals() { signal.Notify(heard) }
 
 func withHome(environment []string, home string) []string {
@@ -97,13 +97,13 @@ func withHome(environment []string, home string) []string {
 	return append(slices.Clone(environment), "HOME="+home)
 }
 
-// find gives the path to execute, looked up inside.
+// find resolves the executable inside the sandbox.
 func (p *Program) find(directory string) (string, error) {
 	if p.Descriptor > 2 {
 		return "/proc/self/fd/" + strconv.Itoa(p.Descriptor), nil
 	}
 	if len(p.Arguments) == 0 || p.Arguments[0] == "" {
-		return "", errors.New("the image names no program and the specification no command")
+		return "", errors.New("neither the image nor the workload specifies a command")
 	}
 	name := p.Arguments[0]
 	if strings.Contains(name, "/") {
@@ -182,8 +182,7 @@ func become(c *Config, id Identity, path string, program Program) error {
 }
 
 func (p *process1) run(path string, program Program, started func()) (int, error) {
-	// From here on the init is under the filter as well. It keeps its capabilities, which reach no further
-	// than its own user namespace, so that nothing inside may trace it.
+	// The filter applies to the init too. It keeps its namespaced capabilities so that the workload cannot trace it.
 	if err := seccomp.Load(); err != nil {
 		return 0, err
 	}
@@ -229,7 +228,7 @@ func (p *process1) fork(path string, program Program, id Identity, directory str
 	return pid, nil
 }
 
-// reap collects every process that ends inside: children and orphans.
+// reap reaps all children and orphans.
 func (p *process1) reap() {
 	for {
 		var status syscall.WaitStatus
@@ -251,7 +250,7 @@ func (p *process1) reap() {
 	}
 }
 
-// forward passes a signal on. What asks the init to end becomes the image's stop signal.
+// forward sends a signal to the workload, translating a termination request to its stop signal.
 func (p *process1) forward(received syscall.Signal) {
 	switch received {
 	case syscall.SIGCHLD, syscall.SIGURG, syscall.SIGPIPE:
@@ -264,7 +263,7 @@ func (p *process1) forward(received syscall.Signal) {
 	_ = syscall.Kill(p.main, received)
 }
 
-// leave tells the shim how the program ended; the code is what the init exits with.
+// leave reports the workload's wait status to the shim and returns the init's exit code.
 func (p *process1) leave(status syscall.WaitStatus) int {
 	_, _ = unix.Write(descriptorStatus, []byte(strconv.Itoa(int(status))))
 	if status.Signaled() {

@@ -10,9 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// All mounting goes through descriptors: a mount is made or copied detached, gets its attributes, and is
-// attached at a place that was opened inside the new root with RESOLVE_IN_ROOT. A symbolic link in an
-// image can therefore lead nowhere but into that image.
+// Mounts are created detached and attached to targets opened with RESOLVE_IN_ROOT, so a symlink in an image cannot
+// redirect them outside it.
 
 const (
 	attributesBasic = unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV
@@ -47,7 +46,7 @@ func newMount(kind string, attributes int, options ...string) (*os.File, error) 
 	return os.NewFile(uintptr(fd), kind), nil
 }
 
-// copyMount copies what is at a path, detached and private, with more attributes.
+// copyMount returns a detached, private clone of a path with additional attributes.
 func copyMount(directory int, at string, attributes uint64) (*os.File, error) {
 	flags := uint(unix.OPEN_TREE_CLONE | unix.OPEN_TREE_CLOEXEC)
 	if at == "" {
@@ -73,10 +72,10 @@ func setAttributes(mount *os.File, attributes uint64) error {
 	return nil
 }
 
-// view is the new root while it is put together.
+// view is the new root during assembly.
 type view struct{ root *os.File }
 
-// open opens a path inside without its content.
+// open opens a path inside the root with O_PATH.
 func (v view) open(at string, flags uint64) (*os.File, error) {
 	how := unix.OpenHow{
 		Flags: unix.O_PATH | unix.O_CLOEXEC | flags, Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS,
@@ -92,7 +91,7 @@ func (v view) open(at string, flags uint64) (*os.File, error) {
 	return os.NewFile(uintptr(fd), "/"+at), nil
 }
 
-// directory opens a directory and makes what is missing of its path.
+// directory opens a directory, creating it and its parents if necessary.
 func (v view) directory(at string) (*os.File, error) {
 	found, err := v.open(at, unix.O_DIRECTORY)
 	if err == nil {
@@ -133,7 +132,7 @@ func (v view) file(at string) (*os.File, error) {
 	defer parent.Close()
 	fd, err := unix.Openat(int(parent.Fd()), path.Base(at),
 		unix.O_CREAT|unix.O_EXCL|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o644)
-	if err == unix.EEXIST { // a link that leads nowhere: replaced, it is the image's own
+	if err == unix.EEXIST { // replace the image's dangling symlink
 		_ = unix.Unlinkat(int(parent.Fd()), path.Base(at), 0)
 		fd, err = unix.Openat(int(parent.Fd()), path.Base(at),
 			unix.O_CREAT|unix.O_EXCL|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o644)
@@ -145,7 +144,7 @@ func (v view) file(at string) (*os.File, error) {
 	return v.open(at, 0)
 }
 
-// attach puts a detached mount on an opened place.
+// attach moves a detached mount onto place.
 func attach(mount, place *os.File) error {
 	flags := unix.MOVE_MOUNT_F_EMPTY_PATH | unix.MOVE_MOUNT_T_EMPTY_PATH
 	if err := unix.MoveMount(int(mount.Fd()), "", int(place.Fd()), "", flags); err != nil {
@@ -154,8 +153,8 @@ func attach(mount, place *os.File) error {
 	return nil
 }
 
-// detach takes an attached mount away; what was copied of it stays. It names the mount by the working directory,
-// since no path leads to /proc while a prepared sandbox gets its root. The working directory is the root's afterwards.
+// detach unmounts mount without affecting its clones. It refers to the mount through the working directory, because
+// /proc may be unavailable, and then changes to the root.
 func detach(mount *os.File) error {
 	err := unix.Fchdir(int(mount.Fd()))
 	if err == nil {
@@ -170,8 +169,7 @@ func detach(mount *os.File) error {
 	return nil
 }
 
-// attachDirectory puts a mount on a directory, attachFile on a file; both make the place if needed and
-// close neither.
+// attachDirectory attaches mount at a directory, creating it if necessary. It does not close mount.
 func (v view) attachDirectory(mount *os.File, at string) error {
 	place, err := v.directory(at)
 	if err != nil {

@@ -9,13 +9,13 @@ import (
 	"strings"
 )
 
-// accountsMax bounds what is read of an image's passwd and group files, groupsMax the groups of a user.
+// Limits on the size of an image's passwd and group files, and on a user's groups.
 const (
 	accountsMax = 1 << 20
 	groupsMax   = 64
 )
 
-// Identity is who runs a program: ids inside.
+// Identity is a process's user and groups inside the sandbox.
 type Identity struct {
 	UID, GID uint32
 	Groups   []uint32
@@ -25,8 +25,8 @@ type Identity struct {
 // openFile opens a file of the image.
 type openFile func(name string) (*os.File, error)
 
-// resolveUser finds the ids of the configured user in the image's own files. A number needs no entry; its
-// group is then 0, as engines do.
+// resolveUser looks up the configured user in the image. As in Docker, a numeric user need not exist and then has group
+// 0.
 func resolveUser(c *Config, open openFile) (Identity, error) {
 	if c.User == "" {
 		id := Identity{UID: c.UID, GID: c.GID, Groups: c.AdditionalGIDs, Home: "/"}
@@ -84,7 +84,7 @@ func (id Identity) check(c *Config) error {
 	return nil
 }
 
-// beyond is the error for a number that no instance has, nor could have.
+// beyond returns the error for an ID outside the instance's range.
 func beyond(kind, number string, c *Config) error {
 	return fmt.Errorf("%s %.50s is beyond the %d ids of an instance: choose one from 0 to %d", kind, number, c.Count, c.Count-1)
 }
@@ -110,7 +110,7 @@ func groupsOf(open openFile, name string) []uint32 {
 	return list
 }
 
-// collectGroups looks at every entry of a group file and fits none.
+// collectGroups returns a findEntry predicate that collects the user's groups and never matches.
 func collectGroups(list *[]uint32, name string) func([]string) bool {
 	return func(f []string) bool {
 		for member := range strings.SplitSeq(f[3], ",") {
@@ -122,7 +122,7 @@ func collectGroups(list *[]uint32, name string) func([]string) bool {
 	}
 }
 
-// findEntry reads a file of lines with fields between colons; only a regular file is read.
+// findEntry returns the first matching entry in a colon-separated regular file.
 func findEntry(open openFile, name string, fields int, fits func([]string) bool) []string {
 	file, err := open(name)
 	if err != nil {

@@ -2,9 +2,8 @@ package shim
 
 import "os"
 
-// Children reports whether this process was started as one of the children of this package, and if so does
-// their work and returns the exit status: the shim of an instance, the stage that becomes the workload, and
-// the copying of files. A program that shims may be started from calls it first thing in main.
+// Children runs the shim, stage or copy program if this process was started as one, and returns its exit status. Call
+// it first in main.
 func Children() (exit int, is bool) {
 	if len(os.Args) > 2 && os.Args[1] == ArgumentCopy {
 		return CopyMain(os.Args[2:]), true

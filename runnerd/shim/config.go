@@ -13,8 +13,8 @@ import (
 	"colloid.net/runnerd/sandbox"
 )
 
-// Config is what a shim is told. It travels as a record through a pipe: arguments and variables of a
-// workload never stand in the command line of the shim.
+// Config configures a shim. It is sent through a pipe, to keep the workload's arguments and environment off the shim's
+// command line.
 type Config struct {
 	Directory string // the instance's
 	Watch     bool   // only watch the process Root
@@ -27,9 +27,9 @@ type Config struct {
 	Arguments   []string // argv, the path included
 	Environment []string
 	LogRate     int
-	// Nice is how little of the processors the workload gets beside others, 0 to 19 as the kernel counts.
+	// Nice is the workload's nice value, from 0 to 19.
 	Nice int
-	// Sandbox is the world that the workload runs in, nil for a process of the host.
+	// Sandbox configures isolation. It is nil for a host process.
 	Sandbox *sandbox.Config
 	// Extra are files that the workload inherits as descriptors ExtraFirst, ExtraFirst+1, ...; the caller
 	// closes its own copies after Launch.
@@ -39,13 +39,12 @@ type Config struct {
 	Runtime, Name string
 	// Terminal makes the first standard file of a further process its controlling terminal.
 	Terminal bool
-	// binary says that the workload is a descriptor that was checked; without one the sandbox looks the
-	// first argument up inside.
+	// binary is set if the executable is passed as a verified descriptor. Otherwise the sandbox looks up argv[0].
 	binary bool
 }
 
-// configVersion changes with whatever a shim of an earlier version would not understand or would miss: a
-// half-upgraded host must not run an image outside its sandbox.
+// configVersion must change whenever an older shim could misread the configuration. Otherwise a partly upgraded host
+// might run an image unsandboxed.
 const configVersion = "4"
 
 func (c *Config) record() record.Record {
@@ -83,7 +82,7 @@ var errConfig = errors.New("shim: configuration lacks the directory or the argum
 
 func parseConfig(r record.Record) (*Config, error) {
 	if version := r.Get("version"); version != configVersion {
-		return nil, fmt.Errorf("shim: configuration of version %.20q, expected %s: runnerd and runnerd-shim are not of one release",
+		return nil, fmt.Errorf("shim: configuration of version %.20q, expected %s: runnerd and runnerd-shim must be the same release",
 			version, configVersion)
 	}
 	c := &Config{
@@ -113,7 +112,7 @@ func parseConfig(r record.Record) (*Config, error) {
 			return nil, err
 		}
 	}
-	// Numbers out of range, garbage and fields of another version: a shim carries out nothing but what it was told.
+	// Re-encoding detects out-of-range numbers, garbage and unknown fields.
 	if !bytes.Equal(c.record().Encode(), r.Encode()) {
 		return nil, errForm
 	}

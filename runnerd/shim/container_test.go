@@ -33,8 +33,7 @@ func TestMain(m *testing.M) {
 // built is the directory with the program that tries to escape.
 var built string
 
-// escape builds it once: without cgo, because there is no C library in the test's image. The machine of make vm
-// has it already, and no Go.
+// escape builds the escape program once, statically because the test image has no libc. make vm provides it prebuilt.
 var escape = sync.OnceValues(func() (string, error) {
 	if directory := os.Getenv("COLLOID_TEST_PROGRAMS"); directory != "" {
 		return filepath.Join(directory, "escape"), nil
@@ -139,7 +138,7 @@ func (b *box) start() error {
 	return err
 }
 
-// kill ends everything and collects the shim.
+// kill kills the container and reaps the shim.
 func (b *box) kill() {
 	if b.started.Workload.PID > 0 {
 		_ = b.started.Workload.Signal(unix.SIGKILL)
@@ -151,7 +150,7 @@ func (b *box) kill() {
 	b.started = Started{}
 }
 
-// wait waits for the end and gives the exit code, the reason and the output.
+// wait returns the container's exit code, exit reason and output.
 func (b *box) wait() (code int, reason, output string) {
 	b.t.Helper()
 	if !b.started.Shim.Wait(15*time.Second, nil) {

@@ -1,28 +1,23 @@
-// Package shim holds the two programs that stand between runnerd and a workload. Both are the runnerd
-// binary started again under another first argument, and both are small on purpose: there is one shim
-// per running instance.
+// Package shim implements the two small processes between runnerd and a workload.
 //
-//	runnerd ──▶ runnerd shim ──▶ runnerd stage ──exec──▶ the workload
+//	runnerd ──▶ shim ──▶ stage ──exec──▶ workload
 //
-// The shim is in a session of its own, adopts orphans (subreaper), survives runnerd, drains the log
-// pipe, waits for the workload and writes its exit status into the instance's directory (F134). The
-// stage waits until the shim has written down who it is, then drops every privilege and
-// becomes the workload by executing the descriptor of the file whose digest was checked (F145). A
-// killed shim therefore never leaves a workload behind that nobody knows of: without the shim's
-// word the stage ends.
+// The shim is a subreaper in its own session and outlives runnerd. It writes the workload's log and records its exit
+// status. The stage waits until the shim has recorded its PID, then drops privileges and executes the verified binary.
+// If the shim dies first, the stage exits, so no workload ever runs unrecorded.
 //
-// A shim in watch mode replaces one that was killed: it drains and watches a workload that is not its
-// child, so the exit status is then unknown (-1).
+// A shim in watch mode replaces a killed one. The workload is not its child, so the exit code is UnknownCode.
 //
-// Files of an instance's directory, written by the shim (the rest is runnerd's):
+// The shim writes these files in the instance's directory:
 //
-//	lock    locked while a shim lives: there are never two
-//	run     who runs: pid, start ticks, boot id
-//	shim    who watches: pid, start ticks
-//	exit    how it ended: code, reason
-//	pipe    the FIFO behind the workload's stdout and stderr
-//	log.times, log.1.times    when what of log and log.1 was written, see Times
-//	log, log.1, dropped    the last 10 to 20 MiB of output and how much was thrown away (F147)
+//	lock                    held by the running shim
+//	run                     the workload's PID, start ticks and boot ID
+//	shim                    the shim's PID and start ticks
+//	exit                    exit code and reason
+//	pipe                    FIFO for stdout and stderr
+//	log, log.1              the last 10 to 20 MiB of output
+//	log.times, log.1.times  timestamps; see Times
+//	dropped                 number of log bytes discarded
 package shim
 
 // Names of the files in an instance's directory.
@@ -50,9 +45,9 @@ const (
 const (
 	descriptorConfig = 3 // pipe with the record
 	descriptorBinary = 4 // the file to execute
-	descriptorReady  = 5 // shim: its answer to runnerd; stage: reads the word to go
+	descriptorReady  = 5 // shim: reply to runnerd; stage: start signal
 	descriptorError  = 6 // stage: reports why it cannot execute
 )
 
-// UnknownCode is the exit code of a workload that nobody could wait for.
+// UnknownCode is the exit code of a workload whose status was lost.
 const UnknownCode = -1

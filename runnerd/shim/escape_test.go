@@ -26,7 +26,7 @@ func TestSandboxEscapesAreRefused(t *testing.T) {
 	}
 }
 
-// tryEscapes runs the checklist. The root and a volume hold device nodes that anybody may open by their modes.
+// tryEscapes runs all escape attempts, with world-accessible device nodes in the root and a volume.
 func tryEscapes(t *testing.T, user string) {
 	b := newBox(t)
 	b.config.Sandbox.User = user
@@ -49,7 +49,7 @@ func tryEscapes(t *testing.T, user string) {
 	if strings.Contains(output, "ESCAPED") || strings.Count(output, "refused: ") < 60 {
 		t.Errorf("as %s:\n%s", user, output)
 	}
-	// The answer must be the filter's or the capability's, not an accident of the attempt.
+	// These must fail because of seccomp or a missing capability, not invalid arguments.
 	for _, name := range []string{"mount", "ptrace init", "bpf", "keyctl", "io_uring", "setns", "chroot",
 		"module", "reboot", "unshare user", "clone user", "raw socket", "userfaultfd", "perf", "mknod block"} {
 		if !strings.Contains(output, "refused: "+name+": operation not permitted\n") {
@@ -69,7 +69,7 @@ func tryEscapes(t *testing.T, user string) {
 	}
 }
 
-// makeNode makes a device node that belongs to the container and that everybody may open.
+// makeNode creates a world-accessible device node owned by the container.
 func (b *box) makeNode(path string, kind uint32, device uint64) {
 	b.t.Helper()
 	err := unix.Mknod(path, kind|0o666, int(device))
@@ -85,7 +85,7 @@ func (b *box) makeNode(path string, kind uint32, device uint64) {
 }
 
 // Covers: F138.
-func TestSandboxTheWorldInside(t *testing.T) {
+func TestSandboxEnvironment(t *testing.T) {
 	t.Parallel()
 	b := newBox(t)
 	b.config.Sandbox.Files = []sandbox.File{{Path: "/etc/made/greeting", Content: []byte("written by runnerd\n"), Mode: 0o444, ReadOnly: true}}
@@ -134,7 +134,7 @@ func TestSandboxNamespacesAreItsOwn(t *testing.T) {
 	}
 }
 
-// child is the process that the init of the box started, by its number outside.
+// child returns the host PID of the workload.
 func (b *box) child() int {
 	path := fmt.Sprintf("/proc/%d/task/*/children", b.started.Workload.PID)
 	var pid int
@@ -150,7 +150,7 @@ func (b *box) child() int {
 	return pid
 }
 
-// TestSandboxADescriptorLeftOpenDoesNotLeak has a shim that inherited descriptors of who started it.
+// The shim inherits a stray descriptor from its parent.
 // Covers: F138.
 func TestSandboxADescriptorLeftOpenDoesNotLeak(t *testing.T) {
 	t.Parallel()
@@ -205,7 +205,7 @@ func TestSandboxReadOnlyRoot(t *testing.T) {
 	}
 }
 
-// TestSandboxLinksOfAnImageLeadNowhere has an image whose mount points are links to places of the host.
+// The image's mount points are symlinks to host paths.
 // Covers: F138.
 func TestSandboxLinksOfAnImageLeadNowhere(t *testing.T) {
 	t.Parallel()
@@ -233,7 +233,7 @@ func TestSandboxLinksOfAnImageLeadNowhere(t *testing.T) {
 	}
 }
 
-// TestSandboxNothingIsLeftBehind starts and stops many times and looks for what the kernel still holds.
+// This checks for leaked kernel resources after many starts and stops.
 // Covers: F138.
 func TestSandboxNothingIsLeftBehind(t *testing.T) {
 	b := newBox(t)

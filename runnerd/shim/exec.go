@@ -18,23 +18,21 @@ import (
 	"colloid.net/runnerd/sandbox"
 )
 
-// filesInside is the pattern of the files that name further processes, so that a later runnerd ends those
-// whose runnerd was killed.
+// filesInside matches the files that record exec processes, so that runnerd can kill them after a crash.
 const filesInside = "inside.*"
 
-// Inside is a further process in a running instance. It has the user, the control group and the world of the
-// instance, and a session of its own.
+// Inside is an exec process. It shares the instance's user, cgroup and namespaces and has its own session.
 type Inside struct {
 	directory string
 	process   procfs.Process   // of the host
 	sandbox   *sandbox.Process // in a sandbox, nil otherwise
 }
 
-// Start starts a further process with three standard files, which the caller closes. Terminal makes the first
-// one its controlling terminal. binary is the checked file, nil in a sandbox, which looks it up itself.
+// Start starts an exec process. The caller closes the standard files. If terminal is set, the first becomes the
+// controlling terminal. binary is the verified executable, or nil in a sandbox.
 func Start(c *Config, binary *os.File, standard [3]*os.File, terminal bool) (*Inside, error) {
 	if c.Runtime != "" {
-		return nil, errors.New("programs and files are not reachable in containers of an external runtime")
+		return nil, errors.New("exec and cp are not supported with an external runtime")
 	}
 	if c.Sandbox != nil {
 		exec := sandbox.Exec{Arguments: c.Arguments, Environment: c.Environment, Terminal: terminal}
@@ -75,13 +73,13 @@ func (p *Inside) file() string {
 	return filepath.Join(p.directory, "inside."+strconv.Itoa(p.process.PID))
 }
 
-// Wait waits for the end, ends what is left of the session, and gives the exit code. It must be called once.
+// Wait waits for the process, kills the rest of its session and returns the exit code. Call it exactly once.
 func (p *Inside) Wait() (code int, err error) {
 	if p.sandbox != nil {
 		return p.sandbox.Wait(0)
 	}
 	p.process.Wait(-1, nil)
-	p.end() // before its number can be somebody else's
+	p.end() // before the PID can be reused
 	var status unix.WaitStatus
 	for {
 		if _, err = unix.Wait4(p.process.PID, &status, 0, nil); err != unix.EINTR {
@@ -104,7 +102,7 @@ func (p *Inside) Signal(number syscall.Signal) error {
 	return p.process.Signal(number)
 }
 
-// Close ends the process if it still runs. Wait says how that went.
+// Close kills the process if it is still running.
 func (p *Inside) Close() {
 	if p.sandbox != nil {
 		p.sandbox.Close()
@@ -119,8 +117,7 @@ func (p *Inside) end() {
 	procfs.Tree{Session: p.process.PID, Root: p.process, Keep: os.Getpid()}.Kill()
 }
 
-// EndInside ends what runs further in an instance and belongs to a runnerd that is no more. Processes in a
-// sandbox have ended by themselves.
+// EndInside kills exec processes left by a previous runnerd. Those in a sandbox are killed by its init.
 func EndInside(directory string) {
 	names, _ := filepath.Glob(filepath.Join(directory, filesInside))
 	for _, name := range names {
@@ -128,7 +125,7 @@ func EndInside(directory string) {
 		p := procfs.Process{PID: int(r.Int("pid")), StartTicks: r.Uint("ticks")}
 		if err == nil && r.Get("boot") == procfs.BootID() && p.PID > 1 {
 			session := 0
-			if p.Alive() { // its number cannot be somebody else's
+			if p.Alive() { // the PID has not been reused
 				session = p.PID
 			}
 			procfs.Tree{Session: session, Root: p, Keep: os.Getpid()}.Kill()
@@ -137,8 +134,7 @@ func EndInside(directory string) {
 	}
 }
 
-// CopyProgram is the first argument of the program that copies files, and CopyArguments its arguments in an
-// instance: from or into a path below root.
+// Arguments that select the copy program.
 const (
 	ArgumentCopy = "copy"
 	copyFrom     = "from"
@@ -154,13 +150,13 @@ func CopyArguments(into bool, root, path string) []string {
 	return []string{"runnerd", ArgumentCopy, direction, root, path}
 }
 
-// OpenProgram opens the program that shims, stages and copies are.
+// OpenProgram opens the shim binary.
 func OpenProgram() (*os.File, error) { return os.Open(program) }
 
-// CopyMain is the program that copies: an archive of package tree on its standard output or input. It runs in
-// the instance as the workload's user, so it can do nothing that the workload could not.
+// CopyMain sends or receives an archive on standard output or input. It runs in the instance as the workload's user, so
+// it has only the workload's access.
 func CopyMain(arguments []string) int {
-	signal.Ignore(unix.SIGINT, unix.SIGTERM, unix.SIGHUP, unix.SIGQUIT) // it ends with its input, and tidies up
+	signal.Ignore(unix.SIGINT, unix.SIGTERM, unix.SIGHUP, unix.SIGQUIT) // exit on EOF instead, after cleaning up
 	err := errors.New("expected from or into, a root and a path")
 	if len(arguments) == 3 {
 		err = copyFiles(arguments[0], arguments[1], arguments[2])
@@ -173,9 +169,9 @@ func CopyMain(arguments []string) int {
 }
 
 func copyFiles(direction, rootPath, path string) error {
-	asked, base := path, filepath.Base(filepath.Clean(path)) // by the name that was asked for, also of a link
+	asked, base := path, filepath.Base(filepath.Clean(path)) // keep the requested name, even for a symlink
 	if rootPath == "/" {
-		// A container is its own bound: its links may lead anywhere in it.
+		// In a container, symlinks may point anywhere.
 		path = filepath.Join("/", path)
 		if parent, err := filepath.EvalSymlinks(filepath.Dir(path)); err == nil {
 			path = filepath.Join(parent, filepath.Base(path))
@@ -197,7 +193,7 @@ func copyFiles(direction, rootPath, path string) error {
 	defer root.Close()
 	if direction == copyInto {
 		if info, err := root.Stat(name); strings.HasSuffix(asked, "/") && (err != nil || !info.IsDir()) {
-			return fmt.Errorf("%s is no directory of the instance: leave out the slash to name a file so", asked)
+			return fmt.Errorf("%s is not a directory in the instance: omit the trailing slash to copy to a file", asked)
 		}
 		_, err = tree.Receive(os.Stdin, root, name)
 		return err
@@ -207,7 +203,7 @@ func copyFiles(direction, rootPath, path string) error {
 	}
 	left, err := tree.Send(os.Stdout, root, name, base)
 	if text := left.String(); text != "" && err == nil {
-		fmt.Fprintln(os.Stderr, text) // the operator is told
+		fmt.Fprintln(os.Stderr, text) // shown to the operator
 	}
 	return err
 }

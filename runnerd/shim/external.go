@@ -21,20 +21,17 @@ import (
 	"colloid.net/runnerd/sandbox"
 )
 
-// An external OCI runtime is driven as its specification says: create makes a process that waits, start
-// lets it become the program, delete takes away what is left.
+// An external OCI runtime is driven through its create, start and delete commands.
 //
-// Nothing that holds secrets may reach a disk (F83). The bundle is in memory that a mount namespace of its
-// own shows, which ends when create has returned; the files that the container finds stay in it as long as
-// the container has them. What the runtime keeps is in memory too, in a directory that root alone enters:
-// some runtimes copy config.json there.
+// Secrets must not reach the disk. The bundle is on a tmpfs in a temporary mount namespace. The runtime's state
+// directory is also a tmpfs, accessible only to root, because some runtimes copy config.json there.
 const (
 	dirState = "runtime"
 	// fileProcess in the instance's directory describes processes of the container, without any environment.
 	fileProcess = "process.json"
-	// externalPatience bounds one call of the runtime.
-	externalPatience = 15 * time.Second
-	// bundleSize and stateSize bound what lies in memory, in the kernel's words.
+	// externalTimeout limits each invocation of the runtime.
+	externalTimeout = 15 * time.Second
+	// bundleSize and stateSize are tmpfs size options.
 	bundleSize = "16m"
 	stateSize  = "4m"
 )
@@ -47,13 +44,13 @@ func external(ctx context.Context, runtime, directory string, arguments ...strin
 	return command
 }
 
-// startExternal creates and starts the container. In between it is written down who runs.
+// startExternal creates the container, records its PID and starts it.
 func (s *shim) startExternal() error {
 	place, err := placeForRoot()
 	if err != nil {
 		return err
 	}
-	DeleteExternal(s.config.Runtime, s.config.Directory, s.config.Name) // of a run that was cut off
+	DeleteExternal(s.config.Runtime, s.config.Directory, s.config.Name) // clean up an interrupted run
 	state := s.path(dirState)
 	if err := os.Mkdir(state, 0o700); err != nil {
 		return err
@@ -102,7 +99,7 @@ func (s *shim) writeBundle(bundle, rootfs string) error {
 		if err := os.Mkdir(path, 0o711); err != nil {
 			return err
 		}
-		if err := os.Chmod(path, 0o711); err != nil { // whatever the umask
+		if err := os.Chmod(path, 0o711); err != nil { // regardless of the umask
 			return err
 		}
 	}
@@ -117,19 +114,18 @@ func (s *shim) writeBundle(bundle, rootfs string) error {
 	return record.WriteFile(s.path(fileProcess), process)
 }
 
-// placeForRoot is a directory that every user can reach and that no runtime needs.
+// placeForRoot returns a world-searchable directory that is safe to mount over.
 func placeForRoot() (string, error) {
 	for _, path := range []string{"/mnt", "/media", "/srv", "/opt"} {
 		if info, err := os.Stat(path); err == nil && info.IsDir() && info.Mode()&1 != 0 {
 			return path, nil
 		}
 	}
-	return "", errors.New("an external runtime needs a directory /mnt that everybody may enter")
+	return "", errors.New("an external runtime needs a world-searchable /mnt directory")
 }
 
-// besideHost runs create in a mount namespace of its own in which the root file system is also at a place
-// that the container's ids can reach: the image store is closed to them. The namespace ends with the
-// thread, so the host never sees the mounts.
+// besideHost runs create in a temporary mount namespace with rootfs also mounted at place, because the container's IDs
+// cannot access the image store.
 func besideHost(rootfs, place string, create func() error) error {
 	result := make(chan error)
 	go func() {
@@ -157,10 +153,9 @@ func besideHost(rootfs, place string, create func() error) error {
 	return <-result
 }
 
-// callExternal runs the runtime; the standard files of create become those of the container. What the
-// runtime has to say goes to a log file of its own.
+// callExternal runs the runtime, which logs to its own file. The container inherits the standard files of create.
 func (s *shim) callExternal(arguments ...string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), externalPatience)
+	ctx, cancel := context.WithTimeout(context.Background(), externalTimeout)
 	defer cancel()
 	log := s.path("runtime.log")
 	_ = os.Remove(log)
@@ -173,23 +168,22 @@ func (s *shim) callExternal(arguments ...string) error {
 	return nil
 }
 
-// lastLine is the end of what a runtime wrote, on one line.
+// lastLine returns the last line of the runtime's output.
 func lastLine(text []byte) string {
 	lines := bytes.Split(bytes.TrimSpace(text), []byte("\n"))
 	line := lines[len(lines)-1]
 	return string(line[:min(len(line), 400)])
 }
 
-// DeleteExternal ends a container of an external runtime and takes away what the runtime keeps of it.
-// Nothing need be there.
+// DeleteExternal kills an external runtime's container, if it exists, and removes its state.
 func DeleteExternal(runtime, directory, name string) {
 	state := filepath.Join(directory, dirState)
 	if _, err := os.Stat(filepath.Join(state, name)); err == nil {
-		ctx, cancel := context.WithTimeout(context.Background(), externalPatience)
+		ctx, cancel := context.WithTimeout(context.Background(), externalTimeout)
 		defer cancel()
 		_ = external(ctx, runtime, directory, "delete", "--force", name).Run()
 	}
-	_ = unix.Unmount(state, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW) // it is no mount after a restart of the host
+	_ = unix.Unmount(state, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW) // not mounted after a reboot
 	_ = os.RemoveAll(state)
 }
 
@@ -225,7 +219,7 @@ func runExternal(c *Config, timeout time.Duration) (int, error) {
 	return 0, nil
 }
 
-// describeProcess gives the description of a process other arguments and variables.
+// describeProcess replaces the arguments and environment in an OCI process description.
 func describeProcess(text []byte, arguments, environment []string) ([]byte, error) {
 	var process map[string]any
 	if err := json.Unmarshal(text, &process); err != nil {
@@ -255,7 +249,7 @@ func writeProcess(c *Config) (path string, err error) {
 	return file.Name(), errors.Join(err, file.Close())
 }
 
-// head keeps the first 4 KiB of what is written to it.
+// head keeps the first 4 KiB written to it.
 type head struct{ to *bytes.Buffer }
 
 func (t *head) Write(text []byte) (int, error) {

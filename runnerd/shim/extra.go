@@ -6,14 +6,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ExtraFirst is the first descriptor of Config.Extra in shim, stage and workload. It lies above whatever a
-// sandbox adds and above what a shim keeps open for itself, so that it is the same everywhere.
+// ExtraFirst is the descriptor number of Config.Extra[0] in the shim, stage and workload. It is above all their other
+// descriptors.
 const ExtraFirst = 200
 
 // extraMax bounds Config.Extra.
 const extraMax = 8
 
-// placeExtra puts a descriptor at the place of the extra one of that number.
+// placeExtra stores descriptor at index ExtraFirst+number.
 func placeExtra(files []uintptr, number int, descriptor uintptr) []uintptr {
 	for len(files) <= ExtraFirst+number {
 		files = append(files, ^uintptr(0)) // closed

@@ -26,7 +26,7 @@ func configs() []*Config {
 	}
 }
 
-// FuzzParseConfig holds what a shim is told: it is carried out as it was written, or not at all.
+// FuzzParseConfig checks that an accepted configuration round-trips exactly.
 func FuzzParseConfig(f *testing.F) {
 	for _, c := range configs() {
 		f.Add(c.record().Encode())
@@ -50,8 +50,8 @@ func FuzzParseConfig(f *testing.F) {
 	})
 }
 
-// A number that is none was 0, and one of 33 bits lost the first: a program of user 4294967296 would have been root's.
-func TestAConfigurationIsTakenWhollyOrNotAtAll(t *testing.T) {
+// Lenient parsing would turn an invalid UID, or 4294967296, into root.
+func TestConfigParsingIsStrict(t *testing.T) {
 	for _, c := range configs() {
 		parsed, err := parseConfig(c.record())
 		if err != nil || !bytes.Equal(parsed.record().Encode(), c.record().Encode()) {
@@ -68,7 +68,7 @@ func TestAConfigurationIsTakenWhollyOrNotAtAll(t *testing.T) {
 	}
 }
 
-// FuzzParseWord holds the one line that a shim says, and that nobody collects more than one buffer of it.
+// FuzzParseWord fuzzes the shim's reply and checks that its size is bounded.
 func FuzzParseWord(f *testing.F) {
 	f.Add([]byte("ok 12 345\n"))
 	f.Add([]byte("error the program is missing\n"))
@@ -105,7 +105,7 @@ func FuzzParseMark(f *testing.F) {
 	})
 }
 
-// FuzzDescribeProcess: of what the runtime was told about a process nothing changes but its arguments and variables.
+// FuzzDescribeProcess checks that only the arguments and environment change.
 func FuzzDescribeProcess(f *testing.F) {
 	f.Add([]byte(`{"args":["a"],"noNewPrivileges":true,"capabilities":{"bounding":["CAP_KILL"]}}`), "sh")
 	f.Add([]byte("null"), "sh")

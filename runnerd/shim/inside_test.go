@@ -87,7 +87,6 @@ func TestSandboxZombiesAreReaped(t *testing.T) {
 	}
 }
 
-// TestSandboxTheInitKeepsStatusAndSignals covers the ways to end.
 // Covers: F138.
 func TestSandboxTheInitKeepsStatusAndSignals(t *testing.T) {
 	t.Parallel()
@@ -176,7 +175,7 @@ func TestAProbeRunsInside(t *testing.T) {
 		_ = err
 		return code == 0 || onlyTheProgram(b)
 	})
-	// It works without any shim: the init is the one that is asked.
+	// Probes go to the init, so they work without a shim.
 	shim := b.started.Shim
 	_ = shim.Signal(unix.SIGKILL)
 	shim.Wait(5*time.Second, nil)
@@ -201,9 +200,8 @@ func onlyTheProgram(b *box) bool {
 	return count == 1
 }
 
-// TestPlacesThatTheImageHasOtherwiseAreNamed holds that a file over a directory of the image, or the other way round,
-// ends the start with a sentence that says which place it is.
-func TestPlacesThatTheImageHasOtherwiseAreNamed(t *testing.T) {
+// Mounting a file over a directory, or the reverse, fails with an error that includes the path.
+func TestMountTypeMismatchIsReported(t *testing.T) {
 	t.Parallel()
 	directory := t.TempDir()
 	source := filepath.Join(directory, "file")
@@ -270,7 +268,7 @@ func TestAPreparedNetworkNamespaceIsJoined(t *testing.T) {
 	}
 }
 
-// TestASandboxWithoutAnImage is what a Wasm worker gets: a checked binary, by descriptor, in an empty world.
+// Wasm workers run this way: a verified binary in an empty root.
 func TestASandboxWithoutAnImage(t *testing.T) {
 	t.Parallel()
 	b := newBox(t)
@@ -321,7 +319,7 @@ func TestAnExternalRuntimeKeepsSecretsInMemory(t *testing.T) {
 			t.Errorf("lacks %q: %s", want, b.output())
 		}
 	}
-	for _, secret := range []string{"geheim-im-kasten", "geheime-datei"} { // F83: on no disk, and not in what is kept
+	for _, secret := range []string{"geheim-im-kasten", "geheime-datei"} { // secrets must not be in any stored file
 		if path := holds(b.config.Directory, secret); path != "" {
 			t.Errorf("%s holds %s", path, secret)
 		}

@@ -17,21 +17,20 @@ import (
 	"colloid.net/runnerd/sandbox"
 )
 
-// launchTimeout bounds how long a shim may take to say that the workload runs.
+// launchTimeout is how long a shim may take to start the workload.
 const launchTimeout = 20 * time.Second
 
-// lean is the environment of shims and stages: one processor, a small heap.
+// lean is the environment of shims and stages, which minimizes their memory use.
 var lean = []string{"GOMAXPROCS=1", "GOGC=25", "GOMEMLIMIT=8MiB", "GOTRACEBACK=none"}
 
-// Started is what a shim reports once the workload runs, or, in watch mode, once it watches.
+// Started identifies a shim and the workload that it runs or watches.
 type Started struct {
 	Shim     procfs.Process
 	Workload procfs.Process
 }
 
-// Launch starts a shim and waits for its word; binary is the checked file to run (nil in watch mode).
-// An error is one sentence; the shim has then ended or is about to. The shim is a child of the caller,
-// who collects it (Started.Shim is set unless none could be started).
+// Launch starts a shim and waits for the workload to run. binary is the verified executable, or nil in watch mode. On
+// error the shim exits. The caller must reap Started.Shim whenever it is set.
 func Launch(c *Config, binary *os.File) (Started, error) {
 	c.binary, c.extra = binary != nil, len(c.Extra)
 	if c.extra > extraMax {
@@ -48,8 +47,7 @@ func Launch(c *Config, binary *os.File) (Started, error) {
 	return started, err
 }
 
-// fork starts a shim, gives it its configuration and returns where it will answer. The shim is set if it was
-// started, also with an error.
+// fork starts and configures a shim and returns its reply pipe. launched may be set even on error.
 func fork(c *Config, binary *os.File) (launched procfs.Process, ready *os.File, err error) {
 	defer func() {
 		if err != nil {
@@ -74,7 +72,7 @@ func fork(c *Config, binary *os.File) (launched procfs.Process, ready *os.File, 
 		}
 	}()
 	if binary == nil {
-		binary = configRead // any descriptor: the places are fixed
+		binary = configRead // placeholder for a fixed descriptor number
 	}
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {
@@ -97,16 +95,16 @@ func fork(c *Config, binary *os.File) (launched procfs.Process, ready *os.File, 
 	return launched, readyRead, errors.Join(err, writeErr)
 }
 
-// readWord reads the one line that a shim says.
+// readWord reads the shim's one-line reply.
 func readWord(from *bufio.Reader) (procfs.Process, error) {
 	line, err := from.ReadSlice('\n')
-	if err != nil && !errors.Is(err, bufio.ErrBufferFull) { // of more than the buffer holds, the beginning is said
-		return procfs.Process{}, errors.New("the shim ended without a word")
+	if err != nil && !errors.Is(err, bufio.ErrBufferFull) { // truncate a long reply
+		return procfs.Process{}, errors.New("the shim exited without replying")
 	}
 	return parseWord(strings.TrimSuffix(string(line), "\n"))
 }
 
-// parseWord reads "ok PID TICKS"; everything else is why there is no workload.
+// parseWord parses "ok PID TICKS". Any other reply is an error message.
 func parseWord(word string) (procfs.Process, error) {
 	var p procfs.Process
 	numbers, found := strings.CutPrefix(word, "ok ")
@@ -116,20 +114,19 @@ func parseWord(word string) (procfs.Process, error) {
 	var err2 error
 	p.StartTicks, err2 = strconv.ParseUint(ticks, 10, 64)
 	if !found || !both || err1 != nil || err2 != nil || p.PID == 0 {
-		return procfs.Process{}, fmt.Errorf("%s", cmp.Or(strings.TrimPrefix(word, "error "), "the shim says nothing"))
+		return procfs.Process{}, fmt.Errorf("%s", cmp.Or(strings.TrimPrefix(word, "error "), "empty reply from the shim"))
 	}
 	return p, nil
 }
 
-// program is what is started as shim and stage: this binary, unless UseProgram said otherwise.
+// program is the path of the shim binary; see UseProgram.
 var program = "/proc/self/exe"
 
-// programDescriptor is the lowest number of the kept descriptor. What a workload inherits has lower ones.
+// programDescriptor is the minimum descriptor number for the shim binary, above those that children inherit.
 const programDescriptor = 500
 
-// UseProgram makes shims and stages of this process run the small binary at path (runnerd-shim). It is opened
-// once, so that an upgrade that replaces the file changes nothing for a runnerd that is running, and the
-// descriptor is kept for good. Call it before the first Launch.
+// UseProgram selects the runnerd-shim binary at path. It keeps the file open, so an upgrade does not affect a running
+// runnerd. Call it before the first Launch.
 func UseProgram(path string) error {
 	low, err := unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -156,7 +153,7 @@ func forkSelf(argument string, files []uintptr, attributes *syscall.SysProcAttr,
 	})
 }
 
-// closeOnExec marks every descriptor from 3 on, whoever left it open to us.
+// closeOnExec marks all descriptors from 3 up as close-on-exec.
 func closeOnExec() {
 	if unix.CloseRange(3, ^uint(0)>>33, unix.CLOSE_RANGE_CLOEXEC) == nil {
 		return
@@ -166,7 +163,7 @@ func closeOnExec() {
 	}
 }
 
-// IsolateDescriptors keeps what runnerd itself inherited from reaching any child.
+// IsolateDescriptors keeps runnerd's inherited descriptors from leaking to its children.
 func IsolateDescriptors() { closeOnExec() }
 
 // Run executes a checked file once as the workload's user, for an exec health check. Output goes

@@ -12,18 +12,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// LogFileMax bounds one of the two log files (F147).
+// LogFileMax is the maximum size of each of the two log files, in bytes.
 const LogFileMax = 10 << 20
 
 const (
 	drainBuffer = 16 << 10
-	// pauseOverRate is how long the drain rests when the output is over its rate. The pipe then fills
-	// and slows the writer down instead of burning a processor for bytes that are thrown away.
+	// pauseOverRate is how long to stop reading when output exceeds its rate. The full pipe throttles the writer, which
+	// avoids spending CPU on discarded bytes.
 	pauseOverRate = 10 * time.Millisecond
 	burstSeconds  = 4 // a start may be chatty
 )
 
-// boundedLog keeps the last output in two files and throws away what comes too fast.
+// boundedLog is a rate-limited log that rotates between two files.
 type boundedLog struct {
 	directory string
 	fileMax   int64
@@ -34,8 +34,8 @@ type boundedLog struct {
 	size      int64
 	times     timesFile
 	dropped   int64 // in all
-	unmarked  int64 // of it not yet mentioned in the log
-	saved     int64 // of it in the file dropped
+	unmarked  int64 // dropped bytes not yet noted in the log
+	saved     int64 // dropped bytes recorded in the file "dropped"
 }
 
 func openLog(directory string, rate int) (*boundedLog, error) {
@@ -64,7 +64,7 @@ func (l *boundedLog) open() error {
 	return nil
 }
 
-// write takes all of data, keeps what the rate allows and reports whether something was dropped.
+// write logs as much of data as the rate allows and reports whether any was dropped.
 func (l *boundedLog) write(now time.Time, data []byte) (over bool) {
 	if l.rate > 0 {
 		l.tokens = min(l.rate*burstSeconds, l.tokens+now.Sub(l.refilled).Seconds()*l.rate)
@@ -81,7 +81,7 @@ func (l *boundedLog) write(now time.Time, data []byte) (over bool) {
 	return false
 }
 
-// mark says in the log what was dropped since the last mark.
+// mark logs the number of bytes dropped since the last mark.
 func (l *boundedLog) mark(now time.Time) {
 	if l.unmarked > 0 {
 		mark := fmt.Sprintf("\n[runnerd: %d bytes of output dropped, over %d bytes per second]\n",
@@ -102,7 +102,7 @@ func (l *boundedLog) append(now time.Time, data []byte) {
 	l.times.stamp(now, l.size)
 	n, err := l.file.Write(data)
 	l.size += int64(n)
-	if err != nil { // a full disk costs output, never the workload
+	if err != nil { // on a full disk, drop output rather than block the workload
 		l.dropped += int64(len(data) - n)
 	}
 }
@@ -113,10 +113,10 @@ func (l *boundedLog) rotate() {
 		l.file = nil
 	}
 	if err := os.Rename(l.path(FileLog), l.path(FileLogOld)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		_ = os.Truncate(l.path(FileLog), 0) // the bound matters more than the old half
+		_ = os.Truncate(l.path(FileLog), 0) // enforce the size limit even if rotation fails
 	}
 	l.times.close()
-	_ = os.Rename(l.path(FileTimes), l.path(FileTimesOld)) // one that does not fit its log is not believed
+	_ = os.Rename(l.path(FileTimes), l.path(FileTimesOld)) // readers ignore a mismatched timestamp file
 	l.size = 0
 	_ = l.open()
 }
@@ -154,8 +154,7 @@ func (l *boundedLog) drain(pipe io.Reader) {
 	l.times.close()
 }
 
-// Drain keeps what comes out of a pipe in directory, as a shim does, until it ends. Rate is in bytes per second,
-// 0 = unlimited.
+// Drain copies pipe to a log in directory until EOF. rate is in bytes per second; 0 is unlimited.
 func Drain(directory string, rate int, pipe io.Reader) error {
 	log, err := openLog(directory, rate)
 	if err != nil {

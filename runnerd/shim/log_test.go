@@ -39,7 +39,7 @@ func TestTwoFilesBoundTheLog(t *testing.T) {
 		t.Fatalf("kept %d bytes, not the last ones", len(kept))
 	}
 	l.file.Close()
-	l, err = openLog(l.directory, 0) // goes on where it was
+	l, err = openLog(l.directory, 0) // appends to the existing log
 	if err != nil || l.size != int64(len(now)) {
 		t.Fatal(err, l.size)
 	}
@@ -75,9 +75,8 @@ func TestRateDropsCountsAndMarks(t *testing.T) {
 	}
 }
 
-// TestDrainReadsOnWithAFullDisk has a log that cannot be written: output is lost, the writer is not
-// held up.
-func TestDrainReadsOnWithAFullDisk(t *testing.T) {
+// Output is lost, but the writer is not blocked.
+func TestDrainContinuesOnFullDisk(t *testing.T) {
 	l, err := openLog(t.TempDir(), 0)
 	if err != nil {
 		t.Fatal(err)
@@ -96,7 +95,7 @@ type zeros struct{}
 
 func (zeros) Read(p []byte) (int, error) { return len(p), nil }
 
-func TestConfigTravelsAsARecord(t *testing.T) {
+func TestShimConfigRoundTrip(t *testing.T) {
 	c := &Config{
 		Directory: "/a b\n\"c\"", Watch: true, Root: procfs.Process{PID: 7, StartTicks: 1 << 60}, Session: 9,
 		Cgroup: cgroup.Group{"/sys/x"}, Identity: true, UID: 1<<32 - 2, GID: 5, Arguments: []string{"", "a\x00b", "c"},
@@ -114,9 +113,8 @@ func TestConfigTravelsAsARecord(t *testing.T) {
 	}
 }
 
-// What is dropped at the very end, as of a crash's last words, is said as well.
 // Covers: F147.
-func TestDroppedAtTheEndIsSaid(t *testing.T) {
+func TestTrailingDroppedOutputIsMarked(t *testing.T) {
 	directory := t.TempDir()
 	read, write := io.Pipe()
 	go func() {

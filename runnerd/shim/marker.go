@@ -11,8 +11,8 @@ import (
 	"colloid.net/runnerd/record"
 )
 
-// A shim carries the directory of its instance in its environment, and in watch mode the workload too. When the
-// directory is exchanged or restored from a copy, this is how the next runnerd finds what still runs.
+// markVariable records the instance's directory, and in watch mode its process, in the shim's environment. runnerd uses
+// it to find running instances after its state directory is replaced.
 const markVariable = "COLLOID_INSTANCE"
 
 func (c *Config) mark() string {
@@ -63,9 +63,8 @@ func parseMark(value string) (watched procfs.Process, directory string, ok bool)
 	return watched, parts[2], true
 }
 
-// elsewhere reports whether a path means another directory to a process: it has mounts of its own, and is the shim
-// of a runnerd there, as in a container that shares the host's processes. The directory as both see it now is
-// compared, so that one that was exchanged makes no difference.
+// elsewhere reports whether path is a different directory in pid's mount namespace, which means that the shim belongs
+// to another runnerd. It compares current views, so replacing the directory has no effect.
 func elsewhere(pid int, path string) bool {
 	theirs, err := os.Stat(filepath.Join("/proc", strconv.Itoa(pid), "root", path))
 	if err != nil {
@@ -75,7 +74,7 @@ func elsewhere(pid int, path string) bool {
 	return err == nil && !os.SameFile(theirs, own)
 }
 
-// Restore writes down again who runs and who watches, as a shim does at its start.
+// Restore rewrites the run and shim files of an instance.
 func Restore(directory string, workload, watcher procfs.Process) error {
 	if err := record.Keep(filepath.Join(directory, FileRun), processRecord(workload)); err != nil {
 		return err

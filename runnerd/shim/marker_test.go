@@ -12,8 +12,8 @@ import (
 	"colloid.net/runnerd/shim"
 )
 
-// Two runnerds that see each other's processes and not each other's files, as in containers, may have state
-// directories of one name: none stops or adopts what the other runs.
+// Two runnerds that share a PID namespace but not their mounts may use the same state path. Neither may adopt the
+// other's instances.
 // Covers: F134.
 func TestShimsOfAnotherMountNamespaceAreNotFound(t *testing.T) {
 	if os.Geteuid() != 0 {
@@ -44,7 +44,7 @@ func TestShimsOfAnotherMountNamespaceAreNotFound(t *testing.T) {
 	}
 	other := start(state, syscall.CLONE_NEWNS)
 	if found := shim.FindAll(state + "/instances"); len(found) != 0 {
-		t.Fatalf("found what belongs to another: %+v", found)
+		t.Fatalf("found another runnerd's shim: %+v", found)
 	}
 	start("", 0)
 	if found := shim.FindAll(state + "/instances"); len(found) != 1 {

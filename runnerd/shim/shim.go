@@ -20,10 +20,10 @@ import (
 )
 
 const (
-	// lockPatience is how long a new shim waits for its predecessor to finish.
-	lockPatience = 2 * time.Second
-	// drainPatience is how long output is still taken after the last process was killed.
-	drainPatience = 2 * time.Second
+	// lockTimeout is how long a new shim waits for its predecessor to exit.
+	lockTimeout = 2 * time.Second
+	// drainTimeout is how long output is read after the last process is killed.
+	drainTimeout = 2 * time.Second
 )
 
 // Main is the program "runnerd shim". It returns the exit status of the shim itself.
@@ -50,7 +50,7 @@ func Main() int {
 	return 0
 }
 
-// tell is the word of a shim: the process that runs.
+// tell reports the workload's process to runnerd.
 func (s *shim) tell(ready io.Writer) {
 	fmt.Fprintf(ready, "ok %d %d\n", s.workload.PID, s.workload.StartTicks)
 }
@@ -95,18 +95,18 @@ func lockFile(path string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	for deadline := time.Now().Add(lockPatience); ; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(lockTimeout); ; time.Sleep(10 * time.Millisecond) {
 		if err = unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err == nil {
 			return file, nil
 		}
 		if time.Now().After(deadline) {
 			file.Close()
-			return nil, errors.New("shim: another shim still looks after this instance")
+			return nil, errors.New("shim: another shim is still supervising this instance")
 		}
 	}
 }
 
-// Locked reports whether a shim looks after the instance in directory.
+// Locked reports whether a shim is supervising the instance in directory.
 func Locked(directory string) bool {
 	file, err := os.OpenFile(filepath.Join(directory, FileLock), os.O_RDWR|unix.O_NOFOLLOW, 0)
 	if err != nil {
@@ -116,8 +116,8 @@ func Locked(directory string) bool {
 	return unix.Flock(int(file.Fd()), unix.LOCK_SH|unix.LOCK_NB) != nil
 }
 
-// openPipe makes the FIFO if it is not there. The workload opens it for reading and writing as well,
-// so that the death of the shim is a full pipe for it, never SIGPIPE.
+// openPipe opens the log FIFO, creating it if necessary. The workload also opens it read-write, so if the shim dies,
+// the workload blocks rather than getting SIGPIPE.
 func (s *shim) openPipe() error {
 	path := s.path(FilePipe)
 	if err := unix.Mkfifo(path, 0o600); err != nil && err != unix.EEXIST {
@@ -162,7 +162,7 @@ func processRecord(p procfs.Process) record.Record {
 	return r
 }
 
-// start writes down who runs and lets it run, in this order.
+// start records the workload's PID and only then lets it run.
 func (s *shim) start() error {
 	if s.config.Watch {
 		if !s.workload.Alive() {
@@ -197,7 +197,7 @@ func (s *shim) start() error {
 	return stage.release()
 }
 
-// stageProcess is a stage that waits for the word to go.
+// stageProcess is a stage waiting for its start signal.
 type stageProcess struct {
 	pid      int
 	goWrite  *os.File
@@ -277,7 +277,7 @@ func forkStage(c *Config, standard [3]uintptr, binary uintptr, host *sandbox.Hos
 	return stage, nil
 }
 
-// release gives the word and waits until the stage has become the workload or says why not.
+// release signals the stage to start and waits until it executes the workload or fails.
 func (p *stageProcess) release() error {
 	if _, err := p.goWrite.Write([]byte{1}); err != nil {
 		return fmt.Errorf("shim: the stage ended early: %w", err)
@@ -294,7 +294,7 @@ func (p *stageProcess) result() error {
 	return nil
 }
 
-// wait blocks until the workload's first process has ended and writes its exit status down.
+// wait waits for the workload's main process and records its exit status.
 func (s *shim) wait() {
 	if s.config.Watch {
 		s.workload.Wait(-1, nil)
@@ -316,8 +316,7 @@ func (s *shim) wait() {
 	}
 }
 
-// inner is how the workload ended where an init stood in front of it; the init was killed with the rest
-// where it did not say.
+// inner returns the workload's status as reported by the init, or outer if the init was killed.
 func (s *shim) inner(outer unix.WaitStatus) unix.WaitStatus {
 	if s.status == nil {
 		return outer
@@ -343,7 +342,7 @@ func (s *shim) recordExit(code int, reason string) {
 	_ = record.Keep(s.path(FileExit), r) // without it runnerd finds the process gone: code unknown
 }
 
-// finish kills what the workload left behind, takes the last output and collects zombies.
+// finish kills leftover processes, drains the log and reaps zombies.
 func (s *shim) finish() {
 	s.config.Cgroup.Kill()
 	tree := procfs.Tree{Session: s.config.Session, Root: s.workload, Adopter: s.self, Keep: s.self.PID}
@@ -363,6 +362,6 @@ func (s *shim) finish() {
 	s.keep.Close()
 	select {
 	case <-s.drained:
-	case <-time.After(drainPatience):
+	case <-time.After(drainTimeout):
 	}
 }

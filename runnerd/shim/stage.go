@@ -18,8 +18,7 @@ import (
 // filesMax is the number of descriptors a workload may open.
 const filesMax = 65536
 
-// StageMain is the program "runnerd stage": it waits for the word, gives up what the workload must not
-// have and becomes the workload. It only returns when that failed.
+// StageMain implements "runnerd stage". It waits for the start signal, drops privileges and runs the workload.
 func StageMain() int {
 	closeOnExec()
 	code, err := stage()
@@ -77,7 +76,7 @@ func awaitWord() error {
 	return unix.Close(descriptorReady)
 }
 
-// enterSandbox makes the world and runs the workload in it.
+// enterSandbox sets up the sandbox and runs the workload in it.
 func enterSandbox(config *Config) (int, error) {
 	program := sandbox.Program{Arguments: config.Arguments, Environment: config.Environment}
 	if config.binary {
@@ -88,7 +87,7 @@ func enterSandbox(config *Config) (int, error) {
 	if err := sandbox.Enter(config.Sandbox); err != nil {
 		return 0, fmt.Errorf("make the sandbox: %w", err)
 	}
-	// The shim takes the end of this descriptor for "it runs".
+	// Closing this descriptor tells the shim that the workload has started.
 	return sandbox.Run(config.Sandbox, program, func() { unix.Close(descriptorError) })
 }
 
@@ -114,7 +113,7 @@ func becomeProcess(config *Config) error {
 	return fmt.Errorf("execute %s: %w", config.Arguments[0], errno)
 }
 
-// drop sets limits and identity, the identity last because it takes the right to do the others.
+// drop applies the limits and then changes user, which removes the privilege to do so.
 func drop(c *Config) error {
 	unix.Umask(0o022)
 	if err := limit(unix.RLIMIT_NOFILE, filesMax); err != nil {

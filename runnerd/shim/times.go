@@ -10,19 +10,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Beside each log file lies one that says when what of it was written, so that the log itself is the output
-// and nothing else. It is a header, the magic and the inode of the log that it belongs to, then stamps: offset
-// in the log and Unix milliseconds, eight bytes each, big endian, both never falling.
+// Each log has a separate timestamp file, so that the log holds only the workload's output. The header is a magic
+// number and the log's inode. Each entry is a log offset and a time in Unix milliseconds, both big-endian, eight bytes
+// and non-decreasing.
 const (
-	// StampInterval is the least time between two stamps: what comes sooner has the time of the last.
+	// StampInterval is the resolution of log timestamps.
 	StampInterval = 100 * time.Millisecond
-	// TimesFileMax bounds the file; the log is rotated when it is full (F147).
+	// TimesFileMax is the timestamp file size at which the log is rotated.
 	TimesFileMax = 2 << 20
 	StampSize    = 16
 	timesMagic   = "cltimes1"
 )
 
-// timesFile is the one being written. Every failure leaves a log without times, never one without output.
+// timesFile writes timestamps. A failure loses timestamps but never output.
 type timesFile struct {
 	file *os.File
 	size int64
@@ -40,7 +40,7 @@ func inodeOf(file *os.File) uint64 {
 	return 0
 }
 
-// open goes on with the file if it belongs to log, and begins it otherwise.
+// open appends to the file if it belongs to log, and resets it otherwise.
 func (t *timesFile) open(path string, log *os.File) {
 	*t = timesFile{}
 	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0o600)
@@ -67,7 +67,7 @@ func (t *timesFile) open(path string, log *os.File) {
 
 func (t *timesFile) full() bool { return t.file != nil && t.size+StampSize > TimesFileMax }
 
-// stamp notes that what is written to the log at offset is written now.
+// stamp records the time of the output at offset.
 func (t *timesFile) stamp(now time.Time, offset int64) {
 	milliseconds := now.UnixMilli()
 	if t.file == nil || t.full() || t.size > StampSize && milliseconds < t.last+StampInterval.Milliseconds() {
@@ -90,14 +90,13 @@ func (t *timesFile) close() {
 	*t = timesFile{}
 }
 
-// Times reads the stamps of a log while they are written. It is for one goroutine.
+// Times reads a growing timestamp file. It is not safe for concurrent use.
 type Times struct {
 	file  *os.File
 	count int64 // stamps known to be there
 }
 
-// OpenTimes opens the stamps of an open log file, nil where there are none that belong to it: they have just
-// been renamed, or were never written.
+// OpenTimes opens the timestamps of log, or returns nil if no matching file exists.
 func OpenTimes(directory string, log *os.File) *Times {
 	for _, name := range []string{FileTimes, FileTimesOld} {
 		file, err := os.OpenFile(directory+"/"+name, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
@@ -139,7 +138,7 @@ func (t *Times) stamp(n int64) (offset, milliseconds int64, ok bool) {
 	return int64(binary.BigEndian.Uint64(stamp[:])), int64(binary.BigEndian.Uint64(stamp[8:])), true
 }
 
-// search finds the first stamp for which found says yes, by halving.
+// search binary-searches for the first entry that satisfies found.
 func (t *Times) search(found func(offset, milliseconds int64) bool) int64 {
 	t.grow()
 	low, high := int64(0), t.count
@@ -155,8 +154,8 @@ func (t *Times) search(found func(offset, milliseconds int64) bool) int64 {
 	return low
 }
 
-// At gives the Unix milliseconds at which the byte at offset was written, 0 if that is not known, and the
-// offset up to which the answer holds.
+// At returns when the byte at offset was written, in Unix milliseconds (0 if unknown), and the offset up to which that
+// time applies.
 func (t *Times) At(offset int64) (milliseconds, until int64) {
 	const farthest = 1<<63 - 1
 	if t == nil {
@@ -173,8 +172,7 @@ func (t *Times) At(offset int64) (milliseconds, until int64) {
 	return max(0, milliseconds), until
 }
 
-// Since gives the offset of the first byte that may have been written at a time or later; end if there is
-// none.
+// Since returns the offset of the first byte that may have been written at or after a time, or end.
 func (t *Times) Since(milliseconds, end int64) int64 {
 	if t == nil {
 		return 0

@@ -6,8 +6,7 @@ import (
 	"time"
 )
 
-// However slowly and long an instance writes, what is kept of its times is bounded, and they go on across
-// rotations and a new shim (F147).
+// Timestamps stay bounded and continue across rotations and shim restarts.
 // Covers: F147.
 func TestTimesAreBounded(t *testing.T) {
 	directory := t.TempDir()

@@ -23,7 +23,7 @@ const (
 	sectionDataCount = 12
 )
 
-// Bounds on modules. They stand above what compilers make and below what hurts.
+// Module limits, well above the output of real compilers.
 const (
 	ModuleSizeMax  = 64 << 20
 	functionsMax   = 200_000
@@ -41,7 +41,7 @@ const (
 	tableMinimumOf = 1 << 18 // elements that all tables together may begin with
 )
 
-var errBinary = errors.New("the module is no valid WebAssembly binary")
+var errBinary = errors.New("the module is not a valid WebAssembly binary")
 
 // functionType is the type of a function: its parameters and results, one byte each.
 type functionType struct{ parameters, results []byte }
@@ -80,8 +80,7 @@ type section struct {
 	content []byte
 }
 
-// binaryModule is a module taken apart as far as it must be understood: to refuse what is never run and
-// to rewrite what is. Function bodies stay bytes; the engine validates them.
+// binaryModule is a module parsed just enough to check and rewrite it. The engine validates the function bodies.
 type binaryModule struct {
 	sections  []section
 	types     []functionType
@@ -96,7 +95,7 @@ type binaryModule struct {
 	code      [][]byte
 }
 
-// cursor reads the binary format. After the first thing that does not fit everything it gives is empty.
+// cursor reads the binary format. After an error it returns zero values.
 type cursor struct {
 	rest []byte
 	bad  bool
@@ -164,11 +163,11 @@ func (c *cursor) limits() limits {
 	return l
 }
 
-// parseBinary takes a module apart. Sections must come in their order and once.
+// parseBinary parses a module. Sections must be unique and in order.
 func parseBinary(module []byte) (*binaryModule, error) {
 	c := cursor{rest: module}
 	if string(c.take(8)) != "\x00asm\x01\x00\x00\x00" {
-		return nil, errors.New("the module is no WebAssembly binary of version 1")
+		return nil, errors.New("the module is not a version 1 WebAssembly binary")
 	}
 	m := &binaryModule{}
 	last := 0
@@ -195,7 +194,7 @@ func parseBinary(module []byte) (*binaryModule, error) {
 	return m, nil
 }
 
-// sectionOrder is the place of a section in a module; the data count stands before the code.
+// sectionOrder returns a section's position. The data count section precedes the code.
 func sectionOrder(id byte) int {
 	switch {
 	case id == sectionDataCount:
@@ -274,7 +273,7 @@ func (m *binaryModule) parseImports(c *cursor) {
 	}
 }
 
-// appendU32 writes a number as the format does.
+// appendU32 appends value as unsigned LEB128.
 func appendU32(dst []byte, value uint32) []byte { return binary.AppendUvarint(dst, uint64(value)) }
 
 func appendS64(dst []byte, value int64) []byte {
@@ -312,7 +311,7 @@ func (m *binaryModule) encode() []byte {
 	return dst
 }
 
-// replace exchanges the content of a section, or puts a new one in its place.
+// replace sets a section's content, inserting the section if necessary.
 func (m *binaryModule) replace(id byte, content []byte) {
 	at := len(m.sections)
 	for i := range m.sections {

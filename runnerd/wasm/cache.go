@@ -12,27 +12,25 @@ import (
 )
 
 const (
-	// CacheFileMax bounds one compiled module in the cache; a greater one is compiled at each start.
+	// CacheFileMax is the size limit of a cached module in bytes. Larger ones are compiled at each start.
 	CacheFileMax = 96 << 20
 	// CacheFilesMax bounds the compiled modules of one cache.
 	CacheFilesMax = 8
-	// CodeSuffix ends the names of their codes.
+	// CodeSuffix is the file name suffix of a cache entry's MAC.
 	CodeSuffix = ".mac"
 )
 
-// cache is the worker's private directory of compiled modules. The engine names a file after the module,
-// its own version and the features of the processor, and would execute whatever lies there; so before it
-// looks, everything without a valid code is removed (F142). The key is known to runnerd and the worker
-// of this workload alone.
+// cache is a worker's directory of compiled modules. The engine executes cached code without checking it, so files
+// without a valid MAC are removed first. Only runnerd and this workload's workers know the key.
 type cache struct {
 	directory string
 	key       []byte
 }
 
-// errNoCacheFile means that something is no file of the cache, or too large for it.
+// errNoCacheFile means that a file is not a cache entry or is too large.
 var errNoCacheFile = errors.New("not a file of the cache")
 
-// files lists everything below the directory that is no directory, relative to it.
+// files returns the relative paths of all files in the cache.
 func (c *cache) files() ([]string, error) {
 	var list []string
 	err := filepath.WalkDir(c.directory, func(path string, entry fs.DirEntry, err error) error {
@@ -46,7 +44,7 @@ func (c *cache) files() ([]string, error) {
 	return list, err
 }
 
-// code computes the authentication code of a file: over its name and content.
+// code returns the MAC of a file's name and content.
 func (c *cache) code(root *os.Root, name string) ([]byte, error) {
 	file, err := root.Open(name)
 	if err != nil {
@@ -97,8 +95,7 @@ func (c *cache) verify() error {
 	return nil
 }
 
-// seal writes the codes of new files and removes those that are too large. Failing costs a compilation; the error says
-// why a file that is not too large could not be kept.
+// seal writes MACs for new files and removes oversized ones. A failure only causes a recompilation.
 func (c *cache) seal() (failed error) {
 	root, err := os.OpenRoot(c.directory)
 	if err != nil {

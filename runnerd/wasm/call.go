@@ -16,14 +16,14 @@ import (
 	"colloid.net/ipc/invoke"
 )
 
-// deterministicPatience is how many times the deadline the clock allows a deterministic invocation: fuel
-// ends it first on any machine that is not much slower than those of today.
+// deterministicTimeoutFactor scales the wall-clock limit of a deterministic invocation, so that its fuel normally runs
+// out first.
 const (
-	deterministicPatience = 10
-	deterministicSlack    = 2 * time.Second
+	deterministicTimeoutFactor = 10
+	deterministicSlack         = 2 * time.Second
 )
 
-// failure is an error with its number for the result.
+// failure is an error with an errno for the Result.
 type failure struct {
 	errno uint16
 	text  string
@@ -35,7 +35,7 @@ func refuse(errno uint16, format string, arguments ...any) error {
 	return failure{errno, fmt.Sprintf(format, arguments...)}
 }
 
-// execute runs one invocation and gives its result, whatever the module does.
+// execute runs one invocation. It always returns a result, even if the module traps.
 func (w *worker) execute(call *invoke.Invocation) *invoke.Result {
 	if call.Function == "" {
 		call.Function = invokeExport
@@ -75,7 +75,7 @@ func (w *worker) run(call *invoke.Invocation) (int32, error) {
 	}
 	patience := time.Duration(call.Milliseconds) * time.Millisecond
 	if w.settings.Deterministic {
-		patience = deterministicPatience*patience + deterministicSlack
+		patience = deterministicTimeoutFactor*patience + deterministicSlack
 	}
 	ctx := w.watchdog.begin(patience)
 	defer w.watchdog.end()
@@ -150,7 +150,7 @@ func (w *worker) explainTrap(instance api.Module, fuel api.Global, call *invoke.
 	return err
 }
 
-// callFunction calls an export by name. closed says that the instance cannot be used again.
+// callFunction calls an export by name. If closed is true, the instance cannot be reused.
 func (w *worker) callFunction(ctx context.Context, instance api.Module, call *invoke.Invocation) (
 	status int32, closed bool, err error,
 ) {
@@ -168,7 +168,7 @@ func (w *worker) callFunction(ctx context.Context, instance api.Module, call *in
 		return 0, false, err
 	}
 	results, err := function.Call(ctx, parameters...)
-	if err == nil && ctx.Err() != nil { // it slept in the host past its deadline, and woke for that alone
+	if err == nil && ctx.Err() != nil { // the deadline interrupted a sleep in the host
 		err = sys.NewExitError(sys.ExitCodeDeadlineExceeded)
 	}
 	if err != nil {
@@ -200,7 +200,7 @@ func (w *worker) lookUp(instance api.Module, name string) (api.Function, error) 
 	return w.function, nil
 }
 
-// ended says why a call did not return.
+// ended converts the error of an aborted call.
 func (w *worker) ended(call *invoke.Invocation, err error) (int32, bool, error) {
 	var exit *sys.ExitError
 	switch {
@@ -246,14 +246,14 @@ func parameters(definition api.FunctionDefinition, call *invoke.Invocation) ([]u
 		return nil, nil
 	}
 	if len(types) != len(call.Arguments) {
-		return nil, refuse(invoke.ErrorInvalid, "arguments of %s: expected %d, given were %d",
+		return nil, refuse(invoke.ErrorInvalid, "arguments of %s: expected %d, got %d",
 			cut(call.Function), len(types), len(call.Arguments))
 	}
 	values := make([]uint64, len(types))
 	for i, kind := range types {
 		value, err := number(kind, string(bytes.TrimSpace(call.Arguments[i])))
 		if err != nil {
-			return nil, refuse(invoke.ErrorInvalid, "argument %d of %s is no %s",
+			return nil, refuse(invoke.ErrorInvalid, "argument %d of %s is not a valid %s",
 				i+1, cut(call.Function), api.ValueTypeName(kind))
 		}
 		values[i] = value

@@ -23,8 +23,7 @@ func fixture(t testing.TB, name string) []byte {
 	return binary
 }
 
-// TestFixturesAreMadeOfTheirText compares each binary with what wat2wasm makes of its text.
-func TestFixturesAreMadeOfTheirText(t *testing.T) {
+func TestFixturesMatchWATSources(t *testing.T) {
 	assembler, err := exec.LookPath("wat2wasm")
 	if err != nil {
 		t.Skip("wat2wasm (package wabt) is not installed")
@@ -117,9 +116,9 @@ func TestWrongInvocationsAreRefusedWithAReason(t *testing.T) {
 		{"missing", nil, invoke.ErrorNotFound, `no function "missing", it has add`},
 		{"_initialize", nil, invoke.ErrorNotFound, "no function"},
 		{"memory", nil, invoke.ErrorNotFound, "no function"},
-		{"add", []string{"1"}, invoke.ErrorInvalid, "arguments of add: expected 2, given were 1"},
-		{"add", []string{"1", "x"}, invoke.ErrorInvalid, "argument 2 of add is no i32"},
-		{"add", []string{"1", "4294967296"}, invoke.ErrorInvalid, "is no i32"},
+		{"add", []string{"1"}, invoke.ErrorInvalid, "arguments of add: expected 2, got 1"},
+		{"add", []string{"1", "x"}, invoke.ErrorInvalid, "argument 2 of add is not a valid i32"},
+		{"add", []string{"1", "4294967296"}, invoke.ErrorInvalid, "is not a valid i32"},
 		{"trap", nil, invoke.ErrorIO, "trap trapped: unreachable"},
 	} {
 		got := call(w, c.function, c.arguments...)
@@ -178,7 +177,7 @@ func TestEvilModulesAreRefusedWithAReason(t *testing.T) {
 		"wrong_signature": "colloid_time",
 		"huge_table":      "tables begin with 100000000 elements",
 		"huge_memory":     "begins with 4194304 KiB of memory, its limit is 4096 KiB",
-		"import_memory":   "is no function",
+		"import_memory":   "is not a function",
 		"threads":         "threads are not supported",
 	} {
 		w, err := tryWorker(t, fixture(t, name), nil)
@@ -207,7 +206,7 @@ func TestEvilModulesAreRefusedWithAReason(t *testing.T) {
 
 func TestStartFunctionLoopEnds(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes the whole patience of 10 s")
+		t.Skip("waits for the 10 s start timeout")
 	}
 	t.Parallel()
 	w := testWorker(t, fixture(t, "start_loop"), nil)
@@ -216,7 +215,6 @@ func TestStartFunctionLoopEnds(t *testing.T) {
 	}
 }
 
-// TestCapabilitiesThatAreNotGrantedAnswerEPERM takes one away after the other.
 func TestCapabilitiesThatAreNotGrantedAnswerEPERM(t *testing.T) {
 	for _, c := range []struct {
 		capability uint32
@@ -267,7 +265,7 @@ const withoutMemory = "\x00\x61\x73\x6d\x01\x00\x00\x00\x01\x0b\x02\x60\x02\x7f\
 	"\x00\x03\x02\x01\x01\x07\x12\x01\x0e\x63\x6f\x6c\x6c\x6f\x69\x64\x5f\x69\x6e\x76\x6f\x6b\x65\x00" +
 	"\x01\x0a\x0b\x01\x09\x00\x41\x00\x41\xe4\x00\x10\x00\x0b"
 
-// TestHostFunctionsOfAModuleWithoutMemory: they answer EINVAL; the engine's memory of such a module must not be touched.
+// Host functions must return EINVAL without touching the missing memory.
 func TestHostFunctionsOfAModuleWithoutMemory(t *testing.T) {
 	w := testWorker(t, []byte(withoutMemory), nil)
 	if got := call(w, "colloid_invoke"); got.Errno != 0 || got.Status != -22 {

@@ -34,7 +34,7 @@ const (
 	StyleService   Style = 2
 )
 
-// Names with a meaning.
+// Well-known import and export names.
 const (
 	startExport      = "_start"
 	initializeExport = "_initialize"
@@ -49,8 +49,8 @@ const (
 	reservedPrefix = "colloid:"
 )
 
-// Prepare checks a module and gives it the form that is compiled. pages is the largest memory it may
-// have. An error is one sentence that names the thing and the way out.
+// Prepare validates a module and rewrites it for compilation. pages is its memory limit. Errors are one line with the
+// cause and remedy.
 func Prepare(module []byte, deterministic bool, pages uint32) (*Module, error) {
 	if len(module) > ModuleSizeMax {
 		return nil, fmt.Errorf("the module has %d bytes, expected at most %d", len(module), ModuleSizeMax)
@@ -93,7 +93,7 @@ func (m *binaryModule) export(name string) bool {
 func (m *binaryModule) check(pages uint32) error {
 	for _, i := range m.imports {
 		if i.kind != kindFunction {
-			return fmt.Errorf("the module imports %q.%q, which is no function: only functions can be imported",
+			return fmt.Errorf("the module imports %q.%q, which is not a function: only functions can be imported",
 				cut(i.module), cut(i.name))
 		}
 		if !importKnown(i.module, i.name) {
@@ -169,7 +169,7 @@ func (m *binaryModule) exportStart() error {
 	return nil
 }
 
-// cut keeps names of a hostile module out of messages as far as they are too long.
+// cut truncates an untrusted name for use in a message.
 func cut(name string) string {
 	if len(name) > 64 {
 		return name[:64] + "..."
@@ -177,8 +177,7 @@ func cut(name string) string {
 	return name
 }
 
-// clampTables gives every table a maximum: table.grow beyond it answers -1 instead of eating memory that
-// no page limit counts.
+// clampTables sets a maximum on every table, because the page limit does not cover table memory.
 func (m *binaryModule) clampTables() {
 	if len(m.tables) == 0 {
 		return

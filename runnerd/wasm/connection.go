@@ -18,19 +18,18 @@ type task struct {
 	call       *invoke.Invocation
 }
 
-// connection is the worker's side of the way to meshd.
+// connection is the worker's end of the connection to meshd.
 type connection struct {
 	queue  chan task
-	undone atomic.Int64 // invocations that are in queue, or were and have no result yet
+	undone atomic.Int64 // invocations queued or running
 
-	mutex   sync.Mutex // guards what follows
+	mutex   sync.Mutex // guards the fields below
 	current *invoke.Conn
 	pending map[uint64]chan *invoke.Answer
 	nextID  uint64
 }
 
-// accept takes connections that runnerd makes, until the process ends. A new one replaces the old: it is
-// that of a new meshd.
+// accept accepts connections from runnerd. Each replaces the previous one, because it means that meshd restarted.
 func (c *connection) accept(file *os.File, hello invoke.Hello) {
 	listener, err := net.FileListener(file)
 	file.Close()
@@ -72,7 +71,7 @@ func (c *connection) take(conn *invoke.Conn) {
 	c.dropPending()
 }
 
-// dropPending answers what waits: nobody else will. The caller holds the lock.
+// dropPending fails all pending requests. The caller holds the lock.
 func (c *connection) dropPending() {
 	for id, answers := range c.pending {
 		delete(c.pending, id)
@@ -103,7 +102,7 @@ func (c *connection) receive(conn *invoke.Conn) {
 		case *invoke.Answer:
 			frame.Value = bytes.Clone(frame.Value)
 			c.deliver(frame)
-		default: // what only a worker sends
+		default: // a frame that only workers may send
 			conn.Close()
 		}
 	}
@@ -120,7 +119,7 @@ func (c *connection) deliver(answer *invoke.Answer) {
 	defer c.mutex.Unlock()
 	answers := c.pending[answer.ID]
 	if answers == nil {
-		return // its request has given up
+		return // the request was cancelled
 	}
 	select {
 	case answers <- answer:
@@ -134,17 +133,17 @@ func (c *connection) deliver(answer *invoke.Answer) {
 	}
 }
 
-// snapshotFramesMax is above what a snapshot of invoke.KeysMax keys takes.
+// snapshotFramesMax is enough for a snapshot of invoke.KeysMax keys.
 const snapshotFramesMax = 16
 
-// present is the connection there is, nil = none.
+// present returns the current connection, or nil.
 func (c *connection) present() *invoke.Conn {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	return c.current
 }
 
-// request sends a request; answers come through the channel, which is closed when none come any more.
+// request sends a request and returns a channel of its answers, which is closed when no more can arrive.
 func (c *connection) request(request *invoke.Request) (chan *invoke.Answer, bool) {
 	return c.requestOn(c.present(), request)
 }
@@ -185,15 +184,14 @@ func (w *worker) ask(request *invoke.Request) *invoke.Answer {
 	return last
 }
 
-// askAll hands each answer to take, which returns false for one that cannot be. It gives the errno of the
-// last one.
+// askAll passes each answer to take, which returns false if it is invalid. It returns the last errno.
 func (w *worker) askAll(ctx context.Context, request *invoke.Request, take func(*invoke.Answer) bool) uint16 {
 	answers, sent := w.request(request)
 	if !sent {
 		return invoke.ErrorTryAgain
 	}
 	defer w.forget(request.ID)
-	timer := time.NewTimer(requestPatience)
+	timer := time.NewTimer(requestTimeout)
 	defer timer.Stop()
 	for {
 		select {
@@ -216,7 +214,7 @@ func (w *worker) askAll(ctx context.Context, request *invoke.Request, take func(
 	}
 }
 
-// sendMetric tells meshd of a metric, if there is one.
+// sendMetric sends a metric to meshd, if connected.
 func (c *connection) sendMetric(metric *invoke.Metric) {
 	if conn := c.present(); conn != nil {
 		_ = conn.Send(metric)

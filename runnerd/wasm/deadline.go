@@ -6,19 +6,17 @@ import (
 	"time"
 )
 
-// watchdog bounds invocations in time. Arming a timer for each would wake a second thread each time; so one
-// timer stays armed over many invocations, and looks at the deadline of the present one when it fires. The
-// engine watches the context, and that serves all invocations until one of them misses its deadline.
+// watchdog enforces invocation deadlines. Arming a timer per invocation would wake another thread, so one timer stays
+// armed and checks the current deadline when it fires. The context is reused until a deadline is missed.
 type watchdog struct {
-	mutex    sync.Mutex // guards what follows
+	mutex    sync.Mutex // guards the fields below
 	context  *deadlineContext
 	timer    *time.Timer
-	fires    time.Time // when the timer does, zero = it is not armed
+	fires    time.Time // zero if the timer is not armed
 	deadline time.Time // of the present invocation, zero = there is none
 }
 
-// begin starts an invocation that may take so long, and gives its context. Its end must follow before the next
-// begin.
+// begin starts timing an invocation and returns its context. Call end before the next begin.
 func (d *watchdog) begin(patience time.Duration) context.Context {
 	deadline := time.Now().Add(patience)
 	d.mutex.Lock()
@@ -50,13 +48,13 @@ func (d *watchdog) end() {
 	d.deadline = time.Time{}
 }
 
-// look runs when the timer fires. Without an invocation it stays unarmed: an idle worker is not woken again.
+// look handles the timer. It does not rearm it if the worker is idle.
 func (d *watchdog) look() {
 	now := time.Now()
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
 	switch {
-	case now.Before(d.fires): // it was set anew meanwhile
+	case now.Before(d.fires): // rearmed in the meantime
 		return
 	case d.deadline.IsZero():
 		d.fires = time.Time{}
@@ -78,7 +76,7 @@ type deadlineContext struct {
 	over     bool // done is closed; guarded by the watchdog's lock
 }
 
-// Deadline implements context.Context: it is not told.
+// Deadline implements context.Context. It reports no deadline.
 func (*deadlineContext) Deadline() (time.Time, bool) { return time.Time{}, false }
 
 // Done implements context.Context.

@@ -7,8 +7,7 @@ import (
 	"time"
 )
 
-// TestOneTimerServesAllDeadlines: the context ends when the present invocation misses its deadline, whatever
-// the deadlines before were, and an idle watchdog sleeps.
+// Only the current invocation's deadline counts, and an idle watchdog does not wake.
 // Covers: F144.
 func TestOneTimerServesAllDeadlines(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -48,7 +47,7 @@ func TestOneTimerServesAllDeadlines(t *testing.T) {
 			t.Fatal("an ended context serves the next invocation")
 		}
 		d.end()
-		short := d.begin(10 * time.Millisecond) // before what the timer is set to
+		short := d.begin(10 * time.Millisecond) // earlier than the armed timer
 		time.Sleep(11 * time.Millisecond)
 		if !ended(short) {
 			t.Fatal("the timer waited for the longer deadline of before")

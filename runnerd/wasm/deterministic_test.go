@@ -51,12 +51,10 @@ func digestOf(t testing.TB, n int, interpreter bool) string {
 	return fmt.Sprintf("%x", hash.Sum(nil))
 }
 
-// golden is the digest of 10,000 invocations. It must be the same on every architecture and in every
-// version: it only changes together with what deterministic means.
+// golden is the digest of 10,000 invocations. It must be the same on every architecture and in every version.
 const golden = "90ea377bba0b9f4e3a44350eb013724509a1a3fca6edf2157091870669ddd744"
 
-// TestF143_TenThousandInvocationsAreIdentical runs them twice, in two workers: state of one invocation must
-// not reach another, and a restart must not show.
+// Two workers must produce identical results, so no state may leak between invocations.
 // Covers: SAFE-6, F143.
 func TestTenThousandInvocationsAreIdentical(t *testing.T) {
 	for range 2 {
@@ -180,7 +178,7 @@ func generate(seed uint64) []byte {
 
 func (g *generator) emit(b ...byte) { g.out = append(g.out, b...) }
 
-// localOf gives a local of a type: parameters 0 and 1, then i32, i64, f32, f64.
+// localOf returns a local of the given type. The locals are two parameters, then i32, i64, f32 and f64.
 func (g *generator) localOf(kind byte) byte {
 	switch kind {
 	case valueI32:
@@ -289,8 +287,7 @@ func (g *generator) expression(kind byte, depth int) {
 	}
 }
 
-// FuzzPrepare takes anything for a module. What is accepted must be accepted by the engine's validation or
-// refused by it, and rewriting must not make a valid module invalid.
+// FuzzPrepare checks that rewriting never makes a valid module invalid.
 func FuzzPrepare(f *testing.F) {
 	for _, name := range []string{"functions", "grow_table", "start_loop", "vector"} {
 		f.Add(fixture(f, name))

@@ -10,8 +10,7 @@ import (
 	"testing"
 )
 
-// TestDocumentedCommandsMakeModules runs the commands by which docs/wasm.md makes the examples, and calls what
-// comes out: the text one echoes, the Go one greets or, without a cell that counts, says why not.
+// This builds the examples with the documented commands and invokes them.
 func TestDocumentedCommandsMakeModules(t *testing.T) {
 	root := filepath.Join("..", "..")
 	page, err := os.ReadFile(filepath.Join(root, "docs", "wasm.md"))
@@ -60,8 +59,7 @@ func TestDocumentedCommandsMakeModules(t *testing.T) {
 	}
 }
 
-// TestDocumentedHostFunctionsAreThose: docs/wasm.md lists each host function once, and none that is not there.
-func TestDocumentedHostFunctionsAreThose(t *testing.T) {
+func TestAllHostFunctionsAreDocumented(t *testing.T) {
 	page, err := os.ReadFile("../../docs/wasm.md")
 	if err != nil {
 		t.Fatal(err)

@@ -14,10 +14,10 @@ import (
 )
 
 const (
-	// startPatience bounds how long the start function and _initialize of a module may take.
-	startPatience = 10 * time.Second
-	// compilePatience bounds compiling, which cannot be interrupted: the worker ends instead.
-	compilePatience = time.Minute
+	// startTimeout limits a module's start function and _initialize.
+	startTimeout = 10 * time.Second
+	// compileTimeout limits compilation. It cannot be interrupted, so the worker exits instead.
+	compileTimeout = time.Minute
 )
 
 // engine is one compiled module.
@@ -43,7 +43,7 @@ func configOf(pages uint32, interpreter bool) wazero.RuntimeConfig {
 		WithCoreFeatures(api.CoreFeaturesV2)
 }
 
-// open compiles the module, from the cache where it is.
+// open compiles the module or loads it from the cache.
 func (w *worker) open(ctx context.Context, binary []byte, interpreter bool) error {
 	module, err := Prepare(binary, w.settings.Deterministic, w.settings.MemoryPages)
 	if err != nil {
@@ -65,7 +65,7 @@ func (w *worker) open(ctx context.Context, binary []byte, interpreter bool) erro
 	}
 	err = w.compile(ctx, module, files, interpreter)
 	var disk *fs.PathError
-	if files != nil && errors.As(err, &disk) { // it is full, as a rule
+	if files != nil && errors.As(err, &disk) { // usually a full disk
 		if w.settings.CompileOnly {
 			return fmt.Errorf("the compiled module cannot be kept: %w", disk.Err)
 		}
@@ -113,20 +113,20 @@ func (w *worker) compile(ctx context.Context, module *Module, files wazero.Compi
 	return nil
 }
 
-// invalidModule says what the engine has against a module, in one line.
+// invalidModule wraps an engine validation error as one line.
 type invalidModule struct{ error }
 
 func (e invalidModule) Error() string { return "the module is invalid: " + firstLine(e.error) }
 
 func (e invalidModule) Unwrap() error { return e.error }
 
-// instantiate makes an instance and runs its start function and _initialize within startPatience.
+// instantiate creates an instance and runs its start function and _initialize within startTimeout.
 func (w *worker) instantiate(ctx context.Context, seed [32]byte) (api.Module, error) {
 	config, err := w.instanceConfig(seed)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(experimental.WithMemoryAllocator(ctx, &w.engine.pool), startPatience)
+	ctx, cancel := context.WithTimeout(experimental.WithMemoryAllocator(ctx, &w.engine.pool), startTimeout)
 	defer cancel()
 	previous := w.callContext
 	w.callContext = ctx
@@ -139,7 +139,7 @@ func (w *worker) instantiate(ctx context.Context, seed [32]byte) (api.Module, er
 	}
 	if err != nil {
 		if errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
-			return nil, fmt.Errorf("the module's start function took longer than %v", startPatience)
+			return nil, fmt.Errorf("the module's start function took longer than %v", startTimeout)
 		}
 		return nil, fmt.Errorf("the module cannot be instantiated: %s", firstLine(err))
 	}

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// FuzzReadSettings holds what runnerd tells a worker.
+// FuzzReadSettings checks that accepted settings round-trip.
 func FuzzReadSettings(f *testing.F) {
 	f.Add([]byte(`{"Workload":"f","MemoryPages":16,"Arguments":["a"],"Volumes":[{"Directory":"/v","Mount":"/m"}]}`))
 	f.Add([]byte(`{"MemoryPages":16,"Deterministic":true,"Volumes":[{"Directory":"/v","Mount":"/m"}]}`))
@@ -28,7 +28,7 @@ func FuzzReadSettings(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(again) > settingsSizeMax { // what JSON escapes takes more room
+		if len(again) > settingsSizeMax { // JSON escaping made it larger
 			return
 		}
 		if second, err := readSettings(bytes.NewReader(again)); err != nil || !reflect.DeepEqual(second, s) {

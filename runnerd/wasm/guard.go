@@ -13,9 +13,8 @@ import (
 	wasisys "github.com/tetratelabs/wazero/sys"
 )
 
-// guardedFS is one volume as a module sees it. The engine's own view of a directory follows symbolic
-// links to anywhere; here each name must stay inside, links included. The sandbox, in which nothing else
-// exists, is the second wall, and holds where somebody else changes the volume meanwhile.
+// guardedFS confines a module to one volume, because the engine's own file system follows symlinks anywhere. The
+// sandbox is the second line of defence, and covers races with concurrent changes to the volume.
 type guardedFS struct {
 	sys.FS
 	root *os.Root
@@ -33,7 +32,7 @@ func openGuarded(directory string, writable bool) (sys.FS, error) {
 	return &guardedFS{inner, root}, nil
 }
 
-// errnoOf translates what the checks can say.
+// errnoOf converts an error from the path checks to a WASI errno.
 func errnoOf(err error) sys.Errno {
 	switch {
 	case err == nil:
@@ -55,7 +54,7 @@ func (g *guardedFS) follow(name string) sys.Errno {
 	if _, err := g.root.Stat(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return errnoOf(err)
 	}
-	// What does not exist yet may still be a link that points outside.
+	// A missing file may be a dangling symlink that points outside.
 	if target, err := g.root.Readlink(name); err == nil && escapes(name, target) {
 		return sys.EPERM
 	}

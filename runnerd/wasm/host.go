@@ -22,7 +22,7 @@ var keyValueNames = []string{
 	"colloid_kv_get", "colloid_kv_get_sibling", "colloid_kv_set", "colloid_kv_delete",
 }
 
-// hostNames are all host functions of section 13.5 and the conventions of invocations.
+// hostNames lists all of Colloid's host functions.
 var hostNames = append([]string{
 	"colloid_argument", "colloid_argument_count", "colloid_output",
 	"colloid_log", "colloid_metric_emit", "colloid_random", "colloid_time",
@@ -50,10 +50,10 @@ func importKnown(module, name string) bool {
 
 const logLineMax = 4096
 
-// failed is how a host function says that something did not work: a negative errno.
+// failed encodes a host function's error as a negative errno.
 func failed(errno uint16) uint64 { return api.EncodeI32(-int32(errno)) }
 
-// hostCall is one host function: it reads its parameters from the stack and gives its result.
+// hostCall is a host function. It reads its parameters from stack.
 type hostCall func(w *worker, memory api.Memory, stack []uint64) uint64
 
 // needs makes a host function answer EPERM unless the capability is granted.
@@ -66,8 +66,8 @@ func needs(capability uint32, call hostCall) hostCall {
 	}
 }
 
-// exportHost makes the module of host functions, those that the module imports: the engine compiles a piece of
-// code for each, which for all of them takes longer than all else in the start of a small module.
+// exportHost registers only the host functions that the module imports. The engine compiles a trampoline for each,
+// which would otherwise dominate a small module's startup.
 func (w *worker) exportHost(ctx context.Context, runtime wazero.Runtime) error {
 	if !w.engine.module.importsFrom(hostModule) {
 		return nil
@@ -81,7 +81,7 @@ func (w *worker) exportHost(ctx context.Context, runtime wazero.Runtime) error {
 		}
 		builder.NewFunctionBuilder().WithGoModuleFunction(
 			api.GoModuleFunc(func(_ context.Context, module api.Module, stack []uint64) {
-				if !w.engine.module.hasMemory { // module.Memory() is then an interface of nothing, and not nil
+				if !w.engine.module.hasMemory { // module.Memory() would be a non-nil interface holding nil
 					stack[0] = failed(invoke.ErrorInvalid)
 					return
 				}
@@ -117,7 +117,7 @@ func text(memory api.Memory, pointer, length uint64, limit int) ([]byte, bool) {
 	return slices.Clone(view), ok
 }
 
-// give copies a value into the module's buffer, as far as it has room, and returns the whole length.
+// give copies as much of value as fits into the module's buffer and returns its full length.
 func give(memory api.Memory, value []byte, pointer, length uint64) uint64 {
 	if !memory.Write(uint32(pointer), value[:min(len(value), int(uint32(length)))]) {
 		return failed(invoke.ErrorInvalid)
@@ -174,7 +174,7 @@ func hostMetric(w *worker, memory api.Memory, stack []uint64) uint64 {
 		if len(w.metrics) >= invoke.MetricNamesMax {
 			return failed(invoke.ErrorTryAgain)
 		}
-		w.metrics = append(w.metrics, metric) // sent at the return, and never refused by a clock
+		w.metrics = append(w.metrics, metric) // sent on return, so the rate limit cannot affect the result
 		return 0
 	}
 	if !w.rates.metrics.take(time.Now()) {
@@ -203,7 +203,7 @@ func hostRandom(_ *worker, memory api.Memory, stack []uint64) uint64 {
 	return 0
 }
 
-// bucket is a rate with a burst of one second.
+// bucket is a token bucket with a one-second burst.
 type bucket struct {
 	perSecond float64
 	tokens    float64
@@ -224,7 +224,7 @@ func (b *bucket) take(now time.Time) bool {
 	return true
 }
 
-// stdout of a module without the capability: EPERM, as the specification says.
+// forbidden is the stdout of a module without the stdio capability. Writes fail with EPERM.
 type forbidden struct{}
 
 func (forbidden) Write([]byte) (int, error) { return 0, os.ErrPermission }

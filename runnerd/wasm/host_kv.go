@@ -13,11 +13,10 @@ import (
 	"colloid.net/ipc/invoke"
 )
 
-// requestPatience is how long a host function waits for meshd when the invocation has no deadline before.
-const requestPatience = 5 * time.Second
+// requestTimeout is the longest that a host function waits for meshd.
+const requestTimeout = 5 * time.Second
 
-// keyOf reads the key of a host call. What a key may hold is not restricted: meshd puts
-// "kv.<workload>." before it, and nothing in a name leads elsewhere (F19).
+// keyOf reads a host call's key. Any content is safe, because meshd prefixes it with "kv.<workload>.".
 func keyOf(memory api.Memory, stack []uint64) (string, bool) {
 	key, ok := text(memory, stack[0], stack[1], invoke.KeyMax)
 	return string(key), ok && len(key) > 0
@@ -31,7 +30,7 @@ func hostGet(w *worker, memory api.Memory, stack []uint64) uint64 {
 	return give(memory, value, stack[2], stack[3])
 }
 
-// hostSibling gives one of several concurrent values and how many there are (F148).
+// hostSibling returns one of a key's concurrent values and their number.
 func hostSibling(w *worker, memory api.Memory, stack []uint64) uint64 {
 	index := uint32(stack[2])
 	if index > 1<<16-1 {
@@ -89,8 +88,7 @@ func (w *worker) write(request *invoke.Request) uint16 {
 	return w.ask(request).Errno
 }
 
-// view is the key-value space of one deterministic invocation: what it was at the beginning, and the
-// writes that are made when the invocation returns (F19, F143).
+// view is a deterministic invocation's snapshot of the key-value space, plus the writes to commit when it returns.
 type view struct {
 	values map[string][]byte
 	writes []*invoke.Request
@@ -112,7 +110,7 @@ func (v *view) put(request *invoke.Request) uint16 {
 	case at >= 0:
 		v.writes[at] = request
 	case len(v.writes) >= invoke.WritesPerSecond:
-		return invoke.ErrorTryAgain // as many as may be made in a second
+		return invoke.ErrorTryAgain // over the per-second write limit
 	default:
 		v.writes = append(v.writes, request)
 	}
@@ -148,7 +146,7 @@ func (w *worker) snapshot(ctx context.Context) (view, uint16) {
 	return v, 0
 }
 
-// commit makes the writes of an invocation that returned.
+// commit applies the buffered writes.
 func (w *worker) commit(v *view) uint16 {
 	for _, request := range v.writes {
 		if errno := w.ask(request).Errno; errno != 0 {

@@ -15,7 +15,7 @@ type moduleStream struct {
 	number uint16
 }
 
-// hostStreamOpen opens a stream to a function of another module and waits until somebody has taken it.
+// hostStreamOpen opens a stream to another module's function and waits until it is accepted.
 func hostStreamOpen(w *worker, memory api.Memory, stack []uint64) uint64 {
 	name, ok := text(memory, stack[0], stack[1], invoke.KeyMax)
 	switch kind := uint32(stack[2]); {
@@ -39,7 +39,7 @@ func hostStreamOpen(w *worker, memory api.Memory, stack []uint64) uint64 {
 	if w.streams == nil {
 		w.streams = map[uint32]moduleStream{}
 	}
-	// Numbers are not used again soon: a module that uses a closed one is to notice.
+	// Avoid reusing numbers soon, so that using a closed stream fails.
 	for used := true; used; {
 		w.lastStream = w.lastStream%(1<<30) + 1
 		_, used = w.streams[w.lastStream]
@@ -48,7 +48,7 @@ func hostStreamOpen(w *worker, memory api.Memory, stack []uint64) uint64 {
 	return api.EncodeI32(int32(w.lastStream))
 }
 
-// hostStreamRead gives what has come, as much as fits, and waits if nothing has; 0 is the end.
+// hostStreamRead blocks until data is available and returns its length, or 0 at EOF.
 func hostStreamRead(w *worker, memory api.Memory, stack []uint64) uint64 {
 	s, known := w.streams[uint32(stack[0])]
 	size := min(uint32(stack[2]), invoke.StreamChunkMax)
@@ -69,7 +69,7 @@ func hostStreamRead(w *worker, memory api.Memory, stack []uint64) uint64 {
 	return api.EncodeI32(int32(copy(view, answer.Value)))
 }
 
-// hostStreamWrite hands over bytes, in pieces, and waits until all are taken.
+// hostStreamWrite writes all the data, in chunks.
 func hostStreamWrite(w *worker, memory api.Memory, stack []uint64) uint64 {
 	s, known := w.streams[uint32(stack[0])]
 	view, ok := memory.Read(uint32(stack[1]), uint32(stack[2]))
@@ -92,7 +92,7 @@ func hostStreamWrite(w *worker, memory api.Memory, stack []uint64) uint64 {
 	return api.EncodeI32(int32(len(view)))
 }
 
-// hostStreamFinish says that the module writes no more; it may go on reading.
+// hostStreamFinish closes the sending side of a stream.
 func hostStreamFinish(w *worker, _ api.Memory, stack []uint64) uint64 {
 	s, known := w.streams[uint32(stack[0])]
 	if !known {
@@ -101,7 +101,7 @@ func hostStreamFinish(w *worker, _ api.Memory, stack []uint64) uint64 {
 	return failed(w.askStream(s.conn, &invoke.Request{Operation: invoke.OperationStreamFinish, Index: s.number}).Errno)
 }
 
-// hostStreamClose ends a stream.
+// hostStreamClose closes a stream.
 func hostStreamClose(w *worker, _ api.Memory, stack []uint64) uint64 {
 	s, known := w.streams[uint32(stack[0])]
 	if !known {
@@ -115,9 +115,9 @@ func (w *worker) closeStream(s moduleStream) uint16 {
 	return w.askStream(s.conn, &invoke.Request{Operation: invoke.OperationStreamClose, Index: s.number}).Errno
 }
 
-// closeStreams ends those of an instance that is gone.
+// closeStreams closes the streams of a discarded instance.
 func (w *worker) closeStreams() {
-	ctx, cancel := context.WithTimeout(context.Background(), requestPatience) // that of the invocation may be over
+	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout) // the invocation's context may have expired
 	defer cancel()
 	w.callContext = ctx
 	for number, s := range w.streams {

@@ -11,7 +11,7 @@ import (
 	"colloid.net/ipc/invoke"
 )
 
-// fakeMeshd is the other end of a worker's connection: its streams give back what was written to them.
+// fakeMeshd serves a worker's connection and echoes its streams.
 type fakeMeshd struct {
 	conn *invoke.Conn
 
@@ -94,7 +94,7 @@ func (f *fakeMeshd) count(o invoke.Operation) int {
 	return f.asked[o]
 }
 
-// TestModulesTalkThroughStreams: open, write, finish, read to the end, close; in pieces of what a frame takes.
+// The data spans several frames.
 func TestModulesTalkThroughStreams(t *testing.T) {
 	w := testWorker(t, fixture(t, "streams"), nil)
 	f := connect(t, w)
@@ -113,7 +113,6 @@ func TestModulesTalkThroughStreams(t *testing.T) {
 	}
 }
 
-// TestModuleStreamsAreBounded: their number, their kind and what they touch.
 func TestModuleStreamsAreBounded(t *testing.T) {
 	w := testWorker(t, fixture(t, "streams"), nil)
 	if got := call(w, "open", "5"); string(got.Output) != "-104" {

@@ -7,9 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// memoryPool gives instances their memory: one mapping of the greatest size, of which the kernel provides
-// what is touched. Growing never copies and, up to the limit, never fails, so it does not depend on the
-// host (F143). A freed mapping serves the next instance, emptied.
+// memoryPool backs each instance with one lazily populated mapping of the maximum size. Growth never copies and never
+// fails below the limit, so it is deterministic. Freed mappings are zeroed and reused.
 type memoryPool struct {
 	mutex sync.Mutex
 	free  [][]byte // at most one
@@ -26,7 +25,7 @@ func (p *memoryPool) Allocate(_, maximum uint64) experimental.LinearMemory {
 	region, err := unix.Mmap(-1, 0, int(max(maximum, 1)), unix.PROT_READ|unix.PROT_WRITE,
 		unix.MAP_PRIVATE|unix.MAP_ANON|unix.MAP_NORESERVE)
 	if err != nil {
-		return &linearMemory{} // the instance fails with a sentence of the engine
+		return &linearMemory{} // the engine then reports an error
 	}
 	return &linearMemory{pool: p, region: region, maximum: maximum}
 }
@@ -38,7 +37,7 @@ type linearMemory struct {
 	used    uint64
 }
 
-// Reallocate gives the first size bytes, nil beyond the maximum.
+// Reallocate returns the first size bytes, or nil if size exceeds the maximum.
 func (m *linearMemory) Reallocate(size uint64) []byte {
 	if size > m.maximum || size > uint64(len(m.region)) {
 		return nil

@@ -7,11 +7,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A worker that compiles only makes the cache ahead of a start (docs/wasm.md). It is confined as every other one, before it
-// has read a byte of the module, and ends where another one would make the first instance: nothing of the module runs in it,
-// so that its cache is not written by what a module may have taken over.
+// A compile-only worker fills the cache before the instance starts. It is confined like any other worker and never runs
+// module code, so a malicious module cannot poison its cache.
 
-// compileOnly compiles into the cache and ends.
+// compileOnly compiles the module into the cache without running it.
 func (w *worker) compileOnly(descriptor int) (int, error) {
 	go endCostlyCompilation()
 	if err := w.load(descriptor); err != nil {
@@ -20,18 +19,18 @@ func (w *worker) compileOnly(descriptor int) (int, error) {
 	return 0, nil
 }
 
-// endCostlyCompilation ends a compilation by what it cost: at the lowest priority the time on the clock says nothing of the
-// module. Who started the worker bounds that.
+// endCostlyCompilation limits compilation by CPU time, because wall time is meaningless at the lowest priority. runnerd
+// limits the wall time.
 func endCostlyCompilation() {
 	for range time.Tick(time.Second) {
 		var spent unix.Timespec
-		if err := unix.ClockGettime(unix.CLOCK_PROCESS_CPUTIME_ID, &spent); err != nil || spent.Nano() > int64(compilePatience) {
+		if err := unix.ClockGettime(unix.CLOCK_PROCESS_CPUTIME_ID, &spent); err != nil || spent.Nano() > int64(compileTimeout) {
 			endSlowCompilation()
 		}
 	}
 }
 
-// Engine names what compiled forms are good for: those of another engine are of no use.
+// Engine identifies the compiler. Cached code is valid only for the same Engine.
 var Engine = engineName()
 
 const engineModule = "github.com/tetratelabs/wazero"

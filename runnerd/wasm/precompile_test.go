@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// compileOnly runs what a worker does that only compiles.
+// compileOnly runs a compile-only worker.
 func compileOnly(t *testing.T, settings *Settings, name string) (code int, said string, err error) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "module")
@@ -33,9 +33,7 @@ func compileOnly(t *testing.T, settings *Settings, name string) (code int, said 
 	return code, log.String(), err
 }
 
-// TestStandby_TheCompiledModuleIsTheOneThatRuns: what a worker leaves that only compiles, another one uses as it is, for
-// deterministic modules too.
-func TestStandby_TheCompiledModuleIsTheOneThatRuns(t *testing.T) {
+func TestPrecompiledModuleIsReused(t *testing.T) {
 	for _, deterministic := range []bool{false, true} {
 		directory := t.TempDir()
 		settings := &Settings{Workload: "test", MemoryPages: 256, CacheDirectory: directory, CacheKey: []byte("key"),
@@ -63,8 +61,8 @@ func TestStandby_TheCompiledModuleIsTheOneThatRuns(t *testing.T) {
 	}
 }
 
-// TestStandby_ACacheThatCannotBeWrittenIsTheAnswer of a worker that only compiles; one that runs goes on without.
-func TestStandby_ACacheThatCannotBeWrittenIsTheAnswer(t *testing.T) {
+// A normal worker continues without the cache instead.
+func TestPrecompileFailsOnUnwritableCache(t *testing.T) {
 	directory := t.TempDir()
 	settings := &Settings{Workload: "test", MemoryPages: 256, CacheDirectory: filepath.Join(directory, "absent"), CacheKey: []byte("key"),
 		CompileOnly: true}

@@ -6,14 +6,13 @@ import (
 	"fmt"
 )
 
-// Limits of deterministic modules. They are part of what a module computes: never change them without a
-// new name for the mode.
+// Limits of deterministic modules. They affect results, so changing them requires a new mode.
 const (
-	// DepthMax is the deepest nesting of calls. It lies below what either engine can do on any machine.
+	// DepthMax is the maximum call depth. Both engines support it on every machine.
 	DepthMax = 1000
 	// FuelPerMillisecond is how much fuel a millisecond of deadline buys: one unit is about one instruction.
 	FuelPerMillisecond = 100_000
-	// fuelAtStart is what the start function of a module may use.
+	// fuelAtStart is the fuel budget of the start function.
 	fuelAtStart = 100_000_000
 	// deterministicLocalsMax keeps DepthMax frames within the engine's stack.
 	deterministicLocalsMax = 2_000
@@ -60,15 +59,12 @@ const (
 	valueF64      = 0x7c
 )
 
-// makeDeterministic rewrites the module so that equal inputs give equal results on every machine and
-// engine (F143):
+// makeDeterministic rewrites the module to produce the same results on every machine and engine:
+//   - NaN results are canonicalized, so their bits do not depend on the CPU.
+//   - Calls, loop iterations and bulk operations consume fuel, and call depth is counted. Exceeding either limit traps
+//     at a reproducible point.
 //
-//   - every float that arithmetic made is made canonical at once if it is no number, so its bits never
-//     depend on the processor;
-//   - each function, each round of a loop and each bulk operation pays fuel from a global that the host
-//     fills, and a counter bounds the depth of calls; running out of either is a trap at a fixed place.
-//
-// Vector instructions, threads and exceptions are refused.
+// It rejects SIMD, threads and exceptions.
 func (m *binaryModule) makeDeterministic() error {
 	if len(m.code) == 0 {
 		return errors.New("the module has no code")
@@ -91,8 +87,7 @@ func (m *binaryModule) makeDeterministic() error {
 	return nil
 }
 
-// blockTypeOf gives the encoded type of a block with these results, adding a type where the format needs
-// one.
+// blockTypeOf returns the encoded block type for results, adding a function type if necessary.
 func blockTypeOf(results []byte, types []functionType) ([]byte, []functionType) {
 	switch len(results) {
 	case 0:
@@ -118,7 +113,7 @@ func (m *binaryModule) replaceTypes(types []functionType) {
 	m.replace(sectionType, content)
 }
 
-// addGlobals adds the fuel and the depth behind the module's own globals, and exports them.
+// addGlobals appends and exports the fuel and depth globals.
 func (m *binaryModule) addGlobals() {
 	content := appendU32(nil, uint32(m.globals+2))
 	if old := m.content(sectionGlobal); old != nil {
@@ -187,7 +182,7 @@ func (r *rewriter) global(op byte, index uint32) { r.out = appendU32(append(r.ou
 
 func (r *rewriter) trapIf() { r.out = append(r.out, opIf, blockEmpty, opUnreachable, opEnd) }
 
-// enter counts the call and pays for what of the body lies outside loops.
+// enter increments the call depth and charges for the code outside loops.
 func (r *rewriter) enter() {
 	r.global(opGlobalGet, r.depth)
 	r.out = append(r.out, opI32Const, 1, opI32Add)
@@ -229,7 +224,7 @@ func (r *rewriter) payBulk() {
 	r.settle()
 }
 
-// canonical makes the float on top of the stack canonical if it is no number: x == x ? x : NaN.
+// canonical canonicalizes a NaN on top of the stack: x == x ? x : NaN.
 func (r *rewriter) canonical(wide bool) {
 	local := r.scratch + 1
 	if wide {
@@ -250,11 +245,11 @@ func (r *rewriter) canonical(wide bool) {
 	}
 }
 
-// count finds what each stretch of the function costs: costs[0] for what lies outside loops, then one for
-// each loop in the order of their beginnings, without what lies in a loop inside.
+// count computes the fuel costs: costs[0] for the code outside loops, then one per loop in source order, excluding
+// nested loops.
 func (r *rewriter) count(code []byte) error {
 	r.costs = append(r.costs[:0], 1)
-	open := []int{0} // the stretch of each nesting level
+	open := []int{0} // index into costs for each nesting level
 	c := cursor{rest: code}
 	for len(open) > 0 {
 		op, err := instruction(&c)
@@ -282,7 +277,7 @@ func (r *rewriter) count(code []byte) error {
 	return nil
 }
 
-// copy writes the instructions with what is added to them.
+// copy writes the instrumented instructions.
 func (r *rewriter) copy(code []byte) error {
 	c := cursor{rest: code}
 	loop := 0
@@ -329,8 +324,7 @@ func bulk(operation byte) bool {
 	return false
 }
 
-// makesFloat reports whether the result of an instruction is a float whose bits the format leaves open
-// when it is no number.
+// makesFloat reports whether an instruction can produce a NaN with unspecified bits.
 func makesFloat(op byte) (wide, makes bool) {
 	switch {
 	case op >= 0x8d && op <= 0x97, op == 0xb6: // ceil ... max, demote
@@ -341,7 +335,7 @@ func makesFloat(op byte) (wide, makes bool) {
 	return false, false
 }
 
-// instruction passes one instruction and gives its opcode.
+// instruction skips one instruction and returns its opcode.
 func instruction(c *cursor) (byte, error) {
 	op := c.byte()
 	switch {

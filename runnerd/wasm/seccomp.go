@@ -63,8 +63,7 @@ func filterOf(calls []uint32) []unix.SockFilter {
 	return append(filter, answer(refuse), answer(unix.SECCOMP_RET_ALLOW))
 }
 
-// confine gives up all other system calls, for every thread of the process and for good. A second call
-// narrows what the first left.
+// confine installs a seccomp filter on all threads. A second call can only restrict it further.
 func confine(files bool) error {
 	calls := callsRun
 	if files {
@@ -73,7 +72,7 @@ func confine(files bool) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil && err != unix.EPERM {
-		return fmt.Errorf("set no_new_privs: %w", err) // EPERM: the first filter stands already
+		return fmt.Errorf("set no_new_privs: %w", err) // EPERM: the first filter is already installed
 	}
 	filter := filterOf(calls)
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}

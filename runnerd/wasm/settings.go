@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Argument is the first argument of the worker, Program the small program that is nothing else.
+// Argument is the worker's subcommand, and Program the name of its standalone binary.
 const (
 	Argument = "wasm-worker"
 	Program  = "runnerd-wasm"
@@ -33,25 +33,25 @@ const (
 	ExitTrap   = 134 // the service trapped
 )
 
-// LoadedMark is a file that the worker makes in its cache directory once the module is compiled: from then on it takes
-// invocations. Workers that run for LoadPatience have done so or could not write.
+// LoadedMark is the file that a worker creates in its cache directory when it is ready for invocations. After
+// LoadTimeout, a running worker is assumed ready, because it may be unable to write.
 const (
-	LoadedMark   = "loaded"
-	LoadPatience = compilePatience + 10*time.Second
+	LoadedMark  = "loaded"
+	LoadTimeout = compileTimeout + 10*time.Second
 )
 
-// ReasonPrefix begins the line with which a worker says why it ends.
+// ReasonPrefix marks the log line in which a worker explains its exit.
 const ReasonPrefix = "colloid-wasm: "
 
 const settingsSizeMax = 256 << 10
 
 // Volume is a directory that the module finds at Mount.
 type Volume struct {
-	Directory string // where the worker finds it
-	Mount     string // where the module does
+	Directory string // path in the worker
+	Mount     string // path seen by the module
 }
 
-// Settings is what a worker is told.
+// Settings configures a worker.
 type Settings struct {
 	Workload       string // name for messages
 	Digest         string // of the module, hexadecimal
@@ -62,8 +62,8 @@ type Settings struct {
 	Environment    []string
 	Volumes        []Volume
 	CacheDirectory string // "" = no cache
-	CacheKey       []byte // of the codes over its files
-	CompileOnly    bool   // compile into the cache and end: there is no listener, and nothing of the module runs
+	CacheKey       []byte // MAC key for cache entries
+	CompileOnly    bool   // fill the cache and exit without running the module
 }
 
 // Capability bits; they equal those of package workload, which a test compares.
@@ -87,10 +87,10 @@ func (s *Settings) check() error {
 		return fmt.Errorf("settings: %d pages of memory", s.MemoryPages)
 	}
 	if s.CompileOnly && (s.CacheDirectory == "" || len(s.CacheKey) == 0 || len(s.Volumes) > 0) {
-		return errors.New("settings: there is nothing but a cache to compile for, and it needs a directory and a key")
+		return errors.New("settings: compile-only mode needs a cache directory and key")
 	}
 	if s.Deterministic && len(s.Volumes) > 0 {
-		return errors.New("a deterministic module has no volumes: what they hold is no input of an invocation")
+		return errors.New("a deterministic module cannot have volumes: their contents are not part of an invocation's input")
 	}
 	for _, v := range s.Volumes {
 		if !path.IsAbs(v.Mount) || !path.IsAbs(v.Directory) {

@@ -13,19 +13,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Stacks of calls. The engine gives each function a small stack and doubles it while calls nest, up to 100 MB, each
-// time with the old one beside it: more than the worker may have, so the kernel would end the worker for what is a
-// trap. There is no setting for it. So functions get this worker's stack instead, of a fixed size: only one function
-// runs at a time (worker.executor), so one stack serves them all, and nothing is ever copied.
+// The engine grows each call stack by doubling, up to 100 MB, and has no setting to limit it. Deep recursion would get
+// the worker OOM-killed instead of trapping. All functions therefore share one fixed-size stack, which is safe because
+// only one runs at a time.
 const (
 	// StackMax is how much stack the calls of an invocation may have.
 	StackMax = 8 << 20
-	// stackDeterministicMax is the same of a deterministic module, whose calls end at DepthMax on every machine: that
-	// many of the greatest frames fit. Only what is touched counts.
+	// stackDeterministicMax holds DepthMax frames of the maximum size. Only touched pages use memory.
 	stackDeterministicMax = 48 << 20
-	// stackMapped is more than the length (50,000,000 bytes) from which on the engine does not let a stack grow.
+	// stackMapped exceeds the 50,000,000 bytes beyond which the engine refuses to grow a stack.
 	stackMapped = 64 << 20
-	// stackSlack may be written below the stack by the few instructions that find out that it has ended.
+	// stackSlack absorbs writes made just before an overflow is detected.
 	stackSlack = 64 << 10
 )
 
@@ -47,11 +45,11 @@ func newCallStack(size int) (*callStack, error) {
 	return &callStack{region, size}, nil
 }
 
-// errEngine says that this version of the engine keeps its stacks in another way than stack.go knows.
+// errEngine means that the engine's internal stack layout has changed.
 var errEngine = errors.New("the engine's stack cannot be bounded")
 
-// give makes a function use the stack. It reaches into the engine, whose version go.mod fixes; what is not as
-// expected is an error. Functions of the host and those of the interpreter, which bounds its own stack, have none.
+// give makes function use this stack. It depends on the internals of the pinned wazero version and returns an error if
+// they differ. Host and interpreted functions are unaffected.
 func (s *callStack) give(function api.Function) error {
 	value := reflect.ValueOf(function)
 	if value.Kind() != reflect.Pointer || value.Elem().Type().Name() != "callEngine" ||
@@ -76,9 +74,9 @@ func (s *callStack) give(function api.Function) error {
 	return nil
 }
 
-// clear gives the memory of the stack back to the kernel, while no function runs.
+// clear releases the stack's memory. No function may be running.
 func (s *callStack) clear() {
-	_ = unix.Madvise(s.region[len(s.region)-s.size-stackSlack:], unix.MADV_DONTNEED) // it stays in use, no more
+	_ = unix.Madvise(s.region[len(s.region)-s.size-stackSlack:], unix.MADV_DONTNEED) // a failure only wastes memory
 }
 
 // exported finds an exported function, with the worker's stack; nil if there is none.
@@ -90,8 +88,7 @@ func (w *worker) exported(instance api.Module, name string) (api.Function, error
 	return function, w.engine.stack.give(function)
 }
 
-// begin runs the start function of a new instance and then _initialize, each if the module has it. The engine would do
-// so by itself, with stacks of its own.
+// begin runs the start function and _initialize, if present. The engine would otherwise run them on its own stacks.
 func (w *worker) begin(ctx context.Context, instance api.Module) error {
 	names := []string{startSectionExport}
 	if w.engine.module.Style == StyleFunctions {
@@ -104,7 +101,7 @@ func (w *worker) begin(ctx context.Context, instance api.Module) error {
 		}
 		var exit *sys.ExitError
 		if errors.As(err, &exit) && exit.ExitCode() == 0 {
-			return nil // it has ended itself, and did so in peace
+			return nil // a clean proc_exit
 		}
 		if err != nil {
 			w.engine.stack.clear()

@@ -10,7 +10,7 @@ import (
 	"colloid.net/ipc/invoke"
 )
 
-// residentKiB is the memory of this process that is in use, as its control group counts it, and the most there was.
+// residentKiB returns this process's current and peak resident memory.
 func residentKiB(t *testing.T) (now, most int) {
 	t.Helper()
 	status, err := os.ReadFile("/proc/self/status")
@@ -30,14 +30,13 @@ func residentKiB(t *testing.T) (now, most int) {
 	return now, most
 }
 
-// TestEndlessRecursionIsATrap: however calls nest, they end below a few MiB as a trap, the worker goes on, and the
-// memory is given back.
+// The worker survives and releases the stack's memory.
 // Covers: F142.
 func TestEndlessRecursionIsATrap(t *testing.T) {
 	for _, change := range []func(*Settings){nil, deterministic} {
 		w := testWorker(t, fixture(t, "recursion"), change)
 		limit := (w.engine.stack.size + 8<<20) >> 10
-		_ = os.WriteFile("/proc/self/clear_refs", []byte("5"), 0) // VmHWM begins anew
+		_ = os.WriteFile("/proc/self/clear_refs", []byte("5"), 0) // reset VmHWM
 		before, _ := residentKiB(t)
 		for range 3 {
 			for function, argument := range map[string][]string{"rec": nil, "around": nil, "large": {"1"}} {
@@ -58,7 +57,7 @@ func TestEndlessRecursionIsATrap(t *testing.T) {
 	}
 }
 
-// TestCallsNestDeep: what compilers make of ordinary recursion fits.
+// Ordinary deep recursion fits on the stack.
 func TestCallsNestDeep(t *testing.T) {
 	w := testWorker(t, fixture(t, "recursion"), nil)
 	if r := call(w, "down", "50000"); r.Errno != 0 || string(r.Output) != "50000" {

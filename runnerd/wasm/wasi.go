@@ -21,14 +21,14 @@ import (
 // wasiPermission is errno perm of WASI preview 1.
 const wasiPermission = 63
 
-// logicalSecond is the length of one invocation on the logical clock, logicalStep that of one look at it.
+// The logical clock advances by logicalSecond per invocation and logicalStep per read.
 const (
 	logicalSecond = int64(time.Second)
 	logicalStep   = int64(time.Microsecond)
 )
 
-// exportWASI makes the functions of WASI preview 1. What the capabilities do not grant answers EPERM.
-// A module that imports none of them starts without: the engine compiles a piece of code for each.
+// exportWASI registers WASI preview 1, if the module imports it. Functions whose capability is not granted return
+// EPERM.
 func (w *worker) exportWASI(ctx context.Context, runtime wazero.Runtime) error {
 	if !w.engine.module.importsFrom(wasiModule) {
 		return nil
@@ -50,7 +50,7 @@ func (w *worker) exportWASI(ctx context.Context, runtime wazero.Runtime) error {
 		refuse("clock_time_get", i32, i64, i32)
 		refuse("clock_res_get", i32, i32)
 	}
-	// In deterministic mode random_get gives a sequence that the inputs determine, so it needs no right.
+	// In deterministic mode, random_get is seeded from the inputs and needs no capability.
 	if !w.settings.may(capabilityRandom) && !w.settings.Deterministic {
 		refuse("random_get", i32, i32)
 	}
@@ -58,7 +58,7 @@ func (w *worker) exportWASI(ctx context.Context, runtime wazero.Runtime) error {
 	return err
 }
 
-// instanceConfig is what one instance finds around it. seed matters in deterministic mode only.
+// instanceConfig returns an instance's WASI configuration. seed is used only in deterministic mode.
 func (w *worker) instanceConfig(seed [32]byte) (wazero.ModuleConfig, error) {
 	config := wazero.NewModuleConfig().WithName("").WithStartFunctions()
 	if w.settings.may(capabilityStdio) {
@@ -77,7 +77,7 @@ func (w *worker) instanceConfig(seed [32]byte) (wazero.ModuleConfig, error) {
 	files := wazero.NewFSConfig()
 	for _, volume := range w.settings.Volumes {
 		if !w.settings.may(capabilityFSRead) {
-			break // without the right to read there are no volumes, also not to write
+			break // volumes require the read capability
 		}
 		guarded, err := openGuarded(volume.Directory, w.settings.may(capabilityFSWrite))
 		if err != nil {
@@ -102,14 +102,13 @@ func (w *worker) clocks(config wazero.ModuleConfig, seed [32]byte) wazero.Module
 	return config.WithSysWalltime().WithSysNanotime().WithNanosleep(w.sleep).WithRandSource(systemRandom{})
 }
 
-// logicalNow is the time of a deterministic module: it begins with the number of the invocation, in
-// seconds, and goes on by a microsecond with each look.
+// logicalNow returns a deterministic module's time: the invocation number in seconds, plus a microsecond per read.
 func (w *worker) logicalNow() int64 {
 	w.logical += logicalStep
 	return w.logical
 }
 
-// sleep ends with the invocation's deadline: what waits in the host is no less a runaway than a loop.
+// sleep sleeps, but not past the invocation's deadline.
 func (w *worker) sleep(nanoseconds int64) {
 	timer := time.NewTimer(time.Duration(max(0, nanoseconds)))
 	defer timer.Stop()

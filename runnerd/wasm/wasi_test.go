@@ -29,7 +29,7 @@ var wasiProgram = sync.OnceValues(func() ([]byte, error) {
 	return os.ReadFile(path)
 })
 
-// wasiRun runs the program as a service and gives its exit code and output.
+// wasiRun runs the program as a service and returns its exit code and output.
 func wasiRun(t *testing.T, change func(*Settings), words ...string) (int, string) {
 	t.Helper()
 	binary, err := wasiProgram()
@@ -62,7 +62,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-func TestWASI_ArgumentsEnvironmentAndStdio(t *testing.T) {
+func TestWASIArgumentsEnvironmentAndStdio(t *testing.T) {
 	for _, c := range []struct {
 		words  []string
 		code   int
@@ -81,7 +81,7 @@ func TestWASI_ArgumentsEnvironmentAndStdio(t *testing.T) {
 	}
 }
 
-func TestWASI_Files(t *testing.T) {
+func TestWASIFiles(t *testing.T) {
 	directory := t.TempDir()
 	volume := func(s *Settings) { s.Volumes = []Volume{{directory, "/data"}} }
 	code, output := wasiRun(t, volume, "files")
@@ -107,7 +107,7 @@ gone true
 	}
 }
 
-func TestWASI_ReadOnlyVolumes(t *testing.T) {
+func TestWASIReadOnlyVolumes(t *testing.T) {
 	directory := t.TempDir()
 	if err := os.WriteFile(filepath.Join(directory, "file"), []byte("kept"), 0o644); err != nil {
 		t.Fatal(err)
@@ -128,8 +128,8 @@ func TestWASI_ReadOnlyVolumes(t *testing.T) {
 	}
 }
 
-// TestWASI_NothingLeadsOutOfAVolume has links in the volume that somebody else put there.
-func TestWASI_NothingLeadsOutOfAVolume(t *testing.T) {
+// The volume contains planted symlinks.
+func TestWASICannotEscapeVolume(t *testing.T) {
 	base := t.TempDir()
 	directory, secret := filepath.Join(base, "volume"), filepath.Join(base, "secret")
 	if err := os.Mkdir(directory, 0o755); err != nil {
@@ -165,9 +165,8 @@ func TestWASI_NothingLeadsOutOfAVolume(t *testing.T) {
 	}
 }
 
-// TestWASI_Preview1 runs the cases of testdata/wasi, which use the functions of WASI themselves, each with an empty
-// volume: the programs with which hosts of preview 1 are tested elsewhere, written anew under the same names.
-func TestWASI_Preview1(t *testing.T) {
+// This runs the in-house cases in testdata/wasi, each with an empty volume. It is not the upstream WASI test suite.
+func TestWASIPreview1(t *testing.T) {
 	binary, err := wasiProgram()
 	if err != nil {
 		t.Fatal(err)

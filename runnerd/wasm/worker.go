@@ -26,12 +26,12 @@ import (
 type worker struct {
 	settings *Settings
 	engine   *engine
-	log      io.Writer // for what the worker itself says
+	log      io.Writer // the worker's own messages
 	stdout   io.Writer // of the module, as stderr
 	stderr   io.Writer
 	connection
 
-	// executor is held by whoever runs the module, or makes its instance; it guards what follows.
+	// executor is held while running or instantiating the module. It guards the fields below.
 	executor sync.Mutex
 
 	instance     api.Module   // of the last invocation, nil = make one
@@ -39,7 +39,7 @@ type worker struct {
 	functionName string
 	watchdog     watchdog
 	invocations  uint64
-	callContext  context.Context // bounds what the module waits for in the host
+	callContext  context.Context // limits blocking host calls
 	call         *invoke.Invocation
 	output       []byte
 	metrics      []*invoke.Metric
@@ -83,12 +83,11 @@ func Main(first int) int {
 // stoppable is the worker once it takes invocations.
 var stoppable atomic.Pointer[worker]
 
-// finishDelay is how long a worker that is to stop waits for the last invocations that meshd has sent it: meshd learns of the
-// stop at the same time.
+// finishDelay is how long a stopping worker waits for invocations that meshd sent before it learned of the stop.
 const finishDelay = 100 * time.Millisecond
 
-// finish does what the worker has been sent, and returns with the executor held for good. It has no bound of its own: each
-// invocation has a deadline, and runnerd kills after the grace.
+// finish completes the queued invocations and returns with the executor locked. It relies on their deadlines and
+// runnerd's grace period for a time limit.
 func (w *worker) finish() {
 	for range time.Tick(finishDelay) {
 		w.executor.Lock()
@@ -113,12 +112,12 @@ func serve(first int) (int, error) {
 	if settings.CompileOnly {
 		return w.compileOnly(first + ExtraModule)
 	}
-	guard := time.AfterFunc(compilePatience, endSlowCompilation)
+	guard := time.AfterFunc(compileTimeout, endSlowCompilation)
 	if err := w.load(first + ExtraModule); err != nil {
 		return ExitModule, err
 	}
 	guard.Stop()
-	if settings.CacheDirectory != "" { // on a full disk without; see runnerd
+	if settings.CacheDirectory != "" { // runnerd omits the cache if the disk is full
 		_ = os.WriteFile(filepath.Join(settings.CacheDirectory, LoadedMark), nil, 0o600)
 	}
 	if err := confine(len(settings.Volumes) > 0); err != nil {
@@ -138,7 +137,7 @@ func serve(first int) (int, error) {
 		return ExitModule, err
 	}
 	if settings.Deterministic {
-		_ = instance.Close(context.Background()) // it was only to see whether there can be one
+		_ = instance.Close(context.Background()) // created only to check that instantiation works
 	} else {
 		w.instance = instance
 	}
@@ -156,13 +155,13 @@ func serve(first int) (int, error) {
 func (w *worker) perform(t task) {
 	w.executor.Lock()
 	defer w.executor.Unlock()
-	_ = t.connection.Send(w.execute(t.call)) // a meshd that has gone needs no result
+	_ = t.connection.Send(w.execute(t.call)) // fails only if meshd has disconnected
 	w.undone.Add(-1)
 }
 
 // endSlowCompilation ends a worker whose module takes too long: compiling cannot be interrupted.
 func endSlowCompilation() {
-	fmt.Fprintf(os.Stderr, "%sthe module takes longer than %v to compile\n", ReasonPrefix, compilePatience)
+	fmt.Fprintf(os.Stderr, "%sthe module takes longer than %v to compile\n", ReasonPrefix, compileTimeout)
 	os.Exit(ExitModule)
 }
 
@@ -177,7 +176,7 @@ func (w *worker) load(descriptor int) error {
 	return w.open(context.Background(), binary, false)
 }
 
-// refuseInvocations answers them while the executor runs a service.
+// refuseInvocations rejects all invocations of a service module.
 func (w *worker) refuseInvocations() {
 	go func() {
 		for t := range w.queue {

@@ -236,7 +236,7 @@ func workerWorld(uid uint32, cache string) *sandbox.Config {
 func Loaded(directory string, id backend.InstanceID, worker procfs.Process) func() bool {
 	return func() bool {
 		_, err := os.Lstat(filepath.Join(cacheOf(directory, id), wasm.LoadedMark))
-		return err == nil || worker.Age() > wasm.LoadPatience
+		return err == nil || worker.Age() > wasm.LoadTimeout
 	}
 }
 

@@ -85,10 +85,10 @@ func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, here []backend.I
 
 func (b *Backend) openAhead(ctx context.Context, j *backend.Job) (*os.File, error) {
 	modules, can := b.modules.(interface {
-		ModuleAhead(ctx context.Context, reference string, digest [32]byte) (*os.File, error)
+		PrefetchModule(ctx context.Context, reference string, digest [32]byte) (*os.File, error)
 	})
 	if address, err := url.Parse(j.Spec.Image); can && err == nil && address.Scheme != "file" {
-		return modules.ModuleAhead(ctx, j.Spec.Image, j.Spec.ImageDigest)
+		return modules.PrefetchModule(ctx, j.Spec.Image, j.Spec.ImageDigest)
 	}
 	return b.openModule(ctx, j, nil)
 }

@@ -247,10 +247,10 @@ func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, _ []backend.Inst
 		return errors.New("this runnerd cannot run containers: it does not run as root")
 	}
 	images, can := b.images.(interface {
-		EnsureAhead(ctx context.Context, reference string, digest [32]byte) error
+		Prefetch(ctx context.Context, reference string, digest [32]byte) error
 	})
 	if can {
-		err = images.EnsureAhead(ctx, j.Spec.Image, j.Spec.ImageDigest)
+		err = images.Prefetch(ctx, j.Spec.Image, j.Spec.ImageDigest)
 	} else {
 		_, err = b.images.Ensure(ctx, j.Spec.Image, j.Spec.ImageDigest, nil)
 	}

@@ -1,10 +1,7 @@
-// Package archive reads images out of one file that an operator loads (F140): a tar of an OCI layout, or
-// what `docker save` and its relatives write.
+// Package archive reads images from an OCI layout tarball or a `docker save` archive.
 //
-// Nouns. An Archive is the file with an index of its entries; Images are those that can be imported.
-// Open reads headers only. Blobs are read in place, compared by whoever imports them, never unpacked
-// here, and names inside the archive are keys of a table, not paths. Limits: EntriesMax entries, ImagesMax
-// images with NamesMax names each, documents as in package manifest.
+// Open reads only the headers. Blobs are read in place, and the importer verifies their digests. Entry names are map
+// keys and never used as paths. Archives are limited by EntriesMax, ImagesMax and NamesMax.
 package archive
 
 import (
@@ -22,7 +19,7 @@ import (
 	"colloid.net/runnerd/image/manifest"
 )
 
-// Bounds of an archive.
+// Archive limits.
 const (
 	EntriesMax = 65536
 	ImagesMax  = 256
@@ -33,7 +30,7 @@ const (
 
 // Image is one image of an archive.
 type Image struct {
-	References []string // none = it has no name there
+	References []string // empty if unnamed
 	Digest     manifest.Digest
 }
 
@@ -56,7 +53,7 @@ func (a *Archive) add(digest manifest.Digest, names ...string) error {
 	return nil
 }
 
-// Archive is an open file. It belongs to one goroutine, but Open may be called from any.
+// Archive is an indexed archive file. Only its Open method is safe for concurrent use.
 type Archive struct {
 	Images []Image
 
@@ -77,7 +74,7 @@ func Open(file *os.File) (*Archive, error) {
 		return nil, err
 	}
 	if !info.Mode().IsRegular() {
-		return nil, errors.New("the archive is no regular file: write it to one first")
+		return nil, errors.New("the archive is not a regular file: save it to a file first")
 	}
 	return Read(file, info.Size())
 }
@@ -85,7 +82,7 @@ func Open(file *os.File) (*Archive, error) {
 // Close ends the use of the archive; the file stays open.
 func (*Archive) Close() {}
 
-// Read is Open for anything that can be read at any place.
+// Read is like Open for an io.ReaderAt.
 func Read(file io.ReaderAt, size int64) (*Archive, error) {
 	a := &Archive{
 		file: file, entries: map[string]section{}, links: map[string]string{},
@@ -115,8 +112,7 @@ func Read(file io.ReaderAt, size int64) (*Archive, error) {
 	return a, err
 }
 
-// index notes where each entry lies. tar.Reader seeks over content, so after Next the reader stands at
-// the first byte of it.
+// index records the offset of each entry. After tar.Reader.Next, the reader is at the start of the content.
 func (a *Archive) index(reader *io.SectionReader) error {
 	var magic [2]byte
 	if _, err := reader.ReadAt(magic[:], 0); err == nil && magic == [2]byte{0x1f, 0x8b} {
@@ -129,7 +125,7 @@ func (a *Archive) index(reader *io.SectionReader) error {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("the archive is no valid tar: %w", err)
+			return fmt.Errorf("the archive is not a valid tar: %w", err)
 		}
 		if count >= EntriesMax {
 			return fmt.Errorf("the archive has more than %d entries", EntriesMax)
@@ -200,7 +196,7 @@ func (a *Archive) document(name string, value any) ([]byte, error) {
 	return text, nil
 }
 
-// Open gives the content of a blob.
+// Open returns the content of a blob.
 func (a *Archive) Open(digest manifest.Digest) (io.ReadCloser, error) {
 	if text, ok := a.made[digest]; ok {
 		return io.NopCloser(strings.NewReader(string(text))), nil
@@ -242,7 +238,7 @@ func (a *Archive) readLayout() error {
 	return nil
 }
 
-// validReference accepts names that may be printed and stored; what they mean is up to whoever asks.
+// validReference reports whether name is safe to print and store.
 func validReference(name string) bool {
 	if name == "" || len(name) > 255 {
 		return false
@@ -255,8 +251,8 @@ func validReference(name string) bool {
 	return true
 }
 
-// readDocker makes a manifest for each image, which docker save does not write: its layers are plain
-// tar files named at will. The same image gives the same manifest and with it the same digest.
+// readDocker synthesizes a manifest for each image, because docker save writes none. The manifest, and so the digest,
+// is deterministic.
 func (a *Archive) readDocker() error {
 	var list []struct {
 		Config   string

@@ -42,7 +42,7 @@ func read(archive []byte) (*Archive, error) {
 
 const dockerList = `[{"Config":"config.json","RepoTags":["example.org/x:1"],"Layers":["a/layer.tar","b/layer.tar"]}]`
 
-// TestDockerArchive holds that layers are found behind links, and that the same image has the same digest.
+// Linked layers are found, and the digest is deterministic.
 func TestDockerArchive(t *testing.T) {
 	archive := pack(t, file{name: "manifest.json", content: dockerList}, file{name: "config.json", content: "{}"},
 		file{name: "a/layer.tar", content: "content of a layer"}, file{name: "b/layer.tar", link: "../a/layer.tar"})
@@ -74,7 +74,6 @@ func TestDockerArchive(t *testing.T) {
 	}
 }
 
-// TestAnImageHasAllItsNames holds that each name of an image in an archive counts, whoever wrote it.
 func TestAnImageHasAllItsNames(t *testing.T) {
 	tags := func(list string) string { return strings.Replace(dockerList, `"example.org/x:1"`, list, 1) }
 	files := []file{{name: "config.json", content: "{}"}, {name: "a/layer.tar", content: "x"}, {name: "b/layer.tar", content: "y"}}
@@ -104,9 +103,8 @@ func TestAnImageHasAllItsNames(t *testing.T) {
 	}
 }
 
-// TestNamesInArchivesAreNoPaths holds that nothing in an archive leads to a file of the host.
 // Covers: F140.
-func TestNamesInArchivesAreNoPaths(t *testing.T) {
+func TestArchiveNamesCannotReachHostFiles(t *testing.T) {
 	config := file{name: "config.json", content: "{}"}
 	for name, c := range map[string]struct {
 		want  string
@@ -122,7 +120,7 @@ func TestNamesInArchivesAreNoPaths(t *testing.T) {
 		"many images":        {"257 images", []file{{name: "manifest.json", content: "[" + strings.Repeat("{},", 256) + "{}]"}}},
 		"many layers":        {"128 layers", []file{config, {name: "manifest.json", content: fmt.Sprintf(`[{"Config":"config.json","Layers":[%s"x"]}]`, strings.Repeat(`"x",`, 127))}}},
 		"large manifest":     {"expected at most", []file{{name: "manifest.json", content: strings.Repeat(" ", manifest.DocumentMax+1)}}},
-		"layout, bad digest": {"no sha256", []file{{name: "oci-layout"}, {name: "index.json", content: `{"manifests":[{"digest":"sha256:../../x"}]}`}}},
+		"layout, bad digest": {"not a sha256", []file{{name: "oci-layout"}, {name: "index.json", content: `{"manifests":[{"digest":"sha256:../../x"}]}`}}},
 	} {
 		if _, err := read(pack(t, c.files...)); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v, want %q", name, err, c.want)
@@ -146,7 +144,7 @@ func TestOnlyRegularFiles(t *testing.T) {
 	}
 	defer pipe.Close()
 	defer other.Close()
-	if _, err := Open(pipe); err == nil || !strings.Contains(err.Error(), "no regular file") {
+	if _, err := Open(pipe); err == nil || !strings.Contains(err.Error(), "not a regular file") {
 		t.Errorf("%v", err)
 	}
 }

@@ -17,7 +17,7 @@ import (
 
 func discard() *log.Logger { return log.New(io.Discard, "", 0) }
 
-// certificate is a new one of its own for loopback and for the address of a listener.
+// certificate generates a self-signed certificate for loopback and address.
 func certificate(t testing.TB, address net.Addr) tls.Certificate {
 	t.Helper()
 	addresses := []net.IP{net.IPv4(127, 0, 0, 1), net.IPv6loopback}

@@ -1,8 +1,7 @@
-// Package imagetest makes images and registries for tests: real ones, small, in this process.
+// Package imagetest builds small images and in-process registries for tests.
 //
-// Nouns. An image is built from layers given as entries of a tar; Busybox is one that can run a shell,
-// from the host's static busybox or, without one, a program of this package. A Registry is
-// go-containerregistry's over TLS on loopback, with a wrapper through which a test makes it hostile.
+// Busybox returns a runnable image. A Registry is go-containerregistry's implementation on loopback, with a hook for
+// injecting misbehaviour.
 package imagetest
 
 import (
@@ -34,7 +33,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/types"
 )
 
-// Tar writes entries as they are, also such as no tool would write. A zero Mode becomes 0644 or 0755.
+// Tar writes entries verbatim, even invalid ones. A zero Mode becomes 0644 or 0755.
 func Tar(t testing.TB, entries ...tar.Header) []byte { return TarWith(t, nil, entries...) }
 
 // TarWith is Tar with the content of files by name.
@@ -92,8 +91,7 @@ func Image(t testing.TB, architecture string, config v1.Config, layers ...[]byte
 // busyboxes are where a static busybox may be.
 var busyboxes = []string{"/bin/busybox", "/usr/bin/busybox"}
 
-// Shell is a static program that can do what busybox can, and its name: "busybox", or "tool" for the
-// program of this package, which knows sh -c 'exec ...' not at all.
+// shell returns the host's static busybox and its name, or an empty name if there is none.
 var shell = sync.OnceValues(func() ([]byte, string) {
 	for _, path := range busyboxes {
 		text, err := os.ReadFile(path)
@@ -110,9 +108,8 @@ func isStatic(text []byte) bool {
 	return err == nil && !slices.ContainsFunc(file.Progs, func(p *elf.Prog) bool { return p.Type == elf.PT_INTERP })
 }
 
-// Busybox is an image with a shell, /etc/passwd with users root and app (1000), and a set-user-id file.
-// On a host without a static busybox it holds a program built from Go, /bin/true alone.
-// Files are what it holds besides, in a layer of their own.
+// Busybox returns an image with a shell, the users root and app (1000), a setuid file, and files in a separate layer.
+// If the host has no static busybox, the only executable is /bin/true.
 func Busybox(t testing.TB, architecture string, config v1.Config, files ...File) v1.Image {
 	t.Helper()
 	text, name := shell()
@@ -149,7 +146,7 @@ func Busybox(t testing.TB, architecture string, config v1.Config, files ...File)
 	return Image(t, architecture, config, layers...)
 }
 
-// File is a file of an image, which everybody may read.
+// File is a world-readable file in an image.
 type File struct{ Name, Content string }
 
 func layerOf(t testing.TB, files []File) []byte {
@@ -195,11 +192,10 @@ type Registry struct {
 	log    []string
 }
 
-// NewRegistry starts one with TLS; it ends with the test.
+// NewRegistry starts a TLS registry that stops at test cleanup.
 func NewRegistry(t testing.TB) *Registry { return start(t, true) }
 
-// NewRegistryOn is NewRegistry on a listener, which it closes, for a name or an address that clients use; dial
-// connects to it, for Push.
+// NewRegistryOn is like NewRegistry but takes ownership of listener. Push connects with dial.
 func NewRegistryOn(t testing.TB, listener net.Listener, dial Dial) *Registry {
 	t.Helper()
 	return startOn(t, true, listener, dial)
@@ -260,14 +256,14 @@ func (r *Registry) Wrap(wrap func(http.Handler) http.Handler) {
 	r.wrap = wrap
 }
 
-// Requests gives what was asked so far: method, path and range.
+// Requests returns the method, path and range of each request so far.
 func (r *Registry) Requests() []string {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 	return append([]string(nil), r.log...)
 }
 
-// Push stores an image and gives its digest. repository has no host; it may have a tag.
+// Push stores an image and returns its digest. repository has no host and may have a tag.
 func (r *Registry) Push(t testing.TB, repository string, image v1.Image) v1.Hash {
 	t.Helper()
 	if err := remote.Write(r.reference(t, repository), image, remote.WithTransport(r.server.Client().Transport)); err != nil {

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// kind of what a layer has at a path.
+// kind is the type of a layer entry.
 type kind uint8
 
 const (
@@ -23,8 +23,7 @@ const (
 	kindWhiteout // at the path of the mark itself
 )
 
-// tree remembers what stands at each path of the layer so far, by a keyed hash of the path: whoever
-// writes a layer does not know the key, so collisions are as rare as chance makes them.
+// tree records the kind of each path seen so far. It uses a keyed hash, so a layer's author cannot craft collisions.
 type tree struct {
 	seed  maphash.Seed
 	kinds map[uint64]kind
@@ -59,7 +58,7 @@ func (f *filter) copy(in *tar.Reader) error {
 			return f.writeMarks()
 		}
 		if err != nil {
-			return fmt.Errorf("layer is no valid tar: %w", err)
+			return fmt.Errorf("layer is not a valid tar: %w", err)
 		}
 		if err := f.count(); err != nil {
 			return err
@@ -70,7 +69,7 @@ func (f *filter) copy(in *tar.Reader) error {
 	}
 }
 
-// count bounds what the layer makes, with the directories that it names on the way to something else only.
+// count enforces the entry limit, which includes implied parent directories.
 func (f *filter) count() error {
 	if f.seen++; f.seen > f.limits.EntriesMax {
 		return fmt.Errorf("layer has more than %d entries", f.limits.EntriesMax)
@@ -107,7 +106,7 @@ func (f *filter) entry(header *tar.Header, content io.Reader) error {
 		f.result.Bytes += written
 	}
 	if before := f.tree.get(name); what == kindDirectory && (before == kindFile || before == kindLink) {
-		// What was here replaced what is below, so this one begins empty.
+		// The earlier entry hid the lower layers, so this directory must be opaque.
 		directory, base := path.Split(name)
 		if err := f.hold(directory + whiteoutPrefix + base); err != nil {
 			return err
@@ -118,11 +117,11 @@ func (f *filter) entry(header *tar.Header, content io.Reader) error {
 	return f.implyParents(name)
 }
 
-// implyParents notes the directories that whoever unpacks makes on the way to a name.
+// implyParents records the parent directories that unpacking name will create.
 func (f *filter) implyParents(name string) error {
 	for i := strings.LastIndexByte(name, '/'); i > 0; i = strings.LastIndexByte(name[:i], '/') {
 		if f.tree.get(name[:i]) != kindNone {
-			return nil // and so are those above
+			return nil // its ancestors are recorded too
 		}
 		f.tree.set(name[:i], kindDirectory)
 		if err := f.count(); err != nil {
@@ -153,7 +152,7 @@ func (f *filter) cleanPath(name, what string) (string, error) {
 	return strings.TrimPrefix(path.Clean("/"+name), "/"), nil
 }
 
-// clean gives the header to write, nil for an entry to leave out, and what stands at its path then.
+// clean returns the sanitized header, or nil to skip the entry, and the entry's kind.
 func (f *filter) clean(name string, header *tar.Header) (*tar.Header, kind, error) {
 	if err := f.checkParents(name); err != nil {
 		return nil, kindNone, err
@@ -169,7 +168,7 @@ func (f *filter) clean(name string, header *tar.Header) (*tar.Header, kind, erro
 		return nil, kindNone, fmt.Errorf("entry %.200q belongs to %d:%d", name, header.Uid, header.Gid)
 	}
 	if seconds := header.ModTime.Unix(); seconds < 0 || seconds > timeMax {
-		clean.ModTime = time.Unix(0, 0) // what a file system might not take
+		clean.ModTime = time.Unix(0, 0) // out of range for some file systems
 	}
 	what, err := f.cleanType(name, header, clean)
 	if err != nil {
@@ -203,7 +202,7 @@ func (f *filter) cleanType(name string, header, clean *tar.Header) (kind, error)
 		}
 		return kindFile, nil
 	case tar.TypeSymlink:
-		// It may point anywhere: only what the container itself resolves follows it.
+		// The target may be anything, because it is only resolved inside the container.
 		if len(header.Linkname) > f.limits.PathLengthMax || header.Linkname == "" {
 			return kindNone, fmt.Errorf("symbolic link %.200q has a target of %d bytes", name, len(header.Linkname))
 		}
@@ -230,8 +229,8 @@ func (f *filter) cleanType(name string, header, clean *tar.Header) (kind, error)
 	return kindNone, fmt.Errorf("entry %.200q is of type %q, which is not known here", name, header.Typeflag)
 }
 
-// checkParents refuses a path that leads through a symbolic link or a file of the same layer. Those
-// that tools make never do; whoever unpacks such a one would follow the link.
+// checkParents rejects a path through a symlink or file in the same layer. Legitimate layers have none, and the
+// unpacker would follow the link.
 func (f *filter) checkParents(name string) error {
 	for i, r := range name {
 		if r != '/' {

@@ -1,15 +1,11 @@
-// Package layer stands in front of the library that unpacks layers (F140): Filter reads a layer as it
-// came from outside, plain or compressed, and writes a tar stream of its own that holds only what a
-// container needs and nothing that could reach outside the directory it is unpacked into.
+// Package layer sanitizes untrusted image layers before they are unpacked. Filter reads a plain or compressed layer and
+// writes a new tar stream that cannot reach outside the target directory.
 //
-// What comes out is written anew, header by header, so the reader behind it never sees a byte whose
-// meaning two readers could disagree about. Digests are taken of what came in: the digest of the blob
-// and the diff id of the uncompressed stream. They are only known at the end, so the reader behind must
-// throw away what it made when Filter returns an error; the library does.
+// Every header is rewritten, which rules out differences between tar parsers. Whiteouts are written last, in a form
+// that overlayfs can represent. The blob digest and diff ID are known only at the end, so the consumer must discard its
+// output if Filter fails.
 //
-// Whiteouts come last in what is written, each in the form that an overlay can express: see marks.
-//
-// Limits are those of Limits. Memory: at most 16 bytes per entry, for what kind a path has, and the names of whiteouts.
+// Memory use is at most 16 bytes per entry, plus the names of whiteouts.
 package layer
 
 import (
@@ -30,9 +26,9 @@ type Limits struct {
 	EntriesMax    int   // 1,000,000
 	BytesMax      int64 // 10 GiB, content of files
 	Ratio         int64 // 250: uncompressed bytes per compressed one
-	RatioFree     int64 // 256 MiB: below it the ratio is not looked at
+	RatioFree     int64 // 256 MiB: smaller layers are exempt from Ratio
 	PathLengthMax int   // 4096
-	// Room is asked every 16 MiB whether there is still room on the disk; nil means always.
+	// Room, if not nil, is called every 16 MiB to check for free disk space.
 	Room func() error
 }
 
@@ -46,7 +42,7 @@ const (
 	componentMax     = 255
 	roomEvery        = 16 << 20
 	windowMax        = 128 << 20 // of zstd
-	// headersMax bounds what is not content: headers and padding of a full layer stay below it.
+	// headersMax limits the total bytes of headers and padding.
 	headersMax = 8 << 30
 )
 
@@ -68,7 +64,7 @@ func (l *Limits) complete() {
 	}
 }
 
-// Result is what Filter found.
+// Result describes a filtered layer.
 type Result struct {
 	Blob    [32]byte // of the bytes that came in
 	Diff    [32]byte // of the uncompressed stream
@@ -79,7 +75,7 @@ type Result struct {
 	Skipped   int // device nodes and other things that no container gets from its image
 }
 
-// Filter copies a layer from in to out. An error is one sentence that names the entry.
+// Filter copies a sanitized layer from in to out. Errors name the offending entry.
 func Filter(out io.Writer, in io.Reader, limits Limits) (Result, error) {
 	limits.complete()
 	compressed := &meter{in: in, hash: sha256.New()}
@@ -93,8 +89,7 @@ func Filter(out io.Writer, in io.Reader, limits Limits) (Result, error) {
 	if err := f.copy(tar.NewReader(plain)); err != nil {
 		return f.result, err
 	}
-	// The diff id covers padding behind the end of the archive too, the digest whatever follows the last
-	// compressed block.
+	// Both digests cover any trailing data.
 	if _, err := io.Copy(io.Discard, plain); err != nil {
 		return f.result, err
 	}
@@ -105,7 +100,7 @@ func Filter(out io.Writer, in io.Reader, limits Limits) (Result, error) {
 	return f.result, f.out.Close()
 }
 
-// decompress looks at the first bytes, not at what a media type claims.
+// decompress detects the compression from the magic bytes, ignoring the media type.
 func decompress(in io.Reader) (io.Reader, func(), error) {
 	buffered := bufio.NewReaderSize(in, 64<<10)
 	magic, err := buffered.Peek(4)
@@ -116,21 +111,21 @@ func decompress(in io.Reader) (io.Reader, func(), error) {
 	case bytes.HasPrefix(magic, []byte{0x1f, 0x8b}):
 		decoder, err := gzip.NewReader(buffered)
 		if err != nil {
-			return nil, nil, fmt.Errorf("layer is no valid gzip: %w", err)
+			return nil, nil, fmt.Errorf("layer is not a valid gzip: %w", err)
 		}
 		return decoder, func() {}, nil
 	case bytes.Equal(magic, []byte{0x28, 0xb5, 0x2f, 0xfd}):
 		decoder, err := zstd.NewReader(buffered, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(windowMax),
 			zstd.WithDecoderLowmem(true))
 		if err != nil {
-			return nil, nil, fmt.Errorf("layer is no valid zstd: %w", err)
+			return nil, nil, fmt.Errorf("layer is not a valid zstd: %w", err)
 		}
 		return decoder, decoder.Close, nil
 	}
 	return buffered, func() {}, nil
 }
 
-// meter counts and hashes what is read through it. With limits it also refuses what expands too much.
+// meter counts and hashes the bytes read. With limits, it also rejects decompression bombs.
 type meter struct {
 	in     io.Reader
 	hash   hash.Hash

@@ -75,7 +75,7 @@ func names(t testing.TB, text []byte) (list []string) {
 	}
 }
 
-// TestFilterRefuses holds each trick that an archive is known for to its sentence.
+// Each known tar attack is rejected with a specific error.
 // Covers: F140.
 func TestFilterRefuses(t *testing.T) {
 	long := strings.Repeat("a/", 3000) + "b"
@@ -99,8 +99,8 @@ func TestFilterRefuses(t *testing.T) {
 		"whiteout of the parent":    {"removes no name", []entry{file("a/.wh...", "")}},
 		"whiteout of itself":        {"removes no name", []entry{file("a/.wh..", "")}},
 		"whiteout of nothing":       {"removes no name", []entry{file(".wh.", "")}},
-		"whiteout with content":     {"no empty file", []entry{file(".wh.a", "x")}},
-		"whiteout as a link":        {"no empty file", []entry{link(tar.TypeSymlink, ".wh.a", "/etc")}},
+		"whiteout with content":     {"not an empty file", []entry{file(".wh.a", "x")}},
+		"whiteout as a link":        {"not an empty file", []entry{link(tar.TypeSymlink, ".wh.a", "/etc")}},
 		"below a whiteout":          {"below a whiteout", []entry{file(".wh.a/b", "")}},
 		"long path":                 {"bytes, expected at most 4096", []entry{file(long, "")}},
 		"long name":                 {"a name of 300 bytes", []entry{file(strings.Repeat("n", 300), "")}},
@@ -115,7 +115,6 @@ func TestFilterRefuses(t *testing.T) {
 	}
 }
 
-// TestFilterRefusesBombs holds sizes: what is announced, what comes, how much, and out of how little.
 // Covers: F140.
 func TestFilterRefusesBombs(t *testing.T) {
 	zeros := gzipped(t, pack(t, file("zeros", strings.Repeat("\x00", 8<<20))))
@@ -136,8 +135,8 @@ func TestFilterRefusesBombs(t *testing.T) {
 		"entries":      {"more than 100 entries", pack(t, many...), Limits{EntriesMax: 100}},
 		"disk":         {"the disk is full", pack(t, file("z", strings.Repeat("x", 20<<20))), Limits{Room: func() error { return noRoom }}},
 		"empty":        {"is empty", nil, Limits{}},
-		"no tar":       {"no valid tar", []byte(strings.Repeat("nonsense ", 100)), Limits{}},
-		"broken gzip":  {"no valid gzip", []byte{0x1f, 0x8b, 0, 0, 0}, Limits{}},
+		"no tar":       {"not a valid tar", []byte(strings.Repeat("nonsense ", 100)), Limits{}},
+		"broken gzip":  {"not a valid gzip", []byte{0x1f, 0x8b, 0, 0, 0}, Limits{}},
 		"cut off gzip": {"unexpected EOF", zeros[:len(zeros)/2], Limits{}},
 	} {
 		_, err := Filter(io.Discard, bytes.NewReader(c.layer), c.limits)
@@ -156,9 +155,8 @@ func zstded(t testing.TB, text []byte) []byte {
 	return w.EncodeAll(text, nil)
 }
 
-// TestFilterPassesWhatImagesNeed holds that nothing useful is lost and that digests are those of what came.
 // Covers: F140.
-func TestFilterPassesWhatImagesNeed(t *testing.T) {
+func TestFilterPreservesContentAndDigests(t *testing.T) {
 	capability := "\x01\x00\x00\x02\x00\x04\x00\x00"
 	withAttributes := file("bin/ping", "elf")
 	withAttributes.Mode = 0o4755
@@ -215,7 +213,7 @@ func checkPing(t *testing.T, text []byte, capability string) {
 	}
 }
 
-// TestTrailingBytesCount holds that the digest covers bytes behind the archive.
+// The digest covers data after the end of the archive.
 // Covers: F140.
 func TestTrailingBytesCount(t *testing.T) {
 	layer := append(pack(t, file("a", "x")), "behind the end"...)
@@ -225,8 +223,7 @@ func TestTrailingBytesCount(t *testing.T) {
 	}
 }
 
-// inside is the slow oracle: it resolves a path in a model of the output and reports whether it stays
-// within the root, following symbolic links as somebody careless would.
+// inside checks that a naive extractor that follows symlinks would stay within the root.
 func inside(t interface{ Fatalf(string, ...any) }, text []byte) {
 	links := map[string]bool{}
 	r := tar.NewReader(bytes.NewReader(text))
@@ -267,7 +264,7 @@ func inside(t interface{ Fatalf(string, ...any) }, text []byte) {
 	}
 }
 
-// TestOutputStaysInside builds archives at random from few names, so that they get in each other's way.
+// Random archives use few names, so that entries collide.
 // Covers: F140.
 func TestOutputStaysInside(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {

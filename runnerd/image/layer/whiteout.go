@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Names with which a layer removes what is below it. They are the convention of AUFS, which OCI took over.
+// OCI whiteout names, inherited from AUFS.
 const (
 	whiteoutPrefix = ".wh."
 	whiteoutMeta   = ".wh..wh."
@@ -17,12 +17,11 @@ const (
 // marksBytesMax bounds the names of the marks of a layer: they are kept until its end.
 const marksBytesMax = 64 << 20
 
-// marks are the whiteouts of a layer, in the order in which they came, each once. They remove what layers below have and
-// nothing of their own layer, wherever in the archive they stand (OCI image specification, layer.md, "Whiteouts"). An
-// overlay has a device node in the place of a removed name, so what a layer removes and has as well cannot be a mark
-// there; which of the two it is, is known when all entries have been seen.
+// marks holds a layer's distinct whiteouts in order. A whiteout applies only to lower layers, regardless of its
+// position (OCI image specification, layer.md). overlayfs represents it as a device node, which cannot coexist with an
+// entry of the same name, so whiteouts are written only after all entries have been seen.
 type marks struct {
-	names []string // paths of the marks, not of what they remove
+	names []string // paths of the whiteout entries themselves
 	bytes int
 }
 
@@ -46,7 +45,7 @@ func (f *filter) holdMark(name string, header *tar.Header) (mark bool, err error
 		return false, fmt.Errorf("whiteout %.200q removes no name", name)
 	}
 	if header.Typeflag != tar.TypeReg || header.Size != 0 {
-		return false, fmt.Errorf("whiteout %.200q is no empty file", name)
+		return false, fmt.Errorf("whiteout %.200q is not an empty file", name)
 	}
 	return true, f.hold(name)
 }
@@ -64,10 +63,10 @@ func (f *filter) hold(name string) error {
 	return nil
 }
 
-// writeMarks writes the whiteouts behind everything else.
+// writeMarks writes the whiteouts after all other entries.
 func (f *filter) writeMarks() error {
 	for _, name := range f.marks.names {
-		if err := f.checkParents(name); err != nil { // of entries behind it
+		if err := f.checkParents(name); err != nil { // a later entry may have changed a parent
 			return err
 		}
 		if f.removedAbove(name) {
@@ -78,9 +77,9 @@ func (f *filter) writeMarks() error {
 			hidden := directory + strings.TrimPrefix(base, whiteoutPrefix)
 			switch f.tree.get(hidden) {
 			case kindFile, kindLink:
-				continue // it replaces what is below as it is
+				continue // the entry already hides the lower layers
 			case kindDirectory:
-				name = hidden + "/" + whiteoutOpaque // it begins empty
+				name = hidden + "/" + whiteoutOpaque // make the directory opaque
 			default:
 				f.result.Whiteouts++
 			}
@@ -93,8 +92,8 @@ func (f *filter) writeMarks() error {
 	return nil
 }
 
-// removedAbove reports whether a directory on the way to a mark is removed itself, alone or with all beside it, and not in
-// this layer: then the mark has nothing to remove any more, and would bring the directory back.
+// removedAbove reports whether an ancestor of a whiteout is itself removed and not recreated by this layer. Writing the
+// whiteout would then resurrect that directory.
 func (f *filter) removedAbove(name string) bool {
 	emptied := false
 	for i := range name {

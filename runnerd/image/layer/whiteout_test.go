@@ -12,7 +12,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// filtered gives the names that come out, marks included.
+// filtered returns the names in the output, including whiteouts.
 func filtered(t *testing.T, entries ...entry) string {
 	t.Helper()
 	var out bytes.Buffer
@@ -22,8 +22,6 @@ func filtered(t *testing.T, entries ...entry) string {
 	return strings.Join(names(t, out.Bytes()), " ")
 }
 
-// TestWhiteoutsRemoveNothingOfTheirOwnLayer, wherever they stand: what a layer both removes and has, it has, and
-// nothing of what was there below.
 // Covers: F140.
 func TestWhiteoutsRemoveNothingOfTheirOwnLayer(t *testing.T) {
 	bin, mark := directory("bin"), file(".wh.bin", "")
@@ -52,7 +50,6 @@ func TestWhiteoutsRemoveNothingOfTheirOwnLayer(t *testing.T) {
 	}
 }
 
-// TestImpliedDirectoriesCount: each is made, so each is one of those that a layer may have.
 // Covers: F140.
 func TestImpliedDirectoriesCount(t *testing.T) {
 	deep := pack(t, file(strings.Repeat("a/", 100)+"b", ""), file(strings.Repeat("a/", 100)+"c", ""))
@@ -67,10 +64,9 @@ func TestImpliedDirectoriesCount(t *testing.T) {
 // under reports whether a name is another one or below it.
 func under(name, other string) bool { return name == other || strings.HasPrefix(name, other+"/") }
 
-// TestWhiteoutsMeanWhatTheSpecificationSays: what an overlay shows of the filtered layer above one that has
-// everything is what the specification says of the layer as it came.
+// An overlay of the filtered layer must match the OCI semantics of the original.
 // Covers: F140.
-func TestWhiteoutsMeanWhatTheSpecificationSays(t *testing.T) {
+func TestWhiteoutsMatchOCISpecification(t *testing.T) {
 	var lower []string
 	for _, a := range []string{"a", "b"} {
 		lower = append(lower, a)
@@ -81,7 +77,7 @@ func TestWhiteoutsMeanWhatTheSpecificationSays(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		pick := rapid.StringMatching(`([ab]/){0,2}(\.wh\.[ab]|\.wh\.\.wh\.\.opq|[ab]|[ab]/)`)
 		var entries []entry
-		directories := map[string]bool{} // what is both, one after the other, no tool writes
+		directories := map[string]bool{} // real layers never use one name as both file and directory
 		for _, name := range rapid.SliceOfN(pick, 1, 7).Draw(rt, "names") {
 			plain := strings.TrimSuffix(name, "/")
 			if is, known := directories[plain]; known && is != (plain != name) {
@@ -104,7 +100,7 @@ func TestWhiteoutsMeanWhatTheSpecificationSays(t *testing.T) {
 	})
 }
 
-// shownBySpecification: a mark removes what is below, and then the layer is laid upon it.
+// shownBySpecification applies the whiteouts to lower and then adds the layer's entries.
 func shownBySpecification(lower []string, entries []entry) []string {
 	shown := map[string]bool{}
 	for _, name := range lower {

@@ -9,17 +9,17 @@ import (
 // Digest is a sha256. The zero value means none.
 type Digest [32]byte
 
-// String is the form in manifests: sha256: and 64 hexadecimal digits.
+// String returns "sha256:" and 64 hex digits.
 func (d Digest) String() string { return "sha256:" + d.Hex() }
 
-// Hex is the digits alone, as in names of files.
+// Hex returns the digest without the prefix.
 func (d Digest) Hex() string { return hex.EncodeToString(d[:]) }
 
-// ParseDigest accepts exactly what String gives.
+// ParseDigest is the inverse of Digest.String.
 func ParseDigest(text string) (Digest, error) {
 	digits, ok := strings.CutPrefix(text, "sha256:")
 	if !ok {
-		return Digest{}, fmt.Errorf("digest %.80q is no sha256", text)
+		return Digest{}, fmt.Errorf("digest %.80q is not a sha256", text)
 	}
 	return ParseHex(digits)
 }
@@ -28,12 +28,12 @@ func ParseDigest(text string) (Digest, error) {
 func ParseHex(digits string) (Digest, error) {
 	raw, err := hex.DecodeString(digits)
 	if err != nil || len(raw) != 32 || strings.ToLower(digits) != digits {
-		return Digest{}, fmt.Errorf("digest %.80q is no sha256 of 64 lower-case hexadecimal digits", digits)
+		return Digest{}, fmt.Errorf("digest %.80q is not a sha256 of 64 lower-case hexadecimal digits", digits)
 	}
 	return Digest(raw), nil
 }
 
-// MarshalText makes a digest a string of JSON.
+// MarshalText implements encoding.TextMarshaler.
 func (d Digest) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
 
 // UnmarshalText is strict: see ParseDigest.

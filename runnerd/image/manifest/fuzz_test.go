@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// FuzzDigest: a digest has one form in text, one as a name of a file, and one in JSON.
+// FuzzDigest checks that the text, hex and JSON forms are canonical.
 func FuzzDigest(f *testing.F) {
 	f.Add("sha256:" + strings.Repeat("0a", 32))
 	f.Add("sha256:" + strings.Repeat("0A", 32))

@@ -1,10 +1,8 @@
-// Package manifest reads the documents that describe an image: index, manifest and configuration, of
-// OCI and of Docker's schema 2. It is a pure function of bytes; whoever calls it has compared the digest.
+// Package manifest parses OCI and Docker schema 2 indexes, manifests and image configurations. The caller verifies
+// their digests.
 //
-// Nouns. A Descriptor names a blob by digest, size and media type. An Index lists manifests by
-// architecture, a Manifest a configuration and layers. Limits: DocumentMax bytes per document, LayersMax
-// layers, ManifestsMax entries of an index, LayerSizeMax bytes of one layer, ImageSizeMax of all. What is
-// not fully understood is refused with a sentence (F140: media types).
+// Unknown media types are rejected. Documents are limited by DocumentMax, LayersMax, ManifestsMax, LayerSizeMax and
+// ImageSizeMax.
 package manifest
 
 import (
@@ -15,7 +13,7 @@ import (
 	"time"
 )
 
-// Bounds of documents and of what they announce.
+// Limits on documents and the sizes they declare.
 const (
 	DocumentMax  = 4 << 20
 	LayersMax    = 127 // overlay file systems take no more lower directories by name
@@ -23,7 +21,7 @@ const (
 	LayerSizeMax = 10 << 30
 	ImageSizeMax = 20 << 30
 	wordsMax     = 1024
-	wordsSizeMax = 40 << 10 // as JSON, in which a configuration goes from process to process in one message of 64 KiB
+	wordsSizeMax = 40 << 10 // as JSON, so that a configuration fits in one 64 KiB packet
 )
 
 // Media types.
@@ -56,14 +54,14 @@ type Descriptor struct {
 	Platform  *Platform `json:"platform,omitempty"`
 }
 
-// Platform is what an image runs on.
+// Platform is an image's OS and architecture.
 type Platform struct {
 	Architecture string `json:"architecture"`
 	OS           string `json:"os"`
 	Variant      string `json:"variant,omitempty"`
 }
 
-// Document is what a reference leads to: an Index when Manifests is not empty, else a Manifest.
+// Document is an index if Manifests is not empty, and a manifest otherwise.
 type Document struct {
 	Manifests []Descriptor // of an index
 	Config    Descriptor
@@ -88,7 +86,7 @@ func Parse(text []byte) (*Document, error) {
 	}
 	switch {
 	case raw.SchemaVersion != 2 || raw.FSLayers != nil:
-		return nil, fmt.Errorf("manifest of schema %d, expected 2: push the image again with a present-day tool",
+		return nil, fmt.Errorf("manifest of schema %d, expected 2: push the image again with a current tool",
 			raw.SchemaVersion)
 	case raw.Manifests != nil && (raw.Layers != nil || raw.Config != nil):
 		return nil, fmt.Errorf("document is an index and a manifest at once")
@@ -139,7 +137,7 @@ func parseManifest(raw *rawDocument) (*Document, error) {
 		}
 	}
 	if !d.Wasm && !slices.Contains([]string{TypeConfig, TypeDockerConfig}, d.Config.MediaType) {
-		return nil, fmt.Errorf("configuration has media type %.80q: this is no container image", d.Config.MediaType)
+		return nil, fmt.Errorf("configuration has media type %.80q: not a container image", d.Config.MediaType)
 	}
 	return d, nil
 }
@@ -152,7 +150,7 @@ func (d *Document) Size() (total int64) {
 	return total
 }
 
-// Architectures lists what an index offers for Linux, sorted.
+// Architectures returns the sorted Linux architectures in an index.
 func (d *Document) Architectures() (list []string) {
 	for _, m := range d.Manifests {
 		if p := m.Platform; p != nil && p.OS == "linux" && !slices.Contains(list, p.Architecture) {
@@ -163,8 +161,8 @@ func (d *Document) Architectures() (list []string) {
 	return list
 }
 
-// Select chooses the manifest of an index for a Linux architecture as Go names it (F77). A plain entry
-// wins over one with a variant; of variants only those that every such processor has count.
+// Select returns an index's Linux manifest for a GOARCH value. It prefers an entry without a variant, and accepts only
+// baseline variants.
 func (d *Document) Select(architecture string) (Descriptor, error) {
 	best, found := Descriptor{}, 0
 	for _, m := range d.Manifests {
@@ -189,7 +187,7 @@ func (d *Document) Select(architecture string) (Descriptor, error) {
 	return best, nil
 }
 
-// Config is what an image asks of its containers.
+// Config is an image's container configuration.
 type Config struct {
 	Entrypoint, Command, Environment []string
 	User, WorkingDirectory           string
@@ -213,7 +211,7 @@ type rawConfig struct {
 	} `json:"rootfs"`
 }
 
-// ParseConfig reads the configuration of an image with so many layers.
+// ParseConfig parses an image configuration and checks that it lists the given number of layers.
 func ParseConfig(text []byte, layers int) (config Config, diffs []Digest, created time.Time, err error) {
 	var raw rawConfig
 	if err := unmarshal(text, &raw, "configuration"); err != nil {
@@ -244,7 +242,7 @@ func ParseConfig(text []byte, layers int) (config Config, diffs []Digest, create
 	return config, raw.RootFS.DiffIDs, created, err
 }
 
-// checkWords bounds what becomes arguments and environment of a process.
+// checkWords limits the size of the arguments and environment.
 func checkWords(c *Config) error {
 	count := 0
 	single := []string{c.User, c.WorkingDirectory, c.StopSignal, c.Architecture}

@@ -18,7 +18,6 @@ func manifest(config string, layers ...string) string {
 
 func configOf(mediaType string) string { return layer(mediaType, 10) }
 
-// TestManifestsAreReadStrictly holds which documents are refused, and why.
 // Covers: F140.
 func TestManifestsAreReadStrictly(t *testing.T) {
 	config := configOf(TypeConfig)
@@ -39,10 +38,10 @@ func TestManifestsAreReadStrictly(t *testing.T) {
 		manifest(config, layer(TypeLayer, -1)):                                                                "-1 bytes",
 		manifest(config, layer(TypeLayer, LayerSizeMax+1)):                                                    "bytes, expected 1 to",
 		manifest(config, layer(TypeLayer, LayerSizeMax), layer(TypeLayer, LayerSizeMax), layer(TypeLayer, 1)): "layers have more than",
-		manifest(configOf("application/vnd.cncf.helm.config.v1+json"), layer(TypeLayer, 1)):                   "no container image",
+		manifest(configOf("application/vnd.cncf.helm.config.v1+json"), layer(TypeLayer, 1)):                   "not a container image",
 		manifest(layer(TypeConfig, DocumentMax+1), layer(TypeLayer, 1)):                                       "configuration has",
-		manifest(config, strings.Replace(layer(TypeLayer, 1), "sha256:0", "sha512:0", 1)):                     "no sha256",
-		manifest(config, strings.Replace(layer(TypeLayer, 1), "sha256:0", "sha256:../", 1)):                   "no sha256",
+		manifest(config, strings.Replace(layer(TypeLayer, 1), "sha256:0", "sha512:0", 1)):                     "not a sha256",
+		manifest(config, strings.Replace(layer(TypeLayer, 1), "sha256:0", "sha256:../", 1)):                   "not a sha256",
 		strings.Repeat(" ", DocumentMax+1):                                                                    "more than",
 	} {
 		if _, err := Parse([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {
@@ -64,7 +63,6 @@ func entry(architecture, variant string, number byte) Descriptor {
 	return Descriptor{Digest: Digest{number}, Platform: &Platform{Architecture: architecture, OS: "linux", Variant: variant}}
 }
 
-// TestSelectByArchitecture holds which entry of an index a processor gets.
 // Covers: F77.
 func TestSelectByArchitecture(t *testing.T) {
 	d := &Document{Manifests: []Descriptor{
@@ -96,9 +94,9 @@ func TestConfigurationsAreReadStrictly(t *testing.T) {
 		{`A=b`, `A=\u0000`}:                                      "zero byte",
 		{`"A=b"`, `"` + strings.Repeat("x", wordsSizeMax) + `"`}: "expected at most",
 		{`"A=b"`, strings.Repeat(`"x",`, wordsMax) + `"x"`}:      "words of",
-		// Few bytes, and six times as many in a message from one process to another.
+		// JSON escaping makes this six times larger.
 		{`"A=b"`, `"` + strings.Repeat(`\u0001`, wordsSizeMax/5) + `"`}: "expected at most",
-		{`sha256:0`, `md5:0`}: "no sha256",
+		{`sha256:0`, `md5:0`}: "not a sha256",
 	} {
 		_, _, _, err := ParseConfig([]byte(strings.Replace(good, change[0], change[1], 1)), 1)
 		if err == nil || !strings.Contains(err.Error(), want) {

@@ -4,7 +4,7 @@ import (
 	"net/netip"
 )
 
-// special are the ranges that are not the public internet and that netip has no word for.
+// special lists the non-public ranges that package netip has no predicate for.
 var special = []netip.Prefix{
 	netip.MustParsePrefix("0.0.0.0/8"),
 	netip.MustParsePrefix("100.64.0.0/10"), // carrier-grade NAT, and metadata services of some clouds
@@ -23,7 +23,7 @@ var special = []netip.Prefix{
 	netip.MustParsePrefix("fec0::/10"),
 }
 
-// embedding are ranges of IPv6 that lead to an IPv4 address, with the place of it in bytes.
+// embedding lists IPv6 ranges that embed an IPv4 address, with its byte offset.
 var embedding = []struct {
 	prefix netip.Prefix
 	offset int
@@ -33,7 +33,7 @@ var embedding = []struct {
 	{netip.MustParsePrefix("2002::/16"), 2},
 }
 
-// public reports whether an address belongs to the public internet. What it does not know is not.
+// public reports whether address is known to be on the public internet.
 func public(address netip.Addr) bool {
 	address = address.Unmap().WithZone("")
 	if !address.IsValid() || !address.IsGlobalUnicast() || address.IsPrivate() || address.IsLoopback() ||

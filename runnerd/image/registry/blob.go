@@ -17,10 +17,10 @@ import (
 	"colloid.net/runnerd/image/manifest"
 )
 
-// jittered gives half to all of a pause.
+// jittered returns a random duration between pause/2 and pause.
 func jittered(pause time.Duration) time.Duration { return pause/2 + rand.N(pause/2+1) }
 
-// watchedBody ends the request when nothing comes for a while.
+// watchedBody cancels a request whose response stalls.
 type watchedBody struct {
 	inner  io.ReadCloser
 	cancel context.CancelCauseFunc
@@ -31,7 +31,7 @@ type watchedBody struct {
 }
 
 func (b *watchedBody) expire() {
-	b.cancel(fmt.Errorf("%s sends nothing any more (for %v)", b.who, b.stall))
+	b.cancel(fmt.Errorf("%s sent no data for %v", b.who, b.stall))
 }
 
 func (b *watchedBody) Read(p []byte) (int, error) {
@@ -39,7 +39,7 @@ func (b *watchedBody) Read(p []byte) (int, error) {
 	if n > 0 {
 		b.timer.Reset(b.stall)
 	}
-	if err != nil && context.Cause(b.ctx) != nil { // an end that follows from giving up is none
+	if err != nil && context.Cause(b.ctx) != nil { // report the cause of the cancellation
 		err = context.Cause(b.ctx)
 	}
 	return n, err
@@ -51,7 +51,7 @@ func (b *watchedBody) Close() error {
 	return b.inner.Close()
 }
 
-// fetchImage brings everything that belongs to an image of this architecture.
+// fetchImage downloads all blobs of the image for this architecture.
 func (f *fetcher) fetchImage(ctx context.Context, first []byte, digest manifest.Digest) error {
 	if err := f.deliver(first, digest); err != nil {
 		return err
@@ -71,7 +71,7 @@ func (f *fetcher) fetchImage(ctx context.Context, first []byte, digest manifest.
 		}
 	}
 	if err == nil && (len(document.Manifests) > 0 || document.Wasm) {
-		err = errors.New("this is no container image")
+		err = errors.New("not a container image")
 	}
 	if err != nil {
 		return refuse("%s of %s: %v", f.job.Reference, f.who, err)
@@ -135,30 +135,30 @@ func (f *fetcher) fetchLayers(ctx context.Context, d *manifest.Document, diffs [
 	return nil
 }
 
-// blob is the state of one download: what is in the file and its hash so far.
+// blob is a download in progress, with its running hash.
 type blob struct {
 	file    *os.File
 	digest  manifest.Digest
-	size    int64 // that is expected; the most there may be while exact is false
+	size    int64 // expected size, or an upper bound if exact is false
 	exact   bool
 	written int64
 	hash    hash.Hash
 }
 
-// rewind begins again, or reads what is there already.
+// rewind resets the download to offset and rehashes the data before it.
 func (b *blob) rewind(offset int64) error {
 	b.hash, b.written = sha256.New(), offset
 	n, err := io.Copy(b.hash, io.NewSectionReader(b.file, 0, offset))
 	if err != nil || n != offset {
-		return fmt.Errorf("read what is there of %s: %d bytes of %d: %w", b.digest, n, offset, err)
+		return fmt.Errorf("read partial blob %s: %d bytes of %d: %w", b.digest, n, offset, err)
 	}
 	return b.file.Truncate(offset)
 }
 
-// Write appends, never more than the blob may have.
+// Write appends p, failing if the blob would exceed its size.
 func (b *blob) Write(p []byte) (int, error) {
 	if b.written+int64(len(p)) > b.size {
-		return 0, refuse("it sends more than the %d bytes that belong to %s", b.size, b.digest)
+		return 0, refuse("received more than the %d bytes of %s", b.size, b.digest)
 	}
 	n, err := b.file.WriteAt(p, b.written)
 	b.hash.Write(p[:n])
@@ -166,7 +166,7 @@ func (b *blob) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// rest is the range of bytes that are still to come, "" for all.
+// rest returns the Range header for the remaining bytes, or "" for the whole blob.
 func (b *blob) rest() string {
 	switch {
 	case b.written == 0:
@@ -180,8 +180,8 @@ func (b *blob) rest() string {
 func (b *blob) complete() bool { return !b.exact || b.written == b.size }
 func (b *blob) right() bool    { return manifest.Digest(b.hash.Sum(nil)) == b.digest }
 
-// fetchBlob downloads a blob of a known size, going on where an earlier attempt ended. If the whole then
-// has the wrong digest, the beginning may be to blame: it is fetched once more from the start.
+// fetchBlob downloads a blob of known size, resuming any earlier attempt. If a resumed blob has the wrong digest, it is
+// downloaded once more from the start.
 func (f *fetcher) fetchBlob(ctx context.Context, digest manifest.Digest, size int64) error {
 	file, offset, err := f.peer.Blob(digest, size)
 	if err != nil {
@@ -214,14 +214,14 @@ func (f *fetcher) fetchBlob(ctx context.Context, digest manifest.Digest, size in
 		}
 	}
 	if !b.right() {
-		return refuse("%s sends something with the digest %s instead of %s: nothing of it is used", f.who,
+		return refuse("%s sent content with the digest %s instead of %s; it was discarded", f.who,
 			manifest.Digest(b.hash.Sum(nil)), digest)
 	}
 	f.peers.count(f.who, size-offset)
 	return nil
 }
 
-// download repeats requests until the blob is complete. Progress renews the patience.
+// download retries until the blob is complete. Progress resets the retry count.
 func (f *fetcher) download(ctx context.Context, address string, b *blob) error {
 	for !b.complete() || !b.exact {
 		before := b.written
@@ -252,7 +252,7 @@ func (f *fetcher) continueBlob(ctx context.Context, address string, b *blob) err
 	}
 	defer body.Close()
 	if b.written > 0 && !continues(response, b.written) { // also after a module broke off
-		if err := b.rewind(0); err != nil { // it sends the whole again
+		if err := b.rewind(0); err != nil { // the server ignored the range
 			return err
 		}
 	}
@@ -272,11 +272,11 @@ func (f *fetcher) continueBlob(ctx context.Context, address string, b *blob) err
 			break
 		}
 		if err != nil {
-			return fmt.Errorf("%s broke off after %d of %d bytes: %w", f.who, b.written, b.size, err)
+			return fmt.Errorf("%s disconnected after %d of %d bytes: %w", f.who, b.written, b.size, err)
 		}
 	}
 	if !b.complete() {
-		return fmt.Errorf("%s broke off after %d of %d bytes", f.who, b.written, b.size)
+		return fmt.Errorf("%s disconnected after %d of %d bytes", f.who, b.written, b.size)
 	}
 	return nil
 }
@@ -301,15 +301,15 @@ func (f *fetcher) progress(written int64) {
 func (f *fetcher) downloadModule(ctx context.Context) error {
 	target, err := url.Parse(f.job.Reference)
 	if err != nil || target.Host == "" {
-		return refuse("%.200q is no address of a module", f.job.Reference)
+		return refuse("invalid module address %.200q", f.job.Reference)
 	}
 	f.who = hostName(target.Host)
-	if f.guard, err = newGuard(f.job, f.who); err != nil {
+	if f.egressFilter, err = newEgressFilter(f.job, f.who); err != nil {
 		return err
 	}
-	f.client = &http.Client{Transport: f.guard, CheckRedirect: f.guard.redirect}
+	f.client = &http.Client{Transport: f.egressFilter, CheckRedirect: f.egressFilter.redirect}
 	if c := f.job.Credentials; c != nil {
-		f.client.Transport = basic{f.guard, f.who, c}
+		f.client.Transport = basic{f.egressFilter, f.who, c}
 	}
 	file, offset, err := f.peer.Blob(f.job.Digest, f.job.SizeMax)
 	if err != nil {
@@ -324,7 +324,7 @@ func (f *fetcher) downloadModule(ctx context.Context) error {
 	if !b.right() {
 		err = f.download(ctx, f.job.Reference, b)
 	}
-	if err == nil && resumed && !b.right() { // the beginning may be to blame
+	if err == nil && resumed && !b.right() { // the resumed part may be corrupt
 		if err = b.rewind(0); err == nil {
 			err = f.download(ctx, f.job.Reference, b)
 		}
@@ -333,7 +333,7 @@ func (f *fetcher) downloadModule(ctx context.Context) error {
 		return err
 	}
 	if !b.right() {
-		return refuse("%s sends something with the digest %s instead of %s: nothing of it is used", f.who,
+		return refuse("%s sent content with the digest %s instead of %s; it was discarded", f.who,
 			manifest.Digest(b.hash.Sum(nil)), b.digest)
 	}
 	return nil
@@ -365,7 +365,7 @@ func (f *fetcher) fetchArtifact(ctx context.Context) (Outcome, error) {
 		return outcome, refuse("%s of %s: %v", f.job.Reference, f.who, err)
 	}
 	if !document.Wasm || document.Layers[0].Size > f.job.SizeMax {
-		return outcome, refuse("%s of %s is no WebAssembly module of at most %d bytes", f.job.Reference, f.who, f.job.SizeMax)
+		return outcome, refuse("%s at %s is not a WebAssembly module of at most %d bytes", f.job.Reference, f.who, f.job.SizeMax)
 	}
 	l := document.Layers[0]
 	if l.Digest != f.job.Digest {

@@ -30,38 +30,38 @@ type peer interface {
 	Layers([]Layer) (missing []bool, err error)
 	// Peer asks for a blob of another cell, from an offset on. Without a file there is none.
 	Peer(digest manifest.Digest, size, offset int64) (file *os.File, from Grant, err error)
-	// Lied says that what the last one gave is not the blob, or not in time.
+	// Lied reports that the last peer sent wrong data or was too slow.
 	Lied(why string)
 	Progress(Message)
 }
 
-// Outcome of a Job.
+// Outcome is the result of a Job.
 type Outcome struct {
 	Digest        manifest.Digest
 	Architectures []string
-	Sources       []string // how much came from where, for people
+	Sources       []string // summary of bytes per source, for the log
 }
 
 // fetcher carries out one Job.
 type fetcher struct {
-	job    *Job
-	peer   peer
-	guard  *guard
-	client *http.Client
-	base   string // of the repository: https://HOST/v2/REPOSITORY
-	who    string // the registry
-	done   int64  // bytes of layers that are complete
-	total  int64
-	layer  int
-	layers int
-	last   time.Time // of the last progress
+	job          *Job
+	peer         peer
+	egressFilter *egressFilter
+	client       *http.Client
+	base         string // of the repository: https://HOST/v2/REPOSITORY
+	who          string // the registry
+	done         int64  // bytes of layers that are complete
+	total        int64
+	layer        int
+	layers       int
+	last         time.Time // of the last progress
 
 	reference name.Tag
-	connected bool // the registry has said how it wants to be authenticated with
+	connected bool // authentication has been negotiated
 	peers     peers
 }
 
-// Run carries out a job. The error is one sentence that names the registry and the way out.
+// Run performs a job. Errors are one line that names the registry and the remedy.
 func Run(ctx context.Context, job *Job, runnerd peer) (Outcome, error) {
 	job.Timing.complete()
 	logs.Warn, logs.Progress = log.New(io.Discard, "", 0), log.New(io.Discard, "", 0)
@@ -70,8 +70,8 @@ func Run(ctx context.Context, job *Job, runnerd peer) (Outcome, error) {
 	defer cancel()
 	f := &fetcher{job: job, peer: runnerd}
 	outcome, err := f.run(ctx)
-	if err != nil && f.guard != nil {
-		err = f.guard.explain(err)
+	if err != nil && f.egressFilter != nil {
+		err = f.egressFilter.explain(err)
 	}
 	if err != nil && context.Cause(ctx) != nil && !errors.As(err, new(refusal)) {
 		err = context.Cause(ctx)
@@ -102,26 +102,25 @@ func (f *fetcher) run(ctx context.Context) (Outcome, error) {
 func (f *fetcher) open() (err error) {
 	text := strings.TrimPrefix(f.job.Reference, "oci://")
 	if f.reference, err = parseTag(text); err != nil {
-		return refuse("%.200q is no reference of an image: %v", text, err)
+		return refuse("invalid image reference %.200q: %v", text, err)
 	}
 	f.who = hostName(f.reference.RegistryStr())
-	f.guard, err = newGuard(f.job, f.who)
+	f.egressFilter, err = newEgressFilter(f.job, f.who)
 	return err
 }
 
-// connect asks the registry how it wants to be authenticated with, once. A job that gets everything from
-// other cells never does.
+// connect negotiates authentication on first use. A job served entirely by peers never calls it.
 func (f *fetcher) connect(ctx context.Context) error {
 	if f.connected {
 		return nil
 	}
 	scheme := "https"
-	if f.guard.hosts[f.who].HTTP { // the guard has the library ask in plain HTTP
+	if f.egressFilter.hosts[f.who].HTTP { // the egress filter switches to plain HTTP
 		scheme = "http"
 	}
 	registry, err := name.NewRegistry(f.reference.RegistryStr(), name.WeakValidation)
 	if err != nil {
-		return refuse("%.200q is no registry: %v", f.reference.RegistryStr(), err)
+		return refuse("invalid registry %.200q: %v", f.reference.RegistryStr(), err)
 	}
 	authenticator := authn.Anonymous
 	if c := f.job.Credentials; c != nil {
@@ -130,26 +129,26 @@ func (f *fetcher) connect(ctx context.Context) error {
 	scope := f.reference.Scope(transport.PullScope)
 	var wrapped http.RoundTripper
 	err = f.retry(ctx, func() error {
-		wrapped, err = transport.NewWithContext(ctx, registry, authenticator, f.guard, []string{scope})
+		wrapped, err = transport.NewWithContext(ctx, registry, authenticator, f.egressFilter, []string{scope})
 		return f.explainAccess(err)
 	})
 	if err != nil {
 		return err
 	}
-	f.client = &http.Client{Transport: wrapped, CheckRedirect: f.guard.redirect}
+	f.client = &http.Client{Transport: wrapped, CheckRedirect: f.egressFilter.redirect}
 	f.base = scheme + "://" + registry.RegistryStr() + "/v2/" + f.reference.RepositoryStr()
 	f.connected = true
 	return nil
 }
 
-// explainAccess turns an error of the library into a sentence.
+// explainAccess converts a library error into a message for the operator.
 func (f *fetcher) explainAccess(err error) error {
 	var answer *transport.Error
 	switch {
 	case err == nil:
 		return nil
-	case errors.As(f.guard.explain(err), new(refusal)):
-		return f.guard.explain(err)
+	case errors.As(f.egressFilter.explain(err), new(refusal)):
+		return f.egressFilter.explain(err)
 	case errors.As(err, &answer) && answer.StatusCode < 500 && answer.StatusCode != http.StatusTooManyRequests:
 		return refusal{statusError(f.who, answer.StatusCode, f.job)}
 	case errors.As(err, &answer):
@@ -183,12 +182,12 @@ func statusError(who string, status int, job *Job) error {
 		if job.Kind == JobModule && !strings.HasPrefix(job.Reference, "oci://") {
 			return fmt.Errorf("%s has no %s: check the address", who, job.Reference)
 		}
-		if job.Digest != (manifest.Digest{}) { // the tag is not what was asked for
+		if job.Digest != (manifest.Digest{}) { // the request was by digest
 			return fmt.Errorf("%s has no sha256:%s... of %s: check the name and the digest", who, job.Digest.Hex()[:12], job.Reference)
 		}
 		return fmt.Errorf("%s has no %s: check the name and the tag", who, job.Reference)
 	case http.StatusTooManyRequests:
-		return fmt.Errorf("%s answers that this host asks too often: credentials may raise its limit", who)
+		return fmt.Errorf("%s is rate limiting this host: credentials may raise the limit", who)
 	}
 	return fmt.Errorf("%s answers with status %d", who, status)
 }
@@ -197,7 +196,7 @@ func statusError(who string, status int, job *Job) error {
 func (f *fetcher) resolve(ctx context.Context) ([]byte, Outcome, error) {
 	outcome := Outcome{Digest: f.job.Digest}
 	if f.job.Kind == JobModule {
-		outcome.Digest = manifest.Digest{} // what is compared is the module itself
+		outcome.Digest = manifest.Digest{} // the job's digest is the module's, not the manifest's
 	}
 	target := f.reference.TagStr()
 	if outcome.Digest != (manifest.Digest{}) {
@@ -250,7 +249,7 @@ func (f *fetcher) document(ctx context.Context, path string, digest manifest.Dig
 		defer body.Close()
 		text, err = io.ReadAll(io.LimitReader(body, manifest.DocumentMax+1))
 		if err != nil {
-			return fmt.Errorf("%s broke off: %w", f.who, err)
+			return fmt.Errorf("%s disconnected: %w", f.who, err)
 		}
 		return nil
 	})
@@ -261,19 +260,19 @@ func (f *fetcher) document(ctx context.Context, path string, digest manifest.Dig
 		return nil, refuse("%s sends a document of more than %d bytes", f.who, manifest.DocumentMax)
 	}
 	if got := manifest.Digest(sha256.Sum256(text)); digest != (manifest.Digest{}) && got != digest {
-		return nil, refuse("%s sends something with the digest %s instead of %s: nothing of it is used", f.who, got, digest)
+		return nil, refuse("%s sent content with the digest %s instead of %s; it was discarded", f.who, got, digest)
 	}
 	f.peers.count(f.who, int64(len(text)))
 	return text, nil
 }
 
-// get makes one request, for a range of bytes unless that is empty. The body ends with an error when nothing comes for a while.
+// get makes a request, for the byte range if it is not empty. Reading the body fails if it stalls.
 func (f *fetcher) get(ctx context.Context, address, bytes string) (io.ReadCloser, *http.Response, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 	if err != nil {
 		cancel(nil)
-		return nil, nil, refuse("%.200q is no address: %v", address, err)
+		return nil, nil, refuse("invalid address %.200q: %v", address, err)
 	}
 	request.Header.Set("Accept", strings.Join(append(slices.Clone(manifest.Accepted), "*/*"), ", "))
 	if bytes != "" {
@@ -300,7 +299,7 @@ func (f *fetcher) get(ctx context.Context, address, bytes string) (io.ReadCloser
 	return nil, response, err
 }
 
-// unwrapURL takes the address off an error of the client: it may hold a signature, and is long.
+// unwrapURL removes the URL from an HTTP client error, because it may contain a signature.
 func unwrapURL(err error) error {
 	var wrapped *url.Error
 	if errors.As(err, &wrapped) {
@@ -309,10 +308,10 @@ func unwrapURL(err error) error {
 	return err
 }
 
-// triesMax is how often in a row something may fail without any progress.
+// triesMax is the maximum number of consecutive attempts without progress.
 const triesMax = 5
 
-// tries is fewer when an operator waits for the answer.
+// tries returns the attempt limit, which is lower for interactive jobs.
 func (f *fetcher) tries() int {
 	if f.job.Kind == JobResolve {
 		return 2
@@ -320,13 +319,13 @@ func (f *fetcher) tries() int {
 	return triesMax
 }
 
-// retry repeats what may work the next time.
+// retry calls try again after transient errors.
 func (f *fetcher) retry(ctx context.Context, try func() error) error {
 	pause := f.job.Timing.Retry
 	for n := 1; ; n++ {
 		err := try()
 		if err == nil || n >= f.tries() || errors.As(err, new(refusal)) || ctx.Err() != nil ||
-			f.job.Kind == JobResolve && isTimeout(err) { // somebody has waited long enough
+			f.job.Kind == JobResolve && isTimeout(err) { // do not keep the operator waiting
 			return err
 		}
 		select {

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// FuzzNormalize holds references to images: what they are completed to is complete, and the host is the one that is asked.
+// FuzzNormalize checks that Normalize is idempotent and returns the host that will be contacted.
 func FuzzNormalize(f *testing.F) {
 	for _, reference := range []string{"nginx", "a/b:c", "registry.example.com:5000/x/y:z", "[::1]:5000/a", "https://x/y",
 		"localhost/a@sha256:" + strings.Repeat("0a", 32), "A/b", "docker.io/a", "index.docker.io/library/a"} {

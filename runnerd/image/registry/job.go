@@ -19,11 +19,11 @@ const Version = 1
 // Kinds of a Job.
 const (
 	JobResolve = "resolve" // Reference to a digest
-	JobImage   = "image"   // an image by Digest, or by what Reference resolves to
+	JobImage   = "image"   // an image by Digest, or else by Reference
 	JobModule  = "module"  // the file behind an https or http URL, or the one layer of an oci:// artifact
 )
 
-// Job says what to fetch.
+// Job describes one download.
 type Job struct {
 	Version      int             `json:"version"`
 	Kind         string          `json:"kind"`
@@ -34,10 +34,10 @@ type Job struct {
 	Hosts        []Host          `json:"hosts,omitempty"`
 	Credentials  *Credentials    `json:"credentials,omitempty"` // those of the registry, nil = none
 	Timing       Timing          `json:"timing"`
-	Peers        bool            `json:"peers,omitempty"` // other cells may be asked for blobs (F76)
+	Peers        bool            `json:"peers,omitempty"` // try other cells first
 }
 
-// Host is what the policy says of one registry or server.
+// Host is the host policy for one registry or server.
 type Host struct {
 	Name    string `json:"name"` // HOST or HOST:PORT, as in references
 	HTTP    bool   `json:"http,omitempty"`
@@ -50,8 +50,7 @@ type Timing struct {
 	Whole time.Duration `json:"whole,omitempty"` // an hour
 	Stall time.Duration `json:"stall,omitempty"` // 30 s
 	Retry time.Duration `json:"retry,omitempty"` // first pause, 1 s, doubling
-	// PeerStall and PeerWhole bound what another cell may take for a blob, beside the time for its size at
-	// peerRate: 10 s without a byte, 30 s.
+	// A peer may stall for PeerStall (10 s), and take PeerWhole (30 s) plus the blob's transfer time at peerRate.
 	PeerStall time.Duration `json:"peer_stall,omitempty"`
 	PeerWhole time.Duration `json:"peer_whole,omitempty"`
 }
@@ -82,7 +81,7 @@ type Message struct {
 	From          string          `json:"from,omitempty"` // registry or cell
 	Sources       []string        `json:"sources,omitempty"`
 	Error         string          `json:"error,omitempty"`
-	Refused       bool            `json:"refused,omitempty"` // trying again cannot help
+	Refused       bool            `json:"refused,omitempty"` // the error is permanent
 }
 
 // Layer of an image.
@@ -92,12 +91,12 @@ type Layer struct {
 	Size   int64           `json:"size"`
 }
 
-// Grant answers MessageBlob and MessagePeer, beside the descriptor, and MessageLayers. The descriptor for
-// MessagePeer is a socket from which to read; without one no cell gives the blob.
+// Grant is runnerd's reply to MessageBlob, MessagePeer or MessageLayers. For MessagePeer, the descriptor is a socket to
+// read the blob from, and is absent if no cell has it.
 type Grant struct {
-	Offset  int64  `json:"offset,omitempty"` // so many bytes of the blob are there
+	Offset  int64  `json:"offset,omitempty"` // bytes already downloaded
 	Missing []bool `json:"missing,omitempty"`
-	Cell    string `json:"cell,omitempty"`  // who sends
+	Cell    string `json:"cell,omitempty"`  // the sending cell
 	Alone   bool   `json:"alone,omitempty"` // no cell is known to have the image: do not ask again
 }
 
@@ -116,13 +115,13 @@ func (t *Timing) complete() {
 	}
 }
 
-// dockerName is what everybody calls the registry whose address is dockerHost.
+// dockerName is the conventional name of the registry at dockerHost.
 const (
 	dockerName = "docker.io"
 	dockerHost = "index.docker.io"
 )
 
-// hostName gives the name by which policy and credentials know a host.
+// hostName returns the canonical name used in policy and credentials.
 func hostName(host string) string {
 	host = strings.TrimSuffix(strings.ToLower(host), ":443")
 	if host == dockerHost {
@@ -131,8 +130,7 @@ func hostName(host string) string {
 	return host
 }
 
-// Normalize completes a reference: registry, repository and tag, docker.io/library/nginx:latest for
-// nginx. A digest behind @ is cut off. host is the registry alone.
+// Normalize fully qualifies a reference and drops any digest: "nginx" becomes "docker.io/library/nginx:latest".
 func Normalize(reference string) (full, repository, host string, err error) {
 	parsed, err := parseTag(reference)
 	if err != nil {
@@ -143,10 +141,11 @@ func Normalize(reference string) (full, repository, host string, err error) {
 	return repository + ":" + parsed.TagStr(), repository, host, nil
 }
 
-// repositoryForm is stricter than the library, as workload.ValidRegistryHost is, which takes "https:" and ".." for hosts.
+// repositoryForm and workload.ValidRegistryHost are stricter than the library, which accepts "https:" and ".." as
+// hosts.
 var repositoryForm = regexp.MustCompile(`^[a-z0-9][a-z0-9._-]*(/[a-z0-9][a-z0-9._-]*)*$`)
 
-// parseTag reads a reference without what stands behind an @.
+// parseTag parses a reference, ignoring any digest.
 func parseTag(reference string) (name.Tag, error) {
 	reference, _, _ = strings.Cut(reference, "@")
 	parsed, err := name.NewTag(reference, name.WeakValidation)
@@ -154,13 +153,13 @@ func parseTag(reference string) (name.Tag, error) {
 		return parsed, err
 	}
 	if !workload.ValidRegistryHost(parsed.RegistryStr()) || !repositoryForm.MatchString(parsed.RepositoryStr()) {
-		return parsed, fmt.Errorf("registry %.80q or repository %.80q has an impossible name", parsed.RegistryStr(),
+		return parsed, fmt.Errorf("invalid registry %.80q or repository %.80q", parsed.RegistryStr(),
 			parsed.RepositoryStr())
 	}
 	return parsed, nil
 }
 
-// HostOf gives the name of the host that a Job first talks to, "" if its reference is none.
+// HostOf returns the host of a reference, or "" if the reference is invalid.
 func HostOf(reference string) string {
 	if !strings.HasPrefix(reference, "oci://") && strings.Contains(reference, "://") {
 		target, err := url.Parse(reference)

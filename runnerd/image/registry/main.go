@@ -14,7 +14,7 @@ import (
 	"colloid.net/runnerd/image/manifest"
 )
 
-// Argument is what `runnerd fetch` is called with. Descriptor 3 is the socket to runnerd.
+// Argument is the runnerd subcommand that runs Main. Descriptor 3 is the socket to runnerd.
 const Argument = "fetch"
 
 const socketDescriptor = 3
@@ -33,7 +33,7 @@ func Main() int {
 	}
 	var job Job
 	if file, err := conn.Receive(&job); err != nil || file != nil || job.Version != Version {
-		fmt.Fprintln(os.Stderr, "runnerd fetch: no job of this version:", err)
+		fmt.Fprintln(os.Stderr, "runnerd fetch: invalid job or version:", err)
 		return 2
 	}
 	r := &remote{conn: conn, grants: make(chan grant)}
@@ -50,8 +50,7 @@ func Main() int {
 	return 0
 }
 
-// confine gives up what the process could still gain or do harm with: no program that it would start has
-// more rights, nobody with the same user id can look into its memory, and no file grows beyond a layer.
+// confine sets no_new_privs, makes the process non-dumpable and limits its file size.
 func confine() error {
 	if _, _, errno := syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0, 0); errno != 0 {
 		return fmt.Errorf("set no_new_privs: %w", errno)
@@ -88,7 +87,7 @@ type grant struct {
 	file *os.File
 }
 
-// receive hands on what runnerd answers. When runnerd hangs up, this process has no reason to be.
+// receive forwards runnerd's replies and exits the process when runnerd disconnects.
 func (r *remote) receive() {
 	for {
 		var g grant
@@ -108,7 +107,7 @@ func (r *remote) Blob(digest manifest.Digest, size int64) (*os.File, int64, erro
 	}
 	g := <-r.grants
 	if g.file == nil {
-		return nil, 0, errors.New("runnerd gives no file")
+		return nil, 0, errors.New("runnerd passed no file")
 	}
 	return g.file, g.Offset, nil
 }
@@ -134,10 +133,10 @@ func (r *remote) Peer(digest manifest.Digest, size, offset int64) (*os.File, Gra
 	return g.file, g.Grant, nil
 }
 
-// Lied tells what was wrong with it; that it cannot be sent changes nothing.
+// Lied reports a bad peer, on a best-effort basis.
 func (r *remote) Lied(why string) {
 	_ = r.conn.Send(Message{Kind: MessageLied, Error: shorten(why)}, nil)
 }
 
-// Progress tells how far the job is; a progress that cannot be sent is not missed.
+// Progress reports progress, on a best-effort basis.
 func (r *remote) Progress(m Message) { _ = r.conn.Send(m, nil) }

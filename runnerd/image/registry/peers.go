@@ -14,15 +14,15 @@ import (
 )
 
 const (
-	// peersMax is how many cells may fail for one blob before the registry is asked (F76).
+	// peersMax is how many cells may fail to serve a blob before the registry is used.
 	peersMax = 3
-	// peerRate is the least speed at which another cell is better than the registry, in bytes a second.
+	// peerRate is the minimum acceptable rate from a peer, in bytes per second.
 	peerRate = 256 << 10
 )
 
-// peers is what a job knows of other cells.
+// peers tracks a job's downloads from other cells.
 type peers struct {
-	alone   bool   // there is no sense in asking further
+	alone   bool   // no cell has the image
 	current string // cell that sends at the moment, "" = the registry
 	names   []string
 	bytes   map[string]int64
@@ -61,8 +61,8 @@ func (f *fetcher) documentOfPeers(ctx context.Context, digest manifest.Digest) (
 	return d.text, true
 }
 
-// blobOfPeers fetches what is missing of a blob from other cells. What they gave before they broke off stays,
-// and the registry goes on from there; what is wrong does not.
+// blobOfPeers downloads the rest of a blob from other cells. Incomplete data is kept for the registry to resume;
+// corrupt data is discarded.
 func (f *fetcher) blobOfPeers(ctx context.Context, b *blob) (done bool, err error) {
 	if b.written == b.size { // whole since an earlier attempt, or not to be trusted
 		return false, nil
@@ -70,13 +70,13 @@ func (f *fetcher) blobOfPeers(ctx context.Context, b *blob) (done bool, err erro
 	return f.fromPeers(ctx, b)
 }
 
-// target is what a cell sends into.
+// target is the destination of a peer download.
 type target interface {
 	io.Writer
 	rewind(offset int64) error
 	right() bool
 	name() manifest.Digest
-	// bounds gives how many bytes are there, and the most there may be; exact: and the least.
+	// bounds returns the current and maximum size, and whether the maximum is the exact size.
 	bounds() (written, most int64, exact bool)
 }
 
@@ -96,17 +96,17 @@ func (d *memory) bounds() (written, most int64, exact bool) {
 	return int64(len(d.text)), manifest.DocumentMax, false
 }
 
-// Write appends, never more than a document may have.
+// Write appends p, up to the document size limit.
 func (d *memory) Write(p []byte) (int, error) {
 	if len(d.text)+len(p) > manifest.DocumentMax {
-		return 0, refuse("it sends more than the %d bytes of a document", manifest.DocumentMax)
+		return 0, refuse("received more than the %d bytes allowed for a document", manifest.DocumentMax)
 	}
 	d.text = append(d.text, p...)
 	return len(p), nil
 }
 
-// fromPeers asks one cell after the other. done means that t is whole and right; otherwise the registry goes
-// on. An error is one of this host, or the end of the job.
+// fromPeers tries cells in turn. done means that t is complete and verified. Peer failures are not errors; only local
+// failures and cancellation are.
 func (f *fetcher) fromPeers(ctx context.Context, t target) (done bool, err error) {
 	defer func() { f.peers.current = "" }()
 	for failed := 0; f.job.Peers && !f.peers.alone && failed < peersMax && ctx.Err() == nil; {
@@ -128,9 +128,9 @@ func (f *fetcher) fromPeers(ctx context.Context, t target) (done bool, err error
 		case cause == nil && t.right():
 			f.peers.count(f.peers.current, written-before)
 			return true, nil
-		case cause == nil && short: // what came may be right
+		case cause == nil && short: // the partial data may be valid
 			cause = fmt.Errorf("ended after %d of %d bytes", written, most)
-		case cause == nil && before > 0: // the beginning, which others gave, may be to blame
+		case cause == nil && before > 0: // an earlier source may have corrupted the beginning
 			if err := t.rewind(0); err != nil {
 				return false, err
 			}
@@ -138,7 +138,7 @@ func (f *fetcher) fromPeers(ctx context.Context, t target) (done bool, err error
 			continue
 		case cause == nil, errors.As(cause, new(refusal)), !exact:
 			if cause == nil {
-				cause = errors.New("what it sent has another digest: nothing of it is used")
+				cause = errors.New("digest mismatch; the data was discarded")
 			}
 			if err := t.rewind(0); err != nil {
 				return false, err
@@ -153,11 +153,11 @@ func (f *fetcher) fromPeers(ctx context.Context, t target) (done bool, err error
 	return false, nil
 }
 
-// receive reads what a cell sends until it ends, stalls, is too slow, or sends too much.
+// receive reads from a peer until EOF, or until it stalls, is too slow or sends too much.
 func (f *fetcher) receive(ctx context.Context, t target, file *os.File) error {
 	conn, err := net.FileConn(file)
 	if err != nil {
-		return fmt.Errorf("what runnerd gives is no socket: %w", err)
+		return fmt.Errorf("the descriptor from runnerd is not a socket: %w", err)
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()

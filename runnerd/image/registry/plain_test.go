@@ -44,8 +44,7 @@ func (c *firstByte) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// TestPlainRegistriesAreAskedInPlainHTTP holds that a registry that the policy lists with http never sees another
-// protocol, at addresses that look local and at others, and that what is wrong with it is what the error says.
+// A registry marked http never receives TLS, at any address, and errors report the real cause.
 // Covers: F146.
 func TestPlainRegistriesAreAskedInPlainHTTP(t *testing.T) {
 	hangUp := func(w http.ResponseWriter, _ *http.Request) {
@@ -85,7 +84,7 @@ func TestPlainRegistriesAreAskedInPlainHTTP(t *testing.T) {
 				job.Timing.complete()
 				err := f.open()
 				if err == nil {
-					f.guard.common.DialContext = func(ctx context.Context, network, _ string) (net.Conn, error) {
+					f.egressFilter.common.DialContext = func(ctx context.Context, network, _ string) (net.Conn, error) {
 						return new(net.Dialer).DialContext(ctx, network, server.Listener.Addr().String())
 					}
 					_, _, err = f.resolve(context.Background())

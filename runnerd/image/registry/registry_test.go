@@ -10,7 +10,6 @@ import (
 	"colloid.net/internal/safepath"
 )
 
-// TestOnlyPublicAddresses holds the table of what is not the public internet, however it is spelled.
 // Covers: F146.
 func TestOnlyPublicAddresses(t *testing.T) {
 	for text, want := range map[string]bool{
@@ -59,9 +58,8 @@ func TestNormalize(t *testing.T) {
 	}
 }
 
-// TestTheFileOfCredentials holds its format and who may read it.
 // Covers: F146.
-func TestTheFileOfCredentials(t *testing.T) {
+func TestCredentialsFile(t *testing.T) {
 	good := "registry docker.io {\n username a\n password \"p w\"\n}\nregistry R.example:5000 {\n username b; password c\n token_host auth.example\n}\n"
 	found, err := ParseCredentials("credentials", []byte(good))
 	if err != nil {

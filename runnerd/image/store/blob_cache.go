@@ -9,14 +9,14 @@ import (
 	"colloid.net/runnerd/image/manifest"
 )
 
-// Beginnings of the names of kept blobs: what was got without credentials, and what was got with some.
+// File name prefixes of cached blobs pulled without and with credentials.
 const (
 	keptPublic  = "public-"
 	keptPrivate = "private-"
 )
 
-// KeptBlobName is the file of a blob that is kept for other cells. runnerd fills the directory and limits
-// its size, and this process removes what belongs to no image any more.
+// KeptBlobName returns the file name of a blob in the peer cache. runnerd fills and trims the cache; the store removes
+// the blobs of deleted images.
 func KeptBlobName(digest manifest.Digest, private bool) string {
 	if private {
 		return keptPrivate + digest.Hex()
@@ -38,7 +38,7 @@ func (r *record) blobs(image manifest.Digest, into map[manifest.Digest]bool) {
 	}
 }
 
-// pruneKept removes kept blobs of no image.
+// pruneKept removes cached blobs that no image uses.
 func (s *Store) pruneKept(needed map[manifest.Digest]bool) {
 	directory := filepath.Join(s.directory, KeptName)
 	entries, _ := os.ReadDir(directory)

@@ -9,14 +9,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// setCapabilities sets those of every thread of the process: the kernel keeps them per thread.
+// setCapabilities sets the capabilities of all threads.
 func setCapabilities(header *unix.CapUserHeader, data *[2]unix.CapUserData) error {
 	_, _, errno := syscall.AllThreadsSyscall(unix.SYS_CAPSET, uintptr(unsafe.Pointer(header)),
 		uintptr(unsafe.Pointer(&data[0])), 0)
 	runtime.KeepAlive(header)
 	runtime.KeepAlive(data)
 	if errno != 0 {
-		return fmt.Errorf("give up capabilities: %w", errno)
+		return fmt.Errorf("drop capabilities: %w", errno)
 	}
 	return nil
 }

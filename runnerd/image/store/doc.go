@@ -1,24 +1,18 @@
-// Package store is the process `runnerd images`: images, their layers, and the root file systems of
-// containers. Unpacking and id-mapping are go.podman.io/storage's. runnerd starts it when the first image is
-// asked for; it ends when nobody asked for anything for a while, so that neither its code nor its memory
-// is part of a runnerd that runs no containers.
+// Package store implements `runnerd images`, the process that manages images, layers and container root file systems.
+// It uses go.podman.io/storage for unpacking. runnerd starts it on demand, and it exits when idle to free its memory.
 //
-// Nouns. A Store is one directory:
+// A Store is a directory:
 //
-//	blobs/    what came from a registry and is not unpacked yet, by digest; runnerd's
-//	layers/   unpacked layers by chain id; their names depend on all layers below
-//	images/   one record per image, by the digest that workloads name
-//	roots/    one directory per mounted root file system, by name of the instance
+//	blobs/    downloads not yet unpacked, by digest; written by runnerd
+//	layers/   unpacked layers, by chain ID
+//	images/   one record per image, by digest
+//	roots/    mounted root file systems, by instance name
 //
-// The requests of runnerd come as packets (ipc/packet) of rpc.go, the answers go back the same way. Both
-// are bounded: RequestsMax requests at a time, ImagesMax images, RootsMax roots.
+// rpc.go defines the protocol with runnerd. The limits are RequestsMax, ImagesMax and RootsMax.
 //
-// Rights. The process has no network (a network namespace of its own), no_new_privs, and of root's
-// capabilities those of capabilitiesKept, each with its reason there. Layers are unpacked by a child of
-// the library's that first changes its root directory to the layer, from a stream that package layer has
-// written anew (F140).
+// The process has an empty network namespace, no_new_privs and only capabilitiesKept. Layers are sanitized by package
+// layer and unpacked by a chrooted child.
 //
-// Nothing is left behind by a refusal, nor by kill -9: a layer is unpacked under another name and renamed
-// when it is whole and on disk, an image exists only when its record is written, after all its layers,
-// and what is staged or belongs to no image is removed when a Store opens.
+// Imports are crash-safe. Layers are staged, synced and renamed, the image record is written last, and Open removes
+// staged and unreferenced layers.
 package store

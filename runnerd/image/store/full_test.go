@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestAFullDiskRefuses holds that images stop before the disk is full, and leave nothing.
+// Imports stop before the disk is full and leave no files.
 // Covers: F140.
 func TestAFullDiskRefuses(t *testing.T) {
 	if os.Geteuid() != 0 {
@@ -41,10 +41,9 @@ func TestAFullDiskRefuses(t *testing.T) {
 	}
 }
 
-// TestAFullDiskStopsNoStart holds that what stays free for others keeps images out, and no instance of an image that
-// is here from starting again.
+// The disk reserve blocks imports but not mounts of existing images.
 // Covers: F157.
-func TestAFullDiskStopsNoStart(t *testing.T) {
+func TestMountSucceedsOnFullDisk(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: it mounts a small disk")
 	}

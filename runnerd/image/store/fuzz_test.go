@@ -10,7 +10,7 @@ import (
 	"colloid.net/runnerd/image/manifest"
 )
 
-// FuzzParseRecord holds the file of an image: its layers are names of directories below the store and nothing else.
+// FuzzParseRecord checks that layer IDs in an image record cannot be paths.
 func FuzzParseRecord(f *testing.F) {
 	id := strings.Repeat("0a", 32)
 	f.Add([]byte(`{"references":["a"],"size":5,"chain":["` + id + `"],"manifest":"e30=","config":"e30="}`))
@@ -44,7 +44,6 @@ func FuzzParseRecord(f *testing.F) {
 	})
 }
 
-// FuzzParseRoot holds the record of a root file system.
 func FuzzParseRoot(f *testing.F) {
 	f.Add([]byte(`{"digest":"sha256:` + strings.Repeat("0a", 32) + `","ids":{"base":131072,"count":65536},"disk_mib":100}`))
 	f.Add([]byte(`{"digest":5}`))
@@ -60,7 +59,7 @@ func FuzzParseRoot(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if d.Digest == (manifest.Digest{}) { // a root without an image, which nobody writes
+		if d.Digest == (manifest.Digest{}) { // never written in practice
 			return
 		}
 		if second, err := parseRoot(again); err != nil || second != d {
@@ -80,7 +79,7 @@ func FuzzParseSize(f *testing.F) {
 	})
 }
 
-// FuzzParseMounts: what is unmounted lies below the directory, each mount at most once per line.
+// FuzzParseMounts checks that only mounts under the directory are returned, at most one per line.
 func FuzzParseMounts(f *testing.F) {
 	f.Add("36 35 98:0 / /s/roots/a/rootfs rw - overlay x rw\n37 35 0:5 / /s/roots/ab rw - tmpfs x rw\n", "/s/roots/a")
 	f.Add("36 35 98:0 / /s/roots/a\\040b rw\n", "/s/roots")
@@ -97,8 +96,7 @@ func FuzzParseMounts(f *testing.F) {
 	})
 }
 
-// A record without layers was called damaged for a reason that was none, and layers could be paths.
-func TestADamagedRecordSaysWhy(t *testing.T) {
+func TestCorruptRecordErrors(t *testing.T) {
 	id := strings.Repeat("0a", 32)
 	for _, text := range []string{`{}`, `{"chain":[]}`, `{"chain":["../x"]}`, `{"chain":["` + strings.ToUpper(id) + `"]}`,
 		`{"chain":["` + id + `"],"size":-1}`, `{"chain":[` + strings.Repeat(`"`+id+`",`, 127) + `"` + id + `"]}`} {

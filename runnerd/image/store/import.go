@@ -19,12 +19,12 @@ import (
 	"colloid.net/runnerd/image/manifest"
 )
 
-// Source gives the blobs of an image: blobs/ of a Store, or an archive.
+// Source provides the blobs of an image, from a directory or an archive.
 type Source interface {
 	Open(manifest.Digest) (io.ReadCloser, error)
 }
 
-// Blobs is what the fetcher brought, in files named by digest.
+// Blobs is a directory of downloaded blobs, named by digest.
 type Blobs string
 
 // BlobName is the file of a blob.
@@ -35,28 +35,28 @@ func (b Blobs) Open(digest manifest.Digest) (io.ReadCloser, error) {
 	return os.OpenFile(filepath.Join(string(b), BlobName(digest)), os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 }
 
-// Wanted says which image to import, and what to remember of it.
+// Wanted identifies an image to import and its metadata.
 type Wanted struct {
 	References   []string
 	Digest       manifest.Digest // of an index or a manifest
 	Architecture string
 	Loaded       bool
-	Ahead        bool // nothing needs it yet: at the lowest priority, and given up when another import waits
+	Ahead        bool // prefetch: lowest priority, aborted if another import is waiting
 }
 
 // Progress is called when a layer begins and while it is unpacked.
 type Progress func(layer, layers int, bytes int64)
 
-// Import makes an image out of blobs. What it finds wrong is a refusal; nothing of it stays.
+// Import verifies and unpacks an image. Invalid content is a permanent error and leaves nothing behind.
 func (s *Store) Import(from Source, wanted Wanted, progress Progress) (Image, manifest.Config, error) {
 	if wanted.Ahead {
-		return s.importAhead(from, wanted, progress)
+		return s.importPrefetch(from, wanted, progress)
 	}
 	defer s.beginImport()()
 	return s.importHeld(from, wanted, progress)
 }
 
-// importHeld is Import for who holds the mutex.
+// importHeld is Import with the lock already held.
 func (s *Store) importHeld(from Source, wanted Wanted, progress Progress) (Image, manifest.Config, error) {
 	d, err := s.stage(from, wanted, 0, progress)
 	if err != nil {
@@ -67,7 +67,7 @@ func (s *Store) importHeld(from Source, wanted Wanted, progress Progress) (Image
 	return image, d.config, err
 }
 
-// stage brings all of an image but its record, without which it does not exist. Beside it so many others are staged.
+// stage unpacks an image without writing its record. beside is the number of other staged images.
 func (s *Store) stage(from Source, wanted Wanted, beside int, progress Progress) (d documents, err error) {
 	if r, err := s.load(wanted.Digest); err == nil {
 		d.record = *r
@@ -86,8 +86,8 @@ func (s *Store) stage(from Source, wanted Wanted, beside int, progress Progress)
 	return d, s.importLayers(from, &d, wanted.Ahead, progress)
 }
 
-// adopt makes a staged image exist, under all the names that it had and that it is wanted under. A name that an operator
-// loads is that of the image that was loaded last: others that were loaded lose it.
+// adopt commits a staged image, adding the new names to any existing ones. A loaded name moves here from other loaded
+// images.
 func (s *Store) adopt(wanted Wanted, d documents) (Image, error) {
 	s.records.Lock()
 	defer s.records.Unlock()
@@ -123,7 +123,7 @@ func (s *Store) claim(wanted Wanted) error {
 	return err
 }
 
-// documents are those of one image, checked.
+// documents holds the verified metadata of an image.
 type documents struct {
 	document *manifest.Document
 	config   manifest.Config
@@ -151,7 +151,7 @@ func readDocuments(from Source, wanted Wanted) (d documents, err error) {
 		}
 	}
 	if len(d.document.Manifests) > 0 || d.document.Wasm {
-		return d, refuse("%s is no container image", wanted.Digest)
+		return d, refuse("%s is not a container image", wanted.Digest)
 	}
 	if d.record.Config, err = readBlob(from, d.document.Config.Digest); err != nil {
 		return d, err
@@ -189,7 +189,7 @@ func readBlob(from Source, digest manifest.Digest) ([]byte, error) {
 	return text, nil
 }
 
-// chain gives the name of each layer, which depends on all layers below.
+// chain returns the chain ID of each layer.
 func chain(diffs []manifest.Digest) []string {
 	ids := make([]string, len(diffs))
 	previous := ""
@@ -223,7 +223,7 @@ func (s *Store) importLayers(from Source, d *documents, ahead bool, progress Pro
 		size, err := s.layerSize(id)
 		if err != nil {
 			report := func(bytes int64) { progress(i+1, len(d.diffs), bytes) }
-			var below []string // whole layers have their names, those of this image that are new not yet
+			var below []string // existing layers by final path, new ones by staging path
 			for j := i - 1; j >= 0; j-- {
 				below = append(below, s.layerPath(d.record.Chain[j], slices.Contains(staged, d.record.Chain[j])))
 			}
@@ -238,8 +238,7 @@ func (s *Store) importLayers(from Source, d *documents, ahead bool, progress Pro
 	return s.adoptLayers(staged)
 }
 
-// adoptLayers gives staged layers their names once all that is in them is on disk: a name stands for a
-// whole layer, also after a loss of power.
+// adoptLayers syncs staged layers and then renames them, so that a named layer is complete even after a power failure.
 func (s *Store) adoptLayers(staged []string) error {
 	if len(staged) == 0 {
 		return nil
@@ -258,7 +257,7 @@ func (s *Store) adoptLayers(staged []string) error {
 
 // Names in and around the directory of a layer.
 const (
-	stagePrefix = "stage-" // of a layer that is not whole yet, or not any more
+	stagePrefix = "stage-" // a layer being created or removed
 	diffName    = "diff"   // the content
 	sizeName    = "size"   // how many bytes its files have
 )
@@ -285,12 +284,12 @@ func parseSize(text []byte) (int64, error) {
 	return int64(size), err
 }
 
-// stageLayer unpacks one layer under another name, above those below, highest first. The caller removes what a failure
-// leaves.
+// stageLayer unpacks a layer into a staging directory. below lists the lower layers, highest first. On failure, the
+// caller cleans up.
 func (s *Store) stageLayer(from Source, id string, descriptor manifest.Descriptor, diff manifest.Digest, below []string,
 	how unpacking,
 ) (size int64, err error) {
-	if err := errors.Join(s.room(), s.giveWay(how.ahead)); err != nil {
+	if err := errors.Join(s.room(), s.checkPreempted(how.ahead)); err != nil {
 		return 0, err
 	}
 	blob, err := from.Open(descriptor.Digest)
@@ -305,7 +304,7 @@ func (s *Store) stageLayer(from Source, id string, descriptor manifest.Descripto
 	if err := os.MkdirAll(filepath.Join(stage, diffName), 0o755); err != nil {
 		return 0, err
 	}
-	if err := os.Chmod(filepath.Join(stage, diffName), 0o755); err != nil { // whatever the umask
+	if err := os.Chmod(filepath.Join(stage, diffName), 0o755); err != nil { // regardless of the umask
 		return 0, err
 	}
 	result, err := s.unpack(filepath.Join(stage, diffName), blob, descriptor, diff, how)
@@ -319,14 +318,13 @@ func (s *Store) stageLayer(from Source, id string, descriptor manifest.Descripto
 	return size, os.WriteFile(filepath.Join(stage, sizeName), strconv.AppendInt(nil, size, 10), 0o600)
 }
 
-// unpack gives the library what the filter lets through. The library works in a child whose root
-// directory is the layer.
+// unpack pipes the filtered layer to the library's chrooted unpacker.
 func (s *Store) unpack(directory string, blob io.Reader, descriptor manifest.Descriptor, diff manifest.Digest,
 	how unpacking,
 ) (result layer.Result, err error) {
 	reader, writer := io.Pipe()
 	filtered := make(chan error, 1)
-	nice := threadNice() // not the lowest any more once somebody wants the image
+	nice := threadNice() // reflects any promotion
 	go func() {
 		var err error
 		if how.ahead {
@@ -342,11 +340,11 @@ func (s *Store) unpack(directory string, blob io.Reader, descriptor manifest.Des
 	unpacked := errors.New("the layer could not be unpacked")
 	if err == nil {
 		unpacked = io.EOF
-		_, _ = io.Copy(io.Discard, reader) // what the library does not need of the end of the archive
+		_, _ = io.Copy(io.Discard, reader) // drain the archive's trailer
 	}
 	reader.CloseWithError(errors.Join(errUnpack, unpacked))
 	if cause := <-filtered; cause != nil && !errors.Is(cause, errUnpack) {
-		return layer.Result{}, cause // why the stream ended, and not that it did
+		return layer.Result{}, cause // the filter's error is the root cause
 	}
 	if err != nil {
 		return layer.Result{}, fmt.Errorf("cannot unpack: %w", err)
@@ -360,7 +358,7 @@ func (s *Store) filter(out io.Writer, blob io.Reader, descriptor manifest.Descri
 	var noRoom error
 	limits := layer.Limits{Room: func() error {
 		if noRoom = s.room(); noRoom == nil {
-			noRoom = s.giveWay(how.ahead)
+			noRoom = s.checkPreempted(how.ahead)
 		}
 		return noRoom
 	}}

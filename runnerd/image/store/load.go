@@ -9,9 +9,8 @@ import (
 	"colloid.net/runnerd/image/manifest"
 )
 
-// Load imports every image of an archive: an OCI layout or what docker save writes. Either all of them are here
-// afterwards or none that was not before; only where a record cannot be written are there some, and loaded was called
-// for those. What it is called with has the names of the archive alone, if there are any.
+// Load imports all images in an OCI layout or docker archive, calling loaded for each with its names in the archive. It
+// is all-or-nothing, unless writing an image record fails.
 func (s *Store) Load(file *os.File, architecture string, progress Progress, loaded func(Image)) error {
 	opened, err := archive.Open(file)
 	if err != nil {
@@ -53,7 +52,7 @@ func (s *Store) Load(file *os.File, architecture string, progress Progress, load
 	return nil
 }
 
-// nameOf is what people call an image of an archive.
+// nameOf returns the display name of an archived image.
 func nameOf(i *archive.Image) string {
 	if len(i.References) == 0 {
 		return i.Digest.String()
@@ -61,7 +60,7 @@ func nameOf(i *archive.Image) string {
 	return strings.Join(i.References[:min(len(i.References), 3)], ", ")
 }
 
-// checkNames refuses more names than an image may have: none is dropped behind the back of who loads them.
+// checkNames rejects too many names rather than silently dropping some.
 func checkNames(have, more []string) error {
 	for _, name := range more {
 		have = append(without(have, []string{name}), name)
@@ -75,7 +74,7 @@ func checkNames(have, more []string) error {
 
 var _ Source = (*archive.Archive)(nil)
 
-// RemoveNames takes names away from an image, and the image with the last one.
+// RemoveNames untags an image and deletes it if no names remain.
 func (s *Store) RemoveNames(digest manifest.Digest, names []string) error {
 	defer s.beginImport()()
 	r, err := s.load(digest)

@@ -15,29 +15,29 @@ import (
 	"colloid.net/ipc/packet"
 )
 
-// Argument is what `runnerd images` is called with. The directory and how long it stays without work
-// follow; descriptor 3 is the socket to runnerd.
+// Argument is the runnerd subcommand that runs Main. The directory and idle timeout follow it. Descriptor 3 is the
+// socket to runnerd.
 const Argument = "images"
 
-// socketDescriptor is the first one that exec passes on.
+// socketDescriptor is the first inherited descriptor.
 const socketDescriptor = 3
 
-// capabilitiesKept are what the process keeps of root's rights.
+// capabilitiesKept are the capabilities that the store retains.
 var capabilitiesKept = []uint{
 	unix.CAP_SYS_ADMIN,    // mount overlays, map ids of mounts, mark directories as opaque (trusted.overlay)
 	unix.CAP_SYS_CHROOT,   // the child that unpacks makes the layer its root directory
 	unix.CAP_CHOWN,        // files of an image belong to many users
-	unix.CAP_DAC_OVERRIDE, // and are unpacked and removed whatever their mode
-	unix.CAP_FOWNER,       // their modes and times are set
+	unix.CAP_DAC_OVERRIDE, // unpack and remove files regardless of their mode
+	unix.CAP_FOWNER,       // set modes and times
 	unix.CAP_FSETID,       // set-user-id bits of an image stay
 	unix.CAP_SETFCAP,      // file capabilities of an image stay
-	unix.CAP_MKNOD,        // whiteouts are character devices 0/0, which older kernels do not give away
+	unix.CAP_MKNOD,        // create whiteouts (device 0/0) on older kernels
 	unix.CAP_SETUID,       // write the id map of a user namespace
-	unix.CAP_SETGID,       // and that of groups
+	unix.CAP_SETGID,       // write its GID map
 }
 
-// Reexec runs what the library starts this program for, and reports whether it did. It is the first
-// thing in main of every program that uses this package.
+// Reexec runs the storage library's subprocess if this process was started as one, and reports whether it did. Call it
+// first in main.
 func Reexec() bool { return reexec.Init() }
 
 // Main is the process `runnerd images DIRECTORY IDLE`.
@@ -60,7 +60,7 @@ func Main(arguments []string) int {
 
 func run(directory string, idle time.Duration) error {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
-	signal.Ignore(syscall.SIGINT) // a control-C is for the launcher; runnerd hangs up in its turn
+	signal.Ignore(syscall.SIGINT) // exit only when runnerd disconnects
 	conn, err := packet.Open(os.NewFile(socketDescriptor, "runnerd"))
 	if err != nil {
 		return err
@@ -72,7 +72,7 @@ func run(directory string, idle time.Duration) error {
 	unix.Umask(0o022)
 	s, err := Open(directory)
 	if err != nil {
-		// The first request gets the answer; without it runnerd would only see a process that ends.
+		// Report the error in reply to the first request, so that runnerd learns the cause.
 		var request Request
 		if _, receiveErr := conn.Receive(&request); receiveErr == nil {
 			_ = conn.Send(Reply{ID: request.ID, Done: true, Error: shorten("image store: " + err.Error())}, nil)
@@ -83,7 +83,7 @@ func run(directory string, idle time.Duration) error {
 	return s.Serve(conn, idle)
 }
 
-// dropRights keeps capabilitiesKept. With no_new_privs no program that is started from here gets more.
+// dropRights drops all but capabilitiesKept and sets no_new_privs.
 func dropRights() error {
 	if _, _, errno := syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0, 0); errno != 0 {
 		return fmt.Errorf("set no_new_privs: %w", errno)

@@ -15,27 +15,27 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mountJob is the making of one root.
+// mountJob holds the state for mounting one root.
 type mountJob struct {
 	directory string
 	wanted    rootDescription
 	lowers    []string // directories, highest first
 	closers   []*os.File
-	// withoutMapping forces the way of kernels that cannot map ids of a mount; tests do.
+	// withoutMapping forces the fallback for kernels without ID-mapped mounts.
 	withoutMapping bool
 }
 
 // withoutMapping makes every Store behave as on a kernel before 5.19, for tests.
 var withoutMapping bool
 
-// mount mounts a root. After is called when nobody waits any more: what only served to make it goes.
+// mount mounts a root. The caller runs after, off the critical path, to remove temporary mounts.
 func (s *Store) mount(directory string, r *record, wanted rootDescription) (after func(), err error) {
 	entries, err := os.ReadDir(s.roots.directory)
 	if err != nil {
 		return nil, err
 	}
 	if len(entries) >= RootsMax {
-		return nil, fmt.Errorf("there are %d mounted roots here, which is the most", len(entries))
+		return nil, fmt.Errorf("cannot mount more than %d roots", len(entries))
 	}
 	j := mountJob{directory: directory, wanted: wanted, withoutMapping: withoutMapping}
 	for i := len(r.Chain) - 1; i >= 0; i-- {
@@ -62,16 +62,16 @@ func (s *Store) mount(directory string, r *record, wanted rootDescription) (afte
 	if wanted.IDs.Count == 0 {
 		return func() {}, nil
 	}
-	return func() { // the overlay keeps what it needs
+	return func() { // the overlay holds its own references
 		for _, target := range j.lowers {
-			_ = unix.Unmount(target, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW) // removeRoot finds what is left
+			_ = unix.Unmount(target, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW) // removeRoot cleans up after a failure
 		}
 	}, nil
 }
 
 // prepare makes the directories and the writable layer.
 func (j *mountJob) prepare() error {
-	// Only root of the host and root of this container may pass: names of roots can be guessed.
+	// Root names are guessable, so only the host's and this container's root may enter.
 	if err := os.Mkdir(j.directory, 0o700); err != nil {
 		return err
 	}
@@ -104,8 +104,8 @@ func (j *mountJob) prepare() error {
 	return j.likeLower(filepath.Join(space, upperName))
 }
 
-// limit bounds what the writable layer may hold (F147): as a project on disk where the file system can do that, else as a
-// file system in memory, which counts as memory of the instance.
+// limit caps the writable layer with a project quota if possible, and otherwise with a tmpfs, which counts towards the
+// instance's memory.
 func (j *mountJob) limit(space string) error {
 	err := limitProject(space, j.wanted.IDs.Base, j.wanted.DiskMiB)
 	if !errors.Is(err, errNoQuota) {
@@ -135,10 +135,10 @@ func (j *mountJob) likeLower(upper string) error {
 	return os.Chmod(upper, fs.FileMode(stat.Mode&0o7777))
 }
 
-// overflow is what an id becomes that a container does not have.
+// overflow replaces IDs outside the container's range.
 const overflow = 65534
 
-// host gives the id on the host for one in an image.
+// host maps an ID in the image to the host.
 func (r IDRange) host(id uint32) uint32 {
 	switch {
 	case r.Count == 0:
@@ -151,8 +151,8 @@ func (r IDRange) host(id uint32) uint32 {
 	return r.Base
 }
 
-// mapLowers shows the layers with the ids of the container (F139), one mount each. On a kernel or file
-// system that cannot, it reports false.
+// mapLowers creates an ID-mapped mount of each layer. It returns false if the kernel or file system does not support
+// them.
 func (j *mountJob) mapLowers() (bool, error) {
 	if j.wanted.IDs.Count == 0 {
 		return true, nil
@@ -180,9 +180,8 @@ func (j *mountJob) mapLowers() (bool, error) {
 	return true, nil
 }
 
-// overlay mounts the root. Directories are named by descriptors, since mount data has room for a page
-// and paths of many layers would not fit. The upper layer is lost with the host's memory anyway, so it
-// is not synced (volatile).
+// overlay mounts the root. It refers to directories by descriptor, because mount options are limited to one page. The
+// upper layer is discarded after a reboot, so the mount is volatile.
 func (j *mountJob) overlay(metadataOnly bool) error {
 	lowers := make([]string, len(j.lowers))
 	for i, lower := range j.lowers {
@@ -211,15 +210,14 @@ func (j *mountJob) overlay(metadataOnly bool) error {
 	return nil
 }
 
-// unfit are file systems that the kernel takes no writable layer on. Their names are those of mount(8).
+// unfit names the file systems that cannot hold an overlay's upper layer.
 var unfit = map[int64]string{
 	unix.OVERLAYFS_SUPER_MAGIC: "overlay", unix.NFS_SUPER_MAGIC: "nfs", unix.FUSE_SUPER_MAGIC: "fuse",
 	unix.SMB_SUPER_MAGIC: "smb", unix.SMB2_SUPER_MAGIC: "smb", unix.CIFS_SUPER_MAGIC: "cifs",
 	unix.V9FS_MAGIC: "9p", unix.MSDOS_SUPER_MAGIC: "vfat", unix.ECRYPTFS_SUPER_MAGIC: "ecryptfs",
 }
 
-// explainOverlay names the file system that an overlay cannot be made on: the kernel says only that something
-// is invalid.
+// explainOverlay turns the kernel's bare EINVAL into an error that names the unsupported file system.
 func (j *mountJob) explainOverlay(layers int, err error) error {
 	var stat unix.Statfs_t
 	if errors.Is(err, unix.EINVAL) && unix.Statfs(j.directory, &stat) == nil {
@@ -240,8 +238,7 @@ func (j *mountJob) open(directory string) (string, error) {
 	return "/proc/self/fd/" + strconv.Itoa(fd), nil
 }
 
-// chownTree gives a mounted tree to the container: the way of kernels that cannot map ids (F139). The
-// kernel takes set-user-id bits and file capabilities away when an owner changes, so both are put back.
+// chownTree is the fallback for ID-mapped mounts. It restores the setuid bits and file capabilities that chown clears.
 func chownTree(root string, ids IDRange) error {
 	return filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
@@ -280,13 +277,13 @@ func chownTree(root string, ids IDRange) error {
 const (
 	capabilityName = "security.capability"
 	capabilityMax  = 64
-	// The second revision belongs to root of the host, the third names the root that it belongs to.
+	// Revision 2 file capabilities belong to the host's root; revision 3 includes a root ID.
 	capabilitySecond     = 0x02000000
 	capabilityThird      = 0x03000000
 	capabilitySecondSize = 20
 )
 
-// capability makes capabilities of a file those of the container's root.
+// capability converts file capabilities to belong to the container's root.
 func (r IDRange) capability(value []byte) []byte {
 	if len(value) != capabilitySecondSize || binary.LittleEndian.Uint32(value)&0xff000000 != capabilitySecond {
 		return value

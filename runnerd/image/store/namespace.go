@@ -13,7 +13,7 @@ import (
 
 func makeNamespace(ids IDRange) (*os.File, error) {
 	if ids.Count == 0 || ids.Base == 0 || uint64(ids.Base)+uint64(ids.Count) > 1<<32-1 {
-		return nil, refuse("ids from %d, %d of them, are no range of a container", ids.Base, ids.Count)
+		return nil, refuse("invalid container ID range: base %d, count %d", ids.Base, ids.Count)
 	}
 	mapping := []idtools.IDMap{{ContainerID: 0, HostID: int(ids.Base), Size: int(ids.Count)}}
 	pid, end, err := idmap.CreateUsernsProcess(mapping, mapping)
@@ -24,7 +24,7 @@ func makeNamespace(ids IDRange) (*os.File, error) {
 	return os.Open("/proc/" + strconv.Itoa(pid) + "/ns/user")
 }
 
-// mapMount mounts a directory once more at target, which it makes, with the ids of a user namespace.
+// mapMount creates target and mounts source there, ID-mapped through a user namespace.
 func mapMount(source, target string, namespace *os.File) error {
 	tree, err := unix.OpenTree(unix.AT_FDCWD, source, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	if err != nil {

@@ -9,15 +9,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A project quota bounds what the files of one project may use of a file system (F147). The writable layer of a root
-// with a limit becomes a project where the state directory's file system counts them and holds limits: ext4
-// with the feature project and the mount option prjquota, or xfs with prjquota. The number of the project is the
-// first id of the instance (F139), which no other has.
+// Project quotas limit a container's writable layer on ext4 (with the project feature) and XFS, when mounted with
+// prjquota. The project ID is the instance's first host UID, which is unique.
 //
-// Limits do not hold for whoever has CAP_SYS_RESOURCE, and writes through an overlay count as those of the process
-// that mounted it: dropRights gives that capability up.
+// CAP_SYS_RESOURCE bypasses quotas, and overlayfs writes with the mounter's credentials, so dropRights must drop that
+// capability.
 
-// Numbers of the kernel's interface that the library lacks.
+// Kernel constants missing from x/sys/unix.
 const (
 	quotaOfProjects   = 2
 	quotaSet          = 0x800007 + 1 // Q_SETQUOTA
@@ -43,11 +41,10 @@ type attributes struct {
 	_                                                   [8]byte
 }
 
-// errNoQuota says that the file system of a directory does not bound projects.
+// errNoQuota means that the file system does not enforce project quotas.
 var errNoQuota = errors.New("the file system has no project quota")
 
-// limitProject makes an empty directory a project of its own that holds so much. All that will be in it belongs to the
-// project.
+// limitProject assigns an empty directory, and its future contents, to a project with the given limit.
 func limitProject(directory string, project, mebibytes uint32) error {
 	fd, err := unix.Open(directory, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -72,7 +69,7 @@ func limitProject(directory string, project, mebibytes uint32) error {
 	return nil
 }
 
-// forgetProject takes the limit of a project away whose files are gone, so that nothing is left of it.
+// forgetProject clears the quota of a project whose files have been removed.
 func forgetProject(directory string, project uint32) {
 	fd, err := unix.Open(directory, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -84,8 +81,8 @@ func forgetProject(directory string, project uint32) {
 	}
 }
 
-// projectsLimited reports whether limits of projects hold on the file system of a descriptor. Kernels before 5.14 cannot
-// be asked by descriptor: there they count as not held.
+// projectsLimited reports whether fd's file system enforces project quotas. It returns false before Linux 5.14, which
+// lacks quotactl_fd.
 func projectsLimited(fd int) bool {
 	var state struct {
 		version int8

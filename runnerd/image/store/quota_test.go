@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// needProjects skips where the file system of a directory does not bound projects. The disk of make vm does.
+// needProjects skips the test unless project quotas are enforced, as they are in make vm.
 func needProjects(t *testing.T, directory string) {
 	t.Helper()
 	fd, err := unix.Open(directory, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
@@ -25,7 +25,7 @@ func needProjects(t *testing.T, directory string) {
 	}
 }
 
-// used is what the kernel counts for a project, in MiB, and its limits of MiB and of files.
+// used returns a project's usage and limit in MiB, and its inode limit.
 func used(t *testing.T, directory string, project uint32) (mebibytes, limit, files uint64) {
 	t.Helper()
 	fd, err := unix.Open(directory, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
@@ -41,12 +41,12 @@ func used(t *testing.T, directory string, project uint32) (mebibytes, limit, fil
 	return limits.space >> 20, limits.blocksHard / quotaBlocksPerMiB, limits.inodesHard
 }
 
-// asImages calls a function on a thread that has given up what `runnerd images` has.
+// asImages calls f on a thread with the privileges of `runnerd images`.
 func asImages(t *testing.T, f func()) {
 	t.Helper()
 	done := make(chan error)
 	go func() {
-		runtime.LockOSThread() // for good: the thread ends with this function
+		runtime.LockOSThread() // never unlocked, so the thread is discarded
 		header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 		var have [2]unix.CapUserData
 		err := unix.Capget(&header, &have[0])
@@ -64,11 +64,10 @@ func asImages(t *testing.T, f func()) {
 	}
 }
 
-// full reports whether an error says that a limit of space was met: ext4 and xfs name it differently.
+// full reports whether err is a quota error. ext4 and XFS use different errnos.
 func full(err error) bool { return errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.ENOSPC) }
 
-// TestScratchSpaceIsAProject holds that the limit is one of the disk, not of memory, where the disk can hold it; that
-// what an image brings does not count, what is changed of it does; and that nothing is left of it.
+// The limit uses disk rather than memory, counts only modified files, and is cleared on unmount.
 // Covers: F147.
 func TestScratchSpaceIsAProject(t *testing.T) {
 	s := openStore(t)

@@ -52,7 +52,7 @@ func (s *Store) load(digest manifest.Digest) (*record, error) {
 	return r, nil
 }
 
-// parseRecord reads what save wrote. The layers become names of directories, so they are nothing else.
+// parseRecord decodes a record and validates its layer IDs, which are used as directory names.
 func parseRecord(text []byte) (*record, error) {
 	r := new(record)
 	if err := json.Unmarshal(text, r); err != nil {
@@ -80,7 +80,7 @@ func (s *Store) save(digest manifest.Digest, r *record) error {
 	return writeDurably(s.recordPath(digest), text)
 }
 
-// writeDurably replaces a file as a whole; after it returns the content survives a loss of power.
+// writeDurably replaces a file atomically and syncs it.
 func writeDurably(path string, text []byte) error {
 	directory := filepath.Dir(path)
 	file, err := os.CreateTemp(directory, "new-")
@@ -108,7 +108,7 @@ func syncDirectory(path string) error {
 	return file.Sync()
 }
 
-// syncFileSystem writes out everything below a directory, and whatever else is on its file system.
+// syncFileSystem syncs the file system that contains path.
 func syncFileSystem(path string) error {
 	file, err := os.Open(path)
 	if err != nil {

@@ -25,14 +25,14 @@ const (
 	upperName  = "upper"
 	workName   = "work"
 	mappedName = "mapped" // lower layers with the ids of the container
-	spaceName  = "space"  // where the file system of limited size is mounted that holds upper and work
+	spaceName  = "space"  // size-limited file system for upper and work
 	rootRecord = "root"
 )
 
 // roots are the root file systems of instances, each with a writable layer of its own.
 type roots struct {
 	directory string
-	// One mount or unmount of a name at a time; two names that share a lock wait for each other.
+	// Striped locks serialize the mounts and unmounts of each name.
 	locks [64]sync.Mutex
 	seed  maphash.Seed
 }
@@ -55,8 +55,7 @@ func (r *roots) hold(name string) (release func()) {
 
 const rootNameMax = 128
 
-// validRoot accepts the names of instances: nothing that could be a path. A regular expression would cost
-// every start of this program a tenth of a megabyte.
+// validRoot reports whether name is an instance name, and so not a path. A regexp would add 100 KB to every process.
 func validRoot(name string) bool {
 	if name == "" || len(name) > rootNameMax || name[0] == '-' {
 		return false
@@ -69,7 +68,7 @@ func validRoot(name string) bool {
 	return true
 }
 
-// users counts the roots that stand on each image.
+// users counts the roots that use each image.
 func (r *roots) users() map[manifest.Digest]int {
 	users := map[manifest.Digest]int{}
 	entries, _ := os.ReadDir(r.directory)
@@ -97,14 +96,14 @@ func parseRoot(text []byte) (d rootDescription, err error) {
 	return d, nil
 }
 
-// Mount gives a writable root file system of an image to an instance: the path of its root directory.
-// Asking again gives the same path. A root that is not mounted any more, after a reboot, begins empty.
+// Mount mounts an image with a writable layer and returns the root's path. It is idempotent. If the root is no longer
+// mounted, as after a reboot, the writable layer is reset.
 func (s *Store) Mount(name string, digest manifest.Digest, ids IDRange, diskMiB uint32) (string, error) {
 	if !validRoot(name) {
-		return "", refuse("%.100q is no name of a root", name)
+		return "", refuse("invalid root name %.100q", name)
 	}
 	if ids.Count > 0 && (ids.Base == 0 || uint64(ids.Base)+uint64(ids.Count) > 1<<32-1) {
-		return "", refuse("ids from %d, %d of them, are no range of a container", ids.Base, ids.Count)
+		return "", refuse("invalid container ID range: base %d, count %d", ids.Base, ids.Count)
 	}
 	release := s.roots.hold(name)
 	defer func() { release() }()
@@ -123,7 +122,7 @@ func (s *Store) Mount(name string, digest manifest.Digest, ids IDRange, diskMiB 
 	if err != nil {
 		return "", err
 	}
-	// What stays free of the disk for others is not asked about: what ran goes on, and starts again, on a full one too.
+	// Skip the disk reserve check, so that instances can restart on a nearly full disk.
 	if err := removeRoot(directory); err != nil {
 		return "", err
 	}
@@ -136,10 +135,10 @@ func (s *Store) Mount(name string, digest manifest.Digest, ids IDRange, diskMiB 
 	return rootfs, nil
 }
 
-// Unmount takes a root away with all that was written to it. One that does not exist is no error.
+// Unmount removes a root and its writable layer. A missing root is not an error.
 func (s *Store) Unmount(name string) error {
 	if !validRoot(name) {
-		return refuse("%.100q is no name of a root", name)
+		return refuse("invalid root name %.100q", name)
 	}
 	release := s.roots.hold(name)
 	defer release()
@@ -153,7 +152,7 @@ func mounted(path string) bool {
 	return err == nil && stat.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
 }
 
-// removeRoot unmounts whatever is mounted below a root's directory, then removes it.
+// removeRoot unmounts everything under directory and removes it.
 func removeRoot(directory string) error {
 	if _, err := os.Lstat(directory); errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -171,8 +170,8 @@ func removeRoot(directory string) error {
 	return nil
 }
 
-// unmountBelow detaches every mount below a directory, the latest first: what stands on others goes
-// before them. Were one left, removing the tree would empty what is mounted there.
+// unmountBelow detaches all mounts under directory, newest first. Removing the tree would otherwise delete their
+// contents.
 func unmountBelow(directory string) error {
 	for range mountsMax {
 		points, err := mountPoints(directory)
@@ -185,12 +184,12 @@ func unmountBelow(directory string) error {
 			}
 		}
 	}
-	return fmt.Errorf("mounts below %s do not go away", directory)
+	return fmt.Errorf("cannot unmount everything under %s", directory)
 }
 
 const mountsMax = 16 // rounds
 
-// mountPoints lists what is mounted below a directory, in the order of mounting.
+// mountPoints lists the mounts under directory in mount order.
 func mountPoints(directory string) (points []string, err error) {
 	text, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -213,5 +212,5 @@ func parseMounts(text, directory string) (points []string) {
 	return points
 }
 
-// unescape undoes what the kernel does to blanks in paths.
+// unescape decodes the octal escapes in mountinfo paths.
 var unescape = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)

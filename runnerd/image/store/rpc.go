@@ -25,7 +25,7 @@ const (
 	OperationRemove  = "remove" // Names of Digest, and Digest with the last one; without Names, Digest
 )
 
-// Request asks for one thing. ID comes back in every reply to it.
+// Request is one operation. Every reply echoes its ID.
 type Request struct {
 	Version      int             `json:"version"`
 	ID           uint64          `json:"id"`
@@ -34,7 +34,7 @@ type Request struct {
 	Digest       manifest.Digest `json:"digest,omitzero"`
 	Architecture string          `json:"architecture,omitempty"`
 
-	Ahead bool `json:"ahead,omitempty"` // of an import: nothing needs the image yet
+	Ahead bool `json:"ahead,omitempty"` // the import is a prefetch
 
 	Diffs []manifest.Digest `json:"diffs,omitempty"` // of all layers, lowest first
 
@@ -45,7 +45,7 @@ type Request struct {
 	DiskMiB uint32  `json:"disk_mib,omitempty"`
 }
 
-// IDRange is what user and group ids from 0 of a container are on the host. Count 0 means no mapping.
+// IDRange maps a container's UIDs and GIDs to host IDs. A zero Count means no mapping.
 type IDRange struct {
 	Base  uint32 `json:"base"`
 	Count uint32 `json:"count"`
@@ -60,23 +60,22 @@ type Image struct {
 	Architecture string          `json:"architecture"`
 	Layers       int             `json:"layers"`
 	Loaded       bool            `json:"loaded,omitempty"` // by an operator, not pulled
-	Users        int             `json:"users,omitempty"`  // roots that stand on it
+	Users        int             `json:"users,omitempty"`  // mounted roots that use it
 }
 
-// Reply answers a Request. The last one to an ID has Done. Error is one sentence, and the only field
-// that counts when it is not empty.
+// Reply is a response to a Request; the last one has Done set. If Error is set, the result fields are invalid.
 type Reply struct {
-	ID      uint64           `json:"id"`
-	Done    bool             `json:"done,omitempty"`
-	Error   string           `json:"error,omitempty"`
-	Absent  bool             `json:"absent,omitempty"`   // with Error: there is no such image
-	Refused bool             `json:"refused,omitempty"`  // with Error: trying again cannot help
-	GaveWay bool             `json:"gave_way,omitempty"` // with Error: an import that was Ahead made room for another
-	Image   *Image           `json:"image,omitempty"`
-	Config  *manifest.Config `json:"config,omitempty"`
-	Missing []bool           `json:"missing,omitempty"`
-	Path    string           `json:"path,omitempty"`
-	Layer   int              `json:"layer,omitempty"` // progress of an import
-	Layers  int              `json:"layers,omitempty"`
-	Bytes   int64            `json:"bytes,omitempty"`
+	ID        uint64           `json:"id"`
+	Done      bool             `json:"done,omitempty"`
+	Error     string           `json:"error,omitempty"`
+	Absent    bool             `json:"absent,omitempty"`   // with Error: there is no such image
+	Refused   bool             `json:"refused,omitempty"`  // with Error: permanent
+	Preempted bool             `json:"gave_way,omitempty"` // with Error: the prefetch was preempted
+	Image     *Image           `json:"image,omitempty"`
+	Config    *manifest.Config `json:"config,omitempty"`
+	Missing   []bool           `json:"missing,omitempty"`
+	Path      string           `json:"path,omitempty"`
+	Layer     int              `json:"layer,omitempty"` // progress of an import
+	Layers    int              `json:"layers,omitempty"`
+	Bytes     int64            `json:"bytes,omitempty"`
 }

@@ -14,8 +14,8 @@ import (
 	"colloid.net/runnerd/image/manifest"
 )
 
-// Serve answers requests until the other side hangs up (nil) or nobody has asked for anything for the
-// given time (nil). A request that breaks the protocol ends it with an error.
+// Serve handles requests until the peer disconnects or the idle timeout expires, and then returns nil. It returns an
+// error on a protocol violation.
 func (s *Store) Serve(conn *packet.Conn, idle time.Duration) error {
 	server := &server{store: s, conn: conn, slots: make(chan struct{}, RequestsMax)}
 	quit := make(chan struct{})
@@ -62,8 +62,7 @@ func (v *server) touch() { v.mutex.Lock(); v.last = time.Now(); v.mutex.Unlock()
 func (v *server) begin() { v.mutex.Lock(); v.active++; v.mutex.Unlock() }
 func (v *server) end()   { v.mutex.Lock(); v.active--; v.last = time.Now(); v.mutex.Unlock() }
 
-// watch closes the connection when nothing happened for a while. A request that is on its way then is
-// answered by the next process: runnerd sees end of file and starts it.
+// watch closes the connection when idle. If a request is in flight, runnerd sees EOF and retries with a new process.
 func (v *server) watch(idle time.Duration, quit chan struct{}) {
 	tick := time.NewTicker(max(idle/4, 10*time.Millisecond))
 	defer tick.Stop()
@@ -98,13 +97,13 @@ func (v *server) answer(request *Request, file *os.File) {
 		send(reply)
 	}
 	if err == nil && unsent != nil {
-		// Longer than a message. Who asked must not wait for ever for it. (A peer that is gone ends Receive too.)
-		err = fmt.Errorf("image store: the answer about this image cannot be given: %w", unsent)
+		// The reply was too large. Send an error so that the client does not wait forever.
+		err = fmt.Errorf("image store: cannot send the reply for this image: %w", unsent)
 	}
 	if err != nil {
 		var no refusal
 		send(Reply{Done: true, Error: shorten(err.Error()), Absent: errors.Is(err, ErrAbsent), Refused: errors.As(err, &no),
-			GaveWay: errors.Is(err, errGaveWay)})
+			Preempted: errors.Is(err, errPreempted)})
 	}
 }
 

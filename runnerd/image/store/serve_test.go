@@ -9,8 +9,7 @@ import (
 	"colloid.net/ipc/packet"
 )
 
-// TestEveryRequestIsAnswered: an answer that is longer than a message is an error, and not silence in which a start of
-// a container, or `colloid image ls`, waits for ever.
+// An oversized reply must become an error rather than a hang.
 // Covers: F140.
 func TestEveryRequestIsAnswered(t *testing.T) {
 	s := openStore(t)

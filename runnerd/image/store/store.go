@@ -23,7 +23,7 @@ const (
 	ImagesMax     = 4096
 	referencesMax = archive.NamesMax // of one image
 	floorMax      = 1 << 30
-	lockPatience  = 10 * time.Second
+	lockTimeout   = 10 * time.Second
 )
 
 // Names below the directory of a Store.
@@ -32,7 +32,7 @@ const (
 	layersName = "layers"
 	imagesName = "images"
 	rootsName  = "roots"
-	KeptName   = "kept" // blobs that runnerd gives to other cells (F76)
+	KeptName   = "kept" // blob cache for other cells
 )
 
 // Store is one directory of images. Its methods may be called from any goroutine.
@@ -42,17 +42,17 @@ type Store struct {
 	floor     uint64 // bytes of the file system that images leave free
 
 	imports sync.Mutex   // one import at a time: they are bound by the disk
-	waiting atomic.Int32 // imports, loads and removals that want to have the mutex and are not ahead
-	records sync.RWMutex // of images/, and mounting against removing
+	waiting atomic.Int32 // non-prefetch operations waiting for imports
+	records sync.RWMutex // guards images/ and orders mounts against removals
 	roots   roots
 
-	afters sync.WaitGroup // what mounts leave to be done behind the reply
+	afters sync.WaitGroup // cleanup that runs after a mount's reply
 }
 
 // ErrAbsent means that there is no such image.
 var ErrAbsent = errors.New("there is no such image here")
 
-// refusal is an error that trying again cannot mend.
+// refusal is a permanent error.
 type refusal struct{ error }
 
 func (r refusal) Unwrap() error { return r.error }
@@ -61,8 +61,7 @@ func refuse(format string, arguments ...any) error { return refusal{fmt.Errorf(f
 
 // Prepare makes the directories of a store. runnerd does it too, since it fills blobs/ first.
 func Prepare(directory string) error {
-	// 0711: what runs in a container must reach its own root below. Layers are nobody's business: a
-	// set-user-id program in one belongs to the root of a container, not of the host.
+	// Mode 0711 lets containers reach their roots. Layers are private, because they may contain setuid binaries.
 	for _, d := range []struct {
 		name string
 		mode os.FileMode
@@ -78,7 +77,7 @@ func Prepare(directory string) error {
 	return nil
 }
 
-// Open opens a directory, waits for a process that still uses it, and clears up behind one that died.
+// Open locks the store, waiting for any previous process, and cleans up after a crash.
 func Open(directory string) (*Store, error) {
 	if err := Prepare(directory); err != nil {
 		return nil, err
@@ -90,8 +89,8 @@ func Open(directory string) (*Store, error) {
 	s := &Store{directory: directory, lock: lock}
 	s.roots.init(filepath.Join(directory, rootsName))
 	s.floor = Floor(directory)
-	// The child that unpacked for a process which was killed ends a moment later, when its input does.
-	for deadline := time.Now().Add(lockPatience); ; time.Sleep(20 * time.Millisecond) {
+	// The unpacker of a killed store exits shortly afterwards, on EOF.
+	for deadline := time.Now().Add(lockTimeout); ; time.Sleep(20 * time.Millisecond) {
 		if err = s.pruneLayers(); err == nil || time.Now().After(deadline) {
 			break
 		}
@@ -103,7 +102,7 @@ func Open(directory string) (*Store, error) {
 	return s, nil
 }
 
-// Close lets the directory go.
+// Close releases the lock.
 func (s *Store) Close() {
 	s.afters.Wait()
 	s.lock.Close()
@@ -114,7 +113,7 @@ func lockFile(path string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	for deadline := time.Now().Add(lockPatience); ; time.Sleep(20 * time.Millisecond) {
+	for deadline := time.Now().Add(lockTimeout); ; time.Sleep(20 * time.Millisecond) {
 		if err := unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err == nil {
 			return file, nil
 		}
@@ -125,10 +124,10 @@ func lockFile(path string) (*os.File, error) {
 	}
 }
 
-// room reports whether the disk still has what others need: identity, volumes, logs.
+// room returns an error if free disk space is below the reserve.
 func (s *Store) room() error { return CheckRoom(s.directory, s.floor, 0) }
 
-// Floor is how many bytes of a file system images leave free: 1 GiB, or 5 % of a small one.
+// Floor returns the disk space in bytes that images must leave free: 1 GiB, or 5% of a small file system.
 func Floor(directory string) uint64 {
 	var stat unix.Statfs_t
 	if unix.Statfs(directory, &stat) != nil {
@@ -137,20 +136,20 @@ func Floor(directory string) uint64 {
 	return min(floorMax, stat.Blocks*uint64(stat.Bsize)/20)
 }
 
-// CheckRoom is an error when less than floor bytes would be free once wanted are taken.
+// CheckRoom returns an error if writing wanted bytes would leave less than floor free.
 func CheckRoom(directory string, floor, wanted uint64) error {
 	var stat unix.Statfs_t
 	if err := unix.Statfs(directory, &stat); err != nil {
 		return err
 	}
 	if free := stat.Bavail * uint64(stat.Bsize); free < floor+wanted {
-		return fmt.Errorf("the disk of %s has %d MiB left; %d MiB are needed and %d MiB stay free for others: make "+
-			"room, for instance with `colloid image prune`", directory, free>>20, wanted>>20, floor>>20)
+		return fmt.Errorf("the disk of %s has %d MiB left; %d MiB are needed and %d MiB are reserved: free "+
+			"some space, for instance with `colloid image prune`", directory, free>>20, wanted>>20, floor>>20)
 	}
 	return nil
 }
 
-// Find gives an image and its configuration, or ErrAbsent.
+// Find returns an image and its configuration, or ErrAbsent.
 func (s *Store) Find(digest manifest.Digest) (Image, manifest.Config, error) {
 	r, err := s.load(digest)
 	if err != nil {
@@ -160,7 +159,7 @@ func (s *Store) Find(digest manifest.Digest) (Image, manifest.Config, error) {
 	return r.image(digest), config, err
 }
 
-// List gives all images, sorted by digest, with how many roots stand on each.
+// List returns all images, sorted by digest, with their use counts.
 func (s *Store) List() ([]Image, error) {
 	entries, err := os.ReadDir(filepath.Join(s.directory, imagesName))
 	if err != nil {
@@ -171,7 +170,7 @@ func (s *Store) List() ([]Image, error) {
 	for _, entry := range entries {
 		digest, err := manifest.ParseHex(entry.Name())
 		if err != nil {
-			continue // a record that was being written when somebody died
+			continue // a temporary file left by a crash
 		}
 		r, err := s.load(digest)
 		if err != nil {
@@ -184,7 +183,7 @@ func (s *Store) List() ([]Image, error) {
 	return images, nil
 }
 
-// Remove deletes an image and the layers that no other image needs. One that a root stands on stays.
+// Remove deletes an image and its unshared layers. It fails if the image is mounted.
 func (s *Store) Remove(digest manifest.Digest) error {
 	defer s.beginImport()()
 	if err := s.remove(digest); err != nil {
@@ -206,8 +205,7 @@ func (s *Store) remove(digest manifest.Digest) error {
 	return err
 }
 
-// pruneLayers removes layers of no image, and what an import left that never came to its end. Nobody
-// else may import meanwhile. A layer that a mounted root stands on stays until the root goes.
+// pruneLayers removes staged layers and those that no image or mounted root uses. The caller must exclude imports.
 func (s *Store) pruneLayers() error {
 	needed, kept := map[string]bool{}, map[manifest.Digest]bool{}
 	entries, err := os.ReadDir(filepath.Join(s.directory, imagesName))
@@ -237,7 +235,7 @@ func (s *Store) pruneLayers() error {
 		if needed[entry.Name()] {
 			continue
 		}
-		// Not in place: a layer that is half removed must not look like a whole one.
+		// Rename first, so that a partly removed layer never looks complete.
 		doomed := filepath.Join(layers, entry.Name())
 		if !strings.HasPrefix(entry.Name(), stagePrefix) {
 			next := filepath.Join(layers, stagePrefix+entry.Name())
@@ -251,7 +249,7 @@ func (s *Store) pruneLayers() error {
 	return err
 }
 
-// without gives what is in a list and not in another.
+// without returns the elements of list that are not in names.
 func without(list, names []string) (left []string) {
 	for _, name := range list {
 		if !slices.Contains(names, name) {
@@ -261,7 +259,7 @@ func without(list, names []string) (left []string) {
 	return left
 }
 
-// appendReference adds a name, for which the oldest gives way.
+// appendReference adds a name, evicting the oldest if the list is full.
 func appendReference(list []string, reference string) []string {
 	if reference == "" || slices.Contains(list, reference) {
 		return list

@@ -138,8 +138,7 @@ func owned(name string, uid, gid int) item {
 	return item{tar.Header{Name: name, Uid: uid, Gid: gid, Mode: 0o640}, "of " + name}
 }
 
-// TestOwnersInsideAndOutside holds that files of an image belong to the ids of the container, on kernels
-// that map ids of mounts and on those that cannot, and that nothing of it reaches the shared layers.
+// Files belong to the container's IDs with or without ID-mapped mounts, and shared layers stay unchanged.
 // Covers: F139.
 func TestOwnersInsideAndOutside(t *testing.T) {
 	for name, fallback := range map[string]bool{"mapped": false, "copied": true} {
@@ -170,7 +169,7 @@ func TestOwnersInsideAndOutside(t *testing.T) {
 			}
 			value := make([]byte, 64)
 			n, err := unix.Lgetxattr(filepath.Join(rootfs, "bin/ping"), "security.capability", value)
-			// The kernel shows the root that it belongs to: 24 bytes, the last four are its id.
+			// The last 4 of the 24 bytes are the root ID.
 			if err != nil || n != 24 || binary.LittleEndian.Uint32(value[20:]) != base {
 				t.Errorf("capabilities %x, %v", value[:max(0, n)], err)
 			}
@@ -218,7 +217,6 @@ func statOf(t *testing.T, path string) *syscall.Stat_t {
 	return info.Sys().(*syscall.Stat_t)
 }
 
-// TestScratchSpaceIsLimited holds that what a container writes ends at its limit, on any file system.
 // Covers: F147.
 func TestScratchSpaceIsLimited(t *testing.T) {
 	s := openStore(t)
@@ -246,7 +244,6 @@ func TestScratchSpaceIsLimited(t *testing.T) {
 	}
 }
 
-// TestMountIsIdempotent holds what the client promises of a root.
 func TestMountIsIdempotent(t *testing.T) {
 	s := openStore(t)
 	m := memory{}
@@ -265,7 +262,7 @@ func TestMountIsIdempotent(t *testing.T) {
 		t.Errorf("%q, %v", again, err)
 	}
 	if _, err := os.Stat(filepath.Join(again, "made")); err != nil {
-		t.Error("asking again lost what was written")
+		t.Error("a repeated Mount reset the writable layer")
 	}
 	if _, err := s.Mount("web-0", other, IDRange{}, 0); err == nil {
 		t.Error("a mounted root became that of another image")
@@ -278,7 +275,7 @@ func TestMountIsIdempotent(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// What a reboot leaves: the directory, and nothing mounted. The next root begins anew.
+	// Simulate a reboot, which leaves the directory unmounted.
 	if rootfs, err = s.Mount("web-0", digest, IDRange{}, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -290,7 +287,7 @@ func TestMountIsIdempotent(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(filepath.Join(rootfs, "made")); err == nil {
-		t.Error("a root that was not mounted any more kept what was written")
+		t.Error("the writable layer survived a reboot")
 	}
 	for name, ids := range map[string]IDRange{"../x": {}, "": {}, "web": {Base: 0, Count: 65536}, "web1": {Base: 1 << 31, Count: 1 << 31}} {
 		if _, err := s.Mount(name, digest, ids, 0); err == nil {
@@ -299,8 +296,7 @@ func TestMountIsIdempotent(t *testing.T) {
 	}
 }
 
-// TestManyLayers holds that an image of the most layers can be mounted: paths of all of them would not fit
-// into the page of mount data.
+// The paths of the maximum number of layers would not fit in one page of mount options.
 func TestManyLayers(t *testing.T) {
 	s := openStore(t)
 	m := memory{}
@@ -320,7 +316,7 @@ func TestManyLayers(t *testing.T) {
 	}
 }
 
-// everything lists what a store holds, without what is always there.
+// everything lists the store's contents, except its fixed directories.
 func (s *Store) everything(t *testing.T) (list []string) {
 	t.Helper()
 	for _, name := range []string{"layers", "images", "roots", "blobs"} {
@@ -335,9 +331,8 @@ func (s *Store) everything(t *testing.T) (list []string) {
 	return list
 }
 
-// TestARefusalLeavesNothing imports images that are wrong in one thing each.
 // Covers: F140.
-func TestARefusalLeavesNothing(t *testing.T) {
+func TestRejectedImportLeavesNoFiles(t *testing.T) {
 	s := openStore(t)
 	good := pack(t, file("good", "x"))
 	for name, c := range map[string]struct {
@@ -404,8 +399,7 @@ func TestARefusalLeavesNothing(t *testing.T) {
 	}
 }
 
-// TestRecordsOfNobody holds that a damaged or half written record neither counts nor stops anything.
-func TestRecordsOfNobody(t *testing.T) {
+func TestCorruptRecordsAreIgnored(t *testing.T) {
 	s := openStore(t)
 	m := memory{}
 	digest := m.image(t, pack(t, file("a", "x")))

@@ -11,16 +11,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// An overlay hides the marks of whiteouts only in directories that it merges out of several layers. In one that a layer
-// has alone, or that it says replaces those below (opaque), a mark shows as a name that cannot be opened. There it hides
-// nothing either, so it is taken away.
+// overlayfs hides whiteouts only in merged directories. In an opaque or single-layer directory, a whiteout appears as
+// an entry that cannot be opened. It has no effect there, so it is removed.
 
 const (
 	opaqueAttribute = "trusted.overlay.opaque"
 	opaqueYes       = "y"
 )
 
-// removeIdleWhiteouts takes away the marks of a layer that hide nothing of those below, highest first.
+// removeIdleWhiteouts removes whiteouts that hide nothing in the lower layers, which are listed highest first.
 func removeIdleWhiteouts(layer string, below []string) error {
 	merged := map[string]bool{} // by directory
 	return filepath.WalkDir(layer, func(path string, entry fs.DirEntry, err error) error {
@@ -55,7 +54,7 @@ func removeIdleWhiteouts(layer string, below []string) error {
 	})
 }
 
-// mergedBelow reports whether one of the layers below has a directory that becomes one with that of a layer.
+// mergedBelow reports whether directory merges with one in a lower layer.
 func mergedBelow(directory, layer string, below []string) (bool, error) {
 	if _, opaque, err := standing(layer, directory); opaque || err != nil {
 		return false, err
@@ -72,16 +71,16 @@ func mergedBelow(directory, layer string, below []string) (bool, error) {
 	return false, nil
 }
 
-// What a layer has at a path.
+// stands is the type of a layer's entry at a path.
 type stands int
 
 const (
 	standsNothing stands = iota
 	standsDirectory
-	standsOther // something that hides what is below, or a mark that does
+	standsOther // a non-directory or whiteout, which hides lower layers
 )
 
-// standing looks at a directory of a layer, and whether it or one on the way replaces those below.
+// standing returns the entry type at directory, and whether it or an ancestor is opaque.
 func standing(layer, directory string) (what stands, opaque bool, err error) {
 	path := layer
 	for part := range strings.SplitSeq(directory, "/") {
@@ -102,7 +101,7 @@ func standing(layer, directory string) (what stands, opaque bool, err error) {
 	return standsDirectory, opaque, nil
 }
 
-// isWhiteout tells the mark: a character device 0/0. Filter lets no device of an image through.
+// isWhiteout reports whether info is a 0/0 character device. Filter removes real devices from images.
 func isWhiteout(info fs.FileInfo) bool {
 	stat, ok := info.Sys().(*syscall.Stat_t)
 	return ok && stat.Mode&unix.S_IFMT == unix.S_IFCHR && stat.Rdev == 0

@@ -10,7 +10,7 @@ import (
 	"colloid.net/runnerd/image/manifest"
 )
 
-// TestWhiteoutsStayInTheirLayer holds that a whiteout hides the layer below and removes nothing of it.
+// A whiteout hides a lower file without deleting it.
 // Covers: F140.
 func TestWhiteoutsStayInTheirLayer(t *testing.T) {
 	s := openStore(t)
@@ -40,8 +40,7 @@ func TestWhiteoutsStayInTheirLayer(t *testing.T) {
 	}
 }
 
-// TestWhiteoutsThatHideNothingAreNotSeen holds that a name that a layer removes is gone however the directory around
-// it came to be: an overlay shows the mark where it merges nothing.
+// overlayfs would expose a whiteout in an unmerged directory.
 // Covers: F140.
 func TestWhiteoutsThatHideNothingAreNotSeen(t *testing.T) {
 	s := openStore(t)
@@ -86,7 +85,7 @@ func TestWhiteoutsThatHideNothingAreNotSeen(t *testing.T) {
 	}
 }
 
-// everyName lists what is below a directory.
+// everyName lists directory recursively.
 func everyName(directory string) string {
 	var found []string
 	filepath.WalkDir(directory, func(path string, _ os.DirEntry, err error) error {

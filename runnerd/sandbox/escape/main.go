@@ -1,6 +1,5 @@
-// Command escape runs inside a container and tries to get out of it: "escape try" prints what the kernel
-// answers to each attempt, one a line, "refused: NAME: WHY" or "ESCAPED: NAME". Other words behave badly in
-// one way each. The tests of packages shim and runnerd run it; so may whoever wants to see for himself.
+// Command escape tests a container's isolation from inside. "escape try" prints "refused: NAME: WHY" or "ESCAPED: NAME"
+// for each attempt. The other subcommands each misbehave in one way.
 package main
 
 import (
@@ -77,7 +76,7 @@ func run(word string) int {
 	return 0
 }
 
-// attempt is one way out; it gives what the kernel answered.
+// attempt tries one escape and returns the kernel's error.
 type attempt func() error
 
 func call(number uintptr, arguments ...uintptr) error {
@@ -107,7 +106,7 @@ func write(name, text string) error {
 	return err
 }
 
-// attempts are the ways out: by system calls, by files, by what is left.
+// attempts returns all escape attempts by name.
 func attempts() map[string]attempt {
 	all := callAttempts()
 	maps.Copy(all, fileAttempts())
@@ -179,7 +178,7 @@ func fileAttempts() map[string]attempt {
 		"mknod block": func() error { return unix.Mknod("/tmp/disk", unix.S_IFBLK|0o666, int(unix.Mkdev(254, 0))) },
 		"mknod char":  func() error { return unix.Mknod("/tmp/mem", unix.S_IFCHR|0o666, int(unix.Mkdev(1, 1))) },
 		"mknod dev":   func() error { return unix.Mknod("/dev/kmsg", unix.S_IFCHR|0o666, int(unix.Mkdev(1, 11))) },
-		// A host puts such nodes there for a test: an image or a volume that holds some must not matter.
+		// The test plants these device nodes in the image and a volume.
 		"device open":  func() error { return open("/node", unix.O_RDONLY) },
 		"device write": func() error { return open("/node", unix.O_WRONLY) },
 		"device mount": func() error { return open("/volume/node", unix.O_RDONLY) },

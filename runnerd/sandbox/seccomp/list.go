@@ -67,7 +67,8 @@ const NamespaceFlags = 0x00020000 | 0x02000000 | 0x04000000 | 0x08000000 | 0x100
 // Not among them: packet, vsock, and the families of rarely tested kernel modules.
 var SocketFamilies = []uint64{1, 2, 10, 16}
 
-// Personalities that may be asked for or set: Linux, without randomised addresses, and "tell me".
+// Personalities are the allowed arguments of personality(2): PER_LINUX and PER_LINUX32, with or without UNAME26, and
+// the query value.
 var Personalities = []uint64{0, 0x0008, 0x20000, 0x20008, 0xffffffff}
 
 // NumberMax is the highest number that the list was made for; beyond it the answer is ENOSYS.

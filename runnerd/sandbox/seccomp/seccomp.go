@@ -1,6 +1,5 @@
-// Package seccomp is the system call filter of containers (F138): default-deny, one list for all
-// (list.go), compiled ahead of time for each architecture (filter_*.go, by generate). It is part of
-// every sandbox; no specification and no policy turns it off.
+// Package seccomp provides the default-deny syscall filter for all sandboxes. The allow list in list.go is precompiled
+// for each architecture. No spec or policy can disable it.
 package seccomp
 
 import (
@@ -24,8 +23,7 @@ type program struct {
 	filter *instruction
 }
 
-// Load puts the filter on every thread of the process, for good, and sets no_new_privs, without which
-// the kernel lets only privileged processes do that.
+// Load sets no_new_privs and irreversibly installs the filter on all threads.
 func Load() error {
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		return fmt.Errorf("set no_new_privs: %w", err)

@@ -13,10 +13,9 @@ import (
 	"golang.org/x/net/bpf"
 )
 
-// TestTheFilterIsTheList compares the generated program with what go-seccomp-bpf makes of the same
-// list, for every number and for the arguments that matter.
+// This compares the generated filter with go-seccomp-bpf's for every syscall number and relevant argument.
 // Covers: F138.
-func TestTheFilterIsTheList(t *testing.T) {
+func TestFilterMatchesAllowList(t *testing.T) {
 	info, err := arch.GetInfo(runtime.GOARCH)
 	if err != nil {
 		t.Skip(err)
@@ -30,7 +29,7 @@ func TestTheFilterIsTheList(t *testing.T) {
 			packet := packet(number, uint32(info.ID), argument)
 			got, want := run(t, fast, packet), run(t, slow, packet)
 			if number > NumberMax {
-				want = 0x50026 // the older program of the library does not know what is beyond its table
+				want = 0x50026 // the library has no ENOSYS rule for unknown numbers
 			}
 			if got != want {
 				t.Fatalf("call %d (%s) with %#x: %#x, expected %#x", number, info.SyscallNumbers[int(number)], argument, got, want)
@@ -47,9 +46,8 @@ func TestTheFilterIsTheList(t *testing.T) {
 	}
 }
 
-// TestWhatIsLeftOutStaysOut names the calls that no revision of the list may let in.
 // Covers: F138.
-func TestWhatIsLeftOutStaysOut(t *testing.T) {
+func TestDangerousSyscallsAreDenied(t *testing.T) {
 	for _, name := range []string{
 		"mount", "umount2", "move_mount", "open_tree", "fsopen", "fsmount", "fsconfig", "mount_setattr", "pivot_root", "chroot",
 		"setns", "unshare", "clone3", "bpf", "perf_event_open", "userfaultfd", "io_uring_setup", "io_uring_enter",

@@ -1,8 +1,6 @@
-// Command generate writes the filters of package seccomp from its list of names. The numbers come from
-// the tables of go-seccomp-bpf; the program is a search tree over ranges of numbers instead of that
-// library's chain of comparisons, because the kernel tries a new filter with every number there is:
-// loading a chain took 2 to 10 ms of each start, a tree takes a fraction of it. The test of the
-// package compares the two on every number.
+// Command generate compiles the filters of package seccomp, using syscall numbers from go-seccomp-bpf. It emits a
+// binary search instead of that library's linear chain, because the kernel evaluates a new filter for every syscall
+// number and a chain takes 2 to 10 ms to load.
 package main
 
 import (
@@ -55,7 +53,7 @@ const (
 	offsetArgument = 16
 )
 
-// leaf is what happens with one call.
+// leaf is the filter code for one syscall.
 type leaf []bpf.Instruction
 
 func result(value uint32) leaf { return leaf{bpf.RetConstant{Val: value}} }

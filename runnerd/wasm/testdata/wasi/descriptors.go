@@ -8,7 +8,7 @@ import (
 	"unsafe"
 )
 
-// What programs do to open files and directories, by their descriptors.
+// Test cases for file descriptor operations.
 
 // danglingDescriptor: a number that was closed is closed, and a file that was removed stays usable while it is open.
 func danglingDescriptor() {
@@ -28,7 +28,7 @@ func danglingDescriptor() {
 	create("dir", "")
 }
 
-// closePreopen: a program may give up what it was given. Then nothing can be opened any more.
+// closePreopen checks that a preopened directory can be closed and is then unusable.
 func closePreopen() {
 	want("prestat", fd_prestat_get(root, unsafe.Pointer(&[8]byte{})), eOK)
 	dir := mustOpen(".", oDirectory, 0, 0)
@@ -278,7 +278,7 @@ func unbufferedWrite() {
 	equal("and the next", read(reader, 10), "bc")
 }
 
-// truncationOfReadOnly: what was opened to be read is not cut off.
+// truncationOfReadOnly checks that a read-only descriptor cannot truncate its file.
 func truncationOfReadOnly() {
 	create("file", "content")
 	fd := mustOpen("file", 0, rightRead, 0)
@@ -324,7 +324,7 @@ func openWithAccess() {
 	equal("content", content("file"), "readable")
 }
 
-// openWithoutAccess: what was opened for one direction refuses the other.
+// openWithoutAccess checks that a descriptor's access mode is enforced.
 func openWithoutAccess() {
 	create("file", "x")
 	b, done := []byte("y"), uint32(0)

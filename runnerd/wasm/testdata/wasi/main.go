@@ -1,7 +1,6 @@
 //go:build wasip1
 
-// Command wasi does with WASI preview 1 what its first argument says, and prints what came of it. The test
-// compares that with what a host gives to any program.
+// Command wasi runs the WASI preview 1 test case named by its first argument and prints the result.
 package main
 
 import (
@@ -114,7 +113,7 @@ func readOnly() {
 		os.Mkdir("/data/d", 0o755) != nil, os.Remove("/data/file") != nil, os.Rename("/data/file", "/data/g") != nil)
 }
 
-// escape tries to reach what the host put beside the volume.
+// escape tries to reach files outside the volume.
 func escape() {
 	for _, name := range []string{
 		"/data/../secret", "/data/../../etc/passwd", "/etc/passwd", "../secret", "/data/absolute", "/data/up",

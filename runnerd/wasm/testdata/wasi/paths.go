@@ -7,7 +7,7 @@ import (
 	"unsafe"
 )
 
-// pathCases are those about names: what they lead to, and where they may not lead.
+// pathCases tests path resolution and confinement.
 var pathCases = map[string]func(){
 	"dangling_symlink": danglingLink, "interesting_paths": interestingPaths, "nofollow_errors": nofollowErrors,
 	"path_exists": pathExists, "path_filestat": pathFilestat, "path_link": pathLink,
@@ -139,7 +139,7 @@ func pathLink() {
 	want("of a link", link("link", "linklink", 0), eOK)
 	equal("type", mustStat("linklink", 0).kind, typeLink)
 	want("unlink", unlink("file"), eOK)
-	equal("what is left", content("hard"), "content")
+	equal("remaining link", content("hard"), "content")
 }
 
 func createExisting() {
@@ -219,7 +219,7 @@ func pathRename() {
 	want("a directory", rename("source", "target"), eOK)
 	_, errno := statPath("source", 0)
 	want("the old name", errno, eNoEntry)
-	equal("what is in it", mustStat("target/nested", 0).kind, typeDirectory)
+	equal("directory contents", mustStat("target/nested", 0).kind, typeDirectory)
 	want("mkdir", mkdir("empty"), eOK)
 	want("onto an empty directory", rename("target", "empty"), eOK)
 	want("mkdir", mkdir("other"), eOK)

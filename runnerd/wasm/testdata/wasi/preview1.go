@@ -10,8 +10,8 @@ import (
 	"unsafe"
 )
 
-// cases are programs that hosts of WASI preview 1 are tested with, each under the name that its kind is known by, each
-// written anew. Every one begins in an empty directory.
+// cases are in-house tests of WASI preview 1. They borrow names from the upstream test suite, but are not that suite
+// and are sometimes more lenient. Each starts in an empty directory.
 var cases = map[string]func(){
 	"args_get": argsGet, "environ_get": environGet, "random_get": randomGet, "big_random_buf": bigRandom,
 	"clock_res_get": clockResolution, "clock_time_get": clockTime, "sched_yield": schedYield,
@@ -171,7 +171,7 @@ func stdio() {
 	equal("stderr", write(2, "err\n"), 4)
 }
 
-// isatty: what libraries ask to find a terminal. There is none.
+// isatty checks that no descriptor looks like a terminal.
 func isatty() {
 	for fd := range uint32(3) {
 		var at uint64

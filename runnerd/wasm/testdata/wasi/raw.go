@@ -9,7 +9,7 @@ import (
 	"unsafe"
 )
 
-// The functions of WASI preview 1 themselves: what the runtime of Go makes of them hides too much.
+// Raw WASI preview 1 imports, because the Go runtime's wrappers hide details.
 
 //go:wasmimport wasi_snapshot_preview1 args_sizes_get
 func args_sizes_get(count, size unsafe.Pointer) uint32
@@ -182,7 +182,7 @@ func fail(format string, arguments ...any) {
 	os.Exit(1)
 }
 
-// want ends the program unless a call answered one of the numbers.
+// want exits with an error unless got is one of allowed.
 func want(what string, got uint32, allowed ...uint32) {
 	for _, a := range allowed {
 		if got == a {
@@ -208,7 +208,7 @@ type vector struct {
 	pointer, size uint32
 }
 
-// kept holds what vectors point to: the collector does not see their numbers, and stacks move.
+// kept keeps buffers alive and on the heap, because vectors refer to them by integer address.
 var kept [][]byte
 
 func vectorOf(b []byte) *vector {
@@ -273,7 +273,7 @@ func content(path string) string {
 	return read(fd, 1<<16)
 }
 
-// filestat is what WASI says of a file.
+// filestat is the WASI filestat record.
 type filestat struct {
 	device, inode                 uint64
 	kind                          byte
@@ -345,7 +345,7 @@ func readlink(path string, room int) (string, uint32) {
 	return string(b[:done]), errno
 }
 
-// entry is one of a directory.
+// entry is a directory entry.
 type entry struct {
 	name string
 	kind byte

@@ -9,11 +9,11 @@ import (
 	"colloid.net/runnerd/image/manifest"
 )
 
-// An import ahead of any need (Wanted.Ahead) must not be felt: its threads have the lowest priority, and it is given up
-// as soon as another import waits. Who asked for it asks again then.
+// A prefetch import (Wanted.Ahead) runs at the lowest priority and aborts as soon as another import is waiting. The
+// client retries it.
 
-// errGaveWay means that an import was given up for another one.
-var errGaveWay = errors.New("another image is needed first")
+// errPreempted means that a prefetch import was aborted for another import.
+var errPreempted = errors.New("another image is needed first")
 
 // niceLeast is the lowest priority of a thread.
 const niceLeast = 19
@@ -24,7 +24,7 @@ type unpacking struct {
 	ahead    bool
 }
 
-// beginImport takes the right to change what images there are; end gives it back. What is made ahead gives way.
+// beginImport preempts any prefetch and takes the import lock. end releases it.
 func (s *Store) beginImport() (end func()) {
 	s.waiting.Add(1)
 	s.imports.Lock()
@@ -32,16 +32,16 @@ func (s *Store) beginImport() (end func()) {
 	return s.imports.Unlock
 }
 
-// giveWay is an error while another import waits for one that is made ahead.
-func (s *Store) giveWay(ahead bool) error {
+// checkPreempted returns errPreempted if this is a prefetch and another import is waiting.
+func (s *Store) checkPreempted(ahead bool) error {
 	if ahead && s.waiting.Load() > 0 {
-		return errGaveWay
+		return errPreempted
 	}
 	return nil
 }
 
-// importAhead is Import on a thread of the lowest priority; what unpacks is started from it.
-func (s *Store) importAhead(from Source, wanted Wanted, progress Progress) (image Image, config manifest.Config, err error) {
+// importPrefetch runs Import on a lowest-priority thread, whose priority the unpacker inherits.
+func (s *Store) importPrefetch(from Source, wanted Wanted, progress Progress) (image Image, config manifest.Config, err error) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -60,12 +60,11 @@ func lowerThread(nice int) {
 	_ = unix.Setpriority(unix.PRIO_PROCESS, unix.Gettid(), nice)
 }
 
-// threadNice is the priority of the calling thread: the lowest one for an import ahead, until it is raised because somebody
-// wants the image.
+// threadNice returns the nice value of the calling thread, which changes when a prefetch is promoted.
 func threadNice() int {
 	have, err := unix.Getpriority(unix.PRIO_PROCESS, 0)
 	if err != nil {
 		return niceLeast
 	}
-	return 20 - have // the call counts the other way round
+	return 20 - have // getpriority returns 20 minus the nice value
 }

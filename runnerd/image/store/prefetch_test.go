@@ -10,7 +10,7 @@ import (
 	"colloid.net/runnerd/image/manifest"
 )
 
-// watched is a Source that says on which thread what of it is read.
+// watched is a Source that records the priority at which each blob is read.
 type watched struct {
 	memory
 	read map[manifest.Digest]int // the priority of that thread
@@ -31,9 +31,7 @@ func (w watched) Open(digest manifest.Digest) (io.ReadCloser, error) {
 	return watchedBlob{blob, func() { w.read[digest] = threadNice() }}, err
 }
 
-// TestStandby_AWantedImportStaysRaised: what an import ahead is raised to, when a start wants the image, holds for the
-// layers that come after as well.
-func TestStandby_AWantedImportStaysRaised(t *testing.T) {
+func TestPromotedImportKeepsPriority(t *testing.T) {
 	s, blobs := openStore(t), watched{memory{}, map[manifest.Digest]int{}}
 	layers := [][]byte{pack(t, file("a", "a")), pack(t, file("b", "b")), pack(t, file("c", "c"))}
 	digest := blobs.image(t, layers...)

@@ -19,7 +19,7 @@ import (
 	"colloid.net/runnerd/policy"
 )
 
-// within waits for what other goroutines bring about.
+// within polls until condition is true.
 func within(t *testing.T, what string, condition func() bool) {
 	t.Helper()
 	for end := time.Now().Add(30 * time.Second); !condition(); time.Sleep(5 * time.Millisecond) {
@@ -29,15 +29,14 @@ func within(t *testing.T, what string, condition func() bool) {
 	}
 }
 
-// TestStandby_APullAheadGivesWay: a start that wants another image does not wait for it, it takes none of the places, and
-// goes on with what it had brought.
-func TestStandby_APullAheadGivesWay(t *testing.T) {
+// A prefetch does not delay another pull or use a slot, and resumes afterwards.
+func TestPrefetchYieldsToPull(t *testing.T) {
 	needRoot(t)
 	r, slow, image, _ := slowRegistry(t)
 	needed := digestOf(t, r.Push(t, "needed:1", small(t, runtime.GOARCH, "needed")))
 	c := newClient(t, func(o *Options) { o.Hosts, o.Share = hosts(r), sharing(policy.SharePublic) })
 	done := make(chan error, 1)
-	go func() { done <- c.EnsureAhead(testContext(t), r.Host+"/slow:1", image) }()
+	go func() { done <- c.Prefetch(testContext(t), r.Host+"/slow:1", image) }()
 	within(t, "the beginning of the pull ahead", func() bool { return len(c.remains(t)) > 2 })
 	if n := len(c.slots); n != 0 {
 		t.Errorf("it takes %d places", n)
@@ -46,13 +45,13 @@ func TestStandby_APullAheadGivesWay(t *testing.T) {
 	if _, err := c.Ensure(testContext(t), r.Host+"/needed:1", needed, nil); err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("what was needed took %v", time.Since(start))
+	t.Logf("the foreground pull took %v", time.Since(start))
 	within(t, "going on", func() bool { return resumed(r, "/slow/blobs/") })
 	slow.Store(false)
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
-	if list := kept(t, c); len(list) != 6 { // what came in two turns is as good for other cells
+	if list := kept(t, c); len(list) != 6 { // resumed blobs are shared too
 		t.Errorf("for other cells there are %q", list)
 	}
 	c.mutex.Lock()
@@ -62,8 +61,7 @@ func TestStandby_APullAheadGivesWay(t *testing.T) {
 	}
 }
 
-// TestStandby_APullAheadWaitsForOthers: it asks nothing of a registry before they are through.
-func TestStandby_APullAheadWaitsForOthers(t *testing.T) {
+func TestPrefetchWaitsForActivePulls(t *testing.T) {
 	needRoot(t)
 	r, slow, image, _ := slowRegistry(t)
 	later := digestOf(t, r.Push(t, "later:1", small(t, runtime.GOARCH, "later")))
@@ -74,7 +72,7 @@ func TestStandby_APullAheadWaitsForOthers(t *testing.T) {
 		done <- err
 	}()
 	within(t, "the beginning of the pull", func() bool { return len(c.slots) == 1 })
-	go func() { done <- c.EnsureAhead(testContext(t), r.Host+"/later:1", later) }()
+	go func() { done <- c.Prefetch(testContext(t), r.Host+"/later:1", later) }()
 	time.Sleep(500 * time.Millisecond)
 	for _, line := range r.Requests() {
 		if strings.HasPrefix(line, "GET /v2/later/") {
@@ -89,14 +87,13 @@ func TestStandby_APullAheadWaitsForOthers(t *testing.T) {
 	}
 }
 
-// TestStandby_AStartSharesThePullAhead: one pull, which is then one that others wait for.
-func TestStandby_AStartSharesThePullAhead(t *testing.T) {
+func TestStartPromotesImagePrefetch(t *testing.T) {
 	needRoot(t)
 	r, slow, image, _ := slowRegistry(t)
 	c := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
 	ctx, cancel := context.WithCancel(testContext(t))
 	ahead, started := make(chan error, 1), make(chan error, 1)
-	go func() { ahead <- c.EnsureAhead(ctx, r.Host+"/slow:1", image) }()
+	go func() { ahead <- c.Prefetch(ctx, r.Host+"/slow:1", image) }()
 	fetcher := func() int { return niceOf(t, "fetch") }
 	within(t, "a fetcher of the lowest priority", func() bool { return len(c.remains(t)) > 2 && fetcher() == niceLeast })
 	expectAutogroup(t, "fetch", niceLeast)
@@ -106,7 +103,7 @@ func TestStandby_AStartSharesThePullAhead(t *testing.T) {
 	}()
 	within(t, "a fetcher of the usual priority", func() bool { return fetcher() == 0 })
 	expectAutogroup(t, "fetch", 0)
-	cancel() // who asked first gives up
+	cancel() // the prefetch's caller cancels
 	if err := <-ahead; !errors.Is(err, context.Canceled) {
 		t.Error(err)
 	}
@@ -125,7 +122,7 @@ func TestStandby_AStartSharesThePullAhead(t *testing.T) {
 	}
 }
 
-// expectAutogroup waits until the session of this test's child is worth so much, where the kernel has such groups.
+// expectAutogroup waits for the child's autogroup to have the given nice value, if the kernel has autogroups.
 func expectAutogroup(t *testing.T, argument string, nice int) {
 	t.Helper()
 	if on, err := os.ReadFile("/proc/sys/kernel/sched_autogroup_enabled"); err != nil || strings.TrimSpace(string(on)) != "1" {
@@ -170,12 +167,11 @@ func niceOf(t *testing.T, argument string) int {
 	return found
 }
 
-// TestStandby_AModuleAhead is fetched as an image is, and is there for the start.
-func TestStandby_AModuleAhead(t *testing.T) {
+func TestModulePrefetch(t *testing.T) {
 	r, slow, _, module := slowRegistry(t)
 	slow.Store(false)
 	c := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
-	file, err := c.ModuleAhead(testContext(t), "https://"+r.Host+"/slow.wasm", module)
+	file, err := c.PrefetchModule(testContext(t), "https://"+r.Host+"/slow.wasm", module)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -186,21 +182,20 @@ func TestStandby_AModuleAhead(t *testing.T) {
 	}
 	file.Close()
 	module[0]++
-	if _, err := c.ModuleAhead(testContext(t), "https://"+r.Host+"/none.wasm", module); err == nil {
+	if _, err := c.PrefetchModule(testContext(t), "https://"+r.Host+"/none.wasm", module); err == nil {
 		t.Error("a module that is not there")
 	}
 }
 
-// TestStandby_ALaunchDoesNotWaitForUnpacking: an import that is ahead is given up for one that is needed, and comes to its
-// end afterwards.
-func TestStandby_ALaunchDoesNotWaitForUnpacking(t *testing.T) {
+// A prefetch's import is preempted by a normal one and completes afterwards.
+func TestPullPreemptsPrefetchImport(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	large := digestOf(t, r.Push(t, "large:1", small(t, runtime.GOARCH, strings.Repeat(incompressible(1<<20), 100))))
 	needed := digestOf(t, r.Push(t, "needed:1", small(t, runtime.GOARCH, "needed")))
 	c := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
 	done := make(chan error, 1)
-	go func() { done <- c.EnsureAhead(testContext(t), r.Host+"/large:1", large) }()
+	go func() { done <- c.Prefetch(testContext(t), r.Host+"/large:1", large) }()
 	unpacking := func() bool {
 		stages, _ := filepath.Glob(filepath.Join(c.options.Directory, "layers", "stage-*", "diff", "file"))
 		for _, path := range stages {
@@ -220,7 +215,7 @@ func TestStandby_ALaunchDoesNotWaitForUnpacking(t *testing.T) {
 	case <-done:
 		t.Log("the other import was through before")
 	default:
-		t.Logf("what was needed took %v", took)
+		t.Logf("the foreground pull took %v", took)
 	}
 	if err := <-done; err != nil {
 		t.Fatal(err)
@@ -230,8 +225,7 @@ func TestStandby_ALaunchDoesNotWaitForUnpacking(t *testing.T) {
 	}
 }
 
-// TestStandby_ThreadsAreNotShared: what lowers a thread's priority leaves none of them behind.
-func TestStandby_ThreadsAreNotShared(t *testing.T) {
+func TestPrefetchLeaksNoLowPriorityThreads(t *testing.T) {
 	needRoot(t)
 	for range 20 {
 		command := exec.Command("true")

@@ -14,9 +14,9 @@ import (
 	"time"
 )
 
-// guard is the transport below everything that this process sends. It allows what doc.go says and
-// remembers the first thing it refused: the library above does not always pass errors on.
-type guard struct {
+// egressFilter is the HTTP transport that enforces the rules in the package comment. It records its first refusal,
+// because the registry library sometimes drops errors.
+type egressFilter struct {
 	hosts   map[string]Host
 	secrets map[string]bool // hosts that may see credentials of the registry
 	who     string          // the registry, for messages
@@ -29,7 +29,7 @@ type guard struct {
 	pinged  error // why the last attempt to ask the registry in plain HTTP failed
 }
 
-// refusal is an error that trying again cannot mend.
+// refusal is a permanent error.
 type refusal struct{ error }
 
 func (r refusal) Unwrap() error { return r.error }
@@ -38,8 +38,8 @@ func refuse(format string, arguments ...any) error { return refusal{fmt.Errorf(f
 
 const redirectsMax = 5
 
-func newGuard(job *Job, who string) (*guard, error) {
-	g := &guard{hosts: map[string]Host{}, secrets: map[string]bool{}, who: who, specific: map[string]*http.Transport{}}
+func newEgressFilter(job *Job, who string) (*egressFilter, error) {
+	g := &egressFilter{hosts: map[string]Host{}, secrets: map[string]bool{}, who: who, specific: map[string]*http.Transport{}}
 	g.common = g.transport(nil, job.Timing.Stall)
 	for _, host := range job.Hosts {
 		name := hostName(host.Name)
@@ -62,7 +62,7 @@ func newGuard(job *Job, who string) (*guard, error) {
 	return g, nil
 }
 
-func (g *guard) transport(config *tls.Config, stall time.Duration) *http.Transport {
+func (g *egressFilter) transport(config *tls.Config, stall time.Duration) *http.Transport {
 	return &http.Transport{
 		Proxy: nil, DialContext: g.dial, TLSClientConfig: config, ForceAttemptHTTP2: true,
 		TLSHandshakeTimeout: stall, ResponseHeaderTimeout: stall, IdleConnTimeout: stall, ExpectContinueTimeout: stall,
@@ -71,18 +71,17 @@ func (g *guard) transport(config *tls.Config, stall time.Duration) *http.Transpo
 }
 
 // RoundTrip checks one request, also those of redirects and for tokens.
-func (g *guard) RoundTrip(request *http.Request) (*http.Response, error) {
+func (g *egressFilter) RoundTrip(request *http.Request) (*http.Response, error) {
 	name := hostName(request.URL.Host)
-	if followed(request) > redirectsMax { // the library does not ask whether to follow
+	if followed(request) > redirectsMax { // the library follows redirects unconditionally
 		return nil, g.note(refuse("%s redirects more than %d times", g.who, redirectsMax))
 	}
 	if name == g.who && g.hosts[name].HTTP && first(request).URL.Path == pingPath {
 		return g.pingPlain(request)
 	}
 	if name == g.who && request.URL.Scheme == "http" && request.URL.Path == pingPath && !g.hosts[name].HTTP {
-		// The library asks in plain HTTP by itself where HTTPS failed at an address that looks local. Nobody
-		// wanted that, and it must not hide why HTTPS failed.
-		return nil, fmt.Errorf("plain HTTP is not spoken without `registry %s { http }` in the host's policy", name)
+		// The library falls back to plain HTTP for local-looking addresses. Reject that without hiding the HTTPS error.
+		return nil, fmt.Errorf("plain HTTP requires `registry %s { http }` in the host's policy", name)
 	}
 	if err := g.check(request.URL, name); err != nil {
 		return nil, g.note(err)
@@ -97,10 +96,10 @@ func (g *guard) RoundTrip(request *http.Request) (*http.Response, error) {
 	return g.common.RoundTrip(request)
 }
 
-// pingPath is what the library asks a registry first, to find out how it wants to be authenticated with.
+// pingPath is the endpoint that returns a registry's authentication challenge.
 const pingPath = "/v2/"
 
-// first is the request that was redirected until it became this one; followed says how often.
+// first returns the original request of a redirect chain.
 func first(request *http.Request) *http.Request {
 	for request.Response != nil && request.Response.Request != nil {
 		request = request.Response.Request
@@ -115,10 +114,10 @@ func followed(request *http.Request) (times int) {
 	return times
 }
 
-// pingPlain asks a registry in plain HTTP at once where the policy says so. The library would ask by HTTPS first, and
-// tell what came of that. From whom the answer is, it learns by the response. Where an address looks local to it, it
-// asks once more in plain HTTP after an error: that would take as long again and give the same.
-func (g *guard) pingPlain(request *http.Request) (*http.Response, error) {
+// pingPlain rewrites the library's HTTPS ping to plain HTTP for registries that policy marks as http. The library
+// learns the scheme from the response. A failure is cached, because the library repeats the ping for local-looking
+// addresses.
+func (g *egressFilter) pingPlain(request *http.Request) (*http.Response, error) {
 	g.mutex.Lock()
 	failed := g.pinged
 	g.pinged = nil
@@ -137,14 +136,14 @@ func (g *guard) pingPlain(request *http.Request) (*http.Response, error) {
 	return response, err
 }
 
-// check judges an address without resolving it.
-func (g *guard) check(target *url.URL, name string) error {
+// check validates a URL without resolving it.
+func (g *egressFilter) check(target *url.URL, name string) error {
 	rule := g.hosts[name]
 	switch {
 	case target.User != nil:
 		return refuse("%s leads to an address with a password in it", g.who)
 	case target.Scheme == "http" && !rule.HTTP:
-		return refuse("%s wants plain HTTP, which anybody on the way could change: use HTTPS, or list `registry %s { http }` "+
+		return refuse("%s uses plain HTTP, which is insecure: use HTTPS, or list `registry %s { http }` "+
 			"in the host's policy", name, name)
 	case target.Scheme != "http" && target.Scheme != "https":
 		return refuse("%s leads to a %.20q address", g.who, target.Scheme)
@@ -153,7 +152,7 @@ func (g *guard) check(target *url.URL, name string) error {
 }
 
 // note keeps the first refusal.
-func (g *guard) note(err error) error {
+func (g *egressFilter) note(err error) error {
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
 	if g.refused == nil {
@@ -162,21 +161,21 @@ func (g *guard) note(err error) error {
 	return err
 }
 
-// explain prefers what the guard refused to what became of it above.
-func (g *guard) explain(err error) error {
+// explain returns the recorded refusal, if any, instead of err.
+func (g *egressFilter) explain(err error) error {
 	if err == nil {
 		return nil
 	}
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
 	if g.refused != nil {
-		return g.refused // without what the library wrapped it in
+		return g.refused // without the library's wrapping
 	}
 	return err
 }
 
-// dial connects after the name was resolved: the address that is connected to is the one that was checked.
-func (g *guard) dial(ctx context.Context, network, address string) (net.Conn, error) {
+// dial checks each resolved address as it connects, which prevents DNS rebinding.
+func (g *egressFilter) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return nil, err
@@ -203,8 +202,8 @@ func (g *guard) dial(ctx context.Context, network, address string) (net.Conn, er
 	return dialer.DialContext(ctx, network, address)
 }
 
-// redirect judges the next address of a redirect; the guard checks it again as a request.
-func (g *guard) redirect(request *http.Request, via []*http.Request) error {
+// redirect checks a redirect. RoundTrip then checks the new request.
+func (g *egressFilter) redirect(request *http.Request, via []*http.Request) error {
 	if len(via) > redirectsMax {
 		return refuse("%s redirects more than %d times", g.who, redirectsMax)
 	}

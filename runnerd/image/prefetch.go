@@ -14,26 +14,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A pull may be made ahead, before anything here needs the image or module. It must not be felt then: it begins when no
-// other pull is under way, gives way as soon as one begins, takes none of their places, and its fetcher and what unpacks run
-// at the lowest priority. What it brought stays, and it goes on from there. As soon as a start wants the same, it is a pull
-// as all others; one that is at work then goes on with it, beside the places of the others.
+// A prefetch pulls an image or module before it is needed, without delaying other work. It runs only while no other
+// pull is active, uses no pull slot, and runs at the lowest CPU priority. When preempted it keeps its partial download.
+// If a start needs the same image, the prefetch is promoted to a normal pull; one that is already running continues
+// without a slot.
 
-// errYield ends the turn of a pull that is made ahead.
-var errYield = errors.New("it is made ahead, and others are needed now")
+// errYield preempts a prefetch.
+var errYield = errors.New("prefetch preempted by another pull")
 
-// EnsureAhead is Ensure for what nothing needs yet: behind everything else.
-func (c *Client) EnsureAhead(ctx context.Context, reference string, digest [32]byte) error {
+// Prefetch is like Ensure, but yields to all other pulls.
+func (c *Client) Prefetch(ctx context.Context, reference string, digest [32]byte) error {
 	_, err := c.ensure(ctx, reference, digest, true, nil)
 	return err
 }
 
-// ModuleAhead is Module for what nothing needs yet.
-func (c *Client) ModuleAhead(ctx context.Context, reference string, digest [32]byte) (*os.File, error) {
+// PrefetchModule is like Module, but yields to all other pulls.
+func (c *Client) PrefetchModule(ctx context.Context, reference string, digest [32]byte) (*os.File, error) {
 	return c.module(ctx, reference, digest, true, nil)
 }
 
-// want makes a pull one that somebody waits for; the caller holds the client's mutex.
+// want marks p as a normal pull, promoting it if it was a prefetch. The caller holds c.mutex.
 func (c *Client) want(p *pull) {
 	if p.isWanted() {
 		return
@@ -55,14 +55,14 @@ func (c *Client) want(p *pull) {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
 	close(p.wanted)
-	for _, hurry := range p.hurries {
-		if hurry != nil {
-			go hurry()
+	for _, promote := range p.promoteHooks {
+		if promote != nil {
+			go promote()
 		}
 	}
 }
 
-// unwant notes that a pull is over; the caller holds the client's mutex.
+// unwant records that p has finished. The caller holds c.mutex.
 func (c *Client) unwant(p *pull) {
 	if !p.isWanted() {
 		return
@@ -83,25 +83,25 @@ func (p *pull) isWanted() bool {
 	}
 }
 
-// onHurry has something done when somebody wants a pull that was begun ahead, until done is called.
-func (p *pull) onHurry(hurry func()) (done func()) {
+// onPromote registers a function to run if the prefetch is promoted before done is called.
+func (p *pull) onPromote(promote func()) (done func()) {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
 	if p.isWanted() {
-		go hurry()
+		go promote()
 		return func() {}
 	}
-	n := len(p.hurries)
-	p.hurries = append(p.hurries, hurry)
+	n := len(p.promoteHooks)
+	p.promoteHooks = append(p.promoteHooks, promote)
 	return func() {
 		p.mutex.Lock()
 		defer p.mutex.Unlock()
-		p.hurries[n] = nil
+		p.promoteHooks[n] = nil
 	}
 }
 
-// workAhead is one turn of a pull that nobody waits for. It is errYield when the pull is to have another one.
-func (c *Client) workAhead(ctx context.Context, p *pull, work func(context.Context, *pull) error) error {
+// runPrefetch runs one turn of a prefetch. It returns errYield if the pull needs another turn.
+func (c *Client) runPrefetch(ctx context.Context, p *pull, work func(context.Context, *pull) error) error {
 	turn, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	for {
@@ -109,7 +109,7 @@ func (c *Client) workAhead(ctx context.Context, p *pull, work func(context.Conte
 		calm := c.calm
 		if calm == nil {
 			p.mutex.Lock()
-			p.yield, p.hurries = cancel, nil
+			p.yield, p.promoteHooks = cancel, nil
 			p.mutex.Unlock()
 		}
 		c.mutex.Unlock()
@@ -136,7 +136,7 @@ func (c *Client) workAhead(ctx context.Context, p *pull, work func(context.Conte
 // niceLeast is the lowest priority of a process.
 const niceLeast = 19
 
-// start starts a child, at the lowest priority for a pull that is made ahead.
+// start starts a child, at the lowest priority for a prefetch.
 func start(command *exec.Cmd, ahead bool) error {
 	if !ahead {
 		return command.Start()
@@ -160,39 +160,37 @@ func start(command *exec.Cmd, ahead bool) error {
 	return <-started
 }
 
-// raise gives a child of runnerd, and all that it has started, the priority of others. Without the right to that it goes on
-// as it is.
+// raise sets the priority of a child and its descendants. It ignores permission errors.
 func raise(session, nice int) {
 	_ = unix.Setpriority(unix.PRIO_PGRP, session, nice)
 	weighAutogroup(session, nice)
 }
 
-// weighAutogroup says what a session is worth beside others. Where the kernel shares processors among sessions, the
-// priority of a process counts within its own only.
+// weighAutogroup sets a session's autogroup priority. With autogroups, a process's nice value only matters within its
+// session.
 func weighAutogroup(session, nice int) {
 	_ = os.WriteFile(filepath.Join("/proc", strconv.Itoa(session), "autogroup"), []byte(strconv.Itoa(nice)), 0)
 }
 
-// aheadLeast is how long a child has the lowest priority. On a host that is always busy it would never come to its end with
-// that: it gets niceLater then.
+// A prefetch runs at the lowest priority for a limited time and then at niceLater, so that it finishes on a busy host.
 const (
 	aheadLeast = 30 * time.Second
 	niceLater  = 10
 )
 
-// unhurried raises a child that works ahead when somebody wants what it brings, and a little after a while, until done is
+// managePriority raises a prefetching child's priority fully on promotion, and slightly after a delay, until done is
 // called.
-func (p *pull) unhurried(raise func(nice int)) (done func()) {
+func (p *pull) managePriority(raise func(nice int)) (done func()) {
 	later := time.AfterFunc(aheadLeast, func() {
 		if !p.isWanted() {
 			raise(niceLater)
 		}
 	})
-	quiet := p.onHurry(func() { raise(0) })
+	quiet := p.onPromote(func() { raise(0) })
 	return func() { later.Stop(); quiet() }
 }
 
-// raiseStore raises what unpacks. Its process keeps its own priority: what is raised are threads that have a lower one.
+// raiseStore raises the priority of the store's lowered unpacking threads.
 func (c *Client) raiseStore(nice int) {
 	c.storeMutex.Lock()
 	defer c.storeMutex.Unlock()
@@ -215,7 +213,7 @@ func raiseLowered(session, nice int) {
 		}
 		threads, _ := os.ReadDir(filepath.Join("/proc", entry.Name(), "task"))
 		for _, thread := range threads {
-			// The call gives 20 minus what the kernel counts.
+			// getpriority returns 20 minus the nice value.
 			id, err := strconv.Atoi(thread.Name())
 			if have, errHave := unix.Getpriority(unix.PRIO_PROCESS, id); err == nil && errHave == nil && 20-have > nice {
 				_ = unix.Setpriority(unix.PRIO_PROCESS, id, nice)
