@@ -139,6 +139,12 @@ func (s *Spec) decodeTLV(kind byte, value []byte) error {
 // decodeExtension is the second half of decodeTLV.
 func (s *Spec) decodeExtension(kind byte, r *reader) {
 	switch kind {
+	case tlvGroup:
+		s.Group = r.remainder()
+	case tlvVolumeOptions:
+		for i := range s.Volumes {
+			s.Volumes[i].VolumeOptions = VolumeOptions{r.uint16(), r.byte(), r.uint32(), r.uint32()}
+		}
 	case tlvStopGrace:
 		s.StopGraceSeconds = r.uint16()
 	case tlvUser:

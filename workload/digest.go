@@ -19,6 +19,7 @@ func (s *Spec) Digest() uint64 {
 func (s *Spec) InstanceDigest() uint64 {
 	instance := *s
 	instance.Replicas = 0
+	instance.clearReplication()
 	instance.Priority = 0
 	instance.Constraints = nil
 	instance.Networks, instance.Aliases = nil, nil // enforced outside the container

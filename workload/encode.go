@@ -62,6 +62,7 @@ func appendSpec(dst []byte, s *Spec) []byte {
 		w.dst = append(w.dst, record...)
 	}
 	w.critical(s)
+	w.volumes(s)
 	return w.dst
 }
 
@@ -144,7 +145,7 @@ func (w *tlvWriter) informative(s *Spec) {
 		}
 		w.put(tlvUpdate, value)
 	}
-	w.putIf(s.Failover != FailoverAP, tlvFailover, byte(s.Failover))
+	w.putIf(s.Failover != FailoverDefault, tlvFailover, byte(s.Failover))
 	w.putIf(s.Architecture != "", tlvArchitecture, []byte(s.Architecture)...)
 	if s.signed() {
 		w.put(tlvSignature, slices.Concat(s.SignatureKeyID[:], s.Signature[:]))

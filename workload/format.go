@@ -68,8 +68,9 @@ func (s *Spec) lines() []line {
 	w.putIf(s.DiskMiB != 0, "disk", formatUnits(s.DiskMiB, memoryUnits))
 	w.putIf(s.PidsMax != 0, "pids", decimal(s.PidsMax))
 	for _, volume := range s.Volumes {
-		w.put("volume", volume.Name, quote(volume.MountPath))
+		w.put("volume", volume.words()...)
 	}
+	w.putIf(s.Group != "", "group", s.Group)
 	w.putIf(s.ReplicationFactor != 0, "replication_factor", decimal(uint32(s.ReplicationFactor)))
 	w.putIf(s.Capabilities != 0, "capabilities", CapabilityNames(s.Capabilities))
 	w.putIf(s.Deterministic, "deterministic", "true")
@@ -119,7 +120,7 @@ func (s *Spec) policyLines(w *lineWriter) {
 	w.putIf(!s.Health.isZero(), "health", s.Health.words()...)
 	w.putIf(s.Restart != RestartAlways, "restart", s.Restart.String())
 	w.putIf(s.Update != Update{}, "update", s.Update.words()...)
-	w.putIf(s.Failover != FailoverAP, "failover", s.Failover.String())
+	w.putIf(s.Failover != FailoverDefault, "failover", s.Failover.String())
 	w.putIf(s.NoFailover, "no_failover", "true")
 	w.putIf(s.Oversubscribe, "oversubscribe", "true")
 	w.putIf(s.StopGraceSeconds != 0, "stop_grace", strconv.Itoa(int(s.StopGraceSeconds))+"s")
@@ -205,7 +206,7 @@ func (k HealthKind) String() string {
 func (p RestartPolicy) String() string { return nameOf(int(p), "always", "on-failure", "never") }
 
 // String gives the word of the configuration language.
-func (f Failover) String() string { return nameOf(int(f), "ap", "quorum", "none") }
+func (f Failover) String() string { return nameOf(int(f), "default", "quorum", "none", "ap") }
 
 // String gives the name of the runtime class.
 func (r Runtime) String() string { return nameOf(int(r), "invalid", "oci", "wasm", "process") }

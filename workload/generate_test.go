@@ -18,7 +18,7 @@ func full() *Spec {
 		VIPs: []VIP{vip("10.0.0.100:80", 8080, VIPModeBoth, VIPPathDSR, TCP), vip("[fd00::1]:53", 0,
 			0, 0, UDP)},
 		Networks: []string{"a", "b"}, Aliases: []Alias{{"db", "a"}},
-		Volumes:           []Volume{{"data", "/data"}},
+		Volumes:           []Volume{{Name: "data", MountPath: "/data"}},
 		ReplicationFactor: 3, Command: []string{"redis-server"}, Arguments: []string{"--save", ""},
 		Environment: []string{"A=1", "B="}, EnvironmentDigest: [32]byte{3},
 		Health: Health{Kind: HealthExec, Command: []string{"redis-cli", "interval=1s"},
@@ -168,11 +168,17 @@ func drawWords(t *rapid.T, s *Spec) {
 	if !s.Stateful {
 		return
 	}
-	s.Failover = Failover(rapid.Uint8Range(0, 2).Draw(t, "failover"))
+	s.Failover = Failover(rapid.Uint8Range(0, 3).Draw(t, "failover"))
 	s.ReplicationFactor = rapid.Uint8Range(0, ReplicationFactorMax).Draw(t, "factor")
 	s.Volumes = listOf(t, "volumes", 2, rapid.Custom(func(t *rapid.T) Volume {
-		return Volume{anyName.Draw(t, "volume"), anyPath.Draw(t, "path")}
+		return Volume{anyName.Draw(t, "volume"), anyPath.Draw(t, "path"), VolumeOptions{
+			rapid.Uint16Range(0, VolumeEveryMax).Draw(t, "every"), rapid.Uint8().Draw(t, "keep"),
+			rapid.Uint32Range(0, VolumeFreezeMax).Draw(t, "freeze"), rapid.Uint32Range(0, 1<<20).Draw(t, "size"),
+		}}
 	}))
+	if len(s.Volumes) > 0 && rapid.Bool().Draw(t, "shared") {
+		s.Group = anyName.Draw(t, "group")
+	}
 }
 
 func drawPolicies(t *rapid.T, s *Spec) {

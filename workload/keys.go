@@ -47,7 +47,8 @@ func init() {
 		"mem":                {"256mb|1gb", 1, 1, false, readMemory},
 		"disk":               {"512mb|10gb", 1, 1, false, readDisk},
 		"pids":               {"NUMBER", 1, 1, false, readPids},
-		"volume":             {"NAME /PATH", 2, 2, true, readVolume},
+		"volume":             {volumeUsage, 2, 6, true, readVolume},
+		"group":              {"NAME", 1, 1, false, readGroup},
 		"replication_factor": {"NUMBER", 1, 1, false, readReplicationFactor},
 		"capabilities":       {"NAME[,NAME...]", 1, 1, false, readCapabilities},
 		"deterministic":      {"true|false", 1, 1, false, readDeterministic},
@@ -319,11 +320,6 @@ func (r *blockReader) mebibytes(word syntax.Word) uint32 {
 
 func readPids(r *blockReader, s *syntax.Statement) {
 	r.spec.PidsMax = uint32(r.number(s.Arguments[0], 1, PidsLimitMax, "a number from 1 to 4194304"))
-}
-
-func readVolume(r *blockReader, s *syntax.Statement) {
-	r.place(s)
-	r.spec.Volumes = append(r.spec.Volumes, Volume{s.Arguments[0].Text, s.Arguments[1].Text})
 }
 
 func readReplicationFactor(r *blockReader, s *syntax.Statement) {

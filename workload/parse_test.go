@@ -59,7 +59,7 @@ wasm transformer {
 			CPUMillicores: 500, MemoryMiB: 256}, "f", 2, nil},
 		{KindStateful, "redis", &Spec{Runtime: RuntimeOCI, Stateful: true, Replicas: 1,
 			Image:             "docker.io/redis:7",
-			ReplicationFactor: 3, Ports: []Port{{6379, 6379, TCP}}, Volumes: []Volume{{"data", "/data"}},
+			ReplicationFactor: 3, Ports: []Port{{6379, 6379, TCP}}, Volumes: []Volume{{Name: "data", MountPath: "/data"}},
 			CPUMillicores: 1000, MemoryMiB: 1024}, "f", 12, nil},
 		{KindWasm, "transformer", &Spec{Runtime: RuntimeWasm, Replicas: 5, Deterministic: true,
 			Image:        "https://wasm.example.com/transform.wasm",
@@ -157,7 +157,7 @@ func TestKeys(t *testing.T) {
 		}
 	}
 	s := parseOne(t, "stateful x { image a; replication_factor 3; failover quorum; volume d /d }").Spec
-	if s.Failover != FailoverQuorum || s.ReplicationFactor != 3 || s.Volumes[0] != (Volume{"d", "/d"}) {
+	if s.Failover != FailoverQuorum || s.ReplicationFactor != 3 || s.Volumes[0] != (Volume{Name: "d", MountPath: "/d"}) {
 		t.Errorf("got %+v", s)
 	}
 }

@@ -12,7 +12,8 @@ import (
 // The keys that say how a workload lives rather than what it is.
 
 func readFailover(r *blockReader, s *syntax.Statement) {
-	r.spec.Failover = Failover(r.choice(s.Arguments[0], "ap", "quorum", "none"))
+	policies := [...]Failover{FailoverAP, FailoverQuorum, FailoverNone}
+	r.spec.Failover = policies[r.choice(s.Arguments[0], "ap", "quorum", "none")]
 }
 
 func readRestart(r *blockReader, s *syntax.Statement) {

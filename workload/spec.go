@@ -65,9 +65,6 @@ type VIP struct {
 	Protocol Protocol
 }
 
-// Volume is a named directory tree of the workload.
-type Volume struct{ Name, MountPath string }
-
 // HealthKind says how readiness is probed (F158).
 type HealthKind uint8
 
@@ -106,9 +103,10 @@ type Failover uint8
 
 // Failover policies.
 const (
-	FailoverAP     Failover = 0
-	FailoverQuorum Failover = 1
-	FailoverNone   Failover = 2
+	FailoverDefault Failover = 0 // quorum with three or more replicas, otherwise ap
+	FailoverQuorum  Failover = 1
+	FailoverNone    Failover = 2
+	FailoverAP      Failover = 3
 )
 
 // Update is the rolling-update policy (F75, D7).
@@ -145,6 +143,7 @@ type Spec struct {
 	Aliases       []Alias
 	Capabilities  uint32
 	Volumes       []Volume
+	Group         string // workloads of one group share volumes by name and run on the same cell
 
 	ReplicationFactor  uint8
 	Command            []string // replaces the image's entrypoint (OCI); for a process: not used

@@ -30,8 +30,11 @@ const (
 	tlvEnvironment  = 0x84 // repeated, one NAME=value each
 	tlvRestart      = 0x85 // u8
 	tlvVIPTargets   = 0x86 // per VIP: port 2
-	tlvNetwork      = 0x87 // repeated, one name each
-	tlvAlias        = 0x88 // repeated: name length 1, name, network
+
+	tlvGroup         = 0xA0 // text
+	tlvVolumeOptions = 0xA1 // per volume: every 2, keep 1, freeze 4, size 4
+	tlvNetwork       = 0x87 // repeated, one name each
+	tlvAlias         = 0x88 // repeated: name length 1, name, network
 )
 
 // tlvSizeMax is the largest value of one record.
@@ -39,7 +42,8 @@ const tlvSizeMax = 255
 
 // tlvKnown reports whether this version gives the type a meaning.
 func tlvKnown(kind byte) bool {
-	return kind >= tlvReplicationFactor && kind <= tlvCPU || kind >= tlvCommand && kind <= tlvAlias
+	return kind >= tlvReplicationFactor && kind <= tlvCPU || kind >= tlvCommand && kind <= tlvAlias ||
+		kind == tlvGroup || kind == tlvVolumeOptions
 }
 
 // tlvRepeats reports whether a known type may occur more than once.

@@ -76,6 +76,7 @@ func (s *Spec) check() problems {
 	s.checkNetworks(&l)
 	s.checkSandbox(&l)
 	s.checkVolumes(&l)
+	s.checkVolumeOptions(&l)
 	s.checkWords(&l)
 	s.checkHealth(&l)
 	s.checkPolicies(&l)

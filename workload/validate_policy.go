@@ -46,12 +46,12 @@ func validRequestPath(p string) bool {
 func (s *Spec) checkPolicies(l *problems) {
 	l.need(s.Restart <= RestartNever, "restart", "policy %d is unknown, expected always, on-failure or never",
 		s.Restart)
-	l.need(s.Failover <= FailoverNone, "failover", "policy %d is unknown, expected ap, quorum or none",
+	l.need(s.Failover <= FailoverAP, "failover", "policy %d is unknown, expected ap, quorum or none",
 		s.Failover)
-	l.need(s.Failover == FailoverAP || s.Stateful, "failover",
+	l.need(s.Failover == FailoverDefault || s.Stateful, "failover",
 		"only a stateful workload has a failover policy, "+
 			"expected none (no_failover keeps a replica on its cell)")
-	l.need(s.Failover != FailoverQuorum || s.ReplicationFactor >= 3, "failover",
+	l.need(s.Failover != FailoverQuorum || s.ReplicationFactor == 0 || s.ReplicationFactor >= 3, "failover",
 		"quorum with %d copies cannot outlive a cell, expected replication_factor 3 or more", s.ReplicationFactor)
 	l.need(s.Failover != FailoverQuorum || !s.NoFailover, "failover",
 		"quorum contradicts no_failover, expected one")

@@ -85,7 +85,7 @@ func TestValidateRefuses(t *testing.T) {
 		"volume name":            func(s *Spec) { s.Volumes[0].Name = "A" },
 		"volume at root":         func(s *Spec) { s.Volumes[0].MountPath = "/" },
 		"volume relative":        func(s *Spec) { s.Volumes[0].MountPath = "data" },
-		"volume twice":           func(s *Spec) { s.Volumes = append(s.Volumes, Volume{"other", "/data"}) },
+		"volume twice":           func(s *Spec) { s.Volumes = append(s.Volumes, Volume{Name: "other", MountPath: "/data"}) },
 		"stateless volume":       func(s *Spec) { s.Stateful = false },
 		"factor":                 func(s *Spec) { s.ReplicationFactor = 17 },
 		"command empty":          func(s *Spec) { s.Command = []string{""} },

@@ -1,0 +1,136 @@
+package workload
+
+import (
+	"cmp"
+	"encoding/binary"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"colloid.net/workload/syntax"
+)
+
+// Volume is a named directory that outlives the workload's instances and is replicated to other cells.
+type Volume struct {
+	Name, MountPath string
+	VolumeOptions
+}
+
+// VolumeOptions control the snapshots of a volume. Zero selects the default.
+type VolumeOptions struct {
+	EverySeconds       uint16 // between snapshots
+	Keep               uint8  // snapshots retained
+	FreezeMilliseconds uint32 // longest pause of the workload for one snapshot
+	SizeMiB            uint32 // size above which an alarm is raised; 0 means no limit
+}
+
+// Defaults and limits of volume options.
+const (
+	VolumeEveryDefault       = 60   // seconds
+	VolumeKeepDefault        = 4    // snapshots
+	VolumeFreezeDefault      = 5000 // milliseconds
+	ReplicationFactorDefault = 3
+
+	VolumeEveryMax  = 3600
+	VolumeFreezeMax = 300_000
+)
+
+const volumeUsage = "NAME /PATH [every=60s] [keep=4] [size=10gb] [freeze=5s]"
+
+// GroupName returns the group of the workload stored under key: Group, or else the workload's own name.
+func (s *Spec) GroupName(key string) string {
+	_, name, _ := strings.Cut(key, ".")
+	return cmp.Or(s.Group, name)
+}
+
+// VolumeGroup names the volumes of one replica, for example "db-0". They have one owner and are snapshotted together.
+func (s *Spec) VolumeGroup(key string, slot uint16) string {
+	return s.GroupName(key) + "-" + strconv.Itoa(int(slot))
+}
+
+// ValidVolumeGroup reports whether name could have come from VolumeGroup. Such a name is safe as a file name.
+func ValidVolumeGroup(name string) bool {
+	dash := strings.LastIndexByte(name, '-')
+	slot, err := strconv.ParseUint(name[dash+1:], 10, 16)
+	return dash > 0 && err == nil && name[dash+1:] == strconv.Itoa(int(slot)) && ValidName(name[:dash])
+}
+
+func readVolume(r *blockReader, s *syntax.Statement) {
+	r.place(s)
+	v := Volume{Name: s.Arguments[0].Text, MountPath: s.Arguments[1].Text}
+	r.options(s.Arguments[2:], volumeUsage, func(name string, value syntax.Word) bool {
+		switch name {
+		case "every":
+			v.EverySeconds = uint16(r.seconds(value, 1, VolumeEveryMax))
+		case "keep":
+			v.Keep = uint8(r.number(value, 1, math.MaxUint8, "a number from 1 to 255"))
+		case "freeze":
+			v.FreezeMilliseconds = r.milliseconds(value, 1, VolumeFreezeMax)
+		case "size":
+			var ok bool
+			if v.SizeMiB, ok = parseUnits(value.Text, memoryUnits); !ok || v.SizeMiB == 0 {
+				r.expected(value, "a size such as 512mb or 10gb")
+			}
+		default:
+			return false
+		}
+		return true
+	})
+	r.spec.Volumes = append(r.spec.Volumes, v)
+}
+
+func readGroup(r *blockReader, s *syntax.Statement) {
+	if r.spec.Group = s.Arguments[0].Text; r.spec.Group == "" {
+		r.expected(s.Arguments[0], "the name of a group")
+	}
+}
+
+// words returns the arguments of the volume's statement.
+func (v Volume) words() []string {
+	words := []string{v.Name, syntax.Quote(v.MountPath)}
+	if v.EverySeconds != 0 {
+		words = append(words, "every="+formatUnits(uint32(v.EverySeconds)*1000, durationUnits))
+	}
+	if v.Keep != 0 {
+		words = append(words, "keep="+strconv.Itoa(int(v.Keep)))
+	}
+	if v.SizeMiB != 0 {
+		words = append(words, "size="+formatUnits(v.SizeMiB, memoryUnits))
+	}
+	if v.FreezeMilliseconds != 0 {
+		words = append(words, "freeze="+formatUnits(v.FreezeMilliseconds, durationUnits))
+	}
+	return words
+}
+
+func (w *tlvWriter) volumes(s *Spec) {
+	w.putIf(s.Group != "", tlvGroup, []byte(s.Group)...)
+	if !slices.ContainsFunc(s.Volumes, func(v Volume) bool { return v.VolumeOptions != VolumeOptions{} }) {
+		return
+	}
+	var value []byte
+	for _, v := range s.Volumes {
+		value, _ = binary.Append(value, binary.BigEndian, v.VolumeOptions) // cannot fail for a fixed size
+	}
+	w.put(tlvVolumeOptions, value)
+}
+
+func (s *Spec) checkVolumeOptions(l *problems) {
+	l.need(s.Group == "" || ValidName(s.Group), "group", "invalid name %q, expected 1 to %d of a-z, 0-9 and -",
+		s.Group, NameLengthMax)
+	l.need(s.Group == "" || len(s.Volumes) > 0, "group", "a group shares volumes, expected at least one volume")
+	for i, v := range s.Volumes {
+		if v.EverySeconds > VolumeEveryMax || v.FreezeMilliseconds > VolumeFreezeMax {
+			l.add("volume", i, "an option of volume %s is too large, expected at most every=1h and freeze=5m", v.Name)
+		}
+	}
+}
+
+// clearReplication removes the settings that can change without restarting an instance.
+func (s *Spec) clearReplication() {
+	s.ReplicationFactor, s.Failover, s.Volumes = 0, FailoverDefault, slices.Clone(s.Volumes)
+	for i := range s.Volumes {
+		s.Volumes[i].VolumeOptions = VolumeOptions{}
+	}
+}
