@@ -1,8 +1,6 @@
 package runnerd
 
 import (
-	"io"
-	"log"
 	"net"
 	"os"
 	"path/filepath"
@@ -48,7 +46,7 @@ func FuzzCommand(f *testing.F) {
 		}
 		f.Add(raw)
 	}
-	s, err := Open(Options{Directory: filepath.Join(f.TempDir(), "state"), PolicyFile: "/nowhere/policy", Log: log.New(io.Discard, "", 0)})
+	s, err := Open(Options{Directory: filepath.Join(f.TempDir(), "state"), PolicyFile: "/nowhere/policy"})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -78,7 +76,7 @@ func FuzzCommand(f *testing.F) {
 		first.Close()
 		listed(t, sessionOf(t, s), 0)
 		s.do(func() {
-			if n := len(s.ahead.byID) + len(s.ahead.launching) + len(s.ahead.answers); n > 1 {
+			if n := s.prefetch.Len(); n > 1 {
 				t.Errorf("%d preparations", n)
 			}
 			if len(s.instances) > deniedMax+1 {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/workload"
@@ -16,10 +17,6 @@ import (
 // command carries out one command of a session. An error means that the peer breaks the protocol and
 // must be disconnected; everything else that is wrong with a command is an answer.
 func (s *Supervisor) command(from *session, c *runnerpb.Command) error {
-	if c.Sequence != from.sequence+1 {
-		return fmt.Errorf("command has sequence %d, expected %d", c.Sequence, from.sequence+1)
-	}
-	from.sequence = c.Sequence
 	switch body := c.Body.(type) {
 	case *runnerpb.Command_Start:
 		return s.start(from, body.Start)
@@ -30,15 +27,14 @@ func (s *Supervisor) command(from *session, c *runnerpb.Command) error {
 		s.relist()
 		return nil
 	case *runnerpb.Command_Attach:
-		return s.attach(from, body.Attach)
+		return s.attachments.attach(from, body.Attach)
 	case *runnerpb.Command_Host:
 		return s.host(from, body.Host)
 	case *runnerpb.Command_NoBlob:
-		s.noBlob(from, body.NoBlob)
+		s.blobs.refused(from, body.NoBlob)
 		return nil
 	}
-	s.audit.write(from.peer, c.Sequence, "unknown", "ignored: a command of a newer version")
-	from.acknowledge = true
+	s.audit.Denied(from.Source(), "command", "unknown to this version")
 	return nil
 }
 
@@ -50,7 +46,6 @@ func (s *Supervisor) host(from *session, m *runnerpb.Host) error {
 	if !ok {
 		return fmt.Errorf("address of the host has %d bytes, expected 4 or 16", len(m.Address))
 	}
-	from.acknowledge = true
 	address = address.Unmap()
 	for _, i := range s.instances {
 		if i.address == address || i.phase == phaseDenied {
@@ -89,7 +84,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	s.checkPolicy()
 	if i := s.instances[id]; i != nil && i.phase != phaseDenied {
 		if m.PrepareOnly {
-			s.prepareExisting(from, i)
+			s.prefetch.Follow(id)
 			return nil
 		}
 		i.dirty = true // the answer to a repeated command is the state
@@ -101,13 +96,12 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 		_, err = s.check(i.spec) // of the image too, which a start asks about when it launches
 	}
 	if err == nil && (m.CheckOnly || m.PrepareOnly) {
-		from.acknowledge = true
 		if denied := s.instances[id]; denied != nil {
 			s.dropDenial(id)
 			s.forget(denied)
 		}
 		if m.PrepareOnly {
-			s.prepareAhead(from, i, permit)
+			s.prefetch.Add(from.Source(), s.newJob(i, permit))
 		}
 		return nil
 	}
@@ -116,19 +110,19 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	}
 	if err != nil {
 		s.deny(i, err)
-		s.audit.write(from.peer, from.sequence, "start "+id.String()+" "+quoteKey(i.key), "denied: "+i.reason)
+		s.audit.Denied(from.Source(), "start "+id.String()+" "+quoteKey(i.key), i.reason)
 		return nil
 	}
 	s.dropDenial(id)
 	i.directory = filepath.Join(s.options.Directory, instancesDirName, id.String())
 	i.phase = phaseLaunching
-	if err := i.makeDirectory(permit.User.UID, permit.User.GID, canSwitchUser()); err != nil {
+	if err := i.makeDirectory(permit.User.UID, permit.User.GID, backend.CanSwitchUser()); err != nil {
 		s.deny(i, fmt.Errorf("cannot make the instance's directory: %w", err))
 		return nil
 	}
 	s.instances[id] = i
-	s.endPreparation(id)
-	s.audit.write(from.peer, from.sequence, "start "+id.String()+" "+quoteKey(i.key),
+	s.prefetch.Started(id)
+	s.audit.Record(from.Source(), "start "+id.String()+" "+quoteKey(i.key),
 		"allowed: "+permit.String())
 	s.beginLaunch(i, "")
 	return nil
@@ -162,6 +156,9 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 	} else {
 		i.address = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 	}
+	if err := s.policyFile.Err(); err != nil && !admittedBeforeReboot(s.options.Directory, i) {
+		return policy.Permit{}, err
+	}
 	permit, err := s.policy.Check(spec)
 	if err != nil {
 		return policy.Permit{}, err
@@ -186,7 +183,7 @@ func (s *Supervisor) supplyAgain(from *session, i *instance, m *runnerpb.Start) 
 		err = i.supply(m, permit)
 	}
 	if err != nil {
-		s.audit.write(from.peer, from.sequence, "start "+i.id.String()+" "+quoteKey(i.key), "environment refused: "+err.Error())
+		s.audit.Denied(from.Source(), "start "+i.id.String()+" "+quoteKey(i.key), "environment refused: "+err.Error())
 		return nil
 	}
 	if i.phase == phaseWaiting && i.next <= procfs.BootTime() {
@@ -221,7 +218,7 @@ func (s *Supervisor) room(spec *workload.Spec) error {
 // deny remembers a refusal. Beyond deniedMax the oldest is forgotten.
 func (s *Supervisor) deny(i *instance, reason error) {
 	s.dropDenial(i.id)
-	delete(s.ahead.standby, i.id)
+	s.prefetch.Unpin(i.id)
 	s.instances[i.id] = i
 	s.dispose(i.id, i.directory)
 	i.directory = ""
@@ -254,18 +251,17 @@ func (s *Supervisor) stopCommand(from *session, m *runnerpb.Stop) error {
 		return err
 	}
 	if m.PreparedOnly {
-		s.withdrawPreparation(id)
-		from.acknowledge = true
+		s.prefetch.Withdraw(id)
 		return nil
 	}
 	i := s.instances[id]
 	if i == nil {
-		s.announceGone(&runnerpb.Instance{Id: id.message(), State: runnerpb.InstanceState_INSTANCE_GONE})
+		s.announceGone(&runnerpb.Instance{Id: id.Message(), State: runnerpb.InstanceState_INSTANCE_GONE})
 		return nil
 	}
 	grace := min(time.Duration(m.GraceMilliseconds)*time.Millisecond, graceMax)
 	if i.phase != phaseStopping {
-		s.audit.write(from.peer, from.sequence, "stop "+id.String()+" "+quoteKey(i.key),
+		s.audit.Record(from.Source(), "stop "+id.String()+" "+quoteKey(i.key),
 			fmt.Sprintf("allowed: grace %v", grace))
 	}
 	s.stop(i, grace, "stopped on request", "")

@@ -2,9 +2,8 @@ package runnerd
 
 import (
 	"fmt"
+	"log/slog"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"colloid.net/workload"
 )
@@ -31,16 +30,16 @@ func (s *Supervisor) giveUp(i *instance, after time.Duration) {
 		return
 	}
 	i.hung = fmt.Sprintf("ended because its health check failed for %v: %s", after, i.reason)
-	s.options.Log.Printf("%s: %s", i.id, i.hung)
+	slog.Warn("restarting unhealthy instance", "instance", i.id, "workload", i.key, "reason", i.hung)
 	r, grace := s.runOf(i), graceOf(i)
-	process := r.process
+	process := r.Process
 	go func() {
 		if process.Alive() {
-			_ = process.Signal(unix.SIGTERM)
+			_ = process.Signal(r.StopSignal)
 			process.Wait(grace, nil)
 		}
 		if process.Alive() {
-			r.kill()
+			r.Kill()
 		}
 	}()
 }

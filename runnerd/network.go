@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
 
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/podnet"
 	"colloid.net/workload"
 )
@@ -19,7 +21,7 @@ func (s *Supervisor) openNetwork() error {
 		return nil
 	}
 	network, err := podnet.Open(podnet.Options{
-		Directory: s.options.Directory, Log: s.options.Log, Changed: func() { go s.post(s.networkChanged) },
+		Directory: s.options.Directory, Changed: func() { go s.post(s.networkChanged) },
 	})
 	if err != nil {
 		return fmt.Errorf("runnerd: %w", err)
@@ -43,12 +45,12 @@ func (s *Supervisor) retainNetworks() {
 	var names []string
 	entries, _ := os.ReadDir(filepath.Join(s.options.Directory, instancesDirName))
 	for _, entry := range entries {
-		if _, ok := parseInstanceID(entry.Name()); ok {
+		if _, ok := backend.ParseInstanceID(entry.Name()); ok {
 			names = append(names, entry.Name())
 		}
 	}
 	if err := s.options.Network.Retain(names); err != nil {
-		s.options.Log.Printf("cannot put the network of containers right: %v", err)
+		slog.Error("cannot restore the container network", "error", err)
 		s.alarms = append(s.alarms, "the network of containers could not be put right: "+shorten(err.Error()))
 	}
 }
@@ -63,9 +65,9 @@ func (s *Supervisor) checkNetwork() {
 		defer s.post(func() { s.checking = false })
 		switch repaired, err := s.options.Network.Check(); {
 		case err != nil:
-			s.options.Log.Printf("cannot look after the network of containers: %v", err)
+			slog.Error("cannot check the container network", "error", err)
 		case repaired:
-			s.options.Log.Print("somebody has removed rules of the network of containers from the firewall: they are in force again")
+			slog.Warn("restored deleted firewall rules of the container network")
 		}
 	}()
 }
@@ -88,11 +90,11 @@ func (s *Supervisor) networkMessage() *runnerpb.Network {
 func (s *Supervisor) attachResolver(from *session, channel uint64, m *runnerpb.Resolver) {
 	switch network := s.options.Network; {
 	case from.attaching >= attachesMax:
-		s.attached(from, channel, fmt.Errorf("%d descriptors are being made already: try again", attachesMax))
+		s.attachments.attached(from, channel, fmt.Errorf("%d descriptors are being made already: try again", attachesMax))
 	case network == nil:
-		s.attached(from, channel, errors.New("there is no network of containers"))
+		s.attachments.attached(from, channel, errors.New("there is no network of containers"))
 	default:
-		s.pass(from, channel, func() (*os.File, error) { return network.ResolverSocket(m.Ipv6, m.Stream) })
+		s.attachments.pass(from, channel, func() (*os.File, error) { return network.ResolverSocket(m.Ipv6, m.Stream) })
 	}
 }
 
@@ -122,7 +124,7 @@ func (s *Supervisor) allowPorts() {
 	go func() {
 		defer s.post(func() { s.allowing = false }) // and what changed meanwhile is looked at again
 		if err := s.options.Network.Allow(ports); err != nil {
-			s.options.Log.Printf("cannot let containers reach the ports of processes: %v", err)
+			slog.Error("cannot open process ports to containers", "error", err)
 		}
 	}()
 }

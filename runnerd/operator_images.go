@@ -6,12 +6,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
+	"colloid.net/internal/safepath"
 	"colloid.net/ipc/operator"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/image/manifest"
 	"colloid.net/workload"
@@ -89,7 +92,7 @@ func (o *operators) prune(ctx context.Context) (removed []image.Image, err error
 	list, err := o.list(ctx)
 	for _, i := range list {
 		standby := false
-		o.supervisor.do(func() { standby = o.supervisor.standsBy(i.Digest) })
+		o.supervisor.do(func() { standby = o.supervisor.prefetch.Pinned(i.Digest) })
 		if i.Users > 0 || standby || err != nil {
 			continue
 		}
@@ -123,7 +126,7 @@ func (o *operators) remove(ctx context.Context, what string) error {
 	}
 	switch len(found) {
 	case 0:
-		if digest, err := manifest.ParseHex(digits); err == nil && canSwitchUser() { // one with a damaged record is in no list
+		if digest, err := manifest.ParseHex(digits); err == nil && backend.CanSwitchUser() { // one with a damaged record is in no list
 			if err := o.supervisor.images.Remove(ctx, digest); !errors.Is(err, image.ErrAbsent) {
 				return err
 			}
@@ -138,7 +141,7 @@ func (o *operators) remove(ctx context.Context, what string) error {
 		}
 		err := o.supervisor.images.Remove(ctx, found[0].Digest)
 		if err == nil {
-			o.supervisor.do(func() { o.supervisor.preparedRemoved(found[0].Digest) })
+			o.supervisor.do(func() { o.supervisor.prefetch.Removed(found[0].Digest) })
 		}
 		return err
 	}
@@ -182,7 +185,7 @@ const progressEvery = 250 * time.Millisecond
 func (s *Supervisor) openImages() error {
 	client, err := image.Open(image.Options{
 		Directory: filepath.Join(s.options.Directory, "images"), Credentials: s.options.Credentials,
-		Owners: s.options.Owners, Log: s.options.Log, Hosts: s.registryHosts, Command: s.options.ImagesCommand,
+		Owners: s.options.Owners, Hosts: s.registryHosts, Command: s.options.ImagesCommand,
 		Peers: peers{s}, Share: s.sharing,
 	})
 	s.images = client
@@ -206,9 +209,9 @@ func (s *Supervisor) registryHosts() []image.Host {
 		if path == "" {
 			continue
 		}
-		text, err := s.readTrusted(path, certificatesMax)
+		text, err := readTrusted(s.options.Owners, path, certificatesMax)
 		if err != nil {
-			s.options.Log.Printf("registry %s: %v", hosts[i].Name, err)
+			slog.Warn("cannot configure registry", "registry", hosts[i].Name, "error", err)
 			text = []byte("none") // not the system's: the policy says which
 		}
 		hosts[i].CA = text
@@ -216,8 +219,8 @@ func (s *Supervisor) registryHosts() []image.Host {
 	return hosts
 }
 
-func (s *Supervisor) readTrusted(path string, limit int) ([]byte, error) {
-	file, _, err := s.options.Owners.OpenFile(path)
+func readTrusted(owners safepath.Users, path string, limit int) ([]byte, error) {
+	file, _, err := owners.OpenFile(path)
 	if err != nil {
 		return nil, err
 	}

@@ -2,7 +2,6 @@ package workload
 
 import (
 	"cmp"
-	"encoding/binary"
 	"math"
 	"slices"
 	"strconv"
@@ -68,10 +67,7 @@ func readVolume(r *blockReader, s *syntax.Statement) {
 		case "freeze":
 			v.FreezeMilliseconds = r.milliseconds(value, 1, VolumeFreezeMax)
 		case "size":
-			var ok bool
-			if v.SizeMiB, ok = parseUnits(value.Text, memoryUnits); !ok || v.SizeMiB == 0 {
-				r.expected(value, "a size such as 512mb or 10gb")
-			}
+			v.SizeMiB = r.mebibytes(value)
 		default:
 			return false
 		}
@@ -104,18 +100,6 @@ func (v Volume) words() []string {
 	return words
 }
 
-func (w *tlvWriter) volumes(s *Spec) {
-	w.putIf(s.Group != "", tlvGroup, []byte(s.Group)...)
-	if !slices.ContainsFunc(s.Volumes, func(v Volume) bool { return v.VolumeOptions != VolumeOptions{} }) {
-		return
-	}
-	var value []byte
-	for _, v := range s.Volumes {
-		value, _ = binary.Append(value, binary.BigEndian, v.VolumeOptions) // cannot fail for a fixed size
-	}
-	w.put(tlvVolumeOptions, value)
-}
-
 func (s *Spec) checkVolumeOptions(l *problems) {
 	l.need(s.Group == "" || ValidName(s.Group), "group", "invalid name %q, expected 1 to %d of a-z, 0-9 and -",
 		s.Group, NameLengthMax)
@@ -132,5 +116,21 @@ func (s *Spec) clearReplication() {
 	s.ReplicationFactor, s.Failover, s.Volumes = 0, FailoverDefault, slices.Clone(s.Volumes)
 	for i := range s.Volumes {
 		s.Volumes[i].VolumeOptions = VolumeOptions{}
+	}
+}
+
+func encodeVolumeOptions(w *tlvWriter, kind byte, s *Spec) {
+	for i, v := range s.Volumes {
+		if v.VolumeOptions != (VolumeOptions{}) {
+			w.put(kind, numbers(uint32(i), uint32(v.EverySeconds), uint32(v.Keep), v.FreezeMilliseconds, v.SizeMiB))
+		}
+	}
+}
+
+func decodeVolumeOptions(r *reader, s *Spec) {
+	if i := r.uvarint(); i < uint64(len(s.Volumes)) {
+		s.Volumes[i].VolumeOptions = VolumeOptions{
+			uint16(r.uvarint()), uint8(r.uvarint()), uint32(r.uvarint()), uint32(r.uvarint()),
+		}
 	}
 }

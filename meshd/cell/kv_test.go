@@ -213,10 +213,10 @@ func TestWhatIsNoModuleIsNamed(t *testing.T) {
 	}
 	digest(t, ask(t, w, n, write(api.CodeSet, "wasm.thumbs", module, api.ExpectAbsent)))
 	for name, want := range map[string]string{
-		"web":     "spread.web is no module: only modules have functions to invoke",
+		"web":     "spread.web is not a Wasm module: only modules can be invoked",
 		"unknown": "no workload is named \"unknown\": see `colloid status`",
 	} {
-		if got, again := n.Cell().WhyNotInvoked(name); got != want || again {
+		if got, again := n.Orchestrator().WhyNotInvoked(name); got != want || again {
 			t.Errorf("%s: %q, %v, want %q", name, got, again, want)
 		}
 	}
@@ -232,20 +232,20 @@ func TestWhatIsNoModuleIsNamed(t *testing.T) {
 		want     string
 		again    bool
 	}{
-		{reconcile.Ready, "", 0, 2, on + "does not answer or has just ended: try again", true},
+		{reconcile.Ready, "", 0, 2, on + "is not responding or has just exited: try again", true},
 		{reconcile.Starting, "", 0, 1, on + "is starting: try again", true},
 		{reconcile.Starting, "", 3, 1, on + "is starting, after 3 restarts: try again", true},
 		{reconcile.Backoff, "the module cannot be instantiated: unreachable", 4, 0,
-			on + "has ended: the module cannot be instantiated: unreachable", false},
+			on + "has exited: the module cannot be instantiated: unreachable", false},
 	} {
 		actual := reconcile.Actual{Key: "wasm.thumbs", Spec: module, State: test.state, Reason: test.reason,
 			Restarts: test.restarts, PID: 7, ID: id}
-		n.Input(func(now clock.Instant) { n.Cell().HelperInstance(now, actual) })
+		n.Input(func(now clock.Instant) { n.Cell().Do(now, func() { n.Orchestrator().HelperInstance(actual) }) })
 		w.Run(time.Millisecond)
-		if got, again := n.Cell().WhyNotInvoked("thumbs"); got != test.want || again != test.again {
+		if got, again := n.Orchestrator().WhyNotInvoked("thumbs"); got != test.want || again != test.again {
 			t.Errorf("%v: %q, %v, want %q", test.state, got, again, test.want)
 		}
-		if got := n.Cell().Serves("thumbs", n.ID()); got != test.serves {
+		if got := n.Orchestrator().Serves("thumbs", n.ID()); got != test.serves {
 			t.Errorf("%v: serves %d, want %d", test.state, got, test.serves)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/orchestrator"
 	"colloid.net/meshd/sim"
 	"colloid.net/meshd/state"
 	"colloid.net/workload"
@@ -31,7 +32,9 @@ func alarmOf(status api.Status, part string) api.Alarm {
 	return status.Alarms[i]
 }
 
-func loseRunnerd(n *sim.Node) { n.Input(func(now clock.Instant) { n.Cell().HelperGone(now) }) }
+func loseRunnerd(n *sim.Node) {
+	n.Input(func(now clock.Instant) { n.Cell().Do(now, func() { n.Orchestrator().HelperGone() }) })
+}
 
 // running gives a cluster of which every cell runs one copy of spread.web.
 func running(t *testing.T, cells int) *sim.World {
@@ -77,7 +80,7 @@ func TestALostRunnerdIsCritical(t *testing.T) {
 		}
 	}
 	lost.Input(func(now clock.Instant) {
-		lost.Cell().HelperHello(now, cell.HelperHello{Flags: state.FlagProcess})
+		lost.Cell().Do(now, func() { lost.Orchestrator().HelperHello(orchestrator.HelperHello{Flags: state.FlagProcess}) })
 	})
 	w.Run(3 * time.Second)
 	if s := statusOf(t, w, other); alarmOf(s, "has lost its runnerd").Text != "" {
@@ -98,7 +101,7 @@ func TestAProgramThatKeepsEndingIsCritical(t *testing.T) {
 	}
 	notice.Ends, notice.Ago = 7, time.Minute
 	tell()
-	a := alarmOf(statusOf(t, w, n), "runnerd ended 7 times within 10m0s")
+	a := alarmOf(statusOf(t, w, n), "runnerd exited 7 times within 10m0s")
 	if a.Severity != "critical" || !strings.HasSuffix(a.Text, "exit status 2: panic: nil") {
 		t.Errorf("%+v", a)
 	}
@@ -109,7 +112,7 @@ func TestAProgramThatKeepsEndingIsCritical(t *testing.T) {
 	notice = cell.ProgramNotice{Program: "runnerd", Down: true, Reason: "no such policy"}
 	tell()
 	loseRunnerd(n)
-	if a := alarmOf(statusOf(t, w, n), "is not started again: no such policy"); a.Severity != "critical" {
+	if a := alarmOf(statusOf(t, w, n), "will not be restarted: no such policy"); a.Severity != "critical" {
 		t.Errorf("%+v", statusOf(t, w, n).Alarms)
 	}
 	n.Input(func(now clock.Instant) { n.Cell().ProgramEnded(now, cell.ProgramNotice{Program: "x", Down: true}) })
@@ -194,7 +197,7 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 				t.Fatal("the replica does not start")
 			}
 			first := holder
-			if s := statusOf(t, w, first); alarmOf(s, "without the data").Text != "" {
+			if s := statusOf(t, w, first); alarmOf(s, "without its volume data").Text != "" {
 				t.Errorf("a first start: %+v", s.Alarms)
 			}
 			take(w, first)
@@ -202,7 +205,7 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 				t.Fatal("the replica does not start elsewhere")
 			}
 			w.Run(5 * time.Second)
-			want := "stateful.st/0 began on cell " + holder.ID().String() + " without the data of its volumes: that is on cell " +
+			want := "stateful.st/0 began on cell " + holder.ID().String() + " without its volume data, which is on cell " +
 				first.ID().String()
 			for range 2 {
 				for _, n := range w.Nodes() {
@@ -258,7 +261,9 @@ func TestAStartKeepsWhatRunnerdOffered(t *testing.T) {
 func TestASilentRunnerdIsCritical(t *testing.T) {
 	w := running(t, 2)
 	hung, other := w.Node(1), w.Node(0)
-	hung.Input(func(now clock.Instant) { hung.Cell().HelperSilent(now, 12*time.Second) })
+	hung.Input(func(now clock.Instant) {
+		hung.Cell().Do(now, func() { hung.Orchestrator().HelperSilent(12 * time.Second) })
+	})
 	w.Run(time.Second)
 	if s := statusOf(t, w, hung); s.NeedsHuman || alarmOf(s, "runnerd has not answered for 13s").Severity != "warning" {
 		t.Errorf("after 13 s: %+v", s.Alarms)
@@ -272,7 +277,7 @@ func TestASilentRunnerdIsCritical(t *testing.T) {
 	if a := alarmOf(statusOf(t, w, other), "cell "+hung.ID().String()+" has lost its runnerd"); a.Severity != "critical" {
 		t.Errorf("the other cell: %+v", statusOf(t, w, other).Alarms)
 	}
-	hung.Input(func(now clock.Instant) { hung.Cell().HelperAnswers(now) })
+	hung.Input(func(now clock.Instant) { hung.Cell().Do(now, func() { hung.Orchestrator().HelperAnswers() }) })
 	w.Run(5 * time.Second)
 	for _, n := range []*sim.Node{hung, other} {
 		if s := statusOf(t, w, n); s.NeedsHuman || n.Workload("spread.web").State != "ok" {

@@ -1,0 +1,62 @@
+package orchestrator
+
+import (
+	"cmp"
+	"slices"
+
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
+	"colloid.net/workload"
+)
+
+// Ranks of cells that may have an image, most likely first.
+const (
+	holderRuns    = iota // runs an instance with the image
+	holderRan            // has started one, but may still be pulling
+	holderAnother        // runs another revision of the workload
+)
+
+// Holders returns up to most peers that run or ran a workload with the image, most likely first. It uses only local
+// state. Each cell breaks ties differently, which spreads the load.
+func (o *Orchestrator) Holders(image [32]byte, avoid func(wire.CellID) bool, most int) []wire.CellID {
+	ranks := make(map[wire.CellID]int)
+	for _, view := range o.views.workloads {
+		for _, spec := range []*workload.Spec{view.spec, view.wanted} {
+			if spec != nil && spec.Runtime == workload.RuntimeOCI && spec.ImageDigest == image {
+				o.rankHolders(ranks, state.WorkloadName(view.key), spec.InstanceDigest())
+			}
+		}
+	}
+	var holders []wire.CellID
+	for id := range ranks {
+		if m := o.member(id); m.InService && m.Address.IsValid() && !m.Suspected && !avoid(id) {
+			holders = append(holders, id)
+		}
+	}
+	slices.SortFunc(holders, func(a, b wire.CellID) int {
+		return cmp.Or(cmp.Compare(ranks[a], ranks[b]), cmp.Compare(a^o.self, b^o.self))
+	})
+	return holders[:min(len(holders), most)]
+}
+
+// rankHolders ranks the cells that have an endpoint for the workload.
+func (o *Orchestrator) rankHolders(ranks map[wire.CellID]int, name string, digest uint64) {
+	for id, endpoint := range o.views.endpoints {
+		if id.workload != name || id.cell == o.self {
+			continue
+		}
+		for _, instance := range endpoint.Instances {
+			rank := holderRan
+			switch {
+			case instance.Digest != digest:
+				rank = holderAnother
+			case instance.State == state.EndpointReady || instance.State == state.EndpointUnready ||
+				instance.State == state.EndpointDraining:
+				rank = holderRuns
+			}
+			if before, known := ranks[id.cell]; !known || rank < before {
+				ranks[id.cell] = rank
+			}
+		}
+	}
+}

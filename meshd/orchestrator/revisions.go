@@ -1,0 +1,166 @@
+package orchestrator
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+
+	"colloid.net/meshd/crdt"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
+	"colloid.net/workload"
+)
+
+// history keeps the previous revisions of workloads.
+type history struct{ o *Orchestrator }
+
+// Replace implements controller.WriteHooks.
+func (h *history) Replace(key string, value []byte) (committed func()) {
+	before, _ := h.o.host.Value(key)
+	before, outcome := slices.Clone(before), h.outcomeOf(key)
+	return func() { h.remember(key, before, value, outcome) }
+}
+
+// entriesOf returns the entries of a register that may be absent.
+func entriesOf(r crdt.Register, found bool) []byte {
+	if !found {
+		return nil
+	}
+	return r.Entries()
+}
+
+// latestOf returns the value with the highest dot in a register that may be absent.
+func latestOf(r crdt.Register, found bool) (dot wire.Dot, value []byte, ok bool) {
+	if !found {
+		return dot, nil, false
+	}
+	return r.Latest()
+}
+
+// revisionsOf returns the digests of a workload's previous revisions, newest first. Concurrent lists are merged.
+func (h *history) revisionsOf(name string) []uint64 {
+	r, found := h.o.host.Store().Get([]byte(state.RolloutKey(name, state.RolloutPast)))
+	_, newest, _ := latestOf(r, found)
+	digests, _ := state.ParsePast(newest)
+	for raw := entriesOf(r, found); len(raw) > 0; {
+		_, value, rest, ok := wire.NextEntry(raw)
+		if !ok {
+			break
+		}
+		raw = rest
+		others, _ := state.ParsePast(value)
+		for _, digest := range others {
+			if !slices.Contains(digests, digest) {
+				digests = append(digests, digest)
+			}
+		}
+	}
+	return digests
+}
+
+// outcomeOf returns the outcome of the workload's current rollout, or 0 if it is undecided.
+func (h *history) outcomeOf(key string) state.Outcome {
+	view := h.o.views.workloads[key]
+	if view == nil || view.wanted == nil {
+		return 0
+	}
+	if view.verdict != nil {
+		return state.OutcomeFailed
+	}
+	if rollout := h.o.views.rollouts[state.WorkloadName(key)]; rollout != nil && bytes.Equal(rollout.good, view.wantedRaw) {
+		return state.OutcomeGood
+	}
+	return 0
+}
+
+// mark records a revision's outcome and drops the outcomes of revisions not in kept.
+func (h *history) mark(name string, digest uint64, outcome state.Outcome, kept []uint64) {
+	r, found := h.o.host.Store().Get([]byte(state.RolloutKey(name, state.RolloutMarks)))
+	_, value, _ := latestOf(r, found)
+	before, _ := state.ParseMarks(value)
+	var marks []state.Mark
+	for _, former := range kept {
+		at := slices.IndexFunc(before, func(m state.Mark) bool { return m.Digest == former })
+		switch {
+		case former == digest && outcome != 0:
+			marks = append(marks, state.Mark{Digest: digest, Outcome: outcome})
+		case at >= 0:
+			marks = append(marks, before[at])
+		}
+	}
+	if !slices.Equal(before, marks) {
+		h.o.host.Publish(state.RolloutKey(name, state.RolloutMarks), state.AppendMarks(nil, marks))
+	}
+}
+
+// remember adds a replaced spec and its outcome to the revision history and prunes old revisions. Deleting or
+// recreating a workload clears its history.
+func (h *history) remember(key string, before, after []byte, outcome state.Outcome) {
+	name := state.WorkloadName(key)
+	switch {
+	case len(after) == 0:
+		h.withdrawAll(state.PrefixRollout + name + ".")
+		h.withdrawAll(state.PrefixEnv + name + ".")
+		return
+	case len(before) == 0:
+		h.withdrawAll(state.PrefixRollout + name + ".")
+		return
+	case bytes.Equal(before, after):
+		return
+	}
+	spec, err := workload.Decode(before)
+	if err != nil {
+		return
+	}
+	digest := spec.Digest()
+	past := h.revisionsOf(name)
+	past = slices.DeleteFunc(past, func(other uint64) bool { return other == digest })
+	past = slices.Insert(past, 0, digest)
+	kept := past[:min(len(past), state.PastMax)]
+	h.o.host.Publish(state.RolloutKey(name, state.PastField(digest)), before)
+	h.o.host.Publish(state.RolloutKey(name, state.RolloutPast), state.AppendPast(nil, kept))
+	h.mark(name, digest, outcome, kept)
+	for _, old := range past[len(kept):] {
+		h.deleteRevision(key, name, old, kept)
+	}
+}
+
+// deleteRevision deletes a revision, and its environment unless another revision uses it.
+func (h *history) deleteRevision(key, name string, digest uint64, kept []uint64) {
+	field := state.RolloutKey(name, state.PastField(digest))
+	value, _ := h.o.host.Value(field)
+	spec, err := workload.Decode(value)
+	h.o.host.Publish(field, nil)
+	if err != nil || spec.EnvironmentDigest == [32]byte{} {
+		return
+	}
+	referring := []string{key, state.RolloutKey(name, state.RolloutGood)}
+	for _, other := range kept {
+		referring = append(referring, state.RolloutKey(name, state.PastField(other)))
+	}
+	for _, reference := range referring {
+		value, _ := h.o.host.Value(reference)
+		if other, err := workload.Decode(value); err == nil && other.EnvironmentDigest == spec.EnvironmentDigest {
+			return
+		}
+	}
+	for part := range state.EnvironmentPartsMax {
+		h.o.host.Publish(state.EnvironmentKey(name, environmentID(spec.EnvironmentDigest), part), nil)
+	}
+}
+
+// withdrawAll deletes all keys with the prefix.
+func (h *history) withdrawAll(prefix string) {
+	var names []string
+	h.o.host.Store().Walk(prefix, func(r crdt.Register) bool {
+		if name := string(r.Name()); !r.Absent() && state.CategoryOf(r.Name()) == state.Derived &&
+			strings.HasPrefix(name, prefix) {
+			names = append(names, name)
+		}
+		return true
+	})
+	slices.Sort(names)
+	for _, name := range names {
+		h.o.host.Publish(name, nil)
+	}
+}

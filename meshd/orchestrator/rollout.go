@@ -1,0 +1,309 @@
+package orchestrator
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/reconcile"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
+	"colloid.net/workload"
+)
+
+// Thresholds for rollout success and failure.
+const (
+	// goodAfter is how long all replicas must have been ready, on top of min_ready.
+	goodAfter = 10 * time.Second
+	// deadlineDefault is how long an instance of an unproven spec may take to become ready.
+	deadlineDefault = 2 * time.Minute
+	// crashesMax is the restart limit for an instance of an unproven spec.
+	crashesMax = 3
+)
+
+// rolloutView is the replicated rollout state of one workload.
+type rolloutView struct {
+	verdicts []state.Verdict // sorted by cell
+	good     []byte          // encoded specification
+}
+
+// rolloutState holds the local rollout timers, at most one per instance and workload.
+type rolloutState struct {
+	o        *Orchestrator
+	attempts map[reconcile.InstanceID]*attempt
+	proofs   map[uint64]*proof // by key hash
+	due      clock.Instant
+}
+
+// attempt is an instance of a specification that is not known to be good.
+type attempt struct {
+	dots       uint64
+	restarts   uint32 // restart count when first seen
+	since      clock.Instant
+	lastReady  uint32 // restarts when it was last seen ready
+	readySince clock.Instant
+	seen       bool
+}
+
+// proof tracks how long all replicas of a spec have been ready.
+type proof struct {
+	dots     uint64
+	restarts int
+	since    clock.Instant
+	seen     bool
+}
+
+func (r *rolloutState) init(o *Orchestrator) {
+	*r = rolloutState{o: o, attempts: make(map[reconcile.InstanceID]*attempt), proofs: make(map[uint64]*proof),
+		due: clock.Never}
+}
+
+// viewRollout mirrors one rollout key and applies it to the workload of that name.
+func (r *rolloutState) viewRollout(name string) {
+	short, field, ok := state.SplitRollout(name)
+	if !ok || field != state.RolloutVerdict && field != state.RolloutGood {
+		return
+	}
+	view := r.o.views.rollouts[short]
+	if view == nil {
+		view = new(rolloutView)
+		r.o.views.rollouts[short] = view
+	}
+	register, found := r.o.host.Store().Get([]byte(name))
+	switch {
+	case field == state.RolloutGood:
+		view.good = nil
+		if _, value, ok := latestOf(register, found); ok && len(value) > 0 {
+			view.good = slices.Clone(value)
+		}
+	default:
+		view.verdicts = view.verdicts[:0]
+		for raw := entriesOf(register, found); len(raw) > 0; {
+			_, value, rest, ok := wire.NextEntry(raw)
+			if !ok {
+				break
+			}
+			raw = rest
+			if verdict, err := state.ParseVerdict(value); err == nil {
+				view.verdicts = append(view.verdicts, verdict)
+			}
+		}
+		slices.SortFunc(view.verdicts, func(a, b state.Verdict) int { return strings.Compare(a.Cell.String(), b.Cell.String()) })
+	}
+	if view.good == nil && len(view.verdicts) == 0 {
+		delete(r.o.views.rollouts, short)
+	}
+	for _, kind := range workloadKinds {
+		if w := r.o.views.workloads[kind+short]; w != nil {
+			r.applyRollout(w)
+		}
+	}
+	r.o.views.runDirty = true
+}
+
+// workloadKinds lists the workload key prefixes.
+var workloadKinds = [...]string{state.PrefixSpread, state.PrefixStateful, state.PrefixWasm}
+
+// applyRollout selects a workload's effective spec: the desired one or, if its rollout failed, the last good one. It
+// depends only on the store, so all cells agree (EXEC-2).
+func (r *rolloutState) applyRollout(view *workloadView) {
+	before := view.digest
+	wasHeld := view.held
+	view.spec, view.raw, view.digest = view.wanted, view.wantedRaw, view.wantedDigest
+	view.verdict, view.held = nil, false
+	rollout := r.o.views.rollouts[state.WorkloadName(view.key)]
+	if rollout != nil && !view.frozen && view.wanted != nil {
+		for i := range rollout.verdicts {
+			if v := &rollout.verdicts[i]; v.Dots == view.dots && v.Digest == view.wantedDigest {
+				view.verdict = v
+				break
+			}
+		}
+		if view.verdict != nil && view.wanted.Update.AutoRollback {
+			r.hold(view, rollout.good)
+		}
+	}
+	if view.digest != before || view.held != wasHeld {
+		r.o.planChanged()
+	}
+}
+
+func (r *rolloutState) hold(view *workloadView, good []byte) {
+	spec := goodSpec(view.key, good)
+	if spec == nil || spec.InstanceDigest() == view.wantedDigest {
+		return
+	}
+	view.spec, view.raw, view.digest, view.held = spec, good, spec.InstanceDigest(), true
+}
+
+// goodSpec decodes the last good specification of a key, nil if there is none.
+func goodSpec(key string, good []byte) *workload.Spec {
+	if len(good) == 0 {
+		return nil
+	}
+	spec, err := workload.Decode(good)
+	if err != nil || workload.CheckKey(key, spec) != nil {
+		return nil // belongs to another workload kind with the same name
+	}
+	return spec
+}
+
+// isHalted reports whether a failed rollout forbids replacing the workload's serving instances.
+func (r *rolloutState) isHalted(keyHash uint64) bool {
+	view := r.o.views.byHash[keyHash]
+	return view != nil && view.verdict != nil && !view.held
+}
+
+// watchRollouts publishes rollout failures and successes. It runs after every reconciliation.
+func (r *rolloutState) watchRollouts() {
+	r.due = clock.Never
+	if self := r.o.host.Self(); self.Booting || self.Leaving {
+		return
+	}
+	for _, a := range r.attempts {
+		a.seen = false
+	}
+	for _, p := range r.proofs {
+		p.seen = false
+	}
+	for _, actual := range r.o.actualSorted() {
+		if view := r.o.views.byHash[actual.ID.KeyHash]; view != nil && actual.ID.Digest == view.digest && !view.frozen {
+			r.judge(view, &actual)
+		}
+	}
+	for _, key := range r.o.workloadKeys() {
+		if view := r.o.views.workloads[key]; !view.frozen && view.spec != nil && !view.held {
+			r.judgePreparation(view)
+			r.prove(view)
+		}
+	}
+	for id, a := range r.attempts {
+		if !a.seen {
+			delete(r.attempts, id)
+		}
+	}
+	for hash, p := range r.proofs {
+		if !p.seen {
+			delete(r.proofs, hash)
+		}
+	}
+}
+
+// judge checks a local instance of the desired spec for rollout failure. A first revision is exempt because there is
+// nothing to roll back to.
+func (r *rolloutState) judge(view *workloadView, actual *reconcile.Actual) {
+	if actual.State == reconcile.Denied || actual.State == reconcile.Stopping || !r.onTrial(view) {
+		return
+	}
+	a := r.attempts[actual.ID]
+	if a == nil || a.dots != view.dots {
+		a = &attempt{dots: view.dots, restarts: actual.Restarts, since: r.o.host.Now()}
+		r.attempts[actual.ID] = a
+	}
+	a.seen = true
+	limit := rolloutDeadline(view.spec)
+	if actual.State != reconcile.Ready || actual.Restarts != a.lastReady {
+		a.readySince = 0
+	}
+	if actual.State == reconcile.Ready && a.readySince == 0 {
+		a.readySince, a.lastReady = r.o.host.Now(), actual.Restarts
+	}
+	reason := ""
+	switch end := a.since.Add(limit); {
+	case actual.Restarts >= a.restarts+crashesMax:
+		reason = fmt.Sprintf("restarted %d times", actual.Restarts-a.restarts)
+	case actual.State == reconcile.Exited && actual.ExitCode != 0:
+		reason = "ended"
+	case actual.State == reconcile.Ready:
+		r.withdraw(view, a)
+		return
+	case end.Reached(r.o.host.Now()):
+		reason = fmt.Sprintf("not ready within %s of its start", limit)
+	default:
+		r.due = clock.Earliest(r.due, end)
+		return
+	}
+	if view.verdict == nil {
+		r.condemn(view, actual, reason)
+	}
+}
+
+// onTrial reports whether the desired spec is unproven and has a good predecessor.
+func (r *rolloutState) onTrial(view *workloadView) bool {
+	rollout := r.o.views.rollouts[state.WorkloadName(view.key)]
+	if view.held || rollout == nil {
+		return false
+	}
+	good := goodSpec(view.key, rollout.good)
+	return good != nil && good.InstanceDigest() != view.digest
+}
+
+func (r *rolloutState) condemn(view *workloadView, actual *reconcile.Actual, reason string) {
+	if actual.Reason != "" {
+		reason += ": " + actual.Reason
+	} else if actual.ExitCode != 0 {
+		reason += fmt.Sprintf(": exit code %d", actual.ExitCode)
+	}
+	r.o.host.Log(controller.LevelWarning, "update of "+view.key+" has failed here: "+reason)
+	r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict),
+		state.AppendVerdict(nil, state.Verdict{Dots: view.dots, Digest: view.wantedDigest, Cell: r.o.self, Reason: reason}))
+}
+
+// withdraw retracts this cell's rollout failure once its instance is stable again.
+func (r *rolloutState) withdraw(view *workloadView, a *attempt) {
+	if view.verdict == nil || view.verdict.Cell != r.o.self {
+		return
+	}
+	if end := a.readySince.Add(goodAfter); !end.Reached(r.o.host.Now()) {
+		r.due = clock.Earliest(r.due, end)
+		return
+	}
+	a.restarts = a.lastReady
+	r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict), nil)
+}
+
+// prove records a spec as good once all replicas have been ready for long enough. The cell with rank 0 does this; if
+// plans differ, two cells may write the same value.
+func (r *rolloutState) prove(view *workloadView) {
+	replicas := r.o.plan.Of(view.hash)
+	if unplaced, _ := r.o.plan.Unplaced(view.hash); len(replicas) == 0 || unplaced > 0 ||
+		replicas[0].Cell != r.o.self {
+		return
+	}
+	name := state.WorkloadName(view.key)
+	rollout := r.o.views.rollouts[name]
+	if rollout != nil && bytes.Equal(rollout.good, view.raw) {
+		return
+	}
+	restarts := 0
+	for i := range replicas {
+		replica := &replicas[i]
+		if !r.o.isReady(view.hash, replica.Cell, replica.Slot, view.digest) {
+			return
+		}
+		for _, instance := range r.o.endpointOf(view.hash, replica.Cell).Instances {
+			if instance.Slot == replica.Slot && instance.Digest == view.digest {
+				restarts += int(instance.Restarts)
+			}
+		}
+	}
+	p := r.proofs[view.hash]
+	if p == nil || p.dots != view.dots || p.restarts != restarts {
+		p = &proof{dots: view.dots, restarts: restarts, since: r.o.host.Now()}
+		r.proofs[view.hash] = p
+	}
+	p.seen = true
+	end := p.since.Add(goodAfter + time.Duration(view.spec.Update.MinReadySeconds)*time.Second)
+	if !end.Reached(r.o.host.Now()) {
+		r.due = clock.Earliest(r.due, end)
+		return
+	}
+	r.o.host.Publish(state.RolloutKey(name, state.RolloutGood), view.raw)
+	if rollout != nil && len(rollout.verdicts) > 0 {
+		r.o.host.Publish(state.RolloutKey(name, state.RolloutVerdict), nil)
+	}
+}

@@ -1,0 +1,261 @@
+// Package oci runs containers: it assembles the root file system, network, volumes and sandbox configuration.
+package oci
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/safepath"
+	"colloid.net/runnerd/backend"
+	"colloid.net/runnerd/image"
+	"colloid.net/runnerd/podnet"
+	"colloid.net/runnerd/record"
+	"colloid.net/runnerd/sandbox"
+	"colloid.net/runnerd/shim"
+	"colloid.net/workload"
+)
+
+// Images is where containers get their root file systems; *image.Client is one.
+type Images interface {
+	Ensure(ctx context.Context, reference string, digest [32]byte, progress func(image.Progress)) (image.Config, error)
+	Mount(ctx context.Context, name string, digest [32]byte, ids image.IDRange, diskMiB uint32) (string, error)
+	Unmount(ctx context.Context, name string) error
+}
+
+// Network gives containers a network of their own; *podnet.Network is one. Without one, a container has
+// nothing but lo. Its methods may be called from any goroutine.
+type Network interface {
+	// Prepare makes the network of an instance, or finds it as it was made before.
+	Prepare(ctx context.Context, name string, request podnet.Request) (podnet.Lease, error)
+	// Release takes it away; there need not be one. It may be called by a later runnerd.
+	Release(name string) error
+	// Retain takes away what no instance of these has.
+	Retain(names []string) error
+	// Resolver and ResolverSocket are about the sockets on which meshd answers names.
+	Resolver() (ranges []netip.Prefix, generation uint64)
+	ResolverSocket(ipv6, stream bool) (*os.File, error)
+	// Allow lets containers reach ports of the host itself: those of its processes and modules.
+	Allow(ports []workload.Port) error
+	// Check repairs what others have taken away of it.
+	Check() (repaired bool, err error)
+	Close()
+}
+
+// Backend runs containers.
+type Backend struct {
+	directory string // of the supervisor
+	owners    safepath.Users
+	images    Images // nil = none can be run
+	network   Network
+	ids       *sandbox.Allocator
+	idsErr    error
+}
+
+// New returns a backend that keeps its state in directory. With nil images it denies every container.
+func New(directory string, owners safepath.Users, images Images, network Network) *Backend {
+	b := &Backend{directory: directory, owners: owners, images: images, network: network}
+	b.ids, b.idsErr = sandbox.OpenAllocator(filepath.Join(directory, "ids"))
+	return b
+}
+
+// StopSignal returns the signal that stops the container in directory. The built-in runtime translates SIGTERM
+// into the container's stop signal; an external runtime does not.
+func StopSignal(directory string) unix.Signal {
+	r, err := record.Load(filepath.Join(directory, fileContainer))
+	if err == nil && r.Get("runtime") != "" && r.Int("stop") > 0 {
+		return unix.Signal(r.Int("stop"))
+	}
+	return unix.SIGTERM
+}
+
+// fileContainer in an instance's directory says what release has to undo.
+const fileContainer = "container"
+
+// unmountPatience bounds how long taking a root away may take.
+const unmountPatience = 30 * time.Second
+
+// Fetch makes the image be here.
+func (b *Backend) Fetch(ctx context.Context, j *backend.Job, progress func(string)) error {
+	if b.images == nil {
+		return backend.Denial{Err: errors.New("this runnerd cannot run containers: it does not run as root")}
+	}
+	config, err := b.images.Ensure(ctx, j.Spec.Image, j.Spec.ImageDigest, backend.ReportProgress(progress))
+	var refused *image.Refusal
+	if errors.As(err, &refused) {
+		return backend.Denial{Err: refused}
+	}
+	if err != nil {
+		return err
+	}
+	j.Image = config
+	return nil
+}
+
+// Prepare implements backend.Backend.
+func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error) {
+	if b.idsErr != nil {
+		return nil, backend.Denial{Err: b.idsErr}
+	}
+	if entrypoint, arguments := programOf(j); len(entrypoint)+len(arguments) == 0 {
+		return nil, backend.Denial{Err: errors.New("the image names no program to run, and neither does the workload: give it a command")}
+	}
+	base, err := b.ids.Take(j.ID.String())
+	if err != nil {
+		return nil, err
+	}
+	runtime, err := b.runtime(j)
+	if err != nil {
+		return nil, err
+	}
+	if err := b.Release(j.Config.Directory); err != nil {
+		return nil, err
+	}
+	r := record.Record{}
+	r.Set("id", j.ID.String())
+	r.Set("runtime", runtime)
+	r.SetInt("stop", int64(sandbox.SignalNumber(j.Image.StopSignal)))
+	if err := record.Keep(filepath.Join(j.Config.Directory, fileContainer), r); err != nil {
+		return nil, err
+	}
+	// The root and the network have nothing to do with each other.
+	var lease podnet.Lease
+	joined := make(chan error, 1)
+	go func() {
+		var err error
+		lease, err = b.join(ctx, j)
+		joined <- err
+	}()
+	rootfs, err := b.images.Mount(ctx, j.ID.String(), j.Spec.ImageDigest,
+		image.IDRange{Base: base, Count: sandbox.IDCount}, j.Spec.DiskMiB)
+	if err := errors.Join(err, <-joined); err != nil {
+		return nil, err
+	}
+	mounts, err := b.volumes(j, base)
+	if err != nil {
+		return nil, err
+	}
+	describe(j, rootfs, base, lease, mounts)
+	j.Config.Runtime = runtime
+	return nil, nil
+}
+
+// join gives a container its network.
+func (b *Backend) join(ctx context.Context, j *backend.Job) (podnet.Lease, error) {
+	settings := j.Permit.Containers.Network
+	if settings.None || b.network == nil {
+		return podnet.Lease{}, nil
+	}
+	lease, err := b.network.Prepare(ctx, j.ID.String(),
+		podnet.Request{Settings: settings, Cell: j.Cell, Ports: j.Spec.Ports})
+	var refused *podnet.Refusal
+	if errors.As(err, &refused) {
+		return lease, backend.Denial{Err: refused}
+	}
+	if err != nil {
+		return lease, fmt.Errorf("prepare the network: %w", err)
+	}
+	j.Address, j.AddressIPv6 = lease.IPv4, lease.IPv6
+	return lease, nil
+}
+
+// runtime is the external runtime of the policy, checked like every binary of the host that is run.
+func (b *Backend) runtime(j *backend.Job) (string, error) {
+	path := j.Permit.Containers.Runtime
+	if path == "" {
+		return "", nil
+	}
+	file, resolved, err := b.owners.OpenFile(path)
+	if err != nil {
+		return "", backend.Denial{Err: fmt.Errorf("the runtime %s may not run: %w", path, err)}
+	}
+	file.Close()
+	return resolved, nil
+}
+
+// Release removes the root file system and network of the instance in directory. It is idempotent.
+func (b *Backend) Release(directory string) error {
+	path := filepath.Join(directory, fileContainer)
+	r, err := record.Load(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	name := filepath.Base(directory)
+	if err == nil && r.Get("id") != "" {
+		name = r.Get("id")
+	}
+	if _, ok := backend.ParseInstanceID(name); !ok {
+		return fmt.Errorf("%s is no record of a container", path)
+	}
+	if runtime := r.Get("runtime"); runtime != "" {
+		shim.DeleteExternal(runtime, directory, name)
+	}
+	var failures []error
+	if b.network != nil {
+		failures = append(failures, b.network.Release(name))
+	}
+	if b.images != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), unmountPatience)
+		defer cancel()
+		failures = append(failures, b.images.Unmount(ctx, name))
+	}
+	if err := errors.Join(failures...); err != nil {
+		return err // the record stays: the next release tries again
+	}
+	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// Forget gives the ids of an instance back that does not exist any more, unless files of it are left.
+func (b *Backend) Forget(id backend.InstanceID, directory string) error {
+	if b.ids == nil {
+		return nil
+	}
+	if _, err := os.Stat(filepath.Join(directory, fileContainer)); err == nil {
+		return errors.New("its root file system could not be taken away")
+	}
+	return b.ids.Return(id.String())
+}
+
+// Exec leaves finding the program and entering to the init of the sandbox.
+func (b *Backend) Exec(j *backend.Job, arguments []string) (*shim.Config, *os.File, error) {
+	r, err := record.Load(filepath.Join(j.Config.Directory, fileContainer))
+	if err != nil {
+		return nil, nil, err
+	}
+	j.Config.Runtime, j.Config.Name = r.Get("runtime"), j.ID.String()
+	j.Config.Arguments, j.Config.Sandbox = arguments, &sandbox.Config{}
+	text, err := record.Load(filepath.Join(j.Config.Directory, fileVariables))
+	if err == nil {
+		j.Config.Environment = text["variable"]
+	}
+	return &j.Config, nil, nil
+}
+
+// Prefetch makes the image be here, unpacked.
+func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, _ []backend.InstanceID) (err error) {
+	if b.images == nil {
+		return errors.New("this runnerd cannot run containers: it does not run as root")
+	}
+	images, can := b.images.(interface {
+		EnsureAhead(ctx context.Context, reference string, digest [32]byte) error
+	})
+	if can {
+		err = images.EnsureAhead(ctx, j.Spec.Image, j.Spec.ImageDigest)
+	} else {
+		_, err = b.images.Ensure(ctx, j.Spec.Image, j.Spec.ImageDigest, nil)
+	}
+	if err != nil {
+		err = fmt.Errorf("pull %.200s@sha256:%.6x...: %w", j.Spec.Image, j.Spec.ImageDigest, err)
+	}
+	return err
+}
