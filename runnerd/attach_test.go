@@ -70,7 +70,7 @@ func newSession(t *testing.T, file *os.File) *operatorSession {
 // step takes one frame; it returns the exit at the end.
 func (s *operatorSession) step() *attach.Exit {
 	s.t.Helper()
-	_ = s.file.SetReadDeadline(time.Now().Add(runnerdtest.Patience))
+	_ = s.file.SetReadDeadline(time.Now().Add(runnerdtest.Timeout))
 	kind, payload, err := s.reader.Next()
 	if err != nil {
 		s.t.Fatalf("%v after %q %q", err, s.output.String(), s.errors.String())
@@ -184,7 +184,7 @@ func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID) {
 	in.Input = true
 	s = openSession(t, c, id, in)
 	s.until("up")
-	_ = s.file.SetWriteDeadline(time.Now().Add(runnerdtest.Patience))
+	_ = s.file.SetWriteDeadline(time.Now().Add(runnerdtest.Timeout))
 	if err := s.frames.Write(attach.KindInput, make([]byte, attach.InputAhead)); err != nil {
 		t.Fatalf("input that nobody reads: %v", err)
 	}
@@ -299,7 +299,7 @@ func TestExecEndsWithRunnerd(t *testing.T) {
 	var pid int
 	fmt.Sscanf(s.output.String(), "pid %d", &pid)
 	d.Kill()
-	_ = s.file.SetReadDeadline(time.Now().Add(runnerdtest.Patience))
+	_ = s.file.SetReadDeadline(time.Now().Add(runnerdtest.Timeout))
 	if _, _, err := s.reader.Next(); err == nil {
 		t.Fatal("a frame of a dead runnerd")
 	}

@@ -53,7 +53,7 @@ func (r *execRequest) validate() error {
 	case !r.copy && (len(r.arguments) == 0 || r.arguments[0] == ""):
 		return errors.New("no command was given")
 	case len(r.arguments) > attach.ArgumentsMax || size > attach.ArgumentsSizeMax:
-		return fmt.Errorf("%d arguments of together %d bytes, expected at most %d and %d", len(r.arguments), size,
+		return fmt.Errorf("%d arguments totalling %d bytes, expected at most %d and %d", len(r.arguments), size,
 			attach.ArgumentsMax, attach.ArgumentsSizeMax)
 	}
 	return nil

@@ -1,5 +1,5 @@
-// Command meshd is the brain of a cell: it speaks to other cells, holds the replicated state, decides
-// what runs here, and asks the helpers to do it. It needs no privilege. The launcher starts it.
+// Command meshd is a cell's unprivileged daemon. It communicates with other cells, stores the replicated state,
+// computes placement and directs the helpers. The launcher starts it.
 package main
 
 import (
@@ -22,11 +22,12 @@ import (
 	"colloid.net/ipc/launch"
 	"colloid.net/meshd/control"
 	"colloid.net/meshd/daemon"
+	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
 )
 
 func main() {
-	say := launch.TakeWords()
+	say := launch.CaptureCrashOutput()
 	options, err := parse(os.Args[1:])
 	if errors.Is(err, flag.ErrHelp) {
 		return
@@ -54,19 +55,19 @@ func main() {
 	}
 }
 
-// Bounds of the Go runtime (F127, F128).
+// Go runtime settings.
 const (
-	// processorsMin: the reactor's thread sleeps inside the kernel with a processor of the runtime in hand;
-	// with a second one files and the command socket need not wait until it is taken away from it.
+	// processorsMin is the minimum GOMAXPROCS. The reactor holds a P while blocked in the kernel; a second P lets file
+	// I/O and the API run without waiting for the runtime to retake the first.
 	processorsMin = 2
-	// memoryBase and memoryPerKey make a limit that a healthy daemon never touches and a leaking one
-	// reaches before it takes the host down: the collector then works harder instead of growing.
+	// memoryBase and memoryPerKey set a soft memory limit that a healthy daemon never reaches. If memory leaks, the
+	// garbage collector works harder before the host runs out.
 	memoryBase   = 256 << 20
 	memoryPerKey = 4096
 	keysDefault  = 65536
 )
 
-// tune applies them, unless the environment says otherwise.
+// tune applies the runtime settings unless environment variables override them.
 func tune(keys uint32) {
 	if os.Getenv("GOMAXPROCS") == "" && runtime.GOMAXPROCS(0) < processorsMin {
 		runtime.GOMAXPROCS(processorsMin)
@@ -79,14 +80,16 @@ func tune(keys uint32) {
 	}
 }
 
-// withPort stands for an address whose port is that of the socket, which is not known yet.
+// withPort substitutes a placeholder for port 0, so that the address can be validated before the socket is bound.
 func withPort(address netip.AddrPort) netip.AddrPort {
 	return netip.AddrPortFrom(address.Addr(), cmp.Or(address.Port(), 1))
 }
 
-// joinKeyVariable holds the key of a locked cluster to join: command lines are readable by every user of
-// a host, the environment of a process is not.
-const joinKeyVariable = "COLLOID_JOIN_KEY"
+// Tokens are passed in the environment, because every user of a host can read a command line.
+const (
+	joinTokenVariable   = "COLLOID_JOIN_TOKEN"        // presented to the seeds of --join
+	sharedTokenVariable = "COLLOID_SHARED_JOIN_TOKEN" // presented by default, and accepted from joiners
+)
 
 func parse(arguments []string) (daemon.Options, error) {
 	options := daemon.Options{Software: version.String(), SupplyFD: -1}
@@ -94,8 +97,8 @@ func parse(arguments []string) (daemon.Options, error) {
 	flags.StringVar(&options.Directory, "directory", "", "state `directory` of this cell (required)")
 	flags.StringVar(&options.Socket, "socket", "", "`path` of the command socket (default DIRECTORY/colloid.sock)")
 	flags.StringVar(&options.Driver, "driver", "auto", "socket `driver`: auto, io_uring or epoll")
-	mapping := flags.String("port-mapping", "on", "`on` asks the router of a private network for an open port, off does not")
-	search := flags.String("port-search", "on", "`on` finds a way through routers by many sockets where nothing else does, off stays relayed")
+	mapping := flags.String("port-mapping", "on", "request a port mapping from the NAT gateway (`on` or off)")
+	search := flags.String("port-search", "on", "probe ports to traverse symmetric NATs (`on` or off); when off, those peers use a relay")
 	flags.StringVar(&options.Hostname, "hostname", "", "`name` shown to operators (default: the host's)")
 	flags.IntVar(&options.SupplyFD, "supply-fd", -1, "inherited `descriptor` on which the launcher sends helper connections")
 	flags.Func("bind", "`address`[:port] to listen on (default: all addresses, port 12421)", func(s string) (err error) {
@@ -112,7 +115,7 @@ func parse(arguments []string) (daemon.Options, error) {
 		}
 		options.Advertise = append(options.Advertise, address)
 		if reachable := (state.Candidate{Address: withPort(address)}); reachable.Check() != nil {
-			return fmt.Errorf("nobody can be reached at %s: want the address of one machine", address.Addr())
+			return fmt.Errorf("cannot advertise %s: want a unicast address", address.Addr())
 		}
 		return nil
 	})
@@ -124,16 +127,11 @@ func parse(arguments []string) (daemon.Options, error) {
 		options.Labels = append(options.Labels, [2]string{name, value})
 		return nil
 	})
-	flags.Func("join", "`host`[:port] of a cell to join, unless this cell is in a cluster already; may be repeated", func(s string) error {
-		target, err := control.ParseTarget(s)
-		if err == nil && target.Key == "" {
-			target.Key = os.Getenv(joinKeyVariable)
-		}
-		options.Join = append(options.Join, target)
-		return err
-	})
+	if err := joinFlags(flags, &options); err != nil {
+		return options, err
+	}
 	var keysMax uint
-	flags.UintVar(&keysMax, "keys-max", 0, "most `keys` this cell stores (default 65536)")
+	flags.UintVar(&keysMax, "keys-max", 0, "maximum number of stored `keys` (default 65536)")
 	if err := flags.Parse(arguments); err != nil {
 		return options, err
 	}
@@ -157,4 +155,27 @@ func parse(arguments []string) (daemon.Options, error) {
 	options.KeysMax = uint32(keysMax)
 	options.Helpers = strings.FieldsFunc(os.Getenv(launch.HelpersVariable), func(r rune) bool { return r == ',' })
 	return options, nil
+}
+
+func joinFlags(flags *flag.FlagSet, options *daemon.Options) error {
+	flags.Func("join", "`host`[:port] of a cell to join; may be repeated", func(s string) error {
+		target, err := control.ParseTarget(s)
+		if err == nil && target.Key == "" {
+			target.Key = os.Getenv(joinTokenVariable)
+		}
+		if err == nil && target.Key != "" {
+			_, err = api.ParseToken(target.Key)
+		}
+		options.Join = append(options.Join, target)
+		return err
+	})
+	flags.DurationVar(&options.JoinWindow, "join-window", 0, "`duration` for which a new cluster admits local networks without a token")
+	if text := os.Getenv(sharedTokenVariable); text != "" {
+		token, err := api.ParseToken(text)
+		if err != nil {
+			return fmt.Errorf("$%s: %w", sharedTokenVariable, err)
+		}
+		options.JoinToken = (*seal.Key)(&token)
+	}
+	return nil
 }

@@ -32,10 +32,11 @@ var fuzzed = map[string]map[string]string{
 		"FuzzUnmarshal": "Unmarshal",
 	},
 	"ipc/launch": {
-		"FuzzParseNotice": "parseNotice",
-		"FuzzReadWords":   "ReadWords",
+		"FuzzParseNotice":     "parseNotice",
+		"FuzzReadCrashOutput": "ReadCrashOutput",
 	},
 	"ipc/api": {
+		"FuzzToken":                   "ParseToken",
 		"FuzzDocument":                "Client.DoJSON",
 		"FuzzParseAddresses":          "ParseTarget ParseEndpoint splitPort",
 		"FuzzParseEnvironmentRequest": "ParseEnvironmentRequest",
@@ -53,19 +54,23 @@ var fuzzed = map[string]map[string]string{
 		"FuzzParseArrival": "parseArrival",
 		"FuzzParseLeave":   "parseLeave",
 		"FuzzReceive": "Cell.loadOf Cell.Receive Cell.receiveJoin Cell.receiveDelta Cell.receiveRelayed " +
-			"Cell.receivePunch Cell.receiveStream",
+			"Cell.receivePunch Cell.receiveInvitation Cell.receiveStream",
 	},
 	"meshd/crdt": {
 		"FuzzLoadSnapshot": "Store.LoadSnapshot Store.load Store.loadRegister",
 	},
 	"meshd/daemon": {
+		"FuzzLoad": "parseProcessorTime parseMemory",
+	},
+	"meshd/portmap": {
 		"FuzzDefaultGateway": "defaultGateway",
 		"FuzzDescribedAt":    "describedAt",
-		"FuzzLoad":           "parseProcessorTime parseMemory",
+	},
+	"meshd/wasmproxy": {
 		"FuzzParseForwarded": "parseForwarded",
 	},
 	"meshd/join": {
-		"FuzzDoorKey":   "ParseDoorKey",
+		"FuzzAdmission": "ParseWindow ParseInvitation ParseCode",
 		"FuzzHandshake": "parseHello",
 		"FuzzWelcome":   "parseWelcome parseAccepted",
 	},
@@ -75,7 +80,7 @@ var fuzzed = map[string]map[string]string{
 	"meshd/nat": {
 		"FuzzReceive": "Traversal.Receive",
 	},
-	"meshd/pcp": {
+	"meshd/portmap/pcp": {
 		"FuzzParse": "Request.Parse",
 	},
 	"meshd/reactor": {
@@ -223,9 +228,11 @@ var unfuzzed = map[string]string{
 	"meshd/cell Cell.ReceiveVia": handsOn + "Receive",
 	"meshd/cell splitValue":      "splits a key that the store holds, whose names every target of this package makes",
 
+	"meshd/admission Controller.command": handsOn + "encoding/json and join.ParseCode",
+	"meshd/overlay Finder.Receive":       handsOn + "wire.ParseFindNode and wire.ParseNodes",
+
 	"meshd/control ParseTarget": "adds a port to what ipc/api has parsed",
 
-	"meshd/daemon helper.drain":      "protobuf into a message; its fields are checked where they are used, by tests of meshd/reconcile",
 	"meshd/daemon memoryInUse":       handsOn + "parseMemory",
 	"meshd/daemon readProcessorTime": handsOn + "parseProcessorTime",
 

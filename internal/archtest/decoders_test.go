@@ -11,19 +11,16 @@ import (
 	"testing"
 )
 
-// A decoder is a function that makes something of bytes from outside: network, ring, socket, file,
-// environment, registry, DNS, /proc, command line. Each has a fuzz target that reaches it, or a reason why it
-// needs none; both stand in decoders_table_test.go.
+// A decoder is a function that parses external input. decoders_table_test.go lists a fuzz target for each one, or the
+// reason it needs none.
 
-// decoderName is what a function that understands foreign bytes is called here, and decoderInput what it
-// takes.
+// decoderName and decoderInput match the names and parameter types of decoders.
 var (
 	decoderName  = regexp.MustCompile(`^(?i:parse|decode|unmarshal|next|split|load|read|receive|restore|scan)`)
 	decoderInput = regexp.MustCompile(`^(\[\]byte|string|T|io\.Reader|io\.ReaderAt|\*bufio\.\w+|record\.Record)$`)
 )
 
-// decoderCalls are calls that make a decoder of a function whatever it is called: it has a whole file or
-// message, and takes it apart.
+// decoderCalls are calls that mark a function as a decoder regardless of its name.
 var decoderCalls = []string{"os.ReadFile", "io.ReadAll", "json.Unmarshal", "json.NewDecoder", "xml.Unmarshal", "xml.NewDecoder",
 	"proto.Unmarshal", "bufio.NewScanner", "tar.NewReader", "http.ReadResponse", "fmt.Sscanf", "fmt.Sscan"}
 
@@ -33,12 +30,12 @@ type function struct {
 	syntax          *ast.FuncDecl
 	imports         map[string]string // packages of this module by the name they have in the file
 	test            bool
-	uses            []string // "package name" of what is named in it, nil until it is asked
+	uses            []string // referenced identifiers as "package name"; computed lazily
 }
 
 func (f *function) String() string { return f.pkg + " " + f.name }
 
-// functionsOf lists what is declared with a body.
+// functionsOf returns all functions that have a body.
 func functionsOf(files []file) (all []*function) {
 	for _, f := range files {
 		if f.generated {
@@ -59,7 +56,7 @@ func functionsOf(files []file) (all []*function) {
 	return all
 }
 
-// isDecoder: it is called like one and takes bytes, or it calls what only decoders call.
+// isDecoder reports whether f looks like a decoder by its signature or its calls.
 func (f *function) isDecoder() bool {
 	if isReader(f.syntax) {
 		return false
@@ -81,14 +78,14 @@ func (f *function) isDecoder() bool {
 	return found
 }
 
-// isReader: Read of io.Reader is given room, not bytes.
+// isReader reports whether d implements io.Reader, whose argument is an output buffer.
 func isReader(d *ast.FuncDecl) bool {
 	return d.Recv != nil && d.Name.Name == "Read" && len(d.Type.Params.List) == 1 && d.Type.Results.NumFields() == 2 &&
 		types.ExprString(d.Type.Params.List[0].Type) == "[]byte"
 }
 
-// reach is everything that a function calls, itself or through others, as far as names tell: functions of its
-// package and of packages that it names, and all methods of its package that have the name.
+// reach approximates the functions that from calls transitively. It matches by name, so a method call reaches all
+// methods of that name in the package.
 func reach(from *function, all map[string][]*function) map[*function]bool {
 	reached := map[*function]bool{from: true}
 	for queue := []*function{from}; len(queue) > 0; {
@@ -106,7 +103,7 @@ func reach(from *function, all map[string][]*function) map[*function]bool {
 	return reached
 }
 
-// names are the keys of what a function names, once each.
+// names returns the distinct identifiers that f references.
 func (f *function) names() []string {
 	if f.uses != nil {
 		return f.uses
@@ -160,7 +157,6 @@ func decodersOf(functions []*function) map[string]*function {
 	return found
 }
 
-// Whoever writes a function that reads what comes from outside also writes the fuzz target for it.
 func TestEveryDecoderHasAFuzzTarget(t *testing.T) {
 	functions := functionsOf(loadTree(t))
 	named := byName(functions)
@@ -203,8 +199,8 @@ func TestEveryDecoderHasAFuzzTarget(t *testing.T) {
 	}
 	for name, f := range decoders {
 		if !listed[name] {
-			t.Errorf("%s: %s reads what comes from outside: write a fuzz target that reaches it and list both in fuzzed, "+
-				"or say in unfuzzed why not", f.path, name)
+			t.Errorf("%s: %s parses external input: write a fuzz target that reaches it and list both in fuzzed, "+
+				"or give a reason in unfuzzed", f.path, name)
 		}
 	}
 }
@@ -221,10 +217,10 @@ func mentions(f *function, name string) bool {
 	return found
 }
 
-// failures are what a test calls when something is wrong.
+// failures are the calls that can fail a test.
 var failures = []string{"Fatal", "Fatalf", "Error", "Errorf", "Fail", "FailNow", "MakeFuzz"}
 
-// A target that only waits for a panic overlooks everything else that can be wrong with what came out.
+// A fuzz target must check its results, not only detect panics.
 func TestEveryFuzzTargetChecksSomething(t *testing.T) {
 	functions := functionsOf(loadTree(t))
 	named := byName(slices.DeleteFunc(slices.Clone(functions), func(f *function) bool { return !f.test }))
@@ -235,7 +231,7 @@ func TestEveryFuzzTargetChecksSomething(t *testing.T) {
 		}
 		targets++
 		if !checksSomething(f, named) {
-			t.Errorf("%s: %s checks nothing: hold it to what comes out, such as that it is written as it was read", f.path, f.name)
+			t.Errorf("%s: %s has no assertions: check a property of the result, such as a round trip", f.path, f.name)
 		}
 	}
 	if targets < 50 {
@@ -243,8 +239,7 @@ func TestEveryFuzzTargetChecksSomething(t *testing.T) {
 	}
 }
 
-// checksSomething looks into the function that is given to f.Fuzz, and into the functions of tests that it
-// calls.
+// checksSomething reports whether the fuzz function, or a test helper that it calls, can fail the test.
 func checksSomething(f *function, helpers map[string][]*function) bool {
 	found := false
 	ast.Inspect(f.syntax.Body, func(node ast.Node) bool {

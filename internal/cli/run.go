@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -13,12 +12,13 @@ import (
 	"time"
 
 	"colloid.net/internal/launcher"
+	"colloid.net/internal/service"
 	"colloid.net/ipc/api"
 	"colloid.net/workload"
 	"github.com/spf13/pflag"
 )
 
-// PortDefault is the UDP port of a cell.
+// PortDefault is the default UDP port of a cell.
 const PortDefault = 12421
 
 // runFlags describe the cell that the launcher starts.
@@ -29,10 +29,14 @@ type runFlags struct {
 	bind       string
 	advertises []string
 	joins      []string
+	tokenFile  string
+	token      string // content of tokenFile, once read
+	hasToken   bool   // connect was given a token
+	window     string
 	labels     []string
 	user       string
 	policy     string
-	accounts   string // file of credentials
+	accounts   string // registry credentials file
 	driver     string
 	mapping    string
 	search     string
@@ -42,33 +46,35 @@ func (f *runFlags) register(all *pflag.FlagSet) {
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	flags.StringVar(&f.directory, "directory", "", "state directory (default $COLLOID_DIR, or the system's)")
 	flags.StringVar(&f.bind, "bind", "", "ADDR[:PORT] to listen on (default every address, port 12421)")
-	flags.StringArrayVar(&f.joins, "join", nil, "HOST[:PORT][#KEY] of a cell to join; may be repeated")
+	flags.StringArrayVar(&f.joins, "join", nil, "HOST[:PORT][#TOKEN] of a cell to join; may be repeated")
+	flags.StringVar(&f.tokenFile, "join-token-file", "", "file with a join token that this cell presents and accepts")
+	flags.StringVar(&f.window, "join-window", "", "time for which a new cluster admits local networks (default 15m; 0 with a token)")
 	flags.StringArrayVar(&f.advertises, "advertise", nil, "ADDR[:PORT] where others reach this cell; may be repeated")
-	flags.StringArrayVar(&f.labels, "label", nil, "NAME=VALUE for constraints of workloads; may be repeated")
-	flags.StringVar(&f.user, "user", "", "who meshd runs as when root starts it (default colloid, else a spare user id)")
-	flags.StringVar(&f.policy, "policy", "", "file that says what this host lets workloads do")
-	flags.StringVar(&f.accounts, "credentials", "", "file with users and passwords of registries")
-	flags.StringVar(&f.driver, "driver", "", "how meshd uses its socket: auto, io_uring or epoll")
-	flags.StringVar(&f.mapping, "port-mapping", "", "off: do not ask the router of a private network for an open port")
-	flags.StringVar(&f.search, "port-search", "", "off: find no way through routers by many sockets, stay relayed")
+	flags.StringArrayVar(&f.labels, "label", nil, "NAME=VALUE label for placement constraints; may be repeated")
+	flags.StringVar(&f.user, "user", "", "user to run meshd as when started by root (default colloid, or an unused UID)")
+	flags.StringVar(&f.policy, "policy", "", "host policy file that restricts workloads")
+	flags.StringVar(&f.accounts, "credentials", "", "registry credentials file")
+	flags.StringVar(&f.driver, "driver", "", "network I/O driver: auto, io_uring or epoll")
+	flags.StringVar(&f.mapping, "port-mapping", "", "request a port mapping from the NAT gateway (on or off)")
+	flags.StringVar(&f.search, "port-search", "", "probe ports to traverse symmetric NATs (on or off); when off, those peers use a relay")
 	flags.StringVar(&f.config, "config-dir", launcher.SystemConfigDirectory, "directory of configuration and policy files")
 	flags.StringArrayVar(&f.disabled, "disable-helper", nil, "NAME of a helper not to start; may be repeated")
 	markDaemonFlags(flags)
 	all.AddFlagSet(flags)
 }
 
-// environmentJoinKey carries the key of a locked cluster to meshd; a command line can be read by
+// environmentJoinToken carries the key of a locked cluster to meshd; a command line can be read by
 // every user of the host.
-const environmentJoinKey = "COLLOID_JOIN_KEY"
+const environmentJoinToken = "COLLOID_JOIN_TOKEN"
 
-// runAppliance starts this machine's cell and stays until it is stopped. first, if there is one, is done as
-// soon as the daemon answers; when it fails, the cell is stopped again and its error is the result.
+// runAppliance runs the local cell until it is stopped. If first is not nil, it is called once the daemon responds; if
+// it fails, runAppliance stops the cell and returns the error.
 func runAppliance(ctx context.Context, a *app, first func(*session) error) error {
 	options, err := launcherOptions(a)
 	if err != nil {
 		return err
 	}
-	a.endsItself.Store(true) // it stops daemons
+	a.handlesInterrupt.Store(true) // the daemons must be stopped first
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	announced := make(chan struct{})
@@ -94,11 +100,11 @@ func runAppliance(ctx context.Context, a *app, first func(*session) error) error
 	return nil
 }
 
-// socketPathMax is what the kernel takes for the address of a Unix socket, without the final zero.
+// socketPathMax is the kernel's limit on a Unix socket path, excluding the final NUL.
 const socketPathMax = 107
 
 func launcherOptions(a *app) (launcher.Options, error) {
-	o := launcher.Options{Directory: a.run.directory, Output: os.Stderr, Log: log.New(a.Errors, "colloid: ", 0)}
+	o := launcher.Options{Directory: a.run.directory, Output: os.Stderr, Log: service.NewLogger("launcher", a.Errors)}
 	if o.Directory == "" {
 		o.Directory = launcher.DefaultDirectory(a.Root, a.Variable)
 	}
@@ -115,7 +121,7 @@ func launcherOptions(a *app) (launcher.Options, error) {
 	}
 	o.RunDirectory = launcher.RunDirectory(absolute)
 	if socket := filepath.Join(o.RunDirectory, launcher.SocketName); len(socket) > socketPathMax {
-		return o, fail(ExitUsage, "the socket %s would have a path of %d bytes, the kernel takes %d: choose a shorter --directory",
+		return o, fail(ExitUsage, "socket path %s is %d bytes long, the limit is %d: choose a shorter --directory",
 			socket, len(socket), socketPathMax)
 	}
 	if a.Root {
@@ -158,10 +164,10 @@ func meshdProgram(a *app, o launcher.Options) (launcher.Program, error) {
 		}
 		switch address := advertise.Addr(); {
 		case address.IsUnspecified():
-			return p, fail(ExitUsage, "--advertise %q: every address is none to be reached at: name one", text)
+			return p, fail(ExitUsage, "--advertise %q: cannot advertise a wildcard address; use a specific IP", text)
 		case address.Zone() != "":
-			return p, fail(ExitUsage, "--advertise %q: the zone behind %% says nothing to other machines: name an address "+
-				"that is the same everywhere", text)
+			return p, fail(ExitUsage, "--advertise %q: an IPv6 zone (%% suffix) is only valid on this machine; use an address "+
+				"without one", text)
 		}
 		p.Arguments = append(p.Arguments, "--advertise", advertise.String())
 	}
@@ -175,7 +181,7 @@ func meshdProgram(a *app, o launcher.Options) (launcher.Program, error) {
 		}
 		name, _, _ := strings.Cut(label, "=")
 		if labels[name] {
-			return p, fail(ExitUsage, "--label %q: a cell has one value of each label, and this one has another already", label)
+			return p, fail(ExitUsage, "--label %q: the label already has a different value", label)
 		}
 		labels[name] = true
 		p.Arguments = append(p.Arguments, "--label", label)
@@ -185,27 +191,26 @@ func meshdProgram(a *app, o launcher.Options) (launcher.Program, error) {
 	case "auto", "io_uring", "epoll":
 		p.Arguments = append(p.Arguments, "--driver", a.run.driver)
 	default:
-		return p, fail(ExitUsage, "--driver %s: there are auto, io_uring and epoll", a.run.driver)
+		return p, fail(ExitUsage, "--driver %s: expected auto, io_uring or epoll", a.run.driver)
 	}
 	switch a.run.mapping {
 	case "":
 	case "on", "off":
 		p.Arguments = append(p.Arguments, "--port-mapping", a.run.mapping)
 	default:
-		return p, fail(ExitUsage, "--port-mapping %s: there are on and off", a.run.mapping)
+		return p, fail(ExitUsage, "--port-mapping %s: expected on or off", a.run.mapping)
 	}
 	switch a.run.search {
 	case "":
 	case "on", "off":
 		p.Arguments = append(p.Arguments, "--port-search", a.run.search)
 	default:
-		return p, fail(ExitUsage, "--port-search %s: there are on and off", a.run.search)
+		return p, fail(ExitUsage, "--port-search %s: expected on or off", a.run.search)
 	}
 	return p, addJoins(a, &p)
 }
 
-// addJoins passes the seeds on the command line and the key, of which there is one, in the
-// environment of meshd alone.
+// addJoins passes the join addresses to meshd as arguments and the join token in its environment.
 func addJoins(a *app, p *launcher.Program) error {
 	key := ""
 	for _, text := range a.run.joins {
@@ -214,7 +219,7 @@ func addJoins(a *app, p *launcher.Program) error {
 			return err
 		}
 		if t.Key != "" && key != "" && t.Key != key {
-			return fail(ExitUsage, "--join %s: this key differs from that of another --join, and a cell joins one cluster",
+			return fail(ExitUsage, "--join %s: all --join flags must use the same join token",
 				t.Address())
 		}
 		if t.Key != "" {
@@ -223,9 +228,9 @@ func addJoins(a *app, p *launcher.Program) error {
 		p.Arguments = append(p.Arguments, "--join", t.Address())
 	}
 	if key != "" {
-		p.Environment = append(p.Environment, environmentJoinKey+"="+key)
+		p.Environment = append(p.Environment, environmentJoinToken+"="+key)
 	}
-	return nil
+	return addAdmission(a, p, key != "" || a.run.hasToken)
 }
 
 // helperPrograms returns the helpers that are selected, installed and usable by the current user.
@@ -274,16 +279,16 @@ func parseEndpoint(flag, text string) (netip.AddrPort, error) {
 	return pair, nil
 }
 
-// advertisesMax is how many addresses meshd can tell others.
+// advertisesMax is the maximum number of advertised addresses.
 const advertisesMax = 4
 
-// announceInterval is the pause between two looks at a daemon that starts or joins.
+// announceInterval is how often a starting or joining daemon is polled.
 const announceInterval = 100 * time.Millisecond
 
-// announce tells the operator when the cell is up and what to do next, and what keeps it from being what was
-// asked for. The error is that of first.
+// announce waits for the cell to start, then prints the next steps or any join problem. It returns the error from
+// first.
 func announce(ctx context.Context, a *app, socket string, first func(*session) error) error {
-	said := ""
+	said, warned := "", false
 	for {
 		select {
 		case <-ctx.Done():
@@ -296,6 +301,10 @@ func announce(ctx context.Context, a *app, socket string, first func(*session) e
 		}
 		s := &session{client, socket}
 		reply, err := s.hello()
+		if err == nil && !warned {
+			warned = true
+			announceWindow(a, s)
+		}
 		if err == nil && first != nil {
 			if err := first(s); err != nil {
 				client.Close()
@@ -312,7 +321,7 @@ func announce(ctx context.Context, a *app, socket string, first func(*session) e
 			return nil
 		case said != reply.Joining && strings.HasPrefix(reply.Joining, "not "):
 			said = reply.Joining
-			a.talk("colloid: cell %s runs but is %s; it is a cluster of its own for now", reply.Cell, printable(said))
+			a.talk("colloid: cell %s runs but is %s", reply.Cell, printable(said))
 		}
 	}
 }
@@ -322,7 +331,7 @@ func announceUp(a *app, reply *api.HelloReply, socket string) {
 	if a.Variable(launcher.EnvironmentDirectory) == "" && a.run.directory != "" {
 		use = fmt.Sprintf(" --socket %s", socket)
 	}
-	a.talk("colloid: cell %s is up. Look: colloid%s status. Run something: colloid%s apply -f FILE.\n"+
-		"colloid: control-C stops the daemons, workloads go on; `colloid%s leave` stops both",
+	a.talk("colloid: cell %s is up. Check it with `colloid%s status`; deploy with `colloid%s apply -f FILE`.\n"+
+		"colloid: Ctrl-C stops the daemons and leaves workloads running; `colloid%s leave` stops both",
 		reply.Cell, use, use, use)
 }

@@ -1,4 +1,4 @@
-// Package service holds what all Colloid daemons share as processes: logging and the service manager protocol.
+// Package service provides logging and the service manager protocol for Colloid's daemons.
 package service
 
 import (

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// Bounds of what names a machine.
+// Length limits for addresses.
 const (
 	targetMax = 512
 	hostMax   = 253
@@ -18,12 +18,12 @@ const (
 
 // Target is the HOST[:PORT][#KEY] of a CONNECT request.
 type Target struct {
-	Host string // a name, or an address without brackets in the form that netip writes
+	Host string // a host name, or a canonical IP address without brackets
 	Port uint16 // 0: none given
 	Key  string // empty: none given
 }
 
-// Address writes the target without its key, which must not appear in messages.
+// Address formats the target without its join token, which must not appear in messages.
 func (t Target) Address() string {
 	switch {
 	case t.Port != 0:
@@ -34,7 +34,7 @@ func (t Target) Address() string {
 	return t.Host
 }
 
-// String writes the target in the form that ParseTarget reads.
+// String formats the target, including the token, as ParseTarget expects it.
 func (t Target) String() string {
 	if t.Key == "" {
 		return t.Address()
@@ -42,10 +42,9 @@ func (t Target) String() string {
 	return t.Address() + "#" + t.Key
 }
 
-// ParseTarget parses HOST[:PORT][#KEY]. HOST is a name, an IPv4 address, or an IPv6 address in brackets; a
-// bare IPv6 address is understood too, without a port. What is not understood to its last character is
-// refused, and so is what looks like an address that is none: asked as a name, whoever answers for names
-// could say where it leads.
+// ParseTarget parses HOST[:PORT][#KEY]. HOST is a name, an IPv4 address or an IPv6 address, which needs brackets if a
+// port follows. Malformed IP addresses are rejected rather than treated as names, which a DNS server could resolve to
+// anything.
 func ParseTarget(text string) (Target, error) {
 	address, key, hasKey := strings.Cut(text, "#")
 	fail := func(reason string) (Target, error) {
@@ -56,7 +55,7 @@ func ParseTarget(text string) (Target, error) {
 		return fail("it is too long")
 	}
 	if hasKey && (key == "" || len(key) > keyMax || strings.IndexFunc(key, notPrinted) >= 0) {
-		return fail("the key behind # is empty or not a key")
+		return fail("the join token after # is empty or invalid")
 	}
 	host, port, reason := splitPort(address)
 	if reason != "" {
@@ -64,20 +63,20 @@ func ParseTarget(text string) (Target, error) {
 	}
 	if ip, err := netip.ParseAddr(host); err == nil {
 		if ip.IsUnspecified() || ip.Unmap().IsUnspecified() {
-			return fail("every address is none to connect to")
+			return fail("cannot connect to a wildcard address")
 		}
-		if reason := ofOneMachine(ip); reason != "" {
+		if reason := checkUnicast(ip); reason != "" {
 			return fail(reason)
 		}
 		host = ip.String()
-	} else if reason := judgeName(host); reason != "" {
+	} else if reason := checkHostName(host); reason != "" {
 		return fail(reason)
 	}
 	return Target{host, port, key}, nil
 }
 
-// ParseEndpoint parses the ADDRESS, ADDRESS:PORT, [IPV6] or [IPV6]:PORT of one machine, or the address that
-// stands for all of a machine's. portDefault is the port where none is given.
+// ParseEndpoint parses ADDRESS, ADDRESS:PORT, [IPV6] or [IPV6]:PORT. The address must be unicast or a wildcard. The
+// port defaults to portDefault.
 func ParseEndpoint(text string, portDefault uint16) (netip.AddrPort, error) {
 	fail := func(reason string) (netip.AddrPort, error) {
 		return netip.AddrPort{}, fmt.Errorf("address %q: %s: want ADDRESS, ADDRESS:PORT or [IPV6]:PORT",
@@ -92,9 +91,9 @@ func ParseEndpoint(text string, portDefault uint16) (netip.AddrPort, error) {
 	}
 	ip, err := netip.ParseAddr(host)
 	if err != nil {
-		return fail("the host is no address")
+		return fail("the host is not an IP address")
 	}
-	if reason := ofOneMachine(ip); reason != "" {
+	if reason := checkUnicast(ip); reason != "" {
 		return fail(reason)
 	}
 	if port == 0 {
@@ -103,8 +102,7 @@ func ParseEndpoint(text string, portDefault uint16) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(ip.Unmap(), port), nil
 }
 
-// splitPort takes host and port apart; the port is 0 where none is given. Brackets stand around an IPv6
-// address as a whole, and nowhere else.
+// splitPort splits host and port. The port is 0 if absent. Brackets may only enclose an IPv6 address.
 func splitPort(text string) (host string, port uint16, reason string) {
 	host = text
 	colon := -1
@@ -119,7 +117,7 @@ func splitPort(text string) (host string, port uint16, reason string) {
 		}
 		if rest := inside[end+1:]; rest != "" {
 			if rest[0] != ':' {
-				return "", 0, "only :PORT may stand behind the bracket"
+				return "", 0, "only :PORT may follow the bracket"
 			}
 			colon = len(text) - len(rest)
 		}
@@ -138,22 +136,22 @@ func splitPort(text string) (host string, port uint16, reason string) {
 	return host, port, ""
 }
 
-// ofOneMachine says why an address is not that of one machine, as seen from this one.
-func ofOneMachine(address netip.Addr) string {
+// checkUnicast returns the reason why address cannot identify a single machine, or "".
+func checkUnicast(address netip.Addr) string {
 	plain := address.Unmap()
 	switch {
 	case plain.IsMulticast(), plain == netip.AddrFrom4([4]byte{255, 255, 255, 255}):
-		return "that is the address of many machines, name one"
+		return "multicast and broadcast addresses are not allowed"
 	case address.Is4In6() && address.Zone() != "":
 		return "an IPv4 address has no zone"
 	case strings.IndexFunc(address.Zone(), notInNames) >= 0:
-		return "the zone behind % is no name of an interface"
+		return "the zone after % is not a valid interface name"
 	}
 	return ""
 }
 
-// judgeName says why a text is no name of a host.
-func judgeName(host string) string {
+// checkHostName returns the reason why host is not a valid host name, or "".
+func checkHostName(host string) string {
 	const neither = "the host is neither a name nor an address"
 	if host == "" || len(host) > hostMax {
 		return neither
@@ -164,7 +162,7 @@ func judgeName(host string) string {
 			return neither
 		}
 	}
-	// No name ends like that, and 10.0.0.256 or 0x7f.1 was meant to be an address.
+	// A numeric last label, as in 10.0.0.256 or 0x7f.1, indicates a malformed address.
 	last := labels[len(labels)-1]
 	if strings.Trim(last, "0123456789") == "" || strings.HasPrefix(last, "0x") || strings.HasPrefix(last, "0X") {
 		return neither
@@ -172,7 +170,7 @@ func judgeName(host string) string {
 	return ""
 }
 
-// notInNames is true for what names of hosts and interfaces do not consist of.
+// notInNames reports whether c is invalid in host and interface names.
 func notInNames(c rune) bool {
 	letter := c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9'
 	return !letter && c != '-' && c != '.' && c != '_'

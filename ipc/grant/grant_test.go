@@ -12,8 +12,8 @@ func key(seed byte) ed25519.PrivateKey {
 	return ed25519.NewKeyFromSeed(bytes.Repeat([]byte{seed}, ed25519.SeedSize))
 }
 
-// A grant holds for one key, one workload and a short time; any changed bit ends it (F137, format only).
-func TestGrantIsSignedAndShort(t *testing.T) {
+// A grant is bound to one key, workload and expiry. Changing any bit invalidates it.
+func TestGrantSignatureAndExpiry(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	g := Grant{Workload: "spread.web", Expiry: now.Add(time.Minute).UTC(), Nonce: [NonceSize]byte{1}}
 	raw, err := Sign(g, key(1))
@@ -30,7 +30,7 @@ func TestGrantIsSignedAndShort(t *testing.T) {
 		changed := bytes.Clone(raw)
 		changed[i] ^= 1
 		if _, err := Verify(changed, public, now); err == nil {
-			t.Fatalf("byte %d changed and nobody noticed", i)
+			t.Fatalf("a change to byte %d was not detected", i)
 		}
 	}
 	if _, err := Verify(raw, key(2).Public().(ed25519.PublicKey), now); !errors.Is(err, ErrSignature) {

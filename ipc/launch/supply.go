@@ -1,15 +1,10 @@
-// Package launch hands connected sockets from the launcher to the processes it started.
+// Package launch passes connected sockets from the launcher to its children.
 //
-// Every child inherits one end of a SOCK_SEQPACKET pair, its supply socket. Whenever meshd and a
-// helper are both up and one of them is new, the launcher makes a fresh SOCK_STREAM pair and sends
-// one end to each: a datagram whose text names the other side ("runnerd" for meshd, "meshd" for the
-// helper) and which carries exactly one descriptor. End of file on the supply socket means that the
-// launcher is gone; the child then ends by itself, while workloads live on (F134).
+// Each child inherits a SOCK_SEQPACKET launcher socket. When meshd or a helper starts, the launcher creates a
+// SOCK_STREAM pair and sends one end to each, in a datagram that names the peer. A datagram without a descriptor is a
+// Notice. EOF means that the launcher has died; the child then exits and leaves workloads running.
 //
-// A datagram with a notice (see Notice) carries none: what the launcher saw of a program that keeps ending.
-//
-// A reader accepts one descriptor per datagram and closes what is more (F133): neither side trusts
-// the other with its descriptor table. Names have at most NameMax bytes of [a-z0-9].
+// A receiver accepts one descriptor per datagram and closes any others. Names are at most NameMax bytes of [a-z0-9].
 package launch
 
 import (
@@ -27,34 +22,30 @@ import (
 // NameMax bounds the name in a datagram.
 const NameMax = 32
 
-// Exit statuses with which a child tells the launcher what to do. Every other status, 0 included, is
-// an end that nobody asked for: the child is started again. Go's runtime ends a process with 2 to 5 when it
-// panics or gets a signal that it prints its goroutines for, so these are others.
+// Exit statuses that prevent a restart. The launcher restarts a child after any other status, including 0. These avoid
+// 2 to 5, which the Go runtime uses for crashes.
 const (
-	// ExitMisconfigured: the configuration is wrong, trying again cannot help (EX_CONFIG of sysexits.h).
+	// ExitMisconfigured means that the configuration is invalid (EX_CONFIG in sysexits.h).
 	ExitMisconfigured = 78
-	// ExitLeft: meshd has left its cluster for good; the launcher stops everything and ends.
+	// ExitLeft means that meshd has left its cluster. The launcher stops the helpers and exits.
 	ExitLeft = 79
 )
 
-// HelpersVariable names, in the environment of meshd, the helpers that the launcher starts, with commas
-// between them.
+// HelpersVariable is the environment variable that lists the started helpers for meshd, separated by commas.
 const HelpersVariable = "COLLOID_HELPERS"
 
-// descriptorsMax is how many descriptors a reader has room for; only one is accepted, but room for a
-// few means that a surplus is seen and closed instead of lost by truncation.
+// descriptorsMax leaves space for surplus descriptors, so that they are detected and closed.
 const descriptorsMax = 4
 
 // Errors of this package.
 var (
 	// ErrMalformed means that a datagram did not carry a valid name and exactly one descriptor.
-	ErrMalformed = errors.New("supply: malformed datagram")
-	// ErrFull means that the child has not read its supply socket for a long time.
-	ErrFull = errors.New("supply: socket is full, the child does not read it")
+	ErrMalformed = errors.New("launch: malformed datagram")
+	// ErrFull means that the child is not reading its launcher socket.
+	ErrFull = errors.New("launch: socket is full because the child is not reading")
 )
 
-// Pair makes a supply socket: ours stays in the launcher, theirs is inherited by the child. Both are
-// close-on-exec; exec.Cmd.ExtraFiles clears that for theirs alone.
+// Pair creates a launcher socket: ours for the launcher and theirs for the child. Both are close-on-exec.
 func Pair() (ours, theirs *os.File, err error) {
 	return pair(unix.SOCK_SEQPACKET)
 }
@@ -67,16 +58,16 @@ func Connection() (a, b *os.File, err error) {
 func pair(kind int) (a, b *os.File, err error) {
 	ends, err := unix.Socketpair(unix.AF_UNIX, kind|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return nil, nil, fmt.Errorf("supply: socketpair: %w", err)
+		return nil, nil, fmt.Errorf("launch: socketpair: %w", err)
 	}
 	return os.NewFile(uintptr(ends[0]), "supply"), os.NewFile(uintptr(ends[1]), "supply"), nil
 }
 
-// Send passes one end of a connection under a name. It never blocks: a child that lets its supply
-// socket fill up gets ErrFull. The caller keeps, and should close, its copy of connection.
+// Send passes a named connection to a child. It returns ErrFull rather than block. The caller must still close
+// connection.
 func Send(ours *os.File, name string, connection *os.File) error {
 	if !validName([]byte(name)) {
-		return fmt.Errorf("supply: invalid name %q", name)
+		return fmt.Errorf("launch: invalid name %q", name)
 	}
 	rights := unix.UnixRights(int(connection.Fd()))
 	err := unix.Sendmsg(int(ours.Fd()), []byte(name), rights, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
@@ -84,14 +75,14 @@ func Send(ours *os.File, name string, connection *os.File) error {
 		return ErrFull
 	}
 	if err != nil {
-		return fmt.Errorf("supply: send %s: %w", name, err)
+		return fmt.Errorf("launch: send %s: %w", name, err)
 	}
 	return nil
 }
 
-// Receiver reads the supply socket in the child.
+// Receiver reads the launcher socket in a child.
 type Receiver struct {
-	// Notices, if set before the first Next, is told of each notice, on the goroutine of Next.
+	// Notices, if not nil, is called by Next for each notice. Set it before calling Next.
 	Notices    func(Notice)
 	connection *net.UnixConn
 }
@@ -101,23 +92,23 @@ func NewReceiver(descriptor int) (*Receiver, error) {
 	unix.CloseOnExec(descriptor)
 	file := os.NewFile(uintptr(descriptor), "supply")
 	if file == nil {
-		return nil, fmt.Errorf("supply: %d is not a descriptor", descriptor)
+		return nil, fmt.Errorf("launch: %d is not a descriptor", descriptor)
 	}
 	defer file.Close() // net.FileConn works on a copy
 	connection, err := net.FileConn(file)
 	if err != nil {
-		return nil, fmt.Errorf("supply: descriptor %d: %w", descriptor, err)
+		return nil, fmt.Errorf("launch: descriptor %d: %w", descriptor, err)
 	}
 	socket, ok := connection.(*net.UnixConn)
 	if !ok {
 		connection.Close()
-		return nil, fmt.Errorf("supply: descriptor %d is not a unix socket", descriptor)
+		return nil, fmt.Errorf("launch: descriptor %d is not a unix socket", descriptor)
 	}
 	return &Receiver{connection: socket}, nil
 }
 
-// Next waits for the next connection. It returns io.EOF when the launcher is gone and ErrMalformed
-// for a datagram that does not fit the protocol, after which reading may go on.
+// Next waits for the next connection. It returns io.EOF if the launcher has died. After ErrMalformed, the caller may
+// keep reading.
 func (r *Receiver) Next() (name string, connection *net.UnixConn, err error) {
 	for {
 		name, connection, notice, err := r.next()
@@ -162,7 +153,7 @@ func (r *Receiver) next() (name string, connection *net.UnixConn, notice *Notice
 	return string(text[:n]), socket, nil, nil
 }
 
-// Close ends a Next that waits.
+// Close closes the socket and unblocks Next.
 func (r *Receiver) Close() error { return r.connection.Close() }
 
 func validName(name []byte) bool {

@@ -17,23 +17,21 @@ import (
 
 const (
 	descriptorFrameSize = 8
-	// descriptorPatience is how long a peer may leave the socket full before the link fails.
-	descriptorPatience = time.Second
-	// UnclaimedMax bounds the descriptors that came and that nobody has claimed.
+	// descriptorTimeout is how long SendDescriptor may block before the link fails.
+	descriptorTimeout = time.Second
+	// UnclaimedMax is the maximum number of received descriptors that are waiting to be claimed.
 	UnclaimedMax = 64
 )
 
-// Errors of descriptors beside the rings. Each is final: close the link.
+// Descriptor passing errors. After any of them, the caller must close the link.
 var (
-	ErrDescriptorFrame = errors.New("ring: peer sent something else than 8 bytes with one descriptor")
-	ErrDescriptorFlood = fmt.Errorf("ring: peer passed more than %d descriptors that nobody asked for", UnclaimedMax)
+	ErrDescriptorFrame = errors.New("ring: malformed descriptor message, expected 8 bytes and one descriptor")
+	ErrDescriptorFlood = fmt.Errorf("ring: peer passed more than %d unrequested descriptors", UnclaimedMax)
 	ErrDescriptorTag   = errors.New("ring: peer passed two descriptors with the same tag")
 )
 
-// SendDescriptor passes one descriptor to the peer over the socket of the handshake; only helpers do.
-// tag is what the peer chose for it. The caller still owns file and may close it at once. It waits up
-// to one second for room in the socket, so it must not run on a goroutine that others wait for; any
-// error fails the link.
+// SendDescriptor passes a descriptor from a helper to meshd, with the tag that meshd chose. The caller keeps ownership
+// of file. It may block for up to a second, and a send error breaks the link.
 func (l *Link) SendDescriptor(tag uint64, file *os.File) error {
 	l.descriptorMutex.Lock()
 	defer l.descriptorMutex.Unlock()
@@ -49,7 +47,7 @@ func (l *Link) SendDescriptor(tag uint64, file *os.File) error {
 	var sendErr error
 	err = raw.Control(func(fd uintptr) { // Fd would make the file blocking
 		rights := unix.UnixRights(int(fd))
-		_ = l.conn.SetWriteDeadline(time.Now().Add(descriptorPatience))
+		_ = l.conn.SetWriteDeadline(time.Now().Add(descriptorTimeout))
 		n, control, err := l.conn.WriteMsgUnix(frame[:], rights, nil)
 		if err == nil && (n != len(frame) || control != len(rights)) {
 			err = io.ErrShortWrite
@@ -57,7 +55,7 @@ func (l *Link) SendDescriptor(tag uint64, file *os.File) error {
 		sendErr = err
 	})
 	if err != nil {
-		return fmt.Errorf("ring: descriptor to pass: %w", err) // of the file: nothing was sent
+		return fmt.Errorf("ring: descriptor to pass: %w", err) // nothing was sent, so the link is intact
 	}
 	if sendErr != nil {
 		sendErr = fmt.Errorf("ring: pass descriptor: %w", sendErr)
@@ -67,12 +65,11 @@ func (l *Link) SendDescriptor(tag uint64, file *os.File) error {
 	return sendErr
 }
 
-// ReceiveDescriptor waits for the next descriptor of the peer, who may take as long as it likes. Any
-// error ends the link: io.EOF is a hang-up, others are a breach. It runs on a goroutine of its own and
-// returns after Close. The caller owns the file.
+// ReceiveDescriptor blocks until the peer passes a descriptor or the link closes. The caller owns the file. Every error
+// is fatal: io.EOF means that the peer closed, and others are protocol violations.
 func (l *Link) ReceiveDescriptor() (tag uint64, file *os.File, err error) {
 	var frame [descriptorFrameSize]byte
-	control := make([]byte, unix.CmsgSpace(4*2)) // room for one too many, so that it is noticed
+	control := make([]byte, unix.CmsgSpace(4*2)) // space to detect a surplus descriptor
 	n, controlLength, flags, _, err := l.conn.ReadMsgUnix(frame[:], control)
 	if err != nil || n == 0 {
 		if err == nil || errors.Is(err, io.EOF) || errors.Is(err, os.ErrClosed) || l.closed.Load() {
@@ -90,22 +87,20 @@ func (l *Link) ReceiveDescriptor() (tag uint64, file *os.File, err error) {
 	return binary.BigEndian.Uint64(frame[:]), os.NewFile(uintptr(descriptors[0]), "passed"), nil
 }
 
-// Descriptors brings descriptors together with those who asked for them, in whichever order they
-// come. It is safe for several goroutines.
+// Descriptors matches received descriptors with claims, in either order. It is safe for concurrent use.
 type Descriptors struct {
 	mutex  sync.Mutex
 	closed bool
 	came   map[uint64]*os.File
 	wanted map[uint64]func(*os.File)
-	// abandoned are tags whose descriptor may be on its way still; the oldest of too many is forgotten.
+	// abandoned lists cancelled tags whose descriptors may still arrive. The oldest is evicted first.
 	abandoned []uint64
 }
 
-// abandonedMax bounds the tags that are remembered: more than a cell ever asks for at a time.
+// abandonedMax exceeds the number of requests that a cell can have in flight.
 const abandonedMax = 512
 
-// Put files a descriptor that came, or hands it to who waits for it. On an error the file is closed and
-// the link must be: the peer sends what nobody asked for.
+// Put delivers a descriptor to its claimant or stores it. On error it closes file, and the caller must close the link.
 func (d *Descriptors) Put(tag uint64, file *os.File) error {
 	claim, err := d.put(tag, file)
 	if err != nil {
@@ -145,8 +140,8 @@ func (d *Descriptors) put(tag uint64, file *os.File) (func(*os.File), error) {
 	return nil, nil
 }
 
-// Claim calls take with the descriptor of that tag: at once if it is here, else on the goroutine of Put
-// when it comes, or never. take owns the file. A second claim of a tag replaces the first.
+// Claim calls take with the descriptor for tag: immediately if it has arrived, otherwise from Put. take owns the file.
+// A second claim for a tag replaces the first.
 func (d *Descriptors) Claim(tag uint64, take func(*os.File)) {
 	d.mutex.Lock()
 	file := d.came[tag]
@@ -163,7 +158,7 @@ func (d *Descriptors) Claim(tag uint64, take func(*os.File)) {
 	}
 }
 
-// Abandon forgets a claim, and closes the descriptor if it is here, or when it comes.
+// Abandon cancels a claim. The descriptor is closed, now or on arrival.
 func (d *Descriptors) Abandon(tag uint64) {
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
@@ -180,7 +175,7 @@ func (d *Descriptors) Abandon(tag uint64) {
 	}
 }
 
-// Close closes what nobody claimed. Claims that wait are forgotten.
+// Close closes unclaimed descriptors and drops pending claims.
 func (d *Descriptors) Close() {
 	d.mutex.Lock()
 	defer d.mutex.Unlock()

@@ -12,8 +12,7 @@ import (
 	"colloid.net/ipc/unixsock"
 )
 
-// TestMutatingPeerNeverCrashes scribbles over the whole shared memory, indices included, while
-// the helper sends and receives. Anything may come out, within the bounds, or an error.
+// The peer overwrites all shared memory, including the indices, while the helper sends and receives.
 // Covers: F133.
 func TestMutatingPeerNeverCrashes(t *testing.T) {
 	deadline := time.Now().Add(2 * time.Second)
@@ -118,8 +117,7 @@ func TestMalformedSlotsDisconnect(t *testing.T) {
 	}
 }
 
-// TestTruncatedMemoryIsAnErrorNotACrash uses memory without seals, as a kernel or peer that
-// breaks its promise would.
+// This uses unsealed memory to simulate a failure of the seals.
 // Covers: F133.
 func TestTruncatedMemoryIsAnErrorNotACrash(t *testing.T) {
 	a, _ := sockets(t)
@@ -160,7 +158,6 @@ func TestTruncatedMemoryIsAnErrorNotACrash(t *testing.T) {
 	}
 }
 
-// TestSealsHold tries to resize what Create made.
 // Covers: F133.
 func TestSealsHold(t *testing.T) {
 	descriptors, err := createDescriptors()
@@ -187,7 +184,6 @@ func openDescriptors(t *testing.T) int {
 	return len(entries)
 }
 
-// TestHostileHellosAreRefusedAndLeakNothing sends every wrong hello there is.
 // Covers: F133.
 func TestHostileHellosAreRefusedAndLeakNothing(t *testing.T) {
 	unsealed := func() int {

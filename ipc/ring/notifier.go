@@ -8,21 +8,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// stuckMax bounds the notifiers of closed links whose last write is held up by a hostile peer.
+// stuckMax limits the number of closed links whose notifier a hostile peer keeps blocked.
 const stuckMax = 16
 
-var errStuck = errors.New("ring: 16 former peers hold up their wake-ups, expected them to end: stop that program")
+var errStuck = errors.New("ring: 16 previous peers are blocking their eventfds; stop those processes")
 
-// notifier writes the peer's eventfd from a goroutine of its own. O_NONBLOCK belongs to the open
-// file description, which the peer shares: it can clear the flag and fill the counter, and the next
-// write would then block. A helper must not stop for that, so only this goroutine may.
+// notifier writes to the peer's eventfd from a dedicated goroutine. The peer shares the open file description, so it
+// can clear O_NONBLOCK and fill the counter to make a write block. That must not stall the helper.
 type notifier struct {
 	fd     int
 	signal chan struct{}
 	done   chan struct{}
 }
 
-// stuck holds the notifiers of closed links that have not ended yet.
+// stuck holds the notifiers that are still blocked after their link closed.
 var stuck struct {
 	sync.Mutex
 	list []*notifier
@@ -39,7 +38,7 @@ func newNotifier(fd int) *notifier {
 	return n
 }
 
-// wake asks for one write; a second one before the first is done is the same wake-up.
+// wake requests a write. Pending requests are coalesced.
 func (n *notifier) wake() {
 	select {
 	case n.signal <- struct{}{}:
@@ -47,7 +46,7 @@ func (n *notifier) wake() {
 	}
 }
 
-// stop ends the goroutine, or files it as stuck.
+// stop stops the goroutine, or records it as stuck.
 func (n *notifier) stop() {
 	close(n.signal)
 	stuck.Lock()
@@ -56,8 +55,7 @@ func (n *notifier) stop() {
 	sweepStuck()
 }
 
-// sweepStuck empties the counters of stuck eventfds, which lets their writers go, and closes those
-// that have ended. The caller holds the lock.
+// sweepStuck drains stuck eventfds to unblock their writers and closes the finished ones. The caller holds the lock.
 func sweepStuck() {
 	kept := stuck.list[:0]
 	for _, n := range stuck.list {
@@ -98,7 +96,7 @@ func writeEventfd(fd int) {
 	}
 }
 
-// drainEventfd resets the counter without ever blocking, whatever the peer did to the file flags.
+// drainEventfd resets the counter without blocking, even if the peer changed the file flags.
 func drainEventfd(fd int) {
 	var value [8]byte
 	vector := [][]byte{value[:]}

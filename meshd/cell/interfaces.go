@@ -67,9 +67,7 @@ type Config struct {
 	Incarnation uint32 // already durable
 	SecretHash  uint64
 	Cluster     Cluster // a zero Key bootstraps a new cluster
-	Genesis     bool    // this run bootstrapped the cluster, so its state is authoritative
 	Peers       []wire.Contact
-	Seeds       []netip.AddrPort
 	Snapshot    []byte
 	Writes      [][]byte // write log since the snapshot, as AE_STATE records
 	Joining     []byte   // data last passed to SaveJoining
@@ -94,6 +92,18 @@ type Config struct {
 	NoPortSearch     bool   // neither start nor assist NAT port searches
 	Directory        string // for status
 	Driver           string // for status
+
+	// JoinToken is a pre-generated token that this cell presents and accepts; may be nil.
+	JoinToken *seal.Key
+	// JoinWindow is how long a cluster bootstrapped by this run admits LocalNetworks without a token.
+	JoinWindow    time.Duration
+	LocalNetworks []netip.Prefix
+	// FixedAddresses keeps Addresses in the given order, even if peers reach this cell at a later one.
+	FixedAddresses bool
+	// AddressChanged, if set, is called when the address at which instances are advertised changes.
+	AddressChanged func(netip.Addr)
+	// Wall returns the time of day. If nil, the cell's own clock is used.
+	Wall func() time.Time
 
 	Random  *rand.Rand
 	Entropy func([]byte) // cryptographic randomness for nonces and handshakes
@@ -125,8 +135,9 @@ type Request struct {
 	Payload []byte
 	// Connect only:
 	Addresses []netip.AddrPort
-	JoinKey   *seal.Key
+	JoinToken *seal.Key
 	Merge     bool
+	Startup   bool // see api.ConnectStartup
 }
 
 // Response is the result of a Request.

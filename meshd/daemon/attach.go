@@ -32,15 +32,13 @@ const (
 // the reactor goroutine.
 type attachments struct {
 	daemon *Daemon
-	// waiting holds the attachments awaiting runnerd's response, by channel.
-	waiting map[uint64]*attachment
-	count   int
-	blobs   int // attachments serving blobs, included in count
+	count  int
+	blobs  int // attachments serving blobs, included in count
 }
 
 // serveAttachments registers the stream types that runnerd serves.
 func (d *Daemon) serveAttachments() {
-	d.attachments = attachments{daemon: d, waiting: map[uint64]*attachment{}}
+	d.attachments = attachments{daemon: d}
 	for _, kind := range []wire.StreamType{
 		wire.StreamLogs, wire.StreamExec, wire.StreamMetrics, wire.StreamCopy, wire.StreamBlob,
 	} {
@@ -51,14 +49,14 @@ func (d *Daemon) serveAttachments() {
 // attachment copies between a stream and a descriptor. One buffer per direction provides backpressure. The reactor
 // goroutine owns everything except a buffer lent to the reader or writer goroutine.
 type attachment struct {
-	owner   *attachments
-	stream  *stream.Stream
-	head    []byte // partial request
-	channel uint64 // ID of the pending runnerd request, or 0
-	file    *os.File
-	timer   *time.Timer
-	over    bool
-	failed  bool // an error frame has been sent
+	owner  *attachments
+	stream *stream.Stream
+	head   []byte // partial request
+	cancel func() // of the descriptor request; nil unless one is pending
+	file   *os.File
+	timer  *time.Timer
+	over   bool
+	failed bool // an error frame has been sent
 
 	down     []byte // read from the descriptor but not yet written to the stream
 	taken    chan struct{}
@@ -84,7 +82,7 @@ func (a *attachments) accept(s *stream.Stream) {
 	t := &attachment{owner: a, stream: s, taken: make(chan struct{}, 1), finished: make(chan struct{})}
 	t.timer = time.AfterFunc(requestTimeout, func() {
 		a.daemon.inbox.post(func() {
-			if t.head != nil || t.channel == 0 && t.file == nil {
+			if t.head != nil || t.cancel == nil && t.file == nil {
 				t.fail("no request received within " + requestTimeout.String())
 			}
 		})
@@ -101,7 +99,7 @@ func (t *attachment) Readable(s *stream.Stream) {
 	switch {
 	case t.over:
 		return
-	case t.channel == 0 && t.file == nil && !t.failed:
+	case t.cancel == nil && t.file == nil && !t.failed:
 		t.readRequest()
 	case t.file != nil:
 		t.pump()
@@ -145,31 +143,18 @@ func (t *attachment) readRequest() {
 func (t *attachment) request(r *attach.Request) {
 	d := t.owner.daemon
 	command, err := t.command(r)
-	if err == nil && d.helper.link == nil {
-		err = fmt.Errorf("runnerd of cell %v is not connected: try again", d.cell.Self())
-	}
 	if err != nil {
 		t.fail(err.Error())
 		return
 	}
-	d.helper.channel++
-	t.channel = d.helper.channel
-	command.Channel = t.channel
-	t.owner.waiting[t.channel] = t
-	d.helper.descriptors.Claim(t.channel, func(file *os.File) {
-		d.inbox.post(func() { t.connect(file) })
-	})
-	if !d.helper.command(&runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: command}}) {
-		t.refused(fmt.Sprintf("runnerd of cell %v is busy: try again", d.cell.Self()))
-		return
-	}
 	t.timer.Stop()
-	t.timer = time.AfterFunc(attachTimeout, func() {
-		d.inbox.post(func() {
-			if t.channel != 0 {
-				t.refused(fmt.Sprintf("runnerd of cell %v does not answer", d.cell.Self()))
-			}
-		})
+	t.cancel = d.runner.Attach(command, func(file *os.File, err error) {
+		t.cancel = nil
+		if err != nil {
+			t.fail(err.Error())
+			return
+		}
+		t.connect(file)
 	})
 }
 
@@ -186,7 +171,7 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 		if err != nil || len(digest) != 32 {
 			return nil, fmt.Errorf("the request names blob %.80q, expected a digest", r.Blob)
 		}
-		return &runnerpb.Attach{Id: &runnerpb.InstanceID{}, What: &runnerpb.Attach_Blob{ // older runnerd versions require an ID
+		return &runnerpb.Attach{What: &runnerpb.Attach_Blob{
 			Blob: &runnerpb.Blob{Digest: digest, Offset: uint64(r.Offset)},
 		}}, nil
 	}
@@ -239,41 +224,6 @@ func (a *attachments) instance(r *attach.Request) (reconcile.InstanceID, error) 
 	return found.ID, nil
 }
 
-// attached handles runnerd's response and reports whether it was for an attachment. Only errors need action; the
-// descriptor arrives separately.
-func (a *attachments) attached(answer *runnerpb.Attached) bool {
-	t := a.waiting[answer.Channel]
-	if t != nil && answer.Error != "" {
-		t.refused(answer.Error)
-	}
-	return t != nil
-}
-
-// helperGone fails the waiting attachments. Connected ones will see their descriptors close.
-func (a *attachments) helperGone() {
-	for _, t := range a.waiting {
-		t.refused(fmt.Sprintf("runnerd of cell %v has exited: try again", a.daemon.cell.Self()))
-	}
-}
-
-// refused fails an attachment that runnerd will not serve.
-func (t *attachment) refused(reason string) {
-	t.release()
-	t.fail(reason)
-}
-
-// release stops waiting for the descriptor.
-func (t *attachment) release() {
-	if t.channel == 0 {
-		return
-	}
-	delete(t.owner.waiting, t.channel)
-	if h := &t.owner.daemon.helper; h.descriptors != nil {
-		h.descriptors.Abandon(t.channel)
-	}
-	t.channel = 0
-}
-
 // fail sends a final error frame.
 func (t *attachment) fail(reason string) {
 	if t.over || t.failed {
@@ -312,7 +262,9 @@ func (t *attachment) Closed(*stream.Stream, stream.Reason) {
 		t.owner.blobs--
 	}
 	t.timer.Stop()
-	t.release()
+	if t.cancel != nil {
+		t.cancel()
+	}
 	close(t.finished)
 	if t.up != nil && !t.upEnded {
 		close(t.up)

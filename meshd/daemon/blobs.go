@@ -51,7 +51,7 @@ type blobPull struct {
 	stream   *stream.Stream
 	head     []byte // partial response
 	accepted bool
-	channel  uint64 // ID of the pending runnerd request, or 0
+	cancel   func() // of the descriptor request
 	timer    *time.Timer
 	over     bool
 
@@ -91,15 +91,6 @@ func (b *blobPulls) wanted(w *runnerpb.Wanted) error {
 	b.pulls[p] = struct{}{}
 	p.next()
 	return nil
-}
-
-// attached handles runnerd's response to a descriptor request. Only errors need action.
-func (b *blobPulls) attached(answer *runnerpb.Attached) {
-	for p := range b.pulls {
-		if p.channel == answer.Channel && answer.Error != "" {
-			p.finish(stream.ReasonCanceled) // the pull was cancelled
-		}
-	}
 }
 
 // helperGone cancels all pulls.
@@ -164,12 +155,10 @@ func (p *blobPull) giveUp(why string) {
 
 // none reports to runnerd that no peer has the blob.
 func (p *blobPull) none(reason string) {
-	h := &p.owner.daemon.helper
-	if h.link != nil { // dropped if the ring is full; runnerd then times out
-		h.command(&runnerpb.Command{Body: &runnerpb.Command_NoBlob{NoBlob: &runnerpb.NoBlob{
-			Wanted: p.number, Reason: reason, Alone: p.alone,
-		}}})
-	}
+	// If this is lost, runnerd times out.
+	p.owner.daemon.runner.Send(&runnerpb.Command{Body: &runnerpb.Command_NoBlob{NoBlob: &runnerpb.NoBlob{
+		Wanted: p.number, Reason: reason, Alone: p.alone,
+	}}})
 }
 
 // Accepted implements stream.Endpoint.
@@ -223,36 +212,16 @@ func (p *blobPull) connect() {
 	p.accepted = true
 	p.stopTimer()
 	d := p.owner.daemon
-	d.helper.channel++
-	p.channel = d.helper.channel
-	d.helper.descriptors.Claim(p.channel, func(file *os.File) {
-		d.inbox.post(func() { p.carry(file) })
-	})
-	sent := d.helper.command(&runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: &runnerpb.Attach{
-		Channel: p.channel, Id: &runnerpb.InstanceID{},
-		What: &runnerpb.Attach_BlobSink{BlobSink: &runnerpb.BlobSink{Wanted: p.number, Cell: uint64(p.stream.Peer())}},
-	}}})
-	if !sent {
-		p.finish(stream.ReasonCanceled)
-		return
-	}
-	p.timer = time.AfterFunc(attachTimeout, func() {
-		d.inbox.post(func() {
-			if p.channel != 0 {
-				p.finish(stream.ReasonCanceled)
-			}
-		})
-	})
+	sink := &runnerpb.BlobSink{Wanted: p.number, Cell: uint64(p.stream.Peer())}
+	p.cancel = d.runner.Attach(&runnerpb.Attach{What: &runnerpb.Attach_BlobSink{BlobSink: sink}}, p.carry)
 }
 
 // carry starts copying the stream to file.
-func (p *blobPull) carry(file *os.File) {
-	if p.over || p.channel == 0 {
-		file.Close()
+func (p *blobPull) carry(file *os.File, err error) {
+	if err != nil {
+		p.finish(stream.ReasonCanceled)
 		return
 	}
-	p.channel = 0
-	p.stopTimer()
 	p.file = pollable(file)
 	p.up = make(chan []byte, 1)
 	go p.write(p.file, p.up)
@@ -332,10 +301,9 @@ func (p *blobPull) finish(reason stream.Reason) {
 	p.over = true
 	delete(p.owner.pulls, p)
 	p.stopTimer()
-	if h := &p.owner.daemon.helper; p.channel != 0 && h.descriptors != nil {
-		h.descriptors.Abandon(p.channel)
+	if p.cancel != nil {
+		p.cancel()
 	}
-	p.channel = 0
 	if p.stream != nil {
 		p.stream.Reset(reason)
 	}

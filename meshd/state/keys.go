@@ -43,8 +43,7 @@ const (
 	PrefixKV       = "kv."
 	PrefixRollout  = "rollout."
 	PrefixCell     = "cell."
-	// DoorKey holds the join lock.
-	DoorKey = "cluster.door"
+	PrefixJoin     = "join."
 )
 
 // cutLastCell splits "<rest><separator><cell>".

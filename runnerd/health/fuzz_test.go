@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// FuzzParseStatus: what is success says 2xx or 3xx in HTTP, and every other answer is told with its number.
+// FuzzParseStatus checks that only 2xx and 3xx succeed and that errors include the status code.
 func FuzzParseStatus(f *testing.F) {
 	for _, line := range []string{"HTTP/1.1 200 OK\r\n", "HTTP/1.0 503 x", "HTTP/1.1 +20", "HTTP/2 200", "HTTP/1.1 2000", ""} {
 		f.Add(line)

@@ -12,8 +12,8 @@ import (
 	"colloid.net/workload/syntax"
 )
 
-// Containers is what a host says of containers. The zero value is the default (D2): they may run in a
-// user namespace, see no path of the host and have the default capabilities.
+// Containers is the host's container policy. The zero value allows containers in a user namespace, with the default
+// capabilities and no host paths.
 type Containers struct {
 	Denied       bool
 	Runtime      string // path of an external OCI runtime, "" = runnerd's own
@@ -22,7 +22,7 @@ type Containers struct {
 	Network      Network
 }
 
-// Bind gives a directory of the host to the containers whose specification has a volume of its name.
+// Bind mounts a host directory into containers that declare a volume with its name.
 type Bind struct {
 	Name, Path string
 	ReadOnly   bool
@@ -31,7 +31,7 @@ type Bind struct {
 // bindsMax bounds the list.
 const bindsMax = 64
 
-// bindNever are places that no policy gives away: with them a container is root on the host.
+// bindNever lists paths that can never be mounted, because they would give a container root on the host.
 var bindNever = []string{"/", "/proc", "/sys", "/dev", "/boot", "/etc", "/usr", "/bin", "/sbin", "/lib", "/root", "/run",
 	"/var/lib/colloid", "/var/run"}
 
@@ -44,7 +44,7 @@ func (p *parser) containerStatement(s *syntax.Statement) {
 	case "runtime":
 		if word := p.word(s, "the path of an OCI runtime"); word != nil {
 			if !filepath.IsAbs(word.Text) || filepath.Clean(word.Text) != word.Text {
-				p.complain(word.Position, "runtime %s is not a clean absolute path", syntax.Quote(word.Text))
+				p.errorf(word.Position, "runtime %s is not a clean absolute path", syntax.Quote(word.Text))
 			}
 			c.Runtime = word.Text
 		}
@@ -55,7 +55,7 @@ func (p *parser) containerStatement(s *syntax.Statement) {
 			word := &s.Arguments[i]
 			name := strings.TrimPrefix(word.Text, "CAP_")
 			if err := sandbox.CheckCapability(name); err != nil {
-				p.complain(word.Position, "%v", err)
+				p.errorf(word.Position, "%v", err)
 			} else if !slices.Contains(c.Capabilities, name) {
 				c.Capabilities = append(c.Capabilities, name)
 			}
@@ -66,23 +66,23 @@ func (p *parser) containerStatement(s *syntax.Statement) {
 func (p *parser) bind(s *syntax.Statement) {
 	words := s.Arguments
 	if s.Block || len(words) < 2 || len(words) > 3 || len(words) == 3 && words[2].Text != "read_only" {
-		p.complain(s.Position, "bind needs the name of a volume, a path and perhaps read_only, as in bind media /srv/media")
+		p.errorf(s.Position, "bind needs a volume name, a path and optionally read_only, as in bind media /srv/media")
 		return
 	}
 	b := Bind{Name: words[0].Text, Path: words[1].Text, ReadOnly: len(words) == 3}
 	if !filepath.IsAbs(b.Path) || filepath.Clean(b.Path) != b.Path || slices.Contains(bindNever, b.Path) {
-		p.complain(words[1].Position, "path %s cannot be given to containers, expected a clean absolute path that is no "+
-			"directory of the system", syntax.Quote(b.Path))
+		p.errorf(words[1].Position, "path %s cannot be given to containers, expected a clean absolute path that is not a "+
+			"system directory", syntax.Quote(b.Path))
 		return
 	}
 	if _, twice := p.policy.Containers.Bind(b.Name); twice || len(p.policy.Containers.Binds) >= bindsMax {
-		p.complain(words[0].Position, "bind %s is given twice, or there are more than %d", syntax.Quote(b.Name), bindsMax)
+		p.errorf(words[0].Position, "bind %s is given twice, or there are more than %d", syntax.Quote(b.Name), bindsMax)
 		return
 	}
 	p.policy.Containers.Binds = append(p.policy.Containers.Binds, b)
 }
 
-// Bind finds what the host gives to volumes of a name.
+// Bind returns the bind mount for a volume name.
 func (c *Containers) Bind(name string) (Bind, bool) {
 	i := slices.IndexFunc(c.Binds, func(b Bind) bool { return b.Name == name })
 	if i < 0 {
@@ -91,7 +91,7 @@ func (c *Containers) Bind(name string) (Bind, bool) {
 	return c.Binds[i], true
 }
 
-// CheckContainers reports whether containers may run at all, and with them whether images belong here.
+// CheckContainers returns an error if the host allows no containers, and therefore no images.
 func (p *Policy) CheckContainers() error {
 	if p.Containers.Denied {
 		return errors.New("the host's policy allows no containers (containers none)")
@@ -118,7 +118,7 @@ func (p *Policy) checkContainer(spec *workload.Spec) (Permit, error) {
 		}
 	}
 	if spec.Health.Kind == workload.HealthExec && len(spec.Health.Command) == 0 {
-		return Permit{}, errors.New("the exec health check names no program")
+		return Permit{}, errors.New("the exec health check has no command")
 	}
 	return Permit{Image: spec.Image, Containers: p.Containers}, nil
 }

@@ -1,9 +1,7 @@
-// Package record is the form of runnerd's small files and of what it hands to its shims: lines of a
-// name and a quoted value. Files are replaced as a whole (temporary file, rename), so that a reader sees the old
-// or the new content and nothing between, whatever is killed when. Save makes them durable as well (fsync of the
-// file and of its directory); Keep does not.
+// Package record implements the format of runnerd's state files and shim configuration: lines with a name and a quoted
+// value. Names may repeat, and values keep their order.
 //
-// Limits: SizeMax bytes per record. A name may repeat; values keep their order.
+// Files are replaced atomically. Save also syncs them to disk; Keep does not.
 package record
 
 import (
@@ -16,10 +14,10 @@ import (
 	"strings"
 )
 
-// SizeMax bounds a record. The largest is a sandbox with the files that it finds inside, quoted twice.
+// SizeMax is the maximum size of a record in bytes. It allows for a sandbox's files, quoted twice.
 const SizeMax = 512 << 10
 
-// Record is the parsed form: all values of each name.
+// Record maps names to their values.
 type Record map[string][]string
 
 // Add appends one value.
@@ -28,7 +26,7 @@ func (r Record) Add(name, value string) { r[name] = append(r[name], value) }
 // Set replaces the values of a name by one.
 func (r Record) Set(name, value string) { r[name] = []string{value} }
 
-// Get is the first value of a name, "" if there is none.
+// Get returns the first value of name, or "".
 func (r Record) Get(name string) string {
 	if values := r[name]; len(values) > 0 {
 		return values[0]
@@ -36,7 +34,7 @@ func (r Record) Get(name string) string {
 	return ""
 }
 
-// Int is the first value of a name as a number, 0 if there is none or it is not a number.
+// Int returns the first value of name as a number, or 0 if it is missing or invalid.
 func (r Record) Int(name string) int64 {
 	n, _ := strconv.ParseInt(r.Get(name), 10, 64)
 	return n
@@ -54,7 +52,7 @@ func (r Record) SetInt(name string, n int64) { r.Set(name, strconv.FormatInt(n, 
 // SetUint stores an unsigned number.
 func (r Record) SetUint(name string, n uint64) { r.Set(name, strconv.FormatUint(n, 10)) }
 
-// Encode gives the text form, names sorted, values in order.
+// Encode returns the text form, sorted by name.
 func (r Record) Encode() []byte {
 	names := make([]string, 0, len(r))
 	for name := range r {
@@ -129,9 +127,8 @@ func Load(path string) (Record, error) {
 // Save replaces a file durably.
 func Save(path string, r Record) error { return WriteFile(path, r.Encode()) }
 
-// Keep replaces a file so that it survives the death of any process, but perhaps not that of the host: for what
-// means nothing after a restart of the host, where waiting for the disk would only cost time. What is then found
-// may be old, empty or half; whoever reads it must take it for absent.
+// Keep replaces a file atomically without syncing, for data that is meaningless after a reboot. After a host crash the
+// file may be stale, empty or truncated, and readers must treat it as absent.
 func Keep(path string, r Record) error { return replace(path, r.Encode(), false) }
 
 // WriteFile replaces a file by content, durably, mode 0600.

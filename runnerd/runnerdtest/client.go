@@ -23,7 +23,7 @@ import (
 )
 
 // Patience is how long tests wait for what must come. Under an emulated processor that is longer.
-var Patience = func() time.Duration {
+var Timeout = func() time.Duration {
 	if os.Getenv("COLLOID_VM") != "" {
 		return time.Minute
 	}
@@ -222,7 +222,7 @@ func (c *Client) Send(command *runnerpb.Command) uint64 {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	for deadline := time.Now().Add(Patience); !c.Link.Send(record); time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(Timeout); !c.Link.Send(record); time.Sleep(time.Millisecond) {
 		if c.Link.Err() != nil || time.Now().After(deadline) {
 			break // the test sees it by what does not come
 		}
@@ -261,7 +261,7 @@ func (c *Client) AwaitPrepared(id runnerd.InstanceID, n int) string {
 }
 
 // preparedPatience is longer than Patience: what is prepared gets what others leave of the machine.
-var preparedPatience = 6 * Patience
+var preparedPatience = 6 * Timeout
 
 // Prepared is how many answers came for an instance.
 func (c *Client) Prepared(id runnerd.InstanceID) int {
@@ -308,7 +308,7 @@ func (c *Client) Until(what string, condition func() bool) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	late := false
-	timer := time.AfterFunc(Patience, func() {
+	timer := time.AfterFunc(Timeout, func() {
 		c.mutex.Lock()
 		late = true
 		c.changed.Broadcast()
@@ -375,7 +375,7 @@ func (c *Client) AwaitEnd() {
 	c.t.Helper()
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	for deadline := time.Now().Add(Patience); c.err == nil; {
+	for deadline := time.Now().Add(Timeout); c.err == nil; {
 		if time.Now().After(deadline) {
 			c.t.Fatal("the connection was not closed")
 		}

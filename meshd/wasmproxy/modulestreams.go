@@ -1,4 +1,4 @@
-package daemon
+package wasmproxy
 
 import (
 	"encoding/binary"
@@ -21,7 +21,7 @@ const moduleStreamsMax = 64
 
 // moduleStream is one stream of a module. It belongs to the reactor's goroutine.
 type moduleStream struct {
-	owner  *workers
+	owner  *Proxy
 	worker *worker
 	conn   *invoke.Conn // the owning worker connection
 	name   string       // target workload
@@ -41,9 +41,9 @@ type moduleStream struct {
 }
 
 // streamRequest carries out one request about a stream, on a goroutine of its own.
-func (w *workers) streamRequest(to *worker, conn *invoke.Conn, request *invoke.Request) *invoke.Answer {
+func (w *Proxy) streamRequest(to *worker, conn *invoke.Conn, request *invoke.Request) *invoke.Answer {
 	done := make(chan *invoke.Answer, 1)
-	w.daemon.inbox.post(func() {
+	w.config.Post(func() {
 		w.mutex.Lock()
 		current := to.conn == conn
 		w.mutex.Unlock()
@@ -56,13 +56,13 @@ func (w *workers) streamRequest(to *worker, conn *invoke.Conn, request *invoke.R
 	select {
 	case answer := <-done:
 		return answer
-	case <-w.daemon.stopped:
+	case <-w.config.Stopped:
 		return &invoke.Answer{Errno: invoke.ErrorGone}
 	}
 }
 
 // streamStep starts a stream operation and sends the result to done when it completes.
-func (w *workers) streamStep(to *worker, conn *invoke.Conn, request *invoke.Request, done chan *invoke.Answer) {
+func (w *Proxy) streamStep(to *worker, conn *invoke.Conn, request *invoke.Request, done chan *invoke.Answer) {
 	if request.Operation == invoke.OperationStreamOpen {
 		w.openStream(to, conn, request, done)
 		return
@@ -92,7 +92,7 @@ func (w *workers) streamStep(to *worker, conn *invoke.Conn, request *invoke.Requ
 
 // openStream opens a stream to another module. It prefers a local instance and otherwise tries up to forwardTries
 // cells.
-func (w *workers) openStream(to *worker, conn *invoke.Conn, request *invoke.Request, done chan *invoke.Answer) {
+func (w *Proxy) openStream(to *worker, conn *invoke.Conn, request *invoke.Request, done chan *invoke.Answer) {
 	name := bareName(request.Key)
 	hosts := w.hosts(state.PrefixWasm + name)
 	errno := uint16(0)
@@ -110,10 +110,10 @@ func (w *workers) openStream(to *worker, conn *invoke.Conn, request *invoke.Requ
 		done <- &invoke.Answer{Errno: errno}
 		return
 	}
-	if own := w.daemon.cell.Self(); slices.Contains(hosts, own) {
+	if own := w.config.Cell.Self(); slices.Contains(hosts, own) {
 		others := w.hostsFor(name)
 		hosts = append([]wire.CellID{own}, others...)
-		if len(others) > 0 && w.daemon.assembly.Orchestrator.Serves(name, own) < w.daemon.assembly.Orchestrator.Serves(name, others[0]) {
+		if len(others) > 0 && w.config.Workloads.Serves(name, own) < w.config.Workloads.Serves(name, others[0]) {
 			hosts = others // prefer a ready remote instance to an unready local one
 		}
 	} else if others := w.hostsFor(name); len(others) > 0 {
@@ -135,7 +135,7 @@ func (m *moduleStream) next(reason stream.Reason) {
 	for len(m.hosts) > 0 {
 		host := m.hosts[0]
 		m.hosts = m.hosts[1:]
-		opened, err := m.owner.daemon.cell.Streams().Open(host, wire.StreamInvoke,
+		opened, err := m.owner.config.Cell.Streams().Open(host, wire.StreamInvoke,
 			[]byte(state.PrefixWasm+m.name), nil, m)
 		if err == nil {
 			m.stream = opened
@@ -183,7 +183,7 @@ func (m *moduleStream) drop(reason stream.Reason) {
 }
 
 // endStreams aborts the streams of a closed connection.
-func (w *workers) endStreams(of *worker, conn *invoke.Conn) {
+func (w *Proxy) endStreams(of *worker, conn *invoke.Conn) {
 	for _, m := range of.streams {
 		if m.conn == conn {
 			m.drop(stream.ReasonCanceled)
