@@ -140,7 +140,7 @@ func (w *tlvWriter) informative(s *Spec) {
 		}
 		w.put(tlvUpdate, value)
 	}
-	w.putIf(s.Failover != FailoverAP, tlvFailover, byte(s.Failover))
+	w.putIf(s.Failover != FailoverDefault, tlvFailover, byte(s.Failover))
 	w.putIf(s.Architecture != "", tlvArchitecture, []byte(s.Architecture)...)
 	if s.signed() {
 		w.put(tlvSignature, slices.Concat(s.SignatureKeyID[:], s.Signature[:]))
