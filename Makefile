@@ -36,8 +36,7 @@ demo-stop: ## stop and remove demos that were left running
 	@$(GO) build -o bin/ ./e2e/demo
 	@bin/demo -stop
 
-# Most end-to-end tests wait for timers, so more of them run in parallel than there are CPUs.
-RUN_TESTS = $(GO) test -json -vet=off -parallel 4 -timeout $(1) $(PACKAGES) | $(GO) run ./internal/testreport
+RUN_TESTS = $(GO) test -json -vet=off -timeout $(1) $(PACKAGES) | $(GO) run ./internal/testreport
 
 .PHONY: test
 test: ## run unit, simulator and end-to-end tests (under 12 minutes)
