@@ -11,7 +11,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// statusFlagMetrics asks for the counters as well (SPEC-REVIEW Part 1 section 5.2).
+// statusFlagMetrics requests metrics in the status reply.
 const statusFlagMetrics = 1
 
 func (c *Cell) status(payload []byte) api.Status {
@@ -22,7 +22,7 @@ func (c *Cell) status(payload []byte) api.Status {
 		Workloads: []api.WorkloadStatus{},
 		Conflicts: c.conflictInfos(),
 	}
-	c.isolationAlarm(func(severity, text, hint string) { // it casts doubt on all the rest
+	c.isolationAlarm(func(severity, text, hint string) { // first, since the rest may be stale
 		status.Alarms = append(status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
 		status.Cell.CutOff = text
 	})
@@ -75,11 +75,11 @@ func (c *Cell) cellInfos() []api.CellInfo {
 		if view.hasStatus {
 			info.State = view.status.Life.String()
 		}
-		if view.heldUntil > c.now {
-			info.HeldSeconds = int((view.heldUntil.Sub(c.now) + time.Second - 1) / time.Second)
+		if view.dampedUntil > c.now {
+			info.HeldSeconds = int((view.dampedUntil.Sub(c.now) + time.Second - 1) / time.Second)
 		}
 		c.describeContact(&info, view)
-		if m := c.members.Get(id); info.Self || m != nil && !c.unreached(m) { // else they are of the past
+		if m := c.members.Get(id); info.Self || m != nil && !c.unreached(m) { // otherwise the values are stale
 			info.CPUPercent = c.loadOf(id, state.LoadCPU)
 			info.MemoryPercent = c.loadOf(id, state.LoadMemory)
 			info.DiskPercent = c.loadOf(id, state.LoadDisk)
@@ -112,7 +112,7 @@ func (c *Cell) describeContact(info *api.CellInfo, view *cellView) {
 	}
 }
 
-// loadOf returns a load figure of a cell, nil if it has not said one.
+// loadOf returns a cell's load metric, or nil if it has not published one.
 func (c *Cell) loadOf(id wire.CellID, field string) *int {
 	value, ok := c.newest([]byte(state.LoadKey(id, field)))
 	if !ok {
@@ -122,8 +122,8 @@ func (c *Cell) loadOf(id wire.CellID, field string) *int {
 	if err != nil {
 		return nil
 	}
-	figure := int(percent)
-	return &figure
+	metric := int(percent)
+	return &metric
 }
 
 func runtimesOf(flags uint32) []string {
@@ -160,7 +160,7 @@ func (c *Cell) conflictInfos() []api.ConflictInfo {
 	return infos
 }
 
-// derivedAlarms are conditions, not events: they vanish with their cause.
+// derivedAlarms returns the alarms computed from the current state.
 func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 	var alarms []api.Alarm
 	add := func(severity, text, hint string) {
@@ -178,11 +178,11 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 			hint += " It acts alone after " + bootAloneAfter.String()
 		}
 		add("warning", "no cell of this cluster has answered for "+waited.Round(time.Second).String()+
-			": this cell only keeps what runs", hint)
+			": existing instances keep running, but changes are on hold", hint)
 	}
-	c.endAlarms(helpers, add)
+	c.exitAlarms(helpers, add)
 	if c.nat.Restricted() && len(c.nat.Homes()) == 0 && c.members.Len() > 0 {
-		add("warning", "a router or firewall keeps strangers from this cell, and no other cell can be its home",
+		add("warning", "this cell is behind a NAT or firewall and no relay is available",
 			"make one cell of the cluster reachable: see `colloid netcheck`")
 	}
 	c.versionAlarms(add)
@@ -192,13 +192,13 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 		}
 	}
 	for _, id := range c.cellIDs() {
-		if t := &c.views.cells[id].twins; t.twins(c.now) {
+		if t := &c.views.cells[id].duplicated; t.duplicated(c.now) {
 			text, hint := t.alarm(id)
 			add("critical", text, hint)
 		}
 		if view := c.views.cells[id]; id != c.config.Self && view.hasContact && view.contact.Flags&state.FlagNarrow != 0 {
-			add("critical", "cell "+id.String()+" cannot send full datagrams: a path of it is unusable",
-				"raise the MTU of its link or tunnel; its own status names the path")
+			add("critical", "cell "+id.String()+" cannot send full datagrams: a path MTU is too small",
+				"raise the MTU of its link or tunnel; `colloid status` on that cell shows the path")
 		}
 	}
 	return alarms

@@ -8,25 +8,25 @@ import (
 	"colloid.net/meshd/clock"
 )
 
-// endsShown is from how many ends within the launcher's window on status speaks of a program that keeps ending.
-const endsShown = 3
+// crashLoopExits is the number of exits within the launcher's window that raises a crash loop alarm.
+const crashLoopExits = 3
 
-// ProgramNotice is what the launcher saw of a program of this cell that ended without being told to.
+// ProgramNotice is the launcher's report of a daemon's unexpected exit.
 type ProgramNotice struct {
 	Program     string        // "meshd" or a helper; others are ignored
-	Ends        int           // within Window
-	Window, Ago time.Duration // Ago is since the last end
-	Reason      string        // of the last one, a line
-	Down        bool          // nobody starts it again
+	Ends        int           // number of exits within Window
+	Window, Ago time.Duration // Ago is the time since the last exit
+	Reason      string        // one-line reason for the last exit
+	Down        bool          // the daemon will not be restarted
 }
 
-// supervision is what this cell knows of the ends of its own programs, at most two.
+// supervision holds the latest exit notice for each daemon.
 type supervision struct {
 	notices map[string]ProgramNotice
-	until   map[string]clock.Instant // a notice is shown
+	until   map[string]clock.Instant // when each notice expires
 }
 
-// ProgramEnded takes a notice of the launcher; it replaces the earlier one about the program.
+// ProgramEnded records a launcher notice, replacing the previous one for that daemon.
 func (c *Cell) ProgramEnded(now clock.Instant, notice ProgramNotice) {
 	c.now = now
 	if _, known := c.supervision.notices[notice.Program]; !known && len(c.supervision.notices) >= noticesMax {
@@ -41,26 +41,26 @@ func (c *Cell) ProgramEnded(now clock.Instant, notice ProgramNotice) {
 	c.drain()
 }
 
-// endAlarms speaks of programs that keep ending, and of one that nobody starts any more.
-func (c *Cell) endAlarms(helpers []api.HelperInfo, add func(severity, text, hint string)) {
+// exitAlarms adds alarms for daemons that are crash looping or will not be restarted.
+func (c *Cell) exitAlarms(helpers []api.HelperInfo, add func(severity, text, hint string)) {
 	for _, program := range append([]api.HelperInfo{{Name: "meshd"}}, helpers...) {
 		name := program.Name
 		n, noticed := c.supervision.notices[name]
 		switch {
 		case !noticed:
 		case n.Down && !program.Connected:
-			add("critical", name+" cannot run with its configuration and is not started again: "+orSeeLog(n.Reason),
-				"put right what it names, then start colloid again; instances run on meanwhile")
-		case n.Ends >= endsShown && !c.supervision.until[name].Reached(c.now):
-			add("critical", fmt.Sprintf("%s ended %d times within %v and was started again, the last time: %s", name, n.Ends,
-				n.Window.Round(time.Minute), orSeeLog(n.Reason)), "the launcher's output has all that it said")
+			add("critical", name+" cannot run with its configuration and will not be restarted: "+orSeeLog(n.Reason),
+				"fix the configuration, then restart colloid; instances keep running meanwhile")
+		case n.Ends >= crashLoopExits && !c.supervision.until[name].Reached(c.now):
+			add("critical", fmt.Sprintf("%s exited %d times within %v and was restarted; last error: %s", name, n.Ends,
+				n.Window.Round(time.Minute), orSeeLog(n.Reason)), "see the launcher's output for details")
 		}
 	}
 }
 
 func orSeeLog(reason string) string {
 	if reason == "" {
-		return "it did not say why"
+		return "no reason given"
 	}
 	return reason
 }

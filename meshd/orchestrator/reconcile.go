@@ -12,11 +12,11 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// planDelay gathers the changes that come together, for instance while many cells join. It is far below
-// the settle time of reconciliation, so nothing waits for it.
+// planDelay batches changes before placement is recomputed. It is well below the reconciler's settle time, so it adds
+// no latency.
 const planDelay = 100 * time.Millisecond
 
-// planChanged marks the inputs of placement as changed and opens the settle window (F69).
+// planChanged invalidates the plan and starts the settle window.
 func (o *Orchestrator) planChanged() {
 	if !o.views.planDirty {
 		o.views.planDirty, o.views.planDue = true, o.host.Now().Add(planDelay)
@@ -42,7 +42,7 @@ func (o *Orchestrator) actuate() {
 		o.views.runDirty = true
 	}
 	if o.runner.holds.Reached(o.host.Now()) {
-		o.runner.holds = clock.Never // the fresh plan finds the next one
+		o.runner.holds = clock.Never // recomputed with the plan
 		o.planChanged()
 	}
 	if o.views.planDirty && o.views.planDue.Reached(o.host.Now()) {
@@ -58,7 +58,7 @@ func (o *Orchestrator) actuate() {
 	input := o.reconcileInput()
 	for _, action := range o.reconciler.Run(o.host.Now(), &input) {
 		if !o.fillEnvironment(&action) {
-			o.reconciler.Unsent(action) // it was here a moment ago: the next change looks again
+			o.reconciler.Unsent(action) // the environment just vanished; retry on the next change
 			continue
 		}
 		if o.config.Runner == nil || !o.config.Runner.Do(action) {
@@ -67,7 +67,7 @@ func (o *Orchestrator) actuate() {
 			continue
 		}
 		o.actions++
-		if action.Kind != reconcile.Withdraw { // whose end is nothing to be told of
+		if action.Kind != reconcile.Withdraw { // Withdraw has no completion report
 			o.logAction(action)
 		}
 	}
@@ -116,8 +116,7 @@ func (o *Orchestrator) isFrozen(keyHash uint64) bool {
 	if view := o.views.byHash[keyHash]; view != nil {
 		return view.frozen
 	}
-	// An instance that was started in another cluster has another hash of the same key (F16): what counts
-	// is the key.
+	// Key hashes differ between clusters, so an instance started before a join must be matched by key.
 	for id, actual := range o.runner.actual {
 		if id.KeyHash == keyHash {
 			view := o.views.workloads[actual.Key]
@@ -127,7 +126,7 @@ func (o *Orchestrator) isFrozen(keyHash uint64) bool {
 	return false
 }
 
-// isReady reports whether a cell says that it has a READY instance in a slot; digest 0 means any.
+// isReady reports whether a cell has published a ready instance in the slot. Digest 0 matches any revision.
 func (o *Orchestrator) isReady(keyHash uint64, cell wire.CellID, slot uint16, digest uint64) bool {
 	endpoint := o.endpointOf(keyHash, cell)
 	if endpoint == nil {
@@ -143,8 +142,8 @@ func (o *Orchestrator) isReady(keyHash uint64, cell wire.CellID, slot uint16, di
 	return false
 }
 
-// serves is isReady on a cell that nobody suspects. What a cell said before it went silent is no reason to end or to
-// replace what serves elsewhere: within seconds it has refuted that, or is dead.
+// serves is like isReady but ignores suspected cells. Their endpoints may be stale and must not justify stopping an
+// instance elsewhere.
 func (o *Orchestrator) serves(keyHash uint64, cell wire.CellID, slot uint16, digest uint64) bool {
 	suspect := cell != o.self && o.member(cell).State == state.Suspect
 	return !suspect && o.isReady(keyHash, cell, slot, digest)
@@ -182,12 +181,12 @@ func (o *Orchestrator) isOccupied(keyHash uint64, slot uint16) bool {
 	return false
 }
 
-// computePlan hands the replicated facts, and nothing else, to placement (F72, F73).
+// computePlan runs placement on the replicated state.
 func (o *Orchestrator) computePlan() {
 	o.plan = o.planner.Compute(o.placementCells(), o.placementWorkloads())
 }
 
-// placementCells lists the cells that count for placement, by id.
+// placementCells returns the cells eligible for placement, sorted by ID.
 func (o *Orchestrator) placementCells() (cells []placement.Cell) {
 	for m := range o.host.Members() {
 		if m.InService {
@@ -226,7 +225,7 @@ func (o *Orchestrator) placementWorkloads() []placement.Workload {
 	return list
 }
 
-// deniedBy lists the cells whose host refuses what the workload now is, with their reasons (D2).
+// deniedBy returns the cells that deny the workload's current spec, and their reasons.
 func (o *Orchestrator) deniedBy(view *workloadView) (denied []wire.CellID, reasons []string) {
 	if len(o.views.denials) == 0 {
 		return nil, nil

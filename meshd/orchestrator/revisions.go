@@ -21,7 +21,7 @@ func (h *history) Replace(key string, value []byte) (committed func()) {
 	return func() { h.remember(key, before, value, outcome) }
 }
 
-// entriesOf gives the entries of a register that may be absent.
+// entriesOf returns the entries of a register that may be absent.
 func entriesOf(r crdt.Register, found bool) []byte {
 	if !found {
 		return nil
@@ -29,7 +29,7 @@ func entriesOf(r crdt.Register, found bool) []byte {
 	return r.Entries()
 }
 
-// latestOf gives the value with the greatest dot of a register that may be absent.
+// latestOf returns the value with the highest dot in a register that may be absent.
 func latestOf(r crdt.Register, found bool) (dot wire.Dot, value []byte, ok bool) {
 	if !found {
 		return dot, nil, false
@@ -37,9 +37,8 @@ func latestOf(r crdt.Register, found bool) (dot wire.Dot, value []byte, ok bool)
 	return r.Latest()
 }
 
-// pastOf lists the digests of the former specifications of a workload, newest first. Where two cells wrote at the
-// same time both lists count.
-func (h *history) pastOf(name string) []uint64 {
+// revisionsOf returns the digests of a workload's previous revisions, newest first. Concurrent lists are merged.
+func (h *history) revisionsOf(name string) []uint64 {
 	r, found := h.o.host.Store().Get([]byte(state.RolloutKey(name, state.RolloutPast)))
 	_, newest, _ := latestOf(r, found)
 	digests, _ := state.ParsePast(newest)
@@ -59,7 +58,7 @@ func (h *history) pastOf(name string) []uint64 {
 	return digests
 }
 
-// outcomeOf says what has become of the specification that an operator wrote under a key, 0 if that is open.
+// outcomeOf returns the outcome of the workload's current rollout, or 0 if it is undecided.
 func (h *history) outcomeOf(key string) state.Outcome {
 	view := h.o.views.workloads[key]
 	if view == nil || view.wanted == nil {
@@ -74,7 +73,7 @@ func (h *history) outcomeOf(key string) state.Outcome {
 	return 0
 }
 
-// mark keeps the outcome of a former specification, and forgets those of specifications that are not kept.
+// mark records a revision's outcome and drops the outcomes of revisions not in kept.
 func (h *history) mark(name string, digest uint64, outcome state.Outcome, kept []uint64) {
 	r, found := h.o.host.Store().Get([]byte(state.RolloutKey(name, state.RolloutMarks)))
 	_, value, _ := latestOf(r, found)
@@ -94,8 +93,8 @@ func (h *history) mark(name string, digest uint64, outcome state.Outcome, kept [
 	}
 }
 
-// remember keeps what an operator's write has replaced, and what had become of that, for `rollout undo`, and lets go of
-// what is too old. After a deletion, and before a workload of the name exists anew, everything known of the name goes.
+// remember adds a replaced spec and its outcome to the revision history and prunes old revisions. Deleting or
+// recreating a workload clears its history.
 func (h *history) remember(key string, before, after []byte, outcome state.Outcome) {
 	name := state.WorkloadName(key)
 	switch {
@@ -114,7 +113,7 @@ func (h *history) remember(key string, before, after []byte, outcome state.Outco
 		return
 	}
 	digest := spec.Digest()
-	past := h.pastOf(name)
+	past := h.revisionsOf(name)
 	past = slices.DeleteFunc(past, func(other uint64) bool { return other == digest })
 	past = slices.Insert(past, 0, digest)
 	kept := past[:min(len(past), state.PastMax)]
@@ -122,12 +121,12 @@ func (h *history) remember(key string, before, after []byte, outcome state.Outco
 	h.o.host.Publish(state.RolloutKey(name, state.RolloutPast), state.AppendPast(nil, kept))
 	h.mark(name, digest, outcome, kept)
 	for _, old := range past[len(kept):] {
-		h.forgetPast(key, name, old, kept)
+		h.deleteRevision(key, name, old, kept)
 	}
 }
 
-// forgetPast removes a former specification, and its environment unless somebody still refers to it.
-func (h *history) forgetPast(key, name string, digest uint64, kept []uint64) {
+// deleteRevision deletes a revision, and its environment unless another revision uses it.
+func (h *history) deleteRevision(key, name string, digest uint64, kept []uint64) {
 	field := state.RolloutKey(name, state.PastField(digest))
 	value, _ := h.o.host.Value(field)
 	spec, err := workload.Decode(value)
@@ -150,7 +149,7 @@ func (h *history) forgetPast(key, name string, digest uint64, kept []uint64) {
 	}
 }
 
-// withdrawAll deletes what cells wrote under a prefix.
+// withdrawAll deletes all keys with the prefix.
 func (h *history) withdrawAll(prefix string) {
 	var names []string
 	h.o.host.Store().Walk(prefix, func(r crdt.Register) bool {

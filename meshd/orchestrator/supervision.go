@@ -11,23 +11,22 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// runnerdGrace is how long runnerd may be away before its absence counts: the launcher's longest pause before a start
-// is 10 s, and then it has its instances to list.
+// runnerdGrace is how long runnerd may be down before its instances count as unsupervised. It covers the launcher's
+// maximum backoff of 10 s and the instance listing.
 const runnerdGrace = 20 * time.Second
 
-// runnerExpected reports whether there should be a runnerd: there was one, the launcher starts one, or an earlier life of
-// this cell has said that instances are here.
+// runnerExpected reports whether runnerd should be running: it has connected before, the launcher starts it, or the
+// restored state lists local instances.
 func (o *Orchestrator) runnerExpected() bool {
 	return o.runner.known || o.config.RunnerExpected || o.runner.ranBefore
 }
 
-// unsupervised reports whether runnerd is away or hangs for longer than a restart takes, so that nobody looks after what runs
-// on this host.
+// unsupervised reports whether runnerd has been down or unresponsive for runnerdGrace.
 func (o *Orchestrator) unsupervised() bool {
 	return !o.runner.works() && o.runnerExpected() && o.host.Now().Sub(o.runner.away) >= runnerdGrace
 }
 
-// silence is for how many seconds a connected runnerd has not answered, 0 = it does.
+// silence returns the seconds for which a connected runnerd has been unresponsive, or 0.
 func (r *reporter) silence() int64 {
 	if !r.o.runner.silent {
 		return 0
@@ -35,7 +34,7 @@ func (r *reporter) silence() int64 {
 	return max(1, int64(r.o.host.Now().Sub(r.o.runner.away)/time.Second))
 }
 
-// tickSupervision tells the others when that changes.
+// tickSupervision republishes the contact when the result of unsupervised changes.
 func (o *Orchestrator) tickSupervision() {
 	if now := o.unsupervised(); now != o.runner.marked {
 		o.runner.marked = now
@@ -64,7 +63,7 @@ func (o *Orchestrator) advertise(a *controller.Advertisement) {
 	}
 }
 
-// unsupervisedAt reports whether nobody looks after the instances of a cell.
+// unsupervisedAt reports whether a cell's instances are unsupervised.
 func (o *Orchestrator) unsupervisedAt(id wire.CellID) bool {
 	if id == o.self {
 		return o.unsupervised()
@@ -73,27 +72,27 @@ func (o *Orchestrator) unsupervisedAt(id wire.CellID) bool {
 	return ok && m.Contact.Flags&state.FlagUnsupervised != 0
 }
 
-// absenceAlarms speaks of a runnerd that is not there, of this cell or of another.
+// absenceAlarms adds an alarm for each cell whose runnerd is down.
 func (r *reporter) absenceAlarms(add func(severity, text, hint string)) {
 	away := r.o.host.Now().Sub(r.o.runner.away).Round(time.Second)
 	switch {
 	case r.o.unsupervised() && r.o.runner.silent:
 		add("critical", fmt.Sprintf("runnerd has not answered for %v: nothing is started, stopped or watched here; %s",
-			away, r.runsOn(r.o.self)), "look at its process and the disk; ending it lets the launcher start another, instances run on")
+			away, r.runsOn(r.o.self)), "check the process and the disk; if you kill runnerd, it is restarted and instances keep running")
 	case r.o.runner.silent:
 		add("warning", fmt.Sprintf("runnerd has not answered for %v", away), "")
 	case r.o.unsupervised():
 		add("critical", fmt.Sprintf("runnerd has been gone for %v: nothing is started, stopped or watched here; %s",
 			away, r.runsOn(r.o.self)),
-			"the launcher's output says why it does not come back; when that is repaired, start colloid again")
+			"see the launcher's output for the cause, fix it, then restart colloid")
 	case !r.o.runner.connected:
-		add("warning", "runnerd is not connected: this cell runs workloads but starts and stops none", "")
+		add("warning", "runnerd is not connected: instances keep running but cannot be started or stopped", "")
 	}
 	for m := range r.o.host.Members() {
 		id, alive := m.ID, m.State == state.Alive || m.State == state.Suspect
 		if id != r.o.self && alive && r.o.unsupervisedAt(id) {
 			add("critical", "cell "+id.String()+" has lost its runnerd: nothing is started, stopped or watched there; "+r.runsOn(id),
-				"look at `colloid status` on that machine")
+				"run `colloid status` on that machine")
 		}
 	}
 }
@@ -106,20 +105,20 @@ func (r *reporter) runsOn(id wire.CellID) string {
 		}
 	}
 	if n == 1 {
-		return "1 instance was there last"
+		return "1 instance at the last report"
 	}
-	return fmt.Sprintf("%d instances were there last", n)
+	return fmt.Sprintf("%d instances at the last report", n)
 }
 
-// stateUnsupervised is the state of an instance of which nobody knows whether it still runs, and of a workload that
-// lacks nothing but such news.
+// stateUnsupervised is the state of an instance whose runnerd is down, and of an otherwise healthy workload with such
+// an instance.
 const stateUnsupervised = "unsupervised"
 
-// unsupervisedReason names the cell of the first such instance, "" if there is none.
+// unsupervisedReason returns a reason naming the first unsupervised instance's cell, or "".
 func unsupervisedReason(instances []api.InstanceInfo) string {
 	for _, instance := range instances {
 		if instance.State == stateUnsupervised {
-			return "not known, since cell " + instance.Cell + " has lost its runnerd; what ran there probably runs on"
+			return "unknown because cell " + instance.Cell + " has lost its runnerd; its instances are probably still running"
 		}
 	}
 	return ""
