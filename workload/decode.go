@@ -21,6 +21,21 @@ var (
 // Decode reads what Encode wrote, from an untrusted source. It accepts exactly the bytes that Encode
 // can write: Encode(Decode(b)) equals b. The result does not alias encoded.
 func Decode(encoded []byte) (*Spec, error) {
+	s, err := decodeUnchecked(encoded)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.Validate(); err != nil {
+		return nil, err
+	}
+	// Defaults spelled out, flags that contradict the rest and reserved bits all show here.
+	if !bytes.Equal(appendSpec(make([]byte, 0, RegisterSizeMax), s), encoded) {
+		return nil, ErrNotCanonical
+	}
+	return s, nil
+}
+
+func decodeUnchecked(encoded []byte) (*Spec, error) {
 	if len(encoded) > SpecSizeMax {
 		return nil, fmt.Errorf("workload: specification has %d bytes, expected at most %d", len(encoded),
 			SpecSizeMax)
@@ -44,13 +59,6 @@ func Decode(encoded []byte) (*Spec, error) {
 		if err := s.decodeTLV(kind, value); err != nil {
 			return nil, err
 		}
-	}
-	if err := s.Validate(); err != nil {
-		return nil, err
-	}
-	// Defaults spelled out, flags that contradict the rest and reserved bits all show here.
-	if !bytes.Equal(appendSpec(make([]byte, 0, SpecSizeMax), &s), encoded) {
-		return nil, ErrNotCanonical
 	}
 	return &s, nil
 }

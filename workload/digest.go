@@ -8,7 +8,7 @@ import (
 // Digest names the whole specification: the first 8 bytes of SHA-256 over its canonical encoding, as
 // a big-endian number. Two cells that decoded the same bytes compute the same digest.
 func (s *Spec) Digest() uint64 {
-	sum := sha256.Sum256(appendSpec(make([]byte, 0, SpecSizeMax), s))
+	sum := sha256.Sum256(appendSpec(make([]byte, 0, RegisterSizeMax), s))
 	return binary.BigEndian.Uint64(sum[:])
 }
 

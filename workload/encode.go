@@ -21,7 +21,7 @@ func Encode(s *Spec) ([]byte, error) {
 	if err := s.Validate(); err != nil {
 		return nil, err
 	}
-	return appendSpec(make([]byte, 0, SpecSizeMax), s), nil
+	return appendSpec(make([]byte, 0, RegisterSizeMax), s), nil
 }
 
 // EncodedSize gives the length that Encode would need, also for a Spec that is too long or otherwise

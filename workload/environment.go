@@ -14,6 +14,7 @@ import (
 type Environment struct {
 	Variables []Variable // sorted by name
 	Files     []File     // sorted by path
+	Launch    []byte     // settings that Split moved out of a large spec
 }
 
 // Variable is one environment variable.
@@ -27,11 +28,13 @@ type File struct {
 	Owner   string // USER[:GROUP] inside a container; empty means the workload's user
 }
 
-// Bounds of an environment. The whole is bounded by what eight sealed values of the store hold.
+// Limits of an environment. Sizes are in bytes.
 const (
-	EnvironmentSizeMax      = 4000
-	EnvironmentVariablesMax = 64
-	EnvironmentFilesMax     = 16
+	EnvironmentSizeMax      = 4 << 20
+	FileSizeMax             = 1 << 20
+	VariablesSizeMax        = 127 << 10 // of all secret variables; Linux limits one variable to 128 KiB
+	EnvironmentVariablesMax = 256
+	EnvironmentFilesMax     = 256
 	FileModeDefault         = 0o444
 )
 
@@ -40,10 +43,11 @@ const (
 	environmentVersion  = 1
 	environmentVariable = 1 // name, value; each text has a uvarint length
 	environmentFile     = 2 // path, mode (2 bytes), content, owner
+	environmentLaunch   = 3
 )
 
 // IsEmpty reports whether there is nothing in it.
-func (e *Environment) IsEmpty() bool { return len(e.Variables) == 0 && len(e.Files) == 0 }
+func (e *Environment) IsEmpty() bool { return len(e.Variables)+len(e.Files)+len(e.Launch) == 0 }
 
 // Names lists what is in it without the values, for people.
 func (e *Environment) Names() []string {
@@ -74,6 +78,9 @@ func EncodeEnvironment(e *Environment) ([]byte, error) {
 		encoded = binary.BigEndian.AppendUint16(encoded, f.Mode)
 		encoded = appendText(appendText(encoded, string(f.Content)), f.Owner)
 	}
+	if len(e.Launch) > 0 {
+		encoded = appendText(append(encoded, environmentLaunch), string(e.Launch))
+	}
 	if len(encoded) > EnvironmentSizeMax {
 		return nil, fmt.Errorf("secrets and files take %d bytes with their names, expected at most %d: shorten them, or put large "+
 			"files into the image", len(encoded), EnvironmentSizeMax)
@@ -86,13 +93,16 @@ func (e *Environment) check() error {
 		return fmt.Errorf("%d variables and %d files, expected at most %d and %d", len(e.Variables), len(e.Files),
 			EnvironmentVariablesMax, EnvironmentFilesMax)
 	}
+	size := 0
 	for i, v := range e.Variables {
+		size += len(v.Name) + len(v.Value)
 		switch {
 		case !validVariable(v.Name) || len(v.Name) > PathLengthMax:
 			return fmt.Errorf("%.80q is no variable, expected a name of letters, digits and _", v.Name)
-		case len(v.Value) > EnvironmentSizeMax || strings.IndexByte(v.Value, 0) >= 0:
-			return fmt.Errorf("variable %s has %d bytes or a zero byte, expected at most %d bytes of text", v.Name,
-				len(v.Value), EnvironmentSizeMax)
+		case strings.IndexByte(v.Value, 0) >= 0:
+			return fmt.Errorf("secret %s contains a zero byte; pass it as a file", v.Name)
+		case size > VariablesSizeMax:
+			return fmt.Errorf("secret %s takes the secret variables above %d bytes; pass it as a file", v.Name, VariablesSizeMax)
 		case i > 0 && v.Name <= e.Variables[i-1].Name:
 			return fmt.Errorf("variable %s is given twice or out of order, expected each once", v.Name)
 		}
@@ -106,8 +116,8 @@ func (e *Environment) check() error {
 			return fmt.Errorf("file %s has an invalid owner, expected USER or USER:GROUP", f.Path)
 		case f.Mode > 0o777:
 			return fmt.Errorf("file %s has mode %o, expected permission bits up to 0777", f.Path, f.Mode)
-		case len(f.Content) > EnvironmentSizeMax:
-			return fmt.Errorf("file %s has %d bytes, expected at most %d", f.Path, len(f.Content), EnvironmentSizeMax)
+		case len(f.Content) > FileSizeMax:
+			return fmt.Errorf("file %s has %d bytes, expected at most %d", f.Path, len(f.Content), FileSizeMax)
 		case i > 0 && f.Path <= e.Files[i-1].Path:
 			return fmt.Errorf("file %s is given twice or out of order, expected each once", f.Path)
 		case slices.ContainsFunc(e.Files[:i], func(o File) bool { return strings.HasPrefix(f.Path, o.Path+"/") }):
@@ -140,9 +150,12 @@ func DecodeEnvironment(encoded []byte) (*Environment, error) {
 	}
 	e := new(Environment)
 	for r := (reader{rest: encoded[1:]}); len(r.rest) > 0; {
-		if r.byte() == environmentVariable {
+		switch r.byte() {
+		case environmentLaunch:
+			e.Launch = slices.Clone(r.text())
+		case environmentVariable:
 			e.Variables = append(e.Variables, Variable{string(r.text()), string(r.text())})
-		} else {
+		default:
 			e.Files = append(e.Files, File{string(r.text()), r.uint16(), slices.Clone(r.text()), string(r.text())})
 		}
 		if len(e.Variables) > EnvironmentVariablesMax || len(e.Files) > EnvironmentFilesMax {

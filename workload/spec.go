@@ -12,8 +12,8 @@ const (
 	RuntimeProcess Runtime = 3
 )
 
-// SpecSizeMax bounds the encoded form; it equals the largest value of a register (F82).
-const SpecSizeMax = 512
+// SpecSizeMax bounds an encoded spec, in bytes. See also RegisterSizeMax.
+const SpecSizeMax = 64 << 10
 
 // Kind is the key prefix under which a workload is stored.
 type Kind string

@@ -25,6 +25,7 @@ var layers = [][]string{
 	{"meshd/names", "meshd/swim", "meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/placement", "meshd/nat", "meshd/stream"},
 	{"meshd/reconcile"},
 	{"meshd/controller"},
+	{"meshd/body"},
 	{"meshd/cell", "meshd/orchestrator"},
 	{"meshd/assembly"},
 	{"meshd/sim"},

@@ -49,6 +49,9 @@ stay; "colloid delete" removes them.`,
 
 // carryOut writes the steps one by one. A failure stops it: what is already written was reported.
 func carryOut(a *app, s *session, steps []step, force bool) error {
+	if err := storeEnvironments(a, s, steps); err != nil {
+		return err
+	}
 	exit := ExitOK
 	for _, st := range steps {
 		result, err := writeStep(a, s, st, force)
@@ -78,9 +81,6 @@ func writeStep(a *app, s *session, st step, force bool) (verdict, error) {
 	if st.verdict == conflicted && !force {
 		adviseConflict(a, st.held)
 		return conflicted, nil
-	}
-	if err := s.seal(&st.desired, true); err != nil {
-		return "", err
 	}
 	request := api.WriteRequest{Expect: api.ExpectAny, Key: st.key, Value: st.encoded}
 	if !force {

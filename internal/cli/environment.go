@@ -26,8 +26,9 @@ func fetchSources(a *app, d *desired, block workload.Block) error {
 		}
 		environment.Variables = append(environment.Variables, workload.Variable{Name: source.Name, Value: string(content)})
 	}
-	moveVariables(d.spec, environment)
-	if environment.IsEmpty() {
+	d.spec, d.launch = workload.Split(d.spec)
+	environment.Launch, d.base = d.launch, d.spec.EnvironmentDigest
+	if environment.IsEmpty() && d.base == [32]byte{} {
 		return nil
 	}
 	plain, err := workload.EncodeEnvironment(environment)
@@ -37,18 +38,6 @@ func fetchSources(a *app, d *desired, block workload.Block) error {
 	d.environment = plain
 	d.spec.EnvironmentDigest = [32]byte{1} // as long as the real one, which the daemon computes
 	return nil
-}
-
-// moveVariables seals the variables of a specification too when it is too long with them.
-func moveVariables(spec *workload.Spec, environment *workload.Environment) {
-	if len(spec.Environment) == 0 || workload.EncodedSize(spec) <= workload.SpecSizeMax {
-		return
-	}
-	for _, variable := range spec.Environment {
-		name, value, _ := bytes.Cut([]byte(variable), []byte("="))
-		environment.Variables = append(environment.Variables, workload.Variable{Name: string(name), Value: string(value)})
-	}
-	spec.Environment = nil
 }
 
 func readSource(a *app, configuration string, source workload.Source) ([]byte, error) {
@@ -70,8 +59,8 @@ func readSource(a *app, configuration string, source workload.Source) ([]byte, e
 	if err != nil {
 		return nil, err
 	}
-	if !info.Mode().IsRegular() || info.Size() > workload.EnvironmentSizeMax {
-		return nil, fmt.Errorf("%s is no regular file of at most %d bytes", name, workload.EnvironmentSizeMax)
+	if !info.Mode().IsRegular() || info.Size() > workload.FileSizeMax {
+		return nil, fmt.Errorf("%s is no regular file of at most %d bytes", name, workload.FileSizeMax)
 	}
 	content, err := os.ReadFile(name)
 	if err == nil && source.Path == "" {
@@ -85,19 +74,42 @@ func (s *session) seal(d *desired, store bool) error {
 	if d.environment == nil {
 		return nil
 	}
-	request := api.EnvironmentRequest{Store: store, Key: d.key, Plain: d.environment}
+	request := api.EnvironmentRequest{Store: store, Key: d.key, Base: d.base, Plain: d.environment}
 	reply, err := s.client.Do(api.CodeEnvironment, request.Append(nil))
 	if err != nil {
 		return s.explain(d.key, err)
 	}
-	if len(reply) != len(d.spec.EnvironmentDigest) {
+	if len(reply) < len(d.spec.EnvironmentDigest) {
 		return fail(ExitError, "%s: the daemon's answer is not understood: are colloid and meshd of one version?", d.key)
 	}
-	d.spec.EnvironmentDigest = [32]byte(reply)
+	d.spec.EnvironmentDigest, d.warning = [32]byte(reply), string(reply[32:])
 	encoded, err := workload.Encode(d.spec)
 	if err != nil {
 		return fail(ExitUsage, "%s: %s: %w", d.place, d.key, err)
 	}
 	d.encoded = encoded
+	return nil
+}
+
+// fullSpec decodes a stored workload, including the settings that did not fit its register. Use it for display only.
+func fullSpec(v api.EntryValue) (*workload.Spec, error) {
+	head, err := workload.Decode(v.Value)
+	if err != nil {
+		return nil, err
+	}
+	return workload.Join(head, v.Launch)
+}
+
+// storeEnvironments runs before any spec is written, so that a full quota or disk leaves nothing half-applied. It
+// includes unchanged workloads, which restores a body that the cluster has lost.
+func storeEnvironments(a *app, s *session, steps []step) error {
+	for _, st := range steps {
+		if err := s.seal(&st.desired, true); err != nil {
+			return err
+		}
+		if st.warning != "" {
+			a.talk("warning: %s: %s", st.key, st.warning)
+		}
+	}
 	return nil
 }

@@ -41,6 +41,9 @@ type desired struct {
 	note    string // for people, once everything is valid
 	// environment holds secrets and files, plain, until the daemon has sealed them (F83).
 	environment []byte
+	launch      []byte   // settings that workload.Split moved from spec into environment
+	base        [32]byte // the file's env_digest
+	warning     string   // from storing environment
 }
 
 // loadFiles reads and checks every file completely. It returns either all workloads or one failure that

@@ -45,18 +45,19 @@ func (s *session) plan(all []desired) ([]step, error) {
 func compare(d desired, held *api.Entries) step {
 	st := step{desired: d, held: held}
 	live := liveValues(held)
+	spec, _ := workload.Join(d.spec, d.launch) // validated before it was split
 	switch {
 	case inConflict(held):
 		st.verdict = conflicted
 	case len(live) == 0:
 		st.verdict = created
-		st.changes = workload.Diff(nil, d.spec)
+		st.changes = workload.Diff(nil, spec)
 	case bytes.Equal(live[0].Value, d.encoded):
 		st.verdict = unchanged
 	default:
 		st.verdict = updated
-		if old, err := workload.Decode(live[0].Value); err == nil {
-			st.changes = workload.Diff(old, d.spec)
+		if old, err := fullSpec(live[0]); err == nil {
+			st.changes = workload.Diff(old, spec)
 		} else {
 			st.changes = []string{"replaces a value that is no valid specification"}
 		}

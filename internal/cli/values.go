@@ -51,7 +51,7 @@ func describeValue(key string, v api.EntryValue) string {
 		return "deleted"
 	}
 	if _, _, ok := workload.SplitKey(key); ok {
-		if spec, err := workload.Decode(v.Value); err == nil {
+		if spec, err := fullSpec(v); err == nil {
 			return printable(workload.Summary(spec))
 		}
 		return fmt.Sprintf("%d bytes that are no valid specification", len(v.Value))
@@ -69,7 +69,7 @@ func describeValues(key string, values []api.EntryValue) []string {
 	for i, v := range values {
 		texts[i] = describeValue(key, v)
 		if _, _, ok := workload.SplitKey(key); ok && !v.Deleted {
-			specs[i], _ = workload.Decode(v.Value)
+			specs[i], _ = fullSpec(v)
 		}
 	}
 	for i, text := range workload.Summaries(specs) {
@@ -88,7 +88,7 @@ func formatValue(key string, v api.EntryValue) (string, error) {
 	if _, _, ok := workload.SplitKey(key); !ok {
 		return describeValue(key, v) + "\n", nil
 	}
-	spec, err := workload.Decode(v.Value)
+	spec, err := fullSpec(v)
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", key, err)
 	}

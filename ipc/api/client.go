@@ -112,8 +112,8 @@ func (c *Client) Close() error { return c.connection.Close() }
 // Do sends a command and returns the payload of its reply. Errors: ErrNotFound, *ConflictError,
 // *ReplyError, or one of the connection, after which the client is of no more use.
 func (c *Client) Do(code Code, payload []byte) ([]byte, error) {
-	if len(payload) > RequestMax {
-		return nil, fmt.Errorf("request of %d bytes: at most %d are possible", len(payload), RequestMax)
+	if len(payload) > code.RequestMax() {
+		return nil, fmt.Errorf("request of %d bytes: at most %d are possible", len(payload), code.RequestMax())
 	}
 	c.mutex.Lock()
 	defer c.mutex.Unlock()

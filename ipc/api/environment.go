@@ -2,14 +2,24 @@ package api
 
 import "errors"
 
-// EnvironmentRequest is the payload of CodeEnvironment: store u8, key length u8, key, plain environment as
-// workload.EncodeEnvironment writes it. The answer is the digest, 32 bytes, that goes into the specification
-// (F83). Without Store nothing is written: the digest tells whether a file differs from what the cluster
-// holds.
+// EnvironmentRequestMax replaces RequestMax for CodeEnvironment. Only clients that may write can use it.
+const EnvironmentRequestMax = 4<<20 + RequestMax
+
+// EnvironmentRequest is the payload of CodeEnvironment: store u8, key length u8, key, base, plaintext. The reply is the
+// 32-byte digest for the spec (zero for an empty environment), followed by an optional warning.
 type EnvironmentRequest struct {
-	Store bool
-	Key   string // of the workload
-	Plain []byte
+	Store bool     // false only computes the digest
+	Key   string   // of the workload
+	Base  [32]byte // stored environment whose secrets and files are kept, or zero
+	Plain []byte   // from workload.EncodeEnvironment
+}
+
+// RequestMax returns the largest payload of a request with this code, in bytes.
+func (c Code) RequestMax() int {
+	if c == CodeEnvironment {
+		return EnvironmentRequestMax
+	}
+	return RequestMax
 }
 
 var errEnvironment = errors.New("uds: malformed environment request")
@@ -21,14 +31,14 @@ func (r EnvironmentRequest) Append(dst []byte) []byte {
 		store = 1
 	}
 	dst = append(dst, store, byte(len(r.Key)))
-	return append(append(dst, r.Key...), r.Plain...)
+	return append(append(append(dst, r.Key...), r.Base[:]...), r.Plain...)
 }
 
 // ParseEnvironmentRequest decodes what Append wrote; Plain points into payload.
 func ParseEnvironmentRequest(payload []byte) (EnvironmentRequest, error) {
-	if len(payload) < 2 || payload[0] > 1 || len(payload) < 2+int(payload[1]) {
+	if len(payload) < 2 || payload[0] > 1 || len(payload) < 2+int(payload[1])+32 {
 		return EnvironmentRequest{}, errEnvironment
 	}
 	end := 2 + int(payload[1])
-	return EnvironmentRequest{payload[0] == 1, string(payload[2:end]), payload[end:]}, nil
+	return EnvironmentRequest{payload[0] == 1, string(payload[2:end]), [32]byte(payload[end:]), payload[end+32:]}, nil
 }

@@ -178,6 +178,8 @@ type EntryValue struct {
 	Deleted  bool   `json:"deleted,omitempty"`
 	// Sealed names the secrets and files of a specification, never their values (F83).
 	Sealed []string `json:"sealed,omitempty"`
+	// Launch holds the settings of a large spec that are not in Value; see workload.Join.
+	Launch []byte `json:"launch,omitempty"`
 }
 
 // ContextEntry is one pair of a key's causal context.

@@ -2,26 +2,33 @@
 package assembly
 
 import (
+	"colloid.net/meshd/body"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/orchestrator"
+	"colloid.net/meshd/wire"
 )
 
 // Config holds the cell's configuration and each controller's connection to its helper.
 type Config struct {
 	Cell         cell.Config
+	Bodies       body.Config
 	Orchestrator orchestrator.Config
 }
 
 // Assembly is a cell and its controllers. Drivers call a controller only inside Cell.Do.
 type Assembly struct {
 	Cell         *cell.Cell
+	Bodies       *body.Store
 	Orchestrator *orchestrator.Orchestrator
 }
 
 // New builds the cell and registers the controllers. The caller starts the cell.
 func New(config Config) *Assembly {
 	a := &Assembly{Cell: cell.New(config.Cell)}
-	a.Orchestrator = orchestrator.New(a.Cell.Host(), config.Orchestrator)
+	a.Bodies = body.New(a.Cell.Host(), config.Bodies)
+	a.Cell.Register(a.Bodies.Registration())
+	a.Cell.Serve(wire.StreamBody, a.Bodies.Serve)
+	a.Orchestrator = orchestrator.New(a.Cell.Host(), a.Bodies, config.Orchestrator)
 	a.Cell.Register(a.Orchestrator.Registration())
 	return a
 }

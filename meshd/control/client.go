@@ -104,8 +104,13 @@ func (c *client) next() (code byte, payload []byte, err error) {
 			return 0, nil, err
 		}
 	}
-	if _, err := c.input.Peek(1); err != nil {
+	first, err := c.input.Peek(1)
+	if err != nil {
 		return 0, nil, err
+	}
+	limit := api.RequestMax
+	if c.who.level >= levelWrite {
+		limit = api.Code(first[0]).RequestMax()
 	}
 	c.setBusy(true)
 	if !c.requestBuffered() {
@@ -114,7 +119,7 @@ func (c *client) next() (code byte, payload []byte, err error) {
 			return 0, nil, err
 		}
 	}
-	return api.ReadFrame(c.input, api.RequestMax, nil)
+	return api.ReadFrame(c.input, limit, nil)
 }
 
 // requestBuffered reports whether a whole request has been read from the connection.

@@ -18,8 +18,8 @@ type Advertisement struct {
 type WriteHooks interface {
 	// Replace is called before a write. The returned function is called once the write is durable.
 	Replace(key string, value []byte) (committed func())
-	// SecretNames lists the secrets that a value refers to.
-	SecretNames(key string, value []byte) []string
+	// Reveal returns the non-secret parts of a value's environment: names, and the settings for workload.Join.
+	Reveal(key string, value []byte) (secretNames []string, launch []byte)
 	// Export returns the plaintext that must accompany a value into another cluster, or nil.
 	Export(key string, value []byte) []byte
 	// Import stores the result of Export in the current cluster and returns the value to write.

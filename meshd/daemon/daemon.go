@@ -12,6 +12,7 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -241,6 +242,7 @@ func (d *Daemon) open() (err error) {
 		return err
 	}
 	d.assembly = assembly.New(assembly.Config{
+		Bodies:       (&bodyFiles{daemon: d, directory: filepath.Join(d.options.Directory, "bodies")}).config(),
 		Cell:         config,
 		Orchestrator: orchestrator.Config{Runner: &d.helper, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},
 	})

@@ -1,28 +1,23 @@
 package orchestrator
 
 import (
-	"encoding/binary"
+	"errors"
 	"fmt"
-	"slices"
 
 	"colloid.net/ipc/api"
+	"colloid.net/meshd/body"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/placement"
 	"colloid.net/meshd/reconcile"
-	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
 	"colloid.net/workload"
 )
 
 // secrets stores and opens the sealed environments of workloads.
-type secrets struct{ host controller.Host }
-
-// environmentID returns the digest prefix used in keys.
-func environmentID(digest [32]byte) uint64 { return binary.BigEndian.Uint64(digest[:]) }
-
-// partSizeMax is the number of sealed bytes per key, after the one-byte part count.
-const partSizeMax = wire.ValueMax - 1
+type secrets struct {
+	host   controller.Host
+	bodies *body.Store
+}
 
 // environmentCommand seals a workload's secrets and files and stores them, unless only the digest is requested. The
 // plaintext is never logged or stored.
@@ -36,7 +31,8 @@ func (s *secrets) environmentCommand(payload []byte, reply func(controller.Respo
 		reply(controller.Failure(api.ErrorInvalid, fmt.Sprintf("%.80q is not a workload key", request.Key)))
 		return
 	}
-	if _, err := workload.DecodeEnvironment(request.Plain); err != nil {
+	plain, err := s.complete(request)
+	if err != nil {
 		reply(controller.Failure(api.ErrorInvalid, request.Key+": "+err.Error()))
 		return
 	}
@@ -45,87 +41,62 @@ func (s *secrets) environmentCommand(payload []byte, reply func(controller.Respo
 		return
 	}
 	name := state.WorkloadName(request.Key)
-	digest, sealed := s.host.Seal(name, request.Plain)
+	if plain == nil {
+		reply(controller.Response{Status: api.OK, Payload: make([]byte, len(request.Base))})
+		return
+	}
+	digest, sealed := s.host.Seal(name, plain)
 	done := controller.Response{Status: api.OK, Payload: digest[:]}
-	if _, err := s.openEnvironment(name, digest); err == nil || !request.Store {
+	if !request.Store {
 		reply(done)
 		return
 	}
-	keys, values := environmentParts(name, digest, sealed)
-	if used, limit := s.host.KeyQuota(); used+len(keys) > limit {
-		reply(controller.Failure(api.ErrorNoSpace, fmt.Sprintf("%s: the cluster holds %d keys, 90 %% of its smallest cell's limit",
-			request.Key, used)))
-		return
-	}
-	s.storeParts(request.Key, keys, values, func(failed error) {
-		if failed != nil {
-			reply(s.host.WriteFailure(request.Key, failed))
-			return
+	s.bodies.Put(body.ID{Workload: name, Digest: digest}, sealed, func(soleCopy bool, err error) {
+		if err != nil {
+			done = s.host.WriteFailure(request.Key, err)
+		} else if soleCopy {
+			done.Payload = append(done.Payload, "no other cell confirmed a copy of its secrets and files"...)
 		}
 		reply(done)
 	})
 }
 
-// storeParts writes all parts and calls done once they are durable and visible.
-func (s *secrets) storeParts(key string, keys []string, values [][]byte, done func(error)) {
-	waiting := len(keys)
-	var failed error
-	for i := range keys {
-		s.host.Write(keys[i], values[i], func(err error) {
-			waiting--
-			if err != nil {
-				failed = err
-			}
-			if waiting == 0 {
-				done(failed)
-			}
-		})
+// complete validates a request's environment and adds the secrets and files of its base. It returns nil if the result
+// is empty.
+func (s *secrets) complete(request api.EnvironmentRequest) ([]byte, error) {
+	e, err := workload.DecodeEnvironment(request.Plain)
+	if err != nil {
+		return nil, err
 	}
+	if request.Base != [32]byte{} {
+		base, err := s.openEnvironment(state.WorkloadName(request.Key), request.Base)
+		if err != nil {
+			return nil, errors.New("env_digest names secrets and files that this cell does not have; " +
+				"replace it with secret and file lines")
+		}
+		e.Variables, e.Files = append(e.Variables, base.Variables...), append(e.Files, base.Files...)
+	}
+	if e.IsEmpty() {
+		return nil, nil
+	}
+	return workload.EncodeEnvironment(e)
 }
 
-// environmentParts splits a sealed environment across keys. Each value starts with the part count.
-func environmentParts(name string, digest [32]byte, sealed []byte) (keys []string, values [][]byte) {
-	count := (len(sealed) + partSizeMax - 1) / partSizeMax
-	if count > state.EnvironmentPartsMax {
-		panic(fmt.Sprintf("orchestrator: sealed environment of %d bytes", len(sealed)))
-	}
-	for part := range count {
-		share := sealed[part*partSizeMax : min((part+1)*partSizeMax, len(sealed))]
-		keys = append(keys, state.EnvironmentKey(name, environmentID(digest), part))
-		values = append(values, append([]byte{byte(count)}, share...))
-	}
-	return keys, values
-}
-
-// openEnvironment reassembles and decrypts an environment. It fails if a part is missing or the digest does not match.
 func (s *secrets) openEnvironment(name string, digest [32]byte) (*workload.Environment, error) {
-	var sealed []byte
-	for part, count := 0, 1; part < count; part++ {
-		value, ok := s.host.Value(state.EnvironmentKey(name, environmentID(digest), part))
-		if !ok {
-			return nil, fmt.Errorf("part %d of its secrets and files has not arrived", part+1)
-		}
-		count = int(value[0])
-		if count < 1 || count > state.EnvironmentPartsMax {
-			return nil, seal.ErrEnvironment
-		}
-		sealed = append(sealed, value[1:]...)
-	}
-	plain, err := s.host.Open(name, digest, sealed)
+	plain, err := s.bodies.Open(body.ID{Workload: name, Digest: digest})
 	if err != nil {
 		return nil, err
 	}
 	return workload.DecodeEnvironment(plain)
 }
 
-// startable reports whether the workload's environment has been replicated to this cell.
-func (s *secrets) startable(w *placement.Workload) bool {
-	if w.Spec.EnvironmentDigest == ([32]byte{}) {
-		return true
-	}
-	_, err := s.openEnvironment(state.WorkloadName(w.Key), w.Spec.EnvironmentDigest)
-	return err == nil
+// available reports whether this cell has the environment that a spec names, if any.
+func (s *secrets) available(key string, spec *workload.Spec) bool {
+	return spec.EnvironmentDigest == [32]byte{} ||
+		s.bodies.Has(body.ID{Workload: state.WorkloadName(key), Digest: spec.EnvironmentDigest})
 }
+
+func (s *secrets) startable(w *placement.Workload) bool { return s.available(w.Key, w.Spec) }
 
 // fillEnvironment attaches the decrypted environment to an action and reports false if it is unavailable. A failover
 // candidate's prefetch gets no secrets; a prefetch for an update does, so that host policy can check them.
@@ -144,28 +115,25 @@ func (o *Orchestrator) fillEnvironment(action *reconcile.Action) bool {
 	return err == nil
 }
 
-// SecretNames tells people what is in the environment of a specification, without values.
-func (s *secrets) SecretNames(key string, value []byte) []string {
+// Reveal implements controller.WriteHooks.
+func (s *secrets) Reveal(key string, value []byte) (secretNames []string, launch []byte) {
 	spec, err := workload.Decode(value)
 	if err != nil || spec.EnvironmentDigest == ([32]byte{}) {
-		return nil
+		return nil, nil
 	}
 	environment, err := s.openEnvironment(state.WorkloadName(key), spec.EnvironmentDigest)
 	if err != nil {
-		return []string{"secrets and files: " + err.Error()}
+		return []string{err.Error()}, nil
 	}
-	return environment.Names()
+	return environment.Names(), environment.Launch
 }
 
-// waitsForEnvironment returns the reason a workload's environment is unavailable, or "".
+// waitsForEnvironment returns the reason why a workload cannot start, or "" if its environment is not the cause.
 func (s *secrets) waitsForEnvironment(view *workloadView) string {
-	if view.spec == nil || view.spec.EnvironmentDigest == ([32]byte{}) {
+	if view.spec == nil || s.available(view.key, view.spec) {
 		return ""
 	}
-	if _, err := s.openEnvironment(state.WorkloadName(view.key), view.spec.EnvironmentDigest); err != nil {
-		return "waits: " + err.Error()
-	}
-	return ""
+	return "waiting: " + body.ErrMissing.Error()
 }
 
 // Export gives the plain environment of a specification that is taken into another cluster, whose key
@@ -202,9 +170,6 @@ func (s *secrets) Import(key string, original, plain []byte) []byte {
 	if err != nil {
 		return original
 	}
-	keys, values := environmentParts(name, digest, sealed)
-	for i := range keys {
-		s.host.Publish(keys[i], slices.Clone(values[i]))
-	}
+	s.bodies.Keep(body.ID{Workload: name, Digest: digest}, sealed, func(error) {})
 	return value
 }

@@ -9,6 +9,7 @@ import (
 	"fmt"
 
 	"colloid.net/ipc/api"
+	"colloid.net/meshd/body"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/placement"
@@ -47,8 +48,9 @@ type Orchestrator struct {
 }
 
 // New returns an orchestrator. Pass its Registration to the cell.
-func New(host controller.Host, config Config) *Orchestrator {
-	o := &Orchestrator{host: host, config: config, secrets: secrets{host}}
+func New(host controller.Host, bodies *body.Store, config Config) *Orchestrator {
+	o := &Orchestrator{host: host, config: config, secrets: secrets{host, bodies}}
+	bodies.Arrived = func() { o.views.runDirty = true }
 	o.history, o.reporter = history{o}, reporter{o}
 	o.runner.init()
 	return o
@@ -59,7 +61,7 @@ func (o *Orchestrator) Registration() controller.Registration {
 	return controller.Registration{
 		Controller: o,
 		Families: []state.FamilyID{
-			state.FamilyWorkload, state.FamilyEndpoint, state.FamilyDeny, state.FamilyRollout, state.FamilyEnv,
+			state.FamilyWorkload, state.FamilyEndpoint, state.FamilyDeny, state.FamilyRollout,
 		},
 		Commands: map[api.Code]controller.Command{
 			api.CodeEnvironment: o.secrets.environmentCommand,
@@ -100,8 +102,6 @@ func (o *Orchestrator) KeyChanged(family state.FamilyID, name []byte) {
 		o.viewDenial(key)
 	case state.FamilyRollout:
 		o.rollout.viewRollout(key)
-	case state.FamilyEnv:
-		o.views.runDirty = true // a start may be waiting for it
 	}
 }
 

@@ -98,11 +98,7 @@ func (h *history) mark(name string, digest uint64, outcome state.Outcome, kept [
 func (h *history) remember(key string, before, after []byte, outcome state.Outcome) {
 	name := state.WorkloadName(key)
 	switch {
-	case len(after) == 0:
-		h.withdrawAll(state.PrefixRollout + name + ".")
-		h.withdrawAll(state.PrefixEnv + name + ".")
-		return
-	case len(before) == 0:
+	case len(after) == 0, len(before) == 0:
 		h.withdrawAll(state.PrefixRollout + name + ".")
 		return
 	case bytes.Equal(before, after):

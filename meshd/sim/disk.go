@@ -3,10 +3,12 @@ package sim
 import (
 	"bytes"
 	"errors"
+	"maps"
 	"slices"
 	"syscall"
 	"time"
 
+	"colloid.net/meshd/body"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/wire"
@@ -23,6 +25,7 @@ type image struct {
 	writes      []logged
 	appended    uint64 // number of the last log entry
 	joining     []byte
+	bodies      map[body.ID][]byte
 	lost        string // what the storage noticed to be damaged
 	renewed     bool   // it draws a new id at the next start, for the files of this one are damaged
 }
@@ -45,6 +48,7 @@ func (i *image) records() [][]byte {
 func (i *image) clone() *image {
 	copied := *i
 	copied.peers, copied.snapshot, copied.writes = slices.Clone(i.peers), bytes.Clone(i.snapshot), slices.Clone(i.writes)
+	copied.bodies = maps.Clone(i.bodies)
 	return &copied
 }
 
@@ -72,7 +76,7 @@ func newDisk(w *World, n *Node) *disk {
 
 // wipe is a new, empty disk: a new identity.
 func (d *disk) wipe() {
-	d.image = image{}
+	d.image = image{bodies: map[body.ID][]byte{}}
 	d.identify()
 }
 
@@ -114,6 +118,10 @@ var errFull = errors.Join(errors.New("write"), syscall.ENOSPC)
 // later performs a sync: apply takes effect and the cell hears of it after the latency, unless the
 // process died in between.
 func (d *disk) later(ticket uint64, apply func()) {
+	d.sync(apply, func(now clock.Instant, err error) { d.node.cell.Stored(now, ticket, err) })
+}
+
+func (d *disk) sync(apply func(), done func(clock.Instant, error)) {
 	run := d.run
 	delay := d.latency/2 + time.Duration(d.world.random.Int64N(int64(d.latency)))
 	d.idle = max(d.idle, d.world.now) + delay
@@ -127,7 +135,7 @@ func (d *disk) later(ticket uint64, apply func()) {
 		} else {
 			apply()
 		}
-		d.node.input(func(now clock.Instant) { d.node.cell.Stored(now, ticket, err) })
+		d.node.input(func(now clock.Instant) { done(now, err) })
 	})
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/assembly"
+	"colloid.net/meshd/body"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/orchestrator"
@@ -104,6 +105,7 @@ func (n *Node) Boot() {
 		config.KeysMax = n.keysMax
 	}
 	n.assembly = assembly.New(assembly.Config{
+		Bodies:       body.Config{Disk: bodyDisk{n.disk}, Loaded: n.disk.bodies},
 		Cell:         config,
 		Orchestrator: orchestrator.Config{Runner: n.host},
 	})

@@ -44,11 +44,6 @@ func describeHealth(name string, value []byte) string {
 	return ""
 }
 
-func describeEnvironment(name string, value []byte) string {
-	_, _, part, _ := SplitEnvironment(name)
-	return fmt.Sprintf("sealed secrets and files, part %d, %d bytes", part+1, len(value))
-}
-
 func describeEndpoint(_ string, value []byte) string {
 	endpoint, err := ParseCellEndpoint(value)
 	if err != nil {

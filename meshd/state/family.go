@@ -13,7 +13,6 @@ const (
 	FamilyDeny
 	FamilyWorkload
 	FamilyRollout
-	FamilyEnv
 	FamilyKV
 	FamilyMetric
 	FamilyVolume
@@ -56,7 +55,6 @@ var families = [...]Family{
 	{ID: FamilyWorkload, Prefix: PrefixWasm, Describe: describeWorkload},
 	{ID: FamilyWorkload, Prefix: PrefixJob, Describe: describeWorkload},
 	{ID: FamilyRollout, Prefix: PrefixRollout, Classify: classifyRollout, Describe: describeRollout},
-	{ID: FamilyEnv, Prefix: PrefixEnv, Classify: classifyEnvironment, Describe: describeEnvironment},
 	{ID: FamilyKV, Prefix: PrefixKV, Classify: always(KV)},
 	{ID: FamilyMetric, Prefix: PrefixMetric, Classify: classifyMetric, Quiet: func([]byte) bool { return true }},
 	{ID: FamilyVolume, Prefix: PrefixVolume, Classify: classifyVolume},
@@ -150,11 +148,6 @@ func isLoad(name []byte) bool {
 
 func classifyRollout(name []byte) (Category, wire.CellID) {
 	_, _, ok := splitRollout(name)
-	return ifWellFormed(ok, Derived, 0)
-}
-
-func classifyEnvironment(name []byte) (Category, wire.CellID) {
-	_, _, _, ok := splitEnvironment(name)
 	return ifWellFormed(ok, Derived, 0)
 }
 

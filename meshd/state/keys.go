@@ -33,7 +33,6 @@ const (
 	PrefixWasm     = "wasm."
 	PrefixJob      = "job."
 	PrefixVIP      = "vip."
-	PrefixEnv      = "env."
 	PrefixHealth   = "health."
 	PrefixEndpoint = "ep."
 	PrefixDeny     = "deny."

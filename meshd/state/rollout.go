@@ -80,29 +80,6 @@ func hexOf(digest uint64) string {
 	return strings.Repeat("0", hexDigits-len(text)) + text
 }
 
-// EnvironmentPartsMax limits the number of keys per sealed environment.
-const EnvironmentPartsMax = 8
-
-// EnvironmentKey returns the key of one part of a sealed environment. digest is the first 8 bytes of the digest in the
-// spec. The workload name must be valid.
-func EnvironmentKey(workload string, digest uint64, part int) string {
-	return PrefixEnv + workload + "." + hexOf(digest) + "." + strconv.Itoa(part)
-}
-
-// SplitEnvironment splits "env.<workload>.<digest>.<part>".
-func SplitEnvironment(name string) (workload, digest string, part int, ok bool) {
-	return splitEnvironment(name)
-}
-
-func splitEnvironment[T text](name T) (workload, digest T, part int, ok bool) {
-	workload, rest, ok := cutDot(name, PrefixEnv)
-	if !ok || len(rest) != hexDigits+2 || !isHex(rest[:hexDigits]) || rest[hexDigits] != '.' {
-		return workload, digest, 0, false
-	}
-	part = int(rest[hexDigits+1]) - '0'
-	return workload, rest[:hexDigits], part, part >= 0 && part < EnvironmentPartsMax
-}
-
 // DrainKey returns the key that marks a cell as drained. Any value means drained.
 func DrainKey(cell wire.CellID) string { return PrefixCell + cell.String() + ".drain" }
 

@@ -11,9 +11,10 @@ const (
 	StreamExec    StreamType = 2
 	StreamMetrics StreamType = 3
 	StreamVolume  StreamType = 4
-	StreamInvoke  StreamType = 5 // a call of a Wasm function on a cell that has an instance (F144)
-	StreamCopy    StreamType = 6 // files in and out of an instance
-	StreamBlob    StreamType = 7 // a blob of an image, for a cell that pulls it (F76)
+	StreamInvoke  StreamType = 5  // a call of a Wasm function on a cell that has an instance (F144)
+	StreamCopy    StreamType = 6  // files in and out of an instance
+	StreamBlob    StreamType = 7  // a blob of an image, for a cell that pulls it (F76)
+	StreamBody    StreamType = 11 // a workload's encrypted secrets and files
 )
 
 // Sizes of the stream messages. StreamDataMax is the payload of one chunk beside an authentication

@@ -1,0 +1,86 @@
+package daemon
+
+import (
+	"cmp"
+	"encoding/hex"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"colloid.net/meshd/body"
+)
+
+// bodyFiles implements body.Disk with one file per body, named WORKLOAD.DIGEST. The body store verifies the content, so
+// a corrupt file is fetched again.
+type bodyFiles struct {
+	daemon    *Daemon
+	directory string
+	last      chan struct{} // closed when the latest operation has finished
+}
+
+func (f *bodyFiles) path(id body.ID) string {
+	return filepath.Join(f.directory, fmt.Sprintf("%s.%x", id.Workload, id.Digest))
+}
+
+// config loads the readable bodies. Peers supply the others.
+func (f *bodyFiles) config() body.Config {
+	loaded := map[body.ID][]byte{}
+	files, _ := os.ReadDir(f.directory)
+	for _, file := range files {
+		name, digits, _ := strings.Cut(file.Name(), ".")
+		digest, _ := hex.DecodeString(digits)
+		if len(digest) != 32 || !file.Type().IsRegular() {
+			continue
+		}
+		id := body.ID{Workload: name, Digest: [32]byte(digest)}
+		if sealed, err := os.ReadFile(f.path(id)); err == nil {
+			loaded[id] = sealed
+		}
+	}
+	return body.Config{Disk: f, Loaded: loaded}
+}
+
+// enqueue runs an operation off the reactor's goroutine, after all earlier ones.
+func (f *bodyFiles) enqueue(operation func()) {
+	previous, finished := f.last, make(chan struct{})
+	f.last = finished
+	go func() {
+		defer close(finished)
+		if previous != nil {
+			<-previous
+		}
+		operation()
+	}()
+}
+
+func (f *bodyFiles) Save(id body.ID, sealed []byte, done func(error)) {
+	d := f.daemon
+	f.enqueue(func() {
+		err := f.write(id, sealed)
+		d.inbox.post(func() { d.cell.Do(d.reactor.Now(), func() { done(err) }) })
+	})
+}
+
+func (f *bodyFiles) Remove(id body.ID) { f.enqueue(func() { os.Remove(f.path(id)) }) }
+
+func (f *bodyFiles) write(id body.ID, sealed []byte) error {
+	if err := os.Mkdir(f.directory, 0o700); err != nil && !os.IsExist(err) {
+		return err
+	}
+	temporary := filepath.Join(f.directory, "new")
+	defer os.Remove(temporary)
+	if err := cmp.Or(os.WriteFile(temporary, sealed, 0o600), syncPath(temporary)); err != nil {
+		return err
+	}
+	return cmp.Or(os.Rename(temporary, f.path(id)), syncPath(f.directory), syncPath(filepath.Dir(f.directory)))
+}
+
+func syncPath(path string) error {
+	file, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	return file.Sync()
+}

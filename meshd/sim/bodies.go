@@ -1,0 +1,17 @@
+package sim
+
+import (
+	"colloid.net/meshd/body"
+	"colloid.net/meshd/clock"
+)
+
+// bodyDisk implements body.Disk.
+type bodyDisk struct{ *disk }
+
+func (d bodyDisk) Save(id body.ID, sealed []byte, done func(error)) {
+	d.sync(func() { d.bodies[id] = sealed }, func(now clock.Instant, err error) {
+		d.node.cell.Do(now, func() { done(err) })
+	})
+}
+
+func (d bodyDisk) Remove(id body.ID) { delete(d.bodies, id) }

@@ -1,0 +1,52 @@
+package workload
+
+// RegisterSizeMax bounds the part of an encoded spec that is stored in the workload's register, in bytes.
+const RegisterSizeMax = 512
+
+// Split moves the settings that only matter for starting an instance out of a spec that does not fit its register:
+// command, arguments, variables, health command and container options. They travel as Environment.Launch, and [Join]
+// restores them. If the spec fits, head is a copy of it and launch is nil.
+func Split(s *Spec) (head *Spec, launch []byte) {
+	head = new(*s)
+	if pinnedSize(s) <= RegisterSizeMax {
+		return head, nil
+	}
+	var moved Spec
+	if s.Health.Kind == HealthExec {
+		moved.Health = Health{Kind: HealthExec, Command: []string{"..."}} // keeps head valid
+	}
+	swapLaunch(head, &moved)
+	return head, appendSpec(nil, &moved)
+}
+
+// Join reverses Split and validates the result. The launch settings may come from an untrusted source.
+func Join(head *Spec, launch []byte) (*Spec, error) {
+	if len(launch) == 0 {
+		return head, nil
+	}
+	moved, err := decodeUnchecked(launch)
+	if err != nil {
+		return nil, err
+	}
+	s := new(*head)
+	swapLaunch(s, moved)
+	if err := s.Validate(); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+func swapLaunch(a, b *Spec) {
+	a.Command, b.Command = b.Command, a.Command
+	a.Arguments, b.Arguments = b.Arguments, a.Arguments
+	a.Environment, b.Environment = b.Environment, a.Environment
+	a.Container, b.Container = b.Container, a.Container
+	a.Health.Command, b.Health.Command = b.Health.Command, a.Health.Command
+}
+
+// pinnedSize returns the encoded size of a spec once apply has added its digests and architecture.
+func pinnedSize(s *Spec) int {
+	pinned := *s
+	pinned.ImageDigest[0], pinned.EnvironmentDigest[0], pinned.Architecture = 1, 1, "amd64"
+	return EncodedSize(&pinned)
+}
