@@ -8,13 +8,13 @@ import (
 	"time"
 )
 
-// number reads a decimal number of at most limit; signs and anything but digits are refused.
+// number parses an unsigned decimal number no greater than limit.
 func number(text string, limit uint64) (uint64, bool) {
 	value, err := strconv.ParseUint(text, 10, 64)
 	return value, err == nil && value <= limit && text[0] != '+'
 }
 
-// unit is one suffix and how many of the smallest unit it stands for.
+// unit is a suffix and its value in the smallest unit.
 type unit struct {
 	suffix string
 	factor uint64

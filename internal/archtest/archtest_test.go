@@ -75,7 +75,7 @@ func loadFile(root, path string) (file, error) {
 		test: strings.HasSuffix(relative, "_test.go")}, nil
 }
 
-func (f file) imports() map[string]string { // path by the name it has in the file
+func (f file) imports() map[string]string { // maps local names to import paths
 	found := map[string]string{}
 	for _, spec := range f.syntax.Imports {
 		path, err := strconv.Unquote(spec.Path.Value)
@@ -131,7 +131,7 @@ func checkImport(f file, layer int, path, target string) string {
 	return fmt.Sprintf("imports point down, but layer %q is not below %q", targetPath, path)
 }
 
-func TestLayersNameWhatExists(t *testing.T) {
+func TestLayersListExistingPackages(t *testing.T) {
 	files := loadTree(t)
 	for _, paths := range layers {
 		for _, path := range paths {
@@ -142,7 +142,7 @@ func TestLayersNameWhatExists(t *testing.T) {
 	}
 }
 
-func TestProtocolPartsDoNoIO(t *testing.T) {
+func TestPurePackagesDoNoIO(t *testing.T) {
 	for _, f := range loadTree(t) {
 		if f.test || !slices.ContainsFunc(pure, func(p string) bool { return below(f.pkg, p) }) {
 			continue
@@ -152,7 +152,7 @@ func TestProtocolPartsDoNoIO(t *testing.T) {
 			name, _, _ := strings.Cut(key, " ")
 			names[name] = path
 			if impure(path) {
-				t.Errorf("%s imports %s: a protocol part does no I/O, take what you need as an argument", f.path, path)
+				t.Errorf("%s imports %s: pure packages do no I/O; pass the input as an argument", f.path, path)
 			}
 		}
 		ast.Inspect(f.syntax, func(node ast.Node) bool {
@@ -194,8 +194,7 @@ func impureNode(node ast.Node, names map[string]string) string {
 	return ""
 }
 
-// The command line takes part in the cluster through its cell's socket and never as a cell of its own:
-// nothing about it can reach health tracking or a routing table (BOOT-3 as F9 repairs it).
+// The CLI reaches the cluster only through its cell's socket, so it never appears in membership or routing (BOOT-3).
 // Covers: BOOT-3, F9.
 func TestCommandLineAndLauncherOpenNoNetworkSocket(t *testing.T) {
 	for _, f := range loadTree(t) {
@@ -210,7 +209,7 @@ func TestCommandLineAndLauncherOpenNoNetworkSocket(t *testing.T) {
 	}
 }
 
-func TestNothingIsLeftForLater(t *testing.T) {
+func TestNoUnfinishedWorkMarkers(t *testing.T) {
 	words := []string{"TO" + "DO", "FIX" + "ME", "XX" + "X"}
 	for _, f := range loadTree(t) {
 		for _, group := range f.syntax.Comments {
@@ -260,8 +259,7 @@ func TestFunctionsAndFilesStayShort(t *testing.T) {
 	}
 }
 
-// The rules themselves are tested on what they must refuse, so that a slip in a table shows.
-func TestRulesRefuseWhatTheyShould(t *testing.T) {
+func TestRulesRejectViolations(t *testing.T) {
 	for _, c := range []struct {
 		from, to string
 		allowed  bool

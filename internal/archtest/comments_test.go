@@ -12,9 +12,7 @@ import (
 // undocumented lists exported names without a doc comment, as "file name". It may only shrink.
 var undocumented = []string{}
 
-// Whoever uses a name from another package learns from its comment what it means, in which unit and
-// within which bounds. One comment may serve a group of constants, or a group of methods whose interface
-// says it.
+// One comment may cover a group of constants. Methods of well-known interfaces need none.
 func TestExportedNamesHaveComments(t *testing.T) {
 	var found []string
 	for _, f := range loadTree(t) {
@@ -39,11 +37,11 @@ func TestExportedNamesHaveComments(t *testing.T) {
 	}
 }
 
-// uncommented returns the exported names of a declaration that nothing explains.
+// uncommented returns the exported names in a declaration that have no doc comment.
 func uncommented(declaration ast.Decl) []string {
 	switch d := declaration.(type) {
 	case *ast.FuncDecl:
-		if d.Doc == nil && d.Name.IsExported() && !speaksForItself(d) {
+		if d.Doc == nil && d.Name.IsExported() && !needsNoComment(d) {
 			return []string{receiver(d) + d.Name.Name}
 		}
 	case *ast.GenDecl:
@@ -76,8 +74,8 @@ func uncommentedGroup(d *ast.GenDecl) (names []string) {
 	return names
 }
 
-// speaksForItself: methods of well-known interfaces, and methods that only a package itself can reach.
-func speaksForItself(d *ast.FuncDecl) bool {
+// needsNoComment reports whether d implements a well-known interface or is unreachable from other packages.
+func needsNoComment(d *ast.FuncDecl) bool {
 	wellKnown := []string{"String", "Error", "Unwrap", "Is", "Read", "Write", "Close", "Len", "Less", "Swap", "Push", "Pop"}
 	if d.Recv == nil {
 		return false

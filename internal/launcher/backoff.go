@@ -2,21 +2,21 @@ package launcher
 
 import "time"
 
-// Pauses between restarts of a child that exits.
+// Restart backoff.
 const (
 	BackoffMin = 100 * time.Millisecond
 	BackoffMax = 10 * time.Second
-	// BackoffReset is the length of a run after which the next failure counts as the first again.
+	// BackoffReset is how long a child must run for its backoff to reset.
 	BackoffReset = 30 * time.Second
 )
 
-// backoff computes the pause before the next start.
+// backoff computes the delay before a restart.
 type backoff struct {
 	min, max, reset time.Duration
 	next            time.Duration
 }
 
-// after returns the pause that follows a run of the given length.
+// after returns the delay that follows a run of the given duration.
 func (b *backoff) after(ran time.Duration) time.Duration {
 	if b.next == 0 || ran >= b.reset {
 		b.next = b.min

@@ -16,8 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The test binary plays the children: roleVariable says which, journalVariable where to write what
-// happened, one line an event, in one write each.
+// The test binary acts as the children. roleVariable selects the role, and journalVariable names the event log.
 const (
 	roleVariable    = "LAUNCHER_TEST_ROLE"
 	journalVariable = "LAUNCHER_TEST_JOURNAL"
@@ -37,11 +36,11 @@ func playRole(role string) int {
 		note("crashes")
 		return 1
 	case "panic":
-		launch.TakeWords()
+		launch.CaptureCrashOutput()
 		note("panics")
 		panic("the invariant does not hold")
 	case "misconfigured":
-		launch.TakeWords()(errors.New("no such policy"))
+		launch.CaptureCrashOutput()(errors.New("no such policy"))
 		return launch.ExitMisconfigured
 	case "leave":
 		note("leaves")
@@ -73,7 +72,7 @@ func playRole(role string) int {
 	}
 }
 
-// playConnections tells each supplied connection who it is and notes who the other side says it is.
+// playConnections exchanges names over each connection and logs the peer's.
 func playConnections() {
 	receiver, err := launch.NewReceiver(supplyDescriptor)
 	if err != nil {
@@ -81,7 +80,7 @@ func playConnections() {
 		return
 	}
 	receiver.Notices = func(n launch.Notice) {
-		note(fmt.Sprintf("hears that %s ended %d times, down %v: %s", n.Program, n.Ends, n.Down, n.Reason))
+		note(fmt.Sprintf("hears that %s ended %d times, down %v: %s", n.Program, n.Exits, n.Down, n.Reason))
 	}
 	for {
 		name, connection, err := receiver.Next()

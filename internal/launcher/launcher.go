@@ -5,7 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"colloid.net/internal/service"
 	"colloid.net/ipc/launch"
 	"golang.org/x/sys/unix"
 )
@@ -20,7 +21,7 @@ import (
 // StopGrace is how long a child has between SIGTERM and SIGKILL.
 const StopGrace = 5 * time.Second
 
-// Options say what to run. Directory, RunDirectory and Meshd are required.
+// Options configures Run. Directory, RunDirectory and Meshd are required.
 type Options struct {
 	Directory       string // state root
 	RunDirectory    string // of the command socket
@@ -29,34 +30,33 @@ type Options struct {
 	Meshd           Program
 	Helpers         []Program
 	Output          *os.File // standard output and error of the children; nil: os.Stderr
-	Log             *log.Logger
+	Log             *slog.Logger
 
 	// Shortened by tests; zero means the constants of this package.
 	StopGrace, BackoffMin, BackoffMax, BackoffReset, DirectoryCheck time.Duration
 }
 
-// ErrMisconfigured means that meshd refuses to run with its configuration; it has said why.
+// ErrMisconfigured means that meshd rejected its configuration and logged the reason.
 var ErrMisconfigured = errors.New("meshd cannot run with this configuration (see its message above)")
 
-// DirectoryError says that the directories cannot be used as they are: a person has to change something
-// before the next try.
+// DirectoryError means that the directories are unusable until an operator fixes them.
 type DirectoryError struct{ cause error }
 
 func (e *DirectoryError) Error() string { return e.cause.Error() }
 func (e *DirectoryError) Unwrap() error { return e.cause }
 
-// errBusy means that another launcher holds the directory; that may pass.
+// errBusy means that another launcher holds the lock. A retry may succeed.
 var errBusy = errors.New("in use")
 
 // launcher is one run of Run; everything belongs to its goroutine.
 type launcher struct {
-	options Options
-	meshd   *child
-	helpers []*child
-	exits   chan exit
-	lock    *os.File
-	trouble string // with the directories, as it was said last
-	// unfinished is what could not be made again at the last attempt.
+	options     Options
+	meshd       *child
+	helpers     []*child
+	exits       chan exit
+	lock        *os.File
+	lastProblem string // last logged directory problem
+	// unfinished is the path that the last attempt failed to recreate.
 	unfinished string
 }
 
@@ -88,7 +88,7 @@ func Run(ctx context.Context, options Options) error {
 	return err
 }
 
-// takeDirectory makes the state root and all that belongs below it, and locks it.
+// takeDirectory creates and locks the state root and creates its subdirectories.
 func (l *launcher) takeDirectory() error {
 	o := &l.options
 	if err := prepareRoot(o.Directory); err != nil {
@@ -110,15 +110,15 @@ func (l *launcher) takeDirectory() error {
 	return o.prepareDirectories()
 }
 
-// directoryCheck is how often the launcher looks whether the directories are still there. The daemons write
-// their files again, but below a root that is not theirs they cannot make a directory.
+// directoryCheck is how often the launcher checks for deleted directories. The daemons can rewrite their files but lack
+// permission to recreate their directories.
 const directoryCheck = 3 * time.Second
 
-// keepDirectories makes again what somebody has deleted, until that has worked.
+// keepDirectories recreates deleted directories, retrying after a failure.
 func (l *launcher) keepDirectories() {
-	missing := cmp.Or(l.missingPlace(), l.unfinished)
+	missing := cmp.Or(l.missingPath(), l.unfinished)
 	if missing == "" {
-		l.trouble = ""
+		l.lastProblem = ""
 		return
 	}
 	var err error
@@ -127,20 +127,20 @@ func (l *launcher) keepDirectories() {
 	} else {
 		err = l.options.prepareDirectories()
 	}
-	text := missing + " was deleted while the cell runs and is made again"
+	text := missing + " was deleted while the cell was running and has been recreated"
 	l.unfinished = ""
 	if err != nil {
-		text = fmt.Sprintf("%s was deleted while the cell runs and cannot be made again: %v", missing, err)
+		text = fmt.Sprintf("%s was deleted while the cell was running and cannot be recreated: %v", missing, err)
 		l.unfinished = missing
 	}
-	if text != l.trouble {
-		l.options.Log.Print(text)
+	if text != l.lastProblem {
+		l.options.Log.Warn(text)
 	}
-	l.trouble = text
+	l.lastProblem = text
 }
 
-// missingPlace is the first of the directories and the lock that is not there, "" if all are.
-func (l *launcher) missingPlace() string {
+// missingPath returns the first missing directory or lock file, or "".
+func (l *launcher) missingPath() string {
 	o := &l.options
 	if l.lostLock() {
 		return filepath.Join(o.Directory, lockName)
@@ -157,8 +157,7 @@ func (l *launcher) missingPlace() string {
 	return ""
 }
 
-// lostLock reports whether the file under the name of the lock is none or another one: then the lock that is
-// held keeps nobody out.
+// lostLock reports whether the lock file was removed or replaced, which makes the held lock ineffective.
 func (l *launcher) lostLock() bool {
 	held, err := l.lock.Stat()
 	if err != nil {
@@ -177,7 +176,7 @@ func (o *Options) complete() error {
 		o.Output = os.Stderr
 	}
 	if o.Log == nil {
-		o.Log = log.New(o.Output, "colloid: ", 0)
+		o.Log = service.NewLogger("launcher", o.Output)
 	}
 	for _, d := range []struct {
 		value    *time.Duration
@@ -250,8 +249,7 @@ func (l *launcher) supervise(ctx context.Context) error {
 
 func (l *launcher) children() []*child { return append([]*child{l.meshd}, l.helpers...) }
 
-// startDue starts every child whose time has come. Only meshd's very first start may fail the whole:
-// then nothing ran yet and the operator is looking.
+// startDue starts the children whose backoff has expired. Only a failure of meshd's first start is fatal.
 func (l *launcher) startDue(now time.Time) error {
 	for _, c := range l.children() {
 		if c.state != waiting || c.startAt.After(now) {
@@ -266,7 +264,7 @@ func (l *launcher) startDue(now time.Time) error {
 		}
 		pause := c.pause.after(0)
 		c.startAt = now.Add(pause)
-		l.options.Log.Printf("%v; next try in %v", err, pause)
+		l.options.Log.Error("cannot start process", "error", err, "retry_in", pause)
 	}
 	return nil
 }
@@ -292,8 +290,8 @@ func (l *launcher) connect() {
 			continue
 		}
 		if err := l.supplyBoth(h); err != nil {
-			// A child that just died or does not read: its exit, or the operator, will settle it.
-			l.options.Log.Printf("connect meshd with %s: %v", h.program.Name, err)
+			// The child has just died or is hung. It is reconnected after its next start.
+			l.options.Log.Warn("cannot connect meshd to helper", "helper", h.program.Name, "error", err)
 		}
 		h.peerRun, h.ownRun = l.meshd.run, h.run
 	}
@@ -312,8 +310,7 @@ func (l *launcher) supplyBoth(helper *child) error {
 	return launch.Send(l.meshd.supply, helper.program.Name, b)
 }
 
-// tell lets each meshd know what ended without being told to, itself included, since status is where people
-// look.
+// tell reports unexpected exits to meshd, including its own, so that they appear in status.
 func (l *launcher) tell(now time.Time) {
 	if l.meshd.state != running {
 		return
@@ -324,12 +321,12 @@ func (l *launcher) tell(now time.Time) {
 		}
 		c.told = l.meshd.run
 		if n, any := c.notice(now); any {
-			_ = launch.SendNotice(l.meshd.supply, n) // one that does not read is about to end, or shows nothing anyway
+			_ = launch.SendNotice(l.meshd.supply, n) // best effort: a hung meshd cannot show it anyway
 		}
 	}
 }
 
-// handleExit plans the restart of a child that ended, or reports that the launcher is done.
+// handleExit schedules a restart, or reports that the launcher should exit.
 func (l *launcher) handleExit(e exit) (done bool, err error) {
 	c := e.child
 	if e.run != c.run || c.state != running {
@@ -342,14 +339,14 @@ func (l *launcher) handleExit(e exit) (done bool, err error) {
 	switch {
 	case c == l.meshd && status == launch.ExitLeft:
 		c.state = down
-		l.options.Log.Print("this cell has left its cluster")
+		l.options.Log.Info("this cell has left its cluster")
 		return true, nil
 	case c == l.meshd && status == launch.ExitMisconfigured:
 		c.state = down
 		return true, ErrMisconfigured
 	case status == launch.ExitMisconfigured:
 		c.state, c.reason, c.told = down, words, 0
-		l.options.Log.Printf("%s cannot run with its configuration; the cell goes on without it", c.program.Name)
+		l.options.Log.Error("helper is misconfigured; continuing without it", "helper", c.program.Name)
 		return false, nil
 	}
 	reason := describeExit(e.err)
@@ -359,7 +356,7 @@ func (l *launcher) handleExit(e exit) (done bool, err error) {
 	c.count(now, reason)
 	pause := c.pause.after(now.Sub(c.startedAt))
 	c.state, c.startAt = waiting, now.Add(pause)
-	l.options.Log.Printf("%s ended (%s); starting it again in %v", c.program.Name, describeExit(e.err), pause)
+	l.options.Log.Warn("process exited", "process", c.program.Name, "status", describeExit(e.err), "restart_in", pause)
 	return false, nil
 }
 
@@ -370,8 +367,7 @@ func describeExit(err error) string {
 	return err.Error()
 }
 
-// stop ends meshd first, so that it sees its helpers alive to the end, then the helpers. Workloads
-// are the helpers' affair: a plain stop leaves them running.
+// stop stops meshd first, so that it never sees its helpers fail, and then the helpers. Workloads keep running.
 func (l *launcher) stop() {
 	l.stopChildren([]*child{l.meshd})
 	l.stopChildren(l.helpers)
@@ -400,7 +396,7 @@ func (l *launcher) stopChildren(children []*child) {
 		case <-deadline.C:
 			for _, c := range children {
 				if c.state == running {
-					l.options.Log.Printf("%s does not stop, killing it", c.program.Name)
+					l.options.Log.Warn("process did not stop in time; killing it", "process", c.program.Name)
 					c.signal(unix.SIGKILL)
 				}
 			}

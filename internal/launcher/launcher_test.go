@@ -3,8 +3,7 @@ package launcher
 import (
 	"context"
 	"errors"
-	"io"
-	"log"
+	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -36,13 +35,13 @@ func testOptions(directory, meshdRole string, helperRole string) Options {
 		RunDirectory: filepath.Join(directory, "state", "run"),
 		Meshd:        testProgram(directory, "meshd", meshdRole),
 		Helpers:      []Program{testProgram(directory, "runnerd", helperRole)},
-		Log:          log.New(io.Discard, "", 0),
+		Log:          slog.New(slog.DiscardHandler),
 		BackoffMin:   5 * time.Millisecond, BackoffMax: 40 * time.Millisecond,
 		StopGrace: 10 * time.Second,
 	}
 }
 
-// running is a launcher under test.
+// runningLauncher is a launcher under test.
 type runningLauncher struct {
 	t         *testing.T
 	directory string
@@ -142,7 +141,7 @@ func kill(t *testing.T, pid int) {
 	}
 }
 
-func TestStopEndsMeshdBeforeItsHelpers(t *testing.T) {
+func TestMeshdStopsBeforeHelpers(t *testing.T) {
 	r := startLauncher(t, nil, "meshd", "runnerd")
 	await(t, r.directory, "meshd", "as runnerd", 1)
 	await(t, r.directory, "runnerd", "as meshd", 1)
@@ -165,7 +164,7 @@ func TestStopEndsMeshdBeforeItsHelpers(t *testing.T) {
 	}
 }
 
-func TestControlCOfTheTerminalReachesTheLauncherAlone(t *testing.T) {
+func TestCtrlCReachesOnlyLauncher(t *testing.T) {
 	r := startLauncher(t, nil, "meshd", "runnerd")
 	for name, pids := range map[string][]int{"meshd": await(t, r.directory, "meshd", "starts", 1),
 		"runnerd": await(t, r.directory, "runnerd", "starts", 1)} {
@@ -190,7 +189,7 @@ func TestStopKillsAChildThatIgnoresIt(t *testing.T) {
 }
 
 // Covers: F134.
-func TestKilledLauncherTakesItsChildrenAlong(t *testing.T) {
+func TestChildrenExitWhenLauncherIsKilled(t *testing.T) {
 	directory := t.TempDir()
 	program := testProgram(directory, "launcher", "launcher")
 	command := exec.Command(program.Path)
@@ -218,7 +217,7 @@ func TestKilledLauncherTakesItsChildrenAlong(t *testing.T) {
 	}
 }
 
-func TestSecondLauncherIsRefusedAndToldWho(t *testing.T) {
+func TestSecondLauncherReportsLockHolder(t *testing.T) {
 	r := startLauncher(t, nil, "meshd", "runnerd")
 	await(t, r.directory, "meshd", "starts", 1)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
@@ -232,7 +231,7 @@ func TestSecondLauncherIsRefusedAndToldWho(t *testing.T) {
 	}
 }
 
-func TestCrashingHelperIsStartedAgainWithoutTouchingMeshd(t *testing.T) {
+func TestCrashedHelperRestartsAlone(t *testing.T) {
 	r := startLauncher(t, nil, "meshd", "crash")
 	await(t, r.directory, "runnerd", "crashes", 4)
 	if err := r.stop(); err != nil {
@@ -243,9 +242,7 @@ func TestCrashingHelperIsStartedAgainWithoutTouchingMeshd(t *testing.T) {
 	}
 }
 
-// TestAPanicIsACrash: Go ends a program that panics, or gets SIGQUIT or SIGABRT, with status 2. That is
-// not what a program says that cannot run with its configuration: it is started again, and meshd hears how
-// often and why.
+// Status 2, from a panic or SIGQUIT, is not a configuration error. The child restarts and meshd is notified.
 // Covers: F134.
 func TestAPanicIsACrash(t *testing.T) {
 	r := startLauncher(t, nil, "meshd", "panic")
@@ -261,8 +258,7 @@ func TestAPanicIsACrash(t *testing.T) {
 	}
 }
 
-// TestANewMeshdHearsOfItsOwnEnds: also what the one before it could not be told any more.
-func TestANewMeshdHearsOfItsOwnEnds(t *testing.T) {
+func TestRestartedMeshdIsNotifiedOfItsExits(t *testing.T) {
 	r := startLauncher(t, nil, "meshd", "misconfigured")
 	pids := await(t, r.directory, "meshd", "hears that runnerd ended 0 times, down true: no such policy", 1)
 	if err := unix.Kill(pids[0], unix.SIGKILL); err != nil {
@@ -347,7 +343,7 @@ func TestBackoffDoublesIsBoundedAndStartsOver(t *testing.T) {
 }
 
 // Covers: F12.
-func TestMeshdHasNoPrivilegeAndHelperOnlyWhatItKeeps(t *testing.T) {
+func TestChildrenHaveOnlyListedCapabilities(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: drops privileges")
 	}
@@ -373,7 +369,7 @@ func TestMeshdHasNoPrivilegeAndHelperOnlyWhatItKeeps(t *testing.T) {
 			t.Errorf("helper: %s is %q, want %q", field, status[field], want)
 		}
 	}
-	// The launcher's own threads keep theirs: the next child must not be poorer.
+	// The launcher must keep its own capabilities for later children.
 	if own, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SETUID, 0, 0, 0); err != nil || own != 1 {
 		t.Errorf("the launcher lost CAP_SETUID: %d, %v", own, err)
 	}

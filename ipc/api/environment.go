@@ -22,7 +22,7 @@ func (c Code) RequestMax() int {
 	return RequestMax
 }
 
-var errEnvironment = errors.New("uds: malformed environment request")
+var errEnvironment = errors.New("api: malformed environment request")
 
 // Append encodes r. The key must have at most 255 bytes.
 func (r EnvironmentRequest) Append(dst []byte) []byte {
@@ -34,7 +34,7 @@ func (r EnvironmentRequest) Append(dst []byte) []byte {
 	return append(append(append(dst, r.Key...), r.Base[:]...), r.Plain...)
 }
 
-// ParseEnvironmentRequest decodes what Append wrote; Plain points into payload.
+// ParseEnvironmentRequest decodes a request. Plain aliases payload.
 func ParseEnvironmentRequest(payload []byte) (EnvironmentRequest, error) {
 	if len(payload) < 2 || payload[0] > 1 || len(payload) < 2+int(payload[1])+32 {
 		return EnvironmentRequest{}, errEnvironment

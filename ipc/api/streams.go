@@ -11,12 +11,11 @@ import (
 	"time"
 )
 
-// Streams over the command socket. A client sends STREAM_OPEN with a number of its choice, the handle, and
-// from then on both sides send STREAM_DATA and STREAM_CLOSE with it; the daemon says STREAM_OPEN once the
-// other end has accepted. Nothing is acknowledged: a side that does not read makes the other wait, all
-// streams of the connection together, and nobody queues without bound.
+// Streams are multiplexed over the API socket. The client sends STREAM_OPEN with a handle of its choice, and the daemon
+// echoes it once the remote end accepts. Both sides then send STREAM_DATA and STREAM_CLOSE for that handle. There is no
+// per-stream flow control: a slow reader blocks all streams on the connection, so queues stay bounded.
 
-// Kinds of streams, as on the wire (SPEC-REVIEW Part 1 section 16).
+// Stream kinds, with the same values as on the wire.
 const (
 	StreamLogs    uint8 = 1
 	StreamExec    uint8 = 2
@@ -26,34 +25,34 @@ const (
 	StreamCopy    uint8 = 6
 )
 
-// Bounds of streams over the command socket.
+// Limits on streams over the API socket.
 const (
 	// ClientStreamsMax is how many streams one connection may carry.
 	ClientStreamsMax = 64
 	// StreamingClientsMax of ClientsMax connections may carry streams; the rest is kept for short commands.
 	StreamingClientsMax = 96
-	// StreamingReadersMax of them may belong to those who may only read, and StreamingUserMax to one user who
-	// is neither root nor the daemon's.
+	// StreamingReadersMax limits the streaming connections of all read-only users. StreamingUserMax limits those of
+	// each user other than root and the daemon's.
 	StreamingReadersMax = 48
 	StreamingUserMax    = 32
-	// StreamsReadersMax is how many streams those who may only read have together, StreamsReadersCellMax how
-	// many of them to one cell: less than a cell takes, and than it takes of one other cell.
+	// StreamsReadersMax limits the streams of all read-only users, and StreamsReadersCellMax their streams to one cell.
+	// Both are below the cell's own limits.
 	StreamsReadersMax     = 96
 	StreamsReadersCellMax = 48
-	// StreamQueueMax is how many bytes towards a client wait in the daemon before it stops reading streams.
+	// StreamQueueMax is how many bytes the daemon buffers for a client before it stops reading its streams.
 	StreamQueueMax = 256 << 10
-	// StreamChunkMax is the most data in one frame of a client.
+	// StreamChunkMax is the maximum number of data bytes in a client's frame.
 	StreamChunkMax = RequestMax - 4
 )
 
-// ErrMalformedStream: a frame about streams that is none.
+// ErrMalformedStream is returned for an invalid stream frame.
 var ErrMalformedStream = errors.New("malformed stream request")
 
 // StreamOpen is the payload of CodeStreamOpen from the client.
 type StreamOpen struct {
 	Handle uint32
 	Kind   uint8
-	Cell   uint64 // 0: a cell that runs Name, this one first
+	Cell   uint64 // 0 selects any cell that runs Name, preferring this one
 	Name   string // key of the workload, such as spread.web
 	Grant  []byte // of package ipc/grant, for exec; may be empty
 }
@@ -91,12 +90,12 @@ func ParseStreamOpen(payload []byte) (StreamOpen, error) {
 
 // Flags of STREAM_CLOSE.
 const (
-	StreamFin   uint8 = 1 // this direction ends
-	StreamReset uint8 = 2 // the stream ends
+	StreamFin   uint8 = 1 // half-close
+	StreamReset uint8 = 2 // close both directions
 )
 
-// StreamClose is the payload of CodeStreamClose, both ways. Errno and text come from the daemon only, with
-// StreamReset; errno 0 is an orderly end.
+// StreamClose is the payload of CodeStreamClose in both directions. Only the daemon sets the errno and text, with
+// StreamReset. Errno 0 is a clean close.
 type StreamClose struct {
 	Handle uint32
 	Flag   uint8
@@ -106,14 +105,14 @@ type StreamClose struct {
 
 const closeTextMax = 1 << 10
 
-// Append encodes it; the text is cut to 1 KiB.
+// Append encodes s, truncating the text to 1 KiB.
 func (s *StreamClose) Append(dst []byte) []byte {
 	dst = append(binary.BigEndian.AppendUint32(dst, s.Handle), s.Flag)
 	dst = binary.BigEndian.AppendUint16(dst, s.Errno)
 	return append(dst, s.Text[:min(len(s.Text), closeTextMax)]...)
 }
 
-// ParseStreamClose decodes it.
+// ParseStreamClose decodes a StreamClose.
 func ParseStreamClose(payload []byte) (StreamClose, error) {
 	if len(payload) < 7 || len(payload) > 7+closeTextMax || payload[4] != StreamFin && payload[4] != StreamReset {
 		return StreamClose{}, ErrMalformedStream
@@ -130,18 +129,18 @@ func AppendStreamData(dst []byte, handle uint32, data []byte) []byte {
 	return append(binary.BigEndian.AppendUint32(dst, handle), data...)
 }
 
-// StreamEvent is what the daemon says about one stream.
+// StreamEvent is an event on one stream.
 type StreamEvent struct {
 	Handle uint32
 	Opened bool   // the other end has accepted
 	Data   []byte // valid until the next call of Next
 	Fin    bool   // the other end sends no more
-	Closed bool   // the stream is over; nothing follows for this handle
-	Err    error  // why, nil for an orderly end; a *ReplyError
+	Closed bool   // the last event for this handle
+	Err    error  // a *ReplyError, or nil for a clean close
 }
 
-// StreamConnection is a connection that carries streams. Next belongs to one goroutine, the other methods
-// may be called from several.
+// StreamConnection multiplexes streams. Only one goroutine may call Next; the other methods are safe for concurrent
+// use.
 type StreamConnection struct {
 	connection net.Conn
 	buffer     []byte
@@ -158,7 +157,7 @@ func DialStreams(path string) (*StreamConnection, error) {
 	return &StreamConnection{connection: connection}, nil
 }
 
-// Open asks for a stream; Next tells what becomes of it. Handles are the caller's to choose, each once.
+// Open requests a stream, and Next reports the result. The caller must not reuse a handle.
 func (c *StreamConnection) Open(open StreamOpen) error {
 	if len(open.Name) > 255 || len(open.Grant) > 255 {
 		return fmt.Errorf("stream to %q: name or grant longer than 255 bytes", open.Name)
@@ -166,7 +165,7 @@ func (c *StreamConnection) Open(open StreamOpen) error {
 	return c.send(CodeStreamOpen, open.Append(nil))
 }
 
-// Write sends data; it waits while the other end does not take it.
+// Write sends data, blocking while the receiver is not reading.
 func (c *StreamConnection) Write(handle uint32, p []byte) error {
 	for len(p) > 0 {
 		n := min(len(p), StreamChunkMax)
@@ -182,20 +181,20 @@ func (c *StreamConnection) Write(handle uint32, p []byte) error {
 	return nil
 }
 
-// CloseWrite ends this direction.
+// CloseWrite closes the sending side of a stream.
 func (c *StreamConnection) CloseWrite(handle uint32) error {
 	return c.send(CodeStreamClose, (&StreamClose{Handle: handle, Flag: StreamFin}).Append(nil))
 }
 
-// Cancel ends a stream at once.
+// Cancel resets a stream.
 func (c *StreamConnection) Cancel(handle uint32) error {
 	return c.send(CodeStreamClose, (&StreamClose{Handle: handle, Flag: StreamReset}).Append(nil))
 }
 
-// Close ends the connection and with it all streams.
+// Close closes the connection and all its streams.
 func (c *StreamConnection) Close() error { return c.connection.Close() }
 
-// SetReadDeadline bounds the next calls of Next.
+// SetReadDeadline sets the deadline for Next.
 func (c *StreamConnection) SetReadDeadline(t time.Time) error { return c.connection.SetReadDeadline(t) }
 
 func (c *StreamConnection) send(code Code, payload []byte) error {
@@ -204,7 +203,7 @@ func (c *StreamConnection) send(code Code, payload []byte) error {
 	return WriteFrame(c.connection, byte(code), payload)
 }
 
-// Next waits for what the daemon says next. An error of another kind than *ReplyError ends the connection.
+// Next waits for the next event. After an error other than *ReplyError, the connection is unusable.
 func (c *StreamConnection) Next() (StreamEvent, error) {
 	code, payload, err := ReadFrame(c.connection, OutputQueueMax, c.buffer)
 	if err == io.EOF || err == io.ErrUnexpectedEOF || errors.Is(err, syscall.ECONNRESET) {

@@ -1,14 +1,11 @@
-// Package attach is what travels between the command line and an instance: in a stream between two cells,
-// over the command socket before it, and over the descriptor that runnerd hands to meshd behind it. It is the
-// same from end to end; cells on the way pass bytes on.
+// Package attach implements the end-to-end protocol between the CLI and runnerd for logs, exec, cp and top. Cells along
+// the path forward the bytes unchanged.
 //
-// The nouns. A frame is one byte kind, three bytes length, payload. The opener's first frame is a Request.
-// The answer is Accepted or Failed; then come lines of logs, the input, output and exit of a program, or
-// figures, by the kind of stream (package uds). A copy is a program that reads or writes a tar archive
-// (package tree).
+// A frame is a one-byte kind, a three-byte length and at most PayloadMax bytes of payload. The client first sends a
+// Request, and the host replies with Accepted or Failed. Depending on the stream's kind, log lines, command I/O or
+// usage samples follow. A copy is a command that reads or writes a tar archive; see package tree.
 //
-// Limits: PayloadMax bytes in a frame. Both ends take each other for hostile: what is not understood ends the
-// stream.
+// Neither side trusts the other: a malformed frame closes the stream.
 package attach
 
 import (
@@ -26,34 +23,34 @@ type Kind uint8
 // Kinds of frames. The numbers are part of the protocol.
 const (
 	KindRequest  Kind = 1  // opener: Request (JSON)
-	KindAccepted Kind = 2  // what was asked for begins; again, with a limit of input
-	KindFailed   Kind = 3  // one sentence; nothing follows
-	KindInput    Kind = 4  // opener: bytes for the program
-	KindInputEnd Kind = 5  // opener: the program's input ends
+	KindAccepted Kind = 2  // request accepted; repeated to raise the input limit
+	KindFailed   Kind = 3  // error message; the last frame
+	KindInput    Kind = 4  // opener: standard input
+	KindInputEnd Kind = 5  // opener: end of standard input
 	KindOutput   Kind = 6  // bytes of standard output, or of the terminal
 	KindErrors   Kind = 7  // bytes of standard error
 	KindResize   Kind = 8  // opener: rows u16, columns u16
 	KindSignal   Kind = 9  // opener: number u8
 	KindExit     Kind = 10 // Exit; nothing follows
 	KindLine     Kind = 11 // Line of a log
-	KindPresent  Kind = 12 // empty: what is kept has been sent, what follows is new
+	KindPresent  Kind = 12 // empty: all stored lines have been sent
 	KindUsage    Kind = 13 // Usage (JSON)
 )
 
-// Bounds.
+// Protocol limits.
 const (
 	HeaderSize = 4
 	PayloadMax = 32 << 10
-	// LineMax is the longest line of a log in one frame; longer ones are cut into several.
+	// LineMax is the maximum length of a log line in one frame. Longer lines are split.
 	LineMax = 16 << 10
-	// SignalMax is the greatest number of a signal.
+	// SignalMax is the highest signal number.
 	SignalMax = 64
 )
 
-// ErrMalformed: bytes that are no frame, or a payload that does not fit its kind.
+// ErrMalformed is returned for an invalid frame or payload.
 var ErrMalformed = errors.New("malformed frame")
 
-// Append appends a frame. It panics if the payload is longer than PayloadMax: callers cut.
+// Append appends a frame. It panics if payload is longer than PayloadMax.
 func Append(dst []byte, kind Kind, payload []byte) []byte {
 	if len(payload) > PayloadMax {
 		panic(fmt.Sprintf("attach: payload of %d bytes, at most %d fit", len(payload), PayloadMax))
@@ -62,8 +59,7 @@ func Append(dst []byte, kind Kind, payload []byte) []byte {
 	return append(dst, payload...)
 }
 
-// Decode takes the first frame from a buffer; size is 0 while it is not complete. The payload points into the
-// buffer.
+// Decode parses the first frame in buffer; size is 0 if it is incomplete. The payload aliases buffer.
 func Decode(buffer []byte) (kind Kind, payload []byte, size int, err error) {
 	if len(buffer) < HeaderSize {
 		return 0, nil, 0, nil
@@ -79,7 +75,7 @@ func Decode(buffer []byte) (kind Kind, payload []byte, size int, err error) {
 	return kind, buffer[HeaderSize : HeaderSize+length], HeaderSize + length, nil
 }
 
-// Reader reads frames. It is for one goroutine.
+// Reader reads frames. It is not safe for concurrent use.
 type Reader struct{ from *bufio.Reader }
 
 // NewReader reads frames from r.
@@ -87,7 +83,7 @@ func NewReader(r io.Reader) *Reader {
 	return &Reader{bufio.NewReaderSize(r, HeaderSize+PayloadMax)}
 }
 
-// Next returns the next frame, whose payload holds until the next call. io.EOF is an end between two frames.
+// Next returns the next frame, whose payload is valid until the next call. It returns io.EOF at a frame boundary.
 func (r *Reader) Next() (Kind, []byte, error) {
 	head, err := r.from.Peek(HeaderSize)
 	if err != nil {
@@ -115,7 +111,7 @@ func (r *Reader) Next() (Kind, []byte, error) {
 	return kind, payload, nil
 }
 
-// Writer writes frames, from several goroutines.
+// Writer writes frames. It is safe for concurrent use.
 type Writer struct {
 	mutex  sync.Mutex
 	to     io.Writer
@@ -141,7 +137,7 @@ func (w *Writer) Write(kind Kind, payload []byte) error {
 	}
 }
 
-// Fail sends the last frame: one sentence.
+// Fail sends an error message as the last frame.
 func (w *Writer) Fail(reason string) error { return w.Write(KindFailed, []byte(cut(reason))) }
 
 func cut(text string) string { return text[:min(len(text), 1<<10)] }

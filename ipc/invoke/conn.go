@@ -13,15 +13,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// writePatience is how long a peer may leave the socket full before the connection ends.
-const writePatience = time.Second
+// writeTimeout is how long a send may block before the connection fails.
+const writeTimeout = time.Second
 
 // Conn is one end of the connection. One goroutine receives; any may send.
 type Conn struct {
 	socket *net.UnixConn
 	raw    syscall.RawConn
 
-	mutex sync.Mutex // guards what follows
+	mutex sync.Mutex // guards the fields below
 	frame []byte     // reused for sending
 }
 
@@ -34,7 +34,7 @@ func Pair() (one, other *os.File, err error) {
 	return os.NewFile(uintptr(ends[0]), "invoke"), os.NewFile(uintptr(ends[1]), "invoke"), nil
 }
 
-// Open takes a socket of the right kind; it owns file from now on, also on an error.
+// Open wraps a SOCK_SEQPACKET socket. It takes ownership of file, even on error.
 func Open(file *os.File) (*Conn, error) {
 	defer file.Close() // FileConn duplicates
 	raw, err := file.SyscallConn()
@@ -45,7 +45,7 @@ func Open(file *os.File) (*Conn, error) {
 	if err := raw.Control(func(fd uintptr) {
 		kind, option = unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_TYPE)
 	}); err != nil || option != nil || kind != unix.SOCK_SEQPACKET {
-		return nil, errors.New("invoke: the descriptor is no SOCK_SEQPACKET socket")
+		return nil, errors.New("invoke: the descriptor is not a SOCK_SEQPACKET socket")
 	}
 	conn, err := net.FileConn(file)
 	if err != nil {
@@ -54,7 +54,7 @@ func Open(file *os.File) (*Conn, error) {
 	socket, ok := conn.(*net.UnixConn)
 	if !ok {
 		conn.Close()
-		return nil, errors.New("invoke: the descriptor is no unix socket")
+		return nil, errors.New("invoke: the descriptor is not a unix socket")
 	}
 	c := &Conn{socket: socket}
 	if c.raw, err = socket.SyscallConn(); err != nil {
@@ -67,17 +67,17 @@ func Open(file *os.File) (*Conn, error) {
 // appender is any frame.
 type appender interface{ Append(dst []byte) []byte }
 
-// Send sends one frame. It waits up to a second for room; an error ends the connection.
+// Send sends one frame, blocking for up to a second. Any error is fatal to the connection.
 func (c *Conn) Send(frame appender) error {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	c.frame = frame.Append(c.frame[:0])
 	if len(c.frame) > FrameMax {
-		panic(fmt.Sprintf("invoke: frame of %d bytes", len(c.frame))) // the bounds of all parts forbid it
+		panic(fmt.Sprintf("invoke: frame of %d bytes", len(c.frame))) // prevented by the field limits
 	}
 	n, err := c.sendNow()
 	if err == unix.EAGAIN || err == unix.EINTR {
-		_ = c.socket.SetWriteDeadline(time.Now().Add(writePatience))
+		_ = c.socket.SetWriteDeadline(time.Now().Add(writeTimeout))
 		n, err = c.socket.Write(c.frame)
 	}
 	if err == nil && n != len(c.frame) {
@@ -89,7 +89,7 @@ func (c *Conn) Send(frame appender) error {
 	return err
 }
 
-// sendNow sends without waiting: a deadline for each frame would wake the thread that waits for the network.
+// sendNow tries a non-blocking send. Setting a deadline for every frame would wake the poller.
 func (c *Conn) sendNow() (n int, err error) {
 	if closed := c.raw.Write(func(fd uintptr) bool {
 		n, err = unix.SendmsgN(int(fd), c.frame, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
@@ -100,8 +100,8 @@ func (c *Conn) sendNow() (n int, err error) {
 	return n, err
 }
 
-// Receive waits for the next frame and parses it; what it returns points into buffer, which has room for
-// FrameMax+1 bytes. Any error ends the connection.
+// Receive reads and parses the next frame. The result aliases buffer, which must hold FrameMax+1 bytes. Any error is
+// fatal to the connection.
 func (c *Conn) Receive(buffer []byte) (any, error) {
 	n, err := c.socket.Read(buffer[:FrameMax+1])
 	if err == nil && n == 0 {
@@ -118,5 +118,5 @@ func (c *Conn) Receive(buffer []byte) (any, error) {
 	return body, nil
 }
 
-// Close ends the connection. It may be called twice and from any goroutine.
+// Close closes the connection. It is idempotent and safe for concurrent use.
 func (c *Conn) Close() error { return c.socket.Close() }

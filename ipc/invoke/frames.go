@@ -8,22 +8,22 @@ import (
 	"time"
 )
 
-// ErrFrame means that a frame is not of this protocol: end the connection.
+// ErrFrame is returned for a malformed frame. The caller must close the connection.
 var ErrFrame = errors.New("invoke: malformed frame")
 
 const headerSize = 9
 
 // Hello is the first frame of a worker.
 type Hello struct {
-	Version       uint64 // of the worker; 0 when it is sent = this one
+	Version       uint64 // when sending, 0 means the current Version
 	Style         Style
 	Deterministic bool
 }
 
-// Invocation asks for one call.
+// Invocation requests one function call.
 type Invocation struct {
 	ID           uint64
-	Milliseconds uint32 // until the deadline, from when the worker has read it
+	Milliseconds uint32 // timeout, starting when the worker reads the frame
 	Clock        uint64 // of a deterministic module; 0 = the number of the invocation at this worker
 	Function     string // "" = colloid_invoke
 	Arguments    [][]byte
@@ -33,37 +33,37 @@ type Invocation struct {
 type Result struct {
 	ID     uint64
 	Errno  uint16 // 0 = the function returned
-	Status int32  // what it returned, by its own convention; 0 = well
+	Status int32  // the function's own status; 0 = success
 	Nanos  uint64 // spent in the module
 	Clock  uint64 // the logical clock of a deterministic module
 	// Snapshot is the digest of the key-value space a deterministic module saw, zero if it saw none.
 	Snapshot [32]byte
-	Output   []byte // with Errno != 0 one sentence
+	Output   []byte // an error message if Errno != 0
 }
 
-// Request asks meshd for the workload's own key-value space, or about a stream.
+// Request is a key-value or stream operation that the worker sends to meshd.
 type Request struct {
 	ID        uint64
 	Operation Operation
-	// Index of get: which of several concurrent values, 0 = the greatest dot; of StreamOpen: the kind of the
-	// stream; of the others about streams: its number.
+	// Index selects a concurrent value for get (0 = the greatest dot), the stream kind for StreamOpen, and the stream
+	// number for other stream operations.
 	Index uint16
 	Key   string // of StreamOpen: the workload to reach
-	Value []byte // set, StreamWrite; StreamRead: two bytes, how much at most
+	Value []byte // data for set and StreamWrite; a u16 limit for StreamRead
 }
 
-// Answer answers a Request, a snapshot with several of which all but the last have More.
+// Answer is the reply to a Request. A snapshot spans several, with More set on all but the last.
 type Answer struct {
 	ID       uint64
 	Errno    uint16
 	More     bool
 	Siblings uint16 // get: how many concurrent values there are
-	// Value of get; of a snapshot: records of u8 length, key, u16 length, value; of StreamRead; of
-	// StreamOpen: the number of the stream, two bytes.
+	// Value is the data for get and StreamRead, the u16 stream number for StreamOpen, or snapshot records (u8 length,
+	// key, u16 length, value).
 	Value []byte
 }
 
-// Metric is a value that the module wants people to see.
+// Metric is a value that a module exports.
 type Metric struct {
 	Name  string
 	Value float64
@@ -104,7 +104,7 @@ func Parse(frame []byte) (any, error) {
 	return body, nil
 }
 
-// reader takes a frame apart; after the first thing that does not fit everything it gives is empty.
+// reader consumes fields from a frame. After an error it returns zero values.
 type reader struct {
 	rest []byte
 	bad  bool
@@ -161,7 +161,7 @@ func (r *reader) remaining(limit int) []byte {
 	return r.take(len(r.rest))
 }
 
-// Append adds the frame.
+// Append appends the encoded frame to dst.
 func (h *Hello) Append(dst []byte) []byte {
 	version := h.Version
 	if version == 0 {
@@ -183,10 +183,9 @@ func (r *reader) hello(version uint64) *Hello {
 	return h
 }
 
-// Patience is how long a worker may take to answer an invocation: it has to end it itself at its deadline,
-// but others may wait in it before this one, each with a deadline of its own, and deterministic ones are
-// measured by fuel, not time.
-func (v *Invocation) Patience() time.Duration {
+// Timeout returns how long to wait for the worker's reply. It exceeds the invocation's deadline, because other
+// invocations may be queued first and deterministic ones are limited by fuel, not time.
+func (v *Invocation) Timeout() time.Duration {
 	milliseconds := v.Milliseconds
 	if milliseconds == 0 {
 		milliseconds = DeadlineDefaultMilliseconds
@@ -199,7 +198,7 @@ const (
 	patienceSlack  = 5 * time.Second
 )
 
-// Check reports why an invocation cannot be sent, nil if it can.
+// Check returns an error if the invocation exceeds a protocol limit.
 func (v *Invocation) Check() error {
 	sum := 0
 	for _, argument := range v.Arguments {
@@ -218,7 +217,7 @@ func (v *Invocation) Check() error {
 	return nil
 }
 
-// Append adds the frame. The invocation must pass Check.
+// Append appends the encoded frame to dst. The invocation must pass Check.
 func (v *Invocation) Append(dst []byte) []byte {
 	dst = appendHeader(dst, KindInvocation, v.ID)
 	return v.appendBody(dst)
@@ -250,7 +249,7 @@ func (r *reader) invocation(id uint64) *Invocation {
 	return v
 }
 
-// Append adds the frame. Output may have OutputMax bytes.
+// Append appends the encoded frame to dst. Output must not exceed OutputMax bytes.
 func (s *Result) Append(dst []byte) []byte {
 	dst = appendHeader(dst, KindResult, s.ID)
 	dst = binary.BigEndian.AppendUint16(dst, s.Errno)
@@ -269,7 +268,7 @@ func (r *reader) result(id uint64) *Result {
 	return s
 }
 
-// Append adds the frame.
+// Append appends the encoded frame to dst.
 func (q *Request) Append(dst []byte) []byte {
 	dst = appendHeader(dst, KindRequest, q.ID)
 	dst = append(dst, byte(q.Operation))
@@ -306,7 +305,7 @@ func (r *reader) request(id uint64) *Request {
 	return q
 }
 
-// Limit is how many bytes a StreamRead wants at most.
+// Limit returns the maximum number of bytes for a StreamRead.
 func (q *Request) Limit() int { return int(binary.BigEndian.Uint16(q.Value)) }
 
 // ReadStream makes the request for at most limit bytes of a stream.
@@ -317,7 +316,7 @@ func ReadStream(number uint16, limit int) *Request {
 	}
 }
 
-// Append adds the frame.
+// Append appends the encoded frame to dst.
 func (a *Answer) Append(dst []byte) []byte {
 	dst = appendHeader(dst, KindAnswer, a.ID)
 	dst = binary.BigEndian.AppendUint16(dst, a.Errno)
@@ -333,7 +332,7 @@ func (r *reader) answer(id uint64) *Answer {
 	return a
 }
 
-// Append adds the frame.
+// Append appends the encoded frame to dst.
 func (m *Metric) Append(dst []byte) []byte {
 	dst = appendHeader(dst, KindMetric, 0)
 	dst = append(append(dst, byte(len(m.Name))), m.Name...)

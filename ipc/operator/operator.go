@@ -1,13 +1,10 @@
-// Package operator is the protocol between the command line and runnerd on the host's own socket: images
-// are fetched, loaded, listed and removed there, and tags resolved, without meshd in between (F84, F140).
+// Package operator implements the protocol with which the CLI manages images directly through the local runnerd.
 //
-// Nouns. A Request is the first packet of a connection and the only one; for OperationLoad it carries the
-// descriptor of the file. Replies follow until one with Done, then the connection ends. Hanging up ends
-// what was asked for. Packets are those of package ipc/packet, with its bounds.
+// A connection carries one Request, with a descriptor for OperationLoad, followed by replies up to one with Done set.
+// Closing the connection cancels the request. Package ipc/packet provides the framing.
 //
-// Both sides look at each other's credentials: runnerd serves root, its own user and group
-// uds.GroupWrite; the command line talks to root or its own user only, since the directory of the socket
-// belongs to meshd, which is trusted with less.
+// Both sides check peer credentials. runnerd serves root, its own user and api.GroupWrite. The CLI accepts only a
+// server running as root or as its own user, because the less trusted meshd owns the socket's directory.
 package operator
 
 import (
@@ -25,7 +22,7 @@ import (
 // SocketName is the socket's name in the run directory.
 const SocketName = "runnerd.sock"
 
-// Version of the protocol. A runnerd answers another one with an error that names both.
+// Version is the protocol version. runnerd rejects any other.
 const Version = 1
 
 // Operations.
@@ -33,36 +30,36 @@ const (
 	OperationPull    = "pull"    // Reference, which may have a digest; Progress, then Image
 	OperationLoad    = "load"    // Progress, then Image for each one
 	OperationList    = "list"    // Image for each one
-	OperationRemove  = "remove"  // Reference is a name, which goes, and the image with the last one; or a digest
+	OperationRemove  = "remove"  // Reference is a name to untag, or a digest
 	OperationPrune   = "prune"   // Image for each one that was removed
 	OperationResolve = "resolve" // Resolved
 )
 
-// Request asks for one thing.
+// Request is one operation and its arguments.
 type Request struct {
 	Version   int    `json:"version"`
 	Operation string `json:"operation"`
 	Reference string `json:"reference,omitempty"`
 }
 
-// Reply is a part of the answer. Error is one sentence; then there is no more.
+// Reply is one part of a response. A reply with Error set is the last.
 type Reply struct {
 	Done     bool      `json:"done,omitempty"`
 	Error    string    `json:"error,omitempty"`
-	Usage    bool      `json:"usage,omitempty"` // with Error: the request itself is wrong, whenever it is made
+	Usage    bool      `json:"usage,omitempty"` // the request is invalid, so retrying will not help
 	Progress *Progress `json:"progress,omitempty"`
 	Image    *Image    `json:"image,omitempty"`
 	Resolved *Resolved `json:"resolved,omitempty"`
 }
 
-// Progress of what takes time.
+// Progress reports the progress of a pull or load.
 type Progress struct {
 	Text  string `json:"text"`
 	Bytes int64  `json:"bytes"`
 	Total int64  `json:"total,omitempty"` // 0 = not known
 }
 
-// Image is one image of the host, also as `-o json` prints it: fields keep their names and meanings.
+// Image describes a local image. It is also the `-o json` output, so its fields must remain stable.
 type Image struct {
 	Digest       string    `json:"digest"` // sha256:...
 	References   []string  `json:"references"`
@@ -73,15 +70,15 @@ type Image struct {
 	Instances    int       `json:"instances"`    // that use it now
 }
 
-// Resolved is what a tag means at the moment.
+// Resolved is the result of resolving a tag.
 type Resolved struct {
-	Reference     string   `json:"reference"` // complete
+	Reference     string   `json:"reference"` // fully qualified
 	Digest        string   `json:"digest"`    // sha256:...
 	Architectures []string `json:"architectures,omitempty"`
 	Loaded        bool     `json:"loaded,omitempty"`
 }
 
-// RefusedError is an error of runnerd's. Its text is for people and says all there is to say.
+// RefusedError is an error from runnerd. Its text is a complete message for the operator.
 type RefusedError struct {
 	Text  string
 	Usage bool // as in Reply
@@ -92,14 +89,14 @@ func (e *RefusedError) Error() string { return e.Text }
 // ErrAbsent means that no runnerd serves the socket.
 var ErrAbsent = errors.New("no runnerd serves it")
 
-// Do asks runnerd and calls each for every reply but the last, which has nothing to tell.
+// Do sends a request to runnerd and calls each for every reply except the final, empty one.
 func Do(ctx context.Context, path string, request Request, file *os.File, each func(Reply)) error {
 	conn, err := packet.Dial(path)
 	switch {
 	case errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.ECONNREFUSED):
 		return fmt.Errorf("%s: %w", path, ErrAbsent)
 	case errors.Is(err, os.ErrPermission):
-		return fmt.Errorf("%w for %s: become root or a member of group colloid-admin", os.ErrPermission, path)
+		return fmt.Errorf("%w for %s: run as root or join group colloid-admin", os.ErrPermission, path)
 	case err != nil:
 		return fmt.Errorf("cannot connect to %s: %w", path, err)
 	}
@@ -109,11 +106,11 @@ func Do(ctx context.Context, path string, request Request, file *os.File, each f
 		return err
 	}
 	if uid := peer.UID; uid != 0 && int(uid) != os.Geteuid() {
-		return fmt.Errorf("%s is served by user %d, and not by root or you: nothing is asked of it", path, uid)
+		return fmt.Errorf("refusing to use %s: it is served by user %d, not by root or you", path, uid)
 	}
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	request.Version = Version
-	// A write error is not final: runnerd may have refused with a reply before it hung up.
+	// Read even if the write fails: runnerd may have sent an error before closing.
 	sendErr := conn.Send(request, file)
 	for {
 		var reply Reply
@@ -125,11 +122,11 @@ func Do(ctx context.Context, path string, request Request, file *os.File, each f
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case err != nil && sendErr != nil:
-			return fmt.Errorf("ask runnerd: %w", sendErr)
+			return fmt.Errorf("send request to runnerd: %w", sendErr)
 		case errors.Is(err, io.EOF):
-			return errors.New("runnerd hung up before it was done: try again")
+			return errors.New("runnerd closed the connection unexpectedly: try again")
 		case err != nil:
-			return fmt.Errorf("runnerd's answer: %w", err)
+			return fmt.Errorf("read reply from runnerd: %w", err)
 		case reply.Error != "":
 			return &RefusedError{reply.Error, reply.Usage}
 		case reply.Done:

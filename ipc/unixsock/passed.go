@@ -1,11 +1,7 @@
-// Package unixsock finds the file descriptors that came beside a message on a Unix socket.
+// Package unixsock provides utilities for Unix sockets.
 //
-// Nouns: control data is what the kernel gives beside the bytes of a message (recvmsg), rights are the
-// descriptors in it. They are in this process's table from the moment of receiving, so whoever receives owns
-// all of them, those of a message that it then refuses too.
-//
-// Limits: those of the room that a receiver gives for control data. The kernel closes what does not fit and
-// says so with MSG_CTRUNC.
+// Descriptors in a message's control data are open as soon as it is received, so the receiver must close them even if
+// it rejects the message. The kernel closes any that do not fit in the control buffer and sets MSG_CTRUNC.
 package unixsock
 
 import (
@@ -15,18 +11,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrControl means that control data is no sequence of rights.
-var ErrControl = errors.New("passed: control data is not understood")
+// ErrControl means that control data is not a sequence of SCM_RIGHTS messages.
+var ErrControl = errors.New("unixsock: malformed control data")
 
-// Descriptors lists every descriptor of the control data, also beside an error, so that they can be closed.
-// The error is ErrControl: there is something else than descriptors in it.
+// Descriptors returns all descriptors in control. It returns them even with ErrControl, so that the caller can close
+// them.
 func Descriptors(control []byte) (list []int, err error) {
 	messages, parseErr := unix.ParseSocketControlMessage(control)
 	if parseErr != nil {
 		return nil, ErrControl
 	}
 	for _, m := range messages {
-		// unix.ParseUnixRights panics where the length is no multiple of a descriptor's.
+		// unix.ParseUnixRights panics if the length is not a multiple of four.
 		if m.Header.Level != unix.SOL_SOCKET || m.Header.Type != unix.SCM_RIGHTS || len(m.Data)%4 != 0 {
 			err = ErrControl
 			continue
@@ -38,7 +34,7 @@ func Descriptors(control []byte) (list []int, err error) {
 	return list, err
 }
 
-// Close closes descriptors that nobody wants.
+// Close closes all descriptors in list.
 func Close(list []int) {
 	for _, fd := range list {
 		_ = unix.Close(fd)

@@ -10,10 +10,10 @@ import (
 // Usage is the processor time in microseconds that the group's processes have used since it was made, and the
 // memory in bytes that they need now: without the part of the page cache that could be dropped at once. Where the
 // host has no controller for memory, it is the sum of what its processes have resident.
-func (g Group) Usage() (processorMicroseconds, memoryBytes uint64, ok bool) {
+func (g Group) Usage() (cpuMicroseconds, memoryBytes uint64, ok bool) {
 	for _, path := range g {
 		if n, found := counter(filepath.Join(path, "cpu.stat"), "usage_usec"); found {
-			processorMicroseconds, ok = n, true
+			cpuMicroseconds, ok = n, true
 			break
 		}
 	}
@@ -32,9 +32,9 @@ func (g Group) Usage() (processorMicroseconds, memoryBytes uint64, ok bool) {
 			if n, found := counter(filepath.Join(path, "memory.stat"), inactive); found {
 				memoryBytes -= min(n, memoryBytes)
 			}
-			return processorMicroseconds, memoryBytes, true
+			return cpuMicroseconds, memoryBytes, true
 		}
 	}
 	_, memoryBytes = procfs.Usage(g.Members())
-	return processorMicroseconds, memoryBytes, true
+	return cpuMicroseconds, memoryBytes, true
 }

@@ -1,5 +1,5 @@
-// Package guest holds the tests that make vm runs as root of a machine of its own: Linux 6.1 with the whole
-// hierarchy of control groups version 2. Elsewhere they skip.
+// Package guest contains tests that `make vm` runs as root in a VM with a full cgroup v2 hierarchy. They skip
+// elsewhere.
 package guest
 
 import (
@@ -26,7 +26,7 @@ func TestMain(m *testing.M) {
 
 const shell = "/bin/busybox"
 
-// host is a runnerd of this process with real control groups, for workloads written as shell scripts.
+// host is an in-process runnerd with real cgroups that runs shell scripts.
 type host struct {
 	*runnerdtest.Client
 	t      *testing.T
@@ -83,35 +83,35 @@ func (h *host) run(name, script string, change func(*workload.Spec)) runnerd.Ins
 	return id
 }
 
-// group is the directory of the instance's control group.
+// group returns the instance's cgroup.
 func (h *host) group(id runnerd.InstanceID) cgroup.Group {
 	h.t.Helper()
 	return groupOf(h.t, h.groups, id)
 }
 
-// figure reads one number of a control file.
-func (h *host) figure(id runnerd.InstanceID, file, field string) int64 {
+// counter reads a number from one of the instance's cgroup files.
+func (h *host) counter(id runnerd.InstanceID, file, field string) int64 {
 	h.t.Helper()
-	return figureOf(h.t, h.group(id), file, field)
+	return counterOf(h.t, h.group(id), file, field)
 }
 
-// groupOf is the control group of an instance, once there is one.
+// groupOf waits for an instance's cgroup and returns it.
 func groupOf(t *testing.T, groups *cgroup.Manager, id runnerd.InstanceID) cgroup.Group {
 	t.Helper()
 	prefix := fmt.Sprintf("%016x-%d-", id.KeyHash, id.Slot)
-	for deadline := time.Now().Add(runnerdtest.Patience); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(runnerdtest.Timeout); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		for _, name := range groups.Names() {
 			if strings.HasPrefix(name, prefix) {
 				return groups.Path(name)
 			}
 		}
 	}
-	t.Fatalf("%v has no control group", id)
+	t.Fatalf("%v has no cgroup", id)
 	return nil
 }
 
-// figureOf reads one number of a control file: the whole file, or the line that begins with a field.
-func figureOf(t *testing.T, group cgroup.Group, file, field string) int64 {
+// counterOf reads a number from a cgroup file: the whole file, or the line that starts with field.
+func counterOf(t *testing.T, group cgroup.Group, file, field string) int64 {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(group[0], file))
 	if err != nil {
@@ -127,16 +127,15 @@ func figureOf(t *testing.T, group cgroup.Group, file, field string) int64 {
 	return 0
 }
 
-// tolerance of a limit of processor time: 10 %.
+// tolerance is the allowed relative error of a CPU limit.
 const tolerance = 0.1
 
-// holdsShare watches how many thousandths of a processor a group uses. A busy host gives the whole guest less, and stops it
-// for longer than a period, after which a group has had too much and gets less; neither is a fault of the limit. So
-// it holds if it does over one of ten windows, or over all of them together.
+// holdsShare checks that a cgroup uses the given CPU share. A busy host distorts measurements in the guest, so it
+// passes if any of ten windows, or their total, is within tolerance.
 func holdsShare(t *testing.T, group cgroup.Group, millicores float64) {
 	t.Helper()
 	figures := func() (used, periods float64) {
-		return float64(figureOf(t, group, "cpu.stat", "usage_usec")), float64(figureOf(t, group, "cpu.stat", "nr_periods"))
+		return float64(counterOf(t, group, "cpu.stat", "usage_usec")), float64(counterOf(t, group, "cpu.stat", "nr_periods"))
 	}
 	holds := func(used, periods float64) bool {
 		now := used / (periods * 100_000) * 1000
@@ -162,7 +161,7 @@ const (
 	exited  = runnerpb.InstanceState_INSTANCE_EXITED
 )
 
-// TestMemoryLimitKillsTheRightInstance: the one that eats dies with code 137, the other lives on.
+// The instance over its limit exits with code 137 and the other keeps running.
 // Covers: F141.
 func TestMemoryLimitKillsTheRightInstance(t *testing.T) {
 	h := newHost(t)
@@ -178,14 +177,13 @@ func TestMemoryLimitKillsTheRightInstance(t *testing.T) {
 	if state := h.Instance(calm).GetState(); state != ready {
 		t.Errorf("the other instance is %v", state)
 	}
-	if kills := h.figure(calm, "memory.events", "oom_kill"); kills != 0 {
+	if kills := h.counter(calm, "memory.events", "oom_kill"); kills != 0 {
 		t.Errorf("%d kills in the other's group", kills)
 	}
 }
 
-// TestProcessorLimitHoldsWithinTenPercent measures a busy loop over many periods.
 // Covers: F141.
-func TestProcessorLimitHoldsWithinTenPercent(t *testing.T) {
+func TestCPULimitIsWithinTenPercent(t *testing.T) {
 	h := newHost(t)
 	const millicores = 200
 	busy := h.run("busy", "while true; do :; done", func(spec *workload.Spec) { spec.CPUMillicores = millicores })
@@ -201,22 +199,21 @@ func TestProcessLimitStopsAForkBomb(t *testing.T) {
 	const limit = 32
 	bomb := h.run("bomb", "bomb() { bomb | bomb & }; bomb; sleep 1000", func(spec *workload.Spec) { spec.PidsMax = limit })
 	deadline := time.Now().Add(20 * time.Second)
-	for h.figure(bomb, "pids.events", "max") == 0 {
+	for h.counter(bomb, "pids.events", "max") == 0 {
 		if time.Now().After(deadline) {
 			t.Fatal("the limit was never met")
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
-	if most := h.figure(bomb, "pids.current", ""); most > limit {
+	if most := h.counter(bomb, "pids.current", ""); most > limit {
 		t.Errorf("%d processes, allowed %d", most, limit)
 	}
 	other := h.run("other", "sleep 1000", nil)
 	h.Await(other, ready)
 }
 
-// TestFrozenGroupStandsStill: a frozen group uses no processor time, a thawed one goes on.
 // Covers: F141.
-func TestFrozenGroupStandsStill(t *testing.T) {
+func TestFrozenCgroupUsesNoCPU(t *testing.T) {
 	h := newHost(t)
 	busy := h.run("frozen", "while true; do :; done", nil)
 	h.Await(busy, ready)
@@ -224,23 +221,22 @@ func TestFrozenGroupStandsStill(t *testing.T) {
 	if err := group.Freeze(); err != nil {
 		t.Fatal(err)
 	}
-	used := h.figure(busy, "cpu.stat", "usage_usec")
+	used := h.counter(busy, "cpu.stat", "usage_usec")
 	time.Sleep(time.Second)
-	if more := h.figure(busy, "cpu.stat", "usage_usec") - used; more > 0 {
+	if more := h.counter(busy, "cpu.stat", "usage_usec") - used; more > 0 {
 		t.Errorf("used %d microseconds while frozen", more)
 	}
 	if err := group.Thaw(); err != nil {
 		t.Fatal(err)
 	}
 	time.Sleep(time.Second)
-	if more := h.figure(busy, "cpu.stat", "usage_usec") - used; more == 0 {
+	if more := h.counter(busy, "cpu.stat", "usage_usec") - used; more == 0 {
 		t.Error("did not go on")
 	}
 }
 
-// TestNothingIsLeftOfAGroup: a tree of processes ends with its instance.
 // Covers: F141.
-func TestNothingIsLeftOfAGroup(t *testing.T) {
+func TestStopKillsWholeCgroup(t *testing.T) {
 	h := newHost(t)
 	id := h.Start("spread.tree", 0, &workload.Spec{
 		Runtime: workload.RuntimeProcess, Replicas: 1, Image: shell,

@@ -18,7 +18,7 @@ type result struct {
 	reason string
 }
 
-// run starts a check and gives its results.
+// run starts a check and returns its results.
 func run(t *testing.T, c Check) <-chan result {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -101,9 +101,8 @@ func TestWithoutPortsRunningIsReady(t *testing.T) {
 	}
 }
 
-// TestWhatHasToLoadIsReadyOnceItHas, and is not asked again.
 // Covers: F158.
-func TestWhatHasToLoadIsReadyOnceItHas(t *testing.T) {
+func TestInstanceIsReadyOnceLoaded(t *testing.T) {
 	var asked atomic.Int32
 	began := time.Now()
 	r := next(t, run(t, Check{Spec: &workload.Spec{}, Loaded: func() bool { return asked.Add(1) > 3 }}))
@@ -177,7 +176,6 @@ func TestStatusLines(t *testing.T) {
 	}
 }
 
-// TestProbesStayOnTheHost gives addresses of elsewhere.
 func TestProbesStayOnTheHost(t *testing.T) {
 	for address, want := range map[string]string{
 		"127.0.0.1": "127.0.0.1", "::1": "::1", "169.254.169.254": "127.0.0.1", "192.0.2.1": "127.0.0.1",

@@ -15,7 +15,7 @@ import (
 	"colloid.net/workload"
 )
 
-// fails runs a check that never succeeds. What it returns waits for the first reason that is told.
+// fails runs a failing check. The returned function waits for the first reported reason.
 func fails(t *testing.T, c Check) (reason func() string) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -29,7 +29,7 @@ func fails(t *testing.T, c Check) (reason func() string) {
 	return func() string {
 		select {
 		case reason := <-reasons:
-			if after := time.Since(began); after < TellAfter {
+			if after := time.Since(began); after < ReportAfter {
 				t.Errorf("told after %v: most instances need a moment", after)
 			}
 			return reason
@@ -40,10 +40,8 @@ func fails(t *testing.T, c Check) (reason func() string) {
 	}
 }
 
-// TestAFailingCheckIsNamed: which check, and how it fails, in one printable line of bounded length, that is the
-// same each time.
 // Covers: F158.
-func TestAFailingCheckIsNamed(t *testing.T) {
+func TestFailingCheckReason(t *testing.T) {
 	missing, mute := "HTTP/1.1 404 Not Found\r\n\r\n", "220 mail\r\n"
 	var text, other atomic.Pointer[string]
 	text.Store(&missing)
@@ -51,7 +49,7 @@ func TestAFailingCheckIsNamed(t *testing.T) {
 	web, _ := server(t, &text)
 	mail, _ := server(t, &other)
 	closing, _ := server(t, new(atomic.Pointer[string]))
-	silent, err := net.Listen("tcp", "127.0.0.1:0") // the kernel takes connections
+	silent, err := net.Listen("tcp", "127.0.0.1:0") // connections stay in the backlog
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,7 +82,7 @@ func TestAFailingCheckIsNamed(t *testing.T) {
 		"closed": {workload.Health{Kind: workload.HealthTCP, Port: closedPort}, nil,
 			fmt.Sprintf("tcp %d: connection refused", closedPort)},
 		"hangs": {workload.Health{Kind: workload.HealthExec, Command: []string{"/bin/check"}, TimeoutMillisecond: 2000},
-			program(-1, fmt.Errorf("took longer: %w", os.ErrDeadlineExceeded)), "exec /bin/check: no end within 2 s"},
+			program(-1, fmt.Errorf("took longer: %w", os.ErrDeadlineExceeded)), "exec /bin/check: did not exit within 2 s"},
 		"exits": {workload.Health{Kind: workload.HealthExec, Command: []string{"/bin/check"}}, program(3, nil),
 			"exec /bin/check: exit code 3"},
 		"hostile": {workload.Health{Kind: workload.HealthExec, Command: []string{"/x\x1b[2J"}},
@@ -104,9 +102,9 @@ func TestAFailingCheckIsNamed(t *testing.T) {
 	}
 }
 
-// TestReasonsThatFlapAreRarelyNews: each is a change that all cells get.
-func TestReasonsThatFlapAreRarelyNews(t *testing.T) {
-	var tell teller
+// Each reported change is gossiped to all cells.
+func TestFlappingReasonsAreRateLimited(t *testing.T) {
+	var tell reasonLimiter
 	now := time.Unix(1000, 0)
 	end := now.Add(time.Hour)
 	tell.begin(now, "")
@@ -117,11 +115,11 @@ func TestReasonsThatFlapAreRarelyNews(t *testing.T) {
 		}
 		now = now.Add(100 * time.Millisecond)
 	}
-	if len(told) < 5 || len(told) > 14 || told[0] != TellAfter || told[1] < TellAfter+TellAgain {
+	if len(told) < 5 || len(told) > 14 || told[0] != ReportAfter || told[1] < ReportAfter+ReportAgain {
 		t.Errorf("told %d times in an hour: %v", len(told), told)
 	}
-	tell.begin(now, "a") // it was told with the change to unready
-	if tell.news(now.Add(time.Hour), "a") || tell.news(now.Add(TellAgain-1), "b") || !tell.news(now.Add(TellAgain), "b") {
+	tell.begin(now, "a") // reported with the change to unready
+	if tell.news(now.Add(time.Hour), "a") || tell.news(now.Add(ReportAgain-1), "b") || !tell.news(now.Add(ReportAgain), "b") {
 		t.Error("after a change")
 	}
 }

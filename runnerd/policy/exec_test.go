@@ -8,11 +8,10 @@ import (
 	"colloid.net/ipc/grant"
 )
 
-// Without a statement nobody opens anything; with one, exactly what it names (F137).
 // Covers: F137.
 func TestExecIsOffUnlessThePolicyNamesTheWorkload(t *testing.T) {
 	if Empty().AllowsExec("spread.web") {
-		t.Fatal("allowed by nobody")
+		t.Fatal("exec is allowed by default")
 	}
 	p, err := Parse("policy", []byte("exec web db-*\nexec wasm.f\n"))
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"colloid.net/workload/syntax"
 )
 
-// Memory of modules, in MiB: of one whose specification names none, and the most that WebAssembly has.
+// Default and maximum module memory, in MiB.
 const (
 	WasmMemoryDefault = 256
 	wasmMemoryMost    = 4096
@@ -34,7 +34,7 @@ func (p *Policy) checkWasm(spec *workload.Spec) (Permit, error) {
 	}
 	module, err := url.Parse(spec.Image)
 	if err != nil {
-		return Permit{}, fmt.Errorf("module %s is no URL", syntax.Quote(spec.Image))
+		return Permit{}, fmt.Errorf("module %s is not a valid URL", syntax.Quote(spec.Image))
 	}
 	denied := spec.Capabilities &^ w.Capabilities
 	memory := WasmMemoryMiB(spec)
@@ -42,9 +42,9 @@ func (p *Policy) checkWasm(spec *workload.Spec) (Permit, error) {
 	case module.Scheme == "file" && !slices.Contains(w.Files, module.Path):
 		return Permit{}, fmt.Errorf("the host's policy does not list module %s", syntax.Quote(module.Path))
 	case module.Scheme != "file" && !w.Addresses:
-		return Permit{}, errors.New("the host's policy allows modules of files only (wasm { url any })")
+		return Permit{}, errors.New("the host's policy allows only local module files (wasm { url any })")
 	case spec.ImageDigest == [32]byte{}:
-		return Permit{}, errors.New("a module runs by its digest only: write sha256 into the workload")
+		return Permit{}, errors.New("a module must be pinned by digest: add sha256 to the workload")
 	case denied != 0:
 		return Permit{}, fmt.Errorf("the host's policy does not let modules have %s", workload.CapabilityNames(denied))
 	case memory > w.MemoryMiB:
@@ -53,7 +53,7 @@ func (p *Policy) checkWasm(spec *workload.Spec) (Permit, error) {
 	case len(spec.Ports) > 0:
 		return Permit{}, errors.New("a module has no network, so it publishes no ports")
 	case len(spec.Command) > 0:
-		return Permit{}, errors.New("a module has no command: its words are args")
+		return Permit{}, errors.New("a module has no command: use args")
 	case spec.User != "":
 		return Permit{}, errors.New("a module has no user: every instance has an id of its own")
 	case spec.EnvironmentDigest != [32]byte{}:
@@ -65,7 +65,7 @@ func (p *Policy) checkWasm(spec *workload.Spec) (Permit, error) {
 	return Permit{Module: spec.Image, User: defaultUser()}, checkWords(spec.Arguments)
 }
 
-// checkModuleVariables allows more than processes get: nothing outside the module reads its variables.
+// checkModuleVariables allows loader variables, because only the module itself sees its environment.
 func checkModuleVariables(environment []string) error {
 	for _, variable := range environment {
 		name, _, found := strings.Cut(variable, "=")
@@ -82,7 +82,7 @@ func checkModuleVariables(environment []string) error {
 // wasm reads the block about modules.
 func (p *parser) wasm(s *syntax.Statement) {
 	if len(s.Arguments) != 0 || !s.Block {
-		p.complain(s.Position, "wasm needs a block, as in wasm { module /usr/lib/colloid/hello.wasm }")
+		p.errorf(s.Position, "wasm needs a block, as in wasm { module /usr/lib/colloid/hello.wasm }")
 		return
 	}
 	w := &Wasm{Capabilities: workload.CapabilitiesKnown, MemoryMiB: wasmMemoryMost}
@@ -90,7 +90,7 @@ func (p *parser) wasm(s *syntax.Statement) {
 	for i := range s.Body {
 		body := &s.Body[i]
 		if seen[body.Name] && body.Name != "module" {
-			p.complain(body.Position, "%s is given twice, expected once", body.Name)
+			p.errorf(body.Position, "%s is given twice, expected once", body.Name)
 		}
 		seen[body.Name] = true
 		switch body.Name {
@@ -103,7 +103,7 @@ func (p *parser) wasm(s *syntax.Statement) {
 		case "memory":
 			w.MemoryMiB = uint32(p.number(body, "an amount as in 256mb", 1, wasmMemoryMost, units{"mb": 1, "gb": 1024}))
 		default:
-			p.complain(body.Position, "unknown statement %s, expected module, url, capabilities or memory", body.Name)
+			p.errorf(body.Position, "unknown statement %s, expected module, url, capabilities or memory", body.Name)
 		}
 	}
 	p.policy.Wasm = w
@@ -111,12 +111,12 @@ func (p *parser) wasm(s *syntax.Statement) {
 
 func (p *parser) moduleFiles(w *Wasm, s *syntax.Statement) {
 	if s.Block || len(s.Arguments) == 0 || len(w.Files)+len(s.Arguments) > modulesMax {
-		p.complain(s.Position, "module needs the paths of files and no block, at most %d in all", modulesMax)
+		p.errorf(s.Position, "module needs the paths of files and no block, at most %d in all", modulesMax)
 		return
 	}
 	for _, word := range s.Arguments {
 		if !filepath.IsAbs(word.Text) || filepath.Clean(word.Text) != word.Text {
-			p.complain(word.Position, "path %s is not a clean absolute path", syntax.Quote(word.Text))
+			p.errorf(word.Position, "path %s is not a clean absolute path", syntax.Quote(word.Text))
 		}
 		w.Files = append(w.Files, word.Text)
 	}
@@ -124,14 +124,14 @@ func (p *parser) moduleFiles(w *Wasm, s *syntax.Statement) {
 
 func (p *parser) capabilities(s *syntax.Statement) (mask uint32) {
 	if s.Block || len(s.Arguments) == 0 {
-		p.complain(s.Position, "capabilities needs names, or the word none")
+		p.errorf(s.Position, "capabilities needs names, or the word none")
 		return 0
 	}
 	for _, word := range s.Arguments {
 		for name := range strings.SplitSeq(word.Text, ",") {
 			bit := workload.CapabilityOf(name)
 			if bit == 0 && (name != "none" || len(s.Arguments) > 1) {
-				p.complain(word.Position, "capability %s is unknown, expected some of %s", syntax.Quote(name),
+				p.errorf(word.Position, "capability %s is unknown, expected some of %s", syntax.Quote(name),
 					workload.CapabilityNames(workload.CapabilitiesKnown))
 			}
 			mask |= bit

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What is named is copied, also through a link, or the copy fails: it never succeeds with nothing in it.
-func TestWhatIsNamedArrivesOrIsAnError(t *testing.T) {
+// A copy never succeeds with an empty archive.
+func TestSourceIsCopiedOrFails(t *testing.T) {
 	base := t.TempDir()
 	from := filepath.Join(base, "from")
 	os.MkdirAll(filepath.Join(from, "real"), 0o755)
@@ -56,8 +56,7 @@ func TestWhatIsNamedArrivesOrIsAnError(t *testing.T) {
 	}
 }
 
-// What says that it has no bytes, or more than it has, is read to its end.
-func TestFilesOfTheKernelAreReadToTheirEnd(t *testing.T) {
+func TestPseudoFilesAreReadToEOF(t *testing.T) {
 	copied := func(directory, name string) string {
 		t.Helper()
 		var archive bytes.Buffer
@@ -78,13 +77,13 @@ func TestFilesOfTheKernelAreReadToTheirEnd(t *testing.T) {
 	if got := copied("/proc", "version"); got != string(want) || got == "" {
 		t.Errorf("version: %q", got)
 	}
-	if _, err := os.Stat("/sys/kernel/mm/transparent_hugepage/enabled"); err == nil { // says 4096
+	if _, err := os.Stat("/sys/kernel/mm/transparent_hugepage/enabled"); err == nil { // reports 4096 bytes
 		want, _ = os.ReadFile("/sys/kernel/mm/transparent_hugepage/enabled")
 		if got := copied("/sys/kernel/mm/transparent_hugepage", "enabled"); got != string(want) {
 			t.Errorf("enabled: %q", got)
 		}
 	}
-	long, _ := os.ReadFile("/proc/kallsyms") // some MiB, and says 0
+	long, _ := os.ReadFile("/proc/kallsyms") // several MiB, but reports 0
 	if got := copied("/proc", "kallsyms"); len(long) < pseudoMax-1<<20 && len(got) < len(long)/2 {
 		t.Errorf("kallsyms: %d of %d bytes", len(got), len(long))
 	}
@@ -98,10 +97,9 @@ func TestFilesOfTheKernelAreReadToTheirEnd(t *testing.T) {
 	}
 }
 
-// A directory that is closed to its owner arrives like that, with what was in it.
-func TestClosedDirectoriesStayClosed(t *testing.T) {
+func TestUnreadableDirectoryKeepsModeAndContents(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root, to read a directory that nobody may read")
+		t.Skip("needs root to read an unreadable directory")
 	}
 	from, to := t.TempDir(), t.TempDir()
 	os.MkdirAll(filepath.Join(from, "d", "closed", "inner"), 0o755)
@@ -121,8 +119,7 @@ func TestClosedDirectoriesStayClosed(t *testing.T) {
 	}
 }
 
-// Directories keep permissions and times as files do, whatever the mask of new files is; one that was there
-// stays as it was.
+// New directories keep their mode and times regardless of the umask. Existing ones are unchanged.
 func TestDirectoriesKeepPermissionsAndTimes(t *testing.T) {
 	defer unix.Umask(unix.Umask(0o077))
 	from, to := t.TempDir(), t.TempDir()

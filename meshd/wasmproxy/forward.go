@@ -1,4 +1,4 @@
-package daemon
+package wasmproxy
 
 import (
 	"context"
@@ -52,14 +52,14 @@ type forwardEnd struct {
 
 // forward runs an invocation on another cell, preferring cells with a ready instance. If none started it, began is
 // false and r is the most informative error, if any. It runs on the client's goroutine.
-func (w *workers) forward(ctx context.Context, name string, call *invoke.Invocation) (r control.Response, began bool) {
+func (w *Proxy) forward(ctx context.Context, name string, call *invoke.Invocation) (r control.Response, began bool) {
 	var hosts []wire.CellID
 	if !w.onReactor(ctx, func() { hosts = w.hostsFor(name) }) {
 		return r, false
 	}
 	request := invoke.AppendCall(nil, name, call)
 	for _, host := range hosts[:min(len(hosts), forwardTries)] {
-		answer, again := w.forwardTo(ctx, host, name, request, call.Patience()+forwardTimeout)
+		answer, again := w.forwardTo(ctx, host, name, request, call.Timeout()+forwardTimeout)
 		if !again {
 			return answer, true
 		}
@@ -71,11 +71,11 @@ func (w *workers) forward(ctx context.Context, name string, call *invoke.Invocat
 }
 
 // hostsFor lists the other cells that may do an invocation, the best first. It runs on the reactor's goroutine.
-func (w *workers) hostsFor(name string) []wire.CellID {
+func (w *Proxy) hostsFor(name string) []wire.CellID {
 	var ready, others []wire.CellID
 	for _, host := range w.hosts(state.PrefixWasm + name) {
-		switch serves := w.daemon.assembly.Orchestrator.Serves(name, host); {
-		case host == w.daemon.cell.Self() || serves == 0:
+		switch serves := w.config.Workloads.Serves(name, host); {
+		case host == w.config.Cell.Self() || serves == 0:
 		case serves == 2:
 			ready = append(ready, host)
 		default:
@@ -94,11 +94,11 @@ func (w *workers) hostsFor(name string) []wire.CellID {
 }
 
 // forwardTo tries one cell. again is true if the invocation did not start and may be retried elsewhere.
-func (w *workers) forwardTo(ctx context.Context, target wire.CellID, name string, request []byte,
+func (w *Proxy) forwardTo(ctx context.Context, target wire.CellID, name string, request []byte,
 	patience time.Duration,
 ) (r control.Response, again bool) {
 	f := &forwarder{target: target, request: request, done: make(chan forwardEnd, 1)}
-	w.daemon.inbox.post(func() { f.open(w.daemon, name) })
+	w.config.Post(func() { f.open(w.config, name) })
 	timer := time.NewTimer(patience)
 	defer timer.Stop()
 	var end forwardEnd
@@ -106,12 +106,12 @@ func (w *workers) forwardTo(ctx context.Context, target wire.CellID, name string
 	case end = <-f.done:
 	case <-timer.C:
 		end = forwardEnd{reason: stream.ReasonTimeout, accepted: true}
-	case <-w.daemon.stopped:
+	case <-w.config.Stopped:
 		end = forwardEnd{reason: stream.ReasonStopping, accepted: true}
 	case <-ctx.Done():
 		end = forwardEnd{reason: stream.ReasonStopping, accepted: true}
 	}
-	w.daemon.inbox.post(f.cancel)
+	w.config.Post(f.cancel)
 	if end.reason != stream.ReasonNone {
 		errno := api.ErrorUnreachable
 		switch {
@@ -158,8 +158,8 @@ func parseForwarded(name string, target wire.CellID, reply []byte) (r control.Re
 	return control.Response{Status: api.OK, Payload: outcome}, false
 }
 
-func (f *forwarder) open(d *Daemon, name string) {
-	opened, err := d.cell.Streams().Open(f.target, wire.StreamInvoke, []byte(state.PrefixWasm+name), nil, f)
+func (f *forwarder) open(d Config, name string) {
+	opened, err := d.Cell.Streams().Open(f.target, wire.StreamInvoke, []byte(state.PrefixWasm+name), nil, f)
 	if err != nil {
 		f.finish(stream.ReasonBusy)
 		return
@@ -233,7 +233,7 @@ func gather(s *stream.Stream, got []byte, limit int) ([]byte, bool) {
 
 // forwarded is the server side of a forwarded invocation. It is owned by the reactor goroutine.
 type forwarded struct {
-	workers *workers
+	workers *Proxy
 	stream  *stream.Stream
 	request []byte
 	reply   []byte // unsent data
@@ -243,7 +243,7 @@ type forwarded struct {
 }
 
 // serveForwarded accepts an invocation from another cell. It runs on the reactor goroutine.
-func (w *workers) serveForwarded(s *stream.Stream) {
+func (w *Proxy) serveForwarded(s *stream.Stream) {
 	if w.serving >= forwardsMax {
 		s.Reject(stream.ReasonBusy)
 		return
@@ -294,7 +294,7 @@ func (f *forwarded) run(ctx context.Context, name string, call *invoke.Invocatio
 	default:
 		reply = invoke.AppendOutcome([]byte{0, 0}, result)
 	}
-	f.workers.daemon.inbox.post(func() {
+	f.workers.config.Post(func() {
 		f.cancel()
 		f.workers.serving--
 		f.running = false
