@@ -20,6 +20,12 @@ func (s *Supervisor) command(from *session, c *runnerpb.Command) error {
 	switch body := c.Body.(type) {
 	case *runnerpb.Command_Start:
 		return s.start(from, body.Start)
+	case *runnerpb.Command_StartFragment:
+		start, err := from.reassemble(body.StartFragment)
+		if start == nil {
+			return err
+		}
+		return s.start(from, start)
 	case *runnerpb.Command_Stop:
 		return s.stopCommand(from, body.Stop)
 	case *runnerpb.Command_List:
@@ -135,6 +141,9 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 	}
 	i.key = m.Key
 	spec, err := workload.Decode(m.Spec)
+	if len(m.Spec) > workload.RegisterSizeMax { // events repeat it, and must fit a ring record
+		err = fmt.Errorf("it has %d bytes, expected at most %d", len(m.Spec), workload.RegisterSizeMax)
+	}
 	if err != nil {
 		i.specBytes = nil
 		return policy.Permit{}, fmt.Errorf("the specification is invalid: %w", err)
@@ -147,6 +156,10 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 		return policy.Permit{}, fmt.Errorf("the specification has digest %016x, the command says %016x",
 			digest, i.id.Digest)
 	}
+	if spec, err = workload.Join(spec, m.Launch); err != nil {
+		return policy.Permit{}, fmt.Errorf("invalid launch settings: %w", err)
+	}
+	i.spec, i.launchBytes = spec, m.Launch
 	address, ok := netip.AddrFromSlice(m.Address)
 	if !ok && len(m.Address) != 0 {
 		return policy.Permit{}, fmt.Errorf("address has %d bytes, expected 4 or 16", len(m.Address))

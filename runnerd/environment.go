@@ -8,6 +8,7 @@ import (
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/policy"
 	"colloid.net/workload"
+	"google.golang.org/protobuf/proto"
 )
 
 // variableFiles tells a process where its files are.
@@ -26,12 +27,12 @@ var errNoEnvironment = errors.New("the command lacks the secrets and files that 
 // checked it.
 func (i *instance) supply(m *runnerpb.Start, permit policy.Permit) error {
 	if i.spec.EnvironmentDigest == [32]byte{} {
-		if len(m.Environment) > 0 || len(m.Files) > 0 {
+		if len(m.Environment)+len(m.Files)+len(m.Launch) > 0 {
 			return errors.New("the command brings secrets or files that the specification does not name")
 		}
 		return nil
 	}
-	if len(m.Environment) == 0 && len(m.Files) == 0 {
+	if len(m.Environment)+len(m.Files)+len(m.Launch) == 0 {
 		return errNoEnvironment
 	}
 	supplied := new(workload.Environment)
@@ -68,4 +69,21 @@ func secretsOf(e *workload.Environment) []string {
 		list = append(list, v.Name+"="+v.Value)
 	}
 	return list
+}
+
+// reassemble collects the fragments of a large Start. It returns nil until the last one arrives.
+func (s *session) reassemble(fragment *runnerpb.StartFragment) (*runnerpb.Start, error) {
+	const sizeMax = workload.EnvironmentSizeMax + workload.SpecSizeMax
+	if s.fragments = append(s.fragments, fragment.Data...); len(s.fragments) > sizeMax {
+		return nil, fmt.Errorf("start command exceeds %d bytes", sizeMax)
+	}
+	if !fragment.Last {
+		return nil, nil
+	}
+	start, encoded := new(runnerpb.Start), s.fragments
+	s.fragments = nil
+	if err := proto.Unmarshal(encoded, start); err != nil {
+		return nil, err
+	}
+	return start, nil
 }

@@ -46,14 +46,15 @@ const (
 // instance belongs to the supervisor's goroutine. Goroutines that work for it get copies, and report
 // with the epoch they were started in: a report of an older epoch is void.
 type instance struct {
-	id        InstanceID
-	key       string
-	specBytes []byte
-	spec      *workload.Spec
-	address   netip.Addr
-	cell      uint64
-	directory string
-	group     string // name of its control group, "" = none
+	id          InstanceID
+	key         string
+	specBytes   []byte
+	launchBytes []byte // joined with specBytes to form spec
+	spec        *workload.Spec
+	address     netip.Addr
+	cell        uint64
+	directory   string
+	group       string // name of its control group, "" = none
 
 	phase    phase
 	ready    readiness
@@ -102,6 +103,7 @@ func (i *instance) record() record.Record {
 	r.Set("boot", procfs.BootID())
 	r.Set("key", i.key)
 	r.Set("spec", string(i.specBytes))
+	r.Set("launch", string(i.launchBytes))
 	r.Set("address", i.address.String())
 	r.SetUint("cell", i.cell)
 	r.Set("group", i.group)
@@ -135,7 +137,8 @@ func loadInstance(directory string, id InstanceID) (i *instance, boot bool, err 
 func parseInstance(r record.Record, directory string, id InstanceID) (*instance, error) {
 	i := &instance{
 		id: id, directory: directory, key: r.Get("key"), specBytes: []byte(r.Get("spec")),
-		cell: r.Uint("cell"), group: r.Get("group"), phase: phase(r.Get("phase")),
+		launchBytes: []byte(r.Get("launch")),
+		cell:        r.Uint("cell"), group: r.Get("group"), phase: phase(r.Get("phase")),
 		exitCode: int(r.Int("exit")), reason: r.Get("reason"), restarts: uint32(r.Uint("restarts")),
 		delay: time.Duration(r.Int("delay")), next: time.Duration(r.Int("next")),
 		ready: readiness(r.Int("ready")), denied: r.Get("denied"),
@@ -158,8 +161,8 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 			return i, fmt.Errorf("state of %s: %s %.40q is not understood", id, name, r.Get(name))
 		}
 	}
-	i.spec = spec
-	return i, nil
+	i.spec, err = workload.Join(spec, i.launchBytes)
+	return i, err
 }
 
 // makeDirectory makes the directory with the scratch space of the workload's user.

@@ -11,6 +11,7 @@ import (
 // session is one connection of a meshd. It belongs to the loop's goroutine.
 type session struct {
 	*helper.Session
+	fragments []byte // of an incomplete Start
 
 	hello     bool // Hello is to be sent
 	network   bool // Network is to be sent

@@ -127,12 +127,13 @@ func TestLimitsOfTheFixedFields(t *testing.T) {
 		{"image of 256", base(func(s *Spec) { s.Image = strings.Repeat("a", 256) }), "at most 255"},
 		{"17 ports", base(func(s *Spec) { s.Ports = make([]Port, 17) }), "at most 16"},
 		{"argument of 256", base(func(s *Spec) { s.Arguments = []string{strings.Repeat("a", 256)} }), ""},
-		{"512 bytes", base(func(s *Spec) {
-			s.Arguments = []string{strings.Repeat("a", 255), strings.Repeat("b", 512-21-259-2)}
-		}), ""},
-		{"513 bytes", base(func(s *Spec) {
-			s.Arguments = []string{strings.Repeat("a", 255), strings.Repeat("b", 512-21-259-1)}
-		}), "takes 513 bytes, expected at most 512"},
+		{"large arguments", base(func(s *Spec) { s.Arguments = []string{strings.Repeat("a", 65000)} }), ""},
+		{"too large", base(func(s *Spec) { s.Arguments = []string{strings.Repeat("a", 65535)} }), "at most 65536"},
+		{"placement inputs above the register", base(func(s *Spec) {
+			for i := range 8 {
+				s.Constraints = append(s.Constraints, Constraint{Label: fmt.Sprint("l", i), Value: strings.Repeat("v", 60)})
+			}
+		}), "at most 512"},
 	} {
 		encoded, err := Encode(test.spec)
 		if test.error != "" {

@@ -46,9 +46,8 @@ func TestEnvironmentRoundTrip(t *testing.T) {
 
 // Covers: F83.
 func TestEnvironmentRefuses(t *testing.T) {
-	// Check the documented per-entry overhead.
-	for size, fits := range map[int]bool{EnvironmentSizeMax - 1 - 4 - len("P") - 6 - len("/f"): true, EnvironmentSizeMax - 1 - 4 - len("P") - 6 - len("/f") + 1: false} {
-		e := &Environment{Variables: []Variable{{"P", strings.Repeat("x", size-1)}}, Files: []File{{Path: "/f", Content: []byte("y")}}}
+	for size, fits := range map[int]bool{FileSizeMax: true, FileSizeMax + 1: false} {
+		e := &Environment{Files: []File{{Path: "/f", Content: make([]byte, size)}}}
 		if _, err := EncodeEnvironment(e); (err == nil) != fits {
 			t.Errorf("values of %d bytes: %v", size, err)
 		}

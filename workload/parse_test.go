@@ -261,13 +261,13 @@ func TestParseErrorMessages(t *testing.T) {
 
 // An oversized spec is a parse error that includes its size.
 // Covers: F82.
-func TestSpecOf600BytesIsAnErrorOfTheFile(t *testing.T) {
+func TestOversizedSpecErrorHasPosition(t *testing.T) {
 	source := "# big\n  spread x {\n image a\n args"
 	for range 6 {
-		source += " " + strings.Repeat("v", 94)
+		source += " " + strings.Repeat("v", 11000)
 	}
 	_, err := Parse("big.colloid", []byte(source+"\n}\n"))
-	want := "big.colloid:2:3: specification takes 593 bytes, expected at most 512: "
+	want := "big.colloid:2:3: specification takes 66035 bytes, expected at most 65536: "
 	if err == nil || !strings.HasPrefix(err.Error(), want) || strings.Contains(err.Error(), "\n") {
 		t.Errorf("got %v, want one line with %q", err, want)
 	}

@@ -86,6 +86,9 @@ func (s *Spec) check() problems {
 		if size := EncodedSize(s); size > SpecSizeMax {
 			l.add("", 0, "specification takes %d bytes, expected at most %d: shorten names, arguments or variables",
 				size, SpecSizeMax)
+		} else if head, _ := Split(s); pinnedSize(head) > RegisterSizeMax {
+			l.add("", 0, "image, ports, volumes, networks, dependencies and constraints take %d bytes, "+
+				"expected at most %d: use fewer or shorter names and paths", pinnedSize(head), RegisterSizeMax)
 		}
 	}
 	return l

@@ -98,7 +98,7 @@ var fuzzed = map[string]map[string]string{
 		"FuzzKeys":         "SplitVIP splitAddress SplitEndpoint SplitDeny splitCell",
 		"FuzzParseVerdict": "ParseVerdict ParseMarks",
 		"FuzzSmallValues":  "ParseLoad ParsePast",
-		"FuzzSplitKeys":    "SplitGateway SplitRollout splitRollout SplitEnvironment splitEnvironment SplitDrain",
+		"FuzzSplitKeys":    "SplitGateway SplitRollout splitRollout SplitDrain",
 		"FuzzStatus":       "ParseCellStatus",
 		"FuzzValues":       "ParseCellContact ParseCellCapacity ParseCellEndpoint ParseCellDenial",
 	},

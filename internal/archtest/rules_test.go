@@ -84,7 +84,7 @@ var pure = []string{
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
 	"meshd/stream", "meshd/orchestrator",
-	"meshd/cell", "meshd/controller", "meshd/assembly",
+	"meshd/cell", "meshd/controller", "meshd/body", "meshd/assembly",
 }
 
 // impureImports may not be imported by a pure package; a name that ends in / means all below it too.

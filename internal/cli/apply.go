@@ -121,7 +121,7 @@ func lostRace(a *app, st step, now *api.Entries) verdict {
 func printPlan(a *app, steps []step, force bool) error {
 	exit := ExitOK
 	for _, st := range steps {
-		a.data("%s %s (dry run, %d of %d bytes)", st.key, st.verdict, len(st.encoded), specSizeMax)
+		a.data("%s %s (dry run)", st.key, st.verdict)
 		printChanges(a, st)
 		if st.verdict == conflicted && !force {
 			adviseConflict(a, st.held)

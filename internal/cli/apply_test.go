@@ -111,7 +111,7 @@ func TestDryRunAndDiffWriteNothing(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
 	r := d.run(web5+api1, "apply", "-f", "-", "--dry-run")
-	for _, want := range []string{"spread.web updated (dry run, ", " of 512 bytes)", "  replicas 2 -> 5\n", "spread.api created"} {
+	for _, want := range []string{"spread.web updated (dry run)", "  replicas 2 -> 5\n", "spread.api created"} {
 		if !strings.Contains(r.output, want) {
 			t.Errorf("dry run %q does not say %q", r.output, want)
 		}

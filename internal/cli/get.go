@@ -5,12 +5,8 @@ import (
 	"strings"
 
 	"colloid.net/ipc/api"
-	"colloid.net/workload"
 	"github.com/spf13/cobra"
 )
-
-// specSizeMax is the limit shown next to the size of a spec.
-const specSizeMax = workload.SpecSizeMax
 
 func getCommand(a *app) *cobra.Command {
 	var format outputFormat
@@ -67,7 +63,7 @@ func renderEntries(entries *api.Entries) string {
 			fmt.Fprintf(&b, "# %s: invalid specification (%d bytes)\n", entries.Key, len(v.Value))
 			continue
 		}
-		fmt.Fprintf(&b, "# %s: %d of %d bytes, written by cell %s\n", entries.Key, len(v.Value), specSizeMax, v.Actor)
+		fmt.Fprintf(&b, "# %s: written by cell %s\n", entries.Key, v.Actor)
 		if several {
 			text = commented(text)
 		}

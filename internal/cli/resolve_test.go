@@ -73,7 +73,7 @@ func TestGetShowsAllValuesOfAConflict(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
 	r := d.run("", "get", "web")
-	if r.exit != 0 || !strings.Contains(r.output, "of 512 bytes") || !strings.Contains(r.output, "\n    replicas 2\n") {
+	if r.exit != 0 || !strings.Contains(r.output, "written by cell") || !strings.Contains(r.output, "\n    replicas 2\n") {
 		t.Errorf("exit %d, output %q", r.exit, r.output)
 	}
 	d.hold(web5)

@@ -55,8 +55,8 @@ func TestApplySealsSecretsAndFiles(t *testing.T) {
 	}
 	run("apply", "-f", file).expect(t, 0, "spread.web unchanged\n")
 	run("diff", "-f", file).expect(t, 0, "")
-	if len(d.sealed) != 1 {
-		t.Error("an unchanged environment was stored again")
+	if len(d.sealed) != 2 {
+		t.Error("apply must store an unchanged environment, to repair a lost body, and diff must not")
 	}
 	write("password", "geheim-4\n")
 	if r := run("diff", "-f", file); !strings.Contains(r.output, "env_digest") || strings.Contains(r.output, "geheim") {
@@ -83,7 +83,7 @@ func TestUnreadableSourcesAreErrorsWithoutValues(t *testing.T) {
 		"file /etc/x from file /dev/zero": "regular file",
 		`secret A from file ""`:           `from file has an empty name`,
 		"secret A from literal geheim; file /a from literal x; file /a/b from literal y": "-:1: spread.web: ",
-		"secret A from literal " + strings.Repeat("geheim", 800):                         "expected at most",
+		"secret A from literal " + strings.Repeat("geheim", 30000):                       "pass it as a file",
 	} {
 		r := d.run("spread web { image a/b; "+statement+" }", "apply", "-f", "-")
 		r.expectError(t, ExitUsage, complaint, "nothing was written")

@@ -162,6 +162,7 @@ type Command struct {
 	//	*Command_Stop
 	//	*Command_List
 	//	*Command_Attach
+	//	*Command_StartFragment
 	//	*Command_NoBlob
 	//	*Command_Host
 	Body          isCommand_Body `protobuf_oneof:"body"`
@@ -249,6 +250,15 @@ func (x *Command) GetAttach() *Attach {
 	return nil
 }
 
+func (x *Command) GetStartFragment() *StartFragment {
+	if x != nil {
+		if x, ok := x.Body.(*Command_StartFragment); ok {
+			return x.StartFragment
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetNoBlob() *NoBlob {
 	if x != nil {
 		if x, ok := x.Body.(*Command_NoBlob); ok {
@@ -287,6 +297,10 @@ type Command_Attach struct {
 	Attach *Attach `protobuf:"bytes,5,opt,name=attach,proto3,oneof"`
 }
 
+type Command_StartFragment struct {
+	StartFragment *StartFragment `protobuf:"bytes,200,opt,name=start_fragment,json=startFragment,proto3,oneof"`
+}
+
 type Command_NoBlob struct {
 	NoBlob *NoBlob `protobuf:"bytes,80,opt,name=no_blob,json=noBlob,proto3,oneof"`
 }
@@ -302,6 +316,8 @@ func (*Command_Stop) isCommand_Body() {}
 func (*Command_List) isCommand_Body() {}
 
 func (*Command_Attach) isCommand_Body() {}
+
+func (*Command_StartFragment) isCommand_Body() {}
 
 func (*Command_NoBlob) isCommand_Body() {}
 
@@ -425,6 +441,7 @@ type Start struct {
 	CellId      uint64                 `protobuf:"fixed64,5,opt,name=cell_id,json=cellId,proto3" json:"cell_id,omitempty"`
 	Environment []string               `protobuf:"bytes,6,rep,name=environment,proto3" json:"environment,omitempty"`                 // NAME=value, from env.<workload>, opened (F83)
 	Files       []*File                `protobuf:"bytes,7,rep,name=files,proto3" json:"files,omitempty"`                             // likewise
+	Launch      []byte                 `protobuf:"bytes,200,opt,name=launch,proto3" json:"launch,omitempty"`                         // settings of a large spec; see workload.Join
 	CheckOnly   bool                   `protobuf:"varint,170,opt,name=check_only,json=checkOnly,proto3" json:"check_only,omitempty"` // start nothing: say only, by an Instance that is DENIED, if the policy forbids it
 	// Start nothing: fetch and compile what a start here would have to fetch and compile first, as long as nothing else needs
 	// the machine, and answer with a Prepared. What the policy forbids is answered as with check_only, and no more.
@@ -508,6 +525,13 @@ func (x *Start) GetEnvironment() []string {
 func (x *Start) GetFiles() []*File {
 	if x != nil {
 		return x.Files
+	}
+	return nil
+}
+
+func (x *Start) GetLaunch() []byte {
+	if x != nil {
+		return x.Launch
 	}
 	return nil
 }
@@ -2127,6 +2151,59 @@ func (x *Listing) GetCount() uint32 {
 	return 0
 }
 
+// StartFragment carries consecutive parts of an encoded Start that is too large for one ring record.
+type StartFragment struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	Last          bool                   `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StartFragment) Reset() {
+	*x = StartFragment{}
+	mi := &file_runner_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StartFragment) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StartFragment) ProtoMessage() {}
+
+func (x *StartFragment) ProtoReflect() protoreflect.Message {
+	mi := &file_runner_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StartFragment.ProtoReflect.Descriptor instead.
+func (*StartFragment) Descriptor() ([]byte, []int) {
+	return file_runner_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *StartFragment) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *StartFragment) GetLast() bool {
+	if x != nil {
+		return x.Last
+	}
+	return false
+}
+
 var File_runner_proto protoreflect.FileDescriptor
 
 const file_runner_proto_rawDesc = "" +
@@ -2136,13 +2213,14 @@ const file_runner_proto_rawDesc = "" +
 	"InstanceID\x12\x19\n" +
 	"\bkey_hash\x18\x01 \x01(\x06R\akeyHash\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\rR\x04slot\x12\x16\n" +
-	"\x06digest\x18\x03 \x01(\x06R\x06digest\"\xb4\x02\n" +
+	"\x06digest\x18\x03 \x01(\x06R\x06digest\"\xfa\x02\n" +
 	"\aCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12*\n" +
 	"\x05start\x18\x02 \x01(\v2\x12.colloid.ipc.StartH\x00R\x05start\x12'\n" +
 	"\x04stop\x18\x03 \x01(\v2\x11.colloid.ipc.StopH\x00R\x04stop\x12'\n" +
 	"\x04list\x18\x04 \x01(\v2\x11.colloid.ipc.ListH\x00R\x04list\x12-\n" +
-	"\x06attach\x18\x05 \x01(\v2\x13.colloid.ipc.AttachH\x00R\x06attach\x12.\n" +
+	"\x06attach\x18\x05 \x01(\v2\x13.colloid.ipc.AttachH\x00R\x06attach\x12D\n" +
+	"\x0estart_fragment\x18\xc8\x01 \x01(\v2\x1a.colloid.ipc.StartFragmentH\x00R\rstartFragment\x12.\n" +
 	"\ano_blob\x18P \x01(\v2\x13.colloid.ipc.NoBlobH\x00R\x06noBlob\x12(\n" +
 	"\x04host\x18\xa0\x01 \x01(\v2\x11.colloid.ipc.HostH\x00R\x04hostB\x06\n" +
 	"\x04body\" \n" +
@@ -2151,7 +2229,7 @@ const file_runner_proto_rawDesc = "" +
 	"\x06NoBlob\x12\x16\n" +
 	"\x06wanted\x18\x01 \x01(\x04R\x06wanted\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
-	"\x05alone\x18\x03 \x01(\bR\x05alone\"\x98\x02\n" +
+	"\x05alone\x18\x03 \x01(\bR\x05alone\"\xb1\x02\n" +
 	"\x05Start\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
@@ -2159,7 +2237,8 @@ const file_runner_proto_rawDesc = "" +
 	"\aaddress\x18\x04 \x01(\fR\aaddress\x12\x17\n" +
 	"\acell_id\x18\x05 \x01(\x06R\x06cellId\x12 \n" +
 	"\venvironment\x18\x06 \x03(\tR\venvironment\x12'\n" +
-	"\x05files\x18\a \x03(\v2\x11.colloid.ipc.FileR\x05files\x12\x1e\n" +
+	"\x05files\x18\a \x03(\v2\x11.colloid.ipc.FileR\x05files\x12\x17\n" +
+	"\x06launch\x18\xc8\x01 \x01(\fR\x06launch\x12\x1e\n" +
 	"\n" +
 	"check_only\x18\xaa\x01 \x01(\bR\tcheckOnly\x12\"\n" +
 	"\fprepare_only\x18\xb4\x01 \x01(\bR\vprepareOnly\"H\n" +
@@ -2276,7 +2355,10 @@ const file_runner_proto_rawDesc = "" +
 	"\faddress_ipv6\x18F \x01(\fR\vaddressIpv6\x12+\n" +
 	"\x11needs_environment\x18( \x01(\bR\x10needsEnvironment\"\x1f\n" +
 	"\aListing\x12\x14\n" +
-	"\x05count\x18\x01 \x01(\rR\x05count*\xd0\x01\n" +
+	"\x05count\x18\x01 \x01(\rR\x05count\"7\n" +
+	"\rStartFragment\x12\x12\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\x12\x12\n" +
+	"\x04last\x18\x02 \x01(\bR\x04last*\xd0\x01\n" +
 	"\rInstanceState\x12\x14\n" +
 	"\x10INSTANCE_UNKNOWN\x10\x00\x12\x15\n" +
 	"\x11INSTANCE_STARTING\x10\x01\x12\x12\n" +
@@ -2301,71 +2383,73 @@ func file_runner_proto_rawDescGZIP() []byte {
 }
 
 var file_runner_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_runner_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_runner_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_runner_proto_goTypes = []any{
-	(InstanceState)(0), // 0: colloid.ipc.InstanceState
-	(*InstanceID)(nil), // 1: colloid.ipc.InstanceID
-	(*Command)(nil),    // 2: colloid.ipc.Command
-	(*Host)(nil),       // 3: colloid.ipc.Host
-	(*NoBlob)(nil),     // 4: colloid.ipc.NoBlob
-	(*Start)(nil),      // 5: colloid.ipc.Start
-	(*File)(nil),       // 6: colloid.ipc.File
-	(*Attach)(nil),     // 7: colloid.ipc.Attach
-	(*Blob)(nil),       // 8: colloid.ipc.Blob
-	(*BlobSink)(nil),   // 9: colloid.ipc.BlobSink
-	(*Invoke)(nil),     // 10: colloid.ipc.Invoke
-	(*Usage)(nil),      // 11: colloid.ipc.Usage
-	(*Resolver)(nil),   // 12: colloid.ipc.Resolver
-	(*Logs)(nil),       // 13: colloid.ipc.Logs
-	(*Exec)(nil),       // 14: colloid.ipc.Exec
-	(*Copy)(nil),       // 15: colloid.ipc.Copy
-	(*Stop)(nil),       // 16: colloid.ipc.Stop
-	(*List)(nil),       // 17: colloid.ipc.List
-	(*Event)(nil),      // 18: colloid.ipc.Event
-	(*Prepared)(nil),   // 19: colloid.ipc.Prepared
-	(*Wanted)(nil),     // 20: colloid.ipc.Wanted
-	(*Attached)(nil),   // 21: colloid.ipc.Attached
-	(*Hello)(nil),      // 22: colloid.ipc.Hello
-	(*Network)(nil),    // 23: colloid.ipc.Network
-	(*Range)(nil),      // 24: colloid.ipc.Range
-	(*Instance)(nil),   // 25: colloid.ipc.Instance
-	(*Listing)(nil),    // 26: colloid.ipc.Listing
+	(InstanceState)(0),    // 0: colloid.ipc.InstanceState
+	(*InstanceID)(nil),    // 1: colloid.ipc.InstanceID
+	(*Command)(nil),       // 2: colloid.ipc.Command
+	(*Host)(nil),          // 3: colloid.ipc.Host
+	(*NoBlob)(nil),        // 4: colloid.ipc.NoBlob
+	(*Start)(nil),         // 5: colloid.ipc.Start
+	(*File)(nil),          // 6: colloid.ipc.File
+	(*Attach)(nil),        // 7: colloid.ipc.Attach
+	(*Blob)(nil),          // 8: colloid.ipc.Blob
+	(*BlobSink)(nil),      // 9: colloid.ipc.BlobSink
+	(*Invoke)(nil),        // 10: colloid.ipc.Invoke
+	(*Usage)(nil),         // 11: colloid.ipc.Usage
+	(*Resolver)(nil),      // 12: colloid.ipc.Resolver
+	(*Logs)(nil),          // 13: colloid.ipc.Logs
+	(*Exec)(nil),          // 14: colloid.ipc.Exec
+	(*Copy)(nil),          // 15: colloid.ipc.Copy
+	(*Stop)(nil),          // 16: colloid.ipc.Stop
+	(*List)(nil),          // 17: colloid.ipc.List
+	(*Event)(nil),         // 18: colloid.ipc.Event
+	(*Prepared)(nil),      // 19: colloid.ipc.Prepared
+	(*Wanted)(nil),        // 20: colloid.ipc.Wanted
+	(*Attached)(nil),      // 21: colloid.ipc.Attached
+	(*Hello)(nil),         // 22: colloid.ipc.Hello
+	(*Network)(nil),       // 23: colloid.ipc.Network
+	(*Range)(nil),         // 24: colloid.ipc.Range
+	(*Instance)(nil),      // 25: colloid.ipc.Instance
+	(*Listing)(nil),       // 26: colloid.ipc.Listing
+	(*StartFragment)(nil), // 27: colloid.ipc.StartFragment
 }
 var file_runner_proto_depIdxs = []int32{
 	5,  // 0: colloid.ipc.Command.start:type_name -> colloid.ipc.Start
 	16, // 1: colloid.ipc.Command.stop:type_name -> colloid.ipc.Stop
 	17, // 2: colloid.ipc.Command.list:type_name -> colloid.ipc.List
 	7,  // 3: colloid.ipc.Command.attach:type_name -> colloid.ipc.Attach
-	4,  // 4: colloid.ipc.Command.no_blob:type_name -> colloid.ipc.NoBlob
-	3,  // 5: colloid.ipc.Command.host:type_name -> colloid.ipc.Host
-	1,  // 6: colloid.ipc.Start.id:type_name -> colloid.ipc.InstanceID
-	6,  // 7: colloid.ipc.Start.files:type_name -> colloid.ipc.File
-	1,  // 8: colloid.ipc.Attach.id:type_name -> colloid.ipc.InstanceID
-	13, // 9: colloid.ipc.Attach.logs:type_name -> colloid.ipc.Logs
-	14, // 10: colloid.ipc.Attach.exec:type_name -> colloid.ipc.Exec
-	15, // 11: colloid.ipc.Attach.copy:type_name -> colloid.ipc.Copy
-	10, // 12: colloid.ipc.Attach.invoke:type_name -> colloid.ipc.Invoke
-	11, // 13: colloid.ipc.Attach.usage:type_name -> colloid.ipc.Usage
-	12, // 14: colloid.ipc.Attach.resolver:type_name -> colloid.ipc.Resolver
-	8,  // 15: colloid.ipc.Attach.blob:type_name -> colloid.ipc.Blob
-	9,  // 16: colloid.ipc.Attach.blob_sink:type_name -> colloid.ipc.BlobSink
-	1,  // 17: colloid.ipc.Stop.id:type_name -> colloid.ipc.InstanceID
-	22, // 18: colloid.ipc.Event.hello:type_name -> colloid.ipc.Hello
-	25, // 19: colloid.ipc.Event.instance:type_name -> colloid.ipc.Instance
-	26, // 20: colloid.ipc.Event.listing:type_name -> colloid.ipc.Listing
-	21, // 21: colloid.ipc.Event.attached:type_name -> colloid.ipc.Attached
-	23, // 22: colloid.ipc.Event.network:type_name -> colloid.ipc.Network
-	20, // 23: colloid.ipc.Event.wanted:type_name -> colloid.ipc.Wanted
-	19, // 24: colloid.ipc.Event.prepared:type_name -> colloid.ipc.Prepared
-	1,  // 25: colloid.ipc.Prepared.id:type_name -> colloid.ipc.InstanceID
-	24, // 26: colloid.ipc.Network.ranges:type_name -> colloid.ipc.Range
-	1,  // 27: colloid.ipc.Instance.id:type_name -> colloid.ipc.InstanceID
-	0,  // 28: colloid.ipc.Instance.state:type_name -> colloid.ipc.InstanceState
-	29, // [29:29] is the sub-list for method output_type
-	29, // [29:29] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	27, // 4: colloid.ipc.Command.start_fragment:type_name -> colloid.ipc.StartFragment
+	4,  // 5: colloid.ipc.Command.no_blob:type_name -> colloid.ipc.NoBlob
+	3,  // 6: colloid.ipc.Command.host:type_name -> colloid.ipc.Host
+	1,  // 7: colloid.ipc.Start.id:type_name -> colloid.ipc.InstanceID
+	6,  // 8: colloid.ipc.Start.files:type_name -> colloid.ipc.File
+	1,  // 9: colloid.ipc.Attach.id:type_name -> colloid.ipc.InstanceID
+	13, // 10: colloid.ipc.Attach.logs:type_name -> colloid.ipc.Logs
+	14, // 11: colloid.ipc.Attach.exec:type_name -> colloid.ipc.Exec
+	15, // 12: colloid.ipc.Attach.copy:type_name -> colloid.ipc.Copy
+	10, // 13: colloid.ipc.Attach.invoke:type_name -> colloid.ipc.Invoke
+	11, // 14: colloid.ipc.Attach.usage:type_name -> colloid.ipc.Usage
+	12, // 15: colloid.ipc.Attach.resolver:type_name -> colloid.ipc.Resolver
+	8,  // 16: colloid.ipc.Attach.blob:type_name -> colloid.ipc.Blob
+	9,  // 17: colloid.ipc.Attach.blob_sink:type_name -> colloid.ipc.BlobSink
+	1,  // 18: colloid.ipc.Stop.id:type_name -> colloid.ipc.InstanceID
+	22, // 19: colloid.ipc.Event.hello:type_name -> colloid.ipc.Hello
+	25, // 20: colloid.ipc.Event.instance:type_name -> colloid.ipc.Instance
+	26, // 21: colloid.ipc.Event.listing:type_name -> colloid.ipc.Listing
+	21, // 22: colloid.ipc.Event.attached:type_name -> colloid.ipc.Attached
+	23, // 23: colloid.ipc.Event.network:type_name -> colloid.ipc.Network
+	20, // 24: colloid.ipc.Event.wanted:type_name -> colloid.ipc.Wanted
+	19, // 25: colloid.ipc.Event.prepared:type_name -> colloid.ipc.Prepared
+	1,  // 26: colloid.ipc.Prepared.id:type_name -> colloid.ipc.InstanceID
+	24, // 27: colloid.ipc.Network.ranges:type_name -> colloid.ipc.Range
+	1,  // 28: colloid.ipc.Instance.id:type_name -> colloid.ipc.InstanceID
+	0,  // 29: colloid.ipc.Instance.state:type_name -> colloid.ipc.InstanceState
+	30, // [30:30] is the sub-list for method output_type
+	30, // [30:30] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_runner_proto_init() }
@@ -2378,6 +2462,7 @@ func file_runner_proto_init() {
 		(*Command_Stop)(nil),
 		(*Command_List)(nil),
 		(*Command_Attach)(nil),
+		(*Command_StartFragment)(nil),
 		(*Command_NoBlob)(nil),
 		(*Command_Host)(nil),
 	}
@@ -2406,7 +2491,7 @@ func file_runner_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_runner_proto_rawDesc), len(file_runner_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   26,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

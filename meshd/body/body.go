@@ -211,11 +211,12 @@ func (s *Store) KeyChanged(_ state.FamilyID, name []byte) {
 	}
 }
 
-// Rewrite stores every body again at the next Sweep, because the state directory was replaced.
+// Rewrite stores every body again, because the state directory was replaced.
 func (s *Store) Rewrite() {
 	for _, e := range s.entries {
 		e.durable = false
 	}
+	s.Sweep()
 }
 
 // Sweep implements controller.Controller.

@@ -230,10 +230,11 @@ func (c *Cell) entryValues(key string, r register) []api.EntryValue {
 			break
 		}
 		raw = rest
+		names, launch := c.controllers.writes(key).Reveal(key, value)
 		values = append(values, api.EntryValue{
 			Actor: dot.Actor.String(), Sequence: dot.Sequence, Value: slices.Clone(value),
 			Text: state.Describe(key, value), Deleted: len(value) == 0,
-			Sealed: c.controllers.writes(key).SecretNames(key, value),
+			Sealed: names, Launch: launch,
 		})
 	}
 	if len(values) > 1 && state.IsWorkload([]byte(key)) {

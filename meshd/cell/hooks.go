@@ -42,7 +42,7 @@ func (list controllers) evacuator() controller.Evacuator {
 type noHooks struct{}
 
 func (noHooks) Replace(string, []byte) func()              { return func() {} }
-func (noHooks) SecretNames(string, []byte) []string        { return nil }
+func (noHooks) Reveal(string, []byte) ([]string, []byte)   { return nil, nil }
 func (noHooks) Export(string, []byte) []byte               { return nil }
 func (noHooks) Import(_ string, value, _ []byte) []byte    { return value }
 func (noHooks) BeforeDrain(wire.CellID, bool) error        { return nil }

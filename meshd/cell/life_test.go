@@ -30,15 +30,13 @@ func sealed(t *testing.T, key, value string, store bool) cell.Request {
 func TestEnvironmentDigestIsKeyed(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 1, Cells: 2})
 	first := ask(t, w, w.Node(0), sealed(t, "spread.web", "geheim", false))
-	keys := func() int { return w.Node(0).Cell().Store().Len() }
-	before := keys()
 	if first.Status != api.OK || len(first.Payload) != 32 {
 		t.Fatalf("%d %s", first.Status, first.Text)
 	}
 	if again := ask(t, w, w.Node(1), sealed(t, "spread.web", "geheim", false)); string(again.Payload) != string(first.Payload) {
 		t.Error("two cells of one cluster give two digests")
 	}
-	if keys() != before {
+	if w.Node(0).Bodies() != 0 {
 		t.Error("asking for a digest stored something")
 	}
 	other := cluster(t, sim.Options{Seed: 2, Cells: 1})
@@ -47,8 +45,8 @@ func TestEnvironmentDigestIsKeyed(t *testing.T) {
 	}
 	ask(t, w, w.Node(0), sealed(t, "spread.web", strings.Repeat("geheim", 300), true))
 	w.Run(time.Second)
-	if got := keys() - before; got != 4 {
-		t.Errorf("1800 bytes take %d keys, want 4", got)
+	if got := w.Node(1).Bodies(); got != 1 {
+		t.Errorf("the peer stores %d bodies, want 1", got)
 	}
 	for name, request := range map[string]cell.Request{
 		"no workload": sealed(t, "cluster.door", "geheim", true),

@@ -109,7 +109,7 @@ func (c *client) next() (code byte, payload []byte, err error) {
 		return 0, nil, err
 	}
 	limit := api.RequestMax
-	if c.who.level >= levelWrite {
+	if c.may >= levelWrite {
 		limit = api.Code(first[0]).RequestMax()
 	}
 	c.setBusy(true)

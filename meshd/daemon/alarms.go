@@ -40,5 +40,8 @@ func (d *Daemon) showFault(name, text, hint string, repaired bool) {
 
 // saveState requests a snapshot to replace a lost one.
 func (d *Daemon) saveState() {
-	d.inbox.post(func() { d.cell.SaveState(d.reactor.Now()) })
+	d.inbox.post(func() {
+		d.cell.SaveState(d.reactor.Now())
+		d.cell.Do(d.reactor.Now(), d.assembly.Bodies.Rewrite)
+	})
 }

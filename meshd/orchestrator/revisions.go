@@ -117,31 +117,7 @@ func (h *history) remember(key string, before, after []byte, outcome state.Outco
 	h.o.host.Publish(state.RolloutKey(name, state.RolloutPast), state.AppendPast(nil, kept))
 	h.mark(name, digest, outcome, kept)
 	for _, old := range past[len(kept):] {
-		h.deleteRevision(key, name, old, kept)
-	}
-}
-
-// deleteRevision deletes a revision, and its environment unless another revision uses it.
-func (h *history) deleteRevision(key, name string, digest uint64, kept []uint64) {
-	field := state.RolloutKey(name, state.PastField(digest))
-	value, _ := h.o.host.Value(field)
-	spec, err := workload.Decode(value)
-	h.o.host.Publish(field, nil)
-	if err != nil || spec.EnvironmentDigest == [32]byte{} {
-		return
-	}
-	referring := []string{key, state.RolloutKey(name, state.RolloutGood)}
-	for _, other := range kept {
-		referring = append(referring, state.RolloutKey(name, state.PastField(other)))
-	}
-	for _, reference := range referring {
-		value, _ := h.o.host.Value(reference)
-		if other, err := workload.Decode(value); err == nil && other.EnvironmentDigest == spec.EnvironmentDigest {
-			return
-		}
-	}
-	for part := range state.EnvironmentPartsMax {
-		h.o.host.Publish(state.EnvironmentKey(name, environmentID(spec.EnvironmentDigest), part), nil)
+		h.o.host.Publish(state.RolloutKey(name, state.PastField(old)), nil)
 	}
 }
 

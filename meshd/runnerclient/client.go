@@ -34,6 +34,8 @@ type Observers struct {
 
 // Client is meshd's client of runnerd. Its methods must be called on the event loop.
 type Client struct {
+	unsent []byte // rest of an encoded Start that is being sent in fragments
+
 	link         *helperlink.Link
 	orchestrator *orchestrator.Orchestrator
 	observers    Observers
@@ -87,6 +89,7 @@ func (c *Client) Connected() {
 
 // Retry implements helperlink.Client. The orchestrator repeats its own commands.
 func (c *Client) Retry() {
+	c.sendFragments()
 	if !c.addressSent {
 		c.addressSent = c.Send(&runnerpb.Command{Body: &runnerpb.Command_Host{Host: &runnerpb.Host{Address: c.address}}})
 	}
@@ -94,6 +97,7 @@ func (c *Client) Retry() {
 
 // Disconnected implements helperlink.Client.
 func (c *Client) Disconnected() {
+	c.unsent = nil
 	c.observers.Disconnected()
 	c.orchestrator.HelperGone()
 }
@@ -202,7 +206,7 @@ func actualOf(instance *runnerpb.Instance) (reconcile.Actual, error) {
 
 // Do implements orchestrator.Helper.
 func (c *Client) Do(action reconcile.Action) bool {
-	if !c.link.Connected() {
+	if !c.link.Connected() || len(c.unsent) > 0 {
 		return false
 	}
 	id := &runnerpb.InstanceID{
@@ -214,12 +218,21 @@ func (c *Client) Do(action reconcile.Action) bool {
 		start := &runnerpb.Start{Id: id, Key: action.Key, Spec: action.Spec, Address: c.address, CellId: c.cellID,
 			CheckOnly: action.Kind == reconcile.Check, PrepareOnly: action.Kind == reconcile.Prepare}
 		if environment := action.Environment; environment != nil {
+			start.Launch = environment.Launch
 			for _, v := range environment.Variables {
 				start.Environment = append(start.Environment, v.Name+"="+v.Value)
 			}
 			for _, f := range environment.Files {
 				start.Files = append(start.Files, &runnerpb.File{Path: f.Path, Mode: uint32(f.Mode), Content: f.Content})
 			}
+		}
+		if proto.Size(start) > fragmentSize {
+			var err error
+			if c.unsent, err = proto.Marshal(start); err != nil {
+				c.unsent = nil
+			}
+			c.sendFragments()
+			return err == nil
 		}
 		command.Body = &runnerpb.Command_Start{Start: start}
 	case reconcile.Withdraw:
@@ -241,4 +254,19 @@ func ownAddress(raw []byte) netip.Addr {
 		return netip.Addr{}
 	}
 	return a.Unmap()
+}
+
+const fragmentSize = 32 << 10
+
+// sendFragments sends until the ring is full. Retry continues.
+func (c *Client) sendFragments() {
+	for len(c.unsent) > 0 {
+		n := min(len(c.unsent), fragmentSize)
+		fragment := &runnerpb.StartFragment{Data: c.unsent[:n], Last: n == len(c.unsent)}
+		if !c.Send(&runnerpb.Command{Body: &runnerpb.Command_StartFragment{StartFragment: fragment}}) {
+			return
+		}
+		c.unsent = c.unsent[n:]
+	}
+	c.unsent = nil
 }

@@ -15,3 +15,6 @@ func (d bodyDisk) Save(id body.ID, sealed []byte, done func(error)) {
 }
 
 func (d bodyDisk) Remove(id body.ID) { delete(d.bodies, id) }
+
+// Bodies returns the number of workload bodies on the node's disk.
+func (n *Node) Bodies() int { return len(n.disk.bodies) }

@@ -246,7 +246,7 @@ func TestReorderedArrival(t *testing.T) {
 		if started[large] != 0 || readyNow(w, "") != 3 {
 			t.Fatalf("seed %d: %d started without their environment, %d ready", seed, started[large], readyNow(w, ""))
 		}
-		if got := w.Node(1).Workload("spread.web"); !strings.Contains(got.Reason, "has not arrived") {
+		if got := w.Node(1).Workload("spread.web"); !strings.Contains(got.Reason, "not arrived") {
 			t.Errorf("seed %d: status says %q", seed, got.Reason)
 		}
 		e := &workload.Environment{Variables: []workload.Variable{{Name: "V", Value: large}}}
@@ -297,19 +297,16 @@ func TestNothingPlainOnDiskOrWire(t *testing.T) {
 			}
 		})
 	}
+	for _, sealed := range w.Node(2).disk.bodies {
+		if strings.Contains(string(sealed), secret) {
+			leaked = "a body on the disk"
+		}
+	}
 	if leaked != "" {
 		t.Fatalf("the secret is in %s", leaked)
 	}
 	w.Node(1).Delete("spread.web")
-	run(t, w, 10*time.Second)
-	for part := range state.EnvironmentPartsMax {
-		w.Node(2).cell.Store().Walk(state.PrefixEnv, func(r register) bool {
-			if !r.Absent() {
-				t.Errorf("%s is left behind, part %d", r.Name(), part)
-			}
-			return true
-		})
-	}
+	until(t, w, 15*time.Minute, "the body to be deleted", func() bool { return len(w.Node(2).disk.bodies) == 0 })
 }
 
 // The last eight versions are remembered, with their environments; older ones go.
@@ -335,7 +332,9 @@ func TestHistoryIsBounded(t *testing.T) {
 		return true
 	})
 	// Eight former specifications, their list, what became of them and the good one; nine environments.
-	if count["rollout"] != state.PastMax+3 || count["env"] != state.PastMax+1 {
+	run(t, w, 15*time.Minute)
+	count["bodies"] = w.Node(0).Bodies()
+	if count["rollout"] != state.PastMax+3 || count["bodies"] != state.PastMax+1 {
 		t.Errorf("%v", count)
 	}
 }

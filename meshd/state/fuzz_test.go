@@ -2,7 +2,6 @@ package state
 
 import (
 	"bytes"
-	"strconv"
 	"testing"
 
 	"colloid.net/meshd/wire"
@@ -28,19 +27,13 @@ func FuzzSmallValues(f *testing.F) {
 // FuzzSplitKeys holds the names of keys about roll-outs, environments, drains and gateways: each has one form
 // (F61).
 func FuzzSplitKeys(f *testing.F) {
-	for _, name := range []string{RolloutKey("web", RolloutGood), RolloutKey("web", PastField(5)), EnvironmentKey("web", 5, 7),
-		DrainKey(9), "gateway.10.0.0.1", "gateway.::ffff:10.0.0.1", "env.web.0000000000000005.8", "rollout..good"} {
+	for _, name := range []string{RolloutKey("web", RolloutGood), RolloutKey("web", PastField(5)),
+		DrainKey(9), "gateway.10.0.0.1", "gateway.::ffff:10.0.0.1", "rollout..good"} {
 		f.Add(name)
 	}
 	f.Fuzz(func(t *testing.T, name string) {
 		if workload, field, ok := SplitRollout(name); ok && (RolloutKey(workload, field) != name || !ValidWorkloadName(workload)) {
 			t.Fatalf("%q taken for %q of %q", name, field, workload)
-		}
-		if workload, digest, part, ok := SplitEnvironment(name); ok {
-			number, err := strconv.ParseUint(digest, 16, 64)
-			if err != nil || EnvironmentKey(workload, number, part) != name || part < 0 || part >= EnvironmentPartsMax {
-				t.Fatalf("%q taken for part %d of %q of %q, %v", name, part, digest, workload, err)
-			}
 		}
 		if cell, ok := SplitDrain(name); ok && DrainKey(cell) != name {
 			t.Fatalf("%q taken for the drain of %v", name, cell)

@@ -24,14 +24,8 @@ func TestCategoriesOfTheLifeCycle(t *testing.T) {
 		"rollout.Web.good":                  Operator,
 		"rollout.web.other":                 Operator,
 		"rollout.web":                       Operator,
-		EnvironmentKey(long, 0xabc, 7):      Derived,
-		"env.web.0000000000000abc.8":        Operator,
-		"env.web.0000000000000abc":          Operator,
-		"env.web.abc.0":                     Operator,
 		DrainKey(7):                         Operator,
 		"cell.0000000000000007.drain.x":     Operator,
-		"env.web.0000000000000abc.00":       Operator,
-		"env..0000000000000abc.0":           Operator,
 		"rollout..good":                     Operator,
 	} {
 		if got := CategoryOf([]byte(name)); got != want {
@@ -43,9 +37,6 @@ func TestCategoriesOfTheLifeCycle(t *testing.T) {
 	}
 	if id, ok := SplitDrain(DrainKey(7)); !ok || id != 7 {
 		t.Error("drain key")
-	}
-	if w, d, p, ok := SplitEnvironment(EnvironmentKey("web", 0xabc, 3)); w != "web" || d != "0000000000000abc" || p != 3 || !ok {
-		t.Error(w, d, p, ok)
 	}
 }
 

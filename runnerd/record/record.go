@@ -15,7 +15,7 @@ import (
 )
 
 // SizeMax is the maximum size of a record in bytes. It allows for a sandbox's files, quoted twice.
-const SizeMax = 512 << 10
+const SizeMax = 24 << 20
 
 // Record maps names to their values.
 type Record map[string][]string

@@ -13,9 +13,9 @@ import (
 // Bounds.
 const (
 	MountsMax   = 32
-	FilesMax    = 64
-	FileSizeMax = 64 << 10 // of all files together
-	IDCount     = 65536    // ids of one instance
+	FilesMax    = 320
+	FileSizeMax = 4<<20 + 64<<10 // of all files together
+	IDCount     = 65536          // ids of one instance
 )
 
 // Config describes the world of one instance.

@@ -260,7 +260,7 @@ func (e *entry) writeFiles() error {
 	if len(e.config.Files) == 0 {
 		return nil
 	}
-	store, err := newMount("tmpfs", attributesBasic, "mode=0700", "size=1m", "nr_inodes=256")
+	store, err := newMount("tmpfs", attributesBasic, "mode=0700", "size=32m", "nr_inodes=512")
 	if err != nil {
 		return err
 	}
