@@ -1,6 +1,7 @@
 package cell
 
 import (
+	"net/netip"
 	"slices"
 	"time"
 
@@ -15,6 +16,8 @@ const addressChangeInterval = 10 * time.Second
 
 // ownAddresses tracks the host's addresses.
 type ownAddresses struct {
+	reached   netip.AddrPort    // the local address at which peers reach this cell
+	reachedAt clock.Instant     // when a peer last confirmed it
 	wanted    []state.Candidate // current host addresses; nil means the configured ones
 	due       clock.Instant     // when they take effect; 0 if they already have
 	changed   clock.Instant     // time of the last change, or 0
@@ -24,7 +27,39 @@ type ownAddresses struct {
 // SetAddresses updates the addresses at which peers can reach this cell, best first. An empty list is ignored.
 func (c *Cell) SetAddresses(now clock.Instant, addresses []state.Candidate) {
 	c.now = now
-	a := &c.addresses
+	c.proposeAddresses(addresses)
+	c.tickAddresses()
+	c.drain()
+}
+
+// reachedTimeout is how long no peer must use the first address before another replaces it. It keeps a host whose
+// peers are on different networks from alternating between addresses.
+const reachedTimeout = 5 * time.Minute
+
+// reachedAt moves the local address at which a peer sees this cell to the front, where it is used for endpoints. A
+// dual-stack host keeps its address family, unless the peer claims the same first address.
+func (c *Cell) reachedAt(by *member, address netip.AddrPort) {
+	a, own := &c.addresses, c.config.Addresses
+	if c.config.FixedAddresses || !listed(own, address) || a.due != 0 {
+		return
+	}
+	first := own[0].Address
+	if address != first {
+		inUse := a.reached == first && c.now.Sub(a.reachedAt) < reachedTimeout
+		if inUse || address.Addr().Is4() != first.Addr().Is4() && !listed(by.Candidates, first) {
+			return
+		}
+	}
+	a.reached, a.reachedAt = address, c.now
+	c.proposeAddresses(own)
+}
+
+// proposeAddresses schedules a change to the given addresses, with the one that peers reach first.
+func (c *Cell) proposeAddresses(addresses []state.Candidate) {
+	a, now := &c.addresses, c.now
+	if i := slices.IndexFunc(addresses, func(o state.Candidate) bool { return o.Address == a.reached }); i > 0 {
+		addresses = slices.Concat(addresses[i:i+1], addresses[:i], addresses[i+1:])
+	}
 	if len(addresses) == 0 || slices.Equal(addresses, c.config.Addresses) {
 		a.wanted, a.due = nil, 0
 		return
@@ -36,8 +71,6 @@ func (c *Cell) SetAddresses(now clock.Instant, addresses []state.Candidate) {
 			a.due = max(now, a.changed.Add(addressChangeInterval))
 		}
 	}
-	c.tickAddresses()
-	c.drain()
 }
 
 // tickAddresses applies a due address change to the contact and the endpoints.
@@ -54,6 +87,9 @@ func (c *Cell) tickAddresses() {
 		text += "; it was at " + before[0].Address.String()
 	}
 	c.log(LevelInfo, text)
+	if c.config.AddressChanged != nil {
+		c.config.AddressChanged(c.ownAddress())
+	}
 	c.nat.SetOwn(c.now, c.config.Addresses)
 	c.contactChanged() // even in a one-cell cluster
 }

@@ -301,6 +301,9 @@ func (c *Cell) becomeAuthoritative(why string) {
 	c.dropPreviousIDs()
 	c.endLoss()
 	c.arrive()
+	if c.boot.joined {
+		c.finder.Bootstrap(c.now)
+	}
 }
 
 // republish writes all self-owned keys: contact, capacity, endpoints, denials and status. It runs when the state

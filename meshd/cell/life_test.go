@@ -49,7 +49,7 @@ func TestEnvironmentDigestIsKeyed(t *testing.T) {
 		t.Errorf("the peer stores %d bodies, want 1", got)
 	}
 	for name, request := range map[string]cell.Request{
-		"no workload": sealed(t, "cluster.door", "geheim", true),
+		"no workload": sealed(t, "join.window", "geheim", true),
 		"empty":       {Code: api.CodeEnvironment},
 		"cut":         {Code: api.CodeEnvironment, Payload: []byte{1, 200, 'x'}},
 		"no environment": {Code: api.CodeEnvironment,

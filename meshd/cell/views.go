@@ -30,7 +30,6 @@ type views struct {
 	conflicts map[string]struct{}            // operator keys in CONFLICT
 	values    map[string]map[string]struct{} // key-value keys by workload; see kv.go
 	drained   map[wire.CellID]struct{}       // cells drained by an operator
-	doorShut  bool
 }
 
 type cellView struct {
@@ -69,8 +68,6 @@ func (c *Cell) view(name []byte) {
 	switch {
 	case strings.HasPrefix(key, state.PrefixHealth):
 		c.viewHealth(key)
-	case key == state.DoorKey:
-		c.viewDoor(name)
 	case strings.HasPrefix(key, state.PrefixKV):
 		c.viewValue(key)
 	case strings.HasPrefix(key, state.PrefixCell):
@@ -226,6 +223,7 @@ func (c *Cell) viewMember(view *cellView) {
 			c.gossip.Forget(view.id)
 			c.sessions.Forget(view.id)
 			c.nat.Forget(view.id)
+			c.finder.Forget(view.id)
 			c.persist.peersDirty = true
 		}
 		return
@@ -271,7 +269,7 @@ const addressProven = time.Minute
 
 // chooseAddress selects the best candidate in the contact, unless a working address is known.
 func (c *Cell) chooseAddress(member *member, view *cellView, fresh, withdrawn bool) {
-	best := nat.Choose(c.nat.Candidates(c.candidates[:0]), view.contact.Candidates, c.admissible)
+	best := nat.Choose(c.nat.Candidates(c.candidates[:0]), view.contact.Candidates, c.isPeerAddress)
 	switch {
 	case !best.IsValid() || best == member.Address:
 		return
@@ -290,12 +288,6 @@ func (c *Cell) chooseAddress(member *member, view *cellView, fresh, withdrawn bo
 	}
 	member.Address = best
 	c.members.Revised()
-}
-
-// viewDoor updates the join lock. To be safe, a conflict counts as locked.
-func (c *Cell) viewDoor(name []byte) {
-	register, found := c.store.Get(name)
-	c.views.doorShut = found && !register.Absent()
 }
 
 // cellIDs returns all known cell IDs in ascending order. The slice is read-only and valid until a view changes.

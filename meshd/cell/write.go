@@ -52,8 +52,6 @@ type writeState struct {
 	spent       bool // incarnations are exhausted; the next start generates a new ID
 }
 
-func (w *writeState) init() { w.ticket = 0 }
-
 func (c *Cell) nextTicket() uint64 {
 	c.writes.ticket++
 	return c.writes.ticket

@@ -100,7 +100,6 @@ func (d *Daemon) addressesChanged(now []netip.Addr) error {
 	}
 	d.setAddresses(candidates)
 	d.inbox.post(func() {
-		d.runner.SetAddress(candidates[0].Address.Addr())
 		if d.started {
 			d.cell.SetAddresses(d.reactor.Now(), candidates)
 		}
@@ -161,4 +160,9 @@ func kernelAddresses() ([]netip.Addr, error) {
 	}
 	slices.SortFunc(list, netip.Addr.Compare)
 	return list, nil
+}
+
+// addressChanged tells runnerd the address at which instances are advertised.
+func (d *Daemon) addressChanged(address netip.Addr) {
+	d.runner.SetAddress(address)
 }

@@ -19,9 +19,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/cpu"
-	"golang.org/x/sys/unix"
-
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/launch"
 	"colloid.net/meshd/assembly"
@@ -29,7 +26,6 @@ import (
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/control"
 	"colloid.net/meshd/helperlink"
-	"colloid.net/meshd/join"
 	"colloid.net/meshd/orchestrator"
 	"colloid.net/meshd/portmap"
 	"colloid.net/meshd/reactor"
@@ -38,22 +34,26 @@ import (
 	"colloid.net/meshd/storage"
 	"colloid.net/meshd/wasmproxy"
 	"colloid.net/meshd/wire"
+	"golang.org/x/sys/cpu"
+	"golang.org/x/sys/unix"
 )
 
 // Options configures a Daemon.
 type Options struct {
-	Directory string         // state directory of this cell
-	Socket    string         // path of the command socket
-	Bind      netip.AddrPort // zero address: all; port 0: the standard port
-	Advertise []netip.AddrPort
-	Driver    string // reactor driver: auto, io_uring or epoll
-	Hostname  string
-	Software  string
-	Labels    [][2]string
-	KeysMax   uint32
-	Join      []control.Target // seeds to join if the cell has not joined a cluster yet
-	SupplyFD  int              // launcher socket, or -1
-	Helpers   []string         // helpers that the launcher starts
+	Directory  string         // state directory of this cell
+	Socket     string         // path of the command socket
+	Bind       netip.AddrPort // zero address: all; port 0: the standard port
+	Advertise  []netip.AddrPort
+	Driver     string // reactor driver: auto, io_uring or epoll
+	Hostname   string
+	Software   string
+	Labels     [][2]string
+	KeysMax    uint32
+	Join       []control.Target // seeds to join if the cell has not joined a cluster yet
+	JoinToken  *seal.Key        // pre-generated token to present and accept; may be nil
+	JoinWindow time.Duration    // how long a new cluster admits local networks without a token; 0 opens no window
+	SupplyFD   int              // launcher socket, or -1
+	Helpers    []string         // helpers that the launcher starts
 	// PortMapping enables requesting a port mapping from the NAT gateway.
 	PortMapping bool
 	// NoPortSearch disables port search through symmetric NATs.
@@ -96,8 +96,9 @@ type Daemon struct {
 	addresses    atomic.Pointer[[]netip.Addr]
 	addressAlarm string // current address alarm; reactor goroutine only
 	// Timers that clear alarms, by name; reactor goroutine only.
-	alarmTimers map[string]*time.Timer
-	stopped     chan struct{} // closed when Run returns
+	alarmTimers     map[string]*time.Timer
+	seedsOverridden atomic.Bool   // an operator's connect has replaced Options.Join
+	stopped         chan struct{} // closed when Run returns
 }
 
 // Run runs a daemon until ctx is cancelled, the cell leaves, the launcher exits or a fatal error occurs.
@@ -297,6 +298,8 @@ func (d *Daemon) configuration(loaded storage.Loaded) (cell.Config, error) {
 		Addresses: addresses, Hostname: hostname, Software: d.options.Software, Labels: d.options.Labels,
 		KeysMax: d.options.KeysMax, Loopback: true, AES: hardwareAES, NoPortSearch: d.options.NoPortSearch,
 		Directory: d.options.Directory, Driver: d.reactor.Driver(),
+		JoinToken: d.options.JoinToken, JoinWindow: d.options.JoinWindow, LocalNetworks: localNetworks(), Wall: time.Now,
+		FixedAddresses: len(d.options.Advertise) > 0, AddressChanged: d.addressChanged,
 		Random:  rand.New(rand.NewChaCha8(seed)),
 		Entropy: func(p []byte) { crand.Read(p) },
 		Network: network{d.reactor}, Storage: store{d.storage}, Logger: cellLogger{d.log},
@@ -342,13 +345,14 @@ func (d *Daemon) handle(ctx context.Context, request control.Request) control.Re
 	answer := make(chan cell.Response, 1)
 	translated := cell.Request{
 		Code: request.Code, Payload: request.Payload, Addresses: request.Addresses, Merge: request.Merge,
+		Startup: request.Startup,
 	}
-	if request.JoinKey != "" {
-		key, err := join.ParseDoorKey(request.JoinKey)
+	if request.JoinToken != "" {
+		key, err := api.ParseToken(request.JoinToken)
 		if err != nil {
 			return control.Response{Status: api.Error, Errno: api.ErrorInvalid, Text: err.Error()}
 		}
-		translated.JoinKey = &key
+		translated.JoinToken = (*seal.Key)(&key)
 	}
 	d.inbox.post(func() {
 		d.cell.Command(d.reactor.Now(), translated, func(r cell.Response) {
@@ -358,6 +362,9 @@ func (d *Daemon) handle(ctx context.Context, request control.Request) control.Re
 	})
 	select {
 	case r := <-answer:
+		if request.Code == api.CodeConnect && !request.Startup && r.Status == api.OK {
+			d.overrideSeeds()
+		}
 		if request.Code == api.CodeLeave && r.Status == api.OK {
 			d.stop(ErrLeft) // closing the storage flushes its queue
 		}

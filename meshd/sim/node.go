@@ -14,6 +14,7 @@ import (
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/orchestrator"
+	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -103,6 +104,11 @@ func (n *Node) Boot() {
 	config.KeysMax = w.options.KeysMax
 	if n.keysMax != 0 {
 		config.KeysMax = n.keysMax
+	}
+	config.JoinToken = &seal.Key{1}
+	config.Wall = func() time.Time { return time.Unix(1e9, 0).Add(w.now) }
+	if w.options.Configure != nil {
+		w.options.Configure(n, &config)
 	}
 	n.assembly = assembly.New(assembly.Config{
 		Bodies:       body.Config{Disk: bodyDisk{n.disk}, Loaded: n.disk.bodies},

@@ -14,6 +14,7 @@ const (
 	FamilyWorkload
 	FamilyRollout
 	FamilyKV
+	FamilyJoin
 	FamilyMetric
 	FamilyVolume
 	FamilyGateway
@@ -56,6 +57,7 @@ var families = [...]Family{
 	{ID: FamilyWorkload, Prefix: PrefixJob, Describe: describeWorkload},
 	{ID: FamilyRollout, Prefix: PrefixRollout, Classify: classifyRollout, Describe: describeRollout},
 	{ID: FamilyKV, Prefix: PrefixKV, Classify: always(KV)},
+	{ID: FamilyJoin, Prefix: PrefixJoin, Classify: always(Derived)},
 	{ID: FamilyMetric, Prefix: PrefixMetric, Classify: classifyMetric, Quiet: func([]byte) bool { return true }},
 	{ID: FamilyVolume, Prefix: PrefixVolume, Classify: classifyVolume},
 	{ID: FamilyGateway, Prefix: PrefixGateway, Classify: always(Derived)},
