@@ -5,8 +5,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// state puts down what this side states at the beginning: root, key count and, if asked for or if
-// garbage waits for it, the vector. The view is frozen at the same moment.
+// state prepares this side's BEGIN: the root, the key count and, if requested or needed for tombstone collection, the
+// stability vector.
 func (a *Sessions) state(s *session, root uint64, vector bool) {
 	deleted, emptied := a.Store.Tombstones()
 	s.stated = s.stated[:0]
@@ -22,7 +22,7 @@ func (a *Sessions) state(s *session, root uint64, vector bool) {
 		wire.Begin{KeyCount: uint32(a.Store.Len()), Root: root, Vector: first})
 }
 
-// vectorDotsMax is what AE_VV can count.
+// vectorDotsMax is the largest count that AE_VV can encode.
 const vectorDotsMax = 1<<16 - 1
 
 func (a *Sessions) sendBegin(now clock.Instant, s *session) {
@@ -31,10 +31,10 @@ func (a *Sessions) sendBegin(now clock.Instant, s *session) {
 	a.send(now, s, o, s.nonce)
 }
 
-// whole reports whether a BEGIN holds its vector completely: a full one is always followed by AE_VV.
+// whole reports whether a BEGIN holds the entire vector. A full BEGIN is always followed by AE_VV.
 func whole(vector []byte) bool { return len(vector) < wire.BeginVectorMax*wire.DotSize }
 
-// receiveBegin starts a session as its responder, or lets the own one go on.
+// receiveBegin starts a session as the responder, or continues one that this cell initiated.
 func (a *Sessions) receiveBegin(now clock.Instant, s *session, from wire.CellID, nonce uint32,
 	payload []byte) {
 	begin, err := wire.ParseBegin(payload)
@@ -47,7 +47,7 @@ func (a *Sessions) receiveBegin(now clock.Instant, s *session, from wire.CellID,
 		return
 	}
 	if a.begunHere(from, nonce) {
-		a.stats.Dropped++ // a late answer, or the second one to a repeated BEGIN
+		a.stats.Dropped++ // late or duplicate reply
 		return
 	}
 	bootstrap := false
@@ -63,9 +63,9 @@ func (a *Sessions) receiveBegin(now clock.Instant, s *session, from wire.CellID,
 	case !s.initiator: // the peer gave the old session up
 		a.fail(s)
 	case a.Self > from || s.begun && now.Sub(s.heard) > yieldAfterSilence:
-		bootstrap = s.bootstrap // our wish is fulfilled by the peer's session
+		bootstrap = s.bootstrap // the peer's session replaces ours
 		a.fail(s)
-	default: // both began; the peer will give way
+	default: // simultaneous open; the peer will yield
 		return
 	}
 	if a.idle() == nil {
@@ -85,7 +85,7 @@ func (a *Sessions) respond(now clock.Instant, from wire.CellID, nonce uint32, be
 	root := a.Store.Root()
 	a.state(s, root, len(begin.Vector) > 0 || (a.count-1)%VectorEvery == 0)
 	equal := s.over(root, begin)
-	if !equal { // most sessions are over here, and a view is dear
+	if !equal { // most sessions end here, and views are expensive
 		s.view = a.Store.View()
 	}
 	a.meet(s, begin)
@@ -122,11 +122,11 @@ func (a *Sessions) receiveReply(now clock.Instant, s *session, begin wire.Begin)
 	case root == 0 || begin.Root == 0:
 		s.differ(0, 0)
 	default:
-		s.drills = append(s.drills, wire.MerkleRange{Levels: drillLevels(0)})
+		s.descents = append(s.descents, wire.MerkleRange{Levels: descendLevels(0)})
 	}
 }
 
-// meet notes what the peer stated.
+// meet records the peer's BEGIN.
 func (a *Sessions) meet(s *session, begin wire.Begin) {
 	s.vector = append(s.vector[:0], begin.Vector...)
 	if whole(begin.Vector) {
@@ -137,8 +137,8 @@ func (a *Sessions) meet(s *session, begin wire.Begin) {
 	s.fast = s.fast || 2*here < there || 2*there < here
 }
 
-// learn keeps a complete vector of the peer for garbage collection. The latest statement counts, also
-// if it is lower: the peer may have lost state.
+// learn saves the peer's complete vector for garbage collection. It replaces even a higher one, since the peer may have
+// lost state.
 func (a *Sessions) learn(s *session) {
 	if len(s.vector) == 0 {
 		return
@@ -149,8 +149,7 @@ func (a *Sessions) learn(s *session) {
 	}
 }
 
-// over reports whether the two BEGINs were enough. Both sides decide alike, because both look at the same two
-// messages.
+// over reports whether the BEGIN exchange completes the session. Both sides reach the same result.
 func (s *session) over(root uint64, begin wire.Begin) bool {
 	return root == begin.Root && whole(begin.Vector) && whole(s.stated)
 }
@@ -177,8 +176,8 @@ func (a *Sessions) sendVector(now clock.Instant, s *session) {
 // vectorWhole reports whether all of the peer's vector is here; an incomplete one is not used at all.
 func (s *session) vectorWhole() bool { return len(s.vector) == s.vectorSize*wire.DotSize }
 
-// receiveVector takes the next part of the peer's vector. A part that comes too early is not
-// acknowledged and so comes again; memory grows with what was received, not with what was announced.
+// receiveVector appends the next part of the peer's vector. Out-of-order parts are not acknowledged and get
+// retransmitted. The announced size is never preallocated.
 func (a *Sessions) receiveVector(s *session, nonce uint32, payload []byte) {
 	v, err := wire.ParseVector(payload)
 	if err != nil || s == nil || !s.begun || whole(s.vector) ||
@@ -195,7 +194,7 @@ func (a *Sessions) receiveVector(s *session, nonce uint32, payload []byte) {
 		s.vector = append(s.vector, v.Part...)
 		if wire.CheckVector(s.vector) != nil {
 			a.stats.Dropped++
-			a.fail(s) // parts that do not fit together: the peer is broken
+			a.fail(s) // inconsistent parts
 			return
 		}
 		if s.vectorWhole() {
@@ -205,7 +204,7 @@ func (a *Sessions) receiveVector(s *session, nonce uint32, payload []byte) {
 	a.acknowledge(s.peer, nonce, 0)
 }
 
-// receiveEnd ends the session of an initiator, or tells a responder that it may end it.
+// receiveEnd completes an initiator's session, or allows a responder to complete.
 func (a *Sessions) receiveEnd(now clock.Instant, s *session, from wire.CellID, nonce uint32, payload []byte) {
 	switch {
 	case len(payload) != 0:
@@ -217,8 +216,7 @@ func (a *Sessions) receiveEnd(now clock.Instant, s *session, from wire.CellID, n
 			a.complete(now, s)
 		}
 	case a.wasClosed(from, nonce) && !a.begunHere(from, nonce):
-		// Our last END was lost. Only the responder says it again: if both did, two cells whose ENDs were
-		// duplicated would answer each other for ever.
+		// Our END was lost. Only the responder retransmits it; otherwise a duplicate could bounce forever.
 		a.Send(from, wire.TypeAEEnd, nonce, nil)
 	default:
 		a.stats.Dropped++

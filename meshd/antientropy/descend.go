@@ -7,14 +7,14 @@ import (
 )
 
 const (
-	drillRangesMax   = 8  // per request: as many responses of up to 1 KiB come back at once
-	requestRangesMax = 32 // what a responder answers of one request
-	askRangesMax     = 64 // questions per message
+	descendRangesMax = 8  // per request; each yields a response of up to 1 KiB
+	requestRangesMax = 32 // ranges answered per request
+	askRangesMax     = 64 // leaf ranges requested per message
 )
 
-// drillLevels returns how many levels to compare below a depth: 7, then 5, then 4. The same three round
-// trips as 7, 7, 2, but an isolated difference costs 128+32+16 hashes instead of 128+128+4.
-func drillLevels(depth uint8) uint8 {
+// descendLevels returns how many levels to compare below a depth: 7, then 5, then 4. The same three round trips as 7,
+// 7, 2, but an isolated difference costs 128+32+16 hashes instead of 128+128+4.
+func descendLevels(depth uint8) uint8 {
 	switch depth {
 	case 0:
 		return 7
@@ -24,13 +24,13 @@ func drillLevels(depth uint8) uint8 {
 	return 4
 }
 
-// sendDrill asks for the digests below the ranges on top of the stack.
-func (a *Sessions) sendDrill(now clock.Instant, s *session) {
-	o := s.window.take(kindDrill)
-	for count := 0; count < drillRangesMax && len(s.drills) > 0; count++ {
-		last := len(s.drills) - 1
-		o.payload = wire.AppendMerkleReq(o.payload, s.drills[last])
-		s.drills = s.drills[:last]
+// sendDescend asks for the digests below the ranges on top of the stack.
+func (a *Sessions) sendDescend(now clock.Instant, s *session) {
+	o := s.window.take(kindDescend)
+	for count := 0; count < descendRangesMax && len(s.descents) > 0; count++ {
+		last := len(s.descents) - 1
+		o.payload = wire.AppendMerkleReq(o.payload, s.descents[last])
+		s.descents = s.descents[:last]
 	}
 	a.send(now, s, o, o.nonce)
 }
@@ -50,7 +50,7 @@ func (a *Sessions) sendAsk(now clock.Instant, s *session, leaf int) {
 	a.send(now, s, o, o.nonce)
 }
 
-// allSet reports whether leaf is the first one below a node of that depth and all of these are set.
+// allSet reports whether leaf is the first under a node at depth, and all of that node's leaves are set.
 func allSet(set *crdt.LeafSet, depth uint8, leaf int) bool {
 	width := 1 << (wire.MerkleDepth - depth)
 	return leaf&(width-1) == 0 && set.Holds(leaf, leaf+width)
@@ -72,7 +72,7 @@ func (a *Sessions) receiveRequest(s *session, nonce uint32, payload []byte) {
 			continue
 		}
 		if answered == requestRangesMax {
-			continue // asked for again
+			continue // the initiator will retry
 		}
 		answered++
 		a.hashes = s.view.Level(int(m.Depth), int(m.Prefix), int(m.Levels), a.hashes[:0])
@@ -98,8 +98,8 @@ func (a *Sessions) receiveResponse(now clock.Instant, s *session, nonce uint32, 
 		return
 	}
 	o, known := s.window.find(nonce)
-	if !known || o.kind != kindDrill || !takeRange(o, hashes.Range) {
-		return // repeated
+	if !known || o.kind != kindDescend || !takeRange(o, hashes.Range) {
+		return // duplicate
 	}
 	if len(o.payload) == 0 {
 		s.window.measure(now, o)
@@ -116,13 +116,13 @@ func (a *Sessions) receiveResponse(now clock.Instant, s *session, nonce uint32, 
 		case ours == 0 || theirs == 0 || depth == wire.MerkleDepth:
 			s.differ(int(depth), prefix)
 		default:
-			s.drills = append(s.drills,
-				wire.MerkleRange{Depth: depth, Prefix: uint16(prefix), Levels: drillLevels(depth)})
+			s.descents = append(s.descents,
+				wire.MerkleRange{Depth: depth, Prefix: uint16(prefix), Levels: descendLevels(depth)})
 		}
 	}
 }
 
-// takeRange strikes an answered range off a request; what is left is asked for again.
+// takeRange removes an answered range from a request. The remaining ones are retransmitted.
 func takeRange(o *outstanding, m wire.MerkleRange) bool {
 	for rest := o.payload; len(rest) > 0; {
 		other, after, err := wire.NextMerkleReq(rest)
@@ -139,8 +139,8 @@ func takeRange(o *outstanding, m wire.MerkleRange) bool {
 	return false
 }
 
-// differ has the leaves below a node exchanged both ways: registers without entries are in no digest,
-// but may be just what the other side lacks (F45 v).
+// differ schedules a node's leaves for exchange in both directions. Registers without entries are not in the digests,
+// but the peer may need them.
 func (s *session) differ(depth, prefix int) {
 	below := wire.MerkleDepth - depth
 	first := prefix << below

@@ -1,43 +1,35 @@
-// Package antientropy makes the stores of two cells equal, whatever gossip lost (sections 8.2 and 8.7
-// as completed by F25, F44, F45, F52 and F53 of the review).
+// Package antientropy synchronizes the stores of two cells, repairing any loss in gossip.
 //
-// # A session
+// # Sessions
 //
-// The initiator compares and asks, the responder answers; state flows both ways.
+// The initiator compares Merkle trees, using digests frozen at AE_BEGIN. State flows in both directions.
 //
-//	initiator                                          responder
-//	AE_BEGIN root, count, vector          ->
-//	                                      <-           AE_BEGIN root, count, vector (same nonce)
-//	roots equal and vectors complete: both are done with these two datagrams
-//	AE_MERKLE_REQ ranges of 7, 5, 4 levels ->
-//	                                      <-           AE_MERKLE_RESP per range (same nonce)
-//	AE_MERKLE_REQ ranges of 0 levels: "send me these leaves"
-//	                                      ->
-//	                                      <-           0x06 (same nonce)
-//	AE_STATE of the differing leaves      <->          AE_STATE, each acknowledged by 0x06
-//	AE_END when nothing is left unasked or unacknowledged
-//	                                      ->
-//	                                      <-           AE_END (same nonce) as soon as the same holds there
+//	initiator                                responder
+//	AE_BEGIN root, count, vector         ->
+//	                                     <-  AE_BEGIN root, count, vector
+//	(done if the roots are equal and the vectors complete)
+//	AE_MERKLE_REQ 7, 5, then 4 levels    ->
+//	                                     <-  AE_MERKLE_RESP per range
+//	AE_MERKLE_REQ 0 levels (send leaves) ->
+//	                                     <-  ack (0x06)
+//	AE_STATE for differing leaves       <->  AE_STATE, each acknowledged
+//	AE_END when all is acknowledged      ->
+//	                                     <-  AE_END when all is acknowledged
 //
-// A range below which one side has nothing is not compared but asked for as a whole, so that an empty
-// store asks once for everything. Both sides compare digests frozen at AE_BEGIN.
+// Responses echo the request's nonce. A range that is empty on one side is transferred without comparison, so an empty
+// store needs one request.
 //
-// # Why the stability vector may rise at the end
+// # Stability vector
 //
-// A record that brings an entry superseded at its receiver is answered by a record without entries
-// (F45 iii), and is itself acknowledged only when that answer was (never, if no session runs here).
-// So "all my frames are acknowledged" means that the peer has my differences and I have all its
-// objections. AE_END says so; the responder raises C when it has the initiator's AE_END and the same
-// is true of its own frames, the initiator when it has the responder's. A session that breaks off
-// changes no vector. (Two cells cannot agree over a lossy link that both are done: the responder may
-// have finished while the initiator gives up for want of the last AE_END. Each advance is justified by
-// itself.)
+// A record with a superseded entry is answered by a record without entries, and is acknowledged only once that answer
+// is. When all of a cell's frames are acknowledged, the peer therefore has its differences and it has the peer's
+// corrections. A cell advances its stability vector when that holds and it has the peer's AE_END. An aborted session
+// changes no vector. If the last AE_END is lost only the responder advances, which is safe.
 //
 // # Limits
 //
-// One outgoing and two incoming sessions, one per peer; a BEGIN beyond that waits in a line of 128 for up
-// to 2 s. If two cells begin with each other at once, the one with the greater id gives way. 64
-// unacknowledged frames and 64 unacknowledged answers per session. 100 messages per second, 2000 when
-// one side has less than half of the keys of the other or is bootstrapping. A frame is tried 24 times,
-// AE_BEGIN 8 times; a session ends after 20 s of silence or after 10 minutes.
+// A cell runs one outgoing and two incoming sessions, at most one per peer. Up to 128 further BEGINs wait for up to 2
+// s. In a simultaneous open, the higher ID yields. A session has at most 64 unacknowledged frames and 64 answers. It
+// sends 100 messages per second, or 2000 if one side is booting or has less than half of the other's keys. A frame is
+// sent up to 24 times and AE_BEGIN up to 8. A session times out after 20 s of silence or 10 minutes in total.
 package antientropy

@@ -12,9 +12,9 @@ import (
 type session struct {
 	active    bool
 	initiator bool
-	bootstrap bool // started here as such
+	bootstrap bool // started locally as a bootstrap session
 	fast      bool
-	begun     bool // the peer's BEGIN is here
+	begun     bool // the peer's BEGIN has arrived
 	peerEnded bool // responder: the initiator's END is here
 	peer      wire.CellID
 	nonce     uint32 // of BEGIN and END
@@ -28,32 +28,32 @@ type session struct {
 	window window
 	begin  []byte // own BEGIN, to be repeated by a responder
 
-	// Vectors: ours as stated in BEGIN, and how much of it was sent; the peer's as far as it is here.
+	// Our vector as of BEGIN with its send progress, and the part of the peer's received so far.
 	stated     []byte
-	statedSent int // dots; what BEGIN holds counts
+	statedSent int // dots sent, including those in BEGIN
 	vector     []byte
 	vectorSize int // dots in total, -1 = not known yet
 
-	// State: leaves to send, leaves sent, and where in the first of them the next frame begins.
+	// Leaves to send, leaves sent, and the position of the next frame.
 	wanted, done crdt.LeafSet
 	cursor       cursor
 
 	// Initiator: ranges to compare (a stack) and leaves to ask for.
-	drills []wire.MerkleRange
-	asks   crdt.LeafSet
+	descents []wire.MerkleRange
+	asks     crdt.LeafSet
 }
 
-// cursor stands behind the last register that was sent of a leaf.
+// cursor is the position after the last register sent from a leaf.
 type cursor struct {
 	leaf        int // -1: at no leaf
 	hash        uint64
 	name        [wire.NameMax]byte
 	nameLength  int
-	fragment    int    // frames already made of the register that comes next
-	fingerprint uint64 // of that register when they were made
+	fragment    int    // frames already sent of the next register
+	fingerprint uint64 // that register's fingerprint at the time
 }
 
-// open starts a session in a free place. The caller freezes the view if one is needed.
+// open starts a session in a free slot. The caller freezes a view if needed.
 func (a *Sessions) open(s *session, now clock.Instant, peer wire.CellID, initiator bool, nonce uint32) {
 	s.active, s.initiator, s.bootstrap, s.fast = true, initiator, false, false
 	s.begun, s.peerEnded = false, false
@@ -65,13 +65,13 @@ func (a *Sessions) open(s *session, now clock.Instant, peer wire.CellID, initiat
 	s.done.Reset()
 	s.asks.Reset()
 	s.cursor = cursor{leaf: -1}
-	s.drills = s.drills[:0]
+	s.descents = s.descents[:0]
 	a.stats.Started++
 	a.forgetWaiting(peer)
 }
 
-// silence is how long a session may hear nothing. A responder that was never heard of again after its
-// first answer has most likely answered a BEGIN that its sender had given up.
+// silence returns the session's idle timeout. It is shorter for a responder that has received only the BEGIN, whose
+// sender has probably given up.
 func (s *session) silence() time.Duration {
 	if !s.initiator && s.heard == s.started {
 		return answeredSilenceMax
@@ -92,7 +92,7 @@ func (a *Sessions) fail(s *session) {
 	a.stats.Failed++
 }
 
-// complete ends a session whose differences are all here: now C may rise to what the peer stated (F45 ii).
+// complete finishes a session and advances the stability vector to the peer's.
 func (a *Sessions) complete(now clock.Instant, s *session) {
 	if s.vectorWhole() {
 		a.Store.RaiseStable(s.vector)
@@ -105,7 +105,7 @@ func (a *Sessions) complete(now clock.Instant, s *session) {
 	a.Completed(now, peer, bootstrap)
 }
 
-// cost of one message and the most that may be saved up.
+// cost returns the rate limit cost of one message and the maximum burst.
 func (s *session) cost() (each, burst time.Duration) {
 	if s.fast {
 		return fastCost, fastBurst
@@ -113,14 +113,14 @@ func (s *session) cost() (each, burst time.Duration) {
 	return steadyCost, steadyBurst
 }
 
-// advance lets the session with a peer go on after something arrived.
+// advance continues the session with peer after a message arrived.
 func (a *Sessions) advance(now clock.Instant, peer wire.CellID) {
 	if s := a.find(peer); s != nil {
 		a.work(now, s)
 	}
 }
 
-// work sends what is due and allowed, ends the session if it is over, and sets its deadline.
+// work sends due messages, closes the session if it is finished, and sets its deadline.
 func (a *Sessions) work(now clock.Instant, s *session) {
 	if now.Sub(s.heard) >= s.silence() || now.Sub(s.started) >= durationMax {
 		a.fail(s)
@@ -160,7 +160,7 @@ func (a *Sessions) finish(now clock.Instant, s *session) bool {
 
 // pending reports whether there is anything that has not been sent once.
 func (a *Sessions) pending(s *session) bool {
-	if s.vectorsLeft() || len(s.drills) > 0 {
+	if s.vectorsLeft() || len(s.descents) > 0 {
 		return true
 	}
 	if _, any := s.asks.Next(0); any {
@@ -170,8 +170,8 @@ func (a *Sessions) pending(s *session) bool {
 	return any
 }
 
-// sendNext sends one new message: vectors first, then comparisons, then questions, then state. It
-// reports false if there is none or the window is full.
+// sendNext sends one new message, in priority order: vectors, comparisons, leaf requests, state. It returns false if
+// there is none or the window is full.
 func (a *Sessions) sendNext(now clock.Instant, s *session) bool {
 	if s.window.used == slotsMax {
 		return false
@@ -180,8 +180,8 @@ func (a *Sessions) sendNext(now clock.Instant, s *session) bool {
 	case s.vectorsLeft():
 		a.sendVector(now, s)
 		return true
-	case len(s.drills) > 0:
-		a.sendDrill(now, s)
+	case len(s.descents) > 0:
+		a.sendDescend(now, s)
 		return true
 	}
 	if leaf, any := s.asks.Next(0); any {
@@ -200,24 +200,24 @@ func (a *Sessions) send(now clock.Instant, s *session, o *outstanding, nonce uin
 func (a *Sessions) attempt(now clock.Instant, s *session, o *outstanding) {
 	o.attempts++
 	o.sent = now
-	o.due = now.Add(s.window.patience(o.attempts))
+	o.due = now.Add(s.window.timeout(o.attempts))
 	price, _ := s.cost()
-	if o.kind == kindDrill {
-		price *= time.Duration(1 + len(o.payload)/wire.MerkleRangeSize) // whoever asks pays for the responses
+	if o.kind == kindDescend {
+		price *= time.Duration(1 + len(o.payload)/wire.MerkleRangeSize) // the requester pays for the responses
 	}
 	s.window.credit -= price
 	a.Send(s.peer, kindTypes[o.kind], o.nonce, o.payload)
 }
 
-// repeat sends overdue messages again. It reports false if one was tried too often.
+// repeat retransmits overdue messages. It returns false if one has exhausted its attempts.
 func (a *Sessions) repeat(now clock.Instant, s *session, each time.Duration) bool {
 	for i := range s.window.frames {
 		for _, o := range [2]*outstanding{&s.window.frames[i], &s.window.answers[i]} {
 			if o.kind == kindFree || !o.due.Reached(now) {
 				continue
 			}
-			if o.kind == kindEnd && now.Sub(s.heard) < s.window.patience(1) {
-				o.due = s.heard.Add(s.window.patience(1)) // the peer is still sending: it will answer when done
+			if o.kind == kindEnd && now.Sub(s.heard) < s.window.timeout(1) {
+				o.due = s.heard.Add(s.window.timeout(1)) // the peer is still sending: it will answer when done
 				continue
 			}
 			if o.attempts >= attemptsMax || o.kind == kindBegin && o.attempts >= beginAttemptsMax {

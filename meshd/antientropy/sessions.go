@@ -13,15 +13,15 @@ import (
 const (
 	outgoingMax = 1
 	incomingMax = 2
-	slotsMax    = 64   // unacknowledged frames, and as many answers
+	slotsMax    = 64   // limit on unacknowledged frames, and separately on answers
 	vectorsMax  = 4096 // peers whose vectors are remembered
-	closedMax   = 16   // ended sessions whose AE_END is repeated on demand
+	closedMax   = 16   // closed sessions whose AE_END can be retransmitted
 
-	// VectorEvery is how often a session carries the stability vectors without garbage waiting (F44).
+	// VectorEvery is how often, in sessions, stability vectors are exchanged when no tombstones are waiting.
 	VectorEvery = 10
 )
 
-// Timing. Silence must outlast many tries at 30 % loss.
+// Timeouts. They must allow for many retransmissions at 30% loss.
 const (
 	silenceMax = 20 * time.Second
 	// answeredSilenceMax lets the initiator repeat its BEGIN and its first request a few times.
@@ -36,35 +36,35 @@ const (
 	attemptsMax       = 24
 	beginAttemptsMax  = 8
 	abandonSilence    = retryInitial
-	yieldAfterSilence = 2 * time.Second // a peer that begins anew after this has lost the session
+	yieldAfterSilence = 2 * time.Second // a new BEGIN after this much silence replaces the session
 
-	steadyCost  = time.Second / 100     // per message (AE_RATE_LIMIT)
-	steadyBurst = slotsMax * steadyCost // messages at once: what most sessions need in all
-	fastCost    = time.Second / 2000    // F53
+	steadyCost  = time.Second / 100     // per message
+	steadyBurst = slotsMax * steadyCost // enough for most sessions to finish in one burst
+	fastCost    = time.Second / 2000    // per message during a bulk transfer
 	fastBurst   = slotsMax * fastCost
 )
 
-// Options of New. All fields but Merge and Completed are required.
+// Options configures Sessions. All fields but Merge and Completed are required.
 type Options struct {
 	Self   wire.CellID
 	Random *rand.Rand
 	Store  *crdt.Store
 	// Send sends one message; payload is valid during the call.
 	Send func(to wire.CellID, t wire.Type, nonce uint32, payload []byte)
-	// Merge takes a received record into the store. nil means Store.Merge. It must not change the store
-	// otherwise than by one Store.Merge of this record, and must not call back into Sessions.
+	// Merge merges a received record and defaults to Store.Merge. It must call Store.Merge once, make no other change
+	// to the store, and not call back into Sessions.
 	Merge func(now clock.Instant, from wire.CellID, record *wire.Record) crdt.Outcome
 	// Completed is called when this side has finished a session; bootstrap is true for one that was
 	// started here with bootstrap set.
 	Completed func(now clock.Instant, peer wire.CellID, bootstrap bool)
 }
 
-// Stats counts since New.
+// Stats holds cumulative counters.
 type Stats struct {
 	Started, Completed, Failed uint64 // sessions
-	Equal                      uint64 // of Completed: roots were equal
+	Equal                      uint64 // completed sessions whose roots were equal
 	Records                    uint64 // received and merged
-	Frames                     uint64 // AE_STATE sent, repetitions not counted
+	Frames                     uint64 // AE_STATE messages sent, excluding retransmissions
 	Repeated                   uint64 // messages sent again
 	Dropped                    uint64 // messages that fitted no session or were malformed
 	Busy                       uint64 // AE_BEGIN for which no session was free
@@ -75,17 +75,17 @@ type Sessions struct {
 	Options
 	stats    Stats
 	sessions [outgoingMax + incomingMax]*session // the first is for outgoing ones
-	waiting  []waitingBegin                      // for an incoming one
+	waiting  []waitingBegin                      // BEGINs waiting for a free session
 	closed   [closedMax]ending
 	closedAt int
 	count    uint32 // sessions begun here, for VectorEvery
 
-	vectors map[wire.CellID][]byte // last complete statement of each peer
+	vectors map[wire.CellID][]byte // latest complete vector of each peer
 	members []wire.CellID
 
 	scratch [wire.SealedPayloadMax]byte
 	hashes  []uint64
-	record  wire.Record // handed to Merge by pointer, so it must not be a local variable
+	record  wire.Record // a field, so that passing it to Merge does not allocate
 	answer  wire.Record
 }
 
@@ -94,7 +94,7 @@ type ending struct {
 	nonce uint32
 }
 
-// New returns sessions without any running.
+// New returns an idle Sessions. It panics if a required option is missing.
 func New(options Options) *Sessions {
 	if options.Random == nil || options.Store == nil || options.Send == nil || !options.Self.Valid() {
 		panic("antientropy: incomplete options")
@@ -109,8 +109,8 @@ func New(options Options) *Sessions {
 	return &Sessions{Options: options, vectors: make(map[wire.CellID][]byte)}
 }
 
-// Start begins a session with peer. It reports false if an outgoing session or one with this peer is
-// running already. Completed tells about success, nothing about failure: try again at the next interval.
+// Start begins a session with peer. It returns false if an outgoing session, or any session with peer, is running.
+// Completed reports success; failure is silent.
 func (a *Sessions) Start(now clock.Instant, peer wire.CellID, bootstrap bool) bool {
 	if !peer.Valid() || peer == a.Self || a.find(peer) != nil || a.slot(0).active {
 		return false
@@ -126,10 +126,8 @@ func (a *Sessions) Start(now clock.Instant, peer wire.CellID, bootstrap bool) bo
 	return true
 }
 
-// nonce draws the number of a session begun here. Its lowest bit says which of the two cells began: the one
-// with the greater id or the other. So an answer can be told from a beginning by itself, also by a cell
-// that has forgotten the session or was restarted since; two cells that took each other's late answers for
-// beginnings would answer one another for ever.
+// nonce generates a session nonce whose low bit shows whether the higher ID initiated. Even a restarted cell can then
+// tell a reply from a new BEGIN; otherwise two cells could answer each other forever.
 func (a *Sessions) nonce(peer wire.CellID) uint32 {
 	nonce := a.Random.Uint32() &^ 1
 	if a.Self > peer {
@@ -143,10 +141,8 @@ func (a *Sessions) begunHere(peer wire.CellID, nonce uint32) bool {
 	return nonce&1 == 1 == (a.Self > peer)
 }
 
-// Abandon gives up the session begun here, unless it is a bootstrap, and those begun by others that have been
-// silent for a while: the caller has learnt that datagrams of their peers may have gone where this cell is no
-// longer. One that stays would keep its peer from being asked for what was missed until its silence has
-// lasted long enough.
+// Abandon aborts the outgoing session, unless it is a bootstrap, and any stalled incoming ones. Call it after this
+// cell's address changes, so that dead sessions do not block new ones until they time out.
 func (a *Sessions) Abandon(now clock.Instant) {
 	for i, s := range a.sessions {
 		if s != nil && s.active && !s.bootstrap && (i < outgoingMax || now.Sub(s.heard) >= abandonSilence) {
@@ -155,15 +151,15 @@ func (a *Sessions) Abandon(now clock.Instant) {
 	}
 }
 
-// AbandonFor gives up the bootstrap begun here with another peer than this one if that has said nothing to it
-// for so long: a cell that boots asks the next one rather than wait for one that may be gone (F4, F69).
-func (a *Sessions) AbandonFor(now clock.Instant, peer wire.CellID, patience time.Duration) {
-	if s := a.slot(0); s.active && s.bootstrap && !s.begun && s.peer != peer && now.Sub(s.started) >= patience {
+// AbandonFor aborts a bootstrap session with a cell other than peer if it has not responded within the timeout, so that
+// peer can be tried instead.
+func (a *Sessions) AbandonFor(now clock.Instant, peer wire.CellID, timeout time.Duration) {
+	if s := a.slot(0); s.active && s.bootstrap && !s.begun && s.peer != peer && now.Sub(s.started) >= timeout {
 		a.fail(s)
 	}
 }
 
-// Running reports whether a session with peer is under way.
+// Running reports whether a session with peer is in progress.
 func (a *Sessions) Running(peer wire.CellID) bool { return a.find(peer) != nil }
 
 // Stats returns the counters.
@@ -174,7 +170,7 @@ func (a *Sessions) Stats() Stats { return a.stats }
 func (a *Sessions) Receive(now clock.Instant, from wire.CellID, header wire.Header, payload []byte) {
 	s := a.find(from)
 	if s != nil && header.Type != wire.TypeAEBegin && header.Type != wire.TypeDeltaAck {
-		s.heard = now // acknowledgements may be for gossip, and whether a BEGIN counts is seen below
+		s.heard = now // acks may belong to gossip, and BEGIN is handled below
 	}
 	switch header.Type {
 	case wire.TypeAEBegin:
@@ -207,8 +203,8 @@ func (a *Sessions) Forget(peer wire.CellID) {
 	delete(a.vectors, peer)
 }
 
-// SetMembers tells whose vectors count for garbage collection: all members but the ones GONE, or DEAD
-// for longer than TOMBSTONE_GRACE (F46). Vectors of others are dropped.
+// SetMembers sets the members whose vectors gate garbage collection, and drops all other vectors. The caller excludes
+// GONE and long-dead cells.
 func (a *Sessions) SetMembers(members []wire.CellID) {
 	a.members = append(a.members[:0], members...)
 	kept := make(map[wire.CellID][]byte, len(members))
@@ -220,8 +216,8 @@ func (a *Sessions) SetMembers(members []wire.CellID) {
 	a.vectors = kept
 }
 
-// Collect frees what all members are known to have superseded (F45 iv) and returns how many registers
-// went. A member that never stated its vector holds tombstones back.
+// Collect frees the tombstones that all members have seen and returns the number of registers freed. A member with no
+// known vector blocks collection.
 func (a *Sessions) Collect() int {
 	vectors := make([][]byte, 0, len(a.members))
 	for _, member := range a.members {
@@ -232,7 +228,7 @@ func (a *Sessions) Collect() int {
 	return a.Store.Collect(vectors)
 }
 
-// Tick sends what is due.
+// Tick sends the messages that are due.
 func (a *Sessions) Tick(now clock.Instant) {
 	for _, s := range a.sessions {
 		if s != nil && s.active && s.deadline.Reached(now) {

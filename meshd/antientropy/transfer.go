@@ -6,18 +6,18 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// acknowledge sends a 0x06.
+// acknowledge sends a CRDT_DELTA_ACK.
 func (a *Sessions) acknowledge(to wire.CellID, nonce uint32, hash uint64) {
 	a.Send(to, wire.TypeDeltaAck, nonce, wire.AppendDeltaAck(a.scratch[:0], hash))
 }
 
-// receiveAck frees a message of the window, and acknowledges what an answer held back.
+// receiveAck frees a window slot and sends any acknowledgment that was waiting for it.
 func (a *Sessions) receiveAck(now clock.Instant, s *session, nonce uint32) {
 	if s == nil {
 		return
 	}
 	o, known := s.window.find(nonce)
-	if !known || o.kind == kindBegin || o.kind == kindEnd || o.kind == kindDrill {
+	if !known || o.kind == kindBegin || o.kind == kindEnd || o.kind == kindDescend {
 		return
 	}
 	s.heard = now
@@ -28,8 +28,8 @@ func (a *Sessions) receiveAck(now clock.Instant, s *session, nonce uint32) {
 	s.window.free(o)
 }
 
-// receiveState merges the records of one message. Entries that are superseded here are answered, and
-// then the message is acknowledged only together with the answer (package comment).
+// receiveState merges the records of an AE_STATE. If it has superseded entries, its acknowledgment waits until our
+// answer is acknowledged; see the package comment.
 func (a *Sessions) receiveState(now clock.Instant, s *session, from wire.CellID, nonce uint32,
 	payload []byte) {
 	if _, err := wire.CheckState(payload); err != nil || from == a.Self {
@@ -37,7 +37,7 @@ func (a *Sessions) receiveState(now clock.Instant, s *session, from wire.CellID,
 		return
 	}
 	if s != nil && (s.window.objecting(nonce) || s.window.objects == slotsMax) {
-		return // answered already, or no room to object: it will come again
+		return // already answered, or the window is full; the peer will retransmit
 	}
 	answers := a.scratch[:0]
 	first := uint64(0)
@@ -66,8 +66,8 @@ func (a *Sessions) receiveState(now clock.Instant, s *session, from wire.CellID,
 	case len(answers) == 0:
 		a.acknowledge(from, nonce, first)
 	case s == nil:
-		// Nobody here waits until the answer is acknowledged, so the message is not acknowledged either: it
-		// may belong to a session that goes on at the peer only. Gossip gives up after a few tries.
+		// Without a session the answer is not tracked, so withhold the acknowledgment: the peer may still have a
+		// session open. Gossip gives up after a few tries.
 		a.Send(from, wire.TypeAEState, a.Random.Uint32(), answers)
 	default:
 		o := s.window.take(kindAnswer)
@@ -77,8 +77,7 @@ func (a *Sessions) receiveState(now clock.Instant, s *session, from wire.CellID,
 	}
 }
 
-// willSee reports whether the peer gets the present register of a record in this session anyway: then
-// the register's context answers for itself.
+// willSee reports whether this session will send the record's register anyway, making a stale answer unnecessary.
 func (a *Sessions) willSee(s *session, record *wire.Record) bool {
 	if s == nil || !s.wanted.Has(crdt.LeafOf(record.KeyHash)) || s.cursor.leaf == crdt.LeafOf(record.KeyHash) {
 		return false
@@ -122,14 +121,14 @@ func stateSize(r crdt.Register) int {
 	return wire.RecordHeadSize + len(r.Entries()) + len(r.Context()) + len(r.Name())
 }
 
-// pass moves the cursor behind a register.
+// pass moves the cursor past a register.
 func (c *cursor) pass(r crdt.Register) {
 	c.hash = r.KeyHash()
 	c.nameLength = copy(c.name[:], r.Name())
 	c.fragment = 0
 }
 
-// nextRegister returns the register to be sent next, moving the cursor over leaves that are through.
+// nextRegister returns the next register to send, skipping completed leaves.
 func (a *Sessions) nextRegister(s *session) (crdt.Register, bool) {
 	for {
 		c := &s.cursor
@@ -149,14 +148,14 @@ func (a *Sessions) nextRegister(s *session) (crdt.Register, bool) {
 		if ok {
 			next = crdt.LeafOf(r.KeyHash())
 		}
-		s.wanted.Set(c.leaf) // it counts as done even if nobody wants it any more
+		s.wanted.Set(c.leaf) // so that it is marked done even if no longer requested
 		s.wanted.Move(c.leaf, next, &s.done)
 		c.leaf = -1
 	}
 }
 
-// appendFragment appends the next part of a register that does not fit in one frame (F43). If the
-// register changed since the last part, it starts again: the parts must together be one state.
+// appendFragment appends the next fragment of a large register. If the register has changed it starts over, so that the
+// fragments describe one state.
 func (a *Sessions) appendFragment(s *session, r crdt.Register, dst []byte) []byte {
 	c := &s.cursor
 	if fingerprint := r.Fingerprint(); c.fragment == 0 || c.fingerprint != fingerprint {

@@ -8,9 +8,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A BEGIN that comes while both incoming sessions are taken waits in line instead of being dropped:
-// when many cells join through one, they would otherwise spend their time repeating. A place in the line
-// is good for as long as its sender certainly still wants the session.
+// A BEGIN that finds no free session is queued rather than dropped, which speeds up mass joins through one seed.
+// Entries expire before their senders could have given up.
 const (
 	waitingMax      = 128
 	waitingLifetime = 2 * time.Second
@@ -23,8 +22,7 @@ type waitingBegin struct {
 	payload []byte
 }
 
-// wait puts a BEGIN into the line; a newer one of the same peer takes the place of the older. When the
-// line is full it is dropped, and its sender repeats.
+// wait queues a BEGIN, replacing an older one from the same peer. If the queue is full, the BEGIN is dropped.
 func (a *Sessions) wait(now clock.Instant, from wire.CellID, nonce uint32, payload []byte) {
 	for i := range a.waiting {
 		if w := &a.waiting[i]; w.peer == from {

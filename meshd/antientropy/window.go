@@ -7,22 +7,22 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// kind says what a message in the window waits for.
+// kind identifies the response that a message is waiting for.
 type kind uint8
 
 const (
-	kindFree   kind = iota
-	kindBegin       // the peer's BEGIN
-	kindEnd         // the peer's END
-	kindDrill       // a response for each range in payload
-	kindAsk         // 0x06
-	kindVector      // 0x06
-	kindState       // 0x06
-	kindAnswer      // 0x06; releases the acknowledgement of the frame that it objects to
+	kindFree    kind = iota
+	kindBegin        // the peer's BEGIN
+	kindEnd          // the peer's END
+	kindDescend      // a response for each range in payload
+	kindAsk          // an ack
+	kindVector       // an ack
+	kindState        // an ack
+	kindAnswer       // an ack, which releases our ack of the stale frame
 )
 
 var kindTypes = [...]wire.Type{kindBegin: wire.TypeAEBegin, kindEnd: wire.TypeAEEnd,
-	kindDrill: wire.TypeAEMerkleReq, kindAsk: wire.TypeAEMerkleReq, kindVector: wire.TypeAEVector,
+	kindDescend: wire.TypeAEMerkleReq, kindAsk: wire.TypeAEMerkleReq, kindVector: wire.TypeAEVector,
 	kindState: wire.TypeAEState, kindAnswer: wire.TypeAEState}
 
 // outstanding is a message that was sent and has not been answered.
@@ -33,20 +33,20 @@ type outstanding struct {
 	due      clock.Instant // of the next attempt
 	sent     clock.Instant // of the last one
 	payload  []byte        // capacity kept for the next message
-	// kindAnswer: what to acknowledge once the answer is.
+	// For kindAnswer, the frame to acknowledge afterwards.
 	ackNonce uint32
 	ackHash  uint64
 }
 
-// window holds the unanswered messages of a session. Answers have places of their own: a peer keeps to
-// its own window, so there is always one left for each of its frames.
+// window holds a session's unanswered messages. Stale answers have separate slots, so there is always one for each of
+// the peer's frames.
 type window struct {
 	frames  [slotsMax]outstanding
 	answers [slotsMax]outstanding
-	used    int // of frames
-	objects int // of answers
+	used    int // frame slots in use
+	objects int // answer slots in use
 
-	credit   time.Duration // what may be sent now, in the time that it costs
+	credit   time.Duration // rate limit credit
 	creditAt clock.Instant
 	smoothed time.Duration // round trip, 0 = not measured
 	variance time.Duration
@@ -65,7 +65,7 @@ func (w *window) reset(now clock.Instant, nonce uint32) {
 	w.nonce = nonce
 }
 
-// take returns a free place for a message, nil if there is none.
+// take returns a free slot, or nil.
 func (w *window) take(k kind) *outstanding {
 	places, used := &w.frames, &w.used
 	if k == kindAnswer {
@@ -115,7 +115,7 @@ func (w *window) find(nonce uint32) (*outstanding, bool) {
 	return nil, false
 }
 
-// objecting reports whether an answer to the peer's frame with this nonce is under way.
+// objecting reports whether a stale answer to the peer's frame is in flight.
 func (w *window) objecting(nonce uint32) bool {
 	for i := range w.answers {
 		if o := &w.answers[i]; o.kind == kindAnswer && o.ackNonce == nonce {
@@ -134,7 +134,7 @@ func (w *window) refill(now clock.Instant, burst time.Duration) {
 	w.credit = min(w.credit, burst)
 }
 
-// measure takes the round trip of a message that was answered at its first attempt (weights as in TCP).
+// measure updates the RTT estimate from a message that was not retransmitted, with TCP's weights.
 func (w *window) measure(now clock.Instant, o *outstanding) {
 	if o.attempts != 1 {
 		return
@@ -152,8 +152,8 @@ func (w *window) measure(now clock.Instant, o *outstanding) {
 	w.smoothed = max(w.smoothed+(sample-w.smoothed)/8, 1)
 }
 
-// patience is how long to wait for an answer to a message after the given number of attempts.
-func (w *window) patience(attempts uint8) time.Duration {
+// timeout returns the retransmission timeout after the given number of attempts.
+func (w *window) timeout(attempts uint8) time.Duration {
 	wait := retryInitial
 	if w.smoothed > 0 {
 		wait = max(w.smoothed+4*w.variance, retryMin)

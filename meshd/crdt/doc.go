@@ -1,28 +1,19 @@
-// Package crdt holds the replicated state of a cell: a map from key names to multi-value registers
-// (specification section 7, with the fixes F1, F2, F16, F43 to F52 and F55 of the review).
+// Package crdt implements the replicated store: a map from key names to multi-value registers.
 //
-// # Nouns
+// A register holds a key's entries, each a dot and a value, and its context, the highest sequence seen from each actor.
+// Multiple entries are concurrent writes. Keys of category state.Status are max-registers and hold one entry.
 //
-//   - A Store is the whole state of one cell. It has one owner and no locks.
-//   - A register holds the entries of one key (dot and value; more than one means concurrent writes)
-//     and its context, the greatest sequence seen of every actor that ever wrote the key. Keys of
-//     category state.Status are max-registers instead and always hold one entry (F47).
-//   - Register is a view of a register inside the store's memory, valid until the next mutation.
-//   - The stability vector C says, per actor, up to which sequence all writes are reflected here; it
-//     decides what may be forgotten and which returning writes are old news (F45).
-//   - A View is a frozen copy of the Merkle digests, made at the start of an anti-entropy session (F52).
+// The stability vector records, per actor, the sequence up to which all writes are reflected in the store. It
+// determines which tombstones can be freed and which incoming writes are stale.
 //
 // # Memory
 //
-// Registers are byte strings in size-class slabs (arena.go) that hold no Go pointers, found through
-// an open-addressing table that is sorted by key hash (index.go). So a typical health key costs about
-// 150 bytes, the garbage collector has nothing to walk, and the keys of one Merkle leaf lie side by
-// side. Merging into an existing key does not allocate.
+// Registers are stored in pointer-free slabs and indexed by an open-addressing table sorted by key hash. A typical key
+// costs about 150 bytes, the garbage collector has nothing to scan, and the keys of a Merkle leaf are adjacent. Merging
+// into an existing key does not allocate.
 //
 // # Limits
 //
-// A record may carry at most 65,535 entries or context actors, and so may a register. Keys and bytes
-// are bounded by Options; beyond the bound the store refuses the merge, says so in the Outcome and
-// reports Degraded until there is room again (F50). Nothing is ever truncated or resolved silently
-// (SAFE-4, F48).
+// A register has at most 65,535 entries and context actors. [Options] limits keys and memory. Beyond that the store
+// rejects merges and reports Degraded; it never truncates or silently resolves anything (SAFE-4).
 package crdt

@@ -10,12 +10,12 @@ import (
 const FrameBudgetMin = wire.RecordHeadSize + wire.EntryHeaderSize + wire.ValueMax +
 	wire.DotSize + wire.NameMax
 
-// Frames yields the register of name as records of at most budget bytes (AE_STATE form) and at most
-// wire.FrameContextMax context actors, until yield returns false (F43). Each record carries some of
-// the entries, with exactly their actors as context; actors without an entry come last. So each
-// record is by itself a valid older state of the register: losing, repeating or reordering them can
-// only delay. The record is valid during the call; the store must not be changed meanwhile. It panics
-// if budget is below FrameBudgetMin.
+// Frames calls yield with fragments of the named register until it returns false. Each is at most budget bytes in
+// AE_STATE form and has at most wire.FrameContextMax context actors. A fragment's context covers only its own entries,
+// with entryless actors last, so each is a valid older state and may safely be lost, duplicated or reordered.
+//
+// The record is valid only during the call, and yield must not modify the store. Frames panics if budget is below
+// FrameBudgetMin.
 func (s *Store) Frames(name []byte, budget int, yield func(*wire.Record) bool) {
 	r, found := s.Get(name)
 	if !found {
@@ -34,7 +34,7 @@ func (s *Store) FramesOf(r Register, budget int, yield func(*wire.Record) bool) 
 	sent := 0
 	entries := r.Entries()
 	for first := true; first || len(entries) > 0 || sent < lone; first = false {
-		frame := &s.frame // not a local variable: yield would drive it to the heap
+		frame := &s.frame // a local variable would escape to the heap
 		*frame = wire.Record{KeyHash: r.KeyHash(), Name: r.Name()}
 		size := 0
 		rest := entries

@@ -1,9 +1,8 @@
 package crdt
 
-// index finds registers by key hash. It is linear probing with the entries kept in order: a slot's
-// home is given by the top bits of the hash, and no entry stands before one with a smaller
-// (hash, name). So the table is at once the sorted list of keys that Merkle leaves, Walk and
-// snapshots need. There is no wrap-around; runs at the end spill into slack slots.
+// index is an ordered linear-probing hash table. The top bits of the hash select the home slot, and entries are sorted
+// by (hash, name), as Merkle leaves, Walk and snapshots require. Runs at the end spill into spare slots instead of
+// wrapping.
 type index struct {
 	slots []slot // the last one is always empty
 	bits  uint
@@ -38,11 +37,9 @@ func (x *index) home(tag uint32) int { return int(tag >> (32 - x.bits)) }
 
 func tagOf(hash uint64) uint32 { return uint32(hash >> 32) }
 
-// seek returns the first position whose tag is at least tag, or an empty slot before it. From the home
-// slot on, "occupied by a smaller tag" is first true and then false for good, because an entry with a
-// smaller tag has its home no later, and everything between home and place is occupied. So it can
-// search in growing steps, which matters when keys arrive in the order of their hashes, as in a
-// bootstrap: then the runs are long until the table has grown.
+// seek returns the first position from tag's home slot that is empty or has a tag of at least tag. Smaller tags form a
+// contiguous prefix of that range, so it can use exponential search. This matters when keys arrive in hash order, which
+// creates long runs.
 func (x *index) seek(tag uint32) int {
 	low := x.home(tag)
 	if !x.before(low, tag) {

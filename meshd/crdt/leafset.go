@@ -46,8 +46,8 @@ func (b *LeafSet) Next(leaf int) (int, bool) {
 	return 0, false
 }
 
-// The following take the leaves first <= leaf < last, 0 <= first < last <= Leaves, a word of 64 at a time: a
-// cell that joins exchanges all leaves there are.
+// The range methods cover leaves in [first, last), where 0 <= first < last <= Leaves. They work a word at a time
+// because a joining cell exchanges every leaf.
 
 // part returns which bits of the word at an index stand for leaves of the range.
 func part(at, first, last int) uint64 {
@@ -113,7 +113,7 @@ func (b *LeafSet) Holds(first, last int) bool {
 	return true
 }
 
-// Reset takes all leaves out. It costs what is in the set.
+// Reset empties the set in time proportional to its size.
 func (b *LeafSet) Reset() {
 	for i, summary := range b.summary {
 		for ; summary != 0; summary &= summary - 1 {

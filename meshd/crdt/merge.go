@@ -8,10 +8,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Merge joins a record from another cell or from disk into the store (sections 7.3 and 7.4): an entry
-// stays if both sides have it or if the other side's context does not cover it; contexts take the
-// greater sequence per actor. It is commutative, associative and idempotent (SEC), and does not
-// allocate for a key that is there already. The record is copied.
+// Merge joins a copy of record into the store. An entry survives if both sides have it or the other side's context does
+// not cover it, and contexts take the maximum per actor. Merge is commutative, associative and idempotent, and does not
+// allocate for an existing key.
 func (s *Store) Merge(record *wire.Record) Outcome {
 	if len(record.Name) == 0 || !wellFormed(record) {
 		return Outcome{Rejected: true}
@@ -58,8 +57,8 @@ func (s *Store) Merge(record *wire.Record) Outcome {
 	return outcome
 }
 
-// mergeNewer is the short way for what nearly all traffic consists of: the only writer of a key has
-// written again, or the record is known. It reports false, having changed nothing, for all else.
+// mergeNewer is the fast path for a duplicate, or an update by a key's only writer. Otherwise it changes nothing and
+// returns false.
 func (s *Store) mergeNewer(local Register, position int, record *wire.Record, outcome *Outcome) bool {
 	const one = wire.DotSize
 	a, b := local.Entries(), record.Entries
@@ -94,15 +93,13 @@ func (s *Store) mergeNewer(local Register, position int, record *wire.Record, ou
 	return true
 }
 
-// emptyRegister is what an absent key merges as.
+// emptyRegister represents an absent key in a merge.
 var emptyRegister = Register{make([]byte, registerHeader)}
 
-// Write makes a local write: it supersedes everything that is here, and so resolves a conflict. An
-// empty value is a tombstone. Under a status key the value is joined with the present one instead
-// (F47), and a tombstone is refused: what others know of a cell's life cannot be unknown.
+// Write supersedes all current values of a key, resolving any conflict. An empty value is a tombstone. For status keys
+// the value is joined with the current one instead, and tombstones are rejected.
 //
-// The dot must be above every sequence of its actor that the register has seen; if it is not, the
-// write would be lost everywhere, so it is rejected with OwnDotAhead set (F1).
+// If the register has already seen the dot's sequence or a later one, the write is rejected with OwnDotAhead set.
 func (s *Store) Write(name, value []byte, dot wire.Dot) Outcome {
 	var scratch [wire.DotSize]byte
 	category := state.CategoryOf(name)
@@ -135,8 +132,8 @@ func (s *Store) Write(name, value []byte, dot wire.Dot) Outcome {
 	return outcome
 }
 
-// StaleAnswer fills in the record that answers the last Merge whose Outcome was Stale: no entries,
-// and as context the dots that are superseded here (F45 iii). It is valid until the next mutation.
+// StaleAnswer sets answer to the response to the last stale Merge: a record with no entries whose context lists the
+// superseded dots. It is valid until the next mutation.
 func (s *Store) StaleAnswer(answer *wire.Record) {
 	*answer = wire.Record{KeyHash: s.staleHash, Name: s.staleName, Context: s.stale}
 }
@@ -164,8 +161,7 @@ func (s *Store) joinContexts(a, b []byte) {
 	s.context = append(out, b...)
 }
 
-// joinEntries writes the surviving entries to s.entries in the order of their actors, and dots that C
-// covers to s.stale.
+// joinEntries writes the surviving entries to s.entries, sorted by actor, and the stale dots to s.stale.
 func (s *Store) joinEntries(local Register, record *wire.Record) (count int, duplicate bool) {
 	a, b := local.Entries(), record.Entries
 	localContext := local.Context()
@@ -186,7 +182,7 @@ func (s *Store) joinEntries(local Register, record *wire.Record) (count int, dup
 			b = restB
 		case !okA:
 			panic("crdt: malformed entries passed the check")
-		default: // one actor on both sides: the later dot supersedes, equal dots are one entry (F2)
+		default: // same actor on both sides: the later dot wins, and equal dots merge
 			greater := dotA.Sequence > dotB.Sequence
 			if dotA == dotB {
 				order := bytes.Compare(valueA, valueB)
@@ -209,10 +205,9 @@ func (s *Store) joinEntries(local Register, record *wire.Record) (count int, dup
 	return count, duplicate
 }
 
-// superseded applies F45 (iii) to an entry that is not held here: if C covers its dot, the write was
-// reflected in this state once and is gone since, so it comes from someone who missed that. An answer
-// is due also if the register's context says the same: whoever sent the entry may get to see that
-// context too late, or never if this register is freed meanwhile.
+// superseded reports whether the stability vector covers an entry that the store lacks, meaning that it was
+// overwritten. The sender needs an answer even if the register's context also covers the dot, because the register may
+// be collected before the sender sees it.
 func (s *Store) superseded(dot wire.Dot) bool {
 	if wire.ContextLookup(s.stable, dot.Actor) < dot.Sequence {
 		return false
@@ -221,11 +216,9 @@ func (s *Store) superseded(dot wire.Dot) bool {
 	return true
 }
 
-// joinStatus writes the one entry of a max-register (F47): the least upper bound of the values, under
-// the greatest dot of the joined context, which must be in s.context already. Deriving the dot from
-// the context makes the register a product of two lattices, so order, grouping and repetition of
-// merges cannot matter, and the context always holds the entry's dot exactly. The empty value is the
-// bottom: it counts as no entry.
+// joinStatus writes the single entry of a max-register: the least upper bound of the values, with the highest dot of
+// the joined context, which must already be in s.context. This makes the register a product of two lattices, so merge
+// order is irrelevant. The empty value is the bottom element and yields no entry.
 func (s *Store) joinStatus(a, b []byte) (count int) {
 	_, valueA, _, _ := wire.NextEntry(a)
 	s.value = append(s.value[:0], valueA...)
@@ -326,7 +319,7 @@ func (s *Store) refuse(outcome *Outcome) {
 	*outcome = Outcome{Rejected: true, Full: true}
 }
 
-// count and uncount keep the totals of conflicts and of what garbage collection waits for.
+// count and uncount maintain the totals of conflicts, tombstones and empty registers.
 func (s *Store) count(r Register) {
 	switch {
 	case r.EntryCount() == 0:
@@ -353,8 +346,8 @@ func (s *Store) uncount(r Register) {
 	}
 }
 
-// wellFormed checks what the merge relies on (F22). Package wire checks the same on the way in; a
-// record from disk or from a test has only this. The name is checked only where a key is made.
+// wellFormed checks the invariants that Merge relies on. It repeats package wire's checks for records from disk. Names
+// are checked only when a key is created.
 func wellFormed(record *wire.Record) bool {
 	context := record.Context
 	if len(context)%wire.DotSize != 0 || len(context)/wire.DotSize > countMax ||

@@ -8,9 +8,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// The Merkle tree has 65,536 leaves, one per value of the top 16 bits of the key hash (section 8.7).
-// Leaves lie in blocks of 128; a tree over the 512 blocks is kept, nodes inside a block are hashed
-// when asked for. A node over empty leaves only is 0, no other node ever is.
+// The Merkle tree has 65,536 leaves, selected by the top 16 bits of the key hash. Leaves are grouped in blocks of 128.
+// The tree above the blocks is cached, and nodes within a block are hashed on demand. A node is 0 exactly when all its
+// leaves are empty.
 
 // Leaves is the number of Merkle leaves; Depth is the depth of the tree.
 const (
@@ -34,7 +34,7 @@ type block struct {
 	references int
 }
 
-// tree is what the store and a view have in common.
+// tree is the digest state shared by Store and View.
 type tree struct {
 	blocks [blockCount]*block
 	nodes  [2 * blockCount]uint64 // heap order from 1: node n has children 2n and 2n+1
@@ -46,7 +46,7 @@ type merkle struct {
 	tree
 	dirty   LeafSet
 	spare   []*block // memory of blocks that no view holds any more
-	views   []*View  // for use again
+	views   []*View  // free list
 	held    int      // blocks in existence
 	scratch []byte
 }
@@ -63,8 +63,7 @@ func (m *merkle) memoryBytes() int {
 	return m.held*blockBytes + 16*blockCount + 8*blockCount + Leaves/8
 }
 
-// rehash brings all digests up to date. Merging only marks leaves, so a flood of writes to one key
-// costs one hash (F18).
+// rehash updates the digests of dirty leaves. Hashing lazily makes a burst of writes to one key cost one hash.
 func (s *Store) rehash() {
 	m := &s.merkle
 	m.key0, m.key1 = s.hashKey0, s.hashKey1
@@ -169,8 +168,8 @@ func (t *tree) level(depth, prefix, levels int, dst []uint64) []uint64 {
 	return dst
 }
 
-// leafDigest hashes all registers of a leaf in order: name hash, sorted dots with the hash of their
-// values, sorted context (F52). Registers without entries stay out (F45 v). 0 means none.
+// leafDigest hashes each register of a leaf: its key hash, dots, value hashes and context. Registers without entries
+// are excluded. An empty leaf is 0.
 func (s *Store) leafDigest(leaf int) uint64 {
 	buffer := s.merkle.scratch[:0]
 	first := uint64(leaf) << (64 - leafBits)

@@ -35,7 +35,7 @@ type Register struct{ raw []byte }
 // KeyHash returns the hash that indexes the key.
 func (r Register) KeyHash() uint64 { return binary.LittleEndian.Uint64(r.raw) }
 
-// Name returns the full name, which is the identity of the key (F16).
+// Name returns the key's name. Names are unique, but hashes may collide.
 func (r Register) Name() []byte {
 	return r.raw[registerHeader : registerHeader+int(r.raw[16]) : registerHeader+int(r.raw[16])]
 }
@@ -43,8 +43,8 @@ func (r Register) Name() []byte {
 // Category returns the conflict policy of the key.
 func (r Register) Category() state.Category { return state.Category(r.raw[17]) }
 
-// EntryCount returns the number of entries: 0 when all values were superseded by what is no longer
-// held, 1 normally, more when writes are concurrent.
+// EntryCount returns the number of entries: normally 1, more after concurrent writes, and 0 if all were superseded by
+// writes that the store does not hold.
 func (r Register) EntryCount() int { return int(binary.LittleEndian.Uint16(r.raw[12:])) }
 
 // ContextCount returns the number of actors in the context.
@@ -85,8 +85,7 @@ func (r Register) Live() (value []byte, ok bool) {
 	return value, ok && len(value) > 0
 }
 
-// Latest returns the entry with the highest dot (sequence, then actor): the reading rule of
-// single-writer keys (section 7.6). ok is false if there is no entry.
+// Latest returns the entry with the highest dot, ordered by sequence and then actor. ok is false if there is none.
 func (r Register) Latest() (dot wire.Dot, value []byte, ok bool) {
 	for rest := r.Entries(); len(rest) > 0; {
 		d, v, after, _ := wire.NextEntry(rest)
@@ -103,12 +102,11 @@ func (r Register) Deleted() bool {
 	return r.EntryCount() > 0 && r.entriesSize() == r.EntryCount()*wire.EntryHeaderSize
 }
 
-// Absent reports whether the register holds no value: all entries are tombstones, or there are none left
-// because what superseded them is not held any more.
+// Absent reports whether the register has no entries other than tombstones.
 func (r Register) Absent() bool { return r.entriesSize() == r.EntryCount()*wire.EntryHeaderSize }
 
-// Conflicted reports whether an operator has to decide: several entries under an operator key (SAFE-1,
-// SAFE-2). Deletions that know nothing of each other agree: there is nothing to decide.
+// Conflicted reports whether an operator key has concurrent values (SAFE-1, SAFE-2). Concurrent deletions do not
+// conflict with each other.
 func (r Register) Conflicted() bool {
 	return r.EntryCount() > 1 && r.Category() == state.Operator && !r.Absent()
 }
@@ -119,12 +117,11 @@ const (
 	digestKey1 = 0x646f74646967657a
 )
 
-// DotDigest identifies the set of entries for optimistic writes (F55): it changes whenever a value is
-// added or superseded. It is never 0 or 1, which have meanings of their own in the local protocol.
+// DotDigest identifies the set of entries, for conditional writes. It is never 0 or 1, which the control API reserves.
 func (r Register) DotDigest() uint64 {
 	digest := uint64(0)
 	for rest := r.Entries(); len(rest) > 0; {
-		// The sum of keyed hashes does not depend on a buffer for all dots together.
+		// Summing the hashes avoids buffering the dots.
 		digest += siphash.Hash(digestKey0, digestKey1, rest[:wire.DotSize])
 		_, _, rest, _ = wire.NextEntry(rest)
 	}
@@ -134,8 +131,7 @@ func (r Register) DotDigest() uint64 {
 	return digest
 }
 
-// Fingerprint tells two contents of a register apart (entries with values, and context), so that a
-// sender notices that a register changed between two of its frames.
+// Fingerprint hashes the entries and context, so that a sender can detect a change between two frames.
 func (r Register) Fingerprint() uint64 {
 	return siphash.Hash(digestKey0, digestKey1, r.raw[registerHeader+len(r.Name()):r.size()])
 }

@@ -10,19 +10,20 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A snapshot is the whole state, with the vector C that describes it (F45 vi):
+// A snapshot holds all registers and the stability vector:
 //
-//	0   magic "colloids"   8
-//	8   version            2
-//	10  self               8
-//	18  actors of C        4
-//	22  registers          4
-//	26  length             8   of the whole snapshot
-//	34  vector C, then per register: name length 1, entry count 2, context count 2, entries size 4,
-//	    name, entries, context
-//	    CRC-32C of all before  4
+//	offset  size
+//	0       8     magic "colloids"
+//	8       2     version
+//	10      8     cell ID
+//	18      4     number of actors in the stability vector
+//	22      4     number of registers
+//	26      8     total length
+//	34            stability vector
+//	              per register: name length 1, entry count 2, context count 2, entries size 4, name, entries, context
+//	        4     CRC-32C of all preceding bytes
 //
-// All numbers are big-endian. Key hashes are not stored: the hash key may change (F16).
+// Integers are big-endian. Key hashes are not stored because the hash key may change.
 const (
 	snapshotVersion = 1
 	snapshotHead    = 34
@@ -72,8 +73,7 @@ func (s *Store) AppendSnapshot(dst []byte) []byte {
 	return binary.BigEndian.AppendUint32(dst, crc32.Checksum(dst[start:], castagnoli))
 }
 
-// snapshotSize returns the length of the snapshot that is made now. To look at every register twice is
-// cheaper than to move what is there already each time the room runs out.
+// snapshotSize returns the size of a snapshot. An extra pass is cheaper than growing the buffer repeatedly.
 func (s *Store) snapshotSize() int {
 	size := snapshotHead + len(s.stable) + snapshotTail
 	for i := range s.index.slots {
@@ -84,8 +84,7 @@ func (s *Store) snapshotSize() int {
 	return size
 }
 
-// LoadSnapshot replaces everything in the store by what AppendSnapshot wrote. After an error the
-// store is empty. No View may be held.
+// LoadSnapshot replaces the store's contents with a snapshot. After an error the store is empty. No View may be held.
 func (s *Store) LoadSnapshot(data []byte) error {
 	s.reset(0)
 	err := s.load(data)
@@ -115,7 +114,7 @@ func (s *Store) load(data []byte) error {
 	}
 	vector := rest[:actors*wire.DotSize]
 	rest = rest[len(vector):]
-	// The count is checked against what can lie in the file before it sizes anything.
+	// Check the count against the file size before allocating.
 	if uint64(registers)*(snapshotLine+1+wire.DotSize) > uint64(len(rest)) {
 		return ErrSnapshotDamaged
 	}
@@ -132,7 +131,7 @@ func (s *Store) load(data []byte) error {
 	if len(rest) != 0 {
 		return ErrSnapshotDamaged
 	}
-	// C comes last: while it is empty no entry of the snapshot can look superseded.
+	// Load the stability vector last, or the snapshot's own entries would look stale.
 	s.stable = append(s.stable[:0], vector...)
 	return nil
 }

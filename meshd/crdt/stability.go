@@ -6,19 +6,17 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// StableActorsMax bounds the vector C. Actors beyond it count as 0, which delays garbage collection
-// and loses nothing.
+// StableActorsMax limits the stability vector. Further actors count as 0, which only delays garbage collection.
 const StableActorsMax = 1 << 16
 
-// Stable returns C for one actor: all its writes up to this sequence are reflected in the state here.
+// Stable returns the sequence up to which all of actor's writes are reflected in the store.
 func (s *Store) Stable(actor wire.CellID) uint64 { return wire.ContextLookup(s.stable, actor) }
 
 // AppendStable appends the whole vector, 16 bytes per actor, sorted by actor.
 func (s *Store) AppendStable(dst []byte) []byte { return append(dst, s.stable...) }
 
-// RaiseStable takes the maximum of C and a vector that a peer stated at the beginning of a session in
-// which all its differences were received (F45 ii). It reports false, and changes nothing, if the
-// vector is not sorted by valid unique actors with sequences above zero.
+// RaiseStable merges the vector that a peer sent at the start of a session that has now completed. It returns false and
+// changes nothing if the vector fails wire.CheckVector.
 func (s *Store) RaiseStable(raw []byte) bool {
 	if wire.CheckVector(raw) != nil {
 		return false
@@ -31,9 +29,8 @@ func (s *Store) RaiseStable(raw []byte) bool {
 	return true
 }
 
-// OwnStable states that all own writes up to sequence are here, which holds when the own-write log
-// survived the restart (F45 i). After a loss of state the caller leaves this out until
-// TOMBSTONE_GRACE has passed; until then only what peers report counts.
+// OwnStable declares that all of this cell's writes up to sequence are in the store, which holds if the write log is
+// intact. After losing state, the caller must not call it for the tombstone grace period.
 func (s *Store) OwnStable(sequence uint64) {
 	if sequence == 0 || s.Stable(s.self) >= sequence {
 		return
@@ -42,10 +39,9 @@ func (s *Store) OwnStable(sequence uint64) {
 	s.RaiseStable(wire.AppendDot(raw[:0], wire.Dot{Actor: s.self, Sequence: sequence}))
 }
 
-// Collect frees what nobody needs any more and returns how many registers went: those whose entries
-// are all tombstones, when the vector of every member covers the whole context, and those without
-// entries, when the own vector does (F45 iv). Vectors are the last ones that the members stated;
-// an empty one stands for a member that never did. The store's own vector counts by itself.
+// Collect frees registers and returns their number. A deleted register is freed when every member's vector and the
+// store's own cover its context; one without entries needs only the store's own. Pass an empty vector for a member that
+// has not sent one.
 func (s *Store) Collect(members [][]byte) int {
 	if s.tombstones+s.emptied == 0 {
 		return 0
@@ -58,7 +54,7 @@ func (s *Store) Collect(members [][]byte) int {
 	return freed
 }
 
-// floor is the minimum of C and all members' vectors; an actor that one of them lacks counts as 0.
+// floor returns the pointwise minimum of the stability vector and all members' vectors. A missing actor counts as 0.
 func (s *Store) floor(members [][]byte) []byte {
 	floor := append([]byte(nil), s.stable...)
 	for _, vector := range members {

@@ -8,13 +8,13 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Options of a store.
+// Options configures a Store.
 type Options struct {
 	Self wire.CellID
-	// HashKey0 and HashKey1 key the SipHash of names and digests; all members of a cluster share them (F16).
+	// HashKey0 and HashKey1 are the cluster-wide SipHash key for names and digests.
 	HashKey0, HashKey1 uint64
-	// KeysMax is the soft limit that this cell publishes (0 = 65,536). Refusing local writes near it is
-	// the caller's affair; the store itself refuses at twice as many keys (F50).
+	// KeysMax is the soft key limit, which the caller enforces; 0 means KeysDefault. The store's hard limit is twice
+	// that.
 	KeysMax uint32
 	// MemoryMax is the hard limit in bytes of register memory (0 = 4096 per key of KeysMax, at least 16 MiB).
 	MemoryMax int
@@ -22,27 +22,27 @@ type Options struct {
 	OwnSequence uint64
 }
 
-// KeysDefault is the limit that a cell publishes unless told otherwise (F50).
+// KeysDefault is the default for Options.KeysMax.
 const KeysDefault = 65536
 
-// Outcome says what a mutation did. The zero Outcome means that nothing changed.
+// Outcome is the result of a mutation. The zero value means that nothing changed.
 type Outcome struct {
-	// Changed: the register differs from before. Only then is the record worth forwarding (F27).
+	// Changed is set if the register changed and should be gossiped.
 	Changed bool
 	// Conflicted: the key is an operator key and has just come into CONFLICT. Resolved: it has just left it.
 	Conflicted, Resolved bool
-	// DuplicateDot: two different values bear one dot; a cell was cloned or forged (F2).
+	// DuplicateDot is set if two different values have the same dot, which indicates a cloned or forged cell.
 	DuplicateDot bool
-	// OwnDotAhead: the record holds a dot of this cell above every sequence this run has used (F1): raise
-	// the incarnation above it before the next write.
+	// OwnDotAhead is set if the record has a dot of this cell that this run has not issued. The caller must raise the
+	// incarnation above it before the next write.
 	OwnDotAhead bool
-	// Rejected: the record is malformed, its name does not hash to its key hash, or the store is full.
-	// Nothing changed, and nobody may be told that the record was received.
+	// Rejected is set if the record is malformed, has the wrong key hash, or does not fit. Nothing changed, and the
+	// record must not be acknowledged.
 	Rejected bool
-	// Full: Rejected for lack of room (F50).
+	// Full is set with Rejected if the store is at its limit.
 	Full bool
-	// Stale: the record brought entries that are not held here although C covers them, so they were
-	// superseded; send the record got from StaleAnswer back to whoever sent it (F45 iii).
+	// Stale is set if the record has entries that the stability vector shows to be superseded. The caller should reply
+	// with StaleAnswer.
 	Stale bool
 }
 
@@ -53,12 +53,12 @@ type Store struct {
 	hashMask           uint64 // all ones; tests make collisions with fewer
 	ownSequence        uint64
 	keysMax            int
-	refused            bool // room was refused and has not come back yet
+	refused            bool // a mutation was rejected as Full; see Degraded
 
 	arena arena
 	index index
 
-	stable []byte // the vector C: (actor, sequence) sorted by actor
+	stable []byte // stability vector: (actor, sequence) pairs sorted by actor
 
 	conflicts  int // operator keys with several entries
 	tombstones int // registers whose entries are all tombstones
@@ -93,7 +93,7 @@ func New(options Options) *Store {
 	return s
 }
 
-// reset drops all keys and the vector C.
+// reset drops all keys and the stability vector.
 func (s *Store) reset(count int) {
 	limit := s.arena.bytesMax
 	s.arena = arena{}
@@ -111,8 +111,7 @@ func (s *Store) Self() wire.CellID { return s.self }
 // OwnSequence returns the greatest sequence of this cell's own dots that this run has used or knows of.
 func (s *Store) OwnSequence() uint64 { return s.ownSequence }
 
-// RaiseOwnSequence tells that sequences up to the given one are used (a new incarnation starts at
-// incarnation << 40; F1). A lower value changes nothing.
+// RaiseOwnSequence marks this cell's sequences up to the given one as used. A lower value has no effect.
 func (s *Store) RaiseOwnSequence(sequence uint64) { s.ownSequence = max(s.ownSequence, sequence) }
 
 // Hash returns the hash that indexes name.
@@ -135,8 +134,7 @@ func (s *Store) Lookup(hash uint64, name []byte) (Register, bool) {
 // at returns the register at a position of the index that is not empty.
 func (s *Store) at(i int) Register { return Register{s.arena.data(s.index.slots[i].reference)} }
 
-// find returns where the key stands in the index, or where it would be inserted. Keys whose hashes
-// are equal follow each other in the order of their names (F16).
+// find returns the key's position in the index, or its insertion point. Equal hashes are ordered by name.
 func (s *Store) find(hash uint64, name []byte) (position int, found bool) {
 	tag := tagOf(hash)
 	i := s.index.seek(tag)
@@ -192,8 +190,8 @@ func (s *Store) Walk(prefix string, yield func(Register) bool) {
 // Len returns the number of registers, tombstones and registers without entries included.
 func (s *Store) Len() int { return s.index.count }
 
-// Tombstones returns how many registers hold nothing but tombstones (the caller caps them, F46), and
-// how many hold no entry at all. While either is above zero, garbage collection has work to wait for.
+// Tombstones returns the number of registers with only tombstones and the number with no entries. Both await garbage
+// collection.
 func (s *Store) Tombstones() (deleted, emptied int) { return s.tombstones, s.emptied }
 
 // Conflicts yields the keys in CONFLICT in the order of Walk. It costs nothing when there is none.
@@ -215,8 +213,8 @@ func (s *Store) Conflicts(yield func(Register) bool) {
 // ConflictCount returns how many keys are in CONFLICT.
 func (s *Store) ConflictCount() int { return s.conflicts }
 
-// Degraded reports that the store has refused a mutation for lack of room and is not yet a tenth
-// below its limits again: this cell's state must not be acted upon (F50).
+// Degraded reports whether the store has rejected a mutation as Full and is not yet 10% below its limits. A degraded
+// store is incomplete and must not be acted on.
 func (s *Store) Degraded() bool {
 	if s.refused && s.index.count < s.keysMax-s.keysMax/10 &&
 		s.arena.bytes < s.arena.bytesMax-s.arena.bytesMax/10 {

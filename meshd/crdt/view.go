@@ -1,8 +1,7 @@
 package crdt
 
-// View is the Merkle tree as it was when the view was taken. A session compares with it, so that
-// writes during the session cannot make it chase a moving root (F52). It shares leaf digests with the
-// store until they change, and costs 8 KiB plus 1 KiB per block of 128 leaves that changes meanwhile.
+// View is a snapshot of the Merkle tree, so that concurrent writes cannot keep a session from finishing. It is
+// copy-on-write and costs 8 KiB plus 1 KiB per changed block of 128 leaves.
 type View struct {
 	tree
 	owner *merkle

@@ -8,25 +8,22 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Bundles. Changes that are there at the same moment share their targets and travel together, several
-// records in one AE_STATE with one acknowledgement for all. A change that comes alone goes out at once, as
-// it is; only where the last ones went out less than bundleWindow ago does it wait for company. When a
-// hundred cells join together this saves datagrams and wake-ups.
+// Simultaneous changes are batched: they share their targets, one AE_STATE and one acknowledgment. A change is sent at
+// once unless the previous flush was less than batchWindow ago. This saves datagrams and wakeups during mass joins.
 
 const (
 	// queueMax bounds the changes that wait; a full queue is sent on the spot.
 	queueMax = 512
-	// bundleWindow is long beside a round trip in one building and short beside what anybody notices.
-	bundleWindow = 5 * time.Millisecond
-	// In a storm, more than stormChanges within stormPeriod, there is company to be had, and what costs is
-	// the number of datagrams. These three were chosen, not tuned: with the short window two changes
-	// travelled together when 128 cells joined; what this one brings was not measured by itself.
+	// batchWindow is longer than a LAN round trip but too short to notice.
+	batchWindow = 5 * time.Millisecond
+	// With more than stormChanges per stormPeriod, the longer stormWindow applies, to send fewer datagrams. These
+	// values have not been tuned.
 	stormWindow  = 50 * time.Millisecond
 	stormPeriod  = 250 * time.Millisecond
 	stormChanges = 16
 )
 
-// window is how long after the last bundles the next ones may go.
+// window returns the minimum interval between flushes.
 func (g *Gossip) window(now clock.Instant) time.Duration {
 	if now.Sub(g.stormSince) > stormPeriod {
 		g.stormSince, g.stormBefore, g.stormCount = now, g.stormCount, 0
@@ -35,7 +32,7 @@ func (g *Gossip) window(now clock.Instant) time.Duration {
 	if g.stormCount > stormChanges || g.stormBefore > stormChanges {
 		return stormWindow
 	}
-	return bundleWindow
+	return batchWindow
 }
 
 type queued struct {
@@ -45,7 +42,7 @@ type queued struct {
 	own    bool // the change was made here
 }
 
-// Queue is Spread at the Tick that is due next, together with what else is queued by then.
+// Queue is like Spread but batches the change with others at the next Tick.
 func (g *Gossip) Queue(now clock.Instant, name []byte, except wire.CellID) {
 	if len(name) == 0 || len(name) > wire.NameMax {
 		return
@@ -53,7 +50,7 @@ func (g *Gossip) Queue(now clock.Instant, name []byte, except wire.CellID) {
 	for i := range g.queue {
 		if q := &g.queue[i]; string(q.name[:q.length]) == string(name) {
 			if q.except != except {
-				q.except = 0 // nobody has all of it already
+				q.except = 0 // neither source has both changes
 			}
 			q.own = q.own || except == 0
 			return
@@ -70,27 +67,27 @@ func (g *Gossip) Queue(now clock.Instant, name []byte, except wire.CellID) {
 	copy(g.queue[len(g.queue)-1].name[:], name)
 }
 
-// flush sends what is queued.
+// flush sends the queued changes.
 func (g *Gossip) flush(now clock.Instant) {
 	g.flushed = now
 	if len(g.queue) == 1 {
 		q := &g.queue[0]
 		g.spreadTo(now, q.name[:q.length], q.except, q.own)
 	} else if len(g.queue) > 1 {
-		g.flushBundles(now)
+		g.flushBatches(now)
 	}
 	g.queue = g.queue[:0]
 }
 
-// flushBundles chooses targets once for all that is queued. A change that came from one of them is spread
-// by itself, so that it still goes to three cells.
-func (g *Gossip) flushBundles(now clock.Instant) {
+// flushBatches sends the queue to one set of targets. A change that came from one of them is spread separately, to keep
+// its fan-out.
+func (g *Gossip) flushBatches(now clock.Instant) {
 	g.now, g.except = now, 0
 	g.choose(false)
-	g.bundled = append(g.bundled[:0], g.targets...)
+	g.batchTargets = append(g.batchTargets[:0], g.targets...)
 	ring := g.ringFirst
-	for i, target := range g.bundled {
-		g.startBundle(target, ring && i == 0)
+	for i, target := range g.batchTargets {
+		g.startBatch(target, ring && i == 0)
 		for j := range g.queue {
 			q := &g.queue[j]
 			if !g.cameFromTarget(q) {
@@ -98,7 +95,7 @@ func (g *Gossip) flushBundles(now clock.Instant) {
 				g.options.Store.Frames(g.name, wire.SealedPayloadMax, g.join)
 			}
 		}
-		g.sendBundle()
+		g.sendBatch()
 	}
 	for j := range g.queue {
 		if q := &g.queue[j]; g.cameFromTarget(q) {
@@ -108,7 +105,7 @@ func (g *Gossip) flushBundles(now clock.Instant) {
 }
 
 func (g *Gossip) cameFromTarget(q *queued) bool {
-	for _, target := range g.bundled {
+	for _, target := range g.batchTargets {
 		if target.ID == q.except {
 			return true
 		}
@@ -116,8 +113,8 @@ func (g *Gossip) cameFromTarget(q *queued) bool {
 	return false
 }
 
-// bundle is the AE_STATE under construction for one target.
-type bundle struct {
+// batch is the AE_STATE being built for one target.
+type batch struct {
 	target  *overlay.Member
 	ring    bool
 	nonce   uint32
@@ -125,20 +122,20 @@ type bundle struct {
 	payload []byte
 }
 
-func (g *Gossip) startBundle(target *overlay.Member, ring bool) {
-	g.bundle = bundle{target: target, ring: ring, nonce: g.options.Nonce(), payload: g.bundleBuffer[:0]}
+func (g *Gossip) startBatch(target *overlay.Member, ring bool) {
+	g.batch = batch{target: target, ring: ring, nonce: g.options.Nonce(), payload: g.batchBuffer[:0]}
 }
 
-// joinFrame adds one frame of a register to the bundle and opens its slot.
+// joinFrame adds a frame to the batch and allocates its slot.
 func (g *Gossip) joinFrame(r *wire.Record) bool {
 	if g.frame == FramesMax {
 		return false
 	}
-	b := &g.bundle
+	b := &g.batch
 	if b.records > 0 && len(b.payload)+wire.RecordSize(r) > wire.SealedPayloadMax {
 		target, ring := b.target, b.ring
-		g.sendBundle()
-		g.startBundle(target, ring)
+		g.sendBatch()
+		g.startBatch(target, ring)
 	}
 	b.payload = wire.AppendStateRecord(b.payload, r)
 	b.records++
@@ -157,10 +154,10 @@ func (g *Gossip) joinFrame(r *wire.Record) bool {
 	return true
 }
 
-func (g *Gossip) sendBundle() {
-	if g.bundle.records == 0 {
+func (g *Gossip) sendBatch() {
+	if g.batch.records == 0 {
 		return
 	}
 	g.stats.Sent++
-	g.options.Send(g.bundle.target.ID, wire.TypeAEState, g.bundle.nonce, g.bundle.payload)
+	g.options.Send(g.batch.target.ID, wire.TypeAEState, g.batch.nonce, g.batch.payload)
 }

@@ -49,7 +49,7 @@ func TestALoneChangeDoesNotWait(t *testing.T) {
 	b.now = b.now.Add(time.Millisecond)
 	b.Queue(b.now, []byte("spread.a"), 0)
 	b.Tick(b.now)
-	if len(b.sent) != 0 || b.Deadline() > b.now.Add(bundleWindow) {
+	if len(b.sent) != 0 || b.Deadline() > b.now.Add(batchWindow) {
 		t.Fatalf("right after another one: %d sent, deadline in %v", len(b.sent), b.Deadline().Sub(b.now))
 	}
 	b.Tick(b.Deadline())
@@ -164,7 +164,7 @@ func TestBundlesAllocateNothing(t *testing.T) {
 		b.store[string(names[i])] = []wire.Record{record(string(names[i]), "v", 1)}
 	}
 	round := func() {
-		b.now = b.now.Add(bundleWindow)
+		b.now = b.now.Add(batchWindow)
 		for _, name := range names {
 			b.Queue(b.now, name, 0)
 		}

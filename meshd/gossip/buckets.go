@@ -7,7 +7,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Rate limit of one actor (F18) and the bound on actors watched.
+// Per-actor rate limit, and the number of actors tracked.
 const (
 	ActorRate  = 50 // changes per second
 	ActorBurst = 200
@@ -15,9 +15,8 @@ const (
 	actorWays  = 4
 )
 
-// buckets is one token bucket per actor in the form of the generic cell rate algorithm: one instant
-// says everything. In a full set the actor with the most tokens gives way; it loses nothing if its
-// bucket was full.
+// buckets holds a token bucket per actor, using the generic cell rate algorithm. In a full set, the actor with the most
+// tokens is evicted.
 type buckets struct {
 	seed  uint64
 	table []bucket

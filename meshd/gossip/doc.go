@@ -1,21 +1,15 @@
-// Package gossip spreads a changed register to every cell within about a second (specification 8.2 as
-// changed by F18, F27, F28 and F42).
+// Package gossip spreads a changed register to every cell within about a second.
 //
-// A change goes to three cells: the next member on the ring of cell ids and two drawn at random. Ring
-// edges alone reach everybody, random edges make it fast; a rule that prefers near, quick or
-// well-connected cells reaches almost nobody, because every cell would repeat the same edges (F42).
-// Every frame is acknowledged. A ring edge that is not acknowledged is tried again after 250, 500 and
-// 1000 ms, rendered afresh from the store each time. With its second retry it is also extended to the
-// next successor, twelve cells at most, so that cells dead but not yet known to be so neither cut the ring
-// nor hold it up.
-// Random edges are not tried again: coverage does not need it (with 5 % loss and 30 % dead cells of 1000
-// every run is complete), and it is what keeps a write below five datagrams per cell.
+// Each cell forwards a change to its successor on the ring of cell IDs and to two random members. The ring guarantees
+// coverage and the random edges provide speed. Preferring nearby or fast peers would ruin coverage, because every cell
+// would pick the same ones.
 //
-// Gossip decides nothing about merging. Its user calls Spread exactly when a merge or a local write
-// changed a register; state only grows, so the forwarding ends by itself (F27). Every valid frame is
-// acknowledged by its receiver, also one that changed nothing (F28).
+// An unacknowledged ring edge is retried after 250, 500 and 1000 ms with the register's current value. The second retry
+// also goes to the next successor, for up to twelve cells, so that undetected failures do not break the ring. Random
+// edges are not retried, which keeps a write below five datagrams per cell.
 //
-// Limits: 4096 pending frames, one per (peer, key, frame number); when they are all taken, the one
-// with the most attempts is given up, anti-entropy repairs it. 256 frames of one register. Rate limits
-// for 1024 actors.
+// The caller merges received frames and acknowledges every valid one. It calls Spread only when a register changed, so
+// forwarding terminates.
+//
+// At most 4096 frames are pending. Beyond that, the one with the most attempts is dropped and left to anti-entropy.
 package gossip

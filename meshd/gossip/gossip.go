@@ -9,35 +9,33 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Protocol constants (Appendix A) and limits of this implementation.
+// Protocol constants and limits.
 const (
 	Fanout = 3
-	// FanoutOrigin is that of the cell that wrote, in a cluster of originMembers times as many: there, one
-	// cell sends some thirty datagrams more and every path becomes two hops shorter (measured).
+	// FanoutOrigin is the writer's fan-out in a cluster of originMembers times that size. It shortens every path by
+	// about two hops.
 	FanoutOrigin  = 32
 	originMembers = 30
-	// leapMembers is how many members beyond the ring successor a cell sends to as well when it heard a
-	// change from its ring predecessor. Such a cell most probably stands in a row of cells that no random
-	// edge has reached, and those rows make the longest paths: without this, 22 hops instead of 16 (1000
-	// cells, 30 % dead). Clusters of less than leapCluster members have no rows that long.
+	// leapMembers is how far past its successor a cell also sends a change that arrived along the ring. Such a cell is
+	// probably in a run that random edges missed. With 1000 cells and 30% dead, this cuts the longest path from 22 hops
+	// to 16. It applies only from leapCluster members up.
 	leapMembers = 2
 	leapCluster = 256
 	PendingMax  = 4096
-	// SuccessorsMax bounds the cells that the ring edge of one frame tries one after the other. With 30 %
-	// of 1000 cells dead and unnoticed, eight in a row are dead somewhere in 5 % of all clusters, and
-	// then 1 % of the writes missed a cell (measured); twelve in a row do not happen.
+	// SuccessorsMax limits the successors tried per frame. With 30% of 1000 cells dead but undetected, runs of eight
+	// dead cells occur in 5% of clusters; runs of twelve were never observed.
 	SuccessorsMax    = 12
-	FramesMax        = 256 // of one register; what is beyond is left to anti-entropy
-	attemptsMax      = 4   // of the ring edge: the first and RETRY_MAX 3
-	handOverAttempts = 2   // unanswered ones, after which the ring edge is extended
-	attemptsRandom   = 1   // of a random edge: it buys speed, the ring alone is complete
+	FramesMax        = 256 // per register; the rest is left to anti-entropy
+	attemptsMax      = 4   // per ring edge, including the first
+	handOverAttempts = 2   // failed attempts before the next successor is tried too
+	attemptsRandom   = 1   // per random edge
 	retryBase        = 250 * time.Millisecond
 	lastWait         = 500 * time.Millisecond // after the last attempt, for its acknowledgement
 	jitterPercent    = 20
 	roundTripsToWait = 2
 )
 
-// Store renders a register as frames that are valid registers themselves (F43). *crdt.Store is one.
+// Store splits a register into frames that are each a valid register. *crdt.Store implements it.
 type Store interface {
 	// Frames calls yield with every frame of the register, in an order that stays the same while the
 	// register does. A record is valid only during the call. budget bounds wire.RecordSize.
@@ -57,19 +55,19 @@ type Options struct {
 	// Suspected reports cells that this cell fails to reach at present; nothing is sent to them.
 	// Optional.
 	Suspected func(wire.CellID) bool
-	// Missed reports a member that acknowledged none of the attempts of a ring edge although nobody suspects
-	// it: it may be the only one without the news. Optional.
+	// Missed is called for an unsuspected member that acknowledged no attempt on a ring edge, and so may lack the
+	// change. Optional.
 	Missed func(wire.CellID)
 }
 
-// Stats counts since the start.
+// Stats holds cumulative counters.
 type Stats struct {
 	Sent      uint64 // frames, retries included
 	Retried   uint64
 	Acked     uint64
 	Moved     uint64 // ring edges moved to a further successor
 	GivenUp   uint64 // after all attempts, or because the peer was found dead
-	Displaced uint64 // by the bound on pending frames
+	Displaced uint64 // evicted by PendingMax
 	Replaced  uint64 // by a newer change of the same register
 	Limited   uint64 // refused by Allow
 	Pending   int
@@ -99,15 +97,15 @@ type Gossip struct {
 	buffer    [wire.PayloadMax]byte
 
 	queue        []queued
-	flushDue     clock.Instant // of the queue
-	flushed      clock.Instant // last time
+	flushDue     clock.Instant // next flush
+	flushed      clock.Instant // last flush
 	stormSince   clock.Instant // beginning of the period being counted
 	stormCount   int           // changes in it
 	stormBefore  int           // changes in the one before
-	bundle       bundle
-	bundled      []*overlay.Member // targets of the bundles being sent
+	batch        batch
+	batchTargets []*overlay.Member // targets of the current batch
 	join         func(*wire.Record) bool
-	bundleBuffer [wire.PayloadMax]byte
+	batchBuffer  [wire.PayloadMax]byte
 }
 
 // New returns a Gossip with nothing pending.
@@ -141,8 +139,8 @@ func (g *Gossip) spreadTo(now clock.Instant, name []byte, except wire.CellID, ow
 	}
 }
 
-// Ack takes an acknowledgement and reports whether a frame of this Gossip was waiting for it. Frames that
-// travelled in one bundle are acknowledged together.
+// Ack handles an acknowledgment and reports whether any frame was waiting for it. One acknowledgment covers a whole
+// batch.
 func (g *Gossip) Ack(_ clock.Instant, from wire.CellID, nonce uint32) bool {
 	known := false
 	for i := g.pending.byNonce(from, nonce); i >= 0; i = g.pending.byNonce(from, nonce) {
@@ -153,7 +151,8 @@ func (g *Gossip) Ack(_ clock.Instant, from wire.CellID, nonce uint32) bool {
 	return known
 }
 
-// Forget gives up on a peer that left or died: at the next Tick ring edges to it move on, others go.
+// Forget gives up on a departed or dead peer. At the next Tick its ring edges move to the next successor and its other
+// frames are dropped.
 func (g *Gossip) Forget(peer wire.CellID) {
 	for i := range g.pending.slots {
 		if s := &g.pending.slots[i]; s.used && s.peer == peer {
@@ -163,7 +162,7 @@ func (g *Gossip) Forget(peer wire.CellID) {
 	}
 }
 
-// Tick sends what is queued and retries what is due.
+// Tick flushes the queue and retransmits overdue frames.
 func (g *Gossip) Tick(now clock.Instant) {
 	if len(g.queue) > 0 && g.flushDue.Reached(now) {
 		g.flush(now)
@@ -196,9 +195,8 @@ func (g *Gossip) Stats() Stats {
 	return stats
 }
 
-// Allow reports whether one more change written by the actor may be forwarded now, and counts it if so
-// (F18: 50/s, burst 200). A change that is not forwarded is merged all the same and reaches the others
-// by anti-entropy.
+// Allow reports whether another change by actor may be forwarded, and counts it if so. The limit is 50 per second with
+// a burst of 200. Other changes are still merged and spread by anti-entropy.
 func (g *Gossip) Allow(now clock.Instant, actor wire.CellID) bool {
 	if g.buckets.allow(now, actor) {
 		return true
@@ -213,7 +211,7 @@ func (g *Gossip) unfit(m *overlay.Member) bool {
 		g.options.Suspected != nil && g.options.Suspected(m.ID)
 }
 
-// choose draws the targets of one change (F42).
+// choose picks the targets for a change.
 func (g *Gossip) choose(own bool) {
 	g.targets = g.targets[:0]
 	g.ringFirst = false
@@ -247,7 +245,7 @@ func (g *Gossip) onRingFrom(from wire.CellID) bool {
 	return false
 }
 
-// leap returns the member some places behind the ring successor, nil if the ring is too small.
+// leap returns the member leapMembers past the successor, or nil if the ring is too small.
 func (g *Gossip) leap() *overlay.Member {
 	m := g.targets[0]
 	for range leapMembers {
@@ -285,7 +283,7 @@ func (g *Gossip) spreadFrame(r *wire.Record) bool {
 	return true
 }
 
-// open takes a slot for a frame; at the bound the frame with the most attempts gives way.
+// open allocates a slot, evicting the frame with the most attempts if necessary.
 func (g *Gossip) open(peer wire.CellID, keyHash uint64, frame int) int32 {
 	if g.pending.count == PendingMax {
 		g.pending.remove(g.pending.mostAttempts())
@@ -354,9 +352,8 @@ func (g *Gossip) retry(now clock.Instant, at int32) {
 	}
 }
 
-// handOver extends a ring edge that was not acknowledged in time to the next successor, while the first
-// one is still being tried: a dead cell on the ring costs 750 ms, not all its attempts. Doing it one retry
-// earlier would save half a second more, but with 5 % loss every tenth edge would be doubled for nothing.
+// handOver sends an unacknowledged ring frame to the next successor as well, so that a dead cell costs only 750 ms.
+// Doing so one retry earlier would needlessly double a tenth of the edges at 5% loss.
 func (g *Gossip) handOver(now clock.Instant, at int32) {
 	next := g.nextSuccessor(&g.pending.slots[at])
 	if next == nil {
@@ -381,9 +378,9 @@ func (g *Gossip) pickFrame(r *wire.Record) bool {
 	return true
 }
 
-// nextSuccessor returns the member that a ring edge should try after its present peer. It returns nil if
-// the slot is no ring edge or has been extended already, if SuccessorsMax were tried, if the ring came
-// round to self, or if the next successor has the frame pending, which then becomes the ring edge.
+// nextSuccessor returns the next member for a ring edge. It returns nil if the slot is not a ring edge, was already
+// extended, has reached SuccessorsMax or has wrapped around. If that member already has the frame pending, its slot
+// becomes the ring edge and the result is nil.
 func (g *Gossip) nextSuccessor(s *slot) *overlay.Member {
 	if !s.ring || s.moved || s.moves+1 >= SuccessorsMax {
 		return nil

@@ -14,7 +14,7 @@ const (
 	none         = int32(-1)
 )
 
-// slot is one frame on its way to one peer.
+// slot is a frame in flight to one peer.
 type slot struct {
 	used       bool
 	ring       bool // the ring edge: moves on when the peer does not answer
@@ -46,9 +46,8 @@ func (s *slot) attemptsMax() uint8 {
 	return attemptsRandom
 }
 
-// pending holds the slots with four indices over them: a heap by due time, hash chains by (peer, nonce)
-// and by (peer, key, frame), and one list per number of attempts. All links are slot numbers, so nothing
-// is allocated once the slots have grown to what is needed.
+// pending holds the slots and four indexes: a heap by due time, hash chains by (peer, nonce) and by (peer, key, frame),
+// and a list per attempt count. Links are slot numbers, so the steady state does not allocate.
 type pending struct {
 	slots   []slot
 	count   int
@@ -87,7 +86,7 @@ func (p *pending) grow() {
 	}
 }
 
-// add takes a slot that was not sent yet. The caller keeps to PendingMax.
+// add allocates a slot for an unsent frame. The caller enforces PendingMax.
 func (p *pending) add(peer wire.CellID, keyHash uint64, frame int) int32 {
 	if p.count > len(p.nonces)/2 && len(p.nonces) < hashSlotsMax {
 		p.grow()
@@ -157,7 +156,7 @@ func (p *pending) byNonce(peer wire.CellID, nonce uint32) int32 {
 	return none
 }
 
-// byKey returns the slot of a frame on its way to a peer, or none.
+// byKey returns the slot of a frame in flight to peer, or none.
 func (p *pending) byKey(peer wire.CellID, keyHash uint64, frame int) int32 {
 	for at := p.keys[p.keyHash(peer, keyHash, uint16(frame))]; at != none; at = p.slots[at].keyNext {
 		if s := &p.slots[at]; s.peer == peer && s.keyHash == keyHash && int(s.frame) == frame {

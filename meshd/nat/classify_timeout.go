@@ -8,32 +8,31 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// classPatience is how long a cell may take to find out its class, from when it knows two members that can tell where
-// they see it. It takes about 8 s, seldom 20.
-const classPatience = 30 * time.Second
+// classifyTimeout is how long to wait for NAT classification once two observers are known. It typically takes 8 s.
+const classifyTimeout = 30 * time.Second
 
-// searchClassPatience takes its place where the other one of the two uses another port for each destination: if the class
-// that is not known turns out to be PUNCHED, they search, and an attempt before that would be in vain.
-const searchClassPatience = time.Minute
+// searchClassifyTimeout applies instead if the peer has an endpoint-dependent mapping. The pair may need a port search,
+// which makes earlier attempts pointless.
+const searchClassifyTimeout = time.Minute
 
-// patienceFor is how long the class of one cell is waited for by another one of a known class.
-func patienceFor(known wire.Reach) time.Duration {
+// classifyTimeoutFor returns how long to wait for one cell's classification, given the other's reachability.
+func classifyTimeoutFor(known wire.Reach) time.Duration {
 	if known == wire.ReachRelayed {
-		return searchClassPatience
+		return searchClassifyTimeout
 	}
-	return classPatience
+	return classifyTimeout
 }
 
-// pending reports whether this cell is still finding out its class, and the other side is not one that anybody reaches.
+// pending reports whether punching to m should wait for this cell's classification.
 func (t *Traversal) pending(now clock.Instant, m *overlay.Member) bool {
-	// What a neighbour on the own network says tells nothing about the way to one beyond the router.
+	// Observers on the LAN reveal nothing about paths through the NAT.
 	unjudged := t.Class() == wire.ReachUnknown || t.scope().private() && globalOf(m.Candidates).IsValid() && t.privateOnly()
-	return unjudged && m.Reach != wire.ReachPublic && (t.begun == 0 || now.Sub(t.begun) < patienceFor(m.Reach))
+	return unjudged && m.Reach != wire.ReachPublic && (t.begun == 0 || now.Sub(t.begun) < classifyTimeoutFor(m.Reach))
 }
 
-// tickPatience notes when this cell began to find out its class, and anew when it knows a second observer: the first
-// alone cannot tell what the router does.
-func (t *Traversal) tickPatience(now clock.Instant) {
+// tickClassifyTimeout starts the classification timeout, and restarts it when a second observer appears. One observer
+// is not enough to classify a NAT.
+func (t *Traversal) tickClassifyTimeout(now clock.Instant) {
 	if t.begun == 0 {
 		t.begun = now
 	}
@@ -53,23 +52,22 @@ func (t *Traversal) tickPatience(now clock.Instant) {
 	}
 }
 
-// seekEvery is how often another member is asked where it sees this cell while its class is not known, seekSlow after the time
-// that finding it out may take.
+// While unclassified, a cell queries a new observer every seekEvery, or every seekSlow after the classification
+// timeout.
 const (
 	seekEvery = 1500 * time.Millisecond
 	seekSlow  = 30 * time.Second
 )
 
-// seekObserver asks one more member where it sees this cell, while it takes another observer to judge the router: in the
-// first seconds a cell may have nobody to talk to but the one that it joined through. This does not wait for dial-backs, which
-// may be settled long before anybody knows what the router does with ports.
+// seekObserver asks another member for this cell's observed address while the NAT's mapping behavior is unknown. A new
+// cell may otherwise talk only to its seed. This is independent of dial-backs.
 func (t *Traversal) seekObserver(now clock.Instant, v *view) {
 	if t.Class() != wire.ReachUnknown || v.at == 0 || v.agreed > 0 || v.differed >= votesDiffer ||
 		!t.translated() && v.missed == 0 || t.begun == 0 || !t.seekDue.Reached(now) {
 		return
 	}
 	t.seekDue = now.Add(seekEvery)
-	if now.Sub(t.begun) >= classPatience {
+	if now.Sub(t.begun) >= classifyTimeout {
 		t.seekDue = now.Add(seekSlow)
 	}
 	var found [1]*overlay.Member

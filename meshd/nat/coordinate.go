@@ -8,8 +8,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// coordinate serves a cell that wants to meet another one, or to be called by it. Where the two are comes
-// from this cell's own exchange with them, never from the request (F37).
+// coordinate serves a punch or dial-back request. It uses the addresses that it observed itself, never those in the
+// request.
 func (t *Traversal) coordinate(now clock.Instant, asker *overlay.Member, from netip.AddrPort, request wire.PunchReq, kind uint8) {
 	if !from.IsValid() || !t.options.Guard.AllowRequest(now, asker.ID) {
 		t.stats.Refused++
@@ -17,7 +17,7 @@ func (t *Traversal) coordinate(now clock.Instant, asker *overlay.Member, from ne
 	}
 	observed := wire.Contact{ID: asker.ID, Address: from, Reach: asker.Reach, Flags: kind}
 	if asker.NeedsHelp() && asker.Reach == wire.ReachUnknown {
-		observed.Reach = wire.ReachPunched // the other one may not have heard yet that it needs help
+		observed.Reach = wire.ReachPunched // the target may not know yet that the requester is behind NAT
 	}
 	if observed.Check(t.wireOptions()) != nil {
 		return
@@ -45,11 +45,11 @@ func (t *Traversal) coordinate(now clock.Instant, asker *overlay.Member, from ne
 	}
 }
 
-// introduce tells a cell that the one it asked for takes part, and where that one is: as this cell sees it now. Only
-// then do both send, so neither sends in vain because the other one does not know it yet or is not ready.
+// introduce sends the requester the target's acceptance and observed address. The requester waits for this so that it
+// does not punch before the target is ready.
 func (t *Traversal) introduce(now clock.Instant, accepting *overlay.Member, from netip.AddrPort, request wire.PunchReq) {
 	asker := t.options.Members.Get(request.Target.ID)
-	if !from.IsValid() && t.direct(now, accepting) { // it keeps this cell unknown to its router
+	if !from.IsValid() && t.direct(now, accepting) { // relayed only because it has reserved this cell for a dial-back
 		from = accepting.Address
 	}
 	if !from.IsValid() || asker == nil || !asker.InService() || asker.ID == accepting.ID ||
@@ -65,7 +65,7 @@ func (t *Traversal) introduce(now clock.Instant, accepting *overlay.Member, from
 	t.options.Send(asker.ID, wire.TypePunchReq, t.options.Nonce(), wire.AppendPunchReq(t.payload[:0], answer))
 }
 
-// callBack calls a cell on behalf of a coordinator.
+// callBack performs a dial-back for a coordinator.
 func (t *Traversal) callBack(now clock.Instant, sender *overlay.Member, request wire.PunchReq) {
 	if t.options.Guard.AllowRequest(now, sender.ID) && t.options.Members.Get(request.Target.ID) != nil {
 		t.call(request.Target.ID, request.Target.Address, request.Rendezvous)

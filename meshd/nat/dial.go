@@ -11,30 +11,29 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Times and counts of dial-backs (F31).
+// Dial-back parameters.
 const (
-	// dialInterval is the pause between dial-backs until the class is settled, dialSettled afterwards.
+	// dialInterval is the interval between dial-backs during classification; dialSettled applies afterwards.
 	dialInterval = 2500 * time.Millisecond
 	dialSettled  = 60 * time.Second
 	// dialTimeout is how long a dial-back may take.
 	dialTimeout = 2 * time.Second
-	// contactedFor is how long a filter may remember that this cell sent to an address.
+	// contactedFor is how long a firewall may keep state for an address that this cell sent to.
 	contactedFor = 5 * time.Minute
-	// ContactedEvery is how often it is enough to say that this cell sends to an address.
+	// ContactedEvery is how often Contacted needs to be called for an address in use.
 	ContactedEvery = 30 * time.Second
-	// contactedMax bounds the addresses remembered; at the bound the old ones go, then all.
+	// contactedMax limits the contacted addresses. At the limit, expired entries are removed, or else all.
 	contactedMax = 8192
-	// reserveFor is how long one member is kept unknown to our router after the cell became active.
+	// reserveFor is how long direct traffic to the reserved member is withheld; see reserve.
 	reserveFor = 8 * time.Second
-	// reserveAgain is how long nobody is looked for after nobody was found, unless a member changes: an address
-	// becomes unknown to a filter again only after contactedFor.
+	// reserveAgain is the retry interval when no member could be reserved and membership is unchanged.
 	reserveAgain = time.Minute
 )
 
-// Contacted notes that this cell sends to an address: from now on its router may let answers in.
+// Contacted records a send to an address, after which the NAT may admit traffic from it.
 func (t *Traversal) Contacted(now clock.Instant, to netip.AddrPort) {
 	if _, known := t.contacted[to.Addr()]; !known && len(t.contacted) >= contactedMax {
-		for address, at := range t.contacted { // each is judged by itself, the order does not matter
+		for address, at := range t.contacted { // iteration order does not affect the result
 			if now.Sub(at) >= contactedFor {
 				delete(t.contacted, address)
 			}
@@ -51,17 +50,17 @@ func (t *Traversal) strange(now clock.Instant, address netip.Addr) bool {
 	return !known || now.Sub(at) >= contactedFor+ContactedEvery
 }
 
-// dial is a dial-back under way.
+// dial is a dial-back in flight.
 type dial struct {
 	nonce   uint32 // 0 = none
 	scope   scope
 	strange bool
 	due     clock.Instant // when it counts as missed
 	next    clock.Instant // when the next one begins
-	widest  scope         // what the pause before it was chosen for
+	widest  scope         // scope for which the interval was chosen
 }
 
-// tickDial ends and begins dial-backs.
+// tickDial expires and starts dial-backs.
 func (t *Traversal) tickDial(now clock.Instant) {
 	d := &t.dial
 	if d.nonce != 0 && d.due.Reached(now) {
@@ -72,7 +71,7 @@ func (t *Traversal) tickDial(now clock.Instant) {
 	if d.next == 0 {
 		d.next = now.Add(dialInterval / 5)
 	}
-	if widest := t.scope(); widest != d.widest { // what a neighbour showed settles nothing about a wider network
+	if widest := t.scope(); widest != d.widest { // results do not carry over to a wider scope
 		d.widest, d.next = widest, clock.Earliest(d.next, now.Add(dialInterval/5))
 	}
 	if d.nonce != 0 || !d.next.Reached(now) {
@@ -86,8 +85,7 @@ func (t *Traversal) tickDial(now clock.Instant) {
 	t.beginDial(now)
 }
 
-// beginDial asks a member to have this cell called: by a third one that was never contacted if there is
-// one, else by itself from another port.
+// beginDial requests a dial-back from a never-contacted member or, failing that, from the coordinator's alternate port.
 func (t *Traversal) beginDial(now clock.Instant) {
 	coordinator := t.pickCoordinator(now)
 	if coordinator == nil {
@@ -95,7 +93,7 @@ func (t *Traversal) beginDial(now clock.Instant) {
 	}
 	caller := t.reserved
 	if m := t.options.Members.Get(caller); m == nil || !m.InService() || !t.strange(now, m.Address.Addr()) {
-		caller = t.pickStranger(now, coordinator)
+		caller = t.pickUncontacted(now, coordinator)
 	}
 	m := t.options.Members.Get(caller)
 	if m == nil {
@@ -115,7 +113,7 @@ func (t *Traversal) beginDial(now clock.Instant) {
 	t.options.Send(coordinator.ID, wire.TypePunchReq, t.options.Nonce(), wire.AppendPunchReq(t.payload[:0], request))
 }
 
-// pickCoordinator draws a member that can be asked: best one whose own address is global.
+// pickCoordinator picks a random reachable member, preferring global addresses.
 func (t *Traversal) pickCoordinator(now clock.Instant) *overlay.Member {
 	pick := func(global bool) *overlay.Member {
 		var found [1]*overlay.Member
@@ -134,8 +132,8 @@ func (t *Traversal) pickCoordinator(now clock.Instant) *overlay.Member {
 	return pick(false)
 }
 
-// pickStranger draws a member that this cell's router has not seen this cell talk to.
-func (t *Traversal) pickStranger(now clock.Instant, coordinator *overlay.Member) wire.CellID {
+// pickUncontacted picks a random member that this cell has not sent to recently.
+func (t *Traversal) pickUncontacted(now clock.Instant, coordinator *overlay.Member) wire.CellID {
 	var found [1]*overlay.Member
 	list := t.options.Members.Random(t.options.Random, 1, found[:0], func(m *overlay.Member) bool {
 		return m.ID == coordinator.ID || !m.InService() || !m.Address.IsValid() || m.NeedsHelp() ||
@@ -148,8 +146,8 @@ func (t *Traversal) pickStranger(now clock.Instant, coordinator *overlay.Member)
 	return list[0].ID
 }
 
-// DialBack takes a PING that came straight from an address and reports whether it was the one asked for:
-// then it is evidence and nothing else, above all not a sign of where its sender lives.
+// DialBack reports whether a direct PING is the expected dial-back. If so, the caller must not use its source as the
+// sender's address.
 func (t *Traversal) DialBack(now clock.Instant, nonce uint32, from netip.AddrPort) bool {
 	d := &t.dial
 	if d.nonce == 0 || nonce != d.nonce {
@@ -161,21 +159,20 @@ func (t *Traversal) DialBack(now clock.Instant, nonce uint32, from netip.AddrPor
 	return true
 }
 
-// reserve keeps one member unknown to this cell's router until it has called back: only calls from such an
-// address tell a filter that looks at addresses from none at all (F31). It is done where it matters, for
-// cells with private addresses in a cluster with global ones: at the beginning, and as long as everybody
-// who called was an acquaintance, whenever somebody new turns up.
+// reserve withholds direct traffic to one member until it has dialed back. Only unsolicited traffic distinguishes
+// address-dependent filtering from no filtering. This applies to privately addressed cells with global peers: at
+// startup, and for each new member until such a dial-back has been tried.
 func (t *Traversal) reserve(now clock.Instant) {
 	v := &t.views[t.scope()]
 	undecided := t.reserveUntil == 0 || t.translated() && v.answered >= dialsProve && !v.confirmed && v.refuted < dialsProve
 	if !undecided || t.reserved != 0 && !t.reserveUntil.Reached(now) || t.options.Members.Len() < 2 || !t.privateOnly() {
 		return
 	}
-	// This looks at all members when there is none to find, as on a network of its own, so not at every Tick.
-	if t.reserveLook != 0 && !t.reserveLook.Reached(now) && t.reserveSeen == t.options.Members.Revision() {
+	// A failed search scans all members, so rate-limit it.
+	if t.reserveScan != 0 && !t.reserveScan.Reached(now) && t.reserveSeen == t.options.Members.Revision() {
 		return
 	}
-	t.reserveLook, t.reserveSeen = now.Add(reserveAgain), t.options.Members.Revision()
+	t.reserveScan, t.reserveSeen = now.Add(reserveAgain), t.options.Members.Revision()
 	var found [1]*overlay.Member
 	list := t.options.Members.Random(t.options.Random, 1, found[:0], func(m *overlay.Member) bool {
 		t.stats.Looked++
@@ -194,8 +191,8 @@ func (t *Traversal) privateOnly() bool {
 	})
 }
 
-// keepsApart reports whether a member is reserved at present.
-func (t *Traversal) keepsApart(now clock.Instant, id wire.CellID) bool {
+// isReserved reports whether a member is currently reserved.
+func (t *Traversal) isReserved(now clock.Instant, id wire.CellID) bool {
 	if t.reserved != id || id == 0 {
 		return false
 	}

@@ -1,24 +1,22 @@
-// Package nat makes a cell behind any router a full member (specification 6 as changed by F31 to F36): it
-// finds out how the cell can be reached, keeps home cells, punches holes, and says for every datagram
-// whether it goes straight to the other cell or through a relay.
+// Package nat implements NAT traversal. It classifies the cell's reachability, maintains home relays, punches holes,
+// and routes each datagram directly or through a relay.
 //
-// Nouns. The class of a cell (wire.Reach) says what strangers can expect: PUBLIC was proven by dial-backs,
-// PUNCHED keeps its mapped address whoever it talks to, RELAYED does not. A home is a PUBLIC cell that a
-// cell which is not PUBLIC keeps a mapping open to; its contact lists two. A path is what this cell knows
-// about the way to one other cell that needs help, or that it fails to reach itself:
+// Reachability ([wire.Reach]) is PUBLIC if dial-backs show that unsolicited traffic arrives, PUNCHED for an
+// endpoint-independent mapping, and RELAYED for an endpoint-dependent one (RFC 4787). A cell that is not PUBLIC keeps
+// mappings open to two PUBLIC cells, its home relays, and lists them in its contact.
 //
-//	          PONG from a new address
-//	relayed ──────────────────────────► direct ──no answer for 1 s──► doubtful: both ways at once
-//	   ▲  traffic starts an attempt        ▲                             │
-//	   │                                   └──────────heard─────────────┤
-//	   └───────────────no answer for 5 s, or nothing heard for 25 s─────┘
+// A [Path] tracks a peer that is behind NAT or not directly reachable. Other peers need no state.
 //
-// Peers that need no help have no path: they are dialled as ever, at no cost. An attempt asks a
-// coordinator, the peer's homes first, which tells each side where it sees the other one once both take part; then both send
-// PUNCH_SYN at 0, 50, 100, 200 and 400 ms. What is lost of that is repeated under the same number (docs/networking.md). Where that is in vain because one router uses another port for each
-// destination and the other filter looks at ports, a search by several sockets follows (search.go). An address counts once it has echoed a nonce (F155), which the
-// caller checks.
+//	relayed   -> direct    traffic triggers hole punching, and a PONG confirms the address
+//	direct    -> doubtful  no response for 1 s; datagrams take both routes
+//	doubtful  -> direct    a datagram arrives directly
+//	doubtful  -> relayed   no response for 5 s, or no traffic for 25 s
 //
-// A Traversal is a sans-IO state machine of one goroutine. It keeps a small record for each member that
-// needs help, at most 128 direct ones of them open, and at most 32 attempts and one search at a time; further ones wait.
+// To punch, a cell asks a coordinator, preferably the peer's home relay, to send each side the other's observed
+// address. Both then send PUNCH_SYN at 0, 50, 100, 200 and 400 ms. Retries reuse the rendezvous number. An
+// endpoint-dependent mapping facing a port-dependent filter needs a port search instead (see portsearch.go). An address
+// is used only after it echoes a nonce, which the caller verifies.
+//
+// A [Traversal] does no I/O and is not safe for concurrent use. It keeps at most 128 direct paths alive, and runs at
+// most 32 attempts and one port search at a time.
 package nat

@@ -24,7 +24,7 @@ func classed() (b *bench, home *overlay.Member) {
 	for _, m := range []string{"198.51.100.1:12421", "198.51.100.9:12421"} {
 		b.Contacted(b.now, at(m))
 	}
-	b.homes = append(b.homes, 1)
+	b.homeRelays = append(b.homeRelays, 1)
 	b.wasRestricted = true
 	return b, home
 }
@@ -161,7 +161,7 @@ func TestClassesComeFirst(t *testing.T) {
 			home.Heard = b.now
 			b.Heard(b.now, home)
 			b.views[globalV4].missed = 0
-			b.tickPatience(b.now)
+			b.tickClassifyTimeout(b.now)
 		}
 	}
 	step(15 * time.Second)
@@ -169,7 +169,7 @@ func TestClassesComeFirst(t *testing.T) {
 		t.Error("it punches before it knows its class")
 	}
 	other.Heard = b.now
-	step(classPatience - 5*time.Second)
+	step(classifyTimeout - 5*time.Second)
 	if wanted() {
 		t.Error("it punches before a second observer had the time to say anything")
 	}
@@ -184,7 +184,7 @@ func TestClassesComeFirst(t *testing.T) {
 		class wire.Reach
 		after time.Duration
 		want  bool
-	}{{wire.ReachPunched, 0, false}, {wire.ReachRelayed, 0, false}, {wire.ReachPublic, 0, true}, {wire.ReachPunched, classPatience, true}} {
+	}{{wire.ReachPunched, 0, false}, {wire.ReachRelayed, 0, false}, {wire.ReachPublic, 0, true}, {wire.ReachPunched, classifyTimeout, true}} {
 		b.class[globalV4] = c.class
 		b.now = b.now.Add(c.after)
 		if p := b.path(2); b.mayPunch(b.now, p, m) != c.want {
@@ -218,7 +218,7 @@ func TestASecondObserverIsAsked(t *testing.T) {
 	if to := pings(); len(to) != 0 {
 		t.Errorf("asked %v although two agree", to)
 	}
-	v.agreed, b.now = 0, b.now.Add(classPatience)
+	v.agreed, b.now = 0, b.now.Add(classifyTimeout)
 	asked := 0
 	for range 600 { // ten minutes
 		asked += len(pings())

@@ -10,83 +10,83 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Times of home cells (F36). A home carries what others send to this cell, so silence of it is noticed
-// sooner than on other paths: a router that gave this cell another port is found out here.
+// Home relay timeouts. They are shorter than for other paths, because incoming traffic depends on the relay and its
+// keepalives detect NAT rebinding.
 const (
-	homeSilence = 3 * time.Second
-	homeRepeat  = 500 * time.Millisecond
-	homeLost    = 5500 * time.Millisecond
-	// homesInterval is how often the choice is looked at, betterAfter how long a better one waits.
-	homesInterval = time.Second
-	betterAfter   = time.Minute
-	// betterGain is the round trip that a change must save, besides halving it.
+	homeRelaySilence = 3 * time.Second
+	homeRelayRepeat  = 500 * time.Millisecond
+	homeRelayLost    = 5500 * time.Millisecond
+	// homeRelaysInterval is how often the relays are checked. betterAfter is the delay before switching to a faster
+	// one.
+	homeRelaysInterval = time.Second
+	betterAfter        = time.Minute
+	// betterGain is the minimum RTT saving for a switch, which must also halve the RTT.
 	betterGain = 5 * time.Millisecond
-	// spareAfter is how long a cell that failed as a home is not asked again.
+	// spareAfter is how long a failed relay is skipped.
 	spareAfter = time.Minute
 	sparesMax  = 256
 )
 
-func (t *Traversal) isHome(id wire.CellID) bool { return slices.Contains(t.homes, id) }
+func (t *Traversal) isHomeRelay(id wire.CellID) bool { return slices.Contains(t.homeRelays, id) }
 
-// tickHomes looks after the homes of a cell that needs them.
-func (t *Traversal) tickHomes(now clock.Instant) {
+// tickHomeRelays maintains the home relays of a cell that needs them.
+func (t *Traversal) tickHomeRelays(now clock.Instant) {
 	if !t.Restricted() {
-		t.homes = t.homes[:0]
+		t.homeRelays = t.homeRelays[:0]
 		return
 	}
 	silent := 0
-	for i := 0; i < len(t.homes); i++ {
-		m := t.options.Members.Get(t.homes[i])
+	for i := 0; i < len(t.homeRelays); i++ {
+		m := t.options.Members.Get(t.homeRelays[i])
 		if m == nil || !m.InService() || m.Reach != wire.ReachPublic {
-			t.homes = slices.Delete(t.homes, i, i+1)
+			t.homeRelays = slices.Delete(t.homeRelays, i, i+1)
 			t.changed = true
 			i--
 			continue
 		}
-		if t.watchHome(now, m) {
+		if t.watchHomeRelay(now, m) {
 			silent++
 		}
 	}
-	if !t.homesDue.Reached(now) {
+	if !t.homeRelaysDue.Reached(now) {
 		return
 	}
-	t.homesDue = now.Add(homesInterval)
-	t.tryHome(now, silent)
+	t.homeRelaysDue = now.Add(homeRelaysInterval)
+	t.tryHomeRelay(now, silent)
 }
 
-// watchHome asks a home that has been silent, and reports whether it is lost.
-func (t *Traversal) watchHome(now clock.Instant, m *overlay.Member) bool {
+// watchHomeRelay pings a silent home relay and reports whether it is lost.
+func (t *Traversal) watchHomeRelay(now clock.Instant, m *overlay.Member) bool {
 	p := t.path(m.ID)
 	if p == nil {
 		return true
 	}
 	p.used = now
-	if p.proven == 0 || now.Sub(p.proven) >= homeSilence {
-		if now.Sub(p.pinged) >= homeRepeat {
+	if p.proven == 0 || now.Sub(p.proven) >= homeRelaySilence {
+		if now.Sub(p.pinged) >= homeRelayRepeat {
 			t.ping(now, p, m.Address)
 		}
 	}
-	return p.proven == 0 || now.Sub(p.proven) >= homeLost
+	return p.proven == 0 || now.Sub(p.proven) >= homeRelayLost
 }
 
-// tryHome looks for a home where one is missing or lost. A cell becomes one only after it has answered just
-// now: while nobody answers, nothing is published.
-func (t *Traversal) tryHome(now clock.Instant, silent int) {
-	if m := t.options.Members.Get(t.trial); m != nil && !t.isHome(m.ID) {
-		if p := t.paths[m.ID]; p != nil && p.proven != 0 && now.Sub(p.proven) < homeSilence {
+// tryHomeRelay seeks a replacement for a missing or lost home relay. A candidate is published only after it responds.
+func (t *Traversal) tryHomeRelay(now clock.Instant, silent int) {
+	if m := t.options.Members.Get(t.trial); m != nil && !t.isHomeRelay(m.ID) {
+		if p := t.paths[m.ID]; p != nil && p.proven != 0 && now.Sub(p.proven) < homeRelaySilence {
 			t.adopt(now, m)
 			return
 		}
 		t.spare(now, m.ID)
 	}
 	t.trial = 0
-	if silent == 0 && len(t.homes) == state.HomesMax {
+	if silent == 0 && len(t.homeRelays) == state.HomesMax {
 		return
 	}
-	best := t.bestHome(now)
-	if m := t.options.Members.Get(t.nearby); len(t.homes) == 0 && m != nil && m.InService() && !m.NeedsHelp() &&
-		m.Reach == wire.ReachPublic && now.Sub(t.nearbyAt) < homeSilence && !t.keepsApart(now, m.ID) {
-		if p := t.path(m.ID); p != nil { // it was heard just now, and the first home cannot come too soon
+	best := t.bestHomeRelay(now)
+	if m := t.options.Members.Get(t.nearby); len(t.homeRelays) == 0 && m != nil && m.InService() && !m.NeedsHelp() &&
+		m.Reach == wire.ReachPublic && now.Sub(t.nearbyAt) < homeRelaySilence && !t.isReserved(now, m.ID) {
+		if p := t.path(m.ID); p != nil { // it was just seen, and the first relay is urgent
 			p.proven, p.since = now, now
 			t.adopt(now, m)
 			return
@@ -101,10 +101,10 @@ func (t *Traversal) tryHome(now clock.Instant, silent int) {
 	}
 	t.trial = best.ID
 	t.ping(now, p, best.Address)
-	t.homesDue = now.Add(homeRepeat)
+	t.homeRelaysDue = now.Add(homeRelayRepeat)
 }
 
-// spare passes a cell over for a while.
+// spare excludes a cell from relay selection for spareAfter.
 func (t *Traversal) spare(now clock.Instant, id wire.CellID) {
 	if len(t.spares) >= sparesMax {
 		clear(t.spares)
@@ -112,30 +112,30 @@ func (t *Traversal) spare(now clock.Instant, id wire.CellID) {
 	t.spares[id] = now
 }
 
-// adopt makes a cell that answers a home, in the place of a lost one if there is any.
+// adopt makes m a home relay, replacing a lost one if any.
 func (t *Traversal) adopt(now clock.Instant, m *overlay.Member) {
 	t.trial = 0
-	if len(t.homes) < state.HomesMax {
-		t.homes = append(t.homes, m.ID)
+	if len(t.homeRelays) < state.HomesMax {
+		t.homeRelays = append(t.homeRelays, m.ID)
 		t.changed = true
 		return
 	}
-	for i, id := range t.homes {
+	for i, id := range t.homeRelays {
 		p := t.paths[id]
-		if p == nil || p.proven == 0 || now.Sub(p.proven) >= homeLost {
-			t.homes[i] = m.ID
+		if p == nil || p.proven == 0 || now.Sub(p.proven) >= homeRelayLost {
+			t.homeRelays[i] = m.ID
 			t.changed = true
 			return
 		}
 	}
 }
 
-// bestHome returns the PUBLIC cell with the shortest round trip that is no home yet.
-func (t *Traversal) bestHome(now clock.Instant) *overlay.Member {
+// bestHomeRelay returns the PUBLIC cell with the lowest RTT that is not already a home relay.
+func (t *Traversal) bestHomeRelay(now clock.Instant) *overlay.Member {
 	var best *overlay.Member
 	t.options.Members.Each(func(m *overlay.Member) bool {
 		if m.Reach != wire.ReachPublic || m.NeedsHelp() || !m.InService() || !m.Address.IsValid() ||
-			t.isHome(m.ID) || t.keepsApart(now, m.ID) {
+			t.isHomeRelay(m.ID) || t.isReserved(now, m.ID) {
 			return true
 		}
 		if at, failed := t.spares[m.ID]; failed && now.Sub(at) < spareAfter {

@@ -7,22 +7,21 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Limits of what this cell carries for others (F36), and does because of them (F14).
+// Rate limits on work done for peers.
 const (
-	// relayPerSecond datagrams of one origin are passed on, relayBurst at once. Bulk data has streams.
+	// relayPerSecond and relayBurst limit the datagrams relayed per origin. Bulk data uses streams.
 	relayPerSecond = 500
 	relayBurst     = 1000
-	// punchesPerSecond attempts of others are joined because one cell says so, punchesBurst at once: a home brings
-	// all its clients together when they start. The address comes from that cell, so a hostile one could make this
-	// one send to anybody.
+	// punchesPerSecond and punchesBurst limit the invitations accepted per coordinator, since a compromised one could
+	// aim them at any address. The burst allows for a relay introducing all its clients at startup.
 	punchesPerSecond = 10
 	punchesBurst     = 64
 	// originsMax bounds the origins whose rate is counted; a power of two.
 	originsMax = 1024
 )
 
-// Limiter counts what is done for each origin: the zero value, what is relayed. Of the cells whose ids meet in one place the one that was
-// idle for longest gives way.
+// Limiter is a per-origin rate limiter. The zero value uses the relay limits. On a hash collision, the longest-idle
+// origin is evicted.
 type Limiter struct {
 	perSecond, burst time.Duration // 0 = relayPerSecond, relayBurst
 
@@ -43,7 +42,7 @@ func (l *Limiter) Allow(now clock.Instant, origin wire.CellID) bool {
 	o := &l.origins[at]
 	if o.id != origin {
 		if o.id != 0 && o.ready > now {
-			return false // its place is taken by somebody busy
+			return false // the slot belongs to an active origin
 		}
 		o.id, o.ready = origin, 0
 	}

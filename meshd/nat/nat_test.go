@@ -56,9 +56,9 @@ func newBench(own string) *bench {
 	return b
 }
 
-func (b *bench) member(id wire.CellID, address string, reach wire.Reach, homes ...wire.CellID) *overlay.Member {
+func (b *bench) member(id wire.CellID, address string, reach wire.Reach, homeRelays ...wire.CellID) *overlay.Member {
 	m := b.members.Upsert(id)
-	m.Address, m.Reach, m.Homes, m.Life = at(address), reach, homes, state.Alive
+	m.Address, m.Reach, m.Homes, m.Life = at(address), reach, homeRelays, state.Alive
 	m.Candidates = []state.Candidate{{Address: at(address)}}
 	m.Heard = b.now
 	return m
@@ -416,7 +416,7 @@ func TestForgedCoordinationIsNoFlood(t *testing.T) {
 	if limit := len(synOffsets) * (punchesBurst + 11*punchesPerSecond); sent > limit || sent > received/10 {
 		t.Errorf("%d datagrams to an address that a member named, %d words, at most %d", sent, received, limit)
 	}
-	b.now = b.now.Add(classPatience / 2)
+	b.now = b.now.Add(classifyTimeout / 2)
 	for range 20 {
 		b.Tick(b.now)
 		b.now = b.now.Add(500 * time.Millisecond)

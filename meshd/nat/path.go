@@ -11,81 +11,78 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Times of a path.
+// Path timeouts.
 const (
-	// directTTL is how long a mapping is trusted after the last datagram through it (PUNCH_TTL): the
-	// shortest timeouts of routers are 30 s.
+	// directTTL is how long an idle NAT mapping is trusted. The shortest common NAT timeout is 30 s.
 	directTTL = 25 * time.Second
-	// keepAfter of silence an open path is used once, so that it stays open (specification 6.5: 20 s, less
-	// the time for two repetitions).
+	// keepAfter is the idle time before a keepalive. It leaves time for two retries.
 	keepAfter  = 17 * time.Second
 	keepRepeat = 2500 * time.Millisecond
-	// doubtMin without an answer puts a path in doubt: from then on everything goes both ways.
+	// After doubtMin without a response, datagrams are sent both directly and through a relay.
 	doubtMin        = time.Second
 	doubtRoundTrips = 3
-	// doubtRepeat lies between the keepalives on a path in doubt: a question may stay without an answer because the other
-	// cell has no time for it, so whether the path is lost is asked by what is always answered.
+	// doubtRepeat is the keepalive interval on a doubtful path. A busy peer may ignore other requests but always
+	// answers keepalives.
 	doubtRepeat = time.Second
-	// lostAfter without an answer a path is given up.
+	// lostAfter is the time without a response after which a direct path is abandoned.
 	lostAfter = 5 * time.Second
-	// relayPatience without an answer another relay is tried.
-	relayPatience = 1200 * time.Millisecond
+	// relayTimeout is the time without a response after which another relay is tried.
+	relayTimeout = 1200 * time.Millisecond
 	// usedFor is how long an open path is kept open after the last message over it.
 	usedFor = 5 * time.Minute
 	// openMax bounds the open paths that are kept open; those used least recently are left to close.
 	openMax = 128
-	// blockedFor is how long a cell that needs no help is reached through others after it did not answer
-	// this cell but somebody else.
+	// blockedFor is how long a public peer is relayed after it answered only indirect probes.
 	blockedFor = time.Minute
 )
 
-// Path is the way to one cell that needs help, or that this cell fails to reach itself.
+// Path is the routing state for a peer that is behind NAT or not directly reachable.
 type Path struct {
 	ID wire.CellID
 
-	proven  clock.Instant // last datagram straight from the member's address, 0 = not open
-	asked   clock.Instant // first question sent straight since then that nobody answered, 0 = none
+	proven  clock.Instant // last direct datagram received; 0 if the path is closed
+	asked   clock.Instant // first unanswered direct request since then, or 0
 	pinged  clock.Instant // last keepalive
 	used    clock.Instant // last message
-	since   clock.Instant // the path is open without a break
-	blocked clock.Instant // others reach the member and this cell did not; tried again from then on, 0 = no
+	since   clock.Instant // when the path opened
+	blocked clock.Instant // when to retry a peer that only others can reach, or 0
 
-	pingNonce uint32 // of the last keepalive, 0 = answered
+	pingNonce uint32 // nonce of the last keepalive; 0 once answered
 
-	relay        wire.CellID // used last
-	relayAt      int         // which of the possible ones
+	relay        wire.CellID // last relay used
+	relayAt      int         // index into the candidate relays
 	relayAsked   clock.Instant
 	relayHeard   clock.Instant
 	relayChanged clock.Instant
 
-	answered clock.Instant // last PUNCH_SYN that was no target's of an attempt of this cell, see answersMax
-	answers  int           // to such since the last time without them
-	wanted   bool          // somebody wants an attempt
+	answered clock.Instant // last unsolicited PUNCH_SYN; see answersMax
+	answers  int           // responses to those since the last quiet period
+	wanted   bool          // traffic has requested an attempt
 	attempt  *attempt
 
-	failed      clock.Instant  // last attempt in which both sent in vain, 0 = none since it was open
-	searchAgain clock.Instant  // earliest next search by this cell
-	searched    clock.Instant  // last one that began, on either side; 0 = none
-	searches    int            // that began since a path which came of one lasted for searchEvery
-	refusals    int            // since then
-	silent      int            // exchanges before a search in a row that nobody answered
-	found       netip.AddrPort // the address that the last one led to
+	failed      clock.Instant  // last failed attempt since the path was open, or 0
+	searchAgain clock.Instant  // earliest time for this cell's next port search
+	searched    clock.Instant  // start of the last port search by either side, or 0
+	searches    int            // port searches since a resulting path lasted for searchEvery
+	refusals    int            // postponed port searches since then
+	silent      int            // consecutive unanswered port search requests
+	found       netip.AddrPort // address found by the last port search
 
-	firstWanted clock.Instant // when an attempt was wanted first since the path was open, 0 = never
-	reach       wire.Reach    // class of the other one when that was looked at last
+	firstWanted clock.Instant // first request for an attempt since the path was open, or 0
+	reach       wire.Reach    // the peer's last known reachability
 	unanswered  int           // attempts in a row for which no coordinator answered
 	tries       int           // attempts without success
-	again       clock.Instant // earliest next one
-	Attempts    int           // exchanges after which this cell punched since the path is known, whoever began
+	again       clock.Instant // earliest time for the next attempt
+	Attempts    int           // total punch attempts, initiated by either side
 }
 
-// path returns the record of a member, making one.
+// path returns the path to a member, creating it if needed.
 func (t *Traversal) path(id wire.CellID) *Path {
 	if p := t.paths[id]; p != nil {
 		return p
 	}
 	if len(t.paths) >= overlay.MembersMax {
-		return nil // nobody is a member without place
+		return nil // the table has space for every member
 	}
 	p := &Path{ID: id}
 	t.paths[id] = p
@@ -104,15 +101,15 @@ func (t *Traversal) drop(p *Path) {
 	}
 }
 
-// Route is the way a datagram takes.
+// Route specifies how to send a datagram.
 type Route struct {
-	Direct bool        // straight to the member's address
-	Relay  wire.CellID // through this cell, 0 = none; both together while the direct way is in doubt
+	Direct bool        // send to the member's address
+	Relay  wire.CellID // relay to use, or 0; both are set while the direct path is doubtful
 }
 
-// Route says which way a datagram to a member goes (F36).
+// Route returns the route to m.
 func (t *Traversal) Route(now clock.Instant, m *overlay.Member) Route {
-	if t.keepsApart(now, m.ID) {
+	if t.isReserved(now, m.ID) {
 		if relay := t.keeper(now, m); relay != 0 {
 			return Route{Relay: relay}
 		}
@@ -150,11 +147,11 @@ func (p *Path) doubtful(now clock.Instant, m *overlay.Member) bool {
 	return p.asked != 0 && now.Sub(p.asked) >= max(doubtMin, doubtRoundTrips*m.RTT)
 }
 
-// direct reports whether a datagram sent straight to the member has a good chance to arrive.
+// direct reports whether a datagram sent directly to m is likely to arrive.
 func (t *Traversal) direct(now clock.Instant, m *overlay.Member) bool {
 	p := t.paths[m.ID]
 	if !m.NeedsHelp() {
-		return (p == nil || p.blocked == 0) && !t.keepsApart(now, m.ID)
+		return (p == nil || p.blocked == 0) && !t.isReserved(now, m.ID)
 	}
 	return p != nil && p.open(now) && !p.doubtful(now, m)
 }
@@ -162,7 +159,7 @@ func (t *Traversal) direct(now clock.Instant, m *overlay.Member) bool {
 // Direct reports whether this cell reaches the member without a relay.
 func (t *Traversal) Direct(now clock.Instant, m *overlay.Member) bool { return t.direct(now, m) }
 
-// keeper is the relay to a member that is kept unknown to this cell's router: any other one that is not.
+// keeper returns a relay for the reserved member.
 func (t *Traversal) keeper(now clock.Instant, m *overlay.Member) wire.CellID {
 	var best *overlay.Member
 	t.options.Members.Each(func(other *overlay.Member) bool {
@@ -183,13 +180,13 @@ func (t *Traversal) relays(now clock.Instant, m *overlay.Member) bool {
 	return m != nil && m.Reach == wire.ReachPublic && t.reaches(now, m)
 }
 
-// reaches reports whether a member that needs no help is reached straight.
+// reaches reports whether m is directly reachable without NAT traversal.
 func (t *Traversal) reaches(now clock.Instant, m *overlay.Member) bool {
 	return m != nil && m.InService() && m.Address.IsValid() && !m.NeedsHelp() && !t.suspected(m.ID) && t.direct(now, m)
 }
 
-// relayFor returns the relay to use: a home of the member, else a home of this cell, which passes on to
-// one of the member's. When nothing comes back, the next one is tried.
+// relayFor returns one of m's home relays or, failing that, one of ours, which forwards to m's. It rotates when
+// responses stop.
 func (t *Traversal) relayFor(now clock.Instant, p *Path, m *overlay.Member) wire.CellID {
 	var list [2 * state.HomesMax]wire.CellID
 	n := 0
@@ -205,14 +202,14 @@ func (t *Traversal) relayFor(now clock.Instant, p *Path, m *overlay.Member) wire
 	for _, home := range t.Homes() {
 		add(home, t.relays)
 	}
-	for _, home := range m.Homes { // whoever has it for a home knows better what it is than a cell that missed its contact
+	for _, home := range m.Homes { // trust m's choice; our copy of the relay's contact may be stale
 		add(home, t.reaches)
 	}
 	if n == 0 {
 		return 0
 	}
-	if p.relayAsked != 0 && now.Sub(p.relayAsked) >= max(relayPatience, doubtRoundTrips*m.RTT) &&
-		now.Sub(p.relayChanged) >= relayPatience {
+	if p.relayAsked != 0 && now.Sub(p.relayAsked) >= max(relayTimeout, doubtRoundTrips*m.RTT) &&
+		now.Sub(p.relayChanged) >= relayTimeout {
 		p.relayAt++
 		p.relayChanged, p.relayAsked = now, 0
 	}
@@ -220,7 +217,7 @@ func (t *Traversal) relayFor(now clock.Instant, p *Path, m *overlay.Member) wire
 	return p.relay
 }
 
-// Sent notes what was sent to a member. question says that an answer is expected.
+// Sent records a send to a member. question is true if a response is expected.
 func (t *Traversal) Sent(now clock.Instant, id wire.CellID, route Route, question bool) {
 	p := t.paths[id]
 	if p == nil || !question {
@@ -234,7 +231,7 @@ func (t *Traversal) Sent(now clock.Instant, id wire.CellID, route Route, questio
 	}
 }
 
-// Heard notes a verified datagram that came straight from a member's address.
+// Heard records an authenticated datagram received directly from m's address.
 func (t *Traversal) Heard(now clock.Instant, m *overlay.Member) {
 	if m.Reach == wire.ReachPublic {
 		t.nearby, t.nearbyAt = m.ID, now
@@ -250,9 +247,9 @@ func (t *Traversal) Heard(now clock.Instant, m *overlay.Member) {
 	}
 	if !p.open(now) {
 		p.since = now
-		t.tell(m.ID, "heard at %v", m.Address)
+		t.logf(m.ID, "heard at %v", m.Address)
 	}
-	if p.proven != 0 && now.Sub(p.proven) >= homeSilence+homeRepeat && t.isHome(m.ID) {
+	if p.proven != 0 && now.Sub(p.proven) >= homeRelaySilence+homeRelayRepeat && t.isHomeRelay(m.ID) {
 		t.recover(m.ID)
 	}
 	p.proven, p.asked, p.blocked = now, 0, 0
@@ -265,7 +262,7 @@ func (t *Traversal) HeardRelayed(now clock.Instant, id wire.CellID) {
 	}
 }
 
-// Carried notes that a relay handed something over: it is there.
+// Carried records a datagram delivered by relay, which shows that the relay is alive.
 func (t *Traversal) Carried(now clock.Instant, relay *overlay.Member) {
 	if p := t.paths[relay.ID]; p != nil && p.proven != 0 {
 		p.proven, p.asked = now, 0
@@ -287,26 +284,24 @@ func (t *Traversal) Confirmed(now clock.Instant, m *overlay.Member) {
 	}
 	if !p.open(now) {
 		p.since = now
-		t.tell(m.ID, "open, at %v, after %d attempts", m.Address, p.Attempts)
+		t.logf(m.ID, "open, at %v, after %d attempts", m.Address, p.Attempts)
 	}
 	p.proven, p.asked, p.blocked, p.failed, p.tries, p.wanted = now, 0, 0, 0, 0, false
 	p.firstWanted, p.silent = 0, 0
 	t.foundBySearch(now, p, m)
 }
 
-// settledFor is how long a path must be left alone after it opened: further PUNCH_SYN of the same attempt
-// come from other addresses.
+// settledFor is how long a new path ignores PUNCH_SYNs from the peer's other addresses.
 const settledFor = 3 * time.Second
 
-// Settled reports whether the address of a member has just been found, so that another one, from which its
-// PUNCH_SYN came, is not worth a look.
+// Settled reports whether m's address was confirmed within settledFor.
 func (t *Traversal) Settled(now clock.Instant, m *overlay.Member) bool {
 	p := t.paths[m.ID]
 	return p != nil && p.open(now) && !p.doubtful(now, m) && now.Sub(p.since) < settledFor
 }
 
-// Detour notes that others reach a member that did not answer this cell. If this cell is behind a router
-// or filter, that is no accident: datagrams go through its homes for a while.
+// Detour records that m answered only indirect probes. If this cell is behind a NAT or firewall, traffic to m is
+// relayed for a while.
 func (t *Traversal) Detour(now clock.Instant, m *overlay.Member) {
 	if m.NeedsHelp() || !t.Restricted() {
 		return
@@ -317,10 +312,10 @@ func (t *Traversal) Detour(now clock.Instant, m *overlay.Member) {
 	}
 }
 
-// MayAccuse reports whether it says anything about a member that this cell does not reach it (F36): of one
-// that needs help only its homes can tell, or anybody if they are out themselves.
+// MayAccuse reports whether this cell may suspect m after a failed probe. Only its home relays may suspect a cell
+// behind NAT, unless they are down themselves.
 func (t *Traversal) MayAccuse(now clock.Instant, m *overlay.Member) bool {
-	if t.keepsApart(now, m.ID) {
+	if t.isReserved(now, m.ID) {
 		return false
 	}
 	if !m.NeedsHelp() {
@@ -338,7 +333,7 @@ func (t *Traversal) MayAccuse(now clock.Instant, m *overlay.Member) bool {
 	return true
 }
 
-// tickPaths closes what is lost, keeps open what is used, and runs the attempts.
+// tickPaths expires lost paths, sends keepalives and advances punch attempts.
 func (t *Traversal) tickPaths(now clock.Instant) {
 	open := 0
 	for i := 0; i < len(t.active); i++ {
@@ -355,12 +350,12 @@ func (t *Traversal) tickPaths(now clock.Instant) {
 }
 
 func (t *Traversal) tickPath(now clock.Instant, p *Path, m *overlay.Member, open *int) {
-	if p.reach != m.Reach { // what was in vain with another class may not be now
+	if p.reach != m.Reach { // earlier failures no longer apply
 		p.reach = m.Reach
 		p.again, p.tries = clock.Earliest(p.again, now), 0
 	}
 	if p.blocked != 0 && p.blocked <= now && p.asked != 0 && now.Sub(p.asked) >= doubtMin {
-		p.blocked, p.asked = now.Add(blockedFor), 0 // still
+		p.blocked, p.asked = now.Add(blockedFor), 0 // still blocked
 	}
 	if p.proven == 0 {
 		return
@@ -372,13 +367,13 @@ func (t *Traversal) tickPath(now clock.Instant, p *Path, m *overlay.Member, open
 		p.proven, p.asked = 0, 0
 		p.again, p.tries, p.firstWanted = now, 0, 0
 		t.stats.Lost++
-		t.tell(p.ID, "lost, %v", m.Address)
+		t.logf(p.ID, "lost, %v", m.Address)
 		return
 	}
 	if m.InService() && p.doubtful(now, m) && now.Sub(p.pinged) >= doubtRepeat {
 		t.ping(now, p, m.Address)
 	}
-	home := t.isHome(p.ID) || m.HasHome(t.options.Self) || t.keeps(p.ID)
+	home := t.isHomeRelay(p.ID) || m.HasHome(t.options.Self) || t.keeps(p.ID)
 	if !home && (now.Sub(p.used) >= usedFor || *open >= openMax) {
 		return
 	}
@@ -388,7 +383,7 @@ func (t *Traversal) tickPath(now clock.Instant, p *Path, m *overlay.Member, open
 	}
 }
 
-// ping asks for any answer at all.
+// ping sends a keepalive.
 func (t *Traversal) ping(now clock.Instant, p *Path, address netip.AddrPort) {
 	p.pinged = now
 	if p.asked == 0 {
@@ -398,8 +393,8 @@ func (t *Traversal) ping(now clock.Instant, p *Path, address netip.AddrPort) {
 	t.options.SendTo(p.ID, address, wire.TypePing, p.pingNonce, wire.AppendPing(t.payload[:0], netip.AddrPort{}))
 }
 
-// forgiveAll lets attempts begin again at once: this cell's own situation has changed.
-func (t *Traversal) forgiveAll(now clock.Instant) {
+// resetBackoff resets the backoff of all paths after this cell's reachability changes.
+func (t *Traversal) resetBackoff(now clock.Instant) {
 	for _, p := range t.active {
 		p.again, p.tries = now, 0
 	}
@@ -410,39 +405,39 @@ type Kind uint8
 
 // Kinds of paths.
 const (
-	KindDirect   Kind = iota // straight, no help needed
-	KindPunched              // straight, through a hole that both made
+	KindDirect   Kind = iota // direct, without NAT traversal
+	KindPunched              // direct, after hole punching
 	KindRelayed              // through a relay
-	KindNone                 // no way is known
-	KindUnproven             // straight, since it needs no help, but nothing has come back yet
+	KindNone                 // no known route
+	KindUnproven             // assumed direct, but no response yet
 )
 
 var kindNames = [...]string{"direct", "punched", "relayed", "none", "unproven"}
 
 func (k Kind) String() string { return kindNames[k] }
 
-// Report is what this cell tells about a path.
+// Report describes a path.
 type Report struct {
 	Kind     Kind
 	Relay    wire.CellID
-	Age      time.Duration // since the path is as it is; 0 = not known
+	Age      time.Duration // time in the current state; 0 if unknown
 	Attempts int           // hole punching attempts by either side
-	Searched bool          // it was found by a search for a port
+	Searched bool          // found by a port search
 }
 
-// local reports whether a member that needs help is reached without any: on a network of this cell.
+// local reports whether m, although behind NAT, is reached on the local network.
 func (t *Traversal) local(m *overlay.Member) bool {
 	return scopeOf(m.Address.Addr()).private() && slices.ContainsFunc(m.Candidates, func(c state.Candidate) bool {
 		return c.Address == m.Address
 	})
 }
 
-// proven reports whether a member has answered this cell straight from its address.
+// proven reports whether m's address has been validated.
 func (t *Traversal) proven(now clock.Instant, m *overlay.Member) bool {
 	return m.Validated != 0 || t.options.Guard != nil && t.options.Guard.Validated(now, m.Address)
 }
 
-// Report describes the way to a member without changing anything.
+// Report describes the path to m. It has no side effects.
 func (t *Traversal) Report(now clock.Instant, m *overlay.Member) Report {
 	p := t.paths[m.ID]
 	if p == nil {
@@ -476,7 +471,7 @@ func (t *Traversal) Report(now clock.Instant, m *overlay.Member) Report {
 	return r
 }
 
-// HeardFrom returns when a home was last heard straight from its address, 0 if never.
+// HeardFrom returns when the last direct datagram arrived from a home relay, or 0.
 func (t *Traversal) HeardFrom(id wire.CellID) clock.Instant {
 	if p := t.paths[id]; p != nil {
 		return p.proven

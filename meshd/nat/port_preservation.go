@@ -10,29 +10,27 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A router that translates for several cells, as Linux does, gives each connection the cell's own port, unless another cell
-// has taken that towards the same peer. So two cells of one port which met their peers in different order are seen at two
-// ports each, and go on at either with whom they talk to. That is not a router which draws a port for each
-// destination: there, hardly two observers see the same one.
+// A port-preserving NAT such as Linux keeps the source port unless another host already uses it towards the same peer.
+// Two cells behind it can therefore each be seen at two ports. This must not be mistaken for an endpoint-dependent
+// mapping, where almost no two observers agree.
 const (
-	// usualFor is how old a report may be that counts for this.
+	// usualFor is the maximum age of the reports considered.
 	usualFor = time.Minute
-	// usualAgain is how often all reports are looked at while nothing new is said.
+	// usualAgain is the recomputation interval when there are no new reports.
 	usualAgain = 5 * time.Second
-	// usualObservers at different addresses at least, and usualShare of all, see the usual port.
+	// The usual port must be seen by usualObservers distinct addresses, and by one in usualShare observers.
 	usualObservers = 2
 	usualShare     = 3
 )
 
-// usual finds out where most observers see this cell, of as many the latest, the zero AddrPort if hardly any two agree;
-// and another place at the same router where one sees it, keeping the one that was known before. It looks at all reports, so
-// only now and then, and when there is something new.
+// usual computes the address that most observers report, breaking ties by recency, and a second port on the same NAT if
+// there is one. The result is zero if too few agree. It scans all reports, so it is rate-limited.
 func (v *view) usual(now clock.Instant) {
 	if !v.fresh && now.Sub(v.usualAt) < usualAgain {
 		return
 	}
 	v.fresh, v.usualAt = false, now
-	var list [reportsMax]report // one of each observer's address for each place
+	var list [reportsMax]report // one per observer and observed address
 	n, observers := 0, 0
 	for i := range v.reports {
 		r := &v.reports[i]
@@ -89,7 +87,7 @@ func (v *view) usual(now clock.Instant) {
 	}
 }
 
-// outdate has reports of a place count no more for where this cell is usually seen, until they are repeated.
+// outdate excludes reports of an address from usual until they are repeated.
 func (v *view) outdate(observed netip.AddrPort) {
 	for i := range v.reports {
 		if r := &v.reports[i]; r.observed == observed && r.at != 0 {
@@ -98,15 +96,14 @@ func (v *view) outdate(observed netip.AddrPort) {
 	}
 }
 
-// seen reports whether somebody saw this cell at an address lately.
+// seen reports whether an observer recently reported the address.
 func (v *view) seen(now clock.Instant, observed netip.AddrPort) bool {
 	return slices.ContainsFunc(v.reports[:], func(r report) bool {
 		return r.observed == observed && r.at != 0 && !r.old && now.Sub(r.at) < usualFor
 	})
 }
 
-// unseenBy returns where this cell may be seen, but not by a member that told somebody where it sees it: the zero AddrPort
-// if it is seen at one place only.
+// unseenBy returns this cell's external address that m does not observe, or zero if there is only one.
 func (t *Traversal) unseenBy(m *overlay.Member) netip.AddrPort {
 	v := &t.views[t.scope()]
 	if seen, known := v.reported(m.Address); !known || seen == v.most {
@@ -115,8 +112,7 @@ func (t *Traversal) unseenBy(m *overlay.Member) netip.AddrPort {
 	return v.most
 }
 
-// otherPort returns another port than the told one of a member whose router gives it two, as it says itself, the zero
-// AddrPort if it does not: what it sends to somebody new may leave by either.
+// otherPort returns m's published external port other than told, or zero. Traffic to a new peer may use either.
 func otherPort(m *overlay.Member, told netip.AddrPort) (other netip.AddrPort) {
 	count := 0
 	for _, c := range m.Candidates {

@@ -108,7 +108,7 @@ func TestASearchTriesBothPortsOfTheEasySide(t *testing.T) {
 	s.says(s.home, wire.PunchSearchGo, 2, told.String())
 	s.says(s.partner, wire.PunchSearchReady, self, "203.0.113.7:40001")
 	syns := map[string]int{}
-	s.run(knockWait+time.Second, func(m message) {
+	s.run(mainSocketWait+time.Second, func(m message) {
 		if m.kind == wire.TypePunchSyn {
 			syns[m.address.String()]++
 		}
@@ -178,7 +178,7 @@ func TestALateSynIsAnswered(t *testing.T) {
 		b.pass(time.Second)
 		b.said(0)
 		if plain {
-			b.class[globalV4], m.Reach, m.Homes, b.homes = wire.ReachPublic, wire.ReachUnknown, nil, nil
+			b.class[globalV4], m.Reach, m.Homes, b.homeRelays = wire.ReachPublic, wire.ReachUnknown, nil, nil
 		}
 		b.checked = nil
 		if n := syn(); n != 1 || len(b.checked) == 0 {
@@ -230,7 +230,7 @@ func TestACellThatJustCameDoesNotPunch(t *testing.T) {
 	if b.paths[2].wanted {
 		t.Error("it wants to punch before it knows its class")
 	}
-	b.pass(classPatience)
+	b.pass(classifyTimeout)
 	if asked, _, _ := b.said(wire.PunchAsk); asked != 0 {
 		t.Errorf("asked %d times", asked)
 	}

@@ -11,41 +11,36 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A search makes two cells meet of which one is behind a router that uses another port for each destination, the
-// hard side, and the other behind a filter that looks at addresses and ports, the easy side. The hard side sends to the
-// easy one from many sockets, so its router opens as many ports; the easy one sends to ports that it draws. Whichever
-// datagram meets an open port shows it (a birthday search):
+// A port search connects a cell behind an endpoint-dependent mapping (the hard side) to one behind an address- and
+// port-dependent filter (the easy side). The hard side opens many NAT ports and the easy side probes random ones; by
+// the birthday paradox they soon collide.
 //
-//	hard                        coordinator                       easy
-//	  │ PunchSearch ─────────────────►│ PunchSearchGo ──────────────►│
-//	  │◄───────────── PunchSearchGo   │                              │
-//	  │◄──────────────────── relayed: PunchSearchReady, or Busy ─────│
-//	  │                                one PUNCH_SYN to its address  │
-//	  │ five PUNCH_SYN from its own socket ─────────────────────────►│ (gets in where addresses alone are looked at)
-//	  │ PUNCH_SYN from 256 sockets ─────────────────────────────────►│ (dropped by its filter)
-//	  │ relayed: PunchSearchBegin ──────────────────────────────────►│
-//	  │◄─────────────────── PUNCH_SYN to 800 drawn ports a second ───│
-//	  │ first one that gets in: keep its socket, close all others    │
-//	  │ PUNCH_SYN and PING through it ──────────────────────────────►│
+//	hard -> coordinator   PunchSearch
+//	coordinator -> both   PunchSearchGo
+//	easy -> hard          PunchSearchReady or Busy (relayed), and one PUNCH_SYN
+//	hard -> easy          five PUNCH_SYNs from the main socket
+//	hard -> easy          PUNCH_SYN from 256 sockets (dropped by the filter)
+//	hard -> easy          PunchSearchBegin (relayed)
+//	easy -> hard          PUNCH_SYN to 800 random ports per second
+//	hard -> easy          PUNCH_SYN and PING from the first socket hit; the others close
 //
-// With s sockets and p probes the chance to miss is C(64512-s, p) / C(64512, p): with 256 and 3072 it is 0.000004, with
-// 256 and 1024 0.017. A hit takes 252 probes on average. Whatever part of the 64512 ports the router uses, the chance
-// is the same, since the easy side draws from all of them.
+// With s sockets and p probes, the chance of missing is C(64512-s, p) / C(64512, p), regardless of the NAT's port
+// range. For 256 sockets that is 0.017 after 1024 probes and 0.000004 after 3072. A hit takes 252 probes on average.
 //
-// What two classes say does not tell whether the easy side's filter looks at ports, so the search begins with what takes no
-// further socket: that is the attempt of such a pair, and there is no other before it.
+// Reachability does not reveal whether the filter checks ports, so the main socket is tried first. That step replaces
+// the ordinary punch attempt.
 const (
-	// SocketsMax is how many sockets a cell has beside its own: those of one search and those kept.
+	// SocketsMax limits the auxiliary sockets: those of one port search plus those kept.
 	SocketsMax = searchSockets + keptMax
-	// searchSockets are opened for one search; with fewer than searchSocketsMin, where descriptors are short, a
-	// search is not worth its datagrams: the chance is 87 %.
+	// searchSockets is the number of sockets per port search. If descriptors are short, fewer than searchSocketsMin are
+	// not worth trying.
 	searchSockets    = 256
 	searchSocketsMin = 64
 	// keptMax bounds the cells that this one reaches through a socket kept from a search.
 	keptMax = 16
-	// probesMax bounds the datagrams of one search to ports that were drawn, out of ports from portFirst on.
+	// probesMax limits the probes per port search. They go to random ports from portFirst up.
 	probesMax = 3072
-	// probesMin are the least for which a search begins, where an hour's are used up: 98.3 %.
+	// probesMin is the probe budget needed to start a port search. It gives a 98.3% chance of success.
 	probesMin = 1024
 	portFirst = 1024
 	ports     = 1<<16 - portFirst
@@ -53,8 +48,8 @@ const (
 	// probesAtOnce are sent every probeInterval, on average: 800 a second.
 	probesAtOnce  = 8
 	probeInterval = 10 * time.Millisecond
-	// punchesAtOnce sockets are opened, and sent from, every punchInterval; all are used once more after
-	// secondRound, for what was lost and for ports that were probed too early.
+	// punchesAtOnce sockets are opened every punchInterval. All send again after secondRound, to cover loss and ports
+	// probed too early.
 	punchesAtOnce = 16
 	punchInterval = 5 * time.Millisecond
 	secondRound   = 1500 * time.Millisecond
@@ -65,71 +60,65 @@ const (
 	// beginWait is how long the easy side waits for PunchSearchBegin: the hard one opens its sockets meanwhile, which
 	// takes a tenth of a second, or seconds on a busy machine.
 	beginWait = 7 * time.Second
-	// knockWait is how long the hard side tries its own socket before it opens others.
-	knockWait = time.Second
-	// settleTime is how long the two may take to prove the way that was found; the easy side does not probe for
-	// hitPause after a hit.
+	// mainSocketWait is how long the hard side tries its main socket before opening others.
+	mainSocketWait = time.Second
+	// settleTime is the time allowed to confirm a path. The easy side stops probing for hitDelay after a hit.
 	settleTime = 3 * time.Second
-	hitPause   = 700 * time.Millisecond
+	hitDelay   = 700 * time.Millisecond
 
-	// searchAgainMin is the least time between the first two searches of a pair, each further one takes four times as long
-	// to come, up to searchEvery: a path that was found may be lost soon, and one search in some thousand misses. The
-	// easy side, which hears of a search a little later, allows the part searchSlack of it.
+	// searchAgainMin is the initial backoff between a pair's port searches. It quadruples up to searchEvery. The easy
+	// side allows a tolerance of searchSlack because its timer starts later.
 	searchAgainMin = time.Minute
 	searchEvery    = time.Hour
 	searchSlack    = 6
-	// searchPause lies between two searches with sockets of this cell: their ports stay in the router's table
-	// for 30 s.
-	searchPause = 2 * time.Second
-	// searchPatience is how long the two wait for a search before they punch as usual again.
-	searchPatience = time.Minute
-	// searchRetry is the first pause after the easy side had no time or no answer came; it doubles up to againMax.
-	// As long as no socket was opened, it does so up to searchRetryMax: most of those who have no time have some soon.
+	// searchInterval is the minimum interval between this cell's port searches, whose mappings occupy the NAT for 30 s.
+	searchInterval = 2 * time.Second
+	// searchFallbackTimeout is how long a pair waits for a port search before returning to ordinary punching.
+	searchFallbackTimeout = time.Minute
+	// searchRetry is the initial backoff after a busy or missing response. It doubles up to againMax, or only up to
+	// searchRetryMax while no sockets have been opened.
 	searchRetry    = 5 * time.Second
 	searchRetryMax = 20 * time.Second
-	// silentMax exchanges in a row without any answer, and searchesMax searches, make the two punch as usual: one of
-	// them may not know of searches, or the other one's router is not what it seems. The easy side, which cannot count
-	// them, waits for easyPatience.
-	silentMax    = 4
-	searchesMax  = 3
-	easyPatience = 3 * time.Minute
+	// A pair falls back to ordinary punching after silentMax unanswered requests or searchesMax port searches, in case
+	// the peer lacks support or was misclassified. The easy side cannot count these and waits easySideTimeout instead.
+	silentMax       = 4
+	searchesMax     = 3
+	easySideTimeout = 3 * time.Minute
 
-	// A cell begins at most searchesBurst searches at once and searchesPerHour more an hour, and sends at most
-	// probesBurst probes and probesPerHour more an hour, whoever asks: what a member that was taken over can make
-	// of it is no more.
+	// Global rate limits on port searches and probes. They bound the traffic that a compromised member can cause.
 	searchesPerHour = 32
 	searchesBurst   = 16
 	probesPerHour   = 8192
 	probesBurst     = 8192
 )
 
-// search is one that is under way: of one cell there is one at a time.
+// search is a port search in progress. A cell runs one at a time.
 type search struct {
 	id         wire.CellID
 	rendezvous uint64
-	hard       bool           // the sockets are this cell's
-	address    netip.AddrPort // hard: the easy side's. easy: the hard side's, whose port says nothing
-	other      netip.AddrPort // hard: where else the easy side's router may send from, if it has two ports for it
-	counted    bool           // as an attempt
-	begun      bool           // hard: it sends. easy: PunchSearchBegin has come
+	hard       bool           // this cell is the hard side
+	address    netip.AddrPort // the peer's address; on the easy side the port is meaningless
+	other      netip.AddrPort // hard side: the peer's second external port, if any
+	counted    bool           // included in Path.Attempts
+	begun      bool           // hard side: sending; easy side: PunchSearchBegin received
 	next       clock.Instant
 	until      clock.Instant
 
 	// Hard side.
 	coordinators [coordinatorsMax]wire.CellID
 	known, asked int
-	ready        bool           // the easy side takes part
-	said         netip.AddrPort // by it: another place where its router has it, or nothing of interest
-	knocks       int            // PUNCH_SYN sent from the own socket
-	widened      bool           // the further ones are used, too
+	ready        bool           // the easy side accepted
+	said         netip.AddrPort // alternative address reported by the easy side
+	mainPunches  int            // PUNCH_SYNs sent from the main socket
+	widened      bool           // auxiliary sockets are in use
 	sockets      [searchSockets]uint16
 	open         int
-	opened       bool // as many as there is room for
-	sentFrom     int  // in this round
+	opened       bool // no more sockets will be opened
+	sentFrom     int  // sockets used in this round
 	begins       int  // PunchSearchBegin sent
 	started      clock.Instant
 	second       bool
-	won          int // socket, 0 = none yet, ownSocket
+	won          int // winning socket, ownSocket, or 0
 
 	// Easy side.
 	sent  int
@@ -137,29 +126,29 @@ type search struct {
 	hits  int
 }
 
-// searchFirst reports whether the way to a member is one for a search, and punching as usual would only show that.
+// searchFirst reports whether to skip ordinary punching in favor of a port search.
 func (t *Traversal) searchFirst(now clock.Instant, p *Path, m *overlay.Member) bool {
 	if !t.searchable(m) || p.searches >= searchesMax {
 		return false
 	}
 	if t.Class() == wire.ReachPunched {
-		if now.Sub(p.firstWanted) >= easyPatience {
+		if now.Sub(p.firstWanted) >= easySideTimeout {
 			return false
 		}
 	} else if p.silent >= silentMax || len(t.kept) >= keptMax || t.asks.left(now) < 1 {
 		return false
 	}
-	return !sameRouter(t.Candidates(make([]state.Candidate, 0, state.CandidatesMax)), m.Candidates)
+	return !sameNAT(t.Candidates(make([]state.Candidate, 0, state.CandidatesMax)), m.Candidates)
 }
 
-// budget is how much may be done: burst at once, and one more each interval.
+// budget is a token bucket of size burst that gains one token per interval.
 type budget struct {
 	interval time.Duration
 	burst    int
 	ready    clock.Instant // theoretical arrival time of the generic cell rate algorithm
 }
 
-// left returns how much may be done now.
+// left returns the available tokens.
 func (b *budget) left(now clock.Instant) int {
 	return b.burst - int((max(b.ready, now).Sub(now)+b.interval-1)/b.interval)
 }
@@ -168,13 +157,12 @@ func (b *budget) spend(now clock.Instant, count int) {
 	b.ready = max(b.ready, now).Add(time.Duration(count) * b.interval)
 }
 
-// searchSensible reports whether a hard and an easy cell are such by their class.
+// searchSensible reports whether the two cells' reachability fits the hard and easy roles.
 func searchSensible(hard, easy *overlay.Member) bool {
 	return hard.Reach == wire.ReachRelayed && easy.Reach == wire.ReachPunched
 }
 
-// searchable reports whether a search can make the way to a member direct where punching does not, whichever of the
-// two is the hard side.
+// searchable reports whether a port search, with either cell as the hard side, could reach m.
 func (t *Traversal) searchable(m *overlay.Member) bool {
 	if t.options.NoSearch || t.scope().private() {
 		return false
@@ -188,15 +176,15 @@ func (t *Traversal) searchable(m *overlay.Member) bool {
 	return false
 }
 
-// maySearch reports whether this cell, as the hard side, should search for a way to a member: somebody uses the path, there
-// is a relay, through which the two agree on the rest, and punching as usual is not what comes first, or was in vain.
+// maySearch reports whether to start a port search as the hard side: the path is in use, a relay is available for
+// signaling, and ordinary punching is skipped or has failed.
 func (t *Traversal) maySearch(now clock.Instant, p *Path, m *overlay.Member) bool {
 	return p.searchAgain.Reached(now) && p.attempt == nil && !p.open(now) &&
 		p.used != 0 && now.Sub(p.used) < usedFor && m != nil && m.InService() && t.searchable(m) &&
 		(p.failed != 0 || t.searchFirst(now, p, m)) && t.relayFor(now, p, m) != 0
 }
 
-// tickSearch begins, continues and ends searches, and gives back sockets of paths that are lost.
+// tickSearch advances the port search and closes the sockets of lost paths.
 func (t *Traversal) tickSearch(now clock.Instant) {
 	t.releaseLost(now)
 	s := t.search
@@ -219,7 +207,7 @@ func (t *Traversal) tickSearch(now clock.Instant) {
 	}
 }
 
-// beginSearch asks for the first search that is worth it and whose time has come.
+// beginSearch starts the first port search that is due.
 func (t *Traversal) beginSearch(now clock.Instant) {
 	if t.options.OpenSocket == nil || t.Class() != wire.ReachRelayed || !t.searchDue.Reached(now) ||
 		len(t.kept) >= keptMax || t.asks.left(now) < 1 {
@@ -251,7 +239,7 @@ func (t *Traversal) askSearch(now clock.Instant, s *search, p *Path, m *overlay.
 		return
 	}
 	s.asked++
-	for s.rendezvous == 0 { // who asks again repeats the number, so an answer that took its time counts
+	for s.rendezvous == 0 { // retries reuse the number so that a late response still matches
 		s.rendezvous = uint64(t.options.Nonce())<<32 | uint64(t.options.Nonce())
 	}
 	s.next = now.Add(coordinatorWait)
@@ -269,12 +257,12 @@ func (t *Traversal) say(to wire.CellID, m *overlay.Member, address netip.AddrPor
 	}
 }
 
-// searchPause is the least time from one search of a pair to the next.
-func (p *Path) searchPause() time.Duration {
+// searchInterval returns the backoff between this pair's port searches.
+func (p *Path) searchInterval() time.Duration {
 	return min(searchAgainMin<<(2*min(max(p.searches, 1)-1, 8)), searchEvery)
 }
 
-// postpone has a search tried again soon: the other side was busy, or somebody did not answer.
+// postpone schedules a retry after a busy or missing response.
 func (t *Traversal) postpone(now clock.Instant, p *Path) {
 	limit := searchRetryMax
 	if t.search.widened {
@@ -282,12 +270,12 @@ func (t *Traversal) postpone(now clock.Instant, p *Path) {
 	}
 	pause := min(searchRetry<<min(p.refusals, 10), limit)
 	p.refusals++
-	t.tell(p.ID, "search %x comes later: heard %t, asked %d", t.search.rendezvous, t.search.ready, t.search.asked)
+	t.logf(p.ID, "port search %x postponed: ready %t, coordinators asked %d", t.search.rendezvous, t.search.ready, t.search.asked)
 	p.searchAgain = now.Add(pause + time.Duration(t.options.Random.Int64N(int64(pause)/2)))
 	t.search = nil
 }
 
-// receiveSearch takes what coordinator and partner of a search say.
+// receiveSearch handles a port search message from the coordinator or the peer.
 func (t *Traversal) receiveSearch(now clock.Instant, sender *overlay.Member, request wire.PunchReq) {
 	s := t.search
 	mine := s != nil && s.rendezvous == request.Rendezvous && !s.begun
@@ -317,7 +305,7 @@ func (t *Traversal) receiveSearch(now clock.Instant, sender *overlay.Member, req
 			t.searchCounts(now, s, p)
 			p.searched = now
 			p.searches++
-			t.tell(p.ID, "search %x, number %d: to ports of %v", s.rendezvous, p.searches, s.address.Addr())
+			t.logf(p.ID, "search %x, number %d: to ports of %v", s.rendezvous, p.searches, s.address.Addr())
 		} else if (s == nil || s.rendezvous != request.Rendezvous) && t.punchLimit.Allow(now, sender.ID) {
 			t.say(sender.ID, sender, request.Target.Address, wire.PunchSearchBusy, request.Rendezvous) // it came too late
 		}
@@ -327,18 +315,18 @@ func (t *Traversal) receiveSearch(now clock.Instant, sender *overlay.Member, req
 		p = t.paths[s.id]
 	}
 	if p != nil && s.hard && !s.begun && s.ready && s.address.IsValid() {
-		if s.said != s.address && s.said.Addr() == s.address.Addr() { // at the address that the home told, so it aims at nobody else
+		if s.said != s.address && s.said.Addr() == s.address.Addr() { // require the coordinator's IP address, so that a third party cannot be targeted
 			s.other = s.said
 		}
-		s.begun, s.started, s.next, s.until = true, now, now, now.Add(knockWait+searchTime)
+		s.begun, s.started, s.next, s.until = true, now, now, now.Add(mainSocketWait+searchTime)
 		p.silent = 0
-		t.tell(p.ID, "search %x: to %v and %v", s.rendezvous, s.address, s.other)
+		t.logf(p.ID, "search %x: to %v and %v", s.rendezvous, s.address, s.other)
 		t.searchCounts(now, s, p)
 	}
 	t.next = clock.Earliest(t.next, now)
 }
 
-// searchCounts counts a search in which this cell sends as an attempt, once.
+// searchCounts counts a port search as one attempt.
 func (t *Traversal) searchCounts(now clock.Instant, s *search, p *Path) {
 	if !s.counted && !p.open(now) {
 		p.Attempts++
@@ -347,20 +335,19 @@ func (t *Traversal) searchCounts(now clock.Instant, s *search, p *Path) {
 	s.counted = true
 }
 
-// widen has further sockets used: the own one was not heard.
+// widen switches to auxiliary sockets after the main socket failed.
 func (t *Traversal) widen(now clock.Instant, s *search, p *Path) {
 	s.widened = true
 	t.asks.spend(now, 1)
 	t.stats.Searches++
 	p.searched = now
 	p.searches++
-	pause := p.searchPause()
-	t.tell(p.ID, "search %x, number %d: more sockets to %v", s.rendezvous, p.searches, s.address)
+	pause := p.searchInterval()
+	t.logf(p.ID, "search %x, number %d: more sockets to %v", s.rendezvous, p.searches, s.address)
 	p.searchAgain = now.Add(pause + time.Duration(t.options.Random.Int64N(int64(pause)/12)))
 }
 
-// refused ends a search in which the easy side does not take part, or not any more: it has sent nothing, so the two
-// need not wait for an hour.
+// refused ends a port search that the easy side declined. It sent no probes, so the long backoff does not apply.
 func (t *Traversal) refused(now clock.Instant, s *search, p *Path) {
 	if s.widened {
 		p.searched = 0
@@ -371,7 +358,7 @@ func (t *Traversal) refused(now clock.Instant, s *search, p *Path) {
 	t.endSearch(now)
 }
 
-// foundBySearch ends the search that led to the address of a member which has just been confirmed.
+// foundBySearch completes the port search that found m's newly confirmed address.
 func (t *Traversal) foundBySearch(now clock.Instant, p *Path, m *overlay.Member) {
 	s := t.search
 	if s == nil || s.id != p.ID {
@@ -384,23 +371,23 @@ func (t *Traversal) foundBySearch(now clock.Instant, p *Path, m *overlay.Member)
 	if s.widened || !s.hard && s.begun {
 		p.found = m.Address
 		t.stats.Found++
-		t.tell(p.ID, "search %x found %v after %d datagrams", s.rendezvous, m.Address, s.sent)
+		t.logf(p.ID, "search %x found %v after %d datagrams", s.rendezvous, m.Address, s.sent)
 	}
-	s.won = 0 // the socket stays
+	s.won = 0 // keep the socket open
 	t.endSearch(now)
 }
 
-// endSearch gives back what a search holds.
+// endSearch releases the port search's resources.
 func (t *Traversal) endSearch(now clock.Instant) {
 	s := t.search
 	t.search = nil
-	t.tell(s.id, "search %x ends: begun %t, %d sockets open, won %d, %d datagrams, %d heard", s.rendezvous, s.begun, s.open, s.won,
+	t.logf(s.id, "search %x ends: begun %t, %d sockets open, won %d, %d datagrams, %d heard", s.rendezvous, s.begun, s.open, s.won,
 		s.sent, s.hits)
 	if !s.hard {
 		return
 	}
 	if s.widened {
-		t.searchDue = now.Add(searchPause)
+		t.searchDue = now.Add(searchInterval)
 	}
 	t.closeSockets(s)
 	if s.won != 0 {

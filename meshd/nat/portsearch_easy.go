@@ -11,8 +11,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// searchableAt reports whether a member can be searched for at an address that a coordinator tells: a global one which
-// the member itself has published. So it takes both to aim a search (F14).
+// searchableAt reports whether a coordinator-supplied address is global and published by the member itself. Neither can
+// direct probes at a victim alone.
 func (t *Traversal) searchableAt(id wire.CellID, address netip.AddrPort) bool {
 	m := t.options.Members.Get(id)
 	where := address.Addr()
@@ -25,7 +25,7 @@ func (t *Traversal) searchableAt(id wire.CellID, address netip.AddrPort) bool {
 	return true
 }
 
-// taken reports whether a cell that needs no help is reached at an address: its ports are not for drawing.
+// taken reports whether a directly reachable member has the address, which must then not be probed.
 func (t *Traversal) taken(address netip.Addr) (taken bool) {
 	t.options.Members.Each(func(other *overlay.Member) bool {
 		taken = !other.NeedsHelp() && other.Address.Addr() == address
@@ -38,17 +38,17 @@ func (t *Traversal) taken(address netip.Addr) (taken bool) {
 func (t *Traversal) joinSearch(now clock.Instant, coordinator *overlay.Member, request wire.PunchReq) {
 	m := t.options.Members.Get(request.Target.ID)
 	if m == nil || !m.InService() || m.Reach != wire.ReachRelayed || !t.searchable(m) || coordinator.ID == m.ID ||
-		coordinator.Reach != wire.ReachPublic || !t.isHome(coordinator.ID) && !m.HasHome(coordinator.ID) ||
+		coordinator.Reach != wire.ReachPublic || !t.isHomeRelay(coordinator.ID) && !m.HasHome(coordinator.ID) ||
 		!t.searchableAt(m.ID, request.Target.Address) || t.taken(request.Target.Address.Addr()) {
 		t.stats.Refused++
 		return
 	}
 	p := t.path(m.ID)
-	if p == nil || p.searched != 0 && now.Sub(p.searched) < p.searchPause()/searchSlack*(searchSlack-1) {
+	if p == nil || p.searched != 0 && now.Sub(p.searched) < p.searchInterval()/searchSlack*(searchSlack-1) {
 		t.stats.Refused++
 		return
 	}
-	p.firstWanted = now // the other one tries
+	p.firstWanted = now // the peer is trying
 	answer := uint8(wire.PunchSearchReady)
 	s := t.search
 	again := s != nil && !s.hard && !s.begun && s.id == m.ID
@@ -61,19 +61,19 @@ func (t *Traversal) joinSearch(now clock.Instant, coordinator *overlay.Member, r
 		t.search = &search{id: m.ID, rendezvous: request.Rendezvous, address: request.Target.Address,
 			next: now.Add(beginWait)}
 	}
-	t.tell(p.ID, "search %x asked for: takes part %t", request.Rendezvous, answer == wire.PunchSearchReady)
+	t.logf(p.ID, "port search %x requested: accepted %t", request.Rendezvous, answer == wire.PunchSearchReady)
 	where := request.Target.Address
 	if other := t.unseenBy(coordinator); answer == wire.PunchSearchReady && other.IsValid() {
-		where = other // this cell's contact may not say so yet
+		where = other // it may not be in our contact yet
 	}
 	t.say(m.ID, m, where, answer, request.Rendezvous)
-	if answer == wire.PunchSearchReady { // a filter that looks at addresses lets it in from now on
+	if answer == wire.PunchSearchReady { // opens an address-dependent filter
 		t.options.SendTo(m.ID, request.Target.Address, wire.TypePunchSyn, t.options.Nonce(),
 			wire.AppendPunchSyn(t.payload[:0], request.Rendezvous))
 	}
 }
 
-// continueEasy sends to ports that it draws.
+// continueEasy probes random ports.
 func (t *Traversal) continueEasy(now clock.Instant, s *search, p *Path, m *overlay.Member) {
 	if !s.begun || s.sent >= probesMax || s.until.Reached(now) || t.probes.left(now) < probesAtOnce {
 		t.endSearch(now)
@@ -93,22 +93,22 @@ func (t *Traversal) continueEasy(now clock.Instant, s *search, p *Path, m *overl
 	t.probes.spend(now, probesAtOnce)
 	s.next = now.Add(probeInterval*3/4 + time.Duration(t.options.Random.Int64N(int64(probeInterval/2))))
 	if s.sent >= probesMax {
-		s.next = now.Add(settleTime) // the last one may have met a port
+		s.next = now.Add(settleTime) // the last probe may have hit
 	}
 }
 
-// searchHitsMax bounds the answers to what the hard side sends in a search.
+// searchHitsMax limits the responses to the hard side per port search.
 const searchHitsMax = 16
 
-// searchHit takes a PUNCH_SYN of a search and reports whether it is one. On the easy side it came from the port that was
-// searched for; on the hard side the first one that came through a further socket has decided the search already.
+// searchHit handles a PUNCH_SYN and reports whether it belongs to the port search. On the easy side it reveals the open
+// port; on the hard side Arrived has already picked the socket.
 func (t *Traversal) searchHit(now clock.Instant, m *overlay.Member, from netip.AddrPort, rendezvous uint64) bool {
 	s := t.search
 	if s == nil || s.id != m.ID || s.rendezvous != rendezvous {
 		return false
 	}
 	if s.hard {
-		if s.at(from) && s.begun && s.won == 0 { // it met the port of the cell's own socket, which punched before
+		if s.at(from) && s.begun && s.won == 0 { // it hit the main socket's mapping
 			s.won, s.address = ownSocket, from
 			t.closeSockets(s)
 			s.until = now.Add(settleTime)
@@ -124,7 +124,7 @@ func (t *Traversal) searchHit(now clock.Instant, m *overlay.Member, from netip.A
 		t.searchCounts(now, s, p)
 	}
 	s.hits++
-	s.next = max(s.next, now.Add(hitPause))
+	s.next = max(s.next, now.Add(hitDelay))
 	t.options.Recheck(m.ID, from)
 	const size = wire.HeaderSize + wire.PunchSynSize + wire.TrailerSize
 	if t.options.Guard.AllowSend(now, from, size) {

@@ -10,23 +10,23 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// ownSocket stands for the cell's own among those that can win a search.
+// ownSocket denotes the main socket as the winner of a port search.
 const ownSocket = -1
 
-// keptSocket is one through which a cell is reached.
+// keptSocket is an auxiliary socket that carries a direct path.
 type keptSocket struct {
 	id      wire.CellID
 	address netip.AddrPort
 	socket  int
 }
 
-// continueHard opens sockets and sends from them, until one of them hears the other side.
+// continueHard opens sockets and sends from them until one receives a probe.
 func (t *Traversal) continueHard(now clock.Instant, s *search, p *Path, m *overlay.Member) {
 	switch {
 	case !s.begun:
 		t.askSearch(now, s, p, m)
 	case s.until.Reached(now):
-		if s.won != 0 && p.open(now) && m.Address == s.address { // heard there, so kept as if the echo had come: it is lost like any other
+		if s.won != 0 && p.open(now) && m.Address == s.address { // the path works without the echo; keep it until it expires
 			t.foundBySearch(now, p, m)
 			return
 		}
@@ -38,7 +38,7 @@ func (t *Traversal) continueHard(now clock.Instant, s *search, p *Path, m *overl
 	case s.won != 0:
 		t.confirm(now, s)
 	case !s.widened:
-		t.knock(now, s, p)
+		t.punchMain(now, s, p)
 	case s.sentFrom < s.open || !s.opened:
 		t.punchMore(now, s)
 	case s.open < searchSocketsMin:
@@ -48,15 +48,15 @@ func (t *Traversal) continueHard(now clock.Instant, s *search, p *Path, m *overl
 		s.next = now.Add(beginOffsets[s.begins])
 		s.begins++
 	case !s.second:
-		s.second, s.sentFrom, s.next = true, 0, max(now, s.started.Add(knockWait+secondRound))
+		s.second, s.sentFrom, s.next = true, 0, max(now, s.started.Add(mainSocketWait+secondRound))
 	default:
 		s.next = s.until
 	}
 }
 
-// knock sends from the own socket, and goes on to others when that was in vain.
-func (t *Traversal) knock(now clock.Instant, s *search, p *Path) {
-	if s.knocks == len(synOffsets) {
+// punchMain punches from the main socket, then falls back to auxiliary sockets.
+func (t *Traversal) punchMain(now clock.Instant, s *search, p *Path) {
+	if s.mainPunches == len(synOffsets) {
 		t.widen(now, s, p)
 		s.next = now
 		return
@@ -65,14 +65,14 @@ func (t *Traversal) knock(now clock.Instant, s *search, p *Path) {
 	if s.other.IsValid() {
 		t.options.SendTo(s.id, s.other, wire.TypePunchSyn, t.options.Nonce(), wire.AppendPunchSyn(t.payload[:0], s.rendezvous))
 	}
-	if s.knocks++; s.knocks < len(synOffsets) {
-		s.next = s.started.Add(synOffsets[s.knocks])
+	if s.mainPunches++; s.mainPunches < len(synOffsets) {
+		s.next = s.started.Add(synOffsets[s.mainPunches])
 	} else {
-		s.next = s.started.Add(knockWait)
+		s.next = s.started.Add(mainSocketWait)
 	}
 }
 
-// beginOffsets are the pauses after each PunchSearchBegin: the first may be lost.
+// beginOffsets are the retransmission delays of PunchSearchBegin.
 var beginOffsets = [...]time.Duration{200 * time.Millisecond, 300 * time.Millisecond, 0}
 
 // punchMore sends from some sockets; in the first round it opens them.
@@ -111,8 +111,8 @@ func (t *Traversal) openOne(s *search) bool {
 	return true
 }
 
-// Arrived reports whether a datagram is let in that a cell sent straight to one of the further sockets: they hear
-// those they were opened for and nobody else. The first one that gets through decides a search.
+// Arrived reports whether to accept a datagram on an auxiliary socket, which serves only the peer it was opened for.
+// The first accepted datagram wins the port search.
 func (t *Traversal) Arrived(now clock.Instant, socket int, sender wire.CellID, from netip.AddrPort) bool {
 	for _, k := range t.kept {
 		if k.socket == socket {
@@ -125,7 +125,7 @@ func (t *Traversal) Arrived(now clock.Instant, socket int, sender wire.CellID, f
 		return false
 	}
 	s.won, s.address = socket, from
-	t.tell(sender, "search %x: heard by socket %d from %v", s.rendezvous, socket, from)
+	t.logf(sender, "search %x: heard by socket %d from %v", s.rendezvous, socket, from)
 	t.kept = append(t.kept, keptSocket{sender, from, socket})
 	t.closeSockets(s)
 	s.next, s.until = now, now.Add(settleTime)
@@ -139,17 +139,17 @@ func (s *search) at(address netip.AddrPort) bool {
 	return address == s.address || s.other.IsValid() && address == s.other
 }
 
-// confirmPause lies between the moments at which the way that was found is tried, since any datagram may be lost.
-const confirmPause = 300 * time.Millisecond
+// confirmInterval is the retransmission interval while confirming a path.
+const confirmInterval = 300 * time.Millisecond
 
-// confirm lets the other side know which port it was, and asks for the echo that makes the path count.
+// confirm reveals the winning port to the peer and starts an address check.
 func (t *Traversal) confirm(now clock.Instant, s *search) {
 	t.options.SendTo(s.id, s.address, wire.TypePunchSyn, t.options.Nonce(), wire.AppendPunchSyn(t.payload[:0], s.rendezvous))
 	t.options.Recheck(s.id, s.address)
-	s.next = now.Add(confirmPause)
+	s.next = now.Add(confirmInterval)
 }
 
-// closeSockets closes the sockets of a search but the one that is kept.
+// closeSockets closes a port search's sockets except the winner.
 func (t *Traversal) closeSockets(s *search) {
 	for _, socket := range s.sockets[:s.open] {
 		if !slices.ContainsFunc(t.kept, func(k keptSocket) bool { return k.socket == int(socket) }) {
@@ -189,7 +189,7 @@ func (t *Traversal) keeps(id wire.CellID) bool {
 	return slices.ContainsFunc(t.kept, func(k keptSocket) bool { return k.id == id })
 }
 
-// SocketFor returns the socket that datagrams to an address leave from, 0 for the cell's own.
+// SocketFor returns the socket to use for an address; 0 is the main socket.
 func (t *Traversal) SocketFor(address netip.AddrPort) int {
 	for i := range t.kept {
 		if t.kept[i].address == address {
@@ -199,7 +199,7 @@ func (t *Traversal) SocketFor(address netip.AddrPort) int {
 	return 0
 }
 
-// Close gives back all sockets: the cell goes on with another Traversal.
+// Close closes all auxiliary sockets.
 func (t *Traversal) Close() {
 	if s := t.search; s != nil && s.hard {
 		t.closeSockets(s)

@@ -157,9 +157,9 @@ func TestNobodyAimsASearch(t *testing.T) {
 		s.says(from, wire.PunchSearchGo, 2, to)
 		sent := s.take()
 		ready := len(punchReqs(sent)) == 1
-		knocks := slices.DeleteFunc(sent, func(m message) bool { return m.kind != wire.TypePunchSyn })
-		if len(knocks) > 0 && !ready || len(knocks) > 1 || len(knocks) == 1 && knocks[0].address != at(to) {
-			t.Errorf("%s: it opens its filter for %v", name, knocks)
+		mainPunches := slices.DeleteFunc(sent, func(m message) bool { return m.kind != wire.TypePunchSyn })
+		if len(mainPunches) > 0 && !ready || len(mainPunches) > 1 || len(mainPunches) == 1 && mainPunches[0].address != at(to) {
+			t.Errorf("%s: it opens its filter for %v", name, mainPunches)
 		}
 		probes := 0
 		count := func(m message) {
@@ -278,8 +278,8 @@ func (s *searcher) begun(t *testing.T) {
 	}
 	s.says(s.home, wire.PunchSearchGo, 2, "203.0.113.99:7777")
 	s.says(s.partner, wire.PunchSearchReady, self, "203.0.113.7:40001")
-	begins, knocks := 0, 0
-	s.run(knockWait+time.Second, func(m message) {
+	begins, mainPunches := 0, 0
+	s.run(mainSocketWait+time.Second, func(m message) {
 		for _, what := range punchReqs([]message{m}) {
 			if what == wire.PunchSearchBegin && m.to == 2 {
 				begins++
@@ -289,11 +289,11 @@ func (s *searcher) begun(t *testing.T) {
 			t.Errorf("a PUNCH_SYN to %v", m.address)
 		}
 		if m.kind == wire.TypePunchSyn && len(s.open) == 0 {
-			knocks++
+			mainPunches++
 		}
 	})
-	if knocks != len(synOffsets) || p.Attempts != 1 {
-		t.Errorf("%d PUNCH_SYN from its own socket, %d attempts", knocks, p.Attempts)
+	if mainPunches != len(synOffsets) || p.Attempts != 1 {
+		t.Errorf("%d PUNCH_SYN from its own socket, %d attempts", mainPunches, p.Attempts)
 	}
 	if len(s.open) != searchSockets || len(s.via) != searchSockets || begins != len(beginOffsets) {
 		t.Fatalf("%d sockets open, %d used, told to begin %d times", len(s.open), len(s.via), begins)

@@ -11,12 +11,12 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Times and counts of punching (F35).
+// Hole punching parameters.
 const (
-	// attemptsMax bounds the attempts under way; further ones wait.
+	// attemptsMax limits concurrent attempts. Further ones wait.
 	attemptsMax = 32
-	// coordinatorsMax are asked one after the other, fewer again and again: a question, an answer or what it starts
-	// may be lost, and cells that came a moment ago do not know of each other.
+	// coordinatorsMax is the number of coordinator requests per attempt. If fewer coordinators exist they are asked
+	// repeatedly, since messages get lost and new cells may not be known yet.
 	coordinatorsMax = 3
 	// coordinatorWait is how long an attempt waits for the coordinator's answer.
 	coordinatorWait = 1200 * time.Millisecond
@@ -24,65 +24,63 @@ const (
 	punchWait = 2 * time.Second
 	// targetsMax bounds the addresses tried at once.
 	targetsMax = 4
-	// unansweredMin is the first pause after no coordinator answered: a cell that came a moment ago is unknown to
-	// some of them. Nothing was tried, so it counts for nothing, and doubles up to againMin.
+	// unansweredMin is the initial backoff when no coordinator responds, which is common for new cells. It doubles up
+	// to againMin and does not count as a failed attempt.
 	unansweredMin = 2 * time.Second
-	// againMin and againMax bound the pause after a failed attempt.
+	// againMin and againMax bound the backoff after a failed attempt.
 	againMin = 15 * time.Second
 	againMax = 10 * time.Minute
-	// answersMax bounds the PUNCH_SYN answered outside an attempt of this cell until there were none for answersQuiet:
-	// as many as two cells send that both ask every coordinator. An answer looks like what it answers, so between two
-	// cells that do not have each other's address among their targets it is answered, too. Counting per rendezvous
-	// would end nothing: of two that are under way at once each would begin the count of the other anew.
+	// answersMax limits responses to unsolicited PUNCH_SYNs until answersQuiet passes without one. A response is itself
+	// a PUNCH_SYN, so two cells could otherwise loop forever. The count is per peer, because two concurrent rendezvous
+	// would keep resetting a per-rendezvous count.
 	answersMax   = 2 * coordinatorsMax * len(synOffsets)
 	answersQuiet = 10 * time.Second
 	// exchangeFresh is how recently a coordinator must have heard a cell to know its mapping.
 	exchangeFresh = 25 * time.Second
 )
 
-// synOffsets are the moments of the five PUNCH_SYN of one attempt.
+// synOffsets are the send times of an attempt's PUNCH_SYNs.
 var synOffsets = [...]time.Duration{0, 50 * time.Millisecond, 100 * time.Millisecond,
 	200 * time.Millisecond, 400 * time.Millisecond}
 
-// attempt is one exchange under a number, and the window in which both sides send; or those of one after the other, as
-// long as this cell asks: each counts (Path.Attempts).
+// attempt is a hole punching attempt. It may span several rendezvous, each counted in Path.Attempts.
 type attempt struct {
 	rendezvous uint64
 	ours       bool          // this cell began it
-	counted    bool          // the two have tried
-	asked      int           // coordinators
+	counted    bool          // included in Path.Attempts
+	asked      int           // coordinator requests sent
 	begun      clock.Instant // first PUNCH_SYN, 0 = waiting for a coordinator
 	syns       int
-	trains     int // of PUNCH_SYN in this attempt, at most coordinatorsMax
+	trains     int // PUNCH_SYN bursts sent, at most coordinatorsMax
 	targets    [targetsMax]netip.AddrPort
 	count      int
 	next       clock.Instant
 }
 
-// mayPunch reports whether an attempt has any chance, and whether it is time for it: what helps depends on what both
-// routers do, so for a while the classes of both are waited for.
+// mayPunch reports whether an attempt is due and can succeed. The method depends on both NATs, so it waits a limited
+// time for their classification.
 func (t *Traversal) mayPunch(now clock.Instant, p *Path, m *overlay.Member) bool {
 	if p.firstWanted == 0 {
 		p.firstWanted = now
 	}
 	if t.pending(now, m) || m.Reach == wire.ReachUnknown && t.Class() != wire.ReachPublic &&
-		now.Sub(p.firstWanted) < patienceFor(t.Class()) {
+		now.Sub(p.firstWanted) < classifyTimeoutFor(t.Class()) {
 		return false
 	}
 	if t.searchFirst(now, p, m) {
-		p.again = now.Add(tickInterval) // not to be looked at for every datagram
+		p.again = now.Add(tickInterval) // avoid rechecking for every datagram
 		return false
 	}
 	return t.sensible(now, p, m)
 }
 
-// sensible reports whether punching has any chance, as far as the classes are known.
+// sensible reports whether punching can succeed, given the known reachability.
 func (t *Traversal) sensible(now clock.Instant, p *Path, m *overlay.Member) bool {
-	if p.failed != 0 && t.searchable(m) && now.Sub(p.failed) < searchPatience {
-		return false // that is what the search is for
+	if p.failed != 0 && t.searchable(m) && now.Sub(p.failed) < searchFallbackTimeout {
+		return false // leave it to the port search
 	}
 	if t.Class() == wire.ReachRelayed && m.Reach == wire.ReachRelayed {
-		return sameRouter(t.Candidates(make([]state.Candidate, 0, state.CandidatesMax)), m.Candidates)
+		return sameNAT(t.Candidates(make([]state.Candidate, 0, state.CandidatesMax)), m.Candidates)
 	}
 	return true
 }
@@ -93,7 +91,7 @@ func (t *Traversal) tickAttempt(now clock.Instant, p *Path, m *overlay.Member) {
 	if a == nil {
 		if p.wanted && t.attempts < attemptsMax {
 			p.wanted = false
-			if !p.open(now) && t.mayPunch(now, p, m) { // more may be known than when it was wanted
+			if !p.open(now) && t.mayPunch(now, p, m) { // recheck with current information
 				t.beginAttempt(now, p, m)
 			}
 		}
@@ -110,7 +108,7 @@ func (t *Traversal) tickAttempt(now clock.Instant, p *Path, m *overlay.Member) {
 	case p.open(now):
 		t.endAttempt(p)
 	default:
-		if a.ours && !t.searchable(m) { // other coordinators would tell the same
+		if a.ours && !t.searchable(m) { // other coordinators would report the same address
 			a.begun, a.syns, a.count, a.rendezvous = 0, 0, 0, 0
 			t.askNext(now, p)
 			return
@@ -125,7 +123,7 @@ func (t *Traversal) beginAttempt(now clock.Instant, p *Path, m *overlay.Member) 
 	t.askNext(now, p)
 }
 
-// coordinators are the homes of a member and those of this cell, as far as they are reached straight.
+// coordinators returns the directly reachable home relays of m and of this cell.
 func (t *Traversal) coordinators(now clock.Instant, m *overlay.Member) (list [coordinatorsMax]wire.CellID, known int) {
 	add := func(id wire.CellID) {
 		c := t.options.Members.Get(id)
@@ -152,14 +150,14 @@ func (t *Traversal) askNext(now clock.Instant, p *Path) {
 		t.fail(now, p)
 		return
 	}
-	list, known := t.coordinators(now, m) // anew: more may be known by now
+	list, known := t.coordinators(now, m) // more may be known by now
 	if known == 0 {
 		t.fail(now, p)
 		return
 	}
 	coordinator := list[a.asked%known]
 	a.asked++
-	for a.rendezvous == 0 { // who asks again, since nothing was heard, repeats the number
+	for a.rendezvous == 0 { // retries reuse the number
 		a.rendezvous = uint64(t.options.Nonce())<<32 | uint64(t.options.Nonce())
 	}
 	a.next = now.Add(coordinatorWait)
@@ -179,7 +177,7 @@ func (t *Traversal) fail(now clock.Instant, p *Path) {
 	a := p.attempt
 	t.endAttempt(p)
 	if a == nil || a.begun == 0 && !a.counted {
-		t.tell(p.ID, "nobody answered, %d times in a row", p.unanswered+1)
+		t.logf(p.ID, "no coordinator responded, %d times in a row", p.unanswered+1)
 		pause := min(unansweredMin<<min(p.unanswered, 10), againMin)
 		p.unanswered++
 		p.again = now.Add(pause + time.Duration(t.options.Random.Int64N(int64(pause)/4)))
@@ -187,13 +185,13 @@ func (t *Traversal) fail(now clock.Instant, p *Path) {
 	}
 	pause := min(againMin<<min(p.tries, 10), againMax)
 	p.tries++
-	t.tell(p.ID, "attempt %x was in vain, at %v", a.rendezvous, a.targets[:a.count])
+	t.logf(p.ID, "attempt %x to %v failed", a.rendezvous, a.targets[:a.count])
 	p.unanswered, p.failed = 0, now
 	p.again = now.Add(pause + time.Duration(t.options.Random.Int64N(int64(pause)/4)))
 }
 
 func (t *Traversal) endAttempt(p *Path) {
-	p.wanted = false // by now that is old
+	p.wanted = false // require new traffic for another attempt
 	if p.attempt != nil {
 		p.attempt = nil
 		t.attempts--
@@ -247,19 +245,18 @@ func (t *Traversal) Receive(now clock.Instant, sender *overlay.Member, from neti
 	}
 }
 
-// invited hears from a coordinator that another cell wants to meet this one, and where it is. Unless this cell asked,
-// that may be anywhere, so how often is limited (F14). If it takes part it begins to send and says so; else it says
-// nothing, and the other one asks again.
+// invited handles a coordinator's invitation to punch. Unsolicited invitations can name any address, so they are
+// rate-limited. The cell either accepts and starts punching, or stays silent and lets the peer retry.
 func (t *Traversal) invited(now clock.Instant, coordinator *overlay.Member, request wire.PunchReq) {
 	m := t.options.Members.Get(request.Target.ID)
 	helpless := request.Target.Reach >= wire.ReachPunched
 	if m != nil && m.ID == t.reserved && helpless {
-		t.reserved = 0 // it cannot show that strangers get through
+		t.reserved = 0 // no longer a source of unsolicited traffic
 	}
-	if m == nil || !m.InService() || !m.NeedsHelp() && !helpless && !t.Restricted() || t.keepsApart(now, m.ID) {
+	if m == nil || !m.InService() || !m.NeedsHelp() && !helpless && !t.Restricted() || t.isReserved(now, m.ID) {
 		return
 	}
-	p := t.path(m.ID) // it may be open on this side and lost on the other, whose router has a new port
+	p := t.path(m.ID) // may look open here although the peer's NAT has rebound
 	if p == nil {
 		return
 	}
@@ -270,7 +267,7 @@ func (t *Traversal) invited(now clock.Instant, coordinator *overlay.Member, requ
 	case a == nil && (t.attempts >= attemptsMax || t.pending(now, m) || !t.sensible(now, p, m)):
 		return
 	case a == nil && t.Class() == wire.ReachRelayed && t.searchFirst(now, p, m):
-		return // the other one asked before it knew this cell's class; this one begins with a search
+		return // the peer did not know our reachability; we will start a port search
 	case a != nil && a.begun != 0 && a.rendezvous != request.Rendezvous && (a.ours || a.syns < len(synOffsets)):
 		return // both began; one is enough
 	case !t.punchLimit.Allow(now, coordinator.ID):
@@ -285,7 +282,7 @@ func (t *Traversal) invited(now clock.Instant, coordinator *overlay.Member, requ
 	t.options.Send(coordinator.ID, wire.TypePunchReq, t.options.Nonce(), wire.AppendPunchReq(t.payload[:0], accepted))
 }
 
-// started hears that the cell this one asked for takes part.
+// started handles the peer's acceptance of our attempt.
 func (t *Traversal) started(now clock.Instant, request wire.PunchReq) {
 	m, p := t.options.Members.Get(request.Target.ID), t.paths[request.Target.ID]
 	if m == nil || p == nil || p.attempt == nil || !p.attempt.ours || p.attempt.rendezvous != request.Rendezvous {
@@ -294,8 +291,7 @@ func (t *Traversal) started(now clock.Instant, request wire.PunchReq) {
 	t.punch(now, p, m, request)
 }
 
-// punch begins to send PUNCH_SYN, or sends them once more if the coordinator repeats himself after the last one: then
-// something was lost.
+// punch starts a PUNCH_SYN burst. A repeated coordinator message implies loss and triggers another burst.
 func (t *Traversal) punch(now clock.Instant, p *Path, m *overlay.Member, request wire.PunchReq) {
 	a := p.attempt
 	if a == nil {
@@ -318,14 +314,14 @@ func (t *Traversal) punch(now clock.Instant, p *Path, m *overlay.Member, request
 	a.counted = true
 	a.rendezvous, a.begun, a.next, a.syns, a.count = request.Rendezvous, now, now, 0, 0
 	t.addTargets(a, m, request.Target.Address)
-	t.tell(p.ID, "attempt %x, number %d, of %v and %v, asked here: %t, to %v", a.rendezvous, p.Attempts, t.Class(), m.Reach, a.ours,
+	t.logf(p.ID, "attempt %x, number %d, of %v and %v, asked here: %t, to %v", a.rendezvous, p.Attempts, t.Class(), m.Reach, a.ours,
 		a.targets[:a.count])
 	t.sendSyns(now, p)
-	t.next = clock.Earliest(t.next, now) // Tick looks at the new deadline
+	t.next = clock.Earliest(t.next, now) // let Tick pick up the new deadline
 }
 
-// addTargets collects where the other cell may be (F33): as the coordinator sees it, on a network of this
-// side of the router, and under addresses of the other family.
+// addTargets collects the addresses to punch: the observed one, local network candidates, and those of the other IP
+// family.
 func (t *Traversal) addTargets(a *attempt, m *overlay.Member, observed netip.AddrPort) {
 	add := func(address netip.AddrPort) {
 		for _, have := range a.targets[:a.count] {
@@ -340,7 +336,7 @@ func (t *Traversal) addTargets(a *attempt, m *overlay.Member, observed netip.Add
 	}
 	add(observed)
 	mine := t.Candidates(make([]state.Candidate, 0, state.CandidatesMax))
-	local := globalOf(mine) == observed.Addr() || sameRouter(mine, m.Candidates) ||
+	local := globalOf(mine) == observed.Addr() || sameNAT(mine, m.Candidates) ||
 		t.views[t.scope()].at != 0 && t.views[t.scope()].observed.Addr() == observed.Addr()
 	for _, candidate := range m.Candidates {
 		address := candidate.Address
@@ -352,7 +348,7 @@ func (t *Traversal) addTargets(a *attempt, m *overlay.Member, observed netip.Add
 		for _, own := range t.options.Own {
 			onMyNetwork = onMyNetwork || near(own.Address.Addr(), address.Addr())
 		}
-		if !private || local || onMyNetwork && !differentRouters(mine, m.Candidates) {
+		if !private || local || onMyNetwork && !differentNATs(mine, m.Candidates) {
 			add(address)
 		}
 	}
@@ -362,11 +358,11 @@ func usableFrom(address netip.AddrPort, o wire.Options) bool {
 	return wire.Contact{ID: 1, Address: address}.Check(o) == nil
 }
 
-// receiveSyn answers a PUNCH_SYN where it came from: that opens the last filter on the way, and covers a
-// router that used another port for it than anybody could know (F35).
+// receiveSyn replies to a PUNCH_SYN at its source address. This opens our filter even if the peer's NAT chose an
+// unexpected port.
 func (t *Traversal) receiveSyn(now clock.Instant, m *overlay.Member, from netip.AddrPort, rendezvous uint64) {
 	if p := t.paths[m.ID]; !m.NeedsHelp() && !t.Restricted() && (p == nil || p.attempt == nil) {
-		return // unless the two have agreed to: its newest contact may say nothing of a home yet
+		return // an agreed attempt is exempt, since the peer's contact may be stale
 	}
 	if t.searchHit(now, m, from, rendezvous) || t.Settled(now, m) && m.Address != from {
 		return
@@ -380,7 +376,7 @@ func (t *Traversal) receiveSyn(now clock.Instant, m *overlay.Member, from netip.
 		t.options.Check(m.ID, from)
 	}
 	if a := p.attempt; a != nil && a.syns < len(synOffsets) && slices.Contains(a.targets[:a.count], from) {
-		return // it gets one of the five anyway; once they are sent they may all have come before its filter was open
+		return // the rest of the current burst serves as the reply
 	}
 	if now.Sub(p.answered) >= answersQuiet {
 		p.answers = 0

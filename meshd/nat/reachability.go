@@ -11,51 +11,50 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Times and counts of the classification.
+// NAT classification parameters.
 const (
-	// dialsProve dial-backs must arrive, dialsRefute in a row must not, before either is believed.
+	// It takes dialsProve successful dial-backs to prove reachability, and dialsRefute consecutive failures to disprove
+	// it.
 	dialsProve  = 2
 	dialsRefute = 3
 	// votesFresh is how far apart two observations may be that are compared with each other.
 	votesFresh = 30 * time.Second
-	// votesDiffer differing pairs in a row make a mapping depend on the destination: one pair may be a
-	// router that just got another address.
+	// votesDiffer consecutive disagreements indicate an endpoint-dependent mapping. A single one may be a rebinding.
 	votesDiffer = 2
 )
 
-// view is what is known of this cell in one scope.
+// view holds the observations of this cell in one scope.
 type view struct {
-	observer  netip.Addr     // who reported last
-	observed  netip.AddrPort // this cell as that one saw it
+	observer  netip.Addr     // latest observer
+	observed  netip.AddrPort // address it reported
 	at        clock.Instant
-	agreed    int // pairs of observers at different addresses in a row that said the same
-	differed  int // or not
-	answered  int // dial-backs that arrived, in a row
-	missed    int // or did not
-	refuted   int // of those from an address that this cell never sent to
+	agreed    int // consecutive pairs of distinct observers that agreed
+	differed  int // consecutive pairs that disagreed
+	answered  int // consecutive successful dial-backs
+	missed    int // consecutive failed dial-backs
+	refuted   int // failed dial-backs from uncontacted addresses
 	confirmed bool
 
-	reports    [reportsMax]report // the last one of each observer
+	reports    [reportsMax]report // latest report per observer
 	reportNext int
-	most       netip.AddrPort // where most observers see this cell if not all agree, see usual
-	other      netip.AddrPort // another place at the same router
-	fresh      bool           // something new was reported since that was found out
+	most       netip.AddrPort // most commonly observed address; see usual
+	other      netip.AddrPort // second port on the same NAT
+	fresh      bool           // reports have changed since most was computed
 	usualAt    clock.Instant
 }
 
-// reportsMax bounds the observers remembered in a scope; the oldest gives way. In larger clusters the agreement
-// of many stands for the memory of each.
+// reportsMax limits the observers tracked per scope. The oldest is evicted.
 const reportsMax = 64
 
 type report struct {
 	observer netip.AddrPort
 	observed netip.AddrPort
 	at       clock.Instant
-	old      bool // somebody has seen this cell leave that place, see outdate
+	old      bool // the mapping has since changed; see outdate
 }
 
-// moved notes a report and tells whether the same observer saw this cell elsewhere before: then the router
-// has given it another place.
+// moved records a report and returns true if the same observer previously saw another address, which indicates a NAT
+// rebinding.
 func (v *view) moved(now clock.Instant, observer, observed netip.AddrPort) bool {
 	for i := range v.reports {
 		r := &v.reports[i]
@@ -64,7 +63,7 @@ func (v *view) moved(now clock.Instant, observer, observed netip.AddrPort) bool 
 			v.fresh = v.fresh || r.observed != observed || now.Sub(r.at) >= usualFor
 			before := r.observed
 			r.observed, r.at, r.old = observed, now, false
-			if moved { // what others said of the place before may be as old as what this one did
+			if moved { // other reports of the old address may be stale too
 				v.outdate(before)
 			}
 			return moved
@@ -86,8 +85,8 @@ func (v *view) reported(observer netip.AddrPort) (netip.AddrPort, bool) {
 	return netip.AddrPort{}, false
 }
 
-// observe takes one report (F32). Only reports of observers at different addresses tell anything about the
-// mapping; another report by the same one means that the mapping itself changed.
+// observe records an observed address. Only distinct observers reveal the mapping behavior; a different report from the
+// same observer means that the mapping changed.
 func (v *view) observe(now clock.Instant, observer netip.Addr, observed netip.AddrPort) {
 	fresh := v.at != 0 && now.Sub(v.at) < votesFresh
 	switch {
@@ -102,8 +101,7 @@ func (v *view) observe(now clock.Instant, observer netip.Addr, observed netip.Ad
 	v.observer, v.observed, v.at = observer, observed, now
 }
 
-// dialled takes the outcome of a dial-back. strange says that this cell had not sent to the dialler's
-// address: from there, even a filter that looks at addresses alone lets nothing in.
+// dialled records a dial-back result. strange is true if this cell had never sent to the dialer.
 func (v *view) dialled(arrived, strange bool) {
 	if arrived {
 		v.answered, v.missed = v.answered+1, 0
@@ -119,9 +117,9 @@ func (v *view) dialled(arrived, strange bool) {
 	}
 }
 
-// class is what the reports and dial-backs add up to. Behind a router only a call of a stranger proves that
-// everybody gets through: a restricted cone lets all ports of acquaintances in (F31). A cell whose own address
-// is global has no such thing before it; there a call from another port does.
+// class derives reachability from the observations. Behind NAT, only a dial-back from an uncontacted address proves
+// PUBLIC, because a restricted cone admits any port of a contacted host. Without NAT, a dial-back from another port is
+// enough.
 func (v *view) class(before wire.Reach, translated bool) wire.Reach {
 	open := v.refuted < dialsProve && (v.confirmed || !translated)
 	switch {
@@ -141,7 +139,7 @@ func (v *view) class(before wire.Reach, translated bool) wire.Reach {
 	return wire.ReachUnknown
 }
 
-// Observed takes this cell's address as a member sees it, from an answer that came straight from it.
+// Observed records this cell's address as reported in a member's direct response.
 func (t *Traversal) Observed(now clock.Instant, by *overlay.Member, observed netip.AddrPort) {
 	if !by.Address.IsValid() || !observed.IsValid() {
 		return
@@ -149,19 +147,18 @@ func (t *Traversal) Observed(now clock.Instant, by *overlay.Member, observed net
 	s := scopeOf(by.Address.Addr())
 	v := &t.views[s]
 	if v.at != 0 && v.observed != observed && t.isOwn(v.observed) != t.isOwn(observed) {
-		// One observer sits on this side of a router and one beyond it, which says nothing about how the
-		// router translates (F32). The one beyond it speaks for more of the world.
+		// Observers on opposite sides of the NAT cannot be compared. Prefer the outside one.
 		if t.isOwn(observed) {
 			return
 		}
 		v.at = 0
 	}
-	// Everybody saw this cell at one place, and somebody sees it at another: the router has changed it, too.
+	// A new address after unanimous agreement also indicates a rebinding.
 	settled := v.at != 0 && v.agreed >= votesDiffer && v.differed == 0 && v.observed != observed && !v.seen(now, observed)
 	v.observe(now, by.Address.Addr(), observed)
 	if v.moved(now, by.Address, observed) || settled {
 		if t.class[s] == wire.ReachPublic {
-			t.dial.next = now // the address by which it was called may be another machine's now
+			t.dial.next = now // earlier dial-backs tested the old address
 			v.answered = 0
 		}
 		t.announce(now)
@@ -170,7 +167,7 @@ func (t *Traversal) Observed(now clock.Instant, by *overlay.Member, observed net
 	t.judge(now)
 }
 
-// Pong takes the answer to a keepalive of this package: the other cell says where it sees this one.
+// Pong handles the response to a keepalive, which carries our observed address.
 func (t *Traversal) Pong(now clock.Instant, by *overlay.Member, from netip.AddrPort, nonce uint32, payload []byte) {
 	if by.Address != from {
 		return
@@ -187,13 +184,11 @@ func (t *Traversal) Pong(now clock.Instant, by *overlay.Member, from netip.AddrP
 	}
 }
 
-// askAgain is the pause between two questions because somebody sees this cell elsewhere.
+// askAgain is the minimum interval between queries triggered by Hinted.
 const askAgain = 250 * time.Millisecond
 
-// Hinted takes what a PING that came straight from a member says: where that one sees this cell. Anybody may
-// have made it travel as it did, so it is no evidence; but where it differs from what this cell believes, the
-// member is asked at once, and its answer to a nonce is. Without that, a cell that keeps no homes, since strangers
-// reach it, would learn that its router forgot it only when it happens to probe somebody who needs no help.
+// Hinted handles the observed address in a direct PING. An attacker can influence it, so an unexpected value only
+// triggers a query with a nonce. This lets a cell without home relays detect a NAT rebinding quickly.
 func (t *Traversal) Hinted(now clock.Instant, by *overlay.Member, from, observed netip.AddrPort) {
 	v := &t.views[scopeOf(from.Addr())]
 	if !observed.IsValid() || by.Address != from || v.at == 0 || t.isOwn(v.observed) || t.isOwn(observed) {
@@ -201,7 +196,7 @@ func (t *Traversal) Hinted(now clock.Instant, by *overlay.Member, from, observed
 	}
 	before, known := v.reported(from)
 	if !known && t.Class() != wire.ReachRelayed {
-		before = v.observed // it should see what all others see
+		before = v.observed // expect the address that other observers report
 	}
 	if !before.IsValid() || before == observed {
 		return
@@ -213,7 +208,7 @@ func (t *Traversal) Hinted(now clock.Instant, by *overlay.Member, from, observed
 	t.ask(now, by.ID, from)
 }
 
-// ask asks a member where it sees this cell.
+// ask queries a member for this cell's observed address.
 func (t *Traversal) ask(now clock.Instant, id wire.CellID, address netip.AddrPort) {
 	q := &t.question
 	q.id, q.at = id, now
@@ -223,14 +218,14 @@ func (t *Traversal) ask(now clock.Instant, id wire.CellID, address netip.AddrPor
 	t.options.SendTo(id, address, wire.TypePing, q.nonce, wire.AppendPing(t.payload[:0], netip.AddrPort{}))
 }
 
-// question asks a member where it sees this cell.
+// question is a pending observed-address query.
 type question struct {
 	id    wire.CellID
 	nonce uint32 // 0 = none was asked
 	at    clock.Instant
 }
 
-// answered takes the answer to such a question.
+// answered reports whether a PONG matches the pending query.
 func (q *question) answered(now clock.Instant, by wire.CellID, nonce uint32) bool {
 	if q.nonce == 0 || q.nonce != nonce || q.id != by || now.Sub(q.at) > dialTimeout {
 		return false
@@ -239,17 +234,17 @@ func (q *question) answered(now clock.Instant, by wire.CellID, nonce uint32) boo
 	return true
 }
 
-// Announcements after a move go to as many members, at most so often.
+// Fan-out and minimum interval of address announcements.
 const (
-	announceMax   = 64
-	announcePause = 2 * time.Second
+	announceMax      = 64
+	announceInterval = 2 * time.Second
 )
 
-// announce lets members whom this cell reaches straight know where it is now, by a PING: its source address
-// is checked by them as always. A move that comes too soon after another one is announced when the pause is over.
+// announce pings directly reachable members after an address change, so that they validate the new address. It is
+// deferred if the last announcement was too recent.
 func (t *Traversal) announce(now clock.Instant) {
-	if t.announced != 0 && now.Sub(t.announced) < announcePause {
-		t.announceDue = t.announced.Add(announcePause)
+	if t.announced != 0 && now.Sub(t.announced) < announceInterval {
+		t.announceDue = t.announced.Add(announceInterval)
 		return
 	}
 	t.announced, t.announceDue = now, 0
@@ -261,18 +256,17 @@ func (t *Traversal) announce(now clock.Instant) {
 	}
 }
 
-// recover notes that this cell may have missed what was sent to it lately, and who can tell.
+// recover records that this cell may have missed gossip and should sync with peer.
 func (t *Traversal) recover(peer wire.CellID) { t.recovered = peer }
 
-// Recovered returns, once, a cell that can tell what this one may have missed while nothing reached it; 0
-// for no need.
+// Recovered returns and clears the peer to sync with after a period of unreachability, or 0.
 func (t *Traversal) Recovered() wire.CellID {
 	peer := t.recovered
 	t.recovered = 0
 	return peer
 }
 
-// translated reports whether observers see another address than this cell has.
+// translated reports whether the observed address differs from the local ones.
 func (t *Traversal) translated() bool {
 	v := &t.views[t.scope()]
 	return v.at != 0 && !t.isOwn(v.observed)
@@ -282,7 +276,7 @@ func (t *Traversal) isOwn(address netip.AddrPort) bool {
 	return slices.ContainsFunc(t.options.Own, func(c state.Candidate) bool { return c.Address == address })
 }
 
-// scope is the widest one in which anything is known: its class is the cell's.
+// scope returns the widest scope with observations. It determines the cell's reachability.
 func (t *Traversal) scope() scope {
 	for _, s := range [...]scope{globalV4, globalV6, privateV4, privateV6} {
 		if v := &t.views[s]; v.at != 0 || v.answered+v.missed > 0 {
@@ -292,35 +286,33 @@ func (t *Traversal) scope() scope {
 	return privateV4
 }
 
-// Class returns the class of this cell.
+// Class returns this cell's reachability.
 func (t *Traversal) Class() wire.Reach { return t.class[t.scope()] }
 
-// Restricted reports whether others may not reach this cell without help.
+// Restricted reports whether peers may need NAT traversal to reach this cell.
 func (t *Traversal) Restricted() bool {
 	class := t.Class()
 	return class >= wire.ReachPunched || class == wire.ReachUnknown &&
 		(t.translated() || t.views[t.scope()].missed >= dialsRefute || t.guessed())
 }
 
-// guessed reports whether this cell must be behind a router although nobody has told it yet: it has private
-// addresses only and hears a cell with a global one. It matters in the first second, when the others learn
-// of it and want to know how to reach it.
+// guessed infers a NAT before any observation: the cell has only private addresses but talks to a global peer. This
+// makes its first published contact usable.
 func (t *Traversal) guessed() bool {
 	m := t.options.Members.Get(t.nearby)
 	return t.views[t.scope()].at == 0 && m != nil && !scopeOf(m.Address.Addr()).private() && t.privateOnly()
 }
 
-// Settle finds a first home at once if one is needed. It is for the moment at which the cell introduces
-// itself.
+// Settle picks a first home relay immediately if one is needed. Call it before publishing the first contact.
 func (t *Traversal) Settle(now clock.Instant) {
 	t.reserve(now)
-	if t.Restricted() && len(t.homes) == 0 {
+	if t.Restricted() && len(t.homeRelays) == 0 {
 		t.wasRestricted = true
-		t.tryHome(now, 0)
+		t.tryHomeRelay(now, 0)
 	}
 }
 
-// Finding is what is known of this cell's own router, for people.
+// Finding describes this cell's NAT for display.
 type Finding struct {
 	Reach      wire.Reach
 	Scope      string
@@ -331,7 +323,7 @@ type Finding struct {
 	Mapped     []netip.AddrPort
 }
 
-// Finding returns what is known now.
+// Finding returns the current NAT classification.
 func (t *Traversal) Finding() Finding {
 	s := t.scope()
 	v := &t.views[s]
@@ -356,35 +348,35 @@ func (t *Traversal) Finding() Finding {
 	return f
 }
 
-// judge notes changes of the class.
+// judge updates the reachability of each scope.
 func (t *Traversal) judge(now clock.Instant) {
 	for s := range t.views {
 		v := &t.views[s]
 		v.usual(now)
-		// As long as nobody has said where this cell is seen, one without a global address must be behind a router.
+		// Without observations, assume NAT if the cell has no global address.
 		translated := v.at != 0 && !t.isOwn(v.observed) || v.at == 0 && !scope(s).private() && t.privateOnly()
 		if class := v.class(t.class[s], translated); class != t.class[s] {
-			t.tell(0, "%s: %v, was %v: %d observers agree, %d do not, seen at %v; %d calls arrived, %d did not, %d of strangers",
+			t.logf(0, "%s: %v, was %v: %d observers agree, %d do not, seen at %v; %d dial-backs arrived, %d did not, %d of them unsolicited",
 				scopeNames[s], class, t.class[s], v.agreed, v.differed, v.observed, v.answered, v.missed, v.refuted)
 			t.class[s] = class
 			t.changed = true
-			t.forgiveAll(now) // whoever could not be reached before may be reachable now
+			t.resetBackoff(now) // failed paths may work now
 		}
 	}
 	if restricted := t.Restricted(); restricted != t.wasRestricted {
 		t.wasRestricted, t.changed = restricted, true
 		if !restricted {
-			t.homes = t.homes[:0]
+			t.homeRelays = t.homeRelays[:0]
 		}
 	}
 	if shown, other := t.shown(), t.views[t.scope()].other; shown != t.published || other != t.publishedOther {
 		t.published, t.publishedOther, t.changed = shown, other, true
-		t.tell(0, "seen at %v and %v", shown, other)
+		t.logf(0, "seen at %v and %v", shown, other)
 	}
 }
 
-// shown is the address that this cell tells the others to be seen under, the zero AddrPort for none. Where
-// the port depends on who looks, none is told: the address alone says who is behind the same router.
+// shown returns the external address to publish, or zero. With an endpoint-dependent mapping the port is meaningless,
+// but the IP still identifies cells behind the same NAT.
 func (t *Traversal) shown() netip.AddrPort {
 	s := t.scope()
 	v := &t.views[s]
@@ -396,20 +388,19 @@ func (t *Traversal) shown() netip.AddrPort {
 	case v.most.IsValid():
 		return v.most
 	case v.differed > 0 && t.published.IsValid():
-		return t.published // wait for what the next one says
+		return t.published // wait for another observation
 	}
 	return v.observed
 }
 
-// Candidates returns what this cell publishes: its own addresses, and the one that others see, with the
-// classes of their scopes. dst is reused.
+// Candidates returns the local and observed addresses to publish, each with its reachability. It reuses dst.
 func (t *Traversal) Candidates(dst []state.Candidate) []state.Candidate {
 	dst = dst[:0]
 	s := t.scope()
 	if shown := t.shown(); shown.IsValid() {
 		reach := t.class[s]
 		if reach == wire.ReachUnknown {
-			reach = wire.ReachPunched // worth an attempt, not a plain call
+			reach = wire.ReachPunched // needs hole punching
 		}
 		dst = append(dst, state.Candidate{Address: shown, Reach: reach})
 		if other := t.views[s].other; other.IsValid() && other != shown && reach == wire.ReachPunched {

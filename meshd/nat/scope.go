@@ -8,8 +8,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// scope is a family and a kind of network. What is observed in one says nothing about another: a cell may
-// be PUBLIC on its own network and behind a router for everybody else (F31, F32).
+// scope is an IP family plus private or global. Scopes are classified separately, since a cell can be PUBLIC on its LAN
+// and behind NAT for the internet.
 type scope uint8
 
 const (
@@ -22,7 +22,7 @@ const (
 
 var scopeNames = [scopes]string{"private IPv4", "private IPv6", "global IPv4", "global IPv6"}
 
-var shared = netip.MustParsePrefix("100.64.0.0/10") // between a provider and its customers (RFC 6598)
+var shared = netip.MustParsePrefix("100.64.0.0/10") // carrier-grade NAT (RFC 6598)
 
 // scopeOf returns the scope of a usable address.
 func scopeOf(address netip.Addr) scope {
@@ -56,9 +56,8 @@ func near(a, b netip.Addr) bool {
 	return err == nil && prefix.Contains(b)
 }
 
-// Choose returns the candidate of another cell's contact to dial first, the zero AddrPort for none: one on
-// this cell's own network if both are behind the same router or have no other, then what is reachable for
-// strangers, then the rest in its order (F33). usable rejects addresses that cannot be dialled from here.
+// Choose returns the best usable candidate of a peer, or zero. It prefers a local network address if both cells share a
+// NAT or have no other address, then public addresses, then the rest in order.
 func Choose(own, theirs []state.Candidate, usable func(netip.AddrPort) bool) netip.AddrPort {
 	best, bestRank := netip.AddrPort{}, 0
 	for _, candidate := range theirs {
@@ -77,11 +76,11 @@ func rankOf(own, theirs []state.Candidate, candidate state.Candidate) int {
 	switch {
 	case !hasFamily(own, address):
 		return 1
-	case scopeOf(address).private() && sameRouter(own, theirs):
+	case scopeOf(address).private() && sameNAT(own, theirs):
 		return 6
 	case scopeOf(address).private() && slices.ContainsFunc(own, func(c state.Candidate) bool {
 		return near(c.Address.Addr(), address)
-	}) && !differentRouters(own, theirs):
+	}) && !differentNATs(own, theirs):
 		return 5
 	case candidate.Reach == wire.ReachPublic && !scopeOf(address).private():
 		return 4
@@ -107,15 +106,15 @@ func globalOf(list []state.Candidate) netip.Addr {
 	return netip.Addr{}
 }
 
-// sameRouter reports whether both cells are seen at one global address by the others.
-func sameRouter(own, theirs []state.Candidate) bool {
+// sameNAT reports whether both cells have the same external address.
+func sameNAT(own, theirs []state.Candidate) bool {
 	mine := globalOf(own)
 	return mine.IsValid() && mine == globalOf(theirs)
 }
 
-// differentRouters reports whether both are known to be seen at different global addresses: then equal
-// private prefixes mean nothing, half the world is 192.168.1.0/24.
-func differentRouters(own, theirs []state.Candidate) bool {
+// differentNATs reports whether the cells have different external addresses, in which case matching private prefixes
+// are a coincidence.
+func differentNATs(own, theirs []state.Candidate) bool {
 	mine, other := globalOf(own), globalOf(theirs)
 	return mine.IsValid() && other.IsValid() && mine != other
 }

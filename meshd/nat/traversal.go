@@ -26,32 +26,30 @@ type Options struct {
 
 	// Nonce returns an unpredictable number.
 	Nonce func() uint32
-	// Send sends a message to a cell on the way that Route says.
+	// Send sends a message along the route returned by Route.
 	Send func(to wire.CellID, t wire.Type, nonce uint32, payload []byte)
 	// SendTo sends a message straight to an address. payload is valid only during the call.
 	SendTo func(to wire.CellID, address netip.AddrPort, t wire.Type, nonce uint32, payload []byte)
-	// SendAlternate is SendTo from another port than the cell's. Optional: without it this cell calls
-	// nobody back.
+	// SendAlternate is like SendTo but uses another source port. If it is nil, the cell performs no dial-backs.
 	SendAlternate func(to wire.CellID, address netip.AddrPort, t wire.Type, nonce uint32, payload []byte)
 	// Check asks an address for the echo of a nonce; if it comes, the caller calls Confirmed.
 	Check func(id wire.CellID, address netip.AddrPort)
-	// OpenSocket opens one more socket under a number from 1 to SocketsMax that is free, CloseSocket closes it, and
-	// SendVia is SendTo through it. Optional: without them this cell begins no search.
+	// OpenSocket, CloseSocket and SendVia manage auxiliary sockets numbered 1 to SocketsMax. If they are nil, the cell
+	// starts no port searches.
 	OpenSocket  func(socket int) bool
 	CloseSocket func(socket int)
 	SendVia     func(socket int, to wire.CellID, address netip.AddrPort, t wire.Type, nonce uint32, payload []byte)
-	// NoSearch keeps this cell from searching for ports, and from taking part in the search of another one.
+	// NoSearch disables port search in both roles.
 	NoSearch bool
-	// Recheck is Check, in the place of one of the same cell that is under way.
+	// Recheck is like Check but replaces a pending check of the same cell.
 	Recheck func(id wire.CellID, address netip.AddrPort)
-	// Log takes what happens to the path to a cell (0 = to this cell's class), for people. Optional; a few lines for each
-	// attempt.
+	// Log, if set, receives path events. An id of 0 refers to this cell's reachability.
 	Log func(id wire.CellID, text string)
 	// Suspected reports cells that this cell fails to reach at present. Optional.
 	Suspected func(wire.CellID) bool
 }
 
-// Traversal is what one cell knows about routers between itself and the others.
+// Traversal is a cell's NAT traversal state.
 type Traversal struct {
 	options Options
 
@@ -60,65 +58,65 @@ type Traversal struct {
 	contacted      map[netip.Addr]clock.Instant
 	dial           dial
 	reserved       wire.CellID
-	reserveUntil   clock.Instant // 0 = nobody was reserved yet
-	reserveLook    clock.Instant // next look for somebody to reserve, 0 = none was taken yet
-	reserveSeen    uint64        // revision of the members at the last look
+	reserveUntil   clock.Instant // 0 if no member has been reserved yet
+	reserveScan    clock.Instant // next scan for a member to reserve; 0 before the first
+	reserveSeen    uint64        // member list revision at the last scan
 	published      netip.AddrPort
 	publishedOther netip.AddrPort
-	mapped         []netip.AddrPort // by a router on request, see SetMapped
+	mapped         []netip.AddrPort // see SetMapped
 	wasRestricted  bool
 	changed        bool
 	announced      clock.Instant
-	announceDue    clock.Instant // another one that had to wait, 0 = none
+	announceDue    clock.Instant // deferred announcement, or 0
 	question       question
-	punchLimit     Limiter       // attempts of others, by who says so
-	introduceLimit Limiter       // of those who take part in an attempt, told to who asked
-	seekDue        clock.Instant // next look for another observer
-	observers      int           // who can tell where they see this cell: 2 = enough
-	begun          clock.Instant // when this cell began to find out its class, 0 = not yet
+	punchLimit     Limiter       // invitations, per coordinator
+	introduceLimit Limiter       // introductions sent as a coordinator
+	seekDue        clock.Instant // when to query another observer
+	observers      int           // known observers; 2 are enough
+	begun          clock.Instant // start of classification, or 0
 	recovered      wire.CellID
 
-	paths    map[wire.CellID]*Path
-	active   []*Path // all of them, in order of their making; maps have none
-	attempts int     // under way
-	homes    []wire.CellID
-	homesDue clock.Instant
-	nearby   wire.CellID // a PUBLIC cell that was heard straight, lately
-	nearbyAt clock.Instant
-	trial    wire.CellID // a cell that may become a home once it answers
-	spares   map[wire.CellID]clock.Instant
+	paths         map[wire.CellID]*Path
+	active        []*Path // all paths in creation order, for deterministic iteration
+	attempts      int     // in flight
+	homeRelays    []wire.CellID
+	homeRelaysDue clock.Instant
+	nearby        wire.CellID // a PUBLIC cell recently seen on a direct path
+	nearbyAt      clock.Instant
+	trial         wire.CellID // home relay candidate being probed
+	spares        map[wire.CellID]clock.Instant
 
-	search    *search // under way, nil = none
+	search    *search // current port search, or nil
 	searchDue clock.Instant
 	kept      []keptSocket
-	asks      budget // searches begun here
-	probes    budget // datagrams to ports that were drawn
+	asks      budget // port searches started
+	probes    budget // probes sent to random ports
 
 	next    clock.Instant
 	payload [wire.PunchReqSize]byte
 	stats   Stats
 }
 
-// Stats counts since the start.
+// Stats holds cumulative counters.
 type Stats struct {
-	Attempts  uint64 // exchanges after which this cell punched
-	Succeeded uint64 // paths that became direct after one, whoever began
+	Attempts  uint64 // punch attempts
+	Succeeded uint64 // attempts that opened a direct path
 	Lost      uint64 // direct paths given up
 	Refused   uint64 // requests not served as coordinator
-	Searches  uint64 // for ports, begun with sockets of this cell
-	Probes    uint64 // datagrams sent to ports that were drawn, for others
-	Found     uint64 // paths that came of a search, on either side
-	Looked    uint64 // members looked at in search of one to keep unknown to the router
+	Searches  uint64 // port searches as the hard side
+	Probes    uint64 // probes sent as the easy side
+	Found     uint64 // paths found by port search
+	Looked    uint64 // members scanned by reserve
 }
 
-// New returns a Traversal that knows nothing yet.
+// New returns an unclassified Traversal.
 func New(options Options) *Traversal {
 	t := &Traversal{
-		options:   options,
-		contacted: make(map[netip.Addr]clock.Instant),
-		paths:     make(map[wire.CellID]*Path),
-		homes:     make([]wire.CellID, 0, state.HomesMax),
-		spares:    make(map[wire.CellID]clock.Instant),
+		options:    options,
+		contacted:  make(map[netip.Addr]clock.Instant),
+		paths:      make(map[wire.CellID]*Path),
+		homeRelays: make([]wire.CellID, 0, state.HomesMax),
+		spares:     make(map[wire.CellID]clock.Instant),
 
 		asks:   budget{interval: time.Hour / searchesPerHour, burst: searchesBurst},
 		probes: budget{interval: time.Hour / probesPerHour, burst: probesBurst},
@@ -135,14 +133,14 @@ func New(options Options) *Traversal {
 // Stats returns the counters.
 func (t *Traversal) Stats() Stats { return t.stats }
 
-// Changed reports, once, whether what this cell publishes about itself is different from before.
+// Changed reports whether the contact information has changed since the last call.
 func (t *Traversal) Changed() bool {
 	changed := t.changed
 	t.changed = false
 	return changed
 }
 
-// SetMapped sets the addresses that a router opened for this cell on request (NAT-PMP, UPnP).
+// SetMapped sets the external addresses obtained by port mapping.
 func (t *Traversal) SetMapped(addresses []netip.AddrPort) {
 	t.mapped, t.changed = addresses, true
 	t.dial.next = 0 // see whether it works
@@ -151,23 +149,22 @@ func (t *Traversal) SetMapped(addresses []netip.AddrPort) {
 	}
 }
 
-// SetOwn takes the addresses that this cell's host has now. What was observed at the ones before says nothing any more
-// about how others reach it, and whoever was reached straight may not be.
+// SetOwn updates the host's addresses, which invalidates earlier observations and direct paths.
 func (t *Traversal) SetOwn(now clock.Instant, own []state.Candidate) {
 	t.options.Own = own
 	for s := range t.views {
 		t.views[s], t.class[s] = view{}, wire.ReachUnknown
 	}
 	t.dial, t.question, t.published, t.begun, t.observers = dial{}, question{}, netip.AddrPort{}, now, 0
-	t.homes, t.wasRestricted = t.homes[:0], false
+	t.homeRelays, t.wasRestricted = t.homeRelays[:0], false
 	t.changed, t.next = true, now
-	t.forgiveAll(now)
+	t.resetBackoff(now)
 	for _, p := range t.active {
 		p.proven, p.asked, p.blocked = 0, 0, 0
 	}
-	t.announced = 0 // this one does not wait
+	t.announced = 0 // bypass the rate limit
 	t.announce(now)
-	t.options.Members.Each(func(m *overlay.Member) bool { // who may know what did not arrive meanwhile
+	t.options.Members.Each(func(m *overlay.Member) bool { // find a peer to catch up from
 		if m.InService() && m.Address.IsValid() && m.Heard != 0 && !m.NeedsHelp() {
 			t.recover(m.ID)
 		}
@@ -175,33 +172,33 @@ func (t *Traversal) SetOwn(now clock.Instant, own []state.Candidate) {
 	})
 }
 
-// Homes returns the home cells of this cell, best first. The caller must not change it.
+// HomeRelays returns this cell's home relays, best first. The caller must not modify the slice.
 func (t *Traversal) Homes() []wire.CellID {
 	if !t.Restricted() {
 		return nil
 	}
-	return t.homes
+	return t.homeRelays
 }
 
-// tickInterval is how often times are looked at while something is going on.
+// tickInterval is the timer resolution while there is activity.
 const (
 	tickInterval = 500 * time.Millisecond
 	tickIdle     = 2500 * time.Millisecond
 )
 
-// Tick does what is due.
+// Tick runs the timers that are due.
 func (t *Traversal) Tick(now clock.Instant) {
 	if t.options.Members.Len() == 0 || !t.next.Reached(now) {
 		return
 	}
-	t.tickPatience(now)
+	t.tickClassifyTimeout(now)
 	t.reserve(now)
 	if t.announceDue != 0 && t.announceDue.Reached(now) {
 		t.announce(now)
 	}
 	t.tickDial(now)
 	t.seekObserver(now, &t.views[t.scope()])
-	t.tickHomes(now)
+	t.tickHomeRelays(now)
 	t.tickPaths(now)
 	t.tickSearch(now)
 	t.next = now.Add(tickIdle)
@@ -236,7 +233,7 @@ func (t *Traversal) Deadline() clock.Instant {
 	return t.next
 }
 
-// Forget drops what is known of a cell that is no longer a member.
+// Forget drops the state for a former member.
 func (t *Traversal) Forget(id wire.CellID) {
 	if p := t.paths[id]; p != nil {
 		t.drop(p)
@@ -244,8 +241,8 @@ func (t *Traversal) Forget(id wire.CellID) {
 	delete(t.spares, id)
 }
 
-// tell logs what happens to a path.
-func (t *Traversal) tell(id wire.CellID, format string, arguments ...any) {
+// logf logs a path event.
+func (t *Traversal) logf(id wire.CellID, format string, arguments ...any) {
 	if t.options.Log != nil {
 		t.options.Log(id, fmt.Sprintf(format, arguments...))
 	}

@@ -10,28 +10,27 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Limits of the guard (F14).
+// Amplification limits.
 const (
 	// AddressesMax bounds the addresses remembered; a power of two.
 	AddressesMax = 4096
 	// RequestersMax bounds the cells whose request rate is counted; a power of two.
 	RequestersMax = 1024
-	// AmplificationMax is how many bytes may leave for one byte received from an unvalidated address.
+	// AmplificationMax is the number of bytes that may be sent per byte received from an unvalidated address.
 	AmplificationMax = 3
-	// ValidationLifetime is how long a nonce echo vouches for an address.
+	// ValidationLifetime is how long an address stays validated after echoing a nonce.
 	ValidationLifetime = 10 * time.Minute
-	// RequestsPerSecond is the rate of PING_REQ and PUNCH_REQ served to one cell; as many may burst.
+	// RequestsPerSecond is the per-cell rate and burst limit for PING_REQ and PUNCH_REQ.
 	RequestsPerSecond = 5
-	// unvalidatedLifetime is how long the byte counts of an idle address are kept. Forgetting resets
-	// both sides of the account, so it never grants more than threefold.
+	// unvalidatedLifetime is how long an idle address's byte counts are kept. Expiry resets both counts, so the ratio
+	// still holds.
 	unvalidatedLifetime = time.Minute
 	ways                = 4
 )
 
-// Guard accounts for bytes exchanged with addresses that did not prove they receive what is sent to
-// them, and limits requests that make this cell send to third parties. Tables have fixed size and four
-// ways; in a full set the least recently used unvalidated entry goes first. An evicted account starts
-// again at zero received, hence at zero allowed.
+// AmplificationLimiter limits the bytes sent to unvalidated addresses, and the requests that cause traffic to third
+// parties. Its tables are fixed-size and four-way set associative, and evict the least recently used unvalidated entry
+// first. An evicted address loses its credit.
 type Guard struct {
 	seed       uint64
 	addresses  []account
@@ -52,8 +51,7 @@ type requester struct {
 	ready clock.Instant
 }
 
-// NewGuard returns an empty guard. random keys the hash that spreads addresses over the table, so that
-// nobody can aim at a set.
+// NewGuard returns an empty limiter. random seeds its hash so that attackers cannot force collisions.
 func NewGuard(random *rand.Rand) *Guard {
 	return &Guard{
 		seed:       random.Uint64() | 1,
@@ -68,9 +66,8 @@ func (g *Guard) Received(now clock.Instant, from netip.AddrPort, bytes int) {
 	a.received += uint64(bytes)
 }
 
-// AllowSend reports whether a datagram of the given size may go to an address as a consequence of
-// what came from it, and books it if so. Datagrams this cell sends of its own accord to addresses
-// that an operator or the store named do not ask.
+// AllowSend reports whether a response of the given size may be sent to an address, and charges it if so. It is not
+// needed for addresses from an operator or the store.
 func (g *Guard) AllowSend(now clock.Instant, to netip.AddrPort, bytes int) bool {
 	a := g.find(now, to)
 	if a == nil {
@@ -99,8 +96,8 @@ func (g *Guard) Validated(now clock.Instant, address netip.AddrPort) bool {
 	return a != nil && a.isValidated(now)
 }
 
-// AllowRequest reports whether a cell may make this cell send to a third one now, and counts it if so.
-// A requester beyond the table's bound takes the place of the one idle for longest.
+// AllowRequest reports whether a cell may trigger a send to a third party, and counts the request if so. When the table
+// is full, the longest-idle requester is evicted.
 func (g *Guard) AllowRequest(now clock.Instant, from wire.CellID) bool {
 	const interval = time.Second / RequestsPerSecond
 	const burst = time.Second - interval
@@ -147,7 +144,7 @@ func (g *Guard) find(now clock.Instant, address netip.AddrPort) *account {
 	return nil
 }
 
-// open returns the account of an address, making room for it if need be.
+// open returns the account for an address, evicting another if necessary.
 func (g *Guard) open(now clock.Instant, address netip.AddrPort) *account {
 	set := g.set(address)
 	victim := &set[0]
@@ -167,7 +164,7 @@ func (g *Guard) open(now clock.Instant, address netip.AddrPort) *account {
 	return victim
 }
 
-// before orders accounts by how little is lost with them.
+// before reports whether a should be evicted before b.
 func (a *account) before(b *account, now clock.Instant) bool {
 	if va, vb := a.isValidated(now), b.isValidated(now); va != vb {
 		return vb

@@ -8,9 +8,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Limits of a lookup (F40).
+// Lookup limits.
 const (
-	// QueriesMax bounds one lookup, whatever the answers say.
+	// QueriesMax limits the queries per lookup.
 	QueriesMax = 32
 	// QueryTimeout is how long one contact may take to answer; after it, it is out of the lookup.
 	QueryTimeout = time.Second
@@ -29,14 +29,12 @@ type LookupOptions struct {
 	Query func(to wire.Contact, target wire.CellID, nonce uint32)
 	// Nonce returns an unpredictable number.
 	Nonce func() uint32
-	// Failed hears of a contact that did not answer; may be nil.
+	// Failed, if set, is called for each contact that times out.
 	Failed func(id wire.CellID)
 }
 
-// Lookup is one iterative search for the contacts nearest to an id (specification 4.5, F40). It ends
-// when the k nearest contacts that are not known to fail have all answered, when nothing is left to
-// ask, or after QueriesMax queries; it cannot hang, because each query ends after QueryTimeout. One
-// Lookup may be started again after it is done.
+// Lookup is an iterative Kademlia search for the contacts nearest to an ID. It finishes when the k nearest live
+// contacts have responded, no candidates remain, or QueriesMax is reached. It can be reused afterwards.
 type Lookup struct {
 	options    LookupOptions
 	target     wire.CellID
@@ -70,7 +68,7 @@ func NewLookup(options LookupOptions) *Lookup {
 	return &Lookup{options: options, candidates: make([]candidate, 0, candidatesMax)}
 }
 
-// Start begins a search from known contacts and drops what an earlier one left.
+// Start resets the lookup and starts it from the known contacts.
 func (l *Lookup) Start(now clock.Instant, target wire.CellID, known []wire.Contact) {
 	l.target, l.queries, l.inFlight, l.running = target, 0, 0, true
 	l.candidates = l.candidates[:0]
@@ -80,14 +78,13 @@ func (l *Lookup) Start(now clock.Instant, target wire.CellID, known []wire.Conta
 	l.advance(now)
 }
 
-// Running reports whether the search goes on.
+// Running reports whether the lookup is in progress.
 func (l *Lookup) Running() bool { return l.running }
 
 // Queries returns how many FIND_NODE the search has sent.
 func (l *Lookup) Queries() int { return l.queries }
 
-// Receive takes the contacts of a NODES message and reports whether it answers a query in flight;
-// anything else is ignored (F22).
+// Receive handles a NODES message and reports whether it matches a query in flight. Other messages are ignored.
 func (l *Lookup) Receive(now clock.Instant, from wire.CellID, nonce uint32, contacts []wire.Contact) bool {
 	if !l.running {
 		return false
@@ -177,8 +174,8 @@ func (l *Lookup) advance(now clock.Instant) {
 	}
 }
 
-// add puts a contact in its place by distance. When the shortlist is full, the farthest unasked
-// contact goes; asked ones stay, so that failed contacts are not asked again.
+// add inserts a contact by distance, evicting the farthest unqueried one if the list is full. Queried contacts stay so
+// that failed ones are not retried.
 func (l *Lookup) add(c wire.Contact) {
 	if !c.ID.Valid() || c.ID == l.options.Self || !UsableAddress(c.Address) {
 		return

@@ -21,43 +21,41 @@ type Member struct {
 	Address    netip.AddrPort // where datagrams go; invalid until an address is known
 	Candidates []state.Candidate
 	Flags      uint32        // state.Flag*
-	Reach      wire.Reach    // class of the cell (specification 6.1)
-	Homes      []wire.CellID // cells through which it is reached, see state.CellContact
+	Reach      wire.Reach    // the cell's reachability
+	Homes      []wire.CellID // see state.CellContact
 
-	Versions wire.Versions // of the protocol, as the cell's contact says
+	Versions wire.Versions // supported protocol versions
 
-	Contacted clock.Instant // when nat last took down that this cell sends to Contactee, see there
+	Contacted clock.Instant // when a send to Contactee was last reported to package nat
 	Contactee netip.Addr
 
-	Life              state.Life // as the store says; 0 until a status was heard
+	Life              state.Life // from the store; 0 until a status arrives
 	StatusIncarnation uint32
-	Sealing           uint32 // the latest incarnation it was heard to seal under, 0 before
+	Sealing           uint32 // latest incarnation seen in its datagrams, or 0
 
 	RTT       time.Duration // round trip, EWMA with weight 0.25; 0 until the first PONG
 	Heard     clock.Instant // last verified datagram of any kind
 	Validated clock.Instant // last PONG to an outstanding nonce: proof of contact both ways
-	Answered  clock.Instant // last answer to a question of this cell about whoever, on whatever way
-	Asked     clock.Instant // last question that it should answer
-	Awaited   clock.Instant // first of those asked in a row that it has not answered, 0 = none
+	Answered  clock.Instant // last response to any request, by any route
+	Asked     clock.Instant // last request sent
+	Awaited   clock.Instant // first of the consecutive unanswered requests, or 0
 
-	Source      netip.AddrPort // source address of the last datagram whose address was noted
-	SourceHeard clock.Instant  // when that was; what a PING reports must be fresh (F23)
+	Source      netip.AddrPort // last recorded source address
+	SourceHeard clock.Instant  // when Source was recorded; PINGs report only fresh addresses
 
-	Failures int // probes in a row that nobody answered
+	Failures int // consecutive failed probes
 }
 
-// NeedsHelp reports whether datagrams of a stranger may not reach the member: it names cells through which
-// it is reached (F36).
+// NeedsHelp reports whether unsolicited datagrams may not reach the member.
 func (m *Member) NeedsHelp() bool { return m.Reach >= wire.ReachPunched || len(m.Homes) > 0 }
 
-// HasHome reports whether a cell is one of the member's homes.
+// HasHome reports whether id is one of the member's home relays.
 func (m *Member) HasHome(id wire.CellID) bool { return slices.Contains(m.Homes, id) }
 
-// InService reports whether the store does not rule the member out: neither DEAD nor GONE.
+// InService reports whether the member is neither DEAD nor GONE.
 func (m *Member) InService() bool { return m.Life != state.Dead && m.Life != state.Gone }
 
-// ObserveRTT adds one round trip to the moving average (specification 4.6, weight 0.25). Samples that
-// are not positive are ignored.
+// ObserveRTT adds a sample to the moving average with weight 0.25. It ignores samples that are not positive.
 func (m *Member) ObserveRTT(sample time.Duration) {
 	switch {
 	case sample <= 0:
@@ -68,17 +66,16 @@ func (m *Member) ObserveRTT(sample time.Duration) {
 	}
 }
 
-// Members is the complete list of the other cells, sorted by id, which is also the ring (F41). The
-// owner keeps it equal to the cells that have a contact in the store and are not GONE. Self is never
-// in it.
+// Members lists all other cells sorted by ID, which also defines the ring. Its owner keeps it equal to the cells that
+// have a contact and are not GONE.
 type Members struct {
 	self   wire.CellID
 	most   int
 	sorted []*Member
-	ids    []wire.CellID           // of sorted: searching needs nothing else of a member
+	ids    []wire.CellID           // parallel to sorted, for fast searching
 	byID   map[wire.CellID]*Member // for Get only; never iterated
-	last   *Member                 // that Get found: one datagram asks for its sender many times
-	// version rises with every Upsert that added and every Remove, revision also when a member changed.
+	last   *Member                 // caches Get, which runs many times per datagram
+	// See Version and Revision.
 	version, revision uint64
 }
 
@@ -90,8 +87,8 @@ func NewMembers(self wire.CellID) *Members {
 	return &Members{self: self, most: MembersMax, byID: make(map[wire.CellID]*Member)}
 }
 
-// NewMembersForMeasurement is NewMembers with another bound than MembersMax. A cell does not use it: its
-// replay windows, its peer table and its traffic are made for MembersMax.
+// NewMembersForMeasurement is like NewMembers with a custom limit. It is for benchmarks; a real cell is sized for
+// MembersMax.
 func NewMembersForMeasurement(self wire.CellID, most int) *Members {
 	l := NewMembers(self)
 	l.most = most
@@ -107,12 +104,10 @@ func (l *Members) Len() int { return len(l.sorted) }
 // Version changes whenever a member was added or removed.
 func (l *Members) Version() uint64 { return l.version }
 
-// Revision changes whenever a member was added or removed, and with every call of Revised. Who looks at all
-// members for one of some kind need not look again as long as it is the same.
+// Revision changes whenever a member is added or removed, or Revised is called. Callers use it to cache scans.
 func (l *Members) Revision() uint64 { return l.revision }
 
-// Revised notes that the address, the class, the homes or the life of a member became another; whoever
-// sets them calls it.
+// Revised must be called after changing a member's address, reachability, home relays or state.
 func (l *Members) Revised() { l.revision++ }
 
 // At returns the i-th member in id order; i must be in [0, Len).

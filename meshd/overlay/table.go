@@ -10,14 +10,13 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Limits of the table (Part 1, 4.1 and Appendix A).
+// Routing table limits.
 const (
 	BucketsMax    = 64
 	BucketSizeMax = 20 // k of a full device; smaller devices hold fewer
 	// FailureThreshold is the number of failures in a row after which a contact may be replaced.
 	FailureThreshold = 3
-	// SubnetMax is how many contacts of one /24 (IPv4) or /56 (IPv6) a bucket holds, so that one
-	// network cannot fill the neighbourhood of a victim (F15).
+	// SubnetMax limits a bucket's contacts per /24 (IPv4) or /56 (IPv6), which hinders eclipse attacks.
 	SubnetMax = 2
 	// RefreshInterval is how long a bucket may go without a lookup in its range.
 	RefreshInterval = time.Hour
@@ -39,21 +38,20 @@ type Entry struct {
 	Failures  int
 }
 
-// Verdict says what became of a validated contact.
-type Verdict uint8
+// InsertResult is the result of Table.Insert.
+type InsertResult uint8
 
-// Verdicts of Table.Insert.
+// Results of Table.Insert.
 const (
-	Inserted  Verdict = iota // new in its bucket
-	Refreshed                // was there
-	Replaced                 // took the place of a failing contact
-	Spare                    // the bucket is full of live contacts: waits in the replacement cache
-	Refused                  // self, reserved id, unusable address, or too many of its subnet
+	Inserted  InsertResult = iota // new in its bucket
+	Refreshed                     // already present
+	Replaced                      // took the place of a failing contact
+	Spare                         // the bucket is full of live contacts: waits in the replacement cache
+	Refused                       // self, reserved id, unusable address, or too many of its subnet
 )
 
-// Table holds validated contacts by XOR distance (specification 4.1 to 4.3 as changed by F15, F38): a
-// contact enters only after it answered, live old contacts stay, a failing one is replaced by the
-// least recently seen rule, newcomers wait in a cache of k per bucket. RTT never evicts.
+// Table is a Kademlia routing table of validated contacts. Live contacts are never evicted, regardless of RTT. New ones
+// wait in a per-bucket cache of size k and replace the least recently seen failing contact.
 type Table struct {
 	options TableOptions
 	buckets [BucketsMax]bucket
@@ -77,11 +75,10 @@ func NewTable(options TableOptions) *Table {
 // Len returns the number of contacts, spares not counted.
 func (t *Table) Len() int { return t.count }
 
-// Insert puts in a contact that has just echoed a nonce (a validated PONG) or refreshes it. When the
-// verdict is Spare, oldest is the contact of the bucket seen least recently: pinging it makes room if
-// it fails (F38).
+// Insert adds or refreshes a contact that has just echoed a nonce. If the result is Spare, the caller should ping
+// oldest, the bucket's least recently seen contact.
 func (t *Table) Insert(now clock.Instant, c wire.Contact, rtt time.Duration) (
-	v Verdict, oldest wire.Contact) {
+	v InsertResult, oldest wire.Contact) {
 	if !t.usable(c) {
 		return Refused, wire.Contact{}
 	}
@@ -110,16 +107,15 @@ func (t *Table) Insert(now clock.Instant, c wire.Contact, rtt time.Duration) (
 	return Spare, b.entries[leastRecent(b.entries)].Contact
 }
 
-// Answered resets the failures of a contact that proved to be there by other means than a PONG to
-// this table's PING. Unknown ids are ignored.
+// Answered resets a contact's failure count. Unknown IDs are ignored.
 func (t *Table) Answered(now clock.Instant, id wire.CellID) {
 	if e := t.entry(id); e != nil {
 		e.Validated, e.Failures = now, 0
 	}
 }
 
-// Failed counts an unanswered request. At FailureThreshold the contact makes way for the newest spare
-// of its bucket, if there is one that fits; otherwise it stays, stale, until something better comes.
+// Failed counts an unanswered request. At FailureThreshold the contact is replaced by the newest eligible spare, or
+// stays as stale if there is none.
 func (t *Table) Failed(id wire.CellID) {
 	e := t.entry(id)
 	if e == nil {
@@ -175,9 +171,8 @@ func (t *Table) Closest(target wire.CellID, n int, dst []wire.Contact) []wire.Co
 	return dst
 }
 
-// Estimate guesses the size of the cluster including self before the member list is known (F39):
-// everything nearer than the nearest full bucket is known completely, so m contacts there mean about
-// m * 2^(i+1) cells. Without a full bucket the table holds everybody.
+// Estimate estimates the cluster size, including self. All cells closer than the nearest full bucket i are known, so m
+// of them imply about m * 2^(i+1) in total. With no full bucket the count is exact.
 func (t *Table) Estimate() uint64 {
 	nearer := 0
 	for i := BucketsMax - 1; i >= 0; i-- {
@@ -233,7 +228,7 @@ func UsableAddress(a netip.AddrPort) bool {
 	return a.IsValid() && a.Port() != 0 && !a.Addr().IsUnspecified() && !a.Addr().IsMulticast()
 }
 
-// subnetHasRoom reports whether a contact may join entries, the one at position except set aside.
+// subnetHasRoom reports whether c fits within SubnetMax, ignoring entries[except].
 func (t *Table) subnetHasRoom(entries []Entry, c wire.Contact, except int) bool {
 	if t.options.AnySubnet {
 		return true
@@ -265,7 +260,7 @@ func (b *bucket) addSpare(e Entry, k int) {
 	if i := find(b.spares, e.Contact.ID); i >= 0 {
 		b.spares = slices.Delete(b.spares, i, i+1)
 	} else if len(b.spares) >= k {
-		b.spares = slices.Delete(b.spares, 0, 1) // the oldest spare goes
+		b.spares = slices.Delete(b.spares, 0, 1) // evict the oldest spare
 	}
 	b.spares = append(b.spares, e)
 }

@@ -112,7 +112,7 @@ func TestTableRefuses(t *testing.T) {
 	}
 	for i := range wire.CellID(3) {
 		v, _ := table.Insert(start, contact(16+i, 1), 0)
-		if want := []Verdict{Inserted, Inserted, Refused}[i]; v != want {
+		if want := []InsertResult{Inserted, Inserted, Refused}[i]; v != want {
 			t.Errorf("contact %d of one /24: %v, want %v", i, v, want)
 		}
 	}

@@ -21,12 +21,12 @@ const (
 // The layout below is that of 64-bit kernels, the only ones supported.
 const _ = uint(unix.SizeofCmsghdr-16) + uint(16-unix.SizeofCmsghdr)
 
-// ancillary is what parseControl found.
+// ancillary is the result of parseControl.
 type ancillary struct {
 	local    netip.Addr
 	drops    uint32
 	hasDrops bool
-	segment  int // size of the datagrams that came together, 0 = there is one
+	segment  int // GRO segment size; 0 for a single datagram
 }
 
 func parseControl(control []byte) (found ancillary) {
@@ -53,8 +53,8 @@ func parseControl(control []byte) (found ancillary) {
 	return found
 }
 
-// putControl writes the packet info that makes a datagram leave from local, and returns its size; 0
-// when a socket of this family cannot use that address.
+// putControl writes packet info that sets the source address, and returns its size. It returns 0 if the address does
+// not suit the socket family.
 func putControl(dst []byte, family int, local netip.Addr) int {
 	clear(dst[:sendControlSize])
 	if family == unix.AF_INET6 {
@@ -72,7 +72,7 @@ func putControl(dst []byte, family int, local netip.Addr) int {
 	return unix.CmsgSpace(packetInfo4)
 }
 
-// putSegment writes the size at which the kernel cuts a run into datagrams, and returns its own size.
+// putSegment writes a UDP_SEGMENT control message and returns its size.
 func putSegment(dst []byte, size int) int {
 	clear(dst[:controlHeader+8])
 	putControlHeader(dst, 2, unix.IPPROTO_UDP, unix.UDP_SEGMENT)

@@ -9,19 +9,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// SocketsMax is how many sockets one reactor has beside its own; they are numbered from 1.
+// SocketsMax limits a reactor's auxiliary sockets, which are numbered from 1.
 const SocketsMax = 272
 
 const (
-	// extraWatch is the place of their epoll set among the watched descriptors, behind those of WatchEventfd.
-	extraWatch = WatchesMax
-	// extraBuffer bytes are what each may hold in either direction. The kernel takes memory for what is there
-	// only.
-	extraBuffer = 1 << 20
-	// extraBatch datagrams of one socket, and extraEvents sockets, are looked at before anything else has its
-	// turn.
-	extraBatch  = 32
-	extraEvents = 32
+	// auxWatch is the watch index of the auxiliary sockets' epoll set.
+	auxWatch = WatchesMax
+	// auxBuffer is the size of each socket's send and receive buffers. The kernel allocates them on demand.
+	auxBuffer = 1 << 20
+	// One pass reads at most auxBatch datagrams from each of auxEvents sockets.
+	auxBatch  = 32
+	auxEvents = 32
 	// descriptorsKept stay free for the rest of the process.
 	descriptorsKept = 128
 )
@@ -29,22 +27,20 @@ const (
 // ErrDescriptors is returned by OpenSocket where the process has too few descriptors left (RLIMIT_NOFILE).
 var ErrDescriptors = errors.New("reactor: too few file descriptors left for one more socket, see ulimit -n")
 
-// SocketHandler is a Handler that takes what comes in on the sockets of OpenSocket; without it, that is
-// dropped.
+// SocketHandler is a Handler that receives from auxiliary sockets. For other handlers those datagrams are dropped.
 type SocketHandler interface {
-	// DatagramVia is Handler.Datagram for the socket with a number.
+	// DatagramVia is like Handler.Datagram for an auxiliary socket.
 	DatagramVia(number int, from netip.AddrPort, local netip.Addr, datagram []byte)
 }
 
-// extras are the sockets of OpenSocket. Few of them are open for longer than a search for a port takes, and
-// none carries what all cells have to say, so they are asked for readiness together, by an epoll set that is
-// one watched descriptor for either driver, and each datagram is sent by a call of its own.
-type extras struct {
-	epoll       int // 0 = none was opened yet: descriptor 0 is never one of ours
+// auxSockets holds the sockets of OpenSocket. They are mostly short-lived and carry little traffic, so they share one
+// epoll set under both drivers and sends are not batched.
+type auxSockets struct {
+	epoll       int // 0 until the first socket is opened
 	descriptors [SocketsMax + 1]int32
 	inbox       *inbox
 	outbox      *outbox
-	events      [extraEvents]unix.EpollEvent
+	events      [auxEvents]unix.EpollEvent
 }
 
 // OpenSocket implements Reactor.
@@ -52,42 +48,42 @@ func (c *core) OpenSocket(number int) error {
 	if number < 1 || number > SocketsMax {
 		return fmt.Errorf("reactor: socket %d: want 1 to %d", number, SocketsMax)
 	}
-	if c.extras.descriptors[number] != 0 {
+	if c.auxSockets.descriptors[number] != 0 {
 		return fmt.Errorf("reactor: socket %d is open", number)
 	}
-	if err := c.prepareExtras(); err != nil {
+	if err := c.prepareAux(); err != nil {
 		return err
 	}
-	s, err := bindSocket(c.family, netip.AddrPortFrom(c.bound.Addr(), 0), extraBuffer)
+	s, err := bindSocket(c.family, netip.AddrPortFrom(c.bound.Addr(), 0), auxBuffer)
 	if err != nil {
 		return err
 	}
-	// Its drop counter would be taken for that of the reactor's own socket.
+	// Its drop counter would be mistaken for the main socket's.
 	err = unix.SetsockoptInt(s.fd, unix.SOL_SOCKET, unix.SO_RXQ_OVFL, 0)
 	var limit unix.Rlimit
 	if err == nil {
 		err = unix.Getrlimit(unix.RLIMIT_NOFILE, &limit)
 	}
-	if err == nil && uint64(s.fd)+descriptorsKept >= limit.Cur { // the kernel gives the lowest free number
+	if err == nil && uint64(s.fd)+descriptorsKept >= limit.Cur { // descriptors are allocated lowest first
 		err = ErrDescriptors
 	}
 	if err == nil {
 		event := unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(number)}
-		err = unix.EpollCtl(c.extras.epoll, unix.EPOLL_CTL_ADD, s.fd, &event)
+		err = unix.EpollCtl(c.auxSockets.epoll, unix.EPOLL_CTL_ADD, s.fd, &event)
 	}
 	if err != nil {
 		unix.Close(s.fd)
 		return err
 	}
-	c.extras.descriptors[number] = int32(s.fd)
+	c.auxSockets.descriptors[number] = int32(s.fd)
 	return nil
 }
 
-// prepareExtras makes what the first socket needs; it stays until the reactor ends.
-func (c *core) prepareExtras() (err error) {
-	e := &c.extras
+// prepareAux allocates the state shared by the auxiliary sockets on first use.
+func (c *core) prepareAux() (err error) {
+	e := &c.auxSockets
 	if e.inbox == nil {
-		if e.inbox, err = newInbox(extraBatch, ReceiveBufferSize); err != nil {
+		if e.inbox, err = newInbox(auxBatch, ReceiveBufferSize); err != nil {
 			return err
 		}
 	}
@@ -103,10 +99,10 @@ func (c *core) prepareExtras() (err error) {
 	if err != nil {
 		return err
 	}
-	w := &c.watches[extraWatch]
-	*w = watch{epoll, c.receiveExtras, w.generation + 1}
-	if c.watchExtras != nil {
-		if err := c.watchExtras(epoll, w.generation); err != nil {
+	w := &c.watches[auxWatch]
+	*w = watch{epoll, c.receiveAux, w.generation + 1}
+	if c.watchAux != nil {
+		if err := c.watchAux(epoll, w.generation); err != nil {
 			w.notify = nil
 			unix.Close(epoll)
 			return err
@@ -118,16 +114,16 @@ func (c *core) prepareExtras() (err error) {
 
 // CloseSocket implements Reactor.
 func (c *core) CloseSocket(number int) {
-	if number < 1 || number > SocketsMax || c.extras.descriptors[number] == 0 {
+	if number < 1 || number > SocketsMax || c.auxSockets.descriptors[number] == 0 {
 		return
 	}
-	unix.Close(int(c.extras.descriptors[number])) // which takes it out of the epoll set
-	c.extras.descriptors[number] = 0
+	unix.Close(int(c.auxSockets.descriptors[number])) // also removes it from the epoll set
+	c.auxSockets.descriptors[number] = 0
 }
 
 // SendVia implements Reactor.
 func (c *core) SendVia(number int, to netip.AddrPort, datagram []byte) {
-	e := &c.extras
+	e := &c.auxSockets
 	if number < 1 || number > SocketsMax || e.descriptors[number] == 0 {
 		c.counters.sendInvalid.Add(1)
 		return
@@ -153,10 +149,9 @@ func (c *core) SendVia(number int, to netip.AddrPort, datagram []byte) {
 	}
 }
 
-// receiveExtras hands over what the sockets that are readable hold. What is left makes the epoll set readable
-// again.
-func (c *core) receiveExtras() {
-	e := &c.extras
+// receiveAux delivers datagrams from the readable auxiliary sockets. Any remainder keeps the epoll set readable.
+func (c *core) receiveAux() {
+	e := &c.auxSockets
 	count, _, errno := unix.RawSyscall6(unix.SYS_EPOLL_PWAIT, uintptr(e.epoll),
 		uintptr(unsafe.Pointer(&e.events[0])), uintptr(len(e.events)), 0, 0, 0)
 	if errno != 0 {
@@ -164,15 +159,15 @@ func (c *core) receiveExtras() {
 	}
 	for i := range int(count) {
 		if number := int(e.events[i].Fd); number >= 1 && number <= SocketsMax {
-			c.receiveExtra(number)
+			c.receiveAuxSocket(number)
 		}
 	}
 }
 
-func (c *core) receiveExtra(number int) {
-	e := &c.extras
+func (c *core) receiveAuxSocket(number int) {
+	e := &c.auxSockets
 	if e.descriptors[number] == 0 {
-		return // closed by what another one brought
+		return // the handler closed it
 	}
 	e.inbox.prepare()
 	count, _, errno := unix.RawSyscall6(unix.SYS_RECVMMSG, uintptr(e.descriptors[number]),
@@ -193,7 +188,7 @@ func (c *core) receiveExtra(number int) {
 	}
 }
 
-// received returns the parts of what the last batch brought in one place.
+// received returns the i'th message of the last batch.
 func (b *inbox) received(i int) (name, control, payload []byte, truncated bool) {
 	slot, header := b.slot(i), &b.headers[i]
 	payload = slot[slotPayload:]
@@ -203,7 +198,7 @@ func (b *inbox) received(i int) (name, control, payload []byte, truncated bool) 
 		header.header.Flags&unix.MSG_TRUNC != 0
 }
 
-func (e *extras) free() {
+func (e *auxSockets) free() {
 	for _, descriptor := range e.descriptors {
 		if descriptor != 0 {
 			unix.Close(int(descriptor))

@@ -93,7 +93,7 @@ func TestFurtherSocketsLeaveDescriptors(t *testing.T) {
 	if err := r.OpenSocket(1); err != nil {
 		t.Fatal(err)
 	}
-	highest := uint64(r.(*epoller).extras.descriptors[1])
+	highest := uint64(r.(*epoller).auxSockets.descriptors[1])
 	few := before
 	few.Cur = highest + descriptorsKept + 10
 	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &few); err != nil {
@@ -139,7 +139,7 @@ func TestNoAllocationOnFurtherSockets(t *testing.T) {
 		const datagrams = 4000
 		runtime.ReadMemStats(&before)
 		begin := got.Load()
-		for limit := time.Now().Add(patience); got.Load() < begin+datagrams && time.Now().Before(limit); {
+		for limit := time.Now().Add(timeout); got.Load() < begin+datagrams && time.Now().Before(limit); {
 			time.Sleep(time.Millisecond)
 		}
 		runtime.ReadMemStats(&after)

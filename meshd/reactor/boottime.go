@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// bootClock computes CLOCK_BOOTTIME from Go's monotonic clock, which costs no system call, and the
-// difference between the two, which only grows, and only when the host was suspended.
+// bootClock derives CLOCK_BOOTTIME from Go's monotonic clock, avoiding a system call. The offset between them grows
+// only when the host is suspended.
 type bootClock struct {
 	start  time.Time
 	offset atomic.Int64
@@ -18,8 +18,7 @@ type bootClock struct {
 	read    func(start time.Time) reading
 }
 
-// Comparing twice gives slightly different offsets; only a difference that suspend alone can make
-// is taken over, so that the clock never runs backwards.
+// Offset measurements are noisy. Only increases above offsetNoise are applied, so the clock never runs backwards.
 const (
 	offsetNoise   = int64(time.Millisecond)
 	checkInterval = int64(100 * time.Millisecond)
@@ -28,12 +27,11 @@ const (
 // boot is shared by all reactors of the process so that their instants can be compared.
 var boot = newBootClock(readBootTime)
 
-// firstReadings bounds the attempts to begin with a comparison that nothing interrupted.
+// firstReadings limits the attempts to get an uninterrupted first measurement.
 const firstReadings = 100
 
-// newBootClock begins with the best of some comparisons. Without any, instants would count from the start of
-// the process until one succeeds, and then jump by the age of the host: a cell that boots on a busy machine
-// would take that for minutes in which nobody answered.
+// newBootClock starts with the best of several measurements, even if all are noisy. Otherwise the clock would later
+// jump by the host's uptime and fire every timeout.
 func newBootClock(read func(start time.Time) reading) *bootClock {
 	c := &bootClock{start: time.Now(), read: read}
 	best := reading{after: 1<<63 - 1}
@@ -74,7 +72,7 @@ func (c *bootClock) now() clock.Instant {
 	return clock.Instant(int64(time.Since(c.start)) + c.offset.Load())
 }
 
-// refresh notices a suspend. It is called after each sleep and asks the kernel at most every 100 ms.
+// refresh detects a suspend. It runs after each sleep but reads the kernel clock at most every 100 ms.
 func (c *bootClock) refresh() {
 	if int64(time.Since(c.start))-c.checked.Load() >= checkInterval {
 		c.compare()
@@ -84,13 +82,13 @@ func (c *bootClock) refresh() {
 func (c *bootClock) compare() {
 	r := c.read(c.start)
 	if !r.known || r.gap() > offsetNoise/2 {
-		return // interrupted between the readings: compared again after the next sleep
+		return // preempted during the measurement; retry after the next sleep
 	}
 	c.checked.Store(r.after)
 	c.raise(r.boot-r.after, offsetNoise)
 }
 
-// reached takes over the kernel's statement that the instant has come.
+// reached advances the clock to an instant whose kernel timer has fired.
 func (c *bootClock) reached(instant clock.Instant) {
 	c.raise(int64(instant)-int64(time.Since(c.start)), 0)
 }

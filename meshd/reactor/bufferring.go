@@ -7,14 +7,14 @@ import (
 	"unsafe"
 )
 
-// bufferRing hands receive buffers to the kernel. It starts small and doubles when the kernel ran
-// out, so that the memory of an idle cell stays small while a burst finds up to the full number.
+// bufferRing provides receive buffers to the kernel. It starts small and doubles when exhausted, so that an idle cell
+// uses little memory.
 type bufferRing struct {
 	memory  []byte // buffers
 	ring    []byte // entries of 16 bytes
 	stride  int    // bytes of one buffer
-	size    int    // a power of two: how many there may be
-	given   int    // how many the kernel ever got
+	size    int    // maximum number of buffers; a power of two
+	given   int    // buffers provided so far
 	tail    uint16
 	entries []bufferEntry
 }
@@ -36,7 +36,7 @@ type bufferRegistration struct {
 	_       [3]uint64
 }
 
-// How many buffers the kernel has at first. Large ones take the place of several.
+// Initial buffer counts. Fewer are needed if they are large.
 const (
 	buffersFirst          = 64
 	coalescedBuffersFirst = 16
@@ -62,7 +62,7 @@ func newBufferRing(r *ring, count, first, stride int) (*bufferRing, error) {
 	return b, nil
 }
 
-// grow gives the kernel count buffers it never had, as far as there are any.
+// grow provides up to count more buffers.
 func (b *bufferRing) grow(count int) {
 	for range min(count, b.size-b.given) {
 		b.give(uint16(b.given))

@@ -12,44 +12,43 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// core is what both drivers have in common.
+// core is the state shared by both drivers.
 type core struct {
 	socket
 	options  Options
 	handler  Handler
-	observer SendObserver // the handler, if it wants to know
+	observer SendObserver // the handler, if it implements SendObserver
 	outbox   *outbox
 	routes   *routeTable // nil unless bound to a wildcard address
 	counters counters
 	drops    uint32 // the kernel's drop counter as last seen
-	handled  int    // datagrams and events of the batch at hand
-	// coalesced: the kernel may hand over several datagrams of one peer together (UDP_GRO).
-	coalesced bool
-	driver    string
-	watches   [WatchesMax + 1]watch
-	extras    extras
-	many      SocketHandler // the handler, if it knows of further sockets
-	// watchExtras makes the driver watch their epoll set; nil where it looks through watches by itself.
-	watchExtras func(fd int, generation uint32) error
+	handled  int    // datagrams and events in the current batch
+	// coalesced is set if UDP_GRO is enabled.
+	coalesced  bool
+	driver     string
+	watches    [WatchesMax + 1]watch
+	auxSockets auxSockets
+	many       SocketHandler // the handler, if it implements SocketHandler
+	// watchAux registers the auxiliary epoll set. It is nil if the driver scans watches itself.
+	watchAux func(fd int, generation uint32) error
 	waker
 }
 
-// watch is one descriptor of WatchEventfd. The generation tells a late event of an earlier watch in
-// the same place from one of this.
+// watch is a descriptor registered by WatchEventfd. The generation identifies stale events after the slot is reused.
 type watch struct {
 	fd         int
 	notify     func() // nil: free
 	generation uint32
 }
 
-// waker is the part that other threads touch.
+// waker holds the fields that other threads use.
 type waker struct {
 	mutex   sync.Mutex // guards fd against use after close
 	eventfd int
 	freed   bool
 	started bool
 	closed  atomic.Bool
-	pending atomic.Bool // a wake-up is on its way
+	pending atomic.Bool // a wakeup has been signaled
 }
 
 func newCore(options Options) (*core, error) {
@@ -65,11 +64,9 @@ func newCore(options Options) (*core, error) {
 		return nil, err
 	}
 	if c.outbox, err = newOutbox(s.family, options.SendQueue); err == nil {
-		// Kernels before 4.18 would send a run as one large datagram: only those that know the option get
-		// any.
+		// Probe for UDP_SEGMENT. Kernels before 4.18 would send a run as one large datagram.
 		c.outbox.segments = unix.SetsockoptInt(s.fd, unix.IPPROTO_UDP, unix.UDP_SEGMENT, 0) == nil
-		// Since Linux 5.0. What comes in one piece over loopback and veth, or was joined by a network card,
-		// is then copied once and costs one completion instead of one for each datagram.
+		// UDP_GRO (Linux 5.0) delivers several datagrams with one copy and one completion.
 		c.coalesced = !options.single && unix.SetsockoptInt(s.fd, unix.IPPROTO_UDP, unix.UDP_GRO, 1) == nil
 		if s.wildcard {
 			c.routes, err = newRouteTable()
@@ -99,7 +96,7 @@ func (c *core) free() bool {
 	if c.routes != nil {
 		c.routes.free()
 	}
-	c.extras.free()
+	c.auxSockets.free()
 	return true
 }
 
@@ -120,7 +117,7 @@ func (c *core) start(handler Handler) error {
 	return nil
 }
 
-// requestClose asks a running reactor to end and reports whether there is one.
+// requestClose asks Run to return and reports whether it is running.
 func (c *core) requestClose() (running bool) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
@@ -182,7 +179,7 @@ func (c *core) tick() clock.Instant {
 	return c.handler.Deadline()
 }
 
-// bufferSize is what the kernel needs for one receive.
+// bufferSize returns the buffer size for one receive.
 func (c *core) bufferSize() int {
 	if c.coalesced {
 		return coalescedBufferSize
@@ -190,7 +187,7 @@ func (c *core) bufferSize() int {
 	return ReceiveBufferSize
 }
 
-// deliver checks what one receive on a socket, 0 for the reactor's own, brought and hands its datagrams over.
+// deliver validates a received message and passes its datagrams to the handler. number is 0 for the main socket.
 func (c *core) deliver(number int, name, control, payload []byte, truncated bool) {
 	found := parseControl(control)
 	if found.hasDrops {
@@ -218,7 +215,7 @@ func (c *core) deliver(number int, name, control, payload []byte, truncated bool
 		c.handled += (len(payload) - 1) / size
 	}
 	for {
-		datagram := payload[:min(size, len(payload)):min(size, len(payload))] // the next one is out of reach
+		datagram := payload[:min(size, len(payload)):min(size, len(payload))] // the cap protects the next datagram
 		payload = payload[len(datagram):]
 		if len(datagram) > wire.DatagramMax {
 			c.counters.oversize.Add(1)
@@ -238,7 +235,7 @@ func (c *core) deliver(number int, name, control, payload []byte, truncated bool
 	}
 }
 
-// source is the address from which a datagram to a peer should leave.
+// source returns the local address to use for a peer.
 func (c *core) source(to netip.AddrPort) netip.Addr {
 	if c.routes == nil {
 		return netip.Addr{}
@@ -247,8 +244,7 @@ func (c *core) source(to netip.AddrPort) netip.Addr {
 	return local
 }
 
-// enqueue puts a datagram into the outbox, which must have room. It reports whether there is one more
-// header to be sent.
+// enqueue adds a datagram to the outbox, which must not be full, and reports whether it starts a new run.
 func (c *core) enqueue(local netip.Addr, to netip.AddrPort, datagram []byte) bool {
 	fresh, ok := c.outbox.put(local, to, datagram)
 	if !ok {
@@ -260,15 +256,14 @@ func (c *core) enqueue(local netip.Addr, to netip.AddrPort, datagram []byte) boo
 	return fresh
 }
 
-// singly takes a run of several datagrams that the kernel refused, queues them again one by one, and reports
-// whether it did. Where the kernel cannot cut runs, because a path is too narrow or a device too simple, this
-// socket sends none any more; then SendFailed hears which datagram is wrong (F30). The run's slots must not
-// have been filled again.
+// singly requeues the datagrams of a rejected run individually and reports whether it did. If the path or device cannot
+// segment, it disables segmentation, so that SendFailed can identify the failing datagram. The run's slots must not
+// have been reused.
 func (c *core) singly(run int, reason unix.Errno, send func(to netip.AddrPort, datagram []byte)) bool {
 	switch reason {
 	case unix.EINVAL, unix.EIO, unix.EMSGSIZE, unix.EOPNOTSUPP:
 	default:
-		return false // there is no room: more of the same would not help
+		return false // retrying would not help
 	}
 	o := c.outbox
 	count, first := int(o.headers[run].header.Iovlen), int(o.first[run])
@@ -277,14 +272,13 @@ func (c *core) singly(run int, reason unix.Errno, send func(to netip.AddrPort, d
 	}
 	o.segments = false
 	to := o.destination(run)
-	for i := first; i < first+count; i++ { // what send fills lies before what is read, or is the same
+	for i := first; i < first+count; i++ { // send never overwrites a slot that is still unread
 		send(to, o.slots[i].payload[:o.vectors[i].Len])
 	}
 	return true
 }
 
-// sendFailed counts a datagram that the kernel refused. Nothing of this ends the reactor: errors
-// that ICMP reported earlier arrive here too, on whatever datagram comes next.
+// sendFailed counts a send error. It is never fatal, since ICMP errors for earlier datagrams also surface here.
 func (c *core) sendFailed(to netip.AddrPort, reason unix.Errno) {
 	c.counters.sendErrors.Add(1)
 	switch reason {
@@ -303,7 +297,7 @@ func (c *core) sendFailed(to netip.AddrPort, reason unix.Errno) {
 	}
 }
 
-// addWatch takes a free place and returns its index, -1 when there is none.
+// addWatch allocates a watch and returns its index, or -1 if none is free.
 func (c *core) addWatch(fd int, notify func()) int {
 	if notify == nil {
 		panic("reactor: WatchEventfd without a function")
@@ -326,22 +320,20 @@ func (c *core) findWatch(fd int) int {
 	return -1
 }
 
-// drain empties a watched descriptor that was reported readable, and tells whether it holds more
-// promise than an endless stream of errors.
+// drain reads a ready descriptor and notifies its owner.
 func (c *core) drain(i int) {
 	w := &c.watches[i]
-	if i == extraWatch { // an epoll set, of which nothing is read
+	if i == auxWatch { // an epoll set cannot be read
 		w.notify()
 		return
 	}
 	var buffer [8]byte
-	// Readable was reported and this thread is the only reader, so the read does not block. An error
-	// is left to the owner of the descriptor, who is told all the same.
+	// This thread is the only reader, so the read cannot block. The owner is notified even on error.
 	_, _ = unix.Read(w.fd, buffer[:])
 	w.notify()
 }
 
-// silent takes the handler's place while a reactor shuts down.
+// silent is the no-op handler used during shutdown.
 type silent struct{}
 
 func (silent) Datagram(netip.AddrPort, netip.Addr, []byte) {}

@@ -2,23 +2,23 @@ package reactor
 
 import "sync/atomic"
 
-// Counters tells what a reactor did and what it lost since Open.
+// Counters holds a reactor's statistics since Open.
 type Counters struct {
 	Received      uint64 // datagrams handed to the handler
 	ReceivedBytes uint64
-	Sent          uint64 // datagrams queued, those that failed later included
+	Sent          uint64 // datagrams queued, including later failures
 	SentBytes     uint64
 
-	KernelDrops   uint64 // lost in the kernel because the receive buffer was full (F29)
-	Oversize      uint64 // received datagrams longer than wire.DatagramMax, dropped (F126)
+	KernelDrops   uint64 // dropped because the socket receive buffer was full
+	Oversize      uint64 // dropped for exceeding wire.DatagramMax
 	Malformed     uint64 // received without a usable source address, dropped
-	ReceiveErrors uint64 // errors of the receiving call, ICMP reports among them
-	Rearms        uint64 // times the receiving request had ended and was renewed
-	BufferStalls  uint64 // times it ended because all receive buffers were in use
+	ReceiveErrors uint64 // receive errors, including ICMP reports
+	Rearms        uint64 // times the multishot receive was resubmitted
+	BufferStalls  uint64 // times it stopped for lack of buffers
 
 	SendErrors    uint64 // datagrams the kernel refused, all reasons
-	SendTooLong   uint64 // of these: longer than the path's or the interface's MTU (F30)
-	SendFull      uint64 // of these: the socket's send buffer was full
+	SendTooLong   uint64 // SendErrors caused by the path or interface MTU
+	SendFull      uint64 // SendErrors caused by a full send buffer
 	SendInvalid   uint64 // never tried: no address, wrong family or longer than wire.DatagramMax
 	SendQueueFull uint64 // flushes in the middle of a batch because the send queue was full
 

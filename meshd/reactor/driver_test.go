@@ -220,7 +220,7 @@ func TestNarrowPathIsReported(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		for _, bind := range []string{"127.0.0.1:0", "[::]:0"} {
 			var r Reactor
-			inNarrowNamespace(t, func() { r = open(t, small(driver, netip.MustParseAddrPort(bind))) })
+			inLowMTUNamespace(t, func() { r = open(t, small(driver, netip.MustParseAddrPort(bind))) })
 			if r == nil {
 				t.Skip("no reactor in the namespace")
 			}
@@ -253,9 +253,9 @@ func TestNarrowPathIsReported(t *testing.T) {
 	})
 }
 
-// inNarrowNamespace calls f in a network namespace whose only link has an MTU of 1100. The thread is
-// not used for anything else afterwards.
-func inNarrowNamespace(t *testing.T, f func()) {
+// inLowMTUNamespace calls f in a network namespace whose only link has an MTU of 1100. The thread is not used for
+// anything else afterwards.
+func inLowMTUNamespace(t *testing.T, f func()) {
 	t.Helper()
 	done := make(chan error, 1)
 	go func() {
@@ -263,7 +263,7 @@ func inNarrowNamespace(t *testing.T, f func()) {
 		runtime.LockOSThread()
 		err := unix.Unshare(unix.CLONE_NEWNET)
 		if err == nil {
-			err = narrowLoopback()
+			err = lowerLoopbackMTU()
 		}
 		if err == nil {
 			f()
@@ -275,7 +275,7 @@ func inNarrowNamespace(t *testing.T, f func()) {
 	}
 }
 
-func narrowLoopback() error {
+func lowerLoopbackMTU() error {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err

@@ -9,28 +9,28 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// epoller is the driver for kernels that refuse io_uring (F111, F125).
+// epoller is the driver for kernels without usable io_uring.
 type epoller struct {
 	*core
 	epoll, timerfd int
 	parking        *parking
 	count          int   // events of the last poll
-	failure        error // of the last poll
+	failure        error // error from the last poll
 	inbox          *inbox
 	timing         bool // the timerfd is armed, for timerAt
 	timerAt        clock.Instant
 	readable       bool // the last receive filled its batch: there is more
-	ask            int  // how many receives the next batch may have
+	ask            int  // size of the next batch
 	events         [WatchesMax + 4]unix.EpollEvent
 }
 
-// receiveBatch is how many receives one recvmmsg does at most, receiveFirst how many after it found fewer.
+// receiveBatch is the maximum recvmmsg batch size. receiveFirst is the size after a partial batch.
 const (
 	receiveBatch = 64
 	receiveFirst = 8
 )
 
-// inbox is the memory of recvmmsg.
+// inbox holds the recvmmsg buffers.
 type inbox struct {
 	memory  []byte
 	headers []multiHeader
@@ -40,7 +40,7 @@ type inbox struct {
 	dirty   int // headers that the kernel has written since they were prepared
 }
 
-// Places in a slot.
+// Offsets within a slot.
 const (
 	slotControl = 32
 	slotPayload = slotControl + receiveControlSize
@@ -74,7 +74,7 @@ func newInbox(count, stride int) (*inbox, error) {
 
 func (b *inbox) slot(i int) []byte { return b.slots[i*b.stride : (i+1)*b.stride] }
 
-// prepare restores what the kernel overwrote in the headers of the last batch.
+// prepare resets the headers that the last batch overwrote.
 func (b *inbox) prepare() {
 	for i := range b.headers[:b.dirty] {
 		b.headers[i].header.Namelen = nameSize
@@ -86,7 +86,7 @@ func (b *inbox) prepare() {
 func openEpoll(shared *core, name string) (Reactor, error) {
 	e := &epoller{core: shared, epoll: -1, timerfd: -1}
 	e.driver = name
-	e.watchExtras = e.add
+	e.watchAux = e.add
 	if err := e.open(); err != nil {
 		shared.free()
 		e.freeEpoll()
@@ -179,7 +179,7 @@ func (e *epoller) loop() error {
 		if wait {
 			boot.refresh()
 		}
-		e.readable = false // the epoll set has just said whether it is; receive says it again
+		e.readable = false // receive sets it again if there is more
 		for _, event := range e.events[:count] {
 			if err := e.handle(int(event.Fd), uint32(event.Pad)); err != nil {
 				return err
@@ -189,7 +189,7 @@ func (e *epoller) loop() error {
 	return nil
 }
 
-// wait takes the events there are; with block it parks until there is one.
+// wait collects pending events. If block is set, it waits for at least one.
 func (e *epoller) wait(block bool) (int, error) {
 	e.count, e.failure = 0, nil
 	if !block {
@@ -200,7 +200,7 @@ func (e *epoller) wait(block bool) (int, error) {
 	return e.count, e.failure
 }
 
-// poll asks once, without waiting, and reports whether there is something to do.
+// poll checks for events without blocking.
 func (e *epoller) poll() bool {
 	count, _, errno := unix.RawSyscall6(unix.SYS_EPOLL_PWAIT, uintptr(e.epoll),
 		uintptr(unsafe.Pointer(&e.events[0])), uintptr(len(e.events)), 0, 0, 0)
@@ -226,7 +226,7 @@ func (e *epoller) handle(fd int, generation uint32) error {
 	case e.timerfd:
 		e.expired()
 	default:
-		// An event of a watch that has ended may come for a new one of the same number.
+		// Ignore stale events for a reused descriptor number.
 		if i := e.findWatch(fd); i >= 0 && e.watches[i].generation == generation {
 			e.drain(i)
 		}
@@ -234,8 +234,8 @@ func (e *epoller) handle(fd int, generation uint32) error {
 	return nil
 }
 
-// receive takes up to one batch from the socket. When receives bring many datagrams each, the next batch
-// is smaller, so that the deadline is never forgotten.
+// receive reads one batch. It shrinks the next batch if messages hold many datagrams each, so that timers are not
+// starved.
 func (e *epoller) receive() error {
 	e.inbox.prepare()
 	count, _, errno := unix.RawSyscall6(unix.SYS_RECVMMSG, uintptr(e.socket.fd),
@@ -285,7 +285,7 @@ func (e *epoller) armTimer(deadline clock.Instant) error {
 func (e *epoller) expired() {
 	var buffer [8]byte
 	if n, _ := unix.Read(e.timerfd, buffer[:]); n != len(buffer) {
-		return // set again in the meantime
+		return // the timer was rearmed
 	}
 	e.timing = false
 	boot.reached(e.timerAt)
@@ -303,8 +303,8 @@ func (e *epoller) SendFrom(local netip.Addr, to netip.AddrPort, datagram []byte)
 	e.enqueue(local, to, datagram)
 }
 
-// flush sends the outbox. The kernel stops at the first datagram it refuses; that one is dropped.
-// The observer hears of it when the outbox is free again, because it may want to send.
+// flush sends the outbox, dropping datagrams that the kernel rejects. The observer is notified only after the outbox is
+// reset, because it may send.
 func (e *epoller) flush() {
 	total := e.outbox.runs
 	var refused [refusedMax]refusal
@@ -328,19 +328,19 @@ func (e *epoller) flush() {
 		switch {
 		case i == 0 && e.singly(refused[0].run, refused[0].reason, e.Send):
 			again = true
-			// What it queues takes the places of the runs behind: those are dropped, as a network would.
+			// Requeued datagrams overwrite the later runs, which are dropped.
 		case i < refusedMax:
 			e.sendFailed(refused[i].to, refused[i].reason)
 		default:
 			e.sendFailed(netip.AddrPort{}, refused[i%refusedMax].reason)
 		}
 	}
-	if again { // singly queues nothing a second time
+	if again { // singly never requeues twice
 		e.flush()
 	}
 }
 
-// refusal is a datagram the kernel did not take.
+// refusal is a failed send.
 type refusal struct {
 	to     netip.AddrPort
 	run    int

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// patience is how long tests wait for what must come; an emulated processor on a busy host takes long.
-const patience = 30 * time.Second
+// timeout is how long tests wait for what must come; an emulated processor on a busy host takes long.
+const timeout = 30 * time.Second
 
 // script is a Handler made of functions; nil ones do nothing.
 type script struct {
@@ -96,7 +96,7 @@ func run(t testing.TB, r Reactor, h Handler) (stop func()) {
 				if err != nil {
 					t.Errorf("Run: %v", err)
 				}
-			case <-time.After(patience):
+			case <-time.After(timeout):
 				t.Error("Run did not return soon after Close")
 			}
 		})
@@ -124,7 +124,7 @@ func roundTrip(t testing.TB, c *net.UDPConn, message string) {
 	if _, err := c.Write([]byte(message)); err != nil {
 		t.Fatal(err)
 	}
-	c.SetReadDeadline(time.Now().Add(patience))
+	c.SetReadDeadline(time.Now().Add(timeout))
 	buffer := make([]byte, 2048)
 	n, err := c.Read(buffer)
 	if err != nil {
@@ -137,9 +137,9 @@ func roundTrip(t testing.TB, c *net.UDPConn, message string) {
 
 func eventually(t testing.TB, what string, condition func() bool) {
 	t.Helper()
-	for limit := time.Now().Add(patience); !condition(); {
+	for limit := time.Now().Add(timeout); !condition(); {
 		if time.Now().After(limit) {
-			t.Fatalf("within %v not: %s", patience, what)
+			t.Fatalf("within %v not: %s", timeout, what)
 		}
 		time.Sleep(time.Millisecond)
 	}

@@ -7,14 +7,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mapMemory returns zeroed memory that the Go runtime neither moves nor scans. Pages come into being
-// when touched; huge pages are declined, since one of them would undo that.
+// mapMemory returns zeroed memory outside the Go heap. Huge pages are disabled so that untouched memory stays
+// unallocated.
 func mapMemory(size int) ([]byte, error) {
 	memory, err := unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
 	if err != nil {
 		return nil, fmt.Errorf("mmap of %d bytes: %w", size, err)
 	}
-	// Kernels without transparent huge pages answer EINVAL: nothing to decline then.
+	// EINVAL means that the kernel has no transparent huge pages.
 	_ = unix.Madvise(memory, unix.MADV_NOHUGEPAGE)
 	return memory, nil
 }
@@ -37,5 +37,5 @@ func view[T any](memory []byte, offset, count int) []T {
 	return unsafe.Slice((*T)(unsafe.Pointer(&memory[offset])), count)
 }
 
-// address is what a kernel structure calls a pointer. Only for mapped memory.
+// address converts a pointer into mapped memory for use in a kernel structure.
 func address(p *byte) uint64 { return uint64(uintptr(unsafe.Pointer(p))) }

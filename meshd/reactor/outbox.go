@@ -8,14 +8,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// outbox collects datagrams with everything the kernel needs to send them, in mapped memory: a
-// header array in the form of sendmmsg, an array of iovecs, and a slot per datagram for address,
-// control message and bytes. Both drivers fill it from the front and empty it as a whole, so an
-// idle cell touches only its first page.
+// outbox holds outgoing datagrams in mapped memory: sendmmsg headers, iovecs, and a slot per datagram for its address,
+// control message and data. It fills from the front and is emptied as a whole, so an idle cell touches only its first
+// page.
 //
-// Datagrams of one size that go the same way one after the other share a header: a run. The kernel
-// takes it as one and cuts it up as late as it can (UDP segmentation offload, F129), which is what
-// makes streams fast. The last datagram of a run may be shorter.
+// Consecutive datagrams with the same size and addresses form a run, which shares one header and is split by UDP
+// segmentation offload. The last datagram of a run may be shorter.
 type outbox struct {
 	family   int
 	memory   []byte
@@ -26,13 +24,13 @@ type outbox struct {
 	used     int     // slots filled since the last reset
 	runs     int     // headers filled since then
 	epoch    uint64  // number of resets
-	ready    int     // slots whose pointers were set once
-	segments bool    // the kernel knows UDP_SEGMENT
+	ready    int     // slots whose pointers are initialized
+	segments bool    // UDP_SEGMENT is supported
 
 	// The run that may still grow.
 	to    netip.AddrPort
 	local netip.Addr
-	size  int // of its datagrams, 0 = none may follow
+	size  int // segment size; 0 if the run is closed
 	total int
 }
 
@@ -40,7 +38,7 @@ type outbox struct {
 const (
 	runSegmentsMax = 64
 	runBytesMax    = 64000
-	// runSizeMin keeps small datagrams apart: nothing is gained, and more is lost with one.
+	// runSizeMin excludes small datagrams from runs, where they gain nothing and risk being lost together.
 	runSizeMin = 512
 )
 
@@ -76,8 +74,8 @@ func newOutbox(family, count int) (*outbox, error) {
 
 func (o *outbox) full() bool { return o.used == len(o.slots) }
 
-// put fills the next slot and reports false when this socket can never send that. The outbox must
-// not be full. fresh says that the datagram begins a run, so that there is one more header to send.
+// put fills the next slot; the outbox must not be full. ok is false if the socket can never send the datagram. fresh is
+// true if it starts a new run.
 func (o *outbox) put(local netip.Addr, to netip.AddrPort, datagram []byte) (fresh, ok bool) {
 	if len(datagram) > wire.DatagramMax {
 		return false, false
@@ -137,15 +135,15 @@ func (o *outbox) extend(slot *outSlot, datagram []byte) {
 	o.used++
 }
 
-// close ends the last run: the kernel may have its header already.
+// close prevents the last run from growing, since the kernel may already have its header.
 func (o *outbox) close() { o.size = 0 }
 
-// headerAddress is where the kernel finds the message header of a run.
+// headerAddress returns the address of a run's message header.
 func (o *outbox) headerAddress(run int) uint64 {
 	return uint64(uintptr(unsafe.Pointer(&o.headers[run])))
 }
 
-// destination reads back where a run is addressed to.
+// destination returns a run's destination address.
 func (o *outbox) destination(run int) netip.AddrPort {
 	to, _ := parseName(o.slots[o.first[run]].name[:o.headers[run].header.Namelen])
 	return to
@@ -159,11 +157,10 @@ func (o *outbox) reset() {
 // slotBits leaves room for receiveBuffersMax and as many send slots.
 const slotBits = 16
 
-// ticket names a run of the present epoch.
+// ticket returns an identifier for a run in the current epoch.
 func (o *outbox) ticket(run int) uint64 { return o.epoch<<slotBits&^kindMask | uint64(run) }
 
-// runOf finds the run of a ticket of the epoch before this one, as long as neither its header nor its
-// first slot has been filled again; -1 otherwise.
+// runOf returns the run for a ticket from the previous epoch, or -1 if it has been overwritten.
 func (o *outbox) runOf(ticket uint64) int {
 	run := int(ticket & (1<<slotBits - 1))
 	if ticket>>slotBits != (o.epoch-1)&(^kindMask>>slotBits) || run < o.runs || run >= o.ready ||

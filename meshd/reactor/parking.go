@@ -8,18 +8,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// parking is where a reactor waits: in the poller of the Go runtime, on one descriptor that becomes readable
-// when there is something to do (F127). A goroutine that waits there holds no processor of the runtime, whose
-// monitor thread then sleeps too; one that blocks in a system call keeps that thread polling, which cost a
-// fifth of the processor time of a cluster that forms on one machine (docs/measurements.md).
+// parking waits for a descriptor in the Go runtime's poller. Blocking in a system call instead keeps the runtime's
+// monitor thread polling, which cost a fifth of the CPU time when forming a cluster on one machine.
 type parking struct {
 	file *os.File
 	raw  syscall.RawConn
 	look func(fd uintptr) bool
 }
 
-// newParking takes over fd. look is called before each wait and after each event: it must not block, and
-// says whether the wait is over. What it misses must make fd readable again, or the reactor sleeps on it.
+// newParking takes ownership of fd. look runs before each wait and after each event, must not block, and returns true
+// to end the wait. Any event that it misses must make fd readable again.
 func newParking(fd int, look func(fd uintptr) bool) (*parking, error) {
 	if err := unix.SetNonblock(fd, true); err != nil {
 		return nil, fmt.Errorf("making descriptor %d non-blocking: %w", fd, err)
@@ -32,7 +30,7 @@ func newParking(fd int, look func(fd uintptr) bool) (*parking, error) {
 	return p, nil
 }
 
-// wait returns once look has said so.
+// wait blocks until look returns true.
 func (p *parking) wait() error { return p.raw.Read(p.look) }
 
 func (p *parking) free() { _ = p.file.Close() }

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Handler is what a reactor drives. All methods run on the reactor's thread.
+// Handler receives a reactor's events. All methods run on the reactor's thread.
 type Handler interface {
 	// Datagram takes one received datagram of at most wire.DatagramMax bytes. local is the address
 	// it was sent to. The slice may be changed in place and is valid only during the call.
@@ -19,24 +19,23 @@ type Handler interface {
 	Wake()
 	// Tick runs when the deadline has been reached.
 	Tick()
-	// Deadline says when Tick is due next; clock.Never for not at all. It is asked before each sleep.
+	// Deadline returns the time of the next Tick, or clock.Never. It is called before each sleep.
 	Deadline() clock.Instant
 }
 
-// SendObserver is implemented by handlers that want to hear of datagrams which the kernel refused
-// to send, EMSGSIZE above all: the path cannot carry 1200 bytes and must be given up (F30).
+// SendObserver is implemented by handlers that want send errors, in particular EMSGSIZE for a path whose MTU is too
+// small.
 type SendObserver interface {
 	SendFailed(to netip.AddrPort, reason unix.Errno)
 }
 
-// Reactor is one UDP socket with its thread. Methods are for the reactor's thread, that is for use
-// inside Handler calls, unless they say otherwise.
+// Reactor is a UDP socket with an event loop. Unless noted, its methods may be called only from Handler methods.
 type Reactor interface {
 	// Run serves the handler until Close. It locks its goroutine to its thread meanwhile, and frees
 	// everything before it returns. It can be called once, from any goroutine.
 	Run(Handler) error
-	// Send queues a copy of datagram. It leaves before the reactor sleeps, from the local address on
-	// which the peer was last heard. A datagram that cannot be sent is dropped and counted.
+	// Send queues a copy of datagram, to be sent before the reactor sleeps. The source is the local address that the
+	// peer last sent to. Failures are counted and dropped.
 	Send(to netip.AddrPort, datagram []byte)
 	// SendFrom is Send with a chosen source address; the zero Addr leaves the choice to the kernel.
 	SendFrom(local netip.Addr, to netip.AddrPort, datagram []byte)
@@ -44,22 +43,21 @@ type Reactor interface {
 	Wake()
 	// Now reads CLOCK_BOOTTIME. Any thread may call it.
 	Now() clock.Instant
-	// WatchEventfd calls notify after each time fd became readable and has been read. Before Run it
-	// may be called from any single goroutine. The descriptor stays the caller's, who must Unwatch
-	// it before closing it. It fails when WatchesMax descriptors are watched already.
+	// WatchEventfd reads fd and calls notify each time it becomes readable. Before Run, it may be called from any one
+	// goroutine. The caller must Unwatch fd before closing it. At most WatchesMax descriptors can be watched.
 	WatchEventfd(fd int, notify func()) error
-	// Unwatch ends a WatchEventfd; notify is not called again.
+	// Unwatch cancels WatchEventfd; notify is not called again.
 	Unwatch(fd int)
-	// OpenSocket opens one more socket, bound like the reactor's own but to a port of the kernel's choice,
-	// under a number from 1 to SocketsMax that is free. Handlers that are no SocketHandler hear nothing of
-	// it. It fails with ErrDescriptors where the process has few descriptors left.
+	// OpenSocket opens an auxiliary socket on the reactor's address and an ephemeral port. number must be unused and
+	// between 1 and SocketsMax. Only a SocketHandler receives its datagrams. It returns ErrDescriptors if few
+	// descriptors are left.
 	OpenSocket(number int) error
-	// CloseSocket closes it, if it is open: nothing of it is handed over any more.
+	// CloseSocket closes an auxiliary socket, if open. No more of its datagrams are delivered.
 	CloseSocket(number int)
-	// SendVia is Send through one of these sockets, at once.
+	// SendVia sends immediately through an auxiliary socket.
 	SendVia(number int, to netip.AddrPort, datagram []byte)
-	// Driver names the way in use and why, for status: "io_uring (defer-taskrun)" or
-	// "epoll (io_uring refused: operation not permitted)". Any thread may call it.
+	// Driver describes the driver in use, such as "io_uring (defer-taskrun)" or "epoll (io_uring refused: operation not
+	// permitted)". Any thread may call it.
 	Driver() string
 	// LocalAddress is the bound address with its real port. Any thread may call it.
 	LocalAddress() netip.AddrPort
@@ -81,16 +79,15 @@ const (
 const (
 	// WatchesMax is how many descriptors one reactor watches besides its own.
 	WatchesMax = 16
-	// ReceiveBufferSize must hold what multishot receive puts in front of 1200 bytes (F126).
+	// ReceiveBufferSize holds a full datagram plus the multishot receive headers.
 	ReceiveBufferSize = 2048
 
-	// coalescedBufferSize holds the longest UDP payload and what stands in front of it, where the kernel
-	// hands over several datagrams at once. Pages come into being when used: a single datagram touches one.
+	// coalescedBufferSize holds the largest GRO message plus headers. A single datagram touches only one page of it.
 	coalescedBufferSize = 68 << 10
-	// coalescedBuffersMax of them bound the memory to 8.5 MiB; what finds none waits in the socket.
+	// coalescedBuffersMax limits GRO buffers to 8.5 MiB. Further data waits in the socket.
 	coalescedBuffersMax = 128
 
-	defaultSocketBuffer   = 8 << 20 // F29
+	defaultSocketBuffer   = 8 << 20
 	defaultSendBuffer     = 4 << 20
 	defaultQueueEntries   = 4096
 	defaultReceiveBuffers = 1024
@@ -98,34 +95,32 @@ const (
 	queueEntriesMin       = 32
 	queueEntriesMax       = 32768
 	receiveBuffersMax     = 32768
-	// reservedEntries of the submission queue are kept from sends for timer, receive and watches.
+	// reservedEntries is the number of submission entries reserved for the timer, receive and watches.
 	reservedEntries = 24
-	// batchMax is how many events are handled before the deadline is looked at again.
+	// batchMax is the number of events handled between deadline checks.
 	batchMax = 128
 )
 
-// Options of Open. The zero value binds [::]:0 with production sizes.
+// Options configures Open. The zero value binds [::]:0 with production sizes.
 type Options struct {
-	// Bind is the local address. The zero value and [::] mean both families, or IPv4 alone where the
-	// kernel has no IPv6 (F34).
+	// Bind is the local address. The zero value and [::] mean dual stack, or IPv4 if the kernel lacks IPv6.
 	Bind netip.AddrPort
 	// Driver is DriverAuto (or empty), DriverURing or DriverEpoll.
 	Driver string
-	// ReceiveBuffer is the socket's receive buffer in bytes, 8 MiB by default (F29). The kernel may
-	// grant less; see Counters.SocketBuffer.
+	// ReceiveBuffer is the socket's receive buffer in bytes, 8 MiB by default. The kernel may grant less; see
+	// Counters.SocketBuffer.
 	ReceiveBuffer int
 	// QueueEntries is the size of the io_uring submission queue, 4096 by default.
 	QueueEntries int
-	// ReceiveBuffers is how many datagrams the kernel may have delivered that were not yet handled,
-	// 1024 by default. Rounded up to a power of two. Where the kernel delivers many datagrams in one buffer
-	// there are at most 128 buffers.
+	// ReceiveBuffers is the maximum number of receive buffers, 1024 by default, rounded up to a power of two. With GRO
+	// the limit is 128.
 	ReceiveBuffers int
 	// SendQueue is how many datagrams are collected before they are sent, 1024 by default.
 	SendQueue int
 
 	// setup stands in for io_uring_setup in tests.
 	setup func(entries uint32, p *ringParameters) (int, error)
-	// single refuses datagrams that come together, in tests.
+	// single disables GRO in tests.
 	single bool
 	// without hides ring features from the driver in tests.
 	without uint32
@@ -167,8 +162,7 @@ func (o *Options) normalise() error {
 // ErrClosed is returned by Run on a reactor that was closed before.
 var ErrClosed = errors.New("reactor: closed")
 
-// Open binds the socket and prepares the driver. With DriverAuto it falls back to epoll when
-// io_uring is refused, and Driver tells the reason.
+// Open binds the socket and sets up the driver. DriverAuto falls back to epoll if io_uring is unavailable.
 func Open(options Options) (Reactor, error) {
 	if err := options.normalise(); err != nil {
 		return nil, err
@@ -196,5 +190,5 @@ func Open(options Options) (Reactor, error) {
 	return openEpoll(shared, fmt.Sprintf("epoll (io_uring refused: %v)", err))
 }
 
-// assertDatagramFits documents that a buffer always holds a full datagram behind its headers.
+// Assert that a buffer holds a full datagram plus its headers.
 const _ = uint(ReceiveBufferSize - outHeaderSize - nameSize - receiveControlSize - wire.DatagramMax - 1)

@@ -105,11 +105,11 @@ func TestRouteIsForgottenWhenTheAddressIsGone(t *testing.T) {
 		r.Wake()
 		select {
 		case <-failed:
-		case <-time.After(patience):
+		case <-time.After(timeout):
 			t.Fatalf("no failure reported: %+v", r.Counters())
 		}
 		r.Wake()
-		c.SetReadDeadline(time.Now().Add(patience))
+		c.SetReadDeadline(time.Now().Add(timeout))
 		if _, err := c.Read(make([]byte, 16)); err != nil {
 			t.Fatalf("the second attempt did not arrive: %v", err)
 		}
@@ -135,7 +135,7 @@ func TestSendFrom(t *testing.T) {
 		source := netip.MustParseAddr("127.7.7.7")
 		run(t, r, &script{wake: func() { r.SendFrom(source, peer, []byte("x")) }})
 		r.Wake()
-		c.SetReadDeadline(time.Now().Add(patience))
+		c.SetReadDeadline(time.Now().Add(timeout))
 		_, from, err := c.ReadFromUDPAddrPort(make([]byte, 16))
 		if err != nil || from.Addr().Unmap() != source {
 			t.Fatalf("from %v, %v", from, err)
@@ -419,7 +419,7 @@ func TestDeadlineIsMet(t *testing.T) {
 				if late < 0 || late > 200*time.Millisecond {
 					t.Errorf("deadline in %v met %v late", wait, late)
 				}
-			case <-time.After(patience):
+			case <-time.After(timeout):
 				t.Fatalf("deadline in %v never met", wait)
 			}
 		}

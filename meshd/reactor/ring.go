@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The kernel's interface of io_uring, as far as it is used here (include/uapi/linux/io_uring.h).
+// io_uring constants from include/uapi/linux/io_uring.h.
 const (
 	opPollAdd       = 6
 	opSendmsg       = 9
@@ -17,7 +17,7 @@ const (
 	opTimeoutRemove = 12
 	opAsyncCancel   = 14
 	opRead          = 22
-	opSendZC        = 47 // never used (F129): it came with 6.0, as multishot receive did
+	opSendZC        = 47 // only probed: added in 6.0 together with multishot receive
 
 	entryBufferSelect = 1 << 5
 	entrySkipSuccess  = 1 << 6
@@ -105,13 +105,13 @@ type ring struct {
 
 	submissionHead, submissionTail *uint32
 	submissions                    []submission
-	tail                           uint32 // as filled here; published by enter
+	tail                           uint32 // local tail; published by enter
 
 	completionHead, completionTail *uint32
 	completions                    []completion
 }
 
-// ringMode is one rung of the ladder of F124.
+// ringMode is a set of io_uring setup flags to try.
 type ringMode struct {
 	flags uint32
 	name  string
@@ -132,15 +132,14 @@ func ringSetup(entries uint32, p *ringParameters) (int, error) {
 	return int(fd), nil
 }
 
-// openRing climbs down the ladder until the kernel agrees. The ring is created disabled: with
-// SINGLE_ISSUER the thread that enables it becomes its only user, so a refusal shows in Open while
-// the ring belongs to the thread of Run (F127 b).
+// openRing uses the best mode that the kernel accepts. The ring starts disabled, because SINGLE_ISSUER binds it to the
+// thread that enables it: Open can report errors, yet Run's thread owns the ring.
 func openRing(entries uint32, setup func(uint32, *ringParameters) (int, error)) (*ring, error) {
 	var err error
 	for _, mode := range ringModes {
 		p := ringParameters{
 			flags:             mode.flags | setupDisabled | setupCQSize | setupClamp,
-			completionEntries: 2 * entries, // F126
+			completionEntries: 2 * entries, // multishot receive produces extra completions
 		}
 		var fd int
 		if fd, err = setup(entries, &p); err == unix.EINVAL {
@@ -160,7 +159,7 @@ func openRing(entries uint32, setup func(uint32, *ringParameters) (int, error)) 
 
 func (r *ring) mapRings(p *ringParameters) (err error) {
 	if p.features&featureSingleMap == 0 || p.features&featureNoDrop == 0 {
-		return fmt.Errorf("features %#x of this kernel do not suffice, Linux 6.0 is needed", p.features)
+		return fmt.Errorf("kernel io_uring features %#x are insufficient, Linux 6.0 is needed", p.features)
 	}
 	const protection, flags = unix.PROT_READ | unix.PROT_WRITE, unix.MAP_SHARED | unix.MAP_POPULATE
 	size := max(int(p.submission.c+p.submissionEntries*4), int(p.completion.b+p.completionEntries*16))
@@ -201,7 +200,7 @@ func (r *ring) register(operation uint32, argument unsafe.Pointer, count uint32)
 	return nil
 }
 
-// supports asks whether the kernel knows an operation.
+// supports reports whether the kernel supports an operation.
 func (r *ring) supports(operation int) bool {
 	const probeMax = 64
 	var probe struct {
@@ -219,12 +218,12 @@ func (r *ring) supports(operation int) bool {
 	return operation < int(probe.count) && probe.operations[operation].flags&1 != 0
 }
 
-// room is how many entries can still be filled before enter.
+// room returns the number of free submission entries.
 func (r *ring) room() int {
 	return len(r.submissions) - int(r.tail-atomic.LoadUint32(r.submissionHead))
 }
 
-// next returns a cleared entry. The caller keeps within room.
+// next returns a zeroed submission entry. It panics if none is free.
 func (r *ring) next() *submission {
 	if r.room() == 0 {
 		panic("reactor: submission queue overrun")
@@ -235,9 +234,8 @@ func (r *ring) next() *submission {
 	return entry
 }
 
-// enter submits what was filled and, with wait, sleeps until there is a completion. It goes through
-// Syscall6, never RawSyscall: a raw call that blocks stops the garbage collector and with it the
-// whole process (F127 a).
+// enter submits the pending entries and, if wait is set, blocks for a completion. It must not use RawSyscall: a
+// blocking raw call stalls the garbage collector and so the whole process.
 func (r *ring) enter(wait bool) unix.Errno {
 	atomic.StoreUint32(r.submissionTail, r.tail)
 	submit := r.tail - atomic.LoadUint32(r.submissionHead)

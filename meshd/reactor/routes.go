@@ -5,9 +5,8 @@ import (
 	"net/netip"
 )
 
-// routeTable remembers on which local address each peer was last heard, so that answers leave from
-// there (F34). It is a cache of fixed size: a newer peer takes an older one's place, whose answers
-// then leave from the address the kernel chooses.
+// routeTable caches the local address that each peer last sent to, for use as the source of replies. For evicted peers
+// the kernel chooses the source.
 type routeTable struct {
 	memory []byte
 	routes []route
@@ -52,7 +51,7 @@ func (t *routeTable) lookup(to netip.AddrPort) (netip.Addr, bool) {
 	return netip.AddrFrom16(r.local).Unmap(), true
 }
 
-// forget drops what is known of a peer: its local address may have left this host.
+// forget removes a peer's entry, whose local address may no longer exist.
 func (t *routeTable) forget(to netip.AddrPort) {
 	peer := to.Addr().As16()
 	if r := t.slot(peer, to.Port()); r.peer == peer && r.port == to.Port() {

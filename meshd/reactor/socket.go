@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// socket is a bound UDP socket with the options of F29, F30 and F34.
+// socket is a bound UDP socket with large buffers, no fragmentation, and packet info enabled.
 type socket struct {
 	fd       int
 	family   int
@@ -16,7 +16,7 @@ type socket struct {
 	buffer   int
 }
 
-// openSocket binds. [::] falls back to IPv4 where there is no IPv6 (F34).
+// openSocket binds a socket. [::] falls back to IPv4 if IPv6 is unavailable.
 func openSocket(bind netip.AddrPort, receiveBuffer int) (socket, error) {
 	address := bind.Addr()
 	if address.Is4() || address.Is4In6() {
@@ -114,8 +114,8 @@ func (s *socket) configure(receiveBuffer int) error {
 // ipv6PreferPublic is IPV6_PREFER_SRC_PUBLIC of RFC 5014.
 const ipv6PreferPublic = 0x2
 
-// growBuffer asks beyond the administrator's limit first, which needs CAP_NET_ADMIN, then within it.
-// Getting less than asked for is no error: drops are counted.
+// growBuffer tries the forcing option, which needs CAP_NET_ADMIN, and then the plain one. A smaller buffer is not an
+// error.
 func (s *socket) growBuffer(force, plain, bytes int) {
 	if unix.SetsockoptInt(s.fd, unix.SOL_SOCKET, force, bytes) != nil {
 		_ = unix.SetsockoptInt(s.fd, unix.SOL_SOCKET, plain, bytes)

@@ -26,10 +26,10 @@ type uring struct {
 	timing    bool // a timer is armed, for timerAt
 	watching  [WatchesMax + 1]bool
 	canceling bool
-	failures  int // of the receive in a row
+	failures  int // consecutive receive errors
 }
 
-// What a completion belongs to sits in the top byte of its user data.
+// The top byte of a completion's user data identifies the request kind.
 const (
 	kindIgnore uint64 = iota << 56
 	kindReceive
@@ -43,7 +43,7 @@ const (
 // outHeaderSize is struct io_uring_recvmsg_out, which precedes name, control and payload.
 const outHeaderSize = 16
 
-// Places in the scratch page.
+// Offsets in the scratch page.
 const (
 	scratchReceive = 0
 	scratchTimer   = 64
@@ -51,7 +51,7 @@ const (
 	scratchSize    = 4096
 )
 
-// receiveFailuresMax ends Run: so many errors in a row without one datagram are no ICMP report.
+// receiveFailuresMax consecutive errors make Run fail, since ICMP reports cannot explain that many.
 const receiveFailuresMax = 1000
 
 func openURing(shared *core) (*uring, error) {
@@ -146,8 +146,8 @@ func (u *uring) loop() error {
 	return nil
 }
 
-// enter submits everything and frees the outbox. Sends carry MSG_DONTWAIT, so they are finished,
-// one way or the other, when the kernel has taken them; their slots can be used again at once.
+// enter submits everything and resets the outbox. Sends use MSG_DONTWAIT, so they finish during submission and their
+// slots are reusable at once.
 func (u *uring) enter(wait bool) error {
 	u.outbox.close()
 	errno := u.ring.enter(wait)
@@ -166,7 +166,7 @@ func (u *uring) enter(wait bool) error {
 	return nil
 }
 
-// reap handles a bounded number of completions and datagrams, so that the deadline is never forgotten.
+// reap handles at most batchMax completions and datagrams, so that timers are not starved.
 func (u *uring) reap() error {
 	for u.handled = 0; u.handled < batchMax; u.handled++ {
 		c, ok := u.ring.take()
@@ -203,7 +203,7 @@ func (u *uring) complete(c completion) error {
 	return nil
 }
 
-// sendRefused finds out what was refused, if its place has not been used again.
+// sendRefused reports a failed send, with its destination if the slot has not been reused.
 func (u *uring) sendRefused(ticket uint64, reason unix.Errno) {
 	var to netip.AddrPort
 	if run := u.outbox.runOf(ticket); run >= 0 {
@@ -249,7 +249,7 @@ func (u *uring) received(c completion) error {
 	return nil
 }
 
-// unpack takes a filled buffer apart: header, name, control and payload at fixed places.
+// unpack splits a received buffer into header, name, control data and payload.
 func (u *uring) unpack(buffer []byte) {
 	const nameAt, controlAt = outHeaderSize, outHeaderSize + nameSize
 	const payloadAt = controlAt + receiveControlSize
@@ -267,8 +267,7 @@ func (u *uring) unpack(buffer []byte) {
 		payload[:min(payloadLength, len(payload))], truncated)
 }
 
-// rearm renews the standing requests that have ended. The reserved entries always have room for
-// them unless the kernel refuses submissions; then they wait for the next round.
+// rearm resubmits long-lived requests that have completed. If the queue is full, they wait for the next round.
 func (u *uring) rearm() {
 	if u.ring.room() < reservedEntries {
 		return
@@ -316,7 +315,7 @@ func (u *uring) armWatch(i int) {
 
 func (u *uring) watchReady(i int, generation uint32) {
 	if i >= len(u.watches) || u.watches[i].generation != generation || u.watches[i].notify == nil {
-		return // of a watch that has ended
+		return // stale event
 	}
 	u.watching[i] = false
 	u.drain(i)
@@ -332,7 +331,7 @@ func (u *uring) armTimer(deadline clock.Instant) {
 	*spec = unix.NsecToTimespec(max(int64(deadline), 1))
 	entry := u.ring.next()
 	if u.timing {
-		// The clock of an armed timer cannot be changed and need not be named.
+		// A timeout update keeps the timer's clock.
 		entry.opcode, entry.operation = opTimeoutRemove, timeoutUpdate|timeoutAbsolute
 		entry.address, entry.offset = kindTimer, address(&u.scratch[scratchTimer])
 		entry.flags, entry.userData = u.skip, kindIgnore
@@ -351,7 +350,7 @@ func (u *uring) SendFrom(local netip.Addr, to netip.AddrPort, datagram []byte) {
 	if u.outbox.full() || u.ring.room() <= reservedEntries {
 		u.counters.sendQueueFull.Add(1)
 		if u.enter(false) != nil || u.outbox.full() {
-			u.counters.sendErrors.Add(1) // the loop meets the same error and ends
+			u.counters.sendErrors.Add(1) // the main loop will hit the same error and exit
 			u.counters.sendFull.Add(1)
 			return
 		}
@@ -377,8 +376,8 @@ func (u *uring) WatchEventfd(fd int, notify func()) error {
 	return nil
 }
 
-// Unwatch implements Reactor. The poll is cancelled before the next sleep; until then its place
-// knows by generation that it is nobody's.
+// Unwatch implements Reactor. The poll is cancelled before the next sleep; until then its events are ignored by
+// generation.
 func (u *uring) Unwatch(fd int) {
 	i := u.findWatch(fd)
 	if i < 0 {

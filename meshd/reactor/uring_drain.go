@@ -6,8 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// drainRing sends what is queued, cancels all standing requests and waits until they have ended, so
-// that the port is free and no memory is in the kernel's hands when Run returns.
+// drainRing flushes sends, cancels all requests and waits for them, so that the kernel has released the port and
+// buffers when Run returns.
 func (u *uring) drainRing() {
 	u.canceling = true
 	u.handler = silent{}
@@ -17,7 +17,7 @@ func (u *uring) drainRing() {
 	}
 	cancel := u.ring.next()
 	cancel.opcode, cancel.operation, cancel.userData = opAsyncCancel, cancelAll|cancelAny, kindIgnore
-	// Queued behind the cancellation and so untouched by it: nothing here waits for ever.
+	// This timeout is queued after the cancellation, so it survives and bounds the wait.
 	view[unix.Timespec](u.scratch, scratchTimer, 1)[0] = unix.NsecToTimespec(int64(drainLimit))
 	alarm := u.ring.next()
 	alarm.opcode, alarm.address, alarm.length = opTimeout, address(&u.scratch[scratchTimer]), 1
@@ -29,10 +29,10 @@ func (u *uring) drainRing() {
 	}
 }
 
-// drainLimit bounds the end of a reactor.
+// drainLimit is the shutdown timeout.
 const drainLimit = time.Second
 
-// busy reports whether a request is still out.
+// busy reports whether any request is outstanding.
 func (u *uring) busy() bool {
 	for i := range u.watches {
 		if u.watching[i] {

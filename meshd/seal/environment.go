@@ -8,14 +8,14 @@ import (
 	"golang.org/x/crypto/chacha20poly1305"
 )
 
-// Labels of the keys for environments (F83).
+// Key derivation labels for environments.
 const (
 	labelEnvironmentDigest = "colloid v1 environment digest"
 	labelEnvironment       = "colloid v1 environment"
 )
 
-// EnvironmentDigest names the content of a workload's environment within one cluster. Without the cluster's
-// key nobody can test a guess against it.
+// EnvironmentDigest returns a keyed digest of a workload's environment. Testing guesses against it requires the cluster
+// key.
 func EnvironmentDigest(k Key, workload string, plain []byte) [32]byte {
 	key := Derive(k, labelEnvironmentDigest)
 	mac := hmac.New(sha256.New, key[:])
@@ -33,10 +33,10 @@ func SealEnvironment(k Key, workload string, plain []byte) (digest [32]byte, sea
 	return digest, environmentCipher(k).Seal(nil, digest[:chacha20poly1305.NonceSizeX], plain, digest[:])
 }
 
-// ErrEnvironment means that bytes are not the environment with the digest, or of another cluster.
-var ErrEnvironment = errors.New("seal: environment does not open")
+// ErrEnvironment means that a sealed environment does not match its digest or belongs to another cluster.
+var ErrEnvironment = errors.New("seal: cannot decrypt environment")
 
-// OpenEnvironment decrypts what SealEnvironment made and checks that it is what the digest names.
+// OpenEnvironment decrypts the output of SealEnvironment and verifies its digest.
 func OpenEnvironment(k Key, workload string, digest [32]byte, sealed []byte) ([]byte, error) {
 	plain, err := environmentCipher(k).Open(nil, digest[:chacha20poly1305.NonceSizeX], sealed, digest[:])
 	if err != nil || EnvironmentDigest(k, workload, plain) != digest {

@@ -25,14 +25,14 @@ const (
 	labelHash   = "colloid v1 key hash"
 )
 
-// GenerateKey draws a cluster key; random must be cryptographic.
+// GenerateKey generates a cluster key. random must be cryptographically secure.
 func GenerateKey(random io.Reader) (Key, error) {
 	var k Key
 	if _, err := io.ReadFull(random, k[:]); err != nil {
-		return Key{}, fmt.Errorf("draw cluster key: %w", err)
+		return Key{}, fmt.Errorf("generate cluster key: %w", err)
 	}
 	if k.IsZero() {
-		return Key{}, fmt.Errorf("draw cluster key: the random source gives only zeros")
+		return Key{}, fmt.Errorf("generate cluster key: the random source returned only zeros")
 	}
 	return k, nil
 }
@@ -43,14 +43,14 @@ func (k Key) IsZero() bool { return k == Key{} }
 // Format implements fmt.Formatter for every verb, so that no log line can hold a key.
 func (k Key) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "key of cluster %016x", ClusterID(k)) }
 
-// ClusterID names the cluster of a key in public: the first 8 bytes of its SHA-256 (F7).
+// ClusterID returns the public ID of a cluster: the first 8 bytes of the key's SHA-256.
 func ClusterID(k Key) uint64 {
 	sum := sha256.Sum256(k[:])
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// HashKey returns the SipHash key for key hashes and placement scores. It depends on the cluster, so
-// that outsiders cannot search for colliding names (F16) and foreign records fail their hash (F7).
+// HashKey returns the SipHash key for key hashes and placement scores. It is secret and per cluster, so outsiders
+// cannot find collisions and records from other clusters are rejected.
 func HashKey(k Key) (k0, k1 uint64) {
 	raw := Derive(k, labelHash)
 	return binary.BigEndian.Uint64(raw[:]), binary.BigEndian.Uint64(raw[8:])
@@ -60,13 +60,13 @@ func HashKey(k Key) (k0, k1 uint64) {
 func Derive(k Key, label string) Key {
 	raw, err := hkdf.Key(sha256.New, k[:], nil, label, KeySize)
 	if err != nil {
-		panic("seal: " + err.Error()) // only for lengths that are constant here
+		panic("seal: " + err.Error()) // unreachable: the lengths are constant
 	}
 	return Key(raw)
 }
 
-// senderKeys derives the keys of senders. It is HKDF-SHA256 cut in two: the extraction done once per
-// cluster key, and the first block of the expansion, which is one HMAC and does not allocate.
+// senderKeys derives per-sender keys with HKDF-SHA256. It extracts once per cluster key, so each derivation is one HMAC
+// and does not allocate.
 type senderKeys struct {
 	mac   hash.Hash
 	input [len(labelSender) + 9]byte

@@ -25,7 +25,7 @@ const floorsPerSender = 16
 // sender is one row of the table; rows form a list by last use.
 type sender struct {
 	id           wire.CellID
-	older, newer int32 // indices into Opener.senders, -1 = none
+	older, newer int32 // indexes into Opener.senders; -1 for none
 	generations  [2]uint32
 	ciphers      [2]cipher.AEAD // under the current and the previous key
 	preferPrior  bool           // the last datagram came under the previous key
@@ -50,12 +50,10 @@ type Opener struct {
 	copied     [wire.DatagramMax]byte
 }
 
-// NewOpener returns an opener with room for sendersMax senders, at least 1. A sender gets a row with
-// its first authentic datagram, so that strangers cannot fill the table. When it is full, the row used
-// longest ago goes and only the sender's highest counter is kept: when it comes back, nothing it had
-// sent before is accepted again. That record is bounded too (floorsPerSender times sendersMax, the
-// oldest goes first); a sender that fell out of both starts afresh, and one old datagram of it could
-// then be replayed until its next one arrives. Size the table for the cluster and this never happens.
+// NewOpener returns an opener with replay windows for sendersMax senders, which must be at least 1. Only an authentic
+// datagram allocates a window. When the table is full, the least recently used sender is evicted and only its highest
+// counter is kept, for up to floorsPerSender*sendersMax senders. Beyond that, a sender's old datagrams can be replayed
+// until a new one arrives, so size the table for the cluster.
 func NewOpener(k Key, sendersMax int) *Opener {
 	if sendersMax < 1 || sendersMax > 1<<20 {
 		panic(fmt.Sprintf("seal: table for %d senders", sendersMax))
@@ -73,13 +71,12 @@ func NewOpener(k Key, sendersMax int) *Opener {
 	}
 }
 
-// Speak makes the opener accept the given protocol versions instead of wire.Spoken.
+// SetVersions sets the accepted protocol versions. The default is wire.Supported.
 func (o *Opener) Speak(versions wire.Versions) { o.versions = versions }
 
-// Rekey makes k the current key and keeps the present one as the previous, for datagrams under way and
-// for cells that have not changed yet. Replay windows go on: a sender's counter does not depend on the
-// key. Open with both keys in place costs one copy and, for strangers, two tries. Rekey to the current
-// key changes nothing.
+// Rekey makes k the current key but still accepts the previous one, for datagrams in flight and cells that have not
+// switched. Replay windows are preserved. With two keys, Open costs an extra copy. Rekeying to the current key does
+// nothing.
 func (o *Opener) Rekey(k Key) {
 	if k == o.current {
 		return
@@ -90,10 +87,8 @@ func (o *Opener) Rekey(k Key) {
 	o.generation[0]++
 }
 
-// RefuseBefore refuses all datagrams of a sender before its given incarnation. The cell calls it with
-// what its
-// stored state knows, because the windows themselves do not survive a restart. Floors of senders not
-// in the table count against the bound named at NewOpener.
+// RefuseBefore rejects a sender's datagrams from before the given incarnation. The cell calls it from persisted state,
+// since replay windows do not survive a restart. A sender with no window counts as evicted; see NewOpener.
 func (o *Opener) RefuseBefore(id wire.CellID, incarnation uint32) {
 	if incarnation == 0 || incarnation > incarnationMax {
 		return
@@ -116,11 +111,9 @@ func (o *Opener) Newest(id wire.CellID) uint32 {
 	return uint32(o.floors[id].counter >> wire.CounterBits)
 }
 
-// Open verifies a datagram, decrypts its payload in place and returns it; the slice is valid as long as
-// the datagram's buffer. The header is filled as far as it was read even with an error, for counting;
-// nothing in it is to be believed then. After an error the bytes of the datagram are undefined. An
-// error means that nothing happened: no row made, no window moved. It does not allocate for a sender
-// that has a row.
+// Open authenticates a datagram, decrypts it in place and returns the payload. On error the Opener is unchanged, the
+// datagram's contents are undefined, and the header is suitable only for statistics. It does not allocate for a known
+// sender.
 func (o *Opener) Open(datagram []byte) (wire.Header, []byte, error) {
 	header, payload, hop, err := o.OpenHop(datagram)
 	if err == nil && hop != header.Sender {
@@ -129,8 +122,8 @@ func (o *Opener) Open(datagram []byte) (wire.Header, []byte, error) {
 	return header, payload, err
 }
 
-// OpenHop is Open that also takes what SealHop made. hop is the cell that sealed the datagram: the
-// sender in the header, or the relay that passes on the sender's STREAM_OPEN.
+// OpenHop is like Open but also accepts the output of SealHop. hop is the cell that sealed the datagram: the sender or
+// a relay.
 func (o *Opener) OpenHop(datagram []byte) (header wire.Header, payload []byte, hop wire.CellID, err error) {
 	header, payload, trailer, err := o.versions.ParseHeader(datagram)
 	if err != nil {
@@ -144,7 +137,7 @@ func (o *Opener) OpenHop(datagram []byte) (header wire.Header, payload []byte, h
 		if hop == header.Sender || !hop.Valid() {
 			return header, nil, 0, ErrForged
 		}
-	default: // so it is for the join handshake too, see ParseHeader
+	default: // includes join messages; see ParseHeader
 		return header, nil, 0, ErrUnsealed
 	}
 	counter := binary.BigEndian.Uint64(trailer)
@@ -158,7 +151,7 @@ func (o *Opener) OpenHop(datagram []byte) (header wire.Header, payload []byte, h
 		}
 		o.touch(at)
 	} else {
-		ciphers, which := o.openStranger(datagram, len(payload), counter, hop)
+		ciphers, which := o.openNewSender(datagram, len(payload), counter, hop)
 		if which < 0 {
 			return header, nil, 0, ErrForged
 		}
@@ -202,9 +195,8 @@ func (o *Opener) refresh(row *sender) {
 	}
 }
 
-// openStranger tries the keys for a sender without a row. It returns the ciphers for the row to be
-// made and which of them fitted, -1 if none.
-func (o *Opener) openStranger(datagram []byte, size int, counter uint64, id wire.CellID) (
+// openNewSender tries both keys for a new sender. It returns the ciphers and the index of the one that worked, or -1.
+func (o *Opener) openNewSender(datagram []byte, size int, counter uint64, id wire.CellID) (
 	ciphers [2]cipher.AEAD, which int) {
 	found := -1
 	for i, keys := range o.keys {

@@ -324,7 +324,7 @@ func BenchmarkSealOpen208(b *testing.B) {
 	}
 }
 
-func BenchmarkOpenForgedStranger(b *testing.B) {
+func BenchmarkOpenForgedNewSender(b *testing.B) {
 	opener := NewOpener(testKey(1), 4)
 	forged := datagram(cellA, wire.TypeDelta, strings.Repeat("p", 208))
 	forged = append(append(forged, 0, 0, 9, 0, 0, 0, 0, 1), make([]byte, tagSize)...)

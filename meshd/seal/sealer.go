@@ -30,9 +30,8 @@ type Sealer struct {
 	nonce   [nonceSize]byte
 }
 
-// NewSealer returns the sealer of cell self for one run of it. The incarnation must be durable and must
-// not have been used with this key and cell before (F1, F13). It panics on a zero key, a reserved cell
-// id or an incarnation of more than 24 bits.
+// NewSealer returns a sealer for one run of a cell. The incarnation must be durable and never used before with this key
+// and ID. It panics on a zero key, a reserved ID or an incarnation above 24 bits.
 func NewSealer(k Key, self wire.CellID, incarnation uint32) *Sealer {
 	if !self.Valid() || incarnation > incarnationMax {
 		panic(fmt.Sprintf("seal: cell %s incarnation %d cannot send", self, incarnation))
@@ -43,7 +42,7 @@ func NewSealer(k Key, self wire.CellID, incarnation uint32) *Sealer {
 	return s
 }
 
-// Rekey seals with k from now on. The counter goes on, so that going back to an earlier key is safe.
+// Rekey switches to k. The counter continues, so returning to an earlier key is safe.
 func (s *Sealer) Rekey(k Key) { s.aead = newAEAD(newSenderKeys(k).of(s.self)) }
 
 func newAEAD(key []byte) cipher.AEAD {
@@ -57,11 +56,9 @@ func newAEAD(key []byte) cipher.AEAD {
 // Counter returns the counter of the last sealed datagram.
 func (s *Sealer) Counter() uint64 { return s.counter }
 
-// Seal encrypts the payload of datagram (header and payload, nothing else) in place and appends the
-// trailer; the result shares the memory of datagram when that has wire.TrailerSize bytes of spare
-// capacity, as it should. It panics when the header does not fit the datagram or names another sender,
-// when the payload exceeds wire.SealedPayloadMax, and when 2^40 datagrams have been sent in one run:
-// the next run has a new incarnation.
+// Seal encrypts the payload of datagram in place and appends the trailer. It does not allocate if datagram has
+// wire.TrailerSize bytes of spare capacity. It panics if the header has the wrong length or sender, the payload exceeds
+// wire.SealedPayloadMax, or the incarnation's 2^40 counters are exhausted.
 func (s *Sealer) Seal(datagram []byte) []byte {
 	if len(datagram) >= wire.HeaderSize && wire.CellID(binary.BigEndian.Uint64(datagram[4:])) != s.self {
 		panic(fmt.Sprintf("seal: cell %s cannot seal the datagram of another", s.self))
@@ -69,13 +66,12 @@ func (s *Sealer) Seal(datagram []byte) []byte {
 	return s.seal(datagram, wire.TrailerSize)
 }
 
-// SealHop is Seal for a STREAM_OPEN that this cell passes on: the header names the originator, and
-// this cell's id goes behind the trailer, so that the next hop knows whose key and counter it is
-// (F149, F150).
+// SealHop seals a relayed STREAM_OPEN. The header keeps the originator's ID, and this cell's ID follows the trailer so
+// that the next hop can select the key.
 func (s *Sealer) SealHop(datagram []byte) []byte {
 	if len(datagram) < wire.HeaderSize || wire.Type(datagram[1]) != wire.TypeStreamOpen ||
 		wire.CellID(binary.BigEndian.Uint64(datagram[4:])) == s.self {
-		panic(fmt.Sprintf("seal: cell %s passes on what is not another cell's STREAM_OPEN", s.self))
+		panic(fmt.Sprintf("seal: cell %s can relay only another cell's STREAM_OPEN", s.self))
 	}
 	return binary.BigEndian.AppendUint64(s.seal(datagram, wire.HopTrailerSize), uint64(s.self))
 }

@@ -24,7 +24,7 @@ func (o *Opener) admit(id wire.CellID) int32 {
 	return at
 }
 
-// floor is what stays of a sender without a row.
+// floor is the state kept for an evicted sender.
 type floor struct {
 	counter uint64 // nothing up to here is accepted
 	place   int    // in floorsRing
@@ -42,7 +42,7 @@ func (o *Opener) rememberFloor(id wire.CellID, counter uint64) {
 		o.floorsRing = append(o.floorsRing, id)
 		return
 	}
-	// A sender that came back and went again has a later place; its first one is then free.
+	// A sender that was evicted twice has a newer position; keep that one.
 	if last := o.floorsRing[o.floorsNext]; o.floors[last].place == o.floorsNext {
 		delete(o.floors, last)
 	}

@@ -1,8 +1,8 @@
 package seal
 
 const (
-	// WindowSize is how far behind the newest counter a datagram may arrive. It is wide because all
-	// peers of a sender share its counter, so that each sees large gaps (F13).
+	// WindowSize is the size of the replay window. It is large because a sender uses one counter for all peers, so each
+	// sees large gaps.
 	WindowSize  = 8192
 	windowWords = WindowSize / 64
 )

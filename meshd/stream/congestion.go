@@ -6,55 +6,49 @@ import (
 	"colloid.net/meshd/clock"
 )
 
-// Congestion control (F151). It measures what the path carries, as BBR does, instead of taking every lost
-// datagram for congestion: the greatest rate of acknowledgements of the last rounds and the least round
-// trip are a model of the path; datagrams leave at that rate, and at most twice the product of both is
-// under way, less where a queue stands (queue.go). Only heavy loss, which random errors do not explain,
-// lowers the amount further.
+// Congestion control is modeled on BBR. It estimates the path from the recent maximum delivery rate and the minimum
+// RTT, paces at that rate, and keeps at most twice the bandwidth-delay product in flight, or less if there is a
+// standing queue (see queue.go). Only heavy loss reduces the window further.
 
 const (
 	windowInitial = 8
 	windowMin     = 4
-	// WindowMax bounds the datagrams of a stream that are under way, and those a receiver holds (F151).
-	// F151 says 1024, which at 50 ms carries 20 MB/s only between hosts that never make anything wait.
+	// WindowMax limits a stream's datagrams in flight and in the receive buffer. Half as many would reach 20 MB/s at 50
+	// ms only with no scheduling delays.
 	WindowMax = 2048
 
 	rtoMin     = 200 * time.Millisecond
-	rtoMax     = 2 * time.Second // STREAM_TIMEOUT
+	rtoMax     = 2 * time.Second
 	rtoInitial = time.Second
 
-	rateRounds = 10 // over which the greatest rate counts
-	// rateRoundsCrowded take their place where a queue stands: there the rate is a share of what others use
-	// too, and whoever remembers a greater one for long does not give it back.
+	rateRounds = 10 // window of the maximum rate filter
+	// rateRoundsCrowded is the shorter filter window used with a standing queue, so that a stream yields bandwidth to
+	// competitors sooner.
 	rateRoundsCrowded = 4
 	startupGain       = 2.77
 	drainGain         = 0.4
-	// pacingQuantum is how much time one burst may cover: timers are not exact, and one wake-up per
-	// datagram would cost more than it smoothes.
+	// pacingQuantum is the time covered by one burst. A wakeup per datagram would be too expensive.
 	pacingQuantum = 500 * time.Microsecond
-	// catchUpMin and catchUpMax bound what a late timer may make up for, half a round trip between them: a
-	// host that is busy stops a process for longer than a timer of its own is late.
+	// catchUpMin and catchUpMax clamp the sending time, half an RTT, that may be recovered after a late timer.
 	catchUpMin = 4 * time.Millisecond
 	catchUpMax = 25 * time.Millisecond
-	// lossHeavy is the part of what was sent that must be lost to be taken for congestion, judged over at
-	// least lossSpan datagrams and half a window: a round in which little was under way says nothing.
+	// lossHeavy is the loss rate that indicates congestion. It is measured over at least lossSpan datagrams and half a
+	// window.
 	lossHeavy = 0.12
 	lossSpan  = 64
 	lossCut   = 0.8
-	// lossCutMost bounds what one judgement may take away.
+	// lossCutMost is the largest single window reduction.
 	lossCutMost = 0.5
-	// fullRounds without growth end the start when a queue has built up, fullRoundsMax in any case: on a busy
-	// host several rounds in a row may bring less than the path would.
+	// Startup ends after fullRounds without growth if a queue has formed, and otherwise after fullRoundsMax, since a
+	// busy host can stall growth.
 	fullRounds    = 3
 	fullRoundsMax = 8
 )
 
-// cycle is how the rate is varied in steady state, one step per round trip: more, to find out whether
-// the path carries more, then less, so that a queue that came of it empties.
+// cycle holds the steady-state pacing gains, one per RTT: probe for more bandwidth, then drain the resulting queue.
 var cycle = [...]float64{1.25, 0.75, 1, 1, 1, 1, 1, 1}
 
-// gentleCycle is used while streams of people share the way: a step of it queues a fiftieth of a round trip,
-// which is a millisecond of 50 and leaves as much for the burst of a timer.
+// gentleCycle is used while interactive streams are open. Its probe queues only 2% of an RTT.
 var gentleCycle = [...]float64{1.02, 0.96, 1, 1, 1, 1, 1, 1}
 
 type congestionMode uint8
@@ -73,35 +67,35 @@ type congestion struct {
 
 	srtt, rttvar, minRTT, lastRTT time.Duration
 	minRTTAt                      clock.Instant
-	roundRTT, formerRTT           time.Duration // least of this round and the one before, 0 = none yet
-	crowded                       int           // rounds in a row in which a queue stood
+	roundRTT, previousRTT         time.Duration // minimum of this round and the previous one, or 0
+	crowded                       int           // consecutive rounds with a standing queue
 	probe                         probe
 
-	rates     [rateRounds]float64 // datagrams per second, greatest of each round that told something
+	rates     [rateRounds]float64 // maximum rate of each valid round, in datagrams per second
 	rateSlot  int
-	told      bool    // this round had something to send all the time
-	rate      float64 // greatest of all
-	full      float64 // greatest when growth was last seen
+	told      bool    // this round was not application-limited
+	rate      float64 // maximum of rates
+	full      float64 // rate at the last growth
 	fullCount int
 
 	delivered   uint64
 	deliveredAt clock.Instant
 	firstSentAt clock.Instant
-	limited     uint64 // up to this count the sender had too little to send
+	limited     uint64 // application-limited until this delivered count
 	round       uint64
 	roundEnd    uint64
 
 	step   int
 	stepAt clock.Instant
-	// What the step began with and has seen: a path that turns out wider is followed at once.
+	// Measurements of the current gain step, for detecting more bandwidth.
 	stepRate float64
 	stepRTT  time.Duration // least of this step, 0 = none yet
 
-	spanLost, spanDelivered int     // since loss was judged last
-	ceiling                 float64 // datagrams under way at most, 0 = no bound known
+	spanLost, spanDelivered int     // since the last judgeLoss
+	ceiling                 float64 // loss-based limit on datagrams in flight, or 0
 
 	nextSend clock.Instant
-	paced    bool // a datagram waits for it, or what should have left meanwhile follows
+	paced    bool // sending is limited by pacing
 }
 
 func (c *congestion) init(step int) {
@@ -109,7 +103,7 @@ func (c *congestion) init(step int) {
 	c.step = step % len(cycle)
 }
 
-// sample is what a sender remembers of a transmission.
+// sample is the delivery state at the time of a transmission.
 type sample struct {
 	sentAt, deliveredAt, firstSentAt clock.Instant
 	delivered                        uint64
@@ -124,7 +118,7 @@ func (c *congestion) sent(now clock.Instant, s *sample, inFlight int) {
 	*s = sample{now, c.deliveredAt, c.firstSentAt, c.delivered, c.delivered < c.limited}
 	if rate := c.pacingRate(); rate > 0 {
 		earliest := now
-		if c.paced { // the timer came late: what should have left already may follow
+		if c.paced { // catch up after a late timer
 			earliest = now.Add(-max(min(c.minRTT/2, catchUpMax), catchUpMin))
 		}
 		c.nextSend = max(c.nextSend, earliest).Add(time.Duration(1e9 / rate))
@@ -185,7 +179,7 @@ func (c *congestion) rto(backoff int) time.Duration {
 // reorder is how much later than its successors a datagram may arrive before it counts as lost.
 func (c *congestion) reorder() time.Duration { return min(max(c.minRTT/4, c.rttvar), c.srtt) }
 
-// acknowledged takes n datagrams that have arrived; newest is the sample of the one sent last.
+// acknowledged records n delivered datagrams. newest is the sample of the last one sent.
 func (c *congestion) acknowledged(now clock.Instant, n int, newest *sample, inFlight int) {
 	c.delivered += uint64(n)
 	c.deliveredAt = now
@@ -221,7 +215,7 @@ func (c *congestion) endRound() {
 	c.round++
 	c.roundEnd = c.delivered
 	c.endRoundOfQueue()
-	if c.told { // rounds in which the sender had too little say nothing, and nothing is forgotten for them
+	if c.told { // application-limited rounds do not age the filter
 		c.told = false
 		c.rateSlot = (c.rateSlot + 1) % rateRounds
 		c.rates[c.rateSlot] = 0
@@ -237,7 +231,7 @@ func (c *congestion) endRound() {
 	c.judgeLoss()
 }
 
-// judgeLoss lowers the amount under way when much of it is lost.
+// judgeLoss lowers the in-flight limit after heavy loss.
 func (c *congestion) judgeLoss() {
 	total := c.spanLost + c.spanDelivered
 	if total < max(lossSpan, c.window/2) && c.spanLost < c.window {
@@ -266,14 +260,14 @@ func (c *congestion) raiseCeiling() {
 	}
 }
 
-// checkFull ends the start once enough rounds brought no growth.
+// checkFull exits startup after enough rounds without growth.
 func (c *congestion) checkFull() {
 	if c.mode != modeStartup {
 		return
 	}
 	queue := c.stepRTT > c.minRTT+c.minRTT/4+time.Millisecond
 	c.stepRTT = 0
-	if c.crowded >= crowdedFew { // what comes now is taken from others, or only queues
+	if c.crowded >= crowdedFew { // more growth would only fill the queue or displace others
 		c.mode = modeDrain
 		return
 	}
@@ -315,13 +309,13 @@ func (c *congestion) begin(now clock.Instant, step int) {
 	c.step, c.stepAt, c.stepRate, c.stepRTT = step, now, c.rate, 0
 }
 
-// widened reports whether this step found that the path carries more, without a queue. Then the search goes
-// on: one step of eight would take seconds to come back from what a busy host has made of the start.
+// widened reports whether this step found more bandwidth without queueing. Probing then continues, because one probe
+// per cycle would take seconds to recover from a poor startup.
 func (c *congestion) widened() bool {
 	return !c.gentle && c.rate > c.stepRate*1.1 && c.stepRTT != 0 && c.stepRTT < c.minRTT+c.minRTT/8+time.Millisecond
 }
 
-// product is the number of datagrams that fill the path without a queue.
+// product returns the bandwidth-delay product in datagrams.
 func (c *congestion) product() float64 { return c.rate * c.minRTT.Seconds() }
 
 func (c *congestion) setWindow(n int) {
@@ -348,8 +342,8 @@ func (c *congestion) setWindow(n int) {
 // lost takes n datagrams that were found missing.
 func (c *congestion) lost(n int) { c.spanLost += n }
 
-// timedOut starts again carefully; what is known of the path stays.
+// timedOut shrinks the window to its minimum but keeps the path model.
 func (c *congestion) timedOut() { c.window = windowMin }
 
-// idle notes that the sender has nothing to send while it might.
+// idle marks the sender as application-limited.
 func (c *congestion) idle(inFlight int) { c.limited = c.delivered + uint64(max(inFlight, 1)) }

@@ -10,31 +10,30 @@ import (
 
 const (
 	bitmapWords = WindowMax / 64
-	// ackEvery is how many datagrams in order are acknowledged together, ackDelay how long one waits
-	// for company.
+	// In-order data is acknowledged every ackEvery datagrams, or after ackDelay.
 	ackEvery = 2
 	ackDelay = 2 * time.Millisecond
-	// updateStep is how much the window must have opened to be worth a datagram of its own.
+	// updateStep is the window growth that triggers a window update.
 	updateStep = WindowMax / 4
 	inMin      = 32
-	// scarce is the memory of all streams below which only what is in order is taken.
+	// scarce is the number of free chunks below which out-of-order data is dropped.
 	scarce = 64
 )
 
-// inSlot is one sequence number that has arrived and is not read to its end.
+// inSlot is a received chunk that has not been fully read.
 type inSlot struct {
 	buffer       *chunk // nil for a CLOSE
 	offset, size uint16
 }
 
-// incoming is the receiving half. Sequences: below read is read, up to cum has arrived, up to top
-// something has.
+// incoming is the receiving half. Sequences below read are consumed, all up to cum have arrived, and top is the highest
+// received.
 type incoming struct {
 	slots          []inSlot
 	have           [bitmapWords]uint64 // of (cum, cum+WindowMax], by sequence modulo WindowMax
 	read, cum, top uint32
 	fin            uint32 // sequence of the CLOSE, 0 = not seen
-	limit          uint32 // greatest sequence that was promised room
+	limit          uint32 // highest sequence in the advertised window
 	unacked        int
 	ackNow         bool
 	ackAt          clock.Instant // 0 = none due
@@ -52,7 +51,7 @@ func (in *incoming) has(sequence uint32) bool {
 	return in.have[sequence%WindowMax/64]&(1<<(sequence%64)) != 0
 }
 
-// room makes place for a sequence; it reports false for one outside of the window.
+// room grows the buffer to hold a sequence. It returns false if that is outside the window.
 func (in *incoming) room(sequence uint32) bool {
 	span := int(sequence-in.read) + 1
 	if span > WindowMax {
@@ -72,7 +71,7 @@ func (in *incoming) room(sequence uint32) bool {
 	return true
 }
 
-// place puts a slot and advances over everything that is complete.
+// place stores a slot and advances cum.
 func (in *incoming) place(sequence uint32, slot inSlot) {
 	*in.at(sequence) = slot
 	in.have[sequence%WindowMax/64] |= 1 << (sequence % 64)
@@ -165,7 +164,7 @@ func (s *Stream) scheduleAck(now clock.Instant, inOrder bool) {
 	}
 }
 
-// advanced tells the reader, and the state machine of the end.
+// advanced notifies the reader of new data and the state machine of EOF.
 func (s *Stream) advanced() {
 	in := &s.in
 	if in.read <= in.cum {
@@ -184,7 +183,7 @@ func (s *Stream) credit() uint32 {
 	return min(in.read-1+WindowMax, in.cum+uint32(max(free, windowInitial)))
 }
 
-// sendAck says what has arrived.
+// sendAck sends an acknowledgment.
 func (s *Stream) sendAck() {
 	in, m := &s.in, s.mux
 	in.ackNow, in.ackAt, in.unacked = false, 0, 0
@@ -210,13 +209,13 @@ func (in *incoming) bits(from uint32) uint64 {
 	word, shift := from%WindowMax/64, from%64
 	low := in.have[word] >> shift
 	high := in.have[(word+1)%bitmapWords] << (64 - shift)
-	if beyond := in.cum + WindowMax + 1 - from; beyond < 64 { // the ring begins again
+	if beyond := in.cum + WindowMax + 1 - from; beyond < 64 { // the bitmap wraps around
 		return (low | high) & (1<<beyond - 1)
 	}
 	return low | high
 }
 
-// peek returns what can be read without copying: nil if there is nothing now.
+// peek returns the next readable bytes without copying, or nil.
 func (in *incoming) peek() []byte {
 	if in.read > in.cum || in.read == in.fin {
 		return nil
@@ -225,7 +224,7 @@ func (in *incoming) peek() []byte {
 	return slot.buffer[slot.offset:slot.size]
 }
 
-// discard consumes n bytes of what peek has shown.
+// discard consumes n bytes returned by peek.
 func (s *Stream) discard(n int) {
 	in := &s.in
 	slot := in.at(in.read)

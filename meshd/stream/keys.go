@@ -13,49 +13,46 @@ import (
 	"golang.org/x/crypto/chacha20poly1305"
 )
 
-// The end-to-end encryption of a stream (F17, F154). Both ends draw an X25519 key for this stream alone
-// and put it into STREAM_OPEN and STREAM_ACK 0. The keys of the two directions come from the common
-// secret, salted with a secret of the cluster, and from everything that was said in the two messages. A relay
-// knows the cluster's secret but no private key: what it passes on it cannot read. The nonce is the sequence
-// number, which is used once per direction and key, with the same bytes when it is sent again.
+// Streams are encrypted end to end. The ends exchange ephemeral X25519 keys in STREAM_OPEN and STREAM_ACK 0. Each
+// direction's key is derived from the shared secret, a cluster secret and the handshake transcript, so a passive relay
+// cannot read the data. The nonce is the sequence number; retransmissions reuse the same ciphertext.
 
 const (
 	publicSize = 32
 	tagSize    = wire.StreamTagSize
 	// dataMax is the data of one datagram.
-	dataMax    = wire.StreamDataMax - tagSize // 1134
+	dataMax    = wire.StreamDataMax - tagSize
 	labelKeys  = "colloid v1 stream keys"
 	privateTry = 4
 )
 
-// What is authenticated besides the data: a CLOSE is not an empty DATA.
+// The associated data distinguishes a CLOSE from an empty DATA.
 var (
 	associatedData = []byte{0}
 	associatedFin  = []byte{1}
 )
 
-// cipherAES in ExtensionCipher is AES-256-GCM, which takes about half the time of ChaCha20-Poly1305 where the
-// processor has instructions for it. Without them it would be slow and its time could tell the key, so it is
-// used only if both ends have them. What was offered and what was chosen are part of the transcript: a relay
-// that changes either makes the keys differ.
+// cipherAES selects AES-256-GCM, which is about twice as fast as ChaCha20-Poly1305 with CPU support. Without it AES is
+// slow and leaks timing, so both ends must have it. The negotiation is part of the transcript, which prevents
+// tampering.
 const cipherAES uint8 = 1
 
 var errKey = errors.New("stream: unusable public key")
 
-// keys are one end's part of the agreement.
+// keys is one end's key agreement state.
 type keys struct {
 	private *ecdh.PrivateKey
 	public  [publicSize]byte
 	other   [publicSize]byte
 	seal    cipher.AEAD
 	open    cipher.AEAD
-	offered uint8 // what ExtensionCipher of STREAM_OPEN said
-	chosen  uint8 // and that of STREAM_ACK 0
+	offered uint8 // ExtensionCipher of STREAM_OPEN
+	chosen  uint8 // ExtensionCipher of STREAM_ACK 0
 	nonce   [chacha20poly1305.NonceSize]byte
 }
 
-// draw makes the private key.
-func (k *keys) draw(entropy func([]byte)) {
+// generate creates the private key.
+func (k *keys) generate(entropy func([]byte)) {
 	var seed [32]byte
 	for range privateTry {
 		entropy(seed[:])
@@ -66,7 +63,7 @@ func (k *keys) draw(entropy func([]byte)) {
 			return
 		}
 	}
-	panic("stream: the source of entropy gives no usable key")
+	panic("stream: cannot generate a key from the entropy source")
 }
 
 // agree derives the keys of both directions and forgets the private one.
@@ -82,7 +79,7 @@ func (k *keys) agree(secret []byte, transcript []byte, initiator bool) error {
 	sum := sha256.Sum256(transcript)
 	raw, err := hkdf.Key(sha256.New, shared, secret, labelKeys+string(sum[:]), 64)
 	if err != nil {
-		panic("stream: " + err.Error()) // only for lengths that are constant here
+		panic("stream: " + err.Error()) // unreachable: the lengths are constant
 	}
 	first, second := newAEAD(k.chosen, raw[:32]), newAEAD(k.chosen, raw[32:])
 	if initiator {
@@ -132,14 +129,14 @@ func (k *keys) sealFin(tag *[tagSize]byte, sequence uint32) {
 	k.seal.Seal(tag[:0], k.nonce[:], nil, associatedFin)
 }
 
-// openFin reports whether a CLOSE is the other end's.
+// openFin reports whether a CLOSE is authentic.
 func (k *keys) openFin(tag *[tagSize]byte, sequence uint32) bool {
 	binary.BigEndian.PutUint32(k.nonce[8:], sequence)
 	_, err := k.open.Open(tag[:0], k.nonce[:], tag[:], associatedFin)
 	return err == nil
 }
 
-// transcript is what both ends have to agree on.
+// transcript returns the handshake fields that are bound into the keys.
 func (s *Stream) transcript() []byte {
 	initiator, responder := s.mux.options.Self, s.peer
 	first, second := s.keys.public, s.keys.other

@@ -1,6 +1,6 @@
 package stream
 
-// localMax bounds what the reader of a stream within the cell is behind, in datagrams.
+// localMax limits the unread chunks of a stream within one cell.
 const localMax = 256
 
 // openLocal makes both ends of a stream within this cell. Chunks change hands without being copied, sealed
@@ -18,7 +18,7 @@ func (m *Mux) openLocal(s *Stream) {
 	m.kick()
 }
 
-// localFlush hands over what was written, as far as the reader has room.
+// localFlush moves written chunks to the reader while it has space.
 func (s *Stream) localFlush() {
 	o, reader := &s.out, s.pair
 	if !s.state.established() || reader.state == Closed && reader.told {

@@ -15,19 +15,19 @@ const (
 	PeerStreamsMax = 64
 	// MemoryMax is the default bound on the buffers of all streams together.
 	MemoryMax = 64 << 20
-	// tickBudget is how many datagrams one Tick sends at most; then what was received has its turn.
+	// tickBudget limits the datagrams sent per Tick, so that receiving is not starved.
 	tickBudget = 256
-	// turn is how many of them one stream sends before the next of its class.
+	// turn is the round-robin quantum within a class, in datagrams.
 	turn          = 32
 	tombstonesMax = 256
-	tombstoneLife = 8 * rtoMax
+	tombstoneTTL  = 8 * rtoMax
 	// acceptRate bounds how many streams others may open here per second: each costs two scalar
 	// multiplications.
 	acceptRate  = 200
 	acceptBurst = 200
 )
 
-// Options of New.
+// Options configures a Mux.
 type Options struct {
 	Self wire.CellID
 	// Secret is derived from the cluster's key for this purpose alone.
@@ -40,20 +40,19 @@ type Options struct {
 	SendOpen func(to, originator wire.CellID, nonce uint32, payload []byte)
 	// Forward sends a sealed datagram of another cell as it is.
 	Forward func(to wire.CellID, sealed []byte)
-	// Route names the next hop of the attempt-th way to a target, best first, beginning again after the last
-	// one; 0 if there is none at all.
+	// Route returns the first hop of the attempt'th best route to target, wrapping around, or 0 if there is none.
 	Route func(target wire.CellID, attempt int) wire.CellID
-	// NextHop chooses where a relay passes a stream on, 0 if it knows no way; what it says is checked (F150).
+	// NextHop returns the next hop for a relayed stream, or 0. The Mux checks that it makes progress.
 	NextHop func(target, source, previous wire.CellID) wire.CellID
-	// Home reports whether a cell keeps contact to a target that cannot be reached otherwise.
+	// Home reports whether cell is a home relay of target.
 	Home func(target, cell wire.CellID) bool
 	// Member reports whether a cell is a member in service.
 	Member func(id wire.CellID) bool
-	// Incoming hears of each stream that another cell opens here, or this cell to itself. It calls Accept or
-	// Reject, at once or within acceptLimit. nil refuses all.
+	// Incoming is called for each new incoming stream and must call Accept or Reject within acceptLimit. If it is nil,
+	// all streams are rejected.
 	Incoming func(s *Stream)
 
-	// AES: this processor has instructions for AES and for the multiplication of GCM.
+	// AES is set if the CPU accelerates AES-GCM.
 	AES bool
 
 	StreamsMax int // 0 = StreamsMax
@@ -61,7 +60,7 @@ type Options struct {
 	Relays     RelayLimits
 }
 
-// Stats count what happened since New.
+// Stats holds cumulative counters.
 type Stats struct {
 	WrittenBytes, ReceivedBytes            uint64
 	Sent, Received                         uint64 // datagrams
@@ -78,13 +77,12 @@ type streamKey struct {
 	id   uint32
 }
 
-// tombstone remembers a stream that ended, for the other end's CLOSE that comes again, and so that its
-// STREAM_OPEN does not begin another one.
+// tombstone records a closed stream, to acknowledge a retransmitted CLOSE and ignore a duplicate STREAM_OPEN.
 type tombstone struct {
 	key   streamKey
 	via   wire.CellID
 	other [publicSize]byte
-	cum   uint32 // 0: it did not end in order
+	cum   uint32 // 0 if the stream was aborted
 	until clock.Instant
 }
 
@@ -104,8 +102,8 @@ type Mux struct {
 	cached  clock.Instant
 	stats   Stats
 
-	events   []*Stream // that have pending calls
-	arrivals []*Stream // Incoming that the service has not heard of
+	events   []*Stream // streams with pending callbacks
+	arrivals []*Stream // incoming streams not yet passed to the service
 	turnFrom [classes]int
 
 	tombstones []tombstone // a ring
@@ -116,10 +114,10 @@ type Mux struct {
 	payload   []byte
 	extension []byte
 	tag       [tagSize]byte
-	ciphers   uint8 // what this cell offers and takes
+	ciphers   uint8 // supported ciphers
 }
 
-// classes order the streams on the way out: people first, then text, then bulk.
+// classes is the number of send priorities: interactive, text and bulk.
 const classes = 3
 
 func classOf(kind wire.StreamType) int {
@@ -178,8 +176,7 @@ func (m *Mux) Each(yield func(*Stream) bool) {
 
 func (m *Mux) kick() { m.kicked = true }
 
-// low is what names the destination of a datagram in its header: relays tell by it apart which of several
-// streams with one number it belongs to.
+// low returns the destination tag for the header's nonce. Relays use it to distinguish streams with the same ID.
 func low(id wire.CellID) uint32 { return uint32(id) }
 
 func (m *Mux) send(s *Stream, kind wire.Type, payload []byte) {
@@ -193,8 +190,8 @@ func (m *Mux) sendReset(via, peer wire.CellID, id uint32, reason Reason) {
 		wire.StreamClose{Stream: id, Reset: true, Reason: uint8(reason)}))
 }
 
-// Open starts a stream to a workload or volume of another cell, or of this one. The endpoint hears Accepted,
-// or Closed with the reason. grant may be nil.
+// Open starts a stream to a workload or volume on any cell, including this one. The endpoint then receives Accepted or
+// Closed. grant may be nil.
 func (m *Mux) Open(target wire.CellID, kind wire.StreamType, name, grant []byte, endpoint Endpoint) (*Stream, error) {
 	room := 1
 	if target == m.options.Self {
@@ -218,18 +215,17 @@ func (m *Mux) Open(target wire.CellID, kind wire.StreamType, name, grant []byte,
 		m.openLocal(s)
 		return s, nil
 	}
-	s.id = m.drawID(target)
-	s.keys.draw(m.options.Entropy)
+	s.id = m.newID(target)
+	s.keys.generate(m.options.Entropy)
 	s.keys.offered = m.ciphers
 	m.add(s)
 	m.kick()
 	return s, nil
 }
 
-// drawID finds a number that no stream between the two cells has. Bit 31 says which of the two opened it,
-// so that both ends never choose the same (F149).
-func (m *Mux) drawID(target wire.CellID) uint32 {
-	if !m.drawn { // not with New: a cell that opens no stream draws nothing
+// newID returns an unused stream ID. Bit 31 identifies the initiator, so the two ends cannot collide.
+func (m *Mux) newID(target wire.CellID) uint32 {
+	if !m.drawn { // seed lazily, so that a cell with no streams consumes no randomness
 		m.nextID, m.drawn = m.options.Random.Uint32(), true
 	}
 	for {
@@ -254,7 +250,7 @@ func (m *Mux) add(s *Stream) {
 	m.adaptGentle()
 }
 
-// remove takes a stream off the network. Its reader may still hold what has arrived.
+// remove detaches a stream from the network. Received data remains readable.
 func (m *Mux) remove(s *Stream) {
 	s.out.release(&m.pool)
 	if at := slices.Index(m.list, s); at >= 0 {
@@ -267,21 +263,21 @@ func (m *Mux) remove(s *Stream) {
 	if m.streams[streamKey{s.peer, s.id}] == s {
 		delete(m.streams, streamKey{s.peer, s.id})
 	}
-	grave := tombstone{
-		key: streamKey{s.peer, s.id}, via: s.via, other: s.keys.other, until: m.now.Add(tombstoneLife),
+	tomb := tombstone{
+		key: streamKey{s.peer, s.id}, via: s.via, other: s.keys.other, until: m.now.Add(tombstoneTTL),
 	}
 	if s.in.fin != 0 && s.in.cum == s.in.fin {
-		grave.cum = s.in.cum
+		tomb.cum = s.in.cum
 	}
-	m.bury(grave)
+	m.bury(tomb)
 	m.adaptGentle()
 }
 
-// adaptGentle makes bulk streams careful while people share the cell's links with them.
+// adaptGentle limits bandwidth probing by bulk streams while interactive ones are open.
 func (m *Mux) adaptGentle() {
-	people := len(m.list) > 0 && m.list[0].class == 0
+	interactive := len(m.list) > 0 && m.list[0].class == 0
 	for _, s := range m.list {
-		s.control.gentle = people && s.class > 0
+		s.control.gentle = interactive && s.class > 0
 	}
 }
 
@@ -294,8 +290,7 @@ func (m *Mux) bury(t tombstone) {
 	m.graves = (m.graves + 1) % tombstonesMax
 }
 
-// Suspect asks the other end of all streams that were opened to a cell for a sign of life at once: the cell
-// seems to have been restarted. If it was, it knows nothing of them and says so.
+// Suspect immediately probes the streams opened to a peer that appears to have restarted. If it has, it resets them.
 func (m *Mux) Suspect(now clock.Instant, peer wire.CellID) {
 	m.now, m.stale = now, true
 	for _, s := range m.list {
@@ -305,7 +300,7 @@ func (m *Mux) Suspect(now clock.Instant, peer wire.CellID) {
 	}
 }
 
-// Shutdown resets all streams, because the cell stops or changes its cluster. The endpoints hear it at once.
+// Shutdown resets all streams and notifies their endpoints before returning.
 func (m *Mux) Shutdown(reason Reason) {
 	for len(m.list) > 0 {
 		m.list[len(m.list)-1].Reset(reason)
@@ -327,8 +322,7 @@ func extension(raw []byte, tag uint8) []byte {
 	}
 }
 
-// deliver makes the calls that are owed. A call may lead to more of them; what goes on without end, such as
-// two ends within the cell that talk to each other, goes on in the next Tick.
+// deliver runs pending callbacks. They can trigger more, so after a few rounds the rest wait for the next Tick.
 func (m *Mux) deliver() {
 	for range 8 {
 		for i := 0; i < len(m.arrivals); i++ {
@@ -356,7 +350,7 @@ func (m *Mux) deliver() {
 	m.kick()
 }
 
-// call makes the calls that one endpoint is owed.
+// call runs one endpoint's pending callbacks.
 func (s *Stream) call() {
 	owed := s.pending
 	s.pending = 0

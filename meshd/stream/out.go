@@ -9,11 +9,11 @@ import (
 )
 
 const (
-	// unsentMax bounds what a writer may be ahead of the network, 290 KB.
+	// unsentMax limits the unsent chunks, to 290 KB.
 	unsentMax = 256
-	outMax    = 4096 // slots: WindowMax under way or waiting behind a hole, and unsentMax
+	outMax    = 4096 // slots; must exceed WindowMax + unsentMax
 	outMin    = 32
-	// fastRetransmit is how many later datagrams must have arrived before one counts as lost (F151).
+	// fastRetransmit is the number of later datagrams that must be acknowledged before one counts as lost.
 	fastRetransmit = 3
 	// unansweredMax ends a stream after so many timeouts in a row without any sign of the other end.
 	unansweredMax = 5
@@ -27,7 +27,7 @@ const (
 	slotAcked
 	slotLost
 	slotFlight
-	slotAgain // sent more than once: its round trip says nothing
+	slotAgain // retransmitted, so not an RTT sample
 )
 
 // outSlot is one sequence number from Write until it is acknowledged.
@@ -45,16 +45,16 @@ type outSlot struct {
 type outgoing struct {
 	slots          []outSlot
 	una, next, end uint32
-	first, last    uint32 // of the flight, in order of sending
+	first, last    uint32 // in-flight list, in send order
 	inFlight       int
 	lost           int
-	lostFrom       uint32 // no lost one below
+	lostFrom       uint32 // no lost sequence is below this
 	order          uint64
 	highest        uint64 // greatest order acknowledged
 	limit          uint32 // greatest sequence the receiver takes
 	lossAt         clock.Instant
-	progress       clock.Instant // last acknowledgement that said something new
-	persistAt      clock.Instant // of a probe against a closed window, 0 = none
+	progress       clock.Instant // last acknowledgment of new data
+	persistAt      clock.Instant // next zero-window probe, or 0
 	backoff        int
 	unanswered     int
 	finished       bool // a CLOSE is queued
@@ -67,8 +67,7 @@ func (o *outgoing) init() {
 
 func (o *outgoing) at(sequence uint32) *outSlot { return &o.slots[sequence&uint32(len(o.slots)-1)] }
 
-// append makes a new slot at the end. Writers ask room first; a CLOSE always finds a place, because what
-// is under way and what may wait are together less than outMax.
+// append adds a slot. Writers check room first, and outMax always leaves space for a CLOSE.
 func (o *outgoing) append() *outSlot {
 	if used := int(o.end - o.una); used == len(o.slots) {
 		if used == outMax {
@@ -172,7 +171,7 @@ func (o *outgoing) markLost(sequence uint32) {
 	}
 }
 
-// choose returns what to send next, 0 for nothing.
+// choose returns the next sequence to send, or 0.
 func (o *outgoing) choose(allowed int) uint32 {
 	if o.inFlight >= allowed {
 		return 0
@@ -257,7 +256,7 @@ func (s *Stream) sendSlot(now clock.Instant, sequence uint32) {
 func (s *Stream) receiveAck(now clock.Instant, ack *wire.StreamAck) {
 	o := &s.out
 	if ack.Sequence >= o.next {
-		s.mux.stats.Malformed++ // of what was never sent
+		s.mux.stats.Malformed++ // acknowledges unsent data
 		return
 	}
 	if ack.Sequence+1 >= o.una {
@@ -295,7 +294,7 @@ func (s *Stream) receiveAck(now clock.Instant, ack *wire.StreamAck) {
 	}
 }
 
-// selective marks what a bitmap beginning at a sequence says.
+// selective applies a SACK bitmap that starts at from.
 func (s *Stream) selective(from uint32, bitmap uint64, newest *outSlot) int {
 	newly := 0
 	for ; bitmap != 0; bitmap &= bitmap - 1 {
@@ -308,7 +307,7 @@ func (s *Stream) selective(from uint32, bitmap uint64, newest *outSlot) int {
 	return newly
 }
 
-// arrived marks one sequence as acknowledged; it returns 1 if that is news.
+// arrived marks a sequence as acknowledged and returns 1 if it was not already.
 func (s *Stream) arrived(sequence uint32, newest *outSlot) int {
 	o := &s.out
 	slot := o.at(sequence)
@@ -352,7 +351,7 @@ func (s *Stream) detectLoss(now clock.Instant) {
 	}
 }
 
-// retransmitAt is when the oldest datagram under way is given up.
+// retransmitAt returns the retransmission deadline of the oldest datagram in flight.
 func (s *Stream) retransmitAt() clock.Instant {
 	o := &s.out
 	if o.first == 0 {
@@ -361,7 +360,7 @@ func (s *Stream) retransmitAt() clock.Instant {
 	return max(o.progress, o.at(o.first).sample.sentAt).Add(s.control.rto(o.backoff))
 }
 
-// outTimers does what is due in the sending half.
+// outTimers runs the sending half's timers.
 func (s *Stream) outTimers(now clock.Instant) {
 	o := &s.out
 	if o.lossAt != 0 && o.lossAt.Reached(now) {
@@ -373,7 +372,7 @@ func (s *Stream) outTimers(now clock.Instant) {
 	if o.persistAt != 0 && o.persistAt.Reached(now) {
 		o.persistAt = 0
 		o.backoff++
-		s.sendSlot(now, o.next) // one beyond the window: its acknowledgement tells the window
+		s.sendSlot(now, o.next) // zero-window probe
 	}
 }
 
@@ -382,7 +381,7 @@ func (s *Stream) timeout(now clock.Instant) {
 	o.backoff++
 	o.unanswered++
 	s.mux.stats.Timeouts++
-	if o.unanswered > unansweredMax && now.Sub(s.heard) > s.patience() {
+	if o.unanswered > unansweredMax && now.Sub(s.heard) > s.ackTimeout() {
 		s.end(eventTimeout, ReasonTimeout)
 		return
 	}
@@ -396,9 +395,9 @@ func (s *Stream) timeout(now clock.Instant) {
 	s.suspect(now)
 }
 
-// patience is how long the other end may be silent while it owes acknowledgements. A relayed stream may
-// have to find another way first.
-func (s *Stream) patience() time.Duration {
+// ackTimeout returns how long the peer may leave data unacknowledged. It is longer for relayed streams, which may need
+// rerouting.
+func (s *Stream) ackTimeout() time.Duration {
 	if s.via != s.peer {
 		return 3 * silenceMax / 2
 	}

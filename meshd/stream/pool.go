@@ -9,8 +9,7 @@ type chunk [chunkSize]byte
 // slabChunks are allocated together, so that a growing stream does not allocate per datagram.
 const slabChunks = 32
 
-// pool lends chunks to all streams of a cell. At its bound get gives nothing: writers wait, and what
-// arrives is dropped as a network would.
+// pool is the chunk allocator shared by all streams. When it is exhausted, writers wait and incoming data is dropped.
 type pool struct {
 	free      []*chunk
 	allocated int
@@ -50,8 +49,8 @@ func (p *pool) used() int { return p.allocated - len(p.free) }
 // available is how many more chunks can be had.
 func (p *pool) available() int { return p.max - p.used() }
 
-// share reports whether a stream that holds so many chunks may have one more. The last eighth is for streams
-// that hold less than their share, so that readers who stopped cannot stop the others.
+// share reports whether s may allocate another chunk. The last eighth of the pool is reserved for streams below their
+// fair share, so that stalled readers cannot block the rest.
 func (m *Mux) share(s *Stream) bool {
 	available := m.pool.available()
 	if available > m.pool.max/8 {

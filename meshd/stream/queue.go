@@ -7,43 +7,41 @@ import (
 	"colloid.net/meshd/clock"
 )
 
-// What round trips say about queues (F151). A stream that has a path for itself keeps its queues empty by its
-// pace. Where several meet at a narrow place, each measures as its rate what it had, and all together send
-// more than the place carries: without more the queue would hold as much again as the path, or without end
-// where it is deep, because who comes later takes the queue of the others for a part of the path. So
+// Pacing keeps queues empty for a single stream. Streams that share a bottleneck overestimate their combined rate, and
+// latecomers mistake the existing queue for path delay. Three rules limit the queue:
 //
-//   - the window falls to what the path holds and a few datagrams once a queue stands. These few are the same for all
-//     with the same rate and grow more slowly than the rate, so whoever has less gets more, whatever the round trips;
-//   - the start ends when a queue stands, and does not go on growing meanwhile;
-//   - who sees a queue for several rounds sends next to nothing for a round trip, to see the path without its own
-//     part, and who sees that another does so joins in: then all see the path as it is.
+//   - With a standing queue, the window shrinks to the bandwidth-delay product plus an allowance that grows sublinearly
+//     with the rate. This favors slower streams regardless of RTT.
+//   - A standing queue stops startup growth.
+//   - After several rounds with a queue, a stream nearly stops for one RTT to remeasure the minimum. Streams that
+//     notice the drop in RTT join in.
 const (
-	// queueLow is the queue that changes nothing: the pace of several streams, and the timers of hosts.
+	// queueLow is the queueing delay attributed to pacing and timer jitter.
 	queueLow = 3 * time.Millisecond
-	// queueHigh is the queue from which on nothing is sent for the sake of a greater rate. Both are times and
-	// no parts of the round trip, so that streams with different ones mean the same.
+	// queueHigh is the queueing delay at which bandwidth probing stops. Both thresholds are absolute so that streams
+	// with different RTTs agree.
 	queueHigh = 7 * time.Millisecond
-	// queueSeen in each of crowdedFew rounds shortens what is remembered of the rate, in crowdedMany it is
-	// worth a probe.
+	// A delay of queueSeen for crowdedFew rounds shortens the rate filter; for crowdedMany rounds it triggers an RTT
+	// probe.
 	queueSeen   = 6 * time.Millisecond
 	crowdedFew  = 2
 	crowdedMany = 3
-	// minRTTLifetime is how long the least round trip is believed without being seen again.
+	// minRTTLifetime is how long a minimum RTT sample is valid.
 	minRTTLifetime = 10 * time.Second
-	// probePauseMin lies between two probes; the pause doubles, up to probePauseMax, while they find nothing
-	// new, and is at least probePauseRounds round trips, because a probe costs about two of them.
-	probePauseMin    = time.Second
-	probePauseMax    = 8 * time.Second
-	probePauseRounds = 20
+	// The interval between RTT probes doubles from rttProbeIntervalMin to rttProbeIntervalMax while they find nothing
+	// new. It is at least rttProbeIntervalRounds RTTs, since a probe costs about two.
+	rttProbeIntervalMin    = time.Second
+	rttProbeIntervalMax    = 8 * time.Second
+	rttProbeIntervalRounds = 20
 	// probeMin is the least time for which a path is kept nearly empty.
 	probeMin = 10 * time.Millisecond
 )
 
-// probe is a time during which the path is kept nearly empty, to see the least round trip anew.
+// probe is a period with almost nothing in flight, for remeasuring the minimum RTT.
 type probe struct {
 	phase probePhase
 	until clock.Instant // of the phase
-	least time.Duration // seen while it holds
+	least time.Duration // minimum RTT during probeHold
 	at    clock.Instant // when the last one began
 	pause time.Duration // until the next
 }
@@ -52,8 +50,8 @@ type probePhase uint8
 
 const (
 	probeNone  probePhase = iota
-	probeDrain            // until as little is under way as shall be
-	probeHold             // until what was sent since then is acknowledged
+	probeDrain            // waiting for the in-flight count to drop
+	probeHold             // waiting for data sent since then to be acknowledged
 )
 
 // observeRTT takes the round trip of a datagram that was sent once.
@@ -70,8 +68,8 @@ func (c *congestion) observeRTT(now clock.Instant, rtt time.Duration) {
 	c.roundRTT = least(c.roundRTT, rtt)
 	c.probe.least = least(c.probe.least, rtt)
 	if c.minRTT == 0 || rtt <= c.minRTT {
-		if rtt < c.minRTT-queueLow { // the queue of others was taken for a part of the path
-			c.probe.pause = probePauseMin
+		if rtt < c.minRTT-queueLow { // the old minimum included other streams' queueing
+			c.probe.pause = rttProbeIntervalMin
 		}
 		c.minRTT, c.minRTTAt = rtt, now
 	}
@@ -85,13 +83,13 @@ func least(a, b time.Duration) time.Duration {
 	return a
 }
 
-// queued is the least round trip of this round and the last beyond the least that is known: a queue that
-// stands. That one took longer says nothing, and neither does a busy host.
+// queued returns the standing queue delay: the minimum RTT of the last two rounds less the path minimum. Using minimums
+// filters out jitter.
 func (c *congestion) queued() time.Duration {
-	return max(least(c.roundRTT, c.formerRTT)-c.minRTT, 0)
+	return max(least(c.roundRTT, c.previousRTT)-c.minRTT, 0)
 }
 
-// queueLimit is the queue that counts as one. The start looks for the rate of the path and may queue more.
+// queueLimit returns the tolerated queueing delay, which is higher during startup.
 func (c *congestion) queueLimit() time.Duration {
 	if c.mode == modeStartup {
 		return queueHigh + c.minRTT/4
@@ -100,14 +98,14 @@ func (c *congestion) queueLimit() time.Duration {
 }
 
 func (c *congestion) endRoundOfQueue() {
-	if c.formerRTT, c.roundRTT = c.roundRTT, 0; c.formerRTT > c.minRTT+c.queueLimit() {
+	if c.previousRTT, c.roundRTT = c.roundRTT, 0; c.previousRTT > c.minRTT+c.queueLimit() {
 		c.crowded++
 	} else {
 		c.crowded = 0
 	}
 }
 
-// slack is for how much longer than the least round trip datagrams may be under way.
+// slack returns the time beyond the minimum RTT that the window should cover.
 func (c *congestion) slack() time.Duration {
 	queue := c.queued()
 	if queue < queueLow {
@@ -116,8 +114,7 @@ func (c *congestion) slack() time.Duration {
 	return min(c.minRTT, max(queueHigh-queue, 0))
 }
 
-// standing is how many datagrams may wait in a queue: the acknowledgements of fast paths come in clusters,
-// those of slow ones at least two at a time.
+// standing returns the number of datagrams allowed to queue, to absorb acknowledgment batching.
 func (c *congestion) standing() float64 { return 3 + math.Sqrt(c.rate)/4 }
 
 // probeRTT begins, continues and ends a probe.
@@ -139,12 +136,12 @@ func (c *congestion) probeRTT(now clock.Instant, inFlight int) {
 			return
 		}
 		p.phase = probeNone
-		p.pause = min(max(2*p.pause, probePauseMin), probePauseMax)
-		// What is known is believed for its time even if others did not empty their part of the queue.
+		p.pause = min(max(2*p.pause, rttProbeIntervalMin), rttProbeIntervalMax)
+		// Keep an unexpired minimum, since other streams may not have drained their queues.
 		if p.least <= c.minRTT || now.Sub(c.minRTTAt) > minRTTLifetime {
 			c.minRTT, c.minRTTAt = p.least, now
 		}
-		c.crowded, c.formerRTT = 0, 0
+		c.crowded, c.previousRTT = 0, 0
 	}
 }
 
@@ -154,13 +151,13 @@ func (c *congestion) probeDue(now clock.Instant) bool {
 		return now.Sub(c.minRTTAt) > minRTTLifetime
 	}
 	since := now.Sub(c.probe.at)
-	if c.lastRTT < c.formerRTT-max(queueSeen, (c.formerRTT-c.minRTT)/2) { // another stream empties its part
-		return since > probePauseMin
+	if c.lastRTT < c.previousRTT-max(queueSeen, (c.previousRTT-c.minRTT)/2) { // another stream is probing
+		return since > rttProbeIntervalMin
 	}
-	return since > max(c.probe.pause, probePauseRounds*c.minRTT)
+	return since > max(c.probe.pause, rttProbeIntervalRounds*c.minRTT)
 }
 
-// allowed is the number of datagrams that may be under way now.
+// allowed returns the current limit on datagrams in flight.
 func (c *congestion) allowed() int {
 	switch {
 	case c.probe.phase == probeNone:

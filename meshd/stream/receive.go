@@ -13,13 +13,13 @@ type Datagram struct {
 	Payload []byte
 	// Hop is the cell that sealed it: the sender, or the relay that passes on the sender's STREAM_OPEN.
 	Hop wire.CellID
-	// Validated: the address it came from has proven that it receives what is sent there (F14).
+	// Validated is set if the source address has been validated.
 	Validated bool
 	// Sealed is the datagram as it came, needed if it has to be passed on; may be nil.
 	Sealed []byte
 }
 
-// Receive takes a message. What belongs to no stream of this cell and to none that it relays changes nothing.
+// Receive handles a stream message. Messages for unknown streams change no state.
 func (m *Mux) Receive(now clock.Instant, d *Datagram) {
 	m.now, m.stale = now, true
 	m.stats.Received++
@@ -33,7 +33,7 @@ func (m *Mux) Receive(now clock.Instant, d *Datagram) {
 	case wire.TypeStreamClose, wire.TypeVolumeDone:
 		m.receiveClose(now, d)
 	case wire.TypeRelayOffer:
-		// Advisory: routes come from what the cell itself knows, so that nobody can attract streams (F154).
+		// Offers are only counted. Routing uses local knowledge, so that a peer cannot attract streams.
 		if _, err := wire.ParseRelayOffer(d.Payload); err == nil {
 			m.stats.RelayOffers++
 		} else {
@@ -45,8 +45,8 @@ func (m *Mux) Receive(now clock.Instant, d *Datagram) {
 	m.deliver()
 }
 
-// find returns the stream that a datagram belongs to, or passes it on. STREAM messages name their
-// destination in the nonce; VOL_REPL messages carry the stream's number there instead (F24).
+// find returns a datagram's stream, or relays the datagram. The nonce holds the destination tag in STREAM messages and
+// the stream ID in VOL_REPL messages.
 func (m *Mux) find(now clock.Instant, d *Datagram, id uint32) *Stream {
 	volume := d.Header.Type >= wire.TypeVolumeRequest
 	if volume && d.Header.Nonce != id {
@@ -75,7 +75,7 @@ func (m *Mux) receiveData(now clock.Instant, d *Datagram) {
 	s := m.find(now, d, data.Stream)
 	switch {
 	case s == nil:
-		if m.stats.Unknown != unknown && !m.mourn(now, d, data.Stream) {
+		if m.stats.Unknown != unknown && !m.ackClosed(now, d, data.Stream) {
 			m.sendReset(d.Header.Sender, d.Header.Sender, data.Stream, ReasonNoRoute)
 		}
 	case !s.state.established() || s.keys.open == nil:
@@ -84,8 +84,8 @@ func (m *Mux) receiveData(now clock.Instant, d *Datagram) {
 	}
 }
 
-// mourn answers a datagram of a stream that ended in order: its CLOSE's acknowledgement was lost.
-func (m *Mux) mourn(now clock.Instant, d *Datagram, id uint32) bool {
+// ackClosed acknowledges a retransmission for a stream that closed normally.
+func (m *Mux) ackClosed(now clock.Instant, d *Datagram, id uint32) bool {
 	key := streamKey{d.Header.Sender, id}
 	for i := range m.tombstones {
 		t := &m.tombstones[i]
@@ -112,7 +112,7 @@ func (m *Mux) receiveClose(now clock.Instant, d *Datagram) {
 	s := m.find(now, d, end.Stream)
 	switch {
 	case s == nil:
-		if m.stats.Unknown != unknown && !end.Reset && !m.mourn(now, d, end.Stream) {
+		if m.stats.Unknown != unknown && !end.Reset && !m.ackClosed(now, d, end.Stream) {
 			m.sendReset(d.Header.Sender, d.Header.Sender, end.Stream, ReasonNoRoute)
 		}
 	case end.Reset:
@@ -122,8 +122,8 @@ func (m *Mux) receiveClose(now clock.Instant, d *Datagram) {
 	}
 }
 
-// resetReason is what a RST of the other end means. It is never an orderly end: nothing in it is
-// authenticated from end to end, and whoever passes a stream on could make a part pass for all.
+// resetReason returns the reason for a peer's RST. It is never ReasonNone: an RST is not authenticated end to end, so a
+// relay could otherwise truncate a stream undetected.
 func (s *Stream) resetReason(end *wire.StreamClose) Reason {
 	reason := Reason(end.Reason)
 	if reason == ReasonNone {
@@ -131,15 +131,14 @@ func (s *Stream) resetReason(end *wire.StreamClose) Reason {
 	}
 	if s.state.established() {
 		switch reason {
-		case ReasonNoRoute, ReasonRefused, ReasonBusy, ReasonKind: // answers to a STREAM_OPEN that is new to it
+		case ReasonNoRoute, ReasonRefused, ReasonBusy, ReasonKind: // the peer treated our keepalive as a new stream
 			return ReasonForgotten
 		}
 	}
 	return reason
 }
 
-// receiveReset handles what a relay says under its own name: it does not know the stream, or does not take
-// it. That is a hint to look for another way; only the other end ends a stream.
+// receiveReset handles an RST from a relay. It only triggers rerouting, since a relay cannot close a stream.
 func (m *Mux) receiveReset(now clock.Instant, d *Datagram, end *wire.StreamClose) bool {
 	if d.Header.Nonce != low(m.options.Self) || m.streams[streamKey{d.Header.Sender, end.Stream}] != nil {
 		return false
@@ -153,9 +152,9 @@ func (m *Mux) receiveReset(now clock.Instant, d *Datagram, end *wire.StreamClose
 	s := m.list[at]
 	if s.state == Opening {
 		s.via, s.refusal = 0, Reason(end.Reason)
-		if s.refusals++; s.refusals <= refusalsQuick { // there are other ways; later it keeps to the intervals
+		if s.refusals++; s.refusals <= refusalsQuick { // try the first few alternatives quickly
 			s.tries--
-			s.openDue = now.Add(refusalPause)
+			s.openDue = now.Add(refusalDelay)
 		}
 	} else {
 		s.suspect(now)
@@ -179,7 +178,7 @@ func (m *Mux) receiveAck(now clock.Instant, d *Datagram) {
 		return
 	}
 	if s.state.established() && s.keys.seal != nil {
-		// One that knows less than what is known is late, or comes from another life of the other end.
+		// An older acknowledgment is delayed or comes from another incarnation of the peer.
 		if ack.Sequence+1 >= s.out.una {
 			s.heardNow(now)
 		}
@@ -200,7 +199,7 @@ func (s *Stream) accepted(now clock.Instant, ack *wire.StreamAck, key []byte) {
 		case [publicSize]byte(key) == s.keys.other:
 			s.heardNow(now)
 			s.improved(now)
-		default: // another life of the other end has taken it: what it was before is lost
+		default: // a new key means that the peer restarted and lost the stream
 			s.Reset(ReasonForgotten)
 		}
 		return
@@ -215,7 +214,7 @@ func (s *Stream) accepted(now clock.Instant, ack *wire.StreamAck, key []byte) {
 		s.control.observeRTT(now, now.Sub(s.openSent))
 	}
 	s.heardNow(now)
-	s.improvePause, s.improveAt = improveInterval, now.Add(improveInterval)
+	s.improveBackoff, s.improveAt = improveInterval, now.Add(improveInterval)
 	s.reason = ReasonNone
 	s.out.limit = max(s.out.limit, min(ack.Credit, WindowMax))
 	s.move(eventAccept)
@@ -248,10 +247,10 @@ func (m *Mux) receiveOpen(now clock.Instant, d *Datagram) {
 	}
 	if s := m.streams[streamKey{source, open.Stream}]; s != nil {
 		if s.initiator || s.keys.other != [publicSize]byte(key) {
-			// The other end has forgotten: it was restarted and draws the same number.
+			// The peer restarted and reused the stream ID.
 			s.end(eventReset, ReasonNoRoute)
 		} else {
-			s.via = d.Hop // authentic, and newer than what the window of the opener has seen
+			s.via = d.Hop // authenticated and not a replay
 			s.heardNow(now)
 			s.greet = s.state != Incoming
 			m.kick()
@@ -261,7 +260,7 @@ func (m *Mux) receiveOpen(now clock.Instant, d *Datagram) {
 	for i := range m.tombstones {
 		t := &m.tombstones[i]
 		if t.key == (streamKey{source, open.Stream}) && t.other == [publicSize]byte(key) && !t.until.Reached(now) {
-			return // late, or shown again: the stream is over
+			return // late or replayed; the stream is closed
 		}
 	}
 	if reason := m.admit(now, source, d); reason != ReasonNone {
@@ -283,7 +282,7 @@ func (m *Mux) receiveOpen(now clock.Instant, d *Datagram) {
 	m.arrivals = append(m.arrivals, s)
 }
 
-// admit says why a stream cannot be taken, ReasonNone if it can.
+// admit returns the reason to reject a new stream, or ReasonNone.
 func (m *Mux) admit(now clock.Instant, source wire.CellID, d *Datagram) Reason {
 	m.accepts = min(m.accepts+acceptRate*now.Sub(m.acceptsAt).Seconds(), acceptBurst)
 	m.acceptsAt = now
@@ -303,8 +302,7 @@ func (m *Mux) admit(now clock.Instant, source wire.CellID, d *Datagram) Reason {
 	return ReasonNone
 }
 
-// receiveRequest checks VOL_REPL_REQ, which belongs to a volume stream that was opened before (F24). The
-// request itself is read by the service from the stream.
+// receiveRequest validates a VOL_REPL_REQ. The service reads the actual request from the stream.
 func (m *Mux) receiveRequest(now clock.Instant, d *Datagram) {
 	if _, err := wire.ParseVolumeRequest(d.Payload); err != nil {
 		m.stats.Malformed++

@@ -8,7 +8,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Limits of relaying (F150, F153).
+// Relay limits.
 const (
 	// HopsMax is how many relays a stream may pass.
 	HopsMax = 8
@@ -22,11 +22,11 @@ const (
 	relayFresh = time.Second
 )
 
-// RelayLimits bound what a cell does for others. Zero fields mean the defaults.
+// RelayLimits limits the streams relayed for other cells. Zero fields select the defaults.
 type RelayLimits struct {
 	Streams         int // RelaysMax; negative: none
-	BytesPerSecond  int // of all together, 64 MiB
-	StreamPerSecond int // of one, 32 MiB
+	BytesPerSecond  int // total; default 64 MiB
+	StreamPerSecond int // bytes per stream; default 32 MiB
 }
 
 // relayed is one stream that passes through. Nothing of its content is kept (STREAM-5).
@@ -100,7 +100,7 @@ func (e *relayed) until() clock.Instant {
 
 func (t *relayTable) deadline() clock.Instant { return t.due }
 
-// expire removes what is over, looking at all of it once a second.
+// expire removes expired entries, once per second.
 func (t *relayTable) expire(now clock.Instant) {
 	if !t.due.Reached(now) {
 		return
@@ -124,8 +124,8 @@ func (t *relayTable) remove(e *relayed) {
 	t.entries = t.entries[:last]
 }
 
-// find returns the entry that a datagram of either end belongs to. The destination tells entries apart that
-// share number and sender; without one the entry must be the only such.
+// find returns the relay entry for a datagram from either end. If the datagram names no destination, the match must be
+// unique.
 func (t *relayTable) find(id uint32, sender wire.CellID, destination uint32, named bool) *relayed {
 	var found *relayed
 	for i := range t.entries {
@@ -189,8 +189,8 @@ func (m *Mux) relay(now clock.Instant, d *Datagram, id uint32) bool {
 	return true
 }
 
-// HopOf returns the cell that a datagram should have come from directly, 0 if none is known: only that cell
-// can tell whether it is reached at the address it came from (F155).
+// HopOf returns the expected previous hop of a datagram, or 0. The source address belongs to that cell, not necessarily
+// to the sender.
 func (m *Mux) HopOf(d *Datagram) wire.CellID {
 	if d.Header.Type == wire.TypeStreamOpen {
 		return d.Hop
@@ -215,7 +215,7 @@ func (m *Mux) HopOf(d *Datagram) wire.CellID {
 	return e.next
 }
 
-// relayClose notes what a CLOSE that passed says about the entry.
+// relayClose updates an entry after relaying a CLOSE.
 func (m *Mux) relayClose(e *relayed, d *Datagram, fromSource bool) {
 	end, err := wire.ParseStreamClose(d.Payload)
 	switch {
@@ -229,7 +229,7 @@ func (m *Mux) relayClose(e *relayed, d *Datagram, fromSource bool) {
 	}
 }
 
-// relayReset takes a refusal of the next relay, which names the source in the nonce, and hands it back.
+// relayReset passes the next relay's refusal back towards the source, which its nonce identifies.
 func (m *Mux) relayReset(d *Datagram, end *wire.StreamClose) bool {
 	for i := range m.relays.entries {
 		e := &m.relays.entries[i]
@@ -243,7 +243,7 @@ func (m *Mux) relayReset(d *Datagram, end *wire.StreamClose) bool {
 	return false
 }
 
-// relayOpen admits a stream that others have with each other, and passes its STREAM_OPEN on.
+// relayOpen admits a relayed stream and forwards its STREAM_OPEN.
 func (m *Mux) relayOpen(now clock.Instant, d *Datagram, open *wire.StreamOpen) {
 	e, reason := m.admitRelay(now, d, open)
 	if reason != ReasonNone {
@@ -253,7 +253,7 @@ func (m *Mux) relayOpen(now clock.Instant, d *Datagram, open *wire.StreamOpen) {
 	}
 	hops := extension(open.Extensions, wire.ExtensionHops)[0] + 1
 	ext := append(m.extension[:0], open.Extensions...)
-	ext[2] = hops // the extension of the least tag is the first
+	ext[2] = hops // ExtensionHops sorts first
 	m.stats.Relayed++
 	m.options.SendOpen(e.next, e.source, d.Header.Nonce, wire.AppendStreamOpen(m.payload[:0], wire.StreamOpen{
 		Stream: e.id, Target: e.target, Type: open.Type, Name: open.Name, Extensions: ext,
@@ -276,7 +276,7 @@ func (m *Mux) admitRelay(now clock.Instant, d *Datagram, open *wire.StreamOpen) 
 		m.stats.RelayHopsMax++
 		return nil, ReasonHops
 	case d.Hop != source && !m.closer(target, self, d.Hop):
-		m.stats.RelayLoops++ // the relay before must not have chosen this one
+		m.stats.RelayLoops++ // the previous relay should not have chosen this cell
 		return nil, ReasonLoop
 	}
 	if e := t.find(open.Stream, source, low(target), true); e != nil && e.source == source && e.target == target {
@@ -297,7 +297,7 @@ func (m *Mux) admitRelay(now clock.Instant, d *Datagram, open *wire.StreamOpen) 
 	} else if e != nil || t.find(open.Stream, target, low(source), true) != nil {
 		return nil, ReasonBusy // another stream that could not be told from this one
 	}
-	if !m.relayRoom(source, open) {
+	if !m.hasRelayCapacity(source, open) {
 		return nil, ReasonBusy
 	}
 	next := m.chooseNext(d, target)
@@ -313,7 +313,7 @@ func (m *Mux) admitRelay(now clock.Instant, d *Datagram, open *wire.StreamOpen) 
 	return &t.entries[len(t.entries)-1], ReasonNone
 }
 
-// chooseNext asks where a stream goes from here, 0 if nowhere that the rule of F150 allows.
+// chooseNext returns a next hop that satisfies closer, or 0.
 func (m *Mux) chooseNext(d *Datagram, target wire.CellID) wire.CellID {
 	source, self := d.Header.Sender, m.options.Self
 	next := m.options.NextHop(target, source, d.Hop)
@@ -323,15 +323,15 @@ func (m *Mux) chooseNext(d *Datagram, target wire.CellID) wire.CellID {
 	return next
 }
 
-// closer is the rule that keeps streams from going in circles: the next hop is the target, a home cell of it,
-// or strictly nearer to it than the cell that chooses (F150).
+// closer prevents routing loops: the next hop must be the target, one of its home relays, or strictly closer to it by
+// XOR than chooser.
 func (m *Mux) closer(target, next, chooser wire.CellID) bool {
 	return next == target || next^target < chooser^target || m.options.Home != nil && m.options.Home(target, next)
 }
 
-// relayRoom applies the bounds per source and together. The last quarter is kept for volumes and for exec
-// with a grant.
-func (m *Mux) relayRoom(source wire.CellID, open *wire.StreamOpen) bool {
+// hasRelayCapacity applies the bounds per source and together. The last quarter is kept for volumes and for exec with a
+// grant.
+func (m *Mux) hasRelayCapacity(source wire.CellID, open *wire.StreamOpen) bool {
 	t := &m.relays
 	ofSource := 0
 	for i := range t.entries {

@@ -2,18 +2,18 @@ package stream
 
 import "fmt"
 
-// State is where a stream stands, as one of its two ends sees it (F152).
+// State is the state of one end of a stream.
 type State uint8
 
 // States. Data may be written in Open and RemoteFin, read until the end in every state but Opening.
 const (
-	Opening   State = iota // STREAM_OPEN is on its way, no answer yet
+	Opening   State = iota // STREAM_OPEN sent, awaiting a response
 	Incoming               // the other cell's STREAM_OPEN waits for Accept or Reject here
 	Open                   // both directions
-	LocalFin               // this end has said CLOSE, which is not acknowledged
-	LocalDone              // it is acknowledged; the other direction goes on
-	RemoteFin              // everything of the other end has arrived, its CLOSE too
-	Closing                // both have said CLOSE, this end's is not acknowledged
+	LocalFin               // our CLOSE is queued or unacknowledged
+	LocalDone              // our CLOSE is acknowledged; the peer may still send
+	RemoteFin              // all of the peer's data and its CLOSE have arrived
+	Closing                // both sides closed; our CLOSE is unacknowledged
 	Closed                 // nothing is sent any more
 	stateCount
 )
@@ -25,7 +25,7 @@ var stateNames = [stateCount]string{
 // String returns the name for status output.
 func (s State) String() string { return stateNames[s] }
 
-// event is what moves a stream from one state to another.
+// event triggers a state transition.
 type event uint8
 
 const (
@@ -38,10 +38,10 @@ const (
 	eventCount
 )
 
-// invalid marks what cannot happen: the code that raises the event has checked the state before.
+// invalid marks an impossible transition.
 const invalid = stateCount
 
-// transitions is the whole machine; the test compares it with what SPEC-REVIEW Part 1 section 16 says.
+// transitions is the state machine.
 var transitions = [stateCount][eventCount]State{
 	Opening:   {Open, invalid, invalid, invalid, Closed, Closed},
 	Incoming:  {Open, invalid, invalid, invalid, Closed, Closed},
@@ -53,7 +53,7 @@ var transitions = [stateCount][eventCount]State{
 	Closed:    {Closed, invalid, invalid, invalid, Closed, Closed},
 }
 
-// next moves on. An event that the state does not know is a broken invariant.
+// next returns the state after e. It panics on an invalid transition.
 func (s State) next(e event) State {
 	to := transitions[s][e]
 	if to == invalid {
@@ -68,16 +68,16 @@ func (s State) writable() bool { return s == Open || s == RemoteFin }
 // receiving reports whether data of the other end may still come.
 func (s State) receiving() bool { return s == Open || s == LocalFin || s == LocalDone }
 
-// established reports whether both ends have agreed on keys and none is through.
+// established reports whether the handshake is complete and the stream is not closed.
 func (s State) established() bool { return s >= Open && s < Closed }
 
-// Reason says why a stream ended; it travels in CLOSE.
+// Reason is the cause of a stream's closure, as sent in CLOSE.
 type Reason uint8
 
 // Reasons. The numbers are part of the protocol.
 const (
-	ReasonNone      Reason = iota // an orderly end
-	ReasonCanceled                // the one who opened it does not want it any more
+	ReasonNone      Reason = iota // normal close
+	ReasonCanceled                // cancelled by the initiator
 	ReasonRefused                 // not allowed
 	ReasonNotFound                // no such workload or instance here
 	ReasonKind                    // this cell does not know the kind of stream
@@ -87,18 +87,18 @@ const (
 	ReasonNoRoute                 // a relay does not know the stream, or no way to the target
 	ReasonHops                    // more than HopsMax relays
 	ReasonLoop                    // the relay has this stream already, from another direction
-	ReasonFailed                  // the service broke off
+	ReasonFailed                  // the service failed
 	ReasonStopping                // the cell stops, or left the cluster
-	ReasonForgotten               // the other cell knows nothing of the stream any more: it was restarted
+	ReasonForgotten               // the peer restarted and lost the stream
 	reasonCount
 )
 
 var reasonNames = [reasonCount]string{
 	"done", "canceled", "refused", "not found", "unknown kind of stream", "busy", "no answer", "protocol error",
-	"no route", "too many hops", "loop", "failed", "cell stops", "its daemon was restarted",
+	"no route", "too many hops", "loop", "failed", "cell is stopping", "its daemon was restarted",
 }
 
-// String returns the text for people.
+// String returns a description of the reason.
 func (r Reason) String() string {
 	if r < reasonCount {
 		return reasonNames[r]

@@ -19,21 +19,20 @@ var (
 	ErrName = errors.New("stream: name or grant does not fit into one datagram")
 )
 
-// Endpoint is what uses a stream. Its methods run on the cell's goroutine, never inside a call of the
-// stream's own methods, and may call these.
+// Endpoint receives a stream's events. Its methods run on the cell's goroutine, never from within a Stream method, and
+// may call Stream methods.
 type Endpoint interface {
-	// Accepted: the other end has taken the stream; only for the one that opened it.
+	// Accepted is called on the initiator when the peer accepts the stream.
 	Accepted(s *Stream)
-	// Readable: there is something to read that was not there before, or the end.
+	// Readable is called when new data or EOF is available.
 	Readable(s *Stream)
-	// Writable: a Write took less than it was given, and now there is room.
+	// Writable is called when there is space again after a short Write.
 	Writable(s *Stream)
-	// Closed comes once and last: everything was read and both directions have ended (ReasonNone), or
-	// the stream was cut off.
+	// Closed is called once, last. The reason is ReasonNone if both directions closed and all data was read.
 	Closed(s *Stream, reason Reason)
 }
 
-// pending are the calls that an endpoint is owed.
+// pending is a set of queued endpoint callbacks.
 type pending uint8
 
 const (
@@ -48,22 +47,22 @@ const (
 	// openTries and openInterval: STREAM_OPEN is sent up to five times before the target counts as silent.
 	openTries    = 5
 	openInterval = 500 * time.Millisecond
-	// refusalsQuick relays that refuse are followed by the next after refusalPause.
+	// After each of the first refusalsQuick refusals, the next relay is tried after refusalDelay.
 	refusalsQuick = 4
-	refusalPause  = 20 * time.Millisecond
-	// keepInterval is how often an idle stream shows that it lives; relays forget it after relayIdle.
+	refusalDelay  = 20 * time.Millisecond
+	// keepInterval is the keepalive interval. Relays drop a stream after relayIdle.
 	keepInterval  = 5 * time.Second
 	probeInterval = 700 * time.Millisecond
-	// improveInterval is how often a better way is looked for. The pause doubles, up to improvePauseMax,
-	// after one that does not answer, or fails within improveProof.
-	improveInterval = 5 * time.Second
-	improvePauseMax = 5 * time.Minute
-	improveProof    = 10 * time.Second
-	probesMax       = 9
+	// improveInterval is how often a better route is tried. It doubles up to improveBackoffMax if that route does not
+	// respond, or fails within improveProof.
+	improveInterval   = 5 * time.Second
+	improveBackoffMax = 5 * time.Minute
+	improveProof      = 10 * time.Second
+	probesMax         = 9
 	// silenceMax is how long the end that did not open the stream waits for a sign of the other.
 	silenceMax = 10 * time.Second
 	idleMax    = 30 * time.Second
-	// acceptLimit is how long a service may think about a stream (F153).
+	// acceptLimit is how long a service has to accept or reject a stream.
 	acceptLimit = 5 * time.Second
 )
 
@@ -90,22 +89,22 @@ type Stream struct {
 	pending   pending
 	wantWrite bool
 	told      bool // Closed has been or is being delivered
-	cut       bool // it ended by RST or silence
+	cut       bool // aborted by RST or timeout
 
 	heard    clock.Instant // last authentic sign of the other end
 	openDue  clock.Instant // next STREAM_OPEN, of the initiator
 	openSent clock.Instant
 	tries    int    // STREAM_OPENs without answer
-	route    int    // number of the way in use
-	refusal  Reason // of the last relay that did not take it
+	route    int    // index of the current route
+	refusal  Reason // reason from the last relay that refused
 	refusals int
-	expires  clock.Instant // of an Incoming that nobody accepts
+	expires  clock.Instant // deadline for Accept
 	greet    bool          // STREAM_ACK 0 is to be sent
 
-	improveAt    clock.Instant // next look for a better way, of the initiator
-	improvePause time.Duration // until the one after it
-	improvedAt   clock.Instant // when one was taken that has not proven itself, 0 = none
-	candidate    wire.CellID   // a better way from which an answer is awaited, 0 = none
+	improveAt      clock.Instant // when the initiator next tries a better route
+	improveBackoff time.Duration // current backoff for those attempts
+	improvedAt     clock.Instant // when a still unproven route was adopted, or 0
+	candidate      wire.CellID   // first hop of the route being tried, or 0
 }
 
 // Peer returns the other cell.
@@ -114,16 +113,16 @@ func (s *Stream) Peer() wire.CellID { return s.peer }
 // ID returns the number of the stream, unique among those that its initiator has with its target.
 func (s *Stream) ID() uint32 { return s.id }
 
-// Kind returns what the stream carries.
+// Kind returns the stream's type.
 func (s *Stream) Kind() wire.StreamType { return s.kind }
 
 // Name returns the key of the workload or volume that the initiator named. Relays can read it.
 func (s *Stream) Name() string { return string(s.name) }
 
-// Grant returns the operator's grant that came with STREAM_OPEN, nil if none (F137).
+// Grant returns the operator's grant from STREAM_OPEN, or nil.
 func (s *Stream) Grant() []byte { return s.grant }
 
-// State returns where the stream stands.
+// State returns the stream's state.
 func (s *Stream) State() State { return s.state }
 
 // Via returns the next hop, which is the peer unless the stream is relayed.
@@ -132,17 +131,17 @@ func (s *Stream) Via() wire.CellID { return s.via }
 // Local reports whether both ends are in this cell.
 func (s *Stream) Local() bool { return s.pair != nil }
 
-// Reason says why the stream ended.
+// Reason returns the reason the stream closed.
 func (s *Stream) Reason() Reason { return s.reason }
 
 // RTT returns the smoothed round trip, 0 before it is known.
 func (s *Stream) RTT() time.Duration { return s.control.srtt }
 
-// Accept takes an Incoming stream; endpoint hears of what follows. Nothing that the initiator said so far
-// is proof against a replay: a service must not act before it has read something (F13).
+// Accept accepts an Incoming stream and delivers its events to endpoint. STREAM_OPEN may be a replay, so the service
+// must not act until it has read data.
 func (s *Stream) Accept(endpoint Endpoint) {
 	if s.state != Incoming {
-		return // the initiator gave up meanwhile; Closed was not owed
+		return // the initiator has given up; Closed is not called
 	}
 	s.endpoint = endpoint
 	s.move(eventAccept)
@@ -156,7 +155,7 @@ func (s *Stream) Accept(endpoint Endpoint) {
 		s.pair.localFlush()
 		return
 	}
-	s.keys.draw(s.mux.options.Entropy)
+	s.keys.generate(s.mux.options.Entropy)
 	s.keys.chosen = s.keys.offered & s.mux.ciphers & cipherAES
 	if s.keys.agree(s.mux.options.Secret[:], s.transcript(), false) != nil {
 		s.Reset(ReasonProtocol)
@@ -172,8 +171,8 @@ func (s *Stream) Reject(reason Reason) {
 	}
 }
 
-// Write takes as much of p as there is room for, possibly nothing. After a short write Writable follows.
-// On a stream that is still opening the bytes wait for the answer.
+// Write buffers as much of p as fits, possibly nothing. Writable follows a short write. It may be called before the
+// stream is accepted.
 func (s *Stream) Write(p []byte) (int, error) {
 	if s.out.finished || !s.state.writable() && s.state != Opening {
 		return 0, ErrClosed
@@ -184,7 +183,7 @@ func (s *Stream) Write(p []byte) (int, error) {
 	}
 	n := s.write(p)
 	s.wantWrite = n < len(p)
-	if s.wantWrite && s.out.room() { // there is no memory, not no window
+	if s.wantWrite && s.out.room() { // limited by the pool, not the window
 		s.mux.starved = true
 	}
 	s.mux.stats.WrittenBytes += uint64(n)
@@ -195,7 +194,7 @@ func (s *Stream) Write(p []byte) (int, error) {
 	return n, nil
 }
 
-// CloseWrite ends this direction after what was written; the other goes on (half-close).
+// CloseWrite half-closes the stream after the data already written.
 func (s *Stream) CloseWrite() { s.closeWrite(ReasonNone) }
 
 func (s *Stream) closeWrite(reason Reason) {
@@ -214,10 +213,10 @@ func (s *Stream) closeWrite(reason Reason) {
 	s.mux.kick()
 }
 
-// Reset ends the stream at once, in both directions; what is under way is lost. Closed follows.
+// Reset aborts the stream in both directions, discarding data in flight. Closed follows.
 func (s *Stream) Reset(reason Reason) {
 	if s.state == Closed {
-		if !s.told { // the network part is over, and nobody will read the rest, which is then no orderly end
+		if !s.told { // discarding unread data makes the close abnormal
 			s.reason, s.cut = reason, true
 			s.in.release(&s.mux.pool)
 			s.raise(pendingClosed)
@@ -253,8 +252,8 @@ func (s *Stream) Discard(n int) {
 	}
 }
 
-// Read copies what is there, up to len(p): 0 and no error if nothing is, io.EOF at the end, ErrClosed when
-// the stream was cut off before it.
+// Read copies available data into p without blocking, and returns 0, nil if there is none. It returns io.EOF after a
+// normal close and ErrClosed after an abort.
 func (s *Stream) Read(p []byte) (int, error) {
 	total := 0
 	for total < len(p) {
@@ -276,8 +275,8 @@ func (s *Stream) Read(p []byte) (int, error) {
 	return total, nil
 }
 
-// End reports whether the other end's CLOSE has been reached by the reader, or nothing can come any more
-// because the stream was cut off; then Closed follows with a reason, and Readable does not come.
+// End reports whether the reader has reached EOF or the stream was aborted. An abort is reported by Closed, not
+// Readable.
 func (s *Stream) End() bool {
 	return s.in.fin != 0 && s.in.read == s.in.fin || s.state == Closed && s.in.peek() == nil
 }
@@ -302,7 +301,7 @@ func (s *Stream) raise(p pending) {
 	}
 }
 
-// move applies an event and does what leaving the network means.
+// move applies an event and detaches the stream if it closes.
 func (s *Stream) move(e event) {
 	s.state = s.state.next(e)
 	if s.state == Closed {
@@ -314,7 +313,7 @@ func (s *Stream) move(e event) {
 	}
 }
 
-// end cuts the stream off.
+// end aborts the stream.
 func (s *Stream) end(e event, reason Reason) {
 	s.reason, s.cut = reason, true
 	s.state = s.state.next(e)

@@ -5,8 +5,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Tick does what is due: timers, acknowledgements, and datagrams as far as windows, pace and budget allow,
-// streams of people first.
+// Tick runs timers and sends acknowledgments and data, interactive streams first.
 func (m *Mux) Tick(now clock.Instant) {
 	m.now, m.kicked, m.stale = now, false, true
 	m.deliver()
@@ -113,7 +112,7 @@ func (s *Stream) deadline() clock.Instant {
 	return next
 }
 
-// timers does what is due in one stream, except sending data.
+// timers runs a stream's timers. It sends no new data.
 func (s *Stream) timers(now clock.Instant) {
 	switch {
 	case s.pair != nil:
@@ -140,7 +139,7 @@ func (s *Stream) timers(now clock.Instant) {
 	}
 }
 
-// tryOpen sends STREAM_OPEN, each second time by another way.
+// tryOpen sends STREAM_OPEN, changing route on every second attempt.
 func (s *Stream) tryOpen(now clock.Instant) {
 	if s.tries >= openTries {
 		if s.refusal == ReasonNone {
@@ -177,7 +176,7 @@ func (s *Stream) sendOpen(now clock.Instant) {
 	}))
 }
 
-// sendAccept says STREAM_ACK 0 with this end's key.
+// sendAccept sends STREAM_ACK 0 with this end's key.
 func (s *Stream) sendAccept() {
 	m := s.mux
 	s.greet = false
@@ -189,7 +188,7 @@ func (s *Stream) sendAccept() {
 	}))
 }
 
-// keepDue is when the initiator asks for a sign of life.
+// keepDue returns the time of the initiator's next keepalive.
 func (s *Stream) keepDue() clock.Instant {
 	if s.tries > 0 {
 		return s.openSent.Add(probeInterval)
@@ -197,8 +196,7 @@ func (s *Stream) keepDue() clock.Instant {
 	return s.heard.Add(keepInterval)
 }
 
-// keep asks the other end for a sign of life when there was none, which also keeps the entries of relays
-// and finds another way when one of them is gone.
+// keep sends keepalives on an idle stream. They refresh relay entries and trigger rerouting if a relay fails.
 func (s *Stream) keep(now clock.Instant) {
 	if !s.keepDue().Reached(now) {
 		return
@@ -229,23 +227,22 @@ func (s *Stream) probe(now clock.Instant) {
 	s.sendOpen(now)
 }
 
-// improve looks now and then whether there is a better way than the one in use: a stream that began through a
-// relay, or had to leave one, goes straight once its ends reach each other. The better way is used once the
-// other end has answered a STREAM_OPEN that was sent there.
+// improve periodically sends STREAM_OPEN along a better route and switches to it if the peer responds. A relayed stream
+// thus becomes direct when it can.
 func (s *Stream) improve(now clock.Instant) {
 	if !s.improveAt.Reached(now) {
 		return
 	}
-	if s.candidate != 0 { // no answer; but the other end may have got the question, and answer where nothing arrives
+	if s.candidate != 0 { // no response, but the peer may have switched to the broken route
 		s.candidate = 0
 		s.improveLater(now)
 		s.sendOpen(now)
 		return
 	}
 	if s.improvedAt != 0 && now.Sub(s.improvedAt) >= improveProof {
-		s.improvedAt, s.improvePause = 0, improveInterval
+		s.improvedAt, s.improveBackoff = 0, improveInterval
 	}
-	s.improveAt = now.Add(s.improvePause)
+	s.improveAt = now.Add(s.improveBackoff)
 	best, former := s.mux.options.Route(s.peer, 0), s.via
 	if s.tries > 0 || best == 0 || best == former {
 		return
@@ -256,22 +253,22 @@ func (s *Stream) improve(now clock.Instant) {
 	s.improveAt = now.Add(probeInterval)
 }
 
-// improved takes the answer of the other end, which may be the one to improve's question.
+// improved adopts the candidate route when the peer responds.
 func (s *Stream) improved(now clock.Instant) {
 	if s.candidate != 0 {
 		s.via, s.candidate = s.candidate, 0
-		s.improvedAt, s.improveAt = now, now.Add(s.improvePause)
+		s.improvedAt, s.improveAt = now, now.Add(s.improveBackoff)
 		s.mux.stats.Improved++
 	}
 }
 
-// improveLater makes looks for a better way more seldom after one that led nowhere.
+// improveLater backs off after a failed route change.
 func (s *Stream) improveLater(now clock.Instant) {
-	s.improvePause = min(2*s.improvePause, improvePauseMax)
-	s.improveAt = now.Add(s.improvePause)
+	s.improveBackoff = min(2*s.improveBackoff, improveBackoffMax)
+	s.improveAt = now.Add(s.improveBackoff)
 }
 
-// suspect makes the initiator look for a sign of life at once.
+// suspect makes the initiator send a keepalive immediately.
 func (s *Stream) suspect(now clock.Instant) {
 	if s.initiator && s.tries == 0 && s.state.established() {
 		s.probe(now)

@@ -15,9 +15,9 @@ type Options struct {
 	Self    wire.CellID
 	Random  *rand.Rand
 	Members *overlay.Members
-	// Nonce returns an unpredictable number for PING and PING_REQ (F14). Optional: Random is used.
+	// Nonce returns an unpredictable number for PING and PING_REQ. Optional; the default uses Random.
 	Nonce func() uint32
-	// Guard limits how often one cell may have this one probe a third. Optional: no limit.
+	// AmplificationLimiter rate-limits indirect probe requests. Optional.
 	Guard *overlay.Guard
 	// Loopback accepts loopback addresses in PING_REQ (tests, demo).
 	Loopback bool
@@ -25,30 +25,26 @@ type Options struct {
 	// Send sends a message to a cell; payload is valid only during the call. A message to the sender
 	// of the datagram being received is its answer and goes back to the address it came from.
 	Send func(to wire.CellID, t wire.Type, nonce uint32, payload []byte)
-	// Claim writes a status: SUSPECT or DEAD of target, or an own refutation. status.Claimants is this
-	// cell alone and valid only during the call; the store unites it with what is there
-	// (state.JoinStatusValues). Claim may call StatusChanged before it returns.
+	// Claim writes a status: SUSPECT or DEAD for target, or this cell's refutation. status.Claimants holds only this
+	// cell and is valid only during the call. Claim may call StatusChanged before it returns.
 	Claim func(now clock.Instant, target wire.CellID, status state.CellStatus)
-	// TellStatus sends the status register of about to a cell, unasked: it is how the accused hears of
-	// it (F63) and how a cell held DEAD learns that it must refute (F64). Rate-limited per cell.
+	// TellStatus sends about's status register to a cell, so that a suspected or dead cell can refute it. Calls are
+	// rate-limited per cell.
 	TellStatus func(now clock.Instant, to, about wire.CellID)
-	// Observed reports this cell's own address as a peer sees it, from PONGs to outstanding nonces
-	// only (F23). Optional.
+	// Observed receives this cell's address as reported in a PONG with a valid nonce. Optional.
 	Observed func(now clock.Instant, by wire.CellID, address netip.AddrPort)
-	// Validated reports a PONG to an outstanding nonce: proof that the cell receives at this address.
-	// Optional; meant for overlay.Guard and overlay.Table.
+	// Validated is called for a PONG with a valid nonce, which validates the member's address. Optional.
 	Validated func(now clock.Instant, member *overlay.Member)
 
-	// Direct reports whether datagrams of this cell reach a member without a relay: only then does it probe
-	// the member for others (F37). Optional: all are.
+	// Direct reports whether a member is reachable without a relay, a requirement for probing it for others. Optional;
+	// the default is true.
 	Direct func(now clock.Instant, member *overlay.Member) bool
-	// MayAccuse reports whether it proves anything that this cell does not reach a member (F36). Optional:
-	// it does.
+	// MayAccuse reports whether this cell's failed probes count as evidence against a member. Optional; the default is
+	// true.
 	MayAccuse func(now clock.Instant, member *overlay.Member) bool
-	// Muted reports whether this cell is probably the one that is cut off, so that it claims nothing about
-	// others (F64, F66). Optional: it never is.
+	// Muted reports whether this cell is probably isolated and must not publish suspicions. Optional.
 	Muted func(now clock.Instant) bool
-	// Detour hears of members that a helper reached and this cell did not. Optional.
+	// Detour is called for a member that answered only an indirect probe. Optional.
 	Detour func(now clock.Instant, member *overlay.Member)
 }
 
@@ -59,7 +55,7 @@ type Detector struct {
 
 	self   state.CellStatus
 	peers  map[wire.CellID]*peer // never iterated except to forget
-	active []*peer               // those with something to wait for
+	active []*peer               // peers with a pending timer
 	rounds int                   // active peers under full rounds
 
 	schedule    schedule
@@ -68,7 +64,7 @@ type Detector struct {
 	health      health
 	claims      []claim
 	flushing    bool
-	lastEntry   clock.Instant // last call into the detector, for the wake rule
+	lastEntry   clock.Instant // time of the last call, for detecting process pauses
 
 	payload   [wire.PingReqAckSize + wire.ContactSize]byte
 	helpers   []*overlay.Member
@@ -80,8 +76,8 @@ type Detector struct {
 	claimant  [1]wire.CellID
 }
 
-// claim is a status to be written at the end of the current call, when the detector's own state is
-// settled and may be called into again.
+// claim is a status write, deferred to the end of the current call so that the callback can safely reenter the
+// detector.
 type claim struct {
 	target wire.CellID
 	status state.CellStatus
@@ -125,7 +121,7 @@ func (d *Detector) Tick(now clock.Instant) {
 		}
 		d.step(now, p)
 		if i < len(d.active) && d.active[i] == p && p.next.Reached(now) {
-			i++ // due again at this very instant: the next Tick has it
+			i++ // due again immediately; leave it for the next Tick
 		}
 	}
 	d.expireRelays(now)
@@ -160,16 +156,15 @@ func (d *Detector) ProbeNow(now clock.Instant, id wire.CellID) {
 	d.flush(now)
 }
 
-// Suspected reports whether this cell itself failed to reach the member, directly and through helpers,
-// in a suspicion that is still open. Gossip passes such a cell over (F28).
+// Suspected reports whether this cell's own direct and indirect probes of the member are currently failing. Gossip
+// skips such members.
 func (d *Detector) Suspected(id wire.CellID) bool {
 	p := d.attended(id)
 	return p != nil && p.failed > 0
 }
 
-// attended returns the record of a member that has something to wait for, nil if it has nothing. Nearly all
-// have nothing nearly always, and whoever sends or receives asks, so a short list is better than the large
-// map.
+// attended returns the record of an active peer, or nil. It runs for every datagram and few peers are active, so it
+// scans the list in preference to the map.
 func (d *Detector) attended(id wire.CellID) *peer {
 	if len(d.active) > activeFew {
 		return d.peers[id]
@@ -182,11 +177,10 @@ func (d *Detector) attended(id wire.CellID) *peer {
 	return nil
 }
 
-// activeFew is how many are looked at one by one.
+// activeFew is the longest active list that is scanned linearly.
 const activeFew = 8
 
-// Doubted returns when the oldest open suspicion of this cell's own began to be looked into, 0 if there is
-// none.
+// Doubted returns the first probe time of this cell's oldest open suspicion, or 0.
 func (d *Detector) Doubted() (since clock.Instant) {
 	for _, p := range d.active {
 		if p.failed > 0 && (since == 0 || p.first < since) {
@@ -196,16 +190,15 @@ func (d *Detector) Doubted() (since clock.Instant) {
 	return since
 }
 
-// Silent reports whether a member was asked something since a moment and owes an answer for longer than that
-// takes.
+// Silent reports whether m was probed at or after since and its response is overdue.
 func Silent(now, since clock.Instant, m *overlay.Member) bool {
 	return m.Awaited != 0 && m.Asked >= since && now.Sub(m.Awaited) >= max(answerMin, probeTimeoutRoundTrips*m.RTT)
 }
 
-// Health returns the Lifeguard multiplier, 1 (well) to 8.
+// Health returns the Lifeguard multiplier, from 1 (healthy) to 8.
 func (d *Detector) Health() int { return d.health.multiplier() }
 
-// Forget drops what is known of a cell that is no longer a member.
+// Forget drops the state for a former member.
 func (d *Detector) Forget(id wire.CellID) {
 	if p := d.peers[id]; p != nil {
 		d.clear(p)

@@ -2,13 +2,12 @@ package swim
 
 import "colloid.net/meshd/clock"
 
-// health is what the detector thinks of its own cell: Lifeguard's score, the memory of the last contact
-// with anybody, and the quiet time after a pause.
+// health is the detector's assessment of its own cell.
 type health struct {
 	score      int           // 0..healthMax-1
-	lastAnswer clock.Instant // last answer to a nonce of ours from anybody, or start of counting
+	lastAnswer clock.Instant // last valid response from any peer, or the start of counting
 	unanswered int           // scheduled probes since then
-	quiet      int           // scheduled probes still to pass before a DEAD may be claimed
+	quiet      int           // scheduled probes remaining before DEAD may be declared
 }
 
 func (h *health) multiplier() int { return h.score + 1 }
@@ -17,9 +16,8 @@ func (h *health) worsen() { h.score = min(h.score+1, healthMax-1) }
 
 func (h *health) improve() { h.score = max(h.score-1, 0) }
 
-// enter is called first by everything that carries a time. It applies the wake rule (F11, F65): if
-// this process has not run for pauseMin although it had something to do, whatever it was waiting for
-// proves nothing.
+// enter runs at the start of every timed call. If the process was suspended for pauseMin, it discards pending timeouts,
+// which prove nothing.
 func (d *Detector) enter(now clock.Instant) {
 	if d.schedule.next != 0 && now.Sub(d.lastEntry) > pauseMin &&
 		now.Sub(d.Deadline()) > pauseMin-probeInterval {
@@ -29,7 +27,7 @@ func (d *Detector) enter(now clock.Instant) {
 	d.lastEntry = now
 }
 
-// dropSuspicions forgets all private evidence and starts over with quietRounds of patience.
+// dropSuspicions discards local suspicions and forbids DEAD for quietRounds.
 func (d *Detector) dropSuspicions(now clock.Instant) {
 	for len(d.active) > 0 {
 		d.clear(d.active[len(d.active)-1])
@@ -42,8 +40,7 @@ func (d *Detector) dropSuspicions(now clock.Instant) {
 	}
 }
 
-// answered notes that somebody answered: this cell sends and hears. If it was isolated until now, its
-// suspicions are worth nothing.
+// answered records a response from any peer. If this cell was isolated, its suspicions are discarded.
 func (d *Detector) answered(now clock.Instant) {
 	if d.Isolated(now) {
 		d.dropSuspicions(now)
@@ -51,15 +48,15 @@ func (d *Detector) answered(now clock.Instant) {
 	d.health.lastAnswer, d.health.unanswered = now, 0
 }
 
-// Isolated reports whether at least two other cells should be there and none has answered for
-// SUSPECT_TIMEOUT (F64, F66): then the fault is most likely here, and this detector claims nothing. With
-// a single other cell the two cases cannot be told apart, and that cell is declared DEAD instead.
+// Isolated reports whether there are at least two live peers and none has responded for isolationMin. An isolated
+// detector reports nothing. With a single peer isolation is indistinguishable from its failure, so the peer is declared
+// DEAD.
 func (d *Detector) Isolated(now clock.Instant) bool {
 	return d.health.unanswered >= 2 && now.Sub(d.health.lastAnswer) >= isolationMin && d.others(2) >= 2
 }
 
-// hearing reports whether this cell has proof that its own ears work: since the investigation of p
-// began and not long ago, somebody answered it. Where nobody else could answer, it must do without.
+// hearing reports whether some peer has responded recently and since p was first probed, proving that this cell can
+// receive. No proof is needed if there is no other peer.
 func (d *Detector) hearing(now clock.Instant, p *peer) bool {
 	if d.health.lastAnswer > p.first && now.Sub(d.health.lastAnswer) <= d.evidenceLifetime() {
 		return true

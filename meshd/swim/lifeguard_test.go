@@ -21,20 +21,20 @@ func TestPatienceGrowsWithTheDoubtInOneself(t *testing.T) {
 		if b.Health() != doubt {
 			t.Fatalf("multiplier %d, want %d", b.Health(), doubt)
 		}
-		p.accusers, p.extended = 0, false
-		if got := b.patience(p); got != factor*suspicionTimeout {
+		p.reporters, p.extended = 0, false
+		if got := b.suspicionDuration(p); got != factor*suspicionTimeout {
 			t.Errorf("multiplier %d: %v alone", doubt, got)
 		}
 		p.extended = true
-		if got := b.patience(p); got != factor*suspicionTimeout+extension {
+		if got := b.suspicionDuration(p); got != factor*suspicionTimeout+extension {
 			t.Errorf("multiplier %d: %v with the extension", doubt, got)
 		}
-		p.accusers, p.extended = suspicionAccusers-1, false
-		if got := b.patience(p); got != factor*suspicionTimeout {
+		p.reporters, p.extended = suspicionReporters-1, false
+		if got := b.suspicionDuration(p); got != factor*suspicionTimeout {
 			t.Errorf("multiplier %d: %v with too few accusers", doubt, got)
 		}
-		p.accusers = suspicionAccusers
-		if got := b.patience(p); got != factor*suspicionFloor {
+		p.reporters = suspicionReporters
+		if got := b.suspicionDuration(p); got != factor*suspicionFloor {
 			t.Errorf("multiplier %d: %v with enough accusers", doubt, got)
 		}
 		b.health.worsen()

@@ -6,28 +6,28 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// kind says why a question was asked.
+// kind is the purpose of a request.
 type kind uint8
 
 const (
 	kindScheduled kind = iota // PING of the schedule
 	kindRound                 // PING of a full round
-	kindDead                  // PING to a cell held DEAD
+	kindDead                  // PING to a DEAD cell
 	kindRequest               // PING_REQ to a helper
 	kindRelay                 // PING on behalf of another cell
 )
 
-// question is a message that may still be answered.
+// question is an outstanding request.
 type question struct {
-	cell  wire.CellID // who is to answer; 0 = answered
+	cell  wire.CellID // expected responder; 0 once answered
 	about wire.CellID // target of a PING_REQ
 	nonce uint32
 	kind  kind
 	sent  clock.Instant
 }
 
-// outstanding remembers what was asked, in a ring in the order of sending. Entries age out by
-// nonceLifetime when looked at; at the bound the oldest is overwritten.
+// outstanding is a ring of requests in send order. Entries expire lazily after nonceLifetime, and the oldest is
+// overwritten when it is full.
 type outstanding struct {
 	ring  []question
 	start int
@@ -60,7 +60,7 @@ func (o *outstanding) take(now clock.Instant, cell wire.CellID, nonce uint32) (q
 	return question{}, false
 }
 
-// await notes that a member should answer. A question that was forgotten begins no row.
+// await records that m owes a response. Expired requests do not count.
 func await(now clock.Instant, m *overlay.Member) {
 	if m.Awaited == 0 || now.Sub(m.Asked) > nonceLifetime {
 		m.Awaited = now
@@ -68,11 +68,10 @@ func await(now clock.Instant, m *overlay.Member) {
 	m.Asked = now
 }
 
-// spoke notes an answer of a member.
+// spoke records a response from m.
 func spoke(now clock.Instant, m *overlay.Member) { m.Answered, m.Awaited = now, 0 }
 
-// ping sends a PING and remembers its nonce. The payload names the address the member was last heard
-// from, if that is fresh (F23).
+// ping sends a PING and records its nonce. The payload is the member's observed address, if recent.
 func (d *Detector) ping(now clock.Instant, m *overlay.Member, k kind) (nonce uint32) {
 	nonce = d.options.Nonce()
 	d.outstanding.add(question{cell: m.ID, nonce: nonce, sent: now, kind: k})

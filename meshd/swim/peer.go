@@ -10,18 +10,18 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// phase says what the detector is doing about a peer.
+// phase is the probing state of a peer.
 type phase uint8
 
 const (
-	phaseIdle     phase = iota // nothing is open
-	phaseDirect                // a scheduled PING is out
-	phaseOnlooker              // accused by others; this cell has no evidence and waits
-	phaseRounds                // a full round is out
+	phaseIdle     phase = iota // not being probed
+	phaseDirect                // a scheduled PING is in flight
+	phaseOnlooker              // suspected by others; this cell waits
+	phaseRounds                // a full round is in flight
 	phaseWaiting               // between two full rounds, or until fewer cells are under rounds
 )
 
-// peer is what the detector remembers of a member.
+// peer is the detector's state for a member.
 type peer struct {
 	id    wire.CellID
 	phase phase
@@ -30,18 +30,18 @@ type peer struct {
 
 	first clock.Instant // first PING of this investigation
 	since clock.Instant // local start of the suspicion, 0 = none
-	heard clock.Instant // first accusation heard, 0 = none
+	heard clock.Instant // when another cell's suspicion first arrived, or 0
 
-	incarnation uint32 // the one accused in the store
-	accusers    int    // in the store, this cell not counted
-	claimed     bool   // this cell has accused it
+	incarnation uint32 // suspected incarnation
+	reporters   int    // reporters in the store, excluding this cell
+	claimed     bool   // this cell has published its suspicion
 	asked       int    // helpers asked in the present round
 	failed      int    // full rounds in a row that failed
 	extended    bool   // the one extension was granted
 
 	told      clock.Instant    // last TellStatus to it
 	deaths    [2]clock.Instant // the two latest DEAD, latest first
-	deathSeen bool             // deadInc is valid
+	deathSeen bool             // deathOf is valid
 	deathOf   uint32           // incarnation of the latest DEAD
 }
 
@@ -51,16 +51,15 @@ func (d *Detector) peer(id wire.CellID) *peer {
 		return p
 	}
 	if len(d.peers) > d.members.Len()+roundsMax {
-		d.forgetStrangers()
+		d.forgetNonMembers()
 	}
 	p := &peer{id: id, at: -1}
 	d.peers[id] = p
 	return p
 }
 
-// forgetStrangers drops records of cells that are members no more. Order does not matter here: each
-// record is judged by itself.
-func (d *Detector) forgetStrangers() {
+// forgetNonMembers drops the records of former members. Iteration order does not affect the result.
+func (d *Detector) forgetNonMembers() {
 	for id, p := range d.peers {
 		if d.members.Get(id) == nil && p.phase == phaseIdle {
 			delete(d.peers, id)
@@ -94,15 +93,15 @@ func (d *Detector) enterPhase(p *peer, to phase, due clock.Instant) {
 	}
 }
 
-// clear ends an investigation without a verdict. What was told and who died when is kept.
+// clear cancels the probing of p, keeping its notification time and death history.
 func (d *Detector) clear(p *peer) {
 	d.enterPhase(p, phaseIdle, clock.Never)
 	p.first, p.since, p.heard = 0, 0, 0
-	p.accusers, p.asked, p.failed = 0, 0, 0
+	p.reporters, p.asked, p.failed = 0, 0, 0
 	p.claimed, p.extended = false, false
 }
 
-// step handles a peer whose time has come.
+// step handles a peer whose timer has fired.
 func (d *Detector) step(now clock.Instant, p *peer) {
 	m := d.members.Get(p.id)
 	if m == nil || !m.InService() {
@@ -123,8 +122,8 @@ func (d *Detector) step(now clock.Instant, p *peer) {
 	}
 }
 
-// beginRounds opens the full rounds, or waits for a turn. A member without an address is left to those
-// who have one: failing to reach it would prove nothing.
+// beginRounds starts full rounds, or queues the peer. A member with no known address is skipped, since failing to reach
+// it would prove nothing.
 func (d *Detector) beginRounds(now clock.Instant, p *peer, m *overlay.Member) {
 	if !overlay.UsableAddress(m.Address) {
 		d.clear(p)
@@ -147,7 +146,7 @@ func (d *Detector) round(now clock.Instant, p *peer, m *overlay.Member) {
 	target := wire.Contact{ID: m.ID, Address: m.Address}
 	if target.Check(wire.Options{Loopback: true}) == nil {
 		d.target = m.ID
-		d.helpers = d.homesOf(m, d.helpers[:0])
+		d.helpers = d.homeRelaysOf(m, d.helpers[:0])
 		if len(d.helpers) == 0 || m.HasHome(d.options.Self) {
 			d.helpers = d.members.Random(d.options.Random, indirectProbeCount-len(d.helpers), d.helpers, d.skipHelp)
 		}
@@ -155,7 +154,7 @@ func (d *Detector) round(now clock.Instant, p *peer, m *overlay.Member) {
 			nonce := d.options.Nonce()
 			d.outstanding.add(
 				question{cell: helper.ID, about: m.ID, nonce: nonce, sent: now, kind: kindRequest})
-			if !m.NeedsHelp() { // else it may have no way there, and is silent
+			if !m.NeedsHelp() { // a helper with no path to the target stays silent
 				await(now, helper)
 			}
 			d.options.Send(helper.ID, wire.TypePingReq, nonce, wire.AppendPingReq(d.payload[:0], target))
@@ -163,12 +162,11 @@ func (d *Detector) round(now clock.Instant, p *peer, m *overlay.Member) {
 		}
 	}
 	d.enterPhase(p, phaseRounds, now.Add(d.timeout(m)))
-	d.accuseAloud(now, m)
+	d.notifySuspect(now, m)
 }
 
-// homesOf appends the homes of a member that can be asked about it: they have an open way to it when nobody
-// else has (F36).
-func (d *Detector) homesOf(m *overlay.Member, dst []*overlay.Member) []*overlay.Member {
+// homeRelaysOf appends m's usable home relays, which may be the only cells with a path to it.
+func (d *Detector) homeRelaysOf(m *overlay.Member, dst []*overlay.Member) []*overlay.Member {
 	for _, id := range m.Homes {
 		if home := d.members.Get(id); home != nil && !d.skipHelper(home) {
 			dst = append(dst, home)
@@ -181,7 +179,7 @@ func (d *Detector) skipHelper(m *overlay.Member) bool {
 	return m.ID == d.target || !m.Address.IsValid() || d.skipDoubt(m)
 }
 
-// roundFailed draws the consequences of a full round without an answer.
+// roundFailed handles a full round that timed out.
 func (d *Detector) roundFailed(now clock.Instant, p *peer, m *overlay.Member) {
 	m.Failures++
 	p.failed++
@@ -189,11 +187,11 @@ func (d *Detector) roundFailed(now clock.Instant, p *peer, m *overlay.Member) {
 		p.since = now
 	}
 	if p.failed == 1 && p.asked > 0 && d.health.lastAnswer < p.first {
-		d.health.worsen() // not even the helpers were heard: the fault may be here
+		d.health.worsen() // the helpers were silent too, so the fault may be local
 	}
 	if d.options.MayAccuse != nil && !d.options.MayAccuse(now, m) {
-		// That it is out of reach from here says nothing about it.
-		if p.failed >= accusationRounds {
+		// This cell's failure to reach it is not evidence.
+		if p.failed >= suspectRounds {
 			d.clear(p)
 		} else {
 			d.round(now, p, m)
@@ -201,29 +199,29 @@ func (d *Detector) roundFailed(now clock.Instant, p *peer, m *overlay.Member) {
 		return
 	}
 	hearing := d.hearing(now, p) && !d.muted(now, p)
-	if !p.claimed && hearing && (p.failed >= accusationRounds || p.heard != 0) {
+	if !p.claimed && hearing && (p.failed >= suspectRounds || p.heard != 0) {
 		p.claimed = true
-		if p.accusers < state.ClaimantsMax {
+		if p.reporters < state.ClaimantsMax {
 			d.claimLater(p.id, state.Suspect, m.StatusIncarnation)
 		}
 	}
-	if hearing && p.claimed && d.overdue(now, p) && p.failed >= accusationRounds && d.mayBury(now, p) {
+	if hearing && p.claimed && d.overdue(now, p) && p.failed >= suspectRounds && d.mayDeclareDead(now, p) {
 		d.claimLater(p.id, state.Dead, m.StatusIncarnation)
 		d.clear(p)
 		return
 	}
-	if !hearing && p.failed > accusationRounds {
-		// Nobody answers, or too few: haste would only add noise to what is probably this cell's own fault.
+	if !hearing && p.failed > suspectRounds {
+		// The fault is probably local, so slow down.
 		d.enterPhase(p, phaseWaiting, now.Add(probeInterval))
 		return
 	}
 	d.round(now, p, m)
 }
 
-// muted reports whether this cell is to keep for itself that it does not reach a peer. The evidence stays:
-// whoever is cut off must not forget, every time a verdict is due, what shows that it is.
+// muted reports whether to withhold a suspicion because this cell is isolated. The suspicion is kept, since it is the
+// evidence of isolation.
 func (d *Detector) muted(now clock.Instant, p *peer) bool {
-	return (p.failed >= accusationRounds || p.heard != 0) && d.options.Muted != nil && d.options.Muted(now)
+	return (p.failed >= suspectRounds || p.heard != 0) && d.options.Muted != nil && d.options.Muted(now)
 }
 
 // overdue reports whether the suspicion has lasted long enough.
@@ -232,13 +230,13 @@ func (d *Detector) overdue(now clock.Instant, p *peer) bool {
 	if p.heard != 0 && p.heard < start {
 		start = p.heard
 	}
-	return now.Sub(start) >= d.patience(p)
+	return now.Sub(start) >= d.suspicionDuration(p)
 }
 
-// patience is how long the suspicion of a peer must last.
-func (d *Detector) patience(p *peer) time.Duration {
+// suspicionDuration returns how long p must be suspected before it is declared DEAD.
+func (d *Detector) suspicionDuration(p *peer) time.Duration {
 	timeout := suspicionTimeout
-	if p.accusers >= suspicionAccusers {
+	if p.reporters >= suspicionReporters {
 		timeout = suspicionFloor
 	}
 	timeout *= time.Duration(d.health.multiplier())
@@ -248,33 +246,33 @@ func (d *Detector) patience(p *peer) time.Duration {
 	return timeout
 }
 
-// mayBury applies what forbids a DEAD besides time: the pause rule (F65), and the dampening of a cell
-// that died twice lately, which takes a second accuser where one can exist (F64).
-func (d *Detector) mayBury(now clock.Instant, p *peer) bool {
+// mayDeclareDead reports whether DEAD may be declared. It may not just after a process pause, and a cell that died
+// twice recently needs a second reporter if one can exist.
+func (d *Detector) mayDeclareDead(now clock.Instant, p *peer) bool {
 	if d.health.quiet > 0 {
 		return false
 	}
 	frequent := p.deaths[1] != 0 && now.Sub(p.deaths[1]) < deathsWindow
-	return !frequent || p.accusers > 0 || d.others(2) < 2
+	return !frequent || p.reporters > 0 || d.others(2) < 2
 }
 
-// timeout is how long a round with the member may take (F70).
+// timeout returns the probe timeout for m.
 func (d *Detector) timeout(m *overlay.Member) time.Duration {
 	base := min(max(probeTimeoutMin, probeTimeoutRoundTrips*m.RTT), probeTimeoutMax)
 	return min(base*time.Duration(d.health.multiplier()), stretchedTimeoutMax)
 }
 
-// reached ends whatever was open about a member that proved to be reachable.
+// reached cancels any suspicion of a member that responded.
 func (d *Detector) reached(now clock.Instant, m *overlay.Member) {
 	m.Failures = 0
 	if p := d.attended(m.ID); p != nil && p.phase != phaseIdle {
 		d.clear(p)
 	}
-	d.accuseAloud(now, m)
+	d.notifySuspect(now, m)
 }
 
-// accuseAloud shows a cell the accusation or verdict about it, so that it can refute (F63, F64).
-func (d *Detector) accuseAloud(now clock.Instant, m *overlay.Member) {
+// notifySuspect sends a suspected or dead cell its status so that it can refute it.
+func (d *Detector) notifySuspect(now clock.Instant, m *overlay.Member) {
 	if m.Life != state.Suspect && m.Life != state.Dead {
 		return
 	}

@@ -231,8 +231,8 @@ func TestRefusalIsNoEvidence(t *testing.T) {
 		}
 	}
 	p := b.peers[peerA]
-	if p.failed != 0 || p.accusers != 0 || len(b.claims) != 0 || p.phase != phaseRounds {
-		t.Errorf("refusals led to failed %d, accusers %d, claims %v", p.failed, p.accusers, b.claims)
+	if p.failed != 0 || p.reporters != 0 || len(b.claims) != 0 || p.phase != phaseRounds {
+		t.Errorf("refusals led to failed %d, accusers %d, claims %v", p.failed, p.reporters, b.claims)
 	}
 }
 
@@ -307,8 +307,8 @@ func TestOnlyPredecessorsJoinAtOnce(t *testing.T) {
 	for _, id := range ids {
 		b := newBench(ids...)
 		b.take()
-		accusation := state.CellStatus{Life: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{2000}}
-		b.StatusChanged(b.now, id, accusation)
+		suspicionReport := state.CellStatus{Life: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{2000}}
+		b.StatusChanged(b.now, id, suspicionReport)
 		pings := 0
 		for _, m := range b.take() {
 			if m.kind == wire.TypePing {
@@ -337,8 +337,8 @@ func TestOnlookerLooksInTheEnd(t *testing.T) {
 		ids = append(ids, id)
 	}
 	b := newBench(ids...)
-	accusation := state.CellStatus{Life: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{300}}
-	b.StatusChanged(b.now, 1500, accusation)
+	suspicionReport := state.CellStatus{Life: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{300}}
+	b.StatusChanged(b.now, 1500, suspicionReport)
 	p := b.peers[1500]
 	if p.phase != phaseOnlooker {
 		t.Fatalf("phase %d after an accusation far away", p.phase)
@@ -347,8 +347,8 @@ func TestOnlookerLooksInTheEnd(t *testing.T) {
 	if wait := p.next.Sub(b.now); wait < suspicionTimeout || wait > suspicionTimeout+grace {
 		t.Errorf("looks after %v", wait)
 	}
-	accusation.Claimants = []wire.CellID{300, 400, 500}
-	b.StatusChanged(b.now, 1500, accusation)
+	suspicionReport.Claimants = []wire.CellID{300, 400, 500}
+	b.StatusChanged(b.now, 1500, suspicionReport)
 	if wait := p.next.Sub(b.now); wait < suspicionFloor || wait > suspicionFloor+grace {
 		t.Errorf("looks after %v with three accusers", wait)
 	}
@@ -373,12 +373,12 @@ func TestQuietAfterAPause(t *testing.T) {
 	b.Tick(b.now)
 	p := b.peer(peerA)
 	for i := range quietRounds {
-		if b.mayBury(b.now, p) {
+		if b.mayDeclareDead(b.now, p) {
 			t.Errorf("DEAD allowed %d probes after a pause", i)
 		}
 		b.probe(t)
 	}
-	if !b.mayBury(b.now, p) {
+	if !b.mayDeclareDead(b.now, p) {
 		t.Error("DEAD still forbidden after two probes")
 	}
 }
@@ -387,8 +387,8 @@ func TestQuietAfterAPause(t *testing.T) {
 func TestNoAddressNoVerdict(t *testing.T) {
 	b := newBench(peerA, peerB)
 	b.members.Get(peerA).Address = netip.AddrPort{}
-	accusation := state.CellStatus{Life: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{peerB}}
-	b.StatusChanged(b.now, peerA, accusation)
+	suspicionReport := state.CellStatus{Life: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{peerB}}
+	b.StatusChanged(b.now, peerA, suspicionReport)
 	b.ProbeNow(b.now, peerA)
 	for range 20 {
 		b.now = b.Deadline()
@@ -438,11 +438,11 @@ func TestTimingKeepsThePromise(t *testing.T) {
 	if worst := slotInterval + probeTimeoutMin + suspicionFloor; worst > 4500*time.Millisecond {
 		t.Errorf("with confirmations %v, promised 4.5 s", worst)
 	}
-	others := (1+accusationRounds)*probeTimeoutMin + probeTimeoutMin
+	others := (1+suspectRounds)*probeTimeoutMin + probeTimeoutMin
 	if others > probeTimeoutMin+suspicionFloor {
 		t.Errorf("further accusers need until %v, the floor ends earlier", others)
 	}
-	if nonceLifetime < stretchedTimeoutMax || indirectProbeCount != 3 || suspicionAccusers >= predecessorsMax {
+	if nonceLifetime < stretchedTimeoutMax || indirectProbeCount != 3 || suspicionReporters >= predecessorsMax {
 		t.Error("constants contradict each other")
 	}
 }

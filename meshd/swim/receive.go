@@ -11,9 +11,8 @@ import (
 
 var unknownAddress netip.AddrPort
 
-// Receive takes a verified PING, PONG, PING_REQ or PING_REQ_ACK that came from an address; the zero
-// AddrPort stands for a relay: then nothing is learnt about addresses (F155). Malformed and unexpected ones
-// are dropped without a trace.
+// Receive handles an authenticated PING, PONG, PING_REQ or PING_REQ_ACK. address is zero for relayed messages.
+// Malformed and unexpected messages are dropped silently.
 func (d *Detector) Receive(now clock.Instant, from wire.CellID, address netip.AddrPort,
 	h wire.Header, payload []byte) {
 	d.enter(now)
@@ -26,7 +25,7 @@ func (d *Detector) Receive(now clock.Instant, from wire.CellID, address netip.Ad
 	}
 	switch h.Type {
 	case wire.TypePing:
-		// Anybody is answered, with as many bytes as came (F14).
+		// Answer any sender: the PONG is no larger than the PING.
 		if _, err := wire.ParsePing(payload); err == nil {
 			d.options.Send(from, wire.TypePong, h.Nonce, wire.AppendPing(d.payload[:0], address))
 		}
@@ -48,8 +47,8 @@ func (d *Detector) Receive(now clock.Instant, from wire.CellID, address netip.Ad
 
 func (d *Detector) wireOptions() wire.Options { return wire.Options{Loopback: d.options.Loopback} }
 
-// Heard notes a verified datagram of any kind. It is no proof that this cell reaches the sender, so it
-// cancels nothing: it extends a suspicion once, and a cell held DEAD is shown its register.
+// Heard records an authenticated datagram. It does not prove two-way contact, so it only extends a suspicion once, and
+// sends a DEAD cell its status.
 func (d *Detector) Heard(now clock.Instant, from wire.CellID) {
 	d.enter(now)
 	if m := d.members.Get(from); m != nil {
@@ -61,7 +60,7 @@ func (d *Detector) Heard(now clock.Instant, from wire.CellID) {
 func (d *Detector) heard(now clock.Instant, m *overlay.Member) {
 	m.Heard = now
 	if m.Life == state.Dead {
-		d.accuseAloud(now, m)
+		d.notifySuspect(now, m)
 		return
 	}
 	if p := d.attended(m.ID); p != nil && (p.since != 0 || p.heard != 0) && p.phase != phaseIdle {
@@ -78,8 +77,7 @@ func (d *Detector) receivePong(now clock.Instant, m *overlay.Member, address net
 	}
 	d.answered(now)
 	spoke(now, m)
-	// That the answer came from elsewhere proves nothing about elsewhere: anybody on the path can have
-	// sent it on from there (F155). The address that was asked is the one that received the nonce.
+	// An on-path attacker can forge the response's source. Only the address that we sent the nonce to is validated.
 	if !m.Address.IsValid() {
 		m.Address = address
 		d.members.Revised()
@@ -104,8 +102,7 @@ func (d *Detector) receivePong(now clock.Instant, m *overlay.Member, address net
 	}
 }
 
-// receiveAck takes a helper's word that it reached the target. "Unreachable" only proves that the
-// helper itself can be talked to (F37).
+// receiveAck handles the result of an indirect probe. A negative result proves only that the helper is reachable.
 func (d *Detector) receiveAck(now clock.Instant, helper *overlay.Member, nonce uint32, ack wire.PingReqAck) {
 	q, ok := d.outstanding.take(now, helper.ID, nonce)
 	if !ok || q.kind != kindRequest || q.about != ack.Target {

@@ -19,9 +19,8 @@ type relay struct {
 	refused   bool // the negative answer went out
 }
 
-// receiveRequest probes a target for another member, at the address this cell itself knows; the one in
-// the request is never used (F37). A cell that has no usable address, or too many requests, is silent:
-// silence is no evidence.
+// receiveRequest probes a target for another member, at the locally known address and never the one in the request. If
+// it has no address or is overloaded it stays silent, which is not evidence.
 func (d *Detector) receiveRequest(now clock.Instant, from wire.CellID, request uint32, target wire.CellID) {
 	m := d.members.Get(target)
 	if m == nil || target == from || !d.reachable(now, m) || len(d.relays) == relaysMax {
@@ -64,15 +63,15 @@ func (d *Detector) expireRelays(now clock.Instant) {
 		default:
 			r.refused, r.due = true, now.Add(probeTimeoutMax)
 			d.answerRelay(*r, false, unknownAddress)
-			d.lookMyself(now, r.target)
+			d.probeAsHomeRelay(now, r.target)
 			i++
 		}
 	}
 }
 
-// lookMyself begins this cell's own investigation of a target that it is a home of and did not reach for
-// somebody else: nobody but its homes can accuse it (F36).
-func (d *Detector) lookMyself(now clock.Instant, target wire.CellID) {
+// probeAsHomeRelay starts full rounds after a failed indirect probe of a cell that this one relays for, since only home
+// relays may suspect it.
+func (d *Detector) probeAsHomeRelay(now clock.Instant, target wire.CellID) {
 	m := d.members.Get(target)
 	if m == nil || !m.InService() || !m.HasHome(d.options.Self) {
 		return

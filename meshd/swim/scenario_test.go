@@ -302,15 +302,15 @@ func TestThirdDeathNeedsTwoAccusers(t *testing.T) {
 		t.Fatalf("life %v, deaths %v", m.Life, p.deaths)
 	}
 	c.detector.health.quiet = 0 // the jumps above were no pauses
-	if c.detector.mayBury(w.now, p) {
+	if c.detector.mayDeclareDead(w.now, p) {
 		t.Error("third DEAD allowed with one accuser")
 	}
-	p.accusers = 1
-	if !c.detector.mayBury(w.now, p) {
+	p.reporters = 1
+	if !c.detector.mayDeclareDead(w.now, p) {
 		t.Error("third DEAD refused with two accusers")
 	}
-	p.accusers = 0
-	if !c.detector.mayBury(w.now.Add(deathsWindow), p) {
+	p.reporters = 0
+	if !c.detector.mayDeclareDead(w.now.Add(deathsWindow), p) {
 		t.Error("deaths are remembered beyond the window")
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// schedule decides whom the next scheduled probe goes to: the ring successor on odd ticks, so that
-// every cell has a designated prober, and a shuffled rotation over all members on even ticks (F62 a).
+// schedule selects probe targets: the ring successor on odd ticks, so that every cell has a designated prober, and a
+// shuffled rotation of all members on even ticks.
 type schedule struct {
 	next     clock.Instant // 0 until the first Tick with a member
 	ticks    uint64
@@ -78,7 +78,7 @@ func (d *Detector) nextTarget() *overlay.Member {
 	return successor
 }
 
-// shuffle draws the order of the next rotation; the slice is reused.
+// shuffle generates the next rotation, reusing the slice.
 func (d *Detector) shuffle() {
 	s := &d.schedule
 	s.rotation, s.position = s.rotation[:0], 0
@@ -100,11 +100,10 @@ func (d *Detector) scheduledProbe(now clock.Instant, m *overlay.Member) {
 	p.first = now
 	d.ping(now, m, kindScheduled)
 	d.enterPhase(p, phaseDirect, now.Add(d.timeout(m)))
-	d.accuseAloud(now, m)
+	d.notifySuspect(now, m)
 }
 
-// probeDead sends a PING to one DEAD member, in ring order, so that a healed partition is noticed. Its
-// answer, or its own refusal to be dead, leads to TellStatus.
+// probeDead pings the next DEAD member in ring order, to detect a healed partition.
 func (d *Detector) probeDead(now clock.Instant) {
 	s := &d.schedule
 	if m := d.members.Successor(s.dead, d.skipLive); m != nil {
@@ -113,9 +112,8 @@ func (d *Detector) probeDead(now clock.Instant) {
 	}
 }
 
-// succeeded reports whether another member answers at the address of a DEAD one: the machine has a new
-// identity, and would take what is sent to the old one for its own. How the version of a datagram was chosen,
-// for one (F26).
+// succeeded reports whether a live member has a DEAD member's address. The machine then has a new ID, and probes for
+// the old one would confuse it, for example about protocol versions.
 func (d *Detector) succeeded(dead *overlay.Member) bool {
 	for i := range d.members.Len() {
 		if m := d.members.At(i); m.Address == dead.Address && m.InService() && m.Validated != 0 {
@@ -125,7 +123,7 @@ func (d *Detector) succeeded(dead *overlay.Member) bool {
 	return false
 }
 
-// evidenceLifetime grows with the health multiplier: a slow cell hears slowly.
+// evidenceLifetime returns the constant of that name scaled by the health multiplier.
 func (d *Detector) evidenceLifetime() time.Duration {
 	return evidenceLifetime * time.Duration(d.health.multiplier())
 }

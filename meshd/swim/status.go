@@ -10,18 +10,16 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// SetSelf sets what this cell says of itself: its life (ALIVE or LEAVING) and the incarnation to start
-// from. It writes nothing.
+// SetSelf sets this cell's state (ALIVE or LEAVING) and initial incarnation. It writes nothing.
 func (d *Detector) SetSelf(status state.CellStatus) {
 	d.self = state.CellStatus{Life: status.Life, Incarnation: status.Incarnation}
 }
 
-// Self returns what this cell says of itself now, without claimants.
+// Self returns this cell's current status, without claimants.
 func (d *Detector) Self() state.CellStatus { return d.self }
 
-// StatusChanged must be called whenever a status register in the store has a new value, whoever wrote
-// it, and after a member was added whose register is known already. It sets the member's Life and
-// StatusIncarnation.
+// StatusChanged updates a member's state and incarnation. Call it whenever a status register changes, and after adding
+// a member whose status is already known.
 func (d *Detector) StatusChanged(now clock.Instant, id wire.CellID, status state.CellStatus) {
 	d.enter(now)
 	if id == d.options.Self {
@@ -33,14 +31,14 @@ func (d *Detector) StatusChanged(now clock.Instant, id wire.CellID, status state
 	d.flush(now)
 }
 
-// refute answers an accusation of this cell with a higher incarnation (F63). GONE is not refuted: an
-// operator said it. At the last incarnation there is no answer left.
+// refute responds to a suspicion of this cell by raising its incarnation, unless that is exhausted. GONE comes from an
+// operator and is not refuted.
 func (d *Detector) refute(status state.CellStatus) {
 	switch {
 	case status.Life == state.Gone:
 		return
 	case status.Incarnation < d.self.Incarnation:
-		// The store has not got what this cell says of itself: say it again.
+		// The store is behind our own status; write it again.
 	case status.Life == state.Suspect || status.Life == state.Dead:
 		if status.Incarnation == math.MaxUint32 {
 			return
@@ -48,7 +46,7 @@ func (d *Detector) refute(status state.CellStatus) {
 		d.health.worsen()
 		d.self.Incarnation = status.Incarnation + 1
 	case status.Incarnation == d.self.Incarnation && status.Life >= d.self.Life:
-		return // what this cell says itself
+		return // our own status
 	default:
 		d.self.Incarnation = status.Incarnation // an earlier run of this cell got further
 		if status.Life > d.self.Life {
@@ -68,13 +66,13 @@ func (d *Detector) refute(status state.CellStatus) {
 func (d *Detector) judge(now clock.Instant, p *peer, m *overlay.Member, status state.CellStatus) {
 	switch status.Life {
 	case state.Suspect:
-		p.accusers = 0
+		p.reporters = 0
 		for _, c := range status.Claimants {
 			if c != d.options.Self {
-				p.accusers++
+				p.reporters++
 			}
 		}
-		d.accused(now, p, m, status.Incarnation)
+		d.noteSuspicion(now, p, m, status.Incarnation)
 	case state.Dead:
 		if !p.deathSeen || p.deathOf != status.Incarnation {
 			p.deathSeen, p.deathOf = true, status.Incarnation
@@ -82,14 +80,14 @@ func (d *Detector) judge(now clock.Instant, p *peer, m *overlay.Member, status s
 		}
 		d.clear(p)
 	default:
-		d.clear(p) // it speaks for itself, or is gone
+		d.clear(p) // refuted, or gone
 	}
 }
 
-// accused starts or updates the local timer of a suspicion in the store.
-func (d *Detector) accused(now clock.Instant, p *peer, m *overlay.Member, incarnation uint32) {
+// noteSuspicion starts or updates the local timer for a published suspicion.
+func (d *Detector) noteSuspicion(now clock.Instant, p *peer, m *overlay.Member, incarnation uint32) {
 	if p.phase == phaseIdle && m.Validated != 0 && now.Sub(m.Validated) < freshContact {
-		d.accuseAloud(now, m) // it is there; it only has to hear of this
+		d.notifySuspect(now, m) // it is alive and only needs to refute
 		return
 	}
 	if p.heard == 0 || p.incarnation != incarnation {
@@ -97,7 +95,7 @@ func (d *Detector) accused(now clock.Instant, p *peer, m *overlay.Member, incarn
 	}
 	switch p.phase {
 	case phaseRounds, phaseWaiting:
-		d.accuseAloud(now, m)
+		d.notifySuspect(now, m)
 	case phaseIdle, phaseDirect:
 		if d.members.Precedes(m.ID, predecessorsMax, d.skipDoubt) {
 			d.beginRounds(now, p, m)
@@ -109,10 +107,10 @@ func (d *Detector) accused(now clock.Instant, p *peer, m *overlay.Member, incarn
 	}
 }
 
-// onlookerDue is when a cell that only heard of a suspicion looks for itself: when the suspicion is
-// overdue and still no DEAD has come, which takes the death of everybody who had evidence.
+// onlookerDue returns when an uninvolved cell probes a suspect itself. That happens only if the suspicion is overdue
+// because all its reporters died.
 func (d *Detector) onlookerDue(p *peer) clock.Instant {
 	spread := min(onlookerDelayMin+time.Duration(d.members.Len())*onlookerDelayPerMember, onlookerDelayMax)
 	wait := time.Duration(d.options.Random.Int64N(int64(spread)))
-	return p.heard.Add(d.patience(p)).Add(probeTimeoutMin + wait)
+	return p.heard.Add(d.suspicionDuration(p)).Add(probeTimeoutMin + wait)
 }

@@ -2,7 +2,7 @@ package wire
 
 import "encoding/binary"
 
-// Bounds of the anti-entropy messages beside an authentication trailer (F44).
+// Limits of sealed anti-entropy messages.
 const (
 	BeginVectorMax  = (SealedPayloadMax - beginHeadSize) / DotSize  // 71
 	VectorMax       = (SealedPayloadMax - vectorHeadSize) / DotSize // 71
@@ -17,12 +17,12 @@ const (
 	beginVectorOpenMax = (PayloadMax - beginHeadSize) / DotSize // 73
 )
 
-// Begin is the payload of AE_BEGIN. Vector is the first part of the stability vector (F45), at most
-// BeginVectorMax dots; the rest follows in AE_VV messages.
+// Begin is the payload of AE_BEGIN. Vector holds the first BeginVectorMax dots of the stability vector; the rest
+// follows in AE_VV messages.
 type Begin struct {
 	KeyCount uint32
 	Root     uint64 // of the Merkle tree
-	Vector   []byte // dots as CheckVector wants them
+	Vector   []byte // must satisfy CheckVector
 }
 
 // AppendBegin appends the payload of AE_BEGIN.
@@ -34,7 +34,7 @@ func AppendBegin(dst []byte, b Begin) []byte {
 	return append(dst, b.Vector...)
 }
 
-// mustVector holds a vector to what its receiver will demand.
+// mustVector panics if a receiver would reject the vector.
 func mustVector(vector []byte, dotsMax int) {
 	if len(vector) > dotsMax*DotSize {
 		panic("wire: vector longer than its message holds")
@@ -61,8 +61,8 @@ func ParseBegin(payload []byte) (Begin, error) {
 	return b, nil
 }
 
-// Vector is the payload of AE_VV: dots Offset.. of a stability vector of Total dots (F44). Part may be
-// empty only where Offset equals Total, which says that AE_BEGIN had it all.
+// Vector is the payload of AE_VV: the part of a stability vector of Total dots that starts at Offset. Part may be empty
+// only if Offset equals Total.
 type Vector struct {
 	Total, Offset uint16
 	Part          []byte // at most VectorMax dots
@@ -114,7 +114,7 @@ type MerkleRange struct {
 	Levels uint8
 }
 
-// Check says whether m lies in the tree and fits one response.
+// Check returns an error unless m lies within the tree and fits in one response.
 func (m MerkleRange) Check() error {
 	if m.Depth > MerkleDepth || m.Levels > MerkleLevelsMax || m.Depth+m.Levels > MerkleDepth ||
 		uint32(m.Prefix)>>m.Depth != 0 {

@@ -7,8 +7,8 @@ import (
 
 // Options loosen the checks of contacts.
 type Options struct {
-	// Loopback accepts contacts on loopback addresses. For tests and the demo on one machine only:
-	// elsewhere such a contact makes a cell talk to whatever listens on its own host (F22).
+	// Loopback accepts loopback contacts. It is for single-machine clusters only: elsewhere it would let a peer direct
+	// traffic at local services.
 	Loopback bool
 }
 
@@ -22,8 +22,8 @@ func usable(a netip.Addr) bool {
 	return a.IsValid() && !a.IsUnspecified() && !a.IsMulticast() && a != limitedBroadcast
 }
 
-// Check says why no cell would accept c (F22): reserved id, address that is unspecified, multicast,
-// broadcast or (without Options.Loopback) loopback, port 0, or unknown reachability class.
+// Check returns an error for a reserved ID, port 0, unknown reachability, or an unspecified, multicast, broadcast or
+// (without Options.Loopback) loopback address.
 func (c Contact) Check(o Options) error {
 	address := c.Address.Addr().Unmap()
 	switch {
@@ -37,7 +37,7 @@ func (c Contact) Check(o Options) error {
 	return nil
 }
 
-// ParseContact decodes the 28 bytes of a NodeContact (specification 3.4).
+// ParseContact decodes a 28-byte contact.
 func ParseContact(raw []byte, o Options) (Contact, error) {
 	if len(raw) != ContactSize {
 		return Contact{}, ErrLength
@@ -62,8 +62,7 @@ func addressAt(raw []byte) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom16([16]byte(raw)).Unmap(), binary.BigEndian.Uint16(raw[16:]))
 }
 
-// AppendContact appends the 28 bytes of c. A zone of the address is lost: it means nothing to
-// another host. It panics on a contact that no cell accepts, see Check.
+// AppendContact appends the 28-byte encoding of c, without any IPv6 zone. It panics if c fails Check.
 func AppendContact(dst []byte, c Contact) []byte {
 	if err := c.Check(Options{Loopback: true}); err != nil {
 		panic("wire: contact of cell " + c.ID.String() + " at " + c.Address.String() + ": " + err.Error())
@@ -79,7 +78,7 @@ func appendAddress(dst []byte, a netip.AddrPort) []byte {
 	return binary.BigEndian.AppendUint16(dst, a.Port())
 }
 
-// parseObserved decodes an ObservedAddr; all zeros mean "unknown" and give the zero AddrPort (F23).
+// parseObserved decodes an observed address. All zeros mean unknown and yield the zero AddrPort.
 func parseObserved(raw []byte) (netip.AddrPort, error) {
 	observed := addressAt(raw)
 	if usable(observed.Addr()) && observed.Port() != 0 {

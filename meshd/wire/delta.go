@@ -25,8 +25,8 @@ func ValidName(name []byte) bool {
 	return true
 }
 
-// CheckVector says whether raw is a list of dots sorted by actor, without doubles, reserved actors
-// and zero sequences. The empty list is one.
+// CheckVector returns an error unless raw is a possibly empty list of dots with valid, strictly ascending actors and
+// non-zero sequences.
 func CheckVector(raw []byte) error {
 	if len(raw)%DotSize != 0 {
 		return ErrContext
@@ -42,10 +42,9 @@ func CheckVector(raw []byte) error {
 	return nil
 }
 
-// CheckRecord says whether r may travel or be stored (F22): name valid, context 1..FrameContextMax
-// dots as CheckVector wants them, entries exactly EntryCount, sorted by actor, one per actor, each
-// dot exactly in the context (F43), values at most ValueMax. Whether KeyHash is the hash of the name
-// only the store can tell, which has the key.
+// CheckRecord validates r. It needs a valid name, a context of 1 to FrameContextMax dots that satisfies CheckVector,
+// and exactly EntryCount entries with strictly ascending actors. Each entry's dot must be in the context and its value
+// at most ValueMax bytes. Only the store can verify KeyHash.
 func CheckRecord(r *Record) error {
 	if !ValidName(r.Name) {
 		return ErrName
@@ -84,8 +83,7 @@ func CheckRecord(r *Record) error {
 	return nil
 }
 
-// mustCheck stops a broken record before it leaves: every receiver would drop it and the replicas
-// would differ for ever.
+// mustCheck panics on an invalid record. Every receiver would drop it, leaving the replicas diverged.
 func mustCheck(r *Record) {
 	if err := CheckRecord(r); err != nil {
 		panic("wire: record of key " + string(r.Name) + " is not valid: " + err.Error())
@@ -97,8 +95,7 @@ func DeltaSize(r *Record) int {
 	return DeltaHeadSize - EntryHeaderSize + len(r.Entries) + len(r.Context) + len(r.Name)
 }
 
-// AppendDelta appends the payload of a CRDT_DELTA (specification 3.5.4). It panics unless r is valid
-// and has exactly one entry.
+// AppendDelta appends the payload of a CRDT_DELTA. It panics unless r is valid and has exactly one entry.
 func AppendDelta(dst []byte, r *Record) []byte {
 	mustCheck(r)
 	if r.EntryCount != 1 {
@@ -147,8 +144,7 @@ func RecordSize(r *Record) int {
 	return RecordHeadSize + len(r.Entries) + len(r.Context) + len(r.Name)
 }
 
-// AppendStateRecord appends one record of an AE_STATE payload (specification 3.5.7). It panics unless
-// r is valid. A message holds as many records as fit the payload.
+// AppendStateRecord appends a record to an AE_STATE payload. It panics unless r is valid.
 func AppendStateRecord(dst []byte, r *Record) []byte {
 	mustCheck(r)
 	dst = binary.BigEndian.AppendUint64(dst, r.KeyHash)
@@ -203,8 +199,8 @@ func CheckState(payload []byte) (records int, err error) {
 	return records, nil
 }
 
-// AppendDeltaAck appends the payload of CRDT_DELTA_ACK. For an AE_STATE message keyHash is that of
-// its first record; what is acknowledged is the nonce of the header.
+// AppendDeltaAck appends the payload of CRDT_DELTA_ACK. The header's nonce identifies the acknowledged message; for
+// AE_STATE, keyHash is that of the first record.
 func AppendDeltaAck(dst []byte, keyHash uint64) []byte {
 	return binary.BigEndian.AppendUint64(dst, keyHash)
 }

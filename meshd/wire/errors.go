@@ -2,21 +2,19 @@ package wire
 
 import "errors"
 
-// Reasons to drop a datagram. They are variables so that a flood of bad datagrams costs no
-// allocation, and so that drops can be counted by kind (F26).
+// Parse errors. They are preallocated so that a flood of bad datagrams allocates nothing and can be counted by kind.
 var (
 	// ErrShort: fewer bytes than a header.
 	ErrShort = errors.New("wire: datagram shorter than its header")
 	// ErrLong: more than DatagramMax bytes; no cell sends such a datagram.
 	ErrLong = errors.New("wire: datagram longer than 1200 bytes")
-	// ErrVersion: another version of the protocol; the peer is newer, or it is not a cell (F26).
-	// ParseHeader returns the header filled.
+	// ErrVersion reports an unsupported protocol version. ParseHeader still returns the header.
 	ErrVersion = errors.New("wire: unknown protocol version")
-	// ErrType: the type is not in this version's table (F26). ParseHeader returns the header filled.
+	// ErrType reports an unknown message type. ParseHeader still returns the header.
 	ErrType = errors.New("wire: unknown message type")
 	// ErrLength: lengths inside the message do not sum to its payload_len, or a count is out of bounds.
-	ErrLength = errors.New("wire: lengths do not sum up")
-	// ErrTrailer: what follows the payload is neither nothing nor an authentication trailer.
+	ErrLength = errors.New("wire: inconsistent lengths")
+	// ErrTrailer reports bytes after the payload that are not an authentication trailer.
 	ErrTrailer = errors.New("wire: malformed trailer")
 	// ErrCell: a cell id that cannot name a cell.
 	ErrCell = errors.New("wire: reserved cell id")
@@ -24,12 +22,11 @@ var (
 	ErrName = errors.New("wire: malformed key name")
 	// ErrValue: a value longer than ValueMax.
 	ErrValue = errors.New("wire: value longer than 512 bytes")
-	// ErrEntry: entries unsorted, doubled, with a reserved actor, sequence zero, or not in the context.
+	// ErrEntry reports entries that are unsorted, duplicated, missing from the context, or have an invalid dot.
 	ErrEntry = errors.New("wire: malformed entries")
-	// ErrContext: a context or vector that is unsorted, doubled, empty where it may not be, too long,
-	// or that holds a reserved actor or sequence zero.
+	// ErrContext reports a context or vector that is unsorted, has the wrong length, or has a duplicate or invalid dot.
 	ErrContext = errors.New("wire: malformed context")
-	// ErrAddress: an address nobody can be reached at.
+	// ErrAddress reports an address that is not a usable unicast address.
 	ErrAddress = errors.New("wire: unusable address")
 	// ErrReach: a reachability class outside the table.
 	ErrReach = errors.New("wire: unknown reachability class")
@@ -37,7 +34,7 @@ var (
 	ErrRange = errors.New("wire: malformed merkle range")
 	// ErrStream: a stream message with sequence 0, type 0, or not exactly one of FIN and RST.
 	ErrStream = errors.New("wire: malformed stream message")
-	// ErrExtension: extensions cut off or not in ascending order.
+	// ErrExtension reports truncated or unsorted extensions.
 	ErrExtension = errors.New("wire: malformed extension")
 	// ErrFlag: a boolean that is neither 0 nor 1.
 	ErrFlag = errors.New("wire: malformed flag")

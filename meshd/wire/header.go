@@ -19,7 +19,7 @@ var typeNames = [256]string{
 // Known reports whether t is in this version's table.
 func (t Type) Known() bool { return typeNames[t] != "" }
 
-// String returns the name of the specification, or "UNKNOWN".
+// String returns the message type's name, or "UNKNOWN".
 func (t Type) String() string {
 	if t.Known() {
 		return typeNames[t]
@@ -27,12 +27,10 @@ func (t Type) String() string {
 	return "UNKNOWN"
 }
 
-// Joining reports whether t belongs to the join handshake, which has its own encryption and hence no
-// trailer (decision D1).
+// Joining reports whether t belongs to the join handshake, which has its own encryption and no trailer.
 func (t Type) Joining() bool { return t == TypeJoin || t == TypeJoinReply }
 
-// Relayable reports whether datagrams of type t may come through a relay, so that their source
-// address says nothing about the sender named in the header (F149, F155).
+// Relayable reports whether stream relays forward type t, in which case the source address need not be the sender's.
 func (t Type) Relayable() bool {
 	switch t {
 	case TypeStreamOpen, TypeStreamData, TypeStreamClose, TypeStreamAck,
@@ -42,23 +40,20 @@ func (t Type) Relayable() bool {
 	return false
 }
 
-// LooksLike is the cheap first test of a datagram: it rejects what ParseHeader would certainly
-// reject for its size, version or type.
+// LooksLike is a cheap check of a datagram's size, version and type. If it returns false, ParseHeader would fail.
 func LooksLike(datagram []byte) bool {
 	return len(datagram) >= HeaderSize && len(datagram) <= DatagramMax &&
 		(datagram[0] == Version || datagram[0] != 0 && Type(datagram[1]).Joining()) && Type(datagram[1]).Known()
 }
 
-// ParseHeader is Spoken.ParseHeader.
+// ParseHeader calls Supported.ParseHeader.
 func ParseHeader(datagram []byte) (header Header, payload, trailer []byte, err error) {
 	return Spoken.ParseHeader(datagram)
 }
 
-// ParseHeader splits a datagram into header, payload and trailer (specification 3.3). The trailer is
-// empty on an open wire and in the join handshake, else TrailerSize bytes, of a STREAM_OPEN also
-// HopTrailerSize; anything else is an error. With ErrVersion and ErrType the header is filled, so that the
-// caller can count by version and by type (F26). The join handshake is the same in all versions; there the
-// version is the greatest that the sender speaks.
+// ParseHeader splits a datagram into header, payload and trailer. The trailer is empty if the datagram is unsealed,
+// HopTrailerSize bytes for a relayed STREAM_OPEN, and otherwise TrailerSize bytes. The header is valid even with
+// ErrVersion or ErrType. Join messages are the same in all versions and carry the sender's highest version.
 func (v Versions) ParseHeader(datagram []byte) (header Header, payload, trailer []byte, err error) {
 	if len(datagram) < HeaderSize {
 		return Header{}, nil, nil, ErrShort
@@ -94,11 +89,11 @@ func (v Versions) ParseHeader(datagram []byte) (header Header, payload, trailer 
 	return header, datagram[HeaderSize:end:end], trailer, nil
 }
 
-// AppendHeader appends the 16 bytes of h; its version 0 means Version. It panics when the sender is no cell
-// or the payload would not fit a datagram.
+// AppendHeader appends the 16-byte header. Version 0 selects the current version. It panics on an invalid sender, type
+// or payload length.
 func AppendHeader(dst []byte, h Header) []byte {
 	if h.PayloadLength > PayloadMax || !h.Type.Known() || !h.Sender.Valid() {
-		panic("wire: header that no cell accepts: type " + h.Type.String() + " sender " + h.Sender.String())
+		panic("wire: invalid header: type " + h.Type.String() + " sender " + h.Sender.String())
 	}
 	if h.Version == 0 {
 		h.Version = Version

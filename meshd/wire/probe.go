@@ -13,15 +13,14 @@ const (
 	PingReqAckSize = 8 + 1 + AddressSize
 )
 
-// NodesMax is how many contacts a NODES message holds beside an authentication trailer. The open
-// wire has room for one more.
+// NodesMax is the number of contacts that fit in a sealed NODES message.
 const (
 	NodesMax     = (SealedPayloadMax - 2) / ContactSize // 41
 	nodesOpenMax = (PayloadMax - 2) / ContactSize       // 42
 )
 
-// AppendPing appends the payload of a PING or PONG: the receiver's address as the sender observed it.
-// The zero AddrPort says "unknown"; in a PING it must be that unless the peer was heard within 60 s (F23).
+// AppendPing appends the payload of a PING or PONG: the receiver's observed address, or zero if unknown. A PING must
+// use zero unless the address was observed within 60 s.
 func AppendPing(dst []byte, observed netip.AddrPort) []byte { return appendObserved(dst, observed) }
 
 // ParsePing decodes the payload of a PING or PONG; the zero AddrPort means "unknown".
@@ -55,9 +54,8 @@ func (n Nodes) Len() int { return len(n.raw) / ContactSize }
 // At returns contact i, 0 <= i < Len.
 func (n Nodes) At(i int) Contact { return contactAt(n.raw[i*ContactSize : (i+1)*ContactSize]) }
 
-// AppendNodes appends the payload of NODES. It panics on more than 42 contacts; beside an
-// authentication trailer only NodesMax fit. A contact that no cell would accept (Contact.Check, with
-// loopback allowed) is left out: one peer without a usable address must not spoil the answer.
+// AppendNodes appends the payload of NODES, omitting contacts that fail Check with loopback allowed. It panics on more
+// than 42 contacts; only NodesMax fit in a sealed datagram.
 func AppendNodes(dst []byte, contacts []Contact) []byte {
 	if len(contacts) > nodesOpenMax {
 		panic("wire: more contacts than a NODES message holds")
@@ -74,7 +72,7 @@ func AppendNodes(dst []byte, contacts []Contact) []byte {
 	return dst
 }
 
-// ParseNodes checks the payload of NODES. One bad contact condemns the message: its sender is broken.
+// ParseNodes validates the payload of NODES. One invalid contact invalidates the message.
 func ParseNodes(payload []byte, o Options) (Nodes, error) {
 	if len(payload) < 2 {
 		return Nodes{}, ErrLength
@@ -92,8 +90,7 @@ func ParseNodes(payload []byte, o Options) (Nodes, error) {
 	return Nodes{raw}, nil
 }
 
-// AppendPingReq appends the payload of PING_REQ: please probe the target for me. Only the id counts,
-// the receiver uses the address it knows itself (F37).
+// AppendPingReq appends the payload of PING_REQ, an indirect probe request. The receiver uses only the target's ID.
 func AppendPingReq(dst []byte, target Contact) []byte { return AppendContact(dst, target) }
 
 // ParsePingReq decodes the payload of PING_REQ.
@@ -104,7 +101,7 @@ func ParsePingReq(payload []byte, o Options) (target Contact, err error) {
 // PingReqAck is the payload of PING_REQ_ACK.
 type PingReqAck struct {
 	Target    CellID
-	Reachable bool           // false is never evidence against the target (F37)
+	Reachable bool           // false is not evidence against the target
 	Observed  netip.AddrPort // the helper's address as the target sees it, zero = unknown
 }
 

@@ -2,44 +2,40 @@ package wire
 
 import "encoding/binary"
 
-// Payload sizes of the hole-punching messages (F21).
+// Payload sizes of the hole punching messages.
 const (
 	PunchReqSize = ContactSize + 8
 	PunchSynSize = 8
 )
 
-// What a PUNCH_REQ asks for stands in the Flags of its Target.
+// PUNCH_REQ subtypes, carried in Target.Flags. A is the initiator and B its peer.
 const (
-	// PunchAsk comes from A: bring me and the target together.
+	// PunchAsk (A to coordinator) requests an introduction to B.
 	PunchAsk = 0
-	// PunchGo comes from the coordinator to B: the target, who is there as I see it, wants to send you
-	// PUNCH_SYN.
+	// PunchGo (coordinator to B) invites B to punch to A's observed address.
 	PunchGo = 1
-	// PunchDial comes from A: have the target send me a PING, from a port that I never sent to (F31).
+	// PunchDial (A to coordinator) requests a dial-back from a port that A never sent to.
 	PunchDial = 2
-	// PunchDialGo comes from the coordinator: send such a PING to the target. Its nonce is the low half
-	// of the rendezvous.
+	// PunchDialGo (coordinator to B) requests that PING. Its nonce is the low half of the rendezvous.
 	PunchDialGo = 3
-	// PunchSearch comes from A, whose router uses another port for each destination: tell the target and me
-	// of each other, so that we search for a port that lets us through.
+	// PunchSearch (A to coordinator) requests a port search. A has an endpoint-dependent mapping.
 	PunchSearch = 4
-	// PunchSearchGo comes from the coordinator, as PunchGo does.
+	// PunchSearchGo (coordinator to both) carries the other side's observed address.
 	PunchSearchGo = 5
-	// PunchSearchReady comes from B to A, through a relay: I take part.
+	// PunchSearchReady (B to A, relayed) accepts the port search.
 	PunchSearchReady = 6
-	// PunchSearchBusy is sent in its place: ask again later.
+	// PunchSearchBusy (B to A, relayed) asks A to retry later.
 	PunchSearchBusy = 7
-	// PunchSearchBegin comes from A to B: my sockets are open, send.
+	// PunchSearchBegin (A to B) signals that A's sockets are open.
 	PunchSearchBegin = 8
-	// PunchAccept comes from B to the coordinator whose PunchGo it follows: I send, tell A to.
+	// PunchAccept (B to coordinator) accepts a PunchGo.
 	PunchAccept = 9
-	// PunchStart comes from the coordinator to A, after PunchAccept: send PUNCH_SYN to B, who does so too.
+	// PunchStart (coordinator to A) follows PunchAccept and starts A's punching.
 	PunchStart = 10
 )
 
-// PunchReq is the payload of PUNCH_REQ (F35): from A to the coordinator it names B, from B to it A; from the
-// coordinator to A and to B it names the other one as the coordinator observes it. Who does not know what it
-// asks for ignores it.
+// PunchReq is the payload of PUNCH_REQ. Target is the other party; in messages from the coordinator it has the observed
+// address. Unknown subtypes are ignored.
 type PunchReq struct {
 	Target     Contact
 	Rendezvous uint64 // echoed in both sides' PUNCH_SYN

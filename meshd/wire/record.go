@@ -2,7 +2,7 @@ package wire
 
 import "encoding/binary"
 
-// EntryHeaderSize is what precedes the value of an entry.
+// EntryHeaderSize is the size of an entry without its value.
 const EntryHeaderSize = 18
 
 // NextEntry takes the first entry off raw. ok is false when raw is empty or malformed; after a

@@ -2,21 +2,19 @@ package wire
 
 import "encoding/binary"
 
-// A relayed datagram is a sealed datagram of its origin, not changed by a byte, behind ten bytes that say
-// whom it is for (F36). They are not authenticated: whoever changes them sends the datagram to another
-// cell, once, as anybody on the path can (see package seal). What a relay relies on is the seal inside,
-// which every member can check, and its replay window, which lets no datagram pass it twice: so neither
-// loops nor strangers are served.
+// RelayHeadSize is the size of the header that precedes an unmodified sealed datagram when it is relayed. The header is
+// not authenticated, so an on-path attacker can redirect a datagram once (see package seal). Relays verify the inner
+// seal and replay window, which prevents loops and use by outsiders.
 //
-//	offset  0        1        2           10
-//	        version  kind     target      header ... payload ... trailer
+//	offset  0        1     2       10
+//	        version  kind  target  header ... payload ... trailer
 const RelayHeadSize = 10
 
-// Kinds of relayed datagrams. They stand where a header has its message type and are none.
+// Relay header kinds. They occupy the message type field but are not message types.
 const (
 	// RelayFirst comes from the origin itself; the relay may pass it on to another one, near the target.
 	RelayFirst Type = 0x18
-	// RelayLast has been passed on; whoever is not the target hands it to the target or drops it.
+	// RelayLast has already been relayed and may be forwarded only to the target.
 	RelayLast Type = 0x19
 )
 
@@ -35,8 +33,7 @@ func AppendRelay(dst []byte, kind Type, target CellID) []byte {
 	return binary.BigEndian.AppendUint64(dst, uint64(target))
 }
 
-// ParseRelay splits a relayed datagram. inner is a whole datagram with a trailer as long as one is; only
-// opening it says whether it is authentic.
+// ParseRelay splits a relayed datagram. inner is long enough to be sealed but has not been authenticated.
 func ParseRelay(datagram []byte) (kind Type, target CellID, inner []byte, err error) {
 	if len(datagram) < RelayHeadSize+HeaderSize+TrailerSize {
 		return 0, 0, nil, ErrShort

@@ -2,7 +2,7 @@ package wire
 
 import "encoding/binary"
 
-// StreamType says what a stream carries (SPEC-REVIEW Part 1 section 16).
+// StreamType identifies the service that a stream connects to.
 type StreamType uint8
 
 // Types of streams.
@@ -11,9 +11,9 @@ const (
 	StreamExec    StreamType = 2
 	StreamMetrics StreamType = 3
 	StreamVolume  StreamType = 4
-	StreamInvoke  StreamType = 5 // a call of a Wasm function on a cell that has an instance (F144)
+	StreamInvoke  StreamType = 5 // a forwarded Wasm invocation
 	StreamCopy    StreamType = 6 // files in and out of an instance
-	StreamBlob    StreamType = 7 // a blob of an image, for a cell that pulls it (F76)
+	StreamBlob    StreamType = 7 // an image blob fetched from a peer
 )
 
 // Sizes of the stream messages. StreamDataMax is the payload of one chunk beside an authentication
@@ -31,15 +31,14 @@ const (
 
 // Extension tags of STREAM_OPEN and STREAM_ACK.
 const (
-	ExtensionHops uint8 = 1 // 1 byte: hops so far, refused above 8 (F150)
-	ExtensionKey  uint8 = 2 // 32 bytes: X25519 key of the end-to-end encryption (F17)
-	// ExtensionGrant carries an operator's grant for exec, see package ipc/grant (F137).
+	ExtensionHops uint8 = 1 // 1 byte: hops so far, at most 8
+	ExtensionKey  uint8 = 2 // 32 bytes: X25519 public key
+	// ExtensionGrant carries an operator's exec grant; see package ipc/grant.
 	ExtensionGrant uint8 = 3
-	// ExtensionSelective of STREAM_ACK goes on where Selective ends: bit i of byte j says that
-	// Sequence+66+8*j+i has arrived (F151).
+	// ExtensionSelective extends StreamAck.Selective: bit i of byte j acknowledges Sequence+66+8*j+i.
 	ExtensionSelective uint8 = 4
-	// ExtensionCipher, 1 byte, of the end-to-end encryption: in STREAM_OPEN bit 0 says that the sender takes
-	// AES-256-GCM, in STREAM_ACK 0 that it is used. Otherwise it is ChaCha20-Poly1305.
+	// ExtensionCipher is one byte. Bit 0 offers AES-256-GCM in STREAM_OPEN and selects it in STREAM_ACK 0. The default
+	// is ChaCha20-Poly1305.
 	ExtensionCipher uint8 = 5
 )
 
@@ -72,8 +71,8 @@ func checkExtensions(raw []byte) error {
 	return nil
 }
 
-// StreamOpen is the payload of STREAM_OPEN. A type that the target does not know is no parse error:
-// the target has to refuse it audibly (F152).
+// StreamOpen is the payload of STREAM_OPEN. An unknown type is not a parse error, so that the target can reject it
+// explicitly.
 type StreamOpen struct {
 	Stream     uint32
 	Target     CellID
@@ -96,7 +95,7 @@ func (s StreamOpen) check() error {
 	return checkExtensions(s.Extensions)
 }
 
-// AppendStreamOpen appends the payload of STREAM_OPEN. It panics on what no cell accepts.
+// AppendStreamOpen appends the payload of STREAM_OPEN. It panics if s is invalid.
 func AppendStreamOpen(dst []byte, s StreamOpen) []byte {
 	if err := s.check(); err != nil {
 		panic(err.Error())
@@ -130,7 +129,7 @@ func ParseStreamOpen(payload []byte) (StreamOpen, error) {
 	return s, nil
 }
 
-// StreamData is the payload of STREAM_DATA and VOL_REPL_CHUNK. Sequences start at 1 (F152).
+// StreamData is the payload of STREAM_DATA and VOL_REPL_CHUNK. Sequences start at 1.
 type StreamData struct {
 	Stream, Sequence uint32
 	Data             []byte
@@ -164,10 +163,9 @@ func ParseStreamData(payload []byte) (StreamData, error) {
 	return s, nil
 }
 
-// StreamClose is the payload of STREAM_CLOSE and VOL_REPL_DONE: an orderly end of this direction, or
-// with Reset the end of the stream at once (F152). On the wire byte 4 is FIN (bit 0) or RST (bit 1)
-// and the reason in bits 2 to 7. A FIN goes on with the sequence number that it occupies and a tag with
-// which the two ends know that no relay has made it up; a RST has neither.
+// StreamClose is the payload of STREAM_CLOSE and VOL_REPL_DONE: a half-close or, with Reset, an abort. Byte 4 holds FIN
+// (bit 0) or RST (bit 1) and the reason (bits 2 to 7). A FIN is followed by its sequence number and an end-to-end tag,
+// so that relays cannot forge it.
 type StreamClose struct {
 	Stream   uint32
 	Reset    bool
@@ -179,7 +177,7 @@ type StreamClose struct {
 // StreamReasonMax is the greatest reason that fits.
 const StreamReasonMax = 63
 
-// StreamTagSize is the size of the tag of the end-to-end encryption (F17).
+// StreamTagSize is the size of the end-to-end authentication tag.
 const StreamTagSize = 16
 
 const (
@@ -227,11 +225,11 @@ func ParseStreamClose(payload []byte) (StreamClose, error) {
 	return s, nil
 }
 
-// StreamAck is the payload of STREAM_ACK. Sequence 0 accepts the stream (F152).
+// StreamAck is the payload of STREAM_ACK. Sequence 0 accepts the stream.
 type StreamAck struct {
 	Stream     uint32
 	Sequence   uint32 // everything up to here has arrived
-	Credit     uint32 // chunks the receiver takes beyond Sequence (F151)
+	Credit     uint32 // receive window beyond Sequence, in chunks
 	Selective  uint64 // bit i: Sequence+2+i has arrived too
 	Extensions []byte
 }
@@ -266,7 +264,7 @@ func ParseStreamAck(payload []byte) (StreamAck, error) {
 	return s, nil
 }
 
-// RelayOffer is the payload of RELAY_OFFER, advisory only (F154).
+// RelayOffer is the payload of RELAY_OFFER, which is advisory.
 type RelayOffer struct {
 	Stream         uint32
 	Source, Target CellID
@@ -295,8 +293,7 @@ func ParseRelayOffer(payload []byte) (RelayOffer, error) {
 	return r, nil
 }
 
-// VolumeRequest is the payload of VOL_REPL_REQ. The header's nonce of all VOL_REPL messages is the id
-// of the stream they belong to (F24).
+// VolumeRequest is the payload of VOL_REPL_REQ. All VOL_REPL messages carry the stream ID in the header's nonce.
 type VolumeRequest struct {
 	VolumeHash uint64 // key hash of the volume's meta key
 	Generation uint64 // the follower's; 0 asks for a full snapshot

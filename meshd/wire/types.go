@@ -1,13 +1,10 @@
-// Package wire holds the byte formats that cells exchange (specification section 3, rebuilt in
-// SPEC-REVIEW Part 1 section 3.2): one header, one payload per message type, nothing else.
+// Package wire defines the datagram formats that cells exchange.
 //
-// All integers are big-endian and packed. Parsers never allocate, never trust a length, and
-// reject what they do not fully understand (F22); what they return points into the datagram and is
-// valid only until the datagram's buffer is reused. For every message, Parse(Append(x)) = x and
-// Append(Parse(b)) = b.
+// Integers are big-endian and unpadded. Parsers validate every length, reject non-canonical input and do not allocate;
+// their results alias the datagram. For every message, Parse(Append(x)) = x and Append(Parse(b)) = b.
 //
-//	offset  0        1        2             4            12          16
-//	        version  type     payload_len   sender_id    msg_nonce   payload ... [trailer 24]
+//	offset  0        1     2            4          12         16
+//	        version  type  payload_len  sender_id  msg_nonce  payload ... [trailer 24]
 package wire
 
 import (
@@ -15,20 +12,20 @@ import (
 	"net/netip"
 )
 
-// Limits of the protocol (specification Appendix A).
+// Protocol limits.
 const (
 	Version        = 0x01
 	Port           = 12421
 	HeaderSize     = 16
-	TrailerSize    = 24   // counter 8, AEAD tag 16 (F12)
-	HopTrailerSize = 32   // of a STREAM_OPEN that a relay passes on: the relay's id behind (F149, F150)
+	TrailerSize    = 24   // 8-byte counter and 16-byte AEAD tag
+	HopTrailerSize = 32   // a relayed STREAM_OPEN adds the relay's ID
 	DatagramMax    = 1200 // RES-2
 	PayloadMax     = DatagramMax - HeaderSize
-	// SealedPayloadMax leaves room for the head that a relay needs in front (F36).
+	// SealedPayloadMax leaves space for the trailer and a relay header.
 	SealedPayloadMax = PayloadMax - TrailerSize - RelayHeadSize
 	ValueMax         = 512
 	NameMax          = 96
-	FrameContextMax  = 32 // context entries in one frame; registers have no limit (F49)
+	FrameContextMax  = 32 // context dots per frame; larger contexts span frames
 	ContactSize      = 28
 	DotSize          = 16
 )
@@ -65,14 +62,14 @@ const (
 	TypeVolumeChunk   Type = 0x21
 	TypeVolumeDone    Type = 0x22
 	TypeGatewayClaim  Type = 0x30
-	TypeJoin          Type = 0x40 // Noise handshake, joiner to seed (decision D1)
+	TypeJoin          Type = 0x40 // Noise handshake, joiner to seed
 	TypeJoinReply     Type = 0x41
 )
 
-// CellID names one cell (specification 2.1). Zero and all ones are never valid.
+// CellID identifies a cell. Zero and all ones are reserved.
 type CellID uint64
 
-// String returns the canonical form: 16 lower-case hexadecimal digits (F61).
+// String returns the canonical form: 16 lowercase hexadecimal digits.
 func (c CellID) String() string {
 	const digits = "0123456789abcdef"
 	var text [16]byte
@@ -82,7 +79,7 @@ func (c CellID) String() string {
 	return string(text[:])
 }
 
-// ParseCellID accepts exactly what String prints of a valid id.
+// ParseCellID parses the canonical form of a valid ID.
 func ParseCellID(s string) (CellID, error) {
 	c, ok := DecodeCellID(s)
 	if !ok {
@@ -91,8 +88,7 @@ func ParseCellID(s string) (CellID, error) {
 	return c, nil
 }
 
-// DecodeCellID is ParseCellID for the hot path: it does not allocate and says only whether text is
-// the canonical form of a valid id.
+// DecodeCellID is like ParseCellID but does not allocate.
 func DecodeCellID[T ~string | ~[]byte](text T) (CellID, bool) {
 	if len(text) != 16 {
 		return 0, false
@@ -115,7 +111,7 @@ func DecodeCellID[T ~string | ~[]byte](text T) (CellID, bool) {
 // Valid reports whether c may name a cell.
 func (c CellID) Valid() bool { return c != 0 && c != ^CellID(0) }
 
-// Reach is a reachability class (specification 6.1).
+// Reach describes how peers can reach a cell: publicly, by hole punching, or through a relay.
 type Reach uint8
 
 // Reachability classes, best first after ReachUnknown.
@@ -128,7 +124,7 @@ const (
 
 var reachNames = [...]string{"unknown", "public", "punched", "relayed"}
 
-// String returns the name of the class, "unknown" for numbers that are none.
+// String returns the name of r, or "unknown".
 func (r Reach) String() string {
 	if int(r) >= len(reachNames) {
 		return reachNames[0]
@@ -145,7 +141,7 @@ type Header struct {
 	Nonce         uint32
 }
 
-// Dot names one write: the Sequence-th of Actor. Sequence = incarnation (24 bits) << 40 | counter (F1).
+// Dot identifies a write. Sequence is the actor's 24-bit incarnation << 40 | counter.
 type Dot struct {
 	Actor    CellID
 	Sequence uint64
@@ -165,16 +161,15 @@ type Contact struct {
 	Flags   uint8 // see package state for the bits
 }
 
-// Record carries one register, or a part of one that is itself a valid older register (F43).
-// It is the common form of a CRDT_DELTA, of one AE_STATE record and of a snapshot line.
+// Record carries a register, or a fragment that is itself a valid older state of it. CRDT_DELTA, AE_STATE and snapshots
+// all use it.
 //
-// Entries holds EntryCount times (actor 8, sequence 8, value length 2, value), sorted by actor, at
-// most one per actor. Context holds (actor 8, sequence 8) pairs sorted by actor and unique; it
-// contains every entry's dot exactly. The slices belong to somebody else.
+// Entries holds EntryCount tuples of actor (8 bytes), sequence (8), value length (2) and value. Context holds (actor,
+// sequence) pairs and includes every entry's dot. Both are strictly sorted by actor. The Record does not own these
+// slices.
 //
-// A CRDT_DELTA keeps its value behind the context, so ParseDelta has to copy the entry together; it
-// does so into a buffer that the record keeps. Reuse one Record for a stream of datagrams and
-// nothing is allocated. A copy of a Record shares that buffer: do not parse into both.
+// ParseDelta assembles its entry in a buffer kept in the Record, so reusing a Record avoids allocation. Copies share
+// that buffer; do not parse into both.
 type Record struct {
 	KeyHash    uint64
 	Name       []byte
