@@ -12,8 +12,8 @@ const (
 	RuntimeProcess Runtime = 3
 )
 
-// SpecSizeMax is the maximum size of an encoded spec in bytes. It equals the maximum size of a register value.
-const SpecSizeMax = 512
+// SpecSizeMax bounds an encoded spec, in bytes. See also RegisterSizeMax.
+const SpecSizeMax = 64 << 10
 
 // Kind is the key prefix under which a workload is stored.
 type Kind string

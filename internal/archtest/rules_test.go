@@ -24,6 +24,7 @@ var layers = [][]string{
 	{"meshd/names", "meshd/swim", "meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/placement", "meshd/nat", "meshd/stream"},
 	{"meshd/reconcile"},
 	{"meshd/controller"},
+	{"meshd/body"},
 	{"meshd/admission"},
 	{"meshd/cell", "meshd/orchestrator"},
 	{"meshd/assembly"},
@@ -84,7 +85,7 @@ var pure = []string{
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
 	"meshd/stream", "meshd/admission", "meshd/orchestrator",
-	"meshd/cell", "meshd/controller", "meshd/assembly",
+	"meshd/cell", "meshd/controller", "meshd/body", "meshd/assembly",
 }
 
 // impureImports may not be imported by a pure package; a name that ends in / means all below it too.

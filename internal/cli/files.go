@@ -41,6 +41,9 @@ type desired struct {
 	note    string // printed once all files are valid
 	// environment holds plaintext secrets and files until the daemon seals them.
 	environment []byte
+	launch      []byte   // settings that workload.Split moved from spec into environment
+	base        [32]byte // the file's env_digest
+	warning     string   // from storing environment
 }
 
 // loadFiles reads and checks every file completely. It returns either all workloads or one failure that
