@@ -7,7 +7,7 @@ import (
 
 // Digest returns the first 8 bytes of the SHA-256 of the canonical encoding, as a big-endian number.
 func (s *Spec) Digest() uint64 {
-	sum := sha256.Sum256(appendSpec(make([]byte, 0, SpecSizeMax), s))
+	sum := sha256.Sum256(appendSpec(make([]byte, 0, RegisterSizeMax), s))
 	return binary.BigEndian.Uint64(sum[:])
 }
 
@@ -17,6 +17,7 @@ func (s *Spec) Digest() uint64 {
 func (s *Spec) InstanceDigest() uint64 {
 	instance := *s
 	instance.Replicas = 0
+	instance.clearReplication()
 	instance.Priority = 0
 	instance.EveryCell, instance.Schedule, instance.DependsOn = false, "", nil
 	instance.Constraints = nil

@@ -24,11 +24,15 @@ var layers = [][]string{
 	{"meshd/names", "meshd/swim", "meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/placement", "meshd/nat", "meshd/stream"},
 	{"meshd/reconcile"},
 	{"meshd/controller"},
+	{"meshd/body"},
+	{"meshd/admission"},
 	{"meshd/cell", "meshd/orchestrator"},
 	{"meshd/assembly"},
 	{"meshd/sim"},
-	{"meshd/reactor", "meshd/resolver", "meshd/storage", "meshd/control", "meshd/pcp"},
+	{"meshd/reactor", "meshd/resolver", "meshd/storage", "meshd/control", "meshd/portmap"},
 	{"meshd/helperlink"},
+	{"meshd/runnerclient"},
+	{"meshd/wasmproxy"},
 	{"meshd"},
 	{"runnerd/procfs"},
 	{"runnerd/cgroup"},
@@ -80,8 +84,8 @@ var pure = []string{
 	"workload",
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
-	"meshd/stream", "meshd/orchestrator",
-	"meshd/cell", "meshd/controller", "meshd/assembly",
+	"meshd/stream", "meshd/admission", "meshd/orchestrator",
+	"meshd/cell", "meshd/controller", "meshd/body", "meshd/assembly",
 }
 
 // impureImports may not be imported by a pure package; a name that ends in / means all below it too.

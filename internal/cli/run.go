@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -13,6 +12,7 @@ import (
 	"time"
 
 	"colloid.net/internal/launcher"
+	"colloid.net/internal/service"
 	"colloid.net/ipc/api"
 	"colloid.net/workload"
 	"github.com/spf13/pflag"
@@ -29,6 +29,10 @@ type runFlags struct {
 	bind       string
 	advertises []string
 	joins      []string
+	tokenFile  string
+	token      string // content of tokenFile, once read
+	hasToken   bool   // connect was given a token
+	window     string
 	labels     []string
 	user       string
 	policy     string
@@ -42,7 +46,9 @@ func (f *runFlags) register(all *pflag.FlagSet) {
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	flags.StringVar(&f.directory, "directory", "", "state directory (default $COLLOID_DIR, or the system's)")
 	flags.StringVar(&f.bind, "bind", "", "ADDR[:PORT] to listen on (default every address, port 12421)")
-	flags.StringArrayVar(&f.joins, "join", nil, "HOST[:PORT][#KEY] of a cell to join; may be repeated")
+	flags.StringArrayVar(&f.joins, "join", nil, "HOST[:PORT][#TOKEN] of a cell to join; may be repeated")
+	flags.StringVar(&f.tokenFile, "join-token-file", "", "file with a join token that this cell presents and accepts")
+	flags.StringVar(&f.window, "join-window", "", "time for which a new cluster admits local networks (default 15m; 0 with a token)")
 	flags.StringArrayVar(&f.advertises, "advertise", nil, "ADDR[:PORT] where others reach this cell; may be repeated")
 	flags.StringArrayVar(&f.labels, "label", nil, "NAME=VALUE label for placement constraints; may be repeated")
 	flags.StringVar(&f.user, "user", "", "user to run meshd as when started by root (default colloid, or an unused UID)")
@@ -57,8 +63,9 @@ func (f *runFlags) register(all *pflag.FlagSet) {
 	all.AddFlagSet(flags)
 }
 
-// environmentJoinKey passes the join token to meshd. A command line would be visible to every user on the host.
-const environmentJoinKey = "COLLOID_JOIN_KEY"
+// environmentJoinToken carries the key of a locked cluster to meshd; a command line can be read by
+// every user of the host.
+const environmentJoinToken = "COLLOID_JOIN_TOKEN"
 
 // runAppliance runs the local cell until it is stopped. If first is not nil, it is called once the daemon responds; if
 // it fails, runAppliance stops the cell and returns the error.
@@ -97,7 +104,7 @@ func runAppliance(ctx context.Context, a *app, first func(*session) error) error
 const socketPathMax = 107
 
 func launcherOptions(a *app) (launcher.Options, error) {
-	o := launcher.Options{Directory: a.run.directory, Output: os.Stderr, Log: log.New(a.Errors, "colloid: ", 0)}
+	o := launcher.Options{Directory: a.run.directory, Output: os.Stderr, Log: service.NewLogger("launcher", a.Errors)}
 	if o.Directory == "" {
 		o.Directory = launcher.DefaultDirectory(a.Root, a.Variable)
 	}
@@ -221,9 +228,9 @@ func addJoins(a *app, p *launcher.Program) error {
 		p.Arguments = append(p.Arguments, "--join", t.Address())
 	}
 	if key != "" {
-		p.Environment = append(p.Environment, environmentJoinKey+"="+key)
+		p.Environment = append(p.Environment, environmentJoinToken+"="+key)
 	}
-	return nil
+	return addAdmission(a, p, key != "" || a.run.hasToken)
 }
 
 // helperPrograms returns the helpers that are selected, installed and usable by the current user.
@@ -281,7 +288,7 @@ const announceInterval = 100 * time.Millisecond
 // announce waits for the cell to start, then prints the next steps or any join problem. It returns the error from
 // first.
 func announce(ctx context.Context, a *app, socket string, first func(*session) error) error {
-	said := ""
+	said, warned := "", false
 	for {
 		select {
 		case <-ctx.Done():
@@ -294,6 +301,10 @@ func announce(ctx context.Context, a *app, socket string, first func(*session) e
 		}
 		s := &session{client, socket}
 		reply, err := s.hello()
+		if err == nil && !warned {
+			warned = true
+			announceWindow(a, s)
+		}
 		if err == nil && first != nil {
 			if err := first(s); err != nil {
 				client.Close()
@@ -310,7 +321,7 @@ func announce(ctx context.Context, a *app, socket string, first func(*session) e
 			return nil
 		case said != reply.Joining && strings.HasPrefix(reply.Joining, "not "):
 			said = reply.Joining
-			a.talk("colloid: cell %s is running but is %s; until then it is a cluster of one", reply.Cell, printable(said))
+			a.talk("colloid: cell %s runs but is %s", reply.Cell, printable(said))
 		}
 	}
 }

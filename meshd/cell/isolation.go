@@ -15,12 +15,12 @@ import (
 // it is the isolated one. It publishes no suspicions and starts nothing for Timing.IsolationHold, then places workloads
 // on the cells that it can reach (AVAIL-1).
 type isolationState struct {
-	since    clock.Instant // 0 = most members are reachable
-	until    clock.Instant // end of the hold
-	alone    bool          // the hold has expired; placement excludes unreachable cells
-	checked  clock.Instant
-	probedAt clock.Instant // when a departed cell was last probed
-	door     wire.CellID   // the departed cell probed last
+	since      clock.Instant // 0 = most members are reachable
+	until      clock.Instant // end of the hold
+	alone      bool          // the hold has expired; placement excludes unreachable cells
+	checked    clock.Instant
+	probedAt   clock.Instant // when a departed cell was last probed
+	lastProbed wire.CellID   // the departed cell probed last
 }
 
 // departedProbeInterval is how often an isolated cell probes a departed cell.
@@ -123,7 +123,7 @@ func (c *Cell) tickIsolation() {
 	case lost && s.since == 0:
 		s.begin(c)
 	case !lost && s.since != 0:
-		*s = isolationState{checked: c.now, door: s.door}
+		*s = isolationState{checked: c.now, lastProbed: s.lastProbed}
 		c.log(LevelInfo, "no longer isolated")
 		c.controllers.clusterChanged()
 	case lost && !s.alone && s.until.Reached(c.now):
@@ -146,7 +146,7 @@ func (c *Cell) probeDeparted() {
 		if !view.hasStatus || view.status.Life != state.Gone || !view.hasContact || id == c.config.Self {
 			continue
 		}
-		if id > s.door && (next == 0 || id < next) {
+		if id > s.lastProbed && (next == 0 || id < next) {
 			next = id
 		}
 		if first == 0 || id < first {
@@ -156,7 +156,7 @@ func (c *Cell) probeDeparted() {
 	if next == 0 {
 		next = first
 	}
-	if s.door = next; next == 0 {
+	if s.lastProbed = next; next == 0 {
 		return
 	}
 	candidates := c.views.cells[next].contact.Candidates

@@ -149,6 +149,7 @@ func (c *Cell) left() {
 	c.saveCluster(cluster, &c.founding)
 	c.config.Storage.SavePeers(c.nextTicket(), nil)
 	c.dropArrival()
+	c.invitations = invitations{}
 	c.endLoss()
 	c.dropPending()
 	c.config.Peers = nil

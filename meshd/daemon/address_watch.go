@@ -28,7 +28,7 @@ func (d *Daemon) watchAddresses() {
 		if list, err := kernelAddresses(); err == nil {
 			first, err := watch.look(time.Now(), list, d.addressesChanged)
 			if err != nil && first {
-				d.log.printf("cannot advertise the host's new addresses: %v; retrying", err)
+				d.log.Warn("cannot advertise the changed host addresses; retrying", "error", err)
 			}
 		}
 		select {
@@ -100,10 +100,6 @@ func (d *Daemon) addressesChanged(now []netip.Addr) error {
 	}
 	d.setAddresses(candidates)
 	d.inbox.post(func() {
-		if address := candidates[0].Address.Addr().AsSlice(); !slices.Equal(address, d.helper.address) {
-			d.helper.address = address
-			d.helper.tellHost()
-		}
 		if d.started {
 			d.cell.SetAddresses(d.reactor.Now(), candidates)
 		}
@@ -118,7 +114,7 @@ func (d *Daemon) showAddress(text, hint string) {
 			return
 		}
 		if d.addressAlarm = text; text != "" {
-			d.log.printf("%s: %s", text, hint)
+			d.log.Warn(text, "hint", hint)
 		}
 		d.cell.HostAlarm(cell.AlarmAddress, "critical", text, hint)
 	})
@@ -164,4 +160,9 @@ func kernelAddresses() ([]netip.Addr, error) {
 	}
 	slices.SortFunc(list, netip.Addr.Compare)
 	return list, nil
+}
+
+// addressChanged tells runnerd the address at which instances are advertised.
+func (d *Daemon) addressChanged(address netip.Addr) {
+	d.runner.SetAddress(address)
 }

@@ -9,16 +9,15 @@ import (
 	crand "crypto/rand"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
-
-	"golang.org/x/sys/cpu"
-	"golang.org/x/sys/unix"
 
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/launch"
@@ -27,29 +26,34 @@ import (
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/control"
 	"colloid.net/meshd/helperlink"
-	"colloid.net/meshd/join"
 	"colloid.net/meshd/orchestrator"
+	"colloid.net/meshd/portmap"
 	"colloid.net/meshd/reactor"
-	"colloid.net/meshd/reconcile"
+	"colloid.net/meshd/runnerclient"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/storage"
+	"colloid.net/meshd/wasmproxy"
 	"colloid.net/meshd/wire"
+	"golang.org/x/sys/cpu"
+	"golang.org/x/sys/unix"
 )
 
 // Options configures a Daemon.
 type Options struct {
-	Directory string         // state directory of this cell
-	Socket    string         // path of the command socket
-	Bind      netip.AddrPort // zero address: all; port 0: the standard port
-	Advertise []netip.AddrPort
-	Driver    string // reactor driver: auto, io_uring or epoll
-	Hostname  string
-	Software  string
-	Labels    [][2]string
-	KeysMax   uint32
-	Join      []control.Target // seeds to join if the cell has not joined a cluster yet
-	SupplyFD  int              // launcher socket, or -1
-	Helpers   []string         // helpers that the launcher starts
+	Directory  string         // state directory of this cell
+	Socket     string         // path of the command socket
+	Bind       netip.AddrPort // zero address: all; port 0: the standard port
+	Advertise  []netip.AddrPort
+	Driver     string // reactor driver: auto, io_uring or epoll
+	Hostname   string
+	Software   string
+	Labels     [][2]string
+	KeysMax    uint32
+	Join       []control.Target // seeds to join if the cell has not joined a cluster yet
+	JoinToken  *seal.Key        // pre-generated token to present and accept; may be nil
+	JoinWindow time.Duration    // how long a new cluster admits local networks without a token; 0 opens no window
+	SupplyFD   int              // launcher socket, or -1
+	Helpers    []string         // helpers that the launcher starts
 	// PortMapping enables requesting a port mapping from the NAT gateway.
 	PortMapping bool
 	// NoPortSearch disables port search through symmetric NATs.
@@ -79,21 +83,22 @@ type Daemon struct {
 	assembly    *assembly.Assembly
 	started     bool // Cell.Start has been called
 	inbox       inbox
-	helper      helper
+	runner      *runnerclient.Client
 	links       map[string]*helperlink.Link // by helper name; read-only once the daemon is open
-	workers     workers
+	wasm        wasmproxy.Proxy
 	attachments attachments
 	blobs       blobPulls
 	names       nameService
 	helloCache  helloCache
-	log         *logger
+	log         *slog.Logger
 	failure     atomic.Pointer[error]
 	// Advertised addresses; see watchAddresses.
 	addresses    atomic.Pointer[[]netip.Addr]
 	addressAlarm string // current address alarm; reactor goroutine only
 	// Timers that clear alarms, by name; reactor goroutine only.
-	alarmTimers map[string]*time.Timer
-	stopped     chan struct{} // closed when Run returns
+	alarmTimers     map[string]*time.Timer
+	seedsOverridden atomic.Bool   // an operator's connect has replaced Options.Join
+	stopped         chan struct{} // closed when Run returns
 }
 
 // Run runs a daemon until ctx is cancelled, the cell leaves, the launcher exits or a fatal error occurs.
@@ -108,9 +113,6 @@ func Run(ctx context.Context, options Options) error {
 // Open locks the state directory, binds the socket and creates the cell. The caller must call Run.
 func Open(options Options) (*Daemon, error) {
 	d := &Daemon{options: options, log: newLogger(options.Quiet), stopped: make(chan struct{})}
-	d.workers = workers{
-		daemon: d, byInstance: map[reconcile.InstanceID]*worker{}, accounts: map[string]*account{},
-	}
 	d.names.daemon = d
 	d.links = map[string]*helperlink.Link{}
 	if err := d.open(); err != nil {
@@ -123,6 +125,8 @@ func Open(options Options) (*Daemon, error) {
 func (d *Daemon) Run(ctx context.Context) error {
 	defer close(d.stopped)
 	defer d.close()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	stop := context.AfterFunc(ctx, func() { d.stop(nil) })
 	defer stop()
 	if d.supply != nil {
@@ -130,9 +134,9 @@ func (d *Daemon) Run(ctx context.Context) error {
 	}
 	go d.sampleLoad()
 	go d.watchAddresses()
-	go d.watchHelper()
+	go d.watchHelpers()
 	if d.options.PortMapping {
-		go d.mapPort(ctx)
+		go portmap.Keep(ctx, d.log, d.reactor.LocalAddress(), hostAddresses, d.setMapped)
 	}
 	if len(d.options.Join) > 0 {
 		go d.joinSeeds(ctx, d.options.Join)
@@ -220,14 +224,14 @@ func (d *Daemon) open() (err error) {
 		d.supply.Notices = d.programEnded
 	}
 	for _, note := range loaded.Notes {
-		d.log.printf("%s", note)
+		d.log.Warn(note)
 	}
 	if loaded.Lost != "" {
-		d.log.printf("configuration may be lost: %s: see `colloid status`", loaded.Lost)
+		d.log.Error("configuration may be lost; see `colloid status`", "reason", loaded.Lost)
 	}
 	serve := control.DefaultOptions(d.options.Socket, d.handle)
 	serve.OpenStream = d.openStream
-	serve.Log = func(line string) { d.log.printf("%s", line) }
+	serve.Log = func(line string) { d.log.Info(line) }
 	serve.OnFault = d.socketFault
 	d.control, err = control.Listen(serve)
 	if errors.Is(err, control.ErrObstructed) {
@@ -240,23 +244,22 @@ func (d *Daemon) open() (err error) {
 	if err != nil {
 		return err
 	}
+	d.runner = runnerclient.New(d.link(runnerclient.Name), config.Self, config.Addresses[0].Address.Addr())
 	d.assembly = assembly.New(assembly.Config{
+		Bodies:       (&bodyFiles{daemon: d, directory: filepath.Join(d.options.Directory, "bodies")}).config(),
 		Cell:         config,
-		Orchestrator: orchestrator.Config{Runner: &d.helper, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},
+		Orchestrator: orchestrator.Config{Runner: d.runner, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},
 	})
 	d.cell = d.assembly.Cell
 	if len(loaded.Damaged) > 0 {
 		d.showFault(cell.AlarmDirectory, strings.Join(loaded.Damaged, "; "),
 			"no configuration was lost; check the disk", true)
 	}
+	d.bindRunner()
 	d.bindHelpers()
 	d.serveAttachments()
 	d.blobs = blobPulls{daemon: d, pulls: map[*blobPull]struct{}{}, silent: map[wire.CellID]clock.Instant{},
 		holders: d.assembly.Orchestrator.Holders}
-	d.workers.hosts = d.assembly.Orchestrator.Hosts
-	d.cell.Serve(wire.StreamInvoke, d.workers.serveForwarded)
-	d.helper.address = config.Addresses[0].Address.Addr().AsSlice()
-	d.helper.cellID = uint64(config.Self)
 	d.setAddresses(config.Addresses)
 	return nil
 }
@@ -295,19 +298,20 @@ func (d *Daemon) configuration(loaded storage.Loaded) (cell.Config, error) {
 		Addresses: addresses, Hostname: hostname, Software: d.options.Software, Labels: d.options.Labels,
 		KeysMax: d.options.KeysMax, Loopback: true, AES: hardwareAES, NoPortSearch: d.options.NoPortSearch,
 		Directory: d.options.Directory, Driver: d.reactor.Driver(),
+		JoinToken: d.options.JoinToken, JoinWindow: d.options.JoinWindow, LocalNetworks: localNetworks(), Wall: time.Now,
+		FixedAddresses: len(d.options.Advertise) > 0, AddressChanged: d.addressChanged,
 		Random:  rand.New(rand.NewChaCha8(seed)),
 		Entropy: func(p []byte) { crand.Read(p) },
-		Network: network{d.reactor}, Storage: store{d.storage}, Logger: d.log,
-		Observe: d.options.Observe, Metrics: d.workers.metrics,
+		Network: network{d.reactor}, Storage: store{d.storage}, Logger: cellLogger{d.log},
+		Observe: d.options.Observe, Metrics: d.wasm.Metrics,
 	}, nil
 }
 
 func (d *Daemon) close() {
-	d.helper.detach(d)
 	for _, link := range d.links {
 		link.Close()
 	}
-	d.workers.close()
+	d.wasm.Close()
 	d.names.close()
 	if d.control != nil {
 		d.control.Close()
@@ -336,18 +340,19 @@ func (d *Daemon) handle(ctx context.Context, request control.Request) control.Re
 			return response
 		}
 	case api.CodeWasmInvoke:
-		return d.workers.invoke(ctx, request.Payload)
+		return d.wasm.Invoke(ctx, request.Payload)
 	}
 	answer := make(chan cell.Response, 1)
 	translated := cell.Request{
 		Code: request.Code, Payload: request.Payload, Addresses: request.Addresses, Merge: request.Merge,
+		Startup: request.Startup,
 	}
-	if request.JoinKey != "" {
-		key, err := join.ParseDoorKey(request.JoinKey)
+	if request.JoinToken != "" {
+		key, err := api.ParseToken(request.JoinToken)
 		if err != nil {
 			return control.Response{Status: api.Error, Errno: api.ErrorInvalid, Text: err.Error()}
 		}
-		translated.JoinKey = &key
+		translated.JoinToken = (*seal.Key)(&key)
 	}
 	d.inbox.post(func() {
 		d.cell.Command(d.reactor.Now(), translated, func(r cell.Response) {
@@ -357,6 +362,9 @@ func (d *Daemon) handle(ctx context.Context, request control.Request) control.Re
 	})
 	select {
 	case r := <-answer:
+		if request.Code == api.CodeConnect && !request.Startup && r.Status == api.OK {
+			d.overrideSeeds()
+		}
 		if request.Code == api.CodeLeave && r.Status == api.OK {
 			d.stop(ErrLeft) // closing the storage flushes its queue
 		}

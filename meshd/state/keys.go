@@ -33,7 +33,6 @@ const (
 	PrefixWasm     = "wasm."
 	PrefixJob      = "job."
 	PrefixVIP      = "vip."
-	PrefixEnv      = "env."
 	PrefixHealth   = "health."
 	PrefixEndpoint = "ep."
 	PrefixDeny     = "deny."
@@ -43,8 +42,7 @@ const (
 	PrefixKV       = "kv."
 	PrefixRollout  = "rollout."
 	PrefixCell     = "cell."
-	// DoorKey holds the join lock.
-	DoorKey = "cluster.door"
+	PrefixJoin     = "join."
 )
 
 // cutLastCell splits "<rest><separator><cell>".

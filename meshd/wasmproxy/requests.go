@@ -1,4 +1,4 @@
-package daemon
+package wasmproxy
 
 import (
 	"cmp"
@@ -44,7 +44,7 @@ func (r *rate) take(perSecond, count float64) bool {
 }
 
 // accountOf returns a workload's account, creating it if needed. The caller holds the lock.
-func (w *workers) accountOf(name string) *account {
+func (w *Proxy) accountOf(name string) *account {
 	a := w.accounts[name]
 	if a == nil {
 		a = &account{values: map[string]float64{}}
@@ -53,8 +53,8 @@ func (w *workers) accountOf(name string) *account {
 	return a
 }
 
-// invoke carries out WASM_INVOKE of the command socket, on the client's goroutine.
-func (w *workers) invoke(ctx context.Context, payload []byte) control.Response {
+// Invoke carries out WASM_INVOKE of the command socket, on the client's goroutine.
+func (w *Proxy) Invoke(ctx context.Context, payload []byte) control.Response {
 	refuse := func(errno uint16, text string) control.Response {
 		return control.Response{Status: api.Error, Errno: errno, Text: text}
 	}
@@ -74,7 +74,7 @@ func (w *workers) invoke(ctx context.Context, payload []byte) control.Response {
 }
 
 // elsewhere forwards an invocation that no local worker accepted, or explains why no cell can run it.
-func (w *workers) elsewhere(ctx context.Context, name string, call *invoke.Invocation, why absence) control.Response {
+func (w *Proxy) elsewhere(ctx context.Context, name string, call *invoke.Invocation, why absence) control.Response {
 	response, began := w.forward(ctx, name, call)
 	if began {
 		return response
@@ -90,7 +90,7 @@ func (w *workers) elsewhere(ctx context.Context, name string, call *invoke.Invoc
 		return response
 	}
 	known, again := "", false
-	answered := w.onReactor(ctx, func() { known, again = w.daemon.assembly.Orchestrator.WhyNotInvoked(name) })
+	answered := w.onReactor(ctx, func() { known, again = w.config.Workloads.WhyNotInvoked(name) })
 	switch {
 	case !answered:
 		return refuse(api.ErrorBusy, cmp.Or(text, "the daemon is stopping"))
@@ -112,23 +112,23 @@ func deadlineErrno(errno uint16) uint16 {
 
 // onReactor runs f on the reactor goroutine and waits. It returns false if the daemon stops or ctx is done. f may still
 // run after that, so the caller must not read its results.
-func (w *workers) onReactor(ctx context.Context, f func()) bool {
+func (w *Proxy) onReactor(ctx context.Context, f func()) bool {
 	done := make(chan struct{})
-	w.daemon.inbox.post(func() {
+	w.config.Post(func() {
 		f()
 		close(done)
 	})
 	select {
 	case <-done:
 		return true
-	case <-w.daemon.stopped:
+	case <-w.config.Stopped:
 	case <-ctx.Done():
 	}
 	return false
 }
 
 // answer carries out one request of a worker, on a goroutine of its own.
-func (w *workers) answer(to *worker, conn *invoke.Conn, request *invoke.Request) {
+func (w *Proxy) answer(to *worker, conn *invoke.Conn, request *invoke.Request) {
 	var answers []*invoke.Answer
 	switch errno := w.admit(to, request); {
 	case errno != 0:
@@ -154,7 +154,7 @@ func (w *workers) answer(to *worker, conn *invoke.Conn, request *invoke.Request)
 }
 
 // admit checks permissions and rate limits. The worker checks them too, but may be compromised.
-func (w *workers) admit(to *worker, request *invoke.Request) uint16 {
+func (w *Proxy) admit(to *worker, request *invoke.Request) uint16 {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	needed, a := workload.CapabilityKVRead, w.accountOf(to.name)
@@ -177,11 +177,11 @@ func (w *workers) admit(to *worker, request *invoke.Request) uint16 {
 }
 
 // read returns a value and saves its causal context for the instance's next write.
-func (w *workers) read(to *worker, request *invoke.Request) *invoke.Answer {
+func (w *Proxy) read(to *worker, request *invoke.Request) *invoke.Answer {
 	var value cell.Value
 	err := cell.ErrValueLater
 	if !w.onReactor(context.Background(), func() {
-		value, err = w.daemon.cell.ReadValue(to.name, request.Key, int(request.Index))
+		value, err = w.config.Cell.ReadValue(to.name, request.Key, int(request.Index))
 	}) {
 		return &invoke.Answer{Errno: invoke.ErrorTryAgain}
 	}
@@ -193,7 +193,7 @@ func (w *workers) read(to *worker, request *invoke.Request) *invoke.Answer {
 }
 
 // remember saves the context of a read. The table is cleared at KeysMax keys, which at worst creates siblings.
-func (w *workers) remember(to *worker, key string, seen []byte) {
+func (w *Proxy) remember(to *worker, key string, seen []byte) {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	if len(to.seen) >= invoke.KeysMax {
@@ -202,30 +202,30 @@ func (w *workers) remember(to *worker, key string, seen []byte) {
 	to.seen[key] = seen
 }
 
-func (w *workers) write(to *worker, request *invoke.Request) uint16 {
+func (w *Proxy) write(to *worker, request *invoke.Request) uint16 {
 	w.mutex.Lock()
 	seen := to.seen[request.Key]
 	w.mutex.Unlock()
 	stored := make(chan error, 1)
-	d := w.daemon
-	d.inbox.post(func() {
-		d.cell.WriteValue(d.reactor.Now(), to.name, request.Key, request.Value, seen, invoke.KeysMax,
+	d := w.config
+	d.Post(func() {
+		d.Cell.WriteValue(d.Now(), to.name, request.Key, request.Value, seen, invoke.KeysMax,
 			func(err error) { stored <- err })
 	})
 	select {
 	case err := <-stored:
 		return errnoOf(err)
-	case <-d.stopped:
+	case <-d.Stopped:
 		return invoke.ErrorTryAgain
 	}
 }
 
 // snapshot returns a consistent copy of the workload's keys.
-func (w *workers) snapshot(to *worker) []*invoke.Answer {
+func (w *Proxy) snapshot(to *worker) []*invoke.Answer {
 	answers := []*invoke.Answer{{}}
 	count := 0
 	if !w.onReactor(context.Background(), func() {
-		w.daemon.cell.ReadValues(to.name, func(key string, value cell.Value) {
+		w.config.Cell.ReadValues(to.name, func(key string, value cell.Value) {
 			if count++; count > invoke.KeysMax || len(key) > invoke.KeyMax {
 				return // concurrent writes on other cells can exceed the limit
 			}
@@ -264,7 +264,7 @@ func errnoOf(err error) uint16 {
 }
 
 // measure records a worker's metric. The caller holds the lock.
-func (w *workers) measure(to *worker, metric *invoke.Metric) {
+func (w *Proxy) measure(to *worker, metric *invoke.Metric) {
 	a := w.accountOf(to.name)
 	_, known := a.values[metric.Name]
 	if to.capabilities&workload.CapabilityMetrics == 0 || !known && len(a.values) >= invoke.MetricNamesMax ||
@@ -274,8 +274,8 @@ func (w *workers) measure(to *worker, metric *invoke.Metric) {
 	a.values[metric.Name] = metric.Value
 }
 
-// metrics lists the last values for status, on the reactor's goroutine.
-func (w *workers) metrics() []api.Metric {
+// Metrics lists the last values for status, on the reactor's goroutine.
+func (w *Proxy) Metrics() []api.Metric {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	var list []api.Metric
