@@ -21,7 +21,7 @@ func Encode(s *Spec) ([]byte, error) {
 	if err := s.Validate(); err != nil {
 		return nil, err
 	}
-	return appendSpec(make([]byte, 0, SpecSizeMax), s), nil
+	return appendSpec(make([]byte, 0, RegisterSizeMax), s), nil
 }
 
 // EncodedSize returns the encoded length of s in bytes, even if s is too large or otherwise invalid.
@@ -140,7 +140,7 @@ func (w *tlvWriter) informative(s *Spec) {
 		}
 		w.put(tlvUpdate, value)
 	}
-	w.putIf(s.Failover != FailoverAP, tlvFailover, byte(s.Failover))
+	w.putIf(s.Failover != FailoverDefault, tlvFailover, byte(s.Failover))
 	w.putIf(s.Architecture != "", tlvArchitecture, []byte(s.Architecture)...)
 	if s.signed() {
 		w.put(tlvSignature, slices.Concat(s.SignatureKeyID[:], s.Signature[:]))

@@ -12,8 +12,8 @@ const (
 	RuntimeProcess Runtime = 3
 )
 
-// SpecSizeMax is the maximum size of an encoded spec in bytes. It equals the maximum size of a register value.
-const SpecSizeMax = 512
+// SpecSizeMax bounds an encoded spec, in bytes. See also RegisterSizeMax.
+const SpecSizeMax = 64 << 10
 
 // Kind is the key prefix under which a workload is stored.
 type Kind string
@@ -69,9 +69,6 @@ type VIP struct {
 	Protocol Protocol
 }
 
-// Volume is a named directory tree of the workload.
-type Volume struct{ Name, MountPath string }
-
 // HealthKind selects the type of readiness probe.
 type HealthKind uint8
 
@@ -112,9 +109,10 @@ type Failover uint8
 
 // Failover policies.
 const (
-	FailoverAP     Failover = 0
-	FailoverQuorum Failover = 1
-	FailoverNone   Failover = 2
+	FailoverDefault Failover = 0 // quorum with three or more replicas, otherwise ap
+	FailoverQuorum  Failover = 1
+	FailoverNone    Failover = 2
+	FailoverAP      Failover = 3
 )
 
 // Update is the rolling update policy.
@@ -150,6 +148,7 @@ type Spec struct {
 	Aliases       []Alias
 	Capabilities  uint32
 	Volumes       []Volume
+	Group         string // workloads of one group share volumes by name and run on the same cell
 
 	ReplicationFactor  uint8
 	Command            []string // replaces the image's entrypoint (OCI); for a process: not used

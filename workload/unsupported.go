@@ -16,7 +16,7 @@ var unsupported = []struct {
 	{"vip", notImplemented, func(s *Spec) bool { return len(s.VIPs) > 0 }},
 	{"signature", notImplemented, (*Spec).signed},
 	{"replication_factor", notImplemented, func(s *Spec) bool { return s.ReplicationFactor > 1 }},
-	{"failover", notImplemented, func(s *Spec) bool { return s.Failover != FailoverAP }},
+	{"failover", notImplemented, func(s *Spec) bool { return s.Failover != FailoverDefault }},
 	{"disk", "applies only to containers", func(s *Spec) bool { return s.DiskMiB != 0 && s.Runtime != RuntimeOCI }},
 	{"job", notImplemented, func(s *Spec) bool { return s.Job }},
 	{"schedule", notImplemented, func(s *Spec) bool { return s.Schedule != "" }},

@@ -74,6 +74,7 @@ func (s *Spec) check() problems {
 	s.checkNetworks(&l)
 	s.checkSandbox(&l)
 	s.checkVolumes(&l)
+	s.checkVolumeOptions(&l)
 	s.checkWords(&l)
 	s.checkHealth(&l)
 	s.checkPolicies(&l)
@@ -86,6 +87,9 @@ func (s *Spec) check() problems {
 		if size := EncodedSize(s); size > SpecSizeMax {
 			l.add("", 0, "specification takes %d bytes, expected at most %d: shorten names, arguments or variables",
 				size, SpecSizeMax)
+		} else if head, _ := Split(s); pinnedSize(head) > RegisterSizeMax {
+			l.add("", 0, "image, ports, volumes, networks, dependencies and constraints take %d bytes, "+
+				"expected at most %d: use fewer or shorter names and paths", pinnedSize(head), RegisterSizeMax)
 		}
 	}
 	return l

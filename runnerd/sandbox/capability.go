@@ -23,11 +23,11 @@ var names = []string{
 	"CHECKPOINT_RESTORE",
 }
 
-// never are not for sale: each is a way to undo the sandbox from inside.
+// never lists capabilities that no policy can grant, because they allow escaping the sandbox.
 var never = []string{"SYS_ADMIN", "SYS_MODULE", "SYS_RAWIO", "SYS_BOOT", "SYS_PTRACE", "BPF", "PERFMON",
 	"CHECKPOINT_RESTORE", "MAC_ADMIN", "MAC_OVERRIDE", "DAC_READ_SEARCH"}
 
-// CheckCapability reports whether a policy may list a capability.
+// CheckCapability returns an error if name is unknown or can never be granted.
 func CheckCapability(name string) error {
 	if !slices.Contains(names, name) {
 		return fmt.Errorf("capability %q is unknown, expected a name as NET_RAW", name)
@@ -56,8 +56,7 @@ func capabilityNumbers(list []string) ([]uintptr, error) {
 	return numbers, nil
 }
 
-// boundCapabilities empties the bounding set of this thread but for the listed ones. What it executes
-// as root inside then has exactly those.
+// boundCapabilities reduces this thread's bounding set to list.
 func boundCapabilities(list []string) error {
 	keep, err := capabilityNumbers(list)
 	if err != nil {

@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// masked are the parts of /proc, and of a /sys that an external runtime makes, that tell about the host or reach into
-// it, readOnly those that configure it; both as the OCI runtime specification lists them, and those added since.
+// masked lists the paths in /proc and /sys that expose the host, and readOnly those that configure it. They extend the
+// usual OCI lists.
 var (
 	masked = []string{
 		"/proc/acpi", "/proc/asound", "/proc/kcore", "/proc/keys", "/proc/latency_stats", "/proc/sched_debug",
@@ -18,12 +18,12 @@ var (
 	readOnly = []string{"/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"}
 )
 
-// entry is the work of Enter.
+// entry holds the state of Enter.
 type entry struct {
 	view
 	config *Config
 	nodes  []*os.File // the devices, inherited
-	mounts []*os.File // what the configuration lists, in order
+	mounts []*os.File // in the order of Config.Mounts
 	null   *os.File
 }
 
@@ -52,7 +52,7 @@ func Separate() error {
 		return fmt.Errorf("leave the session keyring: %w", errno)
 	}
 	if err := unix.Unshare(unix.CLONE_NEWCGROUP); err != nil {
-		return fmt.Errorf("make a control group namespace: %w", err)
+		return fmt.Errorf("create cgroup namespace: %w", err)
 	}
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("make mounts private: %w", err)
@@ -60,7 +60,7 @@ func Separate() error {
 	return nil
 }
 
-// fill completes a root that has what every sandbox has.
+// fill adds the instance-specific parts to the root.
 func (e *entry) fill() error {
 	if err := run(e.mountExtra, e.writeFiles, e.workingDirectory, e.finishRoot); err != nil {
 		return err
@@ -106,7 +106,7 @@ func (e *entry) takeRoot() error {
 	return e.coverRoot()
 }
 
-// coverRoot mounts the new root where paths begin.
+// coverRoot mounts the new root over /.
 func (e *entry) coverRoot() error {
 	place, err := os.OpenFile("/", unix.O_PATH|unix.O_DIRECTORY, 0)
 	if err != nil {
@@ -132,7 +132,7 @@ func (e *entry) mountProc() error {
 	return e.attachDirectory(proc, "/proc")
 }
 
-// writeAt is for settings that make life easier: without them the sandbox is as safe.
+// writeAt writes an optional setting that does not affect security. It ignores errors.
 func writeAt(directory *os.File, name, value string) {
 	fd, err := unix.Openat(int(directory.Fd()), name, unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -222,7 +222,7 @@ func (e *entry) mountDev() error {
 	return setAttributes(dev, unix.MOUNT_ATTR_RDONLY)
 }
 
-// mountExtra mounts what the configuration lists, in its order.
+// mountExtra attaches the configured mounts in order.
 func (e *entry) mountExtra() error {
 	inherited := e.mounts
 	for _, m := range e.config.Mounts {
@@ -242,7 +242,7 @@ func (e *entry) mountExtra() error {
 		inherited = inherited[1:]
 		var stat unix.Stat_t
 		if err := unix.Fstat(int(mount.Fd()), &stat); err != nil {
-			return fmt.Errorf("look at %s: %w", m.Source, err)
+			return fmt.Errorf("stat %s: %w", m.Source, err)
 		}
 		put := e.attachFile
 		if stat.Mode&unix.S_IFMT == unix.S_IFDIR {
@@ -260,12 +260,12 @@ func (e *entry) writeFiles() error {
 	if len(e.config.Files) == 0 {
 		return nil
 	}
-	store, err := newMount("tmpfs", attributesBasic, "mode=0700", "size=1m", "nr_inodes=256")
+	store, err := newMount("tmpfs", attributesBasic, "mode=0700", "size=32m", "nr_inodes=512")
 	if err != nil {
 		return err
 	}
 	defer store.Close()
-	// Kernels before 6.15 copy no part of a mount that is attached nowhere.
+	// Before Linux 6.15, part of a detached mount cannot be cloned.
 	if err := e.attachDirectory(store, "/dev/shm"); err != nil {
 		return err
 	}
@@ -312,7 +312,7 @@ func (e *entry) writeFile(store *os.File, name string, f File) error {
 	return e.attachFile(mount, f.Path)
 }
 
-// workingDirectory makes the directory that an image names and does not have, as engines do.
+// workingDirectory creates the working directory if the image lacks it, as Docker does.
 func (e *entry) workingDirectory() error {
 	if e.config.WorkingDirectory == "" {
 		return nil
@@ -378,7 +378,7 @@ func (e *entry) copyNull() (*os.File, error) {
 	return copyMount(int(e.null.Fd()), "", unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NOEXEC)
 }
 
-// finishRoot makes the new root as writable as it should be, and the only one.
+// finishRoot applies the read-only setting and pivots to the new root.
 func (e *entry) finishRoot() error {
 	if e.config.ReadOnlyRoot || e.config.Rootfs == "" {
 		if err := setAttributes(e.root, unix.MOUNT_ATTR_RDONLY); err != nil {
@@ -394,7 +394,7 @@ func (e *entry) finishRoot() error {
 	return nil
 }
 
-// leaveOldRoot makes the new root the only one.
+// leaveOldRoot pivots to the new root and unmounts the old one.
 func (e *entry) leaveOldRoot() error {
 	if err := unix.Fchdir(int(e.root.Fd())); err != nil {
 		return fmt.Errorf("enter the new root: %w", err)

@@ -18,12 +18,12 @@ import (
 	"colloid.net/runnerd/sandbox/seccomp"
 )
 
-// rlimitFiles is the number of descriptors of a program whose configuration says nothing.
+// rlimitFiles is the default RLIMIT_NOFILE.
 const rlimitFiles = 65536
 
 const searchPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-// Program is what runs inside: argv with a name or path first, and all of its environment.
+// Program is the argv and complete environment of a process in the sandbox.
 type Program struct {
 	Arguments   []string
 	Environment []string
@@ -89,7 +89,7 @@ func InitMain(path string, arguments []string) int {
 	return exitCode(p.wait(nil))
 }
 
-// heard are the signals that an init passes on.
+// heard receives the signals that the init forwards.
 var heard = make(chan os.Signal, 64)
 
 // HearSignals installs the signal handlers that Monitor needs. Call it before locking the thread, where it is slower.
@@ -104,13 +104,13 @@ func withHome(environment []string, home string) []string {
 	return append(slices.Clone(environment), "HOME="+home)
 }
 
-// find gives the path to execute, looked up inside.
+// find resolves the executable inside the sandbox.
 func (p *Program) find(directory string) (string, error) {
 	if p.Descriptor > 2 {
 		return "/proc/self/fd/" + strconv.Itoa(p.Descriptor), nil
 	}
 	if len(p.Arguments) == 0 || p.Arguments[0] == "" {
-		return "", errors.New("the image names no program and the specification no command")
+		return "", errors.New("neither the image nor the workload specifies a command")
 	}
 	name := p.Arguments[0]
 	if strings.Contains(name, "/") {
@@ -250,7 +250,7 @@ func (p *monitor) fork(path string, program Program, id Identity, directory stri
 	return pid, nil
 }
 
-// reap collects every process that ends inside: children and orphans.
+// reap reaps all children and orphans.
 func (p *monitor) reap() {
 	for {
 		var status syscall.WaitStatus
@@ -272,7 +272,7 @@ func (p *monitor) reap() {
 	}
 }
 
-// forward passes a signal on. What asks the init to end becomes the image's stop signal.
+// forward sends a signal to the workload, translating a termination request to its stop signal.
 func (p *monitor) forward(received syscall.Signal) {
 	switch received {
 	case syscall.SIGCHLD, syscall.SIGURG, syscall.SIGPIPE:
