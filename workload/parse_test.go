@@ -58,7 +58,7 @@ wasm transformer {
 			CPUMillicores: 500, MemoryMiB: 256}, "f", 2, nil},
 		{KindStateful, "redis", &Spec{Runtime: RuntimeOCI, Stateful: true, Replicas: 1,
 			Image:             "docker.io/redis:7",
-			ReplicationFactor: 3, Ports: []Port{{Host: 6379, Container: 6379}}, Volumes: []Volume{{"data", "/data"}},
+			ReplicationFactor: 3, Ports: []Port{{Host: 6379, Container: 6379}}, Volumes: []Volume{{Name: "data", MountPath: "/data"}},
 			CPUMillicores: 1000, MemoryMiB: 1024}, "f", 12, nil},
 		{KindWasm, "transformer", &Spec{Runtime: RuntimeWasm, Replicas: 5, Deterministic: true,
 			Image:        "https://wasm.example.com/transform.wasm",
@@ -156,7 +156,7 @@ func TestKeys(t *testing.T) {
 		}
 	}
 	s := parseOne(t, "stateful x { image a; replication_factor 3; failover quorum; volume d /d }").Spec
-	if s.Failover != FailoverQuorum || s.ReplicationFactor != 3 || s.Volumes[0] != (Volume{"d", "/d"}) {
+	if s.Failover != FailoverQuorum || s.ReplicationFactor != 3 || s.Volumes[0] != (Volume{Name: "d", MountPath: "/d"}) {
 		t.Errorf("got %+v", s)
 	}
 }
@@ -228,8 +228,8 @@ func TestParseErrorMessages(t *testing.T) {
 			"f:1:10: module: invalid module address \"https://me:secret@a/b\", expected"},
 		{"spread x { image a; volume d /d }",
 			"f:1:21: volume: only a stateful workload has volumes, expected none"},
-		{"stateful x { image a; failover quorum }",
-			"f:1:23: failover: quorum with 0 copies cannot survive a cell failure, expected replication_factor 3"},
+		{"stateful x { image a; failover quorum; replication_factor 2 }",
+			"f:1:23: failover: quorum with 2 copies cannot survive a cell failure, expected replication_factor 3"},
 		{"pod x {}", "f:1:1: unknown block pod, expected spread, stateful, wasm or job"},
 		{"spread {}", "f:1:9: spread has no name, expected spread NAME { ... }"},
 		{"spread x y { image a }", "f:1:10: unexpected y, expected spread NAME { ... }"},
@@ -261,13 +261,13 @@ func TestParseErrorMessages(t *testing.T) {
 
 // An oversized spec is a parse error that includes its size.
 // Covers: F82.
-func TestSpecOf600BytesIsAnErrorOfTheFile(t *testing.T) {
+func TestOversizedSpecErrorHasPosition(t *testing.T) {
 	source := "# big\n  spread x {\n image a\n args"
 	for range 6 {
-		source += " " + strings.Repeat("v", 94)
+		source += " " + strings.Repeat("v", 11000)
 	}
 	_, err := Parse("big.colloid", []byte(source+"\n}\n"))
-	want := "big.colloid:2:3: specification takes 593 bytes, expected at most 512: "
+	want := "big.colloid:2:3: specification takes 66035 bytes, expected at most 65536: "
 	if err == nil || !strings.HasPrefix(err.Error(), want) || strings.Contains(err.Error(), "\n") {
 		t.Errorf("got %v, want one line with %q", err, want)
 	}

@@ -1,6 +1,9 @@
 package workload
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+)
 
 const notImplemented = "is not implemented in this version"
 
@@ -13,7 +16,7 @@ var unsupported = []struct {
 	{"vip", notImplemented, func(s *Spec) bool { return len(s.VIPs) > 0 }},
 	{"signature", notImplemented, (*Spec).signed},
 	{"replication_factor", notImplemented, func(s *Spec) bool { return s.ReplicationFactor > 1 }},
-	{"failover", notImplemented, func(s *Spec) bool { return s.Failover != FailoverAP }},
+	{"failover", notImplemented, func(s *Spec) bool { return s.Failover != FailoverDefault }},
 	{"disk", "applies only to containers", func(s *Spec) bool { return s.DiskMiB != 0 && s.Runtime != RuntimeOCI }},
 	{"job", notImplemented, func(s *Spec) bool { return s.Job }},
 	{"schedule", notImplemented, func(s *Spec) bool { return s.Schedule != "" }},
@@ -21,6 +24,9 @@ var unsupported = []struct {
 	{"replicas all", notImplemented, func(s *Spec) bool { return s.EveryCell }},
 	{"read_only", "applies only to containers", func(s *Spec) bool { return s.ReadOnlyRoot && s.Runtime != RuntimeOCI }},
 	{"user", "does not apply to modules", func(s *Spec) bool { return s.User != "" && s.Runtime == RuntimeWasm }},
+	{"cap_add", "of NET_ADMIN or NET_RAW has no effect, because the host owns the container's network", func(s *Spec) bool {
+		return slices.Contains(s.Container.CapAdd, "NET_ADMIN") || slices.Contains(s.Container.CapAdd, "NET_RAW")
+	}},
 }
 
 // CheckSupported returns an error if s has a setting that this version would ignore. It is separate from Validate

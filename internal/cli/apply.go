@@ -49,6 +49,9 @@ Workloads that are not in the file are kept; remove them with "colloid delete".`
 
 // applySteps writes and reports the steps in order. It stops at the first error.
 func applySteps(a *app, s *session, steps []step, force bool) error {
+	if err := storeEnvironments(a, s, steps); err != nil {
+		return err
+	}
 	exit := ExitOK
 	for _, st := range steps {
 		result, err := writeStep(a, s, st, force)
@@ -78,9 +81,6 @@ func writeStep(a *app, s *session, st step, force bool) (verdict, error) {
 	if st.verdict == conflicted && !force {
 		adviseConflict(a, st.held)
 		return conflicted, nil
-	}
-	if err := s.seal(&st.desired, true); err != nil {
-		return "", err
 	}
 	request := api.WriteRequest{Expect: api.ExpectAny, Key: st.key, Value: st.encoded}
 	if !force {
@@ -121,7 +121,7 @@ func lostRace(a *app, st step, now *api.Entries) verdict {
 func printPlan(a *app, steps []step, force bool) error {
 	exit := ExitOK
 	for _, st := range steps {
-		a.data("%s %s (dry run, %d of %d bytes)", st.key, st.verdict, len(st.encoded), specSizeMax)
+		a.data("%s %s (dry run)", st.key, st.verdict)
 		printChanges(a, st)
 		if st.verdict == conflicted && !force {
 			adviseConflict(a, st.held)

@@ -182,6 +182,8 @@ type EntryValue struct {
 	Deleted  bool   `json:"deleted,omitempty"`
 	// Sealed lists the names of a spec's secrets and files, never their values.
 	Sealed []string `json:"sealed,omitempty"`
+	// Launch holds the settings of a large spec that are not in Value; see workload.Join.
+	Launch []byte `json:"launch,omitempty"`
 }
 
 // ContextEntry is one pair of a key's causal context.

@@ -9,9 +9,10 @@ import (
 	"pgregory.net/rapid"
 
 	"colloid.net/runnerd/record"
+	"colloid.net/workload"
 )
 
-// TestRangesAreNeverShared takes, returns and restarts in any order.
+// This runs random sequences of Take, Return and reopening.
 // Covers: F139.
 func TestRangesAreNeverShared(t *testing.T) {
 	directory := t.TempDir()
@@ -62,7 +63,7 @@ func TestRangesAreNeverShared(t *testing.T) {
 }
 
 // Covers: F139.
-func TestRangesRunOutAndComeBackLate(t *testing.T) {
+func TestRangeExhaustionAndReuse(t *testing.T) {
 	a := &Allocator{path: filepath.Join(t.TempDir(), "ids"), taken: map[string]int{}}
 	for n := range rangesMax - 1 {
 		a.taken[fmt.Sprint("x", n)] = n
@@ -90,7 +91,7 @@ func TestRangesRunOutAndComeBackLate(t *testing.T) {
 }
 
 // Covers: F139.
-func TestADamagedFileGivesNoRange(t *testing.T) {
+func TestCorruptRangeFileIsRejected(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "ids")
 	for _, text := range []string{
 		"range \"1 a\"\nrange \"1 b\"\n", "range \"1\"\n", "range \"x a\"\n", "range \"4096 a\"\n", "next \"9999\"\n", "rubbish",
@@ -139,7 +140,7 @@ func FuzzParseRecord(f *testing.F) {
 }
 
 // Covers: F138.
-func TestWhatWouldUndoTheSandboxIsRefused(t *testing.T) {
+func TestUnsafeSandboxConfigIsRejected(t *testing.T) {
 	good := Config{UIDBase: idFirst, GIDBase: idFirst, Count: IDCount}
 	if err := good.Validate(); err != nil {
 		t.Fatal(err)
@@ -174,7 +175,7 @@ func TestSignalNumber(t *testing.T) {
 	for text, want := range map[string]int{
 		"SIGTERM": 15, "QUIT": 3, "sigusr1": 10, "9": 9, "SIGRTMIN+3": 37, "RTMIN": 34, "": 0, "SIGNOTHING": 0, "65": 0,
 	} {
-		if got := SignalNumber(text); got != want {
+		if got := signalNumber(text); got != want {
 			t.Errorf("%q is %d, expected %d", text, got, want)
 		}
 	}
@@ -190,3 +191,5 @@ func (a *Allocator) Names() []string {
 	}
 	return names
 }
+
+func signalNumber(text string) int { return int(workload.SignalNumber(text)) }
