@@ -25,7 +25,7 @@ var layers = [][]string{
 	{"meshd/reconcile"},
 	{"meshd/controller"},
 	{"meshd/body"},
-	{"meshd/admission"},
+	{"meshd/admission", "meshd/transport"},
 	{"meshd/cell", "meshd/orchestrator"},
 	{"meshd/assembly"},
 	{"meshd/sim"},
@@ -84,6 +84,7 @@ var pure = []string{
 	"workload",
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
+	"meshd/transport",
 	"meshd/stream", "meshd/admission", "meshd/orchestrator",
 	"meshd/cell", "meshd/controller", "meshd/body", "meshd/assembly",
 }

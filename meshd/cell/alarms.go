@@ -100,15 +100,10 @@ func (b *alarmBook) list() []api.Alarm {
 
 // counters are shown by `colloid status --metrics`.
 type counters struct {
-	received, sent, sentBytes       uint64
-	malformed, unsealed, rejected   uint64
-	unhandled, unroutable, guarded  uint64
-	joinsDropped, sessions          uint64
-	mtuErrors                       uint64
-	relayed, passedOn, relayRefused uint64
-	otherVersion, noVersion         uint64
-	suspects, deaths, refutations   uint64      // status changes written by this cell
-	unknownTypes                    [256]uint64 // by message type
+	rejected, unhandled           uint64
+	joinsDropped, sessions        uint64
+	mtuErrors                     uint64
+	suspects, deaths, refutations uint64 // status changes written by this cell
 }
 
 func (c *Cell) log(level Level, text string) {

@@ -9,6 +9,7 @@ import (
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/state"
+	"colloid.net/meshd/transport"
 	"colloid.net/meshd/wire"
 )
 
@@ -95,7 +96,7 @@ func (c *Cell) startBoot() {
 	c.boot.settled = c.now
 	for _, contact := range c.config.Peers {
 		if contact.ID != c.config.Self && c.members.Get(contact.ID) == nil {
-			c.guests.put(c.now, contact.ID, contact.Address, true)
+			c.transport.Pending.Put(c.now, contact.ID, contact.Address, true)
 		}
 	}
 	if c.config.Lost != "" {
@@ -170,12 +171,12 @@ func (c *Cell) contactPeer() {
 	}
 	for i := range min(bootCalls, len(candidates)) {
 		id := candidates[(c.boot.calls+i)%len(candidates)]
-		address, named, _ := c.guests.address(id)
+		address, named, _ := c.transport.Pending.Address(id)
 		if m := c.members.Get(id); m != nil {
 			address, named = m.Address, true
 		}
-		if named && address.IsValid() && c.canCheck(id) { // a saved address needs no amplification limit
-			c.askAddress(id, address)
+		if named && address.IsValid() { // a saved address needs no amplification limit
+			c.transport.Probe(id, address)
 		}
 	}
 	c.boot.calls += bootCalls
@@ -201,7 +202,12 @@ func (c *Cell) heardWhileBooting(id wire.CellID) bool {
 	if m := c.members.Get(id); m != nil {
 		return m.Heard > c.boot.since
 	}
-	return slices.ContainsFunc(c.guests.list, func(g guest) bool { return g.id == id && g.heard > c.boot.since })
+	for peer, heard := range c.transport.Pending.All {
+		if peer.ID == id {
+			return heard > c.boot.since
+		}
+	}
+	return false
 }
 
 func (c *Cell) bootCandidates() []wire.CellID {
@@ -215,10 +221,10 @@ func (c *Cell) bootCandidates() []wire.CellID {
 		if !slices.Contains(ids, m.ID) {
 			ids = append(ids, m.ID)
 		}
-		return len(ids) < guestsMax
+		return len(ids) < transport.PendingMax
 	})
-	for i := range c.guests.list { // pending peers have proved that they hold the cluster key
-		if id := c.guests.list[i].id; !slices.Contains(ids, id) {
+	for peer := range c.transport.Pending.All { // pending peers have proved that they hold the cluster key
+		if id := peer.ID; !slices.Contains(ids, id) {
 			ids = append(ids, id)
 		}
 	}
@@ -242,8 +248,8 @@ func (c *Cell) sessionCompleted(_ clock.Instant, peer wire.CellID, _ bool) {
 		}
 		c.ownStable()
 	}
-	c.startWanted()
-	if c.boot.answered != nil && len(c.boot.answered) < guestsMax {
+	c.resync.startWanted()
+	if c.boot.answered != nil && len(c.boot.answered) < transport.PendingMax {
 		c.boot.answered[peer] = struct{}{}
 	}
 	c.bootSettled()
@@ -265,7 +271,7 @@ func (c *Cell) sessionCompleted(_ clock.Instant, peer wire.CellID, _ bool) {
 // settledIn reports whether peer has published its status since it started, meaning it has finished booting.
 func (c *Cell) settledIn(peer wire.CellID) bool {
 	view := c.views.cells[peer]
-	return view != nil && view.hasStatus && view.status.Incarnation >= c.opener.Newest(peer)<<statusIncarnationShift
+	return view != nil && view.hasStatus && view.status.Incarnation >= c.transport.IncarnationOf(peer)<<statusIncarnationShift
 }
 
 // expelled handles the discovery that an operator forgot this cell while it was unreachable. The cell boots again, so
@@ -302,7 +308,7 @@ func (c *Cell) becomeAuthoritative(why string) {
 	c.endLoss()
 	c.arrive()
 	if c.boot.joined {
-		c.finder.Bootstrap(c.now)
+		c.transport.FindNeighbors()
 	}
 }
 
@@ -315,7 +321,7 @@ func (c *Cell) republish() {
 	}
 	c.schedule.republish = false
 	self := c.config.Self
-	c.publish(state.ContactKey(self), append(state.AppendCellContact(nil, c.ownContact()), c.config.ContactExtension...))
+	c.publishContact()
 	if capacity := c.controllers.advertisement().Capacity; capacity != nil {
 		c.publish(state.CapacityKey(self), state.AppendCellCapacity(nil, *capacity))
 	}
@@ -327,8 +333,8 @@ func (c *Cell) republish() {
 	c.boot.republished = true
 }
 
-func (c *Cell) ownContact() state.CellContact {
-	c.nat.Settle(c.now)
+func (c *Cell) publishContact() {
+	c.transport.NAT().Settle(c.now)
 	arch := c.config.Arch
 	if arch == "" {
 		arch = runtime.GOARCH
@@ -337,7 +343,7 @@ func (c *Cell) ownContact() state.CellContact {
 	if c.store.Degraded() {
 		flags |= state.FlagDegraded
 	}
-	return state.CellContact{
+	contact := state.CellContact{
 		SecretHash: c.config.SecretHash,
 		ClusterID:  c.clusterID,
 		Flags:      flags | c.lowMTUFlag(),
@@ -348,9 +354,10 @@ func (c *Cell) ownContact() state.CellContact {
 		Arch:       arch,
 		Hostname:   c.config.Hostname,
 		Software:   c.config.Software,
-		Candidates: c.nat.Candidates(make([]state.Candidate, 0, state.CandidatesMax)),
-		Reach:      c.nat.Class(),
-		Homes:      c.nat.Homes(),
+		Candidates: c.transport.NAT().Candidates(make([]state.Candidate, 0, state.CandidatesMax)),
+		Reach:      c.transport.NAT().Class(),
+		Homes:      c.transport.NAT().Homes(),
 		Labels:     c.config.Labels,
 	}
+	c.publish(state.ContactKey(c.config.Self), append(state.AppendCellContact(nil, contact), c.config.ContactExtension...))
 }

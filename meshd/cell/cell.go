@@ -11,11 +11,11 @@ import (
 	"colloid.net/meshd/crdt"
 	"colloid.net/meshd/gossip"
 	"colloid.net/meshd/join"
-	"colloid.net/meshd/nat"
 	"colloid.net/meshd/overlay"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/swim"
+	"colloid.net/meshd/transport"
 	"colloid.net/meshd/wire"
 )
 
@@ -34,14 +34,12 @@ var phaseNames = [...]string{"booting", "active", "leaving"}
 // String returns the name used in status output.
 func (p Phase) String() string { return phaseNames[p] }
 
-// sendersMax limits the number of replay windows, one per sender.
-const sendersMax = 8192
-
 // Cell is one member of a cluster. All methods must be called from one goroutine.
 type Cell struct {
 	config Config
 	timing Timing
 
+	transport   *transport.Transport
 	controllers controllers
 	helpers     helpers
 
@@ -57,18 +55,13 @@ type Cell struct {
 	// Per-cluster state, replaced by enter.
 	cluster   Cluster
 	clusterID uint64
-	sealer    *seal.Sealer
-	opener    *seal.Opener
 	store     *crdt.Store
 	members   *overlay.Members
-	guard     *overlay.Guard
 	detector  *swim.Detector
 	gossip    *gossip.Gossip
 	sessions  *antientropy.Sessions
+	resync    *resync
 	seed      *join.Seed
-	finder    *overlay.Finder
-	nat       *nat.Traversal
-	sockets   Sockets // nil if the network has no auxiliary sockets
 
 	views           views
 	changes         changes
@@ -80,59 +73,25 @@ type Cell struct {
 	admission       *admission.Controller
 	approval        approvalKey
 	invitations     invitations
-	arrival         *arrival  // pending join whose imported keys may not be in a snapshot yet
-	guest           lastGuest // the most recently admitted joiner
-	founding        uint64    // ticket for saving a new cluster key; no joins are accepted meanwhile
-	unfounded       bool      // saving the new cluster key failed; retried periodically
-	lossOver        bool      // recovery from Config.Lost has yet to be persisted
-	sentLately      sentRing
+	arrival         *arrival      // pending join whose imported keys may not be in a snapshot yet
+	guest           lastGuest     // the most recently admitted joiner
+	founding        uint64        // ticket for saving a new cluster key; no joins are accepted meanwhile
+	unfounded       bool          // saving the new cluster key failed; retried periodically
+	lossOver        bool          // recovery from Config.Lost has yet to be persisted
 	duplicateIDSeen clock.Instant // last evidence of another machine with this ID
 	// Last value passed to SetJoining.
-	joiningText string
-	mtuErrorAt  clock.Instant // when a datagram last exceeded a path MTU, or 0
-	lowMTULink  bool          // a local link's MTU is too small
-	leaving     *leaveAttempt
-	guests      guestTable
-	checks      addressChecks
-	load        loadState
-	streams     streamState
-	schedule    schedule
-	// Peers queued for an unscheduled anti-entropy session.
-	sessionsWanted  []wire.CellID
-	stranger        stranger
-	successor       wire.CellID                   // next cell on the gossip ring
-	edgeDue         clock.Instant                 // when to sync with the successor; 0 if done
-	passedOver      wire.CellID                   // successor that gossip skipped while it was suspected, or 0
-	returns         map[wire.CellID]clock.Instant // last session triggered by each peer's return
-	missed          map[wire.CellID]struct{}      // members that did not acknowledge gossip; see missedNews
-	behind          map[wire.CellID]clock.Instant // last hint sent to each cell restored from a backup
-	observedVersion map[wire.CellID]observedVersion
-	persist         persistState
-	counters        counters
-	alarms          alarmBook
-	storageError    string // error from the last storage call, or ""
+	joiningText  string
+	mtuErrorAt   clock.Instant // when a datagram last exceeded a path MTU, or 0
+	lowMTULink   bool          // a local link's MTU is too small
+	leaving      *leaveAttempt
+	load         loadState
+	schedule     schedule
+	behind       map[wire.CellID]clock.Instant // last hint sent to each cell restored from a backup
+	persist      persistState
+	counters     counters
+	alarms       alarmBook
+	storageError string // error from the last storage call, or ""
 
-	relayLimit  nat.Limiter
-	streamLimit nat.Limiter      // rate limit for relayed stream datagrams
-	relayCopy   []byte           // scratch copy for authenticating a relayed datagram
-	mapped      []netip.AddrPort // see SetMapped
-	addresses   ownAddresses
-	candidates  [state.CandidatesMax]state.Candidate
-	contactDue  clock.Instant // when to publish the contact; 0 if it is current
-	contactSaid clock.Instant
-	againFrom   wire.CellID // see recoverAgain
-	againDue    clock.Instant
-	againCount  int
-	caughtUp    clock.Instant // next catch-up session; see catchUp
-	caughtUntil clock.Instant // end of the catch-up period; 0 before it begins
-
-	// Sender of the current datagram. Replies go to its source address, which is invalid if it was relayed.
-	replyTo      wire.CellID
-	replyAddress netip.AddrPort
-	replyVia     netip.AddrPort // the relay used, if the sender is not a member
-	arrivedVia   int            // auxiliary socket it arrived on; 0 for the main socket
-
-	scratch  []byte // one outgoing datagram
 	payload  []byte // one outgoing payload
 	record   wire.Record
 	valueBuf []byte
@@ -159,7 +118,6 @@ func New(config Config) *Cell {
 		timing:      config.Timing.withDefaults(),
 		incarnation: config.Incarnation,
 		seed:        join.NewSeed(entropyReader(config.Entropy), join.Limits{}),
-		scratch:     make([]byte, 0, wire.DatagramMax),
 		payload:     make([]byte, 0, wire.PayloadMax),
 		valueBuf:    make([]byte, 0, wire.ValueMax),
 	}
@@ -167,6 +125,7 @@ func New(config Config) *Cell {
 	if config.Wall == nil {
 		c.config.Wall = func() time.Time { return time.Unix(0, int64(c.now)) }
 	}
+	c.transport = newTransport(c)
 	c.admission = admission.New(admission.Options{
 		Host: c.Host(), Key: func() seal.Key { return c.cluster.Key }, Wall: c.config.Wall, Token: config.JoinToken,
 	})
@@ -215,141 +174,70 @@ func (c *Cell) enter(cluster Cluster) {
 	k0, k1 := seal.HashKey(cluster.Key)
 	self := c.config.Self
 	c.cluster, c.clusterID = cluster, seal.ClusterID(cluster.Key)
-	if c.sealer == nil {
-		c.sealer = seal.NewSealer(cluster.Key, self, c.incarnation)
-	} else {
-		c.sealer.Rekey(cluster.Key) // keeps the nonce counter, since the key may have been used before
-	}
-	c.opener = seal.NewOpener(cluster.Key, sendersMax)
-	c.opener.Speak(c.config.Versions)
 	c.store = crdt.New(crdt.Options{
 		Self: self, HashKey0: k0, HashKey1: k1, KeysMax: c.config.KeysMax,
 		OwnSequence: c.issued(), // a rejoined cluster may hold writes from this run
 	})
 	c.members = overlay.NewMembers(self)
-	c.guard = overlay.NewGuard(c.config.Random)
 	c.detector = swim.New(swim.Options{
 		Self: self, Random: c.config.Random, Members: c.members,
 		Loopback: c.config.Loopback,
-		Send:     c.send, Claim: c.claim, TellStatus: c.tellStatus,
-		Validated: func(now clock.Instant, m *member) {
-			c.guard.Validate(now, m.Address)
-			c.finder.Reached(now, m)
-		},
-		Observed:  c.observedBy,
-		Direct:    func(now clock.Instant, m *member) bool { return c.nat.Direct(now, m) },
-		MayAccuse: func(now clock.Instant, m *member) bool { return c.nat.MayAccuse(now, m) },
+		Send:     c.transport.Send, Claim: c.claim, TellStatus: c.tellStatus,
+		Validated: c.transport.Validated,
+		Observed:  c.transport.Observed,
+		Direct:    func(now clock.Instant, m *member) bool { return c.transport.NAT().Direct(now, m) },
+		MayAccuse: func(now clock.Instant, m *member) bool { return c.transport.NAT().MayAccuse(now, m) },
 		Muted:     func(now clock.Instant) bool { return c.isolation.muted(c) },
-		Detour:    func(now clock.Instant, m *member) { c.detour(m) },
+		Detour:    func(now clock.Instant, m *member) { c.transport.Detour(m) },
 	})
-	c.enterNetwork()
 	c.gossip = gossip.New(gossip.Options{
 		Self: self, Random: c.config.Random, Members: c.members, Store: c.store,
-		Send: c.send, Suspected: c.detector.Suspected, Missed: c.missedNews,
+		Send: c.transport.Send, Suspected: c.detector.Suspected, Missed: func(id wire.CellID) { c.resync.missedNews(id) },
 	})
 	c.sessions = antientropy.New(antientropy.Options{
 		Self: self, Random: c.config.Random, Store: c.store,
-		Send: c.send, Merge: c.mergeSession, Completed: c.sessionCompleted,
+		Send: c.transport.Send, Merge: c.mergeSession, Completed: c.sessionCompleted,
 	})
-	c.enterStreams()
+	c.resync = &resync{
+		self: self, now: transportHost{c}.Now, booting: transportHost{c}.Booting,
+		members: c.members, detector: c.detector, sessions: c.sessions,
+		returns: map[wire.CellID]clock.Instant{}, missed: map[wire.CellID]struct{}{},
+	}
+	var known []netip.Addr
+	for _, contact := range c.config.Peers {
+		known = append(known, contact.Address.Addr())
+	}
+	if c.joining != nil {
+		for _, address := range c.joining.addresses {
+			known = append(known, address.Addr())
+		}
+	}
+	c.transport.Enter(transport.Cluster{
+		Key: cluster.Key, Members: c.members, Detector: c.detector, Resync: c.resync, Contacted: known,
+	}, c.incarnation)
 	c.views.init()
 	c.changes = changes{}
-	c.guests.init()
-	c.checks.init()
 	c.phase = Booting
 	c.load = loadState{}
 	c.schedule = schedule{}
-	c.successor, c.edgeDue, c.passedOver = 0, 0, 0
-	c.stranger = stranger{}
-	c.observedVersion = nil
 	c.ownLost = 0
-	c.sessionsWanted, c.returns = nil, make(map[wire.CellID]clock.Instant)
-	c.missed = make(map[wire.CellID]struct{})
 	c.detector.SetSelf(state.CellStatus{Life: state.Alive, Incarnation: c.statusIncarnation})
 	c.controllers.each(controller.Controller.Reset)
 }
 
-// Receive handles one datagram. It may decrypt in place; the slice is not kept.
-func (c *Cell) Receive(now clock.Instant, from netip.AddrPort, datagram []byte) {
-	c.now = now
-	c.counters.received++
-	if wire.IsRelay(datagram) {
-		c.receiveRelayed(from, datagram)
-		return
-	}
-	header, payload, trailer, err := c.config.Versions.ParseHeader(datagram)
-	if err != nil {
-		c.countUnknown(header, err)
-		return
-	}
-	if (header.Type == wire.TypeJoin || header.Type == wire.TypeJoinReply) && c.arrivedVia == 0 {
-		c.receiveJoin(from, header, payload)
-		return
-	}
-	c.keepSealed(header.Type, datagram)
-	mine := header.Sender != c.config.Self || c.mayHaveSent(trailer) // check first: opening overwrites the tag
-	header, payload, hop, err := c.opener.OpenHop(datagram)
-	if err != nil {
-		c.counters.unsealed++
-		if err == seal.ErrReplayed {
-			c.refusedReplay(from, header, len(datagram), trailer)
-		}
-		return
-	}
-	if header.Sender == c.config.Self {
-		if !header.Type.Relayable() && !c.isOwnAddress(from) && !mine {
-			c.sawOwnIdentity()
-		}
-		return
-	}
-	if !c.admissible(from) {
-		c.counters.malformed++
-		return
-	}
-	if header.Type == wire.TypePing && c.nat.DialBack(now, header.Nonce, from) {
-		return
-	}
-	if !c.vouched(header.Sender, from) {
-		c.guard.Received(now, from, len(datagram))
-	}
-	if c.arrivedVia != 0 && !c.nat.Arrived(now, c.arrivedVia, hop, from) {
-		c.counters.unsealed++
-		return
-	}
-	if header.Type.Relayable() || header.Type == wire.TypeRelayOffer {
-		c.receiveStream(from, header, payload, hop)
-		c.drain()
-		return
-	}
-	c.heardVersion(header.Sender, header.Version)
-	c.heard(header.Sender, from, header.Type)
-	c.detectRestart(header.Sender)
-	c.guests.speaks(header.Sender, header.Version)
-	c.replyTo, c.replyAddress = header.Sender, from
-	c.dispatch(from, header, payload)
-	c.replyTo = 0
-	c.drain()
-}
-
 func (c *Cell) dispatch(from netip.AddrPort, header wire.Header, payload []byte) {
 	sender := header.Sender
+	if header.Type == wire.TypePong && from.IsValid() && c.reconnected(sender, from, header.Nonce) {
+		return
+	}
+	if c.transport.Consume(from, header, payload) {
+		return
+	}
 	switch header.Type {
 	case wire.TypePong:
-		if from.IsValid() && c.reconnected(sender, from, header.Nonce) {
-			return
-		}
-		if from.IsValid() && c.addressConfirmed(sender, from, header.Nonce) {
-			return
-		}
-		if m := c.members.Get(sender); m != nil && from.IsValid() {
-			c.nat.Pong(c.now, m, from, header.Nonce, payload)
-		}
 		c.detector.Receive(c.now, sender, from, header, payload)
-		c.mendEdge()
-	case wire.TypePing:
-		c.hinted(sender, from, payload)
-		c.detector.Receive(c.now, sender, from, header, payload)
-	case wire.TypePingReq, wire.TypePingReqAck:
+		c.resync.mendEdge()
+	case wire.TypePing, wire.TypePingReq, wire.TypePingReqAck:
 		c.detector.Receive(c.now, sender, from, header, payload)
 	case wire.TypeDelta:
 		c.receiveDelta(sender, header, payload)
@@ -359,13 +247,6 @@ func (c *Cell) dispatch(from netip.AddrPort, header wire.Header, payload []byte)
 		}
 	case wire.TypeAEState, wire.TypeAEBegin, wire.TypeAEEnd, wire.TypeAEMerkleReq, wire.TypeAEMerkleResp, wire.TypeAEVector:
 		c.sessions.Receive(c.now, sender, header, payload)
-	case wire.TypeFindNode, wire.TypeNodes:
-		if c.finder.Receive(c.now, header, payload) != nil {
-			c.counters.malformed++
-		}
-	case wire.TypePunchReq, wire.TypePunchSyn:
-		c.receivePunch(sender, from, header, payload)
-	case wire.TypePunchKeep:
 	case wire.TypeLeave:
 		c.detector.ProbeNow(c.now, sender) // the message is only a hint
 	default:
@@ -378,7 +259,7 @@ func (c *Cell) dispatch(from netip.AddrPort, header wire.Header, payload []byte)
 // Tick runs the timers that are due. Calling it early is harmless.
 func (c *Cell) Tick(now clock.Instant) {
 	c.now = now
-	c.streams.mux.Tick(now)
+	c.transport.Streams.Mux().Tick(now)
 	c.detector.Tick(now)
 	c.gossip.Tick(now)
 	c.sessions.Tick(now)
@@ -387,9 +268,9 @@ func (c *Cell) Tick(now clock.Instant) {
 	c.tickBoot()
 	c.tickJoin()
 	c.tickInvitations()
-	c.tickEdge()
+	c.resync.tickEdge()
 	c.tickSchedule()
-	c.tickNetwork()
+	c.transport.Tick()
 	c.drain()
 	c.controllers.each(controller.Controller.Tick)
 	c.tickLeave()
@@ -400,14 +281,14 @@ func (c *Cell) Tick(now clock.Instant) {
 func (c *Cell) Deadline() clock.Instant {
 	next := clock.Earliest(c.detector.Deadline(), c.gossip.Deadline())
 	next = clock.Earliest(next, c.sessions.Deadline())
-	next = clock.Earliest(next, c.streams.mux.Deadline())
+	next = clock.Earliest(next, c.transport.Streams.Mux().Deadline())
 	next = clock.Earliest(next, c.controllers.deadline())
 	next = clock.Earliest(next, c.bootDeadline())
 	next = clock.Earliest(next, c.joinDeadline())
 	next = clock.Earliest(next, c.invitations.deadline())
 	next = clock.Earliest(next, c.leaveDeadline())
 	next = clock.Earliest(next, c.isolation.deadline())
-	next = clock.Earliest(next, c.networkDeadline())
+	next = clock.Earliest(next, c.transport.Deadline())
 	return clock.Earliest(next, c.scheduleDeadline())
 }
 

@@ -2,59 +2,10 @@ package cell
 
 import (
 	"testing"
-	"time"
 
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
-
-// A cell is written to in the greatest version that both speak; in the one in which it was heard for ten seconds, which
-// what is heard meanwhile does not prolong; and not at all where there is none (F26).
-// Covers: F26.
-func TestWhichVersionIsSpoken(t *testing.T) {
-	c := lonely(t)
-	newVoice(t, c, 20).introduce(c.now)
-	c.config.Versions = wire.Versions{Min: 2, Max: 4}
-	m := c.members.Get(20)
-	if m == nil {
-		t.Fatal("20 is no member")
-	}
-	for _, test := range []struct {
-		theirs wire.Versions
-		want   uint8
-		ok     bool
-	}{
-		{wire.Versions{Min: 1, Max: 2}, 2, true}, {wire.Versions{Min: 1, Max: 3}, 3, true},
-		{wire.Versions{Min: 1, Max: 9}, 4, true}, {wire.Versions{Min: 4, Max: 5}, 4, true},
-		{wire.Versions{Min: 1, Max: 1}, 0, false}, {wire.Versions{Min: 5, Max: 6}, 0, false},
-	} {
-		m.Versions = test.theirs
-		if got, ok := c.versionFor(20); ok != test.ok || ok && got != test.want {
-			t.Errorf("theirs %v: %d, %t", test.theirs, got, ok)
-		}
-	}
-	m.Versions = wire.Versions{Min: 2, Max: 4}
-	begin := c.now
-	for c.now = begin; c.now < begin.Add(observedVersionTTL); c.now = c.now.Add(time.Second) {
-		c.heardVersion(20, 3)
-		if got, _ := c.versionFor(20); got != 3 {
-			t.Fatalf("%v after it was heard in 3 it is written to in %d", c.now.Sub(begin), got)
-		}
-	}
-	c.heardVersion(20, 3) // both may say so because the other does: for a second the contact counts
-	if got, _ := c.versionFor(20); got != 4 {
-		t.Errorf("after %v the contact does not count: %d", observedVersionTTL, got)
-	}
-	c.now = c.now.Add(observedVersionGap)
-	c.heardVersion(20, 3)
-	if got, _ := c.versionFor(20); got != 3 {
-		t.Errorf("heard in 3 again after a pause: written to in %d", got)
-	}
-	c.heardVersion(20, 4)
-	if got, _ := c.versionFor(20); got != 4 {
-		t.Errorf("heard in what its contact says: written to in %d", got)
-	}
-}
 
 // Whoever is to be empty keeps what it runs and gets nothing new, this cell as well as others (F68).
 // Covers: F68.

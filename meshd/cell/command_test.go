@@ -273,7 +273,7 @@ func TestForgetIsForTheDead(t *testing.T) {
 		t.Fatalf("forgot itself: %+v", r)
 	}
 	if r := forget(12345); r.Status != api.NotFound {
-		t.Fatalf("forgot a stranger: %+v", r)
+		t.Fatalf("forgot a unknownPeer: %+v", r)
 	}
 	victim.PowerOff()
 	w.Run(15 * time.Second)

@@ -66,8 +66,8 @@ func (c *Cell) isPreviousID(view *cellView) bool {
 	if !c.cluster.Joined {
 		return true
 	}
-	return len(view.contact.Candidates) > 0 && len(c.config.Addresses) > 0 && view.contact.Hostname == c.config.Hostname &&
-		view.contact.Candidates[0].Address == c.config.Addresses[0].Address
+	return len(view.contact.Candidates) > 0 && len(c.transport.Addresses()) > 0 && view.contact.Hostname == c.config.Hostname &&
+		view.contact.Candidates[0].Address == c.transport.Addresses()[0].Address
 }
 
 // dropPreviousIDs marks this cell's previous IDs as gone. In a one-cell cluster no peer would do so.

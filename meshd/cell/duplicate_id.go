@@ -66,3 +66,13 @@ func (t *duplicateIDWatch) alarm(id wire.CellID) (text, hint string) {
 			t.earlier.String(),
 		"a disk image was cloned: stop colloid on one of them, remove its cell_id file, start it again"
 }
+
+// duplicateIDAlarmDuration is how long the duplicate ID alarm lasts after the last evidence.
+const duplicateIDAlarmDuration = 10 * time.Minute
+
+// expireDuplicateIDAlarm clears an expired duplicate ID alarm.
+func (c *Cell) expireDuplicateIDAlarm() {
+	if c.alarms.has(alarmIdentity) && c.now.Sub(c.duplicateIDSeen) >= duplicateIDAlarmDuration {
+		c.alarms.clear(alarmIdentity)
+	}
+}

@@ -24,17 +24,21 @@ func (nowhere) SaveRecovered(uint64)             {}
 func (nowhere) SaveIncarnation(uint64, uint32)   {}
 func (nowhere) DiscardIdentity(uint64)           {}
 
-func lonely(t testing.TB) *Cell {
+func lonely(t testing.TB, options ...func(*Config)) *Cell {
 	t.Helper()
 	random := rand.New(rand.NewPCG(1, 2))
-	c := New(Config{
+	config := Config{
 		Self: 7, Incarnation: 1, SecretHash: 9, Random: random, Network: nowhere{}, Storage: nowhere{},
 		Entropy: func(p []byte) {
 			for i := range p {
 				p[i] = byte(random.Uint32())
 			}
 		},
-	})
+	}
+	for _, option := range options {
+		option(&config)
+	}
+	c := New(config)
 	c.Start(clock.Instant(time.Hour))
 	return c
 }

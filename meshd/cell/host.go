@@ -27,7 +27,7 @@ func (h host) Log(level Level, text string)              { h.c.log(level, text) 
 func (h host) Self() controller.Self {
 	c := h.c
 	return controller.Self{
-		ID: c.config.Self, Cluster: c.clusterID, Address: c.ownAddress(),
+		ID: c.config.Self, Cluster: c.clusterID, Address: c.transport.Address(),
 		Booting: c.phase == Booting, Leaving: c.phase == Leaving,
 		Authoritative: c.boot.authoritative, MayStart: c.mayStart(), Isolated: c.isolation.since != 0,
 	}
@@ -71,7 +71,9 @@ func (h host) Write(name string, value []byte, done func(error)) {
 	h.c.operatorWrite(name, value, done)
 }
 
-func (h host) Send(to wire.CellID, kind wire.Type, payload []byte) { h.c.send(to, kind, 0, payload) }
+func (h host) Send(to wire.CellID, kind wire.Type, payload []byte) {
+	h.c.transport.Send(to, kind, 0, payload)
+}
 
 func (h host) WriteFailure(name string, err error) Response { return writeFailure(name, err) }
 func (h host) KeyQuota() (used, limit int)                  { return h.c.store.Len(), h.c.keyLimit() }

@@ -2,10 +2,13 @@ package cell
 
 import (
 	"net/netip"
+	"slices"
 
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/gossip"
 	"colloid.net/meshd/nat"
+	"colloid.net/meshd/overlay"
+	"colloid.net/meshd/transport"
 	"colloid.net/meshd/wire"
 )
 
@@ -14,21 +17,19 @@ type Occupancy = controller.Occupancy
 
 // Occupancies lists every table and queue that external input can fill.
 func (c *Cell) Occupancies() []Occupancy {
-	return []Occupancy{
-		{Name: "guests", Used: len(c.guests.list), Most: guestsMax},
-		{Name: "address checks", Used: len(c.checks.list), Most: addressChecksMax},
-		{Name: "sessions wanted", Used: len(c.sessionsWanted), Most: sessionsWantedMax},
+	return append(c.transport.Occupancies(), []Occupancy{
+		{Name: "sessions wanted", Used: len(c.resync.sessionsWanted), Most: sessionsWantedMax},
 		{Name: "writes pending", Used: len(c.writes.pending), Most: writesPendingMax},
-		{Name: "returns", Used: len(c.returns), Most: sessionsWantedMax},
-		{Name: "missed", Used: len(c.missed), Most: sessionsWantedMax},
-		{Name: "boot answers", Used: len(c.boot.answered), Most: guestsMax},
+		{Name: "returns", Used: len(c.resync.returns), Most: sessionsWantedMax},
+		{Name: "missed", Used: len(c.resync.missed), Most: sessionsWantedMax},
+		{Name: "boot answers", Used: len(c.boot.answered), Most: transport.PendingMax},
 		{Name: "gossip pending", Used: c.gossip.Stats().Pending, Most: gossip.PendingMax},
 		{Name: "changes", Used: len(c.changes.list), Most: 0},
-	}
+	}...)
 }
 
 // Traversal returns the NAT traversal counters, for tests.
-func (c *Cell) Traversal() nat.Stats { return c.nat.Stats() }
+func (c *Cell) Traversal() nat.Stats { return c.transport.NAT().Stats() }
 
 // ConflictKeys returns the operator keys that are in conflict. The caller must not modify the map.
 func (c *Cell) ConflictKeys() map[string]struct{} { return c.views.conflicts }
@@ -40,3 +41,21 @@ func (c *Cell) AddressOf(id wire.CellID) netip.AddrPort {
 	}
 	return netip.AddrPort{}
 }
+
+// PathTo returns the path to a peer, or false if the peer is unknown. It is for tests.
+func (c *Cell) PathTo(id wire.CellID) (nat.Report, bool) {
+	m := c.members.Get(id)
+	if m == nil {
+		return nat.Report{}, false
+	}
+	return c.transport.NAT().Report(c.now, m), true
+}
+
+// Finding returns this cell's NAT classification, for tests.
+func (c *Cell) Finding() nat.Finding { return c.transport.NAT().Finding() }
+
+// HomeRelays returns the cell's home relays, for tests.
+func (c *Cell) Homes() []wire.CellID { return slices.Clone(c.transport.NAT().Homes()) }
+
+// Members returns the member list, for tests. The caller must not modify it.
+func (c *Cell) Members() *overlay.Members { return c.members }

@@ -10,13 +10,9 @@ import (
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/stream"
+	"colloid.net/meshd/transport"
 	"colloid.net/meshd/wire"
 )
-
-// Network sends datagrams. The slice is only valid during the call.
-type Network interface {
-	Send(to netip.AddrPort, datagram []byte)
-}
 
 // Storage persists the cell's state. Each call copies its data, returns without blocking, and results in exactly one
 // call to Cell.Stored with the same ticket.
@@ -107,7 +103,7 @@ type Config struct {
 
 	Random  *rand.Rand
 	Entropy func([]byte) // cryptographic randomness for nonces and handshakes
-	Network Network
+	Network transport.Network
 	Storage Storage
 	Logger  Logger
 	Timing  Timing             // zero = Default

@@ -61,7 +61,7 @@ func (c *Cell) minority() bool {
 		case !m.InService():
 		case swim.Silent(c.now, since, m):
 			silent++
-		case c.nat.MayAccuse(c.now, m):
+		case c.transport.NAT().MayAccuse(c.now, m):
 			unknown++
 		}
 	}
@@ -160,8 +160,8 @@ func (c *Cell) probeDeparted() {
 		return
 	}
 	candidates := c.views.cells[next].contact.Candidates
-	if address := nat.Choose(c.nat.Candidates(c.candidates[:0]), candidates, c.admissible); address.IsValid() && c.canCheck(next) {
-		c.askAddress(next, address) // an address from the store needs no amplification limit
+	if address := nat.Choose(c.transport.NAT().Candidates(nil), candidates, c.transport.Admissible); address.IsValid() {
+		c.transport.Probe(next, address) // an address from the store needs no amplification limit
 	}
 }
 

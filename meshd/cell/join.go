@@ -146,22 +146,13 @@ func (c *Cell) tickJoin() {
 			c.pingSeed(address)
 		}
 		if c.config.Lost == "" && (!c.cluster.Joined || c.now > j.began) {
-			c.sendJoin(address, wire.TypeJoin, 0, j.request)
+			c.transport.SendJoin(address, wire.TypeJoin, 0, j.request)
 		}
 	}
 }
 
 func (c *Cell) pingSeed(address netip.AddrPort) {
-	c.sendAddress(0, address, wire.TypePing, c.joining.nonce, wire.AppendPing(nil, address))
-}
-
-// sendJoin sends a message of the join handshake, which is not sealed with the cluster key.
-func (c *Cell) sendJoin(to netip.AddrPort, kind wire.Type, nonce uint32, payload []byte) {
-	header := wire.Header{
-		Version: c.config.Versions.Max, Type: kind, PayloadLength: uint16(len(payload)), Sender: c.config.Self,
-		Nonce: nonce,
-	}
-	c.config.Network.Send(to, append(wire.AppendHeader(c.scratch[:0], header), payload...))
+	c.transport.SendTo(0, address, wire.TypePing, c.joining.nonce, wire.AppendPing(nil, address))
 }
 
 // reconnected consumes a PONG that shows the seed to be in this cell's cluster already. The address that answered
@@ -171,9 +162,9 @@ func (c *Cell) reconnected(sender wire.CellID, from netip.AddrPort, nonce uint32
 	if j == nil || j.ticket != 0 || nonce != j.nonce {
 		return false
 	}
-	c.confirmAddress(sender, from)
+	c.transport.ConfirmAddress(sender, from)
 	c.boot.attempt, c.boot.tries = c.now, 1 // an odd try prefers a peer that was heard
-	c.wantSession(sender)
+	c.resync.Want(sender)
 	c.finishJoin(c.connectReply())
 	return true
 }
@@ -234,7 +225,7 @@ func (c *Cell) finishJoin(response Response) {
 
 // receiveJoin handles the two handshake messages, which are not sealed with the cluster key.
 func (c *Cell) receiveJoin(from netip.AddrPort, header wire.Header, payload []byte) {
-	if !c.admissible(from) {
+	if !c.transport.Admissible(from) {
 		return
 	}
 	if header.Type == wire.TypeJoin && join.IsInvitation(payload) {
@@ -409,9 +400,9 @@ func (c *Cell) meet(members []wire.Contact, dialled netip.AddrPort) {
 			address = dialled // the dialed address is known to work
 		}
 		if c.members.Get(contact.ID) == nil {
-			c.guests.put(c.now, contact.ID, address, true)
+			c.transport.Pending.Put(c.now, contact.ID, address, true)
 			if i == 0 {
-				c.guests.speaks(contact.ID, c.joining.seedSpeaks)
+				c.transport.Pending.SetVersion(contact.ID, c.joining.seedSpeaks)
 			}
 		}
 	}

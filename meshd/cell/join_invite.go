@@ -104,8 +104,8 @@ func (c *Cell) inviteFormerPeers() {
 		s.add(c.now, m.ID, m.Address, key)
 		return true
 	})
-	for _, peer := range c.guests.list {
-		s.add(c.now, peer.id, peer.address, key)
+	for peer := range c.transport.Pending.All {
+		s.add(c.now, peer.ID, peer.Address, key)
 	}
 	s.formerKeys = append(s.formerKeys[max(0, len(s.formerKeys)-formerKeysMax+1):], key)
 	s.formerUntil = c.now.Add(invitationLifetime)
@@ -122,7 +122,7 @@ func (c *Cell) tickInvitations() {
 	})
 	for _, i := range s.sent {
 		if c.phase == Active {
-			c.sendJoin(i.to.Address, wire.TypeJoin, 0, join.AppendInvitation(nil, i.key, c.clusterID))
+			c.transport.SendJoin(i.to.Address, wire.TypeJoin, 0, join.AppendInvitation(nil, i.key, c.clusterID))
 		}
 	}
 }

@@ -26,14 +26,14 @@ func (c *Cell) answerJoin(from netip.AddrPort, header wire.Header, payload []byt
 			return join.Welcome{}, false
 		}
 		answer := c.welcome(hello, from)
-		c.guests.speaks(hello.Self, min(header.Version, c.config.Versions.Max))
+		c.transport.Pending.SetVersion(hello.Self, min(header.Version, c.config.Versions.Max))
 		return answer, true
 	})
 	if !ok {
 		c.counters.joinsDropped++
 		return
 	}
-	c.sendJoin(from, wire.TypeJoinReply, header.Nonce, answer)
+	c.transport.SendJoin(from, wire.TypeJoinReply, header.Nonce, answer)
 }
 
 // joinedItself handles a join request that looped back to this cell. A DNS name may resolve to several cells including
@@ -41,7 +41,7 @@ func (c *Cell) answerJoin(from netip.AddrPort, header wire.Header, payload []byt
 func (c *Cell) joinedItself(from netip.AddrPort) {
 	j := c.joining
 	refusal, errno := "that is this cell itself: name another machine of the cluster", api.ErrorInvalid
-	if !c.isOwnAddress(from) {
+	if !c.transport.IsOwnAddress(from) {
 		refusal = from.String() + " echoed the request: it is either not running colloid or is this cell " +
 			"behind a NAT; name another machine of the cluster"
 		errno = api.ErrorUnreachable
@@ -64,10 +64,10 @@ func (c *Cell) welcome(hello join.Hello, from netip.AddrPort) join.Welcome {
 		view.contact.SecretHash != hello.SecretHash && view.hasStatus && view.status.Life != state.Gone {
 		return join.Welcome{Collision: true}
 	}
-	c.guests.greet(c.now, hello.Self, from)
+	c.transport.Pending.Greet(c.now, hello.Self, from)
 	c.noteGuest(hello.Self)
 	welcome := join.Welcome{Key: c.cluster.Key, Empty: c.empty()}
-	for _, candidate := range c.config.Addresses[:min(1, len(c.config.Addresses))] {
+	for _, candidate := range c.transport.Addresses()[:min(1, len(c.transport.Addresses()))] {
 		welcome.Members = append(welcome.Members, wire.Contact{ID: c.config.Self, Address: candidate.Address})
 	}
 	var found [welcomeMembers]*member

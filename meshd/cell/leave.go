@@ -104,7 +104,7 @@ func (c *Cell) tickLeave() {
 		c.publish(state.StatusKey(c.config.Self), state.AppendCellStatus(nil, status))
 		c.withdrawDrain()
 		c.members.Each(func(m *member) bool {
-			c.send(m.ID, wire.TypeLeave, c.config.Random.Uint32(), nil)
+			c.transport.Send(m.ID, wire.TypeLeave, c.config.Random.Uint32(), nil)
 			l.sent++
 			return l.sent < 8
 		})

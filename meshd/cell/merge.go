@@ -13,7 +13,7 @@ import (
 func (c *Cell) receiveDelta(from wire.CellID, header wire.Header, payload []byte) {
 	record := &c.record
 	if err := wire.ParseDelta(payload, record); err != nil {
-		c.counters.malformed++
+		c.transport.Counters.Malformed++
 		return
 	}
 	outcome := c.merge(from, record)
@@ -26,7 +26,7 @@ func (c *Cell) receiveDelta(from wire.CellID, header wire.Header, payload []byte
 	if c.phase == Booting && !outcome.Changed && string(record.Name) == state.StatusKey(c.config.Self) {
 		c.toldOwnStatus()
 	}
-	c.send(from, wire.TypeDeltaAck, header.Nonce, wire.AppendDeltaAck(c.payload[:0], record.KeyHash))
+	c.transport.Send(from, wire.TypeDeltaAck, header.Nonce, wire.AppendDeltaAck(c.payload[:0], record.KeyHash))
 }
 
 // mergeSession merges a record from anti-entropy, which responds to stale entries itself.
@@ -72,7 +72,7 @@ func (c *Cell) answerStale(to wire.CellID) {
 	if wire.RecordSize(&answer) > wire.SealedPayloadMax {
 		return // too large for one datagram; left to anti-entropy
 	}
-	c.send(to, wire.TypeAEState, c.config.Random.Uint32(), wire.AppendStateRecord(c.payload[:0], &answer))
+	c.transport.Send(to, wire.TypeAEState, c.config.Random.Uint32(), wire.AppendStateRecord(c.payload[:0], &answer))
 }
 
 // change is a modified key that has not been processed yet.
@@ -88,7 +88,6 @@ type changes struct {
 	text     []byte // concatenated key names
 	list     []change
 	draining bool
-	members  bool   // the member list or a member's state changed
 	ownAhead uint64 // highest sequence of ours that a peer holds but this run has not issued
 }
 
@@ -131,55 +130,5 @@ func (c *Cell) drain() {
 	if c.changes.ownAhead != 0 {
 		c.ownDotAhead()
 	}
-	c.watchSuccessor()
-}
-
-// watchSuccessor schedules a session with each new ring successor. Gossip delivers everything to the successor, but
-// only from the time it is known; the session covers earlier writes. By induction along the ring, no cell misses a
-// write, however many join at once.
-//
-// The session is delayed because the successor changes often during a mass join.
-func (c *Cell) watchSuccessor() {
-	if c.phase == Booting || !c.changes.members {
-		return
-	}
-	c.changes.members = false
-	successor := c.members.Successor(c.config.Self, func(m *member) bool { return !m.InService() })
-	if successor == nil || successor.ID == c.successor {
-		return
-	}
-	c.successor, c.edgeDue = successor.ID, c.now.Add(edgeDelay)
-}
-
-// edgeDelay is how long the successor must be unchanged before its session starts.
-const edgeDelay = 200 * time.Millisecond
-
-// mendEdge syncs with the ring successor once it is no longer suspected. Gossip skips suspects, and no other cell is
-// guaranteed to have sent it the writes it missed.
-func (c *Cell) mendEdge() {
-	switch {
-	case c.successor == 0 || c.phase == Booting:
-		c.passedOver = 0
-	case c.detector.Suspected(c.successor):
-		c.passedOver = c.successor
-	case c.passedOver == c.successor:
-		// An indirect probe also clears suspicion, but a session needs a working path.
-		if m := c.members.Get(c.successor); m != nil && m.Heard != 0 && c.now.Sub(m.Heard) < edgeHeard {
-			c.passedOver = 0
-			c.wantSession(c.successor)
-		}
-	}
-}
-
-// edgeHeard is how recently a datagram must have arrived from the successor.
-const edgeHeard = time.Second
-
-// tickEdge starts the session with a new successor when it is due.
-func (c *Cell) tickEdge() {
-	c.mendEdge()
-	if c.edgeDue == 0 || !c.edgeDue.Reached(c.now) {
-		return
-	}
-	c.edgeDue = 0
-	c.wantSession(c.successor)
+	c.resync.watchSuccessor()
 }

@@ -8,7 +8,7 @@ import (
 
 // metrics are the counters and gauges of status.
 func (c *Cell) metrics() []api.Metric {
-	n := &c.counters
+	n, t := &c.counters, &c.transport.Counters
 	counter := func(name, help string, value uint64) api.Metric {
 		return api.Metric{Name: "colloid_" + name, Help: help, Kind: "counter", Value: float64(value)}
 	}
@@ -16,21 +16,21 @@ func (c *Cell) metrics() []api.Metric {
 		return api.Metric{Name: "colloid_" + name, Help: help, Kind: "gauge", Value: value}
 	}
 	metrics := []api.Metric{
-		counter("datagrams_received_total", "datagrams read from the socket", n.received),
-		counter("datagrams_sent_total", "datagrams written to the socket", n.sent),
-		counter("datagram_bytes_sent_total", "bytes written to the socket", n.sentBytes),
-		counter("datagrams_malformed_total", "datagrams that could not be parsed", n.malformed),
-		counter("datagrams_unsealed_total", "datagrams that failed authentication", n.unsealed),
+		counter("datagrams_received_total", "datagrams read from the socket", t.Received),
+		counter("datagrams_sent_total", "datagrams written to the socket", t.Sent),
+		counter("datagram_bytes_sent_total", "bytes written to the socket", t.SentBytes),
+		counter("datagrams_malformed_total", "datagrams that could not be parsed", t.Malformed),
+		counter("datagrams_unsealed_total", "datagrams that failed authentication", t.Unsealed),
 		counter("records_rejected_total", "records refused by the store", n.rejected),
 		counter("messages_unhandled_total", "messages of types this version does not handle", n.unhandled),
-		counter("datagrams_other_version_total", "datagrams with an unsupported protocol version", n.otherVersion),
-		counter("messages_no_version_total", "messages to cells without a protocol version in common", n.noVersion),
-		counter("messages_unroutable_total", "messages to cells without a known address", n.unroutable),
-		counter("datagrams_guarded_total", "datagrams dropped by the amplification limit", n.guarded),
+		counter("datagrams_other_version_total", "datagrams with an unsupported protocol version", t.OtherVersion),
+		counter("messages_no_version_total", "messages to cells without a protocol version in common", t.NoVersion),
+		counter("messages_unroutable_total", "messages to cells without a known address", t.Unroutable),
+		counter("datagrams_guarded_total", "datagrams dropped by the amplification limit", t.Guarded),
 		counter("datagrams_too_large_total", "datagrams that exceeded the path MTU", n.mtuErrors),
-		counter("datagrams_relayed_total", "datagrams sent through a relay", n.relayed),
-		counter("datagrams_passed_on_total", "datagrams relayed for other cells", n.passedOn),
-		counter("relays_refused_total", "datagrams that this cell refused to relay", n.relayRefused),
+		counter("datagrams_relayed_total", "datagrams sent through a relay", t.Relayed),
+		counter("datagrams_passed_on_total", "datagrams relayed for other cells", t.PassedOn),
+		counter("relays_refused_total", "datagrams that this cell refused to relay", t.RelayRefused),
 		counter("joins_dropped_total", "join requests dropped by rate limits or as malformed", n.joinsDropped),
 		counter("accusations_total", "suspicions published by this cell", n.suspects),
 		counter("deaths_declared_total", "cells declared dead by this cell", n.deaths),
@@ -41,7 +41,7 @@ func (c *Cell) metrics() []api.Metric {
 		gauge("members", "other cells known", float64(c.members.Len())),
 		gauge("conflicts", "operator keys in CONFLICT", float64(len(c.views.conflicts))),
 	}
-	for kind, dropped := range n.unknownTypes {
+	for kind, dropped := range t.UnknownTypes {
 		if dropped > 0 {
 			metrics = append(metrics, counter(fmt.Sprintf("messages_unknown_type_%02x_total", kind),
 				"datagrams of a message type that this version does not know", dropped))

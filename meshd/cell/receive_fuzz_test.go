@@ -38,9 +38,8 @@ func FuzzReceive(f *testing.F) {
 	f.Add(append(message(wire.TypeStreamOpen, make([]byte, 80)), message(wire.TypeStreamData, make([]byte, 50))...))
 	f.Add(append(message(wire.TypeRelayOffer, make([]byte, 40)), message(wire.TypeGatewayClaim, make([]byte, 40))...))
 	f.Fuzz(func(t *testing.T, script []byte) {
-		c := lonely(t)
 		network := &counted{}
-		c.config.Network = network
+		c := lonely(t, func(config *Config) { config.Network = network })
 		now := clock.Instant(time.Hour)
 		liar, honest := newVoice(t, c, 20), newVoice(t, c, 21)
 		liar.introduce(now)

@@ -24,11 +24,11 @@ const (
 // the hint holds no secrets and is subject to the amplification limit.
 func (c *Cell) refusedReplay(from netip.AddrPort, header wire.Header, size int, trailer []byte) {
 	name := []byte(state.StatusKey(header.Sender))
-	if _, found := c.store.Get(name); !found || len(trailer) != wire.TrailerSize || header.Sender == c.config.Self || !c.admissible(from) {
+	if _, found := c.store.Get(name); !found || len(trailer) != wire.TrailerSize || header.Sender == c.config.Self || !c.transport.Admissible(from) {
 		return
 	}
 	counts := binary.BigEndian.Uint64(trailer) >> wire.CounterBits
-	if uint64(c.opener.Newest(header.Sender)) <= counts {
+	if uint64(c.transport.IncarnationOf(header.Sender)) <= counts {
 		return // an ordinary duplicate
 	}
 	if last, told := c.behind[header.Sender]; told && c.now.Sub(last) < behindInterval {
@@ -37,15 +37,15 @@ func (c *Cell) refusedReplay(from netip.AddrPort, header wire.Header, size int, 
 	if c.behind == nil || len(c.behind) >= behindMax {
 		c.behind = make(map[wire.CellID]clock.Instant)
 	}
-	c.guard.Received(c.now, from, size)
+	c.transport.Guard().Received(c.now, from, size)
 	c.store.Frames(name, wire.SealedPayloadMax, func(record *wire.Record) bool {
 		if record.EntryCount != 1 || wire.ContextLookup(record.Context, header.Sender) == 0 {
 			return true
 		}
 		payload := wire.AppendDelta(c.payload[:0], record)
-		if c.guard.AllowSend(c.now, from, wire.HeaderSize+len(payload)+wire.TrailerSize) {
+		if c.transport.Guard().AllowSend(c.now, from, wire.HeaderSize+len(payload)+wire.TrailerSize) {
 			c.behind[header.Sender] = c.now
-			c.sendAddress(header.Sender, from, wire.TypeDelta, c.config.Random.Uint32(), payload)
+			c.transport.SendTo(header.Sender, from, wire.TypeDelta, c.config.Random.Uint32(), payload)
 		}
 		return false
 	})

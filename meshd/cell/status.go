@@ -8,6 +8,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/state"
+	"colloid.net/meshd/transport"
 	"colloid.net/meshd/wire"
 )
 
@@ -18,7 +19,7 @@ func (c *Cell) status(payload []byte) api.Status {
 	status := api.Status{
 		Cell:      c.selfStatus(),
 		Cells:     c.cellInfos(),
-		Network:   c.networkInfo(),
+		Network:   c.transport.NetworkInfo(),
 		Workloads: []api.WorkloadStatus{},
 		Conflicts: c.conflictInfos(),
 	}
@@ -43,8 +44,8 @@ func (c *Cell) status(payload []byte) api.Status {
 
 func (c *Cell) selfStatus() api.CellSelf {
 	address := ""
-	if len(c.config.Addresses) > 0 {
-		address = c.config.Addresses[0].Address.String()
+	if len(c.transport.Addresses()) > 0 {
+		address = c.transport.Addresses()[0].Address.String()
 	}
 	return api.CellSelf{
 		ID: c.config.Self.String(), State: c.phase.String(), Version: c.config.Software,
@@ -100,7 +101,7 @@ func (c *Cell) describeContact(info *api.CellInfo, view *cellView) {
 	if m.Address.IsValid() {
 		info.Address = m.Address.String()
 	}
-	c.describePath(info, m)
+	c.transport.DescribePath(info, m)
 	info.Unreached = info.State != state.Dead.String() && c.unreached(m)
 	info.RTTMicrosecond = int64(m.RTT / time.Microsecond)
 	if m.Heard != 0 {
@@ -177,7 +178,7 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 			": existing instances keep running, but changes are on hold", hint)
 	}
 	c.exitAlarms(helpers, add)
-	if c.nat.Restricted() && len(c.nat.Homes()) == 0 && c.members.Len() > 0 {
+	if c.transport.NAT().Restricted() && len(c.transport.NAT().Homes()) == 0 && c.members.Len() > 0 {
 		add("warning", "this cell is behind a NAT or firewall and no relay is available",
 			"make one cell of the cluster reachable: see `colloid netcheck`")
 	}
@@ -198,4 +199,32 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 		}
 	}
 	return alarms
+}
+
+// versionAlarms adds an alarm for each incompatible cell.
+func (c *Cell) versionAlarms(add func(severity, text, hint string)) {
+	for _, id := range c.cellIDs() {
+		view := c.views.cells[id]
+		if id == c.config.Self || view.hasStatus && view.status.Life == state.Gone {
+			continue
+		}
+		if view.contactNewer {
+			add("critical", "cell "+id.String()+" requires features that this version lacks: the cells cannot communicate",
+				"upgrade this cell")
+			continue
+		}
+		if !view.hasContact {
+			continue
+		}
+		theirs := transport.VersionsOf(&view.contact)
+		if _, ok := c.config.Versions.Common(theirs); ok {
+			continue
+		}
+		older := "upgrade this cell"
+		if theirs.Max < c.config.Versions.Min {
+			older = "upgrade that cell"
+		}
+		add("critical", fmt.Sprintf("cell %s supports protocol versions %d to %d and this cell %d to %d: they cannot "+
+			"communicate", id, theirs.Min, theirs.Max, c.config.Versions.Min, c.config.Versions.Max), older)
+	}
 }

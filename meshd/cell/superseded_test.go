@@ -10,7 +10,7 @@ import (
 )
 
 // A cell that heard that a contact is superseded, before it hears by what, goes on with the one it knows: its cell stays a
-// member with its path and its homes (F45). For a moment it was a stranger, and whoever punched to it punched alone.
+// member with its path and its homes (F45). For a moment it was a unknownPeer, and whoever punched to it punched alone.
 // Covers: F45.
 func TestASupersededContactIsNoStranger(t *testing.T) {
 	c := lonely(t)

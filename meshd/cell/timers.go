@@ -85,10 +85,10 @@ func (c *Cell) tickSchedule() {
 	if s.republish && c.phase != Booting && c.writes.raising == 0 {
 		c.republish()
 	}
-	c.tickStranger()
+	c.resync.tickUnknownPeer()
 	if c.phase != Booting && c.members.Len() > 0 {
 		if c.due(&s.wanted, wantedInterval) {
-			c.startWanted()
+			c.resync.startWanted()
 		}
 		jitter := c.timing.AntiEntropyInterval / 5
 		period := c.timing.AntiEntropyInterval - jitter + time.Duration(c.config.Random.Int64N(int64(2*jitter)))
@@ -126,11 +126,11 @@ func (c *Cell) scheduleDeadline() clock.Instant {
 			next = clock.Earliest(next, deadline)
 		}
 	}
-	consider(c.stranger.id != 0, c.stranger.due)
-	consider(c.edgeDue != 0, c.edgeDue)
+	consider(c.resync.unknownPeer.id != 0, c.resync.unknownPeer.due)
+	consider(c.resync.edgeDue != 0, c.resync.edgeDue)
 	alone := c.members.Len() == 0 || c.phase == Booting
 	consider(!alone, s.antiEntropy)
-	consider(!alone && len(c.sessionsWanted) > 0, s.wanted)
+	consider(!alone && len(c.resync.sessionsWanted) > 0, s.wanted)
 	consider(c.persist.stateDirty, s.snapshot)
 	consider(true, s.garbage)
 	consider(c.persist.peersDirty, s.peers)

@@ -2,16 +2,14 @@ package cell
 
 import (
 	"errors"
-	"net/netip"
 	"slices"
 	"strings"
-	"time"
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/nat"
 	"colloid.net/meshd/overlay"
 	"colloid.net/meshd/state"
+	"colloid.net/meshd/transport"
 	"colloid.net/meshd/wire"
 )
 
@@ -186,23 +184,6 @@ func (c *Cell) viewIdentity(view *cellView) {
 	}
 }
 
-// isOwnAddress reports whether from is one of this cell's addresses. A cell sends to itself while a previous ID is
-// still listed at its address.
-func (c *Cell) isOwnAddress(from netip.AddrPort) bool {
-	if len(c.config.Addresses) == 0 {
-		return false
-	}
-	loopback := false
-	for _, candidate := range c.config.Addresses {
-		if candidate.Address == from {
-			return true
-		}
-		loopback = loopback || candidate.Address.Addr().IsLoopback()
-	}
-	// A wildcard socket also owns the port on loopback addresses.
-	return !loopback && from.Addr().IsLoopback() && from.Port() == c.config.Addresses[0].Address.Port()
-}
-
 func (c *Cell) sawOwnIdentity() {
 	c.duplicateIDSeen = c.now
 	c.alarms.raise(alarmIdentity, "critical", "another machine uses the id of this cell, "+c.config.Self.String(),
@@ -214,7 +195,7 @@ func (c *Cell) viewMember(view *cellView) {
 	if view.id == c.config.Self {
 		return
 	}
-	c.changes.members = true
+	c.resync.membersChanged = true
 	gone := view.hasStatus && view.status.Life == state.Gone
 	if !view.hasContact || gone {
 		if c.members.Get(view.id) != nil {
@@ -222,8 +203,7 @@ func (c *Cell) viewMember(view *cellView) {
 			c.detector.Forget(view.id)
 			c.gossip.Forget(view.id)
 			c.sessions.Forget(view.id)
-			c.nat.Forget(view.id)
-			c.finder.Forget(view.id)
+			c.transport.Forget(view.id)
 			c.persist.peersDirty = true
 		}
 		return
@@ -237,69 +217,28 @@ func (c *Cell) viewMember(view *cellView) {
 			return
 		}
 		c.persist.peersDirty = true
-		if address, _, ok := c.guests.address(view.id); ok {
+		if address, _, ok := c.transport.Pending.Address(view.id); ok {
 			member.Address = address
-			c.guests.remove(view.id)
+			c.transport.Pending.Remove(view.id)
 		}
 	}
-	if member.ID == c.successor && len(member.Homes) == 0 && len(view.contact.Homes) > 0 {
-		c.edgeDue = c.now.Add(edgeDelay) // earlier gossip could not reach it
+	if member.ID == c.resync.successor && len(member.Homes) == 0 && len(view.contact.Homes) > 0 {
+		c.resync.edgeDue = c.now.Add(edgeDelay) // earlier gossip could not reach it
 	}
-	withdrawn := listed(member.Candidates, member.Address) && !listed(view.contact.Candidates, member.Address)
+	previous := member.Candidates
 	member.Flags, member.Candidates = view.contact.Flags, view.contact.Candidates
 	member.Reach, member.Homes = view.contact.Reach, view.contact.Homes
-	member.Versions = versionsOf(&view.contact)
+	member.Versions = transport.VersionsOf(&view.contact)
 	member.Life = state.Alive
 	if view.hasStatus {
 		member.Life, member.StatusIncarnation = view.status.Life, view.status.Incarnation
 	}
 	c.members.Revised()
-	c.chooseAddress(member, view, fresh, withdrawn)
+	c.transport.ChooseAddress(member, previous, fresh)
 	if fresh && view.hasStatus {
 		c.detector.StatusChanged(c.now, view.id, view.status) // the status arrived before the contact
 	}
 }
 
-func listed(candidates []state.Candidate, address netip.AddrPort) bool {
-	return slices.ContainsFunc(candidates, func(o state.Candidate) bool { return o.Address == address })
-}
-
-// addressProven is how long a responding address takes precedence over the contact's candidates.
-const addressProven = time.Minute
-
-// chooseAddress selects the best candidate in the contact, unless a working address is known.
-func (c *Cell) chooseAddress(member *member, view *cellView, fresh, withdrawn bool) {
-	best := nat.Choose(c.nat.Candidates(c.candidates[:0]), view.contact.Candidates, c.isPeerAddress)
-	if !best.IsValid() { // a member needs some address to be reached through a relay
-		best = nat.Choose(c.nat.Candidates(c.candidates[:0]), view.contact.Candidates, c.admissible)
-	}
-	switch {
-	case !best.IsValid() || best == member.Address:
-		return
-	case !member.Address.IsValid():
-	case c.detector.Suspected(member.ID):
-		if member.NeedsHelp() && (member.HasHome(c.config.Self) || c.nat.Direct(c.now, member)) {
-			return // the peer's own report is more recent than its contact
-		}
-	case withdrawn && !member.NeedsHelp(): // the peer no longer advertises this address
-	case !fresh && member.Validated != 0 && c.now.Sub(member.Validated) < addressProven:
-		return
-	case c.guard.Validated(c.now, member.Address) && (member.NeedsHelp() || fresh):
-		return
-	case !fresh && member.InService() && !listed(view.contact.Candidates, member.Address):
-		return // given by an operator, or seen as a source address
-	}
-	member.Address = best
-	c.members.Revised()
-}
-
 // cellIDs returns all known cell IDs in ascending order. The slice is read-only and valid until a view changes.
 func (c *Cell) cellIDs() []wire.CellID { return c.views.ids }
-
-// ownAddress returns the address of this cell's endpoints.
-func (c *Cell) ownAddress() netip.Addr {
-	if len(c.config.Addresses) == 0 {
-		return netip.Addr{}
-	}
-	return c.config.Addresses[0].Address.Addr()
-}

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -130,7 +129,7 @@ func (c *Cell) claim(_ clock.Instant, target wire.CellID, status state.CellStatu
 func (c *Cell) tellStatus(_ clock.Instant, to, about wire.CellID) {
 	c.store.Frames([]byte(state.StatusKey(about)), wire.SealedPayloadMax, func(record *wire.Record) bool {
 		if record.EntryCount == 1 {
-			c.send(to, wire.TypeDelta, c.config.Random.Uint32(), wire.AppendDelta(c.payload[:0], record))
+			c.transport.Send(to, wire.TypeDelta, c.config.Random.Uint32(), wire.AppendDelta(c.payload[:0], record))
 		}
 		return false
 	})
@@ -449,7 +448,7 @@ func (c *Cell) incarnationStored(err error) {
 	c.incarnation, c.counter = c.writes.raiseTo, 0
 	c.store.RaiseOwnSequence(uint64(c.incarnation) << wire.CounterBits)
 	c.statusIncarnation = max(c.statusIncarnation, c.incarnation<<statusIncarnationShift)
-	c.sealer = seal.NewSealer(c.cluster.Key, c.config.Self, c.incarnation)
+	c.transport.SetIncarnation(c.cluster.Key, c.incarnation)
 	if c.phase != Booting {
 		c.republish()
 	}

@@ -4,17 +4,17 @@ import (
 	"net"
 	"net/netip"
 
-	"colloid.net/meshd/cell"
 	"colloid.net/meshd/nat"
 	"colloid.net/meshd/reactor"
+	"colloid.net/meshd/transport"
 )
 
-// network adapts the reactor to cell.Network, cell.Alternate and cell.Sockets.
+// network adapts the reactor to transport.Network, transport.Alternate and transport.Sockets.
 type network struct {
 	reactor.Reactor
 }
 
-// OpenSocket implements cell.Sockets.
+// OpenSocket implements transport.Sockets.
 func (n network) OpenSocket(socket int) bool { return n.Reactor.OpenSocket(socket) == nil }
 
 // SendAlternate sends a datagram from a temporary socket. Dial-backs are rare and limited by overlay.RequestsPerSecond,
@@ -39,4 +39,4 @@ func (n network) SendAlternate(to netip.AddrPort, datagram []byte) {
 // Assert that the reactor has enough sockets for NAT traversal.
 const _ = uint(reactor.SocketsMax - nat.SocketsMax)
 
-var _ cell.Sockets = network{}
+var _ transport.Sockets = network{}

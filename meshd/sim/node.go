@@ -248,18 +248,18 @@ func (n *Node) ticked(number uint64) {
 // port is the node's socket.
 type port Node
 
-// Send implements cell.Network.
+// Send implements transport.Network.
 func (p *port) Send(to netip.AddrPort, datagram []byte) {
 	p.world.network.send((*Node)(p), p.Address, to, datagram)
 }
 
-// SendAlternate implements cell.Alternate.
+// SendAlternate implements transport.Alternate.
 func (p *port) SendAlternate(to netip.AddrPort, datagram []byte) {
 	source := netip.AddrPortFrom(p.Address.Addr(), 40000+uint16(p.world.random.IntN(20000)))
 	p.world.network.send((*Node)(p), source, to, datagram)
 }
 
-// OpenSocket implements cell.Sockets.
+// OpenSocket implements transport.Sockets.
 func (p *port) OpenSocket(socket int) bool {
 	if len(p.sockets) >= p.world.socketsMax() {
 		return false
@@ -272,10 +272,10 @@ func (p *port) OpenSocket(socket int) bool {
 	return true
 }
 
-// CloseSocket implements cell.Sockets.
+// CloseSocket implements transport.Sockets.
 func (p *port) CloseSocket(socket int) { delete(p.sockets, socket) }
 
-// SendVia implements cell.Sockets.
+// SendVia implements transport.Sockets.
 func (p *port) SendVia(socket int, to netip.AddrPort, datagram []byte) {
 	p.world.examined("SOCKET")
 	source, open := p.sockets[socket]

@@ -1,8 +1,7 @@
-package cell
+package transport
 
 import (
 	"encoding/binary"
-	"time"
 
 	"colloid.net/meshd/wire"
 )
@@ -14,9 +13,6 @@ import (
 // sentKept is the number of recent datagrams whose tags are kept.
 const sentKept = 1024
 
-// duplicateIDAlarmDuration is how long the duplicate ID alarm lasts after the last evidence.
-const duplicateIDAlarmDuration = 10 * time.Minute
-
 // sentRing holds the tags of recent datagrams, indexed by counter.
 type sentRing [sentKept]struct{ counter, seal uint64 }
 
@@ -27,20 +23,13 @@ func (r *sentRing) note(trailer []byte) {
 }
 
 // mayHaveSent reports whether a datagram that bears this cell's id can be one of its own.
-func (c *Cell) mayHaveSent(trailer []byte) bool {
+func (t *Transport) mayHaveSent(trailer []byte) bool {
 	if len(trailer) < wire.TrailerSize {
 		return true
 	}
 	counter := binary.BigEndian.Uint64(trailer)
-	if slot := &c.sentLately[counter%sentKept]; slot.counter == counter {
+	if slot := &t.sentLately[counter%sentKept]; slot.counter == counter {
 		return slot.seal == binary.BigEndian.Uint64(trailer[8:])
 	}
-	return counter <= c.sealer.Counter()
-}
-
-// expireDuplicateIDAlarm clears an expired duplicate ID alarm.
-func (c *Cell) expireDuplicateIDAlarm() {
-	if c.alarms.has(alarmIdentity) && c.now.Sub(c.duplicateIDSeen) >= duplicateIDAlarmDuration {
-		c.alarms.clear(alarmIdentity)
-	}
+	return counter <= t.sealer.Counter()
 }

@@ -1,0 +1,88 @@
+package cell
+
+import (
+	"net/netip"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/stream"
+	"colloid.net/meshd/transport"
+	"colloid.net/meshd/wire"
+)
+
+func newTransport(c *Cell) *transport.Transport {
+	k := &c.config
+	return transport.New(transportHost{c}, transport.Config{
+		Self: k.Self, Versions: k.Versions, Network: k.Network, Random: k.Random, Entropy: k.Entropy,
+		Addresses: k.Addresses, FixedAddresses: k.FixedAddresses, AddressChanged: k.AddressChanged,
+		Loopback: k.Loopback, NoPortSearch: k.NoPortSearch, LogPaths: k.Logger != nil, AES: k.AES, Relays: k.Relays,
+	})
+}
+
+// Receive handles one datagram. It may decrypt in place; the slice is not kept.
+func (c *Cell) Receive(now clock.Instant, from netip.AddrPort, datagram []byte) {
+	c.ReceiveVia(now, 0, from, datagram)
+}
+
+// ReceiveVia is like Receive for an auxiliary socket, which accepts only direct datagrams from members.
+func (c *Cell) ReceiveVia(now clock.Instant, socket int, from netip.AddrPort, datagram []byte) {
+	c.now = now
+	c.transport.Receive(socket, from, datagram)
+	c.drain()
+}
+
+// SetAddresses updates the addresses at which peers can reach this cell, best first. An empty list is ignored.
+func (c *Cell) SetAddresses(now clock.Instant, addresses []state.Candidate) {
+	c.Do(now, func() { c.transport.SetAddresses(addresses) })
+}
+
+// SetMapped sets the external addresses obtained by port mapping.
+func (c *Cell) SetMapped(now clock.Instant, addresses []netip.AddrPort) {
+	c.Do(now, func() { c.transport.SetMapped(addresses) })
+}
+
+// Serve registers the handler for incoming streams of one type. It may be called at any time. The handler must call
+// Accept or Reject within 5 seconds, and must not act on a stream before reading from it.
+func (c *Cell) Serve(kind wire.StreamType, service func(s *stream.Stream)) {
+	c.transport.Streams.Serve(kind, service)
+}
+
+// Streams returns the stream multiplexer, for use on the cell's goroutine only. Changing cluster closes all streams and
+// replaces it.
+func (c *Cell) Streams() *stream.Mux { return c.transport.Streams.Mux() }
+
+// transportHost implements transport.Host.
+type transportHost struct{ c *Cell }
+
+func (h transportHost) Now() clock.Instant           { return h.c.now }
+func (h transportHost) Booting() bool                { return h.c.phase == Booting }
+func (h transportHost) Log(level Level, text string) { h.c.log(level, text) }
+func (h transportHost) DuplicateID()                 { h.c.sawOwnIdentity() }
+func (h transportHost) PeerMoved()                   { h.c.persist.peersDirty = true }
+
+func (h transportHost) Contact(id wire.CellID) *state.CellContact {
+	if view := h.c.views.cells[id]; view != nil && view.hasContact {
+		return &view.contact
+	}
+	return nil
+}
+
+func (h transportHost) Message(from netip.AddrPort, header wire.Header, payload []byte) {
+	h.c.dispatch(from, header, payload)
+}
+
+func (h transportHost) Join(from netip.AddrPort, header wire.Header, payload []byte) {
+	h.c.receiveJoin(from, header, payload)
+}
+
+func (h transportHost) Replayed(from netip.AddrPort, header wire.Header, size int, trailer []byte) {
+	h.c.refusedReplay(from, header, size, trailer)
+}
+
+func (h transportHost) PublishContact(moved bool) {
+	h.c.publishContact()
+	if moved {
+		h.c.controllers.each(controller.Controller.Republish)
+	}
+}

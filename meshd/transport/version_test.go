@@ -1,0 +1,62 @@
+package transport
+
+import (
+	"testing"
+	"time"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/overlay"
+	"colloid.net/meshd/wire"
+)
+
+type clockHost struct {
+	Host
+	now clock.Instant
+}
+
+func (h *clockHost) Now() clock.Instant { return h.now }
+
+// A cell is written to in the greatest version that both speak; in the one in which it was heard for ten seconds, which
+// what is heard meanwhile does not prolong; and not at all where there is none (F26).
+// Covers: F26.
+func TestVersionNegotiation(t *testing.T) {
+	host := &clockHost{now: clock.Instant(time.Hour)}
+	c := New(host, Config{Self: 7, Versions: wire.Versions{Min: 2, Max: 4}})
+	c.members = overlay.NewMembers(7)
+	m := c.members.Upsert(20)
+	for _, test := range []struct {
+		theirs wire.Versions
+		want   uint8
+		ok     bool
+	}{
+		{wire.Versions{Min: 1, Max: 2}, 2, true}, {wire.Versions{Min: 1, Max: 3}, 3, true},
+		{wire.Versions{Min: 1, Max: 9}, 4, true}, {wire.Versions{Min: 4, Max: 5}, 4, true},
+		{wire.Versions{Min: 1, Max: 1}, 0, false}, {wire.Versions{Min: 5, Max: 6}, 0, false},
+	} {
+		m.Versions = test.theirs
+		if got, ok := c.versionFor(20); ok != test.ok || ok && got != test.want {
+			t.Errorf("theirs %v: %d, %t", test.theirs, got, ok)
+		}
+	}
+	m.Versions = wire.Versions{Min: 2, Max: 4}
+	begin := host.now
+	for host.now = begin; host.now < begin.Add(observedVersionTTL); host.now = host.now.Add(time.Second) {
+		c.heardVersion(20, 3)
+		if got, _ := c.versionFor(20); got != 3 {
+			t.Fatalf("%v after it was heard in 3 it is written to in %d", host.now.Sub(begin), got)
+		}
+	}
+	c.heardVersion(20, 3) // both may say so because the other does: for a second the contact counts
+	if got, _ := c.versionFor(20); got != 4 {
+		t.Errorf("after %v the contact does not count: %d", observedVersionTTL, got)
+	}
+	host.now = host.now.Add(observedVersionGap)
+	c.heardVersion(20, 3)
+	if got, _ := c.versionFor(20); got != 3 {
+		t.Errorf("heard in 3 again after a pause: written to in %d", got)
+	}
+	c.heardVersion(20, 4)
+	if got, _ := c.versionFor(20); got != 4 {
+		t.Errorf("heard in what its contact says: written to in %d", got)
+	}
+}
