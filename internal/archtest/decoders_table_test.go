@@ -51,10 +51,11 @@ var fuzzed = map[string]map[string]string{
 			"Sessions.receiveState",
 	},
 	"meshd/cell": {
-		"FuzzParseArrival": "parseArrival",
-		"FuzzParseLeave":   "parseLeave",
-		"FuzzReceive": "Cell.loadOf Cell.Receive Cell.receiveJoin Cell.receiveDelta Cell.receiveRelayed " +
-			"Cell.receivePunch Cell.receiveInvitation Cell.receiveStream",
+		"FuzzReceive": "Cell.loadOf Cell.Receive Cell.ReceiveVia Cell.receiveDelta",
+	},
+	"meshd/lifecycle": {
+		"FuzzParsePendingJoin": "parsePendingJoin",
+		"FuzzParseLeave":       "parseLeave",
 	},
 	"meshd/crdt": {
 		"FuzzLoadSnapshot": "Store.LoadSnapshot Store.load Store.loadRegister",
@@ -223,10 +224,14 @@ var unfuzzed = map[string]string{
 	"ipc/invoke Conn.Receive":     handsOn + "Parse",
 	"ipc/ring Link.Receive":       handsOn + "receive",
 
-	"meshd/cell Cell.ReadValue":  "looks up a name that a module gave",
-	"meshd/cell Cell.ReadValues": "looks up a name that a module gave",
-	"meshd/cell Cell.ReceiveVia": handsOn + "Receive",
-	"meshd/cell splitValue":      "splits a key that the store holds, whose names every target of this package makes",
+	"meshd/cell Cell.ReadValue":                   "looks up a name that a module gave",
+	"meshd/cell Cell.ReadValues":                  "looks up a name that a module gave",
+	"meshd/transport Transport.Receive":           "reached by FuzzReceive in meshd/cell",
+	"meshd/transport Transport.receiveRelayed":    "reached by FuzzReceive in meshd/cell",
+	"meshd/transport Streams.receiveStream":       "reached by FuzzReceive in meshd/cell",
+	"meshd/lifecycle Lifecycle.Receive":           handsOn + "meshd/join",
+	"meshd/lifecycle Lifecycle.receiveInvitation": handsOn + "join.ParseInvitation",
+	"meshd/cell splitValue":                       "splits a key that the store holds, whose names every target of this package makes",
 
 	"meshd/admission Controller.command": handsOn + "encoding/json and join.ParseCode",
 	"meshd/overlay Finder.Receive":       handsOn + "wire.ParseFindNode and wire.ParseNodes",

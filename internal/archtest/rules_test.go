@@ -26,6 +26,7 @@ var layers = [][]string{
 	{"meshd/controller"},
 	{"meshd/body"},
 	{"meshd/admission", "meshd/transport"},
+	{"meshd/lifecycle"},
 	{"meshd/cell", "meshd/orchestrator"},
 	{"meshd/assembly"},
 	{"meshd/sim"},
@@ -84,7 +85,7 @@ var pure = []string{
 	"workload",
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
-	"meshd/transport",
+	"meshd/transport", "meshd/lifecycle",
 	"meshd/stream", "meshd/admission", "meshd/orchestrator",
 	"meshd/cell", "meshd/controller", "meshd/body", "meshd/assembly",
 }

@@ -15,8 +15,6 @@ const (
 	alarmDuplicateDot = "duplicate-dot"
 	alarmIdentity     = "identity"
 	alarmSpent        = "spent"
-	alarmLost         = "lost"
-	alarmArrival      = "arrival"
 	alarmOwnDot       = "own-dot"
 	alarmSnapshot     = "snapshot"
 	alarmStorage      = "storage"
@@ -65,7 +63,7 @@ func (c *Cell) SetJoining(text, severity string) {
 func (c *Cell) Hello() api.HelloReply {
 	return api.HelloReply{
 		Protocol: api.ProtocolVersion, Cell: c.config.Self.String(), Version: c.config.Software,
-		State: c.phase.String(), Joining: c.joiningText, Member: c.cluster.Joined,
+		State: c.lifecycle.Phase().String(), Joining: c.joiningText, Member: c.lifecycle.Cluster().Joined,
 	}
 }
 
@@ -101,7 +99,7 @@ func (b *alarmBook) list() []api.Alarm {
 // counters are shown by `colloid status --metrics`.
 type counters struct {
 	rejected, unhandled           uint64
-	joinsDropped, sessions        uint64
+	sessions                      uint64
 	mtuErrors                     uint64
 	suspects, deaths, refutations uint64 // status changes written by this cell
 }

@@ -28,7 +28,7 @@ type voice struct {
 
 func newVoice(t testing.TB, to *Cell, id wire.CellID) *voice {
 	return &voice{
-		t: t, to: to, id: id, sealer: seal.NewSealer(to.cluster.Key, id, 1), counter: 1 << wire.CounterBits,
+		t: t, to: to, id: id, sealer: seal.NewSealer(to.lifecycle.Cluster().Key, id, 1), counter: 1 << wire.CounterBits,
 		address: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(id)}), wire.Port),
 		buffer:  make([]byte, 0, wire.DatagramMax), payload: make([]byte, 0, wire.PayloadMax),
 	}

@@ -4,13 +4,12 @@ import (
 	"net/netip"
 	"time"
 
-	"colloid.net/meshd/admission"
 	"colloid.net/meshd/antientropy"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/crdt"
 	"colloid.net/meshd/gossip"
-	"colloid.net/meshd/join"
+	"colloid.net/meshd/lifecycle"
 	"colloid.net/meshd/overlay"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
@@ -20,19 +19,14 @@ import (
 )
 
 // Phase is a cell's lifecycle stage.
-type Phase uint8
+type Phase = lifecycle.Phase
 
-// Phases. A cell is Booting until its state is authoritative, and only then announces that it is alive.
+// Phases.
 const (
-	Booting Phase = iota
-	Active
-	Leaving
+	Booting = lifecycle.Booting
+	Active  = lifecycle.Active
+	Leaving = lifecycle.Leaving
 )
-
-var phaseNames = [...]string{"booting", "active", "leaving"}
-
-// String returns the name used in status output.
-func (p Phase) String() string { return phaseNames[p] }
 
 // Cell is one member of a cluster. All methods must be called from one goroutine.
 type Cell struct {
@@ -40,6 +34,7 @@ type Cell struct {
 	timing Timing
 
 	transport   *transport.Transport
+	lifecycle   *lifecycle.Lifecycle
 	controllers controllers
 	helpers     helpers
 
@@ -50,40 +45,27 @@ type Cell struct {
 	statusIncarnation uint32        // incarnation of this cell's SWIM status
 	started           clock.Instant
 	now               clock.Instant // time of the current input
-	phase             Phase
 
 	// Per-cluster state, replaced by enter.
-	cluster   Cluster
-	clusterID uint64
-	store     *crdt.Store
-	members   *overlay.Members
-	detector  *swim.Detector
-	gossip    *gossip.Gossip
-	sessions  *antientropy.Sessions
-	resync    *resync
-	seed      *join.Seed
+	store    *crdt.Store
+	members  *overlay.Members
+	detector *swim.Detector
+	gossip   *gossip.Gossip
+	sessions *antientropy.Sessions
+	resync   *resync
 
 	views           views
 	changes         changes
-	boot            bootState
+	compared        bool // synced with a peer since booting, or bootstrapped the cluster
+	republished     bool // the self-owned keys have been published since booting
 	isolation       isolationState
 	supervision     supervision
 	writes          writeState
-	joining         *joinAttempt
-	admission       *admission.Controller
-	approval        approvalKey
-	invitations     invitations
-	arrival         *arrival      // pending join whose imported keys may not be in a snapshot yet
-	guest           lastGuest     // the most recently admitted joiner
-	founding        uint64        // ticket for saving a new cluster key; no joins are accepted meanwhile
-	unfounded       bool          // saving the new cluster key failed; retried periodically
-	lossOver        bool          // recovery from Config.Lost has yet to be persisted
 	duplicateIDSeen clock.Instant // last evidence of another machine with this ID
 	// Last value passed to SetJoining.
 	joiningText  string
 	mtuErrorAt   clock.Instant // when a datagram last exceeded a path MTU, or 0
 	lowMTULink   bool          // a local link's MTU is too small
-	leaving      *leaveAttempt
 	load         loadState
 	schedule     schedule
 	behind       map[wire.CellID]clock.Instant // last hint sent to each cell restored from a backup
@@ -117,28 +99,16 @@ func New(config Config) *Cell {
 		helpers:     helpers{},
 		timing:      config.Timing.withDefaults(),
 		incarnation: config.Incarnation,
-		seed:        join.NewSeed(entropyReader(config.Entropy), join.Limits{}),
 		payload:     make([]byte, 0, wire.PayloadMax),
 		valueBuf:    make([]byte, 0, wire.ValueMax),
 	}
-	c.statusIncarnation = config.Incarnation << statusIncarnationShift
+	c.statusIncarnation = config.Incarnation << lifecycle.StatusIncarnationShift
 	if config.Wall == nil {
 		c.config.Wall = func() time.Time { return time.Unix(0, int64(c.now)) }
 	}
 	c.transport = newTransport(c)
-	c.admission = admission.New(admission.Options{
-		Host: c.Host(), Key: func() seal.Key { return c.cluster.Key }, Wall: c.config.Wall, Token: config.JoinToken,
-	})
-	c.Register(c.admission.Registration())
+	c.lifecycle = newLifecycle(c)
 	return c
-}
-
-// entropyReader adapts Config.Entropy to io.Reader.
-type entropyReader func([]byte)
-
-func (e entropyReader) Read(p []byte) (int, error) {
-	e(p)
-	return len(p), nil
 }
 
 // keysMaxDefault is the default for Config.KeysMax.
@@ -148,32 +118,14 @@ const keysMaxDefault = 65536
 // saved peers.
 func (c *Cell) Start(now clock.Instant) {
 	c.now, c.started = now, now
-	cluster := c.config.Cluster
-	if cluster.Key == (seal.Key{}) {
-		c.config.Entropy(cluster.Key[:])
-		cluster.Joined = false
-		c.boot.compared = true
-		c.saveCluster(cluster, &c.founding)
-		c.log(LevelInfo, "no cluster yet: bootstrapping cluster "+hex64(seal.ClusterID(cluster.Key)))
-		c.enter(cluster)
-	} else {
-		c.enter(cluster)
-		c.guestsOfBefore()
-	}
-	c.restoreArrival()
-	c.restore()
-	c.startBoot()
-	if c.config.Cluster.Key.IsZero() && !c.config.Renewed {
-		c.admission.OpenFirstWindow(c.config.JoinWindow, c.config.LocalNetworks)
-	}
+	c.lifecycle.Start()
 	c.drain()
 }
 
 // enter switches to cluster, with an empty store and fresh protocol state.
-func (c *Cell) enter(cluster Cluster) {
+func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 	k0, k1 := seal.HashKey(cluster.Key)
 	self := c.config.Self
-	c.cluster, c.clusterID = cluster, seal.ClusterID(cluster.Key)
 	c.store = crdt.New(crdt.Options{
 		Self: self, HashKey0: k0, HashKey1: k1, KeysMax: c.config.KeysMax,
 		OwnSequence: c.issued(), // a rejoined cluster may hold writes from this run
@@ -203,21 +155,11 @@ func (c *Cell) enter(cluster Cluster) {
 		members: c.members, detector: c.detector, sessions: c.sessions,
 		returns: map[wire.CellID]clock.Instant{}, missed: map[wire.CellID]struct{}{},
 	}
-	var known []netip.Addr
-	for _, contact := range c.config.Peers {
-		known = append(known, contact.Address.Addr())
-	}
-	if c.joining != nil {
-		for _, address := range c.joining.addresses {
-			known = append(known, address.Addr())
-		}
-	}
 	c.transport.Enter(transport.Cluster{
-		Key: cluster.Key, Members: c.members, Detector: c.detector, Resync: c.resync, Contacted: known,
+		Key: cluster.Key, Members: c.members, Detector: c.detector, Resync: c.resync, Contacted: contacted,
 	}, c.incarnation)
 	c.views.init()
 	c.changes = changes{}
-	c.phase = Booting
 	c.load = loadState{}
 	c.schedule = schedule{}
 	c.ownLost = 0
@@ -227,7 +169,7 @@ func (c *Cell) enter(cluster Cluster) {
 
 func (c *Cell) dispatch(from netip.AddrPort, header wire.Header, payload []byte) {
 	sender := header.Sender
-	if header.Type == wire.TypePong && from.IsValid() && c.reconnected(sender, from, header.Nonce) {
+	if header.Type == wire.TypePong && from.IsValid() && c.lifecycle.Reconnected(sender, from, header.Nonce) {
 		return
 	}
 	if c.transport.Consume(from, header, payload) {
@@ -265,15 +207,13 @@ func (c *Cell) Tick(now clock.Instant) {
 	c.sessions.Tick(now)
 	c.drain()
 	c.tickIsolation()
-	c.tickBoot()
-	c.tickJoin()
-	c.tickInvitations()
+	c.lifecycle.Tick()
 	c.resync.tickEdge()
 	c.tickSchedule()
 	c.transport.Tick()
 	c.drain()
 	c.controllers.each(controller.Controller.Tick)
-	c.tickLeave()
+	c.lifecycle.TickLeave()
 	c.drain()
 }
 
@@ -283,10 +223,7 @@ func (c *Cell) Deadline() clock.Instant {
 	next = clock.Earliest(next, c.sessions.Deadline())
 	next = clock.Earliest(next, c.transport.Streams.Mux().Deadline())
 	next = clock.Earliest(next, c.controllers.deadline())
-	next = clock.Earliest(next, c.bootDeadline())
-	next = clock.Earliest(next, c.joinDeadline())
-	next = clock.Earliest(next, c.invitations.deadline())
-	next = clock.Earliest(next, c.leaveDeadline())
+	next = clock.Earliest(next, c.lifecycle.Deadline())
 	next = clock.Earliest(next, c.isolation.deadline())
 	next = clock.Earliest(next, c.transport.Deadline())
 	return clock.Earliest(next, c.scheduleDeadline())
@@ -296,7 +233,7 @@ func (c *Cell) Deadline() clock.Instant {
 func (c *Cell) Self() wire.CellID { return c.config.Self }
 
 // Phase returns the cell's lifecycle stage.
-func (c *Cell) Phase() Phase { return c.phase }
+func (c *Cell) Phase() Phase { return c.lifecycle.Phase() }
 
 // Store returns the replicated state, for tests. The caller must not modify it.
 func (c *Cell) Store() *crdt.Store { return c.store }
@@ -316,7 +253,7 @@ func (c *Cell) AliveCount() int {
 }
 
 // Joined reports whether the cell has joined a cluster or been joined by another cell.
-func (c *Cell) Joined() bool { return c.cluster.Joined }
+func (c *Cell) Joined() bool { return c.lifecycle.Cluster().Joined }
 
 // ClusterID returns the ID of the cell's cluster.
-func (c *Cell) ClusterID() uint64 { return c.clusterID }
+func (c *Cell) ClusterID() uint64 { return c.lifecycle.ClusterID() }

@@ -10,6 +10,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
+	"colloid.net/meshd/lifecycle"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 	"colloid.net/workload"
@@ -35,20 +36,17 @@ func (c *Cell) command(request Request, reply func(Response)) {
 	case api.CodeSet, api.CodeResolve, api.CodeDelete:
 		c.writeCommand(request, reply)
 	case api.CodeConnect:
-		c.connect(request, reply)
+		c.lifecycle.Connect(lifecycle.Request{
+			Addresses: request.Addresses, JoinToken: request.JoinToken, Merge: request.Merge, Startup: request.Startup,
+		}, reply)
 	case api.CodeLeave:
-		drain, flags, ok := parseLeave(request.Payload)
-		if !ok {
-			reply(failure(api.ErrorInvalid, "leave: malformed request"))
-			return
-		}
-		c.leave(drain, flags, reply)
+		c.lifecycle.Leave(request.Payload, reply)
 	case api.CodeForget:
 		c.forget(request.Payload, reply)
 	case api.CodePeers:
 		reply(document(api.PeerList{Peers: c.status(nil).Cells}))
 	case api.CodeAcceptLoss:
-		c.acceptLoss(reply)
+		c.lifecycle.AcceptLoss(reply)
 	case api.CodeDrain:
 		c.drainCommand(request.Payload, reply)
 	default:
@@ -112,7 +110,7 @@ func (c *Cell) checkWrite(code api.Code, write api.WriteRequest) (Response, bool
 	if response, ok := c.checkWriteName(code, write); !ok {
 		return response, false
 	}
-	if c.phase == Booting {
+	if c.lifecycle.Phase() == Booting {
 		return failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"), false
 	}
 	register, found := c.store.Get([]byte(write.Key))
@@ -279,7 +277,7 @@ func (c *Cell) forget(payload []byte, reply func(Response)) {
 	id := wire.CellID(binary.BigEndian.Uint64(payload))
 	view := c.views.cells[id]
 	switch {
-	case c.phase == Booting:
+	case c.lifecycle.Phase() == Booting:
 		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
 	case id == c.config.Self:

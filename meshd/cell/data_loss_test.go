@@ -11,21 +11,18 @@ type recorder struct {
 	nowhere
 	snapshots []uint64
 	recovered int
-	joining   int
 }
 
 func (r *recorder) SaveSnapshot(ticket uint64, _ []byte) { r.snapshots = append(r.snapshots, ticket) }
 func (r *recorder) SaveRecovered(uint64)                 { r.recovered++ }
-func (r *recorder) SaveJoining(uint64, []byte)           { r.joining++ }
 
 // F157: the directory does not forget a loss before a snapshot holds the state that made it good: a crash between the
 // two would leave a part of the state that passes for all of it. A snapshot that could not be stored is made again.
 // Covers: F157.
 func TestALossIsOverWhenASnapshotIsStored(t *testing.T) {
-	c, r := lonely(t), &recorder{}
-	c.config.Storage = r
-	c.config.Lost = "writes.log damaged"
-	c.endLoss()
+	r := &recorder{}
+	c := lonely(t, func(config *Config) { config.Storage, config.Lost = r, "writes.log damaged" })
+	c.lifecycle.AcceptLoss(func(Response) {})
 	if len(r.snapshots) != 1 || r.recovered != 0 {
 		t.Fatalf("before anything is stored: %d snapshots, recovered %d times", len(r.snapshots), r.recovered)
 	}

@@ -52,7 +52,7 @@ func (c *Cell) drainCommand(payload []byte, reply func(Response)) {
 	id, wish := wire.CellID(binary.BigEndian.Uint64(payload)), payload[8] != 0
 	view := c.views.cells[id]
 	switch {
-	case c.phase == Booting:
+	case c.lifecycle.Phase() == Booting:
 		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
 	case view == nil || view.hasStatus && view.status.Life == state.Gone && wish:

@@ -84,7 +84,7 @@ func TestWhoIsInH(t *testing.T) {
 	if c.healthOf(self) != healthFull {
 		t.Error("a cell must count on itself whatever others wrote of it")
 	}
-	c.phase = Leaving
+	c.lifecycle.Leave([]byte{0, 1}, func(Response) {})
 	if c.healthOf(self) != healthKeep {
 		t.Error("a leaving cell takes nothing new")
 	}

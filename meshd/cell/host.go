@@ -27,9 +27,9 @@ func (h host) Log(level Level, text string)              { h.c.log(level, text) 
 func (h host) Self() controller.Self {
 	c := h.c
 	return controller.Self{
-		ID: c.config.Self, Cluster: c.clusterID, Address: c.transport.Address(),
-		Booting: c.phase == Booting, Leaving: c.phase == Leaving,
-		Authoritative: c.boot.authoritative, MayStart: c.mayStart(), Isolated: c.isolation.since != 0,
+		ID: c.config.Self, Cluster: c.lifecycle.ClusterID(), Address: c.transport.Address(),
+		Booting: c.lifecycle.Phase() == Booting, Leaving: c.lifecycle.Phase() == Leaving,
+		Authoritative: c.lifecycle.Boot().Authoritative, MayStart: c.mayStart(), Isolated: c.isolation.since != 0,
 	}
 }
 
@@ -62,7 +62,7 @@ func (h host) Members() iter.Seq[controller.Member] {
 }
 
 func (h host) Publish(name string, value []byte) {
-	if h.c.phase != Booting || state.FamilyOf([]byte(name)).ID == state.FamilyDeny {
+	if h.c.lifecycle.Phase() != Booting || state.FamilyOf([]byte(name)).ID == state.FamilyDeny {
 		h.c.publish(name, value)
 	}
 }
@@ -80,17 +80,17 @@ func (h host) KeyQuota() (used, limit int)                  { return h.c.store.L
 func (h host) UpdateHolds() clock.Instant                   { return h.c.trackHolds() }
 
 func (h host) Readvertise() {
-	if h.c.phase != Booting {
+	if h.c.lifecycle.Phase() != Booting {
 		h.c.republish()
 	}
 }
 
 func (h host) Seal(workload string, plain []byte) ([32]byte, []byte) {
-	return seal.SealEnvironment(h.c.cluster.Key, workload, plain)
+	return seal.SealEnvironment(h.c.lifecycle.Cluster().Key, workload, plain)
 }
 
 func (h host) Open(workload string, digest [32]byte, sealed []byte) ([]byte, error) {
-	return seal.OpenEnvironment(h.c.cluster.Key, workload, digest, sealed)
+	return seal.OpenEnvironment(h.c.lifecycle.Cluster().Key, workload, digest, sealed)
 }
 
-func (h host) HashKey() (k0, k1 uint64) { return seal.HashKey(h.c.cluster.Key) }
+func (h host) HashKey() (k0, k1 uint64) { return seal.HashKey(h.c.lifecycle.Cluster().Key) }

@@ -22,7 +22,7 @@ func (c *Cell) Occupancies() []Occupancy {
 		{Name: "writes pending", Used: len(c.writes.pending), Most: writesPendingMax},
 		{Name: "returns", Used: len(c.resync.returns), Most: sessionsWantedMax},
 		{Name: "missed", Used: len(c.resync.missed), Most: sessionsWantedMax},
-		{Name: "boot answers", Used: len(c.boot.answered), Most: transport.PendingMax},
+		{Name: "boot answers", Used: c.lifecycle.Boot().Answered, Most: transport.PendingMax},
 		{Name: "gossip pending", Used: c.gossip.Stats().Pending, Most: gossip.PendingMax},
 		{Name: "changes", Used: len(c.changes.list), Most: 0},
 	}...)

@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
+	"colloid.net/meshd/lifecycle"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/stream"
@@ -50,12 +51,6 @@ const (
 	LevelWarning = controller.LevelWarning
 	LevelError   = controller.LevelError
 )
-
-// Cluster is the membership of a cell in a cluster.
-type Cluster struct {
-	Key    seal.Key
-	Joined bool // the cell has joined or been joined, so it must never bootstrap again
-}
 
 // Config holds a cell's settings, dependencies and persisted state.
 type Config struct {
@@ -138,3 +133,6 @@ type Request struct {
 
 // Response is the result of a Request.
 type Response = controller.Response
+
+// Cluster is the persisted membership of a cell.
+type Cluster = lifecycle.Cluster

@@ -95,7 +95,7 @@ func (c *Cell) isolationAlarm(add func(severity, text, hint string)) {
 
 // muted reports whether this cell is isolated and so must not publish suspicions.
 func (s *isolationState) muted(c *Cell) bool {
-	if c.phase == Booting {
+	if c.lifecycle.Phase() == Booting {
 		return false // a booting cell publishes no statuses anyway
 	}
 	if s.since == 0 && c.minority() {
@@ -113,7 +113,7 @@ func (s *isolationState) begin(c *Cell) {
 
 func (c *Cell) tickIsolation() {
 	s := &c.isolation
-	if c.phase == Booting || c.now.Sub(s.checked) < isolationCheck && !s.deadline().Reached(c.now) {
+	if c.lifecycle.Phase() == Booting || c.now.Sub(s.checked) < isolationCheck && !s.deadline().Reached(c.now) {
 		return
 	}
 	s.checked = c.now
@@ -218,7 +218,7 @@ func (c *Cell) healthOfSelf(view *cellView) health {
 	switch {
 	case c.store.Degraded():
 		return healthOut
-	case c.phase == Leaving, view.hasCapacity && view.capacity.Cordoned, c.isDrained(c.config.Self):
+	case c.lifecycle.Phase() == Leaving, view.hasCapacity && view.capacity.Cordoned, c.isDrained(c.config.Self):
 		return healthKeep
 	}
 	return healthFull
@@ -272,14 +272,14 @@ func (c *Cell) readmit(view *cellView) {
 }
 
 // MayStart reports whether this cell may start instances now, for tests.
-func (c *Cell) MayStart() bool { return c.mayStart() && c.boot.authoritative }
+func (c *Cell) MayStart() bool { return c.mayStart() && c.lifecycle.Boot().Authoritative }
 
 // mayStart reports false during the boot settle time and the isolation hold.
 func (c *Cell) mayStart() bool {
-	if c.boot.settled > c.now {
+	if c.lifecycle.Boot().Settled > c.now {
 		return false
 	}
-	if !c.boot.authoritative && !c.boot.hadSnapshot {
+	if !c.lifecycle.Boot().Authoritative && !c.lifecycle.Boot().HadSnapshot {
 		return false
 	}
 	return c.isolation.since == 0 || c.isolation.alone

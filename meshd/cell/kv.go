@@ -145,7 +145,7 @@ func (c *Cell) writeValue(workload, key string, value, seen []byte, keysMax int,
 		done(ErrValueKey)
 		return
 	}
-	if c.phase != Active || len(c.writes.pending)+len(c.writes.held) >= valuesPendingMax {
+	if c.lifecycle.Phase() != Active || len(c.writes.pending)+len(c.writes.held) >= valuesPendingMax {
 		done(ErrValueLater)
 		return
 	}

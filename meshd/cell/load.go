@@ -53,7 +53,7 @@ func (c *Cell) Load(now clock.Instant, sample HostLoad) {
 			f.publishedAt = now // wait a full interval for a meaningful average
 		}
 		f.add(min(max(value, 0), 100*hundredth), elapsed)
-		if c.phase == Active && f.worthSaying(now) {
+		if c.lifecycle.Phase() == Active && f.worthSaying(now) {
 			f.said, f.publishedAt, f.published = (f.average+hundredth/2)/hundredth, now, true
 			c.publish(state.LoadKey(c.config.Self, loadFields[i]), state.AppendLoad(nil, uint8(f.said)))
 		}

@@ -23,7 +23,7 @@ func (c *Cell) receiveDelta(from wire.CellID, header wire.Header, payload []byte
 	if outcome.Stale {
 		c.answerStale(from)
 	}
-	if c.phase == Booting && !outcome.Changed && string(record.Name) == state.StatusKey(c.config.Self) {
+	if c.lifecycle.Phase() == Booting && !outcome.Changed && string(record.Name) == state.StatusKey(c.config.Self) {
 		c.toldOwnStatus()
 	}
 	c.transport.Send(from, wire.TypeDeltaAck, header.Nonce, wire.AppendDeltaAck(c.payload[:0], record.KeyHash))
@@ -50,7 +50,7 @@ func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 			string(record.Name), "a cell's disk was cloned: stop the clone and remove its cell_id file")
 	}
 	if outcome.Changed {
-		c.changed(record.Name, change{from: from, spread: c.phase != Booting && c.mayForward(record)})
+		c.changed(record.Name, change{from: from, spread: c.lifecycle.Phase() != Booting && c.mayForward(record)})
 	}
 	return outcome
 }

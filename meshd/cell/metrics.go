@@ -31,7 +31,7 @@ func (c *Cell) metrics() []api.Metric {
 		counter("datagrams_relayed_total", "datagrams sent through a relay", t.Relayed),
 		counter("datagrams_passed_on_total", "datagrams relayed for other cells", t.PassedOn),
 		counter("relays_refused_total", "datagrams that this cell refused to relay", t.RelayRefused),
-		counter("joins_dropped_total", "join requests dropped by rate limits or as malformed", n.joinsDropped),
+		counter("joins_dropped_total", "join requests dropped by rate limits or as malformed", c.lifecycle.JoinsDropped),
 		counter("accusations_total", "suspicions published by this cell", n.suspects),
 		counter("deaths_declared_total", "cells declared dead by this cell", n.deaths),
 		counter("refutations_total", "suspicions that this cell refuted", n.refutations),

@@ -154,11 +154,11 @@ func TestWhatACellVouchesFor(t *testing.T) {
 		t.Errorf("with %d on its way to the disk it vouches for %d", pending, got)
 	}
 	c.Stored(c.now, p.tickets[len(p.tickets)-1], nil)
-	c.boot.compared = false
+	c.compared = false
 	if got := vouches(); got != 0 {
 		t.Errorf("before it has compared anything it vouches for %d", got)
 	}
-	c.boot.compared = true
+	c.compared = true
 	c.ownWritesLost()
 	if got := vouches(); got != 0 {
 		t.Errorf("with lost writes it vouches for %d", got)

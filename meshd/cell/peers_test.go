@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/lifecycle"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -34,12 +35,12 @@ func TestPeersHeardLastAreRemembered(t *testing.T) {
 		add(id, time.Duration(id)*time.Second, state.Alive)
 	}
 	add(50, time.Hour, state.Dead)
-	c.savePeers()
-	if len(kept.peers) != peersMax {
+	c.lifecycle.SavePeers()
+	if len(kept.peers) != lifecycle.PeersMax {
 		t.Fatalf("%d peers", len(kept.peers))
 	}
 	for i, peer := range kept.peers {
-		if want := wire.CellID(200 - peersMax + i); peer.ID != want {
+		if want := wire.CellID(200 - lifecycle.PeersMax + i); peer.ID != want {
 			t.Fatalf("peer %d is %v, expected %v", i, peer.ID, want)
 		}
 	}
@@ -47,7 +48,7 @@ func TestPeersHeardLastAreRemembered(t *testing.T) {
 	c.config.Storage = kept
 	add(60, 0, state.Alive)
 	add(50, time.Hour, state.Dead)
-	c.savePeers()
+	c.lifecycle.SavePeers()
 	if len(kept.peers) != 2 || kept.peers[0].ID != 60 || kept.peers[1].ID != 50 {
 		t.Errorf("%+v", kept.peers)
 	}

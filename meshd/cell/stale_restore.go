@@ -58,8 +58,8 @@ const behindRaisesMax = 64
 // was used by a run that exited before writing anything, so it tries the next one.
 func (c *Cell) toldOwnStatus() {
 	last, told := c.behind[c.config.Self]
-	if c.phase != Booting || c.writes.raising != 0 || c.writes.blindRaises >= behindRaisesMax ||
-		c.now.Sub(c.boot.since) < behindInterval || told && c.now.Sub(last) < behindInterval {
+	if c.lifecycle.Phase() != Booting || c.writes.raising != 0 || c.writes.blindRaises >= behindRaisesMax ||
+		c.now.Sub(c.lifecycle.Boot().Since) < behindInterval || told && c.now.Sub(last) < behindInterval {
 		return
 	}
 	if c.behind == nil {

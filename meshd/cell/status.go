@@ -48,10 +48,10 @@ func (c *Cell) selfStatus() api.CellSelf {
 		address = c.transport.Addresses()[0].Address.String()
 	}
 	return api.CellSelf{
-		ID: c.config.Self.String(), State: c.phase.String(), Version: c.config.Software,
-		Cluster: hex64(c.clusterID), Address: address, Driver: c.config.Driver,
+		ID: c.config.Self.String(), State: c.lifecycle.Phase().String(), Version: c.config.Software,
+		Cluster: hex64(c.lifecycle.ClusterID()), Address: address, Driver: c.config.Driver,
 		Incarnation: c.incarnation, UptimeSeconds: int64(c.now.Sub(c.started) / time.Second),
-		Authoritative: c.boot.authoritative, Keys: c.store.Len(), StateDirectory: c.config.Directory,
+		Authoritative: c.lifecycle.Boot().Authoritative, Keys: c.store.Len(), StateDirectory: c.config.Directory,
 	}
 }
 
@@ -169,14 +169,7 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 	if c.store.Degraded() {
 		add("critical", "the store of this cell is full: it runs nothing until keys are deleted", "raise --keys-max")
 	}
-	if waited := c.now.Sub(c.boot.since); c.phase == Booting && waited >= bootSilenceShown {
-		hint := "check the network and the other cells; is this directory a copy of a machine that still runs?"
-		if c.boot.hadSnapshot && !c.boot.joined {
-			hint += " It acts alone after " + bootAloneAfter.String()
-		}
-		add("warning", "no cell of this cluster has answered for "+waited.Round(time.Second).String()+
-			": existing instances keep running, but changes are on hold", hint)
-	}
+	c.lifecycle.BootAlarm(add)
 	c.exitAlarms(helpers, add)
 	if c.transport.NAT().Restricted() && len(c.transport.NAT().Homes()) == 0 && c.members.Len() > 0 {
 		add("warning", "this cell is behind a NAT or firewall and no relay is available",

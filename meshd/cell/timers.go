@@ -1,9 +1,7 @@
 package cell
 
 import (
-	"cmp"
 	"encoding/binary"
-	"slices"
 	"time"
 
 	"colloid.net/meshd/clock"
@@ -27,8 +25,6 @@ const (
 	wantedInterval = 100 * time.Millisecond
 	// tombstoneGrace is how long a dead cell blocks tombstone collection.
 	tombstoneGrace = 24 * time.Hour
-	// peersMax limits the saved contacts.
-	peersMax = 64
 )
 
 func (t Timing) withDefaults() Timing {
@@ -82,11 +78,11 @@ func (c *Cell) tickSchedule() {
 	if s.reclaim != 0 && s.reclaim.Reached(c.now) {
 		s.republish, s.reclaim = true, 0
 	}
-	if s.republish && c.phase != Booting && c.writes.raising == 0 {
+	if s.republish && c.lifecycle.Phase() != Booting && c.writes.raising == 0 {
 		c.republish()
 	}
 	c.resync.tickUnknownPeer()
-	if c.phase != Booting && c.members.Len() > 0 {
+	if c.lifecycle.Phase() != Booting && c.members.Len() > 0 {
 		if c.due(&s.wanted, wantedInterval) {
 			c.resync.startWanted()
 		}
@@ -102,16 +98,14 @@ func (c *Cell) tickSchedule() {
 	if c.due(&s.garbage, c.timing.GarbageInterval) {
 		c.collectGarbage()
 		c.expireDuplicateIDAlarm()
-		if c.unfounded {
-			c.unfounded = false
-			c.saveCluster(c.cluster, &c.founding)
-		}
+		c.lifecycle.Sweep()
 		c.expireMTUAlarm()
 		c.controllers.each(controller.Controller.Sweep)
 	}
 	// Save the first peer immediately, so that after a crash the cell knows it is no longer alone.
-	if c.persist.peersDirty && (c.due(&s.peers, peersInterval) || !c.cluster.Joined && c.members.Len() > 0) {
-		c.savePeers()
+	if c.persist.peersDirty && (c.due(&s.peers, peersInterval) || !c.lifecycle.Cluster().Joined && c.members.Len() > 0) {
+		c.persist.peersDirty = false
+		c.lifecycle.SavePeers()
 	}
 }
 
@@ -128,14 +122,14 @@ func (c *Cell) scheduleDeadline() clock.Instant {
 	}
 	consider(c.resync.unknownPeer.id != 0, c.resync.unknownPeer.due)
 	consider(c.resync.edgeDue != 0, c.resync.edgeDue)
-	alone := c.members.Len() == 0 || c.phase == Booting
+	alone := c.members.Len() == 0 || c.lifecycle.Phase() == Booting
 	consider(!alone, s.antiEntropy)
 	consider(!alone && len(c.resync.sessionsWanted) > 0, s.wanted)
 	consider(c.persist.stateDirty, s.snapshot)
 	consider(true, s.garbage)
 	consider(c.persist.peersDirty, s.peers)
-	consider(c.persist.peersDirty && !c.cluster.Joined && c.members.Len() > 0, c.now)
-	consider(s.republish && c.phase != Booting && c.writes.raising == 0, c.now)
+	consider(c.persist.peersDirty && !c.lifecycle.Cluster().Joined && c.members.Len() > 0, c.now)
+	consider(s.republish && c.lifecycle.Phase() != Booting && c.writes.raising == 0, c.now)
 	consider(s.reclaim != 0, s.reclaim)
 	return next
 }
@@ -162,7 +156,7 @@ func (c *Cell) antiEntropyRound() {
 
 // saveSnapshot starts saving a snapshot, unless one is in flight.
 func (c *Cell) saveSnapshot() {
-	if c.persist.snapshotTicket != 0 || c.config.Lost != "" {
+	if c.persist.snapshotTicket != 0 || c.lifecycle.Boot().Lost {
 		return // a snapshot of partial state would mask a file restored from backup
 	}
 	if len(c.writes.pending) > 0 {
@@ -173,11 +167,9 @@ func (c *Cell) saveSnapshot() {
 	}
 	c.persist.stateDirty, c.persist.snapshotWanted = false, false
 	c.persist.snapshotTicket = c.nextTicket()
-	if c.arrival != nil && c.arrival.merged {
-		c.arrival.snapshot = c.persist.snapshotTicket
-	}
+	c.lifecycle.SnapshotStarted(c.persist.snapshotTicket)
 	// Prefix the cluster ID, so that a crash just after a join cannot load the old cluster's state into the new one.
-	data := binary.BigEndian.AppendUint64(nil, c.clusterID)
+	data := binary.BigEndian.AppendUint64(nil, c.lifecycle.ClusterID())
 	c.config.Storage.SaveSnapshot(c.persist.snapshotTicket, c.store.AppendSnapshot(data))
 }
 
@@ -187,51 +179,6 @@ func (c *Cell) SaveState(now clock.Instant) {
 	c.persist.stateDirty = true // an in-flight snapshot may be lost too
 	c.saveSnapshot()
 	c.drain()
-}
-
-// savePeers saves up to peersMax contacts, preferring live and then recently seen members.
-func (c *Cell) savePeers() {
-	c.persist.peersDirty = false
-	var kept []*member
-	c.members.Each(func(m *member) bool {
-		if m.Address.IsValid() {
-			kept = append(kept, m)
-		}
-		return true
-	})
-	dead := func(m *member) int {
-		if m.Life == state.Dead {
-			return 1
-		}
-		return 0
-	}
-	if len(kept) > peersMax {
-		slices.SortFunc(kept, func(a, b *member) int {
-			return cmp.Or(dead(a)-dead(b), cmp.Compare(b.Heard, a.Heard), cmp.Compare(a.ID, b.ID))
-		})
-		kept = kept[:peersMax]
-	}
-	slices.SortFunc(kept, func(a, b *member) int { return cmp.Or(dead(a)-dead(b), cmp.Compare(a.ID, b.ID)) })
-	contacts := make([]wire.Contact, 0, len(kept))
-	for _, m := range kept {
-		contacts = append(contacts, wire.Contact{
-			ID: m.ID, Address: m.Address, Reach: wire.ReachUnknown, Flags: uint8(m.Flags),
-		})
-	}
-	c.config.Storage.SavePeers(c.nextTicket(), contacts)
-	if len(contacts) > 0 && !c.cluster.Joined {
-		c.cluster.Joined = true
-		c.saveCluster(c.cluster, nil)
-	}
-}
-
-// saveCluster stores the membership; the ticket goes to t if given.
-func (c *Cell) saveCluster(cluster Cluster, t *uint64) {
-	ticket := c.nextTicket()
-	if t != nil {
-		*t = ticket
-	}
-	c.config.Storage.SaveCluster(ticket, cluster)
 }
 
 // collectGarbage frees the tombstones that all members have seen, ignoring members dead for tombstoneGrace.

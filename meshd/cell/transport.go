@@ -56,7 +56,7 @@ func (c *Cell) Streams() *stream.Mux { return c.transport.Streams.Mux() }
 type transportHost struct{ c *Cell }
 
 func (h transportHost) Now() clock.Instant           { return h.c.now }
-func (h transportHost) Booting() bool                { return h.c.phase == Booting }
+func (h transportHost) Booting() bool                { return h.c.lifecycle.Phase() == Booting }
 func (h transportHost) Log(level Level, text string) { h.c.log(level, text) }
 func (h transportHost) DuplicateID()                 { h.c.sawOwnIdentity() }
 func (h transportHost) PeerMoved()                   { h.c.persist.peersDirty = true }
@@ -73,7 +73,7 @@ func (h transportHost) Message(from netip.AddrPort, header wire.Header, payload 
 }
 
 func (h transportHost) Join(from netip.AddrPort, header wire.Header, payload []byte) {
-	h.c.receiveJoin(from, header, payload)
+	h.c.lifecycle.Receive(from, header, payload)
 }
 
 func (h transportHost) Replayed(from netip.AddrPort, header wire.Header, size int, trailer []byte) {

@@ -172,8 +172,9 @@ func (c *Cell) viewStatus(view *cellView, value []byte, live bool) {
 	view.status = status
 	c.viewMember(view) // the detector knows only members
 	c.detector.StatusChanged(c.now, view.id, status)
-	if view.id == c.config.Self && status.Life == state.Gone && c.phase == Active {
-		c.expelled()
+	if view.id == c.config.Self && status.Life == state.Gone && c.lifecycle.Phase() == Active {
+		c.compared, c.republished = false, false
+		c.lifecycle.Expelled()
 	}
 }
 

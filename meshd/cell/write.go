@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/lifecycle"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -25,10 +26,6 @@ const writesPendingMax = 256
 
 // raisesMax is how often one run may find its dots already used before it assumes a duplicate ID.
 const raisesMax = 3
-
-// statusIncarnationShift reserves the low bits of the status incarnation for refutations, so that a restarted cell
-// outranks all statuses of its earlier runs.
-const statusIncarnationShift = 8
 
 // pendingWrite is an operator write waiting for the write log. It enters the store only once durable, because the
 // stability vector promises that this cell can recover every write that a peer has seen.
@@ -98,7 +95,7 @@ func (c *Cell) claim(_ clock.Instant, target wire.CellID, status state.CellStatu
 		c.republishStatus(status)
 		return
 	}
-	if c.phase == Booting || c.writes.raising != 0 || c.isolation.muted(c) {
+	if c.lifecycle.Phase() == Booting || c.writes.raising != 0 || c.isolation.muted(c) {
 		return
 	}
 	name := []byte(state.StatusKey(target))
@@ -141,7 +138,7 @@ func (c *Cell) republishStatus(status state.CellStatus) {
 		c.statusIncarnation = status.Incarnation
 		c.counters.refutations++
 	}
-	if c.phase == Booting {
+	if c.lifecycle.Phase() == Booting {
 		return // announced when the state is authoritative
 	}
 	c.announceSelf()
@@ -150,7 +147,7 @@ func (c *Cell) republishStatus(status state.CellStatus) {
 // announceSelf publishes this cell's status with its current incarnation.
 func (c *Cell) announceSelf() {
 	life := state.Alive
-	if c.phase == Leaving {
+	if c.lifecycle.Phase() == Leaving {
 		life = state.Leaving
 	}
 	if view := c.views.cells[c.config.Self]; view != nil && view.hasStatus {
@@ -194,7 +191,7 @@ func (c *Cell) renderOwn(name []byte) []byte {
 // It does nothing before the first sync, or for a day after writes are known to be lost. A cell restored from a backup
 // lacks some of its own writes, and covering them would make peers discard them.
 func (c *Cell) ownStable() {
-	if !c.boot.compared || c.ownLost != 0 && !c.ownLost.Reached(c.now) {
+	if !c.compared || c.ownLost != 0 && !c.ownLost.Reached(c.now) {
 		return
 	}
 	sequence := c.issued()
@@ -234,7 +231,7 @@ func (c *Cell) operatorWrite(name string, value []byte, done func(error)) {
 
 // durableWrite is like operatorWrite but calls compose to encode the record once it has a dot.
 func (c *Cell) durableWrite(name string, compose func(wire.Dot) []byte, done func(error)) {
-	if c.moving() {
+	if c.lifecycle.Moving() {
 		done(errMoving) // the set of keys to import is already fixed
 		return
 	}
@@ -314,11 +311,8 @@ func (c *Cell) stored(ticket uint64, err error) {
 		return
 	case ticket == c.persist.snapshotTicket && ticket != 0:
 		c.persist.snapshotTicket = 0
-		c.snapshotStored(ticket, err)
-	case ticket == c.founding && ticket != 0:
-		c.founding, c.unfounded = 0, err != nil
-	case c.joining != nil && ticket == c.joining.ticket && ticket != 0:
-		c.joinStored(err)
+		c.lifecycle.SnapshotStored(ticket, err)
+	case c.lifecycle.Stored(ticket, err):
 		return
 	}
 	c.noteStorage(err)
@@ -447,12 +441,14 @@ func (c *Cell) incarnationStored(err error) {
 	}
 	c.incarnation, c.counter = c.writes.raiseTo, 0
 	c.store.RaiseOwnSequence(uint64(c.incarnation) << wire.CounterBits)
-	c.statusIncarnation = max(c.statusIncarnation, c.incarnation<<statusIncarnationShift)
-	c.transport.SetIncarnation(c.cluster.Key, c.incarnation)
-	if c.phase != Booting {
+	c.statusIncarnation = max(c.statusIncarnation, c.incarnation<<lifecycle.StatusIncarnationShift)
+	c.transport.SetIncarnation(c.lifecycle.Cluster().Key, c.incarnation)
+	if c.lifecycle.Phase() != Booting {
 		c.republish()
 	}
-	if c.phase != Booting {
-		c.arrive()
+	if c.lifecycle.Phase() != Booting {
+		c.lifecycle.CompleteJoin()
 	}
 }
+
+var errLeft = errors.New("this cell has left")

@@ -26,6 +26,7 @@ import (
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/control"
 	"colloid.net/meshd/helperlink"
+	"colloid.net/meshd/lifecycle"
 	"colloid.net/meshd/orchestrator"
 	"colloid.net/meshd/portmap"
 	"colloid.net/meshd/reactor"
@@ -206,7 +207,7 @@ func (d *Daemon) open() (err error) {
 	var loaded storage.Loaded
 	d.storage, loaded, err = storage.Open(d.options.Directory, storage.Options{
 		Completed: d.stored, OnFault: d.directoryFault, Rewrite: d.saveState,
-		CheckJoining: cell.CheckJoining,
+		CheckJoining: lifecycle.CheckJoining,
 	})
 	if err != nil {
 		if storage.Permanent(err) {

@@ -1,4 +1,4 @@
-package cell
+package lifecycle
 
 import (
 	"encoding/binary"

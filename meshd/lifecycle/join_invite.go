@@ -1,4 +1,4 @@
-package cell
+package lifecycle
 
 import (
 	"net/netip"
@@ -7,6 +7,8 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/crdt"
 	"colloid.net/meshd/join"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
@@ -54,14 +56,14 @@ func (s *invitations) add(now clock.Instant, id wire.CellID, address netip.AddrP
 }
 
 // enteringCluster reports whether the cell was admitted to a cluster but has not received its state yet.
-func (c *Cell) enteringCluster() bool {
-	return c.phase == Booting && c.arrival != nil && !c.arrival.merged
+func (l *Lifecycle) enteringCluster() bool {
+	return l.phase == Booting && l.pendingJoin != nil && !l.pendingJoin.merged
 }
 
 // empty reports whether the cell is known to lose no configuration by moving to another cluster.
-func (c *Cell) empty() bool {
-	empty := (c.phase == Active || c.enteringCluster()) && (c.arrival == nil || len(c.arrival.keys) == 0)
-	c.store.Walk("", func(r register) bool {
+func (l *Lifecycle) empty() bool {
+	empty := (l.phase == Active || l.enteringCluster()) && (l.pendingJoin == nil || len(l.pendingJoin.keys) == 0)
+	l.store.Walk("", func(r crdt.Register) bool {
 		empty = empty && (r.Absent() || state.CategoryOf(r.Name()) != state.Operator)
 		return empty
 	})
@@ -70,85 +72,85 @@ func (c *Cell) empty() bool {
 
 // staysWithCluster decides a startup join whose seed is in another cluster. It finishes the attempt and returns true
 // if this cell does not move.
-func (c *Cell) staysWithCluster(welcome join.Welcome) bool {
-	j, empty := c.joining, c.empty()
-	alone := !c.cluster.Joined && c.members.Len() == 0 && (c.guest.id == 0 || !c.awaitsGuest())
-	if alone && !j.invited || empty && c.enteringCluster() {
+func (l *Lifecycle) staysWithCluster(welcome join.Welcome) bool {
+	j, empty := l.joining, l.empty()
+	alone := !l.cluster.Joined && l.members.Len() == 0 && (l.joiner.id == 0 || !l.awaitsJoiner())
+	if alone && !j.invited || empty && l.enteringCluster() {
 		return false
 	}
 	// Moving hands every member to the other cluster, so this cluster must trust the seed as it would a joiner.
-	trusted := j.token != nil || c.admission.OpenTo(j.answered.Addr())
+	trusted := j.token != nil || l.admission.OpenTo(j.answered.Addr())
 	switch {
-	case trusted && empty && (!welcome.Empty || seal.ClusterID(welcome.Key) < c.clusterID):
+	case trusted && empty && (!welcome.Empty || seal.ClusterID(welcome.Key) < l.clusterID):
 		return false
 	case trusted && welcome.Empty && len(welcome.Members) > 0:
-		c.invitations.add(c.now, welcome.Members[0].ID, j.answered, welcome.Key)
-		c.finishJoin(failure(api.ErrorBusy, "waiting for "+j.answered.String()+" to join this cell's cluster"))
-	case !c.cluster.Joined:
-		c.finishJoin(failure(api.ErrorBusy, "another cell may be joining this one: try again"))
+		l.invitations.add(l.host.Now(), welcome.Members[0].ID, j.answered, welcome.Key)
+		l.finishJoin(controller.Failure(api.ErrorBusy, "waiting for "+j.answered.String()+" to join this cell's cluster"))
+	case !l.cluster.Joined:
+		l.finishJoin(controller.Failure(api.ErrorBusy, "another cell may be joining this one: try again"))
 	default:
-		c.finishJoin(failure(api.ErrorExists, j.answered.String()+" is in a different cluster: run `colloid connect` "+
+		l.finishJoin(controller.Failure(api.ErrorExists, j.answered.String()+" is in a different cluster: run `colloid connect` "+
 			"on each running cell that should move"))
 	}
 	return true
 }
 
 // inviteFormerPeers asks the cluster that a startup join is leaving to follow. An operator's connect moves one cell.
-func (c *Cell) inviteFormerPeers() {
-	s, key := &c.invitations, c.cluster.Key
-	if !c.joining.startup {
+func (l *Lifecycle) inviteFormerPeers() {
+	s, key := &l.invitations, l.cluster.Key
+	if !l.joining.startup {
 		*s = invitations{}
 		return
 	}
-	c.members.Each(func(m *member) bool {
-		s.add(c.now, m.ID, m.Address, key)
+	l.members.Each(func(m *member) bool {
+		s.add(l.host.Now(), m.ID, m.Address, key)
 		return true
 	})
-	for peer := range c.transport.Pending.All {
-		s.add(c.now, peer.ID, peer.Address, key)
+	for peer := range l.transport.Pending.All {
+		s.add(l.host.Now(), peer.ID, peer.Address, key)
 	}
 	s.formerKeys = append(s.formerKeys[max(0, len(s.formerKeys)-formerKeysMax+1):], key)
-	s.formerUntil = c.now.Add(invitationLifetime)
+	s.formerUntil = l.host.Now().Add(invitationLifetime)
 }
 
-func (c *Cell) tickInvitations() {
-	s := &c.invitations
-	if !s.deadline().Reached(c.now) {
+func (l *Lifecycle) tickInvitations() {
+	s := &l.invitations
+	if !s.deadline().Reached(l.host.Now()) {
 		return
 	}
-	s.next = c.now.Add(invitationInterval)
+	s.next = l.host.Now().Add(invitationInterval)
 	s.sent = slices.DeleteFunc(s.sent, func(i invitation) bool {
-		return i.until.Reached(c.now) || c.members.Get(i.to.ID) != nil
+		return i.until.Reached(l.host.Now()) || l.members.Get(i.to.ID) != nil
 	})
 	for _, i := range s.sent {
-		if c.phase == Active {
-			c.transport.SendJoin(i.to.Address, wire.TypeJoin, 0, join.AppendInvitation(nil, i.key, c.clusterID))
+		if l.phase == Active {
+			l.transport.SendJoin(i.to.Address, wire.TypeJoin, 0, join.AppendInvitation(nil, i.key, l.clusterID))
 		}
 	}
 }
 
-func (c *Cell) receiveInvitation(from netip.AddrPort, payload []byte) {
-	cluster, ok := join.ParseInvitation(payload, c.cluster.Key)
-	if s := &c.invitations; c.phase == Active && !s.formerUntil.Reached(c.now) {
+func (l *Lifecycle) receiveInvitation(from netip.AddrPort, payload []byte) {
+	cluster, ok := join.ParseInvitation(payload, l.cluster.Key)
+	if s := &l.invitations; l.phase == Active && !s.formerUntil.Reached(l.host.Now()) {
 		for i := 0; !ok && i < len(s.formerKeys); i++ {
 			cluster, ok = join.ParseInvitation(payload, s.formerKeys[i])
 		}
 	}
-	if !ok || cluster == c.clusterID || c.moving() {
+	if !ok || cluster == l.clusterID || l.Moving() {
 		return
 	}
-	if j := c.joining; j != nil {
+	if j := l.joining; j != nil {
 		if !j.startup || j.invited && !j.entered {
 			return
 		}
-		c.finishJoin(failure(api.ErrorBusy, "merging with the cluster of "+from.String()))
+		l.finishJoin(controller.Failure(api.ErrorBusy, "merging with the cluster of "+from.String()))
 	}
-	c.connect(Request{Addresses: []netip.AddrPort{from}, Startup: true}, func(r Response) {
+	l.Connect(Request{Addresses: []netip.AddrPort{from}, Startup: true}, func(r controller.Response) {
 		if r.Status != api.OK && r.Errno != api.ErrorBusy {
-			c.log(LevelWarning, "cannot follow "+from.String()+" to its cluster: "+r.Text)
+			l.host.Log(controller.LevelWarning, "cannot follow "+from.String()+" to its cluster: "+r.Text)
 		}
 	})
-	if c.joining != nil {
-		c.joining.invited = true
+	if l.joining != nil {
+		l.joining.invited = true
 	}
 }

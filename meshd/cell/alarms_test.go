@@ -1,0 +1,43 @@
+package cell
+
+import (
+	"errors"
+	"fmt"
+	"syscall"
+	"testing"
+)
+
+// A directory that cannot be written to is one cause and one alarm, whichever of the two hears of it first.
+// Covers: F157.
+func TestOneCauseOneAlarm(t *testing.T) {
+	const text = "storage: /state cannot be written to any more: permission denied"
+	for _, directoryFirst := range []bool{true, false} {
+		c := lonely(t)
+		say := []func(){
+			func() { c.HostAlarm(AlarmDirectory, "critical", text, "") },
+			func() { c.noteStorage(errors.New(text)) },
+		}
+		if !directoryFirst {
+			say[0], say[1] = say[1], say[0]
+		}
+		say[0]()
+		say[1]()
+		if alarms := c.alarms.list(); len(alarms) != 1 {
+			t.Errorf("directory first %t: %v", directoryFirst, alarms)
+		}
+		c.noteStorage(syscall.ENOSPC)
+		if !c.alarms.has(alarmStorage) {
+			t.Error("another cause is not shown")
+		}
+	}
+}
+
+// Covers: F50.
+func TestImportFailsWhenTheStoreIsFull(t *testing.T) {
+	c := lonely(t, func(config *Config) { config.KeysMax = 64 })
+	for i := 0; (lifecycleHost{transportHost{c}}).Import(fmt.Sprintf("spread.k%d", i), []byte("v"), nil, 0); i++ {
+		if i > 64 {
+			t.Fatal("imported more keys than the store holds")
+		}
+	}
+}

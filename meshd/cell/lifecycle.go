@@ -1,0 +1,126 @@
+package cell
+
+import (
+	"net/netip"
+
+	"colloid.net/meshd/admission"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/lifecycle"
+	"colloid.net/meshd/seal"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
+)
+
+func newLifecycle(c *Cell) *lifecycle.Lifecycle {
+	k := c.config
+	c.config.Joining = nil // may be large, and the lifecycle releases it
+	rules := admission.New(admission.Options{
+		Host: c.Host(), Key: func() seal.Key { return c.lifecycle.Cluster().Key }, Wall: k.Wall, Token: k.JoinToken,
+	})
+	c.Register(rules.Registration())
+	return lifecycle.New(lifecycleHost{transportHost{c}}, c.transport, rules, lifecycle.Config{
+		Self: k.Self, SecretHash: k.SecretHash, Hostname: k.Hostname, Versions: k.Versions, Loopback: k.Loopback,
+		Cluster: k.Cluster, Peers: k.Peers, Joining: k.Joining, Lost: k.Lost, Renewed: k.Renewed,
+		JoinToken: k.JoinToken, JoinWindow: k.JoinWindow, LocalNetworks: k.LocalNetworks,
+		BootSettle: c.timing.BootSettle, Random: k.Random, Entropy: k.Entropy,
+	})
+}
+
+// lifecycleHost implements lifecycle.Host.
+type lifecycleHost struct{ transportHost }
+
+func (h lifecycleHost) Storage() lifecycle.Storage      { return h.c.config.Storage }
+func (h lifecycleHost) NextTicket() uint64              { return h.c.nextTicket() }
+func (h lifecycleHost) StorageResult(err error)         { h.c.noteStorage(err) }
+func (h lifecycleHost) Restore() bool                   { return h.c.restore() }
+func (h lifecycleHost) SaveSnapshot()                   { h.c.saveSnapshot() }
+func (h lifecycleHost) StateChanged()                   { h.c.persist.stateDirty = true }
+func (h lifecycleHost) CanWrite() bool                  { return h.c.writes.raising == 0 }
+func (h lifecycleHost) LastSequence() uint64            { return h.c.issued() }
+func (h lifecycleHost) OwnWritesLost()                  { h.c.ownWritesLost() }
+func (h lifecycleHost) CellIDs() []wire.CellID          { return h.c.cellIDs() }
+func (h lifecycleHost) DeclareGone(id wire.CellID)      { h.c.declareGone(id) }
+func (h lifecycleHost) WantSession(peer wire.CellID)    { h.c.resync.Want(peer) }
+func (h lifecycleHost) Evacuator() controller.Evacuator { return h.c.controllers.evacuator() }
+func (h lifecycleHost) ClearAlarm(name string)          { h.c.alarms.clear(name) }
+
+func (h lifecycleHost) RaiseAlarm(name, severity, text, hint string) {
+	h.c.alarms.raise(name, severity, text, hint)
+}
+
+func (h lifecycleHost) WritesPending() bool { return len(h.c.writes.pending)+len(h.c.writes.held) > 0 }
+
+func (h lifecycleHost) Enter(cluster Cluster, contacted []netip.Addr, bootstrapped bool) lifecycle.Replica {
+	c := h.c
+	c.dropPending()
+	c.persist, c.compared, c.republished = persistState{}, bootstrapped, false
+	c.enter(cluster, contacted)
+	return lifecycle.Replica{Store: c.store, Members: c.members, Sessions: c.sessions}
+}
+
+func (h lifecycleHost) Record(id wire.CellID) lifecycle.Record {
+	record := lifecycle.Record{Contact: h.Contact(id)}
+	if view := h.c.views.cells[id]; view != nil && view.hasStatus {
+		record.Status = &view.status
+	}
+	return record
+}
+
+func (h lifecycleHost) Activated() {
+	h.c.republish()
+	h.c.controllers.clusterChanged()
+}
+
+func (h lifecycleHost) PhaseChanged() {
+	h.c.statusIncarnation++
+	h.c.announceSelf()
+	h.c.controllers.clusterChanged()
+}
+
+func (h lifecycleHost) Departed() {
+	c := h.c
+	status := state.CellStatus{
+		Life: state.Gone, Incarnation: c.statusIncarnation, Claimants: []wire.CellID{c.config.Self},
+	}
+	c.publish(state.StatusKey(c.config.Self), state.AppendCellStatus(nil, status))
+	c.withdrawDrain()
+}
+
+func (h lifecycleHost) Export(name string, value []byte) []byte {
+	return h.c.controllers.writes(name).Export(name, value)
+}
+
+func (h lifecycleHost) Import(name string, value, environment []byte, since uint64) bool {
+	c := h.c
+	if register, found := c.store.Get([]byte(name)); found {
+		if wire.ContextLookup(register.Context(), c.config.Self) > since {
+			return true
+		}
+		if present, live := register.Live(); live && string(present) == string(value) {
+			return true
+		}
+	}
+	value = c.controllers.writes(name).Import(name, value, environment)
+	dot := c.nextDot()
+	record := wire.Record{
+		KeyHash: c.store.Hash([]byte(name)), Name: []byte(name), EntryCount: 1,
+		Entries: wire.AppendEntry(nil, dot, value), Context: wire.AppendDot(nil, dot),
+	}
+	if c.store.Merge(&record).Rejected {
+		c.counters.rejected++
+		return false
+	}
+	c.config.Storage.AppendWrite(c.nextTicket(), wire.AppendStateRecord(nil, &record))
+	c.ownStable()
+	c.changed(record.Name, change{spread: true})
+	return true
+}
+
+func (h lifecycleHost) ConflictedKey() (first string) {
+	for key := range h.c.views.conflicts {
+		if state.CategoryOf([]byte(key)) == state.Operator && (first == "" || key < first) {
+			first = key
+		}
+	}
+	return first
+}
