@@ -77,7 +77,7 @@ func TestTheDriverIsShown(t *testing.T) {
 // A link that carries 1100 bytes loses full datagrams. The cell behind it says so, and so does every other, whose
 // datagrams to it vanish without an error (F30).
 // Covers: F30.
-func TestNarrowPathIsReported(t *testing.T) {
+func TestLowMTUIsReported(t *testing.T) {
 	t.Parallel()
 	needRoot(t, "changes the MTU of a link")
 	f := start(t, 3)
