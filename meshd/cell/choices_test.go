@@ -7,7 +7,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Whoever is to be empty keeps what it runs and gets nothing new, this cell as well as others (F68).
+// A drained cell, local or remote, keeps its instances but gets no new ones.
 // Covers: F68.
 func TestDrainedCellsTakeNothingNew(t *testing.T) {
 	c := lonely(t)
@@ -34,10 +34,10 @@ func TestOwnIDWithAnotherSecretIsADuplicate(t *testing.T) {
 	mine.SecretHash = 10
 	c.viewIdentity(&cellView{id: 8, hasContact: true, contact: mine})
 	if c.duplicateIDSeen != 0 {
-		t.Fatal("another cell is taken for a twin")
+		t.Fatal("another cell was reported as a duplicate ID")
 	}
 	c.viewIdentity(&cellView{id: 7, hasContact: true, contact: mine})
 	if c.duplicateIDSeen == 0 {
-		t.Error("a twin is not noticed")
+		t.Error("the duplicate ID was not detected")
 	}
 }
