@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// A directory that cannot be written to is one cause and one alarm, whichever of the two hears of it first.
+// An unwritable directory raises one alarm, whether the cell or the daemon notices first.
 // Covers: F157.
-func TestOneCauseOneAlarm(t *testing.T) {
+func TestUnwritableDirectoryRaisesOneAlarm(t *testing.T) {
 	const text = "storage: /state cannot be written to any more: permission denied"
 	for _, directoryFirst := range []bool{true, false} {
 		c := lonely(t)

@@ -16,8 +16,8 @@ type clockHost struct {
 
 func (h *clockHost) Now() clock.Instant { return h.now }
 
-// A cell is written to in the greatest version that both speak; in the one in which it was heard for ten seconds, which
-// what is heard meanwhile does not prolong; and not at all where there is none (F26).
+// Messages use the highest common version. An observed version overrides the contact for ten seconds, without
+// extension.
 // Covers: F26.
 func TestVersionNegotiation(t *testing.T) {
 	host := &clockHost{now: clock.Instant(time.Hour)}
@@ -46,7 +46,7 @@ func TestVersionNegotiation(t *testing.T) {
 			t.Fatalf("%v after it was heard in 3 it is written to in %d", host.now.Sub(begin), got)
 		}
 	}
-	c.heardVersion(20, 3) // both may say so because the other does: for a second the contact counts
+	c.heardVersion(20, 3) // the contact applies for a second between overrides
 	if got, _ := c.versionFor(20); got != 4 {
 		t.Errorf("after %v the contact does not count: %d", observedVersionTTL, got)
 	}
@@ -57,6 +57,6 @@ func TestVersionNegotiation(t *testing.T) {
 	}
 	c.heardVersion(20, 4)
 	if got, _ := c.versionFor(20); got != 4 {
-		t.Errorf("heard in what its contact says: written to in %d", got)
+		t.Errorf("observed version matches the contact, but version %d is used", got)
 	}
 }
