@@ -119,7 +119,7 @@ var fuzzed = map[string]map[string]string{
 		"FuzzAntiEntropy": "ParseBegin ParseVector NextMerkleReq ParseMerkleResp NextExtension",
 		"FuzzDelta":       "ParseDelta ParseDeltaAck",
 		"FuzzHeader":      "ParseHeader Versions.ParseHeader",
-		"FuzzParseCellID": "ParseEmpty ParseCellID DecodeCellID",
+		"FuzzParseCellID": "ParseCellID DecodeCellID",
 		"FuzzParseRelay":  "ParseRelay",
 		"FuzzProbe":       "ParseContact parseObserved ParsePing ParseFindNode ParseNodes ParsePingReq ParsePingReqAck",
 		"FuzzState":       "NextStateRecord NextEntry",

@@ -10,6 +10,7 @@ const module = "colloid.net/"
 // layers orders the packages: a package may import only from earlier lines. A path includes its subpackages, which may
 // import each other, and the longest matching path wins. Every package must be listed.
 var layers = [][]string{
+	{"internal/ratelimit"},
 	{"internal/safepath", "internal/audit", "internal/service"},
 	{"internal/policyfile"},
 	{"ipc/unixsock", "internal/testtier"},
@@ -85,7 +86,7 @@ var pure = []string{
 	"workload",
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
-	"meshd/transport", "meshd/lifecycle",
+	"meshd/transport", "meshd/lifecycle", "internal/ratelimit",
 	"meshd/stream", "meshd/admission", "meshd/orchestrator",
 	"meshd/cell", "meshd/controller", "meshd/body", "meshd/assembly",
 }

@@ -26,7 +26,7 @@ func TestSupersededContactKeepsMember(t *testing.T) {
 		Context: wire.AppendDot(nil, wire.Dot{Actor: 20, Sequence: v.counter + 1})}
 	v.counter++
 	c.mergeSession(now, 20, &superseded)
-	c.drain()
+	c.processChanges()
 	if register, found := c.store.Get(name); !found || register.EntryCount() != 0 {
 		t.Fatal("the test does not test: the contact is still there")
 	}

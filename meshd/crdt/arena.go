@@ -11,7 +11,6 @@ const (
 	pageCount  = 1 << (32 - offsetBits)
 
 	classStep    = 16
-	blockSizeMin = 48
 	blockSizeMax = 4096
 	chunkPages   = 128 // pages got from the Go heap at once when the arena is large
 

@@ -1,8 +1,7 @@
 package gossip
 
 import (
-	"time"
-
+	"colloid.net/internal/ratelimit"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/wire"
 )
@@ -23,9 +22,8 @@ type buckets struct {
 }
 
 type bucket struct {
-	actor wire.CellID
-	// full is when the bucket is filled up again if nothing more is taken.
-	full clock.Instant
+	actor  wire.CellID
+	tokens ratelimit.Bucket
 }
 
 func (b *buckets) init(seed uint64) {
@@ -33,8 +31,6 @@ func (b *buckets) init(seed uint64) {
 }
 
 func (b *buckets) allow(now clock.Instant, actor wire.CellID) bool {
-	const interval = time.Second / ActorRate
-	const tolerance = (ActorBurst - 1) * interval
 	start := int(mix(uint64(actor), b.seed)%(actorsMax/actorWays)) * actorWays
 	set := b.table[start:][:actorWays]
 	mine := &set[0]
@@ -43,16 +39,12 @@ func (b *buckets) allow(now clock.Instant, actor wire.CellID) bool {
 			mine = &set[i]
 			break
 		}
-		if set[i].full < mine.full {
+		if set[i].tokens < mine.tokens {
 			mine = &set[i]
 		}
 	}
 	if mine.actor != actor {
 		*mine = bucket{actor: actor}
 	}
-	if mine.full > now.Add(tolerance) {
-		return false
-	}
-	mine.full = max(mine.full, now).Add(interval)
-	return true
+	return mine.tokens.Take(int64(now), ratelimit.PerSecond(ActorRate, ActorBurst), 1)
 }

@@ -94,11 +94,11 @@ func TestTokensAndWindows(t *testing.T) {
 }
 
 // Covers: F3.
-func TestCollisionAndRefusalComeProven(t *testing.T) {
+func TestCollisionAndRefusalAreAuthenticated(t *testing.T) {
 	for _, w := range []Welcome{{Collision: true}, {Refused: "this cell is degraded"}} {
 		for _, psk := range []*seal.Key{nil, tokenOf(cluster)} {
 			joiner := NewJoiner(chacha(1), hello, psk)
-			// The seed's callback may say more; none of it travels.
+			// The key and members must not be sent with a refusal.
 			said := w
 			said.Key, said.Members = cluster, members
 			reply, _ := answer(t, joiner.Request(), Policy{Open: true, Key: cluster}, said)
@@ -266,7 +266,7 @@ func TestWelcomeMembers(t *testing.T) {
 		many = append(many, wire.Contact{ID: wire.CellID(i + 1),
 			Address: netip.MustParseAddrPort("127.0.0.1:12421")})
 	}
-	many[3].Address = netip.AddrPort{} // nobody could reach it: left out
+	many[3].Address = netip.AddrPort{} // unusable, so omitted
 	for _, loopback := range []bool{false, true} {
 		joiner := NewJoiner(chacha(1), hello, nil)
 		joiner.Loopback = loopback

@@ -10,13 +10,12 @@ import (
 	"colloid.net/meshd/seal"
 )
 
-// repliesMax bounds the replies that one attempt works on, each of which costs two X25519 operations.
-// Replies that do not echo the request are thrown away before and do not count.
+// repliesMax limits the replies that one attempt processes, since each costs several X25519 operations. Replies that
+// do not echo the request are not counted.
 const repliesMax = 64
 
-// Joiner is one attempt to join. Its request may be sent to several seeds and repeated; the first
-// welcome that proves itself ends the attempt. When to repeat and when to give up is the caller's
-// decision. For a new attempt make a new Joiner.
+// Joiner is one attempt to join. The caller may send its request to several seeds and retransmit it. The first
+// authenticated welcome completes the attempt.
 type Joiner struct {
 	// Loopback accepts members on loopback addresses; for tests and the demo on one machine.
 	Loopback bool

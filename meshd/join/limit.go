@@ -2,12 +2,12 @@ package join
 
 import (
 	"net/netip"
-	"time"
 
+	"colloid.net/internal/ratelimit"
 	"colloid.net/meshd/clock"
 )
 
-// Limits of a seed. A join costs it less than a millisecond of computing, most of it two X25519 operations.
+// Limits are a seed's rate limits. A request costs under a millisecond of CPU time, mostly for X25519.
 type Limits struct {
 	Burst, PerSecond             int // of all joins together
 	SourceBurst, SourcePerSecond int // of one /24 (IPv4) or /56 (IPv6); loopback has no such limit
@@ -17,42 +17,25 @@ type Limits struct {
 	SourcesMax int
 }
 
-// DefaultLimits returns the limits of production.
+// DefaultLimits returns the production limits.
 func DefaultLimits() Limits {
 	return Limits{Burst: 256, PerSecond: 200, SourceBurst: 128, SourcePerSecond: 50, SourcesMax: 2048}
 }
 
-// bucket is a token bucket kept as one number: the instant at which it will be full again.
-type bucket struct{ full clock.Instant }
-
-// rate is the size of a bucket and the time for one token.
-type rate struct {
-	burst    int
-	interval time.Duration
-}
-
-func newRate(burst, perSecond int) rate { return rate{burst, time.Second / time.Duration(perSecond)} }
-
-func (b *bucket) ready(now clock.Instant, r rate) bool {
-	return b.full <= now || b.full.Sub(now) <= time.Duration(r.burst-1)*r.interval
-}
-
-func (b *bucket) take(now clock.Instant, r rate) { b.full = max(b.full, now).Add(r.interval) }
-
-type verdict uint8
+type decision uint8
 
 const (
-	admit verdict = iota
+	admit decision = iota
 	refuse
 	drop
 )
 
-// limiter decides which joins are worked on. Refusals are limited as well, so that a flood of joins
+// limiter decides which joins are processed. Refusals are limited as well, so that a flood of joins
 // makes at most twice the overall rate of replies.
 type limiter struct {
-	overallRate, sourceRate rate
-	overall, refusals       bucket
-	sources                 map[netip.Prefix]bucket
+	overallRate, sourceRate ratelimit.Rate
+	overall, refusals       ratelimit.Bucket
+	sources                 map[netip.Prefix]ratelimit.Bucket
 	sourcesMax              int
 }
 
@@ -70,22 +53,22 @@ func newLimiter(l Limits) *limiter {
 		}
 	}
 	return &limiter{
-		overallRate: newRate(l.Burst, l.PerSecond),
-		sourceRate:  newRate(l.SourceBurst, l.SourcePerSecond),
-		sources:     make(map[netip.Prefix]bucket),
+		overallRate: ratelimit.PerSecond(l.PerSecond, l.Burst),
+		sourceRate:  ratelimit.PerSecond(l.SourcePerSecond, l.SourceBurst),
+		sources:     make(map[netip.Prefix]ratelimit.Bucket),
 		sourcesMax:  l.SourcesMax,
 	}
 }
 
-func (l *limiter) take(now clock.Instant, from netip.Addr) verdict {
-	if l.overall.ready(now, l.overallRate) && l.takeSource(now, from.Unmap().WithZone("")) {
-		l.overall.take(now, l.overallRate)
+func (l *limiter) take(now clock.Instant, from netip.Addr) decision {
+	if l.overall.Has(int64(now), l.overallRate, 1) && l.takeSource(now, from.Unmap().WithZone("")) {
+		l.overall.Spend(int64(now), l.overallRate, 1)
 		return admit
 	}
-	if !l.refusals.ready(now, l.overallRate) {
+	if !l.refusals.Has(int64(now), l.overallRate, 1) {
 		return drop
 	}
-	l.refusals.take(now, l.overallRate)
+	l.refusals.Spend(int64(now), l.overallRate, 1)
 	return refuse
 }
 
@@ -102,22 +85,21 @@ func (l *limiter) takeSource(now clock.Instant, from netip.Addr) bool {
 		return false
 	}
 	b, known := l.sources[source]
-	if !b.ready(now, l.sourceRate) {
+	if !b.Has(int64(now), l.sourceRate, 1) {
 		return false
 	}
 	if !known && len(l.sources) >= l.sourcesMax && !l.sweep(now) {
 		return false
 	}
-	b.take(now, l.sourceRate)
+	b.Spend(int64(now), l.sourceRate, 1)
 	l.sources[source] = b
 	return true
 }
 
-// sweep removes all sources whose bucket is full, which are as good as unknown. The order of the walk
-// makes no difference.
-func (l *limiter) sweep(now clock.Instant) (room bool) {
+// sweep removes all sources whose bucket is full, since they are equivalent to unknown ones.
+func (l *limiter) sweep(now clock.Instant) (hasSpace bool) {
 	for source, b := range l.sources {
-		if b.full <= now {
+		if b.Full(int64(now)) {
 			delete(l.sources, source)
 		}
 	}

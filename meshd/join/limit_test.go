@@ -6,8 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"pgregory.net/rapid"
-
 	"colloid.net/meshd/clock"
 )
 
@@ -61,7 +59,7 @@ func TestSeedLimits(t *testing.T) {
 // Covers: D1.
 func TestRefusalsAreLimited(t *testing.T) {
 	l := newLimiter(Limits{})
-	counts := map[verdict]int{}
+	counts := map[decision]int{}
 	for i := range 10000 { // one second
 		now := clock.Instant(i) * clock.Instant(100*time.Microsecond)
 		counts[l.take(now, netip.AddrFrom4([4]byte{10, byte(i / 20 >> 8), byte(i / 20), 1}))]++
@@ -92,7 +90,7 @@ func TestSourceTableIsBounded(t *testing.T) {
 		t.Fatalf("%d admitted, want %d: the table stood in the way", admitted, want)
 	}
 	small := newLimiter(Limits{SourcesMax: 2})
-	for i, want := range []verdict{admit, admit, refuse} {
+	for i, want := range []decision{admit, admit, refuse} {
 		if got := small.take(1, netip.AddrFrom4([4]byte{10, 0, byte(i), 1})); got != want {
 			t.Fatalf("source %d of a table for two: %d", i, got)
 		}
@@ -100,32 +98,6 @@ func TestSourceTableIsBounded(t *testing.T) {
 	if got := small.take(clock.Instant(time.Minute), netip.AddrFrom4([4]byte{10, 0, 9, 1})); got != admit {
 		t.Fatalf("after the first ones were forgotten: %d", got)
 	}
-}
-
-// TestBucketAgainstDefinition compares the one-number bucket with counted tokens.
-func TestBucketAgainstDefinition(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		r := newRate(rapid.IntRange(1, 10).Draw(t, "burst"), rapid.SampledFrom([]int{1, 2, 5, 200}).Draw(t, "rate"))
-		var fast bucket
-		left, last := time.Duration(r.burst)*r.interval, clock.Instant(0) // tokens, as time
-		now := clock.Instant(0)
-		for range rapid.IntRange(1, 60).Draw(t, "takes") {
-			now += clock.Instant(rapid.Int64Range(0, int64(3*r.interval)).Draw(t, "pause"))
-			left = min(time.Duration(r.burst)*r.interval, left+now.Sub(last))
-			last = now
-			slow := left >= r.interval
-			if slow {
-				left -= r.interval
-			}
-			got := fast.ready(now, r)
-			if got {
-				fast.take(now, r)
-			}
-			if got != slow {
-				t.Fatalf("at %d: bucket says %t, definition %t with %v left", now, got, slow, left)
-			}
-		}
-	})
 }
 
 func TestAnswerRefusesTooMany(t *testing.T) {

@@ -50,8 +50,8 @@ type Welcome struct {
 	Unauthenticated bool
 }
 
-// appendWelcome encodes w. Members beyond MembersMax and such without a usable address are left out; a
-// refusal is cut to 160 bytes of printable ASCII.
+// appendWelcome encodes w. Members beyond MembersMax and those without a usable address are left out; a
+// refusal is truncated to 160 bytes of printable ASCII.
 func appendWelcome(dst []byte, w Welcome) []byte {
 	switch {
 	case w.Refused != "":

@@ -74,13 +74,17 @@ func (l *Lifecycle) empty() bool {
 // if this cell does not move.
 func (l *Lifecycle) staysWithCluster(welcome join.Welcome) bool {
 	j, empty := l.joining, l.empty()
-	alone := !l.cluster.Joined && l.members.Len() == 0 && (l.joiner.id == 0 || !l.awaitsJoiner())
+	alone := !l.cluster.Joined && l.members.Len() == 0 && !l.awaitsJoiner()
 	if alone && !j.invited || empty && l.enteringCluster() {
 		return false
 	}
 	// Moving hands every member to the other cluster, so this cluster must trust the seed as it would a joiner.
 	trusted := j.token != nil || l.admission.OpenTo(j.answered.Addr())
+	// Just after a restart there may be a joiner of unknown address, which could not be invited to follow.
+	restarted := !l.config.Cluster.Key.IsZero() && l.host.Now().Sub(l.boot.since) < joinerWait
 	switch {
+	case restarted && !l.cluster.Joined:
+		l.finishJoin(controller.Failure(api.ErrorBusy, "waiting for cells that were joining before the restart"))
 	case trusted && empty && (!welcome.Empty || seal.ClusterID(welcome.Key) < l.clusterID):
 		return false
 	case trusted && welcome.Empty && len(welcome.Members) > 0:

@@ -16,12 +16,8 @@ const (
 	homeRelaySilence = 3 * time.Second
 	homeRelayRepeat  = 500 * time.Millisecond
 	homeRelayLost    = 5500 * time.Millisecond
-	// homeRelaysInterval is how often the relays are checked. betterAfter is the delay before switching to a faster
-	// one.
+	// homeRelaysInterval is how often the relays are checked.
 	homeRelaysInterval = time.Second
-	betterAfter        = time.Minute
-	// betterGain is the minimum RTT saving for a switch, which must also halve the RTT.
-	betterGain = 5 * time.Millisecond
 	// spareAfter is how long a failed relay is skipped.
 	spareAfter = time.Minute
 	sparesMax  = 256

@@ -1,8 +1,9 @@
 package nat
 
 import (
-	"time"
+	"cmp"
 
+	"colloid.net/internal/ratelimit"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/wire"
 )
@@ -23,32 +24,25 @@ const (
 // Limiter is a per-origin rate limiter. The zero value uses the relay limits. On a hash collision, the longest-idle
 // origin is evicted.
 type Limiter struct {
-	perSecond, burst time.Duration // 0 = relayPerSecond, relayBurst
+	perSecond, burst int // 0 = relayPerSecond, relayBurst
 
 	origins [originsMax]struct {
-		id    wire.CellID
-		ready clock.Instant // theoretical arrival time of the generic cell rate algorithm
+		id     wire.CellID
+		tokens ratelimit.Bucket
 	}
 }
 
 // Allow reports whether one more datagram of an origin may be passed on, and counts it if so.
 func (l *Limiter) Allow(now clock.Instant, origin wire.CellID) bool {
-	interval, burst := time.Second/relayPerSecond, time.Duration(relayBurst)
-	if l.perSecond != 0 {
-		interval, burst = time.Second/l.perSecond, l.burst
-	}
-	burst *= interval
+	// The burst is in addition to the datagram that is due.
+	rate := ratelimit.PerSecond(cmp.Or(l.perSecond, relayPerSecond), cmp.Or(l.burst, relayBurst)+1)
 	at := uint64(origin) * 0x9e3779b97f4a7c15 >> 32 % originsMax
 	o := &l.origins[at]
 	if o.id != origin {
-		if o.id != 0 && o.ready > now {
+		if o.id != 0 && !o.tokens.Full(int64(now)) {
 			return false // the slot belongs to an active origin
 		}
-		o.id, o.ready = origin, 0
+		o.id, o.tokens = origin, 0
 	}
-	if o.ready > now.Add(burst) {
-		return false
-	}
-	o.ready = max(o.ready, now).Add(interval)
-	return true
+	return o.tokens.Take(int64(now), rate, 1)
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/internal/ratelimit"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/overlay"
 	"colloid.net/meshd/state"
@@ -135,27 +136,16 @@ func (t *Traversal) searchFirst(now clock.Instant, p *Path, m *overlay.Member) b
 		if now.Sub(p.firstWanted) >= easySideTimeout {
 			return false
 		}
-	} else if p.silent >= silentMax || len(t.kept) >= keptMax || t.asks.left(now) < 1 {
+	} else if p.silent >= silentMax || len(t.kept) >= keptMax || !t.asks.Has(int64(now), asksRate, 1) {
 		return false
 	}
 	return !sameNAT(t.Candidates(make([]state.Candidate, 0, state.CandidatesMax)), m.Candidates)
 }
 
-// budget is a token bucket of size burst that gains one token per interval.
-type budget struct {
-	interval time.Duration
-	burst    int
-	ready    clock.Instant // theoretical arrival time of the generic cell rate algorithm
-}
-
-// left returns the available tokens.
-func (b *budget) left(now clock.Instant) int {
-	return b.burst - int((max(b.ready, now).Sub(now)+b.interval-1)/b.interval)
-}
-
-func (b *budget) spend(now clock.Instant, count int) {
-	b.ready = max(b.ready, now).Add(time.Duration(count) * b.interval)
-}
+var (
+	asksRate   = ratelimit.Every(time.Hour/searchesPerHour, searchesBurst)
+	probesRate = ratelimit.Every(time.Hour/probesPerHour, probesBurst)
+)
 
 // searchSensible reports whether the two cells' reachability fits the hard and easy roles.
 func searchSensible(hard, easy *overlay.Member) bool {
@@ -210,7 +200,7 @@ func (t *Traversal) tickSearch(now clock.Instant) {
 // beginSearch starts the first port search that is due.
 func (t *Traversal) beginSearch(now clock.Instant) {
 	if t.options.OpenSocket == nil || t.Class() != wire.ReachRelayed || !t.searchDue.Reached(now) ||
-		len(t.kept) >= keptMax || t.asks.left(now) < 1 {
+		len(t.kept) >= keptMax || !t.asks.Has(int64(now), asksRate, 1) {
 		return
 	}
 	for _, p := range t.active {
@@ -338,7 +328,7 @@ func (t *Traversal) searchCounts(now clock.Instant, s *search, p *Path) {
 // widen switches to auxiliary sockets after the main socket failed.
 func (t *Traversal) widen(now clock.Instant, s *search, p *Path) {
 	s.widened = true
-	t.asks.spend(now, 1)
+	t.asks.Spend(int64(now), asksRate, 1)
 	t.stats.Searches++
 	p.searched = now
 	p.searches++

@@ -55,7 +55,7 @@ func (t *Traversal) joinSearch(now clock.Instant, coordinator *overlay.Member, r
 	switch {
 	case again && s.rendezvous == request.Rendezvous:
 		s.next = now.Add(beginWait)
-	case s != nil && !again || t.probes.left(now) < probesMin:
+	case s != nil && !again || !t.probes.Has(int64(now), probesRate, probesMin):
 		answer = wire.PunchSearchBusy
 	default:
 		t.search = &search{id: m.ID, rendezvous: request.Rendezvous, address: request.Target.Address,
@@ -75,7 +75,7 @@ func (t *Traversal) joinSearch(now clock.Instant, coordinator *overlay.Member, r
 
 // continueEasy probes random ports.
 func (t *Traversal) continueEasy(now clock.Instant, s *search, p *Path, m *overlay.Member) {
-	if !s.begun || s.sent >= probesMax || s.until.Reached(now) || t.probes.left(now) < probesAtOnce {
+	if !s.begun || s.sent >= probesMax || s.until.Reached(now) || !t.probes.Has(int64(now), probesRate, probesAtOnce) {
 		t.endSearch(now)
 		return
 	}
@@ -90,7 +90,7 @@ func (t *Traversal) continueEasy(now clock.Instant, s *search, p *Path, m *overl
 	}
 	s.sent += probesAtOnce
 	t.stats.Probes += probesAtOnce
-	t.probes.spend(now, probesAtOnce)
+	t.probes.Spend(int64(now), probesRate, probesAtOnce)
 	s.next = now.Add(probeInterval*3/4 + time.Duration(t.options.Random.Int64N(int64(probeInterval/2))))
 	if s.sent >= probesMax {
 		s.next = now.Add(settleTime) // the last probe may have hit

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"time"
 
+	"colloid.net/internal/ratelimit"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/overlay"
 	"colloid.net/meshd/state"
@@ -89,8 +90,8 @@ type Traversal struct {
 	search    *search // current port search, or nil
 	searchDue clock.Instant
 	kept      []keptSocket
-	asks      budget // port searches started
-	probes    budget // probes sent to random ports
+	asks      ratelimit.Bucket // port searches started
+	probes    ratelimit.Bucket // probes sent to random ports
 
 	next    clock.Instant
 	payload [wire.PunchReqSize]byte
@@ -117,9 +118,6 @@ func New(options Options) *Traversal {
 		paths:      make(map[wire.CellID]*Path),
 		homeRelays: make([]wire.CellID, 0, state.HomesMax),
 		spares:     make(map[wire.CellID]clock.Instant),
-
-		asks:   budget{interval: time.Hour / searchesPerHour, burst: searchesBurst},
-		probes: budget{interval: time.Hour / probesPerHour, burst: probesBurst},
 
 		punchLimit:     Limiter{perSecond: punchesPerSecond, burst: punchesBurst},
 		introduceLimit: Limiter{perSecond: punchesPerSecond, burst: punchesBurst},

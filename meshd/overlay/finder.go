@@ -45,7 +45,7 @@ type Finder struct {
 
 // NewFinder returns a finder with an empty table.
 func NewFinder(options FinderOptions) *Finder {
-	f := &Finder{options: options, table: NewTable(TableOptions{Self: options.Self, AnySubnet: true})}
+	f := &Finder{options: options, table: NewTable(TableOptions{Self: options.Self})}
 	f.lookup = NewLookup(LookupOptions{
 		Self: options.Self, K: finderWidth, Failed: f.table.Failed,
 		Nonce: func() uint32 { f.nonce++; return f.nonce },

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"time"
 
+	"colloid.net/internal/ratelimit"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/wire"
 )
@@ -46,9 +47,8 @@ type account struct {
 }
 
 type requester struct {
-	id wire.CellID
-	// ready is the theoretical arrival time of the generic cell rate algorithm.
-	ready clock.Instant
+	id     wire.CellID
+	tokens ratelimit.Bucket
 }
 
 // NewGuard returns an empty limiter. random seeds its hash so that attackers cannot force collisions.
@@ -99,8 +99,6 @@ func (g *Guard) Validated(now clock.Instant, address netip.AddrPort) bool {
 // AllowRequest reports whether a cell may trigger a send to a third party, and counts the request if so. When the table
 // is full, the longest-idle requester is evicted.
 func (g *Guard) AllowRequest(now clock.Instant, from wire.CellID) bool {
-	const interval = time.Second / RequestsPerSecond
-	const burst = time.Second - interval
 	set := g.requesters[g.slot(uint64(from), RequestersMax):][:ways]
 	r := &set[0]
 	for i := range set {
@@ -108,18 +106,14 @@ func (g *Guard) AllowRequest(now clock.Instant, from wire.CellID) bool {
 			r = &set[i]
 			break
 		}
-		if set[i].ready < r.ready {
+		if set[i].tokens < r.tokens {
 			r = &set[i]
 		}
 	}
 	if r.id != from {
 		*r = requester{id: from}
 	}
-	if r.ready > now.Add(burst) {
-		return false
-	}
-	r.ready = max(r.ready, now).Add(interval)
-	return true
+	return r.tokens.Take(int64(now), ratelimit.PerSecond(RequestsPerSecond, RequestsPerSecond), 1)
 }
 
 func (a *account) isValidated(now clock.Instant) bool {

@@ -24,7 +24,7 @@ func newDHT(random *rand.Rand, n int, deadShare float64) *dht {
 		d.ids = append(d.ids, wire.CellID(random.Uint64()))
 	}
 	for i, id := range d.ids {
-		table := NewTable(TableOptions{Self: id, AnySubnet: true})
+		table := NewTable(TableOptions{Self: id})
 		for _, j := range random.Perm(n) {
 			table.Insert(start, contact(d.ids[j], j), 0)
 		}

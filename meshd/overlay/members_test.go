@@ -2,14 +2,12 @@ package overlay
 
 import (
 	"math/rand/v2"
-	"net/netip"
 	"slices"
 	"testing"
 	"time"
 
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
-
 	"pgregory.net/rapid"
 )
 
@@ -186,20 +184,5 @@ func TestObserveRTT(t *testing.T) {
 	m.ObserveRTT(200 * time.Millisecond)
 	if m.RTT != 125*time.Millisecond {
 		t.Errorf("average %v, want 125 ms", m.RTT)
-	}
-}
-
-func TestSubnet(t *testing.T) {
-	for address, want := range map[string]string{
-		"10.1.2.3":                 "10.1.2.0/24",
-		"::ffff:10.1.2.3":          "10.1.2.0/24",
-		"2001:db8:1:2ff::9":        "2001:db8:1:200::/56",
-		"fe80::1%eth0":             "fe80::/56",
-		"2001:db8:1:1ff:9:9:9:9":   "2001:db8:1:100::/56",
-		"2001:db8:ffff:ffff::ffff": "2001:db8:ffff:ff00::/56",
-	} {
-		if got := Subnet(netip.MustParseAddr(address)); got != netip.MustParsePrefix(want) {
-			t.Errorf("subnet of %s is %v, want %s", address, got, want)
-		}
 	}
 }

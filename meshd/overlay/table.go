@@ -16,18 +16,12 @@ const (
 	BucketSizeMax = 20 // k of a full device; smaller devices hold fewer
 	// FailureThreshold is the number of failures in a row after which a contact may be replaced.
 	FailureThreshold = 3
-	// SubnetMax limits a bucket's contacts per /24 (IPv4) or /56 (IPv6), which hinders eclipse attacks.
-	SubnetMax = 2
-	// RefreshInterval is how long a bucket may go without a lookup in its range.
-	RefreshInterval = time.Hour
 )
 
 // TableOptions configures a Table.
 type TableOptions struct {
 	Self wire.CellID
 	K    int // contacts per bucket, 1..BucketSizeMax; 0 = BucketSizeMax
-	// AnySubnet lifts SubnetMax: clusters inside one loopback or one namespace (tests, demo).
-	AnySubnet bool
 }
 
 // Entry is a contact that answered a PING of ours at this address.
@@ -47,7 +41,7 @@ const (
 	Refreshed                     // already present
 	Replaced                      // took the place of a failing contact
 	Spare                         // the bucket is full of live contacts: waits in the replacement cache
-	Refused                       // self, reserved id, unusable address, or too many of its subnet
+	Refused                       // self, reserved ID or unusable address
 )
 
 // Table is a Kademlia routing table of validated contacts. Live contacts are never evicted, regardless of RTT. New ones
@@ -61,7 +55,6 @@ type Table struct {
 type bucket struct {
 	entries []Entry // in the order of insertion
 	spares  []Entry // newest last
-	looked  clock.Instant
 }
 
 // NewTable returns an empty table.
@@ -85,14 +78,8 @@ func (t *Table) Insert(now clock.Instant, c wire.Contact, rtt time.Duration) (
 	b := &t.buckets[t.index(c.ID)]
 	fresh := Entry{Contact: c, Validated: now, RTT: rtt}
 	if i := find(b.entries, c.ID); i >= 0 {
-		if b.entries[i].Contact.Address != c.Address && !t.subnetHasRoom(b.entries, c, i) {
-			return Refused, wire.Contact{} // it moved into a crowded network: stay with the old address
-		}
 		b.entries[i] = fresh
 		return Refreshed, wire.Contact{}
-	}
-	if !t.subnetHasRoom(b.entries, c, -1) {
-		return Refused, wire.Contact{}
 	}
 	if len(b.entries) < t.options.K {
 		b.entries = append(b.entries, fresh)
@@ -107,13 +94,6 @@ func (t *Table) Insert(now clock.Instant, c wire.Contact, rtt time.Duration) (
 	return Spare, b.entries[leastRecent(b.entries)].Contact
 }
 
-// Answered resets a contact's failure count. Unknown IDs are ignored.
-func (t *Table) Answered(now clock.Instant, id wire.CellID) {
-	if e := t.entry(id); e != nil {
-		e.Validated, e.Failures = now, 0
-	}
-}
-
 // Failed counts an unanswered request. At FailureThreshold the contact is replaced by the newest eligible spare, or
 // stays as stale if there is none.
 func (t *Table) Failed(id wire.CellID) {
@@ -125,13 +105,8 @@ func (t *Table) Failed(id wire.CellID) {
 		return
 	}
 	b := &t.buckets[t.index(id)]
-	at := find(b.entries, id)
-	for i := len(b.spares) - 1; i >= 0; i-- {
-		if t.subnetHasRoom(b.entries, b.spares[i].Contact, at) {
-			b.entries[at] = b.spares[i]
-			b.spares = slices.Delete(b.spares, i, i+1)
-			return
-		}
+	if last := len(b.spares) - 1; last >= 0 {
+		*e, b.spares = b.spares[last], b.spares[:last]
 	}
 }
 
@@ -171,41 +146,6 @@ func (t *Table) Closest(target wire.CellID, n int, dst []wire.Contact) []wire.Co
 	return dst
 }
 
-// Estimate estimates the cluster size, including self. All cells closer than the nearest full bucket i are known, so m
-// of them imply about m * 2^(i+1) in total. With no full bucket the count is exact.
-func (t *Table) Estimate() uint64 {
-	nearer := 0
-	for i := BucketsMax - 1; i >= 0; i-- {
-		if len(t.buckets[i].entries) >= t.options.K {
-			return uint64(nearer+1) << min(i+1, 63)
-		}
-		nearer += len(t.buckets[i].entries)
-	}
-	return uint64(nearer + 1)
-}
-
-// Looked records that a lookup for target ran.
-func (t *Table) Looked(now clock.Instant, target wire.CellID) {
-	if target != t.options.Self {
-		t.buckets[t.index(target)].looked = now
-	}
-}
-
-// Refresh returns an id to look up in a bucket that holds contacts and had no lookup for
-// RefreshInterval; ok is false if there is none. random fills the bits behind the bucket's prefix.
-func (t *Table) Refresh(now clock.Instant, random uint64) (target wire.CellID, ok bool) {
-	for i := range t.buckets {
-		b := &t.buckets[i]
-		if len(b.entries) == 0 || now.Sub(b.looked) < RefreshInterval {
-			continue
-		}
-		flip := uint64(1) << (63 - i)
-		target = t.options.Self ^ wire.CellID(flip) ^ wire.CellID(random&(flip-1))
-		return target, target.Valid()
-	}
-	return 0, false
-}
-
 func (t *Table) entry(id wire.CellID) *Entry {
 	if id == t.options.Self {
 		return nil
@@ -226,34 +166,6 @@ func (t *Table) usable(c wire.Contact) bool {
 // UsableAddress reports whether a unicast datagram can be sent to the address at all.
 func UsableAddress(a netip.AddrPort) bool {
 	return a.IsValid() && a.Port() != 0 && !a.Addr().IsUnspecified() && !a.Addr().IsMulticast()
-}
-
-// subnetHasRoom reports whether c fits within SubnetMax, ignoring entries[except].
-func (t *Table) subnetHasRoom(entries []Entry, c wire.Contact, except int) bool {
-	if t.options.AnySubnet {
-		return true
-	}
-	subnet, same := Subnet(c.Address.Addr()), 0
-	for i := range entries {
-		if i != except && Subnet(entries[i].Contact.Address.Addr()) == subnet {
-			same++
-		}
-	}
-	return same < SubnetMax
-}
-
-// Subnet returns the network that counts as one observer or one origin: /24 for IPv4, /56 for IPv6.
-func Subnet(a netip.Addr) netip.Prefix {
-	a = a.Unmap().WithZone("")
-	length := 56
-	if a.Is4() {
-		length = 24
-	}
-	prefix, err := a.Prefix(length)
-	if err != nil {
-		return netip.Prefix{}
-	}
-	return prefix
 }
 
 func (b *bucket) addSpare(e Entry, k int) {

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/meshd/clock"
 	"colloid.net/meshd/wire"
 )
 
@@ -29,7 +30,7 @@ func TestLiveContactsStay(t *testing.T) {
 		}
 	}
 	now = now.Add(time.Minute)
-	table.Answered(now, high)
+	refresh(table, now, high)
 	for i := wire.CellID(10); i < 20; i++ {
 		v, oldest := table.Insert(now, contact(high+i, int(i)), time.Nanosecond) // a better RTT causes no eviction
 		if v != Spare || oldest.ID != high+1 {
@@ -65,8 +66,7 @@ func TestLiveContactsStay(t *testing.T) {
 	}
 }
 
-// TestHostileContacts: a thousand contacts of one attacker's network leave the honest share of every
-// bucket unchanged, and get at most two places in each.
+// A flood of new contacts evicts no live one.
 // Covers: F15.
 func TestHostileContacts(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 1))
@@ -82,15 +82,8 @@ func TestHostileContacts(t *testing.T) {
 		table.Insert(start.Add(time.Hour), contact(wire.CellID(random.Uint64()), 7), time.Nanosecond)
 	}
 	for i := range BucketsMax {
-		hostile := 0
 		for _, e := range table.buckets[i].entries {
-			if !honest[e.Contact.ID] {
-				hostile++
-			}
 			delete(honest, e.Contact.ID)
-		}
-		if hostile > SubnetMax {
-			t.Errorf("bucket %d holds %d contacts of one /24, want at most %d", i, hostile, SubnetMax)
 		}
 	}
 	if len(honest) != 0 {
@@ -110,18 +103,8 @@ func TestTableRefuses(t *testing.T) {
 			t.Errorf("%+v: verdict %v, want refused", c, v)
 		}
 	}
-	for i := range wire.CellID(3) {
-		v, _ := table.Insert(start, contact(16+i, 1), 0)
-		if want := []InsertResult{Inserted, Inserted, Refused}[i]; v != want {
-			t.Errorf("contact %d of one /24: %v, want %v", i, v, want)
-		}
-	}
-	anywhere := NewTable(TableOptions{Self: 1, AnySubnet: true})
-	for i := range wire.CellID(10) {
-		if v, _ := anywhere.Insert(start, contact(16+i, 1), 0); v != Inserted {
-			t.Errorf("with any subnet: %v, want inserted", v)
-		}
-	}
+	table.Insert(start, contact(16, 1), 0)
+	table.Insert(start, contact(17, 1), 0)
 	table.Remove(16)
 	table.Remove(1)
 	if table.Len() != 1 {
@@ -133,7 +116,7 @@ func TestTableRefuses(t *testing.T) {
 func TestClosestAgainstSort(t *testing.T) {
 	random := rand.New(rand.NewPCG(3, 1))
 	for range 50 {
-		table := NewTable(TableOptions{Self: wire.CellID(random.Uint64()), AnySubnet: true})
+		table := NewTable(TableOptions{Self: wire.CellID(random.Uint64())})
 		var all []wire.CellID
 		for i := range 200 {
 			c := contact(wire.CellID(random.Uint64()), i)
@@ -153,42 +136,6 @@ func TestClosestAgainstSort(t *testing.T) {
 	}
 }
 
-// TestEstimate: within a factor of three for 16 to 4096 cells.
-// Covers: F39.
-func TestEstimate(t *testing.T) {
-	random := rand.New(rand.NewPCG(4, 1))
-	for n := 16; n <= 4096; n *= 2 {
-		for range 50 {
-			table := NewTable(TableOptions{Self: wire.CellID(random.Uint64()), AnySubnet: true})
-			for i := range n - 1 {
-				table.Insert(start, contact(wire.CellID(random.Uint64()), i), 0)
-			}
-			if got := table.Estimate(); got < uint64(n)/3 || got > uint64(n)*3 {
-				t.Errorf("%d cells estimated as %d", n, got)
-			}
-		}
-	}
-}
-
-func TestRefresh(t *testing.T) {
-	table := NewTable(TableOptions{Self: 1 << 20, AnySubnet: true})
-	if _, ok := table.Refresh(start, 0); ok {
-		t.Error("an empty table wants a refresh")
-	}
-	table.Insert(start, contact(1<<40, 1), 0)
-	target, ok := table.Refresh(start, 0xdeadbeef)
-	if !ok || table.index(target) != table.index(1<<40) {
-		t.Fatalf("refresh of %v, %v; want an id in the bucket of the only contact", target, ok)
-	}
-	table.Looked(start, target)
-	if _, ok := table.Refresh(start.Add(RefreshInterval-1), 0); ok {
-		t.Error("refreshed within the hour")
-	}
-	if _, ok := table.Refresh(start.Add(RefreshInterval), 0); !ok {
-		t.Error("not refreshed after an hour")
-	}
-}
-
 // Any response resets the failure count.
 // Covers: F38.
 func TestOnlyFailuresInARowCount(t *testing.T) {
@@ -200,7 +147,7 @@ func TestOnlyFailuresInARowCount(t *testing.T) {
 		for range FailureThreshold - 1 {
 			table.Failed(high)
 		}
-		table.Answered(start, high)
+		refresh(table, start, high)
 	}
 	if _, there := table.Get(high); !there {
 		t.Fatal("a contact that answers now and then lost its place")
@@ -211,4 +158,9 @@ func TestOnlyFailuresInARowCount(t *testing.T) {
 	if _, there := table.Get(high + 1); !there {
 		t.Error("the spare did not take the place of one that answers no more")
 	}
+}
+
+func refresh(table *Table, now clock.Instant, id wire.CellID) {
+	e, _ := table.Get(id)
+	table.Insert(now, e.Contact, 0)
 }

@@ -50,7 +50,6 @@ const (
 	registerBufferRing  = 22
 
 	offsetSubmission  = 0
-	offsetCompletion  = 0x8000000
 	offsetSubmissions = 0x10000000
 )
 

@@ -17,9 +17,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/net/dns/dnsmessage"
-
+	"colloid.net/internal/ratelimit"
 	"colloid.net/meshd/names"
+	"golang.org/x/net/dns/dnsmessage"
 )
 
 // Bounds.
@@ -54,7 +54,7 @@ type Server struct {
 	open    map[io.Closer]struct{}
 	streams map[netip.Addr]int
 	total   int
-	budgets map[netip.Addr]*budget
+	budgets map[netip.Addr]*ratelimit.Bucket
 }
 
 // New makes a server without sockets.
@@ -63,7 +63,7 @@ func New(options Options) *Server {
 		options.Upstreams = (&upstreams{path: "/etc/resolv.conf"}).list
 	}
 	return &Server{options: options, forwards: make(chan struct{}, ForwardsMax), open: map[io.Closer]struct{}{},
-		streams: map[netip.Addr]int{}, budgets: map[netip.Addr]*budget{}}
+		streams: map[netip.Addr]int{}, budgets: map[netip.Addr]*ratelimit.Bucket{}}
 }
 
 // Serve starts serving on a UDP socket or, if stream is set, a TCP listener. It takes ownership of file.
@@ -132,11 +132,8 @@ func (s *Server) serves(a netip.Addr) bool {
 	return false
 }
 
-// budget is a token bucket.
-type budget struct {
-	tokens float64
-	filled time.Time
-}
+// epoch is the origin of the rate limits' clock.
+var epoch = time.Now()
 
 func (s *Server) spend(a netip.Addr) bool {
 	now := time.Now()
@@ -147,16 +144,10 @@ func (s *Server) spend(a netip.Addr) bool {
 		if len(s.budgets) >= sourcesMax {
 			clear(s.budgets)
 		}
-		b = &budget{2 * QueriesPerSecond, now}
+		b = new(ratelimit.Bucket)
 		s.budgets[a] = b
 	}
-	b.tokens = min(2*QueriesPerSecond, b.tokens+now.Sub(b.filled).Seconds()*QueriesPerSecond)
-	b.filled = now
-	if b.tokens < 1 {
-		return false
-	}
-	b.tokens--
-	return true
+	return b.Take(int64(now.Sub(epoch)), ratelimit.PerSecond(QueriesPerSecond, 2*QueriesPerSecond), 1)
 }
 
 func (s *Server) datagrams(conn *net.UDPConn) {

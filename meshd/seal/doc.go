@@ -12,8 +12,8 @@
 //   - Any member can impersonate any other. Sensitive operations need their own signatures.
 //   - The recipient is not authenticated, so a datagram for B can be delivered to C once. Nonces bind replies to
 //     requests.
-//   - Replay windows are empty after a restart, so a recorded datagram may be accepted once. RefuseBefore limits this
-//     to the sender's current incarnation. Handlers must be idempotent or use a handshake.
+//   - Replay windows are empty after a restart, so a recorded datagram may be accepted once. Handlers must be
+//     idempotent or use a handshake.
 //
 // Neither type is safe for concurrent use. An Opener uses about 1.4 KiB per sender, plus 16 bytes per evicted sender.
 package seal

@@ -87,21 +87,6 @@ func (o *Opener) Rekey(k Key) {
 	o.generation[0]++
 }
 
-// RefuseBefore rejects a sender's datagrams from before the given incarnation. The cell calls it from persisted state,
-// since replay windows do not survive a restart. A sender with no window counts as evicted; see NewOpener.
-func (o *Opener) RefuseBefore(id wire.CellID, incarnation uint32) {
-	if incarnation == 0 || incarnation > incarnationMax {
-		return
-	}
-	counter := uint64(incarnation)<<wire.CounterBits - 1
-	if at, ok := o.index[id]; ok {
-		row := &o.senders[at]
-		row.replay.floor = max(row.replay.floor, counter)
-		return
-	}
-	o.rememberFloor(id, counter)
-}
-
 // Newest returns the incarnation of the newest datagram of a sender that was opened, 0 if none is remembered.
 func (o *Opener) Newest(id wire.CellID) uint32 {
 	if at, ok := o.index[id]; ok {

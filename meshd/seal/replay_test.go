@@ -225,35 +225,6 @@ func checkList(t *rapid.T, o *Opener) {
 	}
 }
 
-// Covers: F13.
-func TestRefuseBefore(t *testing.T) {
-	const base = uint64(1) << wire.CounterBits
-	opener := NewOpener(testKey(1), 4)
-	opener.RefuseBefore(cellA, 3)
-	opener.RefuseBefore(cellA, 2) // never lowers
-	if _, _, err := opener.Open(sealWith(testKey(1), cellA, 3*base-1)); err != ErrReplayed {
-		t.Fatalf("new sender with an older incarnation: %v", err)
-	}
-	if _, _, err := opener.Open(sealWith(testKey(1), cellA, 3*base+1)); err != nil {
-		t.Fatal(err)
-	}
-	opener.RefuseBefore(cellA, 4)
-	if _, _, err := opener.Open(sealWith(testKey(1), cellA, 3*base+2)); err != ErrReplayed {
-		t.Fatalf("known sender of an older incarnation: %v", err)
-	}
-	opener.RefuseBefore(cellA, 2) // never lowers
-	if _, _, err := opener.Open(sealWith(testKey(1), cellA, 3*base+3)); err != ErrReplayed {
-		t.Fatalf("floor was lowered: %v", err)
-	}
-	if _, _, err := opener.Open(sealWith(testKey(1), cellA, 4*base+1)); err != nil {
-		t.Fatal(err)
-	}
-	opener.RefuseBefore(cellB, 1<<24) // out of range, ignored
-	if _, _, err := opener.Open(sealWith(testKey(1), cellB, base)); err != nil {
-		t.Fatal(err)
-	}
-}
-
 // TestKeyRotation: all orders in which two cells learn a new key keep them talking.
 func TestKeyRotation(t *testing.T) {
 	old, new := testKey(1), testKey(2)

@@ -175,6 +175,17 @@ func TestFreshHostsInAnyPatternFormOneCluster(t *testing.T) {
 	}
 }
 
+func TestRestartedSeedDoesNotStrandItsJoiner(t *testing.T) {
+	w := separate(t, 3, nil)
+	seed, joiner := w.Node(0), w.Node(1)
+	joiner.Connect(seed)
+	until(t, w, time.Second, "admission", func() bool { return joiner.cell.Joined() })
+	seed.Kill()
+	seed.Boot()
+	joinAtStartup(seed, w.Node(2))
+	until(t, w, 30*time.Second, "one cluster", (&circle{w: w}).one)
+}
+
 func TestStartupJoinDoesNotMoveALockedOrConfiguredCluster(t *testing.T) {
 	for _, locked := range []bool{true, false} {
 		w := separate(t, 3, withWindow)

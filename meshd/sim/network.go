@@ -145,9 +145,6 @@ func (w *World) Connected(a, b *Node) bool {
 	return !w.network.blocked(a.Index, b.Index) && !w.network.blocked(b.Index, a.Index)
 }
 
-// disrupted reports whether any link is cut now.
-func (n *network) disrupted() bool { return len(n.cut) > 0 || len(n.group) > 0 }
-
 func (n *network) blocked(from, to int) bool {
 	if from < 0 {
 		return false

@@ -35,7 +35,7 @@ func TestWritesInTurnRaiseNoAlarm(t *testing.T) {
 		for i := range 6 {
 			w.Node(i%3).Command(request(api.CodeAdmission, []string{`{"action":"lock"}`, `{"action":"unlock","from":["10.0.0.0/8"],"for":60000000000}`}[i%2]), func(r cell.Response) {
 				if r.Status != api.OK {
-					t.Fatalf("seed %d: door: %s", seed, r.Text)
+					t.Fatalf("seed %d: lock or unlock: %s", seed, r.Text)
 				}
 			})
 			run(t, w, time.Second)

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"time"
 
+	"colloid.net/internal/ratelimit"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/wire"
 )
@@ -38,34 +39,16 @@ type relayed struct {
 	answeredAt     clock.Instant // last datagram of the target, 0 = none yet
 	sourceFin      bool
 	targetFin      bool
-	bucket         bucket
+	bucket         ratelimit.Bucket
 }
 
-// bucket limits bytes per second.
-type bucket struct {
-	tokens float64
-	at     clock.Instant
-}
-
-func (b *bucket) take(now clock.Instant, bytes, rate int) bool {
-	burst := float64(rate) / 16
-	if b.at == 0 {
-		b.tokens = burst
-	} else {
-		b.tokens = min(b.tokens+now.Sub(b.at).Seconds()*float64(rate), burst)
-	}
-	b.at = now
-	if b.tokens < float64(bytes) {
-		return false
-	}
-	b.tokens -= float64(bytes)
-	return true
-}
+// byteRate allows bursts of a sixteenth of a second.
+func byteRate(perSecond int) ratelimit.Rate { return ratelimit.PerSecond(perSecond, perSecond/16) }
 
 type relayTable struct {
 	limits  RelayLimits
 	entries []relayed
-	bucket  bucket
+	bucket  ratelimit.Bucket
 	due     clock.Instant
 }
 
@@ -171,8 +154,8 @@ func (m *Mux) relay(now clock.Instant, d *Datagram, id uint32) bool {
 		e.answeredAt = now
 	}
 	size := len(d.Sealed)
-	if !e.bucket.take(now, size, m.relays.limits.StreamPerSecond) ||
-		!m.relays.bucket.take(now, size, m.relays.limits.BytesPerSecond) {
+	if !e.bucket.Take(int64(now), byteRate(m.relays.limits.StreamPerSecond), size) ||
+		!m.relays.bucket.Take(int64(now), byteRate(m.relays.limits.BytesPerSecond), size) {
 		m.stats.RelayLimited++
 		return true
 	}

@@ -39,8 +39,6 @@ const (
 	tellInterval = 500 * time.Millisecond
 	// observationLifetime is the maximum age of the observed address in a PING.
 	observationLifetime = 60 * time.Second
-	// pinholeLifetime is how long a punched mapping is expected to stay open.
-	pinholeLifetime = 25 * time.Second
 	// freshContact is how recent a PONG must be to override an incoming suspicion.
 	freshContact = probeInterval
 	// evidenceLifetime is how recently some peer must have responded for this cell to declare another DEAD.

@@ -26,11 +26,8 @@ type observedVersion struct {
 	until   clock.Instant
 }
 
-// VersionsOf returns a contact's supported versions, defaulting to the first version.
+// VersionsOf returns a contact's supported versions.
 func VersionsOf(contact *state.CellContact) wire.Versions {
-	if contact.VersionMax == 0 {
-		return wire.Versions{Min: 1, Max: 1}
-	}
 	return wire.Versions{Min: contact.VersionMin, Max: contact.VersionMax}
 }
 

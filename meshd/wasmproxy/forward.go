@@ -26,7 +26,7 @@ const (
 	forwardTimeout = 5 * time.Second
 	// forwardReplyMax limits the size of a response.
 	forwardReplyMax = invoke.FrameMax
-	// Messages that accompany EBUSY. Older versions send none.
+	// Messages that accompany EBUSY.
 	messageBusy     = "the instance is busy"
 	messageStarting = "the instance is starting"
 )

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/ratelimit"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
 	"colloid.net/meshd/cell"
@@ -22,25 +23,19 @@ type account struct {
 	values                          map[string]float64 // metric values
 }
 
-// rate is a token bucket with a burst of one second.
-type rate struct {
-	tokens   float64
-	refilled time.Time
-}
+// epoch is the origin of the rate limits' clock.
+var epoch = time.Now()
 
-func (r *rate) take(perSecond, count float64) bool {
-	now := time.Now()
-	if r.refilled.IsZero() {
-		r.tokens = perSecond
-	} else {
-		r.tokens = min(perSecond, r.tokens+now.Sub(r.refilled).Seconds()*perSecond)
+// rate is a rate limit with a burst of one second.
+type rate struct{ tokens ratelimit.Bucket }
+
+func (r *rate) take(perSecond, count int) bool {
+	now, limit := int64(time.Since(epoch)), ratelimit.PerSecond(perSecond, perSecond)
+	ok := r.tokens.Has(now, limit, 1)
+	if ok {
+		r.tokens.Spend(now, limit, count) // a large request may overdraw the bucket
 	}
-	r.refilled = now
-	if r.tokens < 1 {
-		return false
-	}
-	r.tokens -= count // a large request may overdraw the bucket
-	return true
+	return ok
 }
 
 // accountOf returns a workload's account, creating it if needed. The caller holds the lock.
@@ -158,7 +153,7 @@ func (w *Proxy) admit(to *worker, request *invoke.Request) uint16 {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	needed, a := workload.CapabilityKVRead, w.accountOf(to.name)
-	used, perSecond := &a.reads, float64(invoke.ReadsPerSecond)
+	used, perSecond := &a.reads, invoke.ReadsPerSecond
 	switch {
 	case request.Operation == invoke.OperationSet || request.Operation == invoke.OperationDelete:
 		needed, used, perSecond = workload.CapabilityKVWrite, &a.writes, invoke.WritesPerSecond
@@ -242,7 +237,7 @@ func (w *Proxy) snapshot(to *worker) []*invoke.Answer {
 		return []*invoke.Answer{{Errno: invoke.ErrorTryAgain}}
 	}
 	w.mutex.Lock()
-	w.accountOf(to.name).reads.take(invoke.ReadsPerSecond, float64(count/16))
+	w.accountOf(to.name).reads.take(invoke.ReadsPerSecond, count/16)
 	w.mutex.Unlock()
 	return answers
 }

@@ -23,9 +23,6 @@ func FuzzHeader(f *testing.F) {
 		if err == nil {
 			same(t, b, append(append(AppendHeader(nil, header), payload...), trailer...))
 		}
-		if err == nil && !LooksLike(b) {
-			t.Fatal("LooksLike is stricter than ParseHeader")
-		}
 	})
 }
 

@@ -40,12 +40,6 @@ func (t Type) Relayable() bool {
 	return false
 }
 
-// LooksLike is a cheap check of a datagram's size, version and type. If it returns false, ParseHeader would fail.
-func LooksLike(datagram []byte) bool {
-	return len(datagram) >= HeaderSize && len(datagram) <= DatagramMax &&
-		(datagram[0] == Version || datagram[0] != 0 && Type(datagram[1]).Joining()) && Type(datagram[1]).Known()
-}
-
 // ParseHeader calls Supported.ParseHeader.
 func ParseHeader(datagram []byte) (header Header, payload, trailer []byte, err error) {
 	return Spoken.ParseHeader(datagram)
@@ -102,12 +96,4 @@ func AppendHeader(dst []byte, h Header) []byte {
 	dst = binary.BigEndian.AppendUint16(dst, h.PayloadLength)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(h.Sender))
 	return binary.BigEndian.AppendUint32(dst, h.Nonce)
-}
-
-// ParseEmpty checks the payload of the messages that have none: AE_END, LEAVE, PUNCH_KEEPALIVE.
-func ParseEmpty(payload []byte) error {
-	if len(payload) != 0 {
-		return ErrLength
-	}
-	return nil
 }

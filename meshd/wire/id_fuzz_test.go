@@ -19,8 +19,5 @@ func FuzzParseCellID(f *testing.F) {
 		if err != nil && strings.Contains(err.Error(), "\n") {
 			t.Fatalf("%q", err)
 		}
-		if (ParseEmpty([]byte(text)) == nil) != (text == "") {
-			t.Fatalf("%q is taken for nothing", text)
-		}
 	})
 }

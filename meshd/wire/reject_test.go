@@ -53,16 +53,6 @@ func TestUnknownVersionAndTypeAreToldApart(t *testing.T) {
 		if (err == ErrType || err == ErrVersion) && header.Type != Type(test.datagram[1]) {
 			t.Errorf("%s: header says type %d, so drops cannot be counted by type", test.name, header.Type)
 		}
-		switch err {
-		case nil:
-			if !LooksLike(test.datagram) {
-				t.Errorf("%s: LooksLike rejects a datagram that ParseHeader accepts", test.name)
-			}
-		case ErrShort, ErrLong, ErrVersion, ErrType:
-			if LooksLike(test.datagram) {
-				t.Errorf("%s: LooksLike accepts", test.name)
-			}
-		}
 	}
 }
 
@@ -386,9 +376,6 @@ func TestRestRejects(t *testing.T) {
 	}
 	if _, err := ParseGatewayClaim(make([]byte, 18)); err != ErrAddress {
 		t.Errorf("GW_CLAIM of no address: %v", err)
-	}
-	if ParseEmpty(nil) != nil || ParseEmpty([]byte{0}) != ErrLength {
-		t.Error("LEAVE takes no payload")
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"colloid.net/internal/ratelimit"
 	"golang.org/x/sys/unix"
 )
 
@@ -29,9 +30,9 @@ const (
 type boundedLog struct {
 	directory string
 	fileMax   int64
-	rate      float64 // bytes per second, 0 = unlimited
-	tokens    float64
-	refilled  time.Time
+	rate      int // bytes per second, 0 = unlimited
+	tokens    ratelimit.Bucket
+	opened    time.Time
 	file      *os.File
 	size      int64
 	times     timesFile
@@ -42,8 +43,7 @@ type boundedLog struct {
 }
 
 func openLog(directory string, rate int) (*boundedLog, error) {
-	l := &boundedLog{directory: directory, fileMax: LogFileMax, rate: float64(rate), refilled: time.Now()}
-	l.tokens = l.rate * burstSeconds
+	l := &boundedLog{directory: directory, fileMax: LogFileMax, rate: rate, opened: time.Now()}
 	if text, err := os.ReadFile(l.path(FileDropped)); err == nil {
 		l.dropped, _ = strconv.ParseInt(string(text), 10, 64)
 		l.saved = l.dropped
@@ -70,17 +70,15 @@ func (l *boundedLog) open() error {
 // write logs as much of data as the rate allows and reports whether any was dropped.
 func (l *boundedLog) write(now time.Time, data []byte) (over bool) {
 	if l.rate > 0 {
-		l.tokens = min(l.rate*burstSeconds, l.tokens+now.Sub(l.refilled).Seconds()*l.rate)
-		l.refilled = now
-		if float64(len(l.tail)+len(data)) > l.tokens {
+		rate := ratelimit.PerSecond(l.rate, l.rate*burstSeconds)
+		if !l.tokens.Take(int64(now.Sub(l.opened)), rate, len(l.tail)+len(data)) {
 			l.tail = append(l.tail, data...)
-			excess := max(0, len(l.tail)-min(tailMax, int(l.rate)))
+			excess := max(0, len(l.tail)-min(tailMax, l.rate))
 			l.tail = slices.Delete(l.tail, 0, excess)
 			l.dropped += int64(excess)
 			l.unmarked += int64(excess)
 			return true
 		}
-		l.tokens -= float64(len(l.tail) + len(data))
 	}
 	l.mark(now)
 	l.append(now, data)

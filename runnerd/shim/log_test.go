@@ -51,7 +51,7 @@ func TestRateDropsCountsAndMarks(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	now := l.refilled
+	now := l.opened
 	if l.write(now, make([]byte, 400)) { // the burst
 		t.Fatal("the burst was dropped")
 	}

@@ -11,10 +11,10 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/ratelimit"
+	"colloid.net/ipc/invoke"
 	"github.com/tetratelabs/wazero"
 	"github.com/tetratelabs/wazero/api"
-
-	"colloid.net/ipc/invoke"
 )
 
 // Names of the host functions about the key-value space.
@@ -203,26 +203,18 @@ func hostRandom(_ *worker, memory api.Memory, stack []uint64) uint64 {
 	return 0
 }
 
-// bucket is a token bucket with a one-second burst.
+// bucket is a rate limit with a one-second burst.
 type bucket struct {
-	perSecond float64
-	tokens    float64
-	refilled  time.Time
+	rate    ratelimit.Rate
+	tokens  ratelimit.Bucket
+	created time.Time
 }
 
-func newBucket(perSecond float64) bucket { return bucket{perSecond: perSecond, tokens: perSecond} }
-
-func (b *bucket) take(now time.Time) bool {
-	if !b.refilled.IsZero() {
-		b.tokens = min(b.perSecond, b.tokens+now.Sub(b.refilled).Seconds()*b.perSecond)
-	}
-	b.refilled = now
-	if b.tokens < 1 {
-		return false
-	}
-	b.tokens--
-	return true
+func newBucket(perSecond int) bucket {
+	return bucket{rate: ratelimit.PerSecond(perSecond, perSecond), created: time.Now()}
 }
+
+func (b *bucket) take(now time.Time) bool { return b.tokens.Take(int64(now.Sub(b.created)), b.rate, 1) }
 
 // forbidden is the stdout of a module without the stdio capability. Writes fail with EPERM.
 type forbidden struct{}
