@@ -52,7 +52,7 @@ func (s *Supervisor) host(from *session, m *runnerpb.Host) error {
 	if !ok {
 		return fmt.Errorf("address of the host has %d bytes, expected 4 or 16", len(m.Address))
 	}
-	address = address.Unmap()
+	address, s.meshPort = address.Unmap(), uint16(m.Port)
 	for _, i := range s.instances {
 		if i.address == address || i.phase == phaseDenied {
 			continue

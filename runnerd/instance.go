@@ -211,7 +211,7 @@ func (i *instance) message() *runnerpb.Instance {
 		Restarts: i.restarts, Reason: shorten(i.reason), Spec: i.specBytes, NeedsEnvironment: i.awaitsEnvironment(),
 		OomKills: i.oomKills + i.oomNow,
 	}
-	if i.ownAddress.IsValid() && i.phase == phaseRunning {
+	if i.ownAddress.IsValid() && (i.phase == phaseRunning || i.phase == phaseStopping) {
 		m.Address = i.ownAddress.AsSlice()
 		if i.ownAddressIPv6.IsValid() {
 			m.AddressIpv6 = i.ownAddressIPv6.AsSlice()

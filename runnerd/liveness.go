@@ -20,17 +20,21 @@ func (s *Supervisor) watchLiveness(i *instance) {
 	}
 	id, epoch, limit := i.id, i.epoch, s.options.Timing.Liveness
 	i.timer = time.AfterFunc(limit, func() {
-		s.report(id, epoch, func(i *instance) { s.giveUp(i, limit) })
+		s.report(id, epoch, func(i *instance) {
+			if i.ready == readinessFailed {
+				s.forceRestart(i, fmt.Sprintf("ended because its health check failed for %v: %s", limit, i.reason))
+			}
+		})
 	})
 }
 
-// giveUp ends the run of an instance that hangs. The watch over its process does the rest.
-func (s *Supervisor) giveUp(i *instance, after time.Duration) {
-	if i.phase != phaseRunning || i.ready != readinessFailed || i.hung != "" {
+// forceRestart stops a running instance, whose exit then counts as a failure with this reason.
+func (s *Supervisor) forceRestart(i *instance, reason string) {
+	if i.phase != phaseRunning || i.hung != "" {
 		return
 	}
-	i.hung = fmt.Sprintf("ended because its health check failed for %v: %s", after, i.reason)
-	slog.Warn("restarting unhealthy instance", "instance", i.id, "workload", i.key, "reason", i.hung)
+	i.hung = reason
+	slog.Warn("restarting instance", "instance", i.id, "workload", i.key, "reason", reason)
 	r, grace := s.runOf(i), graceOf(i)
 	process := r.Process
 	go func() {

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/netip"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 
 	"colloid.net/ipc/runnerpb"
@@ -62,13 +64,22 @@ func (s *Supervisor) checkNetwork() {
 	}
 	s.checking = true
 	go func() {
-		defer s.post(func() { s.checking = false })
 		switch repaired, err := s.options.Network.Check(); {
 		case err != nil:
 			slog.Error("cannot check the container network", "error", err)
 		case repaired:
 			slog.Warn("restored deleted firewall rules of the container network")
 		}
+		ipv4, ipv6 := s.options.Network.Subnets()
+		outside := func(p netip.Prefix, a netip.Addr) bool { return p.IsValid() && a.IsValid() && !p.Contains(a) }
+		s.post(func() {
+			s.checking = false
+			for _, i := range s.instances {
+				if outside(ipv4, i.ownAddress) || outside(ipv6, i.ownAddressIPv6) {
+					s.forceRestart(i, "stopped because the cell's container subnet changed")
+				}
+			}
+		})
 	}()
 }
 
@@ -117,13 +128,14 @@ func (s *Supervisor) allowPorts() {
 		return cmp.Or(cmp.Compare(a.Host, b.Host), cmp.Compare(a.Protocol, b.Protocol))
 	})
 	ports = slices.Compact(ports)
-	if slices.Equal(ports, s.allowed) || s.allowing {
+	access := podnet.Access{Ports: ports, Metadata: s.policy.Containers.Network.Metadata, MeshPort: s.meshPort}
+	if reflect.DeepEqual(access, s.allowed) || s.allowing {
 		return
 	}
-	s.allowed, s.allowing = ports, true
+	s.allowed, s.allowing = access, true
 	go func() {
 		defer s.post(func() { s.allowing = false }) // and what changed meanwhile is looked at again
-		if err := s.options.Network.Allow(ports); err != nil {
+		if err := s.options.Network.Allow(access); err != nil {
 			slog.Error("cannot open process ports to containers", "error", err)
 		}
 	}()

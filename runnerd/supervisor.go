@@ -17,6 +17,7 @@ import (
 	"colloid.net/runnerd/backend/oci"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/logs"
+	"colloid.net/runnerd/podnet"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/prefetch"
 	"colloid.net/runnerd/procfs"
@@ -51,9 +52,10 @@ type Supervisor struct {
 	blobs       blobRequests
 	grants      *grants
 	prefetch    *prefetch.Queue
-	checking    bool            // the network is being looked at
-	allowing    bool            // a change of them is under way
-	allowed     []workload.Port // ports of the host that containers may reach
+	checking    bool // the network is being looked at
+	allowing    bool // a change of them is under way
+	allowed     podnet.Access
+	meshPort    uint16
 }
 
 // Open locks the directory, reads the policy and adopts what runs. Close it to let the directory go;

@@ -18,6 +18,7 @@ var core = []string{"./cmd/colloid", "./cmd/meshd", "./cmd/runnerd", "./cmd/runn
 // Appliance lists the packages of all of a cell's binaries, including those that Options.Helpers can select.
 var Appliance = slices.Clip(slices.Concat(core, []string{
 	// Optional helpers, one per line.
+	"./cmd/bpfd",
 }))
 
 // Build compiles packages of this module into a directory, statically, and returns it.

@@ -12,6 +12,7 @@ const module = "colloid.net/"
 var layers = [][]string{
 	{"internal/safepath", "internal/audit", "internal/service"},
 	{"internal/policyfile"},
+	{"internal/nft", "internal/sysctl", "ipc/bpfpb", "ipc/clusternet"},
 	{"ipc/unixsock", "internal/testtier"},
 	{"internal/version", "workload/syntax", "ipc/api", "ipc/runnerpb", "ipc/launch", "ipc/packet", "ipc/invoke", "ipc/grant", "ipc/attach"},
 	{"workload", "ipc/ring", "ipc/operator"},
@@ -24,6 +25,7 @@ var layers = [][]string{
 	{"meshd/names", "meshd/swim", "meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/placement", "meshd/nat", "meshd/stream"},
 	{"meshd/reconcile"},
 	{"meshd/controller"},
+	{"meshd/network"},
 	{"meshd/body"},
 	{"meshd/admission"},
 	{"meshd/cell", "meshd/orchestrator"},
@@ -31,9 +33,10 @@ var layers = [][]string{
 	{"meshd/sim"},
 	{"meshd/reactor", "meshd/resolver", "meshd/storage", "meshd/control", "meshd/portmap"},
 	{"meshd/helperlink"},
-	{"meshd/runnerclient"},
+	{"meshd/bpfclient", "meshd/runnerclient"},
 	{"meshd/wasmproxy"},
 	{"meshd"},
+	{"bpfd"},
 	{"runnerd/procfs"},
 	{"runnerd/cgroup"},
 	{"runnerd/record", "runnerd/health"},
@@ -65,6 +68,7 @@ var forbidden = []struct {
 	{"workload", []string{"meshd", "runnerd", "ipc", "internal"}, nil, "command line, meshd and helpers share it"},
 	{"meshd", []string{"runnerd", "bpfd", "gwd", "volumed", "internal/launcher", "internal/cli"}, nil,
 		"meshd never imports a helper"},
+	{"bpfd", []string{"meshd"}, nil, "a helper never imports meshd"},
 	{"runnerd", []string{"meshd", "bpfd", "gwd", "volumed", "internal/launcher", "internal/cli"}, nil,
 		"a helper never imports meshd or another helper"},
 	{"internal/launcher", []string{"meshd", "runnerd", "workload", "ipc/api", "ipc/ring", "ipc/runnerpb"}, nil,
@@ -81,6 +85,7 @@ var forbidden = []struct {
 
 // pure lists the packages that receive time, randomness and I/O as arguments, which keeps the simulator deterministic.
 var pure = []string{
+	"ipc/clusternet", "meshd/network",
 	"workload",
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",

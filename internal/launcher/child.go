@@ -19,6 +19,7 @@ type Program struct {
 	Path        string
 	Arguments   []string // --supply-fd is added
 	Environment []string // NAME=value, added to the inherited environment
+	Device      string   // passed as --device-fd if it can be opened
 	Confinement Confinement
 }
 
@@ -80,6 +81,11 @@ func (c *child) start(now time.Time, output *os.File, exits chan<- exit) error {
 	command.Env = append(append(inheritedEnvironment(os.Environ()), c.program.Environment...), variable)
 	command.Dir = "/"
 	command.ExtraFiles = []*os.File{theirs, words}
+	if device, err := os.OpenFile(c.program.Device, os.O_RDWR, 0); err == nil {
+		defer device.Close()
+		command.Args = append(command.Args, "--device-fd", strconv.Itoa(supplyDescriptor+len(command.ExtraFiles)))
+		command.ExtraFiles = append(command.ExtraFiles, device)
+	}
 	// With a separate process group, Ctrl-C reaches only the launcher, which stops its children in order.
 	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := c.program.Confinement.start(command); err != nil {

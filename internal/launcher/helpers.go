@@ -1,6 +1,7 @@
 package launcher
 
 import (
+	"fmt"
 	"path/filepath"
 	"slices"
 
@@ -23,6 +24,8 @@ type HelperSpec struct {
 	Capabilities []uintptr
 	// NeedsRoot skips the helper when the launcher is not root. Other helpers then run as the launcher's user.
 	NeedsRoot bool
+	// Device is a device file that User may be unable to open. The launcher opens it and passes it as --device-fd.
+	Device string
 	// Args returns arguments in addition to --directory and --policy. It may be nil.
 	Args func(Options) []string
 }
@@ -35,6 +38,10 @@ var Helpers = []HelperSpec{
 			return []string{"--operator-socket", filepath.Join(o.RunDirectory, operator.SocketName),
 				"--credentials", filepath.Join(o.ConfigDirectory, "registries.credentials")}
 		},
+	},
+	{
+		Name: "bpfd", Feature: "cluster network", User: "colloid-bpfd", NeedsRoot: true, Device: "/dev/net/tun",
+		Capabilities: []uintptr{unix.CAP_NET_ADMIN}, // the tunnel interface, its routes, nftables and conntrack
 	},
 }
 
@@ -65,7 +72,7 @@ func (h HelperSpec) PolicyPath(directory string) string {
 // Program returns the child that runs the helper's binary at path. It is confined if o.Identity is set, that is, if
 // the launcher is root.
 func (h HelperSpec) Program(path string, o Options) (Program, error) {
-	p := Program{Name: h.Name, Path: path,
+	p := Program{Name: h.Name, Path: path, Device: h.Device,
 		Arguments:   []string{"--directory", ProgramDirectory(o.Directory, h.Name), "--policy", h.PolicyPath(o.ConfigDirectory)},
 		Confinement: Confinement{Bounded: o.Identity != nil, Capabilities: h.Capabilities, NoNewPrivileges: h.User != ""},
 	}
@@ -75,6 +82,7 @@ func (h HelperSpec) Program(path string, o Options) (Program, error) {
 	if o.Identity == nil || h.User == "" {
 		return p, nil
 	}
+	p.Arguments = append(p.Arguments, "--meshd-user", fmt.Sprint(o.Identity.User))
 	position := slices.IndexFunc(Helpers, func(other HelperSpec) bool { return other.Name == h.Name })
 	if position < 0 {
 		position = len(Helpers)

@@ -26,6 +26,8 @@ type Status struct {
 	Alarms     []Alarm          `json:"alarms"`
 	NeedsHuman bool             `json:"needs_human"`
 	Metrics    []Metric         `json:"metrics,omitempty"`
+
+	ClusterNetwork *ClusterNetwork `json:"cluster_network,omitempty"` // nil if the cell has none
 }
 
 // CellSelf describes the local cell.

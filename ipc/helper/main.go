@@ -138,6 +138,9 @@ func start[P any](name string, extra func(*flag.FlagSet), parse policyfile.Parse
 	return run(ctx, p)
 }
 
+// MeshdUID returns the user given by --meshd-user, or root.
+func (p *Process) MeshdUID() uint32 { return p.meshdUID }
+
 func (p *Process) setMeshdUser(text string) error {
 	if account, err := user.Lookup(text); err == nil {
 		text = account.Uid

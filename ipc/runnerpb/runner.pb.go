@@ -329,6 +329,7 @@ func (*Command_Host) isCommand_Body() {}
 type Host struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Address       []byte                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"` // 4 or 16 bytes
+	Port          uint32                 `protobuf:"varint,70,opt,name=port,proto3" json:"port,omitempty"`     // meshd's UDP port, which containers may not send to
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -368,6 +369,13 @@ func (x *Host) GetAddress() []byte {
 		return x.Address
 	}
 	return nil
+}
+
+func (x *Host) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
 }
 
 // NoBlob answers a Wanted: no cell gives it. The number says which.
@@ -2255,9 +2263,10 @@ const file_runner_proto_rawDesc = "" +
 	"\x0estart_fragment\x18\xc8\x01 \x01(\v2\x1a.colloid.ipc.StartFragmentH\x00R\rstartFragment\x12.\n" +
 	"\ano_blob\x18P \x01(\v2\x13.colloid.ipc.NoBlobH\x00R\x06noBlob\x12(\n" +
 	"\x04host\x18\xa0\x01 \x01(\v2\x11.colloid.ipc.HostH\x00R\x04hostB\x06\n" +
-	"\x04body\" \n" +
+	"\x04body\"4\n" +
 	"\x04Host\x12\x18\n" +
-	"\aaddress\x18\x01 \x01(\fR\aaddress\"N\n" +
+	"\aaddress\x18\x01 \x01(\fR\aaddress\x12\x12\n" +
+	"\x04port\x18F \x01(\rR\x04port\"N\n" +
 	"\x06NoBlob\x12\x16\n" +
 	"\x06wanted\x18\x01 \x01(\x04R\x06wanted\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +

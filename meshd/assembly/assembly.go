@@ -2,8 +2,12 @@
 package assembly
 
 import (
+	"net/netip"
+
 	"colloid.net/meshd/body"
 	"colloid.net/meshd/cell"
+	"colloid.net/meshd/names"
+	"colloid.net/meshd/network"
 	"colloid.net/meshd/orchestrator"
 	"colloid.net/meshd/wire"
 )
@@ -13,6 +17,7 @@ type Config struct {
 	Cell         cell.Config
 	Bodies       body.Config
 	Orchestrator orchestrator.Config
+	Network      network.Config
 }
 
 // Assembly is a cell and its controllers. Drivers call a controller only inside Cell.Do.
@@ -20,6 +25,7 @@ type Assembly struct {
 	Cell         *cell.Cell
 	Bodies       *body.Store
 	Orchestrator *orchestrator.Orchestrator
+	Network      *network.Controller
 }
 
 // New builds the cell and registers the controllers. The caller starts the cell.
@@ -30,5 +36,15 @@ func New(config Config) *Assembly {
 	a.Cell.Serve(wire.StreamBody, a.Bodies.Serve)
 	a.Orchestrator = orchestrator.New(a.Cell.Host(), a.Bodies, config.Orchestrator)
 	a.Cell.Register(a.Orchestrator.Registration())
+	a.Network = network.New(a.Cell.Host(), cell.Paths{Cell: a.Cell}, a.Orchestrator, config.Network)
+	a.Cell.Register(a.Network.Registration())
 	return a
+}
+
+// Names returns the DNS table for this cell's containers, whose default gateways are given.
+func (a *Assembly) Names(gateways []netip.Addr) *names.Table {
+	if table := a.Network.Names(); table != nil {
+		return table
+	}
+	return names.NewTable(a.Orchestrator.Names(gateways))
 }

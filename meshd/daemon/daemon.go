@@ -22,10 +22,12 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/launch"
 	"colloid.net/meshd/assembly"
+	"colloid.net/meshd/bpfclient"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/control"
 	"colloid.net/meshd/helperlink"
+	clusternetwork "colloid.net/meshd/network"
 	"colloid.net/meshd/orchestrator"
 	"colloid.net/meshd/portmap"
 	"colloid.net/meshd/reactor"
@@ -81,6 +83,7 @@ type Daemon struct {
 	supply      *launch.Receiver
 	cell        *cell.Cell
 	assembly    *assembly.Assembly
+	bpfd        bpfclient.Client
 	started     bool // Cell.Start has been called
 	inbox       inbox
 	runner      *runnerclient.Client
@@ -248,6 +251,7 @@ func (d *Daemon) open() (err error) {
 	d.assembly = assembly.New(assembly.Config{
 		Bodies:       (&bodyFiles{daemon: d, directory: filepath.Join(d.options.Directory, "bodies")}).config(),
 		Cell:         config,
+		Network:      clusternetwork.Config{Configure: d.bpfd.Configure, Port: d.reactor.SocketPort},
 		Orchestrator: orchestrator.Config{Runner: d.runner, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},
 	})
 	d.cell = d.assembly.Cell

@@ -17,6 +17,9 @@ import (
 
 // bindHelpers gives each helper's link its client. It runs once, after the cell is built.
 func (d *Daemon) bindHelpers() {
+	d.runner.MeshPort = d.reactor.SocketPort(0)
+	d.bpfd.Link, d.bpfd.Network = d.link("bpfd"), d.assembly.Network
+	helperlink.Bind(d.bpfd.Link, "the cluster network", &d.bpfd)
 }
 
 // link returns the link to the named helper. Call it only while the daemon is being opened.

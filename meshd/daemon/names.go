@@ -15,7 +15,7 @@ import (
 
 const (
 	// namesKept is how long the DNS table is cached.
-	namesKept = 200 * time.Millisecond
+	namesKept = 50 * time.Millisecond
 	// namesTimeout is how long a query waits for a fresh table before using the old one.
 	namesTimeout = time.Second
 	// namesOverlap is how long old sockets are served after a new runnerd replaces them.
@@ -125,7 +125,7 @@ func (n *nameService) current(gateways []netip.Addr) *names.Table {
 		return before.Table
 	}
 	fresh := make(chan *names.Table, 1)
-	n.daemon.inbox.post(func() { fresh <- names.NewTable(n.daemon.assembly.Orchestrator.Names(gateways)) })
+	n.daemon.inbox.post(func() { fresh <- n.daemon.assembly.Names(gateways) })
 	timer := time.NewTimer(namesTimeout)
 	defer timer.Stop()
 	select {

@@ -1,12 +1,14 @@
-// Package names answers containers' DNS queries for <workload>.colloid. It is a pure function of a query and an
-// immutable [Table]; package resolver does the I/O.
+// Package names answers containers' DNS queries for the names of workloads. It is a function of a query and a Table;
+// package resolver owns the sockets.
 //
-// A [Target] is a ready instance. Local targets use their own addresses; remote ones use their cell's address and
-// published ports. A and AAAA queries return the local targets, or the remote ones if there are none. SRV queries
-// return all targets, local first, and _<port>._tcp.<workload>.colloid selects one container port. Other names in the
-// zone do not exist.
+// A client sees the workloads that share a network with it. NAME is a workload's name or alias:
 //
-// A query has one question and at most QuerySizeMax bytes. A response has at most AnswersMax records.
+//	NAME                      A: the service address
+//	NAME.colloid              A and AAAA: the service address; SRV: the ready instances
+//	INDEX.NAME.colloid        A and AAAA: one replica of a stateful workload
+//	_PORT._tcp.NAME.colloid   SRV: the ready instances, for one port
+//
+// The short name has no AAAA record because many applications listen on IPv4 only, while their clients prefer IPv6.
 package names
 
 import (
@@ -45,12 +47,6 @@ type Port struct {
 	UDP             bool
 }
 
-// Table holds the targets by the name of the workload.
-type Table struct{ workloads map[string][]Target }
-
-// NewTable returns a table that takes ownership of workloads. Target order is preserved.
-func NewTable(workloads map[string][]Target) *Table { return &Table{workloads} }
-
 // Outcome is the action to take for a query.
 type Outcome uint8
 
@@ -59,6 +55,7 @@ const (
 	Drop    Outcome = iota // not a query; do not respond
 	Answer                 // send the response
 	Forward                // forward it to an upstream resolver
+	Retry                  // the table lacks the client; try a newer one, or send the response
 )
 
 // query is a parsed DNS query.
@@ -79,15 +76,23 @@ func Respond(t *Table, raw []byte, stream bool, turn uint32, buffer []byte) ([]b
 	if failure != dnsmessage.RCodeSuccess {
 		return q.reply(buffer, failure, nil, nil, stream), Answer
 	}
-	name := strings.ToLower(q.question.Name.String())
-	if name != Zone && !strings.HasSuffix(name, "."+Zone) {
+	name, short := strings.ToLower(q.question.Name.String()), !q.inZone()
+	if !short {
+		name = strings.TrimSuffix(name, Zone)
+	}
+	switch name = strings.TrimSuffix(name, "."); {
+	case t.networks == nil && (!short || t.services[name] != nil):
+		return q.reply(buffer, dnsmessage.RCodeServerFailure, nil, nil, stream), Retry
+	case short && t.lookup(name) == nil:
 		return nil, Forward
+	case short && q.question.Type == dnsmessage.TypeAAAA:
+		return q.reply(buffer, dnsmessage.RCodeSuccess, nil, nil, stream), Answer
 	}
 	switch q.question.Type {
 	case dnsmessage.TypeALL, dnsmessage.TypeAXFR, 251: // 251 is IXFR; ANY invites amplification
 		return q.reply(buffer, dnsmessage.RCodeRefused, nil, nil, stream), Answer
 	}
-	answers, extra, found := t.answers(strings.TrimSuffix(strings.TrimSuffix(name, Zone), "."), q.question, turn)
+	answers, extra, found := t.answers(name, q.question, turn)
 	code := dnsmessage.RCodeSuccess
 	if !found {
 		code = dnsmessage.RCodeNameError
@@ -164,44 +169,6 @@ func parse(raw []byte) (q query, failure dnsmessage.RCode, ok bool) {
 	}
 }
 
-// answers looks up a name in the zone. found is false if it does not exist.
-func (t *Table) answers(name string, question dnsmessage.Question, turn uint32) (answers, extra []dnsmessage.Resource,
-	found bool) {
-	if name == "" {
-		return nil, nil, true // the zone itself has no records
-	}
-	labels := strings.Split(name, ".")
-	targets := t.workloads[labels[len(labels)-1]]
-	if len(targets) == 0 {
-		return nil, nil, false
-	}
-	switch len(labels) {
-	case 1:
-		if question.Type == dnsmessage.TypeSRV {
-			answers, extra = services(targets, question.Name, name, nil)
-			return answers, extra, true
-		}
-		return addresses(preferred(targets), question, turn), nil, true
-	case 2:
-		for _, target := range targets {
-			if target.Label == labels[0] {
-				return addresses([]Target{target}, question, 0), nil, true
-			}
-		}
-	case 3:
-		wanted, ok := parseService(labels[0], labels[1])
-		if !ok {
-			return nil, nil, false
-		}
-		answers, extra = services(targets, question.Name, labels[2], &wanted)
-		if question.Type != dnsmessage.TypeSRV {
-			return nil, nil, len(answers) > 0
-		}
-		return answers, extra, len(answers) > 0
-	}
-	return nil, nil, false
-}
-
 // parseService reads "_80" and "_tcp".
 func parseService(port, protocol string) (Port, bool) {
 	number, err := strconv.ParseUint(strings.TrimPrefix(port, "_"), 10, 16)
@@ -216,20 +183,6 @@ func preferred(targets []Target) []Target {
 		return near
 	}
 	return targets
-}
-
-func addresses(targets []Target, question dnsmessage.Question, turn uint32) []dnsmessage.Resource {
-	var list []dnsmessage.Resource
-	for i := range targets {
-		target := targets[(i+int(turn%uint32(len(targets))))%len(targets)]
-		for _, a := range target.Addresses {
-			body := bodyOf(a)
-			if len(list) < AnswersMax && typeOf(a) == question.Type {
-				list = append(list, dnsmessage.Resource{Header: header(question.Name, typeOf(a)), Body: body})
-			}
-		}
-	}
-	return list
 }
 
 func header(name dnsmessage.Name, kind dnsmessage.Type) dnsmessage.ResourceHeader {

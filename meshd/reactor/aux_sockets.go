@@ -214,3 +214,18 @@ func (e *auxSockets) free() {
 		e.outbox.free()
 	}
 }
+
+// SocketPort implements Reactor.
+func (c *core) SocketPort(number int) uint16 {
+	if number == 0 {
+		return c.bound.Port()
+	}
+	address, _ := unix.Getsockname(int(c.auxSockets.descriptors[number]))
+	switch address := address.(type) {
+	case *unix.SockaddrInet4:
+		return uint16(address.Port)
+	case *unix.SockaddrInet6:
+		return uint16(address.Port)
+	}
+	return 0
+}

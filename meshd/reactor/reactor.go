@@ -52,6 +52,8 @@ type Reactor interface {
 	// between 1 and SocketsMax. Only a SocketHandler receives its datagrams. It returns ErrDescriptors if few
 	// descriptors are left.
 	OpenSocket(number int) error
+	// SocketPort returns the local port of an auxiliary socket, or of the main socket for number 0.
+	SocketPort(number int) uint16
 	// CloseSocket closes an auxiliary socket, if open. No more of its datagrams are delivered.
 	CloseSocket(number int)
 	// SendVia sends immediately through an auxiliary socket.

@@ -31,6 +31,7 @@ const (
 	sourcesMax       = 2048
 	streamIdle       = 5 * time.Second
 	forwardTimeout   = 2 * time.Second
+	clientTimeout    = 3 * time.Second
 	upstreamsMax     = 3
 )
 
@@ -172,20 +173,35 @@ func (s *Server) datagrams(conn *net.UDPConn) {
 			time.Sleep(10 * time.Millisecond) // a delayed error for an earlier datagram
 			continue
 		}
-		if a := from.Addr().Unmap(); !s.serves(a) || !s.spend(a) {
+		a := from.Addr().Unmap()
+		if !s.serves(a) || !s.spend(a) {
 			continue
 		}
-		answer, outcome := names.Respond(s.options.Table(), buffer[:n], false, s.turn.Add(1), response[:0])
+		answer, outcome := names.Respond(s.options.Table().For(a), buffer[:n], false, s.turn.Add(1), response[:0])
 		switch outcome {
 		case names.Answer:
 			_, _ = conn.WriteToUDPAddrPort(answer, from)
-		case names.Forward:
+		case names.Forward, names.Retry:
 			query := append([]byte(nil), buffer[:n]...)
 			s.forward(func() {
-				if answer := s.ask(query, false); answer != nil {
+				answer, outcome := s.respond(a, query, false)
+				if outcome == names.Forward {
+					answer = s.ask(query, false)
+				}
+				if answer != nil {
 					_, _ = conn.WriteToUDPAddrPort(answer, from)
 				}
 			})
+		}
+	}
+}
+
+// respond waits for the table to list the client: a container's first query can overtake runnerd's report of its start.
+func (s *Server) respond(client netip.Addr, query []byte, stream bool) ([]byte, names.Outcome) {
+	for deadline := time.Now().Add(clientTimeout); ; time.Sleep(20 * time.Millisecond) {
+		answer, outcome := names.Respond(s.options.Table().For(client), query, stream, s.turn.Add(1), nil)
+		if outcome != names.Retry || time.Now().After(deadline) {
+			return answer, outcome
 		}
 	}
 }
@@ -266,7 +282,7 @@ func (s *Server) stream(conn net.Conn, from netip.Addr) {
 		if err != nil || !s.spend(from) {
 			return
 		}
-		answer, outcome := names.Respond(s.options.Table(), query[:n], true, s.turn.Add(1), nil)
+		answer, outcome := s.respond(from, query[:n], true)
 		if outcome == names.Forward {
 			select {
 			case s.forwards <- struct{}{}:

@@ -35,6 +35,8 @@ type Observers struct {
 
 // Client is meshd's client of runnerd. Its methods must be called on the event loop.
 type Client struct {
+	MeshPort uint16 // meshd's UDP port
+
 	unsent []byte // rest of an encoded Start that is being sent in fragments
 
 	link         *helperlink.Link
@@ -92,7 +94,8 @@ func (c *Client) Connected() {
 func (c *Client) Retry() {
 	c.sendFragments()
 	if !c.addressSent {
-		c.addressSent = c.Send(&runnerpb.Command{Body: &runnerpb.Command_Host{Host: &runnerpb.Host{Address: c.address}}})
+		host := &runnerpb.Host{Address: c.address, Port: uint32(c.MeshPort)}
+		c.addressSent = c.Send(&runnerpb.Command{Body: &runnerpb.Command_Host{Host: host}})
 	}
 }
 

@@ -11,6 +11,8 @@ const (
 	FamilyHealth
 	FamilyEndpoint
 	FamilyDeny
+	FamilyNetwork
+	FamilyService
 	FamilyWorkload
 	FamilyRollout
 	FamilyKV
@@ -47,6 +49,8 @@ var families = [...]Family{
 		Quiet: isLoad, Reclaim: true,
 	},
 	perCell(FamilyEndpoint, PrefixEndpoint, describeEndpoint),
+	perCell(FamilyNetwork, PrefixNetwork, describeNetwork),
+	{ID: FamilyService, Prefix: PrefixService, Classify: always(Derived), Describe: describeService},
 	{
 		ID: FamilyDeny, Prefix: PrefixDeny, Classify: ownedByCell(PrefixDeny), Describe: describeDenial,
 		DeleteOnForget: namedCell(PrefixDeny),

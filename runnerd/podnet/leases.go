@@ -32,7 +32,8 @@ type pool struct {
 	path       string
 	bridge     string // "" = there is no network
 	ipv4, ipv6 netip.Prefix
-	next       int // where the search for a free number begins: a number comes back as late as possible
+	fixed      bool // host policy chose the subnets
+	next       int  // where the search for a free number begins: a number comes back as late as possible
 	leases     map[string]lease
 }
 
@@ -94,7 +95,7 @@ func (p *pool) parse(r record.Record) (err error) {
 	if err := errors.Join(policy.CheckPrefix(p.ipv4), policy.CheckPrefix(p.ipv6)); err != nil {
 		return err
 	}
-	p.next = int(r.Int("next"))
+	p.next, p.fixed = int(r.Int("next")), r.Get("fixed") == "true"
 	used := map[int]bool{}
 	for _, text := range r["lease"] {
 		name, l, err := parseLease(text)
@@ -127,6 +128,8 @@ func parseLease(text string) (name string, l lease, err error) {
 	}
 	for _, word := range words[2:] {
 		var port workload.Port
+		word, address, _ := strings.Cut(word, "@")
+		port.Address, _ = netip.ParseAddr(address)
 		if _, err := fmt.Sscanf(word, "%d:%d/%d", &port.Host, &port.Container, &port.Protocol); err != nil {
 			return "", l, err
 		}
@@ -143,6 +146,9 @@ func (l *lease) text(name string) string {
 	text := strconv.Itoa(l.number) + " " + name
 	for _, port := range l.ports {
 		text += fmt.Sprintf(" %d:%d/%d", port.Host, port.Container, port.Protocol)
+		if port.Address.IsValid() {
+			text += "@" + port.Address.String()
+		}
 	}
 	if l.owner != "" {
 		text += " =" + l.owner
@@ -156,6 +162,7 @@ func (p *pool) record() record.Record {
 	if p.bridge != "" {
 		r.Set("ipv4", p.ipv4.String())
 		r.Set("ipv6", p.ipv6.String())
+		r.Set("fixed", strconv.FormatBool(p.fixed))
 	}
 	r.SetInt("next", int64(p.next))
 	for _, name := range p.names() {
@@ -245,7 +252,8 @@ func (p *pool) checkPorts(name string, ports []workload.Port) error {
 		}
 		for _, taken := range p.leases[other].ports {
 			for _, port := range ports {
-				if port.Host == taken.Host && port.Protocol == taken.Protocol {
+				if port.Host == taken.Host && port.Protocol == taken.Protocol &&
+					(port.Address == taken.Address || !port.Address.IsValid() || !taken.Address.IsValid()) {
 					return fmt.Errorf("port %d/%s is published by container %s of this host", port.Host,
 						protocolName(port.Protocol), cmp.Or(p.leases[other].owner, other))
 				}

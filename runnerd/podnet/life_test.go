@@ -20,6 +20,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"pgregory.net/rapid"
 
+	"colloid.net/ipc/clusternet"
 	"colloid.net/runnerd/policy"
 	"colloid.net/workload"
 )
@@ -311,7 +312,7 @@ func TestDerivedRanges(t *testing.T) {
 		try := rapid.IntRange(0, deriveTries).Draw(t, "try")
 		ipv4, ipv6 := derived(cell, try)
 		again4, again6 := derived(cell, try)
-		if ipv4 != again4 || ipv6 != again6 || !rangeIPv4.Contains(ipv4.Addr()) || ipv6.Addr().AsSlice()[0] != 0xfd {
+		if ipv4 != again4 || ipv6 != again6 || !clusternet.Default.IPv4.Contains(ipv4.Addr()) || ipv6.Addr().AsSlice()[0] != 0xfd {
 			t.Fatalf("%v %v", ipv4, ipv6)
 		}
 		if err := errors.Join(policy.CheckPrefix(ipv4), policy.CheckPrefix(ipv6)); err != nil {

@@ -14,6 +14,8 @@ import (
 	"runtime"
 	"time"
 
+	"colloid.net/internal/sysctl"
+	"colloid.net/ipc/clusternet"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 )
@@ -45,7 +47,7 @@ func linkLocal(mac net.HardwareAddr) netip.Addr {
 func markOf(directory string) net.HardwareAddr {
 	hash := fnv.New32a()
 	hash.Write([]byte(directory))
-	return net.HardwareAddr(hash.Sum([]byte{0x02, 0xc1}))
+	return net.HardwareAddr(hash.Sum([]byte(clusternet.BridgeMAC)))
 }
 
 func (n *Network) isOurs(bridge netlink.Link) bool {
@@ -71,7 +73,7 @@ func (n *Network) ensureBridge() (netlink.Link, error) {
 			return nil, fmt.Errorf("give bridge %s the address %s: %w", n.pool.bridge, address.IPNet, err)
 		}
 	}
-	if err := set(ofBridge(n.pool.bridge)); err != nil {
+	if err := sysctl.Set(ofBridge(n.pool.bridge)...); err != nil {
 		return nil, err
 	}
 	if mtu := uplinkMTU(); bridge.Attrs().MTU != mtu {
@@ -204,7 +206,7 @@ func (n *Network) makeNamespace(name string) error {
 		if err := unix.Mount("/proc/thread-self/ns/net", path, "", unix.MS_BIND, ""); err != nil {
 			return fmt.Errorf("pin a network namespace at %s: %w", path, err)
 		}
-		return set(ofContainer())
+		return sysctl.Set(ofContainer()...)
 	})
 }
 
@@ -244,7 +246,7 @@ func (n *Network) plug(bridge netlink.Link, name string, l lease) error {
 		return err
 	}
 	// The host itself has no use for the port, and no address to defend on it.
-	_ = set([]sysctl{{"ipv6/conf/" + attributes.Name + "/disable_ipv6", "1"}})
+	_ = sysctl.Set("ipv6/conf/" + attributes.Name + "/disable_ipv6=1")
 	// Where br_netfilter is at work, a container's connection to a port that it publishes itself is
 	// translated within the bridge, and has to leave by the port that it came from.
 	if err := netlink.LinkSetHairpin(port, true); err != nil {
@@ -313,7 +315,7 @@ func (n *Network) configure(l lease) error {
 		return err
 	}
 	for _, prefix := range n.prefixes() {
-		address := &netlink.Addr{IPNet: network(prefix, l.number), Flags: unix.IFA_F_NODAD}
+		address := &netlink.Addr{IPNet: network(prefix, l.number), Flags: unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE}
 		if err := netlink.AddrReplace(inside, address); err != nil {
 			return fmt.Errorf("give a container the address %s: %w", address.IPNet, err)
 		}
@@ -326,7 +328,9 @@ func (n *Network) configure(l lease) error {
 		route := &netlink.Route{
 			LinkIndex: inside.Attrs().Index, Gw: addressOf(prefix, 1).AsSlice(), Dst: &everything,
 		}
-		if err := netlink.RouteReplace(route); err != nil {
+		// Only the gateway is on-link: other containers are reached through it.
+		gateway := &netlink.Route{LinkIndex: route.LinkIndex, Dst: netlink.NewIPNet(route.Gw), Scope: netlink.SCOPE_LINK}
+		if err := errors.Join(netlink.RouteReplace(gateway), netlink.RouteReplace(route)); err != nil {
 			return fmt.Errorf("give a container the default route by %s: %w", route.Gw, err)
 		}
 	}

@@ -13,6 +13,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/nft"
+	"colloid.net/internal/sysctl"
 	"colloid.net/runnerd/policy"
 	"colloid.net/workload"
 )
@@ -47,12 +49,12 @@ func (r *Refusal) Error() string { return r.text }
 type Network struct {
 	options Options
 
-	mutex sync.Mutex
-	pool  *pool
-	ipv6  bool            // the kernel has it
-	open  []workload.Port // of the host, for containers
-	made  map[chainName]int
-	ready bool // bridge, rules and switches were put right since this runnerd started
+	mutex     sync.Mutex
+	pool      *pool
+	ipv6      bool // the kernel has it
+	access    Access
+	installed nft.Installed
+	ready     bool // bridge, rules and switches were put right since this runnerd started
 
 	resolverMutex sync.Mutex // never held for long
 	resolver      resolver
@@ -67,7 +69,7 @@ func Open(options Options) (*Network, error) {
 	if options.Changed == nil {
 		options.Changed = func() {}
 	}
-	return &Network{options: options, pool: p, ipv6: hasIPv6()}, nil
+	return &Network{options: options, pool: p, ipv6: sysctl.HasIPv6()}, nil
 }
 
 // Retain removes what belongs to none of the named containers, and puts the rest right: bridge, rules and
@@ -167,8 +169,8 @@ func (n *Network) prepare(ctx context.Context, name string, request Request) (le
 // choose decides about bridge and ranges where there is no network yet. Later settings wait until the last
 // container has gone: addresses that are in use do not change.
 func (n *Network) choose(request Request) error {
-	if n.pool.bridge != "" {
-		return nil
+	if n.pool.fixed = request.Settings.IPv4.IsValid() || request.Settings.IPv6.IsValid(); n.pool.bridge != "" {
+		return n.renumber()
 	}
 	bridge := request.Settings.Bridge
 	if bridge == "" {
@@ -183,6 +185,9 @@ func (n *Network) choose(request Request) error {
 			return &Refusal{fmt.Sprintf("pod_network %s overlaps the route %s of this host: name another range", p, other)}
 		}
 	}
+	if !n.pool.fixed {
+		ipv4, ipv6 = clusterSubnets()
+	}
 	for try := 0; !ipv4.IsValid() || !ipv6.IsValid(); try++ {
 		if try == deriveTries {
 			return &Refusal{"no free range of addresses found for containers: name one with pod_network"}
@@ -195,8 +200,8 @@ func (n *Network) choose(request Request) error {
 			ipv6 = six
 		}
 	}
-	n.pool.bridge, n.pool.ipv4, n.pool.ipv6, n.pool.next, n.ready = bridge, ipv4, ipv6, 2, false
-	n.ipv6 = hasIPv6()
+	n.pool.bridge, n.pool.ipv4, n.pool.ipv6, n.ready = bridge, ipv4, ipv6, false
+	n.ipv6 = sysctl.HasIPv6()
 	return nil
 }
 
@@ -240,7 +245,7 @@ func (n *Network) up() error {
 	if err := n.applyRules(); err != nil {
 		return err
 	}
-	if err := set(forwarding()); err != nil {
+	if err := errors.Join(sysctl.Set("ipv4/ip_forward=1"), sysctl.ForwardIPv6()); err != nil {
 		return err
 	}
 	n.openResolver()
@@ -306,15 +311,21 @@ func (n *Network) down() error {
 	return nil
 }
 
-// Allow says which ports of the host itself containers may reach, in place of those before.
-func (n *Network) Allow(ports []workload.Port) error {
+// Allow replaces the exceptions to the default reach of containers.
+func (n *Network) Allow(access Access) error {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
-	n.open = ports
-	if !n.ready {
+	if n.access = access; !n.ready {
 		return nil
 	}
 	return n.applyRules()
+}
+
+// Subnets returns the subnets of the bridge. A running container with an address outside them must be restarted.
+func (n *Network) Subnets() (ipv4, ipv6 netip.Prefix) {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	return n.pool.ipv4, n.pool.ipv6
 }
 
 // Check puts the rules in force again that somebody else has taken away, and reports whether it had to. It is
@@ -325,7 +336,10 @@ func (n *Network) Check() (repaired bool, err error) {
 	if !n.ready {
 		return false, nil
 	}
-	lost, err := n.rulesLost()
+	if err := n.renumber(); err != nil {
+		return false, err
+	}
+	lost, err := n.installed.Lost()
 	if err != nil || !lost {
 		return false, err
 	}

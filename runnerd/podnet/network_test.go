@@ -18,6 +18,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/sysctl"
 	"colloid.net/workload"
 )
 
@@ -389,7 +390,7 @@ func TestContainersReachNothingOfTheHost(t *testing.T) {
 		s.must(netlink.LinkSetDown(loopback))
 		_, everything, _ := net.ParseCIDR("127.0.0.0/8")
 		inside, _ := netlink.LinkByName(interfaceInside)
-		s.must(set([]sysctl{{"ipv4/conf/eth0/route_localnet", "1"}}))
+		s.must(sysctl.Set("ipv4/conf/eth0/route_localnet=1"))
 		s.must(netlink.RouteReplace(&netlink.Route{Dst: everything, LinkIndex: inside.Attrs().Index,
 			Gw: addressOf(s.n.pool.ipv4, 1).AsSlice()}))
 		return nil

@@ -183,6 +183,10 @@ func portsFree(list []workload.Port) error {
 }
 
 func tryPort(family int, port workload.Port) error {
+	if port.Address.IsValid() && port.Address.Is4() != (family == unix.AF_INET) {
+		return nil
+	}
+	address := port.Address.As16() // the wildcard if Address is unset
 	kind := unix.SOCK_STREAM
 	if port.Protocol == workload.UDP {
 		kind = unix.SOCK_DGRAM
@@ -196,8 +200,8 @@ func tryPort(family int, port workload.Port) error {
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1)
 	}
 	if family == unix.AF_INET {
-		return unix.Bind(fd, &unix.SockaddrInet4{Port: int(port.Host)})
+		return unix.Bind(fd, &unix.SockaddrInet4{Port: int(port.Host), Addr: [4]byte(address[12:])})
 	}
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_V6ONLY, 1)
-	return unix.Bind(fd, &unix.SockaddrInet6{Port: int(port.Host)})
+	return unix.Bind(fd, &unix.SockaddrInet6{Port: int(port.Host), Addr: address})
 }

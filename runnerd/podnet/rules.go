@@ -5,16 +5,18 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 
 	"github.com/google/nftables"
-	"github.com/google/nftables/binaryutil"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/nft"
+	"colloid.net/ipc/clusternet"
 	"colloid.net/workload"
 )
 
-// tableName is the table of both families; the one of the usual bridge is called colloid.
+// tableName returns the name of the inet and bridge tables.
 func tableName(bridge string) string {
 	if bridge == DefaultBridge {
 		return "colloid"
@@ -22,257 +24,25 @@ func tableName(bridge string) string {
 	return "colloid-" + bridge
 }
 
-// rules builds the two tables. They are replaced as a whole in one transaction: packets see the old or
-// the new rules, a killed runnerd leaves no half, and connections that are known keep their translation.
-type rules struct {
-	conn       *nftables.Conn
-	bridge     string
-	ipv4, ipv6 netip.Prefix
-	withIPv6   bool
-	pods       []pod
-	open       []workload.Port
-	inet, link *nftables.Table
-	err        error
-	made       map[chainName]int // rules of each chain
+// Access lists exceptions to the default reach of containers.
+type Access struct {
+	Ports    []workload.Port // open on the host itself
+	Metadata bool            // link-local and other cloud metadata addresses are allowed
+	MeshPort uint16          // blocked in addition to the default mesh port
 }
 
-// chainName names a chain of the two tables.
-type chainName struct {
-	family nftables.TableFamily
-	chain  string
-}
-
-// pod is a container as the rules see it.
-type pod struct {
-	port       string
-	mac        net.HardwareAddr
-	ipv4, ipv6 netip.Addr
-	ports      []workload.Port
-}
-
-// elementsAtOnce bounds one message: its attributes are 64 KiB long at most.
-const elementsAtOnce = 400
-
-// applyRules puts the rules for all leases in force.
-func (n *Network) applyRules() error {
-	r := &rules{bridge: n.pool.bridge, ipv4: n.pool.ipv4, ipv6: n.pool.ipv6, withIPv6: n.ipv6, open: n.open}
-	for _, name := range n.pool.names() {
-		r.pods = append(r.pods, n.pod(name))
-	}
-	if err := r.apply(); err != nil {
-		return err
-	}
-	n.made = r.made
-	return nil
-}
-
-// rulesLost reports whether somebody has taken away rules that applyRules made, as "nft flush ruleset" does.
-// What was added or changed in place is not looked for.
-func (n *Network) rulesLost() (bool, error) {
-	conn, err := nftables.New()
-	if err != nil {
-		return false, fmt.Errorf("talk to nf_tables: %w", err)
-	}
-	for name, count := range n.made {
-		table := &nftables.Table{Name: tableName(n.pool.bridge), Family: name.family}
-		rules, err := conn.GetRules(table, &nftables.Chain{Name: name.chain, Table: table})
-		if errors.Is(err, unix.ENOENT) || err == nil && len(rules) < count {
-			return true, nil
-		}
-		if err != nil {
-			return false, fmt.Errorf("read the rules of table %s: %w", table.Name, err)
-		}
-	}
-	return false, nil
-}
-
-func (n *Network) pod(name string) pod {
-	l := n.pool.leases[name]
-	return pod{
-		port: portName(n.pool.bridge, name), mac: macOf(addressOf(n.pool.ipv4, l.number)),
-		ipv4: addressOf(n.pool.ipv4, l.number), ipv6: addressOf(n.pool.ipv6, l.number), ports: l.ports,
-	}
-}
-
-func (r *rules) apply() error {
-	conn, err := nftables.New()
-	if err != nil {
-		return fmt.Errorf("talk to nf_tables: %w", err)
-	}
-	r.conn, r.made = conn, map[chainName]int{}
-	r.inet = r.table(nftables.TableFamilyINet)
-	r.link = r.table(nftables.TableFamilyBridge)
-	r.sources()
-	r.translation()
-	r.filters()
-	if r.err != nil {
-		return r.err
-	}
-	if err := conn.Flush(); err != nil {
-		if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EAFNOSUPPORT) || errors.Is(err, unix.ENOENT) {
-			return &Refusal{fmt.Sprintf("the kernel lacks parts of nf_tables that containers need (families inet and "+
-				"bridge, nat, fib, reject): %v", err)}
-		}
-		return fmt.Errorf("put the rules of table %s in force: %w", tableName(r.bridge), err)
-	}
-	return nil
-}
-
-// table makes an empty table, whatever was there.
-func (r *rules) table(family nftables.TableFamily) *nftables.Table {
-	t := &nftables.Table{Name: tableName(r.bridge), Family: family}
-	r.conn.AddTable(t)
-	r.conn.DelTable(t)
-	return r.conn.AddTable(t)
-}
-
-// removeRules takes both tables away; there need not be any.
-func removeRules(bridge string) error {
-	conn, err := nftables.New()
-	if err != nil {
-		return fmt.Errorf("talk to nf_tables: %w", err)
-	}
-	var failures []error
-	for _, family := range []nftables.TableFamily{nftables.TableFamilyINet, nftables.TableFamilyBridge} {
-		conn.DelTable(&nftables.Table{Name: tableName(bridge), Family: family})
-		err := conn.Flush()
-		if err != nil && !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.EAFNOSUPPORT) &&
-			!errors.Is(err, unix.EOPNOTSUPP) {
-			failures = append(failures, fmt.Errorf("remove table %s: %w", tableName(bridge), err))
-		}
-	}
-	return errors.Join(failures...)
-}
-
-func (r *rules) chain(t *nftables.Table, name string, kind nftables.ChainType, hook *nftables.ChainHook,
-	priority *nftables.ChainPriority) *nftables.Chain {
-	accept := nftables.ChainPolicyAccept
-	return r.conn.AddChain(&nftables.Chain{
-		Table: t, Name: name, Type: kind, Hooknum: hook, Priority: priority, Policy: &accept,
-	})
-}
-
-// rule adds one rule out of parts.
-func (r *rules) rule(c *nftables.Chain, parts ...[]expr.Any) {
-	var list []expr.Any
-	for _, part := range parts {
-		list = append(list, part...)
-	}
-	r.made[chainName{c.Table.Family, c.Name}]++
-	r.conn.AddRule(&nftables.Rule{Table: c.Table, Chain: c, Exprs: list})
-}
-
-// set adds a set or, with a data type, a map.
-func (r *rules) set(t *nftables.Table, name string, elements []nftables.SetElement, data *nftables.SetDatatype,
-	key ...nftables.SetDatatype) *nftables.Set {
-	s := describeSet(t, name, data, key...)
-	first := elements[:min(len(elements), elementsAtOnce)]
-	if err := r.conn.AddSet(s, first); err != nil {
-		r.err = errors.Join(r.err, err)
-	}
-	for rest := elements[len(first):]; len(rest) > 0; {
-		part := rest[:min(len(rest), elementsAtOnce)]
-		if err := r.conn.SetAddElements(s, part); err != nil {
-			r.err = errors.Join(r.err, err)
-		}
-		rest = rest[len(part):]
-	}
-	return s
-}
-
-func describeSet(t *nftables.Table, name string, data *nftables.SetDatatype, key ...nftables.SetDatatype) *nftables.Set {
-	s := &nftables.Set{Table: t, Name: name, KeyType: key[0]}
-	if len(key) > 1 {
-		s.KeyType, s.Concatenation = nftables.MustConcatSetType(key...), true
-	}
-	if data != nil {
-		s.IsMap, s.DataType = true, *data
-	}
-	return s
-}
-
-// Names of the maps of published ports.
-const published4, published6 = "published4", "published6"
-
-// Types of their values.
 var (
-	publishedData4 = nftables.MustConcatSetType(nftables.TypeIPAddr, nftables.TypeInetService)
-	publishedData6 = nftables.MustConcatSetType(nftables.TypeIP6Addr, nftables.TypeInetService)
+	loopback = netip.MustParsePrefix("127.0.0.0/8")
+	metadata = []netip.Prefix{
+		netip.MustParsePrefix("169.254.0.0/16"),
+		netip.MustParsePrefix("100.100.100.200/32"), // Alibaba Cloud
+		netip.MustParsePrefix("fd00:ec2::254/128"),  // AWS
+		netip.MustParsePrefix("fd20:ce::254/128"),   // Google Cloud
+	}
+	fromTunnel = nft.Input(clusternet.Device)
 )
 
-// published are the elements of both maps for the ports of a container.
-func (p *pod) published() (four, six []nftables.SetElement) {
-	for _, port := range p.ports {
-		key := join(padded([]byte{protocolNumber(port.Protocol)}), padded(portBytes(port.Host)))
-		target := padded(portBytes(port.Container))
-		four = append(four, nftables.SetElement{Key: key, Val: join(p.ipv4.AsSlice(), target)})
-		six = append(six, nftables.SetElement{Key: key, Val: join(p.ipv6.AsSlice(), target)})
-	}
-	return four, six
-}
-
-// publish adds the ports of one container to rules that are in force and know it otherwise: a small part of the
-// work of replacing all. Rules that somebody has taken away are an error.
-func publish(bridge string, p pod) error {
-	conn, err := nftables.New()
-	if err != nil {
-		return fmt.Errorf("talk to nf_tables: %w", err)
-	}
-	table := &nftables.Table{Name: tableName(bridge), Family: nftables.TableFamilyINet}
-	key := []nftables.SetDatatype{nftables.TypeInetProto, nftables.TypeInetService}
-	four, six := p.published()
-	err = errors.Join(conn.SetAddElements(describeSet(table, published4, &publishedData4, key...), four),
-		conn.SetAddElements(describeSet(table, published6, &publishedData6, key...), six))
-	if err != nil {
-		return err
-	}
-	return conn.Flush()
-}
-
-// sources is the table of family bridge: what a container sends must come from its own addresses, be IP or
-// ARP, and be no advertisement of a router or of somebody else's address.
-func (r *rules) sources() {
-	var ports, macs, pods4, pods6, targets []nftables.SetElement
-	for _, p := range r.pods {
-		port := nameBytes(p.port)
-		mac := padded(p.mac)
-		ports = append(ports, nftables.SetElement{Key: port})
-		macs = append(macs, nftables.SetElement{Key: join(port, mac)})
-		pods4 = append(pods4, nftables.SetElement{Key: join(port, mac, p.ipv4.AsSlice())})
-		if r.withIPv6 {
-			for _, a := range []netip.Addr{p.ipv6, linkLocal(p.mac)} {
-				pods6 = append(pods6, nftables.SetElement{Key: join(port, mac, a.AsSlice())})
-				targets = append(targets, nftables.SetElement{Key: join(port, a.AsSlice())})
-			}
-		}
-	}
-	name, ether := nftables.TypeIFName, nftables.TypeEtherAddr
-	portSet := r.set(r.link, "ports", ports, nil, name)
-	macSet := r.set(r.link, "hardware", macs, nil, name, ether)
-	ipv4Set := r.set(r.link, "sources4", pods4, nil, name, ether, nftables.TypeIPAddr)
-	ipv6Set := r.set(r.link, "sources6", pods6, nil, name, ether, nftables.TypeIP6Addr)
-	targetSet := r.set(r.link, "neighbours6", targets, nil, name, nftables.TypeIP6Addr)
-	c := r.chain(r.link, "sources", nftables.ChainTypeFilter, nftables.ChainHookPrerouting,
-		nftables.ChainPriorityRef(-300))
-	r.rule(c, meta(expr.MetaKeyIIFNAME, 1), lookup(portSet, true), accept) // of no container
-	r.rule(c, meta(expr.MetaKeyIIFNAME, 1), load(linkHeader, 12, 6, 6), lookup(macSet, true), drop)
-	r.rule(c, etherType(unix.ETH_P_IP), meta(expr.MetaKeyIIFNAME, 1), load(linkHeader, 12, 6, 6),
-		load(networkHeader, 14, 12, 4), lookup(ipv4Set, false), accept)
-	// The sender of an ARP packet says twice who it is.
-	r.rule(c, etherType(unix.ETH_P_ARP), meta(expr.MetaKeyIIFNAME, 1), load(networkHeader, 12, 8, 6),
-		load(networkHeader, 14, 14, 4), lookup(ipv4Set, false), accept)
-	icmp := join2(etherType(unix.ETH_P_IPV6), meta(expr.MetaKeyL4PROTO, 1), equal(1, []byte{unix.IPPROTO_ICMPV6}),
-		load(transportHeader, 1, 0, 1))
-	r.rule(c, icmp, equal(1, []byte{routerAdvertisement}), drop)
-	r.rule(c, icmp, equal(1, []byte{redirect}), drop)
-	r.rule(c, icmp, equal(1, []byte{neighbourAdvertisement}), meta(expr.MetaKeyIIFNAME, 1),
-		load(transportHeader, 2, 8, 16), lookup(targetSet, true), drop)
-	r.rule(c, etherType(unix.ETH_P_IPV6), meta(expr.MetaKeyIIFNAME, 1), load(linkHeader, 12, 6, 6),
-		load(networkHeader, 14, 8, 16), lookup(ipv6Set, false), accept)
-	r.rule(c, drop)
-}
-
-// Types of ICMPv6.
+// ICMPv6 message types.
 const (
 	echoRequest            = 128
 	routerAdvertisement    = 134
@@ -281,89 +51,182 @@ const (
 	redirect               = 137
 )
 
-// translation is address translation: published ports inwards, the host's addresses outwards.
-func (r *rules) translation() {
-	var four, six []nftables.SetElement
-	for _, p := range r.pods {
-		more4, more6 := p.published()
-		four, six = append(four, more4...), append(six, more6...)
-	}
-	map4 := r.set(r.inet, published4, four, &publishedData4, nftables.TypeInetProto, nftables.TypeInetService)
-	map6 := r.set(r.inet, published6, six, &publishedData6, nftables.TypeInetProto, nftables.TypeInetService)
-	for name, hook := range map[string]*nftables.ChainHook{
-		"from_outside": nftables.ChainHookPrerouting, "from_host": nftables.ChainHookOutput,
-	} {
-		c := r.chain(r.inet, name, nftables.ChainTypeNAT, hook, nftables.ChainPriorityNATDest)
-		// The resolver answers on the bridge, even if somebody publishes port 53.
-		r.rule(c, ipv4, destination4(addressOf(r.ipv4, 1)), accept)
-		r.rule(c, ipv6, destination6(addressOf(r.ipv6, 1)), accept)
-		r.rule(c, ipv6, destination6(netip.IPv6Loopback()), accept) // cannot be routed to another interface
-		r.rule(c, ipv4, toHost, service1, lookupTo(map4), destinationNAT(unix.NFPROTO_IPV4, 9))
-		r.rule(c, ipv6, toHost, service1, lookupTo(map6), destinationNAT(unix.NFPROTO_IPV6, 2))
-	}
-	c := r.chain(r.inet, "outwards", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
-	masquerade := []expr.Any{&expr.Masq{}}
-	r.rule(c, r.notTo(), ipv4, within(r.ipv4, 12), masquerade)
-	r.rule(c, r.notTo(), ipv6, within(r.ipv6, 8), masquerade)
-	// From a container by a published port to a container: the answer has to come back the same way.
-	r.rule(c, r.to(), ipv4, within(r.ipv4, 12), translated, masquerade)
-	r.rule(c, r.to(), ipv6, within(r.ipv6, 8), translated, masquerade)
-	r.rule(c, r.to(), ipv4, within(netip.MustParsePrefix("127.0.0.0/8"), 12), masquerade)
+// rules builds both tables.
+type rules struct {
+	*nft.Batch
+	*pool
+	Access
+	inet     *nftables.Table
+	from, to nft.Expr // the bridge
 }
 
-// filters keeps containers from the host, and the outside from containers.
-func (r *rules) filters() {
-	early := r.chain(r.inet, "early", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, nftables.ChainPriorityRaw)
-	// The bridge routes 127.0.0.0/8 (sysctl.go), but only for the host.
-	r.rule(early, r.from(), ipv4, withinDestination(netip.MustParsePrefix("127.0.0.0/8")), drop)
-	r.rule(early, r.notFrom(), notLoopback, ipv4, destination4(addressOf(r.ipv4, 1)), drop)
-	r.rule(early, r.notFrom(), notLoopback, ipv6, destination6(addressOf(r.ipv6, 1)), drop)
+// applyRules replaces the rules for all leases.
+func (n *Network) applyRules() error {
+	bridge := n.pool.bridge
+	r := &rules{Batch: nft.NewBatch(), pool: n.pool, Access: n.access, from: nft.Input(bridge), to: nft.Output(bridge)}
+	r.inet = r.Table(nftables.TableFamilyINet, tableName(bridge))
+	r.sources(markOf(n.options.Directory))
+	r.translation()
+	r.forwarding()
+	r.hostAccess()
+	installed, err := r.Commit()
+	if nft.Missing(err) {
+		return &Refusal{fmt.Sprintf("the kernel lacks nftables features that containers need (inet and bridge "+
+			"families, nat, fib, reject): %v", err)}
+	} else if err != nil {
+		return fmt.Errorf("install nftables table %s: %w", tableName(bridge), err)
+	}
+	n.installed = installed
+	return nil
+}
 
-	forward := r.chain(r.inet, "forward", nftables.ChainTypeFilter, nftables.ChainHookForward, nftables.ChainPriorityFilter)
-	r.rule(forward, known, accept)
-	r.rule(forward, r.from(), ipv4, notWithin(r.ipv4, 12), drop)
-	r.rule(forward, r.from(), ipv6, notWithin(r.ipv6, 8), drop)
-	r.rule(forward, r.from(), accept)
-	r.rule(forward, r.to(), translated, accept)
-	r.rule(forward, r.to(), drop)
+func removeRules(bridge string) error {
+	return errors.Join(nft.RemoveTable(nftables.TableFamilyINet, tableName(bridge)),
+		nft.RemoveTable(nftables.TableFamilyBridge, tableName(bridge)))
+}
 
-	input := r.chain(r.inet, "input", nftables.ChainTypeFilter, nftables.ChainHookInput, nftables.ChainPriorityFilter)
-	r.rule(input, r.notFrom(), accept)
-	r.rule(input, known, accept)
-	for _, protocol := range []byte{unix.IPPROTO_UDP, unix.IPPROTO_TCP} {
-		query := join2(meta(expr.MetaKeyL4PROTO, 1), equal(1, []byte{protocol}), load(transportHeader, 1, 2, 2),
-			equal(1, portBytes(53)))
-		r.rule(input, query, ipv4, destination4(addressOf(r.ipv4, 1)), accept)
-		r.rule(input, query, ipv6, destination6(addressOf(r.ipv6, 1)), accept)
+func (r *rules) subnets() []netip.Prefix { return []netip.Prefix{r.ipv4, r.ipv6} }
+
+// sources builds the bridge table. A container may only send from its own addresses and only to the gateway, so traffic
+// between containers is routed and passes the cluster network's isolation rules.
+func (r *rules) sources(gateway net.HardwareAddr) {
+	var ports, macs, pods4, pods6, targets []nftables.SetElement
+	key := func(parts ...[]byte) nftables.SetElement { return nftables.SetElement{Key: nft.Concat(parts...)} }
+	for name, l := range r.leases {
+		port, ipv4 := nft.Name(portName(r.bridge, name)), addressOf(r.ipv4, l.number)
+		mac := macOf(ipv4)
+		ports, macs = append(ports, key(port)), append(macs, key(port, mac))
+		pods4 = append(pods4, key(port, mac, ipv4.AsSlice()))
+		for _, a := range []netip.Addr{addressOf(r.ipv6, l.number), linkLocal(mac)} {
+			pods6, targets = append(pods6, key(port, mac, a.AsSlice())), append(targets, key(port, a.AsSlice()))
+		}
+	}
+	table := r.Table(nftables.TableFamilyBridge, tableName(r.bridge))
+	in := func(name string, elements []nftables.SetElement, types ...nftables.SetDatatype) nft.Expr {
+		return nft.In(r.Set(table, name, elements, nil, slices.Insert(types, 0, nftables.TypeIFName)...))
+	}
+	etherType := func(kind uint16) nft.Expr {
+		return slices.Concat(nft.Load(nft.Link, 1, 12, 2), nft.Equal(nft.Port(kind)...))
+	}
+	icmp := func(kind byte) nft.Expr {
+		return slices.Concat(etherType(unix.ETH_P_IPV6), nft.ICMP(unix.IPPROTO_ICMPV6, kind))
+	}
+	port, mac := nft.Meta(expr.MetaKeyIIFNAME), nft.Load(nft.Link, 12, 6, 6)
+	toGateway := slices.Concat(nft.Load(nft.Link, 1, 0, 6), nft.Equal(gateway...))
+	own4 := in("sources4", pods4, nftables.TypeEtherAddr, nftables.TypeIPAddr)
+	own6 := slices.Concat(port, mac, nft.Load(nft.Network, 14, 8, 16),
+		in("sources6", pods6, nftables.TypeEtherAddr, nftables.TypeIP6Addr))
+
+	c := r.Chain(table, "sources", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, -300)
+	r.Rule(c, port, nft.Not(in("ports", ports)), nft.Accept) // not from a container
+	r.Rule(c, port, mac, nft.Not(in("hardware", macs, nftables.TypeEtherAddr)), nft.Drop)
+	r.Rule(c, toGateway, etherType(unix.ETH_P_IP), port, mac, nft.Load(nft.Network, 14, 12, 4), own4, nft.Accept)
+	r.Rule(c, etherType(unix.ETH_P_ARP), port, nft.Load(nft.Network, 12, 8, 6), nft.Load(nft.Network, 14, 14, 4), own4,
+		nft.Accept)
+	r.Rule(c, icmp(routerAdvertisement), nft.Drop)
+	r.Rule(c, icmp(redirect), nft.Drop)
+	r.Rule(c, icmp(neighbourAdvertisement), port, nft.Load(nft.Transport, 2, 8, 16),
+		nft.Not(in("neighbours6", targets, nftables.TypeIP6Addr)), nft.Drop)
+	r.Rule(c, icmp(neighbourSolicitation), own6, nft.Accept)
+	r.Rule(c, toGateway, etherType(unix.ETH_P_IPV6), own6, nft.Accept)
+	r.Rule(c, nft.Drop)
+}
+
+// translation forwards published ports to containers and masquerades traffic that leaves the cluster.
+func (r *rules) translation() {
+	outside := r.Chain(r.inet, "from_outside", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, -100)
+	host := r.Chain(r.inet, "from_host", nftables.ChainTypeNAT, nftables.ChainHookOutput, -100)
+	outwards := r.Chain(r.inet, "outwards", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, 100)
+	masquerade := nft.Expr{&expr.Masq{}}
+	// A neighbour can send packets to 127.0.0.1, and must not reach a port published there.
+	r.Rule(outside, nft.To(loopback), nft.Accept)
+	for _, subnet := range r.subnets() {
+		ipv6 := subnet.Addr().Is6()
+		name, address := "published4", nftables.TypeIPAddr
+		if ipv6 {
+			name, address = "published6", nftables.TypeIP6Addr
+		}
+		byAddress := map[netip.Addr][]nftables.SetElement{}
+		for _, l := range r.leases {
+			for _, port := range l.ports {
+				if !port.Address.IsValid() || port.Address.Is6() == ipv6 {
+					byAddress[port.Address] = append(byAddress[port.Address], nftables.SetElement{
+						Key: nft.ServiceKey(port.Host, port.Protocol == workload.UDP),
+						Val: nft.Concat(addressOf(subnet, l.number).AsSlice(), nft.Port(port.Container)),
+					})
+				}
+			}
+		}
+		for _, c := range []*nftables.Chain{outside, host} {
+			r.Rule(c, nft.ToAddr(addressOf(subnet, 1)), nft.Accept) // DNS works even if port 53 is published
+			r.Rule(c, nft.ToAddr(netip.IPv6Loopback()), nft.Accept) // cannot be routed to another interface
+		}
+		data := nftables.MustConcatSetType(address, nftables.TypeInetService)
+		for only, elements := range byAddress {
+			name, match := name, nft.Family(ipv6)
+			if only.IsValid() {
+				name = fmt.Sprintf("%s_%x", name, only.AsSlice())
+			}
+			if only.IsValid() && !only.IsUnspecified() {
+				match = nft.ToAddr(only)
+			}
+			published := nft.In(r.Set(r.inet, name, elements, &data, nftables.TypeInetProto, nftables.TypeInetService))
+			for _, c := range []*nftables.Chain{outside, host} {
+				r.Rule(c, match, nft.ToHost, nft.Service, published, nft.DNAT(ipv6, nft.AfterAddress(ipv6)))
+			}
+		}
+		r.Rule(outwards, nft.Not(r.to), nft.Not(nft.Output(clusternet.Device)), nft.From(subnet), masquerade)
+		// A container that is sent back to itself would not route its replies through the host.
+		r.Rule(outwards, r.to, nft.From(subnet), nft.Translated, masquerade)
+	}
+	r.Rule(outwards, r.to, nft.From(loopback), masquerade)
+}
+
+// forwarding admits to containers only published ports and the cluster network, whose isolation bpfd enforces.
+func (r *rules) forwarding() {
+	// The chain precedes other firewalls, so that bpfd can tell their drops from these.
+	c := r.Chain(r.inet, "forward", nftables.ChainTypeFilter, nftables.ChainHookForward, -10)
+	r.Rule(c, nft.Established, nft.Accept)
+	for _, subnet := range r.subnets() {
+		r.Rule(c, r.from, nft.Not(nft.From(subnet)), nft.Drop)
+	}
+	r.Rule(c, r.from, r.to, nft.Accept)
+	r.Rule(c, r.from, nft.Output(clusternet.Device), nft.Accept)
+	// After masquerading, a container's join request would look like one from a LAN neighbour.
+	r.Rule(c, r.from, nft.UDP, nft.ToPort(clusternet.MeshPort), nft.Drop)
+	r.Rule(c, r.from, nft.UDP, nft.ToPort(r.MeshPort), nft.Drop)
+	if !r.Metadata {
+		r.Rule(c, r.from, nft.UDP, nft.ToPort(resolverPort), nft.Accept) // some clouds serve DNS at the same address
+		for _, prefix := range metadata {
+			r.Rule(c, r.from, nft.To(prefix), nft.Reset)
+			r.Rule(c, r.from, nft.To(prefix), nft.Reject)
+		}
+	}
+	r.Rule(c, r.to, nft.Not(fromTunnel), nft.Not(nft.Translated), nft.Drop)
+}
+
+// hostAccess limits containers' access to the host to DNS, ping and the ports of process workloads.
+func (r *rules) hostAccess() {
+	early := r.Chain(r.inet, "early", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, -300)
+	input := r.Chain(r.inet, "input", nftables.ChainTypeFilter, nftables.ChainHookInput, 0)
+	r.Rule(early, r.from, nft.To(loopback), nft.Drop) // route_localnet is for the host only
+	r.Rule(input, nft.Not(r.from), nft.Accept)
+	r.Rule(input, nft.Established, nft.Accept)
+	for _, subnet := range r.subnets() {
+		toGateway := nft.ToAddr(addressOf(subnet, 1))
+		r.Rule(early, nft.Not(r.from), nft.Not(nft.Input("lo")), nft.Not(fromTunnel), toGateway, nft.Drop)
+		r.Rule(input, toGateway, nft.UDP, nft.ToPort(resolverPort), nft.Accept)
+		r.Rule(input, toGateway, nft.TCP, nft.ToPort(resolverPort), nft.Accept)
 	}
 	var open []nftables.SetElement
-	for _, port := range r.open {
-		key := join(padded([]byte{protocolNumber(port.Protocol)}), padded(portBytes(port.Host)))
-		open = append(open, nftables.SetElement{Key: key})
+	for _, port := range r.Ports {
+		open = append(open, nftables.SetElement{Key: nft.ServiceKey(port.Host, port.Protocol == workload.UDP)})
 	}
-	openSet := r.set(r.inet, "open", open, nil, nftables.TypeInetProto, nftables.TypeInetService)
-	r.rule(input, service1, lookup(openSet, false), accept)
-	r.rule(input, meta(expr.MetaKeyL4PROTO, 1), equal(1, []byte{unix.IPPROTO_ICMP}), load(transportHeader, 1, 0, 1),
-		equal(1, []byte{8}), accept)
+	r.Rule(input, nft.Service, nft.In(r.Set(r.inet, "open", open, nil, nftables.TypeInetProto, nftables.TypeInetService)),
+		nft.Accept)
+	r.Rule(input, nft.ICMP(unix.IPPROTO_ICMP, 8), nft.Accept) // echo request
 	for _, kind := range []byte{echoRequest, neighbourSolicitation, neighbourAdvertisement} {
-		r.rule(input, meta(expr.MetaKeyL4PROTO, 1), equal(1, []byte{unix.IPPROTO_ICMPV6}), load(transportHeader, 1, 0, 1),
-			equal(1, []byte{kind}), accept)
+		r.Rule(input, nft.ICMP(unix.IPPROTO_ICMPV6, kind), nft.Accept)
 	}
-	r.rule(input, []expr.Any{&expr.Reject{Type: unix.NFT_REJECT_ICMPX_UNREACH, Code: unix.NFT_REJECT_ICMPX_PORT_UNREACH}})
+	r.Rule(input, nft.Reject)
 }
-
-func (r *rules) from() []expr.Any { return interfaceIs(expr.MetaKeyIIFNAME, expr.CmpOpEq, r.bridge) }
-func (r *rules) to() []expr.Any   { return interfaceIs(expr.MetaKeyOIFNAME, expr.CmpOpEq, r.bridge) }
-func (r *rules) notFrom() []expr.Any {
-	return interfaceIs(expr.MetaKeyIIFNAME, expr.CmpOpNeq, r.bridge)
-}
-func (r *rules) notTo() []expr.Any { return interfaceIs(expr.MetaKeyOIFNAME, expr.CmpOpNeq, r.bridge) }
-
-func protocolNumber(p workload.Protocol) byte {
-	if p == workload.UDP {
-		return unix.IPPROTO_UDP
-	}
-	return unix.IPPROTO_TCP
-}
-
-func portBytes(port uint16) []byte { return binaryutil.BigEndian.PutUint16(port) }

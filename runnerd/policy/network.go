@@ -9,10 +9,11 @@ import (
 
 // Network is the host's container network policy. The zero value selects the defaults of package podnet.
 type Network struct {
-	None   bool         // containers have nothing but lo
-	Bridge string       // "" = colloid0
-	IPv4   netip.Prefix // invalid = derived from the cell's id
-	IPv6   netip.Prefix
+	None     bool         // containers have nothing but lo
+	Bridge   string       // "" = colloid0
+	IPv4     netip.Prefix // invalid = derived from the cell's id
+	IPv6     netip.Prefix
+	Metadata bool // containers may reach cloud metadata addresses
 }
 
 // CheckPrefix returns an error if p cannot be used for container addresses.
@@ -50,6 +51,12 @@ func CheckBridge(name string) error {
 // networkStatement parses the statements about the network of containers.
 func (p *parser) networkStatement(s *syntax.Statement) {
 	n := &p.policy.Containers.Network
+	if s.Name == "allow_metadata" {
+		if n.Metadata = true; s.Block || len(s.Arguments) > 0 {
+			p.errorf(s.Position, "allow_metadata takes no arguments")
+		}
+		return
+	}
 	if s.Name == "pod_bridge" {
 		if word := p.word(s, "the name of a bridge"); word != nil {
 			if err := CheckBridge(word.Text); err != nil {

@@ -75,7 +75,7 @@ func (p *parser) statement(s *syntax.Statement) {
 		p.wasm(s)
 	case "containers", "runtime":
 		p.containerStatement(s)
-	case "pod_network", "pod_bridge":
+	case "pod_network", "pod_bridge", "allow_metadata":
 		p.networkStatement(s)
 	case "share_images":
 		p.sharing(s)
@@ -98,7 +98,7 @@ func (p *parser) statement(s *syntax.Statement) {
 		p.policy.PortMin = uint16(p.number(s, "a port", 1, 65535, units{}))
 	default:
 		p.errorf(s.Position, "unknown statement %s, expected process, wasm, containers, runtime, bind, capability, sysctl, "+
-			"pod_network, pod_bridge, allow_unlimited, registry, image_allow, image_deny, share_images, exec, operator, instances, cpu, memory, "+
+			"pod_network, pod_bridge, allow_metadata, allow_unlimited, registry, image_allow, image_deny, share_images, exec, operator, instances, cpu, memory, "+
 			"log_rate or port_min", s.Name)
 	}
 }

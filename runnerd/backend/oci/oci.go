@@ -20,7 +20,6 @@ import (
 	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/sandbox"
 	"colloid.net/runnerd/shim"
-	"colloid.net/workload"
 )
 
 // Images is where containers get their root file systems; *image.Client is one.
@@ -43,7 +42,9 @@ type Network interface {
 	Resolver() (ranges []netip.Prefix, generation uint64)
 	ResolverSocket(ipv6, stream bool) (*os.File, error)
 	// Allow lets containers reach ports of the host itself: those of its processes and modules.
-	Allow(ports []workload.Port) error
+	Allow(podnet.Access) error
+	// Subnets returns the subnets that running containers must be in.
+	Subnets() (ipv4, ipv6 netip.Prefix)
 	// Check repairs what others have taken away of it.
 	Check() (repaired bool, err error)
 	Close()

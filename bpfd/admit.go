@@ -1,0 +1,192 @@
+package bpfd
+
+import (
+	"fmt"
+	"math"
+	"net/netip"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"colloid.net/bpfd/policy"
+	"colloid.net/bpfd/tunnel"
+	"colloid.net/ipc/bpfpb"
+	"colloid.net/ipc/clusternet"
+	"colloid.net/workload"
+)
+
+type refusal struct{ action, reason string }
+
+// admission checks one configuration from meshd against host policy. It is the trust boundary: the packages that
+// program the kernel see only its result.
+type admission struct {
+	policy.Policy
+	frozen   bool // the policy file is unusable, so only entries of previous are admitted
+	previous *bpfpb.Network
+	underlay tunnel.Underlay
+	ownKey   []byte
+	ownsPort func(port uint32) bool
+
+	known    map[string]bool // actions admitted before
+	taken    map[uint32]bool // subnets and service addresses admitted so far
+	added    []string        // actions for the audit log
+	refusals []refusal
+}
+
+func subnetAction(n *bpfpb.Network) string {
+	return "subnet " + clusternet.Prefix(n.GetSubnet()).String()
+}
+func serviceAction(s *bpfpb.Service) string { return "service " + clusternet.Addr(s.Address).String() }
+func portAction(port uint32) string         { return fmt.Sprint("UDP port ", port) }
+func peerAction(p *bpfpb.Peer) string {
+	return fmt.Sprintf("peer %s with key %.32x", clusternet.Prefix(p.Subnet), p.PublicKey)
+}
+
+// admit returns a copy of desired without the refused entries. If its subnet or port is refused, the previous
+// configuration stays as far as the policy still allows. The result is nil if there is to be no cluster network.
+func (a *admission) admit(desired *bpfpb.Network) *bpfpb.Network {
+	if desired == nil || a.Tunnel == clusternet.None {
+		return nil
+	}
+	a.taken, a.known = map[uint32]bool{}, map[string]bool{}
+	if p := a.previous; p != nil {
+		a.known[subnetAction(p)], a.known[portAction(p.Port)] = true, true
+		for _, peer := range p.Peers {
+			a.known[peerAction(peer)], a.known[portAction(peer.LocalPort)] = true, true
+		}
+		for _, s := range p.Services {
+			a.known[serviceAction(s)] = true
+		}
+	}
+	if !a.port(desired.Port) || !a.subnet(subnetAction(desired), desired.Subnet) {
+		if desired == a.previous {
+			return nil
+		}
+		return a.admit(a.previous)
+	}
+	n := &bpfpb.Network{Subnet: desired.Subnet, Port: desired.Port, Relay: desired.Relay, Peers: a.peers(desired.Peers)}
+	if address, _ := netip.ParseAddr(desired.Address); a.underlay.MTU[address] != 0 && !address.IsLoopback() {
+		n.Address = address.String()
+	}
+	for _, s := range desired.Services {
+		address := clusternet.Addr(s.Address)
+		if a.claim(serviceAction(s), netip.PrefixFrom(address, 32), a.Range.Services().Contains(address)) {
+			n.Services = append(n.Services, a.service(s))
+		}
+	}
+	return n
+}
+
+func (a *admission) refuse(action, reason string) bool {
+	if len(a.refusals) < refusalsMax {
+		a.refusals = append(a.refusals, refusal{action, reason})
+	}
+	return false
+}
+
+func (a *admission) subnet(action string, subnet uint32) bool {
+	return a.claim(action, clusternet.Prefix(subnet), a.Range.IsSubnet(subnet))
+}
+
+// claim decides whether the cluster may use a prefix. A host route that appears later does not evict it.
+func (a *admission) claim(action string, prefix netip.Prefix, inRange bool) bool {
+	switch overlap := slices.IndexFunc(a.underlay.Routes, prefix.Overlaps); {
+	case !inRange:
+		return a.refuse(action, "it does not fit the range "+a.Range.IPv4.String())
+	case a.taken[clusternet.Number(prefix.Addr())]:
+		return a.refuse(action, "it is listed twice")
+	case a.known[action]:
+	case a.frozen:
+		return a.refuse(action, "the policy file is unusable")
+	case overlap >= 0:
+		return a.refuse(action, "it overlaps this host's network "+a.underlay.Routes[overlap].String())
+	default:
+		a.added = append(a.added, action)
+	}
+	a.taken[clusternet.Number(prefix.Addr())] = true
+	return true
+}
+
+// port keeps meshd from diverting the datagrams of another service, such as the host's own WireGuard interface.
+func (a *admission) port(port uint32) bool {
+	if port != 0 && a.known[portAction(port)] {
+		return true
+	}
+	if port == 0 || port > math.MaxUint16 || !a.ownsPort(port) {
+		return a.refuse(portAction(port), "it does not belong to meshd")
+	}
+	a.added = append(a.added, portAction(port))
+	return true
+}
+
+func (a *admission) peers(desired []*bpfpb.Peer) (peers []*bpfpb.Peer) {
+	keys, relays := map[string]bool{string(a.ownKey): true}, map[uint32]bool{}
+	for _, p := range desired {
+		if len(p.PublicKey) != len(a.ownKey) || keys[string(p.PublicKey)] {
+			a.refuse(peerAction(p), "the key is malformed or not unique")
+			continue
+		}
+		if !a.subnet(peerAction(p), p.Subnet) {
+			continue
+		}
+		peer := &bpfpb.Peer{
+			Subnet: p.Subnet, PublicKey: p.PublicKey, Via: p.Via, Relay: p.Relay, Ipv6: p.Ipv6,
+			Mtu: min(max(p.Mtu, clusternet.MTUMin), clusternet.MTUMax),
+		}
+		if endpoint, err := netip.ParseAddrPort(p.Endpoint); err == nil && endpoint.Addr().Zone() == "" {
+			peer.Endpoint = netip.AddrPortFrom(endpoint.Addr().Unmap(), endpoint.Port()).String()
+		}
+		if p.LocalPort != 0 && a.port(p.LocalPort) {
+			peer.LocalPort = p.LocalPort
+		}
+		keys[string(p.PublicKey)], relays[p.Subnet] = true, p.Relay && p.Via == 0
+		peers = append(peers, peer)
+	}
+	// A path that leads back into the tunnel would make packets loop.
+	for _, p := range peers {
+		if !relays[p.Via] {
+			p.Via = 0
+		}
+		endpoint, _ := netip.ParseAddrPort(p.Endpoint)
+		if to := endpoint.Addr(); a.routed(clusternet.Number(to)) || a.Range.IPv6.Contains(to) {
+			p.Endpoint = ""
+		}
+	}
+	return peers
+}
+
+// routed reports whether an address is in this cell's subnet or in that of an admitted peer.
+func (a *admission) routed(address uint32) bool {
+	subnet := clusternet.SubnetOf(address)
+	return a.taken[subnet] && a.Range.IsSubnet(subnet)
+}
+
+func (a *admission) service(s *bpfpb.Service) *bpfpb.Service {
+	return &bpfpb.Service{
+		Address: s.Address, Instances: filter(s.Instances, a.routed), Backends: filter(s.Backends, a.routed),
+		Networks:  filter(s.Networks[:min(len(s.Networks), workload.NetworksMax)], workload.ValidName),
+		HostPorts: filter(s.HostPorts, func(p *bpfpb.Port) bool { return p.Number <= math.MaxUint16 }),
+	}
+}
+
+func filter[T any](list []T, keep func(T) bool) []T {
+	return slices.DeleteFunc(slices.Clone(list), func(v T) bool { return !keep(v) })
+}
+
+// ownsUDPPort reports whether a UDP port is bound, and only by the given user.
+func ownsUDPPort(uid, port uint32) (owned bool) {
+	const localAddress, owner = 1, 7 // columns
+	for _, path := range []string{"/proc/self/net/udp", "/proc/self/net/udp6"} {
+		text, _ := os.ReadFile(path)
+		for line := range strings.Lines(string(text)) {
+			columns := strings.Fields(line)
+			if len(columns) > owner && strings.HasSuffix(columns[localAddress], fmt.Sprintf(":%04X", port)) {
+				if owned = columns[owner] == strconv.Itoa(int(uid)); !owned {
+					return false
+				}
+			}
+		}
+	}
+	return owned
+}

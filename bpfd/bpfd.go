@@ -1,0 +1,113 @@
+// Package bpfd is the helper that programs the host's network for the cluster: the tunnel to the other cells, service
+// addresses and isolation between networks.
+//
+// meshd sends the complete desired state, and bpfd applies the part that host policy admits. The result lives in the
+// kernel and in the WireGuard worker, so traffic continues while bpfd or meshd is down.
+package bpfd
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/bpfd/policy"
+	"colloid.net/bpfd/tunnel"
+	"colloid.net/internal/policyfile"
+	"colloid.net/internal/version"
+	"colloid.net/ipc/bpfpb"
+	"colloid.net/ipc/helper"
+)
+
+const (
+	networkSizeMax  = 16 << 20
+	trafficPerEvent = 2000
+)
+
+// Daemon implements helper.Handler.
+type Daemon struct {
+	policy  *policyfile.File[policy.Policy]
+	network *network
+
+	session  *helper.Session
+	chunks   []byte      // of an incomplete Network
+	reported *bpfpb.Host // to this session
+}
+
+// New restores the last admitted configuration. tun is an open /dev/net/tun, or nil.
+func New(p *helper.Process, tun *os.File) (*Daemon, error) {
+	t, err := tunnel.Open(p.Directory, tun)
+	if err != nil {
+		return nil, fmt.Errorf("load the WireGuard key: %w", err)
+	}
+	d := &Daemon{policy: policyfile.Open(p.Policy, policy.Parse)}
+	d.network = &network{process: p, policy: d.policy, tunnel: t}
+	d.network.restore()
+	return d, nil
+}
+
+// Cleanup removes the interface and the rules of the bpfd with this state directory, which must not be running.
+func Cleanup(directory string) error {
+	t, _ := tunnel.Open(directory, nil) // the key is not needed
+	return (&network{tunnel: t}).remove()
+}
+
+// Connected implements helper.Handler.
+func (d *Daemon) Connected(s *helper.Session) {
+	d.session, d.chunks, d.reported, d.network.traffic = s, nil, nil, nil
+	d.report()
+}
+
+// Disconnected implements helper.Handler.
+func (d *Daemon) Disconnected(*helper.Session, error) { d.session = nil }
+
+// Handle implements helper.Handler.
+func (d *Daemon) Handle(s *helper.Session, command *bpfpb.Command) error {
+	chunk := command.GetNetwork()
+	if chunk == nil {
+		return errors.New("unknown command")
+	}
+	if d.chunks = append(d.chunks, chunk.Data...); len(d.chunks) > networkSizeMax {
+		return fmt.Errorf("the network configuration exceeds %d bytes", networkSizeMax)
+	}
+	if !chunk.Last {
+		return nil
+	}
+	desired := new(bpfpb.Network)
+	if err := proto.Unmarshal(d.chunks, desired); err != nil {
+		return err
+	}
+	d.chunks, d.network.desired, d.network.source = nil, desired, s.Source()
+	d.network.reconcile()
+	d.report()
+	return nil
+}
+
+// Tick implements helper.Handler.
+func (d *Daemon) Tick() {
+	changed := d.policy.Refresh()
+	for peers := range slices.Chunk(d.network.tick(changed), trafficPerEvent) {
+		if !d.session.Send(&bpfpb.Event{Body: &bpfpb.Event_Traffic{Traffic: &bpfpb.Traffic{Peers: peers}}}) {
+			d.network.traffic = nil // report every peer next time
+		}
+	}
+	d.report()
+}
+
+func (d *Daemon) report() {
+	host := d.network.describe()
+	host.Version = version.String()
+	if err := d.policy.Err(); err != nil {
+		host.Alarms = append(host.Alarms, alarm(true, err, policyfile.Hint))
+	}
+	if !proto.Equal(host, d.reported) && d.session.Send(&bpfpb.Event{Body: &bpfpb.Event_Host{Host: host}}) {
+		d.reported = host
+	}
+}
+
+// alarm truncates the text and makes it valid UTF-8, so that an event can always be sent.
+func alarm(critical bool, err error, hint string) *bpfpb.Alarm {
+	return &bpfpb.Alarm{Critical: critical, Text: string([]rune(fmt.Sprintf("bpfd: %.400v", err))), Hint: hint}
+}

@@ -1,0 +1,233 @@
+package bpfd
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/bpfd/firewall"
+	"colloid.net/bpfd/policy"
+	"colloid.net/bpfd/tunnel"
+	"colloid.net/internal/audit"
+	"colloid.net/internal/nft"
+	"colloid.net/internal/policyfile"
+	"colloid.net/internal/sysctl"
+	"colloid.net/ipc/bpfpb"
+	"colloid.net/ipc/clusternet"
+	"colloid.net/ipc/helper"
+)
+
+const (
+	savedFile = "network"
+	// repairInterval is how often the host's routes are read and the tunnel's are repaired.
+	repairInterval = 5 * time.Second
+	routesMax      = 256 // reported to meshd
+	refusalsMax    = 8   // likewise
+)
+
+// network keeps the kernel in line with the admitted part of meshd's configuration.
+type network struct {
+	process *helper.Process
+	policy  *policyfile.File[policy.Policy]
+	tunnel  *tunnel.Tunnel
+	monitor firewall.Monitor
+
+	desired  *bpfpb.Network // untrusted
+	source   audit.Source   // of desired
+	admitted tunnel.Config  // its Network is nil if nothing is admitted
+	enforced tunnel.Config  // by the installed rules
+	rules    nft.Installed
+	underlay tunnel.Underlay
+	scanned  time.Time
+	traffic  map[uint32]peerTraffic
+
+	refusals []refusal
+	failure  error
+	blocked  *bpfpb.Alarm
+}
+
+// restore applies the saved configuration, so that runnerd finds the same subnet after a reboot and a dead worker is
+// replaced even without meshd.
+func (n *network) restore() {
+	saved := new(bpfpb.Network)
+	raw, _ := os.ReadFile(filepath.Join(n.process.Directory, savedFile))
+	if len(raw) > 0 && proto.Unmarshal(raw, saved) == nil {
+		if running, _ := n.tunnel.Find(); !running {
+			for _, s := range saved.Services {
+				s.Instances, s.Backends, s.HostPorts = nil, nil, nil // they are from before the reboot
+			}
+		}
+		n.desired, n.admitted.Network = saved, saved
+	}
+	n.scan()
+	n.reconcile()
+}
+
+func (n *network) scan() {
+	if underlay, err := tunnel.ScanUnderlay(n.policy.Policy().Range); err == nil {
+		n.underlay, n.scanned = underlay, time.Now()
+	}
+}
+
+// reconcile admits the desired configuration and applies it.
+func (n *network) reconcile() {
+	p := n.policy.Policy()
+	if address, err := netip.ParseAddr(n.desired.GetAddress()); err == nil && n.underlay.MTU[address] == 0 {
+		n.scan()
+	}
+	a := admission{
+		Policy: p, frozen: n.policy.Err() != nil, previous: n.admitted.Network, underlay: n.underlay,
+		ownKey: n.tunnel.PublicKey(), ownsPort: func(port uint32) bool { return ownsUDPPort(n.process.MeshdUID(), port) },
+	}
+	next := tunnel.Config{Network: a.admit(n.desired), Kind: p.Tunnel, Range: p.Range, IPv6: sysctl.HasIPv6()}
+	for _, action := range a.added {
+		n.process.Audit.Record(n.source, action, "allowed")
+	}
+	if fmt.Sprint(a.refusals) != fmt.Sprint(n.refusals) {
+		for _, r := range a.refusals {
+			n.process.Audit.Denied(n.source, r.action, r.reason)
+		}
+	}
+	if !proto.Equal(next.Network, n.admitted.Network) {
+		if err := n.save(next.Network); err != nil {
+			slog.Warn("cannot save the network configuration", "error", err)
+		}
+	}
+	n.admitted, n.refusals = next, a.refusals
+	err := n.apply()
+	if err != nil && fmt.Sprint(err) != fmt.Sprint(n.failure) {
+		slog.Error("cannot configure the cluster network", "error", err)
+	}
+	n.failure = err
+}
+
+func (n *network) save(config *bpfpb.Network) error {
+	path := filepath.Join(n.process.Directory, savedFile)
+	raw, err := proto.Marshal(config)
+	if err = errors.Join(err, os.WriteFile(path+".new", raw, 0o600)); err != nil {
+		return err
+	}
+	return os.Rename(path+".new", path)
+}
+
+func (n *network) apply() error {
+	c, old := n.admitted, n.enforced
+	if c.Network == nil {
+		return n.remove()
+	}
+	if _, err := n.tunnel.Find(); err != nil {
+		return err
+	}
+	// Rules come first, so that no packet passes the tunnel without them.
+	if n.rules == nil || c.Kind != old.Kind || c.Range != old.Range || !proto.Equal(c.Network, old.Network) {
+		var err error
+		if n.rules, err = firewall.Apply(c); err != nil {
+			return err
+		}
+		n.enforced = c
+	}
+	err := n.tunnel.Apply(c)
+	_, peersErr := n.tunnel.SyncPeers(c)
+	return errors.Join(err, peersErr, firewall.ForgetInstances(old, c))
+}
+
+func (n *network) remove() error {
+	found, err := n.tunnel.Find()
+	if err != nil || !found && n.rules == nil {
+		return nil // nothing here is ours
+	}
+	n.rules, n.blocked = nil, nil
+	return errors.Join(n.tunnel.Remove(), firewall.Remove())
+}
+
+// tick repairs the configuration and returns the peers to report to meshd.
+func (n *network) tick(policyChanged bool) []*bpfpb.PeerTraffic {
+	lost, _ := n.rules.Lost()
+	if lost {
+		slog.Warn("restoring deleted firewall rules of the cluster network")
+		n.rules = nil
+	}
+	if policyChanged || lost || n.failure != nil || time.Since(n.scanned) >= repairInterval {
+		n.scan()
+		n.reconcile()
+	}
+	if n.rules == nil {
+		return nil
+	}
+	n.blocked = n.monitor.Check(n.admitted)
+	counters, err := n.tunnel.SyncPeers(n.admitted)
+	if err != nil {
+		n.failure = err
+		return nil
+	}
+	var reports []*bpfpb.PeerTraffic
+	traffic := map[uint32]peerTraffic{}
+	for subnet, now := range counters {
+		before, known := n.traffic[subnet]
+		next, active := before.next(now)
+		traffic[subnet] = next
+		if !known || active || next.unanswered != before.unanswered || !now.Handshake.Equal(before.Handshake) {
+			age := int64(-1)
+			if !now.Handshake.IsZero() {
+				age = int64(max(time.Since(now.Handshake), 0) / time.Second)
+			}
+			reports = append(reports,
+				&bpfpb.PeerTraffic{Subnet: subnet, HandshakeAge: age, Active: active, Unanswered: next.unanswered})
+		}
+	}
+	n.traffic = traffic
+	return reports
+}
+
+type peerTraffic struct {
+	tunnel.Counters
+	unanswered uint32
+}
+
+// next takes a new sample and reports whether workloads sent packets since the last one.
+func (t peerTraffic) next(now tunnel.Counters) (next peerTraffic, active bool) {
+	const keepalive, initiation, response = 32, 148, 92 // sizes of WireGuard's own messages
+	switch now.Sent - t.Sent {
+	case 0, keepalive, initiation, response, initiation + keepalive, response + keepalive:
+	default:
+		active = true
+		t.unanswered++
+	}
+	if now.Received != t.Received {
+		t.unanswered = 0
+	}
+	return peerTraffic{now, t.unanswered}, active
+}
+
+func (n *network) describe() *bpfpb.Host {
+	p := n.policy.Policy()
+	address, _ := netip.ParseAddr(n.admitted.GetAddress())
+	host := &bpfpb.Host{
+		Tunnel: p.Tunnel, Driver: n.tunnel.Driver(), PublicKey: n.tunnel.PublicKey(), Subnet: n.admitted.GetSubnet(),
+		RangeIpv4: p.Range.IPv4.String(), RangeIpv6: p.Range.IPv6.String(), Ipv6: n.admitted.IPv6,
+		Mtu: uint32(cmp.Or(p.MTU, n.underlay.MTU[address], 1500)),
+	}
+	for _, route := range n.underlay.Routes[:min(len(n.underlay.Routes), routesMax)] {
+		host.Routes = append(host.Routes, route.String())
+	}
+	if n.failure != nil {
+		host.Alarms = append(host.Alarms, alarm(true, n.failure,
+			"the cluster network needs nftables and either WireGuard or TUN in the kernel; "+
+				"\"tunnel "+clusternet.None+"\" in bpfd.policy turns it off"))
+	}
+	for _, r := range n.refusals {
+		host.Alarms = append(host.Alarms, alarm(true, fmt.Errorf("refused %s: %s", r.action, r.reason),
+			"all hosts need the same range in bpfd.policy, and it should not overlap their own networks"))
+	}
+	if n.blocked != nil {
+		host.Alarms = append(host.Alarms, n.blocked)
+	}
+	return host
+}

@@ -1,0 +1,66 @@
+// Package policy parses bpfd's host policy, /etc/colloid/bpfd.policy.
+package policy
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"colloid.net/ipc/clusternet"
+	"colloid.net/workload/syntax"
+)
+
+// Policy is the parsed file.
+type Policy struct {
+	Range  clusternet.Range // the only addresses that bpfd routes or translates
+	Tunnel string           // clusternet.WireGuard, VXLAN or None
+	MTU    int              // of the underlay; 0 means that of the cell's interface
+}
+
+// Parse parses a policy file. Empty text yields the defaults.
+func Parse(name string, text []byte) (Policy, error) {
+	p := Policy{Range: clusternet.Default, Tunnel: clusternet.WireGuard}
+	statements, err := syntax.Parse(name, text)
+	if err != nil {
+		return p, err
+	}
+	var problems syntax.Errors
+	seen := map[string]bool{}
+	for _, s := range statements {
+		var words []string
+		for _, word := range s.Arguments {
+			words = append(words, word.Text)
+		}
+		err := p.set(s.Name, strings.Join(words, " "))
+		if err == nil && (s.Block || seen[s.Name]) {
+			err = errors.New("expected once and without a block")
+		}
+		if seen[s.Name] = true; err != nil {
+			problems.Add(syntax.Errorf(s.Position, "%s: %v", s.Name, err))
+		}
+	}
+	return p, problems.Err()
+}
+
+func (p *Policy) set(key, value string) (err error) {
+	switch key {
+	case "range":
+		ipv4, ipv6, both := strings.Cut(value, " ")
+		if !both {
+			ipv6 = clusternet.Default.IPv6.String()
+		}
+		p.Range, err = clusternet.NewRange(ipv4, ipv6)
+	case "tunnel":
+		if p.Tunnel = value; value != clusternet.WireGuard && value != clusternet.VXLAN && value != clusternet.None {
+			return fmt.Errorf("invalid value %q, expected wireguard, vxlan or none", value)
+		}
+	case "mtu":
+		if p.MTU, _ = strconv.Atoi(value); p.MTU < 1280 || p.MTU > 65535 {
+			return fmt.Errorf("invalid value %q, expected 1280 to 65535", value)
+		}
+	default:
+		return errors.New("unknown key, expected range, tunnel or mtu")
+	}
+	return err
+}

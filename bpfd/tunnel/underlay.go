@@ -1,0 +1,57 @@
+package tunnel
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/vishvananda/netlink"
+
+	"colloid.net/ipc/clusternet"
+)
+
+// Underlay describes the host's own networks.
+type Underlay struct {
+	// MTU has the MTU of the interface of each host address.
+	MTU map[netip.Addr]int
+	// Routes are the host's routes and addresses inside the cluster's IPv4 range, sorted. A route to a supernet of the
+	// range, such as 10.0.0.0/8, is treated like a default route and left out.
+	Routes []netip.Prefix
+}
+
+// ScanUnderlay reads the host's addresses and routes, ignoring the tunnel and the container bridge.
+func ScanUnderlay(r clusternet.Range) (Underlay, error) {
+	u := Underlay{MTU: map[netip.Addr]int{}}
+	links, err := netlink.LinkList()
+	if err != nil {
+		return u, err
+	}
+	mtu := map[int]int{0: 0} // multipath and blackhole routes have no interface
+	for _, link := range links {
+		a := link.Attrs()
+		bridge := link.Type() == "bridge" && strings.HasPrefix(string(a.HardwareAddr), clusternet.BridgeMAC)
+		if a.Name != clusternet.Device && !bridge {
+			mtu[a.Index] = a.MTU
+		}
+	}
+	add := func(link int, p netip.Prefix) {
+		if _, foreign := mtu[link]; foreign && p.Bits() >= r.IPv4.Bits() && p.Overlaps(r.IPv4) &&
+			!slices.ContainsFunc(u.Routes, func(q netip.Prefix) bool { return q.Bits() <= p.Bits() && q.Overlaps(p) }) {
+			u.Routes = append(u.Routes, p)
+		}
+	}
+	err = netlink.RouteListFilteredIter(netlink.FAMILY_V4, &netlink.Route{}, 0, func(entry netlink.Route) bool {
+		add(entry.LinkIndex, toPrefix(entry.Dst))
+		return true
+	})
+	if err != nil {
+		return u, err
+	}
+	addresses, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
+	for _, entry := range addresses {
+		u.MTU[toAddr(entry.IP)] = mtu[entry.LinkIndex]
+		add(entry.LinkIndex, single(toAddr(entry.IP)))
+	}
+	slices.SortFunc(u.Routes, netip.Prefix.Compare)
+	return u, err
+}

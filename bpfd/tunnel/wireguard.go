@@ -1,0 +1,144 @@
+package tunnel
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"golang.zx2c4.com/wireguard/wgctrl"
+	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
+
+	"colloid.net/ipc/bpfpb"
+	"colloid.net/ipc/clusternet"
+)
+
+const (
+	// keepalive also makes a restarted cell shake hands at once. Its peers would take 15 s to notice the restart.
+	keepalive = 25 * time.Second
+	// SessionLifetime is WireGuard's Reject-After-Time: a peer whose last handshake is older has no session.
+	SessionLifetime = 180 * time.Second
+)
+
+// KeyFile is the name of the private key in the state directory.
+const KeyFile = "wireguard.key"
+
+// loadKey replaces a missing or truncated key. Peers learn the new one through meshd.
+func loadKey(directory string) (wgtypes.Key, error) {
+	path := filepath.Join(directory, KeyFile)
+	text, err := os.ReadFile(path)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return wgtypes.Key{}, err
+	}
+	if key, err := wgtypes.ParseKey(string(text)); err == nil {
+		return key, nil
+	}
+	key, err := wgtypes.GeneratePrivateKey()
+	if err != nil {
+		return key, err
+	}
+	return key, os.WriteFile(path, []byte(key.String()), 0o600)
+}
+
+// client configures either implementation of WireGuard.
+type client interface {
+	Device(name string) (*wgtypes.Device, error)
+	ConfigureDevice(name string, c wgtypes.Config) error
+	Close() error
+}
+
+// SyncPeers configures the WireGuard peers and returns their counters by subnet. Call it every second: it also restarts
+// the worker, and undoes the kernel's roaming to a path that meshd has left.
+func (t *Tunnel) SyncPeers(c Config) (map[uint32]Counters, error) {
+	var wg client
+	var err error
+	switch t.link.(type) {
+	case *netlink.Wireguard:
+		wg, err = wgctrl.New()
+	case *netlink.Tuntap:
+		wg, err = t.connectWorker()
+	default:
+		return nil, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("connect to WireGuard: %w", err)
+	}
+	defer wg.Close()
+	device, err := wg.Device(clusternet.Device)
+	if err != nil {
+		return nil, fmt.Errorf("read WireGuard peers: %w", err)
+	}
+	changes, counters := c.diff(device.Peers)
+	config := wgtypes.Config{Peers: changes}
+	if device.PrivateKey != t.key || device.ListenPort != clusternet.WireGuardPort {
+		config.PrivateKey, config.ListenPort = &t.key, new(clusternet.WireGuardPort)
+	}
+	if config.PrivateKey != nil || len(changes) > 0 {
+		if err := wg.ConfigureDevice(clusternet.Device, config); err != nil {
+			return nil, fmt.Errorf("configure WireGuard: %w", err)
+		}
+	}
+	return counters, nil
+}
+
+func (c Config) diff(present []wgtypes.Peer) (changes []wgtypes.PeerConfig, counters map[uint32]Counters) {
+	stale, counters := map[wgtypes.Key]wgtypes.Peer{}, map[uint32]Counters{}
+	for _, p := range present {
+		stale[p.PublicKey] = p
+	}
+	var relayed []wgtypes.PeerConfig // last, because their handshakes need the relay's entry
+	for _, p := range c.Peers {
+		desired := c.peer(p)
+		current, exists := stale[desired.PublicKey]
+		delete(stale, desired.PublicKey)
+		counters[p.Subnet] = Counters{current.LastHandshakeTime, current.TransmitBytes, current.ReceiveBytes}
+		moved := desired.Endpoint != nil && desired.Endpoint.String() != current.Endpoint.String()
+		desired.ReplaceAllowedIPs = !slices.Equal(sortedPrefixes(desired.AllowedIPs), sortedPrefixes(current.AllowedIPs))
+		if exists && moved && time.Since(current.LastHandshakeTime) > SessionLifetime {
+			// A new entry starts its handshake at once, while the old one would wait up to 5 s to retry.
+			changes = append(changes, wgtypes.PeerConfig{PublicKey: desired.PublicKey, Remove: true})
+		}
+		switch {
+		case !moved && !desired.ReplaceAllowedIPs:
+		case p.Via != 0:
+			relayed = append(relayed, desired)
+		default:
+			changes = append(changes, desired)
+		}
+	}
+	for key := range stale {
+		changes = append(changes, wgtypes.PeerConfig{PublicKey: key, Remove: true})
+	}
+	return append(changes, relayed...), counters
+}
+
+func (c Config) peer(p *bpfpb.Peer) wgtypes.PeerConfig {
+	subnet := clusternet.Prefix(p.Subnet)
+	config := wgtypes.PeerConfig{
+		PublicKey: wgtypes.Key(p.PublicKey), PersistentKeepaliveInterval: new(keepalive),
+		AllowedIPs: []net.IPNet{
+			*toIPNet(subnet), *toIPNet(c.Range.Prefix6(subnet)), *toIPNet(single(c.Range.Transit(c.Subnet, p.Subnet))),
+		},
+	}
+	endpoint, _ := netip.ParseAddrPort(p.Endpoint)
+	if p.Via != 0 {
+		endpoint = netip.AddrPortFrom(c.Range.Transit(p.Via, p.Subnet), clusternet.MeshPort)
+	}
+	if endpoint.IsValid() {
+		config.Endpoint = net.UDPAddrFromAddrPort(endpoint)
+	}
+	return config
+}
+
+func sortedPrefixes(list []net.IPNet) (prefixes []netip.Prefix) {
+	for _, n := range list {
+		prefixes = append(prefixes, toPrefix(&n))
+	}
+	slices.SortFunc(prefixes, netip.Prefix.Compare)
+	return prefixes
+}

@@ -1,0 +1,30 @@
+// Command bpfd is the helper that runs the cluster network. The launcher or systemd starts it.
+package main
+
+import (
+	"context"
+	"flag"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/bpfd"
+	"colloid.net/bpfd/policy"
+	"colloid.net/bpfd/wgworker"
+	"colloid.net/ipc/helper"
+)
+
+func main() {
+	wgworker.RunIfWorker()
+	var device int
+	helper.Main("bpfd", func(flags *flag.FlagSet) {
+		flags.IntVar(&device, "device-fd", -1, "`descriptor` of /dev/net/tun, for hosts where only root may open it")
+	}, policy.Parse, func(ctx context.Context, p *helper.Process) error {
+		unix.CloseOnExec(device)
+		d, err := bpfd.New(p, os.NewFile(uintptr(device), "/dev/net/tun"))
+		if err != nil {
+			return err
+		}
+		return helper.Serve(ctx, p, d)
+	})
+}

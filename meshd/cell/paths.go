@@ -1,0 +1,33 @@
+package cell
+
+import (
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/nat"
+	"colloid.net/meshd/wire"
+)
+
+// Paths implements controller.Paths.
+type Paths struct{ Cell *Cell }
+
+// Path implements controller.Paths.
+func (p Paths) Path(id wire.CellID) controller.Path {
+	c := p.Cell
+	m := c.members.Get(id)
+	if m == nil {
+		return controller.Path{}
+	}
+	return controller.Path{
+		Address: m.Address, Direct: c.nat.Direct(c.now, m), Punched: c.nat.Report(c.now, m).Kind == nat.KindPunched,
+		Socket: c.nat.SocketFor(m.Address),
+	}
+}
+
+// Use implements controller.Paths.
+func (p Paths) Use(id wire.CellID) {
+	if m := p.Cell.members.Get(id); m != nil && m.InService() {
+		p.Cell.nat.Route(p.Cell.now, m)
+	}
+}
+
+// Probe implements controller.Paths.
+func (p Paths) Probe(id wire.CellID) { p.Cell.detector.ProbeNow(p.Cell.now, id) }

@@ -1,0 +1,25 @@
+package controller
+
+import (
+	"net/netip"
+
+	"colloid.net/meshd/wire"
+)
+
+// Paths lets traffic that does not pass through meshd use the paths that meshd found.
+type Paths interface {
+	// Path returns the current path to a member.
+	Path(wire.CellID) Path
+	// Use keeps the direct path to a member open, or starts hole punching if there is none.
+	Use(wire.CellID)
+	// Probe checks now, ahead of the failure detector's schedule, whether a member is alive.
+	Probe(wire.CellID)
+}
+
+// Path describes how this cell reaches a member.
+type Path struct {
+	Address netip.AddrPort // last known
+	Direct  bool           // Address works without a relay
+	Punched bool
+	Socket  int // the auxiliary socket that holds the NAT mapping, or 0 for the main one
+}

@@ -1,0 +1,198 @@
+// Package network is the controller of the cluster network. It claims this cell's container subnet, assigns service
+// addresses, chooses tunnel paths and backends, and hands the result to bpfd and to the DNS server.
+//
+// Nothing needs agreement. A cell claims a subnet in its own net.<cell>.tunnel key, and service addresses are a
+// function of the store, recorded in svc.<workload> so that they stay put. If two claims clash, which takes a partition
+// or simultaneous joins, the one in use wins, and otherwise the lower cell ID or workload name.
+package network
+
+import (
+	"iter"
+	"net/netip"
+	"strings"
+	"time"
+
+	"colloid.net/ipc/bpfpb"
+	"colloid.net/ipc/clusternet"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/names"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
+	"colloid.net/workload"
+)
+
+const (
+	// An update waits updateDelay for related changes, plus entryDelay per peer and service to bound its share of CPU.
+	updateDelay = 5 * time.Millisecond
+	entryDelay  = 200 * time.Microsecond
+	// pollInterval is how often paths and suspicions are read. They change without notice.
+	pollInterval = 250 * time.Millisecond
+)
+
+// Config connects the controller to its driver.
+type Config struct {
+	// Configure hands the desired state to bpfd. If it is nil, the cell has no cluster network.
+	Configure func(*bpfpb.Network)
+	// Port returns the local UDP port of a controller.Path's socket.
+	Port func(socket int) uint16
+}
+
+// Workloads provides the specs in effect.
+type Workloads interface {
+	// Specs returns them by key, in key order.
+	Specs() iter.Seq2[string, *workload.Spec]
+}
+
+// Controller implements controller.Controller.
+type Controller struct {
+	controller.Base
+	host      controller.Host
+	paths     controller.Paths
+	workloads Workloads
+	config    Config
+	bpfd      *bpfpb.Host // last report, kept while bpfd restarts
+
+	// Views of the store.
+	claims    map[wire.CellID]state.CellNetwork
+	recorded  map[string]uint32 // service addresses by workload name
+	endpoints map[string]map[wire.CellID]state.CellEndpoint
+
+	own      state.CellNetwork // Subnet is 0 while this cell is not in the network
+	peers    []*peer           // in ID order
+	bySubnet map[uint32]*peer
+	services []*service // in name order
+	table    *names.Table
+
+	movedFrom  uint32 // subnet lost in a clash while it was in use
+	movedAt    clock.Instant
+	due, polls clock.Instant
+}
+
+// New returns a controller. Register it after the one behind workloads.
+func New(host controller.Host, paths controller.Paths, workloads Workloads, config Config) *Controller {
+	return &Controller{host: host, paths: paths, workloads: workloads, config: config}
+}
+
+// Registration describes the controller to the cell.
+func (c *Controller) Registration() controller.Registration {
+	return controller.Registration{Controller: c, Families: []state.FamilyID{
+		state.FamilyNetwork, state.FamilyService, state.FamilyEndpoint, state.FamilyWorkload, state.FamilyRollout,
+	}}
+}
+
+// Reset implements controller.Controller.
+func (c *Controller) Reset() {
+	c.claims, c.recorded = map[wire.CellID]state.CellNetwork{}, map[string]uint32{}
+	c.endpoints = map[string]map[wire.CellID]state.CellEndpoint{}
+	c.peers, c.bySubnet, c.services, c.table = nil, nil, nil, nil
+	c.due, c.polls = clock.Never, clock.Never
+	c.changed()
+}
+
+// KeyChanged implements controller.Controller.
+func (c *Controller) KeyChanged(family state.FamilyID, key []byte) {
+	if c.config.Configure == nil {
+		return
+	}
+	value, _ := c.host.Value(string(key))
+	switch family {
+	case state.FamilyNetwork:
+		if cell, ok := state.WriterOf(key); ok && string(key) == state.NetworkKey(cell) {
+			claim, err := state.ParseCellNetwork(value)
+			put(c.claims, cell, claim, err == nil)
+		}
+	case state.FamilyService:
+		address, ok := netip.AddrFromSlice(value)
+		put(c.recorded, strings.TrimPrefix(string(key), state.PrefixService), clusternet.Number(address), ok)
+	case state.FamilyEndpoint:
+		cell, name, ok := state.SplitEndpoint(string(key))
+		endpoint, err := state.ParseCellEndpoint(value)
+		cells := c.endpoints[name]
+		if cells == nil {
+			cells = map[wire.CellID]state.CellEndpoint{}
+		}
+		put(cells, cell, endpoint, ok && err == nil)
+		put(c.endpoints, name, cells, len(cells) > 0)
+	}
+	c.changed()
+}
+
+func put[K comparable, V any](m map[K]V, key K, value V, present bool) {
+	if present {
+		m[key] = value
+	} else {
+		delete(m, key)
+	}
+}
+
+// ClusterChanged implements controller.Controller.
+func (c *Controller) ClusterChanged() { c.changed() }
+
+// Republish implements controller.Controller.
+func (c *Controller) Republish() { c.changed() }
+
+// HostChanged takes bpfd's description of this host.
+func (c *Controller) HostChanged(host *bpfpb.Host) {
+	c.bpfd = host
+	c.changed()
+}
+
+func (c *Controller) changed() {
+	if c.due == clock.Never && c.config.Configure != nil {
+		c.due = c.host.Now().Add(updateDelay + entryDelay*time.Duration(len(c.peers)+len(c.services)))
+	}
+}
+
+// Deadline implements controller.Controller.
+func (c *Controller) Deadline() clock.Instant { return min(c.due, c.polls) }
+
+// Tick implements controller.Controller.
+func (c *Controller) Tick() {
+	now := c.host.Now()
+	if c.polls.Reached(now) {
+		c.polls = now.Add(pollInterval)
+		for _, p := range c.peers {
+			if c.observe(p.id) != p.observed {
+				c.changed()
+			}
+		}
+	}
+	if c.due.Reached(now) {
+		c.due, c.polls = clock.Never, clock.Never
+		if c.update(); len(c.peers) > 0 {
+			c.polls = now.Add(pollInterval)
+		}
+	}
+}
+
+// up reports whether service addresses work on this cell.
+func (c *Controller) up() bool { return c.own.Subnet != 0 && (c.bpfd == nil || c.bpfd.Driver != "") }
+
+func (c *Controller) update() {
+	self := c.host.Self()
+	c.claim(self.ID)
+	c.updatePeers(self.ID)
+	c.updateServices(self.ID)
+	c.table = nil
+	// A restarted cell leaves the kernel alone until it has caught up: a stale store would cut connections.
+	if self.Booting || !self.Authoritative && !self.MayStart {
+		c.due = c.host.Now().Add(pollInterval)
+		return
+	}
+	if c.up() {
+		c.host.Publish(state.NetworkKey(self.ID), state.AppendCellNetwork(nil, c.own))
+		c.recordServices(self)
+	} else if _, published := c.claims[self.ID]; published {
+		c.host.Publish(state.NetworkKey(self.ID), nil)
+	}
+	if c.own.Subnet == 0 {
+		return
+	}
+	n := &bpfpb.Network{Subnet: c.own.Subnet, Port: uint32(c.config.Port(0)), Address: self.Address.String()}
+	c.route(self.ID, n)
+	for _, s := range c.services {
+		n.Services = append(n.Services, s.message(c.own.Subnet))
+	}
+	c.config.Configure(n)
+}

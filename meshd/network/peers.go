@@ -1,0 +1,172 @@
+package network
+
+import (
+	"slices"
+	"time"
+
+	"colloid.net/ipc/bpfpb"
+	"colloid.net/ipc/clusternet"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
+)
+
+// silentAfter is the number of seconds of unanswered traffic after which a tunnel counts as silent.
+const silentAfter = 3
+
+// health orders cells by how likely they are to answer.
+type health uint8
+
+const (
+	healthy health = iota
+	suspected
+	dead
+)
+
+// observation is meshd's current view of a peer.
+type observation struct {
+	controller.Path
+	health health
+}
+
+// peer is another cell in the same network. Dead cells stay peers, because only their meshd may be down.
+type peer struct {
+	id       wire.CellID
+	claim    state.CellNetwork
+	homes    []wire.CellID
+	observed observation
+	via      *peer // nil on a direct path
+	mtu      int
+
+	since     clock.Instant // when it was last added or seen dead
+	shaken    bool          // a handshake has completed
+	handshake clock.Instant
+	silent    bool
+}
+
+func (c *Controller) observe(id wire.CellID) observation {
+	o := observation{Path: c.paths.Path(id)}
+	if m, _ := c.host.Member(id); m.State == state.Dead {
+		o.health = dead
+	} else if m.Suspected || m.State == state.Suspect {
+		o.health = suspected
+	}
+	return o
+}
+
+// compatible reports whether this cell can have a tunnel to the cell with this claim.
+func (c *Controller) compatible(claim state.CellNetwork) bool {
+	return claim.Range == c.own.Range && claim.VXLAN == c.own.VXLAN && claim.PublicKey != c.own.PublicKey
+}
+
+func (c *Controller) updatePeers(self wire.CellID) {
+	previous := c.bySubnet
+	c.peers, c.bySubnet = nil, map[uint32]*peer{}
+	for m, claim := range c.rivals(self) {
+		holder := c.bySubnet[claim.Subnet]
+		if c.own.Subnet == 0 || !c.compatible(claim) || claim.Subnet == c.own.Subnet ||
+			holder != nil && beats(holder.id, holder.claim.InUse, m.ID, claim.InUse) {
+			continue
+		}
+		p := previous[claim.Subnet]
+		if p == nil || p.id != m.ID {
+			p = &peer{id: m.ID, since: c.host.Now()}
+		}
+		if p.observed.health == dead {
+			p.since = c.host.Now()
+		}
+		p.claim, p.homes, p.observed = claim, slices.Clone(m.Contact.Homes), c.observe(m.ID)
+		c.peers, c.bySubnet[claim.Subnet] = append(c.peers, p), p
+	}
+	c.peers = slices.DeleteFunc(c.peers, func(p *peer) bool { return c.bySubnet[p.claim.Subnet] != p })
+}
+
+func (c *Controller) peer(id wire.CellID) *peer {
+	if p := c.bySubnet[c.claims[id].Subnet]; p != nil && p.id == id {
+		return p
+	}
+	return nil
+}
+
+// route chooses the path to each peer and adds the peers to n.
+func (c *Controller) route(self wire.CellID, n *bpfpb.Network) {
+	var ownHomes []wire.CellID
+	relays := map[wire.CellID]bool{}
+	for m := range c.host.Members() {
+		if m.ID == self {
+			ownHomes = m.Contact.Homes
+		}
+		for _, home := range m.Contact.Homes {
+			relays[home] = !c.own.VXLAN
+		}
+	}
+	n.Relay = relays[self]
+	for _, p := range c.peers {
+		m := &bpfpb.Peer{
+			Subnet: p.claim.Subnet, PublicKey: slices.Clone(p.claim.PublicKey[:]), Ipv6: p.claim.IPv6, Relay: relays[p.id],
+		}
+		underlay := int(min(c.own.MTU, p.claim.MTU))
+		p.mtu = innerMTU(underlay)
+		if p.via = c.chooseRelay(p, ownHomes); p.via != nil {
+			m.Via, p.mtu = p.via.claim.Subnet, innerMTU(innerMTU(min(underlay, int(p.via.claim.MTU))))
+		} else if p.observed.Address.IsValid() {
+			m.Endpoint = p.observed.Address.String()
+			if p.observed.Socket != 0 {
+				m.LocalPort = uint32(c.config.Port(p.observed.Socket))
+			}
+		}
+		m.Mtu = uint32(p.mtu)
+		n.Peers = append(n.Peers, m)
+	}
+}
+
+// innerMTU allows for IPv6, UDP and WireGuard headers, and for padding to 16 bytes on all but full-size packets.
+func innerMTU(outer int) int {
+	const overhead = 40 + 8 + 32
+	if outer-overhead >= clusternet.MTUMax {
+		return clusternet.MTUMax
+	}
+	return max((outer-overhead)&^15, clusternet.MTUMin)
+}
+
+// chooseRelay returns nil if p has a direct path or there is no usable relay. A home relay of both cells comes first,
+// because it reaches both and both choose it; then one of the peer's, then one of this cell's.
+func (c *Controller) chooseRelay(p *peer, ownHomes []wire.CellID) (best *peer) {
+	if p.observed.Direct || c.own.VXLAN || !c.own.IPv6 || !p.claim.IPv6 {
+		return nil
+	}
+	shared := slices.DeleteFunc(slices.Sorted(slices.Values(p.homes)), func(id wire.CellID) bool {
+		return !slices.Contains(ownHomes, id)
+	})
+	for _, id := range slices.Concat(shared, p.homes, ownHomes) {
+		relay := c.peer(id)
+		if relay != nil && relay.observed.Direct && relay.claim.IPv6 &&
+			(best == nil || relay.observed.health < best.observed.health) {
+			best = relay
+		}
+	}
+	return best
+}
+
+// TrafficChanged takes bpfd's report on the tunnels. Container packets bypass meshd, so this is how it learns which
+// paths to keep open and which peers have stopped answering.
+func (c *Controller) TrafficChanged(traffic *bpfpb.Traffic) {
+	for _, report := range traffic.Peers {
+		p := c.bySubnet[report.Subnet]
+		if p == nil {
+			continue
+		}
+		p.shaken, p.handshake = report.HandshakeAge >= 0, c.host.Now().Add(-time.Duration(report.HandshakeAge)*time.Second)
+		if report.Active {
+			c.paths.Use(p.id)
+		}
+		if report.Active && report.Unanswered > 0 {
+			c.paths.Probe(p.id)
+		}
+		if silent := report.Unanswered >= silentAfter; silent != p.silent {
+			p.silent = silent
+			c.changed()
+		}
+	}
+}

@@ -1,0 +1,233 @@
+package network
+
+import (
+	"fmt"
+	"hash/fnv"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"colloid.net/ipc/bpfpb"
+	"colloid.net/ipc/clusternet"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/names"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
+	"colloid.net/workload"
+)
+
+// service is a workload with its address.
+type service struct {
+	name      string
+	spec      *workload.Spec
+	address   uint32
+	instances []instance
+}
+
+// instance is a running instance that this cell has a route to. A process has its cell's gateway address.
+type instance struct {
+	cell    wire.CellID
+	slot    uint16
+	address uint32
+	ipv6    bool
+	rank    rank
+}
+
+// rank orders instances. New connections go to those of the best rank present, if it is better than unready.
+type rank uint8
+
+const (
+	ready rank = iota
+	readyButSuspected
+	draining
+	unready
+	onDeadCell
+)
+
+func rankOf(s state.EndpointState, h health) rank {
+	switch {
+	case h == dead:
+		return onDeadCell
+	case s == state.EndpointReady && h == healthy:
+		return ready
+	case s == state.EndpointReady:
+		return readyButSuspected
+	case s == state.EndpointDraining:
+		return draining
+	}
+	return unready
+}
+
+func (s *service) backends() []instance {
+	best := draining
+	for _, i := range s.instances {
+		best = min(best, i.rank)
+	}
+	return slices.DeleteFunc(slices.Clone(s.instances), func(i instance) bool { return i.rank != best })
+}
+
+func (c *Controller) updateServices(self wire.CellID) {
+	previous := c.services
+	if c.services = nil; c.own.Subnet == 0 {
+		return
+	}
+	specs := map[string]*workload.Spec{}
+	for _, s := range previous {
+		// The instances of a deleted workload keep their connections until they exit.
+		if slices.ContainsFunc(c.instances(self, s), func(i instance) bool { return i.rank != onDeadCell }) {
+			specs[s.name] = s.spec
+		}
+	}
+	for key, spec := range c.workloads.Specs() {
+		specs[state.WorkloadName(key)] = spec
+	}
+	for _, name := range slices.Sorted(maps.Keys(specs)) {
+		s := &service{name: name, spec: specs[name]}
+		s.instances = c.instances(self, s)
+		c.services = append(c.services, s)
+	}
+	c.assignAddresses()
+}
+
+func (c *Controller) instances(self wire.CellID, s *service) (list []instance) {
+	for _, cell := range slices.Sorted(maps.Keys(c.endpoints[s.name])) {
+		p := c.peer(cell)
+		if cell == self {
+			p = &peer{claim: c.own}
+		}
+		// Connections to a dead cell are cut only once its tunnel is silent too. VXLAN has no counters to tell.
+		if p == nil || p.observed.health == dead && (p.silent || c.own.VXLAN) {
+			continue
+		}
+		for _, e := range c.endpoints[s.name][cell].Instances {
+			i := instance{cell, e.Slot, clusternet.Number(e.Pod), p.claim.IPv6, rankOf(e.State, p.observed.health)}
+			if !e.Pod.IsValid() && s.spec.Runtime != workload.RuntimeOCI {
+				i.address, i.ipv6 = clusternet.Gateway(p.claim.Subnet), false
+			}
+			if clusternet.SubnetOf(i.address) == p.claim.Subnet {
+				list = append(list, i)
+			}
+		}
+	}
+	return list
+}
+
+// assignAddresses gives every cell the same result for the same store, so an address can be used before it is recorded.
+// Services for which the block has no space are left out.
+func (c *Controller) assignAddresses() {
+	block, taken := c.own.Range.Services(), map[uint32]bool{}
+	for _, inUse := range []bool{true, false} {
+		for _, s := range c.services {
+			address := c.recorded[s.name]
+			if (len(c.endpoints[s.name]) > 0) == inUse && block.Contains(clusternet.Addr(address)) && !taken[address] {
+				s.address, taken[address] = address, true
+			}
+		}
+	}
+	for _, address := range c.recorded {
+		taken[address] = true // its workload's spec may not have arrived yet
+	}
+	// A route that covers the whole block cannot be avoided. Its host raises an alarm.
+	reserved := slices.DeleteFunc(c.reserved(), func(p netip.Prefix) bool {
+		return p.Bits() <= block.Bits() || !p.Overlaps(block)
+	})
+	first, size := clusternet.Number(block.Addr()), uint32(1)<<(32-block.Bits())
+	for _, s := range c.services {
+		hash := fnv.New32a()
+		hash.Write([]byte(s.name))
+		for try := uint32(0); s.address == 0 && try < size; try++ {
+			address := first + (hash.Sum32()+try)%size
+			// Some clients reject addresses that look like a network or broadcast address.
+			if last := byte(address); last != 0 && last != 255 && !taken[address] &&
+				!slices.ContainsFunc(reserved, netip.PrefixFrom(clusternet.Addr(address), 32).Overlaps) {
+				s.address, taken[address] = address, true
+			}
+		}
+	}
+	c.services = slices.DeleteFunc(c.services, func(s *service) bool { return s.address == 0 })
+}
+
+// recordServices writes the svc keys. Only the live cell with the lowest ID does, to save duplicate writes.
+func (c *Controller) recordServices(self controller.Self) {
+	for m := range c.rivals(self.ID) {
+		if m.InService && m.ID < self.ID {
+			return
+		}
+	}
+	if !self.Authoritative {
+		return
+	}
+	stale := maps.Clone(c.recorded)
+	for _, s := range c.services {
+		if delete(stale, s.name); c.recorded[s.name] != s.address {
+			c.host.Publish(state.PrefixService+s.name, clusternet.Addr(s.address).AsSlice())
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(stale)) {
+		if len(c.endpoints[name]) == 0 {
+			c.host.Publish(state.PrefixService+name, nil)
+		}
+	}
+}
+
+func (s *service) message(ownSubnet uint32) *bpfpb.Service {
+	m := &bpfpb.Service{Address: s.address, Networks: s.spec.JoinedNetworks()}
+	for _, i := range s.instances {
+		m.Instances = append(m.Instances, i.address)
+	}
+	for _, i := range s.backends() {
+		m.Backends = append(m.Backends, i.address)
+	}
+	if slices.Contains(m.Instances, clusternet.Gateway(ownSubnet)) {
+		for _, port := range s.spec.Ports {
+			m.HostPorts = append(m.HostPorts, &bpfpb.Port{Number: uint32(port.Host), Udp: port.Protocol == workload.UDP})
+		}
+	}
+	return m
+}
+
+func (c *Controller) addresses(address uint32, ipv6 bool) []netip.Addr {
+	if ipv6 && c.own.IPv6 {
+		return []netip.Addr{clusternet.Addr(address), c.own.Range.Addr6(address)}
+	}
+	return []netip.Addr{clusternet.Addr(address)}
+}
+
+// Names returns the DNS table for this cell's containers, or nil if the cell has no cluster network.
+func (c *Controller) Names() *names.Table {
+	if c.table != nil || !c.up() {
+		return c.table
+	}
+	self := c.host.Self().ID
+	var list []*names.Service
+	for _, s := range c.services {
+		entry := &names.Service{
+			Name: s.name, Networks: s.spec.JoinedNetworks(), Aliases: s.spec.Aliases,
+			Addresses: c.addresses(s.address, s.spec.Runtime == workload.RuntimeOCI), Replicas: map[string][]netip.Addr{},
+		}
+		// Worst first, so that a successor replaces the instance that it took the slot from.
+		for _, i := range slices.SortedStableFunc(slices.Values(s.instances), func(a, b instance) int {
+			return int(b.rank) - int(a.rank)
+		}) {
+			if s.spec.Stateful && i.rank != onDeadCell {
+				entry.Replicas[fmt.Sprint(i.slot)] = c.addresses(i.address, i.ipv6)
+			}
+			if i.cell == self {
+				entry.Clients = append(entry.Clients, c.addresses(i.address, true)...)
+			}
+		}
+		var ports []names.Port
+		for _, p := range s.spec.Ports {
+			ports = append(ports, names.Port{Service: p.Container, Number: p.Container, UDP: p.Protocol == workload.UDP})
+		}
+		for _, i := range s.backends() {
+			entry.Targets = append(entry.Targets, names.Target{
+				Label: fmt.Sprintf("%d-%s", i.slot, i.cell), Addresses: c.addresses(i.address, i.ipv6), Ports: ports,
+				Near: i.cell == self,
+			})
+		}
+		list = append(list, entry)
+	}
+	c.table = names.NewServiceTable(list)
+	return c.table
+}

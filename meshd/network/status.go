@@ -1,0 +1,166 @@
+package network
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/clusternet"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
+	"colloid.net/workload"
+)
+
+const (
+	handshakeGrace  = 20 * time.Second  // for a new peer's first handshake
+	handshakeMaxAge = 200 * time.Second // WireGuard renews a session after 120 s and drops it after 180 s
+	moveShown       = 10 * time.Minute
+)
+
+// Status implements controller.Controller.
+func (c *Controller) Status(status *api.Status) {
+	raise := func(critical bool, text, hint string) {
+		severity := "warning"
+		if critical {
+			severity = "critical"
+		}
+		status.Alarms = append(status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
+	}
+	for _, alarm := range c.bpfd.GetAlarms() {
+		raise(alarm.Critical, alarm.Text, alarm.Hint)
+	}
+	self := c.host.Self().ID
+	c.workloadAlarms(self, raise)
+	if c.own.Subnet == 0 && c.own.Range.IPv4.IsValid() {
+		raise(true, "the range "+c.own.Range.IPv4.String()+" has no free container subnet for this cell",
+			"forget dead cells, or set another range in bpfd.policy on every host")
+	}
+	if !c.up() {
+		return
+	}
+	c.peerAlarms(self, raise)
+	if c.movedFrom != 0 && c.host.Now().Sub(c.movedAt) < moveShown {
+		raise(false, c.describeMove(), "no action is needed")
+	}
+	if !c.own.IPv6 {
+		raise(false, "IPv6 is disabled on this host: its containers have only IPv4, and its tunnels cannot use or "+
+			"serve as a relay", "set net.ipv6.conf.all.disable_ipv6=0; the host needs no IPv6 connectivity")
+	}
+	status.ClusterNetwork = c.describe()
+}
+
+// list joins a few names for an alarm.
+func list(names []string) string {
+	if len(names) > 4 {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:3], ", "), len(names)-3)
+	}
+	return strings.Join(names, ", ")
+}
+
+func (c *Controller) workloadAlarms(self wire.CellID, raise func(critical bool, text, hint string)) {
+	var exposed, unaddressed, outside []string
+	for key, spec := range c.workloads.Specs() {
+		name := state.WorkloadName(key)
+		here := c.endpoints[name][self].Instances
+		_, served := slices.BinarySearchFunc(c.services, name, func(s *service, name string) int {
+			return cmp.Compare(s.name, name)
+		})
+		switch {
+		case !c.up():
+			if len(spec.Networks)+len(spec.Aliases) > 0 && len(here) > 0 {
+				exposed = append(exposed, name)
+			}
+		case !served && c.due == clock.Never:
+			unaddressed = append(unaddressed, name)
+		case slices.ContainsFunc(here, func(i state.EndpointInstance) bool {
+			return i.Pod.IsValid() && !clusternet.Prefix(c.own.Subnet).Contains(i.Pod)
+		}):
+			outside = append(outside, name)
+		}
+	}
+	if exposed != nil {
+		raise(true, "this cell has no cluster network, so the networks and aliases of "+list(exposed)+" have no effect here",
+			"run bpfd on this host, with a tunnel other than none")
+	}
+	if unaddressed != nil {
+		raise(true, "no service address is free for "+list(unaddressed), "set a larger range in bpfd.policy on every host")
+	}
+	if outside != nil {
+		raise(true, "the containers of "+list(outside)+" are outside this cell's subnet and cannot use the cluster network",
+			"if this persists, remove pod_network from runnerd.policy and set range in bpfd.policy")
+	}
+}
+
+func (c *Controller) peerAlarms(self wire.CellID, raise func(critical bool, text, hint string)) {
+	var clones, different, down []string
+	now := c.host.Now()
+	for m, claim := range c.rivals(self) {
+		name := cmp.Or(m.Contact.Hostname, m.ID.String())
+		switch p := c.peer(m.ID); {
+		case !m.InService:
+		case claim.PublicKey == c.own.PublicKey:
+			clones = append(clones, name)
+		case !c.compatible(claim):
+			different = append(different, name)
+		case p == nil || c.own.VXLAN || !c.host.Helper("bpfd").Working():
+		case now.Sub(p.since) > handshakeGrace && (!p.shaken || now.Sub(p.handshake) > handshakeMaxAge):
+			down = append(down, name)
+		}
+	}
+	if clones != nil {
+		raise(true, "this host has the same WireGuard key as "+list(clones),
+			"delete wireguard.key in bpfd's state directory on the cloned host and restart bpfd")
+	}
+	if different != nil {
+		raise(true, "containers cannot reach "+list(different)+", whose bpfd.policy has another range or tunnel",
+			"use the same range and tunnel on every host")
+	}
+	if down != nil {
+		raise(true, "containers cannot reach "+list(down)+": no recent WireGuard handshake",
+			"run \"colloid netcheck\" and \"colloid status\" on both hosts")
+	}
+}
+
+func (c *Controller) describe() *api.ClusterNetwork {
+	subnet := clusternet.Prefix(c.own.Subnet)
+	n := &api.ClusterNetwork{
+		Tunnel: c.bpfd.GetTunnel(), Driver: c.bpfd.GetDriver(), Subnets: []string{subnet.String()},
+		Peers: []api.TunnelInfo{}, Services: []api.ServiceInfo{},
+	}
+	if c.own.IPv6 {
+		n.Subnets = append(n.Subnets, c.own.Range.Prefix6(subnet).String())
+	}
+	for _, p := range c.peers {
+		info := api.TunnelInfo{
+			Cell: p.id.String(), Subnet: clusternet.Prefix(p.claim.Subnet).String(), Path: "direct", MTU: p.mtu,
+			HandshakeSeconds: -1,
+		}
+		switch {
+		case p.observed.health == dead, p.via == nil && !p.observed.Direct:
+			info.Path = "none"
+		case p.via != nil:
+			info.Path, info.Relay = "relayed", p.via.id.String()
+		case p.observed.Punched:
+			info.Path = "punched"
+		}
+		if p.shaken {
+			info.HandshakeSeconds = int64(c.host.Now().Sub(p.handshake) / time.Second)
+		}
+		n.Peers = append(n.Peers, info)
+	}
+	for _, s := range c.services {
+		info := api.ServiceInfo{Name: s.name, Networks: s.spec.JoinedNetworks(), Backends: []string{}}
+		for _, address := range c.addresses(s.address, s.spec.Runtime == workload.RuntimeOCI) {
+			info.Addresses = append(info.Addresses, address.String())
+		}
+		for _, i := range s.backends() {
+			info.Backends = append(info.Backends, clusternet.Addr(i.address).String())
+		}
+		n.Services = append(n.Services, info)
+	}
+	return n
+}

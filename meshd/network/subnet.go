@@ -1,0 +1,136 @@
+package network
+
+import (
+	"fmt"
+	"iter"
+	"math"
+	"net/netip"
+	"slices"
+
+	"colloid.net/ipc/clusternet"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
+)
+
+// beats reports whether cell a's claim wins a clash with cell b's.
+func beats(a wire.CellID, aInUse bool, b wire.CellID, bInUse bool) bool {
+	if aInUse != bInUse {
+		return aInUse
+	}
+	return a < b
+}
+
+// rivals returns the other members that hold a claim. A dead cell keeps its claim until it is forgotten, unless its
+// host has come back under a new ID.
+func (c *Controller) rivals(self wire.CellID) iter.Seq2[controller.Member, state.CellNetwork] {
+	return func(yield func(controller.Member, state.CellNetwork) bool) {
+		live := map[[32]byte]bool{c.own.PublicKey: true}
+		for id, claim := range c.claims {
+			if m, _ := c.host.Member(id); m.InService {
+				live[claim.PublicKey] = true
+			}
+		}
+		for m := range c.host.Members() {
+			claim, ok := c.claims[m.ID]
+			if ok && m.ID != self && m.State != state.Gone && (m.InService || !live[claim.PublicKey]) && !yield(m, claim) {
+				return
+			}
+		}
+	}
+}
+
+// reserved returns the parts of the range that hosts use for their own networks.
+func (c *Controller) reserved() []netip.Prefix {
+	list := slices.Clone(c.own.Routes)
+	for m := range c.host.Members() {
+		if m.State != state.Gone {
+			list = append(list, c.claims[m.ID].Routes...)
+		}
+	}
+	slices.SortFunc(list, netip.Prefix.Compare)
+	return slices.Compact(list)
+}
+
+// containerSubnets returns the subnets of this cell's containers, sorted.
+func (c *Controller) containerSubnets(self wire.CellID) (subnets []uint32) {
+	for _, cells := range c.endpoints {
+		for _, i := range cells[self].Instances {
+			if i.Pod.IsValid() {
+				subnets = append(subnets, clusternet.SubnetOf(clusternet.Number(i.Pod)))
+			}
+		}
+	}
+	slices.Sort(subnets)
+	return slices.Compact(subnets)
+}
+
+// claim updates c.own.
+func (c *Controller) claim(self wire.CellID) {
+	before := c.own
+	c.own = state.CellNetwork{}
+	if c.bpfd == nil {
+		if c.host.Helper("bpfd").Expected {
+			c.own = c.claims[self] // the kernel still has the configuration from before meshd's restart
+		}
+		return
+	}
+	r, err := clusternet.NewRange(c.bpfd.RangeIpv4, c.bpfd.RangeIpv6)
+	if err != nil || c.bpfd.Tunnel == clusternet.None {
+		return
+	}
+	c.own = state.CellNetwork{
+		Range: r, MTU: uint16(min(c.bpfd.Mtu, math.MaxUint16)), IPv6: c.bpfd.Ipv6, VXLAN: c.bpfd.Tunnel == clusternet.VXLAN,
+	}
+	copy(c.own.PublicKey[:], c.bpfd.PublicKey)
+	for _, text := range c.bpfd.Routes {
+		if route, _ := netip.ParsePrefix(text); route.Addr().Is4() {
+			c.own.Routes = append(c.own.Routes, route)
+		}
+	}
+	used := c.containerSubnets(self)
+	c.own.Subnet = c.chooseSubnet(self, append([]uint32{before.Subnet, c.bpfd.Subnet}, used...), used)
+	c.own.InUse = slices.Contains(used, c.own.Subnet)
+	if before.InUse && before.Subnet != c.own.Subnet && before.Range == r {
+		c.movedFrom, c.movedAt = before.Subnet, c.host.Now()
+		c.host.Log(controller.LevelWarning, c.describeMove())
+	}
+}
+
+// chooseSubnet keeps the first valid subnet of previous if it can, and otherwise picks a free one. It returns 0 if the
+// range is full.
+func (c *Controller) chooseSubnet(self wire.CellID, previous, used []uint32) uint32 {
+	r, reserved := c.own.Range, c.reserved()
+	overlaps := func(list []netip.Prefix, subnet uint32) bool {
+		return slices.ContainsFunc(list, clusternet.Prefix(subnet).Overlaps)
+	}
+	var current uint32
+	if i := slices.IndexFunc(previous, r.IsSubnet); i >= 0 {
+		current = previous[i]
+	}
+	inUse, taken := slices.Contains(used, current), map[uint32]bool{}
+	for m, claim := range c.rivals(self) {
+		taken[claim.Subnet] = true
+		if claim.Subnet == current && beats(m.ID, claim.InUse, self, inUse) {
+			current = 0
+		}
+	}
+	// One host whose routes cover the whole range must not leave the others without a subnet.
+	for _, avoid := range [][]netip.Prefix{reserved, c.own.Routes} {
+		// Containers are not restarted for a route. The host that has the route raises an alarm.
+		if current != 0 && (inUse || !overlaps(avoid, current)) {
+			return current
+		}
+		for try := range r.Subnets() {
+			if subnet := r.Guess(uint64(self), try); !taken[subnet] && !overlaps(avoid, subnet) {
+				return subnet
+			}
+		}
+	}
+	return 0
+}
+
+func (c *Controller) describeMove() string {
+	return fmt.Sprintf("another cell also claimed the container subnet %s, so this cell gave it up and restarted "+
+		"its containers", clusternet.Prefix(c.movedFrom))
+}
