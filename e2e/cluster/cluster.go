@@ -40,6 +40,8 @@ type Options struct {
 	Firewalled []int
 	// BindAny lets the cells listen on all addresses of their hosts, as they do unless told otherwise. It needs root.
 	BindAny bool
+	// Labeled gives each cell the label number=N, counted from 0, so that a constraint can select it.
+	Labeled bool
 	// Apart leaves every cell in a cluster of its own.
 	Apart bool
 	// NoToken starts the cells without a shared join token, so each opens the default join window.

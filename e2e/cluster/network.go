@@ -81,3 +81,14 @@ func portFree(port, cells int) bool {
 	}
 	return true
 }
+
+// InCell runs f in the network namespace of a cell, counted from 0. Unlike Cell.Do, it works from Options.Policy.
+func (c *Cluster) InCell(cell int, f func() error) error { return c.network.do(cell, f) }
+
+// Outside runs f in the operator's network namespace, a neighbour of the cells that is not a member.
+func (c *Cluster) Outside(f func() error) error {
+	if n, ok := c.network.(interface{ switchName() string }); ok {
+		return InNamespace(n.switchName(), f)
+	}
+	return ErrNoLink
+}

@@ -1,8 +1,10 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"colloid.net/ipc/api"
@@ -13,6 +15,8 @@ import (
 type netcheckDocument struct {
 	Network api.NetworkInfo `json:"network"`
 	Peers   []api.CellInfo  `json:"peers"`
+
+	ClusterNetwork *api.ClusterNetwork `json:"cluster_network"`
 }
 
 func netcheckCommand(a *app) *cobra.Command {
@@ -22,7 +26,10 @@ func netcheckCommand(a *app) *cobra.Command {
 		Short: "Diagnose NAT, firewall and connectivity to other cells",
 		Long: `Shows whether this cell is publicly reachable, how its NAT or firewall behaves, and which cells relay for it.
 For each peer it shows the path, its age and its round-trip time. A path is direct, punched (NAT hole punching;
-"by search" if it needed a port search) or relayed.`,
+"by search" if it needed a port search) or relayed.
+
+For the cluster network it shows each peer's tunnel path, last WireGuard handshake and MTU, and each workload's
+service address.`,
 		Example: "  colloid netcheck",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
@@ -31,7 +38,7 @@ For each peer it shows the path, its age and its round-trip time. A path is dire
 				if err != nil {
 					return err
 				}
-				document := netcheckDocument{Network: status.Network, Peers: []api.CellInfo{}}
+				document := netcheckDocument{Network: status.Network, Peers: []api.CellInfo{}, ClusterNetwork: status.ClusterNetwork}
 				for _, cell := range status.Cells {
 					if !cell.Self && cell.State != "gone" {
 						document.Peers = append(document.Peers, cell)
@@ -40,7 +47,7 @@ For each peer it shows the path, its age and its round-trip time. A path is dire
 				if format == formatJSON {
 					return a.printJSON(document)
 				}
-				return printNetcheck(a.Output, document)
+				return errors.Join(printNetcheck(a.Output, document), printClusterNetwork(a.Output, document))
 			})
 		},
 	}
@@ -86,6 +93,44 @@ func printNetcheck(w io.Writer, d netcheckDocument) error {
 		}
 		t.row(c.ID, orDash(c.Hostname), orDash(c.Reach), describePath(c), age, describeRTT(c),
 			fmt.Sprint(c.PathAttempts), c.Address)
+	}
+	return t.flush()
+}
+
+func printClusterNetwork(w io.Writer, d netcheckDocument) error {
+	n := d.ClusterNetwork
+	if n == nil {
+		fmt.Fprintln(w, "\ntunnel    none: this cell has no cluster network, which needs bpfd")
+		return nil
+	}
+	fmt.Fprintf(w, "\ntunnel    %s (%s)\nsubnet    %s\n", orDash(n.Tunnel), orDash(n.Driver),
+		printable(strings.Join(n.Subnets, ", ")))
+	hosts := map[string]string{}
+	for _, cell := range d.Peers {
+		hosts[cell.ID] = cell.Hostname
+	}
+	if len(n.Peers) > 0 {
+		fmt.Fprintln(w)
+		t := newTable(w, "CELL", "HOST", "SUBNET", "TUNNEL PATH", "HANDSHAKE", "MTU")
+		for _, p := range n.Peers {
+			handshake := "-"
+			if p.HandshakeSeconds >= 0 {
+				handshake = (time.Duration(p.HandshakeSeconds) * time.Second).String() + " ago"
+			}
+			path := describePath(api.CellInfo{Path: p.Path, Relay: p.Relay})
+			t.row(p.Cell, orDash(hosts[p.Cell]), p.Subnet, path, handshake, fmt.Sprint(p.MTU))
+		}
+		if err := t.flush(); err != nil {
+			return err
+		}
+	}
+	if len(n.Services) == 0 {
+		return nil
+	}
+	fmt.Fprintln(w)
+	t := newTable(w, "SERVICE", "ADDRESSES", "BACKENDS", "NETWORKS")
+	for _, s := range n.Services {
+		t.row(s.Name, strings.Join(s.Addresses, ", "), fmt.Sprint(len(s.Backends)), strings.Join(s.Networks, ", "))
 	}
 	return t.flush()
 }
