@@ -271,7 +271,7 @@ func TestForgetRequiresDeadOrLeavingCell(t *testing.T) {
 		t.Fatalf("forgot itself: %+v", r)
 	}
 	if r := forget(12345); r.Status != api.NotFound {
-		t.Fatalf("forgot an unknown cell: %+v", r)
+		t.Fatalf("forgot a unknownPeer: %+v", r)
 	}
 	victim.PowerOff()
 	w.Run(15 * time.Second)

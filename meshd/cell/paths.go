@@ -17,15 +17,15 @@ func (p Paths) Path(id wire.CellID) controller.Path {
 		return controller.Path{}
 	}
 	return controller.Path{
-		Address: m.Address, Direct: c.nat.Direct(c.now, m), Punched: c.nat.Report(c.now, m).Kind == nat.KindPunched,
-		Socket: c.nat.SocketFor(m.Address),
+		Address: m.Address, Direct: c.transport.NAT().Direct(c.now, m), Punched: c.transport.NAT().Report(c.now, m).Kind == nat.KindPunched,
+		Socket: c.transport.NAT().SocketFor(m.Address),
 	}
 }
 
 // Use implements controller.Paths.
 func (p Paths) Use(id wire.CellID) {
 	if m := p.Cell.members.Get(id); m != nil && m.InService() {
-		p.Cell.nat.Route(p.Cell.now, m)
+		p.Cell.transport.NAT().Route(p.Cell.now, m)
 	}
 }
 

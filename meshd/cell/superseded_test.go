@@ -9,7 +9,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A member keeps its path and home relays when its contact is reported superseded before the replacement arrives.
+// A cell that heard that a contact is superseded, before it hears by what, goes on with the one it knows: its cell stays a
+// member with its path and its homes (F45). For a moment it was a unknownPeer, and whoever punched to it punched alone.
 // Covers: F45.
 func TestSupersededContactKeepsMember(t *testing.T) {
 	c := lonely(t)
