@@ -99,7 +99,7 @@ var fuzzed = map[string]map[string]string{
 		"FuzzParseVerbs": "ParseVerbs ParseNATKind",
 	},
 	"meshd/state": {
-		"FuzzCellNetwork": "ParseCellNetwork",
+		"FuzzCellNetwork":  "ParseCellNetwork",
 		"FuzzKeys":         "SplitVIP splitAddress SplitEndpoint SplitDeny splitCell",
 		"FuzzParseVerdict": "ParseVerdict ParseMarks",
 		"FuzzSmallValues":  "ParseLoad ParsePast",
