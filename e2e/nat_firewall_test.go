@@ -13,7 +13,7 @@ import (
 // stranger gets through to none of the two, and they talk straight all the same, since both send at once (F33, F35).
 // Their class is what dial-backs say, although they see themselves at their own address (F31).
 // Covers: F31, F33, F35.
-func TestVersion6BehindFirewalls(t *testing.T) {
+func TestIPv6BehindFirewalls(t *testing.T) {
 	needRoot(t, "makes namespaces with firewalls")
 	f := startWith(t, cluster.Options{Cells: 5, Version6: true, Firewalled: []int{3, 4}})
 	begin := time.Now()

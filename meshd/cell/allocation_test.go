@@ -61,8 +61,8 @@ func (v *voice) introduce(now clock.Instant) {
 	}))
 }
 
-// One datagram through the whole cell: opened, parsed, merged, acknowledged, passed on to three others,
-// all without a heap allocation (RES-1, F128).
+// One datagram through the whole cell: opened, parsed, merged, acknowledged, passed on to three others, all without a
+// heap allocation (RES-1).
 // Covers: RES-1, F128.
 func TestReceiveMergeForwardAllocatesNothing(t *testing.T) {
 	c := lonely(t)
@@ -80,7 +80,7 @@ func TestReceiveMergeForwardAllocatesNothing(t *testing.T) {
 	value := state.AppendLoad(nil, 0)
 	before := c.gossip.Stats().Sent
 	round := func() {
-		now = now.Add(25 * time.Millisecond) // within the allowance of one actor (F18)
+		now = now.Add(25 * time.Millisecond) // within the allowance of one actor
 		value[1] = (value[1] + 1) % 100
 		voices[0].delta(now, name, value)
 		c.gossip.Tick(now)

@@ -120,7 +120,7 @@ func TestConcurrentLocalWriteIsRejected(t *testing.T) {
 	}
 }
 
-// A cell that has not caught up refuses to write (F56).
+// A cell that has not caught up refuses to write.
 // Covers: F56.
 func TestNoWriteBeforeTheFirstSync(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 3, Cells: 2})

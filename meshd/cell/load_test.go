@@ -38,7 +38,7 @@ func sample(t *testing.T, minutes int, cpu func(i int) int) (writes int, last ui
 	return writes, last
 }
 
-// Noise of three points around any level is never published (F59).
+// Noise of three points around any level is never published.
 // Covers: F59.
 func TestNoiseIsNotPublished(t *testing.T) {
 	for _, level := range []int{0, 100, 2000, 5000, 9800} {

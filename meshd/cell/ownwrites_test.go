@@ -89,8 +89,7 @@ func held(c *Cell, key string) bool {
 	return found
 }
 
-// An operator's write is neither visible nor acknowledged before it is on the disk, and never if it cannot get there
-// (F157).
+// An operator's write is neither visible nor acknowledged before it is on the disk, and never if it cannot get there.
 // Covers: F157.
 func TestWriteIsInvisibleUntilDurable(t *testing.T) {
 	c, p := newManualCell(t)

@@ -9,8 +9,8 @@ import (
 	"colloid.net/ipc/unixsock"
 )
 
-// A client that opens streams which are refused, and reads none of the refusals, is disconnected: they may
-// not gather without end (F136).
+// A client that opens streams which are refused, and reads none of the refusals, is disconnected: they may not gather
+// without end.
 // Covers: F136.
 func TestUnreadRefusalsOfStreamsAreBounded(t *testing.T) {
 	ours, theirs := pairOf(t)

@@ -66,7 +66,7 @@ func TestReplyKinds(t *testing.T) {
 	}
 }
 
-// F136: requests may be sent ahead; replies keep their order, also after the sender has finished.
+// Requests may be sent ahead; replies keep their order, also after the sender has finished.
 // Covers: F136.
 func TestPipelinedRepliesKeepTheirOrder(t *testing.T) {
 	path, _ := serve(t, nil)
@@ -93,8 +93,7 @@ func TestPipelinedRepliesKeepTheirOrder(t *testing.T) {
 	}
 }
 
-// F136: a request that has begun must be complete within the time limit, whether nothing more comes
-// or one byte now and then.
+// A request that has begun must be complete within the time limit, whether nothing more comes or one byte now and then.
 // Covers: F136.
 func TestSlowloris(t *testing.T) {
 	path, j := serve(t, func(o *Options) { o.requestTimeout = 100 * time.Millisecond })
@@ -146,7 +145,7 @@ func TestIdleClientStays(t *testing.T) {
 	}
 }
 
-// F136: a client that asks and does not read is disconnected, and costs no more than its queue.
+// A client that asks and does not read is disconnected, and costs no more than its queue.
 // Covers: F136.
 func TestSlowReaderIsDisconnected(t *testing.T) {
 	path, j := serve(t, func(o *Options) {
@@ -235,7 +234,7 @@ func TestCloseCancelsRunningRequests(t *testing.T) {
 	<-entered
 }
 
-// F135: each change is logged with who made it, without values or keys of clusters.
+// Each change is logged with who made it, without values or keys of clusters.
 // Covers: F135.
 func TestChangesAreLogged(t *testing.T) {
 	path, j := serve(t, nil)

@@ -339,7 +339,7 @@ func TestWriteResolvesConflictEverywhere(t *testing.T) {
 		t.Fatalf("resolution not seen by the other cell: %+v", o)
 	}
 	if r, _ = a.Get(name); r.DotDigest() == before {
-		t.Fatal("digest of the dot set did not change (F55)")
+		t.Fatal("digest of the dot set did not change")
 	}
 }
 

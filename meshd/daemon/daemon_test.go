@@ -182,7 +182,7 @@ func writeEverywhere(t *testing.T, cells []*running, key string) {
 	})
 }
 
-// A daemon that is told a seed joins it by itself, also when the seed comes later (F4).
+// A daemon that is told a seed joins it by itself, also when the seed comes later.
 // Covers: F4.
 func TestSeedsAreTriedUntilOneAnswers(t *testing.T) {
 	seed, joiner := startDaemon(t, ""), startDaemon(t, "")
@@ -271,8 +271,8 @@ func TestLoadOfThisHost(t *testing.T) {
 	}
 }
 
-// The state directory and the command socket of a running daemon are deleted: it answers again, its status shows
-// both, and a restart finds everything that was written before and after (F135, F157).
+// The state directory and the command socket of a running daemon are deleted: it answers again, its status shows both,
+// and a restart finds everything that was written before and after.
 // Covers: F135, F157.
 func TestEverythingIsDeletedUnderARunningDaemon(t *testing.T) {
 	r := startDaemon(t, reactor.DriverAuto)

@@ -135,7 +135,7 @@ func TestClientsStreamBothWays(t *testing.T) {
 	}
 }
 
-// Refusals come back with their reason; the connection goes on (F152).
+// Refusals come back with their reason; the connection goes on.
 // Covers: F152.
 func TestRefusalsHaveReasons(t *testing.T) {
 	a, _, target := pair(t, reactor.DriverAuto)

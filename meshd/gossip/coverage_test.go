@@ -142,8 +142,8 @@ func TestDeadPeerDoesNotFillTheRing(t *testing.T) {
 	}
 }
 
-// TestForwardingEnds: many writes of one key, then silence: nothing circulates for ever, and each
-// change costs at most 3N frames plus retries.
+// TestForwardingEnds: many writes of one key, then silence: nothing circulates forever, and each change costs at most
+// 3N frames plus retries.
 // Covers: F27.
 func TestForwardingEnds(t *testing.T) {
 	w := newNetwork(3, 50, 0.05, 0)
@@ -165,7 +165,7 @@ func TestForwardingEnds(t *testing.T) {
 	}
 }
 
-// TestSameSeedSameRun holds determinism.
+// TestSameSeedSameRun checks determinism.
 func TestSameSeedSameRun(t *testing.T) {
 	run := func() string {
 		w := newNetwork(4, 40, 0.2, 0.1)

@@ -419,8 +419,7 @@ func TestPendingAgainstModel(t *testing.T) {
 	}
 }
 
-// An acknowledgement counts for the cell that was written to and for no other, even under the same nonce
-// (F28).
+// An acknowledgement counts for the cell that was written to and for no other, even under the same nonce.
 // Covers: F28.
 func TestOnlyTheReceiverAcknowledges(t *testing.T) {
 	b := newBench(200, 300, 400)

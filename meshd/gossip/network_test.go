@@ -204,7 +204,7 @@ func (w *network) run(d time.Duration) {
 	w.now = until
 }
 
-// receive merges, forwards iff that changed something (F27), and acknowledges always (F28).
+// receive merges, forwards iff that changed something, and acknowledges always.
 func (x *node) receive(e delivery) {
 	if e.version > x.have[e.key] {
 		if x.have[e.key] == 0 {

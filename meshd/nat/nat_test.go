@@ -143,7 +143,7 @@ func TestUnsolicitedDialBacksDecide(t *testing.T) {
 	}
 }
 
-// Both sides send five PUNCH_SYN at 0, 50, 100, 200 and 400 ms (F35).
+// Both sides send five PUNCH_SYN at 0, 50, 100, 200 and 400 ms.
 // Covers: F35.
 func TestPunchSynSchedule(t *testing.T) {
 	b := newBench("192.168.1.10:12421")

@@ -179,8 +179,8 @@ func TestPortSearchCannotTargetThirdParty(t *testing.T) {
 	}
 }
 
-// The easy side sends to each port once in a search, to no privileged one, at most 1000 a second and 3072 in all, and for
-// one pair not again for a minute, then four minutes and so on, however often it is asked to (F14, F35).
+// The easy side sends to each port once in a search, to no privileged one, at most 1000 a second and 3072 in all, and
+// for one pair not again for a minute, then four minutes and so on, however often it is asked to.
 // Covers: F14, F35.
 func TestProbesAreBounded(t *testing.T) {
 	s := newSearcher(wire.ReachPunched)

@@ -8,8 +8,7 @@ import (
 	"colloid.net/workload"
 )
 
-// A workload whose instances ended for good is not "starting": it has ended, or failed with its exit code, and
-// one failure is enough to say so.
+// A finished workload is "ended", or "failed" with an exit code if any instance failed.
 func TestEndedWorkloadIsNotStarting(t *testing.T) {
 	code := func(n int) *int { return &n }
 	instance := func(state string, exit *int) api.InstanceInfo {
@@ -46,8 +45,7 @@ func TestEndedWorkloadIsNotStarting(t *testing.T) {
 	}
 }
 
-// A disk limit that nobody enforces is said to be none.
-func TestDiskLimitIsHonest(t *testing.T) {
+func TestUnenforcedDiskLimitIsReported(t *testing.T) {
 	notes := workloadNotes(&workload.Spec{Runtime: workload.RuntimeProcess, DiskMiB: 512})
 	if len(notes) != 1 || !strings.Contains(notes[0], "disk limit of 512 MiB not enforced") {
 		t.Errorf("%q", notes)

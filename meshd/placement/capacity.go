@@ -5,10 +5,10 @@ import (
 	"colloid.net/workload"
 )
 
-// unlimited is a capacity nobody can use up: ReplicasMax replicas of the largest request stay below.
+// unlimited exceeds ReplicasMax replicas of the largest request.
 const unlimited = int64(1) << 62
 
-// room is what is left of a cell during one fill. Signed and wide, so that sums cannot wrap.
+// room is a cell's remaining capacity during a fill. The fields are int64 so that sums cannot overflow.
 type room struct {
 	processor, memory, disk, instances int64
 	ports                              []uint32 // taken, as portKey
@@ -26,10 +26,10 @@ func (r *room) reset(c *state.CellCapacity) {
 	r.ports = r.ports[:0]
 }
 
-// request is what one replica takes.
+// request is the resource request of one replica.
 type request struct {
 	processor, memory, disk uint32
-	ports                   []uint32 // sorted by nothing, unique
+	ports                   []uint32 // unique, unsorted
 }
 
 func requestOf(s *workload.Spec) request {
@@ -50,13 +50,13 @@ func (r *request) covers(other *request) bool {
 	return r.processor >= other.processor && r.memory >= other.memory && r.disk >= other.disk
 }
 
-// lacks says what of the request does not fit, ports last.
+// lacks returns the first resource that is short, checking ports last.
 func (r *room) lacks(q *request) blocker {
 	switch {
 	case r.instances < 1:
 		return blockInstances
 	case r.processor < int64(q.processor):
-		return blockProcessor
+		return blockCPU
 	case r.memory < int64(q.memory):
 		return blockMemory
 	case r.disk < int64(q.disk):
@@ -70,7 +70,7 @@ func (r *room) lacks(q *request) blocker {
 	return blockNothing
 }
 
-// take books the request. The caller has asked lacks before; a negative rest is a broken invariant.
+// take reserves the request. It panics unless the caller has checked lacks.
 func (r *room) take(q *request) {
 	r.processor -= int64(q.processor)
 	r.memory -= int64(q.memory)

@@ -7,7 +7,7 @@ import (
 	"colloid.net/workload"
 )
 
-// demand is a workload with what the planner derived from it and keeps between rounds.
+// demand is a workload plus derived data cached between rounds.
 type demand struct {
 	w         Workload
 	spec      *workload.Spec // from which the fields below were derived

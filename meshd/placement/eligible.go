@@ -9,23 +9,23 @@ import (
 	"colloid.net/workload"
 )
 
-// blocker says why a cell does not take a replica.
+// blocker is the reason a cell cannot take a replica.
 type blocker uint8
 
 const (
 	blockNothing blocker = iota
 	// Blockers that depend on the cell and the class of the workload only.
 	blockRuntime
-	blockForbidden // the host's policy is why it does not offer the runtime
+	blockForbidden // host policy forbids the runtime
 	blockArchitecture
 	blockConstraint
 	blockDegraded
 	blockNoNew
 	blockHeldBack
-	// Blockers that depend on the workload or on what was placed before it.
+	// Blockers that depend on the workload or on earlier placements.
 	blockDenied
 	blockHolds // it has a replica of this workload already
-	blockProcessor
+	blockCPU
 	blockMemory
 	blockDisk
 	blockInstances
@@ -44,7 +44,7 @@ type class struct {
 
 	members []uint64 // bit per node
 	count   int
-	// What changed in this Compute; rankings are repaired by it.
+	// Membership changes in this Compute, used to repair rankings.
 	shrunk bool
 	added  []int32
 	used   uint64 // number of the last Compute that saw a workload of this class
@@ -53,8 +53,8 @@ type class struct {
 	blocks   []uint64
 	gathered bool
 
-	// A request for which no member had room in this fill. Room only shrinks during a fill, so a
-	// workload of this class that asks for as much need not look again.
+	// A request that fit on no member in this fill. Capacity only shrinks during a fill, so larger requests can be
+	// skipped.
 	fullFill uint64
 	full     request
 	// The tally of the first such request, shared by all of this fill.
@@ -138,7 +138,7 @@ func runtimeFlag(r workload.Runtime) uint32 {
 	return 0
 }
 
-// forbidFlag is the contact flag that says that a host's policy is against a runtime.
+// forbidFlag returns the contact flag for a runtime that host policy forbids.
 func forbidFlag(r workload.Runtime) uint32 {
 	switch r {
 	case workload.RuntimeOCI:
@@ -205,7 +205,7 @@ func satisfies(labels [][2]string, constraint *workload.Constraint) bool {
 	return found != constraint.Negate
 }
 
-// sameOffer reports whether two descriptions of a cell are equal for every class.
+// sameOffer reports whether two descriptions of a cell are equal forevery class.
 func sameOffer(a, b *Cell) bool {
 	return a.Flags == b.Flags && a.NoNew == b.NoNew && a.HeldBack == b.HeldBack && a.Arch == b.Arch &&
 		slices.Equal(a.Labels, b.Labels)

@@ -7,10 +7,9 @@ import (
 	"colloid.net/workload"
 )
 
-// Explain says for every cell of the last Compute how it ranks for a workload and why it holds a
-// replica or not, best score first; nil when the workload was not part of it. It fills the cells again
-// up to the workload, because room depends on who was served before, and costs as much as a Compute
-// without changes.
+// Explain says forevery cell of the last Compute how it ranks for a workload and why it holds a replica or not, best
+// score first; nil when the workload was not part of it. It fills the cells again up to the workload, because room
+// depends on who was served before, and costs as much as a Compute without changes.
 func (p *Planner) Explain(keyHash uint64) []Ranked {
 	target, ok := slices.BinarySearchFunc(p.demands, keyHash, func(d *demand, key uint64) int {
 		switch {
@@ -33,7 +32,7 @@ func (p *Planner) Explain(keyHash uint64) []Ranked {
 		p.placeDemand(plan, i)
 	}
 	d := p.demands[target]
-	before := make([]blocker, len(p.nodes)) // what each cell lacked when the workload's turn came
+	before := make([]blocker, len(p.nodes)) // each cell's blocker at the workload's turn
 	for _, n := range p.order {
 		before[n] = p.blockerOf(d, n)
 	}
@@ -112,7 +111,7 @@ func notNeeded(d *demand, placed int) string {
 	return fmt.Sprintf("not needed: %d better cells hold the replicas", placed)
 }
 
-// lackText is the verdict on a cell that takes no replica because of b.
+// lackText returns the placement reason for blocker b.
 func (p *Planner) lackText(d *demand, n int32, b blocker) string {
 	cell, left := &p.nodes[n].cell, &p.rooms[n]
 	switch b {
@@ -144,7 +143,7 @@ func (p *Planner) lackText(d *demand, n int32, b blocker) string {
 			return "refused there: " + d.w.DenialReasons[i]
 		}
 		return "refused there"
-	case blockProcessor:
+	case blockCPU:
 		return fmt.Sprintf("cpu %d millicores short", int64(d.ask.processor)-left.processor)
 	case blockMemory:
 		return fmt.Sprintf("memory %d MiB short", int64(d.ask.memory)-left.memory)

@@ -8,9 +8,9 @@ import (
 	"colloid.net/workload"
 )
 
-// Each reason has its sentence, with the figure an operator needs (F72 T: EXPLAIN).
+// Each placement reason has a message with the relevant numbers.
 // Covers: F72.
-func TestExplainVerdicts(t *testing.T) {
+func TestExplainReasons(t *testing.T) {
 	base := workload.Spec{
 		Runtime: workload.RuntimeOCI, Replicas: 1, CPUMillicores: 500, MemoryMiB: 600, DiskMiB: 10,
 		Ports: []workload.Port{{Host: 53, Container: 53, Protocol: workload.UDP}},
@@ -51,7 +51,7 @@ func TestExplainVerdicts(t *testing.T) {
 		spec := base
 		w := Workload{KeyHash: 5, Spec: &spec}
 		change(&cell, &w, &spec)
-		// Served before, whatever w is: takes 100 millicores, an instance slot and port 80/tcp.
+		// Always placed first; takes 100 millicores, an instance slot and port 80/tcp.
 		first := Workload{KeyHash: 9, Spec: &workload.Spec{
 			Runtime: workload.RuntimeProcess, Replicas: 1, Priority: 1, CPUMillicores: 100,
 			Ports: []workload.Port{{Host: 80}},
@@ -104,7 +104,7 @@ func TestExplainOfStatefulScores(t *testing.T) {
 	}
 }
 
-// A cordoned cell may keep what it runs, if it still ranks for it.
+// A cordoned cell keeps a replica if it still ranks for it.
 func TestExplainOfKeepers(t *testing.T) {
 	cells, list := benchmarkInput(3, 1, 1)
 	p, key := NewPlanner(testKey0, testKey1), list[0].KeyHash

@@ -9,41 +9,39 @@ import (
 	"colloid.net/workload"
 )
 
-// A cell stands by for a workload when a replica would come to it if one cell that has one died. Whoever stands by
-// fetches ahead what the replica needs, so that a death costs no pull. Like the plan it follows from what Compute is given,
-// so all cells know who does. A cell that has a replica stands by for none: what it needs is there already.
+// A failover candidate is a cell that would receive a replica if one of the workload's cells died. It prefetches the
+// image so that failover needs no pull. Candidates follow from the plan's inputs, so all cells agree. A cell that
+// already has a replica is not a candidate.
 
-// standbyReach is how many cells of a ranking, behind as many as there are replicas, may stand by. It bounds the work of a
-// plan in a cluster that is nearly full, and the refusals in one where few hosts admit a workload: each that is asked to
-// prepare it and refuses writes that down for all. Behind them nobody stands by.
-const standbyReach = 4
+// failoverReach is how far beyond the replicas a ranking is searched for a failover candidate. It bounds planning work
+// in a nearly full cluster, and the denials published when few hosts admit a workload.
+const failoverReach = 4
 
-// standby is a cell that stands by for a stateful workload, and the slot that its replica would have.
-type standby struct {
+// failoverCandidate is a candidate cell and slot for a stateful workload.
+type failoverCandidate struct {
 	cell  wire.CellID
 	index int32 // of the workload, in keys
 	slot  uint16
 }
 
-// Fetches reports whether an instance needs anything that must be fetched or compiled before its first start on a host.
-// The file of a process is there or is not.
+// Fetches reports whether a spec has an image or module to prefetch.
 func Fetches(spec *workload.Spec) bool {
 	return spec != nil && (spec.Runtime == workload.RuntimeOCI || spec.Runtime == workload.RuntimeWasm)
 }
 
-// StandsBy reports whether a cell is where a replica of the workload would go if one cell that has one died, and the slot
-// that it would have there. Of a stateful workload several cells may stand by, each for another index; one that does so
-// for several is told the first. Nobody does while a replica is unplaced, or for a process (see Fetches).
+// StandsBy reports whether cell is a failover candidate for the workload, and for which slot. A stateful workload has
+// one candidate per index; the first matching slot is returned. Process workloads and those with unplaced replicas have
+// none.
 func (plan *Plan) StandsBy(keyHash uint64, cell wire.CellID) (slot uint16, ok bool) {
 	i, found := slices.BinarySearch(plan.keys, keyHash)
-	if !found || plan.standby == nil {
+	if !found || plan.failoverCandidate == nil {
 		return 0, false
 	}
-	if plan.standby[i] == cell {
+	if plan.failoverCandidate[i] == cell {
 		return 0, true
 	}
-	at, _ := slices.BinarySearchFunc(plan.standbys, int32(i), func(b standby, index int32) int { return cmp.Compare(b.index, index) })
-	for _, b := range plan.standbys[at:] {
+	at, _ := slices.BinarySearchFunc(plan.failoverCandidates, int32(i), func(b failoverCandidate, index int32) int { return cmp.Compare(b.index, index) })
+	for _, b := range plan.failoverCandidates[at:] {
 		if b.index != int32(i) {
 			break
 		}
@@ -54,16 +52,16 @@ func (plan *Plan) StandsBy(keyHash uint64, cell wire.CellID) (slot uint16, ok bo
 	return 0, false
 }
 
-// findStandbys notes who stands by for a workload all of whose replicas were placed a moment ago: room is what those
-// served before it left, as it will be when its turn comes in the next plan.
-func (p *Planner) findStandbys(plan *Plan, d *demand, index int32) {
+// findFailoverCandidates records the failover candidates of a fully placed workload. It runs right after placement, so
+// that it sees the capacity that the workload would see in the next plan.
+func (p *Planner) findFailoverCandidates(plan *Plan, d *demand, index int32) {
 	if !d.stateful {
 		if n, ok := p.nextFree(d, &d.first, 0); ok {
-			plan.standby[index] = p.cellOf(n)
+			plan.failoverCandidate[index] = p.cellOf(n)
 		}
 		return
 	}
-	first := len(plan.standbys)
+	first := len(plan.failoverCandidates)
 	for len(d.indexed) < d.replicas {
 		d.indexed = append(d.indexed, ranking{})
 	}
@@ -73,13 +71,13 @@ func (p *Planner) findStandbys(plan *Plan, d *demand, index int32) {
 			continue
 		}
 		id := p.cellOf(n)
-		if !slices.ContainsFunc(plan.standbys[first:], func(b standby) bool { return b.cell == id }) {
-			plan.standbys = append(plan.standbys, standby{id, index, uint16(i)})
+		if !slices.ContainsFunc(plan.failoverCandidates[first:], func(b failoverCandidate) bool { return b.cell == id }) {
+			plan.failoverCandidates = append(plan.failoverCandidates, failoverCandidate{id, index, uint16(i)})
 		}
 	}
 }
 
-// cellOf is the id of a node, from a table that is a tenth of all that is known of the nodes.
+// cellOf returns a node's ID from the compact blocks table, for cache locality.
 func (p *Planner) cellOf(n int32) wire.CellID { return wire.CellID(bits.ReverseBytes64(p.blocks[n])) }
 
 // nextFree finds the best cell in reach that has no replica of the workload and could take one.
@@ -88,7 +86,7 @@ func (p *Planner) nextFree(d *demand, r *ranking, index uint16) (int32, bool) {
 		return 0, false
 	}
 	p.rank(d, r, index)
-	for _, entry := range r.list[:min(len(r.list), d.need())] { // no more, for what is kept depends on the past
+	for _, entry := range r.list[:min(len(r.list), d.need())] { // entries beyond need depend on cache history
 		if p.counts[entry.node] == 0 && p.rooms[entry.node].lacks(&d.ask) == blockNothing &&
 			(len(d.w.Denied) == 0 || !d.denied(p.nodes[entry.node].cell.ID)) {
 			return entry.node, true

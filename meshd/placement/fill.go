@@ -31,7 +31,7 @@ func (p *Planner) startFill() {
 	}
 }
 
-// placeAnchors books the live anchors of a stateful workload (F79).
+// placeAnchors books the live anchors of a stateful workload.
 func (p *Planner) placeAnchors(d *demand) {
 	for i := range d.replicas {
 		d.anchored = append(d.anchored, anchorNone)
@@ -69,7 +69,7 @@ func (p *Planner) placeDemand(plan *Plan, i int32) {
 	p.placeLastResort(plan, d, start, wanted)
 	plan.spans[i] = span{int32(start), int32(len(plan.replicas))}
 	if d.fetches && len(plan.replicas)-start == d.replicas {
-		p.findStandbys(plan, d, i)
+		p.findFailoverCandidates(plan, d, i)
 	}
 	if missing := d.replicas - (len(plan.replicas) - start); missing > 0 {
 		plan.shortfalls = append(plan.shortfalls, p.shortfallOf(d, i, missing))
@@ -100,7 +100,7 @@ func (p *Planner) hopeless(d *demand) bool {
 	return d.class.fullFill == p.fill && len(d.w.Keepers) == 0 && d.ask.covers(&d.class.full)
 }
 
-// placeSpread places a spread or wasm workload (F71).
+// placeSpread places a spread or wasm workload.
 func (p *Planner) placeSpread(plan *Plan, d *demand, wanted int) {
 	if wanted == 0 || p.hopeless(d) {
 		return
@@ -130,8 +130,8 @@ func (p *Planner) placeSpread(plan *Plan, d *demand, wanted int) {
 	}
 }
 
-// goRound gives the cells that hold a replica another one each, best first, until all replicas are
-// placed or nobody has room. Cells that had no room in the first round have none now.
+// goRound returns the cells that hold a replica another one each, best first, until all replicas are placed or nobody
+// has room. Cells that had no room in the first round have none now.
 func (p *Planner) goRound(plan *Plan, d *demand, wanted, start int) {
 	holders := len(plan.replicas) - start
 	for slot := 1; len(plan.replicas)-start < wanted; slot++ {
@@ -198,8 +198,7 @@ func (p *Planner) candidates(d *demand, index uint16) []ranked {
 	return found
 }
 
-// placeStateful places the indices of a stateful workload: the anchored ones first, then the others
-// in ascending order (F71, F79).
+// placeStateful places the indices of a stateful workload: the anchored ones first, then the others in ascending order.
 func (p *Planner) placeStateful(plan *Plan, d *demand, wanted int) {
 	for i, n := range d.anchored {
 		if n >= 0 && i < wanted {

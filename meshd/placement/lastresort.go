@@ -5,12 +5,12 @@ import (
 	"slices"
 )
 
-// Cells that are held back after a death (F64) receive a replica only when no other cell of H takes it: a
-// replica on a cell that may die again is worth more than none. Like everything else here that is a function
-// of what Compute is given, so cells that hold the same ones back plan the same (EXEC-2).
+// Cells that are held back after a death receive a replica only when no other cell of H takes it: a replica on a cell
+// that may die again is worth more than none. Like everything else here that is a function of what Compute is given, so
+// cells that hold the same ones back plan the same (EXEC-2).
 
-// placeLastResort gives the replicas of a workload that found no cell to those that are held back. start is
-// where the workload begins in the plan.
+// placeLastResort returns the replicas of a workload that found no cell to those that are held back. start is where the
+// workload begins in the plan.
 func (p *Planner) placeLastResort(plan *Plan, d *demand, start, wanted int) {
 	if len(p.heldBack) == 0 || len(plan.replicas)-start >= wanted {
 		return

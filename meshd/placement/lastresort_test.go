@@ -19,10 +19,9 @@ func holders(plan *Plan, keyHash uint64) []wire.CellID {
 	return ids
 }
 
-// A cell that is held back takes what nobody else takes, and nothing else (F64): while there are enough other
-// cells the plan is the one without it; where replicas are missing, those and only those are on it.
+// A cell under flap damping gets only the replicas that fit nowhere else.
 // Covers: F64.
-func TestHeldBackIsTheLastResort(t *testing.T) {
+func TestDampedCellGetsOnlyLeftovers(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		cells, workloads := benchmarkInput(rapid.IntRange(1, 8).Draw(t, "cells"), rapid.IntRange(1, 6).Draw(t, "workloads"),
 			rapid.IntRange(1, 6).Draw(t, "replicas"))
@@ -63,7 +62,7 @@ func TestHeldBackIsTheLastResort(t *testing.T) {
 				seen[replica.Cell] = true
 			}
 		}
-		// What was planned before does not matter (EXEC-2).
+		// Earlier plans have no effect (EXEC-2).
 		again := NewPlanner(1, 2)
 		again.Compute(others, workloads)
 		if got := again.Compute(cells, workloads); !slices.Equal(got.replicas, with.replicas) {
@@ -72,9 +71,9 @@ func TestHeldBackIsTheLastResort(t *testing.T) {
 	})
 }
 
-// All cells of a cluster are held back: everything is placed on them, once around if the workload allows it.
+// If all cells are under flap damping, they still get all replicas.
 // Covers: F64.
-func TestOnlyHeldBackCells(t *testing.T) {
+func TestOnlyDampedCells(t *testing.T) {
 	cells, workloads := benchmarkInput(2, 1, 5)
 	for i := range cells {
 		cells[i].HeldBack = true

@@ -14,14 +14,14 @@ import (
 	"colloid.net/workload"
 )
 
-// oracle is the rule of the package comment written down as plainly as possible: no caches, no
-// classes, every cell scored and sorted for every replica. It returns cell/slot/rank per key hash.
+// oracle is the rule of the package comment written down as plainly as possible: no caches, no classes, every cell
+// scored and sorted forevery replica. It returns cell/slot/rank per key hash.
 type oracle struct {
 	cells []Cell
 	used  map[wire.CellID][]*workload.Spec
 	plan  map[uint64][]Replica
-	// standbys has, per key hash, the slot of each cell that stands by.
-	standbys map[uint64]map[wire.CellID]uint16
+	// failoverCandidates holds each failover candidate's slot, by key hash.
+	failoverCandidates map[uint64]map[wire.CellID]uint16
 }
 
 func oracleScore(key uint64, cell wire.CellID, index int) uint64 {
@@ -37,7 +37,7 @@ func runOracle(cells []Cell, workloads []Workload) map[uint64][]Replica {
 
 func askOracle(cells []Cell, workloads []Workload) *oracle {
 	o := oracle{cells: cells, used: map[wire.CellID][]*workload.Spec{}, plan: map[uint64][]Replica{},
-		standbys: map[uint64]map[wire.CellID]uint16{}}
+		failoverCandidates: map[uint64]map[wire.CellID]uint16{}}
 	order := slices.Clone(workloads)
 	sort.SliceStable(order, func(i, j int) bool {
 		a, b := &order[i], &order[j]
@@ -106,7 +106,7 @@ func askOracle(cells []Cell, workloads []Workload) *oracle {
 // standBy finds for each index of a workload that is placed the best cell that could take it and has none.
 func (o *oracle) standBy(w *Workload) {
 	found := map[wire.CellID]uint16{}
-	o.standbys[w.KeyHash] = found
+	o.failoverCandidates[w.KeyHash] = found
 	if len(o.plan[w.KeyHash]) < int(w.Spec.Replicas) || w.Spec.Runtime == workload.RuntimeProcess {
 		return
 	}
@@ -116,7 +116,7 @@ func (o *oracle) standBy(w *Workload) {
 		}
 		var order []*Cell
 		for c := range o.cells {
-			willing := Workload{Spec: w.Spec} // who refuses has a rank, too
+			willing := Workload{Spec: w.Spec} // denying cells still occupy a rank
 			if cell := &o.cells[c]; !cell.NoNew && o.canRun(&willing, cell) {
 				order = append(order, cell)
 			}
@@ -127,7 +127,7 @@ func (o *oracle) standBy(w *Workload) {
 		if w.Spec.Stateful {
 			reach = min(reach, indexedMax)
 		}
-		for _, cell := range order[:min(len(order), reach+standbyReach)] {
+		for _, cell := range order[:min(len(order), reach+failoverReach)] {
 			if o.canRun(w, cell) && o.fits(w.Spec, cell) && o.holds(w, cell.ID) == 0 {
 				if _, known := found[cell.ID]; !known {
 					found[cell.ID] = index
@@ -185,7 +185,7 @@ func (o *oracle) fits(spec *workload.Spec, cell *Cell) bool {
 	return violation(cell, append(slices.Clone(o.used[cell.ID]), spec)) == ""
 }
 
-// violation checks what runs on a cell against its capacity (F72, F77).
+// violation checks a cell's replicas against its capacity.
 func violation(cell *Cell, specs []*workload.Spec) string {
 	var cpu, memory, disk uint64
 	ports := map[workload.Port]bool{}

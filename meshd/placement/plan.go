@@ -11,13 +11,13 @@ import (
 
 // Plan is the result of one Compute. It is immutable.
 type Plan struct {
-	keys       []uint64 // sorted
-	spans      []span   // of keys[i] in replicas
-	replicas   []Replica
-	shortfalls []shortfall   // sorted by index
-	takers     []wire.CellID // cells that receive new replicas, sorted
-	standby    []wire.CellID // of keys[i] unless stateful, 0 = nobody; see StandsBy
-	standbys   []standby     // of stateful workloads, sorted by index
+	keys               []uint64 // sorted
+	spans              []span   // of keys[i] in replicas
+	replicas           []Replica
+	shortfalls         []shortfall         // sorted by index
+	takers             []wire.CellID       // cells that receive new replicas, sorted
+	failoverCandidate  []wire.CellID       // failover candidate of keys[i] unless stateful, or 0
+	failoverCandidates []failoverCandidate // of stateful workloads, sorted by index
 }
 
 type span struct{ start, end int32 }
@@ -34,7 +34,7 @@ type shortfall struct {
 	tally    *tally // of the others; nil without any
 }
 
-// tally counts the cells by what kept them from taking a replica.
+// tally counts cells by blocker.
 type tally [blockerCount]int32
 
 func (p *Planner) newPlan() *Plan {
@@ -46,7 +46,7 @@ func (p *Planner) newPlan() *Plan {
 		anyFetches = anyFetches || d.fetches
 	}
 	if anyFetches {
-		plan.standby = make([]wire.CellID, len(p.demands))
+		plan.failoverCandidate = make([]wire.CellID, len(p.demands))
 	}
 	plan.replicas = make([]Replica, 0, min(replicas, ReplicasMax))
 	for i, id := range p.ids {
@@ -59,7 +59,7 @@ func (p *Planner) newPlan() *Plan {
 
 func (plan *Plan) finish() {
 	slices.SortFunc(plan.shortfalls, func(a, b shortfall) int { return cmp.Compare(a.index, b.index) })
-	slices.SortStableFunc(plan.standbys, func(a, b standby) int { return cmp.Compare(a.index, b.index) })
+	slices.SortStableFunc(plan.failoverCandidates, func(a, b failoverCandidate) int { return cmp.Compare(a.index, b.index) })
 }
 
 // Of returns the replicas of a workload in the order of their ranks; it must not be modified.
@@ -75,8 +75,7 @@ func (plan *Plan) Of(keyHash uint64) []Replica {
 // Len returns the number of replicas placed.
 func (plan *Plan) Len() int { return len(plan.replicas) }
 
-// Unplaced returns how many replicas of a workload found no cell (F78), and a sentence that says why
-// when there are any.
+// Unplaced returns the number of a workload's unplaced replicas and, if there are any, the reason.
 func (plan *Plan) Unplaced(keyHash uint64) (n int, reason string) {
 	s, ok := plan.shortfallOf(keyHash)
 	if !ok {
@@ -85,14 +84,13 @@ func (plan *Plan) Unplaced(keyHash uint64) (n int, reason string) {
 	return int(s.missing), s.reason()
 }
 
-// ShortOfRoom reports whether replicas of the workload are unplaced because cells that could run it
-// are full. False means that all are placed or that nobody else may run the missing ones.
+// ShortOfRoom reports whether replicas are unplaced because the eligible cells are full.
 func (plan *Plan) ShortOfRoom(keyHash uint64) bool {
 	s, ok := plan.shortfallOf(keyHash)
 	if !ok {
 		return false
 	}
-	for b := blockProcessor; s.tally != nil && b < blockerCount; b++ {
+	for b := blockCPU; s.tally != nil && b < blockerCount; b++ {
 		if s.tally[b] > 0 {
 			return true
 		}
@@ -100,7 +98,7 @@ func (plan *Plan) ShortOfRoom(keyHash uint64) bool {
 	return s.waits > 0
 }
 
-// TakesNew reports whether the cell was in H and open for new replicas when the plan was made.
+// TakesNew reports whether the cell was accepting new replicas when the plan was made.
 func (plan *Plan) TakesNew(cell wire.CellID) bool {
 	_, ok := slices.BinarySearch(plan.takers, cell)
 	return ok
@@ -119,7 +117,7 @@ func (plan *Plan) shortfallOf(keyHash uint64) (*shortfall, bool) {
 	return &plan.shortfalls[j], true
 }
 
-// shortfallOf describes what is missing of a workload right after it was placed.
+// shortfallOf describes a workload's unplaced replicas. Call it right after placing the workload.
 func (p *Planner) shortfallOf(d *demand, index int32, missing int) shortfall {
 	s := shortfall{index: index, missing: int32(missing), replicas: int32(d.replicas)}
 	for i, n := range d.anchored {
@@ -167,14 +165,14 @@ func (p *Planner) blockerOf(d *demand, n int32) blocker {
 }
 
 var lackNames = [blockerCount]string{
-	blockNothing: "room", blockProcessor: "cpu", blockMemory: "memory", blockDisk: "disk",
+	blockNothing: "room", blockCPU: "cpu", blockMemory: "memory", blockDisk: "disk",
 	blockInstances: "an instance slot", blockPort: "a host port",
 }
 
 var tallyPhrases = [blockerCount]string{
 	blockNothing:      "%d could take more but the plan is full",
 	blockHolds:        "%d hold one already",
-	blockProcessor:    "%d short of cpu",
+	blockCPU:          "%d short of cpu",
 	blockMemory:       "%d short of memory",
 	blockDisk:         "%d short of disk",
 	blockInstances:    "%d without a free instance slot",
@@ -212,8 +210,8 @@ func (s *shortfall) reason() string {
 	return b.String()
 }
 
-// tallyOrder lists the blockers as they are told: what an operator can change first.
+// tallyOrder is the display order of blockers, most actionable first.
 var tallyOrder = [...]blocker{
-	blockHolds, blockProcessor, blockMemory, blockDisk, blockInstances, blockPort, blockDenied, blockNoNew,
+	blockHolds, blockCPU, blockMemory, blockDisk, blockInstances, blockPort, blockDenied, blockNoNew,
 	blockForbidden, blockRuntime, blockArchitecture, blockConstraint, blockDegraded, blockNothing,
 }

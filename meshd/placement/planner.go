@@ -15,8 +15,7 @@ type node struct {
 	live bool
 }
 
-// Planner computes plans and keeps what the next one can reuse: the classes, and per workload the
-// best part of its ranking. The zero value is not usable.
+// Planner computes plans, caching classes and the top of each ranking between calls. The zero value is not usable.
 type Planner struct {
 	k0, k1 uint64
 	spare  int    // spareLength; tests shorten it
@@ -28,7 +27,7 @@ type Planner struct {
 	ids    []wire.CellID
 	order  []int32 // node of ids[i]
 	free   []int32
-	// heldBack are the nodes of cells of this kind.
+	// heldBack lists the nodes under flap damping.
 	heldBack []int32
 
 	classes  []*class
@@ -50,8 +49,8 @@ func NewPlanner(k0, k1 uint64) *Planner {
 	return &Planner{k0: k0, k1: k1, spare: spareLength, byName: make(map[string]*class)}
 }
 
-// Score is the weight of a cell for one replica of a workload; the greatest wins, equal scores go to
-// the lower cell id. Spread and wasm workloads use index 0 only (F71, F80).
+// Score is the weight of a cell for one replica of a workload; the greatest wins, equal scores go to the lower cell id.
+// Spread and wasm workloads use index 0 only.
 func (p *Planner) Score(keyHash uint64, cell wire.CellID, index uint16) uint64 {
 	return absorbKey(p.k0, p.k1, keyHash).finish(cellBlock(cell), indexBlock(index))
 }
@@ -151,7 +150,7 @@ func (p *Planner) classify(n int32) {
 	}
 }
 
-// lookup finds the node of a cell, or reports false when the cell is not in H.
+// lookup returns a cell's node, or false if it is not among the inputs.
 func (p *Planner) lookup(id wire.CellID) (int32, bool) {
 	i, ok := slices.BinarySearch(p.ids, id)
 	if !ok {
@@ -207,7 +206,7 @@ func (p *Planner) sortSequence() {
 	}
 }
 
-// finishClasses forgets the changes that all rankings have seen, and the classes nobody uses.
+// finishClasses clears the recorded changes and drops unused classes.
 func (p *Planner) finishClasses() {
 	kept := p.classes[:0]
 	for _, c := range p.classes {

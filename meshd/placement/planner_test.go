@@ -54,8 +54,7 @@ func difference(a, b map[[2]uint64]bool) (list [][2]uint64) {
 	return list
 }
 
-// The class of runtime decides which cells can run a workload, and nothing else: on cells that can run all, the same
-// workload is placed alike whatever it is made of (EXEC-4).
+// The runtime affects only eligibility, not ranking (EXEC-4).
 // Covers: EXEC-4.
 func TestEveryRuntimeIsPlacedAlike(t *testing.T) {
 	cells, workloads := benchmarkInput(40, 60, 3)
@@ -151,9 +150,9 @@ func checkMovement(t *testing.T, before, after map[[2]uint64]bool, changed wire.
 	}
 }
 
-// The owner of a volume keeps its index whatever its score, for as long as it is in H.
+// A volume's owner keeps its index while it is eligible, regardless of score.
 // Covers: F79.
-func TestOwnerNeverChangesWhileInH(t *testing.T) {
+func TestEligibleOwnerKeepsIndex(t *testing.T) {
 	random, draws := rand.New(rand.NewPCG(5, 6)), 0
 	for draws < 1_000_000 {
 		cells, list := benchmarkInput(2+random.IntN(9), 5000, 1)
@@ -222,7 +221,7 @@ func TestMoreReplicasThanCells(t *testing.T) {
 		t.Errorf("%d placed, %d unplaced: %q", plan.Len(), n, reason)
 	}
 	if plan.ShortOfRoom(list[0].KeyHash) {
-		t.Error("room is not what is missing")
+		t.Error("wrongly reported as short of capacity")
 	}
 	list[0].Spec = &workload.Spec{Runtime: workload.RuntimeOCI, Replicas: 5, Oversubscribe: true}
 	for i := range cells {

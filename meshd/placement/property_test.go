@@ -100,7 +100,7 @@ func TestPlannerEqualsOracle(t *testing.T) {
 		for range rapid.IntRange(1, 8).Draw(t, "rounds") {
 			plan := p.Compute(w.cells, w.workloads)
 			truth := askOracle(w.cells, w.workloads)
-			if d := cmp.Or(planDifference(plan, w, truth.plan), standbyDifference(plan, w, truth.standbys)); d != "" {
+			if d := cmp.Or(planDifference(plan, w, truth.plan), failoverDifference(plan, w, truth.failoverCandidates)); d != "" {
 				t.Fatal(d)
 			}
 			checkRankings(t, p)
@@ -174,7 +174,7 @@ func TestExplainAgreesWithThePlan(t *testing.T) {
 					t.Fatalf("key %d: %+v, holds %t", key, line, holds)
 				}
 				if _, standsBy := plan.StandsBy(key, line.Cell); line.StandsBy != standsBy {
-					t.Fatalf("key %d: %+v, stands by %t", key, line, standsBy)
+					t.Fatalf("key %d: %+v, failover candidate %t", key, line, standsBy)
 				}
 			}
 		}

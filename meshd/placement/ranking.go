@@ -4,9 +4,9 @@ import (
 	"slices"
 )
 
-// spareLength is how many cells a ranking holds beyond the replicas. Each death of a ranked cell uses
-// one up; a ranking that has become too short is computed anew. With 8 that happens to a workload
-// after 5 deaths among its best cells, and the memory for 100,000 workloads stays at some 20 MB.
+// spareLength is how many cells a ranking holds beyond the replicas. Each death of a ranked cell uses one up; a ranking
+// that has become too short is computed again. With 8 that happens to a workload after 5 deaths among its best cells,
+// and the memory for 100,000 workloads stays at some 20 MB.
 const spareLength = 8
 
 // indexedMax bounds the ranking of one index of a stateful workload, of which all but one cell are
@@ -21,8 +21,8 @@ type ranked struct {
 	node  int32
 }
 
-// ranking is the best part of the order of the class's members for one (workload, index), best first.
-// It depends on nothing but the membership: room and denials are looked at when it is used.
+// ranking holds the top-scoring members of a class for one (workload, index), best first. It depends only on
+// membership; capacity and denials are checked on use.
 type ranking struct {
 	list     []ranked
 	floor    uint64 // every member with a greater score is in list
@@ -85,10 +85,10 @@ func (p *Planner) repair(d *demand, r *ranking, index uint16) {
 // keep is the length to which a ranking is built.
 func (p *Planner) keep(d *demand) int { return max(d.usual()+p.spare, d.need()+1) }
 
-// need is the length below which a ranking is computed anew: the cells of the replicas and those that may stand by.
+// need returns the minimum ranking length, covering the replicas and failover candidates.
 func (d *demand) need() int {
 	if d.fetches {
-		return d.usual() + standbyReach
+		return d.usual() + failoverReach
 	}
 	return d.usual()
 }

@@ -9,8 +9,7 @@ import (
 // ReplicasMax bounds the replicas of one plan, so that no mistake in a specification exhausts memory.
 const ReplicasMax = 1 << 20
 
-// Cell is a member of the healthy set H with what it offers. All of it comes from the replicated
-// store, never from a routing table (F73).
+// Cell is a cell that is eligible for placement. All fields come from the replicated store.
 type Cell struct {
 	ID       wire.CellID
 	Flags    uint32      // state.Flag*: runtimes, degraded
@@ -20,10 +19,9 @@ type Cell struct {
 	// NoNew says that the cell is leaving or cordoned: it receives no replica. It keeps the replicas
 	// anchored to it and those of workloads that list it in Keepers.
 	NoNew bool
-	// HeldBack says that the cell came back from the dead a moment ago: it receives the replicas that
-	// nobody else takes, and no others (F64).
+	// HeldBack is set during flap damping. The cell receives only replicas that fit nowhere else.
 	HeldBack bool
-	// Drained says why: an operator wants the cell empty. It is for texts only.
+	// Drained is set if NoNew is due to a drain. It only affects messages.
 	Drained bool
 }
 
@@ -36,17 +34,17 @@ type Workload struct {
 	// Encoded is the stored form of Spec. Placement only carries it to reconcile.
 	Encoded []byte
 	Digest  uint64 // workload.InstanceDigest of Spec
-	// Denied lists the cells whose host refused this digest (decision D2).
+	// Denied lists the cells whose host refused this digest.
 	Denied []wire.CellID
-	// DenialReasons has the sentence of each host in Denied, for Explain; it may be shorter.
+	// DenialReasons is parallel to Denied, for Explain. It may be shorter.
 	DenialReasons []string
-	// Anchors names, per index of a stateful workload, the cell that owns its volume; 0 = none (F79).
+	// Anchors names, per index of a stateful workload, the cell that owns its volume; 0 = none.
 	Anchors []wire.CellID
 	// Keepers lists NoNew cells that run the workload already and may go on doing so. A cordoned
 	// cell that publishes an endpoint belongs here, a leaving one does not.
 	Keepers []wire.CellID
-	// Incumbent serves the workload before all that are not. Only an isolated cell may set it, for
-	// what it runs already (F66: existing first); cells that see each other must agree.
+	// Incumbent places the workload first. Only an isolated cell may set it, for workloads that it already runs, since
+	// connected cells must agree.
 	Incumbent bool
 }
 
@@ -66,7 +64,7 @@ type Ranked struct {
 	Cell   wire.CellID
 	Score  uint64
 	Placed bool
-	// StandsBy says that a replica would come to the cell if one that has one died (Plan.StandsBy).
+	// StandsBy is set if the cell is a failover candidate.
 	StandsBy bool
 	Verdict  string // one sentence, lower case
 }

@@ -34,7 +34,7 @@ func (v *volley) Wake() {
 func (v *volley) Tick()                   {}
 func (v *volley) Deadline() clock.Instant { return v.r.Now().Add(time.Second) }
 
-// RES-1, F128: nothing is allocated per datagram, in both directions, timers included.
+// RES-1: nothing is allocated per datagram, in both directions, timers included.
 // Covers: F128.
 func TestNoAllocationPerDatagram(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Datagrams per second and processor time per datagram of an echo: received and answered. The time
-// is that of the echoing thread alone; the load comes from an epoll reactor elsewhere.
+// Datagrams per second and CPU time per datagram of an echo: received and answered. The time is that of the echoing
+// thread alone; the load comes from an epoll reactor elsewhere.
 func BenchmarkEcho(b *testing.B) {
 	for _, driver := range []string{DriverURing, DriverEpoll} {
 		b.Run(driver, func(b *testing.B) { benchmarkEcho(b, driver) })
@@ -73,7 +73,7 @@ func load(b *testing.B, to netip.AddrPort, usage *threadTime) {
 	}
 }
 
-// threadTime samples the processor time of the thread that calls sample, every 64 calls.
+// threadTime samples the CPU time of the thread that calls sample, every 64 calls.
 type threadTime struct{ start, last, samples, calls count }
 
 func (u *threadTime) sample() {

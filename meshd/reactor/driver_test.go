@@ -37,7 +37,7 @@ func TestSetupFlagsFallback(t *testing.T) {
 	}
 }
 
-// F126: the completion queue is twice the submission queue.
+// The completion queue is twice the submission queue.
 // Covers: F126.
 func TestCompletionQueueIsTwiceTheSubmissionQueue(t *testing.T) {
 	options := small(DriverURing, loopback4)
@@ -52,7 +52,7 @@ func TestCompletionQueueIsTwiceTheSubmissionQueue(t *testing.T) {
 	open(t, options)
 }
 
-// F111, F125: a refusal of any kind leads to epoll, and the status line says why.
+// A refusal of any kind leads to epoll, and the status line says why.
 // Covers: F111.
 func TestEpollFallbackReportsReason(t *testing.T) {
 	refuse := func(err error) func(uint32, *ringParameters) (int, error) {
@@ -141,7 +141,7 @@ func TestSeccompDeniesURing(t *testing.T) {
 	})
 }
 
-// F34: a kernel without IPv6, as ipv6.disable=1 makes it, gets an IPv4 socket.
+// A kernel without IPv6, as ipv6.disable=1 makes it, gets an IPv4 socket.
 // Covers: F34.
 func TestKernelWithoutIPv6(t *testing.T) {
 	inChild(t, denyIPv6, func(t *testing.T) {

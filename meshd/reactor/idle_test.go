@@ -11,7 +11,7 @@ import (
 	"colloid.net/meshd/clock"
 )
 
-// F130: moving the deadline with each datagram costs no timer each, and an idle reactor sleeps.
+// Moving the deadline with each datagram costs no timer each, and an idle reactor sleeps.
 // Covers: F130.
 func TestIdleReactorSleeps(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {

@@ -45,7 +45,7 @@ func TestCloseFreesThePortAtOnce(t *testing.T) {
 			bind = r.LocalAddress()
 			stop()
 			if u, ok := r.(*uring); ok && (u.receiving || u.waking || u.timing) {
-				t.Error("F127: requests are in the kernel's hands after Run")
+				t.Error("requests are in the kernel's hands after Run")
 			}
 			r.Wake() // harmless
 			r.Close()

@@ -51,8 +51,8 @@ func TestEchoIPv6(t *testing.T) {
 	})
 }
 
-// F34: a wildcard socket serves both families, reports the address that was reached, in unmapped
-// form, and answers from it: a connected client would not hear anything else.
+// A wildcard socket serves both families, reports the address that was reached, in unmapped form, and answers from it:
+// a connected client would not hear anything else.
 // Covers: F34.
 func TestReplyUsesReceivingAddress(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
@@ -143,8 +143,8 @@ func TestSendFrom(t *testing.T) {
 	})
 }
 
-// F29, F126: a burst that overflows any default buffer arrives whole, although there are only 8
-// receive buffers, so that the multishot receive ends again and again.
+// A burst that overflows any default buffer arrives whole, although there are only 8 receive buffers, so that the
+// multishot receive ends again and again.
 // Covers: F126.
 func TestBurstOf5000LosesNothing(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
@@ -186,8 +186,8 @@ func TestBurstOf5000LosesNothing(t *testing.T) {
 	})
 }
 
-// F126: the kernel gets more receive buffers when it has used up those it has. The ring runs in the
-// mode in which the kernel goes on delivering while the handler works.
+// The kernel gets more receive buffers when it has used up those it has. The ring runs in the mode in which the kernel
+// goes on delivering while the handler works.
 // Covers: F126.
 func TestReceiveBuffersGrow(t *testing.T) {
 	options := small(DriverURing, loopback4)
@@ -274,8 +274,7 @@ func TestKernelDropsAreCounted(t *testing.T) {
 	})
 }
 
-// F126: 1201 bytes are told from 1200, and a datagram larger than any buffer is not taken for a
-// shorter one.
+// 1201 bytes are told from 1200, and a datagram larger than any buffer is not taken for a shorter one.
 // Covers: F126.
 func TestOversizeIsDroppedAndCounted(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
@@ -439,8 +438,7 @@ func TestOverdueDeadlineDoesNotStarveReceiving(t *testing.T) {
 	})
 }
 
-// F127: garbage collections under load do not stop the loop, and the memory the kernel writes to
-// survives them.
+// Garbage collections under load do not stop the loop, and the memory the kernel writes to survives them.
 // Covers: F127.
 func TestLoopLatencyUnderGarbageCollection(t *testing.T) {
 	if os.Getenv("COLLOID_VM") != "" {

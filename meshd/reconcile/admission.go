@@ -2,9 +2,9 @@ package reconcile
 
 import "colloid.net/meshd/placement"
 
-// AdmissionPatience is how long what serves is kept for the answer of this host's helper, before it is stopped to make
+// AdmissionTimeout is how long what serves is kept for the answer of this host's helper, before it is stopped to make
 // place for its successor. A helper answers at once; one that does not is asked no longer, as if it had agreed.
-const AdmissionPatience = RepeatInterval / 4
+const AdmissionTimeout = RepeatInterval / 4
 
 // admitted reports whether what serves may end for its successor: the helper has been asked if it would run the
 // workload here, and has had the time to refuse, or, where there is something to fetch and it can be asked for that,
@@ -24,7 +24,7 @@ func (r *run) admitted(w *placement.Workload, slot uint16) bool {
 	}
 	m.round = r.round
 	r.asked[key] = m
-	if answered := m.since.Add(AdmissionPatience); !answered.Reached(r.now) {
+	if answered := m.since.Add(AdmissionTimeout); !answered.Reached(r.now) {
 		r.wake(answered)
 		return false
 	}

@@ -6,7 +6,7 @@ import (
 	"colloid.net/workload"
 )
 
-// D2, F75: what serves does not end for a successor that the host refuses, and is not asked about more than now and then.
+// What serves does not end for a successor that the host refuses, and is not asked about more than now and then.
 // Covers: F75.
 func TestWhatServesOutlivesARefusedSuccessor(t *testing.T) {
 	for _, change := range []func(*workload.Spec){
@@ -18,7 +18,7 @@ func TestWhatServesOutlivesARefusedSuccessor(t *testing.T) {
 		b.spec(change)
 		b.actual = []Actual{instance(7, Ready)}
 		b.expect(check(1))
-		b.wait(AdmissionPatience / 2)
+		b.wait(AdmissionTimeout / 2)
 		b.expect()
 		b.actual = append(b.actual, instance(1, Denied))
 		for range 10 {

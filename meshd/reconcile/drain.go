@@ -8,8 +8,8 @@ import (
 	"colloid.net/meshd/placement"
 )
 
-// Linger is how long an instance that serves is announced as draining before it is stopped. A change of an
-// endpoint reaches every cell in about a second, so whoever sends requests has turned to others by then (F75).
+// Linger is how long a serving instance is published as draining before it is stopped. Endpoint changes reach every
+// cell in about a second, so clients have moved on by then.
 const Linger = 2 * time.Second
 
 // Draining reports whether the last Run decided that an instance leaves service: its endpoint must not be
@@ -19,11 +19,10 @@ func (r *Reconciler) Draining(id InstanceID) bool {
 	return ok
 }
 
-// DrainingChanged lists the instances whose Draining is another than before the last Run, sorted. It is valid
-// until the next Run.
+// DrainingChanged returns the sorted instances whose Draining changed in the last Run. It is valid until the next Run.
 func (r *Reconciler) DrainingChanged() []InstanceID { return r.drainingChanged }
 
-// retireServing ends an instance for which there are others to serve: it lingers first.
+// retireServing stops an instance that has replacements, after Linger if it is serving.
 func (r *run) retireServing(w *placement.Workload, instance *Actual) {
 	if instance.State != Ready {
 		r.stop(w, instance)
@@ -52,30 +51,29 @@ func (r *Reconciler) endDraining() {
 	slices.SortFunc(r.drainingChanged, func(a, b InstanceID) int { return a.Compare(b) })
 }
 
-// fits reports whether this cell has room for one more instance beside all that are here, by what was asked
-// for. Figures that are 0 set no limit (F72).
+// fits reports whether another instance's requests fit on this cell. A capacity of 0 is unlimited.
 func (r *run) fits(w *placement.Workload) bool { return r.fitsWithout(w, nil) }
 
 // fitsWithout is fits as if some instances had gone already.
 func (r *run) fitsWithout(w *placement.Workload, gone []*Actual) bool {
-	processor, memory, count := r.startingCPU+uint64(w.Spec.CPUMillicores), r.startingMemory+uint64(w.Spec.MemoryMiB),
+	cpu, memory, count := r.startingCPU+uint64(w.Spec.CPUMillicores), r.startingMemory+uint64(w.Spec.MemoryMiB),
 		r.startingCount+1
 	for _, instance := range r.actual {
 		if instance.State != Denied && !slices.Contains(gone, instance) {
-			processor += uint64(instance.CPUMillicores)
+			cpu += uint64(instance.CPUMillicores)
 			memory += uint64(instance.MemoryMiB)
 			count++
 		}
 	}
 	limit := &r.Capacity
-	return (limit.CPUMillicores == 0 || w.Spec.CPUMillicores == 0 || processor <= uint64(limit.CPUMillicores)) &&
+	return (limit.CPUMillicores == 0 || w.Spec.CPUMillicores == 0 || cpu <= uint64(limit.CPUMillicores)) &&
 		(limit.MemoryMiB == 0 || w.Spec.MemoryMiB == 0 || memory <= uint64(limit.MemoryMiB)) &&
 		(limit.InstancesMax == 0 || count <= uint64(limit.InstancesMax))
 }
 
 // displace ends instances that only stay because no cell may run their workload, where a start that is planned here
-// needs their ports or their room and is of no lower priority. The plan reserves nothing for them, so nobody else
-// would make way, and runnerd would refuse the start again and again (F72).
+// needs their ports or their room and is of no lower priority. The plan reserves nothing for them, so nobody else would
+// make way, and runnerd would refuse the start again and again.
 func (r *run) displace(w *placement.Workload) {
 	for _, h := range r.homeless {
 		if h.workload.Spec.Priority <= w.Spec.Priority && !slices.Contains(r.going, h.instance) &&
@@ -85,8 +83,8 @@ func (r *run) displace(w *placement.Workload) {
 	}
 }
 
-// relieve ends instances that only stay because no cell may run their workload, of the lowest priority first, where this
-// cell has become smaller than what is here: what else would leave, if nothing is to start that needs the room (F72)?
+// relieve ends instances that only stay because no cell may run their workload, of the lowest priority first, where
+// this cell has become smaller than what is here: what else would leave, if nothing is to start that needs the room?
 func (r *run) relieve() {
 	for !r.withinCapacity() {
 		var least *yield
@@ -105,16 +103,16 @@ func (r *run) relieve() {
 
 // withinCapacity reports whether what is here and stays is no more than this cell has. Figures that are 0 set no limit.
 func (r *run) withinCapacity() bool {
-	var processor, memory, count uint64
+	var cpu, memory, count uint64
 	for _, instance := range r.actual {
 		if instance.State != Denied && !slices.Contains(r.going, instance) {
-			processor += uint64(instance.CPUMillicores)
+			cpu += uint64(instance.CPUMillicores)
 			memory += uint64(instance.MemoryMiB)
 			count++
 		}
 	}
 	limit := &r.Capacity
-	return (limit.CPUMillicores == 0 || processor <= uint64(limit.CPUMillicores)) &&
+	return (limit.CPUMillicores == 0 || cpu <= uint64(limit.CPUMillicores)) &&
 		(limit.MemoryMiB == 0 || memory <= uint64(limit.MemoryMiB)) &&
 		(limit.InstancesMax == 0 || count <= uint64(limit.InstancesMax))
 }

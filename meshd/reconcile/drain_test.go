@@ -10,8 +10,7 @@ import (
 	"colloid.net/workload"
 )
 
-// What serves is announced as draining for Linger, then stopped; a change of mind in between takes the
-// announcement back.
+// A serving instance is published as draining for Linger before it stops. That is retracted if it is needed again.
 // Covers: F75.
 func TestServingInstanceLingers(t *testing.T) {
 	b := newBench(t, other)
@@ -58,7 +57,7 @@ func TestBreakBeforeMakeLingersIfOthersServe(t *testing.T) {
 		b.rankFirst(self)
 		b.actual, b.ready[other] = []Actual{instance(7, Ready, 80)}, 7
 		b.expect(check(1))
-		b.wait(AdmissionPatience)
+		b.wait(AdmissionTimeout)
 		if replicas == 1 {
 			b.expect(stop(7))
 			continue
@@ -69,7 +68,7 @@ func TestBreakBeforeMakeLingersIfOthersServe(t *testing.T) {
 	}
 }
 
-// A failed rollout replaces nothing that serves, and still mends what does not.
+// A failed rollout replaces only instances that are not serving.
 // Covers: F75.
 func TestHaltedRollout(t *testing.T) {
 	b := newBench(t, self)
@@ -80,15 +79,15 @@ func TestHaltedRollout(t *testing.T) {
 		return b.r.Run(b.now, in)
 	}
 	if got := run(); len(got) != 0 {
-		t.Fatalf("replaces what serves: %+v", got)
+		t.Fatalf("replaced a serving instance: %+v", got)
 	}
 	b.actual[0].State = Unready
 	if got := run(); len(got) != 1 || got[0].Kind != Start {
-		t.Fatalf("does not replace what is broken: %+v", got)
+		t.Fatalf("did not replace a broken instance: %+v", got)
 	}
 }
 
-// F83: nothing starts before its environment is here, and nothing stops for it.
+// Nothing starts before its environment is here, and nothing stops for it.
 // Covers: F83.
 func TestStartWaitsForTheEnvironment(t *testing.T) {
 	here := false
@@ -123,7 +122,7 @@ func TestStartWaitsForTheEnvironment(t *testing.T) {
 	}
 }
 
-// F72: on a full cell an update replaces in place, where a second instance would only be refused.
+// On a full cell an update replaces in place, where a second instance would only be refused.
 // Covers: F72.
 func TestUpdateOnAFullCell(t *testing.T) {
 	for _, memory := range []uint32{100, 200} {
@@ -139,7 +138,7 @@ func TestUpdateOnAFullCell(t *testing.T) {
 			if got := b.r.Run(b.now, in); len(got) != 1 || got[0].Kind != Check {
 				t.Errorf("%+v, want a check", got)
 			}
-			b.wait(AdmissionPatience)
+			b.wait(AdmissionTimeout)
 		}
 		if got := b.r.Run(b.now, in); len(got) != 1 || got[0].Kind != want {
 			t.Errorf("%d MiB: %+v, want %v", memory, got, want)
@@ -147,7 +146,7 @@ func TestUpdateOnAFullCell(t *testing.T) {
 	}
 }
 
-// F72: what lost its place stays until a higher priority needs its room; the start waits until it is gone.
+// A displaced instance stays until a higher priority needs its capacity, and the start waits for it to stop.
 // Covers: F72.
 func TestHigherPriorityTakesTheRoom(t *testing.T) {
 	b := newBench(t, self)
@@ -183,7 +182,7 @@ func TestHigherPriorityTakesTheRoom(t *testing.T) {
 	}
 }
 
-// F72: an instance that has lost its place for lack of room is told to leave at once only for a higher priority. For an
+// An instance that has lost its place for lack of room is told to leave at once only for a higher priority. For an
 // equal one it serves on until its replacement does or SurplusMax is over: two equals would drive each other out.
 // Covers: F72.
 func TestEqualPriorityDoesNotTakeTheRoom(t *testing.T) {
@@ -211,10 +210,10 @@ func TestEqualPriorityDoesNotTakeTheRoom(t *testing.T) {
 	}
 }
 
-// F72: what only stays because no cell may run its workload makes way for what the plan puts here, whether that lacks
-// room or a port; a higher priority does not make way for a lower one.
+// An instance with no eligible cell is evicted for a planned start of at least its priority that needs its capacity or
+// port.
 // Covers: F72.
-func TestWhatNobodyMayRunMakesWay(t *testing.T) {
+func TestUnplaceableInstanceIsEvicted(t *testing.T) {
 	for _, test := range []struct {
 		name     string
 		priority int8 // of the one that stays
@@ -278,8 +277,8 @@ func TestWhatNobodyMayRunMakesWay(t *testing.T) {
 	}
 }
 
-// An emptied machine keeps what no other cell has a place for, and gives up what is replaced.
-func TestDrainKeepsWhatNobodyTakes(t *testing.T) {
+// A drained cell stops replaced instances and keeps those that fit nowhere else.
+func TestDrainKeepsUnplaceableInstances(t *testing.T) {
 	b := newBench(t, other)
 	b.spec(func(s *workload.Spec) { s.Replicas = 2 })
 	b.actual, b.ready[other] = []Actual{instance(1, Ready)}, 1
@@ -302,8 +301,7 @@ func TestDrainKeepsWhatNobodyTakes(t *testing.T) {
 	}
 }
 
-// Property of F75 over the whole world: as long as nothing else fails, an update takes at most
-// max_unavailable replicas below ready, also when the endpoints reach the cells late.
+// Without other faults, an update respects max_unavailable even if endpoints propagate slowly.
 // Covers: F75.
 func TestUpdateStaysWithinMaxUnavailable(t *testing.T) {
 	for _, unavailable := range []uint8{1, 2, 3} {
@@ -358,7 +356,7 @@ func TestUpdateDuringACut(t *testing.T) {
 	}
 }
 
-// F85: scaling down ends the highest indices.
+// Scaling down ends the highest indices.
 // Covers: F85.
 func TestHighestIndexGoesFirst(t *testing.T) {
 	b := newBench(t, self)

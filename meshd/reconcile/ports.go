@@ -7,10 +7,8 @@ import (
 	"colloid.net/workload"
 )
 
-// blocked reports whether an instance of another workload has a host port of this one. The plan gives a port to one
-// workload, but what runs may be of another time: a frozen key keeps what it runs (F57), and an older instance stays
-// until the new one of its slot is ready (simulator, seeds 76 and 160). A start beside it could not succeed, so it waits;
-// those that leave are waited for as well (portHeld).
+// blocked reports whether another workload's instance holds one of w's host ports. The plan assigns each port once, but
+// frozen workloads and old revisions can keep running. See also portHeld.
 func (r *run) blocked(w *placement.Workload) bool {
 	for _, port := range w.Spec.Ports {
 		for _, instance := range r.actual {
@@ -23,8 +21,8 @@ func (r *run) blocked(w *placement.Workload) bool {
 	return false
 }
 
-// publishes reports whether an instance that has a port of this number has it for this protocol: reports say only the
-// number, the specification says both.
+// publishes reports whether the instance publishes the port with the same protocol. runnerd reports only numbers, so it
+// decodes the spec.
 func publishes(instance *Actual, port workload.Port) bool {
 	spec, err := workload.Decode(instance.Spec)
 	return err != nil || slices.ContainsFunc(spec.Ports, func(p workload.Port) bool {

@@ -6,9 +6,9 @@ import (
 	"colloid.net/workload"
 )
 
-// What is frozen keeps its port, wherever it runs; who wants it waits, and does not ask for what cannot be (F57, F77).
+// A frozen workload keeps its port, and a start that needs it waits.
 // Covers: F57, F77.
-func TestStartWaitsForThePortOfWhatIsFrozen(t *testing.T) {
+func TestStartWaitsForFrozenPort(t *testing.T) {
 	b := newBench(t, self)
 	b.spec(func(s *workload.Spec) { s.Ports = []workload.Port{{Host: 80, Container: 80}} })
 	raw, err := workload.Encode(&workload.Spec{
@@ -34,8 +34,7 @@ func TestStartWaitsForThePortOfWhatIsFrozen(t *testing.T) {
 	b.expect(start(1))
 }
 
-// An older instance keeps its port until the new one of its slot is ready; whom the plan gives the port waits for that
-// (F77, simulator, seed 160).
+// An old instance keeps its port until its replacement is ready, and a start that needs the port waits.
 // Covers: F77.
 func TestStartWaitsForThePortOfAnOlderInstance(t *testing.T) {
 	b := newBench(t, self)
@@ -51,7 +50,7 @@ func TestStartWaitsForThePortOfAnOlderInstance(t *testing.T) {
 	b.actual = []Actual{old}
 	for _, action := range b.r.Run(b.now, b.input()) {
 		if action.Kind == Start && action.ID.KeyHash == b.workloads[0].KeyHash {
-			t.Fatalf("started beside what has its port: %+v", action)
+			t.Fatalf("started while its port is in use: %+v", action)
 		}
 	}
 	b.actual = []Actual{current}

@@ -9,55 +9,52 @@ import (
 	"colloid.net/meshd/placement"
 )
 
-// What an instance needs is fetched and compiled ahead in two places: on the cell that stands by for a workload
-// (placement.Plan.StandsBy), so that a death costs no pull, and where an update has to end what serves before it can
-// begin, so that it is not ended for something that never comes. Both ask the helper to prepare, which does nothing else.
+// Images and modules are prefetched in two cases: on a failover candidate, so that failover needs no pull, and before a
+// stop-first update, so that a serving instance is not stopped for an unavailable image.
 const (
-	// StandbyDelay is how long a cell that stands by waits for all replicas to be ready, before it prepares without
-	// that: those that are to serve have the network and the registry first.
-	StandbyDelay = 10 * time.Second
-	// PreparesMax is how many requests to prepare a helper has at a time, those of updates included.
+	// FailoverPrefetchDelay is how long a failover candidate waits for the replicas to become ready before prefetching
+	// anyway. It gives their pulls priority.
+	FailoverPrefetchDelay = 10 * time.Second
+	// PreparesMax limits outstanding prefetch requests.
 	PreparesMax = 16
-	// standbysMax is how many of them are of workloads that this cell stands by for. A helper takes one after the other,
-	// and an update is not to wait behind many.
-	standbysMax = 4
-	// A request that failed is repeated after this pause, which doubles.
+	// failoverPrefetchesMax limits those for failover, so that updates do not queue behind many of them.
+	failoverPrefetchesMax = 4
+	// Exponential backoff after a failed prefetch.
 	prepareBackoff    = 30 * time.Second
 	prepareBackoffMax = 30 * time.Minute
-	// lostFailures is as how many failures it counts that what was prepared is taken away: the pause is the longest then.
+	// lostFailures is the failure count assigned when a prefetched image is removed. It yields the maximum backoff.
 	lostFailures = 8
-	// PrepareAgain is when a cell that stands by asks anew: the helper may have had to make room meanwhile.
+	// PrepareAgain is how often a failover candidate repeats its prefetch, in case the image was evicted.
 	PrepareAgain = 6 * time.Hour
-	// PreparePatience is how long an answer is waited for. An update goes on then as if it had come.
-	PreparePatience = time.Hour
-	// PreparationsMax bounds what a cell stands by for, as much as the policy of a host may admit instances. What is
-	// beyond is not prepared.
+	// PrepareTimeout is the prefetch timeout, after which an update proceeds anyway.
+	PrepareTimeout = time.Hour
+	// PreparationsMax limits the instances that a cell keeps prefetched.
 	PreparationsMax = 1024
 )
 
-// preparation is what is known of one instance that is prepared.
+// preparation is the prefetch state of an instance.
 type preparation struct {
 	Preparation
 	round    uint64
 	since    clock.Instant // when it was wanted first
-	asked    clock.Instant // of the request under way, 0 = none
-	done     clock.Instant // when the helper said that all is here, 0 = it did not
-	again    clock.Instant // not asked for before
+	asked    clock.Instant // time of the outstanding request, or 0
+	done     clock.Instant // time of success, or 0
+	again    clock.Instant // earliest retry
 	failures int           // in a row
-	tried    bool          // the helper was asked once, on this connection: it may keep what it has for this
-	// interrupted counts the connections in a row that ended before the answer: whatever it is that ends them.
+	tried    bool          // requested on this connection, so runnerd may be pinning the image
+	// interrupted counts consecutive connections that closed before the response.
 	interrupted int
 }
 
-// Preparation is what to tell an operator about an instance that is not there yet.
+// Preparation describes a prefetch for status.
 type Preparation struct {
-	ForUpdate bool   // what serves waits for it to be prepared; else the cell stands by
+	ForUpdate bool   // for an update rather than failover
 	Asked     bool   // the helper was asked and has not answered
-	Done      bool   // all that a start needs was here when the helper looked
-	Failure   string // why it could not be prepared the last time, "" = it could, or is not known
+	Done      bool   // the prefetch succeeded
+	Failure   string // last error, or ""
 }
 
-// Preparation returns what is known of an instance that this cell prepares; false if it does not.
+// Preparation returns the prefetch state of an instance, or false if it has none.
 func (r *Reconciler) Preparation(id InstanceID) (Preparation, bool) {
 	p := r.preparations[id]
 	if p == nil || p.round != r.round {
@@ -71,9 +68,8 @@ func (r *Reconciler) Preparation(id InstanceID) (Preparation, bool) {
 // Preparations returns how many instances are known as prepared or to be prepared.
 func (r *Reconciler) Preparations() int { return len(r.preparations) }
 
-// Greeted says that a helper said hello. What it told before counts no more: it may be another one, or have another policy,
-// so all is asked again. anew is the beginning of a connection, and so the end of one before: what was under way at two
-// ends in a row is asked for only after a pause, because it may be why they end.
+// Greeted invalidates all prefetch results after a hello from runnerd, whose policy may have changed. anew marks a new
+// connection. A request interrupted twice in a row backs off, since it may be crashing runnerd.
 func (r *Reconciler) Greeted(now clock.Instant, anew bool) {
 	for _, p := range r.preparations {
 		again := clock.Instant(0)
@@ -93,14 +89,14 @@ func (r *Reconciler) Greeted(now clock.Instant, anew bool) {
 	}
 }
 
-// Prepared takes the answer of the helper; failure is "" when all that a start needs is here. It reports whether this was
-// waited for: the answer about a former specification is not. A failure of what was done says that it is here no longer.
+// Prepared records a prefetch result; failure is empty on success. It reports whether the result was expected. A
+// failure after a success means that the image was removed.
 func (r *Reconciler) Prepared(now clock.Instant, id InstanceID, failure string) bool {
 	p := r.preparations[id]
 	if p == nil || p.asked == 0 && (p.done == 0 || failure == "") {
 		return false
 	}
-	if p.asked == 0 && !p.ForUpdate { // somebody took it away on purpose: it is not brought again at once
+	if p.asked == 0 && !p.ForUpdate { // removed deliberately, so do not refetch at once
 		p.failures = lostFailures
 	}
 	p.asked, p.interrupted, p.Failure = 0, 0, failure
@@ -122,7 +118,7 @@ func backoff(failures int) time.Duration {
 	return min(prepareBackoff<<min(failures-1, 16), prepareBackoffMax)
 }
 
-// preparation returns what is known of an instance, and keeps it for the next Run. It returns nil where there are too many.
+// preparation returns an instance's prefetch state and keeps it for the next Run. It returns nil if the table is full.
 func (r *run) preparation(id InstanceID, forUpdate bool) *preparation {
 	p := r.preparations[id]
 	if p == nil {
@@ -136,8 +132,8 @@ func (r *run) preparation(id InstanceID, forUpdate bool) *preparation {
 	return p
 }
 
-// standBy prepares a workload of which this cell has no replica, if it is the one that would get the next.
-func (r *run) standBy(w *placement.Workload, replicas []placement.Replica, instances []*Actual) {
+// prefetchForFailover prefetches a workload if this cell is its failover candidate.
+func (r *run) prefetchForFailover(w *placement.Workload, replicas []placement.Replica, instances []*Actual) {
 	if !r.Prepares || len(replicas) == 0 {
 		return
 	}
@@ -168,7 +164,7 @@ func (r *run) standBy(w *placement.Workload, replicas []placement.Replica, insta
 			r.wake(again)
 			return
 		}
-	} else if delayed := p.since.Add(StandbyDelay); !delayed.Reached(r.now) && !r.replaced(w, replicas) {
+	} else if delayed := p.since.Add(FailoverPrefetchDelay); !delayed.Reached(r.now) && !r.replaced(w, replicas) {
 		r.wake(delayed)
 		return
 	}
@@ -181,15 +177,14 @@ func (r *run) keepAsItIs(id InstanceID) {
 	}
 }
 
-// prepared reports whether all that an update needs is here, so that what serves may end for it. Until then the helper is
-// asked for it.
+// prepared reports whether an update's prefetch is done, and requests it if not.
 func (r *run) prepared(w *placement.Workload, slot uint16) bool {
 	id := InstanceID{w.KeyHash, slot, w.Digest}
 	p := r.preparation(id, true)
 	if p.done != 0 {
 		return true
 	}
-	if p.asked != 0 && p.failures == 0 && p.asked.Add(PreparePatience).Reached(r.now) {
+	if p.asked != 0 && p.failures == 0 && p.asked.Add(PrepareTimeout).Reached(r.now) {
 		return true
 	}
 	if r.isDue(p) {
@@ -198,7 +193,7 @@ func (r *run) prepared(w *placement.Workload, slot uint16) bool {
 	return false
 }
 
-// keepPreparing asks again for what a rollout failed on, so that it is known when the cause is gone.
+// keepPreparing retries the prefetch that failed a rollout, to detect recovery.
 func (r *run) keepPreparing(w *placement.Workload, slot uint16) {
 	p := r.preparations[InstanceID{w.KeyHash, slot, w.Digest}]
 	if p != nil && p.ForUpdate || r.Prepares && r.Unprepared != nil && r.Unprepared(w.KeyHash) {
@@ -206,15 +201,15 @@ func (r *run) keepPreparing(w *placement.Workload, slot uint16) {
 	}
 }
 
-// isDue reports whether the helper may be asked now: it owes no answer, and the pause after a failure is over.
+// isDue reports whether no request is outstanding and the backoff has elapsed.
 func (r *run) isDue(p *preparation) bool {
 	if p.asked != 0 {
-		end := p.asked.Add(PreparePatience)
+		end := p.asked.Add(PrepareTimeout)
 		if !end.Reached(r.now) {
 			r.wake(end)
 			return false
 		}
-		p.fail(r.now, fmt.Sprintf("runnerd has not answered for %v", PreparePatience))
+		p.fail(r.now, fmt.Sprintf("runnerd has not answered for %v", PrepareTimeout))
 	}
 	if !p.again.Reached(r.now) {
 		r.wake(p.again)
@@ -227,8 +222,7 @@ func prepareAction(w *placement.Workload, id InstanceID) Action {
 	return Action{Kind: Prepare, ID: id, Key: w.Key, Spec: w.Encoded}
 }
 
-// askPreparations asks for as much as the helper may have at a time: first what updates wait for. What has to wait is asked
-// for when an answer comes.
+// askPreparations sends prefetch requests up to the limit, updates first.
 func (r *run) askPreparations() {
 	if len(r.updates)+len(r.standbys) == 0 {
 		return
@@ -245,7 +239,7 @@ func (r *run) askPreparations() {
 	ask := func(action Action) {
 		p := r.preparations[action.ID]
 		p.asked, p.tried = r.now, true
-		r.wake(r.now.Add(PreparePatience))
+		r.wake(r.now.Add(PrepareTimeout))
 		r.actions = append(r.actions, action)
 		outstanding++
 	}
@@ -255,15 +249,15 @@ func (r *run) askPreparations() {
 		}
 	}
 	for _, action := range r.standbys {
-		if outstanding < PreparesMax && standbys < standbysMax {
+		if outstanding < PreparesMax && standbys < failoverPrefetchesMax {
 			standbys++
 			ask(action)
 		}
 	}
 }
 
-// endPreparing forgets what this Run did not want. The helper is told: it does not go on with that, which something else may
-// wait for, and does not keep for hours what nobody will start. Where an instance is, that is known without.
+// endPreparing drops the prefetches that this Run did not renew. Unless the instance now exists, it withdraws them so
+// that runnerd stops fetching and unpins the image.
 func (r *run) endPreparing() {
 	first := len(r.actions)
 	for id, p := range r.preparations {
@@ -283,7 +277,7 @@ func (r *run) endPreparing() {
 	slices.SortFunc(r.actions[first:], func(a, b Action) int { return compareID(a.ID, b.ID) })
 }
 
-// refused takes a refusal for the answer to a request to prepare.
+// refused treats a denial as the response to a prefetch.
 func (r *Reconciler) refused(instance *Actual) {
 	if p := r.preparations[instance.ID]; p != nil {
 		p.asked = 0

@@ -11,7 +11,7 @@ import (
 	"colloid.net/workload"
 )
 
-// standing is a cell that stands by for a workload of one container that the other cell runs.
+// standing returns the failover candidate for a container that runs on the other cell.
 func standing(t testing.TB) *bench {
 	b := newBench(t, other)
 	b.prepares = true
@@ -39,8 +39,8 @@ func (b *bench) answer(digest uint64, failure string) {
 	}
 }
 
-// A cell that stands by asks when all replicas are ready, or a while after, and once.
-func TestStandBy_AsksOnceWhenAllAreReady(t *testing.T) {
+// A failover candidate prefetches once, when all replicas are ready or after a delay.
+func TestPrefetchWaitsForReadyReplicas(t *testing.T) {
 	for _, ready := range []bool{true, false} {
 		b := standing(t)
 		if ready {
@@ -48,10 +48,10 @@ func TestStandBy_AsksOnceWhenAllAreReady(t *testing.T) {
 		} else {
 			b.ready[other] = 7 // the version before
 			b.expect()
-			if d := b.r.Deadline(); d != b.now.Add(StandbyDelay) {
+			if d := b.r.Deadline(); d != b.now.Add(FailoverPrefetchDelay) {
 				t.Errorf("deadline %d", d)
 			}
-			b.wait(StandbyDelay - 1)
+			b.wait(FailoverPrefetchDelay - 1)
 			b.expect()
 			b.wait(1)
 		}
@@ -76,8 +76,8 @@ func TestStandBy_AsksOnceWhenAllAreReady(t *testing.T) {
 	}
 }
 
-// What fails is asked for after pauses that double, up to half an hour.
-func TestStandBy_FailuresAreRepeatedMoreAndMoreSeldom(t *testing.T) {
+// Failures back off exponentially up to half an hour.
+func TestPrefetchBackoff(t *testing.T) {
 	b := standing(t)
 	b.ready[other] = 1
 	b.expect(prepare(1))
@@ -98,14 +98,14 @@ func TestStandBy_FailuresAreRepeatedMoreAndMoreSeldom(t *testing.T) {
 	// One that answers nothing has failed, too.
 	b.r.Greeted(b.now, true)
 	b.expect(prepare(1))
-	b.wait(PreparePatience)
+	b.wait(PrepareTimeout)
 	b.expect()
 	b.wait(prepareBackoff)
 	b.expect(prepare(1))
 }
 
-// After a new connection all is asked again, but what was under way at two ends in a row only after a pause.
-func TestStandBy_ANewConnectionAsksAgain(t *testing.T) {
+// A new connection repeats all requests. One interrupted twice in a row backs off.
+func TestPrefetchAfterReconnect(t *testing.T) {
 	b := standing(t)
 	b.ready[other] = 1
 	b.expect(prepare(1))
@@ -137,9 +137,9 @@ func TestStandBy_ANewConnectionAsksAgain(t *testing.T) {
 	b.answer(1, "")
 }
 
-// Nothing is prepared while this cell must not start anything, for a key that is frozen, by an older helper, or without
-// its environment; nor for a rollout that has failed, where an instance is, or where nobody needs it (F57, F64, F66, F83).
-func TestStandBy_Holds(t *testing.T) {
+// Prefetching is suppressed while starts are held, for frozen or failed workloads, without runnerd support or the
+// environment, and where it is not needed.
+func TestPrefetchSuppressed(t *testing.T) {
 	for name, change := range map[string]func(b *bench){
 		"hold":          func(b *bench) { b.hold = true },
 		"not sure":      func(b *bench) { b.unsure = true },
@@ -157,7 +157,7 @@ func TestStandBy_Holds(t *testing.T) {
 		change(b)
 		for range 3 {
 			b.expect()
-			b.wait(StandbyDelay)
+			b.wait(FailoverPrefetchDelay)
 		}
 		if n := b.r.Preparations(); n != 0 {
 			t.Errorf("%s: %d are known", name, n)
@@ -174,8 +174,8 @@ func TestStandBy_Holds(t *testing.T) {
 	}
 }
 
-// A helper has four requests at a time for which this cell stands by, and 16 in all. Those of updates go first.
-func TestStandBy_BoundedRequests(t *testing.T) {
+// At most 16 requests are outstanding, four of them for failover. Updates go first.
+func TestPrefetchConcurrencyLimit(t *testing.T) {
 	b := standing(t)
 	first := b.workloads[0]
 	b.workloads = b.workloads[:0]
@@ -216,12 +216,12 @@ func TestStandBy_BoundedRequests(t *testing.T) {
 			}
 		}
 		if under > PreparesMax {
-			t.Fatalf("%d under way", under)
+			t.Fatalf("%d in flight", under)
 		}
 		return news, standbys
 	}
 	if news, standbys := step(); news != PreparesMax || standbys != 0 {
-		t.Errorf("%d, %d of them to stand by", news, standbys)
+		t.Errorf("%d, %d of them for failover", news, standbys)
 	}
 	total := PreparesMax
 	for range 200 {
@@ -237,9 +237,9 @@ func TestStandBy_BoundedRequests(t *testing.T) {
 		b.wait(time.Millisecond)
 	}
 	if total != len(b.workloads) || under != 0 {
-		t.Errorf("%d of %d were asked for, %d under way", total, len(b.workloads), under)
+		t.Errorf("%d of %d were requested, %d in flight", total, len(b.workloads), under)
 	}
-	// Of those that it stands by for alone four are under way.
+	// With only failover prefetches, four are in flight.
 	b = standing(t)
 	b.ready[other] = 1
 	b.workloads = b.workloads[:0]
@@ -250,8 +250,8 @@ func TestStandBy_BoundedRequests(t *testing.T) {
 	}
 	asked, under = map[InstanceID]bool{}, 0
 	b.rankAllFirst(other)
-	if news, _ := step(); news != standbysMax {
-		t.Errorf("%d to stand by at a time", news)
+	if news, _ := step(); news != failoverPrefetchesMax {
+		t.Errorf("%d concurrent failover prefetches", news)
 	}
 }
 
@@ -267,8 +267,8 @@ func (b *bench) rankAllFirst(cell wire.CellID) {
 	b.workloads = kept
 }
 
-// What is not wanted any more is withdrawn at once, so that what is wanted now does not wait behind it.
-func TestStandBy_WhatIsNotWantedAnyMoreIsNotWaitedFor(t *testing.T) {
+// An outdated prefetch is withdrawn at once so that it does not delay the current one.
+func TestOutdatedPrefetchIsWithdrawn(t *testing.T) {
 	b := standing(t)
 	b.ready[other] = 1
 	b.expect(prepare(1))
@@ -281,16 +281,16 @@ func TestStandBy_WhatIsNotWantedAnyMoreIsNotWaitedFor(t *testing.T) {
 		t.Error("the former version is known")
 	}
 	if b.r.Prepared(b.now, InstanceID{10, 0, 1}, "") || b.r.Prepared(b.now, InstanceID{10, 0, 3}, "") {
-		t.Error("an answer that nobody waits for counts")
+		t.Error("an unexpected result was accepted")
 	}
 	b.workloads = nil
 	b.expect(withdraw(2))
 	b.expect()
 }
 
-// While this cell may not start anything, or others update first, what is under way for an update goes on.
+// An update's prefetch continues while starts are held or other replicas update first.
 // Covers: F75.
-func TestAPauseWithdrawsNothing(t *testing.T) {
+func TestHoldKeepsPrefetch(t *testing.T) {
 	for _, pause := range []func(b *bench, is bool){
 		func(b *bench, is bool) { b.hold = is }, func(b *bench, is bool) { b.unsure = is },
 		func(b *bench, is bool) { b.unready = is },
@@ -310,9 +310,8 @@ func withdraw(digest uint64) Action {
 	return Action{Kind: Withdraw, ID: InstanceID{10, 0, digest}}
 }
 
-// The helper hears once that what it prepared is not wanted any more, so that it does not keep it: not about an instance,
-// not on another connection, and not of a workload in conflict, which is frozen.
-func TestStandBy_WhatEndsIsWithdrawn(t *testing.T) {
+// An unneeded prefetch is withdrawn once, unless the instance exists, the connection changed or the workload is frozen.
+func TestUnneededPrefetchIsWithdrawn(t *testing.T) {
 	prepared := func() *bench {
 		b := standing(t)
 		b.ready[other] = 1
@@ -352,8 +351,8 @@ func TestStandBy_WhatEndsIsWithdrawn(t *testing.T) {
 	}
 }
 
-// What was prepared and is taken away on purpose is shown, and brought again only much later.
-func TestStandBy_WhatIsRemovedIsNotCalledPrepared(t *testing.T) {
+// A deliberately removed image is reported and refetched only after a long backoff.
+func TestRemovedImageIsNotPrefetched(t *testing.T) {
 	b := standing(t)
 	b.ready[other] = 1
 	b.expect(prepare(1))
@@ -369,9 +368,9 @@ func TestStandBy_WhatIsRemovedIsNotCalledPrepared(t *testing.T) {
 	b.expect(prepare(1))
 }
 
-// What serves goes on until its successor is prepared, as often as that fails (F75).
+// The old instance serves however often the prefetch fails.
 // Covers: F75.
-func TestWhatServesOutlivesASuccessorThatCannotBePrepared(t *testing.T) {
+func TestFailedPrefetchKeepsOldInstance(t *testing.T) {
 	for _, change := range []func(*workload.Spec){
 		func(s *workload.Spec) {},
 		func(s *workload.Spec) { s.Volumes = []workload.Volume{{Name: "v", MountPath: "/v"}} },
@@ -380,14 +379,14 @@ func TestWhatServesOutlivesASuccessorThatCannotBePrepared(t *testing.T) {
 		b := updating(t)
 		b.spec(change)
 		b.expect(prepare(1))
-		b.wait(AdmissionPatience)
+		b.wait(AdmissionTimeout)
 		b.expect()
 		for range 20 {
 			b.answer(1, "no such image")
 			b.wait(prepareBackoffMax)
 			b.expect(prepare(1))
 		}
-		b.wait(PreparePatience) // an answer that does not come is none after so many
+		b.wait(PrepareTimeout) // an answer that does not come is none after so many
 		b.expect()
 		b.wait(prepareBackoffMax)
 		b.expect(prepare(1))
@@ -403,19 +402,19 @@ func TestWhatServesOutlivesASuccessorThatCannotBePrepared(t *testing.T) {
 	}
 }
 
-// A helper that never answers holds an update up for a quarter of an hour; one that dies starts that anew.
+// An unanswered prefetch times out. A runnerd restart resets the timeout.
 // Covers: F75.
-func TestAnUpdateDoesNotWaitForEver(t *testing.T) {
+func TestUpdatePrefetchTimeout(t *testing.T) {
 	b := updating(t)
 	b.expect(prepare(1))
-	b.wait(PreparePatience - 1)
+	b.wait(PrepareTimeout - 1)
 	b.expect()
 	if d := b.r.Deadline(); d != b.now.Add(1) {
 		t.Errorf("deadline in %v", d.Sub(b.now))
 	}
 	b.r.Greeted(b.now, true)
 	b.expect(prepare(1))
-	b.wait(PreparePatience - 1)
+	b.wait(PrepareTimeout - 1)
 	b.expect()
 	b.wait(1)
 	b.expect(stop(7))
@@ -423,10 +422,10 @@ func TestAnUpdateDoesNotWaitForEver(t *testing.T) {
 	b.expect(stop(7))
 }
 
-// A refusal is the answer to a request to prepare, and a rollout that has failed is asked about further, so that it is
-// known when it would go; what does not serve, a process and an older helper are as they were (D2, F84).
+// A denial completes a prefetch, and a failed rollout keeps retrying. Instances that are not serving, processes and
+// older helpers skip prefetching.
 // Covers: F75.
-func TestRefusedHaltedAndOlder(t *testing.T) {
+func TestPrefetchSpecialCases(t *testing.T) {
 	b := updating(t)
 	b.expect(prepare(1))
 	b.actual = append(b.actual, instance(1, Denied))
@@ -459,8 +458,8 @@ func TestRefusedHaltedAndOlder(t *testing.T) {
 	b.expect(check(1))
 }
 
-// A table beyond its bound is not made: what is beyond is fetched when it is started.
-func TestStandBy_BoundedTable(t *testing.T) {
+// Workloads beyond PreparationsMax are fetched at start instead.
+func TestPrefetchTableIsBounded(t *testing.T) {
 	b := standing(t)
 	first := b.workloads[0]
 	b.workloads = b.workloads[:0]
@@ -480,8 +479,7 @@ func TestStandBy_BoundedTable(t *testing.T) {
 	}
 }
 
-// Standing by costs nothing while nothing changes.
-func TestStandBy_AllocatesNothingWhenNothingChanged(t *testing.T) {
+func TestIdlePrefetchDoesNotAllocate(t *testing.T) {
 	b := standing(t)
 	b.ready[other] = 1
 	in := b.input()

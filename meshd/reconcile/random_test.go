@@ -8,9 +8,7 @@ import (
 	"colloid.net/workload"
 )
 
-// Random histories of what operators do on purpose: updates, scaling between 2 and 4 replicas,
-// draining cells and taking them back. Every workload keeps at least one READY instance throughout,
-// and when it is quiet exactly the placed instances run.
+// Under random updates, scaling and drains, every workload keeps a ready instance and converges to its plan.
 // Covers: F75.
 func TestRandomGracefulHistories(t *testing.T) {
 	for seed := range uint64(15) {

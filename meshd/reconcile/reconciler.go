@@ -10,9 +10,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Timing (SPEC-REVIEW Part 1 section 5.4, F69, F75, F131).
+// Reconciliation timing.
 const (
-	// SettleQuiet is how long H and the specifications must have been quiet before they are acted on.
+	// SettleQuiet is how long membership and specs must be unchanged before they are acted on.
 	SettleQuiet = time.Second
 	// SettleMax bounds the wait when they are never quiet.
 	SettleMax = 5 * time.Second
@@ -20,7 +20,7 @@ const (
 	SurplusMax = 120 * time.Second
 	// RepeatInterval is the time between two requests for the same action.
 	RepeatInterval = 2 * time.Second
-	// GraceDefault is the stop grace of a specification that says nothing.
+	// GraceDefault is the default stop grace period.
 	GraceDefault = 10 * time.Second
 )
 
@@ -50,11 +50,11 @@ type Reconciler struct {
 	starts []startRequest
 	ready  []startRequest // starts for which there is room
 	checks []Action
-	// Instances to be prepared: for updates, and of what this cell stands by for.
+	// Pending prefetches, for updates and for failover.
 	updates, standbys []Action
 	again             []Action // starts of instances that exist and lack their environment
 	yields            []yield
-	// Instances that nobody else may run: they stay until their room is needed.
+	// Instances with no eligible cell. They stay until their capacity is needed.
 	homeless []yield
 	actions  []Action // the result of the last Run
 
@@ -91,9 +91,8 @@ func New(self wire.CellID) *Reconciler {
 	}
 }
 
-// Changed says that H or a specification changed. Run returns nothing until they have been quiet for
-// SettleQuiet, at most SettleMax after the first change (F69). Endpoints and reports of the helper
-// are no such change: Run may simply be called.
+// Changed records a change of membership or specs. Run then does nothing until SettleQuiet passes without another, or
+// for at most SettleMax. Endpoint changes and runnerd reports do not need it.
 func (r *Reconciler) Changed(now clock.Instant) {
 	if !r.settling {
 		r.settling, r.settleFirst = true, now
@@ -109,8 +108,7 @@ func (r *Reconciler) Deadline() clock.Instant {
 	return r.due
 }
 
-// Unsent takes back the note that an action was asked for, because the helper's ring was full: the
-// next Run asks again.
+// Unsent marks an action as not delivered, so that the next Run repeats it.
 func (r *Reconciler) Unsent(action Action) {
 	if p := r.preparations[action.ID]; p != nil && action.Kind == Prepare {
 		p.asked = 0
@@ -123,8 +121,8 @@ func (r *Reconciler) Unsent(action Action) {
 	delete(r.asked, actionID{action.Kind, action.ID})
 }
 
-// Run returns what the helper shall do: stops first, then starts by descending priority. The slice is
-// valid until the next Run.
+// Run returns the actions for runnerd: stops first, then starts by descending priority. The slice is valid until the
+// next Run.
 func (r *Reconciler) Run(now clock.Instant, in *Input) []Action {
 	if r.settling {
 		if !r.settleDue.Reached(now) {

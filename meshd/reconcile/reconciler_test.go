@@ -27,7 +27,7 @@ type bench struct {
 	unsure     bool
 	prepares   bool // the helper takes a Prepare
 	halted     bool
-	unready    bool // what an instance needs besides its specification is not here
+	unready    bool // the environment is unavailable
 	actual     []Actual
 	lastAction []Action
 }
@@ -106,7 +106,7 @@ func instance(digest uint64, s State, ports ...uint16) Actual {
 }
 
 // Covers: F131.
-func TestActionsAreRepeatedUntilTheyShow(t *testing.T) {
+func TestActionsRepeatUntilReported(t *testing.T) {
 	b := newBench(t, self)
 	b.expect(start(1))
 	if a := b.lastAction[0]; a.Key != "spread.web" || string(a.Spec) != "spec" {
@@ -141,7 +141,7 @@ func TestActionsAreRepeatedUntilTheyShow(t *testing.T) {
 
 // An action that was not wanted for one Run is asked for at once when it is wanted again.
 // Covers: F131.
-func TestRepetitionIsPerWish(t *testing.T) {
+func TestRepeatIntervalResets(t *testing.T) {
 	b := newBench(t, self)
 	b.expect(start(1))
 	b.hold = true
@@ -174,7 +174,7 @@ func TestSettle(t *testing.T) {
 	b.expect(start(1))
 }
 
-// An instance with the wanted identity is never started or stopped, whatever its state (F74, F76).
+// An instance with the desired identity is adopted in any state.
 // Covers: F74.
 func TestWantedInstanceIsAdopted(t *testing.T) {
 	for s := Unknown; s < Gone; s++ {
@@ -224,7 +224,7 @@ func TestSurplusEnds(t *testing.T) {
 	b.expect()
 	b.wait(SurplusMax - 1)
 	b.expect()
-	b.moveTo(self) // wanted again: the time starts anew
+	b.moveTo(self) // wanted again: the time starts again
 	b.expect()
 	b.moveTo(other)
 	b.expect()
@@ -234,7 +234,7 @@ func TestSurplusEnds(t *testing.T) {
 	b.expect(stop(1))
 }
 
-// The time of a hold does not count, nor does a replacement seen in it (F64, F66).
+// The time of a hold does not count, nor does a replacement seen in it.
 // Covers: F66.
 func TestHoldKeepsSurplus(t *testing.T) {
 	for _, unsure := range []bool{false, true} {
@@ -262,7 +262,7 @@ func TestHoldAndOperators(t *testing.T) {
 }
 
 // Covers: F75.
-func TestWhatDoesNotRunIsNotKept(t *testing.T) {
+func TestIdleSurplusIsNotKept(t *testing.T) {
 	for _, s := range []State{Denied, Exited} {
 		b := newBench(t, other)
 		b.actual = []Actual{instance(1, s)}
@@ -294,7 +294,7 @@ func TestHigherRanksCount(t *testing.T) {
 	b.expect(start(1))
 }
 
-// The wait of min_ready starts anew when the lower ranks were not READY in between.
+// The wait of min_ready starts again when the lower ranks were not READY in between.
 // Covers: F75.
 func TestMinReadyIsContinuous(t *testing.T) {
 	b := newBench(t, self)
@@ -338,7 +338,7 @@ func TestStartFirstAndStopFirst(t *testing.T) {
 		b.spec(change)
 		b.actual = []Actual{instance(7, Ready)}
 		b.expect(check(1))
-		b.wait(AdmissionPatience)
+		b.wait(AdmissionTimeout)
 		b.expect(stop(7))
 		b.actual[0].State = Stopping
 		b.wait(RepeatInterval)
@@ -369,7 +369,7 @@ func TestStoppingInstanceIsAwaited(t *testing.T) {
 	b.expect(start(1))
 }
 
-// A start waits for the host port of an instance that leaves (F77).
+// A start waits for the host port of an instance that leaves.
 // Covers: F77.
 func TestStartWaitsForThePort(t *testing.T) {
 	b := newBench(t, self)
@@ -406,7 +406,7 @@ func TestStopGrace(t *testing.T) {
 	}
 }
 
-// Stops come first, then starts by priority (F66).
+// Stops come first, then starts by priority.
 // Covers: F66.
 func TestOrderOfActions(t *testing.T) {
 	b := newBench(t, self)

@@ -8,8 +8,8 @@ import (
 	"colloid.net/workload"
 )
 
-// F72: what only stays because no cell may run its workload ends also where nothing is to start, once the cell has less
-// than what is here takes; the lowest priority first, and no more than is needed.
+// What only stays because no cell may run its workload ends also where nothing is to start, once the cell has less than
+// what is here takes; the lowest priority first, and no more than is needed.
 // Covers: F72.
 func TestWhatNobodyMayRunLeavesASmallerCell(t *testing.T) {
 	for name, test := range map[string]struct {

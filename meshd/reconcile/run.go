@@ -64,7 +64,7 @@ func (r *run) key(w *placement.Workload, instances []*Actual) {
 		wanted = wanted || replicas[i].Cell == r.self
 	}
 	if !wanted {
-		r.standBy(w, replicas, instances)
+		r.prefetchForFailover(w, replicas, instances)
 	}
 	if !wanted && len(instances) == 0 || r.frozen(w.KeyHash) {
 		return
@@ -96,8 +96,7 @@ func inSlot(instances []*Actual, slot uint16) []*Actual {
 	return instances[start:end]
 }
 
-// stopAll ends the instances of a workload that nobody wants any more, at once: there is nothing to
-// wait for.
+// stopAll immediately stops the instances of a deleted or scaled-to-zero workload.
 func (r *run) stopAll(w *placement.Workload, instances []*Actual) {
 	if !r.Authoritative {
 		return
@@ -107,7 +106,7 @@ func (r *run) stopAll(w *placement.Workload, instances []*Actual) {
 	}
 }
 
-// leave decides about an instance in a slot that is placed on another cell or nowhere (F75).
+// leave decides about an instance in a slot that is placed on another cell or nowhere.
 func (r *run) leave(w *placement.Workload, replicas []placement.Replica, instance *Actual) {
 	if instance.State == Stopping {
 		r.going = append(r.going, instance)
@@ -180,8 +179,7 @@ func (r *run) slot(w *placement.Workload, replicas []placement.Replica, mine *pl
 	}
 }
 
-// handOver asks again for the start of an instance whose helper lacks its environment: helpers keep it in
-// memory only (F83).
+// handOver repeats the start of an instance whose environment runnerd has lost, since it is kept only in memory.
 func (r *run) handOver(w *placement.Workload, instance *Actual) {
 	if instance.NeedsEnvironment && r.startable(w) {
 		r.again = append(r.again, Action{Kind: Start, ID: instance.ID, Key: w.Key, Spec: w.Encoded})
@@ -192,7 +190,7 @@ func (r *run) handOver(w *placement.Workload, instance *Actual) {
 // not worth keeping.
 func (r *run) retire(w *placement.Workload, instances []*Actual, current int) {
 	if instances[current].State == Stopping {
-		// It was told to stop before it was wanted again; it is started anew when it is gone.
+		// It was told to stop before it was wanted again; it is started again when it is gone.
 		r.going = append(r.going, instances[current])
 		return
 	}
@@ -206,7 +204,7 @@ func (r *run) retire(w *placement.Workload, instances []*Actual, current int) {
 	}
 }
 
-// update replaces the instances of older digests in a slot when the order of ranks allows it (F75).
+// update replaces the instances of older digests in a slot when the order of ranks allows it.
 func (r *run) update(w *placement.Workload, replicas []placement.Replica, mine *placement.Replica,
 	instances []*Actual) {
 	serves := slices.ContainsFunc(instances, func(a *Actual) bool { return a.State == Ready })
@@ -234,10 +232,10 @@ func (r *run) update(w *placement.Workload, replicas []placement.Replica, mine *
 	}
 }
 
-// halted reports a rollout that has failed: what still serves is not replaced by what does not.
+// halted reports whether the rollout has failed, in which case serving instances are not replaced.
 func (r *run) halted(keyHash uint64) bool { return r.Halted != nil && r.Halted(keyHash) }
 
-// startable reports whether all that an instance needs besides its specification is here (F83).
+// startable reports whether the workload's environment is available.
 func (r *run) startable(w *placement.Workload) bool { return r.Startable == nil || r.Startable(w) }
 
 // startsFirst reports whether two instances of the workload can live on one cell for a while.
@@ -285,7 +283,7 @@ func (r *run) start(w *placement.Workload, slot uint16) {
 	r.starts = append(r.starts, startRequest{w, slot})
 }
 
-// stop asks for the end of an instance unless it is on its way already.
+// stop stops an instance unless it is already stopping.
 func (r *run) stop(w *placement.Workload, instance *Actual) {
 	r.going = append(r.going, instance)
 	r.stopNow(w, instance)
@@ -306,8 +304,8 @@ func (r *run) stopNow(w *placement.Workload, instance *Actual) {
 	r.stops = append(r.stops, Action{Kind: Stop, ID: instance.ID, Key: instance.Key, Grace: grace})
 }
 
-// emit turns the decisions into actions, leaving out what was asked for less than RepeatInterval ago
-// (F131) and starts whose host ports are still held by an instance that leaves.
+// emit converts decisions into actions. It omits those sent within RepeatInterval, and starts whose host ports are
+// still in use.
 func (r *run) emit() {
 	slices.SortFunc(r.starts, func(a, b startRequest) int {
 		return cmp.Or(cmp.Compare(b.workload.Spec.Priority, a.workload.Spec.Priority),
@@ -367,7 +365,7 @@ func (r *run) ask(action Action) {
 	m.since = r.now
 	r.asked[key] = m
 	if action.Kind == Check {
-		r.wake(r.now.Add(AdmissionPatience))
+		r.wake(r.now.Add(AdmissionTimeout))
 	}
 	r.wake(r.now.Add(RepeatInterval))
 	r.actions = append(r.actions, action)

@@ -20,11 +20,10 @@ func applyMany(w *world, count int, replicas uint16) (keys []uint64) {
 	return keys
 }
 
-// A cell is cut off for 5 s, 30 s or 5 min and comes back. What it keeps according to the placement
-// after the cut is not restarted, no workload is ever without a READY instance, and a surplus
-// instance goes only while the kept ones are READY.
+// After a partition of 5 s, 30 s or 5 min, no kept instance restarts, every workload stays available, and surplus
+// instances stop only while the kept ones are ready.
 // Covers: F75.
-func TestCutCellComesBack(t *testing.T) {
+func TestPartitionedCellReturns(t *testing.T) {
 	for _, length := range []time.Duration{5 * time.Second, 30 * time.Second, 5 * time.Minute} {
 		t.Run(length.String(), func(t *testing.T) {
 			w := newWorld(t, 5)
@@ -47,7 +46,7 @@ func TestCutCellComesBack(t *testing.T) {
 			started := w.logLength()
 			w.run(length)
 			if length < detectAfter && w.logLength() != started {
-				t.Error("a cut nobody noticed led to action")
+				t.Error("an undetected partition caused an action")
 			}
 			if length == 30*time.Second && len(victim.log) != len(before) {
 				t.Errorf("isolated cell acted within the hold: %v", victim.log)
@@ -102,7 +101,7 @@ func (w *world) owner(key uint64) *testCell {
 			}
 		}
 	}
-	w.t.Fatal("nobody runs it")
+	w.t.Fatal("no cell runs it")
 	return nil
 }
 
@@ -170,7 +169,7 @@ func TestRollingUpdate(t *testing.T) {
 			w.apply("web", 2, spec)
 			w.run(30 * time.Second)
 			if w.logLength() != before {
-				t.Error("an unchanged re-apply led to action (F74)")
+				t.Error("an unchanged re-apply led to action")
 			}
 		}
 	}
@@ -214,7 +213,7 @@ func TestBrokenUpdateStopsAtTheFirstRank(t *testing.T) {
 	w.run(20 * time.Second)
 	w.converged()
 	if w.count("start spread.web") != 4 {
-		t.Error("rolling back restarted what ran")
+		t.Error("the rollback restarted running instances")
 	}
 }
 
@@ -238,7 +237,7 @@ func TestMinReady(t *testing.T) {
 	w.converged()
 }
 
-// No command is issued for a key in conflict, whatever happens to H, until it is resolved.
+// No action is taken for a key in conflict, even if membership changes.
 // Covers: F57, F58.
 func TestConflictFreezes(t *testing.T) {
 	w := newWorld(t, 4)
@@ -248,7 +247,7 @@ func TestConflictFreezes(t *testing.T) {
 	w.frozen[key] = true
 	w.workloads[key] = placement.Workload{} // no single value to be had
 	owner := w.owner(key)
-	for id, instance := range owner.instances { // F58: it crashes and waits for its restart
+	for id, instance := range owner.instances { // it crashes and waits for its restart
 		if id.KeyHash == key {
 			instance.state = Backoff
 		}
@@ -303,7 +302,7 @@ func TestBootAdopts(t *testing.T) {
 	w.run(time.Minute)
 	w.converged()
 	if w.logLength() != before {
-		t.Fatal("a restart of all daemons touched what runs")
+		t.Fatal("restarting all daemons disturbed running instances")
 	}
 }
 
@@ -360,7 +359,7 @@ func TestEmptyStoreStopsNothing(t *testing.T) {
 	}
 }
 
-// Before the state is authoritative, what the snapshot lists is started.
+// Workloads in the snapshot start before the state is authoritative.
 // Covers: F5.
 func TestSnapshotIsStarted(t *testing.T) {
 	w := newWorld(t, 1)
@@ -411,7 +410,7 @@ func TestStatefulBreaksBeforeItMakes(t *testing.T) {
 	w.converged()
 }
 
-// A helper whose ring takes one action at a time only delays (F131).
+// A helper whose ring takes one action at a time only delays.
 // Covers: F131.
 func TestRingOfOne(t *testing.T) {
 	w := newWorld(t, 3)

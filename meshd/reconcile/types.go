@@ -10,8 +10,8 @@ import (
 	"colloid.net/workload"
 )
 
-// InstanceID is the identity of an instance on one cell (F74): a changed specification is another
-// instance, an unchanged one is the same however often it is applied.
+// InstanceID is the identity of an instance on one cell: a changed specification is another instance, an unchanged one
+// is the same however often it is applied.
 type InstanceID struct {
 	KeyHash uint64
 	Slot    uint16 // placement.Replica.Slot
@@ -56,17 +56,17 @@ type Actual struct {
 	StartTicks uint64 // with PID the identity of the process
 	ExitCode   int32  // of the last run; -1 = unknown
 	Restarts   uint32
-	OOMKills   uint32 // times that the kernel killed for its memory limit (F141)
+	OOMKills   uint32 // times that the kernel killed for its memory limit
 	Reason     string
 	Ports      []uint16 // host ports
-	// Address and AddressIPv6 are its own in the network of this host's containers; invalid = the cell's.
+	// Address and AddressIPv6 are on the container network. They are invalid if the instance uses the cell's address.
 	Address, AddressIPv6 netip.Addr
-	Spec                 []byte // encoded, what it runs
-	// Grace is the stop grace of what it runs; 0 = GraceDefault.
+	Spec                 []byte // encoded spec
+	// Grace is the stop grace period; 0 means GraceDefault.
 	Grace time.Duration
-	// CPUMillicores and MemoryMiB are what it asked for; 0 = nothing.
+	// CPUMillicores and MemoryMiB are the resource requests.
 	CPUMillicores, MemoryMiB uint32
-	// NeedsEnvironment says that the helper cannot start it again before it gets its environment (F83).
+	// NeedsEnvironment says that the helper cannot start it again before it gets its environment.
 	NeedsEnvironment bool
 }
 
@@ -77,13 +77,11 @@ type Kind uint8
 const (
 	Start Kind = 1
 	Stop  Kind = 2
-	// Check asks whether the policy of the host admits what a Start would start. Only a refusal is answered, by an
-	// instance that is Denied.
+	// Check asks whether host policy would admit a Start. Only a denial gets a response, as a Denied instance.
 	Check Kind = 3
-	// Prepare asks to fetch and compile what a Start would need, and to start nothing. It is answered by
-	// Reconciler.Prepared, or by an instance that is Denied, unless it is withdrawn.
+	// Prepare prefetches an instance's image or module. The result is Reconciler.Prepared or a Denied instance.
 	Prepare Kind = 4
-	// Withdraw says that what a Prepare asked for is not wanted any more. It is not answered, nor is the Prepare then.
+	// Withdraw cancels a Prepare. Neither gets a response.
 	Withdraw Kind = 5
 )
 
@@ -104,59 +102,55 @@ func (k Kind) String() string {
 	return "invalid"
 }
 
-// Action is one thing the helper shall do. Repeating it is harmless.
+// Action is an idempotent command for runnerd.
 type Action struct {
 	Kind  Kind
 	ID    InstanceID
 	Key   string
 	Spec  []byte        // all but Stop: the encoded specification
 	Grace time.Duration // Stop
-	// Environment is what a Start or a question before one hands over besides the specification; nil = nothing. The reconciler leaves
-	// it to its caller (F83).
+	// Environment holds the decrypted secrets and files, or nil. The reconciler's caller fills it in.
 	Environment *workload.Environment
 }
 
 // Input is everything a decision depends on. Nothing of it is kept after Run.
 type Input struct {
 	Self wire.CellID
-	// Authoritative says that the store is known to hold the cluster's state. Before that no instance
-	// is stopped or replaced (F5).
+	// Authoritative says that the store is known to hold the cluster's state. Before that no instance is stopped or
+	// replaced.
 	Authoritative bool
-	// HoldStarts delays starts, updates and the end of surplus instances: during isolation (F66),
-	// re-admission (F64) and the settling after a boot (F69). Deletion and scaling to zero go on.
+	// HoldStarts delays starts, updates and surplus stops during isolation, flap damping and boot. Deletion and scaling
+	// to zero proceed.
 	HoldStarts bool
 	// Plan is the present placement; without one nothing is done.
 	Plan *placement.Plan
-	// Workloads are the valid, non-conflicting specifications, sorted by KeyHash: what Plan was
-	// computed from.
+	// Workloads are the valid, non-conflicting specs that Plan was computed from, sorted by KeyHash.
 	Workloads []placement.Workload
-	// Frozen reports keys in conflict or with an invalid specification: their instances are left
-	// alone in every respect (F57, F58). nil = none.
+	// Frozen reports keys in conflict or with an invalid specification: their instances are left alone in every
+	// respect. nil = none.
 	Frozen func(keyHash uint64) bool
 	// Ready reports whether the cell's endpoint says that the instance of this slot and digest is
 	// READY.
 	Ready func(keyHash uint64, cell wire.CellID, slot uint16, digest uint64) bool
 	// ReadyOld is Ready for any digest.
 	ReadyOld func(keyHash uint64, cell wire.CellID, slot uint16) bool
-	// Occupied reports whether a live cell other than this one still has an instance of the slot of a
-	// stateful workload, in whatever state: it must break before this cell makes (F75, SAFE-5).
-	// nil = never.
+	// Occupied, if set, reports whether another live cell has an instance of a stateful slot, which must stop first
+	// (SAFE-5).
 	Occupied func(keyHash uint64, slot uint16) bool
 	// Halted reports workloads whose rollout has failed: instances that serve are not replaced. nil = none.
 	Halted func(keyHash uint64) bool
-	// Startable reports whether what an instance of the workload needs besides its specification is here.
-	// Until then nothing of it is started, and nothing is stopped for it (F83). nil = always.
+	// Startable, if set, reports whether a workload's environment is available. Until then nothing is started or
+	// stopped for it.
 	Startable func(w *placement.Workload) bool
-	// Capacity is what this cell offers; starts wait for instances that leave when it is exceeded (F72).
+	// Capacity is this cell's capacity. Starts that would exceed it wait for departing instances.
 	Capacity state.CellCapacity
-	// Unprepared reports whether a rollout is halted because this cell could not prepare it, as far as all cells know: this
-	// one may have been started again since. nil means none.
+	// Unprepared, if set, reports whether the store blames a failed rollout on this cell's prefetch, possibly from
+	// before a restart.
 	Unprepared func(keyHash uint64) bool
-	// Prepares says that the helper takes a Prepare.
+	// Prepares is set if runnerd supports Prepare.
 	Prepares bool
-	// Drained says that an operator wants this cell empty.
+	// Drained is set if an operator has drained this cell.
 	Drained bool
-	// Actual is what the helper listed, complete, in any order. Without a complete listing Run must
-	// not be called.
+	// Actual is runnerd's complete instance listing, in any order. Run must not be called with a partial one.
 	Actual []Actual
 }

@@ -200,7 +200,7 @@ func (c *testCell) advanceInstances() {
 	}
 }
 
-// observe reads the store as far as it is reachable and settles changes of H and the specifications.
+// observe reads the reachable state and reports membership and spec changes.
 func (c *testCell) observe() {
 	if !c.up {
 		return

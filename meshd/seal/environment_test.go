@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// F83: a sealed environment opens with its cluster's key, its workload and its digest only; equal content
-// gives equal bytes.
+// A sealed environment opens with its cluster's key, its workload and its digest only; equal content gives equal bytes.
 // Covers: F83.
 func TestSealedEnvironment(t *testing.T) {
 	k, plain := testKey(1), []byte("PASSWORD=geheim")

@@ -41,7 +41,7 @@ func (w *World) node(i int) *Node {
 	return w.nodes[i]
 }
 
-// Apply does one fault now and schedules its end.
+// Apply injects a fault now and schedules its end.
 func (w *World) Apply(f Fault) {
 	form := verbForms[f.Verb]
 	n, other := w.node(f.Node), w.node(f.Other)
@@ -50,12 +50,12 @@ func (w *World) Apply(f Fault) {
 	}
 	w.Tracef("* %s", f)
 	switch f.Verb {
-	case Write, Delete, Resolve, Drain, Uncordon, Backup: // operators' writes disturb nobody
+	case Write, Delete, Resolve, Drain, Uncordon, Backup: // operator commands are not disturbances
 	default:
-		w.trouble = max(w.trouble, w.now+f.For)
+		w.faultsEnd = max(w.faultsEnd, w.now+f.For)
 	}
 	switch f.Verb {
-	case Weather, Partition, Cut, Deaf:
+	case NetworkFaults, Partition, Cut, Deaf:
 		w.applyNetwork(f, n, other)
 	case Crash, Kill, Wipe, Restore, Clone, Pause, Starve:
 		w.applyDown(f, n, other)
@@ -89,8 +89,8 @@ func (w *World) Apply(f Fault) {
 	}
 }
 
-// reboot switches the routers of a machine off for a while. Machines behind one router may see each other
-// and nobody else meanwhile, so it counts as a partition.
+// reboot turns a machine's NATs off for d. This counts as a partition, since machines behind one NAT still reach each
+// other.
 func (w *World) reboot(n *Node, d time.Duration) {
 	if n.router == nil {
 		return
@@ -109,11 +109,11 @@ func (w *World) applyNetwork(f Fault, n, other *Node) {
 	w.network.epoch++
 	epoch := w.network.epoch
 	switch f.Verb {
-	case Weather:
-		w.SetNetwork(f.Weather)
-		w.network.weather = epoch
+	case NetworkFaults:
+		w.SetNetwork(f.NetworkFaults)
+		w.network.networkFault = epoch
 		w.After(f.For, func() {
-			if w.network.weather == epoch {
+			if w.network.networkFault == epoch {
 				w.SetNetwork(w.options.Network)
 			}
 		})
@@ -149,7 +149,7 @@ func (w *World) applyNetwork(f Fault, n, other *Node) {
 	}
 }
 
-// applyDown handles what stops a process. Only one such fault has a machine at a time.
+// applyDown injects a fault that stops a process. A machine has at most one such fault at a time.
 func (w *World) applyDown(f Fault, n, other *Node) {
 	victim := n
 	if f.Verb == Clone {
@@ -186,7 +186,7 @@ func (w *World) applyDown(f Fault, n, other *Node) {
 		w.losing(other, 0)
 		other.PowerOff()
 		other.disk.restore(&n.disk.image)
-		other.disk.identify() // another machine-id: the storage draws a new identity (F2)
+		other.disk.identify() // a different machine-id makes the storage generate a new ID
 	case Pause:
 		n.Pause()
 		boot = func() {
@@ -202,7 +202,7 @@ func (w *World) applyDown(f Fault, n, other *Node) {
 
 // starve lets a process run in slices of 50 ms with gaps of up to 1.5 s between them.
 func (w *World) starve(n *Node, until time.Duration) {
-	if w.now >= until || w.calm || n.cell == nil {
+	if w.now >= until || w.faultFree || n.cell == nil {
 		n.starved, n.reserved = false, false
 		n.Resume()
 		w.disturb(n)
@@ -261,7 +261,7 @@ func (w *World) applyOperator(f Fault, n, other *Node) {
 		n.Command(cell.Request{Code: api.CodeLeave, Payload: payload}, func(r cell.Response) {
 			w.Tracef("n%d leave: %d %s", n.Index, r.Status, r.Text)
 			n.outside = n.outside || r.Status == api.OK
-			if w.calm { // the last fault was while it handed over
+			if w.faultFree { // the fault phase ended during the handover
 				w.After(time.Second, func() { w.rejoin(n) })
 			}
 		})
@@ -272,7 +272,7 @@ func (w *World) applyOperator(f Fault, n, other *Node) {
 	}
 }
 
-// rejoin connects a machine to the main cluster, again and again until it is in, or down.
+// rejoin retries joining the main cluster until the machine succeeds or goes down.
 func (w *World) rejoin(n *Node) {
 	if n.outside && n.cell != nil && n.cell.ClusterID() == w.cluster {
 		n.outside = false
@@ -284,7 +284,7 @@ func (w *World) rejoin(n *Node) {
 	var seeds []*Node
 	for _, m := range w.nodes {
 		if n.NAT == Blocked && m != w.nodes[0] {
-			continue // nobody tells it to connect to what it cannot reach
+			continue // skip unreachable seeds
 		}
 		if m != n && m.router == nil && m.cell != nil && !m.paused && m.cell.Phase() == cell.Active && m.cell.ClusterID() == w.cluster {
 			seeds = append(seeds, m)
@@ -307,8 +307,7 @@ func (w *World) rejoin(n *Node) {
 	})
 }
 
-// spoof replays for a while, from addresses that are nobody's, what the node received lately: of each
-// kind of message one, every 50 ms.
+// spoof replays one recent datagram of each type to the node every 50 ms, from spoofed addresses.
 func (w *World) spoof(n *Node, d time.Duration) {
 	until := w.now + d
 	seen := make(map[byte][]byte)
@@ -330,7 +329,7 @@ func (w *World) spoof(n *Node, d time.Duration) {
 	var shoot func()
 	number := 0
 	shoot = func() {
-		if w.now >= until || w.calm {
+		if w.now >= until || w.faultFree {
 			return
 		}
 		for _, kind := range order {

@@ -27,7 +27,7 @@ func heldBy(w *World, key string) (count int) {
 	return count
 }
 
-// Any machine may go, one after the other: those that are left take writes and run what was asked for (AVAIL-3).
+// As machines fail one by one, the rest keep accepting writes and running workloads (AVAIL-3).
 // Covers: AVAIL-3.
 func TestAnyCellMayFail(t *testing.T) {
 	for _, seed := range seeds(3) {
@@ -58,7 +58,7 @@ func TestAnyCellMayFail(t *testing.T) {
 
 // Both sides of a partition take writes and run them (AVAIL-1).
 // Covers: AVAIL-1.
-func TestBothSidesGoOn(t *testing.T) {
+func TestBothSidesOfPartitionStayAvailable(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 6})
 	run(t, w, 15*time.Second)
 	w.Partition(func(i int) int { return i % 2 })
@@ -91,7 +91,7 @@ func TestWritesTravelInLogarithmicTime(t *testing.T) {
 	}
 }
 
-// Every cell holds everything: cut off from all, it answers every question (RES-3).
+// An isolated cell can answer every query from its own state (RES-3).
 // Covers: RES-3.
 func TestEveryCellAnswersAlone(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 4})
@@ -115,8 +115,8 @@ func TestEveryCellAnswersAlone(t *testing.T) {
 	}
 }
 
-// A hundred cells at 5 % loss: nobody is declared dead who is not, however long it goes on (F62). The short
-// form plays 5 minutes, the long one 24 hours.
+// With 100 cells and 5% loss, no live cell is declared dead. The test simulates 5 minutes, or 24 hours in the soak
+// tier.
 // Covers: F62.
 func TestHundredCellsAtFivePercentLoss(t *testing.T) {
 	virtual := 5 * time.Minute
@@ -133,7 +133,7 @@ func TestHundredCellsAtFivePercentLoss(t *testing.T) {
 	}
 }
 
-// A crash is known everywhere within 8 s in 99 of 100 cases (F62).
+// A crash is known everywhere within 8 s in 99 of 100 cases.
 // Covers: F62.
 func TestCrashIsKnownEverywhere(t *testing.T) {
 	crashes := 8
@@ -155,7 +155,7 @@ func TestCrashIsKnownEverywhere(t *testing.T) {
 			return true
 		}))
 		victim.Boot()
-		run(t, w, 11*time.Minute) // so that the third death of one cell is not held to be flapping (F64)
+		run(t, w, 11*time.Minute) // avoid flap damping
 	}
 	slices.Sort(times)
 	p99 := times[(len(times)*99+99)/100-1]
@@ -175,10 +175,9 @@ func believesDead(n, victim *Node) bool {
 	return err == nil && status.Life == state.Dead
 }
 
-// A tenth of the cells gets little CPU and ticks late: they accuse nobody wrongly, and nobody gives them up
-// (F62 e).
+// CPU-starved cells neither suspect others wrongly nor get declared dead.
 // Covers: F62.
-func TestStarvedCellsAccuseNobody(t *testing.T) {
+func TestStarvedCellsCauseNoFalseDeaths(t *testing.T) {
 	virtual := 10 * time.Minute
 	if long() {
 		virtual = 6 * time.Hour

@@ -8,16 +8,14 @@ import (
 	"colloid.net/meshd/cell"
 )
 
-// A machine whose filter lets it reach one cell only joins a large cluster, and is back soon after a restart, however many
-// others it knows of and asks in vain, and however far away they are (F4, F36). What it is told to connect to must be the cell
-// that it reaches.
+// A machine whose firewall allows only its seed can join a large cluster and recovers quickly from a restart.
 // Covers: F4, F36.
 func TestBlockedCellJoinsALargeCluster(t *testing.T) {
 	count := 3
 	if long() {
 		count = 40
 	}
-	for name, weather := range map[string]NetworkOptions{
+	for name, networkFault := range map[string]NetworkOptions{
 		"near":  {},
 		"far":   {DelayMin: 40 * time.Millisecond, DelayMax: 150 * time.Millisecond},
 		"lossy": {DelayMin: 5 * time.Millisecond, DelayMax: 60 * time.Millisecond, Loss: 0.05, Duplicate: 0.01},
@@ -27,7 +25,7 @@ func TestBlockedCellJoinsALargeCluster(t *testing.T) {
 			for _, seed := range seeds(count) {
 				w := formBehind(t, seed, behindAll(2), NetworkOptions{})
 				run(t, w, 20*time.Second)
-				w.SetNetwork(weather)
+				w.SetNetwork(networkFault)
 				w.options.NAT = append(w.options.NAT, Blocked)
 				n := w.AddNode()
 				n.Boot()

@@ -8,10 +8,8 @@ import (
 	"colloid.net/meshd/cell"
 )
 
-// All are killed at once, and a write that all had seen is on the disk of its author alone. Two that boot together and
-// know only what was before do not take each other's word for the state while the author is still on its way: an
-// operator who writes then would have to resolve a conflict that need not be (F5, F69). If the author never comes,
-// the two go on after the hold.
+// After a total outage, a write survives only on its author's disk. Two other booting cells wait for the author, so
+// that a new write does not conflict needlessly. They continue after the settle time if it never returns.
 // Covers: F5, F69.
 func TestCellsThatBootTogetherWaitForTheOthers(t *testing.T) {
 	for _, seed := range seeds(40) {

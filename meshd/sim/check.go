@@ -8,29 +8,28 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Checker holds one rule. Each of its functions may be nil; an error ends the run. Cheap rules look at
-// every step, action or write; expensive ones at intervals or once the world has become calm.
+// Checker verifies one rule. Any hook may be nil, and an error ends the run.
 type Checker struct {
 	Name string
-	// Begin looks at the world as it is when the rule is added to it.
+	// Begin is called when the checker is added.
 	Begin func(w *World)
 	// Step follows every input to a cell.
 	Step func(w *World, n *Node) error
-	// Action sees every command a cell gives to its runnerd, at the moment it is given.
+	// Action is called for every command that a cell sends to runnerd.
 	Action func(w *World, n *Node, action reconcile.Action) error
-	// Write sees every own write of a cell on its way to the disk.
+	// Write is called when a cell logs a local write.
 	Write func(w *World, n *Node, record *wire.Record) error
-	// Synced sees every own write when it is on the disk, which is when the cell hears of that and applies it.
+	// Synced is called when a local write becomes durable.
 	Synced func(w *World, n *Node, record *wire.Record)
-	// Lost hears that a machine is about to lose what its disk has learnt.
+	// Lost is called just before a machine loses disk contents.
 	Lost func(w *World, n *Node)
 	// Datagram sees every datagram as it is sent to a machine.
 	Datagram func(w *World, from, to *Node, datagram []byte) error
 	// Periodic is called every Every of virtual time, if Every is not 0.
 	Every    time.Duration
 	Periodic func(w *World) error
-	// Calm is called when the last fault was so long ago that its effects must be over.
-	Calm func(w *World) error
+	// Settled is called once the cluster has had time to recover from the last fault.
+	Settled func(w *World) error
 }
 
 // AddChecker installs a checker.
@@ -112,7 +111,7 @@ func (w *World) written(n *Node, raw []byte) {
 	}
 }
 
-// losing tells the checkers that a machine is about to lose what its disk learnt since a moment.
+// losing notifies the checkers that a machine is about to lose its disk writes after since.
 func (w *World) losing(n *Node, since time.Duration) {
 	w.losesNow = n
 	for _, lost := range w.lost {
@@ -135,11 +134,11 @@ func (w *World) syncedWrite(n *Node, raw []byte) {
 	}
 }
 
-// CheckCalm runs what must hold when no fault is left.
-func (w *World) CheckCalm() error {
+// CheckSettled runs the checks that apply after recovery.
+func (w *World) CheckSettled() error {
 	for _, check := range w.checks {
-		if check.Calm != nil {
-			w.note(check, check.Calm(w))
+		if check.Settled != nil {
+			w.note(check, check.Settled(w))
 		}
 	}
 	return w.Failure
@@ -148,8 +147,8 @@ func (w *World) CheckCalm() error {
 // disturb notes that something is being done to a machine, its process or its links.
 func (w *World) disturb(n *Node) { n.disturbed = w.now }
 
-// QuietFor returns how long ago a node was last disturbed; 0 while it is down, paused, out of the cluster or cut off
-// from anybody.
+// QuietFor returns the time since the node was last disturbed. It is 0 while the node is down, suspended, outside the
+// cluster or has a cut link.
 func (n *Node) QuietFor() time.Duration {
 	if n.cell == nil || n.paused || n.starved || n.outside || n.world.network.touches(n.Index) {
 		return 0
@@ -158,7 +157,7 @@ func (n *Node) QuietFor() time.Duration {
 	if n.router != nil && n.router.off() {
 		return 0
 	}
-	if n.router != nil { // others reach it through machines without a router, so it depends on them
+	if n.router != nil { // it depends on public machines as relays
 		for _, other := range n.world.nodes {
 			if other.router == nil && other != n {
 				quiet = min(quiet, other.QuietFor())

@@ -23,7 +23,7 @@ func TestClusterForms(t *testing.T) {
 }
 
 // Same seed, same run, byte for byte.
-func TestSim_SameSeedSameRun(t *testing.T) {
+func TestSimIsDeterministic(t *testing.T) {
 	timeline := func() []byte {
 		var out bytes.Buffer
 		w := New(Options{
@@ -46,7 +46,7 @@ func TestSim_SameSeedSameRun(t *testing.T) {
 	}
 }
 
-// A write reaches every cell and its replicas start, once each (EXEC-1, EXEC-2, F69).
+// A write reaches every cell and its replicas start, once each (EXEC-1, EXEC-2).
 // Covers: EXEC-1.
 func TestWorkloadRunsOnce(t *testing.T) {
 	for _, seed := range seeds(5) {
@@ -95,9 +95,9 @@ func TestDeathMovesOnlyTheDeadCellsReplicas(t *testing.T) {
 	}
 }
 
-// A surplus copy stays while the cell of one that is to be kept is suspected: that one may be dead (F75).
+// A surplus instance stays while its replacement's cell is suspected.
 // Covers: F75.
-func TestASurplusCopyOutlivesASuspectedReplacement(t *testing.T) {
+func TestSurplusStaysWhileReplacementIsSuspected(t *testing.T) {
 	for _, seed := range seeds(10) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -130,7 +130,7 @@ func TestASurplusCopyOutlivesASuspectedReplacement(t *testing.T) {
 	}
 }
 
-// meshd restarts while its workloads run: nothing is stopped or started (F5, F134).
+// meshd restarts while its workloads run: nothing is stopped or started.
 // Covers: F5.
 func TestRestartTouchesNothing(t *testing.T) {
 	for _, seed := range seeds(5) {
@@ -155,10 +155,10 @@ func TestRestartTouchesNothing(t *testing.T) {
 	}
 }
 
-// A cell that is cut off for a while and returns: no kept replica restarts, surplus goes only after the
-// kept one answers.
+// When an isolated cell returns, no kept replica restarts, and surplus instances stop only after the kept ones are
+// ready.
 // Covers: AVAIL-2.
-func TestCutOffCellReturnsWithoutNeedlessRestarts(t *testing.T) {
+func TestIsolatedCellReturnsWithoutRestarts(t *testing.T) {
 	for _, cut := range []time.Duration{5 * time.Second, 30 * time.Second, 5 * time.Minute} {
 		for _, seed := range seeds(4) {
 			w := form(t, Options{Seed: seed, Cells: 3})
@@ -198,8 +198,7 @@ func TestCutOffCellReturnsWithoutNeedlessRestarts(t *testing.T) {
 	}
 }
 
-// All machines lose power and come back in any order: one cluster, same configuration, same workloads
-// (D5, F4, F157).
+// All machines lose power and come back in any order: one cluster, same configuration, same workloads.
 // Covers: F157.
 func TestTotalOutage(t *testing.T) {
 	for _, seed := range seeds(5) {
@@ -264,7 +263,7 @@ func TestConflictFreezesAndResolves(t *testing.T) {
 	}
 }
 
-// Leaving hands over first, then goes; the cell is a cluster of one afterwards (F8).
+// Leaving hands over first, then goes; the cell is a cluster of one afterwards.
 // Covers: F8.
 func TestLeaveHandsOver(t *testing.T) {
 	for _, seed := range seeds(5) {

@@ -8,10 +8,9 @@ import (
 	"colloid.net/workload"
 )
 
-// Every host refuses a workload, for a reason that passes: a registry did not have the image. It is asked for again
-// after one or two minutes and then more seldom, until it runs; a refusal that does no harm is never withdrawn (D2, F76).
+// A workload that all hosts deny is retried with backoff until it runs. A denial that blocks no replica stays.
 // Covers: D2.
-func TestRefusalsAreEarnedAnew(t *testing.T) {
+func TestDenialsAreRetried(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)

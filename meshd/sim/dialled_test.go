@@ -9,8 +9,7 @@ import (
 	"colloid.net/meshd/cell"
 )
 
-// A name may stand for several addresses of which not all answer. What is remembered of the seed is the one it
-// answered at (BOOT-2).
+// Of a seed's several addresses, the one that responded is saved (BOOT-2).
 // Covers: BOOT-2.
 func TestTheAddressThatAnsweredIsRemembered(t *testing.T) {
 	w := world(t, Options{Seed: 3, Cells: 2})

@@ -14,7 +14,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// image is what a state directory holds.
+// image is the content of a state directory.
 type image struct {
 	self        wire.CellID
 	secretHash  uint64
@@ -26,12 +26,11 @@ type image struct {
 	appended    uint64 // number of the last log entry
 	joining     []byte
 	bodies      map[body.ID][]byte
-	lost        string // what the storage noticed to be damaged
-	renewed     bool   // it draws a new id at the next start, for the files of this one are damaged
+	lost        string // detected corruption
+	renewed     bool   // the identity is corrupt and is regenerated at the next start
 }
 
-// logged is an entry of the own-write log. A snapshot covers the entries whose writing was asked for
-// before it, and they are gone then.
+// logged is a write log entry. A snapshot removes the entries submitted before it.
 type logged struct {
 	number uint64
 	record []byte
@@ -52,19 +51,19 @@ func (i *image) clone() *image {
 	return &copied
 }
 
-// disk is a state directory: what was synced survives a crash, what was under way may not.
+// disk simulates a state directory. Only synced data is sure to survive a crash.
 type disk struct {
 	image
 	world *World
 	node  *Node
 
-	// Latency of one sync, and what fails.
+	// Sync latency and injected failures.
 	latency    time.Duration
 	full       bool
-	idle       time.Duration // when the syncs under way will be done: they are done one after the other
-	identities int           // that this machine has had
+	idle       time.Duration // when the queued syncs will have finished
+	identities int           // number of IDs this machine has had
 	run        int           // voids completions of an earlier process
-	// Flaws of a broken storage, for tests that show that a checker notices.
+	// Injected storage bugs, for testing the checkers.
 	keepsIncarnation, forgetsWrites bool
 }
 
@@ -74,13 +73,13 @@ func newDisk(w *World, n *Node) *disk {
 	return d
 }
 
-// wipe is a new, empty disk: a new identity.
+// wipe erases the disk, including the identity.
 func (d *disk) wipe() {
 	d.image = image{bodies: map[body.ID][]byte{}}
 	d.identify()
 }
 
-// identify draws a new identity, as the storage does for a directory without one or of another machine (F2).
+// identify generates a new cell identity.
 func (d *disk) identify() {
 	d.self = wire.CellID(d.world.random.Uint64()>>1 + 1)
 	d.secretHash = d.world.random.Uint64()
@@ -91,7 +90,7 @@ func (d *disk) identify() {
 // restore replaces the content of the disk, as copying an older state directory does.
 func (d *disk) restore(from *image) { d.image = *from.clone() }
 
-// load is what opening the directory gives a new process (F1: the incarnation is raised first).
+// load simulates opening the directory, which raises the incarnation.
 func (d *disk) load() cell.Config {
 	if d.renewed {
 		d.identify()
@@ -173,8 +172,7 @@ func (d *disk) SavePeers(ticket uint64, peers []wire.Contact) {
 	d.later(ticket, func() { d.peers = copied })
 }
 
-// SaveCluster implements cell.Storage. As in a directory, what was stored in the cluster before stays until there is a
-// snapshot in this one.
+// SaveCluster implements cell.Storage. As on a real disk, the old cluster's data remains until the next snapshot.
 func (d *disk) SaveCluster(ticket uint64, cluster cell.Cluster) {
 	d.later(ticket, func() { d.cluster = cluster })
 }
@@ -195,7 +193,7 @@ func (d *disk) SaveRecovered(ticket uint64) {
 	d.later(ticket, func() { d.lost = "" })
 }
 
-// lose is damage to the snapshot and the log that the storage notices.
+// lose simulates detected corruption of the snapshot and log.
 func (d *disk) lose() { d.snapshot, d.writes, d.lost = nil, nil, "writes.log damaged" }
 
 // DiscardIdentity implements cell.Storage.

@@ -8,8 +8,7 @@ import (
 	"colloid.net/meshd/cell"
 )
 
-// A write that was still on its way to the disk when a snapshot was taken is in neither, if the snapshot
-// covers the log up to it: the cell waits with the snapshot (F157).
+// A snapshot waits for pending writes; otherwise they would be in neither the snapshot nor the log.
 // Covers: F157.
 func TestAcknowledgedWritesOutliveEveryCrash(t *testing.T) {
 	for _, seed := range seeds(60) {
@@ -40,11 +39,9 @@ func TestAcknowledgedWritesOutliveEveryCrash(t *testing.T) {
 	}
 }
 
-// Two members whose logs were damaged reach each other and nobody else. What is left of the state says of each that it
-// lives, but neither has all of it, so they do not take each other's word, however long nobody else answers (F5, F157).
-// One that has everything makes both whole; without such a one an operator's word does.
+// Two cells with corrupt logs cannot complete each other's boot. They need an intact peer or accept-loss.
 // Covers: F5, F157.
-func TestTwoThatLostStateDoNotVouchForEachOther(t *testing.T) {
+func TestCorruptCellsDoNotConfirmEachOther(t *testing.T) {
 	for _, seed := range seeds(5) {
 		for _, comes := range []bool{true, false} {
 			w := form(t, Options{Seed: seed, Cells: 3})
@@ -74,7 +71,7 @@ func TestTwoThatLostStateDoNotVouchForEachOther(t *testing.T) {
 				return lost[0].cell.Phase() == cell.Active && lost[1].cell.Phase() == cell.Active
 			})
 			if entries, _ := value(lost[0], "spread.a"); comes && entries != 1 {
-				t.Errorf("seed %d: what the third one knows is not there", seed)
+				t.Errorf("seed %d: the third cell's write is missing", seed)
 			}
 		}
 	}

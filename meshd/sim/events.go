@@ -16,8 +16,8 @@ type event struct {
 	number   uint64 // of the tick; older ones are void
 }
 
-// events is a queue ordered by time, then by when an event was pushed, so that equal times have one order.
-// The heap holds small keys; the events themselves lie still in slots.
+// events is a priority queue ordered by time, then insertion order. The heap holds only small keys into the event
+// slots.
 type events struct {
 	heap  []eventKey
 	slots []event

@@ -2,15 +2,13 @@ package sim
 
 import "slices"
 
-// examined notes that a rule has really looked at something that it could have objected to. A rule that
-// never does so over many seeds holds nothing; see Unexamined.
+// examined counts a non-trivial check by a rule, so that vacuous rules can be detected; see Unexamined.
 func (w *World) examined(rule string) { w.examinations[rule]++ }
 
-// worldRules are held by the world itself and by the end of a scenario, beside the checkers.
+// worldRules are checked by the world and the scenario runner instead of a Checker.
 var worldRules = []string{"BOOT-2", "CONV-2", "EXEC-1", "RES-2", "SAFE-3", "SAFE-4", "SOCKET", "storage"}
 
-// Rules lists the names of all rules that count what they examine, sorted: the checkers and what the world
-// itself insists on. "panic" is none of them, for an assertion is examined by being passed.
+// Rules returns the sorted names of all rules that count their checks. It excludes "panic".
 func Rules() []string {
 	names := slices.Clone(worldRules)
 	for _, c := range Checkers() {

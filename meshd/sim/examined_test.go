@@ -6,8 +6,7 @@ import (
 	"time"
 )
 
-// A rule counts what it looks at; what it never saw is named.
-func TestExamined_NamesTheRulesThatSawNothing(t *testing.T) {
+func TestUnexaminedListsVacuousRules(t *testing.T) {
 	s := Scenario{Seed: 1, Cells: 4, Duration: 2 * time.Minute, Faults: conflict()}
 	result := s.Run(nil)
 	if result.Failure != nil {
@@ -19,7 +18,7 @@ func TestExamined_NamesTheRulesThatSawNothing(t *testing.T) {
 			t.Errorf("%s had something to examine: a conflict, four cells, a workload", rule)
 		}
 	}
-	for _, rule := range []string{"SAFE-5", "F14", "F26", "F83"} {
+	for _, rule := range []string{"SAFE-5", "AMPLIFICATION", "VERSION", "ENVIRONMENT"} {
 		if !slices.Contains(vacuous, rule) {
 			t.Errorf("%s examined %d things where there is nothing for it", rule, result.Examined[rule])
 		}

@@ -8,64 +8,63 @@ import (
 	"time"
 )
 
-// Verb names what a fault does.
+// Verb is a kind of fault.
 type Verb string
 
-// Verbs. "for" is how long it lasts; then it is undone. Node and Other are numbers of machines.
+// Verbs, with examples. Numbers are machine indexes, and "for" is the time until the fault is undone.
 const (
-	Weather   Verb = "weather"   // weather loss=5% duplicate=1% reorder=10% delay=1ms..20ms for 30s
-	Partition Verb = "partition" // partition 0,1|2,3 for 30s
-	Cut       Verb = "cut"       // cut 1>2 for 30s: nothing passes from 1 to 2
-	Deaf      Verb = "deaf"      // deaf 1 for 30s: nothing reaches 1, what it sends arrives
-	Crash     Verb = "crash"     // crash 1 for 30s: the machine loses power, then boots
-	Kill      Verb = "kill"      // kill 1 for 2s: meshd ends, workloads go on, meshd starts
-	Wipe      Verb = "wipe"      // wipe 1 for 30s: power and disk are lost; the new one joins the cluster
-	Backup    Verb = "backup"    // backup 1: somebody copies its state directory
-	Restore   Verb = "restore"   // restore 1 for 5s: the machine goes down and comes back with that copy
-	Clone     Verb = "clone"     // clone 1>2 for 5s: 2 goes down and comes back with the directory of 1
-	Pause     Verb = "pause"     // pause 1 for 10s: SIGSTOP, SIGCONT
-	Starve    Verb = "starve"    // starve 1 for 60s: the process gets little CPU, in slices
-	Jump      Verb = "jump"      // jump 1 for 1h: its clock moves forward, as after a suspend
-	Full      Verb = "full"      // full 1 for 60s: its disk has no room
-	Runnerd   Verb = "runnerd"   // runnerd 1 for 30s: the helper is not there
-	Exit      Verb = "exit"      // exit 1: one instance on it ends by itself
-	Upgrade   Verb = "upgrade"   // upgrade 1 for 5m: it runs the next version of meshd, then this one again
-	Equip     Verb = "equip"     // equip 1 memory=2048 labels=zone=a: it is configured anew, and colloid starts again
-	Join      Verb = "join"      // join: one more machine is installed and joins
-	Leave     Verb = "leave"     // leave 1 for 60s: it leaves, and joins again 60 s later
-	Forget    Verb = "forget"    // forget 1>2: an operator at 1 declares 2 gone
-	Spoof     Verb = "spoof"     // spoof 1 for 10s: somebody replays what 1 received from false addresses
-	Rebind    Verb = "rebind"    // rebind 1: the router of 1 forgets everything and uses other ports from now on
-	Reboot    Verb = "reboot"    // reboot 1 for 5s: the router of 1 is off, then it has forgotten everything
-	Write     Verb = "write"     // write 1 spread.a replicas=3 image=/bin/b ports=80:80: an operator at 1, see Shape
-	Delete    Verb = "delete"    // delete 1 spread.a
-	Resolve   Verb = "resolve"   // resolve 1 spread.a replicas=3 image=/bin/b
-	Drain     Verb = "drain"     // drain 1>2: an operator at 1 empties 2; abandon=true also of volumes
-	Uncordon  Verb = "uncordon"  // uncordon 1>2: and ends that
+	NetworkFaults Verb = "weather"   // weather loss=5% duplicate=1% reorder=10% delay=1ms..20ms for 30s
+	Partition     Verb = "partition" // partition 0,1|2,3 for 30s
+	Cut           Verb = "cut"       // cut 1>2 for 30s: nothing passes from 1 to 2
+	Deaf          Verb = "deaf"      // deaf 1 for 30s: inbound traffic to 1 is dropped
+	Crash         Verb = "crash"     // crash 1 for 30s: the machine loses power, then boots
+	Kill          Verb = "kill"      // kill 1 for 2s: meshd is killed and restarted; workloads keep running
+	Wipe          Verb = "wipe"      // wipe 1 for 30s: power and disk are lost; the new one joins the cluster
+	Backup        Verb = "backup"    // backup 1: its state directory is copied
+	Restore       Verb = "restore"   // restore 1 for 5s: the machine goes down and comes back with that copy
+	Clone         Verb = "clone"     // clone 1>2 for 5s: 2 goes down and comes back with the directory of 1
+	Pause         Verb = "pause"     // pause 1 for 10s: SIGSTOP, SIGCONT
+	Starve        Verb = "starve"    // starve 1 for 60s: the process gets little CPU, in slices
+	Jump          Verb = "jump"      // jump 1 for 1h: its clock moves forward, as after a suspend
+	Full          Verb = "full"      // full 1 for 60s: its disk has no room
+	Runnerd       Verb = "runnerd"   // runnerd 1 for 30s: the helper is not there
+	Exit          Verb = "exit"      // exit 1: one of its instances exits
+	Upgrade       Verb = "upgrade"   // upgrade 1 for 5m: it runs the next version of meshd, then this one again
+	Equip         Verb = "equip"     // equip 1 memory=2048 labels=zone=a: it is reconfigured and colloid restarts
+	Join          Verb = "join"      // join: one more machine is installed and joins
+	Leave         Verb = "leave"     // leave 1 for 60s: it leaves, and joins again 60 s later
+	Forget        Verb = "forget"    // forget 1>2: an operator at 1 declares 2 gone
+	Spoof         Verb = "spoof"     // spoof 1 for 10s: datagrams to 1 are replayed from spoofed addresses
+	Rebind        Verb = "rebind"    // rebind 1: its NAT drops all mappings and uses new ports
+	Reboot        Verb = "reboot"    // reboot 1 for 5s: its NAT is off, then starts with no mappings
+	Write         Verb = "write"     // write 1 spread.a replicas=3 image=/bin/b ports=80:80: an operator at 1, see Shape
+	Delete        Verb = "delete"    // delete 1 spread.a
+	Resolve       Verb = "resolve"   // resolve 1 spread.a replicas=3 image=/bin/b
+	Drain         Verb = "drain"     // drain 1>2: an operator at 1 drains 2; abandon=true abandons volumes
+	Uncordon      Verb = "uncordon"  // uncordon 1>2: cancels the drain
 )
 
-// Fault is one thing that happens to the world at a given time, an operator's command among them: a line
-// of a scenario.
+// Fault is one line of a scenario: a failure or operator command at a given time.
 type Fault struct {
-	At, For     time.Duration // since the cluster was formed
-	Verb        Verb
-	Node, Other int
-	Groups      []int // of Partition, by node
-	Weather     NetworkOptions
-	Key         string
-	Replicas    int
-	Image       string
-	Rollback    bool // of Write and Resolve
-	Shape       Shape
-	Machine     Machine // of Equip
-	Abandon     bool    // of Drain and Leave: though volumes stay behind
+	At, For       time.Duration // since the cluster was formed
+	Verb          Verb
+	Node, Other   int
+	Groups        []int // of Partition, by node
+	NetworkFaults NetworkOptions
+	Key           string
+	Replicas      int
+	Image         string
+	Rollback      bool // of Write and Resolve
+	Shape         Shape
+	Machine       Machine // of Equip
+	Abandon       bool    // for Drain and Leave: abandon volumes
 }
 
 // verbForm says which arguments a verb takes.
 type verbForm struct{ node, other, key, value, end bool }
 
 var verbForms = map[Verb]verbForm{
-	Weather: {end: true}, Partition: {end: true}, Join: {},
+	NetworkFaults: {end: true}, Partition: {end: true}, Join: {},
 	Cut: {node: true, other: true, end: true}, Deaf: {node: true, end: true},
 	Crash: {node: true, end: true}, Kill: {node: true, end: true}, Wipe: {node: true, end: true},
 	Backup: {node: true}, Restore: {node: true, end: true}, Clone: {node: true, other: true, end: true},
@@ -95,9 +94,9 @@ func (f Fault) String() string {
 	var b strings.Builder
 	b.WriteString(string(f.Verb))
 	switch {
-	case f.Verb == Weather:
-		fmt.Fprintf(&b, " loss=%g%% duplicate=%g%% reorder=%g%% delay=%v..%v", f.Weather.Loss*100,
-			f.Weather.Duplicate*100, f.Weather.Reorder*100, f.Weather.DelayMin, f.Weather.DelayMax)
+	case f.Verb == NetworkFaults:
+		fmt.Fprintf(&b, " loss=%g%% duplicate=%g%% reorder=%g%% delay=%v..%v", f.NetworkFaults.Loss*100,
+			f.NetworkFaults.Duplicate*100, f.NetworkFaults.Reorder*100, f.NetworkFaults.DelayMin, f.NetworkFaults.DelayMax)
 	case f.Verb == Partition:
 		b.WriteString(" " + formatGroups(f.Groups))
 	case form.other:
@@ -138,7 +137,7 @@ func formatGroups(groups []int) string {
 	return strings.Join(texts, "|")
 }
 
-// ParseFault reads what String writes, without a time.
+// ParseFault is the inverse of Fault.String.
 func ParseFault(text string) (Fault, error) {
 	fields := strings.Fields(text)
 	if len(fields) == 0 {
@@ -228,16 +227,16 @@ func (f *Fault) parseOption(form verbForm, field string) error {
 	}
 	var err error
 	switch {
-	case f.Verb == Weather && name == "loss":
-		err = percent(&f.Weather.Loss)
-	case f.Verb == Weather && name == "duplicate":
-		err = percent(&f.Weather.Duplicate)
-	case f.Verb == Weather && name == "reorder":
-		err = percent(&f.Weather.Reorder)
-	case f.Verb == Weather && name == "delay":
+	case f.Verb == NetworkFaults && name == "loss":
+		err = percent(&f.NetworkFaults.Loss)
+	case f.Verb == NetworkFaults && name == "duplicate":
+		err = percent(&f.NetworkFaults.Duplicate)
+	case f.Verb == NetworkFaults && name == "reorder":
+		err = percent(&f.NetworkFaults.Reorder)
+	case f.Verb == NetworkFaults && name == "delay":
 		from, to, _ := strings.Cut(value, "..")
-		if f.Weather.DelayMin, err = time.ParseDuration(from); err == nil {
-			f.Weather.DelayMax, err = time.ParseDuration(to)
+		if f.NetworkFaults.DelayMin, err = time.ParseDuration(from); err == nil {
+			f.NetworkFaults.DelayMax, err = time.ParseDuration(to)
 		}
 	case form.value && name == "replicas":
 		f.Replicas, err = strconv.Atoi(value)
@@ -255,7 +254,7 @@ func (f *Fault) parseOption(form verbForm, field string) error {
 			known, err = f.Shape.parse(name, value)
 		}
 		if !known {
-			err = fmt.Errorf("what is %q", field)
+			err = fmt.Errorf("unknown option %q", field)
 		}
 	}
 	return err

@@ -7,9 +7,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Whoever can send datagrams in the name of a dead cell does not keep it alive with them (F67): neither with what it
-// once said, played again, nor with new ones under a seal that does not fit. No counter of the kernel, which could not
-// check the seal, cancels a probe or a suspicion; what meshd could open is the only sign of life.
+// Neither replayed nor forged datagrams keep a dead cell alive.
 // Covers: F67.
 func TestForgedTrafficKeepsNoDeadCellAlive(t *testing.T) {
 	for _, seed := range seeds(3) {

@@ -14,9 +14,9 @@ import (
 	"colloid.net/workload"
 )
 
-// Flaws whose tests are asked for in a simulation of whole cells.
+// These tests check protocol requirements that need whole cells.
 
-// Ten restarts leave the number of cells as it was, and every identity (F3).
+// Ten restarts leave the number of cells as it was, and every identity.
 // Covers: F3.
 func TestTenRestartsLeaveNoGhosts(t *testing.T) {
 	for _, seed := range seeds(3) {
@@ -46,7 +46,7 @@ func TestTenRestartsLeaveNoGhosts(t *testing.T) {
 	}
 }
 
-// Any subset of the machines is switched off and comes back in any order: one cluster results (F4).
+// Any subset of the machines is switched off and comes back in any order: one cluster results.
 // Covers: F4.
 func TestAnySubsetRebootsInAnyOrder(t *testing.T) {
 	orders := [][]int{{0}, {1}, {2}, {0, 1}, {1, 0}, {0, 2}, {2, 0}, {1, 2}, {2, 1},
@@ -75,7 +75,7 @@ func TestAnySubsetRebootsInAnyOrder(t *testing.T) {
 	}
 }
 
-// Datagrams of all types without the cluster's key, with and without a trailer, change nothing in a cell (F12).
+// Datagrams of all types without the cluster's key, with and without a trailer, change nothing in a cell.
 // Covers: F12.
 func TestUnauthenticatedDatagramsOfAllTypesChangeNothing(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
@@ -118,13 +118,13 @@ func TestUnauthenticatedDatagramsOfAllTypesChangeNothing(t *testing.T) {
 	}
 }
 
-// A hundred restarts, orderly and not, never seal two datagrams under one counter (F13).
+// A hundred restarts, orderly and not, never seal two datagrams under one counter.
 // Covers: F13.
 func TestHundredRestartsReuseNoCounter(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 2})
 	n := w.Node(1)
 	used := make(map[uint64]string)
-	w.AddChecker(&Checker{Name: "F13", Datagram: func(_ *World, from, _ *Node, datagram []byte) error {
+	w.AddChecker(&Checker{Name: "NONCE-REUSE", Datagram: func(_ *World, from, _ *Node, datagram []byte) error {
 		if from != n || wire.Type(datagram[1]).Joining() {
 			return nil
 		}
@@ -147,8 +147,7 @@ func TestHundredRestartsReuseNoCounter(t *testing.T) {
 	}
 }
 
-// Vectors of 75 and, in the long run, 200 actors are longer than one message; they arrive complete, and what
-// was deleted is freed (F44).
+// Stability vectors that span several messages (75 actors, or 200 in the soak tier) still let tombstones be freed.
 // Covers: F44.
 func TestGarbageIsFreedInLargeClusters(t *testing.T) {
 	cells := 75
@@ -184,9 +183,8 @@ func TestGarbageIsFreedInLargeClusters(t *testing.T) {
 	t.Logf("freed after %v", took)
 }
 
-// Nothing reaches one of five cells, and what it sends arrives: it is declared dead once, and nobody calls it
-// alive until it hears again. Between just two cells a drop in one direction changes no status at all: the
-// third reaches both (F64).
+// A cell with inbound traffic dropped is declared dead once and stays so until it recovers. A one-way cut between two
+// cells changes no status.
 // Covers: F64.
 func TestDeafCellDiesOnce(t *testing.T) {
 	for _, seed := range seeds(3) {
@@ -194,7 +192,7 @@ func TestDeafCellDiesOnce(t *testing.T) {
 		run(t, w, 20*time.Second)
 		statuses := make(map[state.Life]int)
 		deaf := w.Node(2)
-		w.AddChecker(&Checker{Name: "F64", Write: func(_ *World, _ *Node, record *wire.Record) error {
+		w.AddChecker(&Checker{Name: "STATUS-FLAP", Write: func(_ *World, _ *Node, record *wire.Record) error {
 			if id, field, ok := state.HealthKey(string(record.Name)); ok && field == "status" && id == deaf.ID() {
 				_, raw, _, _ := wire.NextEntry(record.Entries)
 				if status, err := state.ParseCellStatus(raw); err == nil {
@@ -228,7 +226,7 @@ func TestDeafCellDiesOnce(t *testing.T) {
 	}
 }
 
-// Ten machines boot together after a power loss: each replica is started once (F69).
+// Ten machines boot together after a power loss: each replica is started once.
 // Covers: F69.
 func TestTenMachinesBootAndStartEachReplicaOnce(t *testing.T) {
 	for _, seed := range seeds(3) {
@@ -259,10 +257,9 @@ func TestTenMachinesBootAndStartEachReplicaOnce(t *testing.T) {
 	}
 }
 
-// Placement reads the replicated state only: cells that reach half of the others directly, each another half,
-// compute one plan, which knows what every host offers (F73, F77).
+// Placement uses only replicated state, so cells with different connectivity compute the same plan.
 // Covers: F73, F77.
-func TestCellsThatReachFewPlanTheSame(t *testing.T) {
+func TestPlanIsIndependentOfConnectivity(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := world(t, Options{Seed: seed, Cells: 8})
 		for i, n := range w.Nodes() {
@@ -315,7 +312,7 @@ func TestCellsThatReachFewPlanTheSame(t *testing.T) {
 	}
 }
 
-// A ring to runnerd that holds one command delays and loses nothing (F131).
+// A ring to runnerd that holds one command delays and loses nothing.
 // Covers: F131.
 func TestRingOfOneCommand(t *testing.T) {
 	for _, seed := range seeds(3) {
@@ -340,7 +337,7 @@ func TestRingOfOneCommand(t *testing.T) {
 	}
 }
 
-// Every crash in a large cluster is detected by all, with 500 cells in the long run (F41).
+// Every crash in a large cluster is detected by all, with 500 cells in the long run.
 // Covers: F41.
 func TestEveryCrashIsKnownInLargeClusters(t *testing.T) {
 	cells := 100

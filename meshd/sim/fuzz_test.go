@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// FuzzParseFault holds the lines of stories and reports: what a failure prints is what plays it again.
+// FuzzParseFault checks that faults round-trip, so that a printed failure can be replayed.
 func FuzzParseFault(f *testing.F) {
 	for _, text := range []string{"partition 0,1|2,3 for 30s", "crash 1 for 1m", "weather loss=5% duplicate=1% reorder=2% delay=1ms..20ms for 1m",
 		"write 0 spread.web replicas=2 image=/bin/web", "forget 0>2", "partition 65536 for 1s", "weather loss=NaN%", "drain 0>1",
@@ -31,7 +31,7 @@ func FuzzParseFault(f *testing.F) {
 	})
 }
 
-// FuzzParseVerbs holds the argument of -faults and the names of routers.
+// FuzzParseVerbs checks the parsers of -faults and NAT kinds.
 func FuzzParseVerbs(f *testing.F) {
 	for _, text := range []string{"all", "none", "crash,weather", "crash,crash", "", ",", "symmetric", "no-hairpin"} {
 		f.Add(text)

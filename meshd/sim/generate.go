@@ -9,17 +9,16 @@ import (
 	"time"
 )
 
-// Generate makes a scenario from a seed: a few faults of the given verbs at random times, operators all
-// the while. The same arguments give the same scenario.
+// Generate deterministically creates a scenario of random faults with the given verbs, mixed with operator commands.
 func Generate(seed uint64, cells int, duration time.Duration, verbs []Verb) Scenario {
 	g := generator{
 		random: rand.New(rand.NewPCG(seed, 0x7363656e6172696f)), cells: cells, duration: duration, verbs: verbs,
 	}
 	s := Scenario{Seed: seed, Cells: cells, Duration: duration}
-	if g.has(Weather) && g.random.IntN(2) == 0 {
+	if g.has(NetworkFaults) && g.random.IntN(2) == 0 {
 		s.Network = NetworkOptions{Loss: g.random.Float64() * 0.05, DelayMax: g.milliseconds(1, 40)}
 	}
-	// A majority never loses its memory: else there is nothing that could be kept.
+	// Only a minority may lose state, so that there is always data to preserve.
 	g.fragile = g.random.Perm(cells)[:(cells-1)/2]
 	g.keys = g.someKeys()
 	if g.has(Equip) {
@@ -38,15 +37,15 @@ func Generate(seed uint64, cells int, duration time.Duration, verbs []Verb) Scen
 	return s
 }
 
-// routersOneIn clusters stand behind routers.
+// One in routersOneIn clusters has NATs.
 const routersOneIn = 8
 
-// addRouters puts some clusters behind routers and lets those fail. What chance decides here comes from a
-// source of its own, so that all other scenarios are what they are without it.
+// addRouters adds NATs and NAT faults to some scenarios. It has its own random source so that it does not alter the
+// others.
 func (s *Scenario) addRouters(verbs []Verb) {
 	random := rand.New(rand.NewPCG(s.Seed, 0x726f7574657273))
 	const public = 2                     // of them one is up most of the time
-	asked := len(verbs) < len(verbForms) // somebody named the verbs one by one
+	asked := len(verbs) < len(verbForms) // the verbs were listed explicitly
 	if random.IntN(routersOneIn) != 0 && !asked || s.Cells <= public {
 		return
 	}
@@ -65,9 +64,8 @@ func (s *Scenario) addRouters(verbs []Verb) {
 	slices.SortStableFunc(s.Faults, func(a, b Fault) int { return cmp.Compare(a.At, b.At) })
 }
 
-// keepReachable lets one of the machines that can be called keep its memory: if none of them knows the cluster any more,
-// nobody behind a router can be reached by anybody, and only a new forwarding in a router would help. Where a filter
-// lets through the first machine alone, that is the one.
+// keepReachable ensures that one public machine keeps its state; otherwise the cells behind NAT would be unreachable
+// for good. With a Blocked machine, that must be the first one.
 func (s *Scenario) keepReachable(public int) {
 	loses := func(f *Fault) int {
 		switch f.Verb {
@@ -128,7 +126,7 @@ type generator struct {
 	fragile  []int // machines that may lose their disk or leave
 	drained  []int
 	keys     []string
-	narrow   bool // machines have little of everything
+	narrow   bool // machines have little capacity
 	arches   []string
 }
 
@@ -138,7 +136,7 @@ func (g *generator) milliseconds(least, most int) time.Duration {
 	return time.Duration(least+g.random.IntN(most-least+1)) * time.Millisecond
 }
 
-// span draws from short to long so that every order of magnitude has its share.
+// span returns a roughly log-uniform random duration.
 func (g *generator) span(least, most time.Duration) time.Duration {
 	d := least
 	for d < most && g.random.IntN(3) != 0 {
@@ -152,7 +150,7 @@ var weights = []struct {
 	verb   Verb
 	weight int
 }{
-	{Weather, 3}, {Partition, 4}, {Cut, 3}, {Deaf, 2}, {Crash, 4}, {Kill, 4}, {Wipe, 2}, {Backup, 2}, {Restore, 2},
+	{NetworkFaults, 3}, {Partition, 4}, {Cut, 3}, {Deaf, 2}, {Crash, 4}, {Kill, 4}, {Wipe, 2}, {Backup, 2}, {Restore, 2},
 	{Clone, 1}, {Pause, 3}, {Starve, 2}, {Jump, 1}, {Full, 2}, {Runnerd, 2}, {Exit, 2}, {Join, 1}, {Leave, 1},
 	{Forget, 2}, {Spoof, 1}, {Upgrade, 3}, {Equip, 2}, {Drain, 3}, {Uncordon, 2}, {Write, 28}, {Delete, 6}, {Resolve, 8},
 }
@@ -189,11 +187,11 @@ func (g *generator) fault() Fault {
 		g.specify(&f)
 	}
 	switch f.Verb {
-	case Weather:
-		f.Weather = NetworkOptions{Loss: g.random.Float64() * 0.25, Duplicate: g.random.Float64() * 0.1,
+	case NetworkFaults:
+		f.NetworkFaults = NetworkOptions{Loss: g.random.Float64() * 0.25, Duplicate: g.random.Float64() * 0.1,
 			Reorder: g.random.Float64() * 0.2, DelayMin: time.Millisecond, DelayMax: g.milliseconds(2, 300)}
-		f.Weather.Loss, f.Weather.Duplicate = round(f.Weather.Loss), round(f.Weather.Duplicate)
-		f.Weather.Reorder = round(f.Weather.Reorder)
+		f.NetworkFaults.Loss, f.NetworkFaults.Duplicate = round(f.NetworkFaults.Loss), round(f.NetworkFaults.Duplicate)
+		f.NetworkFaults.Reorder = round(f.NetworkFaults.Reorder)
 	case Partition:
 		f.Groups = make([]int, g.cells)
 		parts := 2 + g.random.IntN(2)
@@ -213,7 +211,7 @@ func (g *generator) fault() Fault {
 	case Equip:
 		f.Machine = g.machine(f.Node)
 	case Uncordon:
-		if drained := g.drained; len(drained) > 0 { // one that somebody wanted empty
+		if drained := g.drained; len(drained) > 0 { // pick a drained machine
 			f.Other = drained[g.random.IntN(len(drained))]
 			f.Node = (f.Other + 1 + g.random.IntN(max(1, g.cells-1))) % g.cells
 		}
@@ -228,7 +226,7 @@ func (g *generator) fault() Fault {
 	return f
 }
 
-// compact numbers groups anew so that none is empty: a scenario must be readable as it is written.
+// compact renumbers groups so that none is empty, which the scenario syntax requires.
 func compact(groups []int) []int {
 	numbers := make(map[int]int)
 	for i, group := range groups {
@@ -240,7 +238,7 @@ func compact(groups []int) []int {
 	return groups
 }
 
-// round keeps a probability short in writing.
+// round truncates a probability to three decimals.
 func round(p float64) float64 { return float64(int(p*1000)) / 1000 }
 
 // Small is the scenario of a seed in the set that continuous integration plays: 2 to 9 cells, all faults.

@@ -8,9 +8,8 @@ import (
 	"time"
 )
 
-// Operators can repair what the random scenarios do to a cluster behind routers: of the machines that can be called one
-// never loses its memory, and it is the first where a filter lets through no other.
-func TestGenerate_SomebodyWhoCanBeCalledKeepsItsMemory(t *testing.T) {
+// Scenarios with NATs stay recoverable because one public machine keeps its state.
+func TestGenerateKeepsOnePublicCellIntact(t *testing.T) {
 	behind := 0
 	for seed := range uint64(4000) {
 		s := Small(seed)
@@ -36,8 +35,7 @@ func TestGenerate_SomebodyWhoCanBeCalledKeepsItsMemory(t *testing.T) {
 	}
 }
 
-// A scenario can be written down and read again: shrinking drops lines, and a failure is passed on as lines.
-func TestGenerate_EveryFaultIsReadAsItIsWritten(t *testing.T) {
+func TestGeneratedFaultsRoundTrip(t *testing.T) {
 	for seed := range uint64(300) {
 		for _, f := range Small(seed).Faults {
 			f.At = 0
@@ -53,8 +51,8 @@ func TestGenerate_EveryFaultIsReadAsItIsWritten(t *testing.T) {
 			if !form.node {
 				f.Node = 0
 			}
-			if f.Verb == Weather { // percents are not exact
-				f.Weather, again.Weather = NetworkOptions{}, NetworkOptions{}
+			if f.Verb == NetworkFaults { // percents are not exact
+				f.NetworkFaults, again.NetworkFaults = NetworkOptions{}, NetworkOptions{}
 			}
 			if !reflect.DeepEqual(f, again) {
 				t.Fatalf("seed %d: %v\n was %+v\n now %+v", seed, f, f, again)
@@ -63,8 +61,8 @@ func TestGenerate_EveryFaultIsReadAsItIsWritten(t *testing.T) {
 	}
 }
 
-// Whatever can be asked for happens, also when it is asked for alone.
-func TestGenerate_EveryVerbCanBeNamed(t *testing.T) {
+// Each verb is generated even when it is the only one requested.
+func TestGenerateEachVerbAlone(t *testing.T) {
 	for _, verb := range Verbs() {
 		verbs, err := ParseVerbs(string(verb))
 		if err != nil {
@@ -80,7 +78,7 @@ func TestGenerate_EveryVerbCanBeNamed(t *testing.T) {
 const ciSeeds = 850
 
 // The scenarios of continuous integration have every verb, and all that a specification and a machine can say.
-func TestGenerate_ContinuousIntegrationHasEverything(t *testing.T) {
+func TestCIScenariosCoverAllOptions(t *testing.T) {
 	verbs, said := make(map[Verb]int), make(map[string]int)
 	for seed := range uint64(ciSeeds) {
 		for _, f := range Small(1 + seed).Faults {
@@ -117,8 +115,7 @@ func TestGenerate_ContinuousIntegrationHasEverything(t *testing.T) {
 	}
 }
 
-// A line with something wrong in it is refused.
-func TestParseFault_RefusesWhatItDoesNotUnderstand(t *testing.T) {
+func TestParseFaultRejectsInvalidLines(t *testing.T) {
 	for _, text := range []string{
 		"write 0 spread.a ports=x", "write 0 spread.a ports=80:0", "write 0 spread.a where=zone",
 		"write 0 spread.a priority=200", "write 0 spread.a memory=-1", "write 0 spread.a secret=1000",

@@ -31,10 +31,9 @@ func explainOf(t *testing.T, n *Node, key string) (e api.Explanation) {
 	return e
 }
 
-// A cell that died and is back is held out of placement, but not where nobody else takes a replica: with as many
-// replicas as cells none is called unplaced while it is held, and both status and explain say how long (F64).
+// A cell under flap damping still takes replicas that fit nowhere else. Status and explain show the remaining time.
 // Covers: F64.
-func TestHeldCellIsTheLastResort(t *testing.T) {
+func TestDampedCellIsLastResort(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)

@@ -100,7 +100,7 @@ func until(t *testing.T, w *World, limit time.Duration, what string, done func()
 // spec encodes a small process workload.
 func spec(_ *testing.T, replicas int, image string) []byte { return Spec(replicas, image) }
 
-// value returns what a node holds under a key: the number of entries and, if single, the value.
+// value returns a key's entry count and, if there is one entry, its value.
 func value(n *Node, key string) (entries int, single string) {
 	register, found := n.cell.Store().Get([]byte(key))
 	if !found {
@@ -145,7 +145,7 @@ func phases(w *World) (active int) {
 	return active
 }
 
-// What tests of commands and registers need, by short names.
+// Short names for common types.
 type (
 	response = cell.Response
 	register = crdt.Register

@@ -11,7 +11,7 @@ import (
 	"colloid.net/workload"
 )
 
-// host is a model of runnerd and of what runs on the machine. It survives meshd, not a power loss.
+// host models runnerd and its instances. It survives a meshd restart but not a power loss.
 type host struct {
 	node      *Node
 	instances map[reconcile.InstanceID]*instance
@@ -23,7 +23,7 @@ type host struct {
 	Stops      int
 	away       bool   // runnerd is not there
 	Flags      uint32 // the runtimes it offers
-	// Room, if not 0, is how many commands the ring to it holds at a time (F131).
+	// Room, if not 0, is how many commands the ring to it holds at a time.
 	Room   int
 	queued int
 	// Deny refuses specifications, as the host's policy would.
@@ -56,7 +56,7 @@ func (h *host) crash() {
 	h.instances = make(map[reconcile.InstanceID]*instance)
 }
 
-// connect is what happens when the launcher joins a new meshd to runnerd.
+// connect simulates the launcher connecting meshd to runnerd.
 func (h *host) connect() {
 	n := h.node
 	n.world.After(5*time.Millisecond, func() {
@@ -68,7 +68,7 @@ func (h *host) connect() {
 	})
 }
 
-// greet lists everything, which runnerd does at the beginning of a connection, and in one when its policy changes.
+// greet sends a full listing, as runnerd does on connect and after a policy change.
 func (h *host) greet() {
 	n := h.node
 	n.input(func(now clock.Instant) {
@@ -107,7 +107,7 @@ func (h *host) report(i *instance) {
 	h.node.input(func(now clock.Instant) { h.node.cell.Do(now, func() { h.node.Orchestrator().HelperInstance(actual) }) })
 }
 
-// Do implements orchestrator.Helper. The cell is inside a call, so what follows happens later.
+// Do implements orchestrator.Helper. Its effects are deferred because the cell must not be reentered.
 func (h *host) Do(action reconcile.Action) bool {
 	if h.Room > 0 && h.queued >= h.Room {
 		return false
@@ -162,7 +162,7 @@ func (h *host) start(action reconcile.Action) {
 	h.attempt(i, time.Second)
 }
 
-// check refuses what the policy forbids, whatever room there is.
+// check applies host policy, ignoring capacity.
 func (h *host) check(action reconcile.Action) {
 	spec, err := workload.Decode(action.Spec)
 	if err != nil {
@@ -211,7 +211,7 @@ func (h *host) gone(i *instance) {
 	h.report(i)
 }
 
-// leave is runnerd going away; what it runs goes on (F134).
+// leave stops runnerd. Its instances keep running.
 func (h *host) leave() {
 	h.away = true
 	h.forget()
@@ -219,13 +219,13 @@ func (h *host) leave() {
 	h.node.input(func(now clock.Instant) { h.node.cell.Do(now, func() { h.node.Orchestrator().HelperGone() }) })
 }
 
-// comeBack is runnerd starting again.
+// comeBack restarts runnerd.
 func (h *host) comeBack() {
 	h.away = false
 	h.connect()
 }
 
-// exit ends one instance; runnerd starts it again after a pause, whatever meshd thinks (F58, F76).
+// exit makes an instance exit. runnerd restarts it after a backoff, independently of meshd.
 func (h *host) exit(pick int) {
 	list := h.sorted()
 	if len(list) == 0 {
@@ -246,7 +246,7 @@ func (h *host) exit(pick int) {
 	h.report(i)
 	h.later(i, time.Second, reconcile.Backoff, func() {
 		if i.lacksEnvironment() {
-			return // until it is handed over again
+			return // until meshd resends the environment
 		}
 		i.state = reconcile.Ready
 		h.report(i)
@@ -263,5 +263,5 @@ func (n *Node) Running() []string {
 	return keys
 }
 
-// Host gives scenarios access to the model of runnerd.
+// Host returns scenarios access to the model of runnerd.
 func (n *Node) Host() *host { return n.host }

@@ -11,8 +11,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A cell writes 57 times, restarts, and writes again, with and without a session in between: the new value
-// wins everywhere (F1).
+// A cell writes 57 times, restarts, and writes again, with and without a session in between: the new value wins
+// everywhere.
 // Covers: F1.
 func TestWriteAfterRestartWins(t *testing.T) {
 	for _, cut := range []bool{false, true} {
@@ -44,8 +44,8 @@ func TestWriteAfterRestartWins(t *testing.T) {
 	}
 }
 
-// A running twin of a cell, down to id and secret: both are told, no value of a third is touched, and when the
-// twin is stopped, as the alarm asks, the cluster is in order again (F2).
+// A running clone with the same ID and secret raises an alarm and damages no other cell's data. The cluster recovers
+// once it is stopped.
 // Covers: F2.
 func TestClonedCell(t *testing.T) {
 	for _, seed := range seeds(5) {
@@ -53,12 +53,11 @@ func TestClonedCell(t *testing.T) {
 		run(t, w, 15*time.Second)
 		w.Node(0).Set("spread.a", Spec(0, "/bin/a"), api.ExpectAny, nil)
 		run(t, w, 15*time.Second)
-		twin := w.AddNode()
-		twin.disk.restore(&w.Node(1).disk.image)
-		twin.Boot()
-		// Their contact must have led to one and back three times. That took 14 to 60 s with these seeds: each of
-		// the two is isolated now and then, and says nothing then.
-		took := until(t, w, 90*time.Second, "everybody shows the twin", func() bool {
+		duplicate := w.AddNode()
+		duplicate.disk.restore(&w.Node(1).disk.image)
+		duplicate.Boot()
+		// The contact must alternate three times, which takes 14 to 60 s because each clone is intermittently isolated.
+		took := until(t, w, 90*time.Second, "all cells report the duplicate ID", func() bool {
 			for _, n := range w.Nodes() {
 				if n.alarms()["critical"] == 0 {
 					return false
@@ -66,8 +65,8 @@ func TestClonedCell(t *testing.T) {
 			}
 			return true
 		})
-		t.Logf("seed %d: everybody shows the twin after %v", seed, took)
-		twin.PowerOff()
+		t.Logf("seed %d: all cells report the duplicate ID after %v", seed, took)
+		duplicate.PowerOff()
 		w.Node(1).Kill() // as the alarm asks
 		w.Node(1).Boot()
 		run(t, w, 3*time.Minute)
@@ -82,8 +81,7 @@ func TestClonedCell(t *testing.T) {
 	}
 }
 
-// Somebody with the key writes under the last dot there is of another cell. That cell cannot write any more
-// under its id; it draws a new one at its next start and goes on (F10).
+// A member forges another cell's highest possible dot. The victim recovers with a new ID at its next start.
 // Covers: F10.
 func TestForgedLastDot(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
@@ -107,10 +105,9 @@ func TestForgedLastDot(t *testing.T) {
 	})
 }
 
-// A laptop sleeps for an hour. When it wakes it accuses nobody, and nobody is declared dead because of it but
-// itself (F11, F65).
+// A machine that wakes from an hour's suspend causes no other cell to be suspected or declared dead.
 // Covers: F11, F65.
-func TestSleepAccusesNobody(t *testing.T) {
+func TestSuspendCausesNoFalseDeaths(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		deaths := countDeaths(w)
@@ -131,7 +128,7 @@ func TestSleepAccusesNobody(t *testing.T) {
 	}
 }
 
-// A clock that jumps forward by an hour expires everything at once and proves nothing (F11).
+// A clock that jumps forward by an hour expires everything at once and proves nothing.
 // Covers: F11.
 func TestClockJump(t *testing.T) {
 	for _, seed := range seeds(5) {
@@ -146,7 +143,7 @@ func TestClockJump(t *testing.T) {
 	}
 }
 
-// A LEAVE that anybody with the key can send in the name of another changes nothing (F8).
+// Any member can forge a LEAVE, so it must have no effect.
 // Covers: F8.
 func TestForgedLeaveChangesNothing(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})

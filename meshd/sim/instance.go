@@ -9,7 +9,7 @@ import (
 	"colloid.net/workload"
 )
 
-// hostPorts lists what the instance publishes on its machine.
+// hostPorts returns the instance's published ports.
 func (i *instance) hostPorts() (ports []uint16) {
 	if i.runs == nil {
 		return nil
@@ -22,7 +22,7 @@ func (i *instance) hostPorts() (ports []uint16) {
 	return ports
 }
 
-// lacksEnvironment reports whether runnerd could not start it again by itself (F83).
+// lacksEnvironment reports whether runnerd needs the environment again to restart the instance.
 func (i *instance) lacksEnvironment() bool {
 	return i.runs != nil && i.runs.EnvironmentDigest != [32]byte{} && !i.handed
 }
@@ -53,8 +53,7 @@ func portsCollide(a, b *workload.Spec) bool {
 	return false
 }
 
-// refusal says why the policy of the host is against one more instance, "" if it is not. As runnerd does, it counts
-// all that is here, also what is about to end.
+// refusal returns the reason host policy denies another instance, or "". Like runnerd, it counts stopping instances.
 func (h *host) refusal(spec *workload.Spec) string {
 	if h.Deny != nil {
 		if reason := h.Deny(spec); reason != "" {
@@ -89,10 +88,10 @@ func (h *host) later(i *instance, d time.Duration, state reconcile.State, do fun
 	})
 }
 
-// pauseMax bounds the pauses between attempts; they grow by 5/2.
-const pauseMax = 5 * time.Minute
+// backoffMax limits the restart backoff, which grows by a factor of 2.5.
+const backoffMax = 5 * time.Minute
 
-// attempt is one start of the program. One that fails is followed by another after a pause.
+// attempt starts the process and retries a failure after a backoff.
 func (h *host) attempt(i *instance, pause time.Duration) {
 	if strings.HasPrefix(bare(i.runs.Image), imageHangs) {
 		return
@@ -122,12 +121,12 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 			i.restarts++
 			i.state = reconcile.Starting
 			h.report(i)
-			h.attempt(i, min(pause*5/2, pauseMax))
+			h.attempt(i, min(pause*5/2, backoffMax))
 		})
 	})
 }
 
-// hand gives runnerd the environment of an instance that it has already.
+// hand returns runnerd the environment of an instance that it has already.
 func (h *host) hand(i *instance, environment *workload.Environment) {
 	if environment == nil || !i.lacksEnvironment() {
 		return
@@ -139,7 +138,7 @@ func (h *host) hand(i *instance, environment *workload.Environment) {
 	}
 }
 
-// forget is the end of a runnerd: it keeps environments in memory only (F83).
+// forget discards the environments, which runnerd keeps only in memory.
 func (h *host) forget() {
 	for _, i := range h.instances {
 		i.handed = false

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// polled is until for questions that are asked of many cells: they are asked ten times a second, not after every step.
+// polled is like until but checks ten times per second, for expensive conditions.
 func polled(t *testing.T, w *World, limit time.Duration, what string, done func() bool) {
 	t.Helper()
 	for begin := w.Now(); !done(); run(t, w, 100*time.Millisecond) {
@@ -18,11 +18,10 @@ func polled(t *testing.T, w *World, limit time.Duration, what string, done func(
 // declared is how many of the others a machine has declared dead.
 func declared(t *testing.T, n *Node) int { return int(metric(t, n, "colloid_deaths_declared_total")) }
 
-// A few that are cut off together, as by a switch that fails, reach each other and so are not deaf. Each of them has
-// asked only some of the others when its first verdict is due, however large the cluster is. They accuse nobody; the
-// others find out about them as always, and all are one cluster again at once when the cut ends (F64, F66).
+// A few cells isolated together, as by a failed switch, declare no others dead even in a large cluster. The majority
+// detects them, and all reunite when the partition heals.
 // Covers: F64, F66.
-func TestAFewThatAreCutOffTogetherAccuseNobody(t *testing.T) {
+func TestIsolatedGroupDeclaresNoDeaths(t *testing.T) {
 	for _, size := range []struct{ cells, few int }{{7, 2}, {12, 2}, {20, 4}, {40, 5}} {
 		for _, seed := range seeds(2) {
 			w := form(t, Options{Seed: seed, Cells: size.cells})
@@ -48,11 +47,10 @@ func TestAFewThatAreCutOffTogetherAccuseNobody(t *testing.T) {
 	}
 }
 
-// Neighbours behind a router that is off reach each other alone. Most of the others are behind routers themselves: that
-// nobody here accuses them, since only their homes may (F36), does not mean that they answer. Once right after the
-// cluster has formed, when hardly anybody has answered anybody, and once after a while.
+// Cells behind a failed NAT detect their isolation even though they may not suspect most peers, which are also behind
+// NATs. This is tested both just after forming and later.
 // Covers: F66, F36.
-func TestNeighboursBehindARouterThatIsOffAccuseNobody(t *testing.T) {
+func TestCellsBehindFailedNATDeclareNoDeaths(t *testing.T) {
 	kinds := []NATKind{Public, Public, NoHairpin, NoHairpin, PortRestricted, FullCone, PortRestricted, Blocked, Symmetric, DoubleNAT}
 	for _, seed := range seeds(6) {
 		for _, wait := range []time.Duration{0, time.Minute} {
@@ -70,10 +68,9 @@ func TestNeighboursBehindARouterThatIsOffAccuseNobody(t *testing.T) {
 	}
 }
 
-// However many die at once, as long as they are fewer than half: what keeps a few that are cut off from accusing anybody
-// does not keep the rest from finding out (F62, F66).
+// Isolation detection does not hide the simultaneous failure of a minority.
 // Covers: F62, F66.
-func TestManyThatDieAtOnceAreFound(t *testing.T) {
+func TestMassFailureIsDetected(t *testing.T) {
 	for _, size := range []struct{ cells, die int }{{3, 1}, {5, 2}, {7, 3}, {20, 8}, {30, 13}} {
 		for _, seed := range seeds(2) {
 			w := form(t, Options{Seed: seed, Cells: size.cells, Network: NetworkOptions{Loss: 0.05, DelayMax: 5 * time.Millisecond}})

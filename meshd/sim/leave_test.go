@@ -39,8 +39,8 @@ func makeConflict(t *testing.T, w *World, key string) {
 	})
 }
 
-// A cell does not leave with an instance of a key in CONFLICT: nobody would take it over. The refusal names the
-// key and both ways out; with force, the cell leaves and stops it (SAFE-1, F8).
+// A cell that runs a conflicted workload refuses to leave and names both remedies. With force it stops the instance
+// (SAFE-1).
 // Covers: SAFE-1, F8.
 func TestLeaveRefusesAConflict(t *testing.T) {
 	for _, seed := range seeds(3) {
@@ -73,7 +73,7 @@ func TestLeaveRefusesAConflict(t *testing.T) {
 // leaveForce is the flag of a LEAVE request.
 const leaveForce = 1
 
-// A key that gets into CONFLICT while a cell leaves ends the leaving: the cell is alive again and still runs it.
+// A new conflict cancels a leave in progress.
 // Covers: SAFE-1, F8.
 func TestConflictDuringALeave(t *testing.T) {
 	for _, seed := range seeds(3) {
@@ -103,9 +103,8 @@ func TestConflictDuringALeave(t *testing.T) {
 	}
 }
 
-// A cell that was drained, left and joined again is a new one: it takes work, also where nobody heard it leave. A restart
-// does not end the wish.
-func TestDrainEndsWithTheLifeOfTheCell(t *testing.T) {
+// Leaving and rejoining clears a drain, even if the leave went unnoticed. A restart does not.
+func TestRejoinClearsDrain(t *testing.T) {
 	for _, unheard := range []bool{false, true} {
 		w := form(t, Options{Seed: 8, Cells: 3})
 		run(t, w, 15*time.Second)

@@ -18,11 +18,11 @@ import (
 	"colloid.net/workload"
 )
 
-// Programs of scenarios that do not work, by the beginning of their paths.
+// Path prefixes of misbehaving programs.
 const (
-	imageCrashes = "/bin/crashes" // ends at once, again and again
+	imageCrashes = "/bin/crashes" // always exits immediately
 	imageHangs   = "/bin/hangs"   // runs and never becomes ready
-	imageLingers = "/bin/lingers" // works, and takes all of its grace to end
+	imageLingers = "/bin/lingers" // works, but uses its whole stop grace period
 )
 
 // works reports whether a program becomes ready and stays so.
@@ -30,12 +30,12 @@ func works(image string) bool {
 	return !strings.HasPrefix(bare(image), imageCrashes) && !strings.HasPrefix(bare(image), imageHangs)
 }
 
-// bare is the program of a module: what stands in its address, see Fault.spec.
+// bare strips the module URL decoration added by Fault.spec.
 func bare(image string) string {
 	return strings.TrimSuffix(strings.TrimPrefix(image, "file://"), ".wasm")
 }
 
-// program is the path of what an instance runs.
+// program returns the program path in a spec.
 func program(spec []byte) string {
 	decoded, err := workload.Decode(spec)
 	if err != nil {
@@ -55,7 +55,7 @@ func RolloutSpec(replicas int, image string, update workload.Update) []byte {
 	return raw
 }
 
-// Drain is an operator at the node who wants a cell empty, or no longer.
+// Drain starts or cancels a drain of target through this node.
 func (n *Node) Drain(target *Node, wish bool) { n.drain(target, wish, false, nil) }
 
 func (n *Node) drain(target *Node, wish, abandon bool, done func(cell.Response)) {
@@ -78,7 +78,7 @@ func drainRequest(id wire.CellID, flag byte) cell.Request {
 	return cell.Request{Code: api.CodeDrain, Payload: append(binary.BigEndian.AppendUint64(nil, uint64(id)), flag)}
 }
 
-// specify makes the specification of a fault, after its secrets are in the cluster, as the command line does it.
+// specify stores a fault's secrets and then builds its spec, as the CLI does.
 func (n *Node) specify(f *Fault, done func(value []byte)) {
 	spec := f.spec()
 	finish := func() {
@@ -118,7 +118,7 @@ func (n *Node) Environment(key string, e *workload.Environment, store bool, done
 	})
 }
 
-// Workload is what the node's status says of a workload; the zero value if it says nothing.
+// Workload returns the node's status of a workload, or the zero value.
 func (n *Node) Workload(key string) (found api.WorkloadStatus) {
 	n.Command(cell.Request{Code: api.CodeStatus}, func(r cell.Response) {
 		var status api.Status
@@ -169,27 +169,25 @@ func (n *Node) encoded(w api.WorkloadStatus) (raw []byte) {
 	return nil
 }
 
-// calmFor is how long nothing may have been done to any machine, and no instance may have ended by itself, before
-// a missing replica is the update's fault.
-const calmFor = time.Minute
+// faultFreeFor is the fault-free time after which a missing replica is blamed on the update.
+const faultFreeFor = time.Minute
 
 // undisturbed reports whether nothing but operators' writes has happened lately.
 func (w *World) undisturbed() bool {
-	if w.stormedWithin(calmFor) || w.now < w.trouble+calmFor {
+	if w.stormedWithin(faultFreeFor) || w.now < w.faultsEnd+faultFreeFor {
 		return false
 	}
 	for _, n := range w.nodes {
-		if n.QuietFor() < calmFor || n.host.away || n.cell.ClusterID() != w.cluster || n.cell.Phase() != cell.Active {
+		if n.QuietFor() < faultFreeFor || n.host.away || n.cell.ClusterID() != w.cluster || n.cell.Phase() != cell.Active {
 			return false
 		}
 	}
 	return true
 }
 
-// checkUpdates is F75: while nothing else fails, an update or a move never stops a replica that serves when that
-// leaves fewer than the replicas without max_unavailable.
+// checkUpdates verifies that, without other faults, an update or move never exceeds max_unavailable.
 func checkUpdates() *Checker {
-	return &Checker{Name: "F75", Action: func(w *World, n *Node, action reconcile.Action) error {
+	return &Checker{Name: "MAX-UNAVAILABLE", Action: func(w *World, n *Node, action reconcile.Action) error {
 		stopped := n.host.instances[action.ID]
 		if action.Kind != reconcile.Stop || stopped == nil || stopped.state != reconcile.Ready || !w.undisturbed() {
 			return nil
@@ -199,7 +197,7 @@ func checkUpdates() *Checker {
 			return nil
 		}
 		if action.ID.KeyHash != register.KeyHash() {
-			return nil // of the cluster that this cell was in before: no replica of this workload (sim seed 792)
+			return nil // an instance from the cell's previous cluster
 		}
 		spec := n.effective(register, action.Key)
 		if spec == nil {
@@ -213,8 +211,8 @@ func checkUpdates() *Checker {
 				}
 			}
 		}
-		w.examined("F75")
-		// Replicas for which there is no cell cannot be waited for (F78).
+		w.examined("MAX-UNAVAILABLE")
+		// Replicas for which there is no cell cannot be waited for.
 		least := min(int(spec.Replicas), len(w.nodes)-len(w.drained), len(n.Orchestrator().Plan().Of(action.ID.KeyHash)))
 		least -= max(1, int(spec.Update.UnavailableMax))
 		if ready < least {
@@ -224,8 +222,7 @@ func checkUpdates() *Checker {
 	}}
 }
 
-// effective is the specification with the fewer replicas of what was applied and what was last good: one of them
-// counts. nil while somebody scales down to nothing.
+// effective returns whichever of the desired and last good specs has fewer replicas, or nil when scaling to zero.
 func (n *Node) effective(register crdt.Register, key string) *workload.Spec {
 	value, live := register.Live()
 	if !live {
@@ -246,15 +243,15 @@ func (n *Node) effective(register crdt.Register, key string) *workload.Spec {
 	return spec
 }
 
-// checkEnvironments is F83: what starts has exactly the environment that its specification names.
+// checkEnvironments verifies that every instance starts with exactly its spec's environment.
 func checkEnvironments() *Checker {
-	return &Checker{Name: "F83", Action: func(w *World, n *Node, action reconcile.Action) error {
+	return &Checker{Name: "ENVIRONMENT", Action: func(w *World, n *Node, action reconcile.Action) error {
 		if action.Kind != reconcile.Start {
 			return nil
 		}
 		spec, err := workload.Decode(action.Spec)
 		if action.Environment != nil {
-			w.examined("F83")
+			w.examined("ENVIRONMENT")
 		}
 		if err != nil || !isNamed(n, spec.EnvironmentDigest, action) {
 			return fmt.Errorf("n%d starts %s with another environment than it names", n.Index, action.Key)
@@ -263,8 +260,8 @@ func checkEnvironments() *Checker {
 	}}
 }
 
-// isNamed reports whether the environment of a start is the one with a digest, by its content. In the moment in which a
-// cell changes its cluster its disk has another key than it, and only its presence can be judged.
+// isNamed reports whether the action's environment matches digest. During a cluster change the key on disk differs, so
+// only its presence is checked.
 func isNamed(n *Node, digest [32]byte, action reconcile.Action) bool {
 	if action.Environment == nil || digest == [32]byte{} {
 		return action.Environment == nil && digest == [32]byte{}

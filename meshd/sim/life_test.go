@@ -24,10 +24,10 @@ func readyNow(w *World, image string) (n int) {
 	return n
 }
 
-// F75: updates one after the other, also while datagrams are lost, late and twice: never more than
-// max_unavailable are missing, and each update ends.
+// Updates one after the other, also while datagrams are lost, late and twice: never more than max_unavailable are
+// missing, and each update ends.
 // Covers: F75.
-func TestUpdatesInBadWeather(t *testing.T) {
+func TestUpdatesUnderNetworkFaults(t *testing.T) {
 	for _, seed := range seeds(6) {
 		unavailable := uint8(1 + seed%2)
 		w := form(t, Options{Seed: seed, Cells: 7})
@@ -92,10 +92,10 @@ func TestUpdateInAPartition(t *testing.T) {
 	}
 }
 
-// F84: the way back to the last good digest needs no leader and no particular cell: it happens in bad weather, when the cell that noticed dies at
-// once, and when several notice. The operator's key stays what was written and is in no conflict.
+// Rollback works under network faults, if the reporting cell dies, and if several report. The workload key is not
+// modified.
 // Covers: F84.
-func TestRollbackNeedsNobody(t *testing.T) {
+func TestRollbackNeedsNoLeader(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		w.AddChecker(checkSamePlan())
@@ -122,7 +122,7 @@ func TestRollbackNeedsNobody(t *testing.T) {
 			judge.PowerOff()
 		}
 		until(t, w, 2*time.Minute, "the good version everywhere", func() bool { return readyNow(w, "/bin/a") == 3 && running(w) == 3 })
-		run(t, w, 5*time.Second) // until everybody has heard
+		run(t, w, 5*time.Second) // let gossip settle
 		for _, n := range w.Nodes() {
 			if !n.Up() {
 				continue
@@ -142,9 +142,8 @@ func TestRollbackNeedsNobody(t *testing.T) {
 	}
 }
 
-// A version that was ready everywhere is never rolled back, whatever happens to it later; the first one has nothing
-// to go back to.
-func TestGoodVersionsAreNotJudged(t *testing.T) {
+// Neither a revision that was once fully ready nor a first revision is rolled back.
+func TestGoodRevisionIsNotRolledBack(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	update := workload.Update{AutoRollback: true, DeadlineSeconds: 5}
 	run(t, w, 15*time.Second)
@@ -172,8 +171,8 @@ func TestGoodVersionsAreNotJudged(t *testing.T) {
 	}
 }
 
-// F76 in virtual time: a crash loop of a first version has at most 8 starts in its first five minutes here, and an
-// update that crashes has at most 4 before it is taken back.
+// A crashing first revision starts at most 8 times in five minutes, and a crashing update at most 4 times before
+// rollback.
 // Covers: F76.
 func TestCrashLoopOfAnUpdateIsShort(t *testing.T) {
 	w := form(t, Options{Seed: 2, Cells: 3})
@@ -200,8 +199,8 @@ func TestCrashLoopOfAnUpdateIsShort(t *testing.T) {
 	}
 }
 
-// F83: environments and specifications arrive in any order; what starts has the one that its specification names,
-// and a workload whose environment is missing keeps what it runs.
+// Specs and environments may arrive in any order. Instances start only with the matching environment, and old ones keep
+// running until then.
 // Covers: F83.
 func TestReorderedArrival(t *testing.T) {
 	for _, seed := range seeds(5) {
@@ -255,7 +254,7 @@ func TestReorderedArrival(t *testing.T) {
 	}
 }
 
-// F83: nothing of an environment is readable in what a cell stores or sends, also not in its answers.
+// Secrets never appear in plaintext on disk, on the wire or in replies.
 // Covers: F83.
 func TestNothingPlainOnDiskOrWire(t *testing.T) {
 	const secret = "correct horse battery staple"
@@ -331,7 +330,7 @@ func TestHistoryIsBounded(t *testing.T) {
 		}
 		return true
 	})
-	// Eight former specifications, their list, what became of them and the good one; nine environments.
+	// Eight revisions, their list, their outcomes and the good spec; nine environments.
 	run(t, w, 15*time.Minute)
 	count["bodies"] = w.Node(0).Bodies()
 	if count["rollout"] != state.PastMax+3 || count["bodies"] != state.PastMax+1 {
@@ -339,7 +338,7 @@ func TestHistoryIsBounded(t *testing.T) {
 	}
 }
 
-// A machine that is emptied during an update and in bad weather: never fewer ready than before, and it ends empty.
+// A drain during an update with network faults completes without reducing the ready count.
 func TestDrainKeepsServing(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5, Network: NetworkOptions{Loss: 0.05, DelayMax: 50 * time.Millisecond}})
@@ -391,7 +390,7 @@ func TestDrainConflictIsShown(t *testing.T) {
 	w.Node(2).Set("spread.web", Spec(4, "/bin/a"), api.ExpectAny, nil)
 	run(t, w, 10*time.Second)
 	if len(w.Node(3).Running()) != 0 {
-		t.Error("new work on a machine that somebody wants empty")
+		t.Error("a drained machine got a new replica")
 	}
 	w.Node(1).Drain(w.Node(3), false)
 	run(t, w, 10*time.Second)
@@ -400,9 +399,9 @@ func TestDrainConflictIsShown(t *testing.T) {
 	}
 }
 
-// Two clusters that become one: the sealed environment is sealed anew with the other key, and the workload runs.
+// Two clusters that become one: the sealed environment is sealed again with the other key, and the workload runs.
 // Covers: F83.
-func TestMergeTakesEnvironmentsAlong(t *testing.T) {
+func TestMergeImportsEnvironments(t *testing.T) {
 	w := form(t, Options{Seed: 6, Cells: 2})
 	run(t, w, 15*time.Second)
 	stranger := w.AddNode()
@@ -429,9 +428,8 @@ func TestMergeTakesEnvironmentsAlong(t *testing.T) {
 	}
 }
 
-// Updates that work, crash and hang, drains and their ends, in any order, among partitions, deaths and bad weather:
-// every rule holds, and afterwards a version that works gets everywhere.
-func TestSim_LifeCycleUnderFaults(t *testing.T) {
+// All rules hold under random updates, drains and faults, and a working revision then rolls out fully.
+func TestSimLifecycleUnderFaults(t *testing.T) {
 	for _, seed := range seeds(8) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		for _, c := range append(Checkers(), newOracle(w).checker()) {
@@ -439,7 +437,7 @@ func TestSim_LifeCycleUnderFaults(t *testing.T) {
 		}
 		run(t, w, 15*time.Second)
 		g := generator{random: w.random, cells: 5, duration: 10 * time.Minute,
-			verbs: []Verb{Weather, Partition, Cut, Crash, Kill, Pause, Runnerd, Exit, Delete, Resolve},
+			verbs: []Verb{NetworkFaults, Partition, Cut, Crash, Kill, Pause, Runnerd, Exit, Delete, Resolve},
 			keys:  []string{"spread.a", "spread.b"}}
 		images := []string{"/bin/a", "/bin/b", "/bin/c", imageCrashes, imageHangs}
 		for range 40 {
@@ -475,7 +473,7 @@ func TestSim_LifeCycleUnderFaults(t *testing.T) {
 				t.Fatalf("seed %d: %+v", seed, got)
 			}
 		}
-		if err := w.CheckCalm(); err != nil {
+		if err := w.CheckSettled(); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// ownWrites remembers up to which sequence each machine's own writes of a key were given to its disk, and were on it.
+// ownWrites tracks the submitted and synced sequence of each machine's writes, per key.
 type ownWrites struct {
 	given, synced map[ownKey]uint64
 }
@@ -19,9 +19,8 @@ type ownKey struct {
 	key  string
 }
 
-// checkLogged is F157 for what is told: no cell holds a write of its own that it has not given to its log, nor an
-// operator's write that is not on the disk. Else the next process of this machine would give the same dot to something
-// else.
+// checkLogged verifies that a cell's store holds none of its own writes unlogged, and no operator write unsynced.
+// Otherwise a restart could reuse a dot.
 func checkLogged() *Checker {
 	l := &ownWrites{given: make(map[ownKey]uint64), synced: make(map[ownKey]uint64)}
 	note := func(at map[ownKey]uint64, n *Node, record *wire.Record) {
@@ -29,13 +28,13 @@ func checkLogged() *Checker {
 		at[key] = max(at[key], wire.ContextLookup(record.Context, n.disk.self))
 	}
 	return &Checker{
-		Name: "F157", Every: 5 * time.Second, Begin: l.begin, Periodic: l.look, Calm: l.look,
+		Name: "WRITE-LOG", Every: 5 * time.Second, Begin: l.begin, Periodic: l.look, Settled: l.look,
 		Write:  func(_ *World, n *Node, record *wire.Record) error { note(l.given, n, record); return nil },
 		Synced: func(_ *World, n *Node, record *wire.Record) { note(l.synced, n, record) },
 	}
 }
 
-// begin trusts what was written before the rule looked.
+// begin accepts the writes made before the checker was added.
 func (l *ownWrites) begin(w *World) {
 	for _, n := range w.nodes {
 		if n.cell == nil {
@@ -50,13 +49,13 @@ func (l *ownWrites) begin(w *World) {
 	}
 }
 
-// look compares what every cell holds of this run of its own with what went to its disk.
+// look compares each cell's writes from this run with its disk.
 func (l *ownWrites) look(w *World) (problem error) {
 	for _, n := range w.nodes {
 		if n.cell == nil || n.cell.ClusterID() != w.cluster {
 			continue
 		}
-		first := uint64(n.disk.incarnation) << wire.CounterBits // what is older comes from the disk itself
+		first := uint64(n.disk.incarnation) << wire.CounterBits // older writes came from the disk
 		n.cell.Store().Walk("", func(r crdt.Register) bool {
 			own := wire.ContextLookup(r.Context(), n.cell.Self())
 			if own <= first {
@@ -64,7 +63,7 @@ func (l *ownWrites) look(w *World) (problem error) {
 			}
 			key := ownKey{n, string(r.Name())}
 			if r.Category() == state.Operator {
-				w.examined("F157")
+				w.examined("WRITE-LOG")
 				if l.synced[key] < own {
 					problem = fmt.Errorf("n%d holds %d of %s, and its disk has %d", n.Index, own, key.key, l.synced[key])
 				}

@@ -30,7 +30,7 @@ func warnings(n *Node, severity string) (texts []string) {
 	return texts
 }
 
-// command gives an operator's command and returns the answer to it once it is there.
+// command returns an operator's command and returns the answer to it once it is there.
 func command(t *testing.T, w *World, n *Node, request cell.Request) (answer cell.Response) {
 	t.Helper()
 	answered := false
@@ -39,10 +39,9 @@ func command(t *testing.T, w *World, n *Node, request cell.Request) (answer cell
 	return answer
 }
 
-// A cell on its own whose log is damaged stops nothing, lets nobody in and takes no configuration, for as long as
-// nobody has said that what is left is all (F157).
+// A single cell with a corrupt log stops nothing and rejects joins and writes until accept-loss.
 // Covers: F157.
-func TestLonelyCellDoesNotActOnALoss(t *testing.T) {
+func TestSingleCellWaitsForAcceptLoss(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := world(t, Options{Seed: seed, Cells: 2})
 		n, stranger := w.Node(0), w.Node(1)
@@ -70,7 +69,7 @@ func TestLonelyCellDoesNotActOnALoss(t *testing.T) {
 			}
 			in := cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{n.Address}}
 			if r := command(t, w, stranger, in); r.Status == api.OK {
-				t.Fatalf("seed %d: the locked door is open", seed)
+				t.Fatalf("seed %d: the join lock was lost", seed)
 			}
 			write := api.WriteRequest{Expect: api.ExpectAny, Key: "spread.c", Value: Spec(1, "/bin/c")}
 			if r := command(t, w, n, cell.Request{Code: api.CodeSet, Payload: write.Append(nil)}); r.Status == api.OK {
@@ -92,7 +91,7 @@ func TestLonelyCellDoesNotActOnALoss(t *testing.T) {
 	}
 }
 
-// A member whose files are damaged has everything again from the others, and says nothing of it any more (F157).
+// A member whose files are damaged has everything again from the others, and says nothing of it any more.
 // Covers: F157.
 func TestMemberRecoversFromTheOthers(t *testing.T) {
 	for _, seed := range seeds(5) {
@@ -116,9 +115,9 @@ func TestMemberRecoversFromTheOthers(t *testing.T) {
 	}
 }
 
-// A cell on its own that gets a new id, for the files of the old one are damaged, has nobody to ask and needs nobody.
+// A single cell whose ID is regenerated becomes active without waiting for peers.
 // Covers: F1.
-func TestLonelyCellWithANewID(t *testing.T) {
+func TestSingleCellWithNewID(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := world(t, Options{Seed: seed, Cells: 1})
 		n := w.Node(0)
@@ -142,7 +141,7 @@ func TestLonelyCellWithANewID(t *testing.T) {
 	}
 }
 
-// The same in a cluster: what the cell was before does not stay in the list as dead.
+// In a cluster, the old ID is marked gone rather than dead.
 // Covers: F1.
 func TestMemberWithANewIDRetiresTheOldOne(t *testing.T) {
 	for _, seed := range seeds(5) {
@@ -169,10 +168,10 @@ func TestMemberWithANewIDRetiresTheOldOne(t *testing.T) {
 	}
 }
 
-// A datagram of its own that comes back proves nothing. One that this cell cannot have sent does, for as long as
-// there is further proof (F2, F3).
+// A reflected datagram raises no duplicate ID alarm. One that this cell cannot have sent does, until the evidence
+// expires.
 // Covers: F2.
-func TestOwnDatagramThrownBackIsNoProof(t *testing.T) {
+func TestReflectedDatagramIsNotDuplicateID(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	n := w.Node(1)
@@ -194,15 +193,15 @@ func TestOwnDatagramThrownBackIsNoProof(t *testing.T) {
 		t.Fatalf("after %d datagrams: %q", len(captured), texts)
 	}
 	for _, incarnation := range []uint32{n.disk.incarnation, n.disk.incarnation + 1} {
-		twin := seal.NewSealer(n.disk.cluster.Key, n.ID(), incarnation)
+		duplicate := seal.NewSealer(n.disk.cluster.Key, n.ID(), incarnation)
 		header := wire.Header{Version: wire.Spoken.Max, Type: wire.TypePing, Sender: n.ID(), Nonce: 7}
-		for range 3 { // the counters of a twin that runs for as long
-			w.Inject(thief, n, twin.Seal(wire.AppendHeader(make([]byte, 0, wire.DatagramMax), header)))
+		for range 3 { // counters of a clone with the same uptime
+			w.Inject(thief, n, duplicate.Seal(wire.AppendHeader(make([]byte, 0, wire.DatagramMax), header)))
 		}
 		if incarnation > n.disk.incarnation {
 			run(t, w, 5*time.Second)
 			if texts := warnings(n, "critical"); len(texts) != 1 || !strings.Contains(texts[0], "id of this cell") {
-				t.Fatalf("a twin is not noticed: %q", texts)
+				t.Fatalf("the duplicate ID was not detected: %q", texts)
 			}
 		}
 	}
@@ -212,7 +211,7 @@ func TestOwnDatagramThrownBackIsNoProof(t *testing.T) {
 	}
 }
 
-// A machine that sends back whatever it gets is no colloid, and not this cell.
+// Connecting to a UDP echo server gives a specific error.
 func TestConnectToAnEcho(t *testing.T) {
 	w := world(t, Options{Seed: 1, Cells: 1})
 	n := w.Node(0)

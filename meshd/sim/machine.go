@@ -11,7 +11,7 @@ import (
 	"colloid.net/workload"
 )
 
-// Machine is what a machine offers, as its configuration says. The zero value has plenty of everything.
+// Machine is a machine's configuration. The zero value has ample capacity.
 type Machine struct {
 	CPU, Memory, Disk, Instances uint32 // millicores, MiB, MiB; 0 = plenty
 	Labels                       [][2]string
@@ -20,10 +20,10 @@ type Machine struct {
 	Deny                         string // program that its policy refuses, "" = none
 }
 
-// plenty is the capacity of a machine that says nothing.
+// plenty is the default capacity.
 var plenty = state.CellCapacity{CPUMillicores: 64000, MemoryMiB: 65536, InstancesMax: 1000}
 
-// capacity is what its runnerd says.
+// capacity returns the capacity that runnerd reports.
 func (m *Machine) capacity() state.CellCapacity {
 	return state.CellCapacity{
 		CPUMillicores: cmp.Or(m.CPU, plenty.CPUMillicores), MemoryMiB: cmp.Or(m.Memory, plenty.MemoryMiB),
@@ -31,7 +31,7 @@ func (m *Machine) capacity() state.CellCapacity {
 	}
 }
 
-// equip gives a machine another configuration. It counts from the next start of meshd and runnerd on.
+// equip returns a machine another configuration. It counts from the next start of meshd and runnerd on.
 func (n *Node) equip(m Machine) {
 	n.machine = m
 	n.arch = m.Arch
@@ -49,7 +49,7 @@ func (n *Node) equip(m Machine) {
 
 const defaultRuntimes = state.FlagProcess | state.FlagOCI | state.FlagWasm
 
-// reequip is an operator who changes the configuration and starts colloid anew. What runs goes on.
+// reequip changes the configuration and restarts colloid. Instances keep running.
 func (w *World) reequip(n *Node, m Machine) {
 	if n.reserved || n.host.away {
 		return
@@ -174,7 +174,7 @@ func (m *Machine) parse(name, value string) error {
 		m.Deny = value
 		return nil
 	default:
-		return fmt.Errorf("what is %q", name+"="+value)
+		return fmt.Errorf("unknown option %q", name+"="+value)
 	}
 	number, err := strconv.ParseUint(value, 10, 32)
 	*field = uint32(number)

@@ -10,7 +10,7 @@ import (
 	"colloid.net/meshd/nat"
 )
 
-// oddities are what may happen while cells find out about their routers and each other.
+// oddities are disruptions during NAT classification and hole punching.
 var oddities = []struct {
 	name     string
 	strict   bool // every pair is direct at the first attempt all the same
@@ -45,7 +45,7 @@ var oddities = []struct {
 	}},
 }
 
-// slow has a process wait 100 to 500 ms for the processor again and again, as on a loaded machine.
+// slow repeatedly stalls a process for 100 to 500 ms.
 func (w *World) slow(n *Node, until time.Duration) {
 	if w.now >= until {
 		n.Resume()
@@ -61,12 +61,12 @@ func (w *World) slow(n *Node, until time.Duration) {
 	})
 }
 
-// histories collects what cells log about their paths and classes.
+// histories collects the cells' NAT traversal logs.
 type histories struct{ lines map[*Node][]string }
 
 func (h *histories) note(n *Node, line string) { h.lines[n] = append(h.lines[n], line) }
 
-// of returns what two cells said about each other and about themselves, in order.
+// of returns two cells' log lines about each other and themselves.
 func (h *histories) of(a, b *Node) string {
 	var lines []string
 	for _, pair := range [2][2]*Node{{a, b}, {b, a}} {
@@ -81,11 +81,10 @@ func (h *histories) of(a, b *Node) string {
 	return strings.Join(lines, "\n")
 }
 
-// The matrix of routers when cells come one by one over a minute, when their machines are slow, when two of one port share a Linux
-// router, when those that help die meanwhile, and when routers forget: in the first two every pair is direct at the first attempt
-// all the same, and in all of them it is within three minutes, so nobody stays with a relay that a hole would do for (F35, F36).
+// With staggered joins or slow machines, every punchable pair succeeds on the first attempt. With a shared Linux NAT,
+// dying coordinators or rebinding, it succeeds within three minutes.
 // Covers: F35, F36.
-func TestOddTimesOfRouters(t *testing.T) {
+func TestNATMatrixWithDisruptions(t *testing.T) {
 	count := 2
 	if long() {
 		count = 60
@@ -99,7 +98,7 @@ func TestOddTimesOfRouters(t *testing.T) {
 	}
 }
 
-// joinOn has a machine join another one until it has, whatever happens to both meanwhile.
+// joinOn retries a join until it succeeds.
 func (w *World) joinOn(n, seed *Node) {
 	if n.cell != nil && n.cell.Joined() {
 		return
@@ -110,16 +109,16 @@ func (w *World) joinOn(n, seed *Node) {
 
 // oddMatrix runs one such matrix.
 func oddMatrix(t *testing.T, seed uint64, spread time.Duration, begin func(*World), strict, tracking bool) {
-	weather := NetworkOptions{}
+	networkFault := NetworkOptions{}
 	switch seed % 3 {
 	case 1:
-		weather.DelayMin, weather.DelayMax = 5*time.Millisecond, 60*time.Millisecond
+		networkFault.DelayMin, networkFault.DelayMax = 5*time.Millisecond, 60*time.Millisecond
 	case 2:
-		weather.DelayMin, weather.DelayMax = 40*time.Millisecond, 150*time.Millisecond
+		networkFault.DelayMin, networkFault.DelayMax = 40*time.Millisecond, 150*time.Millisecond
 	}
 	kinds := behindAll(2)
 	h := histories{lines: make(map[*Node][]string)}
-	options := Options{Seed: seed, Network: weather, NAT: kinds, Debug: h.note, Tracking: tracking}
+	options := Options{Seed: seed, Network: networkFault, NAT: kinds, Debug: h.note, Tracking: tracking}
 	if *traceFlag {
 		options.Trace = func(line string) { t.Log(line) }
 		options.Debug = func(n *Node, line string) {
@@ -133,7 +132,7 @@ func oddMatrix(t *testing.T, seed uint64, spread time.Duration, begin func(*Worl
 		w.AddNode().Boot()
 	}
 	w.cluster = w.Node(0).cell.ClusterID()
-	w.joinOn(w.Node(1), w.Node(0)) // one observer cannot tell what a router does
+	w.joinOn(w.Node(1), w.Node(0)) // classification needs two observers
 	for _, n := range w.Nodes()[2:] {
 		seed := w.Node(0)
 		if n.NAT != Blocked && tracking {

@@ -18,40 +18,39 @@ func theory(w *World, a, b *Node) bool {
 	return a.NAT != Symmetric || b.NAT != Symmetric
 }
 
-// searched says whether the way between two machines takes a search by several sockets.
+// searched reports whether the pair needs a port search.
 func searched(a, b *Node) bool {
 	narrow := func(k NATKind) bool { return k == PortRestricted || k == NoHairpin || k == DoubleNAT || k == Firewall }
 	return a.NAT == Symmetric && narrow(b.NAT) || b.NAT == Symmetric && narrow(a.NAT)
 }
 
-// matrixWorld is two machines of each kind. What is different from seed to seed is how far they are from each other,
-// and whether they come all at once or one by one in any order.
+// matrixWorld creates two machines per NAT kind. The seed varies the delay and join order.
 func matrixWorld(t *testing.T, seed uint64, loss float64) *World {
 	t.Helper()
 	w, _ := matrixHistory(t, seed, loss)
 	return w
 }
 
-// matrixHistory is matrixWorld with what its cells log about paths.
+// matrixHistory is like matrixWorld but also returns the NAT traversal logs.
 func matrixHistory(t *testing.T, seed uint64, loss float64) (*World, *histories) {
 	t.Helper()
 	h := &histories{lines: make(map[*Node][]string)}
-	weather := NetworkOptions{Loss: loss}
+	networkFault := NetworkOptions{Loss: loss}
 	switch seed % 3 {
 	case 1:
-		weather.DelayMin, weather.DelayMax = 5*time.Millisecond, 60*time.Millisecond
+		networkFault.DelayMin, networkFault.DelayMax = 5*time.Millisecond, 60*time.Millisecond
 	case 2:
-		weather.DelayMin, weather.DelayMax = 40*time.Millisecond, 150*time.Millisecond
+		networkFault.DelayMin, networkFault.DelayMax = 40*time.Millisecond, 150*time.Millisecond
 	}
 	kinds := behindAll(2)
 	if seed%2 == 1 {
-		w := New(Options{Seed: seed, Cells: len(kinds), NAT: kinds, Network: weather, Debug: h.note})
+		w := New(Options{Seed: seed, Cells: len(kinds), NAT: kinds, Network: networkFault, Debug: h.note})
 		if err := w.Form(2 * time.Minute); err != nil {
 			t.Fatal(err)
 		}
 		return w, h
 	}
-	w := New(Options{Seed: seed, Network: weather, NAT: kinds, Debug: h.note})
+	w := New(Options{Seed: seed, Network: networkFault, NAT: kinds, Debug: h.note})
 	w.Random().Shuffle(len(kinds)-2, func(i, j int) { kinds[i+2], kinds[j+2] = kinds[j+2], kinds[i+2] })
 	for range kinds {
 		w.AddNode().Boot()
@@ -91,9 +90,8 @@ func pathsSettle(t *testing.T, w *World, limit time.Duration) {
 	run(t, w, 45*time.Second)
 }
 
-// Every pair of kinds: those that can talk directly do after the first attempt, or the first search where that takes
-// several sockets, the others through a relay (F33, F35, F36). No pair that a hole would do for stays with its relay (STREAM-6).
-// An attempt is what docs/networking.md says: one exchange and the window in which both send, whoever began.
+// Every pair of NAT kinds that can connect directly does so on the first attempt or port search. The rest are relayed
+// (STREAM-6).
 // Covers: STREAM-6, F35, F36.
 func TestEveryPairOfRouters(t *testing.T) {
 	count := 4
@@ -148,10 +146,10 @@ func TestEveryPairOfRouters(t *testing.T) {
 	}
 }
 
-// Where datagrams are lost, those of an attempt are sent again in the same attempt: hardly any pair takes a second one
-// (F35). Pairs that search are not counted: a search may miss.
+// Where datagrams are lost, those of an attempt are sent again in the same attempt: hardly any pair takes a second one.
+// Pairs that search are not counted: a search may miss.
 // Covers: F35.
-func TestLostDatagramsAreNoSecondAttempt(t *testing.T) {
+func TestLossRarelyCausesSecondAttempt(t *testing.T) {
 	count := 2
 	if long() {
 		count = 60

@@ -11,16 +11,15 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// planned is one plan of a cell and what it was computed from.
+// planned is a plan and its inputs.
 type planned struct {
 	plan      *placement.Plan
 	cells     []placement.Cell
 	workloads []placement.Workload
 }
 
-// checkMovement is EXEC-3: when one cell leaves H, or comes in, and nothing else changes, the replicas of that
-// cell move and no others. It looks at every plan of every cell and compares it with the one before. Where
-// some cell lacks room for some workload nothing is promised: what one workload loses another may take.
+// checkMovement verifies EXEC-3: if consecutive plans differ by one eligible cell, only that cell's replicas move. It
+// does not apply when capacity is short.
 func checkMovement() *Checker {
 	last := make(map[*Node]planned)
 	return &Checker{Name: "EXEC-3", Step: func(w *World, n *Node) error {
@@ -70,7 +69,7 @@ func movement(before, now planned) (compared bool, problem error) {
 	}
 	for i := range now.workloads {
 		w := &now.workloads[i]
-		if w.Spec.Stateful { // who owns the data decides there
+		if w.Spec.Stateful { // placement follows the data
 			continue
 		}
 		for _, replica := range larger.plan.Of(w.KeyHash) {
@@ -124,9 +123,8 @@ func sameWorkloads(a, b []placement.Workload) bool {
 	})
 }
 
-// roomy reports whether room decides nothing: every cell could hold all workloads at once. Otherwise a replica that
-// has lost its cell may take the last room on another cell from one that is served after it (sim: 4 cells of which
-// one takes a single instance).
+// roomy reports whether every cell could hold all workloads at once. Otherwise a displaced replica may displace
+// another.
 func roomy(cells []placement.Cell, workloads []placement.Workload) bool {
 	var processor, memory, disk, count uint64
 	for i := range workloads {

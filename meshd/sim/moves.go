@@ -17,30 +17,29 @@ type surplusID struct {
 	id   reconcile.InstanceID
 }
 
-// surplus is how long the plan of its own cell has had no place for an instance.
+// surplus tracks how long an instance has been absent from its cell's plan.
 type surplus struct {
 	since time.Duration // first moment without a place
 	back  time.Duration // since when it has a place again, 0 = it has none
 }
 
-// moves is what checkMoves remembers.
+// moves is the state of checkMoves.
 type moves struct {
 	plans   map[*Node]*placement.Plan
 	surplus map[surplusID]surplus
 }
 
-// briefly is how long an instance must have a place again before its time without one is forgotten. The cell may not
-// have looked meanwhile.
+// briefly is how long an instance must be back in the plan before its surplus time resets, since the cell may not have
+// noticed.
 const briefly = 10 * time.Second
 
-// answersFor is how long a machine must be undisturbed before others can rely on what it said last.
+// answersFor is how long a machine must be undisturbed before its endpoints are reliable.
 const answersFor = 15 * time.Second
 
-// checkMoves is make before break (F75): a replica that moves is stopped when all that are placed elsewhere really serve, or
-// after 120 s, so that nobody is without it because of a move.
+// checkMoves verifies make-before-break: a moved replica stops only when its replacements serve, or after 120 s.
 func checkMoves() *Checker {
 	m := &moves{plans: make(map[*Node]*placement.Plan), surplus: make(map[surplusID]surplus)}
-	return &Checker{Name: "F75-move", Step: m.note, Action: m.stops}
+	return &Checker{Name: "MAKE-BEFORE-BREAK", Step: m.note, Action: m.stops}
 }
 
 // note keeps the times without a place.
@@ -78,7 +77,7 @@ func hasSlot(plan *placement.Plan, n *Node, id reconcile.InstanceID) bool {
 	return plan != nil && placedOn(plan.Of(id.KeyHash), placement.Replica{Cell: n.cell.Self(), Slot: id.Slot})
 }
 
-// stops judges a stop of something that serves and has no place here any more.
+// stops checks the stop of a serving instance that is no longer in the plan.
 func (m *moves) stops(w *World, n *Node, action reconcile.Action) error {
 	stopped := n.host.instances[action.ID]
 	if action.Kind != reconcile.Stop || stopped == nil || stopped.state != reconcile.Ready ||
@@ -98,7 +97,7 @@ func (m *moves) stops(w *World, n *Node, action reconcile.Action) error {
 			return w.served(n, wanted)
 		}
 	}
-	return nil // nobody wants it any more
+	return nil // the workload was deleted
 }
 
 // served reports a replica that a cell has placed elsewhere and that does not serve there, although nothing has happened
@@ -106,11 +105,11 @@ func (m *moves) stops(w *World, n *Node, action reconcile.Action) error {
 func (w *World) served(n *Node, wanted *placement.Workload) error {
 	replicas := n.Orchestrator().Plan().Of(wanted.KeyHash)
 	if len(replicas) > 0 {
-		w.examined("F75-move")
+		w.examined("MAKE-BEFORE-BREAK")
 	}
 	for _, replica := range replicas {
 		other := w.holder(replica)
-		if other == nil || other == n || other.QuietFor() < answersFor || other.host.away || w.now < w.trouble+answersFor {
+		if other == nil || other == n || other.QuietFor() < answersFor || other.host.away || w.now < w.faultsEnd+answersFor {
 			continue
 		}
 		i := other.host.instances[reconcile.InstanceID{KeyHash: wanted.KeyHash, Slot: replica.Slot, Digest: wanted.Digest}]

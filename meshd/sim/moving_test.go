@@ -9,10 +9,10 @@ import (
 	"colloid.net/meshd/seal"
 )
 
-// F4: a cell that has decided to move waits for its disk, however long that takes. Giving up would leave it in one
-// cluster while its directory says another: what it acknowledged from then on would be gone with the process.
+// A committed join waits for the disk indefinitely. Timing out would leave memory and disk in different clusters and
+// lose later writes.
 // Covers: F4.
-func TestASlowDiskDoesNotSplitAMove(t *testing.T) {
+func TestCommittedJoinWaitsForSlowDisk(t *testing.T) {
 	w := world(t, Options{Seed: 3, Cells: 2})
 	seed, joiner := w.Node(0), w.Node(1)
 	seed.Boot()
@@ -22,7 +22,7 @@ func TestASlowDiskDoesNotSplitAMove(t *testing.T) {
 	var replies []cell.Response
 	joiner.connect(seed, false, func(r cell.Response) { replies = append(replies, r) })
 	run(t, w, 100*time.Millisecond)
-	joiner.disk.latency = 10 * time.Minute // what the cell asks for from now on
+	joiner.disk.latency = 10 * time.Minute // for all later storage calls
 	until(t, w, 20*time.Minute, "the directory says the new cluster", func() bool {
 		return seal.ClusterID(joiner.disk.cluster.Key) == seed.cell.ClusterID()
 	})
@@ -36,10 +36,9 @@ func TestASlowDiskDoesNotSplitAMove(t *testing.T) {
 	}
 }
 
-// F7: after a crash just after a move the log still has the writes of the cluster before. They are no state of this
-// one, so a cell that finds nobody must not act on them as if they were a snapshot (F4, F5).
+// After a crash just after a join, the old cluster's log entries must not count as a snapshot to act on.
 // Covers: F7.
-func TestWritesOfTheClusterBeforeAreNoState(t *testing.T) {
+func TestPreviousClusterLogIsIgnored(t *testing.T) {
 	w := world(t, Options{Seed: 3, Cells: 2})
 	seed, joiner := w.Node(0), w.Node(1)
 	seed.Boot()

@@ -13,7 +13,7 @@ import (
 	"colloid.net/workload"
 )
 
-// The rules about what gossip, collection, moves and hosts may do, each broken once; see mutation_test.go.
+// Mutation tests for the gossip, collection, move and capacity rules; see mutation_test.go.
 
 // deletedBehindN3 is a workload that goes while n3 is away; nothing but the tombstone tells it.
 func deletedBehindN3() []Fault {
@@ -22,10 +22,10 @@ func deletedBehindN3() []Fault {
 		Fault{At: 132 * time.Second, Verb: Delete, Node: 0, Key: "spread.web"})
 }
 
-// A cell that asks nobody frees what another one has never heard of.
+// A cell frees a tombstone that a peer has not seen.
 // Covers: F45.
 func TestCheckerFiresForATombstoneFreedEarly(t *testing.T) {
-	brokenIn(t, 4*time.Minute, nil, "F45", deletedBehindN3(), func(w *World) {
+	brokenIn(t, 4*time.Minute, nil, "TOMBSTONE", deletedBehindN3(), func(w *World) {
 		w.After(145*time.Second, func() {
 			if w.Node(0).cell.Store().Collect(nil) == 0 {
 				t.Error("there was nothing to free")
@@ -34,23 +34,22 @@ func TestCheckerFiresForATombstoneFreedEarly(t *testing.T) {
 	})
 }
 
-// Cells that never tell each other what they have stably seen keep every tombstone.
+// Without stability vectors, tombstones are never freed.
 // Covers: F45.
 func TestCheckerFiresForALeak(t *testing.T) {
 	faults := append(quietWorkload(), Fault{At: 100 * time.Second, Verb: Delete, Node: 0, Key: "spread.web"})
-	broken(t, "F45", faults, func(w *World) {
+	broken(t, "TOMBSTONE", faults, func(w *World) {
 		w.After(90*time.Second, func() {
 			w.network.drop = func(_, _ *Node, datagram []byte) bool { return wire.Type(datagram[1]) == wire.TypeAEBegin }
 		})
 	})
 }
 
-// What has an excuse to stay: the tombstone of a cell whose disk was lost, and all of them while a cell is away that may
-// come back.
+// Tombstones may stay if their writer lost its disk or a member is absent.
 // Covers: F46.
-func TestExcusesOfTombstones(t *testing.T) {
+func TestAllowedTombstones(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
-	g := newGraves()
+	g := newTombstoneTracker()
 	run(t, w, 15*time.Second)
 	w.Node(1).Delete("spread.never")
 	w.Node(1).Set("spread.a", Spec(0, "/bin/a"), 0, nil)
@@ -58,21 +57,21 @@ func TestExcusesOfTombstones(t *testing.T) {
 	w.Node(1).Delete("spread.a")
 	run(t, w, time.Second)
 	if leak := g.leak(w); !strings.Contains(leak, "spread.a") {
-		t.Fatalf("a tombstone that everybody has is not seen: %q", leak)
+		t.Fatalf("a collectable tombstone was not reported: %q", leak)
 	}
 	g.lost[w.Node(1)] = true
 	if leak := g.leak(w); leak != "" {
 		t.Errorf("n1 has lost its disk, and its tombstone is a leak: %s", leak)
 	}
 	delete(g.lost, w.Node(1))
-	w.Node(2).disk.identify() // the others list an id that nobody has any more
+	w.Node(2).disk.identify() // the old ID remains a member
 	if leak := g.leak(w); leak != "" {
 		t.Errorf("the others wait for a cell that may come back: %s", leak)
 	}
 }
 
-// accuse writes that a cell takes another one for lost.
-func accuse(w *World, by, target *Node) {
+// forgeSuspicion writes a SUSPECT status for target.
+func forgeSuspicion(w *World, by, target *Node) {
 	status := state.CellStatus{Life: state.Suspect, Claimants: []wire.CellID{by.ID()}}
 	dot := wire.Dot{Actor: by.ID(), Sequence: 9 << wire.CounterBits}
 	record := wire.Record{Name: []byte(state.StatusKey(target.ID())), EntryCount: 1,
@@ -80,37 +79,37 @@ func accuse(w *World, by, target *Node) {
 	w.written(by, wire.AppendStateRecord(nil, &record))
 }
 
-func TestSUSPECT_CheckerFires(t *testing.T) {
+func TestSuspicionCheckerFires(t *testing.T) {
 	broken(t, "SUSPECT", nil, func(w *World) {
-		w.After(50*time.Second, func() { accuse(w, w.Node(0), w.Node(1)) })
+		w.After(50*time.Second, func() { forgeSuspicion(w, w.Node(0), w.Node(1)) })
 	})
 }
 
-// Where datagrams get lost one accusation is chance, and two are not.
-func TestSUSPECT_CheckerFiresForManyInLossyWeather(t *testing.T) {
+// With packet loss, one false suspicion is tolerated but two are not.
+func TestSuspicionCheckerFiresUnderLoss(t *testing.T) {
 	s := Scenario{Seed: 1, Cells: 5, Duration: 2 * time.Minute, Network: NetworkOptions{Loss: 0.03}}
 	for _, accused := range []int{0, 1, 2} {
 		s.Prepare = func(w *World) {
 			for i := range accused {
-				w.After(time.Duration(50+i)*time.Second, func() { accuse(w, w.Node(0), w.Node(1+i)) })
+				w.After(time.Duration(50+i)*time.Second, func() { forgeSuspicion(w, w.Node(0), w.Node(1+i)) })
 			}
 		}
 		rule := RuleOf(s.Run(nil).Failure)
-		if want := map[bool]string{true: "SUSPECT"}[accused > unfoundedMax]; rule != want {
+		if want := map[bool]string{true: "SUSPECT"}[accused > spuriousMax]; rule != want {
 			t.Errorf("%d accused: %q objects, not %q", accused, rule, want)
 		}
 	}
 }
 
-func writesWhenCalm() []Fault {
+func writesWithoutFaults() []Fault {
 	return append(quietWorkload(), Fault{At: 90 * time.Second, Verb: Write, Key: "spread.web", Replicas: 3, Image: "/bin/web"})
 }
 
 // Gossip that sends everything four times, as one with a greater fan-out would in a cluster that is not that small.
 // Covers: F42.
-func TestCheckerFiresForTooMany(t *testing.T) {
-	faults := []Fault{{At: 90 * time.Second, Verb: Write, Key: "spread.web", Image: "/bin/web"}} // nobody starts anything
-	broken(t, "F42", faults, func(w *World) {
+func TestCheckerFiresForExcessGossip(t *testing.T) {
+	faults := []Fault{{At: 90 * time.Second, Verb: Write, Key: "spread.web", Image: "/bin/web"}} // zero replicas
+	broken(t, "GOSSIP", faults, func(w *World) {
 		again := false
 		w.network.tap = func(from, to *Node, datagram []byte) {
 			if wire.Type(datagram[1]) == wire.TypeDelta && !again {
@@ -126,8 +125,8 @@ func TestCheckerFiresForTooMany(t *testing.T) {
 
 // Gossip that passes one cell by: anti-entropy would bring it half a minute later.
 // Covers: F42.
-func TestCheckerFiresForACellThatHearsNothing(t *testing.T) {
-	broken(t, "F42", writesWhenCalm(), func(w *World) {
+func TestCheckerFiresForMissedGossip(t *testing.T) {
+	broken(t, "GOSSIP", writesWithoutFaults(), func(w *World) {
 		w.After(80*time.Second, func() {
 			w.network.drop = func(_, to *Node, datagram []byte) bool {
 				kind := wire.Type(datagram[1])
@@ -137,9 +136,9 @@ func TestCheckerFiresForACellThatHearsNothing(t *testing.T) {
 	})
 }
 
-// A cell that stops what is to move as soon as it is placed elsewhere.
+// A cell stops a moving replica before its replacement is ready.
 // Covers: F75.
-func TestMove_CheckerFires(t *testing.T) {
+func TestMoveCheckerFires(t *testing.T) {
 	faults := quietWorkload()
 	for i := range 2 { // one of them has a replica
 		faults = append(faults, Fault{At: 60 * time.Second, Verb: Drain, Node: 3, Other: i})
@@ -157,7 +156,7 @@ func TestMove_CheckerFires(t *testing.T) {
 		}
 		return nil
 	}}
-	brokenFor(t, []*Checker{checkMoves(), breaker}, "F75-move", faults, func(*World) { breaks = true })
+	brokenFor(t, []*Checker{checkMoves(), breaker}, "MAKE-BEFORE-BREAK", faults, func(*World) { breaks = true })
 }
 
 // demandingSpec asks for memory and a port of the host.
@@ -180,7 +179,7 @@ func startOf(key string, hash uint64, spec []byte) reconcile.Action {
 
 // Covers: F72.
 func TestCheckerFiresForMemory(t *testing.T) {
-	broken(t, "F72", nil, func(w *World) {
+	broken(t, "CAPACITY", nil, func(w *World) {
 		w.After(20*time.Second, func() { w.Node(0).Set("spread.big", demandingSpec(t, 60000, 0), api.ExpectAny, nil) })
 		w.After(60*time.Second, func() {
 			for _, n := range w.Nodes() { // one of them has it
@@ -192,7 +191,7 @@ func TestCheckerFiresForMemory(t *testing.T) {
 
 // Covers: F72.
 func TestCheckerFiresForAPort(t *testing.T) {
-	broken(t, "F72", nil, func(w *World) {
+	broken(t, "CAPACITY", nil, func(w *World) {
 		w.After(40*time.Second, func() {
 			w.Node(0).host.leave()
 			w.Node(0).host.away = false
@@ -219,7 +218,7 @@ func TestCheckerFiresForAPlan(t *testing.T) {
 	tests := []struct {
 		want  string
 		other func(s *workload.Spec)  // a second workload
-		then  func(c *placement.Cell) // what has become of a cell since
+		then  func(c *placement.Cell) // changes the cell after planning
 	}{
 		{"", func(s *workload.Spec) { s.MemoryMiB = 40 }, func(*placement.Cell) {}},
 		{"MiB of memory", func(*workload.Spec) {}, func(c *placement.Cell) { c.Capacity.MemoryMiB = 50 }},
@@ -271,7 +270,7 @@ func TestCheckerFiresForAPlan(t *testing.T) {
 	}
 }
 
-func TestDRAIN_CheckerFires(t *testing.T) {
+func TestDrainCheckerFires(t *testing.T) {
 	faults := append(quietWorkload(), Fault{At: 20 * time.Second, Verb: Drain, Node: 0, Other: 1})
 	broken(t, "DRAIN", faults, func(w *World) {
 		w.After(60*time.Second, func() {
@@ -280,10 +279,10 @@ func TestDRAIN_CheckerFires(t *testing.T) {
 	})
 }
 
-// A disk that says that it has a write and never gave it a number: the cell shows what only its memory has.
+// The disk acknowledges a write without syncing it.
 // Covers: F157.
-func TestCheckerFiresForWhatIsNotOnTheDisk(t *testing.T) {
-	broken(t, "F157", quietWorkload(), func(w *World) {
+func TestCheckerFiresForUnsyncedWrite(t *testing.T) {
+	broken(t, "WRITE-LOG", quietWorkload(), func(w *World) {
 		w.After(40*time.Second, func() {
 			n := w.Node(0)
 			dot := wire.Dot{Actor: n.ID(), Sequence: uint64(n.disk.incarnation)<<wire.CounterBits | 1<<20}
@@ -292,10 +291,10 @@ func TestCheckerFiresForWhatIsNotOnTheDisk(t *testing.T) {
 	})
 }
 
-// A fact that a cell says of itself and does not log.
+// A self-owned key is written without being logged.
 // Covers: F157.
-func TestCheckerFiresForWhatIsNotLogged(t *testing.T) {
-	broken(t, "F157", nil, func(w *World) {
+func TestCheckerFiresForUnloggedWrite(t *testing.T) {
+	broken(t, "WRITE-LOG", nil, func(w *World) {
 		w.After(40*time.Second, func() {
 			n := w.Node(0)
 			dot := wire.Dot{Actor: n.ID(), Sequence: uint64(n.disk.incarnation)<<wire.CounterBits | 1<<20}
@@ -304,7 +303,7 @@ func TestCheckerFiresForWhatIsNotLogged(t *testing.T) {
 	})
 }
 
-func TestSTANDBY_CheckerFires(t *testing.T) {
+func TestPrefetchCheckerFires(t *testing.T) {
 	prepare := func(n *Node, key string, spec *workload.Spec) {
 		raw, err := workload.Encode(spec)
 		if err != nil {
@@ -322,16 +321,20 @@ func TestSTANDBY_CheckerFires(t *testing.T) {
 			}
 		},
 		"a process": func(w *World) {
-			prepare(w.standbyOf("spread.web"), "spread.web", &workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 2, Image: "/bin/a"})
+			prepare(w.failoverCandidateOf("spread.web"), "spread.web", &workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 2, Image: "/bin/a"})
 		},
-		"an old one": func(w *World) { n := w.standbyOf("spread.web"); n.host.Old = true; prepare(n, "spread.web", spec) },
+		"an old one": func(w *World) {
+			n := w.failoverCandidateOf("spread.web")
+			n.host.Old = true
+			prepare(n, "spread.web", spec)
+		},
 		"while it is held": func(w *World) {
-			n := w.standbyOf("spread.web")
+			n := w.failoverCandidateOf("spread.web")
 			w.Isolate(n)
 			w.After(20*time.Second, func() { prepare(n, "spread.web", spec) })
 		},
 		"too many": func(w *World) {
-			n := w.standbyOf("spread.web")
+			n := w.failoverCandidateOf("spread.web")
 			n.host.line = make([]reconcile.Action, reconcile.PreparesMax)
 			prepare(n, "spread.web", spec)
 		},

@@ -62,7 +62,7 @@ func conflict() []Fault {
 // Covers: SAFE-1.
 func TestConflictCheckerFires(t *testing.T) {
 	broken(t, "SAFE-1", conflict(), func(w *World) {
-		w.After(40*time.Second, func() { // a cell stops what is frozen
+		w.After(40*time.Second, func() { // a cell stops a frozen workload
 			n := w.Node(0)
 			n.host.Do(reconcile.Action{Kind: reconcile.Stop, Key: "spread.web",
 				ID: reconcile.InstanceID{KeyHash: n.cell.Store().Hash([]byte("spread.web"))}})
@@ -77,10 +77,9 @@ func TestSafe2CheckerFires(t *testing.T) {
 	})
 }
 
-// A value is written again under its dot with other words, on one cell only, as a store would do that
-// breaks a tie by a rule of its own.
+// One cell holds a different value under an existing dot.
 // Covers: SAFE-3, SAFE-4.
-func TestCheckerFiresForAValueNobodyWrote(t *testing.T) {
+func TestCheckerFiresForInventedValue(t *testing.T) {
 	broken(t, "SAFE-4", conflict(), func(w *World) {
 		w.After(40*time.Second, func() {
 			dot := wire.Dot{Actor: 77, Sequence: 1 << wire.CounterBits}
@@ -93,7 +92,7 @@ func TestCheckerFiresForAValueNobodyWrote(t *testing.T) {
 // Covers: SAFE-4.
 func TestCheckerFiresForALostValue(t *testing.T) {
 	breaks := false
-	lose := &Checker{Name: "nothing", Calm: func(w *World) error {
+	lose := &Checker{Name: "nothing", Settled: func(w *World) error {
 		for _, n := range w.Nodes() {
 			store := n.cell.Store()
 			register, _ := store.Get([]byte("spread.web"))
@@ -108,8 +107,7 @@ func TestCheckerFiresForALostValue(t *testing.T) {
 	brokenFor(t, []*Checker{lose}, "SAFE-4", quietWorkload(), func(*World) { breaks = true })
 }
 
-// Even a storage that forgets to raise the incarnation loses nothing: what the others remember tells the cell
-// that it counts again where it was (F1).
+// If storage fails to raise the incarnation, the cell detects it from its peers and loses nothing.
 // Covers: F1, SAFE-4.
 func TestRepeatedIncarnationIsNoticed(t *testing.T) {
 	faults := append(quietWorkload(),
@@ -120,7 +118,7 @@ func TestRepeatedIncarnationIsNoticed(t *testing.T) {
 		Prepare: func(w *World) {
 			n := w.Node(1)
 			n.disk.keepsIncarnation = true
-			w.After(40*time.Second, func() { w.losing(n, w.now) }) // so it vouches for nothing of its own for a day (F45 i)
+			w.After(40*time.Second, func() { w.losing(n, w.now) }) // its own writes become stable only after a day
 		}}
 	if result := s.Run(nil); result.Failure != nil {
 		t.Fatal(result.Failure)
@@ -145,7 +143,7 @@ func TestCheckerFiresForForgottenWrites(t *testing.T) {
 
 // Covers: F5.
 func TestBootCheckerFires(t *testing.T) {
-	broken(t, "F5", append(quietWorkload(), Fault{At: 40 * time.Second, For: 5 * time.Second, Verb: Kill, Node: 1}),
+	broken(t, "BOOT-NO-STOP", append(quietWorkload(), Fault{At: 40 * time.Second, For: 5 * time.Second, Verb: Kill, Node: 1}),
 		func(w *World) {
 			w.After(45001*time.Millisecond, func() {
 				n := w.Node(1)
@@ -163,7 +161,7 @@ func TestSafe5CheckerFires(t *testing.T) {
 		hash := w.Node(0).cell.Store().Hash([]byte("stateful.db"))
 		start := reconcile.Action{Kind: reconcile.Start, Key: "stateful.db", ID: reconcile.InstanceID{KeyHash: hash}}
 		w.After(40*time.Second, func() {
-			w.Node(0).host.leave() // else meshd would stop what nobody wants
+			w.Node(0).host.leave() // otherwise meshd would stop the extra instance
 			w.Node(0).host.instances[start.ID] = &instance{id: start.ID, key: start.Key, started: w.now}
 		})
 		w.After(80*time.Second, func() { w.Node(1).host.Do(start) })
@@ -181,7 +179,7 @@ func TestCheckerFiresForTwoOwners(t *testing.T) {
 	if err := oneOwner(w); err != nil {
 		t.Fatalf("too early: %v", err)
 	}
-	w.now += oneOwnerWithin // nothing happens meanwhile, so nobody stops them
+	w.now += oneOwnerWithin // skip ahead without running the cells
 	if err := oneOwner(w); err == nil {
 		t.Fatal("two owners are taken for one")
 	}
@@ -189,8 +187,8 @@ func TestCheckerFiresForTwoOwners(t *testing.T) {
 
 // Covers: F62.
 func TestFalseDeathCheckerFires(t *testing.T) {
-	broken(t, "F62", nil, func(w *World) {
-		w.After(50*time.Second, func() { // a cell buries one that is well
+	broken(t, "FALSE-DEATH", nil, func(w *World) {
+		w.After(50*time.Second, func() { // a healthy cell is declared dead
 			status := state.CellStatus{Life: state.Dead, Claimants: []wire.CellID{w.Node(0).ID()}}
 			dot := wire.Dot{Actor: w.Node(0).ID(), Sequence: 9 << wire.CounterBits}
 			record := wire.Record{Name: []byte(state.StatusKey(w.Node(1).ID())), EntryCount: 1,
@@ -212,12 +210,12 @@ func TestConvergenceTimeCheckerFires(t *testing.T) {
 	})
 }
 
-func TestSEC_CheckerFires(t *testing.T) {
+func TestConsistencyCheckerFires(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 20*time.Second)
 	dot := wire.Dot{Actor: 77, Sequence: 1 << wire.CounterBits}
 	forge(w.Node(1).cell.Store(), "spread.web", dot, Spec(1, "/bin/a"), nil)
-	if err := checkSameState().Calm(w); err == nil {
+	if err := checkSameState().Settled(w); err == nil {
 		t.Fatal("two states are taken for one")
 	}
 }
@@ -229,11 +227,11 @@ func TestSamePlanCheckerFires(t *testing.T) {
 	w.Node(0).Set("spread.web", Spec(2, "/bin/a"), api.ExpectAny, nil)
 	run(t, w, 30*time.Second)
 	check := checkSamePlan()
-	if err := check.Calm(w); err != nil {
+	if err := check.Settled(w); err != nil {
 		t.Fatal(err)
 	}
 	*w.Node(1).Orchestrator().Plan() = *placement.NewPlanner(1, 2).Compute(nil, nil) // one cell plans nothing
-	if err := check.Calm(w); err == nil {
+	if err := check.Settled(w); err == nil {
 		t.Fatal("different plans are taken for equal")
 	}
 }
@@ -261,8 +259,8 @@ func TestAvail4CheckerFires(t *testing.T) {
 
 // Covers: F14.
 func TestAmplificationCheckerFires(t *testing.T) {
-	broken(t, "F14", []Fault{{At: 30 * time.Second, For: 20 * time.Second, Verb: Spoof, Node: 1}}, func(w *World) {
-		w.After(40*time.Second, func() { // a cell answers strangers generously
+	broken(t, "AMPLIFICATION", []Fault{{At: 30 * time.Second, For: 20 * time.Second, Verb: Spoof, Node: 1}}, func(w *World) {
+		w.After(40*time.Second, func() { // a cell amplifies spoofed traffic
 			for source := range w.network.foreign {
 				for range 100 {
 					w.network.send(w.Node(1), w.Node(1).Address, source, make([]byte, 1200))
@@ -291,7 +289,7 @@ func forge(store *crdt.Store, key string, dot wire.Dot, value, context []byte) {
 
 // Covers: F26.
 func TestVersionCheckerFires(t *testing.T) {
-	broken(t, "F26", []Fault{{At: time.Second, For: time.Hour, Verb: Upgrade, Node: 1}}, func(w *World) {
+	broken(t, "VERSION", []Fault{{At: time.Second, For: time.Hour, Verb: Upgrade, Node: 1}}, func(w *World) {
 		w.After(110*time.Second, func() { // a cell that does not look at contacts
 			datagram := wire.AppendHeader(nil, wire.Header{
 				Version: NextVersions.Max, Type: wire.TypeLeave, Sender: w.Node(0).ID()})
@@ -300,7 +298,7 @@ func TestVersionCheckerFires(t *testing.T) {
 	})
 }
 
-// A placement that ranks the cells anew whenever one dies: replicas of cells that live move too.
+// A placement that ranks the cells again whenever one dies: replicas of cells that live move too.
 // Covers: EXEC-3.
 func TestMinimalMoveCheckerFires(t *testing.T) {
 	faults := append(quietWorkload(), Fault{At: 40 * time.Second, For: 30 * time.Second, Verb: Crash, Node: 1})
@@ -322,7 +320,7 @@ func TestMinimalMoveCheckerFires(t *testing.T) {
 }
 
 // A table without a bound: the cells hold more in it than they say is the most.
-func TestBounds_CheckerFiresForATableThatGrows(t *testing.T) {
+func TestBoundsCheckerFiresForGrowingTable(t *testing.T) {
 	breaks := false
 	bounds := checkOccupancies(func(n *Node) []cell.Occupancy {
 		list := n.cell.Occupancies()
@@ -336,8 +334,8 @@ func TestBounds_CheckerFiresForATableThatGrows(t *testing.T) {
 	brokenFor(t, []*Checker{bounds}, "bounds", quietWorkload(), func(*World) { breaks = true })
 }
 
-// Timers that make timers: work under way that only grows.
-func TestBounds_CheckerFiresForEndlessWork(t *testing.T) {
+// Timers that make timers: work in progress that only grows.
+func TestBoundsCheckerFiresForEndlessWork(t *testing.T) {
 	broken(t, "bounds", nil, func(w *World) {
 		var breed func()
 		breed = func() {
@@ -365,15 +363,15 @@ func TestSafe3CheckerFires(t *testing.T) {
 func TestJoinCheckerFires(t *testing.T) {
 	s := Scenario{Seed: 1, Cells: 3, Duration: time.Minute, Network: NetworkOptions{Loss: 1}}
 	if result := s.Run(nil); RuleOf(result.Failure) != "BOOT-2" {
-		t.Fatalf("nobody reaches anybody, and the rule that objects is: %v", result.Failure)
+		t.Fatalf("no cell can join, but the failure is: %v", result.Failure)
 	}
 }
 
-func TestPanic_CheckerFires(t *testing.T) {
+func TestPanicCheckerFires(t *testing.T) {
 	broken(t, "panic", nil, func(w *World) { w.After(time.Second, func() { panic("an assertion") }) })
 }
 
-func TestStorage_CheckerFires(t *testing.T) {
+func TestStorageCheckerFires(t *testing.T) {
 	broken(t, "storage", nil, func(w *World) {
 		w.After(time.Second, func() { w.Node(0).disk.AppendWrite(1<<40, []byte("no record")) })
 	})
@@ -381,8 +379,8 @@ func TestStorage_CheckerFires(t *testing.T) {
 
 // Covers: F75.
 func TestHandoverCheckerFires(t *testing.T) {
-	broken(t, "F75", quietWorkload(), func(w *World) {
-		w.After(90*time.Second, func() { // two cells stop what serves at the same time
+	broken(t, "MAX-UNAVAILABLE", quietWorkload(), func(w *World) {
+		w.After(90*time.Second, func() { // two cells stop serving instances at once
 			for _, n := range w.Nodes() {
 				for _, i := range n.host.sorted() {
 					n.host.Do(reconcile.Action{Kind: reconcile.Stop, ID: i.id, Key: i.key})
@@ -395,7 +393,7 @@ func TestHandoverCheckerFires(t *testing.T) {
 
 // Covers: F83.
 func TestEnvironmentCheckerFires(t *testing.T) {
-	broken(t, "F83", quietWorkload(), func(w *World) {
+	broken(t, "ENVIRONMENT", quietWorkload(), func(w *World) {
 		w.After(90*time.Second, func() { // a cell starts without the environment
 			raw, _ := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/x", EnvironmentDigest: [32]byte{1}})
 			w.Node(0).host.Do(reconcile.Action{Kind: reconcile.Start, Key: "spread.web", Spec: raw})
@@ -406,7 +404,7 @@ func TestEnvironmentCheckerFires(t *testing.T) {
 // A cell starts something with the environment of another version, or of another workload.
 // Covers: F83.
 func TestCheckerFiresForAnotherEnvironment(t *testing.T) {
-	broken(t, "F83", quietWorkload(), func(w *World) {
+	broken(t, "ENVIRONMENT", quietWorkload(), func(w *World) {
 		w.After(90*time.Second, func() {
 			e := &workload.Environment{Variables: []workload.Variable{{Name: "TOKEN", Value: "old"}}}
 			plain, _ := workload.EncodeEnvironment(e)
@@ -424,7 +422,7 @@ func TestCheckerFiresForAnotherEnvironment(t *testing.T) {
 	})
 }
 
-func TestSOCKET_CheckerFires(t *testing.T) {
+func TestSocketCheckerFires(t *testing.T) {
 	broken(t, "SOCKET", nil, func(w *World) {
 		w.After(time.Second, func() { // a cell goes on with a socket that it has closed
 			n := (*port)(w.Node(0))
@@ -440,7 +438,7 @@ func TestSOCKET_CheckerFires(t *testing.T) {
 }
 
 // Every rule that can end a run has been broken above, and the table in docs/testing.md says where.
-func TestSim_EveryRuleHasAMutation(t *testing.T) {
+func TestEverySimRuleHasMutation(t *testing.T) {
 	var source []byte
 	for _, file := range []string{"mutation_test.go", "mutation_load_test.go"} {
 		part, err := os.ReadFile(file)

@@ -13,7 +13,7 @@ import (
 type circle struct {
 	w      *World
 	merge  bool
-	asking map[*Node]int // process of a machine that has a connect under way
+	asking map[*Node]int // process of a machine that has a connect in progress
 }
 
 // newCircle makes the machines; with merge each of them has a workload of its own.
@@ -64,7 +64,7 @@ func (c *circle) start() {
 	}
 }
 
-// one reports whether all are active members of one cluster that has everybody's configuration.
+// one reports whether all cells are active in one cluster with all their configuration.
 func (c *circle) one() bool {
 	nodes := c.w.Nodes()
 	for _, n := range nodes {
@@ -96,8 +96,7 @@ func (c *circle) describe() string {
 	return text
 }
 
-// Cells that join each other at the same time end in one cluster, whoever was faster, and with --merge nothing of
-// what any of them had is lost. Any of them can leave again (D1, BOOT-2).
+// Cells that join each other concurrently form one cluster, lose nothing with --merge, and can leave again (BOOT-2).
 // Covers: BOOT-2.
 func TestCellsThatJoinEachOther(t *testing.T) {
 	for _, cells := range []int{2, 3} {

@@ -9,22 +9,21 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// NATKind is what stands between a machine and the others.
+// NATKind is the type of NAT or firewall in front of a machine.
 type NATKind uint8
 
-// Kinds. Mapping and filter are those of RFC 4787: a mapping that depends on nothing but the inner address
-// keeps one port, a filter that depends on nothing lets everybody in.
+// NAT kinds, in the terms of RFC 4787.
 const (
-	Public         NATKind = iota // nothing: a global address of its own
-	FullCone                      // one port; lets everybody in
-	RestrictedCone                // one port; lets in whom it was used to send to, by address
-	PortRestricted                // one port; by address and port
-	Symmetric                     // another port for each destination; by address and port
-	OneToOne                      // a global address of its own that it does not know of, as clouds do
+	Public         NATKind = iota // no NAT
+	FullCone                      // endpoint-independent mapping and filtering
+	RestrictedCone                // address-dependent filtering
+	PortRestricted                // address- and port-dependent filtering
+	Symmetric                     // endpoint-dependent mapping and filtering
+	OneToOne                      // static 1:1 NAT, as in clouds
 	NoHairpin                     // port-restricted; all machines of this kind share one router and switch
-	DoubleNAT                     // a port-restricted router behind another one
+	DoubleNAT                     // two port-restricted NATs in series
 	Blocked                       // a filter lets datagrams pass to and from the first machine only
-	Firewall                      // a global address of its own, known to it; lets in answers, by address and port
+	Firewall                      // stateful firewall without translation
 	NATKinds                      // how many there are
 )
 
@@ -33,7 +32,7 @@ var natNames = [NATKinds]string{"public", "full-cone", "restricted", "port-restr
 
 func (k NATKind) String() string { return natNames[k] }
 
-// ParseNATKind reads what String writes.
+// ParseNATKind is the inverse of NATKind.String.
 func ParseNATKind(text string) (NATKind, error) {
 	if i := slices.Index(natNames[:], text); i >= 0 {
 		return NATKind(i), nil
@@ -41,11 +40,10 @@ func ParseNATKind(text string) (NATKind, error) {
 	return 0, fmt.Errorf("router %q: want one of %v", text, natNames)
 }
 
-// mappingTTL is how long a router remembers a mapping that is not used from inside: the shortest of
-// common ones.
+// mappingTTL is the idle timeout of a mapping, the shortest in common use.
 const mappingTTL = 30 * time.Second
 
-// router translates for the machines behind it.
+// router simulates a NAT or firewall.
 type router struct {
 	world    *World
 	kind     NATKind
@@ -55,8 +53,8 @@ type router struct {
 	nested   []*router
 	mappings map[mappingKey]*mapping
 	ports    map[uint16]*mapping
-	tracked  *tracking // in the place of the two before, for a router with Options.Tracking
-	epoch    int       // of its memory; ports differ in each
+	tracked  *tracking // replaces the mapping tables if Options.Tracking is set
+	epoch    int       // incremented on reset, which changes the ports
 	down     bool
 }
 
@@ -110,7 +108,7 @@ func (w *World) place(n *Node) {
 		n.Address = netip.AddrPortFrom(global, wire.Port)
 		return
 	}
-	// The same private addresses everywhere, as in life.
+	// All sites use the same private range, as is common.
 	n.Address = netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 168, 0, byte(1 + len(r.inner))}), wire.Port)
 }
 
@@ -129,7 +127,7 @@ func (r *router) forget() {
 	r.epoch++
 }
 
-// Rebind makes the routers of a machine forget everything (F36).
+// Rebind drops all mappings of the machine's NATs.
 func (n *Node) Rebind() {
 	for r := n.router; r != nil; r = r.outer {
 		r.forget()
@@ -223,8 +221,8 @@ func (r *router) in(source netip.AddrPort, port uint16) (netip.AddrPort, bool) {
 	return m.key.inner, passes
 }
 
-// resolve follows a datagram from a machine to where it arrives: nil for nowhere. source is what the
-// receiver sees, and socket is the one of its that hears it.
+// resolve routes a datagram and returns the receiving node (nil if dropped), the source address that it sees, and its
+// socket.
 func (n *network) resolve(from *Node, source, to netip.AddrPort) (target *Node, seen netip.AddrPort, socket int) {
 	w := n.world
 	for r := from.router; r != nil; r = r.outer {
@@ -268,8 +266,7 @@ func (n *network) resolve(from *Node, source, to netip.AddrPort) (target *Node, 
 	}
 }
 
-// Move gives a machine without a router another address, as a DHCP server does. The cell is told after a while, as by
-// its process.
+// Move changes a public machine's address, as DHCP might. The cell learns of it after a delay.
 func (n *Node) Move(address netip.AddrPort) {
 	if n.NAT != Public {
 		panic("sim: only a machine without a router can be moved")

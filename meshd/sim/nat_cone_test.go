@@ -9,9 +9,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A cell behind a router that lets everybody in calls itself PUBLIC and keeps no home, so nobody keeps its address
-// for it, and among many cells that need help it rarely asks one straight where it is. When its router forgets and
-// gives it another port, or is switched off for some seconds, it learns so from whoever hears it first (F31, F36).
+// A cell behind a full cone is PUBLIC and has no home relay keepalives. It must learn of a rebinding or NAT reboot from
+// the first peer that sees its new address.
 // Covers: F31, F36.
 func TestPublicConeComesBackAfterRebinding(t *testing.T) {
 	for _, kind := range []NATKind{FullCone, OneToOne} {
@@ -24,7 +23,7 @@ func TestPublicConeComesBackAfterRebinding(t *testing.T) {
 			n.Boot()
 			w.rejoin(n)
 			run(t, w, 60*time.Second)
-			if n.cell.Finding().Reach == wire.ReachPublic { // else nobody was left who had never met it
+			if n.cell.Finding().Reach == wire.ReachPublic { // otherwise no uncontacted peer was left for a dial-back
 				public++
 			}
 			for round := range 6 {
@@ -58,12 +57,12 @@ func TestPublicConeComesBackAfterRebinding(t *testing.T) {
 	}
 }
 
-// A cell that reaches no other one than a cell that left finds it again when it is back (F66, seed 3732031993).
+// A cell reconnects when its only reachable peer leaves and rejoins.
 // Covers: F66.
-func TestTheOnlyWayLeavesAndReturns(t *testing.T) {
+func TestOnlyReachablePeerRejoins(t *testing.T) {
 	for _, kinds := range [][]NATKind{
 		{Public, Public, Blocked, Symmetric, DoubleNAT, Symmetric, Public, FullCone},
-		{Public, Public, Blocked}, // with a single other cell nobody is isolated (seed 915173922)
+		{Public, Public, Blocked}, // a single peer never counts as isolation
 	} {
 		for _, absence := range []time.Duration{0, 30 * time.Second, 20 * time.Minute} {
 			for _, seed := range seeds(3) {

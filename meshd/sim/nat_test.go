@@ -36,9 +36,9 @@ func formBehind(t *testing.T, seed uint64, kinds []NATKind, options NetworkOptio
 
 // Machines with addresses of IP version 6 need no translation, but their firewalls let in nothing but answers: two of
 // them go direct all the same, since both send at once, at the first attempt, and stay so after their firewalls have
-// forgotten everything (F33, F35).
+// forgotten everything.
 // Covers: F33, F35.
-func TestVersion6BehindFirewalls(t *testing.T) {
+func TestIPv6BehindFirewalls(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := New(Options{Seed: seed, Cells: 6, NAT: []NATKind{Public, Public, Firewall, Firewall, Firewall, Firewall}, Version6: true})
 		if err := w.Form(2 * time.Minute); err != nil {
@@ -68,11 +68,9 @@ func TestVersion6BehindFirewalls(t *testing.T) {
 	}
 }
 
-// The class comes from dial-backs and from votes of observers, per scope (F31, F32): a machine that joins a
-// cluster which is there already is classified as what its router is, and everybody else reads in its contact at
-// which address the others see it, if that is not its own (BOOT-4).
+// A joining machine classifies its NAT correctly and publishes its observed address (BOOT-4).
 // Covers: BOOT-4, F31, F32.
-func TestClassOfEveryRouter(t *testing.T) {
+func TestClassifyEveryNAT(t *testing.T) {
 	want := map[NATKind]wire.Reach{
 		Public: wire.ReachPublic, FullCone: wire.ReachPublic, OneToOne: wire.ReachPublic,
 		RestrictedCone: wire.ReachPunched, PortRestricted: wire.ReachPunched, NoHairpin: wire.ReachPunched,
@@ -106,8 +104,8 @@ func TestClassOfEveryRouter(t *testing.T) {
 	}
 }
 
-// A cell behind a symmetric router is a full member: ten idle minutes see no write about anybody's life, and
-// then a write reaches it within two seconds (F36).
+// A cell behind a symmetric NAT causes no status changes in ten idle minutes, and then receives a write within two
+// seconds.
 // Covers: F36.
 func TestIdleRelayedCellStaysAMember(t *testing.T) {
 	kinds := []NATKind{Public, Public, Public, Symmetric, Symmetric, Blocked, PortRestricted}
@@ -138,8 +136,7 @@ func TestIdleRelayedCellStaysAMember(t *testing.T) {
 	}
 }
 
-// A router that forgets its mappings, or is switched off for some seconds, costs its cell at most 10 s, and
-// nobody is declared dead because of a mapping (F36).
+// A cell recovers from a NAT rebinding or reboot within 10 s, with no false deaths.
 // Covers: F36.
 func TestRebindingAndRebootRecover(t *testing.T) {
 	slowest := time.Duration(0)
@@ -170,8 +167,7 @@ func TestRebindingAndRebootRecover(t *testing.T) {
 				until(t, w, 10*time.Second, key+" everywhere", func() bool { return heldBy(w, key) == 6 })
 				run(t, w, 40*time.Second)
 			}
-			// A full cone is reached by anybody, so anybody accuses it: two seconds without router and five
-			// accusers are a death like any other.
+			// Any cell may suspect a full cone, so a two-second outage can legitimately count as a death.
 			if len(*deaths) != 0 && kind != FullCone {
 				t.Errorf("%v, seed %d: declared dead: %v", kind, seed, *deaths)
 			}
@@ -179,8 +175,7 @@ func TestRebindingAndRebootRecover(t *testing.T) {
 	}
 }
 
-// A home dies: its clients go on through the other one, find a new one, and nobody takes them for dead.
-// Without any public cell left but one, everybody is still reached through it (AVAIL-5).
+// Clients of a failed home relay find another without being declared dead. One public cell is enough (AVAIL-5).
 // Covers: AVAIL-5, F36.
 func TestOnePublicCellIsEnough(t *testing.T) {
 	for _, seed := range seeds(3) {
@@ -220,9 +215,8 @@ func TestOnePublicCellIsEnough(t *testing.T) {
 	}
 }
 
-// A crash of a relayed cell is found through its homes, by nobody else (F36).
 // Covers: F36.
-func TestOnlyHomesAccuseARelayedCell(t *testing.T) {
+func TestOnlyHomeRelaysSuspectRelayedCell(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := formBehind(t, seed, []NATKind{Public, Public, Public, Public, Symmetric, Symmetric, PortRestricted}, NetworkOptions{})
 		run(t, w, 45*time.Second)
@@ -248,10 +242,9 @@ func TestOnlyHomesAccuseARelayedCell(t *testing.T) {
 	}
 }
 
-// A home that a cell does not reach any more is replaced by one that answers, and nothing is published while
-// nobody does (F36).
+// An unreachable home relay is replaced only by one that responds.
 // Covers: F36.
-func TestLostHomeIsReplaced(t *testing.T) {
+func TestLostHomeRelayIsReplaced(t *testing.T) {
 	for _, kind := range []NATKind{Symmetric, PortRestricted} {
 		w := formBehind(t, 3, []NATKind{Public, Public, Public, Public, kind, Symmetric}, NetworkOptions{})
 		run(t, w, 45*time.Second)
@@ -279,7 +272,7 @@ func TestLostHomeIsReplaced(t *testing.T) {
 	}
 }
 
-// What comes through a relay teaches nobody an address: nobody is ever looked for where its relay is (F155).
+// A relay's address is never mistaken for the sender's.
 // Covers: F155.
 func TestRelayedDatagramsTeachNoAddress(t *testing.T) {
 	w := formBehind(t, 1, behindAll(1), NetworkOptions{})
@@ -303,8 +296,7 @@ func TestRelayedDatagramsTeachNoAddress(t *testing.T) {
 	}
 }
 
-// What a cell behind a router says in a stream reaches every other cell, and theirs reach it, whatever is between
-// them: straight, through a home of either, or through both (STREAM-3, F36).
+// Streams work between all NAT kinds, directly or through one or two home relays (STREAM-3).
 // Covers: STREAM-3, F36.
 func TestStreamsThroughAnyRouter(t *testing.T) {
 	kinds := []NATKind{Public, Public, Public, Symmetric, Symmetric, PortRestricted, Blocked, OneToOne}
@@ -333,8 +325,7 @@ func TestStreamsThroughAnyRouter(t *testing.T) {
 	}
 }
 
-// Behind routers, through relays and in relayed streams, nothing that was planted can be read from the wire: the
-// configuration, what a stream says, the cluster's key (F17, F36, F151).
+// Configuration, stream data and the cluster key never appear in relayed traffic.
 // Covers: F17, F36.
 func TestNothingIsReadableThroughRelays(t *testing.T) {
 	w := formBehind(t, 1, []NATKind{Public, Public, Symmetric, Symmetric, PortRestricted, Blocked}, NetworkOptions{})
@@ -394,8 +385,7 @@ func TestNothingIsReadableThroughRelays(t *testing.T) {
 	}
 }
 
-// In a cluster of more cells than a cell hears from in ten seconds, routers that forget or fail cost their cells
-// no longer, whatever is going on (F36).
+// Recovery from rebinding is equally fast in a large cluster.
 // Covers: F36.
 func TestRebindingAmongMany(t *testing.T) {
 	slowest := time.Duration(0)

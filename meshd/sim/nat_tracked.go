@@ -5,14 +5,13 @@ import (
 	"time"
 )
 
-// tracking is the table of a router that translates as Linux does for several machines: each connection keeps its port as
-// long as no other machine has the same port towards the same peer. Else it gets another one, and what the machine begins
-// from then on gets that one, too. So two machines that use one inner port and met some peers in different order are each
-// seen at two ports, which neither chose nor knows.
+// tracking models Linux connection tracking. A connection keeps its source port unless another machine uses that port
+// towards the same peer. It then gets a new port, which the machine's later connections reuse. Two machines with the
+// same inner port can thus each be seen at two ports.
 type tracking struct {
 	inner map[[2]netip.AddrPort]*connection // by inner address and peer
 	outer map[outerKey]*connection
-	order []*connection // as they began, for the newest of a machine
+	order []*connection // in creation order
 }
 
 type outerKey struct {
@@ -30,7 +29,7 @@ func newTracking() *tracking {
 	return &tracking{inner: make(map[[2]netip.AddrPort]*connection), outer: make(map[outerKey]*connection)}
 }
 
-// expire forgets what was not used lately.
+// expire removes idle connections.
 func (t *tracking) expire(now time.Duration) {
 	kept := t.order[:0]
 	for _, c := range t.order {
@@ -44,7 +43,7 @@ func (t *tracking) expire(now time.Duration) {
 	t.order = kept
 }
 
-// port returns the outer port of what goes from an inner address to a peer.
+// port returns the external port for a connection.
 func (t *tracking) port(w *World, source, to netip.AddrPort) uint16 {
 	c := t.inner[[2]netip.AddrPort{source, to}]
 	if c == nil || w.now-c.used >= mappingTTL {

@@ -8,12 +8,12 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// NetworkOptions describe the weather.
+// NetworkOptions sets the network's delay and fault rates.
 type NetworkOptions struct {
 	DelayMin, DelayMax time.Duration // one way; zero means 0.2..1 ms
 	Loss               float64       // probability that a datagram vanishes
 	Duplicate          float64       // probability that it arrives twice
-	Reorder            float64       // probability that it is held back by up to ReorderBy
+	Reorder            float64       // probability of an extra delay of up to ReorderBy
 	ReorderBy          time.Duration // zero means 50 ms
 }
 
@@ -25,19 +25,19 @@ type network struct {
 	cut        map[[2]int]int // from, to; how many faults cut the direction
 	group      []int          // partition number by node; empty = one network
 	free       [][]byte
-	foreign    map[netip.AddrPort]*foreignTraffic // of addresses that are no machine of this world
+	foreign    map[netip.AddrPort]*foreignTraffic // by spoofed address
 	tap        func(from, to *Node, datagram []byte)
-	foreignTap func(to netip.AddrPort, datagram []byte)   // what goes to addresses that are no machine of this world
+	foreignTap func(to netip.AddrPort, datagram []byte)   // receives datagrams sent to spoofed addresses
 	drop       func(from, to *Node, datagram []byte) bool // for tests that break something
 
-	epoch, weather, parted int           // numbers of faults: only the latest of a kind is undone at its end
-	stormy                 time.Duration // last moment of weather in which cells may take each other for dead
+	epoch, networkFault, parted int           // numbers of faults: only the latest of a kind is undone at its end
+	stormy                      time.Duration // last time that network faults could excuse a false death
 
 	Sent, Delivered, Lost uint64
 	Bytes                 uint64
 }
 
-// foreignTraffic is what one node exchanged with an address that nobody owns: an attacker's victim (F14).
+// foreignTraffic counts the bytes exchanged with a spoofed address.
 type foreignTraffic struct{ in, out int }
 
 func (n *network) init(w *World, options NetworkOptions) {
@@ -57,13 +57,13 @@ func (n *network) setOptions(options NetworkOptions) {
 	n.options = options
 }
 
-// SetNetwork changes the weather from now on.
+// SetNetwork changes the network conditions.
 func (w *World) SetNetwork(options NetworkOptions) {
 	w.Storm()
 	w.network.setOptions(options)
 }
 
-// Storm returns when the weather was last such that cells may take each other for dead without blame.
+// Storm returns the last time that network faults were severe enough to excuse a false death.
 func (w *World) Storm() time.Duration {
 	options := w.network.options
 	if options.Loss > stormLoss || options.DelayMax > stormDelay || options.Reorder > 0 && options.ReorderBy > stormDelay {
@@ -72,13 +72,13 @@ func (w *World) Storm() time.Duration {
 	return w.network.stormy
 }
 
-// The failure detector is made for losses up to 5 % and tested with more (F62, F70).
+// The failure detector is made for losses up to 5 % and tested with more.
 const (
 	stormLoss  = 0.06
 	stormDelay = 250 * time.Millisecond
 )
 
-// Network returns the present weather.
+// Network returns the current network conditions.
 func (w *World) Network() NetworkOptions { return w.network.options }
 
 // Traffic returns datagrams and bytes sent since the beginning.
@@ -207,7 +207,7 @@ func (n *network) send(from *Node, source, to netip.AddrPort, datagram []byte) {
 	}
 }
 
-// Inject delivers a datagram that seems to come from an address that is no machine of this world.
+// Inject delivers a datagram from a spoofed address.
 func (w *World) Inject(source netip.AddrPort, target *Node, datagram []byte) {
 	traffic := w.network.foreign[source]
 	if traffic == nil {
@@ -222,7 +222,7 @@ func (n *network) schedule(from int, source netip.AddrPort, target *Node, datagr
 	n.scheduleVia(from, source, target, 0, datagram)
 }
 
-// scheduleVia delivers to one of the further sockets of a machine, 0 for the cell's own.
+// scheduleVia schedules delivery to a socket; 0 is the main one.
 func (n *network) scheduleVia(from int, source netip.AddrPort, target *Node, socket int, datagram []byte) {
 	delay := n.options.DelayMin
 	if spread := n.options.DelayMax - n.options.DelayMin; spread > 0 {

@@ -32,16 +32,16 @@ type Node struct {
 	cell    *cell.Cell
 	disk    *disk
 	host    *host
-	offset  time.Duration // of its clock
+	offset  time.Duration // clock offset
 	paused  bool
 	starved bool          // a fault lets the process run in short slices only
 	queue   []func()      // inputs that came while paused
 	tick    uint64        // number of the newest tick event
 	armed   time.Duration // when it comes, 0 = none is armed
-	due     clock.Instant // when the cell wants to be called, as it said after its last input
+	due     clock.Instant // the cell's deadline after its last input
 	run     int           // number of the process on this machine
 
-	// For checkers: since when nothing was done to the machine, its process or its links.
+	// Time of the last fault affecting the machine, its process or its links.
 	disturbed time.Duration
 	outside   bool // it left the cluster, or forgot it, and has not joined again
 	booted    time.Duration
@@ -50,13 +50,13 @@ type Node struct {
 	reserved  bool // a fault holds the machine down or paused; others leave it alone
 	joining   bool
 	keysMax   uint32         // of this cell, 0 = the world's
-	machine   Machine        // what it offers
-	arch      string         // of its processor, "" = this machine's
-	versions  wire.Versions  // of the protocol that the installed meshd speaks
+	machine   Machine        // capacity and policy
+	arch      string         // CPU architecture; "" for the native one
+	versions  wire.Versions  // supported protocol versions
 	forced    bool           // it was told to leave by force
-	sockets   map[int]uint16 // ports of the cell's further sockets
-	noSearch  bool           // it was told to search for no ports
-	nextPort  uint16         // counts them
+	sockets   map[int]uint16 // ports of the auxiliary sockets
+	noSearch  bool           // port search is disabled
+	nextPort  uint16         // for the next auxiliary socket
 }
 
 // Cell is the running cell, nil while meshd is down.
@@ -68,7 +68,7 @@ func (n *Node) Orchestrator() *orchestrator.Orchestrator { return n.assembly.Orc
 // Up reports whether meshd runs.
 func (n *Node) Up() bool { return n.cell != nil }
 
-// Boot starts meshd from what the disk holds.
+// Boot starts meshd from the disk's state.
 func (n *Node) Boot() {
 	if n.cell != nil {
 		return
@@ -121,7 +121,7 @@ func (n *Node) Boot() {
 	n.host.connect()
 }
 
-// Kill ends meshd at once. The disk keeps what was synced, the host keeps what it runs.
+// Kill kills meshd. Synced data and running instances survive.
 func (n *Node) Kill() {
 	if n.cell == nil {
 		return
@@ -146,7 +146,7 @@ func (n *Node) PowerOff() {
 // Wipe loses the disk of a machine that is down.
 func (n *Node) Wipe() { n.disk.wipe() }
 
-// Pause stops the process without killing it, as SIGSTOP does; the clock goes on (F65).
+// Pause stops the process without killing it, as SIGSTOP does; the clock goes on.
 func (n *Node) Pause() {
 	n.paused = true
 	n.world.disturb(n)
@@ -167,7 +167,7 @@ func (n *Node) Resume() {
 	n.rearm()
 }
 
-// JumpClock moves the node's clock forward, as a suspended laptop's does (F11).
+// JumpClock moves the node's clock forward, as a suspended laptop's does.
 func (n *Node) JumpClock(d time.Duration) {
 	n.world.disturb(n)
 	n.offset += d
@@ -178,10 +178,10 @@ func (n *Node) JumpClock(d time.Duration) {
 // inputsPausedMax bounds what a paused process' socket holds.
 const inputsPausedMax = 1000
 
-// Input hands one input to the cell, for tests of inputs that nothing here models.
+// Input runs f as an input to the cell, for inputs that the simulator does not model.
 func (n *Node) Input(f func(now clock.Instant)) { n.input(f) }
 
-// input hands one input to the cell, arms its next tick, and lets the checkers look.
+// input delivers an input, schedules the next tick and runs the checkers.
 func (n *Node) input(f func(now clock.Instant)) {
 	if n.cell == nil {
 		return
@@ -353,7 +353,7 @@ func (n *Node) Set(key string, value []byte, expect uint64, done func(cell.Respo
 	})
 }
 
-// Delete deletes a key, whatever it holds.
+// Delete deletes a key unconditionally.
 func (n *Node) Delete(key string) {
 	write := api.WriteRequest{Expect: api.ExpectAny, Key: key}
 	n.Command(cell.Request{Code: api.CodeDelete, Payload: write.Append(nil)}, func(r cell.Response) {
@@ -373,7 +373,7 @@ func (n *Node) Resolve(key string, value []byte) {
 	})
 }
 
-// alarms counts what the node's status warns of, by severity.
+// alarms counts the node's alarms by severity.
 func (n *Node) alarms() map[string]int {
 	counts := make(map[string]int)
 	n.Command(cell.Request{Code: api.CodeStatus}, func(r cell.Response) {

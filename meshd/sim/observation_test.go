@@ -14,8 +14,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A member may tell a cell in PINGs, and in PONGs that nobody asked for, that it was seen at any address: what it
-// knows of its own address and class stays the same (F23).
+// Addresses in PINGs and unsolicited PONGs do not affect classification.
 // Covers: F23.
 func TestForgedPingsChangeNoClass(t *testing.T) {
 	for kind, want := range map[NATKind]wire.Reach{Public: wire.ReachPublic, PortRestricted: wire.ReachPunched} {
@@ -51,7 +50,7 @@ func TestForgedPingsChangeNoClass(t *testing.T) {
 	}
 }
 
-// metricOf is one of the figures that a cell gives.
+// metricOf returns one of a cell's metrics.
 func metricOf(t *testing.T, n *Node, name string) float64 {
 	t.Helper()
 	var status api.Status

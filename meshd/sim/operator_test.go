@@ -12,14 +12,14 @@ import (
 	"colloid.net/meshd/reconcile"
 )
 
-// What operators do every day must not look like a disk that went back in time: a key is written by several
-// cells in turn, the door is locked here and opened there, a cell leaves and comes back (F1).
+// Routine operations must not look like a restore from backup: alternating writers, lock and unlock on different cells,
+// and a rejoin.
 // Covers: F1.
 func TestWritesInTurnRaiseNoAlarm(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
-		calm := func(what string) {
+		faultFree := func(what string) {
 			t.Helper()
 			for _, n := range w.Nodes() {
 				if alarms := n.alarms(); alarms["warning"]+alarms["critical"] > 0 {
@@ -31,7 +31,7 @@ func TestWritesInTurnRaiseNoAlarm(t *testing.T) {
 			w.Node(i%3).Set("spread.a", Spec(0, fmt.Sprintf("/bin/%d", i)), api.ExpectAny, nil)
 			run(t, w, time.Second)
 		}
-		calm("writes in turn")
+		faultFree("writes in turn")
 		for i := range 6 {
 			w.Node(i%3).Command(request(api.CodeAdmission, []string{`{"action":"lock"}`, `{"action":"unlock","from":["10.0.0.0/8"],"for":60000000000}`}[i%2]), func(r cell.Response) {
 				if r.Status != api.OK {
@@ -40,7 +40,7 @@ func TestWritesInTurnRaiseNoAlarm(t *testing.T) {
 			})
 			run(t, w, time.Second)
 		}
-		calm("locking and unlocking")
+		faultFree("locking and unlocking")
 		leaver := w.Node(2)
 		left := false
 		leaver.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 1}}, func(cell.Response) { left = true })
@@ -48,12 +48,12 @@ func TestWritesInTurnRaiseNoAlarm(t *testing.T) {
 		leaver.connect(w.Node(0), true, nil)
 		until(t, w, time.Minute, "back again", func() bool { return settled(w) })
 		run(t, w, 20*time.Second)
-		calm("leaving and coming back")
+		faultFree("leaving and coming back")
 	}
 }
 
-// Connecting a cell to itself, as with one list of seeds for all machines, is refused and costs it nothing:
-// it is no sign of a cloned disk (F2).
+// Connecting a cell to itself, as with one list of seeds for all machines, is refused and costs it nothing: it is no
+// sign of a cloned disk.
 // Covers: F2.
 func TestConnectToItselfKeepsTheIdentity(t *testing.T) {
 	for _, seed := range seeds(3) {
@@ -77,8 +77,7 @@ func TestConnectToItselfKeepsTheIdentity(t *testing.T) {
 	}
 }
 
-// A machine that had to draw a new id is still listed under the old one, at the same address. What it sends
-// there comes back to it, which is no sign of a clone either (F2).
+// After an ID change, datagrams to the old ID loop back. That is not a duplicate ID.
 // Covers: F2.
 func TestOwnDatagramsAreNoClone(t *testing.T) {
 	for _, seed := range seeds(3) {
@@ -95,10 +94,9 @@ func TestOwnDatagramsAreNoClone(t *testing.T) {
 	}
 }
 
-// Whatever nobody can take over is stopped by leaving: on the last cell at once, elsewhere when the hand-over
-// has taken too long, and also when the workload is in conflict (F8).
+// Leaving stops the instances that cannot be handed over: at once on the last cell, and otherwise after the timeout.
 // Covers: F8.
-func TestLeaveStopsWhatIsLeft(t *testing.T) {
+func TestLeaveStopsRemainingInstances(t *testing.T) {
 	for _, seed := range seeds(3) {
 		for _, cells := range []int{1, 2} {
 			w := form(t, Options{Seed: seed, Cells: cells})
@@ -122,8 +120,7 @@ func TestLeaveStopsWhatIsLeft(t *testing.T) {
 	}
 }
 
-// A name belongs to one workload, whatever its kind: what a cell says of its instances and of what its host
-// denies is kept under the name, and a second workload would overwrite it.
+// Endpoints and denials are keyed by name, so two workload kinds cannot share one.
 // Covers: F101.
 func TestNamesAreUniqueAcrossKinds(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 2})
@@ -148,9 +145,8 @@ func TestNamesAreUniqueAcrossKinds(t *testing.T) {
 	}
 }
 
-// Whoever asks why a workload does not run is told, on its cell, how it ended.
 // Covers: F158.
-func TestExplainSaysHowAnInstanceEnded(t *testing.T) {
+func TestExplainShowsExitReason(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 1})
 	run(t, w, 15*time.Second)
 	n := w.Node(0)
@@ -173,8 +169,7 @@ func TestExplainSaysHowAnInstanceEnded(t *testing.T) {
 	}
 }
 
-// A cell that hears nobody when it starts says so, instead of catching up for ever without a word. So does the
-// copy of a directory whose original runs: the others take what it sends for repetitions (F2, F5).
+// A booting cell that gets no response raises an alarm. So does a clone whose datagrams are dropped as replays.
 // Covers: F5.
 func TestSilentBootIsAnAlarm(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 2})

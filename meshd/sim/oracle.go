@@ -15,21 +15,20 @@ import (
 type write struct {
 	key     string
 	dot     wire.Dot
-	seen    map[wire.CellID]uint64 // what the author had seen
+	seen    map[wire.CellID]uint64 // causal context
 	value   []byte                 // empty = delete
 	at      time.Duration
 	durable bool
-	lost    map[*Node]bool // machines whose disks went back behind it
-	excused bool           // the only copies were on a disk that was lost: it may be gone, and all it superseded may be back
+	lost    map[*Node]bool // machines whose disks lost it
+	excused bool           // all copies were lost, so it may vanish and older values may return
 }
 
 func (w *write) supersedes(other *write) bool {
 	return w.seen[other.dot.Actor] >= other.dot.Sequence
 }
 
-// oracle remembers every operator write in the cluster and knows, from what its author had seen, what
-// every register must hold in the end (SAFE-4): all durable writes that no other supersedes, and none that
-// another supersedes. It never looks at how the cells compute that.
+// oracle records all operator writes and independently computes each register's final value: exactly the durable writes
+// that no other supersedes (SAFE-4).
 type oracle struct {
 	world    *World
 	writes   map[string][]*write
@@ -49,11 +48,11 @@ func (o *oracle) checker() *Checker {
 		Name:  "SAFE-4",
 		Write: o.note,
 		Every: 10 * time.Second, Periodic: o.plausible,
-		Calm: o.exact,
+		Settled: o.exact,
 	}
 }
 
-// note takes down a write.
+// note records a write.
 func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
 	if state.CategoryOf(record.Name) != state.Operator || n.cell.ClusterID() != o.world.cluster {
 		return nil
@@ -61,7 +60,7 @@ func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
 	own := wire.Dot{Actor: n.cell.Self(), Sequence: wire.ContextLookup(record.Context, n.cell.Self())}
 	if list := o.writes[string(record.Name)]; own.Sequence == 0 && len(list) > 0 {
 		for raw := record.Context; len(raw) >= wire.DotSize; raw = raw[wire.DotSize:] {
-			dot := wire.DotAt(raw) // the write before goes on: it had seen more than one record names (F49)
+			dot := wire.DotAt(raw) // continuation of the previous write's context
 			list[len(list)-1].seen[dot.Actor] = dot.Sequence
 		}
 		return nil
@@ -85,7 +84,7 @@ func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
 	// The author had seen its own earlier writes of the key: those its register held.
 	if register, found := n.cell.Store().Get(record.Name); found {
 		switch earlier := wire.ContextLookup(register.Context(), own.Actor); {
-		case earlier == own.Sequence: // it is in the store already: a wish to drain that ends with its cell
+		case earlier == own.Sequence: // already applied: a departing cell clearing its drain flag
 			w.seen[own.Actor] = own.Sequence - 1
 		case earlier > 0 && earlier < own.Sequence:
 			w.seen[own.Actor] = earlier
@@ -93,7 +92,7 @@ func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
 	}
 	for _, other := range o.writes[w.key] {
 		if other.dot == w.dot {
-			other.excused, w.excused = true, true // a restored disk counts again from where it was (F1)
+			other.excused, w.excused = true, true // a restored disk reuses dots
 		}
 	}
 	o.writes[w.key] = append(o.writes[w.key], w)
@@ -161,8 +160,7 @@ func (o *oracle) holds(n *Node, w *write) bool {
 	return n.cell.Store().Stable(w.dot.Actor) >= w.dot.Sequence
 }
 
-// plausible looks at all cells while faults are going on: no value out of thin air, and none beside a
-// value that supersedes it.
+// plausible checks, during faults, that no cell holds a value that was never written or that it knows to be superseded.
 func (o *oracle) plausible(w *World) (problem error) {
 	for _, n := range w.nodes {
 		if n.cell == nil || n.cell.ClusterID() != w.cluster {
@@ -185,7 +183,7 @@ func (o *oracle) plausibleRegister(n *Node, r crdt.Register) error {
 		raw = rest
 		i := slices.IndexFunc(list, func(w *write) bool { return w.dot == dot })
 		if i < 0 {
-			return fmt.Errorf("n%d holds %s with %v, which nobody wrote", n.Index, r.Name(), dot)
+			return fmt.Errorf("n%d holds %s with %v, which was never written", n.Index, r.Name(), dot)
 		}
 		if !bytes.Equal(list[i].value, value) && !list[i].excused {
 			return fmt.Errorf("n%d holds another value under %v of %s than was written", n.Index, dot, r.Name())

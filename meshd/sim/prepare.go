@@ -12,30 +12,28 @@ import (
 	"colloid.net/workload"
 )
 
-// preparing is what a host fetches ahead, one after the other. What it has fetched is on its disk and survives a loss of
-// power, what it was asked for does not.
+// preparing models a host's sequential prefetch queue. Fetched images survive a power loss; queued requests do not.
 type preparing struct {
-	// Fetch is how long it takes to fetch and compile what an image or a module needs. A start of what is not here takes
-	// as much longer.
+	// Fetch is the time to fetch and compile an image or module. A start without a prefetch takes that much longer.
 	Fetch time.Duration
 	// Missing says why a specification cannot be prepared, "" if it can.
 	Missing func(spec *workload.Spec) string
-	// Old is a runnerd that knows no Prepare.
+	// Old simulates a runnerd without Prepare support.
 	Old bool
-	// Mute is one that never answers any.
+	// Mute simulates a runnerd that never responds to Prepare.
 	Mute bool
 
-	Prepared int             // how often it was asked to
+	Prepared int             // requests received
 	here     map[string]bool // images and modules on the disk
 	line     []reconcile.Action
 	busy     bool
-	fetched  int // how often it has tried
+	fetched  int // fetch attempts
 }
 
-// fetchFailsOneIn is how often fetching ahead fails in random runs: until it is tried again.
+// In random runs, one in fetchFailsOneIn prefetches fails.
 const fetchFailsOneIn = 5
 
-// prepareTime is what random runs have; long enough that much happens meanwhile.
+// prepareTime is the fetch time in random runs, long enough to overlap other events.
 const prepareTime = 700 * time.Millisecond
 
 // prepare takes one request. A repeated one is answered once more, at once if all is here.
@@ -62,7 +60,7 @@ func (h *host) prepare(action reconcile.Action) {
 	h.work()
 }
 
-// withdraw takes a request back that waits; one that is under way is answered, and nobody listens.
+// withdraw removes a queued request. One in progress still completes.
 func (h *host) withdraw(action reconcile.Action) {
 	h.line = slices.DeleteFunc(h.line, func(a reconcile.Action) bool { return a.ID == action.ID })
 }
@@ -109,13 +107,13 @@ func (h *host) answer(action reconcile.Action, failure string) {
 	}
 }
 
-// dropPreparing is the end of a connection, of runnerd or of the machine: nobody is answered any more.
+// dropPreparing discards all requests when the connection closes.
 func (h *host) dropPreparing() {
 	h.line, h.busy = nil, false
 	h.connection++
 }
 
-// fetchTime is how much longer a start takes because not all that it needs is here.
+// fetchTime returns the extra start delay for an image that is not cached.
 func (h *host) fetchTime(spec *workload.Spec) time.Duration {
 	if !placement.Fetches(spec) || h.here[spec.Image] {
 		return 0
@@ -124,9 +122,9 @@ func (h *host) fetchTime(spec *workload.Spec) time.Duration {
 	return h.Fetch
 }
 
-// checkStandingBy is that a cell prepares only what it runs an older version of, or stands by for, never while it boots or
-// before its state is known to be the cluster's, and asks its host for a bounded number at a time.
-func checkStandingBy() *Checker {
+// checkPrefetch verifies that a cell prefetches only for updates or as a failover candidate, only with authoritative
+// state, and with bounded concurrency.
+func checkPrefetch() *Checker {
 	return &Checker{Name: "STANDBY", Action: func(w *World, n *Node, action reconcile.Action) error {
 		if action.Kind != reconcile.Prepare {
 			return nil
@@ -141,12 +139,12 @@ func checkStandingBy() *Checker {
 		case n.host.Old:
 			return fmt.Errorf("n%d asks a runnerd to prepare %s that knows nothing of it", n.Index, action.Key)
 		case len(n.host.line)+1 > reconcile.PreparesMax:
-			return fmt.Errorf("n%d has %d requests to prepare under way", n.Index, len(n.host.line)+1)
+			return fmt.Errorf("n%d has %d prefetches in flight", n.Index, len(n.host.line)+1)
 		}
 		if _, ok := n.Orchestrator().Plan().StandsBy(action.ID.KeyHash, n.ID()); ok || n.updates(action.ID) {
 			return nil
 		}
-		return fmt.Errorf("n%d prepares %s, for which it does not stand by", n.Index, action.Key)
+		return fmt.Errorf("n%d prefetches %s but is not a failover candidate", n.Index, action.Key)
 	}}
 }
 

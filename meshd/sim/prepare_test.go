@@ -13,7 +13,7 @@ import (
 	"colloid.net/workload"
 )
 
-// standing gives a cluster in which workloads run, with the rules that hold in every run.
+// standing returns a cluster in which workloads run, with the rules that hold in every run.
 func standing(t *testing.T, options Options, change func(n *Node)) *World {
 	t.Helper()
 	w := form(t, options)
@@ -70,8 +70,8 @@ func (n *Node) explain(t *testing.T, key string) (e api.Explanation) {
 	return e
 }
 
-// verdictOf is what explain says of a cell on one that is asked.
-func verdictOf(t *testing.T, asked, about *Node) string {
+// placementReason returns the placement reason that asked reports for about.
+func placementReason(t *testing.T, asked, about *Node) string {
 	t.Helper()
 	for _, line := range asked.explain(t, "spread.web").Ranking {
 		if line.Cell == about.ID().String() {
@@ -81,8 +81,8 @@ func verdictOf(t *testing.T, asked, about *Node) string {
 	return ""
 }
 
-// standbyOf is the machine that stands by for a workload, nil if none.
-func (w *World) standbyOf(key string) *Node {
+// failoverCandidateOf returns a workload's failover candidate, or nil.
+func (w *World) failoverCandidateOf(key string) *Node {
 	for _, n := range w.nodes {
 		if n.cell == nil {
 			continue
@@ -103,13 +103,12 @@ func (w *World) runner(t *testing.T, key string) *Node {
 			}
 		}
 	}
-	t.Fatal("nobody runs " + key)
+	t.Fatal("no cell runs " + key)
 	return nil
 }
 
-// A death costs no pull: what stands by has been fetched, and the replica of an image or a module is back as soon as one
-// of a process, though a fetch takes far longer than that.
-func TestStandBy_FailoverCostsNoPull(t *testing.T) {
+// With prefetching, an image or module fails over as fast as a process.
+func TestFailoverNeedsNoPull(t *testing.T) {
 	kinds := []struct {
 		key  string
 		spec workload.Spec
@@ -139,8 +138,8 @@ func TestStandBy_FailoverCostsNoPull(t *testing.T) {
 	}
 }
 
-// Without standing by the same death costs the pull, so the test above looks at something.
-func TestStandBy_AnOlderRunnerdIsAskedNothing(t *testing.T) {
+// Without prefetching, failover includes the pull. This is the control for the test above.
+func TestOldRunnerdGetsNoPrefetch(t *testing.T) {
 	w := standing(t, Options{Seed: 1, Cells: 5}, func(n *Node) {
 		n.host.Fetch, n.host.Old = 40*time.Second, true
 		n.host.connect()
@@ -149,7 +148,7 @@ func TestStandBy_AnOlderRunnerdIsAskedNothing(t *testing.T) {
 	w.Node(0).Set("spread.web", encoded(t, s), api.ExpectAny, nil)
 	until(t, w, 2*time.Minute, "2 replicas", func() bool { return serves(w, s.Image) == 2 })
 	run(t, w, time.Minute)
-	if v := verdictOf(t, w.standbyOf("spread.web"), w.standbyOf("spread.web")); !strings.HasSuffix(v, "failover candidate, its runnerd is too old to prefetch") {
+	if v := placementReason(t, w.failoverCandidateOf("spread.web"), w.failoverCandidateOf("spread.web")); !strings.HasSuffix(v, "failover candidate, its runnerd is too old to prefetch") {
 		t.Errorf("%q", v)
 	}
 	w.runner(t, "spread.web").PowerOff()
@@ -166,15 +165,15 @@ func TestStandBy_AnOlderRunnerdIsAskedNothing(t *testing.T) {
 	}
 }
 
-// One cell of those without a replica prepares, once, and explain names it: it says how far it is on its own cell, and no
-// more than that it stands by elsewhere. A restart of meshd or runnerd asks again, and the answer comes at once.
-func TestStandBy_OnePreparesAndExplainNamesIt(t *testing.T) {
+// Exactly one candidate prefetches, once. Explain names it everywhere and shows progress locally. A restart repeats the
+// request.
+func TestExplainShowsFailoverCandidate(t *testing.T) {
 	w := standing(t, Options{Seed: 2, Cells: 5}, func(n *Node) { n.host.Fetch = 20 * time.Second })
 	s := container("a", nil)
 	w.Node(0).Set("spread.web", encoded(t, s), api.ExpectAny, nil)
 	run(t, w, 18*time.Second)
-	next := w.standbyOf("spread.web")
-	if v := verdictOf(t, next, next); !strings.HasSuffix(v, "; failover candidate, prefetching") {
+	next := w.failoverCandidateOf("spread.web")
+	if v := placementReason(t, next, next); !strings.HasSuffix(v, "; failover candidate, prefetching") {
 		t.Errorf("%q", v)
 	}
 	run(t, w, 3*time.Hour)
@@ -191,10 +190,10 @@ func TestStandBy_OnePreparesAndExplainNamesIt(t *testing.T) {
 	if total != 1 || next.host.Prepared != 1 {
 		t.Errorf("asked %v times", asked())
 	}
-	if v := verdictOf(t, next, next); !strings.HasSuffix(v, "; failover candidate, prepared") {
+	if v := placementReason(t, next, next); !strings.HasSuffix(v, "; failover candidate, prepared") {
 		t.Errorf("%q", v)
 	}
-	if v := verdictOf(t, w.runner(t, "spread.web"), next); !strings.HasSuffix(v, "; failover candidate") {
+	if v := placementReason(t, w.runner(t, "spread.web"), next); !strings.HasSuffix(v, "; failover candidate") {
 		t.Errorf("%q", v)
 	}
 	next.Kill()
@@ -206,7 +205,7 @@ func TestStandBy_OnePreparesAndExplainNamesIt(t *testing.T) {
 	next.host.comeBack()
 	until(t, w, time.Minute, "asked after a restart of runnerd", func() bool { return next.host.Prepared == 3 })
 	run(t, w, time.Second)
-	if v := verdictOf(t, next, next); !strings.HasSuffix(v, "; failover candidate, prepared") {
+	if v := placementReason(t, next, next); !strings.HasSuffix(v, "; failover candidate, prepared") {
 		t.Errorf("%q", v)
 	}
 	run(t, w, 7*time.Hour)
@@ -215,10 +214,9 @@ func TestStandBy_OnePreparesAndExplainNamesIt(t *testing.T) {
 	}
 }
 
-// A host that refuses what it would only stand by for says so once, the next stands by instead, and what runs is not
-// touched (D2).
+// A denied prefetch moves on to the next candidate without affecting running instances.
 // Covers: D2.
-func TestARefusalMovesTheStandbyOnAndNothingElse(t *testing.T) {
+func TestDenialMovesFailoverCandidate(t *testing.T) {
 	w := standing(t, Options{Seed: 3, Cells: 6}, func(n *Node) {
 		n.host.Fetch = time.Second
 	})
@@ -230,16 +228,16 @@ func TestARefusalMovesTheStandbyOnAndNothingElse(t *testing.T) {
 	w.Node(0).Set("spread.web", encoded(t, s), api.ExpectAny, nil)
 	until(t, w, time.Minute, "2 replicas", func() bool { return serves(w, s.Image) == 2 })
 	for _, n := range w.nodes { // before it is asked
-		if n == w.standbyOf("spread.web") {
+		if n == w.failoverCandidateOf("spread.web") {
 			refuse(n)
 		}
 	}
-	first := w.standbyOf("spread.web")
+	first := w.failoverCandidateOf("spread.web")
 	starts := w.starts()
 	run(t, w, time.Hour)
-	next := w.standbyOf("spread.web")
+	next := w.failoverCandidateOf("spread.web")
 	if next == nil || next == first || next.host.Prepared != 1 || first.host.Prepared != 1 || refused[first.Index] != 1 {
-		t.Errorf("refused %v, then %v stands by", refused, next)
+		t.Errorf("denied by %v; the next candidate is %v", refused, next)
 	}
 	if w.starts() != starts || len(first.host.instances) != 0 {
 		t.Error("the refusal moved something")
@@ -258,10 +256,9 @@ func (w *World) starts() (total int) {
 	return total
 }
 
-// What serves goes on until its successor is fetched, however long that takes: not one moment longer without a copy than
-// a stop and a start take, and no rollout is failed for a long pull.
+// The old instance serves until the new image is fetched, and a slow pull does not fail the rollout.
 // Covers: F75.
-func TestAnUpdateEndsWhatServesWhenItsSuccessorIsHere(t *testing.T) {
+func TestUpdateWaitsForPrefetch(t *testing.T) {
 	w := standing(t, Options{Seed: 4, Cells: 3}, func(n *Node) { n.host.Fetch = 5 * time.Minute })
 	first := container("a", func(s *workload.Spec) { s.Update.DeadlineSeconds = 20 })
 	w.Node(0).Set("spread.web", encoded(t, first), api.ExpectAny, nil)
@@ -288,10 +285,9 @@ func TestAnUpdateEndsWhatServesWhenItsSuccessorIsHere(t *testing.T) {
 	}
 }
 
-// A helper says hello again when its policy or an alarm changes. That ends no connection, so the answer is as welcome as it
-// was before.
+// A repeated hello, as after a policy change, does not delay a prefetch in progress.
 // Covers: F75.
-func TestAHelloInBetweenDelaysNoUpdate(t *testing.T) {
+func TestRepeatedHelloDoesNotDelayUpdate(t *testing.T) {
 	w := standing(t, Options{Seed: 4, Cells: 3}, func(n *Node) { n.host.Fetch = time.Minute })
 	w.Node(0).Set("spread.web", encoded(t, container("a", nil)), api.ExpectAny, nil)
 	until(t, w, 2*time.Minute, "the first", func() bool { return serves(w, "registry.example/a") == 1 })
@@ -305,10 +301,10 @@ func TestAHelloInBetweenDelaysNoUpdate(t *testing.T) {
 	until(t, w, 15*time.Second, "the second", func() bool { return serves(w, "registry.example/b") == 1 })
 }
 
-// An update to an image that does not exist ends nothing and says why. When its deadline is over it has failed: with
-// rollback the good version is what all want again, without it all stops where it is, until the image is there.
+// An update to a missing image stops nothing and reports why. At the deadline it rolls back, or stalls until the image
+// appears.
 // Covers: F75, F84.
-func TestAnUpdateToWhatIsNotThereEndsNothing(t *testing.T) {
+func TestUpdateToMissingImageStopsNothing(t *testing.T) {
 	for _, rollback := range []bool{true, false} {
 		w := standing(t, Options{Seed: 5, Cells: 3}, func(n *Node) { n.host.Fetch = time.Second })
 		missing := true
@@ -337,7 +333,7 @@ func TestAnUpdateToWhatIsNotThereEndsNothing(t *testing.T) {
 			}
 		}
 		if !said {
-			t.Error("nobody says why the update waits")
+			t.Error("no cell reports why the update is waiting")
 		}
 		run(t, w, 2*time.Minute)
 		state := map[bool]string{true: "held", false: "stalled"}[rollback]
@@ -350,7 +346,7 @@ func TestAnUpdateToWhatIsNotThereEndsNothing(t *testing.T) {
 		if w.starts() != starts || serves(w, first.Image) != 2 {
 			t.Error("something was started or stopped")
 		}
-		for _, n := range w.nodes { // what failed outlives who found that out
+		for _, n := range w.nodes { // the failure must survive a restart
 			n.Kill()
 			run(t, w, 5*time.Second)
 			n.Boot()
@@ -363,7 +359,7 @@ func TestAnUpdateToWhatIsNotThereEndsNothing(t *testing.T) {
 		if rollback {
 			run(t, w, time.Hour)
 			if serves(w, first.Image) != 2 {
-				t.Error("what was rolled back is not left alone")
+				t.Error("the rolled-back workload was disturbed")
 			}
 			continue
 		}
@@ -375,10 +371,9 @@ func TestAnUpdateToWhatIsNotThereEndsNothing(t *testing.T) {
 	}
 }
 
-// What changes or is deleted while it is prepared is not waited for: the answer about a former version starts nothing, and
-// a runnerd that answers nothing holds an update up for a quarter of an hour.
+// A prefetch result for an outdated spec starts nothing, and an unanswered prefetch times out.
 // Covers: F75.
-func TestChangesWhileItIsPrepared(t *testing.T) {
+func TestSpecChangesDuringPrefetch(t *testing.T) {
 	w := standing(t, Options{Seed: 6, Cells: 3}, slowFetch)
 	specs := []*workload.Spec{container("a", nil), container("b", nil), container("c", nil)}
 	set := func(i int) { w.Node(0).Set("spread.web", encoded(t, specs[i]), api.ExpectAny, nil) }
@@ -390,7 +385,7 @@ func TestChangesWhileItIsPrepared(t *testing.T) {
 	set(2)
 	run(t, w, 25*time.Second) // b has been prepared, c has not
 	if serves(w, specs[0].Image) != 1 {
-		t.Fatal("the first has ended for the second, which nobody wants any more")
+		t.Fatal("the first revision was stopped for the outdated second")
 	}
 	until(t, w, 2*time.Minute, "the third", func() bool { return serves(w, specs[2].Image) == 1 })
 	run(t, w, 2*time.Minute)
@@ -400,11 +395,11 @@ func TestChangesWhileItIsPrepared(t *testing.T) {
 	set(1)
 	n := w.runner(t, "spread.web")
 	if !n.host.here[specs[1].Image] {
-		t.Fatal("what was prepared in vain is gone")
+		t.Fatal("the unused prefetched image is gone")
 	}
 	run(t, w, 59*time.Minute)
 	if serves(w, specs[2].Image) != 1 {
-		t.Error("what serves has ended though nobody has answered")
+		t.Error("the serving instance was stopped before the prefetch completed")
 	}
 	until(t, w, 3*time.Minute, "the update goes on without an answer", func() bool { return serves(w, specs[1].Image) == 1 })
 	set(0)
@@ -412,18 +407,17 @@ func TestChangesWhileItIsPrepared(t *testing.T) {
 	w.Node(0).Delete("spread.web")
 	until(t, w, time.Minute, "the end", func() bool { return running(w) == 0 })
 	run(t, w, 20*time.Minute)
-	if err := w.CheckCalm(); err != nil {
+	if err := w.CheckSettled(); err != nil {
 		t.Error(err)
 	}
 }
 
-// A power failure takes what was asked for, and not what was fetched.
-func TestStandBy_WhatWasFetchedOutlivesAPowerFailure(t *testing.T) {
+func TestPrefetchedImageSurvivesPowerLoss(t *testing.T) {
 	w := standing(t, Options{Seed: 7, Cells: 3}, slowFetch)
 	s := container("a", nil)
 	w.Node(0).Set("spread.web", encoded(t, s), api.ExpectAny, nil)
 	until(t, w, 2*time.Minute, "the first", func() bool { return serves(w, s.Image) == 1 })
-	next := w.standbyOf("spread.web")
+	next := w.failoverCandidateOf("spread.web")
 	until(t, w, 2*time.Minute, "prepared", func() bool { return next.host.here[s.Image] })
 	next.PowerOff()
 	run(t, w, time.Second)

@@ -9,12 +9,11 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// recoveryMax is how long a write takes at most to a cell whose router has just forgotten it, and from there, where nothing
-// is lost. It leaves a margin to the 10 s of F36: a busy machine takes longer.
+// recoveryMax is the deadline for writes to and from a cell after a NAT rebinding. It leaves a margin to the 10 s
+// requirement.
 const recoveryMax = 6 * time.Second
 
-// Routers of every kind that forget together, in a cluster of many, at any moment: how long until a write that was made
-// then has reached each of the cells behind them, and one of theirs another cell (F36).
+// Writes flow in both directions soon after NATs of every kind rebind at once.
 // Covers: F36.
 func TestRecoveryAfterRebinding(t *testing.T) {
 	count, rounds := 2, 4
@@ -23,11 +22,11 @@ func TestRecoveryAfterRebinding(t *testing.T) {
 	}
 	took := make(map[NATKind][]time.Duration)
 	for _, seed := range seeds(count) {
-		weather := NetworkOptions{}
+		networkFault := NetworkOptions{}
 		if seed%2 == 0 {
-			weather.DelayMin, weather.DelayMax = 5*time.Millisecond, 60*time.Millisecond
+			networkFault.DelayMin, networkFault.DelayMax = 5*time.Millisecond, 60*time.Millisecond
 		}
-		w := formBehind(t, seed, behindAll(2), weather)
+		w := formBehind(t, seed, behindAll(2), networkFault)
 		run(t, w, 60*time.Second)
 		for round := range rounds {
 			var victims []*Node

@@ -8,10 +8,9 @@ import (
 	"colloid.net/workload"
 )
 
-// D2, F75: an update that every host refuses leaves what serves alone, also where the old copy would have to end before
-// the new one begins; one that some hosts refuse gets to the others.
+// An update that all hosts deny stops nothing, even if it is stop-first. One that only some deny reaches the others.
 // Covers: F75.
-func TestAnUpdateThatAllHostsRefuseEndsNothing(t *testing.T) {
+func TestDeniedUpdateStopsNothing(t *testing.T) {
 	for _, seed := range seeds(4) {
 		for _, refusing := range []int{3, 1} {
 			w := form(t, Options{Seed: seed, Cells: 3})

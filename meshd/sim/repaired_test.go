@@ -16,7 +16,7 @@ import (
 // A cell writes, leaves, and joins again through a member that missed the write: it has lost its own writes,
 // so it must not tell the others that they are superseded (F45 i; sim seed 462).
 // Covers: F45, F8.
-func TestLeaverWhoReturnsDoesNotVouchForItsLostWrites(t *testing.T) {
+func TestRejoinedCellKeepsItsLostWrites(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -56,10 +56,10 @@ func everywhere(w *World, key string, want []byte) func() bool {
 	}
 }
 
-// While a write waits for the disk the cell says something about itself. What it vouches for must not reach over
-// the waiting write, which the store would then refuse as superseded (F45 i, F157; sim seed 5137).
+// A self-owned write must not advance the stability vector past a pending operator write, which would then be rejected
+// as superseded.
 // Covers: F45, F157.
-func TestWriteThatWaitsForTheDiskIsNotYetStable(t *testing.T) {
+func TestPendingWriteIsNotStable(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -78,10 +78,9 @@ func TestWriteThatWaitsForTheDiskIsNotYetStable(t *testing.T) {
 	}
 }
 
-// A directory restored from an older copy lacks own writes that others hold. The cell vouches for none of its
-// writes before it has compared its state with somebody's (F1, F45 i; sim seed 10601).
+// A cell restored from a backup must not declare its writes stable before it has synced.
 // Covers: F1, F45.
-func TestRestoredCellVouchesForNothingBeforeItCompares(t *testing.T) {
+func TestRestoredCellIsNotStableBeforeSync(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -130,9 +129,9 @@ func TestConnectHealsMutualForgetting(t *testing.T) {
 	}
 }
 
-// A cell that joined and has lost its list of peers asks whoever speaks to it: the others still look for it.
+// A cell that lost its saved peers syncs with any member that contacts it.
 // Covers: F4.
-func TestCellWithoutPeersAsksWhoeverSpeaksToIt(t *testing.T) {
+func TestCellWithoutSavedPeersRecovers(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, time.Second)
@@ -145,10 +144,10 @@ func TestCellWithoutPeersAsksWhoeverSpeaksToIt(t *testing.T) {
 	}
 }
 
-// The founder's directory is replaced by a copy from before it met anybody. What it then says of itself is
-// overruled by what the cluster remembers of it, so it has to say it again (F1).
+// The first cell is restored from a backup made before any join. The cluster's newer values overwrite its keys, so it
+// must republish them.
 // Covers: F1.
-func TestFounderRestoredFromBeforeItMetAnybody(t *testing.T) {
+func TestRestoreFromBeforeFirstJoin(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := world(t, Options{Seed: seed, Cells: 3})
 		founder := w.Node(0)
@@ -174,10 +173,9 @@ func TestFounderRestoredFromBeforeItMetAnybody(t *testing.T) {
 	}
 }
 
-// What placement reserves for a key in CONFLICT does not depend on which value a cell saw first, or on whether it
-// was there at all (EXEC-2; sim seeds 3 and 5).
+// The capacity reserved for a conflict does not depend on the order in which values arrived (EXEC-2).
 // Covers: EXEC-2, F57.
-func TestConflictIsPlannedAlikeWhateverWasSeenFirst(t *testing.T) {
+func TestConflictPlanIsOrderIndependent(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 4})
 		run(t, w, 15*time.Second)
@@ -202,11 +200,10 @@ func TestConflictIsPlannedAlikeWhateverWasSeenFirst(t *testing.T) {
 	}
 }
 
-// A run of a cell sends and is never answered; then the directory is replaced by a copy from before it. The next
-// run counts where that one counted, though it wrote nothing: all it sends looks like a replay, and its status
-// tells it nothing new. It finds a free incarnation by itself (F1, F13; sim seed 32039).
+// After a restore, a cell reuses the incarnation of a run that sent datagrams but wrote nothing. Its datagrams look
+// like replays and its status holds nothing new, yet it finds a free incarnation.
 // Covers: F1, F13.
-func TestCellBehindARunThatSaidNothing(t *testing.T) {
+func TestRestoreBehindRunWithoutWrites(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 20*time.Second)
@@ -230,10 +227,8 @@ func TestCellBehindARunThatSaidNothing(t *testing.T) {
 	}
 }
 
-// A machine leaves by force while one of its workloads is in CONFLICT: nothing runs on where nobody watches it (F8; sim
-// seed 496).
 // Covers: F8.
-func TestLeaverStopsWhatIsInConflict(t *testing.T) {
+func TestForcedLeaveStopsConflictedWorkload(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -278,8 +273,7 @@ func TestJoinerKilledAtOnceComesBack(t *testing.T) {
 	}
 }
 
-// What runnerd reports of an instance is said to the others at once, and not when the cell's next timer is due
-// (sim seeds 189 and 833).
+// Instance reports are gossiped immediately, not at the next timer.
 // Covers: F101.
 func TestEndpointsAreSpreadAtOnce(t *testing.T) {
 	for _, seed := range seeds(5) {
@@ -294,7 +288,7 @@ func TestEndpointsAreSpreadAtOnce(t *testing.T) {
 			}
 			n.Host().exit(0)
 			key := state.EndpointKey(n.ID(), "web")
-			until(t, w, 20*time.Millisecond, "everybody knows of the exit", func() bool {
+			until(t, w, 20*time.Millisecond, "all cells know of the exit", func() bool {
 				for _, m := range w.Nodes() {
 					register, _ := m.cell.Store().Get([]byte(key))
 					raw, _ := register.Live()

@@ -10,8 +10,7 @@ import (
 	"colloid.net/workload"
 )
 
-// F83, F84: after a verdict the good version runs again with the secrets that it had, not with those that came with
-// the version that failed; also where it is started only later, because another machine has died.
+// A rolled-back workload uses the good revision's secrets, even for instances started later by failover.
 // Covers: F83, F84.
 func TestTheGoodVersionKeepsItsEnvironment(t *testing.T) {
 	w := form(t, Options{Seed: 12, Cells: 4})

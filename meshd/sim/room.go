@@ -11,11 +11,10 @@ import (
 	"colloid.net/workload"
 )
 
-// checkRoom is F72: no plan gives a cell what it cannot take, and no cell commands its host to run more than its memory, or
-// two instances on one port.
-func checkRoom() *Checker {
+// checkCapacity verifies that no plan exceeds a cell's capacity, and that no cell overcommits memory or a host port.
+func checkCapacity() *Checker {
 	plans := make(map[*Node]*placement.Plan)
-	return &Checker{Name: "F72", Action: overcommits, Step: func(w *World, n *Node) error {
+	return &Checker{Name: "CAPACITY", Action: overcommits, Step: func(w *World, n *Node) error {
 		if n.cell == nil || n.Orchestrator().Plan() == plans[n] {
 			return nil
 		}
@@ -24,7 +23,7 @@ func checkRoom() *Checker {
 			return nil
 		}
 		if slices.ContainsFunc(workloads, demanding) {
-			w.examined("F72")
+			w.examined("CAPACITY")
 		}
 		if err := fitting(cells, workloads, n.Orchestrator().Plan()); err != nil {
 			return fmt.Errorf("n%d plans: %w", n.Index, err)
@@ -40,13 +39,13 @@ func demanding(w placement.Workload) bool {
 		len(s.Constraints) > 0 || s.Architecture != "")
 }
 
-// taken is what a plan gives to one cell.
+// taken is the resource usage that a plan assigns to a cell.
 type taken struct {
 	processor, memory, disk, instances uint64
 	ports                              map[workload.Port]string
 }
 
-// fitting reports a replica that is where it cannot be. It adds up from scratch what placement keeps track of.
+// fitting returns an error for a misplaced replica. It recomputes usage independently of placement.
 func fitting(cells []placement.Cell, workloads []placement.Workload, plan *placement.Plan) error {
 	loads := make(map[wire.CellID]*taken, len(cells))
 	for i := range workloads {
@@ -75,7 +74,7 @@ func fitting(cells []placement.Cell, workloads []placement.Workload, plan *place
 	return nil
 }
 
-// unsuitable says why a cell is none for a workload, whatever room it has.
+// unsuitable returns the reason a cell is ineligible for a workload, ignoring capacity.
 func unsuitable(c *placement.Cell, w *placement.Workload) string {
 	labelled := func(wanted workload.Constraint) bool {
 		return slices.Contains(c.Labels, [2]string{wanted.Label, wanted.Value}) != wanted.Negate
@@ -100,7 +99,7 @@ func unsuitable(c *placement.Cell, w *placement.Workload) string {
 	return ""
 }
 
-// add books one replica and reports what does not fit.
+// add accounts for a replica and returns an error if it does not fit.
 func (t *taken) add(w *placement.Workload, most *state.CellCapacity) error {
 	t.processor += uint64(w.Spec.CPUMillicores)
 	t.memory += uint64(w.Spec.MemoryMiB)
@@ -130,15 +129,14 @@ func (t *taken) add(w *placement.Workload, most *state.CellCapacity) error {
 	return nil
 }
 
-// frozen reports whether a cell holds a key for one in CONFLICT.
+// frozen reports whether the key is in conflict on n.
 func frozen(n *Node, key string) bool {
 	register, found := n.cell.Store().Get([]byte(key))
 	return found && register.Conflicted()
 }
 
-// overcommits judges a command to start something by what the host runs at that moment. Of its memory only that of
-// instances counts which the plan knows: it reserves nothing for those of older specifications and of frozen keys, which
-// may stay for long, and a start that waited for them could wait for ever.
+// overcommits checks a start against the host's running instances. It ignores the memory of old revisions and frozen
+// workloads, for which the plan reserves nothing.
 func overcommits(w *World, n *Node, action reconcile.Action) error {
 	spec, err := workload.Decode(action.Spec)
 	if action.Kind != reconcile.Start || err != nil || n.host.instances[action.ID] != nil {
@@ -169,7 +167,7 @@ func overcommits(w *World, n *Node, action reconcile.Action) error {
 		}
 	}
 	if spec.MemoryMiB > 0 || len(spec.Ports) > 0 {
-		w.examined("F72")
+		w.examined("CAPACITY")
 	}
 	if most := cells[at].Capacity.MemoryMiB; spec.MemoryMiB > 0 && most > 0 && memory > uint64(most) {
 		return fmt.Errorf("n%d starts %s, with which %d MiB run, of %d", n.Index, action.Key, memory, most)
@@ -177,7 +175,7 @@ func overcommits(w *World, n *Node, action reconcile.Action) error {
 	return nil
 }
 
-// checkDrains holds a cell to an operator's wish that it be empty: once it knows, nothing new starts there.
+// checkDrains verifies that a cell starts nothing new once it knows that it is drained.
 func checkDrains() *Checker {
 	return &Checker{Name: "DRAIN", Action: func(w *World, n *Node, action reconcile.Action) error {
 		register, found := n.cell.Store().Get([]byte(state.DrainKey(n.cell.Self())))

@@ -14,21 +14,20 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Checkers returns a fresh set of all rules that hold in every run, whatever the faults.
+// Checkers returns a new set of the checkers that apply to every run.
 func Checkers() []*Checker {
 	return []*Checker{
 		checkConflictFreezes(), checkConflictIsSeen(), checkNothingStopsEarly(), checkStatefulOnce(),
 		checkDeaths(), checkSameState(), checkSamePlan(), checkIdle(), checkAmplification(), checkBounds(),
 		checkVersions(), checkMovement(),
-		checkUpdates(), checkEnvironments(), checkStandingBy(),
-		checkSuspicions(), checkSpreading(), checkMoves(), checkRoom(), checkDrains(), checkCollection(), checkLogged(),
+		checkUpdates(), checkEnvironments(), checkPrefetch(),
+		checkSuspicions(), checkSpreading(), checkMoves(), checkCapacity(), checkDrains(), checkCollection(), checkLogged(),
 	}
 }
 
 func stack() string { return string(debug.Stack()) }
 
-// checkConflictFreezes is SAFE-1: no command for a key in CONFLICT (F57), unless an operator told the cell to
-// leave by force.
+// checkConflictFreezes verifies SAFE-1: no action on a key in conflict, except during a forced leave.
 func checkConflictFreezes() *Checker {
 	return &Checker{Name: "SAFE-1", Action: func(w *World, n *Node, action reconcile.Action) error {
 		if len(n.cell.ConflictKeys()) > 0 {
@@ -42,11 +41,11 @@ func checkConflictFreezes() *Checker {
 	}}
 }
 
-// checkNothingStopsEarly is F5: no stop before the state is authoritative.
+// checkNothingStopsEarly verifies that no instance is stopped before the state is authoritative.
 func checkNothingStopsEarly() *Checker {
-	return &Checker{Name: "F5", Action: func(w *World, n *Node, action reconcile.Action) error {
+	return &Checker{Name: "BOOT-NO-STOP", Action: func(w *World, n *Node, action reconcile.Action) error {
 		if action.Kind == reconcile.Stop {
-			w.examined("F5")
+			w.examined("BOOT-NO-STOP")
 		}
 		if action.Kind == reconcile.Stop && n.cell.Phase() == cell.Booting {
 			return fmt.Errorf("n%d stops %s while booting", n.Index, action.Key)
@@ -55,7 +54,7 @@ func checkNothingStopsEarly() *Checker {
 	}}
 }
 
-// checkConflictIsSeen is SAFE-2: what a cell shows as CONFLICT is what its registers say, by themselves.
+// checkConflictIsSeen verifies SAFE-2: a cell shows exactly the conflicts in its registers.
 func checkConflictIsSeen() *Checker {
 	look := func(w *World) error {
 		for _, n := range w.nodes {
@@ -82,20 +81,18 @@ func checkConflictIsSeen() *Checker {
 		}
 		return nil
 	}
-	return &Checker{Name: "SAFE-2", Every: 5 * time.Second, Periodic: look, Calm: look}
+	return &Checker{Name: "SAFE-2", Every: 5 * time.Second, Periodic: look, Settled: look}
 }
 
 // togetherFor is how long two cells must have been undisturbed before they must know of each other.
 const togetherFor = 30 * time.Second
 
-// oneOwnerWithin is how long after two cells were last disturbed only one of them may run a stateful slot: the
-// longest hold of a cell that came back, and a minute to find out.
+// oneOwnerWithin is the time allowed to return to one owner per stateful slot: the longest flap damping plus a minute.
 const oneOwnerWithin = 6 * time.Minute
 
-// checkStatefulOnce is SAFE-5 as far as it can hold without a lease: a stateful slot is not started where another
-// cell of the same partition has run it for a while, and what disturbances made of one owner is one owner again
-// in the end. What it does not cover is the time in between: an owner that is paused or cut off while another
-// takes over serves on when it is back, until it has heard of that. Only the owner's lease ends that (F90).
+// checkStatefulOnce verifies SAFE-5 as far as possible without leases: a stateful slot is not started while a reachable
+// cell runs it, and duplicates are eventually resolved. A suspended or isolated owner may still overlap with its
+// replacement.
 func checkStatefulOnce() *Checker {
 	return &Checker{Name: "SAFE-5", Every: 5 * time.Second, Periodic: oneOwner, Action: func(w *World, n *Node, action reconcile.Action) error {
 		if action.Kind != reconcile.Start || !strings.HasPrefix(action.Key, state.PrefixStateful) ||
@@ -117,8 +114,7 @@ func checkStatefulOnce() *Checker {
 	}}
 }
 
-// oneOwner looks for stateful slots that two cells run which have known of each other for long. A key in CONFLICT
-// keeps what it runs (F57).
+// oneOwner finds stateful slots that two long-connected cells both run. Keys in conflict are exempt.
 func oneOwner(w *World) error {
 	type slot struct {
 		key    string
@@ -146,10 +142,10 @@ func oneOwner(w *World) error {
 	return nil
 }
 
-// checkDeaths is F62: nobody is declared dead who was up, connected and undisturbed for 30 s in weather
-// the detector is made for.
+// checkDeaths verifies that no cell is declared dead after 30 s without faults, unless the network is worse than the
+// detector is designed for.
 func checkDeaths() *Checker {
-	return &Checker{Name: "F62", Write: func(w *World, n *Node, record *wire.Record) error {
+	return &Checker{Name: "FALSE-DEATH", Write: func(w *World, n *Node, record *wire.Record) error {
 		id, field, ok := state.HealthKey(string(record.Name))
 		if !ok || field != "status" || id == n.cell.Self() {
 			return nil
@@ -162,7 +158,7 @@ func checkDeaths() *Checker {
 		if w.stormedWithin(togetherFor) {
 			return nil
 		}
-		w.examined("F62")
+		w.examined("FALSE-DEATH")
 		for _, target := range w.nodes {
 			if target.ID() == id && target.QuietFor() >= togetherFor && target.cell.ClusterID() == n.cell.ClusterID() {
 				return fmt.Errorf("n%d declares n%d dead, which was not disturbed for %v",
@@ -173,10 +169,10 @@ func checkDeaths() *Checker {
 	}}
 }
 
-// checkSameState is SEC: after calm all cells show the same, and in time their Merkle roots are equal, too.
-// Roots may differ for a while, when cells free a tombstone one after the other (F45 v, F52).
+// checkSameState verifies strong eventual consistency: after recovery all cells have equal values, and eventually equal
+// Merkle roots. Roots differ temporarily during tombstone collection.
 func checkSameState() *Checker {
-	return &Checker{Name: "SEC", Calm: func(w *World) error {
+	return &Checker{Name: "SEC", Settled: func(w *World) error {
 		first := w.nodes[0]
 		for _, n := range w.nodes {
 			if n.cell == nil || n.cell.ClusterID() != w.cluster {
@@ -236,7 +232,7 @@ func checkSamePlan() *Checker {
 		}
 		return nil
 	}
-	return &Checker{Name: "EXEC-2", Every: 10 * time.Second, Periodic: look, Calm: look}
+	return &Checker{Name: "EXEC-2", Every: 10 * time.Second, Periodic: look, Settled: look}
 }
 
 func samePlan(a, b *Node) (problem error) {
@@ -259,17 +255,16 @@ func samePlan(a, b *Node) (problem error) {
 	return problem
 }
 
-// idleDatagrams is the bound of AVAIL-4 as F60 states it, sent per cell and second: its probe and its answer
-// to another's make 2, the rest is for anti-entropy and for what is still to be tidied up after faults.
+// idleDatagrams is the AVAIL-4 limit, in datagrams sent per cell per second: 2 for probes and the rest for anti-entropy
+// and cleanup.
 const idleDatagrams = 4.6
 
-// idleBehind is the bound where some stand behind routers: they keep homes and paths open, and what is relayed
-// is sent twice.
+// idleBehind is the limit with NATs, which add keepalives and relayed copies.
 const idleBehind = 10
 
 // checkIdle is AVAIL-4: a quiet cluster sends probes and a session now and then, nothing else.
 func checkIdle() *Checker {
-	return &Checker{Name: "AVAIL-4", Calm: func(w *World) error {
+	return &Checker{Name: "AVAIL-4", Settled: func(w *World) error {
 		before, _ := w.Traffic()
 		const watched = 60 * time.Second
 		if err := w.Run(watched); err != nil {
@@ -289,24 +284,24 @@ func checkIdle() *Checker {
 	}}
 }
 
-// amplification is how many bytes an unproven address may get for each it sent (F14).
+// amplification is how many bytes an unproven address may get for each it sent.
 const amplification = 3
 
-// checkAmplification is F14: who sends under a false address gains at most a factor of 3.
+// checkAmplification verifies that a spoofed address receives at most three times the bytes sent from it.
 func checkAmplification() *Checker {
 	look := func(w *World) error {
 		for source, traffic := range w.network.foreign {
-			w.examined("F14")
+			w.examined("AMPLIFICATION")
 			if traffic.out > amplification*traffic.in {
 				return fmt.Errorf("%v sent %d bytes and got %d", source, traffic.in, traffic.out)
 			}
 		}
 		return nil
 	}
-	return &Checker{Name: "F14", Every: time.Second, Periodic: look, Calm: look}
+	return &Checker{Name: "AMPLIFICATION", Every: time.Second, Periodic: look, Settled: look}
 }
 
-// checkBounds holds every table and queue to its limit, and the cells to finite work per moment.
+// checkBounds verifies that all tables, queues and pending events stay within their limits.
 func checkBounds() *Checker {
 	return checkOccupancies(func(n *Node) []cell.Occupancy {
 		return append(n.cell.Occupancies(), n.Orchestrator().Occupancies()...)
@@ -327,7 +322,7 @@ func checkOccupancies(of func(n *Node) []cell.Occupancy) *Checker {
 			}
 		}
 		if len(w.events.heap) > 20000*len(w.nodes) {
-			return fmt.Errorf("%d events are under way", len(w.events.heap))
+			return fmt.Errorf("%d events are pending", len(w.events.heap))
 		}
 		return nil
 	}}

@@ -10,14 +10,13 @@ import (
 	"colloid.net/meshd/state"
 )
 
-// Scenario is a run that can be repeated: a seed for everything that chance decides, and what happens
-// when.
+// Scenario is a reproducible run: a random seed and a schedule of faults.
 type Scenario struct {
 	Seed     uint64
 	Cells    int
 	Duration time.Duration // of the part with faults
 	Network  NetworkOptions
-	NAT      []NATKind // what stands before the machines, see Options
+	NAT      []NATKind // see Options.NAT
 	Faults   []Fault   // by time
 	// Prepare, if set, is called when the cluster has formed, before the first fault. Tests use it to
 	// break rules.
@@ -26,13 +25,13 @@ type Scenario struct {
 	Checkers []*Checker
 }
 
-// Limits of the calm that ends every scenario: how long after the last fault everything must be well.
+// Recovery deadlines, measured from the last fault.
 const (
 	// stateWithin bounds the time to equal state on all cells (CONV-2): a boot may pause for a minute
 	// between attempts, and then come up to three anti-entropy rounds.
 	stateWithin = 3 * time.Minute
-	// workloadsWithin bounds the time until exactly the wanted instances run: re-admission of a cell
-	// that flapped takes up to 5 minutes, surplus goes up to 2 minutes later (F64, F75).
+	// workloadsWithin is the deadline for running exactly the desired instances: up to 5 minutes of flap damping plus 2
+	// to stop surplus instances.
 	workloadsWithin = 9 * time.Minute
 	// idleFor is how long the quiet cluster is watched afterwards.
 	idleFor = 30 * time.Second
@@ -50,7 +49,7 @@ type Result struct {
 	Writes    int           // operator writes that were accepted
 	Converged time.Duration // from the last fault to equal state
 	Settled   time.Duration // from the last fault to the wanted instances
-	// Examined counts by rule how often it looked at something that it could have objected to.
+	// Examined counts each rule's non-trivial checks.
 	Examined map[string]int
 }
 
@@ -89,7 +88,7 @@ func (s Scenario) Run(trace func(line string)) (result Result) {
 	}
 	w.examined("BOOT-2")
 	faults := s.Faults
-	for len(faults) > 0 && faults[0].At == 0 && faults[0].Verb == Equip { // so they were installed
+	for len(faults) > 0 && faults[0].At == 0 && faults[0].Verb == Equip { // initial configuration
 		if n := w.node(faults[0].Node); n != nil {
 			w.Tracef("* %s", faults[0])
 			n.equip(faults[0].Machine)
@@ -107,14 +106,14 @@ func (s Scenario) Run(trace func(line string)) (result Result) {
 		w.After(f.At, func() { w.Apply(f) })
 	}
 	if w.Run(s.Duration) == nil {
-		result.Converged, result.Settled = w.calmDown()
+		result.Converged, result.Settled = w.awaitRecovery()
 	}
 	result.Hash = w.finalHash()
 	return result
 }
 
-// calmDown repairs everything and checks that the cluster recovers in time.
-func (w *World) calmDown() (converged, settled time.Duration) {
+// awaitRecovery repairs everything and checks that the cluster recovers in time.
+func (w *World) awaitRecovery() (converged, settled time.Duration) {
 	w.repair()
 	begin := w.now
 	if !w.wait(stateWithin, "CONV-2", func() bool { return w.Formed() && w.sameState() }) {
@@ -129,7 +128,7 @@ func (w *World) calmDown() (converged, settled time.Duration) {
 	if w.Run(idleFor) != nil {
 		return
 	}
-	_ = w.CheckCalm()
+	_ = w.CheckSettled()
 	return converged, settled
 }
 
@@ -151,10 +150,10 @@ func (w *World) wait(limit time.Duration, rule string, done func() bool) bool {
 // repair ends all faults and brings every machine back to the cluster, as operators would.
 func (w *World) repair() {
 	w.Tracef("* repair everything")
-	w.calm = true
+	w.faultFree = true
 	w.Heal()
 	w.network.epoch++
-	w.network.weather, w.network.parted = w.network.epoch, w.network.epoch
+	w.network.networkFault, w.network.parted = w.network.epoch, w.network.epoch
 	w.SetNetwork(NetworkOptions{})
 	for _, n := range w.nodes {
 		n.disk.full = false
@@ -176,12 +175,11 @@ func (w *World) repair() {
 	}
 }
 
-// reconnect is what operators have to do after the two sides of a partition gave each other up: no cell
-// looks for one that it was told to forget.
+// reconnect rejoins cells that forgot each other during a partition, as an operator would have to.
 func (w *World) reconnect() {
 	for i, n := range w.nodes {
 		if n.cell != nil && n.cell.AliveCount() < len(w.nodes) {
-			for at := i + 1; ; at++ { // somebody who can be called
+			for at := i + 1; ; at++ { // find a reachable seed
 				if other := w.nodes[at%len(w.nodes)]; other.router == nil && other != n {
 					n.Connect(other)
 					break
@@ -191,8 +189,7 @@ func (w *World) reconnect() {
 	}
 }
 
-// resolveAll is what operators do with the conflicts that are left, and with programs that do not work; it gives
-// the cluster time to act.
+// resolveAll resolves the remaining conflicts, replaces broken programs, and waits for the cluster to react.
 func (w *World) resolveAll() {
 	resolved, repaired := 0, 0
 	for _, key := range w.conflicts() {

@@ -40,11 +40,9 @@ func missChance(sockets, probes int) float64 {
 	return math.Exp(log)
 }
 
-// A cell behind a router that uses another port for each destination and one behind a filter by address and port find
-// a way by several sockets, with the first search, but for a few in a million; then the sockets that did not meet are closed,
-// and what the cells say to each other goes straight (F35).
+// A symmetric NAT and a port-restricted one connect directly on the first port search. Unused sockets are closed.
 // Covers: F35.
-func TestSearchBySeveralSockets(t *testing.T) {
+func TestPortSearch(t *testing.T) {
 	if chance := missChance(256, 3072); chance > 0.00001 {
 		t.Errorf("a search misses with probability %v", chance)
 	}
@@ -57,13 +55,13 @@ func TestSearchBySeveralSockets(t *testing.T) {
 	if long() {
 		count = 1500
 	}
-	for _, weather := range weathers {
+	for _, networkFault := range weathers {
 		for _, seed := range seeds(count) {
 			kind := kinds[int(seed)%len(kinds)]
-			w, hard, easy := searchPair(t, Options{Seed: seed, Network: weather}, kind)
+			w, hard, easy := searchPair(t, Options{Seed: seed, Network: networkFault}, kind)
 			tries++
 			at, ok := w.Until(90*time.Second, func() bool { return bySearch(hard, easy) })
-			run(t, w, 2*time.Second) // datagrams that are under way
+			run(t, w, 2*time.Second) // datagrams that are in progress
 			stats := hard.cell.Traversal()
 			if !ok {
 				report, _ := hard.cell.PathTo(easy.ID())
@@ -81,7 +79,7 @@ func TestSearchBySeveralSockets(t *testing.T) {
 					easy.cell.Traversal().Probes)
 			}
 			if seed > 100 {
-				continue // enough of what follows
+				continue // the remaining checks need only a few seeds
 			}
 			begin, relayed := w.Now(), 0
 			w.network.tap = func(from, _ *Node, datagram []byte) {
@@ -94,10 +92,10 @@ func TestSearchBySeveralSockets(t *testing.T) {
 			easy.Set("spread.b", Spec(0, "/bin/a"), api.ExpectAny, nil)
 			until(t, w, 3*time.Second, "a write of the easy side", func() bool { n, _ := value(hard, "spread.b"); return n == 1 })
 			run(t, w, 10*time.Minute) // keepalives keep the path, however idle
-			if !bySearch(hard, easy) && weather.Loss == 0 {
+			if !bySearch(hard, easy) && networkFault.Loss == 0 {
 				t.Errorf("%v, seed %d: lost without a reason", kind, seed)
 			}
-			if rate := float64(relayed) / (w.Now() - begin).Seconds(); rate > 0.01 && weather.Loss == 0 {
+			if rate := float64(relayed) / (w.Now() - begin).Seconds(); rate > 0.01 && networkFault.Loss == 0 {
 				t.Errorf("%v, seed %d: %.2f datagrams a second still take the relay", kind, seed, rate)
 			}
 		}
@@ -112,9 +110,8 @@ func TestSearchBySeveralSockets(t *testing.T) {
 	}
 }
 
-// A router that forgets breaks a path that a search has found: it is relayed again as soon as any other, no socket stays
-// open, and the way is searched for again, after a minute at the earliest, then after four and so on (F35, F36). So a
-// path that was found and lost is found again, and a router that forgets all the time is not searched all the time.
+// After a rebinding, a port search path falls back to a relay, closes its socket, and is searched again with
+// exponential backoff.
 // Covers: F35, F36.
 func TestLostSearchedPathIsSearchedAgain(t *testing.T) {
 	for _, seed := range seeds(4) {
@@ -155,16 +152,15 @@ func TestLostSearchedPathIsSearchedAgain(t *testing.T) {
 	}
 }
 
-// A search pair whose question stays without an answer has not lost its path: it is asked again by what is always
-// answered before it is given up (F35).
+// A path is not abandoned while it answers keepalives, even if other requests go unanswered.
 // Covers: F35.
-func TestAnUnansweredQuestionIsNoLostPath(t *testing.T) {
+func TestKeepalivesPreserveDoubtfulPath(t *testing.T) {
 	for _, seed := range seeds(6) {
 		w, hard, easy := searchPair(t, Options{Seed: seed}, PortRestricted)
 		if _, ok := w.Until(90*time.Second, func() bool { return bySearch(hard, easy) }); !ok {
 			t.Fatalf("seed %d: not found", seed)
 		}
-		// Nothing but keepalives and echoes gets through between the two, as if nobody had time for more.
+		// Let only keepalives and their responses through.
 		w.network.drop = func(from, to *Node, datagram []byte) bool {
 			if wire.IsRelay(datagram) || from != hard && from != easy || to != hard && to != easy {
 				return false
@@ -183,8 +179,7 @@ func TestAnUnansweredQuestionIsNoLostPath(t *testing.T) {
 	}
 }
 
-// Cells that were told not to search open no socket and send to no port that was drawn, whichever of the two it is; nor
-// do two cells of which each is behind a symmetric router. All stay relayed.
+// No port search happens if either side disables it or both NATs are symmetric.
 // Covers: F35.
 func TestNoSearch(t *testing.T) {
 	for off := 2; off <= 3; off++ {
@@ -223,9 +218,8 @@ func TestFewSockets(t *testing.T) {
 	}
 }
 
-// One cell behind a symmetric router among many behind port filters: it searches for one after the other, keeps a bounded
-// number of sockets, and no cell sends more probes in an hour than its budget. The rest stays relayed, and nobody is
-// taken for dead meanwhile.
+// A symmetric NAT with many peers searches sequentially within its socket and probe budgets. The rest stay relayed and
+// alive.
 // Covers: F35.
 func TestSearchesAreBounded(t *testing.T) {
 	kinds := []NATKind{Public, Public, Public, Symmetric}

@@ -10,11 +10,10 @@ import (
 	"colloid.net/workload"
 )
 
-// Shape is what a written specification says beside replicas and program. The zero value says nothing, and
-// what a scenario does not name is not said. Kind and runtime follow from key and program, see spec.
+// Shape holds the optional fields of a scenario's workload spec. The kind and runtime follow from the key and program.
 type Shape struct {
 	CPU, Memory, Disk uint32                // millicores, MiB, MiB
-	Ports             []workload.Port       // ports=80:80,53/udp: one of the host, one of the pod alone
+	Ports             []workload.Port       // ports=80:80,53/udp: one published, one not
 	Where             []workload.Constraint // where=zone=a,disk!=ssd
 	Arch              string
 	Priority          int8
@@ -26,14 +25,14 @@ type Shape struct {
 	Pile              bool // several replicas on one machine, if need be (oversubscribe)
 	Volume            bool
 	Variable          int // one plain variable with this value
-	Secret            int // a sealed environment of this many parts of secretSize bytes, other ones for other numbers
+	Secret            int // size of the sealed environment in units of secretSize; also varies its content
 }
 
 // secretSize makes environments of one to several keys.
 const secretSize = 150
 
-// spec builds what an operator writes for a fault. Programs that begin with / are processes, what is under wasm. is a
-// module, and all else an image.
+// spec builds the workload spec of a fault. Keys under "wasm." are modules, absolute paths are processes, and the rest
+// are images.
 func (f *Fault) spec() *workload.Spec {
 	s := &f.Shape
 	spec := &workload.Spec{
@@ -119,7 +118,7 @@ func (s *Shape) String() string {
 	return b.String()
 }
 
-// parse reads one option; known is false if it is none of a shape's.
+// parse parses one option. known is false if it is not a Shape option.
 func (s *Shape) parse(name, value string) (known bool, err error) {
 	number := func(least, most int64) int64 {
 		n, problem := strconv.ParseInt(value, 10, 64)
@@ -168,7 +167,7 @@ func (s *Shape) parse(name, value string) (known bool, err error) {
 	return true, err
 }
 
-// parsePorts reads 8080:80,53/udp: a single number is none of the host's.
+// parsePorts parses a list such as 8080:80,53/udp. A single number is not published.
 func parsePorts(text string) (ports []workload.Port, err error) {
 	for _, field := range strings.Split(text, ",") {
 		numbers, udp := strings.CutSuffix(field, "/udp")

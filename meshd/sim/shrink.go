@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// Violation is what ends a run: a rule, and how it was broken.
+// Violation is a broken rule, which ends the run.
 type Violation struct {
 	Rule string
 	Err  error
@@ -27,7 +27,7 @@ func RuleOf(err error) string {
 	return ""
 }
 
-// RuleInterrupted is what RuleOf gives for a run that ended because nobody waits for it any more: no rule was broken.
+// RuleInterrupted is the result of RuleOf for a cancelled run.
 const RuleInterrupted = "interrupted"
 
 // RunUntil is Run that ends soon after ctx does, with a failure of RuleInterrupted.
@@ -43,9 +43,8 @@ func (s Scenario) RunUntil(ctx context.Context, trace func(line string)) Result 
 	return s.Run(trace)
 }
 
-// Shrink drops faults from a failing scenario, many at first, then one at a time, as long as it breaks
-// the same rule. It plays at most runsMax scenarios and returns how many it did. When ctx ends it returns what it has
-// dropped so far.
+// Shrink removes faults from a failing scenario while it still breaks the same rule. It stops after runsMax runs or
+// when ctx is done, and returns the smallest scenario found and the number of runs.
 func Shrink(ctx context.Context, s Scenario, runsMax int) (shrunk Scenario, runs int) {
 	rule := RuleOf(s.RunUntil(ctx, nil).Failure)
 	goOn := func() bool { return runs < runsMax && ctx.Err() == nil }

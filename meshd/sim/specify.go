@@ -9,7 +9,7 @@ import (
 	"colloid.net/workload"
 )
 
-// What random clusters are made of: few values each, so that they meet.
+// Value pools for random scenarios. They are small so that values collide.
 var (
 	keyPool   = []string{"spread.a", "spread.b", "spread.c", "stateful.d", "stateful.e", "wasm.f"}
 	zones     = []string{"a", "b", "c"}
@@ -19,14 +19,14 @@ var (
 	lastNames = []string{"a", "b", "c", "d"}
 )
 
-// someKeys draws the workloads of a scenario: some have several kinds, some one alone.
+// someKeys picks a scenario's workloads.
 func (g *generator) someKeys() []string {
 	keys := slices.Clone(keyPool)
 	g.random.Shuffle(len(keys), func(i, j int) { keys[i], keys[j] = keys[j], keys[i] })
 	return keys[:1+g.random.IntN(5)]
 }
 
-// machines draws what the machines of a scenario offer; a third of the scenarios have machines with plenty.
+// machines generates the machine configurations. A third of the scenarios have ample capacity.
 func (g *generator) machines() (faults []Fault) {
 	g.arches = make([]string, g.cells)
 	if g.random.IntN(3) == 0 {
@@ -48,7 +48,7 @@ func pick[T any](g *generator, list []T) T { return list[g.random.IntN(len(list)
 // oneIn is true once in n times.
 func (g *generator) oneIn(n int) bool { return g.random.IntN(n) == 0 }
 
-// machine draws a configuration of a machine; its processor stays.
+// machine generates a configuration, keeping the CPU architecture.
 func (g *generator) machine(node int) Machine {
 	m := Machine{Arch: g.arches[node]}
 	if g.narrow {
@@ -73,7 +73,7 @@ func (g *generator) machine(node int) Machine {
 	return m
 }
 
-// specify draws what an operator writes: half of the time replicas and a program alone.
+// specify generates a workload spec. Half have only replicas and a program.
 func (g *generator) specify(f *Fault) {
 	f.Replicas, f.Image = 1+g.random.IntN(4), "/bin/"+pick(g, lastNames)
 	if strings.HasPrefix(f.Key, state.PrefixStateful) && g.oneIn(2) {
@@ -98,7 +98,7 @@ func (g *generator) specify(f *Fault) {
 			f.Image = "registry.example/" + pick(g, lastNames)
 		}
 	}
-	if !works(f.Image) { // else nobody could tell which replicas there should be
+	if !works(f.Image) { // otherwise the expected replicas would be undefined
 		f.Rollback = true
 	}
 	g.specifyNeeds(f)
@@ -123,7 +123,7 @@ func (g *generator) specify(f *Fault) {
 	s.Volume = strings.HasPrefix(f.Key, state.PrefixStateful) && g.oneIn(3)
 }
 
-// specifyNeeds draws what narrows the choice of machines.
+// specifyNeeds generates resource requests and constraints.
 func (g *generator) specifyNeeds(f *Fault) {
 	s := &f.Shape
 	if g.oneIn(3) {
@@ -161,7 +161,7 @@ func (g *generator) specifyNeeds(f *Fault) {
 	s.Pile = g.oneIn(8)
 }
 
-// check panics on a specification that cannot be written: the generator is to make none.
+// check panics if the generator produced an invalid spec.
 func (f *Fault) check() {
 	if !verbForms[f.Verb].value {
 		return

@@ -10,8 +10,7 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// BenchmarkSim50 tells how many seconds of a cluster of 50 cells one second of one core simulates, by CPU
-// time, so that other work on the machine does not count. Every five minutes somebody writes.
+// BenchmarkSim50 reports simulated seconds per CPU second for 50 cells with a write every five minutes.
 func BenchmarkSim50(b *testing.B) {
 	w := New(Options{Seed: 1, Cells: 50})
 	if err := w.Form(time.Minute); err != nil {
@@ -32,9 +31,8 @@ func BenchmarkSim50(b *testing.B) {
 	fmt.Printf("BENCH sim50_speedup_x %.0f\n", speedup)
 }
 
-// What a quiet cell does must not grow with the cluster. Counted is what does not depend on the machine: how often
-// a cell is called, what it allocates, and at how many members it looks in search of one to keep unknown to its
-// router, once at every tick of which had halved the speed of BenchmarkSim50.
+// An idle cell's work must not grow with the cluster. The test counts calls, allocations and scanned members, which do
+// not depend on the machine.
 // Covers: F60.
 func TestQuietCellsDoLittle(t *testing.T) {
 	const cells, virtual = 30, 5 * time.Minute

@@ -8,31 +8,31 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// spreadMost is how many datagrams gossip may send per cell and write where nothing is lost: the fan-out of F42, and
-// something for what is repeated because an answer took long. With losses it is 5, which package gossip holds.
+// spreadMost limits gossip datagrams per cell per write without loss: the fan-out plus a few retransmissions. Package
+// gossip tests the lossy case.
 const spreadMost = 3.5
 
-// spreadWithin is how long a write may take to all cells where nothing is lost: some hops of 40 ms, and the 50 ms that
-// changes wait for company in a storm.
+// spreadWithin is the deadline for a write to reach all cells without loss, allowing 40 ms of delay and 50 ms of
+// batching per hop.
 const spreadWithin = 2 * time.Second
 
 // spreadWindow is the time over which datagrams and writes are compared.
 const spreadWindow = 10 * time.Second
 
-// spreading is what checkSpreading remembers.
+// spreading is the state of checkSpreading.
 type spreading struct {
 	writes []time.Duration // of the window and shortly before
 	deltas int             // datagrams with one change in the window; changes that travel together are not counted
 	quiet  bool            // nothing failed in the window
-	lossy  time.Duration   // last moment of weather in which a datagram could get lost
+	lossy  time.Duration   // last time that the network was lossy
 }
 
-// checkSpreading is F42 and AVAIL-4 under load: while nothing fails, gossip brings each write of an operator to all cells
-// soon, with few datagrams per cell and write.
+// checkSpreading verifies AVAIL-4 under load: without faults, gossip delivers each operator write quickly and with few
+// datagrams.
 func checkSpreading() *Checker {
 	s := &spreading{}
 	return &Checker{
-		Name: "F42", Synced: s.reaches, Every: spreadWindow, Periodic: s.window,
+		Name: "GOSSIP", Synced: s.reaches, Every: spreadWindow, Periodic: s.window,
 		Write: func(w *World, n *Node, _ *wire.Record) error {
 			if n.cell.ClusterID() == w.cluster {
 				s.writes = append(s.writes, w.now)
@@ -56,8 +56,8 @@ func (s *spreading) clear(w *World) bool {
 	return w.undisturbed() && (s.lossy == 0 || w.now-s.lossy >= spreadWindow)
 }
 
-// window compares what gossip has sent since the last look with what there was to send: what was written, and at most
-// one change that a session has brought to a cell which lacked it.
+// window compares the gossip sent in the last window with the writes, allowing for one extra change learned by
+// anti-entropy.
 func (s *spreading) window(w *World) error {
 	deltas, writes := s.deltas, len(s.writes)
 	begin := 0
@@ -69,7 +69,7 @@ func (s *spreading) window(w *World) error {
 	if s.quiet = s.clear(w); !quiet || !s.quiet || writes == 0 {
 		return nil
 	}
-	w.examined("F42")
+	w.examined("GOSSIP")
 	if most := int(spreadMost * float64(len(w.nodes)*(writes+1))); deltas > most {
 		return fmt.Errorf("%d datagrams for %d writes in a cluster of %d: at most %d", deltas, writes, len(w.nodes), most)
 	}
@@ -90,13 +90,13 @@ func (s *spreading) reaches(w *World, n *Node, record *wire.Record) {
 		if !s.clear(w) {
 			return
 		}
-		w.examined("F42")
+		w.examined("GOSSIP")
 		for _, other := range w.nodes {
 			store := other.cell.Store()
 			register, found := store.Get([]byte(name))
 			if store.Stable(dot.Actor) < dot.Sequence &&
 				!(found && wire.ContextLookup(register.Context(), dot.Actor) >= dot.Sequence) {
-				w.fail("F42", "n%d has not heard of %v of %s after %v", other.Index, dot, name, spreadWithin)
+				w.fail("GOSSIP", "n%d has not heard of %v of %s after %v", other.Index, dot, name, spreadWithin)
 			}
 		}
 	})

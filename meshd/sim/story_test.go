@@ -17,13 +17,12 @@ import (
 
 var rewriteFlag = flag.Bool("rewrite", false, "write the traces that scenario files expect")
 
-// The scenario files are stories: what is done, and the whole trace that follows from it, cell by cell.
-// They are the place to read what the cluster does. After a change that is meant to change a story, run
+// Each file in testdata holds commands and the trace that they produce. After an intended change, run
 //
 //	go test ./meshd/sim -run Stories -rewrite
 //
-// and look at the difference before committing it.
-func TestSim_Stories(t *testing.T) {
+// and review the diff.
+func TestSimStories(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no stories: %v", err)
@@ -128,14 +127,14 @@ func act(w *World, fields []string, line string, trace func(string)) (*World, er
 		}
 		return w, nil
 	case "check":
-		return w, w.CheckCalm()
+		return w, w.CheckSettled()
 	}
 	f, err := ParseFault(line)
 	if err != nil {
 		return w, err
 	}
 	w.Apply(f)
-	return w, w.Run(50 * time.Millisecond) // what an operator is told belongs to the command
+	return w, w.Run(50 * time.Millisecond) // include the reply in the command's trace
 }
 
 func begin(fields []string, trace func(string)) (*World, error) {
@@ -161,7 +160,7 @@ func begin(fields []string, trace func(string)) (*World, error) {
 	return w, nil
 }
 
-// show prints what one cell thinks of something.
+// show prints one cell's view.
 func show(n *Node, what string) string {
 	switch {
 	case n.cell == nil:

@@ -14,7 +14,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// talker is an endpoint that sends counted bytes and checks what comes.
+// talker is an endpoint that sends a pattern and verifies received data.
 type talker struct {
 	t        *testing.T
 	s        *stream.Stream
@@ -65,7 +65,7 @@ func (e *talker) Readable(s *stream.Stream) {
 		} else {
 			fill(want[:len(p)], e.got)
 			if !bytes.Equal(want[:len(p)], p) {
-				e.t.Fatalf("bytes from %d on are not what was sent", e.got)
+				e.t.Fatalf("data mismatch at byte %d", e.got)
 			}
 		}
 		e.got += len(p)
@@ -116,8 +116,7 @@ func streamWorld(t *testing.T, seed uint64, cells int, network NetworkOptions) *
 	return w
 }
 
-// Who hosts a workload is known on the spot, by every cell, cut off from all others too, and asking sends nothing
-// (STREAM-1).
+// Every cell, even an isolated one, knows a workload's hosts without sending anything (STREAM-1).
 // Covers: STREAM-1.
 func TestHostsAreKnownWithoutAsking(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 5})
@@ -191,7 +190,7 @@ func addressOf(n, of *Node) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// rebind gives a machine another address, as a router does that forgot it.
+// rebind returns a machine another address, as a router does that forgot it.
 func (w *World) rebind(n *Node, port uint16) {
 	delete(w.byAddr, n.Address)
 	n.Address = netip.AddrPortFrom(n.Address.Addr(), port)
@@ -199,8 +198,7 @@ func (w *World) rebind(n *Node, port uint16) {
 	w.disturb(n)
 }
 
-// Two cells that do not reach each other have a stream through others, which keep nothing of it; nobody learns
-// anything about an address from it, and no datagram shows what was said (STREAM-3, STREAM-5, F155, F17).
+// Relays store nothing, see no plaintext and learn no addresses from a stream (STREAM-3, STREAM-5).
 // Covers: STREAM-3, STREAM-5, F155, F17.
 func TestRelayedStreamTeachesNothing(t *testing.T) {
 	w := streamWorld(t, 3, 5, NetworkOptions{DelayMin: 2 * time.Millisecond, DelayMax: 3 * time.Millisecond})
@@ -221,7 +219,7 @@ func TestRelayedStreamTeachesNothing(t *testing.T) {
 			streams++
 		}
 	}
-	w.network.drop = func(from, to *Node, datagram []byte) bool { // of streams only: both live, for everybody
+	w.network.drop = func(from, to *Node, datagram []byte) bool { // drop only stream traffic, so that both stay alive
 		return wire.Type(datagram[1]).Relayable() && from.Index < 2 && to.Index < 2
 	}
 	var heard []byte
@@ -261,8 +259,8 @@ func TestRelayedStreamTeachesNothing(t *testing.T) {
 	}
 }
 
-// Sources behind routers that change their ports every 5 seconds, all with the same stream numbers, through the
-// same relays: each stream goes on (F149).
+// Sources behind routers that change their ports every 5 seconds, all with the same stream numbers, through the same
+// relays: each stream goes on.
 // Covers: F149.
 func TestRebindingSources(t *testing.T) {
 	w := streamWorld(t, 4, 16, NetworkOptions{DelayMin: 2 * time.Millisecond, DelayMax: 4 * time.Millisecond})
@@ -318,10 +316,9 @@ func size(usual int) int {
 	return usual
 }
 
-// Much data through one relay of several, each of which dies when its turn has come: it goes on, and no byte is
-// wrong. 16 MB, with COLLOID_TIER=soak 1 GB.
+// A transfer of 16 MB (1 GB in the soak tier) stays intact as its relays fail in turn.
 // Covers: STREAM-3.
-func TestMuchDataThroughDyingRelays(t *testing.T) {
+func TestTransferSurvivesRelayFailures(t *testing.T) {
 	size := size(16 << 20)
 	w := streamWorld(t, 5, 8, NetworkOptions{DelayMin: 2 * time.Millisecond, DelayMax: 3 * time.Millisecond})
 	a, b := w.Node(0), w.Node(1)
@@ -349,11 +346,9 @@ func TestMuchDataThroughDyingRelays(t *testing.T) {
 	}
 }
 
-// Much data between two machines behind routers that can only be relayed, one of which talks to the machines 0 and
-// 1 alone, the other to 2 and 3: every byte passes two relays, and in each part of the data one of these is killed,
-// on this side or on that. 64 MB, with COLLOID_TIER=soak 1 GB.
+// A transfer of 64 MB (1 GB in the soak tier) through two relays in series stays intact as they fail in turn.
 // Covers: STREAM-3, F36.
-func TestMuchDataThroughTwoRelaysThatDie(t *testing.T) {
+func TestTwoHopTransferSurvivesRelayFailures(t *testing.T) {
 	const parts = 4
 	size := size(64<<20) / parts * parts
 	w := formBehind(t, 6, []NATKind{Public, Public, Public, Public, Symmetric, Symmetric},
@@ -399,8 +394,7 @@ func TestMuchDataThroughTwoRelaysThatDie(t *testing.T) {
 		busy[part%2].Kill()
 		killed := w.Now()
 		reached((part + 1) * size / parts)
-		// At the bound of a relay, after the time in which the others learn of the death and a look for a better way:
-		// what relays carry of single datagrams would take minutes.
+		// Allow for failure detection and rerouting, then stream relay speed. Datagram relays would take minutes.
 		bound := 15*time.Second + time.Duration(size/parts)*time.Second/(16<<20)
 		if took := w.Now() - killed; took > bound {
 			t.Errorf("part %d took %v after the death of a relay, want %v", part, took, bound)
@@ -414,7 +408,7 @@ func TestMuchDataThroughTwoRelaysThatDie(t *testing.T) {
 	}
 }
 
-// relayedBytes is what the first four machines have passed on for others.
+// relayedBytes returns the bytes relayed by the first four machines.
 func relayedBytes(w *World) (bytes [4]uint64) {
 	for i := range bytes {
 		if n := w.Node(i); n.Up() {
@@ -424,10 +418,9 @@ func relayedBytes(w *World) (bytes [4]uint64) {
 	return bytes
 }
 
-// A stream on which nothing moves, such as a shell, ends soon after the daemon of the other end was restarted, and says
-// so: the cell hears that the other seals under another incarnation.
+// An idle stream closes promptly when the peer's incarnation shows that it restarted.
 // Covers: F152.
-func TestIdleStreamsHearOfRestarts(t *testing.T) {
+func TestIdleStreamDetectsRestart(t *testing.T) {
 	w := streamWorld(t, 1, 3, NetworkOptions{DelayMin: time.Millisecond, DelayMax: 2 * time.Millisecond})
 	a, b := w.Node(0), w.Node(1)
 	took := listen(t, b, wire.StreamExec)

@@ -8,30 +8,29 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// suspect is one accusation: who, and in which life.
+// suspect identifies a suspected cell and incarnation.
 type suspect struct {
 	cell        wire.CellID
 	incarnation uint32
 }
 
-// suspicions is what checkSuspicions remembers of one run.
+// suspicions is the state of checkSuspicions.
 type suspicions struct {
-	lossy     time.Duration // last moment of weather in which a datagram could get lost
-	unfounded map[suspect]bool
+	lossy    time.Duration // last time that the network was lossy
+	spurious map[suspect]bool
 }
 
-// unfoundedMax is how many cells may be accused in a run because of lost datagrams alone. An accusation takes a lost
-// probe and two lost full rounds, each of a direct way and three through helpers: at 5 % loss one in 30 million probes
-// of a cluster of five or more (F62 b). A run has some ten thousand.
-const unfoundedMax = 1
+// spuriousMax limits the suspicions per run caused by packet loss alone. At 5% loss with five or more cells, they occur
+// once in 30 million probes; a run has tens of thousands.
+const spuriousMax = 1
 
 // helpedCells is how many cells a cluster needs for three helpers.
 const helpedCells = 5
 
-// checkSuspicions holds the publication of SUSPECT to a cause: nobody is accused who was up, connected and undisturbed
-// for 30 s, never in weather without loss, and hardly ever at the losses that the detector is made for (F62, F63).
+// checkSuspicions verifies that a cell undisturbed for 30 s is never suspected without packet loss, and almost never
+// with moderate loss.
 func checkSuspicions() *Checker {
-	s := &suspicions{unfounded: make(map[suspect]bool)}
+	s := &suspicions{spurious: make(map[suspect]bool)}
 	return &Checker{Name: "SUSPECT", Write: s.accused, Every: time.Second, Periodic: func(w *World) error {
 		if options := w.network.options; options.Loss > 0 {
 			s.lossy = w.now
@@ -62,16 +61,16 @@ func (s *suspicions) accused(w *World, n *Node, record *wire.Record) error {
 		if w.running() < helpedCells {
 			continue
 		}
-		s.unfounded[suspect{id, status.Incarnation}] = true
-		if len(s.unfounded) > unfoundedMax {
+		s.spurious[suspect{id, status.Incarnation}] = true
+		if len(s.spurious) > spuriousMax {
 			return fmt.Errorf("n%d accuses n%d, the accusation number %d of a cell that was not disturbed",
-				n.Index, target.Index, len(s.unfounded))
+				n.Index, target.Index, len(s.spurious))
 		}
 	}
 	return nil
 }
 
-// stormedWithin reports whether the weather was such lately that cells may take each other for dead without blame.
+// stormedWithin reports whether network faults within the last d could excuse a false death.
 func (w *World) stormedWithin(d time.Duration) bool {
 	last := w.Storm()
 	return last != 0 && w.now-last < d

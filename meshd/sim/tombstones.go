@@ -11,26 +11,25 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// graves remembers the tombstones of every cell, so that their end can be judged: not before everybody knows
-// what was deleted (F45), and not never (F46).
-type graves struct {
+// tombstoneTracker records each cell's tombstones, to check that they are freed neither too early nor too late.
+type tombstoneTracker struct {
 	held map[*Node]map[string][]byte // name -> context of its tombstone, at the last look
 	cell map[*Node]*cell.Cell        // which process that was
-	// lost are machines whose disks went back, or that left: what they once stated they may no longer know, and
-	// what others say of their writes counts only after a day (F45 i).
+	// lost holds the machines that left or were restored. Their earlier stability vectors are unreliable, and their
+	// writes become stable only after a day.
 	lost map[*Node]bool
 }
 
-func newGraves() *graves {
-	return &graves{held: make(map[*Node]map[string][]byte), cell: make(map[*Node]*cell.Cell), lost: make(map[*Node]bool)}
+func newTombstoneTracker() *tombstoneTracker {
+	return &tombstoneTracker{held: make(map[*Node]map[string][]byte), cell: make(map[*Node]*cell.Cell), lost: make(map[*Node]bool)}
 }
 
-// checkCollection is F45 and F46 for tombstones: a cell frees one only when every member that counts is known to have
-// all that it stands for, and once the world is calm all of them are freed in time.
+// checkCollection verifies that a tombstone is freed only after all members have seen it, and that all are freed after
+// recovery.
 func checkCollection() *Checker {
-	g := newGraves()
+	g := newTombstoneTracker()
 	return &Checker{
-		Name: "F45", Every: 10 * time.Second, Periodic: g.look, Calm: g.collected,
+		Name: "TOMBSTONE", Every: 10 * time.Second, Periodic: g.look, Settled: g.collected,
 		Lost: func(_ *World, n *Node) { g.lost[n] = true },
 	}
 }
@@ -39,7 +38,7 @@ func checkCollection() *Checker {
 const knownFor = 2 * time.Minute
 
 // look compares the tombstones of each cell with those before.
-func (g *graves) look(w *World) error {
+func (g *tombstoneTracker) look(w *World) error {
 	for _, n := range w.nodes {
 		if n.cell == nil || n.cell.ClusterID() != w.cluster || n.cell.Phase() != cell.Active {
 			delete(g.held, n)
@@ -58,7 +57,7 @@ func (g *graves) look(w *World) error {
 			if _, found := n.cell.Store().Get([]byte(name)); found {
 				continue
 			}
-			w.examined("F45")
+			w.examined("TOMBSTONE")
 			if err := g.tooEarly(w, n, name, before[name]); err != nil {
 				return err
 			}
@@ -80,8 +79,8 @@ func tombstones(n *Node) map[string][]byte {
 	return found
 }
 
-// tooEarly reports a member that counts and does not know what a tombstone stood for which a cell has freed.
-func (g *graves) tooEarly(w *World, n *Node, name string, context []byte) error {
+// tooEarly returns an error if a member has not seen a tombstone that n freed.
+func (g *tombstoneTracker) tooEarly(w *World, n *Node, name string, context []byte) error {
 	for _, other := range w.nodes {
 		if other == n || other.cell == nil || g.lost[other] || other.outside || other.cell.ClusterID() != w.cluster ||
 			other.cell.Phase() != cell.Active || w.now-other.booted < knownFor || !countedBy(n, other) {
@@ -99,7 +98,7 @@ func (g *graves) tooEarly(w *World, n *Node, name string, context []byte) error 
 	return nil
 }
 
-// countedBy reports whether a cell holds another one for a member that is not GONE.
+// countedBy reports whether n considers other a member.
 func countedBy(n, other *Node) bool {
 	contact, found := n.cell.Store().Get([]byte(state.ContactKey(other.ID())))
 	if !found || contact.Absent() {
@@ -108,7 +107,7 @@ func countedBy(n, other *Node) bool {
 	return !isGone(n, other.ID())
 }
 
-// isGone reports whether a cell holds an id for one that has left for good.
+// isGone reports whether n has the status GONE for id.
 func isGone(n *Node, id wire.CellID) bool {
 	register, found := n.cell.Store().Get([]byte(state.StatusKey(id)))
 	if !found {
@@ -119,9 +118,9 @@ func isGone(n *Node, id wire.CellID) bool {
 	return err == nil && status.Life == state.Gone
 }
 
-// collectWithin is how long tombstones may stay in a calm cluster. Vectors are learnt in pairs, so each cell has to
-// meet every other one: about (N-1) H(N) sessions, of which it begins half (F46). First what is stable has to be known,
-// then everybody has to say so, and chance has bad days: three times that, and five minutes.
+// collectWithin returns the deadline for freeing tombstones. Each cell must sync with every other, which takes about
+// (N-1) H(N) sessions, half of them outgoing. The deadline is three times that plus five minutes, to cover two rounds
+// and bad luck.
 func collectWithin(cells int) time.Duration {
 	harmonic := 0.0
 	for i := range cells {
@@ -132,13 +131,13 @@ func collectWithin(cells int) time.Duration {
 }
 
 // collected waits until all tombstones are gone that have no excuse to stay.
-func (g *graves) collected(w *World) error {
+func (g *tombstoneTracker) collected(w *World) error {
 	for begin := w.now; ; {
 		leak := g.leak(w)
 		if leak == "" {
 			return nil
 		}
-		w.examined("F45")
+		w.examined("TOMBSTONE")
 		if w.now-begin > collectWithin(len(w.nodes)) {
 			return fmt.Errorf("%v after everything is well %s", w.now-begin, leak)
 		}
@@ -149,13 +148,13 @@ func (g *graves) collected(w *World) error {
 }
 
 // leak names a tombstone without an excuse to be there, "" if there is none.
-func (g *graves) leak(w *World) string {
+func (g *tombstoneTracker) leak(w *World) string {
 	members := make(map[wire.CellID]bool)
 	for _, n := range w.nodes {
 		members[n.ID()] = !g.lost[n]
 	}
 	for _, n := range w.nodes {
-		if n.cell == nil || n.cell.ClusterID() != w.cluster || g.waitsForSomebody(n, members) {
+		if n.cell == nil || n.cell.ClusterID() != w.cluster || g.hasAbsentMember(n, members) {
 			return ""
 		}
 	}
@@ -174,9 +173,8 @@ func (g *graves) leak(w *World) string {
 	return ""
 }
 
-// waitsForSomebody reports whether a cell lists one that is not there and may come back: for a day it keeps everything
-// (F46).
-func (g *graves) waitsForSomebody(n *Node, members map[wire.CellID]bool) (waits bool) {
+// hasAbsentMember reports whether n lists an absent member, which blocks collection for a day.
+func (g *tombstoneTracker) hasAbsentMember(n *Node, members map[wire.CellID]bool) (waits bool) {
 	n.cell.Store().Walk(state.PrefixHealth, func(r crdt.Register) bool {
 		id, field, ok := state.HealthKey(string(r.Name()))
 		if !ok || field != "contact" || r.Absent() {
@@ -190,7 +188,7 @@ func (g *graves) waitsForSomebody(n *Node, members map[wire.CellID]bool) (waits 
 	return waits
 }
 
-// written reports whether all writes of a context are of members that can vouch for them.
+// written reports whether all actors in the context are in members.
 func written(context []byte, members map[wire.CellID]bool) bool {
 	for raw := context; len(raw) > 0; raw = raw[wire.DotSize:] {
 		if !members[wire.DotAt(raw).Actor] {

@@ -13,7 +13,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Whatever an attacker replays from false addresses, they get at most three bytes for one (F14).
+// Replays from spoofed addresses are amplified at most threefold.
 // Covers: F14.
 func TestAddressesUnderReplay(t *testing.T) {
 	for _, seed := range seeds(20) {
@@ -30,7 +30,7 @@ func TestAddressesUnderReplay(t *testing.T) {
 	}
 }
 
-// Nothing that an operator wrote can be read from the wire (F17).
+// Nothing that an operator wrote can be read from the wire.
 // Covers: F17.
 func TestNothingIsReadable(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
@@ -53,10 +53,8 @@ func TestNothingIsReadable(t *testing.T) {
 	}
 }
 
-// One cell writes without end; what the others write gets through all the same (F18). Beside writes that come one by
-// one, 3 ms in the median, less than twice the time is not to be had: a flood is a storm, and there every cell lets
-// changes wait up to 50 ms for company. So that time counts as quiet, once in the median and once for each of the two
-// hops in the longest. Measured: 15 ms and 102 ms.
+// One cell's write flood must not starve other writers. A flood enables the 50 ms batching window, so the limits allow
+// one window for the median and two for the maximum.
 // Covers: F18.
 func TestFloodOfOneActor(t *testing.T) {
 	latency := func(seed uint64, flood bool) (times []time.Duration) {
@@ -103,7 +101,7 @@ func TestFloodOfOneActor(t *testing.T) {
 	}
 }
 
-// A quiet cluster sends a probe and an answer per cell and second, and little else (AVAIL-4, F60).
+// A quiet cluster sends a probe and an answer per cell and second, and little else (AVAIL-4).
 // Covers: AVAIL-4, F60.
 func TestQuietCluster(t *testing.T) {
 	for _, cells := range []int{2, 5, 20} {
@@ -125,7 +123,7 @@ func withoutGossip(w *World) {
 	w.network.drop = func(_, _ *Node, datagram []byte) bool { return wire.Type(datagram[1]) == wire.TypeDelta }
 }
 
-// Under steady writes and without gossip, every write is everywhere within two rounds (F52).
+// Under steady writes and without gossip, every write is everywhere within two rounds.
 // Covers: F52.
 func TestAntiEntropyAlone(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 5})
@@ -163,7 +161,7 @@ func TestAntiEntropyAlone(t *testing.T) {
 	}
 }
 
-// A partition heals through anti-entropy alone, dead partners included (F54).
+// A partition heals through anti-entropy alone, dead partners included.
 // Covers: F54.
 func TestPartitionHealsWithoutGossip(t *testing.T) {
 	for _, seed := range seeds(5) {
@@ -181,8 +179,7 @@ func TestPartitionHealsWithoutGossip(t *testing.T) {
 	}
 }
 
-// Half and half fall apart and find together again: nobody speaks for anybody else, so there are few writes
-// (F47).
+// Healing an even partition takes few status writes, because each cell refutes only for itself.
 // Covers: F47.
 func TestHealOf50(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 50})
@@ -204,7 +201,7 @@ func TestHealOf50(t *testing.T) {
 	}
 }
 
-// Cells of different size: the operator is refused before the smallest is full, and states stay equal (F50).
+// Cells of different size: the operator is refused before the smallest is full, and states stay equal.
 // Covers: F50.
 func TestSmallestCellLimitsAll(t *testing.T) {
 	w := world(t, Options{Seed: 1, Cells: 3})
@@ -229,7 +226,7 @@ func TestSmallestCellLimitsAll(t *testing.T) {
 	}
 }
 
-// More cells write one key than one record can name; the last write supersedes them all (F49).
+// More cells write one key than one record can name; the last write supersedes them all.
 // Covers: F49.
 func TestFortyActorsOfOneKey(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 40})
@@ -249,7 +246,7 @@ func TestFortyActorsOfOneKey(t *testing.T) {
 		}
 		return settled(w)
 	})
-	if err := w.CheckCalm(); err != nil {
+	if err := w.CheckSettled(); err != nil {
 		t.Fatal(err)
 	}
 }

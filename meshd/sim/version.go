@@ -8,11 +8,10 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// The next version of meshd, as far as this one has to get along with it (F26, D12): it speaks one more
-// version of the protocol, uses it with everybody who does too, lists a feature that this version has never
-// heard of, and says something in its contact that this version does not understand and may overlook.
+// This file models a future meshd. It supports one more protocol version, and its contact has an unknown feature and an
+// unknown optional field.
 
-// NextVersions is what the next version of meshd speaks.
+// NextVersions is the protocol range of the future meshd.
 var NextVersions = wire.Versions{Min: wire.Version, Max: wire.Version + 1}
 
 const nextFeature = 1 << 31
@@ -20,7 +19,7 @@ const nextFeature = 1 << 31
 // nextContact is a field of tag 100 that is to be skipped.
 var nextContact = []byte{100, 3, 'n', 'e', 'w'}
 
-// install puts into a configuration what depends on the installed program.
+// install sets the version-dependent fields of config.
 func (n *Node) install(config *cell.Config) {
 	config.Versions = n.versions
 	if n.versions.Max > wire.Spoken.Max {
@@ -33,9 +32,9 @@ func (n *Node) install(config *cell.Config) {
 // restartTime is how long meshd is away when a package is replaced.
 const restartTime = 500 * time.Millisecond
 
-// change replaces the installed meshd by one that speaks other versions. What runs goes on.
+// change restarts meshd with other protocol versions. Instances keep running.
 func (w *World) change(n *Node, versions wire.Versions) {
-	if n.reserved || n.versions == versions || w.calm {
+	if n.reserved || n.versions == versions || w.faultFree {
 		return
 	}
 	n.versions = versions
@@ -55,13 +54,13 @@ func (w *World) change(n *Node, versions wire.Versions) {
 // contact spreads.
 const versionsWithin = 90 * time.Second
 
-// checkVersions is F26: whoever could know is written to in a version that it speaks, the greatest.
+// checkVersions verifies that cells use the highest common version once contacts have spread.
 func checkVersions() *Checker {
-	return &Checker{Name: "F26", Datagram: func(w *World, from, to *Node, datagram []byte) error {
+	return &Checker{Name: "VERSION", Datagram: func(w *World, from, to *Node, datagram []byte) error {
 		version := datagram[0]
 		best, ok := from.versions.Common(to.versions)
 		if from.versions != to.versions {
-			w.examined("F26")
+			w.examined("VERSION")
 		}
 		if ok && version == best || wire.Type(datagram[1]).Joining() ||
 			to.disk.identities > 1 || // perhaps to an earlier cell of this machine

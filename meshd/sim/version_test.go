@@ -14,7 +14,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// inVersion counts what is sent in each version of the protocol.
+// inVersion counts sent datagrams by protocol version.
 func inVersion(w *World) *[256]int {
 	counts := new([256]int)
 	w.AddChecker(&Checker{Name: "count", Datagram: func(_ *World, _, _ *Node, datagram []byte) error {
@@ -58,8 +58,7 @@ func alarmed(t *testing.T, n *Node, text string) (found bool) {
 	return found
 }
 
-// A running cluster is upgraded cell by cell while operators write and 5 % of the datagrams are lost, then
-// taken back to the old version: no instance is touched, nobody is taken for dead, every write is everywhere.
+// A rolling upgrade and downgrade with writes and 5% loss restarts no instance, causes no death and loses no write.
 // Covers: F26, D12.
 func TestRollingUpgradeThereAndBack(t *testing.T) {
 	for _, seed := range seeds(4) {
@@ -107,8 +106,8 @@ func TestRollingUpgradeThereAndBack(t *testing.T) {
 	}
 }
 
-// Half of the cluster speaks the next version: equal state, equal plans, and each pair the greatest version
-// that both speak. What the newer contacts say beyond that is skipped by the older cells, kept and passed on.
+// A half-upgraded cluster converges, and each pair uses its highest common version. Older cells preserve unknown
+// contact fields.
 // Covers: F26, D12.
 func TestMixedVersionsConverge(t *testing.T) {
 	for _, seed := range seeds(5) {
@@ -203,7 +202,7 @@ func TestNoCommonVersionIsAnAlarm(t *testing.T) {
 
 // A joiner whose versions do not reach the cluster's is told so.
 // Covers: F26.
-func TestJoinerOfAnotherVersionIsToldSo(t *testing.T) {
+func TestJoinRejectsIncompatibleVersion(t *testing.T) {
 	for _, test := range []struct {
 		cluster, joiner wire.Versions
 		joins           bool
@@ -239,7 +238,7 @@ func TestJoinerOfAnotherVersionIsToldSo(t *testing.T) {
 	}
 }
 
-// tell delivers a register to a cell as a member with the given id would, which is no machine of the world.
+// tellRegister delivers a register to a cell from a fake member.
 func tellRegister(w *World, from wire.CellID, to *Node, key string, sequence uint64, value, context []byte) {
 	dot := wire.Dot{Actor: from, Sequence: sequence}
 	record := wire.Record{KeyHash: to.cell.Store().Hash([]byte(key)), Name: []byte(key), EntryCount: 1,
@@ -269,8 +268,7 @@ func withDot(context []byte, dot wire.Dot) (out []byte) {
 	return out
 }
 
-// A field of a contact that must not be overlooked makes the cell unreadable to those that do not know it,
-// and they say why. One that may be overlooked is skipped (TestMixedVersionsConverge).
+// An unknown critical contact field raises an alarm.
 // Covers: D12.
 func TestCriticalFieldOfAContactIsRejectedVisibly(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
@@ -282,7 +280,7 @@ func TestCriticalFieldOfAContactIsRejectedVisibly(t *testing.T) {
 	run(t, w, 2*time.Second)
 	for _, n := range w.Nodes() {
 		if register, found := n.cell.Store().Get([]byte(key)); !found || register.EntryCount() != 1 {
-			t.Errorf("n%d does not keep and pass on what it cannot read", n.Index)
+			t.Errorf("n%d does not replicate the unreadable contact", n.Index)
 		}
 		if !alarmed(t, n, stranger.String()+" requires features that this version lacks") {
 			t.Errorf("n%d says nothing", n.Index)
@@ -293,8 +291,8 @@ func TestCriticalFieldOfAContactIsRejectedVisibly(t *testing.T) {
 	}
 }
 
-// A workload with an informative record of a later version runs. One with a critical record is frozen
-// everywhere: what runs of it goes on, and status says that an upgrade is missing (F57, F82).
+// A spec with an unknown optional field runs. An unknown critical field freezes the workload, and status asks for an
+// upgrade.
 // Covers: D12.
 func TestWorkloadsOfALaterVersion(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
@@ -333,8 +331,7 @@ func TestWorkloadsOfALaterVersion(t *testing.T) {
 	}
 }
 
-// What a cell drops because it does not know the type is counted for each type, what it drops for its version
-// beside that, and neither does anything else.
+// Unknown types and versions are counted and otherwise ignored.
 // Covers: F26.
 func TestDropsAreCountedByType(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
@@ -365,10 +362,9 @@ func TestDropsAreCountedByType(t *testing.T) {
 	}
 }
 
-// A machine that lost its disk is another cell at the same address. What the others still send to the dead one arrives
-// there, in the version that the dead one spoke, and must not tell the new one what they speak.
+// Datagrams for a wiped machine's old ID must not influence the new cell's version choice.
 // Covers: F26.
-func TestEarlierIdentityOfAMachineSaysNothingOfVersions(t *testing.T) {
+func TestOldIDDoesNotAffectVersions(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 4})
 		w.AddChecker(checkVersions())

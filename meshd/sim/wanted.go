@@ -15,17 +15,17 @@ import (
 	"colloid.net/workload"
 )
 
-// wanted is one workload as the operators left it.
+// wanted is a workload's final desired state.
 type wanted struct {
 	key    string
 	hash   uint64
 	spec   *workload.Spec // nil if frozen
-	good   *workload.Spec // what may run instead, after an update that failed; nil = nothing
+	good   *workload.Spec // rollback target, or nil
 	frozen bool
 }
 
-// wanted lists all workloads that have a value, in the order in which they are served (F72): the greater priority
-// first, then the smaller hash.
+// wanted lists all workloads that have a value, in the order in which they are served: the greater priority first, then
+// the smaller hash.
 func (w *World) wanted() (list []wanted) {
 	store := w.nodes[0].cell.Store()
 	store.Walk("", func(r crdt.Register) bool {
@@ -71,9 +71,8 @@ func goodOf(store *crdt.Store, key string, spec *workload.Spec) *workload.Spec {
 	return good
 }
 
-// placed reports what keeps the running instances from being exactly the wanted ones. It asks nothing of the plans
-// of cells: every instance must be on a machine that may run it and has room, and a replica may be missing only
-// where no machine could take it beside what is served before it (F72, F78).
+// placed returns an error unless exactly the desired instances run. It does not consult the cells' plans: each instance
+// must be on an eligible machine with capacity, and a replica may be missing only if no machine could take it.
 func (w *World) placed() error {
 	list := w.wanted()
 	frozen, known := false, make(map[string]*wanted)
@@ -84,7 +83,7 @@ func (w *World) placed() error {
 	for _, n := range w.nodes {
 		for _, i := range n.host.sorted() {
 			if one := known[i.key]; one == nil || !one.frozen && i.id.KeyHash != one.hash {
-				return fmt.Errorf("n%d runs %s, which nobody wants", n.Index, i.key)
+				return fmt.Errorf("n%d runs %s, which is not desired", n.Index, i.key)
 			}
 		}
 		if err := n.crowded(); err != nil && !frozen {
@@ -101,7 +100,7 @@ func (w *World) placed() error {
 	return nil
 }
 
-// placedKey checks one workload. Beside what is frozen, which stays where it is, others may lack room.
+// placedKey checks one workload. Frozen workloads do not move, so they may crowd out others.
 func (w *World) placedKey(list []wanted, one *wanted, frozen bool) error {
 	if w.homeless(one) {
 		return nil
@@ -141,8 +140,8 @@ func (w *World) placedKey(list []wanted, one *wanted, frozen bool) error {
 	return nil
 }
 
-// homeless reports whether no machine may run a workload: then what runs of it serves on, as long as its room is
-// not needed.
+// homeless reports whether no machine is eligible for a workload. Its instances then keep running until their capacity
+// is needed.
 func (w *World) homeless(one *wanted) bool {
 	return one.spec != nil && !slices.ContainsFunc(w.nodes, func(n *Node) bool {
 		ok, _ := n.machine.offers(one.spec)
@@ -157,7 +156,7 @@ func (w *World) onEligible(one *wanted, spec *workload.Spec) error {
 		if count > 1 && !spec.Oversubscribe && works(one.spec.Image) {
 			return fmt.Errorf("n%d runs %d instances of %s", n.Index, count, one.key)
 		}
-		// A policy is asked at a start: what it would refuse now runs on.
+		// Host policy applies only at start.
 		if ok, why := n.machine.offers(spec); count > 0 && !ok && why != "policy" && works(one.spec.Image) {
 			return fmt.Errorf("n%d runs %s against its %s", n.Index, one.key, why)
 		}
@@ -201,12 +200,12 @@ func (n *Node) couldRun(list []wanted, one *wanted, spec *workload.Spec) bool {
 	return n.room(spec, before) == nil
 }
 
-// crowded reports whether what is on the machine exceeds it.
+// crowded returns an error if the machine is over capacity.
 func (n *Node) crowded() error {
 	return n.room(&workload.Spec{}, func(*instance) bool { return true })
 }
 
-// room reports what of a request does not fit beside the instances that count.
+// room returns an error if spec does not fit beside the counted instances.
 func (n *Node) room(spec *workload.Spec, counts func(*instance) bool) error {
 	limit := n.machine.capacity()
 	var used [4]uint64
@@ -244,7 +243,7 @@ func (n *Node) room(spec *workload.Spec, counts func(*instance) bool) error {
 	return nil
 }
 
-// uncordonAll is an operator who ends all wishes that cells be empty, again and again until none is left in calm.
+// uncordonAll cancels all drains, retrying until none is left.
 func (w *World) uncordonAll() {
 	const often, calls = 5 * time.Second, 60
 	var look func(left int)
@@ -265,7 +264,7 @@ func (w *World) uncordonAll() {
 	look(calls)
 }
 
-// drains lists the cells that somebody wants empty, as a node knows it.
+// drains returns the cells that n knows to be drained.
 func drains(n *Node) (ids []wire.CellID) {
 	n.cell.Store().Walk(state.PrefixCell, func(r crdt.Register) bool {
 		if id, ok := state.SplitDrain(string(r.Name())); ok && !r.Absent() {
@@ -277,7 +276,7 @@ func drains(n *Node) (ids []wire.CellID) {
 	return ids
 }
 
-// uncordon takes the wish back that a cell be empty.
+// uncordon cancels a drain.
 func (w *World) uncordon(n *Node, id wire.CellID) {
 	for _, other := range w.nodes {
 		if other.ID() == id {

@@ -47,9 +47,8 @@ func equipped(t *testing.T, cells int, lines ...string) *World {
 	return w
 }
 
-// What has no place is pending and starts nowhere; all that has one runs (F72, F77, F78).
 // Covers: F72, F77, F78.
-func TestWhatHasNoPlaceIsPending(t *testing.T) {
+func TestUnplaceableReplicasArePending(t *testing.T) {
 	for _, test := range []struct {
 		name  string
 		lines []string
@@ -91,9 +90,9 @@ func TestWhatHasNoPlaceIsPending(t *testing.T) {
 	}
 }
 
-// What is not as it should be is named, whatever the plans say.
+// The final check detects wrong instances independently of the plans.
 // Covers: EXEC-1.
-func TestTheWantedInstancesAreWorkedOutFromTheMachines(t *testing.T) {
+func TestPlacedDetectsWrongInstances(t *testing.T) {
 	for _, test := range []struct {
 		name   string
 		breaks func(w *World)
@@ -108,11 +107,11 @@ func TestTheWantedInstancesAreWorkedOutFromTheMachines(t *testing.T) {
 				i.runs.Ports = []workload.Port{{Host: 80, Container: 80}}
 			}
 		}, "port in common"},
-		{"nobody wants it", func(w *World) {
+		{"undesired instance", func(w *World) {
 			for _, i := range w.Node(1).host.sorted() {
 				i.key = "spread.other"
 			}
-		}, "nobody wants"},
+		}, "not desired"},
 		{"not ready", func(w *World) { w.Node(1).host.sorted()[0].state = reconcile.Backoff }, "1 others"},
 	} {
 		w := equipped(t, 3, "equip 0 labels=zone=a memory=1024", "equip 1 labels=zone=a",
@@ -125,9 +124,9 @@ func TestTheWantedInstancesAreWorkedOutFromTheMachines(t *testing.T) {
 	}
 }
 
-// An environment comes again to a runnerd that has forgotten it: an instance that ends meanwhile starts again (F83).
+// A restarted runnerd gets the environment again, so it can restart an instance that exited meanwhile.
 // Covers: F83.
-func TestInstanceThatEndsWhileRunnerdIsAwayStartsAgain(t *testing.T) {
+func TestEnvironmentIsResentToRunnerd(t *testing.T) {
 	w := equipped(t, 2, "write 0 spread.a replicas=2 image=/bin/a secret=2")
 	n := w.Node(0)
 	n.host.leave()

@@ -9,8 +9,7 @@ import (
 	"colloid.net/meshd/reconcile"
 )
 
-// What an expelled cell had forgotten stays deleted when it returns after the tombstones are gone, and what
-// was written on it survives (F46).
+// When a forgotten cell returns after tombstone collection, deleted keys stay deleted and its own writes survive.
 // Covers: F46.
 func TestExpelledCellResurrectsNothing(t *testing.T) {
 	for _, seed := range seeds(3) {
@@ -33,7 +32,7 @@ func TestExpelledCellResurrectsNothing(t *testing.T) {
 		}
 		zombie.Set("spread.zombie", Spec(0, "/bin/z"), api.ExpectAny, nil)
 		until(t, w, 30*time.Minute, "tombstones are freed", func() bool {
-			// Written by a cell that is still there: only then does everybody learn that it is stable.
+			// Only writes by a current member become stable everywhere.
 			_, found := w.Node(0).cell.Store().Get([]byte("spread.k8"))
 			return !found
 		})
@@ -49,14 +48,14 @@ func TestExpelledCellResurrectsNothing(t *testing.T) {
 				t.Fatalf("seed %d: n%d: the write of the expelled cell is lost", seed, n.Index)
 			}
 		}
-		if err := w.CheckCalm(); err != nil {
+		if err := w.CheckSettled(); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
-// An instance of a workload in conflict crashes, and its cell restarts: the instance runs on where it was, and
-// nowhere else (F57, F58).
+// An instance of a workload in conflict crashes, and its cell restarts: the instance runs on where it was, and nowhere
+// else.
 // Covers: F57, F58.
 func TestCrashDuringConflict(t *testing.T) {
 	for _, seed := range seeds(3) {
@@ -123,9 +122,9 @@ func TestStatefulRunsOnceInAPartition(t *testing.T) {
 	}
 }
 
-// A cell that is cut off from nine others starts nothing for 30 s, then what it can (F66).
+// An isolated cell starts nothing for 30 s, then as much as it can.
 // Covers: F66.
-func TestCutOffCellHoldsStarts(t *testing.T) {
+func TestIsolatedCellDelaysStarts(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 10})
 		run(t, w, 15*time.Second)
@@ -149,7 +148,7 @@ func TestCutOffCellHoldsStarts(t *testing.T) {
 	}
 }
 
-// A new image replaces each replica once; the same file again replaces none (F74).
+// A new image replaces each replica once; the same file again replaces none.
 // Covers: F74.
 func TestEachReplicaIsReplacedOnce(t *testing.T) {
 	for _, seed := range seeds(5) {

@@ -1,10 +1,8 @@
-// Package sim runs whole clusters in one goroutine on virtual time: the very code of package cell that
-// the reactor drives, with a network, disks, clocks and hosts that fail as a seed dictates. The same
-// seed gives the same run, byte for byte; a failing seed is a bug report.
+// Package sim runs whole clusters in one goroutine on virtual time. It drives the real cell code with simulated
+// networks, disks, clocks and hosts. A seed determines the entire run, so every failure is reproducible.
 //
-// The nouns. A World holds everything and pops events in order of time. A Node is one machine: a Cell
-// (while meshd runs), a Disk (survives crashes) and a Host (what runnerd keeps alive). The Network
-// decides what becomes of each datagram. Checkers look at the world after steps.
+// A [World] executes events in time order. A [Node] is a machine with a cell, a disk and a model of runnerd. [Checker]
+// values verify invariants as the world runs.
 package sim
 
 import (
@@ -20,24 +18,24 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Options of a world.
+// Options configures a World.
 type Options struct {
 	Seed    uint64
 	Cells   int
 	Network NetworkOptions
-	NAT     []NATKind // what stands before each machine; those that are not named are Public
-	// Version6 gives machines addresses of IP version 6; for routers that do not translate.
+	NAT     []NATKind // per machine; the default is Public
+	// Version6 gives machines IPv6 addresses. Use it with kinds that do not translate.
 	Version6 bool
-	// Tracking has the router that several machines share choose ports as Linux does: see tracking.
+	// Tracking makes a shared NAT allocate ports as Linux does.
 	Tracking bool
 	Timing   cell.Timing
-	// Trace, if set, receives one line for everything worth telling in a failure report.
+	// Trace, if set, receives one line foreverything worth telling in a failure report.
 	Trace func(line string)
-	// Debug, if set, receives what cells log for those who look into something, above all what happens to paths.
+	// Debug, if set, receives the cells' debug logs.
 	Debug func(n *Node, line string)
 	// KeysMax of every cell, 0 = the default.
 	KeysMax uint32
-	// SocketsMax is how many further sockets a cell can open, 0 = as many as it wants.
+	// SocketsMax limits each cell's auxiliary sockets; 0 is unlimited.
 	SocketsMax int
 	// Configure, if set, adjusts a cell's configuration at each boot. By default all cells share a join token.
 	Configure func(*Node, *cell.Config)
@@ -56,13 +54,13 @@ type World struct {
 	Steps   uint64
 	hash    runHash
 	Failure error  // first violation; Run stops there
-	cluster uint64 // that was formed; machines outside are taken back by their operators
+	cluster uint64 // ID of the main cluster
 
-	forgot  bool             // an operator gave a cell up
-	trouble time.Duration    // when the last fault ends that is no operator's write
-	drained map[int]struct{} // machines that operators want empty
-	calm    bool             // no fault goes on any more
-	flaky   bool             // now and then a host cannot fetch what it is to prepare
+	forgot    bool             // an operator has run forget
+	faultsEnd time.Duration    // end of the last fault other than an operator command
+	drained   map[int]struct{} // machines that operators want empty
+	faultFree bool             // the fault phase is over
+	flaky     bool             // prefetches fail occasionally
 
 	examinations map[string]int // by rule, see examined
 
@@ -120,13 +118,13 @@ func (w *World) Nodes() []*Node { return w.nodes }
 // Now returns the virtual time since the beginning.
 func (w *World) Now() time.Duration { return w.now }
 
-// Random is the world's source of chance, for scenarios.
+// Random returns the world's random source.
 func (w *World) Random() *rand.Rand { return w.random }
 
 // After schedules f.
 func (w *World) After(d time.Duration, f func()) { w.events.push(w.now+d, event{run: f}) }
 
-// Tracef tells the trace.
+// Tracef writes a line to the trace.
 func (w *World) Tracef(format string, arguments ...any) {
 	if w.options.Trace != nil {
 		w.options.Trace(fmt.Sprintf("%12.6f ", w.now.Seconds()) + fmt.Sprintf(format, arguments...))
@@ -171,7 +169,7 @@ func (w *World) step() {
 	}
 }
 
-// Form boots every machine and joins all to the first, which founded the cluster.
+// Form boots every machine and joins them all to the first.
 func (w *World) Form(limit time.Duration) error {
 	for _, n := range w.nodes {
 		n.Boot()
@@ -191,7 +189,7 @@ func (w *World) Form(limit time.Duration) error {
 	return nil
 }
 
-// join connects a node, again and again: a cell takes in a few joiners at a time.
+// join connects a node, retrying because seeds limit concurrent joins.
 func (w *World) join(n, seed *Node) {
 	n.connect(seed, false, func(r cell.Response) {
 		if r.Status != api.OK {

@@ -103,8 +103,8 @@ func TestPeersAreBounded(t *testing.T) {
 	}
 }
 
-// F157: on a file system that is really full, writes are refused as such, the small files still go
-// through at the price of the ballast, and all is well when space returns.
+// On a file system that is really full, writes are refused as such, the small files still go through at the price of
+// the ballast, and all is well when space returns.
 // Covers: F157.
 func TestFullDisk(t *testing.T) {
 	if os.Geteuid() != 0 {

@@ -127,10 +127,10 @@ func (h *history) check(loaded Loaded) {
 	t := h.t
 	t.Helper()
 	if h.self != 0 && loaded.Self != h.self {
-		t.Errorf("F1: cell %v became %v", h.self, loaded.Self)
+		t.Errorf("cell %v became %v", h.self, loaded.Self)
 	}
 	if loaded.Incarnation <= h.incarnation {
-		t.Errorf("F1: incarnation %d was used before, now %d", h.incarnation, loaded.Incarnation)
+		t.Errorf("incarnation %d was used before, now %d", h.incarnation, loaded.Incarnation)
 	}
 	newest := slices.Index(h.snapshots, string(loaded.Snapshot))
 	for i, s := range h.snapshots { // equal ones: the last counts
@@ -139,20 +139,20 @@ func (h *history) check(loaded Loaded) {
 		}
 	}
 	if newest < 0 {
-		t.Errorf("F157: garbage for a snapshot: %q", loaded.Snapshot)
+		t.Errorf("garbage for a snapshot: %q", loaded.Snapshot)
 	} else if newest < h.snapshot {
-		t.Errorf("F157: snapshot %d, but %d was acknowledged", newest, h.snapshot)
+		t.Errorf("snapshot %d, but %d was acknowledged", newest, h.snapshot)
 	}
 	have := string(loaded.Snapshot) + string(bytes.Join(loaded.Writes, nil))
 	for n := range h.writes {
 		if h.acked[n+1] && !strings.Contains(have, string(h.record(n+1))) {
-			t.Errorf("F157: write %d was acknowledged and is lost", n+1)
+			t.Errorf("write %d was acknowledged and is lost", n+1)
 		}
 	}
 	for _, w := range loaded.Writes {
 		var n int
 		if _, err := fmt.Sscanf(string(w), "<write %d>", &n); err != nil || n < 1 || n > h.writes {
-			t.Errorf("F157: garbage for a write: %q", w)
+			t.Errorf("garbage for a write: %q", w)
 		}
 	}
 	for n := h.clusterDone; ; n++ {
@@ -176,9 +176,9 @@ func (h *history) checkPeers(peers []wire.Contact) {
 	h.t.Errorf("F4: peers %v, acknowledged %d, issued %d", peers, h.peersDone, h.peers)
 }
 
-// F1, F157: the power goes at each call of the file system in turn. The next start finds the old or
-// the new state of everything, never a mixture, no acknowledged write is missing, and no incarnation
-// comes twice. The start after a crash is cut off at random too.
+// The power goes at each call of the file system in turn. The next start finds the old or the new state of everything,
+// never a mixture, no acknowledged write is missing, and no incarnation comes twice. The start after a crash is cut off
+// at random too.
 // Covers: F157.
 func TestPowerCutAtEachCall(t *testing.T) {
 	for seed := range uint64(16) {
@@ -234,7 +234,7 @@ func TestErrorAtEachCall(t *testing.T) {
 	}
 }
 
-// F1: a kill between the write of the incarnation and its sync never leads to the same number again.
+// A kill between the write of the incarnation and its sync never leads to the same number again.
 // Covers: F1.
 func TestIncarnationIsNeverReused(t *testing.T) {
 	dice := rand.New(rand.NewPCG(1, 3))
@@ -259,8 +259,8 @@ func TestIncarnationIsNeverReused(t *testing.T) {
 	}
 }
 
-// F157: a full disk refuses writes with an error that can be told from others, and when there is
-// space again the log goes on without a gap.
+// A full disk refuses writes with an error that can be told from others, and when there is space again the log goes on
+// without a gap.
 // Covers: F157.
 func TestNoSpaceIsRecognisable(t *testing.T) {
 	disk := newMemoryDisk()

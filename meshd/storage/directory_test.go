@@ -147,7 +147,7 @@ func TestFilesAreForTheOwnerOnly(t *testing.T) {
 	}
 	var usage unix.Stat_t
 	if unix.Stat(filepath.Join(f.path, nameBallast), &usage); usage.Blocks*512 < BallastSize {
-		t.Errorf("F157: the ballast takes up %d bytes", usage.Blocks*512)
+		t.Errorf("the ballast takes up %d bytes", usage.Blocks*512)
 	}
 }
 
@@ -175,7 +175,7 @@ func TestStateOfAnotherMachineGetsANewID(t *testing.T) {
 		t.Errorf("%+v became %+v", first, clone)
 	}
 	if !clone.Cluster.Joined {
-		t.Error("F4: the clone has forgotten its cluster")
+		t.Error("the clone has forgotten its cluster")
 	}
 	d.Close()
 	if _, again := f.open(t); again.Self != clone.Self || len(again.Notes) != 0 {
@@ -228,7 +228,7 @@ func (f *fixture) damage(t *testing.T, name string, change func([]byte) []byte) 
 
 func flipLast(data []byte) []byte { data[len(data)-1] ^= 1; return data }
 
-// F1: without a trustworthy incarnation the old id is not used, since its dots might come twice.
+// Without a trustworthy incarnation the old id is not used, since its dots might come twice.
 // Covers: F1.
 func TestDamagedIncarnationMeansANewID(t *testing.T) {
 	for name, break_ := range map[string]func(*fixture){
@@ -279,7 +279,7 @@ func TestDamagedClusterStopsTheStart(t *testing.T) {
 	}
 }
 
-// F159: files of a later version are not touched.
+// Files of a later version are not touched.
 // Covers: F159.
 func TestNewerFormatIsRefused(t *testing.T) {
 	for _, name := range []string{nameIdentity, nameIncarnation, nameCluster, namePeers, nameSnapshot, nameLog} {
@@ -301,7 +301,7 @@ func TestNewerFormatIsRefused(t *testing.T) {
 	}
 }
 
-// F157: when the newest snapshot is damaged the one before and both logs still hold every own write.
+// When the newest snapshot is damaged the one before and both logs still hold every own write.
 // Covers: F157.
 func TestPreviousSnapshotAndLogsCoverForADamagedOne(t *testing.T) {
 	f := newFixture(t)

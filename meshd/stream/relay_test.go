@@ -14,8 +14,8 @@ func discard(t *testing.T, ends *[]*end) func(*Stream) {
 	return accepting(ends, func(*Stream) *end { return &end{t: t} })
 }
 
-// 50 sources that all use the same number have a stream each with one target through two relays in a row, and
-// every byte comes to where it belongs, in both directions (F149).
+// 50 sources that all use the same number have a stream each with one target through two relays in a row, and every
+// byte comes to where it belongs, in both directions.
 // Covers: F149.
 func TestEqualStreamIDsThroughTwoRelays(t *testing.T) {
 	b := newBench(t, 1, near)
@@ -242,7 +242,7 @@ func TestRelayTableResistsFloods(t *testing.T) {
 	expect("after its end", 0)
 }
 
-// A relay limits the bytes of one stream (F151, F153).
+// A relay limits the bytes of one stream.
 // Covers: F153.
 func TestRelaysLimitBytes(t *testing.T) {
 	b := newBench(t, 1, near)
@@ -399,7 +399,7 @@ func TestRelaysCannotAlterOrTruncate(t *testing.T) {
 	}
 }
 
-// RELAY_OFFERs and refusals by cells that have nothing to do with a stream change nothing (F154).
+// RELAY_OFFERs and refusals by cells that have nothing to do with a stream change nothing.
 // Covers: F154.
 func TestThirdPartyCannotAttractStreams(t *testing.T) {
 	b := newBench(t, 1, near)
@@ -433,7 +433,7 @@ func TestThirdPartyCannotAttractStreams(t *testing.T) {
 	}
 }
 
-// Two volumes of one follower at once, their chunks as VOL_REPL messages, direct and through a relay (F24).
+// Two volumes of one follower at once, their chunks as VOL_REPL messages, direct and through a relay.
 // Covers: F24.
 func TestTwoVolumesAtOnce(t *testing.T) {
 	for _, relay := range []wire.CellID{0, 0x20} {

@@ -8,8 +8,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Two streams that share a narrow link get within 2x of each other, also when one comes later, and together
-// they use it (F151).
+// Two streams that share a narrow link get within 2x of each other, also when one comes later, and together they use
+// it.
 // Covers: F151.
 func TestTwoFlowsShare(t *testing.T) {
 	for name, later := range map[string]time.Duration{"together": 0, "one later": 3 * time.Second} {

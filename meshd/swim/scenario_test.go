@@ -437,7 +437,7 @@ func TestLastTwo(t *testing.T) {
 	}
 }
 
-// TestSameSeedSameRun holds determinism: two runs write the same statuses at the same instants.
+// TestSameSeedSameRun checks determinism: two runs write the same statuses at the same instants.
 func TestSameSeedSameRun(t *testing.T) {
 	run := func() (*world, []statusOf) {
 		w := newWorld(18, 20, 0.2)

@@ -75,7 +75,7 @@ func TestTypesOfTheTable(t *testing.T) {
 		if Type(i).Known() == (Type(i).String() == "UNKNOWN") {
 			t.Errorf("type %d: known %t, name %s", i, Type(i).Known(), Type(i))
 		}
-		// F155: exactly the message codes 0x10..0x22 without RELAY_OFFER and the anti-entropy ones.
+		// Exactly the message codes 0x10..0x22 without RELAY_OFFER and the anti-entropy ones.
 		relayable := Type(i).Known() && i >= 0x10 && i <= 0x22 && (i < 0x14 || i > 0x17)
 		if Type(i).Relayable() != relayable {
 			t.Errorf("type %s: relayable %t", Type(i), !relayable)
@@ -174,7 +174,7 @@ func TestStateRejects(t *testing.T) {
 		want    error
 	}{
 		{"good", good, nil},
-		{"no entries, only a context (F45)", raw(&none), nil},
+		{"no entries, only a context", raw(&none), nil},
 		{"empty message", nil, ErrLength},
 		{"entries swapped", raw(&swapped), ErrEntry},
 		{"two entries of one actor", raw(&double), ErrEntry},
