@@ -118,7 +118,7 @@ func TestCIScenariosCoverAllOptions(t *testing.T) {
 func TestParseFaultRejectsInvalidLines(t *testing.T) {
 	for _, text := range []string{
 		"write 0 spread.a ports=x", "write 0 spread.a ports=80:0", "write 0 spread.a where=zone",
-		"write 0 spread.a priority=200", "write 0 spread.a memory=-1", "write 0 spread.a secret=1000",
+		"write 0 spread.a priority=200", "write 0 spread.a memory=-1", "write 0 spread.a secret=1000000",
 		"write 0 spread.a volume=perhaps", "write 0 spread.a zone=a", "delete 0 spread.a memory=5", "equip 0 labels=zone",
 		"equip 0 runtimes=vm", "equip 0 memory=much", "equip 0 size=5", "drain 0>1 abandon=2", "uncordon 0>1 abandon=true",
 	} {

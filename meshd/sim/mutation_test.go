@@ -451,21 +451,13 @@ func TestEverySimRuleHasMutation(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	names := append(Rules(), "panic")
-	functions := regexp.MustCompile(`func (Test\w*CheckerFires\w*)\(`).FindAllStringSubmatch(string(source), -1)
-	for _, name := range names {
-		wanted := strings.ToLower(strings.ReplaceAll(name, "-", ""))
-		found := ""
-		for _, f := range functions {
-			if slices.Contains(strings.Split(strings.ToLower(strings.TrimPrefix(f[1], "Test")), "_"), wanted) {
-				found = f[1]
-				if !strings.Contains(string(table), "`"+found+"`") {
-					t.Errorf("docs/testing.md does not list %s", found)
-				}
-			}
+	tests := regexp.MustCompile(`(?ms)^func Test\w*CheckerFires\w*\(.*?^}$`).FindAllString(string(source), -1)
+	for _, name := range append(Rules(), "panic") {
+		if !slices.ContainsFunc(tests, func(body string) bool { return strings.Contains(body, `"`+name+`"`) }) {
+			t.Errorf("no mutation test expects rule %s", name)
 		}
-		if found == "" {
-			t.Errorf("no mutation test for %s", name)
+		if !strings.Contains(string(table), "| "+name+" |") {
+			t.Errorf("docs/testing.md does not list rule %s", name)
 		}
 	}
 }
