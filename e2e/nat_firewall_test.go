@@ -27,7 +27,7 @@ func TestIPv6BehindFirewalls(t *testing.T) {
 			if i >= 3 {
 				want = "punched"
 			}
-			if n := answer.Network; n.Reach != want || n.Mapping != "none" || n.Translated || (len(n.Homes) == 2) != (i >= 3) {
+			if n := answer.Network; n.Reach != want || n.Mapping != "none" || n.Translated || (len(n.HomeRelays) == 2) != (i >= 3) {
 				return fmt.Errorf("%s: %+v", cell.Name, n)
 			}
 			for _, peer := range answer.Peers {

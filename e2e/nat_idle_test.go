@@ -35,7 +35,7 @@ func TestIdleBehindASymmetricRouter(t *testing.T) {
 	}
 	f.wait("the router to be seen for what it is", func(ctx context.Context) error {
 		check, err := f.netcheck(ctx, relayed)
-		if err == nil && (check.Network.Reach != "relayed" || len(check.Network.Homes) != 2) {
+		if err == nil && (check.Network.Reach != "relayed" || len(check.Network.HomeRelays) != 2) {
 			return fmt.Errorf("%+v", check.Network)
 		}
 		return err

@@ -140,7 +140,7 @@ func (w *watcher) changed(c *cell.Cell, name []byte) {
 		return
 	}
 	value, _ := register.Live()
-	if status, err := state.ParseCellStatus(value); err == nil && status.Life == state.Dead {
+	if status, err := state.ParseCellStatus(value); err == nil && status.MemberState == state.Dead {
 		w.know("dead " + id.String())
 	}
 }

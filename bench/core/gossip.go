@@ -92,7 +92,7 @@ func newSpread(seed uint64, cells int) *spread {
 		c := &spreadCell{spread: s, id: wire.CellID(s.random.Uint64()>>1 + 2)}
 		s.cells, s.byID[c.id] = append(s.cells, c), c
 		if member := members.Upsert(c.id); member != nil {
-			member.Life = state.Alive
+			member.MemberState = state.Alive
 			member.Address = netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, 1}), wire.Port)
 		}
 	}

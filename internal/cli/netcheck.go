@@ -63,10 +63,10 @@ func printNetcheck(w io.Writer, d netcheckDocument) error {
 			fmt.Fprintf(w, "address   %s\n", printable(candidate.Address))
 		}
 	}
-	if len(n.Homes) == 0 && n.Reach == "relayed" {
+	if len(n.HomeRelays) == 0 && n.Reach == "relayed" {
 		fmt.Fprintln(w, "relay     none: no public cell is available, so this cell is unreachable")
 	}
-	for _, home := range n.Homes {
+	for _, home := range n.HomeRelays {
 		heard := "not heard"
 		if home.HeardSeconds >= 0 {
 			heard = fmt.Sprintf("heard %.1fs ago", home.HeardSeconds)

@@ -16,7 +16,7 @@ func behindNAT() api.Status {
 		Network: api.NetworkInfo{
 			Reach: "relayed", Scope: "global IPv4", Translated: true, Observed: "203.0.113.7:40001",
 			Mapping: "per-destination", Filter: "closed", Mapped: []string{"203.0.113.7:12421"},
-			Homes: []api.HomeInfo{{Cell: "00000000000000b2", Hostname: "two", HeardSeconds: 1.25},
+			HomeRelays: []api.HomeRelayInfo{{Cell: "00000000000000b2", Hostname: "two", HeardSeconds: 1.25},
 				{Cell: "00000000000000c3", HeardSeconds: -1}},
 			Candidates: []api.AddressInfo{{Address: "203.0.113.7:40001", Reach: "punched"}, {Address: "192.168.1.10:12421", Reach: "unknown"}},
 		},

@@ -102,19 +102,19 @@ type CellInfo struct {
 
 // NetworkInfo describes how peers reach the local cell.
 type NetworkInfo struct {
-	Reach      string        `json:"reach"`      // public, punched, relayed, unknown
-	Scope      string        `json:"scope"`      // the address scope that was probed
-	Translated bool          `json:"translated"` // behind a NAT
-	Observed   string        `json:"observed,omitempty"`
-	Mapping    string        `json:"mapping"` // none, one-port, per-destination, unknown
-	Filter     string        `json:"filter"`  // open, closed, unknown
-	Mapped     []string      `json:"mapped"`  // port mappings granted by the NAT gateway
-	Homes      []HomeInfo    `json:"homes"`
-	Candidates []AddressInfo `json:"candidates"`
+	Reach      string          `json:"reach"`      // public, punched, relayed, unknown
+	Scope      string          `json:"scope"`      // the address scope that was probed
+	Translated bool            `json:"translated"` // behind a NAT
+	Observed   string          `json:"observed,omitempty"`
+	Mapping    string          `json:"mapping"` // none, one-port, per-destination, unknown
+	Filter     string          `json:"filter"`  // open, closed, unknown
+	Mapped     []string        `json:"mapped"`  // port mappings granted by the NAT gateway
+	HomeRelays []HomeRelayInfo `json:"homes"`
+	Candidates []AddressInfo   `json:"candidates"`
 }
 
 // HomeInfo describes a home relay of the local cell.
-type HomeInfo struct {
+type HomeRelayInfo struct {
 	Cell         string  `json:"cell"`
 	Hostname     string  `json:"hostname,omitempty"`
 	HeardSeconds float64 `json:"heard_seconds"` // since its last direct datagram; -1 = never

@@ -57,7 +57,7 @@ func (v *voice) introduce(now clock.Instant) {
 		SecretHash: uint64(v.id), Candidates: []state.Candidate{{Address: v.address}},
 	}))
 	v.delta(now, []byte(state.StatusKey(v.id)), state.AppendCellStatus(nil, state.CellStatus{
-		Life: state.Alive, Incarnation: 1, Claimants: []wire.CellID{v.id},
+		MemberState: state.Alive, Incarnation: 1, Claimants: []wire.CellID{v.id},
 	}))
 }
 

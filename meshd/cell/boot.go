@@ -108,7 +108,7 @@ func (c *Cell) publishContact() {
 		Software:   c.config.Software,
 		Candidates: c.transport.NAT().Candidates(make([]state.Candidate, 0, state.CandidatesMax)),
 		Reach:      c.transport.NAT().Class(),
-		Homes:      c.transport.NAT().Homes(),
+		HomeRelays: c.transport.NAT().HomeRelays(),
 		Labels:     c.config.Labels,
 	}
 	c.publish(state.ContactKey(c.config.Self), append(state.AppendCellContact(nil, contact), c.config.ContactExtension...))

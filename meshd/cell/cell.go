@@ -89,7 +89,7 @@ func New(config Config) *Cell {
 		config.KeysMax = keysMaxDefault
 	}
 	if config.Versions == (wire.Versions{}) {
-		config.Versions = wire.Spoken
+		config.Versions = wire.Supported
 	}
 	if !config.Versions.Valid() {
 		panic("cell: minimum protocol version exceeds the maximum")
@@ -135,12 +135,12 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 		Self: self, Random: c.config.Random, Members: c.members,
 		Loopback: c.config.Loopback,
 		Send:     c.transport.Send, Claim: c.claim, TellStatus: c.tellStatus,
-		Validated: c.transport.Validated,
-		Observed:  c.transport.Observed,
-		Direct:    func(now clock.Instant, m *member) bool { return c.transport.NAT().Direct(now, m) },
-		MayAccuse: func(now clock.Instant, m *member) bool { return c.transport.NAT().MayAccuse(now, m) },
-		Muted:     func(now clock.Instant) bool { return c.isolation.muted(c) },
-		Detour:    func(now clock.Instant, m *member) { c.transport.Detour(m) },
+		Validated:  c.transport.Validated,
+		Observed:   c.transport.Observed,
+		Direct:     func(now clock.Instant, m *member) bool { return c.transport.NAT().Direct(now, m) },
+		MaySuspect: func(now clock.Instant, m *member) bool { return c.transport.NAT().MaySuspect(now, m) },
+		Muted:      func(now clock.Instant) bool { return c.isolation.muted(c) },
+		Detour:     func(now clock.Instant, m *member) { c.transport.Detour(m) },
 	})
 	c.gossip = gossip.New(gossip.Options{
 		Self: self, Random: c.config.Random, Members: c.members, Store: c.store,
@@ -163,7 +163,7 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 	c.load = loadState{}
 	c.schedule = schedule{}
 	c.ownLost = 0
-	c.detector.SetSelf(state.CellStatus{Life: state.Alive, Incarnation: c.statusIncarnation})
+	c.detector.SetSelf(state.CellStatus{MemberState: state.Alive, Incarnation: c.statusIncarnation})
 	c.controllers.each(controller.Controller.Reset)
 }
 
@@ -244,7 +244,7 @@ func (c *Cell) AliveCount() int {
 	if !v.counted {
 		v.alive, v.counted = 0, true
 		for _, view := range v.cells {
-			if view.hasContact && view.hasStatus && view.status.Life == state.Alive {
+			if view.hasContact && view.hasStatus && view.status.MemberState == state.Alive {
 				v.alive++
 			}
 		}

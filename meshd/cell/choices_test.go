@@ -12,7 +12,7 @@ import (
 func TestDrainedCellsTakeNothingNew(t *testing.T) {
 	c := lonely(t)
 	for _, id := range []wire.CellID{7, 8} {
-		view := &cellView{id: id, hasContact: true, hasStatus: true, status: state.CellStatus{Life: state.Alive, Incarnation: 1}}
+		view := &cellView{id: id, hasContact: true, hasStatus: true, status: state.CellStatus{MemberState: state.Alive, Incarnation: 1}}
 		if got := c.healthOf(view); got != healthFull {
 			t.Fatalf("cell %v: %d before", id, got)
 		}

@@ -196,7 +196,7 @@ func (c *Cell) keyLimit() int {
 	smallest := c.config.KeysMax
 	for _, view := range c.views.cells {
 		if view.hasContact && view.contact.KeysMax > 0 && view.contact.KeysMax < smallest &&
-			(!view.hasStatus || view.status.Life != state.Gone) {
+			(!view.hasStatus || view.status.MemberState != state.Gone) {
 			smallest = view.contact.KeysMax
 		}
 	}
@@ -286,8 +286,8 @@ func (c *Cell) forget(payload []byte, reply func(Response)) {
 	case view == nil || !view.hasStatus:
 		reply(Response{Status: api.NotFound})
 		return
-	case view.status.Life == state.Alive || view.status.Life == state.Suspect:
-		reply(failure(api.ErrorInvalid, "cell "+id.String()+" is "+view.status.Life.String()+
+	case view.status.MemberState == state.Alive || view.status.MemberState == state.Suspect:
+		reply(failure(api.ErrorInvalid, "cell "+id.String()+" is "+view.status.MemberState.String()+
 			": only dead or leaving cells can be forgotten; run `colloid leave` on it"))
 		return
 	}
@@ -298,7 +298,7 @@ func (c *Cell) forget(payload []byte, reply func(Response)) {
 // declareGone marks a cell as gone and deletes its keys.
 func (c *Cell) declareGone(id wire.CellID) {
 	status := state.CellStatus{
-		Life: state.Gone, Incarnation: c.views.cells[id].status.Incarnation, Claimants: []wire.CellID{c.config.Self},
+		MemberState: state.Gone, Incarnation: c.views.cells[id].status.Incarnation, Claimants: []wire.CellID{c.config.Self},
 	}
 	c.publish(state.StatusKey(id), state.AppendCellStatus(nil, status))
 	for _, name := range c.keysOf(id) {

@@ -55,7 +55,7 @@ func (c *Cell) drainCommand(payload []byte, reply func(Response)) {
 	case c.lifecycle.Phase() == Booting:
 		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
-	case view == nil || view.hasStatus && view.status.Life == state.Gone && wish:
+	case view == nil || view.hasStatus && view.status.MemberState == state.Gone && wish:
 		reply(Response{Status: api.NotFound})
 		return
 	}

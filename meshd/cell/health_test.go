@@ -51,7 +51,7 @@ func TestPlacementEligibility(t *testing.T) {
 	base := func() *cellView {
 		return &cellView{
 			id: 8, hasContact: true, hasStatus: true, hasCapacity: true,
-			status: state.CellStatus{Life: state.Alive, Incarnation: 1},
+			status: state.CellStatus{MemberState: state.Alive, Incarnation: 1},
 		}
 	}
 	cases := []struct {
@@ -60,10 +60,10 @@ func TestPlacementEligibility(t *testing.T) {
 		want   health
 	}{
 		{"alive", func(*cellView) {}, healthFull},
-		{"suspect stays eligible", func(v *cellView) { v.status.Life = state.Suspect }, healthFull},
-		{"leaving", func(v *cellView) { v.status.Life = state.Leaving }, healthKeep},
-		{"dead", func(v *cellView) { v.status.Life = state.Dead }, healthOut},
-		{"gone", func(v *cellView) { v.status.Life = state.Gone }, healthOut},
+		{"suspect stays eligible", func(v *cellView) { v.status.MemberState = state.Suspect }, healthFull},
+		{"leaving", func(v *cellView) { v.status.MemberState = state.Leaving }, healthKeep},
+		{"dead", func(v *cellView) { v.status.MemberState = state.Dead }, healthOut},
+		{"gone", func(v *cellView) { v.status.MemberState = state.Gone }, healthOut},
 		{"without status", func(v *cellView) { v.hasStatus = false }, healthOut},
 		{"without contact", func(v *cellView) { v.hasContact = false }, healthOut},
 		{"degraded", func(v *cellView) { v.contact.Flags = state.FlagDegraded }, healthOut},
@@ -80,7 +80,7 @@ func TestPlacementEligibility(t *testing.T) {
 		}
 	}
 	self := base()
-	self.id, self.status.Life = 7, state.Dead
+	self.id, self.status.MemberState = 7, state.Dead
 	if c.healthOf(self) != healthFull {
 		t.Error("a cell must stay eligible to itself regardless of its status")
 	}
@@ -97,10 +97,10 @@ func TestFlapDampingDoubles(t *testing.T) {
 	view := &cellView{id: 8, hasContact: true, hasStatus: true}
 	c.views.cells[8], c.views.ids = view, append(c.views.ids, 8)
 	absence := func(length time.Duration) time.Duration {
-		view.status.Life = state.Dead
+		view.status.MemberState = state.Dead
 		c.trackHolds()
 		c.now = c.now.Add(length)
-		view.status.Life = state.Alive
+		view.status.MemberState = state.Alive
 		c.trackHolds()
 		if view.dampedUntil <= c.now {
 			return 0

@@ -43,10 +43,10 @@ func (h host) Member(id wire.CellID) (controller.Member, bool) {
 	m := controller.Member{
 		ID: id, Contact: &view.contact, Capacity: &view.capacity, Address: c.AddressOf(id),
 		InService: health != healthOut, Eligible: health == healthFull, Drained: c.isDrained(id),
-		Suspected: c.detector.Suspected(id), Closed: health == healthKeep, HeldUntil: view.dampedUntil,
+		Suspected: c.detector.Suspected(id), Closed: health == healthKeep, DampedUntil: view.dampedUntil,
 	}
 	if view.hasStatus {
-		m.State = view.status.Life
+		m.State = view.status.MemberState
 	}
 	return m, true
 }

@@ -55,7 +55,7 @@ func (c *Cell) PathTo(id wire.CellID) (nat.Report, bool) {
 func (c *Cell) Finding() nat.Finding { return c.transport.NAT().Finding() }
 
 // HomeRelays returns the cell's home relays, for tests.
-func (c *Cell) Homes() []wire.CellID { return slices.Clone(c.transport.NAT().Homes()) }
+func (c *Cell) HomeRelays() []wire.CellID { return slices.Clone(c.transport.NAT().HomeRelays()) }
 
 // Members returns the member list, for tests. The caller must not modify it.
 func (c *Cell) Members() *overlay.Members { return c.members }

@@ -61,7 +61,7 @@ func (c *Cell) minority() bool {
 		case !m.InService():
 		case swim.Silent(c.now, since, m):
 			silent++
-		case c.transport.NAT().MayAccuse(c.now, m):
+		case c.transport.NAT().MaySuspect(c.now, m):
 			unknown++
 		}
 	}
@@ -143,7 +143,7 @@ func (c *Cell) probeDeparted() {
 	s.probedAt = c.now
 	next, first := wire.CellID(0), wire.CellID(0)
 	for id, view := range c.views.cells {
-		if !view.hasStatus || view.status.Life != state.Gone || !view.hasContact || id == c.config.Self {
+		if !view.hasStatus || view.status.MemberState != state.Gone || !view.hasContact || id == c.config.Self {
 			continue
 		}
 		if id > s.lastProbed && (next == 0 || id < next) {
@@ -194,7 +194,7 @@ func (c *Cell) healthOf(view *cellView) health {
 	if !view.hasContact || !view.hasStatus || view.contact.Flags&(state.FlagDegraded|state.FlagEphemeral) != 0 {
 		return healthOut
 	}
-	switch view.status.Life {
+	switch view.status.MemberState {
 	case state.Alive, state.Suspect:
 	case state.Leaving:
 		return healthKeep
@@ -238,7 +238,7 @@ func (c *Cell) trackHolds() clock.Instant {
 		if id == c.config.Self || !view.hasStatus {
 			continue
 		}
-		out := view.status.Life == state.Dead || view.status.Life == state.Gone
+		out := view.status.MemberState == state.Dead || view.status.MemberState == state.Gone
 		switch {
 		case out && view.outSince == 0:
 			view.outSince, view.dampedUntil = c.now, 0

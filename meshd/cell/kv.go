@@ -17,7 +17,7 @@ const valuesPendingMax = writesPendingMax / 2
 var (
 	ErrValueAbsent = errors.New("the key has no value")
 	ErrValueKey    = errors.New("the key is empty, too long or not printable ASCII")
-	ErrValueRoom   = errors.New("the key limit of the workload or cluster has been reached")
+	ErrValueQuota  = errors.New("the key limit of the workload or cluster has been reached")
 	ErrValueLater  = errors.New("the cell is busy: try again")
 )
 
@@ -156,7 +156,7 @@ func (c *Cell) writeValue(workload, key string, value, seen []byte, keysMax int,
 	}
 	_, found := c.store.Get([]byte(name))
 	if !present && len(c.views.values[workload]) >= keysMax || !found && c.store.Len() >= c.keyLimit() {
-		done(ErrValueRoom)
+		done(ErrValueQuota)
 		return
 	}
 	value, seen = slices.Clone(value), slices.Clone(seen)
@@ -166,7 +166,7 @@ func (c *Cell) writeValue(workload, key string, value, seen []byte, keysMax int,
 		case err == errPending || err == errWritesFull || err == errMoving || err == errLeft:
 			err = ErrValueLater
 		case err == errStoreFull || isNoSpace(err):
-			err = ErrValueRoom
+			err = ErrValueQuota
 		}
 		done(err)
 	})

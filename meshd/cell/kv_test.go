@@ -167,7 +167,7 @@ func TestKVKeyLimit(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := limited("5", "v"); !errors.Is(err, cell.ErrValueRoom) {
+	if err := limited("5", "v"); !errors.Is(err, cell.ErrValueQuota) {
 		t.Fatalf("a sixth key: %v", err)
 	}
 	if err := errors.Join(limited("4", "changed"), limited("3", ""), limited("5", "v")); err != nil {

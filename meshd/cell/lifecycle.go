@@ -80,7 +80,7 @@ func (h lifecycleHost) PhaseChanged() {
 func (h lifecycleHost) Departed() {
 	c := h.c
 	status := state.CellStatus{
-		Life: state.Gone, Incarnation: c.statusIncarnation, Claimants: []wire.CellID{c.config.Self},
+		MemberState: state.Gone, Incarnation: c.statusIncarnation, Claimants: []wire.CellID{c.config.Self},
 	}
 	c.publish(state.StatusKey(c.config.Self), state.AppendCellStatus(nil, status))
 	c.withdrawDrain()

@@ -13,10 +13,10 @@ import (
 // mtuAlarmDuration is how long the MTU alarm lasts after the last failure.
 const mtuAlarmDuration = time.Hour
 
-// PathTooNarrow records that the path MTU to an address is too small for a full datagram. Datagrams are never shrunk
+// PathMTUTooSmall records that the path MTU to an address is too small for a full datagram. Datagrams are never shrunk
 // (RES-2): the cell raises an alarm and relies on other paths. It also flags its contact, because peers may lose
 // datagrams to it without seeing an error.
-func (c *Cell) PathTooNarrow(now clock.Instant, to netip.AddrPort) {
+func (c *Cell) PathMTUTooSmall(now clock.Instant, to netip.AddrPort) {
 	c.now = now
 	c.counters.mtuErrors++
 	first := c.lowMTUFlag() == 0
@@ -28,8 +28,8 @@ func (c *Cell) PathTooNarrow(now clock.Instant, to netip.AddrPort) {
 	}
 }
 
-// LinkTooNarrow records that a local link's MTU is below need. An empty name clears the alarm.
-func (c *Cell) LinkTooNarrow(now clock.Instant, name string, mtu, need int) {
+// LinkMTUTooSmall records that a local link's MTU is below need. An empty name clears the alarm.
+func (c *Cell) LinkMTUTooSmall(now clock.Instant, name string, mtu, need int) {
 	c.now = now
 	before := c.lowMTUFlag()
 	c.lowMTULink = name != ""
@@ -58,5 +58,5 @@ func (c *Cell) lowMTUFlag() uint32 {
 	if c.mtuErrorAt == 0 && !c.lowMTULink {
 		return 0
 	}
-	return state.FlagNarrow
+	return state.FlagLowMTU
 }

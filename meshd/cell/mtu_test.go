@@ -27,17 +27,17 @@ func TestMTUAlarmIsShownOnEveryCell(t *testing.T) {
 		}
 		return count
 	}
-	n.Input(func(now clock.Instant) { n.Cell().LinkTooNarrow(now, "eth0", 1100, 1228) })
+	n.Input(func(now clock.Instant) { n.Cell().LinkMTUTooSmall(now, "eth0", 1100, 1228) })
 	w.Run(5 * time.Second)
 	if shown() != 3 {
 		t.Errorf("a narrow link is shown by %d of 3", shown())
 	}
-	n.Input(func(now clock.Instant) { n.Cell().LinkTooNarrow(now, "", 0, 0) })
+	n.Input(func(now clock.Instant) { n.Cell().LinkMTUTooSmall(now, "", 0, 0) })
 	w.Run(5 * time.Second)
 	if shown() != 0 {
 		t.Errorf("a link that is wide again is shown by %d", shown())
 	}
-	n.Input(func(now clock.Instant) { n.Cell().PathTooNarrow(now, w.Node(0).Address) })
+	n.Input(func(now clock.Instant) { n.Cell().PathMTUTooSmall(now, w.Node(0).Address) })
 	w.Run(5 * time.Second)
 	if shown() != 3 {
 		t.Errorf("a narrow path is shown by %d of 3", shown())

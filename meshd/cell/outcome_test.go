@@ -46,7 +46,7 @@ func TestRevisionOutcomesAreKept(t *testing.T) {
 			t.Errorf("%v, expected %v and nothing of %016x", got, want, quick)
 		}
 	}
-	for i := range state.PastMax {
+	for i := range state.RevisionsMax {
 		set("/bin/d" + string(rune('0'+i)))
 		w.Run(time.Second)
 	}

@@ -259,15 +259,15 @@ func TestMembersBlockingTombstoneCollection(t *testing.T) {
 	if gone("spread.b") {
 		t.Error("a member that said nothing does not hold up a tombstone")
 	}
-	view.status.Life = state.Suspect
+	view.status.MemberState = state.Suspect
 	if gone("spread.s") {
 		t.Error("one that is only suspected, or paused, does not hold up a tombstone")
 	}
-	view.status.Life = state.Leaving
+	view.status.MemberState = state.Leaving
 	if gone("spread.l") {
 		t.Error("one that is about to leave does not hold up a tombstone")
 	}
-	view.status.Life, view.outSince = state.Dead, c.now.Add(-tombstoneGrace+time.Minute)
+	view.status.MemberState, view.outSince = state.Dead, c.now.Add(-tombstoneGrace+time.Minute)
 	if gone("spread.c") {
 		t.Error("one that died less than a day ago does not hold up a tombstone")
 	}
@@ -275,7 +275,7 @@ func TestMembersBlockingTombstoneCollection(t *testing.T) {
 	if !gone("spread.d") {
 		t.Error("one that died more than a day ago holds up a tombstone")
 	}
-	view.outSince, view.status.Life = 0, state.Gone
+	view.outSince, view.status.MemberState = 0, state.Gone
 	if !gone("spread.e") {
 		t.Error("one that left holds up a tombstone")
 	}

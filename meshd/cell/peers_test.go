@@ -25,10 +25,10 @@ func (p *peersKept) SavePeers(_ uint64, peers []wire.Contact) { p.peers = slices
 func TestRecentPeersAreSaved(t *testing.T) {
 	c, kept := lonely(t), &peersKept{}
 	c.config.Storage = kept
-	add := func(id wire.CellID, heard time.Duration, life state.Life) {
+	add := func(id wire.CellID, heard time.Duration, life state.MemberState) {
 		m := c.members.Upsert(id)
 		m.Address = netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, byte(id >> 8), byte(id)}), 12421)
-		m.Heard, m.Life = clock.Instant(time.Hour+heard), life
+		m.Heard, m.MemberState = clock.Instant(time.Hour+heard), life
 	}
 	for id := wire.CellID(100); id < 200; id++ {
 		add(id, time.Duration(id)*time.Second, state.Alive)

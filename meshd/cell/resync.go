@@ -65,7 +65,7 @@ const returnInterval = 5 * time.Second
 // session.
 func (r *resync) Returned(m *member) bool {
 	_, missed := r.missed[m.ID]
-	if r.booting() || m.Life != state.Dead && !missed && !r.detector.Suspected(m.ID) {
+	if r.booting() || m.MemberState != state.Dead && !missed && !r.detector.Suspected(m.ID) {
 		return false
 	}
 	if last, ok := r.returns[m.ID]; ok && r.now().Sub(last) < returnInterval {

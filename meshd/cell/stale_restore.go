@@ -37,13 +37,13 @@ func (c *Cell) refusedReplay(from netip.AddrPort, header wire.Header, size int, 
 	if c.behind == nil || len(c.behind) >= behindMax {
 		c.behind = make(map[wire.CellID]clock.Instant)
 	}
-	c.transport.Guard().Received(c.now, from, size)
+	c.transport.AmplificationLimiter().Received(c.now, from, size)
 	c.store.Frames(name, wire.SealedPayloadMax, func(record *wire.Record) bool {
 		if record.EntryCount != 1 || wire.ContextLookup(record.Context, header.Sender) == 0 {
 			return true
 		}
 		payload := wire.AppendDelta(c.payload[:0], record)
-		if c.transport.Guard().AllowSend(c.now, from, wire.HeaderSize+len(payload)+wire.TrailerSize) {
+		if c.transport.AmplificationLimiter().AllowSend(c.now, from, wire.HeaderSize+len(payload)+wire.TrailerSize) {
 			c.behind[header.Sender] = c.now
 			c.transport.SendTo(header.Sender, from, wire.TypeDelta, c.config.Random.Uint32(), payload)
 		}

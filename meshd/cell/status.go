@@ -70,7 +70,7 @@ func (c *Cell) cellInfos() []api.CellInfo {
 			LimitsEnforced: view.capacity.LimitsEnforced,
 		}
 		if view.hasStatus {
-			info.State = view.status.Life.String()
+			info.State = view.status.MemberState.String()
 		}
 		if view.dampedUntil > c.now {
 			info.HeldSeconds = int((view.dampedUntil.Sub(c.now) + time.Second - 1) / time.Second)
@@ -171,13 +171,13 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 	}
 	c.lifecycle.BootAlarm(add)
 	c.exitAlarms(helpers, add)
-	if c.transport.NAT().Restricted() && len(c.transport.NAT().Homes()) == 0 && c.members.Len() > 0 {
+	if c.transport.NAT().Restricted() && len(c.transport.NAT().HomeRelays()) == 0 && c.members.Len() > 0 {
 		add("warning", "this cell is behind a NAT or firewall and no relay is available",
 			"make one cell of the cluster reachable: see `colloid netcheck`")
 	}
 	c.versionAlarms(add)
 	for _, id := range c.cellIDs() {
-		if view := c.views.cells[id]; view.hasStatus && view.status.Life == state.Dead {
+		if view := c.views.cells[id]; view.hasStatus && view.status.MemberState == state.Dead {
 			add("warning", "cell "+id.String()+" is dead", "repair it, or `colloid forget "+id.String()+"`")
 		}
 	}
@@ -186,7 +186,7 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 			text, hint := t.alarm(id)
 			add("critical", text, hint)
 		}
-		if view := c.views.cells[id]; id != c.config.Self && view.hasContact && view.contact.Flags&state.FlagNarrow != 0 {
+		if view := c.views.cells[id]; id != c.config.Self && view.hasContact && view.contact.Flags&state.FlagLowMTU != 0 {
 			add("critical", "cell "+id.String()+" cannot send full datagrams: a path MTU is too small",
 				"raise the MTU of its link or tunnel; `colloid status` on that cell shows the path")
 		}
@@ -198,7 +198,7 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 func (c *Cell) versionAlarms(add func(severity, text, hint string)) {
 	for _, id := range c.cellIDs() {
 		view := c.views.cells[id]
-		if id == c.config.Self || view.hasStatus && view.status.Life == state.Gone {
+		if id == c.config.Self || view.hasStatus && view.status.MemberState == state.Gone {
 			continue
 		}
 		if view.contactNewer {

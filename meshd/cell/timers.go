@@ -141,7 +141,7 @@ func (c *Cell) antiEntropyRound() {
 	pick := func(dead bool) bool {
 		var found [1]*member
 		n := c.members.Random(c.config.Random, 1, found[:0], func(m *member) bool {
-			return (m.Life == state.Dead) != dead
+			return (m.MemberState == state.Dead) != dead
 		})
 		if len(n) == 0 {
 			return false
@@ -186,10 +186,10 @@ func (c *Cell) collectGarbage() {
 	ids := make([]wire.CellID, 0, c.members.Len())
 	for _, id := range c.cellIDs() {
 		view := c.views.cells[id]
-		if id == c.config.Self || !view.hasContact || view.hasStatus && view.status.Life == state.Gone {
+		if id == c.config.Self || !view.hasContact || view.hasStatus && view.status.MemberState == state.Gone {
 			continue
 		}
-		if view.hasStatus && view.status.Life == state.Dead && view.outSince != 0 &&
+		if view.hasStatus && view.status.MemberState == state.Dead && view.outSince != 0 &&
 			c.now.Sub(view.outSince) > tombstoneGrace {
 			continue
 		}

@@ -172,7 +172,7 @@ func (c *Cell) viewStatus(view *cellView, value []byte, live bool) {
 	view.status = status
 	c.viewMember(view) // the detector knows only members
 	c.detector.StatusChanged(c.now, view.id, status)
-	if view.id == c.config.Self && status.Life == state.Gone && c.lifecycle.Phase() == Active {
+	if view.id == c.config.Self && status.MemberState == state.Gone && c.lifecycle.Phase() == Active {
 		c.compared, c.republished = false, false
 		c.lifecycle.Expelled()
 	}
@@ -197,7 +197,7 @@ func (c *Cell) viewMember(view *cellView) {
 		return
 	}
 	c.resync.membersChanged = true
-	gone := view.hasStatus && view.status.Life == state.Gone
+	gone := view.hasStatus && view.status.MemberState == state.Gone
 	if !view.hasContact || gone {
 		if c.members.Get(view.id) != nil {
 			c.members.Remove(view.id)
@@ -223,16 +223,16 @@ func (c *Cell) viewMember(view *cellView) {
 			c.transport.Pending.Remove(view.id)
 		}
 	}
-	if member.ID == c.resync.successor && len(member.Homes) == 0 && len(view.contact.Homes) > 0 {
+	if member.ID == c.resync.successor && len(member.HomeRelays) == 0 && len(view.contact.HomeRelays) > 0 {
 		c.resync.edgeDue = c.now.Add(edgeDelay) // earlier gossip could not reach it
 	}
 	previous := member.Candidates
 	member.Flags, member.Candidates = view.contact.Flags, view.contact.Candidates
-	member.Reach, member.Homes = view.contact.Reach, view.contact.Homes
+	member.Reach, member.HomeRelays = view.contact.Reach, view.contact.HomeRelays
 	member.Versions = transport.VersionsOf(&view.contact)
-	member.Life = state.Alive
+	member.MemberState = state.Alive
 	if view.hasStatus {
-		member.Life, member.StatusIncarnation = view.status.Life, view.status.Incarnation
+		member.MemberState, member.StatusIncarnation = view.status.MemberState, view.status.Incarnation
 	}
 	c.members.Revised()
 	c.transport.ChooseAddress(member, previous, fresh)

@@ -102,7 +102,7 @@ func (c *Cell) claim(_ clock.Instant, target wire.CellID, status state.CellStatu
 	value := state.AppendCellStatus(c.valueBuf[:0], status)
 	if register, found := c.store.Get(name); found {
 		if present, live := register.Live(); live {
-			if now, err := state.ParseCellStatus(present); err == nil && now.Life == state.Dead &&
+			if now, err := state.ParseCellStatus(present); err == nil && now.MemberState == state.Dead &&
 				now.Incarnation == status.Incarnation {
 				return // further reporters add nothing
 			}
@@ -112,7 +112,7 @@ func (c *Cell) claim(_ clock.Instant, target wire.CellID, status state.CellStatu
 			}
 		}
 	}
-	switch status.Life {
+	switch status.MemberState {
 	case state.Suspect:
 		c.counters.suspects++
 	case state.Dead:
@@ -151,14 +151,14 @@ func (c *Cell) announceSelf() {
 		life = state.Leaving
 	}
 	if view := c.views.cells[c.config.Self]; view != nil && view.hasStatus {
-		mine := state.CellStatus{Life: life, Incarnation: c.statusIncarnation}
+		mine := state.CellStatus{MemberState: life, Incarnation: c.statusIncarnation}
 		if view.status.Outranks(mine) {
 			c.statusIncarnation = view.status.Incarnation + 1
 			c.counters.refutations++
 		}
 	}
 	status := state.CellStatus{
-		Life: life, Incarnation: c.statusIncarnation, Claimants: []wire.CellID{c.config.Self},
+		MemberState: life, Incarnation: c.statusIncarnation, Claimants: []wire.CellID{c.config.Self},
 	}
 	c.detector.SetSelf(status)
 	c.publish(state.StatusKey(c.config.Self), state.AppendCellStatus(nil, status))

@@ -79,17 +79,17 @@ type Self struct {
 
 // Member describes a cell of the cluster. Its pointers are never nil, and the values must not be modified.
 type Member struct {
-	ID        wire.CellID
-	State     state.Life // zero until the cell's status record arrives
-	Contact   *state.CellContact
-	Capacity  *state.CellCapacity
-	Address   netip.AddrPort // where this cell sends datagrams for the member
-	InService bool           // keeps its work: not dead, departed or degraded
-	Eligible  bool           // accepts new work: in service, and not drained, leaving or flapping
-	Closed    bool           // in service, but drained, cordoned or leaving
-	HeldUntil clock.Instant  // end of flap damping
-	Drained   bool
-	Suspected bool // this cell's probes are unanswered; known before State changes
+	ID          wire.CellID
+	State       state.MemberState // zero until the cell's status record arrives
+	Contact     *state.CellContact
+	Capacity    *state.CellCapacity
+	Address     netip.AddrPort // where this cell sends datagrams for the member
+	InService   bool           // keeps its work: not dead, departed or degraded
+	Eligible    bool           // accepts new work: in service, and not drained, leaving or flapping
+	Closed      bool           // in service, but drained, cordoned or leaving
+	DampedUntil clock.Instant  // end of flap damping
+	Drained     bool
+	Suspected   bool // this cell's probes are unanswered; known before State changes
 }
 
 // HelperState is the state of meshd's connection to a helper.

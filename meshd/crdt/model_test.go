@@ -165,7 +165,7 @@ func newHistory(random *rand.Rand, name string, replicas int) *history {
 
 func (h *history) value(name string) string {
 	if state.CategoryOf([]byte(name)) == state.Status {
-		s := state.CellStatus{Life: state.Life(1 + h.random.IntN(5)), Incarnation: uint32(h.random.IntN(3)),
+		s := state.CellStatus{MemberState: state.MemberState(1 + h.random.IntN(5)), Incarnation: uint32(h.random.IntN(3)),
 			Claimants: []wire.CellID{wire.CellID(1 + h.random.IntN(6))}}
 		return string(state.AppendCellStatus(nil, s))
 	}

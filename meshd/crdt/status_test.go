@@ -56,9 +56,9 @@ func TestStatusIsAMaxRegister(t *testing.T) {
 func TestLocalWriteNeverLowersTheStatus(t *testing.T) {
 	s := New(Options{Self: 1})
 	name := []byte(state.StatusKey(5))
-	claim := func(life state.Life, by wire.CellID) []byte {
+	claim := func(life state.MemberState, by wire.CellID) []byte {
 		return state.AppendCellStatus(nil,
-			state.CellStatus{Life: life, Incarnation: 3, Claimants: []wire.CellID{by}})
+			state.CellStatus{MemberState: life, Incarnation: 3, Claimants: []wire.CellID{by}})
 	}
 	dead := claim(state.Dead, 2)
 	alive := claim(state.Alive, 5)

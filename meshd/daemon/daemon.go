@@ -427,7 +427,7 @@ func (h *handler) Deadline() clock.Instant {
 // SendFailed reports MTU errors to the cell. Other send errors are transient.
 func (h *handler) SendFailed(to netip.AddrPort, reason unix.Errno) {
 	if reason == unix.EMSGSIZE {
-		h.cell.PathTooNarrow(h.reactor.Now(), to)
+		h.cell.PathMTUTooSmall(h.reactor.Now(), to)
 	}
 }
 

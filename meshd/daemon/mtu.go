@@ -20,7 +20,7 @@ const (
 // datagrams are dropped silently.
 func (d *Daemon) checkLinks() {
 	name, mtu, need := lowMTULink(*d.addresses.Load())
-	d.inbox.post(func() { d.cell.LinkTooNarrow(d.reactor.Now(), name, mtu, need) })
+	d.inbox.post(func() { d.cell.LinkMTUTooSmall(d.reactor.Now(), name, mtu, need) })
 }
 
 // lowMTULink returns a link that has one of the addresses and too small an MTU. name is empty if there is none.

@@ -73,8 +73,8 @@ func (b *bench) take() []sent {
 // Covers: F42.
 func TestTargets(t *testing.T) {
 	b := newBench(50, 200, 300, 400, 500, 600)
-	b.members.Get(200).Life = state.Dead
-	b.members.Get(300).Life = state.Gone
+	b.members.Get(200).MemberState = state.Dead
+	b.members.Get(300).MemberState = state.Gone
 	b.put("spread.web", record("spread.web", "v", 1))
 	for i := range 100 {
 		b.Spread(b.now, []byte("spread.web"), 400)
@@ -299,7 +299,7 @@ func TestForget(t *testing.T) {
 	b.Spread(b.now, []byte("spread.web"), 0)
 	out := b.take()
 	b.Ack(b.now, 300, out[1].nonce)
-	b.members.Get(200).Life = state.Dead
+	b.members.Get(200).MemberState = state.Dead
 	b.Forget(200)
 	b.Tick(b.now)
 	if out := b.take(); len(out) != 1 || out[0].to != 300 {

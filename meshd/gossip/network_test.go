@@ -113,7 +113,7 @@ func (w *network) allMembers() *overlay.Members {
 	for _, x := range w.nodes {
 		m := members.Upsert(x.id)
 		m.Address = netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, 1}), wire.Port)
-		m.Life = state.Alive
+		m.MemberState = state.Alive
 	}
 	return members
 }

@@ -96,4 +96,4 @@ type Record struct {
 }
 
 // Is reports whether the cell has a status with the given state.
-func (r Record) Is(s state.Life) bool { return r.Status != nil && r.Status.Life == s }
+func (r Record) Is(s state.MemberState) bool { return r.Status != nil && r.Status.MemberState == s }

@@ -410,7 +410,7 @@ func (l *Lifecycle) meet(members []wire.Contact, dialled netip.AddrPort) {
 func (l *Lifecycle) connectReply() controller.Response {
 	alive := 1
 	l.members.Each(func(m *member) bool {
-		if m.Life == state.Alive {
+		if m.MemberState == state.Alive {
 			alive++
 		}
 		return true

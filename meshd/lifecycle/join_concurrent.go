@@ -114,7 +114,7 @@ func (l *Lifecycle) newPeer(seed wire.CellID) (id wire.CellID) {
 	}
 	if j.alone {
 		l.members.Each(func(m *member) bool {
-			if m.ID != seed && m.Life == state.Alive {
+			if m.ID != seed && m.MemberState == state.Alive {
 				id = m.ID
 			}
 			return id == 0

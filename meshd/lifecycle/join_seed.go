@@ -62,7 +62,7 @@ func (l *Lifecycle) welcome(hello join.Hello, from netip.AddrPort) join.Welcome 
 		return join.Welcome{Collision: true}
 	}
 	if view := l.host.Record(hello.Self); view.Contact != nil &&
-		view.Contact.SecretHash != hello.SecretHash && view.Status != nil && view.Status.Life != state.Gone {
+		view.Contact.SecretHash != hello.SecretHash && view.Status != nil && view.Status.MemberState != state.Gone {
 		return join.Welcome{Collision: true}
 	}
 	l.transport.Pending.Greet(l.host.Now(), hello.Self, from)
@@ -73,7 +73,7 @@ func (l *Lifecycle) welcome(hello join.Hello, from netip.AddrPort) join.Welcome 
 	}
 	var found [welcomeMembers]*member
 	for _, m := range l.members.Random(l.config.Random, welcomeMembers-1, found[:0], func(m *member) bool {
-		return m.Life != state.Alive || !m.Address.IsValid()
+		return m.MemberState != state.Alive || !m.Address.IsValid()
 	}) {
 		welcome.Members = append(welcome.Members, wire.Contact{ID: m.ID, Address: m.Address})
 	}

@@ -21,7 +21,7 @@ func (l *Lifecycle) SavePeers() {
 		return true
 	})
 	dead := func(m *member) int {
-		if m.Life == state.Dead {
+		if m.MemberState == state.Dead {
 			return 1
 		}
 		return 0

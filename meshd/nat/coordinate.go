@@ -11,7 +11,7 @@ import (
 // coordinate serves a punch or dial-back request. It uses the addresses that it observed itself, never those in the
 // request.
 func (t *Traversal) coordinate(now clock.Instant, asker *overlay.Member, from netip.AddrPort, request wire.PunchReq, kind uint8) {
-	if !from.IsValid() || !t.options.Guard.AllowRequest(now, asker.ID) {
+	if !from.IsValid() || !t.options.AmplificationLimiter.AllowRequest(now, asker.ID) {
 		t.stats.Refused++
 		return
 	}
@@ -67,7 +67,7 @@ func (t *Traversal) introduce(now clock.Instant, accepting *overlay.Member, from
 
 // callBack performs a dial-back for a coordinator.
 func (t *Traversal) callBack(now clock.Instant, sender *overlay.Member, request wire.PunchReq) {
-	if t.options.Guard.AllowRequest(now, sender.ID) && t.options.Members.Get(request.Target.ID) != nil {
+	if t.options.AmplificationLimiter.AllowRequest(now, sender.ID) && t.options.Members.Get(request.Target.ID) != nil {
 		t.call(request.Target.ID, request.Target.Address, request.Rendezvous)
 	}
 }

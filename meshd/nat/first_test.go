@@ -303,7 +303,7 @@ func TestNoSearchWithoutARelay(t *testing.T) {
 	if !b.maySearch(b.now, p, m) || b.relayFor(b.now, p, m) != 1 {
 		t.Error("a home of the other one is no relay")
 	}
-	b.members.Get(1).Homes = []wire.CellID{9} // it needs help itself
+	b.members.Get(1).HomeRelays = []wire.CellID{9} // it needs help itself
 	if b.maySearch(b.now, p, m) {
 		t.Error("it searches without a relay")
 	}

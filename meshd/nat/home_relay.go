@@ -80,7 +80,7 @@ func (t *Traversal) tryHomeRelay(now clock.Instant, silent int) {
 		t.spare(now, m.ID)
 	}
 	t.trial = 0
-	if silent == 0 && len(t.homeRelays) == state.HomesMax {
+	if silent == 0 && len(t.homeRelays) == state.HomeRelaysMax {
 		return
 	}
 	best := t.bestHomeRelay(now)
@@ -115,7 +115,7 @@ func (t *Traversal) spare(now clock.Instant, id wire.CellID) {
 // adopt makes m a home relay, replacing a lost one if any.
 func (t *Traversal) adopt(now clock.Instant, m *overlay.Member) {
 	t.trial = 0
-	if len(t.homeRelays) < state.HomesMax {
+	if len(t.homeRelays) < state.HomeRelaysMax {
 		t.homeRelays = append(t.homeRelays, m.ID)
 		t.changed = true
 		return

@@ -19,7 +19,7 @@ type bench struct {
 	*Traversal
 	now     clock.Instant
 	members *overlay.Members
-	guard   *overlay.Guard
+	guard   *overlay.AmplificationLimiter
 	sent    []message
 	checked []netip.AddrPort
 	called  []message
@@ -37,9 +37,9 @@ func at(text string) netip.AddrPort { return netip.MustParseAddrPort(text) }
 
 func newBench(own string) *bench {
 	random := rand.New(rand.NewPCG(1, 2))
-	b := &bench{now: clock.Instant(time.Hour), members: overlay.NewMembers(self), guard: overlay.NewGuard(random)}
+	b := &bench{now: clock.Instant(time.Hour), members: overlay.NewMembers(self), guard: overlay.NewAmplificationLimiter(random)}
 	b.Traversal = New(Options{
-		Self: self, Random: random, Members: b.members, Guard: b.guard,
+		Self: self, Random: random, Members: b.members, AmplificationLimiter: b.guard,
 		Own:   []state.Candidate{{Address: at(own)}},
 		Nonce: random.Uint32,
 		Send: func(to wire.CellID, kind wire.Type, nonce uint32, payload []byte) {
@@ -58,7 +58,7 @@ func newBench(own string) *bench {
 
 func (b *bench) member(id wire.CellID, address string, reach wire.Reach, homeRelays ...wire.CellID) *overlay.Member {
 	m := b.members.Upsert(id)
-	m.Address, m.Reach, m.Homes, m.Life = at(address), reach, homeRelays, state.Alive
+	m.Address, m.Reach, m.HomeRelays, m.MemberState = at(address), reach, homeRelays, state.Alive
 	m.Candidates = []state.Candidate{{Address: at(address)}}
 	m.Heard = b.now
 	return m
@@ -207,19 +207,19 @@ func TestMaySuspect(t *testing.T) {
 	b := newBench("198.51.100.9:12421")
 	first, second := b.member(1, "198.51.100.1:12421", wire.ReachPublic), b.member(2, "198.51.100.2:12421", wire.ReachPublic)
 	m := b.member(3, "203.0.113.2:2000", wire.ReachRelayed, 1, 2)
-	if b.MayAccuse(b.now, m) {
+	if b.MaySuspect(b.now, m) {
 		t.Error("a third cell may accuse while the homes live")
 	}
-	first.Life = state.Dead
-	if b.MayAccuse(b.now, m) {
+	first.MemberState = state.Dead
+	if b.MaySuspect(b.now, m) {
 		t.Error("a third cell may accuse while one home lives")
 	}
-	second.Life = state.Dead
-	if !b.MayAccuse(b.now, m) {
+	second.MemberState = state.Dead
+	if !b.MaySuspect(b.now, m) {
 		t.Error("no cell may suspect it")
 	}
-	m.Homes = []wire.CellID{1, self}
-	if first.Life = state.Alive; !b.MayAccuse(b.now, m) {
+	m.HomeRelays = []wire.CellID{1, self}
+	if first.MemberState = state.Alive; !b.MaySuspect(b.now, m) {
 		t.Error("a home may not accuse")
 	}
 }

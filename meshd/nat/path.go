@@ -188,7 +188,7 @@ func (t *Traversal) reaches(now clock.Instant, m *overlay.Member) bool {
 // relayFor returns one of m's home relays or, failing that, one of ours, which forwards to m's. It rotates when
 // responses stop.
 func (t *Traversal) relayFor(now clock.Instant, p *Path, m *overlay.Member) wire.CellID {
-	var list [2 * state.HomesMax]wire.CellID
+	var list [2 * state.HomeRelaysMax]wire.CellID
 	n := 0
 	add := func(id wire.CellID, relays func(clock.Instant, *overlay.Member) bool) {
 		if n < len(list) && id != m.ID && !slices.Contains(list[:n], id) && relays(now, t.options.Members.Get(id)) {
@@ -196,13 +196,13 @@ func (t *Traversal) relayFor(now clock.Instant, p *Path, m *overlay.Member) wire
 			n++
 		}
 	}
-	for _, home := range m.Homes {
+	for _, home := range m.HomeRelays {
 		add(home, t.relays)
 	}
-	for _, home := range t.Homes() {
+	for _, home := range t.HomeRelays() {
 		add(home, t.relays)
 	}
-	for _, home := range m.Homes { // trust m's choice; our copy of the relay's contact may be stale
+	for _, home := range m.HomeRelays { // trust m's choice; our copy of the relay's contact may be stale
 		add(home, t.reaches)
 	}
 	if n == 0 {
@@ -312,9 +312,9 @@ func (t *Traversal) Detour(now clock.Instant, m *overlay.Member) {
 	}
 }
 
-// MayAccuse reports whether this cell may suspect m after a failed probe. Only its home relays may suspect a cell
+// MaySuspect reports whether this cell may suspect m after a failed probe. Only its home relays may suspect a cell
 // behind NAT, unless they are down themselves.
-func (t *Traversal) MayAccuse(now clock.Instant, m *overlay.Member) bool {
+func (t *Traversal) MaySuspect(now clock.Instant, m *overlay.Member) bool {
 	if t.isReserved(now, m.ID) {
 		return false
 	}
@@ -322,10 +322,10 @@ func (t *Traversal) MayAccuse(now clock.Instant, m *overlay.Member) bool {
 		p := t.paths[m.ID]
 		return (p == nil || p.blocked == 0) && (m.Validated != 0 || !t.Restricted())
 	}
-	if m.HasHome(t.options.Self) {
+	if m.HasHomeRelay(t.options.Self) {
 		return true
 	}
-	for _, home := range m.Homes {
+	for _, home := range m.HomeRelays {
 		if h := t.options.Members.Get(home); h != nil && h.InService() && !t.suspected(home) {
 			return false
 		}
@@ -373,7 +373,7 @@ func (t *Traversal) tickPath(now clock.Instant, p *Path, m *overlay.Member, open
 	if m.InService() && p.doubtful(now, m) && now.Sub(p.pinged) >= doubtRepeat {
 		t.ping(now, p, m.Address)
 	}
-	home := t.isHomeRelay(p.ID) || m.HasHome(t.options.Self) || t.keeps(p.ID)
+	home := t.isHomeRelay(p.ID) || m.HasHomeRelay(t.options.Self) || t.keeps(p.ID)
 	if !home && (now.Sub(p.used) >= usedFor || *open >= openMax) {
 		return
 	}
@@ -434,7 +434,7 @@ func (t *Traversal) local(m *overlay.Member) bool {
 
 // proven reports whether m's address has been validated.
 func (t *Traversal) proven(now clock.Instant, m *overlay.Member) bool {
-	return m.Validated != 0 || t.options.Guard != nil && t.options.Guard.Validated(now, m.Address)
+	return m.Validated != 0 || t.options.AmplificationLimiter != nil && t.options.AmplificationLimiter.Validated(now, m.Address)
 }
 
 // Report describes the path to m. It has no side effects.

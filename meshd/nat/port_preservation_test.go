@@ -174,7 +174,7 @@ func TestALateSynIsAnswered(t *testing.T) {
 		b.pass(time.Second)
 		b.said(0)
 		if plain {
-			b.class[globalV4], m.Reach, m.Homes, b.homeRelays = wire.ReachPublic, wire.ReachUnknown, nil, nil
+			b.class[globalV4], m.Reach, m.HomeRelays, b.homeRelays = wire.ReachPublic, wire.ReachUnknown, nil, nil
 		}
 		b.checked = nil
 		if n := syn(); n != 1 || len(b.checked) == 0 {

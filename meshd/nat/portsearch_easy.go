@@ -38,7 +38,7 @@ func (t *Traversal) taken(address netip.Addr) (taken bool) {
 func (t *Traversal) joinSearch(now clock.Instant, coordinator *overlay.Member, request wire.PunchReq) {
 	m := t.options.Members.Get(request.Target.ID)
 	if m == nil || !m.InService() || m.Reach != wire.ReachRelayed || !t.searchable(m) || coordinator.ID == m.ID ||
-		coordinator.Reach != wire.ReachPublic || !t.isHomeRelay(coordinator.ID) && !m.HasHome(coordinator.ID) ||
+		coordinator.Reach != wire.ReachPublic || !t.isHomeRelay(coordinator.ID) && !m.HasHomeRelay(coordinator.ID) ||
 		!t.searchableAt(m.ID, request.Target.Address) || t.taken(request.Target.Address.Addr()) {
 		t.stats.Refused++
 		return
@@ -127,7 +127,7 @@ func (t *Traversal) searchHit(now clock.Instant, m *overlay.Member, from netip.A
 	s.next = max(s.next, now.Add(hitDelay))
 	t.options.Recheck(m.ID, from)
 	const size = wire.HeaderSize + wire.PunchSynSize + wire.TrailerSize
-	if t.options.Guard.AllowSend(now, from, size) {
+	if t.options.AmplificationLimiter.AllowSend(now, from, size) {
 		t.options.SendTo(m.ID, from, wire.TypePunchSyn, t.options.Nonce(), wire.AppendPunchSyn(t.payload[:0], rendezvous))
 	}
 	return true

@@ -68,7 +68,7 @@ func TestPortSearchReplacesFirstAttempt(t *testing.T) {
 func TestPortSearchAcceptsLateResponses(t *testing.T) {
 	hard := newSearcher(wire.ReachRelayed)
 	hard.Contacted(hard.now, hard.member(4, "198.51.100.4:12421", wire.ReachPublic).Address)
-	hard.partner.Homes = append(hard.partner.Homes, 4)
+	hard.partner.HomeRelays = append(hard.partner.HomeRelays, 4)
 	hard.Confirmed(hard.now, hard.home)
 	hard.path(2).used = hard.now
 	numbers := make(map[uint64]bool)

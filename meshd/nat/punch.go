@@ -133,10 +133,10 @@ func (t *Traversal) coordinators(now clock.Instant, m *overlay.Member) (list [co
 			known++
 		}
 	}
-	for _, home := range m.Homes {
+	for _, home := range m.HomeRelays {
 		add(home)
 	}
-	for _, home := range t.Homes() {
+	for _, home := range t.HomeRelays() {
 		add(home)
 	}
 	return list, known
@@ -382,7 +382,7 @@ func (t *Traversal) receiveSyn(now clock.Instant, m *overlay.Member, from netip.
 		p.answers = 0
 	}
 	p.answered = now
-	if p.answers++; p.answers <= answersMax && t.options.Guard.AllowSend(now, from, size) {
+	if p.answers++; p.answers <= answersMax && t.options.AmplificationLimiter.AllowSend(now, from, size) {
 		t.options.SendTo(m.ID, from, wire.TypePunchSyn, t.options.Nonce(), wire.AppendPunchSyn(t.payload[:0], rendezvous))
 	}
 }

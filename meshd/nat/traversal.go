@@ -14,11 +14,11 @@ import (
 
 // Options configures a Traversal.
 type Options struct {
-	Self    wire.CellID
-	Random  *rand.Rand
-	Members *overlay.Members
-	Guard   *overlay.Guard
-	Own     []state.Candidate // addresses of this cell's own interfaces, best first
+	Self                 wire.CellID
+	Random               *rand.Rand
+	Members              *overlay.Members
+	AmplificationLimiter *overlay.AmplificationLimiter
+	Own                  []state.Candidate // addresses of this cell's own interfaces, best first
 	// Loopback accepts loopback addresses (tests, demo).
 	Loopback bool
 	// Known are addresses that this cell may have talked to shortly before it started.
@@ -115,7 +115,7 @@ func New(options Options) *Traversal {
 		options:    options,
 		contacted:  make(map[netip.Addr]clock.Instant),
 		paths:      make(map[wire.CellID]*Path),
-		homeRelays: make([]wire.CellID, 0, state.HomesMax),
+		homeRelays: make([]wire.CellID, 0, state.HomeRelaysMax),
 		spares:     make(map[wire.CellID]clock.Instant),
 
 		asks:   budget{interval: time.Hour / searchesPerHour, burst: searchesBurst},
@@ -173,7 +173,7 @@ func (t *Traversal) SetOwn(now clock.Instant, own []state.Candidate) {
 }
 
 // HomeRelays returns this cell's home relays, best first. The caller must not modify the slice.
-func (t *Traversal) Homes() []wire.CellID {
+func (t *Traversal) HomeRelays() []wire.CellID {
 	if !t.Restricted() {
 		return nil
 	}

@@ -47,7 +47,7 @@ func (o *Orchestrator) preparing(view *workloadView) (reconcile.InstanceID, reco
 			return id, p, true
 		}
 	}
-	if slot, ok := o.plan.StandsBy(view.hash, o.self); ok {
+	if slot, ok := o.plan.IsFailoverCandidate(view.hash, o.self); ok {
 		id := reconcile.InstanceID{KeyHash: view.hash, Slot: slot, Digest: view.digest}
 		p, ok := o.reconciler.Preparation(id)
 		return id, p, ok
@@ -109,7 +109,7 @@ func (r *rolloutState) judgePreparation(view *workloadView) {
 	}
 	if p.Failure == "" {
 		if p.Done && r.saysUnprepared(view) {
-			r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict), nil) // the prefetch has recovered
+			r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutFailed), nil) // the prefetch has recovered
 		}
 		return
 	}

@@ -192,7 +192,7 @@ func (o *Orchestrator) placementCells() (cells []placement.Cell) {
 		if m.InService {
 			cells = append(cells, placement.Cell{
 				ID: m.ID, Flags: m.Contact.Flags, Arch: m.Contact.Arch, Labels: m.Contact.Labels,
-				Capacity: *m.Capacity, NoNew: m.Closed, HeldBack: !m.Closed && !m.Eligible, Drained: m.Drained,
+				Capacity: *m.Capacity, NoNew: m.Closed, Damped: !m.Closed && !m.Eligible, Drained: m.Drained,
 			})
 		}
 	}

@@ -39,16 +39,16 @@ func latestOf(r crdt.Register, found bool) (dot wire.Dot, value []byte, ok bool)
 
 // revisionsOf returns the digests of a workload's previous revisions, newest first. Concurrent lists are merged.
 func (h *history) revisionsOf(name string) []uint64 {
-	r, found := h.o.host.Store().Get([]byte(state.RolloutKey(name, state.RolloutPast)))
+	r, found := h.o.host.Store().Get([]byte(state.RolloutKey(name, state.RolloutRevisions)))
 	_, newest, _ := latestOf(r, found)
-	digests, _ := state.ParsePast(newest)
+	digests, _ := state.ParseRevisions(newest)
 	for raw := entriesOf(r, found); len(raw) > 0; {
 		_, value, rest, ok := wire.NextEntry(raw)
 		if !ok {
 			break
 		}
 		raw = rest
-		others, _ := state.ParsePast(value)
+		others, _ := state.ParseRevisions(value)
 		for _, digest := range others {
 			if !slices.Contains(digests, digest) {
 				digests = append(digests, digest)
@@ -112,12 +112,12 @@ func (h *history) remember(key string, before, after []byte, outcome state.Outco
 	past := h.revisionsOf(name)
 	past = slices.DeleteFunc(past, func(other uint64) bool { return other == digest })
 	past = slices.Insert(past, 0, digest)
-	kept := past[:min(len(past), state.PastMax)]
-	h.o.host.Publish(state.RolloutKey(name, state.PastField(digest)), before)
-	h.o.host.Publish(state.RolloutKey(name, state.RolloutPast), state.AppendPast(nil, kept))
+	kept := past[:min(len(past), state.RevisionsMax)]
+	h.o.host.Publish(state.RolloutKey(name, state.RevisionField(digest)), before)
+	h.o.host.Publish(state.RolloutKey(name, state.RolloutRevisions), state.AppendRevisions(nil, kept))
 	h.mark(name, digest, outcome, kept)
 	for _, old := range past[len(kept):] {
-		h.o.host.Publish(state.RolloutKey(name, state.PastField(old)), nil)
+		h.o.host.Publish(state.RolloutKey(name, state.RevisionField(old)), nil)
 	}
 }
 

@@ -65,7 +65,7 @@ func (r *rolloutState) init(o *Orchestrator) {
 // viewRollout mirrors one rollout key and applies it to the workload of that name.
 func (r *rolloutState) viewRollout(name string) {
 	short, field, ok := state.SplitRollout(name)
-	if !ok || field != state.RolloutVerdict && field != state.RolloutGood {
+	if !ok || field != state.RolloutFailed && field != state.RolloutGood {
 		return
 	}
 	view := r.o.views.rollouts[short]
@@ -88,7 +88,7 @@ func (r *rolloutState) viewRollout(name string) {
 				break
 			}
 			raw = rest
-			if verdict, err := state.ParseVerdict(value); err == nil {
+			if verdict, err := state.ParseRolloutFailure(value); err == nil {
 				view.verdicts = append(view.verdicts, verdict)
 			}
 		}
@@ -249,8 +249,8 @@ func (r *rolloutState) condemn(view *workloadView, actual *reconcile.Actual, rea
 		reason += fmt.Sprintf(": exit code %d", actual.ExitCode)
 	}
 	r.o.host.Log(controller.LevelWarning, "update of "+view.key+" has failed here: "+reason)
-	r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict),
-		state.AppendVerdict(nil, state.Verdict{Dots: view.dots, Digest: view.wantedDigest, Cell: r.o.self, Reason: reason}))
+	r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutFailed),
+		state.AppendRolloutFailure(nil, state.Verdict{Dots: view.dots, Digest: view.wantedDigest, Cell: r.o.self, Reason: reason}))
 }
 
 // withdraw retracts this cell's rollout failure once its instance is stable again.
@@ -263,7 +263,7 @@ func (r *rolloutState) withdraw(view *workloadView, a *attempt) {
 		return
 	}
 	a.restarts = a.lastReady
-	r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict), nil)
+	r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutFailed), nil)
 }
 
 // prove records a spec as good once all replicas have been ready for long enough. The cell with rank 0 does this; if
@@ -304,6 +304,6 @@ func (r *rolloutState) prove(view *workloadView) {
 	}
 	r.o.host.Publish(state.RolloutKey(name, state.RolloutGood), view.raw)
 	if rollout != nil && len(rollout.verdicts) > 0 {
-		r.o.host.Publish(state.RolloutKey(name, state.RolloutVerdict), nil)
+		r.o.host.Publish(state.RolloutKey(name, state.RolloutFailed), nil)
 	}
 }

@@ -263,11 +263,11 @@ func (r *reporter) explainReply(key string) controller.Response {
 		line := api.RankedCell{
 			Cell: ranked.Cell.String(), Score: hex64(ranked.Score), Placed: ranked.Placed, Verdict: ranked.Verdict,
 		}
-		if ranked.StandsBy {
+		if ranked.IsFailoverCandidate {
 			line.Verdict = r.failoverReason(view, &ranked)
 		}
-		if other := r.o.member(ranked.Cell); other.HeldUntil > r.o.host.Now() {
-			line.Verdict = dampedReason(ranked.Placed, ranked.Verdict, other.HeldUntil.Sub(r.o.host.Now()))
+		if other := r.o.member(ranked.Cell); other.DampedUntil > r.o.host.Now() {
+			line.Verdict = dampedReason(ranked.Placed, ranked.Verdict, other.DampedUntil.Sub(r.o.host.Now()))
 		}
 		for _, instance := range status.Instances {
 			if instance.Cell == line.Cell {

@@ -31,7 +31,7 @@ const (
 // AmplificationLimiter limits the bytes sent to unvalidated addresses, and the requests that cause traffic to third
 // parties. Its tables are fixed-size and four-way set associative, and evict the least recently used unvalidated entry
 // first. An evicted address loses its credit.
-type Guard struct {
+type AmplificationLimiter struct {
 	seed       uint64
 	addresses  []account
 	requesters []requester
@@ -51,9 +51,9 @@ type requester struct {
 	ready clock.Instant
 }
 
-// NewGuard returns an empty limiter. random seeds its hash so that attackers cannot force collisions.
-func NewGuard(random *rand.Rand) *Guard {
-	return &Guard{
+// NewAmplificationLimiter returns an empty limiter. random seeds its hash so that attackers cannot force collisions.
+func NewAmplificationLimiter(random *rand.Rand) *AmplificationLimiter {
+	return &AmplificationLimiter{
 		seed:       random.Uint64() | 1,
 		addresses:  make([]account, AddressesMax),
 		requesters: make([]requester, RequestersMax),
@@ -61,14 +61,14 @@ func NewGuard(random *rand.Rand) *Guard {
 }
 
 // Received credits an address with a datagram of the given size.
-func (g *Guard) Received(now clock.Instant, from netip.AddrPort, bytes int) {
+func (g *AmplificationLimiter) Received(now clock.Instant, from netip.AddrPort, bytes int) {
 	a := g.open(now, from)
 	a.received += uint64(bytes)
 }
 
 // AllowSend reports whether a response of the given size may be sent to an address, and charges it if so. It is not
 // needed for addresses from an operator or the store.
-func (g *Guard) AllowSend(now clock.Instant, to netip.AddrPort, bytes int) bool {
+func (g *AmplificationLimiter) AllowSend(now clock.Instant, to netip.AddrPort, bytes int) bool {
 	a := g.find(now, to)
 	if a == nil {
 		return false
@@ -86,19 +86,19 @@ func (g *Guard) AllowSend(now clock.Instant, to netip.AddrPort, bytes int) bool 
 }
 
 // Validate records that an address echoed an unpredictable nonce.
-func (g *Guard) Validate(now clock.Instant, address netip.AddrPort) {
+func (g *AmplificationLimiter) Validate(now clock.Instant, address netip.AddrPort) {
 	g.open(now, address).validated = now
 }
 
 // Validated reports whether an address echoed a nonce within ValidationLifetime.
-func (g *Guard) Validated(now clock.Instant, address netip.AddrPort) bool {
+func (g *AmplificationLimiter) Validated(now clock.Instant, address netip.AddrPort) bool {
 	a := g.find(now, address)
 	return a != nil && a.isValidated(now)
 }
 
 // AllowRequest reports whether a cell may trigger a send to a third party, and counts the request if so. When the table
 // is full, the longest-idle requester is evicted.
-func (g *Guard) AllowRequest(now clock.Instant, from wire.CellID) bool {
+func (g *AmplificationLimiter) AllowRequest(now clock.Instant, from wire.CellID) bool {
 	const interval = time.Second / RequestsPerSecond
 	const burst = time.Second - interval
 	set := g.requesters[g.slot(uint64(from), RequestersMax):][:ways]
@@ -131,7 +131,7 @@ func (a *account) expired(now clock.Instant) bool {
 }
 
 // find returns the account of an address or nil.
-func (g *Guard) find(now clock.Instant, address netip.AddrPort) *account {
+func (g *AmplificationLimiter) find(now clock.Instant, address netip.AddrPort) *account {
 	set := g.set(address)
 	for i := range set {
 		if set[i].address == address {
@@ -145,7 +145,7 @@ func (g *Guard) find(now clock.Instant, address netip.AddrPort) *account {
 }
 
 // open returns the account for an address, evicting another if necessary.
-func (g *Guard) open(now clock.Instant, address netip.AddrPort) *account {
+func (g *AmplificationLimiter) open(now clock.Instant, address netip.AddrPort) *account {
 	set := g.set(address)
 	victim := &set[0]
 	for i := range set {
@@ -172,7 +172,7 @@ func (a *account) before(b *account, now clock.Instant) bool {
 	return a.touched < b.touched
 }
 
-func (g *Guard) set(address netip.AddrPort) []account {
+func (g *AmplificationLimiter) set(address netip.AddrPort) []account {
 	raw := address.Addr().As16()
 	h := uint64(address.Port())
 	for i := 0; i < 16; i += 8 {
@@ -186,7 +186,7 @@ func (g *Guard) set(address netip.AddrPort) []account {
 }
 
 // slot returns the first index of the set a value belongs to in a table of the given size.
-func (g *Guard) slot(v uint64, size int) int {
+func (g *AmplificationLimiter) slot(v uint64, size int) int {
 	return int(mix(v, g.seed)&uint64(size/ways-1)) * ways
 }
 

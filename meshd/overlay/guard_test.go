@@ -12,7 +12,7 @@ import (
 
 const start = clock.Instant(time.Hour)
 
-func newGuard() *Guard { return NewGuard(rand.New(rand.NewPCG(1, 1))) }
+func newGuard() *AmplificationLimiter { return NewAmplificationLimiter(rand.New(rand.NewPCG(1, 1))) }
 
 func addr(i int) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{198, byte(i >> 16), byte(i >> 8), byte(i)}), 4000)

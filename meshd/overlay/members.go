@@ -22,14 +22,14 @@ type Member struct {
 	Candidates []state.Candidate
 	Flags      uint32        // state.Flag*
 	Reach      wire.Reach    // the cell's reachability
-	Homes      []wire.CellID // see state.CellContact
+	HomeRelays []wire.CellID // see state.CellContact
 
 	Versions wire.Versions // supported protocol versions
 
 	Contacted clock.Instant // when a send to Contactee was last reported to package nat
 	Contactee netip.Addr
 
-	Life              state.Life // from the store; 0 until a status arrives
+	MemberState       state.MemberState // from the store; 0 until a status arrives
 	StatusIncarnation uint32
 	Sealing           uint32 // latest incarnation seen in its datagrams, or 0
 
@@ -47,13 +47,13 @@ type Member struct {
 }
 
 // NeedsHelp reports whether unsolicited datagrams may not reach the member.
-func (m *Member) NeedsHelp() bool { return m.Reach >= wire.ReachPunched || len(m.Homes) > 0 }
+func (m *Member) NeedsHelp() bool { return m.Reach >= wire.ReachPunched || len(m.HomeRelays) > 0 }
 
-// HasHome reports whether id is one of the member's home relays.
-func (m *Member) HasHome(id wire.CellID) bool { return slices.Contains(m.Homes, id) }
+// HasHomeRelay reports whether id is one of the member's home relays.
+func (m *Member) HasHomeRelay(id wire.CellID) bool { return slices.Contains(m.HomeRelays, id) }
 
 // InService reports whether the member is neither DEAD nor GONE.
-func (m *Member) InService() bool { return m.Life != state.Dead && m.Life != state.Gone }
+func (m *Member) InService() bool { return m.MemberState != state.Dead && m.MemberState != state.Gone }
 
 // ObserveRTT adds a sample to the moving average with weight 0.25. It ignores samples that are not positive.
 func (m *Member) ObserveRTT(sample time.Duration) {

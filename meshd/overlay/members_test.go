@@ -167,7 +167,7 @@ func TestMembersAllocateNothing(t *testing.T) {
 	}
 	random := rand.New(rand.NewPCG(1, 2))
 	dst := make([]*Member, 0, 8)
-	skip := func(m *Member) bool { return m.Life == state.Dead }
+	skip := func(m *Member) bool { return m.MemberState == state.Dead }
 	if n := testing.AllocsPerRun(100, func() {
 		members.Get(7)
 		members.Successor(1, skip)

@@ -64,7 +64,7 @@ type class struct {
 
 // cellTakesNew reports whether a cell receives replicas at all.
 func cellTakesNew(cell *Cell) bool {
-	return cell.Flags&state.FlagDegraded == 0 && !cell.NoNew && !cell.HeldBack
+	return cell.Flags&state.FlagDegraded == 0 && !cell.NoNew && !cell.Damped
 }
 
 func (c *class) has(node int32) bool {
@@ -163,8 +163,8 @@ func runtimeName(r workload.Runtime) string {
 	return "unknown"
 }
 
-// refusal says why the cell is no member of the class. NoNew and HeldBack come last: they alone do not keep an
-// anchored replica away.
+// refusal says why the cell is no member of the class. NoNew and Damped come last: they alone do not keep an anchored
+// replica away.
 func (c *class) refusal(cell *Cell) blocker {
 	if cell.Flags&runtimeFlag(c.runtime) == 0 {
 		if cell.Flags&forbidFlag(c.runtime) != 0 {
@@ -186,7 +186,7 @@ func (c *class) refusal(cell *Cell) blocker {
 	if cell.NoNew {
 		return blockNoNew
 	}
-	if cell.HeldBack {
+	if cell.Damped {
 		return blockHeldBack
 	}
 	return blockNothing
@@ -207,7 +207,7 @@ func satisfies(labels [][2]string, constraint *workload.Constraint) bool {
 
 // sameOffer reports whether two descriptions of a cell are equal forevery class.
 func sameOffer(a, b *Cell) bool {
-	return a.Flags == b.Flags && a.NoNew == b.NoNew && a.HeldBack == b.HeldBack && a.Arch == b.Arch &&
+	return a.Flags == b.Flags && a.NoNew == b.NoNew && a.Damped == b.Damped && a.Arch == b.Arch &&
 		slices.Equal(a.Labels, b.Labels)
 }
 

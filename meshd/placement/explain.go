@@ -44,7 +44,7 @@ func (p *Planner) Explain(keyHash uint64) []Ranked {
 	plan.finish()
 	lines := p.explainLines(d, plan.Of(keyHash), before, lacks)
 	for i := range lines {
-		_, lines[i].StandsBy = plan.StandsBy(keyHash, lines[i].Cell)
+		_, lines[i].IsFailoverCandidate = plan.IsFailoverCandidate(keyHash, lines[i].Cell)
 	}
 	return lines
 }

@@ -145,7 +145,7 @@ func TestFullOwnerIsReported(t *testing.T) {
 	n, reason := plan.Unplaced(list[0].KeyHash)
 	want := "no cell for 1 of 1 replicas: 1 waiting for memory on the owner of the volume (cell " +
 		cells[1].ID.String() + ")"
-	if n != 1 || reason != want || !plan.ShortOfRoom(list[0].KeyHash) {
+	if n != 1 || reason != want || !plan.ShortOfCapacity(list[0].KeyHash) {
 		t.Errorf("%d, %q, want %q", n, reason, want)
 	}
 	for _, line := range p.Explain(list[0].KeyHash) {

@@ -29,10 +29,10 @@ func Fetches(spec *workload.Spec) bool {
 	return spec != nil && (spec.Runtime == workload.RuntimeOCI || spec.Runtime == workload.RuntimeWasm)
 }
 
-// StandsBy reports whether cell is a failover candidate for the workload, and for which slot. A stateful workload has
-// one candidate per index; the first matching slot is returned. Process workloads and those with unplaced replicas have
-// none.
-func (plan *Plan) StandsBy(keyHash uint64, cell wire.CellID) (slot uint16, ok bool) {
+// IsFailoverCandidate reports whether cell is a failover candidate for the workload, and for which slot. A stateful
+// workload has one candidate per index; the first matching slot is returned. Process workloads and those with unplaced
+// replicas have none.
+func (plan *Plan) IsFailoverCandidate(keyHash uint64, cell wire.CellID) (slot uint16, ok bool) {
 	i, found := slices.BinarySearch(plan.keys, keyHash)
 	if !found || plan.failoverCandidate == nil {
 		return 0, false

@@ -14,7 +14,7 @@ func failoverDifference(plan *Plan, w *world, want map[uint64]map[wire.CellID]ui
 	for i := range w.workloads {
 		key := w.workloads[i].KeyHash
 		for _, id := range w.ids {
-			slot, ok := plan.StandsBy(key, id)
+			slot, ok := plan.IsFailoverCandidate(key, id)
 			if expected, wanted := want[key][id]; ok != wanted || slot != expected {
 				return fmt.Sprintf("key %d: cell %v is a failover candidate: %t with slot %d, want %t with %d", key, id, ok, slot, wanted, expected)
 			}
@@ -26,7 +26,7 @@ func failoverDifference(plan *Plan, w *world, want map[uint64]map[wire.CellID]ui
 // failoverCandidatesOf returns a workload's failover candidates.
 func failoverCandidatesOf(plan *Plan, cells []Cell, key uint64) (list []wire.CellID) {
 	for i := range cells {
-		if _, ok := plan.StandsBy(key, cells[i].ID); ok {
+		if _, ok := plan.IsFailoverCandidate(key, cells[i].ID); ok {
 			list = append(list, cells[i].ID)
 		}
 	}
@@ -128,7 +128,7 @@ func TestDampedOrDrainedCellIsNotCandidate(t *testing.T) {
 	key := list[0].KeyHash
 	first := failoverCandidatesOf(NewPlanner(testKey0, testKey1).Compute(cells, list), cells, key)
 	for _, change := range []func(*Cell){
-		func(c *Cell) { c.NoNew = true }, func(c *Cell) { c.HeldBack = true }, func(c *Cell) { c.Flags |= state.FlagDegraded },
+		func(c *Cell) { c.NoNew = true }, func(c *Cell) { c.Damped = true }, func(c *Cell) { c.Flags |= state.FlagDegraded },
 	} {
 		changed := slices.Clone(cells)
 		for i := range changed {

@@ -12,12 +12,12 @@ import (
 // placeLastResort returns the replicas of a workload that found no cell to those that are held back. start is where the
 // workload begins in the plan.
 func (p *Planner) placeLastResort(plan *Plan, d *demand, start, wanted int) {
-	if len(p.heldBack) == 0 || len(plan.replicas)-start >= wanted {
+	if len(p.damped) == 0 || len(plan.replicas)-start >= wanted {
 		return
 	}
 	if !d.stateful {
 		for len(plan.replicas)-start < wanted {
-			n, ok := p.bestHeldBack(d, 0)
+			n, ok := p.bestDamped(d, 0)
 			if !ok {
 				return
 			}
@@ -33,19 +33,19 @@ func (p *Planner) placeLastResort(plan *Plan, d *demand, start, wanted int) {
 		if placed[i] || i < len(d.anchored) && d.anchored[i] == anchorWaits {
 			continue
 		}
-		if n, ok := p.bestHeldBack(d, uint16(i)); ok {
+		if n, ok := p.bestDamped(d, uint16(i)); ok {
 			p.put(plan, d, n, i, i)
 		}
 	}
 	slices.SortFunc(plan.replicas[start:], func(a, b Replica) int { return cmp.Compare(a.Slot, b.Slot) })
 }
 
-// bestHeldBack finds the best of the cells that are held back and could take a replica now: of those with the
-// fewest replicas of the workload the one that ranks first.
-func (p *Planner) bestHeldBack(d *demand, index uint16) (int32, bool) {
+// bestDamped finds the best of the cells that are held back and could take a replica now: of those with the fewest
+// replicas of the workload the one that ranks first.
+func (p *Planner) bestDamped(d *demand, index uint16) (int32, bool) {
 	first, last := absorbKey(p.k0, p.k1, d.w.KeyHash), indexBlock(index)
 	best, found := ranked{}, false
-	for _, n := range p.heldBack {
+	for _, n := range p.damped {
 		if p.blockerOf(d, n) != blockNothing {
 			continue
 		}

@@ -34,7 +34,7 @@ func TestDampedCellGetsOnlyLeftovers(t *testing.T) {
 		held := map[wire.CellID]bool{}
 		var others []Cell
 		for i := range cells {
-			if cells[i].HeldBack = rapid.Bool().Draw(t, "held"); cells[i].HeldBack {
+			if cells[i].Damped = rapid.Bool().Draw(t, "held"); cells[i].Damped {
 				held[cells[i].ID] = true
 			} else {
 				others = append(others, cells[i])
@@ -76,7 +76,7 @@ func TestDampedCellGetsOnlyLeftovers(t *testing.T) {
 func TestOnlyDampedCells(t *testing.T) {
 	cells, workloads := benchmarkInput(2, 1, 5)
 	for i := range cells {
-		cells[i].HeldBack = true
+		cells[i].Damped = true
 	}
 	plan := NewPlanner(1, 2).Compute(cells, workloads)
 	missing, reason := plan.Unplaced(workloads[0].KeyHash)

@@ -84,8 +84,8 @@ func (plan *Plan) Unplaced(keyHash uint64) (n int, reason string) {
 	return int(s.missing), s.reason()
 }
 
-// ShortOfRoom reports whether replicas are unplaced because the eligible cells are full.
-func (plan *Plan) ShortOfRoom(keyHash uint64) bool {
+// ShortOfCapacity reports whether replicas are unplaced because the eligible cells are full.
+func (plan *Plan) ShortOfCapacity(keyHash uint64) bool {
 	s, ok := plan.shortfallOf(keyHash)
 	if !ok {
 		return false

@@ -27,8 +27,8 @@ type Planner struct {
 	ids    []wire.CellID
 	order  []int32 // node of ids[i]
 	free   []int32
-	// heldBack lists the nodes under flap damping.
-	heldBack []int32
+	// damped lists the nodes under flap damping.
+	damped []int32
 
 	classes  []*class
 	byName   map[string]*class
@@ -88,7 +88,7 @@ func sorted[T any](list []T, key func(*T) uint64, noun string) []T {
 // updateCells brings nodes and classes in line with the list by merging it with the present one.
 func (p *Planner) updateCells(cells []Cell) {
 	ids, order := make([]wire.CellID, 0, len(cells)), make([]int32, 0, len(cells))
-	p.heldBack = p.heldBack[:0]
+	p.damped = p.damped[:0]
 	var dropped []int32
 	old := 0
 	for i := range cells {
@@ -110,8 +110,8 @@ func (p *Planner) updateCells(cells []Cell) {
 			n = p.newNode(cell)
 			p.classify(n)
 		}
-		if cell.HeldBack {
-			p.heldBack = append(p.heldBack, n)
+		if cell.Damped {
+			p.damped = append(p.damped, n)
 		}
 		ids, order = append(ids, cell.ID), append(order, n)
 	}

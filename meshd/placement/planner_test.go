@@ -220,7 +220,7 @@ func TestMoreReplicasThanCells(t *testing.T) {
 	if want := "no cell for 2 of 5 replicas: 3 hold one already"; plan.Len() != 3 || n != 2 || reason != want {
 		t.Errorf("%d placed, %d unplaced: %q", plan.Len(), n, reason)
 	}
-	if plan.ShortOfRoom(list[0].KeyHash) {
+	if plan.ShortOfCapacity(list[0].KeyHash) {
 		t.Error("wrongly reported as short of capacity")
 	}
 	list[0].Spec = &workload.Spec{Runtime: workload.RuntimeOCI, Replicas: 5, Oversubscribe: true}

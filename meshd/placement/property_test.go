@@ -173,7 +173,7 @@ func TestExplainAgreesWithThePlan(t *testing.T) {
 				if line.Placed != holds || line.Verdict == "" || j > 0 && lines[j-1].Score < line.Score {
 					t.Fatalf("key %d: %+v, holds %t", key, line, holds)
 				}
-				if _, standsBy := plan.StandsBy(key, line.Cell); line.StandsBy != standsBy {
+				if _, standsBy := plan.IsFailoverCandidate(key, line.Cell); line.IsFailoverCandidate != standsBy {
 					t.Fatalf("key %d: %+v, failover candidate %t", key, line, standsBy)
 				}
 			}

@@ -19,8 +19,8 @@ type Cell struct {
 	// NoNew says that the cell is leaving or cordoned: it receives no replica. It keeps the replicas
 	// anchored to it and those of workloads that list it in Keepers.
 	NoNew bool
-	// HeldBack is set during flap damping. The cell receives only replicas that fit nowhere else.
-	HeldBack bool
+	// Damped is set during flap damping. The cell receives only replicas that fit nowhere else.
+	Damped bool
 	// Drained is set if NoNew is due to a drain. It only affects messages.
 	Drained bool
 }
@@ -64,7 +64,7 @@ type Ranked struct {
 	Cell   wire.CellID
 	Score  uint64
 	Placed bool
-	// StandsBy is set if the cell is a failover candidate.
-	StandsBy bool
-	Verdict  string // one sentence, lower case
+	// IsFailoverCandidate is set if the cell is a failover candidate.
+	IsFailoverCandidate bool
+	Verdict             string // one sentence, lower case
 }

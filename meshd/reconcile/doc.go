@@ -20,7 +20,8 @@
 //     them (F75, SAFE-5).
 //   - An update proceeds in rank order within max_unavailable. On one cell the new instance starts
 //     before the old one stops, except when they would share host ports or volumes (F75).
-//   - A cell that stands by for a workload (placement.Plan.StandsBy) has the helper prepare it, in the quiet; what has to
+//   - A cell that stands by for a workload (placement.Plan.IsFailoverCandidate) has the helper prepare it, in the
+//     quiet; what has to
 //     end for its successor ends when that is prepared (prepare.go).
 //   - What serves and has others beside it is announced as draining for Linger before it is stopped (F75).
 //   - A failed rollout replaces nothing that serves; nothing starts before its environment is here (F83).

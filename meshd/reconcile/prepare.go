@@ -137,7 +137,7 @@ func (r *run) prefetchForFailover(w *placement.Workload, replicas []placement.Re
 	if !r.Prepares || len(replicas) == 0 {
 		return
 	}
-	slot, next := r.Plan.StandsBy(w.KeyHash, r.Self)
+	slot, next := r.Plan.IsFailoverCandidate(w.KeyHash, r.Self)
 	id := InstanceID{w.KeyHash, slot, w.Digest}
 	if !next {
 		return

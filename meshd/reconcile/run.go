@@ -119,7 +119,7 @@ func (r *run) leave(w *placement.Workload, replicas []placement.Replica, instanc
 		r.stop(w, instance)
 		return
 	}
-	if len(replicas) == 0 && !(r.Plan.ShortOfRoom(w.KeyHash) && r.Plan.TakesNew(r.Self)) {
+	if len(replicas) == 0 && !(r.Plan.ShortOfCapacity(w.KeyHash) && r.Plan.TakesNew(r.Self)) {
 		r.homeless = append(r.homeless, yield{w, instance})
 		return // nobody else may run it, and until this cell needs the room for others it serves on
 	}

@@ -59,7 +59,7 @@ func NewOpener(k Key, sendersMax int) *Opener {
 		panic(fmt.Sprintf("seal: table for %d senders", sendersMax))
 	}
 	return &Opener{
-		versions:   wire.Spoken,
+		versions:   wire.Supported,
 		current:    k,
 		keys:       [2]*senderKeys{newSenderKeys(k), nil},
 		generation: [2]uint32{1, 0},
@@ -72,7 +72,7 @@ func NewOpener(k Key, sendersMax int) *Opener {
 }
 
 // SetVersions sets the accepted protocol versions. The default is wire.Supported.
-func (o *Opener) Speak(versions wire.Versions) { o.versions = versions }
+func (o *Opener) SetVersions(versions wire.Versions) { o.versions = versions }
 
 // Rekey makes k the current key but still accepts the previous one, for datagrams in flight and cells that have not
 // switched. Replay windows are preserved. With two keys, Open costs an extra copy. Rekeying to the current key does

@@ -85,7 +85,7 @@ func (w *World) Apply(f Fault) {
 		w.spoof(n, f.For)
 	case Upgrade:
 		w.change(n, NextVersions)
-		w.After(f.For, func() { w.change(n, wire.Spoken) })
+		w.After(f.For, func() { w.change(n, wire.Supported) })
 	}
 }
 

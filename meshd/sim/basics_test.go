@@ -172,7 +172,7 @@ func believesDead(n, victim *Node) bool {
 	}
 	raw, _ := register.Live()
 	status, err := state.ParseCellStatus(raw)
-	return err == nil && status.Life == state.Dead
+	return err == nil && status.MemberState == state.Dead
 }
 
 // CPU-starved cells neither suspect others wrongly nor get declared dead.

@@ -298,7 +298,7 @@ func TestLeaveHandsOver(t *testing.T) {
 			}
 			raw, _ := n.cell.Store().Get([]byte(state.StatusKey(leaver.ID())))
 			encoded, _ := raw.Live()
-			if status, err := state.ParseCellStatus(encoded); err != nil || status.Life != state.Gone {
+			if status, err := state.ParseCellStatus(encoded); err != nil || status.MemberState != state.Gone {
 				t.Fatalf("seed %d: n%d thinks %v (%v)", seed, n.Index, status, err)
 			}
 		}

@@ -190,13 +190,13 @@ func TestDeafCellDiesOnce(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		run(t, w, 20*time.Second)
-		statuses := make(map[state.Life]int)
+		statuses := make(map[state.MemberState]int)
 		deaf := w.Node(2)
 		w.AddChecker(&Checker{Name: "STATUS-FLAP", Write: func(_ *World, _ *Node, record *wire.Record) error {
 			if id, field, ok := state.HealthKey(string(record.Name)); ok && field == "status" && id == deaf.ID() {
 				_, raw, _, _ := wire.NextEntry(record.Entries)
 				if status, err := state.ParseCellStatus(raw); err == nil {
-					statuses[status.Life]++
+					statuses[status.MemberState]++
 				}
 			}
 			return nil
@@ -215,8 +215,8 @@ func TestDeafCellDiesOnce(t *testing.T) {
 		for _, n := range w.Nodes() {
 			register, _ := n.cell.Store().Get([]byte(state.StatusKey(deaf.ID())))
 			raw, _ := register.Live()
-			if status, err := state.ParseCellStatus(raw); n != deaf && (err != nil || status.Life != state.Dead) {
-				t.Fatalf("seed %d: n%d takes the deaf cell for %v", seed, n.Index, status.Life)
+			if status, err := state.ParseCellStatus(raw); n != deaf && (err != nil || status.MemberState != state.Dead) {
+				t.Fatalf("seed %d: n%d takes the deaf cell for %v", seed, n.Index, status.MemberState)
 			}
 		}
 		run(t, w, time.Minute)

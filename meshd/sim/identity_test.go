@@ -171,7 +171,7 @@ func countDeaths(w *World) *map[wire.CellID]wire.CellID {
 			return nil
 		}
 		_, raw, _, _ := wire.NextEntry(record.Entries)
-		if status, err := state.ParseCellStatus(raw); err == nil && status.Life == state.Dead {
+		if status, err := state.ParseCellStatus(raw); err == nil && status.MemberState == state.Dead {
 			deaths[id] = n.cell.Self()
 		}
 		return nil

@@ -97,8 +97,8 @@ func TestConflictDuringALeave(t *testing.T) {
 		raw, _ := w.Node(0).cell.Store().Get([]byte(state.StatusKey(n.ID())))
 		encoded, _ := raw.Live()
 		status, _ := state.ParseCellStatus(encoded)
-		if answers[0].Status != api.Error || len(n.Running()) != before || status.Life != state.Alive {
-			t.Fatalf("seed %d: answer %+v, runs %v, is %v", seed, answers, n.Running(), status.Life)
+		if answers[0].Status != api.Error || len(n.Running()) != before || status.MemberState != state.Alive {
+			t.Fatalf("seed %d: answer %+v, runs %v, is %v", seed, answers, n.Running(), status.MemberState)
 		}
 	}
 }

@@ -110,7 +110,7 @@ func TestRollbackNeedsNoLeader(t *testing.T) {
 		var judge *Node
 		until(t, w, 30*time.Second, "a verdict", func() bool {
 			for _, n := range w.Nodes() {
-				if r, found := n.cell.Store().Get([]byte(state.RolloutKey("web", state.RolloutVerdict))); found && !r.Absent() {
+				if r, found := n.cell.Store().Get([]byte(state.RolloutKey("web", state.RolloutFailed))); found && !r.Absent() {
 					judge = n
 					return true
 				}
@@ -333,7 +333,7 @@ func TestHistoryIsBounded(t *testing.T) {
 	// Eight revisions, their list, their outcomes and the good spec; nine environments.
 	run(t, w, 15*time.Minute)
 	count["bodies"] = w.Node(0).Bodies()
-	if count["rollout"] != state.PastMax+3 || count["bodies"] != state.PastMax+1 {
+	if count["rollout"] != state.RevisionsMax+3 || count["bodies"] != state.RevisionsMax+1 {
 		t.Errorf("%v", count)
 	}
 }

@@ -159,7 +159,7 @@ func TestMemberWithANewIDRetiresTheOldOne(t *testing.T) {
 					return false
 				}
 				_, raw, _ := register.Latest()
-				if status, err := state.ParseCellStatus(raw); err != nil || status.Life != state.Gone {
+				if status, err := state.ParseCellStatus(raw); err != nil || status.MemberState != state.Gone {
 					return false
 				}
 			}
@@ -194,7 +194,7 @@ func TestReflectedDatagramIsNotDuplicateID(t *testing.T) {
 	}
 	for _, incarnation := range []uint32{n.disk.incarnation, n.disk.incarnation + 1} {
 		duplicate := seal.NewSealer(n.disk.cluster.Key, n.ID(), incarnation)
-		header := wire.Header{Version: wire.Spoken.Max, Type: wire.TypePing, Sender: n.ID(), Nonce: 7}
+		header := wire.Header{Version: wire.Supported.Max, Type: wire.TypePing, Sender: n.ID(), Nonce: 7}
 		for range 3 { // counters of a clone with the same uptime
 			w.Inject(thief, n, duplicate.Seal(wire.AppendHeader(make([]byte, 0, wire.DatagramMax), header)))
 		}

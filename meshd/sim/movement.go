@@ -63,7 +63,7 @@ func movement(before, now planned) (compared bool, problem error) {
 	}
 	for i := range now.workloads {
 		w := &now.workloads[i]
-		if smaller.plan.ShortOfRoom(w.KeyHash) || larger.plan.ShortOfRoom(w.KeyHash) {
+		if smaller.plan.ShortOfCapacity(w.KeyHash) || larger.plan.ShortOfCapacity(w.KeyHash) {
 			return false, nil
 		}
 	}

@@ -72,7 +72,7 @@ func TestAllowedTombstones(t *testing.T) {
 
 // forgeSuspicion writes a SUSPECT status for target.
 func forgeSuspicion(w *World, by, target *Node) {
-	status := state.CellStatus{Life: state.Suspect, Claimants: []wire.CellID{by.ID()}}
+	status := state.CellStatus{MemberState: state.Suspect, Claimants: []wire.CellID{by.ID()}}
 	dot := wire.Dot{Actor: by.ID(), Sequence: 9 << wire.CounterBits}
 	record := wire.Record{Name: []byte(state.StatusKey(target.ID())), EntryCount: 1,
 		Entries: wire.AppendEntry(nil, dot, state.AppendCellStatus(nil, status)), Context: wire.AppendDot(nil, dot)}

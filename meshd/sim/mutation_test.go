@@ -189,7 +189,7 @@ func TestCheckerFiresForTwoOwners(t *testing.T) {
 func TestFalseDeathCheckerFires(t *testing.T) {
 	broken(t, "FALSE-DEATH", nil, func(w *World) {
 		w.After(50*time.Second, func() { // a healthy cell is declared dead
-			status := state.CellStatus{Life: state.Dead, Claimants: []wire.CellID{w.Node(0).ID()}}
+			status := state.CellStatus{MemberState: state.Dead, Claimants: []wire.CellID{w.Node(0).ID()}}
 			dot := wire.Dot{Actor: w.Node(0).ID(), Sequence: 9 << wire.CounterBits}
 			record := wire.Record{Name: []byte(state.StatusKey(w.Node(1).ID())), EntryCount: 1,
 				Entries: wire.AppendEntry(nil, dot, state.AppendCellStatus(nil, status)),

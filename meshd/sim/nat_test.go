@@ -89,7 +89,7 @@ func TestClassifyEveryNAT(t *testing.T) {
 		if finding.Reach != want[kind] {
 			t.Errorf("%v: %v (%+v), want %v", kind, finding.Reach, finding, want[kind])
 		}
-		if homes := len(n.cell.Homes()); (want[kind] == wire.ReachPublic) != (homes == 0) {
+		if homes := len(n.cell.HomeRelays()); (want[kind] == wire.ReachPublic) != (homes == 0) {
 			t.Errorf("%v: %d homes", kind, homes)
 		}
 		raw, _ := w.Node(0).cell.Store().Get([]byte(state.ContactKey(n.ID())))
@@ -186,7 +186,7 @@ func TestOnePublicCellIsEnough(t *testing.T) {
 			id, field, ok := state.HealthKey(string(record.Name))
 			_, raw, _, _ := wire.NextEntry(record.Entries)
 			status, err := state.ParseCellStatus(raw)
-			if ok && field == "status" && err == nil && status.Life == state.Dead {
+			if ok && field == "status" && err == nil && status.MemberState == state.Dead {
 				for _, target := range w.Nodes() {
 					if target.ID() == id && target.Up() {
 						wrong = append(wrong, fmt.Sprintf("n%d by n%d at %v", target.Index, n.Index, w.Now()))
@@ -221,7 +221,7 @@ func TestOnlyHomeRelaysSuspectRelayedCell(t *testing.T) {
 		w := formBehind(t, seed, []NATKind{Public, Public, Public, Public, Symmetric, Symmetric, PortRestricted}, NetworkOptions{})
 		run(t, w, 45*time.Second)
 		victim := w.Node(4)
-		homes := victim.cell.Homes()
+		homes := victim.cell.HomeRelays()
 		w.AddChecker(&Checker{Name: "accuse", Write: func(_ *World, n *Node, record *wire.Record) error {
 			id, field, ok := state.HealthKey(string(record.Name))
 			if ok && field == "status" && id == victim.ID() && n != victim && n.ID() != homes[0] && n.ID() != homes[1] {
@@ -249,7 +249,7 @@ func TestLostHomeRelayIsReplaced(t *testing.T) {
 		w := formBehind(t, 3, []NATKind{Public, Public, Public, Public, kind, Symmetric}, NetworkOptions{})
 		run(t, w, 45*time.Second)
 		n := w.Node(4)
-		lost := n.cell.Homes()[0]
+		lost := n.cell.HomeRelays()[0]
 		for _, other := range w.Nodes() {
 			if other.ID() == lost {
 				w.Cut(n, other)
@@ -257,16 +257,16 @@ func TestLostHomeRelayIsReplaced(t *testing.T) {
 			}
 		}
 		took := until(t, w, 15*time.Second, "two other homes", func() bool {
-			homes := n.cell.Homes()
+			homes := n.cell.HomeRelays()
 			return len(homes) == 2 && homes[0] != lost && homes[1] != lost
 		})
 		t.Logf("%v: replaced after %v", kind, took)
-		before := n.cell.Homes()
+		before := n.cell.HomeRelays()
 		n.setRouters(true)
 		run(t, w, time.Minute)
 		n.setRouters(false)
 		run(t, w, 10*time.Second)
-		if after := n.cell.Homes(); len(after) != 2 || after[0] != before[0] || after[1] != before[1] {
+		if after := n.cell.HomeRelays(); len(after) != 2 || after[0] != before[0] || after[1] != before[1] {
 			t.Errorf("%v: a minute without network changed the homes from %v to %v", kind, before, after)
 		}
 	}

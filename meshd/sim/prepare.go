@@ -141,7 +141,7 @@ func checkPrefetch() *Checker {
 		case len(n.host.line)+1 > reconcile.PreparesMax:
 			return fmt.Errorf("n%d has %d prefetches in flight", n.Index, len(n.host.line)+1)
 		}
-		if _, ok := n.Orchestrator().Plan().StandsBy(action.ID.KeyHash, n.ID()); ok || n.updates(action.ID) {
+		if _, ok := n.Orchestrator().Plan().IsFailoverCandidate(action.ID.KeyHash, n.ID()); ok || n.updates(action.ID) {
 			return nil
 		}
 		return fmt.Errorf("n%d prefetches %s but is not a failover candidate", n.Index, action.Key)

@@ -87,7 +87,7 @@ func (w *World) failoverCandidateOf(key string) *Node {
 		if n.cell == nil {
 			continue
 		}
-		if _, ok := n.Orchestrator().Plan().StandsBy(n.cell.Store().Hash([]byte(key)), n.ID()); ok {
+		if _, ok := n.Orchestrator().Plan().IsFailoverCandidate(n.cell.Store().Hash([]byte(key)), n.ID()); ok {
 			return n
 		}
 	}

@@ -152,7 +152,7 @@ func checkDeaths() *Checker {
 		}
 		_, value, _, ok := wire.NextEntry(record.Entries)
 		status, err := state.ParseCellStatus(value)
-		if !ok || err != nil || status.Life != state.Dead {
+		if !ok || err != nil || status.MemberState != state.Dead {
 			return nil
 		}
 		if w.stormedWithin(togetherFor) {

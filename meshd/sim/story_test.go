@@ -204,7 +204,7 @@ func showCells(n *Node) string {
 		if register, found := n.cell.Store().Get([]byte(state.StatusKey(m.ID()))); found {
 			if value, live := register.Live(); live {
 				if status, err := state.ParseCellStatus(value); err == nil {
-					life = status.Life.String()
+					life = status.MemberState.String()
 				}
 			}
 		}
@@ -216,12 +216,12 @@ func showCells(n *Node) string {
 func showValue(key string, value []byte) string {
 	_, field, _ := state.SplitRollout(key)
 	switch {
-	case field == state.RolloutVerdict:
-		if v, err := state.ParseVerdict(value); err == nil {
+	case field == state.RolloutFailed:
+		if v, err := state.ParseRolloutFailure(value); err == nil {
 			return fmt.Sprintf("%016x on %s: %s", v.Digest, v.Cell, v.Reason)
 		}
-	case field == state.RolloutPast:
-		if digests, err := state.ParsePast(value); err == nil {
+	case field == state.RolloutRevisions:
+		if digests, err := state.ParseRevisions(value); err == nil {
 			return fmt.Sprintf("%016x", digests)
 		}
 	case field == state.RolloutMarks:

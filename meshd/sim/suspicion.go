@@ -46,7 +46,7 @@ func (s *suspicions) accused(w *World, n *Node, record *wire.Record) error {
 	}
 	_, value, _, ok := wire.NextEntry(record.Entries)
 	status, err := state.ParseCellStatus(value)
-	if !ok || err != nil || status.Life != state.Suspect || w.stormedWithin(togetherFor) {
+	if !ok || err != nil || status.MemberState != state.Suspect || w.stormedWithin(togetherFor) {
 		return nil
 	}
 	w.examined("SUSPECT")

@@ -115,7 +115,7 @@ func isGone(n *Node, id wire.CellID) bool {
 	}
 	value, _ := register.Live()
 	status, err := state.ParseCellStatus(value)
-	return err == nil && status.Life == state.Gone
+	return err == nil && status.MemberState == state.Gone
 }
 
 // collectWithin returns the deadline for freeing tombstones. Each cell must sync with every other, which takes about

@@ -22,7 +22,7 @@ var nextContact = []byte{100, 3, 'n', 'e', 'w'}
 // install sets the version-dependent fields of config.
 func (n *Node) install(config *cell.Config) {
 	config.Versions = n.versions
-	if n.versions.Max > wire.Spoken.Max {
+	if n.versions.Max > wire.Supported.Max {
 		config.Software = "sim-next"
 		config.Features = nextFeature
 		config.ContactExtension = nextContact

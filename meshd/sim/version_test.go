@@ -71,7 +71,7 @@ func TestRollingUpgradeThereAndBack(t *testing.T) {
 		w.Node(0).Set("spread.web", spec(t, 4, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 20*time.Second, "4 replicas", func() bool { return running(w) == 4 })
 		run(t, w, 15*time.Second)
-		for round, versions := range []wire.Versions{NextVersions, wire.Spoken} {
+		for round, versions := range []wire.Versions{NextVersions, wire.Supported} {
 			for i, n := range w.Nodes() {
 				w.change(n, versions)
 				run(t, w, 3*time.Second)
@@ -158,7 +158,7 @@ func TestDowngradedCellIsHeardBeforeItsContact(t *testing.T) {
 			t.Fatal(err)
 		}
 		run(t, w, 20*time.Second)
-		w.change(w.Node(1), wire.Spoken)
+		w.change(w.Node(1), wire.Supported)
 		run(t, w, time.Second)
 		until(t, w, 5*time.Second, "active again", func() bool { return phases(w) == 3 })
 		run(t, w, 30*time.Second)
@@ -182,7 +182,7 @@ func TestNoCommonVersionIsAnAlarm(t *testing.T) {
 	if alarmed(t, w.Node(0), "protocol versions") {
 		t.Fatal("an alarm although both speak one version")
 	}
-	w.change(w.Node(2), wire.Spoken)
+	w.change(w.Node(2), wire.Supported)
 	run(t, w, time.Minute)
 	for _, pair := range [][2]int{{2, 3}, {3, 2}} {
 		if n := w.Node(pair[0]); !alarmed(t, n, w.Node(pair[1]).ID().String()+" supports protocol versions") {

@@ -94,7 +94,7 @@ func New(options Options) *World {
 func (w *World) AddNode() *Node {
 	index := len(w.nodes)
 	address := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, byte(index >> 16), byte(index >> 8), byte(index)}), wire.Port)
-	n := &Node{world: w, Index: index, Address: address, offset: time.Duration(1 + w.random.Int64N(int64(time.Hour))), versions: wire.Spoken}
+	n := &Node{world: w, Index: index, Address: address, offset: time.Duration(1 + w.random.Int64N(int64(time.Hour))), versions: wire.Supported}
 	n.disk = newDisk(w, n)
 	n.host = newHost(n)
 	w.nodes = append(w.nodes, n)

@@ -25,15 +25,15 @@ const (
 	FlagForbidsProcess = 1 << 10
 	// FlagUnsupervised marks a cell whose runnerd is down. Placement ignores it because the instances keep running.
 	FlagUnsupervised = 1 << 11
-	// FlagNarrow marks a cell that recently exceeded a path MTU. Large datagrams sent to it may be lost silently.
-	FlagNarrow = 1 << 15
+	// FlagLowMTU marks a cell that recently exceeded a path MTU. Large datagrams sent to it may be lost silently.
+	FlagLowMTU = 1 << 15
 )
 
 // CandidatesMax limits the addresses in a contact.
 const CandidatesMax = 4
 
-// HomesMax limits the home relays in a contact.
-const HomesMax = 2
+// HomeRelaysMax limits the home relays in a contact.
+const HomeRelaysMax = 2
 
 // Candidate is an address at which a cell may be reachable.
 type Candidate struct {
@@ -58,8 +58,8 @@ type CellContact struct {
 	Reach wire.Reach
 	// HomeRelays relay for this cell when there is no direct path, best first. A ReachRelayed cell with none is
 	// excluded from placement.
-	Homes  []wire.CellID
-	Labels [][2]string // sorted by name
+	HomeRelays []wire.CellID
+	Labels     [][2]string // sorted by name
 }
 
 const (
@@ -75,7 +75,7 @@ const (
 	tagCandidate  = 10
 	tagLabel      = 11
 	tagReach      = 12
-	tagHome       = 13
+	tagHomeRelay  = 13
 	candidateSize = 19
 )
 
@@ -105,7 +105,7 @@ func AppendCellContact(dst []byte, c CellContact) []byte {
 	if len(c.Candidates) > CandidatesMax {
 		panic("state: too many candidates")
 	}
-	if len(c.Homes) > HomesMax || c.Reach > wire.ReachRelayed {
+	if len(c.HomeRelays) > HomeRelaysMax || c.Reach > wire.ReachRelayed {
 		panic("state: invalid home relays or reachability")
 	}
 	if c.VersionMin > c.VersionMax {
@@ -134,8 +134,8 @@ func AppendCellContact(dst []byte, c CellContact) []byte {
 	if c.Reach != wire.ReachUnknown {
 		tail = appendTLV(tail, tagReach, []byte{byte(c.Reach)})
 	}
-	for _, home := range c.Homes {
-		tail = appendTLV64(tail, tagHome, uint64(home))
+	for _, home := range c.HomeRelays {
+		tail = appendTLV64(tail, tagHomeRelay, uint64(home))
 	}
 	labels := slices.SortedStableFunc(slices.Values(c.Labels), func(a, b [2]string) int {
 		return strings.Compare(a[0], b[0])
@@ -194,8 +194,8 @@ func ParseCellContact(value []byte) (CellContact, error) {
 				return errTLV
 			}
 			c.Reach = wire.Reach(field[0])
-		case tagHome:
-			return c.addHome(field)
+		case tagHomeRelay:
+			return c.addHomeRelay(field)
 		case tagLabel:
 			return c.addLabel(field)
 		}
@@ -221,13 +221,13 @@ func (c *CellContact) addCandidate(field []byte) error {
 	return nil
 }
 
-func (c *CellContact) addHome(field []byte) error {
+func (c *CellContact) addHomeRelay(field []byte) error {
 	id, err := uint64Of(field)
 	home := wire.CellID(id)
-	if err != nil || !home.Valid() || len(c.Homes) == HomesMax || slices.Contains(c.Homes, home) {
+	if err != nil || !home.Valid() || len(c.HomeRelays) == HomeRelaysMax || slices.Contains(c.HomeRelays, home) {
 		return errTLV
 	}
-	c.Homes = append(c.Homes, home)
+	c.HomeRelays = append(c.HomeRelays, home)
 	return nil
 }
 

@@ -30,7 +30,7 @@ func describeHealth(name string, value []byte) string {
 	switch _, field, _ := HealthKey(name); field {
 	case fieldStatus:
 		if s, err := ParseCellStatus(value); err == nil {
-			return fmt.Sprintf("%s, incarnation %d, reported by %v", s.Life, s.Incarnation, s.Claimants)
+			return fmt.Sprintf("%s, incarnation %d, reported by %v", s.MemberState, s.Incarnation, s.Claimants)
 		}
 	case fieldContact:
 		if contact, err := ParseCellContact(value); err == nil {
@@ -63,12 +63,12 @@ func describeDenial(_ string, value []byte) string {
 func describeRollout(name string, value []byte) string {
 	_, field, _ := SplitRollout(name)
 	switch field {
-	case RolloutVerdict:
-		if v, err := ParseVerdict(value); err == nil {
+	case RolloutFailed:
+		if v, err := ParseRolloutFailure(value); err == nil {
 			return "instances " + fmt.Sprintf("%016x", v.Digest) + " failed on cell " + v.Cell.String() + ": " + v.Reason
 		}
-	case RolloutPast:
-		digests, err := ParsePast(value)
+	case RolloutRevisions:
+		digests, err := ParseRevisions(value)
 		texts := make([]string, 0, len(digests))
 		for _, digest := range digests {
 			texts = append(texts, fmt.Sprintf("%016x", digest))

@@ -11,14 +11,14 @@ import (
 func FuzzSmallValues(f *testing.F) {
 	f.Add(AppendLoad(nil, 55))
 	f.Add([]byte{1, 101})
-	f.Add(AppendPast(nil, []uint64{1, 2}))
+	f.Add(AppendRevisions(nil, []uint64{1, 2}))
 	f.Fuzz(func(t *testing.T, value []byte) {
 		percent, err := ParseLoad(value)
 		if err == nil && (percent > 100 || !bytes.Equal(AppendLoad(nil, percent), value)) || err != nil && percent != 0 {
 			t.Fatalf("%x became %d, %v", value, percent, err)
 		}
-		past, err := ParsePast(value)
-		if err == nil && (len(past) > PastMax || !bytes.Equal(AppendPast(nil, past), value)) || err != nil && past != nil {
+		past, err := ParseRevisions(value)
+		if err == nil && (len(past) > RevisionsMax || !bytes.Equal(AppendRevisions(nil, past), value)) || err != nil && past != nil {
 			t.Fatalf("%x became %v, %v", value, past, err)
 		}
 	})
@@ -26,7 +26,7 @@ func FuzzSmallValues(f *testing.F) {
 
 // FuzzSplitKeys checks that rollout, environment, drain and gateway keys have one canonical form.
 func FuzzSplitKeys(f *testing.F) {
-	for _, name := range []string{RolloutKey("web", RolloutGood), RolloutKey("web", PastField(5)),
+	for _, name := range []string{RolloutKey("web", RolloutGood), RolloutKey("web", RevisionField(5)),
 		DrainKey(9), "gateway.10.0.0.1", "gateway.::ffff:10.0.0.1", "rollout..good"} {
 		f.Add(name)
 	}

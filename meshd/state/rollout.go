@@ -10,28 +10,28 @@ import (
 
 // Fields of the rollout.<workload>.<field> keys. Cells write them, and all are Derived.
 const (
-	// RolloutVerdict holds the RolloutFailure of one write of the workload key.
-	RolloutVerdict = "verdict"
+	// RolloutFailed holds the RolloutFailure of one write of the workload key.
+	RolloutFailed = "verdict"
 	// RolloutGood holds the last spec whose replicas were all ready. The highest dot wins.
 	RolloutGood = "good"
-	// RolloutPast holds the digests of previous revisions, newest first. Concurrent values are merged.
-	RolloutPast = "past"
+	// RolloutRevisions holds the digests of previous revisions, newest first. Concurrent values are merged.
+	RolloutRevisions = "past"
 	// RolloutMarks holds the outcomes of previous revisions. The highest dot wins.
 	RolloutMarks = "marks"
-	// rolloutPastPrefix, followed by a digest, names the field that holds a previous revision.
-	rolloutPastPrefix = "past-"
+	// revisionPrefix, followed by a digest, names the field that holds a previous revision.
+	revisionPrefix = "past-"
 )
 
-// PastMax limits the previous revisions kept per workload.
-const PastMax = 8
+// RevisionsMax limits the previous revisions kept per workload.
+const RevisionsMax = 8
 
 const hexDigits = 16
 
 // RolloutKey returns the key of a workload's rollout field.
 func RolloutKey(workload, field string) string { return PrefixRollout + workload + "." + field }
 
-// PastField returns the rollout field that holds the revision with the digest.
-func PastField(digest uint64) string { return rolloutPastPrefix + hexOf(digest) }
+// RevisionField returns the rollout field that holds the revision with the digest.
+func RevisionField(digest uint64) string { return revisionPrefix + hexOf(digest) }
 
 // SplitRollout splits "rollout.<workload>.<field>".
 func SplitRollout(name string) (workload, field string, ok bool) { return splitRollout(name) }
@@ -42,10 +42,10 @@ func splitRollout[T text](name T) (workload, field T, ok bool) {
 		return workload, field, false
 	}
 	switch string(field) {
-	case RolloutVerdict, RolloutGood, RolloutPast, RolloutMarks:
+	case RolloutFailed, RolloutGood, RolloutRevisions, RolloutMarks:
 		return workload, field, true
 	}
-	return workload, field, hasPrefix(field, rolloutPastPrefix) && isHex(field[len(rolloutPastPrefix):])
+	return workload, field, hasPrefix(field, revisionPrefix) && isHex(field[len(revisionPrefix):])
 }
 
 // cutDot splits "<prefix><workload>.<tail>".
@@ -98,37 +98,37 @@ type Verdict struct {
 }
 
 const (
-	tagVerdictDots   = 1
-	tagVerdictDigest = 2
-	tagVerdictCell   = 3
-	tagVerdictReason = 4
+	tagFailureDots   = 1
+	tagFailureDigest = 2
+	tagFailureCell   = 3
+	tagFailureReason = 4
 
-	verdictSingle tags = 1<<tagVerdictDots | 1<<tagVerdictDigest | 1<<tagVerdictCell | 1<<tagVerdictReason
+	failureSingle tags = 1<<tagFailureDots | 1<<tagFailureDigest | 1<<tagFailureCell | 1<<tagFailureReason
 )
 
-// AppendVerdict encodes v; the reason is cut to 200 bytes and made printable.
-func AppendVerdict(dst []byte, v Verdict) []byte {
+// AppendRolloutFailure encodes v; the reason is cut to 200 bytes and made printable.
+func AppendRolloutFailure(dst []byte, v Verdict) []byte {
 	dst = append(dst, valueVersion)
-	dst = appendTLV64(dst, tagVerdictDots, v.Dots)
-	dst = appendTLV64(dst, tagVerdictDigest, v.Digest)
-	dst = appendTLV64(dst, tagVerdictCell, uint64(v.Cell))
-	return appendTLV(dst, tagVerdictReason, Printable(v.Reason, 200))
+	dst = appendTLV64(dst, tagFailureDots, v.Dots)
+	dst = appendTLV64(dst, tagFailureDigest, v.Digest)
+	dst = appendTLV64(dst, tagFailureCell, uint64(v.Cell))
+	return appendTLV(dst, tagFailureReason, Printable(v.Reason, 200))
 }
 
-// ParseVerdict is the inverse of AppendVerdict.
-func ParseVerdict(value []byte) (Verdict, error) {
+// ParseRolloutFailure is the inverse of AppendRolloutFailure.
+func ParseRolloutFailure(value []byte) (Verdict, error) {
 	var v Verdict
-	err := eachTLV(value, verdictSingle, func(tag byte, field []byte) (err error) {
+	err := eachTLV(value, failureSingle, func(tag byte, field []byte) (err error) {
 		var cell uint64
 		switch tag {
-		case tagVerdictDots:
+		case tagFailureDots:
 			v.Dots, err = uint64Of(field)
-		case tagVerdictDigest:
+		case tagFailureDigest:
 			v.Digest, err = uint64Of(field)
-		case tagVerdictCell:
+		case tagFailureCell:
 			cell, err = uint64Of(field)
 			v.Cell = wire.CellID(cell)
-		case tagVerdictReason:
+		case tagFailureReason:
 			v.Reason, err = textOf(field)
 		}
 		return err
@@ -139,18 +139,18 @@ func ParseVerdict(value []byte) (Verdict, error) {
 	return v, nil
 }
 
-// AppendPast encodes at most PastMax revision digests.
-func AppendPast(dst []byte, digests []uint64) []byte {
+// AppendRevisions encodes at most RevisionsMax revision digests.
+func AppendRevisions(dst []byte, digests []uint64) []byte {
 	dst = append(dst, valueVersion)
-	for _, digest := range digests[:min(len(digests), PastMax)] {
+	for _, digest := range digests[:min(len(digests), RevisionsMax)] {
 		dst = binary.BigEndian.AppendUint64(dst, digest)
 	}
 	return dst
 }
 
-// ParsePast is the inverse of AppendPast.
-func ParsePast(value []byte) ([]uint64, error) {
-	if len(value) == 0 || value[0] != valueVersion || (len(value)-1)%8 != 0 || len(value) > 1+8*PastMax {
+// ParseRevisions is the inverse of AppendRevisions.
+func ParseRevisions(value []byte) ([]uint64, error) {
+	if len(value) == 0 || value[0] != valueVersion || (len(value)-1)%8 != 0 || len(value) > 1+8*RevisionsMax {
 		return nil, errTLV
 	}
 	var digests []uint64
@@ -188,10 +188,10 @@ type Mark struct {
 
 const markSize = 9
 
-// AppendMarks encodes at most PastMax marks.
+// AppendMarks encodes at most RevisionsMax marks.
 func AppendMarks(dst []byte, marks []Mark) []byte {
 	dst = append(dst, valueVersion)
-	for _, mark := range marks[:min(len(marks), PastMax)] {
+	for _, mark := range marks[:min(len(marks), RevisionsMax)] {
 		dst = append(binary.BigEndian.AppendUint64(dst, mark.Digest), byte(mark.Outcome))
 	}
 	return dst
@@ -199,7 +199,7 @@ func AppendMarks(dst []byte, marks []Mark) []byte {
 
 // ParseMarks is the inverse of AppendMarks.
 func ParseMarks(value []byte) ([]Mark, error) {
-	if len(value) == 0 || value[0] != valueVersion || (len(value)-1)%markSize != 0 || len(value) > 1+markSize*PastMax {
+	if len(value) == 0 || value[0] != valueVersion || (len(value)-1)%markSize != 0 || len(value) > 1+markSize*RevisionsMax {
 		return nil, errTLV
 	}
 	var marks []Mark

@@ -14,10 +14,10 @@ import (
 func TestRolloutKeyCategories(t *testing.T) {
 	long := strings.Repeat("a", WorkloadNameMax)
 	for name, want := range map[string]Category{
-		RolloutKey("web", RolloutVerdict):   Derived,
+		RolloutKey("web", RolloutFailed):    Derived,
 		RolloutKey("web", RolloutGood):      Derived,
-		RolloutKey(long, RolloutPast):       Derived,
-		RolloutKey(long, PastField(1)):      Derived,
+		RolloutKey(long, RolloutRevisions):  Derived,
+		RolloutKey(long, RevisionField(1)):  Derived,
 		RolloutKey(long, RolloutMarks):      Derived,
 		"rollout.web.past-1":                Operator,
 		"rollout.web.past-000000000000000A": Operator,
@@ -42,45 +42,45 @@ func TestRolloutKeyCategories(t *testing.T) {
 
 func TestRolloutFailureAndRevisionsRoundTrip(t *testing.T) {
 	v := Verdict{Dots: 1, Digest: 2, Cell: 3, Reason: "restarted 3 times"}
-	if got, err := ParseVerdict(AppendVerdict(nil, v)); err != nil || got != v {
+	if got, err := ParseRolloutFailure(AppendRolloutFailure(nil, v)); err != nil || got != v {
 		t.Errorf("%+v, %v", got, err)
 	}
 	past := []uint64{1, 1 << 63, 3}
-	if got, err := ParsePast(AppendPast(nil, past)); err != nil || !reflect.DeepEqual(got, past) {
+	if got, err := ParseRevisions(AppendRevisions(nil, past)); err != nil || !reflect.DeepEqual(got, past) {
 		t.Errorf("%v, %v", got, err)
 	}
-	if got, err := ParsePast(AppendPast(nil, make([]uint64, 20))); err != nil || len(got) != PastMax {
+	if got, err := ParseRevisions(AppendRevisions(nil, make([]uint64, 20))); err != nil || len(got) != RevisionsMax {
 		t.Errorf("%d, %v", len(got), err)
 	}
 	marks := []Mark{{1, OutcomeGood}, {1 << 63, OutcomeFailed}}
 	if got, err := ParseMarks(AppendMarks(nil, marks)); err != nil || !reflect.DeepEqual(got, marks) {
 		t.Errorf("%v, %v", got, err)
 	}
-	if got, err := ParseMarks(AppendMarks(nil, make([]Mark, 20))); err != nil || len(got) != PastMax {
+	if got, err := ParseMarks(AppendMarks(nil, make([]Mark, 20))); err != nil || len(got) != RevisionsMax {
 		t.Errorf("%d, %v", len(got), err)
 	}
-	for _, raw := range [][]byte{nil, {2}, {1, 0}, bytes.Repeat([]byte{1}, 1+9*(PastMax+1))} {
+	for _, raw := range [][]byte{nil, {2}, {1, 0}, bytes.Repeat([]byte{1}, 1+9*(RevisionsMax+1))} {
 		if _, err := ParseMarks(raw); err == nil {
 			t.Errorf("%x accepted as marks", raw)
 		}
 	}
-	for _, raw := range [][]byte{nil, {2}, {1, 0}, bytes.Repeat([]byte{1}, 1+8*(PastMax+1))} {
-		if _, err := ParsePast(raw); err == nil {
+	for _, raw := range [][]byte{nil, {2}, {1, 0}, bytes.Repeat([]byte{1}, 1+8*(RevisionsMax+1))} {
+		if _, err := ParseRevisions(raw); err == nil {
 			t.Errorf("%x accepted", raw)
 		}
 	}
 }
 
-func FuzzParseVerdict(f *testing.F) {
-	f.Add(AppendVerdict(nil, Verdict{Dots: 1, Digest: 2, Cell: 3, Reason: "x"}))
+func FuzzParseRolloutFailure(f *testing.F) {
+	f.Add(AppendRolloutFailure(nil, Verdict{Dots: 1, Digest: 2, Cell: 3, Reason: "x"}))
 	f.Add([]byte{1})
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		if v, err := ParseVerdict(raw); err == nil {
-			if again, err := ParseVerdict(AppendVerdict(nil, v)); err != nil || again != v {
+		if v, err := ParseRolloutFailure(raw); err == nil {
+			if again, err := ParseRolloutFailure(AppendRolloutFailure(nil, v)); err != nil || again != v {
 				t.Fatalf("%+v became %+v, %v", v, again, err)
 			}
 		}
-		_, _ = ParsePast(raw)
+		_, _ = ParseRevisions(raw)
 		if marks, err := ParseMarks(raw); err == nil && !bytes.Equal(AppendMarks(nil, marks), raw) {
 			t.Fatalf("%x became %v", raw, marks)
 		}

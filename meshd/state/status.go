@@ -11,23 +11,23 @@ import (
 )
 
 // MemberState is a cell's membership state. Within one incarnation, the higher value wins.
-type Life uint8
+type MemberState uint8
 
 // Membership states.
 const (
-	Alive   Life = 1
-	Leaving Life = 2
-	Suspect Life = 3
-	Dead    Life = 4
-	Gone    Life = 5
+	Alive   MemberState = 1
+	Leaving MemberState = 2
+	Suspect MemberState = 3
+	Dead    MemberState = 4
+	Gone    MemberState = 5
 )
 
-var lifeNames = [...]string{"unknown", "alive", "leaving", "suspect", "dead", "gone"}
+var memberStateNames = [...]string{"unknown", "alive", "leaving", "suspect", "dead", "gone"}
 
 // String returns the name used in status output.
-func (l Life) String() string {
-	if int(l) < len(lifeNames) {
-		return lifeNames[l]
+func (l MemberState) String() string {
+	if int(l) < len(memberStateNames) {
+		return memberStateNames[l]
 	}
 	return "invalid"
 }
@@ -39,7 +39,7 @@ const ClaimantsMax = 4
 // CellStatus is the value of health.<id>.status. Claimants are the cells that reported the state, sorted and unique. A
 // cell that announces its own state is the only claimant.
 type CellStatus struct {
-	Life        Life
+	MemberState MemberState
 	Incarnation uint32 // raised only by the cell itself
 	Claimants   []wire.CellID
 }
@@ -54,13 +54,13 @@ var errStatus = errors.New("state: malformed cell status")
 // sorted, unique claimants (8 each). It panics on too many claimants, a reserved ID or an unknown state. It allocates
 // only to grow dst.
 func AppendCellStatus(dst []byte, s CellStatus) []byte {
-	if len(s.Claimants) > ClaimantsMax || s.Life < Alive || s.Life > Gone {
-		panic(fmt.Sprintf("state: status %d with %d claimants", s.Life, len(s.Claimants)))
+	if len(s.Claimants) > ClaimantsMax || s.MemberState < Alive || s.MemberState > Gone {
+		panic(fmt.Sprintf("state: status %d with %d claimants", s.MemberState, len(s.Claimants)))
 	}
 	var sorted [ClaimantsMax]wire.CellID
 	claimants := append(sorted[:0], s.Claimants...)
 	slices.Sort(claimants)
-	dst = append(dst, statusVersion, byte(s.Life))
+	dst = append(dst, statusVersion, byte(s.MemberState))
 	dst = binary.BigEndian.AppendUint32(dst, s.Incarnation)
 	return appendClaimantList(dst, slices.Compact(claimants))
 }
@@ -81,7 +81,7 @@ func ParseCellStatus(value []byte) (CellStatus, error) {
 	if statusRank(value) == 0 {
 		return CellStatus{}, errStatus
 	}
-	s := CellStatus{Life: Life(value[1]), Incarnation: binary.BigEndian.Uint32(value[2:])}
+	s := CellStatus{MemberState: MemberState(value[1]), Incarnation: binary.BigEndian.Uint32(value[2:])}
 	s.Claimants = appendClaimants(s.Claimants, value)
 	return s, nil
 }
@@ -91,7 +91,7 @@ func (s CellStatus) Outranks(other CellStatus) bool {
 	if s.Incarnation != other.Incarnation {
 		return s.Incarnation > other.Incarnation
 	}
-	return s.Life > other.Life
+	return s.MemberState > other.MemberState
 }
 
 // JoinStatusValues appends the least upper bound of two encoded statuses to dst. The greater (incarnation, state) wins,

@@ -19,7 +19,7 @@ func TestStatusGolden(t *testing.T) {
 		t.Fatalf("status %s, want %s", got, want)
 	}
 	back, err := ParseCellStatus(AppendCellStatus(nil, s))
-	if err != nil || back.Life != Suspect || back.Incarnation != 0x01020304 ||
+	if err != nil || back.MemberState != Suspect || back.Incarnation != 0x01020304 ||
 		!slices.Equal(back.Claimants, []wire.CellID{7, 9}) {
 		t.Fatalf("came back as %+v, %v", back, err)
 	}
@@ -58,7 +58,7 @@ func drawStatus(t *rapid.T) []byte {
 	claimants := rapid.SliceOfN(rapid.SampledFrom([]wire.CellID{1, 2, 3, 4, 5, 6}), 0, ClaimantsMax).Draw(t,
 		"claimants")
 	value := AppendCellStatus(nil, CellStatus{
-		Life:        Life(rapid.IntRange(1, 5).Draw(t, "life")),
+		MemberState: MemberState(rapid.IntRange(1, 5).Draw(t, "life")),
 		Incarnation: rapid.Uint32Range(1, 2).Draw(t, "incarnation"),
 		Claimants:   claimants,
 	})

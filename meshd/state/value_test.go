@@ -250,8 +250,8 @@ func TestRandomContactsRoundTrip(t *testing.T) {
 			Features: rapid.Uint32().Draw(t, "features"), KeysMax: rapid.Uint32().Draw(t, "keys"),
 			Reach: rapid.SampledFrom([]wire.Reach{wire.ReachUnknown, wire.ReachPublic, wire.ReachPunched,
 				wire.ReachRelayed}).Draw(t, "reach"),
-			Homes: [][]wire.CellID{nil, {7}, {9, 7}}[rapid.IntRange(0, 2).Draw(t, "homes")],
-			Arch:  text.Draw(t, "arch"), Hostname: text.Draw(t, "hostname"), Software: text.Draw(t, "software"),
+			HomeRelays: [][]wire.CellID{nil, {7}, {9, 7}}[rapid.IntRange(0, 2).Draw(t, "homes")],
+			Arch:       text.Draw(t, "arch"), Hostname: text.Draw(t, "hostname"), Software: text.Draw(t, "software"),
 		}
 		got, err := ParseCellContact(AppendCellContact(nil, contact))
 		if err != nil || !reflect.DeepEqual(got, contact) {
@@ -267,11 +267,11 @@ func TestAppendersPanicOnInvalidValues(t *testing.T) {
 		"versions reversed":   func() { AppendCellContact(nil, CellContact{VersionMin: 1}) },
 		"status without life": func() { AppendCellStatus(nil, CellStatus{}) },
 		"five claimants": func() {
-			AppendCellStatus(nil, CellStatus{Life: Dead,
+			AppendCellStatus(nil, CellStatus{MemberState: Dead,
 				Claimants: make([]wire.CellID, 5)})
 		},
 		"reserved claimant": func() {
-			AppendCellStatus(nil, CellStatus{Life: Dead,
+			AppendCellStatus(nil, CellStatus{MemberState: Dead,
 				Claimants: []wire.CellID{0}})
 		},
 		"endpoint nowhere":  func() { AppendCellEndpoint(nil, CellEndpoint{Address: netip.IPv6Unspecified()}) },

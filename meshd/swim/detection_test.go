@@ -68,7 +68,7 @@ func detection(t *testing.T, n, runs int, loss float64) []time.Duration {
 			}
 		}
 		for _, c := range w.cells {
-			if c != victim && c.members.Get(victim.id).Life != state.Dead {
+			if c != victim && c.members.Get(victim.id).MemberState != state.Dead {
 				t.Fatalf("seed %d: cell %v does not know of the death", seed+1, c.id)
 			}
 		}

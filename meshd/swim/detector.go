@@ -18,7 +18,7 @@ type Options struct {
 	// Nonce returns an unpredictable number for PING and PING_REQ. Optional; the default uses Random.
 	Nonce func() uint32
 	// AmplificationLimiter rate-limits indirect probe requests. Optional.
-	Guard *overlay.Guard
+	AmplificationLimiter *overlay.AmplificationLimiter
 	// Loopback accepts loopback addresses in PING_REQ (tests, demo).
 	Loopback bool
 
@@ -39,9 +39,9 @@ type Options struct {
 	// Direct reports whether a member is reachable without a relay, a requirement for probing it for others. Optional;
 	// the default is true.
 	Direct func(now clock.Instant, member *overlay.Member) bool
-	// MayAccuse reports whether this cell's failed probes count as evidence against a member. Optional; the default is
+	// MaySuspect reports whether this cell's failed probes count as evidence against a member. Optional; the default is
 	// true.
-	MayAccuse func(now clock.Instant, member *overlay.Member) bool
+	MaySuspect func(now clock.Instant, member *overlay.Member) bool
 	// Muted reports whether this cell is probably isolated and must not publish suspicions. Optional.
 	Muted func(now clock.Instant) bool
 	// Detour is called for a member that answered only an indirect probe. Optional.
@@ -91,7 +91,7 @@ func New(options Options) *Detector {
 	d := &Detector{
 		options: options,
 		members: options.Members,
-		self:    state.CellStatus{Life: state.Alive},
+		self:    state.CellStatus{MemberState: state.Alive},
 		peers:   make(map[wire.CellID]*peer),
 		relays:  make([]relay, 0, relaysMax),
 		helpers: make([]*overlay.Member, 0, indirectProbeCount),
@@ -102,10 +102,10 @@ func New(options Options) *Detector {
 	}
 	d.skipHelp = d.skipHelper
 	d.skipLive = func(m *overlay.Member) bool {
-		return m.Life != state.Dead || !overlay.UsableAddress(m.Address) || d.succeeded(m)
+		return m.MemberState != state.Dead || !overlay.UsableAddress(m.Address) || d.succeeded(m)
 	}
 	d.skipDoubt = func(m *overlay.Member) bool {
-		return !m.InService() || m.Life == state.Suspect || d.Suspected(m.ID)
+		return !m.InService() || m.MemberState == state.Suspect || d.Suspected(m.ID)
 	}
 	return d
 }
@@ -213,8 +213,8 @@ func (d *Detector) underProbe(id wire.CellID) bool {
 }
 
 // claimLater queues a status for the end of the current call.
-func (d *Detector) claimLater(target wire.CellID, life state.Life, incarnation uint32) {
-	d.claims = append(d.claims, claim{target, state.CellStatus{Life: life, Incarnation: incarnation}})
+func (d *Detector) claimLater(target wire.CellID, life state.MemberState, incarnation uint32) {
+	d.claims = append(d.claims, claim{target, state.CellStatus{MemberState: life, Incarnation: incarnation}})
 }
 
 // flush writes the queued claims. Claim may lead back into StatusChanged and queue more.

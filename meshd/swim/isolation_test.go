@@ -56,7 +56,7 @@ func TestMutedDetectorKeepsSuspicions(t *testing.T) {
 	}
 	muted = false
 	b.pass(2*time.Second, peerB)
-	if n := len(b.claims); n == 0 || b.claims[n-1].status.Life != state.Dead || b.claims[n-1].target != peerB {
+	if n := len(b.claims); n == 0 || b.claims[n-1].status.MemberState != state.Dead || b.claims[n-1].target != peerB {
 		t.Errorf("no longer muted: claims %v", b.claims)
 	}
 }
@@ -70,7 +70,7 @@ func TestDeadCellNotProbedAtReusedAddress(t *testing.T) {
 		if taken {
 			b.members.Get(peerA).Address = addressOf(peerB)
 		}
-		b.members.Get(peerB).Life = state.Dead
+		b.members.Get(peerB).MemberState = state.Dead
 		for range 60 {
 			b.now = b.Deadline()
 			b.Tick(b.now)

@@ -85,14 +85,14 @@ func TestLateTicksWorsenHealth(t *testing.T) {
 // Covers: F36.
 func TestNoSuspicionWithoutPathThroughNAT(t *testing.T) {
 	b := newBench(peerA, peerB, peerC)
-	b.options.MayAccuse = func(_ clock.Instant, m *overlay.Member) bool { return m.ID != peerB }
+	b.options.MaySuspect = func(_ clock.Instant, m *overlay.Member) bool { return m.ID != peerB }
 	b.pass(time.Minute, peerB)
 	if len(b.claims) != 0 {
 		t.Fatalf("claims %v", b.claims)
 	}
-	b.options.MayAccuse = nil
+	b.options.MaySuspect = nil
 	b.pass(time.Minute, peerB)
-	if len(b.claims) < 2 || b.claims[1].status.Life != state.Dead {
+	if len(b.claims) < 2 || b.claims[1].status.MemberState != state.Dead {
 		t.Errorf("without the excuse: claims %v", b.claims)
 	}
 }

@@ -147,7 +147,7 @@ func (d *Detector) round(now clock.Instant, p *peer, m *overlay.Member) {
 	if target.Check(wire.Options{Loopback: true}) == nil {
 		d.target = m.ID
 		d.helpers = d.homeRelaysOf(m, d.helpers[:0])
-		if len(d.helpers) == 0 || m.HasHome(d.options.Self) {
+		if len(d.helpers) == 0 || m.HasHomeRelay(d.options.Self) {
 			d.helpers = d.members.Random(d.options.Random, indirectProbeCount-len(d.helpers), d.helpers, d.skipHelp)
 		}
 		for _, helper := range d.helpers {
@@ -167,7 +167,7 @@ func (d *Detector) round(now clock.Instant, p *peer, m *overlay.Member) {
 
 // homeRelaysOf appends m's usable home relays, which may be the only cells with a path to it.
 func (d *Detector) homeRelaysOf(m *overlay.Member, dst []*overlay.Member) []*overlay.Member {
-	for _, id := range m.Homes {
+	for _, id := range m.HomeRelays {
 		if home := d.members.Get(id); home != nil && !d.skipHelper(home) {
 			dst = append(dst, home)
 		}
@@ -189,7 +189,7 @@ func (d *Detector) roundFailed(now clock.Instant, p *peer, m *overlay.Member) {
 	if p.failed == 1 && p.asked > 0 && d.health.lastAnswer < p.first {
 		d.health.worsen() // the helpers were silent too, so the fault may be local
 	}
-	if d.options.MayAccuse != nil && !d.options.MayAccuse(now, m) {
+	if d.options.MaySuspect != nil && !d.options.MaySuspect(now, m) {
 		// This cell's failure to reach it is not evidence.
 		if p.failed >= suspectRounds {
 			d.clear(p)
@@ -273,7 +273,7 @@ func (d *Detector) reached(now clock.Instant, m *overlay.Member) {
 
 // notifySuspect sends a suspected or dead cell its status so that it can refute it.
 func (d *Detector) notifySuspect(now clock.Instant, m *overlay.Member) {
-	if m.Life != state.Suspect && m.Life != state.Dead {
+	if m.MemberState != state.Suspect && m.MemberState != state.Dead {
 		return
 	}
 	p := d.peer(m.ID)

@@ -50,7 +50,7 @@ func newBench(ids ...wire.CellID) *bench {
 	}
 	b.Detector = New(Options{
 		Self: selfID, Random: rand.New(rand.NewPCG(1, 1)), Members: members,
-		Guard: overlay.NewGuard(rand.New(rand.NewPCG(1, 2))),
+		AmplificationLimiter: overlay.NewAmplificationLimiter(rand.New(rand.NewPCG(1, 2))),
 		Send: func(to wire.CellID, t wire.Type, nonce uint32, payload []byte) {
 			b.sent = append(b.sent, message{to, t, nonce, append([]byte(nil), payload...)})
 		},
@@ -63,7 +63,7 @@ func newBench(ids ...wire.CellID) *bench {
 		},
 		Validated: func(clock.Instant, *overlay.Member) { b.validated++ },
 	})
-	b.SetSelf(state.CellStatus{Life: state.Alive, Incarnation: 5})
+	b.SetSelf(state.CellStatus{MemberState: state.Alive, Incarnation: 5})
 	b.Tick(b.now)
 	return b
 }
@@ -240,7 +240,7 @@ func TestRefusalIsNoEvidence(t *testing.T) {
 // Covers: F64.
 func TestOnlyDeadCellCanRefute(t *testing.T) {
 	b := newBench(peerA, peerB)
-	verdict := state.CellStatus{Life: state.Dead, Incarnation: 3, Claimants: []wire.CellID{peerB}}
+	verdict := state.CellStatus{MemberState: state.Dead, Incarnation: 3, Claimants: []wire.CellID{peerB}}
 	b.StatusChanged(b.now, peerA, verdict)
 	for range 1000 {
 		b.receive(peerA, wire.TypePing, 1, wire.AppendPing(nil, netip.AddrPort{}))
@@ -258,13 +258,13 @@ func TestOnlyDeadCellCanRefute(t *testing.T) {
 // A suspicion is answered with a higher incarnation, a stale status with the current one, and GONE not at all.
 // Covers: F63.
 func TestRefutation(t *testing.T) {
-	status := func(life state.Life, incarnation uint32) state.CellStatus {
-		return state.CellStatus{Life: life, Incarnation: incarnation}
+	status := func(life state.MemberState, incarnation uint32) state.CellStatus {
+		return state.CellStatus{MemberState: life, Incarnation: incarnation}
 	}
 	none := state.CellStatus{}
 	for _, c := range []struct {
 		name   string
-		self   state.Life
+		self   state.MemberState
 		heard  state.CellStatus
 		answer state.CellStatus
 	}{
@@ -280,16 +280,16 @@ func TestRefutation(t *testing.T) {
 		{"last incarnation", state.Alive, status(state.Dead, math.MaxUint32), none},
 	} {
 		b := newBench(peerA)
-		b.SetSelf(state.CellStatus{Life: c.self, Incarnation: 5})
+		b.SetSelf(state.CellStatus{MemberState: c.self, Incarnation: 5})
 		b.StatusChanged(b.now, selfID, c.heard)
 		var got state.CellStatus
 		if len(b.claims) == 1 {
 			got = b.claims[0].status
 		}
-		if len(b.claims) > 1 || got.Life != c.answer.Life || got.Incarnation != c.answer.Incarnation {
-			t.Errorf("%s: claims %v, want %v(%d)", c.name, b.claims, c.answer.Life, c.answer.Incarnation)
+		if len(b.claims) > 1 || got.MemberState != c.answer.MemberState || got.Incarnation != c.answer.Incarnation {
+			t.Errorf("%s: claims %v, want %v(%d)", c.name, b.claims, c.answer.MemberState, c.answer.Incarnation)
 		}
-		if c.answer.Life != 0 && !c.answer.Outranks(c.heard) {
+		if c.answer.MemberState != 0 && !c.answer.Outranks(c.heard) {
 			t.Errorf("%s: the expected answer does not outrank the accusation", c.name)
 		}
 	}
@@ -305,7 +305,7 @@ func TestOnlyPredecessorsJoinAtOnce(t *testing.T) {
 	for _, id := range ids {
 		b := newBench(ids...)
 		b.take()
-		suspicionReport := state.CellStatus{Life: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{2000}}
+		suspicionReport := state.CellStatus{MemberState: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{2000}}
 		b.StatusChanged(b.now, id, suspicionReport)
 		pings := 0
 		for _, m := range b.take() {
@@ -334,7 +334,7 @@ func TestOverdueSuspicionTriggersProbe(t *testing.T) {
 		ids = append(ids, id)
 	}
 	b := newBench(ids...)
-	suspicionReport := state.CellStatus{Life: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{300}}
+	suspicionReport := state.CellStatus{MemberState: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{300}}
 	b.StatusChanged(b.now, 1500, suspicionReport)
 	p := b.peers[1500]
 	if p.phase != phaseOnlooker {
@@ -383,7 +383,7 @@ func TestQuietAfterAPause(t *testing.T) {
 func TestMemberWithoutAddressIsNotSuspected(t *testing.T) {
 	b := newBench(peerA, peerB)
 	b.members.Get(peerA).Address = netip.AddrPort{}
-	suspicionReport := state.CellStatus{Life: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{peerB}}
+	suspicionReport := state.CellStatus{MemberState: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{peerB}}
 	b.StatusChanged(b.now, peerA, suspicionReport)
 	b.ProbeNow(b.now, peerA)
 	for range 20 {
@@ -465,8 +465,8 @@ func FuzzReceive(f *testing.F) {
 			case kind < 16:
 				b.receive(who, wire.Type(kind), nonce, payload)
 			case kind < 32:
-				life := state.Life(kind%5) + 1
-				status := state.CellStatus{Life: life, Incarnation: uint32(size), Claimants: ids[:wait%4]}
+				life := state.MemberState(kind%5) + 1
+				status := state.CellStatus{MemberState: life, Incarnation: uint32(size), Claimants: ids[:wait%4]}
 				b.StatusChanged(b.now, who, status)
 			case kind < 40:
 				b.Heard(b.now, who)

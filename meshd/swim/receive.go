@@ -59,7 +59,7 @@ func (d *Detector) Heard(now clock.Instant, from wire.CellID) {
 
 func (d *Detector) heard(now clock.Instant, m *overlay.Member) {
 	m.Heard = now
-	if m.Life == state.Dead {
+	if m.MemberState == state.Dead {
 		d.notifySuspect(now, m)
 		return
 	}

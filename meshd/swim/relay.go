@@ -26,7 +26,7 @@ func (d *Detector) receiveRequest(now clock.Instant, from wire.CellID, request u
 	if m == nil || target == from || !d.reachable(now, m) || len(d.relays) == relaysMax {
 		return
 	}
-	if d.options.Guard != nil && !d.options.Guard.AllowRequest(now, from) {
+	if d.options.AmplificationLimiter != nil && !d.options.AmplificationLimiter.AllowRequest(now, from) {
 		return
 	}
 	nonce := d.ping(now, m, kindRelay)
@@ -73,7 +73,7 @@ func (d *Detector) expireRelays(now clock.Instant) {
 // relays may suspect it.
 func (d *Detector) probeAsHomeRelay(now clock.Instant, target wire.CellID) {
 	m := d.members.Get(target)
-	if m == nil || !m.InService() || !m.HasHome(d.options.Self) {
+	if m == nil || !m.InService() || !m.HasHomeRelay(d.options.Self) {
 		return
 	}
 	if p := d.peer(target); p.phase == phaseIdle || p.phase == phaseOnlooker {

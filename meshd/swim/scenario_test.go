@@ -172,11 +172,11 @@ func TestSuspectRefutesBeforeDead(t *testing.T) {
 		if dead := w.deaths(0); len(dead) > 0 {
 			t.Errorf("seed %d: %v although it could answer", seed, dead[0])
 		}
-		if life := w.cells[0].members.Get(victim.id).Life; life != state.Alive {
+		if life := w.cells[0].members.Get(victim.id).MemberState; life != state.Alive {
 			t.Errorf("seed %d: the accused is %v at the others, want alive", seed, life)
 		}
 		for _, write := range w.writes {
-			if write.status.Life == state.Alive && write.by != write.target {
+			if write.status.MemberState == state.Alive && write.by != write.target {
 				t.Errorf("seed %d: %v: a cell refuted for another", seed, write)
 			}
 		}
@@ -202,10 +202,10 @@ func TestDeafCell(t *testing.T) {
 			if write.by == deaf.id {
 				t.Errorf("seed %d: the deaf cell wrote: %v", seed, write)
 			}
-			if write.status.Life == state.Alive {
+			if write.status.MemberState == state.Alive {
 				t.Errorf("seed %d: ALIVE while the rule is in place: %v", seed, write)
 			}
-			if write.target == deaf.id && write.status.Life == state.Dead {
+			if write.target == deaf.id && write.status.MemberState == state.Dead {
 				deaths[write.status.Incarnation]++
 			}
 		}
@@ -220,7 +220,7 @@ func TestDeafCell(t *testing.T) {
 		}
 		w.block = nil
 		w.run(10 * time.Second)
-		if life := w.cells[0].members.Get(deaf.id).Life; life != state.Alive {
+		if life := w.cells[0].members.Get(deaf.id).MemberState; life != state.Alive {
 			t.Errorf("seed %d: %v ten seconds after it hears again, want alive", seed, life)
 		}
 		if deaf.detector.Isolated(w.now) {
@@ -271,8 +271,8 @@ func TestPartitionHeals(t *testing.T) {
 		w.run(20 * time.Second)
 		for _, c := range w.cells {
 			for i := range c.members.Len() {
-				if m := c.members.At(i); m.Life != state.Alive {
-					t.Errorf("%d cells: %v holds %v %v 20 s after the partition healed", n, c.id, m.ID, m.Life)
+				if m := c.members.At(i); m.MemberState != state.Alive {
+					t.Errorf("%d cells: %v holds %v %v 20 s after the partition healed", n, c.id, m.ID, m.MemberState)
 				}
 			}
 		}
@@ -288,14 +288,14 @@ func TestThirdDeathNeedsTwoReporters(t *testing.T) {
 	m := c.members.Get(victim.id)
 	p := c.detector.peer(victim.id)
 	for i := range uint32(2) {
-		status := state.CellStatus{Life: state.Dead, Incarnation: 10 + i}
+		status := state.CellStatus{MemberState: state.Dead, Incarnation: 10 + i}
 		c.detector.StatusChanged(w.now, victim.id, status)
-		status = state.CellStatus{Life: state.Alive, Incarnation: 11 + i}
+		status = state.CellStatus{MemberState: state.Alive, Incarnation: 11 + i}
 		c.detector.StatusChanged(w.now, victim.id, status)
 		w.now = w.now.Add(time.Minute)
 	}
-	if m.Life != state.Alive || p.deaths[1] == 0 {
-		t.Fatalf("life %v, deaths %v", m.Life, p.deaths)
+	if m.MemberState != state.Alive || p.deaths[1] == 0 {
+		t.Fatalf("life %v, deaths %v", m.MemberState, p.deaths)
 	}
 	c.detector.health.quiet = 0 // the jumps above were no pauses
 	if c.detector.mayDeclareDead(w.now, p) {
@@ -325,7 +325,7 @@ func TestSuspendedDetectorReportsNothing(t *testing.T) {
 				t.Errorf("seed %d: the sleeper accused: %v", seed, write)
 			}
 		}
-		if life := w.cells[0].members.Get(sleeper.id).Life; life != state.Alive {
+		if life := w.cells[0].members.Get(sleeper.id).MemberState; life != state.Alive {
 			t.Errorf("seed %d: the sleeper is %v after it woke, want alive", seed, life)
 		}
 	}
@@ -411,7 +411,7 @@ func TestIsolatedCellClaimsNothing(t *testing.T) {
 	}
 	w.block = nil
 	w.run(10 * time.Second)
-	if cut.detector.Isolated(w.now) || w.cells[0].members.Get(cut.id).Life != state.Alive {
+	if cut.detector.Isolated(w.now) || w.cells[0].members.Get(cut.id).MemberState != state.Alive {
 		t.Error("the cell did not come back")
 	}
 	for _, write := range w.writes {
@@ -432,7 +432,7 @@ func TestLastTwo(t *testing.T) {
 	}
 	w.cells[1].restart(1)
 	w.run(10 * time.Second)
-	if life := w.cells[0].members.Get(w.cells[1].id).Life; life != state.Alive {
+	if life := w.cells[0].members.Get(w.cells[1].id).MemberState; life != state.Alive {
 		t.Errorf("restarted cell is %v, want alive", life)
 	}
 }

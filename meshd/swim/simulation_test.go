@@ -149,7 +149,7 @@ func newWorld(seed uint64, n int, loss float64) *world {
 	}
 	for _, c := range w.cells {
 		for _, other := range w.cells {
-			alive := state.CellStatus{Life: state.Alive, Incarnation: 1, Claimants: []wire.CellID{other.id}}
+			alive := state.CellStatus{MemberState: state.Alive, Incarnation: 1, Claimants: []wire.CellID{other.id}}
 			c.status[other.id] = state.AppendCellStatus(nil, alive)
 			c.detector.StatusChanged(w.now, other.id, alive)
 		}
@@ -174,7 +174,7 @@ func (c *simulated) boot() {
 		},
 		Observed: func(clock.Instant, wire.CellID, netip.AddrPort) { c.observed++ },
 	})
-	c.detector.SetSelf(state.CellStatus{Life: state.Alive, Incarnation: 1})
+	c.detector.SetSelf(state.CellStatus{MemberState: state.Alive, Incarnation: 1})
 }
 
 func (c *simulated) send(to wire.CellID, t wire.Type, nonce uint32, payload []byte) {
@@ -319,23 +319,23 @@ func (c *simulated) pause(d time.Duration) {
 func (c *simulated) restart(incarnation uint32) {
 	c.crashed = false
 	c.boot()
-	c.detector.SetSelf(state.CellStatus{Life: state.Alive, Incarnation: incarnation})
+	c.detector.SetSelf(state.CellStatus{MemberState: state.Alive, Incarnation: incarnation})
 	c.wake()
 }
 
 // deaths returns the DEAD writes about a cell, or about all cells if id is 0.
 func (w *world) deaths(id wire.CellID) (found []statusOf) {
 	for _, write := range w.writes {
-		if write.status.Life == state.Dead && (id == 0 || write.target == id) {
+		if write.status.MemberState == state.Dead && (id == 0 || write.target == id) {
 			found = append(found, write)
 		}
 	}
 	return found
 }
 
-func (w *world) count(life state.Life) (n int) {
+func (w *world) count(life state.MemberState) (n int) {
 	for _, write := range w.writes {
-		if write.status.Life == life {
+		if write.status.MemberState == life {
 			n++
 		}
 	}
@@ -344,5 +344,5 @@ func (w *world) count(life state.Life) (n int) {
 
 func (s statusOf) String() string {
 	return fmt.Sprintf("%v: %v says %v is %v(%d)",
-		time.Duration(s.at), s.by, s.target, s.status.Life, s.status.Incarnation)
+		time.Duration(s.at), s.by, s.target, s.status.MemberState, s.status.Incarnation)
 }

@@ -12,7 +12,7 @@ import (
 
 // SetSelf sets this cell's state (ALIVE or LEAVING) and initial incarnation. It writes nothing.
 func (d *Detector) SetSelf(status state.CellStatus) {
-	d.self = state.CellStatus{Life: status.Life, Incarnation: status.Incarnation}
+	d.self = state.CellStatus{MemberState: status.MemberState, Incarnation: status.Incarnation}
 }
 
 // Self returns this cell's current status, without claimants.
@@ -25,7 +25,7 @@ func (d *Detector) StatusChanged(now clock.Instant, id wire.CellID, status state
 	if id == d.options.Self {
 		d.refute(status)
 	} else if m := d.members.Get(id); m != nil {
-		m.Life, m.StatusIncarnation = status.Life, status.Incarnation
+		m.MemberState, m.StatusIncarnation = status.MemberState, status.Incarnation
 		d.judge(now, d.peer(id), m, status)
 	}
 	d.flush(now)
@@ -35,36 +35,36 @@ func (d *Detector) StatusChanged(now clock.Instant, id wire.CellID, status state
 // operator and is not refuted.
 func (d *Detector) refute(status state.CellStatus) {
 	switch {
-	case status.Life == state.Gone:
+	case status.MemberState == state.Gone:
 		return
 	case status.Incarnation < d.self.Incarnation:
 		// The store is behind our own status; write it again.
-	case status.Life == state.Suspect || status.Life == state.Dead:
+	case status.MemberState == state.Suspect || status.MemberState == state.Dead:
 		if status.Incarnation == math.MaxUint32 {
 			return
 		}
 		d.health.worsen()
 		d.self.Incarnation = status.Incarnation + 1
-	case status.Incarnation == d.self.Incarnation && status.Life >= d.self.Life:
+	case status.Incarnation == d.self.Incarnation && status.MemberState >= d.self.MemberState:
 		return // our own status
 	default:
 		d.self.Incarnation = status.Incarnation // an earlier run of this cell got further
-		if status.Life > d.self.Life {
+		if status.MemberState > d.self.MemberState {
 			if status.Incarnation == math.MaxUint32 {
 				return
 			}
 			d.self.Incarnation++ // that run was leaving, this one stays
 		}
-		if status.Life == d.self.Life {
+		if status.MemberState == d.self.MemberState {
 			return
 		}
 	}
-	d.claimLater(d.options.Self, d.self.Life, d.self.Incarnation)
+	d.claimLater(d.options.Self, d.self.MemberState, d.self.Incarnation)
 }
 
 // judge applies a changed register to the investigation of a peer.
 func (d *Detector) judge(now clock.Instant, p *peer, m *overlay.Member, status state.CellStatus) {
-	switch status.Life {
+	switch status.MemberState {
 	case state.Suspect:
 		p.reporters = 0
 		for _, c := range status.Claimants {

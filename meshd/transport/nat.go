@@ -14,7 +14,7 @@ import (
 // enterNetwork sets up NAT traversal for a new cluster.
 func (t *Transport) enterNetwork(contacted []netip.Addr) {
 	options := nat.Options{
-		Self: t.config.Self, Random: t.config.Random, Members: t.members, Guard: t.guard,
+		Self: t.config.Self, Random: t.config.Random, Members: t.members, AmplificationLimiter: t.guard,
 		Own: t.config.Addresses, Loopback: t.config.Loopback, Known: contacted,
 		Nonce: t.config.Random.Uint32, Send: t.Send, SendTo: t.SendTo, Check: t.checkAddress,
 		Suspected: t.detector.Suspected, Recheck: t.recheckAddress, NoSearch: t.config.NoPortSearch,
@@ -153,7 +153,7 @@ func (t *Transport) catchUp() {
 	if !t.nat.Restricted() || !t.caughtUp.Reached(t.host.Now()) {
 		return
 	}
-	homes := t.nat.Homes()
+	homes := t.nat.HomeRelays()
 	if len(homes) > 0 && t.caughtUntil.Reached(t.host.Now()) {
 		return
 	}

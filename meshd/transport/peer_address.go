@@ -120,7 +120,7 @@ func (t *Transport) ChooseAddress(member *member, previous []state.Candidate, fr
 		return
 	case !member.Address.IsValid():
 	case t.detector.Suspected(member.ID):
-		if member.NeedsHelp() && (member.HasHome(t.config.Self) || t.nat.Direct(t.host.Now(), member)) {
+		if member.NeedsHelp() && (member.HasHomeRelay(t.config.Self) || t.nat.Direct(t.host.Now(), member)) {
 			return // the peer's own report is more recent than its contact
 		}
 	case withdrawn && !member.NeedsHelp(): // the peer no longer advertises this address

@@ -68,7 +68,7 @@ func (t *Transport) sendBack(to wire.CellID, kind wire.Type, nonce uint32, paylo
 
 // creditRelay records that the home relay at from is alive.
 func (t *Transport) creditRelay(from netip.AddrPort) {
-	for _, id := range t.nat.Homes() {
+	for _, id := range t.nat.HomeRelays() {
 		if m := t.members.Get(id); m != nil && m.Address == from {
 			t.nat.Carried(t.host.Now(), m)
 		}
@@ -111,7 +111,7 @@ func (t *Transport) relayDatagram(from netip.AddrPort, kind wire.Type, target wi
 	if !t.nat.Direct(t.host.Now(), m) {
 		if kind == wire.RelayLast {
 			// A home relay still tries if it has temporarily lost its client.
-			if !m.HasHome(t.config.Self) {
+			if !m.HasHomeRelay(t.config.Self) {
 				t.Counters.RelayRefused++
 				return
 			}
@@ -126,7 +126,7 @@ func (t *Transport) relayDatagram(from netip.AddrPort, kind wire.Type, target wi
 
 // homeRelayOf returns a reachable home relay of m.
 func (t *Transport) homeRelayOf(m *member, except wire.CellID) *member {
-	for _, id := range m.Homes {
+	for _, id := range m.HomeRelays {
 		if home := t.members.Get(id); id != except && home != nil && home.InService() && home.Address.IsValid() &&
 			!t.detector.Suspected(id) && t.nat.Direct(t.host.Now(), home) {
 			return home

@@ -11,7 +11,7 @@ func (t *Transport) NetworkInfo() api.NetworkInfo {
 	info := api.NetworkInfo{
 		Reach: finding.Reach.String(), Scope: finding.Scope, Translated: finding.Translated,
 		Mapping: finding.Mapping, Filter: finding.Filter,
-		Mapped: []string{}, Homes: []api.HomeInfo{}, Candidates: []api.AddressInfo{},
+		Mapped: []string{}, HomeRelays: []api.HomeRelayInfo{}, Candidates: []api.AddressInfo{},
 	}
 	if finding.Observed.IsValid() {
 		info.Observed = finding.Observed.String()
@@ -19,15 +19,15 @@ func (t *Transport) NetworkInfo() api.NetworkInfo {
 	for _, address := range finding.Mapped {
 		info.Mapped = append(info.Mapped, address.String())
 	}
-	for _, id := range t.nat.Homes() {
-		home := api.HomeInfo{Cell: id.String(), HeardSeconds: -1}
+	for _, id := range t.nat.HomeRelays() {
+		home := api.HomeRelayInfo{Cell: id.String(), HeardSeconds: -1}
 		if contact := t.host.Contact(id); contact != nil {
 			home.Hostname = contact.Hostname
 		}
 		if at := t.nat.HeardFrom(id); at != 0 {
 			home.HeardSeconds = t.host.Now().Sub(at).Seconds()
 		}
-		info.Homes = append(info.Homes, home)
+		info.HomeRelays = append(info.HomeRelays, home)
 	}
 	for _, candidate := range t.nat.Candidates(t.candidates[:0]) {
 		info.Candidates = append(info.Candidates,

@@ -50,7 +50,7 @@ func (x *Streams) enterStreams(key seal.Key) {
 		},
 		Home: func(target, cell wire.CellID) bool {
 			m := x.t.members.Get(target)
-			return m != nil && m.HasHome(cell)
+			return m != nil && m.HasHomeRelay(cell)
 		},
 		Incoming: x.incomingStream,
 		Relays:   x.t.config.Relays,
@@ -162,8 +162,8 @@ func (x *Streams) streamRoute(target wire.CellID, attempt int) wire.CellID {
 	if direct != nil && direct.Address.IsValid() {
 		if !x.t.nat.Direct(x.t.host.Now(), direct) {
 			x.t.nat.Route(x.t.host.Now(), direct) // triggers hole punching
-			routes = x.appendHomeRelays(routes, direct.ID, direct.Homes)
-			routes = x.appendHomeRelays(routes, direct.ID, x.t.nat.Homes())
+			routes = x.appendHomeRelays(routes, direct.ID, direct.HomeRelays)
+			routes = x.appendHomeRelays(routes, direct.ID, x.t.nat.HomeRelays())
 		}
 		routes = append(routes, direct)
 	}
@@ -200,8 +200,8 @@ func (x *Streams) appendHomeRelays(routes []*member, target wire.CellID, homes [
 // member must be closer than this cell, which prevents loops.
 func (x *Streams) nextHop(target, source, previous wire.CellID) wire.CellID {
 	if m := x.t.members.Get(target); m != nil && x.t.answers(m) {
-		if !x.t.nat.Direct(x.t.host.Now(), m) && !m.HasHome(x.t.config.Self) {
-			for _, id := range m.Homes {
+		if !x.t.nat.Direct(x.t.host.Now(), m) && !m.HasHomeRelay(x.t.config.Self) {
+			for _, id := range m.HomeRelays {
 				if home := x.t.members.Get(id); home != nil && id != source && id != previous && x.t.carries(home) {
 					return id
 				}

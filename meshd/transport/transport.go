@@ -111,7 +111,7 @@ type Transport struct {
 	resync          Resync
 	sealer          *seal.Sealer
 	opener          *seal.Opener
-	guard           *overlay.Guard
+	guard           *overlay.AmplificationLimiter
 	finder          *overlay.Finder
 	nat             *nat.Traversal
 	checks          addressChecks
@@ -155,9 +155,9 @@ func (t *Transport) Enter(cluster Cluster, incarnation uint32) {
 		t.sealer.Rekey(cluster.Key) // keeps the nonce counter, since the key may have been used before
 	}
 	t.opener = seal.NewOpener(cluster.Key, sendersMax)
-	t.opener.Speak(t.config.Versions)
+	t.opener.SetVersions(t.config.Versions)
 	t.members, t.detector, t.resync = cluster.Members, cluster.Detector, cluster.Resync
-	t.guard = overlay.NewGuard(t.config.Random)
+	t.guard = overlay.NewAmplificationLimiter(t.config.Random)
 	t.enterNetwork(cluster.Contacted)
 	t.Streams.enterStreams(cluster.Key)
 	t.Pending, t.checks, t.observedVersion = PendingPeers{}, addressChecks{}, nil
@@ -174,8 +174,8 @@ func (t *Transport) IncarnationOf(id wire.CellID) uint32 { return t.opener.Newes
 // NAT returns the NAT traversal state of the current cluster.
 func (t *Transport) NAT() *nat.Traversal { return t.nat }
 
-// Guard returns the amplification limiter of the current cluster.
-func (t *Transport) Guard() *overlay.Guard { return t.guard }
+// AmplificationLimiter returns the amplification limiter of the current cluster.
+func (t *Transport) AmplificationLimiter() *overlay.AmplificationLimiter { return t.guard }
 
 // Forget drops the paths to a cell that is no longer a member.
 func (t *Transport) Forget(id wire.CellID) {

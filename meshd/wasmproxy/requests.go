@@ -255,7 +255,7 @@ func errnoOf(err error) uint16 {
 		return invoke.ErrorNotFound
 	case errors.Is(err, cell.ErrValueKey):
 		return invoke.ErrorInvalid
-	case errors.Is(err, cell.ErrValueRoom):
+	case errors.Is(err, cell.ErrValueQuota):
 		return invoke.ErrorNoSpace
 	case errors.Is(err, cell.ErrValueLater):
 		return invoke.ErrorTryAgain

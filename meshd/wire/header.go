@@ -48,7 +48,7 @@ func LooksLike(datagram []byte) bool {
 
 // ParseHeader calls Supported.ParseHeader.
 func ParseHeader(datagram []byte) (header Header, payload, trailer []byte, err error) {
-	return Spoken.ParseHeader(datagram)
+	return Supported.ParseHeader(datagram)
 }
 
 // ParseHeader splits a datagram into header, payload and trailer. The trailer is empty if the datagram is unsealed,

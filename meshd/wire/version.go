@@ -7,7 +7,7 @@ package wire
 type Versions struct{ Min, Max uint8 }
 
 // Supported is the range that this build supports.
-var Spoken = Versions{Version, Version}
+var Supported = Versions{Version, Version}
 
 // Valid reports whether v is a range; version 0 does not exist.
 func (v Versions) Valid() bool { return v.Min > 0 && v.Min <= v.Max }
