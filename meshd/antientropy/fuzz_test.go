@@ -79,7 +79,7 @@ func FuzzReceive(f *testing.F) {
 	})
 }
 
-// recorded returns what a cell receives in real sessions, in the form of the fuzz input.
+// recorded returns the messages of real sessions as fuzz inputs.
 func recorded() (all [][]byte) {
 	for _, initiator := range []wire.CellID{1, 2} {
 		n := &network{t: quiet{}, random: rand.New(rand.NewPCG(1, 1)), now: 1, delay: time.Millisecond,

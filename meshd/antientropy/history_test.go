@@ -30,7 +30,7 @@ type history struct {
 	*network
 	random    *rand.Rand
 	covered   map[string]map[wire.CellID]uint64 // by key and actor: superseded up to
-	values    map[string]map[wire.Dot]bool      // by key: what was written and is no tombstone
+	values    map[string]map[wire.Dot]bool      // non-tombstone writes, by key
 	snapshots map[wire.CellID][]byte
 	logs      map[wire.CellID][]wire.Record // own writes since the snapshot
 }

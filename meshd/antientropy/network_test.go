@@ -78,7 +78,7 @@ func (n *network) add(id wire.CellID) *peer {
 	return p
 }
 
-// renew returns the cell new sessions, as after a restart.
+// renew replaces the cell's sessions, as a restart would.
 func (n *network) renew(p *peer) {
 	p.sessions = New(Options{Self: p.id, Random: rand.New(rand.NewPCG(n.random.Uint64(), 3)), Store: p.store,
 		Send: func(to wire.CellID, t wire.Type, nonce uint32, payload []byte) {

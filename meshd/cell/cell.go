@@ -119,7 +119,7 @@ const keysMaxDefault = 65536
 func (c *Cell) Start(now clock.Instant) {
 	c.now, c.started = now, now
 	c.lifecycle.Start()
-	c.drain()
+	c.processChanges()
 }
 
 // enter switches to cluster, with an empty store and fresh protocol state.
@@ -205,16 +205,16 @@ func (c *Cell) Tick(now clock.Instant) {
 	c.detector.Tick(now)
 	c.gossip.Tick(now)
 	c.sessions.Tick(now)
-	c.drain()
+	c.processChanges()
 	c.tickIsolation()
 	c.lifecycle.Tick()
 	c.resync.tickEdge()
 	c.tickSchedule()
 	c.transport.Tick()
-	c.drain()
+	c.processChanges()
 	c.controllers.each(controller.Controller.Tick)
 	c.lifecycle.TickLeave()
-	c.drain()
+	c.processChanges()
 }
 
 // Deadline returns the time of the next Tick.

@@ -20,7 +20,7 @@ import (
 func (c *Cell) Command(now clock.Instant, request Request, reply func(Response)) {
 	c.now = now
 	c.command(request, reply)
-	c.drain()
+	c.processChanges()
 }
 
 func (c *Cell) command(request Request, reply func(Response)) {

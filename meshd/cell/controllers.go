@@ -21,7 +21,7 @@ func (c *Cell) Register(r controller.Registration) { c.controllers = append(c.co
 func (c *Cell) Do(now clock.Instant, f func()) {
 	c.now = now
 	f()
-	c.drain()
+	c.processChanges()
 }
 
 // SetHelper records the state of the connection to a helper, for controllers and status. Call it inside Do.

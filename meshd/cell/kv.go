@@ -136,7 +136,7 @@ func (c *Cell) WriteValue(now clock.Instant, workload, key string, value, seen [
 ) {
 	c.now = now
 	c.writeValue(workload, key, value, seen, keysMax, done)
-	c.drain()
+	c.processChanges()
 }
 
 func (c *Cell) writeValue(workload, key string, value, seen []byte, keysMax int, done func(error)) {

@@ -58,7 +58,7 @@ func (c *Cell) Load(now clock.Instant, sample HostLoad) {
 			c.publish(state.LoadKey(c.config.Self, loadFields[i]), state.AppendLoad(nil, uint8(f.said)))
 		}
 	}
-	c.drain()
+	c.processChanges()
 }
 
 // Thresholds of the disk alarm, with hysteresis, in hundredths of a percent of the state directory's file system.

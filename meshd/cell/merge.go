@@ -104,7 +104,7 @@ func (c *Cell) changed(name []byte, note change) {
 const reclaimAfter = time.Second
 
 // processChanges handles the queued key changes, including any that it causes itself.
-func (c *Cell) drain() {
+func (c *Cell) processChanges() {
 	if c.changes.draining {
 		return
 	}

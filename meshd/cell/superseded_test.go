@@ -9,8 +9,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A cell that heard that a contact is superseded, before it hears by what, goes on with the one it knows: its cell stays a
-// member with its path and its homes (F45). For a moment it was a unknownPeer, and whoever punched to it punched alone.
+// A member keeps its path and home relays when its contact is reported superseded before the replacement arrives.
 // Covers: F45.
 func TestSupersededContactKeepsMember(t *testing.T) {
 	c := lonely(t)
@@ -26,7 +25,7 @@ func TestSupersededContactKeepsMember(t *testing.T) {
 		Context: wire.AppendDot(nil, wire.Dot{Actor: 20, Sequence: v.counter + 1})}
 	v.counter++
 	c.mergeSession(now, 20, &superseded)
-	c.drain()
+	c.processChanges()
 	if register, found := c.store.Get(name); !found || register.EntryCount() != 0 {
 		t.Fatal("the test does not test: the contact is still there")
 	}

@@ -38,7 +38,7 @@ func (c *Cell) ProgramEnded(now clock.Instant, notice ProgramNotice) {
 	}
 	c.supervision.notices[notice.Program] = notice
 	c.supervision.until[notice.Program] = now.Add(max(0, notice.Window-notice.Ago))
-	c.drain()
+	c.processChanges()
 }
 
 // exitAlarms adds alarms for daemons that are crash looping or will not be restarted.

@@ -178,7 +178,7 @@ func (c *Cell) SaveState(now clock.Instant) {
 	c.now = now
 	c.persist.stateDirty = true // an in-flight snapshot may be lost too
 	c.saveSnapshot()
-	c.drain()
+	c.processChanges()
 }
 
 // collectGarbage frees the tombstones that all members have seen, ignoring members dead for tombstoneGrace.

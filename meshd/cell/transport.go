@@ -29,7 +29,7 @@ func (c *Cell) Receive(now clock.Instant, from netip.AddrPort, datagram []byte) 
 func (c *Cell) ReceiveVia(now clock.Instant, socket int, from netip.AddrPort, datagram []byte) {
 	c.now = now
 	c.transport.Receive(socket, from, datagram)
-	c.drain()
+	c.processChanges()
 }
 
 // SetAddresses updates the addresses at which peers can reach this cell, best first. An empty list is ignored.

@@ -301,7 +301,7 @@ func appendDots(dst []byte, dots []wire.Dot) []byte {
 func (c *Cell) Stored(now clock.Instant, ticket uint64, err error) {
 	c.now = now
 	c.stored(ticket, err)
-	c.drain()
+	c.processChanges()
 }
 
 func (c *Cell) stored(ticket uint64, err error) {

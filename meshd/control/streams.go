@@ -274,7 +274,7 @@ func (c *client) registerStream(s *sink) string {
 	return ""
 }
 
-// streamCount counts streams and what else makes a client stay: descriptors that end with its connection.
+// streamCount returns the number of the client's open streams.
 func (c *client) streamCount() int {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
@@ -283,7 +283,7 @@ func (c *client) streamCount() int {
 
 func (c *client) streamCountLocked() int { return len(c.streams.open) }
 
-// streamsTo counts the streams of a client, those of them to one cell, and what else makes it stay.
+// streamsTo counts the client's streams, in total and to one cell.
 func (c *client) streamsTo(cell uint64) (all, there, stays int) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()

@@ -430,7 +430,7 @@ func TestOnlyTheReceiverAcknowledges(t *testing.T) {
 	if b.Ack(b.now, out[0].to, 78) {
 		t.Error("another nonce acknowledges")
 	}
-	for id := range wire.CellID(1000) { // so many that some share a place in the table with what is pending
+	for id := range wire.CellID(1000) { // enough to collide with pending entries
 		if b.Ack(b.now, 1000+id, 77) {
 			t.Fatalf("accepted an acknowledgment from unrelated cell %v", 1000+id)
 		}

@@ -196,7 +196,7 @@ func TestJoinerWorksOnABoundedNumberOfReplies(t *testing.T) {
 }
 
 // Covers: D1.
-func TestSeedIgnoresWhatIsNotARequest(t *testing.T) {
+func TestSeedIgnoresInvalidRequests(t *testing.T) {
 	request := NewJoiner(chacha(1), hello, nil).Request()
 	never := func(Hello) (Welcome, bool) { t.Fatal("welcome asked for"); return Welcome{}, false }
 	change := func(at int, b byte) []byte {
@@ -231,7 +231,7 @@ func TestSeedIgnoresWhatIsNotARequest(t *testing.T) {
 		t.Error("answered without a cluster")
 	}
 	if _, ok := seed.Answer(1, netip.AddrPort{}, request, Policy{Open: true, Key: cluster}, never); ok {
-		t.Error("answered nobody")
+		t.Error("answered an invalid sender")
 	}
 }
 
@@ -266,7 +266,7 @@ func TestWelcomeMembers(t *testing.T) {
 		many = append(many, wire.Contact{ID: wire.CellID(i + 1),
 			Address: netip.MustParseAddrPort("127.0.0.1:12421")})
 	}
-	many[3].Address = netip.AddrPort{} // nobody could reach it: left out
+	many[3].Address = netip.AddrPort{} // unusable address; omitted
 	for _, loopback := range []bool{false, true} {
 		joiner := NewJoiner(chacha(1), hello, nil)
 		joiner.Loopback = loopback

@@ -16,8 +16,7 @@ func address(text string) netip.Addr { return netip.MustParseAddr(text) }
 // tight are limits of a source small enough to be met before the overall ones.
 var tight = Limits{SourceBurst: 20, SourcePerSecond: 5}
 
-// TestSeedLimits holds what the limits mean: 256 burst and 200/s overall, and fewer per /24 or /56, of
-// which loopback is free.
+// The limit is 200 per second with a burst of 256, and lower per /24 or /56 except on loopback.
 // Covers: D1.
 func TestSeedLimits(t *testing.T) {
 	count := func(l *limiter, now clock.Instant, tries int, from func(i int) netip.Addr) (admitted int) {

@@ -135,8 +135,8 @@ func leftText(left []api.LeftInstance) string {
 	return text
 }
 
-// Remaining lists the instances on this host that may run, by what runnerd said last; of a runnerd that has not spoken
-// yet, by what this cell published before.
+// Remaining returns the local instances that may be running, according to runnerd's last report or, failing that, the
+// published endpoints.
 func (e *evacuation) Remaining() []api.LeftInstance {
 	var list []api.LeftInstance
 	for _, actual := range e.o.actualSorted() {

@@ -130,8 +130,7 @@ func (p *Planner) placeSpread(plan *Plan, d *demand, wanted int) {
 	}
 }
 
-// goRound returns the cells that hold a replica another one each, best first, until all replicas are placed or nobody
-// has room. Cells that had no room in the first round have none now.
+// goRound adds replicas round-robin to the cells that already have one, until all are placed or no capacity is left.
 func (p *Planner) goRound(plan *Plan, d *demand, wanted, start int) {
 	holders := len(plan.replicas) - start
 	for slot := 1; len(plan.replicas)-start < wanted; slot++ {

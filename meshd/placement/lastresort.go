@@ -9,8 +9,8 @@ import (
 // that may die again is worth more than none. Like everything else here that is a function of what Compute is given, so
 // cells that hold the same ones back plan the same (EXEC-2).
 
-// placeLastResort returns the replicas of a workload that found no cell to those that are held back. start is where the
-// workload begins in the plan.
+// placeLastResort places a workload's remaining replicas on cells under flap damping. start is the workload's offset in
+// the plan.
 func (p *Planner) placeLastResort(plan *Plan, d *demand, start, wanted int) {
 	if len(p.damped) == 0 || len(plan.replicas)-start >= wanted {
 		return

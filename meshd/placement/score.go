@@ -6,14 +6,13 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// The score is SipHash-2-4 with the cluster's hash key over 18 bytes (F80):
+// The score is SipHash-2-4, keyed with the cluster's hash key, over 18 big-endian bytes:
 //
-//	offset 0         8        16
-//	       key_hash  cell_id  index      all big-endian, as everywhere on the wire
+//	offset  0         8        16
+//	        key_hash  cell_id  index
 //
-// A ranking needs one score per cell, so 100,000 workloads on 1000 cells are 10^8 of them. The 18
-// bytes fall into the blocks of SipHash such that the first holds only the key hash: its two rounds
-// are done once per workload, and a cell costs the remaining eight instead of ten.
+// Ranking 100,000 workloads on 1000 cells takes 10^8 scores. The first SipHash block holds only the key hash and is
+// computed once per workload, so each cell costs eight rounds instead of ten.
 
 // scoreSize is the length of the hashed message.
 const scoreSize = 18

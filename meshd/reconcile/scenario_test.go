@@ -288,7 +288,7 @@ func TestBootOfTenStartsEachReplicaOnce(t *testing.T) {
 	}
 }
 
-// A boot after a total restart adopts what runs at once, without a start, a stop or a wait.
+// After a total restart, running instances are adopted immediately.
 // Covers: F69.
 func TestBootAdopts(t *testing.T) {
 	w := newWorld(t, 3)

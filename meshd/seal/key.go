@@ -15,8 +15,7 @@ import (
 // KeySize is the size of a cluster key.
 const KeySize = 32
 
-// Key is the secret that all cells of a cluster share. It prints as the id of its cluster, never as
-// itself: use the bytes to store it and api.FormatToken to show what a joiner needs.
+// Key is the cluster's shared secret. Formatting it prints the cluster ID, never the key.
 type Key [KeySize]byte
 
 // Labels keep the uses of one key apart; changing one changes the protocol.

@@ -263,5 +263,5 @@ func (n *Node) Running() []string {
 	return keys
 }
 
-// Host returns scenarios access to the model of runnerd.
+// Host returns the node's model of runnerd.
 func (n *Node) Host() *host { return n.host }

@@ -126,7 +126,7 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 	})
 }
 
-// hand returns runnerd the environment of an instance that it has already.
+// hand resends the environment of an existing instance.
 func (h *host) hand(i *instance, environment *workload.Environment) {
 	if environment == nil || !i.lacksEnvironment() {
 		return

@@ -30,7 +30,7 @@ func warnings(n *Node, severity string) (texts []string) {
 	return texts
 }
 
-// command returns an operator's command and returns the answer to it once it is there.
+// command runs an operator command and waits for the response.
 func command(t *testing.T, w *World, n *Node, request cell.Request) (answer cell.Response) {
 	t.Helper()
 	answered := false

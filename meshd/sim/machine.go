@@ -31,7 +31,7 @@ func (m *Machine) capacity() state.CellCapacity {
 	}
 }
 
-// equip returns a machine another configuration. It counts from the next start of meshd and runnerd on.
+// equip reconfigures a machine, effective at the next start of meshd and runnerd.
 func (n *Node) equip(m Machine) {
 	n.machine = m
 	n.arch = m.Arch

@@ -215,7 +215,7 @@ func TestConsistencyCheckerFires(t *testing.T) {
 	run(t, w, 20*time.Second)
 	dot := wire.Dot{Actor: 77, Sequence: 1 << wire.CounterBits}
 	forge(w.Node(1).cell.Store(), "spread.web", dot, Spec(1, "/bin/a"), nil)
-	if err := checkSameState().Settled(w); err == nil {
+	if check := checkSameState(); check.Name != "SEC" || check.Settled(w) == nil {
 		t.Fatal("two states are taken for one")
 	}
 }
@@ -231,7 +231,7 @@ func TestSamePlanCheckerFires(t *testing.T) {
 		t.Fatal(err)
 	}
 	*w.Node(1).Orchestrator().Plan() = *placement.NewPlanner(1, 2).Compute(nil, nil) // one cell plans nothing
-	if err := check.Settled(w); err == nil {
+	if check.Name != "EXEC-2" || check.Settled(w) == nil {
 		t.Fatal("different plans are taken for equal")
 	}
 }

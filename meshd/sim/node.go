@@ -175,7 +175,7 @@ func (n *Node) JumpClock(d time.Duration) {
 	n.rearm()
 }
 
-// inputsPausedMax bounds what a paused process' socket holds.
+// inputsPausedMax limits the inputs queued for a suspended process.
 const inputsPausedMax = 1000
 
 // Input runs f as an input to the cell, for inputs that the simulator does not model.

@@ -13,8 +13,7 @@ import (
 
 // Bugs that random scenarios found, each in a world of its own that does not depend on the seed.
 
-// A cell writes, leaves, and joins again through a member that missed the write: it has lost its own writes,
-// so it must not tell the others that they are superseded (F45 i; sim seed 462).
+// A cell that rejoins through a member that missed its write must not report that write as superseded.
 // Covers: F45, F8.
 func TestRejoinedCellKeepsItsLostWrites(t *testing.T) {
 	for _, seed := range seeds(5) {
@@ -251,8 +250,7 @@ func TestForcedLeaveStopsConflictedWorkload(t *testing.T) {
 	}
 }
 
-// A joiner is killed as soon as it is in. It has saved who let it in, and comes back to that cluster (F4; sim
-// seed 5205).
+// A joiner killed right after joining finds its cluster again through the saved seed.
 // Covers: F4.
 func TestJoinerKilledAtOnceComesBack(t *testing.T) {
 	for _, seed := range seeds(10) {

@@ -190,7 +190,7 @@ func addressOf(n, of *Node) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// rebind returns a machine another address, as a router does that forgot it.
+// rebind changes a machine's port, as a NAT rebinding would.
 func (w *World) rebind(n *Node, port uint16) {
 	delete(w.byAddr, n.Address)
 	n.Address = netip.AddrPortFrom(n.Address.Addr(), port)

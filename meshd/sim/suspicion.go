@@ -55,7 +55,7 @@ func (s *suspicions) accused(w *World, n *Node, record *wire.Record) error {
 			continue
 		}
 		if s.lossy == 0 || w.now-s.lossy >= togetherFor {
-			return fmt.Errorf("n%d accuses n%d, which was not disturbed for %v, and nothing was lost",
+			return fmt.Errorf("n%d suspects n%d, which was undisturbed for %v, without packet loss",
 				n.Index, target.Index, target.QuietFor())
 		}
 		if w.running() < helpedCells {
@@ -63,7 +63,7 @@ func (s *suspicions) accused(w *World, n *Node, record *wire.Record) error {
 		}
 		s.spurious[suspect{id, status.Incarnation}] = true
 		if len(s.spurious) > spuriousMax {
-			return fmt.Errorf("n%d accuses n%d, the accusation number %d of a cell that was not disturbed",
+			return fmt.Errorf("n%d suspects n%d: false suspicion number %d",
 				n.Index, target.Index, len(s.spurious))
 		}
 	}

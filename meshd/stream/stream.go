@@ -244,7 +244,7 @@ func (s *Stream) Reset(reason Reason) {
 // are none, see End.
 func (s *Stream) Peek() []byte { return s.in.peek() }
 
-// Discard consumes n bytes of what Peek returned.
+// Discard consumes n of the bytes returned by Peek.
 func (s *Stream) Discard(n int) {
 	if n > 0 {
 		s.discard(n)

@@ -67,7 +67,7 @@ type event struct {
 	value  []byte
 }
 
-// events is a heap of times over a pool of events, without pointers in what moves.
+// events is a pointer-free heap of times that indexes a pool of events.
 type events struct {
 	heap   []timed
 	pool   []event

@@ -120,8 +120,8 @@ func (w *Proxy) drop(old *worker) {
 	}
 }
 
-// retire takes a worker that is being stopped out of the choice. What it has been sent it still
-// does (its stop_grace is for that), so the connection stays until it ends. false: there is nothing to wait for.
+// retire stops sending invocations to a stopping worker. The connection stays open so that pending ones can finish
+// within stop_grace. It returns false if there is nothing to wait for.
 func (w *Proxy) retire(old *worker) bool {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()

@@ -97,7 +97,7 @@ func TestGoldenPayloads(t *testing.T) {
 		{"PING v4", AppendPing(nil, addressV4), hexV4},
 		{"PONG v6", AppendPing(nil, addressV6), hexV6},
 		{"PING of a mapped address", AppendPing(nil, netip.MustParseAddrPort("[::ffff:192.0.2.7]:12421")), hexV4},
-		{"F23 PING unknown", AppendPing(nil, netip.AddrPort{}), strings.Repeat("00", 18)},
+		{"PING unknown", AppendPing(nil, netip.AddrPort{}), strings.Repeat("00", 18)},
 		{"FIND_NODE", AppendFindNode(nil, actorA), "0a00000000000001"},
 		{"NODES", AppendNodes(nil, []Contact{contactV4, contactV6}), "0002" + hexContactV4 + hexContactV6},
 		{"CRDT_DELTA", AppendDelta(nil, deltaRecord()), hexDelta},

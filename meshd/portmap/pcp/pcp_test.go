@@ -33,7 +33,7 @@ func answer(request []byte, result byte, lifetime uint32, external netip.AddrPor
 	return out
 }
 
-// A request is what RFC 6887 7.1 and 11.1 draw, byte by byte.
+// The request matches RFC 6887, sections 7.1 and 11.1, byte for byte.
 func TestRequestOnTheWire(t *testing.T) {
 	want := []byte{
 		2, 1, 0, 0, 0, 0, 0x0e, 0x10, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 192, 168, 1, 10,
@@ -50,7 +50,7 @@ func TestRequestOnTheWire(t *testing.T) {
 	}
 }
 
-// What a router can answer: what counts, what it refuses, what is no answer to this question.
+// Parse distinguishes successes, refusals and unrelated responses.
 func TestAnswers(t *testing.T) {
 	external := netip.MustParseAddrPort("203.0.113.9:40001")
 	good := answer(question.Append(nil), 0, 600, external)
@@ -86,12 +86,12 @@ func TestAnswers(t *testing.T) {
 		}
 	}
 	for name, datagram := range map[string][]byte{
-		"no port":           answer(question.Append(nil), 0, 600, netip.MustParseAddrPort("203.0.113.9:0")),
-		"no address":        answer(question.Append(nil), 0, 600, netip.MustParseAddrPort("0.0.0.0:40001")),
-		"everybody":         answer(question.Append(nil), 0, 600, netip.MustParseAddrPort("224.0.0.1:40001")),
-		"the host itself":   answer(question.Append(nil), 0, 600, netip.MustParseAddrPort("127.0.0.1:40001")),
-		"for no time":       answer(question.Append(nil), 0, 0, external),
-		"an address nobody": answer(question.Append(nil), 0, 9, netip.MustParseAddrPort("[::]:40001")),
+		"no port":             answer(question.Append(nil), 0, 600, netip.MustParseAddrPort("203.0.113.9:0")),
+		"no address":          answer(question.Append(nil), 0, 600, netip.MustParseAddrPort("0.0.0.0:40001")),
+		"everybody":           answer(question.Append(nil), 0, 600, netip.MustParseAddrPort("224.0.0.1:40001")),
+		"the host itself":     answer(question.Append(nil), 0, 600, netip.MustParseAddrPort("127.0.0.1:40001")),
+		"for no time":         answer(question.Append(nil), 0, 0, external),
+		"unspecified address": answer(question.Append(nil), 0, 9, netip.MustParseAddrPort("[::]:40001")),
 	} {
 		if mapping, err := question.Parse(datagram); err == nil || errors.Is(err, errForeign) {
 			t.Errorf("%s: %+v, %v", name, mapping, err)
@@ -107,7 +107,7 @@ func TestAnswers(t *testing.T) {
 	}
 }
 
-// Any bytes may come from a router: what is accepted repeats the question and names an address of somebody.
+// FuzzParse checks that an accepted response echoes the request and has a usable address.
 func FuzzParse(f *testing.F) {
 	f.Add(answer(question.Append(nil), 0, 600, netip.MustParseAddrPort("203.0.113.9:40001")))
 	f.Add(answer(question.Append(nil), 2, 600, netip.MustParseAddrPort("203.0.113.9:40001")))
@@ -161,7 +161,7 @@ func TestHostileRouters(t *testing.T) {
 		client := NewClient(local, question.Nonce)
 		begin := time.Now()
 		if _, err := client.Map(context.Background(), 12421, netip.AddrPort{}, time.Hour); err == nil || time.Since(begin) > time.Second {
-			t.Errorf("nobody there: %v after %v", err, time.Since(begin))
+			t.Errorf("no gateway: %v after %v", err, time.Since(begin))
 		}
 		for name, test := range map[string]struct {
 			serve func(net.PacketConn, net.Addr, []byte, int)
