@@ -113,7 +113,7 @@ func (w *network) allMembers() *overlay.Members {
 	for _, x := range w.nodes {
 		m := members.Upsert(x.id)
 		m.Address = netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, 1}), wire.Port)
-		m.Life = state.Alive
+		m.MemberState = state.Alive
 	}
 	return members
 }
@@ -204,7 +204,7 @@ func (w *network) run(d time.Duration) {
 	w.now = until
 }
 
-// receive merges, forwards iff that changed something (F27), and acknowledges always (F28).
+// receive merges, forwards iff that changed something, and acknowledges always.
 func (x *node) receive(e delivery) {
 	if e.version > x.have[e.key] {
 		if x.have[e.key] == 0 {
