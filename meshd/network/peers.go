@@ -76,7 +76,7 @@ func (c *Controller) updatePeers(self wire.CellID) {
 		if p.observed.health == dead {
 			p.since = c.host.Now()
 		}
-		p.claim, p.homes, p.observed = claim, slices.Clone(m.Contact.Homes), c.observe(m.ID)
+		p.claim, p.homes, p.observed = claim, slices.Clone(m.Contact.HomeRelays), c.observe(m.ID)
 		c.peers, c.bySubnet[claim.Subnet] = append(c.peers, p), p
 	}
 	c.peers = slices.DeleteFunc(c.peers, func(p *peer) bool { return c.bySubnet[p.claim.Subnet] != p })
@@ -95,9 +95,9 @@ func (c *Controller) route(self wire.CellID, n *bpfpb.Network) {
 	relays := map[wire.CellID]bool{}
 	for m := range c.host.Members() {
 		if m.ID == self {
-			ownHomes = m.Contact.Homes
+			ownHomes = m.Contact.HomeRelays
 		}
-		for _, home := range m.Contact.Homes {
+		for _, home := range m.Contact.HomeRelays {
 			relays[home] = !c.own.VXLAN
 		}
 	}
