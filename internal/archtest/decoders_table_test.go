@@ -2,6 +2,8 @@ package archtest
 
 // fuzzed says which decoders a fuzz target of the same package holds: package, target, decoders.
 var fuzzed = map[string]map[string]string{
+	"bpfd/policy": {"FuzzParse": "Parse"},
+	"bpfd/tunnel": {"FuzzWorkerReply": "parseReply"},
 	"internal/cli": {
 		"FuzzReadBounded": "readBounded",
 		"FuzzUnderstand":  "understand",
@@ -97,6 +99,7 @@ var fuzzed = map[string]map[string]string{
 		"FuzzParseVerbs": "ParseVerbs ParseNATKind",
 	},
 	"meshd/state": {
+		"FuzzCellNetwork":  "ParseCellNetwork",
 		"FuzzKeys":         "SplitVIP splitAddress SplitEndpoint SplitDeny splitCell",
 		"FuzzParseVerdict": "ParseVerdict ParseMarks",
 		"FuzzSmallValues":  "ParseLoad ParsePast",

@@ -22,11 +22,13 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/launch"
 	"colloid.net/meshd/assembly"
+	"colloid.net/meshd/bpfclient"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/control"
 	"colloid.net/meshd/helperlink"
 	"colloid.net/meshd/lifecycle"
+	clusternetwork "colloid.net/meshd/network"
 	"colloid.net/meshd/orchestrator"
 	"colloid.net/meshd/portmap"
 	"colloid.net/meshd/reactor"
@@ -82,6 +84,7 @@ type Daemon struct {
 	supply      *launch.Receiver
 	cell        *cell.Cell
 	assembly    *assembly.Assembly
+	bpfd        bpfclient.Client
 	started     bool // Cell.Start has been called
 	inbox       inbox
 	runner      *runnerclient.Client
@@ -249,6 +252,7 @@ func (d *Daemon) open() (err error) {
 	d.assembly = assembly.New(assembly.Config{
 		Bodies:       (&bodyFiles{daemon: d, directory: filepath.Join(d.options.Directory, "bodies")}).config(),
 		Cell:         config,
+		Network:      clusternetwork.Config{Configure: d.bpfd.Configure, Port: d.reactor.SocketPort},
 		Orchestrator: orchestrator.Config{Runner: d.runner, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},
 	})
 	d.cell = d.assembly.Cell
@@ -427,7 +431,7 @@ func (h *handler) Deadline() clock.Instant {
 // SendFailed reports MTU errors to the cell. Other send errors are transient.
 func (h *handler) SendFailed(to netip.AddrPort, reason unix.Errno) {
 	if reason == unix.EMSGSIZE {
-		h.cell.PathTooNarrow(h.reactor.Now(), to)
+		h.cell.PathMTUTooSmall(h.reactor.Now(), to)
 	}
 }
 

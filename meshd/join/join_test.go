@@ -196,7 +196,7 @@ func TestJoinerWorksOnABoundedNumberOfReplies(t *testing.T) {
 }
 
 // Covers: D1.
-func TestSeedIgnoresWhatIsNotARequest(t *testing.T) {
+func TestSeedIgnoresInvalidRequests(t *testing.T) {
 	request := NewJoiner(chacha(1), hello, nil).Request()
 	never := func(Hello) (Welcome, bool) { t.Fatal("welcome asked for"); return Welcome{}, false }
 	change := func(at int, b byte) []byte {
@@ -231,7 +231,7 @@ func TestSeedIgnoresWhatIsNotARequest(t *testing.T) {
 		t.Error("answered without a cluster")
 	}
 	if _, ok := seed.Answer(1, netip.AddrPort{}, request, Policy{Open: true, Key: cluster}, never); ok {
-		t.Error("answered nobody")
+		t.Error("answered an invalid sender")
 	}
 }
 
