@@ -75,6 +75,10 @@ bench: build ## benchmark the core, streams and runtimes
 bench-packages: ## run the Go benchmarks of all packages
 	$(GO) test -run '^$$' -bench . -benchmem $(PACKAGES)
 
+.PHONY: bench-net
+bench-net: ## benchmark the cluster network against plain wireguard-go; needs root
+	COLLOID_TIER=soak $(GO) test -count=1 -v -run '^TestBenchmarkClusterNetwork$$' ./e2e
+
 .PHONY: bench-cluster
 bench-cluster: build ## benchmark failover, idle cost and 128 cells against memberlist; ARGS="-only failover"
 	cd bench && TMPDIR=$$(test -d /dev/shm && echo /dev/shm || echo $${TMPDIR:-/tmp}) $(GO) run ./cluster -bin ../bin $(ARGS)

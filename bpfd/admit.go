@@ -177,7 +177,7 @@ func filter[T any](list []T, keep func(T) bool) []T {
 // ownsUDPPort reports whether a UDP port is bound, and only by the given user.
 func ownsUDPPort(uid, port uint32) (owned bool) {
 	const localAddress, owner = 1, 7 // columns
-	for _, path := range []string{"/proc/self/net/udp", "/proc/self/net/udp6"} {
+	for _, path := range []string{"/proc/thread-self/net/udp", "/proc/thread-self/net/udp6"} {
 		text, _ := os.ReadFile(path)
 		for line := range strings.Lines(string(text)) {
 			columns := strings.Fields(line)

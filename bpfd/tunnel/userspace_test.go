@@ -16,7 +16,9 @@ func FuzzWorkerReply(f *testing.F) {
 	}}
 	f.Fuzz(func(t *testing.T, reply string) {
 		if device, err := parseReply(strings.NewReader(reply)); err == nil {
-			c.diff(device.Peers)
+			if _, counters := c.diff(device.Peers); len(counters) != len(c.Peers) {
+				t.Errorf("the worker added peers: %v", counters)
+			}
 		}
 	})
 }

@@ -26,7 +26,7 @@ type kernel struct {
 var modulesWanted = []string{
 	"virtio_pci", "virtio_blk", "quota_v2",
 	"overlay", "veth", "bridge", "tun", "dummy", "sch_netem",
-	"nf_tables", "nf_conntrack", "nf_nat", "nft_*",
+	"nf_tables", "nf_conntrack", "nf_nat", "nft_*", "nf_conntrack_netlink", "wireguard",
 }
 
 const metaPackage = "linux-image-cloud-amd64"

@@ -30,6 +30,7 @@ var suites = []suite{
 	{name: "store", packagePath: "./runnerd/image/store", run: ".", leave: "ManyLayers|ScratchSpaceIsLimited|AFullDiskRefuses"},
 	{name: "shim", packagePath: "./runnerd/shim", run: "^TestSandbox", leave: "NothingIsLeftBehind|UsersAreThoseOfTheImage"},
 	{name: "guest", packagePath: "./runnerd/guest", run: "."},
+	{name: "bpfd", packagePath: "./bpfd", run: "^TestTunnelPaths"},
 	{name: "netem", packagePath: "./meshd/netem", run: ".", counted: true},
 }
 

@@ -213,6 +213,13 @@ const handsOn = "hands on to "
 
 // unfuzzed says why a decoder has no target of its own: "package function" and the reason.
 var unfuzzed = map[string]string{
+	"bpfd Daemon.Handle":               "decodes protobuf and passes the result to admit, which is fuzzed",
+	"bpfd network.restore":             "decodes protobuf and passes the result to admit, which is fuzzed",
+	"bpfd ownsUDPPort":                 "compares columns of a kernel table as text",
+	"bpfd/tunnel loadKey":              "passes bpfd's own file to wgtypes.ParseKey",
+	"bpfd/wgworker bind.ParseEndpoint": "passes an address from bpfd to net/netip",
+	"internal/sysctl get":              "returns the kernel's text unparsed",
+
 	"internal/policyfile Read": "returns the text unparsed, bounded",
 	"internal/policyfile Open": "passes the text to the parser of the helper",
 
@@ -287,9 +294,6 @@ var unfuzzed = map[string]string{
 	"runnerd/image/store removeRoot":              handsOn + "parseRoot",
 	"runnerd/image/store roots.describe":          handsOn + "parseRoot",
 
-	"runnerd/podnet forwarding": "compares with one digit",
-	"runnerd/podnet hasIPv6":    "compares with one digit",
-	"runnerd/podnet set":        "compares with what is to be written",
 	"runnerd/policy Load":       handsOn + "Parse",
 	"runnerd/procfs BootID":     "an opaque text, compared",
 	"runnerd/procfs Usage":      handsOn + "parseUsage",

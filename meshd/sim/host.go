@@ -96,6 +96,7 @@ func (h *host) sorted() []*instance {
 
 func (h *host) actual(i *instance) reconcile.Actual {
 	return reconcile.Actual{ID: i.id, Key: i.key, Spec: i.spec, State: i.state, PID: i.pid, StartTicks: uint64(i.started),
+		Address:  h.node.bpfd.address(i),
 		Restarts: i.restarts, ExitCode: i.exitCode, Ports: i.hostPorts(), NeedsEnvironment: i.lacksEnvironment()}
 }
 

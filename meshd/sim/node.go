@@ -28,6 +28,7 @@ type Node struct {
 	router  *router // nil: none
 
 	assembly *assembly.Assembly // valid while cell is not nil
+	bpfd     bpfd
 
 	cell    *cell.Cell
 	disk    *disk
@@ -113,6 +114,7 @@ func (n *Node) Boot() {
 	n.assembly = assembly.New(assembly.Config{
 		Bodies:       body.Config{Disk: bodyDisk{n.disk}, Loaded: n.disk.bodies},
 		Cell:         config,
+		Network:      n.bpfd.start(n),
 		Orchestrator: orchestrator.Config{Runner: n.host},
 	})
 	n.cell = n.assembly.Cell

@@ -37,6 +37,8 @@ type Options struct {
 	KeysMax uint32
 	// SocketsMax limits each cell's auxiliary sockets; 0 is unlimited.
 	SocketsMax int
+	// NetworkRange, if set, runs the cluster network in this IPv4 range.
+	NetworkRange string
 	// Configure, if set, adjusts a cell's configuration at each boot. By default all cells share a join token.
 	Configure func(*Node, *cell.Config)
 }

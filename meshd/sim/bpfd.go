@@ -1,0 +1,63 @@
+package sim
+
+import (
+	"fmt"
+	"net/netip"
+	"time"
+
+	"colloid.net/ipc/bpfpb"
+	"colloid.net/ipc/clusternet"
+	"colloid.net/meshd/clock"
+	clusternetwork "colloid.net/meshd/network"
+)
+
+// bpfd models the network helper and the kernel state that outlives meshd.
+type bpfd struct {
+	node    *Node
+	applied *bpfpb.Network
+	routes  []string
+}
+
+// start returns the controller's configuration for one run of meshd.
+func (b *bpfd) start(n *Node) clusternetwork.Config {
+	if b.node = n; n.world.options.NetworkRange == "" {
+		return clusternetwork.Config{}
+	}
+	n.world.After(time.Millisecond, b.report)
+	return clusternetwork.Config{Configure: b.configure, Port: func(socket int) uint16 { return uint16(1 + socket) }}
+}
+
+func (b *bpfd) configure(n *bpfpb.Network) {
+	if n.Subnet != b.applied.GetSubnet() {
+		b.node.world.After(time.Millisecond, func() {
+			b.report()
+			for _, i := range b.node.host.sorted() {
+				b.node.host.report(i) // with its new address
+			}
+		})
+	}
+	b.applied = n
+}
+
+func (b *bpfd) report() {
+	host := &bpfpb.Host{
+		Tunnel: clusternet.WireGuard, PublicKey: fmt.Appendf(nil, "%32d", b.node.Index), Ipv6: true, Mtu: 1500,
+		RangeIpv4: b.node.world.options.NetworkRange, RangeIpv6: clusternet.Default.IPv6.String(), Routes: b.routes,
+	}
+	if b.applied != nil {
+		host.Driver, host.Subnet = "kernel", b.applied.Subnet
+	}
+	b.event(func(c *clusternetwork.Controller) { c.HostChanged(host) })
+}
+
+func (b *bpfd) event(f func(*clusternetwork.Controller)) {
+	b.node.input(func(now clock.Instant) { b.node.cell.Do(now, func() { f(b.node.assembly.Network) }) })
+}
+
+// address returns an instance's container address, which is invalid without the cluster network.
+func (b *bpfd) address(i *instance) netip.Addr {
+	if b.applied == nil {
+		return netip.Addr{}
+	}
+	return clusternet.Addr(b.applied.Subnet + 2 + i.pid%250)
+}
