@@ -19,9 +19,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Any cells of three lose power together and come back in any order, again and again. It stays the same cluster of the
-// same three cells, and what is written the moment they are back is no conflict (F3, F4, F56). No sealed datagram has
-// the counter of another one (F13).
+// Subsets of three cells repeatedly lose power and restart in any order. The cluster keeps its identity, immediate
+// writes do not conflict, and no datagram counter is reused.
 // Covers: F3, F4, F13, F56.
 func TestAnyCellsRestartInAnyOrder(t *testing.T) {
 	t.Parallel()
@@ -49,8 +48,8 @@ func TestAnyCellsRestartInAnyOrder(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		// Who has seen the last write? A snapshot of what others wrote is up to ten seconds old. Whoever wrote it has it in
-		// a log, and whoever did not fail has it. The writer asks one of them before anybody else can be asked.
+		// Snapshots of remote writes are up to ten seconds old, so only the previous writer and surviving cells are
+		// sure to have the last write. The next writer must sync with one of them first.
 		file := f.config(2, "priority "+strconv.Itoa(round+1))
 		if len(chosen) == len(f.Cells) {
 			i := slices.Index(chosen, writer)
@@ -69,7 +68,7 @@ func TestAnyCellsRestartInAnyOrder(t *testing.T) {
 			f.writeEarly(writer, file)
 		}
 		restarts += len(chosen)
-		if err := f.WaitConverged(t.Context(), patience); err != nil {
+		if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 			t.Fatal(err)
 		}
 		same(t, fmt.Sprintf("members after round %d", round+1), members, f.members())
@@ -91,8 +90,7 @@ func TestAnyCellsRestartInAnyOrder(t *testing.T) {
 	}
 }
 
-// writeEarly applies a file on a cell that has just been started, until it takes it: before, it has no socket, or
-// says that it is syncing.
+// writeEarly retries an apply until a starting cell accepts it.
 func (f *fixture) writeEarly(cell *cluster.Cell, file string) {
 	f.t.Helper()
 	f.wait("a write right after the start", func(ctx context.Context) error {
@@ -111,7 +109,7 @@ func (f *fixture) writeEarly(cell *cluster.Cell, file string) {
 	})
 }
 
-// members are the cluster and its cells as every cell sees them, without anything in conflict.
+// members returns each cell's view of the cluster ID and members, and checks that there are no conflicts.
 func (f *fixture) members() (all []string) {
 	f.t.Helper()
 	for i, cell := range f.Cells {
@@ -135,8 +133,7 @@ func (f *fixture) members() (all []string) {
 	return all
 }
 
-// watchCounters looks at every sealed datagram between the cells. The result ends it, says how many there were, and
-// names one whose counter another one of its sender had.
+// watchCounters captures sealed datagrams. stop returns their number and describes any reused counter.
 func (f *fixture) watchCounters() (stop func() (sealed int, again string)) {
 	f.t.Helper()
 	if !f.Namespaced() {

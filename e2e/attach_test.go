@@ -30,7 +30,7 @@ import (
 	"colloid.net/e2e/cluster"
 )
 
-// command is a colloid command that runs beside the test.
+// command is a colloid command running in the background.
 type command struct {
 	*exec.Cmd
 	mutex sync.Mutex
@@ -39,7 +39,7 @@ type command struct {
 	input io.WriteCloser
 }
 
-// background starts a command on a cell; what it prints and says is kept together.
+// background starts a command on a cell and collects its combined output.
 func (f *fixture) background(cell *cluster.Cell, arguments ...string) *command {
 	f.t.Helper()
 	return f.backgroundAs(nil, cell, arguments...)
@@ -95,7 +95,7 @@ func (f *fixture) waitSeen(c *command, wanted string, times int) {
 	})
 }
 
-// Logs of replicas come from whichever cell they run on, and go on when one dies and its replica moves.
+// Following continues when a cell dies and its replica moves.
 func TestLogsOfEveryReplicaFromAnyCell(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
@@ -139,9 +139,9 @@ func TestLogsOfEveryReplicaFromAnyCell(t *testing.T) {
 	f.waitSeen(follow, "listening on", 3)
 	text = follow.seen()
 	if !strings.Contains(text, "is unreachable") || !strings.Contains(text, "now on") {
-		t.Fatalf("nobody said what happened:\n%s", text)
+		t.Fatalf("the failover was not reported:\n%s", text)
 	}
-	// One replica was followed: that it runs elsewhere now is said, and of the other one nothing is mixed in.
+	// Following a single replica reports its replacement and excludes the other's output.
 	f.waitSeen(one, "was replaced by hello/", 1)
 	f.waitSeen(one, "listening on", 2)
 	if text := other.seen(); strings.Count(text, "listening on") != 1 {
@@ -201,12 +201,11 @@ func (f *fixture) fails(cell *cluster.Cell, exit int, message string, arguments 
 	}
 }
 
-// A program runs in a replica on another cell for an operator whom the host knows, and for nobody else
-// (F137).
+// Only an operator listed in host policy can exec into a remote replica.
 // Covers: F137.
 func TestExecNeedsAGrant(t *testing.T) {
 	stranger := operatorKey(t, "stranger")
-	strangerKey := os.Getenv("COLLOID_OPERATOR_KEY")
+	unknownKey := os.Getenv("COLLOID_OPERATOR_KEY")
 	line := operatorKey(t, "anna")
 	annaKey := os.Getenv("COLLOID_OPERATOR_KEY")
 	f := startWith(t, cluster.Options{Cells: 3, PolicyLines: "exec hello\n" + line})
@@ -234,10 +233,10 @@ func TestExecNeedsAGrant(t *testing.T) {
 		t.Log("no size without a terminal:", out)
 	}
 
-	// Not for others.
-	t.Setenv("COLLOID_OPERATOR_KEY", strangerKey)
+	// Unknown operators are rejected.
+	t.Setenv("COLLOID_OPERATOR_KEY", unknownKey)
 	f.fails(from, 1, "colloid operator show", "exec", "hello/0", "--", "true")
-	t.Setenv("COLLOID_OPERATOR_KEY", strangerKey+"-absent")
+	t.Setenv("COLLOID_OPERATOR_KEY", unknownKey+"-absent")
 	f.fails(from, 2, "colloid operator keygen", "exec", "hello/0", "--", "true")
 	t.Setenv("COLLOID_OPERATOR_KEY", annaKey)
 	if strings.Contains(stranger, strings.Fields(line)[2]) {
@@ -245,11 +244,11 @@ func TestExecNeedsAGrant(t *testing.T) {
 	}
 	f.replay(from, host)
 
-	// 10 MB there and back arrive as they were.
+	// 10 MB round-trip unchanged.
 	sum := f.throughput(from)
 	t.Logf("10 MB there and back: %s", sum)
 
-	// A program that waits ends with the interrupt, and cleanly with whatever dies on the way.
+	// A command stops on interrupt, and cleanly if any daemon on the path dies.
 	sleep := f.background(from, "exec", "hello/0", "--", "sh", "-c", "echo up; exec sleep 1000")
 	f.waitSeen(sleep, "up", 1)
 	sleep.Process.Signal(os.Interrupt)
@@ -276,12 +275,12 @@ func TestExecNeedsAGrant(t *testing.T) {
 	}
 }
 
-// ends waits for the end of a command with an exit status.
+// ends waits for a command and checks its exit status and message.
 func (f *fixture) ends(c *command, exit int, message string) {
 	f.t.Helper()
 	select {
 	case <-c.done:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		f.t.Fatalf("the command does not end:\n%s", c.seen())
 	}
 	if got := c.ProcessState.ExitCode(); got != exit || !strings.Contains(c.seen(), message) {
@@ -289,7 +288,7 @@ func (f *fixture) ends(c *command, exit int, message string) {
 	}
 }
 
-// replay shows a grant that was used, one of another workload, and one that has expired to the host.
+// replay presents a used grant, one for another workload, and an expired one.
 func (f *fixture) replay(from, host *cluster.Cell) {
 	f.t.Helper()
 	text, err := os.ReadFile(os.Getenv("COLLOID_OPERATOR_KEY"))
@@ -323,7 +322,7 @@ func (f *fixture) replay(from, host *cluster.Cell) {
 	try := func(permission []byte) string {
 		handle++
 		request, _ := (&attach.Request{Key: key, Arguments: []string{"true"}}).Encode()
-		streams.SetReadDeadline(time.Now().Add(patience))
+		streams.SetReadDeadline(time.Now().Add(waitTimeout))
 		if err := streams.Open(api.StreamOpen{Handle: handle, Kind: api.StreamExec, Cell: cell, Name: key, Grant: permission}); err != nil {
 			f.t.Fatal(err)
 		}
@@ -399,8 +398,7 @@ func terminalPair(t *testing.T) (master, slave *os.File) {
 	return master, slave
 }
 
-// A shell on a terminal, in a replica on another cell: its size and changes of it, control-C, the exit
-// status, and the own terminal as it was before.
+// This covers window size, resizing, Ctrl-C, the exit status and restoring the local terminal.
 func TestExecOnATerminal(t *testing.T) {
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Cells: 2, PolicyLines: "exec *\n" + line})
@@ -463,7 +461,6 @@ func TestExecOnATerminal(t *testing.T) {
 	}
 }
 
-// Figures of every replica come from whichever cell they run on.
 func TestTopShowsEveryReplica(t *testing.T) {
 	t.Parallel()
 	f := start(t, 2)

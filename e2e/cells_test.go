@@ -20,16 +20,16 @@ import (
 
 // key is the workload of these tests, port where it listens.
 const (
-	key      = "spread.hello"
-	portWish = 18080
-	patience = 60 * time.Second
+	key         = "spread.hello"
+	portWish    = 18080
+	waitTimeout = 60 * time.Second
 )
 
 func TestMain(m *testing.M) {
 	cluster.RunKeeper()
 	flag.Parse()
 	if !parallelGiven() {
-		together := "4" // what these tests do most is wait
+		together := "4" // these tests mostly wait
 		if os.Geteuid() != 0 {
 			together = "1" // all cells share the ports of the loopback interface
 		}
@@ -81,8 +81,7 @@ var programs = sync.OnceValues(func() (string, error) {
 		"./e2e/misbehave")...)
 })
 
-// touchSources looks at every source file, so that the go command runs these tests again when one changes:
-// it cannot know that they build programs.
+// touchSources stats every source file, so that the test cache is invalidated when the built binaries would change.
 func touchSources() error {
 	root, err := cluster.ModuleRoot()
 	if err != nil {
@@ -108,7 +107,7 @@ func start(t *testing.T, cells int) *fixture {
 	return startWith(t, cluster.Options{Cells: cells})
 }
 
-// needRoot skips what only root can set up.
+// needRoot skips the test unless it runs as root.
 func needRoot(t *testing.T, what string) {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -116,10 +115,10 @@ func needRoot(t *testing.T, what string) {
 	}
 }
 
-// long says whether the parts that take minutes run too.
+// long reports whether the soak tier is selected.
 func long() bool { return testtier.IsSoak() }
 
-// startWith starts a cluster with what the test wants different.
+// startWith starts a cluster with the given options.
 func startWith(t *testing.T, options cluster.Options) *fixture {
 	t.Helper()
 	if testing.Short() {
@@ -173,7 +172,7 @@ func (f *fixture) config(replicas int, line string) string {
 	return path
 }
 
-// run runs a command and demands an exit status.
+// run runs a command and checks its exit status.
 func (f *fixture) run(cell *cluster.Cell, exit int, arguments ...string) string {
 	f.t.Helper()
 	result, err := cell.Run(f.t.Context(), arguments...)
@@ -184,7 +183,7 @@ func (f *fixture) run(cell *cluster.Cell, exit int, arguments ...string) string 
 	return result.Output
 }
 
-// answers waits until so many replicas answer and returns what they said, sorted.
+// answers waits until the given number of replicas respond and returns their sorted responses.
 func (f *fixture) answers(from *cluster.Cell, replicas int) []string {
 	f.t.Helper()
 	var answers []string
@@ -201,7 +200,7 @@ func (f *fixture) answers(from *cluster.Cell, replicas int) []string {
 
 func (f *fixture) wait(what string, check func(context.Context) error) {
 	f.t.Helper()
-	if err := cluster.WaitFor(f.t.Context(), patience, what, check); err != nil {
+	if err := cluster.WaitFor(f.t.Context(), waitTimeout, what, check); err != nil {
 		f.t.Fatal(err)
 	}
 }
@@ -234,7 +233,6 @@ func same(t *testing.T, what string, before, after []string) {
 	}
 }
 
-// All cells lose power; what was applied is there again afterwards, in one cluster (F4, F157).
 // Covers: F4.
 func TestTotalPowerLossKeepsClusterAndWorkloads(t *testing.T) {
 	t.Parallel()
@@ -255,7 +253,7 @@ func TestTotalPowerLossKeepsClusterAndWorkloads(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := f.WaitConverged(t.Context(), patience); err != nil {
+	if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
 	f.answers(f.Cells[1], 3)
@@ -271,8 +269,8 @@ func TestTotalPowerLossKeepsClusterAndWorkloads(t *testing.T) {
 	}
 }
 
-// Two operators on two sides of a broken network write the same key. Nothing that runs is touched,
-// both values are shown, and a person decides (SAFE-1, F55, F57).
+// Both sides of a partition write the same key. Running instances are untouched until an operator resolves the conflict
+// (SAFE-1).
 // Covers: SAFE-1.
 func TestConcurrentEditsBlockUntilResolved(t *testing.T) {
 	t.Parallel()
@@ -318,7 +316,7 @@ func TestConcurrentEditsBlockUntilResolved(t *testing.T) {
 		})
 	}
 	same(t, "replicas after the decision", before, f.answers(left, 3))
-	// The other operator decides by what is no longer there, and by a value that was replaced meanwhile (F55).
+	// A second resolve based on stale values fails.
 	decided := f.run(right, 0, "get", "hello")
 	result, err := right.Run(t.Context(), "resolve", "hello", "--seen", seen, "--take", "2")
 	refused(t, "a decision that comes late", result, err, 5, "no longer in conflict")
@@ -327,7 +325,7 @@ func TestConcurrentEditsBlockUntilResolved(t *testing.T) {
 	}
 }
 
-// A cell leaves while requests run: its replica moves first (F8, F75), and no request fails.
+// The replica moves before the cell leaves.
 // Covers: F8.
 func TestLeaveUnderLoadFailsNoRequest(t *testing.T) {
 	t.Parallel()
@@ -375,13 +373,12 @@ func (f *fixture) leftNothing(leaver, member *cluster.Cell) {
 			}
 		}
 		if len(f.filesWith(secret)) == 0 {
-			f.t.Errorf("nobody has %q", secret)
+			f.t.Errorf("no cell has %q", secret)
 		}
 	}
 }
 
-// joinUnderLoad starts a cell that left: it joins as a new one does and takes replicas back, and no request fails
-// meanwhile (F75).
+// joinUnderLoad rejoins a departed cell and checks that no request fails while it takes replicas.
 func (f *fixture) joinUnderLoad(joiner, witness *cluster.Cell) {
 	t := f.t
 	t.Helper()
@@ -389,11 +386,11 @@ func (f *fixture) joinUnderLoad(joiner, witness *cluster.Cell) {
 	if err := errors.Join(joiner.Kill(), joiner.Start(t.Context())); err != nil { // Kill takes note that it ended
 		t.Fatal(err)
 	}
-	if err := joiner.WaitActive(t.Context(), patience); err != nil {
+	if err := joiner.WaitActive(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
 	f.wait("the cell to join", func(ctx context.Context) error {
-		// It was started with --join as well, and only one of the two can be under way.
+		// This may race with the cell's own --join.
 		result, err := joiner.Run(ctx, "connect", witness.Endpoint())
 		if err == nil && result.Exit != 0 {
 			err = errors.New(result.Errors)
@@ -403,7 +400,7 @@ func (f *fixture) joinUnderLoad(joiner, witness *cluster.Cell) {
 		}
 		return err
 	})
-	if err := f.WaitConverged(t.Context(), patience); err != nil {
+	if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
 	f.run(witness, 0, "apply", "-f", f.config(3, "")) // now there is a place for a third
@@ -416,7 +413,7 @@ func (f *fixture) url(cell *cluster.Cell) string {
 	return "http://" + cell.Address.String() + ":" + strconv.Itoa(f.port) + "/"
 }
 
-// A host whose policy lacks the program says no: the replica runs elsewhere, and explain says why (D2).
+// The explain command reports the denial.
 // Covers: D2.
 func TestDeniedProcessMovesElsewhere(t *testing.T) {
 	t.Parallel()
@@ -441,8 +438,7 @@ func TestDeniedProcessMovesElsewhere(t *testing.T) {
 	f.answers(f.Cells[1], 2)
 }
 
-// A dead cell is declared gone, so that nothing counts on it; one that is alive cannot be. When it turns up
-// again after all it is a member again (F46).
+// Only a dead cell can be forgotten. If it returns, it becomes a member again.
 // Covers: F46.
 func TestForgottenCellLeavesTheList(t *testing.T) {
 	t.Parallel()
@@ -478,7 +474,7 @@ func TestForgottenCellLeavesTheList(t *testing.T) {
 	if err := lost.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := f.WaitConverged(t.Context(), patience); err != nil {
+	if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
 }

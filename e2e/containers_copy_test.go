@@ -9,8 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Copies into a container whose space is used up, and into one that cannot be written, fail with the place and the
-// reason, and leave what was there; where there is room they arrive (F137).
+// A copy into a full or read-only container fails with the path and cause, and preserves existing files.
 // Covers: F137.
 func TestCopyIntoContainersThatAreFull(t *testing.T) {
 	line := operatorKey(t, "anna")
@@ -75,6 +74,6 @@ func (c *containers) specialTargets(small, sum string) {
 			c.t.Errorf("by %s came: %s", target, out)
 		}
 	}
-	c.fails(from, 1, "nobody reads", "cp", small, "web/0:/www/pipe")
+	c.fails(from, 1, "unauthorized read", "cp", small, "web/0:/www/pipe")
 	inside("test -p /www/pipe && rm /www/pipe /www/link /www/far /www/real")
 }

@@ -16,13 +16,13 @@ import (
 	"colloid.net/e2e/cluster"
 )
 
-// probe is the workload from which names are asked: one copy on each cell.
+// probe is the workload that makes DNS queries, with one replica per cell.
 const probe = "spread.probe"
 
-// answers are what the containers of one cell hear for a name.
+// answers holds the addresses that a name resolves to.
 type answers struct{ v4, v6 []netip.Addr }
 
-// ask has busybox in the copy of probe with an index ask for a name, as any program of an image does.
+// ask resolves a name with busybox in a replica of probe.
 func (c *containers) ask(ctx context.Context, from *cluster.Cell, index int, name string) (cell string, heard answers, err error) {
 	text, err := from.Command(ctx, "exec", fmt.Sprintf("probe/%d", index), "--", "sh", "-c", "echo $COLLOID_CELL; for type in a aaaa; do "+
 		"busybox nslookup -type=$type "+name+" 2>&1; done; true")
@@ -48,8 +48,8 @@ func (c *containers) ask(ctx context.Context, from *cluster.Cell, index int, nam
 	return cell, heard, nil
 }
 
-// expects waits until the copies of probe on all cells that run hear of one copy of web: those of its cell its own
-// addresses, in both families, and the others the address of its cell. It gives the cell of web.
+// expects waits until web resolves to its container addresses on its own cell and to that cell's address elsewhere. It
+// returns web's cell.
 func (c *containers) expects(except *cluster.Cell) (holder *cluster.Cell) {
 	c.t.Helper()
 	c.waitLong("the name of web", func(ctx context.Context) error {
@@ -87,9 +87,8 @@ func (c *containers) expects(except *cluster.Cell) (holder *cluster.Cell) {
 	return holder
 }
 
-// Programs in containers find workloads by name, in both families and at the address that reaches them from where they
-// are; after the cell of a workload has died they find it where it went. Other names are the business of the host's
-// resolver (F158).
+// Workload names resolve to reachable addresses in both families and follow a failover. Other names go to the host's
+// resolver.
 // Covers: F158.
 func TestContainersResolveNames(t *testing.T) {
 	upstream := resolverOfHost(t)
@@ -138,8 +137,7 @@ func resolverOfHost(t *testing.T) netip.Addr {
 	return netip.Addr{}
 }
 
-// answerNames is the host's resolver of a cell: in the cell's network namespace the address of this machine's resolver
-// belongs to lo, and the test answers there.
+// answerNames runs a fake upstream resolver at address in the cell's network namespace.
 func (c *containers) answerNames(cell *cluster.Cell, address netip.Addr) {
 	c.t.Helper()
 	var conn net.PacketConn

@@ -15,7 +15,7 @@ import (
 	"colloid.net/runnerd/image/imagetest"
 )
 
-// hostileLayers are archives that would reach the host, and what is said of each.
+// hostileLayers returns malicious layers and their expected errors.
 func hostileLayers(t *testing.T) map[string]struct {
 	words string
 	layer []byte
@@ -55,8 +55,7 @@ func hostileLayers(t *testing.T) map[string]struct {
 	return layers
 }
 
-// Images whose archives would reach out of their directory, or fill the disk, are refused by a real cell with a sentence,
-// from a registry and from a file, and leave nothing. Device nodes are left out, and the rest of the image works (F140).
+// Path escapes and decompression bombs are rejected on pull and load and leave no files. Device nodes are skipped.
 // Covers: F140.
 func TestHostileImagesAreRefused(t *testing.T) {
 	c := startContainers(t, nil)

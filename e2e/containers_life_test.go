@@ -12,10 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Three copies of a web server come from a registry and answer, each on a cell of its own. All daemons die by
-// SIGKILL, one after the other and all at once; the copies keep their processes and go on answering (F134). A
-// machine that is drained hands its copy over first, and takes none until that is over (D7). What is deleted goes
-// with everything that it had.
+// Three web servers keep serving while every daemon is killed. Draining moves a replica first, and deleting the
+// workload releases its resources.
 // Covers: F134.
 func TestContainersServeAndOutliveTheDaemons(t *testing.T) {
 	t.Parallel()
@@ -62,7 +60,7 @@ func TestContainersServeAndOutliveTheDaemons(t *testing.T) {
 	}
 }
 
-// nothingRuns looks at what instances leave behind: mounted roots, directories, processes.
+// nothingRuns checks for leftover mounts, directories and processes.
 func (c *containers) nothingRuns(cell *cluster.Cell) error {
 	for _, name := range []string{"images/roots", "instances"} {
 		entries, err := os.ReadDir(cell.Directory + "/runnerd/" + name)
@@ -85,8 +83,7 @@ func (c *containers) nothingRuns(cell *cluster.Cell) error {
 	return nil
 }
 
-// A container that takes more memory than it may is ended by the kernel, and status says why; one that always
-// ends is started with growing pauses. Others beside them notice nothing. (F76, F141)
+// Status reports OOM kills and crash backoff, and other containers are unaffected.
 // Covers: F141.
 func TestMemoryAndCrashLoopsAreShown(t *testing.T) {
 	t.Parallel()
@@ -147,8 +144,7 @@ spread crash {
 	same(t, "the copy beside them", quiet, pids(c.serve(1, "one")))
 }
 
-// Two hosts refuse an image, one because it wants no containers at all. The copy runs on the third, and explain says on
-// every cell why not on the others; when a host changes its mind, copies come (D2).
+// Two hosts deny an image, so it runs on the third and explain shows why. A policy change lets replicas start.
 // Covers: D2.
 func TestDeniedImageMovesElsewhere(t *testing.T) {
 	t.Parallel()

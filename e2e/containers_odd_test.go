@@ -18,8 +18,7 @@ import (
 	"colloid.net/runnerd/image/imagetest"
 )
 
-// oddImage is an image as somebody may have built it, with what must become of it: words of a reason, or none if it
-// has to run.
+// oddImage is an unusual image and the expected words of its error, or none if it must run.
 type oddImage struct {
 	name   string
 	config v1.Config
@@ -54,8 +53,8 @@ func oddImages() []oddImage {
 	}
 }
 
-// Images as strange as they come run, or say in a sentence why not; none harms another (F140, F147). All of them
-// have one layer, which three cells pull for all of them at once.
+// Each image either runs or reports a clear error, without affecting the others. They share a layer, which is pulled
+// concurrently.
 // Covers: F147.
 func TestOddImages(t *testing.T) {
 	t.Parallel()
@@ -71,11 +70,11 @@ func TestOddImages(t *testing.T) {
 	odd = append(odd, oddImage{name: "twin"})
 	c.run(c.Cells[0], 0, "apply", "-f", c.file(text.String()))
 	for _, o := range odd {
-		c.waitLong("what becomes of "+o.name, func(ctx context.Context) error { return c.became(ctx, o) })
+		c.waitLong("the outcome of "+o.name, func(ctx context.Context) error { return c.became(ctx, o) })
 	}
 	for _, o := range odd {
 		if len(o.words) > 0 { // it is being started again and again, and says why whenever it has failed again
-			c.waitLong("what becomes of "+o.name+" later", func(ctx context.Context) error { return c.became(ctx, o) })
+			c.waitLong("the outcome of "+o.name+" later", func(ctx context.Context) error { return c.became(ctx, o) })
 		} else if err := c.became(t.Context(), o); err != nil {
 			t.Errorf("later: %v", err)
 		}
@@ -110,8 +109,7 @@ func (c *containers) became(ctx context.Context, o oddImage) error {
 	return nil
 }
 
-// A host without room for an image says so, keeps nothing of it, and the copies run elsewhere; what runs there
-// already stays (F76).
+// A host without space for an image reports that, and replicas run elsewhere. Existing instances are unaffected.
 // Covers: F76.
 func TestFullDiskIsAReason(t *testing.T) {
 	t.Parallel()
@@ -153,7 +151,7 @@ func TestFullDiskIsAReason(t *testing.T) {
 		})
 	}
 	t.Log(c.run(c.Cells[0], 0, "status"))
-	// What was interrupted leaves its documents for a day; the layer was not begun.
+	// An interrupted pull keeps its manifests. The layer download never started.
 	blobs, err := filepath.Glob(filepath.Join(small, "images", "blobs", "*"))
 	if err != nil {
 		t.Fatal(err)
@@ -167,7 +165,7 @@ func TestFullDiskIsAReason(t *testing.T) {
 	c.startsOnAFullDisk(small)
 }
 
-// startsOnAFullDisk kills a copy on a host whose disk has less left than images leave to others: it starts again.
+// startsOnAFullDisk checks that a killed instance restarts while free space is below the reserve.
 func (c *containers) startsOnAFullDisk(directory string) {
 	c.t.Helper()
 	c.run(c.Cells[1], 0, "delete", "large")

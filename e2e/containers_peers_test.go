@@ -62,12 +62,12 @@ func (c *containers) elsewhere(cell *cluster.Cell) (others []*cluster.Cell) {
 	return others
 }
 
-// alone waits until one copy is left, and takes the image away from all cells but the one that has it.
+// alone waits for a single instance and removes the image from all other cells.
 func (c *containers) alone(version string) *cluster.Cell {
 	c.t.Helper()
 	c.run(c.Cells[0], 0, "apply", "-f", c.pinnedTo(1, c.Cells[0]))
 	holder := c.serve(1, version)[0].cell
-	standby := c.standsBy("web", "prepared") // prune leaves the image there, and it is brought again when it is removed too early
+	standby := c.failoverCandidate("web", "prepared") // prune leaves the image there, and it is brought again when it is removed too early
 	c.run(standby, 0, "image", "rm", c.in("web:1"))
 	for _, other := range c.elsewhere(holder) {
 		c.pruned(other)
@@ -97,9 +97,7 @@ func (c *containers) logs(words string) (count int) {
 	return count
 }
 
-// What one cell has, the others get from it: with the registry gone, copies start elsewhere and nothing asks for the
-// registry. A cell that gives something else is not believed: what it gave is refused, and the registry asked. What a
-// cell got with credentials, or must not share, stays with it (F76).
+// Cells pull from each other without the registry, fall back to it after corrupt data, and never share private images.
 // Covers: F76.
 func TestBlobsComeFromPeersBeforeTheRegistry(t *testing.T) {
 	c := startContainers(t, nil)
@@ -148,7 +146,7 @@ func TestBlobsComeFromPeersBeforeTheRegistry(t *testing.T) {
 		t.Error("the registry was not asked though the only cell with the image lies")
 	}
 	if c.logs("digest mismatch") == 0 {
-		t.Error("no log says what was refused")
+		t.Error("the rejected blob was not logged")
 	}
 }
 

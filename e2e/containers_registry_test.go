@@ -22,10 +22,9 @@ import (
 	"colloid.net/runnerd/image/imagetest"
 )
 
-// A tag that moves in the registry moves nothing in the cluster: what was applied is what runs, also on a cell that
-// pulls later. Applying again follows the tag (F84).
+// Cells run the digest that was applied, even if they pull after the tag has moved. Applying again follows the tag.
 // Covers: F84.
-func TestTheTagMovesAndTheClusterDoesNot(t *testing.T) {
+func TestMovedTagDoesNotChangeWorkload(t *testing.T) {
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.push("web:stable", "one", nil)
@@ -54,13 +53,13 @@ func (c *containers) pinnedTo(replicas int, cell *cluster.Cell) string {
 	return c.file(text)
 }
 
-// hostile is a way in which the registry misbehaves, and what status must say of it.
+// hostile is a registry misbehaviour and the expected status message.
 type hostile struct {
 	name  string
 	wrap  func(http.Handler) http.Handler
 	words []string
 	limit time.Duration
-	// interrupted: what had come stays for a day, and the next attempt goes on from there.
+	// interrupted is set if a partial download is expected to remain.
 	interrupted bool
 }
 
@@ -77,11 +76,9 @@ func onPath(part string, answer http.HandlerFunc) func(http.Handler) http.Handle
 	}
 }
 
-// A registry that lies about a digest, redirects to a private address, knows nothing or does not answer: the workload
-// does not run, status and explain on every cell say why in one sentence, and nothing of it stays on the disk. When the
-// registry behaves again, the workload starts by itself (F140, F146).
+// Each registry failure appears in status and explain on every cell. The workload starts once the registry recovers.
 // Covers: F146.
-func TestHostileRegistryEndsInAReason(t *testing.T) {
+func TestRegistryFailuresAreReported(t *testing.T) {
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.push("web:1", "one", nil)
@@ -89,11 +86,11 @@ func TestHostileRegistryEndsInAReason(t *testing.T) {
 	cases := []hostile{
 		{"lies", onPath("/blobs/", func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = w.Write([]byte("something else"))
-		}), []string{"instead of"}, containerPatience, false},
+		}), []string{"instead of"}, containerTimeout, false},
 		{"redirects", onPath("/blobs/", func(w http.ResponseWriter, q *http.Request) {
 			http.Redirect(w, q, "https://169.254.169.254/latest", http.StatusTemporaryRedirect)
-		}), []string{"169.254.169.254", "not public"}, containerPatience, false},
-		{"knows nothing", onPath("/manifests/", http.NotFound), []string{"has no"}, containerPatience, false},
+		}), []string{"169.254.169.254", "not public"}, containerTimeout, false},
+		{"knows nothing", onPath("/manifests/", http.NotFound), []string{"has no"}, containerTimeout, false},
 	}
 	if long() {
 		cases = append(cases, hostile{"stalls", onPath("/blobs/", func(w http.ResponseWriter, q *http.Request) {
@@ -108,7 +105,7 @@ func TestHostileRegistryEndsInAReason(t *testing.T) {
 	}
 	for _, test := range cases {
 		t.Run(test.name, func(t *testing.T) {
-			// The question what the tag means comes first; then the registry turns.
+			// Resolve the tag before the registry starts misbehaving.
 			c.run(c.Cells[0], 0, "apply", "-f", file)
 			c.serve(1, "one")
 			c.run(c.Cells[0], 0, "delete", "web")
@@ -148,7 +145,7 @@ func TestHostileRegistryEndsInAReason(t *testing.T) {
 			}
 			c.registry.Wrap(nil)
 			if long() {
-				c.serve(1, "one") // a refusal is earned anew after one or two minutes
+				c.serve(1, "one") // denials are retried after a minute or two
 			}
 		})
 	}
@@ -166,7 +163,7 @@ func (c *containers) digestOf(tag string) string {
 	return digest
 }
 
-// imageRemains lists what the image store of a cell holds.
+// imageRemains lists the contents of a cell's image store.
 func (c *containers) imageRemains(cell *cluster.Cell) (list []string) {
 	c.t.Helper()
 	for _, name := range []string{"layers", "images", "blobs", "roots", "kept"} {
@@ -181,9 +178,8 @@ func (c *containers) imageRemains(cell *cluster.Cell) (list []string) {
 	return list
 }
 
-// Images by hand: pulled, listed, removed unless an instance uses them, pruned; loaded from a file on machines whose
-// registry nobody can reach, and run from there.
-func TestImagesByHand(t *testing.T) {
+// This covers pull, ls, rm, prune, and running a loaded image without a registry.
+func TestImageCommandsEndToEnd(t *testing.T) {
 	t.Parallel()
 	c := startContainers(t, nil)
 	digest := c.push("web:1", "one", nil)
@@ -227,7 +223,7 @@ func TestImagesByHand(t *testing.T) {
 	c.run(first, 0, "apply", "-f", c.webFile("localhost/web:7", 3))
 	c.serve(3, "loaded")
 	result, err = first.Run(t.Context(), "image", "rm", "localhost/web:7")
-	refused(t, "rm of what is used", result, err, 1, "in use here, by spread.web")
+	refused(t, "rm of an image in use", result, err, 1, "in use here, by spread.web")
 	if out := c.run(first, 0, "image", "prune"); out != "" {
 		t.Errorf("prune removed %q", out)
 	}

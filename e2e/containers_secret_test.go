@@ -15,8 +15,8 @@ import (
 	"colloid.net/e2e/cluster"
 )
 
-// Secrets and files reach a container on another cell than where they were applied, also after its daemons were killed,
-// and nothing on any disk and no datagram between cells shows them. A changed secret is an update (F83).
+// Secrets and files reach a remote container, even after its daemons restart, and never appear on disk or on the wire.
+// Changing one triggers an update.
 // Covers: F83.
 func TestSecretsReachContainersAndNothingElse(t *testing.T) {
 	t.Parallel()
@@ -26,7 +26,7 @@ func TestSecretsReachContainersAndNothingElse(t *testing.T) {
 	wire := c.capture(secrets)
 	apply := func(variable string) {
 		t.Helper()
-		// The server reads them into memory: what it serves must not lie on a disk either.
+		// The server must not write them to disk either.
 		c.run(c.Cells[0], 0, "apply", "-f", c.webFile(c.in("web:1"), 3, "env PLAIN visible", "secret PASSWORD from literal "+variable,
 			"file /etc/app/key from literal "+secrets[1]+" mode=0440",
 			`args sh -c "(echo $PLAIN $PASSWORD; cat /etc/app/key) > /dev/shm/index.html; `+
@@ -84,13 +84,13 @@ func (c *containers) find(text string) (places []string) {
 	return places
 }
 
-// capture looks at every frame that passes the switch between the cells, until the function that it returns is called:
-// that reports an error if one of the texts was seen, and gives the number of frames.
+// capture scans all frames on the switch for texts. The returned function stops it, fails the test on a match and
+// returns the frame count.
 func (c *containers) capture(texts []string) func() int {
 	c.t.Helper()
 	socket := -1
 	err := cluster.InNamespace(filepath.Join(c.Directory, "network", "switch"), func() (err error) {
-		const all = unix.ETH_P_ALL>>8 | unix.ETH_P_ALL&0xff<<8 // in the order of the network
+		const all = unix.ETH_P_ALL>>8 | unix.ETH_P_ALL&0xff<<8 // network byte order
 		socket, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, all)
 		return err
 	})

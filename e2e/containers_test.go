@@ -28,8 +28,8 @@ const (
 	webPort = 8080
 )
 
-// containerPatience is longer than patience: pulling, unpacking and starting take their time on a busy machine.
-const containerPatience = 2 * time.Minute
+// containerTimeout allows for pulling and unpacking on a busy machine.
+const containerTimeout = 2 * time.Minute
 
 // containers is a cluster whose cells may pull from a registry of the test.
 type containers struct {
@@ -37,13 +37,11 @@ type containers struct {
 	registry *imagetest.Registry
 	// credentials is where the cells look for users and passwords. There is no such file at first.
 	credentials string
-	// published makes web's port one of each cell too, so that the outside reaches it. A cell then has one copy at a
-	// time.
+	// published publishes web's port on the host, which limits each cell to one replica.
 	published bool
 }
 
-// startContainers starts three cells and a registry at the operator's place. more gives further lines of policy per
-// cell, nil for none.
+// startContainers starts three cells and a registry. more, if not nil, returns extra policy lines for each cell.
 func startContainers(t *testing.T, more func(registry string, cell int) string) *containers {
 	t.Helper()
 	return startContainersOn(t, more, nil)
@@ -96,8 +94,7 @@ func (*containers) authority(cl *cluster.Cluster) string {
 	return filepath.Join(cl.Directory, "registry.pem")
 }
 
-// push stores a version of the web server under a tag. It answers with its version, and with what runs it; change
-// changes its configuration.
+// push pushes a web server image that responds with version. change may modify its configuration.
 func (c *containers) push(tag, version string, change func(*v1.Config)) v1.Hash {
 	c.t.Helper()
 	config := v1.Config{Cmd: []string{"httpd", "-f", "-p", fmt.Sprint(webPort), "-h", "/www"}, WorkingDir: "/www"}
@@ -107,7 +104,7 @@ func (c *containers) push(tag, version string, change func(*v1.Config)) v1.Hash 
 	return c.registry.Push(c.t, tag, imagetest.Busybox(c.t, runtime.GOARCH, config, page(version)))
 }
 
-// page is a layer with what the web server answers.
+// page returns the file that the web server serves.
 func page(version string) imagetest.File {
 	return imagetest.File{Name: "www/index.html", Content: version + "\n"}
 }
@@ -134,17 +131,17 @@ func (c *containers) file(text string) string {
 	return path
 }
 
-// in gives the reference of an image of the registry.
+// in returns the reference of a repository in the test registry.
 func (c *containers) in(repository string) string { return c.registry.Host + "/" + repository }
 
 func (c *containers) waitLong(what string, check func(context.Context) error) {
 	c.t.Helper()
-	if err := cluster.WaitFor(c.t.Context(), containerPatience, what, check); err != nil {
+	if err := cluster.WaitFor(c.t.Context(), containerTimeout, what, check); err != nil {
 		c.t.Fatal(err)
 	}
 }
 
-// workload finds a workload in the status of a cell.
+// workloadOf finds a workload in status.
 func workloadOf(status *api.Status, key string) (api.WorkloadStatus, error) {
 	for _, w := range status.Workloads {
 		if w.Key == key {
@@ -160,7 +157,7 @@ type copyOf struct {
 	instance api.InstanceInfo
 }
 
-// copies gives the instances of a workload, each from the cell that runs it, which alone knows the process.
+// copiesOf returns a workload's instances as reported by their own cells, which know the PIDs.
 func (c *containers) copiesOf(ctx context.Context, key string) (all []copyOf, err error) {
 	for _, cell := range c.Running() {
 		status, err := cell.Status(ctx)
@@ -180,8 +177,7 @@ func (c *containers) copiesOf(ctx context.Context, key string) (all []copyOf, er
 	return all, nil
 }
 
-// get asks the web server of a copy that need not be reached from outside: the request is made by a thread that
-// enters the network namespace of the copy's process.
+// get makes an HTTP request from inside the instance's network namespace.
 func (i copyOf) get(ctx context.Context) (string, error) {
 	path := fmt.Sprintf("/proc/%d/ns/net", i.instance.PID)
 	client := &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{
@@ -209,7 +205,7 @@ func (i copyOf) get(ctx context.Context) (string, error) {
 	return strings.TrimSpace(string(body)), err
 }
 
-// serve waits until exactly so many copies of web are ready and answer with a version.
+// serve waits until exactly the given number of replicas serve version.
 func (c *containers) serve(replicas int, version string) []copyOf {
 	c.t.Helper()
 	var all []copyOf

@@ -12,11 +12,9 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// client is what a program does that uses a workload as long as there are no service addresses: it reads from one
-// cell which copies are ready, again every listInterval, and sends each request to one of them, in turn. It tries
-// nothing a second time and asks no other copy. So "no request fails" means: whatever was listed as ready at most
-// listAgeMax ago takes a connection and answers it in full. The list travels from the cell of a copy to the cell
-// that is asked like everything else, so its delay counts too.
+// client polls one cell for ready instances every listInterval and sends requests to them in turn, without retries. "No
+// request fails" therefore means that every instance listed as ready within listAgeMax responds, including gossip
+// delay.
 type client struct {
 	c      *containers
 	cancel context.CancelFunc
@@ -97,7 +95,7 @@ func (l *client) take(n int, status *api.Status, began time.Time) {
 	}
 }
 
-// choose gives the copy whose turn it is.
+// choose returns the next instance in round-robin order.
 func (l *client) choose(turn int) (copyOf, bool) {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
@@ -132,7 +130,7 @@ func (l *client) send(ctx context.Context) {
 	}
 }
 
-// stop ends the client and judges what became of its requests.
+// stop stops the client and fails the test if any request failed.
 func (l *client) stop(t *testing.T, what string) {
 	t.Helper()
 	l.cancel()
@@ -144,9 +142,8 @@ func (l *client) stop(t *testing.T, what string) {
 	}
 }
 
-// While requests run, a new version replaces the old one copy by copy, and none fails (F75). A version that never gets
-// ready is then taken back without anybody's help, and the copies that serve are not touched by it (D7); status says
-// what happened and asks for a person.
+// A rolling update fails no request. A version that never becomes ready is rolled back automatically, without touching
+// serving instances, and status reports it.
 // Covers: F75.
 func TestUpdateAndRollbackFailNoRequest(t *testing.T) {
 	t.Parallel()
@@ -217,7 +214,7 @@ func TestUpdateAndRollbackFailNoRequest(t *testing.T) {
 	}
 	t.Log(result.Output)
 	c.run(first, 0, "rollout", "undo", "web")
-	c.waitLong("nobody to be needed any more", func(ctx context.Context) error {
+	c.waitLong("the alarm to clear", func(ctx context.Context) error {
 		result, err := first.Run(ctx, "status")
 		if err == nil && result.Exit != 0 {
 			err = fmt.Errorf("exit %d: %s", result.Exit, result.Output)

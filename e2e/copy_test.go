@@ -52,8 +52,7 @@ func TestCopyStaysInTheInstance(t *testing.T) {
 	f.interruptedCopies(from, directory)
 }
 
-// interruptedCopies says control-C to copies of something large, in and out: they end soon and say so, what was there
-// before stays, and nothing half is left on either side.
+// interruptedCopies checks that Ctrl-C stops a large copy in either direction promptly and leaves no partial files.
 func (f *fixture) interruptedCopies(from *cluster.Cell, directory string) {
 	f.t.Helper()
 	large := filepath.Join(directory, "large")

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// verdicts is what a cell wrote about who is alive, since its meshd started.
+// verdicts counts the membership changes that a cell has written since meshd started.
 type verdicts struct {
 	accusations, deaths, refutations float64
 }
@@ -35,7 +35,7 @@ func (f *fixture) allVerdicts() (all []verdicts) {
 	return all
 }
 
-// stateOf is what a cell says of another one.
+// stateOf returns one cell's view of another's state.
 func stateOf(ctx context.Context, from *cluster.Cell, id string) (string, error) {
 	status, err := from.Status(ctx)
 	if err != nil {
@@ -58,11 +58,11 @@ func (f *fixture) id(cell *cluster.Cell) string {
 	return status.Cell.ID
 }
 
-// A cell that sends and does not hear is dead once, and nobody revives it until it hears: it alone can answer. One
-// direction of one link between two of five cells is nothing to write about, since others are asked (F64).
+// A cell that can send but not receive is declared dead once and stays dead until it can refute. A single one-way link
+// causes no change, thanks to indirect probes.
 // Covers: F64.
 func TestDeafCellIsDeadOnce(t *testing.T) {
-	needRoot(t, "drops what arrives at a cell")
+	needRoot(t, "filters a cell's incoming packets")
 	t.Parallel()
 	f := start(t, 5)
 	oneWay, silent := 8*time.Second, 10*time.Second
@@ -85,7 +85,7 @@ func TestDeafCellIsDeadOnce(t *testing.T) {
 	f.deafCell(f.Cells[4], silent)
 }
 
-// deafCell lets one cell hear nothing until every other one calls it dead, and for some time more.
+// deafCell drops a cell's incoming packets until all others have declared it dead, and for a while longer.
 func (f *fixture) deafCell(deaf *cluster.Cell, silent time.Duration) {
 	t := f.t
 	t.Helper()
@@ -120,7 +120,7 @@ func (f *fixture) deafCell(deaf *cluster.Cell, silent time.Duration) {
 			t.Errorf("%s wrote %+v, before that %+v", others[i].Name, after[i], before[i])
 		}
 	}
-	// Two may have come to it in the same moment, which is one state all the same.
+	// Two cells may declare it dead concurrently.
 	if deaths < 1 || deaths > 2 {
 		t.Errorf("%v deaths were declared, want one", deaths)
 	}
@@ -131,7 +131,7 @@ func (f *fixture) deafCell(deaf *cluster.Cell, silent time.Duration) {
 		t.Fatal(err)
 	}
 	began = time.Now()
-	if err := f.WaitConverged(t.Context(), patience); err != nil {
+	if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("alive on all %v after it heard again", time.Since(began).Round(10*time.Millisecond))
@@ -150,11 +150,10 @@ func (f *fixture) signalDaemons(cell *cluster.Cell, signal unix.Signal) {
 	}
 }
 
-// All daemons of a cell stand still while the world goes on, as on a machine that was suspended: the cell that wakes
-// accuses nobody, though all its timers have expired, and leaves its workloads alone. Then all cells stand still, as
-// when their host does, while they wait for one to answer: what they waited for proves nothing (F11, F65).
+// A cell that resumes after a suspension suspects no peers, although its timers have expired, and keeps its workloads.
+// The same holds if all cells are suspended during a probe.
 // Covers: F11, F65.
-func TestStoppedCellsAccuseNobody(t *testing.T) {
+func TestSuspendedCellsSuspectNoPeers(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
 	pause := 10 * time.Second
@@ -179,7 +178,7 @@ func TestStoppedCellsAccuseNobody(t *testing.T) {
 	f.rejoined("a cell woke", workloads)
 	f.accusedNobody(sleeper, before)
 
-	// The two others are about to declare it dead, for good reason, when they stand still as well.
+	// Suspend the other two just before they would declare it dead.
 	all := f.allVerdicts()
 	f.signalDaemons(sleeper, unix.SIGSTOP)
 	f.wait("an accusation", func(context.Context) error {
@@ -211,7 +210,7 @@ func TestStoppedCellsAccuseNobody(t *testing.T) {
 // rejoined waits until every cell sees every other one again and demands that no workload was touched.
 func (f *fixture) rejoined(what string, workloads []string) {
 	f.t.Helper()
-	if err := f.WaitConverged(f.t.Context(), patience); err != nil {
+	if err := f.WaitConverged(f.t.Context(), waitTimeout); err != nil {
 		f.t.Fatal(err)
 	}
 	same(f.t, "processes after "+what, workloads, f.instances())
@@ -223,11 +222,11 @@ func (f *fixture) accusedNobody(cell *cluster.Cell, before verdicts) {
 	f.t.Helper()
 	now := f.verdicts(cell)
 	if now.accusations != before.accusations || now.deaths != before.deaths {
-		f.t.Errorf("%s accused somebody: %+v, before that %+v", cell.Name, now, before)
+		f.t.Errorf("%s suspected a peer: %+v, previously %+v", cell.Name, now, before)
 	}
 }
 
-// deathsLogged is how many cells a cell declared dead, readable also while it stands still.
+// deathsLogged counts the deaths in a cell's log, which is readable while it is suspended.
 func deathsLogged(cell *cluster.Cell) int {
 	return strings.Count(cell.LogTail(1<<20), "declared dead")
 }

@@ -38,7 +38,7 @@ func withSmallDisks(options cluster.Options) cluster.Options {
 	return options
 }
 
-// fillDisk writes to a file in a directory until nothing fits any more; the result takes it away.
+// fillDisk fills the file system of directory until release is called.
 func (f *fixture) fillDisk(directory string) (release func()) {
 	f.t.Helper()
 	path := filepath.Join(directory, "filler")
@@ -79,8 +79,8 @@ func (f *fixture) alarmed(cell *cluster.Cell, want bool, words ...string) {
 	})
 }
 
-// The disk of a cell is full. It refuses what it cannot store and says why, still passes on and runs what others
-// store, and serves as before; a person is told of both daemons, and told that it is over (F157).
+// A cell with a full disk rejects writes but still gossips and runs workloads. Both daemons raise alarms, which clear
+// afterwards.
 // Covers: F157.
 func TestFullDisksAreAlarms(t *testing.T) {
 	needRoot(t, "mounts small file systems")
@@ -92,7 +92,7 @@ func TestFullDisksAreAlarms(t *testing.T) {
 	before := f.instances()
 
 	release := f.fillDisk(filepath.Join(full.Directory, "meshd"))
-	// What is left of the last page of the log still takes some writes.
+	// The log's last page still has space for a few writes.
 	var result cluster.Result
 	var err error
 	for n := 0; n < 100 && err == nil && result.Exit == 0; n++ {
@@ -101,7 +101,7 @@ func TestFullDisksAreAlarms(t *testing.T) {
 	refused(t, "apply on a full disk", result, err, 1, "disk", "full")
 	f.alarmed(full, true, "critical", "no space left on device")
 	f.run(other, 0, "apply", "-f", f.config(2, "priority 2"))
-	f.wait("what the other cell stored", func(ctx context.Context) error {
+	f.wait("the other cell's write", func(ctx context.Context) error {
 		text, err := full.Command(ctx, "get", "hello")
 		if err == nil && !strings.Contains(text, "priority 2\n") {
 			err = fmt.Errorf("it holds %s", text)
@@ -120,8 +120,6 @@ func TestFullDisksAreAlarms(t *testing.T) {
 	same(t, "processes", before, f.instances())
 }
 
-// A process that prints without end costs a bounded part of the disk: two files per instance, and what does not fit is
-// counted and dropped (F147).
 // Covers: F147.
 func TestEndlessOutputIsBounded(t *testing.T) {
 	t.Parallel()

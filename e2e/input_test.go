@@ -12,8 +12,8 @@ import (
 	"colloid.net/e2e/cluster"
 )
 
-// refused demands an exit status, one line of reason that says certain words, and no output. What apply says
-// about everything it was given, whatever becomes of it, does not count.
+// refused checks for an exit status, a one-line error containing words, and no output. It ignores apply's informational
+// lines.
 func refused(t *testing.T, what string, result cluster.Result, err error, exit int, words ...string) {
 	t.Helper()
 	var reasons []string
@@ -35,7 +35,7 @@ func refused(t *testing.T, what string, result cluster.Result, err error, exit i
 	t.Logf("%-24s %s", what, text)
 }
 
-// Wrong input gets one line of reason and changes nothing, even where a good block stands before it (F156).
+// A valid block before the invalid one is not written either.
 // Covers: F156.
 func TestWrongInputChangesNothing(t *testing.T) {
 	t.Parallel()
@@ -79,8 +79,7 @@ func TestWrongInputChangesNothing(t *testing.T) {
 	refused(t, "status, daemon down", result, err, 4, "daemon")
 }
 
-// The blocks of the specification's example become keys of three kinds, each of which is planned: what this host cannot
-// run is said, with the reason, and what no cell has room for as well (F72, F81).
+// Each workload kind is placed or gets a reason why it cannot run.
 // Covers: F72, F81.
 func TestEveryKindIsPlannedAndExplained(t *testing.T) {
 	t.Parallel()
@@ -137,8 +136,7 @@ spread huge {
 	}
 }
 
-// Three kinds of users at the socket: group colloid-admin writes, group colloid reads, others may not even
-// connect; root may everything (F135).
+// Root and group colloid-admin can write, group colloid can read, and others cannot connect.
 // Covers: F135.
 func TestThreeUsersAtTheSocket(t *testing.T) {
 	needRoot(t, "runs commands as other users")
@@ -151,7 +149,7 @@ func TestThreeUsersAtTheSocket(t *testing.T) {
 	f := startWith(t, cluster.Options{Cells: 1, GroupFile: groups})
 	cell := f.Cells[0]
 	file := f.config(1, "")
-	shared := filepath.Join(f.Directory, "hello.colloid") // where everybody can read it
+	shared := filepath.Join(f.Directory, "hello.colloid") // world-readable
 	content, err := os.ReadFile(file)
 	if err == nil {
 		err = os.WriteFile(shared, content, 0o644)
@@ -166,9 +164,9 @@ func TestThreeUsersAtTheSocket(t *testing.T) {
 	}
 	nobody, reader, writer := as(), as(readers), as(readers, writers)
 	result, err := nobody("status")
-	refused(t, "nobody reads", result, err, 1, "permission denied", "group colloid")
+	refused(t, "unauthorized read", result, err, 1, "permission denied", "group colloid")
 	result, err = nobody("apply", "-f", shared)
-	refused(t, "nobody writes", result, err, 1, "permission denied", "group colloid")
+	refused(t, "unauthorized write", result, err, 1, "permission denied", "group colloid")
 	if result, err = reader("status"); err != nil || result.Exit != 0 {
 		t.Errorf("a reader reads: exit %d, %v %s", result.Exit, err, result.Errors)
 	}
@@ -185,8 +183,7 @@ func TestThreeUsersAtTheSocket(t *testing.T) {
 	f.run(cell, 0, "delete", "hello") // root
 }
 
-// A cell with configuration does not slip into another cluster by a wrong address; --merge takes it along
-// and shows what differs (F7, SAFE-4).
+// A cell with workloads joins another cluster only with --merge, which surfaces conflicts (SAFE-4).
 // Covers: F7.
 func TestOtherClustersAddressIsRefused(t *testing.T) {
 	t.Parallel()

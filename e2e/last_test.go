@@ -7,7 +7,7 @@ import (
 	"colloid.net/e2e/cluster"
 )
 
-// The last two cells leave at the same moment: at least one of the operators hears that the configuration ends.
+// At least one of them must warn that the configuration will be lost.
 func TestTheLastTwoThatLeaveTogetherWarn(t *testing.T) {
 	t.Parallel()
 	f := start(t, 2)
@@ -33,6 +33,6 @@ func TestTheLastTwoThatLeaveTogetherWarn(t *testing.T) {
 		t.Log(strings.TrimSpace(result.Errors))
 	}
 	if warned == 0 {
-		t.Error("nobody was told that the configuration ends")
+		t.Error("neither cell warned that the configuration will be lost")
 	}
 }

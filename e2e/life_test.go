@@ -74,7 +74,7 @@ func (f *fixture) file(text string) string {
 	return path
 }
 
-// workload is what a cell says of hello.
+// workload returns a cell's status of hello.
 func (f *fixture) workload(from *cluster.Cell) api.WorkloadStatus {
 	f.t.Helper()
 	status, err := from.Status(f.t.Context())
@@ -90,8 +90,8 @@ func (f *fixture) workload(from *cluster.Cell) api.WorkloadStatus {
 	return api.WorkloadStatus{}
 }
 
-// An update of a service with a host port, under load: every cell has to stop the old copy before it starts the new
-// one, and no request fails (F75). Then back to the former version by `rollout undo`.
+// With a host port, each cell stops the old instance before starting the new one. A client that follows the ready list
+// sees no failures, during the update or `rollout undo`.
 // Covers: F75.
 func TestUpdateUnderLoadFailsNoRequest(t *testing.T) {
 	t.Parallel()
@@ -125,7 +125,7 @@ func TestUpdateUnderLoadFailsNoRequest(t *testing.T) {
 	}
 }
 
-// A version that needs seconds until it listens gets no request before, and the next copy is not touched before (F158).
+// A slow-starting instance gets no requests, and the rollout waits for it.
 // Covers: F158.
 func TestSlowStartFailsNoRequest(t *testing.T) {
 	t.Parallel()
@@ -158,8 +158,7 @@ func TestSlowStartFailsNoRequest(t *testing.T) {
 	}
 }
 
-// An update that crashes is taken back by the cluster itself, while requests run; the key stays what was applied,
-// status says so and ends with 3; the next apply ends it.
+// The key keeps the applied spec, and status exits with 3 until the next apply.
 // Covers: F75.
 func TestBadUpdateRollsBackByItself(t *testing.T) {
 	t.Parallel()
@@ -212,7 +211,7 @@ func TestBadUpdateRollsBackByItself(t *testing.T) {
 	}
 }
 
-// A machine is emptied under load, from another one, and stays so over a restart of its daemons.
+// The drain is requested from another cell and survives a restart.
 func TestDrainUnderLoadFailsNoRequest(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
@@ -238,7 +237,7 @@ func TestDrainUnderLoadFailsNoRequest(t *testing.T) {
 	if n, err := target.KillProgram("meshd"); n != 1 || err != nil {
 		t.Fatal(n, err)
 	}
-	if err := target.WaitActive(t.Context(), patience); err != nil {
+	if err := target.WaitActive(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
 	// A third copy has no place; the second drained machine keeps its own.
@@ -260,12 +259,11 @@ func TestDrainUnderLoadFailsNoRequest(t *testing.T) {
 	f.answers(operator, 3)
 }
 
-// Secrets and files reach the process and nothing else: not the disks of the daemons, not the wire, not the output
-// of commands. A changed secret replaces the copies one after the other, under load (F83).
+// Secrets never appear in daemon state, on the wire or in command output. Changing one causes a rolling update.
 // Covers: F83.
 func TestSecretsReachTheWorkloadOnly(t *testing.T) {
 	t.Parallel()
-	needRoot(t, "reads what passes the network")
+	needRoot(t, "captures packets")
 	f := start(t, 3)
 	first := f.Cells[0]
 	directory := t.TempDir()
@@ -357,7 +355,7 @@ func (f *fixture) filesWith(text string) (found []string) {
 	return found
 }
 
-// capture looks at every frame of a cell's network for texts; the result ends it and says what was seen.
+// capture scans a cell's frames for texts. The returned function stops it and describes any match.
 func (f *fixture) capture(cell *cluster.Cell, texts ...[]byte) func() string {
 	f.t.Helper()
 	socket := -1

@@ -9,11 +9,10 @@ import (
 	"colloid.net/e2e/cluster"
 )
 
-// Cells with addresses of IP version 6 alone, behind firewalls that let in nothing but answers: nobody translates, a
-// stranger gets through to none of the two, and they talk straight all the same, since both send at once (F33, F35).
-// Their class is what dial-backs say, although they see themselves at their own address (F31).
+// IPv6-only cells behind stateful firewalls connect directly by hole punching. Dial-backs detect the firewall although
+// there is no NAT.
 // Covers: F31, F33, F35.
-func TestVersion6BehindFirewalls(t *testing.T) {
+func TestIPv6BehindFirewalls(t *testing.T) {
 	needRoot(t, "makes namespaces with firewalls")
 	f := startWith(t, cluster.Options{Cells: 5, Version6: true, Firewalled: []int{3, 4}})
 	begin := time.Now()

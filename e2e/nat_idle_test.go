@@ -11,12 +11,10 @@ import (
 	"colloid.net/e2e/cluster"
 )
 
-// A cell behind a router that uses another port for each destination is a full member (F36): while nothing happens
-// nobody writes anything about it, for some seconds or, with COLLOID_TIER=soak, for ten minutes; then it hears a write
-// of every other cell within two seconds, and from every other cell its workload's logs are read and a program is run
-// in it (STREAM-3).
+// An idle cell behind a symmetric NAT causes no membership writes (for ten minutes in the soak tier). Afterwards it
+// receives writes within two seconds and serves logs and exec (STREAM-3).
 // Covers: F36.
-func TestIdleBehindASymmetricRouter(t *testing.T) {
+func TestIdleBehindSymmetricNAT(t *testing.T) {
 	needRoot(t, "makes namespaces with a router between them")
 	const port = 18080
 	line := operatorKey(t, "nadia")
@@ -33,7 +31,7 @@ func TestIdleBehindASymmetricRouter(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.wait("the router to be seen for what it is", func(ctx context.Context) error {
+	f.wait("the NAT to be classified", func(ctx context.Context) error {
 		check, err := f.netcheck(ctx, relayed)
 		if err == nil && (check.Network.Reach != "relayed" || len(check.Network.Homes) != 2) {
 			return fmt.Errorf("%+v", check.Network)
@@ -53,7 +51,7 @@ func TestIdleBehindASymmetricRouter(t *testing.T) {
 		return text
 	}
 	f.wait("its contact to be published", func(context.Context) error {
-		// Its second home is in netcheck at once and in the contact up to two seconds later.
+		// The second home relay appears in the contact up to two seconds after netcheck shows it.
 		first := read()
 		time.Sleep(5 * time.Second)
 		if read() != first {
@@ -81,8 +79,7 @@ func TestIdleBehindASymmetricRouter(t *testing.T) {
 	}
 }
 
-// Two cells behind symmetric routers never meet: what a program prints on one of them reaches the other through a
-// relay, all of it, as it was (F36, STREAM-3).
+// Exec output between two symmetric NATs arrives intact through a relay (STREAM-3).
 // Covers: F36.
 func TestOutputPassesARelay(t *testing.T) {
 	needRoot(t, "makes namespaces with routers between them")

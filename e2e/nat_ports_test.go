@@ -11,11 +11,10 @@ import (
 	"colloid.net/internal/testtier"
 )
 
-// Two machines of one port behind one Linux router, which came to know the others in different order, are each seen at two
-// ports. Their class is PUNCHED and stays so, and every pair is as theory has it, the one with a symmetric router
-// among them (F32, F35). With COLLOID_TIER=soak, since nothing of it is new to the kernel: the simulator has such a router.
+// Two cells that use the same port behind one Linux NAT are each observed at two external ports. They must still be
+// classified as punched. This is a soak test, because the simulator covers the case.
 // Covers: F32, F35.
-func TestTwoMachinesOfOnePort(t *testing.T) {
+func TestTwoCellsShareOneNATPort(t *testing.T) {
 	needRoot(t, "makes namespaces with routers between them")
 	testtier.Soak(t)
 	t.Setenv("COLLOID_DEBUG", "1")
@@ -34,7 +33,7 @@ func TestTwoMachinesOfOnePort(t *testing.T) {
 			seen = now
 		}
 		if err == nil && !strings.Contains(now.table, "s") {
-			err = fmt.Errorf("nobody has searched")
+			err = fmt.Errorf("no port search has run")
 		}
 		return err
 	})

@@ -16,7 +16,7 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// canBeDirect is the theory: whether two cells can talk without a relay.
+// canBeDirect reports whether two cells should be able to connect without a relay.
 func canBeDirect(first, a, b *cluster.Cell) bool {
 	x, y := a.Router(), b.Router()
 	switch {
@@ -28,7 +28,7 @@ func canBeDirect(first, a, b *cluster.Cell) bool {
 	return true
 }
 
-// netcheck is what the command prints with -o json.
+// netcheck is the output of `netcheck -o json`.
 type netcheck struct {
 	Network api.NetworkInfo `json:"network"`
 	Peers   []api.CellInfo  `json:"peers"`
@@ -47,11 +47,11 @@ func (f *fixture) netcheck(ctx context.Context, cell *cluster.Cell) (netcheck, e
 type matrix struct {
 	table string
 	again []string           // pairs that took more than one attempt
-	odd   [][2]*cluster.Cell // these, and those that are not as theory has it
+	odd   [][2]*cluster.Cell // those pairs, and pairs with an unexpected path
 	ids   map[*cluster.Cell]string
 }
 
-// matrix asks every cell how it reaches every other one and compares with the theory.
+// matrix collects the paths between all cells and compares them with canBeDirect.
 func (f *fixture) matrix(ctx context.Context) (seen matrix, problem error) {
 	ids := make(map[string]*cluster.Cell)
 	seen.ids = make(map[*cluster.Cell]string)
@@ -116,7 +116,7 @@ func (f *fixture) matrix(ctx context.Context) (seen matrix, problem error) {
 	return seen, problem
 }
 
-// history prints what the daemons of a few pairs said about their paths and their classes.
+// history prints the path and reachability logs of a few unexpected pairs.
 func (f *fixture) history(seen matrix) {
 	f.t.Helper()
 	for _, pair := range seen.odd[:min(len(seen.odd), 6)] {
@@ -142,19 +142,19 @@ var natRouters = []cluster.Router{cluster.NoRouter, cluster.NoRouter,
 	cluster.DoubleNAT, cluster.DoubleNAT, cluster.NoHairpin, cluster.NoHairpin,
 	cluster.RestrictedCone, cluster.RestrictedCone, cluster.Blocked, cluster.Blocked, cluster.Firewalled}
 
-// Every pair of routers in real namespaces: whoever can be reached directly is, at the first attempt; everybody
-// else through a relay. Then routers forget and fail, and the cells behind them come back (F31 to F36).
+// Each pair of NAT types connects directly at the first attempt if possible, and otherwise through a relay. Cells
+// recover after their NATs rebind or fail.
 // Covers: F31, F33, F35, F36.
-func TestEveryPairOfRouters(t *testing.T) {
+func TestEveryPairOfNATs(t *testing.T) {
 	needRoot(t, "makes namespaces with routers between them")
 	t.Setenv("COLLOID_DEBUG", "1")
 	f := startWith(t, cluster.Options{Routers: natRouters})
 	var seen matrix
 	begin := time.Now()
-	// A symmetric cell searches for one partner after the other, and begins when it has something to say to it.
+	// A cell behind a symmetric NAT runs one port search at a time, on demand.
 	err := cluster.WaitFor(t.Context(), 120*time.Second, "every pair to be as theory has it", func(ctx context.Context) error {
 		now, err := f.matrix(ctx)
-		if now.table != "" { // else a daemon was too slow to tell, and what the last look showed is worth more
+		if now.table != "" { // otherwise a daemon timed out; keep the previous result
 			seen = now
 		}
 		time.Sleep(2 * time.Second)
@@ -173,9 +173,8 @@ func TestEveryPairOfRouters(t *testing.T) {
 	f.rebinding()
 }
 
-// classes checks what the cells say of their own routers (F31, F32). A router that lets everybody in proves it
-// by a call of somebody whom its cell never sent to; all cells start within seconds here, so there may be none,
-// and the cell takes the safe side. The other way round would be wrong: a restricted cone is not public.
+// classes checks each cell's NAT classification. Proving that a NAT is open needs a dial-back from a peer never
+// contacted, which may not exist here, so a stricter result is allowed. A more permissive one is not.
 func (f *fixture) classes() {
 	f.t.Helper()
 	want := map[cluster.Router][]string{
@@ -228,8 +227,7 @@ func (f *fixture) reaches(from, to *cluster.Cell, name string, limit time.Durati
 	return time.Since(begin)
 }
 
-// rebinding lets routers forget everything, or lose power for a moment: once, or twenty times with
-// COLLOID_TIER=soak, and prints how long it took until a write was there and one of its own was seen elsewhere.
+// rebinding resets or briefly disables the NATs and logs the recovery time in both directions.
 func (f *fixture) rebinding() {
 	f.t.Helper()
 	rounds := 1

@@ -14,9 +14,8 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// Cells that have nothing but IP version 6 form a cluster and run workloads (F34).
 // Covers: F34.
-func TestVersion6Only(t *testing.T) {
+func TestIPv6OnlyCluster(t *testing.T) {
 	t.Parallel()
 	needRoot(t, "makes networks without IP version 4")
 	f := startWith(t, cluster.Options{Version6: true})
@@ -26,7 +25,7 @@ func TestVersion6Only(t *testing.T) {
 	}
 }
 
-// The other driver of the socket carries the whole product, whether it was chosen or forced (F125).
+// This covers both selecting epoll and falling back to it.
 // Covers: F125.
 func TestEpollEndToEnd(t *testing.T) {
 	t.Parallel()
@@ -55,7 +54,7 @@ func TestEpollEndToEnd(t *testing.T) {
 	}
 }
 
-// Which way of using the socket the kernel allows is printed, and where io_uring is not used, why not (F124).
+// Status also shows why io_uring is unavailable.
 // Covers: F124.
 func TestTheDriverIsShown(t *testing.T) {
 	t.Parallel()
@@ -74,10 +73,9 @@ func TestTheDriverIsShown(t *testing.T) {
 	t.Log(driver)
 }
 
-// A link that carries 1100 bytes loses full datagrams. The cell behind it says so, and so does every other, whose
-// datagrams to it vanish without an error (F30).
+// With an MTU of 1100, both the affected cell and its peers report the problem.
 // Covers: F30.
-func TestNarrowPathIsReported(t *testing.T) {
+func TestLowMTUIsReported(t *testing.T) {
 	t.Parallel()
 	needRoot(t, "changes the MTU of a link")
 	f := start(t, 3)
@@ -124,10 +122,10 @@ func setOnlyMTU(mtu int) error {
 	return errors.New("no link")
 }
 
-// burst is what one anti-entropy session or a healing cluster of 200 cells may send at once.
+// burst is the number of datagrams that one anti-entropy session or a healing 200-cell cluster may send at once.
 const burst = 2000
 
-// A burst of datagrams is read to the last one: the socket buffer holds it (F29).
+// The socket buffer must hold the whole burst.
 // Covers: F29.
 func TestBurstOfDatagramsIsNotLost(t *testing.T) {
 	t.Parallel()
@@ -174,7 +172,7 @@ func (f *fixture) metric(cell *cluster.Cell, name string) float64 {
 	return value
 }
 
-// metrics are all figures without labels that a cell gives.
+// metrics returns a cell's unlabelled metrics.
 func (f *fixture) metrics(cell *cluster.Cell) map[string]float64 {
 	f.t.Helper()
 	all := map[string]float64{}

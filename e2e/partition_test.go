@@ -45,10 +45,9 @@ func (f *fixture) copies(port int) map[int]int {
 	return found
 }
 
-// A cell is cut off and comes back. What runs is not restarted without need: a short cut changes nothing,
-// after a long one surplus copies go only after as many others answer (F66, F69, F71). The table says what moved.
+// A short partition restarts nothing. After a long one, surplus instances stop only once enough others are ready.
 // Covers: F66.
-func TestCutOffAndBack(t *testing.T) {
+func TestPartitionAndHeal(t *testing.T) {
 	t.Parallel()
 	needRoot(t, "cuts the link of a cell")
 	times := []time.Duration{5 * time.Second}
@@ -91,7 +90,7 @@ func cutOff(t *testing.T, duration time.Duration) {
 	if err := f.Cells[victim].Cut(); err != nil {
 		t.Fatal(err)
 	}
-	// The deadline counts from the cut: what was started meanwhile is seen at the end of it.
+	// Instances started during the partition are counted at its end.
 	time.Sleep(duration)
 	during := map[string]map[int]int{}
 	for name, port := range ports {
@@ -101,7 +100,7 @@ func cutOff(t *testing.T, duration time.Duration) {
 		t.Fatal(err)
 	}
 	healed := time.Now()
-	if err := f.WaitConverged(t.Context(), patience); err != nil {
+	if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("in step %v after the link came back", time.Since(healed).Round(10*time.Millisecond))

@@ -15,7 +15,7 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// beside is an address on the network of a cell that no other one has.
+// beside returns an unused address on the same subnet.
 func beside(address netip.Addr) netip.Addr {
 	raw := address.AsSlice()
 	raw[len(raw)-1] += 100
@@ -23,7 +23,7 @@ func beside(address netip.Addr) netip.Addr {
 	return other
 }
 
-// present waits until check finds nothing wrong with what a cell says.
+// present waits until check accepts a cell's status.
 func (f *fixture) present(cell *cluster.Cell, what string, limit time.Duration, check func(*api.Status) error) {
 	f.t.Helper()
 	begun := time.Now()
@@ -40,10 +40,9 @@ func (f *fixture) present(cell *cluster.Cell, what string, limit time.Duration, 
 	f.t.Logf("%s after %v", what, time.Since(begun).Round(100*time.Millisecond))
 }
 
-// A host that gets another address is followed: the cell says it itself, every cell lists its instances there, what
-// starts from now on is told that address, and nothing speaks of a router (F101, F158).
+// After an address change, all cells list the new address, new instances get it, and no NAT is reported.
 // Covers: F158.
-func TestAHostThatMovesIsFollowed(t *testing.T) {
+func TestHostAddressChange(t *testing.T) {
 	t.Parallel()
 	needRoot(t, "changes the address of a host")
 	for _, version6 := range []bool{false, true} {
@@ -74,7 +73,7 @@ func TestAHostThatMovesIsFollowed(t *testing.T) {
 				})
 			}
 			f.run(f.Cells[0], 0, "apply", "-f", f.config(3, "env GENERATION 2"))
-			f.present(f.Cells[0], "the new version answers", patience, func(s *api.Status) error {
+			f.present(f.Cells[0], "the new version answers", waitTimeout, func(s *api.Status) error {
 				if w := s.Workloads[0]; w.State != "ok" || w.Ready != 3 {
 					return fmt.Errorf("%s: %s", w.State, w.Reason)
 				}
@@ -85,7 +84,6 @@ func TestAHostThatMovesIsFollowed(t *testing.T) {
 	}
 }
 
-// A cell that an operator has tied to an address of which the host no longer has anything says so (F158).
 // Covers: F158.
 func TestABoundAddressThatVanishesIsCritical(t *testing.T) {
 	t.Parallel()
@@ -116,8 +114,7 @@ func TestABoundAddressThatVanishesIsCritical(t *testing.T) {
 	})
 }
 
-// A runnerd that keeps its connection and does nothing is as bad as one that is gone, and status says which cell
-// waits for it and that it does not answer (F134). This takes the 20 s that a runnerd may be away.
+// A connected but unresponsive runnerd raises an alarm after 20 s.
 // Covers: F134.
 func TestAHungRunnerdIsCritical(t *testing.T) {
 	t.Parallel()
@@ -147,7 +144,7 @@ func TestAHungRunnerdIsCritical(t *testing.T) {
 	if n, err := cell.SignalProgram("runnerd", unix.SIGCONT); n != 1 || err != nil {
 		t.Fatal(n, err)
 	}
-	f.present(cell, "the update goes on", patience, func(s *api.Status) error {
+	f.present(cell, "the update goes on", waitTimeout, func(s *api.Status) error {
 		if w := s.Workloads[0]; w.State != "ok" || s.NeedsHuman || s.Cell.Helpers[0].SilentSeconds != 0 {
 			return fmt.Errorf("%s: %s, %+v", w.State, w.Reason, s.Alarms)
 		}
@@ -155,10 +152,9 @@ func TestAHungRunnerdIsCritical(t *testing.T) {
 	})
 }
 
-// A cell that is cut off says so before anything else, calls nobody alive whom it does not reach, and shows no figures
-// that are of the past (F64, F66).
+// An isolated cell reports that first, and shows neither unreachable peers as alive nor their stale usage.
 // Covers: F66.
-func TestACellThatIsCutOffSaysSoFirst(t *testing.T) {
+func TestIsolatedCellStatusEndToEnd(t *testing.T) {
 	t.Parallel()
 	needRoot(t, "takes a link away")
 	f := start(t, 3)
@@ -174,10 +170,10 @@ func TestACellThatIsCutOffSaysSoFirst(t *testing.T) {
 		}
 		return nil
 	})
-	f.present(cell, "no figures of the others", 5*time.Second, func(s *api.Status) error {
+	f.present(cell, "peer usage to disappear", 5*time.Second, func(s *api.Status) error {
 		for _, c := range s.Cells {
 			if !c.Self && (c.CPUPercent != nil || c.MemoryPercent != nil) {
-				return fmt.Errorf("%s has figures", c.ID)
+				return fmt.Errorf("%s has usage data", c.ID)
 			}
 		}
 		return nil

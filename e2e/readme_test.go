@@ -15,8 +15,8 @@ import (
 	"colloid.net/runnerd/image/imagetest"
 )
 
-// readmeCommands are the commands of a section of the README, from the first apply on: what comes before starts
-// the cells, which the fixture does.
+// readmeCommands returns the commands in a README section from the first apply on. The fixture replaces the earlier
+// ones, which start the cells.
 func readmeCommands(t *testing.T, section string) (commands [][]string) {
 	t.Helper()
 	text, err := os.ReadFile("../README.md")
@@ -37,7 +37,6 @@ func readmeCommands(t *testing.T, section string) (commands [][]string) {
 	return commands
 }
 
-// Who follows the README gets what it says.
 func TestReadmeWalkWorks(t *testing.T) {
 	t.Parallel()
 	f := start(t, 2)
@@ -59,8 +58,7 @@ func TestReadmeWalkWorks(t *testing.T) {
 	f.run(f.Cells[0], 0, "delete", "hello")
 }
 
-// The same for containers: the words of the README, with an image of the test's registry for the one of the internet, on
-// fresh state directories.
+// The test registry's image replaces the public one.
 func TestReadmeContainersWork(t *testing.T) {
 	t.Parallel()
 	c := startContainers(t, nil)
@@ -93,7 +91,7 @@ func TestReadmeContainersWork(t *testing.T) {
 	}
 }
 
-// answersOf waits until so many replicas answer at their published ports and returns what they said.
+// answersOf waits for the given number of replicas to respond on their published ports and returns the responses.
 func (c *containers) answersOf(key string, replicas int) (answers []string) {
 	c.t.Helper()
 	c.waitLong(fmt.Sprintf("%d answers of %s", replicas, key), func(ctx context.Context) (err error) {

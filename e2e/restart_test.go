@@ -46,8 +46,7 @@ func (f *fixture) hammer(cells []*cluster.Cell) (stop func(what string)) {
 	}
 }
 
-// Every daemon of a cell ends alone, by kill -9 or by SIGTERM, while requests run: the workloads keep their
-// processes and no request fails (F134, F5). A file that is applied again changes nothing (F156).
+// Killing any daemon under load restarts no workload and fails no request. Reapplying changes nothing.
 // Covers: F134.
 func TestDaemonsDieAndWorkloadsLive(t *testing.T) {
 	f := start(t, 3)
@@ -69,7 +68,7 @@ func TestDaemonsDieAndWorkloadsLive(t *testing.T) {
 				endProgram(t, cell, program, signal)
 			}
 			f.wait("the cells to be active", func(ctx context.Context) error { return active(ctx, holders) })
-			if err := f.WaitConverged(t.Context(), patience); err != nil {
+			if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 				t.Fatal(err)
 			}
 			took := time.Since(began)
@@ -117,8 +116,7 @@ func active(ctx context.Context, cells []*cluster.Cell) error {
 	return nil
 }
 
-// Single processes are killed at random under load, the shims of the instances among them: no workload stops, none is
-// started twice (F134).
+// Killing daemons and shims at random never stops or duplicates a workload.
 // Covers: F134.
 func TestRandomDeathsOfDaemons(t *testing.T) {
 	t.Parallel()
@@ -153,7 +151,7 @@ func TestRandomDeathsOfDaemons(t *testing.T) {
 	}
 	t.Logf("deaths: %v", deaths)
 	f.wait("the cells to be active", func(ctx context.Context) error { return active(ctx, f.Cells) })
-	if err := f.WaitConverged(t.Context(), patience); err != nil {
+	if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
 	f.answers(f.Cells[0], 3)
@@ -161,8 +159,8 @@ func TestRandomDeathsOfDaemons(t *testing.T) {
 	same(t, "processes at the end", before, f.instances())
 }
 
-// A daemon that panics ends with status 2, as one does that gets SIGABRT or SIGQUIT: it is started again like one that was
-// killed, workloads keep their processes, and status says how often that happened and what was said (F134).
+// A daemon that exits with status 2 is restarted without affecting workloads, and status shows the count and crash
+// output.
 // Covers: F134.
 func TestPanicsAreCrashes(t *testing.T) {
 	f := start(t, 2)
@@ -183,7 +181,7 @@ func TestPanicsAreCrashes(t *testing.T) {
 			return nil
 		})
 		f.wait("the cell to be active", func(ctx context.Context) error { return active(ctx, f.Cells) })
-		if err := f.WaitConverged(t.Context(), patience); err != nil {
+		if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -198,10 +196,9 @@ func TestPanicsAreCrashes(t *testing.T) {
 	})
 }
 
-// The founder dies right after its first cells have joined, then everything does; whatever the order they
-// come back in, it is one cluster with the same configuration (F4, D5).
+// The cells then restart in any order and must form one cluster with the same configuration.
 // Covers: F4.
-func TestFounderDiesRightAfterTheFirstJoin(t *testing.T) {
+func TestBootstrapCellDiesAfterFirstJoin(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
 	founder := f.Cells[0]
@@ -214,14 +211,14 @@ func TestFounderDiesRightAfterTheFirstJoin(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// The founder alone first: it must not found again, but look for those it met.
+	// Started alone, the first cell must look for its peers rather than bootstrap again.
 	for _, cell := range f.Cells {
 		if err := cell.Start(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(500 * time.Millisecond)
 	}
-	if err := f.WaitConverged(t.Context(), patience); err != nil {
+	if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
 	f.answers(founder, 2)

@@ -14,10 +14,9 @@ import (
 	"colloid.net/e2e/cluster"
 )
 
-// Signals reach the program, all that make sense, also while it reads nothing of an input that is full; the
-// second of those that ask to end ends the connection. And who is told nothing more by a daemon that was
-// killed hears of it soon.
-func TestSignalsOvertakeInputAndRestartsAreTold(t *testing.T) {
+// Signals reach a command whose input is blocked, and a second termination signal disconnects. Clients notice promptly
+// when a remote daemon dies.
+func TestExecSignalsAndDaemonRestarts(t *testing.T) {
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Cells: 2, PolicyLines: "exec hello\n" + line})
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(1, ""))
@@ -67,7 +66,7 @@ func TestSignalsOvertakeInputAndRestartsAreTold(t *testing.T) {
 	f.endsUnread(from, syscall.SIGINT, 255, "exec", "hello/0", "--", "yes")
 	f.endsUnread(from, syscall.SIGTERM, 130, "cp", "hello/0:zeros", "/dev/stdout")
 
-	// The daemon of the other end: of a copy under way, of a program, and of a log.
+	// Kill the remote daemon during a copy, an exec and a log stream.
 	large := filepath.Join(t.TempDir(), "large")
 	randomFile(t, large, 64<<20)
 	for range 2 {
@@ -88,8 +87,7 @@ func TestSignalsOvertakeInputAndRestartsAreTold(t *testing.T) {
 	f.answers(from, 1)
 }
 
-// endsUnread lets a command fill a pipe that nobody reads and sends it a signal, twice. It must end all the
-// same.
+// endsUnread checks that two signals stop a command that is blocked on a full output pipe.
 func (f *fixture) endsUnread(from *cluster.Cell, signal syscall.Signal, exit int, arguments ...string) {
 	f.t.Helper()
 	read, write, err := os.Pipe()
@@ -122,7 +120,7 @@ func (f *fixture) endsUnread(from *cluster.Cell, signal syscall.Signal, exit int
 	}
 }
 
-// Followers of one user, forty of them, leave room for everybody; a refusal is whole and has status 1.
+// Forty log followers from one user do not lock out other commands. Excess ones exit with status 1.
 // Covers: F136.
 func TestFollowersLeaveRoomForCommands(t *testing.T) {
 	needRoot(t, "runs commands as another user")
@@ -159,7 +157,7 @@ func TestFollowersLeaveRoomForCommands(t *testing.T) {
 		c.Process.Kill()
 	}
 
-	// Many programs at once: whoever is refused hears why.
+	// Each rejected exec reports the reason.
 	const many = 100
 	type outcome struct {
 		result cluster.Result

@@ -17,10 +17,10 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// standsBy waits until one cell says of itself that it stands by for a workload, in a state.
-func (f *fixture) standsBy(name, state string) (cell *cluster.Cell) {
+// failoverCandidate waits for a cell to report that it is a workload's failover candidate, in the given state.
+func (f *fixture) failoverCandidate(name, state string) (cell *cluster.Cell) {
 	f.t.Helper()
-	f.wait("a cell to stand by, "+state, func(ctx context.Context) error {
+	f.wait("a failover candidate in state "+state, func(ctx context.Context) error {
 		var said strings.Builder
 		for _, cell = range f.Running() {
 			text, err := cell.Command(ctx, "explain", name)
@@ -34,18 +34,17 @@ func (f *fixture) standsBy(name, state string) (cell *cluster.Cell) {
 	return cell
 }
 
-// Where a replica would go next, its image is there already: when the registry has gone and no other cell may give
-// anything, a death costs no copy.
-func TestStandby_AReplicaMovesWithoutTheRegistry(t *testing.T) {
+// The failover candidate has prefetched the image, so it needs neither the registry nor peers.
+func TestFailoverWithoutRegistry(t *testing.T) {
 	t.Parallel()
 	c := startContainers(t, func(string, int) string { return "share_images none\n" })
 	c.push("web:1", "one", nil)
 	c.run(c.Cells[0], 0, "apply", "-f", c.webFile(c.in("web:1"), 2))
 	before := c.serve(2, "one")
-	third := c.standsBy("web", "prepared")
+	third := c.failoverCandidate("web", "prepared")
 	for _, i := range before {
 		if i.cell == third {
-			t.Errorf("%s stands by and has a copy", third.Name)
+			t.Errorf("%s is the failover candidate but runs an instance", third.Name)
 		}
 	}
 	c.registry.Wrap(unreachable)
@@ -89,8 +88,7 @@ func (c *containers) updateWaits(words ...string) {
 	})
 }
 
-// Copies at a port of their hosts, which must end before their successors begin, serve on while those cannot be fetched:
-// a digest that the registry does not have, and an image without its layers. What can be fetched then replaces them (F75).
+// Instances with a host port keep serving while the new image cannot be pulled, and are replaced once it can.
 // Covers: F75.
 func TestAnUpdateThatCannotBeFetchedFailsNoRequest(t *testing.T) {
 	t.Parallel()
@@ -120,8 +118,8 @@ func TestAnUpdateThatCannotBeFetchedFailsNoRequest(t *testing.T) {
 	}
 }
 
-// sinceStart is how long a copy took from the action that started it to ready, as its cell's runnerd wrote it down and its
-// meshd saw it. It looks again and again, so it is to be called before the copy is there.
+// sinceStart polls for an instance and returns the time from its start command to readiness. Call it before the
+// instance starts.
 func (f *fixture) sinceStart(cell *cluster.Cell, key string) (took time.Duration) {
 	f.t.Helper()
 	client, err := api.Dial(cell.Socket())
@@ -129,7 +127,7 @@ func (f *fixture) sinceStart(cell *cluster.Cell, key string) (took time.Duration
 		f.t.Fatal(err)
 	}
 	defer client.Close()
-	for end := time.Now().Add(patience); ; time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(waitTimeout); ; time.Sleep(10 * time.Millisecond) {
 		var status api.Status
 		if err := client.DoJSON(api.CodeStatus, []byte{0}, &status); err != nil {
 			f.t.Fatal(err)
@@ -139,7 +137,7 @@ func (f *fixture) sinceStart(cell *cluster.Cell, key string) (took time.Duration
 			break
 		}
 		if time.Now().After(end) {
-			f.t.Fatalf("%s has no ready copy of %s after %v: %+v", cell.Name, key, patience, w)
+			f.t.Fatalf("%s has no ready copy of %s after %v: %+v", cell.Name, key, waitTimeout, w)
 		}
 	}
 	ready := time.Now()
@@ -165,14 +163,12 @@ func startedAt(cell *cluster.Cell, key string) (at time.Time, err error) {
 	return at, err
 }
 
-// The module of a replica that moves is compiled where it goes: a start there takes a part of what one takes that
-// compiles.
-func TestStandby_AModuleMovesWithoutACompilation(t *testing.T) {
+func TestModuleFailoverUsesPrecompiledCode(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
 	holders, others := f.modules()
-	if third := f.standsBy("hello-wasm", "prepared"); third != others[0] {
-		t.Fatalf("%s stands by, and the copies are on %s and %s", third.Name, holders[0].Name, holders[1].Name)
+	if third := f.failoverCandidate("hello-wasm", "prepared"); third != others[0] {
+		t.Fatalf("%s is the failover candidate, and the instances are on %s and %s", third.Name, holders[0].Name, holders[1].Name)
 	}
 	if err := holders[0].Kill(); err != nil {
 		t.Fatal(err)
@@ -188,7 +184,7 @@ func TestStandby_AModuleMovesWithoutACompilation(t *testing.T) {
 	cold := f.sinceStart(others[0], "wasm.cold")
 	t.Logf("a start took %v, one that compiles %v", warm, cold)
 	if warm > cold/2 {
-		t.Errorf("a start of what was prepared took %v, one that compiles %v", warm, cold)
+		t.Errorf("precompiled start took %v, cold start took %v", warm, cold)
 	}
 	if got := f.run(others[0], 0, "wasm", "invoke", "hello-wasm", "x"); !strings.HasPrefix(got, "hello x from cell ") {
 		t.Errorf("%q", got)

@@ -22,12 +22,11 @@ import (
 	"colloid.net/internal/testtier"
 )
 
-// Every frame on the links of three real cells is looked at while a cell joins, a secret and a file are distributed,
-// logs are read, a program runs and files are copied, each with a text of its own in it: none shows, nor the
-// cluster's key. That the look sees what is plain is shown by an answer over HTTP (F12, F17, F83, F154).
+// No marker text or cluster key appears on the wire during a join, secret distribution, logs, exec or cp. A plain HTTP
+// response confirms that the capture works.
 // Covers: F12, F17.
 func TestCapturedDatagramsHoldNoSecrets(t *testing.T) {
-	needRoot(t, "reads what passes the network")
+	needRoot(t, "captures packets")
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Cells: 3, PolicyLines: "exec *\n" + line})
 	first, last := f.Cells[0], f.Cells[2]
@@ -48,7 +47,7 @@ func TestCapturedDatagramsHoldNoSecrets(t *testing.T) {
 	if err := last.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.RemoveAll(last.Directory); err != nil { // it joins as somebody new
+	if err := os.RemoveAll(last.Directory); err != nil { // so that it joins as a new cell
 		t.Fatal(err)
 	}
 	if err := last.Start(t.Context()); err != nil {
@@ -58,7 +57,7 @@ func TestCapturedDatagramsHoldNoSecrets(t *testing.T) {
 		if raw, err := os.ReadFile(filepath.Join(last.Directory, "meshd", "cluster")); err != nil || len(raw) < 33 {
 			return fmt.Errorf("%d bytes: %w", len(raw), err)
 		}
-		return last.WaitActive(ctx, patience)
+		return last.WaitActive(ctx, waitTimeout)
 	})
 	directory := t.TempDir()
 	secret := filepath.Join(directory, "secret")
@@ -105,8 +104,7 @@ func TestCapturedDatagramsHoldNoSecrets(t *testing.T) {
 	}
 }
 
-// apart makes a cell's host refuse everything to some others, which it cannot talk to then: it stands behind a
-// router that lets nobody in.
+// apart blocks a cell's traffic to the others. Its NAT blocks the reverse direction.
 func apart(t *testing.T, cell *cluster.Cell, others ...*cluster.Cell) {
 	t.Helper()
 	for _, other := range others {
@@ -139,9 +137,8 @@ func received(cell *cluster.Cell) (bytes int) {
 	return bytes
 }
 
-// A copy between two cells behind symmetric routers, one of which talks to the cells 1 and 2 alone and the other to 3
-// and 4, so that all of it passes two relays; these are killed on the way, on either side in turn, and come back
-// later. The copy ends well and every byte is as it was (STREAM-3, F36, F150).
+// A copy between two symmetric NATs passes through two relays, which are killed and restarted in turn. The file must
+// arrive intact (STREAM-3).
 // Covers: STREAM-3, F36.
 func TestCopyThroughTwoRelaysThatAreKilled(t *testing.T) {
 	needRoot(t, "makes namespaces with routers between them")
@@ -241,7 +238,7 @@ func (f *fixture) waitReceived(transfer *command, cell *cluster.Cell, bytes int)
 	}
 }
 
-// busiest is the cell at whose link most arrives now.
+// busiest returns the cell that is receiving the most traffic.
 func busiest(cells []*cluster.Cell) *cluster.Cell {
 	before := make([]int, len(cells))
 	for i, cell := range cells {

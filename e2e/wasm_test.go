@@ -87,8 +87,7 @@ func (f *fixture) callBetweenModules() {
 	}
 }
 
-// endRunaways: an endless loop ends at its deadline, endless recursion as a trap, and memory at the limit, on every
-// cell; the worker is there afterwards (F142, F144).
+// endRunaways checks that the worker survives an infinite loop, infinite recursion and memory exhaustion.
 func (f *fixture) endRunaways(cell *cluster.Cell) {
 	f.t.Helper()
 	began := time.Now()
@@ -107,9 +106,7 @@ func (f *fixture) endRunaways(cell *cluster.Cell) {
 	}
 }
 
-// TestModulesAreInvokedThroughTheCommandLine is the whole way: a module in Go, placed on two of three
-// cells, invoked on both, counting in the cluster's state; a cell without an instance has another one do it;
-// a killed meshd and a killed runnerd find the worker again.
+// A Go module runs on two of three cells and is invoked from all three. Its worker survives meshd and runnerd crashes.
 // Covers: EXEC-4, F144.
 func TestModulesAreInvokedThroughTheCommandLine(t *testing.T) {
 	t.Parallel()

@@ -11,7 +11,7 @@ import (
 	"colloid.net/runnerd/shim"
 )
 
-// adoptAll finds the instances of a runnerd that was here before (F134).
+// adoptAll adopts the instances of the previous runnerd.
 func (s *Supervisor) adoptAll() {
 	root := filepath.Join(s.options.Directory, instancesDirName)
 	entries, err := os.ReadDir(root)
@@ -64,8 +64,8 @@ func (s *Supervisor) adopt(id InstanceID, directory string) {
 	}
 }
 
-// adoptUnsettled is for an instance whose process does not run: its shim may be about to start it, may
-// be writing down how it ended, or has gone without a trace.
+// adoptUnsettled adopts an instance whose process is not running. Its shim may be starting it, recording its exit, or
+// dead.
 func (s *Supervisor) adoptUnsettled(i *instance) {
 	i.stopTimers()
 	i.phase = phaseLaunching
@@ -87,8 +87,8 @@ func (s *Supervisor) adoptUnsettled(i *instance) {
 	}()
 }
 
-// discard removes an instance that cannot be adopted: one of another boot, or with a broken record.
-// In the latter case something may still run.
+// discard removes an instance from a previous boot or with a corrupt record. In the latter case, processes may still be
+// running.
 func (s *Supervisor) discard(id InstanceID, directory string, i *instance) {
 	r := backend.Run{Directory: directory, Process: backend.LoadProcess(filepath.Join(directory, shim.FileRun)),
 		Shim: backend.LoadProcess(filepath.Join(directory, shim.FileShim)), Groups: s.options.Groups, Release: s.release}
@@ -107,7 +107,7 @@ func (s *Supervisor) discard(id InstanceID, directory string, i *instance) {
 	s.announceGone(gone)
 }
 
-// graceOf is the grace of a stop that nobody gave a grace for.
+// graceOf returns the instance's default stop grace period.
 func graceOf(i *instance) time.Duration {
 	if i.spec != nil && i.spec.StopGraceSeconds > 0 {
 		return time.Duration(i.spec.StopGraceSeconds) * time.Second

@@ -16,12 +16,12 @@ import (
 	"colloid.net/workload"
 )
 
-// Bounds of what is attached at a time. What goes beyond is refused with the sentence.
+// Limits on concurrent attachments. Requests above them are rejected.
 const (
 	attachesMax = 32  // descriptors being made
 	logsMax     = 256 // logs being read
-	execsMax    = 64  // programs and copies inside instances
-	usagesMax   = 32  // figures being watched
+	execsMax    = 64  // exec and cp sessions
+	usagesMax   = 32  // usage streams
 )
 
 // attachments serves Attach commands and counts the open ones across sessions. It belongs to the loop's goroutine.
@@ -60,7 +60,7 @@ func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 		return nil
 	}
 	if from.attaching >= attachesMax {
-		return refuse("%d descriptors are being made already: try again", attachesMax)
+		return refuse("%d attach requests are already in progress: try again", attachesMax)
 	}
 	if i == nil {
 		return refuse("instance %s does not exist on this host", id)
@@ -90,7 +90,7 @@ func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 			return nil
 		}
 	}
-	return refuse("instance %s has nothing of this kind to attach to", id)
+	return refuse("instance %s does not support this kind of attachment", id)
 }
 
 func because(reason string) string {
@@ -116,7 +116,7 @@ func (a *attachments) pass(from *session, channel uint64, open func() (*os.File,
 	}()
 }
 
-// attached answers an Attach. An answer that finds no room in the ring is lost, as meshd expects of any.
+// attached replies to an Attach. The reply is dropped if the ring is full, which meshd tolerates.
 func (a *attachments) attached(to *session, channel uint64, err error) {
 	if a.supervisor.session != to {
 		return
@@ -135,7 +135,7 @@ func (a *attachments) attachLogs(from *session, channel uint64, i *instance, m *
 		a.attached(from, channel, fmt.Errorf("it never ran on this host%s", because(i.reason)))
 		return
 	case a.logs >= logsMax:
-		a.attached(from, channel, fmt.Errorf("%d logs are being read on this host already: end one", logsMax))
+		a.attached(from, channel, fmt.Errorf("%d logs are being read on this host already: close one", logsMax))
 		return
 	}
 	directory := i.directory
@@ -166,7 +166,7 @@ func (a *attachments) attachPipe(from *session, channel uint64, count *int, serv
 			defer write.Close()
 			stop := make(chan struct{})
 			defer close(stop)
-			go func() { // a runnerd that ends does not wait for readers
+			go func() { // do not wait for readers at shutdown
 				select {
 				case <-a.supervisor.quit:
 					cancel()
@@ -183,7 +183,7 @@ func (a *attachments) attachPipe(from *session, channel uint64, count *int, serv
 	})
 }
 
-// pipeSink gathers frames for the reader of a pipe, who may be slow.
+// pipeSink buffers frames for a pipe whose reader may be slow.
 type pipeSink struct {
 	context context.Context
 	file    *os.File
@@ -191,7 +191,7 @@ type pipeSink struct {
 	payload []byte
 }
 
-var errReaderGone = errors.New("nobody reads any more")
+var errReaderGone = errors.New("the reader closed the stream")
 
 const pipeBlock = 16 << 10
 
@@ -233,7 +233,7 @@ func (p *pipeSink) Present() error {
 	return p.flush()
 }
 
-// Idle implements logs.Sink: what waits goes out, and a reader that left is noticed.
+// Idle implements logs.Sink. It flushes buffered frames and detects a closed reader.
 func (p *pipeSink) Idle() error {
 	if err := p.flush(); err != nil {
 		return err
@@ -258,7 +258,7 @@ func (p *pipeSink) alive() error {
 	return nil
 }
 
-// pause waits, unless there is nobody to wait for.
+// pause sleeps for d, or returns an error if the reader is gone.
 func (p *pipeSink) pause(d time.Duration) error {
 	for end := time.Now().Add(d); time.Now().Before(end); {
 		if err := p.alive(); err != nil {

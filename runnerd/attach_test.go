@@ -42,7 +42,7 @@ func oneGrant(t *testing.T, key string) []byte {
 	return raw
 }
 
-// operatorSession is one program in an instance, seen from meshd.
+// operatorSession is meshd's end of an exec stream.
 type operatorSession struct {
 	t      *testing.T
 	file   *os.File
@@ -67,7 +67,7 @@ func newSession(t *testing.T, file *os.File) *operatorSession {
 	return &operatorSession{t: t, file: file, frames: attach.NewWriter(file), reader: attach.NewReader(file)}
 }
 
-// step takes one frame; it returns the exit at the end.
+// step reads one frame and returns the exit status if it was the last.
 func (s *operatorSession) step() *attach.Exit {
 	s.t.Helper()
 	_ = s.file.SetReadDeadline(time.Now().Add(runnerdtest.Timeout))
@@ -114,7 +114,7 @@ func (s *operatorSession) until(text string) {
 	}
 }
 
-// checkPrograms is what holds for every runtime with programs.
+// checkPrograms tests the exec behaviour common to processes and containers.
 func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID) {
 	shell := func(script string) *runnerpb.Exec { return &runnerpb.Exec{Arguments: []string{"sh", "-c", script}} }
 	s := openSession(t, c, id, shell("echo out; echo err >&2; exit 3"))
@@ -172,21 +172,21 @@ func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID) {
 		t.Fatalf("%+v", exit)
 	}
 
-	// A signal, and an operator who leaves: both end it. A child that stays does not hold the end up.
+	// A signal or a disconnect stops the command. A surviving child does not delay the exit.
 	s = openSession(t, c, id, shell("echo up; exec sleep 1000"))
 	s.until("up")
 	s.frames.Write(attach.KindSignal, []byte{byte(unix.SIGTERM)})
 	if exit := s.exit(); exit.Code != 143 {
 		t.Fatalf("%+v", exit)
 	}
-	// The same while it reads nothing of what was sent before, as much as an operator may.
+	// The same holds while the input window is full.
 	in = shell("echo up; exec sleep 1000")
 	in.Input = true
 	s = openSession(t, c, id, in)
 	s.until("up")
 	_ = s.file.SetWriteDeadline(time.Now().Add(runnerdtest.Timeout))
 	if err := s.frames.Write(attach.KindInput, make([]byte, attach.InputAhead)); err != nil {
-		t.Fatalf("input that nobody reads: %v", err)
+		t.Fatalf("writing unread input: %v", err)
 	}
 	s.frames.Write(attach.KindSignal, []byte{byte(unix.SIGUSR1)})
 	if exit := s.exit(); exit.Code != 128+int32(unix.SIGUSR1) {
@@ -283,8 +283,7 @@ func TestExecInAProcess(t *testing.T) {
 	}
 }
 
-// A runnerd that is killed takes the programs of operators with it, at the latest when the next begins; the
-// workload stays.
+// Exec processes die with runnerd, at the latest when it restarts. The workload survives.
 // Covers: F137.
 func TestExecEndsWithRunnerd(t *testing.T) {
 	h := newHost(t)
@@ -325,7 +324,7 @@ func TestExecInAContainer(t *testing.T) {
 	checkCopies(t, client, id, "/tmp/")
 }
 
-// The policy closes programs again for what runs already, and says what to add.
+// A policy change also applies to running instances, and the error names the statement to add.
 // Covers: F137.
 func TestExecIsOffByDefault(t *testing.T) {
 	h := newHost(t)
@@ -344,8 +343,7 @@ func TestExecIsOffByDefault(t *testing.T) {
 	}
 }
 
-// Logs are served in every phase; readers beyond the bound are refused with the reason, and those that leave
-// make room.
+// Logs are available in every phase. Excess readers are rejected until others disconnect.
 // Covers: F147.
 func TestLogsAreServedAndBounded(t *testing.T) {
 	h := newHost(t)

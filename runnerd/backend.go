@@ -16,8 +16,7 @@ import (
 	"colloid.net/workload"
 )
 
-// containerImages is where containers come from, nil where this runnerd can run none: their ids can only
-// be given by root.
+// containerImages returns the image source, or nil if runnerd is not root and so cannot run containers.
 func (s *Supervisor) containerImages() oci.Images {
 	if s.options.Images != nil {
 		return s.options.Images
@@ -28,7 +27,7 @@ func (s *Supervisor) containerImages() oci.Images {
 	return s.images
 }
 
-// checkLimits refuses a container whose limits this host cannot hold (F141).
+// checkLimits rejects a container whose limits this host cannot enforce.
 func (s *Supervisor) checkLimits(spec *workload.Spec) error {
 	if spec.Runtime != workload.RuntimeOCI || s.policy.AllowUnlimited {
 		return nil
@@ -39,8 +38,8 @@ func (s *Supervisor) checkLimits(spec *workload.Spec) error {
 		wanted     bool
 	}{{"cpu", spec.CPUMillicores > 0}, {"memory", spec.MemoryMiB > 0}, {"pids", spec.PidsMax > 0}} {
 		if limit.wanted && slices.Contains(missing, limit.controller) {
-			return fmt.Errorf("this host has no control group controller %s for the limit that the workload asks for: "+
-				"give runnerd one (Delegate=yes), or write allow_unlimited in its policy", limit.controller)
+			return fmt.Errorf("this host has no cgroup controller %s to enforce the workload's limit: "+
+				"delegate it to runnerd (Delegate=yes), or add allow_unlimited to its policy", limit.controller)
 		}
 	}
 	return nil
@@ -54,7 +53,7 @@ func (s *Supervisor) check(spec *workload.Spec) (policy.Permit, error) {
 	}
 	_, repository, err := image.Normalize(spec.Image)
 	if err != nil {
-		return policy.Permit{}, fmt.Errorf("%.200q is no reference of an image: %w", spec.Image, err)
+		return policy.Permit{}, fmt.Errorf("invalid image reference %.200q: %w", spec.Image, err)
 	}
 	if err := s.policy.CheckImage(repository); err != nil {
 		return policy.Permit{}, err

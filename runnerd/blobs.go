@@ -14,11 +14,10 @@ import (
 	"colloid.net/runnerd/policy"
 )
 
-// blobPatience bounds how long meshd may take to find a cell that has a blob: it asks three of them.
-const blobPatience = 12 * time.Second
+// blobTimeout is how long meshd has to find a cell with a blob. It tries up to three.
+const blobTimeout = 12 * time.Second
 
-// blobRequests are the blobs that meshd was asked to get from other cells (F76). It belongs to the loop's
-// goroutine.
+// blobRequests tracks the blobs requested from other cells through meshd. Only the supervisor goroutine accesses it.
 type blobRequests struct {
 	number  uint64
 	waiting map[uint64]*blobRequest
@@ -26,7 +25,7 @@ type blobRequests struct {
 
 type blobRequest struct {
 	session *session
-	answer  chan blobAnswer // has room for the one there is
+	answer  chan blobAnswer // buffered
 }
 
 type blobAnswer struct {
@@ -50,13 +49,13 @@ func (p peers) Blob(ctx context.Context, image, digest [32]byte, offset int64, a
 	if err != nil {
 		return nil, 0, err
 	}
-	timer := time.NewTimer(blobPatience)
+	timer := time.NewTimer(blobTimeout)
 	defer timer.Stop()
 	select {
 	case answer := <-request.answer:
 		return answer.file, answer.cell, answer.err
 	case <-timer.C:
-		err = fmt.Errorf("meshd did not find a cell within %v", blobPatience)
+		err = fmt.Errorf("meshd did not find a cell within %v", blobTimeout)
 	case <-ctx.Done():
 		err = ctx.Err()
 	case <-s.quit:
@@ -83,7 +82,7 @@ func (s *Supervisor) askForBlob(request *blobRequest, image, digest [32]byte, of
 		Number: s.blobs.number, Image: image[:], Digest: digest[:], Offset: uint64(offset), Avoid: avoid,
 	}
 	if !s.session.Send(&runnerpb.Event{Body: &runnerpb.Event_Wanted{Wanted: wanted}}) {
-		return 0, errors.New("meshd has too much to do")
+		return 0, errors.New("meshd is busy")
 	}
 	if s.blobs.waiting == nil {
 		s.blobs.waiting = map[uint64]*blobRequest{}
@@ -92,7 +91,7 @@ func (s *Supervisor) askForBlob(request *blobRequest, image, digest [32]byte, of
 	return wanted.Number, nil
 }
 
-// take gives an answer to who waits for it, if somebody does.
+// take removes and returns a pending request, or returns nil.
 func (b *blobRequests) take(from *session, number uint64) *blobRequest {
 	request := b.waiting[number]
 	if request == nil || request.session != from {
@@ -102,7 +101,7 @@ func (b *blobRequests) take(from *session, number uint64) *blobRequest {
 	return request
 }
 
-// refused takes the answer that no cell gives it.
+// refused handles meshd's reply that no cell has a blob.
 func (b *blobRequests) refused(from *session, m *runnerpb.NoBlob) {
 	if request := b.take(from, m.Wanted); request != nil {
 		err := fmt.Errorf("%.200q", m.Reason)
@@ -113,7 +112,7 @@ func (b *blobRequests) refused(from *session, m *runnerpb.NoBlob) {
 	}
 }
 
-// disconnected ends what waits for a meshd that is not connected any more.
+// disconnected fails the pending requests of a closed session.
 func (b *blobRequests) disconnected(from *session) {
 	for number, request := range b.waiting {
 		if request.session == from {
@@ -127,7 +126,7 @@ func (b *blobRequests) disconnected(from *session) {
 func (a *attachments) attachSink(from *session, channel uint64, m *runnerpb.BlobSink) {
 	request := a.supervisor.blobs.take(from, m.Wanted)
 	if request == nil {
-		a.attached(from, channel, errors.New("nobody waits for this blob any more"))
+		a.attached(from, channel, errors.New("no pending request for this blob"))
 		return
 	}
 	a.pass(from, channel, func() (*os.File, error) {
@@ -141,13 +140,13 @@ func (a *attachments) attachSink(from *session, channel uint64, m *runnerpb.Blob
 	})
 }
 
-// attachBlob gives a blob that another cell asked for, if the policy shares it.
+// attachBlob serves a blob to another cell, if policy allows.
 func (a *attachments) attachBlob(from *session, channel uint64, m *runnerpb.Blob) error {
 	if len(m.Digest) != 32 || m.Offset > 1<<62 {
 		return fmt.Errorf("attach names a blob by %d bytes at %d", len(m.Digest), m.Offset)
 	}
 	if from.attaching >= attachesMax {
-		a.attached(from, channel, fmt.Errorf("%d descriptors are being made already: try again", attachesMax))
+		a.attached(from, channel, fmt.Errorf("%d attach requests are already in progress: try again", attachesMax))
 		return nil
 	}
 	digest := image.Digest(m.Digest)
@@ -159,7 +158,7 @@ func (a *attachments) attachBlob(from *session, channel uint64, m *runnerpb.Blob
 	return nil
 }
 
-// sharing tells the image store what the policy says. It runs outside the loop.
+// sharing returns the image sharing policy. It must not run on the supervisor goroutine.
 func (s *Supervisor) sharing() policy.Sharing {
 	sharing := policy.ShareNone
 	s.do(func() { sharing = s.policy.ImagesShared })

@@ -17,10 +17,9 @@ import (
 	"colloid.net/runnerd"
 )
 
-// A pull asks for every blob with meshd first. What was pulled is given to other cells as files that can only be read,
-// as long as the policy shares it; each decision is written down (F76).
+// A pull tries peers first. Pulled blobs are served read-only while policy allows, and each decision is audited.
 // Covers: F76.
-func TestRunnerdAsksAndGivesBlobs(t *testing.T) {
+func TestRunnerdRequestsAndServesBlobs(t *testing.T) {
 	c := newContainers(t, "allow_unlimited")
 	client := c.connect()
 	spec := c.spec(v1.Config{Cmd: []string{"sleep", "1000"}})
@@ -59,7 +58,7 @@ func TestRunnerdAsksAndGivesBlobs(t *testing.T) {
 		"not shared any more": func() ([]byte, error) {
 			c.replacePolicy(strings.Join([]string{"registry " + c.registry.Host + " { http; private }", "pod_network none",
 				"allow_unlimited", "share_images none", ""}, "\n"))
-			client.Send(&runnerpb.Command{Body: &runnerpb.Command_List{List: &runnerpb.List{}}}) // it is read again
+			client.Send(&runnerpb.Command{Body: &runnerpb.Command_List{List: &runnerpb.List{}}}) // reloads the policy
 			return blob(spec.ImageDigest[:], 0)
 		},
 	} {
@@ -79,8 +78,8 @@ func TestRunnerdAsksAndGivesBlobs(t *testing.T) {
 	}
 	if _, err := client.Attach(runnerd.InstanceID{}, &runnerpb.Attach{What: &runnerpb.Attach_BlobSink{
 		BlobSink: &runnerpb.BlobSink{Wanted: 77, Cell: 5},
-	}}); err == nil || !strings.Contains(err.Error(), "nobody waits") {
-		t.Errorf("a sink that nobody asked for: %v", err)
+	}}); err == nil || !strings.Contains(err.Error(), "no pending request") {
+		t.Errorf("unrequested sink: %v", err)
 	}
 	client.Send(&runnerpb.Command{Body: &runnerpb.Command_NoBlob{NoBlob: &runnerpb.NoBlob{Wanted: 77}}}) // ignored
 	client.Stop(id, 0)

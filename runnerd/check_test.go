@@ -10,8 +10,8 @@ import (
 	"colloid.net/workload"
 )
 
-// TestACheckStartsNothingAndRefusesWhatAStartWould, also beside what has the port and all of the room now.
-func TestACheckStartsNothingAndRefusesWhatAStartWould(t *testing.T) {
+// A check applies the policy but ignores ports and capacity currently in use.
+func TestCheckValidatesWithoutStarting(t *testing.T) {
 	h := newHost(t)
 	h.writePolicy("instances 1\n")
 	client := runnerdtest.Attach(t, h.open())
@@ -41,9 +41,9 @@ func TestACheckStartsNothingAndRefusesWhatAStartWould(t *testing.T) {
 		t.Fatal(err)
 	}
 	h.replacePolicy(strings.Replace(string(text), "port 20000-60000", "port 19999-60000", 1))
-	check(spec(19999)) // what is forbidden no longer is withdrawn
+	check(spec(19999)) // clears the earlier denial
 	client.AwaitGone(refused)
 	if i := client.Instance(runs); i == nil || i.State != runnerpb.InstanceState_INSTANCE_STARTING {
-		t.Errorf("what ran: %v", i)
+		t.Errorf("running instance: %v", i)
 	}
 }

@@ -16,8 +16,7 @@ import (
 	"colloid.net/workload"
 )
 
-// FuzzCommand holds what meshd, which reads the network, may say to runnerd, which is root: whatever it is, on a host whose
-// policy allows nothing, nothing runs, the session goes on or ends, and the next one is served.
+// FuzzCommand sends arbitrary commands under a deny-all policy. Nothing may run, and the next session must work.
 func FuzzCommand(f *testing.F) {
 	spec := &workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/x"}
 	encoded, err := workload.Encode(spec)
@@ -122,7 +121,7 @@ func sessionOf(t *testing.T, s *Supervisor) *ring.Link {
 	return link
 }
 
-// listed reads what runnerd says of itself until a listing that follows a command is complete, or the session ends.
+// listed reads events until a listing after the given command is complete or the session closes.
 func listed(t *testing.T, link *ring.Link, after uint64) {
 	t.Helper()
 	buffer := make([]byte, ring.RecordMax)

@@ -14,8 +14,7 @@ import (
 	"colloid.net/workload"
 )
 
-// command carries out one command of a session. An error means that the peer breaks the protocol and
-// must be disconnected; everything else that is wrong with a command is an answer.
+// command handles one command. It returns an error only for a protocol violation, which closes the session.
 func (s *Supervisor) command(from *session, c *runnerpb.Command) error {
 	switch body := c.Body.(type) {
 	case *runnerpb.Command_Start:
@@ -44,9 +43,9 @@ func (s *Supervisor) command(from *session, c *runnerpb.Command) error {
 	return nil
 }
 
-// host takes where this host's instances answer now. What runs keeps what it was told when it began, since nobody
-// can change the environment of a process. The health check of a process or a module goes to the new address: if it does
-// not answer there, it is started again like one that hangs. A container never has the host's address.
+// host handles a change of the host's address. Running processes keep the old address in their environment, so their
+// health checks move to the new one and restart them if they do not respond there. Containers have their own addresses
+// and are unaffected.
 func (s *Supervisor) host(from *session, m *runnerpb.Host) error {
 	address, ok := netip.AddrFromSlice(m.Address)
 	if !ok {
@@ -62,7 +61,7 @@ func (s *Supervisor) host(from *session, m *runnerpb.Host) error {
 		i.moved = !container && i.ready != readinessReady && (i.phase == phaseRunning || i.phase == phaseLaunching)
 		s.write(i)
 		if i.phase == phaseRunning && !container {
-			s.running(i) // its health is asked for at the new address
+			s.running(i) // probe the new address
 		}
 	}
 	return nil
@@ -80,8 +79,7 @@ func instanceID(m *runnerpb.InstanceID) (InstanceID, error) {
 	return InstanceID{KeyHash: m.KeyHash, Slot: uint16(m.Slot), Digest: m.Digest}, nil
 }
 
-// start makes an instance run, or says that it runs, or why it does not. One that only asks, for when there will be room
-// for it, is answered if the policy forbids it.
+// start starts an instance or reports its current state. A check-only request gets a reply only if policy forbids it.
 func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	id, err := instanceID(m.Id)
 	if err != nil {
@@ -99,7 +97,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	i := &instance{id: id, specBytes: m.Spec, cell: m.CellId}
 	permit, err := s.admit(i, m)
 	if err == nil && (m.CheckOnly || m.PrepareOnly) {
-		_, err = s.check(i.spec) // of the image too, which a start asks about when it launches
+		_, err = s.check(i.spec) // includes the image, which a real start checks at launch
 	}
 	if err == nil && (m.CheckOnly || m.PrepareOnly) {
 		if denied := s.instances[id]; denied != nil {
@@ -137,7 +135,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 // admit checks everything about a Start that needs no file, and fills in the instance.
 func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error) {
 	if _, _, ok := workload.SplitKey(m.Key); !ok {
-		return policy.Permit{}, fmt.Errorf("%s is no workload key", quoteKey(m.Key))
+		return policy.Permit{}, fmt.Errorf("invalid workload key %s", quoteKey(m.Key))
 	}
 	i.key = m.Key
 	spec, err := workload.Decode(m.Spec)
@@ -179,21 +177,20 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 	if m.PrepareOnly && len(m.Environment)+len(m.Files) == 0 {
 		return permit, nil // nothing is started that could need them
 	}
-	if err := i.supply(m, permit); err != nil {
+	if err := i.setSecrets(m, permit); err != nil {
 		return policy.Permit{}, err
 	}
 	return permit, nil
 }
 
-// supplyAgain gives an instance the environment that a runnerd before this one knew, and starts it if it waited
-// for that.
+// supplyAgain restores an adopted instance's secrets, and launches it if it was waiting for them.
 func (s *Supervisor) supplyAgain(from *session, i *instance, m *runnerpb.Start) error {
 	if !i.awaitsEnvironment() {
 		return nil
 	}
 	permit, err := s.check(i.spec)
 	if err == nil {
-		err = i.supply(m, permit)
+		err = i.setSecrets(m, permit)
 	}
 	if err != nil {
 		s.audit.Denied(from.Source(), "start "+i.id.String()+" "+quoteKey(i.key), "environment refused: "+err.Error())
@@ -205,7 +202,7 @@ func (s *Supervisor) supplyAgain(from *session, i *instance, m *runnerpb.Start) 
 	return nil
 }
 
-// room checks the caps of the policy on what is here already.
+// room checks spec against the policy's capacity limits.
 func (s *Supervisor) room(spec *workload.Spec) error {
 	count, millicores, mebibytes := 0, uint64(spec.CPUMillicores), uint64(spec.MemoryMiB)
 	for _, i := range s.instances {
@@ -228,7 +225,7 @@ func (s *Supervisor) room(spec *workload.Spec) error {
 	return nil
 }
 
-// deny remembers a refusal. Beyond deniedMax the oldest is forgotten.
+// deny records a denial, evicting the oldest beyond deniedMax.
 func (s *Supervisor) deny(i *instance, reason error) {
 	s.dropDenial(i.id)
 	s.prefetch.Unpin(i.id)
@@ -257,7 +254,7 @@ func (s *Supervisor) dropDenial(id InstanceID) {
 	}
 }
 
-// stopCommand makes an instance not exist.
+// stopCommand stops and removes an instance.
 func (s *Supervisor) stopCommand(from *session, m *runnerpb.Stop) error {
 	id, err := instanceID(m.Id)
 	if err != nil {

@@ -41,7 +41,7 @@ func newContainers(t *testing.T, policy string) *containers {
 	return c
 }
 
-// endContainers ends what a failed test left running, so that the directory can be removed.
+// endContainers kills containers left by a failed test, so that the directory can be removed.
 func (c *containers) endContainers() {
 	directories, _ := filepath.Glob(filepath.Join(c.directory, "instances", "*"))
 	for _, directory := range directories {
@@ -83,7 +83,7 @@ func (c *containers) mounts() []string {
 	return list
 }
 
-// spec pushes an image with a configuration and gives a specification that runs it.
+// spec pushes an image and returns a spec that runs it.
 func (c *containers) spec(config v1.Config, arguments ...string) *workload.Spec {
 	c.t.Helper()
 	digest := c.registry.Push(c.t, "test/box:1", imagetest.Busybox(c.t, runtime.GOARCH, config))
@@ -102,9 +102,8 @@ func (c *containers) log(id runnerd.InstanceID) string {
 	return string(text)
 }
 
-// TestContainersLive takes one container through its life with the real daemon, a real registry and the
-// death of runnerd in between.
-func TestContainersLive(t *testing.T) {
+// This uses the real daemon and a registry, and kills runnerd midway.
+func TestContainerLifecycle(t *testing.T) {
 	c := newContainers(t, "allow_unlimited")
 	d := c.daemon(0)
 	d.Run(t)
@@ -176,7 +175,7 @@ func TestAContainerRestartsFresh(t *testing.T) {
 	}
 	client.Stop(id, 0)
 	client.AwaitGone(id)
-	// Its own words about what does not work.
+	// A start failure reports its cause.
 	spec.Arguments, spec.Command = nil, []string{"/bin/none"}
 	id = client.Start("spread.none", 0, spec)
 	client.Until("the reason", func() bool {
@@ -189,7 +188,7 @@ func TestAContainerRestartsFresh(t *testing.T) {
 	}
 }
 
-// TestVolumesKeepTheirOwners has files that outlive an instance whose ids another one does not get.
+// The next instance has a different ID range.
 // Covers: F139.
 func TestVolumesKeepTheirOwners(t *testing.T) {
 	c := newContainers(t, "allow_unlimited\nbind media "+t.TempDir()+" read_only")
@@ -281,7 +280,7 @@ func TestMemoryLimitKillsTheRightContainer(t *testing.T) {
 	}
 	for _, name := range groups.Names() {
 		if strings.HasPrefix(name, fmt.Sprintf("%016x-", id.KeyHash)) {
-			t.Errorf("control group %s is left", name)
+			t.Errorf("leaked cgroup %s", name)
 		}
 	}
 }

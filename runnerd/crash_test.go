@@ -18,7 +18,7 @@ import (
 	"colloid.net/runnerd/runnerdtest"
 )
 
-// daemon makes the command as a process for a host. uid 0 means the test's own user.
+// daemon returns a runnerd process for the host. uid 0 means the test's own user.
 func (h *host) daemon(uid int) *runnerdtest.Daemon {
 	return &runnerdtest.Daemon{Directory: h.directory, Policy: h.policy, UID: uid}
 }
@@ -27,7 +27,6 @@ func processOf(i *runnerpb.Instance) procfs.Process {
 	return procfs.Process{PID: int(i.Pid), StartTicks: i.StartTicks}
 }
 
-// TestWorkloadsSurviveRunnerd kills runnerd itself and lets a new one adopt.
 // Covers: F134.
 func TestWorkloadsSurviveRunnerd(t *testing.T) {
 	h := newHost(t)
@@ -53,7 +52,7 @@ func TestWorkloadsSurviveRunnerd(t *testing.T) {
 	}
 	before := size(h.instanceFile(id, "log"))
 	eventually(t, "more output", func() bool { return size(h.instanceFile(id, "log")) > before })
-	// It ends while no runnerd lives: the shim has its exit code.
+	// The workload exits while runnerd is down, and the shim records the exit code.
 	d.Kill()
 	_ = p.Signal(unix.SIGTERM)
 	eventually(t, "end", func() bool { return !p.Alive() })
@@ -72,7 +71,7 @@ func TestWorkloadsSurviveRunnerd(t *testing.T) {
 	}
 }
 
-// TestWorkloadsSurviveTheirShim kills the shim: the workload goes on and its output with it.
+// The workload keeps running and logging.
 // Covers: F134.
 func TestWorkloadsSurviveTheirShim(t *testing.T) {
 	h := newHost(t)
@@ -115,8 +114,7 @@ func (h *host) shimOf(id runnerd.InstanceID) procfs.Process {
 	return p
 }
 
-// TestRandomKillsNeverStartTwice kills runnerd, shims and workloads at random moments, also in
-// the middle of starts, and looks for doubles all the time.
+// This kills runnerd, shims and workloads at random while checking for duplicate processes.
 // Covers: F134.
 func TestRandomKillsNeverStartTwice(t *testing.T) {
 	h := newHost(t)
@@ -156,9 +154,8 @@ func TestRandomKillsNeverStartTwice(t *testing.T) {
 	eventually(t, "end", func() bool { return len(h.processes()) == 0 })
 }
 
-// TestStopGoesOnAfterRunnerdDied kills runnerd in the middle of a stop.
 // Covers: F134.
-func TestStopGoesOnAfterRunnerdDied(t *testing.T) {
+func TestStopResumesAfterRunnerdCrash(t *testing.T) {
 	h := newHost(t)
 	d := h.daemon(0)
 	d.Run(t)
@@ -175,9 +172,8 @@ func TestStopGoesOnAfterRunnerdDied(t *testing.T) {
 	eventually(t, "end", func() bool { return !p.Alive() && client.Count() == 0 })
 }
 
-// TestAnotherBootIsForgotten puts the state of another boot in place.
 // Covers: F134.
-func TestAnotherBootIsForgotten(t *testing.T) {
+func TestStateOfPreviousBootIsDiscarded(t *testing.T) {
 	h := newHost(t)
 	s := h.open()
 	client := runnerdtest.Attach(t, s)
@@ -193,7 +189,7 @@ func TestAnotherBootIsForgotten(t *testing.T) {
 	if err := os.WriteFile(state, []byte(other), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	// The process of the same id belongs to somebody else in this boot: make the record say so too.
+	// Make the record show that the PID now belongs to an unrelated process.
 	run := h.instanceFile(id, "run")
 	text, _ = os.ReadFile(run)
 	os.WriteFile(run, []byte(strings.ReplaceAll(string(text), procfs.BootID(), "another-boot")), 0o600)
@@ -206,10 +202,10 @@ func TestAnotherBootIsForgotten(t *testing.T) {
 	}
 }
 
-// TestWithoutRoot runs everything as uid 65534, as on a laptop (decision D2).
+// This runs everything as UID 65534.
 func TestWithoutRoot(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root to become somebody else")
+		t.Skip("needs root to switch users")
 	}
 	const uid = 65534
 	h := newHost(t)
@@ -254,7 +250,7 @@ func TestWithoutRoot(t *testing.T) {
 	}
 }
 
-// TestMemoryIsSmall holds the share of runnerd in the 80 MB of a cell.
+// runnerd must fit its share of a cell's 80 MB budget.
 func TestMemoryIsSmall(t *testing.T) {
 	h := newHost(t)
 	d := h.daemon(0)

@@ -14,18 +14,17 @@ import (
 // variableFiles tells a process where its files are.
 const variableFiles = "COLLOID_FILES"
 
-// awaitsEnvironment reports whether the instance cannot be started before a Start command brings what its
-// specification only names. Variables are kept in memory: on the disk they would be plain (F83).
+// awaitsEnvironment reports whether the instance needs a Start command to supply its secrets and files. They are never
+// persisted.
 func (i *instance) awaitsEnvironment() bool {
 	return i.spec != nil && i.spec.EnvironmentDigest != [32]byte{} && i.supplied == nil
 }
 
-// errNoEnvironment refuses a first start without what the specification names.
+// errNoEnvironment rejects a first Start that lacks the spec's environment.
 var errNoEnvironment = errors.New("the command lacks the secrets and files that the specification names")
 
-// supply takes the environment of a Start command. What breaks a rule is refused; meshd is not trusted to have
-// checked it.
-func (i *instance) supply(m *runnerpb.Start, permit policy.Permit) error {
+// setSecrets validates and stores the environment of a Start command. It does not trust meshd's validation.
+func (i *instance) setSecrets(m *runnerpb.Start, permit policy.Permit) error {
 	if i.spec.EnvironmentDigest == [32]byte{} {
 		if len(m.Environment)+len(m.Files)+len(m.Launch) > 0 {
 			return errors.New("the command brings secrets or files that the specification does not name")
@@ -39,7 +38,7 @@ func (i *instance) supply(m *runnerpb.Start, permit policy.Permit) error {
 	for _, text := range m.Environment {
 		name, value, ok := strings.Cut(text, "=")
 		if !ok {
-			return errors.New("a secret of the command is no variable")
+			return errors.New("a secret in the command is not NAME=value")
 		}
 		supplied.Variables = append(supplied.Variables, workload.Variable{Name: name, Value: value})
 	}

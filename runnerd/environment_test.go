@@ -47,8 +47,7 @@ func (h *host) onDisk(text string) (found string) {
 	return found
 }
 
-// F83: a process gets its secrets as variables and its files below $COLLOID_FILES; the secrets are in no file of
-// runnerd.
+// Secrets must not appear in any of runnerd's files.
 // Covers: F83.
 func TestProcessGetsSecretsAndFiles(t *testing.T) {
 	h := newHost(t)
@@ -85,7 +84,6 @@ func TestProcessGetsSecretsAndFiles(t *testing.T) {
 	client.AwaitGone(id)
 }
 
-// F83: a runnerd that was restarted asks for what it forgot, and starts nothing without it.
 // Covers: F83.
 func TestRestartedRunnerdAsksForTheSecrets(t *testing.T) {
 	h := newHost(t)
@@ -146,8 +144,7 @@ func TestHostileEnvironmentsAreRefused(t *testing.T) {
 	}
 }
 
-// An instance that was ready and fails its check for long is ended and started again; one that recovers in time
-// is not.
+// A ready instance whose check keeps failing is restarted, unless it recovers in time.
 // Covers: F158.
 func TestHangingInstanceIsRestarted(t *testing.T) {
 	h := newHost(t)
@@ -155,7 +152,7 @@ func TestHangingInstanceIsRestarted(t *testing.T) {
 	client := runnerdtest.Attach(t, h.open())
 	port := freePort(t)
 	spec := runnerdtest.Spec(h.binary, "listen")
-	spec.Restart = workload.RestartOnFailure // what ends because it hung has failed, whatever its exit code
+	spec.Restart = workload.RestartOnFailure // a hung instance counts as failed regardless of its exit code
 	spec.Ports = []workload.Port{{Host: port, Container: port}}
 	spec.Health = workload.Health{Kind: workload.HealthHTTP, Port: port, Path: "/", IntervalMillisecond: 100,
 		FailuresMax: 1}

@@ -17,7 +17,7 @@ import (
 	"colloid.net/workload"
 )
 
-// execRequest is a program, or a copy, that an operator wants in an instance.
+// execRequest is an operator's exec or cp request.
 type execRequest struct {
 	arguments     []string
 	terminal      bool
@@ -59,8 +59,7 @@ func (r *execRequest) validate() error {
 	return nil
 }
 
-// attachExec starts a program in an instance for whoever has a grant of one of the host's operators (F137). It
-// runs as the workload's user, in its control group and its world, without new privileges.
+// attachExec verifies an operator's grant and starts a command with the instance's user, cgroup and namespaces.
 func (a *attachments) attachExec(from *session, channel uint64, i *instance, grant []byte, r *execRequest) {
 	what := fmt.Sprintf("%s in %s %s", r, i.id, quoteKey(i.key))
 	job, operator, err := a.permitExec(i, grant, r)
@@ -91,9 +90,9 @@ func (a *attachments) attachExec(from *session, channel uint64, i *instance, gra
 func (a *attachments) permitExec(i *instance, grant []byte, r *execRequest) (*backend.Job, string, error) {
 	switch {
 	case i.spec.Runtime == workload.RuntimeWasm:
-		return nil, "", errors.New("a module has no programs to execute and no files to copy")
+		return nil, "", errors.New("exec and cp are not supported for modules")
 	case a.execs >= execsMax:
-		return nil, "", fmt.Errorf("%d programs of operators run on this host already: end one", execsMax)
+		return nil, "", fmt.Errorf("%d exec sessions are open on this host already: close one", execsMax)
 	}
 	if err := r.validate(); err != nil {
 		return nil, "", err
@@ -129,7 +128,7 @@ func socketPair() (ours, theirs *os.File, err error) {
 	return os.NewFile(uintptr(pair[0]), "exec"), os.NewFile(uintptr(pair[1]), "exec"), nil
 }
 
-// program configures what is started.
+// program returns the shim configuration and executable for the request.
 func (r *execRequest) program(job *backend.Job) (*shim.Config, *os.File, error) {
 	if !r.copy {
 		config, binary, err := job.Backend.Exec(job, r.arguments)
@@ -151,7 +150,7 @@ func (r *execRequest) program(job *backend.Job) (*shim.Config, *os.File, error) 
 
 func isTerm(variable string) bool { return strings.HasPrefix(variable, "TERM=") }
 
-// execute runs a program to its end over a connection, and says how that was.
+// execute runs a command over connection and returns its outcome for the audit log.
 func (a *attachments) execute(job *backend.Job, r *execRequest, connection *os.File) string {
 	defer connection.Close()
 	e := &execution{connection: connection, frames: attach.NewWriter(connection), gone: make(chan struct{}), quit: a.supervisor.quit,
@@ -176,9 +175,8 @@ func (a *attachments) execute(job *backend.Job, r *execRequest, connection *os.F
 const (
 	// codeNotFound is the exit code of a program that could not be started, as shells give it.
 	codeNotFound = 127
-	// execDrain is how long output is waited for after the end, while none comes, and how long the last
-	// frame may take.
+	// execDrain is how long to wait for more output after a command exits, and for the final frame to be sent.
 	execDrain = 500 * time.Millisecond
-	// execLook is how often a program whose operator is gone is noticed.
-	execLook = 500 * time.Millisecond
+	// execPollInterval is how often to check whether the client has disconnected.
+	execPollInterval = 500 * time.Millisecond
 )

@@ -14,23 +14,23 @@ import (
 	"colloid.net/runnerd/shim"
 )
 
-// execution is one program with its operator at the other end of a connection. What one of them does not read
-// makes the other wait: nothing is kept but the kernel's buffers, and the input of inputQueue.
+// execution connects a command to its client, with backpressure in both directions. Only inputQueue and the kernel
+// buffer data.
 type execution struct {
 	connection *os.File
 	frames     *attach.Writer
 	inside     *shim.Inside
 	terminal   *os.File    // the master; nil without one
 	input      *os.File    // nil without one
-	queue      *inputQueue // before input; nil for a copy, which no signal goes to
+	queue      *inputQueue // buffers input; nil for a copy, which takes no signals
 	outputs    []output
 	exited     atomic.Bool
 	gone       chan struct{} // closed when the program has ended
 	quit       chan struct{} // closed when runnerd ends
-	tidies     bool          // at the end of its input the program removes what is not complete, and ends
+	tidies     bool          // on EOF the command removes partial files and exits
 }
 
-// tidyLimit is how long a program that tidies has for it.
+// tidyLimit is how long a copy has to clean up.
 const tidyLimit = time.Second
 
 type output struct {
@@ -140,7 +140,7 @@ func (e *execution) close() {
 	}
 }
 
-// run passes everything on until the program has ended and its output is through.
+// run relays I/O until the command has exited and its output is drained.
 func (e *execution) run() attach.Exit {
 	if e.queue != nil && e.input != nil {
 		go e.queue.feed(e.input, e.frames, e.endInput)
@@ -166,7 +166,7 @@ func (e *execution) run() attach.Exit {
 	return exit
 }
 
-// send passes one output on.
+// send forwards one output stream.
 func (e *execution) send(o output) {
 	buffer := make([]byte, 16<<10)
 	for {
@@ -184,7 +184,7 @@ func (e *execution) send(o output) {
 	}
 }
 
-// receive carries out what the operator sends; its end, or anything that is not understood, ends the program.
+// receive handles the client's frames. EOF or a malformed frame kills the command.
 func (e *execution) receive() {
 	defer e.abandon()
 	reader := attach.NewReader(e.connection)
@@ -200,7 +200,7 @@ func (e *execution) receive() {
 			case e.queue != nil:
 				e.queue.put(payload)
 			default:
-				_, _ = e.input.Write(payload) // a program that does not read it any more may go on without
+				_, _ = e.input.Write(payload) // the command may have closed its input
 			}
 		case attach.KindInputEnd:
 			if e.queue != nil {
@@ -225,7 +225,7 @@ func (e *execution) receive() {
 	}
 }
 
-// endInput ends the program's input; on a terminal that is a character.
+// endInput closes the command's input, or sends Ctrl-D to its terminal.
 func (e *execution) endInput() {
 	switch {
 	case e.input == nil:
@@ -236,9 +236,9 @@ func (e *execution) endInput() {
 	}
 }
 
-// watch ends the program when nobody is at the other end any more, also while its input takes nothing.
+// watch kills the command if the client disconnects, even while input is blocked.
 func (e *execution) watch() {
-	tick := time.NewTicker(execLook)
+	tick := time.NewTicker(execPollInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -265,7 +265,7 @@ func (e *execution) watch() {
 	}
 }
 
-// abandon ends a program whose operator is gone.
+// abandon stops a command whose client has disconnected.
 func (e *execution) abandon() {
 	if e.tidies {
 		e.endInput()

@@ -24,7 +24,7 @@ func someInstance(t testing.TB) (record.Record, InstanceID) {
 	return i.record(), i.id
 }
 
-// FuzzParseInstance holds the state file of an instance: what is understood can be shown, and written again.
+// FuzzParseInstance checks that an accepted state file can be reported and re-encoded.
 func FuzzParseInstance(f *testing.F) {
 	r, id := someInstance(f)
 	f.Add(r.Encode())
@@ -54,7 +54,7 @@ func FuzzParseInstance(f *testing.F) {
 	})
 }
 
-// A state that runnerd does not know let it end with a panic at its start, again and again.
+// An unknown phase would otherwise crash runnerd at every start.
 func TestAnInstanceOfUnknownPhaseIsRefused(t *testing.T) {
 	for name, value := range map[string]string{"phase": "dancing", "ready": "7", "delay": "-1", "spec": "", "restarts": "x"} {
 		r, id := someInstance(t)
@@ -68,7 +68,7 @@ func TestAnInstanceOfUnknownPhaseIsRefused(t *testing.T) {
 	}
 }
 
-// FuzzParseGrants holds the file of used grants: a nonce that was read is not forgotten.
+// FuzzParseGrants checks that no used nonce is lost.
 func FuzzParseGrants(f *testing.F) {
 	g := &grants{floor: 5, used: map[[grant.NonceSize]byte]int64{{1}: 7, {2}: 8}}
 	f.Add(g.encode())
@@ -78,7 +78,7 @@ func FuzzParseGrants(f *testing.F) {
 		g := &grants{used: map[[grant.NonceSize]byte]int64{}}
 		if !g.parse(text) {
 			if g.floor != 0 || len(g.used) > 0 {
-				t.Fatalf("%+v of what was refused", g)
+				t.Fatalf("rejected input changed the state: %+v", g)
 			}
 			return
 		}

@@ -22,17 +22,17 @@ const (
 	grantSize = grant.NonceSize + 8
 )
 
-// grants remembers which one-time permissions were used, on disk: neither a restart nor a power cut makes one
-// valid again (F137). It belongs to the loop's goroutine.
+// grants persists the nonces of used grants, so that they cannot be replayed after a restart or power failure. Only the
+// supervisor goroutine accesses it.
 type grants struct {
 	path string
 	used map[[grant.NonceSize]byte]int64 // until when, Unix seconds
-	// floor is the greatest expiry that was forgotten: what does not expire after it may have been used. It
-	// only matters when the clock is set back.
+	// floor is the latest expiry among forgotten nonces. Rejecting grants that expire by then prevents replay if the
+	// clock is set back.
 	floor int64
 }
 
-// openGrants reads what was used. A file that cannot be understood refuses everything that exists now.
+// openGrants loads the used nonces. If the file is corrupt, all grants signed so far are rejected.
 func openGrants(path string, now time.Time) (*grants, error) {
 	g := &grants{path: path, used: map[[grant.NonceSize]byte]int64{}}
 	text, err := os.ReadFile(path)
@@ -46,7 +46,7 @@ func openGrants(path string, now time.Time) (*grants, error) {
 	return g, nil
 }
 
-// parse reads what encode wrote; false: it changes nothing.
+// parse is the inverse of encode. If it returns false, g is unchanged.
 func (g *grants) parse(text []byte) bool {
 	if len(text) < 8 || (len(text)-8)%grantSize != 0 || len(text) > 8+grantsMax*grantSize {
 		return false
@@ -58,7 +58,7 @@ func (g *grants) parse(text []byte) bool {
 	return true
 }
 
-// forget drops what has expired.
+// forget drops expired nonces.
 func (g *grants) forget(now time.Time) {
 	for nonce, expiry := range g.used {
 		if expiry < now.Add(-grantSkew).Unix() {
@@ -68,13 +68,13 @@ func (g *grants) forget(now time.Time) {
 	}
 }
 
-// use checks a grant for a workload and uses it up. The error is one sentence that says what to do.
+// use verifies and consumes a grant for a workload. Errors include the remedy.
 func (g *grants) use(raw []byte, key string, p *policy.Policy, file string, now time.Time) (operator string, err error) {
 	if !p.AllowsExec(key) {
-		return "", fmt.Errorf("programs and files of %s are closed on this host: add the line \"exec %s\" to its %s", key, key, file)
+		return "", fmt.Errorf("exec and cp are disabled for %s on this host: add the line \"exec %s\" to its %s", key, key, file)
 	}
 	if len(raw) == 0 {
-		return "", errors.New("no grant of an operator came along: use `colloid exec` or `colloid cp`, which sign one")
+		return "", errors.New("the request has no grant: use `colloid exec` or `colloid cp`, which sign one")
 	}
 	claimed, err := grant.Parse(raw)
 	if err != nil {
@@ -92,19 +92,18 @@ func (g *grants) use(raw []byte, key string, p *policy.Policy, file string, now 
 	expiry := signed.Expiry.Unix()
 	switch {
 	case errors.Is(err, grant.ErrExpired):
-		return "", fmt.Errorf("the grant has expired, it held until %s and here it is %s: compare the clocks, more than %v "+
-			"between them is too much", claimed.Expiry.Format(time.TimeOnly), now.UTC().Format(time.TimeOnly), grantSkew)
+		return "", fmt.Errorf("the grant has expired (valid until %s, host time %s): compare the clocks, which must agree within %v", claimed.Expiry.Format(time.TimeOnly), now.UTC().Format(time.TimeOnly), grantSkew)
 	case err != nil:
 		return "", fmt.Errorf("grant of operator %s: %w", who.Name, err)
 	case signed.Expiry.Sub(now) > grantLifetime:
-		return "", fmt.Errorf("the grant holds for %v from now, more than %v: compare the clocks",
+		return "", fmt.Errorf("the grant is valid for %v from now, more than %v: compare the clocks",
 			signed.Expiry.Sub(now).Round(time.Second), grantLifetime)
 	case signed.Workload != key:
 		return "", fmt.Errorf("the grant is for %.96q, not for %s", signed.Workload, key)
 	}
 	g.forget(now)
 	if _, twice := g.used[signed.Nonce]; twice || expiry <= g.floor {
-		return "", fmt.Errorf("this grant of operator %s was used before: it opens one program, once", who.Name)
+		return "", fmt.Errorf("this grant of operator %s was used before: grants are single-use", who.Name)
 	}
 	if len(g.used) >= grantsMax {
 		return "", fmt.Errorf("%d grants were used within %v: try again in a minute", grantsMax, grantLifetime)
@@ -112,7 +111,7 @@ func (g *grants) use(raw []byte, key string, p *policy.Policy, file string, now 
 	g.used[signed.Nonce] = expiry
 	if err := g.save(); err != nil {
 		delete(g.used, signed.Nonce)
-		return "", fmt.Errorf("the use of the grant cannot be written down: %w", err)
+		return "", fmt.Errorf("cannot record the use of the grant: %w", err)
 	}
 	return who.Name, nil
 }

@@ -36,7 +36,6 @@ func execPolicy(t *testing.T) *policy.Policy {
 	return p
 }
 
-// One grant opens one program in its workload, while it holds; every refusal says what is wrong (F137).
 // Covers: F137.
 func TestGrantsAreRefused(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
@@ -72,8 +71,7 @@ func TestGrantsAreRefused(t *testing.T) {
 	}
 }
 
-// A used grant stays used: at once, after a restart, when the file is lost to noise, and when the clock is set
-// back after it was forgotten (F137).
+// Replay fails immediately, after a restart, after file corruption, and after the clock is set back.
 // Covers: F137.
 func TestReplayedGrantsAreRefused(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
@@ -93,7 +91,7 @@ func TestReplayedGrantsAreRefused(t *testing.T) {
 	}
 	later := signed(t, operatorKey(1), "spread.web", now.Add(10*time.Minute), 2)
 	if !used(g, later, now.Add(9*time.Minute)) || len(g.used) != 1 {
-		t.Fatal("what has expired is forgotten", len(g.used))
+		t.Fatal("expired nonces were not forgotten", len(g.used))
 	}
 	if used(g, raw, now) || used(open(), raw, now) {
 		t.Fatal("the clock was set back and it holds again")

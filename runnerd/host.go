@@ -14,7 +14,7 @@ import (
 	"colloid.net/runnerd/procfs"
 )
 
-// hello describes this host.
+// helloMessage describes this host to meshd.
 func (s *Supervisor) helloMessage() *runnerpb.Hello {
 	cpu, memory := s.policy.Capacity(uint32(runtime.NumCPU())*1000, procfs.MemoryMiB())
 	return &runnerpb.Hello{
@@ -27,7 +27,7 @@ func (s *Supervisor) helloMessage() *runnerpb.Hello {
 	}
 }
 
-// forbids says for which runtime classes the policy is why this host offers none.
+// forbids returns the runtime classes that host policy disables.
 func (s *Supervisor) forbids() (bits uint32) {
 	if s.policy.Containers.Denied {
 		bits |= runnerpb.ForbidsOCI
@@ -44,7 +44,7 @@ func (s *Supervisor) forbids() (bits uint32) {
 func (s *Supervisor) degradations() []string {
 	var list []string
 	if missing := s.options.Groups.Missing(); len(missing) > 0 {
-		list = append(list, fmt.Sprintf("control group controllers %s are not available here: those limits are not enforced",
+		list = append(list, fmt.Sprintf("cgroup controllers %s are not available here: those limits are not enforced",
 			strings.Join(missing, ", ")))
 	}
 	list = append(list, s.options.Groups.Weaker()...)

@@ -27,10 +27,10 @@ func (b noBackend) Prepare(_ context.Context, job *backend.Job) (*os.File, error
 	return nil, errors.New("not now")
 }
 
-// F158: an instance whose turn to start comes after its host has moved is told the new address. It is not taken for one
-// that waits for the old address, which is ended when it takes long to become ready.
+// An instance launched after the host's address changed gets the new address, so a slow start must not get it
+// restarted.
 // Covers: F158.
-func TestWhoStartsAfterTheMoveHasNotMissedIt(t *testing.T) {
+func TestLaunchAfterAddressChangeUsesNewAddress(t *testing.T) {
 	directory := t.TempDir()
 	policyFile := filepath.Join(directory, "policy")
 	text := fmt.Sprintf("process /bin/true { sha256 %064x; user %d; args any; env any }\n", 1, os.Geteuid())
@@ -67,8 +67,7 @@ func TestWhoStartsAfterTheMoveHasNotMissedIt(t *testing.T) {
 	}
 }
 
-// F158: a container never has the address of its host, also where it has no network: one that is not ready yet has
-// missed nothing when the host moves, and its health check is not begun again.
+// A container never uses the host's address, so an address change must not restart its health check.
 // Covers: F158.
 func TestContainersDoNotMoveWithTheirHost(t *testing.T) {
 	s, err := Open(Options{Directory: filepath.Join(t.TempDir(), "state"), PolicyFile: "/nowhere/policy"})

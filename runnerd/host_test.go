@@ -9,8 +9,7 @@ import (
 	"colloid.net/workload"
 )
 
-// F101, F158: when the host gets another address, a process that listens on the old one alone is started again with the
-// new one. The command is acknowledged, again and again.
+// A process that listens only on the old address is restarted with the new one.
 // Covers: F158.
 func TestInstancesFollowTheAddressOfTheHost(t *testing.T) {
 	h := newHost(t)
@@ -26,7 +25,7 @@ func TestInstancesFollowTheAddressOfTheHost(t *testing.T) {
 	move := func(address ...byte) {
 		client.AwaitAcknowledged(client.Send(&runnerpb.Command{Body: &runnerpb.Command_Host{Host: &runnerpb.Host{Address: address}}}))
 	}
-	move(127, 0, 0, 1) // where it is
+	move(127, 0, 0, 1) // unchanged
 	time.Sleep(300 * time.Millisecond)
 	if i := client.Instance(id); i.State != ready || i.Restarts != 0 {
 		t.Fatalf("a command that changes nothing: %v", i)
@@ -39,7 +38,6 @@ func TestInstancesFollowTheAddressOfTheHost(t *testing.T) {
 	})
 }
 
-// F158: an address that is none ends the connection, as every malformed command does.
 // Covers: F158.
 func TestAMalformedAddressEndsTheConnection(t *testing.T) {
 	h := newHost(t)

@@ -8,15 +8,15 @@ import (
 	"colloid.net/ipc/attach"
 )
 
-// inputQueue is what an operator has sent to a program that has not taken it: at most attach.InputAhead bytes and a frame.
-// So signals, which come behind input in the connection, are read also while the program does not read.
+// inputQueue buffers up to attach.InputAhead bytes of unread input, plus one frame, so that signals behind it are still
+// received.
 type inputQueue struct {
 	mutex  sync.Mutex
 	change sync.Cond
 	blocks [][]byte
 	size   int
 	ended  bool // nothing follows
-	closed bool // nobody takes it any more
+	closed bool // the consumer is gone
 }
 
 func newInputQueue() *inputQueue {
@@ -25,11 +25,10 @@ func newInputQueue() *inputQueue {
 	return q
 }
 
-// blockRoom is up to which size blocks are joined: an operator that sends bytes one by one would else have many times as
-// much kept as the limit says.
+// blockRoom is the size up to which small blocks are merged, to limit the per-block overhead.
 const blockRoom = 4 << 10
 
-// put keeps a copy of what came. It waits while there is no room: an operator that kept to the limit never does.
+// put queues a copy of block. It blocks only if the client has exceeded its window.
 func (q *inputQueue) put(block []byte) {
 	q.mutex.Lock()
 	defer q.mutex.Unlock()
@@ -62,7 +61,7 @@ func (q *inputQueue) close() {
 	q.change.Broadcast()
 }
 
-// take waits for the next block; nil is the end, and ok false that there is nobody to take it.
+// take waits for the next block. It returns nil at EOF, and false if the queue is closed.
 func (q *inputQueue) take() (block []byte, ok bool) {
 	q.mutex.Lock()
 	defer q.mutex.Unlock()
@@ -77,7 +76,7 @@ func (q *inputQueue) take() (block []byte, ok bool) {
 	return block, true
 }
 
-// taken makes room for what the program has read.
+// taken frees space for n consumed bytes.
 func (q *inputQueue) taken(n int) {
 	q.mutex.Lock()
 	defer q.mutex.Unlock()
@@ -85,7 +84,7 @@ func (q *inputQueue) taken(n int) {
 	q.change.Broadcast()
 }
 
-// feed passes the input on, and tells the operator how far it may go.
+// feed copies the queue to the command and sends window updates to the client.
 func (q *inputQueue) feed(to io.Writer, frames *attach.Writer, end func()) {
 	total, told := uint64(0), uint64(attach.InputAhead)
 	_ = frames.Write(attach.KindAccepted, attach.AppendLimit(nil, told))
@@ -98,7 +97,7 @@ func (q *inputQueue) feed(to io.Writer, frames *attach.Writer, end func()) {
 			end()
 			return
 		}
-		_, _ = to.Write(block) // a program that does not read it any more may go on without
+		_, _ = to.Write(block) // the command may have closed its input
 		q.taken(len(block))
 		total += uint64(len(block))
 		if limit := total + attach.InputAhead; limit-told >= attach.InputAhead/4 {

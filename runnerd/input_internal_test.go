@@ -8,7 +8,7 @@ import (
 	"colloid.net/ipc/attach"
 )
 
-// What an operator sends in small pieces, or in none, takes no more room than in large ones, and comes out as it went in.
+// Tiny and empty frames must not increase memory use.
 func TestInputInSmallPiecesIsBounded(t *testing.T) {
 	q := newInputQueue()
 	var want []byte

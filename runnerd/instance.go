@@ -43,8 +43,8 @@ const (
 	readinessFailed
 )
 
-// instance belongs to the supervisor's goroutine. Goroutines that work for it get copies, and report
-// with the epoch they were started in: a report of an older epoch is void.
+// instance is accessed only by the supervisor goroutine. Workers get copies and tag their results with the epoch, so
+// that stale results are ignored.
 type instance struct {
 	id          InstanceID
 	key         string
@@ -54,7 +54,7 @@ type instance struct {
 	address     netip.Addr
 	cell        uint64
 	directory   string
-	group       string // name of its control group, "" = none
+	group       string // cgroup name; "" = none
 
 	phase    phase
 	ready    readiness
@@ -66,7 +66,7 @@ type instance struct {
 	reason   string
 
 	ownAddress netip.Addr // in a network of its own; invalid = the cell's
-	// ownAddressIPv6 is its second one there; invalid where the kernel has no IPv6.
+	// ownAddressIPv6 is invalid if the kernel has no IPv6.
 	ownAddressIPv6 netip.Addr
 	oomKills       uint32 // of ended runs
 	oomNow         uint32 // of this run
@@ -74,28 +74,28 @@ type instance struct {
 	delay time.Duration // last back-off, 0 = none
 	next  time.Duration // boot time of the next launch while waiting
 
-	cancel context.CancelFunc // ends the watch and the health check
-	timer  *time.Timer
-	hurry  chan struct{} // closed: do not wait for the grace
+	cancel    context.CancelFunc // ends the watch and the health check
+	timer     *time.Timer
+	forceStop chan struct{} // closed to skip the grace period
 	// launchOver is closed when the last launch that began is over, also one of an older epoch.
 	launchOver chan struct{}
 	denied     string // stopping because of the policy: becomes denied, not gone
 
 	supplied *workload.Environment // of the last Start command, nil = none yet
 	failed   string                // why its last launch failed, "" = it did not
-	hung     string                // why its run is being ended although it should run
+	hung     string                // why it is being killed for a restart
 
-	moved bool // it was told another address than its host has, and was not ready then
+	moved bool // the host's address changed before it was ready
 
 	dirty bool // its state has not been sent to the present session
 }
 
 func (i *instance) path(name string) string { return filepath.Join(i.directory, name) }
 
-// Names in the state file.
+// fileState is the name of the instance's state file.
 const fileState = "state"
 
-// save writes down what must survive runnerd, though not the host: the next boot discards it.
+// save persists the state across runnerd restarts, but not reboots.
 func (i *instance) save() error { return record.Keep(i.path(fileState), i.record()) }
 
 func (i *instance) record() record.Record {
@@ -123,7 +123,7 @@ func (i *instance) record() record.Record {
 	return r
 }
 
-// loadInstance reads what save wrote. boot is false when that was in another boot.
+// loadInstance reads a saved instance. boot is false if it is from a previous boot.
 func loadInstance(directory string, id InstanceID) (i *instance, boot bool, err error) {
 	r, err := record.Load(filepath.Join(directory, fileState))
 	if err != nil {
@@ -133,7 +133,7 @@ func loadInstance(directory string, id InstanceID) (i *instance, boot bool, err 
 	return i, r.Get("boot") == procfs.BootID(), err
 }
 
-// parseInstance gives an instance also beside an error, as far as it is known: it is then removed.
+// parseInstance decodes a state file. On error it returns a partial instance, for cleanup.
 func parseInstance(r record.Record, directory string, id InstanceID) (*instance, error) {
 	i := &instance{
 		id: id, directory: directory, key: r.Get("key"), specBytes: []byte(r.Get("spec")),
@@ -156,7 +156,7 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 	case !slices.Contains(phases, i.phase) || i.ready > readinessFailed || i.delay < 0:
 		return i, fmt.Errorf("state of %s: phase %.20q, readiness %d, delay %v are not understood", id, i.phase, i.ready, i.delay)
 	}
-	for name, values := range i.record() { // a number that is none, or too large, reads as another one
+	for name, values := range i.record() { // re-encoding detects invalid or out-of-range numbers
 		if name != "boot" && len(r[name]) > 0 && !slices.Equal(r[name], values) {
 			return i, fmt.Errorf("state of %s: %s %.40q is not understood", id, name, r.Get(name))
 		}
@@ -180,7 +180,7 @@ func (i *instance) makeDirectory(uid, gid uint32, identity bool) error {
 	return nil
 }
 
-// state is the state of the instance as meshd knows states.
+// state returns the state to report to meshd.
 func (i *instance) state() runnerpb.InstanceState {
 	switch i.phase {
 	case phaseRunning:
@@ -228,7 +228,7 @@ func (i *instance) message() *runnerpb.Instance {
 	return m
 }
 
-// shorten makes a reason fit: valid UTF-8 (protobuf insists) of at most reasonMax bytes.
+// shorten truncates reason to reasonMax bytes of valid UTF-8, which protobuf requires.
 func shorten(reason string) string {
 	if len(reason) > reasonMax {
 		reason = reason[:reasonMax] + "..."
@@ -236,7 +236,7 @@ func shorten(reason string) string {
 	return strings.ToValidUTF8(reason, "?")
 }
 
-// stopTimers ends everything that works for the present epoch and begins the next.
+// stopTimers cancels the current epoch's background work and starts a new epoch.
 func (i *instance) stopTimers() {
 	i.epoch++
 	if i.cancel != nil {

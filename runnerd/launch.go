@@ -22,7 +22,7 @@ import (
 
 // beginLaunch starts the workload once, as soon as the pace of launches allows.
 func (s *Supervisor) beginLaunch(i *instance, reason string) {
-	// What is left of the last run must not look like this one after a restart of runnerd.
+	// Remove the previous run's files, which a restarted runnerd would mistake for this run's.
 	_ = os.Remove(i.path(shim.FileRun))
 	_ = os.Remove(i.path(shim.FileExit))
 	s.enter(i, phaseLaunching, reason)
@@ -41,7 +41,7 @@ func (s *Supervisor) launchNow(i *instance) {
 		return
 	}
 	if i.awaitsEnvironment() {
-		s.enter(i, phaseWaiting, "waits for its secrets and files") // supplyAgain goes on
+		s.enter(i, phaseWaiting, "waits for its secrets and files") // supplyAgain resumes the launch
 		return
 	}
 	groups := s.options.Groups
@@ -50,7 +50,7 @@ func (s *Supervisor) launchNow(i *instance) {
 		s.write(i)
 	}
 	job := s.newJob(i, permit)
-	i.moved = false // it is told the address of now
+	i.moved = false // it gets the current address
 	job.Limits = cgroup.Limits{
 		CPUMillicores: i.spec.CPUMillicores, MemoryMiB: i.spec.MemoryMiB, PIDs: i.spec.PidsMax,
 	}
@@ -79,14 +79,14 @@ func (s *Supervisor) launchNow(i *instance) {
 	}()
 }
 
-// progressReporter makes how far a fetch is the reason of an instance, where `colloid status` shows it.
+// progressReporter returns a function that shows fetch progress as the instance's reason in status.
 func (s *Supervisor) progressReporter(id InstanceID, epoch int) func(text string) {
 	return func(text string) {
 		s.report(id, epoch, func(i *instance) { i.reason, i.dirty = text, true })
 	}
 }
 
-// environment is all that a workload gets (F145).
+// environment returns a workload's environment variables. None are inherited from runnerd.
 func environment(i *instance) []string {
 	list := []string{
 		"PATH=" + backend.DefaultPath,
@@ -122,7 +122,7 @@ func (s *Supervisor) newJob(i *instance, permit policy.Permit) *backend.Job {
 	}
 }
 
-// launched takes the result of a launch.
+// launched handles the result of a launch.
 func (s *Supervisor) launched(i *instance, job *backend.Job, started shim.Started, err error) {
 	if err != nil {
 		var refused backend.Denial

@@ -12,10 +12,9 @@ import (
 	"colloid.net/workload"
 )
 
-// TestStatusTellsWhatIsNotEnforced: a host without control groups names every limit that does not hold, and one with
-// those of version 1 says what they do worse. The strings are what `colloid status` prints after "without".
+// This covers hosts with no cgroups and with cgroup v1.
 // Covers: F141.
-func TestStatusTellsWhatIsNotEnforced(t *testing.T) {
+func TestStatusReportsUnenforcedLimits(t *testing.T) {
 	t.Run("none", func(t *testing.T) {
 		client := runnerdtest.Attach(t, newHost(t).open())
 		said := strings.Join(client.Hello.Degradations, "\n")
@@ -41,11 +40,10 @@ func TestStatusTellsWhatIsNotEnforced(t *testing.T) {
 	})
 }
 
-// TestAContainerIsNotStartedWithoutTheLimitsItAsksFor on a host that cannot hold them, unless its policy says
-// allow_unlimited. One that asks for none may run.
+// The exceptions are allow_unlimited and containers without limits.
 // Covers: F141.
-func TestAContainerIsNotStartedWithoutTheLimitsItAsksFor(t *testing.T) {
-	h := newHost(t) // without control groups
+func TestUnenforceableLimitsDenyContainer(t *testing.T) {
+	h := newHost(t) // without cgroups
 	registry := "registry registry.invalid { private }\npod_network none\n"
 	h.replacePolicy(registry)
 	client := runnerdtest.Attach(t, h.open())
@@ -68,7 +66,7 @@ func TestAContainerIsNotStartedWithoutTheLimitsItAsksFor(t *testing.T) {
 		"pids":   func(s *workload.Spec) { s.PidsMax = 10 },
 	}
 	for controller, limit := range limits {
-		if got := reason(limit); !strings.Contains(got, "no control group controller "+controller+" ") ||
+		if got := reason(limit); !strings.Contains(got, "no cgroup controller "+controller+" ") ||
 			!strings.Contains(got, "allow_unlimited") {
 			t.Errorf("%s: %q", controller, got)
 		}

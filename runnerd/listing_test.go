@@ -8,9 +8,8 @@ import (
 	"colloid.net/runnerd/runnerdtest"
 )
 
-// TestWhatIsGoneIsToldToAMeshdThatDidNotRead: more instances end than runnerd remembers to tell. meshd, once it reads
-// again, knows none that does not exist.
-func TestWhatIsGoneIsToldToAMeshdThatDidNotRead(t *testing.T) {
+// The queue of removals overflows while meshd is not reading. meshd must still learn of all of them.
+func TestRemovalsReachStalledMeshd(t *testing.T) {
 	h := newHost(t)
 	h.writePolicy("instances 1\n")
 	client := runnerdtest.Attach(t, h.open())
@@ -26,7 +25,7 @@ func TestWhatIsGoneIsToldToAMeshdThatDidNotRead(t *testing.T) {
 	}
 	client.AwaitAcknowledged(start(257)) // one runs, 256 are refused
 	client.Reading.Lock()
-	sequence := start(6000) // each makes it forget one, of which it remembers 1024
+	sequence := start(6000) // each evicts a denial; only 1024 removals are queued
 	client.Reading.Unlock()
 	client.AwaitAcknowledged(sequence)
 	client.AwaitCount(1 + 256)

@@ -8,8 +8,7 @@ import (
 	"colloid.net/workload"
 )
 
-// watchLiveness begins or ends the time after which an instance that was ready and fails its check without a
-// break is ended, to be started again like one that crashed.
+// watchLiveness starts or stops the timer that restarts an instance whose health check keeps failing.
 func (s *Supervisor) watchLiveness(i *instance) {
 	if i.timer != nil {
 		i.timer.Stop()
@@ -24,7 +23,7 @@ func (s *Supervisor) watchLiveness(i *instance) {
 	})
 }
 
-// giveUp ends the run of an instance that hangs. The watch over its process does the rest.
+// giveUp kills a hung instance. The process watcher then handles the exit.
 func (s *Supervisor) giveUp(i *instance, after time.Duration) {
 	if i.phase != phaseRunning || i.ready != readinessFailed || i.hung != "" {
 		return

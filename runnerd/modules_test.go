@@ -138,8 +138,7 @@ func TestModulesRunInWorkersOfTheirOwn(t *testing.T) {
 	client.AwaitGone(id)
 }
 
-// TestModulesAreReadyOnceTheyAreCompiled: the worker leaves a mark, and that of the worker before is taken away
-// before the next one starts.
+// The previous worker's mark must not make its successor ready.
 // Covers: F158.
 func TestModulesAreReadyOnceTheyAreCompiled(t *testing.T) {
 	h, spec := moduleHost(t, "functions")
@@ -164,7 +163,7 @@ func TestModulesAreReadyOnceTheyAreCompiled(t *testing.T) {
 	}
 }
 
-// TestTheWorkerOutlivesItsRunaways: a loop ends at its deadline, and the same process goes on.
+// An infinite loop stops at its deadline without killing the worker.
 // Covers: F144.
 func TestTheWorkerOutlivesItsRunaways(t *testing.T) {
 	h, spec := moduleHost(t, "functions")
@@ -187,8 +186,7 @@ func TestTheWorkerOutlivesItsRunaways(t *testing.T) {
 	}
 }
 
-// TestWorkersOutliveRunnerd: a later runnerd makes a new connection to the same worker, which keeps
-// what its instance holds in memory.
+// The new runnerd reconnects to the same worker, which keeps its state.
 // Covers: F134.
 func TestWorkersOutliveRunnerd(t *testing.T) {
 	h, spec := moduleHost(t, "functions")
@@ -217,10 +215,9 @@ func TestWorkersOutliveRunnerd(t *testing.T) {
 	}
 }
 
-// TestRestartsOfTheWorkerDoNotShow: 10,000 invocations give what they give in another worker that is killed twice
-// meanwhile.
+// Killing the worker twice must not change the results of 10,000 invocations.
 // Covers: F143.
-func TestRestartsOfTheWorkerDoNotShow(t *testing.T) {
+func TestDeterministicResultsSurviveWorkerRestart(t *testing.T) {
 	if testing.Short() {
 		t.Skip("20,000 invocations of a real worker: not with -short")
 	}
@@ -285,8 +282,7 @@ func TestServicesEndWithTheirCode(t *testing.T) {
 	}
 }
 
-// TestEvilModulesSayWhyTheyDoNotRun: what the worker refuses is the reason of the instance.
-func TestEvilModulesSayWhyTheyDoNotRun(t *testing.T) {
+func TestRejectedModuleReportsReason(t *testing.T) {
 	for fixture, reason := range map[string]string{
 		"unknown_import": `imports the unknown function "env"."system"`, "huge_table": "tables begin with",
 		"threads": "threads are not supported",
@@ -322,8 +318,7 @@ func TestModulesRunByTheirDigest(t *testing.T) {
 	}
 }
 
-// TestPlantedCacheFilesAreIgnored replaces the compiled module by another one that is complete and
-// valid, codes excepted, and by garbage: the worker compiles again.
+// The worker recompiles if its cache holds garbage, or valid code with the wrong MAC.
 // Covers: F142.
 func TestPlantedCacheFilesAreIgnored(t *testing.T) {
 	h, spec := moduleHost(t, "functions")

@@ -30,14 +30,14 @@ func (s *Supervisor) openNetwork() error {
 	return nil
 }
 
-// networkChanged tells meshd that there are other sockets for it.
+// networkChanged notifies meshd of new resolver sockets.
 func (s *Supervisor) networkChanged() {
 	if s.session != nil {
 		s.session.network = true
 	}
 }
 
-// retainNetworks removes the networks of instances that are no more, before anything is adopted or started.
+// retainNetworks removes the networks of instances that no longer exist. It runs before any are adopted or started.
 func (s *Supervisor) retainNetworks() {
 	if s.options.Network == nil {
 		return
@@ -51,11 +51,11 @@ func (s *Supervisor) retainNetworks() {
 	}
 	if err := s.options.Network.Retain(names); err != nil {
 		slog.Error("cannot restore the container network", "error", err)
-		s.alarms = append(s.alarms, "the network of containers could not be put right: "+shorten(err.Error()))
+		s.alarms = append(s.alarms, "cannot restore the container network: "+shorten(err.Error()))
 	}
 }
 
-// checkNetwork looks in the background whether the rules of the network are still there.
+// checkNetwork verifies the firewall rules in the background.
 func (s *Supervisor) checkNetwork() {
 	if s.options.Network == nil || s.checking {
 		return
@@ -72,7 +72,7 @@ func (s *Supervisor) checkNetwork() {
 	}()
 }
 
-// networkMessage is what meshd has to know of the network.
+// networkMessage describes the container network to meshd.
 func (s *Supervisor) networkMessage() *runnerpb.Network {
 	m := &runnerpb.Network{}
 	if s.options.Network == nil {
@@ -86,20 +86,19 @@ func (s *Supervisor) networkMessage() *runnerpb.Network {
 	return m
 }
 
-// attachResolver passes a socket for answering names.
+// attachResolver passes a DNS socket to meshd.
 func (s *Supervisor) attachResolver(from *session, channel uint64, m *runnerpb.Resolver) {
 	switch network := s.options.Network; {
 	case from.attaching >= attachesMax:
-		s.attachments.attached(from, channel, fmt.Errorf("%d descriptors are being made already: try again", attachesMax))
+		s.attachments.attached(from, channel, fmt.Errorf("%d attach requests are already in progress: try again", attachesMax))
 	case network == nil:
-		s.attachments.attached(from, channel, errors.New("there is no network of containers"))
+		s.attachments.attached(from, channel, errors.New("the container network is not set up"))
 	default:
 		s.attachments.pass(from, channel, func() (*os.File, error) { return network.ResolverSocket(m.Ipv6, m.Stream) })
 	}
 }
 
-// allowPorts lets containers reach what processes and modules of this host publish: they live in the
-// host's own network, of which containers see nothing else.
+// allowPorts lets containers reach the ports of host processes. The rest of the host's network stays blocked.
 func (s *Supervisor) allowPorts() {
 	if s.options.Network == nil {
 		return
@@ -122,7 +121,7 @@ func (s *Supervisor) allowPorts() {
 	}
 	s.allowed, s.allowing = ports, true
 	go func() {
-		defer s.post(func() { s.allowing = false }) // and what changed meanwhile is looked at again
+		defer s.post(func() { s.allowing = false }) // later changes are then applied
 		if err := s.options.Network.Allow(ports); err != nil {
 			slog.Error("cannot open process ports to containers", "error", err)
 		}

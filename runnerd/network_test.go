@@ -62,7 +62,7 @@ func podAddresses(t *testing.T, i *runnerpb.Instance) (ipv4, ipv6 netip.Addr) {
 	return ipv4, ipv6
 }
 
-// answer asks a busybox httpd, or anything else that says something.
+// answer returns the response of the server at an address.
 func answer(at netip.AddrPort) (string, error) {
 	conn, err := net.DialTimeout("tcp", at.String(), time.Second)
 	if err != nil {
@@ -75,8 +75,7 @@ func answer(at netip.AddrPort) (string, error) {
 	return string(text), err
 }
 
-// TestContainersHaveANetwork takes containers with the real daemon through readiness by TCP, published
-// ports, the death of runnerd, and an end that leaves nothing.
+// This covers TCP readiness, published ports, a runnerd crash and cleanup.
 // Covers: F158.
 func TestContainersHaveANetwork(t *testing.T) {
 	if !inOwnNetwork(t) {

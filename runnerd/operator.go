@@ -26,7 +26,7 @@ const (
 	operatorMode     = 0o660
 )
 
-// operators serves the socket of package operator. It never touches the loop's state but through do.
+// operators serves the operator socket. It accesses supervisor state only through do.
 type operators struct {
 	supervisor *Supervisor
 	listener   *net.UnixListener
@@ -34,8 +34,8 @@ type operators struct {
 	slots      chan struct{}
 }
 
-// ServeOperators listens at a path for the host's operators until Close. The directory may belong to
-// meshd: whoever replaces the socket there can fool nobody, since the command line looks at who serves it.
+// ServeOperators serves the operator socket at path until Close. meshd may own the directory, because the CLI verifies
+// the server's credentials.
 func (s *Supervisor) ServeOperators(path string) error {
 	o := &operators{supervisor: s, group: -1, slots: make(chan struct{}, operatorsMax)}
 	if group, err := user.LookupGroup(api.GroupWrite); err == nil {
@@ -60,7 +60,7 @@ func (s *Supervisor) ServeOperators(path string) error {
 	return nil
 }
 
-// protect sets mode and group of the very socket that was made: meshd could exchange the name meanwhile.
+// protect sets the socket's mode and group, guarding against meshd replacing the path.
 func (o *operators) protect(path string) error {
 	fd, err := unix.Open(path, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -72,7 +72,7 @@ func (o *operators) protect(path string) error {
 		return err
 	}
 	if stat.Mode&unix.S_IFMT != unix.S_IFSOCK || int(stat.Uid) != os.Geteuid() {
-		return fmt.Errorf("%s is not what was made there", path)
+		return fmt.Errorf("%s was replaced after it was created", path)
 	}
 	name := fmt.Sprintf("/proc/self/fd/%d", fd)
 	if o.group >= 0 {
@@ -98,7 +98,7 @@ func (o *operators) serve() {
 		case o.slots <- struct{}{}:
 			go func() { defer func() { <-o.slots }(); o.connection(socket) }()
 		default:
-			socket.Close() // the command line says that runnerd hung up
+			socket.Close() // the CLI reports the closed connection
 		}
 	}
 }
@@ -118,7 +118,7 @@ func (o *operators) connection(socket net.Conn) {
 	if file != nil {
 		defer file.Close()
 	}
-	// The request is read first: what is unread when a socket closes takes the answer with it.
+	// Read the request even if it is rejected: closing a socket with unread data discards the reply.
 	who, err := o.admit(conn)
 	if err != nil {
 		_ = conn.Send(operator.Reply{Error: err.Error()}, nil)
@@ -127,7 +127,7 @@ func (o *operators) connection(socket net.Conn) {
 	_ = socket.SetReadDeadline(time.Time{})
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	go func() { // whoever hangs up wants it no more
+	go func() { // cancel if the client disconnects
 		var more operator.Request
 		surplus, _ := conn.Receive(&more)
 		if surplus != nil {
@@ -147,7 +147,7 @@ func (o *operators) connection(socket net.Conn) {
 
 const operatorErrorMax = 4096
 
-// usageError is one of the request itself.
+// usageError marks an invalid request.
 type usageError struct{ error }
 
 func limitText(text string, limit int) string {
@@ -157,20 +157,20 @@ func limitText(text string, limit int) string {
 	return text
 }
 
-// admit looks at who connected.
+// admit checks the client's credentials.
 func (o *operators) admit(conn *packet.Conn) (audit.Source, error) {
 	c, err := conn.Credentials()
 	if err != nil {
-		return audit.Source{}, errors.New("it cannot be told who asks")
+		return audit.Source{}, errors.New("cannot identify the client")
 	}
 	who := audit.Source{UID: c.UID, PID: c.PID}
 	if c.UID == 0 || int(c.UID) == os.Geteuid() || c.InGroup(int(o.group)) {
 		return who, nil
 	}
-	return who, fmt.Errorf("permission denied: become root or a member of group %s", api.GroupWrite)
+	return who, fmt.Errorf("permission denied: run as root or join group %s", api.GroupWrite)
 }
 
-// note writes down what changed something.
+// note audits requests that modify state.
 func (o *operators) note(who audit.Source, request *operator.Request, err error) {
 	if request.Operation == operator.OperationList || request.Operation == operator.OperationResolve {
 		return
@@ -184,7 +184,7 @@ func (o *operators) note(who audit.Source, request *operator.Request, err error)
 
 func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.File, send func(operator.Reply)) error {
 	if q.Version != operator.Version {
-		return fmt.Errorf("the command line speaks version %d with runnerd, this runnerd %d: install both of one release",
+		return fmt.Errorf("the CLI uses protocol version %d and runnerd uses %d: install both from the same release",
 			q.Version, operator.Version)
 	}
 	images := o.supervisor.images
@@ -234,14 +234,14 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 func (o *operators) allowed(reference string) error {
 	_, repository, err := image.Normalize(reference)
 	if err != nil {
-		return usageError{fmt.Errorf("%.200q is no reference of an image: %w", reference, err)}
+		return usageError{fmt.Errorf("invalid image reference %.200q: %w", reference, err)}
 	}
 	o.supervisor.do(func() { err = o.supervisor.policy.CheckImage(repository) })
 	return err
 }
 
-// useful refuses to bring images to a host that runs none. What a tag means may be asked there: the cluster runs it
-// elsewhere.
+// useful rejects pulls and loads on a host that allows no containers. Resolving is still allowed, because other cells
+// may run the image.
 func (o *operators) useful() (err error) {
 	o.supervisor.do(func() { err = o.supervisor.policy.CheckContainers() })
 	if err != nil {

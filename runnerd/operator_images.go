@@ -33,7 +33,7 @@ func (o *operators) pull(ctx context.Context, reference string, progress func(im
 	if _, text, pinned := strings.Cut(reference, "@"); pinned {
 		var err error
 		if digest, err = manifest.ParseDigest(text); err != nil {
-			return usageError{fmt.Errorf("%.200q is no reference of an image: %w", reference, err)}
+			return usageError{fmt.Errorf("invalid image reference %.200q: %w", reference, err)}
 		}
 	}
 	pulled, err := o.supervisor.images.Pull(ctx, reference, digest, progress)
@@ -43,8 +43,7 @@ func (o *operators) pull(ctx context.Context, reference string, progress func(im
 	return show([]image.Image{pulled}, nil)
 }
 
-// list gives the images that are here. What uses one is not its mounted root alone: an instance that waits for its
-// next start has none, and needs the image then.
+// list returns the local images. Instances waiting to restart count as users, although they have no mounted root.
 func (o *operators) list(ctx context.Context) ([]image.Image, error) {
 	list, err := o.supervisor.images.List(ctx)
 	o.supervisor.do(func() {
@@ -73,7 +72,7 @@ func (s *Supervisor) instancesOf(digest image.Digest) (keys []string) {
 	return keys
 }
 
-// inUse says why an image stays.
+// inUse returns an error that names the users of an image, if any.
 func (o *operators) inUse(i *image.Image) error {
 	var keys []string
 	o.supervisor.do(func() { keys = slices.Compact(o.supervisor.instancesOf(i.Digest)) })
@@ -82,12 +81,12 @@ func (o *operators) inUse(i *image.Image) error {
 		who += fmt.Sprintf(" and %d more", len(keys)-3)
 	}
 	if who == "" {
-		return fmt.Errorf("image %s is in use here, by what is just ending: try again", i.Digest)
+		return fmt.Errorf("image %s is in use here, by an instance that is stopping: try again", i.Digest)
 	}
 	return fmt.Errorf("image %s is in use here, by %s: delete the workload, or have it run elsewhere", i.Digest, who)
 }
 
-// prune removes the images that no instance uses and that do not stand by for one: those would be brought again.
+// prune removes unused images, except prefetched ones, which would be pulled again.
 func (o *operators) prune(ctx context.Context) (removed []image.Image, err error) {
 	list, err := o.list(ctx)
 	for _, i := range list {
@@ -103,10 +102,10 @@ func (o *operators) prune(ctx context.Context) (removed []image.Image, err error
 	return removed, err
 }
 
-// remove finds an image by digest, the beginning of one, or name. Of several names one goes, and nothing else with it.
+// remove removes an image by digest, digest prefix or name. Removing one of several names only untags it.
 func (o *operators) remove(ctx context.Context, what string) error {
 	if what == "" {
-		return usageError{errors.New("name an image, or the beginning of its digest: see `colloid image ls`")}
+		return usageError{errors.New("specify an image name or digest prefix: see `colloid image ls`")}
 	}
 	list, err := o.list(ctx)
 	if err != nil {
@@ -126,7 +125,7 @@ func (o *operators) remove(ctx context.Context, what string) error {
 	}
 	switch len(found) {
 	case 0:
-		if digest, err := manifest.ParseHex(digits); err == nil && backend.CanSwitchUser() { // one with a damaged record is in no list
+		if digest, err := manifest.ParseHex(digits); err == nil && backend.CanSwitchUser() { // an image with a corrupt record is not listed
 			if err := o.supervisor.images.Remove(ctx, digest); !errors.Is(err, image.ErrAbsent) {
 				return err
 			}
@@ -145,10 +144,10 @@ func (o *operators) remove(ctx context.Context, what string) error {
 		}
 		return err
 	}
-	return fmt.Errorf("%.200q means %d images here: name one by its digest", what, len(found))
+	return fmt.Errorf("%.200q matches %d images: specify a digest", what, len(found))
 }
 
-// namesLike gives the names that mean the same as one that somebody wrote.
+// namesLike returns the references that are equivalent to the given name.
 func namesLike(references []string, what string) (names []string) {
 	full, _, fullErr := image.Normalize(what)
 	for _, reference := range references {
@@ -160,7 +159,7 @@ func namesLike(references []string, what string) (names []string) {
 	return names
 }
 
-// digitsMin is the shortest beginning of a digest that names an image.
+// digitsMin is the minimum length of a digest prefix.
 const digitsMin = 6
 
 func describeImage(i *image.Image) *operator.Image {
@@ -181,7 +180,7 @@ func throttle(report func(image.Progress)) func(image.Progress) {
 
 const progressEvery = 250 * time.Millisecond
 
-// openImages gives the client of this runnerd. What it may reach follows the policy as it changes.
+// openImages creates the image client, which follows policy changes.
 func (s *Supervisor) openImages() error {
 	client, err := image.Open(image.Options{
 		Directory: filepath.Join(s.options.Directory, "images"), Credentials: s.options.Credentials,
@@ -195,7 +194,7 @@ func (s *Supervisor) openImages() error {
 // certificatesMax bounds a file of certificates: all of them have to fit the message to a fetcher.
 const certificatesMax = 16 << 10
 
-// registryHosts gives what the policy says of single registries. It runs outside the loop.
+// registryHosts returns the per-registry policy. It must not run on the supervisor goroutine.
 func (s *Supervisor) registryHosts() []image.Host {
 	var hosts []image.Host
 	var files []string
@@ -212,7 +211,7 @@ func (s *Supervisor) registryHosts() []image.Host {
 		text, err := readTrusted(s.options.Owners, path, certificatesMax)
 		if err != nil {
 			slog.Warn("cannot configure registry", "registry", hosts[i].Name, "error", err)
-			text = []byte("none") // not the system's: the policy says which
+			text = []byte("none") // fail closed rather than use the system's certificates
 		}
 		hosts[i].CA = text
 	}

@@ -7,7 +7,7 @@ import (
 	"colloid.net/workload"
 )
 
-// An instance that waits for its next start has no root and needs its image all the same: prune removed it.
+// Prune must keep the image of an instance in backoff, which has no mounted root.
 // Covers: F84.
 func TestAnImageIsUsedBetweenTwoStartsToo(t *testing.T) {
 	digest := image.Digest{1}

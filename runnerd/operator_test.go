@@ -48,7 +48,7 @@ func newOperatorHost(t *testing.T, more string) *operatorHost {
 	return h
 }
 
-// do gives the replies of one request.
+// do sends a request and returns its replies.
 func (h *operatorHost) do(operation, reference string, file *os.File) (replies []operator.Reply, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
@@ -64,7 +64,7 @@ func (h *operatorHost) refused(operation, reference, want string) {
 	}
 }
 
-// images keeps those of the replies.
+// images returns the images in replies.
 func images(replies []operator.Reply) (list []*operator.Image) {
 	for _, r := range replies {
 		if r.Image != nil {
@@ -170,8 +170,7 @@ func (h *operatorHost) loadArchive(t *testing.T) {
 	}
 }
 
-// TestAnImageHasSeveralNames loads an image under several names, from one file and from two: each is found, goes
-// alone, and the image goes with the last. A name that is loaded again is another image's.
+// Each name can be resolved and removed separately, and loading a name again moves it.
 // Covers: F140.
 func TestAnImageHasSeveralNames(t *testing.T) {
 	if os.Geteuid() != 0 {
@@ -243,7 +242,7 @@ func TestAnImageHasSeveralNames(t *testing.T) {
 	if !errors.As(err, &refused) || !refused.Usage {
 		t.Errorf("nothing to remove: %v", err)
 	}
-	// One of several that is wrong keeps all of them out.
+	// One invalid image fails the whole archive.
 	foreign := imagetest.Image(t, "s390x", v1.Config{}, imagetest.TarWith(t, nil, tar.Header{Typeflag: tar.TypeDir, Name: "x/"}))
 	_, err = h.do(operator.OperationLoad, "", h.archive(t, map[string]v1.Image{"localhost/a:1": first, "localhost/b:1": foreign}))
 	if err == nil || !strings.Contains(err.Error(), "of 2, localhost/b:1: ") || !strings.Contains(err.Error(), "nothing was loaded") {
@@ -280,7 +279,7 @@ func (h *operatorHost) archive(t *testing.T, all map[string]v1.Image) *os.File {
 	return file
 }
 
-// TestWithoutContainersNoImages holds that a host that runs no containers gets no images, and answers what a tag means.
+// A host that allows no containers rejects pulls but still resolves tags.
 // Covers: D2.
 func TestWithoutContainersNoImages(t *testing.T) {
 	h := newOperatorHost(t, "containers none\n")
@@ -297,7 +296,6 @@ func TestWithoutContainersNoImages(t *testing.T) {
 	}
 }
 
-// TestModulesAreListedAndRemoved holds that a module is seen, and goes, as an image does, with or without root.
 // Covers: F84.
 func TestModulesAreListedAndRemoved(t *testing.T) {
 	h := newOperatorHost(t, "")
@@ -335,12 +333,11 @@ func TestModulesAreListedAndRemoved(t *testing.T) {
 	}
 }
 
-// TestStrangersAreNotServed connects as nobody, with the socket open to all, and as a server that is
-// neither root nor the caller.
+// Both an unauthorized client and an untrusted server are rejected.
 // Covers: F135.
-func TestStrangersAreNotServed(t *testing.T) {
+func TestOperatorSocketChecksCredentials(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: it becomes somebody else")
+		t.Skip("needs root to switch users")
 	}
 	h := newOperatorHost(t, "")
 	if info, err := os.Stat(h.socket); err != nil || info.Mode().Perm() != 0o660 {
@@ -363,7 +360,7 @@ func TestStrangersAreNotServed(t *testing.T) {
 			return err
 		}
 		if !strings.Contains(reply.Error, "permission denied") {
-			t.Errorf("a stranger hears %+v", reply)
+			t.Errorf("unauthorized client received %+v", reply)
 		}
 		return nil
 	})
@@ -379,11 +376,11 @@ func TestStrangersAreNotServed(t *testing.T) {
 	defer listener.Close()
 	err = operator.Do(context.Background(), fake, operator.Request{Operation: operator.OperationList}, nil, func(operator.Reply) {})
 	if err == nil || !strings.Contains(err.Error(), "served by user 65534") {
-		t.Errorf("somebody else's socket: %v", err)
+		t.Errorf("another user's socket: %v", err)
 	}
 }
 
-// asNobody runs a function on a thread that has become another user, and spends the thread.
+// asNobody runs f as the overflow user on a disposable thread.
 func asNobody(f func() error) error {
 	result := make(chan error)
 	go func() {

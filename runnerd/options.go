@@ -9,17 +9,17 @@ import (
 	"colloid.net/runnerd/cgroup"
 )
 
-// Options of a Supervisor.
+// Options configures a Supervisor.
 type Options struct {
 	// Process is the helper process. If it is nil, Open makes one from Directory and PolicyFile.
 	Process    *helper.Process
 	Directory  string // state: instances, audit log
 	PolicyFile string
 	Owners     safepath.Users  // who may own the policy and the binaries; nil = safepath.Own()
-	Groups     *cgroup.Manager // nil = no control groups
+	Groups     *cgroup.Manager // nil = no cgroups
 	// Credentials is the file with users and passwords of registries; absent = none.
 	Credentials string
-	// Network gives containers a network; nil = they have nothing but lo.
+	// Network provides container networking. If nil, containers have only loopback.
 	Network oci.Network
 	// Images replaces the image store of Directory, for tests.
 	Images        oci.Images
@@ -29,14 +29,14 @@ type Options struct {
 	ImagesCommand []string // starts the children for images; nil = this program
 }
 
-// Timing lets tests shorten what production never changes. Zero fields mean the defaults.
+// Timing lets tests shorten fixed intervals. Zero fields select the defaults.
 type Timing struct {
 	BackoffFirst time.Duration // 1 s
 	BackoffMax   time.Duration // 5 min
-	BackoffReset time.Duration // 10 min of running forget the back-off
+	BackoffReset time.Duration // 10 min of uptime resets the backoff
 	PolicyCheck  time.Duration // 5 s
 	Liveness     time.Duration // 60 s of a failing health check end an instance
-	AheadLeast   time.Duration // 30 s at the lowest priority, then what is prepared gets a little more
+	AheadLeast   time.Duration // 30 s at the lowest priority before a prefetch is raised
 }
 
 const (
@@ -47,12 +47,11 @@ const (
 	liveness     = time.Minute
 	aheadLeast   = 30 * time.Second
 
-	// The back-off grows by 5/2, so that a crash loop makes 7 starts in its first five minutes (F76
-	// allows 8; doubling would make 9).
+	// The backoff grows by 5/2, so a crash loop makes 7 starts in five minutes. Doubling would make 9; the limit is 8.
 	backoffNumerator   = 5
 	backoffDenominator = 2
 
-	// graceDefault is the time between SIGTERM and SIGKILL where nobody says, graceMax the longest.
+	// The default and maximum time between SIGTERM and SIGKILL.
 	graceDefault = 10 * time.Second
 	graceMax     = time.Hour
 
@@ -61,7 +60,7 @@ const (
 	launchBurst      = 32
 	deniedMax        = 256
 	goneMax          = 1024
-	reasonMax        = 400 // bytes of a reason sentence
+	reasonMax        = 400 // bytes
 	protocolVersion  = 1
 	scratchMode      = 0o700
 	instancesDirName = "instances"

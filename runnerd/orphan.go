@@ -14,15 +14,14 @@ import (
 	"colloid.net/runnerd/shim"
 )
 
-// An orphan is a shim whose instance the state directory does not know, or knows as another run, because
-// somebody has restored or exchanged the directory. Where the directory still says what the instance is, the
-// orphan is adopted; otherwise it is stopped, since the cluster believes that it does not run and would start
-// it a second time.
+// An orphan is a running shim that the state directory does not record, because the directory was restored or replaced.
+// It is adopted if the directory still describes its instance. Otherwise it is stopped, because the cluster would start
+// a duplicate.
 
 // orphanAge is longer than a launch takes.
 const orphanAge = 30 * time.Second
 
-// alarmsMax bounds what is said of orphans; the log has the rest.
+// alarmsMax limits the number of orphan alarms. The rest are only logged.
 const alarmsMax = 8
 
 // reclaimOrphans runs before anything is adopted or started.
@@ -36,14 +35,14 @@ func (s *Supervisor) reclaimOrphans() {
 			continue // known
 		}
 		if shim.Locked(found.Directory) && found.Shim.Age() < orphanAge {
-			continue // it has just been started and is writing down who it is
+			continue // just started, and not recorded yet
 		}
-		if found.Workload.PID == 0 { // nothing runs: it would only be in the way of the next one
+		if found.Workload.PID == 0 { // an idle shim would block its successor
 			slog.Info("stopping a shim without a workload", "instance", name, "pid", found.Shim.PID)
 			stops.Go(func() { backend.StopOrphan(found) })
 			continue
 		}
-		known := watcher != found.Shim && watcher.Alive() && run.Alive() // of another shim: there is one too many
+		known := watcher != found.Shim && watcher.Alive() && run.Alive() // another shim runs this instance
 		if !known && describes(found.Directory) {
 			err := shim.Restore(found.Directory, found.Workload, found.Shim)
 			if err == nil {
@@ -60,7 +59,7 @@ func (s *Supervisor) reclaimOrphans() {
 	stops.Wait()
 }
 
-// describes reports whether a directory says what the instance is, for this boot.
+// describes reports whether directory has a valid instance record from this boot.
 func describes(directory string) bool {
 	id, ok := backend.ParseInstanceID(filepath.Base(directory))
 	if !ok {
@@ -78,7 +77,7 @@ func (s *Supervisor) tellOrphan(text string) {
 	}
 }
 
-// keepRecords writes down again what somebody has deleted: what runs must be found by the next runnerd.
+// keepRecords rewrites deleted records, so that the next runnerd can adopt running instances.
 func (s *Supervisor) keepRecords() {
 	for _, name := range []string{instancesDirName, trashDirName} {
 		_ = os.MkdirAll(filepath.Join(s.options.Directory, name), backend.DirectoryMode)

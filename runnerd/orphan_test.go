@@ -22,7 +22,7 @@ func copyTree(t *testing.T, from, to string) {
 	}
 }
 
-// heardAlarm reports whether a degradation that is an alarm has been said.
+// heardAlarm reports whether runnerd has raised an alarm containing text.
 func heardAlarm(c *runnerdtest.Client, text string) bool {
 	for _, said := range c.Hello.GetDegradations() {
 		if strings.HasPrefix(said, runnerpb.AlarmPrefix) && strings.Contains(said, text) {
@@ -32,8 +32,7 @@ func heardAlarm(c *runnerdtest.Client, text string) bool {
 	return false
 }
 
-// The state directory is exchanged for an empty one while runnerd is away: what runs and is not known is stopped
-// before anything is started, so that the cluster, which starts it again, never has two copies in one slot.
+// Unknown instances are stopped before anything starts, so a slot never runs twice.
 // Covers: F134.
 func TestAnEmptyStateDirectoryLeavesNoOrphan(t *testing.T) {
 	h := newHost(t)
@@ -57,10 +56,9 @@ func TestAnEmptyStateDirectoryLeavesNoOrphan(t *testing.T) {
 	client.Until("the alarm", func() bool { return heardAlarm(client, id.String()) && heardAlarm(client, "stopped") })
 }
 
-// The state directory is restored from a copy that knows an earlier run of the instance: the one that runs is
-// adopted, and stopped like any other.
+// The backup records an earlier run of the same instance.
 // Covers: F134.
-func TestARestoredStateDirectoryAdoptsWhatRuns(t *testing.T) {
+func TestRestoredStateDirectoryAdoptsInstance(t *testing.T) {
 	h := newHost(t)
 	d := h.daemon(0)
 	d.Run(t)

@@ -10,14 +10,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// unwritten is what could not be made durable, most likely because the disk is full. Instances go on without,
-// but the next runnerd would not know what this one decided, so that an operator must hear of it. It belongs
-// to the loop's goroutine.
+// unwritten tracks state that could not be saved, usually because the disk is full. Instances keep running, but a
+// restarted runnerd would have stale state, so it raises an alarm. Only the supervisor goroutine accesses it.
 type unwritten struct {
 	instances map[InstanceID]struct{} // their last state is not on the disk
 	reason    error                   // of the last failure
-	audit     bool                    // the audit log does not take lines
-	told      bool                    // meshd's present alarm says so
+	audit     bool                    // audit log writes are failing
+	told      bool                    // the alarm is raised
 }
 
 // write makes the state of an instance durable, or remembers that it is not.
@@ -37,7 +36,7 @@ func (s *Supervisor) write(i *instance) {
 	s.tellUnwritten()
 }
 
-// writeAgain tries what failed before, and takes the alarm back when all of it is on the disk.
+// writeAgain retries failed writes and clears the alarm once all succeed.
 func (s *Supervisor) writeAgain() {
 	for id := range s.unwritten.instances {
 		i := s.instances[id]
@@ -55,7 +54,7 @@ func (s *Supervisor) writeAgain() {
 	s.tellUnwritten()
 }
 
-// tellUnwritten sends another Hello where the alarm begins or ends.
+// tellUnwritten sends a new Hello when the alarm is raised or cleared.
 func (s *Supervisor) tellUnwritten() {
 	failing := len(s.unwritten.instances) > 0 || s.unwritten.audit
 	if failing == s.unwritten.told {
@@ -71,7 +70,7 @@ func (s *Supervisor) tellUnwritten() {
 	}
 }
 
-// alarm is what meshd is told, "" for nothing.
+// alarm returns the alarm text, or "".
 func (u *unwritten) alarm(directory string) string {
 	if !u.told {
 		return ""
@@ -83,5 +82,5 @@ func (u *unwritten) alarm(directory string) string {
 		}
 	}
 	return runnerpb.AlarmPrefix + shorten(fmt.Sprintf("cannot write to %s: %v", directory, reason)) +
-		runnerpb.HintMark + "what runs goes on, but a restart would not know of it: make room there"
+		runnerpb.HintMark + "instances keep running, but runnerd would lose track of them after a restart: free disk space"
 }

@@ -11,8 +11,7 @@ import (
 	"colloid.net/runnerd/runnerdtest"
 )
 
-// The disk of the state directory is full: the instance goes on and is started again, a person is told, and told
-// that it is over once there is room (F157).
+// Instances keep running and restarting, and the alarm clears when space is freed.
 // Covers: F157.
 func TestAFullDiskIsAnAlarmOfRunnerd(t *testing.T) {
 	if os.Geteuid() != 0 {

@@ -15,8 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestPolicyThatDisappearedMovesNothing: nothing new starts, and meshd still hears of the room there was.
-// Without it the cluster would take the cell for one that runs nothing, and move away what runs here.
+// Nothing new starts, but the advertised capacity must not drop, or the cluster would move running workloads away.
 // Covers: D2.
 func TestPolicyThatDisappearedMovesNothing(t *testing.T) {
 	h := newHost(t)

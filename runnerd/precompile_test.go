@@ -71,7 +71,7 @@ func niceOf(p procfs.Process) string {
 	return fields[16]
 }
 
-// noPreparations ends what a failed test left.
+// noPreparations kills compile workers left by a failed test.
 func (h *host) noPreparations() {
 	for _, p := range h.compilers() {
 		_ = p.Signal(unix.SIGKILL)
@@ -100,9 +100,8 @@ func (h *host) untilLoaded(client *runnerdtest.Client, key string, slot uint32, 
 	return took
 }
 
-// TestStandby_APreparedModuleStartsAtOnce: what took a second is done before, by a worker that is confined as others are,
-// and nothing of it is left but the cache. The next replica has a copy of the first one's.
-func TestStandby_APreparedModuleStartsAtOnce(t *testing.T) {
+// Precompilation leaves only the cache, and further replicas copy it.
+func TestPrecompiledModuleStartsFast(t *testing.T) {
 	h, spec := largeModuleHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	other := *spec
@@ -119,12 +118,12 @@ func TestStandby_APreparedModuleStartsAtOnce(t *testing.T) {
 		t.Errorf("left %v", left)
 	}
 	warm := h.untilLoaded(client, "wasm.test", 3, spec)
-	t.Logf("a start took %v, of what was prepared %v", took, warm)
+	t.Logf("cold start took %v, prefetched start took %v", took, warm)
 	if 2*warm > took {
-		t.Errorf("a start took %v, of what was prepared %v", took, warm)
+		t.Errorf("cold start took %v, prefetched start took %v", took, warm)
 	}
 	if len(h.caches("*-standby-*")) != 0 {
-		t.Error("what stood by is there twice")
+		t.Error("the precompiled cache was not removed after use")
 	}
 	second := took
 	for slot := uint32(4); slot < 7 && 2*second > took; slot++ { // the machine may be busy with something else
@@ -143,8 +142,7 @@ func TestStandby_APreparedModuleStartsAtOnce(t *testing.T) {
 	}
 }
 
-// TestStandby_WhoCompilesIsConfined looks at the worker while it works.
-func TestStandby_WhoCompilesIsConfined(t *testing.T) {
+func TestCompileWorkerIsConfined(t *testing.T) {
 	h, spec := largeModuleHost(t)
 	h.groups, _ = cgroup.Detect(os.Getpid())
 	client := runnerdtest.Attach(t, h.open())
@@ -198,7 +196,7 @@ func TestStandby_WhoCompilesIsConfined(t *testing.T) {
 		return list
 	}
 	if h.groups != nil && len(names()) != 1 {
-		t.Errorf("its control groups: %q", names())
+		t.Errorf("cgroups: %q", names())
 	}
 	if reason := client.AwaitPrepared(id, 1); reason != "" {
 		t.Error(reason)
@@ -208,9 +206,7 @@ func TestStandby_WhoCompilesIsConfined(t *testing.T) {
 	}
 }
 
-// TestStandby_AStartSharesTheCompilation: it waits for what is under way, the answer comes when it runs, and no second
-// worker compiles.
-func TestStandby_AStartSharesTheCompilation(t *testing.T) {
+func TestStartJoinsRunningPrecompile(t *testing.T) {
 	h, spec := largeModuleHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	id := client.Prepare("wasm.test", 0, spec)
@@ -231,7 +227,7 @@ func TestStandby_AStartSharesTheCompilation(t *testing.T) {
 		return i.GetState() == ready
 	})
 	if !waited {
-		t.Error("it did not wait for what compiled")
+		t.Error("the start did not wait for the running compilation")
 	}
 	if reason := client.AwaitPrepared(id, 1); reason != "" {
 		t.Error(reason)
@@ -245,8 +241,7 @@ func TestStandby_AStartSharesTheCompilation(t *testing.T) {
 	}
 }
 
-// TestStandby_NothingIsLeftOfADeadRunnerd: kill -9 in the middle of a compilation.
-func TestStandby_NothingIsLeftOfADeadRunnerd(t *testing.T) {
+func TestPrecompileIsCleanedUpAfterCrash(t *testing.T) {
 	h, spec := largeModuleHost(t)
 	d := h.daemon(0)
 	d.Run(t)
@@ -254,7 +249,7 @@ func TestStandby_NothingIsLeftOfADeadRunnerd(t *testing.T) {
 	client.Prepare("wasm.test", 0, spec)
 	eventually(t, "a worker", func() bool { return len(h.compilers()) == 2 })
 	workers := h.compilers()
-	for _, p := range workers { // so that it would last
+	for _, p := range workers { // keep it from finishing
 		_ = p.Signal(unix.SIGSTOP)
 	}
 	var group string
@@ -275,7 +270,7 @@ func TestStandby_NothingIsLeftOfADeadRunnerd(t *testing.T) {
 	}
 	if groups, err := cgroup.Detect(os.Getpid()); err == nil {
 		if group == "" || slices.Contains(groups.Names(), group) {
-			t.Errorf("the control group %q is left", group)
+			t.Errorf("leaked cgroup %q", group)
 		}
 	}
 	id := client.Prepare("wasm.test", 0, spec) // the new session asks again
@@ -292,8 +287,7 @@ func TestStandby_NothingIsLeftOfADeadRunnerd(t *testing.T) {
 	}
 }
 
-// TestStandby_WhatCannotBePreparedSaysWhy, in one line, and is no instance.
-func TestStandby_WhatCannotBePreparedSaysWhy(t *testing.T) {
+func TestFailedPrefetchReportsReason(t *testing.T) {
 	for fixture, reason := range map[string]string{
 		"unknown_import": `imports the unknown function "env"."system"`, "threads": "threads are not supported",
 	} {
@@ -317,9 +311,8 @@ func TestStandby_WhatCannotBePreparedSaysWhy(t *testing.T) {
 	}
 }
 
-// TestStandby_ThePolicyIsAskedFirst: what it forbids is a denied instance and nothing else, and a denial that does not hold
-// any more is withdrawn. Processes have nothing to fetch, and secrets are not needed.
-func TestStandby_ThePolicyIsAskedFirst(t *testing.T) {
+// A forbidden prefetch is reported as a denial, which clears once policy allows it. Prefetching needs no secrets.
+func TestPrefetchChecksPolicy(t *testing.T) {
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	spec := runnerdtest.Spec(h.binary, "sleep")
@@ -353,9 +346,8 @@ func TestStandby_ThePolicyIsAskedFirst(t *testing.T) {
 	}
 }
 
-// TestStandby_ALaunchIsNotDelayed compares launches of a module beside a compilation that is under way with those beside
-// nothing, taken by turns.
-func TestStandby_ALaunchIsNotDelayed(t *testing.T) {
+// This alternates launches with and without a concurrent compilation.
+func TestPrecompileDoesNotDelayLaunch(t *testing.T) {
 	if testing.Short() {
 		t.Skip("compiles a large module several times: not with -short")
 	}
@@ -389,7 +381,7 @@ func TestStandby_ALaunchIsNotDelayed(t *testing.T) {
 		id := client.Start("wasm.small", uint32(n), &spec)
 		client.Until("its process", func() bool { return client.Locked(id).GetPid() != 0 })
 		took := time.Since(start)
-		if !beside || client.Prepared(prepared) == 0 { // else it was through before
+		if !beside || client.Prepared(prepared) == 0 { // otherwise the compilation had already finished
 			times[beside] = append(times[beside], took)
 		}
 		if beside {
@@ -415,8 +407,8 @@ func TestStandby_ALaunchIsNotDelayed(t *testing.T) {
 	}
 }
 
-// TestStandby_AFullDiskKeepsNoModule: the answer says so, and a start goes on without a cache.
-func TestStandby_AFullDiskKeepsNoModule(t *testing.T) {
+// The prefetch reports the error, and a start proceeds without a cache.
+func TestPrecompileOnFullDisk(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: it mounts a small disk")
 	}

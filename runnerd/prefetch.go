@@ -50,7 +50,7 @@ func (s *session) sendPrepared(id InstanceID, err error) bool {
 	return s.Send(&runnerpb.Event{Body: &runnerpb.Event_Prepared{Prepared: answer}})
 }
 
-// oneLine makes an answer of an error, whatever somebody else put into that.
+// oneLine sanitizes an untrusted error message to a single line.
 func oneLine(text string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) {

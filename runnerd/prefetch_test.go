@@ -18,8 +18,7 @@ import (
 	"colloid.net/runnerd/runnerdtest"
 )
 
-// TestStandby_APreparedImageNeedsNoRegistry, and starts at once.
-func TestStandby_APreparedImageNeedsNoRegistry(t *testing.T) {
+func TestPrefetchedImageStartsWithoutRegistry(t *testing.T) {
 	c := newContainers(t, "allow_unlimited")
 	d := c.daemon(0)
 	d.Run(t)
@@ -41,7 +40,7 @@ func TestStandby_APreparedImageNeedsNoRegistry(t *testing.T) {
 	start = time.Now()
 	client.Start("spread.web", 0, spec)
 	client.Await(id, ready)
-	t.Logf("a start took %v, of what was prepared %v", took, time.Since(start))
+	t.Logf("cold start took %v, prefetched start took %v", took, time.Since(start))
 	if n := len(c.registry.Requests()) - asked; n > 0 {
 		t.Errorf("the registry was asked %d times", n)
 	}
@@ -66,8 +65,7 @@ func TestStandby_APreparedImageNeedsNoRegistry(t *testing.T) {
 	}
 }
 
-// TestStandby_ImagesThatThePolicyDeniesAreNotPulled.
-func TestStandby_ImagesThatThePolicyDeniesAreNotPulled(t *testing.T) {
+func TestDeniedImageIsNotPrefetched(t *testing.T) {
 	c := newContainers(t, "image_deny docker.io/*")
 	client := c.connect()
 	spec := c.spec(v1.Config{}, "true")
@@ -78,8 +76,8 @@ func TestStandby_ImagesThatThePolicyDeniesAreNotPulled(t *testing.T) {
 	}
 }
 
-// TestStandby_AFullDiskIsTheAnswer: nothing is brought, nothing that is here is taken away, and the next one is answered.
-func TestStandby_AFullDiskIsTheAnswer(t *testing.T) {
+// The prefetch fails without evicting anything, and the queue continues.
+func TestPrefetchOnFullDisk(t *testing.T) {
 	c := newContainers(t, "allow_unlimited")
 	disk := filepath.Dir(c.directory) + "/disk"
 	if err := os.Mkdir(disk, 0o755); err != nil {
@@ -125,8 +123,8 @@ func TestStandby_AFullDiskIsTheAnswer(t *testing.T) {
 	}
 }
 
-// TestStandby_TheQueueIsBounded, and what a session asked for is not done for the next one.
-func TestStandby_TheQueueIsBounded(t *testing.T) {
+// The queue is also dropped when the session closes.
+func TestPrefetchQueueIsBounded(t *testing.T) {
 	c := newContainers(t, "allow_unlimited")
 	spec := c.spec(v1.Config{}, "true")
 	held, release := make(chan struct{}, 10000), make(chan struct{})
@@ -146,7 +144,7 @@ func TestStandby_TheQueueIsBounded(t *testing.T) {
 	const many = 70
 	ids := make([]runnerd.InstanceID, many)
 	ids[0] = client.Prepare("spread.w0", 0, spec)
-	<-held // the first one is under way
+	<-held // the first pull has started
 	for n := 1; n < many; n++ {
 		ids[n] = client.Prepare(fmt.Sprintf("spread.w%d", n), 0, spec)
 	}
@@ -174,8 +172,7 @@ func TestStandby_TheQueueIsBounded(t *testing.T) {
 	}
 }
 
-// TestStandby_ThePolicyIsAskedWhenItsTurnComes: what was allowed when it was asked for and is not any more is not pulled.
-func TestStandby_ThePolicyIsAskedWhenItsTurnComes(t *testing.T) {
+func TestQueuedPrefetchRechecksPolicy(t *testing.T) {
 	c := newContainers(t, "allow_unlimited")
 	first := c.spec(v1.Config{}, "true")
 	later := *first
@@ -193,7 +190,7 @@ func TestStandby_ThePolicyIsAskedWhenItsTurnComes(t *testing.T) {
 	d.Run(t)
 	client := d.Connect()
 	ids := []runnerd.InstanceID{client.Prepare("spread.first", 0, first)}
-	<-held // it is under way
+	<-held // the pull has started
 	ids = append(ids, client.Prepare("spread.later", 0, &later))
 	text, _ := os.ReadFile(c.policy)
 	c.replacePolicy(string(text) + "\nimage_deny " + c.registry.Host + "/test/later\n")
@@ -212,8 +209,8 @@ func TestStandby_ThePolicyIsAskedWhenItsTurnComes(t *testing.T) {
 	}
 }
 
-// TestStandby_PruneLeavesWhatStandsBy: it would be brought again. What an operator names goes.
-func TestStandby_PruneLeavesWhatStandsBy(t *testing.T) {
+// An explicit rm still removes it.
+func TestPruneKeepsPrefetchedImage(t *testing.T) {
 	c := newContainers(t, "allow_unlimited")
 	c.images = []string{runnerdtest.Static(t)}
 	supervisor := c.open()
@@ -241,8 +238,7 @@ func TestStandby_PruneLeavesWhatStandsBy(t *testing.T) {
 	}
 }
 
-// TestStandby_WhatIsWithdrawnHoldsUpNothing: its pull ends, and the next one begins.
-func TestStandby_WhatIsWithdrawnHoldsUpNothing(t *testing.T) {
+func TestWithdrawnPrefetchUnblocksQueue(t *testing.T) {
 	c := newContainers(t, "allow_unlimited")
 	spec := c.spec(v1.Config{}, "true")
 	wrong := *spec
@@ -270,12 +266,12 @@ func TestStandby_WhatIsWithdrawnHoldsUpNothing(t *testing.T) {
 		t.Error(reason)
 	}
 	if client.Prepared(id) != 0 {
-		t.Error("what was withdrawn is answered")
+		t.Error("a withdrawn prefetch got a reply")
 	}
 }
 
-// TestStandby_WhatIsWithdrawnIsPruned, also while it waits to be fetched; an instance does not notice.
-func TestStandby_WhatIsWithdrawnIsPruned(t *testing.T) {
+// This holds for queued prefetches too. Running instances are unaffected.
+func TestWithdrawnPrefetchIsPruned(t *testing.T) {
 	c := newContainers(t, "allow_unlimited")
 	c.images = []string{runnerdtest.Static(t)}
 	supervisor := c.open()
@@ -306,9 +302,8 @@ func TestStandby_WhatIsWithdrawnIsPruned(t *testing.T) {
 	}
 }
 
-// TestStandby_WhatIsWithdrawnIsNotFetched: what is under way ends, and the next one has its turn. So it is when an instance
-// whose preparation is under way is started and stopped.
-func TestStandby_WhatIsWithdrawnIsNotFetched(t *testing.T) {
+// Starting and stopping the instance also cancels its prefetch.
+func TestWithdrawCancelsActivePrefetch(t *testing.T) {
 	c := newContainers(t, "allow_unlimited")
 	spec := c.spec(v1.Config{}, "true")
 	held, gone := make(chan struct{}, 100), make(chan struct{}, 100)

@@ -9,8 +9,7 @@ import (
 	"colloid.net/runnerd/image"
 )
 
-// TestPullProgressIsTheReason holds that meshd, and with it colloid status, hears how far a pull is, and
-// that a report of an earlier epoch changes nothing.
+// Progress reaches meshd, and reports from an earlier epoch are ignored.
 func TestPullProgressIsTheReason(t *testing.T) {
 	s, err := Open(Options{Directory: filepath.Join(t.TempDir(), "state"), PolicyFile: "/nowhere/policy"})
 	if err != nil {

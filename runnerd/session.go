@@ -53,8 +53,7 @@ func (h handler) Disconnected(*helper.Session, error) {
 // Tick has nothing to do, because the loop flushes after every call.
 func (handler) Tick() {}
 
-// relist marks everything to be sent again, between a Hello and a Listing: what meshd knows and does not find between
-// them does not exist.
+// relist marks all state for resending between a Hello and a Listing. meshd forgets any instance that is not included.
 func (s *Supervisor) relist() {
 	if s.session == nil {
 		return
@@ -65,11 +64,11 @@ func (s *Supervisor) relist() {
 	}
 }
 
-// flush sends what is to be sent as far as the ring has room. What does not fit stays marked and is
-// tried again after a while; events carry states, so a later one replaces an earlier one.
+// flush sends pending events until the ring is full and retries the rest later. Events carry full state, so updates
+// coalesce.
 func (s *Supervisor) flush() {
 	if s.session == nil {
-		s.gone = nil // the listing of the next session says it
+		s.gone = nil // the next session's listing covers them
 		return
 	}
 	current := s.session

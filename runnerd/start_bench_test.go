@@ -21,9 +21,8 @@ import (
 	"colloid.net/workload"
 )
 
-// BenchmarkContainerStart measures what a start takes from the Start command to the execution of the program,
-// as meshd sees it: with the command of runnerd, its image store, the network of containers and control groups,
-// on a host where a container runs already and the image is here. It reports the median.
+// BenchmarkContainerStart reports the median time from a Start command to exec, with the real daemon, networking and
+// cgroups. The image is cached and another container is already running.
 func BenchmarkContainerStart(b *testing.B) {
 	const variable = "RUNNERD_TEST_OWN_NETWORK"
 	if os.Geteuid() != 0 || !imagetest.HasShell() {
@@ -40,7 +39,7 @@ func BenchmarkContainerStart(b *testing.B) {
 	s.start(0) // runs to the end
 	var times []time.Duration
 	for n := range b.N {
-		time.Sleep(400 * time.Millisecond) // starts come seldom
+		time.Sleep(400 * time.Millisecond) // measure isolated starts
 		times = append(times, s.start(uint32(n+1)))
 	}
 	slices.Sort(times)

@@ -8,8 +8,8 @@ import (
 	"colloid.net/runnerd/procfs"
 )
 
-// stop ends an instance for good. With denied set it is remembered as denied afterwards, else it is
-// gone. A second stop without grace hurries the first.
+// stop stops an instance permanently. It is then recorded as denied if denied is set, and removed otherwise. A second
+// stop with no grace period kills it immediately.
 func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied string) {
 	switch i.phase {
 	case phaseDenied:
@@ -17,12 +17,12 @@ func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied strin
 		s.forget(i)
 		return
 	case phaseStopping:
-		if grace == 0 && i.hurry != nil {
-			close(i.hurry)
-			i.hurry = nil
+		if grace == 0 && i.forceStop != nil {
+			close(i.forceStop)
+			i.forceStop = nil
 		}
 		if denied == "" {
-			i.denied = "" // asked for by meshd meanwhile: gone afterwards
+			i.denied = "" // meshd has since asked to remove it
 		}
 		return
 	}
@@ -33,8 +33,8 @@ func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied strin
 	s.prefetch.Cancel(i.id)
 	launching := i.phase == phaseLaunching
 	s.enter(i, phaseStopping, reason)
-	hurry := make(chan struct{})
-	i.hurry = hurry
+	forceStop := make(chan struct{})
+	i.forceStop = forceStop
 	id, epoch, r, over := i.id, i.epoch, s.runOf(i), i.launchOver
 	go func() {
 		if launching {
@@ -43,7 +43,7 @@ func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied strin
 			}
 			r.Await()
 		}
-		r.End(grace, hurry)
+		r.End(grace, forceStop)
 		s.report(id, epoch, func(i *instance) { s.stopEnded(i) })
 	}()
 }

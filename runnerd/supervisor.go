@@ -31,18 +31,18 @@ type Supervisor struct {
 	quit    chan struct{}
 	stopped chan struct{}
 	once    sync.Once
-	launch  chan struct{} // one token per launch under way
+	launch  chan struct{} // semaphore for concurrent launches
 	// backends never changes: goroutines of launches read it.
 	backends   map[workload.Runtime]backend.Backend
 	containers *oci.Backend
 
-	// All below belongs to the loop's goroutine.
+	// Only the supervisor goroutine accesses the fields below.
 	policyFile  *policyfile.File[*policy.Policy]
 	policy      *policy.Policy // the last valid one
 	instances   map[InstanceID]*instance
 	denials     []InstanceID // denied instances in the order they were denied
 	gone        []*runnerpb.Instance
-	alarms      []string // what a person has to know of this run
+	alarms      []string // raised since runnerd started
 	unwritten   unwritten
 	session     *session
 	launchSlot  time.Duration
@@ -50,13 +50,12 @@ type Supervisor struct {
 	blobs       blobRequests
 	grants      *grants
 	prefetch    *prefetch.Queue
-	checking    bool            // the network is being looked at
-	allowing    bool            // a change of them is under way
+	checking    bool            // a network check is in progress
+	allowing    bool            // an update of allowed is in progress
 	allowed     []workload.Port // ports of the host that containers may reach
 }
 
-// Open locks the directory, reads the policy and adopts what runs. Close it to let the directory go;
-// workloads live on.
+// Open locks the state directory, loads the policy and adopts running instances.
 func Open(options Options) (_ *Supervisor, err error) {
 	options.complete()
 	if options.Process == nil {
@@ -106,11 +105,11 @@ func Open(options Options) (_ *Supervisor, err error) {
 	return s, nil
 }
 
-// Close ends the supervisor and the session. Instances run on.
+// Close stops the supervisor and closes the session. Instances keep running.
 func (s *Supervisor) Close() {
 	s.once.Do(func() { close(s.quit) })
 	<-s.stopped
-	s.prefetch.Wait() // not in the loop: what is prepared may ask it something
+	s.prefetch.Wait() // outside the loop, because prefetches call into it
 }
 
 func (s *Supervisor) loop() {
@@ -125,7 +124,7 @@ func (s *Supervisor) loop() {
 			s.checkPolicy()
 			s.keepRecords()
 			s.writeAgain()
-			s.lookForKills()
+			s.checkOOMKills()
 			s.checkNetwork()
 		case <-s.quit:
 			s.end()
@@ -176,7 +175,7 @@ func (s *Supervisor) do(call func()) bool {
 	}
 }
 
-// report runs a function for an instance unless that has moved on since epoch.
+// report runs call on the supervisor goroutine unless the instance's epoch has changed.
 func (s *Supervisor) report(id InstanceID, epoch int, call func(*instance)) {
 	s.post(func() {
 		if i := s.instances[id]; i != nil && i.epoch == epoch {
@@ -185,7 +184,7 @@ func (s *Supervisor) report(id InstanceID, epoch int, call func(*instance)) {
 	})
 }
 
-// enter moves an instance to another phase and writes that down, for a later runnerd.
+// enter changes an instance's phase and persists it.
 func (s *Supervisor) enter(i *instance, next phase, reason string) {
 	i.stopTimers()
 	i.phase, i.reason, i.dirty = next, reason, true
@@ -209,8 +208,7 @@ func (s *Supervisor) forget(i *instance) {
 	})
 }
 
-// dispose removes what there is of an instance that does not exist any more. Where something could not be
-// undone on the host, the directory stays, and the next runnerd tries again.
+// dispose releases a removed instance's resources. On failure it keeps the directory, so that the next runnerd retries.
 func (s *Supervisor) dispose(id InstanceID, directory string) {
 	if directory == "" {
 		return
@@ -222,8 +220,7 @@ func (s *Supervisor) dispose(id InstanceID, directory string) {
 	s.removeDirectory(directory)
 }
 
-// announceGone queues a GONE. Beyond the bound a whole listing says the same: what is not named in it
-// does not exist.
+// announceGone queues a GONE event. If the queue overflows, a full listing replaces it.
 func (s *Supervisor) announceGone(m *runnerpb.Instance) {
 	if len(s.gone) >= goneMax {
 		s.gone = nil
@@ -233,7 +230,7 @@ func (s *Supervisor) announceGone(m *runnerpb.Instance) {
 	s.gone = append(s.gone, m)
 }
 
-// removeDirectory takes the name away at once and the content in the background.
+// removeDirectory renames the directory and deletes it in the background.
 func (s *Supervisor) removeDirectory(directory string) {
 	if directory == "" {
 		return

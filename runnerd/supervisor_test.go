@@ -189,7 +189,7 @@ func TestStartRunsAndStopRemoves(t *testing.T) {
 	}
 	sequence := client.Send(&runnerpb.Command{Body: &runnerpb.Command_List{List: &runnerpb.List{}}})
 	client.AwaitAcknowledged(sequence)
-	client.Stop(id, 0) // of what does not exist: GONE again
+	client.Stop(id, 0) // an unknown instance is reported as GONE
 	client.AwaitAcknowledged(sequence + 1)
 }
 
@@ -208,7 +208,7 @@ func TestStubbornWorkloadIsKilledAfterTheGrace(t *testing.T) {
 	client.Await(id, ready)
 	client.Stop(id, time.Hour)
 	client.Await(id, runnerpb.InstanceState_INSTANCE_STOPPING)
-	client.Stop(id, 0) // hurries the first
+	client.Stop(id, 0) // skips the grace period
 	client.AwaitGone(id)
 }
 
@@ -232,7 +232,7 @@ func TestStopKillsTheWholeTree(t *testing.T) {
 			eventually(t, "tree", func() bool { return len(tree.Members()) >= 6 })
 			members := tree.Members()
 			if grouped && len(h.groups.Names()) == 0 {
-				t.Fatal("no control group was made")
+				t.Fatal("no cgroup was created")
 			}
 			client.Stop(id, 100*time.Millisecond)
 			client.AwaitGone(id)
@@ -245,7 +245,7 @@ func TestStopKillsTheWholeTree(t *testing.T) {
 			if grouped {
 				for _, name := range h.groups.Names() {
 					if strings.HasPrefix(name, fmt.Sprintf("%016x-", id.KeyHash)) {
-						t.Errorf("control group %s is left", name)
+						t.Errorf("leaked cgroup %s", name)
 					}
 				}
 			}
@@ -336,11 +336,10 @@ func size(path string) int64 {
 	return info.Size()
 }
 
-// TestWorkloadGetsACleanProcess looks from inside.
 // Covers: F145.
 func TestWorkloadGetsACleanProcess(t *testing.T) {
 	h := newHost(t)
-	inherited, err := os.Open("/dev/null") // a descriptor that somebody left open
+	inherited, err := os.Open("/dev/null") // a stray descriptor
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -425,8 +424,7 @@ func TestNewSessionReplacesTheOld(t *testing.T) {
 	}
 }
 
-// TestPolicyChangesTakeEffect: what is listed later is asked for again, what is no longer listed
-// stops, a broken file changes nothing.
+// Newly allowed workloads can start, newly forbidden ones stop, and a broken file stops nothing.
 // Covers: D2.
 func TestPolicyChangesTakeEffect(t *testing.T) {
 	h := newHost(t)

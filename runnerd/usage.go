@@ -14,14 +14,13 @@ import (
 	"colloid.net/runnerd/procfs"
 )
 
-// usageIntervalMin is how often figures are sent at most.
+// usageIntervalMin is the minimum sampling interval.
 const usageIntervalMin = time.Second
 
-// attachUsage sends what the instances of this host use, as long as somebody looks. Nothing is measured
-// otherwise.
+// attachUsage streams resource usage until the reader disconnects. Usage is sampled only on demand.
 func (a *attachments) attachUsage(from *session, channel uint64, m *runnerpb.Usage) {
 	if a.usages >= usagesMax {
-		a.attached(from, channel, fmt.Errorf("%d readers watch the figures of this host already: end one", usagesMax))
+		a.attached(from, channel, fmt.Errorf("%d usage streams are open on this host already: close one", usagesMax))
 		return
 	}
 	interval := time.Duration(m.GetIntervalMilliseconds()) * time.Millisecond
@@ -41,14 +40,14 @@ func (a *attachments) attachUsage(from *session, channel uint64, m *runnerpb.Usa
 	})
 }
 
-// measured is what a goroutine needs to look at an instance.
+// measured is a copy of the instance fields needed to sample its usage.
 type measured struct {
 	usage   attach.InstanceUsage
 	process procfs.Process
 	group   cgroup.Group
 }
 
-// usage looks at all running instances. It runs on a goroutine of its own.
+// usage samples all running instances. It must not run on the supervisor goroutine.
 func (a *attachments) usage() attach.Usage {
 	var list []measured
 	a.supervisor.do(func() {
@@ -78,7 +77,7 @@ func (a *attachments) usage() attach.Usage {
 
 func (m *measured) order() string { return m.usage.Key + string(rune(m.usage.Slot)) + m.usage.Digest }
 
-// look reads the counters of the control group, or of the processes where there is none.
+// look reads the cgroup's counters, or else those of the processes.
 func (m *measured) look() {
 	processor, memory, ok := m.group.Usage()
 	if !ok {
@@ -92,7 +91,7 @@ func (m *measured) look() {
 	}
 }
 
-// networkOf counts what went through the network of a process, if that is not the host's.
+// networkOf returns the byte counters of a process's network namespace, unless it is the host's.
 func networkOf(pid int) (received, sent uint64, ok bool) {
 	own, err := os.Readlink("/proc/self/ns/net")
 	if err != nil {

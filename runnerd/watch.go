@@ -15,7 +15,7 @@ import (
 	"colloid.net/workload"
 )
 
-// running begins the watch over a workload that runs: its end, the end of its shim, its health.
+// running starts watching a workload's process, shim and health.
 func (s *Supervisor) running(i *instance) {
 	wasReady := i.ready == readinessReady && i.phase == phaseRunning // adopted
 	i.stopTimers()
@@ -26,7 +26,7 @@ func (s *Supervisor) running(i *instance) {
 	s.write(i)
 	ctx, cancel := context.WithCancel(context.Background())
 	i.cancel = cancel
-	if i.moved { // it may wait for its address, which does not come back
+	if i.moved { // it may be waiting for an address that no longer exists
 		i.ready = readinessFailed
 		s.watchLiveness(i)
 	}
@@ -57,7 +57,7 @@ func (s *Supervisor) watch(ctx context.Context, i *instance) {
 	go s.watchShim(ctx, id, epoch, r)
 }
 
-// watchShim replaces a shim that was killed while its workload lives (crash independence, docs/ARCHITECTURE.md).
+// watchShim replaces a shim that was killed while its workload is running.
 func (s *Supervisor) watchShim(ctx context.Context, id InstanceID, epoch int, r backend.Run) {
 	for {
 		if !r.Shim.Wait(-1, ctx.Done()) {
@@ -145,8 +145,8 @@ func (s *Supervisor) healthChanged(i *instance, ready bool, reason string) {
 	s.write(i)
 }
 
-// healthFails notes why an instance is not ready yet, or not ready any more. The check says so rarely (health.TellAgain):
-// each time is an event for meshd, and there a change that all cells get.
+// healthFails records why an instance is not ready. The check rate-limits these calls, because each change is gossiped
+// to all cells.
 func (s *Supervisor) healthFails(i *instance, reason string) {
 	if i.reason == reason {
 		return
@@ -155,7 +155,7 @@ func (s *Supervisor) healthFails(i *instance, reason string) {
 	i.reason, i.dirty = reason, true
 }
 
-// ended decides what follows the end of a workload that should run.
+// ended applies the restart policy after a workload exits.
 func (s *Supervisor) ended(i *instance, code int, reason string, ran time.Duration) {
 	i.exitCode, i.process, i.group = code, procfs.Process{}, ""
 	policy := i.spec.Restart
@@ -206,8 +206,8 @@ func (i *instance) countKills(kills uint32, reason string) string {
 		i.spec.MemoryMiB, reason)
 }
 
-// lookForKills notices processes that were killed for memory in instances that go on.
-func (s *Supervisor) lookForKills() {
+// checkOOMKills detects OOM kills in instances that are still running.
+func (s *Supervisor) checkOOMKills() {
 	if s.options.Groups == nil {
 		return
 	}

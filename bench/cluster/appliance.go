@@ -58,7 +58,7 @@ func startAppliance(ctx context.Context, modules ...string) (c *cluster.Cluster,
 
 var idleTime = time.Minute
 
-// measureIdle leaves an appliance alone for a minute and looks at what a cell with a workload costs.
+// measureIdle measures the resource usage of an idle cell with one workload over a minute.
 func measureIdle(ctx context.Context) (err error) {
 	c, err := startAppliance(ctx)
 	if err != nil {
@@ -69,7 +69,7 @@ func measureIdle(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	pause(ctx, 5*time.Second) // joining and starting is over
+	pause(ctx, 5*time.Second) // let joins and starts settle
 	before, err := observe(ctx, c, cell)
 	if err != nil {
 		return err
@@ -121,7 +121,7 @@ func observe(ctx context.Context, c *cluster.Cluster, cell *cluster.Cell) (o obs
 	for _, id := range cell.Processes() {
 		executable, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", id))
 		if err != nil || !strings.HasPrefix(executable, c.Directory) {
-			continue // the keeper is of this program, not of the product
+			continue // the keeper is part of the test harness
 		}
 		resident, err := residentBytes(id)
 		if err != nil {
@@ -131,7 +131,7 @@ func observe(ctx context.Context, c *cluster.Cluster, cell *cluster.Cell) (o obs
 		o.processes = append(o.processes, fmt.Sprintf("%s %.1f MB", filepath.Base(executable), float64(resident)/1e6))
 		if executable == c.Program("meshd") {
 			o.meshdBytes += resident
-			if o.meshdCPU, err = processorTime(id); err != nil {
+			if o.meshdCPU, err = cpuTime(id); err != nil {
 				return o, err
 			}
 		}
@@ -152,8 +152,8 @@ func residentBytes(id int) (uint64, error) {
 	return pages * uint64(os.Getpagesize()), err
 }
 
-// processorTime adds what all threads of a process have run, in nanoseconds by the scheduler.
-func processorTime(id int) (time.Duration, error) {
+// cpuTime returns the CPU time of all threads of a process.
+func cpuTime(id int) (time.Duration, error) {
 	paths, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/schedstat", id))
 	if err != nil {
 		return 0, err

@@ -19,7 +19,7 @@ import (
 	"colloid.net/workload"
 )
 
-// A child is told what to be by its environment and what to do by its standard input.
+// A child is configured through its environment and receives commands on standard input.
 const (
 	childVariable  = "COLLOID_BENCH_CHILD"
 	portVariable   = "COLLOID_BENCH_PORT"
@@ -96,14 +96,14 @@ func writeRequest(name string, size int) cell.Request {
 	return cell.Request{Code: api.CodeSet, Payload: write.Append(nil)}
 }
 
-// command carries out one request and complains of a refusal.
+// command runs one request and logs any error.
 func command(d *daemon.Daemon, request cell.Request) {
 	if response := d.Command(request); response.Status != api.OK {
 		log.Printf("bench: command %d: %s", request.Code, response.Text)
 	}
 }
 
-// padded encodes a specification of about the given size that asks for nothing to run.
+// padded encodes a zero-replica spec of about the given size.
 func padded(size int) []byte {
 	spec := &workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/none"}
 	spec.Arguments = []string{strings.Repeat("x", max(1, size-40))}
@@ -114,7 +114,7 @@ func padded(size int) []byte {
 	return value
 }
 
-// watcher reports what the cell has come to know. It runs on the reactor's goroutine.
+// watcher reports the cell's state changes. It runs on the reactor's goroutine.
 type watcher struct {
 	alive func(n int)
 	know  func(what string)

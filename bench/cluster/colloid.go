@@ -13,8 +13,7 @@ import (
 	"colloid.net/meshd/daemon"
 )
 
-// colloid is a cluster of daemons without helpers, all in this process, as the members of the peer are: with
-// their sockets, state directories and command sockets.
+// colloid is a cluster of in-process daemons without helpers, comparable to the memberlist cluster.
 type colloid struct {
 	directory string
 	cells     []*colloidDaemon
@@ -88,7 +87,7 @@ func (c *colloid) write(i int, name string, size int) error {
 
 func (c *colloid) has(i int, name string) bool { return c.cells[i].knows("key " + name) }
 
-// kill ends the reactor, which sends nothing more: a cell says no farewell unless it leaves.
+// kill stops a cell's reactor without notifying its peers.
 func (c *colloid) kill(i int) {
 	c.cells[i].cancel()
 	<-c.cells[i].ended

@@ -13,7 +13,7 @@ import (
 	"colloid.net/e2e/cluster"
 )
 
-// A module is what the cell that takes over has to compile, unless it did so while it stood by.
+// The cell that takes over a module must compile it, unless it has precompiled it.
 const (
 	moduleFile = "hello.wasm"
 	moduleName = "hello-wasm"
@@ -29,12 +29,10 @@ var failoverParts = []struct {
 	{moduleKey, "failover3_wasm", countInvocable},
 }
 
-// deathsPerAppliance bounds the deaths in one cluster: cells that die again and again within minutes are
-// held back from placement for longer and longer, which is not what a single death shows.
+// deathsPerAppliance limits the kills per cluster, because flap damping would distort later measurements.
 const deathsPerAppliance = 3
 
-// measureFailover kills every process of a cell that holds replicas and takes the time until as many as before answer
-// from the cells that are left: those of a process over HTTP, those of a module to an invocation.
+// measureFailover kills a cell and measures the time until the original number of replicas respond.
 func measureFailover(ctx context.Context) error {
 	times := make([][]float64, len(failoverParts))
 	for len(times[0]) < *rounds {
@@ -55,8 +53,7 @@ func measureFailover(ctx context.Context) error {
 	return nil
 }
 
-// failovers measures some deaths in a cluster of their own. A death counts for the workloads of which the cell held a
-// replica, and it always held one of the first.
+// failovers measures several kills in a new cluster. A kill counts for each workload that had a replica on the cell.
 func failovers(ctx context.Context, deaths int) (times [][]float64, err error) {
 	c, err := startAppliance(ctx, moduleFile)
 	if err != nil {
@@ -68,7 +65,7 @@ func failovers(ctx context.Context, deaths int) (times [][]float64, err error) {
 	}
 	times = make([][]float64, len(failoverParts))
 	for death := range deaths {
-		// Deaths come at any time of the protocols' periods.
+		// Vary the kill time relative to the protocol timers.
 		pause(ctx, time.Duration(1000+(death*deaths+os.Getpid())*137%1000)*time.Millisecond)
 		if err := oneDeath(ctx, c, times); err != nil {
 			return times, err
@@ -143,7 +140,7 @@ func countOverHTTP(ctx context.Context, c *cluster.Cluster, from *cluster.Cell) 
 	return len(answers), err
 }
 
-// countInvocable asks each cell with a replica for a function that the module lacks: only a module that is loaded says so.
+// countInvocable counts loaded modules by calling a nonexistent function, which only a loaded module can reject.
 func countInvocable(ctx context.Context, c *cluster.Cluster, _ *cluster.Cell) (count int, err error) {
 	for _, cell := range c.Running() {
 		held, err := holds(ctx, cell, []string{moduleKey})
@@ -183,7 +180,7 @@ func applyModule(ctx context.Context, c *cluster.Cluster) error {
 	return partAnswers(ctx, c, c.Cells[0], 1)
 }
 
-// holds says of which workloads a cell has a ready replica, by what it says itself.
+// holds reports, for each workload, whether cell has a ready replica.
 func holds(ctx context.Context, cell *cluster.Cell, keys []string) ([]bool, error) {
 	status, err := cell.Status(ctx)
 	if err != nil {

@@ -1,15 +1,12 @@
-// Command cluster measures 128 real cells on the loopback interface, with real sockets, state directories,
-// command sockets and time, and hashicorp/memberlist in its LAN defaults beside them in the same run:
-// how long until everybody lists everybody, until a write reaches the last one, and until everybody
-// knows that one of them is dead. All cells are in one process, as all members of the peer are, and wait in
-// the runtime's poller (driver epoll), as those do; -only processes measures one process for each cell with
-// the io_uring driver instead. Then it measures the failover of a three-cell appliance and what an idle
-// cell costs. It prints one line per figure, "BENCH name value", and judges nothing. Each part has a process of
-// its own and a pause before it, so that none is measured beside the remains of another.
+// Command cluster benchmarks 128 cells on loopback against hashicorp/memberlist with its LAN defaults. It measures the
+// time to full membership, to propagate a write and to detect a failure. Both clusters run in one process on the
+// runtime's poller, and all members join through the first at once. With -only processes, each cell has its own process
+// and uses io_uring.
 //
-// Every peer gets the same treatment: members are started, then told one address of the first one all
-// at once. The state directories lie in TMPDIR; put it on a tmpfs to leave the disk out, as memberlist
-// stores nothing.
+// It also measures three-cell failover and idle resource usage. Each part runs in a separate process and prints "BENCH
+// name value" lines.
+//
+// State directories are in TMPDIR. Use a tmpfs for a fair comparison, because memberlist stores nothing.
 package main
 
 import (
@@ -39,9 +36,9 @@ type subject interface {
 	write(i int, name string, size int) error
 	// has reports whether member i holds the value.
 	has(i int, name string) bool
-	// kill silences member i without a farewell.
+	// kill stops member i without notifying the others.
 	kill(i int)
-	// knowsDead reports whether member i holds member victim to be dead.
+	// knowsDead reports whether member i considers victim dead.
 	knowsDead(i, victim int) bool
 	stop()
 }
@@ -98,7 +95,7 @@ func main() {
 	}
 }
 
-// part is what -only names.
+// part is a benchmark that -only can select.
 type part struct {
 	name string
 	run  func() error
@@ -131,7 +128,7 @@ func measure(ctx context.Context, prefix string, s subject) error {
 	}
 	begin := time.Now()
 	s.join()
-	if err := wait(ctx, time.Minute, everybody(n, nil, func(i int) bool { return s.full(i, n) })); err != nil {
+	if err := wait(ctx, time.Minute, allMembers(n, nil, func(i int) bool { return s.full(i, n) })); err != nil {
 		return fmt.Errorf("join: %w", err)
 	}
 	bench(prefix+"_join_s", time.Since(begin).Seconds())
@@ -143,7 +140,7 @@ func measure(ctx context.Context, prefix string, s subject) error {
 		if err := s.write((k*37)%n, name, valueSize); err != nil {
 			return err
 		}
-		if err := wait(ctx, 10*time.Second, everybody(n, nil, func(i int) bool { return s.has(i, name) })); err != nil {
+		if err := wait(ctx, 10*time.Second, allMembers(n, nil, func(i int) bool { return s.has(i, name) })); err != nil {
 			return fmt.Errorf("write %d: %w", k, err)
 		}
 		spread = append(spread, float64(time.Since(begin).Microseconds())/1000)
@@ -165,7 +162,7 @@ func measureDeaths(ctx context.Context, prefix string, s subject, n int) error {
 		begin := time.Now()
 		s.kill(victim)
 		dead[victim] = true
-		if err := wait(ctx, 20*time.Second, everybody(n, dead, func(i int) bool { return s.knowsDead(i, victim) })); err != nil {
+		if err := wait(ctx, 20*time.Second, allMembers(n, dead, func(i int) bool { return s.knowsDead(i, victim) })); err != nil {
 			for i := range n {
 				if !dead[i] && !s.knowsDead(i, victim) {
 					fmt.Fprintln(os.Stderr, "does not know:", i)
@@ -180,8 +177,8 @@ func measureDeaths(ctx context.Context, prefix string, s subject, n int) error {
 	return nil
 }
 
-// everybody returns a condition that holds once it has held for each member that is not excepted.
-func everybody(n int, except map[int]bool, holds func(i int) bool) func() bool {
+// allMembers returns a condition that becomes true once holds has been true for each member not in except.
+func allMembers(n int, except map[int]bool, holds func(i int) bool) func() bool {
 	next := 0
 	return func() bool {
 		for next < n && (except[next] || holds(next)) {

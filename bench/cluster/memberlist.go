@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// memberlistCluster is the peer: members in LAN defaults, one port each, values by user broadcasts.
+// memberlistCluster is the baseline: memberlist with LAN defaults, sending values as user broadcasts.
 type memberlistCluster struct {
 	nodes []*memberlistNode
 }

@@ -12,8 +12,8 @@ import (
 	"syscall"
 )
 
-// colloidProcesses is a cluster of daemons without helpers, one process each, all in one process group. A
-// child says on its standard output what its cell has come to know; the parent only has to remember.
+// colloidProcesses is a cluster with one daemon per process and no helpers. Children report state changes on standard
+// output.
 type colloidProcesses struct {
 	directory string
 	cells     []*colloidCell

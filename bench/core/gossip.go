@@ -14,9 +14,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// measureGossip spreads one write over clusters of up to 10,000 cells (the member list of a real cell ends at
-// 4,096) at 5 % loss with 10 % of the cells dead and nobody knowing: the share of living cells reached, the hops of the last first copy, and the
-// datagrams sent per cell, acknowledgements not counted.
+// measureGossip propagates one write through up to 10,000 cells (real clusters are limited to 4,096), with 5% loss and
+// 10% undetected failures. It reports coverage, maximum hops and datagrams per cell, excluding acknowledgements.
 func measureGossip() {
 	for _, cells := range []int{10, 100, 1000, 3000, 10000} {
 		var reached, hops, datagrams []float64
@@ -86,7 +85,7 @@ func (q *spreadQueue) Pop() any {
 
 func newSpread(seed uint64, cells int) *spread {
 	s := &spread{random: rand.New(rand.NewPCG(seed, 1)), now: 1, byID: make(map[wire.CellID]*spreadCell)}
-	// One list serves all cells: gossip only reads it and passes itself over.
+	// All cells share one read-only member list.
 	members := overlay.NewMembersForMeasurement(1, cells)
 	for range cells {
 		c := &spreadCell{spread: s, id: wire.CellID(s.random.Uint64()>>1 + 2)}
@@ -135,7 +134,7 @@ func (s *spread) reached() float64 {
 	return float64(has) / float64(live)
 }
 
-// hears takes a copy of the write and passes the first one on.
+// hears receives the write and forwards it the first time.
 func (c *spreadCell) hears(from wire.CellID, depth int) {
 	if c.has {
 		return

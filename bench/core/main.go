@@ -1,6 +1,5 @@
-// Command core measures the parts that have no sockets, and the two ways to read one: the store, the
-// anti-entropy of large stores, placement, the simulator's speed, the cost of a received datagram. It
-// prints one line per figure, "BENCH name value", each the median of several runs, and judges nothing.
+// Command core benchmarks the store, anti-entropy, gossip, placement, the simulator and datagram reception. It prints
+// the median of several runs as "BENCH name value" lines.
 package main
 
 import (
@@ -10,7 +9,7 @@ import (
 	"slices"
 )
 
-var runs = flag.Int("runs", 3, "runs per figure; the median is printed")
+var runs = flag.Int("runs", 3, "runs per benchmark; the median is printed")
 
 var only = flag.String("only", "", "one part: store, antientropy, gossip, placement, simulator or receive")
 

@@ -52,8 +52,7 @@ func world(cells int) *sim.World {
 	})
 }
 
-// differ returns the bytes on the wire and the virtual time until two stores are equal again. What the
-// two cells say anyway in that time is taken off.
+// differ returns the bytes and virtual time needed to reconcile two stores, excluding background traffic.
 func differ(keys int) (bytes, seconds float64) {
 	w := world(2)
 	must(w.Form(time.Minute))
@@ -133,21 +132,20 @@ func measurePlacement() {
 	bench("replace_after_death_ms", median(replace))
 }
 
-// measureSimulator tells how many seconds of 50 cells one second of one processor simulates, by processor time, so
-// that other work on the machine counts little.
+// measureSimulator reports the simulated seconds of a 50-cell cluster per CPU second.
 func measureSimulator() {
 	bench("sim50_speedup_x", medianOf(func() float64 {
 		w := sim.New(sim.Options{Seed: 1, Cells: 50})
 		must(w.Form(time.Minute))
-		begin := processorTime()
+		begin := cpuTime()
 		const virtual = 10 * time.Minute
 		must(w.Run(virtual))
-		return virtual.Seconds() / (processorTime() - begin).Seconds()
+		return virtual.Seconds() / (cpuTime() - begin).Seconds()
 	}))
 }
 
-// processorTime returns what this process has used.
-func processorTime() time.Duration {
+// cpuTime returns this process's CPU time.
+func cpuTime() time.Duration {
 	var usage syscall.Rusage
 	must(syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())

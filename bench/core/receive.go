@@ -19,15 +19,14 @@ const (
 	datagramSize = 200
 )
 
-// measureReceive compares the processor time of the reading thread per datagram. A sender on another
-// thread floods the socket; what the kernel drops does not count.
+// measureReceive compares the receiving thread's CPU time per datagram under a flood. Dropped datagrams do not count.
 func measureReceive() {
 	bench("io_uring_recv_cpu_ns", medianOf(func() float64 { return reactorReceive(reactor.DriverURing) }))
 	bench("recvmmsg_recv_cpu_ns", medianOf(func() float64 { return reactorReceive(reactor.DriverEpoll) }))
 	bench("udpconn_recv_cpu_ns", medianOf(udpConnReceive))
 }
 
-// threadTime is the processor time of the calling thread.
+// threadTime returns the calling thread's CPU time.
 func threadTime() time.Duration {
 	var usage unix.Rusage
 	must(unix.Getrusage(unix.RUSAGE_THREAD, &usage))

@@ -80,7 +80,7 @@ func measureStore() {
 	}))
 }
 
-// benchmarkMerge parses and merges deltas of keys that are there, as a cell does all day.
+// benchmarkMerge parses and merges updates to existing keys.
 func benchmarkMerge(b *testing.B) {
 	const keys = 1000
 	store := newStore(1, keys)
@@ -105,7 +105,7 @@ func benchmarkMerge(b *testing.B) {
 		if i%keys == 0 {
 			sequence++
 		}
-		// A delta's dot stands behind its key hash, and once more in its context of one.
+		// The dot follows the key hash and is repeated in the causal context.
 		binary.BigEndian.PutUint64(payload[16:], sequence)
 		binary.BigEndian.PutUint64(payload[wire.DeltaHeadSize+8:], sequence)
 		if err := wire.ParseDelta(payload, &record); err != nil {

@@ -1,7 +1,5 @@
-// Command giouring measures the receiving side of the giouring library in the manner of bench/core: the
-// processor time of the reading thread per datagram. Colloid has its own thin layer instead; this is the
-// alternative it is measured against (docs/decisions.md). The library reaches into the runtime, so it only
-// links with
+// Command giouring measures the giouring library's CPU time per received datagram, for comparison with Colloid's own
+// io_uring layer in bench/core. The library uses runtime internals, so run it with
 //
 //	go run -ldflags=-checklinkname=0 ./giouring
 package main

@@ -1,8 +1,6 @@
-// Command runtimes measures how long a container takes from a mounted root to the execution of its program,
-// with runnerd's own sandbox (container_start_ms) and, in the same run,
-// with the command runc. What a start is in a running cell, with everything around the sandbox, is measured by
-// BenchmarkContainerStart of package runnerd. It needs root, a static busybox and runc; without them it says so and
-// prints nothing. One line per figure: "BENCH name value", the median.
+// Command runtimes compares runnerd's sandbox with runc, measuring the time from a mounted root to exec.
+// BenchmarkContainerStart in package runnerd measures a complete start. It needs root, a static busybox and runc, and
+// prints medians as "BENCH name value" lines.
 package main
 
 import (
@@ -45,7 +43,7 @@ func main() {
 		log.Print("runtimes: needs a static busybox, nothing measured")
 		return
 	}
-	// In memory, as runc keeps its state: what a disk takes to make three small files durable is another figure.
+	// Keep state on a tmpfs, as runc does, to exclude disk latency.
 	directory, err := os.MkdirTemp("/dev/shm", "colloid-runtimes-")
 	if err != nil {
 		log.Fatal(err)
@@ -99,8 +97,7 @@ func makeRootfs(directory, busybox string) string {
 	return rootfs
 }
 
-// startOwn starts a container as runnerd does: a shim that writes down who runs, then the sandbox.
-// It has been executed when Launch returns.
+// startOwn starts a container through a shim, as runnerd does. Launch returns after exec.
 func startOwn(directory, rootfs string) time.Duration {
 	config := &shim.Config{
 		Directory: directory, Arguments: []string{"/bin/true"},

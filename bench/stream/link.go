@@ -21,7 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// queuePackets bounds what is under way in one direction of the emulated link, packetMax the size of each.
+// queuePackets limits the packets in flight in each direction, and packetMax their size.
 const (
 	queuePackets = 8192
 	packetMax    = 2048
@@ -107,7 +107,7 @@ func (l *link) overCubic(bytes int) float64 {
 	}, bytes, 15*time.Second)
 }
 
-// keystrokes returns by how many ms more than without a bulk stream a keystroke comes back beside one, medians of 50.
+// keystrokes returns the extra keystroke echo latency caused by a bulk stream, in ms (median of 50).
 func (l *link) keystrokes() float64 {
 	p := l.pair()
 	defer p.close()
@@ -141,7 +141,7 @@ func (l *link) keystrokes() float64 {
 	return beside - alone
 }
 
-// waiter tells of each piece that comes.
+// waiter signals each received chunk.
 type waiter struct {
 	netem.Echo
 	heard chan struct{}

@@ -1,19 +1,18 @@
-// Command stream measures streams between two cells and kernel TCP beside them in the same run. It prints one
-// line per figure, "BENCH name value", each the median of several runs, and judges nothing.
+// Command stream benchmarks streams between two cells against kernel TCP. It prints the median of several runs as
+// "BENCH name value" lines:
 //
-//	stream_loopback_mb_s     one stream between two meshd in this process, over real sockets on loopback
-//	stream_loopback_cpu_mb_s the same, by the processor time that both took, as if each had one processor
-//	tcp_loopback_mb_s        kernel TCP on loopback
-//	stream_50ms_mb_s         one stream, 50 ms round trip, in the simulator
-//	stream_50ms_1pct_mb_s    the same with 1 % loss
-//	exec_echo_over_rtt_ms    how much later than a round trip a keystroke comes back beside a bulk stream, the same way
-//	link_stream_50ms_mb_s    one stream over the emulated link, 50 ms round trip, real sockets
-//	link_stream_50ms_1pct_mb_s  the same with 1 % loss
-//	tcp_50ms_mb_s, tcp_50ms_1pct_mb_s  kernel TCP CUBIC over the same emulated link, in turn with the streams
-//	link_exec_echo_over_rtt_ms  how much later a keystroke comes back over that link beside a bulk stream than without
+//	stream_loopback_mb_s               one stream between two in-process daemons on loopback
+//	stream_loopback_cpu_mb_s           the same by CPU time, as if each had its own CPU
+//	tcp_loopback_mb_s                  kernel TCP on loopback
+//	stream_50ms_mb_s                   one simulated stream, 50 ms RTT
+//	stream_50ms_1pct_mb_s              the same with 1% loss
+//	exec_echo_over_rtt_ms              simulated echo latency above the RTT, next to a bulk stream
+//	link_stream_50ms_mb_s              one stream over the emulated link, 50 ms RTT
+//	link_stream_50ms_1pct_mb_s         the same with 1% loss
+//	tcp_50ms_mb_s, tcp_50ms_1pct_mb_s  TCP CUBIC over the emulated link
+//	link_exec_echo_over_rtt_ms         echo latency added by a bulk stream on the emulated link
 //
-// The emulated link is a pair of TUN devices in two namespaces, joined by a goroutine that holds packets back
-// and drops some. It needs root; without it those figures are left out.
+// The emulated link joins two TUN devices with added delay and loss. It is skipped without root.
 package main
 
 import (
@@ -31,7 +30,7 @@ import (
 )
 
 var (
-	runs = flag.Int("runs", 3, "runs per figure; the median is printed")
+	runs = flag.Int("runs", 3, "runs per benchmark; the median is printed")
 	only = flag.String("only", "", "measure only: loopback, simulator or link")
 	size = flag.Int("size", 512, "MiB per run on loopback")
 )
@@ -60,8 +59,8 @@ func must(err error) {
 	}
 }
 
-// processorTime of this process, all threads.
-func processorTime() time.Duration {
+// cpuTime returns this process's CPU time.
+func cpuTime() time.Duration {
 	var usage syscall.Rusage
 	must(syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
@@ -73,9 +72,9 @@ func measureLoopback() {
 		ends, err := netem.Loopback()
 		must(err)
 		p := newPair(ends)
-		before := processorTime()
+		before := cpuTime()
 		stream = append(stream, p.send(*size<<20).Rate())
-		cpu = append(cpu, float64(*size<<20)/((processorTime()-before).Seconds()/2)/1e6)
+		cpu = append(cpu, float64(*size<<20)/((cpuTime()-before).Seconds()/2)/1e6)
 		p.close()
 		listener, err := net.Listen("tcp", "127.0.0.1:0")
 		must(err)

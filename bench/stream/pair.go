@@ -10,7 +10,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// pair is two cells of this process with a directory of their own; what fails ends the program.
+// pair is two in-process cells. Any error is fatal.
 type pair struct {
 	*netem.Pair
 	directory string
@@ -38,7 +38,7 @@ func (p *pair) open(kind wire.StreamType, endpoint stream.Endpoint) *stream.Stre
 	return s
 }
 
-// send brings so many bytes to the second cell.
+// send transfers the given number of bytes to the second cell.
 func (p *pair) send(bytes int) netem.Transfer {
 	t, err := p.SendBytes(context.Background(), int64(bytes))
 	must(err)

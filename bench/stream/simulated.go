@@ -70,7 +70,7 @@ func (e *typist) Readable(s *stream.Stream) {
 	}
 }
 
-// keystrokes returns by how many ms more than the round trip the slowest of 50 came back.
+// keystrokes returns the worst echo latency above the RTT of 50 keystrokes, in ms.
 func keystrokes(seed uint64) float64 {
 	w, a, b := simulated(seed, 0, netem.NewSink())
 	person := &typist{}

@@ -1,6 +1,5 @@
-// Command wasm measures modules in one real cell: how long a warm invocation takes over the command socket,
-// beside an empty request on the same connection, and what 50 idle instances cost in memory. It prints one line per
-// figure, "BENCH name value", and judges nothing.
+// Command wasm measures warm invocation latency through the API socket, compared with an empty request, and the memory
+// of 50 idle instances. It prints "BENCH name value" lines.
 package main
 
 import (
@@ -92,7 +91,7 @@ func measureCell(ctx context.Context) (err error) {
 	return nil
 }
 
-// apply makes so many workloads with one instance each and waits until all can be invoked.
+// apply creates count single-replica workloads and waits until all can be invoked.
 func apply(ctx context.Context, c *cluster.Cluster, count int) error {
 	var text strings.Builder
 	for n := range count {
@@ -160,7 +159,7 @@ func measureCalls(cell *cluster.Cell) error {
 	return nil
 }
 
-// idleMemory sums what shims and workers take, memory that they share with each other divided among them.
+// idleMemory sums the proportional set size of shims and workers.
 func idleMemory(cell *cluster.Cell) (float64, error) {
 	kilobytes, workers := 0, 0
 	for _, pid := range cell.Processes() {

@@ -16,7 +16,7 @@ type bridged struct {
 // bridgedCells is as many as the subnet has room for.
 const bridgedCells = 200
 
-// newBridged makes the namespaces, of IP version 6 alone or of version 4. On failure it removes what it made.
+// newBridged creates an IPv4 or IPv6-only network. It cleans up on failure.
 func newBridged(directory string, cells int, version6 bool) (*bridged, error) {
 	if cells > bridgedCells {
 		return nil, fmt.Errorf("%d cells asked, the bridge has room for %d", cells, bridgedCells)

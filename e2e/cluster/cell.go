@@ -28,7 +28,7 @@ type Cell struct {
 	Join      []string // if not nil, replaces the --join arguments at the next Start
 	cluster   *Cluster
 	number    int
-	group     string // control group, "" = none
+	group     string // cgroup; "" = none
 	keeper    *exec.Cmd
 	running   bool
 	bare      bool // its host has no address
@@ -76,7 +76,7 @@ func (c *Cell) Start(context.Context) error {
 		return fmt.Errorf("start %s: %w", c.Name, err)
 	}
 	keeper := c.keeper
-	go func() { _ = keeper.Wait() }() // only to reap it; what matters is read from /proc
+	go func() { _ = keeper.Wait() }() // only to reap it
 	c.running = true
 	c.cluster.options.Log("started %s at %s", c.Name, c.Address)
 	return c.cluster.describe()
@@ -126,7 +126,7 @@ func (c *Cell) Kill() error {
 	err := errors.Join(c.membership().killAll(), unmountBelow(c.Directory), removeGroups(legacy))
 	c.running = false
 	if err == nil && c.group != "" {
-		// Linux up to at least 6.18 kills at once what is cloned into a group that was killed before.
+		// Up to at least Linux 6.18, a process cloned into a previously killed cgroup is killed immediately.
 		err = removeGroups(groupTree(c.group))
 		c.group = ""
 	}
@@ -141,7 +141,7 @@ func (c *Cell) KillProgram(name string) (int, error) { return c.SignalProgram(na
 func (c *Cell) SignalProgram(name string, signal unix.Signal) (int, error) {
 	killed := 0
 	for _, id := range c.Processes() {
-		// A helper's shims run the same file under a word of their own; they belong to the workloads.
+		// Skip shims, which may run the same binary with a subcommand.
 		line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", id))
 		if err != nil || readLink(fmt.Sprintf("/proc/%d/exe", id)) != c.cluster.Program(name) ||
 			!strings.Contains(string(line), "\x00--") {
@@ -205,7 +205,7 @@ func (c *Cell) Running(program string) map[int][]string {
 // Do runs f on a thread inside the cell's network.
 func (c *Cell) Do(f func() error) error { return c.cluster.network.do(c.number, f) }
 
-// Pause stops every process of the cell as a suspended machine does; Resume lets them go on.
+// Pause suspends all of the cell's processes until Resume.
 func (c *Cell) Pause() { c.membership().signalAll(unix.SIGSTOP) }
 
 // Resume ends Pause.
@@ -214,8 +214,8 @@ func (c *Cell) Resume() { c.membership().signalAll(unix.SIGCONT) }
 // Cut takes the cell off the network and Heal brings it back. ErrNoLink without namespaces.
 func (c *Cell) Cut() error { return c.cluster.network.setLink(c.number, false) }
 
-// SetAddress gives the cell's host another address in the place of the one it has, as a DHCP server does; an invalid
-// one only takes it. It needs namespaces on a bridge.
+// SetAddress replaces the cell's address, as DHCP would. An invalid address only removes it. It requires a bridged
+// network.
 func (c *Cell) SetAddress(to netip.Addr) error {
 	return c.Do(func() error {
 		link, err := netlink.LinkByName(cellLink)
@@ -254,7 +254,7 @@ func (c *Cell) SetAddress(to netip.Addr) error {
 // Heal ends Cut.
 func (c *Cell) Heal() error { return c.cluster.network.setLink(c.number, true) }
 
-// Rebind makes the cell's routers forget all connections and use other ports from now on.
+// Rebind makes the cell's NATs drop their mappings and use new ports.
 func (c *Cell) Rebind() error {
 	if routed, ok := c.cluster.network.(*routed); ok {
 		return routed.rebind(c.number)
@@ -262,7 +262,7 @@ func (c *Cell) Rebind() error {
 	return ErrNoLink
 }
 
-// Router is what stands between the cell and the others.
+// Router returns the kind of NAT or firewall in front of the cell.
 func (c *Cell) Router() Router {
 	if routed, ok := c.cluster.network.(*routed); ok {
 		return routed.routers[c.number]
@@ -270,7 +270,7 @@ func (c *Cell) Router() Router {
 	return NoRouter
 }
 
-// Result is what a run of the command line gave.
+// Result is the outcome of a CLI command.
 type Result struct {
 	Output, Errors string // standard output and standard error
 	Exit           int
@@ -315,7 +315,7 @@ func (c *Cell) Command(ctx context.Context, arguments ...string) (string, error)
 	return result.Output, err
 }
 
-// exitNeedsHuman is `colloid status` telling that something waits for an operator.
+// exitNeedsHuman is the exit status of `colloid status` when the cluster needs attention.
 const exitNeedsHuman = 3
 
 // Status asks the cell for its view of the cluster.
@@ -351,7 +351,7 @@ func (c *Cell) WaitActive(ctx context.Context, limit time.Duration) error {
 	})
 }
 
-// LogTail returns the last bytes of what the cell's processes printed.
+// LogTail returns the last size bytes of the cell's log.
 func (c *Cell) LogTail(size int64) string {
 	file, err := os.Open(c.logPath())
 	if err != nil {

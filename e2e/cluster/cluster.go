@@ -36,7 +36,7 @@ type Options struct {
 	// Routers puts every cell behind a router of this kind; their number is that of the cells. It needs
 	// root. The first must be NoRouter.
 	Routers []Router
-	// Firewalled are the numbers of cells, counted from 0, that let in nothing but answers. It needs root.
+	// Firewalled lists the indexes of cells that block unsolicited traffic. It needs root.
 	Firewalled []int
 	// BindAny lets the cells listen on all addresses of their hosts, as they do unless told otherwise. It needs root.
 	BindAny bool
@@ -46,8 +46,8 @@ type Options struct {
 	NoToken bool
 	// Denied are the numbers of cells, counted from 0, whose policy allows none of the Programs.
 	Denied []int
-	// Policy gives the text of a cell's policy file instead of the one that allows the Programs; nil for that
-	// one. It is asked for each cell when the network is there and nothing runs in it yet.
+	// Policy, if not nil, returns a cell's policy file in place of the default. It is called after the network is set
+	// up and before any cell starts.
 	Policy func(c *Cluster, cell int) (string, error)
 	// GroupFile takes the place of /etc/group for the cells' processes alone. It needs root.
 	GroupFile string
@@ -58,7 +58,7 @@ type Options struct {
 	PolicyLines   string // more lines of the hosts' policy
 	// Modules are WebAssembly modules in Binaries that the hosts' policy lets workloads run.
 	Modules []string
-	// Log tells what happens; nil is silent.
+	// Log, if not nil, receives progress messages.
 	Log func(format string, arguments ...any)
 }
 
@@ -81,7 +81,7 @@ func Start(ctx context.Context, options Options) (*Cluster, error) {
 		return nil, err
 	}
 	if err := c.startCells(ctx); err != nil {
-		return nil, errors.Join(fmt.Errorf("%w%s", err, c.lastWords()), c.Close())
+		return nil, errors.Join(fmt.Errorf("%w%s", err, c.logTails()), c.Close())
 	}
 	return c, nil
 }
@@ -169,15 +169,15 @@ func (c *Cluster) Program(name string) string { return filepath.Join(c.programs(
 // Namespaced reports whether every cell has a network of its own.
 func (c *Cluster) Namespaced() bool { return len(c.network.names()) > 0 }
 
-// Operator is the address of the operator's place in the network.
+// Operator returns the address from which the test acts as a client.
 func (c *Cluster) Operator() netip.Addr { return c.network.operator() }
 
-// Listen listens for TCP at the operator's place, where cells can reach it, at any free port.
+// Listen opens a TCP listener on a free port at the operator's address.
 func (c *Cluster) Listen() (net.Listener, error) {
 	return c.network.listen(net.JoinHostPort(c.Operator().String(), "0"))
 }
 
-// Dial connects from the operator's place.
+// Dial connects from the operator's address.
 func (c *Cluster) Dial(ctx context.Context, kind, address string) (net.Conn, error) {
 	return c.network.dial(ctx, kind, address)
 }
@@ -195,7 +195,7 @@ func (c *Cluster) startCells(ctx context.Context) error {
 		if err := cell.Start(ctx); err != nil {
 			return err
 		}
-		// The first cell founds the cluster; the others find it there.
+		// The first cell bootstraps the cluster and the others join it.
 		if err := cell.WaitActive(ctx, 20*time.Second); err != nil {
 			return err
 		}
@@ -262,8 +262,8 @@ func (c *Cluster) Close() error {
 	return errors.Join(problems...)
 }
 
-// lastWords collects the ends of the cells' logs for an error message.
-func (c *Cluster) lastWords() string {
+// logTails returns the end of each cell's log, for an error message.
+func (c *Cluster) logTails() string {
 	var text strings.Builder
 	for _, cell := range c.Cells {
 		if tail := cell.LogTail(2000); tail != "" {

@@ -116,11 +116,11 @@ func waitState(t *testing.T, id int, want string) {
 	t.Fatalf("process %d is in state %s, want %s", id, got, want)
 }
 
-func TestControlGroupHoldsACellAndCanBeRemoved(t *testing.T) {
+func TestCellCgroupLifecycle(t *testing.T) {
 	directory := filepath.Join(t.TempDir(), fmt.Sprintf("colloid-test-%d", os.Getpid()))
 	group := controlGroup(directory, "cell-1")
 	if group == "" {
-		t.Skip("needs a writable control group (version 2)")
+		t.Skip("needs a writable cgroup v2 hierarchy")
 	}
 	t.Cleanup(func() { removeControlGroups(directory) })
 	m := startKeeper(t, group, detached)

@@ -16,10 +16,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A cell's processes start in a control group of their own where version 2 can be written; the helpers
-// then make theirs below it. The kernel kills such a group as one, and removing it is easy.
+// If cgroup v2 is writable, each cell runs in its own cgroup, so that it can be killed and cleaned up as a unit.
 
-// controlGroupBase is the directory of our own version 2 group, "" when there is none.
+// controlGroupBase returns this process's cgroup v2 directory, or "".
 func controlGroupBase() string {
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -67,7 +66,7 @@ func startInGroup(group string, command *exec.Cmd, start func() error) error {
 	}
 	directory, err := os.Open(group)
 	if err != nil {
-		return fmt.Errorf("control group: %w", err)
+		return fmt.Errorf("cgroup: %w", err)
 	}
 	defer directory.Close()
 	command.SysProcAttr.UseCgroupFD = true
@@ -133,8 +132,8 @@ func groupTree(top string) []string {
 	return found
 }
 
-// legacyGroups finds the groups of version 1 that runnerd made for instances (package cgroup) and that hold
-// some of these processes. They lie below the group of whoever started the tests, which is not the cell's alone.
+// legacyGroups returns the v1 instance cgroups that contain any of the processes. Their parent is shared with other
+// cells.
 func legacyGroups(processes []int) []string {
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -190,7 +189,7 @@ func removeGroups(groups []string) error {
 			time.Sleep(10 * time.Millisecond)
 		}
 		if err != nil && !errors.Is(err, unix.ENOENT) {
-			problems = append(problems, fmt.Errorf("remove control group %s: %w", groups[i], err))
+			problems = append(problems, fmt.Errorf("remove cgroup %s: %w", groups[i], err))
 		}
 	}
 	return errors.Join(problems...)

@@ -9,13 +9,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// everybody is what a cell that hears nothing does not hear.
-var everybody = []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}
+// allAddresses matches every IPv4 and IPv6 source.
+var allAddresses = []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}
 
-// Deafen drops all that arrives at the cell from these others, or from anybody if none is named; what the cell
-// sends still leaves. It takes the place of an earlier call. ErrNoLink without namespaces.
+// Deafen drops incoming packets from the given cells, or from all sources if none is given. It replaces any earlier
+// setting, and returns ErrNoLink without namespaces.
 func (c *Cell) Deafen(others ...*Cell) error {
-	deaf := everybody
+	deaf := allAddresses
 	if len(others) > 0 {
 		deaf = nil
 		for _, other := range others {
@@ -28,7 +28,7 @@ func (c *Cell) Deafen(others ...*Cell) error {
 // Hear ends Deafen.
 func (c *Cell) Hear() error { return c.cluster.network.deafen(c.number, nil) }
 
-// deafen writes the rules of a cell's own packet filter, in the place of those it has.
+// deafen replaces a cell's inbound drop rules.
 func (n *namespaces) deafen(i int, deaf []netip.Prefix) error {
 	ns, err := openNamespace(n.cellName(i))
 	if err != nil {

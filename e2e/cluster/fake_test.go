@@ -20,9 +20,8 @@ import (
 	"colloid.net/ipc/launch"
 )
 
-// The test binary also plays meshd, so that launcher, helper, keeper, networks and cleaning up are
-// tested with real processes without depending on what the real meshd does. The fake believes alive
-// whoever accepts connections on a neighbour's command socket.
+// playMeshd is a fake meshd for testing the harness itself. It considers a cell alive if its API socket accepts
+// connections.
 func playMeshd() int {
 	flags := flag.NewFlagSet("meshd", flag.ContinueOnError)
 	descriptor := flags.Int("supply-fd", -1, "")
@@ -177,9 +176,9 @@ func checkLife(t *testing.T, c *Cluster) {
 		t.Fatal(err)
 	}
 	if err := c.WaitConverged(t.Context(), 10*time.Second); err != nil {
-		t.Fatalf("%v%s", err, c.lastWords())
+		t.Fatalf("%v%s", err, c.logTails())
 	}
-	// A launcher that is killed takes its children along (F134).
+	// Children exit when the launcher is killed.
 	if n, err := victim.KillProgram("colloid"); err != nil || n != 1 {
 		t.Fatalf("killed %d launchers, %v", n, err)
 	}
@@ -198,8 +197,7 @@ func await(t *testing.T, cell *Cell, count int) {
 	}
 }
 
-// checkIdentities proves who runs as whom: as root, meshd is somebody without capabilities and
-// runnerd keeps only what it needs (F12).
+// checkIdentities checks that meshd is unprivileged and that runnerd has reduced capabilities.
 func checkIdentities(t *testing.T, c *Cluster, cell *Cell) {
 	t.Helper()
 	if os.Geteuid() != 0 {

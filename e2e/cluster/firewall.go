@@ -8,9 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// raiseFirewall lets the present network namespace answer nobody whom it has not sent to, by address and port, in
-// both versions of IP: what a home router does for version 6, where it translates nothing. Neighbour discovery
-// passes, and so does what the host says to itself.
+// raiseFirewall installs a stateful firewall in the current namespace that blocks unsolicited IPv4 and IPv6 traffic,
+// except neighbour discovery and loopback.
 func raiseFirewall() error {
 	c, err := nftables.New()
 	if err != nil {

@@ -30,7 +30,7 @@ func RunKeeper() {
 	os.Exit(0)
 }
 
-// keep runs a command and then reaps whatever becomes its child until nothing is left.
+// keep runs a command and reaps descendants until none remain.
 func keep(arguments []string) error {
 	if len(arguments) == 0 {
 		return errors.New("nothing to run")
@@ -38,7 +38,7 @@ func keep(arguments []string) error {
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return fmt.Errorf("become subreaper: %w", err)
 	}
-	runtime.LockOSThread() // what follows is of this thread and of what it starts
+	runtime.LockOSThread() // the settings below are per thread
 	if err := prepareKeeper(); err != nil {
 		return err
 	}
@@ -62,7 +62,7 @@ func keep(arguments []string) error {
 	}
 }
 
-// prepareKeeper makes the surroundings that a test wants for its cell.
+// prepareKeeper applies the test's options for the cell.
 func prepareKeeper() error {
 	if file := os.Getenv(keeperGroupVariable); file != "" {
 		err := unix.Unshare(unix.CLONE_NEWNS)

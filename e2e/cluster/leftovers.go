@@ -11,8 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Leftovers lists what of a closed cluster is still on this machine: processes, mounts (network
-// namespaces are such), control groups, files. It is empty when everything is gone.
+// Leftovers lists any processes, mounts, namespaces, cgroups and files that remain of a closed cluster.
 func Leftovers(directory string) []string {
 	var left []string
 	for _, id := range (membership{directory: directory}).find() {
@@ -25,7 +24,7 @@ func Leftovers(directory string) []string {
 		left = append(left, "mount "+mount)
 	}
 	for _, group := range controlGroups(directory) {
-		left = append(left, "control group "+group)
+		left = append(left, "cgroup "+group)
 	}
 	return left
 }
@@ -44,7 +43,7 @@ func MountsBelow(directory string) (found []string) {
 	return found
 }
 
-// unmountBelow takes away what the processes of a cell mounted, as the end of a machine does.
+// unmountBelow removes a cell's mounts, as a reboot would.
 func unmountBelow(directory string) error {
 	var problems []error
 	for _, path := range slices.Backward(MountsBelow(directory)) {

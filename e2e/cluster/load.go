@@ -9,8 +9,7 @@ import (
 	"time"
 )
 
-// requestTimeout bounds one HTTP request of Get, and loadTimeout one of Load, which no request may fail: it is what a
-// patient client waits, so that an overloaded machine is not taken for a gap. LoadResult.Longest tells of both.
+// Timeouts for Get and Load. The latter is generous, so that an overloaded machine is not mistaken for an outage.
 const (
 	requestTimeout = time.Second
 	loadTimeout    = 3 * time.Second
@@ -19,7 +18,7 @@ const (
 // answerSizeMax bounds how much of an answer is read.
 const answerSizeMax = 1 << 16
 
-// Get asks a URL from the operator's place; another status than 200 is an error.
+// Get fetches a URL from the operator's address. Any status but 200 is an error.
 func (c *Cluster) Get(ctx context.Context, url string) (string, error) {
 	return get(ctx, c.HTTP(requestTimeout), url)
 }
@@ -41,7 +40,7 @@ func get(ctx context.Context, client *http.Client, url string) (string, error) {
 	return string(body), err
 }
 
-// LoadResult is what became of the requests of a Load.
+// LoadResult summarizes the requests of a Load.
 type LoadResult struct {
 	Requests, Errors int
 	LastError        error
@@ -83,7 +82,7 @@ func (l *Load) request(ctx context.Context, client *http.Client, urls []string, 
 		}
 	}
 	if ctx.Err() != nil {
-		return // cut off by Stop: says nothing about the cluster
+		return // cancelled by Stop
 	}
 	l.result.Requests++
 	if err != nil {
@@ -94,7 +93,7 @@ func (l *Load) request(ctx context.Context, client *http.Client, urls []string, 
 	l.result.Longest = max(l.result.Longest, time.Since(began))
 }
 
-// Stop ends the stream and returns what became of it.
+// Stop stops the load and returns its result.
 func (l *Load) Stop() LoadResult {
 	l.cancel()
 	l.done.Wait()

@@ -16,11 +16,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// namespaces are the network namespaces of a cluster: one for each cell, one with the bridge that connects
-// them, and whatever more a kind of network wants.
+// namespaces holds a cluster's network namespaces: one per cell, one for the bridge, and any for routers.
 //
-// They are named by files of the cluster's own directory. In /run/netns they would come under the rule of
-// iproute2, which at its first use mounts that directory over itself and hides what is there.
+// They are pinned in the cluster's directory, because iproute2 mounts over /run/netns on first use and would hide them.
 type namespaces struct {
 	directory string
 	all       []string
@@ -32,7 +30,7 @@ const (
 	switchHost = 254 // of the operator's address, on the bridge
 )
 
-// open makes the directory, and fill makes what is in it. On failure what was made is removed.
+// open creates the directory and calls fill. It cleans up on failure.
 func (n *namespaces) open(directory string, fill func() error) error {
 	n.directory = directory
 	if err := os.Mkdir(directory, 0o755); err != nil {

@@ -26,9 +26,9 @@ type network interface {
 	listen(address string) (net.Listener, error)
 	// setLink cuts or restores the link of cell i.
 	setLink(i int, up bool) error
-	// deafen lets cell i hear nothing from these addresses, or from nobody; without any it hears everything.
+	// deafen drops packets to cell i from the given prefixes.
 	deafen(i int, deaf []netip.Prefix) error
-	// namespaceLink is what /proc/<pid>/ns/net of the cell's processes says, "" without namespaces.
+	// namespaceLink returns the target of the cell's /proc/<pid>/ns/net, or "".
 	namespaceLink(i int) string
 	// names of the namespaces: cells, then the switch.
 	names() []string

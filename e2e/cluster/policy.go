@@ -14,8 +14,7 @@ func (c *Cluster) ConfigDirectory(cell int) string {
 	return filepath.Join(c.Directory, fmt.Sprintf("etc.%d", cell+1))
 }
 
-// writePolicies allows exactly the installed workload programs on every host (decision D2), on any
-// unprivileged port, unless the options say otherwise.
+// writePolicies writes each host's policy. By default it allows the installed workloads on unprivileged ports.
 func (c *Cluster) writePolicies() error {
 	var text strings.Builder
 	for _, name := range c.options.Programs {
@@ -46,7 +45,7 @@ func (c *Cluster) writePolicies() error {
 	return errors.Join(problems...)
 }
 
-// WritePolicy replaces the policy of a cell, at once for whoever reads it.
+// WritePolicy atomically replaces a cell's policy.
 func (c *Cluster) WritePolicy(cell int, text string) error {
 	return c.WriteHelperPolicy(cell, "runnerd", text)
 }

@@ -139,7 +139,7 @@ func (m membership) killAll() error {
 	return fmt.Errorf("processes %v of %s survive SIGKILL", left, m.directory)
 }
 
-// signalAll sends one signal to all and returns whom it found.
+// signalAll signals all of the cell's processes and returns their PIDs.
 func (m membership) signalAll(signal unix.Signal) []int {
 	ids := m.find()
 	for _, id := range ids {

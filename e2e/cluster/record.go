@@ -10,10 +10,10 @@ import (
 	"strings"
 )
 
-// recordName is the file that describes a cluster for whoever has to stop it later.
+// recordName is the file that lets another process stop the cluster.
 const recordName = "cluster.json"
 
-// record is what another process needs to know to clean up.
+// record holds the information needed for cleanup.
 type record struct {
 	Namespaces []string     `json:"namespaces"`
 	Cells      []cellRecord `json:"cells"`

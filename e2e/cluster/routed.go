@@ -13,16 +13,16 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// Router is what stands between a cell and the others.
+// Router is a kind of NAT or firewall in front of a cell.
 type Router string
 
-// Kinds of routers. All are Linux with nftables; what they do is what RFC 4787 calls mapping and filtering.
+// Router kinds, implemented with nftables. See RFC 4787 for mapping and filtering behaviour.
 const (
 	NoRouter       Router = "public"          // a global address of its own
-	FullCone       Router = "full-cone"       // DNAT of the cell's port for everybody
-	RestrictedCone Router = "restricted"      // DNAT for addresses in a set, filled by what leaves
+	FullCone       Router = "full-cone"       // DNAT of the cell's port from any source
+	RestrictedCone Router = "restricted"      // DNAT only from addresses that the cell has contacted
 	PortRestricted Router = "port-restricted" // masquerade, which keeps the port; conntrack as the filter
-	Symmetric      Router = "symmetric"       // masquerade fully-random: another port for each destination
+	Symmetric      Router = "symmetric"       // masquerade fully-random: endpoint-dependent mapping
 	OneToOne       Router = "1:1"             // DNAT and SNAT of everything, as clouds do
 	NoHairpin      Router = "no-hairpin"      // port-restricted, and all cells of this kind on one network behind it
 	DoubleNAT      Router = "double"          // port-restricted behind port-restricted
@@ -42,7 +42,7 @@ const (
 	inside  = "lan0"
 )
 
-var internet = netip.MustParsePrefix("203.0.113.0/24") // for documentation, hence nobody's (RFC 5737)
+var internet = netip.MustParsePrefix("203.0.113.0/24") // TEST-NET-3 (RFC 5737)
 
 // routed is one namespace per cell, one or two per router, and one for the bridge that is the internet.
 type routed struct {
@@ -198,7 +198,7 @@ func defaultRoute(n *namespace, gateway netip.Addr) error {
 		Dst: &net.IPNet{IP: net.IPv4zero.To4(), Mask: net.CIDRMask(0, 32)}})
 }
 
-// translate writes a router's rules, in the place of those it has.
+// translate replaces a router's rules.
 func (r *routed) translate(name string, kind Router, wan, cell netip.Addr, level int) error {
 	err := InNamespace(name, func() error {
 		return errors.Join(os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0o644))

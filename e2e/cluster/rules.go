@@ -17,7 +17,7 @@ type rules struct {
 	table    *nftables.Table
 	cell     netip.Addr
 	first    netip.Addr // public address of the first cell
-	remapped int        // how often the router has forgotten everything
+	remapped int        // number of rebinds
 	set      *nftables.Set
 }
 
@@ -29,8 +29,8 @@ func (w *rules) write(kind Router) error {
 		Hooknum: nftables.ChainHookPostrouting, Priority: nftables.ChainPriorityNATSource, Policy: &accept})
 	through := w.AddChain(&nftables.Chain{Name: "through", Table: w.table, Type: nftables.ChainTypeFilter,
 		Hooknum: nftables.ChainHookForward, Priority: nftables.ChainPriorityFilter, Policy: &drop})
-	// A datagram that nobody asked for must not become a connection of the router itself: it would take the
-	// port that a mapping of the cell needs a moment later.
+	// An unsolicited datagram must not create a conntrack entry, which would take the port that the cell's mapping
+	// needs.
 	w.AddChain(&nftables.Chain{Name: "own", Table: w.table, Type: nftables.ChainTypeFilter,
 		Hooknum: nftables.ChainHookInput, Priority: nftables.ChainPriorityFilter, Policy: &drop})
 	if kind == RestrictedCone {
@@ -59,7 +59,7 @@ func (w *rules) write(kind Router) error {
 	return nil
 }
 
-// inwards lets strangers in where the kind does.
+// inwards allows unsolicited traffic for the router kinds that do.
 func (w *rules) inwards(chain *nftables.Chain, kind Router) {
 	outsidePort := binaryutil.BigEndian.PutUint16(w.outsidePort())
 	dnat := []expr.Any{
@@ -89,7 +89,7 @@ func (w *rules) inwards(chain *nftables.Chain, kind Router) {
 	}
 }
 
-// outsidePort is what the router makes of the cell's port where it keeps one.
+// outsidePort returns the external port of an endpoint-independent mapping.
 func (w *rules) outsidePort() uint16 {
 	if w.remapped == 0 {
 		return Port
@@ -134,7 +134,7 @@ func onLink(key expr.MetaKey, name string) []expr.Any {
 
 func state(mask uint32) []expr.Any { return conntrack(expr.CtKeySTATE, mask) }
 
-// translated matches what a rule of the chain before has let in (IPS_DST_NAT).
+// translated matches DNATed connections (IPS_DST_NAT).
 func translated() []expr.Any { return conntrack(expr.CtKeySTATUS, 1<<5) }
 
 func conntrack(key expr.CtKey, mask uint32) []expr.Any {

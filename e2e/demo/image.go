@@ -15,7 +15,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 )
 
-// imageName is what the image of the demo is called. No registry has names of localhost.
+// imageName is the demo image's name. Images under localhost are never pulled.
 const imageName = "localhost/hello:demo"
 
 // writeImage packs a static program alone into an image, in a file as `docker save` writes it.

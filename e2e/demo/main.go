@@ -85,7 +85,7 @@ func (d *demo) run(ctx context.Context) (err error) {
 	return interrupted(ctx, d.story(ctx))
 }
 
-// interrupted replaces the consequences of a control-C by a word about it.
+// interrupted replaces an error caused by Ctrl-C with a short message.
 func interrupted(ctx context.Context, err error) error {
 	if err != nil && ctx.Err() != nil {
 		return errors.New("interrupted")
@@ -112,7 +112,7 @@ func (d *demo) build(ctx context.Context) (directory string, remove func(), err 
 	return directory, func() { os.RemoveAll(directory) }, nil
 }
 
-// story is what the demo shows.
+// story runs the demo's steps.
 func (d *demo) story(ctx context.Context) error {
 	first := d.cluster.Cells[0]
 	parts, err := d.parts(ctx)
@@ -146,7 +146,7 @@ func (d *demo) story(ctx context.Context) error {
 		d.sayStatus(ctx, witness)
 		return err
 	}
-	d.say("two replicas of each answer again, after the death: %s", took)
+	d.say("two replicas of each answer again, after the failure: %s", took)
 	return d.show(ctx, witness, parts)
 }
 
@@ -165,7 +165,7 @@ func (d *demo) show(ctx context.Context, cell *cluster.Cell, parts []*part) erro
 	return nil
 }
 
-// sayStatus prints what `colloid status` says.
+// sayStatus prints the output of `colloid status`.
 func (d *demo) sayStatus(ctx context.Context, cell *cluster.Cell) {
 	d.say("$ colloid status    # on %s", cell.Name)
 	result, err := cell.Run(ctx, "status")
@@ -220,12 +220,12 @@ func (d *demo) cleanUp() error {
 	if left := cluster.Leftovers(d.cluster.Directory); len(left) > 0 {
 		return fmt.Errorf("left behind: %s", strings.Join(left, "; "))
 	}
-	d.say("nothing is left: no process, no namespace, no mount, no control group, no file")
+	d.say("cleanup complete: no processes, namespaces, mounts, cgroups or files remain")
 	return nil
 }
 
 func (d *demo) explainKept() {
-	d.say("the cluster keeps running; what you can do with it:")
+	d.say("the cluster is still running; try:")
 	for _, cell := range d.cluster.Running() {
 		fmt.Printf("    %s --socket %s status\n", d.cluster.Program("colloid"), cell.Socket())
 	}

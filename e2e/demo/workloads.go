@@ -23,7 +23,7 @@ type part struct {
 	file string // below examples
 	// settings are the variables of the file.
 	settings []string
-	// ready reports how many replicas answer; answers has what they say.
+	// ready counts the responding replicas, and answers returns their responses.
 	ready   func(ctx context.Context, from *cluster.Cell) (int, error)
 	answers func(ctx context.Context, from *cluster.Cell) ([]string, error)
 }
@@ -43,7 +43,7 @@ const (
 	module  = "hello.wasm"
 )
 
-// parts are what this user can run on this machine.
+// parts returns the workloads that this user can run on this machine.
 func (d *demo) parts(ctx context.Context) ([]*part, error) {
 	port, err := d.cluster.FreePort(processPort)
 	if err != nil {
@@ -65,7 +65,7 @@ func (d *demo) parts(ctx context.Context) ([]*part, error) {
 	d.overHTTP(process)
 	d.overInvocations(wasm)
 	if !d.cluster.Namespaced() {
-		d.say("no container in this run: they need root and a network of their own for each cell")
+		d.say("skipping the container: it needs root and network namespaces")
 		return []*part{process, wasm}, nil
 	}
 	reference, err := d.loadImage(ctx)
@@ -132,8 +132,8 @@ func (d *demo) overHTTP(p *part) {
 	}
 }
 
-// overInvocations invokes the module once on each cell that has a replica. A module listens nowhere: its cell does,
-// and calls it. The greetings are counted, so whether it can be invoked is asked with a function that it lacks.
+// overInvocations probes a module by invoking it on each cell with a replica. The readiness probe calls a nonexistent
+// function, so that it does not count as a greeting.
 func (d *demo) overInvocations(p *part) {
 	p.answers = func(ctx context.Context, from *cluster.Cell) (answers []string, err error) {
 		err = d.eachHolder(ctx, from, p, func(cell *cluster.Cell) error {
@@ -174,7 +174,7 @@ func (d *demo) eachHolder(ctx context.Context, from *cluster.Cell, p *part, do f
 	return nil
 }
 
-// idOf gives a cell's id.
+// idOf returns a cell's ID.
 func (d *demo) idOf(ctx context.Context, cell *cluster.Cell) (string, error) {
 	if id, known := d.ids[cell]; known {
 		return id, nil
@@ -203,7 +203,7 @@ func holdersOf(status *api.Status, key string) map[string]bool {
 	return holders
 }
 
-// failoverLimit is generous: the demo measures, it does not judge.
+// failoverLimit is generous, because the demo only reports the time.
 const failoverLimit = 2 * time.Minute
 
 // waitAnswers waits until two replicas of each part answer, and says how long each took since then.

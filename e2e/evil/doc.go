@@ -1,8 +1,6 @@
-// Package evil is a meshd that has been taken over (docs/threat-model.md): its tests speak to
-// the real command runnerd and send every command with hostile fields, scribble over the shared
-// memory, flood descriptors and lie about everything. What must hold afterwards: nothing ran that the
-// host's policy does not list, the canaries are untouched, runnerd is the same process as before and
-// has not grown without bound (F132, F133, F145).
+// Package evil tests the real runnerd against a compromised meshd that sends hostile commands, corrupts shared memory
+// and floods descriptors. Nothing outside host policy may run, the canaries must be untouched, and runnerd must neither
+// crash nor grow without bound.
 package evil
 
 import (
@@ -12,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Rings is what runnerd hands out, without any of the checks of an honest meshd.
+// Rings provides raw, unchecked access to runnerd's shared memory.
 type Rings struct {
 	File   int // the shared memory
 	Events [2]int
@@ -45,7 +43,7 @@ func Take(conn *net.UnixConn) (*Rings, error) {
 	return &Rings{File: descriptors[0], Events: [2]int{descriptors[1], descriptors[2]}, Memory: memory}, nil
 }
 
-// Close gives everything back.
+// Close unmaps the memory and closes the descriptors.
 func (r *Rings) Close() {
 	_ = unix.Munmap(r.Memory)
 	unix.Close(r.File)

@@ -41,8 +41,8 @@ type victim struct {
 	base    string
 	binary  string // listed, may run
 	digest  string
-	canary  string // a file nobody may touch
-	marker  string // what an evil binary would write
+	canary  string // must remain unmodified
+	marker  string // created if a forbidden binary runs
 	bystand procfs.Process
 	pid     int
 }
@@ -70,7 +70,7 @@ func newVictim(t *testing.T) *victim {
 	return v
 }
 
-// killAll ends what a failed test left running.
+// killAll kills processes left by a failed test.
 func (v *victim) killAll() {
 	links, _ := filepath.Glob("/proc/[0-9]*/exe")
 	for _, link := range links {
@@ -119,7 +119,7 @@ func (v *victim) listed(options string) string {
 	return fmt.Sprintf("process %s { sha256 %s; user %s; %s }\n", v.binary, v.digest, user(), options)
 }
 
-// check is what must hold at the end of every attack.
+// check verifies the invariants after an attack.
 func (v *victim) check() {
 	v.t.Helper()
 	if p, err := procfs.Find(v.pid); err != nil || !p.Alive() {
@@ -133,7 +133,7 @@ func (v *victim) check() {
 		v.t.Error("an unlisted binary ran")
 	}
 	if !v.bystand.Alive() {
-		v.t.Error("a process of somebody else was killed")
+		v.t.Error("an unrelated process was killed")
 	}
 	if kib := runnerdtest.ResidentKiB(v.pid); kib > 40<<10 {
 		v.t.Errorf("runnerd has grown to %d KiB", kib)
@@ -244,7 +244,6 @@ func countRuns(v *victim) (count int) {
 	return count
 }
 
-// TestHostileCommands sends what is no specification or no command at all.
 // Covers: F132.
 func TestHostileCommands(t *testing.T) {
 	v := newVictim(t)
@@ -312,8 +311,7 @@ func TestHostileCommands(t *testing.T) {
 	}
 }
 
-// TestReplacedBinary swaps a listed file for an evil one all the time while it is started over
-// and over. What runs is what was hashed, or nothing.
+// An allowed binary is swapped continuously during starts. Only the verified file may run.
 // Covers: F145.
 func TestReplacedBinary(t *testing.T) {
 	v := newVictim(t)
@@ -388,7 +386,7 @@ func TestTenThousandInstances(t *testing.T) {
 		sequence = client.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: m}})
 	}
 	client.AwaitAcknowledged(sequence)
-	// What it forgets is told after the commands are acknowledged.
+	// Evictions are reported after the commands are acknowledged.
 	client.AwaitCount(3 + 256)
 	entries, _ := os.ReadDir(filepath.Join(v.Directory, "instances"))
 	if len(entries) > 3 || countRuns(v) > 3 {
@@ -404,9 +402,8 @@ func TestTenThousandInstances(t *testing.T) {
 	v.stillServes()
 }
 
-// TestTheProcessHasNoPowers looks at a workload that root's runnerd started.
 // Covers: F145.
-func TestTheProcessHasNoPowers(t *testing.T) {
+func TestWorkloadIsUnprivileged(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("without root there is nothing to give up")
 	}

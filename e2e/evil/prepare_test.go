@@ -13,11 +13,9 @@ import (
 	"colloid.net/workload"
 )
 
-// TestHostilePreparations asks for everything to be made ready that no policy here allows, for what is no module, for
-// what lies where a registry must not be asked, and for far too much at a time. Each is denied or answered with why, nothing
-// runs and nothing is left.
+// Forbidden, invalid and excessive prefetch requests each get an error, run nothing and leave no files.
 // Covers: F132.
-func TestHostilePreparations(t *testing.T) {
+func TestHostilePrefetches(t *testing.T) {
 	v := newVictim(t)
 	listed := v.write("listed.wasm", "\x00asm garbage", 0o644)
 	unlisted := v.write("unlisted.wasm", "\x00asm garbage", 0o644)
@@ -57,7 +55,7 @@ func TestHostilePreparations(t *testing.T) {
 	spec = module("file:///dev/null")
 	spec.Image = "https://169.254.169.254/latest/meta-data"
 	answered("wasm.inside", spec)
-	for n := range 300 { // far more than wait
+	for n := range 300 { // far more than the queue holds
 		s := module("file:///dev/null")
 		s.Image = fmt.Sprintf("https://127.0.0.1:1/%d", n)
 		client.Prepare(fmt.Sprintf("wasm.many%d", n), 0, s)

@@ -1,12 +1,10 @@
-// Command misbehave is a workload of the end-to-end tests. Its first argument says what it does:
+// Command misbehave is a workload for the end-to-end tests. Its first argument selects the behaviour:
 //
-//	crash    ends with code 7 at once
-//	say      writes its second argument to its output, and then waits for the end
-//	secret   answers HTTP with the SHA-256 of $PASSWORD and of $COLLOID_FILES/etc/key
-//	slow     answers HTTP, but not in its first three seconds
-//	yes      prints lines as fast as it can
-//
-// It is no example: see examples/hello.
+//	crash    exit with code 7
+//	say      print the second argument and wait
+//	secret   serve the SHA-256 of $PASSWORD and $COLLOID_FILES/etc/key over HTTP
+//	slow     serve HTTP after three seconds
+//	yes      print lines as fast as possible
 package main
 
 import (
@@ -23,7 +21,7 @@ import (
 	"time"
 )
 
-// terminated ends at SIGTERM. Before it is asked for, that ends the program as it would any other.
+// terminated returns a context that SIGTERM cancels.
 func terminated() context.Context {
 	ctx, _ := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	return ctx

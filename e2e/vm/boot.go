@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// guest is what QEMU is started with.
+// guest is the configuration of a QEMU VM.
 type guest struct {
 	kernel, initial, disk string
 	result                string // file of the second serial port
@@ -18,7 +18,7 @@ type guest struct {
 	log                   *log
 }
 
-// boot runs the guest and returns the exit code that it reported, or 1 if it skipped what it should not.
+// boot runs the guest and returns its exit code, or 1 after an unexpected skip.
 func (g guest) boot(ctx context.Context, chosen []suite) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, *timeout)
 	defer cancel()
@@ -28,15 +28,15 @@ func (g guest) boot(ctx context.Context, chosen []suite) (int, error) {
 	}
 	processors := []string{"-accel", "tcg,thread=multi", "-smp", "2"}
 	if g.counted {
-		// An instruction takes a nanosecond of the guest's time, and time without any passes at once: what is measured
-		// is what a processor of so many instructions per second would do, however slowly it is emulated.
+		// Each instruction takes one virtual nanosecond and idle time is skipped, so results do not depend on emulation
+		// speed.
 		processors = []string{"-accel", "tcg,thread=single", "-smp", "1", "-icount", "shift=0,sleep=off"}
 	}
 	command := exec.CommandContext(ctx, "qemu-system-x86_64", append(processors,
 		"-M", "q35", "-cpu", "max", "-m", strconv.Itoa(*memory),
 		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
 		"-kernel", g.kernel, "-initrd", g.initial,
-		// no_timer_check: where the emulator gets little time, the kernel takes its timer for broken.
+		// Without no_timer_check, the kernel considers its timer broken on a busy host.
 		"-append", "console=ttyS0 "+quiet+" panic=1 mitigations=off nokaslr no_timer_check",
 		"-drive", "file="+g.disk+",format=raw,if=virtio,cache=unsafe",
 		"-serial", "stdio", "-serial", "file:"+g.result)...)
@@ -58,7 +58,7 @@ func (g guest) boot(ctx context.Context, chosen []suite) (int, error) {
 	}
 	waited := command.Wait()
 	if state := command.ProcessState; state != nil {
-		g.log.printf("vm: QEMU used %.0f s of processor time", (state.UserTime() + state.SystemTime()).Seconds())
+		g.log.printf("vm: QEMU used %.0f s of CPU time", (state.UserTime() + state.SystemTime()).Seconds())
 	}
 	if ctx.Err() != nil {
 		return 0, fmt.Errorf("the guest did not end within %v", *timeout)
@@ -78,7 +78,7 @@ func (g guest) boot(ctx context.Context, chosen []suite) (int, error) {
 	return code, nil
 }
 
-// report follows what the suites print.
+// report parses the suites' output.
 type report struct {
 	chosen  []suite
 	current suite
@@ -113,7 +113,7 @@ func (r *report) read(line string) {
 	}
 }
 
-// good says what was run, and reports whether every suite did what it is for.
+// good prints a summary and reports whether every suite ran tests without unexpected skips.
 func (r *report) good() bool {
 	good := true
 	for _, s := range r.chosen {

@@ -79,7 +79,7 @@ func (a *archive) file(name string, mode int, path string) {
 	a.entry(name, mode, info.Size(), file)
 }
 
-// writeInitial makes the initial RAM disk of the guest: what finds the disk.
+// writeInitial builds the initramfs that mounts the guest's disk.
 func writeInitial(path string, k kernel) error {
 	busybox, err := exec.LookPath("busybox")
 	if err != nil {
@@ -113,8 +113,7 @@ func writeInitial(path string, k kernel) error {
 // diskMiB is the size of the guest's disk; the file is sparse.
 const diskMiB = 2048
 
-// writeDisk makes the guest's root file system of a directory that has the suites and programs. It counts what
-// projects use, as limits of containers need it.
+// writeDisk builds the guest's root file system, with project quotas, from a directory.
 func writeDisk(ctx context.Context, path, root string, chosen []suite) error {
 	busybox, err := exec.LookPath("busybox")
 	if err != nil {

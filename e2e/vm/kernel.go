@@ -21,8 +21,8 @@ type kernel struct {
 	modules []string // files, in the order in which they must be loaded
 }
 
-// modulesWanted are the parts of the kernel that the suites need and Debian builds as modules. A distribution loads them
-// when they are asked for; the guest has all of them from the start. A name that ends in * means all that begin so.
+// modulesWanted lists the kernel modules to load at boot, because the guest cannot load them on demand. A trailing *
+// matches a prefix.
 var modulesWanted = []string{
 	"virtio_pci", "virtio_blk", "quota_v2",
 	"overlay", "veth", "bridge", "tun", "dummy", "sch_netem",
@@ -57,7 +57,7 @@ func findKernel(ctx context.Context) (kernel, error) {
 	return k, err
 }
 
-// download unpacks a package beside its place and renames it, so that a half-done one never counts.
+// download unpacks a package into a temporary directory and renames it into place.
 func download(ctx context.Context, cache, name, root string) error {
 	if err := os.MkdirAll(cache, 0o755); err != nil {
 		return err
@@ -88,8 +88,8 @@ func download(ctx context.Context, cache, name, root string) error {
 	return nil
 }
 
-// orderModules finds the wanted modules and what they depend on. The package has no modules.dep, which is
-// made at installation, but each file names its dependencies.
+// orderModules returns the wanted modules and their dependencies in load order. It reads each module's metadata,
+// because the package has no modules.dep.
 func orderModules(directory string) ([]string, error) {
 	files := make(map[string]string)
 	err := filepath.WalkDir(directory, func(path string, entry os.DirEntry, err error) error {

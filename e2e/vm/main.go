@@ -1,10 +1,9 @@
-// Command vm runs test suites under Debian's 6.1 kernel in QEMU, without acceleration: the only place on many
-// machines with control groups of version 2 and the oldest kernel that Colloid supports. make vm starts it.
+// Command vm runs test suites in QEMU, without acceleration, on Debian's 6.1 kernel: the oldest that Colloid supports,
+// with a full cgroup v2 hierarchy. Run it with make vm.
 //
-// The guest has no distribution: kernel and modules come from the Debian package; busybox, the suites' test
-// binaries and the programs that they start lie on a disk of ext4, which is made here and counts what projects
-// use. The kernel package is kept in the user's cache directory. The exit code is that of the suites, or 1 if a
-// test was skipped that should not be; 77 says that this machine cannot run them.
+// The guest has only the kernel, busybox and the test binaries, on ext4 with project quotas. The kernel package is
+// cached in the user's cache directory. The exit code is that of the suites, 1 after an unexpected skip, or 77 if this
+// machine cannot run the VM.
 package main
 
 import (
@@ -21,16 +20,16 @@ import (
 	"time"
 )
 
-// exitCannot says, as in automake, that nothing was tested.
+// exitCannot is automake's exit code for a skipped test.
 const exitCannot = 77
 
 var (
 	only    = flag.String("only", "", "run these suites, with commas between them")
 	pattern = flag.String("run", "", "run the tests that match, instead of the suites' own choice")
-	memory  = flag.Int("memory", 1536, "MiB of the guest")
-	timeout = flag.Duration("timeout", 12*time.Minute, "for the whole guest")
-	counted = flag.Bool("counted", false, "run every suite, and not only those that measure, in a guest with one processor "+
-		"and a clock that counts its instructions, a nanosecond each")
+	memory  = flag.Int("memory", 1536, "guest memory in MiB")
+	timeout = flag.Duration("timeout", 12*time.Minute, "time limit for the guest")
+	counted = flag.Bool("counted", false, "run all suites, not only benchmarks, on one CPU "+
+		"with a clock that advances a nanosecond per instruction")
 	figures = flag.Bool("figures", false, "print lines that begin with BENCH, and all others only if something failed")
 	verbose = flag.Bool("v", false, "show the guest's kernel messages")
 )
@@ -52,7 +51,7 @@ func main() {
 	os.Exit(code)
 }
 
-// cannot is an error that says what this machine lacks.
+// cannot is an error for a missing prerequisite.
 type cannot struct{ error }
 
 func missing(tool string) error {
@@ -129,7 +128,7 @@ func runGuest(ctx context.Context, work string, kernel kernel, chosen []suite) (
 	return code, err
 }
 
-// log shows what the guest says, or keeps it until it is known whether somebody wants to see it.
+// log prints the guest's output, or buffers it in case of a failure.
 type log struct {
 	kept []string
 }
@@ -143,7 +142,7 @@ func (l *log) printf(format string, arguments ...any) {
 	l.kept = append(l.kept, line)
 }
 
-// flush shows on standard error what was kept.
+// flush prints the buffered output on standard error.
 func (l *log) flush() {
 	for _, line := range l.kept {
 		fmt.Fprintln(os.Stderr, line)

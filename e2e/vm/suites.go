@@ -10,21 +10,20 @@ import (
 	"strings"
 )
 
-// suite is one test binary and what of it is run in the guest.
+// suite is a test binary and the tests to run from it.
 type suite struct {
 	name, packagePath, run string
-	leave                  string // what of it takes minutes on an emulated processor and is tested elsewhere as well
+	leave                  string // tests to skip because they are slow under emulation and run elsewhere
 	counted                bool   // it measures: it gets a guest whose clock counts instructions
-	// skips are the tests that may skip, with the reason. Every other one that does fails the whole: what a
-	// suite finds missing in the guest has to be put there.
+	// skips lists the tests that may skip, with the reason. Any other skip is a failure.
 	skips map[string]string
 }
 
-// suites are in the order of what they stand on.
+// suites are ordered from low-level to high-level.
 var suites = []suite{
 	{name: "cgroup", packagePath: "./runnerd/cgroup", run: "."},
 	{name: "reactor", packagePath: "./meshd/reactor", run: ".", skips: map[string]string{
-		"TestLoopLatencyUnderGarbageCollection": "its bound is one of a real processor",
+		"TestLoopLatencyUnderGarbageCollection": "its latency limit assumes a real CPU",
 	}},
 	{name: "seccomp", packagePath: "./runnerd/sandbox/seccomp", run: "."},
 	{name: "store", packagePath: "./runnerd/image/store", run: ".", leave: "ManyLayers|ScratchSpaceIsLimited|AFullDiskRefuses"},
@@ -33,7 +32,7 @@ var suites = []suite{
 	{name: "netem", packagePath: "./meshd/netem", run: ".", counted: true},
 }
 
-// programs are what the suites start, built as they are shipped, and the checklist of ways out of a container.
+// programs are the binaries that the suites run.
 var programs = []string{"./cmd/colloid", "./cmd/runnerd", "./cmd/runnerd-shim", "./runnerd/sandbox/escape"}
 
 // names of the directories on the guest's disk.
@@ -42,7 +41,7 @@ const (
 	programsName = "p"
 )
 
-// choose gives the suites that the flags ask for.
+// choose returns the suites selected by the flags.
 func choose() ([]suite, error) {
 	var chosen []suite
 	for _, s := range suites {

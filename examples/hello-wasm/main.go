@@ -1,17 +1,17 @@
 //go:build wasip1
 
-// Command hello-wasm is a WebAssembly module written in Go: it greets whom it is told to, says on which cell
-// it runs, and counts the greetings in the cluster. Build it with
+// Command hello-wasm is a WebAssembly module in Go. It greets its argument, reports its cell and counts greetings in
+// the cluster's key-value store. Build it with
 //
 //	GOOS=wasip1 GOARCH=wasm go build -buildmode=c-shared -o hello.wasm ./examples/hello-wasm
 //
-// and invoke it with `colloid wasm invoke hello WORLD`. It needs the capabilities kv_read, kv_write, clock,
-// random, env and stdio, the last four for the runtime of Go itself. hello.wat is the same in text form.
+// and invoke it with `colloid wasm invoke hello WORLD`. It needs the capabilities kv_read and kv_write, plus clock,
+// random, env and stdio for the Go runtime. hello.wat is an example in text format.
 package main
 
 import (
 	"strconv"
-	"syscall" // for one variable of the environment: os would make the module a sixth larger
+	"syscall" // importing os for Getenv would make the module a sixth larger
 	"unsafe"
 )
 

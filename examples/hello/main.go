@@ -1,10 +1,7 @@
-// Command hello is the smallest useful workload: an HTTP server that says which cell it runs on. It
-// shows what a process workload gets from its cell and how it should behave:
-//
-//   - it listens on $COLLOID_ADDRESS:$PORT, the address where its cell's instances answer. A container has addresses
-//     of its own and publishes the port: there it is started with -all and listens on all of them;
-//   - /healthz answers 200 while it accepts work, for the health check of the configuration;
-//   - on SIGTERM it stops listening at once, finishes the requests it has and exits 0.
+// Command hello is a minimal workload: an HTTP server that reports its cell. It shows how a workload should behave:
+//   - It listens on $COLLOID_ADDRESS:$PORT or, with -all in a container, on all addresses.
+//   - /healthz returns 200 while it accepts requests.
+//   - On SIGTERM it stops listening, finishes active requests and exits with status 0.
 package main
 
 import (

@@ -12,9 +12,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// TestBothBeginAtOnce: two BEGINs that cross make one session; the bootstrap wish of the side that
-// gives way is fulfilled and reported.
-func TestBothBeginAtOnce(t *testing.T) {
+// Crossing BEGINs produce one session, which also completes the yielding side's bootstrap.
+func TestSimultaneousBegin(t *testing.T) {
 	for _, bootstrapping := range []wire.CellID{1, 2} {
 		for gap := range 12 {
 			n := newNetwork(t, uint64(gap), 2)
@@ -37,7 +36,7 @@ func TestBothBeginAtOnce(t *testing.T) {
 	}
 }
 
-// TestTwoIncomingSessions: a third one waits until there is room, and completes then.
+// A third incoming session waits for a free slot and then completes.
 // Covers: F52.
 func TestTwoIncomingSessions(t *testing.T) {
 	n := newNetwork(t, 1, 5)
@@ -59,11 +58,11 @@ func TestTwoIncomingSessions(t *testing.T) {
 		}
 	}
 	if n.cells[1].sessions.Stats().Busy == 0 {
-		t.Fatal("nobody had to wait")
+		t.Fatal("no session had to wait")
 	}
 }
 
-// TestSilentPeer: a session with nobody ends after 8 BEGINs and leaves nothing to wait for.
+// An unanswered session fails after 8 BEGINs and leaves no timer.
 func TestSilentPeer(t *testing.T) {
 	n := newNetwork(t, 1, 1)
 	a := n.cells[1].sessions
@@ -79,7 +78,7 @@ func TestSilentPeer(t *testing.T) {
 		t.Fatalf("gave up after %v", took)
 	}
 	if a.Start(n.now, 1, false) || a.Start(n.now, 0, false) {
-		t.Fatal("began with itself or with nobody")
+		t.Fatal("started a session with itself or an invalid ID")
 	}
 	if !a.Start(n.now, 78, false) {
 		t.Fatal("cannot begin again")
@@ -90,8 +89,7 @@ func TestSilentPeer(t *testing.T) {
 	}
 }
 
-// TestPeerRestartsInTheMiddle: the one that lost the session begins anew, and is not made to wait for
-// the other's patience to end.
+// A restarted peer can start a new session without waiting for the old one to time out.
 func TestPeerRestartsInTheMiddle(t *testing.T) {
 	for _, restarting := range []wire.CellID{1, 2} {
 		n := newNetwork(t, 1, 2)
@@ -131,7 +129,7 @@ func TestLargeRegisterChangingMeanwhile(t *testing.T) {
 			t.Fatal("rejected")
 		}
 	}
-	supersede := func(actors ...wire.CellID) { // so that what follows moves up into earlier frames
+	supersede := func(actors ...wire.CellID) { // shifts later entries into earlier frames
 		store := n.cells[1].store
 		r := wire.Record{KeyHash: store.Hash(name), Name: name}
 		for _, actor := range actors {
@@ -159,7 +157,7 @@ func TestLargeRegisterChangingMeanwhile(t *testing.T) {
 	if a, b := n.session(1, 2); !a || !b {
 		t.Fatalf("completed %v, %v", a, b)
 	}
-	// Everything that stood at the beginning is there: merging it changes nothing.
+	// The initial state has arrived in full, so merging it changes nothing.
 	old := crdt.New(crdt.Options{Self: 9, HashKey0: 11, HashKey1: 22})
 	if err := old.LoadSnapshot(before); err != nil {
 		t.Fatal(err)
@@ -175,8 +173,7 @@ func TestLargeRegisterChangingMeanwhile(t *testing.T) {
 	n.equal()
 }
 
-// TestStaleRecordsAreAnsweredInTheSession: with loss or without, what was deleted and collected
-// while a cell was away is deleted there when its vector rises.
+// Keys deleted and collected during a cell's absence are deleted there before its vector advances, even with loss.
 // Covers: F45.
 func TestStaleRecordsAreAnsweredInTheSession(t *testing.T) {
 	for seed := range uint64(30) {
@@ -217,8 +214,7 @@ func TestStaleRecordsAreAnsweredInTheSession(t *testing.T) {
 	}
 }
 
-// TestVectorWaitsForTheAnswers: while the objections to a returning cell's state do not arrive, its
-// vector does not rise, whichever side began.
+// A returning cell's vector does not advance until the stale answers arrive, whichever side initiated.
 // Covers: F45.
 func TestVectorWaitsForTheAnswers(t *testing.T) {
 	for _, initiator := range []wire.CellID{2, 3} {
@@ -251,8 +247,8 @@ func TestVectorWaitsForTheAnswers(t *testing.T) {
 	}
 }
 
-// TestLostAcknowledgementOfAQuestion: a question that comes again does not send the state again.
-func TestLostAcknowledgementOfAQuestion(t *testing.T) {
+// A retransmitted leaf request does not resend the state.
+func TestDuplicateLeafRequest(t *testing.T) {
 	frames := func(lose bool) uint64 {
 		n := newNetwork(t, 1, 2)
 		load(n.cells[1].store, 500, 1)
@@ -400,7 +396,7 @@ func TestSameSeedSameRun(t *testing.T) {
 	}
 }
 
-// TestWritesDuringASession: one pass over what differed at the beginning, whatever happens meanwhile.
+// A session makes one pass over the initial differences, regardless of concurrent writes.
 // Covers: F52.
 func TestWritesDuringASession(t *testing.T) {
 	n := newNetwork(t, 1, 2)
@@ -427,9 +423,7 @@ func TestWritesDuringASession(t *testing.T) {
 	}
 }
 
-// TestAbandonEndsSilentSessions: whoever learns that its router gave it another place gives up what is under
-// way, both what it began itself and what a peer began that has been silent since, so that it can ask that
-// very peer; a session in which something was just heard goes on.
+// Abandon aborts the outgoing session and stalled incoming ones, but not active incoming ones.
 func TestAbandonEndsSilentSessions(t *testing.T) {
 	n := newNetwork(t, 1, 3)
 	load(n.cells[2].store, 5000, 1)
@@ -451,6 +445,6 @@ func TestAbandonEndsSilentSessions(t *testing.T) {
 	}
 	a.Abandon(n.now)
 	if a.Running(2) {
-		t.Fatal("what was begun here was not given up")
+		t.Fatal("the outgoing session was not aborted")
 	}
 }

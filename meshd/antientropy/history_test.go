@@ -109,7 +109,7 @@ func (h *history) restart(p *peer) {
 	p.sessions.SetMembers(h.ids)
 }
 
-// heal lets everybody meet everybody without loss, with vectors each time.
+// heal syncs every pair without loss, always exchanging vectors.
 func (h *history) heal() {
 	h.loss, h.duplicate = 0, 0
 	for range 4 {

@@ -7,8 +7,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// TestEndedSessionsFallSilent: whatever is repeated of a session that is over, the two cells do not
-// keep answering each other.
+// Duplicates from a closed session must not cause an endless exchange.
 // Covers: F25.
 func TestEndedSessionsFallSilent(t *testing.T) {
 	for seed := range uint64(20) {

@@ -115,10 +115,10 @@ func TestPace(t *testing.T) {
 				delete(open[to], nonce)
 				return false
 			case wire.TypeAEMerkleResp:
-				payer = to // whoever asks paces the answers
+				payer = to // the requester pays for responses
 			}
 			if len(open[from]) > slotsMax {
-				t.Fatalf("%d frames under way", len(open[from]))
+				t.Fatalf("%d frames in flight", len(open[from]))
 			}
 			at := append(sent[payer], n.now)
 			for len(at) > 0 && at[0] <= n.now-clock.Instant(time.Second) {
@@ -140,10 +140,10 @@ func TestPace(t *testing.T) {
 	}
 }
 
-// TestLossNeverLies: at 30 % loss with duplicates and reordering, a side that raised its vector
-// has everything that the other one stated; if neither completed, no vector moved; most sessions complete.
+// TestVectorIsCorrectUnderLoss: at 30 % loss with duplicates and reordering, a side that raised its vector has
+// everything that the other one stated; if neither completed, no vector moved; most sessions complete.
 // Covers: F25.
-func TestLossNeverLies(t *testing.T) {
+func TestVectorIsCorrectUnderLoss(t *testing.T) {
 	both := 0
 	const runs = 60
 	for seed := range uint64(runs) {
@@ -182,9 +182,9 @@ func TestLossNeverLies(t *testing.T) {
 	}
 }
 
-// TestBrokenOffSessionChangesNoVector cuts the line after every number of datagrams.
+// TestAbortedSessionChangesNoVector cuts the line after every number of datagrams.
 // Covers: F25.
-func TestBrokenOffSessionChangesNoVector(t *testing.T) {
+func TestAbortedSessionChangesNoVector(t *testing.T) {
 	for cut := 1; ; cut++ {
 		n := newNetwork(t, 1, 2)
 		for i := range 12 {
@@ -293,8 +293,7 @@ func newForeign(n *network, id wire.CellID) *peer {
 	return p
 }
 
-// A BEGIN that arrives twice is answered twice. The second answer finds no session any more; taken for a
-// beginning it would be answered in turn, for ever.
+// A duplicate BEGIN gets a second reply, which must not be mistaken for a new BEGIN.
 // Covers: F25.
 func TestRepeatedBeginEnds(t *testing.T) {
 	for seed := range uint64(50) {
@@ -310,10 +309,9 @@ func TestRepeatedBeginEnds(t *testing.T) {
 	}
 }
 
-// A BEGIN or END that arrives twice, or late, never starts an exchange that feeds on itself: what answers is
-// not answered (found by the simulator: thousands of datagrams a second, for ever).
+// A duplicate or late BEGIN or END must not cause an endless exchange.
 // Covers: F25.
-func TestRepeatedMessagesComeToRest(t *testing.T) {
+func TestDuplicateMessagesDoNotLoop(t *testing.T) {
 	for seed := range uint64(60) {
 		n := newNetwork(t, seed, 2)
 		n.duplicate, n.loss = 0.5, 0.1
@@ -329,10 +327,9 @@ func TestRepeatedMessagesComeToRest(t *testing.T) {
 	}
 }
 
-// A session without vectors, because nothing waits for collection, takes back nothing that was learnt before
-// (F45).
+// A session without vectors keeps the peer's previously learned vector.
 // Covers: F45.
-func TestWhatWasStatedStaysKnown(t *testing.T) {
+func TestPeerVectorSurvivesSessionWithoutVectors(t *testing.T) {
 	n := newNetwork(t, 1, 2)
 	a := n.cells[1]
 	a.write("spread.k", "v")
@@ -340,7 +337,7 @@ func TestWhatWasStatedStaysKnown(t *testing.T) {
 	a.write("spread.k", "")
 	n.session(1, 2)
 	a.sessions.SetMembers([]wire.CellID{1, 2})
-	n.session(2, 1) // b states what it has stably seen
+	n.session(2, 1) // b sends its stability vector
 	known := len(a.sessions.vectors[2])
 	if known == 0 {
 		t.Fatal("b has stated nothing")

@@ -22,10 +22,9 @@ func tell(n *sim.Node, addresses ...netip.AddrPort) {
 	n.Input(func(now clock.Instant) { n.Cell().SetAddresses(now, candidates) })
 }
 
-// F101, F158: a cell whose host got another address says so itself: status, contact, endpoints and class are those
-// of the new one on every cell, and nothing speaks of a router.
+// After an address change, every cell sees the new address in status, contact and endpoints, and no NAT is reported.
 // Covers: F158.
-func TestAHostThatMovesSaysSo(t *testing.T) {
+func TestAddressChangeIsPublished(t *testing.T) {
 	for name, moved := range map[string]netip.AddrPort{
 		"IPv4": netip.AddrPortFrom(netip.MustParseAddr("20.99.0.7"), wire.Port),
 		"IPv6": netip.AddrPortFrom(netip.MustParseAddr("2600::99:7"), wire.Port),
@@ -66,16 +65,15 @@ func TestAHostThatMovesSaysSo(t *testing.T) {
 	}
 }
 
-// An address that comes and goes costs at most one contact and one round of endpoints in ten seconds, and what is back
-// by then nothing.
+// A flapping address causes at most one contact and endpoint update per ten seconds.
 // Covers: F158.
-func TestFlapsDoNotStorm(t *testing.T) {
+func TestAddressFlapsAreRateLimited(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 1, Cells: 3})
 	w.Run(30 * time.Second)
 	n := w.Node(1)
 	home, other := n.Address, netip.AddrPortFrom(netip.MustParseAddr("20.99.0.7"), wire.Port)
 	key := []byte(state.ContactKey(n.ID()))
-	last, writes := "", -1 // the first one was before
+	last, writes := "", -1 // do not count the initial value
 	look := func() {
 		register, _ := n.Cell().Store().Get(key)
 		if dot, _, _ := register.Latest(); fmt.Sprint(dot) != last {

@@ -11,7 +11,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// voice is another cell that speaks to the one under test.
+// voice is a fake peer of the cell under test.
 type voice struct {
 	t       testing.TB
 	to      *Cell
@@ -34,7 +34,7 @@ func newVoice(t testing.TB, to *Cell, id wire.CellID) *voice {
 	}
 }
 
-// delta tells the cell a fresh write.
+// delta sends the cell a new write.
 func (v *voice) delta(now clock.Instant, name, value []byte) {
 	v.counter++
 	v.nonce++

@@ -11,10 +11,10 @@ import (
 	"colloid.net/workload"
 )
 
-// Cells that may have an image are those with an instance of a workload that has it, for every cell the same ones but
-// in different orders, never the asking cell, and none that is dead or to be avoided (F76).
+// Holders returns the cells running the image, in a different order for each caller, excluding the caller and dead or
+// avoided cells.
 // Covers: F76.
-func TestHoldersAreThoseThatRunTheImage(t *testing.T) {
+func TestImageHolders(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 5, Cells: 6})
 	image := [32]byte{1, 2, 3}
 	container := func(replicas uint16, digest [32]byte) []byte {
@@ -52,7 +52,7 @@ func TestHoldersAreThoseThatRunTheImage(t *testing.T) {
 			t.Errorf("n%d: %d cells, want 2", n.Index, len(got))
 		}
 		if got := n.Orchestrator().Holders([32]byte{8}, all, 10); len(got) != 0 {
-			t.Errorf("n%d: %v have an image that nobody names", n.Index, got)
+			t.Errorf("n%d: %v hold an image that no workload uses", n.Index, got)
 		}
 	}
 	if len(firsts) == 1 {

@@ -8,10 +8,10 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A cell is written to in the greatest version that both speak; in the one in which it was heard for ten seconds, which
-// what is heard meanwhile does not prolong; and not at all where there is none (F26).
+// Messages use the highest common version. An observed version overrides the contact for ten seconds, without
+// extension.
 // Covers: F26.
-func TestWhichVersionIsSpoken(t *testing.T) {
+func TestVersionSelection(t *testing.T) {
 	c := lonely(t)
 	newVoice(t, c, 20).introduce(c.now)
 	c.config.Versions = wire.Versions{Min: 2, Max: 4}
@@ -41,7 +41,7 @@ func TestWhichVersionIsSpoken(t *testing.T) {
 			t.Fatalf("%v after it was heard in 3 it is written to in %d", c.now.Sub(begin), got)
 		}
 	}
-	c.heardVersion(20, 3) // both may say so because the other does: for a second the contact counts
+	c.heardVersion(20, 3) // the contact applies for a second between overrides
 	if got, _ := c.versionFor(20); got != 4 {
 		t.Errorf("after %v the contact does not count: %d", observedVersionTTL, got)
 	}
@@ -52,11 +52,11 @@ func TestWhichVersionIsSpoken(t *testing.T) {
 	}
 	c.heardVersion(20, 4)
 	if got, _ := c.versionFor(20); got != 4 {
-		t.Errorf("heard in what its contact says: written to in %d", got)
+		t.Errorf("observed version matches the contact, but version %d is used", got)
 	}
 }
 
-// Whoever is to be empty keeps what it runs and gets nothing new, this cell as well as others (F68).
+// A drained cell, local or remote, keeps its instances but gets no new ones.
 // Covers: F68.
 func TestDrainedCellsTakeNothingNew(t *testing.T) {
 	c := lonely(t)
@@ -83,10 +83,10 @@ func TestOwnIDWithAnotherSecretIsADuplicate(t *testing.T) {
 	mine.SecretHash = 10
 	c.viewIdentity(&cellView{id: 8, hasContact: true, contact: mine})
 	if c.duplicateIDSeen != 0 {
-		t.Fatal("another cell is taken for a twin")
+		t.Fatal("another cell was reported as a duplicate ID")
 	}
 	c.viewIdentity(&cellView{id: 7, hasContact: true, contact: mine})
 	if c.duplicateIDSeen == 0 {
-		t.Error("a twin is not noticed")
+		t.Error("the duplicate ID was not detected")
 	}
 }

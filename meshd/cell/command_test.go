@@ -76,10 +76,9 @@ func entries(t *testing.T, raw []byte) api.Entries {
 	return e
 }
 
-// A write supersedes only what its author saw: whoever read before another write gets CONFLICT with the
-// present values instead of erasing them (F55, SAFE-4).
+// A write based on a stale read returns a conflict with the current values instead of overwriting them (SAFE-4).
 // Covers: F55.
-func TestWriteNamesWhatItSupersedes(t *testing.T) {
+func TestStaleWriteReturnsConflict(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 1, Cells: 2})
 	a, b := w.Node(0), w.Node(1)
 	first := digest(t, ask(t, w, a, write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
@@ -92,7 +91,7 @@ func TestWriteNamesWhatItSupersedes(t *testing.T) {
 			t.Fatalf("command 0x%02x with an old digest: status %d %s", code, r.Status, r.Text)
 		}
 		if e := entries(t, r.Payload); len(e.Entries) != 1 || !strings.Contains(e.Entries[0].Text, "replicas=2") {
-			t.Fatalf("the answer does not show what is there: %+v", e)
+			t.Fatalf("the reply lacks the current values: %+v", e)
 		}
 	}
 	if r := ask(t, w, a, write(api.CodeSet, "spread.web", spec(t, 3), api.ExpectAbsent)); r.Status != api.Conflict {
@@ -108,9 +107,9 @@ func TestWriteNamesWhatItSupersedes(t *testing.T) {
 	digest(t, ask(t, w, a, write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
 }
 
-// Two writes of one key at the same moment through one cell: the second is told, not lost (F55).
+// The second of two concurrent writes through one cell gets an error instead of being lost.
 // Covers: F55.
-func TestSecondWriteDoesNotPassTheFirst(t *testing.T) {
+func TestConcurrentLocalWriteIsRejected(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 2, Cells: 1})
 	var first, second *cell.Response
 	w.Node(0).Command(write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent), func(r cell.Response) { first = &r })
@@ -141,7 +140,7 @@ func TestNoWriteBeforeTheFirstSync(t *testing.T) {
 	digest(t, ask(t, w, n, write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
 }
 
-// What a write may be: everything else is refused with a reason, and nothing is changed.
+// Invalid writes are rejected with a reason and change nothing.
 // Covers: F82, F61.
 func TestWritesAreChecked(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 4, Cells: 1})
@@ -183,7 +182,7 @@ func TestWritesAreChecked(t *testing.T) {
 	}
 }
 
-// Commands that are malformed or unknown are answered, whatever they hold.
+// Malformed and unknown commands always get a reply.
 // Covers: F136.
 func TestEveryRequestIsAnswered(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 5, Cells: 1})
@@ -197,8 +196,7 @@ func TestEveryRequestIsAnswered(t *testing.T) {
 	}
 }
 
-// A cell with configuration of its own does not join another cluster, unless it is told to merge; then
-// what differs is a CONFLICT, and nothing is lost (F7, SAFE-4).
+// A configured cell joins another cluster only with --merge. Differing keys then conflict and nothing is lost (SAFE-4).
 // Covers: F7.
 func TestForeignClusterIsRefused(t *testing.T) {
 	w := sim.New(sim.Options{Seed: 6, Cells: 2})
@@ -227,7 +225,7 @@ func TestForeignClusterIsRefused(t *testing.T) {
 			t.Fatal("not in one cluster")
 		}
 		if r := ask(t, w, n, cell.Request{Code: api.CodeGet, Payload: []byte("spread.own")}); r.Status != api.OK {
-			t.Fatalf("what was brought along is missing: %d", r.Status)
+			t.Fatalf("the imported key is missing: %d", r.Status)
 		}
 		e := entries(t, ask(t, w, n, cell.Request{Code: api.CodeGet, Payload: []byte("spread.web")}).Payload)
 		if len(e.Entries) != 2 {
@@ -240,9 +238,9 @@ func TestForeignClusterIsRefused(t *testing.T) {
 	}
 }
 
-// Nobody answers at the address: one line says so, and the cell goes on as it was.
+// Connecting to an unresponsive address fails with a one-line error and changes nothing.
 // Covers: BOOT-2.
-func TestConnectToNobody(t *testing.T) {
+func TestConnectToUnresponsiveAddress(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 7, Cells: 1})
 	id := w.Node(0).Cell().ClusterID()
 	r := ask(t, w, w.Node(0), cell.Request{
@@ -257,8 +255,8 @@ func TestConnectToNobody(t *testing.T) {
 	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
 }
 
-// Only who is dead or leaving can be forgotten, and nobody forgets oneself.
-func TestForgetIsForTheDead(t *testing.T) {
+// Only dead or leaving cells can be forgotten, and not by themselves.
+func TestForgetRequiresDeadOrLeavingCell(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 9, Cells: 3})
 	forget := func(id wire.CellID) cell.Response {
 		return ask(t, w, w.Node(0), cell.Request{
@@ -273,7 +271,7 @@ func TestForgetIsForTheDead(t *testing.T) {
 		t.Fatalf("forgot itself: %+v", r)
 	}
 	if r := forget(12345); r.Status != api.NotFound {
-		t.Fatalf("forgot a stranger: %+v", r)
+		t.Fatalf("forgot an unknown cell: %+v", r)
 	}
 	victim.PowerOff()
 	w.Run(15 * time.Second)
@@ -288,9 +286,9 @@ func TestForgetIsForTheDead(t *testing.T) {
 	}
 }
 
-// R = 0 is scale-to-zero, not deletion; more replicas than cells is reported, not hidden (F78).
+// Zero replicas scales down without deleting, and unplaced replicas are reported.
 // Covers: F78.
-func TestStatusTellsWhatIsMissing(t *testing.T) {
+func TestStatusReportsMissingReplicas(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 10, Cells: 2})
 	w.Run(15 * time.Second)
 	state := func() api.WorkloadStatus {
@@ -309,7 +307,7 @@ func TestStatusTellsWhatIsMissing(t *testing.T) {
 	if s := state(); s.State != "unsatisfied" || s.Ready != 2 || s.Serving != 2 || s.Replicas != 5 || s.Reason == "" {
 		t.Fatalf("%+v", s)
 	}
-	// While another version starts, the old copies serve and count.
+	// The old instances count as ready while the new revision starts.
 	next, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 2, Image: "/bin/next"})
 	if err != nil {
 		t.Fatal(err)

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// recorder is a Storage that notes the tickets of snapshots, and who says that a loss is over.
+// recorder is a Storage that records snapshot tickets and SaveRecovered calls.
 type recorder struct {
 	nowhere
 	snapshots []uint64
@@ -18,10 +18,10 @@ func (r *recorder) SaveSnapshot(ticket uint64, _ []byte) { r.snapshots = append(
 func (r *recorder) SaveRecovered(uint64)                 { r.recovered++ }
 func (r *recorder) SaveJoining(uint64, []byte)           { r.joining++ }
 
-// F157: the directory does not forget a loss before a snapshot holds the state that made it good: a crash between the
-// two would leave a part of the state that passes for all of it. A snapshot that could not be stored is made again.
+// The loss marker is cleared only after a snapshot is stored; otherwise a crash would make partial state look complete.
+// A failed snapshot is retried.
 // Covers: F157.
-func TestALossIsOverWhenASnapshotIsStored(t *testing.T) {
+func TestLossMarkerClearedAfterSnapshot(t *testing.T) {
 	c, r := lonely(t), &recorder{}
 	c.config.Storage = r
 	c.config.Lost = "writes.log damaged"

@@ -8,10 +8,10 @@ import (
 	"colloid.net/meshd/clock"
 )
 
-// Two machines that overrule each other are twins; a machine that roams, that is restarted elsewhere, or that
-// moves there and back is not (F2, F3).
+// Two machines overwriting one contact are a duplicate ID. A machine that roams, restarts elsewhere, or moves and
+// returns is not.
 // Covers: F2, F3.
-func TestTwinsAreToldFromTravellers(t *testing.T) {
+func TestDuplicateIDIsDistinguishedFromRoaming(t *testing.T) {
 	a, b, c := netip.MustParseAddrPort("10.0.0.1:1"), netip.MustParseAddrPort("10.0.0.2:1"), netip.MustParseAddrPort("10.0.0.3:1")
 	at := func(d time.Duration) clock.Instant { return clock.Instant(0).Add(d) }
 	run := func(pause time.Duration, raise uint32, addresses ...netip.AddrPort) (w duplicateIDWatch, end clock.Instant) {

@@ -10,8 +10,7 @@ import (
 	"colloid.net/meshd/state"
 )
 
-// Where replicas answer is said by their own cell alone, so churn never makes a CONFLICT, every cell reads
-// the same, and what is gone is withdrawn (F101).
+// Each endpoint has one writer, so churn causes no conflicts, all cells agree, and stale endpoints are deleted.
 // Covers: F101.
 func TestEndpointsNeverConflict(t *testing.T) {
 	for seed := uint64(1); seed <= 3; seed++ {

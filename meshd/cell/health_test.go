@@ -11,7 +11,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// nowhere is a network and a disk that take everything and do nothing.
+// nowhere is a no-op network and storage.
 type nowhere struct{}
 
 func (nowhere) Send(netip.AddrPort, []byte)      {}
@@ -39,10 +39,10 @@ func lonely(t testing.TB) *Cell {
 	return c
 }
 
-// H: a cell counts if it has a contact, is alive, suspect or leaving, and neither degraded, ephemeral nor
-// on hold; a leaving or cordoned one keeps what it runs and gets nothing new (F68).
+// A cell is eligible if it has a contact, is alive, suspect or leaving, and is not degraded, ephemeral or damped.
+// Leaving and cordoned cells only keep their instances.
 // Covers: F68.
-func TestWhoIsInH(t *testing.T) {
+func TestPlacementEligibility(t *testing.T) {
 	c := lonely(t)
 	base := func() *cellView {
 		return &cellView{
@@ -56,7 +56,7 @@ func TestWhoIsInH(t *testing.T) {
 		want   health
 	}{
 		{"alive", func(*cellView) {}, healthFull},
-		{"suspect counts as what it hides", func(v *cellView) { v.status.Life = state.Suspect }, healthFull},
+		{"suspect stays eligible", func(v *cellView) { v.status.Life = state.Suspect }, healthFull},
 		{"leaving", func(v *cellView) { v.status.Life = state.Leaving }, healthKeep},
 		{"dead", func(v *cellView) { v.status.Life = state.Dead }, healthOut},
 		{"gone", func(v *cellView) { v.status.Life = state.Gone }, healthOut},
@@ -78,7 +78,7 @@ func TestWhoIsInH(t *testing.T) {
 	self := base()
 	self.id, self.status.Life = 7, state.Dead
 	if c.healthOf(self) != healthFull {
-		t.Error("a cell must count on itself whatever others wrote of it")
+		t.Error("a cell must stay eligible to itself regardless of its status")
 	}
 	c.phase = Leaving
 	if c.healthOf(self) != healthKeep {
@@ -86,10 +86,9 @@ func TestWhoIsInH(t *testing.T) {
 	}
 }
 
-// A cell that was out of H for longer than a refuted accusation is held back 10 s, longer each time it
-// does so again, and forgiven after ten quiet minutes (F64).
+// Flap damping starts at 10 s, doubles with each failure, and resets after ten stable minutes.
 // Covers: F64.
-func TestReadmissionHoldDoubles(t *testing.T) {
+func TestFlapDampingDoubles(t *testing.T) {
 	c := lonely(t)
 	view := &cellView{id: 8, hasContact: true, hasStatus: true}
 	c.views.cells[8], c.views.ids = view, append(c.views.ids, 8)

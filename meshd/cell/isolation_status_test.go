@@ -10,10 +10,9 @@ import (
 	"colloid.net/meshd/sim"
 )
 
-// F64, F66: a cell that is cut off says so before anything else and waits for a person; whom it does not reach it marks,
-// and what they said of their load is left out.
+// An isolated cell lists a critical alarm first, marks unreachable peers, and omits their load.
 // Covers: F66.
-func TestACutOffCellSaysSoFirst(t *testing.T) {
+func TestIsolationAlarmComesFirst(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 1, Cells: 6})
 	w.Run(10 * time.Second)
 	for range 20 {
@@ -24,7 +23,7 @@ func TestACutOffCellSaysSoFirst(t *testing.T) {
 		w.Run(5 * time.Second)
 	}
 	n := w.Node(5)
-	figures := func() (known int) {
+	cellsWithLoad := func() (known int) {
 		for _, c := range statusOf(t, w, n).Cells {
 			if c.CPUPercent != nil {
 				known++
@@ -32,8 +31,8 @@ func TestACutOffCellSaysSoFirst(t *testing.T) {
 		}
 		return known
 	}
-	if s := statusOf(t, w, n); figures() != 6 || s.NeedsHuman || s.Cell.CutOff != "" {
-		t.Fatalf("%d figures before, %+v", figures(), s.Alarms)
+	if s := statusOf(t, w, n); cellsWithLoad() != 6 || s.NeedsHuman || s.Cell.CutOff != "" {
+		t.Fatalf("%d cells with load metrics before the partition, %+v", cellsWithLoad(), s.Alarms)
 	}
 	w.Isolate(n)
 	w.Run(16 * time.Second)
@@ -47,12 +46,12 @@ func TestACutOffCellSaysSoFirst(t *testing.T) {
 			t.Errorf("cell %s: unreached %v", c.ID, c.Unreached)
 		}
 	}
-	if figures() != 1 {
-		t.Errorf("%d cells have figures of their load", figures())
+	if cellsWithLoad() != 1 {
+		t.Errorf("%d cells have load metrics", cellsWithLoad())
 	}
 	w.Unite()
 	w.Run(30 * time.Second)
-	if s := statusOf(t, w, n); s.Cell.CutOff != "" || s.NeedsHuman || figures() != 6 {
-		t.Errorf("united: %q, %d figures, %+v", s.Cell.CutOff, figures(), s.Alarms)
+	if s := statusOf(t, w, n); s.Cell.CutOff != "" || s.NeedsHuman || cellsWithLoad() != 6 {
+		t.Errorf("after healing: %q, %d cells with load metrics, %+v", s.Cell.CutOff, cellsWithLoad(), s.Alarms)
 	}
 }

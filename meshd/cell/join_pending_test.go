@@ -28,9 +28,9 @@ func FuzzParseArrival(f *testing.F) {
 	})
 }
 
-// A directory that cannot be written to is one cause and one alarm, whichever of the two hears of it first.
+// An unwritable directory raises one alarm, whether the cell or the daemon notices first.
 // Covers: F157.
-func TestOneCauseOneAlarm(t *testing.T) {
+func TestUnwritableDirectoryRaisesOneAlarm(t *testing.T) {
 	const text = "storage: /state cannot be written to any more: permission denied"
 	for _, directoryFirst := range []bool{true, false} {
 		c := lonely(t)
@@ -53,10 +53,9 @@ func TestOneCauseOneAlarm(t *testing.T) {
 	}
 }
 
-// Configuration that does not fit into the cluster a cell moved to is not dropped: an alarm names it, and it stays in
-// the directory for the next start.
+// Keys that do not fit in the new cluster raise an alarm and stay on disk for the next start.
 // Covers: F50.
-func TestWhatDoesNotFitIsKept(t *testing.T) {
+func TestUnimportedKeysAreKept(t *testing.T) {
 	c, r := lonely(t), &recorder{}
 	c.config.Storage = r
 	for i := 0; ; i++ {
@@ -82,9 +81,9 @@ func TestWhatDoesNotFitIsKept(t *testing.T) {
 	}
 }
 
-// F4: a snapshot that makes good one move does not have the directory forget the next one, which is under way already.
+// The snapshot that completes one join must not delete the state of the next.
 // Covers: F4.
-func TestTheNextMoveIsNotForgotten(t *testing.T) {
+func TestSnapshotKeepsNextPendingJoin(t *testing.T) {
 	c, r := lonely(t), &recorder{}
 	c.config.Storage = r
 	c.arrival = &arrival{cluster: c.clusterID, merged: true}
@@ -92,6 +91,6 @@ func TestTheNextMoveIsNotForgotten(t *testing.T) {
 	c.joining = &joinAttempt{ticket: c.nextTicket(), reply: func(Response) {}}
 	c.Stored(c.now, r.snapshots[0], nil)
 	if c.arrival != nil || r.joining != 0 {
-		t.Errorf("the directory forgets the move under way: %d times, the earlier one is %+v", r.joining, c.arrival)
+		t.Errorf("the pending join was deleted %d times; the earlier one is %+v", r.joining, c.arrival)
 	}
 }

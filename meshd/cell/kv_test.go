@@ -45,10 +45,9 @@ func get(t *testing.T, n *sim.Node, workload, key string, index int) cell.Value 
 	return value
 }
 
-// TestAWorkloadReachesItsOwnKeysOnly tries every name that might lead elsewhere and looks at all keys of
-// the store.
+// No key name escapes the workload's prefix.
 // Covers: F19.
-func TestAWorkloadReachesItsOwnKeysOnly(t *testing.T) {
+func TestKVIsConfinedToWorkload(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 1, Cells: 1})
 	n := w.Node(0)
 	before := len(keys(t, w, n))
@@ -87,8 +86,8 @@ func keys(t *testing.T, w *sim.World, n *sim.Node) []string {
 	return list.Keys
 }
 
-// TestTwoWriters: concurrent values stand beside each other, a write supersedes what its writer's last
-// read saw and no more, and all cells agree on which one is first.
+// Concurrent values become siblings in the same order on all cells. A write supersedes only the values that its writer
+// read.
 // Covers: F148.
 func TestTwoWriters(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 2, Cells: 2})
@@ -121,14 +120,14 @@ func TestTwoWriters(t *testing.T) {
 	if len(first) != 1 {
 		t.Fatalf("the cells give different values first: %v", first)
 	}
-	// B writes without reading again: what A wrote stays beside it, what B wrote itself does not.
+	// B writes without rereading, which supersedes its own value but not A's.
 	if err := put(t, w, b, "w", "k", "b again", atB.Seen); err != nil {
 		t.Fatal(err)
 	}
 	if v := get(t, b, "w", "k", 0); v.Siblings != 2 || string(v.Data) != "b again" {
 		t.Fatalf("%+v", v)
 	}
-	// With what it read last, its write is the only one.
+	// After a fresh read, its write supersedes both.
 	if err := put(t, w, b, "w", "k", "merged", get(t, b, "w", "k", 0).Seen); err != nil {
 		t.Fatal(err)
 	}
@@ -150,9 +149,9 @@ func TestTwoWriters(t *testing.T) {
 	}
 }
 
-// TestAWorkloadHoldsSoManyKeysAndNoMore, and deleting makes room again.
+// The key limit is enforced, and deleting a key frees quota.
 // Covers: F19.
-func TestAWorkloadHoldsSoManyKeysAndNoMore(t *testing.T) {
+func TestKVKeyLimit(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 3, Cells: 1})
 	n := w.Node(0)
 	limited := func(key, value string) (result error) {
@@ -181,7 +180,7 @@ func TestAWorkloadHoldsSoManyKeysAndNoMore(t *testing.T) {
 	}
 }
 
-// TestValuesSurviveARestart: they come back with their list of keys.
+// Values and the key index are restored after a restart.
 // Covers: F148.
 func TestValuesSurviveARestart(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 4, Cells: 1})
@@ -200,9 +199,9 @@ func TestValuesSurviveARestart(t *testing.T) {
 	}
 }
 
-// Whoever invokes a workload that is a process is not sent round all cells that run it.
+// Invoking a workload that is not a module fails locally with a clear error.
 // Covers: F144.
-func TestWhatIsNoModuleIsNamed(t *testing.T) {
+func TestInvokeErrorMessages(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 3, Cells: 1})
 	n := w.Node(0)
 	digest(t, ask(t, w, n, write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
@@ -221,7 +220,7 @@ func TestWhatIsNoModuleIsNamed(t *testing.T) {
 		}
 	}
 	w.Run(10 * time.Second)
-	// The one that the simulated host runs: beside another its readiness would count.
+	// Use the simulated host's instance ID; otherwise that instance would still count as ready.
 	id := reconcile.InstanceID{Digest: wanted.InstanceDigest(), KeyHash: n.Cell().Store().Hash([]byte("wasm.thumbs"))}
 	on := fmt.Sprintf("the instance of wasm.thumbs on cell %s ", n.ID())
 	for _, test := range []struct {

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// FuzzParseLeave: a LEAVE request means what it says, or nothing.
+// FuzzParseLeave checks that accepted requests round-trip.
 func FuzzParseLeave(f *testing.F) {
 	f.Add([]byte{0, 30})
 	f.Add([]byte{0, 30, leaveForce | leaveAbandon})

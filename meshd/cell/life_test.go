@@ -24,8 +24,8 @@ func sealed(t *testing.T, key, value string, store bool) cell.Request {
 		Payload: api.EnvironmentRequest{Store: store, Key: key, Plain: plain}.Append(nil)}
 }
 
-// F83: the digest is the same on every cell of the cluster and another one in another cluster; asking for it stores
-// nothing; malformed requests are refused without echoing what they hold.
+// The digest is the same within a cluster and differs between clusters. Requesting it stores nothing, and errors do not
+// echo the request.
 // Covers: F83.
 func TestEnvironmentDigestIsKeyed(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 1, Cells: 2})
@@ -93,6 +93,6 @@ func TestDrainCommandIsChecked(t *testing.T) {
 		t.Error("a plain write of a drain key was taken")
 	}
 	if r := ask(t, w, w.Node(0), write(api.CodeSet, "rollout.web.good", []byte("x"), api.ExpectAny)); r.Status != api.Error {
-		t.Error("a plain write of what cells keep was taken")
+		t.Error("a direct write to a cell-managed key was accepted")
 	}
 }

@@ -35,8 +35,8 @@ type loadMetric struct {
 }
 
 type loadState struct {
-	sampled clock.Instant
-	figures [3]loadMetric
+	sampled       clock.Instant
+	cellsWithLoad [3]loadMetric
 }
 
 var loadFields = [3]string{state.LoadCPU, state.LoadMemory, state.LoadDisk}
@@ -48,7 +48,7 @@ func (c *Cell) Load(now clock.Instant, sample HostLoad) {
 	c.load.sampled = now
 	c.noteDisk(sample.Disk)
 	for i, value := range [3]int{sample.CPU, sample.Memory, sample.Disk} {
-		f := &c.load.figures[i]
+		f := &c.load.cellsWithLoad[i]
 		if !f.known {
 			f.publishedAt = now // wait a full interval for a meaningful average
 		}

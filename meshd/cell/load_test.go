@@ -14,7 +14,7 @@ import (
 	"colloid.net/meshd/state"
 )
 
-// sample feeds one cell a load every 5 s and counts what it publishes of its processor.
+// sample reports load to a cell every 5 s and counts its CPU metric writes.
 func sample(t *testing.T, minutes int, cpu func(i int) int) (writes int, last uint8) {
 	t.Helper()
 	w := sim.New(sim.Options{Seed: 1, Cells: 1})
@@ -49,9 +49,9 @@ func TestNoiseIsNotPublished(t *testing.T) {
 	}
 }
 
-// A real change is, but not more often than every 30 s; from zero as well (F59: no division by zero).
+// A real change, including one from zero, is published at most every 30 s.
 // Covers: F59.
-func TestChangesArePublishedSeldom(t *testing.T) {
+func TestLoadChangesAreRateLimited(t *testing.T) {
 	writes, last := sample(t, 5, func(i int) int {
 		if i < 12 {
 			return 0
@@ -67,7 +67,7 @@ func TestChangesArePublishedSeldom(t *testing.T) {
 	}
 }
 
-// F157: a disk that fills up is an alarm before the first write fails, and a full one waits for a person.
+// A nearly full disk is a warning and a full one is critical.
 // Covers: F157.
 func TestFullDiskIsAnAlarm(t *testing.T) {
 	w := sim.New(sim.Options{Seed: 1, Cells: 1})
@@ -81,7 +81,7 @@ func TestFullDiskIsAnAlarm(t *testing.T) {
 	}{
 		{9499, "", ""},
 		{9500, "warning", "is 95 % full"},
-		{9450, "warning", "is 94 % full"}, // not one alarm after the other around the bound
+		{9450, "warning", "is 94 % full"}, // hysteresis
 		{9399, "", ""},
 		{10000, "critical", "is full"},
 		{9990, "warning", "is 99 % full"},

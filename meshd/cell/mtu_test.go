@@ -11,9 +11,9 @@ import (
 	"colloid.net/meshd/sim"
 )
 
-// What one cell cannot send, every status shows; it ends with its cause (F30).
+// One cell's MTU problem appears in every cell's status and clears with its cause.
 // Covers: F30.
-func TestEveryCellShowsANarrowPath(t *testing.T) {
+func TestMTUAlarmIsShownOnEveryCell(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 1, Cells: 3})
 	w.Run(15 * time.Second)
 	n := w.Node(1)

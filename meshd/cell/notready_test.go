@@ -14,10 +14,10 @@ import (
 	"colloid.net/meshd/state"
 )
 
-// TestWhyAnInstanceIsNotReadyReachesAllCells: status, its JSON and explain say so everywhere; the same reason again
-// is no news, and how far a pull is stays on its cell.
+// The reason appears in status and explain on all cells. An unchanged reason is not republished, and pull progress
+// stays local.
 // Covers: F158.
-func TestWhyAnInstanceIsNotReadyReachesAllCells(t *testing.T) {
+func TestNotReadyReasonIsReplicated(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 5, Cells: 2})
 	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
 	w.Run(10 * time.Second)
@@ -30,7 +30,7 @@ func TestWhyAnInstanceIsNotReadyReachesAllCells(t *testing.T) {
 		}
 	}
 	if host == nil || other == nil {
-		t.Fatal("nobody runs it")
+		t.Fatal("no cell runs it")
 	}
 	const reason = "http 80 /nope answers 404"
 	says := func(n *sim.Node) (state, text string) {

@@ -11,10 +11,9 @@ import (
 	"colloid.net/workload"
 )
 
-// TestWhatBecameOfVersionsIsKept: what was good, what failed and what nobody knows of is kept beside the former
-// versions, as long as they are, and on all cells.
+// Every cell keeps each revision's outcome for as long as the revision.
 // Covers: F74.
-func TestWhatBecameOfVersionsIsKept(t *testing.T) {
+func TestRevisionOutcomesAreKept(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 4, Cells: 3})
 	expect := api.ExpectAbsent
 	set := func(image string) uint64 {

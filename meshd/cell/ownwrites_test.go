@@ -17,8 +17,8 @@ import (
 	"colloid.net/workload"
 )
 
-// paper is a storage that takes everything down and answers when it is told to.
-type paper struct {
+// manualStorage records calls and completes them on demand.
+type manualStorage struct {
 	nowhere
 	tickets      []uint64
 	records      [][]byte
@@ -27,18 +27,18 @@ type paper struct {
 	snapshots    int
 }
 
-func (p *paper) AppendWrite(ticket uint64, record []byte) {
+func (p *manualStorage) AppendWrite(ticket uint64, record []byte) {
 	p.tickets, p.records = append(p.tickets, ticket), append(p.records, bytes.Clone(record))
 }
 
-func (p *paper) SaveSnapshot(uint64, []byte) { p.snapshots++ }
+func (p *manualStorage) SaveSnapshot(uint64, []byte) { p.snapshots++ }
 
-func (p *paper) SaveIncarnation(ticket uint64, incarnation uint32) {
+func (p *manualStorage) SaveIncarnation(ticket uint64, incarnation uint32) {
 	p.ticket, p.incarnations = ticket, append(p.incarnations, incarnation)
 }
 
 // logged returns the sequence of this cell's last record of a key, 0 if there is none.
-func (p *paper) logged(key string) (sequence uint64) {
+func (p *manualStorage) logged(key string) (sequence uint64) {
 	for _, raw := range p.records {
 		for len(raw) > 0 {
 			var record wire.Record
@@ -54,10 +54,10 @@ func (p *paper) logged(key string) (sequence uint64) {
 	return sequence
 }
 
-// onPaper is a cell alone in its cluster, with such a storage.
-func onPaper(t *testing.T) (*Cell, *paper) {
+// newManualCell returns a one-cell cluster with a manualStorage.
+func newManualCell(t *testing.T) (*Cell, *manualStorage) {
 	t.Helper()
-	p := &paper{}
+	p := &manualStorage{}
 	random := rand.New(rand.NewPCG(1, 2))
 	c := New(Config{
 		Self: 7, Incarnation: 3, SecretHash: 9, Random: random, Network: nowhere{}, Storage: p,
@@ -71,7 +71,7 @@ func onPaper(t *testing.T) (*Cell, *paper) {
 	return c, p
 }
 
-// set is an operator's write; it returns where the answer will be.
+// set starts an operator write and returns a pointer to its future response.
 func set(t *testing.T, c *Cell, key string) *Response {
 	t.Helper()
 	raw, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/a"})
@@ -92,8 +92,8 @@ func held(c *Cell, key string) bool {
 // An operator's write is neither visible nor acknowledged before it is on the disk, and never if it cannot get there
 // (F157).
 // Covers: F157.
-func TestNobodySeesAWriteThatIsNotOnTheDisk(t *testing.T) {
-	c, p := onPaper(t)
+func TestWriteIsInvisibleUntilDurable(t *testing.T) {
+	c, p := newManualCell(t)
 	answer := set(t, c, "spread.a")
 	ticket := p.tickets[len(p.tickets)-1]
 	if held(c, "spread.a") || answer.Status != 255 || p.logged("spread.a") == 0 {
@@ -110,11 +110,10 @@ func TestNobodySeesAWriteThatIsNotOnTheDisk(t *testing.T) {
 	}
 }
 
-// What a cell says of itself is in its log as well, before anybody can hear of it: whoever counts on from the disk must
-// not say something else under the same dot (F1, F157).
+// Self-owned keys are logged before they are gossiped, so that a restart cannot reuse their dots.
 // Covers: F157.
-func TestEveryFactIsLogged(t *testing.T) {
-	c, p := onPaper(t)
+func TestSelfOwnedKeysAreLogged(t *testing.T) {
+	c, p := newManualCell(t)
 	c.Register(controller.Registration{Controller: controller.Base{}, Advertise: func(a *controller.Advertisement) {
 		a.Capacity = &state.CellCapacity{MemoryMiB: 64}
 	}})
@@ -136,11 +135,10 @@ func TestEveryFactIsLogged(t *testing.T) {
 	}
 }
 
-// A cell vouches for its own writes only when it has compared its state with somebody's, not while some of them may be
-// with others only, and never for one that waits for its disk (F1, F45 i).
+// A cell's own stability entry advances only after a sync, not after writes were lost, and never past a pending write.
 // Covers: F45.
-func TestWhatACellVouchesFor(t *testing.T) {
-	c, p := onPaper(t)
+func TestOwnStableConditions(t *testing.T) {
+	c, p := newManualCell(t)
 	vouches := func() uint64 {
 		c.store = crdt.New(crdt.Options{Self: 7}) // a vector never falls
 		c.ownStable()
@@ -173,25 +171,23 @@ func TestWhatACellVouchesFor(t *testing.T) {
 	}
 }
 
-// A snapshot with own writes that it does not vouch for comes from a run that had lost some; one that vouches for all is
-// a whole one (F45).
+// Local writes beyond a snapshot's stability vector indicate that its run had lost writes.
 // Covers: F45.
-func TestWhatASnapshotWithholds(t *testing.T) {
-	c, _ := onPaper(t)
+func TestSnapshotWithholds(t *testing.T) {
+	c, _ := newManualCell(t)
 	if c.snapshotWithholds() {
 		t.Error("a founder's snapshot withholds something")
 	}
 	c.store.Write([]byte("spread.x"), []byte("v"), c.nextDot())
 	if !c.snapshotWithholds() {
-		t.Error("a write that nobody vouches for is overlooked")
+		t.Error("a write beyond the stability vector was not detected")
 	}
 }
 
-// A cell that hears of writes of its own which it has not made counts on above them, once that is on the disk, and writes
-// nothing before (F1).
+// A cell that sees its own future dots persists a higher incarnation before writing again.
 // Covers: F1.
-func TestCountsOnAboveItsOwnFuture(t *testing.T) {
-	c, p := onPaper(t)
+func TestOwnDotAheadRaisesIncarnation(t *testing.T) {
+	c, p := newManualCell(t)
 	before := len(p.records)
 	ahead := wire.Dot{Actor: 7, Sequence: 9<<wire.CounterBits | 4}
 	c.noteOwnDotAhead(&wire.Record{Context: wire.AppendDot(nil, ahead)})
@@ -203,7 +199,7 @@ func TestCountsOnAboveItsOwnFuture(t *testing.T) {
 		t.Errorf("incarnation %d is in use before it is on the disk", c.incarnation)
 	}
 	if c.ownLost == 0 {
-		t.Error("the cell still vouches for what its disk has forgotten")
+		t.Error("the stability vector covers lost writes")
 	}
 	answer := set(t, c, "spread.a")
 	c.publish(state.LoadKey(7, state.LoadCPU), []byte("x"))
@@ -214,17 +210,17 @@ func TestCountsOnAboveItsOwnFuture(t *testing.T) {
 	if c.incarnation != 10 || len(p.records) == before {
 		t.Errorf("incarnation %d, %d records after it was stored", c.incarnation, len(p.records)-before)
 	}
-	c.noteOwnDotAhead(&wire.Record{Context: wire.AppendDot(nil, ahead)}) // old news
+	c.noteOwnDotAhead(&wire.Record{Context: wire.AppendDot(nil, ahead)}) // already handled
 	c.ownDotAhead()
 	if len(p.incarnations) != 1 {
 		t.Errorf("incarnations saved: %v", p.incarnations)
 	}
 }
 
-// While a write is on its way to the disk no snapshot is made: it would drop the write from the log (F157).
+// A snapshot during a pending write would drop that write from the log.
 // Covers: F157.
 func TestASnapshotWaitsForWrites(t *testing.T) {
-	c, p := onPaper(t)
+	c, p := newManualCell(t)
 	p.snapshots, c.persist.snapshotTicket = 0, 0
 	set(t, c, "spread.a")
 	c.SaveState(c.now)
@@ -237,11 +233,10 @@ func TestASnapshotWaitsForWrites(t *testing.T) {
 	}
 }
 
-// Who holds up the collection of tombstones: members that are alive or died less than a day ago, not those that left
-// (F46).
+// Live members and those dead for less than a day block tombstone collection. Departed ones do not.
 // Covers: F46.
-func TestWhoHoldsUpTombstones(t *testing.T) {
-	c, p := onPaper(t)
+func TestMembersBlockingTombstoneCollection(t *testing.T) {
+	c, p := newManualCell(t)
 	gone := func(name string) bool {
 		set(t, c, name)
 		c.Stored(c.now, p.tickets[len(p.tickets)-1], nil)
@@ -287,11 +282,11 @@ func TestWhoHoldsUpTombstones(t *testing.T) {
 	}
 }
 
-// Whatever an operator writes supersedes all values that this cell has seen under the key, however many have written
-// there, and in every part of it: a sibling that is left out comes back everywhere, and the conflict with it (SAFE-3, F49).
+// An operator write supersedes every sibling, even if the context spans several records. A missed one would bring the
+// conflict back (SAFE-3).
 // Covers: SAFE-3, F49.
 func TestAWriteSupersedesEverySibling(t *testing.T) {
-	c, _ := onPaper(t)
+	c, _ := newManualCell(t)
 	for _, siblings := range []int{0, 1, 2, 3, wire.FrameContextMax - 2, wire.FrameContextMax - 1, wire.FrameContextMax,
 		wire.FrameContextMax + 1, 3*wire.FrameContextMax + 5} {
 		dot := wire.Dot{Actor: 7, Sequence: 100}

@@ -19,10 +19,9 @@ type peersKept struct {
 
 func (p *peersKept) SavePeers(_ uint64, peers []wire.Contact) { p.peers = slices.Clone(peers) }
 
-// F4: of more cells than are remembered those count that were heard last, whatever their ids; the dead come when there
-// is room.
+// The most recently seen peers are saved, and dead ones only if there is space.
 // Covers: F4.
-func TestPeersHeardLastAreRemembered(t *testing.T) {
+func TestRecentPeersAreSaved(t *testing.T) {
 	c, kept := lonely(t), &peersKept{}
 	c.config.Storage = kept
 	add := func(id wire.CellID, heard time.Duration, life state.Life) {

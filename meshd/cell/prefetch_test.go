@@ -12,10 +12,9 @@ import (
 	"colloid.net/workload"
 )
 
-// What stands by is prepared without the secrets of the workload; before an update they are handed over, for the policy of
-// the host looks at them (F83).
+// A failover candidate's prefetch gets no secrets. An update's prefetch does, for the host policy check.
 // Covers: F83.
-func TestSecretsGoNowhereToStandBy(t *testing.T) {
+func TestFailoverPrefetchOmitsSecrets(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 3, Cells: 3})
 	w.Run(15 * time.Second)
 	seen := map[bool]int{}
@@ -45,8 +44,7 @@ func TestSecretsGoNowhereToStandBy(t *testing.T) {
 	}
 }
 
-// What a helper says unasked changes nothing, and a cell that is not told of a preparation shows none.
-func TestHelperPrepared_UnaskedIsIgnored(t *testing.T) {
+func TestUnsolicitedPrefetchResultIsIgnored(t *testing.T) {
 	w := running(t, 2)
 	n := w.Node(0)
 	for _, failure := range []string{"", "no", strings.Repeat("x", 1<<16)} {

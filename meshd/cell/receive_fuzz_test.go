@@ -12,7 +12,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// counted counts what a cell sends, and how large it is.
+// counted records the number and size of sent datagrams.
 type counted struct {
 	nowhere
 	sent, largest int
@@ -23,8 +23,8 @@ func (c *counted) Send(_ netip.AddrPort, datagram []byte) {
 	c.largest = max(c.largest, len(datagram))
 }
 
-// FuzzReceive holds a whole cell against another one of its cluster that says anything: whatever it is, under a seal that
-// fits, it ends nothing, gets no flood of answers, makes no datagram too large, and the cell serves others as before.
+// FuzzReceive sends a cell arbitrary authenticated messages. It must not crash, amplify, send oversized datagrams or
+// stop serving other peers.
 func FuzzReceive(f *testing.F) {
 	message := func(kind wire.Type, payload []byte) []byte {
 		return append(append([]byte{byte(kind), 0}, binary.BigEndian.AppendUint16(nil, uint16(len(payload)))...), payload...)
@@ -59,7 +59,7 @@ func FuzzReceive(f *testing.F) {
 				Type: wire.TypePing, PayloadLength: uint16(len(payload)), Sender: liar.id, Nonce: uint32(flags >> 1),
 			}
 			datagram := append(wire.AppendHeader(nil, header), payload...)
-			datagram[1] = kind // also one that no cell knows
+			datagram[1] = kind // including unknown types
 			c.Receive(now, liar.address, liar.sealer.Seal(datagram))
 			if answers := network.sent - before; answers > answersMax {
 				t.Fatalf("%d datagrams follow one of type %d, %v", answers, kind, header)
@@ -75,7 +75,7 @@ func FuzzReceive(f *testing.F) {
 		load := state.LoadKey(honest.id, state.LoadCPU)
 		honest.delta(now, []byte(load), state.AppendLoad(nil, 7))
 		if value, found := c.newest([]byte(load)); !found || string(value) != string(state.AppendLoad(nil, 7)) {
-			t.Fatalf("what an honest cell says is not taken any more: %x, %t", value, found)
+			t.Fatalf("an honest peer's write is no longer accepted: %x, %t", value, found)
 		}
 		answered := false
 		c.Command(now, Request{Code: api.CodeStatus}, func(r Response) { answered = r.Status == api.OK })
@@ -85,5 +85,5 @@ func FuzzReceive(f *testing.F) {
 	})
 }
 
-// answersMax is far above what any one message may cause: acknowledgement, forwards to three cells, a page of anti-entropy.
+// answersMax is a generous limit on the datagrams that one message may trigger.
 const answersMax = 64

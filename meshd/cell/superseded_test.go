@@ -9,10 +9,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A cell that heard that a contact is superseded, before it hears by what, goes on with the one it knows: its cell stays a
-// member with its path and its homes (F45). For a moment it was a stranger, and whoever punched to it punched alone.
+// A member keeps its path and home relays when its contact is reported superseded before the replacement arrives.
 // Covers: F45.
-func TestASupersededContactIsNoStranger(t *testing.T) {
+func TestSupersededContactKeepsMember(t *testing.T) {
 	c := lonely(t)
 	now := clock.Instant(time.Hour)
 	v := newVoice(t, c, 20)

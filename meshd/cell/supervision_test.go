@@ -36,7 +36,7 @@ func loseRunnerd(n *sim.Node) {
 	n.Input(func(now clock.Instant) { n.Cell().Do(now, func() { n.Orchestrator().HelperGone() }) })
 }
 
-// running gives a cluster of which every cell runs one copy of spread.web.
+// running returns a cluster in which every cell runs one instance of spread.web.
 func running(t *testing.T, cells int) *sim.World {
 	t.Helper()
 	w := cluster(t, sim.Options{Seed: 1, Cells: cells})
@@ -48,8 +48,8 @@ func running(t *testing.T, cells int) *sim.World {
 	return w
 }
 
-// F134: a runnerd that does not come back waits for a person, on its cell and on the others; what ran there is not
-// known, and is not absent. A restart alone is a warning at most.
+// A runnerd that stays down is critical on all cells, and its instances are shown as unsupervised. A restart is at most
+// a warning.
 // Covers: F134.
 func TestALostRunnerdIsCritical(t *testing.T) {
 	w := running(t, 2)
@@ -88,9 +88,9 @@ func TestALostRunnerdIsCritical(t *testing.T) {
 	}
 }
 
-// A program that keeps ending is critical, with how often and why, until it has been quiet for the launcher's window.
+// A crash loop is critical, with the count and cause, until the launcher's window passes without an exit.
 // Covers: F134.
-func TestAProgramThatKeepsEndingIsCritical(t *testing.T) {
+func TestCrashLoopIsCritical(t *testing.T) {
 	w := running(t, 1)
 	n := w.Node(0)
 	notice := cell.ProgramNotice{Program: "runnerd", Exits: 2, Window: 10 * time.Minute, Reason: "exit status 2: panic: nil"}
@@ -121,9 +121,9 @@ func TestAProgramThatKeepsEndingIsCritical(t *testing.T) {
 	}
 }
 
-// F8: a cell does not leave while what runs here cannot be stopped, unless it is forced, and then it says what runs on.
+// Without runnerd, leave requires --force and then lists the instances left running.
 // Covers: F8.
-func TestLeaveWithoutRunnerdSaysWhatRunsOn(t *testing.T) {
+func TestLeaveWithoutRunnerd(t *testing.T) {
 	w := running(t, 1)
 	n := w.Node(0)
 	loseRunnerd(n)
@@ -145,8 +145,7 @@ func TestLeaveWithoutRunnerdSaysWhatRunsOn(t *testing.T) {
 	}
 }
 
-// A cell with volumes of stateful workloads is taken away only by somebody who says that this is meant, and whoever has
-// a replica afterwards says where its data is; so it does after a death.
+// Draining or leaving with volumes needs confirmation. After that, or a failover, status shows where the data is.
 func TestVolumesAreNotLeftSilently(t *testing.T) {
 	for name, take := range map[string]func(w *sim.World, n *sim.Node){
 		"leave": func(w *sim.World, n *sim.Node) {
@@ -232,16 +231,15 @@ func binaryID(id uint64) (raw []byte) {
 	return raw
 }
 
-// A cell that starts does not take away what its runnerd offered before: that would say of what runs that it has no
-// place. Only runnerd withdraws it.
+// A restarting cell keeps advertising its runtimes until runnerd reports otherwise, so that its workloads stay placed.
 // Covers: F134.
-func TestAStartKeepsWhatRunnerdOffered(t *testing.T) {
+func TestRestartKeepsAdvertisedRuntimes(t *testing.T) {
 	w := running(t, 1)
 	n := w.Node(0)
 	w.Run(15 * time.Second) // a snapshot is written
 	n.Kill()
 	w.Run(time.Second)
-	n.Boot() // nothing happens after that before the world runs on: runnerd has not spoken
+	n.Boot() // runnerd connects only once the simulation continues
 	register, found := n.Cell().Store().Get([]byte(state.ContactKey(n.ID())))
 	if !found {
 		t.Fatal("no contact")
@@ -256,7 +254,7 @@ func TestAStartKeepsWhatRunnerdOffered(t *testing.T) {
 	}
 }
 
-// F134: a runnerd that is connected and answers nothing counts as one that is gone, in its own words.
+// An unresponsive runnerd is treated like a missing one, with a different message.
 // Covers: F134.
 func TestASilentRunnerdIsCritical(t *testing.T) {
 	w := running(t, 2)

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// The rules are those of uds.ParseTarget; what is added is the port.
+// ParseTarget adds the default port to the result of api.ParseTarget.
 func TestParseTarget(t *testing.T) {
 	for text, want := range map[string]Target{
 		"192.0.2.1":             {"192.0.2.1", 12421, ""},

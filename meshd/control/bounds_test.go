@@ -20,8 +20,7 @@ func connectedAs(t *testing.T, s *Server, uid uint32, may level) (net.Conn, stri
 	return ours, s.add(newClient(s, theirs, unixsock.Credentials{UID: uid}, may))
 }
 
-// F136: who may only look cannot lock others out, neither with connections nor with streams, nor can one
-// user.
+// Neither read-only clients nor a single user can exhaust connections or streams.
 // Covers: F136.
 func TestReadersLeaveRoomForOthers(t *testing.T) {
 	s := streamServer(t)
@@ -54,7 +53,7 @@ func TestReadersLeaveRoomForOthers(t *testing.T) {
 }
 
 // Covers: F136.
-func TestOneUserHasABoundOfItsOwn(t *testing.T) {
+func TestPerUserClientLimit(t *testing.T) {
 	s := streamServer(t)
 	for n := range api.UserClientsMax + 1 {
 		_, refusal := connectedAs(t, s, 12345, levelWrite)
@@ -63,12 +62,11 @@ func TestOneUserHasABoundOfItsOwn(t *testing.T) {
 		}
 	}
 	if _, refusal := connectedAs(t, s, 12346, levelRead); refusal != "" {
-		t.Errorf("somebody else: %s", refusal)
+		t.Errorf("another user: %s", refusal)
 	}
 }
 
-// F136: readers have bounds together, in clients that follow and in streams to one cell, and root has none
-// but the cell's.
+// Read-only clients share limits on streaming clients and streams per cell. Root is exempt.
 // Covers: F136.
 func TestReadersStreamsAreBounded(t *testing.T) {
 	s := streamServer(t)
@@ -117,7 +115,7 @@ func TestReadersStreamsAreBounded(t *testing.T) {
 	}
 }
 
-// Whoever is refused hears why, however many come at once and whatever they have sent meanwhile.
+// Every rejected client receives the reason, even under load.
 // Covers: F136.
 func TestRefusalsArriveWhole(t *testing.T) {
 	path, _ := serve(t, func(o *Options) {
@@ -169,8 +167,7 @@ func TestRefusalsArriveWhole(t *testing.T) {
 	}
 }
 
-// A daemon that stops says that, and not that there are too many clients.
-func TestAStoppingDaemonSaysSo(t *testing.T) {
+func TestShutdownRefusalMessage(t *testing.T) {
 	s := streamServer(t)
 	s.Close()
 	if _, refusal := connectedAs(t, s, 0, levelWrite); !strings.Contains(refusal, "is stopping") {
@@ -178,7 +175,7 @@ func TestAStoppingDaemonSaysSo(t *testing.T) {
 	}
 }
 
-// The same for a client that had sent its request before it was refused, and goes on sending.
+// A rejected client receives the reason even if it keeps sending.
 // Covers: F136.
 func TestARefusalSurvivesAnUnreadRequest(t *testing.T) {
 	s := streamServer(t)

@@ -17,7 +17,7 @@ import (
 
 const clientChild = "CONTROL_TEST_SOCKET"
 
-// F135: three users and the levels they have, told by the kernel of real processes.
+// Real processes of three users get the right access levels.
 // Covers: F135.
 func TestLevelsOfRealUsers(t *testing.T) {
 	if path := os.Getenv(clientChild); path != "" {
@@ -31,7 +31,7 @@ func TestLevelsOfRealUsers(t *testing.T) {
 	path, j := serve(t, func(o *Options) {
 		o.UID, o.ReadGroup, o.WriteGroup = 54000, readers, writers
 	})
-	// The directory keeps strangers out before the daemon does; here the daemon is asked.
+	// Open up the permissions so that the daemon's own check is tested.
 	os.Chmod(path, 0o666)
 	os.Chmod(filepath.Dir(path), 0o755)
 	many := []uint32{readers}
@@ -113,7 +113,7 @@ func TestPeerCredentialsOfThisProcess(t *testing.T) {
 		}
 	}
 	if got.InGroup(NoGroup) {
-		t.Error("everybody is in no group")
+		t.Error("NoGroup matched a client")
 	}
 }
 

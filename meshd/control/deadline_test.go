@@ -9,10 +9,9 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// A reply that did not fit the socket at once is written under a deadline. That deadline is of this reply
-// only: the next one, long after, is not late.
+// The write deadline of a large reply must not affect later replies.
 // Covers: F136.
-func TestALongReplyDoesNotEndTheNextOne(t *testing.T) {
+func TestWriteDeadlineIsPerReply(t *testing.T) {
 	const long = 400 << 10 // more than the socket takes
 	path, _ := serve(t, func(o *Options) {
 		o.requestTimeout = time.Second

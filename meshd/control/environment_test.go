@@ -7,7 +7,7 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// F83: the log of changes names the workload of an environment and never shows what is in it.
+// The log names an environment's workload but never its contents.
 // Covers: F83.
 func TestLogNeverShowsSecrets(t *testing.T) {
 	for _, payload := range [][]byte{

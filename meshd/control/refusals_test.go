@@ -37,8 +37,7 @@ func TestUnreadRefusalsOfStreamsAreBounded(t *testing.T) {
 	}
 }
 
-// Whoever is refused again and again does not fill the log, and does not hide what others are refused. The
-// lines that are missing are counted in a later one (F135).
+// Rejections are rate-limited per user, and a later line counts the suppressed ones.
 // Covers: F135.
 func TestRefusalsDoNotFloodTheLog(t *testing.T) {
 	j := &journal{}
@@ -68,7 +67,7 @@ func TestRefusalsDoNotFloodTheLog(t *testing.T) {
 	}
 }
 
-// The server does so: for streams, for commands, and for connections.
+// The log limit applies to streams, commands and connections.
 // Covers: F135.
 func TestRefusedStreamsAndCommandsAreBounded(t *testing.T) {
 	j := &journal{}

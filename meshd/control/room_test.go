@@ -9,9 +9,9 @@ import (
 	"colloid.net/ipc/unixsock"
 )
 
-// F136: clients that open their first stream at the same moment do not all get the last place.
+// Concurrent clients cannot all take the last streaming slot.
 // Covers: F136.
-func TestTheLastPlaceForStreamsIsGivenOnce(t *testing.T) {
+func TestLastStreamSlotIsGrantedOnce(t *testing.T) {
 	for range 20 {
 		s := streamServer(t)
 		var clients []*client

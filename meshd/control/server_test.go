@@ -189,7 +189,7 @@ func TestRequestIsBounded(t *testing.T) {
 	}
 }
 
-// F136: as many clients as there may be; one more is told so, unless another sits idle.
+// A client over the limit is rejected unless an idle one can be evicted.
 // Covers: F136.
 func TestClientsAreBounded(t *testing.T) {
 	path, j := serve(t, nil)
@@ -208,7 +208,7 @@ func TestClientsAreBounded(t *testing.T) {
 }
 
 // Covers: F136.
-func TestIdleClientsGiveWay(t *testing.T) {
+func TestIdleClientsAreEvicted(t *testing.T) {
 	path, _ := serve(t, func(o *Options) { o.requestTimeout = 50 * time.Millisecond })
 	busy := dialRaw(t, path)
 	api.WriteFrame(busy, byte(api.CodeLeave), []byte{0, 1})

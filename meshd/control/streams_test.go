@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// loop is a Handle that gives back what it takes, and never takes anything when it is stuck.
+// loop is a Handle that echoes, or blocks if stuck.
 type loop struct {
 	sink     Sink
 	stuck    bool
@@ -34,7 +34,7 @@ func (l *loop) CloseWrite() { l.sink.Fin(); l.sink.Closed(0, "") }
 func (l *loop) Cancel()     { l.once.Do(func() { close(l.canceled) }) }
 func (l *loop) Resume()     {}
 
-// pairOf is a connection, both ends of it.
+// pairOf returns both ends of a connection.
 func pairOf(t *testing.T) (ours net.Conn, theirs *net.UnixConn) {
 	t.Helper()
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
@@ -107,8 +107,7 @@ func hear(t *testing.T, c net.Conn) (api.Code, []byte) {
 	return api.Code(code), payload
 }
 
-// Readers may look at logs and figures; a shell, files, functions and volumes need the right to change
-// (F135).
+// Readers may open log and metrics streams. Exec, copy, invoke and volume streams need write access.
 // Covers: F135.
 func TestStreamsNeedTheirLevel(t *testing.T) {
 	c, _ := connected(t, levelRead, false)
@@ -128,7 +127,7 @@ func TestStreamsNeedTheirLevel(t *testing.T) {
 	}
 }
 
-// Handles are the client's and each is one stream; what is malformed ends the connection with a sentence.
+// Each handle identifies one stream. A malformed request closes the connection with an error.
 // Covers: F136.
 func TestStreamsOfOneClient(t *testing.T) {
 	c, opened := connected(t, levelWrite, false)
@@ -168,9 +167,9 @@ func TestStreamsOfOneClient(t *testing.T) {
 	}
 }
 
-// A client that dies while its stream takes nothing is noticed, although nobody reads from it.
+// A client that disconnects while its write is blocked is detected.
 // Covers: F136.
-func TestDeadClientsOfStuckStreams(t *testing.T) {
+func TestBlockedClientDisconnectIsDetected(t *testing.T) {
 	c, opened := connected(t, levelWrite, true)
 	say(t, c, api.CodeStreamOpen, (&api.StreamOpen{Kind: api.StreamExec, Name: "spread.web"}).Append(nil))
 	hear(t, c)

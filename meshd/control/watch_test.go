@@ -31,10 +31,9 @@ func reachable(t *testing.T, path string) {
 	t.Fatalf("%s: %v", path, err)
 }
 
-// A socket that is deleted, replaced or whose directory is deleted is there again, with the same permissions;
-// a client that was connected before goes on (F135).
+// A deleted or replaced socket is recreated with the same permissions. Existing connections continue.
 // Covers: F135.
-func TestADeletedSocketComesBack(t *testing.T) {
+func TestDeletedSocketIsRecreated(t *testing.T) {
 	for how, attack := range map[string]func(path string) error{
 		"deleted":           os.Remove,
 		"moved":             func(path string) error { return os.Rename(path, path+".away") },
@@ -79,9 +78,9 @@ func TestADeletedSocketComesBack(t *testing.T) {
 	}
 }
 
-// What somebody else has put in the socket's place is neither used nor removed; it is said once.
+// A foreign file at the socket path is left alone and reported once.
 // Covers: F135.
-func TestASquatterIsNotTakenOver(t *testing.T) {
+func TestForeignFileAtSocketPath(t *testing.T) {
 	var said atomic.Value
 	path, _ := serve(t, func(o *Options) {
 		o.watchInterval = 5 * time.Millisecond
@@ -93,7 +92,7 @@ func TestASquatterIsNotTakenOver(t *testing.T) {
 	}
 	for limit := time.Now().Add(5 * time.Second); said.Load() == nil; time.Sleep(time.Millisecond) {
 		if time.Now().After(limit) {
-			t.Fatal("nobody was told")
+			t.Fatal("no fault was reported")
 		}
 	}
 	if text := said.Load().(string); !strings.Contains(text, "is not a socket: move it away") {

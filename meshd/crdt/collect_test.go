@@ -43,10 +43,10 @@ func dotted(s *Store, name, value string, sequence uint64) {
 	s.OwnStable(sequence)
 }
 
-// TestTheTraceOfTheReview: C misses the tombstone (A,2) and gets (A,3) on another key. The text's
-// watermark frees the tombstone then; the vector does not.
+// C misses the tombstone (A,2) but receives (A,3) on another key. A high-water mark would free the tombstone; the
+// stability vector must not.
 // Covers: F45.
-func TestTheTraceOfTheReview(t *testing.T) {
+func TestMissedTombstoneIsNotCollected(t *testing.T) {
 	a, b, c := trio()
 	dotted(a, "spread.k1", "v", 1)
 	meet(a, b)
@@ -66,15 +66,14 @@ func TestTheTraceOfTheReview(t *testing.T) {
 	meet(a, c)
 	vectors = [][]byte{b.AppendStable(nil), c.AppendStable(nil)}
 	if freed := a.Collect(vectors); freed != 1 {
-		t.Fatal("a tombstone that everybody has was not freed")
+		t.Fatal("a tombstone that all cells have was not freed")
 	}
 	if deleted, _ := a.Tombstones(); deleted != 0 || a.Len() != 1 {
 		t.Fatal("the key is still there")
 	}
 }
 
-// TestStaleEntryBesideANewValue: rule (iii) holds for present registers too. After the tombstone
-// was freed the key is written anew; an old value from far away must not stand beside the new one.
+// If a key is rewritten after its tombstone was collected, a delayed old value must not become a sibling.
 // Covers: F45.
 func TestStaleEntryBesideANewValue(t *testing.T) {
 	a, b, c := trio()
@@ -94,7 +93,7 @@ func TestStaleEntryBesideANewValue(t *testing.T) {
 	}
 	dotted(b, "spread.k", "new", 2)
 	meet(a, b)
-	c.Merge(&old) // a cell that knows nothing takes the old value for news
+	c.Merge(&old) // an empty store accepts the old value
 	outcome := a.Merge(&old)
 	if !outcome.Stale {
 		t.Fatalf("the old value was not recognised: %+v", outcome)
@@ -120,8 +119,7 @@ func TestStaleEntryBesideANewValue(t *testing.T) {
 	}
 }
 
-// TestReturningZombie: a cell expelled for a week comes back. What was deleted meanwhile stays
-// deleted, what it wrote while away survives.
+// When a long-absent cell returns, deleted keys stay deleted and its own writes survive.
 // Covers: F46.
 func TestReturningZombie(t *testing.T) {
 	a, b, z := trio()

@@ -19,10 +19,9 @@ func seeded(t *rapid.T) *rand.Rand {
 	return rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 1))
 }
 
-// TestSEC_AnyOrderDuplicationAndFragments: stores that got the same states in any order, repeated and
-// cut into frames, hold exactly what the set-theoretic join says and have equal roots. It runs with an
-// 8-bit hash as well, so that names collide all the time (F16).
-func TestSEC_AnyOrderDuplicationAndFragments(t *testing.T) {
+// Stores converge to the model's join under any order, duplication and fragmentation. An 8-bit hash also exercises
+// collisions.
+func TestStrongEventualConsistency(t *testing.T) {
 	for _, mask := range []uint64{^uint64(0), 0xff << 56, 0} {
 		t.Run(fmt.Sprintf("mask %x", mask), func(t *testing.T) {
 			rapid.Check(t, func(t *rapid.T) { checkSEC(t, mask) })
@@ -84,8 +83,7 @@ func checkSEC(t *rapid.T, mask uint64) {
 	}
 }
 
-// TestNoConcurrentValueIsLost: whatever is merged, every entry that no later write has seen is
-// there. The truth is kept apart from contexts: each write notes what it superseded.
+// Every entry survives unless a later write saw it. The test tracks this independently of the contexts.
 // Covers: SAFE-4.
 func TestNoConcurrentValueIsLost(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
@@ -437,9 +435,8 @@ func TestMalformedRecordsAreRejected(t *testing.T) {
 	}
 }
 
-// TestShortWayAgreesWithTheRule compares mergeNewer with the rule of 7.3 and F45 (iii) for one actor
-// that writes again, over all small cases.
-func TestShortWayAgreesWithTheRule(t *testing.T) {
+// The mergeNewer fast path agrees with the general rule in all small single-writer cases.
+func TestMergeFastPath(t *testing.T) {
 	values := []string{"", "a", "bb"}
 	for n := range 4 * 4 * 4 * 3 * 3 {
 		present, incoming, stable := uint64(n%4), uint64(n/4%4), uint64(n/16%4)

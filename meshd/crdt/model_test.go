@@ -12,8 +12,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// The oracle: registers as sets, merged exactly as section 7.3 writes it down, with F2 for equal dots
-// and F47 for status keys. Slow and obvious.
+// modelRegister is a simple set-based reference implementation of a register.
 
 type modelRegister struct {
 	name    string

@@ -105,8 +105,7 @@ func reseal(data []byte) []byte {
 	return data
 }
 
-// FuzzLoadSnapshot: whatever the file holds, loading neither panics nor leaves half a state, and what
-// loads is saved and loaded again alike.
+// FuzzLoadSnapshot checks that loading never panics or leaves partial state, and that accepted snapshots round-trip.
 func FuzzLoadSnapshot(f *testing.F) {
 	data := sample(f).AppendSnapshot(nil)
 	f.Add(data, true)

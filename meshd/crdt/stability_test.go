@@ -9,20 +9,18 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Random histories of four cells that write, delete, gossip (late and repeated), hold sessions that
-// break off anywhere, collect garbage, are expelled, come back, and restart with or without their
-// own writes. The truth about what superseded what is kept outside the stores.
+// These tests run random histories of four cells with writes, deletes, delayed and duplicate gossip, aborted sessions,
+// garbage collection, expulsions and restarts. An oracle tracks which writes supersede which.
 //
-// Each step checks that nothing is dropped as stale which no write has superseded. At the end
-// everybody meets everybody; then no superseded value may be live (resurrection), no value that
-// somebody held and nobody superseded may be missing (SAFE-4), and nothing may be left to collect (leak).
+// No step may drop a live write as stale. After a final full sync, no superseded value may be live, no other value that
+// some cell held may be missing (SAFE-4), and no garbage may remain.
 
 type gcRule int
 
 const (
 	ruleF45          gcRule = iota
-	ruleNaive               // the specification's watermark: greatest sequence seen in any context (8.6)
-	ruleNoHeldVector        // F45 (i) ignored: own sequence stated as stable although own writes were lost
+	ruleNaive               // high-water mark: the highest sequence seen in any context
+	ruleNoHeldVector        // declare own writes stable even after losing some
 )
 
 type gcCell struct {
@@ -30,8 +28,8 @@ type gcCell struct {
 	store    *Store
 	sequence uint64
 	vectors  [gcCells][]byte // last statements of the others
-	members  [gcCells]bool   // whom this cell counts in the minimum
-	held     bool            // own writes were lost: C of itself only by report
+	members  [gcCells]bool   // members included in the minimum
+	held     bool            // own writes were lost; only peers advance its stability entry
 	snapshot []byte
 	log      []wire.Record // own writes since the snapshot
 }
@@ -46,7 +44,7 @@ type gcWorld struct {
 	random  *rand.Rand
 	rule    gcRule
 	losses  bool // restarts may lose own writes
-	calm    bool // nothing breaks off any more
+	calm    bool // sessions no longer abort
 	cells   [gcCells]*gcCell
 	flight  []gcDelta
 	written map[gcDot]bool   // true = tombstone
@@ -114,7 +112,7 @@ func (w *gcWorld) write(i, key int, value string) {
 	w.state(c)
 }
 
-// state raises the cell's own entry of C.
+// state advances the cell's own stability entry.
 func (w *gcWorld) state(c *gcCell) {
 	if !c.held || w.rule == ruleNoHeldVector {
 		c.store.OwnStable(c.sequence)
@@ -142,7 +140,7 @@ func (w *gcWorld) deliver(from, i int, r *wire.Record, lose bool) {
 	if w.rule == ruleF45 && !w.losses {
 		for rest := answer.Context; len(rest) > 0; rest = rest[wire.DotSize:] {
 			d, key := wire.DotAt(rest), int(r.Name[len(r.Name)-1]-'0')
-			// A tombstone may also be stale because everybody has it and it was collected.
+			// A tombstone may also be stale because it was collected.
 			if tombstone := w.written[gcDot{key, d}]; !tombstone && !w.superseded(key, d) {
 				w.t.Fatalf("cell %d dropped %v of %s as stale, but nothing superseded it", i+1, d, r.Name)
 			}
@@ -153,7 +151,7 @@ func (w *gcWorld) deliver(from, i int, r *wire.Record, lose bool) {
 	}
 }
 
-// vector is what the cell states about itself.
+// vector returns the vector that the cell sends.
 func (w *gcWorld) vector(c *gcCell) []byte {
 	if w.rule != ruleNaive {
 		return c.store.AppendStable(nil)
@@ -184,7 +182,7 @@ func (w *gcWorld) session(i, j int, complete bool) {
 	vectors := [2][]byte{w.vector(a), w.vector(b)}
 	b.vectors[i], a.vectors[j] = vectors[0], vectors[1]
 	if w.rule == ruleNaive && w.random.IntN(2) == 0 {
-		w.collect(i) // the text lets AE_BEGIN itself move the watermark
+		w.collect(i) // the naive rule advances on AE_BEGIN
 	}
 	var differing []int
 	for leaf := range 2 {
@@ -236,7 +234,7 @@ func (w *gcWorld) leafFrames(i, leaf int) (all []wire.Record) {
 	return all
 }
 
-// gossip delivers some delta of any age to somebody.
+// gossip delivers a random past delta to a random cell.
 func (w *gcWorld) gossip() {
 	if len(w.flight) > 0 {
 		d := w.flight[w.random.IntN(len(w.flight))]
@@ -313,7 +311,7 @@ func (w *gcWorld) step() {
 		c.snapshot, c.log = c.store.AppendSnapshot(c.snapshot[:0]), nil
 	case n < 96:
 		w.restart(i)
-	case n < 98: // i is expelled by everybody else
+	case n < 98: // all other cells expel i
 		for _, c := range w.cells {
 			c.members[i] = c.id == w.cells[i].id
 		}
@@ -339,7 +337,7 @@ func (w *gcWorld) known(key int, dot wire.Dot) bool {
 	return false
 }
 
-// end lets everybody meet everybody, and counts what went wrong.
+// end syncs all pairs and counts the violations.
 func (w *gcWorld) end() (resurrected, lost, leaked int) {
 	w.calm = true
 	expected := map[gcDot]bool{}
@@ -360,14 +358,14 @@ func (w *gcWorld) end() (resurrected, lost, leaked int) {
 		}
 		c.members = [gcCells]bool{true, true, true, true}
 	}
-	for round := range 6 { // until everybody's last vector is with everybody
+	for round := range 6 { // until every cell has every final vector
 		for i := range w.cells {
 			for j := range i {
 				w.session(i, j, true)
 			}
 		}
 		for i, c := range w.cells {
-			c.held = c.held && round == 0 // TOMBSTONE_GRACE is over
+			c.held = c.held && round == 0 // the tombstone grace period is over
 			w.state(c)
 			w.collect(i)
 		}

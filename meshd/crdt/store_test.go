@@ -243,8 +243,7 @@ func TestNoAllocationPerMerge(t *testing.T) {
 	}
 }
 
-// A register without any entry holds no more than one with tombstones only (sim seed 572: such a key was
-// taken for a CONFLICT and froze what ran).
+// A register with no entries is absent, not in conflict.
 // Covers: F45.
 func TestEmptiedRegistersAreAbsent(t *testing.T) {
 	s := New(Options{Self: 1, KeysMax: 100})

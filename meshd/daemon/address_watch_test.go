@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// What the kernel lists holds every address of every interface, sorted, so that two looks at an unchanged host agree.
+// The list is complete and sorted, so two polls of an unchanged host are equal.
 // Covers: F158.
-func TestKernelAddressesAreThoseOfTheInterfaces(t *testing.T) {
+func TestKernelAddresses(t *testing.T) {
 	list, err := kernelAddresses()
 	if err != nil {
 		t.Fatal(err)
@@ -40,10 +40,9 @@ func TestKernelAddressesAreThoseOfTheInterfaces(t *testing.T) {
 	}
 }
 
-// A change of the host's addresses that could not be followed is tried again, after pauses that grow, until it could.
-// It does not wait for another change.
+// A failed address change is retried with backoff.
 // Covers: F158.
-func TestAChangeThatCouldNotBeFollowedIsTriedAgain(t *testing.T) {
+func TestFailedAddressChangeIsRetried(t *testing.T) {
 	list := func(text string) []netip.Addr { return []netip.Addr{netip.MustParseAddr(text)} }
 	var watch addressWatch
 	start := time.Now()

@@ -21,7 +21,7 @@ import (
 	"colloid.net/meshd/runnerclient"
 )
 
-// helperPair connects a runnerd that the test plays to a daemon.
+// helperPair connects a fake runnerd to a daemon.
 func helperPair(t *testing.T, r *running) *ring.Link {
 	t.Helper()
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
@@ -101,7 +101,7 @@ func requestFrame(t *testing.T, r *attach.Request) []byte {
 	return attach.Append(nil, attach.KindRequest, payload)
 }
 
-// What is no request, is about something else, or cannot be served is refused with a sentence.
+// Malformed, mismatched and unservable requests get an error message.
 // Covers: F152.
 func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 	r := startDaemon(t, reactor.DriverAuto)
@@ -114,7 +114,7 @@ func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 		for {
 			event := next(t, c)
 			if event.Handle != handle {
-				continue // the end of one before
+				continue // close of an earlier stream
 			}
 			if got = append(got, event.Data...); event.Fin || event.Closed {
 				c.Cancel(handle)
@@ -176,10 +176,9 @@ func noAttachments(t *testing.T, r *running) {
 	})
 }
 
-// Bytes pass between the descriptor and a client of another cell as they are, both ways, at the pace of the
-// slower end; when either end goes, the other hears it.
+// Data flows unchanged in both directions with backpressure, and a close reaches the other end.
 // Covers: F152.
-func TestAttachmentsPassEverythingOn(t *testing.T) {
+func TestAttachmentCopiesBothWays(t *testing.T) {
 	a, b := startDaemon(t, reactor.DriverAuto), startDaemon(t, reactor.DriverAuto)
 	b.join(a)
 	eventually(t, "two cells see each other", allSee([]*running{a, b}, 2))
@@ -207,7 +206,7 @@ func TestAttachmentsPassEverythingOn(t *testing.T) {
 	file := attached(1, c)
 	data := make([]byte, 5<<20)
 	rand.Read(data)
-	go func() { // what comes goes back, slowly at first
+	go func() { // echo, slowly at first
 		buffer := make([]byte, 64<<10)
 		for began := time.Now(); ; {
 			n, err := file.Read(buffer)
@@ -238,7 +237,7 @@ func TestAttachmentsPassEverythingOn(t *testing.T) {
 		t.Fatalf("%d bytes came back", len(got))
 	}
 
-	// The client goes while the descriptor is blocked: its end hears it.
+	// A client disconnect must reach a blocked descriptor.
 	other := dialStreams(t, a)
 	file = attached(1, other)
 	go func() {
@@ -257,7 +256,7 @@ func TestAttachmentsPassEverythingOn(t *testing.T) {
 	noAttachments(t, b)
 }
 
-// More streams than a cell serves are refused, and all room comes back.
+// Streams over the limit are rejected, and closing streams frees their slots.
 // Covers: F152.
 func TestAttachmentsAreBounded(t *testing.T) {
 	r := startDaemon(t, reactor.DriverAuto)

@@ -20,7 +20,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// blobCells are two cells with a runnerd that the test plays beside each: a pulls, and b has it.
+// blobCells is two cells with fake runnerds: a fetches from b.
 type blobCells struct {
 	t            *testing.T
 	a, b         *running
@@ -44,7 +44,7 @@ func newBlobCells(t *testing.T) *blobCells {
 	return p
 }
 
-// holders says which cells a believes to have everything.
+// holders sets the peers that a tries.
 func (p *blobCells) holders(list ...wire.CellID) {
 	p.a.inspect(func(*cell.Cell) {
 		p.a.daemon.blobs.holders = func(_ [32]byte, avoid func(wire.CellID) bool, most int) (found []wire.CellID) {
@@ -60,7 +60,7 @@ func (p *blobCells) holders(list ...wire.CellID) {
 
 var blobDigest = bytes.Repeat([]byte{7}, 32)
 
-// want is runnerd of a asking for a blob.
+// want sends a blob request from a's runnerd.
 func (p *blobCells) want(change func(*runnerpb.Wanted)) {
 	p.t.Helper()
 	p.number++
@@ -74,7 +74,7 @@ func (p *blobCells) want(change func(*runnerpb.Wanted)) {
 	}
 }
 
-// none waits until a says that there is none, and gives what it says.
+// none waits for a's NoBlob response.
 func (p *blobCells) none() *runnerpb.NoBlob {
 	p.t.Helper()
 	buffer := make([]byte, ring.RecordMax)
@@ -102,7 +102,7 @@ func (p *blobCells) none() *runnerpb.NoBlob {
 	return nil
 }
 
-// give is runnerd of b answering with a file that holds content.
+// give makes b's runnerd respond with a file containing content.
 func (p *blobCells) give(content []byte, offset int64) {
 	p.t.Helper()
 	asked := nextAttach(p.t, p.linkB)
@@ -126,7 +126,7 @@ func (p *blobCells) give(content []byte, offset int64) {
 	file.Close()
 }
 
-// sink is runnerd of a giving a socket; the end of the fetcher comes back.
+// sink makes a's runnerd pass a socket, and returns the fetcher's end.
 func (p *blobCells) sink() *os.File {
 	p.t.Helper()
 	asked := nextAttach(p.t, p.linkA)
@@ -148,7 +148,7 @@ func (p *blobCells) sink() *os.File {
 	return ours
 }
 
-// nothingLeft waits until neither cell has anything to do with blobs.
+// nothingLeft waits until neither cell has a blob transfer.
 func (p *blobCells) nothingLeft() {
 	p.t.Helper()
 	noAttachments(p.t, p.b)
@@ -159,8 +159,7 @@ func (p *blobCells) nothingLeft() {
 	})
 }
 
-// A blob passes from the file of one runnerd to the fetcher of the other as it is, from the byte that was asked for
-// on, and then ends; a fetcher that has enough ends it at once (F76).
+// A blob is transferred intact from the requested offset. The fetcher can cancel by closing.
 // Covers: F76.
 func TestBlobsPassFromCellToCell(t *testing.T) {
 	p := newBlobCells(t)
@@ -187,10 +186,10 @@ func TestBlobsPassFromCellToCell(t *testing.T) {
 	p.nothingLeft()
 }
 
-// Whoever has nothing, does not answer or is busy is left, with the reason; a silent cell is not asked again for a
-// while (F76).
+// Peers that lack the blob, time out or are busy are skipped with a reason. A peer that timed out is avoided for a
+// while.
 // Covers: F76.
-func TestBlobsThatNobodyGives(t *testing.T) {
+func TestUnavailableBlob(t *testing.T) {
 	p := newBlobCells(t)
 	refuse := func() {
 		asked := nextAttach(t, p.linkB)
@@ -223,7 +222,7 @@ func TestBlobsThatNobodyGives(t *testing.T) {
 		t.Errorf("%v", m)
 	}
 	p.a.inspect(func(*cell.Cell) { clear(p.a.daemon.blobs.silent) })
-	nextAttach(t, p.linkB) // of before
+	nextAttach(t, p.linkB) // left over from the previous request
 	p.holders(wire.CellID(0x7777), wire.CellID(selfOf(p.b)))
 	p.want(nil) // a cell that does not exist comes first
 	refuse()
@@ -234,9 +233,9 @@ func TestBlobsThatNobodyGives(t *testing.T) {
 	p.nothingLeft()
 }
 
-// More pulls at a time than a runnerd makes are refused, and what makes no sense ends the connection.
+// Excess pulls are rejected, and a malformed request closes the connection.
 // Covers: F76.
-func TestBlobsWantedAreBounded(t *testing.T) {
+func TestBlobRequestsAreBounded(t *testing.T) {
 	p := newBlobCells(t)
 	p.a.inspect(func(*cell.Cell) {
 		for range blobPullsMax {

@@ -10,9 +10,8 @@ import (
 	"github.com/vishvananda/netns"
 )
 
-// Bridges to this host's own containers are no way to it (F33): what a cell publishes are addresses of other interfaces.
 // Covers: F33.
-func TestBridgesOfContainersAreNoCandidates(t *testing.T) {
+func TestContainerBridgesAreNotAdvertised(t *testing.T) {
 	inFreshNetwork(t, func() {
 		for name, address := range map[string]string{"colloid0": "10.64.0.1/24", "docker0": "172.17.0.1/16", "br0": "192.168.5.1/24"} {
 			bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name}}

@@ -29,7 +29,7 @@ type running struct {
 	done    chan error
 }
 
-// launch starts a daemon on a free loopback port.
+// startDaemon starts a daemon on a free loopback port.
 func startDaemon(t testing.TB, driver string) *running {
 	t.Helper()
 	return launchWith(t, driver, reactor.Options{
@@ -37,7 +37,7 @@ func startDaemon(t testing.TB, driver string) *running {
 	})
 }
 
-// launchWith is launch with a reactor of chosen sizes.
+// launchWith is like startDaemon with custom reactor sizes.
 func launchWith(t testing.TB, driver string, sizes reactor.Options) *running {
 	t.Helper()
 	free, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
@@ -120,8 +120,8 @@ func allSee(cells []*running, n int) func() bool {
 	}
 }
 
-// Real sockets, files and time on both drivers: cells join, a write reaches all, a restarted daemon is in
-// its cluster again with what it knew (BOOT-1, BOOT-2, F4, F125).
+// With real sockets and files on both drivers, cells join, a write replicates, and a restarted daemon rejoins with its
+// state (BOOT-1, BOOT-2).
 // Covers: BOOT-1, BOOT-2, F4.
 func TestCellsOfOneProcess(t *testing.T) {
 	for _, driver := range []string{reactor.DriverAuto, reactor.DriverEpoll} {
@@ -199,8 +199,8 @@ func TestSeedsAreTriedUntilOneAnswers(t *testing.T) {
 	eventually(t, "two cells", allSee([]*running{seed, joiner}, 2))
 }
 
-// A daemon that is told to stop while it starts has stopped as it should, and leaves its directory to the next one.
-func TestStopDuringTheStartIsNoFailure(t *testing.T) {
+// Stopping during startup succeeds and unlocks the directory.
+func TestStopDuringStartup(t *testing.T) {
 	r := startDaemon(t, "")
 	for range 20 {
 		r.stop() // fails the test on an error
@@ -230,7 +230,6 @@ func TestDirectoryIsLocked(t *testing.T) {
 	eventually(t, "the first one lives on", allSee([]*running{r}, 1))
 }
 
-// What status says of the process itself is true.
 func TestStatusNamesDriverAndDirectory(t *testing.T) {
 	r := startDaemon(t, reactor.DriverEpoll)
 	client, err := api.Dial(r.options.Socket)
@@ -255,7 +254,6 @@ func TestStatusNamesDriverAndDirectory(t *testing.T) {
 	}
 }
 
-// Load is read from this very host.
 // Covers: F59.
 func TestLoadOfThisHost(t *testing.T) {
 	before := readCPUTime()

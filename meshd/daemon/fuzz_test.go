@@ -4,7 +4,7 @@ import (
 	"testing"
 )
 
-// FuzzLoad holds what the kernel says of the host's load: shares of one hundred percent.
+// FuzzLoad checks that parsed load values stay between 0 and 100%.
 func FuzzLoad(f *testing.F) {
 	f.Add([]byte("cpu  1 2 3 4 5 6 7 8 9 10\ncpu0 1"), []byte("MemTotal: 100 kB\nMemAvailable: 40 kB\n"))
 	f.Add([]byte("cpu 18446744073709551615 1 1 1"), []byte("MemTotal: 18446744073709551615\nMemAvailable: 1"))

@@ -7,8 +7,8 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// TestHelloNeedsNotTheReactor as long as that does its work, and waits for it when it does not.
-func TestHelloNeedsNotTheReactor(t *testing.T) {
+// HELLO is served from the cache unless the reactor is stalled.
+func TestHelloCache(t *testing.T) {
 	r := startDaemon(t, "epoll")
 	c, err := api.Dial(r.options.Socket)
 	if err != nil {

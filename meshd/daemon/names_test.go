@@ -124,8 +124,7 @@ func (f *fakeRunnerd) lookup(name, want string) {
 	f.t.Fatalf("%s is %v (%v), want %q", name, got, err, want)
 }
 
-// TestReadyContainersHaveNames: what runnerd reports as ready is found, what is not is not, and names are
-// answered while runnerd is away.
+// Only ready instances resolve, and DNS keeps working while runnerd is down.
 // Covers: F158.
 func TestReadyContainersHaveNames(t *testing.T) {
 	r := startDaemon(t, "auto")

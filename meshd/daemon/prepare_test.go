@@ -52,8 +52,8 @@ func (r *running) set(key string, spec *workload.Spec) {
 	}
 }
 
-// An update that has to end what serves asks runnerd to prepare first, says that it waits and why, and goes on when all is
-// there; a runnerd of before is asked about its policy alone. What is no answer ends the connection (F133).
+// A stop-first update prefetches first and reports why it waits. An older runnerd gets only a policy check. A malformed
+// response closes the connection.
 // Covers: F75.
 func TestAnUpdateAsksRunnerdToPrepare(t *testing.T) {
 	r := startDaemon(t, "epoll")
@@ -81,7 +81,7 @@ func TestAnUpdateAsksRunnerdToPrepare(t *testing.T) {
 	prepared := func(id *runnerpb.InstanceID, failure string) {
 		f.send(&runnerpb.Event{Body: &runnerpb.Event_Prepared{Prepared: &runnerpb.Prepared{Id: id, Error: failure}}})
 	}
-	prepared(first.Id, "") // which nobody has asked for
+	prepared(first.Id, "") // unsolicited
 	prepared(ahead.Id, "no such\x1b image"+strings.Repeat("!", 1000))
 	eventually(t, "the failure is known", func() (known bool) {
 		r.inspect(func(c *cell.Cell) {
@@ -93,7 +93,7 @@ func TestAnUpdateAsksRunnerdToPrepare(t *testing.T) {
 	if start, stop := f.next(2500 * time.Millisecond); start != nil || stop != nil {
 		t.Fatalf("%+v, %+v", start, stop)
 	}
-	// The same again after a new connection, and this time all is there.
+	// Repeat on a new connection, this time successfully.
 	f = r.connectRunnerd(t, 0)
 	f.send(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: runnerclient.Protocol, RunsOci: true}}})
 	f.send(&runnerpb.Event{Body: &runnerpb.Event_Instance{Instance: &runnerpb.Instance{Id: first.Id, Key: first.Key,

@@ -37,7 +37,7 @@ func (e *blast) Writable(s *stream.Stream) {
 func (e *blast) Readable(s *stream.Stream)                     {}
 func (e *blast) Closed(_ *stream.Stream, reason stream.Reason) {}
 
-// echo gives back what it reads.
+// echo writes back the data it reads.
 type echo struct{ held []byte }
 
 func (e *echo) Accepted(*stream.Stream)   {}
@@ -56,7 +56,7 @@ func (e *echo) Readable(s *stream.Stream) {
 }
 func (e *echo) Closed(*stream.Stream, stream.Reason) {}
 
-// pair is two daemons that see each other; the second has the services of these tests, which no product has.
+// pair returns two joined daemons. The second serves the test stream types.
 func pair(t testing.TB, driver string) (a, b *running, target wire.CellID) {
 	a, b = startDaemon(t, driver), startDaemon(t, driver)
 	b.join(a)
@@ -170,9 +170,9 @@ func TestRefusalsHaveReasons(t *testing.T) {
 	}
 }
 
-// Who finds a cell full hears what is full, and what to do (F152).
+// The busy error names the limit and a remedy.
 // Covers: F152.
-func TestBusyCellsSayWhatIsFull(t *testing.T) {
+func TestStreamLimitMessage(t *testing.T) {
 	a, _, target := pair(t, reactor.DriverAuto)
 	var clients []*api.StreamConnection
 	for range stream.PeerStreamsMax/48 + 1 { // 64 streams of one client are its bound too
@@ -193,10 +193,9 @@ func TestBusyCellsSayWhatIsFull(t *testing.T) {
 	}
 }
 
-// A client that does not read stops the source, in another cell, and nothing piles up on the way. The cells
-// go on with everything else meanwhile.
+// A client that does not read applies backpressure to the remote source, without buffering or blocking other work.
 // Covers: F152.
-func TestSlowClientsHoldTheSourceBack(t *testing.T) {
+func TestSlowClientAppliesBackpressure(t *testing.T) {
 	a, b, target := pair(t, reactor.DriverAuto)
 	c := dialStreams(t, a)
 	if err := c.Open(api.StreamOpen{Kind: api.StreamLogs, Cell: uint64(target), Name: "spread.web"}); err != nil {

@@ -29,7 +29,7 @@ func (s sent) names(t *testing.T) []string {
 	return names
 }
 
-// A lone change goes out as the delta it always was, at the next Tick, which is due at once.
+// A single change is sent immediately as a delta.
 // Covers: F42.
 func TestALoneChangeDoesNotWait(t *testing.T) {
 	b := newBench(1, 2, 3, 4, 5)
@@ -58,17 +58,16 @@ func TestALoneChangeDoesNotWait(t *testing.T) {
 	}
 }
 
-// Changes that are there together go to the same three cells, several in one datagram; one
-// acknowledgement answers for all that travelled in it, and what is lost is repeated one by one.
+// Batched changes share three targets, a datagram and an acknowledgment. Lost ones are retransmitted individually.
 // Covers: F42.
-func TestChangesTravelTogether(t *testing.T) {
+func TestChangesAreBatched(t *testing.T) {
 	const changes = 40
 	b := newBench(1, 2, 3, 4, 5)
 	for i := range changes {
 		name := fmt.Sprintf("spread.w%02d", i)
 		b.store[name] = []wire.Record{record(name, "a value of some thirty bytes ...", 1)}
 		b.Queue(b.now, []byte(name), 0)
-		b.Queue(b.now, []byte(name), 0) // said twice, sent once
+		b.Queue(b.now, []byte(name), 0) // queued twice, sent once
 	}
 	b.Tick(b.now)
 	got := make(map[wire.CellID]map[string]int)
@@ -114,7 +113,7 @@ func TestChangesTravelTogether(t *testing.T) {
 
 // A change is never sent back to the cell it came from, and still goes to three others.
 // Covers: F42.
-func TestBundlesSpareTheirSource(t *testing.T) {
+func TestBatchSkipsSource(t *testing.T) {
 	for source := wire.CellID(1); source <= 5; source++ {
 		b := newBench(1, 2, 3, 4, 5)
 		for i := range 6 {
@@ -140,7 +139,7 @@ func TestBundlesSpareTheirSource(t *testing.T) {
 	}
 }
 
-// The queue is bounded; what does not fit makes it go out early.
+// A full queue is flushed early.
 func TestQueueIsBounded(t *testing.T) {
 	b := newBench(1, 2, 3)
 	for i := range queueMax + 1 {
@@ -153,9 +152,9 @@ func TestQueueIsBounded(t *testing.T) {
 	}
 }
 
-// Bundles allocate nothing once the tables have grown.
+// Batches allocate nothing once the tables have grown.
 // Covers: RES-1.
-func TestBundlesAllocateNothing(t *testing.T) {
+func TestBatchesDoNotAllocate(t *testing.T) {
 	b := newBench(1, 2, 3, 4, 5)
 	b.options.Send = func(wire.CellID, wire.Type, uint32, []byte) {}
 	names := make([][]byte, 20)

@@ -7,11 +7,9 @@ import (
 	"time"
 )
 
-// TestGossipReachesEveryCell writes one key at one cell and counts who has it in the end: with 5 %
-// loss, also with cells dead that nobody knows of, 99 % of the runs must reach everybody alive. With a tenth
-// dead a write costs at most five datagrams per cell, and the longest path has at most 16 hops also with 30 %
-// dead, up to 1000 cells (150 runs of 1000: median 13 and p99 16; the few runs here allow one more). 3000
-// cells keep the datagrams and the coverage. What loses 20 % is beyond what the flaw asks for.
+// With 5% loss and undetected dead cells, 99% of writes must reach every live cell. With 10% dead, a write costs at
+// most five datagrams per cell. Up to 1000 cells, the p99 path length is 16 hops even with 30% dead; the small sample
+// here allows one more. The 20% loss case exceeds the requirement.
 // Covers: F42.
 func TestGossipReachesEveryCell(t *testing.T) {
 	for _, c := range []struct {
@@ -82,10 +80,9 @@ func TestGossipReachesEveryCell(t *testing.T) {
 	}
 }
 
-// TestOldRuleFails is the regression: choosing targets from the k-bucket of the key hash reaches a
-// small part of the cluster, even without any loss.
+// Choosing targets from the key hash's k-bucket reaches only a small part of the cluster, even without loss.
 // Covers: F42.
-func TestOldRuleFails(t *testing.T) {
+func TestBucketTargetsGivePoorCoverage(t *testing.T) {
 	for _, c := range []struct {
 		n    int
 		most float64
@@ -108,8 +105,8 @@ func TestOldRuleFails(t *testing.T) {
 	}
 }
 
-// TestDeadPeerDoesNotFillTheRing: 100 writes a second beside one dead peer that nobody suspects
-// leave less than 10 % of the pending frames taken; once it is suspected, nothing is sent to it.
+// At 100 writes per second, an undetected dead peer uses less than 10% of the pending slots. A suspected peer gets
+// nothing.
 // Covers: F28.
 func TestDeadPeerDoesNotFillTheRing(t *testing.T) {
 	for _, n := range []int{3, 5, 20} {

@@ -69,7 +69,7 @@ func (b *bench) take() []sent {
 	return out
 }
 
-// TestTargets: ring successor and two others, never the sender, nobody DEAD or GONE, nobody twice.
+// The targets are the successor and two other distinct members, never the sender or a DEAD or GONE cell.
 // Covers: F42.
 func TestTargets(t *testing.T) {
 	b := newBench(50, 200, 300, 400, 500, 600)
@@ -433,7 +433,7 @@ func TestOnlyTheReceiverAcknowledges(t *testing.T) {
 	}
 	for id := range wire.CellID(1000) { // so many that some share a place in the table with what is pending
 		if b.Ack(b.now, 1000+id, 77) {
-			t.Fatalf("the stranger %v acknowledges", 1000+id)
+			t.Fatalf("accepted an acknowledgment from unrelated cell %v", 1000+id)
 		}
 	}
 	for i, s := range out {

@@ -23,7 +23,7 @@ type network struct {
 	byID   map[wire.CellID]*node
 	loss   float64
 	frames uint64 // deltas sent, acknowledgements not counted
-	// choose replaces the target rule (F42's regression); nil = the real one.
+	// choose, if set, overrides target selection.
 	choose func(from *node, keyHash uint64, except wire.CellID) []*node
 }
 
@@ -83,7 +83,7 @@ func (w *network) pop() delivery {
 	}
 }
 
-// newNetwork makes n cells of which deadShare are dead without anybody knowing; cell 0 lives.
+// newNetwork creates n cells, of which deadShare are dead but undetected. Cell 0 is alive.
 func newNetwork(seed uint64, n int, loss, deadShare float64) *network {
 	w := &network{random: rand.New(rand.NewPCG(seed, 1)), now: clock.Instant(time.Hour), loss: loss,
 		byID: make(map[wire.CellID]*node)}
@@ -231,8 +231,7 @@ func (w *network) coverage(key string) (have, alive, depth int) {
 	return have, alive, depth
 }
 
-// oldRule is the specification's target choice: the three contacts of the k-bucket (k = 20, filled from
-// all members) that the key hash falls into, topped up from the nearest other buckets (F42).
+// oldRule picks three targets from the key hash's k-bucket (k = 20), topped up from the nearest buckets.
 func oldRule(w *network) func(*node, uint64, wire.CellID) []*node {
 	type bucketed struct{ buckets [64][]*node }
 	tables := make(map[*node]*bucketed)

@@ -7,11 +7,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Two cells that answer each other's PUNCH_SYN stop after a few, however many rendezvous are under way at once: both
-// may have begun, and each may have asked several coordinators (F14, F35). When there were none for a while, those of
-// the next attempt are answered again.
+// Two cells stop answering each other's PUNCH_SYNs even with concurrent rendezvous, and resume after a quiet period.
 // Covers: F35.
-func TestSynsDoNotGoRoundForEver(t *testing.T) {
+func TestPunchSynsDoNotLoop(t *testing.T) {
 	for _, rendezvous := range []int{1, 2, 6, 1000} {
 		b := newBench("192.168.1.10:12421")
 		m := b.member(2, "203.0.113.2:1", wire.ReachPunched, 1)

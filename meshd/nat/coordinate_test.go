@@ -9,10 +9,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A coordinator names both sides as it sees them, whatever the request says, and only for cells it is in
-// touch with (F35, F37).
+// A coordinator ignores addresses in the request and serves only cells that it has a direct path to.
 // Covers: F35, F37.
-func TestCoordinatorNamesWhatItSees(t *testing.T) {
+func TestCoordinatorUsesObservedAddresses(t *testing.T) {
 	b := newBench("198.51.100.1:12421")
 	asker := b.member(1, "203.0.113.1:1000", wire.ReachPunched, self)
 	target := b.member(2, "203.0.113.2:2000", wire.ReachPunched, self)

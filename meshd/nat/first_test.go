@@ -9,11 +9,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// These hold what makes the first attempt of a pair the only one: an attempt is one exchange of addresses under one
-// number, and the window in which both send.
+// These tests check that a pair needs only one punch attempt.
 
-// classed is a cell behind a router that keeps one port, with two members that anybody reaches, of which the first is
-// its home.
+// classed returns a cell behind an endpoint-independent NAT with two public members. The first is its home relay.
 func classed() (b *bench, home *overlay.Member) {
 	b = newBench("192.168.1.10:12421")
 	b.class[globalV4], b.views[globalV4].at = wire.ReachPunched, b.now
@@ -35,7 +33,8 @@ func (b *bench) hear(from *overlay.Member, what uint8, about wire.CellID, addres
 		Target: wire.Contact{ID: about, Address: at(address), Reach: reach, Flags: what}, Rendezvous: rendezvous}))
 }
 
-// said counts what was sent since the last look: PUNCH_REQ of a kind, the number of the last one, and PUNCH_SYN.
+// said counts the PUNCH_REQs of one subtype and the PUNCH_SYNs sent since the last call, and returns the last
+// rendezvous.
 func (b *bench) said(what uint8) (requests, syns int, rendezvous uint64) {
 	for _, m := range b.take() {
 		switch m.kind {
@@ -56,10 +55,9 @@ func (b *bench) pass(d time.Duration) {
 	}
 }
 
-// Who asks sends nothing before the other one takes part, and repeats the question under the same number; when the
-// answer comes, that is one attempt, however often something was lost (F35).
+// The initiator does not punch until the peer accepts. Retries reuse the rendezvous and count as one attempt.
 // Covers: F35.
-func TestNobodyPunchesBeforeTheOtherTakesPart(t *testing.T) {
+func TestInitiatorWaitsForAccept(t *testing.T) {
 	b, home := classed()
 	m := b.member(2, "203.0.113.2:2000", wire.ReachPunched, 1)
 	b.Route(b.now, m)
@@ -83,7 +81,7 @@ func TestNobodyPunchesBeforeTheOtherTakesPart(t *testing.T) {
 	if _, syns, _ = b.said(0); syns != len(synOffsets) || b.paths[2].Attempts != 1 {
 		t.Errorf("%d PUNCH_SYN, %d attempts", syns, b.paths[2].Attempts)
 	}
-	for range 20 { // whoever repeats the answer gains little
+	for range 20 { // repeated responses trigger limited traffic
 		b.hear(home, wire.PunchStart, 2, "203.0.113.2:2000", wire.ReachPunched, number)
 		b.pass(500 * time.Millisecond)
 	}
@@ -92,10 +90,9 @@ func TestNobodyPunchesBeforeTheOtherTakesPart(t *testing.T) {
 	}
 }
 
-// Who is asked says so to the coordinator, each time, since what it said may be lost; it is one attempt. When its window
-// is over it does not begin another one because it wanted one before (F35).
+// The invited cell accepts every repeated invitation as one attempt, and does not start its own afterwards.
 // Covers: F35.
-func TestWhoIsAskedSaysItTakesPart(t *testing.T) {
+func TestInviteeRepeatsAccept(t *testing.T) {
 	b, home := classed()
 	m := b.member(2, "203.0.113.2:2000", wire.ReachPunched, 1)
 	b.Route(b.now, m) // wants one, too
@@ -116,10 +113,9 @@ func TestWhoIsAskedSaysItTakesPart(t *testing.T) {
 	}
 }
 
-// A cell that is kept unknown to the router, to find out its class (F31), is not punched to, and nobody is told that it
-// would be; the other side waits (F35).
+// Invitations to punch to the member reserved for dial-back are ignored.
 // Covers: F31, F35.
-func TestAReservedCellIsNotPunchedTo(t *testing.T) {
+func TestReservedMemberIsNotPunched(t *testing.T) {
 	b, home := classed()
 	b.member(2, "203.0.113.2:2000", wire.ReachUnknown, 1)
 	b.reserved, b.reserveUntil = 2, b.now.Add(reserveFor)
@@ -130,7 +126,7 @@ func TestAReservedCellIsNotPunchedTo(t *testing.T) {
 	}
 	b.hear(home, wire.PunchGo, 3, "203.0.113.3:2001", wire.ReachPunched, 8) // nor to one that is no member
 	if accepted, syns, _ := b.said(wire.PunchAccept); accepted != 0 || syns != 0 {
-		t.Errorf("a stranger: %d accepted, %d PUNCH_SYN", accepted, syns)
+		t.Errorf("unknown peer: %d accepted, %d PUNCH_SYN", accepted, syns)
 	}
 	b.reserveUntil = b.now
 	b.hear(home, wire.PunchGo, 2, "203.0.113.2:2000", wire.ReachUnknown, 9)
@@ -139,10 +135,10 @@ func TestAReservedCellIsNotPunchedTo(t *testing.T) {
 	}
 }
 
-// As long as one of the two is finding out its class nobody punches, unless anybody reaches the other one; and not for
-// ever. The time counts anew from the second observer on: one cannot tell what a router does (F32, F35).
+// Punching waits a limited time for both classifications, unless the peer is public. A second observer restarts the
+// timeout.
 // Covers: F32, F35.
-func TestClassesComeFirst(t *testing.T) {
+func TestPunchWaitsForClassification(t *testing.T) {
 	b, home := classed()
 	b.class[globalV4] = wire.ReachUnknown
 	b.views[globalV4].agreed = 0
@@ -193,7 +189,7 @@ func TestClassesComeFirst(t *testing.T) {
 	}
 }
 
-// While one observer is all there was, another one is asked where it sees this cell, and no longer than it is of use (F32).
+// A cell with one observer queries another, and stops when it no longer needs to.
 // Covers: F32.
 func TestASecondObserverIsAsked(t *testing.T) {
 	b, home := classed()
@@ -229,10 +225,9 @@ func TestASecondObserverIsAsked(t *testing.T) {
 	}
 }
 
-// Another observer is asked though dial-backs have settled that nobody gets through: what the router does with ports is
-// another question (F31, F32).
+// Dial-backs classify filtering, so a second observer is still needed to classify the mapping.
 // Covers: F32.
-func TestSettledCallsDoNotKeepFromAsking(t *testing.T) {
+func TestObserverIsQueriedAfterDialBacks(t *testing.T) {
 	b, home := classed()
 	v := &b.views[globalV4]
 	b.class[globalV4], v.agreed, v.observer = wire.ReachUnknown, 0, home.Address.Addr()
@@ -248,14 +243,13 @@ func TestSettledCallsDoNotKeepFromAsking(t *testing.T) {
 		}
 	}
 	if asked == 0 {
-		t.Error("nobody was asked within five seconds")
+		t.Error("no observer was queried within five seconds")
 	}
 }
 
-// A cell with private addresses alone is not public because acquaintances got through before anybody told it where it is
-// seen: it must be behind a router (F31).
+// Dial-backs from contacted hosts do not make a privately addressed cell public.
 // Covers: F31.
-func TestNotPublicBeforeAnybodySawIt(t *testing.T) {
+func TestNotPublicWithoutObservation(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	b.views[globalV4].dialled(true, false)
 	b.views[globalV4].dialled(true, false)
@@ -272,7 +266,7 @@ func TestNotPublicBeforeAnybodySawIt(t *testing.T) {
 	}
 }
 
-// A cell that many ask at once, as all do when a cluster forms, takes part in all: each of them is told (F35).
+// A burst of introductions, as when a cluster forms, is served in full.
 // Covers: F35.
 func TestManyAreIntroducedAtOnce(t *testing.T) {
 	b := newBench("198.51.100.1:12421")
@@ -292,8 +286,7 @@ func TestManyAreIntroducedAtOnce(t *testing.T) {
 	}
 }
 
-// The two sides of a search agree through a relay: without one there is nothing to begin, and the hour in which no other
-// may follow is not used up (F35).
+// Without a relay for signaling, no port search starts and no backoff is charged.
 // Covers: F35.
 func TestNoSearchWithoutARelay(t *testing.T) {
 	b, _ := classed()
@@ -306,7 +299,7 @@ func TestNoSearchWithoutARelay(t *testing.T) {
 	if !b.maySearch(b.now, p, m) {
 		t.Fatal("the test does not test")
 	}
-	b.members.Get(1).Reach = wire.ReachUnknown // this cell has missed its contact; the member that has it for a home knows better
+	b.members.Get(1).Reach = wire.ReachUnknown // our copy of the relay's contact is stale
 	if !b.maySearch(b.now, p, m) || b.relayFor(b.now, p, m) != 1 {
 		t.Error("a home of the other one is no relay")
 	}
@@ -316,10 +309,9 @@ func TestNoSearchWithoutARelay(t *testing.T) {
 	}
 }
 
-// What a neighbour on the own network showed settles nothing about the router: as soon as somebody beyond it is known, the
-// cell has itself called again, and until then it does not punch (F31, F35).
+// A LAN classification does not apply globally. The first outside peer triggers new dial-backs before any punching.
 // Covers: F31, F35.
-func TestANeighbourSettlesNothing(t *testing.T) {
+func TestLANClassificationIsNotGlobal(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	lan := b.member(1, "192.168.1.11:12421", wire.ReachUnknown)
 	b.Heard(b.now, lan)
@@ -344,6 +336,6 @@ func TestANeighbourSettlesNothing(t *testing.T) {
 		b.Tick(b.now)
 	}
 	if dialled, _, _ := b.said(wire.PunchDial); dialled == 0 {
-		t.Error("nobody is asked to call")
+		t.Error("no dial-back was requested")
 	}
 }

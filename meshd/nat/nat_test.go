@@ -70,10 +70,9 @@ func (b *bench) take() []message {
 	return sent
 }
 
-// Reports of observers beyond a router and of those on this side of it are never compared (F32): a home with
-// another cell in it and a friend far away is no symmetric router.
+// Observers on opposite sides of a NAT are never compared.
 // Covers: F32.
-func TestLANAndWANObserversAreNoSymmetricRouter(t *testing.T) {
+func TestLANAndWANObserversAreNotCompared(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	lan, wan := b.member(1, "192.168.1.11:12421", wire.ReachUnknown), b.member(2, "198.51.100.2:12421", wire.ReachPublic)
 	for range 10 {
@@ -95,9 +94,8 @@ func TestLANAndWANObserversAreNoSymmetricRouter(t *testing.T) {
 	}
 }
 
-// A router that got another address is not taken for one that uses another port for everybody (F32).
 // Covers: F32.
-func TestANewAddressIsNoSymmetricRouter(t *testing.T) {
+func TestRebindingIsNotSymmetricNAT(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	first, second := b.member(1, "198.51.100.1:12421", wire.ReachPublic), b.member(2, "198.51.100.2:12421", wire.ReachPublic)
 	for i := range 20 {
@@ -116,9 +114,9 @@ func TestANewAddressIsNoSymmetricRouter(t *testing.T) {
 	}
 }
 
-// PUBLIC takes two calls, and a call from an address this cell never sent to is worth more than others (F31).
+// PUBLIC needs two dial-backs, and those from uncontacted addresses take precedence.
 // Covers: F31.
-func TestStrangersDecide(t *testing.T) {
+func TestUnsolicitedDialBacksDecide(t *testing.T) {
 	var v view
 	v.dialled(true, false)
 	if v.class(wire.ReachUnknown, false) != wire.ReachUnknown {
@@ -136,18 +134,18 @@ func TestStrangersDecide(t *testing.T) {
 	v.dialled(true, false)
 	v.dialled(true, false)
 	if v.class(wire.ReachUnknown, false) == wire.ReachPublic {
-		t.Error("strangers do not get through, and the cell calls itself public")
+		t.Error("the cell is public although unsolicited traffic is blocked")
 	}
 	v.dialled(true, true)
 	v.dialled(true, true)
 	if v.class(wire.ReachUnknown, true) != wire.ReachPublic {
-		t.Error("strangers get through again")
+		t.Error("the cell is not public although unsolicited traffic arrives again")
 	}
 }
 
 // Both sides send five PUNCH_SYN at 0, 50, 100, 200 and 400 ms (F35).
 // Covers: F35.
-func TestFiveSynsAtTheirMoments(t *testing.T) {
+func TestPunchSynSchedule(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	b.class[globalV4], b.views[globalV4].at = wire.ReachPunched, b.now
 	home := b.member(1, "198.51.100.1:12421", wire.ReachPublic)
@@ -170,14 +168,13 @@ func TestFiveSynsAtTheirMoments(t *testing.T) {
 	}
 }
 
-// An open path that nobody answers on is doubted after a second and given up after five; meanwhile everything
-// goes both ways (F36).
+// An unresponsive direct path is duplicated through a relay after one second and abandoned after five.
 // Covers: F36.
 func TestSilentPathIsDoubtedThenLost(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	b.member(1, "198.51.100.1:12421", wire.ReachPublic)
 	m := b.member(2, "203.0.113.2:2000", wire.ReachPunched, 1)
-	b.Contacted(b.now, at("198.51.100.1:12421")) // it is no stranger to be kept apart
+	b.Contacted(b.now, at("198.51.100.1:12421")) // so that it is not reserved
 	if r := b.Route(b.now, m); r.Direct || r.Relay != 1 {
 		t.Fatalf("before any contact: %+v", r)
 	}
@@ -204,9 +201,9 @@ func TestSilentPathIsDoubtedThenLost(t *testing.T) {
 	}
 }
 
-// Of a cell that needs help only its homes tell whether it is dead, or anybody once they are gone (F36).
+// Only its home relays may suspect a cell behind NAT, unless they are down.
 // Covers: F36.
-func TestWhoMayAccuse(t *testing.T) {
+func TestMaySuspect(t *testing.T) {
 	b := newBench("198.51.100.9:12421")
 	first, second := b.member(1, "198.51.100.1:12421", wire.ReachPublic), b.member(2, "198.51.100.2:12421", wire.ReachPublic)
 	m := b.member(3, "203.0.113.2:2000", wire.ReachRelayed, 1, 2)
@@ -219,7 +216,7 @@ func TestWhoMayAccuse(t *testing.T) {
 	}
 	second.Life = state.Dead
 	if !b.MayAccuse(b.now, m) {
-		t.Error("nobody may accuse")
+		t.Error("no cell may suspect it")
 	}
 	m.Homes = []wire.CellID{1, self}
 	if first.Life = state.Alive; !b.MayAccuse(b.now, m) {
@@ -227,10 +224,9 @@ func TestWhoMayAccuse(t *testing.T) {
 	}
 }
 
-// Candidates: own network first if the routers are the same, never a private address of somebody else's
-// network when they differ (F33).
+// A private address is preferred behind the same NAT and never used behind a different one.
 // Covers: F33.
-func TestWhichCandidateIsDialled(t *testing.T) {
+func TestChooseCandidate(t *testing.T) {
 	list := func(texts ...string) (out []state.Candidate) {
 		for _, text := range texts {
 			out = append(out, state.Candidate{Address: at(text)})
@@ -256,7 +252,6 @@ func TestWhichCandidateIsDialled(t *testing.T) {
 	}
 }
 
-// What is passed on for one origin is limited, whatever the others do (F36, F14).
 // Covers: F36.
 func TestRelayingIsLimitedPerOrigin(t *testing.T) {
 	var l Limiter
@@ -298,7 +293,6 @@ func FuzzReceive(f *testing.F) {
 	})
 }
 
-// The way of a datagram is looked up for each one that is sent: no allocations.
 func TestRouteDoesNotAllocate(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	b.member(1, "198.51.100.1:12421", wire.ReachPublic)
@@ -313,8 +307,7 @@ func TestRouteDoesNotAllocate(t *testing.T) {
 	}
 }
 
-// A PING that says that this cell is seen elsewhere makes it ask its sender at once, not more often than four times
-// a second, and only the answer to the nonce counts (F32, F36).
+// An unexpected address in a PING triggers a query, at most four per second. Only the response is trusted.
 // Covers: F36.
 func TestHintsAreCheckedBeforeTheyCount(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
@@ -348,9 +341,9 @@ func TestHintsAreCheckedBeforeTheyCount(t *testing.T) {
 	}
 }
 
-// A move that follows another one at once is announced, too, when the pause is over (F36).
+// A second address change within the rate limit is announced later.
 // Covers: F36.
-func TestAMoveAfterAMoveIsAnnounced(t *testing.T) {
+func TestSecondAddressChangeIsAnnounced(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	by := b.member(1, "198.51.100.1:12421", wire.ReachUnknown)
 	announced := 0
@@ -376,10 +369,9 @@ func TestAMoveAfterAMoveIsAnnounced(t *testing.T) {
 	}
 }
 
-// A member that has been taken over can name any address as the one where another cell is, as a coordinator does:
-// what that makes this cell send stays small, and what honest coordinators say is heard (F14, F37).
+// A compromised coordinator can cause only limited traffic and cannot crowd out honest ones.
 // Covers: F14, F37.
-func TestForgedCoordinationIsNoFlood(t *testing.T) {
+func TestForgedInvitationsAreRateLimited(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	hostile := b.member(1, "198.51.100.1:12421", wire.ReachPublic)
 	honest := b.member(2, "198.51.100.2:12421", wire.ReachPublic)
@@ -428,10 +420,9 @@ func TestForgedCoordinationIsNoFlood(t *testing.T) {
 	}
 }
 
-// A member that needs no help is sent to straight, but the path is called direct only once something came back: an
-// IPv4 address that a cell without IPv4 has read in a contact is no path.
+// A path is reported as direct only after a response. An IPv6-only cell, for example, cannot use a peer's IPv4 address.
 // Covers: F36.
-func TestAPathThatNothingCameBackOnIsUnproven(t *testing.T) {
+func TestPathIsUnprovenUntilResponse(t *testing.T) {
 	b := newBench("[2600::1]:12421")
 	m := b.member(1, "198.51.100.2:12421", wire.ReachPublic)
 	if r := b.Report(b.now, m); r.Kind != KindUnproven || r.Kind.String() != "unproven" {
@@ -443,10 +434,9 @@ func TestAPathThatNothingCameBackOnIsUnproven(t *testing.T) {
 	}
 }
 
-// What was observed at an address that the host no longer has says nothing about the next one (F32): the cell is
-// neither translated nor behind a filter.
+// Observations of a previous host address must not make the cell appear to be behind NAT.
 // Covers: F32.
-func TestAnotherOwnAddressBeginsAnew(t *testing.T) {
+func TestOwnAddressChangeResetsClassification(t *testing.T) {
 	b := newBench("10.0.0.2:12421")
 	other, third := b.member(1, "10.0.0.1:12421", wire.ReachUnknown), b.member(2, "10.0.0.3:12421", wire.ReachUnknown)
 	observed := func(address string) {

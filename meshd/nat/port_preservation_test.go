@@ -25,7 +25,7 @@ func (b *bench) observed(rounds int, reports map[*overlay.Member]string, order .
 	return changes
 }
 
-// refuted makes a bench whose router is known to let no strangers in, with five observers.
+// refuted returns a bench with five observers whose NAT blocks unsolicited traffic.
 func refuted() (b *bench, o [5]*overlay.Member) {
 	b = newBench("192.168.1.10:12421")
 	for i, address := range []string{"198.51.100.1:1", "198.51.100.2:1", "198.51.100.3:1", "198.51.100.4:1", "198.51.100.5:1"} {
@@ -38,11 +38,9 @@ func refuted() (b *bench, o [5]*overlay.Member) {
 	return b, o
 }
 
-// Two machines of one port behind a router such as Linux makes are seen at two ports each, if they met the others in different
-// order. That is no router which draws a port for each destination: the class is PUNCHED and stays so, whoever reports next, and
-// both places are published, since what the cell begins may leave by either (F32, F33).
+// A cell seen at two ports of a port-preserving NAT stays PUNCHED and publishes both.
 // Covers: F32, F33.
-func TestTwoPortsOfOneRouterAreNoSymmetricRouter(t *testing.T) {
+func TestTwoPortsAreNotSymmetricNAT(t *testing.T) {
 	b, o := refuted()
 	reports := map[*overlay.Member]string{o[0]: "203.0.113.7:12421", o[1]: "203.0.113.7:40001", o[2]: "203.0.113.7:40001",
 		o[3]: "203.0.113.7:12421", o[4]: "203.0.113.7:40001"}
@@ -65,7 +63,7 @@ func TestTwoPortsOfOneRouterAreNoSymmetricRouter(t *testing.T) {
 	if !slices.Equal(addresses, []string{"203.0.113.7:40001", "203.0.113.7:12421"}) {
 		t.Errorf("published %v", addresses)
 	}
-	for m := range reports { // then the router forgets all and keeps one port
+	for m := range reports { // the NAT then resets to one port
 		reports[m] = "203.0.113.7:5000"
 	}
 	b.observed(2, reports, o[0], o[1], o[2], o[3], o[4])
@@ -74,9 +72,9 @@ func TestTwoPortsOfOneRouterAreNoSymmetricRouter(t *testing.T) {
 	}
 }
 
-// A router that draws a port for each destination is one, even if two of many observers see the same by chance (F32).
+// An endpoint-dependent mapping is detected even if two observers agree by chance.
 // Covers: F32.
-func TestASymmetricRouterStaysOne(t *testing.T) {
+func TestSymmetricNATDespitePortCollision(t *testing.T) {
 	b, o := refuted()
 	reports := map[*overlay.Member]string{o[0]: "203.0.113.7:1001", o[1]: "203.0.113.7:1002", o[2]: "203.0.113.7:1003",
 		o[3]: "203.0.113.7:1004", o[4]: "203.0.113.7:1005"}
@@ -96,7 +94,7 @@ func TestASymmetricRouterStaysOne(t *testing.T) {
 	}
 }
 
-// A search goes to both places that the easy side publishes, and keeps the one that answers (F35).
+// A port search tries both published ports of the easy side and keeps the one that responds.
 // Covers: F35.
 func TestASearchTriesBothPortsOfTheEasySide(t *testing.T) {
 	s := newSearcher(wire.ReachRelayed)
@@ -126,8 +124,7 @@ func TestASearchTriesBothPortsOfTheEasySide(t *testing.T) {
 	}
 }
 
-// The easy side says itself where else its router has it, since its contact may be older; what it says of another address
-// counts for nothing (F14, F35).
+// The easy side reports its second port directly, since its contact may be stale. A different IP address is ignored.
 // Covers: F14, F35.
 func TestTheEasySideNamesItsOtherPort(t *testing.T) {
 	for said, want := range map[string]string{"203.0.113.99:4000": "203.0.113.99:4000", "203.0.113.98:4000": "", "203.0.113.99:7777": ""} {
@@ -156,8 +153,7 @@ func TestTheEasySideNamesItsOtherPort(t *testing.T) {
 	}
 }
 
-// A PUNCH_SYN that comes when the five of this side have been sent is answered: they may all have come before the other
-// side's filter was open. So is one of a cell whose newest contact does not say yet that it needs help (F35).
+// A PUNCH_SYN is answered after our burst has ended, and also if the sender's contact does not show a NAT yet.
 // Covers: F35.
 func TestALateSynIsAnswered(t *testing.T) {
 	for _, plain := range []bool{false, true} {
@@ -187,9 +183,8 @@ func TestALateSynIsAnswered(t *testing.T) {
 	}
 }
 
-// When the class of the other one becomes another, what was in vain is tried again at once (F35).
 // Covers: F35.
-func TestANewClassIsTriedAtOnce(t *testing.T) {
+func TestReachabilityChangeResetsBackoff(t *testing.T) {
 	b, _ := classed()
 	m := b.member(2, "203.0.113.2:2000", wire.ReachUnknown, 1)
 	p := b.path(2)
@@ -206,9 +201,9 @@ func TestANewClassIsTriedAtOnce(t *testing.T) {
 	}
 }
 
-// When two observers have seen this cell leave a place, what three others said of it before counts no more (F32, F36).
+// Once two observers report a rebinding, three older reports no longer count.
 // Covers: F36.
-func TestWhatWasSeenBeforeAMoveIsOutdated(t *testing.T) {
+func TestRebindingOutdatesObservations(t *testing.T) {
 	b, o := refuted()
 	reports := map[*overlay.Member]string{o[0]: "203.0.113.7:12421", o[1]: "203.0.113.7:40001", o[2]: "203.0.113.7:40001",
 		o[3]: "203.0.113.7:40001", o[4]: "203.0.113.7:40001"}
@@ -220,9 +215,9 @@ func TestWhatWasSeenBeforeAMoveIsOutdated(t *testing.T) {
 	}
 }
 
-// A cell that came a moment ago waits until it knows its own class, also before it has looked at the time (F35).
+// A new cell waits for its classification, even before its first Tick.
 // Covers: F35.
-func TestACellThatJustCameDoesNotPunch(t *testing.T) {
+func TestNewCellDoesNotPunch(t *testing.T) {
 	b, home := classed()
 	b.class[globalV4], b.views[globalV4].agreed = wire.ReachUnknown, 0
 	m := b.member(2, "203.0.113.2:2000", wire.ReachRelayed, home.ID)

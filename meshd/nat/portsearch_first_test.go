@@ -7,10 +7,10 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Where the classes say that it takes a search, the two begin with that: neither asks for an attempt before it. Where the
-// other side's filter looks at addresses alone, the search ends with the first exchange and opens no socket (F35).
+// A pair that needs a port search skips ordinary punching. With an address-dependent filter it succeeds without
+// auxiliary sockets.
 // Covers: F35.
-func TestTheSearchComesFirst(t *testing.T) {
+func TestPortSearchReplacesFirstAttempt(t *testing.T) {
 	for _, class := range []wire.Reach{wire.ReachRelayed, wire.ReachPunched} {
 		s := newSearcher(class)
 		s.Confirmed(s.now, s.home)
@@ -63,10 +63,9 @@ func TestTheSearchComesFirst(t *testing.T) {
 	}
 }
 
-// An answer that takes longer than the next coordinator is waited for counts all the same, and a repeated question is
-// answered like the first: on a busy machine the two agree later, not in another minute (F35).
+// Late responses and repeated requests are accepted, so that a busy host only delays the port search.
 // Covers: F35.
-func TestSlowAnswersBeforeASearchCount(t *testing.T) {
+func TestPortSearchAcceptsLateResponses(t *testing.T) {
 	hard := newSearcher(wire.ReachRelayed)
 	hard.Contacted(hard.now, hard.member(4, "198.51.100.4:12421", wire.ReachPublic).Address)
 	hard.partner.Homes = append(hard.partner.Homes, 4)

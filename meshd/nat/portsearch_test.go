@@ -11,7 +11,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// searcher is a bench behind a router whose class is known, with two homes and one partner.
+// searcher is a classified bench with two home relays and one peer.
 type searcher struct {
 	*bench
 	home, partner *overlay.Member
@@ -82,7 +82,7 @@ func (s *searcher) says(from *overlay.Member, what uint8, named wire.CellID, add
 	s.Receive(s.now, from, from.Address, wire.Header{Type: wire.TypePunchReq}, wire.AppendPunchReq(nil, request))
 }
 
-// punchReqs returns what the PUNCH_REQ among some messages say.
+// punchReqs returns the subtypes of the PUNCH_REQs in sent.
 func punchReqs(sent []message) (what []uint8) {
 	for _, m := range sent {
 		if request, err := wire.ParsePunchReq(m.payload, wire.Options{}); m.kind == wire.TypePunchReq && err == nil {
@@ -92,7 +92,7 @@ func punchReqs(sent []message) (what []uint8) {
 	return what
 }
 
-// run lets time pass up to a limit and returns what was sent when.
+// run advances time by limit and calls each for every message sent.
 func (s *searcher) run(limit time.Duration, each func(m message)) {
 	for end := s.now.Add(limit); ; {
 		s.home.Heard, s.partner.Heard = s.now, s.now
@@ -116,10 +116,10 @@ func (s *searcher) begin() {
 	s.says(s.partner, wire.PunchSearchBegin, self, "203.0.113.7:40001")
 }
 
-// The easy side takes part only where a home of one of the two says so, for an address that the hard side itself has
-// published, that is global, and at which nobody is reached without help (F14, F35). It waits for the hard side.
+// The easy side probes only when invited by either side's home relay, and only a global address that the hard side
+// published and no public member has.
 // Covers: F14, F35.
-func TestNobodyAimsASearch(t *testing.T) {
+func TestPortSearchCannotTargetThirdParty(t *testing.T) {
 	address := "203.0.113.99:5555"
 	stranger := func(s *searcher) *overlay.Member { return s.member(5, "198.51.100.5:12421", wire.ReachPublic) }
 	for name, test := range map[string]struct {
@@ -128,20 +128,20 @@ func TestNobodyAimsASearch(t *testing.T) {
 		address string
 		want    bool
 	}{
-		"as it should be":                  {want: true},
-		"by a cell that is nobody's home":  {from: stranger},
-		"by the hard side":                 {from: func(s *searcher) *overlay.Member { return s.partner }},
-		"by a home that needs help":        {prepare: func(s *searcher) { s.home.Reach = wire.ReachPunched }},
-		"an address it did not publish":    {address: "203.0.113.98:5555"},
-		"an address of another cell":       {prepare: func(s *searcher) { s.member(6, "203.0.113.99:1000", wire.ReachPublic) }},
-		"of this cell's own router":        {address: "203.0.113.7:5555", prepare: func(s *searcher) { s.partner.Candidates[0].Address = at("203.0.113.7:12421") }},
-		"a private address":                {address: "10.0.0.1:5555", prepare: func(s *searcher) { s.partner.Candidates[0].Address = at("10.0.0.1:12421") }},
-		"a loopback address":               {address: "127.0.0.1:5555", prepare: func(s *searcher) { s.partner.Candidates[0].Address = at("127.0.0.1:12421") }},
-		"a shared address":                 {address: "100.64.0.1:5555", prepare: func(s *searcher) { s.partner.Candidates[0].Address = at("100.64.0.1:12421") }},
-		"of the other version of IP":       {address: "[2001:db8::1]:5555", prepare: func(s *searcher) { s.partner.Candidates[0].Address = at("[2001:db8::1]:12421") }},
-		"a cell whose router keeps a port": {prepare: func(s *searcher) { s.partner.Reach = wire.ReachPunched }},
-		"a cell that is reached already":   {prepare: func(s *searcher) { s.Confirmed(s.now, s.partner); s.partner.Reach = wire.ReachPublic }},
-		"when it was told not to":          {prepare: func(s *searcher) { s.options.NoSearch = true }},
+		"as it should be":                    {want: true},
+		"by a cell that is not a home relay": {from: stranger},
+		"by the hard side":                   {from: func(s *searcher) *overlay.Member { return s.partner }},
+		"by a home that needs help":          {prepare: func(s *searcher) { s.home.Reach = wire.ReachPunched }},
+		"an address it did not publish":      {address: "203.0.113.98:5555"},
+		"an address of another cell":         {prepare: func(s *searcher) { s.member(6, "203.0.113.99:1000", wire.ReachPublic) }},
+		"of this cell's own router":          {address: "203.0.113.7:5555", prepare: func(s *searcher) { s.partner.Candidates[0].Address = at("203.0.113.7:12421") }},
+		"a private address":                  {address: "10.0.0.1:5555", prepare: func(s *searcher) { s.partner.Candidates[0].Address = at("10.0.0.1:12421") }},
+		"a loopback address":                 {address: "127.0.0.1:5555", prepare: func(s *searcher) { s.partner.Candidates[0].Address = at("127.0.0.1:12421") }},
+		"a shared address":                   {address: "100.64.0.1:5555", prepare: func(s *searcher) { s.partner.Candidates[0].Address = at("100.64.0.1:12421") }},
+		"of the other version of IP":         {address: "[2001:db8::1]:5555", prepare: func(s *searcher) { s.partner.Candidates[0].Address = at("[2001:db8::1]:12421") }},
+		"a cell whose router keeps a port":   {prepare: func(s *searcher) { s.partner.Reach = wire.ReachPunched }},
+		"a cell that is reached already":     {prepare: func(s *searcher) { s.Confirmed(s.now, s.partner); s.partner.Reach = wire.ReachPublic }},
+		"when it was told not to":            {prepare: func(s *searcher) { s.options.NoSearch = true }},
 	} {
 		s := newSearcher(wire.ReachPunched)
 		if test.prepare != nil {
@@ -226,8 +226,7 @@ func TestProbesAreBounded(t *testing.T) {
 	}
 }
 
-// Whoever asks, and for whom: in any hour a cell sends at most 16384 probes, and it says so to those it has no time
-// for (F14, F35).
+// A cell sends at most 16384 probes per hour and replies Busy beyond that.
 // Covers: F14, F35.
 func TestProbesOfACellAreBounded(t *testing.T) {
 	s := newSearcher(wire.ReachPunched)
@@ -300,11 +299,10 @@ func (s *searcher) begun(t *testing.T) {
 	}
 }
 
-// The hard side opens 256 sockets and uses each once, later once more. They hear the partner from where it was told to
-// be, and nobody else; the first one that hears it is kept and all others are closed at once. It counts when the
-// partner has echoed a nonce, and is closed when the path is lost (F35, F155).
+// The hard side sends twice from each of 256 sockets, which accept only the peer. It keeps the first one hit, confirms
+// it with a nonce, and closes it when the path is lost.
 // Covers: F35, F155.
-func TestTheFirstSocketThatHearsIsKept(t *testing.T) {
+func TestPortSearchKeepsFirstSocketHit(t *testing.T) {
 	s := newSearcher(wire.ReachRelayed)
 	s.begun(t)
 	partner := at("203.0.113.99:7777")
@@ -353,9 +351,9 @@ func TestTheFirstSocketThatHearsIsKept(t *testing.T) {
 	s.Close()
 }
 
-// Nothing is kept of a search that leads nowhere, of one whose way is not proven, or of a cell that is forgotten.
+// Sockets are closed after a failed search, an unconfirmed path, or Forget.
 // Covers: F35.
-func TestSearchesGiveSocketsBack(t *testing.T) {
+func TestPortSearchClosesSockets(t *testing.T) {
 	for name, end := range map[string]func(s *searcher){
 		"nothing came":     func(*searcher) {},
 		"not proven":       func(s *searcher) { s.Arrived(s.now, 9, 2, at("203.0.113.99:7777")) },
@@ -378,10 +376,9 @@ func TestSearchesGiveSocketsBack(t *testing.T) {
 	}
 }
 
-// A hard side that opened its sockets too slowly, as on a busy machine, is told so and tries again soon: nobody has
-// probed, so the two need not wait for an hour. How often is bounded all the same (F14, F35).
+// A hard side that was too slow gets Busy and retries soon, with a bounded rate.
 // Covers: F14, F35.
-func TestTooLateForASearchIsSaid(t *testing.T) {
+func TestLatePortSearchIsRetried(t *testing.T) {
 	easy := newSearcher(wire.ReachPunched)
 	easy.says(easy.home, wire.PunchSearchGo, 2, "203.0.113.99:5555")
 	easy.run(beginWait+time.Second, func(message) {})

@@ -10,10 +10,10 @@ import (
 	"colloid.net/internal/testtier"
 )
 
-// roundTrip is the one of the figures.
+// roundTrip is the emulated RTT.
 const roundTrip = 50 * time.Millisecond
 
-// newLink makes a link or skips with what is missing, which the machine of make vm does not forgive.
+// newLink creates a link, or skips the test if the host cannot. Under make vm a skip is a failure.
 func newLink(t *testing.T, options Options) *Link {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -45,18 +45,17 @@ func newPair(t *testing.T, l *Link, port uint16) *Pair {
 	return p
 }
 
-// bench prints a figure as make bench does.
+// bench prints a result in the format of make bench.
 func bench(name string, t Transfer) { fmt.Printf("BENCH %s %.2f\n", name, t.Rate()) }
 
-// busyShare of the processors' time is from where on they may have been the limit, and not the path: cells
-// have one thread each, and an emulator shows less than its host is busy.
+// busyShare is the CPU utilization above which a transfer may be CPU-bound. It is low because cells are single-threaded
+// and an emulator underreports.
 const busyShare = 0.4
 
-// counted reports whether the clock counts instructions: then nothing but the processor that they stand for
-// can be the limit, and figures are the same in each run.
+// counted reports whether the VM clock counts instructions, which makes results reproducible.
 func counted() bool { return os.Getenv("COLLOID_VM_COUNTED") != "" }
 
-// judge gives what says that a figure is too low: as a failure unless the processors were the limit.
+// judge returns the function for reporting low throughput. It fails the test unless the transfer was CPU-bound.
 func judge(t *testing.T, transfer Transfer) func(format string, arguments ...any) {
 	if transfer.Busy > busyShare && !counted() {
 		return t.Logf
@@ -64,10 +63,8 @@ func judge(t *testing.T, transfer Transfer) func(format string, arguments ...any
 	return t.Errorf
 }
 
-// TestStreamsBesideCUBIC sends over 50 ms without loss and with 1 %. Everything must arrive as it was
-// sent. With loss a stream must not be slower than kernel TCP unless the processors were the limit. Where the
-// clock counts instructions it must have what F151 wants at 1 %, and three quarters of it without loss, where
-// the limit is the processor.
+// Data must arrive intact over a 50 ms path with 0% and 1% loss. With loss, a stream must match kernel TCP unless it is
+// CPU-bound. With an instruction-counting clock, it must also reach the absolute targets.
 // Covers: F151.
 func TestStreamsBesideCUBIC(t *testing.T) {
 	for _, c := range []struct {
@@ -104,9 +101,7 @@ func TestStreamsBesideCUBIC(t *testing.T) {
 	}
 }
 
-// TestTwoStreamsShareALink has two pairs of cells at the ends of a link that carries what an emulated
-// processor can. The second starts later, and what arrives while both send is compared. It is judged like the
-// above.
+// Two pairs of cells share a rate-limited link. The second starts later, and their rates are compared while both send.
 // Covers: F151.
 func TestTwoStreamsShareALink(t *testing.T) {
 	const bytesPerSecond = 400_000

@@ -47,7 +47,7 @@ func TestAmplificationIsBounded(t *testing.T) {
 	}
 }
 
-// TestValidation: after an echo everything may go there, for ten minutes.
+// A validated address is unlimited for ten minutes.
 // Covers: F14.
 func TestValidation(t *testing.T) {
 	g, now := newGuard(), start
@@ -69,7 +69,7 @@ func TestValidation(t *testing.T) {
 	}
 }
 
-// TestCreditExpires: what came long ago is no credit, and what was sent no debt.
+// Old byte counts expire in both directions.
 // Covers: F14.
 func TestCreditExpires(t *testing.T) {
 	g := newGuard()
@@ -128,7 +128,7 @@ func TestRequestRate(t *testing.T) {
 	}
 }
 
-func TestGuardAllocatesNothing(t *testing.T) {
+func TestLimiterDoesNotAllocate(t *testing.T) {
 	g, i := newGuard(), 0
 	if n := testing.AllocsPerRun(1000, func() {
 		i++

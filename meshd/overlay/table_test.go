@@ -31,7 +31,7 @@ func TestLiveContactsStay(t *testing.T) {
 	now = now.Add(time.Minute)
 	table.Answered(now, high)
 	for i := wire.CellID(10); i < 20; i++ {
-		v, oldest := table.Insert(now, contact(high+i, int(i)), time.Nanosecond) // a better RTT evicts nobody
+		v, oldest := table.Insert(now, contact(high+i, int(i)), time.Nanosecond) // a better RTT causes no eviction
 		if v != Spare || oldest.ID != high+1 {
 			t.Fatalf("newcomer %d: verdict %v, oldest %v", i, v, oldest.ID)
 		}
@@ -129,7 +129,7 @@ func TestTableRefuses(t *testing.T) {
 	}
 }
 
-// TestClosestAgainstSort compares with sorting everybody.
+// Closest agrees with a full sort.
 func TestClosestAgainstSort(t *testing.T) {
 	random := rand.New(rand.NewPCG(3, 1))
 	for range 50 {
@@ -189,7 +189,7 @@ func TestRefresh(t *testing.T) {
 	}
 }
 
-// Any proof of life forgets the failures before it: only those in a row count (F38).
+// Any response resets the failure count.
 // Covers: F38.
 func TestOnlyFailuresInARowCount(t *testing.T) {
 	const high = wire.CellID(1) << 63

@@ -15,7 +15,7 @@ import (
 )
 
 // The default router is asked for a port only if it is on a private network.
-func TestDefaultGatewayIsPrivateOrNobody(t *testing.T) {
+func TestDefaultGatewayMustBePrivate(t *testing.T) {
 	const head = "Iface\tDestination\tGateway\tFlags\tRefCnt\tUse\tMetric\tMask\n"
 	for text, want := range map[string]string{
 		"eth0\t00000000\t0100A8C0\t0003\t0\t0\t0\t00000000\n":                                                    "192.168.0.1",
@@ -87,7 +87,7 @@ func TestNATPMPOpensAPort(t *testing.T) {
 	inFreshNetwork(t, func() {
 		gateway := netip.MustParseAddr("127.0.0.1")
 		if _, err := openPMP(gateway, 12421); err == nil {
-			t.Error("a port was opened by nobody")
+			t.Error("got a mapping without a gateway")
 		}
 		socket, err := net.ListenPacket("udp4", "127.0.0.1:5351")
 		if err != nil {

@@ -56,7 +56,7 @@ allow 1024-65535 192.168.77.0/24 1024-65535
 deny 0-65535 0.0.0.0/0 0-65535
 `
 
-// household are three networks on one wire each: a stranger on the internet, a router, and a host behind it.
+// household is three network namespaces: an internet host, a NAT gateway and a host behind it.
 type household struct{ internet, router, host netns.NsHandle }
 
 // in runs f on a thread of a network.
@@ -181,7 +181,7 @@ func (h *household) serve(t *testing.T) {
 	time.Sleep(300 * time.Millisecond)
 }
 
-// reaches reports whether a stranger's datagram to the mapped address arrives at the host's port.
+// reaches reports whether an unsolicited datagram to the mapped address arrives at the host's port.
 func (h *household) reaches(t *testing.T, to netip.AddrPort, port int) bool {
 	t.Helper()
 	var socket net.PacketConn
@@ -206,8 +206,8 @@ func (h *household) reaches(t *testing.T, to netip.AddrPort, port int) bool {
 	return err == nil && n == 5
 }
 
-// childVariable makes the test program the host's meshd as far as UPnP goes: HTTP dials on threads of its own, which
-// are in another network than the test's.
+// childVariable makes the test binary perform the UPnP request. It needs its own process because HTTP dials on other
+// threads, outside the test's namespace.
 const childVariable = "COLLOID_TEST_UPNP"
 
 // openUPnPInChild opens a port by UPnP in a process of the host's network. Removing it ends the process.
@@ -252,8 +252,8 @@ func childUPnP(t *testing.T) {
 	found.remove()
 }
 
-// A router as people have it, miniupnpd, opens a port by each of the three protocols, a stranger comes through it,
-// and it is closed again in the end. PCP is asked first.
+// miniupnpd maps and unmaps a port with each of the three protocols, and unsolicited traffic gets through. PCP is
+// preferred.
 func TestARealRouterOpensAPort(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("makes network namespaces: needs root")
@@ -276,7 +276,7 @@ func TestARealRouterOpensAPort(t *testing.T) {
 		{"PCP", func() (*mapping, error) { return asker.openPCP(ctx, gateway, nil) }},
 		{"NAT-PMP", func() (*mapping, error) { return openPMP(gateway, 12421) }},
 		{"UPnP", func() (*mapping, error) { return h.openUPnPInChild(t) }},
-		{"PCP", func() (*mapping, error) { return asker.openPort(ctx, nil) }}, // whatever is best
+		{"PCP", func() (*mapping, error) { return asker.openPort(ctx, nil) }}, // the preferred protocol
 	} {
 		var found *mapping
 		var err error
@@ -292,7 +292,7 @@ func TestARealRouterOpensAPort(t *testing.T) {
 			t.Errorf("%s: %+v", test.protocol, found)
 		}
 		if !h.reaches(t, found.address, 12421) {
-			t.Errorf("%s: a stranger does not come through %v", test.protocol, found.address)
+			t.Errorf("%s: unsolicited traffic does not pass through %v", test.protocol, found.address)
 		}
 		in(t, h.host, func() {
 			if test.protocol == "PCP" {

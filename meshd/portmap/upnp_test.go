@@ -14,9 +14,8 @@ import (
 	"github.com/huin/goupnp"
 )
 
-// An answer to a search counts only if it names a description on the router itself: everybody on the network can
-// answer, and would otherwise choose whom meshd connects to.
-func TestSearchAnswersNameTheRouterOrNothing(t *testing.T) {
+// A discovery response must point to the gateway; otherwise any LAN host could choose where meshd connects.
+func TestDiscoveryAcceptsOnlyGateway(t *testing.T) {
 	gateway := netip.MustParseAddr("192.168.1.1")
 	for text, want := range map[string]bool{
 		"HTTP/1.1 200 OK\r\nLOCATION: http://192.168.1.1:5000/root.xml\r\nST: x\r\n\r\n": true,

@@ -10,7 +10,7 @@ import (
 	"colloid.net/meshd/clock"
 )
 
-// volley is two reactors that throw datagrams at each other until a number has been received.
+// volley is two reactors that bounce datagrams between them.
 type volley struct {
 	r     Reactor
 	left  int
@@ -41,7 +41,7 @@ func TestNoAllocationPerDatagram(t *testing.T) {
 		for _, bind := range []string{"127.0.0.1:0", "[::]:0"} {
 			datagrams := uint64(20000)
 			if os.Getenv("COLLOID_VM") != "" {
-				datagrams = 2000 // an emulated processor is slow, and may have others beside it
+				datagrams = 2000 // an emulated CPU is slow
 			}
 			a := open(t, small(driver, netip.MustParseAddrPort(bind)))
 			b := open(t, small(driver, netip.MustParseAddrPort(bind)))
@@ -64,7 +64,7 @@ func TestNoAllocationPerDatagram(t *testing.T) {
 			}()
 			select {
 			case <-restart:
-			case <-time.After(time.Minute): // an emulated processor takes long
+			case <-time.After(time.Minute): // an emulated CPU is slow
 				t.Fatalf("the volley died: %+v", a.Counters())
 			}
 			if mallocs := after.Mallocs - before.Mallocs; mallocs > datagrams/100 {

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// several is a Handler that owns further sockets.
+// several is a SocketHandler for tests.
 type several struct {
 	script
 	via func(number int, from netip.AddrPort, local netip.Addr, datagram []byte)
@@ -20,10 +20,9 @@ func (s *several) DatagramVia(number int, from netip.AddrPort, local netip.Addr,
 	s.via(number, from, local, datagram)
 }
 
-// Each socket has a port of its own, and what comes in says on which one it did; the reactor's own goes on as
-// before. A socket that a handler closes while datagrams of it wait says nothing any more (F35).
+// Each auxiliary socket has its own port and number. Closing one discards its pending datagrams.
 // Covers: F35.
-func TestFurtherSockets(t *testing.T) {
+func TestAuxSockets(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		for _, bind := range []string{"127.0.0.1:0", "[::]:0"} {
 			a := open(t, small(driver, netip.MustParseAddrPort(bind)))
@@ -82,9 +81,8 @@ func TestFurtherSockets(t *testing.T) {
 	})
 }
 
-// Where the process has few descriptors left, the reactor leaves them to the others.
 // Covers: F35.
-func TestFurtherSocketsLeaveDescriptors(t *testing.T) {
+func TestAuxSocketsReserveDescriptors(t *testing.T) {
 	r := open(t, small(DriverEpoll, loopback4))
 	var before unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &before); err != nil {
@@ -112,9 +110,9 @@ func TestFurtherSocketsLeaveDescriptors(t *testing.T) {
 	}
 }
 
-// Nothing is allocated per datagram on further sockets either (RES-1, F128).
+// Auxiliary sockets allocate nothing per datagram (RES-1).
 // Covers: F128.
-func TestNoAllocationOnFurtherSockets(t *testing.T) {
+func TestAuxSocketsDoNotAllocate(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		a, b := open(t, small(driver, netip.MustParseAddrPort("[::]:0"))), open(t, small(driver, loopback4))
 		run(t, b, echo(b))

@@ -5,8 +5,7 @@ import (
 	"time"
 )
 
-// interrupted gives readings of a host that has run for a day, with this much time between the two of Go's
-// clock.
+// interrupted returns clock readings of a host with one day of uptime, each delayed by the given gap.
 func interrupted(gaps ...time.Duration) func(time.Time) reading {
 	const age = int64(24 * time.Hour)
 	calls := 0
@@ -18,12 +17,10 @@ func interrupted(gaps ...time.Duration) func(time.Time) reading {
 	}
 }
 
-// On a busy host the first comparison is interrupted as likely as any other: the clock is right from the
-// beginning all the same. It once began at zero, and the next comparison was a jump by the age of the host,
-// at which a cell that had just started gave up waiting for the others and acted on an old snapshot (F5,
-// F11).
+// The clock must be right from the start even if every reading is preempted. A later jump by the host's uptime would
+// fire the boot timeout.
 // Covers: F5, F11.
-func TestTheFirstInstantIsRightOnABusyHost(t *testing.T) {
+func TestBootClockStartsCorrectlyUnderLoad(t *testing.T) {
 	for name, gaps := range map[string][]time.Duration{
 		"quiet":  {time.Microsecond},
 		"once":   {40 * time.Millisecond, time.Microsecond},

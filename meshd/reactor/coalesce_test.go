@@ -11,10 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What the kernel joins comes apart again as it was sent, whatever the sizes: a run whose last datagram is
-// shorter, single ones between. Both receivers with and without joining.
+// Datagrams of mixed sizes arrive as sent, with and without GRO.
 // Covers: F129.
-func TestJoinedDatagramsComeApart(t *testing.T) {
+func TestCoalescedDatagramsAreSplit(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		for _, single := range []bool{false, true} {
 			options := small(driver, loopback4)
@@ -65,7 +64,7 @@ func coalesces(r Reactor) bool {
 	return false
 }
 
-// taker notes what it is given.
+// taker records the datagrams it receives.
 type taker struct {
 	silent
 	sizes []int
@@ -73,8 +72,7 @@ type taker struct {
 
 func (s *taker) Datagram(_ netip.AddrPort, _ netip.Addr, d []byte) { s.sizes = append(s.sizes, len(d)) }
 
-// A segment size is believed only as far as it makes sense, and no datagram longer than 1200 bytes gets
-// through.
+// Invalid segment sizes are ignored, and no datagram over 1200 bytes is delivered.
 // Covers: F126.
 func TestSegmentSizes(t *testing.T) {
 	r := open(t, small(DriverEpoll, loopback4)).(*epoller)
@@ -115,9 +113,9 @@ func equal(a, b []int) bool {
 	return true
 }
 
-// A flood of joined datagrams keeps no timer from its turn and no answer from leaving: a batch is bounded.
+// A flood of coalesced datagrams does not starve timers or sends.
 // Covers: F128.
-func TestJoinedDatagramsKeepBatchesBounded(t *testing.T) {
+func TestCoalescedBatchesAreBounded(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		options := small(driver, loopback4)
 		options.SendQueue = 100

@@ -15,9 +15,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// F124: each rung of the ladder is taken when the ones above are refused, and works.
+// Each io_uring mode works and is used when the better ones are rejected.
 // Covers: F124.
-func TestSetupFlagsLadder(t *testing.T) {
+func TestSetupFlagsFallback(t *testing.T) {
 	for refused := range len(ringModes) {
 		tries := 0
 		options := small(DriverURing, loopback4)
@@ -54,7 +54,7 @@ func TestCompletionQueueIsTwiceTheSubmissionQueue(t *testing.T) {
 
 // F111, F125: a refusal of any kind leads to epoll, and the status line says why.
 // Covers: F111.
-func TestFallsBackAndSaysWhy(t *testing.T) {
+func TestEpollFallbackReportsReason(t *testing.T) {
 	refuse := func(err error) func(uint32, *ringParameters) (int, error) {
 		return func(uint32, *ringParameters) (int, error) { return -1, err }
 	}
@@ -125,7 +125,7 @@ func inChild(t *testing.T, child func() error, test func(t *testing.T)) {
 	}
 }
 
-// F125: the way containers forbid io_uring, by a seccomp filter.
+// Containers typically block io_uring with seccomp.
 // Covers: F125.
 func TestSeccompDeniesURing(t *testing.T) {
 	inChild(t, denyURing, func(t *testing.T) {
@@ -191,7 +191,7 @@ func install(filter []unix.SockFilter) error {
 	return nil
 }
 
-// F30: datagrams carry DF, whatever the path's MTU is believed to be.
+// Datagrams have DF set regardless of the cached path MTU.
 // Covers: F30.
 func TestDontFragmentIsSet(t *testing.T) {
 	for _, bind := range []string{"[::]:0", "127.0.0.1:0"} {
@@ -210,10 +210,9 @@ func TestDontFragmentIsSet(t *testing.T) {
 	}
 }
 
-// F30: on a link that cannot carry 1200 bytes the sender hears of it, with the address, instead of
-// losing datagrams in silence; small ones still go.
+// An MTU error is reported with its destination, and small datagrams still get through.
 // Covers: F30.
-func TestNarrowPathIsReported(t *testing.T) {
+func TestLowMTUIsReported(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can make a network namespace")
 	}
@@ -293,8 +292,7 @@ func lowerLoopbackMTU() error {
 	return unix.IoctlIfreq(fd, unix.SIOCSIFMTU, request)
 }
 
-// Datagrams that go the same way travel in runs, and arrive one by one as they were sent: long and short
-// ones, to two destinations, more than one run takes (F129).
+// Segmented runs arrive as the original datagrams, across mixed sizes, two destinations and the run limit.
 // Covers: F129.
 func TestRunsArriveAsDatagrams(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {

@@ -49,7 +49,7 @@ func TestControlRoundTrips(t *testing.T) {
 			binary.NativeEndian.PutUint32(control[n+controlHeader:], 77)
 			want := local
 			if family == unix.AF_INET {
-				// The kernel fills in the header's address; what is sent is the local one.
+				// On receive the kernel sets the header address, but putControl sets the local one.
 				copy(control[controlHeader+8:], control[controlHeader+4:controlHeader+8])
 			}
 			found := parseControl(control[:n+24])
@@ -85,7 +85,7 @@ func FuzzParseName(f *testing.F) {
 	})
 }
 
-// The table answers only for what it was told, whatever collides.
+// Collisions never return another peer's route.
 func TestRoutesAgainstAMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		routes, err := newRouteTable()

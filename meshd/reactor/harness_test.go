@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// timeout is how long tests wait for what must come; an emulated processor on a busy host takes long.
+// timeout is generous enough for an emulated CPU on a busy host.
 const timeout = 30 * time.Second
 
 // script is a Handler made of functions; nil ones do nothing.

@@ -18,19 +18,19 @@ func TestIdleReactorSleeps(t *testing.T) {
 		r := open(t, small(driver, loopback4))
 		run(t, r, &script{deadline: func() clock.Instant { return r.Now().Add(time.Minute) }})
 		roundTripEventually(t, r)
-		before, used := r.Counters().Sleeps, processorTime(t)
+		before, used := r.Counters().Sleeps, cpuTime(t)
 		time.Sleep(300 * time.Millisecond)
 		if sleeps := r.Counters().Sleeps - before; sleeps > 2 {
 			t.Errorf("%d wake-ups while nothing happened", sleeps)
 		}
-		// One that asks again and again without sleeping would use all of it.
-		if used = processorTime(t) - used; used > 150*time.Millisecond {
+		// A busy loop would use the whole interval.
+		if used = cpuTime(t) - used; used > 150*time.Millisecond {
 			t.Errorf("used %v of 300 ms while nothing happened", used)
 		}
 	})
 }
 
-// F130: a batch that is as large as what was asked for and empties the socket is no reason to go on asking.
+// A full batch that empties the socket must not cause busy polling.
 // Covers: F130.
 func TestReactorSleepsAfterAFullBatch(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
@@ -51,16 +51,16 @@ func TestReactorSleepsAfterAFullBatch(t *testing.T) {
 			}
 		}
 		eventually(t, "all have arrived", func() bool { return received.Load() == 1+receiveFirst })
-		used := processorTime(t)
+		used := cpuTime(t)
 		time.Sleep(300 * time.Millisecond)
-		if used = processorTime(t) - used; used > 150*time.Millisecond {
+		if used = cpuTime(t) - used; used > 150*time.Millisecond {
 			t.Errorf("used %v of 300 ms while nothing happened", used)
 		}
 	})
 }
 
-// processorTime is what this process has used so far.
-func processorTime(t *testing.T) time.Duration {
+// cpuTime returns the CPU time used by this process.
+func cpuTime(t *testing.T) time.Duration {
 	t.Helper()
 	var usage unix.Rusage
 	if err := unix.Getrusage(unix.RUSAGE_SELF, &usage); err != nil {

@@ -17,7 +17,7 @@ func TestRefusedDestinationsAreCountedOnly(t *testing.T) {
 		closedPort := netip.MustParseAddrPort("127.0.0.1:9")
 		h.wake = func() {
 			for range 20 {
-				r.Send(closedPort, []byte("nobody listens"))
+				r.Send(closedPort, []byte("closed port"))
 			}
 			r.Send(netip.MustParseAddrPort("[2001:db8::1]:9"), []byte("wrong family"))
 			r.Send(netip.AddrPort{}, []byte("no address"))

@@ -54,7 +54,7 @@ func TestEchoIPv6(t *testing.T) {
 // F34: a wildcard socket serves both families, reports the address that was reached, in unmapped
 // form, and answers from it: a connected client would not hear anything else.
 // Covers: F34.
-func TestAnswersLeaveFromTheAddressThatWasReached(t *testing.T) {
+func TestReplyUsesReceivingAddress(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		for _, bind := range []string{"[::]:0", "0.0.0.0:0"} {
 			r := open(t, small(driver, netip.MustParseAddrPort(bind)))
@@ -254,7 +254,6 @@ func TestUnwatchReleasesTheDescriptor(t *testing.T) {
 	})
 }
 
-// F29: what the kernel dropped shows up.
 // Covers: F29.
 func TestKernelDropsAreCounted(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// FuzzReadFrame holds queries over TCP: a message of the length before it, never more than there is room for.
+// FuzzReadFrame checks that a frame matches its length prefix and fits the buffer.
 func FuzzReadFrame(f *testing.F) {
 	f.Add([]byte{0, 2, 'a', 'b', 'c'})
 	f.Add([]byte{255, 255, 1})

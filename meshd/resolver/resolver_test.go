@@ -179,10 +179,10 @@ func TestNamesAreAnsweredAndForwarded(t *testing.T) {
 	}
 }
 
-// TestItIsNoOpenResolver: who is not a container of this host gets nothing.
-func TestItIsNoOpenResolver(t *testing.T) {
+// Only local containers get responses.
+func TestNotAnOpenResolver(t *testing.T) {
 	at := serve(t, Options{Ranges: []netip.Prefix{netip.MustParsePrefix("10.64.0.0/24")}, Table: table,
-		Upstreams: func() []netip.AddrPort { t.Error("a stranger's query is forwarded"); return nil }})
+		Upstreams: func() []netip.AddrPort { t.Error("an outside query was forwarded"); return nil }})
 	for _, network := range []string{"udp", "tcp"} {
 		for _, name := range []string{"web.colloid.", "example.com."} {
 			if m, err := ask(t, at, network, name); err == nil {

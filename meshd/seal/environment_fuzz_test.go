@@ -6,8 +6,7 @@ import (
 	"testing"
 )
 
-// FuzzOpenEnvironment: what was sealed opens, and nothing else does: neither other bytes, nor under another
-// name, digest or key, and what does not open gives nothing away.
+// FuzzOpenEnvironment checks that any change to the ciphertext, name, digest or key fails and returns no plaintext.
 func FuzzOpenEnvironment(f *testing.F) {
 	f.Add("web", []byte("A=b"), []byte("x"), 0, byte(1))
 	f.Add("", []byte{}, []byte{}, 5, byte(0))

@@ -25,7 +25,7 @@ func TestSealedEnvironment(t *testing.T) {
 	renamed, _ := SealEnvironment(k, "db", plain)
 	changed, _ := SealEnvironment(k, "web", []byte("PASSWORD=geheim2"))
 	if other == digest || renamed == digest || changed == digest {
-		t.Error("equal digests of what differs")
+		t.Error("different inputs have equal digests")
 	}
 	for name, open := range map[string]func() ([]byte, error){
 		"other key":      func() ([]byte, error) { return OpenEnvironment(testKey(2), "web", digest, sealed) },

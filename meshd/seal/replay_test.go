@@ -125,8 +125,7 @@ func TestForgedCountersDoNotMoveTheWindow(t *testing.T) {
 	}
 }
 
-// TestEvictedSendersCannotBeReplayed: the table is bounded, the memory of what was accepted is not
-// lost with a row.
+// Replay protection survives eviction from the table.
 // Covers: F13.
 func TestEvictedSendersCannotBeReplayed(t *testing.T) {
 	const senders, room = 20, 3
@@ -180,8 +179,8 @@ func TestFloorsAreBounded(t *testing.T) {
 	}
 }
 
-// TestOpenerAgainstModel: any order of senders, counters, evictions. With floors for all, an opener of
-// any size accepts no datagram twice; and what a big one refuses, a small one refuses.
+// With enough floors, an opener of any size accepts no datagram twice, and a small one rejects everything that a large
+// one does.
 func TestOpenerAgainstModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		small, big := NewOpener(testKey(1), 2), NewOpener(testKey(1), 8)
@@ -233,7 +232,7 @@ func TestRefuseBefore(t *testing.T) {
 	opener.RefuseBefore(cellA, 3)
 	opener.RefuseBefore(cellA, 2) // never lowers
 	if _, _, err := opener.Open(sealWith(testKey(1), cellA, 3*base-1)); err != ErrReplayed {
-		t.Fatalf("stranger of an older incarnation: %v", err)
+		t.Fatalf("new sender with an older incarnation: %v", err)
 	}
 	if _, _, err := opener.Open(sealWith(testKey(1), cellA, 3*base+1)); err != nil {
 		t.Fatal(err)
@@ -279,7 +278,7 @@ func TestKeyRotation(t *testing.T) {
 	send(sealer, cellA, nil)
 	sealer.Rekey(new)
 	if _, payload, err := open(opener, recorded); err != nil || string(payload) != "payload" {
-		t.Fatalf("stranger under the previous key: %q, %v", payload, err)
+		t.Fatalf("new sender with the previous key: %q, %v", payload, err)
 	}
 	send(late, cellB, nil)
 	late.Rekey(new)
@@ -317,7 +316,7 @@ func FuzzOpen(f *testing.F) {
 			}
 			return
 		}
-		// The fuzzer knows the keys only from the corpus, so whatever opens must be one of those.
+		// The fuzzer cannot forge tags, so any datagram that opens came from the corpus.
 		if size != wire.HeaderSize+len(payload)+wire.TrailerSize || int(header.PayloadLength) != len(payload) {
 			t.Fatalf("%d bytes opened to %d", size, len(payload))
 		}

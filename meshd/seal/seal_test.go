@@ -34,7 +34,7 @@ func datagram(sender wire.CellID, t wire.Type, payload string) []byte {
 
 func clone(b []byte) []byte { return append([]byte(nil), b...) }
 
-// open opens a copy, because Open destroys what it is given.
+// open opens a copy, because Open modifies its input.
 func open(o *Opener, sealed []byte) (wire.Header, []byte, error) { return o.Open(clone(sealed)) }
 
 // Covers: F12.

@@ -95,7 +95,7 @@ func pathsSettle(t *testing.T, w *World, limit time.Duration) {
 // several sockets, the others through a relay (F33, F35, F36). No pair that a hole would do for stays with its relay (STREAM-6).
 // An attempt is what docs/networking.md says: one exchange and the window in which both send, whoever began.
 // Covers: STREAM-6, F35, F36.
-func TestEveryPairOfRouters(t *testing.T) {
+func TestEveryPairOfNATs(t *testing.T) {
 	count := 4
 	if long() {
 		count = 300

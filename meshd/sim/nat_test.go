@@ -38,7 +38,7 @@ func formBehind(t *testing.T, seed uint64, kinds []NATKind, options NetworkOptio
 // them go direct all the same, since both send at once, at the first attempt, and stay so after their firewalls have
 // forgotten everything (F33, F35).
 // Covers: F33, F35.
-func TestVersion6BehindFirewalls(t *testing.T) {
+func TestIPv6BehindFirewalls(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := New(Options{Seed: seed, Cells: 6, NAT: []NATKind{Public, Public, Firewall, Firewall, Firewall, Firewall}, Version6: true})
 		if err := w.Form(2 * time.Minute); err != nil {

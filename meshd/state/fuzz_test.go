@@ -7,7 +7,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// FuzzSmallValues holds values of a few bytes: they have one form, so what parses is written as it was.
+// FuzzSmallValues checks that accepted values re-encode to the same bytes.
 func FuzzSmallValues(f *testing.F) {
 	f.Add(AppendLoad(nil, 55))
 	f.Add([]byte{1, 101})
@@ -24,8 +24,7 @@ func FuzzSmallValues(f *testing.F) {
 	})
 }
 
-// FuzzSplitKeys holds the names of keys about roll-outs, environments, drains and gateways: each has one form
-// (F61).
+// FuzzSplitKeys checks that rollout, environment, drain and gateway keys have one canonical form.
 func FuzzSplitKeys(f *testing.F) {
 	for _, name := range []string{RolloutKey("web", RolloutGood), RolloutKey("web", PastField(5)),
 		DrainKey(9), "gateway.10.0.0.1", "gateway.::ffff:10.0.0.1", "rollout..good"} {

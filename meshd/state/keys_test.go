@@ -12,7 +12,7 @@ import (
 
 const cellA = wire.CellID(0x0a000000000000ff)
 
-// TestKeysHaveOneForm holds builders and splitters to exactly one spelling of every key.
+// Every key has exactly one spelling.
 // Covers: F61.
 func TestKeysHaveOneForm(t *testing.T) {
 	for _, test := range []struct{ got, want string }{
@@ -103,8 +103,7 @@ func TestWorkloadNames(t *testing.T) {
 	}
 }
 
-// TestCategories holds the table of SPEC-REVIEW Part 1 section 7.6, and that a near miss of a known
-// name is an operator key.
+// Known names have the expected category, and near misses are operator keys.
 func TestCategories(t *testing.T) {
 	const id = "0a000000000000ff"
 	for name, want := range map[string]Category{

@@ -8,9 +8,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// TestEndpointsTellTheAddressOfEachInstance, as far as the value has room.
+// Pod addresses are included while they fit.
 // Covers: F101.
-func TestEndpointsTellTheAddressOfEachInstance(t *testing.T) {
+func TestEndpointPodAddresses(t *testing.T) {
 	e := CellEndpoint{KeyHash: 9, Address: netip.MustParseAddr("192.0.2.1"), Instances: []EndpointInstance{
 		{Slot: 0, Digest: 1, State: EndpointReady, Ports: []uint16{8080}, Pod: netip.MustParseAddr("10.64.0.2")},
 		{Slot: 0, Digest: 2, State: EndpointStarting}, {Slot: 1, Digest: 1, Pod: netip.MustParseAddr("fd00::2"), State: EndpointReady},

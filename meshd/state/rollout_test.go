@@ -9,9 +9,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Only the canonical form of these keys is what cells write about; anything else stays the operator's (F61).
+// Non-canonical forms of these keys are operator keys.
 // Covers: F61.
-func TestCategoriesOfTheLifeCycle(t *testing.T) {
+func TestRolloutKeyCategories(t *testing.T) {
 	long := strings.Repeat("a", WorkloadNameMax)
 	for name, want := range map[string]Category{
 		RolloutKey("web", RolloutVerdict):   Derived,
@@ -40,7 +40,7 @@ func TestCategoriesOfTheLifeCycle(t *testing.T) {
 	}
 }
 
-func TestVerdictAndPastRoundTrip(t *testing.T) {
+func TestRolloutFailureAndRevisionsRoundTrip(t *testing.T) {
 	v := Verdict{Dots: 1, Digest: 2, Cell: 3, Reason: "restarted 3 times"}
 	if got, err := ParseVerdict(AppendVerdict(nil, v)); err != nil || got != v {
 		t.Errorf("%+v, %v", got, err)

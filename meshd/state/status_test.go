@@ -130,7 +130,7 @@ func TestStatusJoinAgainstModel(t *testing.T) {
 }
 
 // Covers: F47.
-func TestLivesRankWithinAnIncarnation(t *testing.T) {
+func TestMemberStateOrder(t *testing.T) {
 	order := []CellStatus{{Alive, 1, nil}, {Leaving, 1, nil}, {Suspect, 1, nil}, {Dead, 1, nil}, {Gone, 1, nil},
 		{Alive, 2, nil}, {Dead, 2, nil}, {Alive, 1<<32 - 1, nil}}
 	for i := range order {

@@ -45,7 +45,7 @@ var (
 	testDenial = CellDenial{9, 7, "no host paths"}
 )
 
-// TestValuesGolden holds the bytes of every value: replicas of different versions exchange them.
+// The encodings are fixed because different versions exchange them.
 func TestValuesGolden(t *testing.T) {
 	for _, test := range []struct {
 		name string
@@ -77,7 +77,7 @@ func TestValuesGolden(t *testing.T) {
 	}
 }
 
-func TestValuesComeBack(t *testing.T) {
+func TestValuesRoundTrip(t *testing.T) {
 	contact, err := ParseCellContact(AppendCellContact(nil, testContact()))
 	if err != nil || !reflect.DeepEqual(contact, testContact()) {
 		t.Errorf("contact %+v, %v", contact, err)
@@ -104,7 +104,7 @@ func TestValuesComeBack(t *testing.T) {
 	}
 }
 
-// TestUnknownTagsAreSkipped: a newer version adds facts, an older one still reads the rest.
+// An older version can read values with newer fields.
 // Covers: D12.
 func TestUnknownTagsAreSkipped(t *testing.T) {
 	newer := append(AppendCellContact(nil, testContact()), 100, 2, 1, 2, 100, 0, 127, 1, 9)
@@ -113,10 +113,9 @@ func TestUnknownTagsAreSkipped(t *testing.T) {
 	}
 }
 
-// TestUnknownCriticalTagIsAnErrorOfItsOwn: what a newer version marks as not to be overlooked is not
-// skipped, and can be told from damage.
+// An unknown critical tag returns ErrCritical rather than a generic parse error.
 // Covers: D12.
-func TestUnknownCriticalTagIsAnErrorOfItsOwn(t *testing.T) {
+func TestUnknownCriticalTag(t *testing.T) {
 	newer := append(AppendCellContact(nil, testContact()), 200, 1, 7)
 	if got, err := ParseCellContact(newer); !errors.Is(err, ErrCritical) || !reflect.DeepEqual(got, CellContact{}) {
 		t.Fatalf("contact with a critical field: %+v, %v", got, err)
@@ -189,8 +188,7 @@ func TestValuesReject(t *testing.T) {
 	}
 }
 
-// TestValuesFitTheirRegister: whatever a cell has to say, its value has at most 512 bytes and can
-// be read back; what does not fit is left out, also when the buffer was not empty.
+// Every value is at most 512 bytes and parses, with excess fields omitted, even when appended to a non-empty buffer.
 // Covers: F82.
 func TestValuesFitTheirRegister(t *testing.T) {
 	prefix := make([]byte, 300)
@@ -243,7 +241,7 @@ func TestLabelsAreSortedAndUnique(t *testing.T) {
 	}
 }
 
-func TestValuesOfDrawnContactsComeBack(t *testing.T) {
+func TestRandomContactsRoundTrip(t *testing.T) {
 	text := rapid.StringMatching(`[ -~]{0,15}`)
 	rapid.Check(t, func(t *rapid.T) {
 		contact := CellContact{
@@ -262,7 +260,7 @@ func TestValuesOfDrawnContactsComeBack(t *testing.T) {
 	})
 }
 
-func TestAppendersPanicOnWhatNobodyReads(t *testing.T) {
+func TestAppendersPanicOnInvalidValues(t *testing.T) {
 	for name, f := range map[string]func(){
 		"five candidates":     func() { AppendCellContact(nil, CellContact{Candidates: make([]Candidate, 5)}) },
 		"candidate nowhere":   func() { AppendCellContact(nil, CellContact{Candidates: make([]Candidate, 1)}) },
@@ -290,8 +288,7 @@ func TestAppendersPanicOnWhatNobodyReads(t *testing.T) {
 	}
 }
 
-// FuzzValues holds all decoders: no panic, bounded result, and what was read can be written and read
-// again to the same.
+// FuzzValues checks that the decoders do not panic, bound their results and round-trip.
 func FuzzValues(f *testing.F) {
 	f.Add(AppendCellContact(nil, testContact()))
 	f.Add(AppendCellCapacity(nil, testCapacity))
@@ -334,8 +331,7 @@ func FuzzValues(f *testing.F) {
 	})
 }
 
-// Why an instance does not run travels with its endpoint, as far as there is room, and only as plain text of
-// instances that are listed as ended.
+// Reasons are included while they fit, must be printable, and must match the instance's state.
 func TestEndpointReasons(t *testing.T) {
 	value := AppendCellEndpoint(nil, testReasons)
 	if got, err := ParseCellEndpoint(value); err != nil || !reflect.DeepEqual(got, testReasons) {
@@ -351,8 +347,7 @@ func TestEndpointReasons(t *testing.T) {
 	if got, err := ParseCellEndpoint(append(plain, tail...)); err == nil {
 		t.Errorf("the reason of an instance that runs was taken: %+v", got)
 	}
-	// Cells of an earlier version refuse the reason of one that runs under tagWhy: it has a tag that they
-	// pass over.
+	// Older versions reject tagWhy for running instances, so those use a tag that they skip.
 	for _, mismatch := range []struct {
 		tag   byte
 		state EndpointState
@@ -382,8 +377,7 @@ func TestEndpointReasons(t *testing.T) {
 	}
 }
 
-// How an instance ended for good travels with its endpoint; a code that belongs to no exited instance is
-// refused.
+// Exit codes round-trip and are rejected for instances that have not exited.
 func TestEndpointExitCodes(t *testing.T) {
 	value := AppendCellEndpoint(nil, testExits)
 	got, err := ParseCellEndpoint(value)

@@ -50,7 +50,7 @@ func (d *memoryDisk) count() int {
 }
 
 // Every call ends in exactly one completion, at the bounds of the queue and after Close too.
-func TestEveryTicketEndsOnce(t *testing.T) {
+func TestEveryTicketCompletesOnce(t *testing.T) {
 	f := newFixture(t)
 	d, _ := f.open(t)
 	const many = 5000

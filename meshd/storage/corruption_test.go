@@ -10,8 +10,7 @@ import (
 	"testing"
 )
 
-// lived is a directory in which a cell has lived: two snapshots, both logs, and three writes after the last
-// snapshot.
+// lived returns a used directory: two snapshots, both logs, and three writes since the last snapshot.
 func lived(t *testing.T) *fixture {
 	t.Helper()
 	f := newFixture(t)
@@ -39,11 +38,10 @@ func lived(t *testing.T) *fixture {
 
 func (f *fixture) file(name string) string { return filepath.Join(f.path, name) }
 
-// F157: what a crash cannot have done to the files is never taken for a crash. The file is kept under another
-// name, every entry of it that is whole is used, and each start says that something is missing until somebody
-// ends that.
+// A corrupt file is kept under another name, its intact entries are loaded, and the loss is reported at every start
+// until cleared.
 // Covers: F157.
-func TestDamageIsNotACrash(t *testing.T) {
+func TestCorruptionIsReportedAsLoss(t *testing.T) {
 	flip := func(f *fixture, name string, at func(size int) int) func(*testing.T) {
 		return func(t *testing.T) {
 			f.damage(t, name, func(data []byte) []byte {
@@ -74,7 +72,7 @@ func TestDamageIsNotACrash(t *testing.T) {
 	for name, c := range map[string]struct {
 		damage func(f *fixture) func(*testing.T)
 		file   string // is named and, unless removed, kept
-		writes string // what is loaded all the same
+		writes string // writes that must still load
 		gone   bool
 	}{
 		"log emptied": {func(f *fixture) func(*testing.T) { return truncate(f, 0, nameLog) }, nameLog, "", false},
@@ -135,9 +133,9 @@ func TestDamageIsNotACrash(t *testing.T) {
 	}
 }
 
-// F157: what a killed process leaves behind is no damage: the beginning of what it was writing.
+// A partial write by a killed process is not corruption.
 // Covers: F157.
-func TestKilledWhileWritingIsNoDamage(t *testing.T) {
+func TestPartialWriteIsNotCorruption(t *testing.T) {
 	whole := appendEntry(nil, 10, []byte("<write 10>"))
 	for size := range len(whole) {
 		f := lived(t)
@@ -149,8 +147,7 @@ func TestKilledWhileWritingIsNoDamage(t *testing.T) {
 	}
 }
 
-// A directory of a version that kept no inventory is taken as it is, also in the moment in which that one had
-// no log.
+// A directory from a version without an inventory loads, even in the middle of log rotation.
 func TestDirectoryWithoutInventory(t *testing.T) {
 	for _, without := range [][]string{{nameInventory}, {nameInventory, nameLog}} {
 		f := lived(t)
@@ -169,8 +166,7 @@ func TestDirectoryWithoutInventory(t *testing.T) {
 	}
 }
 
-// F4: a directory that has been in a cluster and does not say in which is refused, and nothing in it is
-// touched.
+// A used directory without a cluster file is rejected and left untouched.
 // Covers: F4.
 func TestMissingClusterStopsTheStart(t *testing.T) {
 	for _, keep := range []string{nameSnapshot, nameSnapshotPrevious, nameLog, nameLogPrevious} {
@@ -192,7 +188,7 @@ func TestMissingClusterStopsTheStart(t *testing.T) {
 	}
 }
 
-// A new id because files of the old one are damaged is told apart from that of a copied directory.
+// Renewed is set for corrupt identity files but not for a copied directory.
 // Covers: F1.
 func TestRenewedIdentityIsNamed(t *testing.T) {
 	for name, c := range map[string]struct {
@@ -213,10 +209,9 @@ func TestRenewedIdentityIsNamed(t *testing.T) {
 	}
 }
 
-// What a cell took along, but cannot understand, is put aside once like a damaged file. It is not there at
-// the next start.
+// An invalid pending join is set aside once, like any corrupt file.
 // Covers: F157.
-func TestJoiningThatIsNotUnderstoodIsPutAside(t *testing.T) {
+func TestInvalidPendingJoinIsSetAside(t *testing.T) {
 	f := newFixture(t)
 	d, _ := f.open(t)
 	d.SaveJoining(1, []byte("strange"))
@@ -242,7 +237,7 @@ func TestJoiningThatIsNotUnderstoodIsPutAside(t *testing.T) {
 	}
 }
 
-// What a cell takes along into another cluster is there until it says that it is not needed any more.
+// A pending join persists until it is cleared.
 func TestJoiningIsKept(t *testing.T) {
 	f := lived(t)
 	d, loaded := f.open(t)
@@ -285,7 +280,7 @@ func FuzzParseInventory(f *testing.F) {
 	})
 }
 
-// Garbage in a log never stops a start with anything but an error, and what is found behind it is whole.
+// FuzzDamagedLog checks that a corrupt log never causes a panic and that recovered entries are intact.
 func FuzzDamagedLog(f *testing.F) {
 	log := append([]byte{}, logHeader...)
 	for n := range uint64(3) {

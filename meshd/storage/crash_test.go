@@ -14,8 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// history is what a cell did and was told, over any number of runs on one disk. It says what the
-// next Open has to find.
+// history records saves and acknowledgments across runs, to predict the result of the next Open.
 type history struct {
 	t    *testing.T
 	dice *rand.Rand
@@ -40,7 +39,7 @@ func newHistory(t *testing.T, dice *rand.Rand) *history {
 
 func (h *history) record(n int) []byte { return fmt.Appendf(nil, "<write %d>", n) }
 
-// run opens the disk, checks what it finds, works for a while and closes. Any call may fail.
+// run opens the disk, verifies it, performs some saves and closes it. Any call may fail.
 func (h *history) run(disk *memoryDisk, steps int) {
 	ended := make(chan error, 64)
 	options := Options{Window: -1, Completed: func(_ uint64, err error) { ended <- err }}
@@ -208,8 +207,7 @@ func TestPowerCutAtEachCall(t *testing.T) {
 	}
 }
 
-// F157: each call in turn fails, alone or with those after it. What was acknowledged is there after
-// a restart, and after a power cut.
+// Acknowledged data survives a restart or power cut after a transient or persistent failure of any call.
 // Covers: F157.
 func TestErrorAtEachCall(t *testing.T) {
 	for _, fault := range []error{unix.ENOSPC, unix.EIO} {
@@ -305,10 +303,9 @@ func TestNoSpaceIsRecognisable(t *testing.T) {
 	}
 }
 
-// F1: when the id has to be given up because its incarnation cannot be trusted, a power cut in the
-// middle of that does not bring it back together with a low incarnation.
+// A power cut while replacing the ID must not pair the old ID with a low incarnation.
 // Covers: F1.
-func TestGivenUpIdentityStaysGivenUp(t *testing.T) {
+func TestIdentityReplacementSurvivesPowerCut(t *testing.T) {
 	for name, break_ := range map[string]func(*memoryDisk){
 		"missing": func(disk *memoryDisk) { disk.Remove(nameIncarnation) },
 		"used up": func(disk *memoryDisk) {
@@ -349,8 +346,7 @@ func TestGivenUpIdentityStaysGivenUp(t *testing.T) {
 	}
 }
 
-// F157: an entry that was appended while a snapshot without it was under way stays in a log until
-// both snapshots contain it.
+// An entry appended during a snapshot stays in a log until both snapshots contain it.
 // Covers: F157.
 func TestLateEntriesOutliveARotation(t *testing.T) {
 	disk := newMemoryDisk()

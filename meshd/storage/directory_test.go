@@ -82,7 +82,7 @@ func (f *fixture) open(t *testing.T) (*Directory, Loaded) {
 	return d, loaded
 }
 
-func TestEverythingComesBack(t *testing.T) {
+func TestStateSurvivesReopen(t *testing.T) {
 	f := newFixture(t)
 	d, first := f.open(t)
 	if first.Incarnation != 1 || !first.Self.Valid() || first.Snapshot != nil || len(first.Writes) != 0 ||
@@ -265,7 +265,7 @@ func TestIncarnationsCanBeUsedUp(t *testing.T) {
 	}
 }
 
-// F4: a cell that cannot read its cluster must not start, or it would found another one.
+// A cell that cannot read its cluster file must not start, or it would bootstrap a second cluster.
 // Covers: F4.
 func TestDamagedClusterStopsTheStart(t *testing.T) {
 	f := newFixture(t)
@@ -343,9 +343,9 @@ func TestPreviousSnapshotAndLogsCoverForADamagedOne(t *testing.T) {
 	}
 }
 
-// F157: whatever follows the last whole entry is cut off, and new entries follow that one.
+// A torn tail is truncated before new entries are appended.
 // Covers: F157.
-func TestTornTailIsCutOff(t *testing.T) {
+func TestTornTailIsTruncated(t *testing.T) {
 	for _, tail := range []string{"x", "torn entry that is longer than a header", strings.Repeat("\x00", 5000)} {
 		f := newFixture(t)
 		f.bootID = "a boot"
@@ -392,9 +392,8 @@ func TestLogIsCutBySnapshots(t *testing.T) {
 	}
 }
 
-// What belongs to a cluster that was left is gone with the first snapshot in another one, and not before it,
-// also where meshd starts anew between the two.
-func TestNothingIsKeptOfAnEarlierCluster(t *testing.T) {
+// The old cluster's data is deleted with the first snapshot in the new one, not earlier, even across a restart.
+func TestPreviousClusterIsDeleted(t *testing.T) {
 	for name, restart := range map[string]bool{"at once": false, "after a restart": true} {
 		t.Run(name, func(t *testing.T) { nothingIsKept(t, restart) })
 	}

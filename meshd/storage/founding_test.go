@@ -7,11 +7,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// F4: a cell that has left is in its new cluster whatever the disk says. While the directory still names the
-// one before, nothing that it writes in the new one may be acknowledged: the next start would not know it. A
-// cell that could not join stays where it was, and goes on writing there.
+// After a leave, no write may be acknowledged until the new cluster key is saved. After a failed join, writes continue
+// in the old cluster.
 // Covers: F4.
-func TestNothingIsAcknowledgedInAClusterThatIsNotStored(t *testing.T) {
+func TestWritesFailUntilClusterIsSaved(t *testing.T) {
 	for name, next := range map[string]Cluster{
 		"left":          {Key: [32]byte{2}},
 		"met the first": {Key: [32]byte{1}, Joined: true},
@@ -30,8 +29,7 @@ func TestNothingIsAcknowledgedInAClusterThatIsNotStored(t *testing.T) {
 				t.Fatal(err)
 			}
 			disk.mutex.Lock()
-			// The first file in another cluster is the inventory: making and removing it fails, and the same
-			// for the cluster.
+			// Fail the create and cleanup calls for both the inventory and the cluster file.
 			disk.target, disk.last, disk.fault = disk.calls+1, disk.calls+4, unix.EIO
 			disk.mutex.Unlock()
 			d.SaveCluster(2, next)

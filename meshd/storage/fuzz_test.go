@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// FuzzParseHolder holds the file of the lock, which names a process or nothing.
+// FuzzParseHolder checks the parser of the lock file.
 func FuzzParseHolder(f *testing.F) {
 	for _, text := range []string{"123\n", "-1", "0", "99999999999", "x", "\x00", " 7 "} {
 		f.Add([]byte(text))
@@ -22,8 +22,7 @@ func FuzzParseHolder(f *testing.F) {
 	})
 }
 
-// FuzzFiles holds files as a whole: one that is taken is what was written, and of a log that is to be saved
-// as much is kept as reads back.
+// FuzzFiles checks that accepted files round-trip and that salvaging keeps exactly a log's readable prefix.
 func FuzzFiles(f *testing.F) {
 	f.Add(appendEnvelope(nil, kindPeers, []byte("payload")), byte(kindPeers))
 	f.Add(append(appendEnvelope(nil, kindPeers, []byte("payload")), 0), byte(kindPeers))

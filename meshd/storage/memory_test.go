@@ -10,8 +10,7 @@ import (
 	"sync"
 )
 
-// memoryDisk is a disk with a power switch. It tells what was written from what is durable, counts
-// calls, and lets the one with a chosen number fail in a chosen way.
+// memoryDisk is an in-memory disk that tracks unsynced data and can fail or lose power at a chosen call.
 type memoryDisk struct {
 	mutex   sync.Mutex
 	live    map[string]*inode
@@ -23,7 +22,7 @@ type memoryDisk struct {
 	calls  int
 	target int   // number of the call that fails, 0 = none
 	last   int   // up to which call it goes on failing
-	fault  error // what it fails with; errCrash cuts the power
+	fault  error // the error to return; errCrash cuts the power
 	off    bool
 }
 
@@ -55,8 +54,7 @@ func (d *memoryDisk) step() error {
 	return d.fault
 }
 
-// crash returns the disk as the next boot finds it. Whatever was not synced is there or not, in
-// parts or replaced by zeros, as the dice say.
+// crash returns the disk after a power cut. Unsynced data is randomly kept, truncated or zeroed.
 func (d *memoryDisk) crash(dice *rand.Rand) *memoryDisk {
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
@@ -83,7 +81,7 @@ func survivor(i *inode, dice *rand.Rand) []byte {
 		}
 		return append([]byte{}, i.synced...)
 	}
-	// What was synced stays where it was; behind it comes a part, then zeros.
+	// Keep the synced data, followed by part of the rest and zeros.
 	common := 0
 	for common < min(len(i.synced), len(i.data)) && i.synced[common] == i.data[common] {
 		common++

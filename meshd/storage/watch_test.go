@@ -126,10 +126,9 @@ func (w *watched) holds(text string) bool {
 	return false
 }
 
-// Whatever file is deleted, replaced, cut or edited under a running daemon is there again, and somebody is
-// told.
+// Any file that is deleted, replaced, truncated or edited is restored and reported.
 // Covers: F157.
-func TestFilesTakenFromARunningDaemonComeBack(t *testing.T) {
+func TestModifiedFilesAreRestored(t *testing.T) {
 	attacks := map[string]func(path string) error{
 		"deleted": os.Remove,
 		"cut":     func(path string) error { return os.Truncate(path, 1) },
@@ -167,7 +166,7 @@ func TestFilesTakenFromARunningDaemonComeBack(t *testing.T) {
 
 // All files at once, and then the directory with them: nothing is lost, and the directory is locked again.
 // Covers: F157.
-func TestTheDirectoryItselfComesBack(t *testing.T) {
+func TestDeletedDirectoryIsRestored(t *testing.T) {
 	for how, attack := range map[string]func(path string) error{
 		"emptied": func(path string) error {
 			entries, err := os.ReadDir(path)
@@ -199,10 +198,10 @@ func TestTheDirectoryItselfComesBack(t *testing.T) {
 	}
 }
 
-// A directory may be exchanged in the middle of a look, which then finds some of its files missing and makes
-// them in the new one. That is no directory of somebody else afterwards, and no lock of another process.
+// If the directory is swapped during a check, the files restored into the new one must not make it look foreign or
+// locked.
 // Covers: F157.
-func TestALookInTheMiddleOfAnExchange(t *testing.T) {
+func TestRepairToleratesDirectorySwap(t *testing.T) {
 	for name, found := range map[string][]string{
 		"the lock last": {nameLock}, "the log and the lock": {nameLog, nameLock}, "everything": guarded[:],
 	} {
@@ -250,10 +249,9 @@ func exchange(one, other string) error {
 	return unix.Renameat2(unix.AT_FDCWD, one, unix.AT_FDCWD, other, unix.RENAME_EXCHANGE)
 }
 
-// A directory that cannot be made again, or that holds somebody else's files, takes no writes; once it is
-// back, it does.
+// Writes fail while the directory cannot be recreated or holds another cell's files, and resume afterwards.
 // Covers: F157.
-func TestADirectoryThatCannotBeRepairedRefuses(t *testing.T) {
+func TestUnrepairableDirectoryRejectsWrites(t *testing.T) {
 	w := newWatched(t)
 	away := w.path + ".away"
 	if err := errors.Join(os.WriteFile(away, nil, 0o600), exchange(w.path, away)); err != nil {
@@ -293,9 +291,8 @@ func TestADirectoryThatCannotBeRepairedRefuses(t *testing.T) {
 	w.check(t, "a write", "taken")
 }
 
-// An identity that was given up on purpose is not brought back.
 // Covers: F157.
-func TestADiscardedIdentityStaysAway(t *testing.T) {
+func TestDiscardedIdentityIsNotRestored(t *testing.T) {
 	w := newWatched(t)
 	w.directory.DiscardIdentity(5)
 	if err := w.results.wait(t, 5); err != nil {
@@ -308,8 +305,8 @@ func TestADiscardedIdentityStaysAway(t *testing.T) {
 	}
 }
 
-// What is no file cannot be opened by accident: one line that names it, and no waiting for a FIFO.
-func TestOpenRefusesWhatIsNoFile(t *testing.T) {
+// Open names any non-regular file in its error and does not block on a FIFO.
+func TestOpenRejectsNonRegularFiles(t *testing.T) {
 	for how, put := range map[string]func(path string) error{
 		"a directory":     func(path string) error { return os.Mkdir(path, 0o700) },
 		"a symbolic link": func(path string) error { return os.Symlink("/nowhere", path) },

@@ -8,10 +8,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// AES is used if both ends have instructions for it, ChaCha20 otherwise, and a relay that changes what was
-// offered or chosen breaks the stream instead of its encryption (F17).
+// AES is used only if both ends support it. Tampering with the negotiation breaks the stream.
 // Covers: F17.
-func TestCipherIsWhatBothEndsHave(t *testing.T) {
+func TestCipherNegotiation(t *testing.T) {
 	for _, c := range []struct{ first, second, want uint8 }{
 		{0, 0, 0}, {cipherAES, 0, 0}, {0, cipherAES, 0}, {cipherAES, cipherAES, cipherAES},
 		{cipherAES | 0x80, cipherAES | 0x40, cipherAES},
@@ -50,9 +49,9 @@ func TestCipherIsWhatBothEndsHave(t *testing.T) {
 	}
 }
 
-// A stream that ended in order and is then reset with something unread ends for its reader as cut off (F152).
+// Resetting a closed stream with unread data is reported as an abort.
 // Covers: F152.
-func TestResetOfUnreadRestIsNoOrderlyEnd(t *testing.T) {
+func TestResetWithUnreadData(t *testing.T) {
 	for _, target := range []wire.CellID{1, 2} {
 		b := newBench(t, 1, link{delay: time.Millisecond})
 		var peer *Stream

@@ -11,10 +11,8 @@ import (
 // deep is a queue that never fills, as those of many routers.
 const deep = 24_000_000
 
-// Streams that begin one after another at a narrow place with a queue without end share it within 2x a few
-// seconds after the last began, use it, and do not fill the queue, whatever their round trips (F151). Streams
-// that trusted what they saw at their beginning once had 34 times as much as those before them, with 6 s of
-// queue.
+// Staggered streams through a deep-buffered bottleneck converge to within 2x of each other in seconds, whatever their
+// RTTs, and use the link without filling the queue.
 // Covers: F151.
 func TestLatecomersShareDeepQueues(t *testing.T) {
 	ms := time.Millisecond
@@ -23,8 +21,8 @@ func TestLatecomersShareDeepQueues(t *testing.T) {
 		delays []time.Duration
 		later  time.Duration
 		settle time.Duration // after the last began
-		times  float64       // one may have as much as another
-		most   time.Duration // of the queue, on average
+		times  float64       // maximum ratio between streams
+		most   time.Duration // maximum average queueing delay
 	}{
 		{100e3, []time.Duration{25 * ms, 25 * ms}, time.Second, 3 * time.Second, 1.5, 160 * ms},
 		{400e3, []time.Duration{25 * ms}, 0, 3 * time.Second, 1.5, 20 * ms},
@@ -75,8 +73,7 @@ func TestLatecomersShareDeepQueues(t *testing.T) {
 	}
 }
 
-// meet opens a stream per delay, one later than the other, from cells of their own through one narrow place
-// to cell 100. It returns the receiving ends so far.
+// meet opens staggered streams, one per delay, through one bottleneck to cell 100. The result lists the receiving ends.
 func (b *bench) meet(t *testing.T, neck *link, delays []time.Duration, later time.Duration) func() []*end {
 	var got []*end
 	b.add(100, discard(t, &got))
@@ -93,12 +90,11 @@ func (b *bench) meet(t *testing.T, neck *link, delays []time.Duration, later tim
 	return func() []*end { return got }
 }
 
-// A stream leaves a connection of another kind, which fills queues until something is lost, more than half of
-// a narrow place with a queue, and has something of it. Where the queue is short it once left a tenth.
+// A competing loss-based flow gets more than half of the bottleneck, and the stream is not starved.
 // Covers: F151.
 func TestLossBasedNeighboursAreNotStarved(t *testing.T) {
 	const rate, roundTrip = 400e3, 50 * time.Millisecond
-	for _, products := range []float64{1, 4} { // of what the path holds
+	for _, products := range []float64{1, 4} { // queue size in bandwidth-delay products
 		t.Run(fmt.Sprint(products), func(t *testing.T) {
 			b := newBench(t, 1, link{})
 			neck := &link{rate: rate, queue: int(products * rate * roundTrip.Seconds())}
@@ -125,7 +121,7 @@ type lossBased struct {
 	neck              *link
 	roundTrip         time.Duration
 	window, threshold float64
-	out, recovering   int // under way; so many acknowledgements belong to what was sent before a loss
+	out, recovering   int // in flight; acknowledgments left in loss recovery
 	got               int
 }
 

@@ -7,10 +7,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// The end of a stream takes a round trip or two, and no timeout: whoever closes last is told that this
-// arrived, also where the stream is over for the other with it. Both orders, and both ends at the same time.
+// Closing takes one or two RTTs and no timeout, in either order or simultaneously.
 // Covers: F152.
-func TestEndsTakeNoTimeout(t *testing.T) {
+func TestCloseNeedsNoTimeout(t *testing.T) {
 	const delay = 10 * time.Millisecond
 	for _, c := range []struct {
 		name     string

@@ -22,13 +22,13 @@ type bench struct {
 	order   []*place
 	links   map[[2]wire.CellID]*link
 	usual   link
-	homes   map[wire.CellID]wire.CellID // of cells that only their home reaches
-	strange map[wire.CellID]bool        // no members
+	homes   map[wire.CellID]wire.CellID // home relays of cells behind NAT
+	strange map[wire.CellID]bool        // non-members
 	tap     func(from, to wire.CellID, raw []byte)
 	drop    func(from, to wire.CellID, raw []byte) bool
 }
 
-// fataler is what a bench needs of a test; testing.TB and *rapid.T have it.
+// fataler is implemented by testing.TB and *rapid.T.
 type fataler interface {
 	Fatal(...any)
 	Fatalf(string, ...any)
@@ -43,11 +43,10 @@ type link struct {
 	queue  int     // bytes that wait for the rate
 	cut    bool
 	free   clock.Instant // when the wire is idle again
-	neck   *link         // a narrow place that several links share, nil = none
+	neck   *link         // shared bottleneck, or nil
 }
 
-// pass lets a datagram through the narrow place of a link. It returns when its last byte has passed, or false
-// if the queue there is full.
+// pass returns when a datagram leaves the link's bottleneck, or false if the queue is full.
 func (l *link) pass(now clock.Instant, size int) (clock.Instant, bool) {
 	if l.rate == 0 {
 		return now, true
@@ -72,14 +71,13 @@ type place struct {
 	noise  noise
 }
 
-// noise is what a busy host does to a process: it does not run for a while, now and then, and each datagram
-// takes its time.
+// noise models a busy host: random scheduling stalls and a CPU cost per datagram.
 type noise struct {
-	every, atMost time.Duration // how long it runs and how long it then does not, drawn up to these
+	every, atMost time.Duration // maximum run time and stall time
 	cost          time.Duration // of a datagram
 	from, until   clock.Instant // of the next stop
 	free          clock.Instant
-	waiting       []flight // what cannot be handled yet
+	waiting       []flight // events deferred by a stall
 }
 
 // delayed returns when an event of now can be handled.
@@ -252,8 +250,8 @@ func (b *bench) run(limit time.Duration, done func() bool) bool {
 	return true
 }
 
-// awake reports whether the place of an event can handle it now; if not, it waits in line. A wake-up takes
-// the first in line instead of itself.
+// awake reports whether the event's cell is running, and queues the event otherwise. A wakeup is replaced by the first
+// queued event.
 func (b *bench) awake(f *flight) bool {
 	n, to := &f.to.noise, f.to
 	at := n.delayed(b.random, b.now)
@@ -308,7 +306,7 @@ func (b *bench) step() {
 	}
 }
 
-// end is an Endpoint that writes a counted pattern and checks what it reads.
+// end is an Endpoint that writes a pattern and verifies received data.
 type end struct {
 	t        fataler
 	s        *Stream
@@ -318,7 +316,7 @@ type end struct {
 	half     bool // close when everything is written
 	echo     bool
 	pattern  uint64
-	other    uint64 // pattern of what is read
+	other    uint64 // expected pattern
 	accepted bool
 	eof      bool
 	closed   bool
@@ -392,7 +390,7 @@ func (e *end) Closed(s *Stream, reason Reason) {
 	e.closed, e.reason = true, reason
 }
 
-// accepting takes every stream with what make returns for it.
+// accepting accepts every stream with an endpoint from make.
 func accepting(ends *[]*end, make func(s *Stream) *end) func(s *Stream) {
 	return func(s *Stream) {
 		e := make(s)

@@ -5,11 +5,8 @@ import (
 	"time"
 )
 
-// On a busy host cells are stopped for times that come close to the round trip, many times a second. What
-// they measure meanwhile says nothing about the path, and must not make them slow (F151). What is wanted
-// without loss is what remains when either end does not run for a fifth to a third of the time, the start
-// included. With a loss of 1 % these runs once got stuck at 1.5 to 2.5 MB/s: a round in which little was
-// under way and a few datagrams were missing passed for congestion.
+// Frequent scheduling stalls close to the RTT must not be mistaken for congestion, even with 1% loss. The targets allow
+// for each end being stalled a fifth to a third of the time.
 // Covers: F151.
 func TestBusyHostsStayFast(t *testing.T) {
 	path := link{delay: 25 * time.Millisecond}

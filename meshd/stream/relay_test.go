@@ -17,14 +17,14 @@ func discard(t *testing.T, ends *[]*end) func(*Stream) {
 // 50 sources that all use the same number have a stream each with one target through two relays in a row, and
 // every byte comes to where it belongs, in both directions (F149).
 // Covers: F149.
-func TestEqualNumbersThroughTwoRelays(t *testing.T) {
+func TestEqualStreamIDsThroughTwoRelays(t *testing.T) {
 	b := newBench(t, 1, near)
 	const target = wire.CellID(0x1000)
 	var got []*end
 	b.add(target, accepting(&got, func(s *Stream) *end {
 		return &end{t: t, other: uint64(s.Peer()), pattern: uint64(s.Peer()) + 1000, write: 30000, half: true}
 	}))
-	for id := wire.CellID(0x1001); id <= 0x1008; id++ { // nearer to the target than what follows
+	for id := wire.CellID(0x1001); id <= 0x1008; id++ { // closer to the target than the cells below
 		b.add(id, nil)
 		b.cut(id, 0x3000)
 	}
@@ -74,9 +74,8 @@ func TestEqualNumbersThroughTwoRelays(t *testing.T) {
 	}
 }
 
-// What relays choose is checked by the one that chooses and by the one that is chosen: the target, its home,
-// or strictly nearer. Circles, detours and long ways are refused, and the source finds the way that is left
-// (F150).
+// Both sides of a hop check that it makes progress. Loops, detours and long routes are rejected, and the source finds
+// the remaining route.
 // Covers: F150.
 func TestAdversarialNextHops(t *testing.T) {
 	type choice = func(target, source, previous wire.CellID) wire.CellID
@@ -135,8 +134,7 @@ func TestAdversarialNextHops(t *testing.T) {
 	}
 }
 
-// A relay that is lied to about reachability does not forward what comes from a hop that had no right to
-// choose it, nor more than eight hops (F150).
+// Even with false reachability data, a relay rejects invalid hops and routes over eight hops.
 // Covers: F150.
 func TestHopsAreCounted(t *testing.T) {
 	b := newBench(t, 1, near)
@@ -169,10 +167,10 @@ func TestHopsAreCounted(t *testing.T) {
 	}
 }
 
-// Floods: strangers and unproven addresses get nothing, one source gets 8 entries, the last quarter is kept
-// for volumes and exec with a grant, half-open entries go after 5 s, and honest streams go on (F153).
+// Under a flood, non-members and unvalidated addresses get no entries, a source gets 8, a quarter is reserved for
+// volumes and granted exec, and half-open entries expire in 5 s.
 // Covers: F153.
-func TestFloodsLeaveRoom(t *testing.T) {
+func TestRelayTableResistsFloods(t *testing.T) {
 	b := newBench(t, 1, near)
 	relay := b.add(0x100, nil)
 	var got []*end
@@ -203,7 +201,7 @@ func TestFloodsLeaveRoom(t *testing.T) {
 		}
 	}
 	open(0x900, 1, wire.StreamLogs, false, true, 0x1ff)
-	expect("a stranger", 0)
+	expect("a non-member", 0)
 	open(0x901, 1, wire.StreamLogs, false, false, 0x1ff)
 	expect("an unproven address", 0)
 	for id := range uint32(300) {
@@ -264,10 +262,9 @@ func TestRelaysLimitBytes(t *testing.T) {
 	}
 }
 
-// Relays die one after the other while data flows: the stream finds another way and no byte is wrong or
-// missing.
+// A stream survives successive relay failures with its data intact.
 // Covers: STREAM-3, F150.
-func TestRelaysDieOnTheWay(t *testing.T) {
+func TestStreamSurvivesRelayFailures(t *testing.T) {
 	b := newBench(t, 3, link{delay: 5 * time.Millisecond, loss: 0.001})
 	const size = 16 << 20
 	var got []*end
@@ -312,8 +309,7 @@ func TestRelaysDieOnTheWay(t *testing.T) {
 	}
 }
 
-// Nothing that relays or the network see contains what was said, not even to a relay that has the cluster's
-// key: here nothing is sealed hop by hop, so the tap sees what a relay sees (F17, F154).
+// There is no hop-by-hop sealing here, so the tap sees the same bytes as a relay with the cluster key.
 // Covers: F17, F154.
 func TestRelaysSeeNoPlaintext(t *testing.T) {
 	b := newBench(t, 1, near)
@@ -343,11 +339,11 @@ func TestRelaysSeeNoPlaintext(t *testing.T) {
 		t.Fatalf("%d bytes heard, %d datagrams", len(heard), seen)
 	}
 	if !bytes.Equal(heard, bytes.Repeat(secret, 100)) {
-		t.Fatal("not what was said")
+		t.Fatal("data mismatch")
 	}
 }
 
-// talk is an endpoint that hands on what it reads.
+// talk is an endpoint that passes received data to the test.
 type talk struct {
 	s      *Stream
 	read   func([]byte)
@@ -367,8 +363,7 @@ func (e *talk) Readable(s *Stream) {
 }
 func (e *talk) Closed(_ *Stream, r Reason) { e.closed, e.reason = true, r }
 
-// A relay that has the cluster's key cannot change, invent, cut or end what it passes on without being
-// noticed: changed data and made-up ends are dropped (F17).
+// Modified data and forged closes from a relay are dropped.
 // Covers: F17.
 func TestRelaysCannotAlterOrTruncate(t *testing.T) {
 	b := newBench(t, 1, near)
@@ -387,7 +382,7 @@ func TestRelaysCannotAlterOrTruncate(t *testing.T) {
 			raw[len(raw)-1-b.random.IntN(50)] ^= 1
 			altered++
 		}
-		if b.random.IntN(50) == 0 { // an end that the source did not say
+		if b.random.IntN(50) == 0 { // a forged close
 			payload := wire.AppendStreamClose(nil, wire.StreamClose{Stream: s.ID(), Sequence: uint32(s.out.next)})
 			b.cells[0x10].mux.Receive(b.now, &Datagram{
 				Header:  wire.Header{Type: wire.TypeStreamClose, Sender: 0x80, Nonce: 0x10},
@@ -406,7 +401,7 @@ func TestRelaysCannotAlterOrTruncate(t *testing.T) {
 
 // RELAY_OFFERs and refusals by cells that have nothing to do with a stream change nothing (F154).
 // Covers: F154.
-func TestVolunteersAttractNothing(t *testing.T) {
+func TestThirdPartyCannotAttractStreams(t *testing.T) {
 	b := newBench(t, 1, near)
 	var got []*end
 	b.add(0x10, discard(t, &got))

@@ -34,8 +34,7 @@ func TestTwoFlowsShare(t *testing.T) {
 	}
 }
 
-// A keystroke comes back within 2 ms more than the round trip while a bulk stream uses up the same path,
-// whether the path has a narrow place with a deep queue or not.
+// A bulk stream on the same path adds at most 2 ms to a keystroke's round trip, even with a deep queue.
 // Covers: F151.
 func TestKeystrokesOvertakeBulk(t *testing.T) {
 	for name, l := range map[string]link{
@@ -166,7 +165,7 @@ func (*quiet) Readable(*Stream)       {}
 func (*quiet) Writable(*Stream)       {}
 func (*quiet) Closed(*Stream, Reason) {}
 
-// A reader that stops costs a window, and all together cost what was agreed; others go on (F152, bounds).
+// A stalled reader holds at most one window, total memory stays within the limit, and other streams continue.
 // Covers: F152.
 func TestMemoryIsBounded(t *testing.T) {
 	b := newBench(t, 1, link{delay: time.Millisecond})
@@ -190,7 +189,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	got[3].Readable(got[3].s)
 	b.arm(b.cells[2])
 	b.run(2*time.Second, func() bool { return got[3].got >= 4<<20 })
-	got[3].block = true // what it would read until the end costs the test its time
+	got[3].block = true // reading the rest would only slow the test
 	if got[3].got < 4<<20 {
 		t.Errorf("%d bytes after the reader went on: %+v", got[3].got, b.cells[2].mux.Stats())
 	}
@@ -212,7 +211,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	}
 }
 
-// Whatever a member sends, nothing breaks, and no stream of others is harmed beyond what dropping would do.
+// FuzzReceive checks that arbitrary messages from a member harm other streams no more than packet loss would.
 func FuzzReceive(f *testing.F) {
 	f.Add([]byte{0x11, 3, 1, 2, 3}, uint64(1))
 	f.Add(wire.AppendStreamAck(nil, wire.StreamAck{Stream: 1, Sequence: 3, Credit: 9, Selective: 5}), uint64(2))

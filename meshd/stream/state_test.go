@@ -10,8 +10,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// position is what a state means, in terms that the table does not use: whether both have agreed, how far
-// this end's CLOSE is (0 not said, 1 said, 2 acknowledged), and whether the other end's has arrived.
+// position describes a state independently of the table: whether the handshake is done, our CLOSE's progress (0 none, 1
+// sent, 2 acknowledged), and whether the peer's has arrived.
 type position struct {
 	agreed, incoming, over bool
 	local                  int
@@ -29,8 +29,7 @@ var positions = map[State]position{
 	Closed:    {over: true},
 }
 
-// expected says what an event leads to, from the rules of SPEC-REVIEW Part 1 section 16; ok is false for what
-// cannot happen.
+// expected is the reference transition function. ok is false for an impossible event.
 func expected(p position, e event) (position, bool) {
 	over := position{over: true}
 	switch e {
@@ -105,11 +104,11 @@ type oracle struct {
 	eof           bool // the reader saw it
 }
 
-// actor is an end that does what the test draws.
+// actor is an endpoint that performs random operations.
 type actor struct {
 	s      *Stream
-	out    *oracle // what it writes
-	in     *oracle // what it reads
+	out    *oracle // sent data
+	in     *oracle // received data
 	closed bool
 	reason Reason
 }
@@ -136,7 +135,7 @@ func (a *actor) read(t *rapid.T, size int) {
 	p := make([]byte, size)
 	n, err := a.s.Read(p)
 	if err == ErrClosed && a.s.State() == Closed {
-		return // cut off
+		return // aborted
 	}
 	if err != nil && err != io.EOF {
 		t.Fatal(err)
@@ -153,11 +152,10 @@ func (a *actor) read(t *rapid.T, size int) {
 	}
 }
 
-// Whatever two ends do, over a network that loses, doubles and reorders: each reads a prefix of what the
-// other wrote, the end comes exactly behind the last byte, an orderly end means that everything was read, and
-// nothing is left over. The slow oracle is a list of bytes (F152, STREAM-4).
+// Under loss, duplication and reordering, each end reads a prefix of the other's data, a normal close means that all of
+// it was read, and nothing leaks (STREAM-4).
 // Covers: F152, STREAM-4.
-func TestAnyScheduleAgainstAList(t *testing.T) {
+func TestRandomSchedulesAgainstModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		l := link{
 			delay:  time.Duration(rapid.IntRange(0, 50).Draw(t, "delay")) * time.Millisecond,
@@ -218,7 +216,7 @@ func TestAnyScheduleAgainstAList(t *testing.T) {
 	})
 }
 
-// finishSchedule reads and closes everything and looks at what is left.
+// finishSchedule drains and closes both ends and checks for leaks.
 func finishSchedule(t *rapid.T, b *bench, first *actor, second **actor, reset bool) {
 	ended := false
 	for range 3000 {

@@ -7,10 +7,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A stream that began through a relay goes straight once its ends reach each other, and loses nothing by it.
-// Where the way that looks better is none, it goes on as it was.
+// A relayed stream switches to a direct path without loss, and stays relayed if that path is broken.
 // Covers: STREAM-3.
-func TestStreamsFindTheBetterWay(t *testing.T) {
+func TestStreamSwitchesToDirectPath(t *testing.T) {
 	for name, works := range map[string]bool{"straight": true, "not so": false} {
 		t.Run(name, func(t *testing.T) {
 			b := newBench(t, 4, link{delay: 5 * time.Millisecond, rate: 1e6, queue: 100e3})
@@ -60,7 +59,7 @@ func TestStreamsFindTheBetterWay(t *testing.T) {
 
 // The second of two relays dies, and the first one passes the stream on through another as soon as it knows.
 // Covers: STREAM-3, F150.
-func TestRelaysChooseAnew(t *testing.T) {
+func TestRelayReroutes(t *testing.T) {
 	b := newBench(t, 5, near)
 	var got []*end
 	b.add(0x10, discard(t, &got))
@@ -87,10 +86,9 @@ func TestRelaysChooseAnew(t *testing.T) {
 	}
 }
 
-// A relay, which has the cluster's key and so can speak as either end, resets a stream and calls it orderly:
-// the reader does not take what it has for everything (F17).
+// A forged RST with a normal reason must not look like EOF.
 // Covers: F17, F152.
-func TestAResetIsNoOrderlyEnd(t *testing.T) {
+func TestResetIsNotEOF(t *testing.T) {
 	b := newBench(t, 1, near)
 	var got []*end
 	b.add(0x10, discard(t, &got))
@@ -110,9 +108,9 @@ func TestAResetIsNoOrderlyEnd(t *testing.T) {
 	}
 }
 
-// The daemon of the other end was restarted: the stream ends with that as its reason, and soon.
+// A peer restart promptly closes the stream with that reason.
 // Covers: F152.
-func TestRestartsAreTold(t *testing.T) {
+func TestPeerRestartClosesStream(t *testing.T) {
 	b := newBench(t, 1, near)
 	var got []*end
 	b.add(0x10, discard(t, &got))
@@ -127,11 +125,10 @@ func TestRestartsAreTold(t *testing.T) {
 	}
 }
 
-// The same after an outage in which the end that opened the stream began to ask: its STREAM_OPEN begins a
-// stream in the other's new life, with another key. That is no sign of life of the old one (it held `cp` for
-// a minute).
+// A keepalive STREAM_OPEN can start a new stream on the restarted peer. Its different key must close the old stream
+// instead of keeping it alive.
 // Covers: F152.
-func TestRestartsAreToldAlsoToWhoAsked(t *testing.T) {
+func TestPeerRestartDuringKeepalive(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		outage time.Duration

@@ -18,8 +18,7 @@ func virtualHours(short int) time.Duration {
 	return time.Duration(short) * time.Hour
 }
 
-// TestNoFalseDeaths runs healthy clusters over bad networks: nobody may be declared DEAD, and
-// every accusation must have been refuted in the end.
+// On lossy networks, no healthy cell is declared DEAD and every suspicion is refuted.
 // Covers: F62.
 func TestNoFalseDeaths(t *testing.T) {
 	for _, c := range []struct {

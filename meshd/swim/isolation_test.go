@@ -9,7 +9,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// answerAll answers what was asked, but for the one that is silent.
+// answerAll responds to all probes except those to silent.
 func (b *bench) answerAll(silent wire.CellID) {
 	for _, m := range b.take() {
 		switch {
@@ -31,10 +31,10 @@ func (b *bench) pass(d time.Duration, silent wire.CellID) {
 	}
 }
 
-// While the cell takes itself for the one that is cut off it claims nothing, and forgets nothing either: what
-// it knows is what tells it so. When it does not any more, what is overdue is claimed at once (F64, F66).
+// An isolated cell publishes no suspicions but keeps them, and publishes the overdue ones once it is no longer
+// isolated.
 // Covers: F66.
-func TestMutedVerdictsKeepTheirEvidence(t *testing.T) {
+func TestMutedDetectorKeepsSuspicions(t *testing.T) {
 	b := newBench(peerA, peerB, peerC)
 	muted := true
 	b.options.Muted = func(clock.Instant) bool { return muted }
@@ -61,10 +61,9 @@ func TestMutedVerdictsKeepTheirEvidence(t *testing.T) {
 	}
 }
 
-// A DEAD cell is probed now and then, but not at an address where another one answers: that one would take it
-// for its own (F26).
+// A DEAD cell is not probed at an address that a live member now uses.
 // Covers: F26.
-func TestNobodyWritesToTheSuccessorOfADeadCell(t *testing.T) {
+func TestDeadCellNotProbedAtReusedAddress(t *testing.T) {
 	probes := func(taken bool) (count int) {
 		b := newBench(peerA, peerB, peerC)
 		b.pass(5*time.Second, 0)

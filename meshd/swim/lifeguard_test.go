@@ -10,10 +10,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A cell that doubts itself waits longer before it says that others are dead: everything but the one
-// extension grows with its multiplier (F62 e).
+// All timeouts except the extension scale with the Lifeguard multiplier.
 // Covers: F62.
-func TestPatienceGrowsWithTheDoubtInOneself(t *testing.T) {
+func TestTimeoutsScaleWithHealth(t *testing.T) {
 	b := newBench(peerA, peerB, peerC)
 	p := b.peer(peerA)
 	for doubt := 1; doubt <= healthMax; doubt++ {
@@ -44,10 +43,9 @@ func TestPatienceGrowsWithTheDoubtInOneself(t *testing.T) {
 	}
 }
 
-// A loop that ran late costs trust in oneself, and every scheduled probe that is answered gives some back
-// (F62 e).
+// Late ticks worsen the health score, and answered probes improve it.
 // Covers: F62.
-func TestLateTicksCostTrust(t *testing.T) {
+func TestLateTicksWorsenHealth(t *testing.T) {
 	b := newBench(peerA)
 	answered := func() {
 		ping := b.probe(t)
@@ -84,9 +82,8 @@ func TestLateTicksCostTrust(t *testing.T) {
 	}
 }
 
-// Whom this cell has no way to, through no fault of theirs, it accuses of nothing (F36).
 // Covers: F36.
-func TestOutOfReachBehindARouterProvesNothing(t *testing.T) {
+func TestNoSuspicionWithoutPathThroughNAT(t *testing.T) {
 	b := newBench(peerA, peerB, peerC)
 	b.options.MayAccuse = func(_ clock.Instant, m *overlay.Member) bool { return m.ID != peerB }
 	b.pass(time.Minute, peerB)

@@ -68,7 +68,7 @@ func newBench(ids ...wire.CellID) *bench {
 	return b
 }
 
-// take returns and forgets what was sent.
+// take returns and clears the sent messages.
 func (b *bench) take() []message {
 	sent := b.sent
 	b.sent = nil
@@ -95,10 +95,10 @@ func (b *bench) probe(t *testing.T) message {
 	return message{}
 }
 
-// TestPingIsNoObservation: forged PINGs with an address change nothing; a PONG to an outstanding
-// nonce counts once, a PONG to no question never.
+// TestOnlyPongsReportObservedAddress: forged PINGs with an address change nothing; a PONG to an outstanding nonce
+// counts once, a PONG to no question never.
 // Covers: F23.
-func TestPingIsNoObservation(t *testing.T) {
+func TestOnlyPongsReportObservedAddress(t *testing.T) {
 	b := newBench(peerA)
 	lie := wire.AppendPing(nil, netip.MustParseAddrPort("203.0.113.9:4444"))
 	for nonce := range uint32(50) {
@@ -134,7 +134,7 @@ func TestPingReportsOnlyFreshAddresses(t *testing.T) {
 	}
 	m := b.members.Get(peerA)
 	m.SourceHeard = b.now.Add(-observationLifetime - time.Second)
-	b.receive(peerB, wire.TypePing, 1, wire.AppendPing(nil, netip.AddrPort{})) // a stranger changes nothing
+	b.receive(peerB, wire.TypePing, 1, wire.AppendPing(nil, netip.AddrPort{})) // an unknown peer changes nothing
 	b.take()
 	ping = b.probe(t)
 	if observed, _ := wire.ParsePing(ping.payload); observed.IsValid() {
@@ -142,7 +142,7 @@ func TestPingReportsOnlyFreshAddresses(t *testing.T) {
 	}
 }
 
-// TestPingIsAnswered: also a stranger's, with its source address, never with more bytes than came.
+// Any PING is answered with its source address and no amplification.
 func TestPingIsAnswered(t *testing.T) {
 	b := newBench(peerA)
 	payload := wire.AppendPing(nil, netip.AddrPort{})
@@ -236,10 +236,9 @@ func TestRefusalIsNoEvidence(t *testing.T) {
 	}
 }
 
-// TestNobodySpeaksForAnother: PINGs and any other datagrams of a DEAD cell are answered with its
-// register, at most twice a second, and never with an ALIVE.
+// A DEAD cell that sends anything gets its status at most twice per second, and is never marked ALIVE by another cell.
 // Covers: F64.
-func TestNobodySpeaksForAnother(t *testing.T) {
+func TestOnlyDeadCellCanRefute(t *testing.T) {
 	b := newBench(peerA, peerB)
 	verdict := state.CellStatus{Life: state.Dead, Incarnation: 3, Claimants: []wire.CellID{peerB}}
 	b.StatusChanged(b.now, peerA, verdict)
@@ -256,8 +255,7 @@ func TestNobodySpeaksForAnother(t *testing.T) {
 	}
 }
 
-// TestRefutation: every accusation of self is answered with a higher incarnation, a stale register
-// with the present one, GONE with nothing.
+// A suspicion is answered with a higher incarnation, a stale status with the current one, and GONE not at all.
 // Covers: F63.
 func TestRefutation(t *testing.T) {
 	status := func(life state.Life, incarnation uint32) state.CellStatus {
@@ -297,7 +295,7 @@ func TestRefutation(t *testing.T) {
 	}
 }
 
-// TestOnlyPredecessorsJoinAtOnce: a cell far away on the ring does not probe on hearsay.
+// A cell far away on the ring does not immediately probe another cell's suspect.
 // Covers: F62.
 func TestOnlyPredecessorsJoinAtOnce(t *testing.T) {
 	var ids []wire.CellID
@@ -328,10 +326,9 @@ func TestOnlyPredecessorsJoinAtOnce(t *testing.T) {
 	}
 }
 
-// TestOnlookerLooksInTheEnd: a cell that only heard of a suspicion looks for itself when it is
-// overdue and nobody has declared the target DEAD, and still claims nothing on hearsay.
+// An uninvolved cell probes an overdue suspect itself before it reports anything.
 // Covers: F62.
-func TestOnlookerLooksInTheEnd(t *testing.T) {
+func TestOverdueSuspicionTriggersProbe(t *testing.T) {
 	var ids []wire.CellID
 	for id := wire.CellID(200); id <= 2000; id += 100 {
 		ids = append(ids, id)
@@ -383,8 +380,7 @@ func TestQuietAfterAPause(t *testing.T) {
 	}
 }
 
-// TestNoAddressNoVerdict: a member that this cell has no address for is neither probed nor accused.
-func TestNoAddressNoVerdict(t *testing.T) {
+func TestMemberWithoutAddressIsNotSuspected(t *testing.T) {
 	b := newBench(peerA, peerB)
 	b.members.Get(peerA).Address = netip.AddrPort{}
 	suspicionReport := state.CellStatus{Life: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{peerB}}
@@ -430,8 +426,8 @@ func TestDetectorAllocatesNothing(t *testing.T) {
 	}
 }
 
-// TestTimingKeepsThePromise adds up the constants: worst case from crash to DEAD without loss.
-func TestTimingKeepsThePromise(t *testing.T) {
+// TestWorstCaseDetectionTime adds up the constants: worst case from crash to DEAD without loss.
+func TestWorstCaseDetectionTime(t *testing.T) {
 	if worst := slotInterval + probeTimeoutMin + suspicionTimeout; worst > 7500*time.Millisecond {
 		t.Errorf("without confirmations %v, promised 7.5 s", worst)
 	}

@@ -14,8 +14,7 @@ func (w *world) successorOf(c *simulated) *simulated {
 	return w.byID[c.members.Successor(c.id, nil).ID]
 }
 
-// TestIdleTraffic counts what an idle cluster says: one PING and one PONG per second and cell, sent
-// and received, make four.
+// An idle cell sends and receives one PING and one PONG per second.
 // Covers: F60.
 func TestIdleTraffic(t *testing.T) {
 	for _, n := range []int{2, 3, 50} {
@@ -33,7 +32,7 @@ func TestIdleTraffic(t *testing.T) {
 	}
 }
 
-// TestIdleDetectorSleeps holds that the deadline is exact: a cell wakes once a second for its probe.
+// An idle cell wakes only once per second.
 func TestIdleDetectorSleeps(t *testing.T) {
 	w := newWorld(8, 3, 0)
 	w.run(10 * time.Second)
@@ -77,10 +76,9 @@ func TestDesignatedProber(t *testing.T) {
 	}
 }
 
-// TestAccuserDiesToo kills the victim and, as soon as it has accused, the first accuser; then the
-// first two; then all five ring predecessors together with the victim.
+// A crash is detected even if its first reporters also die.
 // Covers: F62.
-func TestAccuserDiesToo(t *testing.T) {
+func TestReporterDiesToo(t *testing.T) {
 	for _, kill := range []int{1, 2, 3} {
 		for seed := range uint64(10) {
 			w := newWorld(seed+100, 20, 0)
@@ -158,9 +156,9 @@ func TestMassDeath(t *testing.T) {
 	}
 }
 
-// TestAccusedRefutesBeforeDead makes one cell unreachable for the time it takes to be accused.
+// A cell that is unreachable just long enough to be suspected refutes in time.
 // Covers: F63.
-func TestAccusedRefutesBeforeDead(t *testing.T) {
+func TestSuspectRefutesBeforeDead(t *testing.T) {
 	for seed := range uint64(20) {
 		w := newWorld(seed+300, 10, 0.2)
 		w.run(10 * time.Second)
@@ -179,14 +177,13 @@ func TestAccusedRefutesBeforeDead(t *testing.T) {
 		}
 		for _, write := range w.writes {
 			if write.status.Life == state.Alive && write.by != write.target {
-				t.Errorf("seed %d: %v: somebody spoke for another", seed, write)
+				t.Errorf("seed %d: %v: a cell refuted for another", seed, write)
 			}
 		}
 	}
 }
 
-// TestDeafCell drops all inbound traffic of one of five cells: it must be declared DEAD once, say
-// nothing about anybody, and come back when the rule is removed.
+// A cell whose inbound traffic is dropped is declared DEAD once, reports no other cell, and recovers afterwards.
 // Covers: F64.
 func TestDeafCell(t *testing.T) {
 	for seed := range uint64(10) {
@@ -197,7 +194,7 @@ func TestDeafCell(t *testing.T) {
 		deafened := w.now
 		w.run(10 * time.Minute)
 		deaths := map[uint32]int{}
-		// F62 c: it was heard all the time, which buys one extension.
+		// It kept sending, which earns one extension.
 		if all := w.deaths(deaf.id); len(all) > 0 && all[0].at.Sub(deafened) < suspicionFloor+extension {
 			t.Errorf("seed %d: DEAD after %v although it was heard", seed, all[0].at.Sub(deafened))
 		}
@@ -237,7 +234,7 @@ func TestDeafCell(t *testing.T) {
 	}
 }
 
-// TestOneWayDropBetweenTwo: helpers see both ends, so nobody writes anything.
+// Indirect probes succeed, so no status is written.
 // Covers: F64.
 func TestOneWayDropBetweenTwo(t *testing.T) {
 	for from := range 5 {
@@ -282,10 +279,9 @@ func TestPartitionHeals(t *testing.T) {
 	}
 }
 
-// TestThirdDeathNeedsTwoAccusers: a cell that died twice in ten minutes is not declared DEAD again on
-// the word of one.
+// A third death within ten minutes needs two reporters.
 // Covers: F64.
-func TestThirdDeathNeedsTwoAccusers(t *testing.T) {
+func TestThirdDeathNeedsTwoReporters(t *testing.T) {
 	w := newWorld(13, 5, 0)
 	w.run(5 * time.Second)
 	c, victim := w.cells[0], w.cells[1]
@@ -315,9 +311,9 @@ func TestThirdDeathNeedsTwoAccusers(t *testing.T) {
 	}
 }
 
-// TestPausedDetectorAccusesNobody stops one cell as SIGSTOP does and lets it go on.
+// TestSuspendedDetectorReportsNothing stops one cell as SIGSTOP does and lets it go on.
 // Covers: F65.
-func TestPausedDetectorAccusesNobody(t *testing.T) {
+func TestSuspendedDetectorReportsNothing(t *testing.T) {
 	for seed := range uint64(20) {
 		w := newWorld(seed+700, 8, 0)
 		w.run(10*time.Second + time.Duration(seed)*37*time.Millisecond)

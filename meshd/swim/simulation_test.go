@@ -207,7 +207,7 @@ func (c *simulated) claim(now clock.Instant, target wire.CellID, s state.CellSta
 	c.merge(now, target, state.AppendCellStatus(nil, s), true)
 }
 
-// merge joins a value. What is new to the others is spread: an own write, and a union of two.
+// merge joins a value, and spreads it if it is a local write or a new union.
 func (c *simulated) merge(now clock.Instant, target wire.CellID, value []byte, own bool) {
 	joined := value
 	if old := c.status[target]; old != nil {

@@ -10,8 +10,8 @@ import (
 	"colloid.net/ipc/invoke"
 )
 
-// An invocation whose client's server closes while the reactor is busy ends at once, and does not look at what the
-// reactor fills in for it later. The race detector is the judge of the second.
+// A cancelled invocation returns at once and does not read results that the reactor writes later. The race detector
+// checks the latter.
 func TestACanceledInvocationLeavesTheReactorAlone(t *testing.T) {
 	r := startDaemon(t)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -26,5 +26,5 @@ func TestACanceledInvocationLeavesTheReactorAlone(t *testing.T) {
 	if response.Errno != api.ErrorBusy || !strings.Contains(response.Text, "stopping") {
 		t.Errorf("%+v", response)
 	}
-	time.Sleep(100 * time.Millisecond) // until the reactor has done what was posted, for the same reason
+	time.Sleep(100 * time.Millisecond) // let the reactor run, again without synchronizing
 }

@@ -42,14 +42,13 @@ func refusedWith(t *testing.T, err error, errno uint16, text string) {
 	}
 }
 
-// TestInvocationsReachOtherCells: a cell without an instance asks one that has it, and gives back whatever
-// comes of it: output, trap, deadline, and why there is nobody.
+// A forwarded invocation returns the remote output, trap, timeout or error.
 // Covers: F144.
 func TestInvocationsReachOtherCells(t *testing.T) {
 	a, b, target := pair(t)
 	a.elsewhere(target)
 	_, err := a.invoke("w", "f", "x")
-	refusedWith(t, err, api.ErrorNotFound, "no workload is named \"w\"") // b has none any more, and nobody knows it
+	refusedWith(t, err, api.ErrorNotFound, "no workload is named \"w\"") // b's instance is gone and the workload is unknown
 	f := b.connectWorker("wasm.w", 0, 0)
 	f.hello()
 	b.connected("w")
@@ -103,10 +102,10 @@ func TestInvocationsReachOtherCells(t *testing.T) {
 	waitIdle(t, a, b)
 }
 
-// TestAnotherCellServesWhileTheOwnInstanceCannot: while the instance here starts, or has as much to do as it takes,
-// one elsewhere does the invocation; without one the reason says which of the two it is, and where.
+// Invocations are forwarded while the local instance is starting or busy. With no alternative, the error names the
+// state and the cell.
 // Covers: F144.
-func TestAnotherCellServesWhileTheOwnInstanceCannot(t *testing.T) {
+func TestForwardWhenLocalInstanceUnavailable(t *testing.T) {
 	a, b, target := pair(t)
 	own := a.connectWorker("wasm.w", 0, 0) // no Hello yet: it starts
 	a.elsewhere(target)
@@ -159,7 +158,7 @@ func TestAnotherCellServesWhileTheOwnInstanceCannot(t *testing.T) {
 	waitIdle(t, a, b)
 }
 
-// TestAForwardedCallRunsOnce: when the worker ends under it, no other cell is asked: it may have had effects.
+// A call whose worker exits is not retried, since it may have had side effects.
 // Covers: F144.
 func TestAForwardedCallRunsOnce(t *testing.T) {
 	a, b, target := pair(t)
@@ -181,8 +180,7 @@ func TestAForwardedCallRunsOnce(t *testing.T) {
 	waitIdle(t, a, b)
 }
 
-// TestForwardedCallsAreBounded: what is no request ends its stream and is forgotten, and a cell takes
-// forwardsMax at a time.
+// Malformed requests close their stream, and at most forwardsMax calls run at once.
 // Covers: F144.
 func TestForwardedCallsAreBounded(t *testing.T) {
 	a, b, target := pair(t)
@@ -218,9 +216,8 @@ func TestForwardedCallsAreBounded(t *testing.T) {
 	b.inspect(func(*cell.Cell) { b.proxy.serving = 0 })
 }
 
-// TestAWorkerThatDoesNotAnswerIsGivenUp: expire answers for it.
 // Covers: F144.
-func TestAWorkerThatDoesNotAnswerIsGivenUp(t *testing.T) {
+func TestUnresponsiveWorkerTimesOut(t *testing.T) {
 	r := startDaemon(t)
 	f := r.connectWorker("wasm.w", 0, 0)
 	f.hello()

@@ -10,8 +10,7 @@ import (
 	"colloid.net/ipc/invoke"
 )
 
-// FuzzParseForwarded holds the answer of another cell to an invocation: what a caller is told is a result that parses, or
-// one line that names workload and cell.
+// FuzzParseForwarded checks that the result is either a valid outcome or a one-line error naming the workload and cell.
 func FuzzParseForwarded(f *testing.F) {
 	f.Add(invoke.AppendOutcome([]byte{0, 0}, &invoke.Result{Output: []byte("x")}))
 	f.Add([]byte{0})

@@ -4,8 +4,7 @@ import (
 	"testing"
 )
 
-// TestAWorkerThatNoListNamesIsForgotten: a runnerd that has lost count of what is gone lists what there is.
-func TestAWorkerThatNoListNamesIsForgotten(t *testing.T) {
+func TestUnlistedWorkerIsDropped(t *testing.T) {
 	r := startDaemon(t)
 	one, two := r.connectWorker("wasm.one", 0, 0), r.connectWorker("wasm.two", 1, 0)
 	w := r.proxy

@@ -76,7 +76,7 @@ func TestModulesOpenStreamsToOtherCells(t *testing.T) {
 	}
 	a.elsewhere()
 	if _, errno := caller.callThrough("w", "f", "x"); errno != invoke.ErrorNotFound {
-		t.Errorf("nobody has it: errno %d", errno)
+		t.Errorf("no instance: errno %d", errno)
 	}
 	b.elsewhere(target) // b itself
 	local := b.connectWorker("wasm.local", 1, workload.CapabilityStreams)
@@ -156,7 +156,7 @@ func TestModuleStreamsNeedTheirCapabilityAndEndWithTheirWorker(t *testing.T) {
 			t.Fatalf("%+v, %v", body, err)
 		}
 	}
-	// What waits when the worker ends is ended with it, on both cells.
+	// Pending operations are cancelled on both cells when the worker exits.
 	read = invoke.ReadStream(5, 10)
 	read.ID = 80
 	_ = f.conn.Send(read)

@@ -151,9 +151,9 @@ func TestInvocationsGoToAConnectedWorker(t *testing.T) {
 	refused("w", api.ErrorNotFound, "no workload is named \"w\"")
 }
 
-// TestAWorkerThatEndsOrLiesCostsItsConnectionOnly: what waits for it is answered, others go on.
+// A worker that exits or misbehaves fails only its own invocations.
 // Covers: F142.
-func TestAWorkerThatEndsOrLiesCostsItsConnectionOnly(t *testing.T) {
+func TestWorkerFailureIsIsolated(t *testing.T) {
 	r := startDaemon(t)
 	good := r.connectWorker("wasm.good", 1, 0)
 	good.hello()
@@ -193,7 +193,7 @@ func TestAWorkerThatEndsOrLiesCostsItsConnectionOnly(t *testing.T) {
 	}
 }
 
-// flood asks for more at a time than a worker ever has under way, without reading answers.
+// flood exceeds the concurrent request limit without reading responses.
 func (f *fakeWorker) flood() {
 	for id := range uint64(5000) {
 		if f.conn.Send(&invoke.Request{ID: id, Operation: invoke.OperationSnapshot}) != nil {
@@ -203,7 +203,7 @@ func (f *fakeWorker) flood() {
 	f.conn.Close() // all were served in time: no harm done
 }
 
-// TestCapabilitiesAndRatesHoldAtMeshd: a worker that was taken over gets no more than its workload.
+// A compromised worker cannot exceed its workload's capabilities or rates.
 // Covers: F19.
 func TestCapabilitiesAndRatesHoldAtMeshd(t *testing.T) {
 	r := startDaemon(t)
@@ -253,9 +253,8 @@ func TestCapabilitiesAndRatesHoldAtMeshd(t *testing.T) {
 	}
 }
 
-// TestAWorkerThatIsStoppedGivesTheResultsOfWhatItHas: an instance that is being stopped is chosen no more, and
-// the calls it had been sent get their results as long as its connection lasts.
-func TestAWorkerThatIsStoppedGivesTheResultsOfWhatItHas(t *testing.T) {
+// A stopping instance gets no new calls but completes its pending ones.
+func TestStoppingWorkerCompletesPendingCalls(t *testing.T) {
 	r := startDaemon(t)
 	f := r.connectWorker("wasm.x", 0, 0)
 	f.hello()

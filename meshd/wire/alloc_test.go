@@ -6,8 +6,7 @@ import (
 	"testing"
 )
 
-// TestNoAllocations holds every appender and parser to zero heap allocations, given a buffer to
-// append to and, for deltas, a Record that is used again.
+// No appender or parser allocates, given a buffer and a reused Record.
 // Covers: RES-1.
 func TestNoAllocations(t *testing.T) {
 	failed := false

@@ -6,8 +6,7 @@ import (
 	"testing"
 )
 
-// Each fuzz target holds one family of messages to F22: no panic on any bytes, and what is accepted
-// encodes to the very same bytes, so that a message has one form only.
+// same checks that accepted input re-encodes to identical bytes.
 
 func same(t *testing.T, in, out []byte) {
 	t.Helper()
@@ -102,7 +101,7 @@ func FuzzState(f *testing.F) {
 		var r Record
 		for rest := b; len(rest) > 0; records-- {
 			if rest, err = NextStateRecord(rest, &r); err != nil {
-				t.Fatalf("CheckState accepted what NextStateRecord rejects: %v", err)
+				t.Fatalf("CheckState accepted a payload that NextStateRecord rejects: %v", err)
 			}
 			out = AppendStateRecord(out, &r)
 			entries := 0
@@ -137,7 +136,7 @@ func FuzzAntiEntropy(f *testing.F) {
 	f.Fuzz(func(t *testing.T, kind uint8, b []byte) {
 		switch kind {
 		case 0:
-			// 72 and 73 dots fit only an open wire; the appender is for sealed ones.
+			// 72 and 73 dots fit only in unsealed datagrams.
 			if begin, err := ParseBegin(b); err == nil && len(begin.Vector) <= BeginVectorMax*DotSize {
 				same(t, b, AppendBegin(nil, begin))
 			}

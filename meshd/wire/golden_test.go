@@ -8,8 +8,7 @@ import (
 	"testing"
 )
 
-// The golden bytes below are written by hand from SPEC-REVIEW Part 1 section 3.2 and specification
-// section 3.5. They hold the layouts: a change here is a change of the protocol.
+// The golden bytes are written by hand. Changing them changes the protocol.
 
 func unhex(t testing.TB, text string) []byte {
 	t.Helper()
@@ -85,8 +84,6 @@ func TestHeaderIsSixteenBytes(t *testing.T) {
 	}
 }
 
-// TestGoldenPayloads holds the layout of every message; F21 is PUNCH_REQ with the nonce
-// behind the contact, F24 is VOL_REPL_REQ.
 // Covers: F21, F24.
 func TestGoldenPayloads(t *testing.T) {
 	merkle := MerkleRange{Depth: 7, Prefix: 0x55, Levels: 1}
@@ -141,8 +138,7 @@ func TestGoldenPayloads(t *testing.T) {
 	}
 }
 
-// TestSizes holds the arithmetic of SPEC-REVIEW Part 1 section 7.1: the largest of everything
-// still fits beside the trailer.
+// The largest form of each message fits in a sealed datagram.
 // Covers: F43, F44.
 func TestSizes(t *testing.T) {
 	record := &Record{Name: bytes.Repeat([]byte("n"), NameMax), EntryCount: 1}

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// FuzzParseCellID: an id has one form (F61), for the store and for people.
+// FuzzParseCellID checks that an ID has one canonical form.
 func FuzzParseCellID(f *testing.F) {
 	for _, text := range []string{CellID(1).String(), strings.Repeat("0", 16), strings.Repeat("f", 16), "0A00000000000000", ""} {
 		f.Add(text)

@@ -48,8 +48,7 @@ func drawRecord(t *rapid.T, entriesMax int) *Record {
 	return r
 }
 
-// TestParseOfAppendIsIdentity is the other half of what the fuzz targets hold: whatever valid
-// thing is sent arrives as it was, whatever lies in the buffer before it.
+// Every valid message round-trips, regardless of the buffer's existing contents.
 // Covers: F22.
 func TestParseOfAppendIsIdentity(t *testing.T) {
 	prefix := []byte("before")

@@ -56,7 +56,7 @@ func TestUnknownVersionAndTypeAreToldApart(t *testing.T) {
 		switch err {
 		case nil:
 			if !LooksLike(test.datagram) {
-				t.Errorf("%s: LooksLike rejects what ParseHeader accepts", test.name)
+				t.Errorf("%s: LooksLike rejects a datagram that ParseHeader accepts", test.name)
 			}
 		case ErrShort, ErrLong, ErrVersion, ErrType:
 			if LooksLike(test.datagram) {
@@ -382,7 +382,7 @@ func TestRestRejects(t *testing.T) {
 		t.Errorf("PING_REQ_ACK with reachable 2: %v", err)
 	}
 	if _, err := ParseRelayOffer(make([]byte, 20)); err != ErrCell {
-		t.Errorf("RELAY_OFFER of nobody: %v", err)
+		t.Errorf("RELAY_OFFER with a reserved ID: %v", err)
 	}
 	if _, err := ParseGatewayClaim(make([]byte, 18)); err != ErrAddress {
 		t.Errorf("GW_CLAIM of no address: %v", err)
@@ -407,7 +407,7 @@ func TestCellIDForm(t *testing.T) {
 	}
 }
 
-func TestAppendersPanicOnWhatNobodyAccepts(t *testing.T) {
+func TestAppendersPanicOnInvalidMessages(t *testing.T) {
 	many := deltaRecord()
 	many.EntryCount, many.Entries = 0, nil
 	broken := deltaRecord()
@@ -418,7 +418,7 @@ func TestAppendersPanicOnWhatNobodyAccepts(t *testing.T) {
 		"header, payload too long": func() {
 			AppendHeader(nil, Header{Type: TypePing, PayloadLength: PayloadMax + 1, Sender: actorA, Nonce: 0})
 		},
-		"contact of nobody":       func() { AppendContact(nil, Contact{}) },
+		"zero contact":            func() { AppendContact(nil, Contact{}) },
 		"delta without entry":     func() { AppendDelta(nil, many) },
 		"record out of context":   func() { AppendStateRecord(nil, broken) },
 		"vector too long":         func() { AppendBegin(nil, Begin{Vector: largeVector(72)}) },

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// What a relay adds leaves no datagram too long, and everything comes back as it was (F36, RES-2).
+// A relay header fits on the largest datagram and round-trips (RES-2).
 // Covers: F36.
 func TestRelayHeadFitsEveryDatagram(t *testing.T) {
 	if RelayHeadSize+HeaderSize+SealedPayloadMax+TrailerSize != DatagramMax {

@@ -1,5 +1,5 @@
-// Package backend defines what runnerd's supervisor shares with the runtime classes in the packages below: a Job
-// describes one launch, a Backend completes it, and a Run is the handle to the resulting processes.
+// Package backend defines the interface between runnerd's supervisor and the runtime classes. A Job describes one
+// launch, a Backend completes it, and a Run is the handle to the resulting processes.
 package backend
 
 import (
@@ -12,7 +12,7 @@ import (
 
 // Backend prepares the program that a shim executes. Its methods are called concurrently for different instances.
 type Backend interface {
-	// Fetch downloads what the job needs. It may take minutes, so it does not occupy a launch slot.
+	// Fetch downloads the job's image or module. It may take minutes, so it does not occupy a launch slot.
 	Fetch(ctx context.Context, job *Job, progress func(string)) error
 	// Prefetch downloads and compiles at low priority. It must not evict anything that the instances here use.
 	Prefetch(ctx context.Context, job *Job, here []InstanceID) error

@@ -23,8 +23,7 @@ import (
 	"colloid.net/workload"
 )
 
-// Job is one launch, or one further process in a running instance, on a goroutine of its own. It
-// holds copies: nothing in it is shared with the supervisor's goroutine but what never changes.
+// Job is one launch or exec, run on its own goroutine. It shares only immutable data with the supervisor.
 type Job struct {
 	Backend Backend
 	Release func(directory string)
@@ -36,7 +35,7 @@ type Job struct {
 	Group   string
 	Limits  cgroup.Limits
 	Files   []workload.File // of its environment
-	Secrets []string        // its variables, which no file may hold
+	Secrets []string        // must never be written to disk
 	Image   image.Config    // of a container, after fetch
 	Cell    uint64
 	// Its own addresses, after prepare; invalid = it has the cell's.
@@ -68,14 +67,14 @@ func (j *Job) Run(ctx context.Context) (shim.Started, error) {
 	return started, err
 }
 
-// giveUp cleans up behind a launch that did not come to its shim.
+// giveUp cleans up after a launch that failed before starting its shim.
 func (j *Job) giveUp(err error) error {
 	j.closeExtra()
 	j.Release(j.Config.Directory)
 	return err
 }
 
-// closeExtra closes what the workload inherits and has, or will never have.
+// closeExtra closes runnerd's copies of the extra descriptors.
 func (j *Job) closeExtra() {
 	for _, file := range j.Config.Extra {
 		file.Close()
@@ -83,7 +82,7 @@ func (j *Job) closeExtra() {
 	j.Config.Extra = nil
 }
 
-// abandon makes sure that nothing of a failed launch runs.
+// abandon kills any processes of a failed launch.
 func (j *Job) abandon(launched procfs.Process) {
 	_ = launched.Signal(unix.SIGKILL)
 	launched.Wait(time.Second, nil)
@@ -117,7 +116,7 @@ func ReportProgress(progress func(string)) func(image.Progress) {
 	}
 }
 
-// InstanceID names an instance on this host (F74). It is comparable.
+// InstanceID identifies an instance on this host. It is comparable.
 type InstanceID struct {
 	KeyHash uint64
 	Slot    uint16
@@ -129,7 +128,7 @@ func (id InstanceID) String() string {
 	return fmt.Sprintf("%016x-%d-%016x", id.KeyHash, id.Slot, id.Digest)
 }
 
-// ParseInstanceID accepts exactly what String prints.
+// ParseInstanceID is the inverse of InstanceID.String.
 func ParseInstanceID(name string) (InstanceID, bool) {
 	parts := strings.Split(name, "-")
 	if len(parts) != 3 {

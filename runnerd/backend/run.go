@@ -26,7 +26,7 @@ type Run struct {
 	Shim       procfs.Process
 	Groups     *cgroup.Manager
 	Group      string
-	Release    func(directory string) // undoes what the backend made on the host
+	Release    func(directory string) // releases the backend's host resources
 	StopSignal unix.Signal            // asks the workload to exit
 	OOMKills   uint32                 // of the group when it was removed
 }
@@ -54,7 +54,7 @@ func (r *Run) Settle() (code int, reason string) {
 	return ReadExit(r.Directory, r.Process)
 }
 
-// clean kills what is left of the workload's processes and removes its control group.
+// clean kills any remaining processes and removes the cgroup.
 func (r *Run) clean() {
 	if group := r.GroupPath(); len(group) > 0 {
 		KillGroup(group)
@@ -70,12 +70,12 @@ func (r *Run) clean() {
 	r.Release(r.Directory)
 }
 
-// KillGroup ends all processes of a control group.
+// KillGroup kills all processes in a cgroup.
 func KillGroup(group cgroup.Group) {
 	if group.Kill() {
 		return
 	}
-	// Before Linux 5.14, and with version 1 alone: nobody forks while they are killed one by one.
+	// Without cgroup.kill, freeze first so that processes cannot fork while being killed.
 	_ = group.Freeze()
 	defer func() { _ = group.Thaw() }()
 	for _, pid := range group.Members() {
@@ -118,7 +118,7 @@ func parseExit(r record.Record, boot string, p procfs.Process) (code int, reason
 	return int(number), r.Get("reason")
 }
 
-// exitCodeMax is the greatest of a process; 128+n stands for signal n.
+// exitCodeMax is the highest valid exit code.
 const exitCodeMax = 255
 
 // ReadExit returns the exit status that the shim recorded for p.
@@ -131,8 +131,7 @@ func ReadExit(directory string, p procfs.Process) (code int, reason string) {
 	return code, reason
 }
 
-// Await waits while a shim is at work whose workload does not run yet, or no longer, and reads what it
-// wrote down. It reports whether the workload runs.
+// Await waits for a shim that is starting or finishing its workload, and reports whether the workload is running.
 func (r *Run) Await() bool {
 	for deadline := time.Now().Add(shimPatience); ; time.Sleep(10 * time.Millisecond) {
 		locked := shim.Locked(r.Directory)
@@ -182,14 +181,13 @@ func StopOrphan(found shim.Found) {
 		_ = found.Workload.Signal(unix.SIGTERM)
 		found.Workload.Wait(orphanGrace, nil)
 	}
-	_ = found.Shim.Signal(unix.SIGSTOP) // it stays the parent of what is left until that is found
+	_ = found.Shim.Signal(unix.SIGSTOP) // keep it as the parent until its descendants are found
 	procfs.Tree{Session: found.Workload.PID, Root: found.Workload, Adopter: found.Shim, Keep: found.Shim.PID}.Kill()
 	_ = found.Shim.Signal(unix.SIGKILL)
 	found.Shim.Wait(time.Second, nil)
 }
 
-// wasmReason finds what a worker said last about why it ends. The module may have written such a line
-// itself: it is shown to people and decides nothing.
+// wasmReason returns a worker's last logged exit reason. The module can forge it, so it is for display only.
 func wasmReason(directory, otherwise string) string {
 	file, err := os.OpenFile(filepath.Join(directory, shim.FileLog), os.O_RDONLY|unix.O_NOFOLLOW, 0)
 	if err != nil {
@@ -207,7 +205,7 @@ func wasmReason(directory, otherwise string) string {
 	return cmp.Or(parseReason(string(tail)), otherwise)
 }
 
-// parseReason gives the last line that is a reason, "" if there is none.
+// parseReason returns the last reason line in tail, or "".
 func parseReason(tail string) string {
 	lines := strings.Split(tail, "\n")
 	for n := len(lines) - 1; n >= 0; n-- {

@@ -23,7 +23,7 @@ func FuzzParseInstanceID(f *testing.F) {
 	})
 }
 
-// FuzzParseExit holds how a process ended: a code that a process can have, about this one, or nothing.
+// FuzzParseExit checks that only a valid exit code for the right process is accepted.
 func FuzzParseExit(f *testing.F) {
 	for _, code := range []string{"0", "137", "-1", "256", "4294967296", "x"} {
 		f.Add([]byte("boot \"b\"\ncode \"" + code + "\"\npid \"5\"\nreason \"r\"\nticks \"6\"\n"))
@@ -45,7 +45,7 @@ func FuzzParseExit(f *testing.F) {
 	})
 }
 
-// FuzzParseReason: the last of several lines, never the prefix alone, always one that is there.
+// FuzzParseReason checks that the result is the last non-empty reason in the input.
 func FuzzParseReason(f *testing.F) {
 	f.Add("x\n" + wasm.ReasonPrefix + "it is no module\n" + wasm.ReasonPrefix + "\n")
 	f.Fuzz(func(t *testing.T, tail string) {

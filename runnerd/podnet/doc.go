@@ -1,28 +1,18 @@
-// Package podnet is the network of containers on one host: a bridge, an address pool, one network
-// namespace with a veth pair per container, and rules in tables of our own.
+// Package podnet implements container networking on one host, with a bridge, an address pool, nftables rules, and a
+// network namespace and veth pair per container.
 //
-//	outside ── uplink ── host (forwarding, NAT) ── colloid0 ──┬── veth ── eth0 of a container
-//	                                                          └── veth ── eth0 of a container
+//	outside ── uplink ── host (forwarding, NAT) ── colloid0 ──┬── veth ── container eth0
+//	                                                          └── veth ── container eth0
 //
-// Nouns. Settings say what the host's policy wants: the name of the bridge and the ranges of addresses.
-// A lease is what one container has: an index into the pool, from which its addresses follow, and the
-// ports that it publishes. The lease is written down before anything of it exists in the kernel, and is
-// forgotten after all of it is gone. So whatever is killed when, the file tells what may be there, and
-// Retain removes the rest. Network owns all of this; its methods may be called from any goroutine and
-// run one at a time.
+// A lease holds a container's address index and published ports. It is persisted before any kernel state is created and
+// deleted afterwards, so Retain can clean up after a crash. A Network is safe for concurrent use.
 //
-// What exists while there is at least one lease: the bridge, table "colloid" of families inet and
-// bridge (for a bridge of another name "colloid-<bridge>"), sockets for the resolver on the bridge's
-// addresses. With the last lease all of it goes. Nothing outside of it is touched, but for the switches
-// in sysctl.go, which stay: other programs may have come to rely on them.
+// The bridge, the "colloid" inet and bridge tables, and the DNS sockets exist while there is at least one lease. The
+// sysctls in sysctl.go are never reverted, because other programs may rely on them.
 //
-// The rules (rules.go): containers reach each other and the outside, the outside reaches published ports
-// only, containers reach nothing of the host but name resolution, and no container sends from an address
-// that is not its own.
+// Containers can reach each other and the outside, but only DNS and allowed ports on the host, and cannot spoof
+// addresses. The outside can reach only published ports.
 //
-// Privilege. Everything here needs CAP_NET_ADMIN, name resolution on port 53 CAP_NET_BIND_SERVICE,
-// pinning network namespaces CAP_SYS_ADMIN.
-//
-// Limits: as many containers as the range of addresses has room for, at most LeasesMax; PortsMax
-// published ports each. Linux 5.2 or newer with nf_tables for inet and bridge.
+// The package needs CAP_NET_ADMIN, CAP_NET_BIND_SERVICE for port 53, CAP_SYS_ADMIN to pin namespaces, and Linux 5.2 or
+// newer. The limits are LeasesMax and PortsMax.
 package podnet

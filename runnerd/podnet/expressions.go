@@ -28,16 +28,16 @@ var (
 
 	notLoopback = interfaceIs(expr.MetaKeyIIFNAME, expr.CmpOpNeq, "lo")
 
-	// toHost fits packets to any address of the host.
+	// toHost matches packets addressed to the host.
 	toHost = []expr.Any{
 		&expr.Fib{Register: 1, FlagDADDR: true, ResultADDRTYPE: true},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: binaryutil.NativeEndian.PutUint32(unix.RTN_LOCAL)},
 	}
 	// service1 loads protocol and destination port.
 	service1 = join2(meta(expr.MetaKeyL4PROTO, 1), load(transportHeader, 9, 2, 2))
-	// known fits packets of connections that were let through, and errors about them.
+	// known matches established and related connections.
 	known = connection(expr.CtKeySTATE, expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED)
-	// translated fits packets whose destination was a published port (IPS_DST_NAT).
+	// translated matches DNATed connections (IPS_DST_NAT).
 	translated = connection(expr.CtKeySTATUS, 1<<5)
 )
 
@@ -100,7 +100,7 @@ func interfaceIs(key expr.MetaKey, op expr.CmpOp, name string) []expr.Any {
 	}
 }
 
-// connection fits packets of connections with any of some bits.
+// connection matches connections with any of the given conntrack bits.
 func connection(key expr.CtKey, bits uint32) []expr.Any {
 	return []expr.Any{
 		&expr.Ct{Key: key, Register: 1},
@@ -123,7 +123,7 @@ func destination6(a netip.Addr) []expr.Any {
 	return join2(load(networkHeader, 1, 24, 16), equal(1, a.AsSlice()))
 }
 
-// within fits packets with an address of a range at an offset of the network header.
+// within matches packets whose address at offset in the network header is in p.
 func within(p netip.Prefix, offset uint32) []expr.Any { return inRange(p, offset, expr.CmpOpEq) }
 
 func notWithin(p netip.Prefix, offset uint32) []expr.Any { return inRange(p, offset, expr.CmpOpNeq) }

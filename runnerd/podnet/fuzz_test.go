@@ -9,7 +9,7 @@ import (
 	"colloid.net/workload"
 )
 
-// FuzzPool holds the file of a network: what is understood is written as it was read, no address is given twice.
+// FuzzPool checks that the lease file round-trips and never assigns an address twice.
 func FuzzPool(f *testing.F) {
 	f.Add([]byte("bridge \"colloid0\"\nipv4 \"10.88.0.0/16\"\nipv6 \"fd00:1::/64\"\nlease \"2 a 80:8080/6\"\n" +
 		"lease \"3 b =c\"\nnext \"4\"\n"))
@@ -78,8 +78,8 @@ func FuzzParseResolvers(f *testing.F) {
 	})
 }
 
-// What a port had behind it was overlooked, and a number could be written in several ways.
-func TestALeaseIsReadAsItIsWritten(t *testing.T) {
+// Trailing text and non-canonical numbers are rejected.
+func TestLeaseParsingIsStrict(t *testing.T) {
 	for _, text := range []string{"2 a 80:8080/6x", "2 a 80:8080/6/7", "02 a", "+2 a", "2  a", "2 a =", "2 a 080:8080/6"} {
 		if name, l, err := parseLease(text); err == nil {
 			t.Errorf("%q is taken for %s %+v", text, name, l)

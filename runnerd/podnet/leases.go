@@ -20,7 +20,7 @@ import (
 	"colloid.net/workload"
 )
 
-// lease is what one container has.
+// lease is a container's address index and published ports.
 type lease struct {
 	number int // of its addresses in the ranges
 	ports  []workload.Port
@@ -32,7 +32,7 @@ type pool struct {
 	path       string
 	bridge     string // "" = there is no network
 	ipv4, ipv6 netip.Prefix
-	next       int // where the search for a free number begins: a number comes back as late as possible
+	next       int // next index to try, so that addresses are reused as late as possible
 	leases     map[string]lease
 }
 
@@ -42,7 +42,7 @@ var ErrFull = errors.New("are in use")
 // fileName is the pool's file in the state directory.
 const fileName = "podnet"
 
-// openPool reads the file; it need not exist. A damaged file is an error: guessing would give addresses
+// openPool loads the lease file, which need not exist. A corrupt file is an error, because an address could be assigned
 // twice.
 func openPool(directory string) (*pool, error) {
 	p := &pool{path: filepath.Join(directory, fileName), leases: map[string]lease{}}
@@ -53,11 +53,11 @@ func openPool(directory string) (*pool, error) {
 	if err == nil {
 		err = p.parse(r)
 	}
-	if err != nil && beforeBoot(p.path) { // Keep promises no more, and nothing of it is left in the kernel
+	if err != nil && beforeBoot(p.path) { // the file is not synced, and a reboot cleared the kernel state
 		return &pool{path: p.path, leases: map[string]lease{}}, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read the addresses in %s: %w: end all containers and remove the file", p.path, err)
+		return nil, fmt.Errorf("read the addresses in %s: %w: stop all containers and remove the file", p.path, err)
 	}
 	return p, nil
 }
@@ -133,12 +133,12 @@ func parseLease(text string) (name string, l lease, err error) {
 		l.ports = append(l.ports, port)
 	}
 	if l.text(words[1]) != text {
-		return "", l, errors.New("not as it is written")
+		return "", l, errors.New("not in canonical form")
 	}
 	return words[1], l, nil
 }
 
-// text is what parseLease reads.
+// text is the inverse of parseLease.
 func (l *lease) text(name string) string {
 	text := strconv.Itoa(l.number) + " " + name
 	for _, port := range l.ports {
@@ -167,7 +167,7 @@ func (p *pool) record() record.Record {
 
 func (p *pool) save() error {
 	if err := record.Keep(p.path, p.record()); err != nil {
-		return fmt.Errorf("write down the addresses: %w", err)
+		return fmt.Errorf("save the address leases: %w", err)
 	}
 	return nil
 }
@@ -184,7 +184,7 @@ func (p *pool) names() []string {
 
 func (p *pool) capacity() int { return min(capacity(p.ipv4), capacity(p.ipv6)) }
 
-// take gives a container its lease, the same one each time until drop. Owner is what it is called, if not name.
+// take returns a container's lease, assigning one if necessary.
 func (p *pool) take(name, owner string, ports []workload.Port) (lease, error) {
 	l, known := p.leases[name]
 	if known && slices.Equal(l.ports, ports) && l.owner == owner {
@@ -255,7 +255,7 @@ func (p *pool) checkPorts(name string, ports []workload.Port) error {
 	return nil
 }
 
-// drop takes a lease back, once nothing of it is left in the kernel.
+// drop releases a lease. Its kernel state must already be removed.
 func (p *pool) drop(name string) error {
 	l, known := p.leases[name]
 	if !known {
@@ -276,7 +276,7 @@ func protocolName(p workload.Protocol) string {
 	return "tcp"
 }
 
-// published are the ports of a specification that the host shall take connections for.
+// published returns the ports that have a host port.
 func published(ports []workload.Port) []workload.Port {
 	var list []workload.Port
 	for _, port := range ports {

@@ -36,7 +36,7 @@ func TestStartsAndStopsLeaveNothing(t *testing.T) {
 			s.must(s.n.Release("other" + strconv.Itoa(round)))
 		}
 		s.must(s.n.Release(name))
-		s.must(s.n.Release(name)) // it is harmless to say it twice
+		s.must(s.n.Release(name)) // Release is idempotent
 		if round%25 == 0 {
 			s.empty()
 		}
@@ -103,7 +103,7 @@ func TestKilledAtAnyMoment(t *testing.T) {
 			t.Fatalf("round %d: %v kept, want %v", round, s.n.pool.names(), names)
 		}
 		s.consistent(round)
-		for name := range keep { // a lease that is found again is made whole
+		for name := range keep { // Prepare completes a partial setup
 			l := s.prepare(name, s.n.pool.leases[name].ports...)
 			s.serve(l.Namespace, "tcp", at(l.IPv4, 80))
 			s.want("", "tcp", at(l.IPv4, 80), netip.Addr{})
@@ -123,12 +123,12 @@ func TestKilledAtAnyMoment(t *testing.T) {
 func (s *stage) consistent(round int) {
 	s.t.Helper()
 	if stray := s.n.strayPorts(); len(stray) > 0 {
-		s.t.Errorf("round %d: ports %v belong to nobody", round, stray)
+		s.t.Errorf("round %d: stray ports %v", round, stray)
 	}
 	entries, _ := os.ReadDir(filepath.Join(s.options.Directory, directoryNamespaces))
 	for _, entry := range entries {
 		if _, leased := s.n.pool.leases[entry.Name()]; !leased {
-			s.t.Errorf("round %d: namespace %s belongs to nobody", round, entry.Name())
+			s.t.Errorf("round %d: stray namespace %s", round, entry.Name())
 		}
 	}
 	if len(s.n.pool.leases) == 0 {
@@ -147,8 +147,7 @@ func (s *stage) consistent(round int) {
 	}
 }
 
-// TestRulesComeBack: whoever empties the firewall of the host does not open containers, or cut them off, for good.
-func TestRulesComeBack(t *testing.T) {
+func TestRulesAreRestoredAfterFlush(t *testing.T) {
 	s := newStage(t)
 	l := s.prepare("a", workload.Port{Host: 8080, Container: 80})
 	s.serve(l.Namespace, "tcp", at(l.IPv4, 80))
@@ -160,7 +159,7 @@ func TestRulesComeBack(t *testing.T) {
 	}
 	inForce()
 	if repaired, err := s.n.Check(); repaired || err != nil {
-		t.Fatalf("%v, %v although nobody did anything", repaired, err)
+		t.Fatalf("%v, %v although the rules were unchanged", repaired, err)
 	}
 	conn, err := nftables.New()
 	s.must(err)
@@ -212,7 +211,7 @@ func TestOtherTablesAndInterfacesAreLeftAlone(t *testing.T) {
 	s.empty()
 }
 
-func TestABridgeOfSomebodyElseIsRefused(t *testing.T) {
+func TestForeignBridgeIsRejected(t *testing.T) {
 	s := newStage(t)
 	attributes := netlink.NewLinkAttrs()
 	attributes.Name = DefaultBridge
@@ -234,7 +233,7 @@ func TestABridgeOfSomebodyElseIsRefused(t *testing.T) {
 	s.empty()
 }
 
-// TestTwoCellsMayHaveTheSameAddresses: what is inside of a host is not seen outside.
+// Container addresses are not visible outside the host.
 // Covers: F100.
 func TestTwoCellsMayHaveTheSameAddresses(t *testing.T) {
 	s := newStage(t)
@@ -258,7 +257,7 @@ func TestTwoCellsMayHaveTheSameAddresses(t *testing.T) {
 	second.Close()
 }
 
-func TestAFullPoolSaysSo(t *testing.T) {
+func TestPoolExhaustion(t *testing.T) {
 	s := newStage(t)
 	request := Request{Cell: 7, Settings: policy.Network{IPv4: netip.MustParsePrefix("198.51.100.0/29")}}
 	for i := range 5 {
@@ -320,7 +319,7 @@ func TestDerivedRanges(t *testing.T) {
 	})
 }
 
-// TestPoolAgainstASet: no number twice, the file says what the memory says, numbers return late.
+// Indexes are unique, persisted and reused late.
 func TestPoolAgainstASet(t *testing.T) {
 	directory := t.TempDir()
 	rapid.Check(t, func(rt *rapid.T) {

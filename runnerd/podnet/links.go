@@ -40,8 +40,8 @@ func linkLocal(mac net.HardwareAddr) netip.Addr {
 	})
 }
 
-// markOf is the hardware address of the bridge of a state directory. The bridge is known by it: a name or
-// an alias of its own could only be given after it was made.
+// markOf derives the bridge's MAC address from the state directory. It identifies the bridge as ours because, unlike an
+// alias, it is set atomically at creation.
 func markOf(directory string) net.HardwareAddr {
 	hash := fnv.New32a()
 	hash.Write([]byte(directory))
@@ -52,7 +52,7 @@ func (n *Network) isOurs(bridge netlink.Link) bool {
 	return bridge.Type() == "bridge" && bytes.Equal(bridge.Attrs().HardwareAddr, markOf(n.options.Directory))
 }
 
-// ensureBridge makes the bridge, or finds it, and puts it right.
+// ensureBridge creates or reconfigures the bridge.
 func (n *Network) ensureBridge() (netlink.Link, error) {
 	bridge, err := netlink.LinkByName(n.pool.bridge)
 	if errors.As(err, &netlink.LinkNotFoundError{}) {
@@ -90,18 +90,18 @@ func (n *Network) makeBridge() (netlink.Link, error) {
 	// A bridge without an address of its own takes that of a port, and changes it when the port goes.
 	attributes.HardwareAddr = markOf(n.options.Directory)
 	if err := netlink.LinkAdd(&netlink.Bridge{LinkAttrs: attributes, MulticastSnooping: &no}); err != nil {
-		return nil, fmt.Errorf("make it: %w", err)
+		return nil, fmt.Errorf("create: %w", err)
 	}
 	return netlink.LinkByName(n.pool.bridge)
 }
 
-// network gives the address with a number as netlink wants it, with the length of the range.
+// network returns the numbered address in p as a net.IPNet.
 func network(p netip.Prefix, number int) *net.IPNet {
 	a := addressOf(p, number)
 	return &net.IPNet{IP: a.AsSlice(), Mask: net.CIDRMask(p.Bits(), a.BitLen())}
 }
 
-// uplinkMTU is the size of packets on the way out: what leaves must fit there without fragments.
+// uplinkMTU returns the MTU of the host's uplink.
 func uplinkMTU() int {
 	const ethernet = 1500
 	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
@@ -129,7 +129,7 @@ func isDefault(r netlink.Route) bool {
 	return ones == 0
 }
 
-// inUse names a route of the host that a range would take something from, "" if there is none.
+// inUse returns a host route that overlaps p, or "".
 func (n *Network) inUse(p netip.Prefix, bridge string) string {
 	family, own := netlink.FAMILY_V4, -1
 	if p.Addr().Is6() {
@@ -208,7 +208,7 @@ func (n *Network) makeNamespace(name string) error {
 	})
 }
 
-// removeNamespace unpins the namespace of a container. What runs in it keeps it alive.
+// removeNamespace unpins a container's namespace. It survives while it has processes.
 func (n *Network) removeNamespace(name string) error {
 	path := n.namespacePath(name)
 	if err := unix.Unmount(path, unix.MNT_DETACH); err != nil && err != unix.EINVAL && err != unix.ENOENT {
@@ -230,7 +230,7 @@ func (n *Network) plug(bridge netlink.Link, name string, l lease) error {
 	defer unix.Close(fd)
 	attributes := netlink.NewLinkAttrs()
 	attributes.Name, attributes.MTU = portName(n.pool.bridge, name), bridge.Attrs().MTU
-	// One message makes the pair, moves one end and connects the other: nothing in between can be left.
+	// One netlink message creates the pair, moves one end and attaches the other, so a crash leaves no partial state.
 	attributes.MasterIndex = bridge.Attrs().Index
 	err = netlink.LinkAdd(&netlink.Veth{
 		LinkAttrs: attributes, PeerName: interfaceInside, PeerNamespace: netlink.NsFd(fd),
@@ -248,7 +248,7 @@ func (n *Network) plug(bridge netlink.Link, name string, l lease) error {
 	// Where br_netfilter is at work, a container's connection to a port that it publishes itself is
 	// translated within the bridge, and has to leave by the port that it came from.
 	if err := netlink.LinkSetHairpin(port, true); err != nil {
-		return fmt.Errorf("let %s send back: %w", attributes.Name, err)
+		return fmt.Errorf("enable hairpin mode on %s: %w", attributes.Name, err)
 	}
 	if err := netlink.LinkSetUp(port); err != nil {
 		return fmt.Errorf("bring %s up: %w", attributes.Name, err)
@@ -256,10 +256,8 @@ func (n *Network) plug(bridge netlink.Link, name string, l lease) error {
 	return inNamespace(path, func() error { return n.configure(l) })
 }
 
-// carrierPatience is longer than the kernel takes to notice that an interface has a carrier: nothing as a
-// rule, and up to a second when it noticed another one just before. Until then the interface drops what it
-// is to send, and a container's first packets are lost.
-const carrierPatience = 1200 * time.Millisecond
+// carrierTimeout covers the kernel's link watch delay of up to a second, during which an interface drops packets.
+const carrierTimeout = 1200 * time.Millisecond
 
 func awaitCarriers(bridge, port, namespace string, deadline time.Time) {
 	await := func(name string) {
@@ -269,8 +267,8 @@ func awaitCarriers(bridge, port, namespace string, deadline time.Time) {
 				return
 			}
 			if link.Attrs().OperState == netlink.OperUp {
-				// The kernel shows the state a moment before the interface sends, and a bridge's port a moment
-				// before it forwards, all under one lock. This takes it, so it returns when that is done.
+				// The kernel reports the state just before the interface can send, under the RTNL lock. Taking that
+				// lock waits for it to finish.
 				_ = netlink.LinkSetUp(link)
 				return
 			}
@@ -281,9 +279,8 @@ func awaitCarriers(bridge, port, namespace string, deadline time.Time) {
 	await(bridge) // with its first port it gets a carrier itself
 }
 
-// awaitAddresses waits until the kernel takes packets to the IPv6 addresses of a container and of its bridge. It shows an
-// address at once, but a worker of its own enters the route to it a little later, on a busy machine many milliseconds. What
-// arrives until then, as the first answer of a neighbour, is dropped, and the first connection takes a second longer.
+// awaitAddresses waits for the local IPv6 routes of a container and its bridge, which the kernel adds asynchronously.
+// Until then neighbour replies are dropped, delaying the first connection by a second.
 func awaitAddresses(l Lease, gateway netip.Addr, deadline time.Time) {
 	await := func(address netip.Addr) {
 		for ; time.Now().Before(deadline) && !isLocal(address); time.Sleep(time.Millisecond) {
@@ -299,7 +296,7 @@ func isLocal(address netip.Addr) bool {
 	return err == nil && len(routes) > 0 && routes[0].Type == unix.RTN_LOCAL
 }
 
-// configure gives a container its addresses and routes, from within.
+// configure sets a container's addresses and routes from inside its namespace.
 func (n *Network) configure(l lease) error {
 	loopback, err := netlink.LinkByName("lo")
 	if err == nil {

@@ -17,28 +17,28 @@ import (
 	"colloid.net/workload"
 )
 
-// Options of a Network.
+// Options configures a Network.
 type Options struct {
 	Directory string // state directory of runnerd, absolute
 	// Changed is called, on any goroutine, when the network or its resolver came or went.
 	Changed func()
 }
 
-// Request is what a container asks for.
+// Request describes the network that a container needs.
 type Request struct {
 	Settings policy.Network
 	Cell     uint64
 	Ports    []workload.Port
 }
 
-// Lease is what it gets.
+// Lease describes a container's network.
 type Lease struct {
 	Namespace  string     // path of its network namespace
 	IPv4, IPv6 netip.Addr // IPv6 is invalid where the kernel has none
 	Resolvers  []netip.Addr
 }
 
-// Refusal is an error that trying again does not mend.
+// Refusal is a permanent error.
 type Refusal struct{ text string }
 
 func (r *Refusal) Error() string { return r.text }
@@ -52,13 +52,13 @@ type Network struct {
 	ipv6  bool            // the kernel has it
 	open  []workload.Port // of the host, for containers
 	made  map[chainName]int
-	ready bool // bridge, rules and switches were put right since this runnerd started
+	ready bool // bridge, rules and sysctls have been set up by this process
 
 	resolverMutex sync.Mutex // never held for long
 	resolver      resolver
 }
 
-// Open reads what an earlier runnerd left. Call Retain next.
+// Open loads the saved leases. Call Retain next.
 func Open(options Options) (*Network, error) {
 	p, err := openPool(options.Directory)
 	if err != nil {
@@ -70,8 +70,7 @@ func Open(options Options) (*Network, error) {
 	return &Network{options: options, pool: p, ipv6: hasIPv6()}, nil
 }
 
-// Retain removes what belongs to none of the named containers, and puts the rest right: bridge, rules and
-// the resolver's sockets as they should be.
+// Retain removes the networks of all other containers and restores the bridge, rules and DNS sockets.
 func (n *Network) Retain(names []string) error {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
@@ -116,11 +115,11 @@ func (n *Network) sweep(known map[string]bool) error {
 	return errors.Join(failures...)
 }
 
-// Prepare makes the network of a container, or finds it as it was made before.
+// Prepare sets up a container's network. It is idempotent.
 func (n *Network) Prepare(ctx context.Context, name string, request Request) (Lease, error) {
 	lease, bridge, err := n.prepare(ctx, name, request)
 	if err == nil {
-		deadline := time.Now().Add(carrierPatience)
+		deadline := time.Now().Add(carrierTimeout)
 		awaitCarriers(bridge, portName(bridge, name), lease.Namespace, deadline)
 		if lease.IPv6.IsValid() {
 			n.mutex.Lock()
@@ -164,8 +163,8 @@ func (n *Network) prepare(ctx context.Context, name string, request Request) (le
 	return lease, n.pool.bridge, nil
 }
 
-// choose decides about bridge and ranges where there is no network yet. Later settings wait until the last
-// container has gone: addresses that are in use do not change.
+// choose selects the bridge and address ranges for a new network. Changed settings apply only after the last container
+// is gone.
 func (n *Network) choose(request Request) error {
 	if n.pool.bridge != "" {
 		return nil
@@ -200,7 +199,7 @@ func (n *Network) choose(request Request) error {
 	return nil
 }
 
-// realize makes a lease exist in the kernel.
+// realize creates the kernel state for a lease.
 func (n *Network) realize(name string, l lease) error {
 	wasReady := n.ready
 	if err := n.up(); err != nil {
@@ -210,11 +209,11 @@ func (n *Network) realize(name string, l lease) error {
 	if err != nil {
 		return fmt.Errorf("bridge %s: %w", n.pool.bridge, err)
 	}
-	// What is left of an earlier start is made anew: it may be half.
+	// Remove any partial setup from an earlier start.
 	if err := errors.Join(unplug(n.pool.bridge, name), n.removeNamespace(name)); err != nil {
 		return err
 	}
-	// The rules come first, so that not one packet goes by them. up has just made them otherwise.
+	// Install the rules first, so that no packet bypasses them.
 	if wasReady {
 		if err := n.applyRules(); err != nil {
 			return err
@@ -226,7 +225,7 @@ func (n *Network) realize(name string, l lease) error {
 	return n.plug(bridge, name, l)
 }
 
-// up puts right what all containers have in common.
+// up sets up the state shared by all containers.
 func (n *Network) up() error {
 	if n.ready {
 		if _, err := netlink.LinkByName(n.pool.bridge); err == nil {
@@ -249,7 +248,7 @@ func (n *Network) up() error {
 	return nil
 }
 
-// Release takes the network of a container away; there need not be one.
+// Release removes a container's network, if it exists.
 func (n *Network) Release(name string) error {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
@@ -282,8 +281,7 @@ func (n *Network) downIfIdle() error {
 	return n.down()
 }
 
-// down takes away what all containers had in common. A failure leaves the file as it is: the next runnerd,
-// or the next container, tries again.
+// down removes the shared state. On failure the file is kept, so that the removal is retried.
 func (n *Network) down() error {
 	n.setResolver(resolver{})
 	n.ready = false
@@ -306,7 +304,7 @@ func (n *Network) down() error {
 	return nil
 }
 
-// Allow says which ports of the host itself containers may reach, in place of those before.
+// Allow replaces the set of host ports that containers may reach.
 func (n *Network) Allow(ports []workload.Port) error {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
@@ -317,8 +315,8 @@ func (n *Network) Allow(ports []workload.Port) error {
 	return n.applyRules()
 }
 
-// Check puts the rules in force again that somebody else has taken away, and reports whether it had to. It is
-// for calling every few seconds: containers without the rules reach the host, and nobody reaches them.
+// Check restores rules that another program removed and reports whether it did. Call it every few seconds: without the
+// rules, containers can reach the host and published ports stop working.
 func (n *Network) Check() (repaired bool, err error) {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
@@ -332,7 +330,7 @@ func (n *Network) Check() (repaired bool, err error) {
 	return true, n.applyRules()
 }
 
-// Close lets go of the resolver's sockets. The network stays.
+// Close closes the DNS sockets and leaves the network in place.
 func (n *Network) Close() {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()

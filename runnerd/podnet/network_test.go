@@ -123,7 +123,7 @@ func (s *stage) uplink() {
 				}
 				s.must(netlink.AddrReplace(link, &netlink.Addr{Flags: unix.IFA_F_NODAD,
 					IPNet: &net.IPNet{IP: a.AsSlice(), Mask: net.CIDRMask(bits, a.BitLen())}}))
-				// Each side would send anything to the other: nothing that is refused is refused for want of a route.
+				// Add routes in both directions, so that only the firewall can block traffic.
 				s.must(netlink.RouteReplace(&netlink.Route{LinkIndex: link.Attrs().Index, Gw: other[i].AsSlice(),
 					Dst: &net.IPNet{IP: make(net.IP, a.BitLen()/8), Mask: net.CIDRMask(0, a.BitLen())}}))
 			}
@@ -196,7 +196,7 @@ func (s *stage) within(space string, call func() error) error {
 	return inNamespace(space, call)
 }
 
-// ask connects from a namespace and gives the address that the other side saw. An address to bind may be given.
+// ask connects from a namespace, optionally binding from, and returns the source address that the server saw.
 func (s *stage) ask(space, protocol string, to netip.AddrPort, from ...netip.Addr) (seen netip.Addr, err error) {
 	return s.askFor(250*time.Millisecond, space, protocol, to, from...)
 }
@@ -295,8 +295,7 @@ func outsideOf(a netip.Addr) netip.Addr {
 	return outside4
 }
 
-// The kernel takes packets to the addresses of a container from the moment on that it is there: else the first answer of a
-// neighbour is lost, and the first connection over IPv6 takes a second longer.
+// Otherwise the first IPv6 connection would be delayed by a second.
 func TestAddressesOfAContainerAreInUseAtOnce(t *testing.T) {
 	s := newStage(t)
 	for i := range 40 {
@@ -359,7 +358,7 @@ func TestPublishedPorts(t *testing.T) {
 	s.refused(s.outside, "tcp", at(hostOutside4, 8080))
 }
 
-// TestContainersReachNothingOfTheHost but the port of the resolver.
+// The DNS port is the only exception.
 func TestContainersReachNothingOfTheHost(t *testing.T) {
 	s := newStage(t)
 	a := s.prepare("a")
@@ -372,7 +371,7 @@ func TestContainersReachNothingOfTheHost(t *testing.T) {
 		s.refused(a.Namespace, "tcp", at(bridge, 22))
 		s.refused(s.outside, "tcp", at(bridge, 22))
 		s.refused(s.outside, "tcp", at(bridge, resolverPort))
-		// The sockets are there and take connections; nobody answers in this test.
+		// The DNS sockets accept connections, although no server runs in this test.
 		s.must(inNamespace(a.Namespace, func() error {
 			conn, err := net.DialTimeout("tcp", at(bridge, resolverPort).String(), time.Second)
 			if err == nil {
@@ -426,7 +425,7 @@ func TestSpoofedSourcesAreDropped(t *testing.T) {
 	s.refused(a.Namespace, "udp", at(b.IPv4, 80))
 }
 
-// TestRouterAdvertisementsAreDropped, like those of somebody else's address.
+// Spoofed neighbour advertisements are dropped too.
 func TestRouterAdvertisementsAreDropped(t *testing.T) {
 	s := newStage(t)
 	a, b := s.prepare("a"), s.prepare("b")
@@ -469,7 +468,7 @@ func TestRouterAdvertisementsAreDropped(t *testing.T) {
 	send(advertisement(routerAdvertisement, b.IPv6))
 	send(advertisement(redirect, b.IPv6))
 	send(advertisement(neighbourAdvertisement, addressOf(s.n.pool.ipv6, 1)))
-	send(advertisement(200, b.IPv6)) // of no meaning: it shows that the way is open
+	send(advertisement(200, b.IPv6)) // a harmless control packet
 	deadline := time.After(2 * time.Second)
 	for {
 		select {

@@ -10,7 +10,7 @@ import (
 	"colloid.net/workload"
 )
 
-// echo answers each byte with a byte and counts what comes after an 'x'.
+// echo echoes each byte until an 'x', then counts the rest.
 func echo(conn net.Conn) {
 	defer conn.Close()
 	buffer := make([]byte, 1<<18)
@@ -99,7 +99,7 @@ func BenchmarkPaths(b *testing.B) {
 	}
 }
 
-// BenchmarkStart measures what a container's network costs while there is another one.
+// BenchmarkStart measures network setup while another container exists.
 func BenchmarkStart(b *testing.B) {
 	s := newStage(b)
 	s.prepare("first")

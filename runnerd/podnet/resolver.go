@@ -16,12 +16,11 @@ import (
 	"colloid.net/workload"
 )
 
-// resolver is the sockets on which meshd answers the names of workloads. runnerd opens them, because meshd
-// may neither bind low ports nor be reached by containers, and hands them over.
+// resolver holds the DNS sockets. runnerd binds them for meshd, which cannot bind privileged ports.
 type resolver struct {
 	sockets    []socket
 	ranges     []netip.Prefix
-	generation uint64 // of the bridge: sockets of an earlier one hear nothing
+	generation uint64 // changes when the bridge is recreated
 }
 
 type socket struct {
@@ -34,15 +33,15 @@ const (
 	resolverBacklog = 32
 )
 
-// Resolver says for which ranges of containers names are to be answered, and a number that changes with the
-// sockets. It is empty while there is no network, or port 53 of the bridge is somebody else's.
+// Resolver returns the container ranges to serve DNS for, and a generation that changes with the sockets. The ranges
+// are empty if there is no network or port 53 is taken.
 func (n *Network) Resolver() (ranges []netip.Prefix, generation uint64) {
 	n.resolverMutex.Lock()
 	defer n.resolverMutex.Unlock()
 	return n.resolver.ranges, n.resolver.generation
 }
 
-// ResolverSocket gives a copy of one of the sockets.
+// ResolverSocket returns a duplicate of a DNS socket.
 func (n *Network) ResolverSocket(ipv6, stream bool) (*os.File, error) {
 	n.resolverMutex.Lock()
 	defer n.resolverMutex.Unlock()
@@ -55,7 +54,7 @@ func (n *Network) ResolverSocket(ipv6, stream bool) (*os.File, error) {
 			return os.NewFile(uintptr(fd), s.file.Name()), nil
 		}
 	}
-	return nil, errors.New("there is no such socket of the resolver now")
+	return nil, errors.New("the DNS socket is not available")
 }
 
 // openResolver binds the sockets. Without them containers ask the host's resolvers themselves.
@@ -95,7 +94,7 @@ func (r *resolver) close() {
 	}
 }
 
-// bindResolver binds one socket to an address and to the bridge: nothing that comes another way gets there.
+// bindResolver binds a socket to an address and to the bridge device, so that other interfaces cannot reach it.
 func bindResolver(bridge string, address netip.Addr, stream bool) (*os.File, error) {
 	family, kind := unix.AF_INET, unix.SOCK_DGRAM
 	if address.Is6() {
@@ -109,7 +108,7 @@ func bindResolver(bridge string, address netip.Addr, stream bool) (*os.File, err
 		return nil, err
 	}
 	steps := []error{
-		// meshd goes on with the sockets of a runnerd that has died until it gets new ones.
+		// meshd still holds the previous runnerd's sockets.
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1),
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1),
 		unix.BindToDevice(fd, bridge),
@@ -130,7 +129,7 @@ func bindResolver(bridge string, address netip.Addr, stream bool) (*os.File, err
 	return os.NewFile(uintptr(fd), "resolver"), nil
 }
 
-// resolvers are what containers find in /etc/resolv.conf.
+// resolvers returns the name servers for a container's /etc/resolv.conf.
 func (n *Network) resolvers() []netip.Addr {
 	if ranges, _ := n.Resolver(); len(ranges) > 0 {
 		var list []netip.Addr
@@ -142,10 +141,10 @@ func (n *Network) resolvers() []netip.Addr {
 	return hostResolvers("/etc/resolv.conf")
 }
 
-// resolversMax is how many a resolver library looks at.
+// resolversMax is libc's limit on name servers.
 const resolversMax = 3
 
-// hostResolvers reads those of the host that a container can reach.
+// hostResolvers returns the host's name servers that a container can reach.
 func hostResolvers(path string) []netip.Addr {
 	file, err := os.Open(path)
 	if err != nil {
@@ -168,8 +167,8 @@ func parseResolvers(file io.Reader) (list []netip.Addr) {
 	return list
 }
 
-// portsFree finds out whether somebody on the host listens on a port that is to be published: its
-// connections would go to the container.
+// portsFree returns an error if a host process listens on one of the ports, because publishing it would steal its
+// connections.
 func portsFree(list []workload.Port) error {
 	for _, port := range list {
 		for _, family := range []int{unix.AF_INET6, unix.AF_INET} {
@@ -192,7 +191,7 @@ func tryPort(family int, port workload.Port) error {
 		return err
 	}
 	defer unix.Close(fd)
-	if kind == unix.SOCK_STREAM { // connections that ended a moment ago are no listener
+	if kind == unix.SOCK_STREAM { // ignore sockets in TIME_WAIT
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1)
 	}
 	if family == unix.AF_INET {

@@ -22,8 +22,8 @@ func tableName(bridge string) string {
 	return "colloid-" + bridge
 }
 
-// rules builds the two tables. They are replaced as a whole in one transaction: packets see the old or
-// the new rules, a killed runnerd leaves no half, and connections that are known keep their translation.
+// rules builds both tables. They are replaced in one atomic transaction, and established connections keep their
+// translation.
 type rules struct {
 	conn       *nftables.Conn
 	bridge     string
@@ -53,7 +53,7 @@ type pod struct {
 // elementsAtOnce bounds one message: its attributes are 64 KiB long at most.
 const elementsAtOnce = 400
 
-// applyRules puts the rules for all leases in force.
+// applyRules installs the rules for all leases.
 func (n *Network) applyRules() error {
 	r := &rules{bridge: n.pool.bridge, ipv4: n.pool.ipv4, ipv6: n.pool.ipv6, withIPv6: n.ipv6, open: n.open}
 	for _, name := range n.pool.names() {
@@ -66,12 +66,11 @@ func (n *Network) applyRules() error {
 	return nil
 }
 
-// rulesLost reports whether somebody has taken away rules that applyRules made, as "nft flush ruleset" does.
-// What was added or changed in place is not looked for.
+// rulesLost reports whether rules were removed, as by "nft flush ruleset". It does not detect added or modified rules.
 func (n *Network) rulesLost() (bool, error) {
 	conn, err := nftables.New()
 	if err != nil {
-		return false, fmt.Errorf("talk to nf_tables: %w", err)
+		return false, fmt.Errorf("connect to nf_tables: %w", err)
 	}
 	for name, count := range n.made {
 		table := &nftables.Table{Name: tableName(n.pool.bridge), Family: name.family}
@@ -97,7 +96,7 @@ func (n *Network) pod(name string) pod {
 func (r *rules) apply() error {
 	conn, err := nftables.New()
 	if err != nil {
-		return fmt.Errorf("talk to nf_tables: %w", err)
+		return fmt.Errorf("connect to nf_tables: %w", err)
 	}
 	r.conn, r.made = conn, map[chainName]int{}
 	r.inet = r.table(nftables.TableFamilyINet)
@@ -113,12 +112,12 @@ func (r *rules) apply() error {
 			return &Refusal{fmt.Sprintf("the kernel lacks parts of nf_tables that containers need (families inet and "+
 				"bridge, nat, fib, reject): %v", err)}
 		}
-		return fmt.Errorf("put the rules of table %s in force: %w", tableName(r.bridge), err)
+		return fmt.Errorf("install the rules of table %s: %w", tableName(r.bridge), err)
 	}
 	return nil
 }
 
-// table makes an empty table, whatever was there.
+// table creates an empty table, replacing any existing one.
 func (r *rules) table(family nftables.TableFamily) *nftables.Table {
 	t := &nftables.Table{Name: tableName(r.bridge), Family: family}
 	r.conn.AddTable(t)
@@ -126,11 +125,11 @@ func (r *rules) table(family nftables.TableFamily) *nftables.Table {
 	return r.conn.AddTable(t)
 }
 
-// removeRules takes both tables away; there need not be any.
+// removeRules removes both tables, if they exist.
 func removeRules(bridge string) error {
 	conn, err := nftables.New()
 	if err != nil {
-		return fmt.Errorf("talk to nf_tables: %w", err)
+		return fmt.Errorf("connect to nf_tables: %w", err)
 	}
 	var failures []error
 	for _, family := range []nftables.TableFamily{nftables.TableFamilyINet, nftables.TableFamilyBridge} {
@@ -211,12 +210,12 @@ func (p *pod) published() (four, six []nftables.SetElement) {
 	return four, six
 }
 
-// publish adds the ports of one container to rules that are in force and know it otherwise: a small part of the
-// work of replacing all. Rules that somebody has taken away are an error.
+// publish adds one container's ports to the installed rules, which is cheaper than replacing them. It fails if the
+// rules were removed.
 func publish(bridge string, p pod) error {
 	conn, err := nftables.New()
 	if err != nil {
-		return fmt.Errorf("talk to nf_tables: %w", err)
+		return fmt.Errorf("connect to nf_tables: %w", err)
 	}
 	table := &nftables.Table{Name: tableName(bridge), Family: nftables.TableFamilyINet}
 	key := []nftables.SetDatatype{nftables.TypeInetProto, nftables.TypeInetService}
@@ -229,8 +228,8 @@ func publish(bridge string, p pod) error {
 	return conn.Flush()
 }
 
-// sources is the table of family bridge: what a container sends must come from its own addresses, be IP or
-// ARP, and be no advertisement of a router or of somebody else's address.
+// sources builds the anti-spoofing table. A container may send only IP and ARP from its own addresses, and no router or
+// forged neighbour advertisements.
 func (r *rules) sources() {
 	var ports, macs, pods4, pods6, targets []nftables.SetElement
 	for _, p := range r.pods {
@@ -254,11 +253,11 @@ func (r *rules) sources() {
 	targetSet := r.set(r.link, "neighbours6", targets, nil, name, nftables.TypeIP6Addr)
 	c := r.chain(r.link, "sources", nftables.ChainTypeFilter, nftables.ChainHookPrerouting,
 		nftables.ChainPriorityRef(-300))
-	r.rule(c, meta(expr.MetaKeyIIFNAME, 1), lookup(portSet, true), accept) // of no container
+	r.rule(c, meta(expr.MetaKeyIIFNAME, 1), lookup(portSet, true), accept) // not a container's port
 	r.rule(c, meta(expr.MetaKeyIIFNAME, 1), load(linkHeader, 12, 6, 6), lookup(macSet, true), drop)
 	r.rule(c, etherType(unix.ETH_P_IP), meta(expr.MetaKeyIIFNAME, 1), load(linkHeader, 12, 6, 6),
 		load(networkHeader, 14, 12, 4), lookup(ipv4Set, false), accept)
-	// The sender of an ARP packet says twice who it is.
+	// An ARP packet repeats the sender's addresses in its payload.
 	r.rule(c, etherType(unix.ETH_P_ARP), meta(expr.MetaKeyIIFNAME, 1), load(networkHeader, 12, 8, 6),
 		load(networkHeader, 14, 14, 4), lookup(ipv4Set, false), accept)
 	icmp := join2(etherType(unix.ETH_P_IPV6), meta(expr.MetaKeyL4PROTO, 1), equal(1, []byte{unix.IPPROTO_ICMPV6}),
@@ -281,7 +280,7 @@ const (
 	redirect               = 137
 )
 
-// translation is address translation: published ports inwards, the host's addresses outwards.
+// translation builds the DNAT rules for published ports and the masquerading for outbound traffic.
 func (r *rules) translation() {
 	var four, six []nftables.SetElement
 	for _, p := range r.pods {
@@ -294,7 +293,7 @@ func (r *rules) translation() {
 		"from_outside": nftables.ChainHookPrerouting, "from_host": nftables.ChainHookOutput,
 	} {
 		c := r.chain(r.inet, name, nftables.ChainTypeNAT, hook, nftables.ChainPriorityNATDest)
-		// The resolver answers on the bridge, even if somebody publishes port 53.
+		// DNS on the bridge takes precedence over a published port 53.
 		r.rule(c, ipv4, destination4(addressOf(r.ipv4, 1)), accept)
 		r.rule(c, ipv6, destination6(addressOf(r.ipv6, 1)), accept)
 		r.rule(c, ipv6, destination6(netip.IPv6Loopback()), accept) // cannot be routed to another interface
@@ -305,7 +304,7 @@ func (r *rules) translation() {
 	masquerade := []expr.Any{&expr.Masq{}}
 	r.rule(c, r.notTo(), ipv4, within(r.ipv4, 12), masquerade)
 	r.rule(c, r.notTo(), ipv6, within(r.ipv6, 8), masquerade)
-	// From a container by a published port to a container: the answer has to come back the same way.
+	// Masquerade hairpin connections, so that replies return through the host.
 	r.rule(c, r.to(), ipv4, within(r.ipv4, 12), translated, masquerade)
 	r.rule(c, r.to(), ipv6, within(r.ipv6, 8), translated, masquerade)
 	r.rule(c, r.to(), ipv4, within(netip.MustParsePrefix("127.0.0.0/8"), 12), masquerade)

@@ -9,16 +9,14 @@ import (
 	"strings"
 )
 
-// sysctl is a switch of the kernel, by its path below /proc/sys/net; those belong to the network
-// namespace of the thread.
+// sysctl is a setting under /proc/sys/net in the calling thread's network namespace.
 type sysctl struct{ path, value string }
 
-// forwarding is what the host needs to carry the packets of containers. It stays when the network goes:
-// whoever switched it on as well would be cut off.
+// forwarding returns the sysctls that enable IP forwarding. They are never reverted, because other software may rely on
+// them.
 func forwarding() []sysctl {
 	list := []sysctl{{"ipv4/ip_forward", "1"}}
-	// An interface that forwards takes no router advertisements unless told so: a host that has its own
-	// address from them would lose it.
+	// Forwarding disables router advertisements unless accept_ra is 2, and the host would lose its SLAAC addresses.
 	paths, _ := filepath.Glob("/proc/sys/net/ipv6/conf/*/accept_ra")
 	for _, path := range paths {
 		if text, err := os.ReadFile(path); err == nil && strings.TrimSpace(string(text)) == "1" {
@@ -28,7 +26,7 @@ func forwarding() []sysctl {
 	return append(list, sysctl{"ipv6/conf/all/forwarding", "1"})
 }
 
-// ofBridge is set on the bridge and goes with it.
+// ofBridge returns the bridge's sysctls.
 func ofBridge(bridge string) []sysctl {
 	return []sysctl{
 		// Connections of the host to its own 127.0.0.1 and a published port are sent on to the container.
@@ -36,18 +34,18 @@ func ofBridge(bridge string) []sysctl {
 		{"ipv4/conf/" + bridge + "/route_localnet", "1"},
 		{"ipv4/conf/" + bridge + "/send_redirects", "0"},
 		{"ipv4/conf/" + bridge + "/accept_redirects", "0"},
-		// Its addresses are its own: while the kernel looked for duplicates it would find no neighbour.
+		// Duplicate address detection is unnecessary and would delay neighbour discovery.
 		{"ipv6/conf/" + bridge + "/accept_dad", "0"},
 		{"ipv6/conf/" + bridge + "/accept_ra", "0"},
 		{"ipv6/conf/" + bridge + "/accept_redirects", "0"},
 	}
 }
 
-// ofContainer is set in the namespace of a container before it has an interface.
+// ofContainer returns the sysctls to set in a container's namespace before it has an interface.
 func ofContainer() []sysctl {
 	return []sysctl{
-		// The namespace belongs to the host, so that nothing in a container can change it. These two give
-		// root inside what it has in a namespace of its own: low ports, and ping without raw sockets.
+		// The host owns the namespace, so the container has no capabilities in it. Allow low ports and ping without
+		// them.
 		{"ipv4/ip_unprivileged_port_start", "0"},
 		{"ipv4/ping_group_range", "0 2147483647"},
 		// Addresses are given and unique: no waiting for duplicates, no addresses from advertisements. The
@@ -61,7 +59,7 @@ func ofContainer() []sysctl {
 	}
 }
 
-// set writes switches that have another value. Without IPv6 in the kernel its switches are no loss.
+// set writes the sysctls that differ. It ignores IPv6 settings if the kernel lacks IPv6.
 func set(list []sysctl) error {
 	for _, s := range list {
 		path := filepath.Join("/proc/sys/net", s.path)

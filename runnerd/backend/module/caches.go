@@ -17,18 +17,16 @@ import (
 	"colloid.net/runnerd/wasm"
 )
 
-// Compile caches: a directory for each replica, which its worker writes, and one for each module that stands by, which a
-// worker writes that compiles only (ahead_modules.go). A replica whose cache does not have its module takes a copy of another
-// one of the same workload and module, first of what stands by: nothing of a module ever ran in the worker that wrote that.
-// What is copied carries codes over name and content that only workers of that workload and module and runnerd can make, and
-// the worker looks at them before anything is used; so here a wrong file costs a compilation, no more.
+// Each replica has a compile cache, and each prefetched module has one written by a compile-only worker. A replica with
+// an empty cache copies another for the same workload and module, preferring the prefetched one, whose writer never ran
+// module code. Workers verify each file's MAC, so a bad copy only causes a recompilation.
 //
-// Beside each directory, where workers cannot write, a file says which module and engine it is for.
+// A file next to each cache, which workers cannot write, records its module and engine.
 
 const (
-	standbyMark      = "-standby-"
+	prefetchMark     = "-standby-"
 	moduleFileSuffix = ".module"
-	// cacheEntriesMax bounds what is looked at in one directory that a worker wrote.
+	// cacheEntriesMax limits the entries read from a worker-written directory.
 	cacheEntriesMax = 64
 )
 
@@ -47,33 +45,33 @@ type cacheOwner struct {
 type compileCaches struct {
 	root  string
 	mutex sync.Mutex
-	busy  map[string]*compilation // what compiles into directories of what stands by
+	busy  map[string]*compilation // running precompilations, by directory
 }
 
 // compilation is a worker that compiles only.
 type compilation struct {
-	over  chan struct{}
-	hurry chan struct{} // closed once a start waits
-	once  sync.Once
+	over    chan struct{}
+	promote chan struct{} // closed once a start waits
+	once    sync.Once
 }
 
 func newCompileCaches(root string) *compileCaches {
 	return &compileCaches{root: root, busy: map[string]*compilation{}}
 }
 
-// standbyOf is the cache of a module that stands by.
-func (c *compileCaches) standbyOf(keyHash uint64, digest [32]byte) string {
-	return filepath.Join(c.root, fmt.Sprintf("%016x%s%x", keyHash, standbyMark, digest[:8]))
+// prefetchCacheOf returns the cache directory of a prefetched module.
+func (c *compileCaches) prefetchCacheOf(keyHash uint64, digest [32]byte) string {
+	return filepath.Join(c.root, fmt.Sprintf("%016x%s%x", keyHash, prefetchMark, digest[:8]))
 }
 
-// begin makes a directory that of one compilation. There is never a second one in it.
+// begin reserves directory for one compilation.
 func (c *compileCaches) begin(directory string) (*compilation, error) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	if c.busy[directory] != nil {
 		return nil, errors.New("it is compiled already")
 	}
-	this := &compilation{over: make(chan struct{}), hurry: make(chan struct{})}
+	this := &compilation{over: make(chan struct{}), promote: make(chan struct{})}
 	c.busy[directory] = this
 	return this, nil
 }
@@ -85,16 +83,16 @@ func (c *compileCaches) end(directory string) {
 	delete(c.busy, directory)
 }
 
-// await waits for a compilation of the same module that is under way, and makes it one that somebody waits for.
+// await promotes any running precompilation of the module and waits for it.
 func (c *compileCaches) await(ctx context.Context, id backend.InstanceID, digest [32]byte, progress func(string)) {
 	c.mutex.Lock()
-	this := c.busy[c.standbyOf(id.KeyHash, digest)]
+	this := c.busy[c.prefetchCacheOf(id.KeyHash, digest)]
 	c.mutex.Unlock()
 	if this == nil || c.holds(cacheOf(filepath.Dir(c.root), id), digest) {
 		return
 	}
 	progress("waits for its module, which is being compiled")
-	this.once.Do(func() { close(this.hurry) })
+	this.once.Do(func() { close(this.promote) })
 	select {
 	case <-this.over:
 	case <-ctx.Done():
@@ -103,7 +101,7 @@ func (c *compileCaches) await(ctx context.Context, id backend.InstanceID, digest
 
 func moduleText(digest [32]byte) string { return fmt.Sprintf("%x %s\n", digest, wasm.Engine) }
 
-// claim says which module a cache is for from now on.
+// claim records the module that a cache is for.
 func (c *compileCaches) claim(directory string, digest [32]byte) error {
 	path := directory + moduleFileSuffix
 	if err := os.WriteFile(path, []byte(moduleText(digest)), 0o600); err != nil {
@@ -132,9 +130,9 @@ func (c *compileCaches) holds(directory string, digest [32]byte) bool {
 	return err == nil && len(names) > 0
 }
 
-// find gives a cache of a workload that has a module compiled, "" if there is none; what stands by comes first.
+// find returns a cache with the compiled module, preferring the prefetched one, or "".
 func (c *compileCaches) find(keyHash uint64, digest [32]byte) string {
-	if standby := c.standbyOf(keyHash, digest); c.holds(standby, digest) {
+	if standby := c.prefetchCacheOf(keyHash, digest); c.holds(standby, digest) {
 		return standby
 	}
 	entries, _ := os.ReadDir(c.root)
@@ -147,13 +145,13 @@ func (c *compileCaches) find(keyHash uint64, digest [32]byte) string {
 	return ""
 }
 
-// fill gives a cache that does not have its module a copy of another one, if there is one.
+// fill populates own from another cache if it lacks the module.
 func (c *compileCaches) fill(own string, keyHash uint64, digest [32]byte, owner cacheOwner) {
 	if c.holds(own, digest) {
 		return
 	}
 	from := c.find(keyHash, digest)
-	if !c.isFor(own, digest) && clearCache(own) != nil { // what another module or engine left is of no use
+	if !c.isFor(own, digest) && clearCache(own) != nil { // discard code for another module or engine
 		return
 	}
 	if c.claim(own, digest) != nil || from == "" {
@@ -163,7 +161,7 @@ func (c *compileCaches) fill(own string, keyHash uint64, digest [32]byte, owner 
 		_ = clearCache(own)
 		return
 	}
-	if strings.Contains(filepath.Base(from), standbyMark) { // what stood by has come to its place
+	if strings.Contains(filepath.Base(from), prefetchMark) { // the prefetched cache is no longer needed
 		c.mutex.Lock()
 		defer c.mutex.Unlock()
 		if c.busy[from] == nil {
@@ -178,8 +176,7 @@ func (c *compileCaches) remove(directory string) {
 	}
 }
 
-// prune removes caches, the one used least recently first, while all together are too large. Their workers compile again at
-// their next start. It reports whether there is room now.
+// prune evicts the least recently used caches until the total is within the limit, and reports whether it succeeded.
 func (c *compileCaches) prune(keep func(path string) bool) bool {
 	entries, _ := os.ReadDir(c.root)
 	for range len(entries) + 1 {
@@ -226,10 +223,9 @@ func treeSize(root string) (size, changed int64) {
 	return size, changed
 }
 
-var errCacheForm = errors.New("the cache is not as a worker leaves it")
+var errCacheForm = errors.New("malformed compile cache")
 
-// compiledIn lists the compiled modules of a cache that have a code. A worker may have written anything: links, pipes,
-// thousands of files.
+// compiledIn lists the cache entries that have a MAC. The directory's contents are untrusted.
 func compiledIn(root *os.Root) (names []string, err error) {
 	directories, err := listBounded(root, ".")
 	for _, directory := range directories {
@@ -306,7 +302,7 @@ func listSome(root *os.Root) ([]fs.DirEntry, error) {
 	return entries, err
 }
 
-// copyCompiled makes one cache what another one is. The owner of either may change it meanwhile.
+// copyCompiled copies a cache. Workers may modify either directory concurrently.
 func copyCompiled(from, to string, owner cacheOwner) error {
 	source, err := os.OpenRoot(from)
 	if err != nil {
@@ -358,7 +354,7 @@ func copyCacheFile(source, target *os.Root, name string, owner cacheOwner) error
 	}
 	defer in.Close()
 	if opened, err := in.Stat(); err != nil || !os.SameFile(info, opened) {
-		return errCacheForm // it was exchanged in between
+		return errCacheForm // replaced concurrently
 	}
 	out, err := target.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {

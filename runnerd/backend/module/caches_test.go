@@ -38,9 +38,8 @@ func newCaches(t *testing.T) *compileCaches {
 	return c
 }
 
-// TestStandby_ACacheIsFilledFromAnother of the same workload, module and engine, first from what stands by, and from no
-// other one.
-func TestStandby_ACacheIsFilledFromAnother(t *testing.T) {
+// The source must match in workload, module and engine. A prefetched cache is preferred.
+func TestCacheIsFilledFromAnother(t *testing.T) {
 	c := newCaches(t)
 	digest, older := [32]byte{1}, [32]byte{2}
 	id := backend.InstanceID{KeyHash: 7, Slot: 3}
@@ -58,7 +57,7 @@ func TestStandby_ACacheIsFilledFromAnother(t *testing.T) {
 		t.Errorf("%q is taken for the module of now", text)
 	}
 	for _, from := range []struct{ name, content string }{
-		{"0000000000000007-4", "of a replica"}, {filepath.Base(c.standbyOf(7, digest)), "of what stands by"},
+		{"0000000000000007-4", "of a replica"}, {filepath.Base(c.prefetchCacheOf(7, digest)), "prefetched"},
 	} {
 		cacheWith(t, c, from.name, digest, from.content)
 		cacheWith(t, c, "0000000000000007-3", older, "of the last version")
@@ -74,8 +73,8 @@ func TestStandby_ACacheIsFilledFromAnother(t *testing.T) {
 			t.Error("something else was kept")
 		}
 	}
-	if _, err := os.Lstat(c.standbyOf(7, digest)); err == nil {
-		t.Error("what stood by is there twice")
+	if _, err := os.Lstat(c.prefetchCacheOf(7, digest)); err == nil {
+		t.Error("the precompiled cache was not removed after use")
 	}
 	if err := os.WriteFile(compiled, []byte("its own"), 0o600); err != nil {
 		t.Fatal(err)
@@ -86,8 +85,8 @@ func TestStandby_ACacheIsFilledFromAnother(t *testing.T) {
 	}
 }
 
-// TestStandby_HostileCachesAreNotCopied: links, pipes, large and many files lead to nothing but a compilation.
-func TestStandby_HostileCachesAreNotCopied(t *testing.T) {
+// This covers symlinks, pipes, oversized files and too many files.
+func TestHostileCachesAreNotCopied(t *testing.T) {
 	secret := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(secret, []byte("secret"), 0o600); err != nil {
 		t.Fatal(err)
@@ -156,8 +155,7 @@ func TestStandby_HostileCachesAreNotCopied(t *testing.T) {
 	}
 }
 
-// TestStandby_PreparingTakesNoCacheOfWhatRuns: while all together are too large, those that nothing here has go.
-func TestStandby_PreparingTakesNoCacheOfWhatRuns(t *testing.T) {
+func TestPrecompileKeepsCachesInUse(t *testing.T) {
 	c := newCaches(t)
 	large := func(name string) string {
 		path := cacheWith(t, c, name, [32]byte{1}, "")

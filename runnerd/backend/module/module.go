@@ -42,20 +42,18 @@ const (
 	insideVolumes = "/volumes/"
 )
 
-// Backend runs modules, each in a worker process of its own (F142): this binary again, in a sandbox
-// without network, of which it sees nothing but its cache and its volumes. The module comes as an open
-// descriptor. Without root there is no sandbox: then the worker's own filter of system calls is what
-// confines it, and it may have no volumes.
+// Backend runs each module in its own worker process, in a sandbox with no network that contains only its cache and
+// volumes. Without root there is no sandbox, so the worker relies on its seccomp filter and cannot have volumes.
 type Backend struct {
 	owners    safepath.Users
 	directory string
-	worker    string // the binary that the worker is
+	worker    string // path of the worker binary
 	modules   Modules
 	caches    *compileCaches
 	least     time.Duration // Timing.AheadLeast
 }
 
-// Modules fetches modules by their address; the image store does.
+// Modules fetches modules by URL. *image.Client implements it.
 type Modules interface {
 	Module(ctx context.Context, reference string, digest [32]byte, progress func(image.Progress)) (*os.File, error)
 }
@@ -67,8 +65,7 @@ func New(directory string, owners safepath.Users, modules Modules, worker string
 		caches: newCompileCaches(filepath.Join(directory, wasmCacheName))}
 }
 
-// Fetch makes the module be here. It takes no place among the launches: a server that sends it slowly would hold up
-// those of all other workloads.
+// Fetch downloads the module. It uses no launch slot, so a slow server cannot delay other workloads.
 func (b *Backend) Fetch(ctx context.Context, j *backend.Job, progress func(string)) error {
 	if address, err := url.Parse(j.Spec.Image); err == nil && address.Scheme != "file" { // prepare opens files
 		module, err := b.openModule(ctx, j, backend.ReportProgress(progress))
@@ -112,8 +109,8 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 // program completes a job with the worker's program and limits.
 func (b *Backend) program(j *backend.Job) (*os.File, error) {
 	j.Config.Arguments = []string{"runnerd", wasm.Argument}
-	// With one processor of the runtime, what waits in the kernel for an invocation had it taken away after 20 us and had
-	// to wait for it afterwards, as a rule; a second one makes a short call faster by 10 to 30 us.
+	// With GOMAXPROCS=1, a goroutine blocked in a syscall loses its P after 20 us. A second P saves 10 to 30 us per
+	// call.
 	j.Config.Environment = []string{"GOMAXPROCS=2", "GOGC=50", "GOTRACEBACK=none",
 		fmt.Sprintf("GOMEMLIMIT=%dMiB", wasmEngineMiB*3/4)}
 	j.Limits.MemoryMiB = policy.WasmMemoryMiB(j.Spec) + wasmEngineMiB
@@ -128,7 +125,7 @@ func (b *Backend) program(j *backend.Job) (*os.File, error) {
 	return binary, nil
 }
 
-// moduleEnvironment leaves out what means something to host processes only.
+// moduleEnvironment removes variables that apply only to host processes.
 func moduleEnvironment(environment []string) []string {
 	var list []string
 	for _, variable := range environment {
@@ -139,12 +136,12 @@ func moduleEnvironment(environment []string) []string {
 	return list
 }
 
-// openModule opens the module and checks the digest of what it opened. What is wrong with a file stays
-// wrong; fetching is tried again.
+// openModule opens the module and verifies its digest. Errors are permanent for a local file and retried for a
+// download.
 func (b *Backend) openModule(ctx context.Context, j *backend.Job, progress func(image.Progress)) (*os.File, error) {
 	address, err := url.Parse(j.Spec.Image)
 	if err != nil {
-		return nil, backend.Denial{Err: fmt.Errorf("module %.100q is no URL", j.Spec.Image)}
+		return nil, backend.Denial{Err: fmt.Errorf("module %.100q is not a valid URL", j.Spec.Image)}
 	}
 	if address.Scheme != "file" {
 		if b.modules == nil {
@@ -177,8 +174,8 @@ func checkModule(file *os.File, path string, wanted [32]byte) error {
 	return nil
 }
 
-// wasmUser is the id outside of a replica's worker: the same at each start, so that it owns its volumes
-// again. The range lies above those that distributions give to people and containers.
+// wasmUser returns a replica's host UID. It is stable across starts, so the replica keeps owning its volumes, and above
+// the ranges that distributions assign.
 func wasmUser(id backend.InstanceID) uint32 {
 	hash := (id.KeyHash ^ uint64(id.Slot)) * 0x9E3779B97F4A7C15
 	return wasmUserFirst + uint32(hash>>(64-wasmUserBits))
@@ -196,7 +193,7 @@ func (b *Backend) places(j *backend.Job, settings *wasm.Settings) error {
 	if err := ownDirectory(own, uid, confined); err != nil {
 		return err
 	}
-	// The mark of the worker before must not speak for the next one.
+	// Remove the previous worker's readiness mark.
 	if err := os.RemoveAll(filepath.Join(own, wasm.LoadedMark)); err != nil {
 		return err
 	}
@@ -208,7 +205,7 @@ func (b *Backend) places(j *backend.Job, settings *wasm.Settings) error {
 		}
 		return nil
 	}
-	world := workerWorld(uid, own)
+	world := workerSandbox(uid, own)
 	settings.CacheDirectory = insideCache
 	for n, volume := range j.Spec.Volumes {
 		place := filepath.Join(b.directory, volumesName, j.Key, strconv.Itoa(int(j.ID.Slot)), volume.Name)
@@ -223,16 +220,16 @@ func (b *Backend) places(j *backend.Job, settings *wasm.Settings) error {
 	return nil
 }
 
-// workerWorld is the sandbox of a worker of which it sees nothing but its cache.
-func workerWorld(uid uint32, cache string) *sandbox.Config {
+// workerSandbox returns a sandbox that contains only the worker's cache.
+func workerSandbox(uid uint32, cache string) *sandbox.Config {
 	return &sandbox.Config{
 		UIDBase: uid, GIDBase: uid, Count: 1, Hostname: "wasm", Capabilities: []string{}, RlimitNOFILE: 256,
 		Mounts: []sandbox.Mount{{Source: cache, Target: insideCache}},
 	}
 }
 
-// Loaded tells whether a worker has compiled its module, which takes a second or more for a large one: until
-// then it takes no invocations. One that cannot leave its mark, on a full disk, counts when it would have given up.
+// Loaded returns a function that reports whether a worker has compiled its module. A worker that cannot write its mark
+// counts as loaded once it has outlived the compile timeout.
 func Loaded(directory string, id backend.InstanceID, worker procfs.Process) func() bool {
 	return func() bool {
 		_, err := os.Lstat(filepath.Join(cacheOf(directory, id), wasm.LoadedMark))
@@ -254,8 +251,7 @@ func ownDirectory(path string, uid uint32, chown bool) error {
 	return os.Lchown(path, int(uid), int(uid))
 }
 
-// cacheKey is the key of the codes over a workload's cache: other workloads have others, and so has
-// another module.
+// cacheKey returns the MAC key for a cache, which is specific to the workload and module.
 func (b *Backend) cacheKey(j *backend.Job) ([]byte, error) {
 	path := filepath.Join(b.directory, wasmKeyName)
 	master, err := os.ReadFile(path)
@@ -325,10 +321,10 @@ func Connect(directory string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Not blocking: a worker that does not accept has a full backlog, which is an answer too.
+	// Non-blocking, so that a hung worker's full backlog is an error.
 	if err := unix.Connect(int(socket.Fd()), address); err != nil {
 		socket.Close()
-		return nil, fmt.Errorf("the worker takes no connection: %w", err)
+		return nil, fmt.Errorf("connect to the worker: %w", err)
 	}
 	_ = unix.SetNonblock(int(socket.Fd()), true)
 	return socket, nil
@@ -336,5 +332,5 @@ func Connect(directory string) (*os.File, error) {
 
 // Exec implements backend.Backend.
 func (b *Backend) Exec(*backend.Job, []string) (*shim.Config, *os.File, error) {
-	return nil, nil, errors.New("a module has no programs to execute")
+	return nil, nil, errors.New("exec is not supported for modules")
 }

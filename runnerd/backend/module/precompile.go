@@ -23,17 +23,16 @@ import (
 	"colloid.net/runnerd/wasm"
 )
 
-// A module that stands by is compiled by a worker of its own: a shim and a sandbox as every worker has, a user id that no
-// replica has, the memory limit of a replica, the lowest priority. It runs in a directory below preparations/, which is not
-// among the instances: what a runnerd that was killed left there is ended and removed by the next one.
+// A prefetched module is compiled by a sandboxed worker with its own UID, a replica's memory limit and the lowest
+// priority. It runs under preparations/, which runnerd cleans up at startup.
 
 const (
 	preparationsName = "preparations"
-	filePreparation  = "preparation" // in a preparation's directory: its control group
-	// compilePatience bounds a compilation at the lowest priority by the clock; the worker bounds what it costs.
-	compilePatience = 10 * time.Minute
-	// At first the worker gets what nobody else wants, weightLeast and the lowest priority. On a host that is always busy it
-	// would never come to its end: after Timing.AheadLeast it gets weightLater, or what niceLater stands for.
+	filePreparation  = "preparation" // records a precompilation's cgroup
+	// compileTimeout limits a precompilation's wall time. The worker limits its own CPU time.
+	compileTimeout = 10 * time.Minute
+	// A worker starts with weightLeast and the lowest priority. It is later raised to weightLater and niceLater, so
+	// that it finishes on a busy host.
 	weightLeast, weightLater = 1, 10 // per cent
 	niceLater                = 10
 )
@@ -45,8 +44,8 @@ type moduleCompiler struct {
 	user  uint32
 }
 
-// standbyUser is the id outside of the worker that compiles what stands by.
-func standbyUser(id backend.InstanceID, digest [32]byte) uint32 {
+// precompileUser returns the host UID of a compile-only worker.
+func precompileUser(id backend.InstanceID, digest [32]byte) uint32 {
 	return wasmUser(backend.InstanceID{KeyHash: id.KeyHash ^ binary.BigEndian.Uint64(digest[:8]), Slot: 1<<16 - 1})
 }
 
@@ -61,12 +60,12 @@ func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, here []backend.I
 	if b.caches.find(j.ID.KeyHash, digest) != "" {
 		return nil
 	}
-	cache := b.caches.standbyOf(j.ID.KeyHash, digest)
+	cache := b.caches.prefetchCacheOf(j.ID.KeyHash, digest)
 	keep := func(path string) bool {
 		return path == cache || slices.ContainsFunc(here, func(id backend.InstanceID) bool { return path == cacheOf(b.directory, id) })
 	}
 	if !b.caches.prune(keep) {
-		return nil // what runs here needs all of the room, and compiles when it starts
+		return nil // the cache is full of running modules; compile at start instead
 	}
 	this, err := b.caches.begin(cache)
 	if err != nil {
@@ -93,9 +92,9 @@ func (b *Backend) openAhead(ctx context.Context, j *backend.Job) (*os.File, erro
 	return b.openModule(ctx, j, nil)
 }
 
-// compile runs a worker that compiles into a cache, until it has ended and nothing of it is left.
+// compile runs a compile-only worker and cleans up after it.
 func (b *Backend) compile(ctx context.Context, j *backend.Job, module *os.File, cache string, this *compilation) error {
-	compiler := &moduleCompiler{b, cache, standbyUser(j.ID, j.Spec.ImageDigest)}
+	compiler := &moduleCompiler{b, cache, precompileUser(j.ID, j.Spec.ImageDigest)}
 	if err := ownDirectory(cache, compiler.user, backend.CanSwitchUser()); err != nil {
 		return err
 	}
@@ -123,7 +122,7 @@ func (b *Backend) compile(ctx context.Context, j *backend.Job, module *os.File, 
 		Release: job.Release,
 	}
 	code, reason := compiled(ctx, &r, this, b.least)
-	r.Shim.Wait(time.Second, nil) // nobody else collects it
+	r.Shim.Wait(time.Second, nil) // reap it
 	backend.ReapShim(r.Shim)
 	switch {
 	case ctx.Err() != nil:
@@ -134,11 +133,11 @@ func (b *Backend) compile(ctx context.Context, j *backend.Job, module *os.File, 
 	return nil
 }
 
-// compiled waits for the end of a worker that compiles only, and ends it when it is in the way.
+// compiled waits for a compile-only worker, killing it if it is cancelled or would delay a start.
 func compiled(ctx context.Context, r *backend.Run, this *compilation, least time.Duration) (code int, reason string) {
-	// Where the kernel shares processors among sessions, priorities mean nothing to processes of others.
+	// With autogroups, nice values only matter within a session.
 	writeAutogroup(r.Process.PID, shim.NiceMax)
-	patience, cancel := context.WithTimeout(ctx, compilePatience)
+	patience, cancel := context.WithTimeout(ctx, compileTimeout)
 	defer cancel()
 	ended := make(chan struct{})
 	go func() {
@@ -147,18 +146,18 @@ func compiled(ctx context.Context, r *backend.Run, this *compilation, least time
 	}()
 	later := time.NewTimer(least)
 	defer later.Stop()
-	for hurry, over := this.hurry, false; !over; {
+	for promote, over := this.promote, false; !over; {
 		select {
 		case <-ended:
 			over = true
 		case <-later.C:
 			raiseSession(r.Process.PID, niceLater)
 			r.GroupPath().Weigh(weightLater)
-		case <-hurry:
-			hurry = nil
+		case <-promote:
+			promote = nil
 			later.Stop()
 			r.GroupPath().Weigh(100)
-			if !raiseSession(r.Process.PID, 0) { // then the start that waits is faster with a worker of its own
+			if !raiseSession(r.Process.PID, 0) { // without the privilege, a fresh worker is faster
 				cancel()
 			}
 		}
@@ -166,7 +165,7 @@ func compiled(ctx context.Context, r *backend.Run, this *compilation, least time
 	if r.Process.Alive() {
 		r.Kill()
 		code, _ = r.Settle()
-		return code, fmt.Sprintf("given up, for a start that needs it or after %v", compilePatience)
+		return code, fmt.Sprintf("cancelled for a waiting start, or timed out after %v", compileTimeout)
 	}
 	return r.Settle()
 }
@@ -175,13 +174,13 @@ func writeAutogroup(leader, nice int) {
 	_ = os.WriteFile(fmt.Sprintf("/proc/%d/autogroup", leader), []byte(strconv.Itoa(nice)), 0)
 }
 
-// raiseSession takes back some of the low priority of a session, which takes root.
+// raiseSession raises a session's priority, which requires root.
 func raiseSession(leader, nice int) bool {
 	writeAutogroup(leader, nice)
 	return unix.Setpriority(unix.PRIO_PGRP, leader, nice) == nil
 }
 
-// makePreparation makes the directory of a worker that compiles only, and writes down its control group.
+// makePreparation creates a compile-only worker's directory and records its cgroup.
 func (b *Backend) makePreparation(j *backend.Job) (directory, group string, err error) {
 	name := backend.Nonce()
 	directory = filepath.Join(b.directory, preparationsName, name)
@@ -212,7 +211,7 @@ func (b *moduleCompiler) Prepare(_ context.Context, j *backend.Job) (*os.File, e
 		CacheDirectory: b.cache, CacheKey: key, CompileOnly: true,
 	}
 	if backend.CanSwitchUser() {
-		j.Config.Sandbox = workerWorld(b.user, b.cache)
+		j.Config.Sandbox = workerSandbox(b.user, b.cache)
 		settings.CacheDirectory = insideCache
 	}
 	file, err := settings.File()
@@ -225,11 +224,11 @@ func (b *moduleCompiler) Prepare(_ context.Context, j *backend.Job) (*os.File, e
 	return b.program(j)
 }
 
-// Sweep ends and removes what a runnerd left that was killed.
+// Sweep kills and removes precompilations left by a crashed runnerd.
 func Sweep(state string, groups *cgroup.Manager) {
 	root := filepath.Join(state, preparationsName)
 	for _, found := range shim.FindAll(root) {
-		_ = found.Workload.Signal(unix.SIGKILL) // there is nothing that it should end in peace
+		_ = found.Workload.Signal(unix.SIGKILL) // no graceful stop is needed
 		backend.StopOrphan(found)
 	}
 	entries, _ := os.ReadDir(root)

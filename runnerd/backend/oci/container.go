@@ -18,12 +18,10 @@ import (
 	"colloid.net/runnerd/sandbox"
 )
 
-// fileVariables is where the environment of a container's program is kept for probes, in the instance's
-// directory, which only root reads; without the secrets (F83).
+// fileVariables stores a container's environment, without secrets, for exec probes. Only root can read it.
 const fileVariables = "variables"
 
-// describe fills in the world of a container: what the image says, and what the specification says
-// instead.
+// describe builds a container's sandbox configuration from the image's defaults and the spec's overrides.
 func describe(j *backend.Job, rootfs string, base uint32, lease podnet.Lease, mounts []sandbox.Mount) {
 	spec := j.Spec
 	entrypoint, arguments := programOf(j)
@@ -45,10 +43,10 @@ func describe(j *backend.Job, rootfs string, base uint32, lease podnet.Lease, mo
 	}
 	r := record.Record{}
 	r["variable"] = withoutNames(j.Config.Environment, j.Secrets)
-	_ = record.Keep(filepath.Join(j.Config.Directory, fileVariables), r) // a probe then runs with less
+	_ = record.Keep(filepath.Join(j.Config.Directory, fileVariables), r) // on failure, probes run without these variables
 }
 
-// programOf is what a container runs, and with which arguments.
+// programOf returns a container's entrypoint and arguments.
 func programOf(j *backend.Job) (entrypoint, arguments []string) {
 	entrypoint, arguments = j.Image.Entrypoint, j.Image.Command
 	if len(j.Spec.Command) > 0 { // the image's arguments were meant for its own program
@@ -105,8 +103,8 @@ func withoutNames(environment, secrets []string) []string {
 // hostnameMax is the longest label of a domain name.
 const hostnameMax = 63
 
-// hostnameOf makes a host name of a workload's key, a slot and a cell: "web-0-0ed8834c" of "spread.web". Each cell counts
-// its slots from 0, so only the beginning of its id tells the copies of a workload apart.
+// hostnameOf returns a host name such as "web-0-0ed8834c". It includes a cell ID prefix because slots are numbered per
+// cell.
 func hostnameOf(key string, slot uint16, cell uint64) string {
 	name := key
 	if _, after, found := strings.Cut(key, "."); found {
@@ -121,7 +119,7 @@ func hostnameOf(key string, slot uint16, cell uint64) string {
 	return fmt.Sprintf("%s-%d-%08x", name[:min(len(name), hostnameMax-1-len("65535")-1-8)], slot, cell>>32)
 }
 
-// sandboxFiles are what runnerd puts in front of the image: names, resolvers, and the environment's files.
+// sandboxFiles returns the hostname, hosts and resolv.conf files and the workload's own files.
 func sandboxFiles(j *backend.Job, hostname string, lease podnet.Lease) []sandbox.File {
 	own := "127.0.1.1"
 	if lease.IPv4.IsValid() {
@@ -159,7 +157,7 @@ func resolvers(list []netip.Addr) string {
 // outlive the instance.
 const volumesDirName = "volumes"
 
-// volumes gives the mounts of a container: what the policy binds to the volume's name, or a directory.
+// volumes returns a container's mounts: a policy bind for the volume's name, or else a managed directory.
 func (b *Backend) volumes(j *backend.Job, base uint32) ([]sandbox.Mount, error) {
 	var mounts []sandbox.Mount
 	for _, v := range j.Spec.Volumes {
@@ -176,8 +174,7 @@ func (b *Backend) volumes(j *backend.Job, base uint32) ([]sandbox.Mount, error) 
 	return mounts, nil
 }
 
-// makeVolume makes the directory of a volume and gives what is in it to the ids of the instance: an
-// earlier one had others.
+// makeVolume creates a volume directory and shifts its contents to the instance's ID range.
 func makeVolume(top, place string, base uint32) error {
 	if !strings.HasPrefix(place, top+"/") || filepath.Clean(place) != place {
 		return fmt.Errorf("%s is not below %s", place, top)
@@ -211,7 +208,7 @@ func makeVolume(top, place string, base uint32) error {
 		if err := root.Lchown(name, own(stat.Uid), own(stat.Gid)); err != nil {
 			return err
 		}
-		if entry.Type().IsRegular() { // changing the owner takes these bits away
+		if entry.Type().IsRegular() { // chown clears these bits
 			return root.Chmod(name, info.Mode())
 		}
 		return nil

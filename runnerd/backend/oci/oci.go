@@ -30,21 +30,20 @@ type Images interface {
 	Unmount(ctx context.Context, name string) error
 }
 
-// Network gives containers a network of their own; *podnet.Network is one. Without one, a container has
-// nothing but lo. Its methods may be called from any goroutine.
+// Network provides container networking; *podnet.Network implements it. It must be safe for concurrent use.
 type Network interface {
-	// Prepare makes the network of an instance, or finds it as it was made before.
+	// Prepare sets up an instance's network. It is idempotent.
 	Prepare(ctx context.Context, name string, request podnet.Request) (podnet.Lease, error)
-	// Release takes it away; there need not be one. It may be called by a later runnerd.
+	// Release removes an instance's network, if any, even one created by a previous runnerd.
 	Release(name string) error
-	// Retain takes away what no instance of these has.
+	// Retain removes the networks of all other instances.
 	Retain(names []string) error
-	// Resolver and ResolverSocket are about the sockets on which meshd answers names.
+	// Resolver and ResolverSocket provide the sockets on which meshd serves DNS.
 	Resolver() (ranges []netip.Prefix, generation uint64)
 	ResolverSocket(ipv6, stream bool) (*os.File, error)
 	// Allow lets containers reach ports of the host itself: those of its processes and modules.
 	Allow(ports []workload.Port) error
-	// Check repairs what others have taken away of it.
+	// Check restores firewall rules that another program removed.
 	Check() (repaired bool, err error)
 	Close()
 }
@@ -76,11 +75,11 @@ func StopSignal(directory string) unix.Signal {
 	return unix.SIGTERM
 }
 
-// fileContainer in an instance's directory says what release has to undo.
+// fileContainer records the resources to release for an instance.
 const fileContainer = "container"
 
-// unmountPatience bounds how long taking a root away may take.
-const unmountPatience = 30 * time.Second
+// unmountTimeout limits how long unmounting a root may take.
+const unmountTimeout = 30 * time.Second
 
 // Fetch makes the image be here.
 func (b *Backend) Fetch(ctx context.Context, j *backend.Job, progress func(string)) error {
@@ -105,7 +104,7 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 		return nil, backend.Denial{Err: b.idsErr}
 	}
 	if entrypoint, arguments := programOf(j); len(entrypoint)+len(arguments) == 0 {
-		return nil, backend.Denial{Err: errors.New("the image names no program to run, and neither does the workload: give it a command")}
+		return nil, backend.Denial{Err: errors.New("neither the image nor the workload specifies a command: set command in the workload")}
 	}
 	base, err := b.ids.Take(j.ID.String())
 	if err != nil {
@@ -125,7 +124,7 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	if err := record.Keep(filepath.Join(j.Config.Directory, fileContainer), r); err != nil {
 		return nil, err
 	}
-	// The root and the network have nothing to do with each other.
+	// Set up the root and the network concurrently.
 	var lease podnet.Lease
 	joined := make(chan error, 1)
 	go func() {
@@ -147,7 +146,7 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	return nil, nil
 }
 
-// join gives a container its network.
+// join connects a container to the network.
 func (b *Backend) join(ctx context.Context, j *backend.Job) (podnet.Lease, error) {
 	settings := j.Permit.Containers.Network
 	if settings.None || b.network == nil {
@@ -192,7 +191,7 @@ func (b *Backend) Release(directory string) error {
 		name = r.Get("id")
 	}
 	if _, ok := backend.ParseInstanceID(name); !ok {
-		return fmt.Errorf("%s is no record of a container", path)
+		return fmt.Errorf("%s is not a valid container record", path)
 	}
 	if runtime := r.Get("runtime"); runtime != "" {
 		shim.DeleteExternal(runtime, directory, name)
@@ -202,7 +201,7 @@ func (b *Backend) Release(directory string) error {
 		failures = append(failures, b.network.Release(name))
 	}
 	if b.images != nil {
-		ctx, cancel := context.WithTimeout(context.Background(), unmountPatience)
+		ctx, cancel := context.WithTimeout(context.Background(), unmountTimeout)
 		defer cancel()
 		failures = append(failures, b.images.Unmount(ctx, name))
 	}
@@ -215,13 +214,13 @@ func (b *Backend) Release(directory string) error {
 	return nil
 }
 
-// Forget gives the ids of an instance back that does not exist any more, unless files of it are left.
+// Forget releases a removed instance's ID range, unless its files remain.
 func (b *Backend) Forget(id backend.InstanceID, directory string) error {
 	if b.ids == nil {
 		return nil
 	}
 	if _, err := os.Stat(filepath.Join(directory, fileContainer)); err == nil {
-		return errors.New("its root file system could not be taken away")
+		return errors.New("cannot remove its root file system")
 	}
 	return b.ids.Return(id.String())
 }

@@ -55,7 +55,7 @@ func (b *Backend) Exec(j *backend.Job, arguments []string) (*shim.Config, *os.Fi
 	b.identity(j)
 	j.Config.Arguments = arguments
 	process := j.Permit.Health
-	if j.Operator { // who may run what the workload's user may run
+	if j.Operator { // an operator may run anything that the workload's user can
 		path, err := findProgram(arguments[0])
 		if err != nil {
 			return nil, nil, err
@@ -72,7 +72,7 @@ func findProgram(name string) (string, error) {
 		return filepath.Clean(name), nil
 	}
 	if strings.Contains(name, "/") {
-		return "", fmt.Errorf("%.100q is no absolute path", name)
+		return "", fmt.Errorf("%.100q is not an absolute path", name)
 	}
 	for _, directory := range filepath.SplitList(backend.DefaultPath) {
 		path := filepath.Join(directory, name)
@@ -83,8 +83,8 @@ func findProgram(name string) (string, error) {
 	return "", fmt.Errorf("there is no program %.100q in %s", name, backend.DefaultPath)
 }
 
-// openBinary opens a listed binary and checks what it opened: the file that is executed is the very
-// one whose digest was taken, through its descriptor (F145).
+// openBinary opens and verifies an allowed binary. The same descriptor is executed, so the file cannot be swapped after
+// the check.
 func openBinary(owners safepath.Users, process *policy.Process, wanted [32]byte) (*os.File, error) {
 	file, path, err := owners.OpenFile(process.Path)
 	if err != nil {
@@ -100,7 +100,7 @@ func openBinary(owners safepath.Users, process *policy.Process, wanted [32]byte)
 func checkBinary(file *os.File, path string, process *policy.Process, wanted [32]byte) error {
 	var magic [4]byte
 	if _, err := file.ReadAt(magic[:], 0); err != nil || string(magic[:]) != "\x7fELF" {
-		return fmt.Errorf("%s is no binary: to run a script, list its interpreter and pass the script as an argument",
+		return fmt.Errorf("%s is not a binary: to run a script, list its interpreter and pass the script as an argument",
 			path)
 	}
 	info, err := file.Stat()
@@ -123,8 +123,7 @@ func checkBinary(file *os.File, path string, process *policy.Process, wanted [32
 	return process.Accepts([32]byte(hash.Sum(nil)), wanted)
 }
 
-// writeFiles puts the files of an environment below an instance's directory, owned by its user. What an earlier
-// run left there is replaced.
+// writeFiles writes a workload's files under directory, owned by its user, replacing those of earlier runs.
 func writeFiles(directory string, files []workload.File, identity bool, uid, gid uint32) error {
 	root := filepath.Join(directory, DirFiles)
 	if err := os.RemoveAll(root); err != nil {
