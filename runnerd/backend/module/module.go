@@ -14,7 +14,6 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -88,7 +87,7 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	settings := &wasm.Settings{
 		Workload: j.Key, Digest: fmt.Sprintf("%x", j.Spec.ImageDigest), Capabilities: j.Spec.Capabilities,
 		Deterministic: j.Spec.Deterministic, MemoryPages: policy.WasmMemoryMiB(j.Spec) << 20 >> 16,
-		Arguments: j.Spec.Arguments, Environment: moduleEnvironment(j.Config.Environment),
+		Arguments: j.Spec.Arguments, Environment: j.Config.Environment,
 	}
 	if err := b.places(j, settings); err != nil {
 		return nil, err
@@ -123,17 +122,6 @@ func (b *Backend) program(j *backend.Job) (*os.File, error) {
 		return nil, fmt.Errorf("open the worker's binary: %w", err)
 	}
 	return binary, nil
-}
-
-// moduleEnvironment removes variables that apply only to host processes.
-func moduleEnvironment(environment []string) []string {
-	var list []string
-	for _, variable := range environment {
-		if !strings.HasPrefix(variable, "PATH=") && !strings.HasPrefix(variable, "PORT") {
-			list = append(list, variable)
-		}
-	}
-	return list
 }
 
 // openModule opens the module and verifies its digest. Errors are permanent for a local file and retried for a
@@ -223,7 +211,8 @@ func (b *Backend) places(j *backend.Job, settings *wasm.Settings) error {
 // workerSandbox returns a sandbox that contains only the worker's cache.
 func workerSandbox(uid uint32, cache string) *sandbox.Config {
 	return &sandbox.Config{
-		UIDBase: uid, GIDBase: uid, Count: 1, Hostname: "wasm", Capabilities: []string{}, RlimitNOFILE: 256,
+		UIDBase: uid, GIDBase: uid, Count: 1, Hostname: "wasm", Capabilities: []string{},
+		Limits: []sandbox.Limit{{Name: "nofile", Resource: unix.RLIMIT_NOFILE, Soft: 4096, Hard: 4096}},
 		Mounts: []sandbox.Mount{{Source: cache, Target: insideCache}},
 	}
 }
