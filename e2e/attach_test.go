@@ -204,7 +204,7 @@ func (f *fixture) fails(cell *cluster.Cell, exit int, message string, arguments 
 // Only an operator listed in host policy can exec into a remote replica.
 // Covers: F137.
 func TestExecNeedsAGrant(t *testing.T) {
-	stranger := operatorKey(t, "stranger")
+	outsider := operatorKey(t, "stranger")
 	unknownKey := os.Getenv("COLLOID_OPERATOR_KEY")
 	line := operatorKey(t, "anna")
 	annaKey := os.Getenv("COLLOID_OPERATOR_KEY")
@@ -239,7 +239,7 @@ func TestExecNeedsAGrant(t *testing.T) {
 	t.Setenv("COLLOID_OPERATOR_KEY", unknownKey+"-absent")
 	f.fails(from, 2, "colloid operator keygen", "exec", "hello/0", "--", "true")
 	t.Setenv("COLLOID_OPERATOR_KEY", annaKey)
-	if strings.Contains(stranger, strings.Fields(line)[2]) {
+	if strings.Contains(outsider, strings.Fields(line)[2]) {
 		t.Fatal("two keys are one")
 	}
 	f.replay(from, host)

@@ -114,7 +114,7 @@ func TestFullDisksAreAlarms(t *testing.T) {
 
 	release = f.fillDisk(filepath.Join(full.Directory, "runnerd"))
 	f.run(other, 0, "apply", "-f", f.file(fmt.Sprintf("spread crash {\n process %s\n args crash\n replicas 2\n}\n", f.Program("misbehave"))))
-	f.alarmed(full, true, "critical", "runnerd", "no space left on device", "make room")
+	f.alarmed(full, true, "critical", "runnerd", "no space left on device", "free disk space")
 	release()
 	f.alarmed(full, false, "no space left on device")
 	same(t, "processes", before, f.instances())

@@ -176,7 +176,7 @@ func TestFollowersLeaveRoomForCommands(t *testing.T) {
 		switch {
 		case o.err == nil && o.result.Exit == 0:
 			worked++
-		case o.err != nil, o.result.Exit != 1, !strings.Contains(o.result.Errors, "end one") && !strings.Contains(o.result.Errors, "close one"):
+		case o.err != nil, o.result.Exit != 1, !strings.Contains(o.result.Errors, "close one"):
 			t.Errorf("exit %d, %v: %s", o.result.Exit, o.err, o.result.Errors)
 		}
 	}

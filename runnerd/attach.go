@@ -155,8 +155,8 @@ func (a *attachments) attachLogs(from *session, channel uint64, i *instance, m *
 	})
 }
 
-// attachPipe gives meshd the reading end of a pipe and runs serve on a goroutine with the other, until it
-// returns, the reader is gone or runnerd ends. count is one of s.attachments.
+// attachPipe passes meshd the read end of a pipe and runs serve on the write end in a new goroutine. count tracks the
+// open attachments of this kind.
 func (a *attachments) attachPipe(from *session, channel uint64, count *int, serve func(*pipeSink) error) {
 	*count++
 	over := func() { a.supervisor.post(func() { *count-- }) }

@@ -69,7 +69,7 @@ func openBackends(o *Options, images oci.Images, modules module.Modules) (map[wo
 	}
 	return map[workload.Runtime]backend.Backend{
 		workload.RuntimeProcess: process.New(o.Owners),
-		workload.RuntimeWasm:    module.New(o.Directory, o.Owners, modules, o.Worker, o.Timing.AheadLeast),
+		workload.RuntimeWasm:    module.New(o.Directory, o.Owners, modules, o.Worker, o.Timing.PrefetchBoostAfter),
 		workload.RuntimeOCI:     containers,
 	}, containers
 }

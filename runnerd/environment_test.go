@@ -126,7 +126,7 @@ func TestHostileEnvironmentsAreRefused(t *testing.T) {
 		}),
 		"upwards":     supplied(t, secretSpec(h, "sleep", "2"), func(m *runnerpb.Start) { m.Files[0].Path = "/../../x" }),
 		"set-user-id": supplied(t, secretSpec(h, "sleep", "3"), func(m *runnerpb.Start) { m.Files[0].Mode = 0o4755 }),
-		"no variable": supplied(t, secretSpec(h, "sleep", "4"), func(m *runnerpb.Start) {
+		"not NAME=value": supplied(t, secretSpec(h, "sleep", "4"), func(m *runnerpb.Start) {
 			m.Environment = []string{"geheimnis-0815"}
 		}),
 		"too large": supplied(t, secretSpec(h, "sleep", "5"), func(m *runnerpb.Start) {

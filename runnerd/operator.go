@@ -21,9 +21,9 @@ import (
 )
 
 const (
-	operatorsMax     = 16 // connections at a time
-	operatorPatience = 5 * time.Second
-	operatorMode     = 0o660
+	operatorsMax    = 16 // connections at a time
+	operatorTimeout = 5 * time.Second
+	operatorMode    = 0o660
 )
 
 // operators serves the operator socket. It accesses supervisor state only through do.
@@ -110,7 +110,7 @@ func (o *operators) connection(socket net.Conn) {
 	}
 	defer conn.Close()
 	var request operator.Request
-	_ = socket.SetReadDeadline(time.Now().Add(operatorPatience))
+	_ = socket.SetReadDeadline(time.Now().Add(operatorTimeout))
 	file, err := conn.Receive(&request)
 	if err != nil {
 		return

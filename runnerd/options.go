@@ -31,12 +31,12 @@ type Options struct {
 
 // Timing lets tests shorten fixed intervals. Zero fields select the defaults.
 type Timing struct {
-	BackoffFirst time.Duration // 1 s
-	BackoffMax   time.Duration // 5 min
-	BackoffReset time.Duration // 10 min of uptime resets the backoff
-	PolicyCheck  time.Duration // 5 s
-	Liveness     time.Duration // 60 s of a failing health check end an instance
-	AheadLeast   time.Duration // 30 s at the lowest priority before a prefetch is raised
+	BackoffFirst       time.Duration // 1 s
+	BackoffMax         time.Duration // 5 min
+	BackoffReset       time.Duration // 10 min of uptime resets the backoff
+	PolicyCheck        time.Duration // 5 s
+	Liveness           time.Duration // 60 s of a failing health check end an instance
+	PrefetchBoostAfter time.Duration // 30 s at the lowest priority before a prefetch is raised
 }
 
 const (
@@ -85,5 +85,5 @@ func (t *Timing) complete() {
 	set(&t.BackoffReset, backoffReset)
 	set(&t.PolicyCheck, policyCheck)
 	set(&t.Liveness, liveness)
-	set(&t.AheadLeast, aheadLeast)
+	set(&t.PrefetchBoostAfter, aheadLeast)
 }

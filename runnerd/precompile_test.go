@@ -362,7 +362,7 @@ func TestPrecompileDoesNotDelayLaunch(t *testing.T) {
 	}
 	h.replacePolicy(fmt.Sprintf("wasm { module %s %s }\n", strings.TrimPrefix(large.Image, "file://"), path))
 	h.groups, _ = cgroup.Detect(os.Getpid())
-	h.timing.AheadLeast = time.Hour
+	h.timing.PrefetchBoostAfter = time.Hour
 	client := runnerdtest.Attach(t, h.open())
 	spec := *large
 	spec.Image, spec.ImageDigest = "file://"+path, sha256.Sum256(small)

@@ -7,8 +7,8 @@ import (
 	"slices"
 )
 
-// Encode gives the canonical binary form of s, at most SpecSizeMax bytes. It refuses what Validate
-// refuses. Layout, all numbers big-endian:
+// Encode validates s and returns its canonical encoding, of at most SpecSizeMax bytes. The layout, with sizes in bytes
+// and big-endian numbers, is:
 //
 //	runtime 1, flags 1, replicas 2, cpu millicores 2, memory 2,
 //	image uvarint length, image,
@@ -16,7 +16,7 @@ import (
 //	vip count 1, each: address 16, port 2,
 //	capabilities 4,
 //	volume count 1, each: name uvarint length, name, mount uvarint length, mount path,
-//	records (type 1, uvarint length, value) of tlv.go, ascending; a default has none
+//	records (type 1, uvarint length, value) in ascending order, omitted for default values
 func Encode(s *Spec) ([]byte, error) {
 	if err := s.Validate(); err != nil {
 		return nil, err

@@ -1,9 +1,8 @@
 package workload
 
-// Types of the records behind the fixed part of an encoded specification (type 1, uvarint length, value),
-// in ascending order. A type with tlvCritical set must be understood; any other may be skipped by
-// a version that does not know it (F82). Types 1 to 14 are those of SPEC-REVIEW Part 1. The known types
-// of each half have no gaps, so that unknown ones stand behind them.
+// TLV record types. Records (type 1, uvarint length, value) follow the fixed part of an encoded spec in ascending
+// order. A decoder may skip an unknown type unless tlvCritical is set. Non-critical types are assigned without gaps, so
+// unknown ones sort after known ones.
 const (
 	tlvReplicationFactor = 1  // u8
 	tlvImageDigest       = 2  // SHA-256

@@ -245,7 +245,7 @@ func bindNewNamespace(path string) error {
 	return unix.Mount(own, path, "bind", unix.MS_BIND, "")
 }
 
-// deleteNamespace removes a namespace's mount and file; one that does not exist is no error.
+// deleteNamespace removes a namespace's mount and file, if they exist.
 func deleteNamespace(path string) error {
 	err := unix.Unmount(path, unix.MNT_DETACH)
 	if err != nil && !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.EINVAL) { // no file, or no mount on it

@@ -57,7 +57,7 @@ type membership struct {
 	keeper    int    // the root of its process tree, 0 = none
 	namespace string // target of /proc/<pid>/ns/net, "" = not used
 	directory string // of the cell; a command line or working directory below it belongs
-	group     string // control group, "" = not used
+	group     string // cgroup; "" = not used
 }
 
 // find returns the process ids of a cell, never our own.

@@ -1,11 +1,9 @@
-// Command demo shows Colloid on one machine: it starts three cells and runs examples/hello as a process of the host,
-// examples/hello-wasm as a module and, as root, examples/hello in a container, two replicas of each. Then it kills
-// one cell the way a power cut does, and waits until two replicas of each answer from the cells that are left. It
-// cleans up completely, whatever happens, and says so.
+// Command demo starts three cells on one machine and runs two replicas each of a host process, a Wasm module and, as
+// root, a container. It then kills one cell, waits for the replicas to fail over, and cleans up.
 //
-//	go run ./e2e/demo            # as root in network namespaces, otherwise on 127.0.0.1 to 127.0.0.3
-//	go run ./e2e/demo -keep      # leave the cluster running
-//	go run ./e2e/demo -stop      # stop what was left running
+//	go run ./e2e/demo         # as root in network namespaces, otherwise on 127.0.0.1 to 127.0.0.3
+//	go run ./e2e/demo -keep   # leave the cluster running
+//	go run ./e2e/demo -stop   # stop a cluster that was left running
 package main
 
 import (

@@ -184,8 +184,7 @@ exec switch_root /new /main
 // suiteMark begins the line before a suite's output.
 const suiteMark = "vm: suite "
 
-// mainScript runs the suites, shows what they print on the first serial port and says the result on the
-// second.
+// mainScript runs the suites, writing their output to the first serial port and the result to the second.
 const mainScript = `#!/bin/sh
 /bin/busybox --install -s /bin
 export PATH=/bin:/sbin HOME=/root TMPDIR=/tmp COLLOID_VM=1 COLLOID_TEST_PROGRAMS=/` + programsName + `

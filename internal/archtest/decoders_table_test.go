@@ -231,7 +231,7 @@ var unfuzzed = map[string]string{
 	"meshd/admission Controller.command": handsOn + "encoding/json and join.ParseCode",
 	"meshd/overlay Finder.Receive":       handsOn + "wire.ParseFindNode and wire.ParseNodes",
 
-	"meshd/control ParseTarget": "adds a port to what ipc/api has parsed",
+	"meshd/control ParseTarget": "adds a port to an address that ipc/api has parsed",
 
 	"meshd/daemon memoryInUse":       handsOn + "parseMemory",
 	"meshd/daemon readProcessorTime": handsOn + "parseProcessorTime",
@@ -281,7 +281,7 @@ var unfuzzed = map[string]string{
 
 	"runnerd/podnet forwarding": "compares with one digit",
 	"runnerd/podnet hasIPv6":    "compares with one digit",
-	"runnerd/podnet set":        "compares with what is to be written",
+	"runnerd/podnet set":        "only compares the current value with the new one",
 	"runnerd/policy Load":       handsOn + "Parse",
 	"runnerd/procfs BootID":     "an opaque text, compared",
 	"runnerd/procfs Usage":      handsOn + "parseUsage",

@@ -69,7 +69,7 @@ func applySteps(a *app, s *session, steps []step, force bool) error {
 	return nil
 }
 
-// writeStep does one step and tells what became of it.
+// writeStep applies one step and returns its outcome.
 func writeStep(a *app, s *session, st step, force bool) (verdict, error) {
 	if st.verdict == unchanged {
 		failed, err := s.hasFailed(st.key)

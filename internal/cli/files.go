@@ -46,8 +46,7 @@ type desired struct {
 	warning     string   // from storing environment
 }
 
-// loadFiles reads and checks every file completely. It returns either all workloads or one failure that
-// lists everything that is wrong (F156).
+// loadFiles reads and validates all files. It returns either all workloads or one failure that lists every error.
 func loadFiles(a *app, flags fileFlags) ([]desired, error) {
 	all, err := loadKeys(a, flags, func(block workload.Block) (desired, error) { return prepareBlock(a, block) })
 	if err == nil {

@@ -120,7 +120,7 @@ func (r *reference) find(status *api.Status, key string) ([]replica, error) {
 	return all, nil
 }
 
-// findReplica gives the single replica that a reference means.
+// findReplica resolves a reference that must match exactly one replica.
 func findReplica(a *app, s *session, text string) (*replica, *api.Status, error) {
 	r, err := parseReference(text)
 	if err != nil {

@@ -74,12 +74,12 @@ func TestUnreachableStateRootIsExplained(t *testing.T) {
 	if err := os.Chmod(closed, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	stranger := Identity{User: 54321, Group: 54321, Name: "stranger"}
-	err := checkReachable(inner, stranger)
+	outsider := Identity{User: 54321, Group: 54321, Name: "stranger"}
+	err := checkReachable(inner, outsider)
 	if err == nil || !strings.Contains(err.Error(), closed+" ") {
 		t.Fatalf("got %v, want an error that names %s", err, closed)
 	}
-	if err := checkReachable("/", stranger); err != nil {
+	if err := checkReachable("/", outsider); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -112,7 +112,7 @@ func (b *blocking) setTimeout(fd, option int, known *time.Duration) error {
 	return nil
 }
 
-// yieldInterval is how often Read leaves the processor to others.
+// yieldInterval is how often Read yields, so that the scheduler does not treat the goroutine as CPU-bound.
 const yieldInterval = 5 * time.Millisecond
 
 // Read implements io.Reader.

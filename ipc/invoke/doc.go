@@ -1,23 +1,13 @@
-// Package invoke is the protocol between meshd and the worker process of a Wasm instance.
+// Package invoke implements the protocol between meshd and a Wasm worker, over a SOCK_SEQPACKET connection that runnerd
+// creates. Each message is one frame of at most FrameMax bytes:
 //
-// The two are connected by a SOCK_SEQPACKET pair of their own that runnerd makes and hands to both
-// (docs/ARCHITECTURE.md): one frame is one message of the socket, so a frame is either there as a whole
-// or not at all. A frame is
+//	u8 kind, u64 id, body; integers are big-endian
 //
-//	u8 kind, u64 id, then what the kind says; integers are big-endian
+// The worker first sends Hello. meshd sends an Invocation and receives a Result with the same ID. The worker sends a
+// Request for key-value and stream operations and receives one or more Answers. A Metric has no reply.
 //
-// Both sides are hostile to each other: the worker runs what strangers compiled, meshd reads what
-// strangers send. Each frame is parsed completely or the connection ends. Nothing is ever allocated by a
-// length that was sent: all lengths lie within one frame, which FrameMax bounds.
-//
-// The nouns: an Invocation asks for one call of a function, its Result answers with the same id. A
-// Request asks meshd for the workload's own key-value space or about a stream to another module, Answers
-// carry the same id; a snapshot has several. A Metric needs no answer. Hello is the first frame of the
-// worker.
-//
-// A stream belongs to the connection over which it was opened: meshd ends it when that ends, and a worker
-// with a new connection forgets it. Data is asked for, never pushed, so who does not read holds the other end
-// back.
+// Neither side trusts the other: a malformed frame closes the connection. Streams close with their connection, and
+// their data is pulled rather than pushed, which provides backpressure.
 package invoke
 
 // Version is the protocol version, which Hello carries.

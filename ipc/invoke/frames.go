@@ -73,8 +73,7 @@ func appendHeader(dst []byte, kind Kind, id uint64) []byte {
 	return binary.BigEndian.AppendUint64(append(dst, byte(kind)), id)
 }
 
-// Parse reads any frame: *Hello, *Invocation, *Result, *Request, *Answer or *Metric.
-// What it returns points into frame.
+// Parse decodes a frame into a *Hello, *Invocation, *Result, *Request, *Answer or *Metric, which aliases frame.
 func Parse(frame []byte) (any, error) {
 	if len(frame) < headerSize || len(frame) > FrameMax {
 		return nil, ErrFrame
@@ -190,12 +189,12 @@ func (v *Invocation) Timeout() time.Duration {
 	if milliseconds == 0 {
 		milliseconds = DeadlineDefaultMilliseconds
 	}
-	return patienceFactor*time.Duration(milliseconds)*time.Millisecond + patienceSlack
+	return timeoutFactor*time.Duration(milliseconds)*time.Millisecond + timeoutSlack
 }
 
 const (
-	patienceFactor = 12
-	patienceSlack  = 5 * time.Second
+	timeoutFactor = 12
+	timeoutSlack  = 5 * time.Second
 )
 
 // Check returns an error if the invocation exceeds a protocol limit.

@@ -35,6 +35,6 @@ const (
 	DirectoryMode = 0o711
 
 	// shimPatience is how long a shim may clean up after its workload before it is killed.
-	shimPatience    = 10 * time.Second
+	shimTimeout     = 10 * time.Second
 	reasonTailBytes = 16 << 10
 )

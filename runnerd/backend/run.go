@@ -41,7 +41,7 @@ func (r *Run) GroupPath() cgroup.Group {
 
 // Settle waits until the shim has cleaned up behind an ended workload, and reads the exit status.
 func (r *Run) Settle() (code int, reason string) {
-	for deadline := time.Now().Add(shimPatience); shim.Locked(r.Directory); time.Sleep(5 * time.Millisecond) {
+	for deadline := time.Now().Add(shimTimeout); shim.Locked(r.Directory); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			if now := LoadProcess(filepath.Join(r.Directory, shim.FileShim)); now.PID != 0 {
 				_ = now.Signal(unix.SIGKILL)
@@ -133,7 +133,7 @@ func ReadExit(directory string, p procfs.Process) (code int, reason string) {
 
 // Await waits for a shim that is starting or finishing its workload, and reports whether the workload is running.
 func (r *Run) Await() bool {
-	for deadline := time.Now().Add(shimPatience); ; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(shimTimeout); ; time.Sleep(10 * time.Millisecond) {
 		locked := shim.Locked(r.Directory)
 		r.Process = LoadProcess(filepath.Join(r.Directory, shim.FileRun))
 		r.Shim = LoadProcess(filepath.Join(r.Directory, shim.FileShim))

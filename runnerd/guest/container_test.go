@@ -104,13 +104,13 @@ func (p *pods) freezer(t *testing.T) {
 }
 
 // get makes an HTTP GET request.
-func get(at netip.AddrPort, patience time.Duration) (string, error) {
-	conn, err := net.DialTimeout("tcp", at.String(), patience)
+func get(at netip.AddrPort, maxWait time.Duration) (string, error) {
+	conn, err := net.DialTimeout("tcp", at.String(), maxWait)
 	if err != nil {
 		return "", err
 	}
 	defer conn.Close()
-	_ = conn.SetDeadline(time.Now().Add(patience))
+	_ = conn.SetDeadline(time.Now().Add(maxWait))
 	fmt.Fprint(conn, "GET / HTTP/1.0\r\n\r\n")
 	text, err := io.ReadAll(io.LimitReader(conn, 1000))
 	return string(text), err

@@ -142,7 +142,7 @@ func (c *Client) keepModule(file *os.File, wanted Digest) (Digest, error) {
 	return wanted, c.adoptModule(stage, wanted)
 }
 
-// adoptModule gives a verified file its name. It must be one that the caller alone has written.
+// adoptModule renames a verified file into the module cache. No other process may have had write access to it.
 func (c *Client) adoptModule(stage *os.File, digest Digest) error {
 	var magic [len(moduleMagic)]byte
 	if _, err := stage.ReadAt(magic[:], 0); err != nil || string(magic[:]) != moduleMagic {

@@ -201,10 +201,10 @@ func (s *stage) ask(space, protocol string, to netip.AddrPort, from ...netip.Add
 	return s.askFor(250*time.Millisecond, space, protocol, to, from...)
 }
 
-func (s *stage) askFor(patience time.Duration, space, protocol string, to netip.AddrPort, from ...netip.Addr) (
+func (s *stage) askFor(maxWait time.Duration, space, protocol string, to netip.AddrPort, from ...netip.Addr) (
 	seen netip.Addr, err error) {
 	err = s.within(space, func() error {
-		dialer := net.Dialer{Timeout: patience}
+		dialer := net.Dialer{Timeout: maxWait}
 		if len(from) > 0 {
 			dialer.LocalAddr = &net.TCPAddr{IP: from[0].AsSlice()}
 			if protocol == "udp" {
@@ -216,7 +216,7 @@ func (s *stage) askFor(patience time.Duration, space, protocol string, to netip.
 			return err
 		}
 		defer conn.Close()
-		_ = conn.SetDeadline(time.Now().Add(patience))
+		_ = conn.SetDeadline(time.Now().Add(maxWait))
 		_, _ = conn.Write([]byte("?"))
 		buffer := make([]byte, 200)
 		n, err := conn.Read(buffer)

@@ -44,7 +44,7 @@ func run(steps ...func() error) error {
 	return nil
 }
 
-// Separate leaves what this process shares with the host although its namespaces are new.
+// Separate unshares the state that new namespaces still share with the host, such as the session keyring.
 func Separate() error {
 	// A new nameless keyring instead of the one that runnerd was started with.
 	_, _, errno := unix.RawSyscall(unix.SYS_KEYCTL, unix.KEYCTL_JOIN_SESSION_KEYRING, 0, 0)

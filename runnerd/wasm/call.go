@@ -73,11 +73,11 @@ func (w *worker) run(call *invoke.Invocation) (int32, error) {
 		return 0, refuse(invoke.ErrorUnsupported, "the module is a service (it exports %s), it takes no invocations",
 			startExport)
 	}
-	patience := time.Duration(call.Milliseconds) * time.Millisecond
+	maxWait := time.Duration(call.Milliseconds) * time.Millisecond
 	if w.settings.Deterministic {
-		patience = deterministicTimeoutFactor*patience + deterministicSlack
+		maxWait = deterministicTimeoutFactor*maxWait + deterministicSlack
 	}
-	ctx := w.watchdog.begin(patience)
+	ctx := w.watchdog.begin(maxWait)
 	defer w.watchdog.end()
 	w.callContext = ctx
 	if !w.settings.Deterministic {

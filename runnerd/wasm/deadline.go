@@ -17,8 +17,8 @@ type watchdog struct {
 }
 
 // begin starts timing an invocation and returns its context. Call end before the next begin.
-func (d *watchdog) begin(patience time.Duration) context.Context {
-	deadline := time.Now().Add(patience)
+func (d *watchdog) begin(maxWait time.Duration) context.Context {
+	deadline := time.Now().Add(maxWait)
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
 	if d.context == nil || d.context.over {
@@ -26,7 +26,7 @@ func (d *watchdog) begin(patience time.Duration) context.Context {
 	}
 	d.deadline = deadline
 	if d.fires.IsZero() || deadline.Before(d.fires) {
-		d.arm(deadline, patience)
+		d.arm(deadline, maxWait)
 	}
 	return d.context
 }

@@ -137,12 +137,12 @@ func (b *Backend) compile(ctx context.Context, j *backend.Job, module *os.File, 
 func compiled(ctx context.Context, r *backend.Run, this *compilation, least time.Duration) (code int, reason string) {
 	// With autogroups, nice values only matter within a session.
 	writeAutogroup(r.Process.PID, shim.NiceMax)
-	patience, cancel := context.WithTimeout(ctx, compileTimeout)
+	maxWait, cancel := context.WithTimeout(ctx, compileTimeout)
 	defer cancel()
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		r.Process.Wait(-1, patience.Done())
+		r.Process.Wait(-1, maxWait.Done())
 	}()
 	later := time.NewTimer(least)
 	defer later.Stop()

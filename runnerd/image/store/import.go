@@ -270,7 +270,7 @@ func (s *Store) layerPath(id string, staged bool) string {
 	return filepath.Join(s.directory, layersName, id, diffName)
 }
 
-// layerSize gives the size of a layer that is here.
+// layerSize returns the size of a stored layer.
 func (s *Store) layerSize(id string) (int64, error) {
 	text, err := os.ReadFile(filepath.Join(s.directory, layersName, id, sizeName))
 	if err != nil {

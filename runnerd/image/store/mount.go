@@ -121,8 +121,7 @@ func (j *mountJob) limit(space string) error {
 // inodes allows one file per 4 KiB, and a few for an image that is changed everywhere.
 func inodes(mebibytes uint32) uint64 { return uint64(mebibytes)*256 + 4096 }
 
-// likeLower gives the upper directory, which becomes the root directory, the owner and mode that the
-// highest layer says.
+// likeLower copies the top layer's root owner and mode to the upper directory, which becomes the root.
 func (j *mountJob) likeLower(upper string) error {
 	var stat unix.Stat_t
 	if err := unix.Lstat(j.lowers[0], &stat); err != nil {

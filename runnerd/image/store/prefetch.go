@@ -54,7 +54,7 @@ func (s *Store) importPrefetch(from Source, wanted Wanted, progress Progress) (i
 	return image, config, err
 }
 
-// lowerThread gives the goroutine a thread of its own with a low priority, which ends with it.
+// lowerThread locks the goroutine to a disposable thread and lowers its priority.
 func lowerThread(nice int) {
 	runtime.LockOSThread()
 	_ = unix.Setpriority(unix.PRIO_PROCESS, unix.Gettid(), nice)

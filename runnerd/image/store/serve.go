@@ -82,7 +82,7 @@ func (v *server) watch(idle time.Duration, quit chan struct{}) {
 	}
 }
 
-// answer carries out one request and sends what belongs to it; the last reply has Done.
+// answer handles one request and sends its replies, with Done set on the last.
 func (v *server) answer(request *Request, file *os.File) {
 	reply := Reply{ID: request.ID, Done: true}
 	var unsent error // why a reply could not be sent, the first one
