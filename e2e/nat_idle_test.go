@@ -33,7 +33,7 @@ func TestIdleBehindSymmetricNAT(t *testing.T) {
 	}
 	f.wait("the NAT to be classified", func(ctx context.Context) error {
 		check, err := f.netcheck(ctx, relayed)
-		if err == nil && (check.Network.Reach != "relayed" || len(check.Network.Homes) != 2) {
+		if err == nil && (check.Network.Reach != "relayed" || len(check.Network.HomeRelays) != 2) {
 			return fmt.Errorf("%+v", check.Network)
 		}
 		return err

@@ -17,6 +17,7 @@ import (
 	"colloid.net/runnerd/backend/oci"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/logs"
+	"colloid.net/runnerd/podnet"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/prefetch"
 	"colloid.net/runnerd/procfs"
@@ -51,9 +52,10 @@ type Supervisor struct {
 	blobs       blobRequests
 	grants      *grants
 	prefetch    *prefetch.Queue
-	checking    bool            // a network check is in progress
-	allowing    bool            // an update of allowed is in progress
-	allowed     []workload.Port // ports of the host that containers may reach
+	checking    bool // a network check is in progress
+	allowing    bool // an update of allowed is in progress
+	allowed     podnet.Access
+	meshPort    uint16
 }
 
 // Open locks the state directory, loads the policy and adopts running instances.

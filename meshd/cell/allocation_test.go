@@ -28,7 +28,7 @@ type voice struct {
 
 func newVoice(t testing.TB, to *Cell, id wire.CellID) *voice {
 	return &voice{
-		t: t, to: to, id: id, sealer: seal.NewSealer(to.cluster.Key, id, 1), counter: 1 << wire.CounterBits,
+		t: t, to: to, id: id, sealer: seal.NewSealer(to.lifecycle.Cluster().Key, id, 1), counter: 1 << wire.CounterBits,
 		address: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(id)}), wire.Port),
 		buffer:  make([]byte, 0, wire.DatagramMax), payload: make([]byte, 0, wire.PayloadMax),
 	}
@@ -57,12 +57,12 @@ func (v *voice) introduce(now clock.Instant) {
 		SecretHash: uint64(v.id), Candidates: []state.Candidate{{Address: v.address}},
 	}))
 	v.delta(now, []byte(state.StatusKey(v.id)), state.AppendCellStatus(nil, state.CellStatus{
-		Life: state.Alive, Incarnation: 1, Claimants: []wire.CellID{v.id},
+		MemberState: state.Alive, Incarnation: 1, Claimants: []wire.CellID{v.id},
 	}))
 }
 
-// One datagram through the whole cell: opened, parsed, merged, acknowledged, passed on to three others,
-// all without a heap allocation (RES-1, F128).
+// One datagram through the whole cell: opened, parsed, merged, acknowledged, passed on to three others, all without a
+// heap allocation (RES-1).
 // Covers: RES-1, F128.
 func TestReceiveMergeForwardAllocatesNothing(t *testing.T) {
 	c := lonely(t)
@@ -80,7 +80,7 @@ func TestReceiveMergeForwardAllocatesNothing(t *testing.T) {
 	value := state.AppendLoad(nil, 0)
 	before := c.gossip.Stats().Sent
 	round := func() {
-		now = now.Add(25 * time.Millisecond) // within the allowance of one actor (F18)
+		now = now.Add(25 * time.Millisecond) // within the allowance of one actor
 		value[1] = (value[1] + 1) % 100
 		voices[0].delta(now, name, value)
 		c.gossip.Tick(now)

@@ -10,6 +10,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
+	"colloid.net/meshd/lifecycle"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 	"colloid.net/workload"
@@ -19,7 +20,7 @@ import (
 func (c *Cell) Command(now clock.Instant, request Request, reply func(Response)) {
 	c.now = now
 	c.command(request, reply)
-	c.drain()
+	c.processChanges()
 }
 
 func (c *Cell) command(request Request, reply func(Response)) {
@@ -35,20 +36,17 @@ func (c *Cell) command(request Request, reply func(Response)) {
 	case api.CodeSet, api.CodeResolve, api.CodeDelete:
 		c.writeCommand(request, reply)
 	case api.CodeConnect:
-		c.connect(request, reply)
+		c.lifecycle.Connect(lifecycle.Request{
+			Addresses: request.Addresses, JoinToken: request.JoinToken, Merge: request.Merge, Startup: request.Startup,
+		}, reply)
 	case api.CodeLeave:
-		drain, flags, ok := parseLeave(request.Payload)
-		if !ok {
-			reply(failure(api.ErrorInvalid, "leave: malformed request"))
-			return
-		}
-		c.leave(drain, flags, reply)
+		c.lifecycle.Leave(request.Payload, reply)
 	case api.CodeForget:
 		c.forget(request.Payload, reply)
 	case api.CodePeers:
 		reply(document(api.PeerList{Peers: c.status(nil).Cells}))
 	case api.CodeAcceptLoss:
-		c.acceptLoss(reply)
+		c.lifecycle.AcceptLoss(reply)
 	case api.CodeDrain:
 		c.drainCommand(request.Payload, reply)
 	default:
@@ -112,7 +110,7 @@ func (c *Cell) checkWrite(code api.Code, write api.WriteRequest) (Response, bool
 	if response, ok := c.checkWriteName(code, write); !ok {
 		return response, false
 	}
-	if c.phase == Booting {
+	if c.lifecycle.Phase() == Booting {
 		return failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"), false
 	}
 	register, found := c.store.Get([]byte(write.Key))
@@ -198,7 +196,7 @@ func (c *Cell) keyLimit() int {
 	smallest := c.config.KeysMax
 	for _, view := range c.views.cells {
 		if view.hasContact && view.contact.KeysMax > 0 && view.contact.KeysMax < smallest &&
-			(!view.hasStatus || view.status.Life != state.Gone) {
+			(!view.hasStatus || view.status.MemberState != state.Gone) {
 			smallest = view.contact.KeysMax
 		}
 	}
@@ -279,7 +277,7 @@ func (c *Cell) forget(payload []byte, reply func(Response)) {
 	id := wire.CellID(binary.BigEndian.Uint64(payload))
 	view := c.views.cells[id]
 	switch {
-	case c.phase == Booting:
+	case c.lifecycle.Phase() == Booting:
 		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
 	case id == c.config.Self:
@@ -288,8 +286,8 @@ func (c *Cell) forget(payload []byte, reply func(Response)) {
 	case view == nil || !view.hasStatus:
 		reply(Response{Status: api.NotFound})
 		return
-	case view.status.Life == state.Alive || view.status.Life == state.Suspect:
-		reply(failure(api.ErrorInvalid, "cell "+id.String()+" is "+view.status.Life.String()+
+	case view.status.MemberState == state.Alive || view.status.MemberState == state.Suspect:
+		reply(failure(api.ErrorInvalid, "cell "+id.String()+" is "+view.status.MemberState.String()+
 			": only dead or leaving cells can be forgotten; run `colloid leave` on it"))
 		return
 	}
@@ -300,7 +298,7 @@ func (c *Cell) forget(payload []byte, reply func(Response)) {
 // declareGone marks a cell as gone and deletes its keys.
 func (c *Cell) declareGone(id wire.CellID) {
 	status := state.CellStatus{
-		Life: state.Gone, Incarnation: c.views.cells[id].status.Incarnation, Claimants: []wire.CellID{c.config.Self},
+		MemberState: state.Gone, Incarnation: c.views.cells[id].status.Incarnation, Claimants: []wire.CellID{c.config.Self},
 	}
 	c.publish(state.StatusKey(id), state.AppendCellStatus(nil, status))
 	for _, name := range c.keysOf(id) {

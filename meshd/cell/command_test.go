@@ -120,7 +120,7 @@ func TestConcurrentLocalWriteIsRejected(t *testing.T) {
 	}
 }
 
-// A cell that has not caught up refuses to write (F56).
+// A cell that has not caught up refuses to write.
 // Covers: F56.
 func TestNoWriteBeforeTheFirstSync(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 3, Cells: 2})
@@ -271,7 +271,7 @@ func TestForgetRequiresDeadOrLeavingCell(t *testing.T) {
 		t.Fatalf("forgot itself: %+v", r)
 	}
 	if r := forget(12345); r.Status != api.NotFound {
-		t.Fatalf("forgot an unknown cell: %+v", r)
+		t.Fatalf("forgot a unknownPeer: %+v", r)
 	}
 	victim.PowerOff()
 	w.Run(15 * time.Second)

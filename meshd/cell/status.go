@@ -8,6 +8,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/state"
+	"colloid.net/meshd/transport"
 	"colloid.net/meshd/wire"
 )
 
@@ -18,7 +19,7 @@ func (c *Cell) status(payload []byte) api.Status {
 	status := api.Status{
 		Cell:      c.selfStatus(),
 		Cells:     c.cellInfos(),
-		Network:   c.networkInfo(),
+		Network:   c.transport.NetworkInfo(),
 		Workloads: []api.WorkloadStatus{},
 		Conflicts: c.conflictInfos(),
 	}
@@ -43,14 +44,14 @@ func (c *Cell) status(payload []byte) api.Status {
 
 func (c *Cell) selfStatus() api.CellSelf {
 	address := ""
-	if len(c.config.Addresses) > 0 {
-		address = c.config.Addresses[0].Address.String()
+	if len(c.transport.Addresses()) > 0 {
+		address = c.transport.Addresses()[0].Address.String()
 	}
 	return api.CellSelf{
-		ID: c.config.Self.String(), State: c.phase.String(), Version: c.config.Software,
-		Cluster: hex64(c.clusterID), Address: address, Driver: c.config.Driver,
+		ID: c.config.Self.String(), State: c.lifecycle.Phase().String(), Version: c.config.Software,
+		Cluster: hex64(c.lifecycle.ClusterID()), Address: address, Driver: c.config.Driver,
 		Incarnation: c.incarnation, UptimeSeconds: int64(c.now.Sub(c.started) / time.Second),
-		Authoritative: c.boot.authoritative, Keys: c.store.Len(), StateDirectory: c.config.Directory,
+		Authoritative: c.lifecycle.Boot().Authoritative, Keys: c.store.Len(), StateDirectory: c.config.Directory,
 	}
 }
 
@@ -69,7 +70,7 @@ func (c *Cell) cellInfos() []api.CellInfo {
 			LimitsEnforced: view.capacity.LimitsEnforced,
 		}
 		if view.hasStatus {
-			info.State = view.status.Life.String()
+			info.State = view.status.MemberState.String()
 		}
 		if view.dampedUntil > c.now {
 			info.HeldSeconds = int((view.dampedUntil.Sub(c.now) + time.Second - 1) / time.Second)
@@ -100,7 +101,7 @@ func (c *Cell) describeContact(info *api.CellInfo, view *cellView) {
 	if m.Address.IsValid() {
 		info.Address = m.Address.String()
 	}
-	c.describePath(info, m)
+	c.transport.DescribePath(info, m)
 	info.Unreached = info.State != state.Dead.String() && c.unreached(m)
 	info.RTTMicrosecond = int64(m.RTT / time.Microsecond)
 	if m.Heard != 0 {
@@ -168,22 +169,15 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 	if c.store.Degraded() {
 		add("critical", "the store of this cell is full: it runs nothing until keys are deleted", "raise --keys-max")
 	}
-	if waited := c.now.Sub(c.boot.since); c.phase == Booting && waited >= bootSilenceShown {
-		hint := "check the network and the other cells; is this directory a copy of a machine that still runs?"
-		if c.boot.hadSnapshot && !c.boot.joined {
-			hint += " It acts alone after " + bootAloneAfter.String()
-		}
-		add("warning", "no cell of this cluster has answered for "+waited.Round(time.Second).String()+
-			": existing instances keep running, but changes are on hold", hint)
-	}
+	c.lifecycle.BootAlarm(add)
 	c.exitAlarms(helpers, add)
-	if c.nat.Restricted() && len(c.nat.Homes()) == 0 && c.members.Len() > 0 {
+	if c.transport.NAT().Restricted() && len(c.transport.NAT().HomeRelays()) == 0 && c.members.Len() > 0 {
 		add("warning", "this cell is behind a NAT or firewall and no relay is available",
 			"make one cell of the cluster reachable: see `colloid netcheck`")
 	}
 	c.versionAlarms(add)
 	for _, id := range c.cellIDs() {
-		if view := c.views.cells[id]; view.hasStatus && view.status.Life == state.Dead {
+		if view := c.views.cells[id]; view.hasStatus && view.status.MemberState == state.Dead {
 			add("warning", "cell "+id.String()+" is dead", "repair it, or `colloid forget "+id.String()+"`")
 		}
 	}
@@ -192,10 +186,38 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 			text, hint := t.alarm(id)
 			add("critical", text, hint)
 		}
-		if view := c.views.cells[id]; id != c.config.Self && view.hasContact && view.contact.Flags&state.FlagNarrow != 0 {
+		if view := c.views.cells[id]; id != c.config.Self && view.hasContact && view.contact.Flags&state.FlagLowMTU != 0 {
 			add("critical", "cell "+id.String()+" cannot send full datagrams: a path MTU is too small",
 				"raise the MTU of its link or tunnel; `colloid status` on that cell shows the path")
 		}
 	}
 	return alarms
+}
+
+// versionAlarms adds an alarm for each incompatible cell.
+func (c *Cell) versionAlarms(add func(severity, text, hint string)) {
+	for _, id := range c.cellIDs() {
+		view := c.views.cells[id]
+		if id == c.config.Self || view.hasStatus && view.status.MemberState == state.Gone {
+			continue
+		}
+		if view.contactNewer {
+			add("critical", "cell "+id.String()+" requires features that this version lacks: the cells cannot communicate",
+				"upgrade this cell")
+			continue
+		}
+		if !view.hasContact {
+			continue
+		}
+		theirs := transport.VersionsOf(&view.contact)
+		if _, ok := c.config.Versions.Common(theirs); ok {
+			continue
+		}
+		older := "upgrade this cell"
+		if theirs.Max < c.config.Versions.Min {
+			older = "upgrade that cell"
+		}
+		add("critical", fmt.Sprintf("cell %s supports protocol versions %d to %d and this cell %d to %d: they cannot "+
+			"communicate", id, theirs.Min, theirs.Max, c.config.Versions.Min, c.config.Versions.Max), older)
+	}
 }

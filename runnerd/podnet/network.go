@@ -13,6 +13,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/nft"
+	"colloid.net/internal/sysctl"
 	"colloid.net/runnerd/policy"
 	"colloid.net/workload"
 )
@@ -47,12 +49,12 @@ func (r *Refusal) Error() string { return r.text }
 type Network struct {
 	options Options
 
-	mutex sync.Mutex
-	pool  *pool
-	ipv6  bool            // the kernel has it
-	open  []workload.Port // of the host, for containers
-	made  map[chainName]int
-	ready bool // bridge, rules and sysctls have been set up by this process
+	mutex     sync.Mutex
+	pool      *pool
+	ipv6      bool // the kernel has it
+	access    Access
+	installed nft.Installed
+	ready     bool // bridge, rules and sysctls have been set up by this process
 
 	resolverMutex sync.Mutex // never held for long
 	resolver      resolver
@@ -67,7 +69,7 @@ func Open(options Options) (*Network, error) {
 	if options.Changed == nil {
 		options.Changed = func() {}
 	}
-	return &Network{options: options, pool: p, ipv6: hasIPv6()}, nil
+	return &Network{options: options, pool: p, ipv6: sysctl.HasIPv6()}, nil
 }
 
 // Retain removes the networks of all other containers and restores the bridge, rules and DNS sockets.
@@ -166,8 +168,8 @@ func (n *Network) prepare(ctx context.Context, name string, request Request) (le
 // choose selects the bridge and address ranges for a new network. Changed settings apply only after the last container
 // is gone.
 func (n *Network) choose(request Request) error {
-	if n.pool.bridge != "" {
-		return nil
+	if n.pool.fixed = request.Settings.IPv4.IsValid() || request.Settings.IPv6.IsValid(); n.pool.bridge != "" {
+		return n.renumber()
 	}
 	bridge := request.Settings.Bridge
 	if bridge == "" {
@@ -182,6 +184,9 @@ func (n *Network) choose(request Request) error {
 			return &Refusal{fmt.Sprintf("pod_network %s overlaps the route %s of this host: name another range", p, other)}
 		}
 	}
+	if !n.pool.fixed {
+		ipv4, ipv6 = clusterSubnets()
+	}
 	for try := 0; !ipv4.IsValid() || !ipv6.IsValid(); try++ {
 		if try == deriveTries {
 			return &Refusal{"no free range of addresses found for containers: name one with pod_network"}
@@ -194,8 +199,8 @@ func (n *Network) choose(request Request) error {
 			ipv6 = six
 		}
 	}
-	n.pool.bridge, n.pool.ipv4, n.pool.ipv6, n.pool.next, n.ready = bridge, ipv4, ipv6, 2, false
-	n.ipv6 = hasIPv6()
+	n.pool.bridge, n.pool.ipv4, n.pool.ipv6, n.ready = bridge, ipv4, ipv6, false
+	n.ipv6 = sysctl.HasIPv6()
 	return nil
 }
 
@@ -239,7 +244,7 @@ func (n *Network) up() error {
 	if err := n.applyRules(); err != nil {
 		return err
 	}
-	if err := set(forwarding()); err != nil {
+	if err := errors.Join(sysctl.Set("ipv4/ip_forward=1"), sysctl.ForwardIPv6()); err != nil {
 		return err
 	}
 	n.openResolver()
@@ -304,15 +309,21 @@ func (n *Network) down() error {
 	return nil
 }
 
-// Allow replaces the set of host ports that containers may reach.
-func (n *Network) Allow(ports []workload.Port) error {
+// Allow replaces the exceptions to the default reach of containers.
+func (n *Network) Allow(access Access) error {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
-	n.open = ports
-	if !n.ready {
+	if n.access = access; !n.ready {
 		return nil
 	}
 	return n.applyRules()
+}
+
+// Subnets returns the subnets of the bridge. A running container with an address outside them must be restarted.
+func (n *Network) Subnets() (ipv4, ipv6 netip.Prefix) {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	return n.pool.ipv4, n.pool.ipv6
 }
 
 // Check restores rules that another program removed and reports whether it did. Call it every few seconds: without the
@@ -323,7 +334,10 @@ func (n *Network) Check() (repaired bool, err error) {
 	if !n.ready {
 		return false, nil
 	}
-	lost, err := n.rulesLost()
+	if err := n.renumber(); err != nil {
+		return false, err
+	}
+	lost, err := n.installed.Lost()
 	if err != nil || !lost {
 		return false, err
 	}

@@ -2,8 +2,9 @@ package podnet
 
 import (
 	"encoding/binary"
-	"hash/fnv"
 	"net/netip"
+
+	"colloid.net/ipc/clusternet"
 )
 
 // Bounds.
@@ -16,22 +17,12 @@ const (
 // DefaultBridge is the default bridge name.
 const DefaultBridge = "colloid0"
 
-// rangeIPv4 contains the default /24 of each cell. Cells may share one, because it is not visible outside the host.
-var rangeIPv4 = netip.MustParsePrefix("10.64.0.0/10")
-
-// derived returns a cell's default ranges, deterministically. Each try yields an alternative.
+// derived returns a cell's try-th choice of subnets. The cluster network starts with the same choice, so containers
+// that start before it is up rarely need new addresses.
 func derived(cell uint64, try int) (ipv4, ipv6 netip.Prefix) {
-	hash := fnv.New64a()
-	hash.Write(binary.BigEndian.AppendUint64([]byte("colloid pods"), cell+uint64(try)))
-	// The multiplication mixes FNV's weak low bits.
-	sum := hash.Sum64() * 0x9e3779b97f4a7c15
-	base := binary.BigEndian.Uint32(rangeIPv4.Addr().AsSlice())
-	var four [4]byte
-	binary.BigEndian.PutUint32(four[:], base|uint32(sum>>50)<<8)
-	var six [16]byte
-	binary.BigEndian.PutUint64(six[:], sum)
-	six[0] = 0xfd // unique local address (RFC 4193)
-	return netip.PrefixFrom(netip.AddrFrom4(four), 24), netip.PrefixFrom(netip.AddrFrom16(six), 64)
+	const stride = 257 // leaves a /16 that the host uses
+	ipv4 = clusternet.Prefix(clusternet.Default.Guess(cell, try*stride))
+	return ipv4, clusternet.Default.Prefix6(ipv4)
 }
 
 // capacity returns the usable addresses in p, excluding the first, the bridge's and the last.

@@ -23,7 +23,7 @@ const ExecsMax = 32
 
 const (
 	requestMax = 64 << 10 // must fit the socket's buffer in one piece
-	// requestPatience is how long the monitor waits for the request on a new connection.
+	// requestTimeout is how long the monitor waits for the request on a new connection.
 	requestTimeout = 5 * time.Second
 )
 

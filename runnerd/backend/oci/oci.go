@@ -20,7 +20,6 @@ import (
 	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/sandbox"
 	"colloid.net/runnerd/shim"
-	"colloid.net/workload"
 )
 
 // Images is where containers get their root file systems; *image.Client is one.
@@ -42,7 +41,9 @@ type Network interface {
 	Resolver() (ranges []netip.Prefix, generation uint64)
 	ResolverSocket(ipv6, stream bool) (*os.File, error)
 	// Allow lets containers reach ports of the host itself: those of its processes and modules.
-	Allow(ports []workload.Port) error
+	Allow(podnet.Access) error
+	// Subnets returns the subnets that running containers must be in.
+	Subnets() (ipv4, ipv6 netip.Prefix)
 	// Check restores firewall rules that another program removed.
 	Check() (repaired bool, err error)
 	Close()
