@@ -40,7 +40,7 @@ func explainWorkload(a *app, s *session, name string, format outputFormat) error
 	for _, note := range e.Notes {
 		a.data("%s", printable(note))
 	}
-	t := newTable(a.Output, "RANK", "CELL", "SCORE", "VERDICT", "INSTANCE")
+	t := newTable(a.Output, "RANK", "CELL", "SCORE", "REASON", "INSTANCE")
 	for i, c := range e.Ranking {
 		t.row(fmt.Sprint(i+1), c.Cell, c.Score, c.Verdict, orDash(c.Instance))
 	}

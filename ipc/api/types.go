@@ -39,8 +39,8 @@ type CellSelf struct {
 	Join           string       `json:"join"`                  // open or locked
 	JoinWindow     string       `json:"join_window,omitempty"` // networks and remaining time, if open
 	Address        string       `json:"address"`
-	CutOff         string       `json:"cut_off,omitempty"` // set while this cell reaches less than half of the cluster
-	Driver         string       `json:"driver"`            // "io_uring (defer-taskrun)", "epoll (io_uring refused: ...)"
+	CutOff         string       `json:"isolated,omitempty"` // set while this cell reaches less than half of the cluster
+	Driver         string       `json:"driver"`             // "io_uring (defer-taskrun)", "epoll (io_uring refused: ...)"
 	Incarnation    uint32       `json:"incarnation"`
 	UptimeSeconds  int64        `json:"uptime_seconds"`
 	Authoritative  bool         `json:"authoritative"`
@@ -111,7 +111,7 @@ type NetworkInfo struct {
 	Mapping    string          `json:"mapping"` // none, one-port, per-destination, unknown
 	Filter     string          `json:"filter"`  // open, closed, unknown
 	Mapped     []string        `json:"mapped"`  // port mappings granted by the NAT gateway
-	HomeRelays []HomeRelayInfo `json:"homes"`
+	HomeRelays []HomeRelayInfo `json:"home_relays"`
 	Candidates []AddressInfo   `json:"candidates"`
 }
 
@@ -247,6 +247,6 @@ type RankedCell struct {
 	Cell     string `json:"cell"`
 	Score    string `json:"score"`
 	Placed   bool   `json:"placed"`
-	Verdict  string `json:"verdict"` // "placed", "not needed", or the reason it was skipped.
+	Verdict  string `json:"reason"` // "placed", "not needed", or the reason it was skipped
 	Instance string `json:"instance,omitempty"`
 }
