@@ -246,7 +246,7 @@ var unfuzzed = map[string]string{
 	"meshd/admission Controller.command": handsOn + "encoding/json and join.ParseCode",
 	"meshd/overlay Finder.Receive":       handsOn + "wire.ParseFindNode and wire.ParseNodes",
 
-	"meshd/control ParseTarget": "adds a port to what ipc/api has parsed",
+	"meshd/control ParseTarget": "adds a port to an address that ipc/api has parsed",
 
 	"meshd/daemon memoryInUse":       handsOn + "parseMemory",
 	"meshd/daemon readProcessorTime": handsOn + "parseProcessorTime",
