@@ -54,6 +54,14 @@ func Cleanup(directory string) error {
 	return (&network{tunnel: t}).remove()
 }
 
+// Close removes the interface and the worker if the cluster has no workload that could need them.
+func (d *Daemon) Close() error {
+	if len(d.network.admitted.GetServices()) > 0 {
+		return nil
+	}
+	return d.network.remove()
+}
+
 // Connected implements helper.Handler.
 func (d *Daemon) Connected(s *helper.Session) {
 	d.session, d.chunks, d.reported, d.network.traffic = s, nil, nil, nil

@@ -8,6 +8,8 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -30,6 +32,8 @@ const (
 	repairInterval = 5 * time.Second
 	routesMax      = 256 // reported to meshd
 	refusalsMax    = 8   // likewise
+	// actionsPerRecord keeps the audit log's rate limit from stalling a cell that joins a large cluster.
+	actionsPerRecord = 8
 )
 
 // network keeps the kernel in line with the admitted part of meshd's configuration.
@@ -87,8 +91,8 @@ func (n *network) reconcile() {
 		ownKey: n.tunnel.PublicKey(), ownsPort: func(port uint32) bool { return ownsUDPPort(n.process.MeshdUID(), port) },
 	}
 	next := tunnel.Config{Network: a.admit(n.desired), Kind: p.Tunnel, Range: p.Range, IPv6: sysctl.HasIPv6()}
-	for _, action := range a.added {
-		n.process.Audit.Record(n.source, action, "allowed")
+	for actions := range slices.Chunk(a.added, actionsPerRecord) {
+		n.process.Audit.Record(n.source, strings.Join(actions, ", "), "allowed")
 	}
 	if fmt.Sprint(a.refusals) != fmt.Sprint(n.refusals) {
 		for _, r := range a.refusals {
@@ -217,7 +221,10 @@ func (n *network) describe() *bpfpb.Host {
 	for _, route := range n.underlay.Routes[:min(len(n.underlay.Routes), routesMax)] {
 		host.Routes = append(host.Routes, route.String())
 	}
-	if n.failure != nil {
+	if errors.Is(n.failure, tunnel.ErrTaken) {
+		host.Alarms = append(host.Alarms, alarm(false, n.failure,
+			"if that cell no longer runs: ip link delete "+clusternet.Device))
+	} else if n.failure != nil {
 		host.Alarms = append(host.Alarms, alarm(true, n.failure,
 			"the cluster network needs nftables and either WireGuard or TUN in the kernel; "+
 				"\"tunnel "+clusternet.None+"\" in bpfd.policy turns it off"))

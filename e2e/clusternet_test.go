@@ -191,15 +191,16 @@ func TestClusterNetworkHostFirewalls(t *testing.T) {
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 2}, func(int) error {
 		return exec.Command("nft", `table inet host { chain input { type filter hook input priority 0; policy drop;
-			ct state established,related accept; udp dport 12421 accept; iifname { "lo", "colloid0" } accept; }; }`).Run()
+			ct state established,related accept; udp dport 12421 accept; iifname "lo" accept; }; }`).Run()
 	})
 	client, service := n.pair(0, 1)
 	n.shell(client.cell.Do, `nft 'table ip filter { chain DOCKER-USER {}
 		chain FORWARD { type filter hook forward priority 0; policy drop; jump DOCKER-USER; }; }'`)
 	n.await(client.cell, "the firewall alarm", func(s *api.Status) bool {
-		return echoFrom(client.do, "tcp", service[0], 8) != nil && alarmMentions(s, "iptables -I DOCKER-USER") && s.NeedsHuman
+		return echoFrom(client.do, "tcp", service[0], 8) != nil && alarmMentions(s, "-I DOCKER-USER") && s.NeedsHuman
 	})
-	n.shell(client.cell.Do, `nft 'table ip filter { chain DOCKER-USER { iifname "colloid*" accept; oifname "colloid*" accept; }; }'`)
+	n.shell(client.cell.Do,
+		`nft 'table ip filter { chain DOCKER-USER { iifname "colloid*" accept; oifname "colloid*" accept; }; }'`)
 	n.await(client.cell, "the alarm to clear", func(s *api.Status) bool {
 		return echoFrom(client.do, "tcp", service[0], 8) == nil && !alarmMentions(s, "DOCKER-USER")
 	})
@@ -212,6 +213,12 @@ func TestClusterNetworkHostFirewalls(t *testing.T) {
 	n.cannotReach(client.do, metadata)
 	n.check(n.WritePolicy(0, n.basicPolicy(n.Cluster)+"allow_metadata\n"))
 	n.eventually("metadata access", func() error { return echoFrom(client.do, "tcp", metadata, 8) })
+
+	query, err := dialFrom(client.do, "udp", client.gateway, "53", time.Second)
+	n.check(err)
+	defer query.Close()
+	query.Write([]byte{0})
+	n.await(client.cell, "the alarm about DNS", func(s *api.Status) bool { return alarmMentions(s, "-I INPUT") })
 
 	captured := n.capture(client.cell)
 	conn, err := dialFrom(client.do, "udp", n.Cells[1].Address.String(), "12421", time.Second)

@@ -1,7 +1,9 @@
 package firewall
 
 import (
+	"cmp"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -25,59 +27,75 @@ const (
 // Monitor detects other firewalls that drop container traffic. It counts new connections before and after their
 // chains, which works for any firewall, including iptables-legacy. The zero value is ready to use.
 type Monitor struct {
-	subnet        netip.Prefix
-	before, after *nftables.Chain
-	passed        uint64
-	dropped       uint64
-	lastDrop      time.Time
-	alarm         *bpfpb.Alarm
+	subnet netip.Prefix
+	probes []*probe
+}
+
+// probe watches one netfilter hook.
+type probe struct {
+	before, after   *nftables.Chain
+	passed, dropped uint64
+	lastDrop        time.Time
+	alarm           *bpfpb.Alarm
 }
 
 // Check reads the counters and returns an alarm or nil. Call it every second.
-func (m *Monitor) Check(c tunnel.Config) *bpfpb.Alarm {
-	// In this order, only packets that are between the two chains can look dropped, and only for microseconds.
-	entered, ok := count(m.before)
-	passed, complete := count(m.after)
-	if subnet := c.Range.Prefix6(clusternet.Prefix(c.Subnet)); !ok || !complete || m.subnet != subnet {
-		*m = Monitor{subnet: subnet}
-		m.install(c)
-		return nil
+func (m *Monitor) Check(c tunnel.Config) (alarm *bpfpb.Alarm) {
+	subnet := clusternet.Prefix(c.Subnet)
+	intact := m.subnet == c.Range.Prefix6(subnet)
+	for _, p := range m.probes {
+		intact = p.check() && intact
+		alarm = cmp.Or(alarm, p.alarm)
 	}
-	if entered > passed+m.dropped {
-		time.Sleep(10 * time.Millisecond)
-		if passed, ok = count(m.after); !ok {
-			return m.alarm
-		}
+	if !intact {
+		*m = Monitor{subnet: c.Range.Prefix6(subnet)}
+		m.install(subnet)
 	}
-	switch since := time.Since(m.lastDrop); {
-	case entered > passed+m.dropped:
-		m.dropped, m.lastDrop, m.alarm = entered-passed, time.Now(), diagnose()
-		m.alarm.Critical = passed == m.passed // partial filtering may be intended
-		m.passed = passed
-	case since > quietTime, since > passingTime && passed > m.passed:
-		m.alarm, m.passed = nil, passed
-	}
-	return m.alarm
+	return alarm
 }
 
-func (m *Monitor) install(c tunnel.Config) {
+func (m *Monitor) install(subnet netip.Prefix) {
 	b := nft.NewBatch()
 	table := b.Table(nftables.TableFamilyINet, monitorTable)
-	// The second chain is registered first, so a packet in flight is not counted as dropped.
-	m.after = b.Chain(table, "passed", nftables.ChainTypeFilter, nftables.ChainHookForward, afterFirewalls)
-	m.before = b.Chain(table, "entered", nftables.ChainTypeFilter, nftables.ChainHookForward, beforeFirewalls+1)
-	for _, chain := range []*nftables.Chain{m.before, m.after} {
-		for _, match := range []nft.Expr{toTunnel, nft.To(clusternet.Prefix(c.Subnet)), nft.To(m.subnet)} {
-			b.Rule(chain, nft.New, match, nft.Expr{&expr.Counter{}}, nft.Accept)
+	watch := func(name string, hook *nftables.ChainHook, matches ...nft.Expr) {
+		p := &probe{
+			before: b.Chain(table, name+"_entered", nftables.ChainTypeFilter, hook, beforeFirewalls+1),
+			after:  b.Chain(table, name+"_passed", nftables.ChainTypeFilter, hook, afterFirewalls),
 		}
+		for _, match := range matches {
+			b.Rule(p.before, nft.New, match, nft.Expr{&expr.Counter{}}, nft.Accept)
+			b.Rule(p.after, nft.New, match, nft.Expr{&expr.Counter{}}, nft.Accept)
+		}
+		m.probes = append(m.probes, p)
 	}
+	watch("forward", nftables.ChainHookForward, toTunnel, nft.To(subnet), nft.To(m.subnet))
+	// A container whose DNS queries are dropped never gets as far as connecting.
+	watch("dns", nftables.ChainHookInput, slices.Concat(nft.ToAddr(subnet.Addr().Next()), nft.UDP, nft.ToPort(53)))
 	_, _ = b.Commit() // the next check tries again
 }
 
-func count(chain *nftables.Chain) (packets uint64, ok bool) {
-	if chain == nil {
-		return 0, false
+// check updates the alarm. It returns false if the counters are gone.
+func (p *probe) check() bool {
+	entered, ok := count(p.before)
+	passed, complete := count(p.after)
+	if entered > passed+p.dropped {
+		time.Sleep(10 * time.Millisecond) // a packet may be between the two chains
+		passed, complete = count(p.after)
 	}
+	switch since := time.Since(p.lastDrop); {
+	case !ok || !complete:
+		return false
+	case entered > passed+p.dropped:
+		p.dropped, p.lastDrop, p.alarm = entered-passed, time.Now(), diagnose()
+		p.alarm.Critical = passed == p.passed // partial filtering may be intended
+		p.passed = passed
+	case since > quietTime, since > passingTime && passed > p.passed:
+		p.alarm, p.passed = nil, passed
+	}
+	return true
+}
+
+func count(chain *nftables.Chain) (packets uint64, ok bool) {
 	rules, _ := new(nftables.Conn).GetRules(chain.Table, chain)
 	for _, rule := range rules {
 		for _, e := range rule.Exprs {
@@ -97,13 +115,13 @@ func diagnose() *bpfpb.Alarm {
 		present[chain.Name], present[chain.Table.Name] = true, true
 	}
 	iptables := func(chain string) string {
-		return "iptables -I " + chain + " -i colloid+ -j ACCEPT; iptables -I " + chain + " -o colloid+ -j ACCEPT " +
-			"(and the same with ip6tables)"
+		return "for t in iptables ip6tables; do $t -I " + chain + " -i colloid+ -j ACCEPT; $t -I " + chain +
+			" -o colloid+ -j ACCEPT; $t -I INPUT -i colloid+ -j ACCEPT; done"
 	}
 	var names, fixes []string
 	for _, known := range []struct{ sign, name, fix string }{
 		{"DOCKER-USER", "Docker", iptables("DOCKER-USER")},
-		{"ufw-user-forward", "ufw", "ufw route allow in on colloid+; ufw route allow out on colloid+"},
+		{"ufw-user-forward", "ufw", "ufw allow in on colloid+; ufw route allow in on colloid+; ufw route allow out on colloid+"},
 		{"firewalld", "firewalld", "firewall-cmd --permanent --zone=trusted --add-interface=colloid0 --add-interface=" +
 			clusternet.Device + "; firewall-cmd --reload"},
 	} {
@@ -113,10 +131,10 @@ func diagnose() *bpfpb.Alarm {
 	}
 	if names == nil {
 		names = []string{"iptables or nftables"}
-		fixes = []string{iptables("FORWARD") + `, or accept iifname and oifname "colloid*" in the nftables forward chain`}
+		fixes = []string{iptables("FORWARD") + ` (with nftables, accept "colloid*" in the input and forward chains)`}
 	}
 	return &bpfpb.Alarm{
-		Text: "another firewall on this host (" + strings.Join(names, ", ") + ") drops forwarded container traffic",
+		Text: "another firewall on this host (" + strings.Join(names, ", ") + ") drops container traffic",
 		Hint: "run: " + strings.Join(fixes, "; "),
 	}
 }

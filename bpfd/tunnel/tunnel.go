@@ -67,6 +67,9 @@ func (t *Tunnel) Driver() string {
 	return "kernel"
 }
 
+// ErrTaken means that another cell in the same network namespace has the interface.
+var ErrTaken = errors.New("only one cell per host can have the cluster network")
+
 // Find reports whether the interface exists. It fails if the interface belongs to another cell on this host.
 func (t *Tunnel) Find() (bool, error) {
 	t.link = nil
@@ -80,8 +83,7 @@ func (t *Tunnel) Find() (bool, error) {
 		if _, err := os.Stat(owner); errors.Is(err, os.ErrNotExist) {
 			return false, netlink.LinkDel(link)
 		}
-		return false, fmt.Errorf("interface %s belongs to the cell in %s; if that cell no longer runs, "+
-			"run \"ip link delete %[1]s\"", clusternet.Device, owner)
+		return false, fmt.Errorf("%w, and interface %s belongs to %s", ErrTaken, clusternet.Device, owner)
 	}
 	t.link = link
 	return true, nil

@@ -57,9 +57,8 @@ func Start(tun, udp, control *os.File) error {
 		if err == nil {
 			err = command.Start()
 		}
-		if started <- err; err == nil {
-			err = command.Wait()
-			slog.Warn("the WireGuard worker exited", "error", err, "output", output.String())
+		if started <- err; err == nil && command.Wait() != nil {
+			slog.Warn("the WireGuard worker failed", "status", command.ProcessState, "output", output.String())
 		}
 	}()
 	return <-started

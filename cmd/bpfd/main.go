@@ -3,6 +3,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"os"
 
@@ -25,6 +26,6 @@ func main() {
 		if err != nil {
 			return err
 		}
-		return helper.Serve(ctx, p, d)
+		return errors.Join(helper.Serve(ctx, p, d), d.Close())
 	})
 }

@@ -61,7 +61,8 @@ type Controller struct {
 	own      state.CellNetwork // Subnet is 0 while this cell is not in the network
 	peers    []*peer           // in ID order
 	bySubnet map[uint32]*peer
-	services []*service // in name order
+	services []*service               // in name order
+	pending  map[record]clock.Instant // when each is written
 	table    *names.Table
 
 	movedFrom  uint32 // subnet lost in a clash while it was in use
@@ -85,7 +86,7 @@ func (c *Controller) Registration() controller.Registration {
 func (c *Controller) Reset() {
 	c.claims, c.recorded = map[wire.CellID]state.CellNetwork{}, map[string]uint32{}
 	c.endpoints = map[string]map[wire.CellID]state.CellEndpoint{}
-	c.peers, c.bySubnet, c.services, c.table = nil, nil, nil, nil
+	c.peers, c.bySubnet, c.services, c.pending, c.table = nil, nil, nil, nil, nil
 	c.due, c.polls = clock.Never, clock.Never
 	c.changed()
 }
@@ -139,8 +140,8 @@ func (c *Controller) HostChanged(host *bpfpb.Host) {
 }
 
 func (c *Controller) changed() {
-	if c.due == clock.Never && c.config.Configure != nil {
-		c.due = c.host.Now().Add(updateDelay + entryDelay*time.Duration(len(c.peers)+len(c.services)))
+	if c.config.Configure != nil {
+		c.due = min(c.due, c.host.Now().Add(updateDelay+entryDelay*time.Duration(len(c.peers)+len(c.services))))
 	}
 }
 
@@ -177,7 +178,9 @@ func (c *Controller) update() {
 	c.table = nil
 	// A restarted cell leaves the kernel alone until it has caught up: a stale store would cut connections.
 	if self.Booting || !self.Authoritative && !self.MayStart {
-		c.due = c.host.Now().Add(pollInterval)
+		if c.own.Subnet != 0 {
+			c.due = c.host.Now().Add(pollInterval)
+		}
 		return
 	}
 	if c.up() {

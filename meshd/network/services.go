@@ -1,14 +1,17 @@
 package network
 
 import (
+	"cmp"
 	"fmt"
 	"hash/fnv"
 	"maps"
 	"net/netip"
 	"slices"
+	"time"
 
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
+	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/names"
 	"colloid.net/meshd/state"
@@ -147,25 +150,46 @@ func (c *Controller) assignAddresses() {
 	c.services = slices.DeleteFunc(c.services, func(s *service) bool { return s.address == 0 })
 }
 
+// recordDelay is how long a change to a svc key must stay necessary before it is written. While a partition heals, a
+// workload's spec, address and instances arrive separately, and acting on a part of them would move an address in use.
+const recordDelay = 3 * time.Second
+
+// record is a change to a svc key. Address 0 deletes the key.
+type record struct {
+	name    string
+	address uint32
+}
+
 // recordServices writes the svc keys. Only the live cell with the lowest ID does, to save duplicate writes.
 func (c *Controller) recordServices(self controller.Self) {
+	waiting, now := c.pending, c.host.Now()
+	if c.pending = map[record]clock.Instant{}; !self.Authoritative {
+		return
+	}
 	for m := range c.rivals(self.ID) {
 		if m.InService && m.ID < self.ID {
 			return
 		}
 	}
-	if !self.Authoritative {
-		return
-	}
-	stale := maps.Clone(c.recorded)
-	for _, s := range c.services {
-		if delete(stale, s.name); c.recorded[s.name] != s.address {
-			c.host.Publish(state.PrefixService+s.name, clusternet.Addr(s.address).AsSlice())
+	desired := map[string]uint32{}
+	for name := range c.recorded {
+		if len(c.endpoints[name]) == 0 {
+			desired[name] = 0
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(stale)) {
-		if len(c.endpoints[name]) == 0 {
+	for _, s := range c.services {
+		desired[s.name] = s.address
+	}
+	for _, name := range slices.Sorted(maps.Keys(desired)) {
+		change := record{name, desired[name]}
+		switch due := cmp.Or(waiting[change], now.Add(recordDelay)); {
+		case c.recorded[name] == change.address:
+		case !due.Reached(now):
+			c.pending[change], c.due = due, min(c.due, due)
+		case change.address == 0:
 			c.host.Publish(state.PrefixService+name, nil)
+		default:
+			c.host.Publish(state.PrefixService+name, clusternet.Addr(change.address).AsSlice())
 		}
 	}
 }

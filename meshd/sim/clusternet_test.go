@@ -85,14 +85,14 @@ func TestServiceAddressesAcrossAPartition(t *testing.T) {
 	awaitNetwork(t, w, 0)
 	w.Partition(func(i int) int { return i / 2 })
 	for i := range each {
-		w.Node(0).Set(fmt.Sprint("spread.idle-", i), Spec(0, "/bin/a"), 0, nil)
-		w.Node(2).Set(fmt.Sprint("spread.used-", i), Spec(1, "/bin/a"), 0, nil)
+		w.Node(0).Set(fmt.Sprint("spread.idle-", i*7919), Spec(0, "/bin/a"), 0, nil)
+		w.Node(2).Set(fmt.Sprint("spread.used-", i*7919), Spec(1, "/bin/a"), 0, nil)
 		run(t, w, time.Second)
 	}
 	until(t, w, 10*time.Minute, "the instances", func() bool { return running(w) == each })
 	addresses := func(n *Node, prefix string) (list []string) {
 		for i := range each {
-			_, address := value(n, fmt.Sprint(state.PrefixService, prefix, i))
+			_, address := value(n, fmt.Sprint(state.PrefixService, prefix, i*7919))
 			list = append(list, address)
 		}
 		return list

@@ -38,6 +38,9 @@ func (n *Network) renumber() error {
 	if n.pool.bridge == "" || n.pool.fixed || !ipv4.IsValid() || ipv4 == n.pool.ipv4 && ipv6 == n.pool.ipv6 {
 		return nil
 	}
+	if n.inUse(ipv4, n.pool.bridge) != "" {
+		return nil // the interface belongs to another cell on this host
+	}
 	slog.Warn("moving containers to another subnet", "from", n.pool.ipv4, "to", ipv4)
 	if err := removeLink(n.pool.bridge); err != nil {
 		return err

@@ -396,3 +396,18 @@ func TestHostsKeepTheirAdvertisedAddresses(t *testing.T) {
 		t.Errorf("accept_ra of the bridge is %q", text)
 	}
 }
+
+func TestPortPublishedOnOneAddress(t *testing.T) {
+	s := newStage(t)
+	localhost := netip.MustParseAddr("127.0.0.1")
+	a := s.prepare("a", workload.Port{Host: 8080, Container: 80, Address: localhost},
+		workload.Port{Host: 8081, Container: 80, Address: hostOutside4})
+	s.serve(a.Namespace, "tcp", at(a.IPv4, 80))
+	s.n.Close()
+	s.open()
+	s.must(s.n.Retain([]string{"a"}))
+	s.want("", "tcp", at(localhost, 8080), netip.Addr{})
+	s.refused(s.outside, "tcp", at(hostOutside4, 8080))
+	s.want(s.outside, "tcp", at(hostOutside4, 8081), netip.Addr{})
+	s.refused("", "tcp", at(localhost, 8081))
+}

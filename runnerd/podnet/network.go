@@ -184,8 +184,8 @@ func (n *Network) choose(request Request) error {
 			return &Refusal{fmt.Sprintf("pod_network %s overlaps the route %s of this host: name another range", p, other)}
 		}
 	}
-	if !n.pool.fixed {
-		ipv4, ipv6 = clusterSubnets()
+	if four, six := clusterSubnets(); !n.pool.fixed && n.inUse(four, bridge) == "" {
+		ipv4, ipv6 = four, six
 	}
 	for try := 0; !ipv4.IsValid() || !ipv6.IsValid(); try++ {
 		if try == deriveTries {
