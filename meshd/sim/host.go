@@ -28,6 +28,8 @@ type host struct {
 	queued int
 	// Deny refuses specifications, as the host's policy would.
 	Deny func(spec *workload.Spec) string
+	// Broken makes every program fail at startup on this host.
+	Broken bool
 	preparing
 	connection int // number of the connection of meshd and runnerd
 }
@@ -247,6 +249,11 @@ func (h *host) exit(pick int) {
 	h.later(i, time.Second, reconcile.Backoff, func() {
 		if i.lacksEnvironment() {
 			return // until it is handed over again
+		}
+		if h.Broken {
+			i.state = reconcile.Starting
+			h.attempt(i, time.Second)
+			return
 		}
 		i.state = reconcile.Ready
 		h.report(i)

@@ -99,7 +99,7 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 	}
 	h.later(i, h.StartDelay+h.fetchTime(i.runs), reconcile.Starting, func() {
 		holder := h.portHolder(i)
-		if holder == nil && works(i.runs.Image) {
+		if holder == nil && !h.Broken && works(i.runs.Image) {
 			i.state = reconcile.Ready
 			h.report(i)
 			return
