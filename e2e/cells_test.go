@@ -321,7 +321,7 @@ func TestConcurrentEditsBlockUntilResolved(t *testing.T) {
 	// The other operator decides by what is no longer there, and by a value that was replaced meanwhile (F55).
 	decided := f.run(right, 0, "get", "hello")
 	result, err := right.Run(t.Context(), "resolve", "hello", "--seen", seen, "--take", "2")
-	refused(t, "a decision that comes late", result, err, 5, "somebody has decided")
+	refused(t, "a decision that comes late", result, err, 5, "no longer in conflict")
 	if now := f.run(left, 0, "get", "hello"); now != decided {
 		t.Errorf("%s became %s", decided, now)
 	}
@@ -397,7 +397,7 @@ func (f *fixture) joinUnderLoad(joiner, witness *cluster.Cell) {
 		result, err := joiner.Run(ctx, "connect", witness.Endpoint())
 		if err == nil && result.Exit != 0 {
 			err = errors.New(result.Errors)
-			if !strings.Contains(result.Errors, "another connect is under way") {
+			if !strings.Contains(result.Errors, "another connect is in progress") {
 				t.Fatal(err)
 			}
 		}

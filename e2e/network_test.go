@@ -92,7 +92,7 @@ func TestNarrowPathIsReported(t *testing.T) {
 	for _, cell := range f.Cells {
 		f.wait(cell.Name+" says that the path is unusable", func(ctx context.Context) error {
 			result, err := cell.Run(ctx, "status")
-			if err != nil || result.Exit != 3 || !strings.Contains(result.Output, "unusable") {
+			if err != nil || result.Exit != 3 || !strings.Contains(result.Output, "MTU") {
 				return fmt.Errorf("exit %d, %v: %s", result.Exit, err, result.Output)
 			}
 			return nil

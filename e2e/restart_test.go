@@ -177,7 +177,7 @@ func TestPanicsAreCrashes(t *testing.T) {
 		}
 		endProgram(t, first, program, signal)
 		f.wait("its end", func(context.Context) error {
-			if ends := strings.Count(first.LogTail(1<<20), " ended (exit status 2); starting it again"); ends != n+1 {
+			if ends := strings.Count(first.LogTail(1<<20), `status="exit status 2" restart_in`); ends != n+1 {
 				return fmt.Errorf("%d ends with status 2", ends)
 			}
 			return nil
@@ -190,7 +190,7 @@ func TestPanicsAreCrashes(t *testing.T) {
 	same(t, "processes after panics", before, f.instances())
 	f.wait("the alarm", func(ctx context.Context) error {
 		result, err := first.Run(ctx, "status")
-		const want = "runnerd ended 3 times within 10m0s and was started again, the last time: exit status 2: SIGABRT: abort"
+		const want = "runnerd exited 3 times within 10m0s and was restarted; last error: exit status 2: SIGABRT: abort"
 		if err == nil && (result.Exit != 3 || !strings.Contains(result.Output, want)) {
 			err = fmt.Errorf("exit %d: %s", result.Exit, result.Output)
 		}

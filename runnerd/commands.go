@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/workload"
@@ -19,6 +20,12 @@ func (s *Supervisor) command(from *session, c *runnerpb.Command) error {
 	switch body := c.Body.(type) {
 	case *runnerpb.Command_Start:
 		return s.start(from, body.Start)
+	case *runnerpb.Command_StartFragment:
+		start, err := from.reassemble(body.StartFragment)
+		if start == nil {
+			return err
+		}
+		return s.start(from, start)
 	case *runnerpb.Command_Stop:
 		return s.stopCommand(from, body.Stop)
 	case *runnerpb.Command_List:
@@ -26,11 +33,11 @@ func (s *Supervisor) command(from *session, c *runnerpb.Command) error {
 		s.relist()
 		return nil
 	case *runnerpb.Command_Attach:
-		return s.attach(from, body.Attach)
+		return s.attachments.attach(from, body.Attach)
 	case *runnerpb.Command_Host:
 		return s.host(from, body.Host)
 	case *runnerpb.Command_NoBlob:
-		s.noBlob(from, body.NoBlob)
+		s.blobs.refused(from, body.NoBlob)
 		return nil
 	}
 	s.audit.Denied(from.Source(), "command", "unknown to this version")
@@ -83,7 +90,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	s.checkPolicy()
 	if i := s.instances[id]; i != nil && i.phase != phaseDenied {
 		if m.PrepareOnly {
-			s.prepareExisting(from, i)
+			s.prefetch.Follow(id)
 			return nil
 		}
 		i.dirty = true // the answer to a repeated command is the state
@@ -100,7 +107,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 			s.forget(denied)
 		}
 		if m.PrepareOnly {
-			s.prepareAhead(from, i, permit)
+			s.prefetch.Add(from.Source(), s.newJob(i, permit))
 		}
 		return nil
 	}
@@ -115,12 +122,12 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	s.dropDenial(id)
 	i.directory = filepath.Join(s.options.Directory, instancesDirName, id.String())
 	i.phase = phaseLaunching
-	if err := i.makeDirectory(permit.User.UID, permit.User.GID, canSwitchUser()); err != nil {
+	if err := i.makeDirectory(permit.User.UID, permit.User.GID, backend.CanSwitchUser()); err != nil {
 		s.deny(i, fmt.Errorf("cannot make the instance's directory: %w", err))
 		return nil
 	}
 	s.instances[id] = i
-	s.endPreparation(id)
+	s.prefetch.Started(id)
 	s.audit.Record(from.Source(), "start "+id.String()+" "+quoteKey(i.key),
 		"allowed: "+permit.String())
 	s.beginLaunch(i, "")
@@ -134,6 +141,9 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 	}
 	i.key = m.Key
 	spec, err := workload.Decode(m.Spec)
+	if len(m.Spec) > workload.RegisterSizeMax { // events repeat it, and must fit a ring record
+		err = fmt.Errorf("it has %d bytes, expected at most %d", len(m.Spec), workload.RegisterSizeMax)
+	}
 	if err != nil {
 		i.specBytes = nil
 		return policy.Permit{}, fmt.Errorf("the specification is invalid: %w", err)
@@ -146,6 +156,10 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 		return policy.Permit{}, fmt.Errorf("the specification has digest %016x, the command says %016x",
 			digest, i.id.Digest)
 	}
+	if spec, err = workload.Join(spec, m.Launch); err != nil {
+		return policy.Permit{}, fmt.Errorf("invalid launch settings: %w", err)
+	}
+	i.spec, i.launchBytes = spec, m.Launch
 	address, ok := netip.AddrFromSlice(m.Address)
 	if !ok && len(m.Address) != 0 {
 		return policy.Permit{}, fmt.Errorf("address has %d bytes, expected 4 or 16", len(m.Address))
@@ -217,7 +231,7 @@ func (s *Supervisor) room(spec *workload.Spec) error {
 // deny remembers a refusal. Beyond deniedMax the oldest is forgotten.
 func (s *Supervisor) deny(i *instance, reason error) {
 	s.dropDenial(i.id)
-	delete(s.ahead.standby, i.id)
+	s.prefetch.Unpin(i.id)
 	s.instances[i.id] = i
 	s.dispose(i.id, i.directory)
 	i.directory = ""
@@ -250,12 +264,12 @@ func (s *Supervisor) stopCommand(from *session, m *runnerpb.Stop) error {
 		return err
 	}
 	if m.PreparedOnly {
-		s.withdrawPreparation(id)
+		s.prefetch.Withdraw(id)
 		return nil
 	}
 	i := s.instances[id]
 	if i == nil {
-		s.announceGone(&runnerpb.Instance{Id: id.message(), State: runnerpb.InstanceState_INSTANCE_GONE})
+		s.announceGone(&runnerpb.Instance{Id: id.Message(), State: runnerpb.InstanceState_INSTANCE_GONE})
 		return nil
 	}
 	grace := min(time.Duration(m.GraceMilliseconds)*time.Millisecond, graceMax)

@@ -3,21 +3,16 @@ package runnerd
 import (
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/policy"
 	"colloid.net/workload"
+	"google.golang.org/protobuf/proto"
 )
 
-// dirFiles is the directory of an instance that holds the files of its environment; variableFiles tells a
-// process where it is.
-const (
-	dirFiles      = "files"
-	variableFiles = "COLLOID_FILES"
-)
+// variableFiles tells a process where its files are.
+const variableFiles = "COLLOID_FILES"
 
 // awaitsEnvironment reports whether the instance cannot be started before a Start command brings what its
 // specification only names. Variables are kept in memory: on the disk they would be plain (F83).
@@ -32,12 +27,12 @@ var errNoEnvironment = errors.New("the command lacks the secrets and files that 
 // checked it.
 func (i *instance) supply(m *runnerpb.Start, permit policy.Permit) error {
 	if i.spec.EnvironmentDigest == [32]byte{} {
-		if len(m.Environment) > 0 || len(m.Files) > 0 {
+		if len(m.Environment)+len(m.Files)+len(m.Launch) > 0 {
 			return errors.New("the command brings secrets or files that the specification does not name")
 		}
 		return nil
 	}
-	if len(m.Environment) == 0 && len(m.Files) == 0 {
+	if len(m.Environment)+len(m.Files)+len(m.Launch) == 0 {
 		return errNoEnvironment
 	}
 	supplied := new(workload.Environment)
@@ -76,35 +71,19 @@ func secretsOf(e *workload.Environment) []string {
 	return list
 }
 
-// writeFiles puts the files of an environment below an instance's directory, owned by its user. What an earlier
-// run left there is replaced.
-func writeFiles(directory string, files []workload.File, identity bool, uid, gid uint32) error {
-	root := filepath.Join(directory, dirFiles)
-	if err := os.RemoveAll(root); err != nil {
-		return fmt.Errorf("remove the files of the last run: %w", err)
+// reassemble collects the fragments of a large Start. It returns nil until the last one arrives.
+func (s *session) reassemble(fragment *runnerpb.StartFragment) (*runnerpb.Start, error) {
+	const sizeMax = workload.EnvironmentSizeMax + workload.SpecSizeMax
+	if s.fragments = append(s.fragments, fragment.Data...); len(s.fragments) > sizeMax {
+		return nil, fmt.Errorf("start command exceeds %d bytes", sizeMax)
 	}
-	for _, f := range files {
-		path := filepath.Join(root, filepath.FromSlash(f.Path))
-		if err := os.MkdirAll(filepath.Dir(path), directoryMode); err != nil {
-			return fmt.Errorf("make the directory of file %s: %w", f.Path, err)
-		}
-		file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-		if err != nil {
-			return fmt.Errorf("write file %s: %w", f.Path, err)
-		}
-		_, err = file.Write(f.Content)
-		if err == nil { // before the file is another user's: runnerd has no CAP_FOWNER
-			err = file.Chmod(os.FileMode(f.Mode))
-		}
-		if err == nil && identity {
-			err = file.Chown(int(uid), int(gid))
-		}
-		if closed := file.Close(); err == nil {
-			err = closed
-		}
-		if err != nil {
-			return fmt.Errorf("write file %s: %w", f.Path, err)
-		}
+	if !fragment.Last {
+		return nil, nil
 	}
-	return nil
+	start, encoded := new(runnerpb.Start), s.fragments
+	s.fragments = nil
+	if err := proto.Unmarshal(encoded, start); err != nil {
+		return nil, err
+	}
+	return start, nil
 }

@@ -10,6 +10,7 @@ import (
 
 	"colloid.net/internal/policyfile"
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/procfs"
 )
 
@@ -22,8 +23,7 @@ func (s *Supervisor) helloMessage() *runnerpb.Hello {
 		RunsOci:       s.containerImages() != nil && !s.policy.Containers.Denied,
 		CpuMillicores: cpu, MemoryMib: memory,
 		DiskMib: diskMiB(s.options.Directory), InstancesMax: uint32(s.policy.Instances),
-		LimitsEnforced: s.options.Groups.Enforced(), Degradations: s.degradations(), Forbids: s.forbids(), TakesHost: true, TakesCheck: true,
-		TakesPrepare: true,
+		LimitsEnforced: s.options.Groups.Enforced(), Degradations: s.degradations(), Forbids: s.forbids(),
 	}
 }
 
@@ -53,7 +53,7 @@ func (s *Supervisor) degradations() []string {
 	} else if s.policyFile.Default() {
 		list = append(list, shorten("there is no policy file "+s.options.PolicyFile+": the defaults apply"))
 	}
-	if !canSwitchUser() {
+	if !backend.CanSwitchUser() {
 		list = append(list, fmt.Sprintf("runnerd runs without root: every process runs as uid %d, "+
 			"and modules without namespaces of their own", os.Geteuid()))
 	}

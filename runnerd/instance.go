@@ -7,47 +7,21 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/record"
 	"colloid.net/workload"
 )
 
-// InstanceID names an instance on this host (F74). It is comparable.
-type InstanceID struct {
-	KeyHash uint64
-	Slot    uint16
-	Digest  uint64
-}
-
-// String is the name of the instance's directory.
-func (id InstanceID) String() string {
-	return fmt.Sprintf("%016x-%d-%016x", id.KeyHash, id.Slot, id.Digest)
-}
-
-// parseInstanceID accepts exactly what String prints.
-func parseInstanceID(name string) (InstanceID, bool) {
-	parts := strings.Split(name, "-")
-	if len(parts) != 3 {
-		return InstanceID{}, false
-	}
-	keyHash, err1 := strconv.ParseUint(parts[0], 16, 64)
-	slot, err2 := strconv.ParseUint(parts[1], 10, 16)
-	digest, err3 := strconv.ParseUint(parts[2], 16, 64)
-	id := InstanceID{keyHash, uint16(slot), digest}
-	return id, err1 == nil && err2 == nil && err3 == nil && id.String() == name
-}
-
-func (id InstanceID) message() *runnerpb.InstanceID {
-	return &runnerpb.InstanceID{KeyHash: id.KeyHash, Slot: uint32(id.Slot), Digest: id.Digest}
-}
-
 // phase is where an instance is in its life; see the package comment.
 type phase string
+
+// InstanceID identifies an instance on this host.
+type InstanceID = backend.InstanceID
 
 const (
 	phaseLaunching phase = "launching"
@@ -72,14 +46,15 @@ const (
 // instance belongs to the supervisor's goroutine. Goroutines that work for it get copies, and report
 // with the epoch they were started in: a report of an older epoch is void.
 type instance struct {
-	id        InstanceID
-	key       string
-	specBytes []byte
-	spec      *workload.Spec
-	address   netip.Addr
-	cell      uint64
-	directory string
-	group     string // name of its control group, "" = none
+	id          InstanceID
+	key         string
+	specBytes   []byte
+	launchBytes []byte // joined with specBytes to form spec
+	spec        *workload.Spec
+	address     netip.Addr
+	cell        uint64
+	directory   string
+	group       string // name of its control group, "" = none
 
 	phase    phase
 	ready    readiness
@@ -128,6 +103,7 @@ func (i *instance) record() record.Record {
 	r.Set("boot", procfs.BootID())
 	r.Set("key", i.key)
 	r.Set("spec", string(i.specBytes))
+	r.Set("launch", string(i.launchBytes))
 	r.Set("address", i.address.String())
 	r.SetUint("cell", i.cell)
 	r.Set("group", i.group)
@@ -161,7 +137,8 @@ func loadInstance(directory string, id InstanceID) (i *instance, boot bool, err 
 func parseInstance(r record.Record, directory string, id InstanceID) (*instance, error) {
 	i := &instance{
 		id: id, directory: directory, key: r.Get("key"), specBytes: []byte(r.Get("spec")),
-		cell: r.Uint("cell"), group: r.Get("group"), phase: phase(r.Get("phase")),
+		launchBytes: []byte(r.Get("launch")),
+		cell:        r.Uint("cell"), group: r.Get("group"), phase: phase(r.Get("phase")),
 		exitCode: int(r.Int("exit")), reason: r.Get("reason"), restarts: uint32(r.Uint("restarts")),
 		delay: time.Duration(r.Int("delay")), next: time.Duration(r.Int("next")),
 		ready: readiness(r.Int("ready")), denied: r.Get("denied"),
@@ -184,13 +161,13 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 			return i, fmt.Errorf("state of %s: %s %.40q is not understood", id, name, r.Get(name))
 		}
 	}
-	i.spec = spec
-	return i, nil
+	i.spec, err = workload.Join(spec, i.launchBytes)
+	return i, err
 }
 
 // makeDirectory makes the directory with the scratch space of the workload's user.
 func (i *instance) makeDirectory(uid, gid uint32, identity bool) error {
-	if err := os.MkdirAll(i.directory, directoryMode); err != nil {
+	if err := os.MkdirAll(i.directory, backend.DirectoryMode); err != nil {
 		return err
 	}
 	scratch := i.path("scratch")
@@ -230,7 +207,7 @@ func (i *instance) state() runnerpb.InstanceState {
 
 func (i *instance) message() *runnerpb.Instance {
 	m := &runnerpb.Instance{
-		Id: i.id.message(), Key: i.key, State: i.state(), ExitCode: int32(i.exitCode),
+		Id: i.id.Message(), Key: i.key, State: i.state(), ExitCode: int32(i.exitCode),
 		Restarts: i.restarts, Reason: shorten(i.reason), Spec: i.specBytes, NeedsEnvironment: i.awaitsEnvironment(),
 		OomKills: i.oomKills + i.oomNow,
 	}

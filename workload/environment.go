@@ -9,17 +9,17 @@ import (
 	"strings"
 )
 
-// Environment is what an instance gets besides its specification: variables and files that are secret or too
-// large for it. The cluster keeps it sealed; a specification names it by its digest (F83).
+// Environment holds an instance's secrets and files. The cluster stores it sealed, and the spec refers to it by digest.
 type Environment struct {
 	Variables []Variable // sorted by name
 	Files     []File     // sorted by path
+	Launch    []byte     // settings that Split moved out of a large spec
 }
 
 // Variable is one environment variable.
 type Variable struct{ Name, Value string }
 
-// File is a file that an instance finds: in its image at Path, as a process below $COLLOID_FILES.
+// File is a file provided to an instance: at Path in a container, or under $COLLOID_FILES for a process.
 type File struct {
 	Path    string
 	Mode    uint16 // permission bits
@@ -27,25 +27,28 @@ type File struct {
 	Owner   string // USER[:GROUP] inside a container; empty means the workload's user
 }
 
-// Bounds of an environment. The whole is bounded by what eight sealed values of the store hold.
+// Limits of an environment. Sizes are in bytes.
 const (
-	EnvironmentSizeMax      = 4000
-	EnvironmentVariablesMax = 64
-	EnvironmentFilesMax     = 16
+	EnvironmentSizeMax      = 4 << 20
+	FileSizeMax             = 1 << 20
+	VariablesSizeMax        = 127 << 10 // of all secret variables; Linux limits one variable to 128 KiB
+	EnvironmentVariablesMax = 256
+	EnvironmentFilesMax     = 256
 	FileModeDefault         = 0o444
 )
 
-// Kinds of records of an encoded environment.
+// Record types in an encoded environment.
 const (
 	environmentVersion  = 1
 	environmentVariable = 1 // name, value; each text has a uvarint length
 	environmentFile     = 2 // path, mode (2 bytes), content, owner
+	environmentLaunch   = 3
 )
 
-// IsEmpty reports whether there is nothing in it.
-func (e *Environment) IsEmpty() bool { return len(e.Variables) == 0 && len(e.Files) == 0 }
+// IsEmpty reports whether e has no variables or files.
+func (e *Environment) IsEmpty() bool { return len(e.Variables)+len(e.Files)+len(e.Launch) == 0 }
 
-// Names lists what is in it without the values, for people.
+// Names describes the variables and files without revealing their contents.
 func (e *Environment) Names() []string {
 	var names []string
 	for _, v := range e.Variables {
@@ -57,7 +60,7 @@ func (e *Environment) Names() []string {
 	return names
 }
 
-// EncodeEnvironment gives the one encoding of e. It sorts e and refuses what DecodeEnvironment would.
+// EncodeEnvironment sorts e in place, validates it and returns its canonical encoding.
 func EncodeEnvironment(e *Environment) ([]byte, error) {
 	slices.SortFunc(e.Variables, func(a, b Variable) int { return cmp.Compare(a.Name, b.Name) })
 	slices.SortFunc(e.Files, func(a, b File) int { return cmp.Compare(a.Path, b.Path) })
@@ -74,6 +77,9 @@ func EncodeEnvironment(e *Environment) ([]byte, error) {
 		encoded = binary.BigEndian.AppendUint16(encoded, f.Mode)
 		encoded = appendText(appendText(encoded, string(f.Content)), f.Owner)
 	}
+	if len(e.Launch) > 0 {
+		encoded = appendText(append(encoded, environmentLaunch), string(e.Launch))
+	}
 	if len(encoded) > EnvironmentSizeMax {
 		return nil, fmt.Errorf("secrets and files take %d bytes with their names, expected at most %d: shorten them, or put large "+
 			"files into the image", len(encoded), EnvironmentSizeMax)
@@ -86,13 +92,16 @@ func (e *Environment) check() error {
 		return fmt.Errorf("%d variables and %d files, expected at most %d and %d", len(e.Variables), len(e.Files),
 			EnvironmentVariablesMax, EnvironmentFilesMax)
 	}
+	size := 0
 	for i, v := range e.Variables {
+		size += len(v.Name) + len(v.Value)
 		switch {
 		case !validVariable(v.Name) || len(v.Name) > PathLengthMax:
-			return fmt.Errorf("%.80q is no variable, expected a name of letters, digits and _", v.Name)
-		case len(v.Value) > EnvironmentSizeMax || strings.IndexByte(v.Value, 0) >= 0:
-			return fmt.Errorf("variable %s has %d bytes or a zero byte, expected at most %d bytes of text", v.Name,
-				len(v.Value), EnvironmentSizeMax)
+			return fmt.Errorf("invalid variable name %.80q, expected letters, digits and _", v.Name)
+		case strings.IndexByte(v.Value, 0) >= 0:
+			return fmt.Errorf("secret %s contains a zero byte; pass it as a file", v.Name)
+		case size > VariablesSizeMax:
+			return fmt.Errorf("secret %s takes the secret variables above %d bytes; pass it as a file", v.Name, VariablesSizeMax)
 		case i > 0 && v.Name <= e.Variables[i-1].Name:
 			return fmt.Errorf("variable %s is given twice or out of order, expected each once", v.Name)
 		}
@@ -100,24 +109,24 @@ func (e *Environment) check() error {
 	for i, f := range e.Files {
 		switch {
 		case !ValidFilePath(f.Path):
-			return fmt.Errorf("%.80q is no place for a file, expected a clean absolute path outside /proc, /sys "+
+			return fmt.Errorf("invalid file path %.80q, expected a clean absolute path outside /proc, /sys "+
 				"and /dev", f.Path)
 		case f.Owner != "" && !validUser(f.Owner):
 			return fmt.Errorf("file %s has an invalid owner, expected USER or USER:GROUP", f.Path)
 		case f.Mode > 0o777:
 			return fmt.Errorf("file %s has mode %o, expected permission bits up to 0777", f.Path, f.Mode)
-		case len(f.Content) > EnvironmentSizeMax:
-			return fmt.Errorf("file %s has %d bytes, expected at most %d", f.Path, len(f.Content), EnvironmentSizeMax)
+		case len(f.Content) > FileSizeMax:
+			return fmt.Errorf("file %s has %d bytes, expected at most %d", f.Path, len(f.Content), FileSizeMax)
 		case i > 0 && f.Path <= e.Files[i-1].Path:
 			return fmt.Errorf("file %s is given twice or out of order, expected each once", f.Path)
 		case slices.ContainsFunc(e.Files[:i], func(o File) bool { return strings.HasPrefix(f.Path, o.Path+"/") }):
-			return fmt.Errorf("file %s lies below another file, expected a directory there", f.Path)
+			return fmt.Errorf("a parent of file %s is also a file, expected a directory", f.Path)
 		}
 	}
 	return nil
 }
 
-// ValidFilePath reports whether a file of an environment may have the path.
+// ValidFilePath reports whether path is allowed as a File's path.
 func ValidFilePath(path string) bool {
 	if !validPath(path) || path == "/" {
 		return false
@@ -130,19 +139,22 @@ func ValidFilePath(path string) bool {
 	return true
 }
 
-// ErrEnvironment is returned for bytes that EncodeEnvironment does not write.
+// ErrEnvironment is returned for a malformed or non-canonical environment.
 var ErrEnvironment = errors.New("workload: environment is not in canonical form")
 
-// DecodeEnvironment reads exactly what EncodeEnvironment writes. The result does not alias encoded.
+// DecodeEnvironment is the inverse of EncodeEnvironment. The result does not alias encoded.
 func DecodeEnvironment(encoded []byte) (*Environment, error) {
 	if len(encoded) > EnvironmentSizeMax || len(encoded) == 0 || encoded[0] != environmentVersion {
 		return nil, ErrEnvironment
 	}
 	e := new(Environment)
 	for r := (reader{rest: encoded[1:]}); len(r.rest) > 0; {
-		if r.byte() == environmentVariable {
+		switch r.byte() {
+		case environmentLaunch:
+			e.Launch = slices.Clone(r.text())
+		case environmentVariable:
 			e.Variables = append(e.Variables, Variable{string(r.text()), string(r.text())})
-		} else {
+		default:
 			e.Files = append(e.Files, File{string(r.text()), r.uint16(), slices.Clone(r.text()), string(r.text())})
 		}
 		if len(e.Variables) > EnvironmentVariablesMax || len(e.Files) > EnvironmentFilesMax {

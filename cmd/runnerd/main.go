@@ -1,8 +1,7 @@
-// Command runnerd runs workloads for meshd within the bounds of the host's policy. See
-// docs/runnerd.md. "runnerd shim", "runnerd stage", "runnerd wasm-worker", "runnerd images" and "runnerd
-// fetch" are internal.
+// Command runnerd runs workloads for meshd, subject to host policy. The subcommands shim, stage, wasm-worker, images
+// and fetch are internal.
 //
-// The Go runtime otherwise keeps files of the host's control groups open, in sandboxes too.
+// The go:debug setting stops the Go runtime from holding host cgroup files open inside sandboxes.
 //
 //go:debug containermaxprocs=0
 package main
@@ -67,7 +66,7 @@ func run(ctx context.Context, p *helper.Process, credentials, operators string) 
 	return supervisor.Serve(ctx)
 }
 
-// useShim takes the small program for shims that is installed beside this one. Without it runnerd is its own.
+// useShim selects the runnerd-shim binary next to this one, if installed. Otherwise runnerd re-executes itself.
 func useShim() {
 	self, err := os.Executable()
 	if err == nil {
@@ -75,8 +74,8 @@ func useShim() {
 	}
 }
 
-// worker opens the small program for Wasm workers that is installed beside this one, once, as useShim does.
-// Without it runnerd is its own. The descriptor is kept for good.
+// worker opens the runnerd-wasm binary next to this one, if installed, and keeps it open. Otherwise runnerd re-executes
+// itself.
 func worker() string {
 	self, err := os.Executable()
 	if err != nil {

@@ -7,9 +7,8 @@ import (
 
 const module = "colloid.net/"
 
-// layers is the order of the tree: a package may import only what stands in a line above its own.
-// A path stands for itself and for everything below it; packages of one path may import each other.
-// The longest path that fits decides. A package that fits none fails the test: add it here.
+// layers orders the packages: a package may import only from earlier lines. A path includes its subpackages, which may
+// import each other, and the longest matching path wins. Every package must be listed.
 var layers = [][]string{
 	{"internal/safepath", "internal/audit", "internal/service"},
 	{"internal/policyfile"},
@@ -25,11 +24,15 @@ var layers = [][]string{
 	{"meshd/names", "meshd/swim", "meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/placement", "meshd/nat", "meshd/stream"},
 	{"meshd/reconcile"},
 	{"meshd/controller"},
+	{"meshd/body"},
+	{"meshd/admission"},
 	{"meshd/cell", "meshd/orchestrator"},
 	{"meshd/assembly"},
 	{"meshd/sim"},
-	{"meshd/reactor", "meshd/resolver", "meshd/storage", "meshd/control", "meshd/pcp"},
+	{"meshd/reactor", "meshd/resolver", "meshd/storage", "meshd/control", "meshd/portmap"},
 	{"meshd/helperlink"},
+	{"meshd/runnerclient"},
+	{"meshd/wasmproxy"},
 	{"meshd"},
 	{"runnerd/procfs"},
 	{"runnerd/cgroup"},
@@ -37,7 +40,8 @@ var layers = [][]string{
 	{"runnerd/sandbox"},
 	{"runnerd/policy"},
 	{"runnerd/podnet", "runnerd/shim", "runnerd/image", "runnerd/wasm"},
-	{"runnerd/logs"},
+	{"runnerd/logs", "runnerd/backend"},
+	{"runnerd/prefetch"},
 	{"runnerd"},
 	{"runnerd/guest"},
 	{"internal/launcher"},
@@ -47,8 +51,8 @@ var layers = [][]string{
 	{"e2e", "bench"},
 }
 
-// forbidden are imports that the order alone would allow. A helper and meshd never share code but
-// what both agree on, or a bug in what reads the network is a bug in what runs as root.
+// forbidden lists imports that the layers would allow. Helpers and meshd share only protocol code, so that a bug in
+// network-facing code does not become a bug in privileged code.
 var forbidden = []struct {
 	from   string
 	to     []string
@@ -67,7 +71,7 @@ var forbidden = []struct {
 		"the launcher only orchestrates processes"},
 	{"internal/cli", []string{"meshd", "runnerd"}, nil, "the command line talks to daemons over the socket"},
 	{"e2e", []string{"meshd", "runnerd", "internal"}, []string{"internal/testtier", "runnerd/image/imagetest"},
-		"end-to-end tests see what an operator sees"},
+		"end-to-end tests use only public interfaces"},
 	{"cmd/meshd", []string{"runnerd", "internal/cli", "internal/launcher"}, nil, "meshd never imports a helper"},
 	{"cmd/runnerd", []string{"meshd", "internal/cli", "internal/launcher"}, nil, "a helper never imports meshd"},
 	{"cmd/runnerd-shim", []string{"meshd", "internal/cli", "internal/launcher", "runnerd/image"}, nil,
@@ -75,14 +79,13 @@ var forbidden = []struct {
 	{"cmd/colloid", []string{"meshd", "runnerd"}, nil, "the command line talks to daemons over the socket"},
 }
 
-// pure are the packages that are functions of their inputs: time, randomness and I/O come in as
-// arguments (DESIGN: the core is a pure state machine), so that one seed gives one run.
+// pure lists the packages that receive time, randomness and I/O as arguments, which keeps the simulator deterministic.
 var pure = []string{
 	"workload",
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
-	"meshd/stream", "meshd/orchestrator",
-	"meshd/cell", "meshd/controller", "meshd/assembly",
+	"meshd/stream", "meshd/admission", "meshd/orchestrator",
+	"meshd/cell", "meshd/controller", "meshd/body", "meshd/assembly",
 }
 
 // impureImports may not be imported by a pure package; a name that ends in / means all below it too.
@@ -91,7 +94,7 @@ var impureImports = []string{
 	"unsafe", "io/ioutil", "path/filepath",
 }
 
-// pureDespite lists what of impureImports is harmless.
+// pureDespite lists the exceptions to impureImports.
 var pureDespite = []string{"net/netip", "net/url"}
 
 // impureCalls read a clock, or randomness that no seed controls.
@@ -101,25 +104,22 @@ var impureCalls = map[string][]string{
 		"UintN", "Uint", "N", "Float32", "Float64", "ExpFloat64", "NormFloat64", "Perm", "Shuffle"},
 }
 
-// constantsOnly are packages of which a pure package may use nothing but what the expression fits:
-// numbers of errors, and for which machine it was compiled.
+// constantsOnly lists packages from which pure code may use only the matching constants.
 var constantsOnly = map[string]*regexp.Regexp{
 	"syscall": regexp.MustCompile("^E[A-Z0-9]+$"),
 	"runtime": regexp.MustCompile("^(GOARCH|GOOS)$"),
 }
 
-// noNetwork are packages that open no network socket, with what they may use of package net: nothing.
+// noNetwork lists the packages that must not open network sockets.
 var noNetwork = []string{"internal/cli", "internal/launcher", "workload"}
 
-// Bounds on length. A function that does not fit a screen, or a file about more than one thing, is
-// taken apart.
+// Length limits, in lines.
 const (
 	functionLinesMax = 70
 	fileLinesMax     = 500
 )
 
-// lengthExceptions lists what is longer, with its present length. It may only shrink: an entry whose
-// code got shorter must be lowered, one that is not needed any more must go.
+// lengthExceptions lists overlong code with its current length. Entries may only be lowered or removed.
 var lengthExceptions = map[string]int{}
 
 // below reports whether a package path is path itself or below it.

@@ -39,7 +39,7 @@ func TestDefaultDirectories(t *testing.T) {
 	}
 }
 
-func TestStateRootOthersMayWriteIsRefused(t *testing.T) {
+func TestWritableStateRootIsRejected(t *testing.T) {
 	root := filepath.Join(t.TempDir(), "a", "state")
 	if err := prepareRoot(root); err != nil {
 		t.Fatal(err)
@@ -51,7 +51,7 @@ func TestStateRootOthersMayWriteIsRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := prepareRoot(root); err == nil || !strings.Contains(err.Error(), "chmod") {
-		t.Fatalf("a state root that everybody may write: %v", err)
+		t.Fatalf("world-writable state root: %v", err)
 	}
 	if err := prepareRoot("relative"); err == nil {
 		t.Fatal("a relative state root was accepted")
@@ -85,7 +85,7 @@ func TestUnreachableStateRootIsExplained(t *testing.T) {
 }
 
 // Covers: F133.
-func TestChangingOwnersNeverTouchesWhatLiesElsewhere(t *testing.T) {
+func TestChownStaysInsideTree(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: changes owners of files")
 	}
@@ -104,7 +104,7 @@ func TestChangingOwnersNeverTouchesWhatLiesElsewhere(t *testing.T) {
 	if owner(t, victim) != 0 || owner(t, filepath.Join(directory, "own")) != nobody {
 		t.Fatal("a link was followed, or an own file was left out")
 	}
-	// Back to root, with a second name of the victim planted inside.
+	// Change back to root, with a hard link to the victim planted inside.
 	if err := os.Link(victim, filepath.Join(directory, "hard")); err != nil {
 		t.Fatal(err)
 	}

@@ -1,5 +1,5 @@
-// Package version knows which build of Colloid is running. Every binary of the appliance reports the
-// same text, so that a half-finished upgrade shows in `colloid cells`.
+// Package version reports the build version. All binaries of a build report the same text, so `colloid cells` reveals a
+// partial upgrade.
 package version
 
 import (

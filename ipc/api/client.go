@@ -13,22 +13,22 @@ import (
 	"time"
 )
 
-// Groups that may use the socket (F135).
+// Unix groups that may use the API socket.
 const (
 	GroupRead  = "colloid"
 	GroupWrite = "colloid-admin"
 )
 
-// ReplyMax bounds a whole reply.
+// ReplyMax is the maximum size of a reply in bytes.
 const ReplyMax = 64 << 20
 
 // DefaultTimeout is how long Do waits for the reply to an ordinary command.
 const DefaultTimeout = 15 * time.Second
 
-// ErrNotFound is returned by Do when the named thing does not exist.
+// ErrNotFound is returned by Do when the requested object does not exist.
 var ErrNotFound = errors.New("not found")
 
-// ReplyError is an ERROR reply. Its text is meant for people and says all there is to say.
+// ReplyError is an ERROR reply. Its text is a complete message for the operator.
 type ReplyError struct {
 	Errno uint16
 	Text  string
@@ -41,34 +41,31 @@ func (e *ReplyError) Error() string {
 	return e.Text
 }
 
-// ConflictError says that a key holds something else than the writer has seen (F55).
+// ConflictError means that a key changed after the writer read it. Entries holds the current values.
 type ConflictError struct{ Entries Entries }
 
 func (e *ConflictError) Error() string {
-	return fmt.Sprintf("%s has changed meanwhile: it now holds %d values", e.Entries.Key, len(e.Entries.Entries))
+	return fmt.Sprintf("%s was modified concurrently: it now holds %d values", e.Entries.Key, len(e.Entries.Entries))
 }
 
-// Client is one connection to the daemon. Its methods may be called from several goroutines, one
-// command at a time.
+// Client is a connection to the daemon. It is safe for concurrent use and runs one command at a time.
 type Client struct {
-	// Timeout is for one command: DefaultTimeout if zero, none if negative. Connect and Leave take as
-	// long as they take.
+	// Timeout limits each command except Connect and Leave. Zero means DefaultTimeout; negative means no limit.
 	Timeout time.Duration
 
-	mutex      sync.Mutex // guards what follows
+	mutex      sync.Mutex // guards the fields below
 	connection connection
 	input      *bufio.Reader
 	broken     error
 }
 
-// connection is what a Client needs of one. During a command one goroutine uses it; Close ends that.
+// connection is the subset of net.Conn that a Client uses. Close must interrupt pending I/O.
 type connection interface {
 	io.ReadWriteCloser
 	SetDeadline(time.Time) error
 }
 
-// Dial connects to the daemon's socket. During a command of the client a thread of the program waits in the
-// kernel.
+// Dial connects to the daemon's socket. Each running command blocks an OS thread.
 func Dial(path string) (*Client, error) {
 	polled, err := dial(path)
 	if err != nil {
@@ -106,14 +103,14 @@ func newClient(connection connection) *Client {
 	return &Client{connection: connection, input: bufio.NewReader(connection)}
 }
 
-// Close ends the connection.
+// Close closes the connection.
 func (c *Client) Close() error { return c.connection.Close() }
 
-// Do sends a command and returns the payload of its reply. Errors: ErrNotFound, *ConflictError,
-// *ReplyError, or one of the connection, after which the client is of no more use.
+// Do sends a command and returns the reply's payload. After an error other than ErrNotFound, *ConflictError or
+// *ReplyError, the client is unusable.
 func (c *Client) Do(code Code, payload []byte) ([]byte, error) {
-	if len(payload) > RequestMax {
-		return nil, fmt.Errorf("request of %d bytes: at most %d are possible", len(payload), RequestMax)
+	if len(payload) > code.RequestMax() {
+		return nil, fmt.Errorf("request of %d bytes: at most %d are possible", len(payload), code.RequestMax())
 	}
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
@@ -128,7 +125,7 @@ func (c *Client) do(code Code, payload []byte) ([]byte, error) {
 	if err := c.connection.SetDeadline(c.deadline(code)); err != nil {
 		return nil, c.fail(err)
 	}
-	// A write error is not final: the daemon may have refused with a reply before it hung up.
+	// Read even if the write fails: the daemon may have sent an error before closing.
 	writeErr := WriteFrame(c.connection, byte(code), payload)
 	reply, err := c.read()
 	if err != nil && !isReply(err) {

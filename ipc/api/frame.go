@@ -1,26 +1,27 @@
-// Package api is the protocol between the command line and meshd over the local socket
-// (SPEC-REVIEW Part 1 section 5.2): one byte command or status, three bytes length, payload.
+// Package api implements the protocol between the CLI and meshd on the local socket. A frame is a one-byte command or
+// status, a three-byte length and a payload.
 package api
 
 // Code is the first byte of a request.
 type Code uint8
 
-// Commands. The level says who may send them: any member of group colloid reads, uid 0, the
-// daemon's own user and group colloid-admin write (F135).
+// Commands. Those marked r are open to group colloid. Those marked w require root, the daemon's user or group
+// colloid-admin.
 const (
 	CodeHello   Code = 0x01 // r  proto u16 -> HelloReply (JSON)
 	CodeStatus  Code = 0x02 // r  flags u8 -> Status (JSON)
 	CodeGet     Code = 0x03 // r  key -> Entries (JSON)
-	CodeSet     Code = 0x04 // w  WriteRequest -> dot; CONFLICT with Entries if expect differs (F55)
+	CodeSet     Code = 0x04 // w WriteRequest -> dot; CONFLICT with Entries if expect differs
 	CodeDelete  Code = 0x05 // w  expect u64, key -> dot
 	CodeResolve Code = 0x06 // w  as Set, expect required
 	CodeList    Code = 0x07 // r  prefix -> KeyList (JSON)
-	CodeConnect Code = 0x08 // w  flags u8 (1 = merge), address text -> ConnectReply (JSON)
+	CodeConnect Code = 0x08 // w  mode u8 (ConnectMove...), address text -> ConnectReply (JSON)
 	CodeLeave   Code = 0x09 // w  drain limit seconds u16, then, if any, flags u8 (1: force, 2: abandon volumes) -> empty or LeaveReply
 	CodeForget  Code = 0x0A // w  cell id u64 -> empty
 	CodePeers   Code = 0x0B // r  -> PeerList (JSON)
 	CodeExplain Code = 0x0E // r  workload key -> Explanation (JSON)
-	CodeDoor    Code = 0x0F // w  u8: 0 unlock, 1 lock -> DoorReply (JSON)
+
+	CodeAdmission Code = 0x0F // w  AdmissionRequest -> AdmissionReply (both JSON)
 
 	// Streams have no replies; the daemon sends these codes itself, see streams.go.
 	CodeStreamOpen  Code = 0x10 // r logs and metrics, w the rest: StreamOpen; from the daemon: handle u32
@@ -30,7 +31,7 @@ const (
 	CodeWasmInvoke Code = 0x20 // w  package invoke, AppendCall -> AppendOutcome
 	// 0x21 is reserved.
 	CodeDrain       Code = 0x28 // w  cell id u64, u8: 0 uncordon, 1 drain -> empty
-	CodeEnvironment Code = 0x29 // w  EnvironmentRequest -> digest, 32 bytes (F83)
+	CodeEnvironment Code = 0x29 // w EnvironmentRequest -> digest, 32 bytes
 	CodeAcceptLoss  Code = 0x2a // w  empty -> empty
 )
 
@@ -48,19 +49,20 @@ const (
 
 // Error numbers in ERROR replies. They follow errno where one fits.
 const (
-	ErrorPermission  uint16 = 1   // EPERM: the caller may not
-	ErrorNotFound    uint16 = 2   // ENOENT: with a sentence that says where else
+	ErrorPermission  uint16 = 1   // EPERM
+	ErrorNotFound    uint16 = 2   // ENOENT, with a hint in the message
 	ErrorIO          uint16 = 5   // EIO
-	ErrorBusy        uint16 = 16  // EBUSY: syncing, try again (F56)
+	ErrorBusy        uint16 = 16  // EBUSY: syncing, try again
 	ErrorExists      uint16 = 17  // EEXIST
 	ErrorInvalid     uint16 = 22  // EINVAL: the request is malformed or not allowed as it is
 	ErrorNoSpace     uint16 = 28  // ENOSPC
-	ErrorDeadline    uint16 = 62  // ETIME: a function did not return before its deadline (F144)
+	ErrorDeadline    uint16 = 62  // ETIME: a function exceeded its deadline
 	ErrorTimeout     uint16 = 110 // ETIMEDOUT
 	ErrorUnreachable uint16 = 113 // EHOSTUNREACH
+	ErrorPending     uint16 = 115 // EINPROGRESS: the join needs approval; the text has the code
 )
 
-// Bounds of the protocol (F136).
+// Protocol limits.
 const (
 	ProtocolVersion   = 1
 	FrameHeaderSize   = 4
@@ -71,12 +73,11 @@ const (
 	RequestTimeoutSec = 5
 )
 
-// How ClientsMax connections are shared, so that nobody who may only look locks others out. Root and the user
-// of the daemon have all of them; who else may change has all but the last RootClients, and who may only read
-// all but the last RootClients and OperatorClients.
+// Reserved connections, so that read-only users cannot lock out administrators. Of ClientsMax, the last RootClients are
+// reserved for root and the daemon's user, and another OperatorClients for users with write access.
 const (
 	RootClients     = 16
 	OperatorClients = 16
-	// UserClientsMax bounds the connections of one user who is neither root nor the daemon's.
+	// UserClientsMax is the connection limit per user, except for root and the daemon's user.
 	UserClientsMax = 64
 )

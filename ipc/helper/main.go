@@ -71,7 +71,7 @@ func (p *Process) Do(f func()) {
 // context. parse implements --check-policy.
 func Main[P any](name string, flags func(*flag.FlagSet), parse policyfile.Parser[P],
 	run func(context.Context, *Process) error) {
-	report := launch.TakeWords()
+	report := launch.CaptureCrashOutput()
 	slog.SetDefault(service.NewLogger(name, os.Stderr))
 	err := start(name, flags, parse, run)
 	if err == nil || errors.Is(err, flag.ErrHelp) {

@@ -9,7 +9,7 @@ func AppendCall(dst []byte, workload string, v *Invocation) []byte {
 	return v.appendBody(dst)
 }
 
-// ParseCall reads what AppendCall wrote. The arguments point into payload.
+// ParseCall is the inverse of AppendCall. The arguments alias payload.
 func ParseCall(payload []byte) (workload string, v *Invocation, err error) {
 	r := reader{rest: payload}
 	workload = string(r.take(int(r.u8())))
@@ -29,7 +29,7 @@ func AppendOutcome(dst []byte, s *Result) []byte {
 	return append(append(dst, s.Snapshot[:]...), s.Output...)
 }
 
-// ParseOutcome reads what AppendOutcome wrote.
+// ParseOutcome is the inverse of AppendOutcome.
 func ParseOutcome(payload []byte) (*Result, error) {
 	r := reader{rest: payload}
 	s := &Result{Status: int32(r.u32()), Clock: r.u64(), Nanos: r.u64()}

@@ -1,11 +1,8 @@
-// Package packet carries JSON documents over a SOCK_SEQPACKET Unix socket: one document per packet, of
-// at most MessageMax bytes, each with at most one descriptor (SCM_RIGHTS). It joins runnerd with the
-// processes that it starts for images, and the command line with runnerd.
+// Package packet sends JSON documents over a SOCK_SEQPACKET Unix socket. Each packet has one document of at most
+// MessageMax bytes and at most one descriptor. runnerd uses it with its image subprocesses and with the CLI.
 //
-// Nouns. A Conn is one end. It may be used by one sender and one receiver at a time; Send locks, so
-// several goroutines may send. Both ends are hostile to each other as far as this package goes: a packet
-// that is too long, is no document, or carries several descriptors is an error, and descriptors of a
-// packet that is refused are closed.
+// Send is safe for concurrent use; Receive is not. The peer is untrusted: an invalid packet is an error, and its
+// descriptors are closed.
 package packet
 
 import (
@@ -26,10 +23,10 @@ import (
 // MessageMax bounds one document in bytes. The kernel's default socket buffer holds three of them.
 const MessageMax = 64 << 10
 
-// descriptorsMax is room for more than the one that is allowed, so that a surplus is seen and closed.
+// descriptorsMax leaves space for surplus descriptors, so that they are detected and closed.
 const descriptorsMax = 4
 
-// ErrMalformed means that the other side does not keep to this protocol.
+// ErrMalformed means that the peer violated the protocol.
 var ErrMalformed = errors.New("packet: malformed message")
 
 // Conn is one end of a connection.
@@ -58,7 +55,7 @@ func Open(file *os.File) (*Conn, error) {
 	defer file.Close() // FileConn works on a copy
 	kind, err := unix.GetsockoptInt(int(file.Fd()), unix.SOL_SOCKET, unix.SO_TYPE)
 	if err != nil || kind != unix.SOCK_SEQPACKET {
-		return nil, errors.New("packet: the descriptor is no SOCK_SEQPACKET socket")
+		return nil, errors.New("packet: the descriptor is not a SOCK_SEQPACKET socket")
 	}
 	conn, err := net.FileConn(file)
 	if err != nil {
@@ -86,13 +83,13 @@ func Dial(path string) (*Conn, error) {
 	return Over(conn)
 }
 
-// Close ends the connection; a Receive under way returns.
+// Close closes the connection and unblocks Receive.
 func (c *Conn) Close() error { return c.socket.Close() }
 
 // Socket is the socket itself, for credentials and deadlines.
 func (c *Conn) Socket() *net.UnixConn { return c.socket }
 
-// Send writes one document and, unless it is nil, a descriptor, which stays the caller's.
+// Send sends a document and an optional descriptor. The caller keeps ownership of file.
 func (c *Conn) Send(document any, file *os.File) error {
 	text, err := json.Marshal(document)
 	if err != nil {

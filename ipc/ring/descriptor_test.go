@@ -10,8 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// pipeToPass makes a pipe whose reading end is to be passed; what is written to the other shows that the
-// right one came.
+// pipeToPass returns a pipe. Tests pass the read end and identify it by writing to the other.
 func pipeToPass(t *testing.T) (read, write *os.File) {
 	t.Helper()
 	read, write, err := os.Pipe()
@@ -48,8 +47,7 @@ func TestDescriptorsArriveWithTheirTags(t *testing.T) {
 	}
 }
 
-// TestHostileDescriptorFramesFailTheLink plays a helper that passes several descriptors, none, or
-// frames of a wrong length. Nothing of it may stay open here.
+// Frames with the wrong length or number of descriptors must not leak descriptors.
 // Covers: F133.
 func TestHostileDescriptorFramesFailTheLink(t *testing.T) {
 	for _, c := range []struct {
@@ -75,7 +73,7 @@ func TestHostileDescriptorFramesFailTheLink(t *testing.T) {
 			t.Fatal(c.name, err)
 		}
 		_, file, err := meshd.ReceiveDescriptor()
-		if c.length > 8 && err == nil { // the frame is good, what follows is not
+		if c.length > 8 && err == nil { // a valid frame with trailing garbage
 			file.Close()
 			_, _, err = meshd.ReceiveDescriptor()
 		}
@@ -88,9 +86,9 @@ func TestHostileDescriptorFramesFailTheLink(t *testing.T) {
 	}
 }
 
-// TestDescriptorsOfMeshdAreNeverTaken: to runnerd any byte on the socket is the end.
+// A helper treats any data on the socket as a hangup.
 // Covers: F133.
-func TestDescriptorsOfMeshdAreNeverTaken(t *testing.T) {
+func TestHelperRejectsDescriptors(t *testing.T) {
 	helper, meshd := links(t)
 	read, write := pipeToPass(t)
 	if err := meshd.SendDescriptor(1, read); err != nil {
@@ -101,11 +99,10 @@ func TestDescriptorsOfMeshdAreNeverTaken(t *testing.T) {
 	helper.Close()
 	meshd.Close()
 	if _, err := write.Write([]byte("x")); err == nil {
-		t.Fatal("somebody still holds the reading end")
+		t.Fatal("the read end is still open")
 	}
 }
 
-// TestDescriptorFloodFailsTheLink passes more than anybody asked for.
 // Covers: F133.
 func TestDescriptorFloodFailsTheLink(t *testing.T) {
 	helper, meshd := links(t)
@@ -136,7 +133,6 @@ func TestDescriptorFloodFailsTheLink(t *testing.T) {
 	}
 }
 
-// TestSendDescriptorNeverBlocksForLong has a peer that does not read.
 func TestSendDescriptorNeverBlocksForLong(t *testing.T) {
 	helper, _ := links(t)
 	read, _ := pipeToPass(t)
@@ -146,7 +142,7 @@ func TestSendDescriptorNeverBlocksForLong(t *testing.T) {
 			break
 		}
 	}
-	if took := time.Since(began); took > 5*descriptorPatience || helper.Err() == nil {
+	if took := time.Since(began); took > 5*descriptorTimeout || helper.Err() == nil {
 		t.Fatalf("%v, link %v", took, helper.Err())
 	}
 	if err := helper.SendDescriptor(1, read); err == nil {

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Sizes of the rings. They are part of the protocol: the hello repeats them and both sides insist.
+// Ring sizes. They are part of the protocol and are checked in the hello.
 const (
 	SlotSize  = 1024
 	SlotCount = 1024
@@ -36,7 +36,7 @@ const (
 	flagMore = 1
 )
 
-// Errors of a link. Each is final: close the link.
+// Link errors. After any of them, the caller must close the link.
 var (
 	ErrClosed   = errors.New("ring: link is closed")
 	ErrIndex    = errors.New("ring: peer published an impossible position")
@@ -50,7 +50,7 @@ type direction struct {
 	memory []byte // regionSize bytes of the mapping
 	// position is this side's own index, authoritative in private memory.
 	position uint32
-	// peer is the last believed index of the other side; it only moves forward.
+	// peer is the other side's last validated index. It only moves forward.
 	peer uint32
 }
 
@@ -83,10 +83,8 @@ type Link struct {
 	descriptorMutex sync.Mutex // one SendDescriptor at a time
 }
 
-// Send publishes one record of at most RecordMax bytes. It reports false when the ring has no room
-// for all of it (nothing is lost or sent in part; try again later) and when the link is broken or
-// closed (see Err). It panics on a longer record: that is a bug of the caller. It does not allocate
-// and does not block.
+// Send publishes a record atomically. It returns false if the ring is too full or the link is broken; see Err. It
+// panics if the record exceeds RecordMax. It does not allocate or block.
 func (l *Link) Send(record []byte) bool {
 	if len(record) > RecordMax {
 		panic(fmt.Sprintf("ring: record of %d bytes, at most %d", len(record), RecordMax))
@@ -111,7 +109,7 @@ func (d *direction) send(record []byte) (sent, wake bool, err error) {
 	defer catchFault(debug.SetPanicOnFault(true), &err)
 	head := atomic.LoadUint32(d.word(headOffset))
 	used := d.position - d.peer
-	if head-d.peer > used { // the consumer went back, or past what was published
+	if head-d.peer > used { // head moved backwards or past the tail
 		return false, false, ErrIndex
 	}
 	d.peer = head
@@ -138,9 +136,9 @@ func (d *direction) send(record []byte) (sent, wake bool, err error) {
 	return true, wake, nil
 }
 
-// Receive copies the next record into dst and returns its length; ok is false when there is none
-// now. After ok was false the peer writes to Notify's eventfd with its next record, so the caller
-// drains until ok is false before it sleeps. Any error is final. It does not allocate or block.
+// Receive copies the next record into dst and returns its length. ok is false if the ring is empty. Only then will the
+// peer signal the Notify eventfd, so callers must drain the ring before sleeping. Any error is fatal. It does not
+// allocate or block.
 func (l *Link) Receive(dst []byte) (n int, ok bool, err error) {
 	l.receiveMutex.Lock()
 	defer l.receiveMutex.Unlock()
@@ -161,8 +159,8 @@ func (d *direction) receive(dst []byte, private *[SlotSize]byte) (n int, ok bool
 	defer catchFault(debug.SetPanicOnFault(true), &err)
 	available, err := d.available()
 	if available == 0 && err == nil {
-		// Announce the sleep, then look again: whoever publishes after the second look sees the
-		// announcement, whoever published before it is seen by it.
+		// Set the waiting flag, then check again. Either this check sees a concurrent record or the producer sees the
+		// flag.
 		atomic.StoreUint32(d.word(waitingOffset), 1)
 		available, err = d.available()
 	}
@@ -206,7 +204,7 @@ func (d *direction) available() (uint32, error) {
 	return tail - d.position, nil
 }
 
-// catchFault turns a fault in the mapping into ErrFault. Other panics are bugs and go on.
+// catchFault converts a fault in the mapping to ErrFault. Other panics propagate.
 func catchFault(previous bool, err *error) {
 	debug.SetPanicOnFault(previous)
 	if cause := recover(); cause != nil {
@@ -221,7 +219,7 @@ func (l *Link) fail(err error) {
 	l.broken.CompareAndSwap(nil, &err)
 }
 
-// Err is why the link is broken, nil while it is not.
+// Err returns the error that broke the link, or nil.
 func (l *Link) Err() error {
 	if broken := l.broken.Load(); broken != nil {
 		return *broken
@@ -232,12 +230,11 @@ func (l *Link) Err() error {
 	return nil
 }
 
-// Notify is the eventfd that becomes readable when records came in after Receive had none. It stays
-// owned by the link.
+// Notify returns the eventfd that signals new records after Receive found none. The link keeps ownership.
 func (l *Link) Notify() int { return l.notifySelf }
 
-// Wait sleeps until Notify's eventfd is written, the time is over (negative: never), Interrupt or
-// Close. It is for a helper's goroutine that has nothing else to do; a reactor watches Notify.
+// Wait blocks until a notification, the timeout, Interrupt or Close. A negative timeout means none. An event loop
+// should watch Notify instead.
 func (l *Link) Wait(timeout time.Duration) {
 	milliseconds := -1
 	if timeout >= 0 {
@@ -263,7 +260,7 @@ func (l *Link) Wait(timeout time.Duration) {
 	}
 }
 
-// Interrupt ends a Wait at once, from any goroutine.
+// Interrupt wakes Wait. Any goroutine may call it.
 func (l *Link) Interrupt() {
 	l.sendMutex.Lock() // Close closes the descriptor under this lock
 	defer l.sendMutex.Unlock()
@@ -272,15 +269,14 @@ func (l *Link) Interrupt() {
 	}
 }
 
-// WaitHangup blocks until the peer closes its end of the socket, or sends anything over it, which
-// meshd may not. Descriptors sent along are discarded by the kernel, because a plain read takes none.
-// It also returns after Close. It is for helpers; meshd calls ReceiveDescriptor instead.
+// WaitHangup blocks until the link is closed, or the peer closes or writes to the socket. The kernel discards any
+// passed descriptors. Helpers call it; meshd calls ReceiveDescriptor instead.
 func (l *Link) WaitHangup() {
 	var stray [1]byte
 	_, _ = l.conn.Read(stray[:])
 }
 
-// Close ends the link and the connection under it. It may be called twice and from any goroutine.
+// Close closes the link and its connection. It is idempotent and safe for concurrent use.
 func (l *Link) Close() error {
 	if !l.closed.CompareAndSwap(false, true) {
 		return nil

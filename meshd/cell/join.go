@@ -1,7 +1,7 @@
 package cell
 
 import (
-	"bytes"
+	"cmp"
 	"errors"
 	"net/netip"
 	"slices"
@@ -15,56 +15,63 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Joining another cluster (decision D1, BOOT-2): a Noise handshake with any member gives the cluster
-// key and some members; then this cell drops the cluster it founded, enters the other one empty, and
-// catches up. Its id and what it runs stay.
+// To join, a cell performs a Noise handshake with any member and receives the cluster key and some contacts (BOOT-2).
+// It then discards its own cluster's state and syncs. It keeps its ID and running instances.
 const (
 	joinRetry   = 300 * time.Millisecond
 	joinTimeout = 10 * time.Second
-	// joinBusyWait is the pause after a seed said that too many join at the moment.
+	// joinBusyWait is the retry delay after the seed reports too many concurrent joins.
 	joinBusyWait = time.Second
-	// joinUnprovenWait is how long an attempt goes on after a refusal that anybody could have sent.
+	// joinUnprovenWait is how long an attempt continues after an unauthenticated refusal.
 	joinUnprovenWait = time.Second
 	// joinSyncTimeout bounds the first session after the handshake.
 	joinSyncTimeout = 60 * time.Second
-	// joinMergeMax bounds the keys taken along by a merge.
+	// joinMergeMax limits the keys imported by a merge.
 	joinMergeMax = 10000
 )
 
 type joinAttempt struct {
-	key        *seal.Key // of a locked door, nil without
+	token      *seal.Key       // nil if there is none
+	cluster    *join.PublicKey // set once the seed has asked for approval
+	startup    bool            // see api.ConnectStartup
+	invited    bool            // started by an invitation
+	nonce      uint32          // of the PINGs that look for a member at the addresses
+	errno      uint16          // goes with refusal; 0 means a timeout
 	began      clock.Instant
 	handshake  *join.Joiner
-	shaken     clock.Instant // when the handshake under way began
+	shaken     clock.Instant // start of the current handshake
 	addresses  []netip.AddrPort
-	answered   netip.AddrPort // of these, whence the welcome came
+	answered   netip.AddrPort // the address that sent the welcome
 	request    []byte
 	next       clock.Instant
 	until      clock.Instant
 	merge      bool
-	ticket     uint64   // of what is being stored, 0 before it is decided that this cell moves
-	arrival    *arrival // once that is decided
-	stored     bool     // the arrival is durable, the cluster is next
+	ticket     uint64   // pending storage call; 0 until the cell commits to the join
+	arrival    *arrival // set once the cell commits to the join
+	stored     bool     // the pending join is durable; the cluster key is saved next
 	welcome    join.Welcome
 	entered    bool
-	alone      bool        // when it began
-	guest      wire.CellID // whom this cell let in meanwhile, 0 = nobody
-	waits      bool        // for the guest: until then it asks nobody to count on it
+	alone      bool        // the cell had no peers when the attempt began
+	guest      wire.CellID // cell admitted during the attempt, or 0
+	waits      bool        // handshakes are suspended until that cell arrives
 	refusal    string
-	seedSpeaks uint8 // greatest version that the seed and this cell speak
+	seedSpeaks uint8 // highest protocol version shared with the seed
 	reply      func(Response)
 }
 
-// connect starts to join. Refusals come at once; everything else through reply.
+// connect starts a join and reports the result through reply.
 func (c *Cell) connect(request Request, reply func(Response)) {
+	if j := c.joining; j != nil && j.startup && j.ticket == 0 && !request.Startup {
+		c.finishJoin(failure(api.ErrorBusy, "interrupted by `colloid connect`"))
+	}
 	switch {
 	case c.joining != nil:
-		reply(failure(api.ErrorBusy, "another connect is under way: try again"))
+		reply(failure(api.ErrorBusy, "another connect is in progress: try again"))
 		return
 	case c.phase == Leaving:
 		reply(failure(api.ErrorBusy, "this cell is leaving its cluster"))
 		return
-	case c.config.Lost != "":
+	case c.config.Lost != "" && !c.cluster.Joined:
 		reply(failure(api.ErrorBusy, "this cell lost a part of its state: see `colloid status`"))
 		return
 	case len(request.Addresses) == 0:
@@ -74,14 +81,16 @@ func (c *Cell) connect(request Request, reply func(Response)) {
 	c.joining = &joinAttempt{
 		began:     c.now,
 		alone:     c.members.Len() == 0,
-		key:       request.JoinKey,
+		token:     cmp.Or(request.JoinToken, c.config.JoinToken),
+		startup:   request.Startup,
+		nonce:     uint32(c.now),
 		addresses: request.Addresses,
 		merge:     request.Merge,
 		next:      c.now,
 		until:     c.now.Add(joinTimeout),
 		reply:     reply,
 	}
-	if c.awaitsGuest() {
+	if !request.Startup && c.awaitsGuest() {
 		c.joining.guest = c.guest.id
 		if c.guest.several {
 			c.waitForGuest()
@@ -91,11 +100,20 @@ func (c *Cell) connect(request Request, reply func(Response)) {
 	c.tickJoin()
 }
 
-// handshake begins a Noise handshake for the attempt under way.
+// handshake starts a Noise handshake for the current attempt.
 func (c *Cell) handshake() {
 	j := c.joining
 	hello := join.Hello{Self: c.config.Self, SecretHash: c.config.SecretHash}
-	j.handshake = join.NewJoiner(entropyReader(c.config.Entropy), hello, j.key)
+	random := entropyReader(c.config.Entropy)
+	if j.cluster != nil {
+		var err error
+		if j.handshake, err = join.NewApprovalJoiner(random, hello, c.approval.private, *j.cluster); err != nil {
+			j.cluster = nil
+		}
+	}
+	if j.cluster == nil {
+		j.handshake = join.NewJoiner(random, hello, j.token)
+	}
 	j.handshake.Loopback = c.config.Loopback
 	j.shaken = c.now
 	j.request = j.handshake.Request()
@@ -103,7 +121,7 @@ func (c *Cell) handshake() {
 
 func (c *Cell) tickJoin() {
 	j := c.joining
-	if j == nil || c.moving() { // who has decided waits for the disk: it may say the other cluster already (F4)
+	if j == nil || c.moving() { // a committed join cannot time out: the new cluster may already be on disk
 		return
 	}
 	if j.until.Reached(c.now) {
@@ -122,13 +140,68 @@ func (c *Cell) tickJoin() {
 		c.handshake()
 	}
 	j.next = c.now.Add(joinRetry)
-	header := wire.Header{
-		Version: c.config.Versions.Max, Type: wire.TypeJoin, PayloadLength: uint16(len(j.request)), Sender: c.config.Self,
-	}
-	datagram := append(wire.AppendHeader(c.scratch[:0], header), j.request...)
 	for _, address := range j.addresses {
-		c.config.Network.Send(address, datagram)
+		// A member of this cell's own cluster answers a sealed PING, even while it boots and without any admission.
+		if c.cluster.Joined {
+			c.pingSeed(address)
+		}
+		if c.config.Lost == "" && (!c.cluster.Joined || c.now > j.began) {
+			c.sendJoin(address, wire.TypeJoin, 0, j.request)
+		}
 	}
+}
+
+func (c *Cell) pingSeed(address netip.AddrPort) {
+	c.sendAddress(0, address, wire.TypePing, c.joining.nonce, wire.AppendPing(nil, address))
+}
+
+// sendJoin sends a message of the join handshake, which is not sealed with the cluster key.
+func (c *Cell) sendJoin(to netip.AddrPort, kind wire.Type, nonce uint32, payload []byte) {
+	header := wire.Header{
+		Version: c.config.Versions.Max, Type: kind, PayloadLength: uint16(len(payload)), Sender: c.config.Self,
+		Nonce: nonce,
+	}
+	c.config.Network.Send(to, append(wire.AppendHeader(c.scratch[:0], header), payload...))
+}
+
+// reconnected consumes a PONG that shows the seed to be in this cell's cluster already. The address that answered
+// replaces the remembered one.
+func (c *Cell) reconnected(sender wire.CellID, from netip.AddrPort, nonce uint32) bool {
+	j := c.joining
+	if j == nil || j.ticket != 0 || nonce != j.nonce {
+		return false
+	}
+	c.confirmAddress(sender, from)
+	c.boot.attempt, c.boot.tries = c.now, 1 // an odd try prefers a peer that was heard
+	c.wantSession(sender)
+	c.finishJoin(c.connectReply())
+	return true
+}
+
+// approvalKeyLifetime is how long a waiting cell keeps its approval code.
+const approvalKeyLifetime = time.Hour
+
+// approvalKey is the private key behind this cell's approval code. It is never stored.
+type approvalKey struct {
+	private seal.Key
+	until   clock.Instant
+}
+
+// awaitApproval switches the attempt to the approval handshake. If that is not admitted either, the attempt fails
+// with the code and the caller tries again later.
+func (c *Cell) awaitApproval(cluster *join.PublicKey) {
+	j := c.joining
+	if j.cluster != nil {
+		return
+	}
+	if c.approval.until.Reached(c.now) {
+		c.config.Entropy(c.approval.private[:])
+		c.approval.until = c.now.Add(approvalKeyLifetime)
+	}
+	code := join.CodeFor(c.approval.private, *cluster)
+	j.errno, j.refusal = api.ErrorPending, "waiting for approval: on any member, run `colloid cells approve "+code.String()+"`"
+	j.cluster, j.next, j.until = cluster, c.now, min(j.until, c.now.Add(2*joinUnprovenWait))
+	c.handshake()
 }
 
 func (c *Cell) joinDeadline() clock.Instant {
@@ -150,7 +223,7 @@ func (c *Cell) joinTimedOut() {
 	case j.entered:
 		text = "joined, but the state has not arrived yet: see `colloid status`"
 	}
-	c.finishJoin(failure(api.ErrorTimeout, text))
+	c.finishJoin(failure(cmp.Or(j.errno, api.ErrorTimeout), text))
 }
 
 func (c *Cell) finishJoin(response Response) {
@@ -159,9 +232,13 @@ func (c *Cell) finishJoin(response Response) {
 	reply(response)
 }
 
-// receiveJoin handles the two messages that travel without the cluster key.
+// receiveJoin handles the two handshake messages, which are not sealed with the cluster key.
 func (c *Cell) receiveJoin(from netip.AddrPort, header wire.Header, payload []byte) {
 	if !c.admissible(from) {
+		return
+	}
+	if header.Type == wire.TypeJoin && join.IsInvitation(payload) {
+		c.receiveInvitation(from, payload)
 		return
 	}
 	if header.Type == wire.TypeJoin {
@@ -173,7 +250,7 @@ func (c *Cell) receiveJoin(from netip.AddrPort, header wire.Header, payload []by
 		return
 	}
 	if c.now.Sub(j.shaken) > joinHandshakeLife {
-		return // the one who sent it does not count on this cell any more
+		return // the seed has stopped waiting for this cell
 	}
 	if header.Version < c.config.Versions.Min {
 		j.refusal = join.RefusedVersion
@@ -181,7 +258,7 @@ func (c *Cell) receiveJoin(from netip.AddrPort, header wire.Header, payload []by
 	}
 	welcome, err := j.handshake.Finish(payload)
 	if errors.Is(err, join.ErrFinished) {
-		c.handshake() // somebody sent so many wrong answers that this attempt is over
+		c.handshake() // too many invalid responses; start over
 	}
 	if err == nil {
 		j.seedSpeaks, j.answered = min(header.Version, c.config.Versions.Max), from
@@ -189,111 +266,42 @@ func (c *Cell) receiveJoin(from netip.AddrPort, header wire.Header, payload []by
 	}
 }
 
-// answerJoin is the seed's side.
-func (c *Cell) answerJoin(from netip.AddrPort, header wire.Header, payload []byte) {
-	if j := c.joining; j != nil && j.ticket == 0 && bytes.Equal(payload, j.request) {
-		c.joinedItself(from)
-		return
-	}
-	if c.phase != Active || c.moving() || c.founding != 0 || c.unfounded {
-		return // cannot vouch for a cluster yet, or not any more; the joiner repeats
-	}
-	door := join.Door{Locked: c.views.doorShut, Key: c.cluster.Key, Outdated: header.Version < c.config.Versions.Min}
-	answer, ok := c.seed.Answer(c.now, from, payload, door, func(hello join.Hello) (join.Welcome, bool) {
-		if !c.mayWelcome(hello, from) {
-			return join.Welcome{}, false
-		}
-		answer := c.welcome(hello, from)
-		c.guests.speaks(hello.Self, min(header.Version, c.config.Versions.Max))
-		return answer, true
-	})
-	if !ok {
-		c.counters.joinsDropped++
-		return
-	}
-	reply := wire.Header{
-		Version: c.config.Versions.Max, Type: wire.TypeJoinReply, PayloadLength: uint16(len(answer)), Sender: c.config.Self, Nonce: header.Nonce,
-	}
-	c.config.Network.Send(from, append(wire.AppendHeader(c.scratch[:0], reply), answer...))
-}
-
-// joinedItself: one of the addresses leads back here, which is no sign of a cloned disk. A name that stands for
-// several cells may be this one's too, so only the last address left ends the attempt.
-func (c *Cell) joinedItself(from netip.AddrPort) {
-	j := c.joining
-	refusal, errno := "that is this cell itself: name another machine of the cluster", api.ErrorInvalid
-	if !c.isOwnAddress(from) {
-		refusal = from.String() + " sends back what it is sent: no colloid answers there, unless it is this cell " +
-			"itself behind a router; name another machine of the cluster"
-		errno = api.ErrorUnreachable
-	}
-	if len(j.addresses) == 1 && j.ticket == 0 {
-		c.finishJoin(failure(errno, refusal))
-		return
-	}
-	j.refusal = refusal
-}
-
-// welcomeMembers bounds the contacts handed to a joiner; one that answers is enough (BOOT-2).
-const welcomeMembers = 20
-
-func (c *Cell) welcome(hello join.Hello, from netip.AddrPort) join.Welcome {
-	if hello.Self == c.config.Self {
-		return join.Welcome{Collision: true}
-	}
-	if view := c.views.cells[hello.Self]; view != nil && view.hasContact &&
-		view.contact.SecretHash != hello.SecretHash && view.hasStatus && view.status.Life != state.Gone {
-		return join.Welcome{Collision: true}
-	}
-	c.guests.greet(c.now, hello.Self, from)
-	c.noteGuest(hello.Self)
-	welcome := join.Welcome{Key: c.cluster.Key}
-	for _, candidate := range c.config.Addresses[:min(1, len(c.config.Addresses))] {
-		welcome.Members = append(welcome.Members, wire.Contact{ID: c.config.Self, Address: candidate.Address})
-	}
-	var found [welcomeMembers]*member
-	for _, m := range c.members.Random(c.config.Random, welcomeMembers-1, found[:0], func(m *member) bool {
-		return m.Life != state.Alive || !m.Address.IsValid()
-	}) {
-		welcome.Members = append(welcome.Members, wire.Contact{ID: m.ID, Address: m.Address})
-	}
-	c.log(LevelInfo, "cell "+hello.Self.String()+" joins from "+from.String())
-	return welcome
-}
-
 func (c *Cell) welcomed(welcome join.Welcome) {
 	j := c.joining
 	switch {
+	case welcome.Pending != nil:
+		c.awaitApproval(welcome.Pending)
+		return
+	case welcome.Collision && j.startup && c.cluster.Joined:
+		c.finishJoin(failure(api.ErrorExists, "another machine uses this cell's ID: remove the cell_id file on the clone"))
+		return
 	case welcome.Collision:
 		c.config.Storage.DiscardIdentity(c.nextTicket())
 		c.finishJoin(failure(api.ErrorExists, "the cluster already has a cell with the id "+c.config.Self.String()+
-			": this disk was cloned; stop colloid and start it again, it then draws a new id"))
+			": this disk was cloned; restart colloid to generate a new ID"))
 		return
 	case welcome.Refused == join.RefusedTooMany:
 		j.refusal = welcome.Refused
 		j.next = max(j.next, c.now.Add(joinBusyWait))
 		return
-	case welcome.Refused != "" && welcome.Unproven:
-		// Perhaps forged: a little time for a better answer.
-		j.refusal = welcome.Refused
+	case welcome.Refused != "" && welcome.Unauthenticated:
+		// The refusal may be forged, so wait briefly for a valid response.
+		j.errno, j.refusal = api.ErrorPermission, welcome.Refused
 		j.until = min(j.until, c.now.Add(joinUnprovenWait))
 		return
 	case welcome.Refused != "":
 		c.finishJoin(failure(api.ErrorPermission, welcome.Refused))
 		return
 	case welcome.Key == c.cluster.Key:
-		c.meet(welcome.Members, j.answered)
-		if len(welcome.Members) > 0 {
-			c.wantSession(welcome.Members[0].ID) // the two may have given each other up
-		}
-		c.finishJoin(c.connectReply())
+		c.pingSeed(j.answered)
 		return
 	}
-	if c.staysFor(welcome) {
+	j.errno, j.refusal = 0, ""
+	if j.startup && c.staysWithCluster(welcome) || !j.startup && c.staysFor(welcome) {
 		return
 	}
 	if len(c.writes.pending)+len(c.writes.held) > 0 {
-		c.handshake() // once they are stored
+		c.handshake() // retry after the pending writes are stored
 		return
 	}
 	keys := c.operatorKeys()
@@ -304,34 +312,33 @@ func (c *Cell) welcomed(welcome join.Welcome) {
 	c.move(welcome, keys)
 }
 
-// carryRefusal says why this cell cannot leave its configuration, or take it along; "" if it can.
+// carryRefusal returns the reason this cell's configuration prevents the join, or "".
 func (c *Cell) carryRefusal(keys []carriedKey) string {
 	if key := c.conflictedKey(); key != "" {
 		return key + " has two versions here: `colloid resolve " + key + "` first"
 	}
 	switch {
 	case len(keys) > 0 && !c.joining.merge:
-		return "this cell has configuration of its own (" + keys[0].name + "): delete it, or take it along with --merge"
+		return "this cell has configuration of its own (" + keys[0].name + "): delete it, or import it with --merge"
 	case len(keys) > joinMergeMax:
-		return "this cell has more configuration than it can take along: delete some"
+		return "this cell has too much configuration to import: delete some workloads"
 	}
 	return ""
 }
 
-// move gives up this cluster for another. From here on nobody is let in and nothing is written, and what the cell
-// takes along is durable first.
+// move commits to joining another cluster. It blocks further joins and writes, and first persists the keys to import.
 func (c *Cell) move(welcome join.Welcome, keys []carriedKey) {
 	j := c.joining
 	contacts := slices.Clone(welcome.Members[:min(len(welcome.Members), peersMax)])
 	if len(contacts) > 0 {
-		contacts[0].Address = j.answered // it answers where it was dialled
+		contacts[0].Address = j.answered // the dialed address is known to work
 	}
 	moving := &arrival{
 		cluster: seal.ClusterID(welcome.Key), from: c.clusterID, sequence: c.issued(), contacts: contacts, keys: keys,
 	}
 	data := appendArrival(nil, moving)
 	if len(data) > arrivalSizeMax {
-		c.finishJoin(failure(api.ErrorExists, "this cell has more configuration than it can take along: delete some"))
+		c.finishJoin(failure(api.ErrorExists, "this cell has too much configuration to import: delete some workloads"))
 		return
 	}
 	j.welcome, j.arrival = welcome, moving
@@ -339,7 +346,7 @@ func (c *Cell) move(welcome join.Welcome, keys []carriedKey) {
 	c.config.Storage.SaveJoining(j.ticket, data)
 }
 
-// joinStored goes on when what was to be stored for the join is, or is not.
+// joinStored continues a join after a storage call completes.
 func (c *Cell) joinStored(err error) {
 	j := c.joining
 	if j.stored {
@@ -354,7 +361,7 @@ func (c *Cell) joinStored(err error) {
 	c.saveCluster(Cluster{Key: j.welcome.Key, Joined: true}, &j.ticket)
 }
 
-// joinUnstored ends a join that the disk prevents; this cell stays where it is.
+// joinUnstored aborts a join after a storage error. The cell stays in its current cluster.
 func (c *Cell) joinUnstored(err error) {
 	c.noteStorage(err)
 	var data []byte
@@ -365,7 +372,7 @@ func (c *Cell) joinUnstored(err error) {
 	c.finishJoin(failure(api.ErrorIO, "cannot store the cluster: "+err.Error()))
 }
 
-// clusterStored continues a join once the directory says so too: a cell never forgets which cluster it is in (F4).
+// clusterStored enters the new cluster once the membership is durable.
 func (c *Cell) clusterStored(err error) {
 	j := c.joining
 	if err != nil {
@@ -375,6 +382,8 @@ func (c *Cell) clusterStored(err error) {
 	j.ticket, j.entered = ^uint64(0), true
 	j.until = c.now.Add(joinSyncTimeout)
 	c.arrival, c.guest, c.founding, c.unfounded = j.arrival, lastGuest{}, 0, false
+	c.approval = approvalKey{}
+	c.inviteFormerPeers()
 	c.dropPending()
 	c.enter(Cluster{Key: j.welcome.Key, Joined: true})
 	c.boot = bootState{joined: true}
@@ -382,14 +391,14 @@ func (c *Cell) clusterStored(err error) {
 	c.meet(j.welcome.Members, j.answered)
 	c.startBoot()
 	c.boot.peers = slices.Clone(j.arrival.contacts)
-	// Whoever let this cell in is remembered before anything else can happen (F4).
+	// Save the seed's address first, so that the cell can find the cluster after a crash.
 	c.config.Storage.SavePeers(c.nextTicket(), c.boot.peers)
-	c.saveSnapshot() // what the directory holds is another cluster's
+	c.saveSnapshot() // replace the previous cluster's snapshot
 	c.tickBoot()
 	c.log(LevelInfo, "joining cluster "+hex64(c.clusterID))
 }
 
-// meet notes addresses of cells that are not members in our store yet.
+// meet records the addresses of cells that are not in the store yet.
 func (c *Cell) meet(members []wire.Contact, dialled netip.AddrPort) {
 	for i, contact := range members {
 		if contact.ID == c.config.Self || !contact.ID.Valid() {
@@ -397,18 +406,13 @@ func (c *Cell) meet(members []wire.Contact, dialled netip.AddrPort) {
 		}
 		address := contact.Address
 		if i == 0 {
-			address = dialled // the seed itself answers where it was dialled
+			address = dialled // the dialed address is known to work
 		}
 		if c.members.Get(contact.ID) == nil {
 			c.guests.put(c.now, contact.ID, address, true)
 			if i == 0 {
 				c.guests.speaks(contact.ID, c.joining.seedSpeaks)
 			}
-		}
-		if c.phase == Booting && len(c.boot.peers) < guestsMax {
-			c.boot.peers = append(c.boot.peers, wire.Contact{ID: contact.ID, Address: address})
-		} else {
-			c.wantSession(contact.ID)
 		}
 	}
 }

@@ -15,40 +15,38 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// What a cell handles most, by short names.
+// Short names for frequently used types.
 type (
 	member   = overlay.Member
 	register = crdt.Register
 )
 
-// views mirror the store decoded, by meaning instead of by key. They are rebuilt from the store alone,
-// so two cells with equal stores have equal views (EXEC-2).
+// views holds the decoded store. It derives from the store alone, so equal stores have equal views (EXEC-2).
 type views struct {
 	cells     map[wire.CellID]*cellView
-	ids       []wire.CellID // of cells, ascending
-	alive     int           // of cells, valid if counted, see AliveCount
+	ids       []wire.CellID // keys of cells, ascending
+	alive     int           // cached AliveCount; valid if counted
 	counted   bool
 	conflicts map[string]struct{}            // operator keys in CONFLICT
-	values    map[string]map[string]struct{} // keys with a value in the space of a workload, see kv.go
-	drained   map[wire.CellID]struct{}       // cells that an operator wants empty
-	doorShut  bool
+	values    map[string]map[string]struct{} // key-value keys by workload; see kv.go
+	drained   map[wire.CellID]struct{}       // cells drained by an operator
 }
 
 type cellView struct {
 	id           wire.CellID
 	hasContact   bool
 	contact      state.CellContact
-	contactNewer bool // it holds something that must be understood and is not (D12)
+	contactNewer bool // the contact has an unknown critical field
 	hasCapacity  bool
 	capacity     state.CellCapacity
 	hasStatus    bool
 	status       state.CellStatus
 
-	outSince  clock.Instant // first moment it was seen out of H, 0 = it is in
-	heldUntil clock.Instant // re-admission (F64)
-	holdTimes int           // consecutive re-admissions, doubles the hold
-	lastOut   clock.Instant
-	twins     twinWatch
+	outSince    clock.Instant // when it became ineligible for placement, or 0
+	dampedUntil clock.Instant // end of flap damping
+	holdTimes   int           // consecutive recoveries; each doubles the damping
+	lastOut     clock.Instant
+	duplicated  duplicateIDWatch
 }
 
 func (v *views) init() {
@@ -60,7 +58,7 @@ func (v *views) init() {
 	}
 }
 
-// view brings the mirror of one key up to date.
+// view updates the view of one key.
 func (c *Cell) view(name []byte) {
 	family := state.FamilyOf(name)
 	if family.Quiet != nil && family.Quiet(name) {
@@ -70,8 +68,6 @@ func (c *Cell) view(name []byte) {
 	switch {
 	case strings.HasPrefix(key, state.PrefixHealth):
 		c.viewHealth(key)
-	case key == state.DoorKey:
-		c.viewDoor(name)
 	case strings.HasPrefix(key, state.PrefixKV):
 		c.viewValue(key)
 	case strings.HasPrefix(key, state.PrefixCell):
@@ -83,7 +79,7 @@ func (c *Cell) view(name []byte) {
 	c.controllers.keyChanged(family.ID, name)
 }
 
-// viewAll rebuilds every mirror, after a snapshot was loaded.
+// viewAll rebuilds all views after a snapshot is loaded.
 func (c *Cell) viewAll() {
 	var names []string
 	c.store.Walk("", func(register register) bool {
@@ -96,8 +92,8 @@ func (c *Cell) viewAll() {
 	}
 }
 
-// newest returns the value with the greatest dot: the reading rule of single-writer keys. ok is false
-// for absent and deleted keys.
+// newest returns the value with the highest dot, which is how single-writer keys are read. ok is false for absent and
+// deleted keys.
 func (c *Cell) newest(name []byte) (value []byte, ok bool) {
 	register, found := c.store.Get(name)
 	if !found {
@@ -144,8 +140,7 @@ func (c *Cell) viewHealth(key string) {
 	case "status":
 		c.viewStatus(view, value, live)
 	case "contact":
-		// Another cell may say that the contact known here is superseded before its successor arrives (F45): until then
-		// it is the best that is known, and its cell no stranger.
+		// A peer may report the contact as superseded before its replacement arrives. Keep the old one until then.
 		if register, found := c.store.Get([]byte(key)); found && view.hasContact && register.EntryCount() == 0 {
 			return
 		}
@@ -156,7 +151,7 @@ func (c *Cell) viewHealth(key string) {
 			view.contact = contact
 		}
 		c.viewIdentity(view)
-		c.watchTwins(view, key)
+		c.watchDuplicateID(view, key)
 	case "capacity":
 		capacity, err := state.ParseCellCapacity(value)
 		view.hasCapacity = live && err == nil
@@ -184,15 +179,15 @@ func (c *Cell) viewStatus(view *cellView, value []byte, live bool) {
 	}
 }
 
-// viewIdentity notices another instance that uses this cell's id (F2, F3).
+// viewIdentity detects another machine using this cell's ID.
 func (c *Cell) viewIdentity(view *cellView) {
 	if view.id == c.config.Self && view.hasContact && view.contact.SecretHash != c.config.SecretHash {
 		c.sawOwnIdentity()
 	}
 }
 
-// isOwnAddress reports whether datagrams from an address are this cell's own. It writes to itself while somebody
-// still lists an earlier id of this machine, or another name of it, under its address.
+// isOwnAddress reports whether from is one of this cell's addresses. A cell sends to itself while a previous ID is
+// still listed at its address.
 func (c *Cell) isOwnAddress(from netip.AddrPort) bool {
 	if len(c.config.Addresses) == 0 {
 		return false
@@ -204,17 +199,17 @@ func (c *Cell) isOwnAddress(from netip.AddrPort) bool {
 		}
 		loopback = loopback || candidate.Address.Addr().IsLoopback()
 	}
-	// A socket bound to every address holds the port of the loopback ones too.
+	// A wildcard socket also owns the port on loopback addresses.
 	return !loopback && from.Addr().IsLoopback() && from.Port() == c.config.Addresses[0].Address.Port()
 }
 
 func (c *Cell) sawOwnIdentity() {
-	c.twinSeen = c.now
+	c.duplicateIDSeen = c.now
 	c.alarms.raise(alarmIdentity, "critical", "another machine uses the id of this cell, "+c.config.Self.String(),
 		"a disk image was cloned: stop one of them, remove its cell_id file, start it again")
 }
 
-// viewMember keeps the overlay's member list equal to "has a contact and is not gone" (F41).
+// viewMember keeps a cell in the member list exactly when it has a contact and is not gone.
 func (c *Cell) viewMember(view *cellView) {
 	if view.id == c.config.Self {
 		return
@@ -228,6 +223,7 @@ func (c *Cell) viewMember(view *cellView) {
 			c.gossip.Forget(view.id)
 			c.sessions.Forget(view.id)
 			c.nat.Forget(view.id)
+			c.finder.Forget(view.id)
 			c.persist.peersDirty = true
 		}
 		return
@@ -247,7 +243,7 @@ func (c *Cell) viewMember(view *cellView) {
 		}
 	}
 	if member.ID == c.successor && len(member.Homes) == 0 && len(view.contact.Homes) > 0 {
-		c.edgeDue = c.now.Add(edgeDelay) // what was sent to it before had no way to arrive
+		c.edgeDue = c.now.Add(edgeDelay) // earlier gossip could not reach it
 	}
 	withdrawn := listed(member.Candidates, member.Address) && !listed(view.contact.Candidates, member.Address)
 	member.Flags, member.Candidates = view.contact.Flags, view.contact.Candidates
@@ -260,7 +256,7 @@ func (c *Cell) viewMember(view *cellView) {
 	c.members.Revised()
 	c.chooseAddress(member, view, fresh, withdrawn)
 	if fresh && view.hasStatus {
-		c.detector.StatusChanged(c.now, view.id, view.status) // it came before the contact
+		c.detector.StatusChanged(c.now, view.id, view.status) // the status arrived before the contact
 	}
 }
 
@@ -268,44 +264,36 @@ func listed(candidates []state.Candidate, address netip.AddrPort) bool {
 	return slices.ContainsFunc(candidates, func(o state.Candidate) bool { return o.Address == address })
 }
 
-// addressProven is how long an answer from an address keeps candidates of the contact from replacing it.
+// addressProven is how long a responding address takes precedence over the contact's candidates.
 const addressProven = time.Minute
 
-// chooseAddress takes the candidate of the contact that suits this cell best (F33), unless an address that
-// works is known already.
+// chooseAddress selects the best candidate in the contact, unless a working address is known.
 func (c *Cell) chooseAddress(member *member, view *cellView, fresh, withdrawn bool) {
-	best := nat.Choose(c.nat.Candidates(c.candidates[:0]), view.contact.Candidates, c.admissible)
+	best := nat.Choose(c.nat.Candidates(c.candidates[:0]), view.contact.Candidates, c.isPeerAddress)
 	switch {
 	case !best.IsValid() || best == member.Address:
 		return
 	case !member.Address.IsValid():
 	case c.detector.Suspected(member.ID):
 		if member.NeedsHelp() && (member.HasHome(c.config.Self) || c.nat.Direct(c.now, member)) {
-			return // it told where it is; no contact knows better
+			return // the peer's own report is more recent than its contact
 		}
-	case withdrawn && !member.NeedsHelp(): // it says itself that it is elsewhere now
+	case withdrawn && !member.NeedsHelp(): // the peer no longer advertises this address
 	case !fresh && member.Validated != 0 && c.now.Sub(member.Validated) < addressProven:
 		return
 	case c.guard.Validated(c.now, member.Address) && (member.NeedsHelp() || fresh):
 		return
 	case !fresh && member.InService() && !listed(view.contact.Candidates, member.Address):
-		return // an operator named it, or it came from there
+		return // given by an operator, or seen as a source address
 	}
 	member.Address = best
 	c.members.Revised()
 }
 
-// viewDoor: anything but a single, deleted or empty value means shut; a conflict is answered by the
-// safer reading (decision D1).
-func (c *Cell) viewDoor(name []byte) {
-	register, found := c.store.Get(name)
-	c.views.doorShut = found && !register.Absent()
-}
-
-// cellIDs returns the ids of all cells the store knows, ascending, until a view changes. Nobody may change it.
+// cellIDs returns all known cell IDs in ascending order. The slice is read-only and valid until a view changes.
 func (c *Cell) cellIDs() []wire.CellID { return c.views.ids }
 
-// ownAddress is where this cell's instances answer.
+// ownAddress returns the address of this cell's endpoints.
 func (c *Cell) ownAddress() netip.Addr {
 	if len(c.config.Addresses) == 0 {
 		return netip.Addr{}

@@ -8,7 +8,7 @@ import (
 	"colloid.net/ipc/unixsock"
 )
 
-// level is what a client may do.
+// level is a client's access level.
 type level int
 
 const (
@@ -17,7 +17,7 @@ const (
 	levelWrite
 )
 
-// levelOf applies the rules of F135.
+// levelOf returns the access level for the credentials; see the package documentation.
 func (s *Server) levelOf(c *unixsock.Credentials) level {
 	switch {
 	case c.UID == 0 || c.UID == s.options.UID || c.InGroup(s.options.WriteGroup):
@@ -44,21 +44,21 @@ func LookupGroup(name string) int {
 	return number
 }
 
-// levels of the commands. What is not here does not exist.
+// levels maps each command to its required access level. Unlisted commands are rejected.
 var levels = map[api.Code]level{
-	api.CodeHello:   levelRead,
-	api.CodeStatus:  levelRead,
-	api.CodeGet:     levelRead,
-	api.CodeSet:     levelWrite,
-	api.CodeDelete:  levelWrite,
-	api.CodeResolve: levelWrite,
-	api.CodeList:    levelRead,
-	api.CodeConnect: levelWrite,
-	api.CodeLeave:   levelWrite,
-	api.CodeForget:  levelWrite,
-	api.CodePeers:   levelRead,
-	api.CodeExplain: levelRead,
-	api.CodeDoor:    levelWrite,
+	api.CodeHello:     levelRead,
+	api.CodeStatus:    levelRead,
+	api.CodeGet:       levelRead,
+	api.CodeSet:       levelWrite,
+	api.CodeDelete:    levelWrite,
+	api.CodeResolve:   levelWrite,
+	api.CodeList:      levelRead,
+	api.CodeConnect:   levelWrite,
+	api.CodeLeave:     levelWrite,
+	api.CodeForget:    levelWrite,
+	api.CodePeers:     levelRead,
+	api.CodeExplain:   levelRead,
+	api.CodeAdmission: levelWrite,
 
 	api.CodeWasmInvoke:  levelWrite,
 	api.CodeDrain:       levelWrite,

@@ -16,6 +16,7 @@ import (
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/control"
 	"colloid.net/meshd/reactor"
+	"colloid.net/meshd/seal"
 	"colloid.net/workload"
 )
 
@@ -48,7 +49,7 @@ func launchWith(t testing.TB, driver string, sizes reactor.Options) *running {
 	directory := t.TempDir()
 	r := &running{t: t, options: Options{
 		Directory: filepath.Join(directory, "state"), Socket: filepath.Join(directory, "s", "colloid.sock"),
-		Bind: address, Driver: driver, Software: "test", SupplyFD: -1, Quiet: true,
+		Bind: address, Driver: driver, Software: "test", JoinToken: &seal.Key{1}, SupplyFD: -1, Quiet: true,
 		Reactor: sizes,
 	}}
 	r.start()
@@ -257,10 +258,10 @@ func TestStatusNamesDriverAndDirectory(t *testing.T) {
 // Load is read from this very host.
 // Covers: F59.
 func TestLoadOfThisHost(t *testing.T) {
-	before := readProcessorTime()
+	before := readCPUTime()
 	for end := time.Now().Add(60 * time.Millisecond); time.Now().Before(end); {
 	}
-	now := readProcessorTime()
+	now := readCPUTime()
 	if now.total <= before.total || now.since(before) <= 0 || now.since(before) > 10000 {
 		t.Errorf("processor: %+v, %+v: %d", before, now, now.since(before))
 	}
@@ -320,7 +321,7 @@ func TestEverythingIsDeletedUnderARunningDaemon(t *testing.T) {
 		}
 		found := 0
 		for _, alarm := range status.Alarms {
-			if alarm.Severity == "critical" && (strings.Contains(alarm.Text, "written again") || strings.Contains(alarm.Text, "made again")) {
+			if alarm.Severity == "critical" && (strings.Contains(alarm.Text, "written again") || strings.Contains(alarm.Text, "recreated")) {
 				found++
 			}
 		}

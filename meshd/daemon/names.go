@@ -14,27 +14,25 @@ import (
 )
 
 const (
-	// namesKept is how long a table of names is used before the cell is asked again.
+	// namesKept is how long the DNS table is cached.
 	namesKept = 200 * time.Millisecond
-	// namesPatience is how long a query waits for a table; then it gets the one before.
-	namesPatience = time.Second
-	// namesOverlap is how long sockets of an earlier runnerd are still read when there are newer ones.
+	// namesTimeout is how long a query waits for a fresh table before using the old one.
+	namesTimeout = time.Second
+	// namesOverlap is how long old sockets are served after a new runnerd replaces them.
 	namesOverlap = time.Second
-	// namesChannel marks tags of descriptors that are not the workers'.
-	namesChannel = 1 << 63
+	// namesRetry is the delay before a socket is requested again.
+	namesRetry = time.Second
 )
 
-// nameService answers the names of workloads to the containers of this host, on sockets that runnerd passes.
-// It goes on without runnerd. Its fields but the table belong to the reactor's goroutine.
+// nameService serves DNS to local containers on sockets passed by runnerd, and keeps running while runnerd is down. The
+// reactor goroutine owns all fields except the table.
 type nameService struct {
 	daemon     *Daemon
 	server     *resolver.Server
 	generation uint64
-	linked     bool // the sockets are of the present link
-	channel    uint64
-	asked      map[uint64]*runnerpb.Resolver
+	linked     bool // the sockets came from the current runnerd
 
-	refresh sync.Mutex // one asks the cell at a time
+	refresh sync.Mutex // serializes table refreshes
 	table   atomic.Pointer[datedTable]
 }
 
@@ -43,8 +41,8 @@ type datedTable struct {
 	made time.Time
 }
 
-// network takes what runnerd says of the network of its containers.
-func (n *nameService) network(h *helper, m *runnerpb.Network) error {
+// network handles runnerd's report of the container network.
+func (n *nameService) network(m *runnerpb.Network) error {
 	ranges, err := rangesOf(m)
 	if err != nil {
 		return err
@@ -53,7 +51,7 @@ func (n *nameService) network(h *helper, m *runnerpb.Network) error {
 		return nil
 	}
 	old := n.server
-	n.server, n.generation, n.asked, n.linked = nil, m.Generation, nil, true
+	n.server, n.generation, n.linked = nil, m.Generation, true
 	if old != nil {
 		time.AfterFunc(namesOverlap, old.Close)
 	}
@@ -68,7 +66,6 @@ func (n *nameService) network(h *helper, m *runnerpb.Network) error {
 	n.server = resolver.New(resolver.Options{
 		Ranges: ranges, Table: func() *names.Table { return n.current(gateways) },
 	})
-	n.asked = map[uint64]*runnerpb.Resolver{}
 	for _, r := range ranges {
 		for _, stream := range []bool{false, true} {
 			n.ask(n.server, &runnerpb.Resolver{Ipv6: r.Addr().Is6(), Stream: stream})
@@ -92,47 +89,22 @@ func rangesOf(m *runnerpb.Network) ([]netip.Prefix, error) {
 	return list, nil
 }
 
-// ask asks runnerd for a socket, until there is one or the server has been replaced.
+// ask requests a socket from runnerd, retrying until it succeeds or the server is replaced.
 func (n *nameService) ask(server *resolver.Server, wanted *runnerpb.Resolver) {
-	h := &n.daemon.helper
-	if n.server != server || h.link == nil {
-		return // the next Network of the next runnerd begins anew
+	if n.server != server || !n.linked {
+		return // retried when the next runnerd reports its network
 	}
-	n.channel++
-	channel := namesChannel | n.channel
-	n.asked[channel] = wanted
-	h.descriptors.Claim(channel, func(file *os.File) {
-		if err := server.Serve(file, wanted.Stream); err != nil {
-			n.daemon.log.printf("names for containers: %v", err)
+	request := &runnerpb.Attach{What: &runnerpb.Attach_Resolver{Resolver: wanted}}
+	n.daemon.runner.Attach(request, func(file *os.File, err error) {
+		if err != nil {
+			time.AfterFunc(namesRetry, func() { n.daemon.inbox.post(func() { n.ask(server, wanted) }) })
+		} else if err := server.Serve(file, wanted.Stream); err != nil {
+			n.daemon.log.Error("cannot serve DNS to containers", "error", err)
 		}
 	})
-	sent := h.command(&runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: &runnerpb.Attach{
-		Channel: channel, What: &runnerpb.Attach_Resolver{Resolver: wanted},
-	}}})
-	if !sent {
-		n.again(channel)
-	}
 }
 
-// again asks for a socket once more, after a while.
-func (n *nameService) again(channel uint64) {
-	wanted, server := n.asked[channel], n.server
-	delete(n.asked, channel)
-	n.daemon.helper.descriptors.Abandon(channel)
-	if wanted == nil || server == nil {
-		return
-	}
-	time.AfterFunc(attachRetry, func() { n.daemon.inbox.post(func() { n.ask(server, wanted) }) })
-}
-
-// attached takes runnerd's answer; sockets come by themselves.
-func (n *nameService) attached(answer *runnerpb.Attached) {
-	if answer.Error != "" && answer.Channel&namesChannel != 0 {
-		n.again(answer.Channel)
-	}
-}
-
-// detached notes that runnerd has gone. Its sockets are still heard.
+// detached records that runnerd disconnected. Its sockets remain in use.
 func (n *nameService) detached() { n.linked = false }
 
 func (n *nameService) close() {
@@ -141,7 +113,7 @@ func (n *nameService) close() {
 	}
 }
 
-// current gives a table that is young enough. It is called on goroutines of the server.
+// current returns a recent table. It is called from the server's goroutines.
 func (n *nameService) current(gateways []netip.Addr) *names.Table {
 	if t := n.table.Load(); t != nil && time.Since(t.made) < namesKept {
 		return t.Table
@@ -154,7 +126,7 @@ func (n *nameService) current(gateways []netip.Addr) *names.Table {
 	}
 	fresh := make(chan *names.Table, 1)
 	n.daemon.inbox.post(func() { fresh <- names.NewTable(n.daemon.assembly.Orchestrator.Names(gateways)) })
-	timer := time.NewTimer(namesPatience)
+	timer := time.NewTimer(namesTimeout)
 	defer timer.Stop()
 	select {
 	case t := <-fresh:
@@ -167,13 +139,4 @@ func (n *nameService) current(gateways []netip.Addr) *names.Table {
 		return before.Table
 	}
 	return names.NewTable(nil)
-}
-
-// ownAddress reads an address that runnerd gave an instance; what is none counts as the cell's.
-func ownAddress(raw []byte) netip.Addr {
-	a, ok := netip.AddrFromSlice(raw)
-	if !ok || a.IsUnspecified() || a.IsMulticast() || a.IsLoopback() {
-		return netip.Addr{}
-	}
-	return a.Unmap()
 }

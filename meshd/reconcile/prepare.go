@@ -28,7 +28,7 @@ const (
 	lostFailures = 8
 	// PrepareAgain is when a cell that stands by asks anew: the helper may have had to make room meanwhile.
 	PrepareAgain = 6 * time.Hour
-	// PreparePatience is how long an answer is waited for. An update goes on then as if it had come.
+	// PreparePatience is how long an answer is waited for. The request then counts as failed.
 	PreparePatience = time.Hour
 	// PreparationsMax bounds what a cell stands by for, as much as the policy of a host may admit instances. What is
 	// beyond is not prepared.
@@ -184,12 +184,12 @@ func (r *run) keepAsItIs(id InstanceID) {
 // prepared reports whether all that an update needs is here, so that what serves may end for it. Until then the helper is
 // asked for it.
 func (r *run) prepared(w *placement.Workload, slot uint16) bool {
+	if !r.Prepares {
+		return true
+	}
 	id := InstanceID{w.KeyHash, slot, w.Digest}
 	p := r.preparation(id, true)
 	if p.done != 0 {
-		return true
-	}
-	if p.asked != 0 && p.failures == 0 && p.asked.Add(PreparePatience).Reached(r.now) {
 		return true
 	}
 	if r.isDue(p) {

@@ -77,9 +77,6 @@ type Kind uint8
 const (
 	Start Kind = 1
 	Stop  Kind = 2
-	// Check asks whether the policy of the host admits what a Start would start. Only a refusal is answered, by an
-	// instance that is Denied.
-	Check Kind = 3
 	// Prepare asks to fetch and compile what a Start would need, and to start nothing. It is answered by
 	// Reconciler.Prepared, or by an instance that is Denied, unless it is withdrawn.
 	Prepare Kind = 4
@@ -94,8 +91,6 @@ func (k Kind) String() string {
 		return "start"
 	case Stop:
 		return "stop"
-	case Check:
-		return "check"
 	case Prepare:
 		return "prepare"
 	case Withdraw:
@@ -156,6 +151,10 @@ type Input struct {
 	Prepares bool
 	// Drained says that an operator wants this cell empty.
 	Drained bool
+	// Leaving is set while this cell leaves the cluster. Replicas that fit on no other cell do not delay that.
+	Leaving bool
+	// Gate reports whether a slot may start, and whether its instance must stop now. If nil, all may start.
+	Gate func(keyHash uint64, slot uint16) (start, stop bool)
 	// Actual is what the helper listed, complete, in any order. Without a complete listing Run must
 	// not be called.
 	Actual []Actual

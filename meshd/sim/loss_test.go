@@ -51,7 +51,7 @@ func TestLonelyCellDoesNotActOnALoss(t *testing.T) {
 		run(t, w, time.Second)
 		n.Set("spread.a", Spec(1, "/bin/a"), api.ExpectAny, nil)
 		n.Set("spread.b", Spec(1, "/bin/b"), api.ExpectAny, nil)
-		command(t, w, n, cell.Request{Code: api.CodeDoor, Payload: []byte{1}})
+		command(t, w, n, request(api.CodeAdmission, `{"action":"lock"}`))
 		run(t, w, 20*time.Second)
 		if len(n.Running()) != 2 {
 			t.Fatalf("seed %d: runs %v", seed, n.Running())
@@ -228,7 +228,7 @@ func TestConnectToAnEcho(t *testing.T) {
 	}
 	n.Command(cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{echo}}, func(r cell.Response) { answer = r })
 	n.Input(func(now clock.Instant) { n.cell.Receive(now, echo, request) })
-	if !strings.Contains(answer.Text, "sends back") || strings.HasPrefix(answer.Text, "that is this cell itself") {
+	if !strings.Contains(answer.Text, "echoed") || strings.HasPrefix(answer.Text, "that is this cell itself") {
 		t.Errorf("%q", answer.Text)
 	}
 	n.Command(cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{n.Address}}, func(r cell.Response) { answer = r })

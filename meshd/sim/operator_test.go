@@ -33,7 +33,7 @@ func TestWritesInTurnRaiseNoAlarm(t *testing.T) {
 		}
 		calm("writes in turn")
 		for i := range 6 {
-			w.Node(i%3).Command(cell.Request{Code: api.CodeDoor, Payload: []byte{byte((i + 1) % 2)}}, func(r cell.Response) {
+			w.Node(i%3).Command(request(api.CodeAdmission, []string{`{"action":"lock"}`, `{"action":"unlock"}`}[i%2]), func(r cell.Response) {
 				if r.Status != api.OK {
 					t.Fatalf("seed %d: door: %s", seed, r.Text)
 				}
@@ -165,10 +165,10 @@ func TestExplainSaysHowAnInstanceEnded(t *testing.T) {
 			t.Fatal(err)
 		}
 	})
-	if !strings.Contains(explanation.Reason, "ended with exit code 0") || !strings.Contains(explanation.Reason, n.ID().String()) {
+	if !strings.Contains(explanation.Reason, "exited with exit code 0") || !strings.Contains(explanation.Reason, n.ID().String()) {
 		t.Errorf("reason %q", explanation.Reason)
 	}
-	if got := explanation.Ranking[0].Instance; got != "backoff: ended with exit code 0" {
+	if got := explanation.Ranking[0].Instance; got != "backoff: exited with exit code 0" {
 		t.Fatalf("%q", got)
 	}
 }

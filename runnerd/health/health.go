@@ -1,6 +1,5 @@
-// Package health finds out whether an instance is ready (F158): by a TCP connection, an HTTP request
-// or a program run as the workload's user. Probes go to addresses of this host only, whatever the
-// command said, so that a taken-over meshd gains no way to connect elsewhere as the helper.
+// Package health probes an instance's readiness with a TCP connection, an HTTP request or a command run as the
+// workload's user. Probes go only to local addresses, so a compromised meshd cannot use them to reach other hosts.
 package health
 
 import (
@@ -18,7 +17,7 @@ import (
 	"colloid.net/workload"
 )
 
-// Times of the check where the specification says nothing.
+// Default probe settings.
 const (
 	FirstInterval   = 100 * time.Millisecond // until ready, so that a start is seen at once
 	DefaultInterval = 2 * time.Second
@@ -27,12 +26,11 @@ const (
 	// RunningIsReady is how long an instance without ports must run to count as ready.
 	RunningIsReady = 500 * time.Millisecond
 
-	// TellAfter is how long a check must fail before it is said of an instance that was never ready: most just need
-	// a moment. TellAgain is how long after that another reason is told, twice as long after each further one up to
-	// TellAgainMax: what flaps between two reasons would otherwise be news to the whole cluster with each probe.
-	TellAfter    = 2 * time.Second
-	TellAgain    = 10 * time.Second
-	TellAgainMax = 10 * time.Minute
+	// ReportAfter is how long a new instance's check must fail before the reason is reported. A changed reason is
+	// reported after ReportAgain, doubling up to ReportAgainMax, so that a flapping reason does not flood the cluster.
+	ReportAfter    = 2 * time.Second
+	ReportAgain    = 10 * time.Second
+	ReportAgainMax = 10 * time.Minute
 
 	responseLineMax = 1024
 	pathMax         = 48 // bytes of a path or program in a reason
@@ -43,45 +41,42 @@ const (
 type Check struct {
 	Spec    *workload.Spec
 	Address netip.Addr
-	// Own says that Address is the instance's own, in the network of this host's containers: runnerd gave
-	// it out itself.
+	// Own is set if runnerd assigned Address to the instance on the container network.
 	Own bool
-	// Ready says that the instance was ready before runnerd was restarted: it stays so until the
-	// check fails as often as it may.
+	// Ready is the initial state, for an instance that was ready before runnerd restarted.
 	Ready bool
-	// Loaded reports whether an instance that is not probed can serve yet; nil for one that can when it runs. It is
-	// asked every FirstInterval until it says yes.
+	// Loaded, if not nil, reports whether an instance without a probe can serve yet. It is polled every FirstInterval
+	// until it returns true.
 	Loaded func() bool
 	// Execute runs the program of an exec check and returns its exit code.
 	Execute func(timeout time.Duration) (int, error)
 	// Changed is called with the first result and with each change.
 	Changed func(ready bool, reason string)
-	// Failing is called with the reason why the instance is not ready, when that is news and then rarely. nil = nobody
-	// wants to know.
+	// Failing, if not nil, is called when the failure reason changes, with rate limiting.
 	Failing func(reason string)
 }
 
-// teller decides when a reason is told again.
-type teller struct {
-	told string        // "" = nothing yet
-	next time.Time     // when another may be
-	wait time.Duration // after the next
+// reasonLimiter rate-limits reports of the failure reason.
+type reasonLimiter struct {
+	told string        // last reported reason
+	next time.Time     // earliest next report
+	wait time.Duration // delay after the next report
 }
 
-// begin starts the time before the first reason; with one, that has been told.
-func (t *teller) begin(now time.Time, told string) {
-	*t = teller{told: told, next: now.Add(TellAfter), wait: TellAgain}
+// begin resets the limiter. told is the reason already reported, if any.
+func (t *reasonLimiter) begin(now time.Time, told string) {
+	*t = reasonLimiter{told: told, next: now.Add(ReportAfter), wait: ReportAgain}
 	if told != "" {
-		t.next, t.wait = now.Add(TellAgain), 2*TellAgain
+		t.next, t.wait = now.Add(ReportAgain), 2*ReportAgain
 	}
 }
 
-// news reports whether the reason is to be told now.
-func (t *teller) news(now time.Time, reason string) bool {
+// news reports whether reason should be reported now.
+func (t *reasonLimiter) news(now time.Time, reason string) bool {
 	if reason == t.told || now.Before(t.next) {
 		return false
 	}
-	t.told, t.next, t.wait = reason, now.Add(t.wait), min(2*t.wait, TellAgainMax)
+	t.told, t.next, t.wait = reason, now.Add(t.wait), min(2*t.wait, ReportAgainMax)
 	return true
 }
 
@@ -110,7 +105,7 @@ func (c *Check) Run(ctx context.Context) {
 	if ready {
 		c.Changed(true, "")
 	}
-	var tell teller
+	var tell reasonLimiter
 	tell.begin(time.Now(), "")
 	for {
 		err := probe(ctx, timeout)
@@ -189,7 +184,7 @@ func (c *Check) probe() probe {
 	}
 }
 
-// port is the one that is probed, 0 = none.
+// port returns the port to probe, or 0.
 func (c *Check) port() uint16 {
 	if port := c.Spec.Health.Port; port != 0 {
 		return port
@@ -218,8 +213,7 @@ func (c *Check) target() netip.Addr {
 	return Local(c.Address)
 }
 
-// http asks for the path and reads no more than the first line of the answer. Redirects count as
-// ready and are not followed.
+// http requests the path and reads only the status line. Redirects count as ready and are not followed.
 func (c *Check) http(ctx context.Context, timeout time.Duration, port uint16) error {
 	conn, err := c.dial(ctx, timeout, port)
 	if err != nil {
@@ -250,17 +244,17 @@ var (
 	errNoAnswer = errors.New("closed without an answer")
 )
 
-// answerError is an HTTP status that is no success.
+// answerError is an unsuccessful HTTP status.
 type answerError int
 
 func (a answerError) Error() string { return fmt.Sprintf("answers %d", int(a)) }
 
-// exitError is the exit code of a program that found the instance not ready.
+// exitError is the exit code of a failed exec check.
 type exitError int
 
 func (e exitError) Error() string { return fmt.Sprintf("exit code %d", int(e)) }
 
-// parseStatus reads the first line of an answer; nil is success.
+// parseStatus parses an HTTP status line and returns nil for success.
 func parseStatus(line string) error {
 	version, rest, _ := strings.Cut(strings.TrimRight(line, "\r\n"), " ")
 	text, _, _ := strings.Cut(rest, " ")
@@ -285,7 +279,7 @@ func (c *Check) execute(_ context.Context, timeout time.Duration) error {
 	return nil
 }
 
-// Local gives the address if it is one of this host, else loopback.
+// Local returns address if it belongs to this host, and loopback otherwise.
 func Local(address netip.Addr) netip.Addr {
 	address = address.Unmap()
 	if address.IsLoopback() {

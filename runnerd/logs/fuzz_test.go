@@ -10,8 +10,7 @@ import (
 	"colloid.net/runnerd/shim"
 )
 
-// FuzzCopy holds the reader of an instance's files, which the instance fills: all of its output comes out, whatever the times
-// beside it say, and a tail is the end of it.
+// FuzzCopy checks that all output is returned regardless of the timestamp file, and that a tail is a suffix of it.
 func FuzzCopy(f *testing.F) {
 	f.Add([]byte("a\nb\n"), []byte("c\nd"), []byte{0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 9}, uint32(3), int64(5))
 	f.Add([]byte{}, []byte("\n\n\xff"), []byte(strings.Repeat("\xff", 48)), uint32(1), int64(0))

@@ -1,9 +1,7 @@
-// Package logs reads the output of an instance as its shim keeps it: the last lines, what came since a
-// time, and what comes, across the change from one file to the next.
+// Package logs reads and follows the log files that an instance's shim writes.
 //
-// It knows nothing of the shim but its files. A shim that is killed, an instance that ends and starts
-// again, a log that is rotated twice between two looks are all only gaps in time. It holds 64 KiB and four
-// descriptors.
+// It depends only on the files, so it tolerates a killed shim, a restarted instance and multiple rotations between
+// polls. A reader uses 64 KiB and four descriptors.
 package logs
 
 import (
@@ -24,37 +22,35 @@ import (
 )
 
 const (
-	// Interval is how often a followed log is looked at.
+	// Interval is how often a followed log is polled.
 	Interval = 100 * time.Millisecond
-	// partialAfter is how long a line without an end is waited for before what is there of it is passed on.
+	// partialAfter is how long to wait for a newline before delivering a partial line.
 	partialAfter = 300 * time.Millisecond
-	// Never is a time, in Unix milliseconds, that no clock has: nothing that is kept is from then on.
+	// Never is a time in the far future, in Unix milliseconds. As a start time it skips all stored output.
 	Never     = 1 << 48
 	blockSize = 64 << 10
 )
 
-// Options of a reading.
+// Options selects the lines to read.
 type Options struct {
-	TailLines             uint32 // the last lines that are kept, 0 = all
+	TailLines             uint32 // number of recent lines; 0 = all
 	SinceUnixMilliseconds int64  // not before this time, 0 = all
 	Follow                bool
 }
 
-// Sink takes what is read. An error of it ends the reading and is returned.
+// Sink receives log lines. If a method returns an error, Copy stops and returns it.
 type Sink interface {
 	Line(line attach.Line) error
-	// Present: what was kept has been passed on.
+	// Present is called after the last stored line.
 	Present() error
-	// Idle is called at every look that found nothing new.
+	// Idle is called after each poll that finds nothing new.
 	Idle() error
 }
 
-// ErrGone: the instance does not exist any more. What it wrote last was passed on as far as it was still
-// there.
+// ErrGone means that the instance was removed. Its remaining output has been delivered.
 var ErrGone = errors.New("the instance does not exist any more")
 
-// Copy passes the output of the instance in directory on to a sink. Without Follow it returns at the end of
-// what is kept.
+// Copy sends the log in an instance's directory to a sink. Unless Follow is set, it returns after the stored lines.
 func Copy(ctx context.Context, directory string, options Options, to Sink) error {
 	r := &reader{directory: directory, to: to}
 	defer r.closeAll()
@@ -88,7 +84,7 @@ func Copy(ctx context.Context, directory string, options Options, to Sink) error
 // logFile is one of the two files, read from position on.
 type logFile struct {
 	file     *os.File
-	times    *shim.Times // nil = none were there when it was looked last
+	times    *shim.Times // nil if not found yet
 	looked   time.Time
 	position int64
 	end      int64 // size at opening
@@ -122,9 +118,9 @@ type reader struct {
 	kept      []*logFile // older first
 	file      *logFile   // the one being read
 	buffer    [blockSize]byte
-	line      []byte // begun and not passed on
+	line      []byte // undelivered start of a line
 	lineTime  int64
-	begun     bool      // a part of the line was passed on: what follows has its time
+	begun     bool      // part of the line was delivered; the rest shares its timestamp
 	lineSince time.Time // when its last bytes came
 }
 
@@ -157,7 +153,7 @@ func (r *reader) openKept(options Options) error {
 		return err
 	}
 	r.kept = []*logFile{current}
-	// If it is rotated right now, the older one is the one that is open already.
+	// During a concurrent rotation, this may be the file that is already open.
 	if old, err := r.open(shim.FileLogOld); err == nil {
 		if old.inode() == current.inode() {
 			old.close()
@@ -168,7 +164,7 @@ func (r *reader) openKept(options Options) error {
 	if since := options.SinceUnixMilliseconds; since > 0 {
 		for _, f := range r.kept {
 			if since >= Never {
-				f.position = f.end // also where no times are kept
+				f.position = f.end // even without timestamps
 				continue
 			}
 			f.position = f.lineStart(f.times.Since(since, f.end))
@@ -180,7 +176,7 @@ func (r *reader) openKept(options Options) error {
 	return nil
 }
 
-// lineStart gives the first beginning of a line at or after a position.
+// lineStart returns the offset of the first line that starts at or after position.
 func (f *logFile) lineStart(position int64) int64 {
 	if position == 0 || position >= f.end {
 		return position
@@ -242,7 +238,7 @@ func (f *logFile) back(count int, block []byte) (position int64, missing int, er
 	return f.position, max(0, count), nil
 }
 
-// read passes on one block of the file, and reports how much there was.
+// read delivers one block of the file and returns its size.
 func (r *reader) read() (int, error) {
 	f := r.file
 	n, err := f.file.ReadAt(r.buffer[:], f.position)
@@ -285,7 +281,7 @@ func (r *reader) read() (int, error) {
 func (r *reader) timeOf(position int64) int64 {
 	f := r.file
 	if f.times == nil && time.Since(f.looked) >= Interval {
-		// A shim makes the log first and then its stamps, and renames one after the other: they may be there by now.
+		// The shim creates and renames the timestamp file after the log, so it may exist by now.
 		f.looked, f.times = time.Now(), shim.OpenTimes(r.directory, f.file)
 	}
 	if position >= f.until || f.milliseconds == 0 {
@@ -297,7 +293,7 @@ func (r *reader) timeOf(position int64) int64 {
 	return f.milliseconds
 }
 
-// flush passes the line on. A whole line may be empty; part of one may not.
+// flush delivers the buffered line. It skips an empty partial line.
 func (r *reader) flush(partial bool) error {
 	if len(r.line) == 0 && partial {
 		return nil
@@ -308,7 +304,7 @@ func (r *reader) flush(partial bool) error {
 	return err
 }
 
-// follow passes on what comes, from file to file.
+// follow delivers new output across rotations.
 func (r *reader) follow(ctx context.Context) error {
 	tick := time.NewTicker(Interval)
 	defer tick.Stop()
@@ -336,11 +332,11 @@ func (r *reader) follow(ctx context.Context) error {
 	}
 }
 
-// advance reads on, in the next file if this one is at its end and another has its name.
+// advance reads more output, switching to the new file after a rotation.
 func (r *reader) advance() (int, error) {
 	if r.file != nil {
 		if info, err := r.file.file.Stat(); err == nil && info.Size() < r.file.position {
-			r.file.position = 0 // it could not be renamed and was emptied
+			r.file.position = 0 // truncated because the rename failed
 		}
 		if n, err := r.read(); n > 0 || err != nil {
 			return n, err
@@ -351,12 +347,12 @@ func (r *reader) advance() (int, error) {
 		if _, err := os.Lstat(r.directory); errors.Is(err, fs.ErrNotExist) {
 			return 0, errors.Join(r.flush(true), ErrGone)
 		}
-		return 0, nil // between two names, or nothing yet
+		return 0, nil // mid-rotation, or not created yet
 	}
 	if r.file != nil && inodeOf(info) == r.file.inode() {
 		return 0, nil
 	}
-	if r.file != nil { // what came between the last look and the new name
+	if r.file != nil { // finish the rotated file
 		if n, err := r.read(); n > 0 || err != nil {
 			return n, err
 		}
@@ -365,7 +361,7 @@ func (r *reader) advance() (int, error) {
 	if err != nil {
 		return 0, nil
 	}
-	if old, err := r.open(shim.FileLogOld); err == nil { // rotated twice since: that one was never seen
+	if old, err := r.open(shim.FileLogOld); err == nil { // after two rotations, this file is still unread
 		if r.file == nil || old.inode() != r.file.inode() && old.inode() != next.inode() {
 			next.close()
 			next = old

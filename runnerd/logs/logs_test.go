@@ -17,12 +17,12 @@ import (
 	"colloid.net/runnerd/shim"
 )
 
-// collector keeps what was read.
+// collector is a Sink that stores lines.
 type collector struct {
 	mutex   sync.Mutex
 	lines   []string
 	times   []int64
-	present int // lines when it was said that all that is kept was passed on
+	present int // line count when Present was called
 	open    bool
 	idle    error
 }
@@ -123,7 +123,7 @@ func TestLinesLongerThanAFrameAreCut(t *testing.T) {
 	}
 }
 
-// Who opens the log in the moment between its making and that of its stamps has the times of its lines all the same.
+// The reader opens the log before its timestamp file exists.
 // Covers: F147.
 func TestStampsThatComeLaterAreFound(t *testing.T) {
 	directory := t.TempDir()
@@ -146,11 +146,11 @@ func TestStampsThatComeLaterAreFound(t *testing.T) {
 	}
 }
 
-// A real shim's log writes; the reader sees each line once, in order, with its time, however it is rotated.
+// With the real log writer, each line arrives once, in order and with its timestamp.
 // Covers: F147.
 func TestFollowCrossesRotations(t *testing.T) {
 	directory := t.TempDir()
-	const lines = 600_000 // some 15 MiB: one change of files
+	const lines = 600_000 // about 15 MiB: one rotation
 	pipe, feed := io.Pipe()
 	done := make(chan error, 1)
 	go func() { done <- shim.Drain(directory, 0, pipe) }()
@@ -170,7 +170,7 @@ func TestFollowCrossesRotations(t *testing.T) {
 			fmt.Fprintf(&block, "line %d with its text\n", i*100+j)
 		}
 		io.WriteString(feed, block.String())
-		for c.count() < i*100-50_000 { // stay within what is kept
+		for c.count() < i*100-50_000 { // do not outrun retention
 			time.Sleep(time.Millisecond)
 		}
 	}
@@ -232,8 +232,8 @@ func TestSinceFindsTheLine(t *testing.T) {
 	}
 }
 
-// Times of another log, cut ones and ones that somebody filled with noise cost times, never output.
-func TestTimesThatDoNotFitAreNotBelieved(t *testing.T) {
+// A mismatched or corrupt timestamp file must not lose output.
+func TestInvalidTimestampsAreIgnored(t *testing.T) {
 	directory := t.TempDir()
 	for _, times := range []string{"", "cltimes1", "cltimes1\x00\x00\x00\x00\x00\x00\x00\x01" + strings.Repeat("\xff", 64),
 		strings.Repeat("z", 99)} {
@@ -255,7 +255,7 @@ func TestFollowEndsWithTheInstance(t *testing.T) {
 	c := &collector{}
 	result := make(chan error, 1)
 	go func() { result <- Copy(context.Background(), directory, Options{Follow: true}, c) }()
-	c.wait(t, "what is kept", func() bool { return len(c.lines) == 1 })
+	c.wait(t, "stored output", func() bool { return len(c.lines) == 1 })
 	if err := os.RemoveAll(directory); err != nil {
 		t.Fatal(err)
 	}
@@ -264,8 +264,8 @@ func TestFollowEndsWithTheInstance(t *testing.T) {
 	}
 }
 
-// Never leaves out all that is kept, also where nothing says when it was written, and what comes is passed on.
-func TestNeverIsAfterAllThatIsKept(t *testing.T) {
+// This holds even for output without timestamps. New output is still delivered.
+func TestSinceNeverSkipsStoredOutput(t *testing.T) {
 	directory := t.TempDir()
 	write(t, directory, shim.FileLogOld, "old\n")
 	write(t, directory, shim.FileLog, "kept\n")
@@ -297,8 +297,7 @@ func (p *pieces) Line(l attach.Line) error {
 	return p.collector.Line(l)
 }
 
-// All parts of a line have the time of its first byte, however long it took to write: who asks again from the time of
-// the last part would miss what follows it.
+// All fragments carry the time of the line's first byte, so a client that resumes by time misses nothing.
 func TestPartsOfALineHaveOneTime(t *testing.T) {
 	directory := t.TempDir()
 	read, write := io.Pipe()

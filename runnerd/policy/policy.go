@@ -1,9 +1,7 @@
-// Package policy is the host's own rule over what the mesh may run on it (decision D2, F132, F145):
-// the file /etc/colloid/runnerd.policy, owned by root. What it does not allow is denied; without a
-// file no host process runs at all. docs/runnerd.md is the reference for people.
+// Package policy implements runnerd's host policy, the root-owned file /etc/colloid/runnerd.policy that limits the
+// workloads the cluster may run on a host. Without the file, no host process may run.
 //
-// A Policy is immutable once parsed. Check compares a specification with it and answers with a
-// Permit or with the sentence that tells the operator what would have to change.
+// A parsed Policy is immutable. Check returns either a Permit or an error that names the setting to change.
 package policy
 
 import (
@@ -22,7 +20,7 @@ const (
 	usersMax         = 16
 )
 
-// Policy is what a host allows.
+// Policy is a parsed host policy.
 type Policy struct {
 	Instances     int    // instances at a time
 	CPUMillicores uint32 // cap on the sum of requests, 0 = the host's
@@ -39,18 +37,18 @@ type Policy struct {
 	ImagesDenied   []string
 	ImagesShared   Sharing
 
-	Exec      []string // patterns of workloads in which operators may open programs; none = nobody may
+	Exec      []string // patterns of workloads that allow exec; empty allows none
 	Operators []Operator
 
 	paths map[string]int
 }
 
-// Wasm says which modules may run.
+// Wasm is the host's policy for modules.
 type Wasm struct {
 	Files        []string // that file: URLs may name
 	Addresses    bool     // http, https and oci URLs, by their digest
 	Capabilities uint32   // that a module may have
-	MemoryMiB    uint32   // greatest memory of one instance
+	MemoryMiB    uint32   // maximum per instance
 }
 
 // Process is one host binary that may run.
@@ -85,7 +83,7 @@ func (p *Policy) process(path string) *Process {
 	return nil
 }
 
-// Capacity is the smaller of what the host has and what the policy gives away.
+// capAt returns the smaller of limit and host. A zero limit means none.
 func capAt(limit, host uint32) uint32 {
 	if limit == 0 {
 		limit = math.MaxUint32
@@ -93,7 +91,7 @@ func capAt(limit, host uint32) uint32 {
 	return min(limit, host)
 }
 
-// Capacity is what instances may use on a host that has the given amounts.
+// Capacity returns the CPU and memory available to instances, given the host's totals.
 func (p *Policy) Capacity(hostMillicores, hostMiB uint32) (millicores, mebibytes uint32) {
 	return capAt(p.CPUMillicores, hostMillicores), capAt(p.MemoryMiB, hostMiB)
 }

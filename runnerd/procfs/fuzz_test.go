@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// FuzzStat holds both readers of a stat file: a name in it cannot move the fields behind it.
+// FuzzStat checks that a process name cannot shift the later fields of a stat file.
 func FuzzStat(f *testing.F) {
 	whole := "1 (x) S 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22"
 	f.Add([]byte(whole), []byte("x"))
@@ -34,7 +34,7 @@ func FuzzStat(f *testing.F) {
 	})
 }
 
-// The fields of a file end with zero bytes; what stands behind the last one is a field as well.
+// Fields are NUL-terminated, but the last terminator is optional.
 func TestFieldsOfThisProcess(t *testing.T) {
 	fields := procFields(0, "nothing")
 	if fields != nil {

@@ -1,7 +1,6 @@
-// Package procfs identifies and kills processes safely under reuse of process ids. A process is
-// named by its id together with its start time in clock ticks (field 22 of /proc/PID/stat): the pair
-// never names two processes of one boot (F134). Signals go through a pidfd that was opened before
-// the start time was compared, so they reach that process or nobody.
+// Package procfs identifies and kills processes safely despite PID reuse. A process is identified by its PID and start
+// time (field 22 of /proc/PID/stat), which are unique within a boot. Signals use a pidfd opened before the start time
+// is checked, so they never reach another process.
 package procfs
 
 import (
@@ -16,13 +15,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Process is one process of this boot. The zero value names none.
+// Process identifies a process within the current boot. The zero value matches none.
 type Process struct {
 	PID        int
 	StartTicks uint64
 }
 
-// stat is what is read of /proc/PID/stat.
+// stat holds selected fields of /proc/PID/stat.
 type stat struct {
 	Process
 	state   byte
@@ -30,7 +29,7 @@ type stat struct {
 	session int
 }
 
-var errStat = errors.New("procfs: stat has another form")
+var errStat = errors.New("procfs: malformed stat file")
 
 // readStat reads one process. The name in parentheses may hold anything, so fields count from the
 // last parenthesis.
@@ -62,7 +61,7 @@ func parseStat(pid int, text []byte) (stat, error) {
 	return s, nil
 }
 
-// Find names the process that now has the id, dead ones that nobody has collected included.
+// Find returns the process that currently has the PID, even if it is a zombie.
 func Find(pid int) (Process, error) {
 	s, err := readStat(pid)
 	return s.Process, err
@@ -77,10 +76,10 @@ func (p Process) Alive() bool {
 	return err == nil && s.Process == p && s.state != 'Z' && s.state != 'X'
 }
 
-// errGone says that the process has ended.
-var errGone = errors.New("procfs: process has ended")
+// errGone means that the process has exited.
+var errGone = errors.New("procfs: process has exited")
 
-// Open gives a pidfd of exactly this process. The descriptor becomes readable when the process ends.
+// Open returns a pidfd, which becomes readable when the process exits.
 func (p Process) Open() (int, error) {
 	if p.PID <= 0 {
 		return -1, errGone
@@ -96,7 +95,7 @@ func (p Process) Open() (int, error) {
 	return fd, nil
 }
 
-// Signal sends a signal to exactly this process; it is no error if that has ended.
+// Signal sends a signal to the process. It returns nil if the process has exited.
 func (p Process) Signal(signal unix.Signal) error {
 	fd, err := p.Open()
 	if err != nil {
@@ -109,8 +108,8 @@ func (p Process) Signal(signal unix.Signal) error {
 	return nil
 }
 
-// Wait blocks until the process ends, the time is over or cancel is closed, and reports whether it
-// has ended. It parks a goroutine, not a thread.
+// Wait blocks until the process exits, the timeout expires or cancel is closed, and reports whether it exited. It does
+// not occupy a thread.
 func (p Process) Wait(timeout time.Duration, cancel <-chan struct{}) bool {
 	fd, err := p.Open()
 	if err != nil {
@@ -145,7 +144,7 @@ func (p Process) Wait(timeout time.Duration, cancel <-chan struct{}) bool {
 	return !p.Alive()
 }
 
-// BootID names this boot of the kernel; start ticks of another boot mean nothing.
+// BootID returns the kernel's boot ID. Start times are comparable only within one boot.
 func BootID() string {
 	text, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
@@ -162,7 +161,7 @@ func (p Process) Age() time.Duration {
 	return max(0, BootTime()-time.Duration(p.StartTicks)*(time.Second/ticksPerSecond))
 }
 
-// BootTime is the time since the kernel started, suspension included. It goes on when daemons are restarted.
+// BootTime returns the time since boot, including suspension.
 func BootTime() time.Duration {
 	var now unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now); err != nil {

@@ -6,9 +6,8 @@ import (
 	"strconv"
 )
 
-// Usage adds up the processor time in microseconds and the resident memory in bytes of processes, as
-// /proc tells it. Pages that several share count for each.
-func Usage(pids []int) (processorMicroseconds, memoryBytes uint64) {
+// Usage returns the total CPU time and resident memory of the processes. Shared pages count once per process.
+func Usage(pids []int) (cpuMicroseconds, memoryBytes uint64) {
 	page := uint64(os.Getpagesize())
 	for _, pid := range pids {
 		text, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
@@ -16,13 +15,13 @@ func Usage(pids []int) (processorMicroseconds, memoryBytes uint64) {
 			continue
 		}
 		ticks, pages := parseUsage(text)
-		processorMicroseconds += ticks * (1_000_000 / ticksPerSecond)
+		cpuMicroseconds += ticks * (1_000_000 / ticksPerSecond)
 		memoryBytes += pages * page
 	}
-	return processorMicroseconds, memoryBytes
+	return cpuMicroseconds, memoryBytes
 }
 
-// parseUsage finds the ticks and resident pages in a stat file, 0 where it has another form.
+// parseUsage returns the CPU ticks and resident pages in a stat file, or zeros if it is malformed.
 func parseUsage(text []byte) (ticks, pages uint64) {
 	fields := bytes.Fields(text[bytes.LastIndexByte(text, ')')+1:]) // field 3 (state) is index 0
 	if len(fields) < 22 {
@@ -35,13 +34,13 @@ func parseUsage(text []byte) (ticks, pages uint64) {
 	return number(11) + number(12), number(21)
 }
 
-// Usage adds up what the processes of the tree use. Processor time of those that have ended is not in it.
-func (t Tree) Usage() (processorMicroseconds, memoryBytes uint64, ok bool) {
+// Usage returns the total usage of the tree, excluding processes that have exited.
+func (t Tree) Usage() (cpuMicroseconds, memoryBytes uint64, ok bool) {
 	members := t.Members()
 	pids := make([]int, 0, len(members))
 	for _, p := range members {
 		pids = append(pids, p.PID)
 	}
-	processorMicroseconds, memoryBytes = Usage(pids)
-	return processorMicroseconds, memoryBytes, len(pids) > 0
+	cpuMicroseconds, memoryBytes = Usage(pids)
+	return cpuMicroseconds, memoryBytes, len(pids) > 0
 }

@@ -58,7 +58,7 @@ func listing(t *testing.T, directory string) []string {
 	return list
 }
 
-func TestTreesArriveAsTheyWere(t *testing.T) {
+func TestTreeRoundTrip(t *testing.T) {
 	from, to := t.TempDir(), t.TempDir()
 	for name, content := range map[string]string{"d/a": "A", "d/e/b": "B", "single": "S"} {
 		os.MkdirAll(filepath.Dir(filepath.Join(from, name)), 0o755)
@@ -83,7 +83,7 @@ func TestTreesArriveAsTheyWere(t *testing.T) {
 	if got := listing(t, to)[1:]; !slices.Equal(got, want) {
 		t.Fatalf("%q", got)
 	}
-	// Into a directory that is there it goes under its own name, and replaces what is there.
+	// Copying into an existing directory keeps the source's name and replaces existing files.
 	for range 2 {
 		if _, err := Receive(bytes.NewReader(archive.Bytes()), open(t, to), "new"); err != nil {
 			t.Fatal(err)
@@ -114,7 +114,6 @@ func hostile(t *testing.T, headers ...tar.Header) []byte {
 	return b.Bytes()
 }
 
-// Whatever an archive holds, nothing comes to be outside of the place it was meant for.
 func TestHostileArchivesStayInside(t *testing.T) {
 	file := func(name string) tar.Header { return tar.Header{Typeflag: tar.TypeReg, Name: name} }
 	link := func(name, to string) tar.Header {
@@ -158,7 +157,7 @@ func TestHostileArchivesStayInside(t *testing.T) {
 		}
 		t.Logf("%s: %v", name, err)
 	}
-	// Links that were there before lead nowhere either.
+	// Existing symlinks cannot be used to escape either.
 	base := t.TempDir()
 	os.Mkdir(filepath.Join(base, "in"), 0o755)
 	os.Symlink("..", filepath.Join(base, "in", "out"))
@@ -169,8 +168,8 @@ func TestHostileArchivesStayInside(t *testing.T) {
 	if _, err := Send(&nothing, open(t, filepath.Join(base, "in")), "out/in", "in"); err == nil {
 		t.Error("read through a link")
 	}
-	// A link that leads out is not followed, nor lost where the operator named it. A link under a name that
-	// the archive chose is replaced. Bits beyond the permissions do not come.
+	// An escaping symlink is never followed. It is kept if the operator named it and replaced if the archive did.
+	// Special mode bits are dropped.
 	os.WriteFile(filepath.Join(base, "victim"), []byte("v"), 0o600)
 	os.Symlink("../victim", filepath.Join(base, "in", "named"))
 	if _, err := Receive(bytes.NewReader(hostile(t, file("x"))), open(t, filepath.Join(base, "in")), "named"); err == nil {
@@ -193,9 +192,9 @@ func TestHostileArchivesStayInside(t *testing.T) {
 
 // The sizes of files are added up without an overflow.
 func TestHostileSizesAreBounded(t *testing.T) {
-	huge := tar.Header{Typeflag: tar.TypeReg, Name: "d/huge", Size: math.MaxInt64} // with what came before less than nothing
+	huge := tar.Header{Typeflag: tar.TypeReg, Name: "d/huge", Size: math.MaxInt64} // overflows the running total
 	var archive bytes.Buffer
-	archive.Write(bytes.TrimRight(hostile(t, tar.Header{Typeflag: tar.TypeDir, Name: "d/"}, tar.Header{Typeflag: tar.TypeReg, Name: "d/x"}), "\x00")) // without its end, and so padded again
+	archive.Write(bytes.TrimRight(hostile(t, tar.Header{Typeflag: tar.TypeDir, Name: "d/"}, tar.Header{Typeflag: tar.TypeReg, Name: "d/x"}), "\x00")) // drop the trailer, then restore the padding
 	archive.Write(make([]byte, -archive.Len()&511))
 	tar.NewWriter(&archive).WriteHeader(&huge)
 	result, err := Receive(&archive, open(t, t.TempDir()), "target")
@@ -230,9 +229,8 @@ func FuzzReceive(f *testing.F) {
 	})
 }
 
-// A disk that is full, an archive that ends early, and a place where nothing may be written: each is said
-// with the name, what was there before stays, and nothing half is left.
-func TestFailedCopiesLeaveWhatWasThere(t *testing.T) {
+// A full disk, truncated archive or read-only target yields an error with the path, and leaves no partial file.
+func TestFailedCopyPreservesTarget(t *testing.T) {
 	var archive bytes.Buffer
 	w := tar.NewWriter(&archive)
 	content := bytes.Repeat([]byte("x"), 3<<20)
@@ -242,7 +240,7 @@ func TestFailedCopiesLeaveWhatWasThere(t *testing.T) {
 	whole := archive.Bytes()
 	for name, c := range map[string]struct {
 		archive []byte
-		options string // of the file system, "" = none of its own
+		options string // mount options; "" = no separate mount
 		want    string
 	}{
 		"full":         {whole, "size=1m", "write d: no space left on device"},
