@@ -67,6 +67,7 @@ var recordCodecs = []recordCodec{
 	}},
 	textRecord(0xa0, func(s *Spec) *string { return &s.Group }),
 	{0xa1, encodeVolumeOptions, decodeVolumeOptions},
+	numberRecord(0xb0, func(s *Spec) *uint32 { return &s.Run }),
 }
 
 func codecOf(kind byte) *recordCodec {

@@ -175,6 +175,7 @@ type Spec struct {
 	StopSignal uint8  // 0 means the image's STOPSIGNAL, or SIGTERM
 	Job        bool   // runs to completion; a job is Stateful exactly if it has volumes
 	Schedule   string // cron expression of a job; see NextRun
+	Run        uint32 // set by meshd in place of Schedule: the run of this instance, in minutes since 1970
 	EveryCell  bool   // one instance on every eligible cell; Replicas is then 1
 	DependsOn  []Dependency
 }

@@ -15,10 +15,6 @@ var unsupported = []struct {
 	{"replication_factor", notImplemented, func(s *Spec) bool { return s.ReplicationFactor > 1 }},
 	{"failover", notImplemented, func(s *Spec) bool { return s.Failover != FailoverDefault }},
 	{"disk", "applies only to containers", func(s *Spec) bool { return s.DiskMiB != 0 && s.Runtime != RuntimeOCI }},
-	{"job", notImplemented, func(s *Spec) bool { return s.Job }},
-	{"schedule", notImplemented, func(s *Spec) bool { return s.Schedule != "" }},
-	{"depends_on", notImplemented, func(s *Spec) bool { return len(s.DependsOn) > 0 }},
-	{"replicas all", notImplemented, func(s *Spec) bool { return s.EveryCell }},
 	{"read_only", "applies only to containers", func(s *Spec) bool { return s.ReadOnlyRoot && s.Runtime != RuntimeOCI }},
 	{"user", "does not apply to modules", func(s *Spec) bool { return s.User != "" && s.Runtime == RuntimeWasm }},
 }

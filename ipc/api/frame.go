@@ -33,6 +33,7 @@ const (
 	CodeDrain       Code = 0x28 // w  cell id u64, u8: 0 uncordon, 1 drain -> empty
 	CodeEnvironment Code = 0x29 // w EnvironmentRequest -> digest, 32 bytes
 	CodeAcceptLoss  Code = 0x2a // w  empty -> empty
+	CodeRebalance   Code = 0x2b // w  u8: 1 = dry run -> Rebalance (JSON)
 )
 
 // ReplyStatus is the first byte of a reply frame.

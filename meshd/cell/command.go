@@ -177,7 +177,7 @@ func (c *Cell) checkWriteName(code api.Code, write api.WriteRequest) (Response, 
 // name alone, so the two would overwrite each other's.
 func (c *Cell) namesake(key string) string {
 	name := state.WorkloadName(key)
-	for _, kind := range []string{state.PrefixSpread, state.PrefixStateful, state.PrefixWasm} {
+	for _, kind := range []string{state.PrefixSpread, state.PrefixStateful, state.PrefixWasm, state.PrefixJob} {
 		if other := kind + name; other != key && c.holds(other) {
 			return other
 		}

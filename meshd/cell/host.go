@@ -2,11 +2,11 @@ package cell
 
 import (
 	"iter"
+	"time"
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
 	"colloid.net/meshd/stream"
 	"colloid.net/meshd/wire"
 )
@@ -62,7 +62,7 @@ func (h host) Members() iter.Seq[controller.Member] {
 }
 
 func (h host) Publish(name string, value []byte) {
-	if h.c.phase != Booting || state.FamilyOf([]byte(name)).ID == state.FamilyDeny {
+	if h.c.phase != Booting {
 		h.c.publish(name, value)
 	}
 }
@@ -92,3 +92,5 @@ func (h host) Open(workload string, digest [32]byte, sealed []byte) ([]byte, err
 }
 
 func (h host) HashKey() (k0, k1 uint64) { return seal.HashKey(h.c.cluster.Key) }
+
+func (h host) Wall() time.Time { return h.c.config.Wall() }

@@ -61,6 +61,7 @@ var levels = map[api.Code]level{
 	api.CodeAdmission: levelWrite,
 
 	api.CodeWasmInvoke:  levelWrite,
+	api.CodeRebalance:   levelWrite,
 	api.CodeDrain:       levelWrite,
 	api.CodeEnvironment: levelWrite,
 	api.CodeAcceptLoss:  levelWrite,

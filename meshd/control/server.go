@@ -409,6 +409,8 @@ func describe(code api.Code, payload []byte) string {
 		return "accept-loss"
 	case api.CodeForget:
 		return fmt.Sprintf("forget %x", payload[:min(len(payload), 8)])
+	case api.CodeRebalance:
+		return fmt.Sprintf("rebalance %.1x", payload)
 	case api.CodeDrain:
 		return fmt.Sprintf("drain %x", payload[:min(len(payload), 9)])
 	case api.CodeEnvironment: // never the values

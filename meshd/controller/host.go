@@ -3,6 +3,7 @@ package controller
 import (
 	"iter"
 	"net/netip"
+	"time"
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/crdt"
@@ -16,6 +17,8 @@ type Host interface {
 	Self() Self
 	// Now returns the time of the input being handled. Instants of different cells are not comparable.
 	Now() clock.Instant
+	// Wall returns the time of day, which may jump and may differ between cells.
+	Wall() time.Time
 	// Member returns a cell that the store knows, which may be this one, a dead one or a departed one.
 	Member(wire.CellID) (Member, bool)
 	// Members returns all such cells in ascending order of ID.

@@ -1,6 +1,9 @@
 package orchestrator
 
-import "colloid.net/meshd/state"
+import (
+	"colloid.net/meshd/reconcile"
+	"colloid.net/meshd/state"
+)
 
 // denialBackoffMax is the maximum lifetime of a denial, in units of garbageInterval.
 const denialBackoffMax = 16
@@ -36,6 +39,12 @@ func (o *Orchestrator) reviewDenials() {
 			o.host.Publish(state.DenyKey(at.cell, at.workload), nil)
 			continue
 		}
+		if denial.Failure != 0 {
+			if view.digest != denial.Digest || view.outage.healthyFor(o.host.Now()) >= failureMemory {
+				o.host.Publish(state.DenyKey(at.cell, at.workload), nil)
+			}
+			continue
+		}
 		if unplaced, _ := o.plan.Unplaced(view.hash); unplaced == 0 || view.digest != denial.Digest {
 			continue
 		}
@@ -50,5 +59,20 @@ func (o *Orchestrator) reviewDenials() {
 			age.left = age.pause
 		}
 		o.runner.denials[id] = age
+	}
+}
+
+// withdrawDenials deletes this cell's denials after host policy may have changed, except those just confirmed.
+func (o *Orchestrator) withdrawDenials() {
+	for _, id := range sortedEndpointIDs(o.views.denials) {
+		if id.cell == o.self && o.runner.retry {
+			o.host.Publish(state.DenyKey(id.cell, id.workload), nil)
+		}
+	}
+	o.runner.retry = false
+	for _, actual := range o.actualSorted() {
+		if actual.State == reconcile.Denied && o.runner.listed {
+			o.publishDenial(actual)
+		}
 	}
 }

@@ -16,29 +16,28 @@ import (
 
 // evacuation implements controller.Evacuator.
 type evacuation struct {
-	o     *Orchestrator
-	until clock.Instant // end of the handover, then of the stop phase; clock.Never when idle
-	stop  bool          // the remaining instances are being stopped
-	force bool
+	o       *Orchestrator
+	until   clock.Instant // end of the handover, then of the stop phase; clock.Never when idle
+	stop    bool          // the remaining instances are being stopped
+	force   bool
+	patient bool // a timeout cancels the leave instead of stopping serving instances
 }
 
 func (e *evacuation) BeforeDrain(id wire.CellID, abandon bool) error {
-	if list := e.o.volumesAt(id); len(list) > 0 && !abandon && !e.o.member(id).Drained {
-		return volumesRefusal(list, "colloid drain "+id.String())
-	}
-	return nil
+	return e.o.ownership.release(id, abandon, "colloid drain "+id.String())
 }
 
 func (e *evacuation) BeginLeave(limit time.Duration, force, abandon bool) error {
 	if key, found := e.frozenHere(); found && !force {
 		return e.frozenRefusal(key)
 	}
-	if list := e.o.volumesAt(e.o.self); len(list) > 0 && !abandon {
-		return volumesRefusal(list, "colloid leave")
+	if err := e.o.ownership.release(e.o.self, abandon, "colloid leave"); err != nil {
+		return err
 	}
 	if e.o.host.Self().Booting {
 		limit = 0 // no peer is known that could take over
 	}
+	e.patient = limit > 0 && !force
 	e.until, e.stop, e.force = e.o.host.Now().Add(limit), false, force
 	return nil
 }
@@ -65,6 +64,10 @@ func (e *evacuation) advance() (done bool, err error) {
 		if !e.stop && (e.until.Reached(now) || !e.hasPeers()) {
 			if key, found := e.frozenHere(); found && !e.force {
 				return false, e.frozenRefusal(key)
+			}
+			if key := e.stillServing(); key != "" && e.patient && e.hasPeers() {
+				return false, errors.New(key + " has no ready replacement, so this cell stays: see `colloid explain " + key +
+					"`, allow more time with --drain, or stop it with `colloid leave --force`")
 			}
 			e.stopRest()
 		}
@@ -158,4 +161,14 @@ func (e *evacuation) Remaining() []api.LeftInstance {
 		}
 	}
 	return list
+}
+
+// stillServing returns the key of a local instance that no other has taken over from, or "".
+func (e *evacuation) stillServing() string {
+	for _, actual := range e.o.actualSorted() {
+		if actual.State == reconcile.Ready && !e.o.reconciler.Draining(actual.ID) {
+			return actual.Key
+		}
+	}
+	return ""
 }

@@ -16,7 +16,7 @@ func (o *Orchestrator) PlanInput() (cells []placement.Cell, workloads []placemen
 	if o.views.planDirty {
 		return nil, nil, false
 	}
-	return o.placementCells(), o.placementWorkloads(), true
+	return o.scheduler.cells, o.scheduler.workloads, true
 }
 
 // PlanIsShared reports whether the plan is current and depends only on replicated state. The local exceptions are

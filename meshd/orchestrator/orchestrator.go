@@ -42,6 +42,11 @@ type Orchestrator struct {
 	secrets    secrets
 	history    history
 	reporter   reporter
+	scheduler  scheduler
+	ownership  ownership
+	failures   failures
+	jobs       jobs
+	generation uint64 // number of plans computed
 	couldStart bool
 
 	actions, actionsDelayed uint64
@@ -52,6 +57,7 @@ func New(host controller.Host, bodies *body.Store, config Config) *Orchestrator 
 	o := &Orchestrator{host: host, config: config, secrets: secrets{host, bodies}}
 	bodies.Arrived = func() { o.views.runDirty = true }
 	o.history, o.reporter = history{o}, reporter{o}
+	o.ownership.o = o
 	o.runner.init()
 	return o
 }
@@ -65,8 +71,10 @@ func (o *Orchestrator) Registration() controller.Registration {
 		},
 		Commands: map[api.Code]controller.Command{
 			api.CodeEnvironment: o.secrets.environmentCommand,
+			api.CodeRebalance:   o.scheduler.rebalanceCommand,
 			api.CodeExplain:     func(key []byte, reply func(controller.Response)) { reply(o.reporter.explainReply(string(key))) },
 		},
+		Validate:  o.jobs.validate,
 		Advertise: o.advertise,
 		Writes: struct {
 			*history
@@ -85,7 +93,9 @@ func (o *Orchestrator) Reset() {
 	o.plan = o.planner.Compute(nil, nil)
 	o.reconciler = reconcile.New(o.self)
 	o.views = newViews()
+	clear(o.runner.published)
 	o.rollout.init(o)
+	o.scheduler, o.failures, o.jobs = scheduler{o: o}, failures{o: o, due: clock.Never}, jobs{o: o, due: clock.Never}
 	o.evacuation = evacuation{o: o, until: clock.Never}
 }
 
@@ -115,21 +125,36 @@ func (o *Orchestrator) ClusterChanged() {
 // Tick implements controller.Controller.
 func (o *Orchestrator) Tick() {
 	if may := o.host.Self().MayStart; may != o.couldStart {
-		o.couldStart, o.views.runDirty = may, true
+		o.couldStart = may
+		o.planChanged()
 	}
 	o.tickSupervision()
+	if o.jobs.due.Reached(o.host.Now()) {
+		o.jobs.trigger()
+	}
 	o.actuate()
 }
 
 // Sweep implements controller.Controller.
-func (o *Orchestrator) Sweep() { o.reviewDenials() }
+func (o *Orchestrator) Sweep() {
+	if !o.host.Self().Booting {
+		o.freshPlan()
+		o.reviewDenials()
+		o.history.sweep()
+		o.ownership.reclaim()
+	}
+}
 
 // Republish implements controller.Controller.
-func (o *Orchestrator) Republish() { o.publishEndpoints() }
+func (o *Orchestrator) Republish() {
+	o.withdrawDenials()
+	o.publishEndpoints()
+	o.views.runDirty = true
+}
 
 // Deadline implements controller.Controller.
 func (o *Orchestrator) Deadline() clock.Instant {
-	next := min(o.runner.holds, o.supervisionDeadline(), o.evacuation.until)
+	next := min(o.runner.holds, o.supervisionDeadline(), o.evacuation.until, o.jobs.due)
 	switch {
 	case o.views.planDirty:
 		return min(next, o.views.planDue)
@@ -138,7 +163,7 @@ func (o *Orchestrator) Deadline() clock.Instant {
 	case o.views.runDirty:
 		return o.host.Now()
 	}
-	return min(next, o.reconciler.Deadline(), o.rollout.due)
+	return min(next, o.reconciler.Deadline(), o.rollout.due, o.failures.due)
 }
 
 // member returns a cell, or the zero Member if it is unknown.

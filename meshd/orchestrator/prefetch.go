@@ -100,7 +100,7 @@ func (r *rolloutState) saysUnprepared(view *workloadView) bool {
 // judgePreparation fails a rollout whose prefetch has kept failing for the rollout deadline. A slow prefetch is not a
 // failure, since the old instances keep serving.
 func (r *rolloutState) judgePreparation(view *workloadView) {
-	if r.o.reconciler.Preparations() == 0 || !placement.Fetches(view.spec) {
+	if r.o.reconciler.Preparations() == 0 {
 		return
 	}
 	id, p, ok := r.o.preparing(view)

@@ -12,17 +12,18 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// planDelay batches changes before placement is recomputed. It is well below the reconciler's settle time, so it adds
-// no latency.
-const planDelay = 100 * time.Millisecond
+const (
+	// planDelay batches changes that arrive together.
+	planDelay = 10 * time.Millisecond
+	// planInterval limits the rate of planning under continuous change.
+	planInterval = 100 * time.Millisecond
+)
 
-// planChanged invalidates the plan and starts the settle window.
+// planChanged schedules a new plan.
 func (o *Orchestrator) planChanged() {
-	if !o.views.planDirty {
-		o.views.planDirty, o.views.planDue = true, o.host.Now().Add(planDelay)
+	if v := &o.views; !v.planDirty {
+		v.planDirty, v.planDue = true, max(o.host.Now().Add(planDelay), v.plannedAt.Add(planInterval))
 	}
-	o.views.runDirty = true
-	o.reconciler.Changed(o.host.Now())
 }
 
 // freshPlan recomputes the plan if anything it depends on has changed.
@@ -30,15 +31,22 @@ func (o *Orchestrator) freshPlan() {
 	if !o.views.planDirty {
 		return
 	}
-	o.views.planDirty = false
 	o.runner.holds = o.host.UpdateHolds()
-	o.computePlan()
+	o.views.planDirty, o.views.plannedAt = false, o.host.Now()
+	o.scheduler.gather()
+	o.plan = o.planner.Compute(o.scheduler.cells, o.scheduler.workloads)
+	o.generation++
+	o.runner.holds = min(o.runner.holds, o.scheduler.deadline())
+	o.jobs.trigger()
+	for _, view := range o.views.workloads {
+		view.outage.observe(o.host.Now(), view)
+	}
 	o.views.runDirty = true
 }
 
 // actuate recomputes the plan when its inputs changed and turns differences into actions.
 func (o *Orchestrator) actuate() {
-	if o.rollout.due.Reached(o.host.Now()) {
+	if min(o.rollout.due, o.failures.due).Reached(o.host.Now()) {
 		o.views.runDirty = true
 	}
 	if o.runner.holds.Reached(o.host.Now()) {
@@ -55,6 +63,7 @@ func (o *Orchestrator) actuate() {
 		return
 	}
 	o.views.runDirty = false
+	o.recordInstances()
 	input := o.reconcileInput()
 	for _, action := range o.reconciler.Run(o.host.Now(), &input) {
 		if !o.fillEnvironment(&action) {
@@ -71,12 +80,27 @@ func (o *Orchestrator) actuate() {
 			o.logAction(action)
 		}
 	}
+	o.releaseSlots()
 	for _, id := range o.reconciler.DrainingChanged() {
 		if actual, here := o.runner.actual[id]; here {
-			o.publishEndpoint(actual.Key)
+			o.publishEndpoint(state.WorkloadName(actual.Key))
 		}
 	}
 	o.rollout.watchRollouts()
+	o.failures.watch()
+}
+
+// recordInstances publishes the facts about local instances that must outlive them.
+func (o *Orchestrator) recordInstances() {
+	for _, actual := range o.actualSorted() {
+		if view := o.views.byHash[actual.ID.KeyHash]; view != nil && view.input != nil && actual.State != reconcile.Denied {
+			o.ownership.claim(view, &actual, false)
+			o.history.retain(view, &actual)
+			if actual.State == reconcile.Exited {
+				o.jobs.recordCompletion(view)
+			}
+		}
+	}
 }
 
 func (o *Orchestrator) logAction(action reconcile.Action) {
@@ -92,18 +116,22 @@ func (o *Orchestrator) reconcileInput() reconcile.Input {
 		Authoritative: o.host.Self().Authoritative,
 		HoldStarts:    !o.host.Self().MayStart,
 		Plan:          o.plan,
-		Workloads:     o.placementWorkloads(),
+		Workloads:     o.scheduler.workloads,
 		Frozen:        o.isFrozen,
 		Ready:         o.serves,
 		ReadyOld: func(keyHash uint64, cell wire.CellID, slot uint16) bool {
 			return o.serves(keyHash, cell, slot, 0)
 		},
-		Occupied:  o.isOccupied,
-		Halted:    o.rollout.isHalted,
-		Startable: o.secrets.startable,
-		Capacity:  o.runner.capacity(),
-		Drained:   o.member(o.self).Drained,
-		Prepares:  o.runner.hello.TakesPrepare,
+		Occupied: o.isOccupied,
+		Halted:   o.rollout.isHalted,
+		Startable: func(w *placement.Workload) bool {
+			return o.secrets.startable(w) && o.jobs.waitsFor(o.views.byHash[w.KeyHash]) == ""
+		},
+		Gate:     o.gate,
+		Leaving:  o.host.Self().Leaving,
+		Capacity: o.runner.capacity(),
+		Drained:  o.member(o.self).Drained,
+		Prepares: o.runner.hello.TakesPrepare,
 		Unprepared: func(keyHash uint64) bool {
 			view := o.views.byHash[keyHash]
 			return view != nil && o.rollout.saysUnprepared(view)
@@ -142,11 +170,21 @@ func (o *Orchestrator) isReady(keyHash uint64, cell wire.CellID, slot uint16, di
 	return false
 }
 
-// serves is like isReady but ignores suspected cells. Their endpoints may be stale and must not justify stopping an
-// instance elsewhere.
+// serves reports whether a replica is ready on a cell that is not suspected, or has completed. A digest of 0 matches
+// any revision.
 func (o *Orchestrator) serves(keyHash uint64, cell wire.CellID, slot uint16, digest uint64) bool {
-	suspect := cell != o.self && o.member(cell).State == state.Suspect
-	return !suspect && o.isReady(keyHash, cell, slot, digest)
+	view := o.views.byHash[keyHash]
+	return view != nil && (view.hasCompleted(cell, slot) || o.scheduler.trusts(cell) && o.isReady(keyHash, cell, slot, digest))
+}
+
+// gate implements reconcile.Input.Gate.
+func (o *Orchestrator) gate(keyHash uint64, slot uint16) (start, stop bool) {
+	view := o.views.byHash[keyHash]
+	if view == nil {
+		return false, false
+	}
+	start, stop, _ = o.ownership.gate(view, slot)
+	return start && (!view.frozen || view.mayRestore(slot)), stop
 }
 
 func (o *Orchestrator) endpointOf(keyHash uint64, cell wire.CellID) *state.CellEndpoint {
@@ -161,107 +199,11 @@ func (o *Orchestrator) endpointOf(keyHash uint64, cell wire.CellID) *state.CellE
 	return endpoint
 }
 
-// isOccupied reports whether a live cell other than this one still has an instance in a slot (SAFE-5).
+// isOccupied reports whether another live cell still has an instance in a stateful slot (SAFE-5).
 func (o *Orchestrator) isOccupied(keyHash uint64, slot uint16) bool {
-	for m := range o.host.Members() {
-		id := m.ID
-		if id == o.self || !m.InService {
-			continue
-		}
-		endpoint := o.endpointOf(keyHash, id)
-		if endpoint == nil {
-			continue
-		}
-		for i := range endpoint.Instances {
-			if endpoint.Instances[i].Slot == slot {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-// computePlan runs placement on the replicated state.
-func (o *Orchestrator) computePlan() {
-	o.plan = o.planner.Compute(o.placementCells(), o.placementWorkloads())
-}
-
-// placementCells returns the cells eligible for placement, sorted by ID.
-func (o *Orchestrator) placementCells() (cells []placement.Cell) {
-	for m := range o.host.Members() {
-		if m.InService {
-			cells = append(cells, placement.Cell{
-				ID: m.ID, Flags: m.Contact.Flags, Arch: m.Contact.Arch, Labels: m.Contact.Labels,
-				Capacity: *m.Capacity, NoNew: m.Closed, HeldBack: !m.Closed && !m.Eligible, Drained: m.Drained,
-			})
-		}
-	}
-	return cells
-}
-
-// placementWorkloads lists the workloads with a usable specification, by key hash.
-func (o *Orchestrator) placementWorkloads() []placement.Workload {
-	list := make([]placement.Workload, 0, len(o.views.workloads))
-	for _, view := range o.views.workloads {
-		if view.spec == nil {
-			continue
-		}
-		w := placement.Workload{
-			Key: view.key, KeyHash: view.hash, Spec: view.spec, Encoded: view.raw, Digest: view.digest,
-			Keepers: o.keepersOf(view), Incumbent: o.host.Self().Isolated && o.host.Self().MayStart && o.runsHere(view.hash),
-		}
-		w.Denied, w.DenialReasons = o.deniedBy(view)
-		list = append(list, w)
-	}
-	slices.SortFunc(list, func(a, b placement.Workload) int {
-		switch {
-		case a.KeyHash < b.KeyHash:
-			return -1
-		case a.KeyHash > b.KeyHash:
-			return 1
-		}
-		return 0
+	return slices.ContainsFunc(o.views.byHash[keyHash].occupants, func(c occupant) bool {
+		return c.Slot == slot && c.cell != o.self && c.live && c.State != state.EndpointPending
 	})
-	return list
-}
-
-// deniedBy returns the cells that deny the workload's current spec, and their reasons.
-func (o *Orchestrator) deniedBy(view *workloadView) (denied []wire.CellID, reasons []string) {
-	if len(o.views.denials) == 0 {
-		return nil, nil
-	}
-	name := state.WorkloadName(view.key)
-	for id, denial := range o.views.denials {
-		if id.workload == name && denial.KeyHash == view.hash && denial.Digest == view.digest {
-			denied = append(denied, id.cell)
-		}
-	}
-	slices.Sort(denied)
-	for _, cell := range denied {
-		reasons = append(reasons, o.views.denials[endpointID{cell, name}].Reason)
-	}
-	return denied, reasons
-}
-
-// keepersOf lists the cordoned cells that run the workload already.
-func (o *Orchestrator) keepersOf(view *workloadView) []wire.CellID {
-	var keepers []wire.CellID
-	for m := range o.host.Members() {
-		if id := m.ID; m.Capacity.Cordoned && o.endpointOf(view.hash, id) != nil {
-			keepers = append(keepers, id)
-		}
-	}
-	slices.Sort(keepers)
-	return keepers
-}
-
-func (o *Orchestrator) runsHere(keyHash uint64) bool {
-	for id := range o.runner.actual {
-		if id.KeyHash == keyHash {
-			return true
-		}
-	}
-	return false
 }
 
 func sortedEndpointIDs[V any](m map[endpointID]V) []endpointID {

@@ -121,12 +121,12 @@ func (h *history) remember(key string, before, after []byte, outcome state.Outco
 	}
 }
 
-// withdrawAll deletes all keys with the prefix.
+// withdrawAll deletes all keys with the prefix, except volume owners.
 func (h *history) withdrawAll(prefix string) {
 	var names []string
 	h.o.host.Store().Walk(prefix, func(r crdt.Register) bool {
 		if name := string(r.Name()); !r.Absent() && state.CategoryOf(r.Name()) == state.Derived &&
-			strings.HasPrefix(name, prefix) {
+			strings.HasPrefix(name, prefix) && !strings.HasPrefix(name, prefix+state.RolloutOwner) {
 			names = append(names, name)
 		}
 		return true

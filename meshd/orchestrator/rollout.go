@@ -11,7 +11,6 @@ import (
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
 	"colloid.net/workload"
 )
 
@@ -24,12 +23,6 @@ const (
 	// crashesMax is the restart limit for an instance of an unproven spec.
 	crashesMax = 3
 )
-
-// rolloutView is the replicated rollout state of one workload.
-type rolloutView struct {
-	verdicts []state.Verdict // sorted by cell
-	good     []byte          // encoded specification
-}
 
 // rolloutState holds the local rollout timers, at most one per instance and workload.
 type rolloutState struct {
@@ -62,57 +55,12 @@ func (r *rolloutState) init(o *Orchestrator) {
 		due: clock.Never}
 }
 
-// viewRollout mirrors one rollout key and applies it to the workload of that name.
-func (r *rolloutState) viewRollout(name string) {
-	short, field, ok := state.SplitRollout(name)
-	if !ok || field != state.RolloutVerdict && field != state.RolloutGood {
-		return
-	}
-	view := r.o.views.rollouts[short]
-	if view == nil {
-		view = new(rolloutView)
-		r.o.views.rollouts[short] = view
-	}
-	register, found := r.o.host.Store().Get([]byte(name))
-	switch {
-	case field == state.RolloutGood:
-		view.good = nil
-		if _, value, ok := latestOf(register, found); ok && len(value) > 0 {
-			view.good = slices.Clone(value)
-		}
-	default:
-		view.verdicts = view.verdicts[:0]
-		for raw := entriesOf(register, found); len(raw) > 0; {
-			_, value, rest, ok := wire.NextEntry(raw)
-			if !ok {
-				break
-			}
-			raw = rest
-			if verdict, err := state.ParseVerdict(value); err == nil {
-				view.verdicts = append(view.verdicts, verdict)
-			}
-		}
-		slices.SortFunc(view.verdicts, func(a, b state.Verdict) int { return strings.Compare(a.Cell.String(), b.Cell.String()) })
-	}
-	if view.good == nil && len(view.verdicts) == 0 {
-		delete(r.o.views.rollouts, short)
-	}
-	for _, kind := range workloadKinds {
-		if w := r.o.views.workloads[kind+short]; w != nil {
-			r.applyRollout(w)
-		}
-	}
-	r.o.views.runDirty = true
-}
-
 // workloadKinds lists the workload key prefixes.
-var workloadKinds = [...]string{state.PrefixSpread, state.PrefixStateful, state.PrefixWasm}
+var workloadKinds = [...]string{state.PrefixSpread, state.PrefixStateful, state.PrefixWasm, state.PrefixJob}
 
 // applyRollout selects a workload's effective spec: the desired one or, if its rollout failed, the last good one. It
 // depends only on the store, so all cells agree (EXEC-2).
 func (r *rolloutState) applyRollout(view *workloadView) {
-	before := view.digest
-	wasHeld := view.held
 	view.spec, view.raw, view.digest = view.wanted, view.wantedRaw, view.wantedDigest
 	view.verdict, view.held = nil, false
 	rollout := r.o.views.rollouts[state.WorkloadName(view.key)]
@@ -127,9 +75,7 @@ func (r *rolloutState) applyRollout(view *workloadView) {
 			r.hold(view, rollout.good)
 		}
 	}
-	if view.digest != before || view.held != wasHeld {
-		r.o.planChanged()
-	}
+	view.applyRun(r.o.views.rollout(view))
 }
 
 func (r *rolloutState) hold(view *workloadView, good []byte) {
@@ -176,7 +122,8 @@ func (r *rolloutState) watchRollouts() {
 		}
 	}
 	for _, key := range r.o.workloadKeys() {
-		if view := r.o.views.workloads[key]; !view.frozen && view.spec != nil && !view.held {
+		if view := r.o.views.workloads[key]; !view.frozen && view.spec != nil && !view.held && !view.spec.Job {
+			r.judgePlacement(view)
 			r.judgePreparation(view)
 			r.prove(view)
 		}
@@ -255,7 +202,7 @@ func (r *rolloutState) condemn(view *workloadView, actual *reconcile.Actual, rea
 
 // withdraw retracts this cell's rollout failure once its instance is stable again.
 func (r *rolloutState) withdraw(view *workloadView, a *attempt) {
-	if view.verdict == nil || view.verdict.Cell != r.o.self {
+	if view.verdict == nil || view.verdict.Cell != r.o.self || strings.HasPrefix(view.verdict.Reason, unplaceable) {
 		return
 	}
 	if end := a.readySince.Add(goodAfter); !end.Reached(r.o.host.Now()) {
@@ -282,7 +229,7 @@ func (r *rolloutState) prove(view *workloadView) {
 	restarts := 0
 	for i := range replicas {
 		replica := &replicas[i]
-		if !r.o.isReady(view.hash, replica.Cell, replica.Slot, view.digest) {
+		if replica.Idle || !r.o.isReady(view.hash, replica.Cell, replica.Slot, view.digest) {
 			return
 		}
 		for _, instance := range r.o.endpointOf(view.hash, replica.Cell).Instances {
@@ -305,5 +252,35 @@ func (r *rolloutState) prove(view *workloadView) {
 	r.o.host.Publish(state.RolloutKey(name, state.RolloutGood), view.raw)
 	if rollout != nil && len(rollout.verdicts) > 0 {
 		r.o.host.Publish(state.RolloutKey(name, state.RolloutVerdict), nil)
+	}
+}
+
+// unplaceable begins the failure reason of a revision that fits on too few cells.
+const unplaceable = "could not be placed"
+
+// judgePlacement fails a rollout while a local instance of an older revision keeps serving because its successor
+// fits nowhere.
+func (r *rolloutState) judgePlacement(view *workloadView) {
+	o := r.o
+	unplaced, reason := o.plan.Unplaced(view.hash)
+	if unplaced == 0 || o.member(o.self).Closed || !slices.ContainsFunc(view.occupants, func(c occupant) bool {
+		return c.cell == o.self && c.ready() && !c.current && !o.plan.Runs(view.hash, c.cell, c.Slot)
+	}) {
+		if v := view.verdict; v != nil && unplaced == 0 && strings.HasPrefix(v.Reason, unplaceable) {
+			o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict), nil)
+		}
+		return
+	}
+	id := reconcile.InstanceID{KeyHash: view.hash}
+	a := r.attempts[id]
+	if a == nil || a.dots != view.dots {
+		a = &attempt{dots: view.dots, since: o.host.Now()}
+		r.attempts[id] = a
+	}
+	a.seen = true
+	if end := a.since.Add(min(outageAfter, rolloutDeadline(view.spec))); !end.Reached(o.host.Now()) {
+		r.due = min(r.due, end)
+	} else if view.verdict == nil {
+		r.condemn(view, &reconcile.Actual{Reason: reason}, unplaceable)
 	}
 }

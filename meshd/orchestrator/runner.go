@@ -1,7 +1,6 @@
 package orchestrator
 
 import (
-	"fmt"
 	"slices"
 	"time"
 
@@ -20,14 +19,14 @@ type runnerState struct {
 	listed    bool                                      // the list of instances is complete
 	actual    map[reconcile.InstanceID]reconcile.Actual // instances that exist here
 	unlisted  map[reconcile.InstanceID]struct{}         // known before this connection but not yet listed on it
-	published map[string]struct{}                       // workloads with an ep.* key of this cell
+	published map[string]struct{}                       // workloads whose local record does not come from the store
 	denials   map[denialID]denialAge                    // backoff of this cell's denials
 	holds     clock.Instant                             // next flap damping expiry
-	retry     clock.Instant
-	away      clock.Instant // when runnerd disconnected or stopped responding
-	silent    bool          // connected but unresponsive
-	marked    bool          // the contact reports runnerd as down
-	ranBefore bool          // the restored state lists local instances
+	retry     bool                                      // host policy may have changed, so the denials must be withdrawn
+	away      clock.Instant                             // when runnerd disconnected or stopped responding
+	silent    bool                                      // connected but unresponsive
+	marked    bool                                      // the contact reports runnerd as down
+	ranBefore bool                                      // the restored state lists local instances
 }
 
 func (r *runnerState) init() {
@@ -58,13 +57,8 @@ func (o *Orchestrator) HelperHello(hello HelperHello) {
 	for id := range o.runner.actual {
 		o.runner.unlisted[id] = struct{}{}
 	}
+	o.runner.retry = true
 	o.host.Readvertise()
-	// Host policy may have changed, so withdraw the denials and retry.
-	for _, id := range sortedEndpointIDs(o.views.denials) {
-		if id.cell == o.self {
-			o.host.Publish(state.DenyKey(id.cell, id.workload), nil)
-		}
-	}
 	o.views.runDirty = true
 }
 
@@ -90,7 +84,7 @@ func (o *Orchestrator) HelperInstance(actual reconcile.Actual) {
 		o.publishDenial(actual)
 	}
 	o.views.runDirty = true
-	o.publishEndpoint(actual.Key)
+	o.publishEndpoint(state.WorkloadName(actual.Key))
 }
 
 // instancesMax limits the instances that runnerd may report. Any more are counted and ignored.
@@ -104,9 +98,7 @@ func (o *Orchestrator) HelperListing() {
 	o.runner.unlisted = nil
 	o.runner.listed = true
 	o.views.runDirty = true
-	if !o.host.Self().Booting {
-		o.publishEndpoints()
-	}
+	o.publishEndpoints()
 }
 
 // HelperGone records that runnerd disconnected. Its instances keep running.
@@ -139,98 +131,6 @@ func (r *runnerState) works() bool { return r.connected && !r.silent }
 func (o *Orchestrator) publishDenial(actual reconcile.Actual) {
 	denial := state.CellDenial{KeyHash: actual.ID.KeyHash, Digest: actual.ID.Digest, Reason: actual.Reason}
 	o.host.Publish(state.DenyKey(o.self, state.WorkloadName(actual.Key)), state.AppendCellDenial(nil, denial))
-}
-
-// publishEndpoints publishes the endpoints of all local instances and deletes stale ones.
-func (o *Orchestrator) publishEndpoints() {
-	if !o.runner.listed {
-		return
-	}
-	names := make(map[string]struct{})
-	for _, actual := range o.runner.actual {
-		names[actual.Key] = struct{}{}
-	}
-	for _, id := range sortedEndpointIDs(o.views.endpoints) {
-		if id.cell != o.self {
-			continue
-		}
-		alive := false
-		for key := range names {
-			alive = alive || state.WorkloadName(key) == id.workload
-		}
-		if !alive {
-			o.host.Publish(state.EndpointKey(id.cell, id.workload), nil)
-		}
-	}
-	keys := make([]string, 0, len(names))
-	for key := range names {
-		keys = append(keys, key)
-	}
-	slices.Sort(keys)
-	for _, key := range keys {
-		o.publishEndpoint(key)
-	}
-}
-
-// publishEndpoint publishes the address, ports and states of a workload's local instances.
-func (o *Orchestrator) publishEndpoint(key string) {
-	if o.host.Self().Booting || !o.runner.listed {
-		return
-	}
-	name := state.WorkloadName(key)
-	endpoint := state.CellEndpoint{KeyHash: o.host.Store().Hash([]byte(key)), Address: o.host.Self().Address}
-	for _, actual := range o.actualSorted() {
-		if actual.Key != key {
-			continue
-		}
-		if instance, ok := endpointInstance(actual); ok {
-			if instance.State == state.EndpointReady && o.reconciler.Draining(actual.ID) {
-				instance.State = state.EndpointDraining
-			}
-			endpoint.Instances = append(endpoint.Instances, instance)
-		}
-	}
-	if len(endpoint.Instances) == 0 {
-		o.host.Publish(state.EndpointKey(o.self, name), nil)
-		return
-	}
-	o.markMoved(key, &endpoint)
-	o.host.Publish(state.EndpointKey(o.self, name), state.AppendCellEndpoint(nil, endpoint))
-}
-
-func endpointInstance(actual reconcile.Actual) (state.EndpointInstance, bool) {
-	instance := state.EndpointInstance{
-		Slot: actual.ID.Slot, Digest: actual.ID.Digest, Ports: actual.Ports,
-		Restarts: uint16(min(actual.Restarts, 65535)), Pod: actual.Address,
-	}
-	switch actual.State {
-	case reconcile.Starting:
-		instance.State = state.EndpointStarting
-		if actual.PID != 0 { // until then the reason is pull progress, which changes too often
-			instance.Reason = actual.Reason
-		}
-	case reconcile.Ready:
-		instance.State = state.EndpointReady
-	case reconcile.Unready:
-		instance.State, instance.Reason = state.EndpointUnready, actual.Reason
-	case reconcile.Stopping:
-		instance.State = state.EndpointDraining
-	case reconcile.Backoff:
-		instance.State, instance.Reason = state.EndpointBackoff, exitReason(&actual)
-	case reconcile.Exited:
-		instance.State, instance.ExitCode, instance.Reason = state.EndpointExited, actual.ExitCode, actual.Reason
-	default:
-		return instance, false
-	}
-	return instance, true
-}
-
-// exitReason returns the exit reason of an instance that will be restarted.
-func exitReason(actual *reconcile.Actual) string {
-	if actual.Reason == "" {
-		return fmt.Sprintf("exited with exit code %d", actual.ExitCode)
-	}
-	return actual.Reason
 }
 
 // Instances returns the local instances of a workload in a deterministic order.

@@ -8,6 +8,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
+	"colloid.net/meshd/placement"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -31,6 +32,9 @@ func (o *Orchestrator) Status(status *api.Status) {
 	}
 	for i := range status.Cells {
 		status.Cells[i].Instances = instances[status.Cells[i].ID]
+		if c := &status.Cells[i]; o.host.Self().Booting && !c.Self && c.State == state.Alive.String() {
+			c.State, c.InPlacement = "unknown", false // known only from the snapshot
+		}
 	}
 	o.reporter.alarms(status.Workloads, func(severity, text, hint string) {
 		status.Alarms = append(status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
@@ -57,7 +61,10 @@ func (r *reporter) alarms(workloads []api.WorkloadStatus, add func(severity, tex
 		volumeAlarms(&workloads[i], add)
 	}
 	for _, w := range workloads {
-		if w.State == "unsatisfied" || w.State == "invalid" {
+		if view := r.o.views.workloads[w.Key]; r.inOutage(view) {
+			add("critical", fmt.Sprintf("%s: %d of %d replicas are serving: %s", w.Key, w.Serving, w.Replicas,
+				cmp.Or(w.Reason, w.State)), "colloid explain "+w.Key)
+		} else if w.State == "unsatisfied" || w.State == "invalid" {
 			add("warning", w.Key+": "+w.Reason, "colloid explain "+w.Key)
 		}
 		if w.State == stateFailed { // will not be restarted, so it needs an operator
@@ -87,7 +94,9 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 	if view.spec != nil {
 		status.Runtime = runtimeName(view.spec.Runtime)
 		status.Image = view.spec.Image
-		status.Replicas = int(view.spec.Replicas)
+		if status.Replicas = view.desired(); view.frozen {
+			status.Replicas = int(view.spec.Replicas)
+		}
 		status.Notes = workloadNotes(view.spec)
 	}
 	old := 0
@@ -103,8 +112,14 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 		}
 	}
 	r.describeRollout(&status, view)
+	r.summarize(&status, view, old)
+	return status
+}
+
+// summarize sets the state and reason of a workload, of which old instances serve an earlier revision.
+func (r *reporter) summarize(status *api.WorkloadStatus, view *workloadView, old int) {
 	unplaced, reason := r.o.plan.Unplaced(view.hash)
-	ended, how, hasEnded := endedState(&status)
+	ended, how, hasEnded := endedState(status)
 	switch {
 	case view.conflicted():
 		status.State, status.Reason = "conflict", "frozen until `colloid resolve "+view.key+"`"
@@ -120,6 +135,13 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 			view.verdict.Reason)
 	case status.Ready < status.Replicas && unsupervisedReason(status.Instances) != "":
 		status.State, status.Reason = stateUnsupervised, unsupervisedReason(status.Instances)
+	case r.crashLoops(view):
+		last := view.failures[len(view.failures)-1]
+		status.State, status.Reason = "crash-loop", fmt.Sprintf("on cell %s: %s", last.cell, last.Reason)
+	case status.Ready < status.Replicas && r.waitReason(view) != "":
+		status.State, status.Reason = "waiting", r.waitReason(view)
+	case view.nextRun != 0 && len(view.completed) >= status.Replicas:
+		status.State, status.Reason = "scheduled", "next run at "+time.Unix(view.nextRun, 0).UTC().Format(time.RFC3339)
 	case unplaced > 0:
 		status.State, status.Reason = "unsatisfied", reason
 	case status.Ready >= status.Replicas:
@@ -137,7 +159,6 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 	if reason := r.o.secrets.waitsForEnvironment(view); reason != "" && status.Reason == "" && status.State != "ok" {
 		status.Reason = reason
 	}
-	return status
 }
 
 func (r *reporter) describeRollout(status *api.WorkloadStatus, view *workloadView) {
@@ -176,52 +197,99 @@ func notReadyReason(instances []api.InstanceInfo) string {
 	return ""
 }
 
-// instancesOf returns a workload's instances on all cells.
-func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
-	placed := make(map[wire.CellID]bool)
-	for _, replica := range r.o.plan.Of(view.hash) {
-		placed[replica.Cell] = true
+// inOutage reports whether a workload needs an alarm for missing replicas. Waiting for a dependency is progress, since
+// the dependency raises its own alarm.
+func (r *reporter) inOutage(view *workloadView) bool {
+	if d := r.o.jobs.blocker(view); d != nil {
+		if other := r.o.views.named(d.Name); other != nil && other.desired() > 0 && r.o.jobs.blocker(other) == nil &&
+			(d.Condition != workload.ConditionCompleted || other.spec.Restart != workload.RestartAlways) {
+			return false
+		}
 	}
-	infos := []api.InstanceInfo{}
-	name := state.WorkloadName(view.key)
+	return view.outage.overdue(r.o.host.Now(), view.spec)
+}
+
+// crashLoops reports whether a workload keeps failing, and trying another cell has not helped or is impossible.
+func (r *reporter) crashLoops(view *workloadView) bool {
+	return len(view.failures) > 0 && view.outage.healthy == 0 &&
+		slices.ContainsFunc(view.occupants, func(c occupant) bool {
+			return c.live && c.current && r.o.plan.Runs(view.hash, c.cell, c.Slot) &&
+				(view.failedOn(c.cell) || c.standing() == 1 && r.inOutage(view))
+		})
+}
+
+// waitReason explains why a replica is deliberately not started, or returns "".
+func (r *reporter) waitReason(view *workloadView) string {
+	for _, replica := range r.o.plan.Of(view.hash) {
+		switch {
+		case view.hasCompleted(replica.Cell, replica.Slot):
+		case replica.Idle && view.hasVolumes():
+			return fmt.Sprintf("the data of replica %d is on cell %s, which is unavailable", replica.Slot, replica.Cell)
+		case replica.Idle:
+			return fmt.Sprintf("a replica is pinned to cell %s, which is unavailable", replica.Cell)
+		case replica.Cell == r.o.self:
+			if start, _, why := r.o.ownership.gate(view, replica.Slot); !start && why != "" {
+				return why
+			}
+		}
+	}
+	return r.o.jobs.waitsFor(view)
+}
+
+// instancesOf lists the instances that the cells report, followed by completed ones that have been removed.
+func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
+	infos, self := []api.InstanceInfo{}, r.o.host.Self()
+	removed := slices.Clone(view.completed)
 	for m := range r.o.host.Members() {
-		id := m.ID
-		endpoint := r.o.views.endpoints[endpointID{id, name}]
-		if endpoint == nil || endpoint.KeyHash != view.hash {
+		endpoint := r.o.endpointOf(view.hash, m.ID)
+		if endpoint == nil {
 			continue
 		}
-		unreachable, unsupervised := !m.InService, r.o.unsupervisedAt(id)
 		for _, instance := range endpoint.Instances {
-			info := api.InstanceInfo{
-				Cell: id.String(), Slot: int(instance.Slot), State: instance.State.String(),
-				Ports: instance.Ports, Restarts: int(instance.Restarts), Digest: hex64(instance.Digest),
-				Placed: placed[id], Reason: instance.Reason,
-			}
-			if instance.DataOn != 0 {
-				info.DataOn = instance.DataOn.String()
-			}
+			info := r.instanceInfo(view, m.ID, instance)
 			if endpoint.Address.IsValid() {
 				info.Address = endpoint.Address.String()
 			}
-			if instance.State == state.EndpointExited {
-				code := int(instance.ExitCode)
-				info.State, info.ExitCode = stateEnded, &code
-				if code != 0 {
-					info.State = stateFailed
-				}
-			}
-			if unreachable {
+			switch {
+			case instance.State == state.EndpointExited && instance.Digest == view.digest:
+				removed = slices.DeleteFunc(removed, func(c occupant) bool { return c.cell == m.ID && c.Slot == instance.Slot })
+			case !r.o.scheduler.live(m) || m.Suspected && self.Isolated:
 				info.State = "unreachable"
-			} else if unsupervised {
+			case r.o.unsupervisedAt(m.ID):
 				info.State = stateUnsupervised
+			case !r.o.scheduler.trusts(m.ID) || m.ID == self.ID && !r.o.runner.known:
+				info.State = "unknown"
 			}
-			if id == r.o.self {
+			if m.ID == self.ID {
 				r.describeLocal(&info, view.hash, instance)
 			}
 			infos = append(infos, info)
 		}
 	}
+	for _, c := range removed {
+		infos = append(infos, r.instanceInfo(view, c.cell, c.EndpointInstance))
+	}
 	return infos
+}
+
+func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance state.EndpointInstance) api.InstanceInfo {
+	info := api.InstanceInfo{
+		Cell: cell.String(), Slot: int(instance.Slot), State: instance.State.String(), Ports: instance.Ports,
+		Restarts: int(instance.Restarts), Digest: hex64(instance.Digest), Reason: instance.Reason,
+		Placed: slices.ContainsFunc(r.o.plan.Of(view.hash), func(p placement.Replica) bool {
+			return p.Cell == cell && p.Slot == instance.Slot
+		}),
+	}
+	if other := r.o.ownership.otherCopy(view, instance.Slot, cell); other != 0 && info.Placed && view.hasVolumes() {
+		info.DataOn = other.String()
+	}
+	if instance.State == state.EndpointExited {
+		code := int(instance.ExitCode)
+		if info.State, info.ExitCode = stateEnded, &code; code != 0 {
+			info.State = stateFailed
+		}
+	}
+	return info
 }
 
 func (r *reporter) describeLocal(info *api.InstanceInfo, keyHash uint64, instance state.EndpointInstance) {

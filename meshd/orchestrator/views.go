@@ -1,9 +1,12 @@
 package orchestrator
 
 import (
+	"cmp"
 	"slices"
+	"strings"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/placement"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 	"colloid.net/workload"
@@ -14,10 +17,10 @@ type views struct {
 	workloads map[string]*workloadView
 	byHash    map[uint64]*workloadView
 	endpoints map[endpointID]*state.CellEndpoint
-	holders   map[volumeSlot]wire.CellID
 	denials   map[endpointID]*state.CellDenial
 	rollouts  map[string]*rolloutView // by workload name
 	planDirty bool                    // an input of placement changed
+	plannedAt clock.Instant
 	planDue   clock.Instant
 	runDirty  bool // an input of reconciliation changed
 }
@@ -27,7 +30,6 @@ func newViews() views {
 		workloads: make(map[string]*workloadView),
 		byHash:    make(map[uint64]*workloadView),
 		endpoints: make(map[endpointID]*state.CellEndpoint),
-		holders:   make(map[volumeSlot]wire.CellID),
 		denials:   make(map[endpointID]*state.CellDenial),
 		rollouts:  make(map[string]*rolloutView),
 		planDirty: true,
@@ -40,7 +42,7 @@ type endpointID struct {
 	workload string
 }
 
-// workloadView is a decoded workload key. Instances of a frozen workload are not started, stopped or updated.
+// workloadView is a decoded workload key. A frozen workload is neither updated nor scaled.
 type workloadView struct {
 	key     string
 	hash    uint64
@@ -57,12 +59,25 @@ type workloadView struct {
 	dots         uint64         // digest of the dots of the operator's write
 	verdict      *state.Verdict // rollout failure of this write, or nil
 	held         bool           // rolled back to the last good spec
+	siblings     []revision     // the readable specs of a conflict
+
+	// Results of the last plan.
+	input     *placement.Workload // nil without a usable spec
+	occupants []occupant          // best claim first
+	completed []occupant          // at the current digest, successes first
+	failures  []failure           // at the current digest, oldest first
+	outage    outage
+
+	nextRun int64 // of a scheduled job, in Unix seconds
 }
 
 func (o *Orchestrator) viewEndpoint(key string) {
 	cell, name, ok := state.SplitEndpoint(key)
 	if !ok {
 		return
+	}
+	if _, local := o.runner.published[name]; local && cell == o.self {
+		return // publishEndpoint maintains the view, also while the cell cannot write
 	}
 	id := endpointID{cell, name}
 	value, live := o.host.Value(key)
@@ -72,9 +87,8 @@ func (o *Orchestrator) viewEndpoint(key string) {
 	} else {
 		o.views.endpoints[id] = &endpoint
 		o.runner.ranBefore = o.runner.ranBefore || cell == o.self && o.host.Now() == o.started
-		o.noteHolders(id, &endpoint)
 	}
-	o.views.runDirty = true
+	o.planChanged()
 }
 
 func (o *Orchestrator) viewDenial(key string) {
@@ -93,8 +107,7 @@ func (o *Orchestrator) viewDenial(key string) {
 	o.planChanged()
 }
 
-// viewWorkload decodes a spec. A conflicting or unusable spec freezes the workload. In a conflict, placement reserves
-// capacity for the newest value, so that the plan does not depend on arrival order (EXEC-2).
+// viewWorkload decodes a spec. A conflicting or unusable spec freezes the workload.
 func (o *Orchestrator) viewWorkload(key string) {
 	register, found := o.host.Store().Get([]byte(key))
 	view := o.views.workloads[key]
@@ -102,6 +115,7 @@ func (o *Orchestrator) viewWorkload(key string) {
 		if view != nil {
 			delete(o.views.workloads, key)
 			delete(o.views.byHash, view.hash)
+			o.reconciler.Edited(o.host.Now(), view.hash)
 			o.planChanged()
 		}
 		return
@@ -118,7 +132,17 @@ func (o *Orchestrator) viewWorkload(key string) {
 	if !single {
 		_, value, _ = register.Latest()
 	}
-	view.dots = register.DotDigest()
+	if view.dots != register.DotDigest() && (view.dots != 0 || strings.HasPrefix(key, state.PrefixStateful)) {
+		o.reconciler.Edited(o.host.Now(), view.hash)
+	}
+	view.dots, view.siblings, view.nextRun = register.DotDigest(), nil, 0
+	if !single {
+		for _, sibling := range siblingsOf(register, true) {
+			if r, ok := decodeRevision(sibling); ok {
+				view.siblings = append(view.siblings, r)
+			}
+		}
+	}
 	view.wanted, view.wantedRaw, view.wantedDigest = nil, nil, 0
 	defer o.rollout.applyRollout(view)
 	spec, err := workload.Decode(value)
@@ -146,3 +170,28 @@ func (o *Orchestrator) workloadKeys() []string {
 
 // conflicted reports whether the workload has concurrent specs.
 func (v *workloadView) conflicted() bool { return v.frozen && v.invalid == "" }
+
+// named returns the workload with a name, of any kind, or nil.
+func (v *views) named(name string) *workloadView {
+	for _, kind := range workloadKinds {
+		if view := v.workloads[kind+name]; view != nil {
+			return view
+		}
+	}
+	return nil
+}
+
+// rollout returns the rollout records of a workload. The result is never nil and must not be modified.
+func (v *views) rollout(view *workloadView) *rolloutView {
+	return cmp.Or(v.rollouts[state.WorkloadName(view.key)], &noRollout)
+}
+
+var noRollout rolloutView
+
+// desired returns the number of replicas that should exist now.
+func (v *workloadView) desired() int {
+	if v.input == nil {
+		return 0
+	}
+	return int(v.input.Spec.Replicas)
+}

@@ -1,91 +1,103 @@
 package orchestrator
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"slices"
+	"iter"
 	"strings"
 
 	"colloid.net/ipc/api"
+	"colloid.net/meshd/placement"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
+	"colloid.net/workload"
 )
 
-// A local volume is not replicated, so a replica that moves starts without its data. Draining or leaving therefore
-// needs the operator's confirmation, and after a failover the new cell shows a warning for as long as it has the
-// replica.
-
-// volumeSlot is one replica of a stateful workload.
-type volumeSlot struct {
-	workload string // name
-	slot     uint16
+// Volumes decides which cell owns the volumes of a replica. It is asked only about workloads with volumes.
+type Volumes interface {
+	// Owner returns the cell to which a slot is pinned, dead or alive. If there is none, the orchestrator chooses a
+	// cell and pins the slot there itself.
+	Owner(key string, slot uint16) (cell wire.CellID, ok bool)
+	// Gate reports whether the local instance may start, and whether it must stop now. Status shows the reason.
+	Gate(key string, slot uint16) (start, stop bool, why string)
 }
 
-// volumeHoldersMax limits the replicas whose last cell is tracked.
-const volumeHoldersMax = 4096
+// SetVolumes connects the volume controller. Without one, a replica with volumes waits for its cell.
+func (o *Orchestrator) SetVolumes(v Volumes) { o.ownership.volumes = v }
 
-// noteHolders records the cell of each stateful replica in an endpoint.
-func (o *Orchestrator) noteHolders(id endpointID, endpoint *state.CellEndpoint) {
-	if endpoint.KeyHash != o.host.Store().Hash([]byte(state.PrefixStateful+id.workload)) {
-		return
-	}
-	for _, instance := range endpoint.Instances {
-		at := volumeSlot{id.workload, instance.Slot}
-		if _, known := o.views.holders[at]; known || len(o.views.holders) < volumeHoldersMax {
-			o.views.holders[at] = id.cell
+// VolumesChanged must be called when an answer of [Volumes] changes.
+func (o *Orchestrator) VolumesChanged() { o.planChanged() }
+
+// Generation changes whenever the results of Workloads, Target or Candidates may have changed.
+func (o *Orchestrator) Generation() uint64 { return o.generation }
+
+// Workloads returns the key and effective spec of every workload in the current plan, in a deterministic order.
+func (o *Orchestrator) Workloads() iter.Seq2[string, *workload.Spec] {
+	return func(yield func(string, *workload.Spec) bool) {
+		for _, w := range o.scheduler.workloads {
+			if !yield(w.Key, w.Spec) {
+				return
+			}
 		}
 	}
+}
+
+// Candidates returns the cells that could run a stateful slot and its group, best first.
+func (o *Orchestrator) Candidates(key string, slot uint16) []wire.CellID {
+	return o.planner.Candidates(o.host.Store().Hash([]byte(key)), slot)
+}
+
+// Target returns the cell on which a stateful slot should run, or 0. If that is not the slot's live owner, the volumes
+// should be moved there.
+func (o *Orchestrator) Target(key string, slot uint16) wire.CellID {
+	view := o.views.workloads[key]
+	if view == nil || view.input == nil {
+		return 0
+	}
+	owner := view.input.Anchor(slot)
+	if owner == 0 {
+		return cellOf(o.plan, view.hash, slot)
+	}
+	m, requested := o.member(owner), wire.CellID(0)
+	stay := m.InService && !m.Drained && m.State != state.Leaving
+	for i := range o.scheduler.workloads {
+		w := &o.scheduler.workloads[i]
+		member := o.views.byHash[w.KeyHash]
+		if member == nil || member != view && (w.Group == "" || w.Group != view.input.Group) {
+			continue
+		}
+		stay = stay && (slot >= w.Spec.Replicas || cellOf(o.plan, w.KeyHash, slot) != 0)
+		for _, c := range member.occupants {
+			if c.cell == owner && c.Slot == slot {
+				requested = cmp.Or(requested, o.scheduler.requestedMove(member, &c))
+			}
+		}
+	}
+	if stay && requested == 0 {
+		return owner
+	}
+	for _, cell := range o.Candidates(key, slot) {
+		if !stay || cell == requested {
+			return cell
+		}
+	}
+	return owner
+}
+
+// cellOf returns the cell of a stateful slot in a plan, or 0.
+func cellOf(plan *placement.Plan, keyHash uint64, slot uint16) wire.CellID {
+	for _, replica := range plan.Of(keyHash) {
+		if replica.Slot == slot {
+			return replica.Cell
+		}
+	}
+	return 0
 }
 
 // hasVolumes reports whether replicas of a workload have volumes of their own.
 func (v *workloadView) hasVolumes() bool {
 	return v.spec != nil && v.spec.Stateful && len(v.spec.Volumes) > 0
-}
-
-// markMoved records, for each local replica that moved here, the cell that still has its volume data. The mark lasts as
-// long as the replica stays.
-func (o *Orchestrator) markMoved(key string, endpoint *state.CellEndpoint) {
-	view := o.views.workloads[key]
-	if view == nil || !view.hasVolumes() {
-		return
-	}
-	name := state.WorkloadName(key)
-	before := o.views.endpoints[endpointID{o.self, name}]
-	for i := range endpoint.Instances {
-		instance := &endpoint.Instances[i]
-		here := false
-		if before != nil && before.KeyHash == endpoint.KeyHash {
-			for _, old := range before.Instances {
-				if old.Slot == instance.Slot {
-					here, instance.DataOn = true, old.DataOn
-				}
-			}
-		}
-		if holder := o.views.holders[volumeSlot{name, instance.Slot}]; !here && holder != o.self {
-			instance.DataOn = holder
-		}
-	}
-}
-
-// volumesAt lists the replicas with volumes on a cell, sorted: "stateful.db/1".
-func (o *Orchestrator) volumesAt(id wire.CellID) []string {
-	var list []string
-	add := func(key string, slot uint16) {
-		if view := o.views.workloads[key]; view != nil && view.hasVolumes() {
-			if text := fmt.Sprintf("%s/%d", key, slot); !slices.Contains(list, text) {
-				list = append(list, text)
-			}
-		}
-	}
-	for at, endpoint := range o.views.endpoints {
-		if view := o.views.byHash[endpoint.KeyHash]; at.cell == id && view != nil {
-			for _, instance := range endpoint.Instances {
-				add(view.key, instance.Slot)
-			}
-		}
-	}
-	slices.Sort(list)
-	return list
 }
 
 // volumesRefusal returns the error for a drain or leave that would abandon volumes.

@@ -214,9 +214,9 @@ func (c *Client) Do(action reconcile.Action) bool {
 	}
 	command := &runnerpb.Command{}
 	switch action.Kind {
-	case reconcile.Start, reconcile.Check, reconcile.Prepare:
+	case reconcile.Start, reconcile.Prepare:
 		start := &runnerpb.Start{Id: id, Key: action.Key, Spec: action.Spec, Address: c.address, CellId: c.cellID,
-			CheckOnly: action.Kind == reconcile.Check, PrepareOnly: action.Kind == reconcile.Prepare}
+			PrepareOnly: action.Kind == reconcile.Prepare}
 		if environment := action.Environment; environment != nil {
 			start.Launch = environment.Launch
 			for _, v := range environment.Variables {

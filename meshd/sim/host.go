@@ -127,8 +127,6 @@ func (h *host) Do(action reconcile.Action) bool {
 		switch action.Kind {
 		case reconcile.Start:
 			h.start(action)
-		case reconcile.Check:
-			h.check(action)
 		case reconcile.Prepare:
 			h.prepare(action)
 		case reconcile.Withdraw:
@@ -162,20 +160,6 @@ func (h *host) start(action reconcile.Action) {
 	h.node.world.Tracef("n%d starts %s", h.node.Index, action.Key)
 	h.report(i)
 	h.attempt(i, time.Second)
-}
-
-// check refuses what the policy forbids, whatever room there is.
-func (h *host) check(action reconcile.Action) {
-	spec, err := workload.Decode(action.Spec)
-	if err != nil {
-		panic("sim: an invalid specification of " + action.Key + " is to be checked: " + err.Error())
-	}
-	if h.Deny == nil || h.instances[action.ID] != nil {
-		return
-	}
-	if reason := h.Deny(spec); reason != "" {
-		h.deny(&instance{id: action.ID, key: action.Key, spec: action.Spec, runs: spec}, reason)
-	}
 }
 
 func (h *host) deny(i *instance, reason string) {

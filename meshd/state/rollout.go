@@ -20,7 +20,7 @@ const (
 	RolloutMarks = "marks"
 	// RolloutMoves holds the Assignments requested by "colloid rebalance". Siblings are united.
 	RolloutMoves = "moves"
-	// RolloutRun holds the scheduled time of a job's latest run, as decimal Unix seconds. The greatest sibling counts.
+	// RolloutRun holds a scheduled job's latest run as "<minutes since 1970> <digest>". The latest sibling counts.
 	RolloutRun = "run"
 	// RolloutOwner, followed by a slot as 16 hex digits, holds one Assignment to the cell with the slot's volumes. From
 	// is a cell whose copy was abandoned. The oldest sibling counts. The key outlives its workload, as the data does.
@@ -28,6 +28,8 @@ const (
 	// RolloutDone, followed by a cell ID, holds a CellEndpoint with the instances that completed on that cell. The key
 	// outlives the cell.
 	RolloutDone = "done-"
+	// RolloutLive, followed by an instance digest, holds a spec that still runs but is stored under no other key.
+	RolloutLive = "live-"
 	// rolloutPastPrefix, followed by a digest, names the field that holds a previous revision.
 	rolloutPastPrefix = "past-"
 )
@@ -55,7 +57,7 @@ func splitRollout[T text](name T) (workload, field T, ok bool) {
 	case RolloutVerdict, RolloutGood, RolloutPast, RolloutMarks, RolloutMoves, RolloutRun:
 		return workload, field, true
 	}
-	for _, prefix := range [...]string{rolloutPastPrefix, RolloutOwner, RolloutDone} {
+	for _, prefix := range [...]string{rolloutPastPrefix, RolloutOwner, RolloutDone, RolloutLive} {
 		if hasPrefix(field, prefix) {
 			return workload, field, isHex(field[len(prefix):])
 		}

@@ -1,0 +1,152 @@
+package orchestrator
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"slices"
+
+	"colloid.net/meshd/reconcile"
+	"colloid.net/meshd/state"
+	"colloid.net/workload"
+)
+
+// reasonFetching replaces pull progress in instance records, because the progress changes too often to replicate.
+const reasonFetching = "fetching the image"
+
+// publishEndpoints publishes the records of all local instances and deletes stale ones.
+func (o *Orchestrator) publishEndpoints() {
+	names := maps.Clone(o.runner.published)
+	for _, actual := range o.runner.actual {
+		names[state.WorkloadName(actual.Key)] = struct{}{}
+	}
+	for id := range o.views.endpoints {
+		if id.cell == o.self {
+			names[id.workload] = struct{}{}
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(names)) {
+		o.publishEndpoint(name)
+	}
+}
+
+// publishEndpoint publishes the record of a workload's local instances.
+func (o *Orchestrator) publishEndpoint(name string) {
+	if !o.runner.listed {
+		return
+	}
+	id, endpoint := endpointID{o.self, name}, o.localEndpoint(name)
+	before := o.views.endpoints[id]
+	var value []byte
+	o.runner.published[name] = struct{}{}
+	if len(endpoint.Instances) > 0 {
+		value = state.AppendCellEndpoint(nil, endpoint)
+		endpoint, _ = state.ParseCellEndpoint(value) // as peers see it, which may be truncated
+		o.views.endpoints[id] = &endpoint
+	} else {
+		delete(o.views.endpoints, id)
+	}
+	if before == nil && value != nil || before != nil && !bytes.Equal(value, state.AppendCellEndpoint(nil, *before)) {
+		o.planChanged()
+	}
+	key := state.EndpointKey(o.self, name)
+	o.host.Publish(key, value)
+	if _, stored := o.host.Value(key); !stored && value == nil {
+		delete(o.runner.published, name)
+	}
+}
+
+// localEndpoint builds the record of a workload's local instances.
+func (o *Orchestrator) localEndpoint(name string) state.CellEndpoint {
+	e := state.CellEndpoint{Address: o.host.Self().Address}
+	add := func(instance state.EndpointInstance, holds state.Resources) {
+		e.Instances = append(e.Instances, instance)
+		if !slices.ContainsFunc(e.Revisions, func(r state.Revision) bool { return r.Digest == instance.Digest }) {
+			e.Revisions = append(e.Revisions, state.Revision{Digest: instance.Digest, Resources: holds})
+		}
+	}
+	view := o.views.named(name)
+	for _, actual := range o.actualSorted() {
+		instance, ok := endpointInstance(actual)
+		if !ok || state.WorkloadName(actual.Key) != name || view != nil && view.key != actual.Key {
+			continue
+		}
+		if instance.State == state.EndpointReady && o.reconciler.Draining(actual.ID) {
+			instance.State = state.EndpointDraining
+		}
+		var holds state.Resources
+		if spec, err := workload.Decode(actual.Spec); err == nil {
+			holds = state.ResourcesOf(spec)
+		}
+		e.KeyHash = o.host.Store().Hash([]byte(actual.Key))
+		add(instance, holds)
+	}
+	before := o.views.endpoints[endpointID{o.self, name}]
+	if before == nil {
+		e.Since = uint64(max(1, o.host.Wall().Unix()))
+		for id, other := range o.views.endpoints {
+			if id.workload == name {
+				e.Since = max(e.Since, other.Since+1)
+			}
+		}
+		return e
+	}
+	// An emptied slot stays reserved until a plan gives it up, so that it survives a reboot or a stop-first update.
+	e.Since = before.Since
+	for _, old := range before.Instances {
+		if view != nil && view.hash == before.KeyHash && (o.views.planDirty || o.plan.Runs(view.hash, o.self, old.Slot)) &&
+			!slices.ContainsFunc(e.Instances, func(i state.EndpointInstance) bool { return i.Slot == old.Slot }) &&
+			old.State != state.EndpointExited {
+			e.KeyHash = view.hash
+			add(state.EndpointInstance{Slot: old.Slot, Digest: old.Digest, State: state.EndpointPending}, before.Holds(old.Digest))
+		}
+	}
+	return e
+}
+
+// releaseSlots drops the reservations that the plan no longer needs.
+func (o *Orchestrator) releaseSlots() {
+	for _, name := range slices.Sorted(maps.Keys(o.runner.published)) {
+		e := o.views.endpoints[endpointID{o.self, name}]
+		if e != nil && slices.ContainsFunc(e.Instances, func(i state.EndpointInstance) bool {
+			return i.State == state.EndpointPending
+		}) {
+			o.publishEndpoint(name)
+		}
+	}
+}
+
+func endpointInstance(actual reconcile.Actual) (state.EndpointInstance, bool) {
+	instance := state.EndpointInstance{
+		Slot: actual.ID.Slot, Digest: actual.ID.Digest, Ports: actual.Ports,
+		Restarts: uint16(min(actual.Restarts, 65535)), Pod: actual.Address,
+	}
+	switch actual.State {
+	case reconcile.Starting:
+		instance.State = state.EndpointStarting
+		if instance.Reason = actual.Reason; actual.PID == 0 && actual.Reason != "" {
+			instance.Reason = reasonFetching
+		}
+	case reconcile.Ready:
+		instance.State = state.EndpointReady
+	case reconcile.Unready:
+		instance.State, instance.Reason = state.EndpointUnready, actual.Reason
+	case reconcile.Stopping:
+		instance.State = state.EndpointDraining
+	case reconcile.Backoff:
+		instance.State, instance.Reason = state.EndpointBackoff, exitReason(&actual)
+	case reconcile.Exited:
+		instance.State, instance.ExitCode, instance.Reason = state.EndpointExited, actual.ExitCode, actual.Reason
+	default:
+		return instance, false
+	}
+	return instance, true
+}
+
+// exitReason returns the exit reason of an instance that will be restarted.
+func exitReason(actual *reconcile.Actual) string {
+	if actual.Reason == "" {
+		return fmt.Sprintf("exited with exit code %d", actual.ExitCode)
+	}
+	return actual.Reason
+}
