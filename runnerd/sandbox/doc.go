@@ -1,14 +1,12 @@
-// Package sandbox isolates containers and Wasm workers, without an external runtime or cgo.
+// Package sandbox builds the namespaces and mounts of a container or Wasm worker, without cgo or an external runtime.
 //
-//	shim ──clone──▶ stage = init, PID 1 in new namespaces ──fork──▶ workload
+//	shim ──clone──▶ monitor ──fork──▶ the workload, PID 1 of a nested PID namespace
 //
-// A Config describes the sandbox. The shim, as root, opens its mounts as detached descriptors (Host), so the stage
-// needs no access to host paths. The stage assembles them and pivots to the new root (Enter). It then either executes
-// the workload or stays as its init, which reaps zombies, forwards signals, reports the exit status and serves Exec
-// requests.
+// A Config describes the sandbox. The shim, as root, opens a Host: detached mounts that are passed on as descriptors,
+// so that the sandbox needs no access to host paths. The future workload process assembles them (Enter) and executes
+// the program (Become). The Monitor forwards signals, reports the exit status and starts further processes (Exec).
+// Wasm workers have no monitor.
 //
-// Every sandbox has a user namespace with its own 65,536 IDs, no_new_privs, a seccomp filter, private mounts, a masked
-// /proc, a minimal /dev and no stray descriptors. No spec or policy can disable these.
-//
-// The limits are FilesMax, FileSizeMax, MountsMax and ExecsMax. Linux 5.19 or newer is required.
+// Regardless of spec and policy, every sandbox has its own user namespace, no_new_privs, the filter of package
+// seccomp, private mounts, a partly masked /proc and a minimal /dev. It needs Linux 5.19 or newer.
 package sandbox

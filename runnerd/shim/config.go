@@ -41,6 +41,8 @@ type Config struct {
 	Terminal bool
 	// binary is set if the executable is passed as a verified descriptor. Otherwise the sandbox looks up argv[0].
 	binary bool
+	// nested marks the stage that a monitor starts inside its namespaces.
+	nested bool
 }
 
 // configVersion must change whenever an older shim could misread the configuration. Otherwise a partly upgraded host
@@ -66,6 +68,7 @@ func (c *Config) record() record.Record {
 	r.Set("runtime", c.Runtime)
 	r.Set("name", c.Name)
 	r.Set("binary", strconv.FormatBool(c.binary))
+	r.Set("nested", strconv.FormatBool(c.nested))
 	r.SetInt("extra", int64(c.extra))
 	if c.Sandbox != nil {
 		r.Set("sandbox", string(c.Sandbox.Record().Encode()))
@@ -101,6 +104,7 @@ func parseConfig(r record.Record) (*Config, error) {
 		Runtime:     r.Get("runtime"),
 		Name:        r.Get("name"),
 		binary:      r.Get("binary") == "true",
+		nested:      r.Get("nested") == "true",
 		extra:       int(r.Int("extra")),
 	}
 	if text := r.Get("sandbox"); text != "" {
