@@ -77,7 +77,7 @@ func (s *session) setDrained(name string, drainMode byte) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if cell.State == "gone" && !cell.Drained { // a departed cell's drain flag can still be cleared
+	if cell.State == "gone" && !cell.Drained && drainMode != drainAbandon { // a departed cell's drain flag can still be cleared
 		return "", fail(ExitError, "cell %s is gone: it left the cluster or was forgotten", cell.ID)
 	}
 	var id uint64
@@ -187,7 +187,7 @@ func leftOn(status *api.Status, id string) []string {
 	var left []string
 	for _, w := range status.Workloads {
 		for _, i := range w.Instances {
-			if i.Cell != id {
+			if i.Cell != id || i.ExitCode != nil || i.State == "unreachable" {
 				continue
 			}
 			text := fmt.Sprintf("%s (%s)", w.Key, printable(i.State))

@@ -293,7 +293,7 @@ func (c *Cell) bootSettled() {
 }
 
 func (c *Cell) becomeAuthoritative(why string) {
-	c.boot.authoritative = true
+	c.boot.authoritative, c.boot.settled = true, min(c.boot.settled, c.now)
 	c.phase = Active
 	c.log(LevelInfo, "active: "+why)
 	c.republish()

@@ -55,7 +55,7 @@ func (c *Cell) drainCommand(payload []byte, reply func(Response)) {
 	case c.phase == Booting:
 		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
-	case view == nil || view.hasStatus && view.status.Life == state.Gone && wish:
+	case view == nil || view.hasStatus && view.status.Life == state.Gone && wish && payload[8] != drainAbandon:
 		reply(Response{Status: api.NotFound})
 		return
 	}

@@ -23,7 +23,7 @@ func (o *Orchestrator) PlanInput() (cells []placement.Cell, workloads []placemen
 // isolation, flap damping, a full store, and a report of this cell's death that it has yet to refute.
 func (o *Orchestrator) PlanIsShared() bool {
 	self, m := o.host.Self(), o.member(o.self)
-	return m.State == state.Alive && m.InService && !self.Booting && !self.Leaving && !self.Isolated &&
+	return o.scheduler.distrustUntil == 0 && m.State == state.Alive && m.InService && !self.Booting && !self.Leaving && !self.Isolated &&
 		!o.views.planDirty && o.runner.holds == clock.Never
 }
 

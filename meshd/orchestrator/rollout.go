@@ -152,7 +152,7 @@ func (r *rolloutState) judge(view *workloadView, actual *reconcile.Actual) {
 		r.attempts[actual.ID] = a
 	}
 	a.seen = true
-	limit := rolloutDeadline(view.spec)
+	limit := rolloutDeadline(view.spec) + startPeriod(view.spec)
 	if actual.State != reconcile.Ready || actual.Restarts != a.lastReady {
 		a.readySince = 0
 	}

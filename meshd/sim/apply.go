@@ -256,7 +256,7 @@ func (w *World) applyOperator(f Fault, n, other *Node) {
 		w.losing(n, 0)
 		payload := []byte{0, 20}
 		if f.Abandon {
-			payload = append(payload, 2)
+			payload, n.abandoned = append(payload, 2), true
 		}
 		n.Command(cell.Request{Code: api.CodeLeave, Payload: payload}, func(r cell.Response) {
 			w.Tracef("n%d leave: %d %s", n.Index, r.Status, r.Text)

@@ -15,6 +15,7 @@ import (
 type host struct {
 	node      *Node
 	instances map[reconcile.InstanceID]*instance
+	slots     map[slotName]*instance // the latest instance that was started in each slot
 	nextPID   uint32
 	run       int
 
@@ -49,6 +50,7 @@ type instance struct {
 
 func newHost(n *Node) *host {
 	return &host{node: n, instances: make(map[reconcile.InstanceID]*instance), StartDelay: 100 * time.Millisecond,
+		slots: make(map[slotName]*instance),
 		Flags: defaultRuntimes, preparing: preparing{Fetch: prepareTime, here: make(map[string]bool)}}
 }
 
@@ -156,6 +158,7 @@ func (h *host) start(action reconcile.Action) {
 		return
 	}
 	h.instances[action.ID] = i
+	h.slots[slotName{i.key, i.id.Slot}] = i
 	h.Starts++
 	h.node.world.Tracef("n%d starts %s", h.node.Index, action.Key)
 	h.report(i)

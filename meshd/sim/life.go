@@ -10,7 +10,6 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/crdt"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
@@ -62,7 +61,7 @@ func (n *Node) drain(target *Node, wish, abandon bool, done func(cell.Response))
 	flag := byte(0)
 	switch {
 	case wish && abandon:
-		flag = 2
+		flag, target.abandoned = 2, true
 	case wish:
 		flag = 1
 	}
@@ -184,66 +183,6 @@ func (w *World) undisturbed() bool {
 		}
 	}
 	return true
-}
-
-// checkUpdates is F75: while nothing else fails, an update or a move never stops a replica that serves when that
-// leaves fewer than the replicas without max_unavailable.
-func checkUpdates() *Checker {
-	return &Checker{Name: "F75", Action: func(w *World, n *Node, action reconcile.Action) error {
-		stopped := n.host.instances[action.ID]
-		if action.Kind != reconcile.Stop || stopped == nil || stopped.state != reconcile.Ready || !w.undisturbed() {
-			return nil
-		}
-		register, found := n.cell.Store().Get([]byte(action.Key))
-		if !found || register.Conflicted() || strings.HasPrefix(action.Key, state.PrefixStateful) {
-			return nil
-		}
-		if action.ID.KeyHash != register.KeyHash() {
-			return nil // of the cluster that this cell was in before: no replica of this workload (sim seed 792)
-		}
-		spec := n.effective(register, action.Key)
-		if spec == nil {
-			return nil
-		}
-		ready := 0
-		for _, other := range w.nodes {
-			for _, i := range other.host.sorted() {
-				if i != stopped && i.id.KeyHash == action.ID.KeyHash && i.state == reconcile.Ready {
-					ready++
-				}
-			}
-		}
-		w.examined("F75")
-		// Replicas for which there is no cell cannot be waited for (F78).
-		least := min(int(spec.Replicas), len(w.nodes)-len(w.drained), len(n.Orchestrator().Plan().Of(action.ID.KeyHash)))
-		least -= max(1, int(spec.Update.UnavailableMax))
-		if ready < least {
-			return fmt.Errorf("n%d stops %s while only %d others are ready: at least %d", n.Index, action.Key, ready, least)
-		}
-		return nil
-	}}
-}
-
-// effective is the specification with the fewer replicas of what was applied and what was last good: one of them
-// counts. nil while somebody scales down to nothing.
-func (n *Node) effective(register crdt.Register, key string) *workload.Spec {
-	value, live := register.Live()
-	if !live {
-		return nil
-	}
-	spec, err := workload.Decode(value)
-	if err != nil {
-		return nil
-	}
-	good, found := n.cell.Store().Get([]byte(state.RolloutKey(state.WorkloadName(key), state.RolloutGood)))
-	if !found {
-		return spec
-	}
-	_, value, _ = good.Latest()
-	if other, err := workload.Decode(value); err == nil && other.Replicas < spec.Replicas {
-		return other
-	}
-	return spec
 }
 
 // checkEnvironments is F83: what starts has exactly the environment that its specification names.

@@ -64,17 +64,11 @@ func movement(before, now planned) (compared bool, problem error) {
 	}
 	for i := range now.workloads {
 		w := &now.workloads[i]
-		if smaller.plan.ShortOfRoom(w.KeyHash) || larger.plan.ShortOfRoom(w.KeyHash) {
-			return false, nil
-		}
-	}
-	for i := range now.workloads {
-		w := &now.workloads[i]
-		if w.Spec.Stateful { // who owns the data decides there
+		if !slices.Equal(claims(&before.workloads[i], changed), claims(w, changed)) {
 			continue
 		}
 		for _, replica := range larger.plan.Of(w.KeyHash) {
-			if replica.Cell != changed && !placedOn(smaller.plan.Of(w.KeyHash), replica) {
+			if placedOn(claims(w, changed), replica) && !placedOn(smaller.plan.Of(w.KeyHash), replica) {
 				return true, fmt.Errorf("cell %v comes or goes, and the replica of %s on %v moves", changed, w.Key, replica.Cell)
 			}
 		}
@@ -119,8 +113,9 @@ func sameCapacity(a, b *state.CellCapacity) bool { return reflect.DeepEqual(a, b
 
 func sameWorkloads(a, b []placement.Workload) bool {
 	return slices.EqualFunc(a, b, func(x, y placement.Workload) bool {
-		return x.KeyHash == y.KeyHash && x.Incumbent == y.Incumbent && bytes.Equal(x.Encoded, y.Encoded) &&
-			slices.Equal(x.Denied, y.Denied) && slices.Equal(x.Keepers, y.Keepers) && slices.Equal(x.Anchors, y.Anchors)
+		return x.KeyHash == y.KeyHash && bytes.Equal(x.Encoded, y.Encoded) &&
+			slices.Equal(x.Denied, y.Denied) && slices.Equal(x.Failed, y.Failed) && slices.Equal(x.Idle, y.Idle) &&
+			x.Frozen == y.Frozen && slices.Equal(x.Anchors, y.Anchors)
 	})
 }
 
@@ -150,4 +145,14 @@ func roomy(cells []placement.Cell, workloads []placement.Workload) bool {
 		return !fits(c.Capacity.CPUMillicores, processor) || !fits(c.Capacity.MemoryMiB, memory) ||
 			!fits(c.Capacity.DiskMiB, disk) || !fits(c.Capacity.InstancesMax, count)
 	})
+}
+
+// claims lists the instances that may keep their place, except those on one cell.
+func claims(w *placement.Workload, except wire.CellID) (list []placement.Replica) {
+	for _, i := range w.Instances {
+		if i.Cell != except && !i.Move {
+			list = append(list, placement.Replica{Cell: i.Cell, Slot: i.Slot})
+		}
+	}
+	return list
 }

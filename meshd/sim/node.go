@@ -53,6 +53,7 @@ type Node struct {
 	machine   Machine        // what it offers
 	arch      string         // of its processor, "" = this machine's
 	versions  wire.Versions  // of the protocol that the installed meshd speaks
+	abandoned bool           // an operator gave up its volumes
 	forced    bool           // it was told to leave by force
 	sockets   map[int]uint16 // ports of the cell's further sockets
 	noSearch  bool           // it was told to search for no ports

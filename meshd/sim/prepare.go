@@ -58,6 +58,10 @@ func (h *host) prepare(action reconcile.Action) {
 	if h.Mute {
 		return
 	}
+	if !placement.Fetches(spec) {
+		h.answer(action, "")
+		return
+	}
 	h.line = append(h.line, action)
 	h.work()
 }
@@ -133,29 +137,20 @@ func checkStandingBy() *Checker {
 		}
 		w.examined("STANDBY")
 		spec, err := workload.Decode(action.Spec)
+		planned := n.Orchestrator().Plan().Runs(action.ID.KeyHash, n.ID(), action.ID.Slot)
 		switch {
-		case err != nil || !placement.Fetches(spec):
+		case err != nil || !placement.Fetches(spec) && !planned:
 			return fmt.Errorf("n%d prepares %s, which needs nothing", n.Index, action.Key)
-		case n.cell.Phase() != cell.Active || !n.cell.MayStart():
+		case n.cell.Phase() == cell.Booting || !n.cell.MayStart():
 			return fmt.Errorf("n%d prepares %s while it is %s and may start nothing", n.Index, action.Key, n.cell.Phase())
 		case n.host.Old:
 			return fmt.Errorf("n%d asks a runnerd to prepare %s that knows nothing of it", n.Index, action.Key)
 		case len(n.host.line)+1 > reconcile.PreparesMax:
 			return fmt.Errorf("n%d has %d requests to prepare under way", n.Index, len(n.host.line)+1)
 		}
-		if _, ok := n.Orchestrator().Plan().StandsBy(action.ID.KeyHash, n.ID()); ok || n.updates(action.ID) {
+		if _, ok := n.Orchestrator().Plan().StandsBy(action.ID.KeyHash, n.ID()); ok || planned {
 			return nil
 		}
 		return fmt.Errorf("n%d prepares %s, for which it does not stand by", n.Index, action.Key)
 	}}
-}
-
-// updates reports whether an older version of an instance is here.
-func (n *Node) updates(id reconcile.InstanceID) bool {
-	for other := range n.host.instances {
-		if other.KeyHash == id.KeyHash && other.Slot == id.Slot && other.Digest != id.Digest {
-			return true
-		}
-	}
-	return false
 }

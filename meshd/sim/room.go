@@ -53,6 +53,11 @@ func fitting(cells []placement.Cell, workloads []placement.Workload, plan *place
 		w := &workloads[i]
 		seen := make(map[wire.CellID]bool)
 		for _, replica := range plan.Of(w.KeyHash) {
+			if replica.Idle || slices.ContainsFunc(w.Instances, func(i placement.Instance) bool {
+				return i.Cell == replica.Cell && i.Slot == replica.Slot
+			}) {
+				continue // it may predate a change of the machine; overcommits checks each start against the host
+			}
 			at := slices.IndexFunc(cells, func(c placement.Cell) bool { return c.ID == replica.Cell })
 			if at < 0 {
 				return fmt.Errorf("%s on %v, which is none of the healthy cells", w.Key, replica.Cell)
@@ -60,7 +65,7 @@ func fitting(cells []placement.Cell, workloads []placement.Workload, plan *place
 			if reason := unsuitable(&cells[at], w); reason != "" {
 				return fmt.Errorf("%s on %v: %s", w.Key, replica.Cell, reason)
 			}
-			if seen[replica.Cell] && !w.Spec.Oversubscribe {
+			if seen[replica.Cell] && !w.Spec.Oversubscribe && w.Anchor(replica.Slot) == 0 {
 				return fmt.Errorf("%s on %v twice", w.Key, replica.Cell)
 			}
 			seen[replica.Cell] = true
@@ -94,7 +99,7 @@ func unsuitable(c *placement.Cell, w *placement.Workload) string {
 		return "its store is full"
 	case slices.Contains(w.Denied, c.ID):
 		return "its host refuses it"
-	case c.NoNew && !slices.Contains(w.Keepers, c.ID) && !slices.Contains(w.Anchors, c.ID):
+	case c.NoNew && !slices.Contains(w.Anchors, c.ID):
 		return "it takes nothing new"
 	}
 	return ""
@@ -185,7 +190,7 @@ func checkDrains() *Checker {
 			return nil
 		}
 		w.examined("DRAIN")
-		if action.Kind == reconcile.Start && n.host.instances[action.ID] == nil {
+		if action.Kind == reconcile.Start && n.host.slots[slotName{action.Key, action.ID.Slot}] == nil {
 			return fmt.Errorf("n%d starts %s although it is to be empty", n.Index, action.Key)
 		}
 		return nil

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"time"
 
@@ -20,22 +21,32 @@ func Checkers() []*Checker {
 		checkConflictFreezes(), checkConflictIsSeen(), checkNothingStopsEarly(), checkStatefulOnce(),
 		checkDeaths(), checkSameState(), checkSamePlan(), checkIdle(), checkAmplification(), checkBounds(),
 		checkVersions(), checkMovement(),
-		checkUpdates(), checkEnvironments(), checkStandingBy(),
-		checkSuspicions(), checkSpreading(), checkMoves(), checkRoom(), checkDrains(), checkCollection(), checkLogged(),
+		checkServing(), checkData(), checkEnvironments(), checkStandingBy(),
+		checkSuspicions(), checkSpreading(), checkRoom(), checkDrains(), checkCollection(), checkLogged(),
 	}
 }
 
 func stack() string { return string(debug.Stack()) }
 
-// checkConflictFreezes is SAFE-1: no command for a key in CONFLICT (F57), unless an operator told the cell to
-// leave by force.
+// checkConflictFreezes is SAFE-1: during a conflict, only revisions that have run before are started, and only
+// duplicate stateful slots are stopped, unless a leave is forced.
 func checkConflictFreezes() *Checker {
+	started := make(map[uint64]bool) // by digest
 	return &Checker{Name: "SAFE-1", Action: func(w *World, n *Node, action reconcile.Action) error {
 		if len(n.cell.ConflictKeys()) > 0 {
 			w.examined("SAFE-1")
 		}
 		register, found := n.cell.Store().Get([]byte(action.Key))
-		if found && register.Conflicted() && !(action.Kind == reconcile.Stop && n.forced && n.cell.Phase() == cell.Leaving) {
+		allowed := started[action.ID.Digest]
+		if action.Kind == reconcile.Stop {
+			allowed = n.host.instances[action.ID] == nil || n.forced && n.cell.Phase() == cell.Leaving ||
+				strings.HasPrefix(action.Key, state.PrefixStateful) && slices.ContainsFunc(w.nodes, func(other *Node) bool {
+					return other != n && other.host.slots[slotName{action.Key, action.ID.Slot}] != nil
+				})
+		} else if action.Kind == reconcile.Start {
+			started[action.ID.Digest] = true
+		}
+		if found && register.Conflicted() && !allowed {
 			return fmt.Errorf("n%d: %v of %s, which is in CONFLICT", n.Index, action.Kind, action.Key)
 		}
 		return nil
@@ -117,8 +128,7 @@ func checkStatefulOnce() *Checker {
 	}}
 }
 
-// oneOwner looks for stateful slots that two cells run which have known of each other for long. A key in CONFLICT
-// keeps what it runs (F57).
+// oneOwner looks for stateful slots that two cells run which have known of each other for long.
 func oneOwner(w *World) error {
 	type slot struct {
 		key    string
@@ -130,9 +140,7 @@ func oneOwner(w *World) error {
 			continue
 		}
 		for _, i := range n.host.sorted() {
-			register, found := n.cell.Store().Get([]byte(i.key))
-			if !strings.HasPrefix(i.key, state.PrefixStateful) || found && register.Conflicted() ||
-				w.now-i.started < oneOwnerWithin {
+			if !strings.HasPrefix(i.key, state.PrefixStateful) || w.now-i.started < oneOwnerWithin {
 				continue
 			}
 			s := slot{i.key, i.id.Slot}

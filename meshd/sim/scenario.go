@@ -205,8 +205,8 @@ func (w *World) resolveAll() {
 		}
 		resolved++
 	}
-	for _, wanted := range w.wanted() {
-		if !wanted.frozen && !works(wanted.spec.Image) {
+	for _, wanted := range w.nodes[0].wanted() {
+		if !wanted.frozen && !works(wanted.applied.Image) {
 			f := Fault{Key: wanted.key, Replicas: 1, Image: "/bin/repaired"}
 			n := w.nodes[w.random.IntN(len(w.nodes))]
 			n.specify(&f, func(value []byte) { n.Set(f.Key, value, api.ExpectAny, nil) })

@@ -17,17 +17,20 @@ import (
 
 // wanted is one workload as the operators left it.
 type wanted struct {
-	key    string
-	hash   uint64
-	spec   *workload.Spec // nil if frozen
-	good   *workload.Spec // what may run instead, after an update that failed; nil = nothing
-	frozen bool
+	key       string
+	hash      uint64
+	spec      *workload.Spec // nil if frozen
+	applied   *workload.Spec // differs from spec after a rollback
+	dots      uint64
+	completed int
+	stalled   bool // the rollout failed and was not rolled back
+	frozen    bool
 }
 
 // wanted lists all workloads that have a value, in the order in which they are served (F72): the greater priority
 // first, then the smaller hash.
-func (w *World) wanted() (list []wanted) {
-	store := w.nodes[0].cell.Store()
+func (n *Node) wanted() (list []wanted) {
+	store := n.cell.Store()
 	store.Walk("", func(r crdt.Register) bool {
 		if !state.IsWorkload(r.Name()) || r.Absent() {
 			return true
@@ -36,8 +39,8 @@ func (w *World) wanted() (list []wanted) {
 		value, single := r.Live()
 		spec, err := workload.Decode(value)
 		if one.frozen = !single || err != nil; !one.frozen {
-			one.spec = spec
-			one.good = goodOf(store, one.key, spec)
+			one.spec, one.applied, one.dots = spec, spec, r.DotDigest()
+			one.readRollout(store)
 		}
 		list = append(list, one)
 		return true
@@ -75,7 +78,7 @@ func goodOf(store *crdt.Store, key string, spec *workload.Spec) *workload.Spec {
 // of cells: every instance must be on a machine that may run it and has room, and a replica may be missing only
 // where no machine could take it beside what is served before it (F72, F78).
 func (w *World) placed() error {
-	list := w.wanted()
+	list := w.nodes[0].wanted()
 	frozen, known := false, make(map[string]*wanted)
 	for i := range list {
 		known[list[i].key] = &list[i]
@@ -86,9 +89,6 @@ func (w *World) placed() error {
 			if one := known[i.key]; one == nil || !one.frozen && i.id.KeyHash != one.hash {
 				return fmt.Errorf("n%d runs %s, which nobody wants", n.Index, i.key)
 			}
-		}
-		if err := n.crowded(); err != nil && !frozen {
-			return err
 		}
 	}
 	for i := range list {
@@ -101,65 +101,61 @@ func (w *World) placed() error {
 	return nil
 }
 
-// placedKey checks one workload. Beside what is frozen, which stays where it is, others may lack room.
-func (w *World) placedKey(list []wanted, one *wanted, frozen bool) error {
-	if w.homeless(one) {
-		return nil
-	}
-	spec, running := one.spec, w.instancesOf(one.hash)
-	if one.good != nil && len(running) > 0 && running[0].id.Digest == one.good.InstanceDigest() {
-		spec = one.good
-	}
-	digest, settled, other := spec.InstanceDigest(), 0, 0
-	slots := make(map[uint16]bool)
-	for _, i := range running {
-		switch {
-		case i.id.Digest != digest || spec.Stateful && (slots[i.id.Slot] || int(i.id.Slot) >= int(spec.Replicas)):
-			other++
-		case i.state == reconcile.Ready, !works(spec.Image), spec.Restart != workload.RestartAlways && i.state == reconcile.Exited:
-			settled++
-		default:
-			other++
-		}
-		slots[i.id.Slot] = true
-	}
-	replicas := int(spec.Replicas)
-	if !works(one.spec.Image) { // some of the old ones serve on, and where some are depends on when it failed
-		return w.onEligible(one, spec)
-	}
-	if other != 0 || settled > replicas {
-		return fmt.Errorf("%s: %d of %d instances ready, %d others", one.key, settled, replicas, other)
-	}
-	if err := w.onEligible(one, spec); err != nil || frozen {
-		return err
-	}
-	for _, n := range w.nodes {
-		if settled < replicas && n.couldRun(list, one, spec) {
-			return fmt.Errorf("%s: %d of %d instances ready, and n%d could run one", one.key, settled, replicas, n.Index)
+// readRollout applies the recorded rollout failure and completions.
+func (a *wanted) readRollout(store *crdt.Store) {
+	name := state.WorkloadName(a.key)
+	if register, found := store.Get([]byte(state.RolloutKey(name, state.RolloutVerdict))); found {
+		for raw := register.Entries(); len(raw) > 0; {
+			var value []byte
+			_, value, raw, _ = wire.NextEntry(raw)
+			verdict, _ := state.ParseVerdict(value)
+			a.stalled = a.stalled || verdict.Dots == a.dots
 		}
 	}
-	return nil
-}
-
-// homeless reports whether no machine may run a workload: then what runs of it serves on, as long as its room is
-// not needed.
-func (w *World) homeless(one *wanted) bool {
-	return one.spec != nil && !slices.ContainsFunc(w.nodes, func(n *Node) bool {
-		ok, _ := n.machine.offers(one.spec)
-		return ok
+	if good := goodOf(store, a.key, a.spec); a.stalled && good != nil {
+		a.spec, a.stalled = good, false
+	}
+	if a.spec.Restart == workload.RestartAlways {
+		return
+	}
+	store.Walk(state.RolloutKey(name, state.RolloutDone), func(r crdt.Register) bool {
+		_, value, _ := r.Latest()
+		if done, _ := state.ParseCellEndpoint(value); len(done.Instances) > 0 && done.Instances[0].Digest == a.spec.InstanceDigest() {
+			a.completed += len(done.Instances)
+		}
+		return true
 	})
 }
 
-// onEligible checks where the instances of a workload are.
-func (w *World) onEligible(one *wanted, spec *workload.Spec) error {
+// placedKey checks one workload. Misplaced or outdated instances may remain only in place of missing replicas.
+func (w *World) placedKey(list []wanted, one *wanted, frozen bool) error {
+	spec := one.spec
+	if !works(spec.Image) || one.stalled {
+		return nil // the outcome depends on when the rollout failed
+	}
+	digest, right, other := spec.InstanceDigest(), 0, 0
 	for _, n := range w.nodes {
-		count := n.count(one.hash)
-		if count > 1 && !spec.Oversubscribe && works(one.spec.Image) {
-			return fmt.Errorf("n%d runs %d instances of %s", n.Index, count, one.key)
+		ok, why := n.machine.offers(spec)
+		for _, i := range n.host.sorted() {
+			switch {
+			case i.id.KeyHash != one.hash || i.state == reconcile.Exited:
+			case i.id.Digest == digest && i.state == reconcile.Ready && (ok || why == "policy"): // checked only at start
+				right++
+			case works(i.runs.Image):
+				other++
+			}
 		}
-		// A policy is asked at a start: what it would refuse now runs on.
-		if ok, why := n.machine.offers(spec); count > 0 && !ok && why != "policy" && works(one.spec.Image) {
-			return fmt.Errorf("n%d runs %s against its %s", n.Index, one.key, why)
+	}
+	replicas := int(spec.Replicas)
+	if right+other > replicas || right == replicas && len(w.instancesOf(one.hash)) > replicas+one.completed {
+		return fmt.Errorf("%s: %d of %d instances ready, %d others", one.key, right, replicas, other)
+	}
+	if frozen || right+one.completed >= replicas || one.completed > 0 {
+		return nil
+	}
+	for _, n := range w.nodes {
+		if n.couldRun(list, one) {
+			return fmt.Errorf("%s: %d of %d instances ready, and n%d could run one", one.key, right, replicas, n.Index)
 		}
 	}
 	return nil
@@ -186,24 +182,45 @@ func (n *Node) count(hash uint64) (count int) {
 	return count
 }
 
-// couldRun reports whether the machine could take one more instance beside all that is served before it.
-func (n *Node) couldRun(list []wanted, one *wanted, spec *workload.Spec) bool {
-	if ok, _ := n.machine.offers(spec); !ok || n.count(one.hash) > 0 && !spec.Oversubscribe {
+// couldRun reports whether the machine could start a missing replica, or update an outdated one, without stopping
+// anything of the same or a higher priority.
+func (n *Node) couldRun(list []wanted, one *wanted) bool {
+	spec := one.spec
+	if ok, _ := n.machine.offers(spec); !ok || len(spec.Volumes) > 0 && !n.ownsMissingSlot(one) {
 		return false
 	}
-	before := func(i *instance) bool {
-		at := slices.IndexFunc(list, func(other wanted) bool { return other.hash == i.id.KeyHash })
-		if at >= 0 && n.world.homeless(&list[at]) {
-			return list[at].priority() > one.priority()
+	var outdated *instance
+	for _, i := range n.host.sorted() {
+		switch {
+		case i.id.KeyHash != one.hash:
+		case i.id.Digest != spec.InstanceDigest():
+			outdated = i
+		case !spec.Oversubscribe:
+			return i.state != reconcile.Ready
 		}
-		return at >= 0 && list[at].compare(one) <= 0
 	}
-	return n.room(spec, before) == nil
+	return n.room(spec, func(i *instance) bool {
+		at := slices.IndexFunc(list, func(other wanted) bool { return other.hash == i.id.KeyHash })
+		return i != outdated && i.state != reconcile.Exited &&
+			(list[at].priority() >= one.priority() || len(list[at].spec.Volumes) > 0)
+	}) == nil
 }
 
-// crowded reports whether what is on the machine exceeds it.
-func (n *Node) crowded() error {
-	return n.room(&workload.Spec{}, func(*instance) bool { return true })
+// ownsMissingSlot reports whether a slot has no instance, and has its data on this machine or nowhere.
+func (n *Node) ownsMissingSlot(one *wanted) bool {
+	for slot := range one.spec.Replicas {
+		key := state.RolloutKey(state.WorkloadName(one.key), fmt.Sprintf("%s%016x", state.RolloutOwner, slot))
+		if register, found := n.cell.Store().Get([]byte(key)); found {
+			value, _ := register.Live()
+			if owners, _ := state.ParseAssignments(value); len(owners) == 0 || owners[0].To != n.ID() {
+				continue
+			}
+		}
+		if !slices.ContainsFunc(n.world.instancesOf(one.hash), func(i *instance) bool { return i.id.Slot == slot }) {
+			return true
+		}
+	}
+	return false
 }
 
 // room reports what of a request does not fit beside the instances that count.

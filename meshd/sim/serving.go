@@ -1,0 +1,201 @@
+package sim
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"colloid.net/meshd/cell"
+	"colloid.net/meshd/reconcile"
+	"colloid.net/workload"
+)
+
+// noticeWithin is how long a healthy cluster may take to notice that an instance is gone.
+const noticeWithin = 15 * time.Second
+
+// service is the ground truth about one workload, taken from the hosts.
+type service struct {
+	level  int    // the serving count that the cluster has reached and must maintain
+	losses []loss // recent enough that some cell may be unaware of them
+	write  uint64 // the operator's write to which level applies
+}
+
+type loss struct {
+	node  *Node
+	at    time.Duration
+	fault bool
+}
+
+type serving struct {
+	services map[uint64]*service // by key hash
+	ready    map[*Node][]*instance
+	stopping map[*instance]bool
+}
+
+// checkServing is the operator's first rule: the number of serving instances drops below the desired count only
+// through a fault, an explicit request, a higher priority or max_unavailable. It never looks at a cell's plan.
+func checkServing() *Checker {
+	s := &serving{services: map[uint64]*service{}, ready: map[*Node][]*instance{}, stopping: map[*instance]bool{}}
+	return &Checker{Name: "SERVING", Action: s.judge, Step: func(w *World, n *Node) error {
+		s.observe(w, n)
+		return nil
+	}}
+}
+
+func (s *serving) count(hash uint64) (count int) {
+	for _, list := range s.ready {
+		for _, i := range list {
+			if i.id.KeyHash == hash && !s.stopping[i] {
+				count++
+			}
+		}
+	}
+	return count
+}
+
+// observe records the instances of a machine that began or ceased to serve.
+func (s *serving) observe(w *World, n *Node) {
+	s.ready[n] = slices.DeleteFunc(s.ready[n], func(i *instance) bool {
+		if i.state == reconcile.Ready && n.host.instances[i.id] == i {
+			return false
+		}
+		if one := s.services[i.id.KeyHash]; !s.stopping[i] {
+			one.level--
+			one.losses = append(one.losses, loss{n, w.now, true})
+		}
+		delete(s.stopping, i)
+		return true
+	})
+	if len(s.ready[n]) == len(n.host.instances) {
+		return
+	}
+	for id, i := range n.host.instances {
+		if i.state == reconcile.Ready && !slices.Contains(s.ready[n], i) {
+			one := cmp.Or(s.services[id.KeyHash], &service{})
+			s.ready[n], s.services[id.KeyHash] = append(s.ready[n], i), one
+			one.level = max(one.level, s.count(id.KeyHash))
+		}
+	}
+}
+
+func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
+	i := n.host.instances[action.ID]
+	if action.Kind != reconcile.Stop || i == nil || i.state != reconcile.Ready || s.stopping[i] {
+		return nil
+	}
+	for _, other := range w.nodes {
+		s.observe(w, other)
+	}
+	s.stopping[i] = true
+	one, left := s.services[i.id.KeyHash], s.count(i.id.KeyHash)
+	unnoticed := one.unnoticed(w, n)
+	one.losses = append(one.losses, loss{n, w.now, false})
+	list := n.wanted()
+	at := slices.IndexFunc(list, func(x wanted) bool { return x.hash == i.id.KeyHash })
+	if at < 0 || list[at].frozen || w.excused(n, i, &list[at], list) {
+		one.level = left
+		return nil
+	}
+	spec := list[at].spec
+	if write := list[at].dots ^ spec.Digest(); write != one.write {
+		one.write, one.level = write, left+1
+	}
+	least := min(one.level, int(spec.Replicas)-list[at].completed)
+	if spec.Stateful || i.id.Digest != spec.InstanceDigest() && n.couldReplace(i, spec) {
+		least -= max(1, int(spec.Update.UnavailableMax))
+	} else {
+		least = int(spec.Replicas) - list[at].completed
+	}
+	if w.examined("SERVING"); left+unnoticed < least {
+		return fmt.Errorf("n%d stops %s, which leaves %d serving: want at least %d", n.Index, i.key, left, least)
+	}
+	if left < least {
+		one.level = left
+	}
+	return nil
+}
+
+// unnoticed counts the losses that a fault may have hidden from a cell.
+func (one *service) unnoticed(w *World, n *Node) (count int) {
+	if w.undisturbed() {
+		one.losses = slices.DeleteFunc(one.losses, func(l loss) bool { return w.now-l.at > noticeWithin })
+	}
+	for _, l := range one.losses {
+		hidden := min(n.QuietFor(), l.node.QuietFor()) < calmFor || l.node.host.away || w.stormedWithin(calmFor)
+		if l.fault && w.now-l.at < noticeWithin || hidden && l.node != n {
+			count++
+		}
+	}
+	return count
+}
+
+// couldReplace reports whether the machine could run a spec in place of an instance, preempting where allowed.
+func (n *Node) couldReplace(i *instance, spec *workload.Spec) bool {
+	ok, _ := n.machine.offers(spec)
+	most := n.machine.capacity()
+	return ok && spec.MemoryMiB <= max(most.MemoryMiB, i.runs.MemoryMiB) &&
+		spec.CPUMillicores <= max(most.CPUMillicores, i.runs.CPUMillicores)
+}
+
+// excused reports whether a stop follows from a request, a higher priority or a duplicate stateful slot.
+func (w *World) excused(n *Node, i *instance, one *wanted, list []wanted) bool {
+	if n.cell.Phase() == cell.Leaving || one.spec.Stateful && i.id.Slot >= one.spec.Replicas {
+		return true
+	}
+	for _, other := range w.nodes {
+		if last, ran := other.host.slots[slotName{i.key, i.id.Slot}]; one.spec.Stateful && other != n && ran &&
+			(other.host.instances[last.id] == last || !w.undisturbed()) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(list, func(other wanted) bool {
+		return other.frozen || other.priority() > one.priority() && other.spec.Replicas > 0 &&
+			n.room(other.spec, func(*instance) bool { return true }) != nil
+	})
+}
+
+// slotName identifies a replica of a stateful workload.
+type slotName struct {
+	key  string
+	slot uint16
+}
+
+// checkData is the operator's second rule: a stateful replica never starts without its data. Data counts from the
+// moment when it exists on one machine of an undisturbed cluster, until an operator abandons it or a disk is lost.
+func checkData() *Checker {
+	holders := map[slotName]*Node{}
+	return &Checker{
+		Name: "DATA", Every: 5 * time.Second,
+		Lost: func(*World, *Node) { clear(holders) },
+		Periodic: func(w *World) error {
+			if slices.ContainsFunc(w.nodes, func(n *Node) bool { return n.QuietFor() < togetherFor || n.host.away || n.disk.full }) ||
+				!w.sameState() {
+				return nil
+			}
+			for _, n := range w.nodes {
+				for name, i := range n.host.slots {
+					if len(i.runs.Volumes) > 0 && n.host.instances[i.id] == i && w.now-i.started > togetherFor && holders[name] == nil {
+						holders[name] = n
+					}
+				}
+			}
+			return nil
+		},
+		Action: func(w *World, n *Node, action reconcile.Action) error {
+			name := slotName{action.Key, action.ID.Slot}
+			holder := holders[name]
+			if action.Kind != reconcile.Start || holder == nil || n.host.instances[action.ID] != nil {
+				return nil
+			}
+			if spec, err := workload.Decode(action.Spec); err != nil || len(spec.Volumes) == 0 || holder.abandoned {
+				delete(holders, name)
+				return nil
+			}
+			if w.examined("DATA"); holder != n && n.cell.ClusterID() == w.cluster {
+				return fmt.Errorf("n%d starts %s/%d, whose data is on n%d", n.Index, name.key, name.slot, holder.Index)
+			}
+			return nil
+		},
+	}
+}
