@@ -11,21 +11,18 @@ type recorder struct {
 	nowhere
 	snapshots []uint64
 	recovered int
-	joining   int
 }
 
 func (r *recorder) SaveSnapshot(ticket uint64, _ []byte) { r.snapshots = append(r.snapshots, ticket) }
 func (r *recorder) SaveRecovered(uint64)                 { r.recovered++ }
-func (r *recorder) SaveJoining(uint64, []byte)           { r.joining++ }
 
 // The loss marker is cleared only after a snapshot is stored; otherwise a crash would make partial state look complete.
 // A failed snapshot is retried.
 // Covers: F157.
 func TestLossMarkerClearedAfterSnapshot(t *testing.T) {
-	c, r := lonely(t), &recorder{}
-	c.config.Storage = r
-	c.config.Lost = "writes.log damaged"
-	c.endLoss()
+	r := &recorder{}
+	c := lonely(t, func(config *Config) { config.Storage, config.Lost = r, "writes.log damaged" })
+	c.lifecycle.AcceptLoss(func(Response) {})
 	if len(r.snapshots) != 1 || r.recovered != 0 {
 		t.Fatalf("before anything is stored: %d snapshots, recovered %d times", len(r.snapshots), r.recovered)
 	}

@@ -82,8 +82,6 @@ func (r *reporter) failoverReason(view *workloadView, ranked *placement.Ranked) 
 		return text + ", prepared"
 	case p.Asked:
 		return text + ", prefetching"
-	case r.o.runner.known && !r.o.runner.hello.TakesPrepare:
-		return text + ", its runnerd is too old to prefetch"
 	}
 	return text + ", not prepared yet"
 }

@@ -131,7 +131,6 @@ func (o *Orchestrator) reconcileInput() reconcile.Input {
 		Leaving:  o.host.Self().Leaving,
 		Capacity: o.runner.capacity(),
 		Drained:  o.member(o.self).Drained,
-		Prepares: o.runner.hello.TakesPrepare,
 		Unprepared: func(keyHash uint64) bool {
 			view := o.views.byHash[keyHash]
 			return view != nil && o.rollout.saysUnprepared(view)

@@ -163,5 +163,4 @@ type HelperHello struct {
 	Degradations   []string
 	Alarms         []HelperAlarm // shown in status
 	ConnectionTime clock.Instant
-	TakesPrepare   bool // runnerd supports prefetching; see HelperPrepared
 }

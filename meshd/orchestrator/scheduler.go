@@ -228,7 +228,7 @@ func (s *scheduler) gatherInstances(view *workloadView) {
 			w.Instances = append(w.Instances, placement.Instance{
 				Cell: c.cell, Slot: c.Slot, Holds: c.holds, Admitted: c.current,
 				Move: !view.frozen && (evacuate || stuck && c.standing() > 0 || eager && s.suspect(m) ||
-					s.requestedMove(view, c) != 0),
+					s.requestedMove(view, c) != 0 || view.doubledUp(c)),
 			})
 		case w.Anchor(c.Slot) != 0 || m.Drained:
 		case (pinned || !eager && m.InService) && !view.superseded(c):
@@ -250,4 +250,12 @@ func (v *workloadView) superseded(lost *occupant) bool {
 		}
 	}
 	return !v.spec.Stateful && others >= v.desired()
+}
+
+// doubledUp reports whether an occupant shares its cell with a lower slot, which the spec no longer allows. The choice
+// ignores their states, or it would change while one of them is being updated.
+func (v *workloadView) doubledUp(c *occupant) bool {
+	return c.Slot > 0 && !v.spec.Oversubscribe && !v.spec.Job && slices.ContainsFunc(v.occupants, func(o occupant) bool {
+		return o.cell == c.cell && o.Slot < c.Slot
+	})
 }

@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 	"colloid.net/workload"
 )
@@ -118,7 +119,7 @@ func TestNoCellAboveCapacityAndNoCellTwice(t *testing.T) {
 		for i := range w.workloads {
 			seen := map[wire.CellID]bool{}
 			for rank, r := range plan.Of(w.workloads[i].KeyHash) {
-				if seen[r.Cell] && !w.workloads[i].Spec.Oversubscribe {
+				if seen[r.Cell] && !w.workloads[i].Spec.Oversubscribe && w.workloads[i].Anchor(r.Slot) == 0 {
 					t.Fatalf("workload %d twice on cell %s", i, r.Cell)
 				}
 				if !w.workloads[i].Spec.Stateful && int(r.Rank) != rank {
@@ -180,6 +181,44 @@ func TestExplainAgreesWithThePlan(t *testing.T) {
 		}
 		if d := planDifference(p.Compute(w.cells, w.workloads), w, runOracle(w.cells, w.workloads)); d != "" {
 			t.Fatal(d)
+		}
+	})
+}
+
+// After cells and workloads are added, a running instance keeps its place unless a higher priority needs it, and no
+// cell exceeds its capacity.
+// Covers: F72.
+func TestRunningInstancesKeepTheirPlace(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		w, p := drawWorld(t), NewPlanner(testKey0, testKey1)
+		before := p.Compute(w.cells[:len(w.cells)/2], w.workloads[len(w.workloads)/2:])
+		for i := range w.workloads {
+			x := &w.workloads[i]
+			for _, r := range before.Of(x.KeyHash) {
+				if !r.Idle {
+					x.Instances = append(x.Instances, Instance{Cell: r.Cell, Slot: r.Slot, Holds: state.ResourcesOf(x.Spec)})
+				}
+			}
+		}
+		plan, onCell := p.Compute(w.cells, w.workloads), map[wire.CellID][]*workload.Spec{}
+		for _, x := range w.workloads {
+			for _, r := range plan.Of(x.KeyHash) {
+				onCell[r.Cell] = append(onCell[r.Cell], x.Spec)
+			}
+		}
+		for i := range w.cells {
+			if v := violation(&w.cells[i], onCell[w.cells[i].ID]); v != "" {
+				t.Fatalf("cell %s: %s", w.cells[i].ID, v)
+			}
+		}
+		for _, x := range w.workloads {
+			for _, i := range x.Instances {
+				preempted := plan.Evicts(x.KeyHash, i.Cell, i.Slot) && x.Anchor(i.Slot) != i.Cell &&
+					slices.ContainsFunc(onCell[i.Cell], func(s *workload.Spec) bool { return s.Priority > x.Spec.Priority })
+				if !plan.Runs(x.KeyHash, i.Cell, i.Slot) && !preempted {
+					t.Fatalf("workload %d lost %+v", x.KeyHash, i)
+				}
+			}
 		}
 	})
 }

@@ -138,7 +138,7 @@ func (r *run) preparation(id InstanceID, forUpdate bool) *preparation {
 
 // standBy prepares a workload of which this cell has no replica, if it is the one that would get the next.
 func (r *run) standBy(w *placement.Workload, replicas []placement.Replica, instances []*Actual) {
-	if !r.Prepares || len(replicas) == 0 {
+	if len(replicas) == 0 {
 		return
 	}
 	slot, next := r.Plan.StandsBy(w.KeyHash, r.Self)
@@ -184,9 +184,6 @@ func (r *run) keepAsItIs(id InstanceID) {
 // prepared reports whether all that an update needs is here, so that what serves may end for it. Until then the helper is
 // asked for it.
 func (r *run) prepared(w *placement.Workload, slot uint16) bool {
-	if !r.Prepares {
-		return true
-	}
 	id := InstanceID{w.KeyHash, slot, w.Digest}
 	p := r.preparation(id, true)
 	if p.done != 0 {
@@ -201,7 +198,7 @@ func (r *run) prepared(w *placement.Workload, slot uint16) bool {
 // keepPreparing asks again for what a rollout failed on, so that it is known when the cause is gone.
 func (r *run) keepPreparing(w *placement.Workload, slot uint16) {
 	p := r.preparations[InstanceID{w.KeyHash, slot, w.Digest}]
-	if p != nil && p.ForUpdate || r.Prepares && r.Unprepared != nil && r.Unprepared(w.KeyHash) {
+	if p != nil && p.ForUpdate || r.Unprepared != nil && r.Unprepared(w.KeyHash) {
 		r.prepared(w, slot)
 	}
 }
@@ -273,7 +270,7 @@ func (r *run) endPreparing() {
 		delete(r.preparations, id)
 		_, here := slices.BinarySearchFunc(r.actual, id, func(i *Actual, id InstanceID) int { return compareID(i.ID, id) })
 		_, started := r.asked[actionID{Start, id}]
-		if p.tried && r.Prepares && !here && !started {
+		if p.tried && !here && !started {
 			r.actions = append(r.actions, Action{Kind: Withdraw, ID: id})
 		}
 		if p.asked != 0 {

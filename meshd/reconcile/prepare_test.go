@@ -14,7 +14,6 @@ import (
 // standing is a cell that stands by for a workload of one container that the other cell runs.
 func standing(t testing.TB) *bench {
 	b := newBench(t, other)
-	b.prepares = true
 	for i := range b.cells {
 		b.cells[i].NoNew, b.cells[i].Flags = false, state.FlagOCI|state.FlagProcess
 	}
@@ -144,7 +143,6 @@ func TestStandBy_Holds(t *testing.T) {
 		"hold":          func(b *bench) { b.hold = true },
 		"not sure":      func(b *bench) { b.unsure = true },
 		"frozen":        func(b *bench) { b.frozen = true },
-		"older helper":  func(b *bench) { b.prepares = false },
 		"not startable": func(b *bench) { b.unready = true },
 		"halted":        func(b *bench) { b.halted = true },
 		"refused":       func(b *bench) { b.actual = []Actual{instance(1, Denied)}; b.hold = true },
@@ -380,7 +378,7 @@ func TestWhatServesOutlivesASuccessorThatCannotBePrepared(t *testing.T) {
 		b := updating(t)
 		b.spec(change)
 		b.expect(prepare(1))
-		b.wait(AdmissionPatience)
+		b.wait(time.Second)
 		b.expect()
 		for range 20 {
 			b.answer(1, "no such image")
@@ -403,23 +401,15 @@ func TestWhatServesOutlivesASuccessorThatCannotBePrepared(t *testing.T) {
 	}
 }
 
-// A helper that never answers holds an update up for a quarter of an hour; one that dies starts that anew.
 // Covers: F75.
-func TestAnUpdateDoesNotWaitForEver(t *testing.T) {
+func TestUnansweredPrefetchStopsNothing(t *testing.T) {
 	b := updating(t)
 	b.expect(prepare(1))
-	b.wait(PreparePatience - 1)
+	b.wait(PreparePatience)
 	b.expect()
-	if d := b.r.Deadline(); d != b.now.Add(1) {
-		t.Errorf("deadline in %v", d.Sub(b.now))
-	}
-	b.r.Greeted(b.now, true)
+	b.wait(prepareBackoff)
 	b.expect(prepare(1))
-	b.wait(PreparePatience - 1)
-	b.expect()
-	b.wait(1)
-	b.expect(stop(7))
-	b.wait(RepeatInterval)
+	b.answer(1, "")
 	b.expect(stop(7))
 }
 
@@ -452,11 +442,8 @@ func TestRefusedHaltedAndOlder(t *testing.T) {
 	b.actual[0].State = Backoff
 	b.expect(stop(7))
 	b = updating(t)
-	b.prepares = false
-	b.expect(check(1))
-	b = updating(t)
 	b.spec(func(s *workload.Spec) { s.Runtime = workload.RuntimeProcess })
-	b.expect(check(1))
+	b.expect(prepare(1))
 }
 
 // A table beyond its bound is not made: what is beyond is fetched when it is started.

@@ -147,8 +147,6 @@ type Input struct {
 	// Unprepared reports whether a rollout is halted because this cell could not prepare it, as far as all cells know: this
 	// one may have been started again since. nil means none.
 	Unprepared func(keyHash uint64) bool
-	// Prepares says that the helper takes a Prepare.
-	Prepares bool
 	// Drained says that an operator wants this cell empty.
 	Drained bool
 	// Leaving is set while this cell leaves the cluster. Replicas that fit on no other cell do not delay that.

@@ -171,7 +171,7 @@ func helloOf(hello *runnerpb.Hello) orchestrator.HelperHello {
 		}
 	}
 	return orchestrator.HelperHello{
-		Software: hello.Software, Flags: flags, Degradations: degradations, Alarms: alarms, TakesPrepare: true,
+		Software: hello.Software, Flags: flags, Degradations: degradations, Alarms: alarms,
 		Capacity: state.CellCapacity{
 			CPUMillicores: hello.CpuMillicores, MemoryMiB: hello.MemoryMib, DiskMiB: hello.DiskMib,
 			InstancesMax: hello.InstancesMax, LimitsEnforced: hello.LimitsEnforced,

@@ -79,7 +79,7 @@ func (h *host) greet() {
 		n.cell.Do(now, func() {
 			n.Orchestrator().HelperHello(orchestrator.HelperHello{
 				Software: "sim", Flags: h.Flags,
-				Capacity: n.machine.capacity(), TakesPrepare: !h.Old,
+				Capacity: n.machine.capacity(),
 			})
 		})
 		for _, i := range h.sorted() {

@@ -381,7 +381,7 @@ func TestStorage_CheckerFires(t *testing.T) {
 
 // Covers: F75.
 func TestHandoverCheckerFires(t *testing.T) {
-	broken(t, "F75", quietWorkload(), func(w *World) {
+	broken(t, "SERVING", quietWorkload(), func(w *World) {
 		w.After(90*time.Second, func() { // two cells stop what serves at the same time
 			for _, n := range w.Nodes() {
 				for _, i := range n.host.sorted() {

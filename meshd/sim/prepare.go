@@ -20,8 +20,6 @@ type preparing struct {
 	Fetch time.Duration
 	// Missing says why a specification cannot be prepared, "" if it can.
 	Missing func(spec *workload.Spec) string
-	// Old is a runnerd that knows no Prepare.
-	Old bool
 	// Mute is one that never answers any.
 	Mute bool
 
@@ -143,8 +141,6 @@ func checkStandingBy() *Checker {
 			return fmt.Errorf("n%d prepares %s, which needs nothing", n.Index, action.Key)
 		case n.cell.Phase() == cell.Booting || !n.cell.MayStart():
 			return fmt.Errorf("n%d prepares %s while it is %s and may start nothing", n.Index, action.Key, n.cell.Phase())
-		case n.host.Old:
-			return fmt.Errorf("n%d asks a runnerd to prepare %s that knows nothing of it", n.Index, action.Key)
 		case len(n.host.line)+1 > reconcile.PreparesMax:
 			return fmt.Errorf("n%d has %d requests to prepare under way", n.Index, len(n.host.line)+1)
 		}

@@ -142,7 +142,7 @@ func TestStandBy_FailoverCostsNoPull(t *testing.T) {
 // Without standing by the same death costs the pull, so the test above looks at something.
 func TestStandBy_AnOlderRunnerdIsAskedNothing(t *testing.T) {
 	w := standing(t, Options{Seed: 1, Cells: 5}, func(n *Node) {
-		n.host.Fetch, n.host.Old = 40*time.Second, true
+		n.host.Fetch, n.host.Mute = 40*time.Second, true
 		n.host.connect()
 	})
 	s := container("a", func(s *workload.Spec) { s.Replicas = 2 })

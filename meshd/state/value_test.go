@@ -29,7 +29,7 @@ var (
 	testCapacity = CellCapacity{4000, 8192, 100, 250, true, true}
 	testEndpoint = CellEndpoint{9, netip.MustParseAddr("192.0.2.1"),
 		[]EndpointInstance{{1, 2, EndpointReady, 3, 0, "", []uint16{8080}, netip.Addr{}, 0},
-			{2, 2, EndpointStarting, 0, 0, "", nil, netip.Addr{}, 0}}}
+			{2, 2, EndpointStarting, 0, 0, "", nil, netip.Addr{}, 0}}, 0, nil}
 	testExits = CellEndpoint{KeyHash: 9, Instances: []EndpointInstance{{Slot: 0, Digest: 1, State: EndpointExited, ExitCode: -1},
 		{Slot: 1, Digest: 1, State: EndpointReady}, {Slot: 2, Digest: 1, State: EndpointExited, ExitCode: 7}}}
 	testReasons = CellEndpoint{KeyHash: 9, Instances: []EndpointInstance{
@@ -42,7 +42,7 @@ var (
 	testMoved = CellEndpoint{KeyHash: 9, Instances: []EndpointInstance{
 		{Slot: 0, Digest: 1, State: EndpointReady, Pod: netip.MustParseAddr("10.1.2.3"), DataOn: 0xc3},
 		{Slot: 1, Digest: 1, State: EndpointBackoff, Reason: "killed", DataOn: 0xc4}}}
-	testDenial = CellDenial{9, 7, "no host paths"}
+	testDenial = CellDenial{9, 7, "no host paths", 0}
 )
 
 // The encodings are fixed because different versions exchange them.
@@ -221,7 +221,7 @@ func TestValuesFitTheirRegister(t *testing.T) {
 		len(got.Instances[0].Ports) != EndpointPortsMax {
 		t.Fatalf("endpoint of %d bytes, %d instances, %v", len(value), len(got.Instances), err)
 	}
-	value = AppendCellDenial(nil, CellDenial{1, 2, strings.Repeat("é", 300)})
+	value = AppendCellDenial(nil, CellDenial{1, 2, strings.Repeat("é", 300), 0})
 	if got, err := ParseCellDenial(value); err != nil || got.Reason != strings.Repeat("?", 200) {
 		t.Fatalf("denial %+v, %v", got, err)
 	}
