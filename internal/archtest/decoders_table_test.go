@@ -2,6 +2,8 @@ package archtest
 
 // fuzzed says which decoders a fuzz target of the same package holds: package, target, decoders.
 var fuzzed = map[string]map[string]string{
+	"bpfd/policy": {"FuzzParse": "Parse"},
+	"bpfd/tunnel": {"FuzzWorkerReply": "parseReply"},
 	"internal/cli": {
 		"FuzzReadBounded": "readBounded",
 		"FuzzUnderstand":  "understand",
@@ -97,7 +99,9 @@ var fuzzed = map[string]map[string]string{
 		"FuzzParseVerbs": "ParseVerbs ParseNATKind",
 	},
 	"meshd/state": {
+		"FuzzCellNetwork":  "ParseCellNetwork",
 		"FuzzKeys":         "SplitVIP splitAddress SplitEndpoint SplitDeny splitCell",
+"FuzzAssignments": "ParseAssignments",
 		"FuzzParseVerdict": "ParseVerdict ParseMarks",
 		"FuzzSmallValues":  "ParseLoad ParsePast",
 		"FuzzSplitKeys":    "SplitGateway SplitRollout splitRollout SplitDrain",
@@ -119,7 +123,7 @@ var fuzzed = map[string]map[string]string{
 		"FuzzAntiEntropy": "ParseBegin ParseVector NextMerkleReq ParseMerkleResp NextExtension",
 		"FuzzDelta":       "ParseDelta ParseDeltaAck",
 		"FuzzHeader":      "ParseHeader Versions.ParseHeader",
-		"FuzzParseCellID": "ParseEmpty ParseCellID DecodeCellID",
+		"FuzzParseCellID": "ParseCellID DecodeCellID",
 		"FuzzParseRelay":  "ParseRelay",
 		"FuzzProbe":       "ParseContact parseObserved ParsePing ParseFindNode ParseNodes ParsePingReq ParsePingReqAck",
 		"FuzzState":       "NextStateRecord NextEntry",

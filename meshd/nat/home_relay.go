@@ -16,12 +16,8 @@ const (
 	homeRelaySilence = 3 * time.Second
 	homeRelayRepeat  = 500 * time.Millisecond
 	homeRelayLost    = 5500 * time.Millisecond
-	// homeRelaysInterval is how often the relays are checked. betterAfter is the delay before switching to a faster
-	// one.
+	// homeRelaysInterval is how often the relays are checked.
 	homeRelaysInterval = time.Second
-	betterAfter        = time.Minute
-	// betterGain is the minimum RTT saving for a switch, which must also halve the RTT.
-	betterGain = 5 * time.Millisecond
 	// spareAfter is how long a failed relay is skipped.
 	spareAfter = time.Minute
 	sparesMax  = 256
@@ -80,7 +76,7 @@ func (t *Traversal) tryHomeRelay(now clock.Instant, silent int) {
 		t.spare(now, m.ID)
 	}
 	t.trial = 0
-	if silent == 0 && len(t.homeRelays) == state.HomesMax {
+	if silent == 0 && len(t.homeRelays) == state.HomeRelaysMax {
 		return
 	}
 	best := t.bestHomeRelay(now)
@@ -115,7 +111,7 @@ func (t *Traversal) spare(now clock.Instant, id wire.CellID) {
 // adopt makes m a home relay, replacing a lost one if any.
 func (t *Traversal) adopt(now clock.Instant, m *overlay.Member) {
 	t.trial = 0
-	if len(t.homeRelays) < state.HomesMax {
+	if len(t.homeRelays) < state.HomeRelaysMax {
 		t.homeRelays = append(t.homeRelays, m.ID)
 		t.changed = true
 		return

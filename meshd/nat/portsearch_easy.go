@@ -38,7 +38,7 @@ func (t *Traversal) taken(address netip.Addr) (taken bool) {
 func (t *Traversal) joinSearch(now clock.Instant, coordinator *overlay.Member, request wire.PunchReq) {
 	m := t.options.Members.Get(request.Target.ID)
 	if m == nil || !m.InService() || m.Reach != wire.ReachRelayed || !t.searchable(m) || coordinator.ID == m.ID ||
-		coordinator.Reach != wire.ReachPublic || !t.isHomeRelay(coordinator.ID) && !m.HasHome(coordinator.ID) ||
+		coordinator.Reach != wire.ReachPublic || !t.isHomeRelay(coordinator.ID) && !m.HasHomeRelay(coordinator.ID) ||
 		!t.searchableAt(m.ID, request.Target.Address) || t.taken(request.Target.Address.Addr()) {
 		t.stats.Refused++
 		return
@@ -55,7 +55,7 @@ func (t *Traversal) joinSearch(now clock.Instant, coordinator *overlay.Member, r
 	switch {
 	case again && s.rendezvous == request.Rendezvous:
 		s.next = now.Add(beginWait)
-	case s != nil && !again || t.probes.left(now) < probesMin:
+	case s != nil && !again || !t.probes.Has(int64(now), probesRate, probesMin):
 		answer = wire.PunchSearchBusy
 	default:
 		t.search = &search{id: m.ID, rendezvous: request.Rendezvous, address: request.Target.Address,
@@ -75,7 +75,7 @@ func (t *Traversal) joinSearch(now clock.Instant, coordinator *overlay.Member, r
 
 // continueEasy probes random ports.
 func (t *Traversal) continueEasy(now clock.Instant, s *search, p *Path, m *overlay.Member) {
-	if !s.begun || s.sent >= probesMax || s.until.Reached(now) || t.probes.left(now) < probesAtOnce {
+	if !s.begun || s.sent >= probesMax || s.until.Reached(now) || !t.probes.Has(int64(now), probesRate, probesAtOnce) {
 		t.endSearch(now)
 		return
 	}
@@ -90,7 +90,7 @@ func (t *Traversal) continueEasy(now clock.Instant, s *search, p *Path, m *overl
 	}
 	s.sent += probesAtOnce
 	t.stats.Probes += probesAtOnce
-	t.probes.spend(now, probesAtOnce)
+	t.probes.Spend(int64(now), probesRate, probesAtOnce)
 	s.next = now.Add(probeInterval*3/4 + time.Duration(t.options.Random.Int64N(int64(probeInterval/2))))
 	if s.sent >= probesMax {
 		s.next = now.Add(settleTime) // the last probe may have hit
@@ -127,7 +127,7 @@ func (t *Traversal) searchHit(now clock.Instant, m *overlay.Member, from netip.A
 	s.next = max(s.next, now.Add(hitDelay))
 	t.options.Recheck(m.ID, from)
 	const size = wire.HeaderSize + wire.PunchSynSize + wire.TrailerSize
-	if t.options.Guard.AllowSend(now, from, size) {
+	if t.options.AmplificationLimiter.AllowSend(now, from, size) {
 		t.options.SendTo(m.ID, from, wire.TypePunchSyn, t.options.Nonce(), wire.AppendPunchSyn(t.payload[:0], rendezvous))
 	}
 	return true

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"time"
 
+	"colloid.net/internal/ratelimit"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/overlay"
 	"colloid.net/meshd/state"
@@ -14,11 +15,11 @@ import (
 
 // Options configures a Traversal.
 type Options struct {
-	Self    wire.CellID
-	Random  *rand.Rand
-	Members *overlay.Members
-	Guard   *overlay.Guard
-	Own     []state.Candidate // addresses of this cell's own interfaces, best first
+	Self                 wire.CellID
+	Random               *rand.Rand
+	Members              *overlay.Members
+	AmplificationLimiter *overlay.AmplificationLimiter
+	Own                  []state.Candidate // addresses of this cell's own interfaces, best first
 	// Loopback accepts loopback addresses (tests, demo).
 	Loopback bool
 	// Known are addresses that this cell may have talked to shortly before it started.
@@ -89,8 +90,8 @@ type Traversal struct {
 	search    *search // current port search, or nil
 	searchDue clock.Instant
 	kept      []keptSocket
-	asks      budget // port searches started
-	probes    budget // probes sent to random ports
+	asks      ratelimit.Bucket // port searches started
+	probes    ratelimit.Bucket // probes sent to random ports
 
 	next    clock.Instant
 	payload [wire.PunchReqSize]byte
@@ -115,11 +116,8 @@ func New(options Options) *Traversal {
 		options:    options,
 		contacted:  make(map[netip.Addr]clock.Instant),
 		paths:      make(map[wire.CellID]*Path),
-		homeRelays: make([]wire.CellID, 0, state.HomesMax),
+		homeRelays: make([]wire.CellID, 0, state.HomeRelaysMax),
 		spares:     make(map[wire.CellID]clock.Instant),
-
-		asks:   budget{interval: time.Hour / searchesPerHour, burst: searchesBurst},
-		probes: budget{interval: time.Hour / probesPerHour, burst: probesBurst},
 
 		punchLimit:     Limiter{perSecond: punchesPerSecond, burst: punchesBurst},
 		introduceLimit: Limiter{perSecond: punchesPerSecond, burst: punchesBurst},
@@ -173,7 +171,7 @@ func (t *Traversal) SetOwn(now clock.Instant, own []state.Candidate) {
 }
 
 // HomeRelays returns this cell's home relays, best first. The caller must not modify the slice.
-func (t *Traversal) Homes() []wire.CellID {
+func (t *Traversal) HomeRelays() []wire.CellID {
 	if !t.Restricted() {
 		return nil
 	}

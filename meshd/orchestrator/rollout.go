@@ -196,8 +196,8 @@ func (r *rolloutState) condemn(view *workloadView, actual *reconcile.Actual, rea
 		reason += fmt.Sprintf(": exit code %d", actual.ExitCode)
 	}
 	r.o.host.Log(controller.LevelWarning, "update of "+view.key+" has failed here: "+reason)
-	r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict),
-		state.AppendVerdict(nil, state.Verdict{Dots: view.dots, Digest: view.wantedDigest, Cell: r.o.self, Reason: reason}))
+	r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutFailed),
+		state.AppendRolloutFailure(nil, state.Verdict{Dots: view.dots, Digest: view.wantedDigest, Cell: r.o.self, Reason: reason}))
 }
 
 // withdraw retracts this cell's rollout failure once its instance is stable again.
@@ -210,7 +210,7 @@ func (r *rolloutState) withdraw(view *workloadView, a *attempt) {
 		return
 	}
 	a.restarts = a.lastReady
-	r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict), nil)
+	r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutFailed), nil)
 }
 
 // prove records a spec as good once all replicas have been ready for long enough. The cell with rank 0 does this; if
@@ -251,7 +251,7 @@ func (r *rolloutState) prove(view *workloadView) {
 	}
 	r.o.host.Publish(state.RolloutKey(name, state.RolloutGood), view.raw)
 	if rollout != nil && len(rollout.verdicts) > 0 {
-		r.o.host.Publish(state.RolloutKey(name, state.RolloutVerdict), nil)
+		r.o.host.Publish(state.RolloutKey(name, state.RolloutFailed), nil)
 	}
 }
 
@@ -267,7 +267,7 @@ func (r *rolloutState) judgePlacement(view *workloadView) {
 		return c.cell == o.self && c.ready() && !c.current && !o.plan.Runs(view.hash, c.cell, c.Slot)
 	}) {
 		if v := view.verdict; v != nil && unplaced == 0 && strings.HasPrefix(v.Reason, unplaceable) {
-			o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutVerdict), nil)
+			o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutFailed), nil)
 		}
 		return
 	}

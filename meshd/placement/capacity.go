@@ -6,10 +6,10 @@ import (
 	"colloid.net/meshd/state"
 )
 
-// unlimited is a capacity nobody can use up: ReplicasMax replicas of the largest request stay below.
+// unlimited exceeds ReplicasMax replicas of the largest request.
 const unlimited = int64(1) << 62
 
-// room is what is left of a cell during one fill. Signed and wide, so that sums cannot wrap.
+// room is a cell's remaining capacity during a fill. The fields are int64 so that sums cannot overflow.
 type room struct {
 	processor, memory, disk, instances int64
 	ports                              []uint32 // taken, as in state.Resources
@@ -61,13 +61,13 @@ func (r *request) covers(other *request) bool {
 	return r.processor >= other.processor && r.memory >= other.memory && r.disk >= other.disk
 }
 
-// lacks says what of the request does not fit, ports last.
+// lacks returns the first resource that is short, checking ports last.
 func (r *room) lacks(q *request) blocker {
 	switch {
 	case max(r.instances, 0) < int64(q.instances):
 		return blockInstances
 	case max(r.processor, 0) < int64(q.processor):
-		return blockProcessor
+		return blockCPU
 	case max(r.memory, 0) < int64(q.memory):
 		return blockMemory
 	case max(r.disk, 0) < int64(q.disk):

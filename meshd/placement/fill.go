@@ -35,7 +35,7 @@ func (p *Planner) placeDemand(plan *Plan, i int32) {
 	p.assignRanks(d, plan.replicas[start:])
 	plan.spans[i] = span{int32(start), int32(len(plan.replicas))}
 	if d.fetches && len(plan.replicas)-start == d.replicas {
-		p.findStandbys(plan, d, i)
+		p.findFailoverCandidates(plan, d, i)
 	}
 	if missing := d.replicas - (len(plan.replicas) - start); missing > 0 {
 		plan.shortfalls = append(plan.shortfalls, p.shortfallOf(d, i, missing))

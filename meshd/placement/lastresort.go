@@ -9,14 +9,14 @@ import (
 // this order: no preemption, no recent failure, few replicas on the cell, an existing instance, and the score.
 // The index is 0 unless the workload is stateful.
 func (p *Planner) placeLastResort(plan *Plan, d *demand, index uint16) bool {
-	if len(p.heldBack)+len(d.w.Failed)+len(d.holds) == 0 && p.lowest >= d.priority {
+	if len(p.damped)+len(d.w.Failed)+len(d.holds) == 0 && p.lowest >= d.priority {
 		return false
 	}
 	var best ranked
 	var bestCost []int
 	var bestSlot uint16
 	for _, n := range p.order {
-		if b := p.blockerOf(d, n); b != blockNothing && b < blockProcessor {
+		if b := p.blockerOf(d, n); b != blockNothing && b < blockCPU {
 			continue
 		}
 		id, slot := p.cellOf(n), index

@@ -101,7 +101,7 @@ func TestPlannerEqualsOracle(t *testing.T) {
 		for range rapid.IntRange(1, 8).Draw(t, "rounds") {
 			plan := p.Compute(w.cells, w.workloads)
 			truth := askOracle(w.cells, w.workloads)
-			if d := cmp.Or(planDifference(plan, w, truth.plan), standbyDifference(plan, w, truth.standbys)); d != "" {
+			if d := cmp.Or(planDifference(plan, w, truth.plan), failoverDifference(plan, w, truth.failoverCandidates)); d != "" {
 				t.Fatal(d)
 			}
 			checkRankings(t, p)
@@ -174,8 +174,8 @@ func TestExplainAgreesWithThePlan(t *testing.T) {
 				if line.Placed != holds || line.Verdict == "" || j > 0 && lines[j-1].Score < line.Score {
 					t.Fatalf("key %d: %+v, holds %t", key, line, holds)
 				}
-				if _, standsBy := plan.StandsBy(key, line.Cell); line.StandsBy != standsBy {
-					t.Fatalf("key %d: %+v, stands by %t", key, line, standsBy)
+				if _, standsBy := plan.IsFailoverCandidate(key, line.Cell); line.IsFailoverCandidate != standsBy {
+					t.Fatalf("key %d: %+v, failover candidate %t", key, line, standsBy)
 				}
 			}
 		}

@@ -9,8 +9,7 @@ import (
 // ReplicasMax bounds the replicas of one plan, so that no mistake in a specification exhausts memory.
 const ReplicasMax = 1 << 20
 
-// Cell is a member of the healthy set H with what it offers. All of it comes from the replicated
-// store, never from a routing table (F73).
+// Cell is a cell that is eligible for placement. All fields come from the replicated store.
 type Cell struct {
 	ID       wire.CellID
 	Flags    uint32      // state.Flag*: runtimes, degraded
@@ -20,8 +19,8 @@ type Cell struct {
 	// NoNew marks a cell that is leaving, drained or cordoned. It receives only replicas anchored to it.
 	NoNew bool
 	// HeldBack marks an unreliable cell. It receives only replicas that fit nowhere else.
-	HeldBack bool
-	// Drained says why: an operator wants the cell empty. It is for texts only.
+	Damped bool
+	// Drained is set if NoNew is due to a drain. It only affects messages.
 	Drained bool
 }
 
@@ -34,11 +33,11 @@ type Workload struct {
 	// Encoded is the stored form of Spec. Placement only carries it to reconcile.
 	Encoded []byte
 	Digest  uint64 // workload.InstanceDigest of Spec
-	// Denied lists the cells whose host refused this digest (decision D2).
+	// Denied lists the cells whose host refused this digest.
 	Denied []wire.CellID
-	// DenialReasons has the sentence of each host in Denied, for Explain; it may be shorter.
+	// DenialReasons is parallel to Denied, for Explain. It may be shorter.
 	DenialReasons []string
-	// Anchors names, per index of a stateful workload, the cell that owns its volume; 0 = none (F79).
+	// Anchors names, per index of a stateful workload, the cell that owns its volume; 0 = none.
 	Anchors []wire.CellID
 	// Group is shared by stateful workloads whose slots must be on the same cells. It is empty otherwise.
 	Group string
@@ -79,9 +78,9 @@ type Ranked struct {
 	Cell   wire.CellID
 	Score  uint64
 	Placed bool
-	// StandsBy says that a replica would come to the cell if one that has one died (Plan.StandsBy).
-	StandsBy bool
-	Verdict  string // one sentence, lower case
+	// IsFailoverCandidate is set if the cell is a failover candidate.
+	IsFailoverCandidate bool
+	Verdict             string // one sentence, lower case
 }
 
 // Anchor returns the cell to which a slot is pinned, or 0.

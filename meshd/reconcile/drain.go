@@ -7,8 +7,8 @@ import (
 	"colloid.net/meshd/placement"
 )
 
-// Linger is how long an instance that serves is announced as draining before it is stopped. A change of an
-// endpoint reaches every cell in about a second, so whoever sends requests has turned to others by then (F75).
+// Linger is how long a serving instance is published as draining before it is stopped. Endpoint changes reach every
+// cell in about a second, so clients have moved on by then.
 const Linger = 2 * time.Second
 
 // Draining reports whether the last Run decided that an instance leaves service: its endpoint must not be
@@ -18,11 +18,10 @@ func (r *Reconciler) Draining(id InstanceID) bool {
 	return ok
 }
 
-// DrainingChanged lists the instances whose Draining is another than before the last Run, sorted. It is valid
-// until the next Run.
+// DrainingChanged returns the sorted instances whose Draining changed in the last Run. It is valid until the next Run.
 func (r *Reconciler) DrainingChanged() []InstanceID { return r.drainingChanged }
 
-// retireServing ends an instance for which there are others to serve: it lingers first.
+// retireServing stops an instance that has replacements, after Linger if it is serving.
 func (r *run) retireServing(w *placement.Workload, instance *Actual) {
 	if instance.State != Ready {
 		r.stop(w, instance)
@@ -51,23 +50,22 @@ func (r *Reconciler) endDraining() {
 	slices.SortFunc(r.drainingChanged, func(a, b InstanceID) int { return a.Compare(b) })
 }
 
-// fits reports whether this cell has room for one more instance beside all that are here, by what was asked
-// for. Figures that are 0 set no limit (F72).
+// fits reports whether another instance's requests fit on this cell. A capacity of 0 is unlimited.
 func (r *run) fits(w *placement.Workload) bool { return r.fitsWithout(w, nil) }
 
 // fitsWithout is fits as if some instances had gone already.
 func (r *run) fitsWithout(w *placement.Workload, gone []*Actual) bool {
-	processor, memory, count := r.startingCPU+uint64(w.Spec.CPUMillicores), r.startingMemory+uint64(w.Spec.MemoryMiB),
+	cpu, memory, count := r.startingCPU+uint64(w.Spec.CPUMillicores), r.startingMemory+uint64(w.Spec.MemoryMiB),
 		r.startingCount+1
 	for _, instance := range r.actual {
 		if instance.State != Denied && !slices.Contains(gone, instance) {
-			processor += uint64(instance.CPUMillicores)
+			cpu += uint64(instance.CPUMillicores)
 			memory += uint64(instance.MemoryMiB)
 			count++
 		}
 	}
 	limit := &r.Capacity
-	return (limit.CPUMillicores == 0 || w.Spec.CPUMillicores == 0 || processor <= uint64(limit.CPUMillicores)) &&
+	return (limit.CPUMillicores == 0 || w.Spec.CPUMillicores == 0 || cpu <= uint64(limit.CPUMillicores)) &&
 		(limit.MemoryMiB == 0 || w.Spec.MemoryMiB == 0 || memory <= uint64(limit.MemoryMiB)) &&
 		(limit.InstancesMax == 0 || count <= uint64(limit.InstancesMax))
 }

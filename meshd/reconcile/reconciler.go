@@ -10,7 +10,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Timing (SPEC-REVIEW Part 1 section 5.4, F69, F75, F131).
+// Reconciliation timing.
 const (
 	// SettleQuiet is how long an edited workload must stay unchanged before its instances are replaced or stopped.
 	SettleQuiet = time.Second
@@ -18,7 +18,7 @@ const (
 	SettleMax = 5 * time.Second
 	// RepeatInterval is the time between two requests for the same action.
 	RepeatInterval = 2 * time.Second
-	// GraceDefault is the stop grace of a specification that says nothing.
+	// GraceDefault is the default stop grace period.
 	GraceDefault = 10 * time.Second
 )
 
@@ -43,7 +43,7 @@ type Reconciler struct {
 	stops  []Action
 	starts []startRequest
 	ready  []startRequest // starts for which there is room
-	// Instances to be prepared: for updates, and of what this cell stands by for.
+	// Pending prefetches, for updates and for failover.
 	updates, standbys []Action
 	again             []Action // starts of instances that exist and lack their environment
 	yields            []yield
@@ -110,8 +110,7 @@ func (r *Reconciler) Deadline() clock.Instant {
 	return r.due
 }
 
-// Unsent takes back the note that an action was asked for, because the helper's ring was full: the
-// next Run asks again.
+// Unsent marks an action as not delivered, so that the next Run repeats it.
 func (r *Reconciler) Unsent(action Action) {
 	if p := r.preparations[action.ID]; p != nil && action.Kind == Prepare {
 		p.asked = 0
@@ -124,8 +123,8 @@ func (r *Reconciler) Unsent(action Action) {
 	delete(r.asked, actionID{action.Kind, action.ID})
 }
 
-// Run returns what the helper shall do: stops first, then starts by descending priority. The slice is
-// valid until the next Run.
+// Run returns the actions for runnerd: stops first, then starts by descending priority. The slice is valid until the
+// next Run.
 func (r *Reconciler) Run(now clock.Instant, in *Input) []Action {
 	r.due = clock.Never
 	r.expireEdits(now)

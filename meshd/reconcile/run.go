@@ -72,7 +72,7 @@ func (r *run) key(w *placement.Workload, instances []*Actual) {
 		}
 	}
 	if !wanted {
-		r.standBy(w, replicas, instances)
+		r.prefetchForFailover(w, replicas, instances)
 	}
 	for _, instance := range instances {
 		if !isWanted(replicas, r.Self, instance.ID.Slot) {
@@ -109,8 +109,7 @@ func inSlot(instances []*Actual, slot uint16) []*Actual {
 	return instances[start:end]
 }
 
-// stopAll ends the instances of a workload that nobody wants any more, at once: there is nothing to
-// wait for.
+// stopAll immediately stops the instances of a deleted or scaled-to-zero workload.
 func (r *run) stopAll(w *placement.Workload, instances []*Actual) {
 	if r.settling(instances[0].ID.KeyHash) {
 		r.going = append(r.going, instances...)
@@ -162,8 +161,7 @@ func (r *run) slot(w *placement.Workload, replicas []placement.Replica, mine *pl
 	}
 }
 
-// handOver asks again for the start of an instance whose helper lacks its environment: helpers keep it in
-// memory only (F83).
+// handOver repeats the start of an instance whose environment runnerd has lost, since it is kept only in memory.
 func (r *run) handOver(w *placement.Workload, instance *Actual) {
 	if instance.NeedsEnvironment && !slices.Contains(r.going, instance) && (instance.ID.Digest != w.Digest || r.startable(w)) {
 		r.again = append(r.again, Action{Kind: Start, ID: instance.ID, Key: w.Key, Spec: instance.Spec})
@@ -174,7 +172,7 @@ func (r *run) handOver(w *placement.Workload, instance *Actual) {
 // not worth keeping.
 func (r *run) retire(w *placement.Workload, instances []*Actual, current int) {
 	if instances[current].State == Stopping {
-		// It was told to stop before it was wanted again; it is started anew when it is gone.
+		// It was told to stop before it was wanted again; it is started again when it is gone.
 		r.going = append(r.going, instances[current])
 		return
 	}
@@ -188,7 +186,7 @@ func (r *run) retire(w *placement.Workload, instances []*Actual, current int) {
 	}
 }
 
-// update replaces the instances of older digests in a slot when the order of ranks allows it (F75).
+// update replaces the instances of older digests in a slot when the order of ranks allows it.
 func (r *run) update(w *placement.Workload, replicas []placement.Replica, mine *placement.Replica,
 	instances []*Actual) {
 	serves := slices.ContainsFunc(instances, func(a *Actual) bool { return a.State == Ready })
@@ -204,6 +202,7 @@ func (r *run) update(w *placement.Workload, replicas []placement.Replica, mine *
 		r.start(w, mine.Slot)
 		return
 	}
+r.keepAsItIs(InstanceID{w.KeyHash, mine.Slot, w.Digest}) // until the old instance is gone
 	if serves && !r.prepared(w, mine.Slot) {
 		return
 	}
@@ -212,10 +211,10 @@ func (r *run) update(w *placement.Workload, replicas []placement.Replica, mine *
 	}
 }
 
-// halted reports a rollout that has failed: what still serves is not replaced by what does not.
+// halted reports whether the rollout has failed, in which case serving instances are not replaced.
 func (r *run) halted(keyHash uint64) bool { return r.Halted != nil && r.Halted(keyHash) }
 
-// startable reports whether all that an instance needs besides its specification is here (F83).
+// startable reports whether the workload's environment is available.
 func (r *run) startable(w *placement.Workload) bool { return r.Startable == nil || r.Startable(w) }
 
 // startsFirst reports whether two instances of the workload can live on one cell for a while.
@@ -269,7 +268,7 @@ func (r *run) start(w *placement.Workload, slot uint16) {
 	r.starts = append(r.starts, startRequest{w, slot})
 }
 
-// stop asks for the end of an instance unless it is on its way already.
+// stop stops an instance unless it is already stopping.
 func (r *run) stop(w *placement.Workload, instance *Actual) {
 	r.going = append(r.going, instance)
 	if instance.State == Stopping {
@@ -285,8 +284,8 @@ func (r *run) stop(w *placement.Workload, instance *Actual) {
 	r.stops = append(r.stops, Action{Kind: Stop, ID: instance.ID, Key: instance.Key, Grace: grace})
 }
 
-// emit turns the decisions into actions, leaving out what was asked for less than RepeatInterval ago
-// (F131) and starts whose host ports are still held by an instance that leaves.
+// emit converts decisions into actions. It omits those sent within RepeatInterval, and starts whose host ports are
+// still in use.
 func (r *run) emit() {
 	slices.SortFunc(r.starts, func(a, b startRequest) int {
 		return cmp.Or(cmp.Compare(b.workload.Spec.Priority, a.workload.Spec.Priority),

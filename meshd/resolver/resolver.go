@@ -17,9 +17,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/net/dns/dnsmessage"
-
+	"colloid.net/internal/ratelimit"
 	"colloid.net/meshd/names"
+	"golang.org/x/net/dns/dnsmessage"
 )
 
 // Bounds.
@@ -31,6 +31,7 @@ const (
 	sourcesMax       = 2048
 	streamIdle       = 5 * time.Second
 	forwardTimeout   = 2 * time.Second
+	clientTimeout    = 3 * time.Second
 	upstreamsMax     = 3
 )
 
@@ -54,7 +55,7 @@ type Server struct {
 	open    map[io.Closer]struct{}
 	streams map[netip.Addr]int
 	total   int
-	budgets map[netip.Addr]*budget
+	budgets map[netip.Addr]*ratelimit.Bucket
 }
 
 // New makes a server without sockets.
@@ -63,7 +64,7 @@ func New(options Options) *Server {
 		options.Upstreams = (&upstreams{path: "/etc/resolv.conf"}).list
 	}
 	return &Server{options: options, forwards: make(chan struct{}, ForwardsMax), open: map[io.Closer]struct{}{},
-		streams: map[netip.Addr]int{}, budgets: map[netip.Addr]*budget{}}
+		streams: map[netip.Addr]int{}, budgets: map[netip.Addr]*ratelimit.Bucket{}}
 }
 
 // Serve starts serving on a UDP socket or, if stream is set, a TCP listener. It takes ownership of file.
@@ -132,11 +133,8 @@ func (s *Server) serves(a netip.Addr) bool {
 	return false
 }
 
-// budget is a token bucket.
-type budget struct {
-	tokens float64
-	filled time.Time
-}
+// epoch is the origin of the rate limits' clock.
+var epoch = time.Now()
 
 func (s *Server) spend(a netip.Addr) bool {
 	now := time.Now()
@@ -147,16 +145,10 @@ func (s *Server) spend(a netip.Addr) bool {
 		if len(s.budgets) >= sourcesMax {
 			clear(s.budgets)
 		}
-		b = &budget{2 * QueriesPerSecond, now}
+		b = new(ratelimit.Bucket)
 		s.budgets[a] = b
 	}
-	b.tokens = min(2*QueriesPerSecond, b.tokens+now.Sub(b.filled).Seconds()*QueriesPerSecond)
-	b.filled = now
-	if b.tokens < 1 {
-		return false
-	}
-	b.tokens--
-	return true
+	return b.Take(int64(now.Sub(epoch)), ratelimit.PerSecond(QueriesPerSecond, 2*QueriesPerSecond), 1)
 }
 
 func (s *Server) datagrams(conn *net.UDPConn) {
@@ -172,20 +164,35 @@ func (s *Server) datagrams(conn *net.UDPConn) {
 			time.Sleep(10 * time.Millisecond) // a delayed error for an earlier datagram
 			continue
 		}
-		if a := from.Addr().Unmap(); !s.serves(a) || !s.spend(a) {
+		a := from.Addr().Unmap()
+		if !s.serves(a) || !s.spend(a) {
 			continue
 		}
-		answer, outcome := names.Respond(s.options.Table(), buffer[:n], false, s.turn.Add(1), response[:0])
+		answer, outcome := names.Respond(s.options.Table().For(a), buffer[:n], false, s.turn.Add(1), response[:0])
 		switch outcome {
 		case names.Answer:
 			_, _ = conn.WriteToUDPAddrPort(answer, from)
-		case names.Forward:
+		case names.Forward, names.Retry:
 			query := append([]byte(nil), buffer[:n]...)
 			s.forward(func() {
-				if answer := s.ask(query, false); answer != nil {
+				answer, outcome := s.respond(a, query, false)
+				if outcome == names.Forward {
+					answer = s.ask(query, false)
+				}
+				if answer != nil {
 					_, _ = conn.WriteToUDPAddrPort(answer, from)
 				}
 			})
+		}
+	}
+}
+
+// respond waits for the table to list the client: a container's first query can overtake runnerd's report of its start.
+func (s *Server) respond(client netip.Addr, query []byte, stream bool) ([]byte, names.Outcome) {
+	for deadline := time.Now().Add(clientTimeout); ; time.Sleep(20 * time.Millisecond) {
+		answer, outcome := names.Respond(s.options.Table().For(client), query, stream, s.turn.Add(1), nil)
+		if outcome != names.Retry || time.Now().After(deadline) {
+			return answer, outcome
 		}
 	}
 }
@@ -266,7 +273,7 @@ func (s *Server) stream(conn net.Conn, from netip.Addr) {
 		if err != nil || !s.spend(from) {
 			return
 		}
-		answer, outcome := names.Respond(s.options.Table(), query[:n], true, s.turn.Add(1), nil)
+		answer, outcome := s.respond(from, query[:n], true)
 		if outcome == names.Forward {
 			select {
 			case s.forwards <- struct{}{}:

@@ -59,7 +59,7 @@ func NewOpener(k Key, sendersMax int) *Opener {
 		panic(fmt.Sprintf("seal: table for %d senders", sendersMax))
 	}
 	return &Opener{
-		versions:   wire.Spoken,
+		versions:   wire.Supported,
 		current:    k,
 		keys:       [2]*senderKeys{newSenderKeys(k), nil},
 		generation: [2]uint32{1, 0},
@@ -72,7 +72,7 @@ func NewOpener(k Key, sendersMax int) *Opener {
 }
 
 // SetVersions sets the accepted protocol versions. The default is wire.Supported.
-func (o *Opener) Speak(versions wire.Versions) { o.versions = versions }
+func (o *Opener) SetVersions(versions wire.Versions) { o.versions = versions }
 
 // Rekey makes k the current key but still accepts the previous one, for datagrams in flight and cells that have not
 // switched. Replay windows are preserved. With two keys, Open costs an extra copy. Rekeying to the current key does
@@ -85,21 +85,6 @@ func (o *Opener) Rekey(k Key) {
 	o.keys[1], o.generation[1] = o.keys[0], o.generation[0]
 	o.keys[0] = newSenderKeys(k)
 	o.generation[0]++
-}
-
-// RefuseBefore rejects a sender's datagrams from before the given incarnation. The cell calls it from persisted state,
-// since replay windows do not survive a restart. A sender with no window counts as evicted; see NewOpener.
-func (o *Opener) RefuseBefore(id wire.CellID, incarnation uint32) {
-	if incarnation == 0 || incarnation > incarnationMax {
-		return
-	}
-	counter := uint64(incarnation)<<wire.CounterBits - 1
-	if at, ok := o.index[id]; ok {
-		row := &o.senders[at]
-		row.replay.floor = max(row.replay.floor, counter)
-		return
-	}
-	o.rememberFloor(id, counter)
 }
 
 // Newest returns the incarnation of the newest datagram of a sender that was opened, 0 if none is remembered.

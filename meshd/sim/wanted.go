@@ -15,7 +15,7 @@ import (
 	"colloid.net/workload"
 )
 
-// wanted is one workload as the operators left it.
+// wanted is a workload's final desired state.
 type wanted struct {
 	key       string
 	hash      uint64
@@ -27,8 +27,8 @@ type wanted struct {
 	frozen    bool
 }
 
-// wanted lists all workloads that have a value, in the order in which they are served (F72): the greater priority
-// first, then the smaller hash.
+// wanted lists all workloads that have a value, in the order in which they are served: the greater priority first, then
+// the smaller hash.
 func (n *Node) wanted() (list []wanted) {
 	store := n.cell.Store()
 	store.Walk("", func(r crdt.Register) bool {
@@ -74,9 +74,8 @@ func goodOf(store *crdt.Store, key string, spec *workload.Spec) *workload.Spec {
 	return good
 }
 
-// placed reports what keeps the running instances from being exactly the wanted ones. It asks nothing of the plans
-// of cells: every instance must be on a machine that may run it and has room, and a replica may be missing only
-// where no machine could take it beside what is served before it (F72, F78).
+// placed returns an error unless exactly the desired instances run. It does not consult the cells' plans: each instance
+// must be on an eligible machine with capacity, and a replica may be missing only if no machine could take it.
 func (w *World) placed() error {
 	list := w.nodes[0].wanted()
 	frozen, known := false, make(map[string]*wanted)
@@ -87,7 +86,7 @@ func (w *World) placed() error {
 	for _, n := range w.nodes {
 		for _, i := range n.host.sorted() {
 			if one := known[i.key]; one == nil || !one.frozen && i.id.KeyHash != one.hash {
-				return fmt.Errorf("n%d runs %s, which nobody wants", n.Index, i.key)
+				return fmt.Errorf("n%d runs %s, which is not desired", n.Index, i.key)
 			}
 		}
 	}
@@ -104,11 +103,11 @@ func (w *World) placed() error {
 // readRollout applies the recorded rollout failure and completions.
 func (a *wanted) readRollout(store *crdt.Store) {
 	name := state.WorkloadName(a.key)
-	if register, found := store.Get([]byte(state.RolloutKey(name, state.RolloutVerdict))); found {
+	if register, found := store.Get([]byte(state.RolloutKey(name, state.RolloutFailed))); found {
 		for raw := register.Entries(); len(raw) > 0; {
 			var value []byte
 			_, value, raw, _ = wire.NextEntry(raw)
-			verdict, _ := state.ParseVerdict(value)
+			verdict, _ := state.ParseRolloutFailure(value)
 			a.stalled = a.stalled || verdict.Dots == a.dots
 		}
 	}
@@ -223,7 +222,7 @@ func (n *Node) ownsMissingSlot(one *wanted) bool {
 	return false
 }
 
-// room reports what of a request does not fit beside the instances that count.
+// room returns an error if spec does not fit beside the counted instances.
 func (n *Node) room(spec *workload.Spec, counts func(*instance) bool) error {
 	limit := n.machine.capacity()
 	var used [4]uint64
@@ -261,7 +260,7 @@ func (n *Node) room(spec *workload.Spec, counts func(*instance) bool) error {
 	return nil
 }
 
-// uncordonAll is an operator who ends all wishes that cells be empty, again and again until none is left in calm.
+// uncordonAll cancels all drains, retrying until none is left.
 func (w *World) uncordonAll() {
 	const often, calls = 5 * time.Second, 60
 	var look func(left int)
@@ -282,7 +281,7 @@ func (w *World) uncordonAll() {
 	look(calls)
 }
 
-// drains lists the cells that somebody wants empty, as a node knows it.
+// drains returns the cells that n knows to be drained.
 func drains(n *Node) (ids []wire.CellID) {
 	n.cell.Store().Walk(state.PrefixCell, func(r crdt.Register) bool {
 		if id, ok := state.SplitDrain(string(r.Name())); ok && !r.Absent() {
@@ -294,7 +293,7 @@ func drains(n *Node) (ids []wire.CellID) {
 	return ids
 }
 
-// uncordon takes the wish back that a cell be empty.
+// uncordon cancels a drain.
 func (w *World) uncordon(n *Node, id wire.CellID) {
 	for _, other := range w.nodes {
 		if other.ID() == id {

@@ -53,16 +53,6 @@ func TestUnknownVersionAndTypeAreToldApart(t *testing.T) {
 		if (err == ErrType || err == ErrVersion) && header.Type != Type(test.datagram[1]) {
 			t.Errorf("%s: header says type %d, so drops cannot be counted by type", test.name, header.Type)
 		}
-		switch err {
-		case nil:
-			if !LooksLike(test.datagram) {
-				t.Errorf("%s: LooksLike rejects a datagram that ParseHeader accepts", test.name)
-			}
-		case ErrShort, ErrLong, ErrVersion, ErrType:
-			if LooksLike(test.datagram) {
-				t.Errorf("%s: LooksLike accepts", test.name)
-			}
-		}
 	}
 }
 
@@ -75,7 +65,7 @@ func TestTypesOfTheTable(t *testing.T) {
 		if Type(i).Known() == (Type(i).String() == "UNKNOWN") {
 			t.Errorf("type %d: known %t, name %s", i, Type(i).Known(), Type(i))
 		}
-		// F155: exactly the message codes 0x10..0x22 without RELAY_OFFER and the anti-entropy ones.
+		// Exactly the message codes 0x10..0x22 without RELAY_OFFER and the anti-entropy ones.
 		relayable := Type(i).Known() && i >= 0x10 && i <= 0x22 && (i < 0x14 || i > 0x17)
 		if Type(i).Relayable() != relayable {
 			t.Errorf("type %s: relayable %t", Type(i), !relayable)
@@ -174,7 +164,7 @@ func TestStateRejects(t *testing.T) {
 		want    error
 	}{
 		{"good", good, nil},
-		{"no entries, only a context (F45)", raw(&none), nil},
+		{"no entries, only a context", raw(&none), nil},
 		{"empty message", nil, ErrLength},
 		{"entries swapped", raw(&swapped), ErrEntry},
 		{"two entries of one actor", raw(&double), ErrEntry},
@@ -386,9 +376,6 @@ func TestRestRejects(t *testing.T) {
 	}
 	if _, err := ParseGatewayClaim(make([]byte, 18)); err != ErrAddress {
 		t.Errorf("GW_CLAIM of no address: %v", err)
-	}
-	if ParseEmpty(nil) != nil || ParseEmpty([]byte{0}) != ErrLength {
-		t.Error("LEAVE takes no payload")
 	}
 }
 
