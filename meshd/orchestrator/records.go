@@ -39,7 +39,7 @@ func siblingsOf(r crdt.Register, found bool) (values [][]byte) {
 // viewRollout mirrors one rollout key and applies it to the workload of that name.
 func (r *rolloutState) viewRollout(key string) {
 	name, field, ok := state.SplitRollout(key)
-	if !ok || field == state.RolloutPast || field == state.RolloutMarks {
+	if !ok || field == state.RolloutRevisions || field == state.RolloutMarks {
 		return
 	}
 	view := r.o.views.rollouts[name]
@@ -71,10 +71,10 @@ func (v *rolloutView) set(field string, newest []byte, values [][]byte) {
 	kind, suffix, _ := strings.Cut(field, "-")
 	number, _ := strconv.ParseUint(suffix, 16, 64)
 	switch {
-	case field == state.RolloutVerdict:
+	case field == state.RolloutFailed:
 		v.verdicts = nil
 		for _, value := range values {
-			if verdict, err := state.ParseVerdict(value); err == nil {
+			if verdict, err := state.ParseRolloutFailure(value); err == nil {
 				v.verdicts = append(v.verdicts, verdict)
 			}
 		}

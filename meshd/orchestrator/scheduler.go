@@ -111,7 +111,7 @@ func (s *scheduler) gatherCells() {
 			s.cells = append(s.cells, placement.Cell{
 				ID: m.ID, Flags: m.Contact.Flags, Arch: m.Contact.Arch, Labels: m.Contact.Labels, Capacity: *m.Capacity,
 				NoNew: m.Closed, Drained: m.Drained,
-				HeldBack: !m.Closed && (!m.Eligible || s.suspect(m) || m.Contact.Flags&state.FlagUnsupervised != 0),
+				Damped: !m.Closed && (!m.Eligible || s.suspect(m) || m.Contact.Flags&state.FlagUnsupervised != 0),
 			})
 		}
 	}

@@ -49,7 +49,7 @@ func (p *Planner) cellsFor(d *demand, slot uint16, plan *Plan) []wire.CellID {
 			continue
 		}
 		tier := &tiers[0]
-		if cell.HeldBack || plan != nil && plan.hasOther(d.w.KeyHash, cell.ID, slot) {
+		if cell.Damped || plan != nil && plan.hasOther(d.w.KeyHash, cell.ID, slot) {
 			tier = &tiers[1]
 		}
 		*tier = append(*tier, ranked{p.Score(members[0].w.KeyHash, cell.ID, slot), n})

@@ -122,7 +122,7 @@ func (one *service) unnoticed(w *World, n *Node) (count int) {
 		one.losses = slices.DeleteFunc(one.losses, func(l loss) bool { return w.now-l.at > noticeWithin })
 	}
 	for _, l := range one.losses {
-		hidden := min(n.QuietFor(), l.node.QuietFor()) < calmFor || l.node.host.away || w.stormedWithin(calmFor)
+		hidden := min(n.QuietFor(), l.node.QuietFor()) < faultFreeFor || l.node.host.away || w.stormedWithin(faultFreeFor)
 		if l.fault && w.now-l.at < noticeWithin || hidden && l.node != n {
 			count++
 		}
