@@ -101,7 +101,7 @@ var fuzzed = map[string]map[string]string{
 	"meshd/state": {
 		"FuzzCellNetwork":  "ParseCellNetwork",
 		"FuzzKeys":         "SplitVIP splitAddress SplitEndpoint SplitDeny splitCell",
-"FuzzAssignments": "ParseAssignments",
+		"FuzzAssignments":  "ParseAssignments",
 		"FuzzParseVerdict": "ParseVerdict ParseMarks",
 		"FuzzSmallValues":  "ParseLoad ParsePast",
 		"FuzzSplitKeys":    "SplitGateway SplitRollout splitRollout SplitDrain",

@@ -278,8 +278,8 @@ func TestHighestIndexGoesFirst(t *testing.T) {
 		a.ID.Slot = slot
 		b.actual = append(b.actual, a)
 	}
-b.expect()
-b.wait(Linger)
+	b.expect()
+	b.wait(Linger)
 	got := b.r.Run(b.now, b.input())
 	if len(got) != 2 || got[0].ID.Slot != 2 || got[1].ID.Slot != 3 || got[0].Kind != Stop || got[1].Kind != Stop {
 		t.Fatalf("%+v", got)

@@ -171,14 +171,14 @@ func TestSettle(t *testing.T) {
 		b.expect()
 	}
 	b.r.Edited(b.now, 10)
-b.expect()
+	b.expect()
 	if d := b.r.Deadline(); d != begin.Add(SettleMax) {
 		t.Fatalf("deadline %d s after the first change", d.Sub(begin)/time.Second)
 	}
 	b.now = begin.Add(SettleMax)
 	b.expect(start(1))
 	b.r.Edited(b.now, 10)
-b.expect()
+	b.expect()
 	b.wait(SettleQuiet)
 	if b.r.Deadline() != b.now {
 		t.Fatal("a new change opens no new window")

@@ -202,7 +202,7 @@ func (r *run) update(w *placement.Workload, replicas []placement.Replica, mine *
 		r.start(w, mine.Slot)
 		return
 	}
-r.keepAsItIs(InstanceID{w.KeyHash, mine.Slot, w.Digest}) // until the old instance is gone
+	r.keepAsItIs(InstanceID{w.KeyHash, mine.Slot, w.Digest}) // until the old instance is gone
 	if serves && !r.prepared(w, mine.Slot) {
 		return
 	}
