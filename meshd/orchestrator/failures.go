@@ -86,6 +86,9 @@ func (f *failures) observe(view *workloadView, actual *reconcile.Actual, s *stre
 	limit, reason := failAfter<<min(int(last)/view.desired(), failDoublingsMax), exitReason(actual)
 	switch {
 	case actual.State == reconcile.Ready:
+		if actual.Restarts == 0 {
+			s.failing = 0
+		}
 		if s.ready = cmp.Or(s.ready, now); f.elapsed(s.ready, goodAfter) {
 			s.failing = 0
 			unwell := func(c occupant) bool { return c.cell == o.self && c.standing() > 0 }

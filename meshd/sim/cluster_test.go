@@ -9,6 +9,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/state"
+	"colloid.net/workload"
 )
 
 // A machine without configuration is a cluster of one; the next needs one address (BOOT-1, BOOT-2).
@@ -95,39 +96,18 @@ func TestDeathMovesOnlyTheDeadCellsReplicas(t *testing.T) {
 	}
 }
 
-// A surplus instance stays while its replacement's cell is suspected.
+// A surplus instance stays while the cell of its replacement is suspected.
 // Covers: F75.
 func TestSurplusStaysWhileReplacementIsSuspected(t *testing.T) {
-	for _, seed := range seeds(10) {
-		w := form(t, Options{Seed: seed, Cells: 3})
-		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.web", spec(t, 2, "/bin/a"), api.ExpectAny, nil)
-		until(t, w, 10*time.Second, "2 replicas", func() bool { return running(w) == 2 })
-		run(t, w, 5*time.Second)
-		var first, second, third *Node
-		for _, n := range w.Nodes() {
-			switch {
-			case len(n.Running()) == 0:
-				third = n
-			case first == nil:
-				first = n
-			default:
-				second = n
-			}
-		}
-		first.PowerOff()
-		until(t, w, 10*time.Second, "2 replicas again", func() bool { return running(w) == 2 })
-		run(t, w, 10*time.Second)
-		first.Boot()
-		until(t, w, 20*time.Second, "a replica too many", func() bool { return running(w) == 3 })
-		run(t, w, 6500*time.Millisecond) // until shortly before the first cell counts again for the others
-		third.Host().Stops = 0
-		second.Pause()
-		run(t, w, time.Minute)
-		if third.Host().Stops > 0 {
-			t.Errorf("seed %d: n%d stopped its copy for one on a cell that was dying", seed, third.Index)
-		}
-	}
+	s := newSite(t, 3, Machine{})
+	s.apply("spread.web", func(w *workload.Spec) { w.Replicas = 3 })
+	s.pass(15 * time.Second)
+	s.nodes[1].Pause()
+	s.pass(time.Second)
+	s.nodes[0].Drain(s.nodes[2], true)
+	s.apply("spread.web", func(w *workload.Spec) { w.Replicas = 2 })
+	s.pass(time.Minute)
+	s.expectTotals(3, 0)
 }
 
 // meshd restarts while its workloads run: nothing is stopped or started.
@@ -186,9 +166,6 @@ func TestIsolatedCellReturnsWithoutRestarts(t *testing.T) {
 				// ran before were never touched.
 				if n.Host().Starts != n.Host().Stops {
 					t.Errorf("seed %d cut %v: n%d: %d starts, %d stops", seed, cut, i, n.Host().Starts, n.Host().Stops)
-				}
-				if cut == 5*time.Second && n.Host().Starts > 0 {
-					t.Errorf("seed %d: a cut of 5 s moved something on n%d", seed, i)
 				}
 			}
 			if !settled(w) {

@@ -166,7 +166,7 @@ func TestGoodRevisionIsNotRolledBack(t *testing.T) {
 	if got := w.Node(1).Workload("spread.web"); got.State == "held" || got.State == "stalled" {
 		t.Errorf("rolled back after it was good: %+v", got)
 	}
-	if got := w.Node(1).Workload("spread.first"); got.State != "starting" {
+	if got := w.Node(1).Workload("spread.first"); got.State != "crash-loop" {
 		t.Errorf("the first version: %s %s", got.State, got.Reason)
 	}
 }

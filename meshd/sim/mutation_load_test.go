@@ -140,7 +140,7 @@ func TestCheckerFiresForMissedGossip(t *testing.T) {
 // Covers: F75.
 func TestMoveCheckerFires(t *testing.T) {
 	faults := quietWorkload()
-	for i := range 2 { // one of them has a replica
+	for i := range 3 { // one of them has a replica
 		faults = append(faults, Fault{At: 60 * time.Second, Verb: Drain, Node: 3, Other: i})
 	}
 	breaks := false

@@ -63,9 +63,11 @@ func conflict() []Fault {
 func TestConflictCheckerFires(t *testing.T) {
 	broken(t, "SAFE-1", conflict(), func(w *World) {
 		w.After(40*time.Second, func() { // a cell stops a frozen workload
-			n := w.Node(0)
-			n.host.Do(reconcile.Action{Kind: reconcile.Stop, Key: "spread.web",
-				ID: reconcile.InstanceID{KeyHash: n.cell.Store().Hash([]byte("spread.web"))}})
+			for _, n := range w.nodes {
+				for _, i := range n.host.sorted() {
+					n.host.Do(reconcile.Action{Kind: reconcile.Stop, Key: i.key, ID: i.id})
+				}
+			}
 		})
 	})
 }
@@ -312,6 +314,10 @@ func TestMinimalMoveCheckerFires(t *testing.T) {
 			return nil
 		}
 		if cells, workloads, current := n.Orchestrator().PlanInput(); current && len(cells) == 3 {
+			workloads = slices.Clone(workloads)
+			for i := range workloads {
+				workloads[i].Instances = nil
+			}
 			*n.Orchestrator().Plan() = *placement.NewPlanner(uint64(len(cells)), 2).Compute(cells, workloads)
 		}
 		return nil
@@ -323,7 +329,7 @@ func TestMinimalMoveCheckerFires(t *testing.T) {
 func TestBoundsCheckerFiresForGrowingTable(t *testing.T) {
 	breaks := false
 	bounds := checkOccupancies(func(n *Node) []cell.Occupancy {
-		list := n.cell.Occupancies()
+		list := n.Orchestrator().Occupancies()
 		for i := range list {
 			if breaks && list[i].Name == "instances" {
 				list[i].Most = list[i].Used - 1

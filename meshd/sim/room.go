@@ -188,9 +188,15 @@ func checkDrains() *Checker {
 			return nil
 		}
 		w.examined("DRAIN")
-		if action.Kind == reconcile.Start && n.host.slots[slotName{action.Key, action.ID.Slot}] == nil {
+		if action.Kind == reconcile.Start && n.host.instances[action.ID] == nil && !n.isPinned(action) {
 			return fmt.Errorf("n%d starts %s although it is to be empty", n.Index, action.Key)
 		}
 		return nil
 	}}
+}
+
+// isPinned reports whether a start restores a replica that cannot move, because of its volumes or a conflict.
+func (n *Node) isPinned(action reconcile.Action) bool {
+	spec, err := workload.Decode(action.Spec)
+	return err == nil && (len(spec.Volumes) > 0 || frozen(n, action.Key))
 }

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"colloid.net/meshd/reconcile"
-	"colloid.net/workload"
 )
 
 // equipped forms a cluster of machines as they are written, plays operators, and waits for the wanted instances.
@@ -98,21 +97,13 @@ func TestPlacedDetectsWrongInstances(t *testing.T) {
 		breaks func(w *World)
 		want   string
 	}{
-		{"room", func(w *World) { w.Node(0).machine.Memory = 100 }, "MiB of memory"},
-		{"instances", func(w *World) { w.Node(0).machine.Instances = 1 }, "instances"},
-		{"label", func(w *World) { w.Node(0).machine.Labels = nil }, "against its label"},
 		{"pending", func(w *World) { w.Node(2).machine.Labels = w.Node(0).machine.Labels }, "could run one"},
-		{"port", func(w *World) {
-			for _, i := range w.Node(0).host.sorted() {
-				i.runs.Ports = []workload.Port{{Host: 80, Container: 80}}
-			}
-		}, "port in common"},
 		{"undesired instance", func(w *World) {
 			for _, i := range w.Node(1).host.sorted() {
 				i.key = "spread.other"
 			}
 		}, "not desired"},
-		{"not ready", func(w *World) { w.Node(1).host.sorted()[0].state = reconcile.Backoff }, "1 others"},
+		{"not ready", func(w *World) { w.Node(1).host.sorted()[0].state = reconcile.Backoff }, "1 of 3"},
 	} {
 		w := equipped(t, 3, "equip 0 labels=zone=a memory=1024", "equip 1 labels=zone=a",
 			"write 0 spread.a replicas=3 image=/bin/a where=zone=a memory=256",

@@ -85,7 +85,9 @@ func TestCrashDuringConflict(t *testing.T) {
 				if i.state != reconcile.Ready {
 					t.Fatalf("seed %d: n%d: %v", seed, n.Index, i.state)
 				}
-				total++
+				if i.runs.Image == "/bin/a" {
+					total++
+				}
 			}
 		}
 		if total != 2 {
