@@ -36,8 +36,11 @@ type serving struct {
 // checkServing is the operator's first rule: the number of serving instances drops below the desired count only
 // through a fault, an explicit request, a higher priority or max_unavailable. It never looks at a cell's plan.
 func checkServing() *Checker {
-	s := &serving{services: map[uint64]*service{}, ready: map[*Node][]*instance{}, stopping: map[*instance]bool{}}
-	return &Checker{Name: "SERVING", Action: s.judge, Step: func(w *World, n *Node) error {
+	s := new(serving)
+	reset := func(*World) {
+		*s = serving{services: map[uint64]*service{}, ready: map[*Node][]*instance{}, stopping: map[*instance]bool{}}
+	}
+	return &Checker{Name: "SERVING", Begin: reset, Action: s.judge, Step: func(w *World, n *Node) error {
 		s.observe(w, n)
 		return nil
 	}}
@@ -167,7 +170,8 @@ func checkData() *Checker {
 	holders := map[slotName]*Node{}
 	return &Checker{
 		Name: "DATA", Every: 5 * time.Second,
-		Lost: func(*World, *Node) { clear(holders) },
+		Begin: func(*World) { clear(holders) },
+		Lost:  func(*World, *Node) { clear(holders) },
 		Periodic: func(w *World) error {
 			if slices.ContainsFunc(w.nodes, func(n *Node) bool { return n.QuietFor() < togetherFor || n.host.away || n.disk.full }) ||
 				!w.sameState() {
