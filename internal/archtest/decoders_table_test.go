@@ -101,8 +101,8 @@ var fuzzed = map[string]map[string]string{
 	"meshd/state": {
 		"FuzzCellNetwork":  "ParseCellNetwork",
 		"FuzzKeys":         "SplitVIP splitAddress SplitEndpoint SplitDeny splitCell",
-		"FuzzParseVerdict": "ParseVerdict ParseMarks",
-		"FuzzSmallValues":  "ParseLoad ParsePast",
+		"FuzzParseRolloutFailure": "ParseRolloutFailure ParseMarks",
+		"FuzzSmallValues":  "ParseLoad ParseRevisions",
 		"FuzzSplitKeys":    "SplitGateway SplitRollout splitRollout SplitDrain",
 		"FuzzStatus":       "ParseCellStatus",
 		"FuzzValues":       "ParseCellContact ParseCellCapacity ParseCellEndpoint ParseCellDenial",
@@ -242,7 +242,7 @@ var unfuzzed = map[string]string{
 	"meshd/control ParseTarget": "adds a port to an address that ipc/api has parsed",
 
 	"meshd/daemon memoryInUse":       handsOn + "parseMemory",
-	"meshd/daemon readProcessorTime": handsOn + "parseProcessorTime",
+	"meshd/daemon readCPUTime": handsOn + "parseProcessorTime",
 
 	"meshd/sim Node.Workload": "reads the simulated cell's own answer",
 	"meshd/sim Node.alarms":   "reads the simulated cell's own answer",

@@ -27,7 +27,7 @@ const (
 
 // rolloutView is the replicated rollout state of one workload.
 type rolloutView struct {
-	verdicts []state.Verdict // sorted by cell
+	verdicts []state.RolloutFailure // sorted by cell
 	good     []byte          // encoded specification
 }
 
@@ -92,7 +92,7 @@ func (r *rolloutState) viewRollout(name string) {
 				view.verdicts = append(view.verdicts, verdict)
 			}
 		}
-		slices.SortFunc(view.verdicts, func(a, b state.Verdict) int { return strings.Compare(a.Cell.String(), b.Cell.String()) })
+		slices.SortFunc(view.verdicts, func(a, b state.RolloutFailure) int { return strings.Compare(a.Cell.String(), b.Cell.String()) })
 	}
 	if view.good == nil && len(view.verdicts) == 0 {
 		delete(r.o.views.rollouts, short)
@@ -250,7 +250,7 @@ func (r *rolloutState) condemn(view *workloadView, actual *reconcile.Actual, rea
 	}
 	r.o.host.Log(controller.LevelWarning, "update of "+view.key+" has failed here: "+reason)
 	r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutFailed),
-		state.AppendRolloutFailure(nil, state.Verdict{Dots: view.dots, Digest: view.wantedDigest, Cell: r.o.self, Reason: reason}))
+		state.AppendRolloutFailure(nil, state.RolloutFailure{Dots: view.dots, Digest: view.wantedDigest, Cell: r.o.self, Reason: reason}))
 }
 
 // withdraw retracts this cell's rollout failure once its instance is stable again.

@@ -55,7 +55,7 @@ type workloadView struct {
 	wantedRaw    []byte
 	wantedDigest uint64
 	dots         uint64         // digest of the dots of the operator's write
-	verdict      *state.Verdict // rollout failure of this write, or nil
+	verdict      *state.RolloutFailure // rollout failure of this write, or nil
 	held         bool           // rolled back to the last good spec
 }
 

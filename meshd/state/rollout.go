@@ -90,7 +90,7 @@ func SplitDrain(name string) (cell wire.CellID, ok bool) {
 }
 
 // RolloutFailure records that the rollout of one write of a workload key failed. It does not apply to other writes.
-type Verdict struct {
+type RolloutFailure struct {
 	Dots   uint64 // digest of the failed write's dots
 	Digest uint64 // workload.InstanceDigest of the failed spec
 	Cell   wire.CellID
@@ -107,7 +107,7 @@ const (
 )
 
 // AppendRolloutFailure encodes v; the reason is cut to 200 bytes and made printable.
-func AppendRolloutFailure(dst []byte, v Verdict) []byte {
+func AppendRolloutFailure(dst []byte, v RolloutFailure) []byte {
 	dst = append(dst, valueVersion)
 	dst = appendTLV64(dst, tagFailureDots, v.Dots)
 	dst = appendTLV64(dst, tagFailureDigest, v.Digest)
@@ -116,8 +116,8 @@ func AppendRolloutFailure(dst []byte, v Verdict) []byte {
 }
 
 // ParseRolloutFailure is the inverse of AppendRolloutFailure.
-func ParseRolloutFailure(value []byte) (Verdict, error) {
-	var v Verdict
+func ParseRolloutFailure(value []byte) (RolloutFailure, error) {
+	var v RolloutFailure
 	err := eachTLV(value, failureSingle, func(tag byte, field []byte) (err error) {
 		var cell uint64
 		switch tag {
@@ -134,7 +134,7 @@ func ParseRolloutFailure(value []byte) (Verdict, error) {
 		return err
 	})
 	if err != nil {
-		return Verdict{}, err
+		return RolloutFailure{}, err
 	}
 	return v, nil
 }

@@ -41,7 +41,7 @@ func TestRolloutKeyCategories(t *testing.T) {
 }
 
 func TestRolloutFailureAndRevisionsRoundTrip(t *testing.T) {
-	v := Verdict{Dots: 1, Digest: 2, Cell: 3, Reason: "restarted 3 times"}
+	v := RolloutFailure{Dots: 1, Digest: 2, Cell: 3, Reason: "restarted 3 times"}
 	if got, err := ParseRolloutFailure(AppendRolloutFailure(nil, v)); err != nil || got != v {
 		t.Errorf("%+v, %v", got, err)
 	}
@@ -72,7 +72,7 @@ func TestRolloutFailureAndRevisionsRoundTrip(t *testing.T) {
 }
 
 func FuzzParseRolloutFailure(f *testing.F) {
-	f.Add(AppendRolloutFailure(nil, Verdict{Dots: 1, Digest: 2, Cell: 3, Reason: "x"}))
+	f.Add(AppendRolloutFailure(nil, RolloutFailure{Dots: 1, Digest: 2, Cell: 3, Reason: "x"}))
 	f.Add([]byte{1})
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		if v, err := ParseRolloutFailure(raw); err == nil {

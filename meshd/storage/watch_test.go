@@ -275,7 +275,7 @@ func TestUnrepairableDirectoryRejectsWrites(t *testing.T) {
 	if err := exchange(w.path, other.path); err != nil {
 		t.Fatal(err)
 	}
-	w.hears(t, false, "exchanged", nameIdentity, "restore the old directory")
+	w.hears(t, false, "replaced", nameIdentity, "restore the old directory")
 	w.directory.AppendWrite(6, []byte("refused"))
 	if err := w.results.wait(t, 6); err == nil {
 		t.Error("a write into another cell's directory was acknowledged")
