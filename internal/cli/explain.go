@@ -42,7 +42,7 @@ func explainWorkload(a *app, s *session, name string, format outputFormat) error
 	}
 	t := newTable(a.Output, "RANK", "CELL", "SCORE", "REASON", "INSTANCE")
 	for i, c := range e.Ranking {
-		t.row(fmt.Sprint(i+1), c.Cell, c.Score, c.Verdict, orDash(c.Instance))
+		t.row(fmt.Sprint(i+1), c.Cell, c.Score, c.Reason, orDash(c.Instance))
 	}
 	return t.flush()
 }

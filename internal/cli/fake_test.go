@@ -165,8 +165,8 @@ func (d *fakeDaemon) answer(code api.Code, payload []byte) (api.ReplyStatus, []b
 		return document(api.AdmissionReply{Token: "kkkk"})
 	case api.CodeExplain:
 		return document(api.Explanation{Key: string(payload), State: "unsatisfied", Reason: "one cell lacks memory",
-			Ranking: []api.RankedCell{{Cell: ownActor, Score: "f0", Placed: true, Verdict: "placed"},
-				{Cell: ownActor, Score: "e0", Verdict: "denied\x1b[2J"}}})
+			Ranking: []api.RankedCell{{Cell: ownActor, Score: "f0", Placed: true, Reason: "placed"},
+				{Cell: ownActor, Score: "e0", Reason: "denied\x1b[2J"}}})
 	case api.CodeDrain:
 		d.drained = true
 	case api.CodeLeave:

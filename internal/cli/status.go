@@ -111,8 +111,8 @@ func isTerminal(w io.Writer) bool {
 
 // printStatus prints the status as text.
 func printStatus(w io.Writer, status *api.Status) error {
-	if status.Cell.CutOff != "" {
-		fmt.Fprintf(w, "ATTENTION: %s\n\n", printable(status.Cell.CutOff))
+	if status.Cell.Isolated != "" {
+		fmt.Fprintf(w, "ATTENTION: %s\n\n", printable(status.Cell.Isolated))
 	}
 	printSelf(w, status.Cell)
 	alive := 0

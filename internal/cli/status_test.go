@@ -167,7 +167,7 @@ func TestStatusOutputOfIsolatedCell(t *testing.T) {
 	d := newFake(t)
 	half := 50
 	d.status = api.Status{
-		Cell: api.CellSelf{ID: ownActor, State: "active", CutOff: "this cell is cut off: it reaches 0 of the 1 other cells"},
+		Cell: api.CellSelf{ID: ownActor, State: "active", Isolated: "this cell is cut off: it reaches 0 of the 1 other cells"},
 		Cells: []api.CellInfo{{ID: ownActor, State: "alive", Self: true, CPUPercent: &half},
 			{ID: "00000000000000b2", State: "alive", Unreached: true}},
 		NeedsHuman: true,

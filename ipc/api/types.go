@@ -39,7 +39,7 @@ type CellSelf struct {
 	Join           string       `json:"join"`                  // open or locked
 	JoinWindow     string       `json:"join_window,omitempty"` // networks and remaining time, if open
 	Address        string       `json:"address"`
-	CutOff         string       `json:"isolated,omitempty"` // set while this cell reaches less than half of the cluster
+	Isolated       string       `json:"isolated,omitempty"` // set while this cell reaches less than half of the cluster
 	Driver         string       `json:"driver"`             // "io_uring (defer-taskrun)", "epoll (io_uring refused: ...)"
 	Incarnation    uint32       `json:"incarnation"`
 	UptimeSeconds  int64        `json:"uptime_seconds"`
@@ -247,6 +247,6 @@ type RankedCell struct {
 	Cell     string `json:"cell"`
 	Score    string `json:"score"`
 	Placed   bool   `json:"placed"`
-	Verdict  string `json:"reason"` // "placed", "not needed", or the reason it was skipped
+	Reason   string `json:"reason"` // "placed", "not needed", or the reason it was skipped
 	Instance string `json:"instance,omitempty"`
 }

@@ -31,15 +31,15 @@ func TestIsolationAlarmComesFirst(t *testing.T) {
 		}
 		return known
 	}
-	if s := statusOf(t, w, n); cellsWithLoad() != 6 || s.NeedsHuman || s.Cell.CutOff != "" {
+	if s := statusOf(t, w, n); cellsWithLoad() != 6 || s.NeedsHuman || s.Cell.Isolated != "" {
 		t.Fatalf("%d cells with load metrics before the partition, %+v", cellsWithLoad(), s.Alarms)
 	}
 	w.Isolate(n)
 	w.Run(16 * time.Second)
 	s := statusOf(t, w, n)
-	if !strings.HasPrefix(s.Cell.CutOff, "this cell is isolated: it has reached only 0 of the 5 other cells") ||
-		len(s.Alarms) == 0 || s.Alarms[0].Text != s.Cell.CutOff || s.Alarms[0].Severity != "critical" || !s.NeedsHuman {
-		t.Errorf("%q, %+v", s.Cell.CutOff, s.Alarms)
+	if !strings.HasPrefix(s.Cell.Isolated, "this cell is isolated: it has reached only 0 of the 5 other cells") ||
+		len(s.Alarms) == 0 || s.Alarms[0].Text != s.Cell.Isolated || s.Alarms[0].Severity != "critical" || !s.NeedsHuman {
+		t.Errorf("%q, %+v", s.Cell.Isolated, s.Alarms)
 	}
 	for _, c := range s.Cells {
 		if c.Unreached == c.Self {
@@ -51,7 +51,7 @@ func TestIsolationAlarmComesFirst(t *testing.T) {
 	}
 	w.Unite()
 	w.Run(30 * time.Second)
-	if s := statusOf(t, w, n); s.Cell.CutOff != "" || s.NeedsHuman || cellsWithLoad() != 6 {
-		t.Errorf("after healing: %q, %d cells with load metrics, %+v", s.Cell.CutOff, cellsWithLoad(), s.Alarms)
+	if s := statusOf(t, w, n); s.Cell.Isolated != "" || s.NeedsHuman || cellsWithLoad() != 6 {
+		t.Errorf("after healing: %q, %d cells with load metrics, %+v", s.Cell.Isolated, cellsWithLoad(), s.Alarms)
 	}
 }

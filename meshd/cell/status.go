@@ -25,7 +25,7 @@ func (c *Cell) status(payload []byte) api.Status {
 	}
 	c.isolationAlarm(func(severity, text, hint string) { // first, since the rest may be stale
 		status.Alarms = append(status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
-		status.Cell.CutOff = text
+		status.Cell.Isolated = text
 	})
 	status.Alarms = append(status.Alarms, c.alarms.list()...)
 	if len(payload) == 1 && payload[0]&statusFlagMetrics != 0 {

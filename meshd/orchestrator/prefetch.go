@@ -70,7 +70,7 @@ func (r *reporter) waitsForPreparation(view *workloadView) string {
 
 // failoverReason returns the placement reason for a failover candidate. Prefetch progress is known only for this cell.
 func (r *reporter) failoverReason(view *workloadView, ranked *placement.Ranked) string {
-	text := ranked.Verdict + "; failover candidate"
+	text := ranked.Reason + "; failover candidate"
 	if ranked.Cell != r.o.self {
 		return text
 	}

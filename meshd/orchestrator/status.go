@@ -261,13 +261,13 @@ func (r *reporter) explainReply(key string) controller.Response {
 	explanation := api.Explanation{Key: key, State: status.State, Reason: status.Reason, Notes: status.Notes, Ranking: []api.RankedCell{}}
 	for _, ranked := range r.o.planner.Explain(view.hash) {
 		line := api.RankedCell{
-			Cell: ranked.Cell.String(), Score: hex64(ranked.Score), Placed: ranked.Placed, Verdict: ranked.Verdict,
+			Cell: ranked.Cell.String(), Score: hex64(ranked.Score), Placed: ranked.Placed, Reason: ranked.Reason,
 		}
 		if ranked.IsFailoverCandidate {
-			line.Verdict = r.failoverReason(view, &ranked)
+			line.Reason = r.failoverReason(view, &ranked)
 		}
 		if other := r.o.member(ranked.Cell); other.DampedUntil > r.o.host.Now() {
-			line.Verdict = dampedReason(ranked.Placed, ranked.Verdict, other.DampedUntil.Sub(r.o.host.Now()))
+			line.Reason = dampedReason(ranked.Placed, ranked.Reason, other.DampedUntil.Sub(r.o.host.Now()))
 		}
 		for _, instance := range status.Instances {
 			if instance.Cell == line.Cell {
@@ -286,7 +286,7 @@ func (r *reporter) explainReply(key string) controller.Response {
 		id := m.ID
 		if m.State != 0 && !m.InService && m.State != state.Gone {
 			verdict := "not in placement: " + m.State.String()
-			explanation.Ranking = append(explanation.Ranking, api.RankedCell{Cell: id.String(), Verdict: verdict})
+			explanation.Ranking = append(explanation.Ranking, api.RankedCell{Cell: id.String(), Reason: verdict})
 		}
 	}
 	return controller.JSON(explanation)

@@ -64,12 +64,12 @@ func (p *Planner) explainLines(d *demand, replicas []Replica, before []blocker, 
 				continue
 			}
 			line.Placed = true
-			line.Verdict = "placed"
+			line.Reason = "placed"
 			if d.stateful {
 				scored = replica.Slot
-				line.Verdict = fmt.Sprintf("placed as replica %d", replica.Slot)
+				line.Reason = fmt.Sprintf("placed as replica %d", replica.Slot)
 				if int(replica.Slot) < len(d.anchored) && d.anchored[replica.Slot] == n {
-					line.Verdict += ", owns its volume"
+					line.Reason += ", owns its volume"
 				}
 			}
 		}
@@ -78,9 +78,9 @@ func (p *Planner) explainLines(d *demand, replicas []Replica, before []blocker, 
 		}
 		line.Score = p.Score(d.w.KeyHash, id, scored)
 		if !line.Placed {
-			line.Verdict = lacks[n]
+			line.Reason = lacks[n]
 			if before[n] == blockNothing {
-				line.Verdict = notNeeded(d, len(replicas))
+				line.Reason = notNeeded(d, len(replicas))
 			}
 		}
 		lines = append(lines, line)

@@ -62,7 +62,7 @@ func TestExplainReasons(t *testing.T) {
 		p := NewPlanner(testKey0, testKey1)
 		p.Compute([]Cell{cell}, []Workload{w, first})
 		lines := p.Explain(5)
-		if len(lines) != 1 || lines[0].Verdict != want || lines[0].Score != p.Score(5, 7, 0) {
+		if len(lines) != 1 || lines[0].Reason != want || lines[0].Score != p.Score(5, 7, 0) {
 			t.Errorf("got %+v, want %q", lines, want)
 		}
 	}
@@ -77,7 +77,7 @@ func TestExplainOfSpareCells(t *testing.T) {
 		if i >= 3 {
 			want = "not needed: 3 better cells hold the replicas"
 		}
-		if line.Verdict != want || line.Placed != (i < 3) {
+		if line.Reason != want || line.Placed != (i < 3) {
 			t.Errorf("line %d: %+v", i, line)
 		}
 	}
@@ -116,7 +116,7 @@ func TestExplainOfKeepers(t *testing.T) {
 	list[0].Keepers = []wire.CellID{lines[2].Cell}
 	plan := p.Compute(cells, list)
 	for i, want := range []string{"leaving", "placed", "not needed: 1 better cell holds the replica"} {
-		if got := p.Explain(key)[i]; got.Verdict != want {
+		if got := p.Explain(key)[i]; got.Reason != want {
 			t.Errorf("%+v, want %q", got, want)
 		}
 	}
@@ -153,7 +153,7 @@ func TestFullOwnerIsReported(t *testing.T) {
 		if line.Cell == cells[1].ID {
 			verdict = "memory 127 MiB short"
 		}
-		if line.Verdict != verdict {
+		if line.Reason != verdict {
 			t.Errorf("%+v, want %q", line, verdict)
 		}
 	}

@@ -170,7 +170,7 @@ func TestExplainAgreesWithThePlan(t *testing.T) {
 			}
 			for j, line := range lines {
 				holds := slices.ContainsFunc(plan.Of(key), func(r Replica) bool { return r.Cell == line.Cell })
-				if line.Placed != holds || line.Verdict == "" || j > 0 && lines[j-1].Score < line.Score {
+				if line.Placed != holds || line.Reason == "" || j > 0 && lines[j-1].Score < line.Score {
 					t.Fatalf("key %d: %+v, holds %t", key, line, holds)
 				}
 				if _, standsBy := plan.IsFailoverCandidate(key, line.Cell); line.IsFailoverCandidate != standsBy {

@@ -66,5 +66,5 @@ type Ranked struct {
 	Placed bool
 	// IsFailoverCandidate is set if the cell is a failover candidate.
 	IsFailoverCandidate bool
-	Verdict             string // one sentence, lower case
+	Reason              string // one sentence, lower case
 }

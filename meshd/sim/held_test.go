@@ -64,7 +64,7 @@ func TestDampedCellIsLastResort(t *testing.T) {
 			var all strings.Builder
 			for _, line := range explainOf(t, w.Node(0), key).Ranking {
 				if line.Cell == dead.ID().String() {
-					all.WriteString(line.Verdict)
+					all.WriteString(line.Reason)
 				}
 			}
 			return all.String()

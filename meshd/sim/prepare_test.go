@@ -75,7 +75,7 @@ func placementReason(t *testing.T, asked, about *Node) string {
 	t.Helper()
 	for _, line := range asked.explain(t, "spread.web").Ranking {
 		if line.Cell == about.ID().String() {
-			return line.Verdict
+			return line.Reason
 		}
 	}
 	return ""
