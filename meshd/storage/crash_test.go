@@ -157,7 +157,7 @@ func (h *history) check(loaded Loaded) {
 	}
 	for n := h.clusterDone; ; n++ {
 		if n > h.clusters {
-			t.Errorf("F4: cluster %v, acknowledged %d, issued %d", loaded.Cluster.Key, h.clusterDone, h.clusters)
+			t.Errorf("cluster %v, acknowledged %d, issued %d", loaded.Cluster.Key, h.clusterDone, h.clusters)
 			break
 		}
 		if loaded.Cluster.Key == [32]byte{n, 31: n} && loaded.Cluster.Joined == (n > 0 && !h.founded[n]) {
@@ -173,7 +173,7 @@ func (h *history) checkPeers(peers []wire.Contact) {
 			return
 		}
 	}
-	h.t.Errorf("F4: peers %v, acknowledged %d, issued %d", peers, h.peersDone, h.peers)
+	h.t.Errorf("peers %v, acknowledged %d, issued %d", peers, h.peersDone, h.peers)
 }
 
 // The power goes at each call of the file system in turn. The next start finds the old or the new state of everything,
