@@ -25,6 +25,7 @@ require (
 )
 
 require (
+	github.com/coreos/go-systemd/v22 v22.7.0 // indirect
 	gotest.tools/v3 v3.5.2 // indirect
 )
 
