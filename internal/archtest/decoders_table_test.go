@@ -36,6 +36,7 @@ var fuzzed = map[string]map[string]string{
 		"FuzzReadCrashOutput": "ReadCrashOutput",
 	},
 	"ipc/api": {
+		"FuzzToken":                   "ParseToken",
 		"FuzzDocument":                "Client.DoJSON",
 		"FuzzParseAddresses":          "ParseTarget ParseEndpoint splitPort",
 		"FuzzParseEnvironmentRequest": "ParseEnvironmentRequest",
@@ -53,7 +54,7 @@ var fuzzed = map[string]map[string]string{
 		"FuzzParseArrival": "parseArrival",
 		"FuzzParseLeave":   "parseLeave",
 		"FuzzReceive": "Cell.loadOf Cell.Receive Cell.receiveJoin Cell.receiveDelta Cell.receiveRelayed " +
-			"Cell.receivePunch Cell.receiveStream",
+			"Cell.receivePunch Cell.receiveInvitation Cell.receiveStream",
 	},
 	"meshd/crdt": {
 		"FuzzLoadSnapshot": "Store.LoadSnapshot Store.load Store.loadRegister",
@@ -69,7 +70,7 @@ var fuzzed = map[string]map[string]string{
 		"FuzzParseForwarded": "parseForwarded",
 	},
 	"meshd/join": {
-		"FuzzDoorKey":   "ParseDoorKey",
+		"FuzzAdmission": "ParseWindow ParseInvitation ParseCode",
 		"FuzzHandshake": "parseHello",
 		"FuzzWelcome":   "parseWelcome parseAccepted",
 	},
@@ -226,6 +227,9 @@ var unfuzzed = map[string]string{
 	"meshd/cell Cell.ReadValues": "looks up a name that a module gave",
 	"meshd/cell Cell.ReceiveVia": handsOn + "Receive",
 	"meshd/cell splitValue":      "splits a key that the store holds, whose names every target of this package makes",
+
+	"meshd/admission Controller.command": handsOn + "encoding/json and join.ParseCode",
+	"meshd/overlay Finder.Receive":       handsOn + "wire.ParseFindNode and wire.ParseNodes",
 
 	"meshd/control ParseTarget": "adds a port to what ipc/api has parsed",
 

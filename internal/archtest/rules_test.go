@@ -24,6 +24,7 @@ var layers = [][]string{
 	{"meshd/names", "meshd/swim", "meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/placement", "meshd/nat", "meshd/stream"},
 	{"meshd/reconcile"},
 	{"meshd/controller"},
+	{"meshd/admission"},
 	{"meshd/cell", "meshd/orchestrator"},
 	{"meshd/assembly"},
 	{"meshd/sim"},
@@ -82,7 +83,7 @@ var pure = []string{
 	"workload",
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
-	"meshd/stream", "meshd/orchestrator",
+	"meshd/stream", "meshd/admission", "meshd/orchestrator",
 	"meshd/cell", "meshd/controller", "meshd/assembly",
 }
 

@@ -3,61 +3,12 @@ package cli
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"time"
 
 	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
-
-func connectCommand(a *app) *cobra.Command {
-	var merge bool
-	command := &cobra.Command{
-		Use:   "connect HOST[:PORT][#KEY]",
-		Short: "Join the cluster of another machine",
-		Long: `Joins the cluster that HOST belongs to. If no cell is running on this machine, starts one in the foreground,
-and stops it if the join fails. KEY is the join token, required if the cluster is locked (see "colloid lock").
-
-Joining merges the workloads of both clusters, so a cell that already has workloads requires --merge.`,
-		Example: "  colloid connect 192.0.2.10",
-		Args:    cobra.ExactArgs(1),
-		RunE: func(command *cobra.Command, arguments []string) error {
-			target, err := parseTarget(arguments[0])
-			if err != nil {
-				return err
-			}
-			s, err := a.dial()
-			var f *failure
-			if errors.As(err, &f) && f.exit == ExitUnreachable && a.socket == "" {
-				return runAppliance(command.Context(), a, func(s *session) error { return connectTo(a, s, target, merge) })
-			}
-			if err != nil {
-				return err
-			}
-			defer s.close()
-			return connectTo(a, s, target, merge)
-		},
-	}
-	command.Flags().BoolVar(&merge, "merge", false, "merge this cell's workloads into the cluster being joined")
-	a.run.register(command.Flags())
-	return command
-}
-
-const connectMerge = 1 // flag of a CONNECT request
-
-func connectTo(a *app, s *session, target api.Target, merge bool) error {
-	payload := []byte{0}
-	if merge {
-		payload[0] = connectMerge
-	}
-	var reply api.ConnectReply
-	if err := s.call(api.CodeConnect, append(payload, target.String()...), &reply); err != nil {
-		return s.explain("connect "+target.Address(), err)
-	}
-	a.data("joined cluster %s, %s", printable(reply.Cluster), counted(reply.Members, "member"))
-	return nil
-}
 
 // parseTarget parses HOST[:PORT][#KEY].
 func parseTarget(text string) (api.Target, error) {
@@ -237,44 +188,4 @@ func daemonState(a *app) (string, error) {
 func daemonGone(a *app) bool {
 	_, err := daemonState(a)
 	return err != nil
-}
-
-func lockCommand(a *app) *cobra.Command {
-	return &cobra.Command{
-		Use:   "lock",
-		Short: "Require a token to join the cluster",
-		Long: `Locks the cluster and prints its join token. New cells must then join with HOST#KEY, where KEY is the token.
-Run the command again to print the same token. Keep it secret: anyone who has it can join.`,
-		Example: "  colloid lock",
-		Args:    cobra.NoArgs,
-		RunE:    func(*cobra.Command, []string) error { return setJoinLock(a, 1) },
-	}
-}
-
-func unlockCommand(a *app) *cobra.Command {
-	return &cobra.Command{
-		Use:     "unlock",
-		Short:   "Allow machines to join without a token",
-		Example: "  colloid unlock",
-		Args:    cobra.NoArgs,
-		RunE:    func(*cobra.Command, []string) error { return setJoinLock(a, 0) },
-	}
-}
-
-func setJoinLock(a *app, lock byte) error {
-	return a.with(func(s *session) error {
-		var reply api.DoorReply
-		if err := s.call(api.CodeDoor, []byte{lock}, &reply); err != nil {
-			return s.explain("door", err)
-		}
-		if !reply.Locked {
-			a.talk("the cluster is unlocked; join with: colloid connect HOST")
-			return nil
-		}
-		a.talk("the cluster is locked; join with: colloid connect HOST#KEY, where KEY is this join token:")
-		if reply.Key != "" {
-			a.data("%s", reply.Key)
-		}
-		return nil
-	})
 }

@@ -50,25 +50,22 @@ func (c *Cell) HostAlarm(name, severity, text, hint string) {
 	}
 }
 
-// SetJoining records the progress of the join requested on the command line; empty text means it succeeded. If failed
-// is set, status shows an alarm. If final is set, the join will not be retried.
-func (c *Cell) SetJoining(text string, failed, final bool) {
+// SetJoining records the progress of joining the seeds on the command line; an empty text means done. With a
+// severity, status shows the text as an alarm.
+func (c *Cell) SetJoining(text, severity string) {
 	c.joiningText = text
-	switch {
-	case text == "" || !failed:
+	if text == "" || severity == "" {
 		c.alarms.clear(alarmJoining)
-	case final:
-		c.alarms.raise(alarmJoining, "critical", text, "this cell remains in its own cluster: fix the cause, then run `colloid connect HOST`")
-	default:
-		c.alarms.raise(alarmJoining, "warning", text, "this cell remains in its own cluster while it keeps trying")
+		return
 	}
+	c.alarms.raise(alarmJoining, severity, text, "this cell keeps trying; `colloid connect HOST` overrides --join")
 }
 
 // Hello returns the reply to HELLO. It changes only when Phase or Joining does.
 func (c *Cell) Hello() api.HelloReply {
 	return api.HelloReply{
 		Protocol: api.ProtocolVersion, Cell: c.config.Self.String(), Version: c.config.Software,
-		State: c.phase.String(), Joining: c.joiningText,
+		State: c.phase.String(), Joining: c.joiningText, Member: c.cluster.Joined,
 	}
 }
 

@@ -2,7 +2,9 @@ package cell
 
 import (
 	"net/netip"
+	"time"
 
+	"colloid.net/meshd/admission"
 	"colloid.net/meshd/antientropy"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
@@ -64,6 +66,7 @@ type Cell struct {
 	gossip    *gossip.Gossip
 	sessions  *antientropy.Sessions
 	seed      *join.Seed
+	finder    *overlay.Finder
 	nat       *nat.Traversal
 	sockets   Sockets // nil if the network has no auxiliary sockets
 
@@ -74,6 +77,9 @@ type Cell struct {
 	supervision     supervision
 	writes          writeState
 	joining         *joinAttempt
+	admission       *admission.Controller
+	approval        approvalKey
+	invitations     invitations
 	arrival         *arrival  // pending join whose imported keys may not be in a snapshot yet
 	guest           lastGuest // the most recently admitted joiner
 	founding        uint64    // ticket for saving a new cluster key; no joins are accepted meanwhile
@@ -158,7 +164,13 @@ func New(config Config) *Cell {
 		valueBuf:    make([]byte, 0, wire.ValueMax),
 	}
 	c.statusIncarnation = config.Incarnation << statusIncarnationShift
-	c.writes.init()
+	if config.Wall == nil {
+		c.config.Wall = func() time.Time { return time.Unix(0, int64(c.now)) }
+	}
+	c.admission = admission.New(admission.Options{
+		Host: c.Host(), Key: func() seal.Key { return c.cluster.Key }, Wall: c.config.Wall, Token: config.JoinToken,
+	})
+	c.Register(c.admission.Registration())
 	return c
 }
 
@@ -192,6 +204,9 @@ func (c *Cell) Start(now clock.Instant) {
 	c.restoreArrival()
 	c.restore()
 	c.startBoot()
+	if c.config.Cluster.Key.IsZero() && !c.config.Renewed {
+		c.admission.OpenFirstWindow(c.config.JoinWindow, c.config.LocalNetworks)
+	}
 	c.drain()
 }
 
@@ -217,7 +232,10 @@ func (c *Cell) enter(cluster Cluster) {
 		Self: self, Random: c.config.Random, Members: c.members,
 		Loopback: c.config.Loopback,
 		Send:     c.send, Claim: c.claim, TellStatus: c.tellStatus,
-		Validated: func(now clock.Instant, m *member) { c.guard.Validate(now, m.Address) },
+		Validated: func(now clock.Instant, m *member) {
+			c.guard.Validate(now, m.Address)
+			c.finder.Reached(now, m)
+		},
 		Observed:  c.observedBy,
 		Direct:    func(now clock.Instant, m *member) bool { return c.nat.Direct(now, m) },
 		MayAccuse: func(now clock.Instant, m *member) bool { return c.nat.MayAccuse(now, m) },
@@ -317,6 +335,9 @@ func (c *Cell) dispatch(from netip.AddrPort, header wire.Header, payload []byte)
 	sender := header.Sender
 	switch header.Type {
 	case wire.TypePong:
+		if from.IsValid() && c.reconnected(sender, from, header.Nonce) {
+			return
+		}
 		if from.IsValid() && c.addressConfirmed(sender, from, header.Nonce) {
 			return
 		}
@@ -338,8 +359,10 @@ func (c *Cell) dispatch(from netip.AddrPort, header wire.Header, payload []byte)
 		}
 	case wire.TypeAEState, wire.TypeAEBegin, wire.TypeAEEnd, wire.TypeAEMerkleReq, wire.TypeAEMerkleResp, wire.TypeAEVector:
 		c.sessions.Receive(c.now, sender, header, payload)
-	case wire.TypeFindNode:
-		c.answerFindNode(sender, header, payload)
+	case wire.TypeFindNode, wire.TypeNodes:
+		if c.finder.Receive(c.now, header, payload) != nil {
+			c.counters.malformed++
+		}
 	case wire.TypePunchReq, wire.TypePunchSyn:
 		c.receivePunch(sender, from, header, payload)
 	case wire.TypePunchKeep:
@@ -363,6 +386,7 @@ func (c *Cell) Tick(now clock.Instant) {
 	c.tickIsolation()
 	c.tickBoot()
 	c.tickJoin()
+	c.tickInvitations()
 	c.tickEdge()
 	c.tickSchedule()
 	c.tickNetwork()
@@ -380,6 +404,7 @@ func (c *Cell) Deadline() clock.Instant {
 	next = clock.Earliest(next, c.controllers.deadline())
 	next = clock.Earliest(next, c.bootDeadline())
 	next = clock.Earliest(next, c.joinDeadline())
+	next = clock.Earliest(next, c.invitations.deadline())
 	next = clock.Earliest(next, c.leaveDeadline())
 	next = clock.Earliest(next, c.isolation.deadline())
 	next = clock.Earliest(next, c.networkDeadline())

@@ -8,15 +8,10 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/nat"
+	"colloid.net/meshd/overlay"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
-
-// Alternate is a Network that can also send from a second port, to test whether a peer accepts unsolicited traffic.
-// Without it, the cell ignores dial-back requests.
-type Alternate interface {
-	SendAlternate(to netip.AddrPort, datagram []byte)
-}
 
 // enterNetwork sets up NAT traversal for a new cluster.
 func (c *Cell) enterNetwork() {
@@ -53,6 +48,19 @@ func (c *Cell) enterNetwork() {
 	}
 	c.nat = nat.New(options)
 	c.nat.SetMapped(c.mapped)
+	c.finder = overlay.NewFinder(overlay.FinderOptions{
+		Self: c.config.Self, Members: c.members, Send: c.send,
+		Usable: c.carries,
+		Lost:   func(m *member) bool { return !c.answers(m) },
+		Found: func(id wire.CellID, address netip.AddrPort) {
+			if c.isPeerAddress(address) {
+				c.cancelCheck(id)
+				if c.canCheck(id) {
+					c.askAddress(id, address)
+				}
+			}
+		},
+	})
 	c.contactDue, c.contactSaid, c.againDue = 0, 0, 0
 }
 
@@ -62,15 +70,6 @@ func (c *Cell) logPath(id wire.CellID, text string) {
 		text = "path to " + id.String() + ": " + text
 	}
 	c.log(LevelDebug, text)
-}
-
-// question reports whether a message type expects a response.
-func question(kind wire.Type) bool {
-	switch kind {
-	case wire.TypePing, wire.TypeDelta, wire.TypeAEBegin:
-		return true
-	}
-	return false
 }
 
 // Hop is the next hop of a datagram.
@@ -259,6 +258,7 @@ func (c *Cell) receivePunch(sender wire.CellID, from netip.AddrPort, header wire
 func (c *Cell) observedBy(now clock.Instant, by wire.CellID, address netip.AddrPort) {
 	if m := c.members.Get(by); m != nil {
 		c.nat.Observed(now, m, address)
+		c.reachedAt(m, address)
 	}
 }
 
@@ -307,6 +307,7 @@ const (
 // tickNetwork runs NAT traversal and publishes contact changes.
 func (c *Cell) tickNetwork() {
 	c.nat.Tick(c.now)
+	c.finder.Tick(c.now)
 	if peer := c.nat.Recovered(); peer != 0 && c.phase != Booting {
 		c.sessions.Abandon(c.now)
 		c.sessionsWanted = c.sessionsWanted[:0] // the recovery session covers these
@@ -356,10 +357,11 @@ func (c *Cell) chooseAgain() {
 // detour handles a member that responds only to indirect probes by trying another of its addresses.
 func (c *Cell) detour(m *member) {
 	c.nat.Detour(c.now, m)
+	c.finder.Find(c.now, m)
 	var others [state.CandidatesMax]netip.AddrPort
 	count := 0
 	for _, candidate := range m.Candidates {
-		if candidate.Address != m.Address && c.admissible(candidate.Address) && count < len(others) {
+		if candidate.Address != m.Address && c.isPeerAddress(candidate.Address) && count < len(others) {
 			others[count] = candidate.Address
 			count++
 		}
@@ -414,7 +416,7 @@ func (c *Cell) catchUp() {
 }
 
 func (c *Cell) networkDeadline() clock.Instant {
-	next := c.nat.Deadline()
+	next := clock.Earliest(c.nat.Deadline(), c.finder.Deadline())
 	if c.againDue != 0 {
 		next = clock.Earliest(next, c.againDue)
 	}

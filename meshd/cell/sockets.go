@@ -41,3 +41,18 @@ func (c *Cell) ReceiveVia(now clock.Instant, socket int, from netip.AddrPort, da
 	c.Receive(now, from, datagram)
 	c.arrivedVia = 0
 }
+
+// Alternate is a Network that can also send from a second port, to test whether a peer accepts unsolicited traffic.
+// Without it, the cell ignores dial-back requests.
+type Alternate interface {
+	SendAlternate(to netip.AddrPort, datagram []byte)
+}
+
+// question reports whether a message type expects a response.
+func question(kind wire.Type) bool {
+	switch kind {
+	case wire.TypePing, wire.TypeDelta, wire.TypeAEBegin:
+		return true
+	}
+	return false
+}

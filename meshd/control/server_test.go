@@ -264,7 +264,7 @@ func TestConnectIsResolved(t *testing.T) {
 	if want := `[[::1]:7] key="k-1" merge=true uid=`; err != nil || !strings.HasPrefix(string(reply), want) {
 		t.Errorf("%q, %v", reply, err)
 	}
-	for _, payload := range []string{"", "\x02127.0.0.1", "\x00", "\x00a b", "\x00h:0"} {
+	for _, payload := range []string{"", "\x03127.0.0.1", "\x00", "\x00a b", "\x00h:0"} {
 		var reply *api.ReplyError
 		_, err := c.Do(api.CodeConnect, []byte(payload))
 		if !errors.As(err, &reply) || reply.Errno != api.ErrorInvalid {

@@ -19,6 +19,7 @@ const helloCacheGrace = time.Second
 type helloCache struct {
 	phase   cell.Phase // phase and joining are for the reactor goroutine only
 	joining string
+	member  bool
 
 	reply atomic.Pointer[[]byte] // nil = none yet
 	due   atomic.Int64           // clock.Instant of the reactor's next refresh
@@ -29,14 +30,14 @@ type helloCache struct {
 func (d *Daemon) greet() {
 	g := &d.helloCache
 	phase, joining := d.cell.Phase(), d.cell.Joining()
-	if g.reply.Load() != nil && phase == g.phase && joining == g.joining {
+	if g.reply.Load() != nil && phase == g.phase && joining == g.joining && d.cell.Joined() == g.member {
 		return
 	}
 	raw, err := json.Marshal(d.cell.Hello())
 	if err != nil {
 		return // HELLO falls back to the cell, which reports the error
 	}
-	g.phase, g.joining = phase, joining
+	g.phase, g.joining, g.member = phase, joining, d.cell.Joined()
 	g.reply.Store(&raw)
 }
 
