@@ -138,6 +138,19 @@ install: build ## install binaries and shell completions under $(DESTDIR)$(PREFI
 	install -D -m 0644 bin/_colloid $(DESTDIR)$(PREFIX)/share/zsh/site-functions/_colloid
 	install -D -m 0644 bin/colloid.fish $(DESTDIR)$(PREFIX)/share/fish/vendor_completions.d/colloid.fish
 
+.PHONY: packages
+packages: ## build .deb, .rpm and tar.gz in dist/; ARCHES=amd64 selects architectures
+	packaging/build $(VERSION) dist $(or $(ARCHES),amd64 arm64)
+
+.PHONY: check-packages
+check-packages: ## check the amd64 packages with lintian and rpm, and that they are reproducible
+	packaging/check
+
+.PHONY: vm-install
+vm-install: ## install, reboot, upgrade and remove the package on two Debian VMs (needs root)
+	@$(GO) build -o bin/ ./e2e/vm
+	bin/vm -install $(ARGS)
+
 .PHONY: clean
 clean: ## remove build output
 	rm -rf bin dist

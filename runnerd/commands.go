@@ -78,7 +78,7 @@ func instanceID(m *runnerpb.InstanceID) (InstanceID, error) {
 // for it, is answered if the policy forbids it.
 func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	id, err := instanceID(m.Id)
-	if err != nil {
+	if err != nil || s.releasing {
 		return err
 	}
 	s.checkPolicy()

@@ -50,6 +50,7 @@ type Supervisor struct {
 	blobs       blobRequests
 	grants      *grants
 	prefetch    *prefetch.Queue
+	releasing   bool            // all instances are being stopped before runnerd exits
 	checking    bool            // the network is being looked at
 	allowing    bool            // a change of them is under way
 	allowed     []workload.Port // ports of the host that containers may reach
@@ -80,6 +81,7 @@ func Open(options Options) (_ *Supervisor, err error) {
 		}
 	}
 	s.audit, options.Process.Loop = options.Process.Audit, s.do
+	options.Process.Release = func() { release(s) }
 	s.policyFile = policyfile.Open(options.Process.Policy, policy.Parse)
 	s.policy = s.policyFile.Policy()
 	if err := s.openImages(); err != nil {

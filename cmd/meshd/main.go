@@ -8,6 +8,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"log/slog"
 	"net/netip"
 	"os"
 	"os/signal"
@@ -17,6 +18,7 @@ import (
 	"strings"
 	"syscall"
 
+	"colloid.net/internal/service"
 	"colloid.net/internal/version"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/launch"
@@ -28,12 +30,13 @@ import (
 
 func main() {
 	say := launch.CaptureCrashOutput()
+	slog.SetDefault(service.NewLogger("meshd", os.Stderr))
 	options, err := parse(os.Args[1:])
 	if errors.Is(err, flag.ErrHelp) {
 		return
 	}
 	if err != nil {
-		fmt.Fprintln(os.Stderr, "meshd:", err)
+		slog.Error("exiting", "error", err)
 		say(err)
 		os.Exit(launch.ExitMisconfigured)
 	}
@@ -45,11 +48,11 @@ func main() {
 	case errors.Is(err, daemon.ErrLeft):
 		os.Exit(launch.ExitLeft)
 	case errors.As(err, &misconfigured):
-		fmt.Fprintln(os.Stderr, "meshd:", err)
+		slog.Error("exiting", "error", err)
 		say(err)
 		os.Exit(launch.ExitMisconfigured)
 	case err != nil:
-		fmt.Fprintln(os.Stderr, "meshd:", err)
+		slog.Error("exiting", "error", err)
 		say(err)
 		os.Exit(1)
 	}
@@ -101,6 +104,7 @@ func parse(arguments []string) (daemon.Options, error) {
 	search := flags.String("port-search", "on", "probe ports to traverse symmetric NATs (`on` or off); when off, those peers use a relay")
 	flags.StringVar(&options.Hostname, "hostname", "", "`name` shown to operators (default: the host's)")
 	flags.IntVar(&options.SupplyFD, "supply-fd", -1, "inherited `descriptor` on which the launcher sends helper connections")
+	flags.StringVar(&options.HelperSockets, "helper-sockets", "", "`directory` of the helpers' sockets, under systemd")
 	flags.Func("bind", "`address`[:port] to listen on (default: all addresses, port 12421)", func(s string) (err error) {
 		options.Bind, err = api.ParseEndpoint(s, 0)
 		return err

@@ -35,17 +35,18 @@ func main() {
 	if len(os.Args) == 2 && os.Args[1] == wasm.Argument {
 		os.Exit(wasm.Main(shim.ExtraFirst))
 	}
-	var credentials, operators string
+	var credentials, operators, parent string
 	helper.Main("runnerd", func(flags *flag.FlagSet) {
 		flags.StringVar(&credentials, "credentials", "/etc/colloid/registries.credentials", "`file` of registry credentials")
 		flags.StringVar(&operators, "operator-socket", "", "`path` of the socket for colloid image")
-	}, policy.Parse, func(ctx context.Context, p *helper.Process) error { return run(ctx, p, credentials, operators) })
+		flags.StringVar(&parent, "cgroup-parent", "", "`cgroup` below which instances run (default: runnerd's own)")
+	}, policy.Parse, func(ctx context.Context, p *helper.Process) error { return run(ctx, p, credentials, operators, parent) })
 }
 
-func run(ctx context.Context, p *helper.Process, credentials, operators string) error {
+func run(ctx context.Context, p *helper.Process, credentials, operators, parent string) error {
 	shim.IsolateDescriptors()
 	useShim()
-	groups, err := cgroup.Detect(os.Getpid())
+	groups, err := cgroup.DetectIn(parent, os.Getpid())
 	if err != nil {
 		slog.Warn("cgroups are unavailable, so limits are not enforced", "error", err)
 		groups = nil

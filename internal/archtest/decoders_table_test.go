@@ -3,6 +3,7 @@ package archtest
 // fuzzed says which decoders a fuzz target of the same package holds: package, target, decoders.
 var fuzzed = map[string]map[string]string{
 	"internal/cli": {
+		"FuzzConfig":      "parseConfig",
 		"FuzzReadBounded": "readBounded",
 		"FuzzUnderstand":  "understand",
 		"FuzzWords":       "parseTarget parseSince parseReference parseEndpoint",

@@ -43,9 +43,9 @@ var layers = [][]string{
 	{"runnerd/prefetch"},
 	{"runnerd"},
 	{"runnerd/guest"},
-	{"internal/launcher"},
+	{"internal/launcher", "internal/doctor"},
 	{"internal/cli"},
-	{"cmd", "examples", "internal/testreport", "internal/invariants", "internal/archtest"},
+	{"cmd", "packaging", "systemd", "examples", "internal/testreport", "internal/invariants", "internal/archtest"},
 	{"e2e/cluster"},
 	{"e2e", "bench"},
 }

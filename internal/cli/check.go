@@ -57,3 +57,8 @@ func Usage(name string) (text string, known bool) {
 	}
 	return text, true
 }
+
+// Commands returns the command tree, for generating documentation.
+func Commands() *cobra.Command {
+	return rootCommand(&app{Environment: Environment{Variable: func(string) string { return "" }}})
+}

@@ -71,7 +71,7 @@ Other machines join it with "colloid connect HOST".`,
 			return refuseEmptyFlags(command.Flags())
 		},
 		Version: version.String(),
-		RunE:    func(command *cobra.Command, _ []string) error { return runAppliance(command.Context(), a, nil) },
+		RunE:    func(command *cobra.Command, _ []string) error { return runAppliance(command, a, nil) },
 	}
 	root.SetVersionTemplate("colloid {{.Version}}\n")
 	root.SetFlagErrorFunc(func(command *cobra.Command, err error) error {
@@ -88,6 +88,9 @@ Other machines join it with "colloid connect HOST".`,
 		statusCommand(a),
 		cellsCommand(a),
 		netcheckCommand(a),
+		doctorCommand(a),
+		policyCommand(a),
+		serviceCommand(a),
 		explainCommand(a),
 		resolveCommand(a),
 		connectCommand(a),

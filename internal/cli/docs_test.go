@@ -17,7 +17,7 @@ func TestManualHasEveryCommandAndFlag(t *testing.T) {
 	manual := string(text)
 	var check func(command *cobra.Command)
 	check = func(command *cobra.Command) {
-		if command.Runnable() && !strings.Contains(manual, command.CommandPath()) {
+		if command.Runnable() && !command.Hidden && !strings.Contains(manual, command.CommandPath()) {
 			t.Errorf("docs/commands.md lacks %s", command.CommandPath())
 		}
 		section := sectionsOf(manual, command.CommandPath())

@@ -56,7 +56,7 @@ A cell with workloads of its own joins only with --merge, which adds them to the
 			if errors.As(err, &f) && f.exit == ExitUnreachable && a.socket == "" {
 				c.mode = cmp.Or(c.mode, api.ConnectStartup)
 				a.run.hasToken = target.Key != ""
-				return runAppliance(command.Context(), a, func(s *session) error { return c.startup(command.Context(), s) })
+				return runAppliance(command, a, func(s *session) error { return c.startup(command.Context(), s) })
 			}
 			if err != nil {
 				return err

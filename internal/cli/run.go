@@ -15,6 +15,7 @@ import (
 	"colloid.net/internal/service"
 	"colloid.net/ipc/api"
 	"colloid.net/workload"
+	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 )
 
@@ -23,6 +24,8 @@ const PortDefault = 12421
 
 // runFlags describe the cell that the launcher starts.
 type runFlags struct {
+	hostname   string
+	keysMax    uint32
 	config     string
 	disabled   []string
 	directory  string
@@ -59,6 +62,8 @@ func (f *runFlags) register(all *pflag.FlagSet) {
 	flags.StringVar(&f.search, "port-search", "", "probe ports to traverse symmetric NATs (on or off); when off, those peers use a relay")
 	flags.StringVar(&f.config, "config-dir", launcher.SystemConfigDirectory, "directory of configuration and policy files")
 	flags.StringArrayVar(&f.disabled, "disable-helper", nil, "NAME of a helper not to start; may be repeated")
+	flags.StringVar(&f.hostname, "hostname", "", "name of this cell in status (default: the host name)")
+	flags.Uint32Var(&f.keysMax, "keys-max", 0, "maximum number of keys that this cell stores (default 65536)")
 	markDaemonFlags(flags)
 	all.AddFlagSet(flags)
 }
@@ -69,13 +74,16 @@ const environmentJoinToken = "COLLOID_JOIN_TOKEN"
 
 // runAppliance runs the local cell until it is stopped. If first is not nil, it is called once the daemon responds; if
 // it fails, runAppliance stops the cell and returns the error.
-func runAppliance(ctx context.Context, a *app, first func(*session) error) error {
+func runAppliance(command *cobra.Command, a *app, first func(*session) error) error {
+	if err := loadConfig(a, command.Flags()); err != nil {
+		return err
+	}
 	options, err := launcherOptions(a)
 	if err != nil {
 		return err
 	}
 	a.handlesInterrupt.Store(true) // the daemons must be stopped first
-	ctx, cancel := context.WithCancelCause(ctx)
+	ctx, cancel := context.WithCancelCause(command.Context())
 	defer cancel(nil)
 	announced := make(chan struct{})
 	go func() {
@@ -116,6 +124,9 @@ func launcherOptions(a *app) (launcher.Options, error) {
 		return o, fail(ExitUsage, "%w", err)
 	}
 	o.Directory = absolute
+	if absolute == launcher.SystemDirectory && serviceInstalled() {
+		return o, fail(ExitUnreachable, "systemd manages this host's cell: start it with `systemctl start colloid.target`")
+	}
 	if o.ConfigDirectory, err = filepath.Abs(a.run.config); err != nil {
 		return o, fail(ExitUsage, "--config-dir: %w", err)
 	}
@@ -186,26 +197,25 @@ func meshdProgram(a *app, o launcher.Options) (launcher.Program, error) {
 		labels[name] = true
 		p.Arguments = append(p.Arguments, "--label", label)
 	}
-	switch a.run.driver {
-	case "":
-	case "auto", "io_uring", "epoll":
-		p.Arguments = append(p.Arguments, "--driver", a.run.driver)
-	default:
-		return p, fail(ExitUsage, "--driver %s: expected auto, io_uring or epoll", a.run.driver)
+	for _, option := range []struct {
+		flag, value string
+		choices     []string
+	}{
+		{"--driver", a.run.driver, []string{"auto", "io_uring", "epoll"}},
+		{"--port-mapping", a.run.mapping, []string{"on", "off"}},
+		{"--port-search", a.run.search, []string{"on", "off"}},
+		{"--hostname", a.run.hostname, nil},
+	} {
+		if option.value == "" {
+			continue
+		}
+		if option.choices != nil && !slices.Contains(option.choices, option.value) {
+			return p, fail(ExitUsage, "%s %s: use %s", option.flag, option.value, strings.Join(option.choices, " or "))
+		}
+		p.Arguments = append(p.Arguments, option.flag, option.value)
 	}
-	switch a.run.mapping {
-	case "":
-	case "on", "off":
-		p.Arguments = append(p.Arguments, "--port-mapping", a.run.mapping)
-	default:
-		return p, fail(ExitUsage, "--port-mapping %s: expected on or off", a.run.mapping)
-	}
-	switch a.run.search {
-	case "":
-	case "on", "off":
-		p.Arguments = append(p.Arguments, "--port-search", a.run.search)
-	default:
-		return p, fail(ExitUsage, "--port-search %s: expected on or off", a.run.search)
+	if a.run.keysMax != 0 {
+		p.Arguments = append(p.Arguments, "--keys-max", fmt.Sprint(a.run.keysMax))
 	}
 	return p, addJoins(a, &p)
 }
@@ -233,15 +243,26 @@ func addJoins(a *app, p *launcher.Program) error {
 	return addAdmission(a, p, key != "" || a.run.hasToken)
 }
 
-// helperPrograms returns the helpers that are selected, installed and usable by the current user.
-func helperPrograms(a *app, o launcher.Options) (programs []launcher.Program, err error) {
+// enabledHelpers returns the helpers that the configuration does not disable.
+func enabledHelpers(a *app) ([]launcher.HelperSpec, error) {
 	for _, name := range a.run.disabled {
-		if !slices.ContainsFunc(launcher.Helpers, func(h launcher.HelperSpec) bool { return h.Name == name }) {
+		if !launcher.IsHelper(name) {
 			return nil, fail(ExitUsage, "--disable-helper %s: no such helper", name)
 		}
 	}
-	for _, h := range launcher.Helpers {
-		if h.NeedsRoot && !a.Root || slices.Contains(a.run.disabled, h.Name) {
+	return slices.DeleteFunc(slices.Clone(launcher.Helpers), func(h launcher.HelperSpec) bool {
+		return slices.Contains(a.run.disabled, h.Name)
+	}), nil
+}
+
+// helperPrograms returns the helpers that are selected, installed and usable by the current user.
+func helperPrograms(a *app, o launcher.Options) (programs []launcher.Program, err error) {
+	helpers, err := enabledHelpers(a)
+	if err != nil {
+		return nil, err
+	}
+	for _, h := range helpers {
+		if h.NeedsRoot && !a.Root {
 			continue
 		}
 		path, err := launcher.FindBinary(h.Name, a.Variable)

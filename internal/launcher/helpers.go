@@ -11,6 +11,9 @@ import (
 // SystemConfigDirectory holds the host's configuration and one NAME.policy file per helper.
 const SystemConfigDirectory = "/etc/colloid"
 
+// SystemHelperSockets holds the helpers' sockets under systemd. Unlike SystemRunDirectory, it belongs to root.
+const SystemHelperSockets = "/run/colloid-helpers"
+
 // HelperSpec describes how to run one helper.
 type HelperSpec struct {
 	Name string // of the binary, its state directory and its policy file
@@ -82,4 +85,9 @@ func (h HelperSpec) Program(path string, o Options) (Program, error) {
 	id, err := serviceIdentity(h.User, 1+position)
 	p.Confinement.Identity = &id
 	return p, err
+}
+
+// IsHelper reports whether name is in Helpers.
+func IsHelper(name string) bool {
+	return slices.ContainsFunc(Helpers, func(h HelperSpec) bool { return h.Name == name })
 }

@@ -38,6 +38,10 @@ import (
 // ErrMisconfigured marks an error that a restart cannot fix. The helper stays down until an operator acts.
 var ErrMisconfigured = errors.New("invalid configuration")
 
+// ReleaseSignal asks a helper to call Process.Release and exit. systemd sends it to stop a unit, as at host shutdown
+// and package removal. Restarts use SIGTERM, which leaves everything in place.
+const ReleaseSignal = unix.SIGUSR1
+
 // Process is the environment of a running helper. The zero value works with Attach, for tests.
 type Process struct {
 	Directory string             // state directory; it exists and is locked
@@ -46,11 +50,16 @@ type Process struct {
 	// Loop, if set, runs a function on the helper's own event loop and waits for it. It returns false once the loop
 	// has stopped. By default a mutex serializes the calls.
 	Loop func(func()) bool
+	// Release, if set, undoes the helper's effects on the host: it stops workloads, hands over addresses and removes
+	// links and rules, but keeps data. Serve calls it on ReleaseSignal, outside Do and with meshd still connected, and
+	// then returns. The helper must ignore commands that would undo it.
+	Release func()
 
 	supplyFD, listenFD int
 	meshdUID           uint32
 	lock               *os.File
 	mutex              sync.Mutex
+	release            chan os.Signal
 	session            *Session
 }
 
@@ -99,7 +108,8 @@ func permanent(err error) bool {
 
 func start[P any](name string, extra func(*flag.FlagSet), parse policyfile.Parser[P],
 	run func(context.Context, *Process) error) error {
-	p := &Process{}
+	p := &Process{release: make(chan os.Signal, 1)}
+	signal.Notify(p.release, ReleaseSignal)
 	flags := flag.NewFlagSet(name, flag.ContinueOnError)
 	flags.IntVar(&p.supplyFD, "supply-fd", -1, "`descriptor` on which the launcher passes connections from meshd")
 	flags.IntVar(&p.listenFD, "listen-fd", -1, "`descriptor` of a listening Unix socket, as passed by systemd")

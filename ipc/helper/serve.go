@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/service"
 	"colloid.net/ipc/launch"
 )
 
@@ -45,6 +46,9 @@ func Serve[C Command](ctx context.Context, p *Process, h Handler[C]) error {
 		return err
 	}
 	defer source.Close()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go service.Notify(ctx, func() { p.Do(func() {}) })
 	defer context.AfterFunc(ctx, func() { source.Close() })()
 	defer p.Do(func() { p.session.end(errors.New("the helper is stopping")) })
 	done := make(chan error, 1)
@@ -69,6 +73,11 @@ func Serve[C Command](ctx context.Context, p *Process, h Handler[C]) error {
 		select {
 		case <-ticker.C:
 			p.Do(func() { p.Repair(); h.Tick() })
+		case <-p.release:
+			if p.Release != nil {
+				p.Release()
+			}
+			cancel()
 		case err := <-done:
 			if ctx.Err() != nil || errors.Is(err, io.EOF) {
 				return nil

@@ -109,6 +109,9 @@ func (all helpers) status(now clock.Instant, status *api.Status) {
 		h := all[name]
 		down := now.Sub(h.Since).Round(time.Second)
 		info := api.HelperInfo{Name: name, Connected: h.Connected, Version: h.Version, Degradations: h.Degradations}
+		if !h.Connected {
+			info.Degradations = []string{h.Feature}
+		}
 		if h.Unresponsive {
 			info.SilentSeconds = max(1, int64(down/time.Second))
 		}

@@ -13,11 +13,13 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
 
+	"colloid.net/internal/service"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/launch"
 	"colloid.net/meshd/assembly"
@@ -53,6 +55,8 @@ type Options struct {
 	JoinWindow time.Duration    // how long a new cluster admits local networks without a token; 0 opens no window
 	SupplyFD   int              // launcher socket, or -1
 	Helpers    []string         // helpers that the launcher starts
+	// HelperSockets, if set, is the directory in which each of Helpers listens on NAME.sock.
+	HelperSockets string
 	// PortMapping enables requesting a port mapping from the NAT gateway.
 	PortMapping bool
 	// NoPortSearch disables port search through symmetric NATs.
@@ -134,6 +138,12 @@ func (d *Daemon) Run(ctx context.Context) error {
 	go d.sampleLoad()
 	go d.watchAddresses()
 	go d.watchHelpers()
+	go service.Notify(ctx, func() { d.Inspect(func(*cell.Cell) {}) })
+	for _, name := range d.options.Helpers {
+		if link := d.links[name]; link != nil && d.options.HelperSockets != "" {
+			go link.Dial(ctx, filepath.Join(d.options.HelperSockets, name+".sock"))
+		}
+	}
 	if d.options.PortMapping {
 		go portmap.Keep(ctx, d.log, d.reactor.LocalAddress(), hostAddresses, d.setMapped)
 	}

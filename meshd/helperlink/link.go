@@ -3,6 +3,7 @@
 package helperlink
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -25,6 +26,7 @@ const (
 	UnresponsiveAfter = missedMax * HeartbeatInterval
 	// eventsPerWake bounds the time that one helper keeps the event loop from other work.
 	eventsPerWake = 256
+	redialDelay   = 250 * time.Millisecond
 	sendRetry     = 20 * time.Millisecond
 )
 
@@ -115,6 +117,19 @@ func (l *Link) Serve(conn *net.UnixConn) {
 	l.loop.Post(func() { l.attach(r) })
 	err = l.receiveFDs(r)
 	l.loop.Post(func() { l.fail(r, err) })
+}
+
+// Dial keeps the link connected to the helper's socket until ctx is cancelled. It must run on its own goroutine.
+func (l *Link) Dial(ctx context.Context, path string) {
+	for failing := false; ctx.Err() == nil; time.Sleep(redialDelay) {
+		conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: path})
+		if err == nil {
+			l.Serve(conn)
+		} else if !failing {
+			l.log.Warn("cannot connect to helper; retrying", "error", err)
+		}
+		failing = err != nil
+	}
 }
 
 func (l *Link) attach(r *ring.Link) {

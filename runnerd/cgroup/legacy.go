@@ -46,7 +46,10 @@ func findLegacy(mounts, groups, controller string) (path string, found bool) {
 
 // Detect opens what this host has: version 2 first, version 1 for the controllers that are missing there
 // (hybrid hosts). A nil Manager with an error means that there will be no groups.
-func Detect(pid int) (*Manager, error) {
+func Detect(pid int) (*Manager, error) { return DetectIn("", pid) }
+
+// DetectIn is like Detect, but uses the v2 cgroup parent, unless it is empty, instead of the process's own.
+func DetectIn(parent string, pid int) (*Manager, error) {
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
 		return nil, err
@@ -54,6 +57,9 @@ func Detect(pid int) (*Manager, error) {
 	groups, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {
 		return nil, err
+	}
+	if parent != "" {
+		groups = append([]byte("0::"+parent+"\n"), groups...)
 	}
 	return detect(string(mounts), string(groups), pid, mkdir, os.Remove)
 }

@@ -6,6 +6,8 @@ package policy
 
 import (
 	"math"
+
+	"colloid.net/workload"
 )
 
 // Defaults and bounds.
@@ -73,7 +75,8 @@ type Range struct{ First, Last uint16 }
 
 // Empty returns the default policy, which equals an empty file.
 func Empty() *Policy {
-	return &Policy{Instances: InstancesDefault, LogRate: LogRateDefault, PortMin: PortMinDefault}
+	return &Policy{Instances: InstancesDefault, LogRate: LogRateDefault, PortMin: PortMinDefault,
+		Wasm: &Wasm{Addresses: true, Capabilities: workload.CapabilitiesKnown, MemoryMiB: wasmMemoryMost}}
 }
 
 func (p *Policy) process(path string) *Process {

@@ -30,7 +30,7 @@ func WasmMemoryMiB(spec *workload.Spec) uint32 {
 func (p *Policy) checkWasm(spec *workload.Spec) (Permit, error) {
 	w := p.Wasm
 	if w == nil {
-		return Permit{}, errors.New("the host's policy allows no modules (wasm { ... })")
+		return Permit{}, errors.New("the host's policy allows no modules (wasm none)")
 	}
 	module, err := url.Parse(spec.Image)
 	if err != nil {
@@ -81,8 +81,12 @@ func checkModuleVariables(environment []string) error {
 
 // wasm reads the block about modules.
 func (p *parser) wasm(s *syntax.Statement) {
+	if len(s.Arguments) == 1 && s.Arguments[0].Text == "none" && !s.Block {
+		p.policy.Wasm = nil
+		return
+	}
 	if len(s.Arguments) != 0 || !s.Block {
-		p.errorf(s.Position, "wasm needs a block, as in wasm { module /usr/lib/colloid/hello.wasm }")
+		p.errorf(s.Position, "wasm needs a block, as in wasm { module /usr/lib/colloid/hello.wasm }, or the word none")
 		return
 	}
 	w := &Wasm{Capabilities: workload.CapabilitiesKnown, MemoryMiB: wasmMemoryMost}

@@ -1,0 +1,196 @@
+// Package doctor checks whether a host is fit to run a cell. It changes nothing.
+package doctor
+
+import (
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// Levels of a Finding.
+const (
+	OK   = "ok"
+	Warn = "warn" // a feature may be degraded, or the check could not be made
+	Fail = "fail" // the cell or its containers will not work
+)
+
+// Finding is the result of one check. Fix is set unless Level is OK.
+type Finding struct {
+	Check string `json:"check"`
+	Level string `json:"level"`
+	Text  string `json:"text"`
+	Fix   string `json:"fix,omitempty"`
+}
+
+// Result returns a failure with fix if err is not nil, and otherwise a success with text.
+func Result(check, text string, err error, fix string) Finding {
+	if err != nil {
+		return Finding{check, Fail, err.Error(), fix}
+	}
+	return Finding{check, OK, text, ""}
+}
+
+// Print writes findings as a table.
+func Print(w io.Writer, findings []Finding) {
+	indent := "\n" + strings.Repeat(" ", 16)
+	for _, f := range findings {
+		if f.Fix != "" {
+			f.Text += "\nfix: " + f.Fix
+		}
+		fmt.Fprintf(w, "%-5s %-9s %s\n", f.Level, f.Check, strings.ReplaceAll(f.Text, "\n", indent))
+	}
+}
+
+// Host describes what to check.
+type Host struct {
+	Files     fs.FS  // the root file system
+	Directory string // the state directory, which need not exist
+	Port      uint16 // the mesh port
+	Running   bool   // a cell is running, so Port is rightly in use
+}
+
+// report adds a finding to the current check.
+type report func(level, text, fix string)
+
+// Check runs all checks.
+func (h Host) Check() (findings []Finding) {
+	for _, c := range []struct {
+		name string
+		run  func(report) (summary string)
+	}{
+		{"kernel", h.kernel}, {"cgroups", h.cgroups}, {"firewall", h.firewall},
+		{"mtu", h.mtu}, {"port", h.port}, {"disk", h.disk},
+	} {
+		before := len(findings)
+		summary := c.run(func(level, text, fix string) { findings = append(findings, Finding{c.name, level, text, fix}) })
+		if len(findings) == before {
+			findings = append(findings, Finding{c.name, OK, summary, ""})
+		}
+	}
+	return findings
+}
+
+// text returns the content of a kernel file, or "" if it is missing.
+func (h Host) text(path string) string {
+	content, _ := fs.ReadFile(h.Files, path)
+	return strings.TrimSpace(string(content))
+}
+
+func (h Host) kernel(add report) string {
+	release := h.text("proc/sys/kernel/osrelease")
+	var major, minor int
+	if _, _ = fmt.Sscanf(release, "%d.%d", &major, &minor); major < 6 || major == 6 && minor < 1 {
+		add(Warn, "Linux "+release+" is older than the oldest tested kernel", "upgrade to Linux 6.1 or later")
+	}
+	if limit := h.text("proc/sys/user/max_user_namespaces"); limit == "" || limit == "0" {
+		add(Fail, "user namespaces are disabled, so containers cannot start", "sysctl -w user.max_user_namespaces=15000")
+	}
+	if disabled := h.text("proc/sys/kernel/io_uring_disabled"); disabled != "" && disabled != "0" {
+		add(Warn, "io_uring is disabled, so meshd uses epoll", "optional: sysctl -w kernel.io_uring_disabled=0")
+	}
+	if h.text("proc/sys/net/ipv6/conf/default/disable_ipv6") != "0" {
+		add(Warn, "IPv6 is disabled, so the cluster network is limited to direct IPv4 paths",
+			"sysctl -w net.ipv6.conf.default.disable_ipv6=0, and remove ipv6.disable from the kernel command line")
+	}
+	index := h.text("lib/modules/"+release+"/modules.builtin") + h.text("lib/modules/"+release+"/modules.dep")
+	for _, m := range [][3]string{
+		{"overlay", Fail, "images"}, {"veth", Fail, "container networks"}, {"bridge", Fail, "container networks"},
+		{"nf_tables", Fail, "container networks"}, {"wireguard", Warn, "a fast cluster network"},
+	} {
+		if _, err := fs.Stat(h.Files, "sys/module/"+m[0]); err == nil || strings.Contains(index, "/"+m[0]+".ko") {
+			continue
+		}
+		if index == "" {
+			m[1] = Warn // it may be built in
+		}
+		add(m[1], "cannot find the module "+m[0]+", needed for "+m[2], "install the modules of kernel "+release)
+	}
+	return "Linux " + release
+}
+
+func (h Host) cgroups(add report) string {
+	if _, err := fs.Stat(h.Files, "sys/fs/cgroup/cgroup.controllers"); err != nil {
+		add(Warn, "cgroup v2 is not the only hierarchy, so limits are weaker or missing",
+			"boot with systemd.unified_cgroup_hierarchy=1")
+		return ""
+	}
+	for _, name := range []string{"cpu", "memory", "pids"} {
+		if !slices.Contains(strings.Fields(h.text("sys/fs/cgroup/cgroup.controllers")), name) {
+			add(Fail, "the "+name+" controller is missing, so containers are refused",
+				"enable it (cgroup_enable="+name+" on the kernel command line), or add allow_unlimited to runnerd.policy")
+		}
+	}
+	return "v2 with cpu, memory and pids"
+}
+
+const (
+	meshMTU   = 1200 + 8 + 40 // a mesh datagram in UDP and IPv6
+	tunnelMTU = 1280 + 80     // the smallest IPv6 MTU inside WireGuard
+)
+
+func (h Host) mtu(add report) string {
+	var checked []string
+	links, _ := fs.ReadDir(h.Files, "sys/class/net")
+	for _, link := range links {
+		name, path := link.Name(), "sys/class/net/"+link.Name()
+		mtu, err := strconv.Atoi(h.text(path + "/mtu"))
+		_, standalone := fs.Stat(h.Files, path+"/master")
+		if err != nil || standalone == nil || name == "lo" || strings.HasPrefix(name, "colloid") ||
+			h.text(path+"/operstate") == "down" {
+			continue
+		}
+		checked = append(checked, fmt.Sprint(name, " ", mtu))
+		fix := fmt.Sprintf("if cells reach each other over it, raise its MTU to at least %d", tunnelMTU)
+		if mtu < meshMTU {
+			add(Warn, fmt.Sprintf("%s has MTU %d, too small for mesh datagrams", name, mtu), fix)
+		} else if mtu < tunnelMTU {
+			add(Warn, fmt.Sprintf("%s has MTU %d, so cluster network packets are fragmented", name, mtu), fix)
+		}
+	}
+	return strings.Join(checked, ", ")
+}
+
+func (h Host) port(add report) string {
+	if h.Running {
+		return "the cell is running"
+	}
+	if conn, err := net.ListenUDP("udp", &net.UDPAddr{Port: int(h.Port)}); err != nil {
+		add(Fail, err.Error(), fmt.Sprintf("stop the process shown by `ss -ulpn sport = %d`, or set bind in colloid.conf", h.Port))
+	} else {
+		conn.Close()
+	}
+	return fmt.Sprintf("UDP %d is free", h.Port)
+}
+
+func (h Host) disk(add report) string {
+	var stat unix.Statfs_t
+	path := h.Directory
+	for unix.Statfs(path, &stat) != nil && path != filepath.Dir(path) {
+		path = filepath.Dir(path)
+	}
+	free := stat.Bavail * uint64(stat.Bsize) >> 20
+	summary := fmt.Sprintf("%d MiB free in %s", free, path)
+	mount := "mount an ext4, XFS or Btrfs file system at " + h.Directory
+	switch {
+	case stat.Flags&unix.ST_RDONLY != 0:
+		add(Fail, path+" is read-only", mount)
+	case free < 100:
+		add(Fail, "only "+summary, "free some space, or "+mount)
+	case free < 1024:
+		add(Warn, "only "+summary, "free some space, or "+mount)
+	}
+	switch stat.Type {
+	case unix.TMPFS_MAGIC:
+		add(Warn, path+" is in memory, so a reboot loses volumes and membership", mount)
+	case unix.NFS_SUPER_MAGIC, unix.OVERLAYFS_SUPER_MAGIC:
+		add(Warn, path+" is on a file system that cannot hold container layers", mount)
+	}
+	return summary
+}

@@ -1,0 +1,54 @@
+package doctor
+
+import (
+	"net"
+	"os/exec"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+	"testing/fstest"
+
+	"golang.org/x/sys/unix"
+)
+
+func expect(t *testing.T, h Host, wanted ...string) {
+	t.Helper()
+	findings := h.Check()
+	for _, text := range wanted {
+		if !slices.ContainsFunc(findings, func(f Finding) bool { return strings.Contains(f.Text, text) && f.Fix != "" }) {
+			t.Errorf("no finding with a fix mentions %q: %+v", text, findings)
+		}
+	}
+}
+
+func TestUnfitHostGetsFixes(t *testing.T) {
+	files := fstest.MapFS{}
+	for path, text := range map[string]string{
+		"proc/sys/kernel/osrelease": "5.10.0", "proc/sys/user/max_user_namespaces": "0",
+		"lib/modules/5.10.0/modules.dep": "kernel/veth.ko.xz:", "sys/fs/cgroup/cgroup.controllers": "cpu pids",
+		"sys/class/net/eth0/mtu": "1200",
+	} {
+		files[path] = &fstest.MapFile{Data: []byte(text)}
+	}
+	taken, err := net.ListenUDP("udp", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer taken.Close()
+	expect(t, Host{Files: files, Directory: "/proc/none", Port: uint16(taken.LocalAddr().(*net.UDPAddr).Port)},
+		"5.10.0", "user namespaces", "overlay", "memory controller", "MTU 1200", "in use", "0 MiB")
+}
+
+func TestDroppingFirewallIsFound(t *testing.T) {
+	runtime.LockOSThread() // the thread and its namespace end with the test
+	if _, err := exec.LookPath("nft"); err != nil || unix.Unshare(unix.CLONE_NEWNET) != nil {
+		t.Skip("needs root and nftables")
+	}
+	output, err := exec.Command("nft", `table inet f { chain i { type filter hook input priority 0; counter drop; }
+		chain w { type filter hook forward priority 0; policy drop; }; }`).CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v: %s", err, output)
+	}
+	expect(t, Host{Files: fstest.MapFS{}}, "inet f i drops incoming", "inet f w drops forwarded")
+}

@@ -1,0 +1,59 @@
+#!/bin/sh
+# Installs, upgrades or downgrades Colloid from a release directory, after verifying the package's checksum.
+set -eu
+
+fail() {
+	echo "install.sh: $*" >&2
+	exit 1
+}
+
+has() { command -v "$1" >/dev/null; }
+
+fetch() {
+	case $source in
+	*://*) if has curl; then curl -fsSL "$source/$1"; else wget -qO- "$source/$1"; fi ;;
+	*) cat "$source/$1" ;;
+	esac >"$work/$1" || fail "cannot fetch $source/$1"
+}
+
+install_archive() {
+	tar -xzf "$1"
+	find usr etc -type f | while read -r file; do
+		case $file in etc/*) [ ! -e "/$file" ] || continue ;; esac
+		install -Dm "$(stat -c %a "$file")" "$file" "/$file.new"
+		mv "/$file.new" "/$file"
+	done
+	if has systemctl; then sh scripts/postinstall; else echo "systemd was not found: run colloid to start the cell."; fi
+}
+
+main() {
+	[ $# = 1 ] || [ $# = 2 ] || fail "usage: install.sh DIRECTORY|URL [deb|rpm|tar.gz]"
+	[ "$(id -u)" = 0 ] || fail "run it as root"
+	source=${1%/}
+	case $(uname -m) in
+	x86_64) arch=amd64 ;;
+	aarch64) arch=arm64 ;;
+	*) fail "there are no packages for $(uname -m)" ;;
+	esac
+	if has apt-get; then format=deb; elif has rpm; then format=rpm; else format=tar.gz; fi
+	format=${2:-$format}
+
+	umask 022
+	work=$(mktemp -d)
+	trap 'rm -rf "$work"' EXIT
+	fetch SHA256SUMS
+	line=$(grep -E "^[0-9a-f]{64}  colloid_[0-9A-Za-z.+~]+_$arch\.$format\$" "$work/SHA256SUMS") ||
+		fail "$source has no $format package for $arch"
+	package=${line##* }
+	fetch "$package"
+	cd "$work"
+	echo "$line" | sha256sum -c >/dev/null 2>&1 || fail "checksum mismatch for $package; nothing was installed"
+	case $format in
+	deb) dpkg --force-confdef --force-confold -i "$package" ;;
+	rpm) rpm -U --oldpackage --replacepkgs "$package" ;;
+	*) install_archive "$package" ;;
+	esac
+	echo "Installed $package. Next: colloid doctor"
+}
+
+main "$@"

@@ -1,0 +1,33 @@
+package runnerd
+
+import (
+	"log/slog"
+	"time"
+
+	"colloid.net/internal/audit"
+)
+
+// release stops all instances gracefully and waits for them. meshd stays connected meanwhile, so it withdraws their
+// endpoints. Its start commands are ignored and not denied, because the host accepts them again after its restart.
+func release(s *Supervisor) {
+	for remaining := true; remaining; time.Sleep(50 * time.Millisecond) {
+		remaining = false
+		s.do(func() {
+			s.releasing = true
+			for _, i := range s.instances {
+				switch i.phase {
+				case phaseDenied:
+					continue
+				case phaseStopping:
+				default:
+					if err := rememberAdmitted(s.options.Directory, i); err != nil {
+						slog.Warn("cannot record an admitted instance", "instance", i.id, "error", err)
+					}
+					s.audit.Record(audit.Source{}, "stop "+i.id.String()+" "+quoteKey(i.key), "the service is stopping")
+					s.stop(i, graceOf(i), "the host is shutting down", "")
+				}
+				remaining = true
+			}
+		})
+	}
+}

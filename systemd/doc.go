@@ -1,0 +1,2 @@
+// Package systemd holds Colloid's unit files. Its tests keep them hardened and in step with the launcher.
+package systemd

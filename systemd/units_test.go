@@ -1,0 +1,80 @@
+package systemd
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"colloid.net/internal/launcher"
+)
+
+// values returns the words of all assignments to key in a file.
+func values(t *testing.T, file, key string) (words []string) {
+	for line := range strings.Lines(content(t, file)) {
+		if value, ok := strings.CutPrefix(line, key+"="); ok {
+			words = append(words, strings.Fields(value)...)
+		}
+	}
+	slices.Sort(words)
+	return words
+}
+
+func content(t *testing.T, file string) string {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+func analyze(t *testing.T, arguments ...string) string {
+	if _, err := exec.LookPath("systemd-analyze"); err != nil {
+		t.Skip("needs the Debian package systemd")
+	}
+	output, err := exec.Command("systemd-analyze", arguments...).CombinedOutput()
+	if err != nil {
+		t.Errorf("systemd-analyze %v: %v\n%s", arguments, err, output)
+	}
+	return strings.TrimSpace(string(output))
+}
+
+func TestEveryHelperIsPackagedWithTheLaunchersPrivileges(t *testing.T) {
+	for _, h := range launcher.Helpers {
+		unit := "colloid-" + h.Name + ".service"
+		var want []string
+		for _, number := range h.Capabilities {
+			name := strings.ToUpper(strings.Fields(analyze(t, "capability", fmt.Sprint(number)))[2])
+			want = append(want, name)
+			if !strings.Contains(content(t, "../docs/reference/privileges.md"), "| "+h.Name+" | `"+name+"` |") {
+				t.Errorf("docs/reference/privileges.md does not explain %s of %s", name, h.Name)
+			}
+		}
+		slices.Sort(want)
+		if !slices.Equal(values(t, unit, "CapabilityBoundingSet"), want) || strings.Join(values(t, unit, "User"), "") != h.User ||
+			h.User != "" && !slices.Equal(values(t, unit, "AmbientCapabilities"), want) {
+			t.Errorf("%s: want user %q with %v", unit, h.User, want)
+		}
+		for file, text := range map[string]string{
+			"colloid.target": h.Name + ".socket", "sysusers.conf": h.User, "tmpfiles.conf": "/" + h.Name + " ",
+			"colloid-" + h.Name + ".socket": launcher.SystemHelperSockets, h.PolicyPath("../packaging/etc"): "#",
+		} {
+			if !strings.Contains(content(t, file), text) {
+				t.Errorf("%s lacks %q", file, text)
+			}
+		}
+	}
+}
+
+func TestUnitsAreHardened(t *testing.T) {
+	tenths := map[string]int{"meshd": 15, "bpfd": 30, "gwd": 30, "volumed": 40, "runnerd": 60}
+	units, _ := filepath.Glob("colloid-*.service")
+	for _, unit := range units {
+		limit := tenths[strings.TrimSuffix(strings.TrimPrefix(unit, "colloid-"), ".service")]
+		report := analyze(t, "security", "--offline=true", fmt.Sprint("--threshold=", limit), "./"+unit)
+		t.Log(report[strings.LastIndex(report, "\n")+1:])
+	}
+}
