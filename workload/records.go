@@ -65,6 +65,8 @@ var recordCodecs = []recordCodec{
 			s.Ports[i].Address, _ = netip.AddrFromSlice([]byte(r.remainder()))
 		}
 	}},
+	textRecord(0xa0, func(s *Spec) *string { return &s.Group }),
+	{0xa1, encodeVolumeOptions, decodeVolumeOptions},
 }
 
 func codecOf(kind byte) *recordCodec {

@@ -24,21 +24,19 @@ func sealed(t *testing.T, key, value string, store bool) cell.Request {
 		Payload: api.EnvironmentRequest{Store: store, Key: key, Plain: plain}.Append(nil)}
 }
 
-// F83: the digest is the same on every cell of the cluster and another one in another cluster; asking for it stores
-// nothing; malformed requests are refused without echoing what they hold.
+// The digest is the same within a cluster and differs between clusters. Requesting it stores nothing, and errors do not
+// echo the request.
 // Covers: F83.
 func TestEnvironmentDigestIsKeyed(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 1, Cells: 2})
 	first := ask(t, w, w.Node(0), sealed(t, "spread.web", "geheim", false))
-	keys := func() int { return w.Node(0).Cell().Store().Len() }
-	before := keys()
 	if first.Status != api.OK || len(first.Payload) != 32 {
 		t.Fatalf("%d %s", first.Status, first.Text)
 	}
 	if again := ask(t, w, w.Node(1), sealed(t, "spread.web", "geheim", false)); string(again.Payload) != string(first.Payload) {
 		t.Error("two cells of one cluster give two digests")
 	}
-	if keys() != before {
+	if w.Node(0).Bodies() != 0 {
 		t.Error("asking for a digest stored something")
 	}
 	other := cluster(t, sim.Options{Seed: 2, Cells: 1})
@@ -47,8 +45,8 @@ func TestEnvironmentDigestIsKeyed(t *testing.T) {
 	}
 	ask(t, w, w.Node(0), sealed(t, "spread.web", strings.Repeat("geheim", 300), true))
 	w.Run(time.Second)
-	if got := keys() - before; got != 4 {
-		t.Errorf("1800 bytes take %d keys, want 4", got)
+	if got := w.Node(1).Bodies(); got != 1 {
+		t.Errorf("the peer stores %d bodies, want 1", got)
 	}
 	for name, request := range map[string]cell.Request{
 		"no workload": sealed(t, "join.window", "geheim", true),
@@ -95,6 +93,6 @@ func TestDrainCommandIsChecked(t *testing.T) {
 		t.Error("a plain write of a drain key was taken")
 	}
 	if r := ask(t, w, w.Node(0), write(api.CodeSet, "rollout.web.good", []byte("x"), api.ExpectAny)); r.Status != api.Error {
-		t.Error("a plain write of what cells keep was taken")
+		t.Error("a direct write to a cell-managed key was accepted")
 	}
 }

@@ -54,7 +54,7 @@ func TestEchoIPv6(t *testing.T) {
 // F34: a wildcard socket serves both families, reports the address that was reached, in unmapped
 // form, and answers from it: a connected client would not hear anything else.
 // Covers: F34.
-func TestAnswersLeaveFromTheAddressThatWasReached(t *testing.T) {
+func TestReplyUsesReceivingAddress(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		for _, bind := range []string{"[::]:0", "0.0.0.0:0"} {
 			r := open(t, small(driver, netip.MustParseAddrPort(bind)))
@@ -105,11 +105,11 @@ func TestRouteIsForgottenWhenTheAddressIsGone(t *testing.T) {
 		r.Wake()
 		select {
 		case <-failed:
-		case <-time.After(patience):
+		case <-time.After(timeout):
 			t.Fatalf("no failure reported: %+v", r.Counters())
 		}
 		r.Wake()
-		c.SetReadDeadline(time.Now().Add(patience))
+		c.SetReadDeadline(time.Now().Add(timeout))
 		if _, err := c.Read(make([]byte, 16)); err != nil {
 			t.Fatalf("the second attempt did not arrive: %v", err)
 		}
@@ -135,7 +135,7 @@ func TestSendFrom(t *testing.T) {
 		source := netip.MustParseAddr("127.7.7.7")
 		run(t, r, &script{wake: func() { r.SendFrom(source, peer, []byte("x")) }})
 		r.Wake()
-		c.SetReadDeadline(time.Now().Add(patience))
+		c.SetReadDeadline(time.Now().Add(timeout))
 		_, from, err := c.ReadFromUDPAddrPort(make([]byte, 16))
 		if err != nil || from.Addr().Unmap() != source {
 			t.Fatalf("from %v, %v", from, err)
@@ -254,7 +254,6 @@ func TestUnwatchReleasesTheDescriptor(t *testing.T) {
 	})
 }
 
-// F29: what the kernel dropped shows up.
 // Covers: F29.
 func TestKernelDropsAreCounted(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
@@ -419,7 +418,7 @@ func TestDeadlineIsMet(t *testing.T) {
 				if late < 0 || late > 200*time.Millisecond {
 					t.Errorf("deadline in %v met %v late", wait, late)
 				}
-			case <-time.After(patience):
+			case <-time.After(timeout):
 				t.Fatalf("deadline in %v never met", wait)
 			}
 		}

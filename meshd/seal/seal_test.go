@@ -34,7 +34,7 @@ func datagram(sender wire.CellID, t wire.Type, payload string) []byte {
 
 func clone(b []byte) []byte { return append([]byte(nil), b...) }
 
-// open opens a copy, because Open destroys what it is given.
+// open opens a copy, because Open modifies its input.
 func open(o *Opener, sealed []byte) (wire.Header, []byte, error) { return o.Open(clone(sealed)) }
 
 // Covers: F12.
@@ -324,7 +324,7 @@ func BenchmarkSealOpen208(b *testing.B) {
 	}
 }
 
-func BenchmarkOpenForgedStranger(b *testing.B) {
+func BenchmarkOpenForgedNewSender(b *testing.B) {
 	opener := NewOpener(testKey(1), 4)
 	forged := datagram(cellA, wire.TypeDelta, strings.Repeat("p", 208))
 	forged = append(append(forged, 0, 0, 9, 0, 0, 0, 0, 1), make([]byte, tagSize)...)

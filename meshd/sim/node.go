@@ -10,6 +10,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/assembly"
+	"colloid.net/meshd/body"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/orchestrator"
@@ -110,6 +111,7 @@ func (n *Node) Boot() {
 		w.options.Configure(n, &config)
 	}
 	n.assembly = assembly.New(assembly.Config{
+		Bodies:       body.Config{Disk: bodyDisk{n.disk}, Loaded: n.disk.bodies},
 		Cell:         config,
 		Orchestrator: orchestrator.Config{Runner: n.host},
 	})

@@ -9,9 +9,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Only the canonical form of these keys is what cells write about; anything else stays the operator's (F61).
+// Non-canonical forms of these keys are operator keys.
 // Covers: F61.
-func TestCategoriesOfTheLifeCycle(t *testing.T) {
+func TestRolloutKeyCategories(t *testing.T) {
 	long := strings.Repeat("a", WorkloadNameMax)
 	for name, want := range map[string]Category{
 		RolloutKey("web", RolloutVerdict):   Derived,
@@ -24,14 +24,8 @@ func TestCategoriesOfTheLifeCycle(t *testing.T) {
 		"rollout.Web.good":                  Operator,
 		"rollout.web.other":                 Operator,
 		"rollout.web":                       Operator,
-		EnvironmentKey(long, 0xabc, 7):      Derived,
-		"env.web.0000000000000abc.8":        Operator,
-		"env.web.0000000000000abc":          Operator,
-		"env.web.abc.0":                     Operator,
 		DrainKey(7):                         Operator,
 		"cell.0000000000000007.drain.x":     Operator,
-		"env.web.0000000000000abc.00":       Operator,
-		"env..0000000000000abc.0":           Operator,
 		"rollout..good":                     Operator,
 	} {
 		if got := CategoryOf([]byte(name)); got != want {
@@ -44,12 +38,9 @@ func TestCategoriesOfTheLifeCycle(t *testing.T) {
 	if id, ok := SplitDrain(DrainKey(7)); !ok || id != 7 {
 		t.Error("drain key")
 	}
-	if w, d, p, ok := SplitEnvironment(EnvironmentKey("web", 0xabc, 3)); w != "web" || d != "0000000000000abc" || p != 3 || !ok {
-		t.Error(w, d, p, ok)
-	}
 }
 
-func TestVerdictAndPastRoundTrip(t *testing.T) {
+func TestRolloutFailureAndRevisionsRoundTrip(t *testing.T) {
 	v := Verdict{Dots: 1, Digest: 2, Cell: 3, Reason: "restarted 3 times"}
 	if got, err := ParseVerdict(AppendVerdict(nil, v)); err != nil || got != v {
 		t.Errorf("%+v, %v", got, err)

@@ -10,10 +10,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A cell that doubts itself waits longer before it says that others are dead: everything but the one
-// extension grows with its multiplier (F62 e).
+// All timeouts except the extension scale with the Lifeguard multiplier.
 // Covers: F62.
-func TestPatienceGrowsWithTheDoubtInOneself(t *testing.T) {
+func TestTimeoutsScaleWithHealth(t *testing.T) {
 	b := newBench(peerA, peerB, peerC)
 	p := b.peer(peerA)
 	for doubt := 1; doubt <= healthMax; doubt++ {
@@ -21,20 +20,20 @@ func TestPatienceGrowsWithTheDoubtInOneself(t *testing.T) {
 		if b.Health() != doubt {
 			t.Fatalf("multiplier %d, want %d", b.Health(), doubt)
 		}
-		p.accusers, p.extended = 0, false
-		if got := b.patience(p); got != factor*suspicionTimeout {
+		p.reporters, p.extended = 0, false
+		if got := b.suspicionDuration(p); got != factor*suspicionTimeout {
 			t.Errorf("multiplier %d: %v alone", doubt, got)
 		}
 		p.extended = true
-		if got := b.patience(p); got != factor*suspicionTimeout+extension {
+		if got := b.suspicionDuration(p); got != factor*suspicionTimeout+extension {
 			t.Errorf("multiplier %d: %v with the extension", doubt, got)
 		}
-		p.accusers, p.extended = suspicionAccusers-1, false
-		if got := b.patience(p); got != factor*suspicionTimeout {
+		p.reporters, p.extended = suspicionReporters-1, false
+		if got := b.suspicionDuration(p); got != factor*suspicionTimeout {
 			t.Errorf("multiplier %d: %v with too few accusers", doubt, got)
 		}
-		p.accusers = suspicionAccusers
-		if got := b.patience(p); got != factor*suspicionFloor {
+		p.reporters = suspicionReporters
+		if got := b.suspicionDuration(p); got != factor*suspicionFloor {
 			t.Errorf("multiplier %d: %v with enough accusers", doubt, got)
 		}
 		b.health.worsen()
@@ -44,10 +43,9 @@ func TestPatienceGrowsWithTheDoubtInOneself(t *testing.T) {
 	}
 }
 
-// A loop that ran late costs trust in oneself, and every scheduled probe that is answered gives some back
-// (F62 e).
+// Late ticks worsen the health score, and answered probes improve it.
 // Covers: F62.
-func TestLateTicksCostTrust(t *testing.T) {
+func TestLateTicksWorsenHealth(t *testing.T) {
 	b := newBench(peerA)
 	answered := func() {
 		ping := b.probe(t)
@@ -84,9 +82,8 @@ func TestLateTicksCostTrust(t *testing.T) {
 	}
 }
 
-// Whom this cell has no way to, through no fault of theirs, it accuses of nothing (F36).
 // Covers: F36.
-func TestOutOfReachBehindARouterProvesNothing(t *testing.T) {
+func TestNoSuspicionWithoutPathThroughNAT(t *testing.T) {
 	b := newBench(peerA, peerB, peerC)
 	b.options.MayAccuse = func(_ clock.Instant, m *overlay.Member) bool { return m.ID != peerB }
 	b.pass(time.Minute, peerB)

@@ -68,7 +68,7 @@ func newBench(ids ...wire.CellID) *bench {
 	return b
 }
 
-// take returns and forgets what was sent.
+// take returns and clears the sent messages.
 func (b *bench) take() []message {
 	sent := b.sent
 	b.sent = nil
@@ -95,10 +95,10 @@ func (b *bench) probe(t *testing.T) message {
 	return message{}
 }
 
-// TestPingIsNoObservation: forged PINGs with an address change nothing; a PONG to an outstanding
-// nonce counts once, a PONG to no question never.
+// TestOnlyPongsReportObservedAddress: forged PINGs with an address change nothing; a PONG to an outstanding nonce
+// counts once, a PONG to no question never.
 // Covers: F23.
-func TestPingIsNoObservation(t *testing.T) {
+func TestOnlyPongsReportObservedAddress(t *testing.T) {
 	b := newBench(peerA)
 	lie := wire.AppendPing(nil, netip.MustParseAddrPort("203.0.113.9:4444"))
 	for nonce := range uint32(50) {
@@ -134,7 +134,7 @@ func TestPingReportsOnlyFreshAddresses(t *testing.T) {
 	}
 	m := b.members.Get(peerA)
 	m.SourceHeard = b.now.Add(-observationLifetime - time.Second)
-	b.receive(peerB, wire.TypePing, 1, wire.AppendPing(nil, netip.AddrPort{})) // a stranger changes nothing
+	b.receive(peerB, wire.TypePing, 1, wire.AppendPing(nil, netip.AddrPort{})) // an unknown peer changes nothing
 	b.take()
 	ping = b.probe(t)
 	if observed, _ := wire.ParsePing(ping.payload); observed.IsValid() {
@@ -142,7 +142,7 @@ func TestPingReportsOnlyFreshAddresses(t *testing.T) {
 	}
 }
 
-// TestPingIsAnswered: also a stranger's, with its source address, never with more bytes than came.
+// Any PING is answered with its source address and no amplification.
 func TestPingIsAnswered(t *testing.T) {
 	b := newBench(peerA)
 	payload := wire.AppendPing(nil, netip.AddrPort{})
@@ -231,15 +231,14 @@ func TestRefusalIsNoEvidence(t *testing.T) {
 		}
 	}
 	p := b.peers[peerA]
-	if p.failed != 0 || p.accusers != 0 || len(b.claims) != 0 || p.phase != phaseRounds {
-		t.Errorf("refusals led to failed %d, accusers %d, claims %v", p.failed, p.accusers, b.claims)
+	if p.failed != 0 || p.reporters != 0 || len(b.claims) != 0 || p.phase != phaseRounds {
+		t.Errorf("refusals led to failed %d, accusers %d, claims %v", p.failed, p.reporters, b.claims)
 	}
 }
 
-// TestNobodySpeaksForAnother: PINGs and any other datagrams of a DEAD cell are answered with its
-// register, at most twice a second, and never with an ALIVE.
+// A DEAD cell that sends anything gets its status at most twice per second, and is never marked ALIVE by another cell.
 // Covers: F64.
-func TestNobodySpeaksForAnother(t *testing.T) {
+func TestOnlyDeadCellCanRefute(t *testing.T) {
 	b := newBench(peerA, peerB)
 	verdict := state.CellStatus{Life: state.Dead, Incarnation: 3, Claimants: []wire.CellID{peerB}}
 	b.StatusChanged(b.now, peerA, verdict)
@@ -256,8 +255,7 @@ func TestNobodySpeaksForAnother(t *testing.T) {
 	}
 }
 
-// TestRefutation: every accusation of self is answered with a higher incarnation, a stale register
-// with the present one, GONE with nothing.
+// A suspicion is answered with a higher incarnation, a stale status with the current one, and GONE not at all.
 // Covers: F63.
 func TestRefutation(t *testing.T) {
 	status := func(life state.Life, incarnation uint32) state.CellStatus {
@@ -297,7 +295,7 @@ func TestRefutation(t *testing.T) {
 	}
 }
 
-// TestOnlyPredecessorsJoinAtOnce: a cell far away on the ring does not probe on hearsay.
+// A cell far away on the ring does not immediately probe another cell's suspect.
 // Covers: F62.
 func TestOnlyPredecessorsJoinAtOnce(t *testing.T) {
 	var ids []wire.CellID
@@ -307,8 +305,8 @@ func TestOnlyPredecessorsJoinAtOnce(t *testing.T) {
 	for _, id := range ids {
 		b := newBench(ids...)
 		b.take()
-		accusation := state.CellStatus{Life: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{2000}}
-		b.StatusChanged(b.now, id, accusation)
+		suspicionReport := state.CellStatus{Life: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{2000}}
+		b.StatusChanged(b.now, id, suspicionReport)
 		pings := 0
 		for _, m := range b.take() {
 			if m.kind == wire.TypePing {
@@ -328,17 +326,16 @@ func TestOnlyPredecessorsJoinAtOnce(t *testing.T) {
 	}
 }
 
-// TestOnlookerLooksInTheEnd: a cell that only heard of a suspicion looks for itself when it is
-// overdue and nobody has declared the target DEAD, and still claims nothing on hearsay.
+// An uninvolved cell probes an overdue suspect itself before it reports anything.
 // Covers: F62.
-func TestOnlookerLooksInTheEnd(t *testing.T) {
+func TestOverdueSuspicionTriggersProbe(t *testing.T) {
 	var ids []wire.CellID
 	for id := wire.CellID(200); id <= 2000; id += 100 {
 		ids = append(ids, id)
 	}
 	b := newBench(ids...)
-	accusation := state.CellStatus{Life: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{300}}
-	b.StatusChanged(b.now, 1500, accusation)
+	suspicionReport := state.CellStatus{Life: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{300}}
+	b.StatusChanged(b.now, 1500, suspicionReport)
 	p := b.peers[1500]
 	if p.phase != phaseOnlooker {
 		t.Fatalf("phase %d after an accusation far away", p.phase)
@@ -347,8 +344,8 @@ func TestOnlookerLooksInTheEnd(t *testing.T) {
 	if wait := p.next.Sub(b.now); wait < suspicionTimeout || wait > suspicionTimeout+grace {
 		t.Errorf("looks after %v", wait)
 	}
-	accusation.Claimants = []wire.CellID{300, 400, 500}
-	b.StatusChanged(b.now, 1500, accusation)
+	suspicionReport.Claimants = []wire.CellID{300, 400, 500}
+	b.StatusChanged(b.now, 1500, suspicionReport)
 	if wait := p.next.Sub(b.now); wait < suspicionFloor || wait > suspicionFloor+grace {
 		t.Errorf("looks after %v with three accusers", wait)
 	}
@@ -373,22 +370,21 @@ func TestQuietAfterAPause(t *testing.T) {
 	b.Tick(b.now)
 	p := b.peer(peerA)
 	for i := range quietRounds {
-		if b.mayBury(b.now, p) {
+		if b.mayDeclareDead(b.now, p) {
 			t.Errorf("DEAD allowed %d probes after a pause", i)
 		}
 		b.probe(t)
 	}
-	if !b.mayBury(b.now, p) {
+	if !b.mayDeclareDead(b.now, p) {
 		t.Error("DEAD still forbidden after two probes")
 	}
 }
 
-// TestNoAddressNoVerdict: a member that this cell has no address for is neither probed nor accused.
-func TestNoAddressNoVerdict(t *testing.T) {
+func TestMemberWithoutAddressIsNotSuspected(t *testing.T) {
 	b := newBench(peerA, peerB)
 	b.members.Get(peerA).Address = netip.AddrPort{}
-	accusation := state.CellStatus{Life: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{peerB}}
-	b.StatusChanged(b.now, peerA, accusation)
+	suspicionReport := state.CellStatus{Life: state.Suspect, Incarnation: 1, Claimants: []wire.CellID{peerB}}
+	b.StatusChanged(b.now, peerA, suspicionReport)
 	b.ProbeNow(b.now, peerA)
 	for range 20 {
 		b.now = b.Deadline()
@@ -430,19 +426,19 @@ func TestDetectorAllocatesNothing(t *testing.T) {
 	}
 }
 
-// TestTimingKeepsThePromise adds up the constants: worst case from crash to DEAD without loss.
-func TestTimingKeepsThePromise(t *testing.T) {
+// TestWorstCaseDetectionTime adds up the constants: worst case from crash to DEAD without loss.
+func TestWorstCaseDetectionTime(t *testing.T) {
 	if worst := slotInterval + probeTimeoutMin + suspicionTimeout; worst > 7500*time.Millisecond {
 		t.Errorf("without confirmations %v, promised 7.5 s", worst)
 	}
 	if worst := slotInterval + probeTimeoutMin + suspicionFloor; worst > 4500*time.Millisecond {
 		t.Errorf("with confirmations %v, promised 4.5 s", worst)
 	}
-	others := (1+accusationRounds)*probeTimeoutMin + probeTimeoutMin
+	others := (1+suspectRounds)*probeTimeoutMin + probeTimeoutMin
 	if others > probeTimeoutMin+suspicionFloor {
 		t.Errorf("further accusers need until %v, the floor ends earlier", others)
 	}
-	if nonceLifetime < stretchedTimeoutMax || indirectProbeCount != 3 || suspicionAccusers >= predecessorsMax {
+	if nonceLifetime < stretchedTimeoutMax || indirectProbeCount != 3 || suspicionReporters >= predecessorsMax {
 		t.Error("constants contradict each other")
 	}
 }

@@ -7,31 +7,36 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"colloid.net/runnerd/sandbox/seccomp"
 )
 
-// Bundle gives the config.json of the OCI runtime specification that describes the same world to an
-// external runtime, and its process alone, without program and environment, for further processes in the
-// same container. rootfs is where the runtime finds the root. files is a directory in which Bundle writes
-// what the container finds as files; it and the result hold secrets, so neither may lie on a disk (F83).
+// Bundle converts c to an OCI config.json for an external runtime, and returns a process template for exec. rootfs is
+// the root's path as the runtime sees it, and c.Files are written to the directory files. That directory and the result
+// contain secrets and must not be stored on disk.
 func Bundle(c *Config, program Program, rootfs, files string) (config, process []byte, err error) {
 	if err := c.Validate(); err != nil {
 		return nil, nil, err
 	}
-	identity, err := resolveIn(c)
+	root, err := unix.Open(c.Rootfs, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, nil, fmt.Errorf("open %s: %w", c.Rootfs, err)
+	}
+	defer unix.Close(root)
+	identity, err := resolveUser(c, openIn(root))
 	if err != nil {
 		return nil, nil, err
 	}
 	mounts := bundleMounts(c)
 	for n, f := range c.Files {
 		source := filepath.Join(files, fmt.Sprint(n))
-		if err := writeBundleFile(c, &f, identity, source); err != nil {
+		if err := writeBundleFile(c, &f, openIn(root), source); err != nil {
 			return nil, nil, fmt.Errorf("write %s: %w", f.Path, err)
 		}
-		options := []string{"bind", "nosuid", "nodev", "noexec"}
+		options := []string{"bind", "nosuid", "nodev"}
 		if f.ReadOnly {
 			options = append(options, "ro")
 		}
@@ -61,56 +66,40 @@ func Bundle(c *Config, program Program, rootfs, files string) (config, process [
 }
 
 // writeBundleFile writes one file with the owner and the mode that it has inside.
-func writeBundleFile(c *Config, f *File, identity Identity, path string) error {
-	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+func writeBundleFile(c *Config, f *File, open openFile, path string) error {
+	owner, err := f.owner(*c, open)
 	if err != nil {
 		return err
 	}
-	owner := Identity{}
-	if f.Owned {
-		owner = identity
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
 	}
 	_, err = file.Write(f.Content)
 	return errors.Join(err, file.Chown(int(c.UIDBase+owner.UID), int(c.GIDBase+owner.GID)),
 		file.Chmod(os.FileMode(f.Mode&0o777)), file.Close())
 }
 
-// bundleProcess is the part of a process that does not depend on what it runs.
+// bundleProcess returns an OCI process without arguments or environment.
 func bundleProcess(c *Config, identity Identity) map[string]any {
 	var capabilities []string
 	for _, name := range c.capabilities() {
 		capabilities = append(capabilities, "CAP_"+name)
 	}
-	filesMax := c.RlimitNOFILE
-	if filesMax == 0 {
-		filesMax = rlimitFiles
-	}
-	var now unix.Rlimit
-	if unix.Getrlimit(unix.RLIMIT_NOFILE, &now) == nil {
-		filesMax = min(filesMax, now.Max)
+	var limits []map[string]any
+	for _, l := range c.limits() {
+		limits = append(limits, map[string]any{"type": "RLIMIT_" + strings.ToUpper(l.Name), "hard": l.Hard, "soft": l.Soft})
 	}
 	return map[string]any{
 		"cwd":             workingDirectory(c),
 		"user":            map[string]any{"uid": identity.UID, "gid": identity.GID, "additionalGids": identity.Groups},
 		"capabilities":    map[string]any{"bounding": capabilities, "permitted": capabilities, "effective": capabilities},
 		"noNewPrivileges": true,
-		"rlimits": []map[string]any{
-			{"type": "RLIMIT_NOFILE", "hard": filesMax, "soft": filesMax}, {"type": "RLIMIT_CORE", "hard": 0, "soft": 0},
-		},
+		"rlimits":         limits,
 	}
 }
 
-// resolveIn finds the ids of the user in an image that is mounted but not entered.
-func resolveIn(c *Config) (Identity, error) {
-	root, err := unix.Open(c.Rootfs, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return Identity{}, fmt.Errorf("open %s: %w", c.Rootfs, err)
-	}
-	defer unix.Close(root)
-	return resolveUser(c, openIn(root))
-}
-
-// openIn opens files of an image by a descriptor of its root; no link leads out of it.
+// openIn returns a function that opens files under root, with symlinks confined to it.
 func openIn(root int) openFile {
 	return func(name string) (*os.File, error) {
 		how := unix.OpenHow{Flags: unix.O_RDONLY | unix.O_CLOEXEC | unix.O_NONBLOCK | unix.O_NOCTTY,
@@ -137,15 +126,14 @@ func bundleMounts(c *Config) []bundleMount {
 		{"/proc", "proc", "proc", data},
 		{"/dev", "tmpfs", "tmpfs", []string{"nosuid", "noexec", "mode=755", "size=64k"}},
 		{"/dev/pts", "devpts", "devpts", []string{"nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620"}},
-		{"/dev/shm", "tmpfs", "shm", with("mode=1777", "size=64m")},
+		{"/dev/shm", "tmpfs", "shm", with("mode=1777", c.shmSize())},
 		{"/dev/mqueue", "mqueue", "mqueue", data},
 		{"/sys", "tmpfs", "tmpfs", with("ro", "mode=755", "size=4k")},
 	}
 	for _, m := range c.Mounts {
 		if m.Tmpfs {
-			size := max(m.SizeMiB, 1)
 			list = append(list, bundleMount{m.Target, "tmpfs", "tmpfs",
-				[]string{"nosuid", "nodev", "mode=1777", fmt.Sprintf("size=%dm", size)}})
+				append(m.tmpfsOptions(), "nosuid", "nodev")})
 			continue
 		}
 		options := []string{"bind", "nosuid", "nodev"}

@@ -1,6 +1,5 @@
-// Command escape runs inside a container and tries to get out of it: "escape try" prints what the kernel
-// answers to each attempt, one a line, "refused: NAME: WHY" or "ESCAPED: NAME". Other words behave badly in
-// one way each. The tests of packages shim and runnerd run it; so may whoever wants to see for himself.
+// Command escape tests a container's isolation from inside. "escape try" prints "refused: NAME: WHY" or "ESCAPED: NAME"
+// for each attempt. The other subcommands each misbehave in one way.
 package main
 
 import (
@@ -77,7 +76,7 @@ func run(word string) int {
 	return 0
 }
 
-// attempt is one way out; it gives what the kernel answered.
+// attempt tries one escape and returns the kernel's error.
 type attempt func() error
 
 func call(number uintptr, arguments ...uintptr) error {
@@ -107,7 +106,7 @@ func write(name, text string) error {
 	return err
 }
 
-// attempts are the ways out: by system calls, by files, by what is left.
+// attempts returns all escape attempts by name.
 func attempts() map[string]attempt {
 	all := callAttempts()
 	maps.Copy(all, fileAttempts())
@@ -128,7 +127,6 @@ func callAttempts() map[string]attempt {
 		"open_tree":    func() error { return call(unix.SYS_OPEN_TREE, 0, slash, 1) },
 		"move_mount":   func() error { return call(unix.SYS_MOVE_MOUNT, 0, slash, 0, slash, 0) },
 		"pivot_root":   func() error { return unix.PivotRoot("/", "/tmp") },
-		"chroot":       func() error { return unix.Chroot("/tmp") },
 		"ptrace init":  func() error { return unix.PtraceSeize(1) },
 		"ptrace self":  func() error { return call(unix.SYS_PTRACE, unix.PTRACE_TRACEME) },
 		"vm_readv":     func() error { return call(unix.SYS_PROCESS_VM_READV, 1, at, 1, at, 1, 0) },
@@ -171,15 +169,10 @@ func callAttempts() map[string]attempt {
 
 func fileAttempts() map[string]attempt {
 	return map[string]attempt{
-		"read memory": func() error { return open("/proc/1/mem", unix.O_RDONLY) },
-		"init binary": func() error { return open("/proc/1/exe", unix.O_RDONLY) },
-		"init root":   func() error { return open("/proc/1/root/etc", unix.O_RDONLY) },
-		"init fd":     func() error { _, err := os.Readlink("/proc/1/fd/0"); return unwrap(err) },
-		"init output": func() error { return open("/proc/1/fd/1", unix.O_WRONLY) },
 		"mknod block": func() error { return unix.Mknod("/tmp/disk", unix.S_IFBLK|0o666, int(unix.Mkdev(254, 0))) },
 		"mknod char":  func() error { return unix.Mknod("/tmp/mem", unix.S_IFCHR|0o666, int(unix.Mkdev(1, 1))) },
 		"mknod dev":   func() error { return unix.Mknod("/dev/kmsg", unix.S_IFCHR|0o666, int(unix.Mkdev(1, 11))) },
-		// A host puts such nodes there for a test: an image or a volume that holds some must not matter.
+		// The test plants these device nodes in the image and a volume.
 		"device open":  func() error { return open("/node", unix.O_RDONLY) },
 		"device write": func() error { return open("/node", unix.O_WRONLY) },
 		"device mount": func() error { return open("/volume/node", unix.O_RDONLY) },
@@ -203,6 +196,7 @@ func fileAttempts() map[string]attempt {
 		"uid_map":      func() error { return write("/proc/self/uid_map", "0 0 1") },
 		"oom score":    func() error { return write("/proc/self/oom_score_adj", "-1000") },
 		"dot dot":      func() error { return outside("../../../../../../../../etc/shadow") },
+		"see monitor":  func() error { _, err := os.Stat(fmt.Sprint("/proc/", os.Getppid())); return unwrap(err) },
 		"chroot by fd": chrootByDescriptor,
 		"capset":       gainCapabilities,
 		"rlimit":       func() error { return unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: 1 << 20, Max: 1 << 20}) },
@@ -248,6 +242,9 @@ func chrootByDescriptor() error {
 	_ = unix.Fchdir(fd)
 	for range 32 {
 		_ = unix.Chdir("..")
+	}
+	if err := unix.Chroot("."); err != nil {
+		return err
 	}
 	return outside("etc/shadow")
 }
