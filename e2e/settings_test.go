@@ -56,7 +56,7 @@ func TestDaemonSettingsTakeEffect(t *testing.T) {
 	restart("advertise 192.0.2.7:999\ndisable_helper runnerd\nkeys_max 4")
 	f.prints("192.0.2.7:999", "netcheck")
 	f.prints("keys", "apply", "-f", files.file("spread more { process "+f.Program("hello")+" }"))
-	if len(cell.Running(f.Program("runnerd"))) != 0 || len(cell.Running(f.Program("meshd"))) != 1 {
+	if len(cell.Running("runnerd")) != 0 || len(cell.Running("meshd")) != 1 {
 		t.Error("want meshd without runnerd")
 	}
 
@@ -106,10 +106,10 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 		{"spread", "process /usr/bin/id", "logs", "uid=4242"},
 		{"spread", "process /usr/bin/seq; args 900000; restart never", "logs", "dropped"},
 		{"spread", "image REGISTRY/other@DIGEST", "explain", "image_allow"},
-		{"spread", "image REGISTRY/good@DIGEST; volume host /host", "logs", `CapBnd:.*2...\n.*from the host`},
+		{"stateful", "image REGISTRY/good@DIGEST; volume host /host", "logs", `CapBnd:.*2...\n.*from the host`},
 		{"wasm", "module https://example.invalid/m.wasm; sha256 HEX; mem 32mb", "explain", "url any"},
-		{"wasm", "module file://HELLO.wasm; mem 128mb; capabilities none", "explain", "64 MiB"},
-		{"wasm", "module file://HELLO.wasm; mem 32mb; capabilities random", "explain", "policy.*random"},
+		{"wasm", "module file://HELLO.wasm; sha256 HEX; mem 128mb", "explain", "64 MiB"},
+		{"wasm", "module file://HELLO.wasm; sha256 HEX; mem 32mb; capabilities random", "explain", "policy.*random"},
 	}
 	var text string
 	for n, w := range cases {

@@ -32,6 +32,8 @@ var (
 	counted = flag.Bool("counted", false, "run every suite, and not only those that measure, in a guest with one processor "+
 		"and a clock that counts its instructions, a nanosecond each")
 	figures = flag.Bool("figures", false, "print lines that begin with BENCH, and all others only if something failed")
+	install = flag.Bool("install", false, "test the Debian package on two VMs with systemd, instead of the suites")
+	keep    = flag.Bool("keep", false, "with -install, keep the VMs after a failure until interrupted")
 	verbose = flag.Bool("v", false, "show the guest's kernel messages")
 )
 
@@ -68,6 +70,9 @@ func run(ctx context.Context) (int, error) {
 	kernel, err := findKernel(ctx)
 	if err != nil {
 		return 0, err
+	}
+	if *install {
+		return 0, runInstall(ctx, kernel)
 	}
 	chosen, err := choose()
 	if err != nil {

@@ -1,0 +1,102 @@
+package main
+
+import (
+	"context"
+	_ "embed"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+)
+
+//go:embed debian.sh
+var debianScript string
+
+// shell runs a script on the host.
+func shell(ctx context.Context, script string, arguments ...string) error {
+	command := exec.CommandContext(ctx, "sh", append([]string{"-euc", script, "sh"}, arguments...)...)
+	if output, err := command.CombinedOutput(); err != nil {
+		return fmt.Errorf("%w\n%s", err, output)
+	}
+	return nil
+}
+
+// workVariable passes the work directory to the copy of this program that runs inside the network namespace.
+const workVariable = "COLLOID_VM_WORK"
+
+// runInstall prepares disks and packages, and then runs the scenario in a new network namespace.
+func runInstall(ctx context.Context, k kernel) error {
+	if _, err := exec.LookPath("mmdebstrap"); err != nil || os.Geteuid() != 0 {
+		return cannot{errors.New("-install needs root and the Debian package mmdebstrap")}
+	}
+	if work := os.Getenv(workVariable); work != "" {
+		return installScenario(ctx, work, k)
+	}
+	work, err := os.MkdirTemp("", "colloid-vm-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(work)
+	if err := shell(ctx, debianScript, work, filepath.Dir(filepath.Dir(k.image))); err != nil {
+		return fmt.Errorf("prepare the disks: %w", err)
+	}
+	// Everything else is loaded on demand, as on a real host.
+	k.modules = slices.DeleteFunc(k.modules, func(path string) bool { return !strings.Contains(path, "virtio") && !strings.Contains(path, "quota") })
+	if err := writeInitial(work+"/initial", k); err != nil {
+		return err
+	}
+	child := exec.Command("/proc/self/exe", os.Args[1:]...)
+	child.Env, child.Stdout, child.Stderr = append(os.Environ(), workVariable+"="+work), os.Stdout, os.Stderr
+	child.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
+	if err := child.Start(); err != nil {
+		return err
+	}
+	defer context.AfterFunc(ctx, func() { _ = child.Process.Signal(syscall.SIGTERM) })()
+	return child.Wait()
+}
+
+// machine is a Debian VM, numbered from 1. It has a root shell on TCP port 23, reachable only in the namespace.
+type machine int
+
+func (m machine) address() string { return fmt.Sprint("192.168.77.", int(m)) }
+
+func (m machine) start(ctx context.Context, work string, k kernel) (*exec.Cmd, error) {
+	n := strconv.Itoa(int(m))
+	if err := shell(ctx, "ip tuntap add tap$1 mode tap; ip link set tap$1 master lan up", n); err != nil {
+		return nil, err
+	}
+	qemu := exec.CommandContext(ctx, "qemu-system-x86_64", "-M", "q35", "-accel", "tcg", "-cpu", "max", "-m", "1024",
+		"-nodefaults", "-no-user-config", "-display", "none", "-serial", "file:"+work+"/console"+n,
+		"-kernel", k.image, "-initrd", work+"/initial",
+		"-append", "console=ttyS0 quiet mitigations=off nokaslr no_timer_check net.ifnames=0 systemd.hostname=node"+n,
+		"-drive", "file="+work+"/disk"+n+",format=raw,if=virtio,cache=unsafe",
+		"-netdev", "tap,id=lan,script=no,downscript=no,ifname=tap"+n,
+		"-device", "virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:00:00:0"+n)
+	qemu.Stderr = os.Stderr
+	return qemu, qemu.Start()
+}
+
+// run runs a script as root and returns its output. The script stops at the first command that fails.
+func (m machine) run(ctx context.Context, script string) (string, error) {
+	conn, err := (&net.Dialer{Timeout: 3 * time.Second}).DialContext(ctx, "tcp", m.address()+":23")
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	fmt.Fprintf(conn, "(set -e\n%s\n) </dev/null 2>&1; echo exit $?; exit\n", script)
+	raw, _ := io.ReadAll(conn)
+	output, ok := strings.CutSuffix(string(raw), "exit 0\n")
+	if !ok {
+		return output, fmt.Errorf("node%d: %s\n%s", m, script, output)
+	}
+	return strings.TrimSpace(output), nil
+}
