@@ -215,6 +215,10 @@ func (s *scenario) reboot() {
 }
 
 func (s *scenario) mask() {
+	s.on(2, `systemctl mask --now colloid-bpfd.socket colloid-bpfd.service; systemctl restart colloid-meshd
+		colloid status | grep -A1 'bpfd not connected' | grep 'cluster network'
+		systemctl unmask colloid-bpfd.socket colloid-bpfd.service; systemctl restart colloid.target`)
+	s.await(healthy)
 }
 
 func (s *scenario) purge() {
