@@ -128,6 +128,9 @@ func TestManualsShowFlagsThatExist(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
+				if shared, _ := os.ReadFile(root + "ipc/helper/main.go"); words[0] != "meshd" {
+					source = append(source, shared...)
+				}
 				for _, word := range words[1:] {
 					flag, is := strings.CutPrefix(strings.Trim(word, "[]"), "--")
 					if is && !strings.Contains(string(source), `"`+flag+`"`) {

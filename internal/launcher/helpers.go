@@ -57,6 +57,7 @@ var runnerdCapabilities = []uintptr{
 	unix.CAP_CHOWN,        // give a workload its scratch directory
 	unix.CAP_DAC_OVERRIDE, // read and remove workloads' files
 	unix.CAP_SYS_ADMIN,    // images: mount the root of a container, map its ids; containers: copy mounts for them
+	unix.CAP_SYS_PTRACE,   // an external runtime such as runc opens the namespaces of its container
 	unix.CAP_SYS_CHROOT,   // images: unpack layers in a chroot
 	unix.CAP_FOWNER,       // images: set modes and times of unpacked files
 	unix.CAP_FSETID,       // images: keep their set-user-id bits
