@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -11,6 +12,7 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
@@ -106,7 +108,7 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 		{"spread", "process /usr/bin/id", "logs", "uid=4242"},
 		{"spread", "process /usr/bin/seq; args 900000; restart never", "logs", "dropped"},
 		{"spread", "image REGISTRY/other@DIGEST", "explain", "image_allow"},
-		{"stateful", "image REGISTRY/good@DIGEST; volume host /host", "logs", `CapBnd:.*2...\n.*from the host`},
+		{"stateful", "image REGISTRY/good@DIGEST; cap_add NET_RAW; volume host /host", "logs", `CapBnd:.*2...\n.*from the host`},
 		{"wasm", "module https://example.invalid/m.wasm; sha256 HEX; mem 32mb", "explain", "url any"},
 		{"wasm", "module file://HELLO.wasm; sha256 HEX; mem 128mb", "explain", "64 MiB"},
 		{"wasm", "module file://HELLO.wasm; sha256 HEX; mem 32mb; capabilities random", "explain", "policy.*random"},
@@ -121,5 +123,29 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 	}
 	if _, err := os.Stat(expand("DIR/used")); err != nil {
 		t.Errorf("%s did not use the configured runtime: %v", cell.Name, err)
+	}
+}
+
+func TestPortMappingFlagTakesEffect(t *testing.T) {
+	t.Parallel()
+	needRoot(t, "a default route")
+	for value, wait := range map[string]time.Duration{"on": time.Minute, "off": 8 * time.Second} {
+		t.Run(value, func(t *testing.T) {
+			t.Parallel()
+			cell := startWith(t, cluster.Options{Cells: 1, CellArguments: []string{"--port-mapping", value}}).Cells[0]
+			var gateway net.PacketConn // the host stands in for its own NAT gateway
+			err := errors.Join(cell.Kill(), cell.Do(func() (err error) {
+				gateway, err = net.ListenPacket("udp4", ":5351")
+				return errors.Join(err, exec.Command("ip", "route", "replace", "default", "via", cell.Address.String()).Run())
+			}), cell.Start(t.Context()))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer gateway.Close()
+			_ = gateway.SetDeadline(time.Now().Add(wait))
+			if _, _, err := gateway.ReadFrom(make([]byte, 100)); (err == nil) != (value == "on") {
+				t.Errorf("waiting for a PCP request: %v", err)
+			}
+		})
 	}
 }

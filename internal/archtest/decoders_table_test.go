@@ -214,8 +214,10 @@ const handsOn = "hands on to "
 
 // unfuzzed says why a decoder has no target of its own: "package function" and the reason.
 var unfuzzed = map[string]string{
-	"internal/policyfile Read": "returns the text unparsed, bounded",
-	"internal/policyfile Open": "passes the text to the parser of the helper",
+	"internal/doctor Host.kernel":  "reads two numbers from the kernel",
+	"runnerd admittedBeforeReboot": "only compares its own file",
+	"internal/policyfile Read":     "returns the text unparsed, bounded",
+	"internal/policyfile Open":     "passes the text to the parser of the helper",
 
 	"internal/cli readSource":         "takes a file of the operator as it is",
 	"internal/cli forgetCell":         "reads an id that the same function has looked up in a status",
@@ -263,7 +265,6 @@ var unfuzzed = map[string]string{
 
 	"runnerd readTrusted":                        "reads a file, bounded",
 	"runnerd/backend/module compileCaches.isFor": "compares with one text that it makes itself",
-	"runnerd Supervisor.receiveUntilError":       handsOn + "command",
 	"runnerd loadInstance":                       handsOn + "parseInstance",
 	"runnerd/backend LoadProcess":                handsOn + "parseProcess",
 	"runnerd networkOf":                          handsOn + "parseTraffic",
@@ -272,7 +273,7 @@ var unfuzzed = map[string]string{
 	"runnerd/backend/module Backend.cacheKey":    "a key of 32 bytes, or another is made",
 	"runnerd/backend wasmReason":                 handsOn + "parseReason",
 
-	"runnerd/cgroup Detect":       handsOn + "detect",
+	"runnerd/cgroup DetectIn":     handsOn + "detect",
 	"runnerd/cgroup Group.frozen": "compares with one word",
 	"runnerd/cgroup Mount":        handsOn + "find",
 	"runnerd/cgroup words":        "splits at blanks",
@@ -291,7 +292,6 @@ var unfuzzed = map[string]string{
 	"runnerd/podnet forwarding": "compares with one digit",
 	"runnerd/podnet hasIPv6":    "compares with one digit",
 	"runnerd/podnet set":        "compares with what is to be written",
-	"runnerd/policy Load":       handsOn + "Parse",
 	"runnerd/procfs BootID":     "an opaque text, compared",
 	"runnerd/procfs Usage":      handsOn + "parseUsage",
 	"runnerd/procfs procFields": "splits at zero bytes",
