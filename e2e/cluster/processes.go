@@ -57,7 +57,7 @@ type membership struct {
 	keeper    int    // the root of its process tree, 0 = none
 	namespace string // target of /proc/<pid>/ns/net, "" = not used
 	directory string // of the cell; a command line or working directory below it belongs
-	group     string // control group, "" = not used
+	group     string // cgroup; "" = not used
 }
 
 // find returns the process ids of a cell, never our own.
@@ -139,7 +139,7 @@ func (m membership) killAll() error {
 	return fmt.Errorf("processes %v of %s survive SIGKILL", left, m.directory)
 }
 
-// signalAll sends one signal to all and returns whom it found.
+// signalAll signals all of the cell's processes and returns their PIDs.
 func (m membership) signalAll(signal unix.Signal) []int {
 	ids := m.find()
 	for _, id := range ids {

@@ -1,6 +1,6 @@
 package podnet
 
-// ofBridge is set on the bridge and goes with it.
+// ofBridge returns the bridge's sysctls.
 func ofBridge(bridge string) []string {
 	return []string{
 		// Connections of the host to its own 127.0.0.1 and a published port are sent on to the container.
@@ -8,18 +8,18 @@ func ofBridge(bridge string) []string {
 		"ipv4/conf/" + bridge + "/route_localnet=1",
 		"ipv4/conf/" + bridge + "/send_redirects=0",
 		"ipv4/conf/" + bridge + "/accept_redirects=0",
-		// Its addresses are its own: while the kernel looked for duplicates it would find no neighbour.
+		// Duplicate address detection is unnecessary and would delay neighbour discovery.
 		"ipv6/conf/" + bridge + "/accept_dad=0",
 		"ipv6/conf/" + bridge + "/accept_ra=0",
 		"ipv6/conf/" + bridge + "/accept_redirects=0",
 	}
 }
 
-// ofContainer is set in the namespace of a container before it has an interface.
+// ofContainer returns the sysctls to set in a container's namespace before it has an interface.
 func ofContainer() []string {
 	return []string{
-		// The namespace belongs to the host, so that nothing in a container can change it. These two give
-		// root inside what it has in a namespace of its own: low ports, and ping without raw sockets.
+		// The host owns the namespace, so the container has no capabilities in it. Allow low ports and ping without
+		// them.
 		"ipv4/ip_unprivileged_port_start=0",
 		"ipv4/ping_group_range=0 2147483647",
 		// Addresses are given and unique: no waiting for duplicates, no addresses from advertisements. The
