@@ -100,13 +100,13 @@ var fuzzed = map[string]map[string]string{
 		"FuzzParseVerbs": "ParseVerbs ParseNATKind",
 	},
 	"meshd/state": {
-		"FuzzCellNetwork":  "ParseCellNetwork",
-		"FuzzKeys":         "SplitVIP splitAddress SplitEndpoint SplitDeny splitCell",
+		"FuzzCellNetwork":         "ParseCellNetwork",
+		"FuzzKeys":                "SplitVIP splitAddress SplitEndpoint SplitDeny splitCell",
 		"FuzzParseRolloutFailure": "ParseRolloutFailure ParseMarks",
-		"FuzzSmallValues":  "ParseLoad ParseRevisions",
-		"FuzzSplitKeys":    "SplitGateway SplitRollout splitRollout SplitDrain",
-		"FuzzStatus":       "ParseCellStatus",
-		"FuzzValues":       "ParseCellContact ParseCellCapacity ParseCellEndpoint ParseCellDenial",
+		"FuzzSmallValues":         "ParseLoad ParseRevisions",
+		"FuzzSplitKeys":           "SplitGateway SplitRollout splitRollout SplitDrain",
+		"FuzzStatus":              "ParseCellStatus",
+		"FuzzValues":              "ParseCellContact ParseCellCapacity ParseCellEndpoint ParseCellDenial",
 	},
 	"meshd/storage": {
 		"FuzzDamagedLog":     "loader.parseLog",
@@ -244,7 +244,7 @@ var unfuzzed = map[string]string{
 
 	"meshd/control ParseTarget": "adds a port to an address that ipc/api has parsed",
 
-	"meshd/daemon memoryInUse":       handsOn + "parseMemory",
+	"meshd/daemon memoryInUse": handsOn + "parseMemory",
 	"meshd/daemon readCPUTime": handsOn + "parseProcessorTime",
 
 	"meshd/sim Node.Workload": "reads the simulated cell's own answer",

@@ -28,7 +28,7 @@ const (
 // rolloutView is the replicated rollout state of one workload.
 type rolloutView struct {
 	verdicts []state.RolloutFailure // sorted by cell
-	good     []byte          // encoded specification
+	good     []byte                 // encoded specification
 }
 
 // rolloutState holds the local rollout timers, at most one per instance and workload.

@@ -54,9 +54,9 @@ type workloadView struct {
 	wanted       *workload.Spec
 	wantedRaw    []byte
 	wantedDigest uint64
-	dots         uint64         // digest of the dots of the operator's write
+	dots         uint64                // digest of the dots of the operator's write
 	verdict      *state.RolloutFailure // rollout failure of this write, or nil
-	held         bool           // rolled back to the last good spec
+	held         bool                  // rolled back to the last good spec
 }
 
 func (o *Orchestrator) viewEndpoint(key string) {

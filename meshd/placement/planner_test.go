@@ -291,10 +291,10 @@ func TestFlagsAndLabelsDecide(t *testing.T) {
 	}
 	list[0].Denied = []wire.CellID{cells[0].ID}
 	if place(func(*Cell, *workload.Spec) {}) {
-		t.Error("D2: placed on a cell that denies it")
+		t.Error("placed on a cell that denies it")
 	}
 	if n, _ := p.Compute(cells, list).Unplaced(key); n != 0 {
-		t.Error("D2: the other cell does not take it")
+		t.Error("the other cell does not take it")
 	}
 }
 
