@@ -82,7 +82,7 @@ func instanceID(m *runnerpb.InstanceID) (InstanceID, error) {
 // start starts an instance or reports its current state. A check-only request gets a reply only if policy forbids it.
 func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	id, err := instanceID(m.Id)
-	if err != nil {
+	if err != nil || s.releasing {
 		return err
 	}
 	s.checkPolicy()

@@ -12,6 +12,9 @@ import (
 // SystemConfigDirectory holds the host's configuration and one NAME.policy file per helper.
 const SystemConfigDirectory = "/etc/colloid"
 
+// SystemHelperSockets holds the helpers' sockets under systemd. Unlike SystemRunDirectory, it belongs to root.
+const SystemHelperSockets = "/run/colloid-helpers"
+
 // HelperSpec describes how to run one helper.
 type HelperSpec struct {
 	Name string // of the binary, its state directory and its policy file
@@ -54,6 +57,7 @@ var runnerdCapabilities = []uintptr{
 	unix.CAP_CHOWN,        // give a workload its scratch directory
 	unix.CAP_DAC_OVERRIDE, // read and remove workloads' files
 	unix.CAP_SYS_ADMIN,    // images: mount the root of a container, map its ids; containers: copy mounts for them
+	unix.CAP_SYS_PTRACE,   // an external runtime such as runc opens the namespaces of its container
 	unix.CAP_SYS_CHROOT,   // images: unpack layers in a chroot
 	unix.CAP_FOWNER,       // images: set modes and times of unpacked files
 	unix.CAP_FSETID,       // images: keep their set-user-id bits
@@ -90,4 +94,9 @@ func (h HelperSpec) Program(path string, o Options) (Program, error) {
 	id, err := serviceIdentity(h.User, 1+position)
 	p.Confinement.Identity = &id
 	return p, err
+}
+
+// IsHelper reports whether name is in Helpers.
+func IsHelper(name string) bool {
+	return slices.ContainsFunc(Helpers, func(h HelperSpec) bool { return h.Name == name })
 }

@@ -145,7 +145,7 @@ func TestLeaveWithoutRunnerd(t *testing.T) {
 	}
 }
 
-// Draining or leaving with volumes needs confirmation. After that, or a failover, status shows where the data is.
+// Draining or leaving with volumes needs confirmation. After that, status shows where the data is.
 func TestVolumesAreNotLeftSilently(t *testing.T) {
 	for name, take := range map[string]func(w *sim.World, n *sim.Node){
 		"leave": func(w *sim.World, n *sim.Node) {
@@ -171,7 +171,17 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 				t.Errorf("drain: %d %s", r.Status, r.Text)
 			}
 		},
-		"death": func(_ *sim.World, n *sim.Node) { n.PowerOff() },
+		"death": func(w *sim.World, n *sim.Node) {
+			n.PowerOff()
+			w.Run(time.Minute)
+			other, id := w.Node((n.Index+1)%3), binaryID(uint64(n.ID()))
+			ask(t, w, other, cell.Request{Code: api.CodeForget, Payload: id})
+			w.Run(time.Minute)
+			if got := other.Workload("stateful.st"); got.State != "waiting" {
+				t.Errorf("forget gave up the data: %+v", got)
+			}
+			ask(t, w, other, cell.Request{Code: api.CodeDrain, Payload: append(id, 2)})
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := cluster(t, sim.Options{Seed: 1, Cells: 3})

@@ -15,7 +15,7 @@ import (
 // rolloutView mirrors the rollout.* keys of one workload name.
 type rolloutView struct {
 	fields    map[string]struct{}           // that have a value
-	verdicts  []state.Verdict               // sorted by cell
+	verdicts  []state.RolloutFailure        // sorted by cell
 	good      []byte                        // encoded spec
 	revisions map[string]revision           // by field
 	owners    map[uint16][]state.Assignment // by slot; the first sibling counts
@@ -78,7 +78,7 @@ func (v *rolloutView) set(field string, newest []byte, values [][]byte) {
 				v.verdicts = append(v.verdicts, verdict)
 			}
 		}
-		slices.SortFunc(v.verdicts, func(a, b state.Verdict) int { return cmp.Compare(a.Cell, b.Cell) })
+		slices.SortFunc(v.verdicts, func(a, b state.RolloutFailure) int { return cmp.Compare(a.Cell, b.Cell) })
 	case field == state.RolloutRun:
 		v.run, v.runDigest = 0, 0
 		for _, value := range values {

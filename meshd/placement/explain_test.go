@@ -62,7 +62,7 @@ func TestExplainReasons(t *testing.T) {
 		p := NewPlanner(testKey0, testKey1)
 		p.Compute([]Cell{cell}, []Workload{w, first})
 		lines := p.Explain(5)
-		if len(lines) != 1 || lines[0].Verdict != want || lines[0].Score != p.Score(5, 7, 0) {
+		if len(lines) != 1 || lines[0].Reason != want || lines[0].Score != p.Score(5, 7, 0) {
 			t.Errorf("got %+v, want %q", lines, want)
 		}
 	}
@@ -77,7 +77,7 @@ func TestExplainOfSpareCells(t *testing.T) {
 		if i >= 3 {
 			want = "not needed: 3 other cells hold the replicas"
 		}
-		if line.Verdict != want || line.Placed != (i < 3) {
+		if line.Reason != want || line.Placed != (i < 3) {
 			t.Errorf("line %d: %+v", i, line)
 		}
 	}
@@ -125,7 +125,7 @@ func TestFullOwnerIsReported(t *testing.T) {
 		if line.Cell == cells[1].ID {
 			verdict = "memory 127 MiB short"
 		}
-		if line.Verdict != verdict {
+		if line.Reason != verdict {
 			t.Errorf("%+v, want %q", line, verdict)
 		}
 	}

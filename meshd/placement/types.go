@@ -80,7 +80,7 @@ type Ranked struct {
 	Placed bool
 	// IsFailoverCandidate is set if the cell is a failover candidate.
 	IsFailoverCandidate bool
-	Verdict             string // one sentence, lower case
+	Reason              string // one sentence, lower case
 }
 
 // Anchor returns the cell to which a slot is pinned, or 0.
