@@ -54,13 +54,8 @@ func Cleanup(directory string) error {
 	return (&network{tunnel: t}).remove()
 }
 
-// Close removes the interface and the worker if the cluster has no workload that could need them.
-func (d *Daemon) Close() error {
-	if len(d.network.admitted.GetServices()) > 0 {
-		return nil
-	}
-	return d.network.remove()
-}
+// InUse reports whether the cluster has workloads, for whose sake the interface and the worker must outlive bpfd.
+func (d *Daemon) InUse() bool { return len(d.network.admitted.GetServices()) > 0 }
 
 // Connected implements helper.Handler.
 func (d *Daemon) Connected(s *helper.Session) {

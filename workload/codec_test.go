@@ -90,7 +90,7 @@ func TestFullSpecCoversEveryField(t *testing.T) {
 	s := reflect.ValueOf(*full())
 	for i := range s.NumField() {
 		name := s.Type().Field(i).Name
-		if name == "Deterministic" || name == "NoFailover" || name == "Capabilities" {
+		if name == "Deterministic" || name == "NoFailover" || name == "Capabilities" || name == "Run" {
 			continue // mutually exclusive with fields that are set
 		}
 		if s.Field(i).IsZero() && reflect.ValueOf(*fullJob()).Field(i).IsZero() {
@@ -279,7 +279,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		s := full()
 		s.NoFailover, s.Deterministic, s.Capabilities = true, true, 1
 		s.Container.Init, s.StopSignal, s.Job, s.EveryCell, s.Schedule = true, 3, true, true, "@daily"
-		s.DependsOn = []Dependency{{Name: "db"}}
+		s.DependsOn, s.Run = []Dependency{{Name: "db"}}, 1
 		all := s.InstanceDigest()
 		reflect.ValueOf(s).Elem().Field(i).SetZero()
 		if changed := s.InstanceDigest() != all; changed == placementOnly[name] {

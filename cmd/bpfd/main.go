@@ -3,7 +3,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"os"
 
@@ -26,6 +25,11 @@ func main() {
 		if err != nil {
 			return err
 		}
-		return errors.Join(helper.Serve(ctx, p, d), d.Close())
+		released := false
+		p.Release = func() { released = true } // clean up once meshd can no longer undo it
+		if err := helper.Serve(ctx, p, d); err != nil || !released && d.InUse() {
+			return err
+		}
+		return bpfd.Cleanup(p.Directory)
 	})
 }

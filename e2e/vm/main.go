@@ -31,6 +31,8 @@ var (
 	counted = flag.Bool("counted", false, "run all suites, not only benchmarks, on one CPU "+
 		"with a clock that advances a nanosecond per instruction")
 	figures = flag.Bool("figures", false, "print lines that begin with BENCH, and all others only if something failed")
+	install = flag.Bool("install", false, "test the Debian package on two VMs with systemd, instead of the suites")
+	keep    = flag.Bool("keep", false, "with -install, keep the VMs after a failure until interrupted")
 	verbose = flag.Bool("v", false, "show the guest's kernel messages")
 )
 
@@ -67,6 +69,9 @@ func run(ctx context.Context) (int, error) {
 	kernel, err := findKernel(ctx)
 	if err != nil {
 		return 0, err
+	}
+	if *install {
+		return 0, runInstall(ctx, kernel)
 	}
 	chosen, err := choose()
 	if err != nil {

@@ -5,6 +5,7 @@ var fuzzed = map[string]map[string]string{
 	"bpfd/policy": {"FuzzParse": "Parse"},
 	"bpfd/tunnel": {"FuzzWorkerReply": "parseReply"},
 	"internal/cli": {
+		"FuzzConfig":      "parseConfig",
 		"FuzzReadBounded": "readBounded",
 		"FuzzUnderstand":  "understand",
 		"FuzzWords":       "parseTarget parseSince parseReference parseEndpoint",
@@ -99,13 +100,14 @@ var fuzzed = map[string]map[string]string{
 		"FuzzParseVerbs": "ParseVerbs ParseNATKind",
 	},
 	"meshd/state": {
-		"FuzzCellNetwork":  "ParseCellNetwork",
-		"FuzzKeys":         "SplitVIP splitAddress SplitEndpoint SplitDeny splitCell",
-		"FuzzParseVerdict": "ParseVerdict ParseMarks",
-		"FuzzSmallValues":  "ParseLoad ParsePast",
-		"FuzzSplitKeys":    "SplitGateway SplitRollout splitRollout SplitDrain",
-		"FuzzStatus":       "ParseCellStatus",
-		"FuzzValues":       "ParseCellContact ParseCellCapacity ParseCellEndpoint ParseCellDenial",
+		"FuzzAssignments":         "ParseAssignments",
+		"FuzzCellNetwork":         "ParseCellNetwork",
+		"FuzzKeys":                "SplitVIP splitAddress SplitEndpoint SplitDeny splitCell",
+		"FuzzParseRolloutFailure": "ParseRolloutFailure ParseMarks",
+		"FuzzSmallValues":         "ParseLoad ParseRevisions",
+		"FuzzSplitKeys":           "SplitGateway SplitRollout splitRollout SplitDrain",
+		"FuzzStatus":              "ParseCellStatus",
+		"FuzzValues":              "ParseCellContact ParseCellCapacity ParseCellEndpoint ParseCellDenial",
 	},
 	"meshd/storage": {
 		"FuzzDamagedLog":     "loader.parseLog",
@@ -213,15 +215,10 @@ const handsOn = "hands on to "
 
 // unfuzzed says why a decoder has no target of its own: "package function" and the reason.
 var unfuzzed = map[string]string{
-	"bpfd Daemon.Handle":               "decodes protobuf and passes the result to admit, which is fuzzed",
-	"bpfd network.restore":             "decodes protobuf and passes the result to admit, which is fuzzed",
-	"bpfd ownsUDPPort":                 "compares columns of a kernel table as text",
-	"bpfd/tunnel loadKey":              "passes bpfd's own file to wgtypes.ParseKey",
-	"bpfd/wgworker bind.ParseEndpoint": "passes an address from bpfd to net/netip",
-	"internal/sysctl get":              "returns the kernel's text unparsed",
-
-	"internal/policyfile Read": "returns the text unparsed, bounded",
-	"internal/policyfile Open": "passes the text to the parser of the helper",
+	"internal/doctor Host.kernel":  "reads two numbers from the kernel",
+	"runnerd admittedBeforeReboot": "only compares its own file",
+	"internal/policyfile Read":     "returns the text unparsed, bounded",
+	"internal/policyfile Open":     "passes the text to the parser of the helper",
 
 	"internal/cli readSource":         "takes a file of the operator as it is",
 	"internal/cli forgetCell":         "reads an id that the same function has looked up in a status",
@@ -248,8 +245,8 @@ var unfuzzed = map[string]string{
 
 	"meshd/control ParseTarget": "adds a port to an address that ipc/api has parsed",
 
-	"meshd/daemon memoryInUse":       handsOn + "parseMemory",
-	"meshd/daemon readProcessorTime": handsOn + "parseProcessorTime",
+	"meshd/daemon memoryInUse": handsOn + "parseMemory",
+	"meshd/daemon readCPUTime": handsOn + "parseProcessorTime",
 
 	"meshd/sim Node.Workload": "reads the simulated cell's own answer",
 	"meshd/sim Node.alarms":   "reads the simulated cell's own answer",
@@ -269,7 +266,6 @@ var unfuzzed = map[string]string{
 
 	"runnerd readTrusted":                        "reads a file, bounded",
 	"runnerd/backend/module compileCaches.isFor": "compares with one text that it makes itself",
-	"runnerd Supervisor.receiveUntilError":       handsOn + "command",
 	"runnerd loadInstance":                       handsOn + "parseInstance",
 	"runnerd/backend LoadProcess":                handsOn + "parseProcess",
 	"runnerd networkOf":                          handsOn + "parseTraffic",
@@ -278,7 +274,7 @@ var unfuzzed = map[string]string{
 	"runnerd/backend/module Backend.cacheKey":    "a key of 32 bytes, or another is made",
 	"runnerd/backend wasmReason":                 handsOn + "parseReason",
 
-	"runnerd/cgroup Detect":       handsOn + "detect",
+	"runnerd/cgroup DetectIn":     handsOn + "detect",
 	"runnerd/cgroup Group.frozen": "compares with one word",
 	"runnerd/cgroup Mount":        handsOn + "find",
 	"runnerd/cgroup words":        "splits at blanks",
@@ -294,7 +290,9 @@ var unfuzzed = map[string]string{
 	"runnerd/image/store removeRoot":              handsOn + "parseRoot",
 	"runnerd/image/store roots.describe":          handsOn + "parseRoot",
 
-	"runnerd/policy Load":       handsOn + "Parse",
+	"runnerd/podnet forwarding": "compares with one digit",
+	"runnerd/podnet hasIPv6":    "compares with one digit",
+	"runnerd/podnet set":        "only compares the current value with the new one",
 	"runnerd/procfs BootID":     "an opaque text, compared",
 	"runnerd/procfs Usage":      handsOn + "parseUsage",
 	"runnerd/procfs procFields": "splits at zero bytes",

@@ -54,6 +54,8 @@ CELL              HOST        REACH    PATH                  AGE     RTT      AT
 00000000000000c4  -           punched  punched by search     1m1s    -        1         198.51.100.8:999
 00000000000000d4  ev?[2Jil    relayed  relayed via 00000000  -       -        3         198.51.100.4:1
 00000000000000f6  lost        -        none                  -       -        0         198.51.100.6:1
+
+tunnel    none: this cell has no cluster network, which needs bpfd
 `
 	if r.exit != 0 || squeeze(r.output) != squeeze(want) || strings.Contains(r.output, "\x1b") {
 		t.Errorf("exit %d:\n%s\nwant:\n%s", r.exit, r.output, want)

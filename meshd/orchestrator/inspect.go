@@ -16,14 +16,14 @@ func (o *Orchestrator) PlanInput() (cells []placement.Cell, workloads []placemen
 	if o.views.planDirty {
 		return nil, nil, false
 	}
-	return o.placementCells(), o.placementWorkloads(), true
+	return o.scheduler.cells, o.scheduler.workloads, true
 }
 
 // PlanIsShared reports whether the plan is current and depends only on replicated state. The local exceptions are
 // isolation, flap damping, a full store, and a report of this cell's death that it has yet to refute.
 func (o *Orchestrator) PlanIsShared() bool {
 	self, m := o.host.Self(), o.member(o.self)
-	return m.State == state.Alive && m.InService && !self.Booting && !self.Leaving && !self.Isolated &&
+	return o.scheduler.distrustUntil == 0 && m.State == state.Alive && m.InService && !self.Booting && !self.Leaving && !self.Isolated &&
 		!o.views.planDirty && o.runner.holds == clock.Never
 }
 

@@ -174,7 +174,7 @@ func helloOf(hello *runnerpb.Hello) orchestrator.HelperHello {
 		}
 	}
 	return orchestrator.HelperHello{
-		Software: hello.Software, Flags: flags, Degradations: degradations, Alarms: alarms, TakesPrepare: true,
+		Software: hello.Software, Flags: flags, Degradations: degradations, Alarms: alarms,
 		Capacity: state.CellCapacity{
 			CPUMillicores: hello.CpuMillicores, MemoryMiB: hello.MemoryMib, DiskMiB: hello.DiskMib,
 			InstancesMax: hello.InstancesMax, LimitsEnforced: hello.LimitsEnforced,
@@ -218,9 +218,9 @@ func (c *Client) Do(action reconcile.Action) bool {
 	}
 	command := &runnerpb.Command{}
 	switch action.Kind {
-	case reconcile.Start, reconcile.Check, reconcile.Prepare:
+	case reconcile.Start, reconcile.Prepare:
 		start := &runnerpb.Start{Id: id, Key: action.Key, Spec: action.Spec, Address: c.address, CellId: c.cellID,
-			CheckOnly: action.Kind == reconcile.Check, PrepareOnly: action.Kind == reconcile.Prepare}
+			PrepareOnly: action.Kind == reconcile.Prepare}
 		if environment := action.Environment; environment != nil {
 			start.Launch = environment.Launch
 			for _, v := range environment.Variables {

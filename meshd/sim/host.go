@@ -15,6 +15,7 @@ import (
 type host struct {
 	node      *Node
 	instances map[reconcile.InstanceID]*instance
+	slots     map[slotName]*instance // the latest instance that was started in each slot
 	nextPID   uint32
 	run       int
 
@@ -28,6 +29,8 @@ type host struct {
 	queued int
 	// Deny refuses specifications, as the host's policy would.
 	Deny func(spec *workload.Spec) string
+	// Broken makes every program fail at startup on this host.
+	Broken bool
 	preparing
 	connection int // number of the connection of meshd and runnerd
 }
@@ -47,6 +50,7 @@ type instance struct {
 
 func newHost(n *Node) *host {
 	return &host{node: n, instances: make(map[reconcile.InstanceID]*instance), StartDelay: 100 * time.Millisecond,
+		slots: make(map[slotName]*instance),
 		Flags: defaultRuntimes, preparing: preparing{Fetch: prepareTime, here: make(map[string]bool)}}
 }
 
@@ -75,7 +79,7 @@ func (h *host) greet() {
 		n.cell.Do(now, func() {
 			n.Orchestrator().HelperHello(orchestrator.HelperHello{
 				Software: "sim", Flags: h.Flags,
-				Capacity: n.machine.capacity(), TakesPrepare: !h.Old,
+				Capacity: n.machine.capacity(),
 			})
 		})
 		for _, i := range h.sorted() {
@@ -126,8 +130,6 @@ func (h *host) Do(action reconcile.Action) bool {
 		switch action.Kind {
 		case reconcile.Start:
 			h.start(action)
-		case reconcile.Check:
-			h.check(action)
 		case reconcile.Prepare:
 			h.prepare(action)
 		case reconcile.Withdraw:
@@ -157,24 +159,11 @@ func (h *host) start(action reconcile.Action) {
 		return
 	}
 	h.instances[action.ID] = i
+	h.slots[slotName{i.key, i.id.Slot}] = i
 	h.Starts++
 	h.node.world.Tracef("n%d starts %s", h.node.Index, action.Key)
 	h.report(i)
 	h.attempt(i, time.Second)
-}
-
-// check applies host policy, ignoring capacity.
-func (h *host) check(action reconcile.Action) {
-	spec, err := workload.Decode(action.Spec)
-	if err != nil {
-		panic("sim: an invalid specification of " + action.Key + " is to be checked: " + err.Error())
-	}
-	if h.Deny == nil || h.instances[action.ID] != nil {
-		return
-	}
-	if reason := h.Deny(spec); reason != "" {
-		h.deny(&instance{id: action.ID, key: action.Key, spec: action.Spec, runs: spec}, reason)
-	}
 }
 
 func (h *host) deny(i *instance, reason string) {
@@ -248,6 +237,11 @@ func (h *host) exit(pick int) {
 	h.later(i, time.Second, reconcile.Backoff, func() {
 		if i.lacksEnvironment() {
 			return // until meshd resends the environment
+		}
+		if h.Broken {
+			i.state = reconcile.Starting
+			h.attempt(i, time.Second)
+			return
 		}
 		i.state = reconcile.Ready
 		h.report(i)

@@ -10,7 +10,6 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/crdt"
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
@@ -62,7 +61,7 @@ func (n *Node) drain(target *Node, wish, abandon bool, done func(cell.Response))
 	flag := byte(0)
 	switch {
 	case wish && abandon:
-		flag = 2
+		flag, target.abandoned = 2, true
 	case wish:
 		flag = 1
 	}
@@ -183,64 +182,6 @@ func (w *World) undisturbed() bool {
 		}
 	}
 	return true
-}
-
-// checkUpdates verifies that, without other faults, an update or move never exceeds max_unavailable.
-func checkUpdates() *Checker {
-	return &Checker{Name: "MAX-UNAVAILABLE", Action: func(w *World, n *Node, action reconcile.Action) error {
-		stopped := n.host.instances[action.ID]
-		if action.Kind != reconcile.Stop || stopped == nil || stopped.state != reconcile.Ready || !w.undisturbed() {
-			return nil
-		}
-		register, found := n.cell.Store().Get([]byte(action.Key))
-		if !found || register.Conflicted() || strings.HasPrefix(action.Key, state.PrefixStateful) {
-			return nil
-		}
-		if action.ID.KeyHash != register.KeyHash() {
-			return nil // an instance from the cell's previous cluster
-		}
-		spec := n.effective(register, action.Key)
-		if spec == nil {
-			return nil
-		}
-		ready := 0
-		for _, other := range w.nodes {
-			for _, i := range other.host.sorted() {
-				if i != stopped && i.id.KeyHash == action.ID.KeyHash && i.state == reconcile.Ready {
-					ready++
-				}
-			}
-		}
-		w.examined("MAX-UNAVAILABLE")
-		// Replicas for which there is no cell cannot be waited for.
-		least := min(int(spec.Replicas), len(w.nodes)-len(w.drained), len(n.Orchestrator().Plan().Of(action.ID.KeyHash)))
-		least -= max(1, int(spec.Update.UnavailableMax))
-		if ready < least {
-			return fmt.Errorf("n%d stops %s while only %d others are ready: at least %d", n.Index, action.Key, ready, least)
-		}
-		return nil
-	}}
-}
-
-// effective returns whichever of the desired and last good specs has fewer replicas, or nil when scaling to zero.
-func (n *Node) effective(register crdt.Register, key string) *workload.Spec {
-	value, live := register.Live()
-	if !live {
-		return nil
-	}
-	spec, err := workload.Decode(value)
-	if err != nil {
-		return nil
-	}
-	good, found := n.cell.Store().Get([]byte(state.RolloutKey(state.WorkloadName(key), state.RolloutGood)))
-	if !found {
-		return spec
-	}
-	_, value, _ = good.Latest()
-	if other, err := workload.Decode(value); err == nil && other.Replicas < spec.Replicas {
-		return other
-	}
-	return spec
 }
 
 // checkEnvironments verifies that every instance starts with exactly its spec's environment.

@@ -85,9 +85,10 @@ const (
 	EndpointDraining EndpointState = 4
 	EndpointBackoff  EndpointState = 5 // exited and waiting to restart
 	EndpointExited   EndpointState = 6 // exited and will not be restarted
+	EndpointPending  EndpointState = 7 // not running; keeps its place during a restart or an update
 )
 
-var endpointNames = [...]string{"unknown", "starting", "ready", "unready", "draining", "backoff", "exited"}
+var endpointNames = [...]string{"unknown", "starting", "ready", "unready", "draining", "backoff", "exited", "pending"}
 
 // String returns the name used in status output.
 func (s EndpointState) String() string {
@@ -126,6 +127,11 @@ type CellEndpoint struct {
 	KeyHash   uint64 // hash of the workload key, since two kinds may share a name
 	Address   netip.Addr
 	Instances []EndpointInstance
+	// Since is when the workload arrived on this cell, in Unix seconds. It is raised above that of every record known
+	// at the time, so a replacement is younger than the original even if clocks differ.
+	Since uint64
+	// Revisions lists the resources that one instance of each digest holds.
+	Revisions []Revision
 }
 
 const (
@@ -133,18 +139,21 @@ const (
 	tagAddress  = 2
 	tagInstance = 3
 	tagExit     = 4 // slot, digest and exit code of an instance that has exited
-	tagPod      = 5 // slot, digest and own address of an instance that has one
+	tagPod      = 5 // index and address of an instance; compact, because one without it has no network
 	tagDataOn   = 7 // slot, digest and the other cell that has the volume data
 	tagWhy      = 6 // slot, digest and exit reason
 	tagNotReady = 8 // slot, digest and text: why an instance that runs is not ready
+	tagSince    = 9
+	tagRevision = 10
 
-	endpointSingle tags = 1<<tagKeyHash | 1<<tagAddress
+	endpointSingle tags = 1<<tagSince | 1<<tagKeyHash | 1<<tagAddress
 )
 
 // AppendCellEndpoint appends the encoding of e to dst. It omits instances and ports beyond the limits, and anything
 // that does not fit in 512 bytes, reasons first. It panics on an unspecified or multicast address.
 func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
-	start := len(dst)
+	trailer := e.appendPlacement(nil)
+	start := len(dst) - len(trailer) // the trailer counts towards the size limit
 	dst = append(dst, valueVersion)
 	dst = appendTLV64(dst, tagKeyHash, e.KeyHash)
 	if e.Address.IsValid() {
@@ -184,7 +193,7 @@ func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
 		listed++
 	}
 	dst = append(dst, exits...)
-	return appendEndpointDetails(dst, start, e.Instances[:listed])
+	return append(appendEndpointDetails(dst, start, e.Instances[:listed]), trailer...)
 }
 
 // appendEndpointDetails appends the optional fields, by priority, while they fit in the value that begins at start.
@@ -206,8 +215,7 @@ func appendEndpointDetails(dst []byte, start int, instances []EndpointInstance) 
 	}
 	for i := range instances {
 		if instance := &instances[i]; instance.Pod.IsValid() && answerable(instance.Pod) {
-			raw := instance.Pod.As16()
-			field := append(head(instance), raw[:]...)
+			field := append([]byte{byte(i)}, instance.Pod.Unmap().AsSlice()...)
 			if !room(field) {
 				break
 			}
@@ -259,6 +267,10 @@ func ParseCellEndpoint(value []byte) (CellEndpoint, error) {
 			}
 		case tagInstance:
 			return e.addInstance(field)
+		case tagSince:
+			e.Since, err = uint64Of(field)
+		case tagRevision:
+			return e.addRevision(field)
 		case tagExit:
 			return e.addExit(field)
 		case tagPod:
@@ -351,18 +363,15 @@ func (e *CellEndpoint) addExit(field []byte) error {
 
 // addPod sets the pod address of an already decoded instance.
 func (e *CellEndpoint) addPod(field []byte) error {
-	if len(field) != 26 {
+	if len(field) == 0 || int(field[0]) >= len(e.Instances) {
 		return errTLV
 	}
-	slot, digest := binary.BigEndian.Uint16(field), binary.BigEndian.Uint64(field[2:])
-	pod := netip.AddrFrom16([16]byte(field[10:])).Unmap()
-	for i := range e.Instances {
-		if instance := &e.Instances[i]; instance.Slot == slot && instance.Digest == digest && answerable(pod) {
-			instance.Pod = pod
-			return nil
-		}
+	pod, ok := netip.AddrFromSlice(field[1:])
+	if !ok || !answerable(pod) {
+		return errTLV
 	}
-	return errTLV
+	e.Instances[field[0]].Pod = pod.Unmap()
+	return nil
 }
 
 // CellDenial is the value of deny.<cell>.<workload>: the host refuses to run a spec. Placement skips the cell while the
@@ -371,13 +380,17 @@ type CellDenial struct {
 	KeyHash uint64
 	Digest  uint64 // workload.InstanceDigest of the refused specification
 	Reason  string
+	// Failure is 0 for a refusal. Otherwise the instance was admitted but kept failing, the cell remains a last resort,
+	// and the number orders this failure after all others known at the time.
+	Failure uint32
 }
 
 const (
-	tagDigest = 2
-	tagReason = 3
+	tagDigest  = 2
+	tagReason  = 3
+	tagFailure = 4
 
-	denialSingle tags = 1<<tagKeyHash | 1<<tagDigest | 1<<tagReason
+	denialSingle tags = 1<<tagFailure | 1<<tagKeyHash | 1<<tagDigest | 1<<tagReason
 )
 
 // AppendCellDenial encodes d; the reason is cut to 200 bytes and made printable.
@@ -385,7 +398,11 @@ func AppendCellDenial(dst []byte, d CellDenial) []byte {
 	dst = append(dst, valueVersion)
 	dst = appendTLV64(dst, tagKeyHash, d.KeyHash)
 	dst = appendTLV64(dst, tagDigest, d.Digest)
-	return appendTLV(dst, tagReason, Printable(d.Reason, 200))
+	dst = appendTLV(dst, tagReason, Printable(d.Reason, 200))
+	if d.Failure != 0 {
+		dst = appendTLV32(dst, tagFailure, d.Failure)
+	}
+	return dst
 }
 
 // ParseCellDenial is the inverse of AppendCellDenial.
@@ -397,6 +414,8 @@ func ParseCellDenial(value []byte) (CellDenial, error) {
 			d.KeyHash, err = uint64Of(field)
 		case tagDigest:
 			d.Digest, err = uint64Of(field)
+		case tagFailure:
+			d.Failure, err = uint32Of(field)
 		case tagReason:
 			d.Reason, err = textOf(field)
 		}

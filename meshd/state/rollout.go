@@ -18,6 +18,18 @@ const (
 	RolloutRevisions = "past"
 	// RolloutMarks holds the outcomes of previous revisions. The highest dot wins.
 	RolloutMarks = "marks"
+	// RolloutMoves holds the Assignments requested by "colloid rebalance". Siblings are united.
+	RolloutMoves = "moves"
+	// RolloutRun holds a scheduled job's latest run as "<minutes since 1970> <digest>". The latest sibling counts.
+	RolloutRun = "run"
+	// RolloutOwner, followed by a slot as 16 hex digits, holds one Assignment to the cell with the slot's volumes. From
+	// is a cell whose copy was abandoned. The oldest sibling counts. The key outlives its workload, as the data does.
+	RolloutOwner = "owner-"
+	// RolloutDone, followed by a cell ID, holds a CellEndpoint with the instances that completed on that cell. The key
+	// outlives the cell.
+	RolloutDone = "done-"
+	// RolloutLive, followed by an instance digest, holds a spec that still runs but is stored under no other key.
+	RolloutLive = "live-"
 	// revisionPrefix, followed by a digest, names the field that holds a previous revision.
 	revisionPrefix = "past-"
 )
@@ -42,10 +54,15 @@ func splitRollout[T text](name T) (workload, field T, ok bool) {
 		return workload, field, false
 	}
 	switch string(field) {
-	case RolloutFailed, RolloutGood, RolloutRevisions, RolloutMarks:
+	case RolloutFailed, RolloutGood, RolloutRevisions, RolloutMarks, RolloutMoves, RolloutRun:
 		return workload, field, true
 	}
-	return workload, field, hasPrefix(field, revisionPrefix) && isHex(field[len(revisionPrefix):])
+	for _, prefix := range [...]string{revisionPrefix, RolloutOwner, RolloutDone, RolloutLive} {
+		if hasPrefix(field, prefix) {
+			return workload, field, isHex(field[len(prefix):])
+		}
+	}
+	return workload, field, false
 }
 
 // cutDot splits "<prefix><workload>.<tail>".
@@ -90,7 +107,7 @@ func SplitDrain(name string) (cell wire.CellID, ok bool) {
 }
 
 // RolloutFailure records that the rollout of one write of a workload key failed. It does not apply to other writes.
-type Verdict struct {
+type RolloutFailure struct {
 	Dots   uint64 // digest of the failed write's dots
 	Digest uint64 // workload.InstanceDigest of the failed spec
 	Cell   wire.CellID
@@ -107,7 +124,7 @@ const (
 )
 
 // AppendRolloutFailure encodes v; the reason is cut to 200 bytes and made printable.
-func AppendRolloutFailure(dst []byte, v Verdict) []byte {
+func AppendRolloutFailure(dst []byte, v RolloutFailure) []byte {
 	dst = append(dst, valueVersion)
 	dst = appendTLV64(dst, tagFailureDots, v.Dots)
 	dst = appendTLV64(dst, tagFailureDigest, v.Digest)
@@ -116,8 +133,8 @@ func AppendRolloutFailure(dst []byte, v Verdict) []byte {
 }
 
 // ParseRolloutFailure is the inverse of AppendRolloutFailure.
-func ParseRolloutFailure(value []byte) (Verdict, error) {
-	var v Verdict
+func ParseRolloutFailure(value []byte) (RolloutFailure, error) {
+	var v RolloutFailure
 	err := eachTLV(value, failureSingle, func(tag byte, field []byte) (err error) {
 		var cell uint64
 		switch tag {
@@ -134,7 +151,7 @@ func ParseRolloutFailure(value []byte) (Verdict, error) {
 		return err
 	})
 	if err != nil {
-		return Verdict{}, err
+		return RolloutFailure{}, err
 	}
 	return v, nil
 }

@@ -1,0 +1,104 @@
+package reconcile
+
+import (
+	"slices"
+
+	"colloid.net/meshd/placement"
+)
+
+// leave decides about an instance in a slot that the plan does not assign to this cell.
+func (r *run) leave(w *placement.Workload, replicas []placement.Replica, instance *Actual) {
+	slot := instance.ID.Slot
+	if r.Authoritative && !r.HoldStarts &&
+		(instance.State == Denied || w.Spec.Stateful && r.duplicate(w, slot)) {
+		r.stop(w, instance)
+		return
+	}
+	evicted := r.Plan.Evicts(w.KeyHash, r.self, slot)
+	if !r.mayStop(w) {
+		if evicted {
+			r.going = append(r.going, instance)
+		}
+		return
+	}
+	if evicted {
+		r.yields = append(r.yields, yield{w, instance})
+	}
+	switch {
+	case instance.State == Exited:
+		r.stop(w, instance)
+	case w.Spec.Stateful:
+		if slot >= w.Spec.Replicas || r.mayMove(w, replicas, instance) {
+			r.stopFirst(w, instance)
+		}
+	case instance.State == Backoff && instance.ID.Digest == w.Digest && len(replicas) == int(w.Spec.Replicas),
+		r.covered(w, replicas, instance):
+		r.retireServing(w, instance)
+	}
+}
+
+// duplicate reports whether another cell has the better claim to a stateful slot.
+func (r *run) duplicate(w *placement.Workload, slot uint16) bool {
+	if anchor := w.Anchor(slot); anchor != 0 {
+		return anchor != r.self
+	}
+	ahead := true
+	for _, other := range w.Instances {
+		switch {
+		case other.Slot != slot:
+		case other.Cell == r.self:
+			ahead = false
+		case ahead || r.Plan.Runs(w.KeyHash, other.Cell, slot):
+			return true
+		}
+	}
+	return false
+}
+
+// mayMove reports whether a stateful instance may stop so that another cell can start its slot.
+func (r *run) mayMove(w *placement.Workload, replicas []placement.Replica, instance *Actual) bool {
+	i := slices.IndexFunc(replicas, func(p placement.Replica) bool { return p.Slot == instance.ID.Slot })
+	return i >= 0 && (instance.State != Ready || replicas[i].Idle ||
+		!r.halted(w.KeyHash) && r.startable(w) && r.mayUpdate(w, replicas, &replicas[i]))
+}
+
+// covered reports whether the workload has its desired count without a surplus instance. Other surplus instances count
+// only if they rank higher, so two never rely on each other.
+func (r *run) covered(w *placement.Workload, replicas []placement.Replica, instance *Actual) bool {
+	missing := int(w.Spec.Replicas)
+	if r.Leaving && len(replicas) > 0 {
+		missing = len(replicas)
+	}
+	for _, replica := range replicas {
+		if r.ReadyOld(w.KeyHash, replica.Cell, replica.Slot) {
+			missing--
+		}
+	}
+	for _, other := range w.Instances {
+		if other.Cell == r.self && other.Slot == instance.ID.Slot {
+			break
+		}
+		if !isWanted(replicas, other.Cell, other.Slot) &&
+			(instance.State != Ready || r.ReadyOld(w.KeyHash, other.Cell, other.Slot)) {
+			missing--
+		}
+	}
+	return missing <= 0
+}
+
+// stopFirst stops an instance before its successor starts. Draining helps only if other replicas take the traffic.
+func (r *run) stopFirst(w *placement.Workload, instance *Actual) {
+	if w.Spec.Replicas > 1 {
+		r.retireServing(w, instance)
+	} else {
+		r.stop(w, instance)
+	}
+}
+
+// served reports whether a replica is ready in any revision. A stateful slot may still be on its previous cell.
+func (r *run) served(w *placement.Workload, replica *placement.Replica) bool {
+	return r.ReadyOld(w.KeyHash, replica.Cell, replica.Slot) ||
+		w.Spec.Stateful && slices.ContainsFunc(w.Instances, func(i placement.Instance) bool {
+			return i.Slot == replica.Slot && r.ReadyOld(w.KeyHash, i.Cell, i.Slot)
+		})
+}
