@@ -17,6 +17,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 	"colloid.net/runnerd/image/imagetest"
 	"golang.org/x/sys/unix"
 )
@@ -90,7 +91,7 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 		os.Mkdir(expand("DIR/shared"), 0o755), os.WriteFile(expand("DIR/shared/file"), []byte("from the host\n"), 0o644),
 		os.WriteFile(expand("DIR/runtime"), []byte(expand("#!/bin/sh\n: >DIR/used\nexec ")+runc+` "$@"`), 0o755),
 		c.WritePolicy(0, c.basicPolicy(c.Cluster)+expand(`cpu 1500m; memory 3gb; log_rate 1kb
-			image_allow REGISTRY/good; capability NET_RAW; bind host DIR/shared read_only; runtime DIR/runtime
+			image_allow REGISTRY/good; capability IPC_LOCK; bind host DIR/shared read_only; runtime DIR/runtime
 			process HELLO { sha256 any; args none; env none; port 9000 }
 			process DIR/bin/misbehave { sha256 HEX }
 			process /usr/bin/seq { sha256 any; args any }
@@ -108,7 +109,7 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 		{"spread", "process /usr/bin/id", "logs", "uid=4242"},
 		{"spread", "process /usr/bin/seq; args 900000; restart never", "logs", "dropped"},
 		{"spread", "image REGISTRY/other@DIGEST", "explain", "image_allow"},
-		{"stateful", "image REGISTRY/good@DIGEST; cap_add NET_RAW; volume host /host", "logs", `CapBnd:.*2...\n.*from the host`},
+		{"stateful", "image REGISTRY/good@DIGEST; cap_add IPC_LOCK; volume host /host", "logs", `CapBnd:.*4...\n.*from the host`},
 		{"wasm", "module https://example.invalid/m.wasm; sha256 HEX; mem 32mb", "explain", "url any"},
 		{"wasm", "module file://HELLO.wasm; sha256 HEX; mem 128mb", "explain", "64 MiB"},
 		{"wasm", "module file://HELLO.wasm; sha256 HEX; mem 32mb; capabilities random", "explain", "policy.*random"},
@@ -117,7 +118,9 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 	for n, w := range cases {
 		text += fmt.Sprintf("%s w%d { %s }\n", w.kind, n, expand(w.body))
 	}
-	c.prints("created", "apply", "-f", c.file(text))
+	if result, err := cell.Run(t.Context(), "apply", "-f", c.file(text)); !strings.Contains(result.Output, "created") {
+		t.Fatalf("%+v, %v", result, err)
+	}
 	for n, w := range cases {
 		c.prints(w.want, w.command, fmt.Sprint("w", n))
 	}
@@ -147,5 +150,18 @@ func TestPortMappingFlagTakesEffect(t *testing.T) {
 				t.Errorf("waiting for a PCP request: %v", err)
 			}
 		})
+	}
+}
+
+// With the default, this pair finds a direct path; see TestEveryPairOfNATs.
+func TestPortSearchOffStaysRelayed(t *testing.T) {
+	testtier.Soak(t)
+	t.Parallel()
+	needRoot(t, "NATs")
+	f := startWith(t, cluster.Options{CellArguments: []string{"--port-search", "off"},
+		Routers: []cluster.Router{cluster.NoRouter, cluster.NoRouter, cluster.PortRestricted, cluster.Symmetric}})
+	time.Sleep(45 * time.Second)
+	if paths := f.run(f.Cells[2], 0, "cells", "-o", "json"); !strings.Contains(paths, `"path": "relayed"`) {
+		t.Error(paths)
 	}
 }
