@@ -191,7 +191,7 @@ func TestClusterNetworkHostFirewalls(t *testing.T) {
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 2}, func(int) error {
 		return exec.Command("nft", `table inet host { chain input { type filter hook input priority 0; policy drop;
-			ct state established,related accept; udp dport 12421 accept; iifname "lo" accept; }; }`).Run()
+			ct state established,related accept; udp dport 12421 accept; meta l4proto icmpv6 accept; }; }`).Run()
 	})
 	client, service := n.pair(0, 1)
 	n.shell(client.cell.Do, `nft 'table ip filter { chain DOCKER-USER {}
