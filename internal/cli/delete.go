@@ -57,6 +57,7 @@ func deleteAll(a *app, s *session, names []string, mustExist, force bool) error 
 		held = append(held, entries)
 	}
 	exit := ExitOK
+	before, _ := s.status(false) // only needed for the note about volumes
 	for _, entries := range held {
 		result, err := deleteOne(a, s, entries, force)
 		if err != nil {
@@ -65,6 +66,8 @@ func deleteAll(a *app, s *session, names []string, mustExist, force bool) error 
 		a.data("%s %s", entries.Key, result)
 		if result == conflicted {
 			exit = ExitConflict
+		} else {
+			noteKeptVolumes(a, before, entries.Key)
 		}
 	}
 	if exit != ExitOK {

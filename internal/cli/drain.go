@@ -27,8 +27,8 @@ its replacement is ready, and the cell gets no new work until "colloid uncordon"
 is empty, even if the local daemon restarts. After --timeout it lists the remaining instances and exits with
 status 1.
 
-Volume data does not move with replicas, so a cell with volumes requires --abandon-volumes. The files remain on
-that cell.`,
+Volumes move with their instances and lose no writes. The cell remains a replica of them unless another cell can
+take its place.`,
 		Example: "  colloid drain node2 --timeout 10m",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
@@ -117,7 +117,9 @@ func drainCell(ctx context.Context, a *app, s *session, name string, timeout tim
 			defer again.close()
 			s = again
 		}
-		left = leftOn(status, id)
+		if left = leftOn(status, id); !abandon {
+			left = append(left, volumesOn(status, id)...)
+		}
 		if len(left) == 0 && ranPlan(status, id) {
 			a.data("%s is empty and takes no new work", id)
 			return nil

@@ -101,6 +101,11 @@ func (m *multiplexer) open(kind uint8, cell uint64, name string, grant []byte, r
 	if err != nil {
 		return nil, fail(ExitUsage, "%w", err)
 	}
+	return m.openRaw(kind, cell, name, grant, attach.Append(nil, attach.KindRequest, payload))
+}
+
+// openRaw opens a stream to a cell and sends the first bytes.
+func (m *multiplexer) openRaw(kind uint8, cell uint64, name string, grant, first []byte) (*remote, error) {
 	m.mutex.Lock()
 	if m.broken != nil {
 		m.mutex.Unlock()
@@ -110,9 +115,9 @@ func (m *multiplexer) open(kind uint8, cell uint64, name string, grant []byte, r
 	r := &remote{of: m, handle: m.last, pieces: make(chan []byte, streamQueueSize), quit: make(chan struct{})}
 	m.streams[r.handle] = r
 	m.mutex.Unlock()
-	err = m.connection.Open(api.StreamOpen{Handle: r.handle, Kind: kind, Cell: cell, Name: name, Grant: grant})
+	err := m.connection.Open(api.StreamOpen{Handle: r.handle, Kind: kind, Cell: cell, Name: name, Grant: grant})
 	if err == nil {
-		_, err = r.Write(attach.Append(nil, attach.KindRequest, payload))
+		_, err = r.Write(first)
 	}
 	if err != nil {
 		err = m.reason(err)

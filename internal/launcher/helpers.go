@@ -36,6 +36,14 @@ var Helpers = []HelperSpec{
 				"--credentials", filepath.Join(o.ConfigDirectory, "registries.credentials")}
 		},
 	},
+	{
+		Name: "volumed", Feature: "volumes", User: "colloid-volumed",
+		Capabilities: []uintptr{
+			unix.CAP_DAC_OVERRIDE, // read and remove the files of workloads
+			unix.CAP_CHOWN,        // restore their owners
+			unix.CAP_FOWNER,       // restore their modes, times and ACLs
+		},
+	},
 }
 
 // runnerdCapabilities are the capabilities that runnerd and its children need. Managing cgroups needs none, because

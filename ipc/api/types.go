@@ -22,6 +22,7 @@ type Status struct {
 	Cells      []CellInfo       `json:"cells"`
 	Network    NetworkInfo      `json:"network"`
 	Workloads  []WorkloadStatus `json:"workloads"`
+	Volumes    []VolumeStatus   `json:"volumes,omitempty"`
 	Conflicts  []ConflictInfo   `json:"conflicts"`
 	Alarms     []Alarm          `json:"alarms"`
 	NeedsHuman bool             `json:"needs_human"`

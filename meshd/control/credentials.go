@@ -57,6 +57,7 @@ var levels = map[api.Code]level{
 	api.CodeLeave:     levelWrite,
 	api.CodeForget:    levelWrite,
 	api.CodePeers:     levelRead,
+	api.CodeVolume:    levelWrite,
 	api.CodeExplain:   levelRead,
 	api.CodeAdmission: levelWrite,
 

@@ -59,7 +59,7 @@ var families = [...]Family{
 	{ID: FamilyKV, Prefix: PrefixKV, Classify: always(KV)},
 	{ID: FamilyJoin, Prefix: PrefixJoin, Classify: always(Derived)},
 	{ID: FamilyMetric, Prefix: PrefixMetric, Classify: classifyMetric, Quiet: func([]byte) bool { return true }},
-	{ID: FamilyVolume, Prefix: PrefixVolume, Classify: classifyVolume},
+	{ID: FamilyVolume, Prefix: PrefixVolume, Classify: classifyVolume, Reclaim: true},
 	{ID: FamilyGateway, Prefix: PrefixGateway, Classify: always(Derived)},
 	{ID: FamilyCell, Prefix: PrefixCell, DeleteOnForget: namedCell(PrefixCell)},
 }
@@ -159,6 +159,9 @@ func classifyMetric(name []byte) (Category, wire.CellID) {
 }
 
 func classifyVolume(name []byte) (Category, wire.CellID) {
+	if _, _, removal := cutLastCell(name, ".rm."); removal {
+		return Derived, 0
+	}
 	volume, cell, ok := cutLastCell(name[len(PrefixVolume):], ".rep.")
 	return ifWellFormed(ok && len(volume) > 0, SingleWriter, cell)
 }

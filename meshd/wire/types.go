@@ -61,6 +61,7 @@ const (
 	TypeVolumeRequest Type = 0x20
 	TypeVolumeChunk   Type = 0x21
 	TypeVolumeDone    Type = 0x22
+	TypeVolume        Type = 0x23 // leases and votes; see package volume
 	TypeGatewayClaim  Type = 0x30
 	TypeJoin          Type = 0x40 // Noise handshake, joiner to seed
 	TypeJoinReply     Type = 0x41

@@ -1,0 +1,22 @@
+// Command volumed stores, snapshots and replicates the volumes of a cell.
+package main
+
+import (
+	"context"
+	"runtime/debug"
+
+	"colloid.net/ipc/helper"
+	"colloid.net/volumed"
+)
+
+func main() {
+	debug.SetGCPercent(50) // most of the heap is the long-lived list of files
+	helper.Main("volumed", nil, volumed.ParsePolicy, func(ctx context.Context, p *helper.Process) error {
+		d, err := volumed.Open(p)
+		if err != nil {
+			return err
+		}
+		defer d.Close()
+		return helper.Serve(ctx, p, d)
+	})
+}

@@ -1,0 +1,84 @@
+// Package volumepb defines volumed's messages: its connection to meshd, its streams and its snapshot format.
+package volumepb
+
+//go:generate protoc -I. --go_out=. --go_opt=paths=source_relative volume.proto
+
+import (
+	"bufio"
+	"errors"
+	"io"
+	"slices"
+
+	"google.golang.org/protobuf/encoding/protodelim"
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	// MessageMax is the largest message on a stream, in bytes.
+	MessageMax = 4 << 20
+	dataMax    = 256 << 10
+)
+
+// Conn exchanges length-prefixed messages over a stream. One goroutine may send while another receives.
+type Conn struct {
+	r *bufio.Reader
+	w io.Writer
+}
+
+// NewConn returns a Conn that uses stream.
+func NewConn(stream io.ReadWriter) *Conn {
+	return &Conn{bufio.NewReaderSize(stream, 2*dataMax), stream}
+}
+
+// Send writes one message.
+func (c *Conn) Send(m proto.Message) error {
+	_, err := protodelim.MarshalTo(c.w, m)
+	return err
+}
+
+// Receive reads one message. The end of the stream is io.ErrUnexpectedEOF.
+func (c *Conn) Receive(m proto.Message) error {
+	err := protodelim.UnmarshalOptions{MaxSize: MessageMax}.UnmarshalFrom(c.r, m)
+	if err == io.EOF {
+		return io.ErrUnexpectedEOF
+	}
+	return err
+}
+
+// Write sends p as the data of replies.
+func (c *Conn) Write(p []byte) (int, error) {
+	for piece := range slices.Chunk(p, dataMax) {
+		if err := c.Send(&Reply{Data: piece}); err != nil {
+			return 0, err
+		}
+	}
+	return len(p), nil
+}
+
+// Call sends a request and waits for its replies, as Wait does.
+func (c *Conn) Call(request *Request, each func(*Reply) error) (*Reply, error) {
+	if err := c.Send(request); err != nil {
+		return nil, err
+	}
+	return c.Wait(each)
+}
+
+// Wait passes intermediate replies to each, which may be nil, and returns the last reply and its error.
+func (c *Conn) Wait(each func(*Reply) error) (*Reply, error) {
+	for {
+		reply := &Reply{}
+		err := c.Receive(reply)
+		switch {
+		case err != nil:
+			return nil, err
+		case reply.Error != "":
+			return reply, errors.New(reply.Error)
+		case reply.Done:
+			return reply, nil
+		case each != nil:
+			if err := each(reply); err != nil {
+				return nil, err
+			}
+		}
+	}
+}

@@ -1,0 +1,245 @@
+// Package volume decides which cell owns each volume group and which cells replicate it.
+//
+// The replicas of a group elect its owner as in Raft, with the newest snapshot in the place of the log, and change the
+// replica set one member at a time (Schultz et al., "Design and Analysis of a Logless Dynamic Reconfiguration
+// Protocol", 2021). Votes and leases travel in datagrams. Each replica also publishes its state in a key of its own;
+// these keys spread configs and feed placement and status, but never count as votes. docs/design/volumes.md has the
+// safety argument.
+package volume
+
+import (
+	"cmp"
+	"fmt"
+	"iter"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
+	"colloid.net/workload"
+)
+
+// HelperName is the name of the helper that stores volumes.
+const HelperName = "volumed"
+
+const (
+	// Lease is how long an owner may write after sending a heartbeat that a majority acknowledged.
+	Lease = 4 * time.Second
+	// promiseTime adds a margin for clock drift and for the time that freezing takes.
+	promiseTime       = Lease + time.Second
+	heartbeatInterval = 500 * time.Millisecond
+	electionTimeout   = 3 * time.Second
+	restartGrace      = 15 * time.Second // for an owner that is restarting, or booting after the same outage
+	silenceMax        = 20 * time.Second // before replacing an owner that is alive but has lost its majority
+	betterReplicaWait = 30 * time.Second // with ap, for a replica that has the committed snapshot
+	rebuildDelay      = time.Minute      // before replacing a replica that is down or failing
+	retireDelay       = 10 * time.Second
+	groupsMax         = 1 << 16
+)
+
+// Workloads is the controller's view of the orchestrator.
+type Workloads interface {
+	// Generation changes whenever another answer may have.
+	Generation() uint64
+	Workloads() iter.Seq2[string, *workload.Spec]
+	// Target returns the cell on which a replica should run, or 0.
+	Target(key string, slot uint16) wire.CellID
+	// Candidates returns the live cells that could run a replica, best first.
+	Candidates(key string, slot uint16) []wire.CellID
+	// VolumesChanged reports a new answer of Owner or Gate.
+	VolumesChanged()
+}
+
+// Config connects the controller to its surroundings.
+type Config struct {
+	// Desire sends volumed a command. It may drop it, because commands are repeated.
+	Desire func(Desired)
+	// Random returns the UID of a new volume.
+	Random func() uint64
+}
+
+// Controller is the volume controller of one cell.
+type Controller struct {
+	host      controller.Host
+	workloads Workloads
+	config    Config
+
+	self       wire.CellID
+	cluster    uint64
+	groups     []*group // sorted by name
+	specs      map[string]*workload.Spec
+	generation uint64
+	next       clock.Instant
+
+	listed               bool          // volumed has reported all its groups
+	lost                 clock.Instant // when volumed disconnected
+	refusal, policyError string
+}
+
+// New returns a controller, which the caller registers with the cell.
+func New(host controller.Host, workloads Workloads, config Config) *Controller {
+	return &Controller{host: host, workloads: workloads, config: config, next: clock.Never}
+}
+
+// Registration describes the controller to the cell.
+func (c *Controller) Registration() controller.Registration {
+	return controller.Registration{
+		Controller: c,
+		Families:   []state.FamilyID{state.FamilyVolume},
+		Commands:   map[api.Code]controller.Command{api.CodeVolume: c.command},
+		Datagrams:  map[wire.Type]func(wire.CellID, []byte){wire.TypeVolume: c.receive},
+	}
+}
+
+func (c *Controller) search(name string) (int, bool) {
+	return slices.BinarySearchFunc(c.groups, name, func(g *group, name string) int { return cmp.Compare(g.name, name) })
+}
+
+func (c *Controller) find(name string) *group {
+	if i, found := c.search(name); found {
+		return c.groups[i]
+	}
+	return nil
+}
+
+// touch returns a group, creating it if necessary, and schedules its next step.
+func (c *Controller) touch(name string) *group {
+	i, found := c.search(name)
+	if !found {
+		c.groups = slices.Insert(c.groups, i, &group{Controller: c, name: name})
+	}
+	c.groups[i].wake(c.host.Now())
+	return c.groups[i]
+}
+
+// Reset implements controller.Controller. The data on disk outlives a change of cluster.
+func (c *Controller) Reset() {
+	self := c.host.Self()
+	c.self, c.cluster, c.specs, c.lost = self.ID, self.Cluster, nil, c.host.Now()
+	for _, g := range c.groups {
+		*g = group{Controller: c, name: g.name, local: g.local, saved: g.saved, want: g.want}
+		g.restart()
+	}
+	c.ClusterChanged()
+}
+
+// ClusterChanged implements controller.Controller.
+func (c *Controller) ClusterChanged() {
+	for _, g := range c.groups {
+		g.wake(c.host.Now())
+	}
+}
+
+// Republish implements controller.Controller.
+func (c *Controller) Republish() { c.ClusterChanged() }
+
+func reportKey(group string, cell wire.CellID) string {
+	return fmt.Sprintf("%s%s.rep.%016x", state.PrefixVolume, group, uint64(cell))
+}
+
+func removalKey(group string, uid uint64) string {
+	return fmt.Sprintf("%s%s.rm.%016x", state.PrefixVolume, group, uid)
+}
+
+// KeyChanged implements controller.Controller.
+func (c *Controller) KeyChanged(_ state.FamilyID, key []byte) {
+	parts := strings.Split(string(key), ".")
+	id, err := strconv.ParseUint(parts[len(parts)-1], 16, 64)
+	if len(parts) != 4 || err != nil || !workload.ValidVolumeGroup(parts[1]) {
+		return
+	}
+	g := c.touch(parts[1])
+	value, exists := c.host.Value(string(key))
+	switch parts[2] {
+	case "rm":
+		if exists && !g.isRemoved(id) {
+			g.removed = append(g.removed, id)
+		}
+	case "rep":
+		e := evidence{cell: wire.CellID(id)}
+		e.problem, _ = decode(value, &e.report) // an unreadable report still shows that the volume exists
+		g.reports = slices.DeleteFunc(g.reports, func(old evidence) bool { return old.cell == e.cell })
+		if exists {
+			g.reports = append(g.reports, e)
+			slices.SortFunc(g.reports, func(a, b evidence) int { return cmp.Compare(a.cell, b.cell) })
+		}
+	}
+	g.reports = slices.DeleteFunc(g.reports, func(e evidence) bool { return g.isRemoved(e.Config.UID) })
+}
+
+// Deadline implements controller.Controller.
+func (c *Controller) Deadline() clock.Instant {
+	if c.generation != c.workloads.Generation() {
+		return c.host.Now()
+	}
+	return c.next
+}
+
+// Tick implements controller.Controller.
+func (c *Controller) Tick() {
+	if c.generation != c.workloads.Generation() {
+		c.generation = c.workloads.Generation()
+		c.readWorkloads()
+	}
+	now := c.host.Now()
+	if !c.next.Reached(now) {
+		return
+	}
+	c.next = clock.Never
+	for _, g := range slices.Clone(c.groups) {
+		if g.due.Reached(now) {
+			g.due = clock.Never
+			g.step()
+		}
+		c.next = min(c.next, g.due)
+	}
+}
+
+// Sweep implements controller.Controller. The owner deletes the reports of departed cells once it no longer needs them.
+func (c *Controller) Sweep() {
+	c.groups = slices.DeleteFunc(c.groups, func(g *group) bool {
+		return g.demand == nil && g.local == nil && !g.stored() && len(g.reports) == 0 && len(g.removed) == 0
+	})
+	for _, g := range slices.Clone(c.groups) {
+		for _, e := range slices.Clone(g.reports) {
+			if g.lead != nil && g.lead.stable() && !g.saved.Config.has(e.cell) && c.departed(e.cell) {
+				c.host.Publish(reportKey(g.name, e.cell), nil)
+			}
+		}
+	}
+}
+
+// Shutdown asks the replicas not to take over while meshd restarts.
+func (c *Controller) Shutdown() {
+	for _, g := range c.groups {
+		if g.lead != nil {
+			g.broadcast(g.saved.Config.members(), message{Kind: kindRestart})
+		}
+	}
+}
+
+func (c *Controller) member(id wire.CellID) controller.Member {
+	m, _ := c.host.Member(id)
+	return m
+}
+
+// alive reports whether a cell is a member and has not been declared dead.
+func (c *Controller) alive(id wire.CellID) bool {
+	m := c.member(id)
+	return id == c.self || m.State != 0 && m.State < state.Dead && (m.InService || !m.Suspected)
+}
+
+func (c *Controller) departed(id wire.CellID) bool {
+	m, known := c.host.Member(id)
+	return m.State == state.Gone || !known && c.host.Self().Authoritative
+}
+
+func (c *Controller) since(t clock.Instant) time.Duration { return c.host.Now().Sub(t) }
+
+// recent reports whether t is set and lies less than d ago.
+func (c *Controller) recent(t clock.Instant, d time.Duration) bool { return t != 0 && c.since(t) < d }

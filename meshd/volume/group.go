@@ -1,0 +1,330 @@
+package volume
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"slices"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
+	"colloid.net/workload"
+)
+
+// group is this cell's knowledge of one volume group.
+type group struct {
+	*Controller
+	name     string
+	due      clock.Instant
+	demand   *demand // nil if no workload uses it
+	reports  []evidence
+	removed  []uint64 // UIDs
+	answered answer
+
+	local       *Local  // nil if volumed does not have it
+	saved, want durable // want is on its way to the disk
+	sent        Desired
+	sentAt      clock.Instant
+
+	// No cell but promisee gets this cell's vote before promiseEnd.
+	promisee             wire.CellID
+	promiseEnd           clock.Instant
+	quietUntil           clock.Instant // this cell starts no takeover before then
+	heard                clock.Instant // the last heartbeat, or the start of this process
+	beat, ack            message       // the last heartbeat and the answer to it
+	voteOwed, handedOver bool          // a message to send once the state is saved
+	stale                Ballot        // in which this cell, as the owner, turned out to have lost snapshots
+	floor                uint64        // the highest epoch that a peer has demanded
+
+	lead     *leader
+	election *election
+}
+
+func (g *group) wake(at clock.Instant) { g.due, g.next = min(g.due, at), min(g.next, at) }
+
+// restart discards the volatile state. A promise may have been forgotten, so it promises nobody for as long.
+func (g *group) restart() {
+	now := g.host.Now()
+	g.lead, g.election, g.beat, g.voteOwed = nil, nil, message{}, false
+	g.promisee, g.promiseEnd, g.quietUntil, g.heard = 0, now.Add(promiseTime), now.Add(restartGrace), now
+}
+
+func (g *group) stored() bool              { return g.want.Config.UID != 0 }
+func (g *group) synced() bool              { return g.local != nil && g.want == g.saved }
+func (g *group) isRemoved(uid uint64) bool { return slices.Contains(g.removed, uid) }
+
+// native reports whether a config describes an existing volume of this cluster.
+func (g *group) native(c *config) bool {
+	return c.UID != 0 && c.Cluster == g.cluster && !g.isRemoved(c.UID) && c.has(c.Owner)
+}
+
+func (g *group) head() Snapshot {
+	if g.local == nil {
+		return Snapshot{}
+	}
+	return g.local.Head
+}
+
+func (g *group) reportOf(cell wire.CellID) evidence {
+	for i := range g.reports {
+		if g.reports[i].cell == cell {
+			return g.reports[i]
+		}
+	}
+	return evidence{}
+}
+
+// best returns the newest known config, or the zero config.
+func (g *group) best() (best config) {
+	if g.native(&g.want.Config) {
+		best = g.want.Config
+	}
+	for i := range g.reports {
+		if c := &g.reports[i].Config; g.native(c) && c.newer(&best) {
+			best = *c
+		}
+	}
+	return best
+}
+
+// available reports whether a replica can be expected to answer.
+func (g *group) available(cell wire.CellID) bool { return g.alive(cell) && !g.reportOf(cell).Offline }
+
+// unfit reports whether this cell lacks data that it must have to be the owner.
+func (g *group) unfit() bool {
+	c := &g.want.Config
+	return !g.want.Fresh && (g.head().Number == 0 || g.head().before(c.Base) || g.stale == c.Ballot)
+}
+
+// noteHead detects that this cell's disk was rolled back: a peer has a snapshot of its own epoch that it lacks.
+func (g *group) noteHead(head Position) {
+	if c := &g.want.Config; c.Owner == g.self && head.Ballot == c.Ballot && g.head().before(head) {
+		g.stale = c.Ballot
+	}
+}
+
+func (g *group) logf(level controller.Level, format string, arguments ...any) {
+	g.host.Log(level, "volume "+g.name+": "+fmt.Sprintf(format, arguments...))
+}
+
+// adopt accepts a config that is newer than this cell's. It counts as a promise to the owner, which may still hold a
+// lease under the previous replica set.
+func (g *group) adopt(c config) {
+	old := &g.want.Config
+	if !g.native(&c) || g.isRemoved(old.UID) || g.native(old) && !c.newer(old) {
+		return
+	}
+	if old.Owner == g.self && c.Owner != g.self && old.Epoch > 0 {
+		g.logf(controller.LevelWarning, "cell %v has taken over in epoch %d", c.Owner, c.Epoch)
+	}
+	g.want.Config, g.want.Fresh, g.lead, g.election = c, false, nil, nil
+	g.promisee, g.promiseEnd = c.Owner, g.host.Now().Add(promiseTime)
+}
+
+func (g *group) step() {
+	now := g.host.Now()
+	if g.listed {
+		g.decide()
+		if g.stored() {
+			if d := g.desired(); d != g.sent || g.since(g.sentAt) >= 2*heartbeatInterval {
+				g.sent, g.sentAt = d, now
+				g.config.Desire(d)
+			}
+		}
+	}
+	g.publish()
+	a := answer{owner: g.best().Owner}
+	if a.start, a.stop, a.why = g.gate(); a != g.answered {
+		g.answered = a
+		g.workloads.VolumesChanged()
+	}
+	if g.stored() || g.reportOf(g.self).cell != 0 || g.listed && g.demand != nil && a.owner == 0 {
+		g.wake(now.Add(heartbeatInterval))
+	}
+}
+
+func (g *group) decide() {
+	if g.local == nil && g.refusal != "" {
+		g.want = durable{}
+	}
+	if !g.stored() {
+		g.claim()
+		return
+	}
+	g.adopt(g.best())
+	c := &g.want.Config
+	if !g.native(c) {
+		g.lead, g.election = nil, nil
+		g.rehome()
+		return
+	}
+	for i := range g.reports {
+		if e := &g.reports[i]; e.Config.UID == c.UID && e.cell != g.self {
+			g.noteHead(e.Head.Position)
+		}
+	}
+	g.want.Fresh = g.want.Fresh && g.head().Number == 0
+	g.updateLeader()
+	if g.lead != nil {
+		g.lead.step()
+	}
+	g.elect()
+	g.updateLeader()
+	g.acknowledge()
+	if g.handedOver && g.synced() { // gossip would take longer
+		g.handedOver = false
+		g.broadcast(c.members(), message{Kind: kindAck})
+	}
+	if g.voteOwed && g.synced() {
+		g.voteOwed = false
+		g.send(g.saved.Vote.Owner, message{Kind: kindVoteReply, Epoch: g.saved.Vote.Epoch, Granted: true})
+	}
+}
+
+func (g *group) updateLeader() {
+	c := &g.want.Config
+	if c.Owner != g.self || c.Epoch == 0 || g.want.Promised > c.Epoch || g.unfit() ||
+		c.Ballot != g.saved.Config.Ballot {
+		g.lead = nil
+	} else if g.lead == nil {
+		g.lead = newLeader(g)
+	}
+}
+
+// publish updates this cell's report. If the data is gone, the report stays while the cell is a replica, because it
+// may be the only evidence that the volume exists.
+func (g *group) publish() {
+	e, best, key := g.reportOf(g.self), g.best(), reportKey(g.name, g.self)
+	switch {
+	case !g.listed && (e.cell == 0 || g.since(g.lost) < restartGrace):
+		return
+	case !g.listed:
+		e.Offline, e.Serving, e.problem = true, false, "volumed is not running"
+	case g.saved.Config.UID != 0 && !g.isRemoved(g.saved.Config.UID):
+		l := g.local
+		e = evidence{cell: g.self, problem: l.Problem, report: report{Config: g.saved.Config, Head: l.Head, Used: l.Used,
+			Damaged: l.Damaged, Branches: l.Branches, Offline: g.want.Config.Owner == g.self && g.unfit()}}
+		e.Committed, e.CommittedTime = g.committed()
+		if g.lead != nil {
+			g.lead.describe(&e.report)
+		} else if old := g.reportOf(g.self); e.Config.Owner != g.self { // followers need not gossip every commit
+			e.Committed, e.CommittedTime = old.Committed, old.CommittedTime
+		}
+	case e.cell != 0 && best.has(g.self):
+		e.Offline, e.Serving, e.Head, e.Branches, e.problem = true, false, Snapshot{}, 0, "its copy is missing"
+	default:
+		e.cell = 0
+	}
+	var value []byte
+	if e.cell != 0 {
+		value = encode(&e.report, e.problem)
+	}
+	if old, _ := g.host.Value(key); !bytes.Equal(old, value) {
+		g.host.Publish(key, value)
+	}
+}
+
+// committed returns the newest snapshot that any cell is known to have committed.
+func (g *group) committed() (position Position, time int64) {
+	uid := g.best().UID
+	for i := range g.reports {
+		if e := &g.reports[i]; e.Config.UID == uid && position.before(e.Committed) {
+			position, time = e.Committed, e.CommittedTime
+		}
+	}
+	return position, time
+}
+
+func (g *group) send(to wire.CellID, m message) {
+	m.Config, m.Head = g.saved.Config, g.head()
+	g.host.Send(to, wire.TypeVolume, encode(&m, g.name))
+}
+
+func (g *group) broadcast(cells []wire.CellID, m message) {
+	for _, id := range cells {
+		if id != g.self {
+			g.send(id, m)
+		}
+	}
+}
+
+func (c *Controller) receive(from wire.CellID, payload []byte) {
+	var m message
+	name, ok := decode(payload, &m)
+	if !ok || !workload.ValidVolumeGroup(name) || from == c.self || c.find(name) == nil && len(c.groups) >= groupsMax {
+		return
+	}
+	g := c.touch(name)
+	if m.Kind == kindClaim {
+		g.witness(from, &m)
+	}
+	if !c.listed {
+		return
+	}
+	if g.stored() || m.Kind == kindHeartbeat && c.refusal == "" {
+		g.adopt(m.Config)
+		g.adopt(g.best())
+	}
+	switch m.Kind {
+	case kindHeartbeat:
+		g.heartbeat(from, &m)
+	case kindAck:
+		if g.lead != nil {
+			g.lead.acknowledged(from, &m)
+		}
+	case kindPoll, kindVote:
+		g.vote(from, &m)
+	case kindPollReply, kindVoteReply, kindClaimReply:
+		g.tally(from, &m)
+	case kindRestart:
+		if from == g.want.Config.Owner {
+			g.quietUntil = c.host.Now().Add(restartGrace)
+		}
+	case kindForce:
+		g.force(m.Epoch, m.Empty)
+	}
+}
+
+func (g *group) heartbeat(from wire.CellID, m *message) {
+	if !g.native(&g.want.Config) || m.Config.Ballot != g.want.Config.Ballot || from != m.Config.Owner {
+		g.send(from, message{Kind: kindAck, Failing: true}) // carries the newer config
+		return
+	}
+	now := g.host.Now()
+	if g.beat, g.ack = *m, (message{}); m.Sent != 0 && g.want.Promised <= m.Config.Epoch {
+		g.promisee, g.promiseEnd, g.heard, g.quietUntil, g.election = from, now.Add(promiseTime), now, 0, nil
+	}
+}
+
+// acknowledge answers a heartbeat, and again whenever the answer changes. A cell that has voted in a later epoch
+// grants nothing, so the old owner can neither renew its lease nor commit.
+func (g *group) acknowledge() {
+	c := &g.saved.Config
+	if g.beat.Kind == 0 || g.local == nil || g.beat.Config.Ballot != c.Ballot || g.want.Config.Ballot != c.Ballot {
+		return
+	}
+	ack := message{Kind: kindAck, Config: *c, Head: g.head(), Sent: g.beat.Sent, Floor: g.want.Promised,
+		Staged: g.local.Staged, Failing: g.local.Problem != "", Damaged: g.local.Damaged}
+	if ack.Head.compare(c.Ballot) > 0 { // data from another cluster, which the owner has to outrank
+		ack.Floor = max(ack.Floor, ack.Head.Epoch+1)
+	}
+	if ack.Granted = ack.Floor <= c.Epoch; ack != g.ack {
+		g.ack = ack
+		g.send(c.Owner, ack)
+	}
+}
+
+// ranked returns the cells that have not departed, in an order that is specific to the group.
+func (g *group) ranked() []wire.CellID {
+	scores := map[wire.CellID]uint64{}
+	var cells []wire.CellID
+	for m := range g.host.Members() {
+		if m.State != 0 && m.State != state.Gone {
+			cells, scores[m.ID] = append(cells, m.ID), g.host.Store().Hash([]byte(reportKey(g.name, m.ID)))
+		}
+	}
+	slices.SortStableFunc(cells, func(a, b wire.CellID) int { return cmp.Compare(scores[b], scores[a]) })
+	return cells
+}

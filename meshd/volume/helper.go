@@ -1,0 +1,123 @@
+package volume
+
+import (
+	"encoding/binary"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/wire"
+)
+
+// Role is what volumed does with a group. The values are those of volumepb.Role.
+type Role uint8
+
+// Roles.
+const (
+	Hold Role = iota
+	Own
+	Seal
+	Follow
+	Retire
+	Delete
+)
+
+// Unchanged is the value of Desired.Lease that leaves the current lease as it is.
+const Unchanged clock.Instant = -1
+
+// Desired is a command to volumed. volumepb.Desired documents the fields.
+type Desired struct {
+	Group string
+	Role  Role
+	State string
+	Lease clock.Instant
+	Ballot
+	Create, Stage     bool
+	Target, Committed [32]byte
+	Request           uint64
+	Replicas          [replicasMax]wire.CellID // without this cell; zeros are unused
+	Settings          *Settings                // nil while no workload uses the group
+}
+
+// Local is volumed's report on a group. volumepb.Status documents the fields.
+type Local struct {
+	Group                    string
+	State                    string
+	Head                     Snapshot
+	Open, Served             uint64
+	Captured                 int64
+	Absent, Staged, Used     bool
+	Replacing, Damaged, Late bool
+	Branches                 uint16
+	Problem                  string
+}
+
+// HelperDisconnected forgets volumed's state. The leases of this cell run out unless volumed returns.
+func (c *Controller) HelperDisconnected() {
+	if c.listed {
+		c.listed, c.lost = false, c.host.Now()
+	}
+	for _, g := range c.groups {
+		g.local, g.saved, g.want, g.sent = nil, durable{}, durable{}, Desired{}
+		g.restart()
+	}
+	c.ClusterChanged()
+}
+
+// HelperListed reports that volumed has sent all its groups. refusal is the reason why it accepts no new ones.
+func (c *Controller) HelperListed(refusal, policyError string) {
+	c.listed, c.refusal, c.policyError = true, refusal, policyError
+	c.ClusterChanged()
+}
+
+// HelperStatus takes volumed's report on one group.
+func (c *Controller) HelperStatus(l Local) {
+	g := c.touch(l.Group)
+	if g.local, g.saved = &l, (durable{}); l.Absent {
+		g.local, g.want = nil, durable{}
+		g.restart()
+		return
+	}
+	decode([]byte(l.State), &g.saved)
+	if c.listed {
+		return
+	}
+	g.restart()
+	if g.want = g.saved; !g.stored() && l.Head.Number != 0 {
+		// The data has lost its state. Treating it like a volume of another cluster keeps it until an operator decides.
+		g.want.Config.UID = binary.BigEndian.Uint64(l.Head.ID[:]) | 1
+	}
+}
+
+// desired returns the command that follows from the group's state.
+func (g *group) desired() Desired {
+	cfg := &g.want.Config
+	d := Desired{Group: g.name, State: string(encode(&g.want, "")), Ballot: cfg.Ballot}
+	for i, id := range cfg.members() {
+		if id != g.self {
+			d.Replicas[i] = id
+		}
+	}
+	if g.demand != nil {
+		d.Settings = &g.demand.Settings
+	}
+	owner := g.reportOf(cfg.Owner)
+	switch {
+	case g.local == nil:
+	case g.isRemoved(cfg.UID):
+		d.Role = Delete
+	case g.lead != nil:
+		g.lead.command(&d)
+	case cfg.Owner == g.self && !g.unfit():
+		d.Lease = Unchanged
+	case cfg.Owner == g.self || !g.native(cfg):
+	case !cfg.has(g.self) && g.since(g.heard) > retireDelay && owner.Stable && owner.Config == *cfg:
+		d.Role, d.Target = Retire, owner.Head.ID
+	default:
+		d.Role = Follow
+		if g.beat.Config.Ballot == cfg.Ballot && g.recent(g.heard, silenceMax) {
+			if d.Stage = g.beat.Staged; g.head().before(g.beat.Head.Position) {
+				d.Target = g.beat.Head.ID
+			}
+		}
+	}
+	return d
+}

@@ -1,0 +1,201 @@
+package volume
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/wire"
+	"colloid.net/workload"
+)
+
+// leader is the owner's state during one epoch.
+type leader struct {
+	*group
+	awake    clock.Instant // since when steps have run without a gap
+	stepped  clock.Instant
+	lease    clock.Instant // Unchanged until the first one
+	outvoted bool          // a replica has voted in a later epoch
+	peers    map[wire.CellID]*peer
+
+	commit      Snapshot
+	uncommitted clock.Instant // since when the head has waited without any commit
+	learner     wire.CellID   // copies the data in order to join the set
+	move        move
+}
+
+// peer is the owner's knowledge of another replica.
+type peer struct {
+	ack     message       // the last one that granted
+	heard   clock.Instant // when that arrived
+	granted clock.Instant // when the newest heartbeat that it acknowledged was sent
+	healthy clock.Instant // when it last answered and was keeping up
+	shunned clock.Instant // when it last failed as a learner or as the target of a move
+	beat    message
+	sent    clock.Instant
+}
+
+func newLeader(g *group) *leader {
+	now := g.host.Now()
+	l := &leader{group: g, awake: now, stepped: now, lease: Unchanged, peers: map[wire.CellID]*peer{}}
+	if g.promisee == g.self && !g.promiseEnd.Reached(now) { // just elected, so nobody can have taken over
+		l.awake = now.Add(-promiseTime)
+	}
+	return l
+}
+
+func (l *leader) peer(id wire.CellID) *peer {
+	if l.peers[id] == nil {
+		l.peers[id] = &peer{healthy: l.host.Now()}
+	}
+	return l.peers[id]
+}
+
+func (l *leader) leased() bool { return l.lease > l.host.Now() }
+func (l *leader) open() bool   { return l.local.Open == l.saved.Config.Epoch }
+
+func (l *leader) responsive(id wire.CellID) bool {
+	return id == l.self || l.recent(l.peer(id).heard, Lease)
+}
+
+// current reports whether a replica has saved the current config.
+func (l *leader) current(id wire.CellID) bool {
+	return id == l.self || l.peer(id).ack.Config == l.saved.Config
+}
+
+// holds reports whether a replica answers and has the committed snapshot or a later one of this epoch.
+func (l *leader) holds(id wire.CellID) bool {
+	ack := &l.peer(id).ack
+	return id == l.self || l.responsive(id) && !ack.Damaged && ack.Head.Ballot == l.saved.Config.Ballot &&
+		!ack.Head.before(l.commit.Position)
+}
+
+// settled reports whether the previous config can no longer win an election.
+func (l *leader) settled() bool {
+	c := &l.saved.Config
+	return c.Sole || c.Policy == workload.FailoverAP || c.count(l.current) >= c.majority()
+}
+
+func (l *leader) stable() bool { return l.settled() && l.commit.Number != 0 }
+
+func (l *leader) acknowledged(from wire.CellID, m *message) {
+	c, now := &l.saved.Config, l.host.Now()
+	if m.Config.Ballot != c.Ballot || m.Config.UID != c.UID || l.peers[from] == nil {
+		return
+	}
+	if l.noteHead(m.Head.Position); m.Floor > c.Epoch {
+		l.outvoted, l.floor = true, max(l.floor, m.Floor+1)
+	}
+	if !m.Granted || m.Sent > now {
+		return
+	}
+	p := l.peer(from)
+	p.ack, p.heard, p.granted = *m, now, max(p.granted, m.Sent)
+	if !m.Failing || m.Head == l.head() && !m.Damaged {
+		p.healthy = now
+	}
+}
+
+func (l *leader) step() {
+	l.renew()
+	l.planMove()
+	l.chooseLearner()
+	l.advanceCommit()
+	if l.synced() && l.settled() && l.leased() && l.election == nil && !l.move.sealing {
+		l.reconfigure()
+		l.renew()
+	}
+	l.sendHeartbeats()
+}
+
+func (l *leader) renew() {
+	c, now := &l.saved.Config, l.host.Now()
+	if l.since(l.stepped) > Lease {
+		l.awake = now
+	}
+	l.stepped = now
+	if c.Sole && l.want.Config.Sole {
+		l.lease = clock.Never
+		return
+	}
+	var grants []clock.Instant
+	for _, id := range c.members() {
+		if id != l.self {
+			grants = append(grants, l.peer(id).granted)
+		}
+	}
+	slices.SortFunc(grants, func(a, b clock.Instant) int { return cmp.Compare(b, a) })
+	switch {
+	case c.Sole || len(grants) == 0:
+		l.lease = now.Add(Lease)
+	case c.Policy == workload.FailoverAP:
+		// After a pause or a restart, first give the other replicas time to report a takeover.
+		if grants[0] >= l.awake || l.since(l.awake) >= promiseTime {
+			l.lease = now.Add(Lease)
+		}
+	case grants[c.majority()-2] != 0:
+		l.lease = max(l.lease, grants[c.majority()-2].Add(Lease))
+	}
+}
+
+// advanceCommit counts only snapshots of this epoch, which outrank whatever a previous owner still has.
+func (l *leader) advanceCommit() {
+	c, head, before := &l.saved.Config, l.head(), l.commit
+	if len(c.members()) == 1 && l.synced() && l.learner == 0 && head.Ballot == c.Ballot {
+		l.commit = head
+	}
+	for _, id := range append(c.members(), l.learner) {
+		if id != 0 && id != l.self && (c.has(id) && l.want.Config.has(id) || len(c.members()) == 1) && l.holds(id) {
+			l.commit = l.peer(id).ack.Head
+		}
+	}
+	if l.commit == head {
+		l.uncommitted = 0
+	} else if l.uncommitted == 0 || l.commit != before {
+		l.uncommitted = l.host.Now()
+	}
+}
+
+func (l *leader) sendHeartbeats() {
+	c, now := &l.saved.Config, l.host.Now()
+	m := message{Kind: kindHeartbeat, Config: *c, Head: l.head(), Committed: l.commit.Position, Used: l.local.Used,
+		Captured: l.local.Captured}
+	// An owner that does not hear a majority asks for no promises, which would only block its replacement.
+	m.Granted = l.leased() || c.Policy != workload.FailoverQuorum || c.count(l.responsive) >= c.majority()
+	for _, id := range append(c.members(), l.learner) {
+		if id == 0 || id == l.self {
+			continue
+		}
+		p := l.peer(id)
+		if m.Sent, m.Staged = 0, id == l.move.to; m != p.beat || l.since(p.sent) >= heartbeatInterval {
+			if p.beat, p.sent = m, now; m.Granted {
+				m.Sent = now
+			}
+			l.send(id, m)
+		}
+		l.wake(p.sent.Add(heartbeatInterval))
+	}
+}
+
+func (l *leader) command(d *Desired) {
+	d.Lease, d.Create, d.Request, d.Committed = l.lease, l.saved.Fresh, l.move.request, l.commit.ID
+	switch {
+	case l.move.sealing:
+		d.Role = Seal
+	case l.lease != Unchanged:
+		d.Role = Own
+	}
+}
+
+func (l *leader) describe(r *report) {
+	if r.Committed.before(l.commit.Position) {
+		r.Committed, r.CommittedTime = l.commit.Position, l.commit.Time
+	}
+	allowed := 30 * time.Second
+	if l.demand != nil {
+		allowed += time.Duration(l.demand.EverySeconds) * time.Second
+	}
+	r.Serving, r.Stable, r.MovingTo = l.leased() && l.open(), l.stable(), l.move.to
+	r.Behind = l.local.Late || l.uncommitted != 0 && l.since(l.uncommitted) > allowed
+}

@@ -1,0 +1,179 @@
+package volume
+
+import (
+	"cmp"
+	"encoding/binary"
+	"slices"
+	"strings"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/wire"
+	"colloid.net/workload"
+)
+
+// replicasMax leaves room for the extra member that the set has while one replaces another.
+const replicasMax = workload.ReplicationFactorMax + 1
+
+// Ballot names a period of ownership. Epoch 0 is a claim to create the volume.
+type Ballot struct {
+	Epoch uint64
+	Owner wire.CellID
+}
+
+func (b Ballot) compare(other Ballot) int {
+	return cmp.Or(cmp.Compare(b.Epoch, other.Epoch), cmp.Compare(b.Owner, other.Owner))
+}
+
+// Position orders snapshots. The zero value precedes all of them.
+type Position struct {
+	Ballot
+	Number uint64
+}
+
+// Compare returns a negative number if p is older than other, and a positive one if it is newer.
+func (p Position) Compare(other Position) int {
+	return cmp.Or(p.compare(other.Ballot), cmp.Compare(p.Number, other.Number))
+}
+
+func (p Position) before(other Position) bool { return p.Compare(other) < 0 }
+
+// Snapshot describes a snapshot that volumed holds.
+type Snapshot struct {
+	Position
+	ID    [32]byte
+	Time  int64 // Unix nanoseconds
+	Bytes uint64
+	Used  bool // it or an ancestor has files
+}
+
+// config is the ownership and replica set of a group. Only its owner, or the winner of an election, makes a new one.
+type config struct {
+	Cluster uint64
+	UID     uint64 // distinguishes a volume from a removed one of the same name
+	Ballot
+	Version  uint32            // counts changes within the epoch
+	Policy   workload.Failover // never FailoverDefault
+	Factor   uint8
+	Sole     bool // neither this config nor an earlier one allows a takeover, so the owner needs no lease
+	Replicas [replicasMax]wire.CellID
+	Base     Position // the owner must have at least this snapshot
+	// LostFrom and LostTo bound the writes that the last failover lost, in Unix nanoseconds.
+	LostFrom, LostTo int64
+}
+
+func (c *config) newer(other *config) bool {
+	return cmp.Or(c.compare(other.Ballot), cmp.Compare(c.Version, other.Version)) > 0
+}
+
+func (c *config) members() []wire.CellID {
+	if n := slices.Index(c.Replicas[:], 0); n >= 0 {
+		return c.Replicas[:n:n]
+	}
+	return c.Replicas[:]
+}
+
+func (c *config) has(id wire.CellID) bool { return slices.Contains(c.members(), id) }
+func (c *config) majority() int           { return len(c.members())/2 + 1 }
+
+func (c *config) setMembers(members ...wire.CellID) {
+	var replicas [replicasMax]wire.CellID
+	copy(replicas[:], members)
+	c.Replicas = replicas
+}
+
+// count returns the number of members that satisfy a condition.
+func (c *config) count(condition func(wire.CellID) bool) (n int) {
+	for _, id := range c.members() {
+		if condition(id) {
+			n++
+		}
+	}
+	return n
+}
+
+// exclusive reports whether every election under this config needs the owner's vote.
+func (c *config) exclusive() bool {
+	n := len(c.members())
+	return n == 1 || c.Policy == workload.FailoverNone || c.Policy == workload.FailoverQuorum && n == 2
+}
+
+// durable is the state that volumed stores beside the data. Nothing is sent or published before it is saved.
+type durable struct {
+	Config   config
+	Vote     Ballot // the last vote of this cell
+	Promised uint64 // the highest epoch in which it voted for another cell
+	Fresh    bool   // this owner may start without data
+}
+
+// report is the value of volume.<group>.rep.<cell>, followed by the text of a problem.
+type report struct {
+	Config           config
+	Head             Snapshot
+	Used             bool // the live directory has held data
+	Offline, Damaged bool
+	Branches         uint16
+
+	// The rest is set by the owner.
+	Committed     Position
+	CommittedTime int64
+	MovingTo      wire.CellID
+	Serving       bool // the live directory is open and leased
+	Stable        bool // a majority has this config and a snapshot of this epoch is committed
+	Behind        bool
+}
+
+type evidence struct {
+	report
+	cell    wire.CellID
+	problem string
+}
+
+type kind uint8
+
+const (
+	kindHeartbeat kind = iota + 1 // from the owner to each replica
+	kindAck
+	kindPoll // asks whether a vote would be granted, and changes nothing
+	kindPollReply
+	kindVote
+	kindVoteReply
+	kindClaim // asks whether the receiver knows of no other volume with this name
+	kindClaimReply
+	kindRestart // the owner's meshd is restarting
+	kindForce   // an operator makes the receiver the owner
+)
+
+// message is the payload of a VOLUME datagram, followed by the group's name.
+type message struct {
+	Kind   kind
+	Config config
+	Head   Snapshot
+	Epoch  uint64        // of a poll or vote
+	Floor  uint64        // in a reply: the lowest epoch that the sender accepts
+	Sent   clock.Instant // of a heartbeat, on the owner's clock; 0 asks for no lease
+
+	Committed Position
+	Captured  int64 // when the owner's live directory last equalled its head
+
+	Granted          bool
+	Staged           bool // heartbeat: unpack the head; ack: it is unpacked
+	Used             bool
+	Failing, Damaged bool
+	Empty            bool // force: the operator accepts an empty volume
+}
+
+const formatVersion = 1
+
+// encode appends text to a fixed-size record.
+func encode(record any, text string) []byte {
+	raw, _ := binary.Append([]byte{formatVersion}, binary.BigEndian, record) // cannot fail for a fixed size
+	return append(raw, text[:min(len(text), wire.ValueMax-len(raw))]...)
+}
+
+func decode(raw []byte, record any) (text string, ok bool) {
+	if len(raw) == 0 || raw[0] != formatVersion {
+		return "", false
+	}
+	n, err := binary.Decode(raw[1:], binary.BigEndian, record)
+	return strings.ToValidUTF8(string(raw[1+n:]), ""), err == nil
+}

@@ -1,0 +1,160 @@
+package volume
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"colloid.net/meshd/wire"
+	"colloid.net/workload"
+)
+
+// Settings are the snapshot options of a group.
+type Settings struct {
+	EverySeconds, Keep, FreezeMilliseconds uint32
+	Limits                                 map[string]uint64 // bytes by volume name; 0 means none
+}
+
+// demand merges what the workloads of a group ask for. Where explicit settings differ, the safest wins.
+type demand struct {
+	Settings
+	keys   []string
+	slot   uint16
+	factor uint8
+	policy workload.Failover
+}
+
+var policiesBySafety = []workload.Failover{
+	workload.FailoverDefault, workload.FailoverAP, workload.FailoverQuorum, workload.FailoverNone,
+}
+
+func (d *demand) add(key string, spec *workload.Spec) {
+	d.keys, d.factor = append(d.keys, key), max(d.factor, spec.ReplicationFactor)
+	if spec.NoFailover {
+		d.policy = workload.FailoverNone
+	} else if slices.Index(policiesBySafety, spec.Failover) > slices.Index(policiesBySafety, d.policy) {
+		d.policy = spec.Failover
+	}
+	for _, v := range spec.Volumes {
+		if every := uint32(v.EverySeconds); every != 0 {
+			d.EverySeconds = min(every, cmp.Or(d.EverySeconds, every))
+		}
+		d.Keep = max(d.Keep, uint32(v.Keep))
+		d.FreezeMilliseconds = max(d.FreezeMilliseconds, v.FreezeMilliseconds)
+		d.Limits[v.Name] = max(d.Limits[v.Name], uint64(v.SizeMiB)<<20)
+	}
+}
+
+func (c *Controller) readWorkloads() {
+	c.ClusterChanged()
+	specs := map[string]*workload.Spec{}
+	for key, spec := range c.workloads.Workloads() {
+		if spec != nil && len(spec.Volumes) > 0 {
+			specs[key] = spec
+		}
+	}
+	if maps.Equal(specs, c.specs) {
+		return
+	}
+	c.specs = specs
+	for _, g := range c.groups {
+		g.demand = nil
+	}
+	for _, key := range slices.Sorted(maps.Keys(specs)) {
+		for slot := range specs[key].Replicas {
+			g := c.touch(specs[key].VolumeGroup(key, slot))
+			if g.demand == nil {
+				g.demand = &demand{slot: slot, Settings: Settings{Limits: map[string]uint64{}}}
+			}
+			g.demand.add(key, specs[key])
+			g.answered = answer{}
+		}
+	}
+	for _, g := range c.groups {
+		if d := g.demand; d != nil {
+			d.factor = cmp.Or(d.factor, workload.ReplicationFactorDefault)
+			d.EverySeconds = cmp.Or(d.EverySeconds, workload.VolumeEveryDefault)
+			d.Keep = cmp.Or(d.Keep, workload.VolumeKeepDefault)
+		}
+	}
+}
+
+func (c *Controller) groupOf(key string, slot uint16) *group {
+	if c.specs[key] == nil { // the orchestrator may ask before this controller's next tick
+		c.readWorkloads()
+	}
+	if spec := c.specs[key]; spec != nil {
+		return c.find(spec.VolumeGroup(key, slot))
+	}
+	return nil
+}
+
+// Owner returns the cell that owns the volumes of a replica, whether it is alive or not.
+func (c *Controller) Owner(key string, slot uint16) (wire.CellID, bool) {
+	if g := c.groupOf(key, slot); g != nil {
+		owner := g.best().Owner
+		return owner, owner != 0
+	}
+	return 0, false
+}
+
+// Gate reports whether this cell may start a replica, or must stop it. If it may not start, why gives the reason.
+func (c *Controller) Gate(key string, slot uint16) (start, stop bool, why string) {
+	if g := c.groupOf(key, slot); g != nil {
+		return g.gate()
+	}
+	return false, false, "the replica has no volume"
+}
+
+// answer is what the orchestrator can learn about a group.
+type answer struct {
+	owner       wire.CellID
+	start, stop bool
+	why         string
+}
+
+func (g *group) gate() (start, stop bool, why string) {
+	owner, l := g.best().Owner, g.lead
+	switch {
+	case owner != 0 && owner != g.self:
+		return false, true, "another cell owns its volume"
+	case !g.listed:
+		return false, false, "waiting for volumed"
+	case g.local == nil && g.refusal != "":
+		return false, false, "cannot create its volume: " + g.refusal
+	case owner != 0 && g.unfit():
+		return false, true, "this cell has lost its volume's data: see `colloid volumes`"
+	case l == nil && owner == 0 && len(g.reports) > 0:
+		return false, false, "its volume belongs to another cluster: see `colloid volumes`"
+	case l == nil && g.best().Epoch == 0:
+		return false, false, "checking with the other cells that its volume is new"
+	case l == nil || !l.leased():
+		return false, false, "waiting for a majority of its volume's replicas"
+	case l.move.sealing:
+		return false, true, "its volume is moving"
+	case g.local.Replacing:
+		return false, true, "its volume is being restored"
+	case !l.open() || g.saved.Fresh:
+		return false, false, cmp.Or(g.local.Problem, "unpacking its volume")
+	}
+	return true, false, ""
+}
+
+// target returns the cell on which the orchestrator wants the group, or 0.
+func (g *group) target() wire.CellID {
+	if g.demand != nil {
+		for _, key := range g.demand.keys {
+			if cell := g.workloads.Target(key, g.demand.slot); cell != 0 {
+				return cell
+			}
+		}
+	}
+	return 0
+}
+
+func (g *group) candidates() []wire.CellID {
+	if g.demand == nil {
+		return nil
+	}
+	return g.workloads.Candidates(g.demand.keys[0], g.demand.slot)
+}

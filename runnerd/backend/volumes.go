@@ -1,0 +1,124 @@
+package backend
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/fence"
+	"colloid.net/runnerd/shim"
+)
+
+const volumeRetry = 100 * time.Millisecond
+
+// HoldVolumes waits until the volumed with the given state directory has opened the job's volumes, and sets
+// j.VolumeRoot. Until release is called, volumed neither snapshots nor replaces them.
+func (j *Job) HoldVolumes(ctx context.Context, volumed string, progress func(string)) (release func(), err error) {
+	if len(j.Spec.Volumes) == 0 {
+		return func() {}, nil
+	}
+	group := j.Spec.VolumeGroup(j.Key, j.ID.Slot)
+	for reported := ""; ctx.Err() == nil; time.Sleep(volumeRetry) {
+		conn, order, err := fence.Open(volumed, group, 0, 0)
+		if err == nil {
+			j.VolumeRoot = fence.LiveDirectory(volumed, group)
+			return func() { conn.Close() }, shim.UseVolume(j.Config.Directory, volumed, group, order.Token)
+		}
+		if reported != err.Error() {
+			reported = err.Error()
+			progress(reported)
+		}
+	}
+	return func() {}, ctx.Err()
+}
+
+// Owners is the range of host IDs that owns a volume's files. ID n of a file becomes the first ID plus n modulo Count.
+type Owners struct{ UID, GID, Count uint32 }
+
+// MakeVolume creates a volume's directory if necessary, gives its files to owners, and returns its path.
+func (j *Job) MakeVolume(name string, owners Owners) (string, error) {
+	root, err := os.OpenRoot(j.VolumeRoot)
+	if err != nil {
+		return "", err
+	}
+	defer root.Close()
+	if err := root.Mkdir(name, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
+		return "", err
+	}
+	info, err := root.Lstat(name)
+	if err != nil || !info.IsDir() {
+		return "", fmt.Errorf("volume %s is not a directory", name)
+	}
+	// shift changes the top directory last, so its owner shows whether the work is done.
+	if uid := info.Sys().(*syscall.Stat_t).Uid; CanSwitchUser() && uid != owners.UID+uid%owners.Count {
+		if err := owners.shift(root, name); err != nil {
+			return "", fmt.Errorf("change the owner of volume %s: %w", name, err)
+		}
+	}
+	parent, err := root.Open(".")
+	if err != nil {
+		return "", err
+	}
+	defer parent.Close()
+	return filepath.Join(j.VolumeRoot, name), parent.Sync() // the workload cannot sync its own mount point
+}
+
+func (o Owners) shift(parent *os.Root, name string) error {
+	info, err := parent.Lstat(name)
+	if err == nil && (info.IsDir() || info.Mode().IsRegular()) {
+		err = o.shiftContent(parent, name, info.IsDir())
+	}
+	if err == nil {
+		stat := info.Sys().(*syscall.Stat_t)
+		err = parent.Lchown(name, int(o.UID+stat.Uid%o.Count), int(o.GID+stat.Gid%o.Count))
+	}
+	if errors.Is(err, fs.ErrNotExist) { // another instance of the group is already running
+		return nil
+	}
+	return err
+}
+
+func (o Owners) shiftContent(parent *os.Root, name string, isDirectory bool) error {
+	file, err := parent.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	if err := o.shiftACL(file, "system.posix_acl_access"); err != nil || !isDirectory {
+		return err
+	}
+	directory, err := parent.OpenRoot(name)
+	if err != nil {
+		return err
+	}
+	defer directory.Close()
+	names, err := file.Readdirnames(0)
+	for i := 0; i < len(names) && err == nil; i++ {
+		err = o.shift(directory, names[i])
+	}
+	return errors.Join(err, o.shiftACL(file, "system.posix_acl_default"))
+}
+
+// shiftACL rewrites the named users and groups of an ACL, whose format is in linux/posix_acl_xattr.h.
+func (o Owners) shiftACL(file *os.File, attribute string) error {
+	const header, entrySize, tagUser, tagGroup = 4, 8, 2, 8
+	var acl [4096]byte
+	size, err := unix.Fgetxattr(int(file.Fd()), attribute, acl[:])
+	if err != nil || size < header || o.Count == 1 {
+		return nil
+	}
+	for entry := acl[header:size]; len(entry) >= entrySize; entry = entry[entrySize:] {
+		if first, named := map[uint16]uint32{tagUser: o.UID, tagGroup: o.GID}[binary.LittleEndian.Uint16(entry)]; named {
+			binary.LittleEndian.PutUint32(entry[4:], first+binary.LittleEndian.Uint32(entry[4:])%o.Count)
+		}
+	}
+	return unix.Fsetxattr(int(file.Fd()), attribute, acl[:size], 0)
+}

@@ -1,0 +1,121 @@
+package shim
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/fence"
+	"colloid.net/runnerd/procfs"
+	"colloid.net/runnerd/record"
+)
+
+const (
+	fileVolume = "volume"
+	// fenceInterval bounds how late the shim notices an expired lease after the host was suspended.
+	fenceInterval = 200 * time.Millisecond
+)
+
+// UseVolume makes the shims of the instance in directory attach to a volume group. volumed is that helper's state
+// directory, and token comes from its fence.Order.
+func UseVolume(directory, volumed, group string, token uint64) error {
+	r := record.Record{}
+	r.Set("volumed", volumed)
+	r.Set("group", group)
+	r.SetUint("token", token)
+	return record.Keep(filepath.Join(directory, fileVolume), r)
+}
+
+// fencer freezes the workload during snapshots and whenever the cell's lease on its volumes has expired.
+type fencer struct {
+	*shim
+	volume record.Record
+	conn   fence.Conn
+	order  fence.Order
+}
+
+// attachVolume registers the workload with volumed, if it has volumes. A new workload must not run unless this
+// succeeds. One that already runs stays frozen until volumed answers.
+func (s *shim) attachVolume() error {
+	r, err := record.Load(s.path(fileVolume))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	f := &fencer{shim: s, volume: r}
+	for !s.config.Watch && f.order.Lease <= fence.Now() {
+		if f.conn.File == nil {
+			f.conn, f.order, err = fence.Open(r.Get("volumed"), r.Get("group"), s.workload.PID, r.Uint("token"))
+		} else if f.conn.Receive(&f.order, 5*time.Second) != nil {
+			err = errors.New("the lease on its volumes has expired")
+		}
+		if err != nil {
+			return err
+		}
+	}
+	go f.run()
+	return nil
+}
+
+func (f *fencer) run() {
+	tree := procfs.Tree{Session: f.workload.PID, Root: f.workload, Adopter: f.self, Keep: f.self.PID}
+	var thaw func()
+	var confirmed int64
+	for {
+		now, wait := fence.Now(), fenceInterval
+		switch {
+		case f.order.Kill || thaw != nil && !f.workload.Alive():
+			f.config.Cgroup.Kill()
+			tree.Signal(unix.SIGKILL)
+			_ = f.config.Cgroup.Thaw() // with cgroup v1, a frozen process does not die
+		case now >= f.order.Lease || now < f.order.Freeze:
+			// Freezing again in every round undoes a SIGCONT from outside.
+			stopped, err := f.config.Cgroup.TryFreeze()
+			thaw = func() { _ = f.config.Cgroup.Thaw() }
+			if err != nil {
+				stopped, thaw = tree.Stop(), func() { tree.Signal(unix.SIGCONT) }
+			}
+			if !stopped {
+				wait = time.Millisecond
+			} else if now < f.order.Freeze && confirmed != f.order.Freeze {
+				confirmed = f.order.Freeze
+				_ = f.conn.Send(fence.Frozen{Until: confirmed}) // receive notices a broken connection
+			}
+		default:
+			if thaw != nil {
+				thaw()
+			}
+			thaw, wait = nil, min(wait, time.Duration(f.order.Lease-now))
+		}
+		f.receive(wait)
+	}
+}
+
+// receive waits for the next order. Losing volumed cancels a freeze but not the lease.
+func (f *fencer) receive(timeout time.Duration) {
+	var err error
+	if f.conn.File == nil {
+		f.conn, err = fence.Dial(f.volume.Get("volumed"), f.volume.Get("group"), f.workload.PID, f.volume.Uint("token"))
+		if err != nil {
+			time.Sleep(timeout)
+			return
+		}
+	}
+	var order fence.Order
+	switch err := f.conn.Receive(&order, timeout); {
+	case err == nil:
+		if order.Lease == fence.Unchanged {
+			order.Lease = f.order.Lease
+		}
+		f.order = order
+	case !errors.Is(err, os.ErrDeadlineExceeded):
+		f.conn.Close()
+		f.conn, f.order.Freeze = fence.Conn{}, 0
+		time.Sleep(10 * time.Millisecond)
+	}
+}

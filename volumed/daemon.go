@@ -1,0 +1,228 @@
+// Package volumed stores, snapshots and replicates the volumes of one cell.
+//
+// meshd decides which cell owns a volume group and carries the streams between cells. volumed trusts neither meshd nor
+// its peers with a path: group names are validated, and package snapshot confines everything else to the group's
+// directory. Each group has one goroutine for its storage and one for meshd's votes, so that neither a vote nor a lease
+// waits for a snapshot.
+package volumed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/internal/policyfile"
+	"colloid.net/internal/version"
+	"colloid.net/ipc/fence"
+	"colloid.net/ipc/helper"
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/disk"
+	"colloid.net/workload"
+)
+
+// Daemon implements helper.Handler.
+type Daemon struct {
+	ctx      context.Context
+	cancel   context.CancelFunc
+	workers  sync.WaitGroup
+	process  *helper.Process
+	listener io.Closer
+	changed  chan struct{}
+	policy   atomic.Pointer[Policy]
+	streams  atomic.Int32
+
+	// The rest is guarded by process.Do.
+	file     *policyfile.File[Policy]
+	session  *helper.Session
+	groups   map[string]*group
+	sent     map[string]*volumepb.Status
+	sentHost *volumepb.Host
+	dials    map[uint64]chan *os.File
+	lastDial uint64
+}
+
+// Open loads the groups in the helper's directory and starts to serve shims.
+func Open(p *helper.Process) (*Daemon, error) {
+	d := &Daemon{process: p, changed: make(chan struct{}, 1), file: policyfile.Open(p.Policy, ParsePolicy),
+		groups: map[string]*group{}, dials: map[uint64]chan *os.File{}}
+	d.ctx, d.cancel = context.WithCancel(context.Background())
+	d.Tick()
+	if err := d.load(); err != nil {
+		d.cancel()
+		return nil, err
+	}
+	d.workers.Go(func() {
+		for d.wait(d.changed, time.Hour) {
+			p.Do(d.flush)
+		}
+	})
+	return d, nil
+}
+
+func (d *Daemon) load() error {
+	root, groups := d.process.Directory, fence.GroupDirectory(d.process.Directory, "")
+	// Host processes reach their volumes through these directories.
+	err := errors.Join(os.MkdirAll(groups, 0o711), os.Chmod(root, 0o711), os.Chmod(groups, 0o711))
+	if err != nil {
+		return err
+	}
+	entries, err := os.ReadDir(groups)
+	if err != nil {
+		return err
+	}
+	for _, entry := range entries {
+		if name := entry.Name(); workload.ValidVolumeGroup(name) {
+			if d.groups[name], err = openGroup(d, name); err != nil {
+				return fmt.Errorf("open volume %s: %w", name, err)
+			}
+		} else if filepath.Ext(name) == deletedSuffix {
+			d.workers.Go(func() { _ = disk.RemoveAll(filepath.Join(groups, name)) }) // retried at the next start
+		}
+	}
+	d.listener, err = fence.Listen(root, d.serveUser)
+	return err
+}
+
+// Close stops all work. Running instances keep their lease.
+func (d *Daemon) Close() {
+	d.listener.Close()
+	d.cancel()
+	d.workers.Wait()
+}
+
+// wait waits for a signal or a timeout, and reports whether the daemon is still running.
+func (d *Daemon) wait(c chan struct{}, timeout time.Duration) bool {
+	select {
+	case <-c:
+	case <-time.After(timeout):
+	case <-d.ctx.Done():
+	}
+	return d.ctx.Err() == nil
+}
+
+func (d *Daemon) group(name string) (g *group) {
+	d.process.Do(func() { g = d.groups[name] })
+	return g
+}
+
+func (d *Daemon) serveUser(conn fence.Conn) {
+	defer conn.Close()
+	defer context.AfterFunc(d.ctx, func() { conn.Close() })()
+	var attach fence.Attach
+	if conn.Receive(&attach, 5*time.Second) != nil {
+		return
+	}
+	if g := d.group(attach.Name()); g != nil {
+		g.users.serve(conn, &attach)
+	} else {
+		_ = conn.Send(&fence.Order{Kill: true}) // the connection closes either way
+	}
+}
+
+// Connected implements helper.Handler.
+func (d *Daemon) Connected(s *helper.Session) {
+	d.session, d.sent, d.sentHost = s, map[string]*volumepb.Status{}, nil
+	d.flush()
+}
+
+// Disconnected implements helper.Handler.
+func (d *Daemon) Disconnected(*helper.Session, error) { d.session = nil }
+
+// Tick implements helper.Handler.
+func (d *Daemon) Tick() {
+	d.file.Refresh()
+	policy := d.file.Policy()
+	policy.Delete = policy.Delete && d.file.Err() == nil
+	d.policy.Store(&policy)
+	d.flush()
+}
+
+// Handle implements helper.Handler.
+func (d *Daemon) Handle(s *helper.Session, command *volumepb.Command) error {
+	if connect := command.GetConnect(); connect != nil {
+		return d.connect(s, connect)
+	}
+	want := command.GetDesired()
+	if !workload.ValidVolumeGroup(want.GetGroup()) || len(want.State) > stateMax ||
+		len(want.Peers) > 2*workload.ReplicationFactorMax || volumepb.Role_name[int32(want.Role)] == "" {
+		return errors.New("invalid command")
+	}
+	g := d.groups[want.Group]
+	if g == nil {
+		// Until meshd has heard that a group is gone, its commands still describe the old one.
+		if len(want.State) == 0 || want.Role != volumepb.Role_ROLE_HOLD {
+			return nil
+		}
+		err := d.refusal()
+		if err == nil {
+			g, err = openGroup(d, want.Group)
+		}
+		if s.Audit("create volume "+want.Group, err); err != nil {
+			return nil
+		}
+		d.groups[want.Group] = g
+	}
+	if g.desire(want) {
+		var refusal error
+		if want.Role == volumepb.Role_ROLE_DELETE || want.Role == volumepb.Role_ROLE_RETIRE {
+			refusal = d.mayDelete()
+		}
+		s.Audit(fmt.Sprintf("volume %s: %v in epoch %d", want.Group, want.Role, want.Epoch), refusal)
+	}
+	return nil
+}
+
+// refusal returns the reason why the host accepts no new group.
+func (d *Daemon) refusal() error {
+	policy := d.file.Policy()
+	if d.file.Err() != nil {
+		return errors.New("volumed's policy file is unusable")
+	}
+	if len(d.groups) >= policy.Groups {
+		return fmt.Errorf("the host policy allows %d volumes", policy.Groups)
+	}
+	return disk.CheckSpace(d.process.Directory, 0, policy.Reserve)
+}
+
+func (d *Daemon) mayDelete() error {
+	if !d.policy.Load().Delete {
+		return errors.New("the host policy does not allow deleting volumes")
+	}
+	return nil
+}
+
+// flush sends meshd everything that has changed.
+func (d *Daemon) flush() {
+	if d.session == nil {
+		return
+	}
+	listed := true
+	for name, g := range d.groups {
+		status, settled := g.report()
+		if d.sentHost == nil && !settled {
+			listed = false // a new meshd must not act on a vote that is about to be overwritten
+			continue
+		}
+		if !proto.Equal(status, d.sent[name]) &&
+			!d.session.Send(&volumepb.Event{Body: &volumepb.Event_Status{Status: status}}) {
+			return
+		}
+		if d.sent[name] = status; status.Absent {
+			delete(d.groups, name)
+			delete(d.sent, name)
+		}
+	}
+	host := &volumepb.Host{Software: version.String(), Refusal: describe(d.refusal()),
+		PolicyError: describe(d.file.Err())}
+	if listed && !proto.Equal(host, d.sentHost) && d.session.Send(&volumepb.Event{Body: &volumepb.Event_Host{Host: host}}) {
+		d.sentHost = host
+	}
+}

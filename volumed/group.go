@@ -1,0 +1,173 @@
+package volumed
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/ipc/fence"
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/disk"
+	"colloid.net/volumed/replica"
+	"colloid.net/workload"
+)
+
+const (
+	stateMax      = 1024
+	deletedSuffix = ".deleted"
+	// overdueGrace is how late a snapshot may be, in addition to one interval, before status reports it.
+	overdueGrace = 30 * time.Second
+)
+
+// group is the state of a volume group that its goroutines share.
+type group struct {
+	daemon          *Daemon
+	name, directory string
+	replica         *replica.Replica
+	users           *users
+	wake, unsaved   chan struct{}
+	jobs            chan func(context.Context, *worker)
+	exited          atomic.Bool // an instance has exited since the last snapshot
+	saving          sync.Mutex  // held while the state file is written or the directory is deleted
+
+	mutex     sync.Mutex
+	want      *volumepb.Desired
+	role      context.Context // cancelled when the role, the epoch or the owner changes
+	cancel    context.CancelFunc
+	status    *volumepb.Status
+	captured  time.Time // when the live directory last equalled the head
+	saveError error
+}
+
+func openGroup(d *Daemon, name string) (_ *group, err error) {
+	g := &group{daemon: d, name: name, directory: fence.GroupDirectory(d.process.Directory, name),
+		wake: make(chan struct{}, 1), unsaved: make(chan struct{}, 1), jobs: make(chan func(context.Context, *worker)),
+		want: &volumepb.Desired{}, status: &volumepb.Status{Group: name}}
+	if g.replica, err = replica.Open(g.directory); err != nil {
+		return nil, err
+	}
+	left := func() { g.exited.Store(true); signal(g.wake) }
+	if g.users, err = loadUsers(filepath.Join(g.directory, "users"), g.replica.Token(), left); err != nil {
+		return nil, err
+	}
+	if g.status.State, err = disk.ReadRecord(filepath.Join(g.directory, "state")); err != nil {
+		g.replica.Note("%v", err)
+	}
+	g.role, g.cancel = context.WithCancel(d.ctx)
+	w := &worker{group: g, want: g.want}
+	w.publish()
+	d.workers.Go(w.run)
+	d.workers.Go(g.replica.Tidy)
+	d.workers.Go(g.saveStates)
+	return g, nil
+}
+
+// desire applies a command and reports whether it begins a new role. The lease takes effect before the state is saved.
+func (g *group) desire(want *volumepb.Desired) (changed bool) {
+	g.mutex.Lock()
+	defer g.mutex.Unlock()
+	if changed = want.Role != g.want.Role || want.Epoch != g.want.Epoch || want.Owner != g.want.Owner; changed {
+		g.cancel()
+		g.role, g.cancel = context.WithCancel(g.daemon.ctx)
+		g.status.Open, g.status.Served = 0, 0
+		signal(g.daemon.changed)
+	}
+	g.users.update(func() {
+		if want.Lease >= 0 {
+			g.users.order.Lease = want.Lease
+		}
+		g.users.order.Kill = want.Role >= volumepb.Role_ROLE_FOLLOW
+		g.users.admit = g.users.admit && !changed
+	})
+	if want.Lease = 0; len(want.State) == 0 {
+		want.State = g.want.State
+	}
+	if !proto.Equal(want, g.want) {
+		g.want = want
+		signal(g.wake)
+		signal(g.unsaved)
+	}
+	return changed
+}
+
+// update changes the status under the lock.
+func (g *group) update(change func(*volumepb.Status)) {
+	g.mutex.Lock()
+	defer g.mutex.Unlock()
+	before := proto.Clone(g.status)
+	change(g.status)
+	g.users.update(func() { g.users.admit = g.status.Open != 0 && !g.status.Replacing })
+	if !proto.Equal(before, g.status) {
+		signal(g.daemon.changed)
+	}
+}
+
+func (g *group) saved() bool {
+	return len(g.want.State) == 0 || bytes.Equal(g.want.State, g.status.State)
+}
+
+// report returns the status, and whether no write of the state is in progress.
+func (g *group) report() (status *volumepb.Status, settled bool) {
+	g.mutex.Lock()
+	defer g.mutex.Unlock()
+	status = proto.CloneOf(g.status)
+	status.Behind = status.Open != 0 && time.Since(g.captured) > 2*interval(g.want)+overdueGrace
+	status.Problem = cmp.Or(describe(g.saveError), status.Problem)
+	return status, g.saved() || g.saveError != nil || status.Absent
+}
+
+func interval(want *volumepb.Desired) time.Duration {
+	return time.Duration(min(cmp.Or(want.EverySeconds, workload.VolumeEveryDefault), workload.VolumeEveryMax)) * time.Second
+}
+
+func (g *group) saveStates() {
+	for absent := false; !absent && g.daemon.wait(g.unsaved, 5*time.Second); {
+		g.saving.Lock()
+		g.mutex.Lock()
+		state, saved, first := g.want.State, g.saved(), len(g.status.State) == 0
+		absent = g.status.Absent
+		g.mutex.Unlock()
+		if !saved && !absent {
+			err := disk.WriteRecord(filepath.Join(g.directory, "state"), state)
+			if first {
+				err = errors.Join(err, disk.Sync(filepath.Dir(g.directory)), disk.Sync(g.daemon.process.Directory))
+			}
+			g.update(func(status *volumepb.Status) {
+				if g.saveError = err; err == nil {
+					status.State = state
+				}
+			})
+		}
+		g.saving.Unlock()
+	}
+}
+
+// remove deletes the whole group. A rename comes first, so that a crash cannot leave a part of it.
+func (g *group) remove() error {
+	g.saving.Lock()
+	defer g.saving.Unlock()
+	trash := fmt.Sprintf("%s.%d%s", g.directory, time.Now().UnixNano(), deletedSuffix)
+	if err := disk.Rename(g.directory, trash, 0); err != nil {
+		return err
+	}
+	g.update(func(status *volumepb.Status) { status.Absent = true })
+	return disk.RemoveAll(trash)
+}
+
+// describe returns an error as one bounded line of valid UTF-8, or "" for nil.
+func describe(err error) string {
+	if err == nil {
+		return ""
+	}
+	text := strings.ReplaceAll(err.Error(), "\n", "; ")
+	return strings.ToValidUTF8(text[:min(len(text), 16<<10)], "?")
+}

@@ -1,0 +1,375 @@
+// Package replica stores one cell's copy of a volume group. Its directory holds:
+//
+//	live/       one directory for each volume, on the owner only
+//	snapshots/  headers, named by their hash
+//	chunks/     the chunk store
+//	tmp/        unfinished work, deleted at startup
+//
+// Three rules keep data safe across a crash at any point. A header is written only after its chunks are durable, and
+// the newest header is the head. The live directory is never older than the head, and is snapshotted before it is
+// replaced or removed. A snapshot that is not an ancestor of the head is a branch, which only an operator deletes.
+package replica
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/cas"
+	"colloid.net/volumed/disk"
+	"colloid.net/volumed/snapshot"
+)
+
+const notesMax = 100
+
+// Replica is one copy of a volume group. Head, History, Pin, Serve, Verify, Note and Temporary may be called from any
+// goroutine; the other methods belong to one.
+type Replica struct {
+	Store *cas.Store
+	// Progress counts the bytes that were chunked, received, verified or unpacked.
+	Progress atomic.Uint64
+
+	directory string
+	scanner   *snapshot.Scanner
+	live      volumepb.Live
+	writer    uint64 // new for each process, so that a directory restored from a backup starts a branch
+	staged    *snapshot.Unpacked
+	leftovers []os.DirEntry
+
+	mutex     sync.Mutex
+	snapshots []*snapshot.Snapshot // newest first
+	successor *snapshot.Snapshot   // the owner's head when this replica retired; only its header is here
+	pins      map[cas.Hash]int
+	notes     []*volumepb.Note
+}
+
+// Open opens or creates a replica.
+func Open(directory string) (_ *Replica, err error) {
+	r := &Replica{directory: directory, writer: rand.Uint64(), pins: map[cas.Hash]int{}}
+	// Host processes reach their volumes through this directory.
+	err = errors.Join(os.MkdirAll(directory, 0o711), os.Chmod(directory, 0o711),
+		os.MkdirAll(r.path("snapshots"), 0o700), os.MkdirAll(r.path("tmp"), 0o700))
+	if err != nil {
+		return nil, err
+	}
+	if r.Store, err = cas.Open(r.path("chunks")); err != nil {
+		return nil, err
+	}
+	r.leftovers, _ = os.ReadDir(r.path("tmp"))
+	r.scanner = snapshot.NewScanner(r.Store, r.path("live"), r.Temporary())
+	r.scanner.Progress = r.advance
+	var history volumepb.Reply
+	if raw, err := os.ReadFile(r.path("notes")); err == nil && proto.Unmarshal(raw, &history) == nil {
+		r.notes = history.Notes
+	}
+	if raw, err := disk.ReadRecord(r.path("live.state")); err != nil || proto.Unmarshal(raw, &r.live) != nil {
+		r.Note("the record of the live directory is corrupt and was reset")
+	}
+	if raw, err := os.ReadFile(r.path("successor")); err == nil {
+		r.successor, _ = snapshot.ParseHeader(raw)
+	}
+	return r, r.loadHeaders()
+}
+
+// Tidy deletes the temporary files that Open found. It may take a while, and may run beside the other methods.
+func (r *Replica) Tidy() {
+	for _, entry := range r.leftovers {
+		discard(r.path("tmp", entry.Name()))
+	}
+}
+
+func (r *Replica) loadHeaders() error {
+	entries, err := os.ReadDir(r.path("snapshots"))
+	for _, entry := range entries {
+		if strings.Contains(entry.Name(), ".") {
+			continue
+		}
+		path := r.path("snapshots", entry.Name())
+		raw, err := os.ReadFile(path)
+		if err != nil && !errors.Is(err, unix.EIO) {
+			return err
+		}
+		if s, err := snapshot.ParseHeader(raw); err == nil && s.ID.String() == entry.Name() {
+			r.snapshots = append(r.snapshots, s)
+		} else {
+			r.Note("the header of snapshot %.12s is corrupt", entry.Name())
+		}
+	}
+	slices.SortFunc(r.snapshots, newestFirst)
+	return err
+}
+
+func newestFirst(a, b *snapshot.Snapshot) int {
+	return cmp.Or(cmp.Compare(b.Epoch, a.Epoch), cmp.Compare(b.Cell, a.Cell), cmp.Compare(b.Span().Last, a.Span().Last))
+}
+
+func discard(path string) {
+	if err := disk.RemoveAll(path); err != nil {
+		slog.Warn("cannot remove a temporary directory", "error", err)
+	}
+}
+
+func (r *Replica) path(names ...string) string { return r.directory + "/" + filepath.Join(names...) }
+func (r *Replica) advance(bytes int)           { r.Progress.Add(uint64(bytes)) }
+
+// Temporary returns an unused path that is deleted after a restart.
+func (r *Replica) Temporary() string { return r.path("tmp", strconv.FormatUint(rand.Uint64(), 16)) }
+
+// Note adds an event to the history, unless it repeats the last one.
+func (r *Replica) Note(format string, arguments ...any) {
+	text := strings.ToValidUTF8(fmt.Sprintf(format, arguments...), "?")
+	r.mutex.Lock()
+	if n := len(r.notes); n > 0 && r.notes[n-1].Text == text {
+		r.mutex.Unlock()
+		return
+	}
+	r.notes = append(r.notes[max(0, len(r.notes)-notesMax+1):], &volumepb.Note{Time: time.Now().UnixNano(), Text: text})
+	raw, _ := proto.Marshal(&volumepb.Reply{Notes: r.notes})
+	r.mutex.Unlock()
+	slog.Info(text, "volume", filepath.Base(r.directory))
+	_ = disk.WriteFile(r.path("notes"), raw) // the log has it too
+}
+
+// Head returns the newest snapshot, or nil.
+func (r *Replica) Head() *snapshot.Snapshot {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	if len(r.snapshots) == 0 {
+		return nil
+	}
+	return r.snapshots[0]
+}
+
+// Pin returns a snapshot and protects it from deletion until release is called.
+func (r *Replica) Pin(id cas.Hash) (s *snapshot.Snapshot, release func(), err error) {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	if s = r.find(id); s == nil {
+		return nil, nil, fmt.Errorf("%w: %.12s", ErrNoSnapshot, id)
+	}
+	r.pins[id]++
+	return s, func() {
+		r.mutex.Lock()
+		defer r.mutex.Unlock()
+		if r.pins[id]--; r.pins[id] == 0 {
+			delete(r.pins, id)
+		}
+	}, nil
+}
+
+// ErrNoSnapshot reports a snapshot that this replica does not have.
+var ErrNoSnapshot = errors.New("no such snapshot")
+
+func (r *Replica) find(id cas.Hash) *snapshot.Snapshot {
+	for _, s := range r.snapshots {
+		if s.ID == id {
+			return s
+		}
+	}
+	return nil
+}
+
+// add records a snapshot whose chunks are durable.
+func (r *Replica) add(s *snapshot.Snapshot) error {
+	if err := disk.WriteFile(r.path("snapshots", s.ID.String()), s.Raw); err != nil {
+		os.Remove(r.path("snapshots", s.ID.String())) // its chunks may be collected now
+		return err
+	}
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	r.snapshots = append(r.snapshots, s)
+	slices.SortStableFunc(r.snapshots, newestFirst)
+	return nil
+}
+
+// extend makes h the child of the head.
+func (r *Replica) extend(h *volumepb.Header) error {
+	h.Epoch, h.Cell, h.Used = r.live.Epoch, r.live.Cell, h.Files > 0 || r.Head().Summary().GetUsed()
+	span := &volumepb.Span{Writer: r.writer, Last: 1}
+	if head := r.Head(); head != nil {
+		if head.Epoch > h.Epoch || head.Epoch == h.Epoch && head.Cell > h.Cell {
+			h.Epoch, h.Cell = head.Epoch, head.Cell
+		}
+		span.Last = head.Span().Last + 1
+		h.Lineage = slices.Clone(head.Lineage[max(0, len(head.Lineage)-snapshot.LineageMax+1):])
+		if head.Span().Writer == r.writer {
+			h.Lineage = h.Lineage[:len(h.Lineage)-1]
+		}
+	}
+	h.Lineage = append(h.Lineage, span)
+	raw, err := proto.Marshal(h)
+	if err != nil {
+		return err
+	}
+	return r.add(&snapshot.Snapshot{Header: h, ID: cas.Sum(raw), Raw: raw})
+}
+
+// HasLive reports whether the live directory may exist.
+func (r *Replica) HasLive() bool {
+	_, err := os.Lstat(r.path("live"))
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// Token identifies the current live directory.
+func (r *Replica) Token() uint64 { return r.live.Token }
+
+func (r *Replica) saveLive(epoch, cell, token uint64) error {
+	raw, _ := proto.Marshal(&volumepb.Live{Epoch: epoch, Cell: cell, Token: token})
+	err := disk.WriteRecord(r.path("live.state"), raw)
+	if err == nil {
+		r.live.Epoch, r.live.Cell, r.live.Token = epoch, cell, token
+	}
+	return err
+}
+
+// Own provides the live directory for an epoch, unpacking the head if necessary. Without any data it fails, unless
+// create is set.
+func (r *Replica) Own(ctx context.Context, epoch, cell uint64, create bool) error {
+	if r.live.Epoch != epoch || r.live.Cell != cell {
+		if err := r.saveLive(epoch, cell, r.live.Token); err != nil {
+			return err
+		}
+	}
+	switch {
+	case r.HasLive():
+		return nil
+	case r.Head() != nil:
+		if err := r.Stage(ctx, r.Head()); err != nil {
+			return err
+		}
+		return r.install(r.TakeStaged())
+	case !create:
+		return errors.New("this cell has no copy of the data")
+	}
+	tree := r.Temporary()
+	if err := snapshot.MakeRoot(tree); err != nil {
+		return err
+	}
+	return r.install(tree)
+}
+
+// Claim repeats the head in the epoch of Own, so that it outranks everything that earlier owners wrote.
+func (r *Replica) Claim() error {
+	h := &volumepb.Header{Time: time.Now().UnixNano()}
+	if head := r.Head(); head != nil {
+		if head.Epoch > r.live.Epoch || head.Epoch == r.live.Epoch && head.Cell >= r.live.Cell {
+			return nil
+		}
+		h = &volumepb.Header{Time: head.Time, Bytes: head.Bytes, Files: head.Files, Manifest: head.Manifest}
+	}
+	return r.extend(h)
+}
+
+// Stage unpacks a snapshot beside the live directory, reusing the previously staged files.
+func (r *Replica) Stage(ctx context.Context, s *snapshot.Snapshot) error {
+	if r.Staged() == s.ID {
+		return nil
+	}
+	path := r.Temporary()
+	staged, err := s.Unpack(ctx, r.Store, path, r.staged, r.advance)
+	r.Unstage()
+	if err != nil {
+		discard(path)
+		return err
+	}
+	r.staged = staged
+	return nil
+}
+
+// Staged returns the ID of the staged snapshot, or zero.
+func (r *Replica) Staged() cas.Hash {
+	if r.staged == nil {
+		return cas.Hash{}
+	}
+	return r.staged.ID
+}
+
+// TakeStaged hands the staged tree over to the caller.
+func (r *Replica) TakeStaged() (path string) {
+	path, r.staged = r.staged.Path, nil
+	return path
+}
+
+// Unstage deletes the staged tree, if there is one.
+func (r *Replica) Unstage() {
+	if r.staged != nil {
+		discard(r.TakeStaged())
+	}
+}
+
+// install atomically makes a durable tree the live directory.
+func (r *Replica) install(tree string) error {
+	defer discard(tree)
+	if err := r.saveLive(r.live.Epoch, r.live.Cell, rand.Uint64()); err != nil {
+		return err
+	}
+	r.writer = rand.Uint64()
+	r.scanner.Forget()
+	flags := uint(unix.RENAME_NOREPLACE)
+	if r.HasLive() {
+		flags = unix.RENAME_EXCHANGE
+	}
+	return disk.Rename(tree, r.path("live"), flags)
+}
+
+// Replace snapshots the unused live directory, swaps tree in, and snapshots that.
+func (r *Replica) Replace(ctx context.Context, tree, operation string) error {
+	if r.HasLive() {
+		if _, err := r.Snapshot(ctx, nil, "before "+operation); err != nil {
+			return err
+		}
+	}
+	if err := r.install(tree); err != nil {
+		return err
+	}
+	_, err := r.Snapshot(context.WithoutCancel(ctx), nil, "")
+	return err
+}
+
+// Snapshot captures the live directory. Without a reason, it adds no snapshot if nothing has changed.
+func (r *Replica) Snapshot(ctx context.Context, freeze snapshot.Freezer, reason string) (*snapshot.Capture, error) {
+	c, err := r.scanner.Take(ctx, freeze)
+	if head := r.Head(); err != nil || reason == "" && head != nil && bytes.Equal(head.Manifest, c.Manifest) {
+		return c, err
+	}
+	err = r.extend(&volumepb.Header{Time: c.Time.UnixNano(), Bytes: c.Bytes, Files: c.Files, Manifest: c.Manifest,
+		Reason: reason})
+	if err != nil {
+		r.scanner.Forget()
+	}
+	return c, err
+}
+
+// dropLive snapshots the unused live directory and removes it.
+func (r *Replica) dropLive(ctx context.Context) error {
+	if !r.HasLive() {
+		return nil
+	}
+	if _, err := r.Snapshot(ctx, nil, ""); err != nil {
+		return err
+	}
+	r.scanner.Forget()
+	trash := r.Temporary()
+	if err := errors.Join(disk.Rename(r.path("live"), trash, 0), disk.Sync(r.directory)); err != nil {
+		return err
+	}
+	discard(trash)
+	return nil
+}

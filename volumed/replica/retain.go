@@ -1,0 +1,143 @@
+package replica
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"slices"
+
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/cas"
+	"colloid.net/volumed/disk"
+	"colloid.net/volumed/snapshot"
+)
+
+// manualMin is the least number of manual snapshots that are retained.
+const manualMin = 8
+
+// diverged reports whether s is not an ancestor of the newest known snapshot.
+func (r *Replica) diverged(s *snapshot.Snapshot) bool {
+	newest := r.snapshots[0]
+	if r.successor != nil && newestFirst(r.successor, newest) <= 0 {
+		newest = r.successor
+	}
+	return !s.In(newest.Lineage)
+}
+
+// tip reports whether s is the last snapshot of a branch.
+func (r *Replica) tip(s *snapshot.Snapshot) bool {
+	return r.diverged(s) && !slices.ContainsFunc(r.snapshots, func(other *snapshot.Snapshot) bool {
+		return other != s && s.In(other.Lineage)
+	})
+}
+
+// redundant reports whether a diverged snapshot never held data, or only repeats an ancestor of the head.
+func (r *Replica) redundant(s *snapshot.Snapshot) bool {
+	return !s.Used || slices.ContainsFunc(r.snapshots, func(other *snapshot.Snapshot) bool {
+		return !r.diverged(other) && s.Time == other.Time && bytes.Equal(other.Manifest, s.Manifest)
+	})
+}
+
+// History returns the ancestors of the head and the last snapshot of each branch, newest first, and the notes.
+func (r *Replica) History() *volumepb.Reply {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	history := &volumepb.Reply{Notes: slices.Clone(r.notes)}
+	for _, s := range r.snapshots {
+		summary := s.Summary()
+		if summary.Branch = r.tip(s); summary.Branch || !r.diverged(s) {
+			history.Snapshots = append(history.Snapshots, summary)
+		}
+	}
+	return history
+}
+
+// Prune deletes old snapshots and unreferenced chunks. It retains the newest keep automatic snapshots, the newest
+// manual ones, the committed one and all branches.
+func (r *Replica) Prune(keep int, committed cas.Hash) error {
+	var automatic, manual int
+	var newer *snapshot.Snapshot
+	return r.remove(func(s *snapshot.Snapshot) bool {
+		if r.diverged(s) {
+			return r.redundant(s)
+		}
+		repeated := newer != nil && bytes.Equal(newer.Manifest, s.Manifest)
+		newer = s
+		switch {
+		case s.Reason != "":
+			manual++
+			return manual > max(keep, manualMin) && s.ID != committed
+		case !repeated:
+			automatic++
+		}
+		return (repeated || automatic > max(keep, 1)) && s.ID != committed
+	})
+}
+
+// Discard deletes the branch that ends with a snapshot.
+func (r *Replica) Discard(id cas.Hash) error {
+	tip := r.find(id)
+	if tip == nil {
+		return nil
+	}
+	if !r.tip(tip) {
+		return fmt.Errorf("%.12s is not a branch on this cell", id)
+	}
+	if err := r.remove(func(s *snapshot.Snapshot) bool { return r.diverged(s) && s.In(tip.Lineage) }); err != nil {
+		return err
+	}
+	if r.find(id) != nil {
+		return fmt.Errorf("branch %.12s is being read: try again", id)
+	}
+	r.Note("deleted branch %.12s", id)
+	return nil
+}
+
+// remove deletes the selected snapshots, unless they are pinned, and then collects garbage.
+func (r *Replica) remove(selected func(*snapshot.Snapshot) bool) error {
+	r.mutex.Lock()
+	r.snapshots = slices.DeleteFunc(slices.Clone(r.snapshots), func(s *snapshot.Snapshot) bool {
+		return selected(s) && r.pins[s.ID] == 0
+	})
+	r.mutex.Unlock()
+	entries, err := os.ReadDir(r.path("snapshots"))
+	if err != nil {
+		return err
+	}
+	for _, entry := range entries {
+		retained := func(s *snapshot.Snapshot) bool { return s.ID.String() == entry.Name() }
+		if !slices.ContainsFunc(r.snapshots, retained) {
+			if err := disk.RemoveAll(r.path("snapshots", entry.Name())); err != nil {
+				return err
+			}
+		}
+	}
+	// The headers must be gone for good before their chunks are.
+	if err := disk.Sync(r.path("snapshots")); err != nil {
+		return err
+	}
+	marks := cas.Marks{}
+	r.scanner.Mark(marks)
+	for _, s := range r.snapshots {
+		if err := r.chunks(s, func(h cas.Hash, _ []byte) error { marks.Add(h); return nil }); err != nil {
+			return fmt.Errorf("collect garbage: snapshot %.12s: %w", s.ID, err)
+		}
+	}
+	return r.Store.Sweep(marks)
+}
+
+// chunks visits the chunks of a snapshot's manifest, with a nil path, and then those of its files.
+func (r *Replica) chunks(s *snapshot.Snapshot, visit func(h cas.Hash, path []byte) error) error {
+	each := func(e *volumepb.Entry) error {
+		for h := range snapshot.Extents(e.Extents).Chunks() {
+			if err := visit(h, e.Path); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	if err := each(&volumepb.Entry{Extents: s.Manifest}); err != nil {
+		return err
+	}
+	return s.Walk(r.Store, each)
+}

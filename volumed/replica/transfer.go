@@ -1,0 +1,185 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/cas"
+	"colloid.net/volumed/disk"
+	"colloid.net/volumed/snapshot"
+)
+
+// batchMax is the number of chunks in one request.
+const batchMax = 1024
+
+// Peer is a connection to another cell's replica of the same group.
+type Peer struct {
+	*volumepb.Conn
+	Group string
+	Cell  uint64
+}
+
+func (p Peer) call(operation volumepb.Operation, data []byte) (*volumepb.Reply, error) {
+	return p.Call(&volumepb.Request{Operation: operation, Group: p.Group, Data: data}, nil)
+}
+
+func (p Peer) header(id cas.Hash) (*snapshot.Snapshot, error) {
+	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_HEADER, Group: p.Group, Snapshot: id[:]}
+	reply, err := p.Call(request, nil)
+	if err != nil {
+		return nil, err
+	}
+	if cas.Sum(reply.Data) != id {
+		return nil, errors.New("the peer sent the wrong snapshot")
+	}
+	return snapshot.ParseHeader(reply.Data)
+}
+
+// Serve answers a read-only request and returns the last reply. It passes the release function of a pin to hold.
+func (r *Replica) Serve(conn *volumepb.Conn, q *volumepb.Request, hold func(release func())) (*volumepb.Reply, error) {
+	reply := &volumepb.Reply{}
+	var err error
+	switch q.Operation {
+	case volumepb.Operation_OPERATION_HISTORY:
+		reply = r.History()
+	case volumepb.Operation_OPERATION_HEADER, volumepb.Operation_OPERATION_EXPORT:
+		s, release, err := r.Pin(cas.HashOf(q.Snapshot))
+		if err != nil {
+			return nil, err
+		}
+		if hold(release); q.Operation == volumepb.Operation_OPERATION_EXPORT {
+			return reply, s.Export(r.Store, conn)
+		}
+		reply.Data = s.Raw
+	case volumepb.Operation_OPERATION_CHUNKS:
+		buffer := new(cas.Buffer)
+		for h := range slices.Chunk(q.Data, cas.HashSize) {
+			data, _ := r.Store.Get(cas.HashOf(h), buffer) // an empty reply reports the failure
+			if err := conn.Send(&volumepb.Reply{Data: data}); err != nil {
+				return nil, err
+			}
+		}
+	case volumepb.Operation_OPERATION_ROOTS:
+		reply.Data, err = r.Store.Roots()
+	case volumepb.Operation_OPERATION_BUCKET:
+		if len(q.Data) != 1 {
+			return nil, errors.New("invalid bucket")
+		}
+		reply.Data, err = r.Store.Bucket(q.Data[0])
+	default:
+		err = fmt.Errorf("unknown operation %d", q.Operation)
+	}
+	return reply, err
+}
+
+// download stores chunks durably and removes them from wanted. Whatever arrived before an error is kept, so the next
+// attempt resumes there.
+func (r *Replica) download(peer Peer, wanted map[cas.Hash]bool) error {
+	var hashes []byte
+	for h := range wanted {
+		hashes = append(hashes, h[:]...)
+	}
+	for batch := range slices.Chunk(hashes, batchMax*cas.HashSize) {
+		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_CHUNKS, Group: peer.Group, Data: batch}
+		_, err := peer.Call(request, func(reply *volumepb.Reply) error {
+			if len(reply.Data) == 0 {
+				return nil
+			}
+			h, err := r.Store.Put(reply.Data)
+			if err == nil && !wanted[h] {
+				return errors.New("the peer sent a chunk that was not requested")
+			}
+			delete(wanted, h)
+			r.advance(len(reply.Data))
+			return err
+		})
+		if err != nil {
+			return errors.Join(err, r.Store.Flush())
+		}
+	}
+	return r.Store.Flush()
+}
+
+// missing adds the absent chunks of a snapshot to wanted. It reports whether the manifest could be read.
+func (r *Replica) missing(s *snapshot.Snapshot, wanted map[cas.Hash]bool) (complete bool, err error) {
+	complete = true
+	for h := range snapshot.Extents(s.Manifest).Chunks() {
+		if !r.Store.Has(h) {
+			wanted[h], complete = true, false
+		}
+	}
+	if !complete {
+		return false, nil
+	}
+	return true, r.chunks(s, func(h cas.Hash, _ []byte) error {
+		if !wanted[h] && !r.Store.Has(h) {
+			wanted[h] = true
+		}
+		return nil
+	})
+}
+
+// Fetch copies the missing chunks of a snapshot. They remain until the next Prune.
+func (r *Replica) Fetch(peer Peer, id cas.Hash) (*snapshot.Snapshot, error) {
+	s, err := peer.header(id)
+	for complete := false; err == nil && !complete; {
+		wanted := map[cas.Hash]bool{}
+		if complete, err = r.missing(s, wanted); err == nil {
+			err = r.download(peer, wanted)
+		}
+		if err == nil && len(wanted) > 0 {
+			err = fmt.Errorf("the peer lacks %d chunks of snapshot %.12s", len(wanted), id)
+		}
+	}
+	return s, err
+}
+
+// Follow makes a newer snapshot the head, and removes the live directory, which must be unused. It also copies the
+// manual snapshots that this replica has missed.
+func (r *Replica) Follow(ctx context.Context, peer Peer, id cas.Hash) error {
+	s, err := r.Fetch(peer, id)
+	if head := r.Head(); err != nil || head != nil && newestFirst(s, head) >= 0 {
+		return err
+	}
+	if err := r.dropLive(ctx); err != nil {
+		return err
+	}
+	if err := r.add(s); err != nil {
+		return err
+	}
+	// The head is safe now. A failure below is retried with the next snapshot.
+	history, _ := peer.call(volumepb.Operation_OPERATION_HISTORY, nil)
+	for _, summary := range history.GetSnapshots() {
+		if id := cas.HashOf(summary.Id); summary.Reason != "" && !summary.Branch && r.find(id) == nil {
+			older, err := r.Fetch(peer, id)
+			if err != nil || older.In(s.Lineage) && newestFirst(s, older) < 0 && r.add(older) != nil {
+				break
+			}
+		}
+	}
+	return nil
+}
+
+// Retire deletes the unused live directory and all ancestors of a snapshot that the peer has. Branches remain.
+func (r *Replica) Retire(ctx context.Context, peer Peer, id cas.Hash) error {
+	s, err := peer.header(id)
+	if err != nil {
+		return err
+	}
+	if err := r.dropLive(ctx); err != nil {
+		return err
+	}
+	if head := r.Head(); head != nil && newestFirst(s, head) > 0 {
+		return errors.New("this cell has newer data than the owner")
+	}
+	if err := disk.WriteFile(r.path("successor"), s.Raw); err != nil {
+		return err
+	}
+	r.mutex.Lock()
+	r.successor = s
+	r.mutex.Unlock()
+	return r.remove(func(old *snapshot.Snapshot) bool { return !r.diverged(old) || r.redundant(old) })
+}

@@ -1,0 +1,224 @@
+// Package snapshot converts between directory trees and snapshots in a chunk store.
+//
+// The root of a tree has one directory for each volume. A snapshot's header points to its manifest, the list of its
+// files, which is chunked like a file so that a small change produces a small delta. Both inputs are untrusted: a
+// workload controls the tree and a peer controls the manifest. All access therefore goes through directory descriptors,
+// one path component at a time, and never follows a symlink or crosses a mount.
+package snapshot
+
+import (
+	"bufio"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/encoding/protodelim"
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/cas"
+	"colloid.net/workload"
+)
+
+const (
+	extentSize  = 8 + cas.HashSize
+	entryMax    = 256 << 20 // bytes; describes a file of about 450 GiB
+	depthMax    = 255
+	filesMax    = 10_000_000
+	fileSizeMax = 1 << 50
+	// LineageMax is the number of owners that a header remembers. Older snapshots count as branches.
+	LineageMax = 256
+)
+
+// Snapshot is a decoded header.
+type Snapshot struct {
+	*volumepb.Header
+	ID  cas.Hash
+	Raw []byte
+}
+
+// ParseHeader decodes and validates a header.
+func ParseHeader(raw []byte) (*Snapshot, error) {
+	s := &Snapshot{Header: &volumepb.Header{}, ID: cas.Sum(raw), Raw: raw}
+	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(raw, s.Header); err != nil {
+		return nil, fmt.Errorf("invalid snapshot header: %w", err)
+	}
+	if len(s.Lineage) == 0 || len(s.Lineage) > LineageMax || len(s.Reason) > 64 || !Extents(s.Manifest).valid() {
+		return nil, errors.New("invalid snapshot header")
+	}
+	return s, nil
+}
+
+// Span returns the snapshot's writer and number.
+func (s *Snapshot) Span() *volumepb.Span { return s.Lineage[len(s.Lineage)-1] }
+
+// In reports whether the snapshot is part of a lineage.
+func (s *Snapshot) In(lineage []*volumepb.Span) bool {
+	return slices.ContainsFunc(lineage, func(span *volumepb.Span) bool {
+		return span.Writer == s.Span().Writer && span.Last >= s.Span().Last
+	})
+}
+
+// Summary describes the snapshot. It returns nil for nil.
+func (s *Snapshot) Summary() *volumepb.Summary {
+	if s == nil {
+		return nil
+	}
+	return &volumepb.Summary{Id: s.ID[:], Epoch: s.Epoch, Cell: s.Cell, Number: s.Span().Last, Time: s.Time,
+		Bytes: s.Bytes, Files: s.Files, Reason: s.Reason, Used: s.Used}
+}
+
+// Extents is the encoded content of a file: see volumepb.Entry.
+type Extents []byte
+
+type extent struct {
+	offset, length int64
+	hash           cas.Hash
+}
+
+func (e extent) hole() bool { return e.hash == cas.Hash{} }
+
+func (x Extents) add(length int64, h cas.Hash) Extents {
+	if length <= 0 {
+		return x
+	}
+	return append(binary.BigEndian.AppendUint64(x, uint64(length)), h[:]...)
+}
+
+func (x Extents) first(offset int64) extent {
+	return extent{offset, int64(binary.BigEndian.Uint64(x)), cas.Hash(x[8:])}
+}
+
+func (x Extents) all(yield func(extent) bool) {
+	for offset := int64(0); len(x) >= extentSize; x = x[extentSize:] {
+		e := x.first(offset)
+		if offset += e.length; !yield(e) {
+			return
+		}
+	}
+}
+
+// Chunks iterates over the hashes of the chunks.
+func (x Extents) Chunks() iter.Seq[cas.Hash] {
+	return func(yield func(cas.Hash) bool) { x.all(func(e extent) bool { return e.hole() || yield(e.hash) }) }
+}
+
+// size returns the length of the file, with and without its holes.
+func (x Extents) size() (total, data int64) {
+	for e := range x.all {
+		if total += e.length; !e.hole() {
+			data += e.length
+		}
+	}
+	return total, data
+}
+
+func (x Extents) valid() bool {
+	for e := range x.all {
+		if e.length <= 0 || e.length > fileSizeMax-e.offset || !e.hole() && e.length > cas.ChunkMax {
+			return false
+		}
+	}
+	return len(x)%extentSize == 0
+}
+
+func (e extent) load(store *cas.Store, buffer *cas.Buffer) ([]byte, error) {
+	data, err := store.Get(e.hash, buffer)
+	if err == nil && int64(len(data)) != e.length {
+		return nil, fmt.Errorf("chunk %.12s has %d bytes, but the manifest says %d", e.hash, len(data), e.length)
+	}
+	return data, err
+}
+
+// extentReader reads the content of a file from a store.
+type extentReader struct {
+	store   *cas.Store
+	extents Extents
+	buffer  cas.Buffer
+	data    []byte
+	zeros   int64
+}
+
+func (r *extentReader) Read(p []byte) (n int, err error) {
+	if len(r.data) == 0 && r.zeros == 0 {
+		if len(r.extents) == 0 {
+			return 0, io.EOF
+		}
+		if e := r.extents.first(0); e.hole() {
+			r.zeros = e.length
+		} else if r.data, err = e.load(r.store, &r.buffer); err != nil {
+			return 0, err
+		}
+		r.extents = r.extents[extentSize:]
+	}
+	if r.zeros > 0 {
+		n = int(min(r.zeros, int64(len(p))))
+		r.zeros -= int64(n)
+		clear(p[:n])
+		return n, nil
+	}
+	n = copy(p, r.data)
+	r.data = r.data[n:]
+	return n, nil
+}
+
+// Walk calls visit for each validated entry of the manifest and stops at the first error.
+func (s *Snapshot) Walk(store *cas.Store, visit func(*volumepb.Entry) error) error {
+	r := bufio.NewReader(&extentReader{store: store, extents: s.Manifest})
+	for range filesMax + 1 {
+		e := &volumepb.Entry{}
+		if err := (protodelim.UnmarshalOptions{MaxSize: entryMax}).UnmarshalFrom(r, e); err == io.EOF {
+			return nil
+		} else if err != nil {
+			return fmt.Errorf("read the file list: %w", err)
+		}
+		if err := checkEntry(e); err != nil {
+			return err
+		}
+		if err := visit(e); err != nil {
+			return err
+		}
+	}
+	return errTooManyFiles
+}
+
+var errTooManyFiles = fmt.Errorf("more than %d files", filesMax)
+
+func kind(e *volumepb.Entry) uint32 { return e.Mode & unix.S_IFMT }
+
+func supported(mode uint32) bool {
+	return slices.Contains([]uint32{unix.S_IFREG, unix.S_IFDIR, unix.S_IFLNK, unix.S_IFIFO}, mode&unix.S_IFMT)
+}
+
+func hardLink(e *volumepb.Entry) bool { return kind(e) == unix.S_IFREG && len(e.Link) > 0 }
+
+func checkEntry(e *volumepb.Entry) error {
+	switch {
+	case !validPath(string(e.Path)) || hardLink(e) && !validPath(string(e.Link)):
+		return fmt.Errorf("%.200q: the path is not inside a volume", e.Path)
+	case !slices.Contains(e.Path, '/') && kind(e) != unix.S_IFDIR: // runnerd mounts these
+		return fmt.Errorf("%.200q: the top level may only have one directory for each volume", e.Path)
+	case !supported(e.Mode):
+		return fmt.Errorf("%.200q: unsupported file type", e.Path)
+	case !Extents(e.Extents).valid():
+		return fmt.Errorf("%.200q: invalid extents", e.Path)
+	}
+	return nil
+}
+
+func validPath(path string) bool {
+	names := strings.SplitN(path, "/", depthMax+1)
+	return len(names) <= depthMax && workload.ValidName(names[0]) && !slices.ContainsFunc(names, func(n string) bool {
+		return n == "" || n == "." || n == ".." || len(n) > unix.NAME_MAX || strings.Contains(n, "\x00")
+	})
+}
+
+// allowedXattr excludes the namespaces that grant privileges, such as security.capability.
+func allowedXattr(name string) bool {
+	return strings.HasPrefix(name, "user.") || strings.HasPrefix(name, "system.posix_acl_")
+}

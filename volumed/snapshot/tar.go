@@ -1,0 +1,139 @@
+package snapshot
+
+import (
+	"archive/tar"
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/cas"
+	"colloid.net/volumed/disk"
+)
+
+const paxXattr = "SCHILY.xattr."
+
+// Export writes a snapshot as a tar archive with one top-level directory for each volume.
+func (s *Snapshot) Export(store *cas.Store, w io.Writer) error {
+	archive, r := tar.NewWriter(w), &extentReader{store: store}
+	err := s.Walk(store, func(e *volumepb.Entry) error {
+		h := &tar.Header{Name: string(e.Path), Linkname: string(e.Link), Mode: int64(e.Mode & 0o7777), Uid: int(e.Uid),
+			Gid: int(e.Gid), ModTime: time.Unix(0, e.Mtime), Format: tar.FormatPAX, PAXRecords: map[string]string{}}
+		for _, x := range e.Xattrs {
+			h.PAXRecords[paxXattr+string(x.Name)] = string(x.Value)
+		}
+		switch {
+		case kind(e) == unix.S_IFDIR:
+			h.Typeflag, h.Name = tar.TypeDir, h.Name+"/"
+		case kind(e) == unix.S_IFLNK:
+			h.Typeflag = tar.TypeSymlink
+		case kind(e) == unix.S_IFIFO:
+			h.Typeflag = tar.TypeFifo
+		case hardLink(e):
+			h.Typeflag = tar.TypeLink
+		default:
+			h.Typeflag, r.extents = tar.TypeReg, e.Extents
+			h.Size, _ = r.extents.size()
+		}
+		err := archive.WriteHeader(h)
+		if err == nil {
+			_, err = io.Copy(archive, r)
+		}
+		if err != nil {
+			return fmt.Errorf("%q: %w", e.Path, err)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return archive.Close()
+}
+
+var tarTypes = map[byte]uint32{
+	tar.TypeReg: unix.S_IFREG, tar.TypeGNUSparse: unix.S_IFREG, tar.TypeLink: unix.S_IFREG,
+	tar.TypeDir: unix.S_IFDIR, tar.TypeSymlink: unix.S_IFLNK, tar.TypeFifo: unix.S_IFIFO,
+}
+
+// tailReader records whether the reader reached the end of its input.
+type tailReader struct {
+	io.Reader
+	exhausted bool
+}
+
+func (r *tailReader) Read(p []byte) (int, error) {
+	n, err := r.Reader.Read(p)
+	r.exhausted = r.exhausted || n == 0 && err == io.EOF
+	return n, err
+}
+
+// Import extracts an archive in the layout of Export durably to the new directory root, leaving reserve bytes free.
+// The caller removes root after an error.
+func Import(r io.Reader, root string, reserve int64) error {
+	b, err := newBuilder(root)
+	if err != nil {
+		return err
+	}
+	defer b.close()
+	input := &tailReader{Reader: r}
+	archive, buffer := tar.NewReader(input), make([]byte, 64<<10)
+	for {
+		h, err := archive.Next()
+		switch {
+		case err == io.EOF && input.exhausted: // package tar accepts a missing end marker
+			return errors.New("the archive is truncated")
+		case err == io.EOF:
+			return errors.Join(b.finish(), disk.SyncFS(root)) // an archive need not list its directories
+		case err != nil:
+			return fmt.Errorf("read the archive: %w", err)
+		case path.Clean(h.Name) == "." || h.Typeflag == tar.TypeXGlobalHeader:
+			continue
+		}
+		e := entryOf(h)
+		if err := checkEntry(e); err != nil {
+			return err
+		}
+		err = b.add(e, func(parent *os.File, name string) (*os.File, error) {
+			file, err := createAt(parent, name)
+			for offset := int64(0); err == nil && offset < h.Size; offset += int64(len(buffer)) {
+				block := buffer[:min(int64(len(buffer)), h.Size-offset)]
+				_, err = io.ReadFull(archive, block)
+				if err == nil && bytes.Count(block, []byte{0}) < len(block) {
+					_, err = file.WriteAt(block, offset)
+					err = errors.Join(err, disk.CheckSpace(root, 0, reserve))
+				}
+			}
+			if err != nil {
+				return file, err
+			}
+			return file, file.Truncate(h.Size)
+		})
+		if err != nil {
+			return fmt.Errorf("%q: %w", h.Name, err)
+		}
+	}
+}
+
+func entryOf(h *tar.Header) *volumepb.Entry {
+	e := &volumepb.Entry{Path: []byte(path.Clean(h.Name)), Mode: tarTypes[h.Typeflag] | uint32(h.Mode&0o7777),
+		Uid: uint32(h.Uid), Gid: uint32(h.Gid), Mtime: h.ModTime.UnixNano()}
+	switch h.Typeflag {
+	case tar.TypeLink:
+		e.Link = []byte(path.Clean(h.Linkname))
+	case tar.TypeSymlink:
+		e.Link = []byte(h.Linkname)
+	}
+	for key, value := range h.PAXRecords {
+		if name, ok := strings.CutPrefix(key, paxXattr); ok {
+			e.Xattrs = append(e.Xattrs, &volumepb.Xattr{Name: []byte(name), Value: []byte(value)})
+		}
+	}
+	return e
+}

@@ -1,0 +1,280 @@
+package volumed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/audit"
+	"colloid.net/ipc/helper"
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/cas"
+	"colloid.net/volumed/disk"
+	"colloid.net/volumed/replica"
+	"colloid.net/volumed/snapshot"
+)
+
+const (
+	streamsMax       = 48
+	dialTimeout      = 5 * time.Second
+	peerTimeout      = 30 * time.Second // for the next bytes of a reply
+	clientTimeout    = 10 * time.Minute // between requests, while a follower syncs its disk
+	progressInterval = 200 * time.Millisecond
+)
+
+// idleFile fails a read or write that makes no progress.
+type idleFile struct {
+	file    *os.File
+	timeout time.Duration
+}
+
+func (f idleFile) Read(p []byte) (int, error) {
+	_ = f.file.SetReadDeadline(time.Now().Add(f.timeout)) // Read reports a closed file
+	return f.file.Read(p)
+}
+
+func (f idleFile) Write(p []byte) (int, error) {
+	_ = f.file.SetWriteDeadline(time.Now().Add(f.timeout)) // Write reports a closed file
+	return f.file.Write(p)
+}
+
+// connect gives meshd one end of a socket. Closing the other end refuses the stream.
+func (d *Daemon) connect(s *helper.Session, c *volumepb.Connect) error {
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		return nil // meshd's request times out
+	}
+	ours, theirs := os.NewFile(uintptr(pair[0]), "stream"), os.NewFile(uintptr(pair[1]), "stream")
+	defer theirs.Close()
+	switch dialer, source := d.dials[c.Dial], s.Source(); {
+	case dialer != nil:
+		delete(d.dials, c.Dial)
+		dialer <- ours
+	case c.Dial == 0 && d.streams.Load() < streamsMax:
+		d.streams.Add(1)
+		d.workers.Go(func() { d.serve(ours, source) })
+	default:
+		ours.Close()
+	}
+	return s.SendFD(c.Tag, theirs)
+}
+
+// withPeer runs work with a stream to another cell.
+func (g *group) withPeer(ctx context.Context, cell uint64, work func(replica.Peer) error) error {
+	d, dialed := g.daemon, make(chan *os.File, 1)
+	dial := &volumepb.Dial{Cell: cell}
+	d.process.Do(func() {
+		d.lastDial++
+		dial.Number, d.dials[d.lastDial] = d.lastDial, dialed
+		d.session.Send(&volumepb.Event{Body: &volumepb.Event_Dial{Dial: dial}})
+	})
+	defer d.process.Do(func() {
+		if delete(d.dials, dial.Number); len(dialed) > 0 {
+			(<-dialed).Close()
+		}
+	})
+	select {
+	case file := <-dialed:
+		defer file.Close()
+		defer context.AfterFunc(ctx, func() { file.Close() })()
+		err := work(replica.Peer{Conn: volumepb.NewConn(idleFile{file, peerTimeout}), Group: g.name, Cell: cell})
+		if !errors.Is(err, io.ErrUnexpectedEOF) && !errors.Is(err, unix.EPIPE) && !errors.Is(err, unix.ECONNRESET) {
+			return err
+		}
+	case <-time.After(dialTimeout):
+	case <-ctx.Done():
+	}
+	return fmt.Errorf("no connection to volumed on cell %016x", cell)
+}
+
+// serve answers the requests of a peer or an operator.
+func (d *Daemon) serve(file *os.File, source audit.Source) {
+	defer d.streams.Add(-1)
+	defer file.Close()
+	defer context.AfterFunc(d.ctx, func() { file.Close() })()
+	unpin := func() {}
+	defer func() { unpin() }()
+	conn := volumepb.NewConn(idleFile{file, clientTimeout})
+	for q := (&volumepb.Request{}); conn.Receive(q) == nil; {
+		var reply *volumepb.Reply
+		var err error
+		g, byOperator := d.group(q.Group), q.Operation >= volumepb.Operation_OPERATION_SNAPSHOT
+		if g != nil && byOperator {
+			d.process.Audit.Record(source, fmt.Sprintf("volume %s: %v", q.Group, q.Operation), "requested")
+			time.Sleep(d.process.Audit.Delay())
+		}
+		switch {
+		case g == nil:
+			err = fmt.Errorf("the cell has no copy of volume %.80q", q.Group)
+		case byOperator && q.Operation != volumepb.Operation_OPERATION_EXPORT:
+			reply, err = g.operate(conn, q)
+		default:
+			reply, err = g.replica.Serve(conn, q, func(release func()) { unpin(); unpin = release })
+		}
+		if reply == nil {
+			reply = &volumepb.Reply{}
+		}
+		if reply.Done, reply.Error = true, describe(err); conn.Send(reply) != nil || byOperator {
+			return
+		}
+	}
+}
+
+// operate carries out an operator's request, reports its progress, and cancels it if the operator disconnects.
+func (g *group) operate(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Reply, error) {
+	ctx, cancel := context.WithCancel(g.daemon.ctx)
+	defer cancel()
+	began, base := time.Now().UnixNano(), g.replica.Progress.Load()
+	done := make(chan error, 1)
+	go func() { done <- g.perform(ctx, conn, q) }()
+	for {
+		select {
+		case <-time.After(progressInterval):
+			total := g.replica.Head().Summary().GetBytes()
+			if conn.Send(&volumepb.Reply{Progress: g.replica.Progress.Load() - base, Total: total}) != nil {
+				cancel()
+			}
+		case err := <-done:
+			reply := g.replica.History()
+			reply.Notes = slices.DeleteFunc(reply.Notes, func(n *volumepb.Note) bool { return n.Time < began })
+			reply.Progress = g.replica.Progress.Load() - base
+			return reply, err
+		}
+	}
+}
+
+var errNotOwner = errors.New("the cell does not own the volume at the moment: check `colloid volumes` and try again")
+
+func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request) error {
+	id := cas.HashOf(q.Snapshot)
+	switch q.Operation {
+	case volumepb.Operation_OPERATION_SNAPSHOT:
+		return g.do(ctx, func(ctx context.Context, w *worker) error {
+			if !w.opened {
+				return errNotOwner
+			}
+			if q.Automatic {
+				return w.snapshot(ctx, w.freeze, "")
+			}
+			return w.snapshot(ctx, w.freeze, "manual")
+		})
+	case volumepb.Operation_OPERATION_RESTORE:
+		return g.do(ctx, func(ctx context.Context, w *worker) error { return w.restore(ctx, id, q.Cell) })
+	case volumepb.Operation_OPERATION_IMPORT:
+		return g.importArchive(ctx, conn)
+	case volumepb.Operation_OPERATION_SCRUB:
+		if err := g.replica.Verify(ctx); err != nil {
+			return err
+		}
+		return g.do(ctx, func(ctx context.Context, w *worker) error { w.repair(ctx); return w.damage })
+	case volumepb.Operation_OPERATION_DISCARD:
+		if err := g.daemon.mayDelete(); err != nil {
+			return err
+		}
+		return g.do(ctx, func(context.Context, *worker) error { return g.replica.Discard(id) })
+	}
+	return fmt.Errorf("unknown operation %d", q.Operation)
+}
+
+// do runs a job on the group's worker. A change of role cancels it.
+func (g *group) do(ctx context.Context, job func(context.Context, *worker) error) error {
+	done := make(chan error, 1)
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case g.jobs <- func(role context.Context, w *worker) {
+		both, cancel := context.WithCancel(role)
+		defer cancel()
+		defer context.AfterFunc(ctx, cancel)()
+		err := job(both, w)
+		if w.publish(); err != nil && role.Err() != nil {
+			err = errNotOwner
+		}
+		done <- err
+	}:
+		return <-done
+	}
+}
+
+func (w *worker) restore(ctx context.Context, id cas.Hash, holder uint64) error {
+	if w.want.Role != volumepb.Role_ROLE_OWN {
+		return errNotOwner
+	}
+	s, release, err := w.replica.Pin(id)
+	if err == nil {
+		defer release()
+	} else if holder != 0 && holder != w.want.Owner {
+		err = w.withPeer(ctx, holder, func(peer replica.Peer) (err error) { s, err = w.replica.Fetch(peer, id); return err })
+	}
+	if err == nil {
+		err = w.withRepair(ctx, func() error { return w.replica.Stage(ctx, s) })
+	}
+	if err != nil {
+		return err
+	}
+	tree := w.replica.TakeStaged()
+	defer disk.RemoveAll(tree)
+	if err := w.replace(ctx, tree, "restore"); err != nil {
+		return err
+	}
+	w.replica.Note("restored snapshot %.12s", id)
+	return nil
+}
+
+// replace asks meshd to stop the instances, and then swaps tree in.
+func (w *worker) replace(ctx context.Context, tree, operation string) error {
+	if w.want.Role != volumepb.Role_ROLE_OWN {
+		return errNotOwner
+	}
+	w.update(func(s *volumepb.Status) { s.Replacing = true })
+	defer w.update(func(s *volumepb.Status) { s.Replacing = false })
+	defer w.publish()
+	if err := w.users.await(ctx, func() bool { return len(w.users.list) == 0 }); err != nil {
+		return err
+	}
+	w.repaired = time.Time{}
+	return w.replica.Replace(ctx, tree, operation)
+}
+
+func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn) error {
+	tree := g.replica.Temporary()
+	defer disk.RemoveAll(tree)
+	archive, feed := io.Pipe()
+	defer archive.Close()
+	go func() {
+		_, err := conn.Wait(func(piece *volumepb.Reply) error { _, err := feed.Write(piece.Data); return err })
+		feed.CloseWithError(err)
+	}()
+	if err := snapshot.Import(archive, tree, g.daemon.policy.Load().Reserve); err != nil {
+		return err
+	}
+	if _, err := io.Copy(io.Discard, archive); err != nil { // the sender confirms that it read all of its input
+		return err
+	}
+	return g.do(ctx, func(ctx context.Context, w *worker) error {
+		entries, err := os.ReadDir(tree)
+		if err != nil {
+			return err
+		}
+		// A volume that the archive lacks would start empty.
+		wanted := slices.Sorted(maps.Keys(w.want.Limits))
+		for _, name := range wanted {
+			if !slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() == name }) {
+				return fmt.Errorf("the archive needs a top-level directory for each volume: %s", strings.Join(wanted, ", "))
+			}
+		}
+		if err := w.replace(ctx, tree, "import"); err != nil {
+			return err
+		}
+		w.replica.Note("imported an archive")
+		return nil
+	})
+}

@@ -1,0 +1,338 @@
+package volumed
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/cas"
+	"colloid.net/volumed/disk"
+	"colloid.net/volumed/replica"
+	"colloid.net/volumed/snapshot"
+	"colloid.net/workload"
+)
+
+const (
+	retryMin       = 250 * time.Millisecond
+	retryMax       = 15 * time.Second
+	repairInterval = 30 * time.Second
+	scrubInterval  = 7 * 24 * time.Hour
+	// reportAfter is the number of consecutive failures that status reports. Single ones are normal around a failover.
+	reportAfter = 3
+)
+
+// worker is the goroutine that changes a group's storage.
+type worker struct {
+	*group
+	want *volumepb.Desired
+	progress
+
+	used      bool
+	ramp      time.Duration // interval of the first snapshots of a new volume; 0 afterwards
+	pruned    cas.Hash      // the head at the last garbage collection
+	faults    int64         // Store.Faults at the last repair
+	repaired  time.Time
+	scrubbed  time.Time
+	damage    error
+	oversized error
+}
+
+// progress is the part of a worker's state that starts again with each role.
+type progress struct {
+	ctx             context.Context
+	opened          bool
+	sealed, retired bool
+	served          uint64
+	taken           time.Time // end of the last snapshot
+	failure         error
+	failures        int
+	retry           time.Time
+}
+
+func (w *worker) run() {
+	for w.begin() {
+		if !time.Now().Before(w.retry) {
+			w.record(w.step())
+		}
+		if !w.begin() {
+			return
+		}
+		w.publish()
+		w.maintain()
+		w.publish()
+		delay := time.Second
+		if w.failure != nil {
+			delay = time.Until(w.retry)
+		}
+		select {
+		case <-w.wake:
+		case <-w.ctx.Done():
+		case <-time.After(delay):
+		case job := <-w.jobs:
+			w.begin()
+			job(w.ctx, w)
+			w.retry = time.Time{}
+		}
+	}
+}
+
+// begin reads the desired state and reports whether the worker should go on.
+func (w *worker) begin() bool {
+	w.mutex.Lock()
+	defer w.mutex.Unlock()
+	if w.want = w.group.want; w.ctx != w.role {
+		w.progress = progress{ctx: w.role, taken: time.Now()}
+	}
+	w.replica.Store.Reserve = w.daemon.policy.Load().Reserve
+	return w.daemon.ctx.Err() == nil && !w.status.Absent
+}
+
+func (w *worker) record(err error) {
+	if err == nil || w.ctx.Err() != nil {
+		w.failure, w.failures = nil, 0
+		return
+	}
+	if describe(err) != describe(w.failure) {
+		slog.Warn("volume operation failed", "volume", w.name, "error", err)
+	}
+	delay := min(retryMin<<min(w.failures, 10), retryMax)
+	if errors.Is(err, snapshot.ErrSlow) { // every attempt pauses the workload
+		delay, w.failures = max(interval(w.want), retryMax), reportAfter
+	}
+	w.failure, w.failures, w.retry = err, w.failures+1, time.Now().Add(delay)
+}
+
+func (w *worker) publish() {
+	head, branches := w.replica.Head(), uint32(0)
+	for _, s := range w.replica.History().Snapshots {
+		if s.Branch {
+			branches++
+		}
+	}
+	problem := cmp.Or(w.damage, w.oversized)
+	damage, _ := errors.AsType[*replica.DamageError](w.damage)
+	damaged := damage != nil && damage.Head
+	if w.failures >= reportAfter && !damaged {
+		problem = w.failure
+	}
+	w.used = w.used || head.Summary().GetUsed()
+	w.users.update(func() { w.users.order.Token = w.replica.Token() })
+	w.update(func(s *volumepb.Status) {
+		s.Head, s.Branches, s.Used, s.Damaged, s.Problem = head.Summary(), branches, w.used, damaged, describe(problem)
+		s.Staged = head != nil && w.replica.Staged() == head.ID
+		if w.ctx != w.role {
+			return
+		}
+		if s.Served = w.served; w.opened && s.Open == 0 {
+			s.Open, w.captured = w.want.Epoch, time.Now()
+		}
+	})
+}
+
+func (w *worker) step() error {
+	switch w.want.Role {
+	case volumepb.Role_ROLE_HOLD:
+		return nil
+	case volumepb.Role_ROLE_OWN:
+		return w.own()
+	}
+	if !w.users.unused() {
+		return nil
+	}
+	w.oversized = nil
+	if w.want.Role == volumepb.Role_ROLE_DELETE {
+		if err := w.daemon.mayDelete(); err != nil {
+			return err
+		}
+		return w.remove()
+	}
+	if !w.sealed && w.replica.HasLive() {
+		// The reserve exists so that this snapshot can get the data off a nearly full disk.
+		if err := w.usingReserve(func() error { return w.snapshot(w.ctx, nil, "") }); err != nil {
+			return err
+		}
+	}
+	w.sealed, w.served = true, w.want.Request
+	switch w.want.Role {
+	case volumepb.Role_ROLE_FOLLOW:
+		return w.follow()
+	case volumepb.Role_ROLE_RETIRE:
+		return w.retire()
+	}
+	return nil
+}
+
+func (w *worker) usingReserve(work func() error) error {
+	defer func(reserve int64) { w.replica.Store.Reserve = reserve }(w.replica.Store.Reserve)
+	w.replica.Store.Reserve = 0
+	return work()
+}
+
+func (w *worker) own() error {
+	if !w.opened {
+		err := w.usingReserve(func() error {
+			return w.withRepair(w.ctx, func() error {
+				return w.replica.Own(w.ctx, w.want.Epoch, w.want.Owner, w.want.Create)
+			})
+		})
+		if err != nil {
+			return fmt.Errorf("restore: %w", err)
+		}
+		w.opened, w.taken = true, time.Now()
+		w.replica.Unstage()
+	}
+	if err := w.replica.Claim(); err != nil {
+		return err
+	}
+	// A new volume gets its first snapshots in quick succession, because it cannot fail over without one.
+	if !w.used && !w.replica.Head().Used && snapshot.HasData(filepath.Join(w.directory, "live")) {
+		w.used, w.ramp = true, time.Second/2
+	}
+	w.publish()
+	due := time.Since(w.taken) >= min(cmp.Or(w.ramp, time.Hour), interval(w.want))
+	requested := w.served != w.want.Request && w.want.Request != 0
+	if exited := w.exited.Swap(false); !due && !exited && !requested && w.failure == nil {
+		return nil
+	}
+	w.served = w.want.Request // also after a failure: the final snapshot of a move needs no freeze
+	return w.snapshot(w.ctx, w.freeze, "")
+}
+
+func (w *worker) freeze(ctx context.Context) (context.Context, func() error, error) {
+	limit := min(cmp.Or(w.want.FreezeMilliseconds, workload.VolumeFreezeDefault), workload.VolumeFreezeMax)
+	return w.users.freeze(ctx, time.Duration(limit)*time.Millisecond)
+}
+
+func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, reason string) error {
+	capture, err := w.replica.Snapshot(ctx, freeze, reason)
+	if err != nil {
+		if errors.Is(err, disk.ErrFull) || errors.Is(err, unix.ENOSPC) {
+			err = disk.ErrFull
+		}
+		w.pruned = cas.Hash{} // gives the space of the unfinished snapshot back
+		return fmt.Errorf("snapshot: %w", err)
+	}
+	if w.taken, w.ramp = time.Now(), 2*w.ramp; w.ramp >= interval(w.want) {
+		w.ramp = 0
+	}
+	head := w.replica.Head()
+	w.used = head.Used
+	w.update(func(s *volumepb.Status) {
+		s.Head, s.Captured, w.captured = head.Summary(), capture.Time.UnixNano(), capture.Time
+	})
+	if w.oversized = nil; w.damage != nil {
+		w.repaired = time.Time{}
+	}
+	for _, name := range slices.Sorted(maps.Keys(w.want.Limits)) {
+		if limit := w.want.Limits[name]; freeze != nil && limit > 0 && capture.Sizes[name] > limit {
+			w.oversized = fmt.Errorf("%s is larger than its size= of %d MiB", name, limit>>20)
+		}
+	}
+	return nil
+}
+
+func (w *worker) follow() error {
+	target := cas.HashOf(w.want.Target)
+	if head := w.replica.Head(); target != (cas.Hash{}) && (head == nil || head.ID != target) {
+		err := w.withPeer(w.ctx, w.want.Owner, func(peer replica.Peer) error {
+			return w.replica.Follow(w.ctx, peer, target)
+		})
+		if err != nil {
+			return fmt.Errorf("replicate: %w", err)
+		}
+		if w.damage != nil {
+			w.repaired = time.Time{}
+		}
+	}
+	if !w.want.Stage || w.replica.Head() == nil {
+		w.replica.Unstage()
+		return nil
+	}
+	w.publish()
+	return w.withRepair(w.ctx, func() error { return w.replica.Stage(w.ctx, w.replica.Head()) })
+}
+
+func (w *worker) retire() error {
+	if w.daemon.mayDelete() != nil {
+		return nil
+	}
+	if !w.retired {
+		err := w.withPeer(w.ctx, w.want.Owner, func(peer replica.Peer) error {
+			return w.replica.Retire(w.ctx, peer, cas.HashOf(w.want.Target))
+		})
+		if err != nil {
+			return fmt.Errorf("retire: %w", err)
+		}
+		w.replica.Unstage()
+		w.retired = !slices.ContainsFunc(w.replica.History().Snapshots, func(s *volumepb.Summary) bool { return !s.Branch })
+	}
+	if w.replica.Head() == nil && w.ctx.Err() == nil {
+		return w.remove()
+	}
+	return nil
+}
+
+// withRepair runs work, and once more after a repair if it met a corrupt chunk.
+func (w *worker) withRepair(ctx context.Context, work func() error) error {
+	if err := work(); !errors.Is(err, cas.ErrMissing) {
+		return err
+	}
+	if err := w.replica.Verify(ctx); err != nil {
+		return err
+	}
+	w.repair(ctx)
+	return work()
+}
+
+func (w *worker) repair(ctx context.Context) {
+	w.damage = w.replica.Repair(func(yield func(replica.Peer) bool) {
+		more := true
+		for _, cell := range w.want.Peers {
+			if more { // an unreachable peer is skipped
+				_ = w.withPeer(ctx, cell, func(peer replica.Peer) error { more = yield(peer); return nil })
+			}
+		}
+	})
+	w.faults, w.repaired = w.replica.Store.Faults.Load(), time.Now()
+}
+
+// maintain collects garbage, repairs and scrubs. It stays out of the way of a move or a takeover.
+func (w *worker) maintain() {
+	head := w.replica.Head()
+	if head == nil || !w.opened && (w.want.Role != volumepb.Role_ROLE_FOLLOW || w.want.Stage) {
+		return
+	}
+	// A follower that failed keeps the chunks it has received. Without a workload, the retention is unknown.
+	if w.pruned != head.ID && (w.opened || w.failure == nil) {
+		w.pruned = head.ID
+		if err := w.replica.Prune(int(cmp.Or(w.want.Keep, 255)), cas.HashOf(w.want.Committed)); err != nil {
+			slog.Warn("cannot prune snapshots", "volume", w.name, "error", err)
+		}
+	}
+	if w.repaired.IsZero() || w.faults != w.replica.Store.Faults.Load() ||
+		w.damage != nil && time.Since(w.repaired) > repairInterval {
+		w.repair(w.ctx)
+	}
+	if time.Since(w.scrubbed) < scrubInterval {
+		return
+	}
+	stamp := filepath.Join(w.directory, "scrubbed")
+	if info, err := os.Stat(stamp); err == nil && time.Since(info.ModTime()) < scrubInterval {
+		w.scrubbed = info.ModTime()
+		return
+	} else if err == nil {
+		w.daemon.workers.Go(func() { _ = w.replica.Verify(w.daemon.ctx) }) // a fault triggers a repair
+	}
+	w.scrubbed = time.Now()
+	_ = os.WriteFile(stamp, []byte("\n"), 0o600) // at worst the next scrub comes early
+}
