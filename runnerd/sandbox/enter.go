@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// masked are the parts of /proc, and of a /sys that an external runtime makes, that tell about the host or reach into
-// it, readOnly those that configure it; both as the OCI runtime specification lists them, and those added since.
+// masked lists the paths in /proc and /sys that expose the host, and readOnly those that configure it. They extend the
+// usual OCI lists.
 var (
 	masked = []string{
 		"/proc/acpi", "/proc/asound", "/proc/kcore", "/proc/keys", "/proc/latency_stats", "/proc/sched_debug",
@@ -18,12 +18,12 @@ var (
 	readOnly = []string{"/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"}
 )
 
-// entry is the work of Enter.
+// entry holds the state of Enter.
 type entry struct {
 	view
 	config *Config
 	nodes  []*os.File // the devices, inherited
-	mounts []*os.File // what the configuration lists, in order
+	mounts []*os.File // in the order of Config.Mounts
 	null   *os.File
 }
 
@@ -32,9 +32,6 @@ type entry struct {
 func Enter(c *Config) error {
 	e := &entry{config: c}
 	e.inherit()
-	if err := e.separate(); err != nil {
-		return err
-	}
 	return run(e.takeRoot, e.mountProc, e.mountSys, e.mountDev, e.mask, e.fill)
 }
 
@@ -47,15 +44,15 @@ func run(steps ...func() error) error {
 	return nil
 }
 
-// separate leaves what this process shares with the host although its namespaces are new.
-func (e *entry) separate() error {
+// Separate leaves what this process shares with the host although its namespaces are new.
+func Separate() error {
 	// A new nameless keyring instead of the one that runnerd was started with.
 	_, _, errno := unix.RawSyscall(unix.SYS_KEYCTL, unix.KEYCTL_JOIN_SESSION_KEYRING, 0, 0)
 	if errno != 0 && errno != unix.ENOSYS {
 		return fmt.Errorf("leave the session keyring: %w", errno)
 	}
 	if err := unix.Unshare(unix.CLONE_NEWCGROUP); err != nil {
-		return fmt.Errorf("make a control group namespace: %w", err)
+		return fmt.Errorf("create cgroup namespace: %w", err)
 	}
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("make mounts private: %w", err)
@@ -63,7 +60,7 @@ func (e *entry) separate() error {
 	return nil
 }
 
-// fill completes a root that has what every sandbox has.
+// fill adds the instance-specific parts to the root.
 func (e *entry) fill() error {
 	if err := run(e.mountExtra, e.writeFiles, e.workingDirectory, e.finishRoot); err != nil {
 		return err
@@ -109,7 +106,7 @@ func (e *entry) takeRoot() error {
 	return e.coverRoot()
 }
 
-// coverRoot mounts the new root where paths begin.
+// coverRoot mounts the new root over /.
 func (e *entry) coverRoot() error {
 	place, err := os.OpenFile("/", unix.O_PATH|unix.O_DIRECTORY, 0)
 	if err != nil {
@@ -135,7 +132,7 @@ func (e *entry) mountProc() error {
 	return e.attachDirectory(proc, "/proc")
 }
 
-// writeAt is for settings that make life easier: without them the sandbox is as safe.
+// writeAt writes an optional setting that does not affect security. It ignores errors.
 func writeAt(directory *os.File, name, value string) {
 	fd, err := unix.Openat(int(directory.Fd()), name, unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -145,11 +142,10 @@ func writeAt(directory *os.File, name, value string) {
 	unix.Close(fd)
 }
 
-// mountSys gives a read-only /sys with nothing in it but the control group of the instance, where runtimes look for their
-// limits. A sysfs belongs to a network namespace, and the kernel shows it only to who owns that: in most sandboxes runnerd
-// has made it. So that all are alike, none has one.
+// mountSys creates a read-only /sys with the instance's cgroup and the host's topology. A real sysfs can be mounted
+// only by the owner of the network namespace, which is usually runnerd.
 func (e *entry) mountSys() error {
-	sys, err := newMount("tmpfs", attributesData, "mode=0755", "size=4k", "nr_inodes=4")
+	sys, err := newMount("tmpfs", attributesData, "mode=0755", "size=4k", "nr_inodes=16")
 	if err != nil {
 		return err
 	}
@@ -169,8 +165,13 @@ func (e *entry) mountSys() error {
 			return err
 		}
 	}
+	if err := e.mountTopology(); err != nil {
+		return err
+	}
 	return setAttributes(sys, unix.MOUNT_ATTR_RDONLY)
 }
+
+const groupTTY = 5
 
 func (e *entry) mountDev() error {
 	dev, err := newMount("tmpfs", unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NOEXEC, "mode=0755", "size=64k",
@@ -201,8 +202,8 @@ func (e *entry) mountDev() error {
 		options    []string
 	}{
 		{"devpts", "/dev/pts", unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NOEXEC, []string{"ptmxmode=0666", "mode=0620",
-			"max=64"}},
-		{"tmpfs", "/dev/shm", attributesData, []string{"mode=1777", "size=64m", "nr_inodes=4096"}},
+			"max=1024", fmt.Sprint("gid=", min(groupTTY, e.config.Count-1))}},
+		{"tmpfs", "/dev/shm", attributesData, []string{"mode=1777", e.config.shmSize()}},
 		{"mqueue", "/dev/mqueue", attributesData, nil},
 	} {
 		mount, err := newMount(m.kind, m.attributes, m.options...)
@@ -215,19 +216,18 @@ func (e *entry) mountDev() error {
 			return err
 		}
 	}
+	if e.config.Rootfs != "" {
+		return nil // syslog daemons create /dev/log
+	}
 	return setAttributes(dev, unix.MOUNT_ATTR_RDONLY)
 }
 
-// mountExtra mounts what the configuration lists, in its order.
+// mountExtra attaches the configured mounts in order.
 func (e *entry) mountExtra() error {
 	inherited := e.mounts
 	for _, m := range e.config.Mounts {
 		if m.Tmpfs {
-			size := m.SizeMiB
-			if size == 0 {
-				size = 64
-			}
-			mount, err := newMount("tmpfs", attributesBasic, "mode=1777", "size="+strconv.Itoa(int(size))+"m")
+			mount, err := newMount("tmpfs", attributesBasic, m.tmpfsOptions()...)
 			if err != nil {
 				return err
 			}
@@ -242,7 +242,7 @@ func (e *entry) mountExtra() error {
 		inherited = inherited[1:]
 		var stat unix.Stat_t
 		if err := unix.Fstat(int(mount.Fd()), &stat); err != nil {
-			return fmt.Errorf("look at %s: %w", m.Source, err)
+			return fmt.Errorf("stat %s: %w", m.Source, err)
 		}
 		put := e.attachFile
 		if stat.Mode&unix.S_IFMT == unix.S_IFDIR {
@@ -265,28 +265,31 @@ func (e *entry) writeFiles() error {
 		return err
 	}
 	defer store.Close()
-	// Kernels before 6.15 copy no part of a mount that is attached nowhere.
+	// Before Linux 6.15, part of a detached mount cannot be cloned.
 	if err := e.attachDirectory(store, "/dev/shm"); err != nil {
 		return err
 	}
-	uid, gid := e.owner()
 	for n, f := range e.config.Files {
-		if err := e.writeFile(store, strconv.Itoa(n), f, uid, gid); err != nil {
+		if err := e.writeFile(store, strconv.Itoa(n), f); err != nil {
 			return fmt.Errorf("write %s: %w", f.Path, err)
 		}
 	}
 	return detach(store)
 }
 
-func (e *entry) writeFile(store *os.File, name string, f File, uid, gid int) error {
+func (e *entry) writeFile(store *os.File, name string, f File) error {
+	owner, err := f.owner(*e.config, openIn(int(e.root.Fd())))
+	if err != nil {
+		return err
+	}
 	fd, err := unix.Openat(int(store.Fd()), name, unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY|unix.O_CLOEXEC, 0o600)
 	if err != nil {
 		return err
 	}
 	file := os.NewFile(uintptr(fd), name)
 	_, err = file.Write(f.Content)
-	if err == nil && f.Owned {
-		err = file.Chown(uid, gid)
+	if err == nil {
+		err = file.Chown(int(owner.UID), int(owner.GID))
 	}
 	if err == nil {
 		err = unix.Fchmod(fd, f.Mode&0o777)
@@ -297,7 +300,7 @@ func (e *entry) writeFile(store *os.File, name string, f File, uid, gid int) err
 	if err != nil {
 		return err
 	}
-	attributes := uint64(attributesData)
+	attributes := uint64(attributesBasic)
 	if f.ReadOnly {
 		attributes |= unix.MOUNT_ATTR_RDONLY
 	}
@@ -309,17 +312,7 @@ func (e *entry) writeFile(store *os.File, name string, f File, uid, gid int) err
 	return e.attachFile(mount, f.Path)
 }
 
-// owner is the user of the program as the image's files name it, root if they do not: starting then
-// fails with the reason.
-func (e *entry) owner() (uid, gid int) {
-	identity, err := resolveUser(e.config, openIn(int(e.root.Fd())))
-	if err != nil {
-		return 0, 0
-	}
-	return int(identity.UID), int(identity.GID)
-}
-
-// workingDirectory makes the directory that an image names and does not have, as engines do.
+// workingDirectory creates the working directory if the image lacks it, as Docker does.
 func (e *entry) workingDirectory() error {
 	if e.config.WorkingDirectory == "" {
 		return nil
@@ -385,7 +378,7 @@ func (e *entry) copyNull() (*os.File, error) {
 	return copyMount(int(e.null.Fd()), "", unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NOEXEC)
 }
 
-// finishRoot makes the new root as writable as it should be, and the only one.
+// finishRoot applies the read-only setting and pivots to the new root.
 func (e *entry) finishRoot() error {
 	if e.config.ReadOnlyRoot || e.config.Rootfs == "" {
 		if err := setAttributes(e.root, unix.MOUNT_ATTR_RDONLY); err != nil {
@@ -401,7 +394,7 @@ func (e *entry) finishRoot() error {
 	return nil
 }
 
-// leaveOldRoot makes the new root the only one.
+// leaveOldRoot pivots to the new root and unmounts the old one.
 func (e *entry) leaveOldRoot() error {
 	if err := unix.Fchdir(int(e.root.Fd())); err != nil {
 		return fmt.Errorf("enter the new root: %w", err)
@@ -435,6 +428,25 @@ func (e *entry) network() error {
 	request.SetUint16(unix.IFF_UP)
 	if err := unix.IoctlIfreq(fd, unix.SIOCSIFFLAGS, request); err != nil {
 		return fmt.Errorf("bring lo up: %w", err)
+	}
+	return nil
+}
+
+// mountTopology exposes the parts of /sys from which allocators and runtimes read the CPU and memory layout.
+func (e *entry) mountTopology() error {
+	if e.config.Rootfs == "" {
+		return nil
+	}
+	for _, at := range []string{"/sys/devices/system/cpu", "/sys/devices/system/node", "/sys/kernel/mm"} {
+		mount, err := copyMount(unix.AT_FDCWD, at, attributesData|unix.MOUNT_ATTR_RDONLY)
+		if err != nil {
+			continue // not provided by this host
+		}
+		err = e.attachDirectory(mount, at)
+		mount.Close()
+		if err != nil {
+			return err
+		}
 	}
 	return nil
 }

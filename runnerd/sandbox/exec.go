@@ -1,6 +1,7 @@
 package sandbox
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -17,21 +18,21 @@ import (
 	"colloid.net/runnerd/record"
 )
 
-// ExecsMax bounds the processes that Exec started and that have not ended.
+// ExecsMax is the maximum number of concurrent Exec processes.
 const ExecsMax = 32
 
 const (
 	requestMax = 64 << 10 // must fit the socket's buffer in one piece
-	// requestPatience is how long the init waits for the request on a new connection.
-	requestPatience = 5 * time.Second
+	// requestPatience is how long the monitor waits for the request on a new connection.
+	requestTimeout = 5 * time.Second
 )
 
-// Exec is a further process inside a running instance.
+// Exec describes an additional process to run in an instance.
 type Exec struct {
 	Arguments   []string
-	Environment []string
-	User        string // as Config.User, "" = as the instance's program
-	Directory   string // "" = as the instance's program
+	Environment []string // added to the environment of the instance's program
+	User        string   // as Config.User, "" = as the instance's program
+	Directory   string   // "" = as the instance's program
 	// Terminal makes the first standard file the controlling terminal.
 	Terminal bool
 }
@@ -49,7 +50,7 @@ func (x *Exec) record() record.Record {
 // Process is a process that Exec started.
 type Process struct{ conn *net.UnixConn }
 
-// Start asks the init of the instance in directory to start a process with three standard files. The
+// Start asks the monitor of the instance in directory to start a process with three standard files. The
 // process is killed with its session when the Process is closed.
 func (x *Exec) Start(directory string, standard [3]*os.File) (*Process, error) {
 	conn, err := dial(directory)
@@ -57,7 +58,7 @@ func (x *Exec) Start(directory string, standard [3]*os.File) (*Process, error) {
 		return nil, err
 	}
 	rights := unix.UnixRights(int(standard[0].Fd()), int(standard[1].Fd()), int(standard[2].Fd()))
-	_ = conn.SetDeadline(time.Now().Add(requestPatience))
+	_ = conn.SetDeadline(time.Now().Add(requestTimeout))
 	if _, _, err = conn.WriteMsgUnix(x.record().Encode(), rights, nil); err == nil {
 		err = readAnswer(conn)
 	}
@@ -73,7 +74,7 @@ func readAnswer(conn *net.UnixConn) error {
 	answer := make([]byte, 1024)
 	n, err := conn.Read(answer)
 	if err != nil {
-		return fmt.Errorf("the init of the instance does not answer: %w", err)
+		return fmt.Errorf("the monitor of the instance does not answer: %w", err)
 	}
 	if text := string(answer[:n]); text != "ok" {
 		return errors.New(strings.TrimPrefix(text, "error "))
@@ -81,7 +82,7 @@ func readAnswer(conn *net.UnixConn) error {
 	return nil
 }
 
-// dial connects by way of a descriptor: the path may be longer than an address of a Unix socket.
+// dial connects through a directory descriptor, because the path may exceed the socket address limit.
 func dial(directory string) (*net.UnixConn, error) {
 	parent, err := unix.Open(directory, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -96,7 +97,7 @@ func dial(directory string) (*net.UnixConn, error) {
 	defer file.Close()
 	name := filepath.Join("/proc/self/fd", strconv.Itoa(parent), FileControl)
 	if err := unix.Connect(fd, &unix.SockaddrUnix{Name: name}); err != nil {
-		return nil, fmt.Errorf("the instance has no init to ask: %w", err)
+		return nil, fmt.Errorf("the instance has no monitor to ask: %w", err)
 	}
 	conn, err := net.FileConn(file)
 	if err != nil {
@@ -105,13 +106,12 @@ func dial(directory string) (*net.UnixConn, error) {
 	unixConn, ok := conn.(*net.UnixConn)
 	if !ok {
 		conn.Close()
-		return nil, errors.New("the control socket is no unix socket")
+		return nil, errors.New("the control socket is not a unix socket")
 	}
 	return unixConn, nil
 }
 
-// Wait waits for the end and gives the exit code, 128+n for signal n; after the timeout (0 = none) the
-// process is killed.
+// Wait returns the exit code, or 128+n for signal n. It kills the process after timeout, unless that is 0.
 func (p *Process) Wait(timeout time.Duration) (int, error) {
 	if timeout > 0 {
 		_ = p.conn.SetReadDeadline(time.Now().Add(timeout))
@@ -132,7 +132,7 @@ func parseExit(word string) (int, error) {
 	number, found := strings.CutPrefix(word, "exit ")
 	code, err := strconv.ParseUint(number, 10, 8)
 	if !found || err != nil {
-		return -1, fmt.Errorf("the init of the instance answers %.50q", word)
+		return -1, fmt.Errorf("the monitor of the instance answers %.50q", word)
 	}
 	return int(code), nil
 }
@@ -153,10 +153,10 @@ func (p *Process) Signal(number syscall.Signal) error {
 	return err
 }
 
-// Close ends the process if it still runs.
+// Close kills the process if it is still running.
 func (p *Process) Close() error { return p.conn.Close() }
 
-// request is an Exec as the init received it.
+// request is an Exec as the monitor received it.
 type request struct {
 	exec     Exec
 	conn     *net.UnixConn
@@ -178,9 +178,8 @@ func (r *request) refuse(err error) {
 	r.conn.Close()
 }
 
-// accept takes connections until the socket fails. Whoever can connect is root outside: the socket is in a
-// directory that the instance does not see.
-func (p *process1) accept(requests chan<- *request) {
+// accept serves the control socket. Only root on the host can connect, because the socket is outside the sandbox.
+func (p *monitor) accept(requests chan<- *request) {
 	file := os.NewFile(descriptorControl, FileControl)
 	listener, err := net.FileListener(file)
 	file.Close()
@@ -209,7 +208,7 @@ func (p *process1) accept(requests chan<- *request) {
 }
 
 func receive(conn *net.UnixConn) (*request, error) {
-	_ = conn.SetDeadline(time.Now().Add(requestPatience))
+	_ = conn.SetDeadline(time.Now().Add(requestTimeout))
 	buffer, control := make([]byte, requestMax), make([]byte, unix.CmsgSpace(4*4))
 	n, controlLength, flags, _, err := conn.ReadMsgUnix(buffer, control)
 	if err != nil {
@@ -232,8 +231,8 @@ func receive(conn *net.UnixConn) (*request, error) {
 	}, nil
 }
 
-// exec starts the process of a request. It runs on the init's confined thread.
-func (p *process1) exec(r *request) {
+// exec starts the process of a request. It runs on the monitor's confined thread.
+func (p *monitor) exec(r *request) {
 	p.mutex.Lock()
 	running := p.execs
 	p.mutex.Unlock()
@@ -242,21 +241,17 @@ func (p *process1) exec(r *request) {
 		return
 	}
 	config := *p.config
-	id := p.identity
-	if r.exec.User != "" {
-		config.User = r.exec.User
-		var err error
-		if id, err = resolveUser(&config, func(name string) (*os.File, error) {
-			return os.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
-		}); err != nil {
-			r.refuse(err)
-			return
-		}
+	config.User = cmp.Or(r.exec.User, config.User)
+	id, err := resolveUser(&config, openInside)
+	if err != nil {
+		r.refuse(err)
+		return
 	}
 	if r.exec.Directory != "" {
 		config.WorkingDirectory = r.exec.Directory
 	}
-	program := Program{Arguments: r.exec.Arguments, Environment: withHome(r.exec.Environment, id.Home)}
+	environment := withHome(MergeVariables(p.environment, r.exec.Environment), id.Home)
+	program := Program{Arguments: r.exec.Arguments, Environment: environment}
 	path, err := program.find(config.WorkingDirectory)
 	if err != nil {
 		r.refuse(err)
@@ -280,29 +275,25 @@ func (p *process1) exec(r *request) {
 	go p.converse(r.conn, pid)
 }
 
-// attend reports the end of a process to whoever asked for it.
-func (p *process1) attend(conn *net.UnixConn, pid int, ended chan syscall.WaitStatus) {
+// attend reports a process's exit to the client.
+func (p *monitor) attend(conn *net.UnixConn, pid int, ended chan syscall.WaitStatus) {
 	status := <-ended
-	_ = syscall.Kill(-pid, syscall.SIGKILL) // what is left of its session
+	_ = syscall.Kill(-pid, syscall.SIGKILL) // kill any remaining children
 	p.mutex.Lock()
 	p.execs--
 	p.mutex.Unlock()
-	code := status.ExitStatus()
-	if status.Signaled() {
-		code = 128 + int(status.Signal())
-	}
-	_, _ = fmt.Fprintf(conn, "exit %d", code)
+	_, _ = fmt.Fprintf(conn, "exit %d", exitCode(status))
 	conn.Close()
 }
 
-// converse takes signals for a process, and ends it when its connection ends.
-func (p *process1) converse(conn *net.UnixConn, pid int) {
+// converse forwards signals to a process and kills it when the connection closes.
+func (p *monitor) converse(conn *net.UnixConn, pid int) {
 	buffer := make([]byte, 64)
 	for {
 		n, err := conn.Read(buffer)
 		p.mutex.Lock()
 		_, runs := p.children[pid]
-		if !runs { // the number may belong to somebody else by now
+		if !runs { // the PID may have been reused
 			p.mutex.Unlock()
 			return
 		}

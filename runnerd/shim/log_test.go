@@ -39,7 +39,7 @@ func TestTwoFilesBoundTheLog(t *testing.T) {
 		t.Fatalf("kept %d bytes, not the last ones", len(kept))
 	}
 	l.file.Close()
-	l, err = openLog(l.directory, 0) // goes on where it was
+	l, err = openLog(l.directory, 0) // appends to the existing log
 	if err != nil || l.size != int64(len(now)) {
 		t.Fatal(err, l.size)
 	}
@@ -60,24 +60,24 @@ func TestRateDropsCountsAndMarks(t *testing.T) {
 			t.Fatal("over the rate and kept")
 		}
 	}
-	now = now.Add(time.Second)
+	now = now.Add(2 * time.Second)
 	if l.write(now, []byte("after")) {
 		t.Fatal("dropped after a second")
 	}
 	text, _ := os.ReadFile(l.path(FileLog))
-	if !strings.HasSuffix(string(text), "\n[runnerd: 150 bytes of output dropped, over 100 bytes per second]\nafter") {
+	if !strings.HasSuffix(string(text), "\n[runnerd: 50 bytes of output dropped, over 100 bytes per second]\n"+
+		string(make([]byte, 100))+"after") {
 		t.Fatalf("%q", text[400:])
 	}
 	l.saveDropped()
 	l, err = openLog(l.directory, 100)
-	if err != nil || l.dropped != 150 {
+	if err != nil || l.dropped != 50 {
 		t.Fatalf("%v, %d dropped", err, l.dropped)
 	}
 }
 
-// TestDrainReadsOnWithAFullDisk has a log that cannot be written: output is lost, the writer is not
-// held up.
-func TestDrainReadsOnWithAFullDisk(t *testing.T) {
+// Output is lost, but the writer is not blocked.
+func TestDrainContinuesOnFullDisk(t *testing.T) {
 	l, err := openLog(t.TempDir(), 0)
 	if err != nil {
 		t.Fatal(err)
@@ -96,7 +96,7 @@ type zeros struct{}
 
 func (zeros) Read(p []byte) (int, error) { return len(p), nil }
 
-func TestConfigTravelsAsARecord(t *testing.T) {
+func TestShimConfigRoundTrip(t *testing.T) {
 	c := &Config{
 		Directory: "/a b\n\"c\"", Watch: true, Root: procfs.Process{PID: 7, StartTicks: 1 << 60}, Session: 9,
 		Cgroup: cgroup.Group{"/sys/x"}, Identity: true, UID: 1<<32 - 2, GID: 5, Arguments: []string{"", "a\x00b", "c"},
@@ -114,9 +114,8 @@ func TestConfigTravelsAsARecord(t *testing.T) {
 	}
 }
 
-// What is dropped at the very end, as of a crash's last words, is said as well.
 // Covers: F147.
-func TestDroppedAtTheEndIsSaid(t *testing.T) {
+func TestTrailingDroppedOutputIsMarked(t *testing.T) {
 	directory := t.TempDir()
 	read, write := io.Pipe()
 	go func() {
@@ -129,7 +128,7 @@ func TestDroppedAtTheEndIsSaid(t *testing.T) {
 		t.Fatal(err)
 	}
 	text, err := os.ReadFile(filepath.Join(directory, FileLog))
-	if err != nil || !strings.Contains(string(text), "bytes of output dropped") {
+	if err != nil || !strings.Contains(string(text), "bytes of output dropped") || !bytes.HasSuffix(text, []byte("the reason\n")) {
 		t.Fatalf("%d bytes, %v", len(text), err)
 	}
 }
