@@ -24,17 +24,21 @@ func (nowhere) SaveRecovered(uint64)             {}
 func (nowhere) SaveIncarnation(uint64, uint32)   {}
 func (nowhere) DiscardIdentity(uint64)           {}
 
-func lonely(t testing.TB) *Cell {
+func lonely(t testing.TB, options ...func(*Config)) *Cell {
 	t.Helper()
 	random := rand.New(rand.NewPCG(1, 2))
-	c := New(Config{
+	config := Config{
 		Self: 7, Incarnation: 1, SecretHash: 9, Random: random, Network: nowhere{}, Storage: nowhere{},
 		Entropy: func(p []byte) {
 			for i := range p {
 				p[i] = byte(random.Uint32())
 			}
 		},
-	})
+	}
+	for _, option := range options {
+		option(&config)
+	}
+	c := New(config)
 	c.Start(clock.Instant(time.Hour))
 	return c
 }
@@ -80,7 +84,7 @@ func TestPlacementEligibility(t *testing.T) {
 	if c.healthOf(self) != healthFull {
 		t.Error("a cell must stay eligible to itself regardless of its status")
 	}
-	c.phase = Leaving
+	c.lifecycle.Leave([]byte{0, 1}, func(Response) {})
 	if c.healthOf(self) != healthKeep {
 		t.Error("a leaving cell takes nothing new")
 	}

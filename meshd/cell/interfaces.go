@@ -7,16 +7,13 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
+	"colloid.net/meshd/lifecycle"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/stream"
+	"colloid.net/meshd/transport"
 	"colloid.net/meshd/wire"
 )
-
-// Network sends datagrams. The slice is only valid during the call.
-type Network interface {
-	Send(to netip.AddrPort, datagram []byte)
-}
 
 // Storage persists the cell's state. Each call copies its data, returns without blocking, and results in exactly one
 // call to Cell.Stored with the same ticket.
@@ -54,12 +51,6 @@ const (
 	LevelWarning = controller.LevelWarning
 	LevelError   = controller.LevelError
 )
-
-// Cluster is the membership of a cell in a cluster.
-type Cluster struct {
-	Key    seal.Key
-	Joined bool // the cell has joined or been joined, so it must never bootstrap again
-}
 
 // Config holds a cell's settings, dependencies and persisted state.
 type Config struct {
@@ -107,7 +98,7 @@ type Config struct {
 
 	Random  *rand.Rand
 	Entropy func([]byte) // cryptographic randomness for nonces and handshakes
-	Network Network
+	Network transport.Network
 	Storage Storage
 	Logger  Logger
 	Timing  Timing             // zero = Default
@@ -142,3 +133,6 @@ type Request struct {
 
 // Response is the result of a Request.
 type Response = controller.Response
+
+// Cluster is the persisted membership of a cell.
+type Cluster = lifecycle.Cluster
