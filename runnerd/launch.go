@@ -64,7 +64,14 @@ func (s *Supervisor) launchNow(i *instance) {
 	i.launchOver = over
 	go func() {
 		defer close(over)
-		if err := job.Backend.Fetch(ctx, job, s.progressReporter(id, epoch)); err != nil {
+		err := job.Backend.Fetch(ctx, job, s.progressReporter(id, epoch))
+		if err == nil {
+			var release func()
+			// The helpers' state directories are siblings.
+			release, err = job.HoldVolumes(ctx, filepath.Join(s.options.Directory, "../volumed"), s.progressReporter(id, epoch))
+			defer release()
+		}
+		if err != nil {
 			s.report(id, epoch, func(i *instance) { s.launched(i, job, shim.Started{}, err) })
 			return
 		}

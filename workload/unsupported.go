@@ -15,8 +15,8 @@ var unsupported = []struct {
 }{
 	{"vip", notImplemented, func(s *Spec) bool { return len(s.VIPs) > 0 }},
 	{"signature", notImplemented, (*Spec).signed},
-	{"replication_factor", notImplemented, func(s *Spec) bool { return s.ReplicationFactor > 1 }},
-	{"failover", notImplemented, func(s *Spec) bool { return s.Failover != FailoverDefault }},
+	{"replication_factor", "needs a volume", func(s *Spec) bool { return s.ReplicationFactor > 1 && len(s.Volumes) == 0 }},
+	{"failover", "needs a volume", func(s *Spec) bool { return s.Failover != FailoverDefault && len(s.Volumes) == 0 }},
 	{"disk", "applies only to containers", func(s *Spec) bool { return s.DiskMiB != 0 && s.Runtime != RuntimeOCI }},
 	{"job", notImplemented, func(s *Spec) bool { return s.Job }},
 	{"schedule", notImplemented, func(s *Spec) bool { return s.Schedule != "" }},

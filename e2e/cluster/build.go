@@ -13,7 +13,8 @@ import (
 )
 
 // core lists the packages of the binaries that every cell has.
-var core = []string{"./cmd/colloid", "./cmd/meshd", "./cmd/runnerd", "./cmd/runnerd-shim", "./cmd/runnerd-wasm"}
+var core = []string{"./cmd/colloid", "./cmd/meshd", "./cmd/runnerd", "./cmd/runnerd-shim", "./cmd/runnerd-wasm",
+	"./cmd/volumed"}
 
 // Appliance lists the packages of all of a cell's binaries, including those that Options.Helpers can select.
 var Appliance = slices.Clip(slices.Concat(core, []string{

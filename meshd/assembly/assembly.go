@@ -5,6 +5,7 @@ import (
 	"colloid.net/meshd/body"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/orchestrator"
+	"colloid.net/meshd/volume"
 	"colloid.net/meshd/wire"
 )
 
@@ -13,6 +14,7 @@ type Config struct {
 	Cell         cell.Config
 	Bodies       body.Config
 	Orchestrator orchestrator.Config
+	Volumes      volume.Config // without Desire, volumes are not replicated
 }
 
 // Assembly is a cell and its controllers. Drivers call a controller only inside Cell.Do.
@@ -20,6 +22,7 @@ type Assembly struct {
 	Cell         *cell.Cell
 	Bodies       *body.Store
 	Orchestrator *orchestrator.Orchestrator
+	Volumes      *volume.Controller
 }
 
 // New builds the cell and registers the controllers. The caller starts the cell.
@@ -29,6 +32,13 @@ func New(config Config) *Assembly {
 	a.Cell.Register(a.Bodies.Registration())
 	a.Cell.Serve(wire.StreamBody, a.Bodies.Serve)
 	a.Orchestrator = orchestrator.New(a.Cell.Host(), a.Bodies, config.Orchestrator)
-	a.Cell.Register(a.Orchestrator.Registration())
+	workloads := a.Orchestrator.Registration()
+	if config.Volumes.Desire != nil {
+		a.Volumes = volume.New(a.Cell.Host(), a.Orchestrator, config.Volumes)
+		a.Orchestrator.SetVolumes(a.Volumes)
+		a.Cell.Register(a.Volumes.Registration())
+		workloads.Evacuator = a.Volumes.Evacuator(workloads.Evacuator)
+	}
+	a.Cell.Register(workloads)
 	return a
 }

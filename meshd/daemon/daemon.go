@@ -33,6 +33,8 @@ import (
 	"colloid.net/meshd/runnerclient"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/storage"
+	"colloid.net/meshd/volume"
+	"colloid.net/meshd/volumeclient"
 	"colloid.net/meshd/wasmproxy"
 	"colloid.net/meshd/wire"
 	"golang.org/x/sys/cpu"
@@ -82,6 +84,7 @@ type Daemon struct {
 	supply      *launch.Receiver
 	cell        *cell.Cell
 	assembly    *assembly.Assembly
+	volumes     volumeclient.Client
 	started     bool // Cell.Start has been called
 	inbox       inbox
 	runner      *runnerclient.Client
@@ -128,7 +131,7 @@ func (d *Daemon) Run(ctx context.Context) error {
 	defer d.close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stop := context.AfterFunc(ctx, func() { d.stop(nil) })
+	stop := context.AfterFunc(ctx, d.shutDown)
 	defer stop()
 	if d.supply != nil {
 		go d.serveSupply()
@@ -247,6 +250,7 @@ func (d *Daemon) open() (err error) {
 	}
 	d.runner = runnerclient.New(d.link(runnerclient.Name), config.Self, config.Addresses[0].Address.Addr())
 	d.assembly = assembly.New(assembly.Config{
+		Volumes:      volume.Config{Desire: d.volumes.Desire, Random: config.Random.Uint64},
 		Bodies:       (&bodyFiles{daemon: d, directory: filepath.Join(d.options.Directory, "bodies")}).config(),
 		Cell:         config,
 		Orchestrator: orchestrator.Config{Runner: d.runner, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},

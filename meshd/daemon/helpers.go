@@ -17,6 +17,7 @@ import (
 
 // bindHelpers gives each helper's link its client. It runs once, after the cell is built.
 func (d *Daemon) bindHelpers() {
+	d.bindVolumes()
 }
 
 // link returns the link to the named helper. Call it only while the daemon is being opened.

@@ -32,6 +32,7 @@ type Node struct {
 	cell    *cell.Cell
 	disk    *disk
 	host    *host
+	volumed *volumed
 	offset  time.Duration // of its clock
 	paused  bool
 	starved bool          // a fault lets the process run in short slices only
@@ -111,6 +112,7 @@ func (n *Node) Boot() {
 		w.options.Configure(n, &config)
 	}
 	n.assembly = assembly.New(assembly.Config{
+		Volumes:      n.volumed.config(),
 		Bodies:       body.Config{Disk: bodyDisk{n.disk}, Loaded: n.disk.bodies},
 		Cell:         config,
 		Orchestrator: orchestrator.Config{Runner: n.host},
@@ -119,6 +121,7 @@ func (n *Node) Boot() {
 	w.Tracef("n%d %s boots, incarnation %d", n.Index, config.Self, config.Incarnation)
 	n.input(func(now clock.Instant) { n.cell.Start(now) })
 	n.host.connect()
+	n.volumed.connect()
 }
 
 // Kill ends meshd at once. The disk keeps what was synced, the host keeps what it runs.
@@ -141,10 +144,14 @@ func (n *Node) Kill() {
 func (n *Node) PowerOff() {
 	n.Kill()
 	n.host.crash()
+	n.volumed.crash()
 }
 
 // Wipe loses the disk of a machine that is down.
-func (n *Node) Wipe() { n.disk.wipe() }
+func (n *Node) Wipe() {
+	n.disk.wipe()
+	n.volumed.groups = nil
+}
 
 // Pause stops the process without killing it, as SIGSTOP does; the clock goes on (F65).
 func (n *Node) Pause() {

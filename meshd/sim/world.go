@@ -30,7 +30,9 @@ type Options struct {
 	Version6 bool
 	// Tracking has the router that several machines share choose ports as Linux does: see tracking.
 	Tracking bool
-	Timing   cell.Timing
+	// Volumes gives each machine a volumed. Without it, volumes stay on their machine.
+	Volumes bool
+	Timing  cell.Timing
 	// Trace, if set, receives one line for everything worth telling in a failure report.
 	Trace func(line string)
 	// Debug, if set, receives what cells log for those who look into something, above all what happens to paths.
@@ -53,6 +55,7 @@ type World struct {
 	byAddr  map[netip.AddrPort]*Node
 	routers map[netip.Addr]*router // by global address
 	network network
+	volumes volumeHistory
 	Steps   uint64
 	hash    runHash
 	Failure error  // first violation; Run stops there
@@ -99,6 +102,7 @@ func (w *World) AddNode() *Node {
 	n := &Node{world: w, Index: index, Address: address, offset: time.Duration(1 + w.random.Int64N(int64(time.Hour))), versions: wire.Spoken}
 	n.disk = newDisk(w, n)
 	n.host = newHost(n)
+	n.volumed = newVolumed(n)
 	w.nodes = append(w.nodes, n)
 	if len(w.options.NAT) == 0 { // one private network
 		w.byAddr[address] = n

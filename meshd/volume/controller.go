@@ -214,13 +214,15 @@ func (c *Controller) Sweep() {
 	}
 }
 
-// Shutdown asks the replicas not to take over while meshd restarts.
-func (c *Controller) Shutdown() {
+// Shutdown asks the replicas not to take over while meshd restarts. It reports whether this cell owns a volume.
+func (c *Controller) Shutdown() (owner bool) {
 	for _, g := range c.groups {
 		if g.lead != nil {
 			g.broadcast(g.saved.Config.members(), message{Kind: kindRestart})
+			owner = true
 		}
 	}
+	return owner
 }
 
 func (c *Controller) member(id wire.CellID) controller.Member {

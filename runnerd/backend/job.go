@@ -39,6 +39,8 @@ type Job struct {
 	Secrets []string        // its variables, which no file may hold
 	Image   image.Config    // of a container, after fetch
 	Cell    uint64
+	// VolumeRoot has one directory for each volume. HoldVolumes sets it.
+	VolumeRoot string
 	// Its own addresses, after prepare; invalid = it has the cell's.
 	Address, AddressIPv6 netip.Addr
 	Config               shim.Config // completed by the backend

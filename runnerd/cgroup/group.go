@@ -88,6 +88,12 @@ func (g Group) Freeze() error {
 // Thaw resumes a frozen cgroup.
 func (g Group) Thaw() error { return g.freeze("0", "THAWED") }
 
+// TryFreeze begins to freeze the group and reports whether all its processes have stopped.
+func (g Group) TryFreeze() (frozen bool, err error) {
+	err = g.freeze("1", "FROZEN")
+	return err == nil && g.frozen(), err
+}
+
 func (g Group) freeze(state, legacy string) error {
 	for _, path := range g {
 		if write(filepath.Join(path, "cgroup.freeze"), state) == nil {

@@ -77,8 +77,6 @@ func (p *Policy) checkProcess(spec *workload.Spec) (Permit, error) {
 		return Permit{}, fmt.Errorf("the host's policy does not allow arguments for %s (args any)", process.Path)
 	case len(spec.Environment) > 0 && !process.Variables:
 		return Permit{}, fmt.Errorf("the host's policy does not allow environment variables for %s (env any)", process.Path)
-	case len(spec.Volumes) > 0:
-		return Permit{}, errors.New("volumes are not supported for host processes: they see the host's files")
 	case len(spec.Command) > 0:
 		return Permit{}, errors.New("a host process has no command: use process for its path and args for its arguments")
 	}

@@ -119,7 +119,6 @@ func TestDefaultIsDeny(t *testing.T) {
 		"environment": func(s *workload.Spec) { s.Environment = []string{"A=b"} },
 		"port":        func(s *workload.Spec) { s.Ports = []workload.Port{{Host: 8000, Container: 8000}} },
 		"user":        func(s *workload.Spec) { s.User = "somebody" },
-		"volume":      func(s *workload.Spec) { s.Volumes = []workload.Volume{{Name: "a", MountPath: "/a"}} },
 		"command":     func(s *workload.Spec) { s.Command = []string{"x"} },
 		"module":      func(s *workload.Spec) { s.Runtime = workload.RuntimeWasm },
 	} {

@@ -92,6 +92,9 @@ func (s *shim) startExternal() error {
 	if err := sandbox.SetSysctls(s.config.Sandbox, pid); err != nil {
 		return err
 	}
+	if err := s.attachVolume(); err != nil {
+		return err
+	}
 	return s.callExternal("start", s.config.Name)
 }
 

@@ -168,7 +168,7 @@ func (s *shim) start() error {
 		if !s.workload.Alive() {
 			return errors.New("shim: the process to watch has ended")
 		}
-		return nil
+		return s.attachVolume()
 	}
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return fmt.Errorf("shim: become subreaper: %w", err)
@@ -195,6 +195,9 @@ func (s *shim) start() error {
 	}
 	s.config.Session = stage.pid
 	if err := sandbox.SetSysctls(s.config.Sandbox, stage.pid); err != nil {
+		return err
+	}
+	if err := s.attachVolume(); err != nil {
 		return err
 	}
 	return stage.release()

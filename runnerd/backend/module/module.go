@@ -6,6 +6,7 @@ import (
 	"crypto/hmac"
 	"crypto/rand"
 	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -31,7 +32,6 @@ import (
 const (
 	wasmCacheName = "wasm-cache"
 	wasmKeyName   = "wasm-cache.key"
-	volumesName   = "volumes"
 	fileInvoke    = "invoke" // the worker's listening socket, in the instance's directory
 	wasmCacheMax  = 1 << 30  // bytes of all workloads together
 	wasmEngineMiB = 96       // beside the module's own memory
@@ -44,7 +44,7 @@ const (
 // Backend runs modules, each in a worker process of its own (F142): this binary again, in a sandbox
 // without network, of which it sees nothing but its cache and its volumes. The module comes as an open
 // descriptor. Without root there is no sandbox: then the worker's own filter of system calls is what
-// confines it, and it may have no volumes.
+// confines it.
 type Backend struct {
 	owners    safepath.Users
 	directory string
@@ -175,6 +175,10 @@ func wasmUser(id backend.InstanceID) uint32 {
 // places makes the directories of the worker and, with root, its sandbox.
 func (b *Backend) places(j *backend.Job, settings *wasm.Settings) error {
 	uid, confined := wasmUser(j.ID), backend.CanSwitchUser()
+	if j.VolumeRoot != "" { // modules that share volumes share a user
+		sum := sha256.Sum256([]byte(j.VolumeRoot))
+		uid = wasmUser(backend.InstanceID{KeyHash: binary.BigEndian.Uint64(sum[:])})
+	}
 	key, err := b.cacheKey(j)
 	if err != nil {
 		return err
@@ -190,24 +194,21 @@ func (b *Backend) places(j *backend.Job, settings *wasm.Settings) error {
 	}
 	b.caches.fill(own, j.ID.KeyHash, j.Spec.ImageDigest, cacheOwner{uid, confined})
 	settings.CacheDirectory, settings.CacheKey = own, key
-	if !confined {
-		if len(j.Spec.Volumes) > 0 {
-			return backend.Denial{Err: errors.New("modules have no volumes where runnerd runs without root")}
-		}
-		return nil
-	}
 	world := workerWorld(uid, own)
-	settings.CacheDirectory = insideCache
 	for n, volume := range j.Spec.Volumes {
-		place := filepath.Join(b.directory, volumesName, j.Key, strconv.Itoa(int(j.ID.Slot)), volume.Name)
-		if err := ownDirectory(place, uid, true); err != nil {
+		place, err := j.MakeVolume(volume.Name, backend.Owners{UID: uid, GID: uid, Count: 1})
+		if err != nil {
 			return err
 		}
-		inside := insideVolumes + strconv.Itoa(n)
-		world.Mounts = append(world.Mounts, sandbox.Mount{Source: place, Target: inside})
-		settings.Volumes = append(settings.Volumes, wasm.Volume{Directory: inside, Mount: volume.MountPath})
+		if confined {
+			inside := insideVolumes + strconv.Itoa(n)
+			world.Mounts, place = append(world.Mounts, sandbox.Mount{Source: place, Target: inside}), inside
+		}
+		settings.Volumes = append(settings.Volumes, wasm.Volume{Directory: place, Mount: volume.MountPath})
 	}
-	j.Config.Sandbox = world
+	if confined {
+		j.Config.Sandbox, settings.CacheDirectory = world, insideCache
+	}
 	return nil
 }
 

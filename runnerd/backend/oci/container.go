@@ -2,16 +2,11 @@ package oci
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"io/fs"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
-	"syscall"
 
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/podnet"
@@ -133,10 +128,6 @@ func resolvers(list []netip.Addr) string {
 	return text.String()
 }
 
-// volumesDirName holds the volumes of containers: plain directories of this host, one per replica, that
-// outlive the instance.
-const volumesDirName = "volumes"
-
 // volumes gives the mounts of a container: what the policy binds to the volume's name, or a directory.
 func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32) ([]sandbox.Mount, error) {
 	var mounts []sandbox.Mount
@@ -146,56 +137,14 @@ func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32) ([]sandbox
 				Owners: bind.Owners()})
 			continue
 		}
-		place := filepath.Join(b.directory, volumesDirName, j.Key, strconv.Itoa(int(j.ID.Slot)), v.Name)
+		place := filepath.Join(j.VolumeRoot, v.Name)
 		if err := seedVolume(rootfs, v.MountPath, place); err != nil {
 			return nil, fmt.Errorf("copy %s from the image to volume %s: %w", v.MountPath, v.Name, err)
 		}
-		if err := makeVolume(b.directory, place, base); err != nil {
+		if _, err := j.MakeVolume(v.Name, backend.Owners{UID: base, GID: base, Count: sandbox.IDCount}); err != nil {
 			return nil, fmt.Errorf("make volume %s: %w", v.Name, err)
 		}
 		mounts = append(mounts, sandbox.Mount{Source: place, Target: v.MountPath})
 	}
 	return mounts, nil
-}
-
-// makeVolume makes the directory of a volume and gives what is in it to the ids of the instance: an
-// earlier one had others.
-func makeVolume(top, place string, base uint32) error {
-	if !strings.HasPrefix(place, top+"/") || filepath.Clean(place) != place {
-		return fmt.Errorf("%s is not below %s", place, top)
-	}
-	if err := os.MkdirAll(filepath.Dir(place), 0o700); err != nil {
-		return err
-	}
-	if err := os.Mkdir(place, 0o755); err == nil {
-		return os.Lchown(place, int(base), int(base))
-	} else if !errors.Is(err, fs.ErrExist) {
-		return err
-	}
-	root, err := os.OpenRoot(place)
-	if err != nil {
-		return err
-	}
-	defer root.Close()
-	own := func(id uint32) int { return int(base + id%sandbox.IDCount) }
-	return fs.WalkDir(root.FS(), ".", func(name string, entry fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		info, err := root.Lstat(name)
-		if err != nil {
-			return err
-		}
-		stat, ok := info.Sys().(*syscall.Stat_t)
-		if !ok || stat.Uid-stat.Uid%sandbox.IDCount == base && stat.Gid-stat.Gid%sandbox.IDCount == base {
-			return nil
-		}
-		if err := root.Lchown(name, own(stat.Uid), own(stat.Gid)); err != nil {
-			return err
-		}
-		if entry.Type().IsRegular() { // changing the owner takes these bits away
-			return root.Chmod(name, info.Mode())
-		}
-		return nil
-	})
 }

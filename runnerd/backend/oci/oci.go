@@ -2,6 +2,7 @@
 package oci
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -110,7 +111,8 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	if err := checkUlimits(j.Spec.Container.Ulimits); err != nil {
 		return nil, backend.Denial{Err: err}
 	}
-	base, err := b.ids.Take(j.ID.String())
+	// Containers that share volumes share their IDs, which are named after the volumes' directory.
+	base, err := b.ids.Take(cmp.Or(j.VolumeRoot, j.ID.String()))
 	if err != nil {
 		return nil, err
 	}
@@ -226,6 +228,14 @@ func (b *Backend) Forget(id backend.InstanceID, directory string) error {
 	}
 	if _, err := os.Stat(filepath.Join(directory, fileContainer)); err == nil {
 		return errors.New("its root file system could not be taken away")
+	}
+	for _, name := range b.ids.Names() {
+		if !filepath.IsAbs(name) {
+			continue
+		}
+		if _, err := os.Lstat(name); errors.Is(err, fs.ErrNotExist) {
+			_ = b.ids.Return(name) // its volumes have left this host; the next call tries again
+		}
 	}
 	return b.ids.Return(id.String())
 }

@@ -43,6 +43,9 @@ func (b *Backend) identity(j *backend.Job) {
 // Prepare implements backend.Backend.
 func (b *Backend) Prepare(_ context.Context, j *backend.Job) (*os.File, error) {
 	b.identity(j)
+	if err := linkVolumes(j); err != nil {
+		return nil, err
+	}
 	j.Config.Arguments = append([]string{j.Permit.Process.Path}, j.Spec.Arguments...)
 	if err := writeFiles(j.Config.Directory, j.Files, j.Config.Identity, j.Config.UID, j.Config.GID); err != nil {
 		return nil, err

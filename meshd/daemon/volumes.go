@@ -1,0 +1,29 @@
+package daemon
+
+import (
+	"time"
+
+	"colloid.net/meshd/helperlink"
+	"colloid.net/meshd/volume"
+	"colloid.net/meshd/volumeclient"
+	"colloid.net/meshd/wire"
+)
+
+func (d *Daemon) bindVolumes() {
+	d.volumes = volumeclient.Client{Link: d.link(volume.HelperName), Controller: d.assembly.Volumes, Streams: d.cell.Streams}
+	helperlink.Bind(d.volumes.Link, "volumes", &d.volumes)
+	d.cell.Serve(wire.StreamVolume, d.volumes.Accept)
+}
+
+// shutDown stops the daemon after telling the replicas of its volumes that this is not a failure.
+func (d *Daemon) shutDown() {
+	const sendTime = 50 * time.Millisecond
+	timer := time.AfterFunc(time.Second, func() { d.stop(nil) })
+	d.volumes.Link.Post(func() {
+		if d.assembly.Volumes.Shutdown() {
+			timer.Reset(sendTime)
+		} else {
+			timer.Reset(0)
+		}
+	})
+}

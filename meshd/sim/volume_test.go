@@ -1,0 +1,362 @@
+package sim
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/internal/testtier"
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/cell"
+	"colloid.net/workload"
+)
+
+// volumeWorld runs the workload db, whose volume group is db-0.
+type volumeWorld struct {
+	*World
+	t    *testing.T
+	spec workload.Spec
+}
+
+func newVolumeWorld(t *testing.T, seed uint64, cells int, policy workload.Failover, factor uint8) *volumeWorld {
+	var trace []string
+	w := &volumeWorld{t: t, spec: workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/db", Stateful: true,
+		Replicas: 1, Failover: policy, ReplicationFactor: factor,
+		Volumes: []workload.Volume{{Name: "d", MountPath: "/d", VolumeOptions: workload.VolumeOptions{EverySeconds: 2}}}}}
+	w.World = New(Options{Seed: seed, Cells: cells, Volumes: true, Trace: func(line string) {
+		if strings.Contains(line, "volume") || strings.Contains(line, "* ") || strings.Contains(line, "stateful") {
+			trace = append(trace, line)
+		}
+	}})
+	t.Cleanup(func() {
+		if t.Failed() {
+			for _, n := range w.nodes {
+				trace = append(trace, fmt.Sprintf("n%d is %v", n.Index, n.ID()))
+			}
+			t.Log(strings.Join(trace[max(0, len(trace)-60):], "\n"))
+		}
+	})
+	if err := w.Form(time.Minute); err != nil {
+		t.Fatal(err)
+	}
+	w.pass(5 * time.Second)
+	return w
+}
+
+func (w *volumeWorld) apply(key string) *volumeWorld {
+	raw, err := workload.Encode(&w.spec)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	w.observer().Set(key, raw, api.ExpectAny, nil)
+	return w
+}
+
+// start applies db, waits until it is replicated and returns its owner.
+func (w *volumeWorld) start() *Node {
+	w.t.Helper()
+	w.apply("stateful.db").await("ok")
+	w.pass(20 * time.Second)
+	return w.writer()
+}
+
+func (w *volumeWorld) pass(d time.Duration) {
+	w.t.Helper()
+	if err := w.Run(d); err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+func (w *volumeWorld) history() *groupHistory { return w.volumes.group("db-0") }
+
+// writer returns the machine that has just written, or nil.
+func (w *volumeWorld) writer() *Node {
+	for _, n := range w.nodes {
+		if h := w.history(); n.ID() == h.ballot.Owner && w.now-h.at <= volumedInterval {
+			return n
+		}
+	}
+	return nil
+}
+
+func (w *volumeWorld) observer() *Node {
+	for _, n := range w.nodes {
+		if n.Up() && !n.paused && n.cell.ClusterID() == w.cluster && w.network.groupOf(n.Index) == 0 {
+			return n
+		}
+	}
+	panic("no cell is up")
+}
+
+func (w *volumeWorld) status() (s api.Status) {
+	w.observer().Command(cell.Request{Code: api.CodeStatus}, func(r cell.Response) { json.Unmarshal(r.Payload, &s) })
+	s.Volumes = append(s.Volumes, api.VolumeStatus{State: "absent"})
+	return s
+}
+
+// await waits for one of the states, and for a writer if the volume is served.
+func (w *volumeWorld) await(states string) api.VolumeStatus {
+	w.t.Helper()
+	for range 400 {
+		w.pass(time.Second)
+		if v := w.status().Volumes[0]; strings.Contains(states, v.State) && (!v.Serving || v.State == "unused" || w.writer() != nil) {
+			return v
+		}
+	}
+	s := w.status()
+	w.t.Fatalf("want %s, got %+v\n%+v\n%+v", states, s.Volumes[0], s.Alarms, s.Workloads)
+	panic("unreachable")
+}
+
+func (w *volumeWorld) request(q api.VolumeRequest) (response cell.Response) {
+	q.Name = "db-0"
+	payload, _ := json.Marshal(q)
+	w.observer().Command(cell.Request{Code: api.CodeVolume, Payload: payload}, func(r cell.Response) { response = r })
+	w.pass(time.Second)
+	return response
+}
+
+func (w *volumeWorld) isolate(n *Node) {
+	w.Partition(func(i int) int {
+		if i == n.Index {
+			return 1
+		}
+		return 0
+	})
+}
+
+func (w *volumeWorld) copies() (count int) {
+	for _, n := range w.nodes {
+		if n.Up() && n.volumed.find("db-0") != nil {
+			count++
+		}
+	}
+	return count
+}
+
+func (w *volumeWorld) fault(verbs ...Verb) {
+	r, size := w.random, len(w.nodes)
+	f := Fault{Verb: verbs[r.IntN(len(verbs))], Node: r.IntN(size), Other: r.IntN(size),
+		For: time.Duration(r.Int64N(int64([]time.Duration{8, 25, 90}[r.IntN(3)] * time.Second)))}
+	if writer := w.writer(); writer != nil && r.IntN(2) == 0 {
+		f.Node = writer.Index
+	}
+	switch n := w.nodes[f.Node]; f.Verb {
+	case Partition:
+		for range size {
+			f.Groups = append(f.Groups, r.IntN(2))
+		}
+	case Weather:
+		f.Weather = NetworkOptions{Loss: 0.2, Duplicate: 0.1, Reorder: 0.3, DelayMin: time.Millisecond, DelayMax: time.Second}
+	case Drain:
+		f.Node, f.Other = f.Other, f.Node
+		w.After(f.For, func() { w.nodes[f.Node].Drain(n, false) })
+	case "volumed":
+		w.Tracef("* volumed %d for %v", n.Index, f.For)
+		n.volumed.crash()
+		w.After(f.For, n.volumed.connect)
+		return
+	}
+	w.Apply(f)
+}
+
+func testVolumeFaults(t *testing.T, first, count uint64) {
+	for seed := first; seed < first+count; seed++ {
+		policy := []workload.Failover{workload.FailoverQuorum, workload.FailoverAP, workload.FailoverQuorum,
+			workload.FailoverNone, workload.FailoverDefault}[seed%5]
+		t.Run(fmt.Sprint(policy, "-", seed), func(t *testing.T) {
+			factor := uint8(3 + seed%7/5*2)
+			if policy != workload.FailoverQuorum {
+				factor = uint8(1 + seed%3)
+			}
+			w := newVolumeWorld(t, seed, 3+int(seed%4), policy, factor)
+			if w.apply("stateful.db"); policy != workload.FailoverQuorum {
+				w.await("ok")
+			}
+			w.pass(100 * time.Millisecond)
+			for range 30 {
+				w.pass(time.Duration(w.random.Int64N(int64([]time.Duration{1, 8, 30}[w.random.IntN(3)] * time.Second))))
+				w.fault(Crash, Kill, Pause, Starve, Partition, Cut, Deaf, Weather, Drain, Drain, Runnerd, "volumed")
+			}
+			w.pass(95 * time.Second)
+			for _, n := range w.nodes {
+				w.observer().Drain(n, false)
+			}
+			w.pass(30 * time.Second)
+			w.await("ok conflict")
+			before := *w.history()
+			if w.pass(20 * time.Second); w.history().lossy != before.lossy || w.history().committed == before.committed {
+				t.Fatalf("no single writer whose snapshots are committed: %+v", w.status().Volumes[0])
+			}
+		})
+	}
+}
+
+// Covers: SAFE-5, EXEC-5, F86, F87, F90, F91, F99.
+func TestVolumeOwnershipUnderFaults(t *testing.T) { testVolumeFaults(t, 0, 15) }
+
+func TestVolumeOwnershipSoak(t *testing.T) {
+	testtier.Soak(t)
+	testVolumeFaults(t, 100, 900)
+}
+
+func TestVolumePartitionByPolicy(t *testing.T) {
+	for policy, want := range map[workload.Failover]struct{ oldWrites, takeover bool }{
+		workload.FailoverDefault: {false, true}, workload.FailoverAP: {true, true}, workload.FailoverNone: {true, false},
+	} {
+		t.Run(policy.String(), func(t *testing.T) {
+			w := newVolumeWorld(t, 1, 3, policy, 0)
+			owner := w.start()
+			w.isolate(owner)
+			w.pass(10 * time.Second)
+			before := owner.volumed.find("db-0").live
+			w.pass(time.Second)
+			v := w.status().Volumes[0]
+			if writes := owner.volumed.find("db-0").live != before; writes != want.oldWrites || v.Serving != want.takeover ||
+				v.LostFrom.IsZero() == want.takeover {
+				t.Fatalf("the old owner writes: %v; %+v", writes, v)
+			}
+			w.Unite()
+			if w.await(map[bool]string{true: "conflict", false: "ok"}[want.takeover]); (w.writer() != owner) != want.takeover {
+				t.Fatal("the wrong cell serves after the heal")
+			}
+		})
+	}
+}
+
+func TestVolumePlannedMovesLoseNothing(t *testing.T) {
+	for factor := uint8(1); factor <= 3; factor++ {
+		w := newVolumeWorld(t, 2, 5, workload.FailoverDefault, factor)
+		first := w.start()
+		w.spec.Group = "db"
+		w.apply("stateful.sidecar").pass(5 * time.Second)
+		w.observer().Drain(first, true)
+		w.pass(30 * time.Second)
+		second := w.writer()
+		second.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 60}}, func(r cell.Response) {
+			if r.Status != api.OK {
+				t.Error(r.Text)
+			}
+			w.After(0, second.PowerOff)
+		})
+		w.pass(70 * time.Second)
+		w.await("ok")
+		if third := w.writer(); second == first || second.Up() || w.history().lossy > 0 || w.copies() != int(factor) ||
+			len(third.volumed.find("db-0").users) != 2 {
+			t.Fatalf("factor %d: %d lossy moves, %d copies: %+v", factor, w.history().lossy, w.copies(), w.status().Volumes[0])
+		}
+	}
+}
+
+func TestVolumeReplicasAreRebuilt(t *testing.T) {
+	w := newVolumeWorld(t, 3, 6, workload.FailoverQuorum, 0)
+	w.start()
+	for range 3 {
+		w.writer().PowerOff()
+		w.await("degraded")
+		w.await("ok")
+	}
+}
+
+func TestVolumeLostMajorityNeedsOperator(t *testing.T) {
+	w := newVolumeWorld(t, 4, 3, workload.FailoverQuorum, 0)
+	owner := w.start()
+	other := w.nodes[(owner.Index+1)%3]
+	owner.PowerOff()
+	other.PowerOff()
+	if w.pass(5 * time.Minute); w.writer() != nil || !w.status().NeedsHuman {
+		t.Fatal("a minority took over, or raised no alarm")
+	}
+	survivor := w.observer()
+	w.request(api.VolumeRequest{Owner: uint64(survivor.ID()), Epoch: w.await("unavailable").Epoch})
+	w.await("degraded")
+	other.Boot()
+	w.pass(10 * time.Second)
+	owner.Boot()
+	if w.await("conflict"); w.writer() != survivor {
+		t.Fatal("the old owner took the volume back")
+	}
+}
+
+// Covers: F6.
+func TestVolumeNeverRestartsEmpty(t *testing.T) {
+	for factor, want := range map[uint8]string{1: "unavailable", 2: "ok", 3: "ok"} {
+		w := newVolumeWorld(t, 5, 3, workload.FailoverDefault, factor)
+		owner := w.start()
+		owner.PowerOff()
+		owner.volumed.groups = nil
+		owner.Boot()
+		w.pass(2 * time.Minute)
+		w.await(want)
+	}
+}
+
+func TestVolumeOwnerRestoredFromBackupStepsDown(t *testing.T) {
+	w := newVolumeWorld(t, 6, 3, workload.FailoverQuorum, 0)
+	owner := w.start()
+	backup := *owner.volumed.find("db-0")
+	w.pass(10 * time.Second)
+	*owner.volumed.find("db-0") = backup
+	owner.PowerOff()
+	owner.Boot()
+	w.pass(time.Minute)
+	w.await("ok")
+}
+
+func TestVolumeRestartsCauseNoTakeover(t *testing.T) {
+	w := newVolumeWorld(t, 7, 3, workload.FailoverDefault, 0)
+	owner := w.start()
+	owner.assembly.Volumes.Shutdown()
+	w.Apply(Fault{Verb: Kill, Node: owner.Index, For: 12 * time.Second})
+	w.pass(30 * time.Second)
+	for _, n := range w.nodes { // after a power cut, the owner boots last
+		w.Apply(Fault{Verb: Crash, Node: n.Index, For: map[bool]time.Duration{true: 11, false: 1}[n == owner] * time.Second})
+	}
+	w.pass(20 * time.Second)
+	if w.await("ok"); w.writer() != owner || w.history().lossy > 0 {
+		t.Fatal("the volume failed over")
+	}
+}
+
+func TestVolumeOutlivesWorkloadUntilRemoved(t *testing.T) {
+	w := newVolumeWorld(t, 8, 3, workload.FailoverDefault, 0)
+	w.start()
+	if w.request(api.VolumeRequest{Remove: true}).Status == api.OK {
+		t.Fatal("removed a volume in use")
+	}
+	w.observer().Delete("stateful.db")
+	w.await("unused")
+	w.pass(5 * time.Minute)
+	owner := w.start()
+	w.observer().Delete("stateful.db")
+	w.pass(10 * time.Second)
+	owner.PowerOff()
+	w.request(api.VolumeRequest{Remove: true})
+	if w.await("absent"); w.copies() != 0 || w.history().lossy > 0 {
+		t.Fatalf("%d copies remain; writes were lost %d times", w.copies(), w.history().lossy)
+	}
+	*w.history() = groupHistory{}
+	w.apply("stateful.db").await("degraded")
+	owner.Boot()
+	if w.await("ok"); w.history().lossy > 0 {
+		t.Fatal("the removed volume came back")
+	}
+}
+
+func TestVolumeGrowsWithTheCluster(t *testing.T) {
+	w := newVolumeWorld(t, 9, 1, workload.FailoverDefault, 0)
+	owner := w.start()
+	for _, want := range []string{"ap", "quorum"} {
+		w.Apply(Fault{Verb: Join})
+		for range 200 {
+			if w.pass(100 * time.Millisecond); w.writer() != owner {
+				t.Fatal("a join interrupted the workload")
+			}
+		}
+		if v := w.await("ok"); v.Failover != want {
+			t.Fatalf("the policy is %s, want %s", v.Failover, want)
+		}
+	}
+}

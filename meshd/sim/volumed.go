@@ -1,0 +1,263 @@
+package sim
+
+import (
+	"encoding/binary"
+	"slices"
+	"time"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/volume"
+	"colloid.net/workload"
+)
+
+const volumedInterval = 50 * time.Millisecond
+
+// content is the data of a volume: the last write and everything before it. nil is empty.
+type content struct {
+	previous *content
+	writes   int
+}
+
+func (c *content) includes(other *content) bool {
+	for c != nil && other != nil && c.writes > other.writes {
+		c = c.previous
+	}
+	return other == nil || c == other
+}
+
+type volumeSnapshot struct {
+	volume.Snapshot
+	data *content
+}
+
+// volumeHistory is what the ownership rules know about all volumes.
+type volumeHistory struct {
+	snapshots []volumeSnapshot // the ID is the index plus one
+	groups    map[string]*groupHistory
+}
+
+type groupHistory struct {
+	committed volumeSnapshot
+	last      *content // the latest write
+	ballot    volume.Ballot
+	at        time.Duration
+	lossy     int // changes of writer that lost writes
+}
+
+func (h *volumeHistory) snapshot(id [32]byte) volumeSnapshot {
+	if n := binary.BigEndian.Uint64(id[:]); n != 0 {
+		return h.snapshots[n-1]
+	}
+	return volumeSnapshot{}
+}
+
+func (h *volumeHistory) group(name string) *groupHistory {
+	if h.groups == nil {
+		h.groups = map[string]*groupHistory{}
+	}
+	if h.groups[name] == nil {
+		h.groups[name] = &groupHistory{}
+	}
+	return h.groups[name]
+}
+
+// volumed models the helper and the shims of one machine. Every running instance writes whenever it is not fenced.
+type volumed struct {
+	node   *Node
+	groups []*volumeCopy
+	down   bool
+	run    int // of the meshd that is connected, or 0
+}
+
+type volumeCopy struct {
+	volume.Local
+	want    volume.Desired
+	sent    volume.Local
+	hasLive bool
+	live    *content
+	opened  volume.Ballot
+	lease   clock.Instant
+	users   []*instance
+	taken   time.Duration
+}
+
+func newVolumed(n *Node) *volumed {
+	v := &volumed{node: n}
+	if n.world.options.Volumes {
+		n.world.After(volumedInterval, v.step)
+	}
+	return v
+}
+
+func (v *volumed) config() volume.Config {
+	if !v.node.world.options.Volumes {
+		return volume.Config{}
+	}
+	return volume.Config{Desire: v.desire, Random: v.node.world.random.Uint64}
+}
+
+func (v *volumed) connect() { v.down = false }
+
+// crash loses everything that is not on disk. Shims keep their lease.
+func (v *volumed) crash() {
+	v.tell((*volume.Controller).HelperDisconnected)
+	v.down, v.run = true, 0
+	for _, c := range v.groups {
+		c.want, c.Open, c.Served, c.Staged = volume.Desired{State: c.State}, 0, 0, false
+	}
+}
+
+func (v *volumed) tell(f func(*volume.Controller)) {
+	if n := v.node; v.run == n.run {
+		n.input(func(now clock.Instant) { n.cell.Do(now, func() { f(n.assembly.Volumes) }) })
+	}
+}
+
+func (v *volumed) find(name string) *volumeCopy {
+	for _, c := range v.groups {
+		if c.Group == name {
+			return c
+		}
+	}
+	return nil
+}
+
+func (v *volumed) desire(d volume.Desired) {
+	history := &v.node.world.volumes
+	if s, h := history.snapshot(d.Committed), history.group(d.Group); s.Compare(h.committed.Position) > 0 {
+		h.committed = s
+	}
+	c := v.find(d.Group)
+	if v.run != v.node.run || c == nil && d.Role != volume.Hold {
+		return
+	}
+	if c == nil {
+		c = &volumeCopy{Local: volume.Local{Group: d.Group}}
+		v.groups = append(v.groups, c)
+	}
+	if d.Role != c.want.Role || d.Ballot != c.want.Ballot {
+		c.Open, c.Served = 0, 0
+	}
+	if c.want = d; d.Lease != volume.Unchanged {
+		c.lease = d.Lease
+	}
+}
+
+func (v *volumed) step() {
+	n, w := v.node, v.node.world
+	w.After(volumedInterval, v.step)
+	connecting := !v.down && n.cell != nil && !n.paused && v.run != n.run
+	if connecting {
+		v.run = n.run
+	}
+	for _, c := range slices.Clone(v.groups) {
+		v.write(c)
+		if v.down {
+			continue
+		}
+		if connecting || w.random.IntN(2) == 0 {
+			c.State = c.want.State
+		}
+		if w.random.IntN(3) == 0 {
+			v.work(c)
+		}
+		if status := c.Local; connecting || status != c.sent {
+			c.sent = status
+			v.tell(func(controller *volume.Controller) { controller.HelperStatus(status) })
+		}
+	}
+	v.groups = slices.DeleteFunc(v.groups, func(c *volumeCopy) bool { return c.Absent })
+	if connecting {
+		v.tell(func(controller *volume.Controller) { controller.HelperListed("", "") })
+	}
+}
+
+// write lets the instances write, and checks the ownership rules.
+func (v *volumed) write(c *volumeCopy) {
+	n, w := v.node, v.node.world
+	leased := c.lease > n.instant()
+	c.users = slices.DeleteFunc(c.users, func(i *instance) bool {
+		return n.host.instances[i.id] != i || !i.holds() || c.want.Role >= volume.Follow
+	})
+	if c.Open != 0 && leased {
+		for _, i := range n.host.sorted() {
+			if i.holds() && !slices.Contains(c.users, i) && i.runs.VolumeGroup(i.key, i.id.Slot) == c.Group {
+				c.users = append(c.users, i)
+			}
+		}
+	}
+	if len(c.users) == 0 || !leased {
+		return
+	}
+	h, policy := w.volumes.group(c.Group), c.users[0].runs.Failover
+	exclusive := policy == workload.FailoverQuorum || policy == workload.FailoverNone
+	w.examined("VOLUME")
+	switch {
+	case exclusive && c.opened != h.ballot && c.opened.Epoch <= h.ballot.Epoch:
+		w.fail("VOLUME", "%s has two writers: n%d in epoch %d, after epoch %d", c.Group, n.Index, c.opened.Epoch, h.ballot.Epoch)
+	case exclusive && !c.live.includes(h.committed.data):
+		w.fail("VOLUME", "n%d serves %s without its committed snapshot", n.Index, c.Group)
+	case policy == workload.FailoverNone && c.live != h.last:
+		w.fail("VOLUME", "n%d took over %s although failover is none", n.Index, c.Group)
+	case c.live == nil && h.committed.data != nil:
+		w.fail("VOLUME", "n%d serves %s empty", n.Index, c.Group)
+	case c.live != h.last:
+		h.lossy++
+	}
+	next := &content{previous: c.live}
+	if c.live != nil {
+		next.writes = c.live.writes + 1
+	}
+	c.live, c.Used, h.last, h.ballot, h.at = next, true, next, c.opened, w.now
+}
+
+func (v *volumed) snapshot(c *volumeCopy) {
+	w := v.node.world
+	if c.taken = w.now; !c.hasLive || c.Head.Ballot == c.opened && w.volumes.snapshot(c.Head.ID).data == c.live {
+		return
+	}
+	c.Head = volume.Snapshot{Position: volume.Position{Ballot: c.opened, Number: c.Head.Number + 1}, Used: c.live != nil,
+		Time: time.Unix(1e9, 0).Add(w.now).UnixNano()}
+	binary.BigEndian.PutUint64(c.Head.ID[:], uint64(len(w.volumes.snapshots)+1))
+	w.volumes.snapshots = append(w.volumes.snapshots, volumeSnapshot{c.Head, c.live})
+}
+
+func (v *volumed) work(c *volumeCopy) {
+	w, d := v.node.world, &c.want
+	switch {
+	case d.Role == volume.Own && (c.hasLive || c.Head.Number != 0 || d.Create):
+		if !c.hasLive {
+			c.hasLive, c.live = true, w.volumes.snapshot(c.Head.ID).data
+		}
+		c.opened, c.Open, c.Staged = d.Ballot, d.Epoch, false
+		due := d.Settings != nil && w.now-c.taken >= time.Duration(d.Settings.EverySeconds)*time.Second
+		if due || c.Head.Ballot != d.Ballot || c.Served != d.Request || !c.Head.Used || len(c.users) == 0 {
+			v.snapshot(c)
+		}
+		c.Served = d.Request
+	case d.Role <= volume.Own || len(c.users) > 0:
+	case d.Role == volume.Delete:
+		c.Absent = true
+	default:
+		v.snapshot(c)
+		c.Served, c.Staged = d.Request, d.Stage && c.Head.Number != 0
+		target := w.volumes.snapshot(d.Target)
+		if target.Number == 0 || target.Compare(c.Head.Position) < 0 || !v.reaches(d) {
+			return
+		}
+		if !target.data.includes(w.volumes.snapshot(c.Head.ID).data) {
+			c.Branches = 1
+		}
+		if c.hasLive, c.Absent = false, d.Role == volume.Retire && c.Branches == 0; d.Role == volume.Follow {
+			c.Head, c.Used = target.Snapshot, c.Used || target.Used
+		}
+	}
+}
+
+// reaches reports whether a stream to the owner's volumed would work.
+func (v *volumed) reaches(d *volume.Desired) bool {
+	n, net := v.node, &v.node.world.network
+	return n.cell != nil && !n.paused && slices.ContainsFunc(n.world.nodes, func(o *Node) bool {
+		return o.ID() == d.Owner && o.cell != nil && !o.paused && !o.volumed.down && net.groupOf(o.Index) == net.groupOf(n.Index)
+	})
+}
