@@ -75,6 +75,10 @@ bench: build ## benchmark the core, streams and runtimes
 bench-packages: ## run the Go benchmarks of all packages
 	$(GO) test -run '^$$' -bench . -benchmem $(PACKAGES)
 
+.PHONY: bench-volume
+bench-volume: build ## benchmark volumes against rsync and restic; needs root and 35 GB; ARGS="-only transfer"
+	cd bench && $(GO) run ./volume -bin ../bin $(ARGS)
+
 .PHONY: bench-cluster
 bench-cluster: build ## benchmark failover, idle cost and 128 cells against memberlist; ARGS="-only failover"
 	cd bench && TMPDIR=$$(test -d /dev/shm && echo /dev/shm || echo $${TMPDIR:-/tmp}) $(GO) run ./cluster -bin ../bin $(ARGS)

@@ -37,6 +37,7 @@ func newContainers(t *testing.T, policy string) *containers {
 	}
 	c := &containers{host: newHost(t), registry: imagetest.NewPlainRegistry(t)}
 	c.replacePolicy(fmt.Sprintf("registry %s { http; private }\npod_network none\n%s\n", c.registry.Host, policy))
+	runnerdtest.ServeVolumes(t, c.directory)
 	t.Cleanup(c.endContainers)
 	return c
 }

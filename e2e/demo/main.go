@@ -1,7 +1,6 @@
-// Command demo shows Colloid on one machine: it starts three cells and runs examples/hello as a process of the host,
-// examples/hello-wasm as a module and, as root, examples/hello in a container, two replicas of each. Then it kills
-// one cell the way a power cut does, and waits until two replicas of each answer from the cells that are left. It
-// cleans up completely, whatever happens, and says so.
+// Command demo shows Colloid on one machine. It starts three cells with two replicas each of a process, a Wasm module
+// and, as root, a container, plus a counter on a replicated volume. It then kills the counter's cell, waits until
+// everything answers again, checks the counter's value and cleans up.
 //
 //	go run ./e2e/demo            # as root in network namespaces, otherwise on 127.0.0.1 to 127.0.0.3
 //	go run ./e2e/demo -keep      # leave the cluster running
@@ -134,19 +133,25 @@ func (d *demo) story(ctx context.Context) error {
 	if err := d.show(ctx, first, parts); err != nil {
 		return err
 	}
-	victim, witness, err := d.chooseVictim(ctx, parts)
+	counter, err := d.startCounter(ctx, first)
 	if err != nil {
 		return err
 	}
+victim := counter.owner
+d.say("killing all %d processes of %s with SIGKILL", len(victim.Processes()), victim.Name)
 	died := time.Now()
 	if err := victim.Kill(); err != nil {
 		return err
 	}
+witness := d.cluster.Running()[0]
 	if took, err = d.waitAnswers(ctx, witness, parts, died); err != nil {
 		d.sayStatus(ctx, witness)
 		return err
 	}
 	d.say("two replicas of each answer again, after the death: %s", took)
+if err := counter.verify(ctx, died); err != nil {
+return err
+}
 	return d.show(ctx, witness, parts)
 }
 
@@ -175,41 +180,6 @@ func (d *demo) sayStatus(ctx context.Context, cell *cluster.Cell) {
 	fmt.Print(indent(result.Output))
 }
 
-// chooseVictim picks the cell with replicas of the most parts, says so, and picks another one to watch from. Of two
-// parts with two replicas each on three cells, some cell has both.
-func (d *demo) chooseVictim(ctx context.Context, parts []*part) (victim, witness *cluster.Cell, err error) {
-	status, err := d.cluster.Running()[0].Status(ctx)
-	if err != nil {
-		return nil, nil, err
-	}
-	var most []string
-	for _, cell := range d.cluster.Running() {
-		id, err := d.idOf(ctx, cell)
-		if err != nil {
-			return nil, nil, err
-		}
-		var held []string
-		for _, p := range parts {
-			if holdersOf(status, p.key)[id] {
-				held = append(held, p.name)
-			}
-		}
-		if victim == nil || len(held) > len(most) {
-			victim, most = cell, held
-		}
-	}
-	for _, cell := range d.cluster.Running() {
-		if cell != victim {
-			witness = cell
-		}
-	}
-	if len(most) == 0 || witness == nil {
-		return nil, nil, errors.New("no cell runs a replica")
-	}
-	d.say("killing all %d processes of %s with SIGKILL, with its replicas of %s",
-		len(victim.Processes()), victim.Name, strings.Join(most, ", "))
-	return victim, witness, nil
-}
 
 // cleanUp removes everything and proves it.
 func (d *demo) cleanUp() error {

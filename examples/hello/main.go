@@ -79,5 +79,7 @@ func handler(cell string) http.Handler {
 	mux.HandleFunc("GET /", func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, "hello from cell %s pid %d\n", cell, os.Getpid())
 	})
+	mux.HandleFunc("GET /count", count)
+	mux.HandleFunc("POST /count", count)
 	return mux
 }

@@ -194,6 +194,9 @@ func (b *Backend) places(j *backend.Job, settings *wasm.Settings) error {
 	}
 	b.caches.fill(own, j.ID.KeyHash, j.Spec.ImageDigest, cacheOwner{uid, confined})
 	settings.CacheDirectory, settings.CacheKey = own, key
+if !confined && j.Spec.Group != "" { // without a sandbox, a second writer could race the worker's path checks
+return backend.Denial{Err: errors.New("modules cannot share volumes on a cell that runs without root")}
+}
 	world := workerWorld(uid, own)
 	for n, volume := range j.Spec.Volumes {
 		place, err := j.MakeVolume(volume.Name, backend.Owners{UID: uid, GID: uid, Count: 1})

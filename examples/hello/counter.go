@@ -1,0 +1,29 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+)
+
+// count serves a counter that is stored in the volume "data", one byte for each POST.
+func count(w http.ResponseWriter, r *http.Request) {
+	file, err := os.OpenFile(filepath.Join(os.Getenv("COLLOID_VOLUME_DATA"), "count"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+		return
+	}
+	defer file.Close()
+	if r.Method == http.MethodPost {
+		_, err = file.WriteString(".")
+	}
+	total, _ := file.Seek(0, io.SeekEnd)
+	if err = errors.Join(err, file.Sync()); err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+		return
+	}
+	fmt.Fprintln(w, total)
+}
