@@ -52,4 +52,21 @@ func invoke() int32 {
 	return hostOutput(unsafe.Pointer(&text[0]), uint32(len(text)))
 }
 
+// sign appends its argument to a guest book and returns the book. It needs a volume at /data, fs_read and fs_write.
+//
+//go:wasmexport sign
+func sign() int32 {
+	n := hostArgument(0, unsafe.Pointer(&buffer[0]), uint32(len(buffer)))
+	fd, err := syscall.Open("/data/book", syscall.O_CREAT|syscall.O_RDWR|syscall.O_APPEND, 0o600)
+	if err != nil {
+		return 1
+	}
+	defer syscall.Close(fd)
+	if _, err := syscall.Write(fd, append(buffer[:min(max(int(n), 0), len(buffer))], '\n')); err != nil {
+		return 1
+	}
+	size, _ := syscall.Pread(fd, buffer[:], 0)
+	return hostOutput(unsafe.Pointer(&buffer[0]), uint32(size))
+}
+
 func main() {}

@@ -360,3 +360,12 @@ func TestVolumeGrowsWithTheCluster(t *testing.T) {
 		}
 	}
 }
+
+func TestVolumeGroupCannotChange(t *testing.T) {
+	w := newVolumeWorld(t, 10, 1, workload.FailoverDefault, 0)
+	owner := w.start()
+	w.spec.Group = "other"
+	if w.apply("stateful.db").pass(20 * time.Second); w.writer() != owner {
+		t.Fatal("the workload left its volume")
+	}
+}

@@ -90,6 +90,7 @@ func New(host controller.Host, workloads Workloads, config Config) *Controller {
 func (c *Controller) Registration() controller.Registration {
 	return controller.Registration{
 		Controller: c,
+		Validate:   c.validate,
 		Families:   []state.FamilyID{state.FamilyVolume},
 		Commands:   map[api.Code]controller.Command{api.CodeVolume: c.command},
 		Datagrams:  map[wire.Type]func(wire.CellID, []byte){wire.TypeVolume: c.receive},

@@ -2,6 +2,7 @@ package volume
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -157,4 +158,29 @@ func (g *group) candidates() []wire.CellID {
 		return nil
 	}
 	return g.workloads.Candidates(g.demand.keys[0], g.demand.slot)
+}
+
+// validate rejects a workload that would be separated from its data, or could not share files with its group.
+func (c *Controller) validate(key string, value []byte) error {
+	if _, _, ok := workload.SplitKey(key); !ok {
+		return nil
+	}
+	spec, err := workload.Decode(value)
+	if err != nil || len(spec.Volumes) == 0 {
+		return nil
+	}
+	for _, otherKey := range slices.Sorted(maps.Keys(c.specs)) {
+		other := c.specs[otherKey]
+		same, g := other.GroupName(otherKey) == spec.GroupName(key), c.find(other.VolumeGroup(otherKey, 0))
+		if otherKey == key && !same && g != nil && g.everUsed() {
+			return fmt.Errorf("%s would leave its data behind in volume %s: keep `group %s`, or delete the workload first",
+				key, g.name, other.GroupName(key))
+		}
+		if otherKey != key && same &&
+			(spec.Runtime != other.Runtime || spec.Runtime == workload.RuntimeProcess && spec.User != other.User) {
+			return fmt.Errorf("%s cannot share volumes with %s: a group needs one runtime, and its processes one user",
+				key, otherKey)
+		}
+	}
+	return nil
 }

@@ -1,0 +1,161 @@
+package volumed
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/ipc/fence"
+	"colloid.net/ipc/helper"
+	"colloid.net/ipc/volumepb"
+	"colloid.net/workload"
+)
+
+type fixture struct {
+	*Daemon
+	t    *testing.T
+	stop func()
+}
+
+func start(t *testing.T, directory string) *fixture {
+	f, p := &fixture{t: t}, &helper.Process{Directory: directory + "/volumed"}
+	p.Policy.Path = directory + "/policy"
+	f.must(p.Open())
+	d, err := Open(p)
+	f.must(err)
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	f.must(err)
+	ours, theirs := os.NewFile(uintptr(pair[0]), ""), os.NewFile(uintptr(pair[1]), "")
+	conn, err := net.FileConn(ours)
+	f.must(err, ours.Close(), helper.Attach(p, d, conn.(*net.UnixConn)))
+	f.Daemon, f.stop = d, func() {
+		theirs.Close()
+		for connected := true; connected; time.Sleep(time.Millisecond) {
+			p.Do(func() { connected = d.session != nil })
+		}
+		d.Close()
+		p.Close()
+		f.stop = func() {}
+	}
+	t.Cleanup(func() { f.stop() })
+	return f
+}
+
+func (f *fixture) must(errs ...error) {
+	f.t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		f.t.Fatal(err)
+	}
+}
+
+func (f *fixture) handle(command *volumepb.Command) (err error) {
+	f.process.Do(func() { err = f.Handle(f.session, command) })
+	return err
+}
+
+func desire(group string, role volumepb.Role) *volumepb.Command {
+	return &volumepb.Command{Body: &volumepb.Command_Desired{Desired: &volumepb.Desired{Group: group, Role: role,
+		State: []byte("vote"), Lease: fence.Forever, Epoch: 1, Create: true, Request: uint64(role)}}}
+}
+
+// become gives db-0 a role and waits for a condition.
+func (f *fixture) become(role volumepb.Role, condition func(*volumepb.Status) bool) {
+	f.t.Helper()
+	f.must(f.handle(desire("db-0", role)))
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(5 * time.Millisecond) {
+		if status, _ := f.group("db-0").report(); condition(status) {
+			return
+		} else if time.Now().After(deadline) {
+			f.t.Fatalf("%v: %v", role, status)
+		}
+	}
+}
+
+func (f *fixture) own() {
+	f.become(volumepb.Role_ROLE_HOLD, func(s *volumepb.Status) bool { return string(s.State) == "vote" })
+	f.become(volumepb.Role_ROLE_OWN, func(s *volumepb.Status) bool { return s.Open == 1 && s.Served != 0 })
+}
+
+func TestWriterWithoutShimBlocksSnapshotAndSeal(t *testing.T) {
+	directory := t.TempDir()
+	f := start(t, directory)
+	f.own()
+	writer := exec.CommandContext(t.Context(), "sleep", "1000")
+	hold, order, err := fence.Open(f.process.Directory, "db-0", 0, 0)
+	f.must(err, writer.Start())
+	if _, _, err := fence.Open(f.process.Directory, "db-0", writer.Process.Pid, order.Token+1); err == nil {
+		t.Error("admitted an instance of another live directory")
+	}
+	shim, _, err := fence.Open(f.process.Directory, "db-0", writer.Process.Pid, order.Token)
+	f.must(err, hold.Close(), shim.Close())
+	f.stop()
+
+	f = start(t, directory)
+	f.must(f.handle(desire("db-0", volumepb.Role_ROLE_SEAL)))
+	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+	_, _, err = f.group("db-0").users.freeze(ctx, time.Second)
+	if status, _ := f.group("db-0").report(); err == nil || status.Served != 0 {
+		t.Fatalf("froze or sealed a volume with a running writer: %v, %v", err, status)
+	}
+	if _, _, err := fence.Open(f.process.Directory, "db-0", 0, 0); err == nil {
+		t.Error("admitted an instance while sealing")
+	}
+	writer.Process.Kill()
+	writer.Wait()
+	f.become(volumepb.Role_ROLE_SEAL, func(s *volumepb.Status) bool { return s.Served != 0 })
+}
+
+func TestPolicyKeepsExistingVolumesAndAdmitsNoNew(t *testing.T) {
+	for _, text := range []string{"volumes 1\ndelete false", "typo"} {
+		directory := t.TempDir()
+		f := start(t, directory)
+		f.own()
+		f.stop()
+		f.must(os.WriteFile(directory+"/policy", []byte(text), 0o600))
+		f = start(t, directory)
+		f.own()
+		if f.must(f.handle(desire("new-0", volumepb.Role_ROLE_HOLD))); f.group("new-0") != nil {
+			t.Errorf("policy %q admitted a new volume", text)
+		}
+		f.become(volumepb.Role_ROLE_DELETE, func(s *volumepb.Status) bool { return s.Problem != "" && !s.Absent })
+	}
+}
+
+func FuzzCommand(f *testing.F) {
+	for _, name := range []string{"db-0", "../../db-0", "..", "/tmp/db-0", "db-0/live", "db-00", ""} {
+		raw, _ := proto.Marshal(desire(name, volumepb.Role_ROLE_HOLD))
+		f.Add(raw)
+	}
+	f.Fuzz(func(t *testing.T, raw []byte) {
+		volumepb.NewConn(bytes.NewBuffer(bytes.Clone(raw))).Wait(nil)
+		command, directory := &volumepb.Command{}, t.TempDir()
+		if proto.Unmarshal(raw, command) != nil {
+			return
+		}
+		start(t, directory).handle(command)
+		top, _ := filepath.Glob(directory + "/*")
+		groups, _ := filepath.Glob(directory + "/volumed/groups/*")
+		if len(top) != 1 || len(groups) > 0 && !workload.ValidVolumeGroup(command.GetDesired().GetGroup()) {
+			t.Fatalf("created %v and %v", top, groups)
+		}
+	})
+}
+
+func FuzzParsePolicy(f *testing.F) {
+	f.Add([]byte("volumes 3\nreserve_mb 100\ndelete false"))
+	f.Fuzz(func(t *testing.T, text []byte) {
+		if p, err := ParsePolicy("policy", text); err == nil && (p.Groups > groupsMax || p.Reserve < -1) {
+			t.Fatalf("accepted %+v", p)
+		}
+	})
+}
