@@ -2,6 +2,8 @@ package archtest
 
 // fuzzed says which decoders a fuzz target of the same package holds: package, target, decoders.
 var fuzzed = map[string]map[string]string{
+	"bpfd/policy": {"FuzzParse": "Parse"},
+	"bpfd/tunnel": {"FuzzWorkerReply": "parseReply"},
 	"internal/cli": {
 		"FuzzReadBounded": "readBounded",
 		"FuzzUnderstand":  "understand",
@@ -17,6 +19,9 @@ var fuzzed = map[string]map[string]string{
 	"ipc/attach/tree": {
 		"FuzzReceive": "Receive receiver.receive",
 	},
+	"meshd/volume":     {"FuzzDecode": "decode"},
+	"volumed":          {"FuzzParsePolicy": "ParsePolicy"},
+	"volumed/snapshot": {"FuzzManifest": "ParseHeader", "FuzzImport": "Import"},
 	"ipc/grant": {
 		"FuzzParse": "Parse",
 	},
@@ -97,6 +102,7 @@ var fuzzed = map[string]map[string]string{
 		"FuzzParseVerbs": "ParseVerbs ParseNATKind",
 	},
 	"meshd/state": {
+		"FuzzCellNetwork":  "ParseCellNetwork",
 		"FuzzKeys":         "SplitVIP splitAddress SplitEndpoint SplitDeny splitCell",
 		"FuzzParseVerdict": "ParseVerdict ParseMarks",
 		"FuzzSmallValues":  "ParseLoad ParsePast",
@@ -294,6 +300,18 @@ var unfuzzed = map[string]string{
 	"runnerd/procfs readStat":   handsOn + "parseStat",
 	"runnerd/record Load":       handsOn + "Read",
 	"runnerd/record Read":       handsOn + "Parse",
+
+	"meshd/volume Controller.command":     "only calls encoding/json",
+	"meshd/volume Controller.receive":     handsOn + "decode",
+	"volumed identify":                    "one field of /proc, which is only compared",
+	"volumed loadUsers":                   "lists its own files",
+	"volumed users.sweep":                 "one number in the name of its own file",
+	"volumed/disk ReadRecord":             "its own checksummed file",
+	"volumed/replica Open":                "its own protobuf files",
+	"volumed/replica Replica.Repair":      "only compares bytes",
+	"volumed/replica Replica.loadHeaders": handsOn + "ParseHeader",
+	"volumed/snapshot pass.read":          "copies file contents without interpreting them",
+	"volumed/snapshot readXattrs":         "splits a list from the kernel",
 
 	"runnerd/shim Restore":             "writes files",
 	"runnerd/shim openLog":             "one number that is shown",

@@ -2,8 +2,12 @@
 package assembly
 
 import (
+	"net/netip"
+
 	"colloid.net/meshd/body"
 	"colloid.net/meshd/cell"
+	"colloid.net/meshd/names"
+	"colloid.net/meshd/network"
 	"colloid.net/meshd/orchestrator"
 	"colloid.net/meshd/volume"
 	"colloid.net/meshd/wire"
@@ -15,6 +19,7 @@ type Config struct {
 	Bodies       body.Config
 	Orchestrator orchestrator.Config
 	Volumes      volume.Config // without Desire, volumes are not replicated
+	Network      network.Config
 }
 
 // Assembly is a cell and its controllers. Drivers call a controller only inside Cell.Do.
@@ -23,6 +28,7 @@ type Assembly struct {
 	Bodies       *body.Store
 	Orchestrator *orchestrator.Orchestrator
 	Volumes      *volume.Controller
+	Network      *network.Controller
 }
 
 // New builds the cell and registers the controllers. The caller starts the cell.
@@ -40,5 +46,15 @@ func New(config Config) *Assembly {
 		workloads.Evacuator = a.Volumes.Evacuator(workloads.Evacuator)
 	}
 	a.Cell.Register(workloads)
+	a.Network = network.New(a.Cell.Host(), cell.Paths{Cell: a.Cell}, a.Orchestrator, config.Network)
+	a.Cell.Register(a.Network.Registration())
 	return a
+}
+
+// Names returns the DNS table for this cell's containers, whose default gateways are given.
+func (a *Assembly) Names(gateways []netip.Addr) *names.Table {
+	if table := a.Network.Names(); table != nil {
+		return table
+	}
+	return names.NewTable(a.Orchestrator.Names(gateways))
 }

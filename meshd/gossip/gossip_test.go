@@ -73,8 +73,8 @@ func (b *bench) take() []sent {
 // Covers: F42.
 func TestTargets(t *testing.T) {
 	b := newBench(50, 200, 300, 400, 500, 600)
-	b.members.Get(200).Life = state.Dead
-	b.members.Get(300).Life = state.Gone
+	b.members.Get(200).MemberState = state.Dead
+	b.members.Get(300).MemberState = state.Gone
 	b.put("spread.web", record("spread.web", "v", 1))
 	for i := range 100 {
 		b.Spread(b.now, []byte("spread.web"), 400)
@@ -299,7 +299,7 @@ func TestForget(t *testing.T) {
 	b.Spread(b.now, []byte("spread.web"), 0)
 	out := b.take()
 	b.Ack(b.now, 300, out[1].nonce)
-	b.members.Get(200).Life = state.Dead
+	b.members.Get(200).MemberState = state.Dead
 	b.Forget(200)
 	b.Tick(b.now)
 	if out := b.take(); len(out) != 1 || out[0].to != 300 {
@@ -419,8 +419,7 @@ func TestPendingAgainstModel(t *testing.T) {
 	}
 }
 
-// An acknowledgement counts for the cell that was written to and for no other, even under the same nonce
-// (F28).
+// An acknowledgement counts for the cell that was written to and for no other, even under the same nonce.
 // Covers: F28.
 func TestOnlyTheReceiverAcknowledges(t *testing.T) {
 	b := newBench(200, 300, 400)
@@ -431,7 +430,7 @@ func TestOnlyTheReceiverAcknowledges(t *testing.T) {
 	if b.Ack(b.now, out[0].to, 78) {
 		t.Error("another nonce acknowledges")
 	}
-	for id := range wire.CellID(1000) { // so many that some share a place in the table with what is pending
+	for id := range wire.CellID(1000) { // enough to collide with pending entries
 		if b.Ack(b.now, 1000+id, 77) {
 			t.Fatalf("accepted an acknowledgment from unrelated cell %v", 1000+id)
 		}
