@@ -148,8 +148,8 @@ func (w *volumeWorld) fault(verbs ...Verb) {
 		for range size {
 			f.Groups = append(f.Groups, r.IntN(2))
 		}
-	case Weather:
-		f.Weather = NetworkOptions{Loss: 0.2, Duplicate: 0.1, Reorder: 0.3, DelayMin: time.Millisecond, DelayMax: time.Second}
+	case NetworkFaults:
+		f.NetworkFaults = NetworkOptions{Loss: 0.2, Duplicate: 0.1, Reorder: 0.3, DelayMin: time.Millisecond, DelayMax: time.Second}
 	case Drain:
 		f.Node, f.Other = f.Other, f.Node
 		w.After(f.For, func() { w.nodes[f.Node].Drain(n, false) })
@@ -178,7 +178,7 @@ func testVolumeFaults(t *testing.T, first, count uint64) {
 			w.pass(100 * time.Millisecond)
 			for range 30 {
 				w.pass(time.Duration(w.random.Int64N(int64([]time.Duration{1, 8, 30}[w.random.IntN(3)] * time.Second))))
-				w.fault(Crash, Kill, Pause, Starve, Partition, Cut, Deaf, Weather, Drain, Drain, Runnerd, "volumed")
+				w.fault(Crash, Kill, Pause, Starve, Partition, Cut, Deaf, NetworkFaults, Drain, Drain, Runnerd, "volumed")
 			}
 			w.pass(95 * time.Second)
 			for _, n := range w.nodes {
