@@ -221,6 +221,7 @@ func (l *Lifecycle) bootSettled() {
 }
 
 func (l *Lifecycle) becomeAuthoritative(why string) {
+	l.boot.settled = min(l.boot.settled, l.host.Now())
 	l.boot.authoritative = true
 	l.phase = Active
 	l.host.Log(controller.LevelInfo, "active: "+why)

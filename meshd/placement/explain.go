@@ -23,6 +23,7 @@ func (p *Planner) Explain(keyHash uint64) []Ranked {
 	if !ok {
 		return nil
 	}
+	defer p.run() // restores the state that Candidates reads
 	plan := p.newPlan()
 	p.startFill()
 	for _, i := range p.sequence {
@@ -38,7 +39,7 @@ func (p *Planner) Explain(keyHash uint64) []Ranked {
 	}
 	lacks := make([]string, len(p.nodes))
 	for _, n := range p.order {
-		lacks[n] = p.lackText(d, n, before[n])
+		lacks[n] = p.lackText(d, n, before[n], &d.ask)
 	}
 	p.placeDemand(plan, int32(target))
 	plan.finish()
@@ -51,7 +52,7 @@ func (p *Planner) Explain(keyHash uint64) []Ranked {
 
 func (p *Planner) explainLines(d *demand, replicas []Replica, before []blocker, lacks []string) []Ranked {
 	index := uint16(0) // of the scores of cells without a replica: the first that is not anchored
-	for int(index)+1 < d.replicas && int(index) < len(d.anchored) && d.anchored[index] != anchorNone {
+	for int(index)+1 < d.replicas && d.w.Anchor(index) != 0 {
 		index++
 	}
 	lines := make([]Ranked, 0, len(p.order))
@@ -68,7 +69,7 @@ func (p *Planner) explainLines(d *demand, replicas []Replica, before []blocker, 
 			if d.stateful {
 				scored = replica.Slot
 				line.Verdict = fmt.Sprintf("placed as replica %d", replica.Slot)
-				if int(replica.Slot) < len(d.anchored) && d.anchored[replica.Slot] == n {
+				if d.w.Anchor(replica.Slot) == id {
 					line.Verdict += ", owns its volume"
 				}
 			}
@@ -81,6 +82,9 @@ func (p *Planner) explainLines(d *demand, replicas []Replica, before []blocker, 
 			line.Verdict = lacks[n]
 			if before[n] == blockNothing {
 				line.Verdict = notNeeded(d, len(replicas))
+				if slices.Contains(d.w.Failed, id) {
+					line.Verdict = "avoided: the workload kept failing there"
+				}
 			}
 		}
 		lines = append(lines, line)
@@ -101,18 +105,18 @@ func notNeeded(d *demand, placed int) string {
 	switch {
 	case d.replicas == 0:
 		return "not needed: scaled to zero"
-	case placed < d.replicas && slices.Contains(d.anchored, anchorWaits):
+	case placed < d.replicas && len(d.waiting) > 0:
 		return "not needed: a replica waits for room on the owner of its volume"
 	case placed < d.replicas:
 		return fmt.Sprintf("not placed: the plan is full with %d replicas", ReplicasMax)
 	case placed == 1:
-		return "not needed: 1 better cell holds the replica"
+		return "not needed: 1 other cell holds the replica"
 	}
-	return fmt.Sprintf("not needed: %d better cells hold the replicas", placed)
+	return fmt.Sprintf("not needed: %d other cells hold the replicas", placed)
 }
 
 // lackText returns the placement reason for blocker b.
-func (p *Planner) lackText(d *demand, n int32, b blocker) string {
+func (p *Planner) lackText(d *demand, n int32, b blocker, ask *request) string {
 	cell, left := &p.nodes[n].cell, &p.rooms[n]
 	switch b {
 	case blockRuntime:
@@ -144,16 +148,16 @@ func (p *Planner) lackText(d *demand, n int32, b blocker) string {
 		}
 		return "refused there"
 	case blockCPU:
-		return fmt.Sprintf("cpu %d millicores short", int64(d.ask.processor)-left.processor)
+		return fmt.Sprintf("cpu %d millicores short", int64(ask.processor)-left.processor)
 	case blockMemory:
-		return fmt.Sprintf("memory %d MiB short", int64(d.ask.memory)-left.memory)
+		return fmt.Sprintf("memory %d MiB short", int64(ask.memory)-left.memory)
 	case blockDisk:
-		return fmt.Sprintf("disk %d MiB short", int64(d.ask.disk)-left.disk)
+		return fmt.Sprintf("disk %d MiB short", int64(ask.disk)-left.disk)
 	case blockInstances:
 		return fmt.Sprintf("all %d instance slots taken", cell.Capacity.InstancesMax)
 	case blockPort:
-		for _, port := range d.ask.ports {
-			if contains(left.ports, port) {
+		for _, port := range ask.ports {
+			if slices.Contains(left.ports, port) {
 				return fmt.Sprintf("host port %s taken", portText(port))
 			}
 		}

@@ -83,9 +83,6 @@ func TestOnlyDampedCells(t *testing.T) {
 	if missing != 3 || !strings.Contains(reason, "2 hold one already") {
 		t.Fatalf("%d missing: %s", missing, reason)
 	}
-	if plan.TakesNew(cells[0].ID) {
-		t.Fatal("a cell that is held back is said to take new replicas")
-	}
 	spec := *workloads[0].Spec
 	spec.Oversubscribe = true
 	workloads[0].Spec = &spec

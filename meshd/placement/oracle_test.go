@@ -41,9 +41,6 @@ func askOracle(cells []Cell, workloads []Workload) *oracle {
 	order := slices.Clone(workloads)
 	sort.SliceStable(order, func(i, j int) bool {
 		a, b := &order[i], &order[j]
-		if a.Incumbent != b.Incumbent {
-			return a.Incumbent
-		}
 		if a.Spec.Priority != b.Spec.Priority {
 			return a.Spec.Priority > b.Spec.Priority
 		}
@@ -54,10 +51,14 @@ func askOracle(cells []Cell, workloads []Workload) *oracle {
 		w := &order[i]
 		for index := 0; w.Spec.Stateful && index < min(int(w.Spec.Replicas), len(w.Anchors)); index++ {
 			cell := o.find(w.Anchors[index])
-			if cell == nil || !o.canRun(w, cell) || !w.Spec.Oversubscribe && o.holds(w, cell.ID) > 0 {
+			if w.Anchors[index] == 0 {
 				continue
 			}
-			if !o.fits(w.Spec, cell) {
+			if cell == nil {
+				o.plan[w.KeyHash] = append(o.plan[w.KeyHash], Replica{w.Anchors[index], uint16(index), uint16(index), true})
+				continue
+			}
+			if !o.canRun(w, cell) || !o.fits(w.Spec, cell) {
 				waits[[2]uint64{w.KeyHash, uint64(index)}] = true
 				continue
 			}
@@ -77,7 +78,7 @@ func askOracle(cells []Cell, workloads []Workload) *oracle {
 			var best *Cell
 			for c := range o.cells {
 				cell := &o.cells[c]
-				open := !cell.NoNew || slices.Contains(w.Keepers, cell.ID)
+				open := !cell.NoNew
 				takes := open && o.canRun(w, cell) && o.fits(w.Spec, cell)
 				if !takes || o.holds(w, cell.ID) > 0 && !w.Spec.Oversubscribe {
 					continue
@@ -149,7 +150,7 @@ func (o *oracle) find(id wire.CellID) *Cell {
 
 func (o *oracle) put(w *Workload, cell wire.CellID, slot, rank int) {
 	o.used[cell] = append(o.used[cell], w.Spec)
-	o.plan[w.KeyHash] = append(o.plan[w.KeyHash], Replica{cell, uint16(slot), uint16(rank)})
+	o.plan[w.KeyHash] = append(o.plan[w.KeyHash], Replica{cell, uint16(slot), uint16(rank), false})
 }
 
 func (o *oracle) holds(w *Workload, cell wire.CellID) (n int) {
@@ -259,15 +260,14 @@ func drawSpec(t *rapid.T) *workload.Spec {
 }
 
 func drawWorkload(t *rapid.T, key uint64, ids []wire.CellID) Workload {
-	w := Workload{Key: "spread.x", KeyHash: key, Spec: drawSpec(t), Digest: key,
-		Incumbent: rapid.IntRange(0, 9).Draw(t, "incumbent") == 0}
+	w := Workload{Key: "spread.x", KeyHash: key, Spec: drawSpec(t), Digest: key}
 	some := func(name string) (list []wire.CellID) {
 		if len(ids) > 0 && rapid.IntRange(0, 3).Draw(t, name) == 0 {
 			return rapid.SliceOfN(rapid.SampledFrom(ids), 0, 3).Draw(t, name+"Cells")
 		}
 		return nil
 	}
-	w.Denied, w.Anchors, w.Keepers = some("denied"), some("anchors"), some("keepers")
+	w.Denied, w.Anchors = some("denied"), some("anchors")
 	for i := range w.Anchors {
 		if rapid.Bool().Draw(t, "unanchored") {
 			w.Anchors[i] = 0

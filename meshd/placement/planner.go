@@ -13,6 +13,9 @@ import (
 type node struct {
 	cell Cell
 	live bool
+
+	holds    []*hold // of the current fill
+	nextSlot uint16  // of the workload being placed; all lower slots are in use
 }
 
 // Planner computes plans, caching classes and the top of each ranking between calls. The zero value is not usable.
@@ -39,6 +42,9 @@ type Planner struct {
 	fill    uint64   // number of the present fill
 	counts  []uint16 // per node, replicas of the workload being placed
 	touched []int32  // nodes with a count
+	lowest  int8     // priority among the holds
+	groups  map[string][]*demand
+	last    *Plan
 	scratch []ranked
 	scores  []uint64
 	text    []byte
@@ -130,10 +136,10 @@ func (p *Planner) newNode(cell *Cell) int32 {
 	if last := len(p.free) - 1; last >= 0 {
 		n := p.free[last]
 		p.free = p.free[:last]
-		p.nodes[n], p.blocks[n] = node{*cell, true}, cellBlock(cell.ID)
+		p.nodes[n], p.blocks[n] = node{cell: *cell, live: true}, cellBlock(cell.ID)
 		return n
 	}
-	p.nodes = append(p.nodes, node{*cell, true})
+	p.nodes = append(p.nodes, node{cell: *cell, live: true})
 	p.blocks = append(p.blocks, cellBlock(cell.ID))
 	p.rooms = append(p.rooms, room{})
 	p.counts = append(p.counts, 0)
@@ -181,17 +187,11 @@ func (p *Planner) updateDemands(workloads []Workload) {
 	p.sortSequence()
 }
 
-// sortSequence orders the demands by (incumbent, priority descending, key hash) with a counting sort.
+// sortSequence orders the demands by (priority descending, key hash) with a counting sort.
 func (p *Planner) sortSequence() {
 	const priorities = 256
-	var ends [2*priorities + 1]int32
-	bucket := func(d *demand) int {
-		b := priorities - 1 - (int(d.priority) + priorities/2)
-		if !d.w.Incumbent {
-			b += priorities
-		}
-		return b
-	}
+	var ends [priorities + 1]int32
+	bucket := func(d *demand) int { return priorities - 1 - (int(d.priority) + priorities/2) }
 	for _, d := range p.demands {
 		ends[bucket(d)+1]++
 	}

@@ -1,7 +1,6 @@
 package reconcile
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -71,50 +70,24 @@ func (r *run) fitsWithout(w *placement.Workload, gone []*Actual) bool {
 		(limit.InstancesMax == 0 || count <= uint64(limit.InstancesMax))
 }
 
-// displace ends instances that only stay because no cell may run their workload, where a start that is planned here
-// needs their ports or their room and is of no lower priority. The plan reserves nothing for them, so nobody else would
-// make way, and runnerd would refuse the start again and again.
-func (r *run) displace(w *placement.Workload) {
-	for _, h := range r.homeless {
-		if h.workload.Spec.Priority <= w.Spec.Priority && !slices.Contains(r.going, h.instance) &&
-			(wantsPortOf(w, h.instance) || !r.fitsWithout(w, r.going)) {
-			r.stop(h.workload, h.instance)
-		}
-	}
-}
-
-// relieve ends instances that only stay because no cell may run their workload, of the lowest priority first, where
-// this cell has become smaller than what is here: what else would leave, if nothing is to start that needs the room?
-func (r *run) relieve() {
-	for !r.withinCapacity() {
-		var least *yield
-		for i := range r.homeless {
-			h := &r.homeless[i]
-			if !slices.Contains(r.going, h.instance) && (least == nil || h.workload.Spec.Priority < least.workload.Spec.Priority) {
-				least = h
-			}
-		}
-		if least == nil {
-			return
-		}
-		r.stop(least.workload, least.instance)
-	}
-}
-
-// withinCapacity reports whether what is here and stays is no more than this cell has. Figures that are 0 set no limit.
-func (r *run) withinCapacity() bool {
-	var cpu, memory, count uint64
+// displace makes room for a start. It removes exited instances, and stops those that the plan evicts once the helper
+// has admitted and fetched the new one. It returns false while that answer is outstanding.
+func (r *run) displace(w *placement.Workload, slot uint16) bool {
 	for _, instance := range r.actual {
-		if instance.State != Denied && !slices.Contains(r.going, instance) {
-			cpu += uint64(instance.CPUMillicores)
-			memory += uint64(instance.MemoryMiB)
-			count++
+		if instance.State == Exited && r.Authoritative && !r.frozen(instance.ID.KeyHash) &&
+			(wantsPortOf(w, instance) || !r.fitsWithout(w, r.going)) {
+			r.stop(nil, instance)
 		}
 	}
-	limit := &r.Capacity
-	return (limit.CPUMillicores == 0 || cpu <= uint64(limit.CPUMillicores)) &&
-		(limit.MemoryMiB == 0 || memory <= uint64(limit.MemoryMiB)) &&
-		(limit.InstancesMax == 0 || count <= uint64(limit.InstancesMax))
+	for _, y := range r.yields {
+		if y.workload.Spec.Priority < w.Spec.Priority {
+			if !r.prepared(w, slot) {
+				return false
+			}
+			r.retireServing(y.workload, y.instance)
+		}
+	}
+	return true
 }
 
 // yield is an instance that lost its place to others for lack of room.
@@ -123,19 +96,7 @@ type yield struct {
 	instance *Actual
 }
 
-// crowded reports whether a start has to wait for the room of instances that leave, or for a port. Those that lost their
-// place to a workload of higher priority are told to leave now: nobody is going to replace them.
+// crowded reports whether a start must wait for a port, or for the resources of instances that are stopping.
 func (r *run) crowded(w *placement.Workload) bool {
-	if r.blocked(w) {
-		return true
-	}
-	if r.fits(w) {
-		return false
-	}
-	for _, y := range r.yields {
-		if cmp.Compare(y.workload.Spec.Priority, w.Spec.Priority) < 0 {
-			r.stopNow(y.workload, y.instance)
-		}
-	}
-	return len(r.going) > 0
+	return r.blocked(w) || !r.fits(w) && len(r.going) > 0
 }

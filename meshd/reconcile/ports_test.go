@@ -2,6 +2,7 @@ package reconcile
 
 import (
 	"testing"
+	"time"
 
 	"colloid.net/workload"
 )
@@ -22,7 +23,7 @@ func TestStartWaitsForFrozenPort(t *testing.T) {
 	b.actual = []Actual{frozen}
 	b.frozenKey = 99
 	b.expect()
-	b.wait(SurplusMax)
+	b.wait(2 * time.Minute)
 	b.expect()
 	b.spec(func(s *workload.Spec) { s.Ports = []workload.Port{{Host: 80, Container: 80, Protocol: workload.UDP}} })
 	b.expect(start(1)) // the same number, another port

@@ -26,7 +26,7 @@ const (
 	lostFailures = 8
 	// PrepareAgain is how often a failover candidate repeats its prefetch, in case the image was evicted.
 	PrepareAgain = 6 * time.Hour
-	// PrepareTimeout is the prefetch timeout, after which an update proceeds anyway.
+	// PreparePatience is how long an answer is waited for. The request then counts as failed.
 	PrepareTimeout = time.Hour
 	// PreparationsMax limits the instances that a cell keeps prefetched.
 	PreparationsMax = 1024
@@ -134,7 +134,7 @@ func (r *run) preparation(id InstanceID, forUpdate bool) *preparation {
 
 // prefetchForFailover prefetches a workload if this cell is its failover candidate.
 func (r *run) prefetchForFailover(w *placement.Workload, replicas []placement.Replica, instances []*Actual) {
-	if !r.Prepares || len(replicas) == 0 {
+	if len(replicas) == 0 {
 		return
 	}
 	slot, next := r.Plan.IsFailoverCandidate(w.KeyHash, r.Self)
@@ -184,9 +184,6 @@ func (r *run) prepared(w *placement.Workload, slot uint16) bool {
 	if p.done != 0 {
 		return true
 	}
-	if p.asked != 0 && p.failures == 0 && p.asked.Add(PrepareTimeout).Reached(r.now) {
-		return true
-	}
 	if r.isDue(p) {
 		r.updates = append(r.updates, prepareAction(w, id))
 	}
@@ -196,7 +193,7 @@ func (r *run) prepared(w *placement.Workload, slot uint16) bool {
 // keepPreparing retries the prefetch that failed a rollout, to detect recovery.
 func (r *run) keepPreparing(w *placement.Workload, slot uint16) {
 	p := r.preparations[InstanceID{w.KeyHash, slot, w.Digest}]
-	if p != nil && p.ForUpdate || r.Prepares && r.Unprepared != nil && r.Unprepared(w.KeyHash) {
+	if p != nil && p.ForUpdate || r.Unprepared != nil && r.Unprepared(w.KeyHash) {
 		r.prepared(w, slot)
 	}
 }
@@ -267,7 +264,7 @@ func (r *run) endPreparing() {
 		delete(r.preparations, id)
 		_, here := slices.BinarySearchFunc(r.actual, id, func(i *Actual, id InstanceID) int { return compareID(i.ID, id) })
 		_, started := r.asked[actionID{Start, id}]
-		if p.tried && r.Prepares && !here && !started {
+		if p.tried && !here && !started {
 			r.actions = append(r.actions, Action{Kind: Withdraw, ID: id})
 		}
 		if p.asked != 0 {

@@ -14,7 +14,6 @@ import (
 // standing returns the failover candidate for a container that runs on the other cell.
 func standing(t testing.TB) *bench {
 	b := newBench(t, other)
-	b.prepares = true
 	for i := range b.cells {
 		b.cells[i].NoNew, b.cells[i].Flags = false, state.FlagOCI|state.FlagProcess
 	}
@@ -144,7 +143,6 @@ func TestPrefetchSuppressed(t *testing.T) {
 		"hold":          func(b *bench) { b.hold = true },
 		"not sure":      func(b *bench) { b.unsure = true },
 		"frozen":        func(b *bench) { b.frozen = true },
-		"older helper":  func(b *bench) { b.prepares = false },
 		"not startable": func(b *bench) { b.unready = true },
 		"halted":        func(b *bench) { b.halted = true },
 		"refused":       func(b *bench) { b.actual = []Actual{instance(1, Denied)}; b.hold = true },
@@ -379,7 +377,7 @@ func TestFailedPrefetchKeepsOldInstance(t *testing.T) {
 		b := updating(t)
 		b.spec(change)
 		b.expect(prepare(1))
-		b.wait(AdmissionTimeout)
+		b.wait(time.Second)
 		b.expect()
 		for range 20 {
 			b.answer(1, "no such image")
@@ -402,23 +400,15 @@ func TestFailedPrefetchKeepsOldInstance(t *testing.T) {
 	}
 }
 
-// An unanswered prefetch times out. A runnerd restart resets the timeout.
 // Covers: F75.
-func TestUpdatePrefetchTimeout(t *testing.T) {
+func TestUnansweredPrefetchStopsNothing(t *testing.T) {
 	b := updating(t)
 	b.expect(prepare(1))
-	b.wait(PrepareTimeout - 1)
+	b.wait(PrepareTimeout)
 	b.expect()
-	if d := b.r.Deadline(); d != b.now.Add(1) {
-		t.Errorf("deadline in %v", d.Sub(b.now))
-	}
-	b.r.Greeted(b.now, true)
+	b.wait(prepareBackoff)
 	b.expect(prepare(1))
-	b.wait(PrepareTimeout - 1)
-	b.expect()
-	b.wait(1)
-	b.expect(stop(7))
-	b.wait(RepeatInterval)
+	b.answer(1, "")
 	b.expect(stop(7))
 }
 
@@ -451,11 +441,8 @@ func TestPrefetchSpecialCases(t *testing.T) {
 	b.actual[0].State = Backoff
 	b.expect(stop(7))
 	b = updating(t)
-	b.prepares = false
-	b.expect(check(1))
-	b = updating(t)
 	b.spec(func(s *workload.Spec) { s.Runtime = workload.RuntimeProcess })
-	b.expect(check(1))
+	b.expect(prepare(1))
 }
 
 // Workloads beyond PreparationsMax are fetched at start instead.

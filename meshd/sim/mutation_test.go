@@ -379,7 +379,7 @@ func TestStorageCheckerFires(t *testing.T) {
 
 // Covers: F75.
 func TestHandoverCheckerFires(t *testing.T) {
-	broken(t, "MAX-UNAVAILABLE", quietWorkload(), func(w *World) {
+	broken(t, "SERVING", quietWorkload(), func(w *World) {
 		w.After(90*time.Second, func() { // two cells stop serving instances at once
 			for _, n := range w.Nodes() {
 				for _, i := range n.host.sorted() {

@@ -141,7 +141,7 @@ func TestFailoverNeedsNoPull(t *testing.T) {
 // Without prefetching, failover includes the pull. This is the control for the test above.
 func TestOldRunnerdGetsNoPrefetch(t *testing.T) {
 	w := standing(t, Options{Seed: 1, Cells: 5}, func(n *Node) {
-		n.host.Fetch, n.host.Old = 40*time.Second, true
+		n.host.Fetch, n.host.Mute = 40*time.Second, true
 		n.host.connect()
 	})
 	s := container("a", func(s *workload.Spec) { s.Replicas = 2 })

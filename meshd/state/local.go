@@ -85,9 +85,10 @@ const (
 	EndpointDraining EndpointState = 4
 	EndpointBackoff  EndpointState = 5 // exited and waiting to restart
 	EndpointExited   EndpointState = 6 // exited and will not be restarted
+	EndpointPending  EndpointState = 7 // not running; keeps its place during a restart or an update
 )
 
-var endpointNames = [...]string{"unknown", "starting", "ready", "unready", "draining", "backoff", "exited"}
+var endpointNames = [...]string{"unknown", "starting", "ready", "unready", "draining", "backoff", "exited", "pending"}
 
 // String returns the name used in status output.
 func (s EndpointState) String() string {
@@ -126,6 +127,11 @@ type CellEndpoint struct {
 	KeyHash   uint64 // hash of the workload key, since two kinds may share a name
 	Address   netip.Addr
 	Instances []EndpointInstance
+	// Since is when the workload arrived on this cell, in Unix seconds. It is raised above that of every record known
+	// at the time, so a replacement is younger than the original even if clocks differ.
+	Since uint64
+	// Revisions lists the resources that one instance of each digest holds.
+	Revisions []Revision
 }
 
 const (
@@ -137,14 +143,17 @@ const (
 	tagDataOn   = 7 // slot, digest and the other cell that has the volume data
 	tagWhy      = 6 // slot, digest and exit reason
 	tagNotReady = 8 // slot, digest and text: why an instance that runs is not ready
+	tagSince    = 9
+	tagRevision = 10
 
-	endpointSingle tags = 1<<tagKeyHash | 1<<tagAddress
+	endpointSingle tags = 1<<tagSince | 1<<tagKeyHash | 1<<tagAddress
 )
 
 // AppendCellEndpoint appends the encoding of e to dst. It omits instances and ports beyond the limits, and anything
 // that does not fit in 512 bytes, reasons first. It panics on an unspecified or multicast address.
 func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
-	start := len(dst)
+	trailer := e.appendPlacement(nil)
+	start := len(dst) - len(trailer) // the trailer counts towards the size limit
 	dst = append(dst, valueVersion)
 	dst = appendTLV64(dst, tagKeyHash, e.KeyHash)
 	if e.Address.IsValid() {
@@ -184,7 +193,7 @@ func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
 		listed++
 	}
 	dst = append(dst, exits...)
-	return appendEndpointDetails(dst, start, e.Instances[:listed])
+	return append(appendEndpointDetails(dst, start, e.Instances[:listed]), trailer...)
 }
 
 // appendEndpointDetails appends the optional fields, by priority, while they fit in the value that begins at start.
@@ -259,6 +268,10 @@ func ParseCellEndpoint(value []byte) (CellEndpoint, error) {
 			}
 		case tagInstance:
 			return e.addInstance(field)
+		case tagSince:
+			e.Since, err = uint64Of(field)
+		case tagRevision:
+			return e.addRevision(field)
 		case tagExit:
 			return e.addExit(field)
 		case tagPod:
@@ -371,13 +384,17 @@ type CellDenial struct {
 	KeyHash uint64
 	Digest  uint64 // workload.InstanceDigest of the refused specification
 	Reason  string
+	// Failure is 0 for a refusal. Otherwise the instance was admitted but kept failing, the cell remains a last resort,
+	// and the number orders this failure after all others known at the time.
+	Failure uint32
 }
 
 const (
-	tagDigest = 2
-	tagReason = 3
+	tagDigest  = 2
+	tagReason  = 3
+	tagFailure = 4
 
-	denialSingle tags = 1<<tagKeyHash | 1<<tagDigest | 1<<tagReason
+	denialSingle tags = 1<<tagFailure | 1<<tagKeyHash | 1<<tagDigest | 1<<tagReason
 )
 
 // AppendCellDenial encodes d; the reason is cut to 200 bytes and made printable.
@@ -385,7 +402,11 @@ func AppendCellDenial(dst []byte, d CellDenial) []byte {
 	dst = append(dst, valueVersion)
 	dst = appendTLV64(dst, tagKeyHash, d.KeyHash)
 	dst = appendTLV64(dst, tagDigest, d.Digest)
-	return appendTLV(dst, tagReason, Printable(d.Reason, 200))
+	dst = appendTLV(dst, tagReason, Printable(d.Reason, 200))
+	if d.Failure != 0 {
+		dst = appendTLV32(dst, tagFailure, d.Failure)
+	}
+	return dst
 }
 
 // ParseCellDenial is the inverse of AppendCellDenial.
@@ -397,6 +418,8 @@ func ParseCellDenial(value []byte) (CellDenial, error) {
 			d.KeyHash, err = uint64Of(field)
 		case tagDigest:
 			d.Digest, err = uint64Of(field)
+		case tagFailure:
+			d.Failure, err = uint32Of(field)
 		case tagReason:
 			d.Reason, err = textOf(field)
 		}
