@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -108,6 +110,13 @@ func (a *Allocator) Return(name string) error {
 		return err
 	}
 	return nil
+}
+
+// Names returns the names that have a range.
+func (a *Allocator) Names() []string {
+	a.mutex.Lock()
+	defer a.mutex.Unlock()
+	return slices.Collect(maps.Keys(a.taken))
 }
 
 func (a *Allocator) save() error {

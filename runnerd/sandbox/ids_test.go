@@ -181,15 +181,4 @@ func TestSignalNumber(t *testing.T) {
 	}
 }
 
-// Names are the instances that have a range.
-func (a *Allocator) Names() []string {
-	a.mutex.Lock()
-	defer a.mutex.Unlock()
-	names := make([]string, 0, len(a.taken))
-	for name := range a.taken {
-		names = append(names, name)
-	}
-	return names
-}
-
 func signalNumber(text string) int { return int(workload.SignalNumber(text)) }
