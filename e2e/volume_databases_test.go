@@ -52,7 +52,9 @@ var testDatabases = []*testDatabase{
 
 // askPostgres uses the simple query protocol and returns the first column.
 func askPostgres(conn net.Conn, query string) (result string, err error) {
-	sized := func(body string) string { return string(binary.BigEndian.AppendUint32(nil, uint32(4+len(body)))) + body }
+	sized := func(body string) string {
+		return string(binary.BigEndian.AppendUint32(nil, uint32(4+len(body)))) + body
+	}
 	io.WriteString(conn, sized("\x00\x03\x00\x00user\x00postgres\x00\x00")+"Q"+sized(query+"\x00")+"X"+sized(""))
 	reply, _ := io.ReadAll(conn)
 	for ready := 0; len(reply) >= 5 && int(binary.BigEndian.Uint32(reply[1:])) < len(reply); {
@@ -216,7 +218,7 @@ func (f *databaseFixture) cutPower() {
 	for _, cell := range f.Cells {
 		mount, err := os.Open(filepath.Join(cell.Directory, "volumed"))
 		f.must(err, unix.IoctlSetPointerInt(int(mount.Fd()), ext4Shutdown, noLogFlush), mount.Close(), cell.Kill(),
-			shellIn(cell.Directory, "umount -l volumed; cp disk copy; mv copy disk; mount -o loop disk volumed"))
+			shellIn(cell.Directory, "cp disk copy; mv copy disk")) // another test's namespace may keep the old one mounted
 	}
 }
 
@@ -241,11 +243,13 @@ func TestDatabasesSurviveFaults(t *testing.T) {
 	for _, db := range testDatabases {
 		f.query(db, db.create)
 	}
-	restart := func(cell *cluster.Cell) error { return cell.Start(t.Context()) }
+	restart := func(cell *cluster.Cell) error { // Kill has unmounted the disk
+		return errors.Join(shellIn(cell.Directory, "mount -o loop disk volumed; rm -f volumed/filler"), cell.Start(t.Context()))
+	}
 	fill := func(cell *cluster.Cell) error {
 		f.must(shellIn(cell.Directory, "fallocate -l 600M volumed/filler || cat /dev/zero >>volumed/filler || :"))
 		f.awaitOutput(cell, "snapshot: the disk is full", "volumes")
-		return errors.Join(cell.Kill(), shellIn(cell.Directory, "rm volumed/filler"))
+		return cell.Kill()
 	}
 	for _, fault := range []struct {
 		name        string

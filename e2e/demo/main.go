@@ -137,21 +137,21 @@ func (d *demo) story(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-victim := counter.owner
-d.say("killing all %d processes of %s with SIGKILL", len(victim.Processes()), victim.Name)
+	victim := counter.owner
+	d.say("killing all %d processes of %s with SIGKILL", len(victim.Processes()), victim.Name)
 	died := time.Now()
 	if err := victim.Kill(); err != nil {
 		return err
 	}
-witness := d.cluster.Running()[0]
+	witness := d.cluster.Running()[0]
 	if took, err = d.waitAnswers(ctx, witness, parts, died); err != nil {
 		d.sayStatus(ctx, witness)
 		return err
 	}
 	d.say("two replicas of each answer again, after the death: %s", took)
-if err := counter.verify(ctx, died); err != nil {
-return err
-}
+	if err := counter.verify(ctx, died); err != nil {
+		return err
+	}
 	return d.show(ctx, witness, parts)
 }
 
@@ -179,7 +179,6 @@ func (d *demo) sayStatus(ctx context.Context, cell *cluster.Cell) {
 	}
 	fmt.Print(indent(result.Output))
 }
-
 
 // cleanUp removes everything and proves it.
 func (d *demo) cleanUp() error {
