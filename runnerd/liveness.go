@@ -8,8 +8,7 @@ import (
 	"colloid.net/workload"
 )
 
-// watchLiveness begins or ends the time after which an instance that was ready and fails its check without a
-// break is ended, to be started again like one that crashed.
+// watchLiveness starts or stops the timer that restarts an instance whose health check keeps failing.
 func (s *Supervisor) watchLiveness(i *instance) {
 	if i.timer != nil {
 		i.timer.Stop()

@@ -25,6 +25,11 @@ func main() {
 		if err != nil {
 			return err
 		}
-		return helper.Serve(ctx, p, d)
+		released := false
+		p.Release = func() { released = true } // clean up once meshd can no longer undo it
+		if err := helper.Serve(ctx, p, d); err != nil || !released {
+			return err
+		}
+		return bpfd.Cleanup(p.Directory)
 	})
 }

@@ -197,7 +197,7 @@ func (r *rolloutState) condemn(view *workloadView, actual *reconcile.Actual, rea
 	}
 	r.o.host.Log(controller.LevelWarning, "update of "+view.key+" has failed here: "+reason)
 	r.o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutFailed),
-		state.AppendRolloutFailure(nil, state.Verdict{Dots: view.dots, Digest: view.wantedDigest, Cell: r.o.self, Reason: reason}))
+		state.AppendRolloutFailure(nil, state.RolloutFailure{Dots: view.dots, Digest: view.wantedDigest, Cell: r.o.self, Reason: reason}))
 }
 
 // withdraw retracts this cell's rollout failure once its instance is stable again.

@@ -56,10 +56,10 @@ type workloadView struct {
 	wanted       *workload.Spec
 	wantedRaw    []byte
 	wantedDigest uint64
-	dots         uint64         // digest of the dots of the operator's write
-	verdict      *state.Verdict // rollout failure of this write, or nil
-	held         bool           // rolled back to the last good spec
-	siblings     []revision     // the readable specs of a conflict
+	dots         uint64                // digest of the dots of the operator's write
+	verdict      *state.RolloutFailure // rollout failure of this write, or nil
+	held         bool                  // rolled back to the last good spec
+	siblings     []revision            // the readable specs of a conflict
 
 	// Results of the last plan.
 	input     *placement.Workload // nil without a usable spec

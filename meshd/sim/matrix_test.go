@@ -93,7 +93,7 @@ func pathsSettle(t *testing.T, w *World, limit time.Duration) {
 // Every pair of NAT kinds that can connect directly does so on the first attempt or port search. The rest are relayed
 // (STREAM-6).
 // Covers: STREAM-6, F35, F36.
-func TestEveryPairOfRouters(t *testing.T) {
+func TestEveryPairOfNATs(t *testing.T) {
 	count := 4
 	if long() {
 		count = 300

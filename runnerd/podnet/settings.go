@@ -14,7 +14,7 @@ const (
 	deriveTries = 64   // ranges that are tried when the first one is in use
 )
 
-// DefaultBridge is the name of the bridge where the policy gives none.
+// DefaultBridge is the default bridge name.
 const DefaultBridge = "colloid0"
 
 // derived returns a cell's try-th choice of subnets. The cluster network starts with the same choice, so containers
@@ -25,7 +25,7 @@ func derived(cell uint64, try int) (ipv4, ipv6 netip.Prefix) {
 	return ipv4, clusternet.Default.Prefix6(ipv4)
 }
 
-// capacity is how many containers a range has room for: not the first address, the bridge's, the last.
+// capacity returns the usable addresses in p, excluding the first, the bridge's and the last.
 func capacity(p netip.Prefix) int {
 	bits := p.Addr().BitLen() - p.Bits()
 	if bits >= 10 {
@@ -34,7 +34,7 @@ func capacity(p netip.Prefix) int {
 	return 1<<bits - 3
 }
 
-// addressOf gives the address with a number in a range; 1 is the bridge.
+// addressOf returns the numbered address in p. Number 1 is the bridge.
 func addressOf(p netip.Prefix, number int) netip.Addr {
 	raw := p.Addr().AsSlice()
 	tail := raw[len(raw)-4:]
