@@ -263,7 +263,7 @@ func TestDatabasesSurviveFaults(t *testing.T) {
 		committed := f.underLoad(func() { f.must(fault.cause(f.owner)) })
 		victim := f.owner
 		f.verify(fault.name, f.others(), committed)
-		f.must(fault.mend(victim), f.WaitConverged(t.Context(), patience))
+		f.must(fault.mend(victim), f.WaitConverged(t.Context(), waitTimeout))
 	}
 	// The owner stays off at first, so the data must come from what the replicas had made durable.
 	committed := f.underLoad(f.cutPower)
@@ -274,7 +274,7 @@ func TestDatabasesSurviveFaults(t *testing.T) {
 		}
 	}
 	f.verify("power cut", f.Running(), committed)
-	f.must(restart(victim), f.WaitConverged(t.Context(), patience))
+	f.must(restart(victim), f.WaitConverged(t.Context(), waitTimeout))
 	f.underLoad(f.drain)
 	f.verify("drain", f.others(), f.written())
 }
