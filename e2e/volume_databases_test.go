@@ -260,6 +260,9 @@ func TestDatabasesSurviveFaults(t *testing.T) {
 		{"partition", (*cluster.Cell).Cut, (*cluster.Cell).Heal},
 		{"full disk", fill, restart},
 	} {
+		if !testtier.IsSoak() && (fault.name == "pause" || fault.name == "partition") {
+			continue
+		}
 		committed := f.underLoad(func() { f.must(fault.cause(f.owner)) })
 		victim := f.owner
 		f.verify(fault.name, f.others(), committed)

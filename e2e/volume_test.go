@@ -137,6 +137,11 @@ func TestVolumeFailover(t *testing.T) {
 	f.expectCount(7)
 }
 
+func chunkPath(cell *cluster.Cell, content string) string {
+	name := cas.Sum([]byte(content)).String()
+	return cell.VolumePath("db-0", "chunks/"+name[:2]+"/"+name)
+}
+
 // Covers: F88, F98.
 func TestVolumeCommands(t *testing.T) {
 	t.Parallel()
@@ -162,9 +167,25 @@ func TestVolumeCommands(t *testing.T) {
 		t.Error("killing volumed and the shim restarted the workload")
 	}
 
+	// At a host's shutdown, volumed commits the last writes.
+	f.countTo(5)
+	stopped := fmt.Sprint(f.owner.Running("volumed"))
+	_, err = f.owner.SignalProgram("volumed", unix.SIGUSR1)
+	f.must(err)
+	f.wait("the last writes to be replicated", func(context.Context) error {
+		_, err := os.Stat(chunkPath(f.others()[0], "....."))
+		return err
+	})
+	f.wait("volumed to restart", func(context.Context) error {
+		if fmt.Sprint(f.owner.Running("volumed")) == stopped {
+			return errors.New("it is still running")
+		}
+		return nil
+	})
+	f.awaitOutput(f.owner, "committed", "volume", "snapshot", "db")
+
 	flip := func(cell *cluster.Cell) {
-		name := cas.Sum([]byte("..")).String()
-		f.must(os.WriteFile(cell.VolumePath("db-0", "chunks/"+name[:2]+"/"+name), []byte("./"), 0))
+		f.must(os.WriteFile(chunkPath(cell, ".."), []byte("./"), 0))
 	}
 	flip(f.owner)
 	f.volume(0, "scrub")
@@ -173,7 +194,7 @@ func TestVolumeCommands(t *testing.T) {
 	flip(f.others()[0])
 	f.awaitOutput(f.owner, `unrecoverable: "data/count"`, "volume", "scrub", "db")
 	f.volume(1, "restore", two)
-	f.expectCount(4)
+	f.expectCount(5)
 
 	f.volume(1, "rm")
 	f.awaitOutput(f.owner, "db-0 is kept", "delete", "db")

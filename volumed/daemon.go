@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"sync"
@@ -55,6 +56,7 @@ func Open(p *helper.Process) (*Daemon, error) {
 		groups: map[string]*group{}, dials: map[uint64]chan *os.File{}}
 	d.ctx, d.cancel = context.WithCancel(context.Background())
 	d.Tick()
+	p.Release = d.release
 	if err := d.load(); err != nil {
 		d.cancel()
 		return nil, err
@@ -96,6 +98,27 @@ func (d *Daemon) Close() {
 	d.listener.Close()
 	d.cancel()
 	d.workers.Wait()
+}
+
+// releaseTimeout bounds how long a host's shutdown waits for replication.
+const releaseTimeout = 45 * time.Second
+
+// release commits a last snapshot of each group that this cell owns. At a host's shutdown the instances have already
+// stopped, so the failover that follows loses nothing.
+func (d *Daemon) release() {
+	ctx, cancel := context.WithTimeout(d.ctx, releaseTimeout)
+	defer cancel()
+	var flushes sync.WaitGroup
+	d.process.Do(func() {
+		for _, g := range d.groups {
+			flushes.Go(func() {
+				if err := g.flush(ctx); err != nil {
+					slog.Warn("stopping without a committed final snapshot", "volume", g.name, "error", err)
+				}
+			})
+		}
+	})
+	flushes.Wait()
 }
 
 // wait waits for a signal or a timeout, and reports whether the daemon is still running.

@@ -151,6 +151,28 @@ func (g *group) saveStates() {
 	}
 }
 
+// flush snapshots an open group and waits until that is committed, or the lease shows that no majority is left.
+func (g *group) flush(ctx context.Context) error {
+	if status, _ := g.report(); status.Open == 0 {
+		return nil
+	}
+	err := g.do(ctx, func(ctx context.Context, w *worker) error {
+		return w.usingReserve(func() error { return w.snapshot(ctx, w.freeze, "") })
+	})
+	for head := g.replica.Head(); err == nil; time.Sleep(20 * time.Millisecond) {
+		var committed, leased bool
+		g.update(func(*volumepb.Status) { committed = bytes.Equal(g.want.Committed, head.ID[:]) })
+		g.users.update(func() { leased = g.users.order.Lease > fence.Now() })
+		if committed {
+			return nil
+		}
+		if head, err = g.replica.Head(), ctx.Err(); !leased {
+			err = errors.New("the other replicas do not answer")
+		}
+	}
+	return err
+}
+
 // remove deletes the whole group. A rename comes first, so that a crash cannot leave a part of it.
 func (g *group) remove() error {
 	g.saving.Lock()

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -216,7 +217,7 @@ func (w *worker) freeze(ctx context.Context) (context.Context, func() error, err
 func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, reason string) error {
 	capture, err := w.replica.Snapshot(ctx, freeze, reason)
 	if err != nil {
-		if errors.Is(err, disk.ErrFull) || errors.Is(err, unix.ENOSPC) {
+		if isFull(err) {
 			err = disk.ErrFull
 		}
 		w.pruned = cas.Hash{} // gives the space of the unfinished snapshot back
@@ -247,6 +248,9 @@ func (w *worker) follow() error {
 		err := w.withPeer(w.ctx, w.want.Owner, func(peer replica.Peer) error {
 			return w.replica.Follow(w.ctx, peer, target)
 		})
+		if isFull(err) { // parts of superseded snapshots may be what fills the disk
+			err = cmp.Or(w.prune(), disk.ErrFull)
+		}
 		if err != nil {
 			return fmt.Errorf("replicate: %w", err)
 		}
@@ -306,16 +310,23 @@ func (w *worker) repair(ctx context.Context) {
 	w.faults, w.repaired = w.replica.Store.Faults.Load(), time.Now()
 }
 
+func isFull(err error) bool { return errors.Is(err, disk.ErrFull) || errors.Is(err, unix.ENOSPC) }
+
+// prune applies the retention. Without a workload that is unknown, so the largest applies.
+func (w *worker) prune() error {
+	return w.replica.Prune(int(cmp.Or(w.want.Keep, math.MaxUint8)), cas.HashOf(w.want.Committed))
+}
+
 // maintain collects garbage, repairs and scrubs. It stays out of the way of a move or a takeover.
 func (w *worker) maintain() {
 	head := w.replica.Head()
 	if head == nil || !w.opened && (w.want.Role != volumepb.Role_ROLE_FOLLOW || w.want.Stage) {
 		return
 	}
-	// A follower that failed keeps the chunks it has received. Without a workload, the retention is unknown.
+	// A follower that failed keeps the chunks it has received.
 	if w.pruned != head.ID && (w.opened || w.failure == nil) {
 		w.pruned = head.ID
-		if err := w.replica.Prune(int(cmp.Or(w.want.Keep, 255)), cas.HashOf(w.want.Committed)); err != nil {
+		if err := w.prune(); err != nil {
 			slog.Warn("cannot prune snapshots", "volume", w.name, "error", err)
 		}
 	}

@@ -32,8 +32,8 @@ A cell refuses to leave while it runs a workload that is in conflict or cannot b
 would take over. Resolve the key first, or use --force to stop the instance anyway. It also refuses while runnerd
 is down; --force then leaves the instances running, lists them and exits with status 1.
 
-Volume data does not move with replicas, so a cell with volumes requires --abandon-volumes. The files remain in
-runnerd's state directory.`,
+Volumes move to other cells first, and the leave is cancelled if that takes longer than --drain. With
+--abandon-volumes the cell does not wait for them, and their data stays on this machine.`,
 		Example: "  colloid leave --drain 2m",
 		Args:    cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {

@@ -36,7 +36,7 @@ take its place.`,
 		},
 	}
 	command.Flags().DurationVar(&timeout, "timeout", 5*time.Minute, "maximum time to wait (0 returns immediately)")
-	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "drain even if volume data stays behind on the cell")
+	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "do not wait for volumes to reach other cells")
 	return command
 }
 

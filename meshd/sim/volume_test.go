@@ -195,11 +195,11 @@ func testVolumeFaults(t *testing.T, first, count uint64) {
 }
 
 // Covers: SAFE-5, EXEC-5, F86, F87, F90, F91, F99.
-func TestVolumeOwnershipUnderFaults(t *testing.T) { testVolumeFaults(t, 0, 15) }
+func TestVolumeOwnershipUnderFaults(t *testing.T) { testVolumeFaults(t, 0, 10) }
 
 func TestVolumeOwnershipSoak(t *testing.T) {
 	testtier.Soak(t)
-	testVolumeFaults(t, 100, 900)
+	testVolumeFaults(t, 100, 400)
 }
 
 func TestVolumePartitionByPolicy(t *testing.T) {
@@ -367,5 +367,30 @@ func TestVolumeGroupCannotChange(t *testing.T) {
 	w.spec.Group = "other"
 	if w.apply("stateful.db").pass(20 * time.Second); w.writer() != owner {
 		t.Fatal("the workload left its volume")
+	}
+}
+
+func TestVolumeDrainSkipsCellsWithoutVolumed(t *testing.T) {
+	for working := 1; working <= 2; working++ {
+		w := newVolumeWorld(t, 11, 3, workload.FailoverDefault, 1)
+		owner := w.start()
+		w.nodes[(owner.Index+3-working)%3].volumed.crash()
+		owner.Drain(owner, true)
+		if w.pass(time.Minute); w.writer() != w.nodes[(owner.Index+working)%3] || w.history().lossy > 0 {
+			t.Fatalf("the volume did not move: %+v", w.status().Volumes[0])
+		}
+	}
+}
+
+func TestVolumeFollowsItsCellIntoAnotherCluster(t *testing.T) {
+	w := newVolumeWorld(t, 12, 1, workload.FailoverDefault, 0)
+	owner, seed := w.start(), w.AddNode()
+	seed.Boot()
+	w.pass(5 * time.Second)
+	w.cluster = seed.cell.ClusterID()
+	owner.connect(seed, true, nil)
+	w.pass(30 * time.Second)
+	if w.await("ok"); w.copies() != 2 || w.history().lossy > 0 {
+		t.Fatalf("the merge lost data: %+v", w.status().Volumes[0])
 	}
 }

@@ -57,7 +57,7 @@ func (g *group) isRemoved(uid uint64) bool { return slices.Contains(g.removed, u
 
 // native reports whether a config describes an existing volume of this cluster.
 func (g *group) native(c *config) bool {
-	return c.UID != 0 && c.Cluster == g.cluster && !g.isRemoved(c.UID) && c.has(c.Owner)
+	return c.UID != 0 && c.Cluster == g.cluster && !g.isRemoved(c.UID) && c.valid()
 }
 
 func (g *group) head() Snapshot {

@@ -75,6 +75,16 @@ func (c *config) members() []wire.CellID {
 func (c *config) has(id wire.CellID) bool { return slices.Contains(c.members(), id) }
 func (c *config) majority() int           { return len(c.members())/2 + 1 }
 
+// valid reports whether the members are distinct and include the owner.
+func (c *config) valid() bool {
+	for i, id := range c.members() {
+		if slices.Contains(c.Replicas[:i], id) {
+			return false
+		}
+	}
+	return c.has(c.Owner)
+}
+
 func (c *config) setMembers(members ...wire.CellID) {
 	var replicas [replicasMax]wire.CellID
 	copy(replicas[:], members)

@@ -177,6 +177,13 @@ func (l *leader) destination() wire.CellID {
 	if target != 0 && l.usable(target) {
 		return target
 	}
+	if target != 0 && target != l.self && l.member(l.self).Closed { // the first choice failed, but this cell must be emptied
+		for _, id := range l.candidates() {
+			if l.usable(id) {
+				return id
+			}
+		}
+	}
 	unpackFailed := !l.open() && l.local.Problem != ""
 	if !unpackFailed && (l.demand != nil || !l.member(l.self).Closed) {
 		return 0
@@ -200,7 +207,11 @@ func (l *leader) planMove() {
 		}
 		return
 	}
-	if to := l.destination(); to != m.to {
+	if m.to != 0 && l.peer(m.to).ack.Failing && !l.peer(m.to).ack.Staged && l.since(m.since) > learnerTimeout {
+		l.peer(m.to).shunned = now
+	}
+	// A move that is making progress does not start over just because the first choice may be tried again.
+	if to := l.destination(); to != m.to && (to == 0 || m.to == 0 || !l.usable(m.to) || l.lastFailure(to) == 0) {
 		*m = move{to: to, since: now}
 	}
 	if m.to == 0 || !l.leased() || l.local.Replacing || !l.synced() || !l.settled() || !l.saved.Config.has(m.to) {
