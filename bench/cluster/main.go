@@ -47,12 +47,12 @@ var (
 	members       = flag.Int("members", 128, "members of each cluster")
 	writes        = flag.Int("writes", 20, "writes to measure")
 	kills         = flag.Int("kills", 10, "deaths to measure")
-	only          = flag.String("only", "", "measure one part: colloid, memberlist, failover, idle, processes")
+	only          = flag.String("only", "", "measure one part: colloid, memberlist, failover, apply, idle, processes")
 	driver        = flag.String("driver", "epoll", "reactor driver of the cells in this process")
 	processDriver = flag.String("process-driver", "io_uring", "reactor driver of the cells with a process each")
 	binaries      = flag.String("bin", "bin", "directory with the programs of the appliance")
 	profile       = flag.String("cpuprofile", "", "write a CPU profile of the part of -only to this file")
-	rounds        = flag.Int("rounds", 20, "deaths of the three-cell failover")
+	rounds        = flag.Int("rounds", 20, "repetitions of the failover and apply parts")
 )
 
 func main() {
@@ -76,6 +76,7 @@ func main() {
 		{"colloid", func() error { return measure(ctx, fmt.Sprintf("cluster%d", *members), &colloid{}) }},
 		{"memberlist", func() error { return measure(ctx, fmt.Sprintf("memberlist%d", *members), &memberlistCluster{}) }},
 		{"failover", func() error { return measureFailover(ctx) }},
+		{"apply", func() error { return measureApply(ctx) }},
 		{"idle", func() error { return measureIdle(ctx) }},
 		{"processes", func() error { return measure(ctx, fmt.Sprintf("processes%d", *members), &colloidProcesses{}) }},
 	}

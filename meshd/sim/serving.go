@@ -46,13 +46,16 @@ func checkServing() *Checker {
 	}}
 }
 
+// count returns the number of serving replicas. Two revisions in one slot are one replica.
 func (s *serving) count(hash uint64) (count int) {
 	for _, list := range s.ready {
+		slots := map[uint16]bool{}
 		for _, i := range list {
 			if i.id.KeyHash == hash && !s.stopping[i] {
-				count++
+				slots[i.id.Slot] = true
 			}
 		}
+		count += len(slots)
 	}
 	return count
 }
@@ -90,8 +93,12 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 	for _, other := range w.nodes {
 		s.observe(w, other)
 	}
+	before := s.count(i.id.KeyHash)
 	s.stopping[i] = true
 	one, left := s.services[i.id.KeyHash], s.count(i.id.KeyHash)
+	if left == before {
+		return nil
+	}
 	unnoticed := one.unnoticed(w, n)
 	one.losses = append(one.losses, loss{n, w.now, false})
 	list := n.wanted()
