@@ -20,6 +20,9 @@ var fuzzed = map[string]map[string]string{
 	"ipc/attach/tree": {
 		"FuzzReceive": "Receive receiver.receive",
 	},
+	"meshd/volume":     {"FuzzDecode": "decode"},
+	"volumed":          {"FuzzParsePolicy": "ParsePolicy"},
+	"volumed/snapshot": {"FuzzManifest": "ParseHeader", "FuzzImport": "Import"},
 	"ipc/grant": {
 		"FuzzParse": "Parse",
 	},
@@ -299,6 +302,18 @@ var unfuzzed = map[string]string{
 	"runnerd/procfs readStat":   handsOn + "parseStat",
 	"runnerd/record Load":       handsOn + "Read",
 	"runnerd/record Read":       handsOn + "Parse",
+
+	"meshd/volume Controller.command":     "only calls encoding/json",
+	"meshd/volume Controller.receive":     handsOn + "decode",
+	"volumed identify":                    "one field of /proc, which is only compared",
+	"volumed loadUsers":                   "lists its own files",
+	"volumed users.sweep":                 "one number in the name of its own file",
+	"volumed/disk ReadRecord":             "its own checksummed file",
+	"volumed/replica Open":                "its own protobuf files",
+	"volumed/replica Replica.Repair":      "only compares bytes",
+	"volumed/replica Replica.loadHeaders": handsOn + "ParseHeader",
+	"volumed/snapshot pass.read":          "copies file contents without interpreting them",
+	"volumed/snapshot readXattrs":         "splits a list from the kernel",
 
 	"runnerd/shim Restore":             "writes files",
 	"runnerd/shim openLog":             "one number that is shown",

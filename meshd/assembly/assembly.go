@@ -9,6 +9,7 @@ import (
 	"colloid.net/meshd/names"
 	"colloid.net/meshd/network"
 	"colloid.net/meshd/orchestrator"
+	"colloid.net/meshd/volume"
 	"colloid.net/meshd/wire"
 )
 
@@ -17,6 +18,7 @@ type Config struct {
 	Cell         cell.Config
 	Bodies       body.Config
 	Orchestrator orchestrator.Config
+	Volumes      volume.Config // without Desire, volumes are not replicated
 	Network      network.Config
 }
 
@@ -25,6 +27,7 @@ type Assembly struct {
 	Cell         *cell.Cell
 	Bodies       *body.Store
 	Orchestrator *orchestrator.Orchestrator
+	Volumes      *volume.Controller
 	Network      *network.Controller
 }
 
@@ -35,7 +38,14 @@ func New(config Config) *Assembly {
 	a.Cell.Register(a.Bodies.Registration())
 	a.Cell.Serve(wire.StreamBody, a.Bodies.Serve)
 	a.Orchestrator = orchestrator.New(a.Cell.Host(), a.Bodies, config.Orchestrator)
-	a.Cell.Register(a.Orchestrator.Registration())
+	workloads := a.Orchestrator.Registration()
+	if config.Volumes.Desire != nil {
+		a.Volumes = volume.New(a.Cell.Host(), a.Orchestrator, config.Volumes)
+		a.Orchestrator.SetVolumes(a.Volumes)
+		a.Cell.Register(a.Volumes.Registration())
+		workloads.Evacuator = a.Volumes.Evacuator(workloads.Evacuator)
+	}
+	a.Cell.Register(workloads)
 	a.Network = network.New(a.Cell.Host(), cell.Paths{Cell: a.Cell}, a.Orchestrator, config.Network)
 	a.Cell.Register(a.Network.Registration())
 	return a
