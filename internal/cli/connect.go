@@ -26,7 +26,8 @@ func leaveCommand(a *app) *cobra.Command {
 		Use:   "leave",
 		Short: "Remove this cell from its cluster",
 		Long: `Moves this cell's workloads to other cells, waits up to --drain for the replacements to become ready, stops the
-local instances and shuts down the daemon. If this is the last cell, its workloads stop.
+local instances and shuts down the daemon. If a serving instance has no ready replacement by then, the cell stays,
+unless --force is given. If this is the last cell, its workloads stop.
 
 A cell refuses to leave while it runs a workload that is in conflict or cannot be decoded, because no other cell
 would take over. Resolve the key first, or use --force to stop the instance anyway. It also refuses while runnerd
