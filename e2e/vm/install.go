@@ -60,7 +60,7 @@ func installScenario(parent context.Context, work string, k kernel) error {
 	} {
 		began := time.Now()
 		if step.run(); s.err != nil {
-			diagnose(running, s.err)
+			diagnose(running, work, s.err)
 			return fmt.Errorf("%s: %w", step.name, s.err)
 		}
 		fmt.Printf("vm: %s: ok, %.0f s\n", step.name, time.Since(began).Seconds())
@@ -68,12 +68,13 @@ func installScenario(parent context.Context, work string, k kernel) error {
 	return nil
 }
 
-func diagnose(running context.Context, cause error) {
+func diagnose(running context.Context, work string, cause error) {
 	ctx, cancel := context.WithTimeout(running, time.Minute)
 	defer cancel()
 	for _, m := range machines {
 		output, _ := m.run(ctx, "journalctl -q -n 50 -u 'colloid*'; colloid status")
-		fmt.Printf("vm: node%d:\n%s\n", m, output)
+		console, _ := os.ReadFile(fmt.Sprint(work, "/console", int(m)))
+		fmt.Printf("vm: node%d:\n%s\n%s\n", m, console[max(0, len(console)-1000):], output)
 	}
 	if *keep {
 		fmt.Printf("vm: %v\nvm: kept; connect with: nsenter -n -t %d busybox nc %s 23\n", cause, os.Getpid(), machines[0].address())
