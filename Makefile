@@ -79,6 +79,10 @@ bench-packages: ## run the Go benchmarks of all packages
 bench-net: ## benchmark the cluster network against plain wireguard-go; needs root
 	COLLOID_TIER=soak $(GO) test -count=1 -v -run '^TestBenchmarkClusterNetwork$$' ./e2e
 
+.PHONY: bench-volume
+bench-volume: build ## benchmark volumes against rsync and restic; needs root and 35 GB; ARGS="-only transfer"
+	cd bench && $(GO) run ./volume -bin ../bin $(ARGS)
+
 .PHONY: bench-cluster
 bench-cluster: build ## benchmark failover, idle cost and 128 cells against memberlist; ARGS="-only failover"
 	cd bench && TMPDIR=$$(test -d /dev/shm && echo /dev/shm || echo $${TMPDIR:-/tmp}) $(GO) run ./cluster -bin ../bin $(ARGS)
