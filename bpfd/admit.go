@@ -32,6 +32,8 @@ type admission struct {
 	taken    map[uint32]bool // subnets and service addresses admitted so far
 	added    []string        // actions for the audit log
 	refusals []refusal
+
+	refusedVIPs map[netip.Addr]string
 }
 
 func subnetAction(n *bpfpb.Network) string {
@@ -75,6 +77,7 @@ func (a *admission) admit(desired *bpfpb.Network) *bpfpb.Network {
 			n.Services = append(n.Services, a.service(s))
 		}
 	}
+	n.Vips = a.vips(desired.Vips)
 	return n
 }
 

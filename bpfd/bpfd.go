@@ -31,9 +31,10 @@ type Daemon struct {
 	policy  *policyfile.File[policy.Policy]
 	network *network
 
-	session  *helper.Session
-	chunks   []byte      // of an incomplete Network
-	reported *bpfpb.Host // to this session
+	session      *helper.Session
+	chunks       []byte      // of an incomplete Network
+	reported     *bpfpb.Host // to this session
+	reportedVIPs *bpfpb.Balancer
 }
 
 // New restores the last admitted configuration. tun is an open /dev/net/tun, or nil.
@@ -57,6 +58,7 @@ func Cleanup(directory string) error {
 // Connected implements helper.Handler.
 func (d *Daemon) Connected(s *helper.Session) {
 	d.session, d.chunks, d.reported, d.network.traffic = s, nil, nil, nil
+	d.reportedVIPs = nil
 	d.report()
 }
 
@@ -104,6 +106,10 @@ func (d *Daemon) report() {
 	}
 	if !proto.Equal(host, d.reported) && d.session.Send(&bpfpb.Event{Body: &bpfpb.Event_Host{Host: host}}) {
 		d.reported = host
+	}
+	vips := d.network.describeVIPs()
+	if !proto.Equal(vips, d.reportedVIPs) && d.session.Send(&bpfpb.Event{Body: &bpfpb.Event_Balancer{Balancer: vips}}) {
+		d.reportedVIPs = vips
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/bpfd/balancer"
 	"colloid.net/bpfd/firewall"
 	"colloid.net/bpfd/policy"
 	"colloid.net/bpfd/tunnel"
@@ -34,10 +35,11 @@ const (
 
 // network keeps the kernel in line with the admitted part of meshd's configuration.
 type network struct {
-	process *helper.Process
-	policy  *policyfile.File[policy.Policy]
-	tunnel  *tunnel.Tunnel
-	monitor firewall.Monitor
+	process  *helper.Process
+	policy   *policyfile.File[policy.Policy]
+	tunnel   *tunnel.Tunnel
+	monitor  firewall.Monitor
+	balancer balancer.Balancer
 
 	desired  *bpfpb.Network // untrusted
 	source   audit.Source   // of desired
@@ -48,9 +50,11 @@ type network struct {
 	scanned  time.Time
 	traffic  map[uint32]peerTraffic
 
-	refusals []refusal
-	failure  error
-	blocked  *bpfpb.Alarm
+	refusals    []refusal
+	refusedVIPs map[netip.Addr]string
+	vipFailure  error
+	failure     error
+	blocked     *bpfpb.Alarm
 }
 
 // restore applies the saved configuration, so that runnerd finds the same subnet after a reboot and a dead worker is
@@ -102,6 +106,7 @@ func (n *network) reconcile() {
 	}
 	n.admitted, n.refusals = next, a.refusals
 	err := n.apply()
+	n.applyVIPs(a.refusedVIPs)
 	if err != nil && fmt.Sprint(err) != fmt.Sprint(n.failure) {
 		slog.Error("cannot configure the cluster network", "error", err)
 	}
@@ -144,7 +149,7 @@ func (n *network) remove() error {
 		return nil // nothing here is ours
 	}
 	n.rules, n.blocked = nil, nil
-	return errors.Join(n.tunnel.Remove(), firewall.Remove())
+	return errors.Join(n.balancer.Remove(), n.tunnel.Remove(), firewall.Remove())
 }
 
 // tick repairs the configuration and returns the peers to report to meshd.

@@ -112,8 +112,8 @@ func (v VIP) words() []string {
 	if v.Mode != VIPModeDefault {
 		words = append(words, "mode="+[...]string{"", "l2", "l3", "both"}[v.Mode&3])
 	}
-	if v.Path != VIPPathTunnel {
-		words = append(words, "path="+[...]string{"tunnel", "dsr", "nat", "invalid"}[v.Path&3])
+	if v.Path != VIPPathDefault {
+		words = append(words, "path="+[...]string{"", "dsr", "nat", "tunnel"}[v.Path&3])
 	}
 	if v.Target != 0 {
 		words = append(words, "target="+strconv.Itoa(int(v.Target)))

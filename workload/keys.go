@@ -292,7 +292,7 @@ func readVIP(r *blockReader, s *syntax.Statement) {
 		case "mode":
 			vip.Mode = uint8(r.choice(value, "l2", "l3", "both")) + 1
 		case "path":
-			vip.Path = uint8(r.choice(value, "tunnel", "dsr", "nat"))
+			vip.Path = uint8(r.choice(value, "dsr", "nat", "tunnel")) + 1
 		case "target":
 			vip.Target = uint16(r.number(value, 1, math.MaxUint16, "a port from 1 to 65535"))
 		default:

@@ -54,9 +54,10 @@ const (
 
 // Forwarding paths from the gateway to a backend on another cell.
 const (
-	VIPPathTunnel uint8 = 0
-	VIPPathDSR    uint8 = 1
-	VIPPathNAT    uint8 = 2
+	VIPPathDefault uint8 = 0
+	VIPPathDSR     uint8 = 1
+	VIPPathNAT     uint8 = 2
+	VIPPathTunnel  uint8 = 3
 )
 
 // VIP is one service address of the workload.
@@ -65,7 +66,7 @@ type VIP struct {
 	Port     uint16
 	Target   uint16 // container port, 0 = see Spec.TargetOf
 	Mode     uint8  // VIPModeDefault ... VIPModeBoth
-	Path     uint8  // VIPPathTunnel ... VIPPathNAT
+	Path     uint8  // VIPPathDefault ... VIPPathTunnel
 	Protocol Protocol
 }
 

@@ -2,6 +2,7 @@ package workload
 
 import (
 	"fmt"
+	"net/netip"
 	"slices"
 )
 
@@ -13,7 +14,17 @@ var unsupported = []struct {
 	key, reason string
 	used        func(*Spec) bool
 }{
-	{"vip", notImplemented, func(s *Spec) bool { return len(s.VIPs) > 0 }},
+	{"vip", "with mode=l3 or mode=both " + notImplemented, anyVIP(func(_ *Spec, v VIP) bool { return v.Mode > VIPModeL2 })},
+	{"vip", "with path=tunnel or path=dsr " + notImplemented, anyVIP(func(_ *Spec, v VIP) bool {
+		return v.Path == VIPPathTunnel || v.Path == VIPPathDSR
+	})},
+	{"vip", "with an IPv6 address applies only to containers", anyVIP(func(s *Spec, v VIP) bool {
+		return s.Runtime != RuntimeOCI && !netip.AddrFrom16(v.Address).Is4In6()
+	})},
+	{"vip", "of a process or module has no effect unless target= names one of its ports", anyVIP(func(s *Spec, v VIP) bool {
+		return s.Runtime != RuntimeOCI &&
+			!slices.ContainsFunc(s.Ports, func(p Port) bool { return p.Host == s.TargetOf(v) && p.Protocol == v.Protocol })
+	})},
 	{"signature", notImplemented, (*Spec).signed},
 	{"replication_factor", "needs a volume", func(s *Spec) bool { return s.ReplicationFactor > 1 && len(s.Volumes) == 0 }},
 	{"failover", "needs a volume", func(s *Spec) bool { return s.Failover != FailoverDefault && len(s.Volumes) == 0 }},
@@ -23,6 +34,10 @@ var unsupported = []struct {
 	{"cap_add", "of NET_ADMIN or NET_RAW has no effect, because the host owns the container's network", func(s *Spec) bool {
 		return slices.Contains(s.Container.CapAdd, "NET_ADMIN") || slices.Contains(s.Container.CapAdd, "NET_RAW")
 	}},
+}
+
+func anyVIP(match func(*Spec, VIP) bool) func(*Spec) bool {
+	return func(s *Spec) bool { return slices.ContainsFunc(s.VIPs, func(v VIP) bool { return match(s, v) }) }
 }
 
 // CheckSupported returns an error if s has a setting that this version would ignore. It is separate from Validate

@@ -8,11 +8,13 @@ import (
 	"strings"
 
 	"colloid.net/ipc/clusternet"
+	"colloid.net/ipc/vippool"
 	"colloid.net/workload/syntax"
 )
 
 // Policy is the parsed file.
 type Policy struct {
+	VIPs   vippool.Scope
 	Range  clusternet.Range // the only addresses that bpfd routes or translates
 	Tunnel string           // clusternet.WireGuard, VXLAN or None
 	MTU    int              // of the underlay; 0 means that of the cell's interface
@@ -36,9 +38,12 @@ func Parse(name string, text []byte) (Policy, error) {
 		if err == nil && (s.Block || seen[s.Name]) {
 			err = errors.New("expected once and without a block")
 		}
-		if seen[s.Name] = true; err != nil {
+		if seen[s.Name] = s.Name != "interface" && s.Name != "pool"; err != nil {
 			problems.Add(syntax.Errorf(s.Position, "%s: %v", s.Name, err))
 		}
+	}
+	if err := p.VIPs.Validate(); err != nil && problems.Err() == nil {
+		return p, fmt.Errorf("%s: %w", name, err)
 	}
 	return p, problems.Err()
 }
@@ -55,12 +60,16 @@ func (p *Policy) set(key, value string) (err error) {
 		if p.Tunnel = value; value != clusternet.WireGuard && value != clusternet.VXLAN && value != clusternet.None {
 			return fmt.Errorf("invalid value %q, expected wireguard, vxlan or none", value)
 		}
+	case "interface":
+		return p.VIPs.AddInterface(value)
+	case "pool":
+		return p.VIPs.AddPool(value)
 	case "mtu":
 		if p.MTU, _ = strconv.Atoi(value); p.MTU < 1280 || p.MTU > 65535 {
 			return fmt.Errorf("invalid value %q, expected 1280 to 65535", value)
 		}
 	default:
-		return errors.New("unknown key, expected range, tunnel or mtu")
+		return errors.New("unknown key, expected range, tunnel, mtu, interface or pool")
 	}
 	return err
 }

@@ -2,8 +2,10 @@ package archtest
 
 // fuzzed says which decoders a fuzz target of the same package holds: package, target, decoders.
 var fuzzed = map[string]map[string]string{
-	"bpfd/policy": {"FuzzParse": "Parse"},
-	"bpfd/tunnel": {"FuzzWorkerReply": "parseReply"},
+	"bpfd/policy":  {"FuzzParse": "Parse"},
+	"gwd/policy":   {"FuzzParse": "Parse"},
+	"gwd/neighbor": {"FuzzFrame": "parseFrame"},
+	"bpfd/tunnel":  {"FuzzWorkerReply": "parseReply"},
 	"internal/cli": {
 		"FuzzConfig":      "parseConfig",
 		"FuzzReadBounded": "readBounded",
@@ -105,10 +107,10 @@ var fuzzed = map[string]map[string]string{
 	"meshd/state": {
 		"FuzzAssignments":         "ParseAssignments",
 		"FuzzCellNetwork":         "ParseCellNetwork",
-		"FuzzKeys":                "SplitVIP splitAddress SplitEndpoint SplitDeny splitCell",
+		"FuzzKeys":                "SplitEndpoint SplitDeny splitCell",
 		"FuzzParseRolloutFailure": "ParseRolloutFailure ParseMarks",
 		"FuzzSmallValues":         "ParseLoad ParseRevisions",
-		"FuzzSplitKeys":           "SplitGateway SplitRollout splitRollout SplitDrain",
+		"FuzzSplitKeys":           "SplitRollout splitRollout SplitDrain",
 		"FuzzStatus":              "ParseCellStatus",
 		"FuzzValues":              "ParseCellContact ParseCellCapacity ParseCellEndpoint ParseCellDenial",
 	},

@@ -54,6 +54,10 @@ var Helpers = []HelperSpec{
 			unix.CAP_FOWNER,       // restore their modes, times and ACLs
 		},
 	},
+	{
+		Name: "gwd", Feature: "VIPs", User: "colloid-gwd", NeedsRoot: true,
+		Capabilities: []uintptr{unix.CAP_NET_RAW}, // ARP and NDP
+	},
 }
 
 // runnerdCapabilities are the capabilities that runnerd and its children need. Managing cgroups needs none, because

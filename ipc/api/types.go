@@ -29,6 +29,7 @@ type Status struct {
 	Metrics    []Metric         `json:"metrics,omitempty"`
 
 	ClusterNetwork *ClusterNetwork `json:"cluster_network,omitempty"` // nil if the cell has none
+	VIPs           []VIPInfo       `json:"vips,omitempty"`
 }
 
 // CellSelf describes the local cell.

@@ -162,6 +162,7 @@ type Network struct {
 	Relay         bool                   `protobuf:"varint,4,opt,name=relay,proto3" json:"relay,omitempty"`    // other cells may relay through this one
 	Peers         []*Peer                `protobuf:"bytes,5,rep,name=peers,proto3" json:"peers,omitempty"`
 	Services      []*Service             `protobuf:"bytes,6,rep,name=services,proto3" json:"services,omitempty"`
+	Vips          []*VIP                 `protobuf:"bytes,15,rep,name=vips,proto3" json:"vips,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -234,6 +235,13 @@ func (x *Network) GetPeers() []*Peer {
 func (x *Network) GetServices() []*Service {
 	if x != nil {
 		return x.Services
+	}
+	return nil
+}
+
+func (x *Network) GetVips() []*VIP {
+	if x != nil {
+		return x.Vips
 	}
 	return nil
 }
@@ -475,6 +483,7 @@ type Event struct {
 	//
 	//	*Event_Host
 	//	*Event_Traffic
+	//	*Event_Balancer
 	Body          isEvent_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -542,6 +551,15 @@ func (x *Event) GetTraffic() *Traffic {
 	return nil
 }
 
+func (x *Event) GetBalancer() *Balancer {
+	if x != nil {
+		if x, ok := x.Body.(*Event_Balancer); ok {
+			return x.Balancer
+		}
+	}
+	return nil
+}
+
 type isEvent_Body interface {
 	isEvent_Body()
 }
@@ -554,9 +572,15 @@ type Event_Traffic struct {
 	Traffic *Traffic `protobuf:"bytes,3,opt,name=traffic,proto3,oneof"`
 }
 
+type Event_Balancer struct {
+	Balancer *Balancer `protobuf:"bytes,15,opt,name=balancer,proto3,oneof"`
+}
+
 func (*Event_Host) isEvent_Body() {}
 
 func (*Event_Traffic) isEvent_Body() {}
+
+func (*Event_Balancer) isEvent_Body() {}
 
 // Host is the first event of a connection and is repeated when it changes.
 type Host struct {
@@ -856,6 +880,196 @@ func (x *PeerTraffic) GetUnanswered() uint32 {
 	return 0
 }
 
+// VIP forwards one port of an external address to the backends of a service.
+type VIP struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	Port          uint32                 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
+	Udp           bool                   `protobuf:"varint,3,opt,name=udp,proto3" json:"udp,omitempty"`
+	Target        uint32                 `protobuf:"varint,4,opt,name=target,proto3" json:"target,omitempty"`    // port of the backends
+	Service       uint32                 `protobuf:"fixed32,5,opt,name=service,proto3" json:"service,omitempty"` // Service.address
+	Active        bool                   `protobuf:"varint,6,opt,name=active,proto3" json:"active,omitempty"`    // a gateway holds the address, so it is not another machine's
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VIP) Reset() {
+	*x = VIP{}
+	mi := &file_bpf_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VIP) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VIP) ProtoMessage() {}
+
+func (x *VIP) ProtoReflect() protoreflect.Message {
+	mi := &file_bpf_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VIP.ProtoReflect.Descriptor instead.
+func (*VIP) Descriptor() ([]byte, []int) {
+	return file_bpf_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *VIP) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *VIP) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *VIP) GetUdp() bool {
+	if x != nil {
+		return x.Udp
+	}
+	return false
+}
+
+func (x *VIP) GetTarget() uint32 {
+	if x != nil {
+		return x.Target
+	}
+	return 0
+}
+
+func (x *VIP) GetService() uint32 {
+	if x != nil {
+		return x.Service
+	}
+	return 0
+}
+
+func (x *VIP) GetActive() bool {
+	if x != nil {
+		return x.Active
+	}
+	return false
+}
+
+// Balancer is the state of the VIPs on this host. It is sent when it changes.
+type Balancer struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vips          []*VIPState            `protobuf:"bytes,1,rep,name=vips,proto3" json:"vips,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Balancer) Reset() {
+	*x = Balancer{}
+	mi := &file_bpf_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Balancer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Balancer) ProtoMessage() {}
+
+func (x *Balancer) ProtoReflect() protoreflect.Message {
+	mi := &file_bpf_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Balancer.ProtoReflect.Descriptor instead.
+func (*Balancer) Descriptor() ([]byte, []int) {
+	return file_bpf_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *Balancer) GetVips() []*VIPState {
+	if x != nil {
+		return x.Vips
+	}
+	return nil
+}
+
+type VIPState struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	Problem       string                 `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`                                                                              // why the address is not forwarded
+	Counters      map[string]uint64      `protobuf:"bytes,3,rep,name=counters,proto3" json:"counters,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // "packets" from clients, and dropped packets by reason
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VIPState) Reset() {
+	*x = VIPState{}
+	mi := &file_bpf_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VIPState) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VIPState) ProtoMessage() {}
+
+func (x *VIPState) ProtoReflect() protoreflect.Message {
+	mi := &file_bpf_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VIPState.ProtoReflect.Descriptor instead.
+func (*VIPState) Descriptor() ([]byte, []int) {
+	return file_bpf_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *VIPState) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *VIPState) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *VIPState) GetCounters() map[string]uint64 {
+	if x != nil {
+		return x.Counters
+	}
+	return nil
+}
+
 var File_bpf_proto protoreflect.FileDescriptor
 
 const file_bpf_proto_rawDesc = "" +
@@ -867,14 +1081,15 @@ const file_bpf_proto_rawDesc = "" +
 	"\x04body\"/\n" +
 	"\x05Chunk\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x12\n" +
-	"\x04last\x18\x02 \x01(\bR\x04last\"\xc0\x01\n" +
+	"\x04last\x18\x02 \x01(\bR\x04last\"\xe6\x01\n" +
 	"\aNetwork\x12\x16\n" +
 	"\x06subnet\x18\x01 \x01(\aR\x06subnet\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x14\n" +
 	"\x05relay\x18\x04 \x01(\bR\x05relay\x12'\n" +
 	"\x05peers\x18\x05 \x03(\v2\x11.colloid.bpf.PeerR\x05peers\x120\n" +
-	"\bservices\x18\x06 \x03(\v2\x14.colloid.bpf.ServiceR\bservices\"\xc6\x01\n" +
+	"\bservices\x18\x06 \x03(\v2\x14.colloid.bpf.ServiceR\bservices\x12$\n" +
+	"\x04vips\x18\x0f \x03(\v2\x10.colloid.bpf.VIPR\x04vips\"\xc6\x01\n" +
 	"\x04Peer\x12\x16\n" +
 	"\x06subnet\x18\x01 \x01(\aR\x06subnet\x12\x1d\n" +
 	"\n" +
@@ -895,11 +1110,12 @@ const file_bpf_proto_rawDesc = "" +
 	"host_ports\x18\x05 \x03(\v2\x11.colloid.bpf.PortR\thostPorts\"0\n" +
 	"\x04Port\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x10\n" +
-	"\x03udp\x18\x02 \x01(\bR\x03udp\"\x8e\x01\n" +
+	"\x03udp\x18\x02 \x01(\bR\x03udp\"\xc3\x01\n" +
 	"\x05Event\x12\"\n" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12'\n" +
 	"\x04host\x18\x02 \x01(\v2\x11.colloid.bpf.HostH\x00R\x04host\x120\n" +
-	"\atraffic\x18\x03 \x01(\v2\x14.colloid.bpf.TrafficH\x00R\atrafficB\x06\n" +
+	"\atraffic\x18\x03 \x01(\v2\x14.colloid.bpf.TrafficH\x00R\atraffic\x123\n" +
+	"\bbalancer\x18\x0f \x01(\v2\x15.colloid.bpf.BalancerH\x00R\bbalancerB\x06\n" +
 	"\x04body\"\xaf\x02\n" +
 	"\x04Host\x12\x16\n" +
 	"\x06tunnel\x18\x01 \x01(\tR\x06tunnel\x12\x16\n" +
@@ -929,7 +1145,23 @@ const file_bpf_proto_rawDesc = "" +
 	"\x06active\x18\x03 \x01(\bR\x06active\x12\x1e\n" +
 	"\n" +
 	"unanswered\x18\x04 \x01(\rR\n" +
-	"unansweredB\x17Z\x15colloid.net/ipc/bpfpbb\x06proto3"
+	"unanswered\"\x8f\x01\n" +
+	"\x03VIP\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
+	"\x04port\x18\x02 \x01(\rR\x04port\x12\x10\n" +
+	"\x03udp\x18\x03 \x01(\bR\x03udp\x12\x16\n" +
+	"\x06target\x18\x04 \x01(\rR\x06target\x12\x18\n" +
+	"\aservice\x18\x05 \x01(\aR\aservice\x12\x16\n" +
+	"\x06active\x18\x06 \x01(\bR\x06active\"5\n" +
+	"\bBalancer\x12)\n" +
+	"\x04vips\x18\x01 \x03(\v2\x15.colloid.bpf.VIPStateR\x04vips\"\xbc\x01\n" +
+	"\bVIPState\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x18\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem\x12?\n" +
+	"\bcounters\x18\x03 \x03(\v2#.colloid.bpf.VIPState.CountersEntryR\bcounters\x1a;\n" +
+	"\rCountersEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\x17Z\x15colloid.net/ipc/bpfpbb\x06proto3"
 
 var (
 	file_bpf_proto_rawDescOnce sync.Once
@@ -943,7 +1175,7 @@ func file_bpf_proto_rawDescGZIP() []byte {
 	return file_bpf_proto_rawDescData
 }
 
-var file_bpf_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_bpf_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_bpf_proto_goTypes = []any{
 	(*Command)(nil),     // 0: colloid.bpf.Command
 	(*Chunk)(nil),       // 1: colloid.bpf.Chunk
@@ -956,21 +1188,29 @@ var file_bpf_proto_goTypes = []any{
 	(*Alarm)(nil),       // 8: colloid.bpf.Alarm
 	(*Traffic)(nil),     // 9: colloid.bpf.Traffic
 	(*PeerTraffic)(nil), // 10: colloid.bpf.PeerTraffic
+	(*VIP)(nil),         // 11: colloid.bpf.VIP
+	(*Balancer)(nil),    // 12: colloid.bpf.Balancer
+	(*VIPState)(nil),    // 13: colloid.bpf.VIPState
+	nil,                 // 14: colloid.bpf.VIPState.CountersEntry
 }
 var file_bpf_proto_depIdxs = []int32{
 	1,  // 0: colloid.bpf.Command.network:type_name -> colloid.bpf.Chunk
 	3,  // 1: colloid.bpf.Network.peers:type_name -> colloid.bpf.Peer
 	4,  // 2: colloid.bpf.Network.services:type_name -> colloid.bpf.Service
-	5,  // 3: colloid.bpf.Service.host_ports:type_name -> colloid.bpf.Port
-	7,  // 4: colloid.bpf.Event.host:type_name -> colloid.bpf.Host
-	9,  // 5: colloid.bpf.Event.traffic:type_name -> colloid.bpf.Traffic
-	8,  // 6: colloid.bpf.Host.alarms:type_name -> colloid.bpf.Alarm
-	10, // 7: colloid.bpf.Traffic.peers:type_name -> colloid.bpf.PeerTraffic
-	8,  // [8:8] is the sub-list for method output_type
-	8,  // [8:8] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	11, // 3: colloid.bpf.Network.vips:type_name -> colloid.bpf.VIP
+	5,  // 4: colloid.bpf.Service.host_ports:type_name -> colloid.bpf.Port
+	7,  // 5: colloid.bpf.Event.host:type_name -> colloid.bpf.Host
+	9,  // 6: colloid.bpf.Event.traffic:type_name -> colloid.bpf.Traffic
+	12, // 7: colloid.bpf.Event.balancer:type_name -> colloid.bpf.Balancer
+	8,  // 8: colloid.bpf.Host.alarms:type_name -> colloid.bpf.Alarm
+	10, // 9: colloid.bpf.Traffic.peers:type_name -> colloid.bpf.PeerTraffic
+	13, // 10: colloid.bpf.Balancer.vips:type_name -> colloid.bpf.VIPState
+	14, // 11: colloid.bpf.VIPState.counters:type_name -> colloid.bpf.VIPState.CountersEntry
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_bpf_proto_init() }
@@ -984,6 +1224,7 @@ func file_bpf_proto_init() {
 	file_bpf_proto_msgTypes[6].OneofWrappers = []any{
 		(*Event_Host)(nil),
 		(*Event_Traffic)(nil),
+		(*Event_Balancer)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -991,7 +1232,7 @@ func file_bpf_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_bpf_proto_rawDesc), len(file_bpf_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

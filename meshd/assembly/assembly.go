@@ -9,6 +9,7 @@ import (
 	"colloid.net/meshd/names"
 	"colloid.net/meshd/network"
 	"colloid.net/meshd/orchestrator"
+	"colloid.net/meshd/vip"
 	"colloid.net/meshd/volume"
 	"colloid.net/meshd/wire"
 )
@@ -20,6 +21,7 @@ type Config struct {
 	Orchestrator orchestrator.Config
 	Volumes      volume.Config // without Desire, volumes are not replicated
 	Network      network.Config
+	VIPs         vip.Config
 }
 
 // Assembly is a cell and its controllers. Drivers call a controller only inside Cell.Do.
@@ -29,6 +31,7 @@ type Assembly struct {
 	Orchestrator *orchestrator.Orchestrator
 	Volumes      *volume.Controller
 	Network      *network.Controller
+	VIPs         *vip.Controller
 }
 
 // New builds the cell and registers the controllers. The caller starts the cell.
@@ -47,6 +50,8 @@ func New(config Config) *Assembly {
 	}
 	a.Cell.Register(workloads)
 	a.Network = network.New(a.Cell.Host(), cell.Paths{Cell: a.Cell}, a.Orchestrator, config.Network)
+	a.VIPs = vip.New(a.Cell.Host(), a.Orchestrator, a.Network, config.VIPs)
+	a.Cell.Register(a.VIPs.Registration())
 	a.Cell.Register(a.Network.Registration())
 	return a
 }

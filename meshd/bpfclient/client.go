@@ -9,14 +9,16 @@ import (
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/meshd/helperlink"
 	"colloid.net/meshd/network"
+	"colloid.net/meshd/vip"
 )
 
 const chunkSize = 32 << 10
 
-// Client implements helperlink.Client. Set both fields before binding it.
+// Client implements helperlink.Client. Set the exported fields before binding it.
 type Client struct {
 	Link    *helperlink.Link
 	Network *network.Controller
+	VIPs    *vip.Controller
 
 	desired []byte // encoded bpfpb.Network
 	current []byte // the one that is being sent or was sent last
@@ -59,6 +61,8 @@ func (c *Client) Event(event *bpfpb.Event) error {
 	case *bpfpb.Event_Host:
 		c.Link.Describe(body.Host.Version, nil)
 		c.Network.HostChanged(body.Host)
+	case *bpfpb.Event_Balancer:
+		c.VIPs.BalancerChanged(body.Balancer)
 	case *bpfpb.Event_Traffic:
 		c.Network.TrafficChanged(body.Traffic)
 	}

@@ -27,6 +27,7 @@ import (
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/control"
+	"colloid.net/meshd/gwclient"
 	"colloid.net/meshd/helperlink"
 	"colloid.net/meshd/lifecycle"
 	clusternetwork "colloid.net/meshd/network"
@@ -36,6 +37,7 @@ import (
 	"colloid.net/meshd/runnerclient"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/storage"
+	"colloid.net/meshd/vip"
 	"colloid.net/meshd/volume"
 	"colloid.net/meshd/volumeclient"
 	"colloid.net/meshd/wasmproxy"
@@ -91,6 +93,7 @@ type Daemon struct {
 	assembly    *assembly.Assembly
 	volumes     volumeclient.Client
 	bpfd        bpfclient.Client
+	gwd         gwclient.Client
 	started     bool // Cell.Start has been called
 	inbox       inbox
 	runner      *runnerclient.Client
@@ -266,6 +269,7 @@ func (d *Daemon) open() (err error) {
 		Bodies:       (&bodyFiles{daemon: d, directory: filepath.Join(d.options.Directory, "bodies")}).config(),
 		Cell:         config,
 		Network:      clusternetwork.Config{Configure: d.bpfd.Configure, Port: d.reactor.SocketPort},
+		VIPs:         vip.Config{Lease: d.gwd.Lease},
 		Orchestrator: orchestrator.Config{Runner: d.runner, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},
 	})
 	d.cell = d.assembly.Cell

@@ -21,6 +21,8 @@ func (d *Daemon) bindHelpers() {
 	d.runner.MeshPort = d.reactor.SocketPort(0)
 	d.bpfd.Link, d.bpfd.Network = d.link("bpfd"), d.assembly.Network
 	helperlink.Bind(d.bpfd.Link, "the cluster network", &d.bpfd)
+	d.gwd.Link, d.gwd.VIPs, d.bpfd.VIPs = d.link("gwd"), d.assembly.VIPs, d.assembly.VIPs
+	helperlink.Bind(d.gwd.Link, "VIPs", &d.gwd)
 }
 
 // link returns the link to the named helper. Call it only while the daemon is being opened.

@@ -63,6 +63,7 @@ type Controller struct {
 	bySubnet map[uint32]*peer
 	services []*service // in name order
 	table    *names.Table
+	vips     []VIP
 
 	movedFrom  uint32 // subnet lost in a clash while it was in use
 	movedAt    clock.Instant
@@ -194,5 +195,6 @@ func (c *Controller) update() {
 	for _, s := range c.services {
 		n.Services = append(n.Services, s.message(c.own.Subnet))
 	}
+	n.Vips = c.vipMessages()
 	c.config.Configure(n)
 }

@@ -64,7 +64,7 @@ var families = [...]Family{
 	{ID: FamilyJoin, Prefix: PrefixJoin, Classify: always(Derived)},
 	{ID: FamilyMetric, Prefix: PrefixMetric, Classify: classifyMetric, Quiet: func([]byte) bool { return true }},
 	{ID: FamilyVolume, Prefix: PrefixVolume, Classify: classifyVolume, Reclaim: true},
-	{ID: FamilyGateway, Prefix: PrefixGateway, Classify: always(Derived)},
+	perCell(FamilyGateway, PrefixGateway, nil),
 	{ID: FamilyCell, Prefix: PrefixCell, DeleteOnForget: namedCell(PrefixCell)},
 }
 

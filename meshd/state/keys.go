@@ -3,7 +3,6 @@
 package state
 
 import (
-	"net/netip"
 	"strings"
 
 	"colloid.net/meshd/wire"
@@ -32,12 +31,11 @@ const (
 	PrefixStateful = "stateful."
 	PrefixWasm     = "wasm."
 	PrefixJob      = "job."
-	PrefixVIP      = "vip."
 	PrefixHealth   = "health."
 	PrefixEndpoint = "ep."
 	PrefixDeny     = "deny."
 	PrefixVolume   = "volume."
-	PrefixGateway  = "gateway."
+	PrefixGateway  = "gw."
 	PrefixMetric   = "metric."
 	PrefixKV       = "kv."
 	PrefixRollout  = "rollout."
@@ -122,36 +120,9 @@ func DenyKey(cell wire.CellID, workload string) string {
 	return PrefixDeny + cell.String() + "." + workload
 }
 
-// VIPKey returns the key of a service address, in RFC 5952 form with IPv4-mapped addresses unmapped. It panics if vip
-// is invalid.
-func VIPKey(vip netip.Addr) string { return PrefixVIP + canonicalAddress(vip) }
-
-// GatewayKey returns the key with which a cell claims a service address. The address is formatted as in VIPKey.
-func GatewayKey(vip netip.Addr) string { return PrefixGateway + canonicalAddress(vip) }
-
-func canonicalAddress(a netip.Addr) string {
-	if !a.IsValid() {
-		panic("state: key of an invalid address")
-	}
-	return a.Unmap().WithZone("").String()
-}
-
-// SplitVIP parses "vip.<address>" in canonical form.
-func SplitVIP(name string) (vip netip.Addr, ok bool) { return splitAddress(name, PrefixVIP) }
-
-// SplitGateway parses "gateway.<address>" in canonical form.
-func SplitGateway(name string) (vip netip.Addr, ok bool) { return splitAddress(name, PrefixGateway) }
-
-func splitAddress(name, prefix string) (netip.Addr, bool) {
-	text, ok := strings.CutPrefix(name, prefix)
-	if !ok {
-		return netip.Addr{}, false
-	}
-	address, err := netip.ParseAddr(text)
-	if err != nil || canonicalAddress(address) != text {
-		return netip.Addr{}, false
-	}
-	return address, true
+// GatewayKey returns the key of a gateway's record. The subject is "pools" or a VIP.
+func GatewayKey(cell wire.CellID, subject string) string {
+	return PrefixGateway + cell.String() + "." + subject
 }
 
 // HealthKey splits "health.<cell>.<field>".

@@ -131,7 +131,7 @@ func streamMessages(check func(bool, error)) map[string]func() {
 			check(offer.Target == actorB, err)
 			request, err := ParseVolumeRequest(AppendVolumeRequest(buffer, VolumeRequest{1, 2}))
 			check(request.Generation == 2, err)
-			claim, err := ParseGatewayClaim(AppendGatewayClaim(buffer, GatewayClaim{vip, 1}))
+			claim, err := ParseGatewayClaim(AppendGatewayClaim(buffer, GatewayClaim{vip, 1, 1}))
 			check(claim.VIP == vip, err)
 		},
 	}

@@ -175,7 +175,7 @@ func FuzzStreamAndPunch(f *testing.F) {
 	f.Add(uint8(3), AppendStreamAck(nil, StreamAck{1, 2, 3, 4, nil}))
 	f.Add(uint8(4), AppendRelayOffer(nil, RelayOffer{1, actorA, actorB}))
 	f.Add(uint8(5), AppendVolumeRequest(nil, VolumeRequest{1, 2}))
-	f.Add(uint8(6), AppendGatewayClaim(nil, GatewayClaim{addressV6.Addr(), 2}))
+	f.Add(uint8(6), AppendGatewayClaim(nil, GatewayClaim{addressV6.Addr(), 2, 3}))
 	f.Add(uint8(7), AppendPunchReq(nil, PunchReq{contactV4, 2}))
 	f.Add(uint8(8), AppendPunchSyn(nil, 2))
 	f.Fuzz(func(t *testing.T, kind uint8, b []byte) {

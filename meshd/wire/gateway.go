@@ -5,31 +5,34 @@ import (
 	"net/netip"
 )
 
-// GatewayClaimSize is the payload size of GW_CLAIM.
-const GatewayClaimSize = 18
+// GatewayClaimSize is the encoded size of a GatewayClaim.
+const GatewayClaimSize = 22
 
-// GatewayClaim is the payload of GW_CLAIM: the sender advertises VIP. For display only; who owns a
-// VIP is decided by the store.
+// GatewayClaim is a gateway's heartbeat for one VIP. The payload of GW_CLAIM is a sequence of them.
 type GatewayClaim struct {
 	VIP      netip.Addr // IPv4 is kept unmapped
-	Priority uint16     // lower is stronger
+	Priority uint16     // higher is stronger
+	Term     uint32     // grows with each takeover
 }
 
-// AppendGatewayClaim appends the payload of GW_CLAIM. It panics on an address that cannot be a VIP.
+// AppendGatewayClaim appends one claim. It panics on an address that cannot be a VIP.
 func AppendGatewayClaim(dst []byte, g GatewayClaim) []byte {
 	if !usable(g.VIP.Unmap()) {
 		panic("wire: gateway claim for " + g.VIP.String())
 	}
 	raw := g.VIP.As16()
-	return binary.BigEndian.AppendUint16(append(dst, raw[:]...), g.Priority)
+	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint16(append(dst, raw[:]...), g.Priority), g.Term)
 }
 
-// ParseGatewayClaim decodes the payload of GW_CLAIM.
+// ParseGatewayClaim decodes one claim.
 func ParseGatewayClaim(payload []byte) (GatewayClaim, error) {
 	if len(payload) != GatewayClaimSize {
 		return GatewayClaim{}, ErrLength
 	}
-	g := GatewayClaim{netip.AddrFrom16([16]byte(payload)).Unmap(), binary.BigEndian.Uint16(payload[16:])}
+	g := GatewayClaim{
+		netip.AddrFrom16([16]byte(payload)).Unmap(), binary.BigEndian.Uint16(payload[16:]),
+		binary.BigEndian.Uint32(payload[18:]),
+	}
 	if !usable(g.VIP) {
 		return GatewayClaim{}, ErrAddress
 	}

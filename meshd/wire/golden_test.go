@@ -128,8 +128,8 @@ func TestGoldenPayloads(t *testing.T) {
 			"00c8 0047 02 0a00000000000001 0000000000000005 0b00000000000002 0000000000000006"},
 		{"VOL_REPL_REQ", AppendVolumeRequest(nil, VolumeRequest{0x1122334455667788, 42}),
 			"1122334455667788 000000000000002a"},
-		{"GW_CLAIM", AppendGatewayClaim(nil, GatewayClaim{netip.MustParseAddr("192.0.2.7"), 0x0102}),
-			"00000000000000000000ffffc0000207 0102"},
+		{"GW_CLAIM", AppendGatewayClaim(nil, GatewayClaim{netip.MustParseAddr("192.0.2.7"), 0x0102, 3}),
+			"00000000000000000000ffffc0000207 0102 00000003"},
 	}
 	for _, test := range tests {
 		if want := unhex(t, test.want); !bytes.Equal(test.got, want) {

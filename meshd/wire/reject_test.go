@@ -374,7 +374,7 @@ func TestRestRejects(t *testing.T) {
 	if _, err := ParseRelayOffer(make([]byte, 20)); err != ErrCell {
 		t.Errorf("RELAY_OFFER with a reserved ID: %v", err)
 	}
-	if _, err := ParseGatewayClaim(make([]byte, 18)); err != ErrAddress {
+	if _, err := ParseGatewayClaim(make([]byte, GatewayClaimSize)); err != ErrAddress {
 		t.Errorf("GW_CLAIM of no address: %v", err)
 	}
 }

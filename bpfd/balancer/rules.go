@@ -1,0 +1,153 @@
+package balancer
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/nft"
+	"colloid.net/ipc/clusternet"
+)
+
+const tableName = "colloid-vip"
+
+// Counter names. All but the first are reasons for a drop.
+const (
+	packets    = "packets"
+	noBackend  = "no_backend"
+	closedPort = "closed_port"
+	invalid    = "invalid"
+)
+
+var counterNames = []string{packets, noBackend, closedPort, invalid}
+
+func counterName(vip netip.Addr, name string) string {
+	return fmt.Sprintf("%s_%x", name, vip.AsSlice())
+}
+
+type rules struct {
+	*nft.Batch
+	table                                    *nftables.Table
+	arriving, translate, untranslated        *nftables.Chain
+	hostTranslate, hostUntranslated, leaving *nftables.Chain
+}
+
+func installRules(p plan) (nft.Installed, error) {
+	const filter, nat = nftables.ChainTypeFilter, nftables.ChainTypeNAT
+	r := rules{Batch: nft.NewBatch()}
+	r.table = r.Table(nftables.TableFamilyINet, tableName)
+	r.arriving = r.Chain(r.table, "arriving", filter, nftables.ChainHookPrerouting, -130)
+	r.translate = r.Chain(r.table, "translate", nat, nftables.ChainHookPrerouting, -120)
+	r.untranslated = r.Chain(r.table, "untranslated", filter, nftables.ChainHookPrerouting, -90)
+	r.hostTranslate = r.Chain(r.table, "host_translate", nat, nftables.ChainHookOutput, -120)
+	r.hostUntranslated = r.Chain(r.table, "host_untranslated", filter, nftables.ChainHookOutput, -90)
+	r.leaving = r.Chain(r.table, "leaving", nat, nftables.ChainHookPostrouting, 90)
+
+	var vips []frontend // one for each address
+	for _, f := range p.frontends {
+		if !slices.ContainsFunc(vips, func(other frontend) bool { return other.Addr() == f.Addr() }) {
+			vips = append(vips, f)
+		}
+	}
+	r.skipOtherTraffic(vips, p.interfaces)
+	for _, f := range vips {
+		r.Rule(r.arriving, nft.ToAddr(f.Addr()), r.count(f, packets), nft.Accept)
+		r.Rule(r.untranslated, nft.ToAddr(f.Addr()), nft.Invalid, r.count(f, invalid), nft.Drop)
+	}
+	for i, f := range p.frontends {
+		r.balance(i, f)
+	}
+	for _, f := range vips {
+		r.finish(f)
+	}
+	return r.Commit()
+}
+
+func (r rules) count(f frontend, name string) nft.Expr {
+	return r.Counter(r.table, counterName(f.Addr(), name))
+}
+
+func addressType(ipv6 bool) nftables.SetDatatype {
+	if ipv6 {
+		return nftables.TypeIP6Addr
+	}
+	return nftables.TypeIPAddr
+}
+
+// skipOtherTraffic leaves the chains early for packets that are not for a VIP. Until a VIP is active its address may
+// belong to another machine, which this host and its containers must still reach.
+func (r rules) skipOtherTraffic(vips []frontend, interfaces []string) {
+	var inside nft.Expr
+	for _, name := range interfaces {
+		inside = append(inside, nft.Not(nft.Input(name))...)
+	}
+	for i, ipv6 := range []bool{false, true} {
+		notIn := func(name string, all bool) nft.Expr {
+			var elements []nftables.SetElement
+			for _, f := range vips {
+				if f.Addr().Is6() == ipv6 && (all || f.active) {
+					elements = append(elements, nftables.SetElement{Key: f.Addr().AsSlice()})
+				}
+			}
+			set := r.Set(r.table, fmt.Sprint(name, 4+2*i), elements, nil, addressType(ipv6))
+			return slices.Concat(nft.Destination(ipv6), nft.Not(nft.In(set)))
+		}
+		unknown, inactive := notIn("vips", true), notIn("active", false)
+		for _, chain := range []*nftables.Chain{r.arriving, r.translate, r.untranslated} {
+			r.Rule(chain, unknown, nft.Accept)
+			r.Rule(chain, inside, inactive, nft.Accept)
+		}
+		r.Rule(r.hostTranslate, inactive, nft.Accept)
+		r.Rule(r.hostUntranslated, inactive, nft.Accept)
+	}
+	const neighborSolicitation = 135 // gwd answers it from a packet socket
+	r.Rule(r.arriving, nft.ICMP(unix.IPPROTO_ICMPV6, neighborSolicitation), nft.Drop)
+}
+
+// balance sends each new connection to a random ready backend.
+func (r rules) balance(index int, f frontend) {
+	ipv6 := f.Addr().Is6()
+	match := slices.Concat(nft.ToAddr(f.Addr()), nft.Protocol(f.protocol), nft.ToPort(f.Port()))
+	dnat := slices.Concat(nft.Expr{&expr.Immediate{Register: 2, Data: nft.Port(f.target)}}, nft.DNAT(ipv6, 2))
+	var ready []nftables.SetElement
+	for _, b := range f.backends {
+		if b.ready {
+			ready = append(ready, nftables.SetElement{Key: nft.Uint32(uint32(len(ready))), Val: b.address.AsSlice()})
+		}
+	}
+	if len(ready) == 0 {
+		r.refuse(match, r.count(f, noBackend))
+		return
+	}
+	choose := slices.Concat(nft.Expr{&expr.Numgen{Register: 1, Modulus: uint32(len(ready)), Type: unix.NFT_NG_RANDOM}},
+		nft.In(r.Set(r.table, fmt.Sprint("backends", index), ready, new(addressType(ipv6)), nftables.TypeMark)))
+	r.Rule(r.translate, match, choose, dnat)
+	r.Rule(r.hostTranslate, match, choose, dnat)
+}
+
+func (r rules) refuse(match, count nft.Expr) {
+	for _, chain := range []*nftables.Chain{r.untranslated, r.hostUntranslated} {
+		r.Rule(chain, match, nft.TCP, count, nft.Reset)
+		r.Rule(chain, match, count, nft.Reject)
+	}
+}
+
+// finish answers ping, refuses the VIP's other ports, and makes remote backends reply through this host.
+func (r rules) finish(f frontend) {
+	vip := f.Addr()
+	echo, family := nft.ICMP(unix.IPPROTO_ICMP, 8), uint32(unix.NFPROTO_IPV4)
+	if vip.Is6() {
+		echo, family = nft.ICMP(unix.IPPROTO_ICMPV6, 128), unix.NFPROTO_IPV6
+	}
+	self := nft.Value(f.source.AsSlice()...)
+	r.Rule(r.translate, nft.ToAddr(vip), echo, self, nft.DNAT(vip.Is6(), 0))
+	r.Rule(r.hostTranslate, nft.ToAddr(vip), echo, self, nft.DNAT(vip.Is6(), 0))
+	r.refuse(nft.ToAddr(vip), r.count(f, closedPort))
+	r.Rule(r.leaving, nft.Output(clusternet.Device), nft.Family(vip.Is6()),
+		nft.Expr{&expr.Ct{Key: expr.CtKeyDST, Register: 1}}, nft.Equal(vip.AsSlice()...),
+		self, nft.Expr{&expr.NAT{Type: expr.NATTypeSourceNAT, Family: family, RegAddrMin: 1}})
+}

@@ -1,0 +1,18 @@
+// Command gwd is the helper that announces VIPs. The launcher or systemd starts it.
+package main
+
+import (
+	"context"
+
+	"colloid.net/gwd"
+	"colloid.net/gwd/policy"
+	"colloid.net/ipc/helper"
+)
+
+func main() {
+	helper.Main("gwd", nil, policy.Parse, func(ctx context.Context, p *helper.Process) error {
+		d := gwd.New(p)
+		p.Release = d.Release
+		return helper.Serve(ctx, p, d)
+	})
+}

@@ -1,0 +1,22 @@
+package api
+
+// VIPInfo describes an external address.
+type VIPInfo struct {
+	Address  string    `json:"address"`
+	Mode     string    `json:"mode"`               // l2, l3 or both
+	Owner    string    `json:"owner,omitempty"`    // ID of the cell that announces it
+	Gateways []string  `json:"gateways"`           // live cells that could, including the owner
+	Problems []string  `json:"problems,omitempty"` // of the other gateways
+	Ports    []VIPPort `json:"ports"`
+	// Packets and Drops count client packets on the local cell. Drops is keyed by reason.
+	Packets uint64            `json:"packets"`
+	Drops   map[string]uint64 `json:"drops,omitempty"`
+}
+
+// VIPPort describes one forwarded port of a VIP.
+type VIPPort struct {
+	Address  string `json:"address"` // ADDRESS:PORT[/udp]
+	Workload string `json:"workload"`
+	Target   uint16 `json:"target"`
+	Backends int    `json:"backends"` // that get new connections
+}

@@ -1,0 +1,74 @@
+package vip
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"strings"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/state"
+)
+
+// ownerlessGrace is how long an election may take before it raises an alarm.
+const ownerlessGrace = 5 * time.Second
+
+const poolHint = `add "interface NAME" and "pool PREFIX" to gwd.policy and bpfd.policy in /etc/colloid on each gateway`
+
+// Status implements controller.Controller.
+func (c *Controller) Status(status *api.Status) {
+	raise := func(severity, text, hint string) {
+		status.Alarms = append(status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
+	}
+	if text := c.gwd.GetPolicyError(); text != "" {
+		raise("critical", "gwd: "+text, "repair or restore the file; existing VIPs are not affected")
+	}
+	for _, a := range c.sorted {
+		info := c.describe(a)
+		status.VIPs = append(status.VIPs, info)
+		problems := strings.Join(info.Problems, "; ")
+		switch {
+		case len(a.gateways) == 0:
+			raise("critical", "VIP "+a.name+" is outside every gateway's pools", poolHint)
+		case a.owner == 0 && c.host.Now().Sub(a.owned) > ownerlessGrace:
+			raise("critical", "no gateway announces VIP "+a.name+": "+cmp.Or(problems, "none is alive"), "see colloid vips")
+		case a.owner != 0 && problems != "":
+			raise("warning", "VIP "+a.name+": "+problems, "see colloid vips")
+		}
+		for _, p := range a.refused {
+			raise("critical", fmt.Sprintf("VIP %s is claimed twice, and %s does not get its traffic", p, p.Workload),
+				"give one of the workloads another address or port")
+		}
+	}
+}
+
+func (c *Controller) describe(a *address) api.VIPInfo {
+	info := api.VIPInfo{Address: a.name, Mode: "both", Drops: maps.Clone(stateOf(c.bpfd.GetVips(), a).GetCounters())}
+	info.Packets = info.Drops["packets"]
+	delete(info.Drops, "packets")
+	if !a.l3 {
+		info.Mode = "l2"
+	} else if !a.l2 {
+		info.Mode = "l3"
+	}
+	if a.owner != 0 {
+		info.Owner = a.owner.String()
+	}
+	for _, p := range a.ports {
+		info.Ports = append(info.Ports, api.VIPPort{
+			Address: p.String(), Workload: p.Workload, Target: p.Target, Backends: c.network.Backends(p.VIP),
+		})
+	}
+	for _, id := range a.gateways {
+		if m, _ := c.host.Member(id); m.State == state.Dead {
+			continue
+		}
+		if problem := c.records[id][a.name].GetProblem(); problem != "" {
+			info.Problems = append(info.Problems, fmt.Sprintf("on cell %s, %s", id, problem))
+		} else {
+			info.Gateways = append(info.Gateways, id.String())
+		}
+	}
+	return info
+}
