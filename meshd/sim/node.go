@@ -31,6 +31,7 @@ type Node struct {
 
 	cell    *cell.Cell
 	disk    *disk
+	gateway gateway
 	host    *host
 	volumed *volumed
 	offset  time.Duration // clock offset
@@ -113,6 +114,7 @@ func (n *Node) Boot() {
 		w.options.Configure(n, &config)
 	}
 	n.assembly = assembly.New(assembly.Config{
+		VIPs:         n.gateway.start(n),
 		Volumes:      n.volumed.config(),
 		Bodies:       body.Config{Disk: bodyDisk{n.disk}, Loaded: n.disk.bodies},
 		Cell:         config,

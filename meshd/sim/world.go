@@ -20,6 +20,9 @@ import (
 
 // Options configures a World.
 type Options struct {
+	// Pools makes every node a gateway for these prefixes.
+	Pools []string
+
 	Seed    uint64
 	Cells   int
 	Network NetworkOptions

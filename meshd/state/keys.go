@@ -120,7 +120,7 @@ func DenyKey(cell wire.CellID, workload string) string {
 	return PrefixDeny + cell.String() + "." + workload
 }
 
-// GatewayKey returns the key of a gateway's record. The subject is "pools" or a VIP.
+// GatewayKey returns the key of a gateway's record. The subject is "pools" or a VIP in hexadecimal.
 func GatewayKey(cell wire.CellID, subject string) string {
 	return PrefixGateway + cell.String() + "." + subject
 }

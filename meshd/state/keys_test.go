@@ -1,7 +1,6 @@
 package state
 
 import (
-	"net/netip"
 	"strings"
 	"testing"
 
@@ -21,13 +20,7 @@ func TestKeysHaveOneForm(t *testing.T) {
 		{CapacityKey(cellA), "health.0a000000000000ff.capacity"},
 		{EndpointKey(cellA, "web"), "ep.0a000000000000ff.web"},
 		{DenyKey(cellA, "web-2"), "deny.0a000000000000ff.web-2"},
-		{VIPKey(netip.MustParseAddr("10.0.0.100")), "vip.10.0.0.100"},
-		{VIPKey(netip.MustParseAddr("::ffff:10.0.0.100")), "vip.10.0.0.100"},
-		{VIPKey(netip.MustParseAddr("2001:DB8:0:0:0:0:0:1")), "vip.2001:db8::1"},
-		{VIPKey(netip.MustParseAddr("2001:db8:0:0:1:0:0:1")), "vip.2001:db8::1:0:0:1"},
-		{VIPKey(netip.MustParseAddr("2001:db8:0:1:1:1:1:1")), "vip.2001:db8:0:1:1:1:1:1"},
-		{VIPKey(netip.MustParseAddr("fe80::1%eth0")), "vip.fe80::1"},
-		{GatewayKey(netip.MustParseAddr("::ffff:10.0.0.100")), "gateway.10.0.0.100"},
+		{GatewayKey(cellA, "pools"), "gw.0a000000000000ff.pools"},
 	} {
 		if test.got != test.want {
 			t.Errorf("key %q, want %q", test.got, test.want)
@@ -35,12 +28,6 @@ func TestKeysHaveOneForm(t *testing.T) {
 	}
 	if n := len(EndpointKey(cellA, strings.Repeat("w", WorkloadNameMax))); n > wire.NameMax {
 		t.Errorf("endpoint key of %d bytes", n)
-	}
-	for _, name := range []string{"vip.::ffff:10.0.0.100", "vip.2001:DB8::1", "vip.2001:db8:0:0:0:0:0:1",
-		"vip.010.0.0.1", "vip.", "vip.web", "vip.fe80::1%eth0", "vip.10.0.0.100 ", "gateway.10.0.0.100"} {
-		if vip, ok := SplitVIP(name); ok {
-			t.Errorf("%q accepted as %s", name, vip)
-		}
 	}
 	for _, name := range []string{"health.0A000000000000ff.status", "health.a000000000000ff.status",
 		"health.0a000000000000ff.", "health.0a000000000000ff", "health.0000000000000000.status",
@@ -64,17 +51,6 @@ func TestSplittersUndoBuilders(t *testing.T) {
 		}
 		if c, field, ok := HealthKey(StatusKey(cell)); !ok || c != cell || field != "status" {
 			t.Fatalf("status key of %s came back as %s %s", cell, c, field)
-		}
-		raw := [16]byte(rapid.SliceOfN(rapid.SampledFrom([]byte{0, 0, 0, 1, 0xff}), 16, 16).Draw(t, "address"))
-		vip := netip.AddrFrom16(raw)
-		if back, ok := SplitVIP(VIPKey(vip)); !ok || back != vip.Unmap() {
-			t.Fatalf("vip key of %s came back as %s", vip, back)
-		}
-		if back, ok := SplitGateway(GatewayKey(vip)); !ok || back != vip.Unmap() {
-			t.Fatalf("gateway key of %s came back as %s", vip, back)
-		}
-		if VIPKey(vip) != VIPKey(vip.Unmap()) {
-			t.Fatalf("two keys for %s", vip)
 		}
 	})
 }
@@ -124,7 +100,7 @@ func TestCategories(t *testing.T) {
 		"metric.web." + id:               SingleWriter,
 		"volume.v.rep." + id:             SingleWriter,
 		"volume.a.b.rep." + id:           SingleWriter,
-		"gateway.10.0.0.1":               Derived,
+		"gw.0a000000000000ff.0a000001":   SingleWriter,
 		"kv.web.key":                     KV,
 		"health.status":                  Operator,
 		"health." + id + ".x.status":     Operator,
@@ -188,9 +164,6 @@ func FuzzKeys(f *testing.F) {
 		}
 		if cell, workload, ok := SplitDeny(name); ok && name != DenyKey(cell, workload) {
 			t.Fatalf("%q taken for the key of %s %s", name, cell, workload)
-		}
-		if vip, ok := SplitVIP(name); ok && name != VIPKey(vip) {
-			t.Fatalf("%q taken for the key of %s", name, vip)
 		}
 	})
 }

@@ -274,8 +274,7 @@ func TestAppendersPanicOnInvalidValues(t *testing.T) {
 			AppendCellStatus(nil, CellStatus{MemberState: Dead,
 				Claimants: []wire.CellID{0}})
 		},
-		"endpoint nowhere":  func() { AppendCellEndpoint(nil, CellEndpoint{Address: netip.IPv6Unspecified()}) },
-		"vip of no address": func() { VIPKey(netip.Addr{}) },
+		"endpoint nowhere": func() { AppendCellEndpoint(nil, CellEndpoint{Address: netip.IPv6Unspecified()}) },
 	} {
 		func() {
 			defer func() {

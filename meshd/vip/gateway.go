@@ -108,7 +108,7 @@ func (c *Controller) elect() (records map[string]*gwpb.Record) {
 		for _, id := range a.gateways {
 			heartbeats[id] = wire.AppendGatewayClaim(heartbeats[id], a.own)
 		}
-		records[a.name] = a.record(problem)
+		records[a.subject] = a.record(problem)
 	}
 	if len(lease.Vips)+len(c.gwd.GetVips()) == 0 {
 		return records

@@ -64,7 +64,7 @@ func (c *Controller) describe(a *address) api.VIPInfo {
 		if m, _ := c.host.Member(id); m.State == state.Dead {
 			continue
 		}
-		if problem := c.records[id][a.name].GetProblem(); problem != "" {
+		if problem := c.records[id][a.subject].GetProblem(); problem != "" {
 			info.Problems = append(info.Problems, fmt.Sprintf("on cell %s, %s", id, problem))
 		} else {
 			info.Gateways = append(info.Gateways, id.String())

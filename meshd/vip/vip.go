@@ -7,6 +7,7 @@ package vip
 
 import (
 	"cmp"
+	"encoding/hex"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -60,6 +61,7 @@ func (p port) clashes(other port) bool { return p.Address == other.Address && p.
 type address struct {
 	election
 	name     string
+	subject  string // in gw keys
 	l2, l3   bool
 	ports    []port
 	refused  []port        // clash with one of ports
@@ -197,7 +199,7 @@ func (c *Controller) collect() {
 		ip := p.Address.Addr()
 		a := cmp.Or(c.addresses[ip], previous[ip])
 		if a == nil {
-			a = &address{name: ip.String(), owned: now}
+			a = &address{name: ip.String(), subject: hex.EncodeToString(ip.AsSlice()), owned: now}
 			a.own.VIP, a.heard, a.listen = ip, map[wire.CellID]heartbeat{}, now.Add(heartbeatTimeout)
 		}
 		if c.addresses[ip] == nil {
@@ -241,7 +243,7 @@ func (c *Controller) findOwner(a *address) {
 	var best *gwpb.Record
 	a.owner = 0
 	for _, id := range a.gateways {
-		r := c.records[id][a.name]
+		r := c.records[id][a.subject]
 		a.highest = max(a.highest, r.GetTerm())
 		if m, _ := c.host.Member(id); m.State != state.Dead && r.GetHeld() && r.Term >= best.GetTerm() {
 			best, a.owner, a.serving, a.owned = r, id, r.Serving, c.host.Now()
