@@ -130,6 +130,10 @@ lint: ## run gofmt, vet (amd64 and arm64), staticcheck and the architecture test
 	bin/staticcheck $(PACKAGES)
 	$(GO) test ./internal/archtest
 
+.PHONY: docs
+docs: ## regenerate the CLI reference from the command help
+	$(GO) test -count=1 ./internal/cli -run '^TestReferenceIsCurrent$$' -rewrite
+
 .PHONY: install
 install: build ## install binaries and shell completions under $(DESTDIR)$(PREFIX)
 	install -D -m 0755 bin/colloid $(DESTDIR)$(PREFIX)/bin/colloid

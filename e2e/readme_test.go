@@ -4,91 +4,76 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"path/filepath"
-	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
 
-	v1 "github.com/google/go-containerregistry/pkg/v1"
-
-	"colloid.net/runnerd/image/imagetest"
+	"colloid.net/e2e/cluster"
+	"colloid.net/e2e/debimage"
+	"colloid.net/internal/testtier"
 )
 
-// readmeCommands returns the commands in a README section from the first apply on. The fixture replaces the earlier
-// ones, which start the cells.
-func readmeCommands(t *testing.T, section string) (commands [][]string) {
+// documentedBlock returns the first code block of a Markdown file whose content starts with prefix.
+func documentedBlock(t *testing.T, path, prefix string) string {
 	t.Helper()
-	text, err := os.ReadFile("../README.md")
+	text, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, walk, found := strings.Cut(string(text), "\n## "+section+"\n")
-	walk, _, ended := strings.Cut(walk, "\n## ")
-	if !found || !ended {
-		t.Fatalf("README.md has no section %q", section)
-	}
-	for line := range strings.SplitSeq(walk, "\n") {
-		line, _, _ = strings.Cut(line, " #")
-		if words := strings.Fields(line); strings.HasPrefix(line, "       sudo colloid ") && words[2] != "connect" {
-			commands = append(commands, words[2:])
+	for i, part := range strings.Split(string(text), "```") {
+		if _, block, _ := strings.Cut(part, "\n"); i%2 == 1 && strings.HasPrefix(block, prefix) {
+			return block
 		}
 	}
-	return commands
+	t.Fatalf("%s has no code block that starts with %q", path, prefix)
+	return ""
 }
 
-func TestReadmeWalkWorks(t *testing.T) {
+// runSession runs the commands of a documented terminal session, calling applied after the first. Each command must
+// succeed and print the table headers that the session shows.
+func runSession(f *fixture, session string, applied func()) {
+	f.t.Helper()
+	for i, step := range strings.Split(session, "$ colloid ")[1:] {
+		command, shown, _ := strings.Cut(step, "\n")
+		output := f.run(f.Cells[0], 0, strings.Fields(command)...)
+		f.t.Logf("colloid %s\n%s", command, output)
+		for line := range strings.Lines(shown) {
+			header := strings.Fields(line)
+			same := func(other string) bool { return slices.Equal(strings.Fields(other), header) }
+			if len(header) > 1 && line == strings.ToUpper(line) && !slices.ContainsFunc(strings.Split(output, "\n"), same) {
+				f.t.Errorf("colloid %s does not print the documented header %q", command, header)
+			}
+		}
+		if i == 0 {
+			applied()
+		}
+	}
+}
+
+func TestProcessGuideWorks(t *testing.T) {
 	t.Parallel()
 	f := start(t, 2)
-	commands := readmeCommands(t, "Two machines by hand")
-	if len(commands) < 6 || commands[0][0] != "apply" || commands[len(commands)-1][0] != "leave" {
-		t.Fatalf("README.md shows %q: want apply first and leave last", commands)
-	}
-	fill := strings.NewReplacer("/usr/local/bin/hello", f.Program("hello"), "8080", strconv.Itoa(f.port),
-		"examples/", filepath.Join("..", "examples")+"/")
-	for i, words := range commands {
-		for n := range words {
-			words[n] = fill.Replace(words[n])
-		}
-		f.run(f.Cells[1], 0, words...)
-		if i == 0 {
-			f.answers(f.Cells[1], 2)
-		}
-	}
-	f.run(f.Cells[0], 0, "delete", "hello")
+	local := strings.NewReplacer("/usr/local/bin/hello", f.Program("hello"), "8080", strconv.Itoa(f.port),
+		"examples/", "../examples/")
+	session := local.Replace(documentedBlock(t, "../docs/guides/processes.md", "$ colloid apply"))
+	runSession(f, session, func() { f.answers(f.Cells[0], 2) })
 }
 
-// The test registry's image replaces the public one.
-func TestReadmeContainersWork(t *testing.T) {
+// Images of Debian's nginx and Redis replace the public ones.
+func TestReadmeExampleWorks(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
-	c := startContainers(t, nil)
-	c.registry.Push(t, "busybox:1.36", imagetest.Busybox(t, runtime.GOARCH, v1.Config{Cmd: []string{"sh"}}))
-	commands := readmeCommands(t, "Containers")
-	if len(commands) != 6 || commands[0][0] != "apply" {
-		t.Fatalf("README.md shows %q", commands)
-	}
-	fill := strings.NewReplacer("docker.io/library/busybox:1.36", c.in("busybox:1.36"), "8080", strconv.Itoa(c.port),
-		"examples/", filepath.Join("..", "examples")+"/")
-	for i, words := range commands {
-		for n := range words {
-			words[n] = fill.Replace(words[n])
-		}
-		out := c.run(c.Cells[1], 0, words...)
-		switch i {
-		case 1: // it has waited until two copies were ready
-			for _, answer := range c.answersOf("spread.site", 2) {
-				if !strings.HasPrefix(answer, "site-") {
-					t.Errorf("a container answers %q", answer)
-				}
-			}
-		case 3:
-			if !strings.Contains(out, "busybox:1.36") && len(c.images(c.Cells[1])) > 0 {
-				t.Errorf("image ls prints %s", out)
-			}
-		case 4:
-			c.waitLong("nothing to run", func(context.Context) error { return c.nothingRuns(c.Cells[1]) })
-		}
-	}
+	n := startNetworked(t, cluster.Options{Cells: 3, Helpers: []string{"volumed"}}, nil)
+	n.registry.Push(t, "nginx:1.27", debimage.Nginx(t, "server { listen 80; return 200 hello; }"))
+	n.registry.Push(t, "redis:7", debimage.Redis(t))
+	file := n.file(strings.ReplaceAll(documentedBlock(t, "../README.md", "spread web"), "docker.io/library/", n.in("")))
+	session := strings.ReplaceAll(documentedBlock(t, "../README.md", "$ colloid apply"), "site.colloid", file)
+	runSession(n.fixture, session, func() {
+		n.answersOf(web, 2)
+		n.run(n.Cells[0], 0, "rollout", "status", "db", "--watch")
+		n.run(n.Cells[0], 0, "volume", "snapshot", "db")
+	})
 }
 
 // answersOf waits for the given number of replicas to respond on their published ports and returns the responses.

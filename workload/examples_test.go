@@ -44,24 +44,24 @@ func TestExamples(t *testing.T) {
 // The reference must list exactly the parser's keys, with the same usage strings.
 // Covers: F156.
 func TestManualHasEveryKey(t *testing.T) {
-	raw, err := os.ReadFile("../docs/configuration.md")
+	raw, err := os.ReadFile("../docs/reference/workloads.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	manual := strings.ReplaceAll(string(raw), `\|`, "|")
 	for key, syntax := range keys {
 		if !strings.Contains(manual, "\n| `"+key+" "+syntax.usage+"` |") {
-			t.Errorf("docs/configuration.md lacks a row `%s %s`", key, syntax.usage)
+			t.Errorf("docs/reference/workloads.md lacks a row `%s %s`", key, syntax.usage)
 		}
 	}
 	for _, match := range regexp.MustCompile("(?m)^\\| `([a-z0-9_]+) ").FindAllStringSubmatch(manual, -1) {
 		if _, known := keys[match[1]]; !known && !ValidKind(Kind(match[1])) {
-			t.Errorf("docs/configuration.md has a key %s that the parser does not know", match[1])
+			t.Errorf("docs/reference/workloads.md has a key %s that the parser does not know", match[1])
 		}
 	}
 	for _, name := range capabilityNames {
 		if !strings.Contains(manual, "\n| `"+name+"` |") {
-			t.Errorf("docs/configuration.md lacks capability %s", name)
+			t.Errorf("docs/reference/workloads.md lacks capability %s", name)
 		}
 	}
 }

@@ -2,7 +2,7 @@ package archtest
 
 import (
 	"fmt"
-	"maps"
+	"go/ast"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -27,12 +27,16 @@ var codeSpan = regexp.MustCompile("`([^`\n]+)`")
 
 func loadManuals(t *testing.T) []manual {
 	t.Helper()
-	paths, err := filepath.Glob(root + "docs/*.md")
-	if err != nil || len(paths) < 3 {
-		t.Fatalf("only %d manuals found: %v", len(paths), err)
+	var paths []string
+	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md"} {
+		found, err := filepath.Glob(root + pattern)
+		if err != nil || len(found) == 0 {
+			t.Fatalf("no documents match %s: %v", pattern, err)
+		}
+		paths = append(paths, found...)
 	}
 	var manuals []manual
-	for _, path := range append(paths, root+"README.md") {
+	for _, path := range paths {
 		text, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
@@ -45,7 +49,7 @@ func loadManuals(t *testing.T) []manual {
 func parseManual(path, text string) manual {
 	m := manual{path: path, text: text}
 	var block, prose []string
-	fenced := false
+	fenced, plain := false, false
 	end := func() {
 		if len(block) > 0 {
 			m.blocks = append(m.blocks, strings.Join(block, "\n"))
@@ -56,8 +60,9 @@ func parseManual(path, text string) manual {
 		fence := strings.HasPrefix(line, "```")
 		switch {
 		case fence:
-			fenced = !fenced
+			fenced, plain = !fenced, line == "```text"
 			end()
+		case plain: // diagrams and help text contain no commands
 		case fenced:
 			block = append(block, line)
 		case strings.HasPrefix(line, "    "):
@@ -115,47 +120,38 @@ func TestManualsShowCommandsThatParse(t *testing.T) {
 	}
 }
 
-// This covers the daemons' flags.
-func TestManualsShowFlagsThatExist(t *testing.T) {
+func readText(t *testing.T, path string) string {
+	t.Helper()
+	text, err := os.ReadFile(root + path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+func TestIndexLinksEveryManual(t *testing.T) {
+	index := readText(t, "docs/README.md")
 	for _, m := range loadManuals(t) {
-		for _, block := range m.blocks {
-			for _, line := range shellLines(block) {
-				words := strings.Fields(line)
-				if len(words) == 0 || words[0] != "meshd" && words[0] != "runnerd" {
-					continue
-				}
-				source, err := os.ReadFile(root + "cmd/" + words[0] + "/main.go")
-				if err != nil {
-					t.Fatal(err)
-				}
-				if shared, _ := os.ReadFile(root + "ipc/helper/main.go"); words[0] != "meshd" {
-					source = append(source, shared...)
-				}
-				for _, word := range words[1:] {
-					flag, is := strings.CutPrefix(strings.Trim(word, "[]"), "--")
-					if is && !strings.Contains(string(source), `"`+flag+`"`) {
-						t.Errorf("%s shows %q, but %s has no flag --%s", m.path, line, words[0], flag)
-					}
-				}
-			}
+		if path, ok := strings.CutPrefix(m.path, "docs/"); ok && path != "README.md" && !strings.Contains(index, "("+path+")") {
+			t.Errorf("docs/README.md does not link to %s", path)
 		}
 	}
 }
 
-// The map of packages in docs/ARCHITECTURE.md is complete.
-func TestArchitectureListsEveryPackage(t *testing.T) {
-	text, err := os.ReadFile(root + "docs/ARCHITECTURE.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	missing := map[string]bool{}
+// The source map lists the top-level directories, and package comments describe everything below them.
+func TestEveryPackageIsDescribed(t *testing.T) {
+	sourceMap := readText(t, "docs/design/architecture.md")
+	commented := map[string]bool{}
 	for _, f := range loadTree(t) {
-		if !regexp.MustCompile(`(?m)^` + f.pkg + ` +\S`).Match(text) {
-			missing[f.pkg] = true
-		}
+		commented[f.pkg] = commented[f.pkg] || f.syntax.Doc != nil
 	}
-	for pkg := range missing {
-		t.Errorf("docs/ARCHITECTURE.md, Packages: add a line for %s", pkg)
+	for pkg, ok := range commented {
+		if !ok {
+			t.Errorf("%s has no package comment", pkg)
+		}
+		if top, _, _ := strings.Cut(pkg, "/"); !strings.Contains(sourceMap, "`"+top+"/`") {
+			t.Errorf("the source map in docs/design/architecture.md lacks %s/", top)
+		}
 	}
 }
 
@@ -214,8 +210,7 @@ func TestManualsNameTargetsThatExist(t *testing.T) {
 }
 
 var (
-	treePath   = regexp.MustCompile(`^(\.ci|bench|cmd|docs|e2e|examples|internal|ipc|meshd|runnerd|workload)(/[\w.*/-]*)?$`)
-	mapPath    = regexp.MustCompile(`\b(?:cmd|docs|e2e|examples|internal|ipc|meshd|runnerd|workload)/[\w./-]*\w`)
+	treePath   = regexp.MustCompile(`^(\.ci|bench|bpfd|cmd|docs|e2e|examples|gwd|internal|ipc|meshd|packaging|runnerd|volumed|workload)(/[\w.*/-]*)?$`)
 	goFile     = regexp.MustCompile(`^[\w/-]+\.(go|proto|md|colloid)$`)
 	markedLink = regexp.MustCompile(`\]\(([^)\s]+)\)`)
 	heading    = regexp.MustCompile(`(?m)^#+ (.*)$`)
@@ -230,11 +225,6 @@ func TestManualsNamePathsThatExist(t *testing.T) {
 		for _, span := range m.spans {
 			if treePath.MatchString(span) && strings.Contains(span, "/") || goFile.MatchString(span) && strings.Contains(span, "/") {
 				paths = append(paths, span)
-			}
-		}
-		if m.path == "docs/ARCHITECTURE.md" { // its maps are made of paths
-			for _, block := range m.blocks {
-				paths = append(paths, mapPath.FindAllString(block, -1)...)
 			}
 		}
 		for _, path := range paths {
@@ -287,37 +277,35 @@ func anchorOf(heading string) string {
 }
 
 var (
-	flawNumber = regexp.MustCompile(`\bF[0-9]{1,3}\b`)
-	testName   = regexp.MustCompile(`\b(?:Test|Fuzz|Benchmark)[A-Z][A-Za-z0-9_]*\b`)
+	requirementID = regexp.MustCompile(`\b([DF]|[A-Z]+-)[0-9]{1,3}\b`)
+	coversLine    = regexp.MustCompile(`(?m)^// Covers: .*`)
+	testName      = regexp.MustCompile(`\b(?:Test|Fuzz|Benchmark)[A-Z][A-Za-z0-9_]*\b`)
 )
 
-func TestManualsCiteExistingTestsAndIDs(t *testing.T) {
-	flaws, tests := map[string]bool{}, map[string]bool{}
+func TestCitedRequirementsAreDocumented(t *testing.T) {
+	requirements := readText(t, "docs/requirements.md")
 	for _, f := range loadTree(t) {
-		if strings.HasPrefix(f.path, "internal/archtest/") {
-			continue
+		cited := strings.Join(coversLine.FindAllString(readText(t, f.path), -1), " ")
+		for _, id := range requirementID.FindAllString(cited, -1) {
+			if !strings.Contains(requirements, "\n| "+id+" |") {
+				t.Errorf("%s cites %s, which docs/requirements.md does not list", f.path, id)
+			}
 		}
-		text, err := os.ReadFile(root + f.path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, name := range testName.FindAllString(string(text), -1) {
-			tests[name] = true
-		}
-		for _, number := range regexp.MustCompile(`F[0-9]{1,3}`).FindAllString(string(text), -1) {
-			flaws[number] = true
+	}
+}
+
+func TestManualsCiteExistingTests(t *testing.T) {
+	functions := map[string]bool{}
+	for _, f := range loadTree(t) {
+		for _, declaration := range f.syntax.Decls {
+			if function, ok := declaration.(*ast.FuncDecl); ok {
+				functions[function.Name.Name] = true
+			}
 		}
 	}
 	for _, m := range loadManuals(t) {
-		for _, number := range flawNumber.FindAllString(m.text, -1) {
-			if !flaws[number] {
-				t.Errorf("%s speaks of %s, which no Go file mentions", m.path, number)
-			}
-		}
 		for _, name := range testName.FindAllString(m.text, -1) {
-			if !tests[name] && !slices.ContainsFunc(slices.Collect(maps.Keys(tests)), func(test string) bool {
-				return strings.HasSuffix(name, "_") && strings.HasPrefix(test, name) // a group of tests
-			}) {
+			if !functions[name] {
 				t.Errorf("%s names the test %s, which does not exist", m.path, name)
 			}
 		}

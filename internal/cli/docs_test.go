@@ -1,51 +1,78 @@
 package cli
 
 import (
+	"flag"
+	"fmt"
 	"os"
 	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 )
 
-func TestManualHasEveryCommandAndFlag(t *testing.T) {
-	text, err := os.ReadFile("../../docs/commands.md")
+var rewriteReference = flag.Bool("rewrite", false, "regenerate the CLI reference")
+
+const referencePath = "../../docs/reference/cli.md"
+
+func TestReferenceIsCurrent(t *testing.T) {
+	want := renderReference(Commands())
+	if *rewriteReference {
+		if err := os.WriteFile(referencePath, []byte(want), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	got, err := os.ReadFile(referencePath)
 	if err != nil {
 		t.Fatal(err)
 	}
-	manual := string(text)
-	var check func(command *cobra.Command)
-	check = func(command *cobra.Command) {
-		if command.Runnable() && !command.Hidden && !strings.Contains(manual, command.CommandPath()) {
-			t.Errorf("docs/commands.md lacks %s", command.CommandPath())
-		}
-		section := sectionsOf(manual, command.CommandPath())
-		if strings.Contains(section, "flags as of `colloid`") {
-			section += sectionsOf(manual, "colloid")
-		}
-		command.LocalNonPersistentFlags().VisitAll(func(flag *pflag.Flag) {
-			if flag.Name != "help" && flag.Name != "version" && !strings.Contains(section, "--"+flag.Name) &&
-				!strings.Contains(section, "-"+flag.Shorthand+" ") {
-				t.Errorf("docs/commands.md lacks --%s of %s", flag.Name, command.CommandPath())
-			}
-		})
-		for _, sub := range command.Commands() {
-			check(sub)
-		}
+	if string(got) != want {
+		t.Errorf("%s differs from the command help; run make docs", referencePath)
 	}
-	a := &app{Environment: Environment{Variable: func(string) string { return "" }}}
-	check(rootCommand(a))
 }
 
-// sectionsOf returns the sections of manual whose heading names command.
-func sectionsOf(manual, command string) string {
-	found := ""
-	for _, section := range strings.Split(manual, "\n### ")[1:] {
-		heading, _, _ := strings.Cut(section, "\n")
-		if strings.Contains(heading, "`"+command+"`") || command != "colloid" && strings.Contains(heading, "`"+command+" ") {
-			found += section
+// renderReference returns the help of all visible commands as one Markdown page.
+func renderReference(root *cobra.Command) string {
+	var index []string
+	var page strings.Builder
+	block := func(language, text string) {
+		if text != "" {
+			fmt.Fprintf(&page, "\n```%s\n%s\n```\n", language, strings.TrimRight(text, "\n"))
 		}
 	}
-	return found
+	var render func(*cobra.Command)
+	render = func(command *cobra.Command) {
+		if command.Hidden {
+			return
+		}
+		path := command.CommandPath()
+		if command.IsAdditionalHelpTopicCommand() {
+			path = "colloid help " + command.Name()
+		}
+		if command.Parent() == root {
+			index = append(index, fmt.Sprintf("[%s](#%s)", command.Name(), strings.ReplaceAll(path, " ", "-")))
+		}
+		fmt.Fprintf(&page, "\n## %s\n\n%s.\n", path, command.Short)
+		var help []string
+		if command.Runnable() {
+			help = append(help, "Usage: "+command.UseLine())
+		}
+		if command.Long != "" {
+			help = append(help, command.Long)
+		}
+		if command.HasAvailableLocalFlags() {
+			flags := flagSections(command.LocalFlags())
+			if own, _, found := strings.Cut(flags, "Daemon Flags:"); found && command != root {
+				flags = own + "Daemon Flags: the same as for colloid."
+			}
+			help = append(help, flags)
+		}
+		block("text", strings.Join(help, "\n\n"))
+		block("sh", strings.TrimPrefix(strings.ReplaceAll(command.Example, "\n  ", "\n"), "  "))
+		for _, sub := range command.Commands() {
+			render(sub)
+		}
+	}
+	render(root)
+	return "# Command line\n\nThis page is generated from the command help by `make docs`. Do not edit it.\n\n" +
+		strings.Join(index, " ·\n") + "\n" + page.String()
 }

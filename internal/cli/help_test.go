@@ -1,36 +1,29 @@
 package cli
 
 import (
-	"os"
 	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 )
 
 // Daemon flags appear in their own section, and only for commands that start a cell.
 func TestHelpShowsTheFlagsOfTheDaemon(t *testing.T) {
-	text, err := os.ReadFile("../../docs/commands.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, start, _ := strings.Cut(string(text), "### `colloid`\n")
-	start, _, _ = strings.Cut(start, "\n### ")
-	documented := regexp.MustCompile("(?m)^\\| `(--[a-z-]+) ").FindAllStringSubmatch(start, -1)
-	if len(documented) < 9 {
-		t.Fatalf("only %q are documented", documented)
-	}
+	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
+	new(runFlags).register(flags)
 	for _, arguments := range [][]string{{"--help"}, {"connect", "--help"}} {
 		own, daemon, split := strings.Cut(runCommand("", nil, arguments...).output, "\nDaemon Flags:\n")
 		if !split || !strings.Contains(own, "\nFlags:\n") || !strings.Contains(own, "--help") {
 			t.Errorf("%q: %q", arguments, own)
 		}
-		for _, flag := range documented {
-			if !strings.Contains(daemon, flag[1]+" ") || strings.Contains(own, "  "+flag[1]+" ") {
-				t.Errorf("%q: %s is not among the daemon flags:\n%s", arguments, flag[1], daemon)
+		flags.VisitAll(func(flag *pflag.Flag) {
+			name := "--" + flag.Name + " "
+			if !flag.Hidden && !strings.Contains(daemon, name) || strings.Contains(own, "  "+name) {
+				t.Errorf("%q: --%s is not among the daemon flags:\n%s", arguments, flag.Name, daemon)
 			}
-		}
+		})
 	}
 	if r := runCommand("", nil, "status", "--help"); strings.Contains(r.output, "Daemon Flags:") ||
 		!strings.Contains(r.output, "\nFlags:\n") || !strings.Contains(r.output, "--metrics") {

@@ -13,7 +13,7 @@ import (
 // This builds the examples with the documented commands and invokes them.
 func TestDocumentedCommandsMakeModules(t *testing.T) {
 	root := filepath.Join("..", "..")
-	page, err := os.ReadFile(filepath.Join(root, "docs", "wasm.md"))
+	page, err := os.ReadFile(filepath.Join(root, "docs", "reference", "wasm.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,12 +55,12 @@ func TestDocumentedCommandsMakeModules(t *testing.T) {
 		made++
 	}
 	if made == 0 {
-		t.Fatal("docs/wasm.md has no command that makes a module")
+		t.Fatal("docs/reference/wasm.md has no command that makes a module")
 	}
 }
 
 func TestAllHostFunctionsAreDocumented(t *testing.T) {
-	page, err := os.ReadFile("../../docs/wasm.md")
+	page, err := os.ReadFile("../../docs/reference/wasm.md")
 	if err != nil {
 		t.Fatal(err)
 	}
