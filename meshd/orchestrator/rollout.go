@@ -181,12 +181,8 @@ func (r *rolloutState) judge(view *workloadView, actual *reconcile.Actual) {
 
 // onTrial reports whether the desired spec is unproven and has a good predecessor.
 func (r *rolloutState) onTrial(view *workloadView) bool {
-	rollout := r.o.views.rollouts[state.WorkloadName(view.key)]
-	if view.held || rollout == nil {
-		return false
-	}
-	good := goodSpec(view.key, rollout.good)
-	return good != nil && good.InstanceDigest() != view.digest
+	good, ok := r.o.views.rollout(view).revisions[state.RolloutGood]
+	return ok && !view.held && good.digest != view.digest && workload.CheckKey(view.key, good.spec) == nil
 }
 
 func (r *rolloutState) condemn(view *workloadView, actual *reconcile.Actual, reason string) {

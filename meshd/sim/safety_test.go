@@ -332,3 +332,27 @@ func TestSafety_RegressionSeeds(t *testing.T) {
 		}
 	}
 }
+
+// Early failover acts on suspicion, so packet loss may start a spare instance but must never cost the original.
+func TestSafety_PacketLossMovesNothing(t *testing.T) {
+	virtual := 10 * time.Minute
+	if long() {
+		virtual = 24 * time.Hour
+	}
+	for _, cells := range []int{3, 5} {
+		s := site{form(t, Options{Seed: 1, Cells: cells, Network: NetworkOptions{Loss: 0.05}}), t}
+		deaths := countDeaths(s.World)
+		s.apply("spread.web", func(w *workload.Spec) { w.Replicas = 2 })
+		s.pass(time.Minute)
+		hosts := s.hosts("spread.web")
+		s.pass(virtual)
+		starts := 0
+		for _, n := range s.nodes {
+			starts += n.host.Starts
+		}
+		t.Logf("%d cells, %v: %d spare instances", cells, virtual, starts-2)
+		if stops := hosts[0].host.Stops + hosts[1].host.Stops; len(*deaths) > 0 || stops > 0 {
+			t.Errorf("%d cells: %d stops, declared dead: %v", cells, stops, *deaths)
+		}
+	}
+}
