@@ -22,7 +22,7 @@ func TestCheckValidatesWithoutStarting(t *testing.T) {
 	}
 	check := func(s *workload.Spec) *runnerpb.Start {
 		m := runnerdtest.StartOf(t, "spread.web", 0, s)
-		m.CheckOnly = true
+		m.PrepareOnly = true
 		client.AwaitAcknowledged(client.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: m}}))
 		return m
 	}

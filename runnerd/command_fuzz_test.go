@@ -28,7 +28,7 @@ func FuzzCommand(f *testing.F) {
 		{Body: &runnerpb.Command_Start{Start: &runnerpb.Start{Id: id, Key: "spread.x", Spec: encoded, Address: []byte{127, 0, 0, 1}}}},
 		{Body: &runnerpb.Command_Start{Start: &runnerpb.Start{Id: id, Key: "spread.\x1b\n", Spec: []byte{1}}}},
 		{Body: &runnerpb.Command_Start{Start: &runnerpb.Start{Id: id, Key: "spread.x", Spec: encoded, PrepareOnly: true}}},
-		{Body: &runnerpb.Command_Start{Start: &runnerpb.Start{Id: id, Key: "spread.x", Spec: encoded, CheckOnly: true, PrepareOnly: true,
+		{Body: &runnerpb.Command_Start{Start: &runnerpb.Start{Id: id, Key: "spread.x", Spec: encoded, PrepareOnly: true,
 			Environment: []string{"A=b"}}}},
 		{Body: &runnerpb.Command_Start{Start: &runnerpb.Start{PrepareOnly: true}}},
 		{Body: &runnerpb.Command_Stop{Stop: &runnerpb.Stop{Id: id}}},

@@ -96,17 +96,15 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	}
 	i := &instance{id: id, specBytes: m.Spec, cell: m.CellId}
 	permit, err := s.admit(i, m)
-	if err == nil && (m.CheckOnly || m.PrepareOnly) {
+	if err == nil && m.PrepareOnly {
 		_, err = s.check(i.spec) // includes the image, which a real start checks at launch
 	}
-	if err == nil && (m.CheckOnly || m.PrepareOnly) {
+	if err == nil && m.PrepareOnly {
 		if denied := s.instances[id]; denied != nil {
 			s.dropDenial(id)
 			s.forget(denied)
 		}
-		if m.PrepareOnly {
-			s.prefetch.Add(from.Source(), s.newJob(i, permit))
-		}
+		s.prefetch.Add(from.Source(), s.newJob(i, permit))
 		return nil
 	}
 	if err == nil {

@@ -53,7 +53,7 @@ func TestUnenforceableLimitsDenyContainer(t *testing.T) {
 		}
 		change(spec)
 		m := runnerdtest.StartOf(t, "spread.web", 0, spec)
-		m.CheckOnly = true
+		m.PrepareOnly = true
 		client.AwaitAcknowledged(client.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: m}}))
 		if i := client.Instance(runnerdtest.IDOf(m.Id)); i != nil && i.State == denied {
 			return i.Reason

@@ -102,6 +102,7 @@ var fuzzed = map[string]map[string]string{
 		"FuzzParseFault": "ParseFault parseGroups Fault.parseOption parsePorts parseConstraints Shape.parse Machine.parse",
 		"FuzzParseVerbs": "ParseVerbs ParseNATKind",
 	},
+	"meshd/orchestrator": {"FuzzRolloutRecords": "decodeRevision rolloutView.set"},
 	"meshd/state": {
 		"FuzzAssignments":         "ParseAssignments",
 		"FuzzCellNetwork":         "ParseCellNetwork",

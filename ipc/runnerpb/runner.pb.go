@@ -447,12 +447,11 @@ type Start struct {
 	Spec        []byte                 `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`       // workload.Encode; the helper decodes and checks it itself
 	Address     []byte                 `protobuf:"bytes,4,opt,name=address,proto3" json:"address,omitempty"` // 4 or 16 bytes: where the cell's instances answer
 	CellId      uint64                 `protobuf:"fixed64,5,opt,name=cell_id,json=cellId,proto3" json:"cell_id,omitempty"`
-	Environment []string               `protobuf:"bytes,6,rep,name=environment,proto3" json:"environment,omitempty"`                 // NAME=value, from env.<workload>, opened
-	Files       []*File                `protobuf:"bytes,7,rep,name=files,proto3" json:"files,omitempty"`                             // likewise
-	Launch      []byte                 `protobuf:"bytes,200,opt,name=launch,proto3" json:"launch,omitempty"`                         // settings of a large spec; see workload.Join
-	CheckOnly   bool                   `protobuf:"varint,170,opt,name=check_only,json=checkOnly,proto3" json:"check_only,omitempty"` // only check host policy; a denial is reported as a DENIED Instance
+	Environment []string               `protobuf:"bytes,6,rep,name=environment,proto3" json:"environment,omitempty"` // NAME=value, from env.<workload>, opened
+	Files       []*File                `protobuf:"bytes,7,rep,name=files,proto3" json:"files,omitempty"`             // likewise
+	Launch      []byte                 `protobuf:"bytes,200,opt,name=launch,proto3" json:"launch,omitempty"`         // settings of a large spec; see workload.Join
 	// Only prefetch and precompile, at low priority, and reply with Prepared.
-	// A policy denial is reported as for check_only.
+	// A policy denial is reported as a DENIED Instance.
 	PrepareOnly   bool `protobuf:"varint,180,opt,name=prepare_only,json=prepareOnly,proto3" json:"prepare_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -542,13 +541,6 @@ func (x *Start) GetLaunch() []byte {
 		return x.Launch
 	}
 	return nil
-}
-
-func (x *Start) GetCheckOnly() bool {
-	if x != nil {
-		return x.CheckOnly
-	}
-	return false
 }
 
 func (x *Start) GetPrepareOnly() bool {
@@ -2270,7 +2262,7 @@ const file_runner_proto_rawDesc = "" +
 	"\x06NoBlob\x12\x16\n" +
 	"\x06wanted\x18\x01 \x01(\x04R\x06wanted\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
-	"\x05alone\x18\x03 \x01(\bR\x05alone\"\xb1\x02\n" +
+	"\x05alone\x18\x03 \x01(\bR\x05alone\"\x91\x02\n" +
 	"\x05Start\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
@@ -2279,9 +2271,7 @@ const file_runner_proto_rawDesc = "" +
 	"\acell_id\x18\x05 \x01(\x06R\x06cellId\x12 \n" +
 	"\venvironment\x18\x06 \x03(\tR\venvironment\x12'\n" +
 	"\x05files\x18\a \x03(\v2\x11.colloid.ipc.FileR\x05files\x12\x17\n" +
-	"\x06launch\x18\xc8\x01 \x01(\fR\x06launch\x12\x1e\n" +
-	"\n" +
-	"check_only\x18\xaa\x01 \x01(\bR\tcheckOnly\x12\"\n" +
+	"\x06launch\x18\xc8\x01 \x01(\fR\x06launch\x12\"\n" +
 	"\fprepare_only\x18\xb4\x01 \x01(\bR\vprepareOnly\"^\n" +
 	"\x04File\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +

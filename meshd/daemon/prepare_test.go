@@ -64,7 +64,7 @@ func TestAnUpdateAsksRunnerdToPrepare(t *testing.T) {
 		Ports: []workload.Port{{Host: 80, Container: 80}}}
 	r.set("spread.web", spec)
 	first, _ := f.next(20 * time.Second)
-	if first == nil || first.PrepareOnly || first.CheckOnly {
+	if first == nil || first.PrepareOnly {
 		t.Fatalf("%+v", first)
 	}
 	f.send(&runnerpb.Event{Body: &runnerpb.Event_Instance{Instance: &runnerpb.Instance{Id: first.Id, Key: first.Key,
@@ -75,7 +75,7 @@ func TestAnUpdateAsksRunnerdToPrepare(t *testing.T) {
 	for ahead != nil && ahead.Id.Digest == first.Id.Digest {
 		ahead, stop = f.next(20 * time.Second) // the start was repeated before its instance showed
 	}
-	if stop != nil || ahead == nil || !ahead.PrepareOnly || ahead.CheckOnly || ahead.Id.Digest != spec.InstanceDigest() {
+	if stop != nil || ahead == nil || !ahead.PrepareOnly || ahead.Id.Digest != spec.InstanceDigest() {
 		t.Fatalf("%+v, %+v", ahead, stop)
 	}
 	prepared := func(id *runnerpb.InstanceID, failure string) {

@@ -109,7 +109,7 @@ func (p *Planner) count(n int32) {
 	p.counts[n]++
 }
 
-// hopeless reports that a request as large as this found every cell of the class full before.
+// hopeless reports whether a request no larger than this one already found every cell of the class full.
 func (p *Planner) hopeless(d *demand) bool {
 	return d.class.fullFill == p.fill && d.ask.covers(&d.class.full)
 }
@@ -148,8 +148,7 @@ func (p *Planner) accepts(d *demand, n int32) bool {
 	return p.rooms[n].lacks(&d.ask) == blockNothing && !d.avoids(p.cellOf(n))
 }
 
-// candidates scores every cell that may take a replica of the workload now: eligible, not denied,
-// with room, and without one unless the workload goes round. The result is valid until the next call.
+// candidates scores every cell that can take another replica. The result is valid until the next call.
 func (p *Planner) candidates(d *demand, index uint16) []ranked {
 	found := p.scratch[:0]
 	first, last := absorbKey(p.k0, p.k1, d.w.KeyHash), indexBlock(index)

@@ -11,8 +11,7 @@ import (
 // cell in about a second, so clients have moved on by then.
 const Linger = 2 * time.Second
 
-// Draining reports whether the last Run decided that an instance leaves service: its endpoint must not be
-// called ready any more.
+// Draining reports whether an instance is about to stop and must receive no new connections.
 func (r *Reconciler) Draining(id InstanceID) bool {
 	_, ok := r.draining[id]
 	return ok
@@ -39,7 +38,7 @@ func (r *run) retireServing(w *placement.Workload, instance *Actual) {
 	r.wake(end)
 }
 
-// endDraining drops the marks that this Run did not renew: their instances are gone, or stay after all.
+// endDraining clears the draining state of instances that have stopped or are needed again.
 func (r *Reconciler) endDraining() {
 	for id, m := range r.draining {
 		if m.round != r.round {
@@ -90,7 +89,7 @@ func (r *run) displace(w *placement.Workload, slot uint16) bool {
 	return true
 }
 
-// yield is an instance that lost its place to others for lack of room.
+// yield is an instance that the plan evicts for a higher priority.
 type yield struct {
 	workload *placement.Workload
 	instance *Actual

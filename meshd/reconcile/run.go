@@ -96,7 +96,7 @@ func (r *run) mayStop(w *placement.Workload) bool {
 
 func (r *run) frozen(keyHash uint64) bool { return r.Frozen != nil && r.Frozen(keyHash) }
 
-// inSlot cuts the instances of one slot out of those of one key, which are sorted by slot.
+// inSlot returns the instances of one slot from a list that is sorted by slot.
 func inSlot(instances []*Actual, slot uint16) []*Actual {
 	start := 0
 	for start < len(instances) && instances[start].ID.Slot < slot {
@@ -168,8 +168,7 @@ func (r *run) handOver(w *placement.Workload, instance *Actual) {
 	}
 }
 
-// retire stops instances of older digests once the current one took over. One that is not READY is
-// not worth keeping.
+// retire stops the older revisions in a slot once the current one is ready, or if they are not ready themselves.
 func (r *run) retire(w *placement.Workload, instances []*Actual, current int) {
 	if instances[current].State == Stopping {
 		// It was told to stop before it was wanted again; it is started again when it is gone.
@@ -227,9 +226,8 @@ func startsFirst(w *placement.Workload) bool {
 	return !w.Spec.Stateful && !w.Spec.Job && len(w.Spec.Volumes) == 0
 }
 
-// mayUpdate reports whether replacing a READY instance keeps the workload within max_unavailable:
-// of the other ranks, fewer than that many lack what they should have, which is the wanted digest for
-// lower ranks and any for higher ones. min_ready asks that this has been so for a while.
+// mayUpdate reports whether replacing a ready instance stays within max_unavailable. Lower ranks must be ready at the
+// desired digest and higher ranks at any, for at least min_ready.
 func (r *run) mayUpdate(w *placement.Workload, replicas []placement.Replica, mine *placement.Replica) bool {
 	budget := max(1, int(w.Spec.Update.UnavailableMax))
 	for i := range replicas {
@@ -314,8 +312,7 @@ func (r *run) emit() {
 	r.askPreparations()
 }
 
-// portHeld reports whether an instance that leaves this cell has a host port of the workload. Reports
-// carry no protocol, so equal numbers of TCP and UDP wait for each other.
+// portHeld reports whether a stopping instance has one of the workload's host ports, for any protocol.
 func (r *run) portHeld(w *placement.Workload) bool {
 	return slices.ContainsFunc(r.going, func(instance *Actual) bool { return wantsPortOf(w, instance) })
 }

@@ -1,0 +1,28 @@
+package orchestrator
+
+import (
+	"testing"
+
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
+)
+
+// Whatever a rollout key held, deleting it leaves nothing behind in the view.
+func FuzzRolloutRecords(f *testing.F) {
+	f.Add([]byte("7 00000000000000ab"))
+	f.Add(state.AppendAssignments(nil, []state.Assignment{{To: 1}}))
+	f.Add(state.AppendCellEndpoint(nil, state.CellEndpoint{Instances: []state.EndpointInstance{{}}}))
+	f.Fuzz(func(t *testing.T, value []byte) {
+		v := &rolloutView{
+			revisions: map[string]revision{}, owners: map[uint16][]state.Assignment{},
+			done: map[wire.CellID]*state.CellEndpoint{},
+		}
+		for _, field := range []string{"verdict", "good", "run", "moves", "owner-1", "done-1", "live-1"} {
+			v.set(field, value, [][]byte{value})
+			v.set(field, nil, nil)
+		}
+		if len(v.verdicts)+len(v.good)+len(v.revisions)+len(v.owners[1])+len(v.done)+len(v.moves) > 0 || v.run != 0 {
+			t.Fatalf("%+v", v)
+		}
+	})
+}
