@@ -64,6 +64,7 @@ type Controller struct {
 	services []*service               // in name order
 	pending  map[record]clock.Instant // when each is written
 	table    *names.Table
+	vips     []VIP
 
 	movedFrom  uint32 // subnet lost in a clash while it was in use
 	movedAt    clock.Instant
@@ -197,5 +198,6 @@ func (c *Controller) update() {
 	for _, s := range c.services {
 		n.Services = append(n.Services, s.message(c.own.Subnet))
 	}
+	n.Vips = c.vipMessages()
 	c.config.Configure(n)
 }
