@@ -153,6 +153,13 @@ func (w *volumeWorld) fault(verbs ...Verb) {
 	case Drain:
 		f.Node, f.Other = f.Other, f.Node
 		w.After(f.For, func() { w.nodes[f.Node].Drain(n, false) })
+	case "resize":
+		if w.spec.ReplicationFactor = uint8(1 + r.IntN(5)); w.spec.Failover == workload.FailoverQuorum {
+			w.spec.ReplicationFactor = max(3, w.spec.ReplicationFactor)
+		}
+		raw, _ := workload.Encode(&w.spec)
+		w.nodes[0].Set("stateful.db", raw, api.ExpectAny, nil)
+		return
 	case "volumed":
 		w.Tracef("* volumed %d for %v", n.Index, f.For)
 		n.volumed.crash()
@@ -178,7 +185,7 @@ func testVolumeFaults(t *testing.T, first, count uint64) {
 			w.pass(100 * time.Millisecond)
 			for range 30 {
 				w.pass(time.Duration(w.random.Int64N(int64([]time.Duration{1, 8, 30}[w.random.IntN(3)] * time.Second))))
-				w.fault(Crash, Kill, Pause, Starve, Partition, Cut, Deaf, NetworkFaults, Drain, Drain, Runnerd, "volumed")
+				w.fault(Crash, Kill, Pause, Starve, Partition, Cut, Deaf, NetworkFaults, Drain, Drain, Runnerd, "volumed", "resize")
 			}
 			w.pass(95 * time.Second)
 			for _, n := range w.nodes {
