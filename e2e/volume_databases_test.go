@@ -222,7 +222,7 @@ func (f *databaseFixture) cutPower() {
 	}
 }
 
-// Covers: SAFE-5, F6, F89, F95.
+// Covers: SAFE-5, F6, F89, F94, F95.
 func TestDatabasesSurviveFaults(t *testing.T) {
 	testtier.Full(t)
 	t.Parallel()

@@ -16,8 +16,8 @@ func rebalanceCommand(a *app) *cobra.Command {
 		Long: `Instances stay where they are when a cell joins or recovers. This command moves them to the cells that would get
 them if they were started now. It lists the moves and returns; "colloid status" shows their progress.
 
-A stateless instance stops once its replacement is ready. A stateful one stops first. Jobs, volume groups, and
-workloads that are unhealthy, set no_failover or have unreplicated volumes do not move.`,
+A stateless instance stops once its replacement is ready. A stateful one stops first, and its volumes move with
+it. Jobs, and workloads that are unhealthy, set no_failover or share a group do not move.`,
 		Example: "  colloid rebalance --dry-run",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {

@@ -10,6 +10,9 @@ import (
 	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
 	"colloid.net/workload"
 )
 
@@ -327,6 +330,7 @@ func TestVolumeRestartsCauseNoTakeover(t *testing.T) {
 	}
 }
 
+// Covers: F85.
 func TestVolumeOutlivesWorkloadUntilRemoved(t *testing.T) {
 	w := newVolumeWorld(t, 8, 3, workload.FailoverDefault, 0)
 	w.start()
@@ -399,5 +403,36 @@ func TestVolumeFollowsItsCellIntoAnotherCluster(t *testing.T) {
 	w.pass(30 * time.Second)
 	if w.await("ok"); w.copies() != 2 || w.history().lossy > 0 {
 		t.Fatalf("the merge lost data: %+v", w.status().Volumes[0])
+	}
+}
+
+// Normally the failure detector is slower than the lease, which would hide a takeover that does not wait for it.
+// Covers: F90.
+func TestVolumeTakeoverWaitsForTheLease(t *testing.T) {
+	w := newVolumeWorld(t, 13, 3, workload.FailoverQuorum, 0)
+	owner := w.start()
+	w.isolate(owner)
+	n := w.observer()
+	dead := state.CellStatus{MemberState: state.Dead, Incarnation: 1 << 20, Claimants: []wire.CellID{n.ID()}}
+	n.Input(func(now clock.Instant) {
+		n.cell.Do(now, func() { n.cell.Host().Publish(state.StatusKey(owner.ID()), state.AppendCellStatus(nil, dead)) })
+	})
+	if w.pass(10 * time.Second); w.writer() == nil || w.writer() == owner {
+		t.Fatal("no takeover")
+	}
+}
+
+func TestVolumeRebalanceLosesNothing(t *testing.T) {
+	w := newVolumeWorld(t, 14, 3, workload.FailoverDefault, 0)
+	home := w.start()
+	for _, drained := range []bool{true, false} {
+		home.Drain(home, drained)
+		if w.pass(30 * time.Second); w.writer() == home {
+			t.Fatal("the volume is on its first cell")
+		}
+	}
+	home.Command(cell.Request{Code: api.CodeRebalance, Payload: []byte{0}}, func(cell.Response) {})
+	if w.pass(30 * time.Second); w.writer() != home || w.history().lossy > 0 {
+		t.Fatalf("the volume did not move back intact: %+v", w.status().Volumes[0])
 	}
 }

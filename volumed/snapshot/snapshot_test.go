@@ -296,22 +296,23 @@ func (f *fixture) canary() string {
 func TestSymlinkRace(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, t.TempDir())
-	outside := f.canary()
+	f.canary()
+	const outside = "../../outside"
 	must(t, os.Mkdir(f.file("d"), 0o700), os.WriteFile(f.file("f"), []byte("public"), 0o600),
 		os.Symlink(outside, f.file("d2")), os.Symlink(outside+"/file", f.file("f2")))
-	var racing sync.WaitGroup
-	t.Cleanup(racing.Wait)
-	racing.Go(func() { // ignores the freeze
-		for t.Context().Err() == nil {
-			for _, name := range []string{"d", "f"} {
-				unix.Renameat2(unix.AT_FDCWD, f.file(name), unix.AT_FDCWD, f.file(name+"2"), unix.RENAME_EXCHANGE)
+	for _, name := range []string{"d", "f"} {
+		// The workload swaps in the symlink between the scanner's stat and its open.
+		p := &pass{Scanner: f.Scanner, Capture: Capture{Time: time.Now()}, copying: true}
+		f.buffer = make([]byte, 64<<10)
+		must(t, os.RemoveAll(f.scratch), os.Mkdir(f.scratch, 0o700))
+		err := p.walkRoot(t.Context(), f.root, func(ctx context.Context, parent *os.File, path string, stat *unix.Stat_t) error {
+			if path == "data/"+name {
+				must(t, unix.Renameat2(unix.AT_FDCWD, f.file(name), unix.AT_FDCWD, f.file(name+"2"), unix.RENAME_EXCHANGE))
 			}
-		}
-	})
-	for end := time.Now().Add(time.Second); time.Now().Before(end); {
-		f.Take(t.Context(), nil) // may fail
-		if f.store.Has(cas.Sum([]byte("secret"))) {
-			t.Fatal("read a file outside the volume")
+			return p.record(ctx, parent, path, stat)
+		})
+		if err == nil || strings.Contains(listing(t, f.scratch), cas.Sum([]byte("secret")).String()) {
+			t.Errorf("followed the symlink %s: %v", name, err)
 		}
 	}
 }
