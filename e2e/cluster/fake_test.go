@@ -101,7 +101,8 @@ func fakeStatus(socket, bind string, neighbours bool) api.Status {
 func fakeBinaries(t *testing.T) string {
 	t.Helper()
 	directory := t.TempDir()
-	if err := Build(t.Context(), directory, "./cmd/colloid", "./cmd/runnerd", "./cmd/runnerd-shim", "./cmd/runnerd-wasm", "./examples/hello"); err != nil {
+	if err := Build(t.Context(), directory, "./cmd/colloid", "./cmd/runnerd", "./cmd/runnerd-shim", "./cmd/runnerd-wasm",
+		"./cmd/volumed", "./examples/hello"); err != nil {
 		t.Fatal(err)
 	}
 	self, err := os.Executable()
