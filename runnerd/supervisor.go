@@ -56,6 +56,7 @@ type Supervisor struct {
 	allowing    bool // an update of allowed is in progress
 	allowed     podnet.Access
 	meshPort    uint16
+	releasing   bool // all instances are being stopped before runnerd exits
 }
 
 // Open locks the state directory, loads the policy and adopts running instances.
@@ -82,6 +83,7 @@ func Open(options Options) (_ *Supervisor, err error) {
 		}
 	}
 	s.audit, options.Process.Loop = options.Process.Audit, s.do
+	options.Process.Release = func() { release(s) }
 	s.policyFile = policyfile.Open(options.Process.Policy, policy.Parse)
 	s.policy = s.policyFile.Policy()
 	if err := s.openImages(); err != nil {

@@ -45,7 +45,10 @@ func findLegacy(mounts, groups, controller string) (path string, found bool) {
 
 // Detect opens cgroup v2, plus v1 for any missing controllers. If neither is usable, it returns a nil Manager and the
 // reason.
-func Detect(pid int) (*Manager, error) {
+func Detect(pid int) (*Manager, error) { return DetectIn("", pid) }
+
+// DetectIn is like Detect, but uses the v2 cgroup parent, unless it is empty, instead of the process's own.
+func DetectIn(parent string, pid int) (*Manager, error) {
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
 		return nil, err
@@ -53,6 +56,9 @@ func Detect(pid int) (*Manager, error) {
 	groups, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {
 		return nil, err
+	}
+	if parent != "" {
+		groups = append([]byte("0::"+parent+"\n"), groups...)
 	}
 	return detect(string(mounts), string(groups), pid, mkdir, os.Remove)
 }
