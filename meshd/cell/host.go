@@ -2,11 +2,11 @@ package cell
 
 import (
 	"iter"
+	"time"
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
 	"colloid.net/meshd/stream"
 	"colloid.net/meshd/wire"
 )
@@ -18,6 +18,7 @@ type host struct{ c *Cell }
 func (c *Cell) Host() controller.Host { return host{c} }
 
 func (h host) Now() clock.Instant                        { return h.c.now }
+func (h host) Wall() time.Time                           { return h.c.config.Wall() }
 func (h host) Store() controller.Reader                  { return h.c.store }
 func (h host) Value(name string) ([]byte, bool)          { return h.c.newest([]byte(name)) }
 func (h host) Streams() *stream.Mux                      { return h.c.Streams() }
@@ -62,7 +63,7 @@ func (h host) Members() iter.Seq[controller.Member] {
 }
 
 func (h host) Publish(name string, value []byte) {
-	if h.c.lifecycle.Phase() != Booting || state.FamilyOf([]byte(name)).ID == state.FamilyDeny {
+	if h.c.lifecycle.Phase() != Booting {
 		h.c.publish(name, value)
 	}
 }

@@ -1,8 +1,9 @@
 package placement
 
 import (
+	"slices"
+
 	"colloid.net/meshd/state"
-	"colloid.net/workload"
 )
 
 // unlimited exceeds ReplicasMax replicas of the largest request.
@@ -11,7 +12,7 @@ const unlimited = int64(1) << 62
 // room is a cell's remaining capacity during a fill. The fields are int64 so that sums cannot overflow.
 type room struct {
 	processor, memory, disk, instances int64
-	ports                              []uint32 // taken, as portKey
+	ports                              []uint32 // taken, as in state.Resources
 }
 
 func (r *room) reset(c *state.CellCapacity) {
@@ -26,24 +27,34 @@ func (r *room) reset(c *state.CellCapacity) {
 	r.ports = r.ports[:0]
 }
 
-// request is the resource request of one replica.
+// request is an amount of resources.
 type request struct {
-	processor, memory, disk uint32
-	ports                   []uint32 // unique, unsorted
+	processor, memory, disk, instances uint32
+	ports                              []uint32 // unique, as in state.Resources
 }
 
-func requestOf(s *workload.Spec) request {
-	r := request{processor: s.CPUMillicores, memory: s.MemoryMiB, disk: s.DiskMiB}
-	for _, port := range s.Ports {
-		key := portKey(port)
-		if port.Host != 0 && !contains(r.ports, key) {
-			r.ports = append(r.ports, key)
+func requestFor(r state.Resources) request {
+	return request{r.CPUMillicores, r.MemoryMiB, r.DiskMiB, 1, slices.Clip(r.Ports)}
+}
+
+// beyond returns the part of r that held does not cover.
+func (r *request) beyond(held *request) request {
+	extra := request{
+		processor: r.processor - min(r.processor, held.processor), memory: r.memory - min(r.memory, held.memory),
+		disk: r.disk - min(r.disk, held.disk), instances: r.instances - held.instances,
+	}
+	for _, port := range r.ports {
+		if !slices.Contains(held.ports, port) {
+			extra.ports = append(extra.ports, port)
 		}
 	}
-	return r
+	return extra
 }
 
-func portKey(p workload.Port) uint32 { return uint32(p.Protocol)<<16 | uint32(p.Host) }
+func (r *request) add(q *request) {
+	*r = request{r.processor + q.processor, r.memory + q.memory, r.disk + q.disk, r.instances + q.instances,
+		append(r.ports, q.ports...)}
+}
 
 // covers reports whether r asks for at least as much as other, ports aside.
 func (r *request) covers(other *request) bool {
@@ -53,40 +64,45 @@ func (r *request) covers(other *request) bool {
 // lacks returns the first resource that is short, checking ports last.
 func (r *room) lacks(q *request) blocker {
 	switch {
-	case r.instances < 1:
+	case max(r.instances, 0) < int64(q.instances):
 		return blockInstances
-	case r.processor < int64(q.processor):
+	case max(r.processor, 0) < int64(q.processor):
 		return blockCPU
-	case r.memory < int64(q.memory):
+	case max(r.memory, 0) < int64(q.memory):
 		return blockMemory
-	case r.disk < int64(q.disk):
+	case max(r.disk, 0) < int64(q.disk):
 		return blockDisk
 	}
 	for _, port := range q.ports {
-		if contains(r.ports, port) {
+		if slices.Contains(r.ports, port) {
 			return blockPort
 		}
 	}
 	return blockNothing
 }
 
-// take reserves the request. It panics unless the caller has checked lacks.
+// take books a request. The remainder is negative on a cell that shrank below its running instances.
 func (r *room) take(q *request) {
 	r.processor -= int64(q.processor)
 	r.memory -= int64(q.memory)
 	r.disk -= int64(q.disk)
-	r.instances--
-	if r.processor < 0 || r.memory < 0 || r.disk < 0 || r.instances < 0 {
-		panic("placement: a cell is filled above its capacity")
-	}
+	r.instances -= int64(q.instances)
 	r.ports = append(r.ports, q.ports...)
 }
 
-func contains(list []uint32, value uint32) bool {
-	for _, v := range list {
-		if v == value {
-			return true
-		}
+// release undoes take.
+func (r *room) release(q *request) {
+	r.processor += int64(q.processor)
+	r.memory += int64(q.memory)
+	r.disk += int64(q.disk)
+	r.instances += int64(q.instances)
+	for _, port := range q.ports {
+		i := slices.Index(r.ports, port)
+		r.ports = slices.Delete(r.ports, i, i+1)
 	}
-	return false
+}
+
+func (r room) clone() room {
+	r.ports = slices.Clone(r.ports)
+	return r
 }

@@ -3,6 +3,7 @@ package placement
 import (
 	"slices"
 
+	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 	"colloid.net/workload"
 )
@@ -22,15 +23,48 @@ type demand struct {
 	first   ranking   // of a spread or wasm workload
 	indexed []ranking // of a stateful one, per index, as far as needed
 
-	// Of the present fill: per index the node of a live anchor, or one of the values below. Empty when
-	// the workload has no anchors.
-	anchored []int32
+	// State of the current fill.
+	holds   []*hold
+	taken   map[slotID]bool // slots that are idle, anchored or kept
+	idle    []Replica
+	waiting []wait
 }
 
-const (
-	anchorNone  = -1 // no anchor, or one that cannot run the workload
-	anchorWaits = -2 // the anchor can run it but has no room
-)
+// slotID identifies a replica. The cell is 0 for a stateful workload, whose slots are unique in the cluster.
+type slotID struct {
+	cell wire.CellID
+	slot uint16
+}
+
+func (d *demand) slotID(cell wire.CellID, slot uint16) slotID {
+	if d.stateful {
+		cell = 0
+	}
+	return slotID{cell, slot}
+}
+
+// wants reports whether the slot is free and needed.
+func (d *demand) wants(cell wire.CellID, slot uint16) bool {
+	return len(d.taken) < d.replicas && !d.taken[d.slotID(cell, slot)] && (!d.stateful || int(slot) < d.replicas)
+}
+
+func (d *demand) take(cell wire.CellID, slot uint16) {
+	if d.taken == nil {
+		d.taken = make(map[slotID]bool)
+	}
+	d.taken[d.slotID(cell, slot)] = true
+}
+
+// wait explains why an anchored slot cannot run. The cell is 0 if no cell fits the slot's group.
+type wait struct {
+	cell wire.CellID
+	why  string
+}
+
+// avoids reports whether the cell is denied or only a last resort.
+func (d *demand) avoids(cell wire.CellID) bool {
+	return d.denied(cell) || slices.Contains(d.w.Failed, cell)
+}
 
 // nothing stands in for a nil Spec.
 var nothing workload.Spec
@@ -46,7 +80,7 @@ func (p *Planner) updateDemand(d *demand, w *Workload) {
 			d.class = p.classOf(spec)
 			d.first, d.indexed = ranking{}, nil
 		}
-		d.spec, d.ask = spec, requestOf(spec)
+		d.spec, d.ask = spec, requestFor(state.ResourcesOf(spec))
 		d.replicas, d.priority = int(spec.Replicas), spec.Priority
 		d.stateful, d.goesRound = spec.Stateful, spec.Oversubscribe
 		d.fetches = Fetches(spec) && spec.Replicas > 0

@@ -62,11 +62,6 @@ type class struct {
 	fullTallyFill uint64
 }
 
-// cellTakesNew reports whether a cell receives replicas at all.
-func cellTakesNew(cell *Cell) bool {
-	return cell.Flags&state.FlagDegraded == 0 && !cell.NoNew && !cell.Damped
-}
-
 func (c *class) has(node int32) bool {
 	return c.members[node>>6]&(1<<(node&63)) != 0
 }
@@ -220,4 +215,11 @@ func constraintText(constraint *workload.Constraint) string {
 	b.WriteString("=")
 	b.WriteString(constraint.Value)
 	return b.String()
+}
+
+// Suits reports whether the cell has the runtime, architecture and labels that a spec needs.
+func Suits(cell *Cell, spec *workload.Spec) bool {
+	c := class{runtime: spec.Runtime, architecture: spec.Architecture, constraints: spec.Constraints}
+	b := c.refusal(cell)
+	return b == blockNothing || b == blockNoNew || b == blockHeldBack
 }

@@ -62,7 +62,7 @@ func TestExplainReasons(t *testing.T) {
 		p := NewPlanner(testKey0, testKey1)
 		p.Compute([]Cell{cell}, []Workload{w, first})
 		lines := p.Explain(5)
-		if len(lines) != 1 || lines[0].Verdict != want || lines[0].Score != p.Score(5, 7, 0) {
+		if len(lines) != 1 || lines[0].Reason != want || lines[0].Score != p.Score(5, 7, 0) {
 			t.Errorf("got %+v, want %q", lines, want)
 		}
 	}
@@ -75,9 +75,9 @@ func TestExplainOfSpareCells(t *testing.T) {
 	for i, line := range p.Explain(list[0].KeyHash) {
 		want := "placed"
 		if i >= 3 {
-			want = "not needed: 3 better cells hold the replicas"
+			want = "not needed: 3 other cells hold the replicas"
 		}
-		if line.Verdict != want || line.Placed != (i < 3) {
+		if line.Reason != want || line.Placed != (i < 3) {
 			t.Errorf("line %d: %+v", i, line)
 		}
 	}
@@ -104,34 +104,6 @@ func TestExplainOfStatefulScores(t *testing.T) {
 	}
 }
 
-// A cordoned cell keeps a replica if it still ranks for it.
-func TestExplainOfKeepers(t *testing.T) {
-	cells, list := benchmarkInput(3, 1, 1)
-	p, key := NewPlanner(testKey0, testKey1), list[0].KeyHash
-	p.Compute(cells, list)
-	lines := p.Explain(key)
-	for i := range cells {
-		cells[i].NoNew = cells[i].ID != lines[1].Cell
-	}
-	list[0].Keepers = []wire.CellID{lines[2].Cell}
-	plan := p.Compute(cells, list)
-	for i, want := range []string{"leaving", "placed", "not needed: 1 better cell holds the replica"} {
-		if got := p.Explain(key)[i]; got.Verdict != want {
-			t.Errorf("%+v, want %q", got, want)
-		}
-	}
-	list[0].Spec = &workload.Spec{Runtime: workload.RuntimeOCI, Replicas: 3}
-	list[0].Keepers = append(list[0].Keepers, list[0].Keepers[0]) // listed twice, still one cell
-	if n := p.Compute(cells, list).Len(); n != 2 {
-		t.Errorf("%d replicas on 2 cells", n)
-	}
-	for _, c := range cells {
-		if plan.TakesNew(c.ID) != (c.ID == lines[1].Cell) {
-			t.Errorf("cell %s takes new: %t", c.ID, plan.TakesNew(c.ID))
-		}
-	}
-}
-
 // A volume whose owner has no room waits there and says so.
 // Covers: F79.
 func TestFullOwnerIsReported(t *testing.T) {
@@ -143,9 +115,9 @@ func TestFullOwnerIsReported(t *testing.T) {
 	p := NewPlanner(testKey0, testKey1)
 	plan := p.Compute(cells, list)
 	n, reason := plan.Unplaced(list[0].KeyHash)
-	want := "no cell for 1 of 1 replicas: 1 waiting for memory on the owner of the volume (cell " +
-		cells[1].ID.String() + ")"
-	if n != 1 || reason != want || !plan.ShortOfCapacity(list[0].KeyHash) {
+	want := "no cell for 1 of 1 replicas: 1 waiting for the owner of the volume (cell " +
+		cells[1].ID.String() + "): memory 127 MiB short"
+	if n != 1 || reason != want {
 		t.Errorf("%d, %q, want %q", n, reason, want)
 	}
 	for _, line := range p.Explain(list[0].KeyHash) {
@@ -153,7 +125,7 @@ func TestFullOwnerIsReported(t *testing.T) {
 		if line.Cell == cells[1].ID {
 			verdict = "memory 127 MiB short"
 		}
-		if line.Verdict != verdict {
+		if line.Reason != verdict {
 			t.Errorf("%+v, want %q", line, verdict)
 		}
 	}

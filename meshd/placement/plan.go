@@ -14,8 +14,8 @@ type Plan struct {
 	keys               []uint64 // sorted
 	spans              []span   // of keys[i] in replicas
 	replicas           []Replica
-	shortfalls         []shortfall         // sorted by index
-	takers             []wire.CellID       // cells that receive new replicas, sorted
+	shortfalls         []shortfall // sorted by index
+	evicted            []eviction
 	failoverCandidate  []wire.CellID       // failover candidate of keys[i] unless stateful, or 0
 	failoverCandidates []failoverCandidate // of stateful workloads, sorted by index
 }
@@ -27,10 +27,7 @@ type shortfall struct {
 	index    int32 // in keys
 	missing  int32
 	replicas int32
-	// waits of the missing replicas wait for room on their anchors; one is waitsFor, which lacks lack.
-	waits    int32
-	waitsFor wire.CellID
-	lack     blocker
+	waiting  []wait // anchored slots
 	tally    *tally // of the others; nil without any
 }
 
@@ -49,11 +46,6 @@ func (p *Planner) newPlan() *Plan {
 		plan.failoverCandidate = make([]wire.CellID, len(p.demands))
 	}
 	plan.replicas = make([]Replica, 0, min(replicas, ReplicasMax))
-	for i, id := range p.ids {
-		if cell := &p.nodes[p.order[i]].cell; cellTakesNew(cell) {
-			plan.takers = append(plan.takers, id)
-		}
-	}
 	return plan
 }
 
@@ -84,26 +76,6 @@ func (plan *Plan) Unplaced(keyHash uint64) (n int, reason string) {
 	return int(s.missing), s.reason()
 }
 
-// ShortOfCapacity reports whether replicas are unplaced because the eligible cells are full.
-func (plan *Plan) ShortOfCapacity(keyHash uint64) bool {
-	s, ok := plan.shortfallOf(keyHash)
-	if !ok {
-		return false
-	}
-	for b := blockCPU; s.tally != nil && b < blockerCount; b++ {
-		if s.tally[b] > 0 {
-			return true
-		}
-	}
-	return s.waits > 0
-}
-
-// TakesNew reports whether the cell was accepting new replicas when the plan was made.
-func (plan *Plan) TakesNew(cell wire.CellID) bool {
-	_, ok := slices.BinarySearch(plan.takers, cell)
-	return ok
-}
-
 func (plan *Plan) shortfallOf(keyHash uint64) (*shortfall, bool) {
 	i, ok := slices.BinarySearch(plan.keys, keyHash)
 	if !ok {
@@ -120,15 +92,7 @@ func (plan *Plan) shortfallOf(keyHash uint64) (*shortfall, bool) {
 // shortfallOf describes a workload's unplaced replicas. Call it right after placing the workload.
 func (p *Planner) shortfallOf(d *demand, index int32, missing int) shortfall {
 	s := shortfall{index: index, missing: int32(missing), replicas: int32(d.replicas)}
-	for i, n := range d.anchored {
-		if n == anchorWaits {
-			s.waits++
-			s.waitsFor = d.w.Anchors[i]
-			owner, _ := p.lookup(s.waitsFor)
-			s.lack = p.rooms[owner].lacks(&d.ask)
-		}
-	}
-	if s.waits == s.missing {
+	if s.waiting = slices.Clone(d.waiting); len(s.waiting) == missing {
 		return s
 	}
 	shared := len(p.touched) == 0 && len(d.w.Denied) == 0 && p.hopeless(d)
@@ -150,9 +114,7 @@ func (p *Planner) shortfallOf(d *demand, index int32, missing int) shortfall {
 func (p *Planner) blockerOf(d *demand, n int32) blocker {
 	cell := &p.nodes[n].cell
 	refusal := d.class.refusal(cell)
-	switch {
-	case refusal == blockNoNew && slices.Contains(d.w.Keepers, cell.ID), refusal == blockHeldBack:
-	case refusal != blockNothing:
+	if refusal != blockNothing && refusal != blockHeldBack {
 		return refusal
 	}
 	if d.denied(cell.ID) {
@@ -162,11 +124,6 @@ func (p *Planner) blockerOf(d *demand, n int32) blocker {
 		return blockHolds
 	}
 	return p.rooms[n].lacks(&d.ask)
-}
-
-var lackNames = [blockerCount]string{
-	blockNothing: "room", blockCPU: "cpu", blockMemory: "memory", blockDisk: "disk",
-	blockInstances: "an instance slot", blockPort: "a host port",
 }
 
 var tallyPhrases = [blockerCount]string{
@@ -190,9 +147,11 @@ func (s *shortfall) reason() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "no cell for %d of %d replicas: ", s.missing, s.replicas)
 	separator := ""
-	if s.waits > 0 {
-		fmt.Fprintf(&b, "%d waiting for %s on the owner of the volume (cell %s)", s.waits, lackNames[s.lack],
-			s.waitsFor)
+	if len(s.waiting) > 0 {
+		if cell := s.waiting[0].cell; cell != 0 {
+			fmt.Fprintf(&b, "%d waiting for the owner of the volume (cell %s): ", len(s.waiting), cell)
+		}
+		b.WriteString(s.waiting[0].why)
 		separator = ", "
 	}
 	if s.tally == nil {
@@ -214,4 +173,21 @@ func (s *shortfall) reason() string {
 var tallyOrder = [...]blocker{
 	blockHolds, blockCPU, blockMemory, blockDisk, blockInstances, blockPort, blockDenied, blockNoNew,
 	blockForbidden, blockRuntime, blockArchitecture, blockConstraint, blockDegraded, blockNothing,
+}
+
+type eviction struct {
+	keyHash uint64
+	slotID
+}
+
+// Evicts reports whether the instance in a slot must make room for a workload of higher priority.
+func (plan *Plan) Evicts(keyHash uint64, cell wire.CellID, slot uint16) bool {
+	return slices.Contains(plan.evicted, eviction{keyHash, slotID{cell, slot}})
+}
+
+// Runs reports whether the cell should run an instance in the slot.
+func (plan *Plan) Runs(keyHash uint64, cell wire.CellID, slot uint16) bool {
+	return slices.ContainsFunc(plan.Of(keyHash), func(r Replica) bool {
+		return r.Cell == cell && r.Slot == slot && !r.Idle
+	})
 }

@@ -220,9 +220,6 @@ func TestMoreReplicasThanCells(t *testing.T) {
 	if want := "no cell for 2 of 5 replicas: 3 hold one already"; plan.Len() != 3 || n != 2 || reason != want {
 		t.Errorf("%d placed, %d unplaced: %q", plan.Len(), n, reason)
 	}
-	if plan.ShortOfCapacity(list[0].KeyHash) {
-		t.Error("wrongly reported as short of capacity")
-	}
 	list[0].Spec = &workload.Spec{Runtime: workload.RuntimeOCI, Replicas: 5, Oversubscribe: true}
 	for i := range cells {
 		cells[i].Capacity.InstancesMax = 1
@@ -291,10 +288,10 @@ func TestFlagsAndLabelsDecide(t *testing.T) {
 	}
 	list[0].Denied = []wire.CellID{cells[0].ID}
 	if place(func(*Cell, *workload.Spec) {}) {
-		t.Error("D2: placed on a cell that denies it")
+		t.Error("placed on a cell that denies it")
 	}
 	if n, _ := p.Compute(cells, list).Unplaced(key); n != 0 {
-		t.Error("D2: the other cell does not take it")
+		t.Error("the other cell does not take it")
 	}
 }
 

@@ -16,10 +16,9 @@ type Cell struct {
 	Arch     string      // "amd64", "arm64"
 	Labels   [][2]string // name, value
 	Capacity state.CellCapacity
-	// NoNew says that the cell is leaving or cordoned: it receives no replica. It keeps the replicas
-	// anchored to it and those of workloads that list it in Keepers.
+	// NoNew marks a cell that is leaving, drained or cordoned. It receives only replicas anchored to it.
 	NoNew bool
-	// Damped is set during flap damping. The cell receives only replicas that fit nowhere else.
+	// HeldBack marks an unreliable cell. It receives only replicas that fit nowhere else.
 	Damped bool
 	// Drained is set if NoNew is due to a drain. It only affects messages.
 	Drained bool
@@ -40,12 +39,25 @@ type Workload struct {
 	DenialReasons []string
 	// Anchors names, per index of a stateful workload, the cell that owns its volume; 0 = none.
 	Anchors []wire.CellID
-	// Keepers lists NoNew cells that run the workload already and may go on doing so. A cordoned
-	// cell that publishes an endpoint belongs here, a leaving one does not.
-	Keepers []wire.CellID
-	// Incumbent places the workload first. Only an isolated cell may set it, for workloads that it already runs, since
-	// connected cells must agree.
-	Incumbent bool
+	// Group is shared by stateful workloads whose slots must be on the same cells. It is empty otherwise.
+	Group string
+	// Instances lists the occupied slots on all cells. If there are too many, the first ones are kept.
+	Instances []Instance
+	// Idle lists replicas that must not be started: they have completed, or wait for an unavailable cell.
+	Idle []Replica
+	// Failed lists the cells where this digest kept failing, least recent first. They are the last resort.
+	Failed []wire.CellID
+	// Frozen keeps all instances in place, whatever Spec says.
+	Frozen bool
+}
+
+// Instance is an occupied slot on a cell. During an update it stands for both revisions.
+type Instance struct {
+	Cell     wire.CellID
+	Slot     uint16
+	Holds    state.Resources
+	Admitted bool // already runs the desired digest, so a later denial does not apply
+	Move     bool // has no claim to its cell, but holds resources until it stops
 }
 
 // Replica is one placed replica.
@@ -57,6 +69,8 @@ type Replica struct {
 	// Rank is the position in the order of rolling updates, from 0: the index of a stateful workload,
 	// otherwise the order of placement.
 	Rank uint16
+	// Idle marks a replica that is accounted for but must not be started. Its cell may be dead.
+	Idle bool
 }
 
 // Ranked is one line of Explain.
@@ -66,5 +80,13 @@ type Ranked struct {
 	Placed bool
 	// IsFailoverCandidate is set if the cell is a failover candidate.
 	IsFailoverCandidate bool
-	Verdict             string // one sentence, lower case
+	Reason              string // one sentence, lower case
+}
+
+// Anchor returns the cell to which a slot is pinned, or 0.
+func (w *Workload) Anchor(slot uint16) wire.CellID {
+	if int(slot) < len(w.Anchors) {
+		return w.Anchors[slot]
+	}
+	return 0
 }

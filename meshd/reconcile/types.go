@@ -77,8 +77,6 @@ type Kind uint8
 const (
 	Start Kind = 1
 	Stop  Kind = 2
-	// Check asks whether host policy would admit a Start. Only a denial gets a response, as a Denied instance.
-	Check Kind = 3
 	// Prepare prefetches an instance's image or module. The result is Reconciler.Prepared or a Denied instance.
 	Prepare Kind = 4
 	// Withdraw cancels a Prepare. Neither gets a response.
@@ -92,8 +90,6 @@ func (k Kind) String() string {
 		return "start"
 	case Stop:
 		return "stop"
-	case Check:
-		return "check"
 	case Prepare:
 		return "prepare"
 	case Withdraw:
@@ -147,10 +143,12 @@ type Input struct {
 	// Unprepared, if set, reports whether the store blames a failed rollout on this cell's prefetch, possibly from
 	// before a restart.
 	Unprepared func(keyHash uint64) bool
-	// Prepares is set if runnerd supports Prepare.
-	Prepares bool
 	// Drained is set if an operator has drained this cell.
 	Drained bool
+	// Leaving is set while this cell leaves the cluster. Replicas that fit on no other cell do not delay that.
+	Leaving bool
+	// Gate reports whether a slot may start, and whether its instance must stop now. If nil, all may start.
+	Gate func(keyHash uint64, slot uint16) (start, stop bool)
 	// Actual is runnerd's complete instance listing, in any order. Run must not be called with a partial one.
 	Actual []Actual
 }

@@ -225,7 +225,7 @@ func (c *testCell) observe() {
 	if !slices.EqualFunc(h, c.lastH, equal) || c.lastVersion != c.world.version {
 		c.lastH, c.lastVersion = h, c.world.version
 		c.plan = c.planner.Compute(h, c.world.sorted)
-		c.reconciler.Changed(c.world.now)
+		c.dirty = true
 	}
 	if hold := fmt.Sprint(c.holds(), c.authoritative); hold != c.lastHold {
 		c.lastHold, c.dirty = hold, true
@@ -244,8 +244,8 @@ func (c *testCell) ready(key uint64, cell wire.CellID, match func(InstanceID) bo
 func (c *testCell) input() *Input {
 	in := &Input{
 		Self: c.id, Authoritative: c.authoritative, HoldStarts: c.holds(), Plan: c.plan,
-		Workloads: c.world.sorted,
-		Frozen:    func(key uint64) bool { return c.world.frozen[key] },
+		Workloads: c.world.sorted, Leaving: c.offer.NoNew,
+		Frozen: func(key uint64) bool { return c.world.frozen[key] },
 		Ready: func(key uint64, cell wire.CellID, slot uint16, digest uint64) bool {
 			return c.ready(key, cell, func(id InstanceID) bool { return id.Slot == slot && id.Digest == digest })
 		},
@@ -308,6 +308,9 @@ func (c *testCell) perform(action Action) {
 			readyAt: c.world.now.Add(c.startupTime),
 		}
 		c.log = append(c.log, "start "+action.Key)
+	case Prepare:
+		c.reconciler.Prepared(c.world.now, action.ID, "")
+		c.dirty = true
 	case Stop:
 		if exists && instance.state != Stopping {
 			instance.state, instance.goneAt = Stopping, c.world.now.Add(stopTime)

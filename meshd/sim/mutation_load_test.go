@@ -140,7 +140,7 @@ func TestCheckerFiresForMissedGossip(t *testing.T) {
 // Covers: F75.
 func TestMoveCheckerFires(t *testing.T) {
 	faults := quietWorkload()
-	for i := range 2 { // one of them has a replica
+	for i := range 3 { // one of them has a replica
 		faults = append(faults, Fault{At: 60 * time.Second, Verb: Drain, Node: 3, Other: i})
 	}
 	breaks := false
@@ -149,14 +149,14 @@ func TestMoveCheckerFires(t *testing.T) {
 			return nil
 		}
 		for _, i := range n.host.sorted() {
-			if i.state == reconcile.Ready && !hasSlot(n.Orchestrator().Plan(), n, i.id) {
+			if i.state == reconcile.Ready && !n.Orchestrator().Plan().Runs(i.id.KeyHash, n.ID(), i.id.Slot) {
 				breaks = false
 				n.host.Do(reconcile.Action{Kind: reconcile.Stop, ID: i.id, Key: i.key})
 			}
 		}
 		return nil
 	}}
-	brokenFor(t, []*Checker{checkMoves(), breaker}, "MAKE-BEFORE-BREAK", faults, func(*World) { breaks = true })
+	brokenFor(t, []*Checker{checkServing(), breaker}, "SERVING", faults, func(*World) { breaks = true })
 }
 
 // demandingSpec asks for memory and a port of the host.
@@ -323,11 +323,6 @@ func TestPrefetchCheckerFires(t *testing.T) {
 		"a process": func(w *World) {
 			prepare(w.failoverCandidateOf("spread.web"), "spread.web", &workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 2, Image: "/bin/a"})
 		},
-		"an old one": func(w *World) {
-			n := w.failoverCandidateOf("spread.web")
-			n.host.Old = true
-			prepare(n, "spread.web", spec)
-		},
 		"while it is held": func(w *World) {
 			n := w.failoverCandidateOf("spread.web")
 			w.Isolate(n)
@@ -343,4 +338,16 @@ func TestPrefetchCheckerFires(t *testing.T) {
 			broken(t, "STANDBY", shared, func(w *World) { w.After(60*time.Second, func() { breaking(w) }) })
 		})
 	}
+}
+
+func TestDataCheckerFires(t *testing.T) {
+	write := Fault{Verb: Write, Key: "stateful.db", Replicas: 1, Image: "/bin/a", Shape: Shape{Volume: true}}
+	brokenFor(t, []*Checker{checkData()}, "DATA", []Fault{write}, func(w *World) {
+		w.After(90*time.Second, func() {
+			i := w.instancesOf(w.nodes[0].wanted()[0].hash)[0]
+			for _, n := range w.nodes {
+				n.host.Do(reconcile.Action{Kind: reconcile.Start, ID: i.id, Key: i.key, Spec: i.spec})
+			}
+		})
+	})
 }

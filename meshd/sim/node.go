@@ -53,6 +53,7 @@ type Node struct {
 	machine   Machine        // capacity and policy
 	arch      string         // CPU architecture; "" for the native one
 	versions  wire.Versions  // supported protocol versions
+	abandoned bool           // an operator gave up its volumes
 	forced    bool           // it was told to leave by force
 	sockets   map[int]uint16 // ports of the auxiliary sockets
 	noSearch  bool           // port search is disabled
