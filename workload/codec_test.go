@@ -90,7 +90,8 @@ func TestFullSpecCoversEveryField(t *testing.T) {
 	s := reflect.ValueOf(*full())
 	for i := range s.NumField() {
 		name := s.Type().Field(i).Name
-		if name == "Deterministic" || name == "NoFailover" || name == "Capabilities" || name == "Run" {
+		if name == "Deterministic" || name == "NoFailover" || name == "Capabilities" || name == "Run" ||
+			name == "Generation" || name == "Project" {
 			continue // mutually exclusive with fields that are set
 		}
 		if s.Field(i).IsZero() && reflect.ValueOf(*fullJob()).Field(i).IsZero() {
@@ -273,13 +274,14 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 	}
 	placementOnly := map[string]bool{"Replicas": true, "Priority": true, "Networks": true, "Aliases": true, "Constraints": true, "Update": true,
 		"SignatureKeyID": true, "Signature": true, "EveryCell": true, "Schedule": true, "DependsOn": true,
-		"ReplicationFactor": true, "Failover": true}
+		"Project": true, "ReplicationFactor": true, "Failover": true}
 	for i := range reflect.TypeFor[Spec]().NumField() {
 		name := reflect.TypeFor[Spec]().Field(i).Name
 		s := full()
 		s.NoFailover, s.Deterministic, s.Capabilities = true, true, 1
 		s.Container.Init, s.StopSignal, s.Job, s.EveryCell, s.Schedule = true, 3, true, true, "@daily"
 		s.DependsOn, s.Run = []Dependency{{Name: "db"}}, 1
+		s.Project, s.Generation = "shop", 1
 		all := s.InstanceDigest()
 		reflect.ValueOf(s).Elem().Field(i).SetZero()
 		if changed := s.InstanceDigest() != all; changed == placementOnly[name] {

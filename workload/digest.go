@@ -18,7 +18,7 @@ func (s *Spec) InstanceDigest() uint64 {
 	instance := *s
 	instance.Replicas = 0
 	instance.clearReplication()
-	instance.Priority = 0
+	instance.Priority, instance.Project = 0, ""
 	instance.EveryCell, instance.Schedule, instance.DependsOn = false, "", nil
 	instance.Constraints = nil
 	instance.Networks, instance.Aliases = nil, nil // enforced outside the container

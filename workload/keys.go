@@ -47,7 +47,8 @@ func init() {
 		"mem":                {"256mb|1gb", 1, 1, false, readMemory},
 		"disk":               {"512mb|10gb", 1, 1, false, readDisk},
 		"pids":               {"NUMBER", 1, 1, false, readPids},
-		"volume":             {volumeUsage, 2, 6, true, readVolume},
+		"volume":             {volumeUsage, 2, 7, true, readVolume},
+		"project":            {"NAME", 1, 1, false, readProject},
 		"group":              {"NAME", 1, 1, false, readGroup},
 		"replication_factor": {"NUMBER", 1, 1, false, readReplicationFactor},
 		"capabilities":       {"NAME[,NAME...]", 1, 1, false, readCapabilities},
@@ -80,6 +81,11 @@ func init() {
 		"depends_on":         {"NAME [started|healthy|completed]", 1, 2, true, readDependsOn},
 	}
 }
+
+// Repeats reports whether a key may appear more than once in a block.
+func Repeats(key string) bool { return keys[key].repeats }
+
+func readProject(r *blockReader, s *syntax.Statement) { r.spec.Project = s.Arguments[0].Text }
 
 // place records the position of the statement that added the latest list entry.
 func (r *blockReader) place(s *syntax.Statement) {

@@ -48,5 +48,6 @@ func swapLaunch(a, b *Spec) {
 func pinnedSize(s *Spec) int {
 	pinned := *s
 	pinned.ImageDigest[0], pinned.EnvironmentDigest[0], pinned.Architecture = 1, 1, "amd64"
+	pinned.Generation = 0xff // leaves room for `colloid restart`
 	return EncodedSize(&pinned)
 }

@@ -68,6 +68,18 @@ var recordCodecs = []recordCodec{
 	textRecord(0xa0, func(s *Spec) *string { return &s.Group }),
 	{0xa1, encodeVolumeOptions, decodeVolumeOptions},
 	numberRecord(0xb0, func(s *Spec) *uint32 { return &s.Run }),
+	textRecord(0xb8, func(s *Spec) *string { return &s.Project }),
+	numberRecord(0xb9, func(s *Spec) *uint8 { return &s.Generation }),
+	// read-only volume: index
+	{0xba, func(w *tlvWriter, kind byte, s *Spec) {
+		for i, v := range s.Volumes {
+			w.putIf(v.ReadOnly, kind, byte(i))
+		}
+	}, func(r *reader, s *Spec) {
+		if i := int(r.byte()); i < len(s.Volumes) {
+			s.Volumes[i].ReadOnly = true
+		}
+	}},
 }
 
 func codecOf(kind byte) *recordCodec {

@@ -178,4 +178,6 @@ type Spec struct {
 	Run        uint32 // set by meshd in place of Schedule: the run of this instance, in minutes since 1970
 	EveryCell  bool   // one instance on every eligible cell; Replicas is then 1
 	DependsOn  []Dependency
+	Project    string // groups workloads in the CLI; the name of a Compose project
+	Generation uint8  // incremented by `colloid restart` to replace the instances; not part of the configuration text
 }

@@ -42,6 +42,8 @@ func validRequestPath(p string) bool {
 }
 
 func (s *Spec) checkPolicies(l *problems) {
+	l.need(s.Project == "" || ValidName(s.Project), "project", "invalid name %q, expected 1 to %d of a-z, 0-9 and -",
+		s.Project, NameLengthMax)
 	l.need(s.Restart <= RestartNever, "restart", "policy %d is unknown, expected always, on-failure or never",
 		s.Restart)
 	l.need(s.Failover <= FailoverAP, "failover", "policy %d is unknown, expected ap, quorum or none",

@@ -14,6 +14,7 @@ import (
 type Volume struct {
 	Name, MountPath string
 	VolumeOptions
+	ReadOnly bool
 }
 
 // VolumeOptions control the snapshots of a volume. Zero selects the default.
@@ -35,7 +36,7 @@ const (
 	VolumeFreezeMax = 300_000
 )
 
-const volumeUsage = "NAME /PATH [every=60s] [keep=4] [size=10gb] [freeze=5s]"
+const volumeUsage = "NAME /PATH [every=60s] [keep=4] [size=10gb] [freeze=5s] [read_only=true]"
 
 // GroupName returns the group of the workload stored under key: Group, or else the workload's own name.
 func (s *Spec) GroupName(key string) string {
@@ -66,6 +67,8 @@ func readVolume(r *blockReader, s *syntax.Statement) {
 			v.Keep = uint8(r.number(value, 1, math.MaxUint8, "a number from 1 to 255"))
 		case "freeze":
 			v.FreezeMilliseconds = r.milliseconds(value, 1, VolumeFreezeMax)
+		case "read_only":
+			v.ReadOnly = r.boolean(value)
 		case "size":
 			v.SizeMiB = r.mebibytes(value)
 		default:
@@ -97,6 +100,9 @@ func (v Volume) words() []string {
 	if v.FreezeMilliseconds != 0 {
 		words = append(words, "freeze="+formatUnits(v.FreezeMilliseconds, durationUnits))
 	}
+	if v.ReadOnly {
+		words = append(words, "read_only=true")
+	}
 	return words
 }
 
@@ -105,6 +111,7 @@ func (s *Spec) checkVolumeOptions(l *problems) {
 		s.Group, NameLengthMax)
 	l.need(s.Group == "" || len(s.Volumes) > 0, "group", "a group shares volumes, expected at least one volume")
 	for i, v := range s.Volumes {
+		l.need(!v.ReadOnly || s.Runtime == RuntimeOCI, "volume", "only containers have read_only, expected it with image")
 		if v.EverySeconds > VolumeEveryMax || v.FreezeMilliseconds > VolumeFreezeMax {
 			l.add("volume", i, "an option of volume %s is too large, expected at most every=1h and freeze=5m", v.Name)
 		}

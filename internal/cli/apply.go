@@ -5,12 +5,14 @@ import (
 	"errors"
 
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/operator"
 	"github.com/spf13/cobra"
 )
 
 func applyCommand(a *app) *cobra.Command {
 	var files fileFlags
-	var dryRun, force bool
+	var wait waitFlags
+	var dryRun, force, removeOrphans bool
 	command := &cobra.Command{
 		Use:   "apply -f FILE",
 		Short: "Create or update workloads from a file",
@@ -22,10 +24,11 @@ if any block is invalid. The result for each key is printed on standard output:
 A key that has concurrent values, or that changed during the command, is a conflict and is left unchanged
 unless --force is given. Applying the same file again changes nothing, except that a failed rollout is retried.
 Workloads that are not in the file are kept; remove them with "colloid delete".`,
-		Example: "  colloid apply -f web.colloid\n  colloid apply -f web.colloid --set TAG=1.27 --dry-run",
-		Args:    cobra.NoArgs,
-		RunE: func(*cobra.Command, []string) error {
-			all, err := loadFiles(a, files)
+		Example:    "  colloid apply -f compose.yaml --wait\n  colloid apply -f web.colloid --set TAG=1.27 --dry-run",
+		Args:       cobra.NoArgs,
+		SuggestFor: []string{"up", "deploy"},
+		RunE: func(command *cobra.Command, _ []string) error {
+			all, orphans, err := loadFiles(a, files)
 			if err != nil {
 				return err
 			}
@@ -34,17 +37,54 @@ Workloads that are not in the file are kept; remove them with "colloid delete".`
 				if err != nil {
 					return err
 				}
+				warnOfDenials(command.Context(), a, steps)
+				if dryRun || !removeOrphans {
+					warnOfOrphans(a, orphans)
+					orphans = nil
+				}
 				if dryRun {
 					return printPlan(a, steps, force)
 				}
-				return applySteps(a, s, steps, force)
+				if err := applySteps(a, s, steps, force); err != nil {
+					return err
+				}
+				if len(orphans) > 0 {
+					if err := deleteAll(a, s, orphans, false, force); err != nil {
+						return err
+					}
+				}
+				return wait.wait(command.Context(), a, s, keysOfSteps(steps))
 			})
 		},
 	}
 	files.register(command)
 	command.Flags().BoolVar(&dryRun, "dry-run", false, "print the changes without applying them")
 	command.Flags().BoolVar(&force, "force", false, "overwrite the current value, even if it is in conflict")
+	command.Flags().BoolVar(&removeOrphans, "remove-orphans", false, "delete the services that a Compose file no longer has")
+	wait.register(command)
+	command.MarkFlagsMutuallyExclusive("dry-run", "wait")
 	return command
+}
+
+func warnOfOrphans(a *app, keys []string) {
+	for _, key := range keys {
+		a.talk("warning: %s is no longer in the project; `colloid apply --remove-orphans` deletes it", key)
+	}
+}
+
+// warnOfDenials reports the workloads that the local host's policy denies. That is not an error, because other hosts
+// may have another policy.
+func warnOfDenials(ctx context.Context, a *app, steps []step) {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	for _, st := range steps {
+		request := operator.Request{Operation: operator.OperationCheck, Spec: st.encoded, Launch: st.launch}
+		_ = askRunnerd(ctx, a, request, nil, func(r operator.Reply) { // apply also works without a local runnerd
+			if r.Denial != "" {
+				a.talk("warning: %s cannot run on hosts with this host's runnerd.policy: %s", st.key, r.Denial)
+			}
+		})
+	}
 }
 
 // applySteps writes and reports the steps in order. It stops at the first error.
@@ -149,7 +189,7 @@ func diffCommand(a *app) *cobra.Command {
 		Example: "  colloid diff -f web.colloid",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			all, err := loadFiles(a, files)
+			all, orphans, err := loadFiles(a, files)
 			if err != nil {
 				return err
 			}
@@ -158,6 +198,7 @@ func diffCommand(a *app) *cobra.Command {
 				if err != nil {
 					return err
 				}
+				warnOfOrphans(a, orphans)
 				return printDifferences(a, steps)
 			})
 		},

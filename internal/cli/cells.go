@@ -37,7 +37,7 @@ func cellsCommand(a *app) *cobra.Command {
 
 func printCells(w io.Writer, cells []api.CellInfo) error {
 	t := newTable(w, "CELL", "HOST", "ADDRESS", "STATE", "REACH", "PATH", "RTT", "HEARD", "CPU", "MEMORY", "RUNTIMES",
-		"INSTANCES", "VERSION")
+		"INSTANCES", "VERSION").optional("RUNTIMES", "HEARD", "REACH", "VERSION", "RTT", "CPU", "MEMORY", "PATH")
 	for _, c := range cells {
 		state := memberStateOf(&c)
 		switch {
@@ -102,24 +102,26 @@ func forgetCell(a *app, s *session, name string) error {
 	return nil
 }
 
-// findCell returns the cell with the given ID, ID prefix or host name. The match must be unique.
+// findCell looks up a cell by ID, host name or ID prefix, in that order. Among namesakes it ignores departed cells.
 func findCell(cells []api.CellInfo, name string) (api.CellInfo, error) {
-	var found []api.CellInfo
+	for _, matches := range []func(api.CellInfo) bool{
+		func(c api.CellInfo) bool { return strings.EqualFold(c.ID, name) },
+		func(c api.CellInfo) bool { return c.Hostname == name && c.State != "gone" },
+		func(c api.CellInfo) bool { return c.Hostname == name },
+		func(c api.CellInfo) bool { return strings.HasPrefix(c.ID, strings.ToLower(name)) },
+	} {
+		found := slices.DeleteFunc(slices.Clone(cells), func(c api.CellInfo) bool { return name == "" || !matches(c) })
+		if len(found) == 1 {
+			return found[0], nil
+		} else if len(found) > 1 {
+			return api.CellInfo{}, fail(ExitUsage, "%q matches %d cells: use a longer ID prefix", name, len(found))
+		}
+	}
+	var hosts []string
 	for _, c := range cells {
-		if c.ID == strings.ToLower(name) {
-			return c, nil
-		}
-		if name != "" && (strings.HasPrefix(c.ID, strings.ToLower(name)) || c.Hostname == name) {
-			found = append(found, c)
-		}
+		hosts = append(hosts, c.Hostname)
 	}
-	switch len(found) {
-	case 0:
-		return api.CellInfo{}, fail(ExitError, "cell %q not found: see colloid cells", name)
-	case 1:
-		return found[0], nil
-	}
-	return api.CellInfo{}, fail(ExitUsage, "%q matches %d cells: use a longer ID prefix", name, len(found))
+	return api.CellInfo{}, fail(ExitError, "cell %q not found%s: see colloid cells", name, suggest(name, hosts))
 }
 
 // describeReach formats a cell's reachability, which is unknown for dead and departed cells.

@@ -31,6 +31,7 @@ type Environment struct {
 // Main runs one command and returns its exit status.
 func Main(ctx context.Context, arguments []string, environment Environment) int {
 	out := newOutput(environment.Output)
+	out.columns, _ = strconv.Atoi(environment.Variable("COLUMNS"))
 	environment.Output = out
 	a := &app{Environment: environment, out: out}
 	root := rootCommand(a)
@@ -74,14 +75,25 @@ Other machines join it with "colloid connect HOST".`,
 		RunE:    func(command *cobra.Command, _ []string) error { return runAppliance(command, a, nil) },
 	}
 	root.SetVersionTemplate("colloid {{.Version}}\n")
-	root.SetFlagErrorFunc(func(command *cobra.Command, err error) error {
-		return fail(ExitUsage, "%w; see %s --help", err, command.CommandPath())
-	})
+	root.SetFlagErrorFunc(flagError)
 	root.PersistentFlags().StringVar(&a.socket, "socket", "", "path of the local daemon's API socket")
 	a.run.register(root.Flags())
+	addCommands(root, a)
+	addUsageToArgErrors(root)
+	splitHelp(root)
+	return root
+}
+
+func addCommands(root *cobra.Command, a *app) {
 	root.AddCommand(
 		applyCommand(a),
 		diffCommand(a),
+		convertCommand(a),
+		psCommand(a),
+		scaleCommand(a),
+		restartCommand(a),
+		eventsCommand(a),
+		runJobCommand(a),
 		deleteCommand(a),
 		exportCommand(a),
 		getCommand(a),
@@ -114,9 +126,6 @@ Other machines join it with "colloid connect HOST".`,
 		versionCommand(a),
 		&cobra.Command{Use: "exit-codes", Short: "Exit statuses of colloid commands", Long: exitCodesHelp},
 	)
-	addUsageToArgErrors(root)
-	splitHelp(root)
-	return root
 }
 
 // addUsageToArgErrors adds the usage line to argument count errors. Cobra omits it, and reports an extra argument as an
@@ -124,6 +133,12 @@ Other machines join it with "colloid connect HOST".`,
 func addUsageToArgErrors(command *cobra.Command) {
 	for _, sub := range command.Commands() {
 		addUsageToArgErrors(sub)
+	}
+	if command.HasSubCommands() && command.Use == command.Name() {
+		command.Args = noSubcommand
+		if !command.Runnable() { // otherwise cobra skips the check
+			command.RunE = func(command *cobra.Command, _ []string) error { return command.Help() }
+		}
 	}
 	count := command.Args
 	if count == nil || command.HasSubCommands() {

@@ -217,7 +217,7 @@ func (s *session) fullKey(name string) (string, error) {
 	}
 	switch len(found) {
 	case 0:
-		return "", fail(ExitError, "workload %s not found: see colloid status", name)
+		return "", s.unknownWorkload(name)
 	case 1:
 		return found[0], nil
 	}

@@ -14,12 +14,18 @@ func deleteCommand(a *app) *cobra.Command {
 		Use:   "delete KEY... | -f FILE",
 		Short: "Delete workloads",
 		Long: `Deletes the named workloads, or all workloads in a file, and stops their instances. A workload named on the
-command line must exist. Missing workloads in a file are ignored.`,
+command line must exist. Missing workloads in a file are ignored. A Compose file selects its whole project.`,
 		Example:           "  colloid delete web\n  colloid delete -f web.colloid",
 		ValidArgsFunction: a.completeKeys,
+		SuggestFor:        []string{"down", "rm"},
 		RunE: func(_ *cobra.Command, keys []string) error {
 			if (len(keys) > 0) == (len(files.files) > 0) {
 				return fail(ExitUsage, "specify either keys or -f FILE")
+			}
+			if project, err := files.openProject(); err != nil {
+				return err
+			} else if project != nil {
+				return a.with(func(s *session) error { return deleteProject(a, s, project.Name, force) })
 			}
 			mustExist := len(keys) > 0
 			if !mustExist {

@@ -36,13 +36,17 @@ func explainWorkload(a *app, s *session, name string, format outputFormat) error
 	if format == formatJSON {
 		return a.printJSON(&e)
 	}
-	a.data("%s: %s%s", e.Key, printable(e.State), reason(e.Reason))
+	status, err := s.status(false)
+	if err != nil {
+		return err
+	}
+	a.data("%s: %s%s", e.Key, printable(e.State), reason(withHostNames(status, e.Reason)))
 	for _, note := range e.Notes {
 		a.data("%s", printable(note))
 	}
-	t := newTable(a.Output, "RANK", "CELL", "SCORE", "REASON", "INSTANCE")
+	t := newTable(a.Output, "RANK", "CELL", "SCORE", "REASON", "INSTANCE").optional("SCORE")
 	for i, c := range e.Ranking {
-		t.row(fmt.Sprint(i+1), c.Cell, c.Score, c.Reason, orDash(c.Instance))
+		t.row(fmt.Sprint(i+1), withHostNames(status, c.Cell), c.Score, c.Reason, orDash(c.Instance))
 	}
 	return t.flush()
 }

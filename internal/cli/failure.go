@@ -26,10 +26,11 @@ const exitCodesHelp = `Exit statuses of every command:
     0  success
     1  the command failed, or the cell, workload, key or version was not found
     2  invalid arguments or an invalid file (nothing was written)
-    3  status, rollout status: a conflict, failed rollout or critical alarm needs attention
+    3  status, rollout status, --wait: a conflict, failed rollout or critical alarm needs attention
     4  the daemon is unreachable
     5  the key has concurrent values, or changed since it was read
    78  the cell's configuration or state directory is unusable; an init system should not restart it
+  125  run: the job could not run; otherwise run exits with the job's code
   130  interrupted by Ctrl-C or SIGTERM
 `
 

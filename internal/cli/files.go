@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"colloid.net/internal/compose"
 	"colloid.net/workload"
 )
 
@@ -20,11 +21,15 @@ import (
 type fileFlags struct {
 	files     []string
 	variables []string
+	compose   compose.Options
 }
 
 func (f *fileFlags) register(command *cobra.Command) {
 	command.Flags().StringArrayVarP(&f.files, "file", "f", nil,
-		"configuration file, - for standard input; may be repeated")
+		"configuration file, Compose file (.yaml) or - for standard input; may be repeated")
+	command.Flags().StringVarP(&f.compose.Name, "project-name", "p", "", "Compose project name (default: from the file or its directory)")
+	command.Flags().StringArrayVar(&f.compose.Profiles, "profile", nil, "Compose profile to enable; may be repeated")
+	command.Flags().StringArrayVar(&f.compose.EnvFiles, "env-file", nil, "Compose variables file (default .env); may be repeated")
 	registerVariables(command, &f.variables)
 }
 
@@ -47,13 +52,19 @@ type desired struct {
 }
 
 // loadFiles reads and validates all files. It returns either all workloads or one failure that lists every error.
-func loadFiles(a *app, flags fileFlags) ([]desired, error) {
-	all, err := loadKeys(a, flags, func(block workload.Block) (desired, error) { return prepareBlock(a, block) })
+// orphans lists the workloads of a Compose project that its files no longer define.
+func loadFiles(a *app, flags fileFlags) (all []desired, orphans []string, err error) {
+	project, err := flags.openProject()
+	if project != nil {
+		all, orphans, err = prepareProject(a, flags, project)
+	} else if err == nil {
+		all, err = loadKeys(a, flags, func(block workload.Block) (desired, error) { return prepareBlock(a, block) })
+	}
 	if err == nil {
 		err = resolveImages(a, all)
 	}
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	if len(all) == 0 {
 		a.talk("%s: no workloads defined", strings.Join(flags.files, ", "))
@@ -63,7 +74,7 @@ func loadFiles(a *app, flags fileFlags) ([]desired, error) {
 			a.talk("%s", d.note)
 		}
 	}
-	return all, nil
+	return all, orphans, nil
 }
 
 // named prepares a block for commands that need only its key.
@@ -71,7 +82,9 @@ func named(block workload.Block) (desired, error) {
 	return desired{key: block.Key(), place: placeOf(block)}, nil
 }
 
-func placeOf(block workload.Block) string { return fmt.Sprintf("%s:%d", block.File, block.Line) }
+func placeOf(block workload.Block) string {
+	return strings.TrimSuffix(fmt.Sprintf("%s:%d", block.File, block.Line), ":0") // generated blocks have no line
+}
 
 func loadKeys(a *app, flags fileFlags, prepare func(workload.Block) (desired, error)) ([]desired, error) {
 	if len(flags.files) == 0 {
@@ -112,7 +125,7 @@ func loadKeys(a *app, flags fileFlags, prepare func(workload.Block) (desired, er
 		problems = unusedVariables(variables, used, flags.files)
 	}
 	if len(problems) > 0 {
-		return nil, &failure{exit: ExitUsage, lines: append(problems, "nothing was written")}
+		return nil, rejected(problems...)
 	}
 	return all, nil
 }

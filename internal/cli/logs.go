@@ -36,7 +36,7 @@ func logsCommand(a *app) *cobra.Command {
 		ValidArgsFunction: a.completeFirst(workloadAndReplicaNames),
 		Short:             "Print the logs of a workload",
 		Long: `Prints the standard output and standard error of all replicas, prefixing each line with the replica's name.
-WORKLOAD/INDEX selects one replica, as numbered by "colloid status"; WORKLOAD@CELL selects those on one cell.
+WORKLOAD/INDEX selects one replica, as numbered by "colloid ps"; WORKLOAD@CELL selects those on one cell.
 Each replica keeps its last 10 to 20 MiB of output, across restarts.
 
 --follow streams new output and tracks replicas as they move, restart or are replaced. Exits with status 1 if
@@ -92,6 +92,8 @@ type follower struct {
 	tail       int
 	timestamps bool
 	previous   bool
+	// until is set by `colloid run`. Following ends when it returns true, and lines have no prefix.
+	until func(*api.Status, *api.WorkloadStatus) bool
 
 	app     *app
 	key     string
@@ -134,6 +136,7 @@ func showLogs(ctx context.Context, a *app, f *follower) (err error) {
 	defer stop()
 	f.app, f.sources, f.events = a, map[instance]*source{}, make(chan logEvent, 64)
 	f.printer = newLogPrinter(a, f.timestamps)
+	f.printer.bare = f.until != nil
 	s, err := a.dial()
 	if err != nil {
 		return err
@@ -251,7 +254,9 @@ func (f *follower) allEnded() bool {
 // say prints a diagnostic unless it repeats the previous one.
 func (f *follower) say(format string, arguments ...any) {
 	f.printer.flush()
-	f.app.talk("colloid: "+format, arguments...)
+	if f.until == nil || !f.follow { // a job's log is expected to be missing until it starts
+		f.app.talk("colloid: "+format, arguments...)
+	}
 }
 
 func (f *follower) open(s *source) {

@@ -15,6 +15,7 @@ type logPrinter struct {
 	app        *app
 	timestamps bool
 	single     bool // only one replica was selected, so lines have no prefix
+	bare       bool // omit the prefix in any case
 	terminal   bool
 	colour     bool
 	gathering  bool
@@ -114,7 +115,7 @@ func (p *logPrinter) print(line printedLine, whole bool) {
 }
 
 func (p *logPrinter) front(out *bytes.Buffer, line printedLine) {
-	if !p.single {
+	if !p.single && !p.bare {
 		s := line.source
 		name := fmt.Sprintf("%s %s | ", s.replica.name(), s.host)
 		if p.colour {

@@ -27,13 +27,18 @@ func (f *follower) refresh() bool {
 		}
 		f.say("reconnected to the daemon")
 	}
-	exists := false
-	for _, w := range status.Workloads {
-		exists = exists || w.Key == f.key
-	}
-	if !exists && status.Cell.Authoritative {
+	w := findWorkload(status, f.key)
+	if w == nil && status.Cell.Authoritative {
 		f.say("%s was deleted", printable(f.key))
 		return true
+	}
+	if w != nil && f.until != nil && f.until(status, w) {
+		f.follow, f.said = false, "" // reopen each log to read it to its end
+		for _, s := range f.sources {
+			if s.held, s.retry = nil, (time.Time{}); s.open {
+				f.close(s)
+			}
+		}
 	}
 	f.look(status, f.wanted(status))
 	return false

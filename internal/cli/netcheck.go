@@ -85,7 +85,7 @@ func printNetcheck(w io.Writer, d netcheckDocument) error {
 		fmt.Fprintln(w, "no other cell yet: colloid connect HOST")
 		return nil
 	}
-	t := newTable(w, "CELL", "HOST", "REACH", "PATH", "AGE", "RTT", "ATTEMPTS", "ADDRESS")
+	t := newTable(w, "CELL", "HOST", "REACH", "PATH", "AGE", "RTT", "ATTEMPTS", "ADDRESS").optional("ATTEMPTS", "AGE")
 	for _, c := range d.Peers {
 		age := "-"
 		if c.PathSeconds > 0 {

@@ -14,8 +14,9 @@ import (
 // output wraps standard output. It records the first error and discards later writes. Callers can ignore write errors
 // because every command finishes by calling check.
 type output struct {
-	to     io.Writer
-	failed chan struct{} // closed at the first error
+	to      io.Writer
+	failed  chan struct{} // closed at the first error
+	columns int           // from $COLUMNS; see widthOf
 
 	mutex sync.Mutex
 	err   error

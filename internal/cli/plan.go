@@ -29,7 +29,16 @@ type step struct {
 // plan compares the desired workloads with the cluster. It writes nothing.
 func (s *session) plan(all []desired) ([]step, error) {
 	steps := make([]step, 0, len(all))
+	existing, err := s.workloadKeys()
+	if err != nil {
+		return nil, err
+	}
 	for _, d := range all {
+		other := slices.IndexFunc(existing, func(key string) bool { return nameOf(key) == nameOf(d.key) })
+		if other >= 0 && !slices.Contains(existing, d.key) {
+			return nil, fail(ExitError, "%s: %s has the same name, and a workload cannot change its kind: "+
+				"run `colloid delete %[2]s` first; nothing was written", d.key, existing[other])
+		}
 		if err := s.seal(&d, false); err != nil {
 			return nil, err
 		}
@@ -37,9 +46,23 @@ func (s *session) plan(all []desired) ([]step, error) {
 		if err != nil {
 			return nil, err
 		}
+		if err := d.keepGeneration(held); err != nil {
+			return nil, rejected(d.key + ": " + err.Error())
+		}
 		steps = append(steps, compare(d, held))
 	}
 	return steps, nil
+}
+
+// keepGeneration carries over the effect of `colloid restart`, so that applying the same file restarts nothing.
+func (d *desired) keepGeneration(held *api.Entries) (err error) {
+	for _, v := range liveValues(held) {
+		if old, invalid := workload.Decode(v.Value); invalid == nil && old.Generation != 0 {
+			d.spec.Generation = old.Generation
+			d.encoded, err = workload.Encode(d.spec)
+		}
+	}
+	return err
 }
 
 func compare(d desired, held *api.Entries) step {

@@ -101,7 +101,7 @@ func chooseValue(a *app, s *session, entries *api.Entries, flags resolveFlags) (
 		}
 		return v.Value, nil
 	}
-	all, err := loadFiles(a, fileFlags{files: []string{flags.file}, variables: flags.variables})
+	all, _, err := loadFiles(a, fileFlags{files: []string{flags.file}, variables: flags.variables})
 	if err != nil {
 		return nil, err
 	}

@@ -67,9 +67,16 @@ func rolloutStatus(ctx context.Context, a *app, s *session, name string, format 
 	}
 	last := ""
 	for {
-		w, err := s.workloadStatus(key)
+		status, err := s.statusOf([]string{key})
 		if err != nil {
 			return err
+		}
+		w := &status.Workloads[0]
+		if format != formatJSON {
+			w.Reason = withHostNames(status, w.Reason)
+			for i := range w.Instances {
+				w.Instances[i].Cell = withHostNames(status, w.Instances[i].Cell)
+			}
 		}
 		exit := rolloutExit(w, watch)
 		if line := rolloutLine(w); watch && line != last && format != formatJSON {

@@ -12,7 +12,8 @@ import (
 )
 
 func rolloutHistoryCommand(a *app) *cobra.Command {
-	return &cobra.Command{
+	var format outputFormat
+	command := &cobra.Command{
 		Use:               "history NAME",
 		Short:             "List the versions of a workload, newest first",
 		Example:           "  colloid rollout history web",
@@ -32,6 +33,9 @@ func rolloutHistoryCommand(a *app) *cobra.Command {
 				if err != nil {
 					return err
 				}
+				if format == formatJSON {
+					return a.printJSON(historyRows(present, versions))
+				}
 				printHistory(a, present, versions)
 				if len(versions) == 0 {
 					a.talk("%s has no previous versions", key)
@@ -40,6 +44,33 @@ func rolloutHistoryCommand(a *app) *cobra.Command {
 			})
 		},
 	}
+	format.register(command)
+	return command
+}
+
+// historyRow is one element of `colloid rollout history -o json`.
+type historyRow struct {
+	Version string `json:"version"`
+	Digest  string `json:"digest"`
+	Current bool   `json:"current"`
+	Outcome string `json:"outcome"`
+	Summary string `json:"summary"`
+}
+
+func historyRows(present *specRevision, versions []specRevision) []historyRow {
+	rows := []historyRow{}
+	add := func(v *specRevision) {
+		rows = append(rows, historyRow{v.name(), v.digest, v == present, cmp.Or(v.outcome, outcomeOpen), workload.Summary(v.spec)})
+	}
+	if present != nil {
+		add(present)
+	}
+	for _, v := range versions {
+		if present == nil || v.digest != present.digest {
+			add(&v)
+		}
+	}
+	return rows
 }
 
 // printHistory lists revisions and their outcomes. Like status, it names them by instance digest. Revisions that differ

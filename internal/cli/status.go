@@ -21,21 +21,23 @@ func statusCommand(a *app) *cobra.Command {
 	var format outputFormat
 	var metrics, watch bool
 	command := &cobra.Command{
-		Use:   "status",
+		Use:   "status [WORKLOAD|PROJECT]",
 		Short: "Show cells, workloads, conflicts and alarms",
 		Long: `Shows the cluster as this cell sees it. Exits with status 3 if something needs an operator's attention.
+With a name, it shows a workload's instances, volumes and recent events, or the workloads of a project.
 --metrics prints Prometheus metrics instead. --watch refreshes every two seconds until interrupted; with -o json
 it prints one document per line.`,
-		Example: "  colloid status\n  colloid status --watch -o json",
-		Args:    cobra.NoArgs,
-		RunE: func(command *cobra.Command, _ []string) error {
-			if metrics && (watch || format == formatJSON) {
-				return fail(ExitUsage, "--metrics cannot be combined with --watch or -o json")
+		Example:           "  colloid status\n  colloid status web\n  colloid status --watch -o json",
+		Args:              cobra.MaximumNArgs(1),
+		ValidArgsFunction: a.completeKeys,
+		RunE: func(command *cobra.Command, names []string) error {
+			if metrics && (watch || len(names) > 0 || format == formatJSON) {
+				return fail(ExitUsage, "--metrics cannot be combined with a name, --watch or -o json")
 			}
 			if watch {
-				return watchStatus(command.Context(), a, format)
+				return watchStatus(command.Context(), a, names, format)
 			}
-			return a.with(func(s *session) error { return showStatus(a, s, format, metrics) })
+			return a.with(func(s *session) error { return showStatus(a, s, names, format, metrics) })
 		},
 	}
 	format.register(command)
@@ -44,18 +46,26 @@ it prints one document per line.`,
 	return command
 }
 
-func showStatus(a *app, s *session, format outputFormat, metrics bool) error {
-	status, err := s.status(metrics || format == formatJSON)
-	if err != nil {
-		return err
+func showStatus(a *app, s *session, names []string, format outputFormat, metrics bool) (err error) {
+	var status *api.Status
+	if len(names) == 0 {
+		status, err = s.status(metrics || format == formatJSON)
+	} else if status, err = s.statusOf(names); err == nil {
+		status.NeedsHuman = slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool {
+			_, bad := tolerance[w.State]
+			return bad || slices.ContainsFunc(status.Alarms, func(alarm api.Alarm) bool {
+				return alarm.Severity == "critical" && strings.HasPrefix(alarm.Text, w.Key+":")
+			})
+		})
 	}
 	switch {
+	case err != nil:
 	case metrics:
 		return writeMetrics(a.Output, status)
 	case format == formatJSON:
-		err = a.printJSON(status)
+		err = a.printJSON(statusDocument(status, names))
 	default:
-		err = printStatus(a.Output, status)
+		err = printSelection(a.Output, s, status, names)
 	}
 	if err == nil && status.NeedsHuman {
 		return silent(ExitNeedsHuman)
@@ -63,8 +73,26 @@ func showStatus(a *app, s *session, format outputFormat, metrics bool) error {
 	return err
 }
 
+// statusDocument returns the JSON output: the whole status, or the list of the selected workloads.
+func statusDocument(status *api.Status, names []string) any {
+	if len(names) > 0 {
+		return status.Workloads
+	}
+	return status
+}
+
+func printSelection(w io.Writer, s *session, status *api.Status, names []string) error {
+	switch {
+	case len(names) == 0:
+		return printStatus(w, status)
+	case len(status.Workloads) == 1:
+		return printDetails(w, s, status, &status.Workloads[0])
+	}
+	return printWorkloads(w, status)
+}
+
 // watchStatus prints the status until ctx is done, reconnecting if the daemon restarts.
-func watchStatus(ctx context.Context, a *app, format outputFormat) error {
+func watchStatus(ctx context.Context, a *app, names []string, format outputFormat) error {
 	ctx, stop := a.out.while(ctx)
 	defer stop()
 	a.watches.Store(true)
@@ -72,14 +100,14 @@ func watchStatus(ctx context.Context, a *app, format outputFormat) error {
 	for {
 		var picture strings.Builder
 		err := a.with(func(s *session) error {
-			status, err := s.status(false)
+			status, err := s.statusOf(names)
 			if err != nil {
 				return err
 			}
 			if format == formatJSON {
-				return json.NewEncoder(&picture).Encode(status)
+				return json.NewEncoder(&picture).Encode(statusDocument(status, names))
 			}
-			return printStatus(&picture, status)
+			return printSelection(&output{to: &picture, columns: widthOf(a.Output)}, s, status, names)
 		})
 		if err != nil {
 			report(a.Errors, err)
@@ -112,7 +140,8 @@ func isTerminal(w io.Writer) bool {
 // printStatus prints the status as text.
 func printStatus(w io.Writer, status *api.Status) error {
 	if status.Cell.Isolated != "" {
-		fmt.Fprintf(w, "ATTENTION: %s\n\n", printable(status.Cell.Isolated))
+		printWrapped(w, "ATTENTION: ", status.Cell.Isolated)
+		fmt.Fprintln(w)
 	}
 	printSelf(w, status.Cell)
 	alive := 0
@@ -122,7 +151,7 @@ func printStatus(w io.Writer, status *api.Status) error {
 		}
 	}
 	fmt.Fprintf(w, "\nCELLS  %d of %d alive\n", alive, len(status.Cells))
-	t := newTable(w, "CELL", "HOST", "ADDRESS", "STATE", "REACH", "HEARD", "INSTANCES")
+	t := newTable(w, "CELL", "HOST", "ADDRESS", "STATE", "REACH", "HEARD", "INSTANCES").optional("REACH", "HEARD")
 	for _, c := range status.Cells {
 		heard := "never"
 		switch {
@@ -143,13 +172,14 @@ func printStatus(w io.Writer, status *api.Status) error {
 	if err := t.flush(); err != nil {
 		return err
 	}
-	if err := printWorkloads(w, status.Workloads); err != nil {
+	fmt.Fprintln(w, "\nWORKLOADS")
+	if err := printWorkloads(w, status); err != nil {
 		return err
 	}
 	for _, c := range status.Conflicts {
 		printConflict(w, c)
 	}
-	printAlarms(w, status.Alarms)
+	printAlarms(w, status)
 	return nil
 }
 
@@ -162,10 +192,10 @@ func memberStateOf(c *api.CellInfo) string {
 }
 
 func printSelf(w io.Writer, c api.CellSelf) {
-	fmt.Fprintf(w, "cell %s  %s  cluster %s  join %s  up %s\n", c.ID, printable(c.State), printable(c.Cluster),
-		printable(c.Join), duration(c.UptimeSeconds))
-	fmt.Fprintf(w, "  at %s, meshd %s, %s, %s, state in %s\n", printable(c.Address), printable(c.Version),
-		printable(c.Driver), counted(int(c.Keys), "key"), printable(c.StateDirectory))
+	printWrapped(w, "cell ", fmt.Sprintf("%s  %s  cluster %s  join %s  up %s", c.ID, printable(c.State), printable(c.Cluster),
+		printable(c.Join), duration(c.UptimeSeconds)))
+	printWrapped(w, "  ", fmt.Sprintf("at %s, meshd %s, %s, %s, state in %s", printable(c.Address), printable(c.Version),
+		printable(c.Driver), counted(int(c.Keys), "key"), printable(c.StateDirectory)))
 	if !c.Authoritative {
 		fmt.Fprintln(w, "  syncing: this cell does not stop instances or accept configuration yet")
 	}
@@ -179,7 +209,7 @@ func printSelf(w io.Writer, c api.CellSelf) {
 		}
 		fmt.Fprintf(w, "  %s %s\n", printable(strings.TrimSpace(h.Name+" "+h.Version)), connected)
 		for _, d := range h.Degradations {
-			fmt.Fprintf(w, "    without: %s\n", printable(d))
+			printWrapped(w, "    without: ", d)
 		}
 	}
 }
@@ -187,34 +217,34 @@ func printSelf(w io.Writer, c api.CellSelf) {
 // instancesShown bounds the instances listed per workload; -o json has them all.
 const instancesShown = 8
 
-func printWorkloads(w io.Writer, workloads []api.WorkloadStatus) error {
-	fmt.Fprintln(w, "\nWORKLOADS")
-	if len(workloads) == 0 {
+func printWorkloads(w io.Writer, status *api.Status) error {
+	if len(status.Workloads) == 0 {
 		fmt.Fprintln(w, "none yet: colloid apply -f FILE")
 		return nil
 	}
-	t := newTable(w, "KEY", "RUNTIME", "READY", "STATE", "INSTANCES")
-	for _, l := range workloads {
-		shown := make([]string, 0, instancesShown)
-		for i, instance := range l.Instances {
-			if i == instancesShown {
-				shown = append(shown, fmt.Sprintf("and %d more", len(l.Instances)-i))
-				break
+	t := newTable(w, "KEY", "RUNTIME", "READY", "STATE", "HOSTS").optional("RUNTIME")
+	for _, l := range status.Workloads {
+		var hosts, unusual []string
+		for _, r := range instanceRows(status, l) {
+			hosts = append(hosts, r.Host)
+			if text := describeInstance(r.InstanceInfo); text != "" {
+				unusual = append(unusual, fmt.Sprintf("%s on %s (%s)", r.Name, r.Host, text))
 			}
-			shown = append(shown, fmt.Sprintf("/%d %s", i, describeInstance(instance)))
 		}
-		t.row(l.Key, l.Runtime, readiness(&l), l.State+reason(l.Reason),
-			orDash(strings.Join(shown, ", ")))
-	}
-	if err := t.flush(); err != nil {
-		return err
-	}
-	for _, l := range workloads {
-		for _, note := range l.Notes {
-			fmt.Fprintf(w, "  %s: %s\n", printable(l.Key), printable(note))
+		slices.Sort(hosts)
+		t.row(l.Key, l.Runtime, readiness(&l), l.State, orDash(strings.Join(abridged(slices.Compact(hosts)), ", ")))
+		for _, note := range slices.Concat([]string{withHostNames(status, l.Reason)}, abridged(unusual), l.Notes) {
+			t.note(note)
 		}
 	}
-	return nil
+	return t.flush()
+}
+
+func abridged(list []string) []string {
+	if len(list) <= instancesShown {
+		return list
+	}
+	return append(list[:instancesShown], fmt.Sprintf("and %d more", len(list)-instancesShown))
 }
 
 // readiness formats the ready count. During a rollout or conflict, ready instances of other versions count too, up to
@@ -239,20 +269,8 @@ func readiness(w *api.WorkloadStatus) string {
 	return text + fmt.Sprintf(" (%d in the old version)", old)
 }
 
-// describeInstance formats an instance's address and, unless it is ready, its state.
+// describeInstance lists what is unusual about an instance, or returns "".
 func describeInstance(i api.InstanceInfo) string {
-	where := shortID(i.Cell)
-	if i.Address != "" {
-		where += " " + i.Address
-	}
-	separator := ":"
-	for _, port := range i.Ports {
-		if port == 0 {
-			continue // unpublished container port
-		}
-		where += fmt.Sprintf("%s%d", separator, port)
-		separator = ","
-	}
 	var notes []string
 	switch {
 	case i.ExitCode != nil && *i.ExitCode < 0:
@@ -271,10 +289,7 @@ func describeInstance(i api.InstanceInfo) string {
 	if i.OOMKills > 0 {
 		notes = append(notes, fmt.Sprintf("%d OOM-killed", i.OOMKills))
 	}
-	if len(notes) > 0 {
-		where += " (" + strings.Join(notes, ", ") + ")"
-	}
-	return where
+	return strings.Join(notes, ", ")
 }
 
 func printConflict(w io.Writer, c api.ConflictInfo) {
@@ -292,15 +307,12 @@ func printConflict(w io.Writer, c api.ConflictInfo) {
 		printable(c.Key), c.Digest, printable(c.Key), c.Digest)
 }
 
-func printAlarms(w io.Writer, alarms []api.Alarm) {
-	if len(alarms) == 0 {
-		return
+func printAlarms(w io.Writer, status *api.Status) {
+	if len(status.Alarms) > 0 {
+		fmt.Fprintln(w, "\nALARMS")
 	}
-	fmt.Fprintln(w, "\nALARMS")
-	for _, alarm := range alarms {
-		fmt.Fprintf(w, "%-8s  %s\n", printable(alarm.Severity), printable(alarm.Text))
-		if alarm.Hint != "" {
-			fmt.Fprintf(w, "          %s\n", printable(alarm.Hint))
-		}
+	for _, alarm := range status.Alarms {
+		printWrapped(w, fmt.Sprintf("%-8s  ", printable(alarm.Severity)), withHostNames(status, alarm.Text))
+		printWrapped(w, "          ", withHostNames(status, alarm.Hint))
 	}
 }

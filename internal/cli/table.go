@@ -6,25 +6,126 @@ import (
 	"strings"
 	"text/tabwriter"
 	"time"
+
+	"golang.org/x/term"
 )
 
-// table prints rows in aligned columns, two spaces apart.
-type table struct{ writer *tabwriter.Writer }
+// table prints rows in aligned columns, two spaces apart. If the terminal is too narrow, it omits optional columns
+// and then wraps the widest ones.
+type table struct {
+	to    io.Writer
+	rows  [][]string
+	notes map[int][]string // by row
+	omit  []string
+}
+
+// columnWidthMin keeps IDs and digests in one piece.
+const columnWidthMin = 16
 
 func newTable(w io.Writer, headings ...string) *table {
-	t := &table{tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)}
-	t.row(headings...)
+	return &table{to: w, rows: [][]string{headings}, notes: map[int][]string{}}
+}
+
+// optional names the columns that may be omitted, least important first.
+func (t *table) optional(headings ...string) *table {
+	t.omit = headings
 	return t
 }
 
 func (t *table) row(cells ...string) {
+	row := make([]string, len(t.rows[0]))
 	for i, cell := range cells {
-		cells[i] = printable(cell)
+		row[i] = printable(cell)
 	}
-	fmt.Fprintln(t.writer, strings.TrimRight(strings.Join(cells, "\t"), "\t"))
+	t.rows = append(t.rows, row)
 }
 
-func (t *table) flush() error { return t.writer.Flush() }
+// note adds indented text below the latest row, unless text is empty.
+func (t *table) note(text string) {
+	if last := len(t.rows) - 1; text != "" {
+		t.notes[last] = append(t.notes[last], text)
+	}
+}
+
+// layout returns the width of each column, or 0 for an omitted one.
+func (t *table) layout() []int {
+	widths := make([]int, len(t.rows[0]))
+	excess := -2 - widthOf(t.to)
+	for i := range widths {
+		for _, row := range t.rows {
+			widths[i] = max(widths[i], utf8.RuneCountInString(row[i]))
+		}
+		excess += widths[i] + 2
+	}
+	for _, heading := range t.omit {
+		if i := slices.Index(t.rows[0], heading); excess > 0 {
+			excess, widths[i] = excess-widths[i]-2, 0
+		}
+	}
+	for ; excess > 0 && slices.Max(widths) > columnWidthMin; excess-- {
+		widths[slices.Index(widths, slices.Max(widths))]--
+	}
+	return widths
+}
+
+func (t *table) flush() error {
+	widths := t.layout()
+	for r, row := range t.rows {
+		for more := true; more; {
+			var line, part string
+			more = false
+			for i, width := range widths {
+				if width > 0 {
+					part, row[i] = cutLine(row[i], width)
+					line, more = line+fmt.Sprintf("%-*s", width+2, part), more || row[i] != ""
+				}
+			}
+			if _, err := fmt.Fprintln(t.to, strings.TrimRight(line, " ")); err != nil {
+				return err
+			}
+		}
+		for _, note := range t.notes[r] {
+			printWrapped(t.to, "  ", note)
+		}
+	}
+	return nil
+}
+
+// widthOf returns the line width for w: $COLUMNS, or else the terminal's. Files and pipes have no practical limit.
+func widthOf(w io.Writer) int {
+	if o, ok := w.(*output); ok {
+		if w = o.to; o.columns > 0 {
+			return o.columns
+		}
+	}
+	if file, ok := w.(*os.File); ok {
+		if width, _, err := term.GetSize(int(file.Fd())); err == nil && width > 0 {
+			return width
+		}
+	}
+	return 1 << 16
+}
+
+// cutLine splits text after at most width characters, at a space if possible.
+func cutLine(text string, width int) (line, rest string) {
+	runes := []rune(text)
+	if len(runes) <= width {
+		return text, ""
+	}
+	if space := strings.LastIndexByte(string(runes[:width+1]), ' '); space > 0 {
+		return text[:space], strings.TrimLeft(text[space:], " ")
+	}
+	return string(runes[:width]), string(runes[width:])
+}
+
+// printWrapped prints prefix and untrusted text. Continuation lines are indented to the width of prefix.
+func printWrapped(w io.Writer, prefix, text string) {
+	for text = printable(text); text != ""; prefix = strings.Repeat(" ", len(prefix)) {
+		var line string
+		line, text = cutLine(text, max(widthOf(w)-len(prefix), columnWidthMin))
+		fmt.Fprintln(w, prefix+line)
+	}
+}
 
 // printable replaces control characters, including newlines, so that untrusted text cannot move the cursor or forge
 // output. Use safeSprintf for multi-line text.

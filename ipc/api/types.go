@@ -137,6 +137,7 @@ type AddressInfo struct {
 //   - unsupervised: an instance's state is unknown because its cell's runnerd is down
 type WorkloadStatus struct {
 	Key       string         `json:"key"`
+	Project   string         `json:"project,omitempty"`
 	Runtime   string         `json:"runtime"`
 	Image     string         `json:"image"`
 	Replicas  int            `json:"replicas"`

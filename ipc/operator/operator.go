@@ -32,7 +32,8 @@ const (
 	OperationList    = "list"    // Image for each one
 	OperationRemove  = "remove"  // Reference is a name to untag, or a digest
 	OperationPrune   = "prune"   // Image for each one that was removed
-	OperationResolve = "resolve" // Resolved
+	OperationResolve = "resolve" // Resolved; Reference is an image or a module URL
+	OperationCheck   = "check"   // Spec and Launch; Denial
 )
 
 // Request is one operation and its arguments.
@@ -40,6 +41,8 @@ type Request struct {
 	Version   int    `json:"version"`
 	Operation string `json:"operation"`
 	Reference string `json:"reference,omitempty"`
+	Spec      []byte `json:"spec,omitempty"`
+	Launch    []byte `json:"launch,omitempty"` // see workload.Split
 }
 
 // Reply is one part of a response. A reply with Error set is the last.
@@ -50,6 +53,7 @@ type Reply struct {
 	Progress *Progress `json:"progress,omitempty"`
 	Image    *Image    `json:"image,omitempty"`
 	Resolved *Resolved `json:"resolved,omitempty"`
+	Denial   string    `json:"denial,omitempty"` // why host policy does not admit the spec
 }
 
 // Progress reports the progress of a pull or load.

@@ -93,7 +93,7 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 	status := api.WorkloadStatus{Key: view.key, Digest: hex64(view.digest), Instances: r.instancesOf(view)}
 	if view.spec != nil {
 		status.Runtime = runtimeName(view.spec.Runtime)
-		status.Image = view.spec.Image
+		status.Image, status.Project = view.spec.Image, view.spec.Project
 		if status.Replicas = view.desired(); view.frozen {
 			status.Replicas = int(view.spec.Replicas)
 		}
@@ -144,6 +144,9 @@ func (r *reporter) summarize(status *api.WorkloadStatus, view *workloadView, old
 		status.State, status.Reason = "scheduled", "next run at "+time.Unix(view.nextRun, 0).UTC().Format(time.RFC3339)
 	case unplaced > 0:
 		status.State, status.Reason = "unsatisfied", reason
+		if denials := view.input.DenialReasons; len(denials) > 0 {
+			status.Reason += fmt.Sprintf("; on cell %s: %s", view.input.Denied[0], denials[0])
+		}
 	case status.Ready >= status.Replicas:
 		status.State = "ok"
 	case hasEnded:

@@ -1,0 +1,177 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"colloid.net/ipc/api"
+)
+
+// instanceRow is one element of `colloid ps -o json`.
+type instanceRow struct {
+	Name     string `json:"name"` // accepted by logs, exec and cp
+	Workload string `json:"workload"`
+	Host     string `json:"host"`
+	Current  bool   `json:"current"` // runs the version that the workload should run
+	api.InstanceInfo
+}
+
+func psCommand(a *app) *cobra.Command {
+	var format outputFormat
+	var cell string
+	command := &cobra.Command{
+		Use:               "ps [WORKLOAD|PROJECT...]",
+		Short:             "List instances",
+		Long:              "Lists the instances on all cells, by the names that logs, exec and cp accept.",
+		Example:           "  colloid ps\n  colloid ps shop --cell node2",
+		SuggestFor:        []string{"list"},
+		Args:              cobra.ArbitraryArgs,
+		ValidArgsFunction: a.completeKeys,
+		RunE: func(_ *cobra.Command, names []string) error {
+			return a.with(func(s *session) error {
+				status, err := s.statusOf(names)
+				if err != nil {
+					return err
+				}
+				rows := instanceRows(status, status.Workloads...)
+				if cell != "" {
+					only, err := findCell(status.Cells, cell)
+					if err != nil {
+						return err
+					}
+					rows = slices.DeleteFunc(rows, func(r instanceRow) bool { return r.Cell != only.ID })
+				}
+				if format == formatJSON {
+					return a.printJSON(rows)
+				}
+				err = printInstances(a.Output, rows)
+				for _, w := range status.Workloads {
+					if len(w.Instances) == 0 && w.Replicas > 0 && cell == "" {
+						a.talk("%s has no instances: %s", nameOf(w.Key), withHostNames(status, w.State+reason(w.Reason)))
+					}
+				}
+				return err
+			})
+		},
+	}
+	format.register(command)
+	command.Flags().StringVar(&cell, "cell", "", "list only the instances on this cell (host name or ID)")
+	return command
+}
+
+// statusOf returns the status with only the named workloads and projects, or with all if names is empty.
+func (s *session) statusOf(names []string) (*api.Status, error) {
+	status, err := s.status(false)
+	if err != nil || len(names) == 0 {
+		return status, err
+	}
+	selected := map[string]bool{}
+	for _, name := range names {
+		found := false
+		for _, w := range status.Workloads {
+			if name == w.Key || name == nameOf(w.Key) || name == w.Project {
+				selected[w.Key], found = true, true
+			}
+		}
+		if !found {
+			return nil, s.unknownWorkload(name)
+		}
+	}
+	status.Workloads = slices.DeleteFunc(status.Workloads, func(w api.WorkloadStatus) bool { return !selected[w.Key] })
+	return status, nil
+}
+
+func instanceRows(status *api.Status, workloads ...api.WorkloadStatus) []instanceRow {
+	rows := []instanceRow{}
+	for _, w := range workloads {
+		for index, i := range w.Instances {
+			r := replica{key: w.Key, index: index}
+			rows = append(rows, instanceRow{r.name(), w.Key, cellName(status, i.Cell), i.Digest == w.Digest, i})
+		}
+	}
+	return rows
+}
+
+func printInstances(w io.Writer, rows []instanceRow) error {
+	t := newTable(w, "NAME", "HOST", "STATE", "RESTARTS", "VERSION", "PORTS").optional("VERSION")
+	for _, r := range rows {
+		state, version := r.State, shortID(r.Digest)
+		if r.ExitCode != nil && *r.ExitCode > 0 {
+			state += fmt.Sprintf(" (%d)", *r.ExitCode)
+		}
+		if !r.Current {
+			version += " (old)"
+		}
+		t.row(r.Name, r.Host, state, fmt.Sprint(r.Restarts), version, orDash(publishedPorts(r.InstanceInfo)))
+		if r.State != "ready" && r.State != "ended" {
+			t.note(r.Reason)
+		}
+	}
+	return t.flush()
+}
+
+// publishedPorts returns, for example, "192.0.2.1:80,443", or "" if the instance publishes nothing.
+func publishedPorts(i api.InstanceInfo) string {
+	var ports []string
+	for _, port := range i.Ports {
+		if port != 0 {
+			ports = append(ports, fmt.Sprint(port))
+		}
+	}
+	if len(ports) == 0 {
+		return ""
+	}
+	if strings.Contains(i.Address, ":") {
+		i.Address = "[" + i.Address + "]"
+	}
+	return i.Address + ":" + strings.Join(ports, ",")
+}
+
+// recentEvents is the number of events that `colloid status NAME` shows.
+const recentEvents = 8
+
+// printDetails prints the text of `colloid status NAME`.
+func printDetails(out io.Writer, s *session, status *api.Status, w *api.WorkloadStatus) error {
+	field := func(name, value string) {
+		if value != "" {
+			printWrapped(out, fmt.Sprintf("%-10s", name), withHostNames(status, value))
+		}
+	}
+	field("workload", w.Key)
+	field("project", w.Project)
+	field("state", w.State)
+	field("reason", w.Reason)
+	field("ready", readiness(w))
+	field("image", w.Image)
+	field("version", w.Digest)
+	field("note", strings.Join(w.Notes, "; "))
+	if status.ClusterNetwork != nil {
+		for _, service := range status.ClusterNetwork.Services {
+			if service.Name == nameOf(w.Key) {
+				field("address", strings.Join(service.Addresses, ", "))
+			}
+		}
+	}
+	for _, v := range status.Volumes {
+		if slices.Contains(v.Workloads, w.Key) {
+			field("volume", fmt.Sprintf("%s on %s: %s, %s", v.Name, orDash(v.Owner), v.State, counted(len(v.Replicas), "replica")))
+		}
+	}
+	fmt.Fprintln(out)
+	if err := printInstances(out, instanceRows(status, *w)); err != nil {
+		return err
+	}
+	events, err := s.events(0)
+	events = slices.DeleteFunc(events, func(e api.Event) bool { return e.Workload != nameOf(w.Key) })
+	if len(events) > 0 {
+		fmt.Fprintln(out, "\nEVENTS")
+	}
+	for _, e := range events[max(0, len(events)-recentEvents):] {
+		printEvent(out, status, e)
+	}
+	return err
+}

@@ -1,0 +1,128 @@
+package compose
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// convert converts a project named shop. Its directory appears as "." in the results.
+func convert(t *testing.T, source string, groups map[string]string) (text, warnings, problems string) {
+	t.Helper()
+	directory := filepath.Join(t.TempDir(), "shop")
+	for name, content := range map[string]string{
+		"compose.yaml": source, ".env": "SHOP_TAG=7\nSHOP_KEY=hunter2\n", "conf/a.conf": "a", "conf/cache/b": "b",
+		"data/.gitkeep": "", "large": strings.Repeat("x", 1<<20+1),
+	} {
+		path := filepath.Join(directory, name)
+		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	p, err := Open(Options{Files: []string{filepath.Join(directory, "compose.yaml")}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, text, err = p.Convert(groups); err != nil {
+		problems = err.Error()
+	}
+	return strings.ReplaceAll(text, directory, "."), strings.Join(p.Warnings, "\n"), strings.ReplaceAll(problems, directory, ".")
+}
+
+func oneService(keys string) string {
+	return `{services: {web: {image: "web:${SHOP_TAG}", ` + keys + `}}, networks: {back: {}, closed: {internal: true}},
+ volumes: {data: {x-colloid: {every: 5s}}, nfs: {driver_opts: {type: nfs}}},
+ secrets: {key: {environment: SHOP_KEY}, unset: {environment: SHOP_UNSET}}, configs: {c: {content: hello}}}`
+}
+
+func TestKeysAreTranslated(t *testing.T) {
+	for _, c := range [][2]string{
+		{`restart: unless-stopped`, "spread shop-web {|project shop|image web:7|network shop-default|alias web"},
+		{`entrypoint: sh -c, command: ["echo $${A}"]`, `command sh -c|args "echo \${A}"`},
+		{`entrypoint: [""], command: a b`, "command a b"},
+		{`environment: [SHOP_KEY, "a.b=", SHOP_UNSET]`, `env SHOP_KEY hunter2|env a.b ""`},
+		{`ports: ["80:8080", "[::1]:53:53/udp"], expose: [90]`, "port 80:8080|port [::1]:53:53/udp|port 90"},
+		{`networks: {back: {aliases: [w]}}, container_name: My_Web`, "alias w network=shop-back|alias my_web"},
+		{`volumes: ["data:/data/"]`, "stateful shop-web {|volume shop-data /data every=5s|group shop-data"},
+		{`volumes: ["./conf:/c:ro", /c/cache]`, "file /c/a.conf from file ./conf/a.conf mode=0600\n    volume shop-web-c-cache /c/cache"},
+		{`tmpfs: ["/run:rw,size=1m"], volumes: [{type: tmpfs, target: /t}]`, "tmpfs /run size=1m|tmpfs /t"},
+		{`secrets: [key]`, "file /run/secrets/key from literal hunter2"},
+		{`configs: [{source: c, uid: "7", mode: 0440}]`, "file /c from literal hello mode=0440 owner=7:0"},
+		{`healthcheck: {test: a b, interval: 90s, retries: 5}`, `health exec /bin/sh -c "a b" interval=1m30s timeout=30s failures=5`},
+		{`healthcheck: {disable: true}, restart: "no"`, "health none|restart never"},
+		{`deploy: {replicas: 3, resources: {limits: {cpus: "0.3", memory: 1G}}}`, "replicas 3|oversubscribe true|cpu 300m|mem 1024mb"},
+		{`deploy: {mode: global, placement: {constraints: ["node.labels.zone == a"]}}`, "replicas all|constraint zone=a"},
+		{`deploy: {update_config: {failure_action: rollback, delay: 1500ms}}`, "update rollback=true min_ready=2s"},
+		{`ulimits: {nofile: 9, memlock: {soft: -1, hard: -1}}, shm_size: 1g`, "ulimit nofile 9:9|ulimit memlock -1:-1|shm_size 1024mb"},
+		{`healthcheck: {test: a}, x-colloid: {health: http 80 /, alias: [a, b]}`, "health http 80 /|alias web|alias b"},
+		{`x-colloid: {schedule: "0 3 * * *"}`, "job shop-web {|schedule 0 3 * * *"},
+	} {
+		text, warnings, problems := convert(t, oneService(c[0]), nil)
+		for want := range strings.SplitSeq(c[1], "|") {
+			if !strings.Contains(text, want+"\n") || warnings != "" {
+				t.Errorf("%s: want %q, got\n%s%s%s", c[0], want, text, warnings, problems)
+			}
+		}
+	}
+}
+
+func TestUnsupportedKeysAreErrors(t *testing.T) {
+	for _, c := range [][2]string{
+		{`privileged: true, cpuset: "0"`, "service web: privileged: not supported; run|service web: cpuset: not supported"},
+		{`volumes: ["/var/run/docker.sock:/s:ro"]`, "service web: volumes: there is no Docker socket"},
+		{`volumes: ["./data:/a", "./new:/b", "/srv:/c", "./large:/d"]`, "./data is an empty|./new does not|/srv is a host|./large exceeds"},
+		{`volumes: ["data:/data"], scale: 2`, "replicas cannot share"},
+		{`volumes: ["nfs:/data"], networks: [closed]`, "volume nfs: driver_opts|network closed: internal"},
+		{`networks: {back: {ipv4_address: 10.0.0.1}}`, "service web: networks.ipv4_address"},
+		{`sysctls: {vm.swappiness: 1}`, "service web: sysctls: "},
+		{`secrets: [unset]`, "needs the variable SHOP_UNSET"},
+		{`x-colloid: {prioriti: 1}`, "x-colloid.prioriti: unknown key prioriti, expected priority"},
+		{`init: true}, app: {build: .`, "service app: build: "},
+		{`init: true}, Web: {image: a`, "become shop-web"},
+	} {
+		text, _, problems := convert(t, oneService(c[0]), nil)
+		for want := range strings.SplitSeq(c[1], "|") {
+			if !strings.Contains(problems, want) || text != "" {
+				t.Errorf("%s: want %q, got\n%s%s", c[0], want, text, problems)
+			}
+		}
+	}
+}
+
+func TestDifferencesCauseWarnings(t *testing.T) {
+	_, warnings, problems := convert(t, oneService(`labels: {a: "$SHOP_UNSET"}, volumes: ["./conf:/c"], ports: [80]`), nil)
+	for _, want := range []string{"labels: has no effect", "SHOP_UNSET", "NOT KEPT", "no random host port"} {
+		if !strings.Contains(warnings, want) || problems != "" {
+			t.Errorf("want %q, got\n%s%s", want, warnings, problems)
+		}
+	}
+}
+
+func TestAwaitedServiceIsJobAndComesFirst(t *testing.T) {
+	text, _, problems := convert(t, `services:
+  app: {image: a, depends_on: {migrate: {condition: service_completed_successfully}}}
+  migrate: {image: a}`, nil)
+	if !strings.HasPrefix(text, "job shop-migrate") || !strings.Contains(text, "depends_on shop-migrate completed") {
+		t.Error(text, problems)
+	}
+}
+
+func TestSharedVolumesStayWithTheirData(t *testing.T) {
+	const source = `volumes: {a: {}, b: {}}
+services:
+  one: {image: a, volumes: ["a:/a"]}
+  both: {image: a, volumes: ["a:/a", "b:/b"]}
+  two: {image: a, volumes: ["b:/b"]}`
+	for want, existing := range map[string]map[string]string{"shop-a": nil, "old": {"shop-b": "old"}} {
+		if text, _, problems := convert(t, source, existing); strings.Count(text, "group "+want+"\n") != 3 {
+			t.Errorf("want group %s three times, got\n%s%s", want, text, problems)
+		}
+	}
+	if _, _, problems := convert(t, source, map[string]string{"shop-a": "x", "shop-b": "y"}); problems == "" {
+		t.Error("two groups with data were merged")
+	}
+}

@@ -1,0 +1,203 @@
+package compose
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"colloid.net/workload"
+)
+
+const useVolume = "use a named volume for data; `bind NAME PATH` in a host's runnerd.policy maps one to a host directory"
+
+func absolute(base, path string) string {
+	if filepath.IsAbs(path) {
+		return filepath.Clean(path)
+	}
+	return filepath.Join(base, path)
+}
+
+func (s *service) mounts() {
+	for _, m := range s.Volumes {
+		switch m.Target = absolute("/", m.Target); m.Type {
+		case types.VolumeTypeVolume:
+			s.volume(m)
+		case types.VolumeTypeBind:
+			if err := s.bind(m); err != nil {
+				s.fail("volumes", "%v", err)
+			}
+		case types.VolumeTypeTmpfs:
+			t := orZero(m.Tmpfs)
+			s.tmpfs("volumes", m.Target, fmt.Sprintf("size=%d,mode=%o", t.Size, t.Mode))
+		default:
+			s.fail("volumes", "type %s is not supported; use volume, bind or tmpfs", m.Type)
+		}
+	}
+	for _, t := range s.Tmpfs {
+		path, options, _ := strings.Cut(t, ":")
+		s.tmpfs("tmpfs", absolute("/", path), options)
+	}
+	model := s.project.model
+	for _, c := range s.Configs {
+		s.fileObject("configs", "/", types.FileReferenceConfig(c), types.FileObjectConfig(model.Configs[c.Source]))
+	}
+	for _, c := range s.Secrets {
+		s.fileObject("secrets", "/run/secrets", types.FileReferenceConfig(c), types.FileObjectConfig(model.Secrets[c.Source]))
+	}
+}
+
+func (s *service) tmpfs(key, path, options string) {
+	words := []string{path}
+	for o := range strings.SplitSeq(options, ",") {
+		name, value, _ := strings.Cut(o, "=")
+		switch n, err := strconv.ParseInt(value, 10, 64); {
+		case value == "0" || slices.Contains([]string{"", "rw", "exec", "nosuid", "nodev"}, o): // the defaults
+		case name == "size" && err == nil:
+			words = append(words, "size="+mebibytes(types.UnitBytes(n)))
+		default:
+			words = append(words, o)
+		}
+	}
+	s.put(key, "tmpfs", words...)
+}
+
+func (s *service) volume(m types.ServiceVolumeConfig) {
+	config := s.project.model.Volumes[m.Source]
+	name := nativeName(cmp.Or(config.Name, s.project.WorkloadName(s.Name)+m.Target))
+	if m.Source != "" && s.GetScale() > 1 {
+		s.fail("volumes", "replicas cannot share the volume %s; run one replica, or set replicas under %s to give each "+
+			"its own volume", m.Source, extension)
+	}
+	words := append([]string{name, m.Target}, option("read_only", m.ReadOnly)...)
+	settings := s.project.settings("volume "+m.Source, config.Extensions)
+	for _, key := range sorted(settings) {
+		words = append(words, fmt.Sprintf("%s=%v", key, settings[key]))
+	}
+	s.volumes = append(s.volumes, name)
+	s.put("volumes", "volume", words...)
+}
+
+// assignGroups puts services that share volumes, directly or through others, in one group. Data is stored by group, so
+// an existing group is kept. A new one is named after a volume, which lets a renamed service find its data.
+func assignGroups(services []*service, existing map[string]string) {
+	for _, s := range services {
+		volumes := slices.Clone(s.volumes)
+		groups := map[string]bool{}
+		for i := 0; i < len(volumes); i++ {
+			if group := existing[volumes[i]]; group != "" {
+				groups[group] = true
+			}
+			for _, other := range services {
+				for _, v := range other.volumes {
+					if slices.Contains(other.volumes, volumes[i]) && !slices.Contains(volumes, v) {
+						volumes = append(volumes, v)
+					}
+				}
+			}
+		}
+		switch {
+		case len(groups) > 1 && s.native()["group"] == nil:
+			s.fail("volumes", "the existing volume groups %s cannot be merged; mount a new volume in place of one, and "+
+				"copy the data with `colloid volume export` and `import`", strings.Join(sorted(groups), " and "))
+		case len(groups) == 1:
+			s.put("volumes", "group", sorted(groups)...)
+		case len(volumes) > 0:
+			s.put("volumes", "group", slices.Min(volumes))
+		}
+	}
+}
+
+// bind turns a bind mount into files that travel with the workload. It rejects mounts that are evidently meant to
+// receive data, because that data would be lost.
+func (s *service) bind(m types.ServiceVolumeConfig) error {
+	relative, _ := filepath.Rel(s.project.model.WorkingDir, m.Source)
+	info, err := os.Stat(m.Source)
+	switch {
+	case filepath.Base(m.Source) == "docker.sock":
+		return errors.New("there is no Docker socket; configure the service statically, using service names as host names")
+	case !filepath.IsLocal(relative) && (!m.ReadOnly || !workload.ValidFilePath(m.Source)):
+		return fmt.Errorf("%s is a host path; add :ro to send a copy of configuration files, or %s", m.Source, useVolume)
+	case errors.Is(err, fs.ErrNotExist):
+		return fmt.Errorf("%s does not exist; %s", m.Source, useVolume)
+	case err != nil:
+		return err
+	}
+	entries, _ := os.ReadDir(m.Source)
+	if info.IsDir() && !m.ReadOnly && !slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name()[0] != '.' }) {
+		return fmt.Errorf("%s is an empty directory; %s", m.Source, useVolume)
+	}
+	if !m.ReadOnly {
+		s.warn("volumes", "%s is sent as a copy, and WRITES TO %s ARE NOT KEPT; add :ro to confirm, or use a named volume",
+			relative, m.Target)
+	}
+	return s.copyTree(m.Source, m.Target)
+}
+
+// copyTree adds the files below source, following symbolic links. It skips paths that another mount hides.
+func (s *service) copyTree(source, target string) error {
+	info, err := os.Stat(source)
+	if err != nil {
+		return err
+	}
+	if !info.IsDir() {
+		return s.file("volumes", source, target, fmt.Sprintf("mode=%04o", info.Mode().Perm()))
+	}
+	entries, err := os.ReadDir(source)
+	for _, entry := range entries {
+		path := filepath.Join(target, entry.Name())
+		hidden := slices.ContainsFunc(s.Volumes, func(m types.ServiceVolumeConfig) bool { return absolute("/", m.Target) == path })
+		if err == nil && !hidden && entry.Name() != ".git" {
+			err = s.copyTree(filepath.Join(source, entry.Name()), path)
+		}
+	}
+	return err
+}
+
+func (s *service) file(key, source, target string, options ...string) error {
+	info, err := os.Stat(source)
+	if err != nil {
+		return err
+	}
+	if !info.Mode().IsRegular() {
+		return fmt.Errorf("%s is not a regular file, so it cannot be sent to other cells; remove the mount", source)
+	}
+	s.files, s.bytes = s.files+1, s.bytes+info.Size()
+	if info.Size() > workload.FileSizeMax || s.files > workload.EnvironmentFilesMax || s.bytes > workload.EnvironmentSizeMax {
+		return fmt.Errorf("%s exceeds the limit of %d files, %d MiB each and %d MiB in total; put the files in the image, or %s",
+			source, workload.EnvironmentFilesMax, workload.FileSizeMax>>20, workload.EnvironmentSizeMax>>20, useVolume)
+	}
+	s.put(key, "file", append([]string{target, "from", "file", source}, options...)...)
+	return nil
+}
+
+// fileObject mounts a config or a secret.
+func (s *service) fileObject(key, directory string, use types.FileReferenceConfig, object types.FileObjectConfig) {
+	target := absolute(directory, cmp.Or(use.Target, use.Source))
+	var options []string
+	if use.Mode != nil {
+		options = append(options, fmt.Sprintf("mode=%04o", int64(*use.Mode)))
+	}
+	if use.UID+use.GID != "" {
+		options = append(options, "owner="+cmp.Or(use.UID, "0")+":"+cmp.Or(use.GID, "0"))
+	}
+	value, set := s.project.model.Environment[object.Environment]
+	s.project.Used[object.Environment] = true
+	switch {
+	case object.File != "":
+		if err := s.file(key, object.File, target, options...); err != nil {
+			s.fail(key, "%v", err)
+		}
+	case object.Environment != "" && !set:
+		s.fail(key, "%s needs the variable %s; set it in the environment or in .env", use.Source, object.Environment)
+	default:
+		s.put(key, "file", append([]string{target, "from", "literal", cmp.Or(value, object.Content)}, options...)...)
+	}
+}

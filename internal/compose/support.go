@@ -1,0 +1,164 @@
+package compose
+
+import (
+	"cmp"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+)
+
+// support classifies the keys of a Compose object. Each list holds dotted keys, or KEY=VALUE for a single value,
+// separated by spaces. An unlisted key is an error, so keys that Compose gains later are never dropped silently.
+type support struct {
+	translated string
+	nested     string            // keys whose children are classified individually
+	harmless   map[string]string // why the keys have no effect; they cause a warning
+	remedies   map[string]string // advice for rejected keys
+}
+
+const (
+	restartsBackOff = "restarts continue with increasing delays"
+	noLabels        = "Colloid does not store labels"
+)
+
+var serviceSupport = support{
+	translated: `name profiles extends image build entrypoint command environment env_file container_name hostname links
+		ports expose tmpfs configs secrets restart depends_on stop_signal stop_grace_period scale platform healthcheck cpus
+		cpu_quota cpu_period mem_limit pids_limit shm_size ulimits user working_dir init read_only cap_add cap_drop sysctls
+		security_opt networks.aliases networks.priority volumes.type volumes.source volumes.target volumes.read_only
+		volumes.bind volumes.tmpfs volumes.consistency deploy.mode deploy.replicas deploy.endpoint_mode=vip
+		deploy.restart_policy.condition deploy.placement.constraints deploy.placement.max_replicas_per_node=1
+		deploy.resources.limits.cpus deploy.resources.limits.memory deploy.resources.limits.pids
+		deploy.update_config.parallelism deploy.update_config.delay deploy.update_config.monitor
+		deploy.update_config.failure_action=rollback deploy.update_config.failure_action=pause
+		pull_policy=always ipc=private cgroup=private runtime=runc`,
+	nested: `networks volumes volumes.volume deploy deploy.restart_policy deploy.placement deploy.resources
+		deploy.resources.limits deploy.resources.reservations deploy.update_config`,
+	harmless: map[string]string{
+		"labels label_file annotations deploy.labels volumes.volume.labels": noLabels,
+
+		"stdin_open tty attach":          "containers run detached; use `colloid exec` for a terminal",
+		"develop":                        "apply the file again after a change",
+		"logging":                        "logs are rotated on each cell and read with `colloid logs`",
+		"pull_policy pull_refresh_after": "every apply resolves the image's tag",
+
+		"mem_reservation cpu_shares deploy.resources.reservations.cpus deploy.resources.reservations.memory": "" +
+			"placement reserves the CPU and memory limits",
+		"deploy.restart_policy.delay deploy.restart_policy.max_attempts deploy.restart_policy.window": restartsBackOff,
+		"deploy.update_config.order deploy.rollback_config":                                           "Colloid chooses the order of updates and rollbacks",
+	},
+	remedies: map[string]string{
+		"privileged devices device_cgroup_rules gpus deploy.resources.reservations.devices pid ipc uts userns_mode cgroup": "" +
+			"run a program that needs the host's devices or namespaces as a native `process` workload",
+		"networks.ipv4_address networks.ipv6_address": "use the service's name, which has a stable address",
+
+		"network_mode":            "remove it, publish ports with `ports`, and reach other services by name",
+		"dns dns_search dns_opt":  "containers use the host's DNS servers, so configure those",
+		"extra_hosts":             "add the names to your DNS, or use a network alias for a service",
+		"external_links":          "join the other service's network with `external: true`",
+		"volumes_from":            "mount the same named volumes in both services",
+		"volumes.volume.subpath":  "use a separate named volume",
+		"runtime":                 "host policy selects the container runtime; run Wasm modules in a native `wasm` block",
+		"group_add":               "use `user: USER:GROUP`, or add the group in the image",
+		"storage_opt":             "set disk under " + extension,
+		"pre_start":               "use a separate service and depends_on with service_completed_successfully",
+		"post_start pre_stop":     "run the command from the entrypoint",
+		"use_api_socket provider": "there is no Docker daemon, so remove it",
+	},
+}
+
+var networkSupport = support{
+	translated: "name external attachable enable_ipv6 driver=bridge driver=overlay",
+	harmless:   map[string]string{"labels": noLabels, "ipam": "addresses come from the range in bpfd.policy"},
+	remedies:   map[string]string{"internal": "networks do not block outbound traffic; remove it to accept that"},
+}
+
+var volumeSupport = support{
+	translated: "name external driver=local",
+	harmless:   map[string]string{"labels": noLabels},
+	remedies: map[string]string{
+		"driver driver_opts": "remove it for a replicated volume, or use `bind NAME PATH` in a host's runnerd.policy",
+	},
+}
+
+var fileSupport = support{
+	translated: "name file environment content",
+	harmless:   map[string]string{"labels": noLabels},
+	remedies:   map[string]string{"external driver": "provide the content with `file` or `environment`"},
+}
+
+func listed(list, key string) bool { return slices.Contains(strings.Fields(list), key) }
+
+func lookup(texts map[string]string, key string) string {
+	for list, text := range texts {
+		if listed(list, key) {
+			return text
+		}
+	}
+	return ""
+}
+
+// checkProject checks everything outside the services.
+func (p *Project) checkProject() {
+	taken := map[[2]string]string{}
+	unique := func(kind, name, native string) {
+		if other := taken[[2]string{kind, native}]; other != "" {
+			p.fail(kind+" "+name, "name", fmt.Sprintf("both it and %s become %s; rename one", other, native))
+		}
+		taken[[2]string{kind, native}] = name
+	}
+	for _, name := range sorted(p.model.Services) {
+		unique("service", name, p.WorkloadName(name))
+	}
+	for _, name := range sorted(p.model.Networks) {
+		unique("network", name, nativeName(p.model.Networks[name].Name))
+		p.checkKeys("network "+name, "", p.model.Networks[name], networkSupport)
+	}
+	for _, name := range sorted(p.model.Volumes) {
+		unique("volume", name, nativeName(p.model.Volumes[name].Name))
+		p.checkKeys("volume "+name, "", p.model.Volumes[name], volumeSupport)
+		if p.model.Volumes[name].External {
+			p.warn("volume "+name, "external", "Docker's volumes are not visible; it starts empty unless the cluster has it")
+		}
+	}
+	for _, name := range sorted(p.model.Secrets) {
+		p.checkKeys("secret "+name, "", p.model.Secrets[name], fileSupport)
+	}
+	for _, name := range sorted(p.model.Configs) {
+		p.checkKeys("config "+name, "", p.model.Configs[name], fileSupport)
+	}
+	for _, name := range sorted(p.model.Jobs) {
+		p.fail("job "+name, "jobs", "not supported; define a service with schedule under "+extension)
+	}
+	if p.model.Extensions[extension] != nil {
+		p.fail("project "+p.Name, extension, "not supported at the top level; move it into a service or volume")
+	}
+}
+
+// checkKeys reports the keys that are set in object but not translated. object is a struct of compose-go, or a
+// pointer to, list of or map of such structs.
+func (p *Project) checkKeys(subject, prefix string, object any, s support) {
+	switch v := reflect.Indirect(reflect.ValueOf(object)); v.Kind() {
+	case reflect.Slice, reflect.Map:
+		for _, element := range v.Seq2() {
+			p.checkKeys(subject, prefix, element.Interface(), s)
+		}
+	case reflect.Struct:
+		for _, field := range reflect.VisibleFields(v.Type()) {
+			name, _, _ := strings.Cut(field.Tag.Get("yaml"), ",")
+			key, value := prefix+name, v.FieldByIndex(field.Index)
+			empty := value.IsZero() || (value.Kind() == reflect.Map || value.Kind() == reflect.Slice) && value.Len() == 0
+			switch {
+			case empty || name == "" || name == "-" || field.Name == "Extensions":
+			case listed(s.translated, key) || listed(s.translated, fmt.Sprintf("%s=%v", key, value)):
+			case listed(s.nested, key):
+				p.checkKeys(subject, key+".", value.Interface(), s)
+			case lookup(s.harmless, key) != "":
+				p.warn(subject, key, "has no effect: "+lookup(s.harmless, key))
+			default:
+				p.fail(subject, key, "not supported; "+cmp.Or(lookup(s.remedies, key), "remove it"))
+			}
+		}
+	}
+}
