@@ -122,6 +122,8 @@ func addCommands(root *cobra.Command, a *app) {
 		uncordonCommand(a),
 		acceptLossCommand(a),
 		imageCommand(a),
+		volumesCommand(a),
+		volumeCommand(a),
 		wasmCommand(a),
 		versionCommand(a),
 		&cobra.Command{Use: "exit-codes", Short: "Exit statuses of colloid commands", Long: exitCodesHelp},

@@ -63,6 +63,7 @@ func deleteAll(a *app, s *session, names []string, mustExist, force bool) error 
 		held = append(held, entries)
 	}
 	exit := ExitOK
+	before, _ := s.status(false) // only needed for the note about volumes
 	for _, entries := range held {
 		result, err := deleteOne(a, s, entries, force)
 		if err != nil {
@@ -71,6 +72,8 @@ func deleteAll(a *app, s *session, names []string, mustExist, force bool) error 
 		a.data("%s %s", entries.Key, result)
 		if result == conflicted {
 			exit = ExitConflict
+		} else {
+			noteKeptVolumes(a, before, entries.Key)
 		}
 	}
 	if exit != ExitOK {

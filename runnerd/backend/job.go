@@ -38,6 +38,8 @@ type Job struct {
 	Secrets []string        // must never be written to disk
 	Image   image.Config    // of a container, after fetch
 	Cell    uint64
+	// VolumeRoot has one directory for each volume. HoldVolumes sets it.
+	VolumeRoot string
 	// Its own addresses, after prepare; invalid = it has the cell's.
 	Address, AddressIPv6 netip.Addr
 	Config               shim.Config // completed by the backend
