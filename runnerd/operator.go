@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/user"
 	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -18,6 +19,7 @@ import (
 	"colloid.net/ipc/operator"
 	"colloid.net/ipc/packet"
 	"colloid.net/runnerd/image"
+	"colloid.net/workload"
 )
 
 const (
@@ -172,7 +174,8 @@ func (o *operators) admit(conn *packet.Conn) (audit.Source, error) {
 
 // note audits requests that modify state.
 func (o *operators) note(who audit.Source, request *operator.Request, err error) {
-	if request.Operation == operator.OperationList || request.Operation == operator.OperationResolve {
+	if request.Operation == operator.OperationList || request.Operation == operator.OperationResolve ||
+		request.Operation == operator.OperationCheck {
 		return
 	}
 	decision := "done"
@@ -216,7 +219,16 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 		return show(o.prune(ctx))
 	case operator.OperationRemove:
 		return o.remove(ctx, q.Reference)
+	case operator.OperationCheck:
+		return o.check(q, send)
 	case operator.OperationResolve:
+		if strings.Contains(q.Reference, "://") {
+			digest, err := images.ResolveModule(ctx, q.Reference)
+			if err == nil {
+				send(operator.Reply{Resolved: &operator.Resolved{Reference: q.Reference, Digest: digest.String()}})
+			}
+			return err
+		}
 		if err := o.allowed(q.Reference); err != nil {
 			return err
 		}
@@ -228,6 +240,21 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 		return err
 	}
 	return fmt.Errorf("operation %.40q is unknown", q.Operation)
+}
+
+// check sends the reason why host policy would deny a spec, if it would.
+func (o *operators) check(q *operator.Request, send func(operator.Reply)) error {
+	spec, err := workload.Decode(q.Spec)
+	if err == nil {
+		spec, err = workload.Join(spec, q.Launch)
+	}
+	if err != nil {
+		return err
+	}
+	if o.supervisor.do(func() { _, err = o.supervisor.policy.Check(spec) }); err != nil {
+		send(operator.Reply{Denial: err.Error()})
+	}
+	return nil
 }
 
 // allowed asks the policy about an image.

@@ -2,7 +2,9 @@ package cli
 
 import (
 	"bytes"
+	"context"
 	"errors"
+	"time"
 
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"

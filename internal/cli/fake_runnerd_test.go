@@ -80,6 +80,9 @@ func (d *fakeRunnerd) serve(socket net.Conn) {
 	}
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
+	if q.Operation == operator.OperationCheck {
+		return
+	}
 	d.requests = append(d.requests, q.Operation+" "+q.Reference)
 	send := func(r operator.Reply) { _ = conn.Send(r, nil) }
 	refused := operator.Reply{Error: d.refuse, Usage: d.usage}

@@ -131,6 +131,8 @@ func (d *fakeDaemon) answer(code api.Code, payload []byte) (api.ReplyStatus, []b
 		return api.Error, append(binary.BigEndian.AppendUint16(nil, r.number), r.text...)
 	}
 	switch code {
+	case api.CodeEvents:
+		return document([]api.Event{{Sequence: 1, Workload: "api", Cell: ownActor, Text: "ready"}})
 	case api.CodeHello:
 		return document(api.HelloReply{Protocol: 1, Cell: ownActor, Version: "test", State: d.status.Cell.State})
 	case api.CodeGet:

@@ -163,17 +163,18 @@ func prepareBlock(a *app, block workload.Block) (desired, error) {
 	return d, nil
 }
 
-// fillDigest pins a process workload that has no digest to the local binary, so that every cell runs the same binary or
-// reports a mismatch. If the binary does not exist locally, the workload stays unpinned.
+// fillDigest pins a process or file:// module that has no digest to the local file, so that every cell runs the same
+// code or reports a mismatch. A process whose binary does not exist locally stays unpinned.
 func fillDigest(a *app, d *desired) error {
-	if d.spec.Runtime != workload.RuntimeProcess || d.spec.ImageDigest != [32]byte{} {
+	path, isModule := strings.CutPrefix(d.spec.Image, "file://")
+	if d.spec.Runtime != workload.RuntimeProcess && !isModule || d.spec.ImageDigest != [32]byte{} {
 		return nil
 	}
-	digest, known := a.digests[d.spec.Image] // many blocks may use one binary
+	digest, known := a.digests[path] // many blocks may use one binary
 	if !known {
 		var err error
-		digest, err = digestOf(d.spec.Image)
-		if errors.Is(err, os.ErrNotExist) {
+		digest, err = digestOf(path)
+		if errors.Is(err, os.ErrNotExist) && !isModule {
 			return nil
 		}
 		if err != nil {
@@ -182,7 +183,7 @@ func fillDigest(a *app, d *desired) error {
 		if a.digests == nil {
 			a.digests = map[string][sha256.Size]byte{}
 		}
-		a.digests[d.spec.Image] = digest
+		a.digests[path] = digest
 	}
 	d.spec.ImageDigest = digest
 	d.note = fmt.Sprintf("%s: pinned to the local binary, sha256 %x", d.key, d.spec.ImageDigest)

@@ -19,7 +19,7 @@ const resolveTimeout = 2 * time.Minute
 // architectures lists the supported values of the arch key.
 var architectures = []string{"amd64", "arm64"}
 
-// resolveImages pins each image tag to its current digest, so that all cells run the same image whenever they start it.
+// resolveImages pins each image tag and module URL to its current digest, so that all cells run the same image whenever they start it.
 // The local runnerd queries the registry. A single-architecture image restricts the workload to that architecture.
 func resolveImages(a *app, all []desired) error {
 	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
@@ -29,7 +29,7 @@ func resolveImages(a *app, all []desired) error {
 	exit := ExitUsage // unless the error is transient
 	for i := range all {
 		d := &all[i]
-		if d.spec.Runtime != workload.RuntimeOCI || d.spec.ImageDigest != [32]byte{} {
+		if d.spec.Runtime == workload.RuntimeProcess || d.spec.ImageDigest != [32]byte{} {
 			continue
 		}
 		resolved, err := known[d.spec.Image], error(nil)
@@ -65,6 +65,9 @@ func resolveImage(ctx context.Context, a *app, reference string) (*operator.Reso
 	})
 	if err == nil && resolved == nil {
 		err = fmt.Errorf("no reply from runnerd")
+	}
+	if err != nil && strings.Contains(reference, "://") {
+		return nil, fmt.Errorf("cannot resolve module %s: %w; or add its sha256 to the workload", reference, err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot resolve image %s: %w; or specify its digest: image %s@sha256:...",

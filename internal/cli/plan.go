@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"slices"
 
 	"colloid.net/ipc/api"
 	"colloid.net/workload"

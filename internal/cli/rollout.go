@@ -150,7 +150,7 @@ func printRollout(a *app, w *api.WorkloadStatus, format outputFormat, exit int) 
 }
 
 func printReplicas(a *app, w *api.WorkloadStatus) error {
-	a.data("%s", rolloutLine(w))
+	printWrapped(a.Output, "", rolloutLine(w))
 	t := newTable(a.Output, "CELL", "SLOT", "VERSION", "STATE", "RESTARTS")
 	for _, i := range w.Instances {
 		version := "old " + i.Digest

@@ -6,6 +6,7 @@ import (
 
 	"colloid.net/meshd/body"
 	"colloid.net/meshd/cell"
+	"colloid.net/meshd/events"
 	"colloid.net/meshd/names"
 	"colloid.net/meshd/network"
 	"colloid.net/meshd/orchestrator"
@@ -48,6 +49,7 @@ func New(config Config) *Assembly {
 	a.Cell.Register(workloads)
 	a.Network = network.New(a.Cell.Host(), cell.Paths{Cell: a.Cell}, a.Orchestrator, config.Network)
 	a.Cell.Register(a.Network.Registration())
+	a.Cell.Register(events.New(a.Cell.Host()).Registration())
 	return a
 }
 

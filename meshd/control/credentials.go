@@ -58,6 +58,7 @@ var levels = map[api.Code]level{
 	api.CodeForget:    levelWrite,
 	api.CodePeers:     levelRead,
 	api.CodeVolume:    levelWrite,
+	api.CodeEvents:    levelRead,
 	api.CodeExplain:   levelRead,
 	api.CodeAdmission: levelWrite,
 

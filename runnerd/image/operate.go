@@ -39,6 +39,13 @@ func (c *Client) Resolve(ctx context.Context, reference string) (Resolved, error
 	return r, nil
 }
 
+// ResolveModule returns the digest of the module at an http, https or oci URL. It stores nothing.
+func (c *Client) ResolveModule(ctx context.Context, url string) (Digest, error) {
+	outcome, err := c.fetch(&registry.Job{Kind: registry.JobResolve, Reference: url, SizeMax: ModuleSizeMax}, noBlobs{},
+		&pull{turn: ctx})
+	return outcome.Digest, err
+}
+
 // resolveLoaded looks among the images that an operator loaded.
 func (c *Client) resolveLoaded(ctx context.Context, r Resolved, otherwise error) (Resolved, error) {
 	if os.Geteuid() != 0 {

@@ -64,7 +64,8 @@ func (p Permit) Variables(variables []string) error {
 func (p *Policy) checkProcess(spec *workload.Spec) (Permit, error) {
 	process := p.process(spec.Image)
 	if process == nil {
-		return Permit{}, fmt.Errorf("the host's policy does not list process %s", syntax.Quote(spec.Image))
+		return Permit{}, fmt.Errorf("the host's policy does not list process %s: add `process %[1]s { sha256 any }`",
+			syntax.Quote(spec.Image))
 	}
 	permit := Permit{Process: process}
 	account, err := process.account(spec.User)
@@ -141,11 +142,11 @@ func (p *Policy) checkPorts(process *Process, spec *workload.Spec) error {
 			number = port.Container
 		}
 		if number < p.PortMin {
-			return fmt.Errorf("port %d is below port_min %d of the host's policy", number, p.PortMin)
+			return fmt.Errorf("port %d is below port_min %d of the host's policy: add `port_min %[1]d`", number, p.PortMin)
 		}
 		listed := func(r Range) bool { return r.First <= number && number <= r.Last }
 		if !slices.ContainsFunc(process.Ports, listed) {
-			return fmt.Errorf("the host's policy does not let %s publish port %d", process.Path, number)
+			return fmt.Errorf("the host's policy does not let %s publish port %d: add `port %[2]d` to its block", process.Path, number)
 		}
 	}
 	return nil

@@ -155,7 +155,7 @@ func (p *Policy) checkContainer(spec *workload.Spec) (Permit, error) {
 	}
 	for _, port := range spec.Ports {
 		if port.Host != 0 && port.Host < p.PortMin {
-			return Permit{}, fmt.Errorf("port %d is below port_min %d of the host's policy", port.Host, p.PortMin)
+			return Permit{}, fmt.Errorf("port %d is below port_min %d of the host's policy: add `port_min %[1]d`", port.Host, p.PortMin)
 		}
 	}
 	if err := p.Containers.checkSettings(&spec.Container); err != nil {

@@ -61,7 +61,7 @@ func (p *Policy) CheckImage(repository string) error {
 		return fmt.Errorf("the host's policy denies image %s (image_deny %s)", syntax.Quote(repository), p.ImagesDenied[i])
 	}
 	if len(p.ImagesAllowed) > 0 && !slices.ContainsFunc(p.ImagesAllowed, matches) {
-		return fmt.Errorf("the host's policy does not list image %s (image_allow)", syntax.Quote(repository))
+		return fmt.Errorf("the host's policy does not list image %s: add `image_allow %[1]s`", syntax.Quote(repository))
 	}
 	return nil
 }

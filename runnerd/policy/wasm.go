@@ -40,13 +40,15 @@ func (p *Policy) checkWasm(spec *workload.Spec) (Permit, error) {
 	memory := WasmMemoryMiB(spec)
 	switch {
 	case module.Scheme == "file" && !slices.Contains(w.Files, module.Path):
-		return Permit{}, fmt.Errorf("the host's policy does not list module %s", syntax.Quote(module.Path))
+		return Permit{}, fmt.Errorf("the host's policy does not list module %s: add `module %[1]s` to its wasm block",
+			syntax.Quote(module.Path))
 	case module.Scheme != "file" && !w.Addresses:
 		return Permit{}, errors.New("the host's policy allows only local module files (wasm { url any })")
 	case spec.ImageDigest == [32]byte{}:
 		return Permit{}, errors.New("a module must be pinned by digest: add sha256 to the workload")
 	case denied != 0:
-		return Permit{}, fmt.Errorf("the host's policy does not let modules have %s", workload.CapabilityNames(denied))
+		return Permit{}, fmt.Errorf("the host's policy does not let modules have %s: add it to `capabilities` in its wasm block",
+			workload.CapabilityNames(denied))
 	case memory > w.MemoryMiB:
 		return Permit{}, fmt.Errorf("the host's policy gives a module %d MiB of memory, it asks for %d: lower mem",
 			w.MemoryMiB, memory)

@@ -131,7 +131,7 @@ func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32) ([]sandbox
 	var mounts []sandbox.Mount
 	for _, v := range j.Spec.Volumes {
 		if bind, listed := j.Permit.Containers.Bind(v.Name); listed {
-			mounts = append(mounts, sandbox.Mount{Source: bind.Path, Target: v.MountPath, ReadOnly: bind.ReadOnly,
+			mounts = append(mounts, sandbox.Mount{Source: bind.Path, Target: v.MountPath, ReadOnly: bind.ReadOnly || v.ReadOnly,
 				Owners: bind.Owners()})
 			continue
 		}
@@ -142,7 +142,7 @@ func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32) ([]sandbox
 		if _, err := j.MakeVolume(v.Name, backend.Owners{UID: base, GID: base, Count: sandbox.IDCount}); err != nil {
 			return nil, fmt.Errorf("make volume %s: %w", v.Name, err)
 		}
-		mounts = append(mounts, sandbox.Mount{Source: place, Target: v.MountPath})
+		mounts = append(mounts, sandbox.Mount{Source: place, Target: v.MountPath, ReadOnly: v.ReadOnly})
 	}
 	return mounts, nil
 }

@@ -9,7 +9,6 @@ import (
 	"io"
 	"math/rand/v2"
 	"net/http"
-	"net/url"
 	"os"
 	"strings"
 	"time"
@@ -299,17 +298,8 @@ func (f *fetcher) progress(written int64) {
 
 // downloadModule fetches a plain file by its address.
 func (f *fetcher) downloadModule(ctx context.Context) error {
-	target, err := url.Parse(f.job.Reference)
-	if err != nil || target.Host == "" {
-		return refuse("invalid module address %.200q", f.job.Reference)
-	}
-	f.who = hostName(target.Host)
-	if f.egressFilter, err = newEgressFilter(f.job, f.who); err != nil {
+	if err := f.openURL(); err != nil {
 		return err
-	}
-	f.client = &http.Client{Transport: f.egressFilter, CheckRedirect: f.egressFilter.redirect}
-	if c := f.job.Credentials; c != nil {
-		f.client.Transport = basic{f.egressFilter, f.who, c}
 	}
 	file, offset, err := f.peer.Blob(f.job.Digest, f.job.SizeMax)
 	if err != nil {

@@ -80,6 +80,10 @@ func Run(ctx context.Context, job *Job, runnerd peer) (Outcome, error) {
 }
 
 func (f *fetcher) run(ctx context.Context) (Outcome, error) {
+	if f.job.Kind == JobResolve && strings.Contains(f.job.Reference, "://") {
+		digest, err := f.resolveModule(ctx)
+		return Outcome{Digest: digest}, err
+	}
 	if f.job.Kind == JobModule && !strings.HasPrefix(f.job.Reference, "oci://") {
 		return Outcome{Digest: f.job.Digest}, f.downloadModule(ctx)
 	}
@@ -179,7 +183,7 @@ func statusError(who string, status int, job *Job) error {
 		return fmt.Errorf("%s refuses %s with the credentials of user %q (%d): check them, and that this user may pull",
 			who, job.Reference, job.Credentials.Username, status)
 	case http.StatusNotFound:
-		if job.Kind == JobModule && !strings.HasPrefix(job.Reference, "oci://") {
+		if strings.Contains(job.Reference, "://") && !strings.HasPrefix(job.Reference, "oci://") {
 			return fmt.Errorf("%s has no %s: check the address", who, job.Reference)
 		}
 		if job.Digest != (manifest.Digest{}) { // the request was by digest
