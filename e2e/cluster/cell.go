@@ -97,6 +97,9 @@ func (c *Cell) arguments() []string {
 	}
 	arguments := []string{c.cluster.Program("colloid"), "--directory", c.Directory, "--bind", bind,
 		"--config-dir", c.cluster.ConfigDirectory(c.number)}
+	if c.cluster.options.Named {
+		arguments = append(arguments, "--hostname", c.Name)
+	}
 	if c.cluster.options.Labeled {
 		arguments = append(arguments, "--label", "number="+strconv.Itoa(c.number))
 	}

@@ -71,7 +71,8 @@ func PostgreSQL(t testing.TB) v1.Image {
 		Cmd: []string{"/" + script}, User: "postgres", StopSignal: "SIGINT",
 		Env: []string{searchPath + ":" + root + "/bin", "PGDATA=/var/lib/postgresql/data", "PGUSER=postgres", "TZ=UTC"},
 	}, Layer(t, paths...), imagetest.TarWith(t, map[string]string{script: postgresEntrypoint},
-		directory("var/lib/postgresql", 999), directory("var/run/postgresql", 999), tar.Header{Name: script, Mode: 0o755}))
+		directory("var/lib/postgresql", 999), directory("var/lib/postgresql/data", 999),
+		directory("var/run/postgresql", 999), tar.Header{Name: script, Mode: 0o755}))
 }
 
 // Image returns an image of the busybox base layer and the given layers. An empty config.Env gets a default PATH.

@@ -1,0 +1,110 @@
+package e2e
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"colloid.net/e2e/cluster"
+	"colloid.net/e2e/debimage"
+	"colloid.net/internal/testtier"
+	"colloid.net/ipc/api"
+)
+
+// prints runs a command on the first cell and checks its exit status and that its output or errors contain want.
+func (n networked) prints(exit int, want string, arguments ...string) {
+	n.t.Helper()
+	result, err := n.Cells[0].Run(n.t.Context(), arguments...)
+	if err != nil || result.Exit != exit || !strings.Contains(result.Output+result.Errors, want) {
+		n.t.Errorf("colloid %q: want exit %d and %q, got %+v, %v", arguments, exit, want, result, err)
+	}
+}
+
+func TestComposeProjectsAndEverydayCommands(t *testing.T) {
+	t.Parallel()
+	n := startNetworked(t, cluster.Options{Cells: 2, Named: true}, nil)
+	cell, image, file := n.Cells[0], n.in("idle:1"), filepath.Join(t.TempDir(), "compose.yaml")
+	n.check(os.WriteFile(file, fmt.Appendf(nil, `volumes: {data: {}}
+services:
+  seed: {image: %[1]q, volumes: ["data:/data"], command: [sh, -c, "echo $COMPOSE_PROJECT_NAME >> /data/index.html"]}
+  db:
+    image: %[1]q
+    command: httpd -f -h /data
+    expose: [80]
+    volumes: ["data:/data:ro"]
+    depends_on: {seed: {condition: service_completed_successfully}}
+  client: {image: %[1]q, environment: {LARGE: %[2]s}}`, image, strings.Repeat("x", 600)), 0o600))
+
+	low := n.file(n.idle("spread low", 0, "port 80:80"))
+	n.prints(0, "add `port_min 80`", "apply", "-f", low)
+	n.run(cell, 0, "apply", "-f", file, "-p", "red")
+	n.run(cell, 0, "apply", "-f", file, "-p", "blue")
+	for _, project := range []string{"red", "blue"} {
+		for _, cell := range n.Cells {
+			n.service(cell, project+"-db", 1)
+		}
+		n.prints(0, project+"\n", "run", "-f", file, "-p", project, "client", "busybox", "wget", "-qO-", "http://db")
+	}
+	n.prints(3, "port_min 80", "status", "low")
+	n.prints(1, "Read-only", "run", "-f", file, "-p", "red", "db", "busybox", "touch", "/data/new")
+	if got := n.run(cell, 7, "run", "-e", "A=a", image, "sh", "-c", "echo $A; printf b; sleep 2; printf c; exit 7"); got != "a\nbc\n" {
+		t.Errorf("run printed %q", got)
+	}
+
+	n.run(cell, 0, "scale", "red-client=3")
+	n.run(cell, 0, "restart", "red-seed", "--wait")
+	n.prints(0, "red\nred\n", "run", "--network", "red-default", image, "busybox", "wget", "-qO-", "http://db")
+	n.service(cell, "red-client", 3)
+	n.prints(0, "red-client/2", "ps", "red")
+	n.prints(0, "exited with code 0", "events", "red-seed")
+	n.run(cell, 0, "delete", "-f", file, "-p", "red")
+	if left := n.run(cell, 0, "ps"); strings.Contains(left, "red-") || strings.Contains(left, "run-") || !strings.Contains(left, "blue-db") {
+		t.Errorf("after deleting one project:\n%s", left)
+	}
+}
+
+// The example of each block kind in section 15.2 of the specification, with only the download hosts replaced.
+func TestSpecificationExamplesRun(t *testing.T) {
+	testtier.Full(t)
+	n := startNetworked(t, cluster.Options{Cells: 5, PolicyLines: "port_min 80\nwasm { url any; capabilities kv_read,metrics }"}, nil)
+	n.registry.Push(t, "nginx:latest", debimage.Nginx(t, "server { listen 8080; listen 8443; return 200 ok; }"))
+	n.registry.Push(t, "redis:7", debimage.Redis(t))
+	n.registry.Wrap(func(registry http.Handler) http.Handler {
+		mux := http.NewServeMux()
+		mux.Handle("/", registry)
+		mux.HandleFunc("/transform.wasm", func(w http.ResponseWriter, r *http.Request) {
+			http.ServeFile(w, r, n.Program("hello.wasm"))
+		})
+		return mux
+	})
+	n.deploy(fmt.Sprintf(`
+spread nginx { image %[1]s/nginx:latest; replicas 3; port 80:8080; port 443:8443; cpu 500m; mem 256mb }
+stateful redis {
+	image %[1]s/redis:7; replicas 1; replication_factor 3; port 6379:6379; volume data /data; cpu 1000m; mem 1024mb
+}
+wasm transformer { module https://%[1]s/transform.wasm; replicas 5; capabilities kv_read,metrics; deterministic true }
+`, n.registry.Host))
+	var nginx []api.InstanceInfo
+	n.await(n.Cells[0], "all replicas", func(status *api.Status) bool {
+		nginx = cluster.ReadyInstances(status, "spread.nginx")
+		return len(nginx) == 3 && len(cluster.ReadyInstances(status, "stateful.redis")) == 1 &&
+			len(cluster.ReadyInstances(status, "wasm.transformer")) == 5
+	})
+	for _, instance := range nginx {
+		for _, port := range []string{":80", ":443"} {
+			_, err := n.Get(t.Context(), "http://"+instance.Address+port)
+			n.check(err)
+		}
+	}
+	owner, err := cluster.WaitVolume(t.Context(), n.Cells, "redis-0", "ok")
+	n.check(err)
+	conn, err := n.Dial(t.Context(), "tcp", owner.Address.String()+":6379")
+	n.check(err)
+	defer conn.Close()
+	_, err = askRedis(conn, "SET a 1")
+	n.check(err)
+	n.run(owner, 0, "wasm", "invoke", "transformer")
+}
