@@ -90,8 +90,7 @@ func TestFullSpecCoversEveryField(t *testing.T) {
 	s := reflect.ValueOf(*full())
 	for i := range s.NumField() {
 		name := s.Type().Field(i).Name
-		if name == "Deterministic" || name == "NoFailover" || name == "Capabilities" || name == "Run" ||
-			name == "Generation" || name == "Project" {
+		if name == "Deterministic" || name == "NoFailover" || name == "Capabilities" || name == "Run" || name == "Generation" {
 			continue // mutually exclusive with fields that are set
 		}
 		if s.Field(i).IsZero() && reflect.ValueOf(*fullJob()).Field(i).IsZero() {

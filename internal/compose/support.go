@@ -24,7 +24,7 @@ const (
 
 var serviceSupport = support{
 	translated: `name profiles extends image build entrypoint command environment env_file container_name hostname links
-		ports expose tmpfs configs secrets restart depends_on stop_signal stop_grace_period scale platform healthcheck cpus
+		ports expose tmpfs configs secrets restart stop_signal stop_grace_period scale platform healthcheck cpus
 		cpu_quota cpu_period mem_limit pids_limit shm_size ulimits user working_dir init read_only cap_add cap_drop sysctls
 		security_opt networks.aliases networks.priority volumes.type volumes.source volumes.target volumes.read_only
 		volumes.bind volumes.tmpfs volumes.consistency deploy.mode deploy.replicas deploy.endpoint_mode=vip
@@ -32,13 +32,14 @@ var serviceSupport = support{
 		deploy.resources.limits.cpus deploy.resources.limits.memory deploy.resources.limits.pids
 		deploy.update_config.parallelism deploy.update_config.delay deploy.update_config.monitor
 		deploy.update_config.failure_action=rollback deploy.update_config.failure_action=pause
-		pull_policy=always ipc=private cgroup=private runtime=runc`,
-	nested: `networks volumes volumes.volume deploy deploy.restart_policy deploy.placement deploy.resources
+		depends_on.condition depends_on.required pull_policy=always ipc=private cgroup=private runtime=runc`,
+	nested: `depends_on networks volumes volumes.volume deploy deploy.restart_policy deploy.placement deploy.resources
 		deploy.resources.limits deploy.resources.reservations deploy.update_config`,
 	harmless: map[string]string{
 		"labels label_file annotations deploy.labels volumes.volume.labels": noLabels,
 
 		"stdin_open tty attach":          "containers run detached; use `colloid exec` for a terminal",
+		"depends_on.restart":             "a service keeps its address when it is updated, so its clients are not restarted",
 		"develop":                        "apply the file again after a change",
 		"logging":                        "logs are rotated on each cell and read with `colloid logs`",
 		"pull_policy pull_refresh_after": "every apply resolves the image's tag",
