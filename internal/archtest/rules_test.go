@@ -13,7 +13,7 @@ var layers = [][]string{
 	{"internal/ratelimit"},
 	{"internal/safepath", "internal/audit", "internal/service"},
 	{"internal/policyfile"},
-	{"internal/nft", "internal/sysctl", "ipc/bpfpb", "ipc/clusternet"},
+	{"internal/nft", "internal/sysctl", "ipc/bpfpb", "ipc/gwpb", "ipc/vippool", "ipc/clusternet"},
 	{"ipc/unixsock", "internal/testtier"},
 	{"internal/version", "workload/syntax", "ipc/api", "ipc/runnerpb", "ipc/launch", "ipc/packet", "ipc/invoke", "ipc/grant", "ipc/attach"},
 	{"workload", "ipc/ring", "ipc/operator"},
@@ -28,7 +28,12 @@ var layers = [][]string{
 	{"meshd/reconcile"},
 	{"meshd/controller"},
 	{"meshd/network"},
+<<<<<<< yours
 	{"meshd/events", "meshd/body"},
+=======
+	{"meshd/vip"},
+	{"meshd/body"},
+>>>>>>> main
 	{"meshd/volume"},
 	{"meshd/admission", "meshd/transport"},
 	{"meshd/lifecycle"},
@@ -37,10 +42,10 @@ var layers = [][]string{
 	{"meshd/sim"},
 	{"meshd/reactor", "meshd/resolver", "meshd/storage", "meshd/control", "meshd/portmap"},
 	{"meshd/helperlink"},
-	{"meshd/bpfclient", "meshd/runnerclient"},
+	{"meshd/bpfclient", "meshd/gwclient", "meshd/runnerclient"},
 	{"meshd/volumeclient", "meshd/wasmproxy"},
 	{"meshd"},
-	{"bpfd"},
+	{"bpfd", "gwd"},
 	{"volumed/disk"},
 	{"volumed/cas"},
 	{"volumed/snapshot"},
@@ -79,6 +84,7 @@ var forbidden = []struct {
 	{"workload", []string{"meshd", "runnerd", "ipc", "internal"}, nil, "command line, meshd and helpers share it"},
 	{"meshd", []string{"runnerd", "bpfd", "gwd", "volumed", "internal/launcher", "internal/cli"}, nil,
 		"meshd never imports a helper"},
+	{"gwd", []string{"meshd"}, nil, "a helper never imports meshd"},
 	{"bpfd", []string{"meshd"}, nil, "a helper never imports meshd"},
 	{"runnerd", []string{"meshd", "bpfd", "gwd", "volumed", "internal/launcher", "internal/cli"}, nil,
 		"a helper never imports meshd or another helper"},
@@ -96,7 +102,7 @@ var forbidden = []struct {
 
 // pure lists the packages that receive time, randomness and I/O as arguments, which keeps the simulator deterministic.
 var pure = []string{
-	"ipc/clusternet", "meshd/network",
+	"ipc/clusternet", "meshd/network", "ipc/vippool", "meshd/vip",
 	"workload",
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",

@@ -101,6 +101,7 @@ func addCommands(root *cobra.Command, a *app) {
 		statusCommand(a),
 		cellsCommand(a),
 		netcheckCommand(a),
+		vipsCommand(a),
 		doctorCommand(a),
 		policyCommand(a),
 		serviceCommand(a),

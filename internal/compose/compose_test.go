@@ -112,17 +112,17 @@ func TestAwaitedServiceIsJobAndComesFirst(t *testing.T) {
 }
 
 func TestSharedVolumesStayWithTheirData(t *testing.T) {
-	const source = `volumes: {a: {}, b: {}}
+	const source = `volumes: {aa: {}, bb: {}}
 services:
-  one: {image: a, volumes: ["a:/a"]}
-  both: {image: a, volumes: ["a:/a", "b:/b"]}
-  two: {image: a, volumes: ["b:/b"]}`
-	for want, existing := range map[string]map[string]string{"shop-a": nil, "old": {"shop-b": "old"}} {
+  one: {image: a, volumes: ["aa:/a"]}
+  both: {image: a, volumes: ["aa:/a", "bb:/b"]}
+  two: {image: a, volumes: ["bb:/b"]}`
+	for want, existing := range map[string]map[string]string{"shop-aa": nil, "old": {"shop-bb": "old"}} {
 		if text, _, problems := convert(t, source, existing); strings.Count(text, "group "+want+"\n") != 3 {
 			t.Errorf("want group %s three times, got\n%s%s", want, text, problems)
 		}
 	}
-	if _, _, problems := convert(t, source, map[string]string{"shop-a": "x", "shop-b": "y"}); problems == "" {
+	if _, _, problems := convert(t, source, map[string]string{"shop-aa": "x", "shop-bb": "y"}); problems == "" {
 		t.Error("two groups with data were merged")
 	}
 }
