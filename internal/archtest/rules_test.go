@@ -28,12 +28,8 @@ var layers = [][]string{
 	{"meshd/reconcile"},
 	{"meshd/controller"},
 	{"meshd/network"},
-<<<<<<< yours
-	{"meshd/events", "meshd/body"},
-=======
 	{"meshd/vip"},
 	{"meshd/body"},
->>>>>>> main
 	{"meshd/volume"},
 	{"meshd/admission", "meshd/transport"},
 	{"meshd/lifecycle"},
@@ -62,7 +58,6 @@ var layers = [][]string{
 	{"runnerd"},
 	{"runnerd/guest"},
 	{"internal/launcher", "internal/doctor"},
-	{"internal/compose"},
 	{"internal/cli"},
 	{"cmd", "packaging", "systemd", "examples", "internal/testreport", "internal/invariants", "internal/archtest"},
 	{"e2e/cluster"},
@@ -107,7 +102,7 @@ var pure = []string{
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
 	"meshd/transport", "meshd/lifecycle", "internal/ratelimit", "meshd/volume",
-	"meshd/stream", "meshd/events", "meshd/admission", "meshd/orchestrator",
+	"meshd/stream", "meshd/admission", "meshd/orchestrator",
 	"meshd/cell", "meshd/controller", "meshd/body", "meshd/assembly",
 }
 
