@@ -39,6 +39,9 @@ Workloads that are not in the file are kept; remove them with "colloid delete".`
 				if err != nil {
 					return err
 				}
+				if err := s.validate(steps); err != nil && !force {
+					return err
+				}
 				warnOfDenials(command.Context(), a, steps)
 				if dryRun || !removeOrphans {
 					warnOfOrphans(a, orphans)

@@ -55,6 +55,20 @@ func (s *session) plan(all []desired) ([]step, error) {
 	return steps, nil
 }
 
+// validate asks the daemon whether it would accept each change, so that a rejected one leaves nothing half-applied.
+// Each is checked against the current state, not against the other steps.
+func (s *session) validate(steps []step) error {
+	for _, st := range steps {
+		if st.verdict == unchanged {
+			continue
+		}
+		if err := s.write(api.CodeValidate, api.WriteRequest{Expect: api.ExpectAny, Key: st.key, Value: st.encoded}); err != nil {
+			return s.explain(st.key, err)
+		}
+	}
+	return nil
+}
+
 // keepGeneration carries over the effect of `colloid restart`, so that applying the same file restarts nothing.
 func (d *desired) keepGeneration(held *api.Entries) (err error) {
 	for _, v := range liveValues(held) {

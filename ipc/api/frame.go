@@ -8,18 +8,19 @@ type Code uint8
 // Commands. Those marked r are open to group colloid. Those marked w require root, the daemon's user or group
 // colloid-admin.
 const (
-	CodeHello   Code = 0x01 // r  proto u16 -> HelloReply (JSON)
-	CodeStatus  Code = 0x02 // r  flags u8 -> Status (JSON)
-	CodeGet     Code = 0x03 // r  key -> Entries (JSON)
-	CodeSet     Code = 0x04 // w WriteRequest -> dot; CONFLICT with Entries if expect differs
-	CodeDelete  Code = 0x05 // w  expect u64, key -> dot
-	CodeResolve Code = 0x06 // w  as Set, expect required
-	CodeList    Code = 0x07 // r  prefix -> KeyList (JSON)
-	CodeConnect Code = 0x08 // w  mode u8 (ConnectMove...), address text -> ConnectReply (JSON)
-	CodeLeave   Code = 0x09 // w  drain limit seconds u16, then, if any, flags u8 (1: force, 2: abandon volumes) -> empty or LeaveReply
-	CodeForget  Code = 0x0A // w  cell id u64 -> empty
-	CodePeers   Code = 0x0B // r  -> PeerList (JSON)
-	CodeExplain Code = 0x0E // r  workload key -> Explanation (JSON)
+	CodeHello    Code = 0x01 // r  proto u16 -> HelloReply (JSON)
+	CodeStatus   Code = 0x02 // r  flags u8 -> Status (JSON)
+	CodeGet      Code = 0x03 // r  key -> Entries (JSON)
+	CodeSet      Code = 0x04 // w WriteRequest -> dot; CONFLICT with Entries if expect differs
+	CodeDelete   Code = 0x05 // w  expect u64, key -> dot
+	CodeResolve  Code = 0x06 // w  as Set, expect required
+	CodeList     Code = 0x07 // r  prefix -> KeyList (JSON)
+	CodeConnect  Code = 0x08 // w  mode u8 (ConnectMove...), address text -> ConnectReply (JSON)
+	CodeLeave    Code = 0x09 // w  drain limit seconds u16, then, if any, flags u8 (1: force, 2: abandon volumes) -> empty or LeaveReply
+	CodeForget   Code = 0x0A // w  cell id u64 -> empty
+	CodePeers    Code = 0x0B // r  -> PeerList (JSON)
+	CodeValidate Code = 0x2d // r  WriteRequest -> nothing, or the error that CodeSet would return
+	CodeExplain  Code = 0x0E // r  workload key -> Explanation (JSON)
 
 	CodeAdmission Code = 0x0F // w  AdmissionRequest -> AdmissionReply (both JSON)
 

@@ -33,7 +33,7 @@ func (c *Cell) command(request Request, reply func(Response)) {
 		reply(c.getReply(string(request.Payload)))
 	case api.CodeList:
 		reply(c.listReply(string(request.Payload)))
-	case api.CodeSet, api.CodeResolve, api.CodeDelete:
+	case api.CodeSet, api.CodeResolve, api.CodeDelete, api.CodeValidate:
 		c.writeCommand(request, reply)
 	case api.CodeConnect:
 		c.lifecycle.Connect(lifecycle.Request{
@@ -78,6 +78,10 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 	}
 	if err := c.controllers.validate(write.Key, write.Value); err != nil {
 		reply(failure(api.ErrorInvalid, write.Key+": "+err.Error()))
+		return
+	}
+	if request.Code == api.CodeValidate {
+		reply(Response{Status: api.OK})
 		return
 	}
 	name, value := strings.Clone(write.Key), slices.Clone(write.Value)
