@@ -101,7 +101,7 @@ func (f *fixture) writeEarly(cell *cluster.Cell, file string) {
 		case result.Exit == 0:
 			return nil
 		case result.Exit == 4, strings.Contains(result.Errors, "still syncing"),
-			strings.Contains(result.Errors, "modified concurrently"): // it has heard of a newer value in between
+			strings.Contains(result.Errors, "modified concurrently"): // the cell received a newer value in between
 			return fmt.Errorf("exit %d: %s", result.Exit, result.Errors)
 		}
 		f.t.Fatalf("exit %d: %s%s", result.Exit, result.Output, result.Errors)

@@ -429,7 +429,7 @@ func TestDeniedProcessMovesElsewhere(t *testing.T) {
 		f.wait("the reason on "+cell.Name, func(ctx context.Context) error {
 			text, err := cell.Command(ctx, "explain", "hello")
 			if err == nil && !strings.Contains(text, "policy") && !strings.Contains(text, "denied") {
-				err = fmt.Errorf("explain says %q", text)
+				err = fmt.Errorf("explain reports %q", text)
 			}
 			return err
 		})

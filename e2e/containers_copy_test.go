@@ -71,7 +71,7 @@ func (c *containers) specialTargets(small, sum string) {
 		inside("echo before > /www/real")
 		c.run(from, 0, "cp", small, "web/0:/www/"+target)
 		if out := inside("test -L /www/" + target + " && test -c /dev/null && sha256sum /www/real"); !strings.HasPrefix(out, sum) {
-			c.t.Errorf("by %s came: %s", target, out)
+			c.t.Errorf("received via %s: %s", target, out)
 		}
 	}
 	c.fails(from, 1, "unauthorized read", "cp", small, "web/0:/www/pipe")

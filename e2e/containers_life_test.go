@@ -44,10 +44,10 @@ func TestContainersServeAndOutliveTheDaemons(t *testing.T) {
 	t.Logf("drained in %v", time.Since(began).Round(10*time.Millisecond))
 	for _, i := range c.serve(2, "one") {
 		if i.cell == left {
-			t.Errorf("a copy runs on %s, which is drained", left.Name)
+			t.Errorf("an instance runs on %s, which is drained", left.Name)
 		}
 		if i.cell == stays.cell && i.instance.PID != stays.instance.PID {
-			t.Errorf("the copy on %s was started again", stays.cell.Name)
+			t.Errorf("the instance on %s was started again", stays.cell.Name)
 		}
 	}
 	c.run(stays.cell, 0, "uncordon", status.Cell.ID)
@@ -56,7 +56,7 @@ func TestContainersServeAndOutliveTheDaemons(t *testing.T) {
 
 	c.run(c.Cells[2], 0, "delete", "web")
 	for _, cell := range c.Cells {
-		c.waitLong("nothing to be left of the copies on "+cell.Name, func(context.Context) error { return c.nothingRuns(cell) })
+		c.waitLong("nothing to be left of the instances on "+cell.Name, func(context.Context) error { return c.nothingRuns(cell) })
 	}
 }
 
@@ -110,7 +110,7 @@ spread crash {
 		text, err := watcher.Command(ctx, "status")
 		for _, words := range []string{"memory limit of 32 MiB", "exited with code 7"} {
 			if err == nil && !strings.Contains(text, words) {
-				err = fmt.Errorf("it does not say %q:\n%s", words, text)
+				err = fmt.Errorf("it does not contain %q:\n%s", words, text)
 			}
 		}
 		return err
@@ -162,7 +162,7 @@ func TestDeniedImageMovesElsewhere(t *testing.T) {
 			text, err := cell.Command(ctx, "explain", "web")
 			for _, words := range []string{"runtime oci not offered", "image_deny"} {
 				if err == nil && !strings.Contains(text, words) {
-					err = fmt.Errorf("explain does not say %q:\n%s", words, text)
+					err = fmt.Errorf("explain does not contain %q:\n%s", words, text)
 				}
 			}
 			return err

@@ -103,7 +103,7 @@ func (c *containers) became(ctx context.Context, o oddImage) error {
 	}
 	for _, word := range o.words {
 		if w.State == "ok" || !strings.Contains(text, word) {
-			return fmt.Errorf("%s is %s, and the reason does not say %q:\n%s", o.name, w.State, word, text)
+			return fmt.Errorf("%s is %s, and the reason does not contain %q:\n%s", o.name, w.State, word, text)
 		}
 	}
 	return nil

@@ -105,7 +105,7 @@ func TestBlobsComeFromPeersBeforeTheRegistry(t *testing.T) {
 	c.run(c.Cells[0], 0, "apply", "-f", c.webFile(c.in("web:1"), 1))
 	c.serve(1, "one")
 	if c.asked() == 0 {
-		t.Fatal("the first copy asked the registry for nothing")
+		t.Fatal("the first instance asked the registry for nothing")
 	}
 
 	c.registry.Wrap(unreachable)

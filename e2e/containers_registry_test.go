@@ -35,7 +35,7 @@ func TestMovedTagDoesNotChangeWorkload(t *testing.T) {
 	c.run(c.Cells[0], 0, "apply", "-f", strings.TrimSuffix(c.pinnedTo(3, c.Cells[0]), "\n"))
 	c.serve(3, "one") // two cells pulled after the tag had moved
 	if out := c.run(c.Cells[1], 0, "apply", "-f", c.webFile(c.in("web:stable"), 3)); !strings.Contains(out, "updated") {
-		t.Errorf("apply says %q", out)
+		t.Errorf("apply reports %q", out)
 	}
 	c.serve(3, "two")
 }
@@ -125,7 +125,7 @@ func TestRegistryFailuresAreReported(t *testing.T) {
 					}
 					for _, words := range test.words {
 						if err == nil && !strings.Contains(text, words) {
-							err = fmt.Errorf("it does not say %q:\n%s", words, text)
+							err = fmt.Errorf("it does not contain %q:\n%s", words, text)
 						}
 					}
 					return err
@@ -190,7 +190,7 @@ func TestImageCommandsEndToEnd(t *testing.T) {
 	out := c.run(first, 0, "image", "ls")
 	for _, words := range []string{c.in("web:1"), digest.String()[:19], runtime.GOARCH} {
 		if !strings.Contains(out, words) {
-			t.Errorf("ls does not say %q:\n%s", words, out)
+			t.Errorf("ls does not contain %q:\n%s", words, out)
 		}
 	}
 	c.run(first, 0, "image", "rm", digest.Hex[:12])

@@ -47,7 +47,7 @@ func TestSecretsReachContainersAndNothingElse(t *testing.T) {
 	c.serve(3, "visible "+secrets[2]+"\n"+secrets[1])
 	for _, secret := range secrets {
 		if places := c.find(secret); len(places) > 0 {
-			t.Errorf("%q stands in %v", secret, places)
+			t.Errorf("found %q in %v", secret, places)
 		}
 	}
 	if datagrams := wire(); datagrams < 100 {

@@ -214,7 +214,7 @@ func (c *containers) serve(replicas int, version string) []copyOf {
 			return err
 		}
 		if len(all) != replicas {
-			return fmt.Errorf("%d copies: %s", len(all), describeCopies(all))
+			return fmt.Errorf("%d instances: %s", len(all), describeCopies(all))
 		}
 		for _, i := range all {
 			if i.instance.State != "ready" {

@@ -205,7 +205,7 @@ func TestUpdateAndRollbackFailNoRequest(t *testing.T) {
 		}
 	}
 	if kept < 2 {
-		t.Errorf("copies %v became %v: a version that never served replaced more than one", two, after)
+		t.Errorf("instances %v became %v: a version that never served replaced more than one", two, after)
 	}
 	t.Log(c.run(first, 3, "status"))
 	result, err := first.Run(t.Context(), "rollout", "status", "web")

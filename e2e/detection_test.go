@@ -12,25 +12,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// verdicts counts the membership changes that a cell has written since meshd started.
-type verdicts struct {
+// detectorCounts counts the membership changes that a cell has written since meshd started.
+type detectorCounts struct {
 	accusations, deaths, refutations float64
 }
 
-func (f *fixture) verdicts(cell *cluster.Cell) verdicts {
+func (f *fixture) detectorCounts(cell *cluster.Cell) detectorCounts {
 	f.t.Helper()
 	all := f.metrics(cell)
 	if _, found := all["colloid_deaths_declared_total"]; !found {
 		f.t.Fatalf("%s does not count deaths: %v", cell.Name, all)
 	}
-	return verdicts{all["colloid_accusations_total"], all["colloid_deaths_declared_total"], all["colloid_refutations_total"]}
+	return detectorCounts{all["colloid_accusations_total"], all["colloid_deaths_declared_total"], all["colloid_refutations_total"]}
 }
 
 // allVerdicts are those of all cells, in their order.
-func (f *fixture) allVerdicts() (all []verdicts) {
+func (f *fixture) allDetectorCounts() (all []detectorCounts) {
 	f.t.Helper()
 	for _, cell := range f.Cells {
-		all = append(all, f.verdicts(cell))
+		all = append(all, f.detectorCounts(cell))
 	}
 	return all
 }
@@ -69,12 +69,12 @@ func TestDeafCellIsDeadOnce(t *testing.T) {
 	if long() {
 		oneWay, silent = time.Minute, 5*time.Minute
 	}
-	before := f.allVerdicts()
+	before := f.allDetectorCounts()
 	if err := f.Cells[0].Deafen(f.Cells[1]); err != nil {
 		t.Fatal(err)
 	}
 	time.Sleep(oneWay)
-	for i, now := range f.allVerdicts() {
+	for i, now := range f.allDetectorCounts() {
 		if now != before[i] {
 			t.Errorf("one direction of a link was cut: %s wrote %+v, before that %+v", f.Cells[i].Name, now, before[i])
 		}
@@ -89,7 +89,7 @@ func TestDeafCellIsDeadOnce(t *testing.T) {
 func (f *fixture) deafCell(deaf *cluster.Cell, silent time.Duration) {
 	t := f.t
 	t.Helper()
-	id, before := f.id(deaf), f.allVerdicts()
+	id, before := f.id(deaf), f.allDetectorCounts()
 	began := time.Now()
 	if err := deaf.Deafen(); err != nil {
 		t.Fatal(err)
@@ -108,11 +108,11 @@ func (f *fixture) deafCell(deaf *cluster.Cell, silent time.Duration) {
 	for began := time.Now(); time.Since(began) < silent; time.Sleep(300 * time.Millisecond) {
 		for _, cell := range others {
 			if life, err := stateOf(t.Context(), cell, id); err != nil || life != "dead" {
-				t.Fatalf("%s says %q of a cell that hears nothing; %v", cell.Name, life, err)
+				t.Fatalf("%s reports state %q for a cell that receives nothing; %v", cell.Name, life, err)
 			}
 		}
 	}
-	after := f.allVerdicts()
+	after := f.allDetectorCounts()
 	deaths := 0.0
 	for i := range others {
 		written := after[i].deaths - before[i].deaths
@@ -134,8 +134,8 @@ func (f *fixture) deafCell(deaf *cluster.Cell, silent time.Duration) {
 	if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("alive on all %v after it heard again", time.Since(began).Round(10*time.Millisecond))
-	if n := f.verdicts(deaf).refutations - before[len(before)-1].refutations; n < 1 || n > 2 {
+	t.Logf("alive on all cells %v after it could receive again", time.Since(began).Round(10*time.Millisecond))
+	if n := f.detectorCounts(deaf).refutations - before[len(before)-1].refutations; n < 1 || n > 2 {
 		t.Errorf("it contradicted %v times, want once", n)
 	}
 }
@@ -166,7 +166,7 @@ func TestSuspendedCellsSuspectNoPeers(t *testing.T) {
 	stop := f.hammer(f.Cells)
 
 	sleeper := f.Cells[2]
-	before := f.verdicts(sleeper)
+	before := f.detectorCounts(sleeper)
 	f.signalDaemons(sleeper, unix.SIGSTOP)
 	time.Sleep(pause)
 	if life, err := stateOf(t.Context(), f.Cells[0], f.id(f.Cells[0])); err != nil || life != "alive" {
@@ -174,16 +174,16 @@ func TestSuspendedCellsSuspectNoPeers(t *testing.T) {
 	}
 	f.signalDaemons(sleeper, unix.SIGCONT)
 	time.Sleep(3 * time.Second) // two rounds of probes
-	f.accusedNobody(sleeper, before)
+	f.assertNoSuspicions(sleeper, before)
 	f.rejoined("a cell woke", workloads)
-	f.accusedNobody(sleeper, before)
+	f.assertNoSuspicions(sleeper, before)
 
 	// Suspend the other two just before they would declare it dead.
-	all := f.allVerdicts()
+	all := f.allDetectorCounts()
 	f.signalDaemons(sleeper, unix.SIGSTOP)
-	f.wait("an accusation", func(context.Context) error {
+	f.wait("a suspicion", func(context.Context) error {
 		for i, cell := range f.Cells[:2] {
-			if f.verdicts(cell).accusations > all[i].accusations {
+			if f.detectorCounts(cell).accusations > all[i].accusations {
 				return nil
 			}
 		}
@@ -218,9 +218,9 @@ func (f *fixture) rejoined(what string, workloads []string) {
 	same(f.t, "processes a moment after "+what, workloads, f.instances())
 }
 
-func (f *fixture) accusedNobody(cell *cluster.Cell, before verdicts) {
+func (f *fixture) assertNoSuspicions(cell *cluster.Cell, before detectorCounts) {
 	f.t.Helper()
-	now := f.verdicts(cell)
+	now := f.detectorCounts(cell)
 	if now.accusations != before.accusations || now.deaths != before.deaths {
 		f.t.Errorf("%s suspected a peer: %+v, previously %+v", cell.Name, now, before)
 	}

@@ -147,6 +147,6 @@ func TestEndlessOutputIsBounded(t *testing.T) {
 	if len(logs) > 4 || size > 21<<20 { // each with the times of its lines
 		t.Errorf("%d bytes in %v", size, logs)
 	}
-	f.run(cell, 0, "apply", "-f", f.config(1, "")) // others are started and serve beside it
+	f.run(cell, 0, "apply", "-f", f.config(1, "")) // other workloads still start and serve
 	f.answers(cell, 1)
 }

@@ -29,7 +29,7 @@ func refused(t *testing.T, what string, result cluster.Result, err error, exit i
 	}
 	for _, word := range words {
 		if !strings.Contains(text, word) {
-			t.Errorf("%s: %q does not say %q", what, text, word)
+			t.Errorf("%s: %q does not contain %q", what, text, word)
 		}
 	}
 	t.Logf("%-24s %s", what, text)
@@ -127,7 +127,7 @@ spread huge {
 			}
 			for _, word := range words {
 				if !strings.Contains(text, word) {
-					return fmt.Errorf("explain does not say %q:\n%s", word, text)
+					return fmt.Errorf("explain does not contain %q:\n%s", word, text)
 				}
 			}
 			return nil

@@ -172,7 +172,7 @@ func TestBadUpdateRollsBackByItself(t *testing.T) {
 	bad := f.file(fmt.Sprintf("spread hello {\n process %s\n args crash\n replicas 3\n port %d\n update rollback=true\n}\n",
 		f.Program("misbehave"), f.port))
 	f.run(first, 0, "apply", "-f", bad)
-	f.wait("the other cell to hear of it", func(ctx context.Context) error {
+	f.wait("the change to reach the other cell", func(ctx context.Context) error {
 		text, err := f.Cells[1].Command(ctx, "get", "hello")
 		if err == nil && !strings.Contains(text, "args crash") {
 			err = errors.New(text)
@@ -311,7 +311,7 @@ func TestSecretsReachTheWorkloadOnly(t *testing.T) {
 	for id := range first.Running("misbehave") {
 		_ = unix.Kill(id, unix.SIGKILL)
 	}
-	f.wait("the copy to be back", func(ctx context.Context) error {
+	f.wait("the instance to be back", func(ctx context.Context) error {
 		if len(first.Running("misbehave")) == 0 {
 			return errors.New("it is not")
 		}

@@ -266,7 +266,7 @@ func (f *fixture) rebinding() {
 	}
 }
 
-// recovered measures both ways for each kind of router: how long until the last of both was there.
+// recovered returns, for each kind of NAT, the time until writes propagate in both directions.
 func (f *fixture) recovered(kinds []cluster.Router, what string) []time.Duration {
 	f.t.Helper()
 	var all sync.WaitGroup

@@ -47,7 +47,7 @@ func TestEpollEndToEnd(t *testing.T) {
 					t.Errorf("%s: driver %q, want %q; %v", cell.Name, status.Cell.Driver, test.driver, err)
 				}
 				if text := f.run(cell, 0, "status"); !strings.Contains(text, test.driver) {
-					t.Errorf("status does not say %q:\n%s", test.driver, text)
+					t.Errorf("status does not contain %q:\n%s", test.driver, text)
 				}
 			}
 		})
@@ -68,7 +68,7 @@ func TestTheDriverIsShown(t *testing.T) {
 		t.Errorf("driver %q", driver)
 	}
 	if text := f.run(f.Cells[0], 0, "status"); !strings.Contains(text, driver) {
-		t.Errorf("status does not say %q:\n%s", driver, text)
+		t.Errorf("status does not contain %q:\n%s", driver, text)
 	}
 	t.Log(driver)
 }
@@ -79,10 +79,10 @@ func TestLowMTUIsReported(t *testing.T) {
 	t.Parallel()
 	needRoot(t, "changes the MTU of a link")
 	f := start(t, 3)
-	narrow := f.Cells[2]
+	lowMTU := f.Cells[2]
 	setMTU := func(mtu int) {
 		t.Helper()
-		if err := narrow.Do(func() error { return setOnlyMTU(mtu) }); err != nil {
+		if err := lowMTU.Do(func() error { return setOnlyMTU(mtu) }); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -67,12 +67,12 @@ func TestPartitionAndHeal(t *testing.T) {
 	for _, duration := range times {
 		t.Run(duration.String(), func(t *testing.T) {
 			t.Parallel()
-			cutOff(t, duration)
+			runPartition(t, duration)
 		})
 	}
 }
 
-func cutOff(t *testing.T, duration time.Duration) {
+func runPartition(t *testing.T, duration time.Duration) {
 	f := start(t, 3)
 	file, ports := f.several()
 	f.run(f.Cells[0], 0, "apply", "-f", file)
@@ -103,7 +103,7 @@ func cutOff(t *testing.T, duration time.Duration) {
 	if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("in step %v after the link came back", time.Since(healed).Round(10*time.Millisecond))
+	t.Logf("in sync %v after the link came back", time.Since(healed).Round(10*time.Millisecond))
 	witness := f.Cells[(victim+1)%len(f.Cells)]
 	least := f.watchSettling(witness, ports)
 	rows := []string{"workload  before                during                after                 kept started fewest"}
@@ -125,7 +125,7 @@ func cutOff(t *testing.T, duration time.Duration) {
 		rows = append(rows, fmt.Sprintf("%-9s %-21s %-21s %-21s %d/%d  %d       %d", name, describe(before[name]),
 			describe(during[name]), describe(after), kept, wanted, started, least[name]))
 		if len(after) != wanted {
-			t.Errorf("%s: %d copies afterwards, want %d", name, len(after), wanted)
+			t.Errorf("%s: %d instances afterwards, want %d", name, len(after), wanted)
 		}
 		for id, cell := range before[name] {
 			if _, ok := during[name][id]; !ok && cell != victim {
@@ -133,14 +133,14 @@ func cutOff(t *testing.T, duration time.Duration) {
 			}
 		}
 		if least[name] < wanted {
-			t.Errorf("%s: only %d copies ran at a moment after the link came back, want %d", name, least[name], wanted)
+			t.Errorf("%s: only %d instances ran at a moment after the link came back, want %d", name, least[name], wanted)
 		}
 		// Every instance that is gone has a successor that the cut made necessary.
 		if kept+started < wanted || len(before[name])-kept > started {
 			t.Errorf("%s: %d of %d kept, %d started", name, kept, wanted, started)
 		}
 		if duration <= 5*time.Second && (kept != wanted || started > 1) {
-			t.Errorf("%s: a short cut moved copies: %d of %d kept, %d started", name, kept, wanted, started)
+			t.Errorf("%s: a short cut moved instances: %d of %d kept, %d started", name, kept, wanted, started)
 		}
 	}
 	t.Logf("cell-%d cut off for %v:\n%s", victim+1, duration, strings.Join(rows, "\n"))
@@ -197,7 +197,7 @@ func (f *fixture) watchSettling(from *cluster.Cell, ports map[string]int) map[st
 			calm = time.Now()
 		}
 		if time.Since(calm) < 3*time.Second {
-			return fmt.Errorf("calm for %v only", time.Since(calm))
+			return fmt.Errorf("stable for only %v", time.Since(calm))
 		}
 		return nil
 	})

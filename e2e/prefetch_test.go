@@ -54,7 +54,7 @@ func TestFailoverWithoutRegistry(t *testing.T) {
 	}
 	after := c.serve(2, "one")
 	if !slices.ContainsFunc(after, func(i copyOf) bool { return i.cell == third }) {
-		t.Errorf("%s stood by, and there are now %s", third.Name, describeCopies(after))
+		t.Errorf("%s was the failover candidate, but the instances are %s", third.Name, describeCopies(after))
 	}
 	if got := c.registry.Requests()[asked:]; len(got) > 0 {
 		t.Errorf("the registry was asked: %v", got)
@@ -154,7 +154,7 @@ func startedAt(cell *cluster.Cell, key string) (at time.Time, err error) {
 	if err != nil {
 		return at, err
 	}
-	err = errors.New("no start is written down")
+	err = errors.New("no start was logged")
 	for line := range strings.Lines(string(text)) {
 		if word, rest, _ := strings.Cut(line, " "); strings.Contains(rest, " start ") && strings.Contains(rest, fmt.Sprintf("%q: allowed", key)) {
 			at, err = time.Parse("2006-01-02T15:04:05.000Z", word)

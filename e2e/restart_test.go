@@ -72,9 +72,9 @@ func TestDaemonsDieAndWorkloadsLive(t *testing.T) {
 				t.Fatal(err)
 			}
 			took := time.Since(began)
-			t.Logf("%s on both cells: in step after %v", what, took.Round(10*time.Millisecond))
+			t.Logf("%s on both cells: in sync after %v", what, took.Round(10*time.Millisecond))
 			if took > 10*time.Second {
-				t.Errorf("%s: in step after %v", what, took)
+				t.Errorf("%s: in sync after %v", what, took)
 			}
 			same(t, "processes after "+what, before, f.instances())
 			same(t, "replicas after "+what, answers, f.answers(first, 2))
@@ -201,8 +201,8 @@ func TestPanicsAreCrashes(t *testing.T) {
 func TestBootstrapCellDiesAfterFirstJoin(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
-	founder := f.Cells[0]
-	if err := founder.Kill(); err != nil {
+	firstCell := f.Cells[0]
+	if err := firstCell.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	f.run(f.Cells[1], 0, "apply", "-f", f.config(2, ""))
@@ -221,7 +221,7 @@ func TestBootstrapCellDiesAfterFirstJoin(t *testing.T) {
 	if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
-	f.answers(founder, 2)
+	f.answers(firstCell, 2)
 	var clusters []string
 	for _, cell := range f.Cells {
 		status, err := cell.Status(t.Context())

@@ -116,7 +116,7 @@ func (f *fixture) endsUnread(from *cluster.Cell, signal syscall.Signal, exit int
 		}
 	case <-time.After(10 * time.Second):
 		c.Process.Kill()
-		f.t.Errorf("%q goes on 10 s after two of %v", arguments, signal)
+		f.t.Errorf("%q is still running 10 s after receiving %v twice", arguments, signal)
 	}
 }
 

@@ -100,7 +100,7 @@ func TestCapturedDatagramsHoldNoSecrets(t *testing.T) {
 		}
 	}
 	if plain() != "hello from cell" {
-		t.Error("the look at the wire sees nothing")
+		t.Error("the packet capture is empty")
 	}
 }
 
@@ -166,7 +166,7 @@ func TestCopyThroughTwoRelaysThatAreKilled(t *testing.T) {
 			passed[i/2] = passed[i/2] || received(relay)-before[i] > 250000
 		}
 		if err == nil && passed != [2]bool{true, true} {
-			err = errors.New("it took another way")
+			err = errors.New("the stream took another path")
 		}
 		return err
 	})
@@ -181,7 +181,7 @@ func TestCopyThroughTwoRelaysThatAreKilled(t *testing.T) {
 		if err := victim.Kill(); err != nil {
 			t.Fatal(err)
 		}
-		f.waitReceived(transfer, target, base+(i+1)*size/(deaths+1)+size/50) // it goes on without
+		f.waitReceived(transfer, target, base+(i+1)*size/(deaths+1)+size/50) // the transfer continues without that relay
 		if err := victim.Start(t.Context()); err != nil {
 			t.Fatal(err)
 		}

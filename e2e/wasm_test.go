@@ -49,8 +49,8 @@ func (f *fixture) modules() (holders, others []*cluster.Cell) {
 	return holders, others
 }
 
-// callBetweenModules has a module call hello-wasm, over a stream of its own, from each cell: with and without an
-// instance of hello-wasm beside it.
+// callBetweenModules makes a module call hello-wasm over a stream from each cell, with and without a local instance of
+// hello-wasm.
 func (f *fixture) callBetweenModules() {
 	f.t.Helper()
 	binary, err := os.ReadFile(f.Program("streams.wasm"))

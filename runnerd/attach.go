@@ -77,7 +77,7 @@ func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 		return nil
 	}
 	if i.phase != phaseRunning {
-		return refuse("the instance does not run: it is %s%s", i.phase, because(i.reason))
+		return refuse("the instance is not running: it is %s%s", i.phase, because(i.reason))
 	}
 	switch what := m.What.(type) {
 	case *runnerpb.Attach_Exec:
@@ -108,7 +108,7 @@ func because(reason string) string {
 	return " (" + reason + ")"
 }
 
-// pass makes a descriptor and sends it, on a goroutine of its own: both may take a while.
+// pass opens and sends a descriptor on a new goroutine, because both steps can block.
 func (a *attachments) pass(from *session, channel uint64, open func() (*os.File, error)) {
 	from.attaching++
 	go func() {

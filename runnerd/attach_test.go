@@ -278,7 +278,7 @@ func TestExecInAProcess(t *testing.T) {
 	audit, _ := os.ReadFile(filepath.Join(h.directory, "audit.log"))
 	for _, line := range []string{`allowed: grant of operator anna`, `ended: exit 3`, `copy into "x"`} {
 		if !strings.Contains(string(audit), line) {
-			t.Errorf("the audit log does not say %q", line)
+			t.Errorf("the audit log does not contain %q", line)
 		}
 	}
 }

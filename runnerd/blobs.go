@@ -122,7 +122,7 @@ func (b *blobRequests) disconnected(from *session) {
 	}
 }
 
-// attachSink makes the socket through which a blob comes: meshd writes, the fetcher reads.
+// attachSink creates the socket for a blob transfer. meshd writes and the fetcher reads.
 func (a *attachments) attachSink(from *session, channel uint64, m *runnerpb.BlobSink) {
 	request := a.supervisor.blobs.take(from, m.Wanted)
 	if request == nil {
@@ -143,7 +143,7 @@ func (a *attachments) attachSink(from *session, channel uint64, m *runnerpb.Blob
 // attachBlob serves a blob to another cell, if policy allows.
 func (a *attachments) attachBlob(from *session, channel uint64, m *runnerpb.Blob) error {
 	if len(m.Digest) != 32 || m.Offset > 1<<62 {
-		return fmt.Errorf("attach names a blob by %d bytes at %d", len(m.Digest), m.Offset)
+		return fmt.Errorf("invalid blob request: digest of %d bytes, offset %d", len(m.Digest), m.Offset)
 	}
 	if from.attaching >= attachesMax {
 		a.attached(from, channel, fmt.Errorf("%d attach requests are already in progress: try again", attachesMax))

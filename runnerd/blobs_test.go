@@ -73,7 +73,7 @@ func TestRunnerdRequestsAndServesBlobs(t *testing.T) {
 	audit := string(text)
 	for _, want := range []string{"give blob sha256:", ": allowed", "denied: this cell does not have it"} {
 		if !strings.Contains(audit, want) {
-			t.Errorf("the audit log does not say %q", want)
+			t.Errorf("the audit log does not contain %q", want)
 		}
 	}
 	if _, err := client.Attach(runnerd.InstanceID{}, &runnerpb.Attach{What: &runnerpb.Attach_BlobSink{

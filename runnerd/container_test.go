@@ -21,7 +21,7 @@ import (
 	"colloid.net/workload"
 )
 
-// containers is a host with a registry beside it.
+// containers is a test host with a registry.
 type containers struct {
 	*host
 	registry *imagetest.Registry
@@ -273,7 +273,7 @@ func TestMemoryLimitKillsTheRightContainer(t *testing.T) {
 		return i.GetOomKills() > 0 && strings.Contains(i.GetReason(), "memory limit of 16 MiB")
 	})
 	if !p.Alive() || client.Instance(quiet).OomKills != 0 {
-		t.Error("the calm one was hit")
+		t.Error("the idle container was affected")
 	}
 	for _, id := range []runnerd.InstanceID{id, quiet} {
 		client.Stop(id, 0)

@@ -27,7 +27,7 @@ var errNoEnvironment = errors.New("the command lacks the secrets and files that 
 func (i *instance) setSecrets(m *runnerpb.Start, permit policy.Permit) error {
 	if i.spec.EnvironmentDigest == [32]byte{} {
 		if len(m.Environment)+len(m.Files)+len(m.Launch) > 0 {
-			return errors.New("the command brings secrets or files that the specification does not name")
+			return errors.New("the command includes secrets or files that the specification does not name")
 		}
 		return nil
 	}

@@ -105,7 +105,7 @@ func TestRestartedRunnerdAsksForTheSecrets(t *testing.T) {
 	}
 	client.Until("the wait for the environment", func() bool {
 		i := client.Locked(id)
-		return i.GetState() == backoff && strings.Contains(i.GetReason(), "waits for its secrets")
+		return i.GetState() == backoff && strings.Contains(i.GetReason(), "waiting for its secrets")
 	})
 	client.Send(supplied(t, secretSpec(h, "sleep"), nil))
 	if i = client.Await(id, ready); i.NeedsEnvironment || i.Restarts != 1 {

@@ -51,7 +51,7 @@ func (r *execRequest) validate() error {
 	for _, word := range slices.Concat(r.arguments, r.environment, []string{r.user}) {
 		size += len(word)
 		if strings.ContainsRune(word, 0) {
-			return errors.New("an argument holds a zero byte")
+			return errors.New("an argument contains a zero byte")
 		}
 	}
 	switch {
@@ -111,7 +111,7 @@ func (a *attachments) permitExec(i *instance, grant []byte, r *execRequest) (*ba
 		return nil, "", err
 	}
 	if i.phase != phaseRunning { // by checkPolicy
-		return nil, "", errors.New("the instance does not run")
+		return nil, "", errors.New("the instance is not running")
 	}
 	permit, err := a.supervisor.check(i.spec)
 	if err != nil {

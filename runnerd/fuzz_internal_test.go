@@ -63,7 +63,7 @@ func TestAnInstanceOfUnknownPhaseIsRefused(t *testing.T) {
 		}
 		r.Set(name, value)
 		if i, err := parseInstance(r, "/d", id); err == nil {
-			t.Errorf("%s %q is taken for %+v", name, value, i)
+			t.Errorf("%s %q was parsed as %+v", name, value, i)
 		}
 	}
 }

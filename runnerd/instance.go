@@ -17,7 +17,7 @@ import (
 	"colloid.net/workload"
 )
 
-// phase is where an instance is in its life; see the package comment.
+// phase is an instance's lifecycle state; see the package comment.
 type phase string
 
 // InstanceID identifies an instance on this host.
@@ -152,13 +152,13 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 	case err != nil:
 		return i, fmt.Errorf("state of %s: %w", id, err)
 	case spec.InstanceDigest() != id.Digest:
-		return i, fmt.Errorf("state of %s holds another specification", id)
+		return i, fmt.Errorf("the saved state of %s belongs to another specification", id)
 	case !slices.Contains(phases, i.phase) || i.ready > readinessFailed || i.delay < 0:
-		return i, fmt.Errorf("state of %s: phase %.20q, readiness %d, delay %v are not understood", id, i.phase, i.ready, i.delay)
+		return i, fmt.Errorf("invalid saved state of %s: phase %.20q, readiness %d, delay %v", id, i.phase, i.ready, i.delay)
 	}
 	for name, values := range i.record() { // re-encoding detects invalid or out-of-range numbers
 		if name != "boot" && len(r[name]) > 0 && !slices.Equal(r[name], values) {
-			return i, fmt.Errorf("state of %s: %s %.40q is not understood", id, name, r.Get(name))
+			return i, fmt.Errorf("the saved state of %s has an invalid %s %.40q", id, name, r.Get(name))
 		}
 	}
 	i.spec, err = workload.Join(spec, i.launchBytes)

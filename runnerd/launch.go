@@ -44,7 +44,7 @@ func (s *Supervisor) launchNow(i *instance) {
 		return
 	}
 	if i.awaitsEnvironment() {
-		s.enter(i, phaseWaiting, "waits for its secrets and files") // supplyAgain resumes the launch
+		s.enter(i, phaseWaiting, "waiting for its secrets and files") // supplyAgain resumes the launch
 		return
 	}
 	groups := s.options.Groups
@@ -123,7 +123,7 @@ func environment(i *instance) []string {
 	return sandbox.MergeVariables(list, i.spec.Environment, secretsOf(i.supplied))
 }
 
-// newJob makes the job of an instance with all that the runtimes have in common.
+// newJob returns an instance's job with the fields common to all runtimes.
 func (s *Supervisor) newJob(i *instance, permit policy.Permit) *backend.Job {
 	var files []workload.File
 	if i.supplied != nil {

@@ -34,7 +34,7 @@ func TestStatusReportsUnenforcedLimits(t *testing.T) {
 		}
 		for _, weaker := range h.groups.Weaker() {
 			if !slices.Contains(client.Hello.Degradations, weaker) {
-				t.Errorf("%q is not said: %q", weaker, client.Hello.Degradations)
+				t.Errorf("missing %q in %q", weaker, client.Hello.Degradations)
 			}
 		}
 	})

@@ -21,7 +21,7 @@ func (s *Supervisor) watchLiveness(i *instance) {
 	i.timer = time.AfterFunc(limit, func() {
 		s.report(id, epoch, func(i *instance) {
 			if i.ready == readinessFailed {
-				s.forceRestart(i, fmt.Sprintf("ended because its health check failed for %v: %s", limit, i.reason))
+				s.forceRestart(i, fmt.Sprintf("stopped because its health check failed for %v: %s", limit, i.reason))
 			}
 		})
 	})

@@ -308,7 +308,7 @@ func TestModulesRunByTheirDigest(t *testing.T) {
 	client := runnerdtest.Attach(t, h.open())
 	spec.ImageDigest[0]++
 	id := client.Start("wasm.test", 0, spec)
-	if i := client.Await(id, denied); !strings.Contains(i.Reason, "the workload wants") {
+	if i := client.Await(id, denied); !strings.Contains(i.Reason, "the workload requires") {
 		t.Fatalf("%v", i)
 	}
 	spec.ImageDigest = [32]byte{}
@@ -340,7 +340,7 @@ func TestPlantedCacheFilesAreIgnored(t *testing.T) {
 					content[len(content)/2] ^= 1
 					_ = os.WriteFile(path, content, 0o600)
 				}
-			case 2: // garbage beside it
+			case 2: // add an unrelated file
 				_ = os.WriteFile(path+".planted", []byte("garbage"), 0o644)
 			}
 		}

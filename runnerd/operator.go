@@ -245,7 +245,7 @@ func (o *operators) allowed(reference string) error {
 func (o *operators) useful() (err error) {
 	o.supervisor.do(func() { err = o.supervisor.policy.CheckContainers() })
 	if err != nil {
-		err = fmt.Errorf("%w: an image is of no use here", err)
+		err = fmt.Errorf("%w: this host cannot use images", err)
 	}
 	return err
 }

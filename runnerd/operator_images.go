@@ -90,9 +90,9 @@ func (o *operators) inUse(i *image.Image) error {
 func (o *operators) prune(ctx context.Context) (removed []image.Image, err error) {
 	list, err := o.list(ctx)
 	for _, i := range list {
-		standby := false
-		o.supervisor.do(func() { standby = o.supervisor.prefetch.Pinned(i.Digest) })
-		if i.Users > 0 || standby || err != nil {
+		wasPrefetched := false
+		o.supervisor.do(func() { wasPrefetched = o.supervisor.prefetch.Pinned(i.Digest) })
+		if i.Users > 0 || wasPrefetched || err != nil {
 			continue
 		}
 		if err = o.supervisor.images.Remove(ctx, i.Digest); err == nil {

@@ -46,13 +46,13 @@ func (s *Supervisor) reclaimOrphans() {
 		if !known && describes(found.Directory) {
 			err := shim.Restore(found.Directory, found.Workload, found.Shim)
 			if err == nil {
-				s.tellOrphan(fmt.Sprintf("%s (process %d) runs although the state directory was exchanged: adopted",
+				s.tellOrphan(fmt.Sprintf("%s (process %d) is still running after the state directory was replaced: adopted",
 					name, found.Workload.PID))
 				continue
 			}
 			slog.Error("cannot adopt instance", "instance", name, "error", err)
 		}
-		s.tellOrphan(fmt.Sprintf("%s (process %d) runs and the state directory does not know it: stopped",
+		s.tellOrphan(fmt.Sprintf("%s (process %d) is running but has no record in the state directory: stopped",
 			name, found.Workload.PID))
 		stops.Go(func() { backend.StopOrphan(found) })
 	}

@@ -223,7 +223,7 @@ func TestStartJoinsRunningPrecompile(t *testing.T) {
 	waited := false
 	client.Until("an instance that is ready", func() bool {
 		i := client.Locked(started)
-		waited = waited || strings.Contains(i.GetReason(), "waits for its module")
+		waited = waited || strings.Contains(i.GetReason(), "waiting for its module")
 		return i.GetState() == ready
 	})
 	if !waited {
@@ -304,7 +304,7 @@ func TestFailedPrefetchReportsReason(t *testing.T) {
 			}
 			spec.ImageDigest[0]++
 			id = client.Prepare("wasm.test", 0, spec)
-			if got := client.AwaitPrepared(id, 1); !strings.Contains(got, "the workload wants") {
+			if got := client.AwaitPrepared(id, 1); !strings.Contains(got, "the workload requires") {
 				t.Errorf("%q", got)
 			}
 		})
@@ -400,10 +400,10 @@ func TestPrecompileDoesNotDelayLaunch(t *testing.T) {
 		return
 	}
 	alone, beside := times[false][len(times[false])/2], times[true][len(times[true])/2]
-	t.Logf("a launch takes %v, beside a compilation %v: %.2f times; %v, %v", alone, beside,
+	t.Logf("a launch takes %v, and %v during a compilation: %.2f times; %v, %v", alone, beside,
 		float64(beside)/float64(alone), times[false], times[true])
 	if beside > 3*alone+200*time.Millisecond {
-		t.Errorf("a launch takes %v, beside a compilation %v", alone, beside)
+		t.Errorf("a launch takes %v, and %v during a compilation", alone, beside)
 	}
 }
 

@@ -231,7 +231,7 @@ func TestPruneKeepsPrefetchedImage(t *testing.T) {
 		t.Error(err)
 	}
 	if reason := client.AwaitPrepared(id, 2); !strings.Contains(reason, "removed here by an operator") {
-		t.Errorf("meshd hears %q", reason)
+		t.Errorf("meshd received %q", reason)
 	}
 	if replies, err := h.do(operator.OperationList, "", nil); err != nil || len(images(replies)) != 0 {
 		t.Errorf("%+v, %v", images(replies), err)

@@ -63,7 +63,7 @@ func newHost(t *testing.T) *host {
 	return h
 }
 
-// account is who runs the tests' workloads: root when the test is root, so that any path works.
+// account returns the UID for test workloads. It is the test's own, so that any path is accessible.
 func account() string { return fmt.Sprint(os.Geteuid()) }
 
 func (h *host) writePolicy(more string) {
@@ -378,7 +378,7 @@ func TestWorkloadGetsACleanProcess(t *testing.T) {
 		}
 		for _, ours := range []string{"pipe:", "socket:", "/dev/null", "memfd:", "runnerd", h.binary, "/lock"} {
 			if strings.Contains(target, ours) {
-				t.Errorf("descriptor %q came along", descriptor)
+				t.Errorf("descriptor %q leaked", descriptor)
 			}
 		}
 	}

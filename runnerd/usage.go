@@ -79,12 +79,12 @@ func (m *measured) order() string { return m.usage.Key + string(rune(m.usage.Slo
 
 // look reads the cgroup's counters, or else those of the processes.
 func (m *measured) look() {
-	processor, memory, ok := m.group.Usage()
+	cpuTime, memory, ok := m.group.Usage()
 	if !ok {
-		processor, memory, ok = procfs.Tree{Session: m.process.PID, Root: m.process}.Usage()
+		cpuTime, memory, ok = procfs.Tree{Session: m.process.PID, Root: m.process}.Usage()
 	}
 	if ok {
-		m.usage.CPUMicroseconds, m.usage.MemoryBytes = &processor, &memory
+		m.usage.CPUMicroseconds, m.usage.MemoryBytes = &cpuTime, &memory
 	}
 	if received, sent, ok := networkOf(m.process.PID); ok {
 		m.usage.ReceivedBytes, m.usage.SentBytes = &received, &sent

@@ -176,7 +176,7 @@ func (s *Supervisor) ended(i *instance, code int, reason string, ran time.Durati
 	s.waitForNext(i, reason)
 }
 
-// NextDelay is the back-off after one of the given length; 0 stands for none yet.
+// NextDelay returns the restart delay that follows the given one. Pass 0 for the first.
 func NextDelay(delay time.Duration, timing Timing) time.Duration {
 	timing.complete()
 	if delay == 0 {
@@ -194,7 +194,7 @@ func (s *Supervisor) waitForNext(i *instance, reason string) {
 	})
 }
 
-// countKills adds the processes of a run that the kernel killed for memory, and says so in the reason.
+// countKills adds a run's OOM kills to the count and mentions them in the exit reason.
 func (i *instance) countKills(kills uint32, reason string) string {
 	i.oomNow = 0
 	i.oomKills += kills

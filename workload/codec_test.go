@@ -34,7 +34,7 @@ func TestEncodeDecodeRoundTrip(t *testing.T) {
 			t.Fatalf("%+v: %v", s, err)
 		}
 		if len(encoded) != EncodedSize(s) || len(encoded) > SpecSizeMax {
-			t.Fatalf("%d bytes, EncodedSize says %d", len(encoded), EncodedSize(s))
+			t.Fatalf("%d bytes, EncodedSize reports %d", len(encoded), EncodedSize(s))
 		}
 		decoded, err := Decode(encoded)
 		if err != nil || !reflect.DeepEqual(decoded, s) {
@@ -333,7 +333,7 @@ func FuzzDecode(f *testing.F) {
 		}
 		if err != nil {
 			if s != nil || strings.ContainsAny(err.Error(), "\n\x1b") {
-				t.Fatalf("a result beside an error, or an error of several lines: %+v, %q", s, err)
+				t.Fatalf("got a result with an error, or a multi-line error: %+v, %q", s, err)
 			}
 			return
 		}

@@ -39,7 +39,7 @@ func TestEnvironmentRoundTrip(t *testing.T) {
 		}
 		again, err := EncodeEnvironment(got)
 		if err != nil || !bytes.Equal(again, encoded) {
-			t.Fatalf("%v: encoded anew as other bytes", err)
+			t.Fatalf("%v: re-encoding changed the bytes", err)
 		}
 	})
 }
@@ -123,7 +123,7 @@ func TestSourcesOfABlock(t *testing.T) {
 	if !reflect.DeepEqual(blocks[0].Sources, want) {
 		t.Errorf("got %+v", blocks[0].Sources)
 	}
-	for statement, complaint := range map[string]string{
+	for statement, wantError := range map[string]string{
 		"secret A%B from env X":                         "unexpected A%B",
 		"secret A of env X":                             "unexpected of",
 		"secret A from vault X":                         "unexpected vault",
@@ -139,8 +139,8 @@ func TestSourcesOfABlock(t *testing.T) {
 		"secret A from env X; env_digest " + zeros64(1): "conflicts with secret and file",
 	} {
 		_, err := Parse("f", []byte("spread x { process /bin/x; "+statement+" }"), ParseOptions{})
-		if err == nil || !strings.Contains(err.Error(), complaint) {
-			t.Errorf("%s: %v, want %q", statement, err, complaint)
+		if err == nil || !strings.Contains(err.Error(), wantError) {
+			t.Errorf("%s: %v, want %q", statement, err, wantError)
 		}
 	}
 }

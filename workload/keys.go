@@ -14,7 +14,7 @@ import (
 
 // keySyntax describes a configuration key's syntax and how it is stored in the Spec.
 type keySyntax struct {
-	usage       string // arguments as in docs/configuration.md
+	usage       string // arguments as in docs/reference/workloads.md
 	least, most int    // number of arguments
 	repeats     bool   // may be repeated
 	read        func(*blockReader, *syntax.Statement)

@@ -326,7 +326,7 @@ func FuzzParse(f *testing.F) {
 		blocks, err := Parse("f", []byte(source), ParseOptions{Variables: map[string]string{"X": "x"}})
 		if err != nil {
 			if blocks != nil {
-				t.Fatal("blocks beside an error")
+				t.Fatal("got blocks together with an error")
 			}
 			for line := range strings.SplitSeq(err.Error(), "\n") {
 				if !strings.HasPrefix(line, "f:") || !strings.Contains(line, "expected") {

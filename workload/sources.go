@@ -18,7 +18,7 @@ const (
 
 // Source is a secret or file whose content the caller must fetch, because this package does no I/O.
 type Source struct {
-	Name   string // of the variable; "" for a file
+	Name   string // variable name; empty for a file
 	Path   string // of the file; "" for a variable
 	Mode   uint16 // of the file
 	Owner  string // of the file; see File

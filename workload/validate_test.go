@@ -146,7 +146,7 @@ func TestValidateRefuses(t *testing.T) {
 			t.Errorf("%s: error lacks the expected form: %v", name, err)
 		}
 		if _, encodeErr := Encode(s); encodeErr == nil || encodeErr.Error() != err.Error() {
-			t.Errorf("%s: Encode says %v, Validate %v", name, encodeErr, err)
+			t.Errorf("%s: Encode reports %v, Validate %v", name, encodeErr, err)
 		}
 		EncodedSize(s) // must not panic on an invalid spec
 		s.InstanceDigest()

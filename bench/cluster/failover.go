@@ -161,7 +161,7 @@ func countInvocable(ctx context.Context, c *cluster.Cluster, _ *cluster.Cell) (c
 	return count, nil
 }
 
-// applyModule runs the module of the examples beside the process.
+// applyModule runs the example module in addition to the process.
 func applyModule(ctx context.Context, c *cluster.Cluster) error {
 	binary, err := os.ReadFile(c.Program(moduleFile))
 	if err != nil {

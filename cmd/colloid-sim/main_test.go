@@ -125,8 +125,8 @@ func TestInterruptStopsSimulation(t *testing.T) {
 		status            int
 		want              string
 	}{
-		{"slow", "-cells 4 -hours 1 -faults all", "again:", exitFailed, "are enough so far, interrupted"},
-		{"slow", "-set ci -jobs 2", "again:", exitFailed, "are enough so far, interrupted"},
+		{"slow", "-cells 4 -hours 1 -faults all", "again:", exitFailed, "reproduce the failure (shrinking was interrupted)"},
+		{"slow", "-set ci -jobs 2", "again:", exitFailed, "reproduce the failure (shrinking was interrupted)"},
 		{"endless", "-cells 4 -hours 100", "", exitInterrupted, "interrupted after"},
 		{"endless", "-set ci", "", exitInterrupted, "interrupted after"},
 		{"endless", "-set long", "", exitOK, "0 seeds"},

@@ -26,7 +26,7 @@ func (a *arguments) report(ctx context.Context, scenario sim.Scenario, failure e
 	shrunk, runs := sim.Shrink(ctx, scenario, shrinkRuns)
 	how := "are enough"
 	if ctx.Err() != nil {
-		how = "are enough so far, interrupted"
+		how = "reproduce the failure (shrinking was interrupted)"
 	}
 	fmt.Printf("%d of %d faults %s (%d runs):\n", len(shrunk.Faults), len(scenario.Faults), how, runs)
 	for _, f := range shrunk.Faults {

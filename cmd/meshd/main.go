@@ -62,7 +62,7 @@ func main() {
 const (
 	// processorsMin is the minimum GOMAXPROCS. The reactor holds a P while blocked in the kernel; a second P lets file
 	// I/O and the API run without waiting for the runtime to retake the first.
-	processorsMin = 2
+	cpusMin = 2
 	// memoryBase and memoryPerKey set a soft memory limit that a healthy daemon never reaches. If memory leaks, the
 	// garbage collector works harder before the host runs out.
 	memoryBase   = 256 << 20
@@ -72,8 +72,8 @@ const (
 
 // tune applies the runtime settings unless environment variables override them.
 func tune(keys uint32) {
-	if os.Getenv("GOMAXPROCS") == "" && runtime.GOMAXPROCS(0) < processorsMin {
-		runtime.GOMAXPROCS(processorsMin)
+	if os.Getenv("GOMAXPROCS") == "" && runtime.GOMAXPROCS(0) < cpusMin {
+		runtime.GOMAXPROCS(cpusMin)
 	}
 	if os.Getenv("GOMEMLIMIT") == "" {
 		if keys == 0 {

@@ -17,7 +17,7 @@ func TestAdvertisedAddressesAreChecked(t *testing.T) {
 		{"--advertise=ff02::1"}, {"--advertise=255.255.255.255"}, {one, one, one, one, one},
 	} {
 		if _, err := parse(append(flags, "--directory", "/x")); err == nil {
-			t.Errorf("%q is taken", flags)
+			t.Errorf("%q was accepted", flags)
 		}
 	}
 	if _, err := parse([]string{one, "--advertise=[2001:db8::1]:9", "--advertise=127.0.0.1", "--directory", "/x"}); err != nil {

@@ -13,7 +13,7 @@ type bridged struct {
 	version6 bool
 }
 
-// bridgedCells is as many as the subnet has room for.
+// bridgedCells is the number of cells that fit in the subnet.
 const bridgedCells = 200
 
 // newBridged creates an IPv4 or IPv6-only network. It cleans up on failure.

@@ -198,7 +198,7 @@ func (c *Cell) Running(program string) map[int][]string {
 			continue
 		}
 		environment, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", id))
-		if err == nil { // else it ended meanwhile
+		if err == nil { // otherwise it has exited
 			found[id] = strings.Split(strings.TrimRight(string(environment), "\x00"), "\x00")
 		}
 	}

@@ -143,7 +143,7 @@ func legacyGroups(processes []int) []string {
 	for _, id := range processes {
 		groups, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", id))
 		if err != nil {
-			continue // it ended meanwhile
+			continue // the process has exited
 		}
 		for line := range strings.Lines(string(groups)) {
 			fields := strings.SplitN(strings.TrimSpace(line), ":", 3)

@@ -64,8 +64,7 @@ type Options struct {
 	Log func(format string, arguments ...any)
 }
 
-// Cluster is a set of cells under the caller's control. Its methods are for one goroutine, except
-// HTTP.
+// Cluster is a set of cells under the caller's control. Except for HTTP, its methods are not safe for concurrent use.
 type Cluster struct {
 	options   Options
 	Directory string // holds everything of the cluster

@@ -25,7 +25,7 @@ func (c *Cell) Deafen(others ...*Cell) error {
 	return c.cluster.network.deafen(c.number, deaf)
 }
 
-// Hear ends Deafen.
+// Hear undoes Deafen.
 func (c *Cell) Hear() error { return c.cluster.network.deafen(c.number, nil) }
 
 // deafen replaces a cell's inbound drop rules.
@@ -69,7 +69,7 @@ func source(from netip.Prefix) []expr.Any {
 		&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: 1},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{family}},
 	}
-	if from.Addr().Is6() { // neighbour discovery goes on, without which nothing could be sent
+	if from.Addr().Is6() { // keep neighbour discovery working, so that the cell can still send
 		match = append(match, &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
 			&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: []byte{unix.IPPROTO_ICMPV6}})
 	}

@@ -29,7 +29,7 @@ func scanProcesses() []process {
 		}
 		stat, err := os.ReadFile("/proc/" + entry.Name() + "/stat")
 		if err != nil {
-			continue // it ended meanwhile
+			continue // the process has exited
 		}
 		if p, ok := parseStat(id, stat); ok {
 			all = append(all, p)
@@ -120,7 +120,7 @@ func within(path, directory string) bool {
 	return directory != "" && (path == directory || strings.HasPrefix(path, directory+"/"))
 }
 
-// killRounds bounds killAll: between two rounds a process may have forked, but not for ever.
+// killRounds limits killAll's retries, which catch processes that forked during a round.
 const killRounds = 500
 
 // killAll sends SIGKILL until nothing of the cell is left.

@@ -141,8 +141,8 @@ func (r *routed) place(hub *namespace, bridge netlink.Link, i int) error {
 	return nil
 }
 
-// outwards connects a router with the internet, by way of another one if there are two, and returns the names
-// of both, innermost first.
+// outwards connects a NAT to the internet, through a second one for double NAT, and returns their names, innermost
+// first.
 func (r *routed) outwards(hub *namespace, bridge netlink.Link, inner *namespace, i int, wan netip.Addr) ([]string, error) {
 	chain := []string{r.path("router-" + strconv.Itoa(i+1))}
 	if r.routers[i] != DoubleNAT {
@@ -248,7 +248,7 @@ func (r *routed) rebind(i int) error {
 	return nil
 }
 
-// setLink switches the way out of a cell's outermost router, or the cell's own where it has none.
+// setLink sets the uplink of a cell's outermost NAT up or down, or the cell's own link if it has no NAT.
 func (r *routed) setLink(i int, up bool) error {
 	if chain := r.gateways[i]; len(chain) > 0 {
 		return switchLink(chain[len(chain)-1], outside, up)

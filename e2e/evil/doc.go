@@ -26,11 +26,11 @@ func Take(conn *net.UnixConn) (*Rings, error) {
 	}
 	messages, err := unix.ParseSocketControlMessage(control[:n])
 	if err != nil || len(messages) != 1 {
-		return nil, errors.Join(err, errors.New("evil: no descriptors came"))
+		return nil, errors.Join(err, errors.New("evil: received no descriptors"))
 	}
 	descriptors, err := unix.ParseUnixRights(&messages[0])
 	if err != nil || len(descriptors) != 3 {
-		return nil, errors.Join(err, errors.New("evil: not three descriptors"))
+		return nil, errors.Join(err, errors.New("evil: expected three descriptors"))
 	}
 	var stat unix.Stat_t
 	if err := unix.Fstat(descriptors[0], &stat); err != nil {

@@ -85,7 +85,7 @@ func (v *victim) killAll() {
 	}
 }
 
-// user is who the policy lets processes run as.
+// user returns the user that the policy allows for processes.
 func user() string {
 	if os.Geteuid() == 0 {
 		return "65534"
@@ -405,7 +405,7 @@ func TestTenThousandInstances(t *testing.T) {
 // Covers: F145.
 func TestWorkloadIsUnprivileged(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("without root there is nothing to give up")
+		t.Skip("dropping privileges needs root")
 	}
 	v := newVictim(t)
 	client := v.run(v.listed("args any"))

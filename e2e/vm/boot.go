@@ -26,13 +26,13 @@ func (g guest) boot(ctx context.Context, chosen []suite) (int, error) {
 	if *verbose {
 		quiet = "loglevel=6"
 	}
-	processors := []string{"-accel", "tcg,thread=multi", "-smp", "2"}
+	cpuFlags := []string{"-accel", "tcg,thread=multi", "-smp", "2"}
 	if g.counted {
 		// Each instruction takes one virtual nanosecond and idle time is skipped, so results do not depend on emulation
 		// speed.
-		processors = []string{"-accel", "tcg,thread=single", "-smp", "1", "-icount", "shift=0,sleep=off"}
+		cpuFlags = []string{"-accel", "tcg,thread=single", "-smp", "1", "-icount", "shift=0,sleep=off"}
 	}
-	command := exec.CommandContext(ctx, "qemu-system-x86_64", append(processors,
+	command := exec.CommandContext(ctx, "qemu-system-x86_64", append(cpuFlags,
 		"-M", "q35", "-cpu", "max", "-m", strconv.Itoa(*memory),
 		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
 		"-kernel", g.kernel, "-initrd", g.initial,
@@ -61,7 +61,7 @@ func (g guest) boot(ctx context.Context, chosen []suite) (int, error) {
 		g.log.printf("vm: QEMU used %.0f s of CPU time", (state.UserTime() + state.SystemTime()).Seconds())
 	}
 	if ctx.Err() != nil {
-		return 0, fmt.Errorf("the guest did not end within %v", *timeout)
+		return 0, fmt.Errorf("the guest did not exit within %v", *timeout)
 	}
 	content, err := os.ReadFile(g.result)
 	if err != nil {
@@ -70,7 +70,7 @@ func (g guest) boot(ctx context.Context, chosen []suite) (int, error) {
 	_, after, found := strings.Cut(string(content), "EXIT:")
 	code, err := strconv.Atoi(strings.TrimSpace(after))
 	if !found || err != nil {
-		return 0, fmt.Errorf("the guest ended without a result (QEMU: %v)", waited)
+		return 0, fmt.Errorf("the guest exited without a result (QEMU: %v)", waited)
 	}
 	if !seen.good() && code == 0 {
 		code = 1

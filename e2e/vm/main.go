@@ -25,7 +25,7 @@ const exitCannot = 77
 
 var (
 	only    = flag.String("only", "", "run these suites, with commas between them")
-	pattern = flag.String("run", "", "run the tests that match, instead of the suites' own choice")
+	pattern = flag.String("run", "", "run the tests that match this pattern instead of each suite's default")
 	memory  = flag.Int("memory", 1536, "guest memory in MiB")
 	timeout = flag.Duration("timeout", 12*time.Minute, "time limit for the guest")
 	counted = flag.Bool("counted", false, "run all suites, not only benchmarks, on one CPU "+

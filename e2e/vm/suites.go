@@ -59,7 +59,7 @@ func choose() ([]suite, error) {
 		for _, s := range suites {
 			names = append(names, s.name)
 		}
-		return nil, fmt.Errorf("no suite %q: there are %s", *only, strings.Join(names, ", "))
+		return nil, fmt.Errorf("unknown suite %q: choose from %s", *only, strings.Join(names, ", "))
 	}
 	return chosen, nil
 }

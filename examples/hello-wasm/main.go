@@ -15,7 +15,7 @@ import (
 	"unsafe"
 )
 
-// The host functions that it uses; docs/wasm.md has all of them.
+// The host functions that it uses; docs/reference/wasm.md has all of them.
 //
 //go:wasmimport colloid colloid_argument
 func hostArgument(index uint32, buffer unsafe.Pointer, length uint32) int32

@@ -217,7 +217,7 @@ var fuzzed = map[string]map[string]string{
 // handsOn begins the reason of a function that reads bytes and passes all of them to a decoder that has a target.
 const handsOn = "hands on to "
 
-// unfuzzed says why a decoder has no target of its own: "package function" and the reason.
+// unfuzzed maps "package function" to the reason why that decoder has no fuzz target.
 var unfuzzed = map[string]string{
 	"internal/doctor Host.kernel":  "reads two numbers from the kernel",
 	"runnerd admittedBeforeReboot": "only compares its own file",

@@ -78,7 +78,7 @@ func TestBinariesLinkDocumentedModules(t *testing.T) {
 		linked = slices.DeleteFunc(slices.Compact(linked), func(m string) bool { return m+"/" == module })
 		slices.Sort(listed)
 		if !slices.Equal(linked, listed) {
-			t.Errorf("%s links %v, docs/dependencies.md says %v", line[1], linked, listed)
+			t.Errorf("%s links %v, docs/dependencies.md reports %v", line[1], linked, listed)
 		}
 	}
 }

@@ -70,15 +70,15 @@ func applySteps(a *app, s *session, steps []step, force bool) error {
 }
 
 // writeStep applies one step and returns its outcome.
-func writeStep(a *app, s *session, st step, force bool) (verdict, error) {
-	if st.verdict == unchanged {
+func writeStep(a *app, s *session, st step, force bool) (applyResult, error) {
+	if st.applyResult == unchanged {
 		failed, err := s.hasFailed(st.key)
 		if err != nil || !failed {
 			return unchanged, err
 		}
-		st.verdict = retried
+		st.applyResult = retried
 	}
-	if st.verdict == conflicted && !force {
+	if st.applyResult == conflicted && !force {
 		adviseConflict(a, st.held)
 		return conflicted, nil
 	}
@@ -90,7 +90,7 @@ func writeStep(a *app, s *session, st step, force bool) (verdict, error) {
 		}
 		request.Expect = expect
 	}
-	done := st.verdict
+	done := st.applyResult
 	if done == conflicted {
 		done = updated
 	}
@@ -106,7 +106,7 @@ func writeStep(a *app, s *session, st step, force bool) (verdict, error) {
 }
 
 // lostRace handles a key that changed between the read and the write. An identical value is not a conflict.
-func lostRace(a *app, st step, now *api.Entries) verdict {
+func lostRace(a *app, st step, now *api.Entries) applyResult {
 	if len(now.Entries) == 1 && !now.Entries[0].Deleted && bytes.Equal(now.Entries[0].Value, st.encoded) {
 		return unchanged
 	}
@@ -121,9 +121,9 @@ func lostRace(a *app, st step, now *api.Entries) verdict {
 func printPlan(a *app, steps []step, force bool) error {
 	exit := ExitOK
 	for _, st := range steps {
-		a.data("%s %s (dry run)", st.key, st.verdict)
+		a.data("%s %s (dry run)", st.key, st.applyResult)
 		printChanges(a, st)
-		if st.verdict == conflicted && !force {
+		if st.applyResult == conflicted && !force {
 			adviseConflict(a, st.held)
 			exit = ExitConflict
 		}
@@ -169,15 +169,15 @@ func diffCommand(a *app) *cobra.Command {
 func printDifferences(a *app, steps []step) error {
 	exit := ExitOK
 	for _, st := range steps {
-		switch st.verdict {
+		switch st.applyResult {
 		case unchanged:
 			continue
 		case conflicted:
 			adviseConflict(a, st.held)
 			exit = ExitConflict
 		}
-		a.data("%s %s", st.key, map[verdict]string{
-			created: "is new", updated: "differs", conflicted: "is in conflict"}[st.verdict])
+		a.data("%s %s", st.key, map[applyResult]string{
+			created: "is new", updated: "differs", conflicted: "is in conflict"}[st.applyResult])
 		printChanges(a, st)
 	}
 	if exit != ExitOK {

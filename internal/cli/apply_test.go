@@ -113,7 +113,7 @@ func TestDryRunAndDiffWriteNothing(t *testing.T) {
 	r := d.run(web5+api1, "apply", "-f", "-", "--dry-run")
 	for _, want := range []string{"spread.web updated (dry run)", "  replicas 2 -> 5\n", "spread.api created"} {
 		if !strings.Contains(r.output, want) {
-			t.Errorf("dry run %q does not say %q", r.output, want)
+			t.Errorf("dry run %q does not contain %q", r.output, want)
 		}
 	}
 	d.run(web2, "diff", "-f", "-").expect(t, 0, "")

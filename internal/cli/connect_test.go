@@ -189,7 +189,7 @@ func TestVersion(t *testing.T) {
 	}
 	// A daemon that returns an error is not reported as "not running".
 	d.refuse[api.CodeHello] = refusal{1, "too busy"}
-	if r := d.run("", "version"); r.exit != 0 || !strings.Contains(r.output, "meshd not known: ") {
+	if r := d.run("", "version"); r.exit != 0 || !strings.Contains(r.output, "meshd version unavailable: ") {
 		t.Errorf("a daemon that does not answer: exit %d, output %q", r.exit, r.output)
 	}
 }

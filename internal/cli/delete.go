@@ -77,11 +77,11 @@ func deleteAll(a *app, s *session, names []string, mustExist, force bool) error 
 }
 
 const (
-	deleted verdict = "deleted"
-	absent  verdict = "absent"
+	deleted applyResult = "deleted"
+	absent  applyResult = "absent"
 )
 
-func deleteOne(a *app, s *session, entries *api.Entries, force bool) (verdict, error) {
+func deleteOne(a *app, s *session, entries *api.Entries, force bool) (applyResult, error) {
 	if len(liveValues(entries)) == 0 {
 		return absent, nil
 	}

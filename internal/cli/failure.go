@@ -9,7 +9,7 @@ import (
 	"colloid.net/ipc/launch"
 )
 
-// Exit statuses. They are documented in docs/commands.md and `colloid help exit-codes`.
+// Exit statuses. They are documented in docs/reference/cli.md and `colloid help exit-codes`.
 const (
 	ExitOK          = 0
 	ExitError       = 1 // the command failed; also if there is no such cell, workload, version or key

@@ -139,7 +139,7 @@ func TestImagesAreShownWithAllTheirNames(t *testing.T) {
 	r := d.run("", "image", "load", file)
 	r.expectError(t, ExitError, "colloid: "+file+": image 2 of 2: no space")
 	if r.output != loaded {
-		t.Errorf("of those that are there it says: %s", r.output)
+		t.Errorf("output for the existing ones: %s", r.output)
 	}
 	d.runnerd.locked(func() { d.runnerd.refuse, d.runnerd.some, d.runnerd.usage = "it is no reference", false, true })
 	d.run("", "image", "pull", "UPPER").expectError(t, ExitUsage, "no reference")

@@ -47,7 +47,7 @@ func TestInterruptStopsBlockedCommand(t *testing.T) {
 				t.Errorf("%s: status %d, %q", line, status, said.String())
 			}
 		case <-time.After(5 * time.Second):
-			t.Errorf("%s: goes on 5 s after control-C", line)
+			t.Errorf("%s: still running 5 s after Ctrl-C", line)
 		}
 	}
 }

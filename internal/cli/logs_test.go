@@ -61,8 +61,8 @@ func TestReplicaReferences(t *testing.T) {
 		for i := range found {
 			names = append(names, found[i].name())
 		}
-		if complaint, bad := strings.CutPrefix(want, "!"); bad {
-			if err == nil || !strings.Contains(err.Error(), complaint) {
+		if wantError, bad := strings.CutPrefix(want, "!"); bad {
+			if err == nil || !strings.Contains(err.Error(), wantError) {
 				t.Errorf("%s: %v", text, err)
 			}
 		} else if err != nil || strings.Join(names, " ") != want {

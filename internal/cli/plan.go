@@ -7,23 +7,23 @@ import (
 	"colloid.net/workload"
 )
 
-// verdict is the effect that applying a workload has on its key.
-type verdict string
+// applyResult is the effect that applying a workload has on its key.
+type applyResult string
 
 const (
-	created    verdict = "created"
-	updated    verdict = "updated"
-	unchanged  verdict = "unchanged"
-	retried    verdict = "retried" // unchanged, but its update had failed
-	conflicted verdict = "conflict"
+	created    applyResult = "created"
+	updated    applyResult = "updated"
+	unchanged  applyResult = "unchanged"
+	retried    applyResult = "retried" // unchanged, but its update had failed
+	conflicted applyResult = "conflict"
 )
 
 // step compares one workload in a file with its value in the cluster.
 type step struct {
 	desired
-	verdict verdict
-	held    *api.Entries
-	changes []string // readable diff from current to desired
+	applyResult applyResult
+	held        *api.Entries
+	changes     []string // readable diff from current to desired
 }
 
 // plan compares the desired workloads with the cluster. It writes nothing.
@@ -48,14 +48,14 @@ func compare(d desired, held *api.Entries) step {
 	spec, _ := workload.Join(d.spec, d.launch) // validated before it was split
 	switch {
 	case inConflict(held):
-		st.verdict = conflicted
+		st.applyResult = conflicted
 	case len(live) == 0:
-		st.verdict = created
+		st.applyResult = created
 		st.changes = workload.Diff(nil, spec)
 	case bytes.Equal(live[0].Value, d.encoded):
-		st.verdict = unchanged
+		st.applyResult = unchanged
 	default:
-		st.verdict = updated
+		st.applyResult = updated
 		if old, err := fullSpec(live[0]); err == nil {
 			st.changes = workload.Diff(old, spec)
 		} else {

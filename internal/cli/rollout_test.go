@@ -60,7 +60,7 @@ func TestApplySealsSecretsAndFiles(t *testing.T) {
 	}
 	write("password", "geheim-4\n")
 	if r := run("diff", "-f", file); !strings.Contains(r.output, "env_digest") || strings.Contains(r.output, "geheim") {
-		t.Errorf("diff says %q", r.output)
+		t.Errorf("diff reports %q", r.output)
 	}
 	run("apply", "-f", file).expect(t, 0, "spread.web updated\n")
 	for _, value := range d.keys["spread.web"] {
@@ -70,14 +70,14 @@ func TestApplySealsSecretsAndFiles(t *testing.T) {
 	}
 	d.keys["spread.web"][0].Sealed = []string{"secret PASSWORD"}
 	if r := run("get", "web"); !strings.Contains(r.output, "# sealed: secret PASSWORD\n") {
-		t.Errorf("get says %q", r.output)
+		t.Errorf("get reports %q", r.output)
 	}
 }
 
 // Covers: F83.
 func TestUnreadableSourcesAreErrorsWithoutValues(t *testing.T) {
 	d := newFake(t)
-	for statement, complaint := range map[string]string{
+	for statement, wantError := range map[string]string{
 		"secret A from file /nonexistent": "-:1: A: stat /nonexistent",
 		"secret A from env NOT_SET":       "NOT_SET is not set",
 		"file /etc/x from file /dev/zero": "regular file",
@@ -86,7 +86,7 @@ func TestUnreadableSourcesAreErrorsWithoutValues(t *testing.T) {
 		"secret A from literal " + strings.Repeat("geheim", 30000):                       "pass it as a file",
 	} {
 		r := d.run("spread web { image a/b; "+statement+" }", "apply", "-f", "-")
-		r.expectError(t, ExitUsage, complaint, "nothing was written")
+		r.expectError(t, ExitUsage, wantError, "nothing was written")
 		if strings.Contains(r.errors, "geheim") {
 			t.Errorf("the error shows a value: %.200s", r.errors)
 		}

@@ -310,14 +310,14 @@ func (p *topSnapshot) print(w io.Writer) error {
 		if host == "" {
 			host = shortID(i.Cell)
 		}
-		processor, memory := "-", "-"
+		cpuText, memory := "-", "-"
 		if i.CPUMillicores != nil {
-			processor = fmt.Sprintf("%dm", *i.CPUMillicores)
+			cpuText = fmt.Sprintf("%dm", *i.CPUMillicores)
 		}
 		if i.MemoryBytes != nil {
 			memory = fmt.Sprintf("%.1f MiB", float64(*i.MemoryBytes)/(1<<20))
 		}
-		t.row(i.Replica, host, i.State, processor, memory, perSecond(i.ReceiveRate), perSecond(i.SendRate), fmt.Sprint(i.Restarts))
+		t.row(i.Replica, host, i.State, cpuText, memory, perSecond(i.ReceiveRate), perSecond(i.SendRate), fmt.Sprint(i.Restarts))
 	}
 	if err := t.flush(); err != nil {
 		return err

@@ -44,7 +44,7 @@ func versionCommand(a *app) *cobra.Command {
 				if errors.Is(silence, errNoDaemon) || errors.Is(silence, unix.ECONNREFUSED) {
 					a.data("meshd not running")
 				} else { // the daemon is hung or denies access
-					a.data("meshd not known: %s", silence)
+					a.data("meshd version unavailable: %s", silence)
 				}
 				return nil
 			}

@@ -114,7 +114,7 @@ func report(out io.Writer, entries []entry, found map[string][]string) error {
 	}
 	slices.Sort(missing)
 	if len(missing) > 0 {
-		return fmt.Errorf("no test holds %s", strings.Join(missing, ", "))
+		return fmt.Errorf("no test covers %s", strings.Join(missing, ", "))
 	}
 	return nil
 }

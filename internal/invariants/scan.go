@@ -86,9 +86,9 @@ func built(file *ast.File) bool {
 	return true
 }
 
-func tagsOf(processor string) func(tag string) bool {
+func tagsOf(arch string) func(tag string) bool {
 	return func(tag string) bool {
-		return tag == processor || tag == "linux" || tag == "unix" || tag == "gc" || strings.HasPrefix(tag, "go1.")
+		return tag == arch || tag == "linux" || tag == "unix" || tag == "gc" || strings.HasPrefix(tag, "go1.")
 	}
 }
 
@@ -111,7 +111,7 @@ func runs(f *ast.FuncDecl) bool {
 	return calls
 }
 
-// leaves reports a statement that ends a test without a condition.
+// leaves reports whether statement unconditionally returns from or skips a test.
 func leaves(statement ast.Stmt) bool {
 	switch s := statement.(type) {
 	case *ast.ReturnStmt:

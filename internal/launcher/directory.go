@@ -87,7 +87,7 @@ func prepareRoot(path string) error {
 		return fmt.Errorf("state directory %s belongs to user %d, not to you (%d): choose another with --directory",
 			path, owner, os.Geteuid())
 	case info.Mode().Perm()&0o022 != 0:
-		return fmt.Errorf("others may write to the state directory %s (mode %04o): chmod go-w it", path,
+		return fmt.Errorf("the state directory %s is writable by others (mode %04o): run chmod go-w on it", path,
 			info.Mode().Perm())
 	}
 	return nil

@@ -16,7 +16,7 @@ func FuzzParseID(f *testing.F) {
 		id, err := parseID(text)
 		if err != nil {
 			if id != 0 || !strings.Contains(err.Error(), "id") || strings.Contains(err.Error(), "\n") {
-				t.Fatalf("%d beside %q", id, err)
+				t.Fatalf("got %d together with error %q", id, err)
 			}
 			return
 		}

@@ -330,7 +330,7 @@ func (l *launcher) tell(now time.Time) {
 func (l *launcher) handleExit(e exit) (done bool, err error) {
 	c := e.child
 	if e.run != c.run || c.state != running {
-		panic(fmt.Sprintf("launcher: end of run %d of %s, which is in state %d, run %d",
+		panic(fmt.Sprintf("launcher: unexpected exit of run %d of %s (state %d, current run %d)",
 			e.run, c.program.Name, c.state, c.run))
 	}
 	words := c.ended()

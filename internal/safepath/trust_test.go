@@ -90,7 +90,7 @@ func TestPathTrust(t *testing.T) {
 // Covers: F132.
 func TestForeignOwnersAreNotTrusted(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root to give files away")
+		t.Skip("needs root to change file owners")
 	}
 	root := t.TempDir()
 	write(t, root+"/a/file", 0o644)

@@ -88,7 +88,7 @@ func FuzzParseAddresses(f *testing.F) {
 		endpoint, err := ParseEndpoint(text, 5)
 		if err != nil {
 			if endpoint.IsValid() || strings.Contains(err.Error(), "\n") {
-				t.Fatalf("%v beside %q", endpoint, err)
+				t.Fatalf("got %v together with error %q", endpoint, err)
 			}
 			return
 		}

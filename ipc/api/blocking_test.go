@@ -113,7 +113,7 @@ func TestClientCloseInterruptsCommand(t *testing.T) {
 				t.Error("a command without a reply succeeded")
 			}
 		case <-time.After(10 * time.Second):
-			t.Fatal("the command goes on")
+			t.Fatal("the command is still running")
 		}
 		if _, err := c.Do(CodeGet, nil); err == nil {
 			t.Error("a command of a closed client")

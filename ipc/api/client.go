@@ -110,7 +110,7 @@ func (c *Client) Close() error { return c.connection.Close() }
 // *ReplyError, the client is unusable.
 func (c *Client) Do(code Code, payload []byte) ([]byte, error) {
 	if len(payload) > code.RequestMax() {
-		return nil, fmt.Errorf("request of %d bytes: at most %d are possible", len(payload), code.RequestMax())
+		return nil, fmt.Errorf("request of %d bytes is too large: at most %d", len(payload), code.RequestMax())
 	}
 	c.mutex.Lock()
 	defer c.mutex.Unlock()

@@ -121,7 +121,7 @@ func CheckPath(path string) error {
 		return fmt.Errorf("%w %q: abstract sockets have no permissions, use a path of the file system",
 			ErrPath, path)
 	case len(path) > PathMax:
-		return fmt.Errorf("%w %s: %d bytes, the kernel takes %d: set COLLOID_DIR to a shorter path",
+		return fmt.Errorf("%w %s: %d bytes, but the kernel allows %d: set COLLOID_DIR to a shorter path",
 			ErrPath, path, len(path), PathMax)
 	case path[0] != '/' && path[0] != '.':
 		return fmt.Errorf("%w %s: write it as an absolute path, or begin with ./", ErrPath, path)

@@ -74,7 +74,7 @@ func TestAnnouncedLengthIsNotAllocated(t *testing.T) {
 		}
 	}).AllocedBytesPerOp()
 	if allocated > 64<<10 {
-		t.Errorf("%d bytes allocated for a frame that never came", allocated)
+		t.Errorf("%d bytes allocated for a frame that never arrived", allocated)
 	}
 	if _, _, err := ReadFrame(bytes.NewReader([]byte{1, 1, 0, 1}), RequestMax, nil); err != ErrFrameTooLarge {
 		t.Errorf("65537 bytes announced: %v", err)
@@ -124,7 +124,7 @@ func FuzzReadFrame(f *testing.F) {
 			code, payload, err := ReadFrame(r, 1000, nil)
 			parsedCode, parsed, after, parsedErr := ParseFrame(rest, 1000)
 			if (err == nil) != (parsedErr == nil) {
-				t.Fatalf("read says %v, parse says %v", err, parsedErr)
+				t.Fatalf("read reports %v, parse reports %v", err, parsedErr)
 			}
 			if err != nil {
 				return

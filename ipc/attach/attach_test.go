@@ -115,12 +115,12 @@ func TestRequestsAreBounded(t *testing.T) {
 		"offset":     {Offset: -1},
 	} {
 		if _, err := r.Encode(); err == nil {
-			t.Errorf("%s was taken", name)
+			t.Errorf("%s was accepted", name)
 		}
 	}
 	for _, text := range []string{`{"key":"a","privileged":true}`, `{} {}`, `[]`, `{"slot":-1}`, ``} {
 		if _, err := ParseRequest([]byte(text)); err == nil {
-			t.Errorf("%s was taken", text)
+			t.Errorf("%s was accepted", text)
 		}
 	}
 }
@@ -188,7 +188,7 @@ func TestRequestParsingIsStrict(t *testing.T) {
 	for _, payload := range []string{`{"key":"spread.web"}}`, `{"key":"spread.web"}]`, `{} {}`, `{}x`,
 		`{"digest":"0123456789abcdeX"}`, `{"blob":"` + strings.Repeat("/", 64) + `"}`} {
 		if r, err := ParseRequest([]byte(payload)); err == nil {
-			t.Errorf("%s is taken for %+v", payload, r)
+			t.Errorf("%s was parsed as %+v", payload, r)
 		}
 	}
 	for _, r := range []Request{{Path: "/tmp/\xff"}, {Key: "spread.\xff"}} {

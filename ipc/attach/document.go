@@ -66,7 +66,7 @@ func (r *Request) Encode() ([]byte, error) {
 	}
 	payload, err := json.Marshal(r)
 	if err == nil && len(payload) > PayloadMax {
-		err = fmt.Errorf("request of %d bytes, at most %d fit: shorten the command", len(payload), PayloadMax)
+		err = fmt.Errorf("request of %d bytes exceeds the limit of %d: shorten the command", len(payload), PayloadMax)
 	}
 	return payload, err
 }

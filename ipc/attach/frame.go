@@ -53,7 +53,7 @@ var ErrMalformed = errors.New("malformed frame")
 // Append appends a frame. It panics if payload is longer than PayloadMax.
 func Append(dst []byte, kind Kind, payload []byte) []byte {
 	if len(payload) > PayloadMax {
-		panic(fmt.Sprintf("attach: payload of %d bytes, at most %d fit", len(payload), PayloadMax))
+		panic(fmt.Sprintf("attach: payload of %d bytes exceeds the limit of %d", len(payload), PayloadMax))
 	}
 	dst = binary.BigEndian.AppendUint32(dst, uint32(kind)<<24|uint32(len(payload)))
 	return append(dst, payload...)

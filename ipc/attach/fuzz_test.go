@@ -21,7 +21,7 @@ func FuzzDocuments(f *testing.F) {
 		}
 		if r, err := ParseRequest(payload); err == nil {
 			if !json.Valid(payload) {
-				t.Fatalf("%q is taken for %+v", payload, r)
+				t.Fatalf("%q was parsed as %+v", payload, r)
 			}
 			again, err := r.Encode()
 			if len(again) > PayloadMax || err != nil && len(payload) <= PayloadMax/8 {

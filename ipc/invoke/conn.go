@@ -73,7 +73,7 @@ func (c *Conn) Send(frame appender) error {
 	defer c.mutex.Unlock()
 	c.frame = frame.Append(c.frame[:0])
 	if len(c.frame) > FrameMax {
-		panic(fmt.Sprintf("invoke: frame of %d bytes", len(c.frame))) // prevented by the field limits
+		panic(fmt.Sprintf("invoke: invalid frame size of %d bytes", len(c.frame))) // prevented by the field limits
 	}
 	n, err := c.sendNow()
 	if err == unix.EAGAIN || err == unix.EINTR {

@@ -307,7 +307,7 @@ func (r *reader) request(id uint64) *Request {
 // Limit returns the maximum number of bytes for a StreamRead.
 func (q *Request) Limit() int { return int(binary.BigEndian.Uint16(q.Value)) }
 
-// ReadStream makes the request for at most limit bytes of a stream.
+// ReadStream returns a request for at most limit bytes of a stream.
 func ReadStream(number uint16, limit int) *Request {
 	limit = min(limit, StreamChunkMax)
 	return &Request{

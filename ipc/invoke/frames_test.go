@@ -45,7 +45,7 @@ func TestInvokeFramesRoundTrip(t *testing.T) {
 		}
 		for n := range raw { // no prefix may decode to the same frame
 			if short, err := Parse(raw[:n]); err == nil && reflect.DeepEqual(short, frame) {
-				t.Errorf("%T cut to %d of %d bytes was taken", frame, n, len(raw))
+				t.Errorf("%T cut to %d of %d bytes was accepted", frame, n, len(raw))
 			}
 		}
 	}
@@ -103,7 +103,7 @@ func TestCallAndOutcomeRoundTrip(t *testing.T) {
 		}
 		for i := range got.Arguments {
 			if !bytes.Equal(got.Arguments[i], call.Arguments[i]) {
-				t.Fatal("another argument came")
+				t.Fatal("another argument arrived")
 			}
 		}
 		result := &Result{Status: rapid.Int32().Draw(t, "status"), Clock: 1, Nanos: 2, Output: []byte("out")}
@@ -209,7 +209,7 @@ func FuzzParse(f *testing.F) {
 			return
 		}
 		if again := body.(appender).Append(nil); !bytes.Equal(again, raw) {
-			t.Fatalf("%x came back as %x", raw, again)
+			t.Fatalf("%x round-tripped to %x", raw, again)
 		}
 	})
 }

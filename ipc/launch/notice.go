@@ -54,7 +54,7 @@ func parseNotice(text []byte) (n Notice, ok bool) {
 	return n, validName([]byte(n.Program)) && n.Exits >= 0 && n.WindowSeconds >= 0 && n.AgoSeconds >= 0
 }
 
-// Printable makes one line of printable ASCII of at most ReasonMax bytes.
+// Printable converts its argument to one line of printable ASCII, at most ReasonMax bytes long.
 func Printable(text string) string {
 	text = strings.Map(func(r rune) rune {
 		if r < ' ' || r > '~' {

@@ -67,7 +67,7 @@ func TestCrashOutputIsBounded(t *testing.T) {
 	}
 	defer file.Close()
 	if words := ReadCrashOutput(file); words != "" {
-		t.Errorf("nothing was said, read %q", words)
+		t.Errorf("nothing was written, but read %q", words)
 	}
 	if _, err := file.WriteAt([]byte("x"), crashOutputSize); err == nil {
 		t.Error("the memory grows")

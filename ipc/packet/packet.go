@@ -96,7 +96,7 @@ func (c *Conn) Send(document any, file *os.File) error {
 		return fmt.Errorf("packet: %w", err)
 	}
 	if len(text) > MessageMax {
-		return fmt.Errorf("packet: message of %d bytes, at most %d are possible", len(text), MessageMax)
+		return fmt.Errorf("packet: message of %d bytes exceeds the limit of %d", len(text), MessageMax)
 	}
 	var rights []byte
 	if file != nil {

@@ -136,7 +136,7 @@ func TestOnlySequencedPackets(t *testing.T) {
 	}
 	defer unix.Close(pair[1])
 	if _, err := Open(os.NewFile(uintptr(pair[0]), "stream")); err == nil {
-		t.Error("a stream was taken")
+		t.Error("a stream was accepted")
 	}
 }
 

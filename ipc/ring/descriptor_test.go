@@ -36,7 +36,7 @@ func TestDescriptorsArriveWithTheirTags(t *testing.T) {
 		write.WriteString("x")
 		var one [1]byte
 		if _, err := file.Read(one[:]); err != nil || one[0] != 'x' {
-			t.Fatal("another descriptor came")
+			t.Fatal("another descriptor arrived")
 		}
 		file.Close()
 		write.Close()
@@ -177,7 +177,7 @@ func TestClaimsMeetDescriptorsInEitherOrder(t *testing.T) {
 		t.Fatal("an abandoned claim was served", err)
 	}
 	if _, err := late.Stat(); err == nil {
-		t.Fatal("a descriptor that came too late is still open")
+		t.Fatal("a descriptor that arrived too late is still open")
 	}
 	here := file()
 	if err := table.Put(3, here); err != nil {

@@ -63,7 +63,7 @@ func receiveOne(t testing.TB, l *Link, dst []byte) []byte {
 		}
 		l.Wait(time.Second)
 	}
-	t.Fatal("nothing came")
+	t.Fatal("nothing arrived")
 	return nil
 }
 
@@ -86,7 +86,7 @@ func TestRecordsOfEveryLengthArriveInBothDirections(t *testing.T) {
 			t.Fatalf("record %d of %d bytes: not sent: %v", i, length, from.Err())
 		}
 		if got := receiveOne(t, to, dst); !bytes.Equal(got, record) {
-			t.Fatalf("record %d: %d bytes came, %d sent", i, len(got), length)
+			t.Fatalf("record %d: %d bytes arrived, %d sent", i, len(got), length)
 		}
 	}
 }
@@ -120,7 +120,7 @@ func TestFullRingReportsFalseAndLosesNothing(t *testing.T) {
 			}
 			if ok {
 				if !bytes.Equal(dst[:n], queue[0]) {
-					rt.Fatal("another record came than was sent")
+					rt.Fatal("another record arrived than was sent")
 				}
 				used -= slots(n)
 				queue = queue[1:]
@@ -176,7 +176,7 @@ func TestNoWakeUpIsLost(t *testing.T) {
 		began := time.Now()
 		got := binary.LittleEndian.Uint64(receiveOne(t, meshd, dst))
 		if got != want {
-			t.Fatalf("record %d came when %d was due", got, want)
+			t.Fatalf("record %d arrived when %d was due", got, want)
 		}
 		if time.Since(began) > 900*time.Millisecond {
 			t.Fatalf("record %d waited for the timeout: its wake-up was lost", want)

@@ -1,4 +1,4 @@
-// Messages on the shared-memory rings between meshd and its helpers (docs/ARCHITECTURE.md). One record of a
+// Messages on the shared-memory rings between meshd and its helpers (docs/design/architecture.md). One record of a
 // ring is one Command (downwards) or one Event (upwards). Everything is level-triggered: a command
 // carries desired state and an event actual state, so a lost record only causes a delay.
 

@@ -27,7 +27,7 @@ func TestDescriptorsOfSeveralMessages(t *testing.T) {
 	}
 	other := append(rights(unix.SOL_SOCKET, unix.SCM_CREDENTIALS, make([]byte, 12)), control...)
 	if list, err := Descriptors(other); !errors.Is(err, ErrControl) || !slices.Equal(list, []int{5, 6, 7}) {
-		t.Fatalf("beside credentials: %v, %v", list, err)
+		t.Fatalf("with credentials attached: %v, %v", list, err)
 	}
 }
 

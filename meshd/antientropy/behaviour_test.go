@@ -280,7 +280,7 @@ func TestFullStoreAcknowledgesNothing(t *testing.T) {
 	for end := n.now.Add(2 * time.Second); n.step(end); {
 	}
 	if n.cells[2].sessions.Running(1) || n.cells[2].sessions.Stats().Failed != 1 {
-		t.Fatal("the full cell goes on with the session")
+		t.Fatal("the full cell continued the session")
 	}
 	n.settle(11 * time.Minute)
 	a, b := len(n.cells[1].completed) > 0, len(n.cells[2].completed) > 0
@@ -432,12 +432,12 @@ func TestAbandonEndsSilentSessions(t *testing.T) {
 	n.cells[2].sessions.Start(n.now, 1, false)
 	for steps := 0; !a.Running(2); steps++ {
 		if n.step(n.now.Add(time.Second)); steps > 100 {
-			t.Fatal("the session of the other one never came")
+			t.Fatal("the session of the other one never arrived")
 		}
 	}
 	a.Abandon(n.now)
 	if !a.Running(2) || a.Start(n.now, 2, false) {
-		t.Fatal("a session in which something was just heard was given up")
+		t.Fatal("an active session timed out")
 	}
 	a.Abandon(n.now.Add(time.Second))
 	if a.Running(2) || !a.Start(n.now, 2, false) {

@@ -54,7 +54,7 @@ func TestAddressChangeIsPublished(t *testing.T) {
 			}
 			s := statusOf(t, w, n)
 			if s.Cell.Address != moved.String() || s.Network.Translated || s.Network.Reach == "punched" {
-				t.Errorf("the cell says %s, %+v", s.Cell.Address, s.Network)
+				t.Errorf("the cell reports %s, %+v", s.Cell.Address, s.Network)
 			}
 			for _, c := range s.Network.Candidates {
 				if c.Address != moved.String() {

@@ -49,17 +49,17 @@ func (c *Cell) drainCommand(payload []byte, reply func(Response)) {
 		reply(failure(api.ErrorInvalid, "drain: malformed request"))
 		return
 	}
-	id, wish := wire.CellID(binary.BigEndian.Uint64(payload)), payload[8] != 0
+	id, wantDrained := wire.CellID(binary.BigEndian.Uint64(payload)), payload[8] != 0
 	view := c.views.cells[id]
 	switch {
 	case c.lifecycle.Phase() == Booting:
 		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
-	case view == nil || view.hasStatus && view.status.MemberState == state.Gone && wish && payload[8] != drainAbandon:
+	case view == nil || view.hasStatus && view.status.MemberState == state.Gone && wantDrained && payload[8] != drainAbandon:
 		reply(Response{Status: api.NotFound})
 		return
 	}
-	if wish {
+	if wantDrained {
 		if err := c.controllers.evacuator().BeforeDrain(id, payload[8] == drainAbandon); err != nil {
 			reply(failure(api.ErrorInvalid, err.Error()))
 			return
@@ -67,12 +67,12 @@ func (c *Cell) drainCommand(payload []byte, reply func(Response)) {
 	}
 	key := state.DrainKey(id)
 	register, found := c.store.Get([]byte(key))
-	if c.isDrained(id) == wish && !(found && register.Conflicted()) {
+	if c.isDrained(id) == wantDrained && !(found && register.Conflicted()) {
 		reply(Response{Status: api.OK})
 		return
 	}
 	var value []byte
-	if wish {
+	if wantDrained {
 		value = []byte("drain")
 	}
 	c.operatorWrite(key, value, func(err error) {

@@ -41,7 +41,7 @@ func TestEnvironmentDigestIsKeyed(t *testing.T) {
 	}
 	other := cluster(t, sim.Options{Seed: 2, Cells: 1})
 	if foreign := ask(t, other, other.Node(0), sealed(t, "spread.web", "geheim", false)); string(foreign.Payload) == string(first.Payload) {
-		t.Error("two clusters give one digest: it can be searched for")
+		t.Error("two clusters produce the same digest, which allows guessing attacks")
 	}
 	ask(t, w, w.Node(0), sealed(t, "spread.web", strings.Repeat("geheim", 300), true))
 	w.Run(time.Second)
@@ -90,7 +90,7 @@ func TestDrainCommandIsChecked(t *testing.T) {
 	}
 	// The keys of cells are not for `colloid apply`.
 	if r := ask(t, w, w.Node(0), write(api.CodeSet, "cell.0000000000000001.drain", []byte("x"), api.ExpectAny)); r.Status != api.Error {
-		t.Error("a plain write of a drain key was taken")
+		t.Error("a plain write of a drain key was accepted")
 	}
 	if r := ask(t, w, w.Node(0), write(api.CodeSet, "rollout.web.good", []byte("x"), api.ExpectAny)); r.Status != api.Error {
 		t.Error("a direct write to a cell-managed key was accepted")

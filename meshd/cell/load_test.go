@@ -99,7 +99,7 @@ func TestFullDiskIsAnAlarm(t *testing.T) {
 			alarm := status.Alarms[i]
 			if alarm.Severity != c.severity || !strings.Contains(alarm.Text, c.text) || alarm.Hint == "" ||
 				c.severity == "critical" && !status.NeedsHuman {
-				t.Errorf("%d: %+v, needs a person: %v", c.disk, alarm, status.NeedsHuman)
+				t.Errorf("%d: %+v, needs an operator: %v", c.disk, alarm, status.NeedsHuman)
 			}
 		}
 	}

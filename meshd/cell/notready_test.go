@@ -41,7 +41,7 @@ func TestNotReadyReasonIsReplicated(t *testing.T) {
 		one := status.Workloads[0]
 		explained := ask(t, w, n, cell.Request{Code: api.CodeExplain, Payload: []byte("spread.web")})
 		if strings.Contains(string(explained.Payload), reason) != strings.Contains(one.Reason, reason) {
-			t.Errorf("status says %q, explain %s", one.Reason, explained.Payload)
+			t.Errorf("status reports %q, explain %s", one.Reason, explained.Payload)
 		}
 		return one.Instances[0].State, one.Instances[0].Reason + " | " + one.Reason
 	}

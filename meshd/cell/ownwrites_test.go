@@ -125,7 +125,7 @@ func TestSelfOwnedKeysAreLogged(t *testing.T) {
 		}
 		facts++
 		if logged := p.logged(string(r.Name())); logged < own {
-			t.Errorf("%s: %d is told and %d logged", r.Name(), own, logged)
+			t.Errorf("%s: %d published but %d logged", r.Name(), own, logged)
 		}
 		return true
 	})
@@ -144,11 +144,11 @@ func TestOwnStableConditions(t *testing.T) {
 		return c.store.Stable(7)
 	}
 	if got := vouches(); got != c.issued() || got == 0 {
-		t.Fatalf("the founder vouches for %d of %d", got, c.issued())
+		t.Fatalf("the first cell reports %d of %d writes as stable", got, c.issued())
 	}
 	set(t, c, "spread.a")
 	if got, pending := vouches(), c.issued(); got != pending-1 {
-		t.Errorf("with %d on its way to the disk it vouches for %d", pending, got)
+		t.Errorf("with write %d not yet synced, it reports %d as stable", pending, got)
 	}
 	c.Stored(c.now, p.tickets[len(p.tickets)-1], nil)
 	c.compared = false
@@ -175,7 +175,7 @@ func TestOwnStableConditions(t *testing.T) {
 func TestSnapshotWithholds(t *testing.T) {
 	c, _ := newManualCell(t)
 	if c.snapshotWithholds() {
-		t.Error("a founder's snapshot withholds something")
+		t.Error("the first cell's snapshot withholds writes")
 	}
 	c.store.Write([]byte("spread.x"), []byte("v"), c.nextDot())
 	if !c.snapshotWithholds() {
@@ -224,7 +224,7 @@ func TestASnapshotWaitsForWrites(t *testing.T) {
 	set(t, c, "spread.a")
 	c.SaveState(c.now)
 	if p.snapshots != 0 {
-		t.Fatal("a snapshot beside a write that waits")
+		t.Fatal("a snapshot was taken while a write was pending")
 	}
 	c.Stored(c.now, p.tickets[len(p.tickets)-1], nil)
 	if p.snapshots != 1 {

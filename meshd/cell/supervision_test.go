@@ -117,7 +117,7 @@ func TestCrashLoopIsCritical(t *testing.T) {
 	}
 	n.Input(func(now clock.Instant) { n.Cell().ProgramEnded(now, cell.ProgramNotice{Program: "x", Down: true}) })
 	if s := statusOf(t, w, n); alarmOf(s, "x cannot run").Text != "" {
-		t.Error("a program that is none of ours")
+		t.Error("an unknown program was accepted")
 	}
 }
 

@@ -60,7 +60,7 @@ type persistState struct {
 	snapshotWanted bool // take a snapshot once no operator write is pending
 }
 
-// due reports whether a periodic deadline has come, and sets the next one.
+// due reports whether a periodic deadline has passed, and if so schedules the next one.
 func (c *Cell) due(deadline *clock.Instant, period time.Duration) bool {
 	if *deadline == 0 {
 		*deadline = c.now.Add(period)

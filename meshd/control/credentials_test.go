@@ -27,7 +27,7 @@ func TestLevelsOfRealUsers(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can act as other users")
 	}
-	const readers, writers, stranger = 54001, 54002, 54003
+	const readers, writers, nonMember = 54001, 54002, 54003
 	path, j := serve(t, func(o *Options) {
 		o.UID, o.ReadGroup, o.WriteGroup = 54000, readers, writers
 	})
@@ -45,12 +45,12 @@ func TestLevelsOfRealUsers(t *testing.T) {
 		want     string
 	}{
 		{"root", 0, 0, nil, "read yes, write yes"},
-		{"daemon", 54000, stranger, nil, "read yes, write yes"},
-		{"reader", stranger, readers, nil, "read yes, write no"},
-		{"supplementary reader", stranger, stranger, []uint32{1, readers}, "read yes, write no"},
-		{"reader in many groups", stranger, stranger, many, "read yes, write no"},
-		{"writer", stranger, stranger, []uint32{writers}, "read yes, write yes"},
-		{"stranger", stranger, stranger, []uint32{stranger}, "read no, write no"},
+		{"daemon", 54000, nonMember, nil, "read yes, write yes"},
+		{"reader", nonMember, readers, nil, "read yes, write no"},
+		{"supplementary reader", nonMember, nonMember, []uint32{1, readers}, "read yes, write no"},
+		{"reader in many groups", nonMember, nonMember, many, "read yes, write no"},
+		{"writer", nonMember, nonMember, []uint32{writers}, "read yes, write yes"},
+		{"stranger", nonMember, nonMember, []uint32{nonMember}, "read no, write no"},
 	} {
 		child := exec.Command("/proc/self/exe", "-test.run=^TestLevelsOfRealUsers$")
 		child.Env = append(os.Environ(), clientChild+"="+path)

@@ -14,7 +14,7 @@ func TestLogNeverShowsSecrets(t *testing.T) {
 		api.EnvironmentRequest{Store: true, Key: "spread.web", Plain: []byte("geheim")}.Append(nil), []byte("\x09geheim"), nil,
 	} {
 		if text := describe(api.CodeEnvironment, payload); strings.Contains(text, "geheim") || !strings.Contains(text, "environment") {
-			t.Errorf("the log says %q", text)
+			t.Errorf("the log reports %q", text)
 		}
 	}
 	if levels[api.CodeEnvironment] != levelWrite || levels[api.CodeDrain] != levelWrite {

@@ -46,7 +46,7 @@ func TestReplyKinds(t *testing.T) {
 	})
 	c := dial(t, path)
 	if reply, err := c.Do(api.CodeStatus, nil); err != nil || !bytes.Equal(reply, large) {
-		t.Errorf("a reply of %d bytes: %d came, %v", len(large), len(reply), err)
+		t.Errorf("a reply of %d bytes: %d arrived, %v", len(large), len(reply), err)
 	}
 	if _, err := c.Do(api.CodeGet, nil); !errors.Is(err, api.ErrNotFound) {
 		t.Errorf("not found: %v", err)
@@ -216,7 +216,7 @@ func TestIdleClientsAreEvicted(t *testing.T) {
 	}
 	time.Sleep(100 * time.Millisecond)
 	if _, err := dial(t, path).Do(api.CodeHello, nil); err != nil {
-		t.Errorf("the idle ones did not give way: %v", err)
+		t.Errorf("idle clients were not evicted: %v", err)
 	}
 	busy.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
 	if _, err := busy.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
@@ -293,7 +293,7 @@ func TestListenErrors(t *testing.T) {
 		"@abstract":                    "abstract",
 		"\x00abstract":                 "abstract",
 		"":                             "empty",
-		"/" + strings.Repeat("x", 120): "121 bytes, the kernel takes 107",
+		"/" + strings.Repeat("x", 120): "121 bytes, but the kernel allows 107",
 	} {
 		s, err := Listen(Options{Path: socket, Handle: echo, ReadGroup: NoGroup})
 		if err == nil || !strings.Contains(err.Error(), want) {

@@ -27,7 +27,7 @@ type page struct {
 	live     uint16 // blocks in use
 	free     uint16 // first free block, chained through the first two bytes of each
 	fresh    uint16 // blocks from here on were never used
-	previous uint32 // pages of the class that have room
+	previous uint32 // list of this size class's pages with free blocks
 	next     uint32
 }
 

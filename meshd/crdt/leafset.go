@@ -49,7 +49,7 @@ func (b *LeafSet) Next(leaf int) (int, bool) {
 // The range methods cover leaves in [first, last), where 0 <= first < last <= Leaves. They work a word at a time
 // because a joining cell exchanges every leaf.
 
-// part returns which bits of the word at an index stand for leaves of the range.
+// part returns the mask of bits in the word at an index that represent leaves in the range.
 func part(at, first, last int) uint64 {
 	mask := ^uint64(0)
 	if at == first>>6 {

@@ -208,8 +208,7 @@ func (s *Store) leafDigest(leaf int) uint64 {
 	return nonZero(siphash.Hash(s.hashKey0, s.hashKey1, buffer))
 }
 
-// Root returns the digest of the whole state. Equal states have equal roots whatever the order in
-// which they came about.
+// Root returns the digest of the whole state. Equal states have equal roots, regardless of merge order.
 func (s *Store) Root() uint64 {
 	s.rehash()
 	return s.merkle.nodes[1]

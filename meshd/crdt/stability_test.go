@@ -199,7 +199,7 @@ func (w *gcWorld) session(i, j int, complete bool) {
 		for _, leaf := range differing {
 			for _, r := range w.leafFrames(way[0], leaf) {
 				if w.random.IntN(12) == 0 {
-					w.gossip() // the world goes on meanwhile
+					w.gossip() // gossip continues during the session
 				}
 				if !complete && w.random.IntN(3) == 0 {
 					continue

@@ -131,7 +131,7 @@ func (s *Store) Lookup(hash uint64, name []byte) (Register, bool) {
 	return s.at(i), true
 }
 
-// at returns the register at a position of the index that is not empty.
+// at returns the register at an occupied index position.
 func (s *Store) at(i int) Register { return Register{s.arena.data(s.index.slots[i].reference)} }
 
 // find returns the key's position in the index, or its insertion point. Equal hashes are ordered by name.

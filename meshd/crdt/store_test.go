@@ -149,7 +149,7 @@ func TestHardLimit(t *testing.T) {
 		t.Fatalf("%+v, degraded %v", outcome, s.Degraded())
 	}
 	if outcome := s.Write(gcKeyN(3), []byte("w"), wire.Dot{Actor: 1, Sequence: 900}); !outcome.Changed {
-		t.Fatal("an update that needs no room was refused")
+		t.Fatal("an update that needs no extra space was refused")
 	}
 	for i := range 50 {
 		at, _ := s.find(s.Hash(gcKeyN(i)), gcKeyN(i))

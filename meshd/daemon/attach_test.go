@@ -71,7 +71,7 @@ func nextAttach(t *testing.T, link *ring.Link) *runnerpb.Attach {
 			return a
 		}
 	}
-	t.Fatal("no attach came")
+	t.Fatal("no attach arrived")
 	return nil
 }
 

@@ -98,7 +98,7 @@ func (p *blobCells) none() *runnerpb.NoBlob {
 			return m
 		}
 	}
-	p.t.Fatal("no answer came")
+	p.t.Fatal("no answer arrived")
 	return nil
 }
 
@@ -171,7 +171,7 @@ func TestBlobsPassFromCellToCell(t *testing.T) {
 		file := p.sink()
 		got, err := io.ReadAll(file)
 		if err != nil || !bytes.Equal(got, content[offset:]) {
-			t.Fatalf("%d bytes came, %v", len(got), err)
+			t.Fatalf("%d bytes arrived, %v", len(got), err)
 		}
 		file.Close()
 		p.nothingLeft()

@@ -218,7 +218,7 @@ func TestStopDuringStartup(t *testing.T) {
 	}
 }
 
-// Only one daemon may use a directory, and it says who has it.
+// Only one daemon may use a directory, and the error names the holder.
 func TestDirectoryIsLocked(t *testing.T) {
 	r := startDaemon(t, "")
 	options := r.options

@@ -10,7 +10,7 @@ func FuzzLoad(f *testing.F) {
 	f.Add([]byte("cpu 18446744073709551615 1 1 1"), []byte("MemTotal: 18446744073709551615\nMemAvailable: 1"))
 	f.Add([]byte("cpu 9 x -3"), []byte("MemAvailable: 5 MemTotal: 3"))
 	f.Fuzz(func(t *testing.T, stat, meminfo []byte) {
-		now := parseProcessorTime(stat)
+		now := parseCPUTime(stat)
 		if share := now.since(cpuTime{}); share < 0 || share > 10_000 {
 			t.Fatalf("%q is %d of 10000", stat, share)
 		}

@@ -45,10 +45,10 @@ func readCPUTime() (t cpuTime) {
 	if err != nil {
 		return t
 	}
-	return parseProcessorTime(raw)
+	return parseCPUTime(raw)
 }
 
-func parseProcessorTime(raw []byte) (t cpuTime) {
+func parseCPUTime(raw []byte) (t cpuTime) {
 	line, _, _ := bytes.Cut(raw, []byte("\n"))
 	for i, field := range bytes.Fields(line) {
 		if i == 0 || i > 8 { // skip the label and guest time, which user time includes

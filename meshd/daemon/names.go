@@ -82,7 +82,7 @@ func rangesOf(m *runnerpb.Network) ([]netip.Prefix, error) {
 		p := netip.PrefixFrom(a, int(min(r.Bits, 1000)))
 		if !ok || !p.IsValid() || p != p.Masked() || a.Is4In6() || len(list) == 2 ||
 			len(list) == 1 && list[0].Addr().Is4() == a.Is4() {
-			return nil, fmt.Errorf("the network has %d ranges of addresses, or malformed ones", len(m.Ranges))
+			return nil, fmt.Errorf("the container network has too many or malformed address ranges (%d)", len(m.Ranges))
 		}
 		list = append(list, p)
 	}

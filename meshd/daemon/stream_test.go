@@ -216,7 +216,7 @@ func TestSlowClientAppliesBackpressure(t *testing.T) {
 		}
 	}
 	if still < 5 || after > 4<<20 || memory > 4<<20 {
-		t.Fatalf("%d bytes came, %d of them in the last 50 ms; buffers of %d bytes", after, after-before, memory)
+		t.Fatalf("%d bytes arrived, %d of them in the last 50 ms; buffers of %d bytes", after, after-before, memory)
 	}
 	writeEverywhere(t, []*running{a, b}, "spread.meanwhile")
 	got := 0

@@ -121,8 +121,8 @@ func New(options Options) *Gossip {
 	return g
 }
 
-// Spread sends the register's present frames to the ring successor and two random members, never to
-// except, the cell the change came from (0 = a local write, which goes to more).
+// Spread sends the register's current frames to the ring successor and two random members. It skips except, the cell
+// that sent the change. For a local write, except is 0 and the fan-out is larger.
 func (g *Gossip) Spread(now clock.Instant, name []byte, except wire.CellID) {
 	g.spreadTo(now, name, except, except == 0)
 }

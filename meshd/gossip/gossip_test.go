@@ -183,7 +183,7 @@ func TestAckEndsRetries(t *testing.T) {
 	b.Spread(b.now, []byte("spread.web"), 0)
 	out := b.take()
 	if b.Ack(b.now, out[1].to, out[0].nonce) || b.Ack(b.now, out[0].to, out[0].nonce+1) {
-		t.Fatal("a wrong acknowledgement was taken")
+		t.Fatal("a wrong acknowledgement was accepted")
 	}
 	for _, s := range out {
 		if !b.Ack(b.now, s.to, s.nonce) || b.Ack(b.now, s.to, s.nonce) {
@@ -282,7 +282,7 @@ func TestPendingIsBounded(t *testing.T) {
 	}
 }
 
-// TestForget: frames to a peer that is gone end at the next tick, its ring edges go on to the next.
+// Frames to a removed peer are dropped at the next tick, and its ring edges pass to its successor.
 func TestForget(t *testing.T) {
 	b := newBench(200, 300)
 	b.put("spread.web", record("spread.web", "v", 1))

@@ -157,7 +157,7 @@ func TestAnyFlippedBitOfTheHandshakeFails(t *testing.T) {
 				t.Fatalf("reply, byte %d bit %d: %+v", bit/8, bit%8, got)
 			}
 		}
-		// A request changed on its way gives no welcome that the joiner would take.
+		// A request modified in transit yields no welcome that the joiner accepts.
 		request := joiner.Request()
 		for bit := 0; bit < len(request)*8; bit += 61 {
 			changed := bytes.Clone(request)
@@ -334,7 +334,7 @@ func TestWelcomeRoundTrip(t *testing.T) {
 			t.Fatalf("%d bytes", len(raw))
 		}
 		if got, err := parseWelcome(raw, true); err != nil || !reflect.DeepEqual(got, w) {
-			t.Fatalf("%+v came back as %+v, %v", w, got, err)
+			t.Fatalf("%+v round-tripped to %+v, %v", w, got, err)
 		}
 	})
 }

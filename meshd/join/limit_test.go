@@ -86,7 +86,7 @@ func TestSourceTableIsBounded(t *testing.T) {
 		t.Fatalf("%d sources", largest)
 	}
 	if want := 256 + 20*200; admitted < want-10 || admitted > want {
-		t.Fatalf("%d admitted, want %d: the table stood in the way", admitted, want)
+		t.Fatalf("%d admitted, want %d: the table size limited admission", admitted, want)
 	}
 	small := newLimiter(Limits{SourcesMax: 2})
 	for i, want := range []decision{admit, admit, refuse} {

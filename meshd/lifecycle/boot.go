@@ -260,7 +260,7 @@ func (l *Lifecycle) BootAlarm(add func(severity, text, hint string)) {
 	if waited := l.host.Now().Sub(l.boot.since); l.phase == Booting && waited >= bootSilenceShown {
 		hint := "check the network and the other cells; is this directory a copy of a machine that still runs?"
 		if l.boot.hadSnapshot && !l.boot.joined {
-			hint += " It acts alone after " + bootAloneAfter.String()
+			hint += " This cell continues alone after " + bootAloneAfter.String()
 		}
 		add("warning", "no cell of this cluster has answered for "+waited.Round(time.Second).String()+
 			": existing instances keep running, but changes are on hold", hint)

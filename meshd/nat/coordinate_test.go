@@ -19,7 +19,7 @@ func TestCoordinatorUsesObservedAddresses(t *testing.T) {
 	payload := wire.AppendPunchReq(nil, request)
 	b.Receive(b.now, asker, at("203.0.113.1:1001"), wire.Header{Type: wire.TypePunchReq}, payload)
 	if sent := b.take(); len(sent) != 0 {
-		t.Fatalf("coordinates for a target it has no open way to: %+v", sent)
+		t.Fatalf("coordinated a punch without an open path to the target: %+v", sent)
 	}
 	b.Heard(b.now, target)
 	b.Receive(b.now, asker, at("203.0.113.1:1001"), wire.Header{Type: wire.TypePunchReq}, payload)

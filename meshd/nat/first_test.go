@@ -171,7 +171,7 @@ func TestPunchWaitsForClassification(t *testing.T) {
 	}
 	step(6 * time.Second)
 	if !wanted() {
-		t.Error("it waits for ever")
+		t.Error("the wait never times out")
 	}
 
 	b, _ = classed()
@@ -301,7 +301,7 @@ func TestNoSearchWithoutARelay(t *testing.T) {
 	}
 	b.members.Get(1).Reach = wire.ReachUnknown // our copy of the relay's contact is stale
 	if !b.maySearch(b.now, p, m) || b.relayFor(b.now, p, m) != 1 {
-		t.Error("a home of the other one is no relay")
+		t.Error("the peer's home relay is not used as a relay")
 	}
 	b.members.Get(1).HomeRelays = []wire.CellID{9} // it needs help itself
 	if b.maySearch(b.now, p, m) {

@@ -145,7 +145,7 @@ func (t *Traversal) bestHomeRelay(now clock.Instant) *overlay.Member {
 	return best
 }
 
-// better orders by round trip; one that was never measured comes last.
+// better orders by round-trip time, with unmeasured peers last.
 func better(a, b *overlay.Member) bool {
 	switch {
 	case a.RTT == 0 || b.RTT == 0:

@@ -189,7 +189,7 @@ func TestSilentPathIsDoubtedThenLost(t *testing.T) {
 	}
 	b.Heard(b.now, m)
 	if r := b.Route(b.now, m); !r.Direct || r.Relay != 0 {
-		t.Fatalf("heard again: %+v", r)
+		t.Fatalf("after receiving again: %+v", r)
 	}
 	b.Sent(b.now, 2, Route{Direct: true}, true)
 	for range 13 {
@@ -208,11 +208,11 @@ func TestMaySuspect(t *testing.T) {
 	first, second := b.member(1, "198.51.100.1:12421", wire.ReachPublic), b.member(2, "198.51.100.2:12421", wire.ReachPublic)
 	m := b.member(3, "203.0.113.2:2000", wire.ReachRelayed, 1, 2)
 	if b.MaySuspect(b.now, m) {
-		t.Error("a third cell may accuse while the homes live")
+		t.Error("a third cell may report a suspect while its home relays are alive")
 	}
 	first.MemberState = state.Dead
 	if b.MaySuspect(b.now, m) {
-		t.Error("a third cell may accuse while one home lives")
+		t.Error("a third cell may report a suspect while one home relay is alive")
 	}
 	second.MemberState = state.Dead
 	if !b.MaySuspect(b.now, m) {
@@ -220,7 +220,7 @@ func TestMaySuspect(t *testing.T) {
 	}
 	m.HomeRelays = []wire.CellID{1, self}
 	if first.MemberState = state.Alive; !b.MaySuspect(b.now, m) {
-		t.Error("a home may not accuse")
+		t.Error("a home relay may not report a suspect")
 	}
 }
 
@@ -416,7 +416,7 @@ func TestForgedInvitationsAreRateLimited(t *testing.T) {
 	b.take()
 	say(honest, 1399, 9)
 	if count() != 1 {
-		t.Error("an honest coordinator is not heard")
+		t.Error("a valid coordinator was ignored")
 	}
 }
 

@@ -115,7 +115,7 @@ func TestASearchTriesBothPortsOfTheEasySide(t *testing.T) {
 		t.Errorf("sent %v", syns)
 	}
 	if s.Arrived(s.now, 7, 2, at("203.0.113.99:7")) || !s.Arrived(s.now, 7, 2, other) || s.SocketFor(other) != 7 || len(s.open) != 1 {
-		t.Error("the other port is not heard")
+		t.Error("the other port was ignored")
 	}
 	s.partner.Address = other
 	s.Confirmed(s.now, s.partner)

@@ -91,7 +91,7 @@ func TestPortSearchAcceptsLateResponses(t *testing.T) {
 	for range 2 {
 		easy.says(easy.home, wire.PunchSearchGo, 2, "203.0.113.99:5555")
 		if what := punchReqs(easy.take()); len(what) != 1 || what[0] != wire.PunchSearchReady {
-			t.Errorf("it says %v", what)
+			t.Errorf("it reports %v", what)
 		}
 		easy.run(1200*time.Millisecond, func(message) {})
 	}

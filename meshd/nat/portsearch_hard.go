@@ -92,7 +92,7 @@ func (t *Traversal) punchMore(now clock.Instant, s *search) {
 	s.next = now.Add(punchInterval)
 }
 
-// openOne opens one more socket of a search, if there is room.
+// openOne opens one more socket for a port search, unless the limit is reached.
 func (t *Traversal) openOne(s *search) bool {
 	number := 1
 	if s.open > 0 {

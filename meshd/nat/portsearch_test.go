@@ -48,7 +48,7 @@ func newSearcher(class wire.Reach) *searcher {
 	b.options.Recheck = b.options.Check
 	s.home = b.member(1, "198.51.100.1:12421", wire.ReachPublic)
 	other := b.member(3, "198.51.100.3:12421", wire.ReachPublic)
-	for i := range 4 { // two observers, who agree or not
+	for i := range 4 { // two observers that may disagree
 		port := uint16(40001)
 		if class == wire.ReachRelayed {
 			port += uint16(i)
@@ -121,7 +121,7 @@ func (s *searcher) begin() {
 // Covers: F14, F35.
 func TestPortSearchCannotTargetThirdParty(t *testing.T) {
 	address := "203.0.113.99:5555"
-	stranger := func(s *searcher) *overlay.Member { return s.member(5, "198.51.100.5:12421", wire.ReachPublic) }
+	unknownPeer := func(s *searcher) *overlay.Member { return s.member(5, "198.51.100.5:12421", wire.ReachPublic) }
 	for name, test := range map[string]struct {
 		prepare func(s *searcher)
 		from    func(s *searcher) *overlay.Member
@@ -129,7 +129,7 @@ func TestPortSearchCannotTargetThirdParty(t *testing.T) {
 		want    bool
 	}{
 		"as it should be":                    {want: true},
-		"by a cell that is not a home relay": {from: stranger},
+		"by a cell that is not a home relay": {from: unknownPeer},
 		"by the hard side":                   {from: func(s *searcher) *overlay.Member { return s.partner }},
 		"by a home that needs help":          {prepare: func(s *searcher) { s.home.Reach = wire.ReachPunched }},
 		"an address it did not publish":      {address: "203.0.113.98:5555"},
@@ -312,14 +312,14 @@ func TestPortSearchKeepsFirstSocketHit(t *testing.T) {
 		"another socket":  s.Arrived(s.now, 270, 2, partner),
 	} {
 		if wrong {
-			t.Errorf("%s is heard", name)
+			t.Errorf("%s was accepted", name)
 		}
 	}
 	if !s.Arrived(s.now, 7, 2, partner) || len(s.open) != 1 || !s.open[7] {
 		t.Fatalf("%d sockets open", len(s.open))
 	}
 	if s.Arrived(s.now, 8, 2, partner) || !s.Arrived(s.now, 7, 2, partner) || s.SocketFor(partner) != 7 {
-		t.Error("another socket is heard, or the kept one is not used")
+		t.Error("another socket was accepted, or the retained one is not used")
 	}
 	if len(s.checked) == 0 || s.checked[len(s.checked)-1] != partner {
 		t.Errorf("checked %v", s.checked)
@@ -330,7 +330,7 @@ func TestPortSearchKeepsFirstSocketHit(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	if s.Arrived(s.now, 7, 3, partner) || s.Arrived(s.now, 7, 2, at("203.0.113.99:7778")) || !s.Arrived(s.now, 7, 2, partner) {
-		t.Error("a kept socket hears others, or its partner no more")
+		t.Error("a retained socket accepts other peers or rejects its own")
 	}
 	pings := 0
 	for range 10 { // ten idle minutes
@@ -383,15 +383,15 @@ func TestLatePortSearchIsRetried(t *testing.T) {
 	easy.says(easy.home, wire.PunchSearchGo, 2, "203.0.113.99:5555")
 	easy.run(beginWait+time.Second, func(message) {})
 	if easy.search != nil {
-		t.Fatal("it waits for ever")
+		t.Fatal("the wait never times out")
 	}
 	easy.says(easy.partner, wire.PunchSearchBegin, self, "203.0.113.7:40001")
 	if what := punchReqs(easy.take()); len(what) != 1 || what[0] != wire.PunchSearchBusy {
-		t.Errorf("too late: it says %v", what)
+		t.Errorf("too late: it reports %v", what)
 	}
 	easy.says(easy.home, wire.PunchSearchGo, 2, "203.0.113.99:5555")
 	if what := punchReqs(easy.take()); len(what) != 1 || what[0] != wire.PunchSearchReady {
-		t.Errorf("asked again it says %v", what)
+		t.Errorf("asked again it reports %v", what)
 	}
 
 	hard := newSearcher(wire.ReachRelayed)

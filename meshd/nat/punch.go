@@ -20,7 +20,7 @@ const (
 	coordinatorsMax = 3
 	// coordinatorWait is how long an attempt waits for the coordinator's answer.
 	coordinatorWait = 1200 * time.Millisecond
-	// punchWait is how long an attempt goes on after its first PUNCH_SYN.
+	// punchWait is an attempt's timeout, counted from its first PUNCH_SYN.
 	punchWait = 2 * time.Second
 	// targetsMax bounds the addresses tried at once.
 	targetsMax = 4
@@ -35,7 +35,7 @@ const (
 	// would keep resetting a per-rendezvous count.
 	answersMax   = 2 * coordinatorsMax * len(synOffsets)
 	answersQuiet = 10 * time.Second
-	// exchangeFresh is how recently a coordinator must have heard a cell to know its mapping.
+	// exchangeFresh is how long a coordinator trusts a cell's observed mapping after its last datagram.
 	exchangeFresh = 25 * time.Second
 )
 

@@ -33,7 +33,7 @@ type Options struct {
 	SendTo func(to wire.CellID, address netip.AddrPort, t wire.Type, nonce uint32, payload []byte)
 	// SendAlternate is like SendTo but uses another source port. If it is nil, the cell performs no dial-backs.
 	SendAlternate func(to wire.CellID, address netip.AddrPort, t wire.Type, nonce uint32, payload []byte)
-	// Check asks an address for the echo of a nonce; if it comes, the caller calls Confirmed.
+	// Check challenges an address with a nonce. If it is echoed, the caller calls Confirmed.
 	Check func(id wire.CellID, address netip.AddrPort)
 	// OpenSocket, CloseSocket and SendVia manage auxiliary sockets numbered 1 to SocketsMax. If they are nil, the cell
 	// starts no port searches.

@@ -110,7 +110,7 @@ func (f *failures) observe(view *workloadView, actual *reconcile.Actual, s *stre
 		return
 	}
 	// A new revision is first judged as a rollout, and a denial must not be overwritten.
-	if o.rollout.onTrial(view) && view.verdict == nil || slices.Contains(view.input.Denied, o.self) {
+	if o.rollout.onTrial(view) && view.rolloutFailure == nil || slices.Contains(view.input.Denied, o.self) {
 		return
 	}
 	s.failing, f.due = now, min(f.due, now.Add(limit))

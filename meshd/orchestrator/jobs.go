@@ -150,7 +150,7 @@ func (v *workloadView) meets(condition workload.Condition) bool {
 	}
 	return condition != workload.ConditionCompleted && slices.ContainsFunc(v.occupants, func(c occupant) bool {
 		started := c.live && c.State != state.EndpointPending && c.Reason != reasonFetching
-		return (c.Digest == v.digest || v.verdict != nil) && (c.ready() || condition == workload.ConditionStarted && started)
+		return (c.Digest == v.digest || v.rolloutFailure != nil) && (c.ready() || condition == workload.ConditionStarted && started)
 	})
 }
 

@@ -91,7 +91,7 @@ const unprepared = "could not be prepared"
 
 // saysUnprepared reports whether the rollout failed because this cell's prefetch did.
 func (r *rolloutState) saysUnprepared(view *workloadView) bool {
-	v := view.verdict
+	v := view.rolloutFailure
 	return v != nil && v.Cell == r.o.self && strings.HasPrefix(v.Reason, unprepared)
 }
 
@@ -122,7 +122,7 @@ func (r *rolloutState) judgePreparation(view *workloadView) {
 		r.due = clock.Earliest(r.due, end)
 		return
 	}
-	if view.verdict == nil {
+	if view.rolloutFailure == nil {
 		r.condemn(view, &reconcile.Actual{Reason: p.Failure}, fmt.Sprintf("%s for %s", unprepared, limit))
 	}
 }

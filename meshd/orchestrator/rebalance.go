@@ -63,7 +63,7 @@ func (s *scheduler) rebalanceCommand(payload []byte, reply func(controller.Respo
 func (s *scheduler) movesFor(view *workloadView, planner *placement.Planner, inputs []placement.Workload,
 	w *placement.Workload) (moves []state.Assignment) {
 	_, replicated := s.o.ownership.managed(view, 0)
-	if view.frozen || view.verdict != nil || view.outage.healthy == 0 || w.Group != "" || w.Spec.NoFailover ||
+	if view.frozen || view.rolloutFailure != nil || view.outage.healthy == 0 || w.Group != "" || w.Spec.NoFailover ||
 		w.Spec.Restart != workload.RestartAlways || view.hasVolumes() && !replicated {
 		return nil
 	}

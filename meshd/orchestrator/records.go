@@ -14,15 +14,15 @@ import (
 
 // rolloutView mirrors the rollout.* keys of one workload name.
 type rolloutView struct {
-	fields    map[string]struct{}           // that have a value
-	verdicts  []state.RolloutFailure        // sorted by cell
-	good      []byte                        // encoded spec
-	revisions map[string]revision           // by field
-	owners    map[uint16][]state.Assignment // by slot; the first sibling counts
-	done      map[wire.CellID]*state.CellEndpoint
-	moves     []state.Assignment
-	run       uint32 // see workload.Spec.Run
-	runDigest uint64 // of the spec that was scheduled
+	fields          map[string]struct{}           // that have a value
+	rolloutFailures []state.RolloutFailure        // sorted by cell
+	good            []byte                        // encoded spec
+	revisions       map[string]revision           // by field
+	owners          map[uint16][]state.Assignment // by slot; the first sibling counts
+	done            map[wire.CellID]*state.CellEndpoint
+	moves           []state.Assignment
+	run             uint32 // see workload.Spec.Run
+	runDigest       uint64 // of the spec that was scheduled
 }
 
 // siblingsOf returns the non-empty values of a register. They are valid until the next write.
@@ -72,13 +72,13 @@ func (v *rolloutView) set(field string, newest []byte, values [][]byte) {
 	number, _ := strconv.ParseUint(suffix, 16, 64)
 	switch {
 	case field == state.RolloutFailed:
-		v.verdicts = nil
+		v.rolloutFailures = nil
 		for _, value := range values {
-			if verdict, err := state.ParseRolloutFailure(value); err == nil {
-				v.verdicts = append(v.verdicts, verdict)
+			if rolloutFailure, err := state.ParseRolloutFailure(value); err == nil {
+				v.rolloutFailures = append(v.rolloutFailures, rolloutFailure)
 			}
 		}
-		slices.SortFunc(v.verdicts, func(a, b state.RolloutFailure) int { return cmp.Compare(a.Cell, b.Cell) })
+		slices.SortFunc(v.rolloutFailures, func(a, b state.RolloutFailure) int { return cmp.Compare(a.Cell, b.Cell) })
 	case field == state.RolloutRun:
 		v.run, v.runDigest = 0, 0
 		for _, value := range values {

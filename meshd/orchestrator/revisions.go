@@ -64,7 +64,7 @@ func (h *history) outcomeOf(key string) state.Outcome {
 	if view == nil || view.wanted == nil {
 		return 0
 	}
-	if view.verdict != nil {
+	if view.rolloutFailure != nil {
 		return state.OutcomeFailed
 	}
 	if rollout := h.o.views.rollouts[state.WorkloadName(key)]; rollout != nil && bytes.Equal(rollout.good, view.wantedRaw) {

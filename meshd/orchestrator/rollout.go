@@ -62,16 +62,16 @@ var workloadKinds = [...]string{state.PrefixSpread, state.PrefixStateful, state.
 // depends only on the store, so all cells agree (EXEC-2).
 func (r *rolloutState) applyRollout(view *workloadView) {
 	view.spec, view.raw, view.digest = view.wanted, view.wantedRaw, view.wantedDigest
-	view.verdict, view.held = nil, false
+	view.rolloutFailure, view.held = nil, false
 	rollout := r.o.views.rollouts[state.WorkloadName(view.key)]
 	if rollout != nil && !view.frozen && view.wanted != nil {
-		for i := range rollout.verdicts {
-			if v := &rollout.verdicts[i]; v.Dots == view.dots && v.Digest == view.wantedDigest {
-				view.verdict = v
+		for i := range rollout.rolloutFailures {
+			if v := &rollout.rolloutFailures[i]; v.Dots == view.dots && v.Digest == view.wantedDigest {
+				view.rolloutFailure = v
 				break
 			}
 		}
-		if view.verdict != nil && view.wanted.Update.AutoRollback {
+		if view.rolloutFailure != nil && view.wanted.Update.AutoRollback {
 			r.hold(view, rollout.good)
 		}
 	}
@@ -101,7 +101,7 @@ func goodSpec(key string, good []byte) *workload.Spec {
 // isHalted reports whether a failed rollout forbids replacing the workload's serving instances.
 func (r *rolloutState) isHalted(keyHash uint64) bool {
 	view := r.o.views.byHash[keyHash]
-	return view != nil && view.verdict != nil && !view.held
+	return view != nil && view.rolloutFailure != nil && !view.held
 }
 
 // watchRollouts publishes rollout failures and successes. It runs after every reconciliation.
@@ -174,7 +174,7 @@ func (r *rolloutState) judge(view *workloadView, actual *reconcile.Actual) {
 		r.due = clock.Earliest(r.due, end)
 		return
 	}
-	if view.verdict == nil {
+	if view.rolloutFailure == nil {
 		r.condemn(view, actual, reason)
 	}
 }
@@ -198,7 +198,7 @@ func (r *rolloutState) condemn(view *workloadView, actual *reconcile.Actual, rea
 
 // withdraw retracts this cell's rollout failure once its instance is stable again.
 func (r *rolloutState) withdraw(view *workloadView, a *attempt) {
-	if view.verdict == nil || view.verdict.Cell != r.o.self || strings.HasPrefix(view.verdict.Reason, unplaceable) {
+	if view.rolloutFailure == nil || view.rolloutFailure.Cell != r.o.self || strings.HasPrefix(view.rolloutFailure.Reason, unplaceable) {
 		return
 	}
 	if end := a.readySince.Add(goodAfter); !end.Reached(r.o.host.Now()) {
@@ -246,7 +246,7 @@ func (r *rolloutState) prove(view *workloadView) {
 		return
 	}
 	r.o.host.Publish(state.RolloutKey(name, state.RolloutGood), view.raw)
-	if rollout != nil && len(rollout.verdicts) > 0 {
+	if rollout != nil && len(rollout.rolloutFailures) > 0 {
 		r.o.host.Publish(state.RolloutKey(name, state.RolloutFailed), nil)
 	}
 }
@@ -262,7 +262,7 @@ func (r *rolloutState) judgePlacement(view *workloadView) {
 	if unplaced == 0 || o.member(o.self).Closed || !slices.ContainsFunc(view.occupants, func(c occupant) bool {
 		return c.cell == o.self && c.ready() && !c.current && !o.plan.Runs(view.hash, c.cell, c.Slot)
 	}) {
-		if v := view.verdict; v != nil && unplaced == 0 && strings.HasPrefix(v.Reason, unplaceable) {
+		if v := view.rolloutFailure; v != nil && unplaced == 0 && strings.HasPrefix(v.Reason, unplaceable) {
 			o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutFailed), nil)
 		}
 		return
@@ -276,7 +276,7 @@ func (r *rolloutState) judgePlacement(view *workloadView) {
 	a.seen = true
 	if end := a.since.Add(min(outageAfter, rolloutDeadline(view.spec))); !end.Reached(o.host.Now()) {
 		r.due = min(r.due, end)
-	} else if view.verdict == nil {
+	} else if view.rolloutFailure == nil {
 		r.condemn(view, &reconcile.Actual{Reason: reason}, unplaceable)
 	}
 }

@@ -129,10 +129,10 @@ func (r *reporter) summarize(status *api.WorkloadStatus, view *workloadView, old
 		status.State, status.Reason = ended, how
 	case view.held:
 		status.State, status.Reason = "held", fmt.Sprintf("the last good version %s runs instead of %s, which failed on cell %s: %s",
-			status.Digest, status.Wanted, view.verdict.Cell, view.verdict.Reason)
-	case view.verdict != nil:
-		status.State, status.Reason = "stalled", fmt.Sprintf("the update failed on cell %s and was stopped: %s", view.verdict.Cell,
-			view.verdict.Reason)
+			status.Digest, status.Wanted, view.rolloutFailure.Cell, view.rolloutFailure.Reason)
+	case view.rolloutFailure != nil:
+		status.State, status.Reason = "stalled", fmt.Sprintf("the update failed on cell %s and was stopped: %s", view.rolloutFailure.Cell,
+			view.rolloutFailure.Reason)
 	case status.Ready < status.Replicas && unsupervisedReason(status.Instances) != "":
 		status.State, status.Reason = stateUnsupervised, unsupervisedReason(status.Instances)
 	case r.crashLoops(view):
@@ -353,18 +353,18 @@ func (r *reporter) explainReply(key string) controller.Response {
 	for m := range r.o.host.Members() {
 		id := m.ID
 		if m.State != 0 && !m.InService && m.State != state.Gone {
-			verdict := "not in placement: " + m.State.String()
-			explanation.Ranking = append(explanation.Ranking, api.RankedCell{Cell: id.String(), Reason: verdict})
+			rolloutFailure := "not in placement: " + m.State.String()
+			explanation.Ranking = append(explanation.Ranking, api.RankedCell{Cell: id.String(), Reason: rolloutFailure})
 		}
 	}
 	return controller.JSON(explanation)
 }
 
 // dampedReason returns the placement reason for a cell under flap damping.
-func dampedReason(placed bool, verdict string, left time.Duration) string {
+func dampedReason(placed bool, rolloutFailure string, left time.Duration) string {
 	counts := fmt.Sprintf("recently recovered, fully eligible in %ds", int((left+time.Second-1)/time.Second))
 	if placed {
-		return verdict + " as last resort: " + counts
+		return rolloutFailure + " as last resort: " + counts
 	}
 	return counts
 }

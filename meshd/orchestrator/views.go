@@ -53,13 +53,13 @@ type workloadView struct {
 	invalid string // why the specification cannot be used
 
 	// The desired spec. spec, raw and digest differ from it only after a rollback.
-	wanted       *workload.Spec
-	wantedRaw    []byte
-	wantedDigest uint64
-	dots         uint64                // digest of the dots of the operator's write
-	verdict      *state.RolloutFailure // rollout failure of this write, or nil
-	held         bool                  // rolled back to the last good spec
-	siblings     []revision            // the readable specs of a conflict
+	wanted         *workload.Spec
+	wantedRaw      []byte
+	wantedDigest   uint64
+	dots           uint64                // digest of the dots of the operator's write
+	rolloutFailure *state.RolloutFailure // rollout failure of this write, or nil
+	held           bool                  // rolled back to the last good spec
+	siblings       []revision            // the readable specs of a conflict
 
 	// Results of the last plan.
 	input     *placement.Workload // nil without a usable spec

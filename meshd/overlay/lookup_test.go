@@ -160,7 +160,7 @@ func TestOnlyOutstandingAnswersCount(t *testing.T) {
 	}
 	l.Start(start, 99, []wire.Contact{contact(16, 1)})
 	if l.Receive(start, 17, 70, nil) || l.Receive(start, 16, 71, nil) {
-		t.Error("an answer to no question was taken")
+		t.Error("an unsolicited reply was accepted")
 	}
 	if !l.Receive(start, 16, 70, []wire.Contact{contact(17, 1)}) || l.Receive(start, 16, 70, nil) {
 		t.Error("the answer was not taken exactly once")

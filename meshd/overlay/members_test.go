@@ -130,11 +130,11 @@ func TestRandomIsUniform(t *testing.T) {
 		eligible := 100 / int(step)
 		for id, n := range counts {
 			if want := 20000 / eligible; n < want*7/10 || n > want*13/10 {
-				t.Errorf("member %v drawn %d times, want about %d", id, n, want)
+				t.Errorf("member %v chosen %d times, want about %d", id, n, want)
 			}
 		}
 		if len(counts) != eligible {
-			t.Errorf("%d members drawn, want %d", len(counts), eligible)
+			t.Errorf("%d members chosen, want %d", len(counts), eligible)
 		}
 	}
 	if drawn := members.Random(random, 5, nil, func(m *Member) bool { return m.ID > 3 }); len(drawn) != 2 {
@@ -151,7 +151,7 @@ func TestMembersAreBounded(t *testing.T) {
 	}
 	if members.Upsert(MembersMax+2) != nil || members.Upsert(0) != nil ||
 		members.Upsert(^wire.CellID(0)) != nil {
-		t.Error("a member beyond the bound or with a reserved id was taken")
+		t.Error("a member beyond the bound or with a reserved id was accepted")
 	}
 	if members.Upsert(5) == nil {
 		t.Error("a known member is refused at the bound")

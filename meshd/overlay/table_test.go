@@ -100,7 +100,7 @@ func TestTableRefuses(t *testing.T) {
 		{ID: 5, Address: netip.MustParseAddrPort("[::]:9")},
 	} {
 		if v, _ := table.Insert(start, c, 0); v != Refused {
-			t.Errorf("%+v: verdict %v, want refused", c, v)
+			t.Errorf("%+v: got %v, want refused", c, v)
 		}
 	}
 	table.Insert(start, contact(16, 1), 0)

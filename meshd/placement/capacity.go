@@ -11,7 +11,7 @@ const unlimited = int64(1) << 62
 
 // room is a cell's remaining capacity during a fill. The fields are int64 so that sums cannot overflow.
 type room struct {
-	processor, memory, disk, instances int64
+	cpuMillis, memory, disk, instances int64
 	ports                              []uint32 // taken, as in state.Resources
 }
 
@@ -22,14 +22,14 @@ func (r *room) reset(c *state.CellCapacity) {
 		}
 		return int64(v)
 	}
-	r.processor, r.memory = limit(c.CPUMillicores), limit(c.MemoryMiB)
+	r.cpuMillis, r.memory = limit(c.CPUMillicores), limit(c.MemoryMiB)
 	r.disk, r.instances = limit(c.DiskMiB), limit(c.InstancesMax)
 	r.ports = r.ports[:0]
 }
 
 // request is an amount of resources.
 type request struct {
-	processor, memory, disk, instances uint32
+	cpuMillis, memory, disk, instances uint32
 	ports                              []uint32 // unique, as in state.Resources
 }
 
@@ -40,7 +40,7 @@ func requestFor(r state.Resources) request {
 // beyond returns the part of r that held does not cover.
 func (r *request) beyond(held *request) request {
 	extra := request{
-		processor: r.processor - min(r.processor, held.processor), memory: r.memory - min(r.memory, held.memory),
+		cpuMillis: r.cpuMillis - min(r.cpuMillis, held.cpuMillis), memory: r.memory - min(r.memory, held.memory),
 		disk: r.disk - min(r.disk, held.disk), instances: r.instances - held.instances,
 	}
 	for _, port := range r.ports {
@@ -52,13 +52,13 @@ func (r *request) beyond(held *request) request {
 }
 
 func (r *request) add(q *request) {
-	*r = request{r.processor + q.processor, r.memory + q.memory, r.disk + q.disk, r.instances + q.instances,
+	*r = request{r.cpuMillis + q.cpuMillis, r.memory + q.memory, r.disk + q.disk, r.instances + q.instances,
 		append(r.ports, q.ports...)}
 }
 
 // covers reports whether r asks for at least as much as other, ports aside.
 func (r *request) covers(other *request) bool {
-	return r.processor >= other.processor && r.memory >= other.memory && r.disk >= other.disk
+	return r.cpuMillis >= other.cpuMillis && r.memory >= other.memory && r.disk >= other.disk
 }
 
 // lacks returns the first resource that is short, checking ports last.
@@ -66,7 +66,7 @@ func (r *room) lacks(q *request) blocker {
 	switch {
 	case max(r.instances, 0) < int64(q.instances):
 		return blockInstances
-	case max(r.processor, 0) < int64(q.processor):
+	case max(r.cpuMillis, 0) < int64(q.cpuMillis):
 		return blockCPU
 	case max(r.memory, 0) < int64(q.memory):
 		return blockMemory
@@ -83,7 +83,7 @@ func (r *room) lacks(q *request) blocker {
 
 // take books a request. The remainder is negative on a cell that shrank below its running instances.
 func (r *room) take(q *request) {
-	r.processor -= int64(q.processor)
+	r.cpuMillis -= int64(q.cpuMillis)
 	r.memory -= int64(q.memory)
 	r.disk -= int64(q.disk)
 	r.instances -= int64(q.instances)
@@ -92,7 +92,7 @@ func (r *room) take(q *request) {
 
 // release undoes take.
 func (r *room) release(q *request) {
-	r.processor += int64(q.processor)
+	r.cpuMillis += int64(q.cpuMillis)
 	r.memory += int64(q.memory)
 	r.disk += int64(q.disk)
 	r.instances += int64(q.instances)

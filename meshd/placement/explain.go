@@ -148,7 +148,7 @@ func (p *Planner) lackText(d *demand, n int32, b blocker, ask *request) string {
 		}
 		return "refused there"
 	case blockCPU:
-		return fmt.Sprintf("cpu %d millicores short", int64(ask.processor)-left.processor)
+		return fmt.Sprintf("cpu %d millicores short", int64(ask.cpuMillis)-left.cpuMillis)
 	case blockMemory:
 		return fmt.Sprintf("memory %d MiB short", int64(ask.memory)-left.memory)
 	case blockDisk:

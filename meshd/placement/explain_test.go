@@ -104,7 +104,7 @@ func TestExplainOfStatefulScores(t *testing.T) {
 	}
 }
 
-// A volume whose owner has no room waits there and says so.
+// A replica waits for capacity on its volume's owner, and explain reports that.
 // Covers: F79.
 func TestFullOwnerIsReported(t *testing.T) {
 	cells, list := benchmarkInput(3, 1, 1)

@@ -49,7 +49,7 @@ func TestFailoverCandidateGetsReplica(t *testing.T) {
 				left := slices.DeleteFunc(slices.Clone(cells), func(c Cell) bool { return c.ID == lost.Cell })
 				after := NewPlanner(testKey0, testKey1).Compute(left, list)
 				if !slices.ContainsFunc(after.Of(key), func(r Replica) bool { return r.Cell == next[0] }) {
-					t.Fatalf("%v died, %v stood by, and the plan is %v", lost.Cell, next[0], after.Of(key))
+					t.Fatalf("%v died and %v was the failover candidate, but the plan is %v", lost.Cell, next[0], after.Of(key))
 				}
 			}
 		}

@@ -18,7 +18,7 @@ func (p *Planner) run() *Plan {
 	return plan
 }
 
-// placeDemand places one workload and records what is missing.
+// placeDemand places one workload and records its unplaced replicas.
 func (p *Planner) placeDemand(plan *Plan, i int32) {
 	d := p.demands[i]
 	wanted := min(d.replicas, ReplicasMax-len(plan.replicas))

@@ -99,13 +99,13 @@ func askOracle(cells []Cell, workloads []Workload) *oracle {
 			}
 		}
 		slices.SortFunc(o.plan[w.KeyHash], func(a, b Replica) int { return int(a.Rank) - int(b.Rank) })
-		o.standBy(w)
+		o.chooseFailover(w)
 	}
 	return &o
 }
 
-// standBy finds for each index of a workload that is placed the best cell that could take it and has none.
-func (o *oracle) standBy(w *Workload) {
+// chooseFailover finds, for each placed slot, the best eligible cell that has no replica of the workload.
+func (o *oracle) chooseFailover(w *Workload) {
 	found := map[wire.CellID]uint16{}
 	o.failoverCandidates[w.KeyHash] = found
 	if len(o.plan[w.KeyHash]) < int(w.Spec.Replicas) || w.Spec.Runtime == workload.RuntimeProcess {

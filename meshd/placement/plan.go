@@ -110,7 +110,7 @@ func (p *Planner) shortfallOf(d *demand, index int32, missing int) shortfall {
 	return s
 }
 
-// blockerOf says why a node takes no further replica of the workload at this point of the fill.
+// blockerOf returns the reason why a cell cannot currently take another replica of the workload.
 func (p *Planner) blockerOf(d *demand, n int32) blocker {
 	cell := &p.nodes[n].cell
 	refusal := d.class.refusal(cell)

@@ -359,7 +359,7 @@ func benchmarkDeath(b *testing.B, workloads, replicas int) {
 func BenchmarkDeath_100kReplicas_33kWorkloads(b *testing.B)  { benchmarkDeath(b, 33334, 3) }
 func BenchmarkDeath_100kReplicas_100kWorkloads(b *testing.B) { benchmarkDeath(b, 100000, 1) }
 
-// A cluster in which half of the replicas, or a few of them, find no room, recomputed after a death.
+// benchmarkShort recomputes the plan after a death in a cluster that lacks capacity for some replicas.
 func benchmarkShort(b *testing.B, instancesPerCell uint32) {
 	cells, list := benchmarkInput(1000, 33334, 3)
 	for i := range cells {

@@ -174,8 +174,8 @@ func TestExplainAgreesWithThePlan(t *testing.T) {
 				if line.Placed != holds || line.Reason == "" || j > 0 && lines[j-1].Score < line.Score {
 					t.Fatalf("key %d: %+v, holds %t", key, line, holds)
 				}
-				if _, standsBy := plan.IsFailoverCandidate(key, line.Cell); line.IsFailoverCandidate != standsBy {
-					t.Fatalf("key %d: %+v, failover candidate %t", key, line, standsBy)
+				if _, isCandidate := plan.IsFailoverCandidate(key, line.Cell); line.IsFailoverCandidate != isCandidate {
+					t.Fatalf("key %d: %+v, failover candidate %t", key, line, isCandidate)
 				}
 			}
 		}

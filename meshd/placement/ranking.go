@@ -9,8 +9,8 @@ import (
 // and the memory for 100,000 workloads stays at some 20 MB.
 const spareLength = 8
 
-// indexedMax bounds the ranking of one index of a stateful workload, of which all but one cell are
-// only needed when siblings or a lack of room take the better ones.
+// indexedMax limits the ranking of one stateful slot. Entries after the first matter only if better cells are full or
+// hold other slots.
 const indexedMax = 16
 
 // sortedInsertMax is the longest ranking built by insertion; longer ones are sorted.

@@ -334,7 +334,7 @@ func TestRunsArriveAsDatagrams(t *testing.T) {
 		}
 		for i := range want {
 			if n := counts[i]; n != 1 && !(n == 2 && i%50 == 0) {
-				t.Errorf("datagram %d came %d times", i, n)
+				t.Errorf("datagram %d arrived %d times", i, n)
 			}
 		}
 	})

@@ -152,7 +152,7 @@ func (o *Options) normalise() error {
 		return fmt.Errorf("reactor: %d receive buffers: want 1 to %d", o.ReceiveBuffers, receiveBuffersMax)
 	}
 	if o.SendQueue < 1 || o.ReceiveBuffer < 0 {
-		return fmt.Errorf("reactor: send queue %d, receive buffer %d: want more", o.SendQueue, o.ReceiveBuffer)
+		return fmt.Errorf("reactor: send queue (%d) or receive buffer (%d) is too small", o.SendQueue, o.ReceiveBuffer)
 	}
 	o.SendQueue = min(o.SendQueue, o.QueueEntries-reservedEntries)
 	if o.setup == nil {

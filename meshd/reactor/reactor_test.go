@@ -442,7 +442,7 @@ func TestOverdueDeadlineDoesNotStarveReceiving(t *testing.T) {
 // Covers: F127.
 func TestLoopLatencyUnderGarbageCollection(t *testing.T) {
 	if os.Getenv("COLLOID_VM") != "" {
-		t.Skip("an emulated processor is too slow for its bound")
+		t.Skip("an emulated CPU is too slow for this time limit")
 	}
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		r := open(t, small(driver, loopback4))

@@ -180,7 +180,7 @@ func TestHigherPriorityTakesTheRoom(t *testing.T) {
 	}
 	b.actual[0].State = Stopping
 	if got := run(); len(got) != 0 {
-		t.Fatalf("%+v while the room is not free yet", got)
+		t.Fatalf("got %+v before capacity was freed", got)
 	}
 	b.actual = nil
 	if got := run(); len(got) != 1 || got[0].Kind != Start || got[0].ID.KeyHash != 20 {

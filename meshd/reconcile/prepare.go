@@ -168,7 +168,7 @@ func (r *run) prefetchForFailover(w *placement.Workload, replicas []placement.Re
 		r.wake(delayed)
 		return
 	}
-	r.standbys = append(r.standbys, prepareAction(w, id))
+	r.failoverPrefetches = append(r.failoverPrefetches, prepareAction(w, id))
 }
 
 func (r *run) keepAsItIs(id InstanceID) {
@@ -221,15 +221,15 @@ func prepareAction(w *placement.Workload, id InstanceID) Action {
 
 // askPreparations sends prefetch requests up to the limit, updates first.
 func (r *run) askPreparations() {
-	if len(r.updates)+len(r.standbys) == 0 {
+	if len(r.updates)+len(r.failoverPrefetches) == 0 {
 		return
 	}
-	outstanding, standbys := 0, 0
+	outstanding, failoverPrefetches := 0, 0
 	for _, p := range r.preparations {
 		if p.asked != 0 {
 			outstanding++
 			if !p.ForUpdate {
-				standbys++
+				failoverPrefetches++
 			}
 		}
 	}
@@ -245,9 +245,9 @@ func (r *run) askPreparations() {
 			ask(action)
 		}
 	}
-	for _, action := range r.standbys {
-		if outstanding < PreparesMax && standbys < failoverPrefetchesMax {
-			standbys++
+	for _, action := range r.failoverPrefetches {
+		if outstanding < PreparesMax && failoverPrefetches < failoverPrefetchesMax {
+			failoverPrefetches++
 			ask(action)
 		}
 	}

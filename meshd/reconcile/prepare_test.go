@@ -199,7 +199,7 @@ func TestPrefetchConcurrencyLimit(t *testing.T) {
 	}
 	asked := map[InstanceID]bool{}
 	under := 0
-	step := func() (news, standbys int) {
+	step := func() (news, failoverPrefetches int) {
 		for _, a := range b.r.Run(b.now, b.input()) {
 			if a.Kind == Prepare {
 				if asked[a.ID] {
@@ -209,17 +209,17 @@ func TestPrefetchConcurrencyLimit(t *testing.T) {
 				under++
 				news++
 				if p, _ := b.r.Preparation(a.ID); !p.ForUpdate {
-					standbys++
+					failoverPrefetches++
 				}
 			}
 		}
 		if under > PreparesMax {
 			t.Fatalf("%d in flight", under)
 		}
-		return news, standbys
+		return news, failoverPrefetches
 	}
-	if news, standbys := step(); news != PreparesMax || standbys != 0 {
-		t.Errorf("%d, %d of them for failover", news, standbys)
+	if news, failoverPrefetches := step(); news != PreparesMax || failoverPrefetches != 0 {
+		t.Errorf("%d, %d of them for failover", news, failoverPrefetches)
 	}
 	total := PreparesMax
 	for range 200 {
@@ -273,7 +273,7 @@ func TestOutdatedPrefetchIsWithdrawn(t *testing.T) {
 	b.workloads[0].Digest, b.ready[other] = 2, 2
 	b.expect(prepare(2), withdraw(1))
 	if d := b.r.Deadline(); d != b.now {
-		t.Errorf("deadline in %v: who waits for its place is asked for now", d.Sub(b.now))
+		t.Errorf("deadline in %v, want the queued prefetch to be requested now", d.Sub(b.now))
 	}
 	if _, ok := b.r.Preparation(InstanceID{10, 0, 1}); ok || b.r.Preparations() != 1 {
 		t.Error("the former version is known")
@@ -384,7 +384,7 @@ func TestFailedPrefetchKeepsOldInstance(t *testing.T) {
 			b.wait(prepareBackoffMax)
 			b.expect(prepare(1))
 		}
-		b.wait(PrepareTimeout) // an answer that does not come is none after so many
+		b.wait(PrepareTimeout) // an unanswered request times out
 		b.expect()
 		b.wait(prepareBackoffMax)
 		b.expect(prepare(1))

@@ -22,8 +22,8 @@ const (
 	GraceDefault = 10 * time.Second
 )
 
-// Reconciler is the memory of one cell's reconciliation. Its maps hold at most one entry per instance
-// and wanted slot of the last Run.
+// Reconciler holds one cell's reconciliation state. Its maps have at most one entry per instance and desired slot of
+// the last Run.
 type Reconciler struct {
 	self wire.CellID
 
@@ -42,12 +42,12 @@ type Reconciler struct {
 	going  []*Actual     // instances that leave this cell or wait to leave it
 	stops  []Action
 	starts []startRequest
-	ready  []startRequest // starts for which there is room
+	ready  []startRequest // starts that fit the free capacity
 	// Pending prefetches, for updates and for failover.
-	updates, standbys []Action
-	again             []Action // starts of instances that exist and lack their environment
-	yields            []yield
-	actions           []Action // the result of the last Run
+	updates, failoverPrefetches []Action
+	again                       []Action // starts of instances that exist and lack their environment
+	yields                      []yield
+	actions                     []Action // the result of the last Run
 
 	startingCPU, startingMemory, startingCount uint64 // of ready
 }
@@ -148,7 +148,7 @@ func (r *Reconciler) Run(now clock.Instant, in *Input) []Action {
 func (r *Reconciler) begin(in *Input) {
 	r.actual, r.going = r.actual[:0], r.going[:0]
 	r.stops, r.starts, r.actions = r.stops[:0], r.starts[:0], r.actions[:0]
-	r.updates, r.standbys = r.updates[:0], r.standbys[:0]
+	r.updates, r.failoverPrefetches = r.updates[:0], r.failoverPrefetches[:0]
 	r.ready, r.again, r.yields, r.drainingChanged = r.ready[:0], r.again[:0], r.yields[:0], r.drainingChanged[:0]
 	r.startingCPU, r.startingMemory, r.startingCount = 0, 0, 0
 	for i := range in.Actual {

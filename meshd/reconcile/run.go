@@ -18,7 +18,7 @@ type run struct {
 	now clock.Instant
 }
 
-// walk visits every key that is wanted or runs, in the order of key hashes.
+// walk visits every desired or running workload in key hash order.
 func (r *run) walk() {
 	rest := r.actual
 	for i := range r.Workloads {
@@ -123,7 +123,7 @@ func (r *run) stopAll(w *placement.Workload, instances []*Actual) {
 	}
 }
 
-// replaced reports whether every replica placed elsewhere is READY with the wanted digest.
+// replaced reports whether every replica placed elsewhere is READY with the desired digest.
 func (r *run) replaced(w *placement.Workload, replicas []placement.Replica) bool {
 	for i := range replicas {
 		replica := &replicas[i]
@@ -134,7 +134,7 @@ func (r *run) replaced(w *placement.Workload, replicas []placement.Replica) bool
 	return true
 }
 
-// slot decides about one wanted replica and the instances in its slot.
+// slot reconciles one desired replica with the instances in its slot.
 func (r *run) slot(w *placement.Workload, replicas []placement.Replica, mine *placement.Replica,
 	instances []*Actual) {
 	current := -1

@@ -182,7 +182,7 @@ func helloOf(hello *runnerpb.Hello) orchestrator.HelperHello {
 	}
 }
 
-var errNoIdentity = errors.New("event about an instance without an id")
+var errNoIdentity = errors.New("instance event has no instance ID")
 
 func idOf(id *runnerpb.InstanceID) (reconcile.InstanceID, error) {
 	if id == nil || id.Slot > 0xffff {

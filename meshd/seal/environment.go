@@ -25,9 +25,8 @@ func EnvironmentDigest(k Key, workload string, plain []byte) [32]byte {
 	return [32]byte(mac.Sum(nil))
 }
 
-// SealEnvironment encrypts an environment for the store. The nonce is the beginning of the digest, a
-// pseudorandom function of all that is encrypted: equal content gives equal bytes, and different content
-// never shares a nonce.
+// SealEnvironment encrypts an environment for storage. The nonce is a prefix of the keyed digest of the plaintext, so
+// equal content has equal ciphertext and different content has different nonces.
 func SealEnvironment(k Key, workload string, plain []byte) (digest [32]byte, sealed []byte) {
 	digest = EnvironmentDigest(k, workload, plain)
 	return digest, environmentCipher(k).Seal(nil, digest[:chacha20poly1305.NonceSizeX], plain, digest[:])

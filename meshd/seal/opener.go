@@ -56,7 +56,7 @@ type Opener struct {
 // until a new one arrives, so size the table for the cluster.
 func NewOpener(k Key, sendersMax int) *Opener {
 	if sendersMax < 1 || sendersMax > 1<<20 {
-		panic(fmt.Sprintf("seal: table for %d senders", sendersMax))
+		panic(fmt.Sprintf("seal: invalid table size of %d senders", sendersMax))
 	}
 	return &Opener{
 		versions:   wire.Supported,

@@ -40,7 +40,7 @@ func TestWindowAgainstDefinition(t *testing.T) {
 				fast.mark(at)
 			}
 			if slowSays := slow.accept(at); fastSays != slowSays {
-				t.Fatalf("counter %d with newest %d: window says %t, definition %t", at, slow.top, fastSays, slowSays)
+				t.Fatalf("counter %d with newest %d: window reports %t, definition %t", at, slow.top, fastSays, slowSays)
 			}
 			at += uint64(by) // may wrap, which a hostile sender may do too
 		}
@@ -195,7 +195,7 @@ func TestOpenerAgainstModel(t *testing.T) {
 			_, _, errBig := open(big, d)
 			_, _, errSmall := open(small, d)
 			if (errBig == nil) == accepted[s] {
-				t.Fatalf("%v: big table says %v", s, errBig)
+				t.Fatalf("%v: big table reports %v", s, errBig)
 			}
 			if errSmall == nil && errBig != nil {
 				t.Fatalf("%v: refused by the big table, accepted by the small one", s)

@@ -90,7 +90,7 @@ func TestSealAndOpen(t *testing.T) {
 		header, got, err := opener.Open(sealed)
 		if err != nil || string(got) != payload || header.Sender != cellA || header.Type != wire.TypeDelta ||
 			int(header.PayloadLength) != len(payload) || header.Nonce != 7 {
-			t.Errorf("payload of %d bytes came back as %d, %+v, %v", len(payload), len(got), header, err)
+			t.Errorf("payload of %d bytes round-tripped to %d, %+v, %v", len(payload), len(got), header, err)
 		}
 		if cap(got) != len(got) {
 			t.Errorf("appending to the payload would write into the trailer")

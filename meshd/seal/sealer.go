@@ -61,7 +61,7 @@ func (s *Sealer) Counter() uint64 { return s.counter }
 // wire.SealedPayloadMax, or the incarnation's 2^40 counters are exhausted.
 func (s *Sealer) Seal(datagram []byte) []byte {
 	if len(datagram) >= wire.HeaderSize && wire.CellID(binary.BigEndian.Uint64(datagram[4:])) != s.self {
-		panic(fmt.Sprintf("seal: cell %s cannot seal the datagram of another", s.self))
+		panic(fmt.Sprintf("seal: cell %s cannot seal another sender's datagram", s.self))
 	}
 	return s.seal(datagram, wire.TrailerSize)
 }

@@ -200,7 +200,7 @@ func TestTotalOutage(t *testing.T) {
 		}
 		for _, n := range w.Nodes() {
 			if n.cell.ClusterID() != cluster {
-				t.Fatalf("seed %d: n%d founded another cluster", seed, n.Index)
+				t.Fatalf("seed %d: n%d bootstrapped another cluster", seed, n.Index)
 			}
 		}
 	}

@@ -114,8 +114,7 @@ func (d *disk) crash() {
 
 var errFull = errors.Join(errors.New("write"), syscall.ENOSPC)
 
-// later performs a sync: apply takes effect and the cell hears of it after the latency, unless the
-// process died in between.
+// later simulates a sync: after the disk latency it runs apply and notifies the cell, unless the process has died.
 func (d *disk) later(ticket uint64, apply func()) {
 	d.sync(apply, func(now clock.Instant, err error) { d.node.cell.Stored(now, ticket, err) })
 }

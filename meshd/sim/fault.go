@@ -26,7 +26,7 @@ const (
 	Pause         Verb = "pause"     // pause 1 for 10s: SIGSTOP, SIGCONT
 	Starve        Verb = "starve"    // starve 1 for 60s: the process gets little CPU, in slices
 	Jump          Verb = "jump"      // jump 1 for 1h: its clock moves forward, as after a suspend
-	Full          Verb = "full"      // full 1 for 60s: its disk has no room
+	Full          Verb = "full"      // full 1 for 60s: its disk is full
 	Runnerd       Verb = "runnerd"   // runnerd 1 for 30s: the helper is not there
 	Exit          Verb = "exit"      // exit 1: one of its instances exits
 	Upgrade       Verb = "upgrade"   // upgrade 1 for 5m: it runs the next version of meshd, then this one again

@@ -221,7 +221,7 @@ func TestDeafCellDiesOnce(t *testing.T) {
 		}
 		run(t, w, time.Minute)
 		if statuses[state.Alive] != 1 || !w.Formed() {
-			t.Fatalf("seed %d: after it hears again: %v", seed, statuses)
+			t.Fatalf("seed %d: after it can receive again: %v", seed, statuses)
 		}
 	}
 }
@@ -290,7 +290,7 @@ func TestPlanIsIndependentOfConnectivity(t *testing.T) {
 		}
 		w.Node(5).Set("spread.arm", raw, api.ExpectAny, nil)
 		until(t, w, 3*time.Minute, "equal state", func() bool {
-			arrived, _ := value(w.Node(7), "spread.arm") // the writes were still on their way to the disk
+			arrived, _ := value(w.Node(7), "spread.arm") // the writes were not yet synced
 			return arrived == 1 && settled(w)
 		})
 		run(t, w, 5*time.Second)

@@ -162,7 +162,7 @@ func TestForgedLeaveChangesNothing(t *testing.T) {
 	}
 }
 
-// countDeaths notes who is declared dead by whom from now on.
+// countDeaths starts recording each DEAD declaration and its reporter.
 func countDeaths(w *World) *map[wire.CellID]wire.CellID {
 	deaths := make(map[wire.CellID]wire.CellID)
 	w.AddChecker(&Checker{Name: "deaths", Write: func(_ *World, n *Node, record *wire.Record) error {

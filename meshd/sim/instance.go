@@ -60,18 +60,18 @@ func (h *host) refusal(spec *workload.Spec) string {
 			return reason
 		}
 	}
-	count, processor, memory := uint32(1), spec.CPUMillicores, spec.MemoryMiB
+	count, cpuMillis, memory := uint32(1), spec.CPUMillicores, spec.MemoryMiB
 	for _, i := range h.instances {
 		count++
-		processor += i.runs.CPUMillicores
+		cpuMillis += i.runs.CPUMillicores
 		memory += i.runs.MemoryMiB
 	}
 	limit := h.node.machine.capacity()
 	switch {
 	case count > limit.InstancesMax:
 		return fmt.Sprintf("all %d instances are in use", limit.InstancesMax)
-	case processor > limit.CPUMillicores:
-		return fmt.Sprintf("%d millicores of %d", processor, limit.CPUMillicores)
+	case cpuMillis > limit.CPUMillicores:
+		return fmt.Sprintf("%d millicores of %d", cpuMillis, limit.CPUMillicores)
 	case memory > limit.MemoryMiB:
 		return fmt.Sprintf("%d MiB of %d", memory, limit.MemoryMiB)
 	}

@@ -84,7 +84,7 @@ func TestConflictDuringALeave(t *testing.T) {
 		n := w.Node(1)
 		var answers []cell.Response
 		n.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 60}}, func(r cell.Response) { answers = append(answers, r) })
-		makeConflict(t, w, "spread.web") // a copy that no other cell has room for keeps the leaver waiting
+		makeConflict(t, w, "spread.web") // an instance that fits on no other cell delays the leave
 		if n.cell.Phase() != cell.Leaving {
 			t.Skipf("seed %d: left before the conflict", seed)
 		}

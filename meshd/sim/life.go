@@ -55,18 +55,18 @@ func RolloutSpec(replicas int, image string, update workload.Update) []byte {
 }
 
 // Drain starts or cancels a drain of target through this node.
-func (n *Node) Drain(target *Node, wish bool) { n.drain(target, wish, false, nil) }
+func (n *Node) Drain(target *Node, wantDrained bool) { n.drain(target, wantDrained, false, nil) }
 
-func (n *Node) drain(target *Node, wish, abandon bool, done func(cell.Response)) {
+func (n *Node) drain(target *Node, wantDrained, abandon bool, done func(cell.Response)) {
 	flag := byte(0)
 	switch {
-	case wish && abandon:
+	case wantDrained && abandon:
 		flag, target.abandoned = 2, true
-	case wish:
+	case wantDrained:
 		flag = 1
 	}
 	n.Command(drainRequest(target.ID(), flag), func(r cell.Response) {
-		n.world.Tracef("n%d drain n%d %t: %d %s", n.Index, target.Index, wish, r.Status, r.Text)
+		n.world.Tracef("n%d drain n%d %t: %d %s", n.Index, target.Index, wantDrained, r.Status, r.Text)
 		if done != nil {
 			done(r)
 		}
@@ -195,7 +195,7 @@ func checkEnvironments() *Checker {
 			w.examined("ENVIRONMENT")
 		}
 		if err != nil || !isNamed(n, spec.EnvironmentDigest, action) {
-			return fmt.Errorf("n%d starts %s with another environment than it names", n.Index, action.Key)
+			return fmt.Errorf("n%d starts %s with another environment than its spec names", n.Index, action.Key)
 		}
 		return nil
 	}}

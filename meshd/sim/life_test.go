@@ -131,7 +131,7 @@ func TestRollbackNeedsNoLeader(t *testing.T) {
 				t.Fatalf("seed %d: n%d: the operator's key was changed, %d entries", seed, n.Index, entries)
 			}
 			if got := n.Workload("spread.web"); got.State != "held" || got.Ready != 3 || len(n.cell.ConflictKeys()) != 0 {
-				t.Fatalf("seed %d: n%d says %+v", seed, n.Index, got)
+				t.Fatalf("seed %d: n%d reports %+v", seed, n.Index, got)
 			}
 		}
 		judge.Boot()
@@ -246,7 +246,7 @@ func TestReorderedArrival(t *testing.T) {
 			t.Fatalf("seed %d: %d started without their environment, %d ready", seed, started[large], readyNow(w, ""))
 		}
 		if got := w.Node(1).Workload("spread.web"); !strings.Contains(got.Reason, "not arrived") {
-			t.Errorf("seed %d: status says %q", seed, got.Reason)
+			t.Errorf("seed %d: status reports %q", seed, got.Reason)
 		}
 		e := &workload.Environment{Variables: []workload.Variable{{Name: "V", Value: large}}}
 		w.Node(2).Environment("spread.web", e, true, nil)
@@ -404,14 +404,14 @@ func TestDrainConflictIsShown(t *testing.T) {
 func TestMergeImportsEnvironments(t *testing.T) {
 	w := form(t, Options{Seed: 6, Cells: 2})
 	run(t, w, 15*time.Second)
-	stranger := w.AddNode()
-	stranger.Boot()
+	nonMember := w.AddNode()
+	nonMember.Boot()
 	run(t, w, 15*time.Second)
 	e := &workload.Environment{Variables: []workload.Variable{{Name: "V", Value: "carried"}}}
-	stranger.Environment("spread.web", e, true, func(digest [32]byte) {
+	nonMember.Environment("spread.web", e, true, func(digest [32]byte) {
 		raw, _ := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 3, Image: "/bin/a",
 			EnvironmentDigest: digest})
-		stranger.Set("spread.web", raw, api.ExpectAny, nil)
+		nonMember.Set("spread.web", raw, api.ExpectAny, nil)
 	})
 	run(t, w, 10*time.Second)
 	got := map[string]int{}
@@ -421,7 +421,7 @@ func TestMergeImportsEnvironments(t *testing.T) {
 		}
 		return nil
 	}})
-	stranger.connect(w.Node(0), true, nil)
+	nonMember.connect(w.Node(0), true, nil)
 	until(t, w, 3*time.Minute, "3 replicas", func() bool { return readyNow(w, "") == 3 && running(w) == 3 })
 	if got["carried"] < 2 {
 		t.Errorf("%v", got)

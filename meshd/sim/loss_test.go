@@ -44,9 +44,9 @@ func command(t *testing.T, w *World, n *Node, request cell.Request) (answer cell
 func TestSingleCellWaitsForAcceptLoss(t *testing.T) {
 	for _, seed := range seeds(5) {
 		w := world(t, Options{Seed: seed, Cells: 2})
-		n, stranger := w.Node(0), w.Node(1)
+		n, nonMember := w.Node(0), w.Node(1)
 		n.Boot()
-		stranger.Boot()
+		nonMember.Boot()
 		run(t, w, time.Second)
 		n.Set("spread.a", Spec(1, "/bin/a"), api.ExpectAny, nil)
 		n.Set("spread.b", Spec(1, "/bin/b"), api.ExpectAny, nil)
@@ -68,12 +68,12 @@ func TestSingleCellWaitsForAcceptLoss(t *testing.T) {
 				t.Fatalf("seed %d: alarms %q", seed, texts)
 			}
 			in := cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{n.Address}}
-			if r := command(t, w, stranger, in); r.Status == api.OK {
+			if r := command(t, w, nonMember, in); r.Status == api.OK {
 				t.Fatalf("seed %d: the join lock was lost", seed)
 			}
 			write := api.WriteRequest{Expect: api.ExpectAny, Key: "spread.c", Value: Spec(1, "/bin/c")}
 			if r := command(t, w, n, cell.Request{Code: api.CodeSet, Payload: write.Append(nil)}); r.Status == api.OK {
-				t.Fatalf("seed %d: configuration is taken", seed)
+				t.Fatalf("seed %d: configuration was accepted", seed)
 			}
 			n.Kill()
 		}
@@ -86,7 +86,7 @@ func TestSingleCellWaitsForAcceptLoss(t *testing.T) {
 			t.Fatalf("seed %d: %s, lost %q, alarms %q", seed, n.cell.Phase(), n.disk.lost, warnings(n, "critical"))
 		}
 		if r := command(t, w, n, cell.Request{Code: api.CodeAcceptLoss}); r.Status == api.OK {
-			t.Fatalf("seed %d: a loss that is none is accepted", seed)
+			t.Fatalf("seed %d: accept-loss succeeded although nothing was lost", seed)
 		}
 	}
 }

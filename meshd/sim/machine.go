@@ -67,7 +67,7 @@ func (w *World) reequip(n *Node, m Machine) {
 	})
 }
 
-// offers says whether a machine may run a specification at all, by its own configuration, and why not.
+// offers checks whether a machine's configuration allows it to run a spec, and returns the reason if not.
 func (m *Machine) offers(s *workload.Spec) (ok bool, why string) {
 	flag := map[workload.Runtime]uint32{workload.RuntimeProcess: state.FlagProcess,
 		workload.RuntimeOCI: state.FlagOCI, workload.RuntimeWasm: state.FlagWasm}[s.Runtime]

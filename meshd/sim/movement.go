@@ -68,7 +68,7 @@ func movement(before, now planned) (compared bool, problem error) {
 		}
 		for _, replica := range larger.plan.Of(w.KeyHash) {
 			if placedOn(claims(w, changed), replica) && !placedOn(smaller.plan.Of(w.KeyHash), replica) {
-				return true, fmt.Errorf("cell %v comes or goes, and the replica of %s on %v moves", changed, w.Key, replica.Cell)
+				return true, fmt.Errorf("a membership change of cell %v moved the unrelated replica of %s on %v", changed, w.Key, replica.Cell)
 			}
 		}
 	}
@@ -81,8 +81,8 @@ func placedOn(replicas []placement.Replica, wanted placement.Replica) bool {
 	})
 }
 
-// oneMore returns the cell that larger has beside those of smaller, if that is the only difference. Both are
-// in ascending order.
+// oneMore returns the one cell that is in larger but not in smaller, if that is the only difference. Both must be
+// sorted.
 func oneMore(smaller, larger []placement.Cell) (extra wire.CellID, ok bool) {
 	if len(larger) != len(smaller)+1 {
 		return 0, false
@@ -121,7 +121,7 @@ func sameWorkloads(a, b []placement.Workload) bool {
 // roomy reports whether every cell could hold all workloads at once. Otherwise a displaced replica may displace
 // another.
 func roomy(cells []placement.Cell, workloads []placement.Workload) bool {
-	var processor, memory, disk, count uint64
+	var cpuMillis, memory, disk, count uint64
 	for i := range workloads {
 		spec := workloads[i].Spec
 		for _, other := range workloads[:i] {
@@ -133,14 +133,14 @@ func roomy(cells []placement.Cell, workloads []placement.Workload) bool {
 		if spec.Oversubscribe {
 			n = uint64(spec.Replicas)
 		}
-		processor += n * uint64(spec.CPUMillicores)
+		cpuMillis += n * uint64(spec.CPUMillicores)
 		memory += n * uint64(spec.MemoryMiB)
 		disk += n * uint64(spec.DiskMiB)
 		count += n
 	}
 	fits := func(limit uint32, used uint64) bool { return limit == 0 || used <= uint64(limit) }
 	return !slices.ContainsFunc(cells, func(c placement.Cell) bool {
-		return !fits(c.Capacity.CPUMillicores, processor) || !fits(c.Capacity.MemoryMiB, memory) ||
+		return !fits(c.Capacity.CPUMillicores, cpuMillis) || !fits(c.Capacity.MemoryMiB, memory) ||
 			!fits(c.Capacity.DiskMiB, disk) || !fits(c.Capacity.InstancesMax, count)
 	})
 }

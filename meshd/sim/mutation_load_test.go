@@ -96,7 +96,7 @@ func TestSuspicionCheckerFiresUnderLoss(t *testing.T) {
 		}
 		rule := RuleOf(s.Run(nil).Failure)
 		if want := map[bool]string{true: "SUSPECT"}[accused > spuriousMax]; rule != want {
-			t.Errorf("%d accused: %q objects, not %q", accused, rule, want)
+			t.Errorf("%d suspected: rule %q fired, want %q", accused, rule, want)
 		}
 	}
 }
@@ -105,7 +105,7 @@ func writesWithoutFaults() []Fault {
 	return append(quietWorkload(), Fault{At: 90 * time.Second, Verb: Write, Key: "spread.web", Replicas: 3, Image: "/bin/web"})
 }
 
-// Gossip that sends everything four times, as one with a greater fan-out would in a cluster that is not that small.
+// Sending every datagram four times imitates an excessive gossip fan-out.
 // Covers: F42.
 func TestCheckerFiresForExcessGossip(t *testing.T) {
 	faults := []Fault{{At: 90 * time.Second, Verb: Write, Key: "spread.web", Image: "/bin/web"}} // zero replicas
@@ -227,7 +227,7 @@ func TestCheckerFiresForAPlan(t *testing.T) {
 		{"MiB of disk", func(s *workload.Spec) { s.MemoryMiB, s.DiskMiB = 0, 9 },
 			func(c *placement.Cell) { c.Capacity.DiskMiB = 5 }},
 		{"instances", func(s *workload.Spec) { s.MemoryMiB = 0 }, func(c *placement.Cell) { c.Capacity.InstancesMax = 1 }},
-		{"has not the runtime", func(*workload.Spec) {}, func(c *placement.Cell) { c.Flags = state.FlagOCI }},
+		{"lacks the runtime", func(*workload.Spec) {}, func(c *placement.Cell) { c.Flags = state.FlagOCI }},
 		{"store is full", func(*workload.Spec) {}, func(c *placement.Cell) { c.Flags |= state.FlagDegraded }},
 		{"another architecture", func(s *workload.Spec) { s.MemoryMiB, s.Architecture = 0, "amd64" },
 			func(c *placement.Cell) { c.Arch = "arm64" }},

@@ -204,7 +204,7 @@ func TestFalseDeathCheckerFires(t *testing.T) {
 // Covers: CONV-2.
 func TestConvergenceTimeCheckerFires(t *testing.T) {
 	broken(t, "CONV-2", quietWorkload(), func(w *World) {
-		// One cell never hears of changes: both ways of propagation are broken.
+		// One cell receives neither gossip nor anti-entropy.
 		drop := func(kind wire.Type) bool { return kind == wire.TypeDelta || kind == wire.TypeAEState }
 		w.network.drop = func(_, to *Node, datagram []byte) bool {
 			return to.Index == 2 && drop(wire.Type(datagram[1]))
@@ -430,7 +430,7 @@ func TestCheckerFiresForAnotherEnvironment(t *testing.T) {
 
 func TestSocketCheckerFires(t *testing.T) {
 	broken(t, "SOCKET", nil, func(w *World) {
-		w.After(time.Second, func() { // a cell goes on with a socket that it has closed
+		w.After(time.Second, func() { // a cell uses a socket after closing it
 			n := (*port)(w.Node(0))
 			n.OpenSocket(1)
 			n.SendVia(1, w.Node(1).Address, make([]byte, 100))

@@ -48,7 +48,7 @@ type router struct {
 	world    *World
 	kind     NATKind
 	external netip.Addr
-	outer    *router // the next router outwards, nil = the internet
+	outer    *router // the next NAT towards the internet, or nil
 	inner    []*Node
 	nested   []*router
 	mappings map[mappingKey]*mapping

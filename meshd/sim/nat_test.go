@@ -90,7 +90,7 @@ func TestClassifyEveryNAT(t *testing.T) {
 			t.Errorf("%v: %v (%+v), want %v", kind, finding.Reach, finding, want[kind])
 		}
 		if homes := len(n.cell.HomeRelays()); (want[kind] == wire.ReachPublic) != (homes == 0) {
-			t.Errorf("%v: %d homes", kind, homes)
+			t.Errorf("%v: %d home relays", kind, homes)
 		}
 		raw, _ := w.Node(0).cell.Store().Get([]byte(state.ContactKey(n.ID())))
 		value, _ := raw.Live()
@@ -99,7 +99,7 @@ func TestClassifyEveryNAT(t *testing.T) {
 			return c.Address.Addr() == finding.Observed.Addr()
 		})
 		if err != nil || finding.Translated != (kind != Public && kind != Firewall) || !seen {
-			t.Errorf("%v: seen at %v, its contact says %v (%v)", kind, finding.Observed, contact.Candidates, err)
+			t.Errorf("%v: seen at %v, its contact reports %v (%v)", kind, finding.Observed, contact.Candidates, err)
 		}
 	}
 }
@@ -208,7 +208,7 @@ func TestOnePublicCellIsEnough(t *testing.T) {
 		for _, n := range w.Nodes()[3:] {
 			for _, other := range w.Nodes()[2:] {
 				if report, known := n.cell.PathTo(other.ID()); other != n && (!known || report.Kind == nat.KindNone) {
-					t.Errorf("seed %d: %v has no way to %v", seed, n.NAT, other.NAT)
+					t.Errorf("seed %d: %v has no path to %v", seed, n.NAT, other.NAT)
 				}
 			}
 		}
@@ -225,7 +225,7 @@ func TestOnlyHomeRelaysSuspectRelayedCell(t *testing.T) {
 		w.AddChecker(&Checker{Name: "accuse", Write: func(_ *World, n *Node, record *wire.Record) error {
 			id, field, ok := state.HealthKey(string(record.Name))
 			if ok && field == "status" && id == victim.ID() && n != victim && n.ID() != homes[0] && n.ID() != homes[1] {
-				return fmt.Errorf("n%d accuses a relayed cell whose homes are %v", n.Index, homes)
+				return fmt.Errorf("n%d suspects a relayed cell whose home relays are %v", n.Index, homes)
 			}
 			return nil
 		}})
@@ -267,7 +267,7 @@ func TestLostHomeRelayIsReplaced(t *testing.T) {
 		n.setRouters(false)
 		run(t, w, 10*time.Second)
 		if after := n.cell.HomeRelays(); len(after) != 2 || after[0] != before[0] || after[1] != before[1] {
-			t.Errorf("%v: a minute without network changed the homes from %v to %v", kind, before, after)
+			t.Errorf("%v: a one-minute outage changed the home relays from %v to %v", kind, before, after)
 		}
 	}
 }

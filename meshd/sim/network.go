@@ -240,7 +240,7 @@ func (n *network) deliver(e event) {
 		return
 	}
 	n.Delivered++
-	if target.paused { // it waits in the socket's buffer, as far as there is room
+	if target.paused { // queued in the socket buffer, unless that is full
 		target.input(func(now clock.Instant) { target.receive(now, e.socket, e.source, e.datagram) })
 		return
 	}

@@ -26,7 +26,7 @@ func TestForgedPingsChangeNoClass(t *testing.T) {
 			t.Fatalf("%v: %v before, want %v", kind, before.Reach, want)
 		}
 		random := rand.New(rand.NewPCG(23, 23))
-		// A member whom the router, if there is one, lets in. It has stopped, so that its counters are free.
+		// Impersonate a member whose traffic the NAT admits. It is stopped, so its counters are unused.
 		liar := w.Node(1)
 		liar.Pause()
 		forged := seal.NewSealer(liar.disk.cluster.Key, liar.ID(), 200)

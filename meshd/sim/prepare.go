@@ -16,7 +16,7 @@ import (
 type preparing struct {
 	// Fetch is the time to fetch and compile an image or module. A start without a prefetch takes that much longer.
 	Fetch time.Duration
-	// Missing says why a specification cannot be prepared, "" if it can.
+	// Missing returns the reason why a spec cannot be prefetched, or "".
 	Missing func(spec *workload.Spec) string
 	// Mute simulates a runnerd that never responds to Prepare.
 	Mute bool

@@ -182,7 +182,7 @@ func TestExplainShowsFailoverCandidate(t *testing.T) {
 		t.Errorf("%q", v)
 	}
 	run(t, w, 7*time.Hour)
-	if next.host.Prepared != 4 { // it may have had to make room
+	if next.host.Prepared != 4 { // it may have been evicted
 		t.Errorf("asked %v times", asked())
 	}
 }
@@ -250,7 +250,7 @@ func TestUpdateWaitsForPrefetch(t *testing.T) {
 		t.Errorf("it served for %v of a pull of 5 min", w.now-gone)
 	}
 	if took := until(t, w, time.Minute, "the second", func() bool { return serves(w, second.Image) == 1 }); took > 3*time.Second {
-		t.Errorf("%v without a copy", took)
+		t.Errorf("%v without an instance", took)
 	}
 	run(t, w, time.Minute)
 	if got := n.Workload("spread.web"); got.State != "ok" || !got.Good {

@@ -119,7 +119,7 @@ func TestConnectHealsMutualForgetting(t *testing.T) {
 		run(t, w, time.Minute)
 		w.Node(0).Connect(w.Node(1))
 		run(t, w, 30*time.Second)
-		for _, n := range w.Nodes() { // who heard of its own end through a friend may still be alone
+		for _, n := range w.Nodes() { // a cell that learned of its removal indirectly may still be alone
 			if n.cell.AliveCount() < 4 {
 				n.Connect(w.Node((n.Index + 1) % 4))
 			}
@@ -149,8 +149,8 @@ func TestCellWithoutSavedPeersRecovers(t *testing.T) {
 func TestRestoreFromBeforeFirstJoin(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := world(t, Options{Seed: seed, Cells: 3})
-		founder := w.Node(0)
-		founder.Boot()
+		firstCell := w.Node(0)
+		firstCell.Boot()
 		run(t, w, 12*time.Second)
 		w.Apply(Fault{Verb: Backup, Node: 0})
 		if err := w.Form(30 * time.Second); err != nil {
@@ -158,8 +158,8 @@ func TestRestoreFromBeforeFirstJoin(t *testing.T) {
 		}
 		for range 3 {
 			run(t, w, 15*time.Second)
-			founder.Kill()
-			founder.Boot()
+			firstCell.Kill()
+			firstCell.Boot()
 		}
 		run(t, w, 15*time.Second)
 		w.Apply(Fault{Verb: Restore, Node: 0, For: 2 * time.Second})

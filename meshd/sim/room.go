@@ -41,7 +41,7 @@ func demanding(w placement.Workload) bool {
 
 // taken is the resource usage that a plan assigns to a cell.
 type taken struct {
-	processor, memory, disk, instances uint64
+	cpuMillis, memory, disk, instances uint64
 	ports                              map[workload.Port]string
 }
 
@@ -59,7 +59,7 @@ func fitting(cells []placement.Cell, workloads []placement.Workload, plan *place
 			}
 			at := slices.IndexFunc(cells, func(c placement.Cell) bool { return c.ID == replica.Cell })
 			if at < 0 {
-				return fmt.Errorf("%s on %v, which is none of the healthy cells", w.Key, replica.Cell)
+				return fmt.Errorf("%s is placed on %v, which is not a healthy cell", w.Key, replica.Cell)
 			}
 			if reason := unsuitable(&cells[at], w); reason != "" {
 				return fmt.Errorf("%s on %v: %s", w.Key, replica.Cell, reason)
@@ -89,11 +89,11 @@ func unsuitable(c *placement.Cell, w *placement.Workload) string {
 	}
 	switch {
 	case c.Flags&offered[w.Spec.Runtime] == 0:
-		return "it has not the runtime"
+		return "it lacks the runtime"
 	case w.Spec.Architecture != "" && w.Spec.Architecture != c.Arch:
 		return "another architecture"
 	case slices.ContainsFunc(w.Spec.Constraints, func(k workload.Constraint) bool { return !labelled(k) }):
-		return "its labels are not those wanted"
+		return "its labels violate the constraints"
 	case c.Flags&state.FlagDegraded != 0:
 		return "its store is full"
 	case slices.Contains(w.Denied, c.ID):
@@ -106,7 +106,7 @@ func unsuitable(c *placement.Cell, w *placement.Workload) string {
 
 // add accounts for a replica and returns an error if it does not fit.
 func (t *taken) add(w *placement.Workload, most *state.CellCapacity) error {
-	t.processor += uint64(w.Spec.CPUMillicores)
+	t.cpuMillis += uint64(w.Spec.CPUMillicores)
 	t.memory += uint64(w.Spec.MemoryMiB)
 	t.disk += uint64(w.Spec.DiskMiB)
 	t.instances++
@@ -115,7 +115,7 @@ func (t *taken) add(w *placement.Workload, most *state.CellCapacity) error {
 		used uint64
 		most uint32
 	}{
-		{"millicores", t.processor, most.CPUMillicores}, {"MiB of memory", t.memory, most.MemoryMiB},
+		{"millicores", t.cpuMillis, most.CPUMillicores}, {"MiB of memory", t.memory, most.MemoryMiB},
 		{"MiB of disk", t.disk, most.DiskMiB}, {"instances", t.instances, most.InstancesMax},
 	} {
 		if limit.most > 0 && limit.used > uint64(limit.most) {
@@ -175,7 +175,7 @@ func overcommits(w *World, n *Node, action reconcile.Action) error {
 		w.examined("CAPACITY")
 	}
 	if most := cells[at].Capacity.MemoryMiB; spec.MemoryMiB > 0 && most > 0 && memory > uint64(most) {
-		return fmt.Errorf("n%d starts %s, with which %d MiB run, of %d", n.Index, action.Key, memory, most)
+		return fmt.Errorf("n%d starts %s, which raises its memory use to %d MiB of %d", n.Index, action.Key, memory, most)
 	}
 	return nil
 }
@@ -189,7 +189,7 @@ func checkDrains() *Checker {
 		}
 		w.examined("DRAIN")
 		if action.Kind == reconcile.Start && n.host.instances[action.ID] == nil && !n.isPinned(action) {
-			return fmt.Errorf("n%d starts %s although it is to be empty", n.Index, action.Key)
+			return fmt.Errorf("n%d starts %s although it is drained", n.Index, action.Key)
 		}
 		return nil
 	}}

@@ -171,7 +171,7 @@ func checkDeaths() *Checker {
 		w.examined("FALSE-DEATH")
 		for _, target := range w.nodes {
 			if target.ID() == id && target.QuietFor() >= togetherFor && target.cell.ClusterID() == n.cell.ClusterID() {
-				return fmt.Errorf("n%d declares n%d dead, which was not disturbed for %v",
+				return fmt.Errorf("n%d declares n%d dead, although it has had no fault for %v",
 					n.Index, target.Index, target.QuietFor())
 			}
 		}

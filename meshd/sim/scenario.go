@@ -61,8 +61,7 @@ func (r Result) String() string {
 		r.Converged.Round(time.Millisecond), r.Settled.Round(time.Millisecond))
 }
 
-// Run plays the scenario: the cluster forms, the faults happen, everything is repaired, and then the
-// cluster must find its way back by itself. trace may be nil.
+// Run forms the cluster, injects the faults, repairs them and checks that the cluster recovers. trace may be nil.
 func (s Scenario) Run(trace func(line string)) (result Result) {
 	w := New(Options{Seed: s.Seed, Cells: s.Cells, Network: s.Network, NAT: s.NAT, Trace: trace})
 	w.flaky = true

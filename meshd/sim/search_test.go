@@ -259,7 +259,7 @@ func TestSearchesAreBounded(t *testing.T) {
 	}
 }
 
-// Once a way is found, the two need no third cell: with every public one gone they still write to each other (AVAIL-5).
+// Once a direct path exists, the two cells keep exchanging writes after all public cells are gone.
 // Covers: AVAIL-5, F35.
 func TestSearchedPathOutlivesTheRelays(t *testing.T) {
 	for _, seed := range seeds(4) {

@@ -18,7 +18,7 @@ func (v *Violation) Error() string { return v.Rule + ": " + v.Err.Error() }
 // Unwrap implements errors.Unwrap.
 func (v *Violation) Unwrap() error { return v.Err }
 
-// RuleOf returns the name of the rule that a failure broke, "" if it is none.
+// RuleOf returns the name of the rule that err violates, or "" for other errors.
 func RuleOf(err error) string {
 	var violation *Violation
 	if errors.As(err, &violation) {
@@ -30,7 +30,7 @@ func RuleOf(err error) string {
 // RuleInterrupted is the result of RuleOf for a cancelled run.
 const RuleInterrupted = "interrupted"
 
-// RunUntil is Run that ends soon after ctx does, with a failure of RuleInterrupted.
+// RunUntil is like Run, but fails with RuleInterrupted soon after ctx is done.
 func (s Scenario) RunUntil(ctx context.Context, trace func(line string)) Result {
 	checkers := s.Checkers
 	if checkers == nil {

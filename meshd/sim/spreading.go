@@ -64,7 +64,7 @@ func (s *spreading) window(w *World) error {
 	for begin < len(s.writes) && s.writes[begin] < w.now-spreadWithin {
 		begin++
 	}
-	s.deltas, s.writes = 0, append(s.writes[:0], s.writes[begin:]...) // the last ones may still be on their way
+	s.deltas, s.writes = 0, append(s.writes[:0], s.writes[begin:]...) // the latest writes may still be in flight
 	quiet := s.quiet
 	if s.quiet = s.clear(w); !quiet || !s.quiet || writes == 0 {
 		return nil
@@ -76,7 +76,7 @@ func (s *spreading) window(w *World) error {
 	return nil
 }
 
-// reaches looks some time after an operator's write whether all cells have it.
+// reaches checks, after a delay, that an operator's write has reached all cells.
 func (s *spreading) reaches(w *World, n *Node, record *wire.Record) {
 	if state.CategoryOf(record.Name) != state.Operator || n.cell == nil || n.cell.ClusterID() != w.cluster || !s.clear(w) {
 		return
@@ -96,7 +96,7 @@ func (s *spreading) reaches(w *World, n *Node, record *wire.Record) {
 			register, found := store.Get([]byte(name))
 			if store.Stable(dot.Actor) < dot.Sequence &&
 				!(found && wire.ContextLookup(register.Context(), dot.Actor) >= dot.Sequence) {
-				w.fail("GOSSIP", "n%d has not heard of %v of %s after %v", other.Index, dot, name, spreadWithin)
+				w.fail("GOSSIP", "n%d has not received %v of %s after %v", other.Index, dot, name, spreadWithin)
 			}
 		}
 	})

@@ -235,7 +235,7 @@ func TestRelayedStreamTeachesNothing(t *testing.T) {
 	(*took)[0].onRead = func(p []byte) { heard = append(heard, p...) }
 	w.Until(10*time.Second, func() bool { return len(heard) == len(secret) })
 	if !bytes.Equal(heard, secret) || e.s.Via() == b.ID() || streams < 6 {
-		t.Fatalf("heard %q via %v, %d datagrams", heard, e.s.Via(), streams)
+		t.Fatalf("received %q via %v, %d datagrams", heard, e.s.Via(), streams)
 	}
 	keys := b.cell.Store().Len()
 	w.Run(20 * time.Second)

@@ -139,7 +139,7 @@ func (g *tombstoneTracker) collected(w *World) error {
 		}
 		w.examined("TOMBSTONE")
 		if w.now-begin > collectWithin(len(w.nodes)) {
-			return fmt.Errorf("%v after everything is well %s", w.now-begin, leak)
+			return fmt.Errorf("%v after the last fault, %s", w.now-begin, leak)
 		}
 		if w.Run(5*time.Second) != nil {
 			return nil
@@ -147,7 +147,7 @@ func (g *tombstoneTracker) collected(w *World) error {
 	}
 }
 
-// leak names a tombstone without an excuse to be there, "" if there is none.
+// leak describes a tombstone that should have been freed, or returns "".
 func (g *tombstoneTracker) leak(w *World) string {
 	members := make(map[wire.CellID]bool)
 	for _, n := range w.nodes {

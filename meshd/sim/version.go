@@ -69,8 +69,8 @@ func checkVersions() *Checker {
 			return nil
 		}
 		if !ok {
-			return fmt.Errorf("n%d writes to n%d, which speaks nothing that it speaks", from.Index, to.Index)
+			return fmt.Errorf("n%d sends to n%d, although they share no protocol version", from.Index, to.Index)
 		}
-		return fmt.Errorf("n%d writes to n%d in version %d and not in %d", from.Index, to.Index, version, best)
+		return fmt.Errorf("n%d sends to n%d in version %d, want %d", from.Index, to.Index, version, best)
 	}}
 }

@@ -146,7 +146,7 @@ func TestMixedVersionsConverge(t *testing.T) {
 	}
 }
 
-// An operator downgrades one cell: the others go on in the version that it no longer speaks until they hear it.
+// After a cell is downgraded, its peers keep sending the newer version until they receive a datagram from it.
 // Covers: F26.
 func TestDowngradedCellIsHeardBeforeItsContact(t *testing.T) {
 	for _, seed := range seeds(5) {
@@ -273,16 +273,16 @@ func withDot(context []byte, dot wire.Dot) (out []byte) {
 func TestCriticalFieldOfAContactIsRejectedVisibly(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 20*time.Second)
-	const stranger = wire.CellID(77)
-	key := state.ContactKey(stranger)
+	const nonMember = wire.CellID(77)
+	key := state.ContactKey(nonMember)
 	contact := state.AppendCellContact(nil, state.CellContact{VersionMin: 1, VersionMax: 2, Hostname: "later"})
-	tellRegister(w, stranger, w.Node(0), key, 1<<wire.CounterBits|1, append(contact, 200, 1, 9), nil)
+	tellRegister(w, nonMember, w.Node(0), key, 1<<wire.CounterBits|1, append(contact, 200, 1, 9), nil)
 	run(t, w, 2*time.Second)
 	for _, n := range w.Nodes() {
 		if register, found := n.cell.Store().Get([]byte(key)); !found || register.EntryCount() != 1 {
 			t.Errorf("n%d does not replicate the unreadable contact", n.Index)
 		}
-		if !alarmed(t, n, stranger.String()+" requires features that this version lacks") {
+		if !alarmed(t, n, nonMember.String()+" requires features that this version lacks") {
 			t.Errorf("n%d says nothing", n.Index)
 		}
 		if n.cell.AliveCount() != 3 {
@@ -326,7 +326,7 @@ func TestWorkloadsOfALaterVersion(t *testing.T) {
 			t.Errorf("n%d stopped something", n.Index)
 		}
 		if !alarmed(t, n, "spread.web: ") {
-			t.Errorf("n%d does not say why spread.web stands still", n.Index)
+			t.Errorf("n%d does not report why spread.web is stalled", n.Index)
 		}
 	}
 }

@@ -60,7 +60,7 @@ func (a *wanted) priority() int8 {
 	return a.spec.Priority
 }
 
-// goodOf is the specification that replaces one that asks to be rolled back, if there is one.
+// goodOf returns the rollback target of a spec that enables rollback, if there is one.
 func goodOf(store *crdt.Store, key string, spec *workload.Spec) *workload.Spec {
 	register, found := store.Get([]byte(state.RolloutKey(state.WorkloadName(key), state.RolloutGood)))
 	if !found || !spec.Update.AutoRollback {

@@ -57,21 +57,21 @@ func TestSplittersUndoBuilders(t *testing.T) {
 		cell := wire.CellID(rapid.Uint64Range(1, 1<<64-2).Draw(t, "cell"))
 		workload := rapid.StringMatching(`[a-z0-9-]{1,63}`).Draw(t, "workload")
 		if c, w, ok := SplitEndpoint(EndpointKey(cell, workload)); !ok || c != cell || w != workload {
-			t.Fatalf("endpoint key of %s %s came back as %s %s", cell, workload, c, w)
+			t.Fatalf("endpoint key of %s %s round-tripped to %s %s", cell, workload, c, w)
 		}
 		if c, w, ok := SplitDeny(DenyKey(cell, workload)); !ok || c != cell || w != workload {
-			t.Fatalf("deny key of %s %s came back as %s %s", cell, workload, c, w)
+			t.Fatalf("deny key of %s %s round-tripped to %s %s", cell, workload, c, w)
 		}
 		if c, field, ok := HealthKey(StatusKey(cell)); !ok || c != cell || field != "status" {
-			t.Fatalf("status key of %s came back as %s %s", cell, c, field)
+			t.Fatalf("status key of %s round-tripped to %s %s", cell, c, field)
 		}
 		raw := [16]byte(rapid.SliceOfN(rapid.SampledFrom([]byte{0, 0, 0, 1, 0xff}), 16, 16).Draw(t, "address"))
 		vip := netip.AddrFrom16(raw)
 		if back, ok := SplitVIP(VIPKey(vip)); !ok || back != vip.Unmap() {
-			t.Fatalf("vip key of %s came back as %s", vip, back)
+			t.Fatalf("vip key of %s round-tripped to %s", vip, back)
 		}
 		if back, ok := SplitGateway(GatewayKey(vip)); !ok || back != vip.Unmap() {
-			t.Fatalf("gateway key of %s came back as %s", vip, back)
+			t.Fatalf("gateway key of %s round-tripped to %s", vip, back)
 		}
 		if VIPKey(vip) != VIPKey(vip.Unmap()) {
 			t.Fatalf("two keys for %s", vip)

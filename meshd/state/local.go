@@ -158,7 +158,7 @@ func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
 	dst = appendTLV64(dst, tagKeyHash, e.KeyHash)
 	if e.Address.IsValid() {
 		if !answerable(e.Address) {
-			panic("state: endpoint at " + e.Address.String())
+			panic("state: invalid endpoint address " + e.Address.String())
 		}
 		raw := e.Address.As16()
 		dst = appendTLV(dst, tagAddress, raw[:])

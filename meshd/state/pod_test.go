@@ -28,8 +28,8 @@ func TestEndpointPodAddresses(t *testing.T) {
 	if got, err := ParseCellEndpoint(raw); err != nil || len(raw) > wire.ValueMax || len(got.Instances) == 0 {
 		t.Errorf("%d bytes, %d instances: %v", len(raw), len(got.Instances), err)
 	}
-	stranger := appendTLV(AppendCellEndpoint(nil, CellEndpoint{}), tagPod, make([]byte, 26))
-	if _, err := ParseCellEndpoint(stranger); err == nil {
+	unknownPod := appendTLV(AppendCellEndpoint(nil, CellEndpoint{}), tagPod, make([]byte, 26))
+	if _, err := ParseCellEndpoint(unknownPod); err == nil {
 		t.Error("the address of no instance was accepted")
 	}
 }

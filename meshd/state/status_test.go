@@ -21,7 +21,7 @@ func TestStatusGolden(t *testing.T) {
 	back, err := ParseCellStatus(AppendCellStatus(nil, s))
 	if err != nil || back.MemberState != Suspect || back.Incarnation != 0x01020304 ||
 		!slices.Equal(back.Claimants, []wire.CellID{7, 9}) {
-		t.Fatalf("came back as %+v, %v", back, err)
+		t.Fatalf("round-tripped to %+v, %v", back, err)
 	}
 }
 

@@ -299,7 +299,7 @@ func FuzzValues(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if contact, err := ParseCellContact(b); err == nil {
 			again, err := ParseCellContact(AppendCellContact(nil, contact))
-			// Texts of another writer may be longer than ours and labels then find no room.
+			// Another writer's strings may be longer than ours and leave no space for labels.
 			again.Arch, again.Hostname, again.Software = contact.Arch, contact.Hostname, contact.Software
 			if len(again.Labels) < len(contact.Labels) {
 				again.Labels = contact.Labels
@@ -345,7 +345,7 @@ func TestEndpointReasons(t *testing.T) {
 	plain := AppendCellEndpoint(nil, running)
 	tail := appendTLV(nil, tagWhy, append(make([]byte, 9), "\x01no"...))
 	if got, err := ParseCellEndpoint(append(plain, tail...)); err == nil {
-		t.Errorf("the reason of an instance that runs was taken: %+v", got)
+		t.Errorf("the reason of an instance that runs was accepted: %+v", got)
 	}
 	// Older versions reject tagWhy for running instances, so those use a tag that they skip.
 	for _, mismatch := range []struct {
@@ -355,14 +355,14 @@ func TestEndpointReasons(t *testing.T) {
 		value := AppendCellEndpoint(nil, CellEndpoint{KeyHash: 9, Instances: []EndpointInstance{{State: mismatch.state}}})
 		value = append(value, appendTLV(nil, mismatch.tag, append(make([]byte, 10), "no"...))...)
 		if got, err := ParseCellEndpoint(value); err == nil {
-			t.Errorf("tag %d of one that is %v was taken: %+v", mismatch.tag, mismatch.state, got)
+			t.Errorf("tag %d of one that is %v was accepted: %+v", mismatch.tag, mismatch.state, got)
 		}
 	}
 	for _, text := range []string{"", "a\x1b[2J", strings.Repeat("x", EndpointReasonMax+1)} {
 		ended := AppendCellEndpoint(nil, CellEndpoint{KeyHash: 9, Instances: []EndpointInstance{{State: EndpointBackoff}}})
 		tail := appendTLV(nil, tagWhy, append(make([]byte, 10), text...))
 		if got, err := ParseCellEndpoint(append(ended, tail...)); err == nil {
-			t.Errorf("reason %q was taken: %+v", text, got)
+			t.Errorf("reason %q was accepted: %+v", text, got)
 		}
 	}
 	many := CellEndpoint{KeyHash: 9}
@@ -388,7 +388,7 @@ func TestEndpointExitCodes(t *testing.T) {
 	stray.Instances = stray.Instances[1:2]
 	tail := value[len(value)-16:]
 	if got, err := ParseCellEndpoint(append(AppendCellEndpoint(nil, stray), tail...)); err == nil {
-		t.Errorf("an exit code without its instance was taken: %+v", got)
+		t.Errorf("an exit code without its instance was accepted: %+v", got)
 	}
 	many := CellEndpoint{KeyHash: 9}
 	for i := range EndpointInstancesMax {

@@ -82,7 +82,7 @@ func TestEveryTicketCompletesOnce(t *testing.T) {
 		many := many + 1 + uint64(len(data))
 		d.AppendWrite(many, data)
 		if f.results.wait(t, many) == nil {
-			t.Errorf("an %s record was taken", name)
+			t.Errorf("an %s record was accepted", name)
 		}
 	}
 }

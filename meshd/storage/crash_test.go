@@ -48,12 +48,12 @@ func (h *history) run(disk *memoryDisk, steps int) {
 	d, loaded, err := openDisk(disk, "/state", "machine", options)
 	if err != nil {
 		if errors.Is(err, ErrDamaged) && !strings.Contains(err.Error(), errCrash.Error()) {
-			h.t.Errorf("a crash or an error is taken for damage: %v", err)
+			h.t.Errorf("a crash or an error was mistaken for damage: %v", err)
 		}
 		return
 	}
 	if loaded.Lost != "" || len(loaded.Damaged) > 0 || loaded.Renewed {
-		h.t.Errorf("a crash or an error is taken for damage: %q, %q", loaded.Lost, loaded.Damaged)
+		h.t.Errorf("a crash or an error was mistaken for damage: %q, %q", loaded.Lost, loaded.Damaged)
 	}
 	h.check(loaded)
 	if loaded.Cluster == (Cluster{}) { // as every cell does first

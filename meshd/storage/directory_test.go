@@ -243,7 +243,7 @@ func TestDamagedIncarnationMeansANewID(t *testing.T) {
 		break_(f)
 		_, second := f.open(t)
 		if second.Self == first.Self || len(second.Notes) == 0 {
-			t.Errorf("%s: cell %v goes on with incarnation %d, notes %q",
+			t.Errorf("%s: cell %v continued with incarnation %d, notes %q",
 				name, second.Self, second.Incarnation, second.Notes)
 		}
 	}
@@ -255,7 +255,7 @@ func TestIncarnationsCanBeUsedUp(t *testing.T) {
 	d, first := f.open(t)
 	d.SaveIncarnation(1, IncarnationMax+1)
 	if f.results.wait(t, 1) == nil {
-		t.Error("an incarnation without room in a dot was taken")
+		t.Error("accepted an incarnation that does not fit in a dot")
 	}
 	d.SaveIncarnation(2, IncarnationMax)
 	f.results.wait(t, 2)

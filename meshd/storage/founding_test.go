@@ -45,7 +45,7 @@ func TestWritesFailUntilClusterIsSaved(t *testing.T) {
 			}
 			stays := name == "not joined"
 			if appended == nil && (loaded.Cluster == next) == stays {
-				t.Errorf("a write was acknowledged, and the directory says %+v", loaded.Cluster)
+				t.Errorf("a write was acknowledged, and the directory reports %+v", loaded.Cluster)
 			}
 			if appended != nil && stays {
 				t.Errorf("a write in the cluster that the cell stays in: %v", appended)

@@ -21,7 +21,7 @@ type memoryDisk struct {
 
 	calls  int
 	target int   // number of the call that fails, 0 = none
-	last   int   // up to which call it goes on failing
+	last   int   // last call that fails
 	fault  error // the error to return; errCrash cuts the power
 	off    bool
 }

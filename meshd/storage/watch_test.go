@@ -236,8 +236,8 @@ func TestNoWriteIsAcknowledgedIntoADeletedFile(t *testing.T) {
 		if err := w.results.wait(t, 100+i); err != nil {
 			t.Fatal(err)
 		}
-		// The snapshot that the repair of the last round asked for may be on its way: it makes the log the
-		// previous one, and for a moment none has the name.
+		// The previous repair's snapshot may still be in progress. It rotates the log, which briefly leaves no file
+		// with that name.
 		if !w.holds(text) {
 			t.Fatalf("write %d was acknowledged and is in no log", i)
 		}
@@ -330,7 +330,7 @@ func TestOpenRejectsNonRegularFiles(t *testing.T) {
 					t.Errorf("%s is %s: %v", name, how, err)
 				}
 			case <-time.After(5 * time.Second):
-				t.Fatalf("%s is %s: waits for ever", name, how)
+				t.Fatalf("%s is %s: blocked indefinitely", name, how)
 			}
 		}
 	}

@@ -176,7 +176,7 @@ func (s *Stream) advanced() {
 	}
 }
 
-// credit is the greatest sequence that there is room for.
+// credit returns the highest sequence number that fits in the receive buffer.
 func (s *Stream) credit() uint32 {
 	in := &s.in
 	free := s.mux.pool.available() / 2

@@ -106,10 +106,10 @@ type Mux struct {
 	arrivals []*Stream // incoming streams not yet passed to the service
 	turnFrom [classes]int
 
-	tombstones []tombstone // a ring
-	graves     int
-	accepts    float64 // tokens
-	acceptsAt  clock.Instant
+	tombstones    []tombstone // a ring
+	nextTombstone int
+	accepts       float64 // tokens
+	acceptsAt     clock.Instant
 
 	payload   []byte
 	extension []byte
@@ -286,8 +286,8 @@ func (m *Mux) bury(t tombstone) {
 		m.tombstones = append(m.tombstones, t)
 		return
 	}
-	m.tombstones[m.graves] = t
-	m.graves = (m.graves + 1) % tombstonesMax
+	m.tombstones[m.nextTombstone] = t
+	m.nextTombstone = (m.nextTombstone + 1) % tombstonesMax
 }
 
 // Suspect immediately probes the streams opened to a peer that appears to have restarted. If it has, it resets them.

@@ -15,7 +15,7 @@ const (
 	outMin    = 32
 	// fastRetransmit is the number of later datagrams that must be acknowledged before one counts as lost.
 	fastRetransmit = 3
-	// unansweredMax ends a stream after so many timeouts in a row without any sign of the other end.
+	// unansweredMax is the number of consecutive unanswered timeouts after which a stream is closed.
 	unansweredMax = 5
 	sequenceMax   = 1<<32 - 1 - outMax
 )
@@ -89,7 +89,7 @@ func (o *outgoing) grow() {
 	}
 }
 
-// write copies as much of p as there is room for.
+// write copies as much of p as fits in the send buffer.
 func (s *Stream) write(p []byte) int {
 	o, total := &s.out, 0
 	for len(p) > 0 {
@@ -116,7 +116,7 @@ func (s *Stream) write(p []byte) int {
 	return total
 }
 
-// room reports whether a write would be taken.
+// room reports whether the send buffer has space.
 func (o *outgoing) room() bool {
 	return o.end-o.next < unsentMax && o.end-o.una < outMax-unsentMax
 }

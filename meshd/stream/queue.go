@@ -145,7 +145,7 @@ func (c *congestion) probeRTT(now clock.Instant, inFlight int) {
 	}
 }
 
-// probeDue reports whether it is time to look for the least round trip.
+// probeDue reports whether it is time to measure the minimum RTT again.
 func (c *congestion) probeDue(now clock.Instant) bool {
 	if c.crowded < crowdedMany {
 		return now.Sub(c.minRTTAt) > minRTTLifetime

@@ -146,7 +146,7 @@ func (m *Mux) relay(now clock.Instant, d *Datagram, id uint32) bool {
 		return false
 	}
 	if d.Sealed == nil {
-		panic("stream: a datagram to be passed on without its sealed form")
+		panic("stream: cannot relay a datagram without its sealed form")
 	}
 	e.heard = now
 	fromSource := d.Header.Sender == e.source

@@ -336,7 +336,7 @@ func TestRelaysSeeNoPlaintext(t *testing.T) {
 	}
 	s.CloseWrite()
 	if !b.run(10*time.Second, func() bool { return len(heard) == 100*len(secret) }) || seen < 6 {
-		t.Fatalf("%d bytes heard, %d datagrams", len(heard), seen)
+		t.Fatalf("%d bytes received, %d datagrams", len(heard), seen)
 	}
 	if !bytes.Equal(heard, bytes.Repeat(secret, 100)) {
 		t.Fatal("data mismatch")

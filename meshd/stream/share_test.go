@@ -191,7 +191,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	b.run(2*time.Second, func() bool { return got[3].got >= 4<<20 })
 	got[3].block = true // reading the rest would only slow the test
 	if got[3].got < 4<<20 {
-		t.Errorf("%d bytes after the reader went on: %+v", got[3].got, b.cells[2].mux.Stats())
+		t.Errorf("%d bytes after the reader resumed: %+v", got[3].got, b.cells[2].mux.Stats())
 	}
 	if _, err := b.cells[1].mux.Open(2, 0, name, nil, &quiet{}); err != ErrName {
 		t.Error(err)

@@ -84,7 +84,7 @@ const (
 	ReasonBusy                    // a bound is reached: try again later, or elsewhere
 	ReasonTimeout                 // no answer
 	ReasonProtocol                // the other end broke the rules
-	ReasonNoRoute                 // a relay does not know the stream, or no way to the target
+	ReasonNoRoute                 // a relay does not know the stream, or has no path to the target
 	ReasonHops                    // more than HopsMax relays
 	ReasonLoop                    // the relay has this stream already, from another direction
 	ReasonFailed                  // the service failed

@@ -13,7 +13,7 @@ import (
 var (
 	// ErrClosed: this direction is closed, or the whole stream is.
 	ErrClosed = errors.New("stream: closed")
-	// ErrStreams: the cell, or this target, has as many streams as it may have.
+	// ErrStreams means that the stream limit of the cell or of the target has been reached.
 	ErrStreams = errors.New("stream: too many streams")
 	// ErrName: the name or an extension does not fit.
 	ErrName = errors.New("stream: name or grant does not fit into one datagram")
@@ -59,7 +59,7 @@ const (
 	improveBackoffMax = 5 * time.Minute
 	improveProof      = 10 * time.Second
 	probesMax         = 9
-	// silenceMax is how long the end that did not open the stream waits for a sign of the other.
+	// silenceMax is the idle timeout of the accepting side.
 	silenceMax = 10 * time.Second
 	idleMax    = 30 * time.Second
 	// acceptLimit is how long a service has to accept or reject a stream.

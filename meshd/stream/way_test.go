@@ -48,7 +48,7 @@ func TestStreamSwitchesToDirectPath(t *testing.T) {
 				t.Errorf("%.2f MB/s of 1, via %v, improved %d times", rate, s.Via(), stats.Improved)
 			}
 			if tried < 1 || tried > 3 {
-				t.Errorf("the better way was tried %d times", tried)
+				t.Errorf("the better path was tried %d times", tried)
 			}
 			if stats.Timeouts != 0 || works != (stats.Improved == 1) {
 				t.Errorf("improved %d times, %d timeouts", stats.Improved, stats.Timeouts)
@@ -157,7 +157,7 @@ func TestPeerRestartDuringKeepalive(t *testing.T) {
 				b.run(c.outage, func() bool { return false })
 				down = false
 				p.mux = New(p.mux.options)
-				if !c.busy { // the cell hears at once that the other seals under another incarnation
+				if !c.busy { // the cell notices the peer's new incarnation immediately
 					b.cells[0x80].mux.Suspect(b.now, 0x10)
 				}
 				if !b.run(time.Second, func() bool { return e.closed }) || e.reason != ReasonForgotten {

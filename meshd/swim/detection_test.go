@@ -40,7 +40,7 @@ func TestNoFalseDeaths(t *testing.T) {
 				t.Errorf("false death after %v: %v", time.Duration(dead.at), dead)
 			}
 			hours := duration.Hours()
-			t.Logf("per hour: %.1f accusations, %.1f refutations; %.2f datagrams/s/cell",
+			t.Logf("per hour: %.1f suspicions, %.1f refutations; %.2f datagrams/s/cell",
 				float64(w.count(state.Suspect))/hours, float64(w.count(state.Alive))/hours,
 				float64(w.datagrams)/duration.Seconds()/float64(c.n))
 		})

@@ -30,11 +30,11 @@ func TestTimeoutsScaleWithHealth(t *testing.T) {
 		}
 		p.reporters, p.extended = suspicionReporters-1, false
 		if got := b.suspicionDuration(p); got != factor*suspicionTimeout {
-			t.Errorf("multiplier %d: %v with too few accusers", doubt, got)
+			t.Errorf("multiplier %d: %v with too few reporters", doubt, got)
 		}
 		p.reporters = suspicionReporters
 		if got := b.suspicionDuration(p); got != factor*suspicionFloor {
-			t.Errorf("multiplier %d: %v with enough accusers", doubt, got)
+			t.Errorf("multiplier %d: %v with enough reporters", doubt, got)
 		}
 		b.health.worsen()
 	}

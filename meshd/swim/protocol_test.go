@@ -232,7 +232,7 @@ func TestRefusalIsNoEvidence(t *testing.T) {
 	}
 	p := b.peers[peerA]
 	if p.failed != 0 || p.reporters != 0 || len(b.claims) != 0 || p.phase != phaseRounds {
-		t.Errorf("refusals led to failed %d, accusers %d, claims %v", p.failed, p.reporters, b.claims)
+		t.Errorf("after refusals: failed %d, reporters %d, claims %v", p.failed, p.reporters, b.claims)
 	}
 }
 
@@ -290,7 +290,7 @@ func TestRefutation(t *testing.T) {
 			t.Errorf("%s: claims %v, want %v(%d)", c.name, b.claims, c.answer.MemberState, c.answer.Incarnation)
 		}
 		if c.answer.MemberState != 0 && !c.answer.Outranks(c.heard) {
-			t.Errorf("%s: the expected answer does not outrank the accusation", c.name)
+			t.Errorf("%s: the expected answer does not outrank the suspicion", c.name)
 		}
 	}
 }
@@ -318,10 +318,10 @@ func TestOnlyPredecessorsJoinAtOnce(t *testing.T) {
 			want = 1
 		}
 		if pings != want {
-			t.Errorf("accusation of %d: %d PINGs at once, want %d", id, pings, want)
+			t.Errorf("suspicion of %d: %d immediate PINGs, want %d", id, pings, want)
 		}
 		if len(b.claims) != 0 {
-			t.Errorf("accusation of %d: claims on hearsay %v", id, b.claims)
+			t.Errorf("suspicion of %d: published %v without probing", id, b.claims)
 		}
 	}
 }
@@ -338,16 +338,16 @@ func TestOverdueSuspicionTriggersProbe(t *testing.T) {
 	b.StatusChanged(b.now, 1500, suspicionReport)
 	p := b.peers[1500]
 	if p.phase != phaseOnlooker {
-		t.Fatalf("phase %d after an accusation far away", p.phase)
+		t.Fatalf("phase %d after a suspicion of a distant ring member", p.phase)
 	}
 	const grace = onlookerDelayMax + probeTimeoutMin
 	if wait := p.next.Sub(b.now); wait < suspicionTimeout || wait > suspicionTimeout+grace {
-		t.Errorf("looks after %v", wait)
+		t.Errorf("probed after %v", wait)
 	}
 	suspicionReport.Claimants = []wire.CellID{300, 400, 500}
 	b.StatusChanged(b.now, 1500, suspicionReport)
 	if wait := p.next.Sub(b.now); wait < suspicionFloor || wait > suspicionFloor+grace {
-		t.Errorf("looks after %v with three accusers", wait)
+		t.Errorf("probed after %v with three reporters", wait)
 	}
 	b.take()
 	b.schedule.next = p.next.Add(time.Second) // no scheduled probe comes in between
@@ -436,7 +436,7 @@ func TestWorstCaseDetectionTime(t *testing.T) {
 	}
 	others := (1+suspectRounds)*probeTimeoutMin + probeTimeoutMin
 	if others > probeTimeoutMin+suspicionFloor {
-		t.Errorf("further accusers need until %v, the floor ends earlier", others)
+		t.Errorf("further reporters need %v, which exceeds the minimum suspicion time", others)
 	}
 	if nonceLifetime < stretchedTimeoutMax || indirectProbeCount != 3 || suspicionReporters >= predecessorsMax {
 		t.Error("constants contradict each other")

@@ -111,7 +111,7 @@ func (d *Detector) receiveAck(now clock.Instant, helper *overlay.Member, nonce u
 	d.answered(now)
 	spoke(now, helper)
 	if !ack.Reachable {
-		// The helper may still get a late PONG and say so: leave the question open.
+		// The helper may still report a late PONG, so keep the request outstanding.
 		d.outstanding.add(q)
 		return
 	}

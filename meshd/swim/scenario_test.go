@@ -96,7 +96,7 @@ func TestReporterDiesToo(t *testing.T) {
 			w.run(15 * time.Second)
 			deaths := w.deaths(victim.id)
 			if len(deaths) == 0 || deaths[0].at.Sub(crash) > 10*time.Second {
-				t.Fatalf("seed %d, %d accusers killed: deaths %v", seed, kill, deaths)
+				t.Fatalf("seed %d, %d reporters killed: deaths %v", seed, kill, deaths)
 			}
 		}
 	}
@@ -173,7 +173,7 @@ func TestSuspectRefutesBeforeDead(t *testing.T) {
 			t.Errorf("seed %d: %v although it could answer", seed, dead[0])
 		}
 		if life := w.cells[0].members.Get(victim.id).MemberState; life != state.Alive {
-			t.Errorf("seed %d: the accused is %v at the others, want alive", seed, life)
+			t.Errorf("seed %d: the others see the suspect as %v, want alive", seed, life)
 		}
 		for _, write := range w.writes {
 			if write.status.MemberState == state.Alive && write.by != write.target {
@@ -196,7 +196,7 @@ func TestDeafCell(t *testing.T) {
 		deaths := map[uint32]int{}
 		// It kept sending, which earns one extension.
 		if all := w.deaths(deaf.id); len(all) > 0 && all[0].at.Sub(deafened) < suspicionFloor+extension {
-			t.Errorf("seed %d: DEAD after %v although it was heard", seed, all[0].at.Sub(deafened))
+			t.Errorf("seed %d: DEAD after %v although it was still sending", seed, all[0].at.Sub(deafened))
 		}
 		for _, write := range w.writes {
 			if write.by == deaf.id {
@@ -221,7 +221,7 @@ func TestDeafCell(t *testing.T) {
 		w.block = nil
 		w.run(10 * time.Second)
 		if life := w.cells[0].members.Get(deaf.id).MemberState; life != state.Alive {
-			t.Errorf("seed %d: %v ten seconds after it hears again, want alive", seed, life)
+			t.Errorf("seed %d: %v ten seconds after it can receive again, want alive", seed, life)
 		}
 		if deaf.detector.Isolated(w.now) {
 			t.Errorf("seed %d: still isolated", seed)
@@ -299,11 +299,11 @@ func TestThirdDeathNeedsTwoReporters(t *testing.T) {
 	}
 	c.detector.health.quiet = 0 // the jumps above were no pauses
 	if c.detector.mayDeclareDead(w.now, p) {
-		t.Error("third DEAD allowed with one accuser")
+		t.Error("third DEAD allowed with one reporter")
 	}
 	p.reporters = 1
 	if !c.detector.mayDeclareDead(w.now, p) {
-		t.Error("third DEAD refused with two accusers")
+		t.Error("third DEAD refused with two reporters")
 	}
 	p.reporters = 0
 	if !c.detector.mayDeclareDead(w.now.Add(deathsWindow), p) {
@@ -322,7 +322,7 @@ func TestSuspendedDetectorReportsNothing(t *testing.T) {
 		w.run(30 * time.Second)
 		for _, write := range w.writes {
 			if write.by == sleeper.id && write.target != sleeper.id {
-				t.Errorf("seed %d: the sleeper accused: %v", seed, write)
+				t.Errorf("seed %d: the paused cell suspected a peer: %v", seed, write)
 			}
 		}
 		if life := w.cells[0].members.Get(sleeper.id).MemberState; life != state.Alive {

@@ -13,8 +13,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// world runs many detectors over a lossy network in virtual time. Statuses spread like gossip does:
-// every cell hears of a change after a delay of its own, unless it is cut off from the writer.
+// world runs many detectors over a lossy network in virtual time. A status change reaches each cell after its own
+// delay, unless the cell is partitioned from the writer.
 type world struct {
 	random  *rand.Rand
 	now     clock.Instant

@@ -43,7 +43,7 @@ func TestVersionNegotiation(t *testing.T) {
 	for host.now = begin; host.now < begin.Add(observedVersionTTL); host.now = host.now.Add(time.Second) {
 		c.heardVersion(20, 3)
 		if got, _ := c.versionFor(20); got != 3 {
-			t.Fatalf("%v after it was heard in 3 it is written to in %d", host.now.Sub(begin), got)
+			t.Fatalf("%v after receiving version 3, still sending version %d", host.now.Sub(begin), got)
 		}
 	}
 	c.heardVersion(20, 3) // the contact applies for a second between overrides
@@ -53,7 +53,7 @@ func TestVersionNegotiation(t *testing.T) {
 	host.now = host.now.Add(observedVersionGap)
 	c.heardVersion(20, 3)
 	if got, _ := c.versionFor(20); got != 3 {
-		t.Errorf("heard in 3 again after a pause: written to in %d", got)
+		t.Errorf("received version 3 after a pause, but sending version %d", got)
 	}
 	c.heardVersion(20, 4)
 	if got, _ := c.versionFor(20); got != 4 {

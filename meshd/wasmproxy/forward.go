@@ -95,11 +95,11 @@ func (w *Proxy) hostsFor(name string) []wire.CellID {
 
 // forwardTo tries one cell. again is true if the invocation did not start and may be retried elsewhere.
 func (w *Proxy) forwardTo(ctx context.Context, target wire.CellID, name string, request []byte,
-	patience time.Duration,
+	replyTimeout time.Duration,
 ) (r control.Response, again bool) {
 	f := &forwarder{target: target, request: request, done: make(chan forwardEnd, 1)}
 	w.config.Post(func() { f.open(w.config, name) })
-	timer := time.NewTimer(patience)
+	timer := time.NewTimer(replyTimeout)
 	defer timer.Stop()
 	var end forwardEnd
 	select {

@@ -65,7 +65,7 @@ func addressAt(raw []byte) netip.AddrPort {
 // AppendContact appends the 28-byte encoding of c, without any IPv6 zone. It panics if c fails Check.
 func AppendContact(dst []byte, c Contact) []byte {
 	if err := c.Check(Options{Loopback: true}); err != nil {
-		panic("wire: contact of cell " + c.ID.String() + " at " + c.Address.String() + ": " + err.Error())
+		panic("wire: invalid contact of cell " + c.ID.String() + " at " + c.Address.String() + ": " + err.Error())
 	}
 	dst = binary.BigEndian.AppendUint64(dst, uint64(c.ID))
 	dst = appendAddress(dst, c.Address)

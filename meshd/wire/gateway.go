@@ -18,7 +18,7 @@ type GatewayClaim struct {
 // AppendGatewayClaim appends the payload of GW_CLAIM. It panics on an address that cannot be a VIP.
 func AppendGatewayClaim(dst []byte, g GatewayClaim) []byte {
 	if !usable(g.VIP.Unmap()) {
-		panic("wire: gateway claim for " + g.VIP.String())
+		panic("wire: invalid gateway claim for " + g.VIP.String())
 	}
 	raw := g.VIP.As16()
 	return binary.BigEndian.AppendUint16(append(dst, raw[:]...), g.Priority)

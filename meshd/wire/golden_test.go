@@ -173,7 +173,7 @@ func TestSizes(t *testing.T) {
 			t.Errorf("%s: %d bytes, want %d", test.name, test.got, test.want)
 		}
 		if test.got > SealedPayloadMax && test.name != "NODES on an open wire" {
-			t.Errorf("%s: %d bytes do not fit beside the trailer", test.name, test.got)
+			t.Errorf("%s: %d bytes leave no space for the trailer", test.name, test.got)
 		}
 	}
 }

@@ -71,16 +71,16 @@ func TestParseOfAppendIsIdentity(t *testing.T) {
 		if contact.Check(Options{Loopback: true}) == nil {
 			back, err := ParseContact(AppendContact(nil, contact), Options{Loopback: true})
 			if err != nil || back != contact {
-				t.Fatalf("contact %+v came back as %+v, %v", contact, back, err)
+				t.Fatalf("contact %+v round-tripped to %+v, %v", contact, back, err)
 			}
 			observed, err := ParsePing(AppendPing(nil, contact.Address))
 			if err != nil || observed != contact.Address {
-				t.Fatalf("address %v came back as %v, %v", contact.Address, observed, err)
+				t.Fatalf("address %v round-tripped to %v, %v", contact.Address, observed, err)
 			}
 		}
 		open := StreamOpen{1, drawCell(t), StreamExec, state.Name, AppendExtension(nil, 9, state.Name)}
 		if back, err := ParseStreamOpen(AppendStreamOpen(nil, open)); err != nil || !reflect.DeepEqual(back, open) {
-			t.Fatalf("open %+v came back as %+v, %v", open, back, err)
+			t.Fatalf("open %+v round-tripped to %+v, %v", open, back, err)
 		}
 		levels := rapid.Uint8Range(0, MerkleLevelsMax).Draw(t, "levels")
 		depth := rapid.Uint8Range(0, MerkleDepth-levels).Draw(t, "depth")
@@ -89,7 +89,7 @@ func TestParseOfAppendIsIdentity(t *testing.T) {
 		back, err := ParseMerkleResp(AppendMerkleResp(nil, m, hashes))
 		if err != nil || back.Range != m || back.Len() != len(hashes) ||
 			back.At(m.Width()-1) != hashes[m.Width()-1] {
-			t.Fatalf("merkle range %+v came back as %+v, %v", m, back.Range, err)
+			t.Fatalf("merkle range %+v round-tripped to %+v, %v", m, back.Range, err)
 		}
 	})
 }

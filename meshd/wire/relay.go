@@ -27,7 +27,7 @@ func IsRelay(datagram []byte) bool {
 // anything but the two kinds and a valid target.
 func AppendRelay(dst []byte, kind Type, target CellID) []byte {
 	if kind != RelayFirst && kind != RelayLast || !target.Valid() {
-		panic("wire: relay head of kind " + kind.String() + " for cell " + target.String())
+		panic("wire: invalid relay header of kind " + kind.String() + " for cell " + target.String())
 	}
 	dst = append(dst, Version, byte(kind))
 	return binary.BigEndian.AppendUint64(dst, uint64(target))

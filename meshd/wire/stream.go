@@ -17,8 +17,7 @@ const (
 	StreamBody    StreamType = 11 // a workload's encrypted secrets and files
 )
 
-// Sizes of the stream messages. StreamDataMax is the payload of one chunk beside an authentication
-// trailer.
+// Sizes of the stream messages. StreamDataMax is the largest chunk that leaves space for the authentication trailer.
 const (
 	StreamDataMax      = SealedPayloadMax - streamDataHeadSize // 1140
 	StreamResetSize    = 5                                     // STREAM_CLOSE with RST

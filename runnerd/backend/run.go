@@ -113,7 +113,7 @@ func parseProcess(r record.Record, boot string) procfs.Process {
 func parseExit(r record.Record, boot string, p procfs.Process) (code int, reason string) {
 	number, err := strconv.ParseInt(r.Get("code"), 10, 16)
 	if err != nil || number < shim.UnknownCode || number > exitCodeMax || parseProcess(r, boot) != p {
-		return shim.UnknownCode, "ended, its exit code is unknown"
+		return shim.UnknownCode, "exited; its exit code is unknown"
 	}
 	return int(number), r.Get("reason")
 }
@@ -147,10 +147,10 @@ func (r *Run) Await() bool {
 }
 
 // End asks the workload to end, makes it end, and cleans up.
-func (r *Run) End(grace time.Duration, hurry <-chan struct{}) {
+func (r *Run) End(grace time.Duration, forceStop <-chan struct{}) {
 	if r.Process.Alive() && grace > 0 {
 		_ = r.Process.Signal(r.StopSignal)
-		r.Process.Wait(grace, hurry)
+		r.Process.Wait(grace, forceStop)
 	}
 	if r.Process.Alive() {
 		r.Kill()

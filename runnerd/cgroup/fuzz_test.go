@@ -19,7 +19,7 @@ func FuzzFind(f *testing.F) {
 				t.Fatalf("%q and %q give %q, %q", mounts, groups, root, own)
 			}
 		} else if root != "" || own != "" {
-			t.Fatalf("%q, %q beside %v", root, own, err)
+			t.Fatalf("got %q, %q together with error %v", root, own, err)
 		}
 		for _, controller := range legacyWanted {
 			path, found := findLegacy(mounts, groups, controller)

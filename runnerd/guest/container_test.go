@@ -219,7 +219,7 @@ func TestContainersReachEachOther(t *testing.T) {
 	for _, at := range []netip.AddrPort{netip.AddrPortFrom(ipv4, 80), netip.AddrPortFrom(ipv6, 80),
 		netip.MustParseAddrPort("127.0.0.1:8082")} {
 		if text, err := get(at, 10*time.Second); !strings.Contains(text, boxText) {
-			t.Errorf("%v says %q, %v", at, text, err)
+			t.Errorf("%v reports %q, %v", at, text, err)
 		}
 	}
 	client := p.run(t, "client", fmt.Sprintf("wget -q -O - http://%s/ && wget -q -O - http://[%s]/ && echo both; "+

@@ -139,7 +139,7 @@ func holdsShare(t *testing.T, group cgroup.Group, millicores float64) {
 	}
 	holds := func(used, periods float64) bool {
 		now := used / (periods * 100_000) * 1000
-		t.Logf("%.0f periods, %.0f of %.0f thousandths of a processor", periods, now, millicores)
+		t.Logf("%.0f periods, %.0f of %.0f millicores", periods, now, millicores)
 		return now >= millicores*(1-tolerance) && now <= millicores*(1+tolerance)
 	}
 	usedFirst, periodsFirst := figures()
@@ -152,7 +152,7 @@ func holdsShare(t *testing.T, group cgroup.Group, millicores float64) {
 		}
 		usedLast, periodsLast = used, periods
 	}
-	t.Errorf("the limit of %.0f thousandths of a processor does not hold within %.0f %%", millicores, tolerance*100)
+	t.Errorf("the limit of %.0f millicores was not enforced within %.0f %%", millicores, tolerance*100)
 }
 
 const (
@@ -231,7 +231,7 @@ func TestFrozenCgroupUsesNoCPU(t *testing.T) {
 	}
 	time.Sleep(time.Second)
 	if more := h.counter(busy, "cpu.stat", "usage_usec") - used; more == 0 {
-		t.Error("did not go on")
+		t.Error("did not resume")
 	}
 }
 

@@ -128,7 +128,7 @@ func (p *pods) load(base string) {
 	_, digest, _ := strings.Cut(strings.TrimSpace(string(output)), boxName+"@sha256:")
 	bytes, err := hex.DecodeString(digest)
 	if err != nil || len(bytes) != len(p.digest) {
-		p.t.Fatalf("colloid image load says %q", output)
+		p.t.Fatalf("colloid image load reports %q", output)
 	}
 	copy(p.digest[:], bytes)
 }

@@ -18,7 +18,7 @@ func FuzzParseStatus(f *testing.F) {
 		switch {
 		case err == nil:
 			if _, rest, _ := strings.Cut(line, " "); !strings.HasPrefix(line, "HTTP/1.") || rest[0] != '2' && rest[0] != '3' {
-				t.Fatalf("%q is taken for success", line)
+				t.Fatalf("%q was mistaken for success", line)
 			}
 		case errors.As(err, &answer):
 			if !strings.Contains(line, fmt.Sprintf(" %03d", int(answer))) {

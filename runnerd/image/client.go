@@ -22,7 +22,7 @@ import (
 // Limits and delays.
 const (
 	pullsAtOnce   = 2
-	queuedText    = "waits for two other pulls"
+	queuedText    = "waiting for two other pulls"
 	jitterMax     = 2 * time.Second
 	idleDefault   = time.Minute
 	ModuleSizeMax = 256 << 20
@@ -77,7 +77,7 @@ func (p Progress) from() string {
 type Options struct {
 	Directory   string         // holds images, blobs and modules; created if missing
 	Credentials string         // file of credentials, see registry.LoadCredentials; "" = none
-	Owners      safepath.Users // who may own the file of credentials and certificates
+	Owners      safepath.Users // allowed owners of the credentials and certificate files
 	Hosts       func() []Host  // per-registry policy; may be nil
 	Command     []string       // how to start this program; nil = /proc/self/exe
 	Idle        time.Duration  // idle timeout of `runnerd images`; 0 = a minute
@@ -103,16 +103,16 @@ type Client struct {
 	storeMutex sync.Mutex
 	process    *process // `runnerd images`, nil while none runs
 
-	mutex    sync.Mutex
-	pulls    map[Digest]*pull
-	blobs    map[Digest]*blobUse
-	reserved uint64               // bytes that active pulls have yet to write
-	avoid    map[uint64]time.Time // misbehaving peers, and when to try them again
-	slots    chan struct{}
-	queued   int                // pulls that wait for a slot
-	awaiting map[*pull]struct{} // active pulls other than prefetches
-	calm     chan struct{}      // closed when awaiting becomes empty; nil while it is
-	closed   bool
+	mutex     sync.Mutex
+	pulls     map[Digest]*pull
+	blobs     map[Digest]*blobUse
+	reserved  uint64               // bytes that active pulls have yet to write
+	avoid     map[uint64]time.Time // misbehaving peers, and when to try them again
+	slots     chan struct{}
+	queued    int                // pulls that wait for a slot
+	awaiting  map[*pull]struct{} // active pulls other than prefetches
+	pullsIdle chan struct{}      // closed when awaiting becomes empty; nil while it is
+	closed    bool
 }
 
 // Open prepares the directory. It starts nothing.

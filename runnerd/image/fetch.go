@@ -32,7 +32,7 @@ var fetcherUser = sync.OnceValues(func() (uint32, error) {
 			return uint32(number), nil
 		}
 	}
-	return 0, fmt.Errorf("there is no spare user id from %d on for fetching images", fetcherFirst)
+	return 0, fmt.Errorf("no unused user ID at or above %d for fetching images", fetcherFirst)
 })
 
 // watchEvery is how often the size of a fetcher's files is checked.
@@ -195,7 +195,7 @@ func (c *Client) converse(ctx context.Context, conn *packet.Conn, g granter, w *
 			}
 			return m, errors.New(m.Error)
 		default:
-			return m, fmt.Errorf("the fetcher sends a message of kind %.20q", m.Kind)
+			return m, fmt.Errorf("unexpected message of kind %.20q from the image fetcher", m.Kind)
 		}
 	}
 }

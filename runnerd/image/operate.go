@@ -39,7 +39,7 @@ func (c *Client) Resolve(ctx context.Context, reference string) (Resolved, error
 	return r, nil
 }
 
-// resolveLoaded looks among the images that an operator loaded.
+// resolveLoaded resolves a reference among the images that an operator loaded.
 func (c *Client) resolveLoaded(ctx context.Context, r Resolved, otherwise error) (Resolved, error) {
 	if os.Geteuid() != 0 {
 		return r, otherwise

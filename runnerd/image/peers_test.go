@@ -160,7 +160,7 @@ func TestPeersComeBeforeTheRegistry(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !strings.Contains(strings.Join(said, "\n"), "from cell 0000000000000001") {
-			t.Errorf("progress says %q", said)
+			t.Errorf("progress reports %q", said)
 		}
 		if len(c.avoid) != 0 {
 			t.Errorf("it avoids %v", c.avoid)

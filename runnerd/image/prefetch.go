@@ -39,7 +39,7 @@ func (c *Client) want(p *pull) {
 		return
 	}
 	if len(c.awaiting) == 0 {
-		c.calm = make(chan struct{})
+		c.pullsIdle = make(chan struct{})
 	}
 	c.awaiting[p] = struct{}{}
 	for _, other := range c.pulls {
@@ -69,8 +69,8 @@ func (c *Client) unwant(p *pull) {
 	}
 	delete(c.awaiting, p)
 	if len(c.awaiting) == 0 {
-		close(c.calm)
-		c.calm = nil
+		close(c.pullsIdle)
+		c.pullsIdle = nil
 	}
 }
 
@@ -106,18 +106,18 @@ func (c *Client) runPrefetch(ctx context.Context, p *pull, work func(context.Con
 	defer cancel(nil)
 	for {
 		c.mutex.Lock()
-		calm := c.calm
-		if calm == nil {
+		pullsIdle := c.pullsIdle
+		if pullsIdle == nil {
 			p.mutex.Lock()
 			p.yield, p.promoteHooks = cancel, nil
 			p.mutex.Unlock()
 		}
 		c.mutex.Unlock()
-		if calm == nil {
+		if pullsIdle == nil {
 			break
 		}
 		select {
-		case <-calm:
+		case <-pullsIdle:
 		case <-p.wanted:
 			return errYield
 		case <-ctx.Done():

@@ -56,7 +56,7 @@ func TestPrefetchYieldsToPull(t *testing.T) {
 	}
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	if len(c.blobs)+len(c.awaiting)+len(c.pulls) > 0 || c.calm != nil {
+	if len(c.blobs)+len(c.awaiting)+len(c.pulls) > 0 || c.pullsIdle != nil {
 		t.Errorf("left: %d blobs, %d awaited of %d pulls", len(c.blobs), len(c.awaiting), len(c.pulls))
 	}
 }

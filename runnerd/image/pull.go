@@ -23,7 +23,7 @@ type pull struct {
 	cancel context.CancelFunc
 	over   chan struct{}
 	err    error // once over is closed
-	// held are blobs that it uses between two of its turns, see imageBlobs.end.
+	// held lists the blobs that the pull retains while it is queued again; see imageBlobs.end.
 	held map[Digest]bool
 	// turn is cancelled when the pull is preempted.
 	turn context.Context
@@ -295,7 +295,7 @@ func (b *imageBlobs) layers(ctx context.Context, layers []registry.Layer) ([]boo
 		return nil, err
 	}
 	if len(reply.Missing) != len(layers) {
-		return nil, fmt.Errorf("the image store answers for %d layers of %d", len(reply.Missing), len(layers))
+		return nil, fmt.Errorf("the image store reported on %d of %d layers", len(reply.Missing), len(layers))
 	}
 	wanted := uint64(0)
 	for i, l := range layers {

@@ -126,11 +126,11 @@ func TestSlowPullsArePreempted(t *testing.T) {
 	if took := time.Since(start); took > 30*time.Second {
 		t.Errorf("the fast one took %v", took)
 	}
-	if !strings.HasPrefix(ofFast.String(), "waits for two other pulls; ") {
-		t.Errorf("of the fast one was said: %s", ofFast.String())
+	if !strings.HasPrefix(ofFast.String(), "waiting for two other pulls; ") {
+		t.Errorf("progress of the fast pull: %s", ofFast.String())
 	}
-	if text := ofImage.String() + ofModule.String(); !strings.Contains(text, "waits for two other pulls: preempted for being slower than 32 KiB/s") {
-		t.Errorf("of the slow ones was said: %s", text)
+	if text := ofImage.String() + ofModule.String(); !strings.Contains(text, "waiting for two other pulls: preempted for being slower than 32 KiB/s") {
+		t.Errorf("progress of the slow pulls: %s", text)
 	}
 	// The slow pulls now preempt each other and keep their data.
 	c.count(1) // simulate a permanently queued pull

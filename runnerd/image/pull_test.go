@@ -63,7 +63,7 @@ func (c *Client) expectRefusal(t testing.TB, r *imagetest.Registry, digest [32]b
 	}
 	for _, word := range words {
 		if !strings.Contains(err.Error(), word) {
-			t.Errorf("%q does not say %q", err, word)
+			t.Errorf("%q does not contain %q", err, word)
 		}
 	}
 	if left := c.remains(t); len(left) > 0 {
@@ -450,7 +450,7 @@ func TestPullIsCancelledWithLastWaiter(t *testing.T) {
 			break
 		}
 		if time.Now().After(deadline) {
-			t.Fatal("the pull goes on")
+			t.Fatal("the pull is still running")
 		}
 	}
 	r.Wrap(nil)

@@ -36,7 +36,7 @@ func FuzzPool(f *testing.F) {
 		}
 		if p.bridge != "" && len(p.leases) < p.capacity() {
 			if n, err := p.free(); err != nil || used[n] || n < 2 || n > p.capacity()+1 {
-				t.Fatalf("%d is given beside %v, %v", n, used, err)
+				t.Fatalf("allocated %d with %v in use, error %v", n, used, err)
 			}
 		}
 		again := &pool{leases: map[string]lease{}}
@@ -82,7 +82,7 @@ func FuzzParseResolvers(f *testing.F) {
 func TestLeaseParsingIsStrict(t *testing.T) {
 	for _, text := range []string{"2 a 80:8080/6x", "2 a 80:8080/6/7", "02 a", "+2 a", "2  a", "2 a =", "2 a 080:8080/6"} {
 		if name, l, err := parseLease(text); err == nil {
-			t.Errorf("%q is taken for %s %+v", text, name, l)
+			t.Errorf("%q was parsed as %s %+v", text, name, l)
 		}
 	}
 	want := lease{number: 5, ports: []workload.Port{{Host: 80, Container: 8080, Protocol: workload.TCP}}, owner: "b"}

@@ -30,7 +30,7 @@ type lease struct {
 // pool is the part of a network that survives runnerd.
 type pool struct {
 	path       string
-	bridge     string // "" = there is no network
+	bridge     string // empty if the network is not set up
 	ipv4, ipv6 netip.Prefix
 	fixed      bool // host policy chose the subnets
 	next       int  // next index to try, so that addresses are reused as late as possible
@@ -179,7 +179,7 @@ func (p *pool) save() error {
 	return nil
 }
 
-// names lists who has a lease, in a fixed order.
+// names returns the lease holders in a fixed order.
 func (p *pool) names() []string {
 	names := make([]string, 0, len(p.leases))
 	for name := range p.leases {

@@ -29,13 +29,13 @@ func portName(bridge, name string) string {
 	return "col" + hex.EncodeToString(hash[:6])
 }
 
-// macOf makes a hardware address of an IPv4 address: locally administered, and the same after a restart.
+// macOf derives a stable, locally administered MAC address from an IPv4 address.
 func macOf(a netip.Addr) net.HardwareAddr {
 	four := a.As4()
 	return net.HardwareAddr{0x02, 0xc0, four[0], four[1], four[2], four[3]}
 }
 
-// linkLocal is the address that the kernel makes of a hardware address (RFC 4291, appendix A).
+// linkLocal returns the link-local address that the kernel derives from a MAC address (RFC 4291, appendix A).
 func linkLocal(mac net.HardwareAddr) netip.Addr {
 	return netip.AddrFrom16([16]byte{
 		0xfe, 0x80, 8: mac[0] ^ 2, 9: mac[1], 10: mac[2], 11: 0xff, 12: 0xfe, 13: mac[3], 14: mac[4], 15: mac[5],
@@ -247,8 +247,8 @@ func (n *Network) plug(bridge netlink.Link, name string, l lease) error {
 	}
 	// The host itself has no use for the port, and no address to defend on it.
 	_ = sysctl.Set("ipv6/conf/" + attributes.Name + "/disable_ipv6=1")
-	// Where br_netfilter is at work, a container's connection to a port that it publishes itself is
-	// translated within the bridge, and has to leave by the port that it came from.
+	// With br_netfilter, a container's connection to its own published port is translated inside the bridge and must
+	// leave through the bridge port on which it arrived.
 	if err := netlink.LinkSetHairpin(port, true); err != nil {
 		return fmt.Errorf("enable hairpin mode on %s: %w", attributes.Name, err)
 	}
@@ -292,7 +292,7 @@ func awaitAddresses(l Lease, gateway netip.Addr, deadline time.Time) {
 	await(gateway)
 }
 
-// isLocal reports whether packets to an address end in this network namespace.
+// isLocal reports whether an address is local to this network namespace.
 func isLocal(address netip.Addr) bool {
 	routes, err := netlink.RouteGet(address.AsSlice())
 	return err == nil && len(routes) > 0 && routes[0].Type == unix.RTN_LOCAL
@@ -345,7 +345,7 @@ func removeLink(name string) error {
 	if err == nil {
 		err = netlink.LinkDel(link)
 	}
-	if errors.Is(err, unix.ENODEV) { // it went with its namespace meanwhile
+	if errors.Is(err, unix.ENODEV) { // already deleted with its namespace
 		return nil
 	}
 	if err != nil {

@@ -22,7 +22,7 @@ import (
 // Options configures a Network.
 type Options struct {
 	Directory string // state directory of runnerd, absolute
-	// Changed is called, on any goroutine, when the network or its resolver came or went.
+	// Changed is called, on any goroutine, when the network or its resolver is created or removed.
 	Changed func()
 }
 
@@ -272,7 +272,7 @@ func (n *Network) release(name string) error {
 	}
 	if len(n.pool.leases) > 0 {
 		if !n.ready {
-			return nil // Retain goes on to up
+			return nil // Retain calls up next
 		}
 		return n.applyRules()
 	}

@@ -92,7 +92,7 @@ func (s *stage) open() {
 	s.n = n
 }
 
-// uplink makes the outside and the way there.
+// uplink creates the external network and the route to it.
 func (s *stage) uplink() {
 	s.t.Helper()
 	s.outside = filepath.Join(s.t.TempDir(), "outside")
@@ -485,7 +485,7 @@ func TestRouterAdvertisementsAreDropped(t *testing.T) {
 				return
 			}
 		case <-deadline:
-			t.Fatal("nothing was heard")
+			t.Fatal("nothing was received")
 		}
 	}
 }

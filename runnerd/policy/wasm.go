@@ -48,7 +48,7 @@ func (p *Policy) checkWasm(spec *workload.Spec) (Permit, error) {
 	case denied != 0:
 		return Permit{}, fmt.Errorf("the host's policy does not let modules have %s", workload.CapabilityNames(denied))
 	case memory > w.MemoryMiB:
-		return Permit{}, fmt.Errorf("the host's policy gives a module %d MiB of memory, it asks for %d: lower mem",
+		return Permit{}, fmt.Errorf("the host's policy limits a module to %d MiB of memory, but it requests %d: lower mem",
 			w.MemoryMiB, memory)
 	case len(spec.Ports) > 0:
 		return Permit{}, errors.New("a module has no network, so it publishes no ports")

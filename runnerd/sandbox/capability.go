@@ -33,7 +33,7 @@ func CheckCapability(name string) error {
 		return fmt.Errorf("capability %q is unknown, expected a name as NET_RAW", name)
 	}
 	if slices.Contains(never, name) {
-		return fmt.Errorf("capability %s is never given: it undoes the sandbox", name)
+		return fmt.Errorf("capability %s is never granted, because it would break the sandbox", name)
 	}
 	return nil
 }

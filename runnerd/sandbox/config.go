@@ -84,7 +84,7 @@ type File struct {
 	Mode     uint32
 	Content  []byte
 	ReadOnly bool
-	// Owned gives the file to the user of the program instead of root inside.
+	// Owned makes the container's user own the file, instead of the container's root.
 	Owned bool
 	Owner string // with Owned, a user in the form of Config.User that replaces the program's
 }
@@ -182,11 +182,11 @@ const idLowest = 65536
 func (c *Config) Validate() error {
 	for _, base := range []uint32{c.UIDBase, c.GIDBase} {
 		if base < idLowest || uint64(base)+uint64(c.Count) > 1<<31 {
-			return fmt.Errorf("sandbox: ids %d to %d are not outside the host's own", base, uint64(base)+uint64(c.Count))
+			return fmt.Errorf("sandbox: ids %d to %d overlap the host's own", base, uint64(base)+uint64(c.Count))
 		}
 	}
 	if c.Count == 0 || c.Count > IDCount || c.UID >= c.Count || c.GID >= c.Count {
-		return fmt.Errorf("sandbox: user %d, group %d of %d ids", c.UID, c.GID, c.Count)
+		return fmt.Errorf("sandbox: user %d or group %d is outside the %d mapped ids", c.UID, c.GID, c.Count)
 	}
 	if len(c.Mounts) > MountsMax || len(c.Files) > FilesMax {
 		return fmt.Errorf("sandbox: %d mounts and %d files, expected at most %d and %d",

@@ -33,7 +33,7 @@ type Exec struct {
 	Environment []string // added to the environment of the instance's program
 	User        string   // as Config.User, "" = as the instance's program
 	Directory   string   // "" = as the instance's program
-	// Terminal makes the first standard file the controlling terminal.
+	// Terminal makes standard input the controlling terminal.
 	Terminal bool
 }
 
@@ -122,7 +122,7 @@ func (p *Process) Wait(timeout time.Duration) (int, error) {
 		return -1, fmt.Errorf("took longer than %v: %w", timeout, os.ErrDeadlineExceeded)
 	}
 	if err != nil || n == 0 {
-		return -1, errors.New("the instance ended first")
+		return -1, errors.New("the instance exited first")
 	}
 	return parseExit(string(buffer[:n]))
 }
@@ -137,7 +137,7 @@ func parseExit(word string) (int, error) {
 	return int(code), nil
 }
 
-// parseSignal reads "signal N", 0 if it is none.
+// parseSignal parses "signal N". It returns 0 for any other text.
 func parseSignal(word string) syscall.Signal {
 	number, found := strings.CutPrefix(word, "signal ")
 	n, err := strconv.ParseUint(number, 10, 7)

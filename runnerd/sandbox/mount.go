@@ -111,10 +111,9 @@ func (v view) directory(at string) (*os.File, error) {
 	found, err = v.open(at, unix.O_DIRECTORY)
 	switch {
 	case errors.Is(err, unix.ENOTDIR):
-		return nil, fmt.Errorf("%s is a file in the image, and has to be a directory: take another path, or another image", at)
+		return nil, fmt.Errorf("%s is a file in the image, but must be a directory: use another path or image", at)
 	case errors.Is(err, unix.ENOENT):
-		return nil, fmt.Errorf("%s is a link in the image that leads to nothing, and has to be a directory: take another "+
-			"path, or another image", at)
+		return nil, fmt.Errorf("%s is a dangling link in the image, but must be a directory: use another path or image", at)
 	}
 	return found, err
 }
@@ -187,7 +186,7 @@ func (v view) attachFile(mount *os.File, at string) error {
 	defer place.Close()
 	var stat unix.Stat_t
 	if err := unix.Fstat(int(place.Fd()), &stat); err == nil && stat.Mode&unix.S_IFMT == unix.S_IFDIR {
-		return fmt.Errorf("%s is a directory in the image, and has to be a file: take another path, or another image", at)
+		return fmt.Errorf("%s is a directory in the image, but must be a file: use another path or image", at)
 	}
 	return attach(mount, place)
 }

@@ -35,9 +35,9 @@ type Config struct {
 	// closes its own copies after Launch.
 	Extra []*os.File
 	extra int // their number
-	// Runtime is an external OCI runtime that makes the sandbox, "" = this program; Name is the container's.
+	// Runtime is the external OCI runtime, or "" for the built-in one. Name is the container's name.
 	Runtime, Name string
-	// Terminal makes the first standard file of a further process its controlling terminal.
+	// Terminal makes an exec process's standard input its controlling terminal.
 	Terminal bool
 	// binary is set if the executable is passed as a verified descriptor. Otherwise the sandbox looks up argv[0].
 	binary bool
@@ -79,7 +79,7 @@ func (c *Config) record() record.Record {
 // NiceMax is the lowest priority of a process.
 const NiceMax = 19
 
-var errForm = errors.New("shim: configuration has values that are not understood")
+var errForm = errors.New("shim: configuration has invalid values")
 
 var errConfig = errors.New("shim: configuration lacks the directory or the arguments")
 

@@ -185,7 +185,7 @@ func TestSandboxAForkBombEndsAtItsLimit(t *testing.T) {
 	var forked int
 	fmt.Sscanf(output[strings.Index(output, "forked"):], "forked %d", &forked)
 	if forked < 5 || forked >= 40 {
-		t.Errorf("forked %d processes with room for 40 threads", forked)
+		t.Errorf("forked %d processes with a limit of 40 threads", forked)
 	}
 }
 

@@ -62,7 +62,7 @@ func TestConfigParsingIsStrict(t *testing.T) {
 			r := c.record()
 			r.Set(name, value)
 			if parsed, err := parseConfig(r); err == nil {
-				t.Errorf("%s %q is taken for %+v", name, value, parsed)
+				t.Errorf("%s %q was parsed as %+v", name, value, parsed)
 			}
 		}
 	}

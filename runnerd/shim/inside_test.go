@@ -224,15 +224,15 @@ func TestMountTypeMismatchIsReported(t *testing.T) {
 		want   string
 	}{
 		"a file over a directory": {func(c *sandbox.Config) { c.Files = []sandbox.File{{Path: "/bin", Mode: 0o400, Content: []byte("x")}} },
-			"/bin is a directory in the image, and has to be a file"},
+			"/bin is a directory in the image, but must be a file"},
 		"a mounted file over a directory": {func(c *sandbox.Config) { c.Mounts = []sandbox.Mount{{Source: source, Target: "/home/app"}} },
-			"/home/app is a directory in the image, and has to be a file"},
+			"/home/app is a directory in the image, but must be a file"},
 		"a file below a file": {func(c *sandbox.Config) { c.Files = []sandbox.File{{Path: "/etc/passwd/x", Mode: 0o400}} },
-			"/etc/passwd is a file in the image, and has to be a directory"},
+			"/etc/passwd is a file in the image, but must be a directory"},
 		"a directory over a file": {func(c *sandbox.Config) { c.Mounts = []sandbox.Mount{{Source: directory, Target: "/etc/group"}} },
-			"/etc/group is a file in the image, and has to be a directory"},
+			"/etc/group is a file in the image, but must be a directory"},
 		"a working directory that is a file": {func(c *sandbox.Config) { c.WorkingDirectory = "/etc/group" },
-			"/etc/group is a file in the image, and has to be a directory"},
+			"/etc/group is a file in the image, but must be a directory"},
 	} {
 		b := newBox(t)
 		c.change(b.config.Sandbox)

@@ -110,7 +110,7 @@ func TestShimConfigRoundTrip(t *testing.T) {
 		t.Fatalf("%+v, %v", got, err)
 	}
 	if _, err := parseConfig(record.Record{}); err == nil {
-		t.Fatal("an empty configuration was taken")
+		t.Fatal("an empty configuration was accepted")
 	}
 }
 

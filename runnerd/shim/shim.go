@@ -166,7 +166,7 @@ func processRecord(p procfs.Process) record.Record {
 func (s *shim) start() error {
 	if s.config.Watch {
 		if !s.workload.Alive() {
-			return errors.New("shim: the process to watch has ended")
+			return errors.New("shim: the watched process has exited")
 		}
 		return s.attachVolume()
 	}

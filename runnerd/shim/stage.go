@@ -58,7 +58,7 @@ func stage() (int, error) {
 	return 0, becomeProcess(config)
 }
 
-// readConfig reads the configuration and closes where it came from.
+// readConfig reads the configuration and closes its file.
 func readConfig(from io.ReadCloser) (*Config, error) {
 	fields, err := record.Read(from)
 	from.Close()
@@ -71,7 +71,7 @@ func readConfig(from io.ReadCloser) (*Config, error) {
 func awaitWord() error {
 	var word [1]byte
 	if n, _ := unix.Read(descriptorReady, word[:]); n != 1 {
-		return fmt.Errorf("stage: the shim ended first")
+		return fmt.Errorf("stage: the shim exited first")
 	}
 	return unix.Close(descriptorReady)
 }

@@ -122,7 +122,7 @@ func (w *worker) runFresh(ctx context.Context, call *invoke.Invocation) (int32, 
 	defer instance.Close(context.Background())
 	fuel, ok := instance.ExportedGlobal(fuelExport).(api.MutableGlobal)
 	if !ok {
-		return 0, errors.New("the module lost its fuel")
+		return 0, errors.New("the module's fuel counter is missing")
 	}
 	fuel.Set(uint64(call.Milliseconds) * FuelPerMillisecond)
 	status, _, err := w.callFunction(ctx, instance, call)
@@ -138,7 +138,7 @@ func (w *worker) runFresh(ctx context.Context, call *invoke.Invocation) (int32, 
 	return status, nil
 }
 
-// explainTrap tells traps of the added counters from the module's own.
+// explainTrap distinguishes traps of the injected counters from the module's own.
 func (w *worker) explainTrap(instance api.Module, fuel api.Global, call *invoke.Invocation, err error) error {
 	if int64(fuel.Get()) < 0 {
 		return refuse(invoke.ErrorTimeout, "the function used up its fuel of %d, which is %d ms of deadline",

@@ -13,7 +13,7 @@ import (
 	"colloid.net/ipc/invoke"
 )
 
-// fixture reads a module of testdata. Each .wasm is made of the .wat beside it.
+// fixture reads a module from testdata. Each .wasm is compiled from the .wat of the same name.
 func fixture(t testing.TB, name string) []byte {
 	t.Helper()
 	binary, err := os.ReadFile(filepath.Join("testdata", name+".wasm"))
@@ -176,7 +176,7 @@ func TestEvilModulesAreRefusedWithAReason(t *testing.T) {
 		"unknown_import":  `imports the unknown function "env"."system"`,
 		"wrong_signature": "colloid_time",
 		"huge_table":      "tables begin with 100000000 elements",
-		"huge_memory":     "begins with 4194304 KiB of memory, its limit is 4096 KiB",
+		"huge_memory":     "needs 4194304 KiB of memory to start, but its limit is 4096 KiB",
 		"import_memory":   "is not a function",
 		"threads":         "threads are not supported",
 	} {
@@ -190,7 +190,7 @@ func TestEvilModulesAreRefusedWithAReason(t *testing.T) {
 	}
 	for _, name := range []string{"vector", "service"} {
 		if _, err := tryWorker(t, fixture(t, name), deterministic); err == nil {
-			t.Errorf("%s was taken as deterministic", name)
+			t.Errorf("%s was accepted as deterministic", name)
 		}
 	}
 	w := testWorker(t, fixture(t, "grow_table"), nil)
@@ -199,7 +199,7 @@ func TestEvilModulesAreRefusedWithAReason(t *testing.T) {
 	}
 	for _, binary := range [][]byte{nil, []byte("\x7fELF"), []byte("\x00asm\x01\x00\x00\x00\x01\xff"), make([]byte, 100)} {
 		if _, err := tryWorker(t, binary, nil); err == nil {
-			t.Errorf("%q was taken", binary)
+			t.Errorf("%q was accepted", binary)
 		}
 	}
 }

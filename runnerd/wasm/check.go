@@ -112,7 +112,7 @@ func (m *binaryModule) check(pages uint32) error {
 			return fmt.Errorf("the module has shared memory: threads are not supported, build it without them")
 		}
 		if memory.minimum > pages {
-			return fmt.Errorf("the module begins with %d KiB of memory, its limit is %d KiB: give it more with mem",
+			return fmt.Errorf("the module needs %d KiB of memory to start, but its limit is %d KiB: raise mem",
 				uint64(memory.minimum)*pageSize>>10, uint64(pages)*pageSize>>10)
 		}
 	}

@@ -13,7 +13,7 @@ type watchdog struct {
 	context  *deadlineContext
 	timer    *time.Timer
 	fires    time.Time // zero if the timer is not armed
-	deadline time.Time // of the present invocation, zero = there is none
+	deadline time.Time // deadline of the current invocation, or zero
 }
 
 // begin starts timing an invocation and returns its context. Call end before the next begin.

@@ -118,7 +118,7 @@ func TestTheClockCountsInvocations(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	if a, b := call(w, "random_word"), call(w, "random_word"); string(a.Output) == string(b.Output) {
-		t.Error("two invocations drew the same random number")
+		t.Error("two invocations got the same random number")
 	}
 }
 

@@ -69,7 +69,7 @@ func (w *worker) open(ctx context.Context, binary []byte, interpreter bool) erro
 		if w.settings.CompileOnly {
 			return fmt.Errorf("the compiled module cannot be kept: %w", disk.Err)
 		}
-		fmt.Fprintf(w.log, "the compiled module cannot be kept: %v\n", disk.Err)
+		fmt.Fprintf(w.log, "cannot cache the compiled module: %v\n", disk.Err)
 		_ = w.engine.runtime.Close(ctx)
 		files = nil
 		err = w.compile(ctx, module, nil, interpreter)

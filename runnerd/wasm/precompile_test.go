@@ -78,7 +78,7 @@ func TestPrecompileFailsOnUnwritableCache(t *testing.T) {
 		{CompileOnly: true, MemoryPages: 1, CacheDirectory: "/x", CacheKey: []byte("k"), Volumes: []Volume{{"/a", "/b"}}},
 	} {
 		if wrong.check() == nil {
-			t.Errorf("%+v is taken", wrong)
+			t.Errorf("%+v was accepted", wrong)
 		}
 	}
 }

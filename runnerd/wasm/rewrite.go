@@ -215,7 +215,7 @@ func (r *rewriter) settle() {
 	r.trapIf()
 }
 
-// payBulk pays for an operation whose length lies on top of the stack: one unit for 8 bytes or elements.
+// payBulk charges fuel for a bulk operation whose length is on top of the stack: one unit per 8 bytes or elements.
 func (r *rewriter) payBulk() {
 	r.out = appendU32(append(r.out, opLocalTee), r.scratch)
 	r.global(opGlobalGet, r.fuel)
@@ -314,8 +314,7 @@ func (r *rewriter) copy(code []byte) error {
 	return nil
 }
 
-// bulk reports whether the operation works through as many bytes or elements as the top of the stack says.
-// table.grow is among them; its top is the count as well.
+// bulk reports whether the operation takes a byte or element count from the top of the stack. This includes table.grow.
 func bulk(operation byte) bool {
 	switch operation {
 	case 8, 10, 11, 12, 14, 15, 17:
@@ -350,7 +349,7 @@ func instruction(c *cursor) (byte, error) {
 		operands(c, op)
 	}
 	if c.bad {
-		return op, fmt.Errorf("%w: instruction 0x%02x is unknown or cut off", errBinary, op)
+		return op, fmt.Errorf("%w: instruction 0x%02x is unknown or truncated", errBinary, op)
 	}
 	return op, nil
 }

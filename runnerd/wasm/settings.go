@@ -84,7 +84,7 @@ func (s *Settings) may(capability uint32) bool { return s.Capabilities&capabilit
 
 func (s *Settings) check() error {
 	if s.MemoryPages == 0 || s.MemoryPages > pagesMax {
-		return fmt.Errorf("settings: %d pages of memory", s.MemoryPages)
+		return fmt.Errorf("settings: invalid memory size of %d pages", s.MemoryPages)
 	}
 	if s.CompileOnly && (s.CacheDirectory == "" || len(s.CacheKey) == 0 || len(s.Volumes) > 0) {
 		return errors.New("settings: compile-only mode needs a cache directory and key")
@@ -94,7 +94,7 @@ func (s *Settings) check() error {
 	}
 	for _, v := range s.Volumes {
 		if !path.IsAbs(v.Mount) || !path.IsAbs(v.Directory) {
-			return fmt.Errorf("settings: volume %q at %q", v.Directory, v.Mount)
+			return fmt.Errorf("settings: invalid volume %q at %q", v.Directory, v.Mount)
 		}
 	}
 	return nil

@@ -159,7 +159,7 @@ func (w *worker) perform(t task) {
 	w.undone.Add(-1)
 }
 
-// endSlowCompilation ends a worker whose module takes too long: compiling cannot be interrupted.
+// endSlowCompilation exits the worker if compiling takes too long, because compilation cannot be interrupted.
 func endSlowCompilation() {
 	fmt.Fprintf(os.Stderr, "%sthe module takes longer than %v to compile\n", ReasonPrefix, compileTimeout)
 	os.Exit(ExitModule)

@@ -182,7 +182,7 @@ func FuzzParse(f *testing.F) {
 		tree, err := ParseWith("f", []byte(source), Options{Variables: map[string]string{"V": "x"}})
 		if err != nil {
 			if tree != nil {
-				t.Fatal("a tree beside an error")
+				t.Fatal("got a tree together with an error")
 			}
 			for _, line := range strings.Split(err.Error(), "\n") {
 				if !strings.HasPrefix(line, "f:") || !strings.Contains(line, "xpected") {

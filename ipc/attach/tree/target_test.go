@@ -114,7 +114,7 @@ func TestSpecialFilesAreNeverReplaced(t *testing.T) {
 		"a device below a directory":  {".", "a device", []tar.Header{dir("d/"), file("d/null")}},
 		"a link below, onto a device": {".", "a device", []tar.Header{dir("d/"), {Typeflag: tar.TypeSymlink, Name: "d/null", Linkname: "x"}}},
 		"a directory below, on it":    {".", "not a directory", []tar.Header{dir("d/"), dir("d/null/")}},
-		"two files onto one device":   {"null", "beside", []tar.Header{file("x"), file("y")}},
+		"two files onto one device":   {"null", "outside", []tar.Header{file("x"), file("y")}},
 	} {
 		_, err := Receive(bytes.NewReader(hostile(t, c.headers...)), open(t, directory), c.target)
 		if err == nil || !strings.Contains(err.Error(), c.want) {

@@ -115,14 +115,14 @@ func (r *receiver) place(header *tar.Header) (string, error) {
 	name := strings.TrimSuffix(header.Name, "/")
 	if name == "" || len(name) > NameMax || strings.ContainsRune(name, 0) || path.Clean(name) != name ||
 		!filepath.IsLocal(name) || name == "." || strings.Count(name, "/") > DepthMax {
-		return "", fmt.Errorf("the archive names %.100q, which is refused", header.Name)
+		return "", fmt.Errorf("archive entry %.100q is refused: unsafe name", header.Name)
 	}
 	first, rest, nested := strings.Cut(name, "/")
 	if r.top == "" {
 		r.top = first
 	}
 	if first != r.top {
-		return "", fmt.Errorf("the archive holds %.100q beside %.100q, which is refused", first, r.top)
+		return "", fmt.Errorf("archive entry %.100q is refused: it is outside %.100q", first, r.top)
 	}
 	if r.rename != "" {
 		first = r.rename
@@ -157,7 +157,7 @@ func (r *receiver) entry(header *tar.Header, content io.Reader) error {
 	}
 	for record := range header.PAXRecords {
 		if strings.HasPrefix(record, "GNU.sparse.") { // a few bytes of archive would fill a disk with zeros
-			return fmt.Errorf("the archive holds %.100q with holes, which is refused", header.Name)
+			return fmt.Errorf("archive entry %.100q is refused: files with holes are not supported", header.Name)
 		}
 	}
 	name, err := r.place(header)
@@ -212,7 +212,7 @@ func (r *receiver) entry(header *tar.Header, content io.Reader) error {
 		}
 		return r.root.Symlink(header.Linkname, name)
 	}
-	return fmt.Errorf("the archive holds %.100q of kind %q, which is refused", header.Name, header.Typeflag)
+	return fmt.Errorf("archive entry %.100q is refused: unsupported kind %q", header.Name, header.Typeflag)
 }
 
 func within(name, top string) bool { return name == top || strings.HasPrefix(name, top+"/") }

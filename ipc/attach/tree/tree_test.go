@@ -224,7 +224,7 @@ func FuzzReceive(f *testing.F) {
 			t.Fatal("something came out")
 		}
 		if list, _ := os.ReadDir(inside); len(list) > 1 {
-			t.Fatal("beside the target")
+			t.Fatal("a file was written outside the target")
 		}
 	})
 }

@@ -36,7 +36,7 @@ func NewClient(router netip.Addr, nonce Nonce) *Client {
 // most four seconds.
 func (c *Client) Map(ctx context.Context, internal uint16, wanted netip.AddrPort, lifetime time.Duration) (Mapping, error) {
 	if internal == 0 || lifetime < time.Second {
-		panic(fmt.Sprintf("pcp: mapping of port %d for %v", internal, lifetime))
+		panic(fmt.Sprintf("pcp: invalid mapping request: port %d, lifetime %v", internal, lifetime))
 	}
 	return c.ask(ctx, Request{Nonce: c.nonce, Internal: internal, Wanted: wanted, Lifetime: lifetime})
 }

@@ -35,7 +35,7 @@ func cacheOf(directory string, id backend.InstanceID) string {
 	return filepath.Join(directory, wasmCacheName, fmt.Sprintf("%016x-%d", id.KeyHash, id.Slot))
 }
 
-// cacheOwner is who may write to a cache; without chown it is who runs runnerd.
+// cacheOwner is the user that may write to a cache. Without chown, it is runnerd's user.
 type cacheOwner struct {
 	uid   uint32
 	chown bool
@@ -91,7 +91,7 @@ func (c *compileCaches) await(ctx context.Context, id backend.InstanceID, digest
 	if this == nil || c.holds(cacheOf(filepath.Dir(c.root), id), digest) {
 		return
 	}
-	progress("waits for its module, which is being compiled")
+	progress("waiting for its module, which is being compiled")
 	this.once.Do(func() { close(this.promote) })
 	select {
 	case <-this.over:

@@ -54,7 +54,7 @@ func TestCacheIsFilledFromAnother(t *testing.T) {
 	compiled := filepath.Join(own, "engine", "aa")
 	c.fill(own, id.KeyHash, digest, cacheOwner{})
 	if text, err := os.ReadFile(compiled); err == nil || c.holds(own, digest) {
-		t.Errorf("%q is taken for the module of now", text)
+		t.Errorf("%q was mistaken for the current module", text)
 	}
 	for _, from := range []struct{ name, content string }{
 		{"0000000000000007-4", "of a replica"}, {filepath.Base(c.prefetchCacheOf(7, digest)), "prefetched"},
@@ -173,7 +173,7 @@ func TestPrecompileKeepsCachesInUse(t *testing.T) {
 	}
 	keep := func(path string) bool { return path == runs }
 	if c.prune(keep) {
-		t.Error("there is room beside two that cannot go")
+		t.Error("space was reported although both caches are in use")
 	}
 	exists := func(path string) bool { _, err := os.Lstat(path); return err == nil }
 	if !exists(runs) || exists(gone) || !exists(busy) || exists(gone+moduleFileSuffix) {

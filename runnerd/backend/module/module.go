@@ -34,17 +34,15 @@ const (
 	wasmKeyName   = "wasm-cache.key"
 	fileInvoke    = "invoke" // the worker's listening socket, in the instance's directory
 	wasmCacheMax  = 1 << 30  // bytes of all workloads together
-	wasmEngineMiB = 96       // beside the module's own memory
+	wasmEngineMiB = 96       // in addition to the module's own memory
 	wasmUserFirst = 0x70000000
 	wasmUserBits  = 26
 	insideCache   = "/cache"
 	insideVolumes = "/volumes/"
 )
 
-// Backend runs modules, each in a worker process of its own (F142): this binary again, in a sandbox
-// without network, of which it sees nothing but its cache and its volumes. The module comes as an open
-// descriptor. Without root there is no sandbox: then the worker's own filter of system calls is what
-// confines it.
+// Backend runs each module in its own worker process, in a sandbox that exposes only its cache and volumes. The module
+// is passed as an open descriptor. Without root there is no sandbox, and only the worker's seccomp filter confines it.
 type Backend struct {
 	owners    safepath.Users
 	directory string
@@ -159,7 +157,7 @@ func checkModule(file *os.File, path string, wanted [32]byte) error {
 	case n > wasm.ModuleSizeMax:
 		return fmt.Errorf("%s has more than %d bytes", path, wasm.ModuleSizeMax)
 	case [32]byte(hash.Sum(nil)) != wanted:
-		return fmt.Errorf("%s has sha256 %x, the workload wants %x", path, hash.Sum(nil), wanted)
+		return fmt.Errorf("%s has sha256 %x, but the workload requires %x", path, hash.Sum(nil), wanted)
 	}
 	return nil
 }
@@ -171,7 +169,7 @@ func wasmUser(id backend.InstanceID) uint32 {
 	return wasmUserFirst + uint32(hash>>(64-wasmUserBits))
 }
 
-// places makes the directories of the worker and, with root, its sandbox.
+// places creates the worker's directories and, as root, its sandbox.
 func (b *Backend) places(j *backend.Job, settings *wasm.Settings) error {
 	uid, confined := wasmUser(j.ID), backend.CanSwitchUser()
 	if j.VolumeRoot != "" { // modules that share volumes share a user

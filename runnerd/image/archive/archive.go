@@ -34,7 +34,7 @@ type Image struct {
 	Digest     manifest.Digest
 }
 
-// add notes an image, or further names of one that is there already.
+// add records an image, or adds names to a known one.
 func (a *Archive) add(digest manifest.Digest, names ...string) error {
 	at := slices.IndexFunc(a.Images, func(i Image) bool { return i.Digest == digest })
 	if at < 0 {
@@ -138,7 +138,7 @@ func (a *Archive) index(reader *io.SectionReader) error {
 		switch header.Typeflag {
 		case tar.TypeReg:
 			if header.Size > reader.Size()-offset {
-				return fmt.Errorf("entry %.200q is cut off", header.Name)
+				return fmt.Errorf("entry %.200q is truncated", header.Name)
 			}
 			a.entries[name] = section{offset, header.Size}
 			if digits, ok := strings.CutPrefix(name, "/blobs/sha256/"); ok {

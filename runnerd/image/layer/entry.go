@@ -135,7 +135,7 @@ func (f *filter) implyParents(name string) error {
 func (f *filter) cleanPath(name, what string) (string, error) {
 	switch {
 	case name == "" || strings.ContainsRune(name, 0):
-		return "", fmt.Errorf("%s has the path %.100q", what, name)
+		return "", fmt.Errorf("%s has the invalid path %.100q", what, name)
 	case len(name) > f.limits.PathLengthMax:
 		return "", fmt.Errorf("%s %.60q... has a path of %d bytes, expected at most %d", what, name, len(name),
 			f.limits.PathLengthMax)
@@ -165,7 +165,7 @@ func (f *filter) clean(name string, header *tar.Header) (*tar.Header, kind, erro
 		ModTime: header.ModTime, Format: tar.FormatPAX,
 	}
 	if header.Uid < 0 || header.Gid < 0 || int64(header.Uid) > identifierMax || int64(header.Gid) > identifierMax {
-		return nil, kindNone, fmt.Errorf("entry %.200q belongs to %d:%d", name, header.Uid, header.Gid)
+		return nil, kindNone, fmt.Errorf("entry %.200q belongs to %d:%d, which is out of range", name, header.Uid, header.Gid)
 	}
 	if seconds := header.ModTime.Unix(); seconds < 0 || seconds > timeMax {
 		clean.ModTime = time.Unix(0, 0) // out of range for some file systems
@@ -176,7 +176,7 @@ func (f *filter) clean(name string, header *tar.Header) (*tar.Header, kind, erro
 	}
 	if value := header.PAXRecords[attributeCapability]; value != "" && what == kindFile {
 		if len(value) > capabilitySizeMax {
-			return nil, what, fmt.Errorf("entry %.200q has file capabilities of %d bytes", name, len(value))
+			return nil, what, fmt.Errorf("entry %.200q has file capabilities of %d bytes, which is too large", name, len(value))
 		}
 		clean.PAXRecords = map[string]string{attributeCapability: value}
 	}
@@ -204,7 +204,7 @@ func (f *filter) cleanType(name string, header, clean *tar.Header) (kind, error)
 	case tar.TypeSymlink:
 		// The target may be anything, because it is only resolved inside the container.
 		if len(header.Linkname) > f.limits.PathLengthMax || header.Linkname == "" {
-			return kindNone, fmt.Errorf("symbolic link %.200q has a target of %d bytes", name, len(header.Linkname))
+			return kindNone, fmt.Errorf("symbolic link %.200q has an invalid target of %d bytes", name, len(header.Linkname))
 		}
 		clean.Linkname = header.Linkname
 		return kindLink, nil
@@ -226,7 +226,7 @@ func (f *filter) cleanType(name string, header, clean *tar.Header) (kind, error)
 	case tar.TypeFifo:
 		return kindFile, nil
 	}
-	return kindNone, fmt.Errorf("entry %.200q is of type %q, which is not known here", name, header.Typeflag)
+	return kindNone, fmt.Errorf("entry %.200q is of type %q, which is not supported", name, header.Typeflag)
 }
 
 // checkParents rejects a path through a symlink or file in the same layer. Legitimate layers have none, and the

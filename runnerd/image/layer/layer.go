@@ -132,7 +132,7 @@ type meter struct {
 	bytes  int64
 	source *meter // the compressed side
 	limits *Limits
-	asked  int64 // bytes when Room was asked last
+	asked  int64 // byte count at the last call to Room
 }
 
 func (m *meter) Read(p []byte) (int, error) {

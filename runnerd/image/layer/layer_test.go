@@ -104,9 +104,9 @@ func TestFilterRefuses(t *testing.T) {
 		"below a whiteout":          {"below a whiteout", []entry{file(".wh.a/b", "")}},
 		"long path":                 {"bytes, expected at most 4096", []entry{file(long, "")}},
 		"long name":                 {"a name of 300 bytes", []entry{file(strings.Repeat("n", 300), "")}},
-		"long target":               {"a target of 5000 bytes", []entry{link(tar.TypeSymlink, "a", strings.Repeat("t", 5000))}},
+		"long target":               {"target of 5000 bytes", []entry{link(tar.TypeSymlink, "a", strings.Repeat("t", 5000))}},
 		"root as a link":            {"expected a directory", []entry{link(tar.TypeSymlink, "./", "/etc")}},
-		"unknown type":              {"not known here", []entry{{Header: tar.Header{Typeflag: '7', Name: "a"}}}},
+		"unknown type":              {"not supported", []entry{{Header: tar.Header{Typeflag: '7', Name: "a"}}}},
 	} {
 		_, err := Filter(io.Discard, bytes.NewReader(pack(t, c.entries...)), Limits{})
 		if err == nil || !strings.Contains(err.Error(), c.want) {

@@ -14,7 +14,7 @@ const (
 	whiteoutOpaque = ".wh..wh..opq"
 )
 
-// marksBytesMax bounds the names of the marks of a layer: they are kept until its end.
+// marksBytesMax limits the total size of a layer's whiteout names, which are buffered until the layer ends.
 const marksBytesMax = 64 << 20
 
 // marks holds a layer's distinct whiteouts in order. A whiteout applies only to lower layers, regardless of its

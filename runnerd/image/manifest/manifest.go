@@ -92,7 +92,7 @@ func Parse(text []byte) (*Document, error) {
 	case raw.Manifests != nil && (raw.Layers != nil || raw.Config != nil):
 		return nil, fmt.Errorf("document is an index and a manifest at once")
 	case raw.MediaType != "" && !slices.Contains(Accepted, raw.MediaType):
-		return nil, fmt.Errorf("manifest has media type %.80q, which is not known here", raw.MediaType)
+		return nil, fmt.Errorf("manifest has unsupported media type %.80q", raw.MediaType)
 	case raw.Manifests != nil:
 		return parseIndex(&raw)
 	case raw.Config == nil:

@@ -114,7 +114,7 @@ func (f *fetcher) fetchLayers(ctx context.Context, d *manifest.Document, diffs [
 		return err
 	}
 	if len(missing) != len(layers) {
-		return fmt.Errorf("runnerd answers for %d layers of %d", len(missing), len(layers))
+		return fmt.Errorf("runnerd reported on %d of %d layers", len(missing), len(layers))
 	}
 	for i, l := range layers {
 		if missing[i] {

@@ -141,12 +141,12 @@ func (g *egressFilter) check(target *url.URL, name string) error {
 	rule := g.hosts[name]
 	switch {
 	case target.User != nil:
-		return refuse("%s leads to an address with a password in it", g.who)
+		return refuse("%s refers to a URL with a password in it", g.who)
 	case target.Scheme == "http" && !rule.HTTP:
 		return refuse("%s uses plain HTTP, which is insecure: use HTTPS, or list `registry %s { http }` "+
 			"in the host's policy", name, name)
 	case target.Scheme != "http" && target.Scheme != "https":
-		return refuse("%s leads to a %.20q address", g.who, target.Scheme)
+		return refuse("%s refers to a URL with the unsupported scheme %.20q", g.who, target.Scheme)
 	}
 	return nil
 }

@@ -24,11 +24,11 @@ import (
 
 // peer is runnerd as the fetcher sees it.
 type peer interface {
-	// Blob asks for the file of a blob, and how much of it is there.
+	// Blob returns a blob's file and the number of bytes already downloaded.
 	Blob(digest manifest.Digest, size int64) (file *os.File, offset int64, err error)
 	// Layers asks which layers are needed.
 	Layers([]Layer) (missing []bool, err error)
-	// Peer asks for a blob of another cell, from an offset on. Without a file there is none.
+	// Peer requests a blob from another cell, starting at offset. It returns a nil file if no cell provides it.
 	Peer(digest manifest.Digest, size, offset int64) (file *os.File, from Grant, err error)
 	// Lied reports that the last peer sent wrong data or was too slow.
 	Lied(why string)
@@ -189,7 +189,7 @@ func statusError(who string, status int, job *Job) error {
 	case http.StatusTooManyRequests:
 		return fmt.Errorf("%s is rate limiting this host: credentials may raise the limit", who)
 	}
-	return fmt.Errorf("%s answers with status %d", who, status)
+	return fmt.Errorf("%s returned HTTP status %d", who, status)
 }
 
 // resolve fetches the first document: by digest if there is one, else by tag.

@@ -15,7 +15,7 @@ func FuzzNormalize(f *testing.F) {
 		full, repository, host, err := Normalize(reference)
 		if err != nil {
 			if full+repository+host != "" {
-				t.Fatalf("%q, %q, %q beside %v", full, repository, host, err)
+				t.Fatalf("got %q, %q, %q together with error %v", full, repository, host, err)
 			}
 			return
 		}

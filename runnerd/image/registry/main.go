@@ -28,7 +28,7 @@ func Main() int {
 	}
 	conn, err := packet.Open(os.NewFile(socketDescriptor, "runnerd"))
 	if err != nil {
-		fmt.Fprintln(os.Stderr, "runnerd fetch: this is started by runnerd:", err)
+		fmt.Fprintln(os.Stderr, "runnerd fetch: this command must be started by runnerd:", err)
 		return 2
 	}
 	var job Job

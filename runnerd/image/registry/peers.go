@@ -41,7 +41,7 @@ func (p *peers) count(from string, bytes int64) {
 	p.bytes[from] += bytes
 }
 
-// sources says where the blobs came from, at most as many as fit into a message.
+// sources describes the origins of the blobs, truncated to fit in a message.
 func (p *peers) sources() (list []string) {
 	for _, name := range p.names[:min(len(p.names), 16)] {
 		list = append(list, fmt.Sprintf("%d blobs (%d bytes) from %s", p.blobs[name], p.bytes[name], name))

@@ -21,7 +21,7 @@ func FuzzParseRecord(f *testing.F) {
 		r, err := parseRecord(text)
 		if err != nil {
 			if r != nil || strings.Contains(err.Error(), "%!") || strings.Contains(err.Error(), "\n") {
-				t.Fatalf("%+v beside %q", r, err)
+				t.Fatalf("got %+v together with error %q", r, err)
 			}
 			return
 		}
@@ -51,7 +51,7 @@ func FuzzParseRoot(f *testing.F) {
 		d, err := parseRoot(text)
 		if err != nil {
 			if d != (rootDescription{}) || strings.Contains(err.Error(), "\n") {
-				t.Fatalf("%+v beside %q", d, err)
+				t.Fatalf("got %+v together with error %q", d, err)
 			}
 			return
 		}

@@ -114,7 +114,7 @@ func TestScratchSpaceIsAProject(t *testing.T) {
 			t.Errorf("4 MiB into the 5 that are left: %v", err)
 		}
 		if err := os.WriteFile(filepath.Join(neighbour, "fits"), make([]byte, 7<<20), 0o600); err != nil {
-			t.Errorf("the neighbour has no room: %v", err)
+			t.Errorf("the other container is out of space: %v", err)
 		}
 		for _, name := range []string{"web-0", "web-1"} {
 			if err := s.Unmount(name); err != nil {

@@ -18,7 +18,7 @@ const (
 	OperationFind    = "find"    // Image and Config of Digest
 	OperationMissing = "missing" // which of Diffs are not here; Missing
 	OperationImport  = "import"  // from blobs/: Image and Config
-	OperationLoad    = "load"    // from the archive whose descriptor is beside the request: Loaded
+	OperationLoad    = "load"    // loads the archive whose descriptor is attached; replies with Loaded
 	OperationMount   = "mount"   // Path
 	OperationUnmount = "unmount"
 	OperationList    = "list"   // Image, one reply each

@@ -178,7 +178,7 @@ func TestOwnersInsideAndOutside(t *testing.T) {
 				t.Errorf("in the shared layer it belongs to %d", stat.Uid)
 			}
 			if stat := statOf(t, filepath.Dir(rootfs)); stat.Uid != base || stat.Mode&0o777 != 0o700 {
-				t.Errorf("the way to the root belongs to %d, mode %o", stat.Uid, stat.Mode)
+				t.Errorf("a parent directory of the root has owner %d, mode %o", stat.Uid, stat.Mode)
 			}
 		})
 	}
@@ -291,7 +291,7 @@ func TestMountIsIdempotent(t *testing.T) {
 	}
 	for name, ids := range map[string]IDRange{"../x": {}, "": {}, "web": {Base: 0, Count: 65536}, "web1": {Base: 1 << 31, Count: 1 << 31}} {
 		if _, err := s.Mount(name, digest, ids, 0); err == nil {
-			t.Errorf("name %q with %v was taken", name, ids)
+			t.Errorf("name %q with %v was accepted", name, ids)
 		}
 	}
 }

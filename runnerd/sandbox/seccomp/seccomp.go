@@ -35,7 +35,7 @@ func Load() error {
 		return fmt.Errorf("load the system call filter: %w", errno)
 	}
 	if thread != 0 {
-		return fmt.Errorf("load the system call filter: thread %d has another one", thread)
+		return fmt.Errorf("load the seccomp filter: thread %d already has a different filter", thread)
 	}
 	return nil
 }
