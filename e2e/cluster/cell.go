@@ -100,9 +100,6 @@ func (c *Cell) arguments() []string {
 	if c.cluster.options.Labeled {
 		arguments = append(arguments, "--label", "number="+strconv.Itoa(c.number))
 	}
-	if c.cluster.options.Named {
-		arguments = append(arguments, "--hostname", "node"+strconv.Itoa(c.number+1))
-	}
 	if !c.cluster.options.NoToken {
 		arguments = append(arguments, "--join-token-file", c.cluster.tokenPath())
 	}

@@ -42,8 +42,6 @@ type Options struct {
 	BindAny bool
 	// Labeled gives each cell the label number=N, counted from 0, so that a constraint can select it.
 	Labeled bool
-	// Named gives the cells the host names node1, node2 and so on.
-	Named bool
 	// Apart leaves every cell in a cluster of its own.
 	Apart bool
 	// NoToken starts the cells without a shared join token, so each opens the default join window.
