@@ -27,7 +27,7 @@ func main() {
 		}
 		released := false
 		p.Release = func() { released = true } // clean up once meshd can no longer undo it
-		if err := helper.Serve(ctx, p, d); err != nil || !released {
+		if err := helper.Serve(ctx, p, d); err != nil || !released && d.InUse() {
 			return err
 		}
 		return bpfd.Cleanup(p.Directory)
