@@ -46,7 +46,7 @@ func (c *Client) ResolveModule(ctx context.Context, url string) (Digest, error) 
 	return outcome.Digest, err
 }
 
-// resolveLoaded looks among the images that an operator loaded.
+// resolveLoaded resolves a reference among the images that an operator loaded.
 func (c *Client) resolveLoaded(ctx context.Context, r Resolved, otherwise error) (Resolved, error) {
 	if os.Geteuid() != 0 {
 		return r, otherwise
