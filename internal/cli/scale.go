@@ -73,7 +73,7 @@ func restartCommand(a *app) *cobra.Command {
 }
 
 // editWorkloads changes stored specs. It writes nothing unless every edit succeeds.
-func editWorkloads(ctx context.Context, a *app, names []string, wait waitFlags, done verdict,
+func editWorkloads(ctx context.Context, a *app, names []string, wait waitFlags, done applyResult,
 	edit func(index int, spec *workload.Spec) error) error {
 	return a.with(func(s *session) error {
 		var steps []step
@@ -90,7 +90,7 @@ func editWorkloads(ctx context.Context, a *app, names []string, wait waitFlags, 
 				adviseConflict(a, held)
 				return silent(ExitConflict)
 			}
-			st := step{desired: desired{key: key}, held: held, verdict: done}
+			st := step{desired: desired{key: key}, held: held, applyResult: done}
 			if st.spec, err = workload.Decode(liveValues(held)[0].Value); err == nil {
 				err = edit(i, st.spec)
 			}
