@@ -175,7 +175,7 @@ func drawWords(t *rapid.T, s *Spec) {
 		return Volume{anyName.Draw(t, "volume"), anyPath.Draw(t, "path"), VolumeOptions{
 			rapid.Uint16Range(0, VolumeEveryMax).Draw(t, "every"), rapid.Uint8().Draw(t, "keep"),
 			rapid.Uint32Range(0, VolumeFreezeMax).Draw(t, "freeze"), rapid.Uint32Range(0, 1<<20).Draw(t, "size"),
-		}}
+		}, rapid.Bool().Draw(t, "read only") && s.Runtime == RuntimeOCI}
 	}))
 	if len(s.Volumes) > 0 && rapid.Bool().Draw(t, "shared") {
 		s.Group = anyName.Draw(t, "group")
@@ -215,7 +215,7 @@ func drawPolicies(t *rapid.T, s *Spec) {
 // fullJob sets the fields that full leaves out.
 func fullJob() *Spec {
 	return &Spec{
-		Runtime: RuntimeOCI, Image: "a", Replicas: 1, Job: true, Restart: RestartNever, Schedule: "@daily",
+		Runtime: RuntimeOCI, Image: "a", Replicas: 1, Project: "shop", Job: true, Restart: RestartNever, Schedule: "@daily",
 		EveryCell: true, DependsOn: []Dependency{{"db", ConditionHealthy}}, StopSignal: 3,
 		Container: Container{
 			ShmMiB: 128, Tmpfs: []Tmpfs{{"/t", 1, 0o700}}, Ulimits: []Ulimit{{"core", 1, Unlimited}}, WorkDir: "/w",

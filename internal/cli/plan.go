@@ -2,34 +2,44 @@ package cli
 
 import (
 	"bytes"
+	"slices"
 
 	"colloid.net/ipc/api"
 	"colloid.net/workload"
 )
 
-// verdict is the effect that applying a workload has on its key.
-type verdict string
+// applyResult is the effect that applying a workload has on its key.
+type applyResult string
 
 const (
-	created    verdict = "created"
-	updated    verdict = "updated"
-	unchanged  verdict = "unchanged"
-	retried    verdict = "retried" // unchanged, but its update had failed
-	conflicted verdict = "conflict"
+	created    applyResult = "created"
+	updated    applyResult = "updated"
+	unchanged  applyResult = "unchanged"
+	retried    applyResult = "retried" // unchanged, but its update had failed
+	conflicted applyResult = "conflict"
 )
 
 // step compares one workload in a file with its value in the cluster.
 type step struct {
 	desired
-	verdict verdict
-	held    *api.Entries
-	changes []string // readable diff from current to desired
+	applyResult applyResult
+	held        *api.Entries
+	changes     []string // readable diff from current to desired
 }
 
 // plan compares the desired workloads with the cluster. It writes nothing.
 func (s *session) plan(all []desired) ([]step, error) {
 	steps := make([]step, 0, len(all))
+	existing, err := s.workloadKeys()
+	if err != nil {
+		return nil, err
+	}
 	for _, d := range all {
+		other := slices.IndexFunc(existing, func(key string) bool { return nameOf(key) == nameOf(d.key) })
+		if other >= 0 && !slices.Contains(existing, d.key) {
+			return nil, fail(ExitError, "%s: %s has the same name, and a workload cannot change its kind: "+
+				"run `colloid delete %[2]s` first; nothing was written", d.key, existing[other])
+		}
 		if err := s.seal(&d, false); err != nil {
 			return nil, err
 		}
@@ -37,9 +47,37 @@ func (s *session) plan(all []desired) ([]step, error) {
 		if err != nil {
 			return nil, err
 		}
+		if err := d.keepGeneration(held); err != nil {
+			return nil, rejected(d.key + ": " + err.Error())
+		}
 		steps = append(steps, compare(d, held))
 	}
 	return steps, nil
+}
+
+// validate asks the daemon whether it would accept each change, so that a rejected one leaves nothing half-applied.
+// Each is checked against the current state, not against the other steps.
+func (s *session) validate(steps []step) error {
+	for _, st := range steps {
+		if st.applyResult == unchanged {
+			continue
+		}
+		if err := s.write(api.CodeValidate, api.WriteRequest{Expect: api.ExpectAny, Key: st.key, Value: st.encoded}); err != nil {
+			return s.explain(st.key, err)
+		}
+	}
+	return nil
+}
+
+// keepGeneration carries over the effect of `colloid restart`, so that applying the same file restarts nothing.
+func (d *desired) keepGeneration(held *api.Entries) (err error) {
+	for _, v := range liveValues(held) {
+		if old, invalid := workload.Decode(v.Value); invalid == nil && old.Generation != 0 {
+			d.spec.Generation = old.Generation
+			d.encoded, err = workload.Encode(d.spec)
+		}
+	}
+	return err
 }
 
 func compare(d desired, held *api.Entries) step {
@@ -48,14 +86,14 @@ func compare(d desired, held *api.Entries) step {
 	spec, _ := workload.Join(d.spec, d.launch) // validated before it was split
 	switch {
 	case inConflict(held):
-		st.verdict = conflicted
+		st.applyResult = conflicted
 	case len(live) == 0:
-		st.verdict = created
+		st.applyResult = created
 		st.changes = workload.Diff(nil, spec)
 	case bytes.Equal(live[0].Value, d.encoded):
-		st.verdict = unchanged
+		st.applyResult = unchanged
 	default:
-		st.verdict = updated
+		st.applyResult = updated
 		if old, err := fullSpec(live[0]); err == nil {
 			st.changes = workload.Diff(old, spec)
 		} else {

@@ -58,6 +58,8 @@ var levels = map[api.Code]level{
 	api.CodeForget:    levelWrite,
 	api.CodePeers:     levelRead,
 	api.CodeVolume:    levelWrite,
+	api.CodeEvents:    levelRead,
+	api.CodeValidate:  levelRead,
 	api.CodeExplain:   levelRead,
 	api.CodeAdmission: levelWrite,
 
