@@ -149,8 +149,8 @@ func TestCellsDieComeBackAndLeaveNothingBehind(t *testing.T) {
 func checkLife(t *testing.T, c *Cluster) {
 	t.Helper()
 	victim := c.Cells[1]
-	// Keeper, launcher, meshd, runnerd; each helper found a meshd.
-	await(t, victim, 4)
+	// Keeper, launcher, meshd, runnerd, volumed; each helper found a meshd.
+	await(t, victim, 5)
 	if err := WaitFor(t.Context(), 10*time.Second, "runnerd to be connected", func(context.Context) error {
 		if !strings.Contains(victim.LogTail(10000), "connection to runnerd") {
 			return errors.New("the log does not say so")

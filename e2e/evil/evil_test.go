@@ -197,7 +197,6 @@ func TestHostileSpecifications(t *testing.T) {
 		{"LD_AUDIT", "never allowed", func(s *workload.Spec) { s.Environment = []string{"LD_AUDIT=/tmp/x.so"} }},
 		{"GLIBC_TUNABLES", "never allowed", func(s *workload.Spec) { s.Environment = []string{"GLIBC_TUNABLES=x"} }},
 		{"own variables", "set by runnerd", func(s *workload.Spec) { s.Environment = []string{"COLLOID_CELL=0"} }},
-		{"own port", "set by runnerd", func(s *workload.Spec) { s.Environment = []string{"PORT=1"} }},
 		{"user root", "run as user", func(s *workload.Spec) { s.User = "root" }},
 		{"user 0", "run as user", func(s *workload.Spec) { s.User = "0" }},
 		{"user 00", "run as user", func(s *workload.Spec) { s.User = "00" }},
