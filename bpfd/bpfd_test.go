@@ -121,9 +121,10 @@ func (h *testHost) send(n *bpfpb.Network) {
 func (h *testHost) configure(server *testHost, peers ...*bpfpb.Peer) {
 	h.t.Helper()
 	backends := []uint32{clusternet.Gateway(server.subnet)}
-	h.send(&bpfpb.Network{Subnet: h.subnet, Port: clusternet.MeshPort, Relay: true, Peers: peers, Services: []*bpfpb.Service{
-		{Address: service, Instances: backends, Backends: backends, HostPorts: []*bpfpb.Port{{Number: 7}}},
-	}})
+	h.send(&bpfpb.Network{Subnet: h.subnet, Port: clusternet.MeshPort, Relay: true, Peers: peers,
+		Services: []*bpfpb.Service{
+			{Address: service, Instances: backends, Backends: backends, HostPorts: []*bpfpb.Port{{Number: 7}}},
+		}})
 }
 
 var service = ip("10.127.0.9")
@@ -254,7 +255,8 @@ func TestCompromisedMeshdStaysInTheRange(t *testing.T) {
 		h.send(hostile)
 		h.expectTunnel("10.127.0.0/16 10.64.1.1/32 10.64.2.0/24")
 		rules := h.network.enforced
-		if rules.Address != "" || len(rules.Services) != 1 || !proto.Equal(rules.Services[0], &bpfpb.Service{Address: service}) {
+		if rules.Address != "" || len(rules.Services) != 1 ||
+			!proto.Equal(rules.Services[0], &bpfpb.Service{Address: service}) {
 			t.Errorf("the rules are for %v", rules.Network)
 		}
 		if len(h.network.describe().Alarms) == 0 {
@@ -292,7 +294,8 @@ func TestLargeCluster(t *testing.T) {
 		}
 		backends := []uint32{subnet + 2, subnet + 3, h.subnet + 2 + i%200}[:i%4]
 		n.Services = append(n.Services,
-			&bpfpb.Service{Address: service + i, Networks: []string{fmt.Sprint("n", i%50)}, Instances: backends, Backends: backends})
+			&bpfpb.Service{Address: service + i, Networks: []string{fmt.Sprint("n", i%50)}, Instances: backends,
+				Backends: backends})
 	}
 	h.send(n)
 	start := time.Now()

@@ -38,7 +38,8 @@ func TestClusterNetworkPostgreSQL(t *testing.T) {
 	n := startNetworked(t, cluster.Options{Cells: 2}, nil)
 	n.registry.Push(t, "postgres:1", debimage.PostgreSQL(t))
 	image := n.in("postgres:1")
-	n.deploy(`stateful db { image `+image+`; constraint number=1; health exec pg_isready -h db interval=500ms timeout=10s }`,
+	n.deploy(`stateful db { image `+image+`; constraint number=1
+		health exec pg_isready -h db interval=500ms timeout=10s }`,
 		n.idle("spread other", 0, "network other"))
 	service := n.service(n.Cells[0], "db", 1)
 	// The client does not retry: a container's very first lookup and connection must work.
@@ -67,7 +68,8 @@ func TestClusterNetworkRollingUpdateBehindNginx(t *testing.T) {
 		debimage.Nginx(t, "server { listen 80; location / { proxy_pass http://app:8000; proxy_next_upstream off; } }"))
 	app := func(version string, replicas int) string {
 		n.registry.Push(t, "app:"+version, debimage.Nginx(t, "server { listen 8000; return 200 "+version+"; }"))
-		return fmt.Sprintf("spread app { image %s; replicas %d; health tcp 8000 interval=200ms }", n.in("app:"+version), replicas)
+		return fmt.Sprintf("spread app { image %s; replicas %d; health tcp 8000 interval=200ms }",
+			n.in("app:"+version), replicas)
 	}
 	// nginx resolves the name once, at a time when app has no instance.
 	n.deploy(app("one", 0), "spread proxy { image "+n.in("proxy:1")+"; constraint number=0; port 8080:80; restart never }")
@@ -101,7 +103,8 @@ func TestClusterNetworkRollingUpdateBehindNginx(t *testing.T) {
 		n.deploy(app(version, replicas))
 		n.eventually("the update to "+version, func() error {
 			now, err := n.copiesOf(ctx, "spread.app")
-			if len(now) != replicas || slices.ContainsFunc(pids(now), func(p string) bool { return slices.Contains(pids(before), p) }) {
+			if len(now) != replicas ||
+				slices.ContainsFunc(pids(now), func(p string) bool { return slices.Contains(pids(before), p) }) {
 				return fmt.Errorf("%s, %v", describeCopies(now), err)
 			}
 			return nil
@@ -131,7 +134,9 @@ func TestClusterNetworkConnectionsFollowInstances(t *testing.T) {
 
 	n.deploy(server(2))
 	n.enter("spread.server", 2)
-	n.await(old.cell, "the stop signal", func(*api.Status) bool { return strings.Contains(old.cell.LogTail(4000), "stop spread.server") })
+	n.await(old.cell, "the stop signal", func(*api.Status) bool {
+		return strings.Contains(old.cell.LogTail(4000), "stop spread.server")
+	})
 	time.Sleep(time.Second) // for the news to reach the client's cell
 	if err := echoOn(tcp, 8, time.Minute); err != nil {
 		t.Errorf("a stopping instance lost its connection: %v", err)

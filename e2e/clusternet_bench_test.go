@@ -35,7 +35,8 @@ for i in 1 2; do
 		wg set wg$i private-key key$i listen-port 51820 peer $(wg pubkey <key$peer) \
 			endpoint 192.168.0.$peer:51820 allowed-ips 10.0.$peer.0/24
 		ip link set wg$i up; ip route add 10.0.$peer.0/24 dev wg$i"
-	ip -n box$i link set eth0 up; ip -n box$i address add 10.0.$i.2/24 dev eth0; ip -n box$i route add default via 10.0.$i.1
+	ip -n box$i link set eth0 up; ip -n box$i address add 10.0.$i.2/24 dev eth0
+	ip -n box$i route add default via 10.0.$i.1
 done
 ip netns exec box2 iperf3 --server --one-off --daemon; sleep 1
 ip netns exec box1 ` + iperfClient + `10.0.2.2`
@@ -46,7 +47,8 @@ func TestBenchmarkClusterNetwork(t *testing.T) {
 	tools := t.TempDir()
 	n := startNetworked(t, cluster.Options{}, nil)
 	n.check(cluster.Build(t.Context(), tools, "golang.zx2c4.com/wireguard"))
-	n.deploy(n.idle("spread client", 0), n.idle("spread server", 1), "spread pool { replicas 3; image "+n.in("idle:1")+" }")
+	n.deploy(n.idle("spread client", 0), n.idle("spread server", 1),
+		"spread pool { replicas 3; image "+n.in("idle:1")+" }")
 	client, server := n.enter("spread.client", 0), n.enter("spread.server", 1)
 	address := n.service(client.cell, "server", 1)[0]
 	n.reaches(client.do, address)

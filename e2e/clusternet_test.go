@@ -235,7 +235,9 @@ func TestClusterNetworkPolicyChanges(t *testing.T) {
 	n := startNetworked(t, cluster.Options{Cells: 2, Version6: true}, nil)
 	client, service := n.pair(0, 1)
 	n.check(n.WriteHelperPolicy(0, "bpfd", "tunnel vxlan\n"))
-	n.await(n.Cells[1], "the mismatch alarm", func(s *api.Status) bool { return alarmMentions(s, "another range or tunnel") })
+	n.await(n.Cells[1], "the mismatch alarm", func(s *api.Status) bool {
+		return alarmMentions(s, "another range or tunnel")
+	})
 	n.check(n.WriteHelperPolicy(1, "bpfd", "tunnel vxlan\n"))
 	captured := n.capture(client.cell)
 	if n.reaches(client.do, service...); !bytes.Contains(captured(), []byte(echoPattern)) {
@@ -243,7 +245,9 @@ func TestClusterNetworkPolicyChanges(t *testing.T) {
 	}
 	for number, cell := range n.Cells {
 		n.check(n.WriteHelperPolicy(number, "bpfd", "range 172.30.0.0/16 fd12:3456:789a::/48\n"))
-		n.await(cell, "the new range", func(s *api.Status) bool { return strings.HasPrefix(s.ClusterNetwork.Subnets[0], "172.30.") })
+		n.await(cell, "the new range", func(s *api.Status) bool {
+			return strings.HasPrefix(s.ClusterNetwork.Subnets[0], "172.30.")
+		})
 	}
 	client, service = n.pair(0, 1)
 	if got := n.resolve(client, "server.colloid"); !slices.Equal(got, service) || !strings.HasPrefix(got[1], "fd12:") {
@@ -258,7 +262,9 @@ func TestClusterNetworkWithoutIPv6(t *testing.T) {
 		return os.WriteFile("/proc/sys/net/ipv6/conf/all/disable_ipv6", fmt.Append(nil, cell), 0)
 	})
 	client, _ := n.pair(1, 0)
-	n.await(client.cell, "a warning", func(s *api.Status) bool { return alarmMentions(s, "IPv6 is disabled") && !s.NeedsHuman })
+	n.await(client.cell, "a warning", func(s *api.Status) bool {
+		return alarmMentions(s, "IPv6 is disabled") && !s.NeedsHuman
+	})
 }
 
 func TestClusterNetworkFollowsAnAddressChange(t *testing.T) {
@@ -287,7 +293,8 @@ func TestClusterNetworkThroughNAT(t *testing.T) {
 	testtier.Full(t)
 	t.Parallel()
 	routers := []cluster.Router{
-		cluster.NoRouter, cluster.NoRouter, cluster.PortRestricted, cluster.PortRestricted, cluster.Symmetric, cluster.Symmetric,
+		cluster.NoRouter, cluster.NoRouter, cluster.PortRestricted, cluster.PortRestricted, cluster.Symmetric,
+		cluster.Symmetric,
 	}
 	n := startNetworked(t, cluster.Options{Routers: routers}, nil)
 	var blocks, ids []string

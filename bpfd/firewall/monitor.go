@@ -121,7 +121,8 @@ func diagnose() *bpfpb.Alarm {
 	var names, fixes []string
 	for _, known := range []struct{ sign, name, fix string }{
 		{"DOCKER-USER", "Docker", iptables("DOCKER-USER")},
-		{"ufw-user-forward", "ufw", "ufw allow in on colloid+; ufw route allow in on colloid+; ufw route allow out on colloid+"},
+		{"ufw-user-forward", "ufw",
+			"ufw allow in on colloid+; ufw route allow in on colloid+; ufw route allow out on colloid+"},
 		{"firewalld", "firewalld", "firewall-cmd --permanent --zone=trusted --add-interface=colloid0 --add-interface=" +
 			clusternet.Device + "; firewall-cmd --reload"},
 	} {

@@ -300,7 +300,8 @@ func (f family) isolate() {
 	f.Rule(f.forward, fromTunnel, nft.Not(nft.To(local)), nft.Drop)
 	f.Rule(f.forward, nft.Not(toTunnel), nft.Not(nft.To(local)), nft.Accept) // not cluster traffic
 	// Published ports and VIPs are open to every network.
-	f.Rule(f.forward, nft.Translated, f.originalDestination(), nft.Not(nft.Within(f.prefix(f.Range.Services()))), nft.Accept)
+	f.Rule(f.forward, nft.Translated, f.originalDestination(), nft.Not(nft.Within(f.prefix(f.Range.Services()))),
+		nft.Accept)
 
 	members, joined := map[string][]uint32{}, map[string]bool{}
 	for _, s := range f.Services {

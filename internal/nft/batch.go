@@ -93,7 +93,9 @@ func (installed Installed) Lost() (bool, error) {
 	defer conn.Close()
 	for table, count := range installed {
 		// The rules are counted without decoding them, which package nftables cannot do for every expression.
-		name, _ := netlink.MarshalAttributes([]netlink.Attribute{{Type: unix.NFTA_RULE_TABLE, Data: []byte(table.Name + "\x00")}})
+		name, _ := netlink.MarshalAttributes([]netlink.Attribute{
+			{Type: unix.NFTA_RULE_TABLE, Data: []byte(table.Name + "\x00")},
+		})
 		rules, err := conn.Execute(netlink.Message{
 			Header: netlink.Header{
 				Type: unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_GETRULE, Flags: netlink.Request | netlink.Dump,

@@ -144,7 +144,8 @@ func TestBackendsOfADeadCell(t *testing.T) {
 
 func TestTunnelsChangeRelay(t *testing.T) {
 	for _, seed := range seeds(3) {
-		w := world(t, Options{Seed: seed, Cells: 4, NAT: []NATKind{Public, Public, Symmetric, Symmetric}, NetworkRange: smallRange})
+		w := world(t, Options{Seed: seed, Cells: 4, NAT: []NATKind{Public, Public, Symmetric, Symmetric},
+			NetworkRange: smallRange})
 		if err := w.Form(2 * time.Minute); err != nil {
 			t.Fatal(err)
 		}
