@@ -42,6 +42,8 @@ type Options struct {
 	BindAny bool
 	// Labeled gives each cell the label number=N, counted from 0, so that a constraint can select it.
 	Labeled bool
+	// Named gives each cell its Name as host name.
+	Named bool
 	// Apart leaves every cell in a cluster of its own.
 	Apart bool
 	// NoToken starts the cells without a shared join token, so each opens the default join window.
@@ -64,8 +66,7 @@ type Options struct {
 	Log func(format string, arguments ...any)
 }
 
-// Cluster is a set of cells under the caller's control. Its methods are for one goroutine, except
-// HTTP.
+// Cluster is a set of cells under the caller's control. Except for HTTP, its methods are not safe for concurrent use.
 type Cluster struct {
 	options   Options
 	Directory string // holds everything of the cluster

@@ -34,8 +34,8 @@ func TestEndpointPodAddresses(t *testing.T) {
 	if got, _ := ParseCellEndpoint(AppendCellEndpoint(nil, full)); !got.Instances[EndpointInstancesMax-1].Pod.IsValid() {
 		t.Error("the last instance of a full record lost its address")
 	}
-	stranger := appendTLV(AppendCellEndpoint(nil, CellEndpoint{}), tagPod, []byte{0, 10, 64, 0, 2})
-	if _, err := ParseCellEndpoint(stranger); err == nil {
+	unknownPod := appendTLV(AppendCellEndpoint(nil, CellEndpoint{}), tagPod, []byte{0, 10, 64, 0, 2})
+	if _, err := ParseCellEndpoint(unknownPod); err == nil {
 		t.Error("the address of no instance was accepted")
 	}
 }
