@@ -68,10 +68,13 @@ services:
 	}
 }
 
-// The example of each block kind in section 15.2 of the specification, with only the download hosts replaced.
+// The example of each block kind in section 15.2 of the specification, with local addresses.
 func TestSpecificationExamplesRun(t *testing.T) {
 	testtier.Full(t)
-	n := startNetworked(t, cluster.Options{Cells: 5, PolicyLines: "port_min 80\nwasm { url any; capabilities kv_read,metrics }"}, nil)
+	n := startNetworked(t, cluster.Options{
+		Cells: 5, Helpers: []string{"gwd"}, PolicyLines: "port_min 80\nwasm { url any; capabilities kv_read,metrics }",
+	}, nil)
+	n.check(n.MakeGateway(0, "", ""))
 	n.registry.Push(t, "nginx:latest", debimage.Nginx(t, "server { listen 8080; listen 8443; return 200 ok; }"))
 	n.registry.Push(t, "redis:7", debimage.Redis(t))
 	n.registry.Wrap(func(registry http.Handler) http.Handler {
@@ -82,13 +85,15 @@ func TestSpecificationExamplesRun(t *testing.T) {
 		})
 		return mux
 	})
-	n.deploy(fmt.Sprintf(`
-spread nginx { image %[1]s/nginx:latest; replicas 3; port 80:8080; port 443:8443; cpu 500m; mem 256mb }
+	gateways{networked: n}.deploy(fmt.Sprintf(`
+spread nginx {
+	image %[1]s/nginx:latest; replicas 3; port 80:8080; port 443:8443; vip %[2]s:80 mode=l2; cpu 500m; mem 256mb
+}
 stateful redis {
 	image %[1]s/redis:7; replicas 1; replication_factor 3; port 6379:6379; volume data /data; cpu 1000m; mem 1024mb
 }
 wasm transformer { module https://%[1]s/transform.wasm; replicas 5; capabilities kv_read,metrics; deterministic true }
-`, n.registry.Host))
+`, n.registry.Host, n.VIP(0)))
 	var nginx []api.InstanceInfo
 	n.await(n.Cells[0], "all replicas", func(status *api.Status) bool {
 		nginx = cluster.ReadyInstances(status, "spread.nginx")
@@ -101,6 +106,10 @@ wasm transformer { module https://%[1]s/transform.wasm; replicas 5; capabilities
 			n.check(err)
 		}
 	}
+	n.eventually("the VIP", func() error {
+		_, err := n.Get(t.Context(), "http://"+n.VIP(0).String())
+		return err
+	})
 	owner, err := cluster.WaitVolume(t.Context(), n.Cells, "redis-0", "ok")
 	n.check(err)
 	conn, err := n.Dial(t.Context(), "tcp", owner.Address.String()+":6379")

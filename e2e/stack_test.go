@@ -76,7 +76,7 @@ func TestStack(t *testing.T) {
 	if events := s.colloid(0, "events"); !strings.Contains(events, "cell "+drained.Name+": drained") {
 		t.Error("the drain is not among the events")
 	}
-	s.colloid(0, "status")
+	s.await(s.console, "no critical alarm", func(status *api.Status) bool { return !status.NeedsHuman })
 	s.colloid(0, s.withFile("delete", 2)...)
 }
 

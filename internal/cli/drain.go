@@ -121,11 +121,11 @@ func drainCell(ctx context.Context, a *app, s *session, name string, timeout tim
 			left = append(left, volumesOn(status, id)...)
 		}
 		if len(left) == 0 && ranPlan(status, id) {
-			a.data("%s is empty and takes no new work", id)
+			a.data("%s is empty and takes no new work", withHostNames(status, id))
 			return nil
 		}
 		if line := strings.Join(left, ", "); line != last {
-			a.talk("colloid: still on %s: %s", shortID(id), orDash(line))
+			a.talk("colloid: still on %s: %s", cellName(status, id), orDash(line))
 			last = line
 		}
 		select {

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -61,7 +62,7 @@ func parseReference(text string) (reference, error) {
 	} else if before, after, found := strings.Cut(text, "/"); found {
 		n, err := strconv.Atoi(after)
 		if err != nil || n < 0 || strconv.Itoa(n) != after {
-			return r, fail(ExitUsage, "%.80q: expected WORKLOAD/INDEX with a number from status, or WORKLOAD@CELL", text)
+			return r, fail(ExitUsage, "%.80q: expected WORKLOAD/INDEX with a number from ps, or WORKLOAD@CELL", text)
 		}
 		r.workload, r.index = before, n
 	}
@@ -110,9 +111,9 @@ func (r *reference) find(status *api.Status, key string) ([]replica, error) {
 	case r.index >= len(all) && len(all) == 0:
 		return nil, fail(ExitError, "%s has no instances yet: see `colloid explain %s`", printable(key), printable(key))
 	case r.index >= 1 && len(all) == 1:
-		return nil, fail(ExitError, "%s has no replica %d, only %s: see colloid status", printable(key), r.index, all[0].name())
+		return nil, fail(ExitError, "%s has no replica %d, only %s: see colloid ps", printable(key), r.index, all[0].name())
 	case r.index >= len(all):
-		return nil, fail(ExitError, "%s has no replica %d, only %d (%s to %s): see colloid status", printable(key), r.index,
+		return nil, fail(ExitError, "%s has no replica %d, only %d (%s to %s): see colloid ps", printable(key), r.index,
 			len(all), all[0].name(), all[len(all)-1].name())
 	case r.index >= 0:
 		return all[r.index : r.index+1], nil
@@ -138,6 +139,11 @@ func findReplica(a *app, s *session, text string) (*replica, *api.Status, error)
 		return nil, nil, err
 	}
 	found, err := r.find(status, key)
+	// After a failover, the dead cell's instance is still listed.
+	unreachable := func(r replica) bool { return r.info.State == "unreachable" }
+	if live := slices.DeleteFunc(slices.Clone(found), unreachable); len(live) > 0 {
+		found = live
+	}
 	switch {
 	case err != nil:
 		return nil, nil, err

@@ -227,7 +227,9 @@ func printWorkloads(w io.Writer, status *api.Status) error {
 	for _, l := range status.Workloads {
 		var hosts, unusual []string
 		for _, r := range instanceRows(status, l) {
-			hosts = append(hosts, r.Host)
+			if r.State != "unreachable" || r.Placed {
+				hosts = append(hosts, r.Host)
+			}
 			if text := describeInstance(r.InstanceInfo); text != "" {
 				unusual = append(unusual, fmt.Sprintf("%s on %s (%s)", r.Name, r.Host, text))
 			}
@@ -260,6 +262,8 @@ func readiness(w *api.WorkloadStatus) string {
 	old = min(old, max(w.Replicas-w.Ready, 0))
 	text := fmt.Sprintf("%d/%d", w.Ready+old, w.Replicas)
 	switch {
+	case w.State == "ended" && w.Ready == 0 || w.State == "scheduled":
+		return "-"
 	case old == 0:
 		return text
 	case w.State == "conflict": // neither version is the old one

@@ -77,7 +77,11 @@ func (f waitFlags) wait(ctx context.Context, a *app, s *session, keys []string) 
 			if w == nil {
 				return fail(ExitError, "%s was deleted", name)
 			}
-			line := withHostNames(status, name+": "+w.State+", "+readiness(w)+" ready"+reason(w.Reason))
+			line := name + ": " + w.State
+			if ready := readiness(w); ready != "-" {
+				line += ", ready " + ready
+			}
+			line += reason(withHostNames(status, w.Reason))
 			if all[i].failed(w) {
 				logs := "colloid logs " + name
 				if w.State == "held" {

@@ -120,12 +120,12 @@ func instanceFact(i state.EndpointInstance) fact {
 	if i.Slot != 0 {
 		f.subject += fmt.Sprintf("(slot %d) ", i.Slot)
 	}
-	if i.State == state.EndpointExited {
+	if i.State == state.EndpointExited && !strings.HasPrefix(i.Reason, "exited") {
 		f.text += fmt.Sprintf(" with code %d", i.ExitCode)
 	} else if i.Restarts > 0 {
 		f.text += fmt.Sprintf(" after restart %d", i.Restarts)
 	}
-	f.text = strings.TrimSuffix(f.text+": "+i.Reason, ": ")
+	f.text = strings.TrimPrefix(strings.TrimSuffix(f.text+": "+i.Reason, ": "), "exited: ")
 	return f
 }
 
