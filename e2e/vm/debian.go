@@ -49,7 +49,7 @@ func runInstall(ctx context.Context, k kernel) error {
 		return fmt.Errorf("prepare the disks: %w", err)
 	}
 	// Everything else is loaded on demand, as on a real host.
-	k.modules = slices.DeleteFunc(k.modules, func(path string) bool { return !strings.Contains(path, "virtio") && !strings.Contains(path, "quota") })
+	k.modules = slices.DeleteFunc(k.modules, func(path string) bool { return !strings.Contains(path, "virtio") && !strings.Contains(path, "fs/quota") })
 	if err := writeInitial(work+"/initial", k); err != nil {
 		return err
 	}
@@ -73,10 +73,10 @@ func (m machine) start(ctx context.Context, work string, k kernel) (*exec.Cmd, e
 	if err := shell(ctx, "ip tuntap add tap$1 mode tap; ip link set tap$1 master lan up", n); err != nil {
 		return nil, err
 	}
-	qemu := exec.CommandContext(ctx, "qemu-system-x86_64", "-M", "q35", "-accel", "tcg", "-cpu", "max", "-m", "1024",
+	qemu := exec.CommandContext(ctx, "qemu-system-x86_64", "-M", "q35", "-accel", "tcg", "-cpu", "Nehalem", "-m", "1024",
 		"-nodefaults", "-no-user-config", "-display", "none", "-serial", "file:"+work+"/console"+n,
 		"-kernel", k.image, "-initrd", work+"/initial",
-		"-append", "console=ttyS0 quiet mitigations=off nokaslr no_timer_check net.ifnames=0 systemd.hostname=node"+n,
+		"-append", "console=ttyS0 quiet mitigations=off nokaslr no_timer_check cryptomgr.notests net.ifnames=0 systemd.hostname=node"+n,
 		"-drive", "file="+work+"/disk"+n+",format=raw,if=virtio,cache=unsafe",
 		"-netdev", "tap,id=lan,script=no,downscript=no,ifname=tap"+n,
 		"-device", "virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:00:00:0"+n)

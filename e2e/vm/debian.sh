@@ -24,7 +24,8 @@ done
 printf '[Socket]\nListenStream=23\nAccept=yes\n[Install]\nWantedBy=sockets.target\n' >etc/systemd/system/shell.socket
 printf '[Service]\nExecStart=-/bin/sh\nStandardInput=socket\n' >etc/systemd/system/shell@.service
 chroot . systemctl enable shell.socket systemd-networkd
-chroot . systemctl mask timers.target getty.target
+chroot . systemctl mask timers.target getty.target ldconfig.service systemd-hwdb-update.service systemd-journal-catalog-update.service \
+	systemd-logind.service
 
 install -D "$(command -v busybox)" "$work/layer/bin/busybox"
 cd "$work"

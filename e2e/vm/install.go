@@ -98,7 +98,7 @@ func (s *scenario) same(what, got, want string) {
 }
 
 func (s *scenario) eventually(try func() (string, error)) string {
-	for deadline := time.Now().Add(2 * time.Minute); s.err == nil; time.Sleep(time.Second) {
+	for deadline := time.Now().Add(*timeout / 3); s.err == nil; time.Sleep(time.Second) {
 		output, err := try()
 		if err == nil {
 			return output
