@@ -8,10 +8,13 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/bpfd/balancer"
 	"colloid.net/bpfd/firewall"
 	"colloid.net/bpfd/policy"
 	"colloid.net/bpfd/tunnel"
@@ -30,14 +33,17 @@ const (
 	repairInterval = 5 * time.Second
 	routesMax      = 256 // reported to meshd
 	refusalsMax    = 8   // likewise
+	// actionsPerRecord keeps the audit log's rate limit from stalling a cell that joins a large cluster.
+	actionsPerRecord = 8
 )
 
 // network keeps the kernel in line with the admitted part of meshd's configuration.
 type network struct {
-	process *helper.Process
-	policy  *policyfile.File[policy.Policy]
-	tunnel  *tunnel.Tunnel
-	monitor firewall.Monitor
+	process  *helper.Process
+	policy   *policyfile.File[policy.Policy]
+	tunnel   *tunnel.Tunnel
+	monitor  firewall.Monitor
+	balancer balancer.Balancer
 
 	desired  *bpfpb.Network // untrusted
 	source   audit.Source   // of desired
@@ -48,9 +54,11 @@ type network struct {
 	scanned  time.Time
 	traffic  map[uint32]peerTraffic
 
-	refusals []refusal
-	failure  error
-	blocked  *bpfpb.Alarm
+	refusals    []refusal
+	refusedVIPs map[netip.Addr]string
+	vipFailure  error
+	failure     error
+	blocked     *bpfpb.Alarm
 }
 
 // restore applies the saved configuration, so that runnerd finds the same subnet after a reboot and a dead worker is
@@ -87,8 +95,8 @@ func (n *network) reconcile() {
 		ownKey: n.tunnel.PublicKey(), ownsPort: func(port uint32) bool { return ownsUDPPort(n.process.MeshdUID(), port) },
 	}
 	next := tunnel.Config{Network: a.admit(n.desired), Kind: p.Tunnel, Range: p.Range, IPv6: sysctl.HasIPv6()}
-	for _, action := range a.added {
-		n.process.Audit.Record(n.source, action, "allowed")
+	for actions := range slices.Chunk(a.added, actionsPerRecord) {
+		n.process.Audit.Record(n.source, strings.Join(actions, ", "), "allowed")
 	}
 	if fmt.Sprint(a.refusals) != fmt.Sprint(n.refusals) {
 		for _, r := range a.refusals {
@@ -102,6 +110,7 @@ func (n *network) reconcile() {
 	}
 	n.admitted, n.refusals = next, a.refusals
 	err := n.apply()
+	n.applyVIPs(a.refusedVIPs)
 	if err != nil && fmt.Sprint(err) != fmt.Sprint(n.failure) {
 		slog.Error("cannot configure the cluster network", "error", err)
 	}
@@ -144,7 +153,7 @@ func (n *network) remove() error {
 		return nil // nothing here is ours
 	}
 	n.rules, n.blocked = nil, nil
-	return errors.Join(n.tunnel.Remove(), firewall.Remove())
+	return errors.Join(n.balancer.Remove(), n.tunnel.Remove(), firewall.Remove())
 }
 
 // tick repairs the configuration and returns the peers to report to meshd.
@@ -217,7 +226,10 @@ func (n *network) describe() *bpfpb.Host {
 	for _, route := range n.underlay.Routes[:min(len(n.underlay.Routes), routesMax)] {
 		host.Routes = append(host.Routes, route.String())
 	}
-	if n.failure != nil {
+	if errors.Is(n.failure, tunnel.ErrTaken) {
+		host.Alarms = append(host.Alarms, alarm(false, n.failure,
+			"if that cell no longer runs: ip link delete "+clusternet.Device))
+	} else if n.failure != nil {
 		host.Alarms = append(host.Alarms, alarm(true, n.failure,
 			"the cluster network needs nftables and either WireGuard or TUN in the kernel; "+
 				"\"tunnel "+clusternet.None+"\" in bpfd.policy turns it off"))

@@ -2,8 +2,10 @@ package archtest
 
 // fuzzed says which decoders a fuzz target of the same package holds: package, target, decoders.
 var fuzzed = map[string]map[string]string{
-	"bpfd/policy": {"FuzzParse": "Parse"},
-	"bpfd/tunnel": {"FuzzWorkerReply": "parseReply"},
+	"bpfd/policy":  {"FuzzParse": "Parse"},
+	"gwd/policy":   {"FuzzParse": "Parse"},
+	"gwd/neighbor": {"FuzzFrame": "parseFrame"},
+	"bpfd/tunnel":  {"FuzzWorkerReply": "parseReply"},
 	"internal/cli": {
 		"FuzzConfig":      "parseConfig",
 		"FuzzReadBounded": "readBounded",
@@ -102,13 +104,14 @@ var fuzzed = map[string]map[string]string{
 		"FuzzParseFault": "ParseFault parseGroups Fault.parseOption parsePorts parseConstraints Shape.parse Machine.parse",
 		"FuzzParseVerbs": "ParseVerbs ParseNATKind",
 	},
+	"meshd/orchestrator": {"FuzzRolloutRecords": "decodeRevision rolloutView.set"},
 	"meshd/state": {
 		"FuzzAssignments":         "ParseAssignments",
 		"FuzzCellNetwork":         "ParseCellNetwork",
-		"FuzzKeys":                "SplitVIP splitAddress SplitEndpoint SplitDeny splitCell",
+		"FuzzKeys":                "SplitEndpoint SplitDeny splitCell",
 		"FuzzParseRolloutFailure": "ParseRolloutFailure ParseMarks",
 		"FuzzSmallValues":         "ParseLoad ParseRevisions",
-		"FuzzSplitKeys":           "SplitGateway SplitRollout splitRollout SplitDrain",
+		"FuzzSplitKeys":           "SplitRollout splitRollout SplitDrain",
 		"FuzzStatus":              "ParseCellStatus",
 		"FuzzValues":              "ParseCellContact ParseCellCapacity ParseCellEndpoint ParseCellDenial",
 	},
@@ -218,6 +221,13 @@ const handsOn = "hands on to "
 
 // unfuzzed says why a decoder has no target of its own: "package function" and the reason.
 var unfuzzed = map[string]string{
+	"bpfd Daemon.Handle":               "decodes protobuf and passes the result to admit, which is fuzzed",
+	"bpfd network.restore":             "decodes protobuf and passes the result to admit, which is fuzzed",
+	"bpfd ownsUDPPort":                 "compares columns of a kernel table as text",
+	"bpfd/tunnel loadKey":              "passes bpfd's own file to wgtypes.ParseKey",
+	"bpfd/wgworker bind.ParseEndpoint": "passes an address from bpfd to net/netip",
+	"internal/sysctl get":              "returns the kernel's text unparsed",
+
 	"internal/doctor Host.kernel":  "reads two numbers from the kernel",
 	"runnerd admittedBeforeReboot": "only compares its own file",
 	"internal/policyfile Read":     "returns the text unparsed, bounded",

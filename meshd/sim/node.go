@@ -28,9 +28,11 @@ type Node struct {
 	router  *router // nil: none
 
 	assembly *assembly.Assembly // valid while cell is not nil
+	bpfd     bpfd
 
 	cell    *cell.Cell
 	disk    *disk
+	gateway gateway
 	host    *host
 	volumed *volumed
 	offset  time.Duration // clock offset
@@ -113,9 +115,11 @@ func (n *Node) Boot() {
 		w.options.Configure(n, &config)
 	}
 	n.assembly = assembly.New(assembly.Config{
+		VIPs:         n.gateway.start(n),
 		Volumes:      n.volumed.config(),
 		Bodies:       body.Config{Disk: bodyDisk{n.disk}, Loaded: n.disk.bodies},
 		Cell:         config,
+		Network:      n.bpfd.start(n),
 		Orchestrator: orchestrator.Config{Runner: n.host},
 	})
 	n.cell = n.assembly.Cell

@@ -71,8 +71,8 @@ func TestTypesOfTheTable(t *testing.T) {
 			t.Errorf("type %s: relayable %t", Type(i), !relayable)
 		}
 	}
-	if known != 29 {
-		t.Errorf("%d known types, want 29", known)
+	if known != 30 {
+		t.Errorf("%d known types, want 30", known)
 	}
 }
 
@@ -374,7 +374,7 @@ func TestRestRejects(t *testing.T) {
 	if _, err := ParseRelayOffer(make([]byte, 20)); err != ErrCell {
 		t.Errorf("RELAY_OFFER with a reserved ID: %v", err)
 	}
-	if _, err := ParseGatewayClaim(make([]byte, 18)); err != ErrAddress {
+	if _, err := ParseGatewayClaim(make([]byte, GatewayClaimSize)); err != ErrAddress {
 		t.Errorf("GW_CLAIM of no address: %v", err)
 	}
 }
