@@ -108,7 +108,7 @@ func active(ctx context.Context, cells []*cluster.Cell) error {
 			return fmt.Errorf("%s is %s", cell.Name, status.Cell.State)
 		}
 		for _, helper := range status.Cell.Helpers {
-			if !helper.Connected {
+			if !helper.Connected && (helper.Name == "runnerd" || helper.Name == "volumed") { // the others are not installed
 				return fmt.Errorf("%s of %s is not connected", helper.Name, cell.Name)
 			}
 		}

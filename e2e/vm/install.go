@@ -18,7 +18,7 @@ const site = `stateful site {
 	image localhost/box:1
 	command sh -c "cd /data; [ -e index.html ] || date >index.html; trap 'sleep 1; date >>stops; exit' TERM; httpd -f -p 8080 & wait"
 	volume data /data
-	port 8080:8080
+	vip 192.168.77.100:8080
 	mem 64mb
 	health http 8080 / interval=2s timeout=2s
 }`
@@ -120,10 +120,7 @@ func (s *scenario) await(script string) {
 // get requests a path from the site, on a new connection.
 func get(path string) (string, error) {
 	client := http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
-	response, err := client.Get("http://192.168.77.1:8080" + path)
-	if err != nil {
-		response, err = client.Get("http://192.168.77.2:8080" + path)
-	}
+	response, err := client.Get("http://192.168.77.100:8080" + path)
 	if err != nil {
 		return "", err
 	}
@@ -167,9 +164,12 @@ func (s *scenario) install() {
 }
 
 func (s *scenario) deploy() {
-	s.all("colloid image load /root/box.tar")
-	s.on(1, "colloid apply -f - <<'EOF'\n"+site+"\nEOF")
+	s.all(`printf 'interface eth0\npool 192.168.77.96/28\n' | tee -a /etc/colloid/gwd.policy /etc/colloid/bpfd.policy
+		colloid policy check; colloid image load /root/box.tar`)
+	s.eventually(func() (string, error) { return machines[0].run(s.ctx, "colloid apply -f - <<'EOF'\n"+site+"\nEOF") })
 	s.page = s.fetch("/")
+	s.on(1, "colloid volume snapshot site")
+	s.await("colloid volumes | grep ' ok .*node., node'")
 	s.await(healthy)
 }
 
