@@ -97,6 +97,9 @@ func (c *Cell) arguments() []string {
 	}
 	arguments := []string{c.cluster.Program("colloid"), "--directory", c.Directory, "--bind", bind,
 		"--config-dir", c.cluster.ConfigDirectory(c.number)}
+	if c.cluster.options.Named {
+		arguments = append(arguments, "--hostname", c.Name)
+	}
 	if c.cluster.options.Labeled {
 		arguments = append(arguments, "--label", "number="+strconv.Itoa(c.number))
 	}
@@ -198,7 +201,7 @@ func (c *Cell) Running(program string) map[int][]string {
 			continue
 		}
 		environment, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", id))
-		if err == nil { // else it ended meanwhile
+		if err == nil { // otherwise it has exited
 			found[id] = strings.Split(strings.TrimRight(string(environment), "\x00"), "\x00")
 		}
 	}
