@@ -179,7 +179,7 @@ func (a *attachments) execute(job *backend.Job, r *execRequest, connection *os.F
 	} else {
 		exit = e.run()
 	}
-	_ = connection.SetWriteDeadline(time.Now().Add(execDrain))
+	_ = connection.SetWriteDeadline(time.Now().Add(exitFrameTimeout))
 	_ = e.frames.Write(attach.KindExit, exit.Append(nil))
 	if exit.Reason != "" {
 		return fmt.Sprintf("exit %d (%s)", exit.Code, exit.Reason)
@@ -190,8 +190,10 @@ func (a *attachments) execute(job *backend.Job, r *execRequest, connection *os.F
 const (
 	// codeNotFound is the exit code of a program that could not be started, as shells give it.
 	codeNotFound = 127
-	// execDrain is how long to wait for more output after a command exits, and for the final frame to be sent.
+	// execDrain is how long to wait for more output after a command exits.
 	execDrain = 500 * time.Millisecond
+	// exitFrameTimeout is generous, because the client loses the exit code if it expires.
+	exitFrameTimeout = 10 * time.Second
 	// execPollInterval is how often to check whether the client has disconnected.
 	execPollInterval = 500 * time.Millisecond
 )

@@ -49,7 +49,9 @@ func runInstall(ctx context.Context, k kernel) error {
 		return fmt.Errorf("prepare the disks: %w", err)
 	}
 	// Everything else is loaded on demand, as on a real host.
-	k.modules = slices.DeleteFunc(k.modules, func(path string) bool { return !strings.Contains(path, "virtio") && !strings.Contains(path, "fs/quota") })
+	k.modules = slices.DeleteFunc(k.modules, func(path string) bool {
+		return !strings.Contains(path, "virtio") && !strings.Contains(path, "fs/quota")
+	})
 	if err := writeInitial(work+"/initial", k); err != nil {
 		return err
 	}
@@ -81,6 +83,7 @@ func (m machine) start(ctx context.Context, work string, k kernel) (*exec.Cmd, e
 		"-netdev", "tap,id=lan,script=no,downscript=no,ifname=tap"+n,
 		"-device", "virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:00:00:0"+n)
 	qemu.Stderr = os.Stderr
+	qemu.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // the scheduler shares CPUs by session
 	return qemu, qemu.Start()
 }
 

@@ -148,7 +148,8 @@ func bind(options *Options) (*net.UnixListener, place, error) {
 // giveToGroup changes the group of path to ReadGroup. Failure, as for an unprivileged daemon outside that group, is
 // only logged.
 func (o *Options) giveToGroup(path string) {
-	if o.ReadGroup == NoGroup {
+	var stat unix.Stat_t
+	if o.ReadGroup == NoGroup || unix.Stat(path, &stat) == nil && int(stat.Gid) == o.ReadGroup {
 		return
 	}
 	if err := os.Chown(path, -1, o.ReadGroup); err != nil {
