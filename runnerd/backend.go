@@ -69,7 +69,7 @@ func openBackends(o *Options, images oci.Images, modules module.Modules) (map[wo
 		modules = replaced
 	}
 	return map[workload.Runtime]backend.Backend{
-		workload.RuntimeProcess: process.New(o.Owners),
+		workload.RuntimeProcess: process.New(o.Owners, modules),
 		workload.RuntimeWasm:    module.New(o.Directory, o.Owners, modules, o.Worker, o.Timing.AheadLeast),
 		workload.RuntimeOCI:     containers,
 	}, containers

@@ -90,3 +90,5 @@ func TestContainersDoNotMoveWithTheirHost(t *testing.T) {
 		}
 	})
 }
+
+func (noBackend) Fetch(context.Context, *backend.Job, func(string)) error { return nil }

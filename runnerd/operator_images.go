@@ -17,7 +17,6 @@ import (
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/image/manifest"
-	"colloid.net/workload"
 )
 
 func (o *operators) pull(ctx context.Context, reference string, progress func(image.Progress),
@@ -65,7 +64,7 @@ func (o *operators) list(ctx context.Context) ([]image.Image, error) {
 // instancesOf lists the workloads of the instances of an image or module that run or shall run, one each.
 func (s *Supervisor) instancesOf(digest image.Digest) (keys []string) {
 	for _, i := range s.instances {
-		if i.phase != phaseDenied && i.spec != nil && i.spec.Runtime != workload.RuntimeProcess && i.spec.ImageDigest == digest {
+		if i.phase != phaseDenied && i.spec != nil && i.spec.ImageDigest == digest {
 			keys = append(keys, i.key)
 		}
 	}

@@ -19,7 +19,6 @@ func TestAnImageIsUsedBetweenTwoStartsToo(t *testing.T) {
 		{Slot: 1}: one(workload.RuntimeOCI, digest, phaseWaiting),
 		{Slot: 2}: one(workload.RuntimeOCI, digest, phaseDenied),
 		{Slot: 3}: one(workload.RuntimeOCI, image.Digest{2}, phaseRunning),
-		{Slot: 4}: one(workload.RuntimeProcess, digest, phaseRunning),
 	}}
 	if n := len(s.instancesOf(digest)); n != 2 {
 		t.Errorf("%d instances, want the one that runs and the one that waits", n)

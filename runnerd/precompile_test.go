@@ -214,8 +214,7 @@ func TestStandby_AStartSharesTheCompilation(t *testing.T) {
 	h, spec := largeModuleHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	id := client.Prepare("wasm.test", 0, spec)
-	eventually(t, "a worker", func() bool { return len(h.compilers()) == 2 })
-	worker := h.compilers()[1]
+	worker := h.awaitCompiler()[1]
 	eventually(t, "the lowest priority", func() bool { got := niceOf(worker); return got == "19" || got == "" })
 	_ = worker.Signal(unix.SIGSTOP)
 	client.Prepare("wasm.test", 0, spec) // joins
@@ -249,14 +248,11 @@ func TestStandby_AStartSharesTheCompilation(t *testing.T) {
 func TestStandby_NothingIsLeftOfADeadRunnerd(t *testing.T) {
 	h, spec := largeModuleHost(t)
 	d := h.daemon(0)
+	d.Worker = "./testdata/idle"
 	d.Run(t)
 	client := d.Connect()
 	client.Prepare("wasm.test", 0, spec)
-	eventually(t, "a worker", func() bool { return len(h.compilers()) == 2 })
-	workers := h.compilers()
-	for _, p := range workers { // so that it would last
-		_ = p.Signal(unix.SIGSTOP)
-	}
+	workers := h.awaitCompiler()
 	var group string
 	if records, _ := filepath.Glob(filepath.Join(h.directory, "preparations", "*", "preparation")); len(records) == 1 {
 		r, _ := record.Load(records[0])

@@ -279,3 +279,10 @@ func checkLinuxCapabilities(l *problems, key string, list []string) {
 		l.need(i == 0 || list[i-1] < name, key, "%q is repeated or out of order, expected a sorted list", name)
 	}
 }
+
+// Mounts reports whether path lies on a volume or tmpfs of the workload.
+func (s *Spec) Mounts(path string) bool {
+	below := func(mount string) bool { return strings.HasPrefix(path+"/", mount+"/") }
+	return slices.ContainsFunc(s.Volumes, func(v Volume) bool { return below(v.MountPath) }) ||
+		slices.ContainsFunc(s.Container.Tmpfs, func(t Tmpfs) bool { return below(t.Path) })
+}

@@ -24,6 +24,11 @@ var unsupported = []struct {
 	{"replicas all", notImplemented, func(s *Spec) bool { return s.EveryCell }},
 	{"read_only", "applies only to containers", func(s *Spec) bool { return s.ReadOnlyRoot && s.Runtime != RuntimeOCI }},
 	{"user", "does not apply to modules", func(s *Spec) bool { return s.User != "" && s.Runtime == RuntimeWasm }},
+	{"port", "of a module must be TCP, cannot be remapped and rules out deterministic", func(s *Spec) bool {
+		return s.Runtime == RuntimeWasm && slices.ContainsFunc(s.Ports, func(p Port) bool {
+			return p.Protocol != TCP || p.Host != p.Container || s.Deterministic
+		})
+	}},
 	{"cap_add", "of NET_ADMIN or NET_RAW has no effect, because the host owns the container's network", func(s *Spec) bool {
 		return slices.Contains(s.Container.CapAdd, "NET_ADMIN") || slices.Contains(s.Container.CapAdd, "NET_RAW")
 	}},

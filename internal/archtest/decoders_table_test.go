@@ -189,8 +189,9 @@ var fuzzed = map[string]map[string]string{
 		"FuzzParseWord":       "readWord parseWord",
 	},
 	"runnerd/wasm": {
-		"FuzzPrepare":      "parseBinary binaryModule.parseSection",
-		"FuzzReadSettings": "readSettings",
+		"FuzzParseSubscriptions": "sockets.parseSubscriptions",
+		"FuzzPrepare":            "parseBinary binaryModule.parseSection",
+		"FuzzReadSettings":       "readSettings",
 	},
 	"workload": {
 		"FuzzDecode":            "Decode Spec.decodeTLV",

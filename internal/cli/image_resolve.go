@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -84,7 +85,13 @@ func (d *desired) pin(r *operator.Resolved) error {
 	copy(d.spec.ImageDigest[:], raw)
 	d.note = fmt.Sprintf("%s: %s is sha256:%x", d.key, d.spec.Image, raw)
 	if r.Loaded {
-		d.note += ", loaded on this machine: other cells need it too"
+		d.note += ", loaded on this machine"
+	}
+	for _, path := range r.Volumes {
+		if !d.spec.Mounts(filepath.Clean(path)) {
+			d.note += fmt.Sprintf("\nwarning: %s: the image keeps data in %.200q, which is lost at every restart: "+
+				"add a volume there in a stateful block, or a tmpfs if that is intended", d.key, path)
+		}
 	}
 	if err := d.chooseArchitecture(r.Architectures); err != nil {
 		return err

@@ -75,6 +75,7 @@ type Resolved struct {
 	Reference     string   `json:"reference"` // fully qualified
 	Digest        string   `json:"digest"`    // sha256:...
 	Architectures []string `json:"architectures,omitempty"`
+	Volumes       []string `json:"volumes,omitempty"`
 	Loaded        bool     `json:"loaded,omitempty"`
 }
 

@@ -1,11 +1,13 @@
 package daemon
 
 import (
+	"bytes"
 	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"time"
 
 	"colloid.net/ipc/attach"
@@ -20,6 +22,8 @@ const (
 	blobPullsMax = 4
 	// holdersMax is the number of peers tried per blob before falling back to the registry.
 	holdersMax = 3
+	// loadersMax limits the further cells that are asked in case the image was loaded there.
+	loadersMax = 8
 	// holderTimeout is how long a peer has to report whether it has a blob.
 	holderTimeout = 2500 * time.Millisecond
 	// silentTTL is how long a peer is skipped after a timeout. silentMax limits the skip list.
@@ -32,6 +36,7 @@ const (
 
 // blobPulls tracks the image blobs being fetched from peers for runnerd. It is owned by the reactor goroutine.
 type blobPulls struct {
+	found  map[[32]byte]bool // images of which a peer has supplied a blob
 	daemon *Daemon
 	pulls  map[*blobPull]struct{}
 	silent map[wire.CellID]clock.Instant // peers to skip, with expiry
@@ -42,6 +47,7 @@ type blobPulls struct {
 // blobPull tries peers in turn until one has the blob, then copies it to a descriptor from runnerd. The fetcher
 // verifies the digest. A single buffer provides backpressure.
 type blobPull struct {
+	image    [32]byte
 	owner    *blobPulls
 	number   uint64 // runnerd's request number
 	request  []byte // encoded request frame
@@ -79,15 +85,16 @@ func (b *blobPulls) wanted(w *runnerpb.Wanted) error {
 	}
 	p.request = attach.Append(nil, attach.KindRequest, payload)
 	now := b.daemon.reactor.Now()
-	p.holders = b.holders([32]byte(w.Image), func(id wire.CellID) bool {
-		for _, avoid := range w.Avoid {
-			if wire.CellID(avoid) == id {
-				return true
-			}
-		}
-		return b.silent[id] > now
-	}, holdersMax)
+	p.image = [32]byte(w.Image)
+	skip := func(id wire.CellID) bool {
+		return slices.Contains(w.Avoid, uint64(id)) || b.silent[id] > now || slices.Contains(p.holders, id)
+	}
+	p.holders = b.holders(p.image, skip, holdersMax)
 	p.why, p.alone = "no cell is known to have it", len(p.holders) == 0
+	// Search further only for the first blob of an image, unless a peer turned out to have that one.
+	if b.found[p.image] || bytes.Equal(w.Image, w.Digest) {
+		p.holders = append(p.holders, b.daemon.assembly.Orchestrator.Loaders(p.image, skip, loadersMax)...)
+	}
 	b.pulls[p] = struct{}{}
 	p.next()
 	return nil
@@ -210,6 +217,10 @@ func (p *blobPull) readAnswer() {
 // connect requests the destination descriptor from runnerd.
 func (p *blobPull) connect() {
 	p.accepted = true
+	if p.owner.found == nil || len(p.owner.found) >= silentMax {
+		p.owner.found = map[[32]byte]bool{}
+	}
+	p.owner.found[p.image] = true
 	p.stopTimer()
 	d := p.owner.daemon
 	sink := &runnerpb.BlobSink{Wanted: p.number, Cell: uint64(p.stream.Peer())}

@@ -22,7 +22,7 @@ func (o *Orchestrator) Holders(image [32]byte, avoid func(wire.CellID) bool, mos
 	ranks := make(map[wire.CellID]int)
 	for _, view := range o.views.workloads {
 		for _, spec := range []*workload.Spec{view.spec, view.wanted} {
-			if spec != nil && spec.Runtime == workload.RuntimeOCI && spec.ImageDigest == image {
+			if spec != nil && spec.ImageDigest == image {
 				o.rankHolders(ranks, state.WorkloadName(view.key), spec.InstanceDigest())
 			}
 		}
@@ -59,4 +59,30 @@ func (o *Orchestrator) rankHolders(ranks map[wire.CellID]int, name string, diges
 			}
 		}
 	}
+}
+
+// Loaders returns up to most peers on which an operator may have loaded the image. Loading is not replicated, so the
+// cells on which its workloads were applied come first and arbitrary others follow.
+func (o *Orchestrator) Loaders(image [32]byte, avoid func(wire.CellID) bool, most int) []wire.CellID {
+	applied := map[wire.CellID]bool{}
+	for _, view := range o.views.workloads {
+		if view.wanted != nil && view.wanted.ImageDigest == image {
+			if register, found := o.host.Store().Get([]byte(view.key)); found {
+				dot, _, _ := register.Latest()
+				applied[dot.Actor] = true
+			}
+		}
+	}
+	var first, others []wire.CellID
+	for m := range o.host.Members() {
+		switch {
+		case m.ID == o.self || !m.InService || !m.Address.IsValid() || m.Suspected || avoid(m.ID):
+		case applied[m.ID]:
+			first = append(first, m.ID)
+		default:
+			others = append(others, m.ID)
+		}
+	}
+	first = append(first, others...)
+	return first[:min(len(first), most)]
 }

@@ -38,3 +38,8 @@ const (
 	shimPatience    = 10 * time.Second
 	reasonTailBytes = 16 << 10
 )
+
+// Loaded provides the modules and executables that an operator loaded on any cell. The image client implements it.
+type Loaded interface {
+	Loaded(ctx context.Context, digest [32]byte) (*os.File, error)
+}

@@ -83,15 +83,15 @@ func (t *reasonLimiter) news(now time.Time, reason string) bool {
 // Run probes until the context ends.
 func (c *Check) Run(ctx context.Context) {
 	probe := c.probe()
-	if probe == nil {
-		if !c.Ready && !sleep(ctx, RunningIsReady) {
+	if probe == nil && !c.Ready && !sleep(ctx, RunningIsReady) {
+		return
+	}
+	for !c.Ready && c.Loaded != nil && !c.Loaded() {
+		if !sleep(ctx, FirstInterval) {
 			return
 		}
-		for !c.Ready && c.Loaded != nil && !c.Loaded() {
-			if !sleep(ctx, FirstInterval) {
-				return
-			}
-		}
+	}
+	if probe == nil {
 		c.Changed(true, "")
 		return
 	}
@@ -213,6 +213,11 @@ func (c *Check) dial(ctx context.Context, timeout time.Duration, port uint16) (n
 func (c *Check) target() netip.Addr {
 	if c.Own {
 		return c.Address
+	}
+	for _, port := range c.Spec.Ports {
+		if port.Address.IsValid() && port.Host == c.port() {
+			return Local(port.Address)
+		}
 	}
 	return Local(c.Address)
 }

@@ -47,6 +47,9 @@ func (c *Client) module(ctx context.Context, reference string, digest [32]byte, 
 		if local {
 			return c.copyModule(path, digest)
 		}
+		if c.fetchLoaded(p.turn, digest) == nil {
+			return nil
+		}
 		return c.fetchModule(reference, digest, p)
 	})
 	if err != nil {
@@ -90,7 +93,12 @@ func (c *Client) modules() (list []Image, err error) {
 		if parseErr != nil || infoErr != nil || len(list) == store.ImagesMax {
 			continue // one that is being fetched
 		}
-		list = append(list, Image{Digest: digest, Size: info.Size(), Created: info.ModTime(), Architecture: "wasm"})
+		image := Image{Digest: digest, Size: info.Size(), Created: info.ModTime(), Loaded: info.Mode() == loadedMode}
+		if file, err := c.openModule(digest); err == nil {
+			image.Architecture = kindOf(file)
+			file.Close()
+		}
+		list = append(list, image)
 	}
 	return list, err
 }
@@ -111,11 +119,15 @@ func (c *Client) copyModule(path string, digest Digest) error {
 
 // keepModule stores the content of a file under its digest, or under wanted if that is not zero.
 func (c *Client) keepModule(file *os.File, wanted Digest) (Digest, error) {
+	limit := int64(ModuleSizeMax)
+	if kindOf(file) == "executable" {
+		limit = executableSizeMax
+	}
 	info, err := file.Stat()
 	if err != nil {
 		return wanted, err
-	} else if !info.Mode().IsRegular() || info.Size() > ModuleSizeMax {
-		return wanted, &Refusal{fmt.Sprintf("not a regular file of at most %d bytes (mode %v, %d bytes)", ModuleSizeMax,
+	} else if !info.Mode().IsRegular() || info.Size() > limit {
+		return wanted, &Refusal{fmt.Sprintf("not a regular file of at most %d bytes (mode %v, %d bytes)", limit,
 			info.Mode(), info.Size())}
 	}
 	if err := store.CheckRoom(c.options.Directory, c.floor, uint64(info.Size())); err != nil {
@@ -128,7 +140,7 @@ func (c *Client) keepModule(file *os.File, wanted Digest) (Digest, error) {
 	defer os.Remove(stage.Name()) // fails once it is renamed
 	defer stage.Close()
 	hash := sha256.New()
-	in := io.NewSectionReader(file, 0, ModuleSizeMax+1)
+	in := io.NewSectionReader(file, 0, limit+1)
 	if _, err := io.Copy(io.MultiWriter(stage, hash), in); err != nil {
 		return wanted, err
 	}
@@ -144,8 +156,7 @@ func (c *Client) keepModule(file *os.File, wanted Digest) (Digest, error) {
 
 // adoptModule gives a verified file its name. It must be one that the caller alone has written.
 func (c *Client) adoptModule(stage *os.File, digest Digest) error {
-	var magic [len(moduleMagic)]byte
-	if _, err := stage.ReadAt(magic[:], 0); err != nil || string(magic[:]) != moduleMagic {
+	if kindOf(stage) == "" {
 		return &Refusal{"not a WebAssembly module: it does not begin with \\0asm"}
 	}
 	if err := errors.Join(stage.Chmod(0o444), stage.Sync()); err != nil {

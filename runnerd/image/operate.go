@@ -14,6 +14,7 @@ type Resolved struct {
 	Reference     string // fully qualified
 	Digest        Digest
 	Architectures []string // supported architectures
+	Volumes       []string // paths of VOLUME instructions
 	Loaded        bool     // it is an image that an operator loaded here
 }
 
@@ -31,11 +32,12 @@ func (c *Client) Resolve(ctx context.Context, reference string) (Resolved, error
 	if host == localHost {
 		return c.resolveLoaded(ctx, r, &Refusal{fmt.Sprintf("no image %s was loaded here: see `colloid image ls`", full)})
 	}
-	outcome, err := c.fetch(&registry.Job{Kind: registry.JobResolve, Reference: full}, noBlobs{}, &pull{turn: ctx})
+	outcome, err := c.fetch(&registry.Job{Kind: registry.JobResolve, Reference: full, Architecture: architecture}, noBlobs{}, &pull{turn: ctx})
 	if err != nil {
 		return c.resolveLoaded(ctx, r, err)
 	}
 	r.Digest, r.Architectures = outcome.Digest, outcome.Architectures
+	r.Volumes = outcome.Volumes
 	return r, nil
 }
 
@@ -52,6 +54,9 @@ func (c *Client) resolveLoaded(ctx context.Context, r Resolved, otherwise error)
 		for _, known := range image.References {
 			if name, _, _, err := registry.Normalize(known); err == nil && name == r.Reference && image.Loaded {
 				r.Digest, r.Architectures, r.Loaded = image.Digest, []string{image.Architecture}, true
+				if _, config, err := c.find(ctx, image.Digest); err == nil {
+					r.Volumes = config.Volumes
+				}
 				return r, nil
 			}
 		}
@@ -97,17 +102,13 @@ func (c *Client) Pull(ctx context.Context, reference string, digest Digest, prog
 // ErrAbsent is returned by Remove if the image does not exist.
 var ErrAbsent = store.ErrAbsent
 
-// IsModule reports whether a file begins as a WebAssembly module does.
-func IsModule(file *os.File) bool {
-	var magic [len(moduleMagic)]byte
-	_, err := file.ReadAt(magic[:], 0)
-	return err == nil && string(magic[:]) == moduleMagic
-}
+// IsModule reports whether file is a Wasm module or an executable rather than an image archive.
+func IsModule(file *os.File) bool { return kindOf(file) != "" }
 
 // Load imports the images of an archive, or a Wasm module, from an open file.
 func (c *Client) Load(ctx context.Context, file *os.File, progress func(Progress)) ([]Image, error) {
 	if IsModule(file) {
-		digest, err := c.keepModule(file, Digest{})
+		digest, err := c.keepLoaded(file, Digest{})
 		if err != nil {
 			return nil, err
 		}
@@ -115,7 +116,7 @@ func (c *Client) Load(ctx context.Context, file *os.File, progress func(Progress
 		if err != nil {
 			return nil, err
 		}
-		return []Image{{Digest: digest, Size: info.Size(), Architecture: "wasm", Loaded: true}}, nil
+		return []Image{{Digest: digest, Size: info.Size(), Architecture: kindOf(file), Loaded: true}}, nil
 	}
 	return c.images(ctx, store.Request{Operation: store.OperationLoad, Architecture: architecture}, file, progress)
 }

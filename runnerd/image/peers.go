@@ -119,11 +119,7 @@ func (c *Client) Shared(digest [32]byte, offset int64) (*os.File, error) {
 	if sharing == policy.ShareNone {
 		return nil, ErrUnshared
 	}
-	for _, private := range []bool{false, true} {
-		if private && sharing != policy.ShareAll {
-			break
-		}
-		path := c.keptPath(digest, private)
+	for _, path := range c.sharedPaths(digest, sharing) {
 		file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW, 0)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
@@ -190,7 +186,7 @@ func (c *Client) trimKept(wanted uint64) {
 	var infos []os.FileInfo
 	total := int64(0)
 	for _, entry := range entries {
-		if info, err := entry.Info(); err == nil {
+		if info, err := entry.Info(); err == nil && !strings.HasPrefix(entry.Name(), store.KeptLoaded) {
 			infos = append(infos, info)
 			total += info.Size()
 		}

@@ -155,12 +155,9 @@ func (c *Client) pullImage(ctx context.Context, reference string, digest Digest,
 	if os.Geteuid() != 0 {
 		return &Refusal{ErrNoRoot.Error()}
 	}
-	full, _, host, err := registry.Normalize(reference)
+	full, _, _, err := registry.Normalize(reference)
 	if err != nil {
 		return &Refusal{fmt.Sprintf("invalid image reference %.200q: %v", reference, err)}
-	}
-	if host == localHost {
-		return &Refusal{fmt.Sprintf("image %s is not loaded on this machine: run colloid image load FILE there", full)}
 	}
 	job := &registry.Job{Kind: registry.JobImage, Reference: full, Digest: digest, Architecture: architecture,
 		Peers: c.options.Peers != nil}

@@ -19,6 +19,8 @@ type Permit struct {
 	Health *Process
 	// Module is the address of the allowed module; Process is nil then.
 	Module string
+	// ModuleFile allows opening the path of a file URL. ModuleByDigest allows a module loaded on any cell instead.
+	ModuleFile, ModuleByDigest bool
 	// Image is the reference of an allowed container, "" for a process.
 	Image string
 	// Containers is the container policy, if Image is set.

@@ -37,9 +37,10 @@ func (p *Policy) checkWasm(spec *workload.Spec) (Permit, error) {
 		return Permit{}, fmt.Errorf("module %s is not a valid URL", syntax.Quote(spec.Image))
 	}
 	denied := spec.Capabilities &^ w.Capabilities
+	listed := slices.Contains(w.Files, module.Path)
 	memory := WasmMemoryMiB(spec)
 	switch {
-	case module.Scheme == "file" && !slices.Contains(w.Files, module.Path):
+	case module.Scheme == "file" && !listed && !w.Addresses:
 		return Permit{}, fmt.Errorf("the host's policy does not list module %s", syntax.Quote(module.Path))
 	case module.Scheme != "file" && !w.Addresses:
 		return Permit{}, errors.New("the host's policy allows only local module files (wasm { url any })")
@@ -50,14 +51,15 @@ func (p *Policy) checkWasm(spec *workload.Spec) (Permit, error) {
 	case memory > w.MemoryMiB:
 		return Permit{}, fmt.Errorf("the host's policy gives a module %d MiB of memory, it asks for %d: lower mem",
 			w.MemoryMiB, memory)
-	case len(spec.Ports) > 0:
-		return Permit{}, errors.New("a module has no network, so it publishes no ports")
+	case slices.ContainsFunc(spec.Ports, func(port workload.Port) bool { return port.Host < p.PortMin }):
+		return Permit{}, fmt.Errorf("a port is below port_min %d of the host policy", p.PortMin)
 	case len(spec.Command) > 0:
 		return Permit{}, errors.New("a module has no command: use args")
 	case spec.User != "":
 		return Permit{}, errors.New("a module has no user: every instance has an id of its own")
 	}
-	return Permit{Module: spec.Image, User: defaultUser()}, checkWords(spec.Arguments)
+	permit := Permit{Module: spec.Image, ModuleFile: listed, ModuleByDigest: w.Addresses, User: defaultUser()}
+	return permit, checkWords(spec.Arguments)
 }
 
 // wasm reads the block about modules.

@@ -68,6 +68,7 @@ type Daemon struct {
 	Arguments []string // additional arguments
 	// ControlGroup is the cgroup directory to start the daemon in. Empty means the test's own.
 	ControlGroup string
+	Worker       string // Go package to install as runnerd-wasm; empty means the real worker
 	Log          string
 	command      *exec.Cmd
 	supply       int
@@ -80,6 +81,9 @@ func (d *Daemon) Run(t testing.TB) {
 	path, err := build()
 	if err != nil {
 		t.Fatal(err)
+	}
+	if d.Worker != "" {
+		path = withWorker(t, path, d.Worker)
 	}
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -211,4 +215,20 @@ func LargeModule(t testing.TB) string {
 		t.Fatal(err)
 	}
 	return path
+}
+
+// withWorker returns a copy of runnerd next to which the given package is installed as the Wasm worker.
+func withWorker(t testing.TB, runnerd, worker string) string {
+	t.Helper()
+	directory := t.TempDir()
+	for _, command := range []*exec.Cmd{
+		exec.Command("cp", runnerd, runnerd+"-shim", directory),
+		exec.Command("go", "build", "-o", filepath.Join(directory, "runnerd-wasm"), worker),
+	} {
+		command.Env = append(os.Environ(), "CGO_ENABLED=0")
+		if output, err := command.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %v: %s", command, err, output)
+		}
+	}
+	return filepath.Join(directory, "runnerd")
 }

@@ -11,7 +11,7 @@ import (
 const ExtraFirst = 200
 
 // extraMax bounds Config.Extra.
-const extraMax = 8
+const extraMax = 24
 
 // placeExtra stores descriptor at index ExtraFirst+number.
 func placeExtra(files []uintptr, number int, descriptor uintptr) []uintptr {

@@ -36,3 +36,15 @@ func FuzzReadSettings(f *testing.F) {
 		}
 	})
 }
+
+func FuzzParseSubscriptions(f *testing.F) {
+	f.Add([]byte{8: eventWrite, 16: 3, 95: 0})
+	f.Fuzz(func(t *testing.T, raw []byte) {
+		list, polls := sockets{3: 77}.parseSubscriptions(raw)
+		for i, entry := range polls {
+			if entry.Fd != -1 && entry.Fd != 77 || list[i].timeout < 0 {
+				t.Fatalf("polls descriptor %d for %v", entry.Fd, list[i].timeout)
+			}
+		}
+	})
+}

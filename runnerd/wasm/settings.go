@@ -43,7 +43,7 @@ const (
 // ReasonPrefix marks the log line in which a worker explains its exit.
 const ReasonPrefix = "colloid-wasm: "
 
-const settingsSizeMax = 256 << 10
+const settingsSizeMax = 2 << 20
 
 // Volume is a directory that the module finds at Mount.
 type Volume struct {
@@ -61,6 +61,7 @@ type Settings struct {
 	Arguments      []string
 	Environment    []string
 	Volumes        []Volume
+	Listeners      int    // number of TCP listeners, inherited from ExtraCount on
 	CacheDirectory string // "" = no cache
 	CacheKey       []byte // MAC key for cache entries
 	CompileOnly    bool   // fill the cache and exit without running the module
@@ -135,4 +136,12 @@ func readSettings(file io.ReaderAt) (*Settings, error) {
 		return nil, err
 	}
 	return s, nil
+}
+
+// firstListener returns the module's descriptor of the first listener, which follows the preopened directories.
+func (s *Settings) firstListener() int {
+	if s.may(capabilityFSRead) {
+		return 3 + len(s.Volumes)
+	}
+	return 3
 }

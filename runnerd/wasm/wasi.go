@@ -3,7 +3,9 @@ package wasm
 import (
 	"context"
 	"crypto/sha256"
+	"embed"
 	"encoding/binary"
+	"fmt"
 	"io"
 	"math/rand/v2"
 	"path"
@@ -54,6 +56,11 @@ func (w *worker) exportWASI(ctx context.Context, runtime wazero.Runtime) error {
 	if !w.settings.may(capabilityRandom) && !w.settings.Deterministic {
 		refuse("random_get", i32, i32)
 	}
+	if len(w.sockets) > 0 {
+		if err := w.sockets.export(ctx, runtime, builder); err != nil {
+			return err
+		}
+	}
 	_, err := builder.Instantiate(ctx)
 	return err
 }
@@ -84,6 +91,13 @@ func (w *worker) instanceConfig(seed [32]byte) (wazero.ModuleConfig, error) {
 			return nil, err
 		}
 		files = files.(sysfs.FSConfig).WithSysFSMount(guarded, path.Clean(volume.Mount))
+	}
+	for i := range w.settings.Listeners { // reserves the descriptor in wazero's table
+		files = files.WithFSMount(embed.FS{}, fmt.Sprint("/.listener", i))
+	}
+	if w.settings.Listeners > 0 {
+		config = config.WithEnv("LISTEN_FDS", fmt.Sprint(w.settings.Listeners)).
+			WithEnv("LISTEN_FDS_FIRST_FD", fmt.Sprint(w.settings.firstListener()))
 	}
 	return config.WithFSConfig(files), nil
 }

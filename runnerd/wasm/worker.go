@@ -29,6 +29,7 @@ type worker struct {
 	log      io.Writer // the worker's own messages
 	stdout   io.Writer // of the module, as stderr
 	stderr   io.Writer
+	sockets  sockets
 	connection
 
 	// executor is held while running or instantiating the module. It guards the fields below.
@@ -109,6 +110,10 @@ func serve(first int) (int, error) {
 		return ExitModule, err
 	}
 	w := newWorker(settings, os.Stderr)
+	w.sockets = sockets{}
+	for i := range settings.Listeners {
+		w.sockets[uint32(settings.firstListener()+i)] = first + ExtraCount + i
+	}
 	if settings.CompileOnly {
 		return w.compileOnly(first + ExtraModule)
 	}
@@ -117,6 +122,9 @@ func serve(first int) (int, error) {
 		return ExitModule, err
 	}
 	guard.Stop()
+	if settings.Listeners > 0 && w.engine.module.Style != StyleService {
+		return ExitModule, errors.New("only a service (a module that exports _start) can serve a port: remove port")
+	}
 	if settings.CacheDirectory != "" { // runnerd omits the cache if the disk is full
 		_ = os.WriteFile(filepath.Join(settings.CacheDirectory, LoadedMark), nil, 0o600)
 	}

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"net"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -26,6 +27,7 @@ import (
 	"colloid.net/runnerd/sandbox"
 	"colloid.net/runnerd/shim"
 	"colloid.net/runnerd/wasm"
+	"colloid.net/workload"
 )
 
 const (
@@ -56,6 +58,7 @@ type Backend struct {
 
 // Modules fetches modules by their address; the image store does.
 type Modules interface {
+	backend.Loaded
 	Module(ctx context.Context, reference string, digest [32]byte, progress func(image.Progress)) (*os.File, error)
 }
 
@@ -69,7 +72,7 @@ func New(directory string, owners safepath.Users, modules Modules, worker string
 // Fetch makes the module be here. It takes no place among the launches: a server that sends it slowly would hold up
 // those of all other workloads.
 func (b *Backend) Fetch(ctx context.Context, j *backend.Job, progress func(string)) error {
-	if address, err := url.Parse(j.Spec.Image); err == nil && address.Scheme != "file" { // prepare opens files
+	if j.Permit.ModuleByDigest { // otherwise the module is a local file
 		module, err := b.openModule(ctx, j, backend.ReportProgress(progress))
 		if err != nil {
 			return err
@@ -90,7 +93,7 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	settings := &wasm.Settings{
 		Workload: j.Key, Digest: fmt.Sprintf("%x", j.Spec.ImageDigest), Capabilities: j.Spec.Capabilities,
 		Deterministic: j.Spec.Deterministic, MemoryPages: policy.WasmMemoryMiB(j.Spec) << 20 >> 16,
-		Arguments: j.Spec.Arguments, Environment: j.Config.Environment,
+		Arguments: j.Spec.Arguments, Environment: j.Config.Environment, Listeners: len(j.Spec.Ports),
 	}
 	if err := b.places(j, settings); err != nil {
 		return nil, err
@@ -105,6 +108,13 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 		return nil, err
 	}
 	j.Config.Extra = []*os.File{wasm.ExtraSettings: file, wasm.ExtraModule: module, wasm.ExtraListener: listener}
+	for _, port := range j.Spec.Ports {
+		socket, err := listenTCP(port)
+		if err != nil {
+			return nil, err
+		}
+		j.Config.Extra = append(j.Config.Extra, socket)
+	}
 	return b.program(j)
 }
 
@@ -135,11 +145,21 @@ func (b *Backend) openModule(ctx context.Context, j *backend.Job, progress func(
 		return nil, backend.Denial{Err: fmt.Errorf("module %.100q is no URL", j.Spec.Image)}
 	}
 	if address.Scheme != "file" {
-		if b.modules == nil {
-			return nil, backend.Denial{Err: fmt.Errorf("this runnerd cannot fetch %.100q: use a file URL", j.Spec.Image)}
-		}
 		return b.modules.Module(ctx, j.Spec.Image, j.Spec.ImageDigest, progress)
 	}
+	if j.Permit.ModuleFile {
+		if file, err := b.openFile(address, j); err == nil || !j.Permit.ModuleByDigest {
+			return file, err
+		}
+	}
+	file, err := b.modules.Loaded(ctx, j.Spec.ImageDigest)
+	if err != nil {
+		return nil, fmt.Errorf("module %s: %w; run `colloid image load` with the file on one cell", address.Path, err)
+	}
+	return file, nil
+}
+
+func (b *Backend) openFile(address *url.URL, j *backend.Job) (*os.File, error) {
 	file, path, err := b.owners.OpenFile(address.Path)
 	if err != nil {
 		return nil, backend.Denial{Err: fmt.Errorf("%s may not run: %w", address.Path, err)}
@@ -326,4 +346,18 @@ func Connect(directory string) (*os.File, error) {
 // Exec implements backend.Backend.
 func (b *Backend) Exec(*backend.Job, []string) (*shim.Config, *os.File, error) {
 	return nil, nil, errors.New("a module has no programs to execute")
+}
+
+// listenTCP opens a blocking listener in the host's network. The worker itself cannot create sockets.
+func listenTCP(port workload.Port) (*os.File, error) {
+	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: port.Address.AsSlice(), Port: int(port.Host)})
+	if err != nil {
+		return nil, err
+	}
+	defer listener.Close()
+	file, err := listener.File()
+	if err == nil {
+		_ = unix.SetNonblock(int(file.Fd()), false)
+	}
+	return file, err
 }

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"colloid.net/internal/safepath"
@@ -25,35 +26,66 @@ const binarySizeMax = 1 << 30
 // Backend runs host binaries that the policy lists. It executes the descriptor whose digest it checked.
 type Backend struct {
 	owners safepath.Users
+	loaded backend.Loaded
 }
 
 // New returns a backend that trusts binaries of the given owners.
-func New(owners safepath.Users) *Backend { return &Backend{owners: owners} }
+func New(owners safepath.Users, loaded backend.Loaded) *Backend {
+	return &Backend{owners: owners, loaded: loaded}
+}
 
-// Fetch does nothing, because the binary is on the host.
-func (b *Backend) Fetch(context.Context, *backend.Job, func(string)) error { return nil }
+// Fetch obtains the binary from another cell if the host lacks it and the policy lists its digest.
+func (b *Backend) Fetch(ctx context.Context, j *backend.Job, _ func(string)) error {
+	if !slices.Contains(j.Permit.Process.Digests, j.Spec.ImageDigest) {
+		return nil
+	}
+	file, err := b.open(ctx, j)
+	if err != nil {
+		return err
+	}
+	return file.Close()
+}
 
-// Prefetch does nothing, because the binary is on the host.
-func (b *Backend) Prefetch(context.Context, *backend.Job, []backend.InstanceID) error { return nil }
+// open opens the workload's binary. A loaded executable may replace the host's file only if the policy names its
+// digest: "sha256 any" trusts the path, not whatever the cluster supplies.
+func (b *Backend) open(ctx context.Context, j *backend.Job) (*os.File, error) {
+	file, err := openBinary(b.owners, j.Permit.Process, j.Spec.ImageDigest)
+	if err != nil && slices.Contains(j.Permit.Process.Digests, j.Spec.ImageDigest) {
+		if loaded, err := b.loaded.Loaded(ctx, j.Spec.ImageDigest); err == nil {
+			return loaded, nil
+		}
+	}
+	return file, err
+}
+
+// Prefetch implements backend.Backend.
+func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, _ []backend.InstanceID) error {
+	return b.Fetch(ctx, j, nil)
+}
 
 func (b *Backend) identity(j *backend.Job) {
 	j.Config.Identity, j.Config.UID, j.Config.GID = backend.CanSwitchUser(), j.Permit.User.UID, j.Permit.User.GID
 }
 
 // Prepare implements backend.Backend.
-func (b *Backend) Prepare(_ context.Context, j *backend.Job) (*os.File, error) {
+func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error) {
 	b.identity(j)
 	j.Config.Arguments = append([]string{j.Permit.Process.Path}, j.Spec.Arguments...)
 	if err := writeFiles(j.Config.Directory, j.Files, j.Config.Identity, j.Config.UID, j.Config.GID); err != nil {
 		return nil, err
 	}
-	return openBinary(b.owners, j.Permit.Process, j.Spec.ImageDigest)
+	return b.open(ctx, j)
 }
 
 // Exec implements backend.Backend.
 func (b *Backend) Exec(j *backend.Job, arguments []string) (*shim.Config, *os.File, error) {
 	b.identity(j)
 	j.Config.Arguments = arguments
+	if arguments[0] == j.Spec.Image {
+		if binary, err := b.open(context.Background(), j); err == nil {
+			return &j.Config, binary, nil
+		}
+	}
 	process := j.Permit.Health
 	if j.Operator { // who may run what the workload's user may run
 		path, err := findProgram(arguments[0])

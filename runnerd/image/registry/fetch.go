@@ -39,6 +39,7 @@ type peer interface {
 type Outcome struct {
 	Digest        manifest.Digest
 	Architectures []string
+	Volumes       []string
 	Sources       []string // summary of bytes per source, for the log
 }
 
@@ -113,6 +114,9 @@ func (f *fetcher) open() (err error) {
 func (f *fetcher) connect(ctx context.Context) error {
 	if f.connected {
 		return nil
+	}
+	if f.who == "localhost" {
+		return refuse("image %s is not loaded on any reachable cell: run colloid image load FILE on one", f.job.Reference)
 	}
 	scheme := "https"
 	if f.egressFilter.hosts[f.who].HTTP { // the egress filter switches to plain HTTP
@@ -225,6 +229,9 @@ func (f *fetcher) resolve(ctx context.Context) ([]byte, Outcome, error) {
 			return nil, outcome, refuse("%s of %s: %v", f.job.Reference, f.who, err)
 		}
 		outcome.Architectures = []string{parsed.Architecture}
+		outcome.Volumes = parsed.Volumes
+	} else {
+		outcome.Volumes = f.volumesOf(ctx, document)
 	}
 	return text, outcome, nil
 }
@@ -335,4 +342,23 @@ func (f *fetcher) retry(ctx context.Context, try func() error) error {
 		}
 		pause *= 2
 	}
+}
+
+// volumesOf returns the VOLUME paths of a multi-platform image. They only feed a warning, so errors are ignored.
+func (f *fetcher) volumesOf(ctx context.Context, index *manifest.Document) []string {
+	chosen, err := index.Select(f.job.Architecture)
+	if err != nil {
+		return nil
+	}
+	text, _ := f.document(ctx, "/manifests/"+chosen.Digest.String(), chosen.Digest)
+	document, err := manifest.Parse(text)
+	if err != nil {
+		return nil
+	}
+	text, _ = f.config(ctx, document)
+	config, _, _, err := manifest.ParseConfig(text, len(document.Layers))
+	if err != nil {
+		return nil
+	}
+	return config.Volumes
 }

@@ -77,6 +77,7 @@ type Message struct {
 	Layer         int             `json:"layer,omitempty"`
 	LayerCount    int             `json:"layer_count,omitempty"`
 	Architectures []string        `json:"architectures,omitempty"`
+	Volumes       []string        `json:"volumes,omitempty"`
 	Offset        int64           `json:"offset,omitempty"`
 	From          string          `json:"from,omitempty"` // registry or cell
 	Sources       []string        `json:"sources,omitempty"`

@@ -40,6 +40,7 @@ func Main() int {
 	go r.receive()
 	outcome, err := Run(context.Background(), &job, r)
 	last := Message{Kind: MessageDone, Digest: outcome.Digest, Architectures: outcome.Architectures,
+		Volumes: outcome.Volumes,
 		Sources: outcome.Sources}
 	if err != nil {
 		last = Message{Kind: MessageFailed, Error: shorten(err.Error()), Refused: errors.As(err, new(refusal))}

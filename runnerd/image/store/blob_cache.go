@@ -2,6 +2,9 @@ package store
 
 import (
 	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -13,6 +16,8 @@ import (
 const (
 	keptPublic  = "public-"
 	keptPrivate = "private-"
+	// KeptLoaded prefixes the blobs of loaded images. They are never evicted, because no registry has them.
+	KeptLoaded = "loaded-"
 )
 
 // KeptBlobName returns the file name of a blob in the peer cache. runnerd fills and trims the cache; the store removes
@@ -43,9 +48,50 @@ func (s *Store) pruneKept(needed map[manifest.Digest]bool) {
 	directory := filepath.Join(s.directory, KeptName)
 	entries, _ := os.ReadDir(directory)
 	for _, entry := range entries {
-		name := strings.TrimPrefix(strings.TrimPrefix(entry.Name(), keptPublic), keptPrivate)
+		_, name, _ := strings.Cut(entry.Name(), "-")
 		if digest, err := manifest.ParseHex(name); err != nil || !needed[digest] {
 			_ = os.Remove(filepath.Join(directory, entry.Name()))
 		}
 	}
+}
+
+// keepLoaded copies the blobs of a loaded image out of its archive, so that other cells can fetch them.
+func (s *Store) keepLoaded(from Source, image manifest.Digest, r *record) error {
+	blobs := map[manifest.Digest]bool{}
+	r.blobs(image, blobs)
+	for digest := range blobs {
+		if err := s.keepBlob(from, digest); err != nil {
+			return fmt.Errorf("store blob %s for other cells: %w", digest, err)
+		}
+	}
+	return nil
+}
+
+func (s *Store) keepBlob(from Source, digest manifest.Digest) error {
+	path := filepath.Join(s.directory, KeptName, KeptLoaded+digest.Hex())
+	if _, err := os.Lstat(path); err == nil {
+		return nil
+	}
+	if err := errors.Join(s.room(), os.MkdirAll(filepath.Dir(path), 0o700)); err != nil {
+		return err
+	}
+	in, err := from.Open(digest)
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	out, err := os.CreateTemp(filepath.Dir(path), KeptLoaded+"new")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(out.Name())
+	hash := sha256.New()
+	_, err = io.Copy(io.MultiWriter(out, hash), io.LimitReader(in, manifest.LayerSizeMax))
+	if err := errors.Join(err, out.Sync(), out.Close()); err != nil {
+		return err
+	}
+	if manifest.Digest(hash.Sum(nil)) != digest {
+		return refuse("the content does not match the digest")
+	}
+	return os.Rename(out.Name(), path)
 }

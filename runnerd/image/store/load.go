@@ -32,6 +32,9 @@ func (s *Store) Load(file *os.File, architecture string, progress Progress, load
 		if staged[n], err = s.stage(opened, wanted(&opened.Images[n]), n, progress); err == nil {
 			err = checkNames(staged[n].record.References, opened.Images[n].References)
 		}
+		if err == nil {
+			err = s.keepLoaded(opened, opened.Images[n].Digest, &staged[n].record)
+		}
 		if err != nil {
 			_ = s.pruneLayers()
 			return fail(n, "nothing was loaded", err)
