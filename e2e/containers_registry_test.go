@@ -217,10 +217,7 @@ func TestImagesByHand(t *testing.T) {
 	image := imagetest.Busybox(t, runtime.GOARCH, v1.Config{
 		Cmd: []string{"httpd", "-f", "-p", fmt.Sprint(webPort), "-h", "/www"}}, page("loaded"))
 	writeLayout(t, archive, "localhost/web:7", image)
-	var printed string
-	for _, cell := range c.Cells {
-		printed = strings.TrimSpace(c.run(cell, 0, "image", "load", archive))
-	}
+	printed := strings.TrimSpace(c.run(first, 0, "image", "load", archive)) // the others fetch it from there
 	if !strings.HasPrefix(printed, "localhost/web:7@sha256:") {
 		t.Fatalf("load printed %q", printed)
 	}

@@ -14,10 +14,12 @@ import (
 
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
+	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/runnerdtest"
+	"colloid.net/runnerd/shim"
 	"colloid.net/runnerd/wasm"
 	"colloid.net/workload"
 )
@@ -274,17 +276,20 @@ func TestStandby_NothingIsLeftOfADeadRunnerd(t *testing.T) {
 			t.Errorf("the control group %q is left", group)
 		}
 	}
-	id := client.Prepare("wasm.test", 0, spec) // the new session asks again
-	if reason := client.AwaitPrepared(id, 1); reason != "" {
-		t.Error(reason)
-	}
 	client.Prepare("wasm.other", 0, spec)
-	eventually(t, "a worker", func() bool { return len(h.compilers()) == 2 })
+	h.awaitCompiler()
 	if err := d.LeaveLauncher(); err != nil { // ends in good order
 		t.Error(err)
 	}
 	if left := h.compilers(); len(left) > 0 {
 		t.Errorf("left %v", left)
+	}
+	d.Worker = ""
+	d.Run(t)
+	client = d.Connect()
+	id := client.Prepare("wasm.test", 0, spec) // the new session asks again
+	if reason := client.AwaitPrepared(id, 1); reason != "" {
+		t.Error(reason)
 	}
 }
 
@@ -446,4 +451,18 @@ func TestStandby_AFullDiskKeepsNoModule(t *testing.T) {
 	if err := os.Remove(filepath.Join(disk, "filler")); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// awaitCompiler returns the shim and the worker of a precompilation. It reads the shim's records, because in a scan
+// of /proc a shim that is forking looks like two.
+func (h *host) awaitCompiler() (found [2]procfs.Process) {
+	eventually(h.t, "a worker", func() bool {
+		records, _ := filepath.Glob(filepath.Join(h.directory, "preparations", "*", shim.FileRun))
+		for _, path := range records {
+			found[0] = backend.LoadProcess(filepath.Join(filepath.Dir(path), shim.FileShim))
+			found[1] = backend.LoadProcess(path)
+		}
+		return found[1].PID != 0
+	})
+	return found
 }
