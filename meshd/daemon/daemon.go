@@ -22,10 +22,13 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/launch"
 	"colloid.net/meshd/assembly"
+	"colloid.net/meshd/bpfclient"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/control"
 	"colloid.net/meshd/helperlink"
+	"colloid.net/meshd/lifecycle"
+	clusternetwork "colloid.net/meshd/network"
 	"colloid.net/meshd/orchestrator"
 	"colloid.net/meshd/portmap"
 	"colloid.net/meshd/reactor"
@@ -81,6 +84,7 @@ type Daemon struct {
 	supply      *launch.Receiver
 	cell        *cell.Cell
 	assembly    *assembly.Assembly
+	bpfd        bpfclient.Client
 	started     bool // Cell.Start has been called
 	inbox       inbox
 	runner      *runnerclient.Client
@@ -206,7 +210,7 @@ func (d *Daemon) open() (err error) {
 	var loaded storage.Loaded
 	d.storage, loaded, err = storage.Open(d.options.Directory, storage.Options{
 		Completed: d.stored, OnFault: d.directoryFault, Rewrite: d.saveState,
-		CheckJoining: cell.CheckJoining,
+		CheckJoining: lifecycle.CheckJoining,
 	})
 	if err != nil {
 		if storage.Permanent(err) {
@@ -248,6 +252,7 @@ func (d *Daemon) open() (err error) {
 	d.assembly = assembly.New(assembly.Config{
 		Bodies:       (&bodyFiles{daemon: d, directory: filepath.Join(d.options.Directory, "bodies")}).config(),
 		Cell:         config,
+		Network:      clusternetwork.Config{Configure: d.bpfd.Configure, Port: d.reactor.SocketPort},
 		Orchestrator: orchestrator.Config{Runner: d.runner, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},
 	})
 	d.cell = d.assembly.Cell
@@ -426,7 +431,7 @@ func (h *handler) Deadline() clock.Instant {
 // SendFailed reports MTU errors to the cell. Other send errors are transient.
 func (h *handler) SendFailed(to netip.AddrPort, reason unix.Errno) {
 	if reason == unix.EMSGSIZE {
-		h.cell.PathTooNarrow(h.reactor.Now(), to)
+		h.cell.PathMTUTooSmall(h.reactor.Now(), to)
 	}
 }
 
