@@ -21,6 +21,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 )
 
@@ -105,6 +106,7 @@ func TestContainerKeysTakeEffect(t *testing.T) {
 }
 
 func TestProbesExecAndPreviousLogs(t *testing.T) {
+	testtier.Full(t)
 	operator := operatorKey(t, "anna")
 	c := startContainers(t, func(string, int) string { return "exec *\n" + operator })
 	c.push("web:1", "one", func(config *v1.Config) {
@@ -132,7 +134,13 @@ func TestProbesExecAndPreviousLogs(t *testing.T) {
 	c.fails(first, 1, "no previous log", "logs", "--previous", "web")
 	c.run(first, 0, "apply", "-f", file("touch /tmp/sesame.ok; "+serve, "2m"))
 	c.prints("logs --previous web", "signalled")
-	c.run(first, 0, "rollout", "status", "web")
+	c.wait("a revision to roll back to", func(ctx context.Context) error {
+		status, err := first.Status(ctx)
+		if err == nil && !slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool { return w.Good }) {
+			err = errors.New("none is known to be good")
+		}
+		return err
+	})
 	c.run(first, 0, "apply", "-f", file("echo bad update; exit 1", "5s"))
 	c.prints("logs --previous web", "bad update")
 	if result, _ := first.Run(t.Context(), "status", "-o", "json"); strings.Contains(result.Output, "exec false") {
@@ -168,6 +176,7 @@ func TestPlacementKeysTakeEffect(t *testing.T) {
 
 // The module also exercises port, secret and capabilities.
 func TestLoadedModuleAndExecutableReachOtherCells(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	needRoot(t, "each cell needs its own network")
 	module := filepath.Join(t.TempDir(), "server.wasm")

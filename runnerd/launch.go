@@ -97,6 +97,13 @@ func environment(i *instance) []string {
 		"COLLOID_SLOT=" + strconv.Itoa(int(i.id.Slot)),
 		"COLLOID_ADDRESS=" + i.address.String(),
 	}
+	if i.spec.Runtime == workload.RuntimeWasm {
+		// A module sees only what its spec declares. It opts in to one of these with an empty value.
+		list = slices.DeleteFunc(list, func(variable string) bool {
+			return i.spec.Deterministic || !slices.Contains(i.spec.Environment, variable[:strings.Index(variable, "=")+1])
+		})
+		return sandbox.MergeVariables(i.spec.Environment, secretsOf(i.supplied), list)
+	}
 	if i.spec.Runtime == workload.RuntimeProcess {
 		list = slices.Insert(list, 0, "PATH="+backend.DefaultPath)
 	}

@@ -116,7 +116,7 @@ func (p *logPrinter) print(line printedLine, whole bool) {
 func (p *logPrinter) front(out *bytes.Buffer, line printedLine) {
 	if !p.single {
 		s := line.source
-		name := fmt.Sprintf("%s %s | ", s.replica.name(), s.host)
+		name := fmt.Sprintf("%s %s | ", strings.TrimSuffix(s.replica.name(), "@"+s.host), s.host)
 		if p.colour {
 			id := s.replica.instance()
 			if _, known := p.colours[id]; !known {

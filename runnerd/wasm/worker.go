@@ -181,6 +181,9 @@ func (w *worker) load(descriptor int) error {
 	if err != nil {
 		return fmt.Errorf("read the module: %w", err)
 	}
+	// The module's own memory is still unused, and a large compilation would otherwise spend its time in the GC.
+	limit := debug.SetMemoryLimit(-1)
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(max(limit, limit+int64(w.settings.MemoryPages)<<16*3/4)))
 	return w.open(context.Background(), binary, false)
 }
 
