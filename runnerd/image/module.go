@@ -154,7 +154,7 @@ func (c *Client) keepModule(file *os.File, wanted Digest) (Digest, error) {
 	return wanted, c.adoptModule(stage, wanted)
 }
 
-// adoptModule gives a verified file its name. It must be one that the caller alone has written.
+// adoptModule renames a verified file into the module cache. No other process may have had write access to it.
 func (c *Client) adoptModule(stage *os.File, digest Digest) error {
 	if kindOf(stage) == "" {
 		return &Refusal{"not a WebAssembly module: it does not begin with \\0asm"}
