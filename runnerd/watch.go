@@ -110,7 +110,7 @@ func (s *Supervisor) watchHealth(ctx context.Context, i *instance, wasReady bool
 		},
 	}
 	if i.spec.Runtime == workload.RuntimeWasm {
-		check.Loaded = module.Loaded(s.options.Directory, id, i.process)
+		check.Loaded = module.Ready(s.options.Directory, id, i.process)
 	}
 	if check.Spec.Health.Kind == workload.HealthExec {
 		permit, err := s.check(i.spec)

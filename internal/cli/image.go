@@ -54,9 +54,10 @@ func imageLoad(a *app) *cobra.Command {
 	var format outputFormat
 	command := &cobra.Command{
 		Use:   "load FILE",
-		Short: "Load images, or a Wasm module, from a file",
-		Long: `FILE is an OCI layout tarball, a "docker save" archive or a WebAssembly module. Prints the digest of each image.
-Workloads refer to a loaded image as NAME@sha256:DIGEST, and to a loaded module by any URL plus its sha256.`,
+		Short: "Load images, a Wasm module or an executable from a file",
+		Long: `FILE is an OCI layout tarball, a "docker save" archive, a WebAssembly module or an ELF executable. Prints the
+digest of each. Other cells fetch them from this one. Workloads refer to an image as NAME@sha256:DIGEST, and to a
+module or executable by its sha256. An executable runs only on hosts whose policy lists that digest.`,
 		Example: "  colloid image load web.tar",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {

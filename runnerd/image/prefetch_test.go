@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -37,7 +38,13 @@ func TestPrefetchYieldsToPull(t *testing.T) {
 	c := newClient(t, func(o *Options) { o.Hosts, o.Share = hosts(r), sharing(policy.SharePublic) })
 	done := make(chan error, 1)
 	go func() { done <- c.Prefetch(testContext(t), r.Host+"/slow:1", image) }()
-	within(t, "the beginning of the pull ahead", func() bool { return len(c.remains(t)) > 2 })
+	within(t, "the first bytes of the layer", func() bool { // without them there is nothing to resume
+		blobs, _ := os.ReadDir(filepath.Join(c.options.Directory, "blobs"))
+		return len(blobs) > 2 && !slices.ContainsFunc(blobs, func(e os.DirEntry) bool {
+			info, err := e.Info()
+			return err != nil || info.Size() == 0
+		})
+	})
 	if n := len(c.slots); n != 0 {
 		t.Errorf("it takes %d places", n)
 	}

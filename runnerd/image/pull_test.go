@@ -468,7 +468,7 @@ func TestMissingLocalImageSuggestsLoad(t *testing.T) {
 	_, ensured := c.Ensure(testContext(t), "localhost/x", Digest{1}, nil)
 	for _, err := range []error{pulled, ensured} {
 		var refused *Refusal
-		if !errors.As(err, &refused) || !strings.Contains(err.Error(), "is not loaded on this machine: run colloid image load") {
+		if !errors.As(err, &refused) || !strings.Contains(err.Error(), "is not loaded on any reachable cell: run colloid image load") {
 			t.Errorf("%v", err)
 		}
 	}

@@ -22,7 +22,7 @@ import (
 const ExecsMax = 32
 
 const (
-	requestMax = 64 << 10 // must fit the socket's buffer in one piece
+	requestMax = 192 << 10 // must fit the socket's buffer in one piece
 	// requestTimeout is how long the monitor waits for the request on a new connection.
 	requestTimeout = 5 * time.Second
 )

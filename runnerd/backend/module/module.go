@@ -237,9 +237,9 @@ func workerSandbox(uid uint32, cache string) *sandbox.Config {
 	}
 }
 
-// Loaded returns a function that reports whether a worker has compiled its module. A worker that cannot write its mark
+// Ready returns a function that reports whether a worker has compiled its module. A worker that cannot write its mark
 // counts as loaded once it has outlived the compile timeout.
-func Loaded(directory string, id backend.InstanceID, worker procfs.Process) func() bool {
+func Ready(directory string, id backend.InstanceID, worker procfs.Process) func() bool {
 	return func() bool {
 		_, err := os.Lstat(filepath.Join(cacheOf(directory, id), wasm.LoadedMark))
 		return err == nil || worker.Age() > wasm.LoadTimeout
