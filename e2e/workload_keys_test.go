@@ -25,8 +25,8 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// prints waits until the output of a command contains want.
-func (f *fixture) prints(command, want string) {
+// awaitOutput waits until the output of a command contains want.
+func (f *fixture) awaitOutput(command, want string) {
 	f.t.Helper()
 	f.wait("output of "+command, func(ctx context.Context) error {
 		result, err := f.Cells[0].Run(ctx, strings.Fields(command)...)
@@ -95,7 +95,7 @@ func TestContainerKeysTakeEffect(t *testing.T) {
 	}
 	c.run(c.Cells[0], 0, "apply", "-f", c.file(text))
 	for n, test := range containerKeyCases {
-		c.prints(fmt.Sprint("logs --tail 9 k", n), test[2]+"\n")
+		c.awaitOutput(fmt.Sprint("logs --tail 9 k", n), test[2]+"\n")
 	}
 	for name, want := range map[string]uint32{"app": 1000, "squashed": 65534, "root": 0} {
 		var stat syscall.Stat_t
@@ -124,7 +124,7 @@ func TestProbesExecAndPreviousLogs(t *testing.T) {
 	if err != nil || !strings.Contains(result.Errors, `keeps data in "/data"`) {
 		t.Fatalf("no warning about the image's volume: %+v, %v", result, err)
 	}
-	c.prints("status -o json", "exit code 1: tried ***")
+	c.awaitOutput("status -o json", "exit code 1: tried ***")
 	got := c.run(first, 0, "exec", "-u", "app", "-e", "A=b", "web/0", "--", "sh", "-c",
 		"touch /tmp/sesame.ok; echo $(id -u) $A $WORD $HOME")
 	if got != "1000 b sesame /home/app\n" {
@@ -133,7 +133,7 @@ func TestProbesExecAndPreviousLogs(t *testing.T) {
 	c.awaitReadyCount(web, 1)
 	c.fails(first, 1, "no previous log", "logs", "--previous", "web")
 	c.run(first, 0, "apply", "-f", file("touch /tmp/sesame.ok; "+serve, "2m"))
-	c.prints("logs --previous web", "signalled")
+	c.awaitOutput("logs --previous web", "signalled")
 	c.wait("a revision to roll back to", func(ctx context.Context) error {
 		status, err := first.Status(ctx)
 		if err == nil && !slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool { return w.Good }) {
@@ -142,7 +142,7 @@ func TestProbesExecAndPreviousLogs(t *testing.T) {
 		return err
 	})
 	c.run(first, 0, "apply", "-f", file("echo bad update; exit 1", "5s"))
-	c.prints("logs --previous web", "bad update")
+	c.awaitOutput("logs --previous web", "bad update")
 	if result, _ := first.Run(t.Context(), "status", "-o", "json"); strings.Contains(result.Output, "exec false") {
 		t.Errorf("a failure during the start period was reported: %s", result.Output)
 	}
