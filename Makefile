@@ -75,6 +75,10 @@ bench: build ## benchmark the core, streams and runtimes
 bench-packages: ## run the Go benchmarks of all packages
 	$(GO) test -run '^$$' -bench . -benchmem $(PACKAGES)
 
+.PHONY: bench-volume
+bench-volume: build ## benchmark volumes against rsync and restic; needs root and 35 GB; ARGS="-only transfer"
+	cd bench && $(GO) run ./volume -bin ../bin $(ARGS)
+
 .PHONY: bench-cluster
 bench-cluster: build ## benchmark failover, idle cost and 128 cells against memberlist; ARGS="-only failover"
 	cd bench && TMPDIR=$$(test -d /dev/shm && echo /dev/shm || echo $${TMPDIR:-/tmp}) $(GO) run ./cluster -bin ../bin $(ARGS)
@@ -125,6 +129,10 @@ lint: ## run gofmt, vet (amd64 and arm64), staticcheck and the architecture test
 	$(GO) -C tools build -o ../bin/ honnef.co/go/tools/cmd/staticcheck
 	bin/staticcheck $(PACKAGES)
 	$(GO) test ./internal/archtest
+
+.PHONY: docs
+docs: ## regenerate the CLI reference from the command help
+	$(GO) test -count=1 ./internal/cli -run '^TestReferenceIsCurrent$$' -rewrite
 
 .PHONY: install
 install: build ## install binaries and shell completions under $(DESTDIR)$(PREFIX)

@@ -54,9 +54,10 @@ const (
 
 // Forwarding paths from the gateway to a backend on another cell.
 const (
-	VIPPathTunnel uint8 = 0
-	VIPPathDSR    uint8 = 1
-	VIPPathNAT    uint8 = 2
+	VIPPathDefault uint8 = 0
+	VIPPathDSR     uint8 = 1
+	VIPPathNAT     uint8 = 2
+	VIPPathTunnel  uint8 = 3
 )
 
 // VIP is one service address of the workload.
@@ -65,7 +66,7 @@ type VIP struct {
 	Port     uint16
 	Target   uint16 // container port, 0 = see Spec.TargetOf
 	Mode     uint8  // VIPModeDefault ... VIPModeBoth
-	Path     uint8  // VIPPathTunnel ... VIPPathNAT
+	Path     uint8  // VIPPathDefault ... VIPPathTunnel
 	Protocol Protocol
 }
 
@@ -175,6 +176,7 @@ type Spec struct {
 	StopSignal uint8  // 0 means the image's STOPSIGNAL, or SIGTERM
 	Job        bool   // runs to completion; a job is Stateful exactly if it has volumes
 	Schedule   string // cron expression of a job; see NextRun
+	Run        uint32 // set by meshd in place of Schedule: the run of this instance, in minutes since 1970
 	EveryCell  bool   // one instance on every eligible cell; Replicas is then 1
 	DependsOn  []Dependency
 }

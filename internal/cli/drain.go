@@ -27,8 +27,8 @@ its replacement is ready, and the cell gets no new work until "colloid uncordon"
 is empty, even if the local daemon restarts. After --timeout it lists the remaining instances and exits with
 status 1.
 
-Volume data does not move with replicas, so a cell with volumes requires --abandon-volumes. The files remain on
-that cell.`,
+Volumes move with their instances and lose no writes. The cell remains a replica of them unless another cell can
+take its place.`,
 		Example: "  colloid drain node2 --timeout 10m",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
@@ -36,7 +36,7 @@ that cell.`,
 		},
 	}
 	command.Flags().DurationVar(&timeout, "timeout", 5*time.Minute, "maximum time to wait (0 returns immediately)")
-	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "drain even if volume data stays behind on the cell")
+	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "do not wait for volumes to reach other cells")
 	return command
 }
 
@@ -77,7 +77,7 @@ func (s *session) setDrained(name string, drainMode byte) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if cell.State == "gone" && !cell.Drained { // a departed cell's drain flag can still be cleared
+	if cell.State == "gone" && !cell.Drained && drainMode != drainAbandon { // a departed cell's drain flag can still be cleared
 		return "", fail(ExitError, "cell %s is gone: it left the cluster or was forgotten", cell.ID)
 	}
 	var id uint64
@@ -117,7 +117,9 @@ func drainCell(ctx context.Context, a *app, s *session, name string, timeout tim
 			defer again.close()
 			s = again
 		}
-		left = leftOn(status, id)
+		if left = leftOn(status, id); !abandon {
+			left = append(left, volumesOn(status, id)...)
+		}
 		if len(left) == 0 && ranPlan(status, id) {
 			a.data("%s is empty and takes no new work", id)
 			return nil
@@ -187,7 +189,7 @@ func leftOn(status *api.Status, id string) []string {
 	var left []string
 	for _, w := range status.Workloads {
 		for _, i := range w.Instances {
-			if i.Cell != id {
+			if i.Cell != id || i.ExitCode != nil || i.State == "unreachable" {
 				continue
 			}
 			text := fmt.Sprintf("%s (%s)", w.Key, printable(i.State))

@@ -46,6 +46,18 @@ var Helpers = []HelperSpec{
 		Name: "bpfd", Feature: "cluster network", User: "colloid-bpfd", NeedsRoot: true, Device: "/dev/net/tun",
 		Capabilities: []uintptr{unix.CAP_NET_ADMIN}, // the tunnel interface, its routes, nftables and conntrack
 	},
+	{
+		Name: "volumed", Feature: "volumes", User: "colloid-volumed",
+		Capabilities: []uintptr{
+			unix.CAP_DAC_OVERRIDE, // read and remove the files of workloads
+			unix.CAP_CHOWN,        // restore their owners
+			unix.CAP_FOWNER,       // restore their modes, times and ACLs
+		},
+	},
+	{
+		Name: "gwd", Feature: "VIPs", User: "colloid-gwd", NeedsRoot: true,
+		Capabilities: []uintptr{unix.CAP_NET_RAW}, // ARP and NDP
+	},
 }
 
 // runnerdCapabilities are the capabilities that runnerd and its children need. Managing cgroups needs none, because

@@ -22,12 +22,14 @@ type Status struct {
 	Cells      []CellInfo       `json:"cells"`
 	Network    NetworkInfo      `json:"network"`
 	Workloads  []WorkloadStatus `json:"workloads"`
+	Volumes    []VolumeStatus   `json:"volumes,omitempty"`
 	Conflicts  []ConflictInfo   `json:"conflicts"`
 	Alarms     []Alarm          `json:"alarms"`
 	NeedsHuman bool             `json:"needs_human"`
 	Metrics    []Metric         `json:"metrics,omitempty"`
 
 	ClusterNetwork *ClusterNetwork `json:"cluster_network,omitempty"` // nil if the cell has none
+	VIPs           []VIPInfo       `json:"vips,omitempty"`
 }
 
 // CellSelf describes the local cell.

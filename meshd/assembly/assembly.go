@@ -9,6 +9,8 @@ import (
 	"colloid.net/meshd/names"
 	"colloid.net/meshd/network"
 	"colloid.net/meshd/orchestrator"
+	"colloid.net/meshd/vip"
+	"colloid.net/meshd/volume"
 	"colloid.net/meshd/wire"
 )
 
@@ -17,7 +19,9 @@ type Config struct {
 	Cell         cell.Config
 	Bodies       body.Config
 	Orchestrator orchestrator.Config
+	Volumes      volume.Config // without Desire, volumes are not replicated
 	Network      network.Config
+	VIPs         vip.Config
 }
 
 // Assembly is a cell and its controllers. Drivers call a controller only inside Cell.Do.
@@ -25,7 +29,9 @@ type Assembly struct {
 	Cell         *cell.Cell
 	Bodies       *body.Store
 	Orchestrator *orchestrator.Orchestrator
+	Volumes      *volume.Controller
 	Network      *network.Controller
+	VIPs         *vip.Controller
 }
 
 // New builds the cell and registers the controllers. The caller starts the cell.
@@ -35,8 +41,17 @@ func New(config Config) *Assembly {
 	a.Cell.Register(a.Bodies.Registration())
 	a.Cell.Serve(wire.StreamBody, a.Bodies.Serve)
 	a.Orchestrator = orchestrator.New(a.Cell.Host(), a.Bodies, config.Orchestrator)
-	a.Cell.Register(a.Orchestrator.Registration())
+	workloads := a.Orchestrator.Registration()
+	if config.Volumes.Desire != nil {
+		a.Volumes = volume.New(a.Cell.Host(), a.Orchestrator, config.Volumes)
+		a.Orchestrator.SetVolumes(a.Volumes)
+		a.Cell.Register(a.Volumes.Registration())
+		workloads.Evacuator = a.Volumes.Evacuator(workloads.Evacuator)
+	}
+	a.Cell.Register(workloads)
 	a.Network = network.New(a.Cell.Host(), cell.Paths{Cell: a.Cell}, a.Orchestrator, config.Network)
+	a.VIPs = vip.New(a.Cell.Host(), a.Orchestrator, a.Network, config.VIPs)
+	a.Cell.Register(a.VIPs.Registration())
 	a.Cell.Register(a.Network.Registration())
 	return a
 }

@@ -49,7 +49,7 @@ func TestNotReadyReasonIsReplicated(t *testing.T) {
 		actual := host.Orchestrator().Instances("spread.web")[0]
 		change(&actual)
 		host.Input(func(now clock.Instant) { host.Cell().Do(now, func() { host.Orchestrator().HelperInstance(actual) }) })
-		w.Run(5 * time.Second)
+		w.Run(time.Second)
 	}
 	for _, s := range []reconcile.State{reconcile.Starting, reconcile.Unready} {
 		report(func(a *reconcile.Actual) { a.State, a.Reason, a.PID = s, reason, 7 })

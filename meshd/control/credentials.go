@@ -57,10 +57,12 @@ var levels = map[api.Code]level{
 	api.CodeLeave:     levelWrite,
 	api.CodeForget:    levelWrite,
 	api.CodePeers:     levelRead,
+	api.CodeVolume:    levelWrite,
 	api.CodeExplain:   levelRead,
 	api.CodeAdmission: levelWrite,
 
 	api.CodeWasmInvoke:  levelWrite,
+	api.CodeRebalance:   levelWrite,
 	api.CodeDrain:       levelWrite,
 	api.CodeEnvironment: levelWrite,
 	api.CodeAcceptLoss:  levelWrite,

@@ -1,6 +1,7 @@
 package crdt
 
 import (
+	"bytes"
 	"encoding/binary"
 
 	"github.com/dchest/siphash"
@@ -76,12 +77,16 @@ func (r Register) Record(record *wire.Record) {
 		Entries: r.Entries(), Context: r.Context()}
 }
 
-// Live returns the value if there is exactly one entry and it is not a tombstone.
+// Live returns the value if all entries agree on it and it is not a tombstone. Concurrent writes of the same bytes
+// keep their dots but read as one value.
 func (r Register) Live() (value []byte, ok bool) {
-	if r.EntryCount() != 1 {
-		return nil, false
+	_, value, rest, ok := wire.NextEntry(r.Entries())
+	for ok && len(rest) > 0 {
+		var other []byte
+		if _, other, rest, ok = wire.NextEntry(rest); !bytes.Equal(value, other) {
+			return nil, false
+		}
 	}
-	_, value, _, ok = wire.NextEntry(r.Entries())
 	return value, ok && len(value) > 0
 }
 
@@ -105,10 +110,13 @@ func (r Register) Deleted() bool {
 // Absent reports whether the register has no entries other than tombstones.
 func (r Register) Absent() bool { return r.entriesSize() == r.EntryCount()*wire.EntryHeaderSize }
 
-// Conflicted reports whether an operator key has concurrent values (SAFE-1, SAFE-2). Concurrent deletions do not
-// conflict with each other.
+// Conflicted reports whether an operator key has entries that differ, so an operator must decide (SAFE-1, SAFE-2).
 func (r Register) Conflicted() bool {
-	return r.EntryCount() > 1 && r.Category() == state.Operator && !r.Absent()
+	if r.EntryCount() < 2 || r.Category() != state.Operator || r.Absent() {
+		return false
+	}
+	_, agree := r.Live()
+	return !agree
 }
 
 // digestKey0 and digestKey1 key DotDigest. They are fixed: the digest is compared on the cell that made it.

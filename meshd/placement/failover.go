@@ -87,8 +87,7 @@ func (p *Planner) nextFree(d *demand, r *ranking, index uint16) (int32, bool) {
 	}
 	p.rank(d, r, index)
 	for _, entry := range r.list[:min(len(r.list), d.need())] { // entries beyond need depend on cache history
-		if p.counts[entry.node] == 0 && p.rooms[entry.node].lacks(&d.ask) == blockNothing &&
-			(len(d.w.Denied) == 0 || !d.denied(p.nodes[entry.node].cell.ID)) {
+		if p.counts[entry.node] == 0 && p.accepts(d, entry.node) {
 			return entry.node, true
 		}
 	}

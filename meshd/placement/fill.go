@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"cmp"
 	"math/bits"
 	"slices"
 )
@@ -13,47 +14,8 @@ func (p *Planner) run() *Plan {
 		p.placeDemand(plan, i)
 	}
 	plan.finish()
+	p.last = plan
 	return plan
-}
-
-// startFill empties all cells and gives the anchored replicas what they need, before anybody else.
-func (p *Planner) startFill() {
-	p.fill++
-	for _, n := range p.order {
-		p.rooms[n].reset(&p.nodes[n].cell.Capacity)
-	}
-	for _, i := range p.sequence {
-		d := p.demands[i]
-		d.anchored = d.anchored[:0]
-		if d.stateful && len(d.w.Anchors) > 0 {
-			p.placeAnchors(d)
-		}
-	}
-}
-
-// placeAnchors books the live anchors of a stateful workload.
-func (p *Planner) placeAnchors(d *demand) {
-	for i := range d.replicas {
-		d.anchored = append(d.anchored, anchorNone)
-		if i >= len(d.w.Anchors) {
-			continue
-		}
-		n, ok := p.lookup(d.w.Anchors[i])
-		if !ok || d.denied(d.w.Anchors[i]) || !d.goesRound && slices.Contains(d.anchored[:i], n) {
-			continue
-		}
-		switch d.class.refusal(&p.nodes[n].cell) {
-		case blockNothing, blockNoNew, blockHeldBack:
-		default:
-			continue
-		}
-		if p.rooms[n].lacks(&d.ask) != blockNothing {
-			d.anchored[i] = anchorWaits
-			continue
-		}
-		p.rooms[n].take(&d.ask)
-		d.anchored[i] = n
-	}
 }
 
 // placeDemand places one workload and records what is missing.
@@ -61,12 +23,16 @@ func (p *Planner) placeDemand(plan *Plan, i int32) {
 	d := p.demands[i]
 	wanted := min(d.replicas, ReplicasMax-len(plan.replicas))
 	start := len(plan.replicas)
+	if d.stateful && d.w.Group != "" {
+		p.placeGroup(d)
+	}
+	p.noteExisting(plan, d)
 	if d.stateful {
 		p.placeStateful(plan, d, wanted)
 	} else {
-		p.placeSpread(plan, d, wanted)
+		p.placeSpread(plan, d, start+wanted)
 	}
-	p.placeLastResort(plan, d, start, wanted)
+	p.assignRanks(d, plan.replicas[start:])
 	plan.spans[i] = span{int32(start), int32(len(plan.replicas))}
 	if d.fetches && len(plan.replicas)-start == d.replicas {
 		p.findFailoverCandidates(plan, d, i)
@@ -75,93 +41,114 @@ func (p *Planner) placeDemand(plan *Plan, i int32) {
 		plan.shortfalls = append(plan.shortfalls, p.shortfallOf(d, i, missing))
 	}
 	for _, n := range p.touched {
-		p.counts[n] = 0
+		p.counts[n], p.nodes[n].nextSlot = 0, 0
 	}
 	p.touched = p.touched[:0]
 }
 
-// put books one replica on a node that has room.
-func (p *Planner) put(plan *Plan, d *demand, n int32, slot, rank int) {
-	p.rooms[n].take(&d.ask)
-	p.note(plan, n, slot, rank)
+// noteExisting adds the idle and kept replicas, and the evictions, to the plan.
+func (p *Planner) noteExisting(plan *Plan, d *demand) {
+	for _, replica := range d.idle {
+		plan.replicas = append(plan.replicas, replica)
+		if n, ok := p.lookup(replica.Cell); ok && (!d.spec.Job || d.spec.EveryCell) { // a job may reuse the cell
+			p.count(n)
+		}
+	}
+	for _, h := range d.holds {
+		if h.kept {
+			p.note(plan, h.node, h.slot)
+		} else if h.evicted {
+			plan.evicted = append(plan.evicted, eviction{d.w.KeyHash, slotID{p.cellOf(h.node), h.slot}})
+		}
+	}
 }
 
-// note records a replica whose room is booked already.
-func (p *Planner) note(plan *Plan, n int32, slot, rank int) {
+// assignRanks orders the replicas for rolling updates. The order must not depend on the state of their instances.
+func (p *Planner) assignRanks(d *demand, replicas []Replica) {
+	slices.SortFunc(replicas, func(a, b Replica) int {
+		if a.Slot != b.Slot {
+			return cmp.Compare(a.Slot, b.Slot)
+		}
+		return cmp.Or(cmp.Compare(p.Score(d.w.KeyHash, b.Cell, 0), p.Score(d.w.KeyHash, a.Cell, 0)),
+			cmp.Compare(a.Cell, b.Cell))
+	})
+	for i := range replicas {
+		if replicas[i].Rank = uint16(i); d.stateful {
+			replicas[i].Rank = replicas[i].Slot
+		}
+	}
+}
+
+// freeSlot returns the lowest slot of a stateless workload that the plan does not use on the node.
+func (p *Planner) freeSlot(d *demand, n int32) uint16 {
+	slot := p.nodes[n].nextSlot
+	for d.taken[slotID{p.cellOf(n), slot}] {
+		slot++
+	}
+	return slot
+}
+
+// put books a stateless replica on a node that has capacity.
+func (p *Planner) put(plan *Plan, d *demand, n int32) {
+	slot := p.freeSlot(d, n)
+	p.nodes[n].nextSlot = slot + 1
+	p.rooms[n].take(&d.ask)
+	p.note(plan, n, slot)
+}
+
+// note records a replica whose resources are already booked.
+func (p *Planner) note(plan *Plan, n int32, slot uint16) {
+	p.count(n)
+	plan.replicas = append(plan.replicas, Replica{Cell: p.cellOf(n), Slot: slot})
+}
+
+func (p *Planner) count(n int32) {
 	if p.counts[n] == 0 {
 		p.touched = append(p.touched, n)
 	}
 	p.counts[n]++
-	plan.replicas = append(plan.replicas, Replica{p.nodes[n].cell.ID, uint16(slot), uint16(rank)})
 }
 
-// hopeless reports that a request as large as this found every cell of the class full before.
+// hopeless reports whether a request no larger than this one already found every cell of the class full.
 func (p *Planner) hopeless(d *demand) bool {
-	return d.class.fullFill == p.fill && len(d.w.Keepers) == 0 && d.ask.covers(&d.class.full)
+	return d.class.fullFill == p.fill && d.ask.covers(&d.class.full)
 }
 
-// placeSpread places a spread or wasm workload.
-func (p *Planner) placeSpread(plan *Plan, d *demand, wanted int) {
-	if wanted == 0 || p.hopeless(d) {
-		return
+// placeSpread adds stateless replicas until the plan has end replicas.
+func (p *Planner) placeSpread(plan *Plan, d *demand, end int) {
+	fill := func(list []ranked, level uint16) {
+		for _, entry := range list {
+			if len(plan.replicas) >= end {
+				return
+			}
+			if n := entry.node; p.counts[n] == level && p.accepts(d, n) {
+				p.put(plan, d, n)
+			}
+		}
 	}
-	start := len(plan.replicas)
-	if len(d.w.Keepers) > 0 {
-		p.placeRest(plan, d, wanted, 0)
-	} else {
+	if len(plan.replicas) < end && !p.hopeless(d) {
 		p.rank(d, &d.first, 0)
-		rank := 0
-		for _, entry := range d.first.list {
-			if rank == wanted {
-				break
+		fill(d.first.list, 0)
+		if len(plan.replicas) < end && (!d.first.complete || d.goesRound) {
+			list := p.candidates(d, 0)
+			slices.SortFunc(list, p.compareRanked)
+			fill(list, 0)
+			for level := uint16(1); d.goesRound && len(list) > 0 && len(plan.replicas) < end; level++ {
+				fill(list, level)
+				list = slices.DeleteFunc(list, func(entry ranked) bool { return !p.accepts(d, entry.node) })
 			}
-			if p.rooms[entry.node].lacks(&d.ask) == blockNothing &&
-				(len(d.w.Denied) == 0 || !d.denied(p.nodes[entry.node].cell.ID)) {
-				p.put(plan, d, entry.node, 0, rank)
-				rank++
-			}
-		}
-		if rank < wanted && !d.first.complete {
-			p.placeRest(plan, d, wanted, rank)
 		}
 	}
-	if d.goesRound {
-		p.goRound(plan, d, wanted, start)
+	for len(plan.replicas) < end && p.placeLastResort(plan, d, 0) {
 	}
 }
 
-// goRound adds replicas round-robin to the cells that already have one, until all are placed or no capacity is left.
-func (p *Planner) goRound(plan *Plan, d *demand, wanted, start int) {
-	holders := len(plan.replicas) - start
-	for slot := 1; len(plan.replicas)-start < wanted; slot++ {
-		before := len(plan.replicas)
-		for i := start; i < start+holders && len(plan.replicas)-start < wanted; i++ {
-			n, _ := p.lookup(plan.replicas[i].Cell)
-			if int(p.counts[n]) == slot && p.rooms[n].lacks(&d.ask) == blockNothing {
-				p.put(plan, d, n, slot, len(plan.replicas)-start)
-			}
-		}
-		if len(plan.replicas) == before {
-			return
-		}
-	}
+// accepts reports whether a member of the workload's class is an ordinary choice for one more replica.
+func (p *Planner) accepts(d *demand, n int32) bool {
+	return p.rooms[n].lacks(&d.ask) == blockNothing && !d.avoids(p.cellOf(n))
 }
 
-// placeRest goes over all cells instead of the kept part of the ranking.
-func (p *Planner) placeRest(plan *Plan, d *demand, wanted, rank int) {
-	candidates := p.candidates(d, 0)
-	slices.SortFunc(candidates, p.compareRanked)
-	for _, entry := range candidates {
-		if rank == wanted {
-			break
-		}
-		p.put(plan, d, entry.node, 0, rank)
-		rank++
-	}
-}
-
-// candidates scores every cell that may take a replica of the workload now: eligible, not denied,
-// with room, and without one unless the workload goes round. The result is valid until the next call.
+// candidates scores every cell that can take another replica. The result is valid until the next call.
 func (p *Planner) candidates(d *demand, index uint16) []ranked {
 	found := p.scratch[:0]
 	first, last := absorbKey(p.k0, p.k1, d.w.KeyHash), indexBlock(index)
@@ -170,8 +157,8 @@ func (p *Planner) candidates(d *demand, index uint16) []ranked {
 		if lack != blockNothing {
 			return lack == blockPort
 		}
-		held := p.counts[n] > 0 && !(d.goesRound && d.stateful)
-		if !held && !d.denied(p.nodes[n].cell.ID) {
+		held := p.counts[n] > 0 && !d.goesRound
+		if !held && !d.avoids(p.nodes[n].cell.ID) {
 			found = append(found, ranked{first.finish(p.blocks[n], last), n})
 		}
 		return true
@@ -187,45 +174,27 @@ func (p *Planner) candidates(d *demand, index uint16) []ranked {
 	if !anyRoom {
 		d.class.fullFill, d.class.full = p.fill, d.ask
 	}
-	for i, id := range d.w.Keepers {
-		n, ok := p.lookup(id)
-		if ok && !slices.Contains(d.w.Keepers[:i], id) && d.class.refusal(&p.nodes[n].cell) == blockNoNew {
-			consider(n)
-		}
-	}
 	p.scratch = found[:0]
 	return found
 }
 
-// placeStateful places the indices of a stateful workload: the anchored ones first, then the others in ascending order.
+// placeStateful places the missing slots of a stateful workload in ascending order.
 func (p *Planner) placeStateful(plan *Plan, d *demand, wanted int) {
-	for i, n := range d.anchored {
-		if n >= 0 && i < wanted {
-			p.note(plan, n, i, i)
-		}
-	}
-	start := len(plan.replicas)
-	for i := range wanted {
-		if i < len(d.anchored) && d.anchored[i] != anchorNone {
+	var rest []uint16
+	for slot := range uint16(max(wanted, 0)) {
+		if !d.wants(0, slot) {
 			continue
 		}
-		if n, ok := p.choose(d, i); ok {
-			p.put(plan, d, n, i, i)
+		if n, ok := p.choose(d, int(slot)); ok {
+			p.rooms[n].take(&d.ask)
+			p.note(plan, n, slot)
+		} else {
+			rest = append(rest, slot)
 		}
 	}
-	if start < len(plan.replicas) {
-		replicas := plan.replicas[start-p.anchoredCount(d, wanted):]
-		slices.SortFunc(replicas, func(a, b Replica) int { return int(a.Slot) - int(b.Slot) })
+	for _, slot := range rest {
+		p.placeLastResort(plan, d, slot)
 	}
-}
-
-func (p *Planner) anchoredCount(d *demand, wanted int) (count int) {
-	for i, n := range d.anchored {
-		if n >= 0 && i < wanted {
-			count++
-		}
-	}
-	return count
 }
 
 // choose finds the best cell for one index.
@@ -233,21 +202,19 @@ func (p *Planner) choose(d *demand, index int) (int32, bool) {
 	if p.hopeless(d) {
 		return 0, false
 	}
-	if len(d.w.Keepers) == 0 {
-		for len(d.indexed) <= index {
-			d.indexed = append(d.indexed, ranking{})
+	for len(d.indexed) <= index {
+		d.indexed = append(d.indexed, ranking{})
+	}
+	r := &d.indexed[index]
+	p.rank(d, r, uint16(index))
+	for _, entry := range r.list {
+		if p.counts[entry.node] == 0 && p.rooms[entry.node].lacks(&d.ask) == blockNothing &&
+			!d.avoids(p.nodes[entry.node].cell.ID) {
+			return entry.node, true
 		}
-		r := &d.indexed[index]
-		p.rank(d, r, uint16(index))
-		for _, entry := range r.list {
-			if p.counts[entry.node] == 0 && p.rooms[entry.node].lacks(&d.ask) == blockNothing &&
-				!d.denied(p.nodes[entry.node].cell.ID) {
-				return entry.node, true
-			}
-		}
-		if r.complete && !d.goesRound {
-			return 0, false
-		}
+	}
+	if r.complete && !d.goesRound {
+		return 0, false
 	}
 	best, found := ranked{}, false
 	for _, entry := range p.candidates(d, uint16(index)) {

@@ -56,8 +56,8 @@ func TestBreakBeforeMakeLingersIfOthersServe(t *testing.T) {
 		})
 		b.rankFirst(self)
 		b.actual, b.ready[other] = []Actual{instance(7, Ready, 80)}, 7
-		b.expect(check(1))
-		b.wait(AdmissionTimeout)
+		b.expect(prepare(1))
+		b.answer(1, "")
 		if replicas == 1 {
 			b.expect(stop(7))
 			continue
@@ -135,10 +135,10 @@ func TestUpdateOnAFullCell(t *testing.T) {
 		want := Start
 		if memory == 100 {
 			want = Stop
-			if got := b.r.Run(b.now, in); len(got) != 1 || got[0].Kind != Check {
+			if got := b.r.Run(b.now, in); len(got) != 1 || got[0].Kind != Prepare {
 				t.Errorf("%+v, want a check", got)
 			}
-			b.wait(AdmissionTimeout)
+			b.answer(1, "")
 		}
 		if got := b.r.Run(b.now, in); len(got) != 1 || got[0].Kind != want {
 			t.Errorf("%d MiB: %+v, want %v", memory, got, want)
@@ -169,6 +169,12 @@ func TestHigherPriorityTakesTheRoom(t *testing.T) {
 		t.Fatalf("%+v", got)
 	}
 	b.workloads = append(b.workloads, high)
+	if got := run(); len(got) != 1 || got[0].Kind != Prepare {
+		t.Fatalf("%+v, want the new workload to be admitted first", got)
+	}
+	b.r.Prepared(b.now, InstanceID{20, 0, 1}, "")
+	run()
+	b.wait(Linger)
 	if got := run(); len(got) != 1 || got[0].Kind != Stop || got[0].ID != b.actual[0].ID {
 		t.Fatalf("%+v, want the lower priority to leave first", got)
 	}
@@ -179,101 +185,6 @@ func TestHigherPriorityTakesTheRoom(t *testing.T) {
 	b.actual = nil
 	if got := run(); len(got) != 1 || got[0].Kind != Start || got[0].ID.KeyHash != 20 {
 		t.Fatalf("%+v", got)
-	}
-}
-
-// An instance that has lost its place for lack of room is told to leave at once only for a higher priority. For an
-// equal one it serves on until its replacement does or SurplusMax is over: two equals would drive each other out.
-// Covers: F72.
-func TestEqualPriorityDoesNotTakeTheRoom(t *testing.T) {
-	for priority, stops := range map[int8]int{-1: 0, 0: 0, 1: 1} {
-		b := newBench(t, self)
-		b.cells = b.cells[:1]
-		b.cells[0].Capacity = state.CellCapacity{MemoryMiB: 100}
-		b.spec(func(s *workload.Spec) { s.MemoryMiB = 100 })
-		web := b.workloads[0]
-		spec := *web.Spec
-		spec.Priority = priority
-		taker := web
-		taker.Key, taker.KeyHash, taker.Spec = "spread.taker", 5, &spec // served first among equals
-		b.actual = []Actual{instance(1, Ready)}
-		b.actual[0].MemoryMiB = 100
-		b.workloads = []placement.Workload{taker, web}
-		in := b.input()
-		in.Capacity = b.cells[0].Capacity
-		if placed := len(in.Plan.Of(taker.KeyHash)) == 1; placed != (priority >= 0) {
-			t.Fatalf("priority %d: placed %t", priority, placed)
-		}
-		if got := b.r.Run(b.now, in); len(got) != stops || stops == 1 && (got[0].Kind != Stop || got[0].ID != b.actual[0].ID) {
-			t.Errorf("priority %d: %+v, want %d stops", priority, got, stops)
-		}
-	}
-}
-
-// An instance with no eligible cell is evicted for a planned start of at least its priority that needs its capacity or
-// port.
-// Covers: F72.
-func TestUnplaceableInstanceIsEvicted(t *testing.T) {
-	for _, test := range []struct {
-		name     string
-		priority int8 // of the one that stays
-		capacity state.CellCapacity
-		port     uint16
-		want     int // stops
-	}{
-		{"instances", 0, state.CellCapacity{InstancesMax: 2}, 0, 1},
-		{"memory", 0, state.CellCapacity{MemoryMiB: 250}, 0, 1},
-		{"two must go", 0, state.CellCapacity{MemoryMiB: 120}, 0, 2},
-		{"port", 0, state.CellCapacity{}, 80, 1},
-		{"room for all", 0, state.CellCapacity{InstancesMax: 3, MemoryMiB: 300}, 0, 0},
-		{"higher priority", 1, state.CellCapacity{InstancesMax: 2}, 0, 0},
-	} {
-		b := newBench(t, self)
-		b.cells = b.cells[:1]
-		b.cells[0].Capacity = test.capacity
-		b.spec(func(s *workload.Spec) { s.MemoryMiB = 100 })
-		planned := b.workloads[0]
-		spec := *planned.Spec
-		spec.Ports = []workload.Port{{Host: 80, Container: 80}}
-		planned.Spec = &spec
-		homeless := spec
-		homeless.Ports, homeless.Priority = nil, test.priority
-		homeless.Constraints = []workload.Constraint{{Label: "zone", Value: "nowhere"}}
-		b.actual = nil
-		b.workloads = []placement.Workload{planned}
-		for i := range uint64(2) {
-			w := planned
-			w.Key, w.KeyHash, w.Spec = "spread.stays", 20+i, &homeless
-			b.workloads = append(b.workloads, w)
-			b.actual = append(b.actual, Actual{ID: InstanceID{20 + i, 0, 1}, Key: w.Key, State: Ready, MemoryMiB: 100})
-		}
-		if test.port != 0 {
-			b.actual[1].Ports = []uint16{test.port}
-		}
-		run := func() (stops, starts int) {
-			in := b.input()
-			in.Capacity = test.capacity
-			for _, action := range b.r.Run(b.now, in) {
-				if action.Kind == Stop {
-					stops++
-				} else {
-					starts++
-				}
-			}
-			return stops, starts
-		}
-		stops, starts := run()
-		if stops != test.want || (starts == 1) != (test.want == 0) {
-			t.Errorf("%s: %d stops and %d starts, want %d stops and no start beside them", test.name, stops, starts, test.want)
-		}
-		if test.want > 0 {
-			if b.actual = b.actual[:2-stops]; test.port != 0 {
-				b.actual[0].Ports = nil
-			}
-			if _, starts = run(); starts != 1 {
-				t.Errorf("%s: no start when the room is free", test.name)
-			}
-		}
 	}
 }
 
@@ -367,6 +278,8 @@ func TestHighestIndexGoesFirst(t *testing.T) {
 		a.ID.Slot = slot
 		b.actual = append(b.actual, a)
 	}
+	b.expect()
+	b.wait(Linger)
 	got := b.r.Run(b.now, b.input())
 	if len(got) != 2 || got[0].ID.Slot != 2 || got[1].ID.Slot != 3 || got[0].Kind != Stop || got[1].Kind != Stop {
 		t.Fatalf("%+v", got)

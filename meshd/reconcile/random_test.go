@@ -85,7 +85,7 @@ func TestRandomFaultsConverge(t *testing.T) {
 				c.heal()
 			}
 		}
-		w.run(SurplusMax + time.Minute)
+		w.run(2*time.Minute + time.Minute)
 		w.converged()
 		if w.readyCount(keys[1], 1) != 2 {
 			t.Errorf("seed %d: %d ready", seed, w.readyCount(keys[1], 1))

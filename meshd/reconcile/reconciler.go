@@ -12,12 +12,10 @@ import (
 
 // Reconciliation timing.
 const (
-	// SettleQuiet is how long membership and specs must be unchanged before they are acted on.
+	// SettleQuiet is how long an edited workload must stay unchanged before its instances are replaced or stopped.
 	SettleQuiet = time.Second
-	// SettleMax bounds the wait when they are never quiet.
+	// SettleMax bounds the wait under continuous edits.
 	SettleMax = 5 * time.Second
-	// SurplusMax is how long an instance waits for its replacements elsewhere.
-	SurplusMax = 120 * time.Second
 	// RepeatInterval is the time between two requests for the same action.
 	RepeatInterval = 2 * time.Second
 	// GraceDefault is the default stop grace period.
@@ -29,13 +27,9 @@ const (
 type Reconciler struct {
 	self wire.CellID
 
-	settling    bool
-	settleFirst clock.Instant // first change of the window
-	settleDue   clock.Instant
-
-	surplus map[InstanceID]mark // since when an instance is surplus
-	gates   map[slotID]mark     // since when the other ranks let a slot update
-	asked   map[actionID]mark   // when an action was asked for last
+	edits map[uint64]settling // by key hash
+	gates map[slotID]mark     // since when the other ranks let a slot update
+	asked map[actionID]mark   // when an action was asked for last
 
 	preparations map[InstanceID]*preparation
 
@@ -49,14 +43,11 @@ type Reconciler struct {
 	stops  []Action
 	starts []startRequest
 	ready  []startRequest // starts for which there is room
-	checks []Action
 	// Pending prefetches, for updates and for failover.
 	updates, standbys []Action
 	again             []Action // starts of instances that exist and lack their environment
 	yields            []yield
-	// Instances with no eligible cell. They stay until their capacity is needed.
-	homeless []yield
-	actions  []Action // the result of the last Run
+	actions           []Action // the result of the last Run
 
 	startingCPU, startingMemory, startingCount uint64 // of ready
 }
@@ -86,25 +77,36 @@ type startRequest struct {
 func New(self wire.CellID) *Reconciler {
 	return &Reconciler{
 		self: self, due: clock.Never,
-		surplus: make(map[InstanceID]mark), gates: make(map[slotID]mark), asked: make(map[actionID]mark),
+		edits: make(map[uint64]settling), gates: make(map[slotID]mark), asked: make(map[actionID]mark),
 		draining: make(map[InstanceID]mark), preparations: make(map[InstanceID]*preparation),
 	}
 }
 
-// Changed records a change of membership or specs. Run then does nothing until SettleQuiet passes without another, or
-// for at most SettleMax. Endpoint changes and runnerd reports do not need it.
-func (r *Reconciler) Changed(now clock.Instant) {
-	if !r.settling {
-		r.settling, r.settleFirst = true, now
-	}
-	r.settleDue = clock.Earliest(now.Add(SettleQuiet), r.settleFirst.Add(SettleMax))
+// settling is the window after an edit.
+type settling struct{ first, due clock.Instant }
+
+// Edited reports that a workload was changed or deleted. Its instances are left alone for SettleQuiet, or until
+// SettleMax after the first of a series of edits. Missing replicas still start.
+func (r *Reconciler) Edited(now clock.Instant, keyHash uint64) {
+	r.expireEdits(now)
+	first := cmp.Or(r.edits[keyHash].first, now)
+	r.edits[keyHash] = settling{first, min(now.Add(SettleQuiet), first.Add(SettleMax))}
 }
+
+func (r *Reconciler) expireEdits(now clock.Instant) {
+	for keyHash, edit := range r.edits {
+		if edit.due.Reached(now) {
+			delete(r.edits, keyHash)
+		} else {
+			r.wake(edit.due)
+		}
+	}
+}
+
+func (r *Reconciler) settling(keyHash uint64) bool { return r.edits[keyHash].due != 0 }
 
 // Deadline is when Run must be called again if nothing else happens.
 func (r *Reconciler) Deadline() clock.Instant {
-	if r.settling {
-		return r.settleDue
-	}
 	return r.due
 }
 
@@ -124,13 +126,8 @@ func (r *Reconciler) Unsent(action Action) {
 // Run returns the actions for runnerd: stops first, then starts by descending priority. The slice is valid until the
 // next Run.
 func (r *Reconciler) Run(now clock.Instant, in *Input) []Action {
-	if r.settling {
-		if !r.settleDue.Reached(now) {
-			return nil
-		}
-		r.settling = false
-	}
 	r.due = clock.Never
+	r.expireEdits(now)
 	if in.Plan == nil {
 		return nil
 	}
@@ -151,9 +148,8 @@ func (r *Reconciler) Run(now clock.Instant, in *Input) []Action {
 func (r *Reconciler) begin(in *Input) {
 	r.actual, r.going = r.actual[:0], r.going[:0]
 	r.stops, r.starts, r.actions = r.stops[:0], r.starts[:0], r.actions[:0]
-	r.checks, r.updates, r.standbys = r.checks[:0], r.updates[:0], r.standbys[:0]
+	r.updates, r.standbys = r.updates[:0], r.standbys[:0]
 	r.ready, r.again, r.yields, r.drainingChanged = r.ready[:0], r.again[:0], r.yields[:0], r.drainingChanged[:0]
-	r.homeless = r.homeless[:0]
 	r.startingCPU, r.startingMemory, r.startingCount = 0, 0, 0
 	for i := range in.Actual {
 		if in.Actual[i].State != Gone {
@@ -168,7 +164,6 @@ func (r *Reconciler) begin(in *Input) {
 
 // end drops every mark that this Run did not renew, and the references to the input.
 func (r *Reconciler) end() {
-	sweep(r.surplus, r.round)
 	sweep(r.gates, r.round)
 	sweep(r.asked, r.round)
 	r.endDraining()
@@ -177,7 +172,6 @@ func (r *Reconciler) end() {
 	clear(r.starts)
 	clear(r.ready)
 	clear(r.yields)
-	clear(r.homeless)
 }
 
 func sweep[K comparable](marks map[K]mark, round uint64) {

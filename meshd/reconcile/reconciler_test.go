@@ -25,7 +25,7 @@ type bench struct {
 	frozenKey  uint64 // this one, too
 	hold       bool
 	unsure     bool
-	prepares   bool // the helper takes a Prepare
+	fenced     bool
 	halted     bool
 	unready    bool // the environment is unavailable
 	actual     []Actual
@@ -74,6 +74,15 @@ func (b *bench) spec(change func(*workload.Spec)) {
 }
 
 func (b *bench) input() *Input {
+	for i := range b.workloads {
+		w := &b.workloads[i]
+		w.Instances = nil
+		for _, a := range b.actual {
+			if a.ID.KeyHash == w.KeyHash && a.MemoryMiB > 0 {
+				w.Instances = append(w.Instances, placement.Instance{Cell: self, Holds: state.Resources{MemoryMiB: a.MemoryMiB}})
+			}
+		}
+	}
 	return &Input{
 		Self: self, Authoritative: !b.unsure, HoldStarts: b.hold,
 		Plan: b.planner.Compute(b.cells, b.workloads), Workloads: b.workloads,
@@ -81,8 +90,9 @@ func (b *bench) input() *Input {
 		Ready: func(_ uint64, cell wire.CellID, _ uint16, digest uint64) bool {
 			return b.ready[cell] == digest
 		},
-		ReadyOld: func(_ uint64, cell wire.CellID, _ uint16) bool { return b.ready[cell] != 0 },
-		Actual:   b.actual, Prepares: b.prepares,
+		ReadyOld:  func(_ uint64, cell wire.CellID, _ uint16) bool { return b.ready[cell] != 0 },
+		Actual:    b.actual,
+		Gate:      func(key uint64, _ uint16) (bool, bool) { return !b.frozen && key != b.frozenKey, b.fenced },
 		Halted:    func(uint64) bool { return b.halted },
 		Startable: func(*placement.Workload) bool { return !b.unready },
 	}
@@ -153,19 +163,22 @@ func TestRepeatIntervalResets(t *testing.T) {
 // Covers: F69.
 func TestSettle(t *testing.T) {
 	b := newBench(t, self)
+	b.actual = []Actual{instance(7, Ready)}
 	begin := b.now
 	for b.now.Sub(begin) < SettleMax-time.Second {
-		b.r.Changed(b.now)
+		b.r.Edited(b.now, 10)
 		b.wait(SettleQuiet - 1)
 		b.expect()
 	}
-	b.r.Changed(b.now)
+	b.r.Edited(b.now, 10)
+	b.expect()
 	if d := b.r.Deadline(); d != begin.Add(SettleMax) {
 		t.Fatalf("deadline %d s after the first change", d.Sub(begin)/time.Second)
 	}
 	b.now = begin.Add(SettleMax)
 	b.expect(start(1))
-	b.r.Changed(b.now)
+	b.r.Edited(b.now, 10)
+	b.expect()
 	b.wait(SettleQuiet)
 	if b.r.Deadline() != b.now {
 		t.Fatal("a new change opens no new window")
@@ -195,8 +208,8 @@ func TestFrozenKeyInTheList(t *testing.T) {
 	for _, where := range []wire.CellID{self, other} {
 		b.moveTo(where)
 		b.ready[other] = 1
-		b.actual = []Actual{instance(7, Ready), instance(1, Denied)}
-		b.wait(SurplusMax)
+		b.actual = []Actual{instance(7, Ready)}
+		b.wait(2 * time.Minute)
 		b.expect()
 	}
 }
@@ -206,10 +219,7 @@ func TestSurplusIsKeptUntilReplaced(t *testing.T) {
 	b := newBench(t, other)
 	b.actual = []Actual{instance(1, Ready)}
 	b.expect()
-	if b.r.Deadline() != b.now.Add(SurplusMax) {
-		t.Fatal("no deadline for the surplus")
-	}
-	b.ready[other] = 9 // an old version there does not count
+	b.wait(24 * time.Hour)
 	b.expect()
 	b.ready[other] = 1
 	b.expect() // announced as draining first
@@ -217,20 +227,10 @@ func TestSurplusIsKeptUntilReplaced(t *testing.T) {
 	b.expect(stop(1))
 }
 
-// Covers: F75.
-func TestSurplusEnds(t *testing.T) {
-	b := newBench(t, other)
+func TestFencingOverridesEveryHold(t *testing.T) {
+	b := newBench(t, self)
 	b.actual = []Actual{instance(1, Ready)}
-	b.expect()
-	b.wait(SurplusMax - 1)
-	b.expect()
-	b.moveTo(self) // wanted again: the time starts again
-	b.expect()
-	b.moveTo(other)
-	b.expect()
-	b.wait(SurplusMax - 1)
-	b.expect()
-	b.wait(1)
+	b.hold, b.unsure, b.frozen, b.fenced = true, true, true, true
 	b.expect(stop(1))
 }
 
@@ -242,11 +242,11 @@ func TestHoldKeepsSurplus(t *testing.T) {
 		b.actual, b.ready[other] = []Actual{instance(1, Ready)}, 1
 		b.hold, b.unsure = !unsure, unsure
 		b.expect()
-		b.wait(2 * SurplusMax)
+		b.wait(2 * 2 * time.Minute)
 		b.expect()
-		b.hold, b.unsure, b.ready[other] = false, false, 0
+		b.hold, b.unsure, b.ready[other] = false, false, 1
 		b.expect()
-		b.wait(SurplusMax)
+		b.wait(2 * time.Minute)
 		b.expect(stop(1))
 	}
 }
@@ -263,13 +263,13 @@ func TestHoldAndOperators(t *testing.T) {
 
 // Covers: F75.
 func TestIdleSurplusIsNotKept(t *testing.T) {
-	for _, s := range []State{Denied, Exited} {
+	for _, s := range []State{Denied, Exited, Backoff} {
 		b := newBench(t, other)
 		b.actual = []Actual{instance(1, s)}
 		b.expect(stop(1))
 	}
 	b := newBench(t, other)
-	b.actual = []Actual{instance(1, Backoff)}
+	b.actual = []Actual{instance(7, Backoff)} // its successor may never work
 	b.expect()
 }
 
@@ -337,8 +337,8 @@ func TestStartFirstAndStopFirst(t *testing.T) {
 		b = newBench(t, self)
 		b.spec(change)
 		b.actual = []Actual{instance(7, Ready)}
-		b.expect(check(1))
-		b.wait(AdmissionTimeout)
+		b.expect(prepare(1))
+		b.answer(1, "")
 		b.expect(stop(7))
 		b.actual[0].State = Stopping
 		b.wait(RepeatInterval)
@@ -468,3 +468,7 @@ func TestRunRejectsBrokenInput(t *testing.T) {
 		t.Errorf("without a plan: %+v", got)
 	}
 }
+
+func start(digest uint64) Action   { return Action{Kind: Start, ID: InstanceID{10, 0, digest}} }
+func stop(digest uint64) Action    { return Action{Kind: Stop, ID: InstanceID{10, 0, digest}} }
+func prepare(digest uint64) Action { return Action{Kind: Prepare, ID: InstanceID{10, 0, digest}} }

@@ -50,8 +50,13 @@ func (r *run) visit(w *placement.Workload, list []*Actual) []*Actual {
 	return list[end:]
 }
 
-// key decides about one workload (nil: deleted or frozen) and its instances on this cell.
+// key decides about one workload and its local instances. The workload is nil if it is deleted or unreadable.
 func (r *run) key(w *placement.Workload, instances []*Actual) {
+	for _, instance := range instances {
+		if _, stop := r.gate(instance.ID.KeyHash, instance.ID.Slot); stop || instance.State == Stopping {
+			r.stop(w, instance)
+		}
+	}
 	if w == nil || w.Spec == nil || w.Spec.Replicas == 0 {
 		if len(instances) > 0 && !r.frozen(instances[0].ID.KeyHash) {
 			r.stopAll(w, instances)
@@ -61,29 +66,37 @@ func (r *run) key(w *placement.Workload, instances []*Actual) {
 	replicas := r.Plan.Of(w.KeyHash)
 	wanted := false
 	for i := range replicas {
-		wanted = wanted || replicas[i].Cell == r.self
+		if replica := &replicas[i]; replica.Cell == r.self {
+			wanted = true
+			r.slot(w, replicas, replica, inSlot(instances, replica.Slot))
+		}
 	}
 	if !wanted {
 		r.prefetchForFailover(w, replicas, instances)
-	}
-	if !wanted && len(instances) == 0 || r.frozen(w.KeyHash) {
-		return
-	}
-	for i := range replicas {
-		if replica := &replicas[i]; replica.Cell == r.self {
-			r.slot(w, replicas, replica, inSlot(instances, replica.Slot))
-		}
 	}
 	for _, instance := range instances {
 		if !isWanted(replicas, r.Self, instance.ID.Slot) {
 			r.leave(w, replicas, instance)
 		}
+		r.handOver(w, instance)
 	}
+}
+
+func (r *run) gate(keyHash uint64, slot uint16) (start, stop bool) {
+	if r.Gate == nil {
+		return true, false
+	}
+	return r.Gate(keyHash, slot)
+}
+
+// mayStop reports whether the plan for a workload is reliable enough to stop its instances.
+func (r *run) mayStop(w *placement.Workload) bool {
+	return r.Authoritative && !r.HoldStarts && !r.settling(w.KeyHash) && !r.frozen(w.KeyHash)
 }
 
 func (r *run) frozen(keyHash uint64) bool { return r.Frozen != nil && r.Frozen(keyHash) }
 
-// inSlot cuts the instances of one slot out of those of one key, which are sorted by slot.
+// inSlot returns the instances of one slot from a list that is sorted by slot.
 func inSlot(instances []*Actual, slot uint16) []*Actual {
 	start := 0
 	for start < len(instances) && instances[start].ID.Slot < slot {
@@ -98,52 +111,16 @@ func inSlot(instances []*Actual, slot uint16) []*Actual {
 
 // stopAll immediately stops the instances of a deleted or scaled-to-zero workload.
 func (r *run) stopAll(w *placement.Workload, instances []*Actual) {
+	if r.settling(instances[0].ID.KeyHash) {
+		r.going = append(r.going, instances...)
+		return
+	}
 	if !r.Authoritative {
 		return
 	}
 	for _, instance := range instances {
 		r.stop(w, instance)
 	}
-}
-
-// leave decides about an instance in a slot that is placed on another cell or nowhere.
-func (r *run) leave(w *placement.Workload, replicas []placement.Replica, instance *Actual) {
-	if instance.State == Stopping {
-		r.going = append(r.going, instance)
-		return
-	}
-	if !r.Authoritative || r.HoldStarts {
-		return // the plan is not to be trusted yet, and the time until it is does not count
-	}
-	if instance.State == Denied || instance.State == Exited {
-		r.stop(w, instance)
-		return
-	}
-	if len(replicas) == 0 && !(r.Plan.ShortOfCapacity(w.KeyHash) && r.Plan.TakesNew(r.Self)) {
-		r.homeless = append(r.homeless, yield{w, instance})
-		return // nobody else may run it, and until this cell needs the room for others it serves on
-	}
-	if w.Spec.Stateful {
-		r.stop(w, instance)
-		return
-	}
-	if unplaced, _ := r.Plan.Unplaced(w.KeyHash); unplaced > 0 && r.Drained {
-		return // emptying a machine is no reason to have fewer copies
-	}
-	end := renew(r.surplus, instance.ID, r.now, r.round).Add(SurplusMax)
-	if len(replicas) > 0 && r.replaced(w, replicas) {
-		r.retireServing(w, instance)
-		return
-	}
-	if end.Reached(r.now) {
-		r.stop(w, instance)
-		return
-	}
-	if len(replicas) == 0 {
-		r.yields = append(r.yields, yield{w, instance})
-	}
-	r.going = append(r.going, instance)
-	r.wake(end)
 }
 
 // replaced reports whether every replica placed elsewhere is READY with the wanted digest.
@@ -167,12 +144,17 @@ func (r *run) slot(w *placement.Workload, replicas []placement.Replica, mine *pl
 		}
 	}
 	switch {
+	case mine.Idle:
+		for i, instance := range instances { // the completed instance stays for its logs
+			if r.mayStop(w) && (i != current || r.Drained || r.Leaving) {
+				r.stop(w, instance)
+			}
+		}
 	case current >= 0:
-		r.handOver(w, instances[current])
 		r.retire(w, instances, current)
 	case len(instances) == 0:
 		r.start(w, mine.Slot)
-	case r.Authoritative && !r.HoldStarts:
+	case r.mayStop(w):
 		r.update(w, replicas, mine, instances)
 	default:
 		r.keepAsItIs(InstanceID{w.KeyHash, mine.Slot, w.Digest})
@@ -181,20 +163,19 @@ func (r *run) slot(w *placement.Workload, replicas []placement.Replica, mine *pl
 
 // handOver repeats the start of an instance whose environment runnerd has lost, since it is kept only in memory.
 func (r *run) handOver(w *placement.Workload, instance *Actual) {
-	if instance.NeedsEnvironment && r.startable(w) {
-		r.again = append(r.again, Action{Kind: Start, ID: instance.ID, Key: w.Key, Spec: w.Encoded})
+	if instance.NeedsEnvironment && !slices.Contains(r.going, instance) && (instance.ID.Digest != w.Digest || r.startable(w)) {
+		r.again = append(r.again, Action{Kind: Start, ID: instance.ID, Key: w.Key, Spec: instance.Spec})
 	}
 }
 
-// retire stops instances of older digests once the current one took over. One that is not READY is
-// not worth keeping.
+// retire stops the older revisions in a slot once the current one is ready, or if they are not ready themselves.
 func (r *run) retire(w *placement.Workload, instances []*Actual, current int) {
 	if instances[current].State == Stopping {
 		// It was told to stop before it was wanted again; it is started again when it is gone.
 		r.going = append(r.going, instances[current])
 		return
 	}
-	if !r.Authoritative || r.HoldStarts {
+	if !r.mayStop(w) {
 		return
 	}
 	for i, instance := range instances {
@@ -220,15 +201,12 @@ func (r *run) update(w *placement.Workload, replicas []placement.Replica, mine *
 		r.start(w, mine.Slot)
 		return
 	}
-	if serves && !r.admitted(w, mine.Slot) {
+	r.keepAsItIs(InstanceID{w.KeyHash, mine.Slot, w.Digest}) // until the old instance is gone
+	if serves && !r.prepared(w, mine.Slot) {
 		return
 	}
 	for _, instance := range instances {
-		if w.Spec.Replicas > 1 {
-			r.retireServing(w, instance) // the other replicas serve meanwhile
-		} else {
-			r.stop(w, instance)
-		}
+		r.stopFirst(w, instance)
 	}
 }
 
@@ -245,19 +223,18 @@ func startsFirst(w *placement.Workload) bool {
 			return false
 		}
 	}
-	return !w.Spec.Stateful && len(w.Spec.Volumes) == 0
+	return !w.Spec.Stateful && !w.Spec.Job && len(w.Spec.Volumes) == 0
 }
 
-// mayUpdate reports whether replacing a READY instance keeps the workload within max_unavailable:
-// of the other ranks, fewer than that many lack what they should have, which is the wanted digest for
-// lower ranks and any for higher ones. min_ready asks that this has been so for a while.
+// mayUpdate reports whether replacing a ready instance stays within max_unavailable. Lower ranks must be ready at the
+// desired digest and higher ranks at any, for at least min_ready.
 func (r *run) mayUpdate(w *placement.Workload, replicas []placement.Replica, mine *placement.Replica) bool {
 	budget := max(1, int(w.Spec.Update.UnavailableMax))
 	for i := range replicas {
 		replica := &replicas[i]
 		switch {
 		case replica.Rank < mine.Rank && !r.Ready(w.KeyHash, replica.Cell, replica.Slot, w.Digest),
-			replica.Rank > mine.Rank && !r.ReadyOld(w.KeyHash, replica.Cell, replica.Slot):
+			replica.Rank > mine.Rank && !r.served(w, replica):
 			budget--
 			if budget == 0 {
 				return false
@@ -280,17 +257,18 @@ func (r *run) start(w *placement.Workload, slot uint16) {
 	if r.HoldStarts || w.Spec.Stateful && r.Occupied != nil && r.Occupied(w.KeyHash, slot) || !r.startable(w) {
 		return
 	}
+	if start, _ := r.gate(w.KeyHash, slot); !start {
+		return
+	}
+	if len(w.Spec.Volumes) > 0 && w.Anchor(slot) == 0 && r.settling(w.KeyHash) {
+		return // the record of an existing owner may arrive just after the spec
+	}
 	r.starts = append(r.starts, startRequest{w, slot})
 }
 
 // stop stops an instance unless it is already stopping.
 func (r *run) stop(w *placement.Workload, instance *Actual) {
 	r.going = append(r.going, instance)
-	r.stopNow(w, instance)
-}
-
-// stopNow is stop for an instance that is known to leave.
-func (r *run) stopNow(w *placement.Workload, instance *Actual) {
 	if instance.State == Stopping {
 		return
 	}
@@ -311,11 +289,9 @@ func (r *run) emit() {
 		return cmp.Or(cmp.Compare(b.workload.Spec.Priority, a.workload.Spec.Priority),
 			cmp.Compare(a.workload.KeyHash, b.workload.KeyHash), cmp.Compare(a.slot, b.slot))
 	})
-	r.relieve()
 	for _, start := range r.starts {
 		w := start.workload
-		r.displace(w)
-		if r.portHeld(w) || r.crowded(w) {
+		if !r.displace(w, start.slot) || r.portHeld(w) || r.crowded(w) {
 			continue
 		}
 		r.startingCPU += uint64(w.Spec.CPUMillicores)
@@ -333,15 +309,10 @@ func (r *run) emit() {
 	for _, action := range r.again {
 		r.ask(action)
 	}
-	for _, action := range r.checks {
-		r.ask(action)
-	}
 	r.askPreparations()
 }
 
-// portHeld reports whether an instance that leaves this cell has a host port of the workload. Reports
-// carry no protocol, so equal numbers of TCP and UDP wait for each other; that ends at the latest
-// SurplusMax later.
+// portHeld reports whether a stopping instance has one of the workload's host ports, for any protocol.
 func (r *run) portHeld(w *placement.Workload) bool {
 	return slices.ContainsFunc(r.going, func(instance *Actual) bool { return wantsPortOf(w, instance) })
 }
@@ -364,9 +335,6 @@ func (r *run) ask(action Action) {
 	}
 	m.since = r.now
 	r.asked[key] = m
-	if action.Kind == Check {
-		r.wake(r.now.Add(AdmissionTimeout))
-	}
 	r.wake(r.now.Add(RepeatInterval))
 	r.actions = append(r.actions, action)
 }

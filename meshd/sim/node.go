@@ -31,7 +31,9 @@ type Node struct {
 
 	cell    *cell.Cell
 	disk    *disk
+	gateway gateway
 	host    *host
+	volumed *volumed
 	offset  time.Duration // clock offset
 	paused  bool
 	starved bool          // a fault lets the process run in short slices only
@@ -53,6 +55,7 @@ type Node struct {
 	machine   Machine        // capacity and policy
 	arch      string         // CPU architecture; "" for the native one
 	versions  wire.Versions  // supported protocol versions
+	abandoned bool           // an operator gave up its volumes
 	forced    bool           // it was told to leave by force
 	sockets   map[int]uint16 // ports of the auxiliary sockets
 	noSearch  bool           // port search is disabled
@@ -111,6 +114,8 @@ func (n *Node) Boot() {
 		w.options.Configure(n, &config)
 	}
 	n.assembly = assembly.New(assembly.Config{
+		VIPs:         n.gateway.start(n),
+		Volumes:      n.volumed.config(),
 		Bodies:       body.Config{Disk: bodyDisk{n.disk}, Loaded: n.disk.bodies},
 		Cell:         config,
 		Orchestrator: orchestrator.Config{Runner: n.host},
@@ -119,6 +124,7 @@ func (n *Node) Boot() {
 	w.Tracef("n%d %s boots, incarnation %d", n.Index, config.Self, config.Incarnation)
 	n.input(func(now clock.Instant) { n.cell.Start(now) })
 	n.host.connect()
+	n.volumed.connect()
 }
 
 // Kill kills meshd. Synced data and running instances survive.
@@ -141,10 +147,14 @@ func (n *Node) Kill() {
 func (n *Node) PowerOff() {
 	n.Kill()
 	n.host.crash()
+	n.volumed.crash()
 }
 
 // Wipe loses the disk of a machine that is down.
-func (n *Node) Wipe() { n.disk.wipe() }
+func (n *Node) Wipe() {
+	n.disk.wipe()
+	n.volumed.groups = nil
+}
 
 // Pause stops the process without killing it, as SIGSTOP does; the clock goes on.
 func (n *Node) Pause() {

@@ -18,6 +18,18 @@ const (
 	RolloutRevisions = "past"
 	// RolloutMarks holds the outcomes of previous revisions. The highest dot wins.
 	RolloutMarks = "marks"
+	// RolloutMoves holds the Assignments requested by "colloid rebalance". Siblings are united.
+	RolloutMoves = "moves"
+	// RolloutRun holds a scheduled job's latest run as "<minutes since 1970> <digest>". The latest sibling counts.
+	RolloutRun = "run"
+	// RolloutOwner, followed by a slot as 16 hex digits, holds one Assignment to the cell with the slot's volumes. From
+	// is a cell whose copy was abandoned. The oldest sibling counts. The key outlives its workload, as the data does.
+	RolloutOwner = "owner-"
+	// RolloutDone, followed by a cell ID, holds a CellEndpoint with the instances that completed on that cell. The key
+	// outlives the cell.
+	RolloutDone = "done-"
+	// RolloutLive, followed by an instance digest, holds a spec that still runs but is stored under no other key.
+	RolloutLive = "live-"
 	// revisionPrefix, followed by a digest, names the field that holds a previous revision.
 	revisionPrefix = "past-"
 )
@@ -42,10 +54,15 @@ func splitRollout[T text](name T) (workload, field T, ok bool) {
 		return workload, field, false
 	}
 	switch string(field) {
-	case RolloutFailed, RolloutGood, RolloutRevisions, RolloutMarks:
+	case RolloutFailed, RolloutGood, RolloutRevisions, RolloutMarks, RolloutMoves, RolloutRun:
 		return workload, field, true
 	}
-	return workload, field, hasPrefix(field, revisionPrefix) && isHex(field[len(revisionPrefix):])
+	for _, prefix := range [...]string{revisionPrefix, RolloutOwner, RolloutDone, RolloutLive} {
+		if hasPrefix(field, prefix) {
+			return workload, field, isHex(field[len(prefix):])
+		}
+	}
+	return workload, field, false
 }
 
 // cutDot splits "<prefix><workload>.<tail>".
