@@ -75,6 +75,10 @@ bench: build ## benchmark the core, streams and runtimes
 bench-packages: ## run the Go benchmarks of all packages
 	$(GO) test -run '^$$' -bench . -benchmem $(PACKAGES)
 
+.PHONY: bench-net
+bench-net: ## benchmark the cluster network against plain wireguard-go; needs root
+	COLLOID_TIER=soak $(GO) test -count=1 -v -run '^TestBenchmarkClusterNetwork$$' ./e2e
+
 .PHONY: bench-volume
 bench-volume: build ## benchmark volumes against rsync and restic; needs root and 35 GB; ARGS="-only transfer"
 	cd bench && $(GO) run ./volume -bin ../bin $(ARGS)

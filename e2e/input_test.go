@@ -29,7 +29,7 @@ func refused(t *testing.T, what string, result cluster.Result, err error, exit i
 	}
 	for _, word := range words {
 		if !strings.Contains(text, word) {
-			t.Errorf("%s: %q does not say %q", what, text, word)
+			t.Errorf("%s: %q does not contain %q", what, text, word)
 		}
 	}
 	t.Logf("%-24s %s", what, text)
@@ -53,7 +53,7 @@ func TestWrongInputChangesNothing(t *testing.T) {
 		{"unknown key", block("replicaz 3"), 2, []string{":7:", "replicaz", "replicas"}},
 		{"bad unit", block("mem 64XB"), 2, []string{":7:", "64XB"}},
 		{"port twice", block("port 9000\n\tport 9000"), 2, []string{"9000"}},
-		{"600-byte specification", block("args" + strings.Repeat(" "+strings.Repeat("x", 200), 3)), 2, []string{"bytes"}},
+		{"oversized specification", block("args" + strings.Repeat(" "+strings.Repeat("x", 30000), 3)), 2, []string{"bytes"}},
 		{"unclosed block", good + "spread bad {\n", 2, nil},
 	} {
 		path := filepath.Join(t.TempDir(), "bad.colloid")
@@ -127,7 +127,7 @@ spread huge {
 			}
 			for _, word := range words {
 				if !strings.Contains(text, word) {
-					return fmt.Errorf("explain does not say %q:\n%s", word, text)
+					return fmt.Errorf("explain does not contain %q:\n%s", word, text)
 				}
 			}
 			return nil

@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"colloid.net/internal/testtier"
+	"colloid.net/ipc/fence"
 	"colloid.net/runnerd/runnerdtest"
 	"colloid.net/runnerd/shim"
 	"colloid.net/workload"
@@ -66,7 +67,7 @@ func runWASITest(h *host, client *runnerdtest.Client, key, path string) error {
 	}
 	if want.Root != "" {
 		spec.Volumes = []workload.Volume{{Name: "data", MountPath: "/"}}
-		volume := filepath.Join(h.directory, "volumes", key, "0", "data")
+		volume := fence.LiveDirectory(filepath.Join(h.directory, "../volumed"), spec.VolumeGroup(key, 0)) + "/data"
 		err = errors.Join(err, os.CopyFS(volume, os.DirFS(filepath.Join(filepath.Dir(path), want.Root))),
 			exec.Command("chmod", "-R", "a+rwX", volume).Run())
 	}

@@ -29,6 +29,7 @@ var suites = []suite{
 	{name: "store", packagePath: "./runnerd/image/store", run: ".", leave: "ManyLayers|ScratchSpaceIsLimited|AFullDiskRefuses"},
 	{name: "shim", packagePath: "./runnerd/shim", run: "^TestSandbox", leave: "NothingIsLeftBehind|UsersAreThoseOfTheImage"},
 	{name: "guest", packagePath: "./runnerd/guest", run: "."},
+	{name: "bpfd", packagePath: "./bpfd", run: "^TestTunnelPaths"},
 	{name: "netem", packagePath: "./meshd/netem", run: ".", counted: true},
 }
 
@@ -59,7 +60,7 @@ func choose() ([]suite, error) {
 		for _, s := range suites {
 			names = append(names, s.name)
 		}
-		return nil, fmt.Errorf("no suite %q: there are %s", *only, strings.Join(names, ", "))
+		return nil, fmt.Errorf("unknown suite %q: choose from %s", *only, strings.Join(names, ", "))
 	}
 	return chosen, nil
 }

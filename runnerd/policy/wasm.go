@@ -40,16 +40,23 @@ func (p *Policy) checkWasm(spec *workload.Spec) (Permit, error) {
 	listed := slices.Contains(w.Files, module.Path)
 	memory := WasmMemoryMiB(spec)
 	switch {
+<<<<<<< yours
 	case module.Scheme == "file" && !listed && !w.Addresses:
 		return Permit{}, fmt.Errorf("the host's policy does not list module %s", syntax.Quote(module.Path))
+=======
+	case module.Scheme == "file" && !slices.Contains(w.Files, module.Path):
+		return Permit{}, fmt.Errorf("the host's policy does not list module %s: add `module %[1]s` to its wasm block",
+			syntax.Quote(module.Path))
+>>>>>>> main
 	case module.Scheme != "file" && !w.Addresses:
 		return Permit{}, errors.New("the host's policy allows only local module files (wasm { url any })")
 	case spec.ImageDigest == [32]byte{}:
 		return Permit{}, errors.New("a module must be pinned by digest: add sha256 to the workload")
 	case denied != 0:
-		return Permit{}, fmt.Errorf("the host's policy does not let modules have %s", workload.CapabilityNames(denied))
+		return Permit{}, fmt.Errorf("the host's policy does not let modules have %s: add it to `capabilities` in its wasm block",
+			workload.CapabilityNames(denied))
 	case memory > w.MemoryMiB:
-		return Permit{}, fmt.Errorf("the host's policy gives a module %d MiB of memory, it asks for %d: lower mem",
+		return Permit{}, fmt.Errorf("the host's policy limits a module to %d MiB of memory, but it requests %d: lower mem",
 			w.MemoryMiB, memory)
 	case slices.ContainsFunc(spec.Ports, func(port workload.Port) bool { return port.Host < p.PortMin }):
 		return Permit{}, fmt.Errorf("a port is below port_min %d of the host policy", p.PortMin)
