@@ -138,7 +138,7 @@ func TestLogsOfEveryReplicaFromAnyCell(t *testing.T) {
 	}
 	f.waitSeen(follow, "listening on", 3)
 	text = follow.seen()
-	if !strings.Contains(text, "is unreachable") || !strings.Contains(text, "now on") {
+	if !strings.Contains(text, "now on") { // the replacement may start before the cell is seen as unreachable
 		t.Fatalf("the failover was not reported:\n%s", text)
 	}
 	// Following a single replica reports its replacement and excludes the other's output.

@@ -30,6 +30,7 @@ func TestOfficialWASISuite(t *testing.T) {
 		t.Skip("needs root and COLLOID_WASI_SUITE")
 	}
 	h := newHost(t)
+	runnerdtest.ServeVolumes(t, h.directory)
 	h.worker = runnerdtest.Static(t)
 	h.replacePolicy("instances 1024\nwasm { module " + strings.Join(modules, " ") + " }\n")
 	client := runnerdtest.Attach(t, h.open())

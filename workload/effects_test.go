@@ -26,7 +26,7 @@ var effects = map[string]string{
 	"TestJobs_ScheduleRunsOncePerPeriod":           "schedule",
 	"TestPlacement_GroupSharesACell":               "group",
 	"TestVolumePartitionByPolicy":                  "failover",
-	"TestVolumeReplicasAreRebuilt":                 "replication_factor",
+	"TestVolumeReplicationFactor":                  "replication_factor",
 	"TestVIPServesClientsHostsAndContainers":       "vip",
 }
 

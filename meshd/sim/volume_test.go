@@ -260,6 +260,15 @@ func TestVolumePlannedMovesLoseNothing(t *testing.T) {
 	}
 }
 
+func TestVolumeReplicationFactor(t *testing.T) {
+	w := newVolumeWorld(t, 3, 4, workload.FailoverDefault, 2)
+	w.start()
+	w.pass(time.Minute)
+	if volume := w.status().Volumes[0]; len(volume.Replicas) != 2 {
+		t.Fatalf("want 2 replicas: %+v", volume)
+	}
+}
+
 func TestVolumeReplicasAreRebuilt(t *testing.T) {
 	w := newVolumeWorld(t, 3, 6, workload.FailoverQuorum, 0)
 	w.start()

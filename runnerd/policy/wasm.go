@@ -40,14 +40,9 @@ func (p *Policy) checkWasm(spec *workload.Spec) (Permit, error) {
 	listed := slices.Contains(w.Files, module.Path)
 	memory := WasmMemoryMiB(spec)
 	switch {
-<<<<<<< yours
 	case module.Scheme == "file" && !listed && !w.Addresses:
-		return Permit{}, fmt.Errorf("the host's policy does not list module %s", syntax.Quote(module.Path))
-=======
-	case module.Scheme == "file" && !slices.Contains(w.Files, module.Path):
 		return Permit{}, fmt.Errorf("the host's policy does not list module %s: add `module %[1]s` to its wasm block",
 			syntax.Quote(module.Path))
->>>>>>> main
 	case module.Scheme != "file" && !w.Addresses:
 		return Permit{}, errors.New("the host's policy allows only local module files (wasm { url any })")
 	case spec.ImageDigest == [32]byte{}:
