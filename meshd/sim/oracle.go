@@ -18,6 +18,7 @@ type write struct {
 	seen    map[wire.CellID]uint64 // causal context
 	value   []byte                 // empty = delete
 	at      time.Duration
+	visible bool // published without waiting for the disk
 	durable bool
 	lost    map[*Node]bool // machines whose disks lost it
 	excused bool           // all copies were lost, so it may vanish and older values may return
@@ -85,7 +86,7 @@ func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
 	if register, found := n.cell.Store().Get(record.Name); found {
 		switch earlier := wire.ContextLookup(register.Context(), own.Actor); {
 		case earlier == own.Sequence: // already applied: a departing cell clearing its drain flag
-			w.seen[own.Actor] = own.Sequence - 1
+			w.seen[own.Actor], w.visible = own.Sequence-1, true
 		case earlier > 0 && earlier < own.Sequence:
 			w.seen[own.Actor] = earlier
 		}
@@ -226,9 +227,9 @@ func (o *oracle) exactKey(n *Node, key string) error {
 	for _, w := range o.writes[key] {
 		superseded, certainly := false, false
 		for _, other := range o.writes[key] {
-			if other.durable && other.supersedes(w) {
+			if (other.durable || other.visible) && other.supersedes(w) {
 				superseded = true
-				certainly = certainly || !other.excused
+				certainly = certainly || other.durable && !other.excused
 			}
 		}
 		if held[w.dot] && certainly {

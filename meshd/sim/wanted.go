@@ -81,7 +81,7 @@ func (w *World) placed() error {
 	frozen, known := false, make(map[string]*wanted)
 	for i := range list {
 		known[list[i].key] = &list[i]
-		frozen = frozen || list[i].frozen
+		frozen = frozen || list[i].frozen || list[i].stalled // both reserve capacity until an operator acts
 	}
 	for _, n := range w.nodes {
 		for _, i := range n.host.sorted() {
