@@ -80,6 +80,9 @@ func (d *fakeRunnerd) serve(socket net.Conn) {
 	}
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
+	if q.Operation == operator.OperationCheck {
+		return
+	}
 	d.requests = append(d.requests, q.Operation+" "+q.Reference)
 	send := func(r operator.Reply) { _ = conn.Send(r, nil) }
 	refused := operator.Reply{Error: d.refuse, Usage: d.usage}
@@ -139,7 +142,7 @@ func TestImagesAreShownWithAllTheirNames(t *testing.T) {
 	r := d.run("", "image", "load", file)
 	r.expectError(t, ExitError, "colloid: "+file+": image 2 of 2: no space")
 	if r.output != loaded {
-		t.Errorf("of those that are there it says: %s", r.output)
+		t.Errorf("output for the existing ones: %s", r.output)
 	}
 	d.runnerd.locked(func() { d.runnerd.refuse, d.runnerd.some, d.runnerd.usage = "it is no reference", false, true })
 	d.run("", "image", "pull", "UPPER").expectError(t, ExitUsage, "no reference")
