@@ -98,7 +98,7 @@ func volumeHistoryCommand(a *app) *cobra.Command {
 		a.data("")
 		t := newTable(a.Output, "TIME", "CELL", "EVENT")
 		for _, e := range h.Events {
-			t.row(e.Time.Format(time.RFC3339), volumeCell(c.status, e.Cell), e.Text)
+			t.row(e.Time.Format(time.RFC3339), cellName(c.status, e.Cell), withHostNames(c.status, e.Text))
 		}
 		return t.flush()
 	})
@@ -111,7 +111,7 @@ func (c *volumeClient) printSnapshots(snapshots []*volumeSnapshot) error {
 	for _, s := range snapshots {
 		var cells []string
 		for _, cell := range s.Cells {
-			cells = append(cells, volumeCell(c.status, cell))
+			cells = append(cells, cellName(c.status, cell))
 		}
 		kind := s.Reason
 		if s.Branch {
@@ -308,7 +308,7 @@ repaired are listed, and the exit status is 1. Each cell also scrubs once a week
 		var result error
 		cells := c.reachable()
 		for _, cell := range cells {
-			name := volumeCell(c.status, cell)
+			name := cellName(c.status, cell)
 			reply, err := c.call(cell, "scrubbing "+name, &volumepb.Request{Operation: volumepb.Operation_OPERATION_SCRUB})
 			if err != nil {
 				a.talk("colloid: %v", err)
@@ -399,7 +399,7 @@ func (c *volumeClient) resolveBranch(id string, keep bool) error {
 func (c *volumeClient) force(empty bool) error {
 	if c.Serving {
 		return fail(ExitError, "volume %s is being served by %s, so there is nothing to force", c.Name,
-			volumeCell(c.status, c.Owner))
+			cellName(c.status, c.Owner))
 	}
 	best := api.VolumeReplica{Cell: c.status.Cell.ID}
 	for _, r := range c.Replicas {
@@ -411,7 +411,7 @@ func (c *volumeClient) force(empty bool) error {
 	if !best.HasData && !empty && (best.Cell != c.Owner || best.Head.Number == 0) {
 		return fail(ExitError, "no reachable cell has data of volume %s; add --empty to start without it", c.Name)
 	}
-	epoch, name := c.Epoch, volumeCell(c.status, best.Cell)
+	epoch, name := c.Epoch, cellName(c.status, best.Cell)
 	c.timeout = min(c.timeout, 30*time.Second)
 	err := c.await(name+" to take over", func() (bool, error) {
 		if c.Epoch != epoch {
@@ -420,7 +420,7 @@ func (c *volumeClient) force(empty bool) error {
 		return false, c.request(api.VolumeRequest{Owner: volumeCellID(best.Cell), Epoch: epoch, Empty: empty})
 	})
 	if err == nil {
-		c.app.data("%s is now owned by %s", c.Name, volumeCell(c.status, c.Owner))
+		c.app.data("%s is now owned by %s", c.Name, cellName(c.status, c.Owner))
 	}
 	return err
 }

@@ -63,7 +63,7 @@ func (c *volumeClient) withCell(cell string, work func(*volumepb.Conn) error) er
 		err = errors.New("volumed closed the connection")
 	}
 	if err != nil {
-		return fail(ExitError, "volume %s on %s: %w", c.Name, volumeCell(c.status, cell), err)
+		return fail(ExitError, "volume %s on %s: %w", c.Name, cellName(c.status, cell), err)
 	}
 	return nil
 }
@@ -149,7 +149,7 @@ func (c *volumeClient) reachable() (cells []string) {
 	for _, r := range c.Replicas {
 		switch {
 		case !r.Reachable:
-			c.app.talk("colloid: skipping %s, which is down", volumeCell(c.status, r.Cell))
+			c.app.talk("colloid: skipping %s, which is down", cellName(c.status, r.Cell))
 		case r.Cell == c.Owner:
 			cells = slices.Insert(cells, 0, r.Cell)
 		default:

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -45,7 +44,7 @@ func printVolumes(a *app, status *api.Status) error {
 	for _, v := range status.Volumes {
 		var replicas []string
 		for _, r := range v.Replicas {
-			if name := volumeCell(status, r.Cell); r.Member && r.Reachable {
+			if name := cellName(status, r.Cell); r.Member && r.Reachable {
 				replicas = append(replicas, name)
 			} else if r.Member {
 				replicas = append(replicas, name+" (down)")
@@ -55,7 +54,7 @@ func printVolumes(a *app, status *api.Status) error {
 		if !v.Committed.Time.IsZero() {
 			age = duration(max(0, int64(time.Since(v.Committed.Time).Seconds()))) + " ago"
 		}
-		t.row(v.Name, v.State, orDash(volumeCell(status, v.Owner)), volumeSize(v.Bytes), orDash(v.Failover), age,
+		t.row(v.Name, v.State, orDash(cellName(status, v.Owner)), volumeSize(v.Bytes), orDash(v.Failover), age,
 			orDash(strings.Join(replicas, ", ")))
 	}
 	if err := t.flush(); err != nil {
@@ -63,26 +62,12 @@ func printVolumes(a *app, status *api.Status) error {
 	}
 	for _, alarm := range status.Alarms {
 		if strings.HasPrefix(alarm.Text, "volume ") {
-			if a.talk("%s: %s", alarm.Severity, alarm.Text); alarm.Hint != "" {
+			if a.talk("%s: %s", alarm.Severity, withHostNames(status, alarm.Text)); alarm.Hint != "" {
 				a.talk("  %s", alarm.Hint)
 			}
 		}
 	}
 	return nil
-}
-
-// volumeCell returns a cell's host name, or its short ID if the name is unknown or ambiguous.
-func volumeCell(status *api.Status, id string) string {
-	name, uses := "", map[string]int{}
-	for _, c := range status.Cells {
-		if uses[c.Hostname]++; c.ID == id {
-			name = c.Hostname
-		}
-	}
-	if uses[name] > 1 {
-		name = ""
-	}
-	return cmp.Or(name, shortID(id))
 }
 
 func volumeSize(bytes uint64) string {
