@@ -137,10 +137,8 @@ func TestLogsOfEveryReplicaFromAnyCell(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.waitSeen(follow, "listening on", 3)
-	text = follow.seen()
-	if !strings.Contains(text, "is unreachable") || !strings.Contains(text, "now on") {
-		t.Fatalf("the failover was not reported:\n%s", text)
-	}
+	f.waitSeen(follow, "now on", 1)
+	f.waitSeen(follow, "is unreachable", 1) // the replacement may start before the cell is declared dead
 	// Following a single replica reports its replacement and excludes the other's output.
 	f.waitSeen(one, "was replaced by hello/", 1)
 	f.waitSeen(one, "listening on", 2)

@@ -27,6 +27,9 @@ type file struct {
 
 func loadTree(t *testing.T) []file {
 	t.Helper()
+	if parsedTree != nil {
+		return slices.Clone(parsedTree)
+	}
 	root, err := filepath.Abs("../..")
 	if err != nil {
 		t.Fatal(err)
@@ -53,8 +56,12 @@ func loadTree(t *testing.T) []file {
 	if len(files) < 10 {
 		t.Fatalf("only %d files found under %s", len(files), root)
 	}
+	parsedTree = slices.Clone(files)
 	return files
 }
+
+// parsedTree caches the result of loadTree. The tests of this package do not run in parallel.
+var parsedTree []file
 
 func loadFile(root, path string) (file, error) {
 	text, err := os.ReadFile(path)
@@ -280,6 +287,22 @@ func TestRulesRejectViolations(t *testing.T) {
 		"net/netip": false, "golang.org/x/sys/unix": true, "math/rand": true, "math/rand/v2": false, "time": false} {
 		if impure(path) != want {
 			t.Errorf("impure(%s) = %v", path, !want)
+		}
+	}
+}
+
+// A type with many methods has several responsibilities. Split it by responsibility, not by file.
+func TestTypesStaySmall(t *testing.T) {
+	limits := map[string]int{"meshd/cell Cell": 150, "meshd/nat Traversal": 130}
+	methods := map[string]int{}
+	for _, f := range functionsOf(loadTree(t)) {
+		if owner, _, isMethod := strings.Cut(f.name, "."); isMethod && !f.test {
+			methods[f.pkg+" "+owner]++
+		}
+	}
+	for owner, n := range methods {
+		if limit := max(limits[owner], 80); n > limit {
+			t.Errorf("%s has %d methods, want at most %d", owner, n, limit)
 		}
 	}
 }

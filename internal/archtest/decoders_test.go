@@ -11,8 +11,8 @@ import (
 	"testing"
 )
 
-// A decoder is a function that parses external input. decoders_table_test.go lists a fuzz target for each one, or the
-// reason it needs none.
+// A decoder is a function that parses external input. A fuzz target must reach each one, unless
+// decoders_table_test.go gives the reason why it needs none.
 
 // decoderName and decoderInput match the names and parameter types of decoders.
 var (
@@ -162,23 +162,10 @@ func TestEveryDecoderHasAFuzzTarget(t *testing.T) {
 	named := byName(functions)
 	decoders := decodersOf(functions)
 	listed := map[string]bool{}
-	for pkg, targets := range fuzzed {
-		for name, list := range targets {
-			target := slices.IndexFunc(functions, func(f *function) bool { return isTarget(f) && f.pkg == pkg && f.name == name })
-			if target < 0 {
-				t.Errorf("fuzzed: %s has no target %s", pkg, name)
-				continue
-			}
-			reached := reach(functions[target], named)
-			for decoder := range strings.FieldsSeq(list) {
-				f := decoders[pkg+" "+decoder]
-				listed[pkg+" "+decoder] = true
-				switch {
-				case f == nil:
-					t.Errorf("fuzzed: %s has no decoder %s", pkg, decoder)
-				case !reached[f]:
-					t.Errorf("fuzzed: %s of %s does not come to %s", name, pkg, decoder)
-				}
+	for _, target := range functions {
+		if isTarget(target) {
+			for f := range reach(target, named) {
+				listed[f.String()] = true
 			}
 		}
 	}
@@ -187,19 +174,17 @@ func TestEveryDecoderHasAFuzzTarget(t *testing.T) {
 		switch {
 		case f == nil:
 			t.Errorf("unfuzzed: there is no decoder %s (any more)", name)
-		case listed[name]:
-			t.Errorf("unfuzzed: %s has a target", name)
 		case reason == "":
 			t.Errorf("unfuzzed: %s: why?", name)
 		}
-		if to, hands := strings.CutPrefix(reason, handsOn); f != nil && hands && !mentions(f, to) {
+		if to, hands := strings.CutPrefix(reason, delegatesTo); f != nil && hands && !mentions(f, to) {
 			t.Errorf("unfuzzed: %s does not hand on to %s", name, to)
 		}
 		listed[name] = true
 	}
 	for name, f := range decoders {
 		if !listed[name] {
-			t.Errorf("%s: %s parses external input: write a fuzz target that reaches it and list both in fuzzed, "+
+			t.Errorf("%s: %s parses external input: write a fuzz target that reaches it, "+
 				"or give a reason in unfuzzed", f.path, name)
 		}
 	}

@@ -1,6 +1,10 @@
 package cli
 
-import "colloid.net/ipc/api"
+import (
+	"slices"
+
+	"colloid.net/ipc/api"
+)
 
 // chain follows one replica and its replacements. Indexes shift as replicas come and go, so the index is used only to
 // select the first replica.
@@ -49,7 +53,14 @@ func (c *chain) next(status *api.Status) (*replica, string) {
 			before := replica{key: c.key, index: c.index}
 			remark = before.name() + " is now " + current.name()
 		}
-		c.index, c.away, c.beside = current.index, false, instancesOf(all)
+		c.index, c.away = current.index, false
+		// A replacement starts while the old cell is only suspected.
+		suspected := func(cell api.CellInfo) bool {
+			return cell.ID == current.info.Cell && (cell.State == "suspect" || cell.Unreached)
+		}
+		if !slices.ContainsFunc(status.Cells, suspected) {
+			c.beside = instancesOf(all)
+		}
 		return current, remark
 	}
 	before := replica{key: c.key, index: c.index}

@@ -62,7 +62,9 @@ func (l *Lifecycle) enteringCluster() bool {
 
 // empty reports whether the cell is known to lose no configuration by moving to another cluster.
 func (l *Lifecycle) empty() bool {
-	empty := (l.phase == Active || l.enteringCluster()) && (l.pendingJoin == nil || len(l.pendingJoin.keys) == 0)
+	// A rebooted cell whose peers have moved cannot finish booting. Their invitation shows that the cluster was empty.
+	invited := l.joining != nil && l.joining.invited && l.config.Lost == ""
+	empty := (l.phase == Active || l.enteringCluster() || invited) && (l.pendingJoin == nil || len(l.pendingJoin.keys) == 0)
 	l.store.Walk("", func(r crdt.Register) bool {
 		empty = empty && (r.Absent() || state.CategoryOf(r.Name()) != state.Operator)
 		return empty

@@ -258,3 +258,15 @@ func TestAddressThatPeersReachIsAdvertised(t *testing.T) {
 		}
 	}
 }
+
+func TestRebootedCellFollowsItsMergedCluster(t *testing.T) {
+	w := separate(t, 3, nil)
+	w.Node(2).Set("spread.web", Spec(1, "/bin/a"), api.ExpectAny, nil)
+	w.Node(1).Connect(w.Node(0))
+	run(t, w, 15*time.Second)
+	w.Node(1).Kill()
+	joinAtStartup(w.Node(0), w.Node(2))
+	run(t, w, 5*time.Second)
+	w.Node(1).Boot()
+	until(t, w, 30*time.Second, "one cluster", (&circle{w: w}).one)
+}
