@@ -68,6 +68,15 @@ services:
 	}
 }
 
+// okModule outputs "ok" when invoked. A module built with Go needs more capabilities than the example grants.
+const okModule = "\x00asm\x01\x00\x00\x00" +
+	"\x01\x0b\x02\x60\x02\x7f\x7f\x01\x7f\x60\x00\x01\x7f" + // types
+	"\x02\x1a\x01\x07colloid\x0ecolloid_output\x00\x00" + // import
+	"\x03\x02\x01\x01\x05\x03\x01\x00\x01" + // function and memory
+	"\x07\x1b\x02\x06memory\x02\x00\x0ecolloid_invoke\x00\x01" + // exports
+	"\x0a\x0a\x01\x08\x00\x41\x00\x41\x02\x10\x00\x0b" + // return colloid_output(0, 2)
+	"\x0b\x08\x01\x00\x41\x00\x0b\x02ok" // data
+
 // The example of each block kind in section 15.2 of the specification, with local addresses.
 func TestSpecificationExamplesRun(t *testing.T) {
 	testtier.Full(t)
@@ -80,9 +89,7 @@ func TestSpecificationExamplesRun(t *testing.T) {
 	n.registry.Wrap(func(registry http.Handler) http.Handler {
 		mux := http.NewServeMux()
 		mux.Handle("/", registry)
-		mux.HandleFunc("/transform.wasm", func(w http.ResponseWriter, r *http.Request) {
-			http.ServeFile(w, r, n.Program("hello.wasm"))
-		})
+		mux.HandleFunc("/transform.wasm", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, okModule) })
 		return mux
 	})
 	gateways{networked: n}.deploy(fmt.Sprintf(`
@@ -117,5 +124,5 @@ wasm transformer { module https://%[1]s/transform.wasm; replicas 5; capabilities
 	defer conn.Close()
 	_, err = askRedis(conn, "SET a 1")
 	n.check(err)
-	n.run(owner, 0, "wasm", "invoke", "transformer")
+	n.prints(0, "ok", "wasm", "invoke", "transformer")
 }

@@ -13,7 +13,7 @@ func TestWrongArgumentCountPrintsUsage(t *testing.T) {
 	for arguments, want := range map[string]string{
 		"get":                 "colloid get: got 0 arguments; usage: colloid get KEY",
 		"get a b":             "colloid get: got 2 arguments; usage: colloid get KEY",
-		"cells web":           "colloid cells: got 1 argument; usage: colloid cells [flags]",
+		"export web":          "colloid export: got 1 argument; usage: colloid export [flags]",
 		"rollout undo":        "usage: colloid rollout undo NAME",
 		"image rm":            "usage: colloid image rm IMAGE",
 		"wasm nosuch":         `unknown command "nosuch" for "colloid wasm"`,
