@@ -104,8 +104,8 @@ wasm transformer { module https://%[1]s/transform.wasm; replicas 5; capabilities
 	var nginx []api.InstanceInfo
 	n.await(n.Cells[0], "all replicas", func(status *api.Status) bool {
 		nginx = cluster.ReadyInstances(status, "spread.nginx")
-		return len(nginx) == 3 && len(cluster.ReadyInstances(status, "stateful.redis")) == 1 &&
-			len(cluster.ReadyInstances(status, "wasm.transformer")) == 5
+		module, _ := workloadOf(status, "wasm.transformer")
+		return len(nginx) == 3 && len(cluster.ReadyInstances(status, "stateful.redis")) == 1 && module.Ready == 5
 	})
 	for _, instance := range nginx {
 		for _, port := range []string{":80", ":443"} {
