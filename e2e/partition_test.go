@@ -31,7 +31,7 @@ func (f *fixture) several() (file string, ports map[string]int) {
 	return file, ports
 }
 
-// copies are the processes of hello that listen at a port: process id -> cell number. They are read from the
+// copies maps the PID of each hello process that listens on port to its cell number. They are read from the
 // machine, so that both sides of a partition are seen.
 func (f *fixture) copies(port int) map[int]int {
 	found := map[int]int{}

@@ -64,7 +64,7 @@ func TestProcessGuideWorks(t *testing.T) {
 func TestReadmeExampleWorks(t *testing.T) {
 	testtier.Full(t)
 	t.Parallel()
-	n := startNetworked(t, cluster.Options{Cells: 3}, nil)
+	n := startNetworked(t, cluster.Options{Cells: 3, Named: true}, nil)
 	n.registry.Push(t, "nginx:1.27", debimage.Nginx(t, "server { listen 80; return 200 hello; }"))
 	n.registry.Push(t, "redis:7", debimage.Redis(t))
 	file := n.file(strings.ReplaceAll(documentedBlock(t, "../README.md", "spread web"), "docker.io/library/", n.in("")))

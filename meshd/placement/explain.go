@@ -7,7 +7,7 @@ import (
 	"colloid.net/workload"
 )
 
-// Explain says forevery cell of the last Compute how it ranks for a workload and why it holds a replica or not, best
+// Explain says for every cell of the last Compute how it ranks for a workload and why it holds a replica or not, best
 // score first; nil when the workload was not part of it. It fills the cells again up to the workload, because room
 // depends on who was served before, and costs as much as a Compute without changes.
 func (p *Planner) Explain(keyHash uint64) []Ranked {

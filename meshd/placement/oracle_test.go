@@ -15,7 +15,7 @@ import (
 )
 
 // oracle is the rule of the package comment written down as plainly as possible: no caches, no classes, every cell
-// scored and sorted forevery replica. It returns cell/slot/rank per key hash.
+// scored and sorted for every replica. It returns cell/slot/rank per key hash.
 type oracle struct {
 	cells []Cell
 	used  map[wire.CellID][]*workload.Spec
