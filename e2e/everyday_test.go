@@ -68,32 +68,44 @@ services:
 	}
 }
 
-// The example of each block kind in section 15.2 of the specification, with only the download hosts replaced.
+// okModule outputs "ok" when invoked. A module built with Go needs more capabilities than the example grants.
+const okModule = "\x00asm\x01\x00\x00\x00" +
+	"\x01\x0b\x02\x60\x02\x7f\x7f\x01\x7f\x60\x00\x01\x7f" + // types
+	"\x02\x1a\x01\x07colloid\x0ecolloid_output\x00\x00" + // import
+	"\x03\x02\x01\x01\x05\x03\x01\x00\x01" + // function and memory
+	"\x07\x1b\x02\x06memory\x02\x00\x0ecolloid_invoke\x00\x01" + // exports
+	"\x0a\x0a\x01\x08\x00\x41\x00\x41\x02\x10\x00\x0b" + // return colloid_output(0, 2)
+	"\x0b\x08\x01\x00\x41\x00\x0b\x02ok" // data
+
+// The example of each block kind in section 15.2 of the specification, with local addresses.
 func TestSpecificationExamplesRun(t *testing.T) {
 	testtier.Full(t)
-	n := startNetworked(t, cluster.Options{Cells: 5, PolicyLines: "port_min 80\nwasm { url any; capabilities kv_read,metrics }"}, nil)
+	n := startNetworked(t, cluster.Options{
+		Cells: 5, Helpers: []string{"gwd"}, PolicyLines: "port_min 80\nwasm { url any; capabilities kv_read,metrics }",
+	}, nil)
+	n.check(n.MakeGateway(0, "", ""))
 	n.registry.Push(t, "nginx:latest", debimage.Nginx(t, "server { listen 8080; listen 8443; return 200 ok; }"))
 	n.registry.Push(t, "redis:7", debimage.Redis(t))
 	n.registry.Wrap(func(registry http.Handler) http.Handler {
 		mux := http.NewServeMux()
 		mux.Handle("/", registry)
-		mux.HandleFunc("/transform.wasm", func(w http.ResponseWriter, r *http.Request) {
-			http.ServeFile(w, r, n.Program("hello.wasm"))
-		})
+		mux.HandleFunc("/transform.wasm", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, okModule) })
 		return mux
 	})
-	n.deploy(fmt.Sprintf(`
-spread nginx { image %[1]s/nginx:latest; replicas 3; port 80:8080; port 443:8443; cpu 500m; mem 256mb }
+	gateways{networked: n}.deploy(fmt.Sprintf(`
+spread nginx {
+	image %[1]s/nginx:latest; replicas 3; port 80:8080; port 443:8443; vip %[2]s:80 mode=l2; cpu 500m; mem 256mb
+}
 stateful redis {
 	image %[1]s/redis:7; replicas 1; replication_factor 3; port 6379:6379; volume data /data; cpu 1000m; mem 1024mb
 }
 wasm transformer { module https://%[1]s/transform.wasm; replicas 5; capabilities kv_read,metrics; deterministic true }
-`, n.registry.Host))
+`, n.registry.Host, n.VIP(0)))
 	var nginx []api.InstanceInfo
 	n.await(n.Cells[0], "all replicas", func(status *api.Status) bool {
 		nginx = cluster.ReadyInstances(status, "spread.nginx")
-		return len(nginx) == 3 && len(cluster.ReadyInstances(status, "stateful.redis")) == 1 &&
-			len(cluster.ReadyInstances(status, "wasm.transformer")) == 5
+		module, _ := workloadOf(status, "wasm.transformer")
+		return len(nginx) == 3 && len(cluster.ReadyInstances(status, "stateful.redis")) == 1 && module.Ready == 5
 	})
 	for _, instance := range nginx {
 		for _, port := range []string{":80", ":443"} {
@@ -101,6 +113,10 @@ wasm transformer { module https://%[1]s/transform.wasm; replicas 5; capabilities
 			n.check(err)
 		}
 	}
+	n.eventually("the VIP", func() error {
+		_, err := n.Get(t.Context(), "http://"+n.VIP(0).String())
+		return err
+	})
 	owner, err := cluster.WaitVolume(t.Context(), n.Cells, "redis-0", "ok")
 	n.check(err)
 	conn, err := n.Dial(t.Context(), "tcp", owner.Address.String()+":6379")
@@ -108,5 +124,5 @@ wasm transformer { module https://%[1]s/transform.wasm; replicas 5; capabilities
 	defer conn.Close()
 	_, err = askRedis(conn, "SET a 1")
 	n.check(err)
-	n.run(owner, 0, "wasm", "invoke", "transformer")
+	n.prints(0, "ok", "wasm", "invoke", "transformer")
 }
