@@ -6,6 +6,7 @@
 package gwd
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -19,6 +20,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/gwd/bgp"
 	"colloid.net/gwd/neighbor"
 	"colloid.net/gwd/policy"
 	"colloid.net/internal/audit"
@@ -53,6 +55,8 @@ type Daemon struct {
 	uplinks  map[string]uplink
 	vips     map[netip.Addr]*vip
 	admitted []string // addresses that stay allowed while the policy file is unusable
+	speaker  bgp.Speaker
+	routerID netip.Addr // the default, kept so that an address change resets no session
 
 	session  *helper.Session
 	source   audit.Source
@@ -71,6 +75,7 @@ func New(p *helper.Process) *Daemon {
 		uplinks: map[string]uplink{}, vips: map[netip.Addr]*vip{},
 	}
 	d.timer = time.AfterFunc(time.Hour, func() { p.Do(d.update) })
+	d.scan()
 	return d
 }
 
@@ -174,7 +179,7 @@ func (d *Daemon) admit(address netip.Addr) error {
 func (d *Daemon) stalled(now time.Time) bool { return now.Sub(d.updated) > gwpb.LeaseTime }
 
 func (d *Daemon) update() {
-	now := time.Now()
+	now, routes := time.Now(), bgp.Routes{}
 	for address, v := range d.vips {
 		if age := now.Sub(d.renewed); age > gwpb.LeaseTime {
 			v.request.Weak = true
@@ -183,8 +188,12 @@ func (d *Daemon) update() {
 		state := &gwpb.State{Address: address.String(), Term: v.request.Term}
 		err := d.admit(address)
 		d.audit(address, v, err)
-		if err == nil {
-			err = d.announce(now, address, v, state)
+		admitted := err == nil
+		if admitted && v.request.L2 {
+			err = d.announceL2(now, address, v, state)
+		}
+		if admitted && v.request.L3 {
+			err = cmp.Or(err, d.announceL3(address, v, state, routes))
 		}
 		if err != nil {
 			state.Problem = clip(err, 120)
@@ -200,6 +209,7 @@ func (d *Daemon) update() {
 		}
 	}
 	d.updated = now
+	d.configureBGP(routes)
 	if report := d.describe(); !proto.Equal(report, d.reported) && d.session.Send(&gwpb.Event{Report: report}) {
 		d.reported = report
 	}
@@ -215,14 +225,6 @@ func (d *Daemon) audit(address netip.Addr, v *vip, refusal error) {
 	} else if v.request.Claim {
 		d.process.Audit.Record(d.source, "claim "+address.String(), "allowed")
 	}
-}
-
-// announce advances an admitted VIP and fills in its state.
-func (d *Daemon) announce(now time.Time, address netip.Addr, v *vip, state *gwpb.State) (err error) {
-	if v.request.L2 {
-		err = d.announceL2(now, address, v, state)
-	}
-	return err
 }
 
 func (d *Daemon) announceL2(now time.Time, address netip.Addr, v *vip, state *gwpb.State) error {
@@ -269,7 +271,7 @@ func (d *Daemon) receive(socket *neighbor.Socket, m neighbor.Message) {
 }
 
 func (d *Daemon) describe() *gwpb.Report {
-	report := &gwpb.Report{Version: version.String(), Stopping: d.stopping}
+	report := &gwpb.Report{Version: version.String(), Stopping: d.stopping, Sessions: d.describeSessions()}
 	for _, pool := range d.policy.Policy().Pools {
 		report.Pools = append(report.Pools, pool.String())
 	}

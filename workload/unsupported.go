@@ -14,7 +14,6 @@ var unsupported = []struct {
 	key, reason string
 	used        func(*Spec) bool
 }{
-	{"vip", "with mode=l3 or mode=both " + notImplemented, anyVIP(func(_ *Spec, v VIP) bool { return v.Mode > VIPModeL2 })},
 	{"vip", "with path=tunnel or path=dsr " + notImplemented, anyVIP(func(_ *Spec, v VIP) bool {
 		return v.Path == VIPPathTunnel || v.Path == VIPPathDSR
 	})},

@@ -3,6 +3,7 @@ package archtest
 // fuzzed says which decoders a fuzz target of the same package holds: package, target, decoders.
 var fuzzed = map[string]map[string]string{
 	"bpfd/policy":  {"FuzzParse": "Parse"},
+	"gwd/bfd":      {"FuzzPacket": "parsePacket"},
 	"gwd/policy":   {"FuzzParse": "Parse"},
 	"gwd/neighbor": {"FuzzFrame": "parseFrame"},
 	"bpfd/tunnel":  {"FuzzWorkerReply": "parseReply"},

@@ -15,7 +15,8 @@ import (
 
 // vipsDocument is the output of `vips -o json`.
 type vipsDocument struct {
-	VIPs []api.VIPInfo `json:"vips"`
+	VIPs []api.VIPInfo    `json:"vips"`
+	BGP  []api.BGPSession `json:"bgp,omitempty"`
 }
 
 func vipsCommand(a *app) *cobra.Command {
@@ -34,7 +35,7 @@ Packets and drops are counted per address on the local cell, so run this on the 
 					return err
 				}
 				if format == formatJSON {
-					return a.printJSON(vipsDocument{VIPs: append([]api.VIPInfo{}, status.VIPs...)})
+					return a.printJSON(vipsDocument{VIPs: append([]api.VIPInfo{}, status.VIPs...), BGP: status.BGP})
 				}
 				return printVIPs(a.Output, status)
 			})
@@ -64,6 +65,9 @@ func printVIPs(w io.Writer, status *api.Status) error {
 		for _, problem := range v.Problems {
 			notes = append(notes, v.Address+": "+problem)
 		}
+	}
+	for _, s := range status.BGP {
+		notes = append(notes, "BGP neighbor "+s.Peer+": "+cmp.Or(s.Problem, "established"))
 	}
 	err := t.flush()
 	for _, note := range notes {

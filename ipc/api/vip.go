@@ -20,3 +20,11 @@ type VIPPort struct {
 	Target   uint16 `json:"target"`
 	Backends int    `json:"backends"` // that get new connections
 }
+
+// BGPSession describes a session between the local cell and a router.
+type BGPSession struct {
+	Peer        string `json:"peer"`
+	Established bool   `json:"established"`
+	BFD         string `json:"bfd,omitempty"` // up or down, if enabled
+	Problem     string `json:"problem,omitempty"`
+}

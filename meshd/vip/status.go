@@ -24,6 +24,15 @@ func (c *Controller) Status(status *api.Status) {
 	if text := c.gwd.GetPolicyError(); text != "" {
 		raise("critical", "gwd: "+text, "repair or restore the file; existing VIPs are not affected")
 	}
+	for _, s := range c.gwd.GetSessions() {
+		session := api.BGPSession{Peer: s.Peer, Established: s.Established, BFD: s.Bfd, Problem: s.Problem}
+		if !c.host.Helper("gwd").Working() {
+			session = api.BGPSession{Peer: s.Peer, Problem: "gwd is down"}
+		} else if s.Problem != "" {
+			raise("warning", "BGP neighbor "+s.Peer+": "+s.Problem, "see /etc/colloid/gwd.policy and gwd's log")
+		}
+		status.BGP = append(status.BGP, session)
+	}
 	for _, a := range c.sorted {
 		info := c.describe(a)
 		status.VIPs = append(status.VIPs, info)

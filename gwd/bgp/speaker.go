@@ -1,0 +1,221 @@
+// Package bgp announces host routes to the routers named in the policy. It only connects outward, and neither installs
+// nor passes on the routes that it receives. Graceful restart is off, because it would keep a dead gateway's routes.
+package bgp
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"reflect"
+	"slices"
+	"sync"
+	"time"
+
+	api "github.com/osrg/gobgp/v3/api"
+	"github.com/osrg/gobgp/v3/pkg/server"
+
+	"colloid.net/gwd/bfd"
+	"colloid.net/gwd/policy"
+)
+
+// Routes maps addresses to their multi-exit discriminator. Routers prefer the lowest.
+type Routes map[netip.Addr]uint32
+
+// Session is the state of one neighbor.
+type Session struct {
+	policy.Neighbor
+	Established, BFDUp bool
+	Problem            error
+
+	opened bool // the current attempt got a TCP connection
+	cancel context.CancelFunc
+}
+
+// Usable reports whether the neighbor would learn a route to the address.
+func (s Session) Usable(a netip.Addr) bool { return s.Established && s.Address.Is6() == a.Is6() }
+
+var (
+	errNoConnection = errors.New("no TCP connection; check the address, the password and the router's configuration")
+	errRejected     = errors.New("the handshake failed; check that the router has this neighbor and that both ASNs match")
+	errClosed       = errors.New("the session was closed or timed out")
+	errTooMany      = errors.New("the router sent too many routes; make it export none, and restart gwd")
+)
+
+// Speaker runs gobgp. Its methods do not block. The zero value is ready, and starts nothing until it has a neighbor.
+type Speaker struct {
+	mutex              sync.Mutex
+	config             policy.BGP
+	desired, announced Routes
+	sessions           map[netip.Addr]*Session
+	failure            error
+	wake               chan struct{}
+
+	// Used only by run.
+	server  *server.BgpServer
+	running policy.BGP
+	stop    context.CancelFunc
+	bfd     bfd.Server
+}
+
+func (s *Speaker) locked(f func()) {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	f()
+}
+
+// Set replaces the configuration and the routes.
+func (s *Speaker) Set(config policy.BGP, routes Routes) {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	if reflect.DeepEqual(config, s.config) && maps.Equal(routes, s.desired) {
+		return
+	}
+	if s.config, s.desired = config, routes; s.wake == nil && len(config.Neighbors) > 0 {
+		s.wake, s.sessions, s.announced = make(chan struct{}, 1), map[netip.Addr]*Session{}, Routes{}
+		go s.run()
+	}
+	select {
+	case s.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Announced reports whether a route has been handed to the sessions.
+func (s *Speaker) Announced(a netip.Addr) (ok bool) {
+	s.locked(func() { _, ok = s.announced[a] })
+	return ok
+}
+
+// Sessions returns the state of each neighbor.
+func (s *Speaker) Sessions() (list []Session) {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	for _, n := range s.config.Neighbors {
+		session := *cmp.Or(s.sessions[n.Address], &Session{Neighbor: n, Problem: cmp.Or(s.failure, errNoConnection)})
+		if session.Problem == nil && n.BFD != 0 && !session.BFDUp {
+			session.Problem = errors.New("BFD is down; enable it on the router and allow UDP port 3784")
+		}
+		list = append(list, session)
+	}
+	return list
+}
+
+func (s *Speaker) run() {
+	var retry <-chan time.Time
+	for {
+		select {
+		case <-s.wake:
+		case <-retry:
+		}
+		var config policy.BGP
+		var routes Routes
+		s.locked(func() { config, routes = s.config, s.desired })
+		err := s.configure(config)
+		if s.server != nil {
+			err = errors.Join(err, s.announce(routes))
+		}
+		if s.locked(func() { s.failure = err }); err != nil {
+			slog.Error("cannot configure BGP", "error", err)
+			retry = time.After(10 * time.Second)
+		}
+	}
+}
+
+func (s *Speaker) configure(c policy.BGP) (err error) {
+	restart := c.ASN != s.running.ASN || c.RouterID != s.running.RouterID
+	for address, session := range s.sessions {
+		if restart || !slices.Contains(c.Neighbors, session.Neighbor) {
+			session.cancel()
+			err = errors.Join(err, s.server.DeletePeer(context.Background(), &api.DeletePeerRequest{Address: address.String()}))
+			s.locked(func() { delete(s.sessions, address) })
+		}
+	}
+	if restart && s.server != nil {
+		s.stop()
+		s.server.Stop()
+		s.server = nil
+		s.locked(func() { clear(s.announced) })
+	}
+	if s.server == nil && len(c.Neighbors) > 0 {
+		var ctx context.Context
+		ctx, s.stop = context.WithCancel(context.Background())
+		if s.server, err = start(ctx, c, s.peerChanged); err != nil {
+			return err
+		}
+		s.running = c
+	}
+	for _, n := range c.Neighbors {
+		if s.sessions[n.Address] == nil {
+			err = errors.Join(err, s.connect(n))
+		}
+	}
+	return err
+}
+
+func (s *Speaker) connect(n policy.Neighbor) (err error) {
+	ctx, cancel := context.WithCancel(context.Background())
+	session, running := &Session{Neighbor: n, Problem: errNoConnection, cancel: cancel}, s.server
+	s.locked(func() { s.sessions[n.Address] = session })
+	if n.BFD != 0 {
+		err = s.bfd.Watch(ctx, n.Address, n.BFD, func(up, failed bool) {
+			if s.locked(func() { session.BFDUp, failed = up, failed && session.Established }); failed {
+				_ = running.ResetPeer(ctx, &api.ResetPeerRequest{Address: n.Address.String(), Communication: "BFD is down"})
+			}
+		})
+	}
+	if err == nil {
+		err = running.AddPeer(ctx, &api.AddPeerRequest{Peer: peerOf(n)})
+	}
+	if err != nil {
+		cancel()
+		s.locked(func() { delete(s.sessions, n.Address) })
+	}
+	return err
+}
+
+func (s *Speaker) peerChanged(event *api.WatchEventResponse) {
+	state := event.GetPeer().GetPeer().GetState()
+	address, _ := netip.ParseAddr(state.GetNeighborAddress())
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	session := s.sessions[address]
+	if session == nil {
+		return
+	}
+	established, opened := state.SessionState == api.PeerState_ESTABLISHED, state.SessionState >= api.PeerState_OPENSENT
+	switch {
+	case established:
+		session.Problem = nil
+	case state.AdminState == api.PeerState_PFX_CT:
+		session.Problem = errTooMany
+	case session.Established:
+		session.Problem = errClosed
+	case session.opened && !opened:
+		session.Problem = errRejected
+	}
+	session.Established, session.opened = established, opened
+}
+
+func (s *Speaker) announce(routes Routes) error {
+	for address, med := range s.announced {
+		if _, keep := routes[address]; !keep {
+			if err := s.server.DeletePath(context.Background(), &api.DeletePathRequest{Path: pathOf(address, med)}); err != nil {
+				return fmt.Errorf("withdraw %s: %w", address, err)
+			}
+			s.locked(func() { delete(s.announced, address) })
+		}
+	}
+	for address, med := range routes {
+		if old, ok := s.announced[address]; !ok || old != med {
+			if _, err := s.server.AddPath(context.Background(), &api.AddPathRequest{Path: pathOf(address, med)}); err != nil {
+				return fmt.Errorf("announce %s: %w", address, err)
+			}
+			s.locked(func() { s.announced[address] = med })
+		}
+	}
+	return nil
+}
