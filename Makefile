@@ -79,6 +79,11 @@ bench-packages: ## run the Go benchmarks of all packages
 bench-volume: build ## benchmark volumes against rsync and restic; needs root and 35 GB; ARGS="-only transfer"
 	cd bench && $(GO) run ./volume -bin ../bin $(ARGS)
 
+.PHONY: bench-vip
+bench-vip: build ## benchmark VIPs against keepalived and nftables; needs root, bird2 and keepalived
+	cd bench && $(GO) run ./vip -bin ../bin
+	$(GO) test -run '^$$' -bench . ./bpfd/datapath
+
 .PHONY: bench-cluster
 bench-cluster: build ## benchmark failover, idle cost and 128 cells against memberlist; ARGS="-only failover"
 	cd bench && TMPDIR=$$(test -d /dev/shm && echo /dev/shm || echo $${TMPDIR:-/tmp}) $(GO) run ./cluster -bin ../bin $(ARGS)

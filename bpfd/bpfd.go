@@ -45,6 +45,7 @@ func New(p *helper.Process, tun *os.File) (*Daemon, error) {
 	}
 	d := &Daemon{policy: policyfile.Open(p.Policy, policy.Parse)}
 	d.network = &network{process: p, policy: d.policy, tunnel: t}
+	d.network.balancer.Directory = p.Directory
 	d.network.restore()
 	return d, nil
 }
@@ -54,6 +55,9 @@ func Cleanup(directory string) error {
 	t, _ := tunnel.Open(directory, nil) // the key is not needed
 	return (&network{tunnel: t}).remove()
 }
+
+// SaveFlows stores the VIP flow table for the next bpfd. Call it after helper.Serve has returned.
+func (d *Daemon) SaveFlows() { d.network.balancer.SaveFlows() }
 
 // Connected implements helper.Handler.
 func (d *Daemon) Connected(s *helper.Session) {

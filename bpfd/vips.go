@@ -39,6 +39,7 @@ func (a *admission) vips(desired []*bpfpb.VIP) (admitted []*bpfpb.VIP) {
 			}
 			admitted = append(admitted, &bpfpb.VIP{
 				Address: address.String(), Port: v.Port, Udp: v.Udp, Target: v.Target, Service: v.Service, Active: v.Active,
+				Tunneled: v.Tunneled, TunnelPeers: filter(v.TunnelPeers, a.routed), Gateway: v.Gateway,
 			})
 		}
 	}
@@ -59,7 +60,8 @@ func (n *network) applyVIPs(refused map[netip.Addr]string) {
 	}
 	err := errors.New("the cluster network is down")
 	if n.rules != nil {
-		if err = n.balancer.Apply(n.admitted, scope.Interfaces); err != nil && err.Error() != fmt.Sprint(n.vipFailure) {
+		err = n.balancer.Apply(n.admitted, scope.Interfaces, int(n.describe().Mtu))
+		if err != nil && err.Error() != fmt.Sprint(n.vipFailure) {
 			slog.Error("cannot forward VIPs", "error", err)
 		}
 	}
@@ -77,7 +79,13 @@ func (n *network) describeVIPs() *bpfpb.Balancer {
 		problems[netip.MustParseAddr(v.Address)] = problem
 	}
 	for _, a := range slices.SortedFunc(maps.Keys(problems), netip.Addr.Compare) {
-		report.Vips = append(report.Vips, &bpfpb.VIPState{Address: a.String(), Problem: problems[a], Counters: counters[a]})
+		state := &bpfpb.VIPState{Address: a.String(), Problem: problems[a], Counters: counters[a]}
+		if local, err := n.balancer.Tunnel(a); local.IsValid() {
+			state.Tunnel = clusternet.Number(local)
+		} else if err != nil {
+			report.Degraded = strings.ToValidUTF8(fmt.Sprintf("%.200v", err), "")
+		}
+		report.Vips = append(report.Vips, state)
 	}
 	return report
 }

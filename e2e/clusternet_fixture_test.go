@@ -139,9 +139,11 @@ func (n networked) enter(key string, cell int) box {
 	return b
 }
 
-func serveEcho(t *testing.T) error {
-	tcp, tcpErr := net.Listen("tcp", ":"+echoPort)
-	udp, udpErr := net.ListenPacket("udp", ":"+echoPort)
+func serveEcho(t *testing.T) error { return serveEchoAt(t, ":"+echoPort) }
+
+func serveEchoAt(t *testing.T, address string) error {
+	tcp, tcpErr := net.Listen("tcp", address)
+	udp, udpErr := net.ListenPacket("udp", address)
 	if err := errors.Join(tcpErr, udpErr); err != nil {
 		return err
 	}

@@ -198,11 +198,12 @@ func TestVIPRollingUpdateFailsNoRequest(t *testing.T) {
 	testtier.Full(t)
 	t.Parallel()
 	g := startGateways(t, 3)
-	line := "vip " + g.vip + ":80 target=8080"
+	line := fmt.Sprintf("vip %s:80 target=8080; vip %[1]s:81 target=8080 path=tunnel", g.vip)
 	g.deploy(g.hello(line))
 	g.settled(g.vip, 3)
 	g.oneAnswer(nil)
 	load := g.StartLoad(t.Context(), 5*time.Millisecond, func() []string { return []string{"http://" + g.vip} })
+	tunneled := g.StartLoad(t.Context(), 5*time.Millisecond, func() []string { return []string{"http://" + g.vip + ":81"} })
 	old := map[int][]string{}
 	for _, cell := range g.Cells {
 		maps.Copy(old, cell.Running("hello"))
@@ -212,7 +213,9 @@ func TestVIPRollingUpdateFailsNoRequest(t *testing.T) {
 		g.await(g.Cells[0], "an old instance to exit", func(*api.Status) bool { return unix.Kill(pid, 0) != nil })
 	}
 	g.settled(g.vip, 3)
-	if result := load.Stop(); result.Errors > 0 || result.Requests < 20 || len(old) != 3 {
-		t.Errorf("%+v", result)
+	for _, result := range []cluster.LoadResult{load.Stop(), tunneled.Stop()} {
+		if result.Errors > 0 || result.Requests < 20 || len(old) != 3 {
+			t.Errorf("%+v", result)
+		}
 	}
 }

@@ -14,9 +14,6 @@ var unsupported = []struct {
 	key, reason string
 	used        func(*Spec) bool
 }{
-	{"vip", "with path=tunnel or path=dsr " + notImplemented, anyVIP(func(_ *Spec, v VIP) bool {
-		return v.Path == VIPPathTunnel || v.Path == VIPPathDSR
-	})},
 	{"vip", "with an IPv6 address applies only to containers", anyVIP(func(s *Spec, v VIP) bool {
 		return s.Runtime != RuntimeOCI && !netip.AddrFrom16(v.Address).Is4In6()
 	})},

@@ -11,11 +11,13 @@ import (
 	"net/netip"
 	"reflect"
 	"slices"
+	"time"
 
 	"github.com/google/nftables"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/bpfd/datapath"
 	"colloid.net/bpfd/tunnel"
 	"colloid.net/internal/nft"
 	"colloid.net/internal/sysctl"
@@ -31,17 +33,26 @@ type frontend struct {
 	active   bool
 	source   netip.Addr // replaces the client's address on the cluster network
 	backends []backend
+	tunneled bool       // path=tunnel or path=dsr
+	gateway  netip.Addr // tunnel address for replies
 }
 
 type backend struct {
+	datapath.Backend
 	address netip.Addr
-	ready   bool // gets new connections
+	local   bool
 }
 
 // plan is everything that determines the kernel's state.
 type plan struct {
 	interfaces []string
 	frontends  []frontend
+
+	device  int // index of the VXLAN interface, or 0 if nothing is tunneled
+	mtu     int
+	local   netip.Addr   // this cell's tunnel address
+	members []netip.Addr // those of the other cells
+	subnet  netip.Prefix
 }
 
 // Counters holds packet counts by VIP and name.
@@ -56,12 +67,18 @@ func (c Counters) add(vip netip.Addr, name string, n uint64) {
 	}
 }
 
-// Balancer programs the kernel. The zero value is ready to use.
+// Balancer programs the kernel.
 type Balancer struct {
+	Directory string // for the flow table
+
 	plan    plan
 	applied bool
 	rules   nft.Installed
 	carried Counters // from replaced rules
+
+	datapath      *datapath.Datapath
+	degraded      error // why there is no tunnel
+	failed, saved time.Time
 }
 
 func newFrontend(c tunnel.Config, v *bpfpb.VIP) frontend {
@@ -74,12 +91,15 @@ func newFrontend(c tunnel.Config, v *bpfpb.VIP) frontend {
 		AddrPort: netip.AddrPortFrom(vip, uint16(v.Port)), protocol: unix.IPPROTO_TCP, target: uint16(v.Target),
 		active: v.Active, source: addressOf(gateway),
 	}
+	f.tunneled, f.gateway = v.Tunneled, tunnelAddress(c, v, v.Gateway)
 	if v.Udp {
 		f.protocol = unix.IPPROTO_UDP
 	}
 	service := find(c.Services, func(s *bpfpb.Service) bool { return s.Address == v.Service })
 	for _, instance := range slices.Compact(slices.Sorted(slices.Values(service.GetInstances()))) {
-		b := backend{address: addressOf(instance), ready: slices.Contains(service.Backends, instance)}
+		b := backend{address: addressOf(instance), local: clusternet.SubnetOf(instance) == c.Subnet}
+		b.ID, b.Ready = instance, slices.Contains(service.Backends, instance)
+		b.Tunnel = tunnelAddress(c, v, clusternet.SubnetOf(instance))
 		peer := find(c.Peers, func(p *bpfpb.Peer) bool { return p.Subnet == clusternet.SubnetOf(instance) })
 		if instance == gateway { // a process, which listens on the cell's address
 			b.address, _ = netip.ParseAddr(c.Address)
@@ -91,6 +111,15 @@ func newFrontend(c tunnel.Config, v *bpfpb.VIP) frontend {
 	return f
 }
 
+// tunnelAddress returns where a peer accepts a VIP's packets, if it does.
+func tunnelAddress(c tunnel.Config, v *bpfpb.VIP, subnet uint32) netip.Addr {
+	endpoint, _ := netip.ParseAddrPort(find(c.Peers, func(p *bpfpb.Peer) bool { return p.Subnet == subnet }).GetEndpoint())
+	if !endpoint.Addr().Is4() || !slices.Contains(v.TunnelPeers, subnet) {
+		return netip.Addr{}
+	}
+	return endpoint.Addr()
+}
+
 func find[T any](list []*T, match func(*T) bool) *T {
 	if i := slices.IndexFunc(list, match); i >= 0 {
 		return list[i]
@@ -98,22 +127,37 @@ func find[T any](list []*T, match func(*T) bool) *T {
 	return nil
 }
 
-// Apply forwards the VIPs of c that arrive on the given interfaces. It also restores rules that were deleted.
-func (b *Balancer) Apply(c tunnel.Config, interfaces []string) error {
-	next := plan{interfaces: interfaces}
+// Apply forwards the VIPs of c that arrive on the given interfaces. It also restores rules and programs that were
+// deleted. mtu is that of the network between cells.
+func (b *Balancer) Apply(c tunnel.Config, interfaces []string, mtu int) error {
+	next := plan{interfaces: interfaces, mtu: mtu, subnet: clusternet.Prefix(c.Subnet)}
+	next.local, _ = netip.ParseAddr(c.Address)
 	for _, v := range c.Vips {
 		next.frontends = append(next.frontends, newFrontend(c, v))
+		for _, subnet := range v.TunnelPeers {
+			if a := tunnelAddress(c, v, subnet); a.IsValid() && !slices.Contains(next.members, a) {
+				next.members = append(next.members, a)
+			}
+		}
 	}
-	if lost, _ := b.rules.Lost(); b.applied && !lost && reflect.DeepEqual(next, b.plan) {
-		return nil
+	b.prepareTunnel(&next)
+	lost, _ := b.rules.Lost()
+	changed := !b.applied || lost || !reflect.DeepEqual(next, b.plan)
+	if changed {
+		if err := b.install(next); err != nil {
+			b.applied = false
+			return err
+		}
+		defer forget(b.plan, next)
+		b.plan, b.applied = next, true
 	}
-	err := b.install(next)
-	if err == nil {
-		forget(b.plan, next)
-		b.plan = next
+	if next.device != 0 {
+		if b.degraded = b.applyTunnel(changed); b.degraded != nil {
+			b.failed = time.Now()
+			return b.Apply(c, interfaces, mtu) // without the tunnel
+		}
 	}
-	b.applied = err == nil
-	return err
+	return nil
 }
 
 func (b *Balancer) install(p plan) error {
@@ -124,10 +168,13 @@ func (b *Balancer) install(p plan) error {
 	if slices.ContainsFunc(p.frontends, func(f frontend) bool { return f.Addr().Is6() }) {
 		err = errors.Join(err, sysctl.ForwardIPv6())
 	}
+	if p.device == 0 {
+		err = errors.Join(err, b.removeTunnel())
+	}
 	if err != nil {
 		return err
 	}
-	counters := b.Counters()
+	counters := b.ruleCounters()
 	rules, err := installRules(p)
 	if err != nil {
 		return fmt.Errorf("install nftables table %s: %w", tableName, err)
@@ -139,11 +186,21 @@ func (b *Balancer) install(p plan) error {
 // Remove stops all forwarding.
 func (b *Balancer) Remove() error {
 	b.applied, b.rules, b.carried = false, nil, nil
-	return nft.RemoveTable(nftables.TableFamilyINet, tableName)
+	return errors.Join(b.removeTunnel(), nft.RemoveTable(nftables.TableFamilyINet, tableName))
 }
 
 // Counters returns the counts since bpfd started.
 func (b *Balancer) Counters() Counters {
+	total := b.ruleCounters()
+	if b.datapath != nil {
+		for vip, n := range b.datapath.Packets() {
+			total.add(vip, packets, n)
+		}
+	}
+	return total
+}
+
+func (b *Balancer) ruleCounters() Counters {
 	total := Counters{}
 	counts := b.rules.Counters()
 	for _, f := range b.plan.frontends {

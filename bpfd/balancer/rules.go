@@ -9,6 +9,7 @@ import (
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/bpfd/datapath"
 	"colloid.net/internal/nft"
 	"colloid.net/ipc/clusternet"
 )
@@ -53,13 +54,16 @@ func installRules(p plan) (nft.Installed, error) {
 			vips = append(vips, f)
 		}
 	}
-	r.skipOtherTraffic(vips, p.interfaces)
+	r.skipOtherTraffic(vips, append([]string{datapath.Device}, p.interfaces...))
+	if p.device != 0 {
+		r.guardTunnel(p)
+	}
 	for _, f := range vips {
 		r.Rule(r.arriving, nft.ToAddr(f.Addr()), r.count(f, packets), nft.Accept)
 		r.Rule(r.untranslated, nft.ToAddr(f.Addr()), nft.Invalid, r.count(f, invalid), nft.Drop)
 	}
 	for i, f := range p.frontends {
-		r.balance(i, f)
+		r.balance(p, i, f)
 	}
 	for _, f := range vips {
 		r.finish(f)
@@ -109,24 +113,36 @@ func (r rules) skipOtherTraffic(vips []frontend, interfaces []string) {
 }
 
 // balance sends each new connection to a random ready backend.
-func (r rules) balance(index int, f frontend) {
+func (r rules) balance(p plan, index int, f frontend) {
 	ipv6 := f.Addr().Is6()
 	match := slices.Concat(nft.ToAddr(f.Addr()), nft.Protocol(f.protocol), nft.ToPort(f.Port()))
 	dnat := slices.Concat(nft.Expr{&expr.Immediate{Register: 2, Data: nft.Port(f.target)}}, nft.DNAT(ipv6, 2))
-	var ready []nftables.SetElement
-	for _, b := range f.backends {
-		if b.ready {
-			ready = append(ready, nftables.SetElement{Key: nft.Uint32(uint32(len(ready))), Val: b.address.AsSlice()})
+	// choose returns the translation to one of the eligible backends. It never matches if there is none.
+	choose := func(name string, eligible func(backend) bool) nft.Expr {
+		var list []nftables.SetElement
+		for _, b := range f.backends {
+			if eligible(b) {
+				list = append(list, nftables.SetElement{Key: nft.Uint32(uint32(len(list))), Val: b.address.AsSlice()})
+			}
+		}
+		random := nft.Expr{&expr.Numgen{Register: 1, Modulus: uint32(max(len(list), 1)), Type: unix.NFT_NG_RANDOM}}
+		set := r.Set(r.table, fmt.Sprint(name, index), list, new(addressType(ipv6)), nftables.TypeMark)
+		return slices.Concat(match, random, nft.In(set), dnat)
+	}
+	if f.tunneled && p.device != 0 {
+		r.Rule(r.translate, decapsulated, choose("local", func(b backend) bool { return b.local && b.Ready }))
+		// The gateway may not know yet that the instance is draining.
+		r.Rule(r.translate, decapsulated, choose("draining", func(b backend) bool { return b.local }))
+		// The programs have already taken the share of the backends behind the tunnel.
+		rest := choose("untunneled", func(b backend) bool { return b.Ready && !b.Tunnel.IsValid() })
+		for _, name := range p.interfaces {
+			r.Rule(r.translate, nft.Input(name), rest)
 		}
 	}
-	if len(ready) == 0 {
-		r.refuse(match, r.count(f, noBackend))
-		return
-	}
-	choose := slices.Concat(nft.Expr{&expr.Numgen{Register: 1, Modulus: uint32(len(ready)), Type: unix.NFT_NG_RANDOM}},
-		nft.In(r.Set(r.table, fmt.Sprint("backends", index), ready, new(addressType(ipv6)), nftables.TypeMark)))
-	r.Rule(r.translate, match, choose, dnat)
-	r.Rule(r.hostTranslate, match, choose, dnat)
+	ready := choose("ready", func(b backend) bool { return b.Ready })
+	r.Rule(r.translate, ready)
+	r.Rule(r.hostTranslate, ready)
+	r.refuse(match, r.count(f, noBackend))
 }
 
 func (r rules) refuse(match, count nft.Expr) {

@@ -28,6 +28,7 @@ func main() {
 		released := false
 		p.Release = func() { released = true } // clean up once meshd can no longer undo it
 		if err := helper.Serve(ctx, p, d); err != nil || !released {
+			d.SaveFlows()
 			return err
 		}
 		return bpfd.Cleanup(p.Directory)

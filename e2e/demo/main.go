@@ -68,9 +68,13 @@ func (d *demo) run(ctx context.Context) (err error) {
 		return err
 	}
 	defer remove()
+	var helpers []string
+	if os.Geteuid() == 0 && !d.loopback {
+		helpers = []string{"bpfd", "gwd"}
+	}
 	d.cluster, err = cluster.Start(ctx, cluster.Options{Name: prefix, Binaries: binaries,
 		Programs: []string{program}, Modules: []string{module}, PolicyLines: "allow_unlimited\n",
-		Loopback: d.loopback, Log: d.say})
+		Helpers: helpers, Loopback: d.loopback, Log: d.say})
 	if err != nil {
 		return interrupted(ctx, err)
 	}
@@ -138,8 +142,13 @@ func (d *demo) story(ctx context.Context) error {
 		return err
 	}
 	victim := counter.owner
+	reportVIP, err := d.startVIP(ctx, victim)
+	if err != nil {
+		return err
+	}
 	d.say("killing all %d processes of %s with SIGKILL", len(victim.Processes()), victim.Name)
 	died := time.Now()
+	_ = victim.Cut() // its kernel would keep forwarding; on loopback there is no link
 	if err := victim.Kill(); err != nil {
 		return err
 	}
@@ -149,7 +158,7 @@ func (d *demo) story(ctx context.Context) error {
 		return err
 	}
 	d.say("two replicas of each answer again, after the failure: %s", took)
-	if err := counter.verify(ctx, died); err != nil {
+	if err := errors.Join(counter.verify(ctx, died), reportVIP()); err != nil {
 		return err
 	}
 	return d.show(ctx, witness, parts)

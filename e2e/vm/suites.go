@@ -28,6 +28,7 @@ var suites = []suite{
 	{name: "seccomp", packagePath: "./runnerd/sandbox/seccomp", run: "."},
 	{name: "store", packagePath: "./runnerd/image/store", run: ".", leave: "ManyLayers|ScratchSpaceIsLimited|AFullDiskRefuses"},
 	{name: "shim", packagePath: "./runnerd/shim", run: "^TestSandbox", leave: "NothingIsLeftBehind|UsersAreThoseOfTheImage"},
+	{name: "datapath", packagePath: "./bpfd/datapath", run: "."},
 	{name: "guest", packagePath: "./runnerd/guest", run: "."},
 	{name: "netem", packagePath: "./meshd/netem", run: ".", counted: true},
 }

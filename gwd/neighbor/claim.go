@@ -75,7 +75,10 @@ func (c *Claim) Receive(now time.Time, m Message) {
 	case m.Sender == c.Address:
 		c.Restart()
 		c.Rival, c.due = m.From, now.Add(retryInterval+rand.N(retryInterval)) // jitter breaks a tie
-	case c.Held && !m.Reply && m.Target == c.Address && !(c.Weak && m.Sender.IsUnspecified()):
+	case !c.Held || m.Reply || m.Target != c.Address:
+	case c.Weak && m.Sender.IsUnspecified():
+		c.due = now.Add(refreshInterval) // an announcement would interrupt the successor's probes
+	default:
 		c.Send(Message{To: m.From, Reply: true, Sender: c.Address, Target: m.Sender})
 	}
 }

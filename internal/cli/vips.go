@@ -51,14 +51,14 @@ func printVIPs(w io.Writer, status *api.Status) error {
 		hosts[cell.ID] = cell.Hostname
 	}
 	var notes []string
-	t := newTable(w, "VIP", "WORKLOAD", "MODE", "OWNER", "GATEWAYS", "BACKENDS", "PACKETS", "DROPS")
+	t := newTable(w, "VIP", "WORKLOAD", "MODE", "PATH", "OWNER", "GATEWAYS", "BACKENDS", "PACKETS", "DROPS")
 	for _, v := range status.VIPs {
 		packets, drops := fmt.Sprint(v.Packets), []string{}
 		for _, reason := range slices.Sorted(maps.Keys(v.Drops)) {
 			drops = append(drops, fmt.Sprint(reason, "=", v.Drops[reason]))
 		}
 		for _, p := range v.Ports {
-			t.row(p.Address, p.Workload, v.Mode, orDash(cmp.Or(hosts[v.Owner], v.Owner)), fmt.Sprint(len(v.Gateways)),
+			t.row(p.Address, p.Workload, v.Mode, p.Path, orDash(cmp.Or(hosts[v.Owner], v.Owner)), fmt.Sprint(len(v.Gateways)),
 				fmt.Sprint(p.Backends), packets, orDash(strings.Join(drops, ",")))
 			packets, drops = "-", nil
 		}

@@ -44,7 +44,10 @@ var Helpers = []HelperSpec{
 	},
 	{
 		Name: "bpfd", Feature: "cluster network", User: "colloid-bpfd", NeedsRoot: true, Device: "/dev/net/tun",
-		Capabilities: []uintptr{unix.CAP_NET_ADMIN}, // the tunnel interface, its routes, nftables and conntrack
+		Capabilities: []uintptr{
+			unix.CAP_NET_ADMIN, // the tunnel interface, its routes, nftables and conntrack
+			unix.CAP_BPF,       // the programs that tunnel VIP traffic
+		},
 	},
 	{
 		Name: "volumed", Feature: "volumes", User: "colloid-volumed",

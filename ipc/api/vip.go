@@ -19,6 +19,9 @@ type VIPPort struct {
 	Workload string `json:"workload"`
 	Target   uint16 `json:"target"`
 	Backends int    `json:"backends"` // that get new connections
+	Path     string `json:"path"`     // nat, tunnel or dsr
+	// Translated is the number of backends on other cells that are reached through NAT.
+	Translated int `json:"translated"`
 }
 
 // BGPSession describes a session between the local cell and a router.

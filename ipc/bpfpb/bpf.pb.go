@@ -886,9 +886,12 @@ type VIP struct {
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	Port          uint32                 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
 	Udp           bool                   `protobuf:"varint,3,opt,name=udp,proto3" json:"udp,omitempty"`
-	Target        uint32                 `protobuf:"varint,4,opt,name=target,proto3" json:"target,omitempty"`    // port of the backends
-	Service       uint32                 `protobuf:"fixed32,5,opt,name=service,proto3" json:"service,omitempty"` // Service.address
-	Active        bool                   `protobuf:"varint,6,opt,name=active,proto3" json:"active,omitempty"`    // a gateway holds the address, so it is not another machine's
+	Target        uint32                 `protobuf:"varint,4,opt,name=target,proto3" json:"target,omitempty"`                                      // port of the backends
+	Service       uint32                 `protobuf:"fixed32,5,opt,name=service,proto3" json:"service,omitempty"`                                   // Service.address
+	Active        bool                   `protobuf:"varint,6,opt,name=active,proto3" json:"active,omitempty"`                                      // a gateway holds the address, so it is not another machine's
+	Tunneled      bool                   `protobuf:"varint,7,opt,name=tunneled,proto3" json:"tunneled,omitempty"`                                  // path=tunnel or path=dsr
+	TunnelPeers   []uint32               `protobuf:"fixed32,8,rep,packed,name=tunnel_peers,json=tunnelPeers,proto3" json:"tunnel_peers,omitempty"` // subnets of the peers that accept its packets in VXLAN
+	Gateway       uint32                 `protobuf:"fixed32,9,opt,name=gateway,proto3" json:"gateway,omitempty"`                                   // subnet of the peer that carries the replies, or 0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -965,10 +968,32 @@ func (x *VIP) GetActive() bool {
 	return false
 }
 
+func (x *VIP) GetTunneled() bool {
+	if x != nil {
+		return x.Tunneled
+	}
+	return false
+}
+
+func (x *VIP) GetTunnelPeers() []uint32 {
+	if x != nil {
+		return x.TunnelPeers
+	}
+	return nil
+}
+
+func (x *VIP) GetGateway() uint32 {
+	if x != nil {
+		return x.Gateway
+	}
+	return 0
+}
+
 // Balancer is the state of the VIPs on this host. It is sent when it changes.
 type Balancer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vips          []*VIPState            `protobuf:"bytes,1,rep,name=vips,proto3" json:"vips,omitempty"`
+	Degraded      string                 `protobuf:"bytes,2,opt,name=degraded,proto3" json:"degraded,omitempty"` // why tunneled VIPs use NAT
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1010,11 +1035,19 @@ func (x *Balancer) GetVips() []*VIPState {
 	return nil
 }
 
+func (x *Balancer) GetDegraded() string {
+	if x != nil {
+		return x.Degraded
+	}
+	return ""
+}
+
 type VIPState struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	Problem       string                 `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`                                                                              // why the address is not forwarded
 	Counters      map[string]uint64      `protobuf:"bytes,3,rep,name=counters,proto3" json:"counters,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // "packets" from clients, and dropped packets by reason
+	Tunnel        uint32                 `protobuf:"fixed32,4,opt,name=tunnel,proto3" json:"tunnel,omitempty"`                                                                              // host address that accepts its packets in VXLAN, or 0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1068,6 +1101,13 @@ func (x *VIPState) GetCounters() map[string]uint64 {
 		return x.Counters
 	}
 	return nil
+}
+
+func (x *VIPState) GetTunnel() uint32 {
+	if x != nil {
+		return x.Tunnel
+	}
+	return 0
 }
 
 var File_bpf_proto protoreflect.FileDescriptor
@@ -1145,20 +1185,25 @@ const file_bpf_proto_rawDesc = "" +
 	"\x06active\x18\x03 \x01(\bR\x06active\x12\x1e\n" +
 	"\n" +
 	"unanswered\x18\x04 \x01(\rR\n" +
-	"unanswered\"\x8f\x01\n" +
+	"unanswered\"\xe8\x01\n" +
 	"\x03VIP\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x10\n" +
 	"\x03udp\x18\x03 \x01(\bR\x03udp\x12\x16\n" +
 	"\x06target\x18\x04 \x01(\rR\x06target\x12\x18\n" +
 	"\aservice\x18\x05 \x01(\aR\aservice\x12\x16\n" +
-	"\x06active\x18\x06 \x01(\bR\x06active\"5\n" +
+	"\x06active\x18\x06 \x01(\bR\x06active\x12\x1a\n" +
+	"\btunneled\x18\a \x01(\bR\btunneled\x12!\n" +
+	"\ftunnel_peers\x18\b \x03(\aR\vtunnelPeers\x12\x18\n" +
+	"\agateway\x18\t \x01(\aR\agateway\"Q\n" +
 	"\bBalancer\x12)\n" +
-	"\x04vips\x18\x01 \x03(\v2\x15.colloid.bpf.VIPStateR\x04vips\"\xbc\x01\n" +
+	"\x04vips\x18\x01 \x03(\v2\x15.colloid.bpf.VIPStateR\x04vips\x12\x1a\n" +
+	"\bdegraded\x18\x02 \x01(\tR\bdegraded\"\xd4\x01\n" +
 	"\bVIPState\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x18\n" +
 	"\aproblem\x18\x02 \x01(\tR\aproblem\x12?\n" +
-	"\bcounters\x18\x03 \x03(\v2#.colloid.bpf.VIPState.CountersEntryR\bcounters\x1a;\n" +
+	"\bcounters\x18\x03 \x03(\v2#.colloid.bpf.VIPState.CountersEntryR\bcounters\x12\x16\n" +
+	"\x06tunnel\x18\x04 \x01(\aR\x06tunnel\x1a;\n" +
 	"\rCountersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\x17Z\x15colloid.net/ipc/bpfpbb\x06proto3"

@@ -501,6 +501,7 @@ type Record struct {
 	Term          uint32                 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
 	Problem       string                 `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"`
 	Serving       []uint32               `protobuf:"fixed32,5,rep,packed,name=serving,proto3" json:"serving,omitempty"` // hashes of workload and port, so that a second claim of a port cannot evict the first
+	Tunnel        uint32                 `protobuf:"fixed32,6,opt,name=tunnel,proto3" json:"tunnel,omitempty"`          // IPv4 address at which the cell accepts the VIP's packets in VXLAN
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -570,6 +571,13 @@ func (x *Record) GetServing() []uint32 {
 	return nil
 }
 
+func (x *Record) GetTunnel() uint32 {
+	if x != nil {
+		return x.Tunnel
+	}
+	return 0
+}
+
 var File_gw_proto protoreflect.FileDescriptor
 
 const file_gw_proto_rawDesc = "" +
@@ -609,13 +617,14 @@ const file_gw_proto_rawDesc = "" +
 	"\x04peer\x18\x01 \x01(\tR\x04peer\x12 \n" +
 	"\vestablished\x18\x02 \x01(\bR\vestablished\x12\x10\n" +
 	"\x03bfd\x18\x03 \x01(\tR\x03bfd\x12\x18\n" +
-	"\aproblem\x18\x04 \x01(\tR\aproblem\"z\n" +
+	"\aproblem\x18\x04 \x01(\tR\aproblem\"\x92\x01\n" +
 	"\x06Record\x12\x14\n" +
 	"\x05pools\x18\x01 \x03(\tR\x05pools\x12\x12\n" +
 	"\x04held\x18\x02 \x01(\bR\x04held\x12\x12\n" +
 	"\x04term\x18\x03 \x01(\rR\x04term\x12\x18\n" +
 	"\aproblem\x18\x04 \x01(\tR\aproblem\x12\x18\n" +
-	"\aserving\x18\x05 \x03(\aR\aservingB\x16Z\x14colloid.net/ipc/gwpbb\x06proto3"
+	"\aserving\x18\x05 \x03(\aR\aserving\x12\x16\n" +
+	"\x06tunnel\x18\x06 \x01(\aR\x06tunnelB\x16Z\x14colloid.net/ipc/gwpbb\x06proto3"
 
 var (
 	file_gw_proto_rawDescOnce sync.Once

@@ -2,10 +2,12 @@ package network
 
 import (
 	"net/netip"
+	"reflect"
 	"slices"
 	"strings"
 
 	"colloid.net/ipc/bpfpb"
+	"colloid.net/meshd/wire"
 )
 
 // VIP is a port of an external address that bpfd should forward to a workload.
@@ -15,11 +17,15 @@ type VIP struct {
 	UDP      bool
 	Target   uint16
 	Active   bool // a gateway holds the address
+
+	Tunneled bool                       // path=tunnel or path=dsr
+	Tunnels  map[wire.CellID]netip.Addr // where cells accept its packets in VXLAN
+	Gateway  wire.CellID                // carries the replies, or 0
 }
 
 // SetVIPs replaces the VIPs.
 func (c *Controller) SetVIPs(vips []VIP) {
-	if !slices.Equal(vips, c.vips) {
+	if !reflect.DeepEqual(vips, c.vips) {
 		c.vips = vips
 		c.changed()
 	}
@@ -35,22 +41,41 @@ func (c *Controller) serviceOf(v VIP) *service {
 	return c.services[i]
 }
 
-// Backends returns the number of instances to which this cell would send a VIP's new connections.
-func (c *Controller) Backends(v VIP) (count int) {
+// Backends returns the number of instances to which this cell would send a VIP's new connections, and how
+// many of them it would reach through NAT.
+func (c *Controller) Backends(v VIP) (count, translated int) {
 	for _, i := range c.serviceOf(v).backends() {
 		if i.ipv6 || v.Address.Addr().Is4() {
 			count++
+			if i.cell != c.host.Self().ID && !c.tunnels(v, c.peer(i.cell)) {
+				translated++
+			}
 		}
 	}
-	return count
+	return count, translated
+}
+
+// tunnels reports whether VXLAN reaches a peer, which rules out any NAT in between.
+func (c *Controller) tunnels(v VIP, p *peer) bool {
+	return p != nil && p.via == nil && !p.observed.Punched && v.Tunnels[p.id].IsValid() &&
+		v.Tunnels[p.id] == p.observed.Address.Addr().Unmap()
 }
 
 func (c *Controller) vipMessages() (list []*bpfpb.VIP) {
 	for _, v := range c.vips {
-		list = append(list, &bpfpb.VIP{
+		m := &bpfpb.VIP{
 			Address: v.Address.Addr().String(), Port: uint32(v.Address.Port()), Udp: v.UDP, Target: uint32(v.Target),
-			Service: c.serviceOf(v).address, Active: v.Active,
-		})
+			Service: c.serviceOf(v).address, Active: v.Active, Tunneled: v.Tunneled, Gateway: c.claims[v.Gateway].Subnet,
+		}
+		for _, p := range c.peers {
+			if c.tunnels(v, p) {
+				m.TunnelPeers = append(m.TunnelPeers, p.claim.Subnet)
+			}
+		}
+		list = append(list, m)
 	}
 	return list
 }
+
+// Probe checks a cell that seems to have failed, so that its backends are avoided sooner.
+func (c *Controller) Probe(id wire.CellID) { c.paths.Probe(id) }

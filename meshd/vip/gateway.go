@@ -77,7 +77,10 @@ func (c *Controller) fitness(a *address) (bits uint16, problem string) {
 	leaving := member.Drained || self.Leaving || c.gwd.Stopping
 	minority := self.Isolated || 2*(len(a.heard)+1) < len(a.gateways)
 	impaired := l2 != a.l2 || l3 != a.l3 || !bpfd.Working() && now.Sub(bpfd.Since) > helperGrace
-	serves := slices.ContainsFunc(a.ports, func(p port) bool { return c.network.Backends(p.VIP) > 0 })
+	serves := slices.ContainsFunc(a.ports, func(p port) bool {
+		backends, _ := c.network.Backends(p.VIP)
+		return backends > 0
+	})
 	if serves && !leaving && !minority && !impaired {
 		bits |= preferred
 	}
@@ -92,7 +95,7 @@ func (c *Controller) elect() (records map[string]*gwpb.Record) {
 	send := c.beat.Reached(now)
 	for _, a := range c.sorted {
 		if !slices.Contains(a.gateways, self) {
-			a.own.Priority = 0
+			a.own.Priority, records[a.subject] = 0, new(gwpb.Record)
 			continue
 		}
 		c.expire(a)
@@ -130,13 +133,15 @@ func (c *Controller) elect() (records map[string]*gwpb.Record) {
 // expire forgets silent gateways.
 func (c *Controller) expire(a *address) {
 	now := c.host.Now()
-	for id, h := range a.heard {
+	for _, id := range slices.Sorted(maps.Keys(a.heard)) {
+		h := a.heard[id]
 		if now.Sub(c.beat) > heartbeatInterval { // this cell was paused, and their heartbeats may be queued
 			h.at = now
 			a.heard[id] = h
 		}
 		if deadline := h.at.Add(heartbeatTimeout); deadline.Reached(now) {
 			delete(a.heard, id)
+			c.network.Probe(id)
 		} else {
 			c.due = min(c.due, deadline)
 		}

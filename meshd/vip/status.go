@@ -14,6 +14,8 @@ import (
 // ownerlessGrace is how long an election may take before it raises an alarm.
 const ownerlessGrace = 5 * time.Second
 
+const natLoses = "backends do not see client addresses, and connections end when the VIP moves"
+
 const poolHint = `add "interface NAME" and "pool PREFIX" to gwd.policy and bpfd.policy in /etc/colloid on each gateway`
 
 // Status implements controller.Controller.
@@ -23,6 +25,10 @@ func (c *Controller) Status(status *api.Status) {
 	}
 	if text := c.gwd.GetPolicyError(); text != "" {
 		raise("critical", "gwd: "+text, "repair or restore the file; existing VIPs are not affected")
+	}
+	if text := c.bpfd.GetDegraded(); text != "" {
+		raise("warning", "VIPs fall back to NAT on this host ("+text+"): "+natLoses,
+			"path=tunnel and path=dsr need Linux 6.1 with BPF and VXLAN")
 	}
 	for _, s := range c.gwd.GetSessions() {
 		session := api.BGPSession{Peer: s.Peer, Established: s.Established, BFD: s.Bfd, Problem: s.Problem}
@@ -45,6 +51,12 @@ func (c *Controller) Status(status *api.Status) {
 		case a.owner != 0 && problems != "":
 			raise("warning", "VIP "+a.name+": "+problems, "see colloid vips")
 		}
+		for _, p := range info.Ports {
+			if p.Path != "nat" && p.Translated > 0 {
+				raise("warning", fmt.Sprintf("VIP %s reaches %d backends through NAT: %s", p.Address, p.Translated, natLoses),
+					"their hosts need BPF, a direct IPv4 path, and the interface and pool lines in bpfd.policy")
+			}
+		}
 		for _, p := range a.refused {
 			raise("critical", fmt.Sprintf("VIP %s is claimed twice, and %s does not get its traffic", p, p.Workload),
 				"give one of the workloads another address or port")
@@ -65,8 +77,10 @@ func (c *Controller) describe(a *address) api.VIPInfo {
 		info.Owner = a.owner.String()
 	}
 	for _, p := range a.ports {
+		backends, translated := c.network.Backends(p.VIP)
 		info.Ports = append(info.Ports, api.VIPPort{
-			Address: p.String(), Workload: p.Workload, Target: p.Target, Backends: c.network.Backends(p.VIP),
+			Address: p.String(), Workload: p.Workload, Target: p.Target, Backends: backends, Translated: translated,
+			Path: [...]string{"nat", "dsr", "nat", "tunnel"}[p.path],
 		})
 	}
 	for _, id := range a.gateways {

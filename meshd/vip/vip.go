@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"colloid.net/ipc/bpfpb"
+	"colloid.net/ipc/clusternet"
 	"colloid.net/ipc/gwpb"
 	"colloid.net/ipc/vippool"
 	"colloid.net/meshd/clock"
@@ -44,8 +45,8 @@ type Config struct {
 // port is a vip line of a workload.
 type port struct {
 	network.VIP
-	mode uint8
-	hash uint32 // for gwpb.Record.Serving
+	mode, path uint8
+	hash       uint32 // for gwpb.Record.Serving
 }
 
 func (p port) String() string {
@@ -160,6 +161,9 @@ func (c *Controller) Tick() {
 		return
 	}
 	records := c.elect()
+	for _, a := range c.sorted {
+		records[a.subject].Tunnel = stateOf(c.bpfd.GetVips(), a).GetTunnel()
+	}
 	records[poolsSubject] = &gwpb.Record{Pools: c.gwd.GetPools()}
 	for subject := range c.records[self.ID] {
 		records[subject] = cmp.Or(records[subject], new(gwpb.Record))
@@ -174,9 +178,10 @@ func (c *Controller) Tick() {
 
 func (c *Controller) portsOf(key string, spec *workload.Spec) (ports []port) {
 	for _, v := range spec.VIPs {
-		p := port{mode: cmp.Or(v.Mode, workload.VIPModeL2), VIP: network.VIP{
+		p := port{path: v.Path, mode: cmp.Or(v.Mode, workload.VIPModeL2), VIP: network.VIP{
 			Workload: state.WorkloadName(key), Address: netip.AddrPortFrom(netip.AddrFrom16(v.Address).Unmap(), v.Port),
 			UDP: v.Protocol == workload.UDP, Target: spec.TargetOf(v),
+			Tunneled: v.Path == workload.VIPPathTunnel || v.Path == workload.VIPPathDSR,
 		}}
 		p.hash = uint32(c.host.Store().Hash([]byte(p.Workload + " " + p.String())))
 		ports = append(ports, p)
@@ -217,13 +222,30 @@ func (c *Controller) collect() {
 	}
 	var vips []network.VIP
 	for _, a := range c.sorted {
-		for _, p := range a.ports {
+		for i := range a.ports {
+			p := &a.ports[i]
 			a.l2, a.l3 = a.l2 || p.mode&workload.VIPModeL2 != 0, a.l3 || p.mode&workload.VIPModeL3 != 0
 			p.Active = a.serving != nil && now.Sub(a.owned) < ownerlessGrace
+			if p.Tunneled {
+				p.Tunnels = c.tunnelsOf(a)
+			}
+			if p.path == workload.VIPPathTunnel {
+				p.Gateway = a.owner
+			}
 			vips = append(vips, p.VIP)
 		}
 	}
 	c.network.SetVIPs(vips)
+}
+
+func (c *Controller) tunnelsOf(a *address) map[wire.CellID]netip.Addr {
+	tunnels := map[wire.CellID]netip.Addr{}
+	for id, records := range c.records {
+		if number := records[a.subject].GetTunnel(); number != 0 {
+			tunnels[id] = clusternet.Addr(number)
+		}
+	}
+	return tunnels
 }
 
 func (c *Controller) gatewaysOf(ip netip.Addr) (gateways []wire.CellID) {
