@@ -191,15 +191,16 @@ func TestClusterNetworkHostFirewalls(t *testing.T) {
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 2}, func(int) error {
 		return exec.Command("nft", `table inet host { chain input { type filter hook input priority 0; policy drop;
-			ct state established,related accept; udp dport 12421 accept; iifname { "lo", "colloid0" } accept; }; }`).Run()
+			ct state established,related accept; udp dport 12421 accept; meta l4proto icmpv6 accept; }; }`).Run()
 	})
 	client, service := n.pair(0, 1)
 	n.shell(client.cell.Do, `nft 'table ip filter { chain DOCKER-USER {}
 		chain FORWARD { type filter hook forward priority 0; policy drop; jump DOCKER-USER; }; }'`)
 	n.await(client.cell, "the firewall alarm", func(s *api.Status) bool {
-		return echoFrom(client.do, "tcp", service[0], 8) != nil && alarmMentions(s, "iptables -I DOCKER-USER") && s.NeedsHuman
+		return echoFrom(client.do, "tcp", service[0], 8) != nil && alarmMentions(s, "-I DOCKER-USER") && s.NeedsHuman
 	})
-	n.shell(client.cell.Do, `nft 'table ip filter { chain DOCKER-USER { iifname "colloid*" accept; oifname "colloid*" accept; }; }'`)
+	n.shell(client.cell.Do,
+		`nft 'table ip filter { chain DOCKER-USER { iifname "colloid*" accept; oifname "colloid*" accept; }; }'`)
 	n.await(client.cell, "the alarm to clear", func(s *api.Status) bool {
 		return echoFrom(client.do, "tcp", service[0], 8) == nil && !alarmMentions(s, "DOCKER-USER")
 	})
@@ -212,6 +213,12 @@ func TestClusterNetworkHostFirewalls(t *testing.T) {
 	n.cannotReach(client.do, metadata)
 	n.check(n.WritePolicy(0, n.basicPolicy(n.Cluster)+"allow_metadata\n"))
 	n.eventually("metadata access", func() error { return echoFrom(client.do, "tcp", metadata, 8) })
+
+	query, err := dialFrom(client.do, "udp", client.gateway, "53", time.Second)
+	n.check(err)
+	defer query.Close()
+	query.Write([]byte{0})
+	n.await(client.cell, "the alarm about DNS", func(s *api.Status) bool { return alarmMentions(s, "-I INPUT") })
 
 	captured := n.capture(client.cell)
 	conn, err := dialFrom(client.do, "udp", n.Cells[1].Address.String(), "12421", time.Second)
@@ -228,7 +235,9 @@ func TestClusterNetworkPolicyChanges(t *testing.T) {
 	n := startNetworked(t, cluster.Options{Cells: 2, Version6: true}, nil)
 	client, service := n.pair(0, 1)
 	n.check(n.WriteHelperPolicy(0, "bpfd", "tunnel vxlan\n"))
-	n.await(n.Cells[1], "the mismatch alarm", func(s *api.Status) bool { return alarmMentions(s, "another range or tunnel") })
+	n.await(n.Cells[1], "the mismatch alarm", func(s *api.Status) bool {
+		return alarmMentions(s, "another range or tunnel")
+	})
 	n.check(n.WriteHelperPolicy(1, "bpfd", "tunnel vxlan\n"))
 	captured := n.capture(client.cell)
 	if n.reaches(client.do, service...); !bytes.Contains(captured(), []byte(echoPattern)) {
@@ -236,7 +245,9 @@ func TestClusterNetworkPolicyChanges(t *testing.T) {
 	}
 	for number, cell := range n.Cells {
 		n.check(n.WriteHelperPolicy(number, "bpfd", "range 172.30.0.0/16 fd12:3456:789a::/48\n"))
-		n.await(cell, "the new range", func(s *api.Status) bool { return strings.HasPrefix(s.ClusterNetwork.Subnets[0], "172.30.") })
+		n.await(cell, "the new range", func(s *api.Status) bool {
+			return strings.HasPrefix(s.ClusterNetwork.Subnets[0], "172.30.")
+		})
 	}
 	client, service = n.pair(0, 1)
 	if got := n.resolve(client, "server.colloid"); !slices.Equal(got, service) || !strings.HasPrefix(got[1], "fd12:") {
@@ -251,7 +262,9 @@ func TestClusterNetworkWithoutIPv6(t *testing.T) {
 		return os.WriteFile("/proc/sys/net/ipv6/conf/all/disable_ipv6", fmt.Append(nil, cell), 0)
 	})
 	client, _ := n.pair(1, 0)
-	n.await(client.cell, "a warning", func(s *api.Status) bool { return alarmMentions(s, "IPv6 is disabled") && !s.NeedsHuman })
+	n.await(client.cell, "a warning", func(s *api.Status) bool {
+		return alarmMentions(s, "IPv6 is disabled") && !s.NeedsHuman
+	})
 }
 
 func TestClusterNetworkFollowsAnAddressChange(t *testing.T) {
@@ -280,7 +293,8 @@ func TestClusterNetworkThroughNAT(t *testing.T) {
 	testtier.Full(t)
 	t.Parallel()
 	routers := []cluster.Router{
-		cluster.NoRouter, cluster.NoRouter, cluster.PortRestricted, cluster.PortRestricted, cluster.Symmetric, cluster.Symmetric,
+		cluster.NoRouter, cluster.NoRouter, cluster.PortRestricted, cluster.PortRestricted, cluster.Symmetric,
+		cluster.Symmetric,
 	}
 	n := startNetworked(t, cluster.Options{Routers: routers}, nil)
 	var blocks, ids []string

@@ -3,6 +3,7 @@ package datapath
 import (
 	"net/netip"
 	"os"
+	"runtime"
 	"slices"
 	"testing"
 
@@ -26,6 +27,13 @@ type harness struct {
 func load(t testing.TB, backends ...Backend) harness {
 	if os.Geteuid() != 0 {
 		t.Skip("loading BPF programs needs root")
+	}
+	// The verifier is stricter with bpfd's capabilities than with root's. The thread ends with the test.
+	runtime.LockOSThread()
+	const low, high = 1 << unix.CAP_NET_ADMIN, 1 << (unix.CAP_BPF - 32)
+	sets := [2]unix.CapUserData{{Effective: low, Permitted: low}, {Effective: high, Permitted: high}}
+	if err := unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]); err != nil {
+		t.Fatal(err)
 	}
 	d, err := Load()
 	if err != nil {

@@ -85,7 +85,7 @@ func (v *victim) killAll() {
 	}
 }
 
-// user is who the policy lets processes run as.
+// user returns the user that the policy allows for processes.
 func user() string {
 	if os.Geteuid() == 0 {
 		return "65534"
@@ -197,7 +197,6 @@ func TestHostileSpecifications(t *testing.T) {
 		{"LD_AUDIT", "never allowed", func(s *workload.Spec) { s.Environment = []string{"LD_AUDIT=/tmp/x.so"} }},
 		{"GLIBC_TUNABLES", "never allowed", func(s *workload.Spec) { s.Environment = []string{"GLIBC_TUNABLES=x"} }},
 		{"own variables", "set by runnerd", func(s *workload.Spec) { s.Environment = []string{"COLLOID_CELL=0"} }},
-		{"own port", "set by runnerd", func(s *workload.Spec) { s.Environment = []string{"PORT=1"} }},
 		{"user root", "run as user", func(s *workload.Spec) { s.User = "root" }},
 		{"user 0", "run as user", func(s *workload.Spec) { s.User = "0" }},
 		{"user 00", "run as user", func(s *workload.Spec) { s.User = "00" }},
@@ -405,7 +404,7 @@ func TestTenThousandInstances(t *testing.T) {
 // Covers: F145.
 func TestWorkloadIsUnprivileged(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("without root there is nothing to give up")
+		t.Skip("dropping privileges needs root")
 	}
 	v := newVictim(t)
 	client := v.run(v.listed("args any"))

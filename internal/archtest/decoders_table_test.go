@@ -220,8 +220,15 @@ var fuzzed = map[string]map[string]string{
 // handsOn begins the reason of a function that reads bytes and passes all of them to a decoder that has a target.
 const handsOn = "hands on to "
 
-// unfuzzed says why a decoder has no target of its own: "package function" and the reason.
+// unfuzzed maps "package function" to the reason why that decoder has no fuzz target.
 var unfuzzed = map[string]string{
+	"bpfd Daemon.Handle":               "decodes protobuf and passes the result to admit, which is fuzzed",
+	"bpfd network.restore":             "decodes protobuf and passes the result to admit, which is fuzzed",
+	"bpfd ownsUDPPort":                 "compares columns of a kernel table as text",
+	"bpfd/tunnel loadKey":              "passes bpfd's own file to wgtypes.ParseKey",
+	"bpfd/wgworker bind.ParseEndpoint": "passes an address from bpfd to net/netip",
+	"internal/sysctl get":              "returns the kernel's text unparsed",
+
 	"internal/doctor Host.kernel":  "reads two numbers from the kernel",
 	"runnerd admittedBeforeReboot": "only compares its own file",
 	"internal/policyfile Read":     "returns the text unparsed, bounded",

@@ -67,9 +67,16 @@ func rolloutStatus(ctx context.Context, a *app, s *session, name string, format 
 	}
 	last := ""
 	for {
-		w, err := s.workloadStatus(key)
+		status, err := s.statusOf([]string{key})
 		if err != nil {
 			return err
+		}
+		w := &status.Workloads[0]
+		if format != formatJSON {
+			w.Reason = withHostNames(status, w.Reason)
+			for i := range w.Instances {
+				w.Instances[i].Cell = withHostNames(status, w.Instances[i].Cell)
+			}
 		}
 		exit := rolloutExit(w, watch)
 		if line := rolloutLine(w); watch && line != last && format != formatJSON {
@@ -143,7 +150,7 @@ func printRollout(a *app, w *api.WorkloadStatus, format outputFormat, exit int) 
 }
 
 func printReplicas(a *app, w *api.WorkloadStatus) error {
-	a.data("%s", rolloutLine(w))
+	printWrapped(a.Output, "", rolloutLine(w))
 	t := newTable(a.Output, "CELL", "SLOT", "VERSION", "STATE", "RESTARTS")
 	for _, i := range w.Instances {
 		version := "old " + i.Digest

@@ -139,7 +139,7 @@ const (
 	tagAddress  = 2
 	tagInstance = 3
 	tagExit     = 4 // slot, digest and exit code of an instance that has exited
-	tagPod      = 5 // slot, digest and own address of an instance that has one
+	tagPod      = 5 // index and address of an instance; compact, because one without it has no network
 	tagDataOn   = 7 // slot, digest and the other cell that has the volume data
 	tagWhy      = 6 // slot, digest and exit reason
 	tagNotReady = 8 // slot, digest and text: why an instance that runs is not ready
@@ -158,7 +158,7 @@ func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
 	dst = appendTLV64(dst, tagKeyHash, e.KeyHash)
 	if e.Address.IsValid() {
 		if !answerable(e.Address) {
-			panic("state: endpoint at " + e.Address.String())
+			panic("state: invalid endpoint address " + e.Address.String())
 		}
 		raw := e.Address.As16()
 		dst = appendTLV(dst, tagAddress, raw[:])
@@ -215,8 +215,7 @@ func appendEndpointDetails(dst []byte, start int, instances []EndpointInstance) 
 	}
 	for i := range instances {
 		if instance := &instances[i]; instance.Pod.IsValid() && answerable(instance.Pod) {
-			raw := instance.Pod.As16()
-			field := append(head(instance), raw[:]...)
+			field := append([]byte{byte(i)}, instance.Pod.Unmap().AsSlice()...)
 			if !room(field) {
 				break
 			}
@@ -364,18 +363,15 @@ func (e *CellEndpoint) addExit(field []byte) error {
 
 // addPod sets the pod address of an already decoded instance.
 func (e *CellEndpoint) addPod(field []byte) error {
-	if len(field) != 26 {
+	if len(field) == 0 || int(field[0]) >= len(e.Instances) {
 		return errTLV
 	}
-	slot, digest := binary.BigEndian.Uint16(field), binary.BigEndian.Uint64(field[2:])
-	pod := netip.AddrFrom16([16]byte(field[10:])).Unmap()
-	for i := range e.Instances {
-		if instance := &e.Instances[i]; instance.Slot == slot && instance.Digest == digest && answerable(pod) {
-			instance.Pod = pod
-			return nil
-		}
+	pod, ok := netip.AddrFromSlice(field[1:])
+	if !ok || !answerable(pod) {
+		return errTLV
 	}
-	return errTLV
+	e.Instances[field[0]].Pod = pod.Unmap()
+	return nil
 }
 
 // CellDenial is the value of deny.<cell>.<workload>: the host refuses to run a spec. Placement skips the cell while the

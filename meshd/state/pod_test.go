@@ -28,8 +28,14 @@ func TestEndpointPodAddresses(t *testing.T) {
 	if got, err := ParseCellEndpoint(raw); err != nil || len(raw) > wire.ValueMax || len(got.Instances) == 0 {
 		t.Errorf("%d bytes, %d instances: %v", len(raw), len(got.Instances), err)
 	}
-	stranger := appendTLV(AppendCellEndpoint(nil, CellEndpoint{}), tagPod, make([]byte, 26))
-	if _, err := ParseCellEndpoint(stranger); err == nil {
+	for i := range full.Instances {
+		full.Instances[i].Ports = []uint16{80, 443}
+	}
+	if got, _ := ParseCellEndpoint(AppendCellEndpoint(nil, full)); !got.Instances[EndpointInstancesMax-1].Pod.IsValid() {
+		t.Error("the last instance of a full record lost its address")
+	}
+	unknownPod := appendTLV(AppendCellEndpoint(nil, CellEndpoint{}), tagPod, []byte{0, 10, 64, 0, 2})
+	if _, err := ParseCellEndpoint(unknownPod); err == nil {
 		t.Error("the address of no instance was accepted")
 	}
 }

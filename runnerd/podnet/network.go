@@ -22,7 +22,7 @@ import (
 // Options configures a Network.
 type Options struct {
 	Directory string // state directory of runnerd, absolute
-	// Changed is called, on any goroutine, when the network or its resolver came or went.
+	// Changed is called, on any goroutine, when the network or its resolver is created or removed.
 	Changed func()
 }
 
@@ -184,8 +184,8 @@ func (n *Network) choose(request Request) error {
 			return &Refusal{fmt.Sprintf("pod_network %s overlaps the route %s of this host: name another range", p, other)}
 		}
 	}
-	if !n.pool.fixed {
-		ipv4, ipv6 = clusterSubnets()
+	if four, six := clusterSubnets(); !n.pool.fixed && n.inUse(four, bridge) == "" {
+		ipv4, ipv6 = four, six
 	}
 	for try := 0; !ipv4.IsValid() || !ipv6.IsValid(); try++ {
 		if try == deriveTries {
@@ -272,7 +272,7 @@ func (n *Network) release(name string) error {
 	}
 	if len(n.pool.leases) > 0 {
 		if !n.ready {
-			return nil // Retain goes on to up
+			return nil // Retain calls up next
 		}
 		return n.applyRules()
 	}
