@@ -74,6 +74,6 @@ func (c *containers) specialTargets(small, sum string) {
 			c.t.Errorf("received via %s: %s", target, out)
 		}
 	}
-	c.fails(from, 1, "unauthorized read", "cp", small, "web/0:/www/pipe")
+	c.fails(from, 1, "no reader", "cp", small, "web/0:/www/pipe")
 	inside("test -p /www/pipe && rm /www/pipe /www/link /www/far /www/real")
 }

@@ -53,7 +53,7 @@ func TestWrongInputChangesNothing(t *testing.T) {
 		{"unknown key", block("replicaz 3"), 2, []string{":7:", "replicaz", "replicas"}},
 		{"bad unit", block("mem 64XB"), 2, []string{":7:", "64XB"}},
 		{"port twice", block("port 9000\n\tport 9000"), 2, []string{"9000"}},
-		{"600-byte specification", block("args" + strings.Repeat(" "+strings.Repeat("x", 200), 3)), 2, []string{"bytes"}},
+		{"oversized specification", block("args" + strings.Repeat(" "+strings.Repeat("x", 30000), 3)), 2, []string{"bytes"}},
 		{"unclosed block", good + "spread bad {\n", 2, nil},
 	} {
 		path := filepath.Join(t.TempDir(), "bad.colloid")

@@ -31,8 +31,8 @@ func TestExamples(t *testing.T) {
 			t.Logf("%s: %d bytes", b.Key(), len(mustEncode(t, b.Spec)))
 		}
 	}
-	if len(kinds) != 3 {
-		t.Errorf("examples show the kinds %v, want all three", kinds)
+	if len(kinds) != 4 {
+		t.Errorf("examples show the kinds %v, want all four", kinds)
 	}
 	_, err = Parse("hello.colloid", []byte("spread hello {\n process ${BINARY}\n}"))
 	if err == nil || !strings.HasPrefix(err.Error(),
