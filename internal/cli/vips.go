@@ -15,7 +15,8 @@ import (
 
 // vipsDocument is the output of `vips -o json`.
 type vipsDocument struct {
-	VIPs []api.VIPInfo `json:"vips"`
+	VIPs []api.VIPInfo    `json:"vips"`
+	BGP  []api.BGPSession `json:"bgp,omitempty"`
 }
 
 func vipsCommand(a *app) *cobra.Command {
@@ -34,7 +35,7 @@ Packets and drops are counted per address on the local cell, so run this on the 
 					return err
 				}
 				if format == formatJSON {
-					return a.printJSON(vipsDocument{VIPs: append([]api.VIPInfo{}, status.VIPs...)})
+					return a.printJSON(vipsDocument{VIPs: append([]api.VIPInfo{}, status.VIPs...), BGP: status.BGP})
 				}
 				return printVIPs(a.Output, status)
 			})
@@ -50,20 +51,23 @@ func printVIPs(w io.Writer, status *api.Status) error {
 		hosts[cell.ID] = cell.Hostname
 	}
 	var notes []string
-	t := newTable(w, "VIP", "WORKLOAD", "MODE", "OWNER", "GATEWAYS", "BACKENDS", "PACKETS", "DROPS")
+	t := newTable(w, "VIP", "WORKLOAD", "MODE", "PATH", "OWNER", "GATEWAYS", "BACKENDS", "PACKETS", "DROPS")
 	for _, v := range status.VIPs {
 		packets, drops := fmt.Sprint(v.Packets), []string{}
 		for _, reason := range slices.Sorted(maps.Keys(v.Drops)) {
 			drops = append(drops, fmt.Sprint(reason, "=", v.Drops[reason]))
 		}
 		for _, p := range v.Ports {
-			t.row(p.Address, p.Workload, v.Mode, orDash(cmp.Or(hosts[v.Owner], v.Owner)), fmt.Sprint(len(v.Gateways)),
+			t.row(p.Address, p.Workload, v.Mode, p.Path, orDash(cmp.Or(hosts[v.Owner], v.Owner)), fmt.Sprint(len(v.Gateways)),
 				fmt.Sprint(p.Backends), packets, orDash(strings.Join(drops, ",")))
 			packets, drops = "-", nil
 		}
 		for _, problem := range v.Problems {
 			notes = append(notes, v.Address+": "+problem)
 		}
+	}
+	for _, s := range status.BGP {
+		notes = append(notes, "BGP neighbor "+s.Peer+": "+cmp.Or(s.Problem, "established"))
 	}
 	err := t.flush()
 	for _, note := range notes {

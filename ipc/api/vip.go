@@ -19,4 +19,15 @@ type VIPPort struct {
 	Workload string `json:"workload"`
 	Target   uint16 `json:"target"`
 	Backends int    `json:"backends"` // that get new connections
+	Path     string `json:"path"`     // nat, tunnel or dsr
+	// Translated is the number of backends on other cells that are reached through NAT.
+	Translated int `json:"translated"`
+}
+
+// BGPSession describes a session between the local cell and a router.
+type BGPSession struct {
+	Peer        string `json:"peer"`
+	Established bool   `json:"established"`
+	BFD         string `json:"bfd,omitempty"` // up or down, if enabled
+	Problem     string `json:"problem,omitempty"`
 }
