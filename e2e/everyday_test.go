@@ -94,7 +94,7 @@ func TestSpecificationExamplesRun(t *testing.T) {
 	})
 	gateways{networked: n}.deploy(fmt.Sprintf(`
 spread nginx {
-	image %[1]s/nginx:latest; replicas 3; port 80:8080; port 443:8443; vip %[2]s:80 mode=l2; cpu 500m; mem 256mb
+	image %[1]s/nginx:latest; replicas 3; port 80:8080; port 443:8443; vip %[2]s:80 mode=both; cpu 500m; mem 256mb
 }
 stateful redis {
 	image %[1]s/redis:7; replicas 1; replication_factor 3; port 6379:6379; volume data /data; cpu 1000m; mem 1024mb

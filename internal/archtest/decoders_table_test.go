@@ -5,12 +5,16 @@ const delegatesTo = "delegates to "
 
 // unfuzzed maps "package function" to the reason why that decoder has no fuzz target.
 var unfuzzed = map[string]string{
-	"bpfd Daemon.Handle":               "decodes protobuf and passes the result to admit, which is fuzzed",
-	"bpfd network.restore":             "decodes protobuf and passes the result to admit, which is fuzzed",
-	"bpfd ownsUDPPort":                 "compares columns of a kernel table as text",
-	"bpfd/tunnel loadKey":              "passes bpfd's own file to wgtypes.ParseKey",
-	"bpfd/wgworker bind.ParseEndpoint": "passes an address from bpfd to net/netip",
-	"internal/sysctl get":              "returns the kernel's text unparsed",
+	"bpfd Daemon.Handle":                   "decodes protobuf and passes the result to admit, which is fuzzed",
+	"bpfd network.restore":                 "decodes protobuf and passes the result to admit, which is fuzzed",
+	"bpfd ownsUDPPort":                     "compares columns of a kernel table as text",
+	"bpfd/tunnel loadKey":                  "passes bpfd's own file to wgtypes.ParseKey",
+	"bpfd/wgworker bind.ParseEndpoint":     "passes an address from bpfd to net/netip",
+	"internal/sysctl get":                  "returns the kernel's text unparsed",
+	"bpfd/balancer Balancer.prepareTunnel": "copies fixed-size records of its own file into a BPF map",
+	"gwd New":                              "only compares the words of its own file",
+	"meshd/vip Controller.KeyChanged":      "passes the value to protobuf",
+	"meshd/vip Controller.receive":         "passes fixed-size records to wire.ParseGatewayClaim, which is fuzzed",
 
 	"internal/doctor Host.kernel":  "reads two numbers from the kernel",
 	"runnerd admittedBeforeReboot": "only compares its own file",

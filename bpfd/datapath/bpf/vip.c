@@ -65,58 +65,76 @@ MAP(handshakes, LRU_HASH, 0, 16384, struct flow, __u32);
 MAP(flows, LRU_HASH, 0, 65536, struct flow, __u32);
 MAP(fragments, LRU_HASH, 0, 4096, struct datagram, __be16[2]);
 
+// All working state lives in a map: without CAP_PERFMON, Linux 6.1 rejects partial writes to a used stack slot.
 struct packet {
 	struct datagram datagram;
 	__u32 offset; // of the next header
 	__u8 more_fragments, later_fragment, syn, error;
-};
+	struct flow flow;
+	struct backend backend;
+
+	struct iphdr ip;
+	struct {
+		__u8 next, length;
+		__be16 fragment;
+		__u32 id;
+	} header; // IPv6 extension
+	__be16 ports[2];
+	__u8 next, byte, mac[ETH_ALEN];
+	struct bpf_tunnel_key key;
+} __attribute__((aligned(8)));
+
+MAP(scratch, PERCPU_ARRAY, 0, 1, __u32, struct packet);
+
+static __always_inline struct packet *begin(void)
+{
+	__u64 zero = 0;
+	struct packet *p = bpf_map_lookup_elem(&scratch, &zero);
+	if (p)
+		__builtin_memset(p, 0, sizeof(*p));
+	return p;
+}
 
 #define LOAD(offset, to) (bpf_skb_load_bytes(skb, offset, &(to), sizeof(to)) == 0)
 
 static __always_inline int parse_ipv4(struct __sk_buff *skb, struct packet *p)
 {
-	struct iphdr ip = {};
-	if (!LOAD(p->offset, ip) || ip.ihl < 5)
+	if (!LOAD(p->offset, p->ip) || p->ip.ihl < 5)
 		return 0;
-	p->datagram.flow.from = (struct endpoint){{0, 0, bpf_htonl(0xffff), ip.saddr}, 0, ip.protocol};
-	p->datagram.flow.to = (struct endpoint){{0, 0, bpf_htonl(0xffff), ip.daddr}, 0, ip.protocol};
-	p->datagram.id = ip.id;
-	p->more_fragments = !!(ip.frag_off & bpf_htons(0x2000));
-	p->later_fragment = !!(ip.frag_off & bpf_htons(0x1fff));
-	p->offset += ip.ihl * 4;
+	p->datagram.flow.from = (struct endpoint){{0, 0, bpf_htonl(0xffff), p->ip.saddr}, 0, p->ip.protocol};
+	p->datagram.flow.to = (struct endpoint){{0, 0, bpf_htonl(0xffff), p->ip.daddr}, 0, p->ip.protocol};
+	p->datagram.id = p->ip.id;
+	p->more_fragments = !!(p->ip.frag_off & bpf_htons(0x2000));
+	p->later_fragment = !!(p->ip.frag_off & bpf_htons(0x1fff));
+	p->offset += p->ip.ihl * 4;
 	return 1;
 }
 
 static __always_inline int parse_ipv6(struct __sk_buff *skb, struct packet *p)
 {
 	struct flow *f = &p->datagram.flow;
-	__u8 next = 0;
-	if (!LOAD(p->offset + 6, next) || !LOAD(p->offset + 8, f->from.address) || !LOAD(p->offset + 24, f->to.address))
+	if (!LOAD(p->offset + 6, p->next) || !LOAD(p->offset + 8, f->from.address) || !LOAD(p->offset + 24, f->to.address))
 		return 0;
 	p->offset += sizeof(struct ipv6hdr);
 #pragma unroll
 	for (int i = 0; i < EXTENSION_HEADERS_MAX; i++) {
-		struct {
-			__u8 next, length;
-			__be16 fragment;
-			__u32 id;
-		} header = {};
-		if (next != IPPROTO_HOPOPTS && next != IPPROTO_ROUTING && next != IPPROTO_DSTOPTS && next != IPPROTO_FRAGMENT)
+		if (p->next != IPPROTO_HOPOPTS && p->next != IPPROTO_ROUTING && p->next != IPPROTO_DSTOPTS &&
+		    p->next != IPPROTO_FRAGMENT)
 			break;
-		if (!LOAD(p->offset, header))
+		if (!LOAD(p->offset, p->header))
 			return 0;
-		if (next == IPPROTO_FRAGMENT) {
-			p->datagram.id = header.id;
-			p->more_fragments = !!(header.fragment & bpf_htons(1));
-			p->later_fragment = !!(header.fragment & bpf_htons(0xfff8));
+		if (p->next == IPPROTO_FRAGMENT) {
+			p->datagram.id = p->header.id;
+			p->more_fragments = !!(p->header.fragment & bpf_htons(1));
+			p->later_fragment = !!(p->header.fragment & bpf_htons(0xfff8));
 			p->offset += 8;
-			next = header.next;
+			p->next = p->header.next;
 			break;
 		}
-		p->offset += 8 + 8 * header.length;
-		next = header.next;
+		p->offset += 8 + 8 * p->header.length;
+		p->next = p->header.next;
 	}
-	f->from.protocol = f->to.protocol = next;
+	f->from.protocol = f->to.protocol = p->next;
 	return 1;
 }
 
@@ -131,15 +149,13 @@ static __always_inline int parse_ip(struct __sk_buff *skb, struct packet *p)
 static __always_inline int parse(struct __sk_buff *skb, struct packet *p, struct flow *flow)
 {
 	struct flow *f = &p->datagram.flow;
-	__be16 ports[2] = {};
-	__u8 byte = 0;
 	p->offset = ETH_HLEN;
 	if (skb->vlan_present || !parse_ip(skb, p))
 		return 0;
 	if (f->to.protocol == IPPROTO_ICMP || f->to.protocol == IPPROTO_ICMPV6) {
-		if (p->later_fragment || !LOAD(p->offset, byte))
+		if (p->later_fragment || !LOAD(p->offset, p->byte))
 			return 0;
-		p->error = f->to.protocol == IPPROTO_ICMP ? byte == 3 || byte == 11 || byte == 12 : byte < 128;
+		p->error = f->to.protocol == IPPROTO_ICMP ? p->byte == 3 || p->byte == 11 || p->byte == 12 : p->byte < 128;
 		p->offset += 8;
 		if (!p->error || !parse_ip(skb, p))
 			return 0;
@@ -150,19 +166,19 @@ static __always_inline int parse(struct __sk_buff *skb, struct packet *p, struct
 		__be16 *known = bpf_map_lookup_elem(&fragments, &p->datagram);
 		if (!known)
 			return 0;
-		ports[0] = known[0], ports[1] = known[1];
+		p->ports[0] = known[0], p->ports[1] = known[1];
 	} else {
-		if (!LOAD(p->offset, ports))
+		if (!LOAD(p->offset, p->ports))
 			return 0;
 		if (p->more_fragments)
-			bpf_map_update_elem(&fragments, &p->datagram, ports, BPF_ANY);
+			bpf_map_update_elem(&fragments, &p->datagram, p->ports, BPF_ANY);
 		if (f->to.protocol == IPPROTO_TCP && !p->error) {
-			if (!LOAD(p->offset + 13, byte))
+			if (!LOAD(p->offset + 13, p->byte))
 				return 0;
-			p->syn = (byte & (TCP_SYN | TCP_ACK)) == TCP_SYN;
+			p->syn = (p->byte & (TCP_SYN | TCP_ACK)) == TCP_SYN;
 		}
 	}
-	f->from.port = ports[0], f->to.port = ports[1];
+	f->from.port = p->ports[0], f->to.port = p->ports[1];
 	*flow = *f;
 	if (p->error) // it quotes a packet of the opposite direction
 		flow->from = f->to, flow->to = f->from;
@@ -181,13 +197,13 @@ static __always_inline __u32 slot(const struct endpoint *client)
 	return hash % SLOTS;
 }
 
-static __always_inline int encapsulate(struct __sk_buff *skb, const struct service *service, __u32 remote)
+static __always_inline int encapsulate(struct __sk_buff *skb, struct packet *p, const struct service *service,
+				       __u32 remote)
 {
-	__u8 mac[ETH_ALEN] = {0x02, 0xc2, 0, 0, 0, 1}; // of every cell's VXLAN interface
-	struct bpf_tunnel_key key;
-	__builtin_memset(&key, 0, sizeof(key));
-	key.tunnel_id = 1, key.tunnel_ttl = 64, key.remote_ipv4 = remote, key.local_ipv4 = service->local;
-	if (bpf_skb_store_bytes(skb, 0, mac, sizeof(mac), 0) || bpf_skb_set_tunnel_key(skb, &key, sizeof(key), 0))
+	p->mac[0] = 0x02, p->mac[1] = 0xc2, p->mac[5] = 1; // of every cell's VXLAN interface
+	p->key.tunnel_id = 1, p->key.tunnel_ttl = 64, p->key.remote_ipv4 = remote, p->key.local_ipv4 = service->local;
+	if (bpf_skb_store_bytes(skb, 0, p->mac, sizeof(p->mac), 0) ||
+	    bpf_skb_set_tunnel_key(skb, &p->key, sizeof(p->key), 0))
 		return TC_ACT_SHOT;
 	return bpf_redirect(service->device, 0);
 }
@@ -205,47 +221,45 @@ static __always_inline __u32 *recall(void *table, const struct flow *flow, struc
 SEC("tc")
 int from_client(struct __sk_buff *skb)
 {
-	struct packet p = {};
-	struct flow flow = {};
-	if (skb->pkt_type != PACKET_HOST || !parse(skb, &p, &flow))
+	struct packet *p = begin();
+	if (!p || skb->pkt_type != PACKET_HOST || !parse(skb, p, &p->flow))
 		return PASS;
-	struct service *service = bpf_map_lookup_elem(&services, &flow.to);
+	struct service *service = bpf_map_lookup_elem(&services, &p->flow.to);
 	if (!service)
 		return PASS;
-	struct backend backend = {flow.to, 0};
-	__u32 *remote = p.syn ? NULL : recall(&flows, &flow, &backend);
+	p->backend.service = p->flow.to;
+	__u32 *remote = p->syn ? NULL : recall(&flows, &p->flow, &p->backend);
 	if (!remote) {
-		if (p.syn || !(remote = recall(&handshakes, &flow, &backend))) {
-			backend.cell = service->cells[slot(&flow.from)];
-			remote = bpf_map_lookup_elem(&backends, &backend);
+		if (p->syn || !(remote = recall(&handshakes, &p->flow, &p->backend))) {
+			p->backend.cell = service->cells[slot(&p->flow.from)];
+			remote = bpf_map_lookup_elem(&backends, &p->backend);
 		}
 		if (!remote)
 			return PASS;
-		if (p.syn) {
-			bpf_map_update_elem(&handshakes, &flow, &backend.cell, BPF_ANY);
-			bpf_map_delete_elem(&flows, &flow);
+		if (p->syn) {
+			bpf_map_update_elem(&handshakes, &p->flow, &p->backend.cell, BPF_ANY);
+			bpf_map_delete_elem(&flows, &p->flow);
 		} else {
-			bpf_map_update_elem(&flows, &flow, &backend.cell, BPF_ANY);
+			bpf_map_update_elem(&flows, &p->flow, &p->backend.cell, BPF_ANY);
 		}
 	}
 	if (!*remote)
 		return PASS;
-	__u64 *count = bpf_map_lookup_elem(&packets, &flow.to);
+	__u64 *count = bpf_map_lookup_elem(&packets, &p->flow.to);
 	if (count)
 		++*count;
-	return encapsulate(skb, service, *remote);
+	return encapsulate(skb, p, service, *remote);
 }
 
 SEC("tc")
 int to_client(struct __sk_buff *skb)
 {
-	struct packet p = {};
-	struct flow flow = {};
-	if (!parse(skb, &p, &flow) || p.error)
+	struct packet *p = begin();
+	if (!p || !parse(skb, p, &p->flow) || p->error)
 		return PASS;
-	struct service *service = bpf_map_lookup_elem(&services, &flow.from);
+	struct service *service = bpf_map_lookup_elem(&services, &p->flow.from);
 	// A reply takes the tunnel only once, even while two cells each believe that the other is the gateway.
 	if (!service || !service->gateway || skb->ingress_ifindex == service->device)
 		return PASS;
-	return encapsulate(skb, service, service->gateway);
+	return encapsulate(skb, p, service, service->gateway);
 }
