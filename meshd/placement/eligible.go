@@ -200,7 +200,7 @@ func satisfies(labels [][2]string, constraint *workload.Constraint) bool {
 	return found != constraint.Negate
 }
 
-// sameOffer reports whether two descriptions of a cell are equal for every class.
+// sameOffer reports whether two descriptions of a cell are equal forevery class.
 func sameOffer(a, b *Cell) bool {
 	return a.Flags == b.Flags && a.NoNew == b.NoNew && a.Damped == b.Damped && a.Arch == b.Arch &&
 		slices.Equal(a.Labels, b.Labels)

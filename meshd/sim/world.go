@@ -34,7 +34,7 @@ type Options struct {
 	// Volumes gives each machine a volumed. Without it, volumes stay on their machine.
 	Volumes bool
 	Timing  cell.Timing
-	// Trace, if set, receives one line for everything worth telling in a failure report.
+	// Trace, if set, receives one line foreverything worth telling in a failure report.
 	Trace func(line string)
 	// Debug, if set, receives the cells' debug logs.
 	Debug func(n *Node, line string)

@@ -86,7 +86,7 @@ func (w *watched) hears(t *testing.T, repaired bool, texts ...string) {
 	}
 }
 
-// check opens the directory again as it is on the disk and looks for everything that was stored.
+// check opens the directory again as it is on the disk and looks foreverything that was stored.
 func (w *watched) check(t *testing.T, writes ...string) {
 	t.Helper()
 	for limit := time.Now().Add(5 * time.Second); time.Now().Before(limit); time.Sleep(time.Millisecond) {
