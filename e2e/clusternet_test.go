@@ -18,6 +18,7 @@ import (
 	"colloid.net/e2e/cluster"
 	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/helper"
 )
 
 func TestClusterNetworkServices(t *testing.T) {
@@ -79,6 +80,28 @@ func TestClusterNetworkServices(t *testing.T) {
 		t.Errorf("netcheck lacks the tunnel:\n%s", text)
 	}
 	n.shell(app.cell.Do, "nft list ruleset")
+
+	n.stopBpfd(db.cell)
+	n.cannotReach(blogDB.do, all...)
+	n.reaches(app.do, all...)
+}
+
+// stopBpfd stops bpfd as systemd does, and suspends the launcher so that it is not restarted.
+func (n networked) stopBpfd(cell *cluster.Cell) {
+	n.t.Cleanup(func() { cell.SignalProgram("colloid", unix.SIGCONT) })
+	if count, err := cell.SignalProgram("colloid", unix.SIGSTOP); count == 0 || err != nil {
+		n.t.Fatalf("suspend the launcher: %d processes, %v", count, err)
+	}
+	if count, err := cell.SignalProgram("bpfd", helper.ReleaseSignal); count == 0 || err != nil {
+		n.t.Fatalf("stop bpfd: %d processes, %v", count, err)
+	}
+	n.eventually("bpfd to exit", func() error {
+		count, err := cell.SignalProgram("bpfd", 0)
+		if count > 0 {
+			return errors.New("it is still running")
+		}
+		return err
+	})
 }
 
 func (n networked) reachesBothProcesses(from box) {

@@ -29,8 +29,7 @@ func ScanUnderlay(r clusternet.Range) (Underlay, error) {
 	mtu := map[int]int{0: 0} // multipath and blackhole routes have no interface
 	for _, link := range links {
 		a := link.Attrs()
-		bridge := link.Type() == "bridge" && strings.HasPrefix(string(a.HardwareAddr), clusternet.BridgeMAC)
-		if a.Name != clusternet.Device && !bridge {
+		if a.Name != clusternet.Device && !isContainerBridge(link) {
 			mtu[a.Index] = a.MTU
 		}
 	}
@@ -54,4 +53,20 @@ func ScanUnderlay(r clusternet.Range) (Underlay, error) {
 	}
 	slices.SortFunc(u.Routes, netip.Prefix.Compare)
 	return u, err
+}
+
+func isContainerBridge(link netlink.Link) bool {
+	return link.Type() == "bridge" && strings.HasPrefix(string(link.Attrs().HardwareAddr), clusternet.BridgeMAC)
+}
+
+// HasContainers reports whether a container is attached to runnerd's bridge. It returns true if it cannot tell.
+func HasContainers() bool {
+	links, err := netlink.LinkList()
+	masters := map[int]bool{}
+	for _, link := range links {
+		masters[link.Attrs().MasterIndex] = true
+	}
+	return err != nil || slices.ContainsFunc(links, func(link netlink.Link) bool {
+		return isContainerBridge(link) && masters[link.Attrs().Index]
+	})
 }

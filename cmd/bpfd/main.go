@@ -4,12 +4,14 @@ package main
 import (
 	"context"
 	"flag"
+	"log/slog"
 	"os"
 
 	"golang.org/x/sys/unix"
 
 	"colloid.net/bpfd"
 	"colloid.net/bpfd/policy"
+	"colloid.net/bpfd/tunnel"
 	"colloid.net/bpfd/wgworker"
 	"colloid.net/ipc/helper"
 )
@@ -27,7 +29,12 @@ func main() {
 		}
 		released := false
 		p.Release = func() { released = true } // clean up once meshd can no longer undo it
-		if err := helper.Serve(ctx, p, d); err != nil || !released && d.InUse() {
+		err = helper.Serve(ctx, p, d)
+		if released && tunnel.HasContainers() {
+			slog.Warn("keeping the cluster network, whose rules isolate running containers; stop runnerd first to remove it")
+			released = false
+		}
+		if err != nil || !released && d.InUse() {
 			d.SaveFlows()
 			return err
 		}

@@ -286,7 +286,7 @@ func describeInstance(i api.InstanceInfo) string {
 		notes = append(notes, i.State)
 	}
 	if !i.Placed {
-		notes = append(notes, "surplus")
+		notes = append(notes, "to be replaced or removed")
 	}
 	if i.Restarts > 0 {
 		notes = append(notes, counted(int(i.Restarts), "restart"))

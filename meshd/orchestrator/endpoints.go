@@ -121,6 +121,9 @@ func endpointInstance(actual reconcile.Actual) (state.EndpointInstance, bool) {
 		Slot: actual.ID.Slot, Digest: actual.ID.Digest, Ports: actual.Ports,
 		Restarts: uint16(min(actual.Restarts, 65535)), Pod: actual.Address,
 	}
+	if len(actual.Ports) > 0 && slices.Max(actual.Ports) == 0 {
+		instance.Ports = nil // none is published, and the record needs the space for addresses
+	}
 	switch actual.State {
 	case reconcile.Starting:
 		instance.State = state.EndpointStarting

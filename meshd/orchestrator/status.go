@@ -57,6 +57,7 @@ func (r *reporter) alarms(workloads []api.WorkloadStatus, add func(severity, tex
 		add("critical", "runnerd: "+alarm.Text, alarm.Hint)
 	}
 	r.absenceAlarms(add)
+	r.unlistedAlarms(add)
 	for i := range workloads {
 		volumeAlarms(&workloads[i], add)
 	}
@@ -77,6 +78,23 @@ func (r *reporter) alarms(workloads []api.WorkloadStatus, add func(severity, tex
 			if other := kind + state.WorkloadName(w.Key); other > w.Key && r.o.views.workloads[other] != nil { // each pair once
 				add("critical", w.Key+" and "+other+" have the same name, so their instances cannot be told apart", "delete one of them")
 			}
+		}
+	}
+}
+
+// unlistedAlarms reports running instances that do not fit in their endpoint record. Placement avoids this, except for
+// replicas that follow their volumes and for jobs that reuse a cell.
+func (r *reporter) unlistedAlarms(add func(severity, text, hint string)) {
+	counts := map[string]int{}
+	for _, actual := range r.o.runner.actual {
+		if _, published := endpointInstance(actual); published {
+			counts[actual.Key]++
+		}
+	}
+	for _, key := range r.o.workloadKeys() {
+		if counts[key] > state.EndpointInstancesMax {
+			add("critical", fmt.Sprintf("%s has %d instances on this cell, but at most %d are listed and on the cluster network",
+				key, counts[key], state.EndpointInstancesMax), "lower its replicas, or add cells and run `colloid rebalance`")
 		}
 	}
 }

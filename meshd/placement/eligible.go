@@ -24,7 +24,8 @@ const (
 	blockHeldBack
 	// Blockers that depend on the workload or on earlier placements.
 	blockDenied
-	blockHolds // it has a replica of this workload already
+	blockHolds   // it has a replica of this workload already
+	blockPerCell // it has as many replicas of this workload as it can publish
 	blockCPU
 	blockMemory
 	blockDisk

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"math/bits"
 	"slices"
+
+	"colloid.net/meshd/state"
 )
 
 // run fills the cells with the demands and returns the plan.
@@ -145,8 +147,12 @@ func (p *Planner) placeSpread(plan *Plan, d *demand, end int) {
 
 // accepts reports whether a member of the workload's class is an ordinary choice for one more replica.
 func (p *Planner) accepts(d *demand, n int32) bool {
-	return p.rooms[n].lacks(&d.ask) == blockNothing && !d.avoids(p.cellOf(n))
+	return p.rooms[n].lacks(&d.ask) == blockNothing && !d.avoids(p.cellOf(n)) && !p.atLimit(n)
 }
+
+// atLimit reports whether a node's endpoint record for the current workload is full. An instance that the record does
+// not list has no cluster network and is missing from status.
+func (p *Planner) atLimit(n int32) bool { return p.counts[n] >= state.EndpointInstancesMax }
 
 // candidates scores every cell that can take another replica. The result is valid until the next call.
 func (p *Planner) candidates(d *demand, index uint16) []ranked {
@@ -157,7 +163,7 @@ func (p *Planner) candidates(d *demand, index uint16) []ranked {
 		if lack != blockNothing {
 			return lack == blockPort
 		}
-		held := p.counts[n] > 0 && !d.goesRound
+		held := p.counts[n] > 0 && !d.goesRound || p.atLimit(n)
 		if !held && !d.avoids(p.nodes[n].cell.ID) {
 			found = append(found, ranked{first.finish(p.blocks[n], last), n})
 		}

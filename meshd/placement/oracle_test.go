@@ -80,7 +80,8 @@ func askOracle(cells []Cell, workloads []Workload) *oracle {
 				cell := &o.cells[c]
 				open := !cell.NoNew
 				takes := open && o.canRun(w, cell) && o.fits(w.Spec, cell)
-				if !takes || o.holds(w, cell.ID) > 0 && !w.Spec.Oversubscribe {
+				if !takes || o.holds(w, cell.ID) >= state.EndpointInstancesMax ||
+					o.holds(w, cell.ID) > 0 && !w.Spec.Oversubscribe {
 					continue
 				}
 				if best == nil || o.holds(w, cell.ID) < o.holds(w, best.ID) ||

@@ -123,12 +123,16 @@ func (p *Planner) blockerOf(d *demand, n int32) blocker {
 	if p.counts[n] > 0 && !d.goesRound {
 		return blockHolds
 	}
+	if p.atLimit(n) {
+		return blockPerCell
+	}
 	return p.rooms[n].lacks(&d.ask)
 }
 
 var tallyPhrases = [blockerCount]string{
 	blockNothing:      "%d could take more but the plan is full",
 	blockHolds:        "%d hold one already",
+	blockPerCell:      "%d at the limit of 16 replicas per cell",
 	blockCPU:          "%d short of cpu",
 	blockMemory:       "%d short of memory",
 	blockDisk:         "%d short of disk",
@@ -171,7 +175,7 @@ func (s *shortfall) reason() string {
 
 // tallyOrder is the display order of blockers, most actionable first.
 var tallyOrder = [...]blocker{
-	blockHolds, blockCPU, blockMemory, blockDisk, blockInstances, blockPort, blockDenied, blockNoNew,
+	blockHolds, blockPerCell, blockCPU, blockMemory, blockDisk, blockInstances, blockPort, blockDenied, blockNoNew,
 	blockForbidden, blockRuntime, blockArchitecture, blockConstraint, blockDegraded, blockNothing,
 }
 

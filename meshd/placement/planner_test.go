@@ -2,6 +2,7 @@ package placement
 
 import (
 	"cmp"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -297,7 +298,7 @@ func TestFlagsAndLabelsDecide(t *testing.T) {
 
 // One mistaken specification must not exhaust the memory of every cell.
 func TestPlanIsBounded(t *testing.T) {
-	cells, list := benchmarkInput(2, 20, 1)
+	cells, list := benchmarkInput(ReplicasMax/state.EndpointInstancesMax/18, 20, 1)
 	for i := range cells {
 		cells[i].Capacity = state.CellCapacity{}
 	}
@@ -381,5 +382,17 @@ func BenchmarkExplain_100kReplicas(b *testing.B) {
 	p.Compute(cells, list)
 	for b.Loop() {
 		p.Explain(list[len(list)/2].KeyHash)
+	}
+}
+
+func TestReplicasPerCellAreLimited(t *testing.T) {
+	for _, stateful := range []bool{false, true} {
+		cells, list := benchmarkInput(2, 1, 2*state.EndpointInstancesMax+3)
+		cells[1].Damped = true // a last resort has the same limit
+		list[0].Spec.Oversubscribe, list[0].Spec.Stateful = true, stateful
+		n, reason := NewPlanner(1, 2).Compute(cells, list).Unplaced(list[0].KeyHash)
+		if n != 3 || !strings.Contains(reason, fmt.Sprint("limit of ", state.EndpointInstancesMax)) {
+			t.Errorf("stateful %v: %d replicas are unplaced: %q", stateful, n, reason)
+		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/placement"
+	"colloid.net/meshd/state"
 )
 
 // Linger is how long a serving instance is published as draining before it is stopped. Endpoint changes reach every
@@ -97,5 +98,21 @@ type yield struct {
 
 // crowded reports whether a start must wait for a port, or for the resources of instances that are stopping.
 func (r *run) crowded(w *placement.Workload) bool {
-	return r.blocked(w) || !r.fits(w) && len(r.going) > 0
+	return r.blocked(w) || !r.fits(w) && len(r.going) > 0 || r.recordFull(w) && len(r.going)+len(r.ready) > 0
+}
+
+// recordFull reports whether this cell's endpoint record could not list another instance of the workload.
+func (r *run) recordFull(w *placement.Workload) bool {
+	count := 0
+	for _, instance := range r.actual {
+		if instance.ID.KeyHash == w.KeyHash && instance.State != Denied {
+			count++
+		}
+	}
+	for _, start := range r.ready {
+		if start.workload.KeyHash == w.KeyHash {
+			count++
+		}
+	}
+	return count >= state.EndpointInstancesMax
 }

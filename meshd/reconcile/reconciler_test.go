@@ -472,3 +472,17 @@ func TestRunRejectsBrokenInput(t *testing.T) {
 func start(digest uint64) Action   { return Action{Kind: Start, ID: InstanceID{10, 0, digest}} }
 func stop(digest uint64) Action    { return Action{Kind: Stop, ID: InstanceID{10, 0, digest}} }
 func prepare(digest uint64) Action { return Action{Kind: Prepare, ID: InstanceID{10, 0, digest}} }
+
+func TestUpdateStopsFirstWhenTheEndpointRecordIsFull(t *testing.T) {
+	b := newBench(t, self)
+	b.spec(func(s *workload.Spec) { s.Replicas, s.Oversubscribe = state.EndpointInstancesMax, true })
+	for slot := range uint16(state.EndpointInstancesMax) {
+		old := instance(7, Unready)
+		old.ID.Slot = slot
+		b.actual = append(b.actual, old)
+	}
+	got := b.r.Run(b.now, b.input())
+	if len(got) == 0 || slices.ContainsFunc(got, func(a Action) bool { return a.Kind != Stop }) {
+		t.Fatalf("got %+v, want only stops", got)
+	}
+}

@@ -197,7 +197,7 @@ func (r *run) update(w *placement.Workload, replicas []placement.Replica, mine *
 		r.keepAsItIs(InstanceID{w.KeyHash, mine.Slot, w.Digest})
 		return
 	}
-	if startsFirst(w) && r.fits(w) {
+	if startsFirst(w) && r.fits(w) && !r.recordFull(w) {
 		r.start(w, mine.Slot)
 		return
 	}
