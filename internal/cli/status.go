@@ -145,13 +145,16 @@ func printStatus(w io.Writer, status *api.Status) error {
 		fmt.Fprintln(w)
 	}
 	printSelf(w, status.Cell)
-	alive := 0
+	alive, members := 0, 0
 	for _, c := range status.Cells {
+		if c.State != "gone" {
+			members++
+		}
 		if c.State == "alive" && !c.Unreached {
 			alive++
 		}
 	}
-	fmt.Fprintf(w, "\nCELLS  %d of %d alive\n", alive, len(status.Cells))
+	fmt.Fprintf(w, "\nCELLS  %d of %d alive\n", alive, members)
 	t := newTable(w, "CELL", "HOST", "ADDRESS", "STATE", "REACH", "HEARD", "INSTANCES").optional("REACH", "HEARD")
 	for _, c := range status.Cells {
 		heard := "never"
@@ -285,7 +288,7 @@ func describeInstance(i api.InstanceInfo) string {
 	case i.State != "ready":
 		notes = append(notes, i.State)
 	}
-	if !i.Placed {
+	if !i.Placed && i.State != "unreachable" {
 		notes = append(notes, "to be replaced or removed")
 	}
 	if i.Restarts > 0 {

@@ -153,3 +153,10 @@ func exitReason(actual *reconcile.Actual) string {
 	}
 	return actual.Reason
 }
+
+// truncated reports whether the local instances of a workload exceed the size of a record.
+func (o *Orchestrator) truncated(name string) bool {
+	all := o.localEndpoint(name)
+	listed, _ := state.ParseCellEndpoint(state.AppendCellEndpoint(nil, all))
+	return len(listed.Instances) < len(all.Instances)
+}

@@ -82,7 +82,7 @@ func (r *reporter) alarms(workloads []api.WorkloadStatus, add func(severity, tex
 	}
 }
 
-// unlistedAlarms reports running instances that do not fit in their endpoint record. Placement avoids this, except for
+// unlistedAlarms reports local instances that do not fit in their endpoint record. Placement avoids this, except for
 // replicas that follow their volumes and for jobs that reuse a cell.
 func (r *reporter) unlistedAlarms(add func(severity, text, hint string)) {
 	counts := map[string]int{}
@@ -92,9 +92,10 @@ func (r *reporter) unlistedAlarms(add func(severity, text, hint string)) {
 		}
 	}
 	for _, key := range r.o.workloadKeys() {
-		if counts[key] > state.EndpointInstancesMax {
-			add("critical", fmt.Sprintf("%s has %d instances on this cell, but at most %d are listed and on the cluster network",
-				key, counts[key], state.EndpointInstancesMax), "lower its replicas, or add cells and run `colloid rebalance`")
+		record := r.o.endpointOf(r.o.views.workloads[key].hash, r.o.self)
+		if record != nil && counts[key] > len(record.Instances) && r.o.truncated(state.WorkloadName(key)) {
+			add("critical", fmt.Sprintf("%s has %d instances on this cell, but the cluster can track only %d",
+				key, counts[key], len(record.Instances)), "lower its replicas, or split it into several workloads")
 		}
 	}
 }
@@ -290,7 +291,32 @@ func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
 	for _, c := range removed {
 		infos = append(infos, r.instanceInfo(view, c.cell, c.EndpointInstance))
 	}
-	return infos
+	return numbered(infos, view.spec != nil && view.spec.Stateful)
+}
+
+// numbered orders instances for the CLI, which names them by position. Unreachable instances come last, except that a
+// stateful workload starts with one instance per slot, so that db/1 is the replica with the volume db-1.
+func numbered(infos []api.InstanceInfo, stateful bool) []api.InstanceInfo {
+	unreachable := func(i api.InstanceInfo) int {
+		if i.State == "unreachable" {
+			return 1
+		}
+		return 0
+	}
+	slices.SortStableFunc(infos, func(a, b api.InstanceInfo) int { return unreachable(a) - unreachable(b) })
+	if !stateful {
+		return infos
+	}
+	slices.SortStableFunc(infos, func(a, b api.InstanceInfo) int { return a.Slot - b.Slot })
+	first, others := []api.InstanceInfo{}, []api.InstanceInfo{}
+	for i, info := range infos {
+		if i > 0 && info.Slot == infos[i-1].Slot {
+			others = append(others, info)
+		} else {
+			first = append(first, info)
+		}
+	}
+	return append(first, others...)
 }
 
 func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance state.EndpointInstance) api.InstanceInfo {

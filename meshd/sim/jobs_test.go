@@ -152,3 +152,15 @@ func TestPlacement_Rebalance(t *testing.T) {
 	}
 	s.expectTotals(8+moves, moves)
 }
+
+func TestJobs_TooManyCompletionsOnOneCellRaiseAnAlarm(t *testing.T) {
+	s := newSite(t, 1, Machine{})
+	s.apply("job.batch", func(w *workload.Spec) {
+		asJob(w)
+		w.Replicas, w.Oversubscribe = 16, true
+	})
+	s.pass(10 * time.Second)
+	s.finish("job.batch", 0)
+	s.pass(time.Second)
+	s.expectStatus("job.batch", "ended", "", true)
+}
