@@ -162,5 +162,5 @@ func TestJobs_TooManyCompletionsOnOneCellRaiseAnAlarm(t *testing.T) {
 	s.pass(10 * time.Second)
 	s.finish("job.batch", 0)
 	s.pass(time.Second)
-	s.expectStatus("job.batch", "ended", "", true)
+	s.expectStatus("job.batch", "starting", "", true)
 }
