@@ -14,6 +14,7 @@ import (
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/runnerdtest"
 	"colloid.net/workload"
+	"google.golang.org/protobuf/proto"
 )
 
 // supplied is a Start with secrets and files.
@@ -130,10 +131,19 @@ func TestHostileEnvironmentsAreRefused(t *testing.T) {
 			m.Environment = []string{"geheimnis-0815"}
 		}),
 		"too large": supplied(t, secretSpec(h, "sleep", "5"), func(m *runnerpb.Start) {
-			m.Files[0].Content = make([]byte, workload.EnvironmentSizeMax)
+			m.Files[0].Content = make([]byte, workload.FileSizeMax+1)
 		}),
 	} {
-		client.Send(command)
+		encoded, err := proto.Marshal(command.GetStart())
+		if err != nil {
+			t.Fatal(err)
+		}
+		for len(encoded) > 0 {
+			n := min(len(encoded), 32<<10)
+			fragment := &runnerpb.StartFragment{Data: encoded[:n], Last: n == len(encoded)}
+			client.Send(&runnerpb.Command{Body: &runnerpb.Command_StartFragment{StartFragment: fragment}})
+			encoded = encoded[n:]
+		}
 		i := client.Await(runnerdtest.IDOf(command.GetStart().Id), denied)
 		if strings.Contains(i.Reason, "geheimnis") {
 			t.Errorf("%s: the reason shows a value: %s", name, i.Reason)
