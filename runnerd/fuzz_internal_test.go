@@ -19,7 +19,7 @@ func someInstance(t testing.TB) (record.Record, InstanceID) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	i := &instance{id: InstanceID{5, 0, spec.InstanceDigest()}, key: "spread.x", specBytes: encoded, phase: phaseRunning,
+	i := &instance{id: InstanceID{KeyHash: 5, Digest: spec.InstanceDigest()}, key: "spread.x", specBytes: encoded, phase: phaseRunning,
 		ready: readinessReady, restarts: 3}
 	return i.record(), i.id
 }

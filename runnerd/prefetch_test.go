@@ -192,6 +192,7 @@ func TestQueuedPrefetchRechecksPolicy(t *testing.T) {
 	ids := []runnerd.InstanceID{client.Prepare("spread.first", 0, first)}
 	<-held // the pull has started
 	ids = append(ids, client.Prepare("spread.later", 0, &later))
+	client.AwaitAcknowledged(client.Send(&runnerpb.Command{})) // it is queued before the policy changes
 	text, _ := os.ReadFile(c.policy)
 	c.replacePolicy(string(text) + "\nimage_deny " + c.registry.Host + "/test/later\n")
 	client.AwaitAcknowledged(client.Send(&runnerpb.Command{Body: &runnerpb.Command_List{List: &runnerpb.List{}}}))

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -104,7 +105,10 @@ func makeRootfs(t testing.TB, rootfs, busybox string, base int) {
 	for from, to := range map[string]string{busybox: "bin/busybox", program: "escape"} {
 		content, err := os.ReadFile(from)
 		if err == nil {
+			// A child that a parallel test forks now would hold the file open for writing, causing ETXTBSY.
+			syscall.ForkLock.RLock()
 			err = os.WriteFile(filepath.Join(rootfs, to), content, 0o755)
+			syscall.ForkLock.RUnlock()
 		}
 		if err != nil {
 			t.Fatal(err)

@@ -30,7 +30,7 @@ func TestSandboxEscapesAreRefused(t *testing.T) {
 func tryEscapes(t *testing.T, user string) {
 	b := newBox(t)
 	b.config.Sandbox.User = user
-	volume := filepath.Join(b.config.Directory, "volume")
+	volume := filepath.Join(b.config.Directory, "data")
 	if err := os.Mkdir(volume, 0o755); err != nil {
 		t.Fatal(err)
 	}
