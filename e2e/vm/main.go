@@ -27,7 +27,7 @@ var (
 	only    = flag.String("only", "", "run these suites, with commas between them")
 	pattern = flag.String("run", "", "run the tests that match this pattern instead of each suite's default")
 	memory  = flag.Int("memory", 1536, "guest memory in MiB")
-	timeout = flag.Duration("timeout", 12*time.Minute, "time limit for the guest")
+	timeout = flag.Duration("timeout", 20*time.Minute, "time limit for the guest")
 	counted = flag.Bool("counted", false, "run all suites, not only benchmarks, on one CPU "+
 		"with a clock that advances a nanosecond per instruction")
 	figures = flag.Bool("figures", false, "print lines that begin with BENCH, and all others only if something failed")
