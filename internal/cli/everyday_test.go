@@ -39,6 +39,10 @@ func TestComposeProjectLifecycle(t *testing.T) {
 	d.run("", "apply", "-f", file).expect(t, 0, "spread.shop-db unchanged\n")
 	d.run("", "apply", "-f", file, "--remove-orphans").expect(t, 0, "spread.shop-db unchanged\nspread.shop-web deleted\n")
 	d.run("", "delete", "-f", file, "-p", "blog").expect(t, 0, "spread.blog-db deleted\nspread.blog-web deleted\n")
+
+	services("store: {image: a, volumes: [/data]}")
+	d.run("", "apply", "-f", file).expect(t, 0, "stateful.shop-store created\n")
+	d.run("", "scale", "shop-store=2").expectError(t, ExitUsage, "cannot share a volume")
 }
 
 func TestScaleKeepsInstancesAndRestartReplacesThem(t *testing.T) {

@@ -70,8 +70,8 @@ func loadFiles(a *app, flags fileFlags) (all []desired, orphans []string, err er
 		a.talk("%s: no workloads defined", strings.Join(flags.files, ", "))
 	}
 	for _, d := range all {
-		if d.note != "" {
-			a.talk("%s", d.note)
+		for line := range strings.Lines(d.note) {
+			a.talk("%s", strings.TrimSuffix(line, "\n"))
 		}
 	}
 	return all, orphans, nil

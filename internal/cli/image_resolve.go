@@ -90,14 +90,14 @@ func (d *desired) pin(r *operator.Resolved) error {
 	if r.Loaded {
 		d.note += ", loaded on this machine"
 	}
+	if err := d.chooseArchitecture(r.Architectures); err != nil {
+		return err
+	}
 	for _, path := range r.Volumes {
 		if !d.spec.Mounts(filepath.Clean(path)) {
 			d.note += fmt.Sprintf("\nwarning: %s: the image keeps data in %.200q, which is lost at every restart: "+
 				"add a volume there in a stateful block, or a tmpfs if that is intended", d.key, path)
 		}
-	}
-	if err := d.chooseArchitecture(r.Architectures); err != nil {
-		return err
 	}
 	d.encoded, err = workload.Encode(d.spec)
 	return err

@@ -40,6 +40,11 @@ func scaleCommand(a *app) *cobra.Command {
 				if spec.EveryCell {
 					return errors.New("it runs on every cell; change `replicas all` in its file")
 				}
+				// Under Docker, the new replicas would share the first one's data.
+				if spec.Project != "" && len(spec.Volumes) > 0 && spec.Replicas <= 1 && counts[i] > 1 {
+					return errors.New("replicas cannot share a volume, so clients would reach one without the data; " +
+						"to give each its own volume, set replicas under x-colloid in the Compose file")
+				}
 				spec.Replicas = counts[i]
 				return nil
 			})

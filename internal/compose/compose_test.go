@@ -76,6 +76,8 @@ func TestUnsupportedKeysAreErrors(t *testing.T) {
 		{`volumes: ["/var/run/docker.sock:/s:ro"]`, "service web: volumes: there is no Docker socket"},
 		{`volumes: ["./data:/a", "./new:/b", "/srv:/c", "./large:/d"]`, "./data is an empty|./new does not|/srv is a host|./large exceeds"},
 		{`volumes: ["data:/data"], scale: 2`, "replicas cannot share"},
+		{`volumes: ["d:/data"]`, "at least two characters"},
+		{`mem_limit: 512`, "mem_limit: 512 bytes"},
 		{`volumes: ["nfs:/data"], networks: [closed]`, "volume nfs: driver_opts|network closed: internal"},
 		{`networks: {back: {ipv4_address: 10.0.0.1}}`, "service web: networks.ipv4_address"},
 		{`sysctls: {vm.swappiness: 1}`, "service web: sysctls: "},

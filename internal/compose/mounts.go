@@ -27,6 +27,10 @@ func absolute(base, path string) string {
 
 func (s *service) mounts() {
 	for _, m := range s.Volumes {
+		if m.Source == "" && strings.Index(m.Target, ":") == 1 {
+			s.fail("volumes", "%s is read as a Windows path; use a volume name of at least two characters", m.Target)
+			continue
+		}
 		switch m.Target = absolute("/", m.Target); m.Type {
 		case types.VolumeTypeVolume:
 			s.volume(m)

@@ -205,6 +205,9 @@ func (s *service) resources() {
 	if pids < 0 {
 		pids = workload.PidsLimitMax
 	}
+	if memory > 0 && memory < 6<<20 { // Docker's minimum
+		s.fail("mem_limit", "%d bytes is below the minimum of 6m; check the unit, as in 512m", memory)
+	}
 	s.putIf(cpus > 0, "cpus", "cpu", fmt.Sprintf("%.0fm", cpus*1000))
 	s.putIf(memory > 0, "mem_limit", "mem", mebibytes(memory))
 	s.putIf(pids > 0, "pids_limit", "pids", fmt.Sprint(pids))
