@@ -60,6 +60,18 @@ func TestScaleKeepsInstancesAndRestartReplacesThem(t *testing.T) {
 	}
 }
 
+func TestRecreatedJobGetsNewVersion(t *testing.T) {
+	const job = "job migrate { image a }"
+	d := newFake(t)
+	first := d.held(d.hold(job)).InstanceDigest()
+	d.run("", "delete", "migrate").expect(t, 0, "job.migrate deleted\n")
+	d.run(job, "apply", "-f", "-").expect(t, 0, "job.migrate created\n")
+	d.run(job, "apply", "-f", "-").expect(t, 0, "job.migrate unchanged\n")
+	if d.held("job.migrate").InstanceDigest() == first {
+		t.Error("the job kept its version, so its previous result still counts")
+	}
+}
+
 func TestWaitExitStatus(t *testing.T) {
 	for _, c := range []struct {
 		kind, state string

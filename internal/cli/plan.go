@@ -70,7 +70,12 @@ func (s *session) validate(steps []step) error {
 }
 
 // keepGeneration carries over the effect of `colloid restart`, so that applying the same file restarts nothing.
+// A deleted job gets a generation from its tombstone, because cells may still hold its previous result.
 func (d *desired) keepGeneration(held *api.Entries) (err error) {
+	if d.spec.Job && len(held.Entries) > 0 && len(liveValues(held)) == 0 {
+		d.spec.Generation = uint8(1 + held.Entries[0].Sequence%255)
+		d.encoded, err = workload.Encode(d.spec)
+	}
 	for _, v := range liveValues(held) {
 		if old, invalid := workload.Decode(v.Value); invalid == nil && old.Generation != 0 {
 			d.spec.Generation = old.Generation
