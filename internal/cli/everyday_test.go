@@ -39,6 +39,10 @@ func TestComposeProjectLifecycle(t *testing.T) {
 	d.run("", "apply", "-f", file).expect(t, 0, "spread.shop-db unchanged\n")
 	d.run("", "apply", "-f", file, "--remove-orphans").expect(t, 0, "spread.shop-db unchanged\nspread.shop-web deleted\n")
 	d.run("", "delete", "-f", file, "-p", "blog").expect(t, 0, "spread.blog-db deleted\nspread.blog-web deleted\n")
+
+	services("store: {image: a, volumes: [/data]}")
+	d.run("", "apply", "-f", file).expect(t, 0, "stateful.shop-store created\n")
+	d.run("", "scale", "shop-store=2").expectError(t, ExitUsage, "cannot share a volume")
 }
 
 func TestScaleKeepsInstancesAndRestartReplacesThem(t *testing.T) {
@@ -53,6 +57,18 @@ func TestScaleKeepsInstancesAndRestartReplacesThem(t *testing.T) {
 	d.run(web5, "apply", "-f", "-").expect(t, 0, "spread.web unchanged\n")
 	if d.held("spread.web").InstanceDigest() == first {
 		t.Error("restart kept the version")
+	}
+}
+
+func TestRecreatedJobGetsNewVersion(t *testing.T) {
+	const job = "job migrate { image a }"
+	d := newFake(t)
+	first := d.held(d.hold(job)).InstanceDigest()
+	d.run("", "delete", "migrate").expect(t, 0, "job.migrate deleted\n")
+	d.run(job, "apply", "-f", "-").expect(t, 0, "job.migrate created\n")
+	d.run(job, "apply", "-f", "-").expect(t, 0, "job.migrate unchanged\n")
+	if d.held("job.migrate").InstanceDigest() == first {
+		t.Error("the job kept its version, so its previous result still counts")
 	}
 }
 
