@@ -107,7 +107,7 @@ spread crash {
 	c.run(c.Cells[0], 0, "apply", "-f", c.file(fmt.Sprintf(eater, c.in("web:1"))))
 	watcher := c.Cells[1] // not always the cell that runs them
 	c.waitLong("status to say why", func(ctx context.Context) error {
-		text, err := watcher.Command(ctx, "status")
+		text, err := statusText(ctx, watcher)
 		for _, words := range []string{"memory limit of 32 MiB", "exited with code 7"} {
 			if err == nil && !strings.Contains(text, words) {
 				err = fmt.Errorf("it does not contain %q:\n%s", words, text)
@@ -115,7 +115,7 @@ spread crash {
 		}
 		return err
 	})
-	t.Log(c.run(watcher, 0, "status"))
+	t.Log(statusText(t.Context(), watcher))
 	eaters, err := c.copiesOf(t.Context(), "spread.eater")
 	if err != nil || len(eaters) != 1 || eaters[0].instance.OOMKills == 0 {
 		t.Errorf("its own cell does not count the kills: %+v, %v", eaters, err)

@@ -79,7 +79,7 @@ func TestOddImages(t *testing.T) {
 			t.Errorf("later: %v", err)
 		}
 	}
-	t.Log(c.run(c.Cells[1], 0, "status"))
+	t.Log(statusText(t.Context(), c.Cells[1]))
 }
 
 func (c *containers) became(ctx context.Context, o oddImage) error {
@@ -150,7 +150,7 @@ func TestFullDiskIsAReason(t *testing.T) {
 			return nil
 		})
 	}
-	t.Log(c.run(c.Cells[0], 0, "status"))
+	t.Log(statusText(t.Context(), c.Cells[0]))
 	// An interrupted pull keeps its manifests. The layer download never started.
 	blobs, err := filepath.Glob(filepath.Join(small, "images", "blobs", "*"))
 	if err != nil {

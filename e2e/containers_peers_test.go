@@ -134,7 +134,7 @@ func TestBlobsComeFromPeersBeforeTheRegistry(t *testing.T) {
 	c.run(c.Cells[0], 0, "apply", "-f", c.pinnedTo(2, c.Cells[0]))
 	c.waitLong("the progress of a pull in the status of the cell that pulls", func(ctx context.Context) error {
 		for _, other := range c.elsewhere(holder) {
-			text, err := other.Command(ctx, "status")
+			text, err := statusText(ctx, other)
 			if err != nil || strings.Contains(text, "pulling ") {
 				return err
 			}

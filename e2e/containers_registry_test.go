@@ -119,7 +119,7 @@ func TestRegistryFailuresAreReported(t *testing.T) {
 			c.run(c.Cells[0], 0, "apply", "-f", pinned)
 			for _, cell := range c.Cells {
 				err := cluster.WaitFor(t.Context(), test.limit, "the reason on "+cell.Name, func(ctx context.Context) error {
-					text, err := cell.Command(ctx, "status")
+					text, err := statusText(ctx, cell)
 					if explained, errExplain := cell.Command(ctx, "explain", "web"); errExplain == nil {
 						text += explained
 					}
@@ -134,7 +134,7 @@ func TestRegistryFailuresAreReported(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			t.Log(c.run(c.Cells[0], 0, "status"))
+			t.Log(statusText(t.Context(), c.Cells[0]))
 			for _, cell := range c.Cells {
 				left := slices.DeleteFunc(c.imageRemains(cell), func(name string) bool {
 					return test.interrupted && strings.HasPrefix(name, "blobs/")
@@ -275,4 +275,13 @@ func writeLayout(t *testing.T, path, reference string, image v1.Image) {
 	if err := errors.Join(w.AddFS(os.DirFS(directory)), w.Close()); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// statusText returns the output of "colloid status" for a failing workload, whose alarm may or may not be due yet.
+func statusText(ctx context.Context, cell *cluster.Cell) (string, error) {
+	result, err := cell.Run(ctx, "status")
+	if err == nil && result.Exit != 0 && result.Exit != 3 {
+		err = fmt.Errorf("status exited %d: %s", result.Exit, result.Errors)
+	}
+	return result.Output, err
 }

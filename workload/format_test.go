@@ -53,7 +53,7 @@ func TestExportedNamesCanBeApplied(t *testing.T) {
 func FuzzFormatRoundTrip(f *testing.F) {
 	for seed := range uint64(4) {
 		random := rand.New(rand.NewPCG(seed, 0))
-		raw := make([]byte, 4096)
+		raw := make([]byte, 64<<10)
 		for i := range raw {
 			raw[i] = byte(random.Uint32())
 		}
