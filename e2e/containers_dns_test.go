@@ -16,9 +16,6 @@ import (
 	"colloid.net/e2e/cluster"
 )
 
-// probe is the workload that makes DNS queries, with one replica per cell.
-const probe = "spread.probe"
-
 // answers holds the addresses that a name resolves to.
 type answers struct{ v4, v6 []netip.Addr }
 

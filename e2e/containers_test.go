@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"net"
@@ -249,15 +248,5 @@ func pids(all []copyOf) (list []string) {
 		list = append(list, fmt.Sprintf("%s %d", i.cell.Name, i.instance.PID))
 	}
 	slices.Sort(list)
-	return list
-}
-
-// images lists the images of a cell.
-func (c *containers) images(cell *cluster.Cell) []map[string]any {
-	c.t.Helper()
-	var list []map[string]any
-	if err := json.Unmarshal([]byte(c.run(cell, 0, "image", "ls", "-o", "json")), &list); err != nil {
-		c.t.Fatal(err)
-	}
 	return list
 }

@@ -57,7 +57,8 @@ func (l *problems) need(ok bool, key string, format string, arguments ...any) {
 
 // Validate returns the first error that prevents s from being run or encoded. See also CheckKey.
 func (s *Spec) Validate() error {
-	for _, p := range s.check() {
+	if problems := s.check(); len(problems) > 0 {
+		p := problems[0]
 		if p.key == "" {
 			return fmt.Errorf("workload: %s", p.text)
 		}

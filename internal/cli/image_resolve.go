@@ -71,7 +71,7 @@ func resolveImage(ctx context.Context, a *app, reference string) (*operator.Reso
 		return nil, fmt.Errorf("cannot resolve module %s: %w; or add its sha256 to the workload", reference, err)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot resolve image %s: %w; or specify its digest: image %s@sha256:...",
+		return nil, fmt.Errorf("cannot resolve image %s: %w; or specify its digest: image %s@sha256:DIGEST",
 			reference, err, reference)
 	}
 	return resolved, nil

@@ -391,7 +391,7 @@ func TestSameSeedSameRun(t *testing.T) {
 		n.settle(11 * time.Minute)
 		return hash.Sum64()
 	}
-	if trace() != trace() {
+	if first := trace(); trace() != first {
 		t.Fatal("two runs differ")
 	}
 }

@@ -38,7 +38,7 @@ func (e *blast) Readable(s *stream.Stream)                     {}
 func (e *blast) Closed(_ *stream.Stream, reason stream.Reason) {}
 
 // echo writes back the data it reads.
-type echo struct{ held []byte }
+type echo struct{}
 
 func (e *echo) Accepted(*stream.Stream)   {}
 func (e *echo) Writable(s *stream.Stream) { e.Readable(s) }

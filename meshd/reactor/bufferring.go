@@ -24,7 +24,7 @@ type bufferEntry struct {
 	address uint64
 	length  uint32
 	id      uint16
-	tail    uint16
+	_       uint16 // ring tail, in the first entry
 }
 
 // bufferRegistration is struct io_uring_buf_reg.

@@ -67,19 +67,19 @@ type ringParameters struct {
 
 // submission is struct io_uring_sqe.
 type submission struct {
-	opcode      uint8
-	flags       uint8
-	priority    uint16
-	fd          int32
-	offset      uint64
-	address     uint64
-	length      uint32
-	operation   uint32 // flags of the operation
-	userData    uint64
-	bufferGroup uint16
-	_           uint16
-	_           uint32
-	_           [2]uint64
+	opcode    uint8
+	flags     uint8
+	priority  uint16
+	fd        int32
+	offset    uint64
+	address   uint64
+	length    uint32
+	operation uint32 // flags of the operation
+	userData  uint64
+	_         uint16 // buffer group, always 0
+	_         uint16
+	_         uint32
+	_         [2]uint64
 }
 
 // completion is struct io_uring_cqe.
@@ -100,7 +100,7 @@ type ring struct {
 	mode     string
 	features uint32
 
-	rings, completionRing, entries []byte
+	rings, entries []byte
 
 	submissionHead, submissionTail *uint32
 	submissions                    []submission

@@ -171,16 +171,6 @@ func (w *World) instancesOf(hash uint64) (list []*instance) {
 	return list
 }
 
-// count returns how many instances of a workload are on the machine.
-func (n *Node) count(hash uint64) (count int) {
-	for id := range n.host.instances {
-		if id.KeyHash == hash {
-			count++
-		}
-	}
-	return count
-}
-
 // couldRun reports whether the machine could start a missing replica, or update an outdated one, without stopping
 // anything of the same or a higher priority.
 func (n *Node) couldRun(list []wanted, one *wanted) bool {
