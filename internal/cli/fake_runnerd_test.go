@@ -180,7 +180,7 @@ func TestATagThatCannotBeResolvedWritesNothing(t *testing.T) {
 	d := newFake(t)
 	d.runnerd.locked(func() { d.runnerd.refuse = "example.org cannot be reached: no route" })
 	r := d.run(web2+api1, "apply", "-f", "-")
-	r.expectError(t, ExitError, "spread.web", "spread.api", "no route", "image example.org/web:1@sha256:...", "nothing was written")
+	r.expectError(t, ExitError, "spread.web", "spread.api", "no route", "image example.org/web:1@sha256:DIGEST", "nothing was written")
 	if len(d.keys) != 0 || d.writes != 0 {
 		t.Error("something was written")
 	}
