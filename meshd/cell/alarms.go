@@ -14,6 +14,7 @@ import (
 const (
 	alarmDuplicateDot = "duplicate-dot"
 	alarmIdentity     = "identity"
+	alarmForgery      = "forgery"
 	alarmSpent        = "spent"
 	alarmOwnDot       = "own-dot"
 	alarmSnapshot     = "snapshot"
@@ -99,6 +100,7 @@ func (b *alarmBook) list() []api.Alarm {
 // counters are shown by `colloid status --metrics`.
 type counters struct {
 	rejected, unhandled           uint64
+	verified, forged              uint64
 	sessions                      uint64
 	mtuErrors                     uint64
 	suspects, deaths, refutations uint64 // status changes written by this cell

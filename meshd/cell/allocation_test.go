@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/identity"
+	"colloid.net/meshd/identitytest"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -24,6 +26,7 @@ type voice struct {
 	context []byte
 	payload []byte
 	buffer  []byte
+	proofs  map[uint64][]byte // by sequence; made in advance because signing allocates
 }
 
 func newVoice(t testing.TB, to *Cell, id wire.CellID) *voice {
@@ -34,12 +37,23 @@ func newVoice(t testing.TB, to *Cell, id wire.CellID) *voice {
 	}
 }
 
+func (v *voice) sign(name []byte, dot wire.Dot, value []byte) []byte {
+	records := identity.Records{Identity: identitytest.Identity(v.id), Cluster: v.to.ClusterID()}
+	return records.Proof(name, dot, value)
+}
+
 // delta sends the cell a new write.
 func (v *voice) delta(now clock.Instant, name, value []byte) {
 	v.counter++
 	v.nonce++
 	dot := wire.Dot{Actor: v.id, Sequence: v.counter}
-	v.entry = wire.AppendEntry(v.entry[:0], dot, value)
+	var proof []byte
+	if state.RequiresSignature(name) {
+		if proof = v.proofs[v.counter]; proof == nil {
+			proof = v.sign(name, dot, value)
+		}
+	}
+	v.entry = wire.AppendSignedEntry(v.entry[:0], dot, value, proof)
 	v.context = wire.AppendDot(v.context[:0], dot)
 	record := wire.Record{
 		KeyHash: v.to.store.Hash(name), Name: name, EntryCount: 1, Entries: v.entry, Context: v.context,
@@ -78,6 +92,13 @@ func TestReceiveMergeForwardAllocatesNothing(t *testing.T) {
 	}
 	name := []byte(state.LoadKey(20, state.LoadCPU))
 	value := state.AppendLoad(nil, 0)
+	voices[0].proofs = map[uint64][]byte{}
+	for i := range uint64(700) {
+		dot := wire.Dot{Actor: 20, Sequence: voices[0].counter + i}
+		value[1] = byte(i % 100)
+		voices[0].proofs[dot.Sequence] = voices[0].sign(name, dot, value)
+	}
+	value[1] = 0
 	before := c.gossip.Stats().Sent
 	round := func() {
 		now = now.Add(25 * time.Millisecond) // within the allowance of one actor

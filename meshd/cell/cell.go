@@ -47,12 +47,13 @@ type Cell struct {
 	now               clock.Instant // time of the current input
 
 	// Per-cluster state, replaced by enter.
-	store    *crdt.Store
-	members  *overlay.Members
-	detector *swim.Detector
-	gossip   *gossip.Gossip
-	sessions *antientropy.Sessions
-	resync   *resync
+	store      *crdt.Store
+	signatures *signatures
+	members    *overlay.Members
+	detector   *swim.Detector
+	gossip     *gossip.Gossip
+	sessions   *antientropy.Sessions
+	resync     *resync
 
 	views           views
 	changes         changes
@@ -82,7 +83,7 @@ type Cell struct {
 // New returns a cell for config. It sends nothing before Start, and panics if config is incomplete.
 func New(config Config) *Cell {
 	if !config.Self.Valid() || config.Random == nil || config.Entropy == nil ||
-		config.Network == nil || config.Storage == nil {
+		config.Network == nil || config.Storage == nil || config.Identity == nil {
 		panic("cell: incomplete configuration")
 	}
 	if config.KeysMax == 0 {
@@ -130,6 +131,7 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 		Self: self, HashKey0: k0, HashKey1: k1, KeysMax: c.config.KeysMax,
 		OwnSequence: c.issued(), // a rejoined cluster may hold writes from this run
 	})
+	c.signatures = newSignatures(c)
 	c.members = overlay.NewMembers(self)
 	c.detector = swim.New(swim.Options{
 		Self: self, Random: c.config.Random, Members: c.members,

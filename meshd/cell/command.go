@@ -299,7 +299,7 @@ func (c *Cell) forget(payload []byte, reply func(Response)) {
 	reply(Response{Status: api.OK})
 }
 
-// declareGone marks a cell as gone and deletes its keys.
+// declareGone marks a cell as gone and deletes the unsigned keys about it. Every cell prunes the signed ones.
 func (c *Cell) declareGone(id wire.CellID) {
 	status := state.CellStatus{
 		MemberState: state.Gone, Incarnation: c.views.cells[id].status.Incarnation, Claimants: []wire.CellID{c.config.Self},

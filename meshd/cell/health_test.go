@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/identitytest"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -28,7 +29,8 @@ func lonely(t testing.TB, options ...func(*Config)) *Cell {
 	t.Helper()
 	random := rand.New(rand.NewPCG(1, 2))
 	config := Config{
-		Self: 7, Incarnation: 1, SecretHash: 9, Random: random, Network: nowhere{}, Storage: nowhere{},
+		Identity: identitytest.Identity(7),
+		Self:     7, Incarnation: 1, SecretHash: 9, Random: random, Network: nowhere{}, Storage: nowhere{},
 		Entropy: func(p []byte) {
 			for i := range p {
 				p[i] = byte(random.Uint32())

@@ -72,6 +72,12 @@ func (h host) Write(name string, value []byte, done func(error)) {
 	h.c.operatorWrite(name, value, done)
 }
 
+func (h host) WriteSigned(name string, value, proof []byte, done func(error)) {
+	h.c.durableWrite(name, func(dot wire.Dot) []byte {
+		return wire.AppendStateRecord(nil, h.c.signatures.record([]byte(name), value, proof, dot))
+	}, done)
+}
+
 func (h host) Send(to wire.CellID, kind wire.Type, payload []byte) {
 	h.c.transport.Send(to, kind, 0, payload)
 }

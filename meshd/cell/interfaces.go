@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
+	"colloid.net/meshd/identity"
 	"colloid.net/meshd/lifecycle"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
@@ -54,7 +55,8 @@ const (
 
 // Config holds a cell's settings, dependencies and persisted state.
 type Config struct {
-	Self        wire.CellID
+	Self        wire.CellID // the ID of Identity
+	Identity    identity.Identity
 	Incarnation uint32 // already durable
 	SecretHash  uint64
 	Cluster     Cluster // a zero Key bootstraps a new cluster

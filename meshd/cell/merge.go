@@ -37,7 +37,10 @@ func (c *Cell) mergeSession(_ clock.Instant, from wire.CellID, record *wire.Reco
 // merge is the only path by which remote records enter the store. Changes are gossiped unless this cell is catching up.
 // Views are updated at the end of the input, because the caller may be in the middle of a session.
 func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
-	outcome := c.store.Merge(record)
+	outcome := c.store.MergeVerified(record, c.signatures.verify)
+	if outcome.Forged {
+		c.signatures.forged(from, record.Name)
+	}
 	if outcome.Rejected {
 		c.counters.rejected++
 		return outcome
@@ -123,6 +126,9 @@ func (c *Cell) processChanges() {
 		}
 		if note.spread {
 			c.gossip.Queue(c.now, name, note.from)
+		}
+		if c.signatures.pruneDue {
+			c.signatures.prune()
 		}
 	}
 	c.changes.text, c.changes.list = c.changes.text[:0], c.changes.list[:0]

@@ -22,6 +22,8 @@ func (c *Cell) metrics() []api.Metric {
 		counter("datagrams_malformed_total", "datagrams that could not be parsed", t.Malformed),
 		counter("datagrams_unsealed_total", "datagrams that failed authentication", t.Unsealed),
 		counter("records_rejected_total", "records refused by the store", n.rejected),
+		counter("records_verified_total", "signed records checked before merging", n.verified),
+		counter("records_forged_total", "records with a missing or invalid signature", n.forged),
 		counter("messages_unhandled_total", "messages of types this version does not handle", n.unhandled),
 		counter("datagrams_other_version_total", "datagrams with an unsupported protocol version", t.OtherVersion),
 		counter("messages_no_version_total", "messages to cells without a protocol version in common", t.NoVersion),

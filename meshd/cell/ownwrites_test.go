@@ -12,6 +12,7 @@ import (
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/crdt"
+	"colloid.net/meshd/identitytest"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 	"colloid.net/workload"
@@ -60,7 +61,8 @@ func newManualCell(t *testing.T) (*Cell, *manualStorage) {
 	p := &manualStorage{}
 	random := rand.New(rand.NewPCG(1, 2))
 	c := New(Config{
-		Self: 7, Incarnation: 3, SecretHash: 9, Random: random, Network: nowhere{}, Storage: p,
+		Identity: identitytest.Identity(7),
+		Self:     7, Incarnation: 3, SecretHash: 9, Random: random, Network: nowhere{}, Storage: p,
 		Entropy: func(b []byte) {
 			for i := range b {
 				b[i] = byte(random.Uint32())

@@ -97,6 +97,7 @@ func (c *Cell) tickSchedule() {
 	}
 	if c.due(&s.garbage, c.timing.GarbageInterval) {
 		c.collectGarbage()
+		c.signatures.sweep()
 		c.expireDuplicateIDAlarm()
 		c.lifecycle.Sweep()
 		c.expireMTUAlarm()

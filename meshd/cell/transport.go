@@ -68,6 +68,13 @@ func (h transportHost) Contact(id wire.CellID) *state.CellContact {
 	return nil
 }
 
+func (h transportHost) SharedSecret(id wire.CellID) ([32]byte, bool) {
+	if key, known := h.c.signatures.PublicKey(id); known {
+		return h.c.config.Identity.Shared(key)
+	}
+	return [32]byte{}, false
+}
+
 func (h transportHost) Message(from netip.AddrPort, header wire.Header, payload []byte) {
 	h.c.dispatch(from, header, payload)
 }

@@ -47,6 +47,8 @@ type cellView struct {
 	duplicated  duplicateIDWatch
 }
 
+func (v *cellView) gone() bool { return v != nil && v.hasStatus && v.status.MemberState == state.Gone }
+
 func (v *views) init() {
 	*v = views{
 		cells:     make(map[wire.CellID]*cellView),
@@ -138,10 +140,6 @@ func (c *Cell) viewHealth(key string) {
 	case "status":
 		c.viewStatus(view, value, live)
 	case "contact":
-		// A peer may report the contact as superseded before its replacement arrives. Keep the old one until then.
-		if register, found := c.store.Get([]byte(key)); found && view.hasContact && register.EntryCount() == 0 {
-			return
-		}
 		contact, err := state.ParseCellContact(value)
 		view.hasContact = live && err == nil
 		view.contactNewer = live && errors.Is(err, state.ErrCritical)
@@ -169,7 +167,13 @@ func (c *Cell) viewStatus(view *cellView, value []byte, live bool) {
 	if !view.hasStatus {
 		return
 	}
+	wasGone := view.gone()
 	view.status = status
+	if view.gone() && !wasGone {
+		c.signatures.pruneDue = true
+	} else if wasGone && !view.gone() && view.id != c.config.Self {
+		defer c.resync.Want(view.id) // its records were ignored while it was gone
+	}
 	c.viewMember(view) // the detector knows only members
 	c.detector.StatusChanged(c.now, view.id, status)
 	if view.id == c.config.Self && status.MemberState == state.Gone && c.lifecycle.Phase() == Active {
@@ -197,8 +201,7 @@ func (c *Cell) viewMember(view *cellView) {
 		return
 	}
 	c.resync.membersChanged = true
-	gone := view.hasStatus && view.status.MemberState == state.Gone
-	if !view.hasContact || gone {
+	if !view.hasContact || view.gone() {
 		if c.members.Get(view.id) != nil {
 			c.members.Remove(view.id)
 			c.detector.Forget(view.id)

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/crdt"
 	"colloid.net/meshd/lifecycle"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -165,7 +166,12 @@ func (c *Cell) announceSelf() {
 }
 
 func (c *Cell) writeNow(name, value []byte) {
-	outcome := c.store.Write(name, value, c.nextDot())
+	var outcome crdt.Outcome
+	if owner, owned := state.WriterOf(name); !owned {
+		outcome = c.store.Write(name, value, c.nextDot())
+	} else if owner == c.config.Self {
+		outcome = c.store.Merge(c.signatures.record(name, value, nil, c.nextDot()))
+	}
 	if !outcome.Changed {
 		return
 	}
@@ -259,6 +265,9 @@ func (c *Cell) durableWrite(name string, compose func(wire.Dot) []byte, done fun
 // composeWrite encodes a write that supersedes all local values of the key. A context too large for one record
 // continues in records without entries.
 func (c *Cell) composeWrite(name, value []byte, dot wire.Dot) []byte {
+	if owner, _ := state.WriterOf(name); owner == c.config.Self {
+		return wire.AppendStateRecord(nil, c.signatures.record(name, value, nil, dot))
+	}
 	var context []byte
 	if register, found := c.store.Get(name); found {
 		context = register.Context()

@@ -10,6 +10,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/crdt"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -50,6 +51,8 @@ type Registration struct {
 	Datagrams map[wire.Type]func(from wire.CellID, payload []byte)
 	// Validate may reject an operator's write before anything is stored. The value of a deletion is empty.
 	Validate func(key string, value []byte) error
+	// Verify checks a peer's entry of a signed family in Families before it is merged.
+	Verify crdt.Verifier
 	// Advertise adds to the cell's contact and capacity records. Call [Host.Readvertise] after a change.
 	Advertise func(*Advertisement)
 	// Writes follows operator writes of the keys in Families. The first registration for a family is used.

@@ -32,11 +32,14 @@ type Host interface {
 	Value(name string) ([]byte, bool)
 	// Publish writes a self-owned or derived key, unless it has this value already. An empty value deletes the key;
 	// the limit is wire.ValueMax bytes. Publish does not wait for the disk. A booting cell drops the write and calls
-	// Republish later.
+	// Republish later. Writes of keys that another cell owns are ignored.
 	Publish(name string, value []byte)
 	// Write stores a value durably and only then makes it visible. It calls done exactly once, and fails while
 	// another write of the same key is in flight.
 	Write(name string, value []byte, done func(error))
+	// WriteSigned is like Write for a family with state.Family.Signed. The caller must have verified the proof; see
+	// wire.AppendSignedEntry. The write has no effect if the stored entry has a higher rank.
+	WriteSigned(name string, value, proof []byte, done func(error))
 	// WriteFailure converts an error from Write to an API response.
 	WriteFailure(name string, err error) Response
 	// KeyQuota returns the number of stored keys and the number above which operators may add none.

@@ -6,6 +6,12 @@
 // The stability vector records, per actor, the sequence up to which all writes are reflected in the store. It
 // determines which tombstones can be freed and which incoming writes are stale.
 //
+// # Signed registers
+//
+// Any member can forge a context or a stability vector, so neither applies to a signed register. It holds one entry,
+// which only a verified entry of higher rank replaces. A deletion is a signed tombstone, and only [Store.Prune] frees
+// it. Rejecting an entry leaves no trace, so it cannot keep an authentic entry from arriving later.
+//
 // # Memory
 //
 // Registers are stored in pointer-free slabs and indexed by an open-addressing table sorted by key hash. A typical key

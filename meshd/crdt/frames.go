@@ -7,7 +7,7 @@ import (
 )
 
 // FrameBudgetMin is the least budget that holds any single entry.
-const FrameBudgetMin = wire.RecordHeadSize + wire.EntryHeaderSize + wire.ValueMax +
+const FrameBudgetMin = wire.RecordHeadSize + wire.EntryHeaderSize + wire.ValueMax + wire.ProofMax +
 	wire.DotSize + wire.NameMax
 
 // Frames calls yield with fragments of the named register until it returns false. Each is at most budget bytes in

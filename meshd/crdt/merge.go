@@ -10,8 +10,11 @@ import (
 
 // Merge joins a copy of record into the store. An entry survives if both sides have it or the other side's context does
 // not cover it, and contexts take the maximum per actor. Merge is commutative, associative and idempotent, and does not
-// allocate for an existing key.
-func (s *Store) Merge(record *wire.Record) Outcome {
+// allocate for an existing key. It trusts proofs, so records from peers must go through MergeVerified.
+func (s *Store) Merge(record *wire.Record) Outcome { return s.MergeVerified(record, nil) }
+
+// MergeVerified is like Merge, but a signed entry that would change the store must first pass verify.
+func (s *Store) MergeVerified(record *wire.Record, verify Verifier) Outcome {
 	if len(record.Name) == 0 || !wellFormed(record) {
 		return Outcome{Rejected: true}
 	}
@@ -19,11 +22,17 @@ func (s *Store) Merge(record *wire.Record) Outcome {
 	if hash != record.KeyHash {
 		return Outcome{Rejected: true}
 	}
+	position, found := s.find(hash, record.Name)
+	if len(wire.ProofAt(record.Entries)) > 0 {
+		return s.mergeSigned(position, found, record, verify)
+	}
+	if found && s.at(position).Signed() || verify != nil && state.RequiresSignature(record.Name) {
+		return Outcome{Forged: true}
+	}
 	var outcome Outcome
 	if own := wire.ContextLookup(record.Context, s.self); own > s.ownSequence {
 		outcome.OwnDotAhead = true
 	}
-	position, found := s.find(hash, record.Name)
 	local := emptyRegister
 	var category state.Category
 	if found {
@@ -112,6 +121,9 @@ func (s *Store) Write(name, value []byte, dot wire.Dot) Outcome {
 	local := emptyRegister
 	if found {
 		local = s.at(position)
+	}
+	if local.Signed() {
+		return Outcome{Rejected: true}
 	}
 	if wire.ContextLookup(local.Context(), dot.Actor) >= dot.Sequence {
 		return Outcome{Rejected: true, OwnDotAhead: true}
@@ -325,7 +337,7 @@ func (s *Store) count(r Register) {
 	case r.EntryCount() == 0:
 		s.emptied++
 		s.candidates.Set(leafOf(r.KeyHash()))
-	case r.Deleted():
+	case r.Deleted() && !r.Signed():
 		s.tombstones++
 		s.candidates.Set(leafOf(r.KeyHash()))
 	}
@@ -338,7 +350,7 @@ func (s *Store) uncount(r Register) {
 	switch {
 	case r.EntryCount() == 0:
 		s.emptied--
-	case r.Deleted():
+	case r.Deleted() && !r.Signed():
 		s.tombstones--
 	}
 	if r.Conflicted() {
@@ -368,6 +380,9 @@ func wellFormed(record *wire.Record) bool {
 		dot, value, after, ok := wire.NextEntry(rest)
 		if !ok || len(value) > wire.ValueMax || dot.Actor <= last ||
 			wire.ContextLookup(context, dot.Actor) != dot.Sequence {
+			return false
+		}
+		if proof := len(wire.ProofAt(rest)); proof > wire.ProofMax || proof > 0 && len(context) != wire.DotSize {
 			return false
 		}
 		last, rest = dot.Actor, after

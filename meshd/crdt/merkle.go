@@ -194,7 +194,8 @@ func (s *Store) leafDigest(leaf int) uint64 {
 		}
 		buffer = binary.BigEndian.AppendUint64(buffer, r.KeyHash())
 		for rest := r.Entries(); len(rest) > 0; {
-			_, value, after, _ := wire.NextEntry(rest)
+			_, _, after, _ := wire.NextEntry(rest)
+			value := rest[wire.EntryHeaderSize : len(rest)-len(after)] // with its proof
 			buffer = append(buffer, rest[:wire.DotSize]...)
 			buffer = binary.BigEndian.AppendUint64(buffer, siphash.Hash(s.hashKey0, s.hashKey1, value))
 			rest = after

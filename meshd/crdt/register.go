@@ -104,11 +104,13 @@ func (r Register) Latest() (dot wire.Dot, value []byte, ok bool) {
 
 // Deleted reports whether there are entries and all of them are tombstones.
 func (r Register) Deleted() bool {
-	return r.EntryCount() > 0 && r.entriesSize() == r.EntryCount()*wire.EntryHeaderSize
+	return r.EntryCount() > 0 && r.Absent()
 }
 
 // Absent reports whether the register has no entries other than tombstones.
-func (r Register) Absent() bool { return r.entriesSize() == r.EntryCount()*wire.EntryHeaderSize }
+func (r Register) Absent() bool {
+	return r.entriesSize() == r.EntryCount()*wire.EntryHeaderSize+len(wire.ProofAt(r.Entries()))
+}
 
 // Conflicted reports whether an operator key has entries that differ, so an operator must decide (SAFE-1, SAFE-2).
 func (r Register) Conflicted() bool {

@@ -97,6 +97,7 @@ func (s *Store) collectLeaf(leaf int, floor []byte) (freed int) {
 		}
 		emptied := r.EntryCount() == 0
 		switch {
+		case r.Signed():
 		case emptied && covered(r.Context(), s.stable), r.Deleted() && covered(r.Context(), floor):
 			s.drop(i)
 			freed++

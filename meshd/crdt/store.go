@@ -44,6 +44,9 @@ type Outcome struct {
 	// Stale is set if the record has entries that the stability vector shows to be superseded. The caller should reply
 	// with StaleAnswer.
 	Stale bool
+	// Forged is set if the record lacks a valid signature. Nothing changed. The record is still acknowledged, so that it
+	// cannot keep a session from completing.
+	Forged bool
 }
 
 // Store is the replicated state of one cell. It is not safe for concurrent use.

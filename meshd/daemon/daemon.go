@@ -29,6 +29,7 @@ import (
 	"colloid.net/meshd/control"
 	"colloid.net/meshd/gwclient"
 	"colloid.net/meshd/helperlink"
+	"colloid.net/meshd/identity"
 	"colloid.net/meshd/lifecycle"
 	clusternetwork "colloid.net/meshd/network"
 	"colloid.net/meshd/orchestrator"
@@ -313,7 +314,8 @@ func (d *Daemon) configuration(loaded storage.Loaded) (cell.Config, error) {
 		hostname, _ = os.Hostname()
 	}
 	return cell.Config{
-		Self: loaded.Self, Incarnation: loaded.Incarnation, SecretHash: loaded.SecretHash,
+		Identity: identity.New(loaded.Seed),
+		Self:     loaded.Self, Incarnation: loaded.Incarnation, SecretHash: loaded.SecretHash,
 		Cluster: cell.Cluster{Key: seal.Key(loaded.Cluster.Key), Joined: loaded.Cluster.Joined},
 		Peers:   loaded.Peers, Snapshot: loaded.Snapshot, Writes: loaded.Writes,
 		Joining: loaded.Joining, Lost: loaded.Lost, Renewed: loaded.Renewed,

@@ -11,6 +11,7 @@ import (
 	"colloid.net/meshd/body"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/identitytest"
 	"colloid.net/meshd/wire"
 )
 
@@ -101,7 +102,7 @@ func (d *disk) load() cell.Config {
 	renewed := d.renewed
 	d.renewed = false
 	return cell.Config{
-		Joining: bytes.Clone(d.joining), Lost: d.lost, Renewed: renewed,
+		Joining: bytes.Clone(d.joining), Lost: d.lost, Renewed: renewed, Identity: identitytest.Identity(d.self),
 		Self: d.self, Incarnation: d.incarnation, SecretHash: d.secretHash, Cluster: d.cluster,
 		Peers: slices.Clone(d.peers), Snapshot: bytes.Clone(d.snapshot), Writes: d.records(),
 	}

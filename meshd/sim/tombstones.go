@@ -71,7 +71,7 @@ func (g *tombstoneTracker) look(w *World) error {
 func tombstones(n *Node) map[string][]byte {
 	found := make(map[string][]byte)
 	n.cell.Store().Walk("", func(r crdt.Register) bool {
-		if r.EntryCount() > 0 && r.Deleted() {
+		if r.Deleted() && !r.Signed() {
 			found[string(r.Name())] = bytes.Clone(r.Context())
 		}
 		return true

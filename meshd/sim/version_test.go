@@ -9,6 +9,8 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
+	"colloid.net/meshd/identity"
+	"colloid.net/meshd/identitytest"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -241,8 +243,13 @@ func TestJoinRejectsIncompatibleVersion(t *testing.T) {
 // tellRegister delivers a register to a cell from a fake member.
 func tellRegister(w *World, from wire.CellID, to *Node, key string, sequence uint64, value, context []byte) {
 	dot := wire.Dot{Actor: from, Sequence: sequence}
+	var proof []byte
+	if state.RequiresSignature([]byte(key)) {
+		records := identity.Records{Identity: identitytest.Identity(from), Cluster: w.cluster}
+		proof = records.Proof([]byte(key), dot, value)
+	}
 	record := wire.Record{KeyHash: to.cell.Store().Hash([]byte(key)), Name: []byte(key), EntryCount: 1,
-		Entries: wire.AppendEntry(nil, dot, value), Context: withDot(context, dot)}
+		Entries: wire.AppendSignedEntry(nil, dot, value, proof), Context: withDot(context, dot)}
 	payload := wire.AppendDelta(nil, &record)
 	header := wire.Header{Type: wire.TypeDelta, PayloadLength: uint16(len(payload)), Sender: from, Nonce: uint32(sequence)}
 	sealer := seal.NewSealer(to.disk.cluster.Key, from, uint32(sequence>>wire.CounterBits))

@@ -17,6 +17,7 @@ const (
 	FamilyRollout
 	FamilyKV
 	FamilyJoin
+	FamilyMember
 	FamilyMetric
 	FamilyVolume
 	FamilyGateway
@@ -37,6 +38,9 @@ type Family struct {
 	// Reclaim makes the owner republish its keys when a change arrives from another cell, which happens after the
 	// owner's disk is restored from a backup.
 	Reclaim bool
+	// Signed requires a proof that the family's controller verifies. SingleWriter keys do not set it: their owner
+	// always signs them.
+	Signed bool
 	// DeleteOnForget returns the cell whose removal by "colloid forget" deletes the key, or 0.
 	DeleteOnForget func(name []byte) wire.CellID
 }
@@ -62,6 +66,7 @@ var families = [...]Family{
 	{ID: FamilyRollout, Prefix: PrefixRollout, Classify: classifyRollout, Describe: describeRollout},
 	{ID: FamilyKV, Prefix: PrefixKV, Classify: always(KV)},
 	{ID: FamilyJoin, Prefix: PrefixJoin, Classify: always(Derived)},
+	{ID: FamilyMember, Prefix: PrefixMember, Classify: ownedByCell(PrefixMember)},
 	{ID: FamilyMetric, Prefix: PrefixMetric, Classify: classifyMetric, Quiet: func([]byte) bool { return true }},
 	{ID: FamilyVolume, Prefix: PrefixVolume, Classify: classifyVolume, Reclaim: true},
 	perCell(FamilyGateway, PrefixGateway, nil),
@@ -98,6 +103,13 @@ func CategoryOf(name []byte) Category {
 func WriterOf(name []byte) (wire.CellID, bool) {
 	category, owner := FamilyOf(name).classify(name)
 	return owner, category == SingleWriter
+}
+
+// RequiresSignature reports whether unsigned records of a key are forgeries.
+func RequiresSignature(name []byte) bool {
+	family := FamilyOf(name)
+	category, _ := family.classify(name)
+	return family.Signed || category == SingleWriter
 }
 
 // ReclaimedBy reports whether cell must republish its keys after another cell changed this one.

@@ -3,6 +3,9 @@
 package state
 
 import (
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
 	"strings"
 
 	"colloid.net/meshd/wire"
@@ -40,6 +43,7 @@ const (
 	PrefixKV       = "kv."
 	PrefixRollout  = "rollout."
 	PrefixCell     = "cell."
+	PrefixMember   = "member."
 	PrefixJoin     = "join."
 )
 
@@ -109,6 +113,27 @@ func ContactKey(cell wire.CellID) string { return PrefixHealth + cell.String() +
 
 // CapacityKey returns the key of a cell's allocatable resources.
 func CapacityKey(cell wire.CellID) string { return PrefixHealth + cell.String() + "." + fieldCapacity }
+
+// AppendContactKey is like ContactKey but does not allocate.
+func AppendContactKey(dst []byte, cell wire.CellID) []byte {
+	return appendHealthKey(dst, cell, fieldContact)
+}
+
+// AppendFloorKey appends the key of a cell's floor: the 8-byte sequence below which its deletable records are obsolete.
+func AppendFloorKey(dst []byte, cell wire.CellID) []byte { return appendHealthKey(dst, cell, "floor") }
+
+func appendHealthKey(dst []byte, cell wire.CellID, field string) []byte {
+	var id [8]byte
+	binary.BigEndian.PutUint64(id[:], uint64(cell))
+	return append(append(hex.AppendEncode(append(dst, PrefixHealth...), id[:]), '.'), field...)
+}
+
+// MemberKey returns the key of an admission or revocation. It contains a hash of the value, so that not even the author
+// can change or delete the record.
+func MemberKey(author wire.CellID, value []byte) string {
+	sum := sha256.Sum256(value)
+	return PrefixMember + author.String() + "." + hex.EncodeToString(sum[:20])
+}
 
 // EndpointKey returns the key listing a cell's instances of a workload. The workload name must be valid.
 func EndpointKey(cell wire.CellID, workload string) string {

@@ -75,7 +75,8 @@ type Loaded struct {
 	// Incarnation is this run's incarnation, which is already durable.
 	Incarnation uint32
 	SecretHash  uint64
-	Cluster     Cluster // the Key is zero if the cell has no cluster yet
+	Seed        [32]byte // private key; see identity.New
+	Cluster     Cluster  // the Key is zero if the cell has no cluster yet
 	Peers       []wire.Contact
 	Snapshot    []byte   // nil: none
 	Writes      [][]byte // own writes that the snapshot does not contain, oldest first

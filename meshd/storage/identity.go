@@ -9,6 +9,7 @@ import (
 	"os"
 	"strings"
 
+	cellkey "colloid.net/meshd/identity"
 	"colloid.net/meshd/wire"
 )
 
@@ -17,28 +18,26 @@ const (
 	machineIDMax = 64
 )
 
-// identity is the content of cell_id: ID (8 bytes), secret (32), MAC (32) and machine-id.
+// identity is the content of cell_id: ID (8 bytes), Ed25519 seed (32), MAC (32) and machine-id.
 type identity struct {
 	cell      wire.CellID
 	secret    [secretSize]byte
 	machineID string
 }
 
-// newIdentity generates a secret and a random, unreserved ID.
+// newIdentity generates a key pair with an unreserved ID.
 func newIdentity(random io.Reader, machineID string) (identity, error) {
 	id := identity{machineID: machineID}
 	for !id.cell.Valid() {
-		var raw [8]byte
-		if _, err := io.ReadFull(random, raw[:]); err != nil {
-			return id, fmt.Errorf("storage: generate cell ID: %w", err)
+		if _, err := io.ReadFull(random, id.secret[:]); err != nil {
+			return id, fmt.Errorf("storage: generate cell identity: %w", err)
 		}
-		id.cell = wire.CellID(binary.BigEndian.Uint64(raw[:]))
-	}
-	if _, err := io.ReadFull(random, id.secret[:]); err != nil {
-		return id, fmt.Errorf("storage: generate secret: %w", err)
+		id.cell = id.keys().Public().ID()
 	}
 	return id, nil
 }
+
+func (id *identity) keys() cellkey.Identity { return cellkey.New(id.secret) }
 
 func (id *identity) mac() []byte {
 	mac := hmac.New(sha256.New, id.secret[:])
@@ -69,7 +68,7 @@ func parseIdentity(payload []byte) (identity, error) {
 	id.cell = wire.CellID(binary.BigEndian.Uint64(payload))
 	copy(id.secret[:], payload[8:])
 	id.machineID = string(payload[fixed:])
-	if !id.cell.Valid() || !hmac.Equal(id.mac(), payload[8+secretSize:fixed]) {
+	if id.cell != id.keys().Public().ID() || !hmac.Equal(id.mac(), payload[8+secretSize:fixed]) {
 		return id, fmt.Errorf("storage: %s: %w: MAC mismatch; the file was edited", nameIdentity, ErrDamaged)
 	}
 	return id, nil

@@ -118,6 +118,7 @@ func (l *loader) identify(machineID string, random io.Reader) error {
 			return err
 		}
 	}
+	l.loaded.Seed = id.secret
 	l.loaded.Self, l.loaded.SecretHash, l.loaded.Incarnation = id.cell, id.hash(), incarnation+1
 	return nil
 }

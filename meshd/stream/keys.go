@@ -14,8 +14,9 @@ import (
 )
 
 // Streams are encrypted end to end. The ends exchange ephemeral X25519 keys in STREAM_OPEN and STREAM_ACK 0. Each
-// direction's key is derived from the shared secret, a cluster secret and the handshake transcript, so a passive relay
-// cannot read the data. The nonce is the sequence number; retransmissions reuse the same ciphertext.
+// direction's key is derived from that exchange, one between the two cells' identities, and the handshake transcript
+// (the full unified model of NIST SP 800-56A). Only those two cells can read or write data, even if a relay replaces the
+// ephemeral keys. The nonce is the sequence number; retransmissions reuse the same ciphertext.
 
 const (
 	publicSize = 32
@@ -134,6 +135,14 @@ func (k *keys) openFin(tag *[tagSize]byte, sequence uint32) bool {
 	binary.BigEndian.PutUint32(k.nonce[8:], sequence)
 	_, err := k.open.Open(tag[:0], k.nonce[:], tag[:], associatedFin)
 	return err == nil
+}
+
+func (s *Stream) agree() error {
+	secret, ok := s.mux.options.Secret(s.peer)
+	if !ok {
+		return errKey
+	}
+	return s.keys.agree(secret[:], s.transcript(), s.initiator)
 }
 
 // transcript returns the handshake fields that are bound into the keys.

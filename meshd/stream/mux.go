@@ -30,8 +30,8 @@ const (
 // Options configures a Mux.
 type Options struct {
 	Self wire.CellID
-	// Secret is derived from the cluster's key for this purpose alone.
-	Secret  [32]byte
+	// Secret returns key material that only this cell and peer have, or false if the peer's identity is unknown.
+	Secret  func(peer wire.CellID) ([32]byte, bool)
 	Random  *rand.Rand
 	Entropy func([]byte)
 	// Send seals and sends a message of this cell to the next hop. The payload is valid during the call.

@@ -140,7 +140,7 @@ func (b *bench) add(id wire.CellID, incoming func(s *Stream)) *place {
 	p.routes = func(target wire.CellID, attempt int) wire.CellID { return target }
 	p.next = func(target, _, _ wire.CellID) wire.CellID { return target }
 	p.mux = New(Options{
-		Self: id, Random: random, Secret: [32]byte{1, 2, 3},
+		Self: id, Random: random, Secret: func(peer wire.CellID) ([32]byte, bool) { return [32]byte{byte(id ^ peer)}, true },
 		Entropy: func(raw []byte) {
 			for i := range raw {
 				raw[i] = byte(entropy.Uint32())

@@ -206,7 +206,7 @@ func (s *Stream) accepted(now clock.Instant, ack *wire.StreamAck, key []byte) {
 	}
 	copy(s.keys.other[:], key)
 	s.keys.chosen = chosen[0]
-	if s.keys.agree(s.mux.options.Secret[:], s.transcript(), true) != nil {
+	if s.agree() != nil {
 		s.Reset(ReasonProtocol)
 		return
 	}

@@ -157,7 +157,7 @@ func (s *Stream) Accept(endpoint Endpoint) {
 	}
 	s.keys.generate(s.mux.options.Entropy)
 	s.keys.chosen = s.keys.offered & s.mux.ciphers & cipherAES
-	if s.keys.agree(s.mux.options.Secret[:], s.transcript(), false) != nil {
+	if s.agree() != nil {
 		s.Reset(ReasonProtocol)
 		return
 	}

@@ -5,13 +5,9 @@ import (
 	"net/netip"
 	"slices"
 
-	"colloid.net/meshd/seal"
 	"colloid.net/meshd/stream"
 	"colloid.net/meshd/wire"
 )
-
-// labelStreams is the key derivation label for the stream encryption salt.
-const labelStreams = "colloid v1 streams"
 
 // relayCandidates is the number of relays tried per target, in addition to the direct path.
 const relayCandidates = 6
@@ -27,7 +23,7 @@ type Streams struct {
 }
 
 // enterStreams closes the old cluster's streams and creates a new multiplexer.
-func (x *Streams) enterStreams(key seal.Key) {
+func (x *Streams) enterStreams() {
 	if x.mux != nil {
 		x.mux.Shutdown(stream.ReasonStopping)
 	}
@@ -36,7 +32,7 @@ func (x *Streams) enterStreams(key seal.Key) {
 	}
 	x.mux = stream.New(stream.Options{
 		Self:     x.t.config.Self,
-		Secret:   seal.Derive(key, labelStreams),
+		Secret:   x.t.host.SharedSecret,
 		Random:   x.t.config.Random,
 		Entropy:  x.t.config.Entropy,
 		Send:     x.t.Send,

@@ -32,6 +32,8 @@ type Host interface {
 	Log(controller.Level, string)
 	// Contact returns the contact record of a current or departed member, or nil.
 	Contact(wire.CellID) *state.CellContact
+	// SharedSecret returns the secret that this cell's identity shares with a member's.
+	SharedSecret(wire.CellID) ([32]byte, bool)
 	// Message delivers an authenticated message; from is invalid if it was relayed. Messages sent to its sender during
 	// the call take the reverse path.
 	Message(from netip.AddrPort, header wire.Header, payload []byte)
@@ -159,7 +161,7 @@ func (t *Transport) Enter(cluster Cluster, incarnation uint32) {
 	t.members, t.detector, t.resync = cluster.Members, cluster.Detector, cluster.Resync
 	t.guard = overlay.NewAmplificationLimiter(t.config.Random)
 	t.enterNetwork(cluster.Contacted)
-	t.Streams.enterStreams(cluster.Key)
+	t.Streams.enterStreams()
 	t.Pending, t.checks, t.observedVersion = PendingPeers{}, addressChecks{}, nil
 }
 

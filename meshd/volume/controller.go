@@ -201,18 +201,11 @@ func (c *Controller) Tick() {
 	}
 }
 
-// Sweep implements controller.Controller. The owner deletes the reports of departed cells once it no longer needs them.
+// Sweep implements controller.Controller.
 func (c *Controller) Sweep() {
 	c.groups = slices.DeleteFunc(c.groups, func(g *group) bool {
 		return g.demand == nil && g.local == nil && !g.stored() && len(g.reports) == 0 && len(g.removed) == 0
 	})
-	for _, g := range slices.Clone(c.groups) {
-		for _, e := range slices.Clone(g.reports) {
-			if g.lead != nil && g.lead.stable() && !g.saved.Config.has(e.cell) && c.departed(e.cell) {
-				c.host.Publish(reportKey(g.name, e.cell), nil)
-			}
-		}
-	}
 }
 
 // Shutdown asks the replicas not to take over while meshd restarts. It reports whether this cell owns a volume.

@@ -68,10 +68,11 @@ func CheckRecord(r *Record) error {
 			return ErrEntry
 		}
 		context = context[DotSize:]
-		length := int(binary.BigEndian.Uint16(entries[DotSize:]))
-		if length > ValueMax {
+		length, proof := entryLengths(entries[DotSize:])
+		if length > ValueMax || proof > ProofMax {
 			return ErrValue
 		}
+		length += proof
 		if EntryHeaderSize+length > len(entries) {
 			return ErrLength
 		}
@@ -116,17 +117,18 @@ func ParseDelta(payload []byte, r *Record) error {
 		return ErrLength
 	}
 	contextSize := int(payload[24]) * DotSize
-	valueLength := int(binary.BigEndian.Uint16(payload[25:]))
-	if valueLength > ValueMax {
+	valueLength, proof := entryLengths(payload[25:])
+	if valueLength > ValueMax || proof > ProofMax {
 		return ErrValue
 	}
+	valueLength += proof
 	if len(payload) != DeltaHeadSize+contextSize+valueLength+int(payload[27]) {
 		return ErrLength
 	}
 	valueAt := DeltaHeadSize + contextSize
 	nameAt := valueAt + valueLength
 	if r.entry == nil {
-		r.entry = make([]byte, 0, EntryHeaderSize+ValueMax)
+		r.entry = make([]byte, 0, EntryHeaderSize+ValueMax+ProofMax)
 	}
 	r.entry = append(r.entry[:0], payload[8:24]...)
 	r.entry = append(r.entry, payload[25:27]...)
@@ -169,7 +171,8 @@ func NextStateRecord(payload []byte, r *Record) (rest []byte, err error) {
 		if len(payload) < contextAt+EntryHeaderSize {
 			return nil, ErrLength
 		}
-		contextAt += EntryHeaderSize + int(binary.BigEndian.Uint16(payload[contextAt+DotSize:]))
+		value, proof := entryLengths(payload[contextAt+DotSize:])
+		contextAt += EntryHeaderSize + value + proof
 	}
 	nameAt := contextAt + int(payload[9])*DotSize
 	end := nameAt + int(payload[10])

@@ -11,21 +11,45 @@ func NextEntry(raw []byte) (dot Dot, value, rest []byte, ok bool) {
 	if len(raw) < EntryHeaderSize {
 		return Dot{}, nil, nil, false
 	}
-	size := EntryHeaderSize + int(binary.BigEndian.Uint16(raw[16:]))
-	if size > len(raw) {
+	valueSize, proofSize := entryLengths(raw[DotSize:])
+	end := EntryHeaderSize + valueSize
+	if end+proofSize > len(raw) {
 		return Dot{}, nil, nil, false
 	}
-	return DotAt(raw), raw[EntryHeaderSize:size:size], raw[size:], true
+	return DotAt(raw), raw[EntryHeaderSize:end:end], raw[end+proofSize:], true
 }
 
-// AppendEntry appends one entry. The value must be at most ValueMax bytes.
+const valueLengthBits = 10
+
+func entryLengths(field []byte) (value, proof int) {
+	n := int(binary.BigEndian.Uint16(field))
+	return n & (1<<valueLengthBits - 1), 8 * (n >> valueLengthBits)
+}
+
+// ProofAt returns the proof of the first entry of raw. It is empty if the entry is unsigned or missing.
+func ProofAt(raw []byte) []byte {
+	_, value, rest, ok := NextEntry(raw)
+	if !ok {
+		return nil
+	}
+	end := len(raw) - len(rest)
+	return raw[EntryHeaderSize+len(value) : end : end]
+}
+
+// AppendEntry appends one unsigned entry. The value must be at most ValueMax bytes.
 func AppendEntry(dst []byte, dot Dot, value []byte) []byte {
-	if len(value) > ValueMax {
-		panic("wire: entry value longer than ValueMax")
+	return AppendSignedEntry(dst, dot, value, nil)
+}
+
+// AppendSignedEntry appends an entry with a proof: an 8-byte rank, followed by a signature whose format depends on the
+// key's family. The proof's size must be a multiple of 8 and at most ProofMax.
+func AppendSignedEntry(dst []byte, dot Dot, value, proof []byte) []byte {
+	if len(value) > ValueMax || len(proof) > ProofMax || len(proof)%8 != 0 {
+		panic("wire: invalid size of an entry's value or proof")
 	}
 	dst = AppendDot(dst, dot)
-	dst = binary.BigEndian.AppendUint16(dst, uint16(len(value)))
-	return append(dst, value...)
+	dst = binary.BigEndian.AppendUint16(dst, uint16(len(proof)/8<<valueLengthBits|len(value)))
+	return append(append(dst, value...), proof...)
 }
 
 // DotAt reads the dot at the start of raw, which must hold 16 bytes.

@@ -24,6 +24,7 @@ const (
 	// SealedPayloadMax leaves space for the trailer and a relay header.
 	SealedPayloadMax = PayloadMax - TrailerSize - RelayHeadSize
 	ValueMax         = 512
+	ProofMax         = 384 // see AppendSignedEntry
 	NameMax          = 96
 	FrameContextMax  = 32 // context dots per frame; larger contexts span frames
 	ContactSize      = 28
@@ -165,9 +166,9 @@ type Contact struct {
 // Record carries a register, or a fragment that is itself a valid older state of it. CRDT_DELTA, AE_STATE and snapshots
 // all use it.
 //
-// Entries holds EntryCount tuples of actor (8 bytes), sequence (8), value length (2) and value. Context holds (actor,
-// sequence) pairs and includes every entry's dot. Both are strictly sorted by actor. The Record does not own these
-// slices.
+// Entries holds EntryCount tuples of actor (8 bytes), sequence (8), lengths (2), value and proof. The low 10 bits of
+// lengths count the value's bytes, and the high 6 bits the proof's 8-byte words. Context holds (actor, sequence) pairs
+// and includes every entry's dot. Both are strictly sorted by actor. The Record does not own these slices.
 //
 // ParseDelta assembles its entry in a buffer kept in the Record, so reusing a Record avoids allocation. Copies share
 // that buffer; do not parse into both.
@@ -178,5 +179,5 @@ type Record struct {
 	Entries    []byte
 	Context    []byte
 
-	entry []byte // ParseDelta's, EntryHeaderSize+ValueMax once used
+	entry []byte // ParseDelta's, EntryHeaderSize+ValueMax+ProofMax once used
 }

@@ -1,0 +1,90 @@
+package cell
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/crdt"
+	"colloid.net/meshd/identity"
+	"colloid.net/meshd/state"
+	"colloid.net/meshd/wire"
+)
+
+// forgeryAlarmDuration is how long the alarm lasts after the latest forged record.
+const forgeryAlarmDuration = time.Hour
+
+// signatures connects the store's signed registers to the cell. It is replaced when the cell changes cluster.
+type signatures struct {
+	identity.Records
+	c           *Cell
+	pruneDue    bool // a cell has just been marked gone
+	lastForgery clock.Instant
+}
+
+func newSignatures(c *Cell) *signatures {
+	return &signatures{c: c, Records: identity.Records{
+		Identity: c.config.Identity, Cluster: c.lifecycle.ClusterID(), Store: c.store,
+		Gone: func(id wire.CellID) bool { return id != c.config.Self && c.views.cells[id].gone() },
+	}}
+}
+
+// verify implements crdt.Verifier for all families.
+func (s *signatures) verify(name []byte, e crdt.Entry) crdt.Verdict {
+	s.c.counters.verified++
+	if _, owned := state.WriterOf(name); owned {
+		return s.Verify(name, e)
+	}
+	family := state.FamilyOf(name)
+	for _, r := range s.c.controllers {
+		if family.Signed && r.Verify != nil && slices.Contains(r.Families, family.ID) {
+			return r.Verify(name, e)
+		}
+	}
+	if family.Signed || family.ID == state.FamilyUnknown {
+		return crdt.Ignored // a later version may know how to verify it
+	}
+	return crdt.Forged
+}
+
+// record returns a signed write. If proof is nil, this cell signs it.
+func (s *signatures) record(name, value, proof []byte, dot wire.Dot) *wire.Record {
+	if proof == nil {
+		proof = s.Proof(name, dot, value)
+	}
+	return &wire.Record{
+		KeyHash: s.Store.Hash(name), Name: name, EntryCount: 1,
+		Entries: wire.AppendSignedEntry(nil, dot, value, proof), Context: wire.AppendDot(nil, dot),
+	}
+}
+
+func (s *signatures) forged(from wire.CellID, name []byte) {
+	c := s.c
+	text := fmt.Sprintf("rejected a forged record of %s, sent in the name of cell %v", name, from)
+	if !c.alarms.has(alarmForgery) {
+		c.log(LevelError, text)
+	}
+	c.counters.forged++
+	s.lastForgery = c.now
+	c.alarms.raise(alarmForgery, "critical", text,
+		"a holder of the cluster key is compromised: find the machine and run `colloid cells revoke`")
+}
+
+func (s *signatures) prune() {
+	s.pruneDue = false
+	for _, name := range s.Store.Prune(s.Obsolete) {
+		s.c.changed(name, change{from: s.c.config.Self}) // a sender makes the owner republish the key if it is in use
+	}
+}
+
+func (s *signatures) sweep() {
+	c := s.c
+	s.prune()
+	if c.lifecycle.Phase() == Active && c.writes.raising == 0 {
+		s.Compact(c.writeNow)
+	}
+	if c.now.Sub(s.lastForgery) > forgeryAlarmDuration {
+		c.alarms.clear(alarmForgery)
+	}
+}
