@@ -163,9 +163,9 @@ check-packages: ## check the amd64 packages with lintian and rpm, and that they 
 	packaging/check
 
 .PHONY: vm-install
-vm-install: ## install, reboot, upgrade and remove the package on two Debian VMs (needs root)
+vm-install: ## install, upgrade, reboot, cut power and purge on three Debian VMs (needs root)
 	@$(GO) build -o bin/ ./e2e/vm
-	bin/vm -install $(ARGS)
+	bin/vm -install -timeout 40m $(ARGS)
 
 .PHONY: clean
 clean: ## remove build output

@@ -114,6 +114,9 @@ func (d *Daemon) report() {
 	if !proto.Equal(host, d.reported) && d.session.Send(&bpfpb.Event{Body: &bpfpb.Event_Host{Host: host}}) {
 		d.reported = host
 	}
+	if d.network.desired == nil {
+		return // the previous bpfd's rules still forward, and an empty report would make meshd give up its VIPs
+	}
 	vips := d.network.describeVIPs()
 	if !proto.Equal(vips, d.reportedVIPs) && d.session.Send(&bpfpb.Event{Body: &bpfpb.Event_Balancer{Balancer: vips}}) {
 		d.reportedVIPs = vips

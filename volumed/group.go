@@ -121,6 +121,7 @@ func (g *group) report() (status *volumepb.Status, settled bool) {
 	defer g.mutex.Unlock()
 	status = proto.CloneOf(g.status)
 	status.Behind = status.Open != 0 && time.Since(g.captured) > 2*interval(g.want)+overdueGrace
+	status.Lease = g.users.lease()
 	status.Problem = cmp.Or(describe(g.saveError), status.Problem)
 	return status, g.saved() || g.saveError != nil || status.Absent
 }

@@ -28,6 +28,7 @@ type user struct {
 	conn    fence.Conn // zero while the shim is disconnected
 	wake    chan struct{}
 	frozen  int64
+	lease   int64 // in the last order that was sent
 }
 
 // users tracks the users of one live directory. Each process also has an empty file in directory, so a restarted
@@ -113,6 +114,22 @@ func (u *users) unused() (unused bool) {
 	return unused
 }
 
+// lease returns the value of volumepb.Status.Lease.
+func (u *users) lease() (lease int64) {
+	u.update(func() {
+		u.sweep()
+		lease = u.order.Lease
+		for _, each := range u.list {
+			if each.conn.File == nil {
+				lease = 0
+			} else if each.process != "" {
+				lease = min(lease, each.lease)
+			}
+		}
+	})
+	return lease
+}
+
 func (u *users) attach(added *user, token uint64) bool {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
@@ -159,7 +176,9 @@ func (u *users) serve(conn fence.Conn, attach *fence.Attach) {
 			}
 			if conn.Send(&order) != nil {
 				conn.Close()
+				return
 			}
+			u.update(func() { self.lease = order.Lease })
 		}
 	}(self.wake)
 	for frozen := (fence.Frozen{}); conn.Receive(&frozen, 0) == nil; {

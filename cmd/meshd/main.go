@@ -41,6 +41,9 @@ func main() {
 		os.Exit(launch.ExitMisconfigured)
 	}
 	tune(options.KeysMax)
+	restart := make(chan os.Signal, 1)
+	signal.Notify(restart, service.RestartSignal)
+	options.Restart = restart
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	defer stop()
 	var misconfigured *daemon.ConfigurationError

@@ -20,6 +20,9 @@ import (
 //go:embed debian.sh
 var debianScript string
 
+//go:embed node.sh
+var nodeScript []byte
+
 // shell runs a script on the host.
 func shell(ctx context.Context, script string, arguments ...string) error {
 	command := exec.CommandContext(ctx, "sh", append([]string{"-euc", script, "sh"}, arguments...)...)
@@ -77,6 +80,7 @@ func (m machine) start(ctx context.Context, work string, k kernel) (*exec.Cmd, e
 	}
 	qemu := exec.CommandContext(ctx, "qemu-system-x86_64", "-M", "q35", "-accel", "tcg", "-cpu", "Nehalem", "-m", "1024",
 		"-nodefaults", "-no-user-config", "-display", "none", "-serial", "file:"+work+"/console"+n,
+		"-monitor", "tcp:127.0.0.1:230"+n+",server=on,wait=off",
 		"-kernel", k.image, "-initrd", work+"/initial",
 		"-append", "console=ttyS0 quiet mitigations=off nokaslr no_timer_check cryptomgr.notests net.ifnames=0 systemd.hostname=node"+n,
 		"-drive", "file="+work+"/disk"+n+",format=raw,if=virtio,cache=unsafe",

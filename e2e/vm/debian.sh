@@ -1,4 +1,4 @@
-# Builds disk1 and disk2 in $1: Debian 12 with the modules of the unpacked kernel package $2. /root holds two versions
+# Builds disk1 to disk3 in $1: Debian 12 with the modules of the unpacked kernel package $2. /root holds two versions
 # of the Colloid package and a container image.
 work=$1 kernel=$2 root=$1/root
 packages=systemd,systemd-sysv,dbus,udev,kmod,iproute2,procps,nftables,bpftool
@@ -9,7 +9,7 @@ if [ ! -e "$base" ]; then
 fi
 mkdir "$root"
 tar -xf "$base" -C "$root"
-for version in 1 2; do FORMATS=deb packaging/build 0.0.$version "$root/root/v$version" amd64; done
+for version in 1 2 3; do FORMATS=deb packaging/build 0.0.$version "$root/root/v$version" amd64; done
 
 cd "$root"
 cp -a "$kernel/lib/modules" usr/lib/
@@ -29,7 +29,8 @@ chroot . systemctl mask timers.target getty.target ldconfig.service systemd-hwdb
 
 install -D "$(command -v busybox)" "$work/layer/bin/busybox"
 cd "$work"
-for applet in sh httpd sleep date; do ln -s busybox layer/bin/$applet; done
+install layer/bin/busybox "$root/usr/bin"
+for applet in $(busybox --list | grep -vx busybox); do ln -s busybox "layer/bin/$applet"; done
 tar -cf layer.tar -C layer bin
 printf '{"os":"linux","architecture":"amd64","config":{},"rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' \
 	"$(sha256sum <layer.tar | cut -c-64)" >config.json
@@ -37,4 +38,4 @@ echo '[{"Config":"config.json","RepoTags":["localhost/box:1"],"Layers":["layer.t
 tar -cf "$root/root/box.tar" manifest.json config.json layer.tar
 
 mke2fs -q -t ext4 -O quota,project -E quotatype=prjquota -I 256 -d "$root" disk1 6G
-cp --sparse=always disk1 disk2
+for n in 2 3; do cp --sparse=always disk1 disk$n; done

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -20,17 +21,47 @@ const site = `stateful site {
 	volume data /data
 	vip 192.168.77.100:8080
 	mem 64mb
-	health http 8080 / interval=2s timeout=2s
+	health http 8080 / interval=10s timeout=10s
+}
+spread tunneled {
+	image localhost/box:1
+	command sh -c "mkdir -p /tmp; cat /proc/sys/kernel/random/uuid >/tmp/index.html; exec httpd -f -v -p 8080 -h /tmp"
+	replicas 2
+	stop_grace 1s
+	vip 192.168.77.100:8081 target=8080 path=tunnel
+	mem 64mb
 }`
 
-var machines = []machine{1, 2}
+// shop is a Compose project whose page is written from outside, so that only replication can bring it to another host.
+const shop = `name: shop
+services:
+  web:
+    image: localhost/box:1
+    command: httpd -f -p 8080 -h /data
+    stop_grace_period: 1s
+    expose: [8080]
+    volumes: ["pages:/data"]
+    x-colloid: {vip: "192.168.77.101:8080"}
+volumes:
+  pages:
+    x-colloid: {every: 5s}`
+
+const (
+	siteURL   = "http://192.168.77.100:8080"
+	tunnelURL = "http://192.168.77.100:8081"
+	shopURL   = "http://192.168.77.101:8080"
+)
 
 // scenario runs steps until the first error, after which its methods do nothing.
 type scenario struct {
-	ctx   context.Context
-	err   error
-	page  string // the content of the volume
-	clean string // kernelState before installation
+	ctx      context.Context
+	err      error
+	work     string
+	boot     func(machine)
+	machines []machine // those that have booted
+	token    string
+	page     string             // the content of the volume
+	clean    map[machine]string // kernelState before installation
 }
 
 func installScenario(parent context.Context, work string, k kernel) error {
@@ -38,29 +69,40 @@ func installScenario(parent context.Context, work string, k kernel) error {
 	var exited sync.WaitGroup
 	defer exited.Wait()
 	defer stop()
-	if err := shell(running, "ip link add lan up type bridge; ip address add 192.168.77.254/24 dev lan"); err != nil {
-		return err
-	}
-	for _, m := range machines {
-		qemu, err := m.start(running, work, k)
-		if err != nil {
-			return err
-		}
-		exited.Go(func() { _ = qemu.Wait() })
-	}
 	ctx, cancel := context.WithTimeout(running, *timeout)
 	defer cancel()
-	s := &scenario{ctx: ctx}
+	s := &scenario{ctx: ctx, work: work, clean: map[machine]string{}}
+	s.err = errors.Join(os.WriteFile(work+"/node", nodeScript, 0o755), shell(running, `echo $PPID >"$1/pid"
+		ip link set lo up; ip link add lan up type bridge; ip address add 192.168.77.254/24 dev lan`, work))
+	s.boot = func(m machine) {
+		qemu, err := m.start(running, work, k)
+		if s.err = cmp.Or(s.err, err); err == nil {
+			s.machines = append(s.machines, m)
+			exited.Go(func() { _ = qemu.Wait() })
+		}
+	}
+	s.boot(1)
+	s.boot(2)
+	if *manual {
+		s.boot(3)
+		if s.await(booted); s.err == nil {
+			s.hold(running)
+		}
+		return s.err
+	}
 	for _, step := range []struct {
 		name string
 		run  func()
 	}{
-		{"install", s.install}, {"deploy", s.deploy}, {"upgrade and downgrade", s.upgrade},
-		{"reboot", s.reboot}, {"mask", s.mask}, {"purge", s.purge},
+		{"install", s.install}, {"deploy", s.deploy}, {"upgrade", s.upgrade},
+		{"reboot", s.reboot}, {"mask", s.mask}, {"failover", s.failover}, {"purge", s.purge},
 	} {
+		if slices.Contains(strings.Split(*skip, ","), step.name) {
+			continue
+		}
 		began := time.Now()
 		if step.run(); s.err != nil {
-			diagnose(running, work, s.err)
+			s.diagnose(running)
 			return fmt.Errorf("%s: %w", step.name, s.err)
 		}
 		fmt.Printf("vm: %s: ok, %.0f s\n", step.name, time.Since(began).Seconds())
@@ -68,18 +110,23 @@ func installScenario(parent context.Context, work string, k kernel) error {
 	return nil
 }
 
-func diagnose(running context.Context, work string, cause error) {
+func (s *scenario) diagnose(running context.Context) {
 	ctx, cancel := context.WithTimeout(running, time.Minute)
 	defer cancel()
-	for _, m := range machines {
+	for _, m := range s.machines {
 		output, _ := m.run(ctx, "journalctl -q -n 50 -u 'colloid*'; colloid status")
-		console, _ := os.ReadFile(fmt.Sprint(work, "/console", int(m)))
+		console, _ := os.ReadFile(fmt.Sprint(s.work, "/console", int(m)))
 		fmt.Printf("vm: node%d:\n%s\n%s\n", m, console[max(0, len(console)-1000):], output)
 	}
 	if *keep {
-		fmt.Printf("vm: %v\nvm: kept; connect with: nsenter -n -t %d busybox nc %s 23\n", cause, os.Getpid(), machines[0].address())
-		<-running.Done()
+		fmt.Printf("vm: %v\n", s.err)
+		s.hold(running)
 	}
+}
+
+func (s *scenario) hold(running context.Context) {
+	fmt.Printf("vm: running until interrupted; use %s/node N COMMAND|off|on\n", s.work)
+	<-running.Done()
 }
 
 func (s *scenario) on(m machine, script string) (output string) {
@@ -89,7 +136,20 @@ func (s *scenario) on(m machine, script string) (output string) {
 	return output
 }
 
-func (s *scenario) all(script string) string { return s.on(1, script) + "\n" + s.on(2, script) }
+// all runs a script on all machines at once.
+func (s *scenario) all(script string) string {
+	if s.err != nil {
+		return ""
+	}
+	outputs, errs := make([]string, len(s.machines)), make([]error, len(s.machines))
+	var group sync.WaitGroup
+	for i, m := range s.machines {
+		group.Go(func() { outputs[i], errs[i] = m.run(s.ctx, script) })
+	}
+	group.Wait()
+	s.err = errors.Join(errs...)
+	return strings.Join(outputs, "\n")
+}
 
 func (s *scenario) same(what, got, want string) {
 	if s.err == nil && got != want {
@@ -112,28 +172,28 @@ func (s *scenario) eventually(try func() (string, error)) string {
 
 // await repeats a script on each machine until it succeeds.
 func (s *scenario) await(script string) {
-	for _, m := range machines {
+	for _, m := range s.machines {
 		s.eventually(func() (string, error) { return m.run(s.ctx, script) })
 	}
 }
 
-// get requests a path from the site, on a new connection.
-func get(path string) (string, error) {
+// get requests a URL on a new connection.
+func get(url string) (string, error) {
 	client := http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
-	response, err := client.Get("http://192.168.77.100:8080" + path)
+	response, err := client.Get(url)
 	if err != nil {
 		return "", err
 	}
 	defer response.Body.Close()
 	if response.StatusCode != http.StatusOK {
-		return "", errors.New(path + ": " + response.Status)
+		return "", errors.New(url + ": " + response.Status)
 	}
 	body, err := io.ReadAll(response.Body)
 	return string(body), err
 }
 
-func (s *scenario) fetch(path string) string {
-	return s.eventually(func() (string, error) { return get(path) })
+func (s *scenario) fetch(url string) string {
+	return s.eventually(func() (string, error) { return get(url) })
 }
 
 const (
@@ -141,90 +201,160 @@ const (
 	kernelState = `ls /sys/class/net /sys/fs/bpf; ip -br -4 address; ip route; ip rule; ip -6 rule; nft list ruleset
 		tc qdisc; bpftool prog | sed -n '/^[0-9]/{/cgroup_\|lsm/!p}'; sed -n /colloid/p /proc/mounts
 		ps -eo comm | sed -n '/meshd\|runnerd\|bpfd\|volumed\|gwd\|httpd/p'`
-	healthy = `status=$(colloid status -o json); test "$(echo "$status" | grep -c '"state": "alive"')" = 2
-		! echo "$status" | grep -B1 '"connected": false'`
-	pids = "pgrep httpd || true"
+	pids      = `ps -C httpd -o pid=,ppid= | awk '{ parent[$1] = $2 } END { for (p in parent) if (!(parent[p] in parent)) print p }' | sort`
+	booted    = "systemctl is-system-running --wait"
+	configure = `printf 'interface eth0\npool 192.168.77.96/28\n' | tee -a /etc/colloid/gwd.policy /etc/colloid/bpfd.policy
+		colloid policy check; colloid image load /root/box.tar`
 )
 
+// healthy returns a script that succeeds if all machines are alive and all helpers are connected.
+func (s *scenario) healthy() string {
+	return fmt.Sprintf(`status=$(colloid status -o json); test "$(echo "$status" | grep -c '"state": "alive"')" = %d
+		! echo "$status" | grep -B1 '"connected": false\|is restarting'`, len(s.machines))
+}
+
 func (s *scenario) install() {
-	s.await("systemctl is-system-running --wait")
-	s.clean = s.all(kernelState)
+	s.await(booted)
+	s.clean[1], s.clean[2] = s.on(1, kernelState), s.on(2, kernelState)
 	s.on(1, `cp -r /root/v1 /tmp/bad; echo >>$(ls /tmp/bad/*.deb); sh /tmp/bad/install.sh /tmp/bad 2>&1 | grep mismatch
 		test ! -e /usr/bin/colloid`)
 	s.all("sh /root/v1/install.sh /root/v1; colloid doctor")
 	s.same("systemd-analyze verify", s.on(1, "systemd-analyze verify --man=no /usr/lib/systemd/system/colloid*"), "")
-	s.on(2, "! colloid connect --wait 0 "+machines[0].address())
-	token := s.on(1, `umask 077; colloid token --generate 2>/dev/null | tee /etc/colloid/join-token
+	s.on(2, "! colloid connect --wait 0 "+machine(1).address())
+	s.token = s.on(1, `umask 077; colloid token --generate 2>/dev/null | tee /etc/colloid/join-token
 		systemctl restart colloid-meshd`)
-	s.on(2, "colloid connect "+machines[0].address()+"#"+token)
-	s.await(healthy)
+	s.on(2, "colloid connect "+machine(1).address()+"#"+s.token)
+	s.await(s.healthy())
 	s.on(1, "setpriv --reuid nobody --groups colloid colloid status; ! setpriv --reuid nobody --groups colloid colloid lock")
-	fmt.Println(s.on(1, `ps -o rss= -p "$(systemctl show -P MainPID 'colloid-*.service' | xargs)" |
+	fmt.Println(s.on(1, `ps -o rss= -p "$(cat /sys/fs/cgroup/system.slice/colloid-*.service/cgroup.procs | xargs)" |
 		awk '{ sum += $1 } END { printf "BENCH idle_cell_rss_mb %.0f", sum / 1024 }'`))
 }
 
 func (s *scenario) deploy() {
-	s.all(`printf 'interface eth0\npool 192.168.77.96/28\n' | tee -a /etc/colloid/gwd.policy /etc/colloid/bpfd.policy
-		colloid policy check; colloid image load /root/box.tar`)
-	s.eventually(func() (string, error) { return machines[0].run(s.ctx, "colloid apply -f - <<'EOF'\n"+site+"\nEOF") })
-	s.page = s.fetch("/")
+	s.all(configure)
+	s.eventually(func() (string, error) { return machine(1).run(s.ctx, "colloid apply -f - <<'EOF'\n"+site+"\nEOF") })
+	s.page = s.fetch(siteURL)
+	backends := map[string]bool{}
+	s.eventually(func() (string, error) {
+		page, err := get(tunnelURL)
+		if err == nil {
+			backends[page] = true
+		}
+		if len(backends) < 2 {
+			return "", cmp.Or(err, errors.New("only one backend answers through the tunnel"))
+		}
+		return "", nil
+	})
+	s.await("bpftool prog | grep sched_cls")
 	s.on(1, "colloid volume snapshot site")
 	s.await("colloid volumes | grep ' ok .*node., node'")
-	s.await(healthy)
+	s.await(s.healthy())
 }
 
-func (s *scenario) upgrade() {
+// underLoad checks that action fails no request and restarts no workload.
+func (s *scenario) underLoad(action func(), urls ...string) {
 	before := s.all(pids)
 	ctx, stop := context.WithCancel(s.ctx)
 	var load sync.WaitGroup
 	var requests int
 	var failures []error
+	var slowest time.Duration
 	load.Go(func() {
-		for ; ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
+		for ; ctx.Err() == nil; time.Sleep(200 * time.Millisecond) {
 			requests++
-			if _, err := get("/"); err != nil {
-				failures = append(failures, fmt.Errorf("%s: %w", time.Now().UTC().Format(time.TimeOnly), err))
+			began := time.Now()
+			if _, err := get(urls[requests%len(urls)]); err != nil {
+				failures = append(failures, fmt.Errorf("%s: %w", began.UTC().Format(time.TimeOnly), err))
 			}
+			slowest = max(slowest, time.Since(began))
 		}
 	})
-	for _, version := range []string{"2", "1"} {
-		for _, m := range machines {
-			s.on(m, fmt.Sprintf("sh /root/v%s/install.sh /root/v%[1]s", version))
-			s.await(healthy)
-			s.on(m, "colloid version | grep 'meshd 0.0."+version+"'; colloid status | grep 'runnerd 0.0."+version+"'")
-		}
-	}
+	action()
 	stop()
 	load.Wait()
-	fmt.Printf("vm: %d of %d requests failed\n", len(failures), requests)
+	fmt.Printf("vm: %d of %d requests failed; the slowest took %.1f s\n", len(failures), requests, slowest.Seconds())
 	s.err = cmp.Or(s.err, errors.Join(failures[:min(len(failures), 10)]...))
-	s.same("workload PIDs after the downgrade", s.all(pids), before)
-	for _, m := range machines {
+	s.same("workload PIDs", s.all(pids), before)
+}
+
+func (s *scenario) switchTo(m machine, version string) {
+	s.on(m, fmt.Sprintf("sh /root/v%s/install.sh /root/v%[1]s", version))
+	s.await(s.healthy())
+	s.on(m, "colloid version | grep 'meshd 0.0."+version+"'; colloid status | grep 'runnerd 0.0."+version+"'")
+}
+
+func (s *scenario) upgrade() {
+	s.underLoad(func() {
+		for _, version := range []string{"2", "1"} {
+			for _, m := range s.machines {
+				s.switchTo(m, version)
+			}
+		}
+	}, siteURL, tunnelURL)
+	before := s.all(pids)
+	for _, m := range s.machines {
 		s.on(m, "systemctl restart colloid.target")
-		s.await(healthy)
+		s.await(s.healthy())
 	}
 	s.same("workload PIDs after a restart", s.all(pids), before)
-	s.same("memory limit", strings.TrimSpace(s.all("cat /sys/fs/cgroup/colloid/*/memory.max 2>/dev/null || true")), "67108864")
+	s.same("memory limit", strings.TrimSpace(s.all("cat /sys/fs/cgroup/colloid/*/memory.max | uniq")), "67108864\n67108864")
 	s.all("! journalctl -q -u 'colloid*' | grep 'Failed with result'")
 }
 
 func (s *scenario) reboot() {
 	s.all("touch /run/old; systemd-run --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot")
-	s.await("test ! -e /run/old\n" + healthy)
-	s.same("volume after the reboot", s.fetch("/"), s.page)
-	s.fetch("/stops")
+	s.await("test ! -e /run/old\n" + s.healthy())
+	s.same("volume after the reboot", s.fetch(siteURL), s.page)
+	s.fetch(siteURL + "/stops")
 }
 
 func (s *scenario) mask() {
 	s.on(2, `systemctl mask --now colloid-bpfd.socket colloid-bpfd.service; systemctl restart colloid-meshd
 		colloid status | grep -A1 'bpfd not connected' | grep 'cluster network'
 		systemctl unmask colloid-bpfd.socket colloid-bpfd.service; systemctl restart colloid.target`)
-	s.await(healthy)
+	s.await(s.healthy())
+}
+
+// failover adds a third machine, applies a Compose file, and cuts the power of the machine that has its data.
+func (s *scenario) failover() {
+	s.boot(3)
+	s.await(booted)
+	s.clean[3] = s.on(3, kernelState)
+	s.on(3, "sh /root/v1/install.sh /root/v1; colloid connect "+machine(1).address()+"#"+s.token)
+	s.await(s.healthy())
+	s.on(3, configure+"\ncat >/root/compose.yaml <<'EOF'\n"+shop+"\nEOF\ncolloid apply -f /root/compose.yaml --wait")
+	s.on(3, "colloid exec shop-web -- sh -c 'echo order-17 >/data/index.html'")
+	s.await(`grep -rq order-17 /var/lib/colloid/volumed/groups/shop*/chunks; colloid volumes | grep '^shop.* ok .*quorum'`)
+	var owner machine
+	for _, m := range s.machines {
+		if s.on(m, "pgrep -f 'httpd.*-h /data' || true") != "" {
+			owner = m
+		}
+	}
+	s.fetch(shopURL)
+	s.underLoad(func() { s.switchTo(owner, "2") }, shopURL) // now with quorum
+
+	began := time.Now()
+	s.power(owner, "off")
+	s.same("page after the power cut", s.fetch(shopURL), "order-17\n")
+	fmt.Printf("BENCH vm_compose_failover_s %.0f\n", time.Since(began).Seconds())
+	s.power(owner, "on")
+	s.await(s.healthy())
+	s.await("colloid volumes | grep '^shop.* ok '")
+	s.same("page after the machine returned", s.fetch(shopURL), "order-17\n")
+}
+
+func (s *scenario) power(m machine, state string) {
+	if s.err == nil {
+		s.err = shell(s.ctx, `"$1/node" "$2" "$3"`, s.work, fmt.Sprint(m), state)
+	}
 }
 
 func (s *scenario) purge() {
 	s.all("dpkg --purge colloid | grep kept; test ! -e /usr/lib/colloid")
-	s.same("kernel state", s.all(kernelState), s.clean)
+	for _, m := range s.machines {
+		s.same("kernel state", s.on(m, kernelState), s.clean[m])
+	}
 	if kept := s.all("find /var/lib/colloid -name index.html -exec cat {} +"); !strings.Contains(kept+"\n", s.page) {
 		s.same("volume after the purge", kept, s.page)
 	}

@@ -3,6 +3,7 @@ package service
 import (
 	"context"
 	"log/slog"
+	"syscall"
 	"time"
 
 	"github.com/coreos/go-systemd/v22/daemon"
@@ -28,3 +29,10 @@ func Notify(ctx context.Context, probe func()) {
 		}
 	}
 }
+
+// RestartSignal asks a daemon to exit because it is about to be started again. Unlike after SIGTERM, the cluster is
+// told first, and waits for the daemon instead of failing over.
+const RestartSignal = syscall.SIGUSR2
+
+// RestartTimeout bounds the time between RestartSignal and the daemon's exit if meshd hangs.
+const RestartTimeout = 15 * time.Second

@@ -39,7 +39,7 @@ import (
 var ErrMisconfigured = errors.New("invalid configuration")
 
 // ReleaseSignal asks a helper to call Process.Release and exit. systemd sends it to stop a unit, as at host shutdown
-// and package removal. Restarts use SIGTERM, which leaves everything in place.
+// and package removal. SIGTERM and service.RestartSignal leave everything in place.
 const ReleaseSignal = unix.SIGUSR1
 
 // Process is the environment of a running helper. The zero value works with Attach, for tests.
@@ -59,7 +59,7 @@ type Process struct {
 	meshdUID           uint32
 	lock               *os.File
 	mutex              sync.Mutex
-	release            chan os.Signal
+	release, restart   chan os.Signal
 	session            *Session
 }
 
@@ -108,7 +108,8 @@ func permanent(err error) bool {
 
 func start[P any](name string, extra func(*flag.FlagSet), parse policyfile.Parser[P],
 	run func(context.Context, *Process) error) error {
-	p := &Process{release: make(chan os.Signal, 1)}
+	p := &Process{release: make(chan os.Signal, 1), restart: make(chan os.Signal, 1)}
+	signal.Notify(p.restart, service.RestartSignal)
 	signal.Notify(p.release, ReleaseSignal)
 	flags := flag.NewFlagSet(name, flag.ContinueOnError)
 	flags.IntVar(&p.supplyFD, "supply-fd", -1, "`descriptor` on which the launcher passes connections from meshd")

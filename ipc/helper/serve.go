@@ -73,6 +73,9 @@ func Serve[C Command](ctx context.Context, p *Process, h Handler[C]) error {
 		select {
 		case <-ticker.C:
 			p.Do(func() { p.Repair(); h.Tick() })
+		case <-p.restart:
+			time.AfterFunc(service.RestartTimeout, cancel)
+			p.Do(func() { p.session.announceRestart(cancel) })
 		case <-p.release:
 			if p.Release != nil {
 				p.Release()

@@ -29,6 +29,7 @@ type Session struct {
 	acknowledged uint64
 	retrying     bool
 	tick         func()
+	exit         func() // set while a restart waits for meshd
 	disconnected func(*Session, error)
 }
 
@@ -83,6 +84,18 @@ func (s *Session) end(cause error) {
 	s.link.Close()
 	s.process.Audit.Record(s.source, "disconnect", cause.Error())
 	s.disconnected(s, cause)
+	if s.exit != nil {
+		s.exit()
+	}
+}
+
+// announceRestart calls exit once meshd has prepared the cluster, or at once if meshd cannot be asked.
+func (s *Session) announceRestart(exit func()) {
+	if s.current() && s.link.Send(ring.Marshal(ring.Restart, nil)) {
+		s.exit = exit
+	} else {
+		exit()
+	}
 }
 
 // receive carries out one command at a time, so a flood waits in the ring.
@@ -107,7 +120,10 @@ func receive[C Command](s *Session, h Handler[C]) error {
 		}
 		err = ring.ErrClosed
 		s.process.Do(func() {
-			if err = s.advance(command.GetSequence()); err == nil && !empty {
+			if command.GetSequence() == ring.Restart && s.exit != nil {
+				err = nil
+				s.exit()
+			} else if err = s.advance(command.GetSequence()); err == nil && !empty {
 				err = h.Handle(s, command)
 			}
 		})

@@ -703,6 +703,7 @@ type Status struct {
 	Branches      uint32                 `protobuf:"varint,12,opt,name=branches,proto3" json:"branches,omitempty"`
 	Problem       string                 `protobuf:"bytes,13,opt,name=problem,proto3" json:"problem,omitempty"`
 	Captured      int64                  `protobuf:"varint,14,opt,name=captured,proto3" json:"captured,omitempty"` // when the live directory last equalled the head, in Unix nanoseconds
+	Lease         int64                  `protobuf:"varint,15,opt,name=lease,proto3" json:"lease,omitempty"`       // the shortest lease that was sent to a shim; not positive while one is disconnected
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -831,6 +832,13 @@ func (x *Status) GetProblem() string {
 func (x *Status) GetCaptured() int64 {
 	if x != nil {
 		return x.Captured
+	}
+	return 0
+}
+
+func (x *Status) GetLease() int64 {
+	if x != nil {
+		return x.Lease
 	}
 	return 0
 }
@@ -1605,7 +1613,7 @@ const file_volume_proto_rawDesc = "" +
 	"\fpolicy_error\x18\x03 \x01(\tR\vpolicyError\"2\n" +
 	"\x04Dial\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x12\n" +
-	"\x04cell\x18\x02 \x01(\x06R\x04cell\"\xf3\x02\n" +
+	"\x04cell\x18\x02 \x01(\x06R\x04cell\"\x89\x03\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06absent\x18\x02 \x01(\bR\x06absent\x12\x14\n" +
@@ -1621,7 +1629,8 @@ const file_volume_proto_rawDesc = "" +
 	"\x06behind\x18\v \x01(\bR\x06behind\x12\x1a\n" +
 	"\bbranches\x18\f \x01(\rR\bbranches\x12\x18\n" +
 	"\aproblem\x18\r \x01(\tR\aproblem\x12\x1a\n" +
-	"\bcaptured\x18\x0e \x01(\x03R\bcaptured\"\xdf\x01\n" +
+	"\bcaptured\x18\x0e \x01(\x03R\bcaptured\x12\x14\n" +
+	"\x05lease\x18\x0f \x01(\x03R\x05lease\"\xdf\x01\n" +
 	"\aSummary\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +

@@ -10,6 +10,7 @@ import (
 	"colloid.net/meshd/names"
 	"colloid.net/meshd/network"
 	"colloid.net/meshd/orchestrator"
+	"colloid.net/meshd/restart"
 	"colloid.net/meshd/vip"
 	"colloid.net/meshd/volume"
 	"colloid.net/meshd/wire"
@@ -19,6 +20,7 @@ import (
 type Config struct {
 	Cell         cell.Config
 	Bodies       body.Config
+	Restarts     restart.Config
 	Orchestrator orchestrator.Config
 	Volumes      volume.Config // without Desire, volumes are not replicated
 	Network      network.Config
@@ -29,6 +31,7 @@ type Config struct {
 type Assembly struct {
 	Cell         *cell.Cell
 	Bodies       *body.Store
+	Restarts     *restart.Controller
 	Orchestrator *orchestrator.Orchestrator
 	Volumes      *volume.Controller
 	Network      *network.Controller
@@ -48,7 +51,10 @@ func New(config Config) *Assembly {
 		a.Orchestrator.SetVolumes(a.Volumes)
 		a.Cell.Register(a.Volumes.Registration())
 		workloads.Evacuator = a.Volumes.Evacuator(workloads.Evacuator)
+		config.Restarts.Prepared = a.Volumes.PreparedForRestart
 	}
+	a.Restarts = restart.New(a.Cell.Host(), config.Restarts)
+	a.Cell.Register(a.Restarts.Registration())
 	a.Cell.Register(workloads)
 	a.Network = network.New(a.Cell.Host(), cell.Paths{Cell: a.Cell}, a.Orchestrator, config.Network)
 	a.VIPs = vip.New(a.Cell.Host(), a.Orchestrator, a.Network, config.VIPs)

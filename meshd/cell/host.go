@@ -45,6 +45,7 @@ func (h host) Member(id wire.CellID) (controller.Member, bool) {
 		ID: id, Contact: &view.contact, Capacity: &view.capacity, Address: c.AddressOf(id),
 		InService: health != healthOut, Eligible: health == healthFull, Drained: c.isDrained(id),
 		Suspected: c.detector.Suspected(id), Closed: health == healthKeep, DampedUntil: view.dampedUntil,
+		Restarting: view.restarting(c.now),
 	}
 	if view.hasStatus {
 		m.State = view.status.MemberState

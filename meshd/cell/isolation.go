@@ -201,7 +201,7 @@ func (c *Cell) healthOf(view *cellView) health {
 	default:
 		return healthOut
 	}
-	if c.isolation.alone && c.detector.Suspected(view.id) {
+	if c.isolation.alone && c.detector.Suspected(view.id) && !view.restarting(c.now) {
 		return healthOut
 	}
 	if view.hasCapacity && view.capacity.Cordoned || c.isDrained(view.id) {

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/crdt"
 	"colloid.net/meshd/overlay"
 	"colloid.net/meshd/state"
@@ -45,6 +46,21 @@ type cellView struct {
 	holdTimes   int           // consecutive recoveries; each doubles the damping
 	lastOut     clock.Instant
 	duplicated  duplicateIDWatch
+
+	restartUntil clock.Instant // end of the grace period of an announced restart
+}
+
+func (v *cellView) restarting(now clock.Instant) bool {
+	return now < v.restartUntil && v.status.MemberState != state.Dead
+}
+
+func (v *cellView) setContact(now clock.Instant, contact state.CellContact) {
+	if contact.Flags&state.FlagRestarting == 0 {
+		v.restartUntil = 0
+	} else if (contact.Flags^v.contact.Flags)&(state.FlagRestarting|state.RestartCountMask) != 0 {
+		v.restartUntil = now.Add(controller.RestartGrace)
+	}
+	v.contact = contact
 }
 
 func (v *views) init() {
@@ -146,7 +162,7 @@ func (c *Cell) viewHealth(key string) {
 		view.hasContact = live && err == nil
 		view.contactNewer = live && errors.Is(err, state.ErrCritical)
 		if view.hasContact {
-			view.contact = contact
+			view.setContact(c.now, contact)
 		}
 		c.viewIdentity(view)
 		c.watchDuplicateID(view, key)
@@ -229,6 +245,7 @@ func (c *Cell) viewMember(view *cellView) {
 	previous := member.Candidates
 	member.Flags, member.Candidates = view.contact.Flags, view.contact.Candidates
 	member.Reach, member.HomeRelays = view.contact.Reach, view.contact.HomeRelays
+	member.RestartUntil = view.restartUntil
 	member.Versions = transport.VersionsOf(&view.contact)
 	member.MemberState = state.Alive
 	if view.hasStatus {

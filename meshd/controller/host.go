@@ -93,7 +93,11 @@ type Member struct {
 	DampedUntil clock.Instant  // end of flap damping
 	Drained     bool
 	Suspected   bool // this cell's probes are unanswered; known before State changes
+	Restarting  bool // announced a restart less than RestartGrace ago, and has not finished it
 }
+
+// RestartGrace is how long a daemon may take for an announced restart before its absence counts as a failure.
+const RestartGrace = 45 * time.Second
 
 // HelperState is the state of meshd's connection to a helper.
 type HelperState struct {

@@ -34,6 +34,7 @@ import (
 	"colloid.net/meshd/orchestrator"
 	"colloid.net/meshd/portmap"
 	"colloid.net/meshd/reactor"
+	"colloid.net/meshd/restart"
 	"colloid.net/meshd/runnerclient"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/storage"
@@ -64,6 +65,8 @@ type Options struct {
 	Helpers    []string         // helpers that the launcher starts
 	// HelperSockets, if set, is the directory in which each of Helpers listens on NAME.sock.
 	HelperSockets string
+	// Restart delivers service.RestartSignal. It may be nil.
+	Restart <-chan os.Signal
 	// PortMapping enables requesting a port mapping from the NAT gateway.
 	PortMapping bool
 	// NoPortSearch disables port search through symmetric NATs.
@@ -145,6 +148,7 @@ func (d *Daemon) Run(ctx context.Context) error {
 	if d.supply != nil {
 		go d.serveSupply()
 	}
+	go d.awaitRestart()
 	go d.sampleLoad()
 	go d.watchAddresses()
 	go d.watchHelpers()
@@ -267,6 +271,7 @@ func (d *Daemon) open() (err error) {
 	d.assembly = assembly.New(assembly.Config{
 		Volumes:      volume.Config{Desire: d.volumes.Desire, Random: config.Random.Uint64},
 		Bodies:       (&bodyFiles{daemon: d, directory: filepath.Join(d.options.Directory, "bodies")}).config(),
+		Restarts:     restart.Config{Recovered: d.helpersSteady},
 		Cell:         config,
 		Network:      clusternetwork.Config{Configure: d.bpfd.Configure, Port: d.reactor.SocketPort},
 		VIPs:         vip.Config{Lease: d.gwd.Lease},

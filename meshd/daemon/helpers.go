@@ -29,6 +29,7 @@ func (d *Daemon) bindHelpers() {
 func (d *Daemon) link(name string) *helperlink.Link {
 	if d.links[name] == nil {
 		d.links[name] = helperlink.New(name, loop{d}, d.log)
+		d.links[name].OnRestart = func(proceed func()) { d.assembly.Restarts.Helper(proceed) }
 	}
 	return d.links[name]
 }

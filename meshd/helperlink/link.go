@@ -63,6 +63,9 @@ type Loop interface {
 // Link is the channel to one helper. It outlives individual connections. Unless noted otherwise, its methods must be
 // called on the event loop.
 type Link struct {
+	// OnRestart, if set, is called when the helper announces a restart. It calls proceed when the helper may exit.
+	OnRestart func(proceed func())
+
 	name   string
 	loop   Loop
 	log    *slog.Logger
@@ -80,6 +83,7 @@ type Link struct {
 	waiting  bool // for an acknowledgement
 	missed   int
 	retrying bool
+	exiting  *ring.Link // the last connection on which a restart was announced
 	lastTag  uint64
 	requests map[uint64]*request
 }
@@ -96,6 +100,10 @@ func Bind[E Event](l *Link, feature string, client Client[E]) {
 		event, empty, err := ring.Unmarshal[E](record)
 		if err != nil {
 			return err
+		}
+		if r := l.ring; event.GetAcknowledged() == ring.Restart && l.exiting != r && l.OnRestart != nil {
+			l.exiting = r
+			l.loop.Do(func() { l.OnRestart(func() { l.allowExit(r) }) })
 		}
 		l.acknowledged(event.GetAcknowledged())
 		if !empty {
@@ -208,6 +216,15 @@ func (l *Link) Report() {
 
 // Connected reports whether the helper is connected.
 func (l *Link) Connected() bool { return l.ring != nil }
+
+// Steady reports whether the helper is connected and has not announced a restart.
+func (l *Link) Steady() bool { return l.ring != nil && l.ring != l.exiting }
+
+func (l *Link) allowExit(r *ring.Link) {
+	if l.ring == r {
+		r.Send(ring.Marshal(ring.Restart, nil)) // if the ring is full, the helper exits after a timeout
+	}
+}
 
 // Post runs f on the event loop, inside Loop.Do. It may be called from any goroutine.
 func (l *Link) Post(f func()) { l.loop.Post(func() { l.loop.Do(f) }) }

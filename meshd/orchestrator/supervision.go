@@ -21,9 +21,10 @@ func (o *Orchestrator) runnerExpected() bool {
 	return o.runner.known || o.config.RunnerExpected || o.runner.ranBefore
 }
 
-// unsupervised reports whether runnerd has been down or unresponsive for runnerdGrace.
+// unsupervised reports whether runnerd has been down or unresponsive for runnerdGrace, outside a planned restart.
 func (o *Orchestrator) unsupervised() bool {
-	return !o.runner.works() && o.runnerExpected() && o.host.Now().Sub(o.runner.away) >= runnerdGrace
+	return !o.runner.works() && o.runnerExpected() && o.host.Now().Sub(o.runner.away) >= runnerdGrace &&
+		(o.runner.marked || !o.member(o.self).Restarting)
 }
 
 // silence returns the seconds for which a connected runnerd has been unresponsive, or 0.
@@ -45,6 +46,9 @@ func (o *Orchestrator) tickSupervision() {
 func (o *Orchestrator) supervisionDeadline() clock.Instant {
 	if o.runner.works() || o.runner.marked || !o.runnerExpected() {
 		return clock.Never
+	}
+	if o.member(o.self).Restarting {
+		return o.host.Now().Add(time.Second)
 	}
 	return o.runner.away.Add(runnerdGrace)
 }

@@ -44,6 +44,8 @@ type Member struct {
 	SourceHeard clock.Instant  // when Source was recorded; PINGs report only fresh addresses
 
 	Failures int // consecutive failed probes
+
+	RestartUntil clock.Instant // it announced a restart, and is not reported as suspect before then
 }
 
 // NeedsHelp reports whether unsolicited datagrams may not reach the member.

@@ -163,6 +163,9 @@ func (w *volumeWorld) fault(verbs ...Verb) {
 		raw, _ := workload.Encode(&w.spec)
 		w.nodes[0].Set("stateful.db", raw, api.ExpectAny, nil)
 		return
+	case "restart":
+		w.restart(n, f.Other%2 == 0, f.For)
+		return
 	case "volumed":
 		w.Tracef("* volumed %d for %v", n.Index, f.For)
 		n.volumed.crash()
@@ -188,7 +191,8 @@ func testVolumeFaults(t *testing.T, first, count uint64) {
 			w.pass(100 * time.Millisecond)
 			for range 30 {
 				w.pass(time.Duration(w.random.Int64N(int64([]time.Duration{1, 8, 30}[w.random.IntN(3)] * time.Second))))
-				w.fault(Crash, Kill, Pause, Starve, Partition, Cut, Deaf, NetworkFaults, Drain, Drain, Runnerd, "volumed", "resize")
+				w.fault(Crash, Kill, Pause, Starve, Partition, Cut, Deaf, NetworkFaults, Drain, Drain, Runnerd, "volumed", "resize",
+					"restart", "restart")
 			}
 			w.pass(95 * time.Second)
 			for _, n := range w.nodes {

@@ -161,6 +161,7 @@ func (v *volumed) step() {
 		if w.random.IntN(3) == 0 {
 			v.work(c)
 		}
+		c.Lease = c.lease
 		if status := c.Local; connecting || status != c.sent {
 			c.sent = status
 			v.tell(func(controller *volume.Controller) { controller.HelperStatus(status) })

@@ -27,6 +27,11 @@ const (
 	FlagUnsupervised = 1 << 11
 	// FlagLowMTU marks a cell that recently exceeded a path MTU. Large datagrams sent to it may be lost silently.
 	FlagLowMTU = 1 << 15
+	// FlagRestarting marks a cell that has announced the restart of a daemon.
+	FlagRestarting = 1 << 23
+	// RestartCountMask selects a wrapping count of announced restarts, which tells one announcement from the next.
+	RestartCountMask = 0xff * RestartCountUnit
+	RestartCountUnit = 1 << 24
 )
 
 // CandidatesMax limits the addresses in a contact.

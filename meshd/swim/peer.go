@@ -198,6 +198,12 @@ func (d *Detector) roundFailed(now clock.Instant, p *peer, m *overlay.Member) {
 		}
 		return
 	}
+	if now < m.RestartUntil {
+		// Probing continues, so that gossip and relays avoid the member.
+		p.since = now
+		d.enterPhase(p, phaseWaiting, now.Add(probeInterval))
+		return
+	}
 	hearing := d.hearing(now, p) && !d.muted(now, p)
 	if !p.claimed && hearing && (p.failed >= suspectRounds || p.heard != 0) {
 		p.claimed = true

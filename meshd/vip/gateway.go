@@ -18,6 +18,9 @@ import (
 // helperGrace lets gwd or bpfd restart without moving an address. Neighbor caches and forwarding outlast it.
 const helperGrace = 3 * time.Second
 
+// announcerGrace replaces helperGrace for gwd in a planned restart. It is short because nothing answers ARP meanwhile.
+const announcerGrace = 8 * time.Second
+
 const claimsPerDatagram = wire.SealedPayloadMax / wire.GatewayClaimSize
 
 // GatewayChanged takes gwd's report.
@@ -54,13 +57,22 @@ func (c *Controller) receive(from wire.CellID, payload []byte) {
 	}
 }
 
+func (c *Controller) restarting(id wire.CellID) bool {
+	m, _ := c.host.Member(id)
+	return m.Restarting
+}
+
 // fitness returns this cell's priority for an address, and the problem to show for it.
 func (c *Controller) fitness(a *address) (bits uint16, problem string) {
 	now, self := c.host.Now(), c.host.Self()
 	announcer, forwarder := stateOf(c.gwd.GetVips(), a), stateOf(c.bpfd.GetVips(), a)
 	l2, l3 := announcer.GetL2(), announcer.GetL3() && c.host.Helper("gwd").Connected // routes die with gwd
+	restarting, grace := c.restarting(self.ID), helperGrace
+	if restarting {
+		grace = announcerGrace
+	}
 	switch {
-	case c.unanswered != clock.Never && now.Sub(c.unanswered) > helperGrace:
+	case c.unanswered != clock.Never && now.Sub(c.unanswered) > grace:
 		return 0, "gwd does not respond"
 	case forwarder == nil || forwarder.Problem != "":
 		return 0, cmp.Or(forwarder.GetProblem(), "bpfd does not forward it")
@@ -75,8 +87,8 @@ func (c *Controller) fitness(a *address) (bits uint16, problem string) {
 	member, _ := c.host.Member(self.ID)
 	bpfd := c.host.Helper("bpfd")
 	leaving := member.Drained || self.Leaving || c.gwd.Stopping
-	minority := self.Isolated || 2*(len(a.heard)+1) < len(a.gateways)
-	impaired := l2 != a.l2 || l3 != a.l3 || !bpfd.Working() && now.Sub(bpfd.Since) > helperGrace
+	minority := self.Isolated || 2*(len(a.heard)+1) < len(a.gateways) && !restarting
+	impaired := l2 != a.l2 || l3 != a.l3 || !bpfd.Working() && now.Sub(bpfd.Since) > helperGrace && !restarting
 	serves := slices.ContainsFunc(a.ports, func(p port) bool {
 		backends, _ := c.network.Backends(p.VIP)
 		return backends > 0
@@ -135,7 +147,8 @@ func (c *Controller) expire(a *address) {
 	now := c.host.Now()
 	for _, id := range slices.Sorted(maps.Keys(a.heard)) {
 		h := a.heard[id]
-		if now.Sub(c.beat) > heartbeatInterval { // this cell was paused, and their heartbeats may be queued
+		paused := now.Sub(c.beat) > heartbeatInterval // their heartbeats may be queued
+		if paused || h.Priority&holding != 0 && c.restarting(id) {
 			h.at = now
 			a.heard[id] = h
 		}

@@ -157,7 +157,7 @@ func (c *Controller) Tick() {
 	// After a restart, gwd keeps its addresses until the store has caught up and both helpers have reported.
 	self := c.host.Self()
 	if self.Booting || !self.Authoritative && !self.MayStart ||
-		(c.gwd == nil || c.bpfd == nil) && now.Sub(c.started) < helperGrace {
+		(c.gwd == nil || c.bpfd == nil) && (now.Sub(c.started) < helperGrace || c.restarting(self.ID)) {
 		return
 	}
 	records := c.elect()

@@ -34,7 +34,7 @@ const (
 	promiseTime       = Lease + time.Second
 	heartbeatInterval = 500 * time.Millisecond
 	electionTimeout   = 3 * time.Second
-	restartGrace      = 15 * time.Second // for an owner that is restarting, or booting after the same outage
+	bootGrace         = 15 * time.Second // for an owner that was stopped, or is booting after the same outage
 	silenceMax        = 20 * time.Second // before replacing an owner that is alive but has lost its majority
 	betterReplicaWait = 30 * time.Second // with ap, for a replica that has the committed snapshot
 	rebuildDelay      = time.Minute      // before replacing a replica that is down or failing
@@ -215,11 +215,22 @@ func (c *Controller) Sweep() {
 	}
 }
 
-// Shutdown asks the replicas not to take over while meshd restarts. It reports whether this cell owns a volume.
+// PreparedForRestart reports whether every volume with a replica on this cell can do without it for a while.
+func (c *Controller) PreparedForRestart() bool {
+	return !slices.ContainsFunc(c.groups, func(g *group) bool {
+		if g.lead != nil {
+			return !g.lead.prepared()
+		}
+		return g.want.Config.has(c.self) && g.beat.Kind != 0 && c.recent(g.heard, Lease) && !g.beat.Prepared
+	})
+}
+
+// Shutdown asks the replicas to delay a takeover, in case meshd is started again. It reports whether this cell owns a
+// volume.
 func (c *Controller) Shutdown() (owner bool) {
 	for _, g := range c.groups {
 		if g.lead != nil {
-			g.broadcast(g.saved.Config.members(), message{Kind: kindRestart})
+			g.broadcast(g.saved.Config.members(), message{Kind: kindStop})
 			owner = true
 		}
 	}

@@ -189,7 +189,7 @@ func (g *group) install(ballot Ballot) {
 	}
 	c.Ballot, c.Version, c.Base = ballot, 0, head.Position
 	g.lead, g.election, g.heard = nil, nil, g.host.Now()
-	g.promisee, g.promiseEnd = ballot.Owner, g.host.Now().Add(promiseTime)
+	g.promisee, g.promiseEnd = ballot.Owner, g.host.Now().Add(c.promise())
 }
 
 // alone returns the config of a volume that only this cell holds.

@@ -48,7 +48,7 @@ func (g *group) wake(at clock.Instant) { g.due, g.next = min(g.due, at), min(g.n
 func (g *group) restart() {
 	now := g.host.Now()
 	g.lead, g.election, g.beat, g.voteOwed = nil, nil, message{}, false
-	g.promisee, g.promiseEnd, g.quietUntil, g.heard = 0, now.Add(promiseTime), now.Add(restartGrace), now
+	g.promisee, g.promiseEnd, g.quietUntil, g.heard = 0, now.Add(g.saved.Config.promise()), now.Add(bootGrace), now
 }
 
 func (g *group) stored() bool              { return g.want.Config.UID != 0 }
@@ -120,7 +120,7 @@ func (g *group) adopt(c config) {
 		g.logf(controller.LevelWarning, "cell %v has taken over in epoch %d", c.Owner, c.Epoch)
 	}
 	g.want.Config, g.want.Fresh, g.lead, g.election = c, false, nil, nil
-	g.promisee, g.promiseEnd = c.Owner, g.host.Now().Add(promiseTime)
+	g.promisee, g.promiseEnd = c.Owner, g.host.Now().Add(c.promise())
 }
 
 func (g *group) step() {
@@ -198,7 +198,7 @@ func (g *group) updateLeader() {
 func (g *group) publish() {
 	e, best, key := g.reportOf(g.self), g.best(), reportKey(g.name, g.self)
 	switch {
-	case !g.listed && (e.cell == 0 || g.since(g.lost) < restartGrace):
+	case !g.listed && (e.cell == 0 || g.since(g.lost) < bootGrace):
 		return
 	case !g.listed:
 		e.Offline, e.Serving, e.problem = true, false, "volumed is not running"
@@ -278,9 +278,9 @@ func (c *Controller) receive(from wire.CellID, payload []byte) {
 		g.vote(from, &m)
 	case kindPollReply, kindVoteReply, kindClaimReply:
 		g.tally(from, &m)
-	case kindRestart:
+	case kindStop:
 		if from == g.want.Config.Owner {
-			g.quietUntil = c.host.Now().Add(restartGrace)
+			g.quietUntil = c.host.Now().Add(bootGrace)
 		}
 	case kindForce:
 		g.force(m.Epoch, m.Empty)
@@ -294,7 +294,7 @@ func (g *group) heartbeat(from wire.CellID, m *message) {
 	}
 	now := g.host.Now()
 	if g.beat, g.ack = *m, (message{}); m.Sent != 0 && g.want.Promised <= m.Config.Epoch {
-		g.promisee, g.promiseEnd, g.heard, g.quietUntil, g.election = from, now.Add(promiseTime), now, 0, nil
+		g.promisee, g.promiseEnd, g.heard, g.quietUntil, g.election = from, now.Add(g.want.Config.promise()), now, 0, nil
 	}
 }
 

@@ -43,6 +43,7 @@ type Local struct {
 	State                    string
 	Head                     Snapshot
 	Open, Served             uint64
+	Lease                    clock.Instant
 	Captured                 int64
 	Absent, Staged, Used     bool
 	Replacing, Damaged, Late bool

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/wire"
 	"colloid.net/workload"
 )
@@ -16,6 +17,7 @@ type leader struct {
 	awake    clock.Instant // since when steps have run without a gap
 	stepped  clock.Instant
 	lease    clock.Instant // Unchanged until the first one
+	extended clock.Instant // the lease under an extended config, or Unchanged
 	outvoted bool          // a replica has voted in a later epoch
 	peers    map[wire.CellID]*peer
 
@@ -38,7 +40,7 @@ type peer struct {
 
 func newLeader(g *group) *leader {
 	now := g.host.Now()
-	l := &leader{group: g, awake: now, stepped: now, lease: Unchanged, peers: map[wire.CellID]*peer{}}
+	l := &leader{group: g, awake: now, stepped: now, lease: Unchanged, extended: Unchanged, peers: map[wire.CellID]*peer{}}
 	if g.promisee == g.self && !g.promiseEnd.Reached(now) { // just elected, so nobody can have taken over
 		l.awake = now.Add(-promiseTime)
 	}
@@ -106,6 +108,7 @@ func (l *leader) step() {
 		l.reconfigure()
 		l.renew()
 	}
+	l.extend()
 	l.sendHeartbeats()
 }
 
@@ -139,6 +142,44 @@ func (l *leader) renew() {
 	}
 }
 
+// extend renews the extended lease. Only replicas that have saved the extended config count, because only they keep
+// the longer promise across a restart of their own. Ending the extension shortens the lease before the config is saved.
+func (l *leader) extend() {
+	c := &l.saved.Config
+	if !c.Extended || !l.want.Config.Extended {
+		l.extended = Unchanged
+		return
+	}
+	if !l.leased() || l.lease == clock.Never {
+		return
+	}
+	agreed := c.count(func(id wire.CellID) bool {
+		return id == l.self || l.current(id) && l.peer(id).ack.Sent.Add(Lease) >= l.lease
+	}) >= c.majority()
+	if c.Policy == workload.FailoverAP {
+		agreed = c.count(func(id wire.CellID) bool { return l.responsive(id) && !l.current(id) }) == 0
+	}
+	if agreed {
+		l.extended = l.lease.Add(controller.RestartGrace)
+	}
+}
+
+// needsExtension reports whether the config should be extended. A shim that has not reconnected to volumed still
+// holds the extended lease, so the replicas must keep their promise.
+func (l *leader) needsExtension() bool {
+	c := &l.saved.Config
+	return c.Extended && l.local.Lease <= 0 ||
+		!c.Sole && c.count(func(id wire.CellID) bool { return l.member(id).Restarting }) > 0
+}
+
+// prepared reports whether the shims hold a lease that outlasts a restart.
+func (l *leader) prepared() bool {
+	return min(l.expiry(), l.local.Lease) >= l.host.Now().Add(controller.RestartGrace)
+}
+
+// expiry returns the time until which running instances may write.
+func (l *leader) expiry() clock.Instant { return max(l.lease, l.extended) }
+
 // advanceCommit counts only snapshots of this epoch, which outrank whatever a previous owner still has.
 func (l *leader) advanceCommit() {
 	c, head, before := &l.saved.Config, l.head(), l.commit
@@ -160,7 +201,7 @@ func (l *leader) advanceCommit() {
 func (l *leader) sendHeartbeats() {
 	c, now := &l.saved.Config, l.host.Now()
 	m := message{Kind: kindHeartbeat, Config: *c, Head: l.head(), Committed: l.commit.Position, Used: l.local.Used,
-		Captured: l.local.Captured}
+		Captured: l.local.Captured, Prepared: l.prepared()}
 	// An owner that does not hear a majority asks for no promises, which would only block its replacement.
 	m.Granted = l.leased() || c.Policy != workload.FailoverQuorum || c.count(l.responsive) >= c.majority()
 	for _, id := range append(c.members(), l.learner) {
@@ -179,7 +220,7 @@ func (l *leader) sendHeartbeats() {
 }
 
 func (l *leader) command(d *Desired) {
-	d.Lease, d.Create, d.Request, d.Committed = l.lease, l.saved.Fresh, l.move.request, l.commit.ID
+	d.Lease, d.Create, d.Request, d.Committed = l.expiry(), l.saved.Fresh, l.move.request, l.commit.ID
 	switch {
 	case l.move.sealing:
 		d.Role = Seal
@@ -196,6 +237,6 @@ func (l *leader) describe(r *report) {
 	if l.demand != nil {
 		allowed += time.Duration(l.demand.EverySeconds) * time.Second
 	}
-	r.Serving, r.Stable, r.MovingTo = l.leased() && l.open(), l.stable(), l.move.to
+	r.Serving, r.Stable, r.MovingTo = l.expiry() > l.host.Now() && l.open(), l.stable(), l.move.to
 	r.Behind = l.local.Late || l.uncommitted != 0 && l.since(l.uncommitted) > allowed
 }

@@ -5,8 +5,10 @@ import (
 	"encoding/binary"
 	"slices"
 	"strings"
+	"time"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/wire"
 	"colloid.net/workload"
 )
@@ -55,6 +57,7 @@ type config struct {
 	Policy   workload.Failover // never FailoverDefault
 	Factor   uint8
 	Sole     bool // neither this config nor an earlier one allows a takeover, so the owner needs no lease
+	Extended bool // a replica is restarting, so leases and promises last controller.RestartGrace longer
 	Replicas [replicasMax]wire.CellID
 	Base     Position // the owner must have at least this snapshot
 	// LostFrom and LostTo bound the writes that the last failover lost, in Unix nanoseconds.
@@ -63,6 +66,14 @@ type config struct {
 
 func (c *config) newer(other *config) bool {
 	return cmp.Or(c.compare(other.Ballot), cmp.Compare(c.Version, other.Version)) > 0
+}
+
+// promise returns how long a replica withholds its vote from other cells after it has heard from the owner.
+func (c *config) promise() time.Duration {
+	if c.Extended {
+		return promiseTime + controller.RestartGrace
+	}
+	return promiseTime
 }
 
 func (c *config) members() []wire.CellID {
@@ -149,8 +160,8 @@ const (
 	kindVoteReply
 	kindClaim // asks whether the receiver knows of no other volume with this name
 	kindClaimReply
-	kindRestart // the owner's meshd is restarting
-	kindForce   // an operator makes the receiver the owner
+	kindStop  // the owner's meshd was stopped, and may be started again
+	kindForce // an operator makes the receiver the owner
 )
 
 // message is the payload of a VOLUME datagram, followed by the group's name.
@@ -167,6 +178,7 @@ type message struct {
 
 	Granted          bool
 	Staged           bool // heartbeat: unpack the head; ack: it is unpacked
+	Prepared         bool // heartbeat: the owner's instances can outlast a restart
 	Used             bool
 	Failing, Damaged bool
 	Empty            bool // force: the operator accepts an empty volume

@@ -104,6 +104,8 @@ func (l *leader) reconfigure() {
 	members, policy := c.members(), l.policy()
 	agreed := c.count(func(id wire.CellID) bool { return l.responsive(id) && l.current(id) })
 	switch {
+	case c.Extended != l.needsExtension():
+		c.Extended = !c.Extended
 	case l.demand != nil && c.Factor != l.demand.factor:
 		c.Factor = l.demand.factor
 	case policy != c.Policy && (agreed == len(members) || c.Policy != workload.FailoverAP && agreed >= c.majority()):

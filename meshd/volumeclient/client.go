@@ -6,6 +6,7 @@ import (
 	"math"
 
 	"colloid.net/ipc/volumepb"
+	"colloid.net/meshd/clock"
 	"colloid.net/meshd/helperlink"
 	"colloid.net/meshd/stream"
 	"colloid.net/meshd/volume"
@@ -67,7 +68,7 @@ func (c *Client) Accept(s *stream.Stream) {
 func localOf(s *volumepb.Status) volume.Local {
 	l := volume.Local{Group: s.Group, State: string(s.State), Open: s.Open, Served: s.Served, Captured: s.Captured,
 		Absent: s.Absent, Staged: s.Staged, Used: s.Used, Replacing: s.Replacing, Damaged: s.Damaged, Late: s.Behind,
-		Branches: uint16(min(s.Branches, math.MaxUint16)), Problem: s.Problem}
+		Branches: uint16(min(s.Branches, math.MaxUint16)), Problem: s.Problem, Lease: clock.Instant(s.Lease)}
 	if h := s.Head; h != nil {
 		l.Head = volume.Snapshot{Time: h.Time, Bytes: h.Bytes, Used: h.Used}
 		l.Head.Epoch, l.Head.Owner, l.Head.Number = h.Epoch, wire.CellID(h.Cell), h.Number
