@@ -29,7 +29,7 @@ var layers = [][]string{
 	{"meshd/controller"},
 	{"meshd/network"},
 	{"meshd/vip"},
-	{"meshd/events", "meshd/body"},
+	{"meshd/events", "meshd/watch", "meshd/body"},
 	{"meshd/volume"},
 	{"meshd/admission", "meshd/transport"},
 	{"meshd/lifecycle"},
@@ -103,7 +103,7 @@ var pure = []string{
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
 	"meshd/transport", "meshd/lifecycle", "internal/ratelimit", "meshd/volume",
-	"meshd/stream", "meshd/events", "meshd/admission", "meshd/orchestrator",
+	"meshd/stream", "meshd/events", "meshd/watch", "meshd/admission", "meshd/orchestrator",
 	"meshd/cell", "meshd/controller", "meshd/body", "meshd/assembly",
 }
 

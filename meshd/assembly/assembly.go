@@ -12,6 +12,7 @@ import (
 	"colloid.net/meshd/orchestrator"
 	"colloid.net/meshd/vip"
 	"colloid.net/meshd/volume"
+	"colloid.net/meshd/watch"
 	"colloid.net/meshd/wire"
 )
 
@@ -55,6 +56,7 @@ func New(config Config) *Assembly {
 	a.Cell.Register(a.VIPs.Registration())
 	a.Cell.Register(a.Network.Registration())
 	a.Cell.Register(events.New(a.Cell.Host()).Registration())
+	a.Cell.Register(watch.New(a.Cell.Host()).Registration())
 	return a
 }
 

@@ -59,6 +59,7 @@ var levels = map[api.Code]level{
 	api.CodePeers:     levelRead,
 	api.CodeVolume:    levelWrite,
 	api.CodeEvents:    levelRead,
+	api.CodeWatch:     levelRead,
 	api.CodeValidate:  levelRead,
 	api.CodeExplain:   levelRead,
 	api.CodeAdmission: levelWrite,

@@ -70,6 +70,15 @@ var families = [...]Family{
 
 var unknownFamily Family
 
+// FamilyIDs returns every family, including FamilyUnknown.
+func FamilyIDs() []FamilyID {
+	ids := []FamilyID{FamilyUnknown}
+	for i := range families {
+		ids = append(ids, families[i].ID)
+	}
+	return ids
+}
+
 // FamilyOf returns the family of a key, which is FamilyUnknown if no prefix matches. It does not allocate.
 func FamilyOf(name []byte) *Family {
 	for i := range families {
