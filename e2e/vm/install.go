@@ -218,7 +218,8 @@ func (s *scenario) install() {
 	s.clean[1], s.clean[2] = s.on(1, kernelState), s.on(2, kernelState)
 	s.on(1, `cp -r /root/v1 /tmp/bad; echo >>$(ls /tmp/bad/*.deb); sh /tmp/bad/install.sh /tmp/bad 2>&1 | grep mismatch
 		test ! -e /usr/bin/colloid`)
-	s.all("sh /root/v1/install.sh /root/v1; colloid doctor")
+	s.all("sh /root/v1/install.sh /root/v1")
+	s.await("colloid doctor")
 	s.same("systemd-analyze verify", s.on(1, "systemd-analyze verify --man=no /usr/lib/systemd/system/colloid*"), "")
 	s.on(2, "! colloid connect --wait 0 "+machine(1).address())
 	s.token = s.on(1, `umask 077; colloid token --generate 2>/dev/null | tee /etc/colloid/join-token
