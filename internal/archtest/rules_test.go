@@ -30,7 +30,7 @@ var layers = [][]string{
 	{"meshd/controller"},
 	{"meshd/network"},
 	{"meshd/vip"},
-	{"meshd/events", "meshd/body"},
+	{"meshd/restart", "meshd/events", "meshd/watch", "meshd/body"},
 	{"meshd/volume"},
 	{"meshd/admission", "meshd/transport"},
 	{"meshd/lifecycle"},
@@ -106,7 +106,7 @@ var pure = []string{
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
 	"meshd/identity",
 	"meshd/transport", "meshd/lifecycle", "internal/ratelimit", "meshd/volume",
-	"meshd/stream", "meshd/events", "meshd/admission", "meshd/orchestrator",
+	"meshd/stream", "meshd/restart", "meshd/events", "meshd/watch", "meshd/admission", "meshd/orchestrator",
 	"meshd/cell", "meshd/controller", "meshd/body", "meshd/assembly",
 }
 
