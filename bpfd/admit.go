@@ -96,7 +96,7 @@ func (a *admission) subnet(action string, subnet uint32) bool {
 func (a *admission) claim(action string, prefix netip.Prefix, inRange bool) bool {
 	switch overlap := slices.IndexFunc(a.underlay.Routes, prefix.Overlaps); {
 	case !inRange:
-		return a.refuse(action, "it does not fit the range "+a.Range.IPv4.String())
+		return a.refuse(action, "it does not match the address range "+a.Range.IPv4.String())
 	case a.taken[clusternet.Number(prefix.Addr())]:
 		return a.refuse(action, "it is listed twice")
 	case a.known[action]:

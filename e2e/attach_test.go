@@ -220,7 +220,7 @@ func TestExecNeedsAGrant(t *testing.T) {
 	f.run(from, 1, "exec", "hello/0", "--", "false")
 	f.run(host, 42, "exec", "hello/0", "--", "sh", "-c", "exit 42")
 	f.run(from, 137, "exec", "hello/0", "--", "sh", "-c", "kill -9 $$")
-	f.fails(from, 127, "no program", "exec", "hello/0", "--", "no-such-program")
+	f.fails(from, 127, "not found in", "exec", "hello/0", "--", "no-such-program")
 	if out := f.run(from, 0, "exec", "hello/0", "--", "id", "-un"); strings.TrimSpace(out) != "nobody" {
 		t.Fatal("as", out)
 	}
@@ -349,7 +349,7 @@ func (f *fixture) replay(from, host *cluster.Cell) {
 		want  string
 	}{
 		"replayed": {once, "used before"}, "other workload": {sign("spread.other", time.Minute), "not for spread.hello"},
-		"expired": {sign(key, -time.Minute), "expired"}, "none": {nil, "no grant"}, "noise": {[]byte("x"), "not understood"},
+		"expired": {sign(key, -time.Minute), "expired"}, "none": {nil, "no grant"}, "noise": {[]byte("x"), "cannot parse"},
 	} {
 		if got := try(c.grant); !strings.Contains(got, c.want) {
 			f.t.Errorf("%s: %q", name, got)

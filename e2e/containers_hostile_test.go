@@ -27,9 +27,9 @@ func hostileLayers(t *testing.T) map[string]struct {
 		words string
 		layer []byte
 	}{
-		"a path out":    {"leads out of the image", imagetest.Tar(t, tar.Header{Name: "../../../../etc/colloid-e2e"})},
+		"a path out":    {"escapes the image root", imagetest.Tar(t, tar.Header{Name: "../../../../etc/colloid-e2e"})},
 		"through links": {"which is a symbolic link", imagetest.Tar(t, entry(tar.TypeSymlink, "a", "/etc"), tar.Header{Name: "a/colloid-e2e"})},
-		"a hard link":   {"there is no such file", imagetest.Tar(t, entry(tar.TypeLink, "a", "/etc/shadow"))},
+		"a hard link":   {"does not appear earlier", imagetest.Tar(t, entry(tar.TypeLink, "a", "/etc/shadow"))},
 		"no archive":    {"not a valid tar", bytes.Repeat([]byte("nonsense "), 100)},
 	}
 	if !long() {

@@ -174,7 +174,7 @@ func (f *fixture) settled(ctx context.Context, cell *cluster.Cell, name string, 
 func (f *fixture) watchSettling(from *cluster.Cell, ports map[string]int) map[string]int {
 	f.t.Helper()
 	least := map[string]int{}
-	var calm time.Time
+	var stableSince time.Time
 	f.wait("the workloads to settle", func(ctx context.Context) error {
 		for name, port := range ports {
 			answer := 0
@@ -189,15 +189,15 @@ func (f *fixture) watchSettling(from *cluster.Cell, ports map[string]int) map[st
 		}
 		for name := range ports {
 			if err := f.settled(ctx, from, name, int(name[len(name)-1]-'0')); err != nil {
-				calm = time.Time{}
+				stableSince = time.Time{}
 				return err
 			}
 		}
-		if calm.IsZero() {
-			calm = time.Now()
+		if stableSince.IsZero() {
+			stableSince = time.Now()
 		}
-		if time.Since(calm) < 3*time.Second {
-			return fmt.Errorf("stable for only %v", time.Since(calm))
+		if time.Since(stableSince) < 3*time.Second {
+			return fmt.Errorf("stable for only %v", time.Since(stableSince))
 		}
 		return nil
 	})

@@ -33,7 +33,7 @@ type attachments struct {
 // attach connects a descriptor to an instance and passes it to meshd (message Attach).
 func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 	if m.Channel == 0 {
-		return errors.New("attach has no channel")
+		return errors.New("the attach command has no file descriptor")
 	}
 	if usage, ok := m.What.(*runnerpb.Attach_Usage); ok {
 		a.attachUsage(from, m.Channel, usage.Usage)
@@ -143,7 +143,7 @@ func (a *attachments) attachLogs(from *session, channel uint64, i *instance, m *
 		a.attached(from, channel, fmt.Errorf("it never ran on this host%s", because(i.reason)))
 		return
 	case a.logs >= logsMax:
-		a.attached(from, channel, fmt.Errorf("%d logs are being read on this host already: close one", logsMax))
+		a.attached(from, channel, fmt.Errorf("%d logs are already being read on this host: close one", logsMax))
 		return
 	}
 	directory := i.directory

@@ -379,7 +379,7 @@ func TestLogsAreServedAndBounded(t *testing.T) {
 		}
 		open = append(open, file)
 	}
-	if refused == nil || !strings.Contains(refused.Error(), "logs are being read") || len(open) < 200 {
+	if refused == nil || !strings.Contains(refused.Error(), "logs are already being read") || len(open) < 200 {
 		t.Fatalf("%d are open, %v", len(open), refused)
 	}
 	for _, file := range open {

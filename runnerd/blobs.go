@@ -78,10 +78,10 @@ func (s *Supervisor) askForBlob(request *blobRequest, image, digest [32]byte, of
 	}
 	s.blobs.number++
 	request.session = s.session
-	wanted := &runnerpb.Wanted{
+	wanted := &runnerpb.BlobRequest{
 		Number: s.blobs.number, Image: image[:], Digest: digest[:], Offset: uint64(offset), Avoid: avoid,
 	}
-	if !s.session.Send(&runnerpb.Event{Body: &runnerpb.Event_Wanted{Wanted: wanted}}) {
+	if !s.session.Send(&runnerpb.Event{Body: &runnerpb.Event_BlobRequest{BlobRequest: wanted}}) {
 		return 0, errors.New("meshd is busy")
 	}
 	if s.blobs.waiting == nil {
@@ -103,7 +103,7 @@ func (b *blobRequests) take(from *session, number uint64) *blobRequest {
 
 // refused handles meshd's reply that no cell has a blob.
 func (b *blobRequests) refused(from *session, m *runnerpb.NoBlob) {
-	if request := b.take(from, m.Wanted); request != nil {
+	if request := b.take(from, m.Request); request != nil {
 		err := fmt.Errorf("%.200q", m.Reason)
 		if m.Alone {
 			err = image.ErrAlone
@@ -124,7 +124,7 @@ func (b *blobRequests) disconnected(from *session) {
 
 // attachSink creates the socket for a blob transfer. meshd writes and the fetcher reads.
 func (a *attachments) attachSink(from *session, channel uint64, m *runnerpb.BlobSink) {
-	request := a.supervisor.blobs.take(from, m.Wanted)
+	request := a.supervisor.blobs.take(from, m.Request)
 	if request == nil {
 		a.attached(from, channel, errors.New("no pending request for this blob"))
 		return
@@ -152,7 +152,7 @@ func (a *attachments) attachBlob(from *session, channel uint64, m *runnerpb.Blob
 	digest := image.Digest(m.Digest)
 	a.pass(from, channel, func() (*os.File, error) {
 		file, err := a.supervisor.images.Shared(digest, int64(m.Offset))
-		a.supervisor.post(func() { from.Audit("give blob "+digest.String(), err) })
+		a.supervisor.post(func() { from.Audit("serve blob "+digest.String(), err) })
 		return file, err
 	})
 	return nil

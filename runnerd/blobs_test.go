@@ -25,8 +25,8 @@ func TestRunnerdRequestsAndServesBlobs(t *testing.T) {
 	spec := c.spec(v1.Config{Cmd: []string{"sleep", "1000"}})
 	id := client.Start("spread.web", 0, spec)
 	client.Await(id, ready)
-	var asked []*runnerpb.Wanted
-	client.Until("nothing", func() bool { asked = client.Wanted; return true })
+	var asked []*runnerpb.BlobRequest
+	client.Until("nothing", func() bool { asked = client.BlobRequest; return true })
 	if len(asked) != 1 || !bytes.Equal(asked[0].Image, spec.ImageDigest[:]) ||
 		!bytes.Equal(asked[0].Digest, spec.ImageDigest[:]) || asked[0].Offset != 0 {
 		t.Errorf("asked for %v, want the manifest once: there is no other cell", asked)
@@ -71,17 +71,17 @@ func TestRunnerdRequestsAndServesBlobs(t *testing.T) {
 		t.Fatal(err)
 	}
 	audit := string(text)
-	for _, want := range []string{"give blob sha256:", ": allowed", "denied: this cell does not have it"} {
+	for _, want := range []string{"give blob sha256:", ": allowed", "denied: this cell does not have the blob"} {
 		if !strings.Contains(audit, want) {
 			t.Errorf("the audit log does not contain %q", want)
 		}
 	}
 	if _, err := client.Attach(runnerd.InstanceID{}, &runnerpb.Attach{What: &runnerpb.Attach_BlobSink{
-		BlobSink: &runnerpb.BlobSink{Wanted: 77, Cell: 5},
+		BlobSink: &runnerpb.BlobSink{Request: 77, Cell: 5},
 	}}); err == nil || !strings.Contains(err.Error(), "no pending request") {
 		t.Errorf("unrequested sink: %v", err)
 	}
-	client.Send(&runnerpb.Command{Body: &runnerpb.Command_NoBlob{NoBlob: &runnerpb.NoBlob{Wanted: 77}}}) // ignored
+	client.Send(&runnerpb.Command{Body: &runnerpb.Command_NoBlob{NoBlob: &runnerpb.NoBlob{Request: 77}}}) // ignored
 	client.Stop(id, 0)
 	client.AwaitGone(id)
 }

@@ -49,7 +49,7 @@ func (s *Supervisor) command(from *session, c *runnerpb.Command) error {
 func (s *Supervisor) host(from *session, m *runnerpb.Host) error {
 	address, ok := netip.AddrFromSlice(m.Address)
 	if !ok {
-		return fmt.Errorf("address of the host has %d bytes, expected 4 or 16", len(m.Address))
+		return fmt.Errorf("host address has %d bytes, expected 4 or 16", len(m.Address))
 	}
 	address, s.meshPort = address.Unmap(), uint16(m.Port)
 	for _, i := range s.instances {
@@ -67,7 +67,7 @@ func (s *Supervisor) host(from *session, m *runnerpb.Host) error {
 	return nil
 }
 
-var errNoID = errors.New("command names no instance")
+var errNoID = errors.New("the command has no instance ID")
 
 func instanceID(m *runnerpb.InstanceID) (InstanceID, error) {
 	if m == nil {
@@ -119,7 +119,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	i.directory = filepath.Join(s.options.Directory, instancesDirName, id.String())
 	i.phase = phaseLaunching
 	if err := i.makeDirectory(permit.User.UID, permit.User.GID, backend.CanSwitchUser()); err != nil {
-		s.deny(i, fmt.Errorf("cannot make the instance's directory: %w", err))
+		s.deny(i, fmt.Errorf("cannot create the instance directory: %w", err))
 		return nil
 	}
 	s.instances[id] = i
@@ -146,10 +146,10 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 	}
 	i.spec = spec
 	if err := workload.CheckKey(m.Key, spec); err != nil {
-		return policy.Permit{}, fmt.Errorf("the specification does not fit its key: %w", err)
+		return policy.Permit{}, fmt.Errorf("the specification does not match the workload kind in its key: %w", err)
 	}
 	if digest := spec.InstanceDigest(); digest != i.id.Digest {
-		return policy.Permit{}, fmt.Errorf("the specification has digest %016x, the command says %016x",
+		return policy.Permit{}, fmt.Errorf("the specification has digest %016x, but the command expects %016x",
 			digest, i.id.Digest)
 	}
 	if spec, err = workload.Join(spec, m.Launch); err != nil {
@@ -218,10 +218,10 @@ func (s *Supervisor) room(spec *workload.Spec) error {
 	case count >= p.Instances:
 		return fmt.Errorf("the host's policy allows %d instances and all are in use", p.Instances)
 	case p.CPUMillicores > 0 && millicores > uint64(p.CPUMillicores):
-		return fmt.Errorf("instances would take %d millicores, the host's policy allows %d",
+		return fmt.Errorf("instances would need %d millicores, but the host's policy allows %d",
 			millicores, p.CPUMillicores)
 	case p.MemoryMiB > 0 && mebibytes > uint64(p.MemoryMiB):
-		return fmt.Errorf("instances would take %d MiB, the host's policy allows %d", mebibytes, p.MemoryMiB)
+		return fmt.Errorf("instances would need %d MiB, but the host's policy allows %d", mebibytes, p.MemoryMiB)
 	}
 	return nil
 }

@@ -261,9 +261,9 @@ func TestMemoryLimitKillsTheRightContainer(t *testing.T) {
 	if !client.Hello.LimitsEnforced {
 		t.Errorf("%v", client.Hello.Degradations)
 	}
-	calm := c.spec(v1.Config{}, "sleep", "1000")
-	calm.MemoryMiB = 64
-	quiet := client.Start("spread.calm", 0, calm)
+	idle := c.spec(v1.Config{}, "sleep", "1000")
+	idle.MemoryMiB = 64
+	quiet := client.Start("spread.idle", 0, idle)
 	p := processOf(client.Await(quiet, ready))
 	greedy := c.spec(v1.Config{Entrypoint: []string{"sh", "-c"}}, "dd if=/dev/zero of=/dev/null bs=64M count=1")
 	greedy.MemoryMiB, greedy.CPUMillicores, greedy.PidsMax = 16, 500, 50

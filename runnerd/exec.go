@@ -101,7 +101,7 @@ func (a *attachments) permitExec(i *instance, grant []byte, r *execRequest) (*ba
 	case r.user != "" && i.spec.Runtime != workload.RuntimeOCI:
 		return nil, "", errors.New("--user works only in containers; host policy fixes the user of a process")
 	case a.execs >= execsMax:
-		return nil, "", fmt.Errorf("%d exec sessions are open on this host already: close one", execsMax)
+		return nil, "", fmt.Errorf("%d exec sessions are already open on this host: close one", execsMax)
 	}
 	if err := r.validate(); err != nil {
 		return nil, "", err

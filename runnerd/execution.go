@@ -90,17 +90,17 @@ func (e *execution) openPipes(r *execRequest, standard *[3]*os.File) (err error)
 func (e *execution) openTerminal(r *execRequest, standard *[3]*os.File) error {
 	master, err := unix.Open("/dev/ptmx", unix.O_RDWR|unix.O_NOCTTY|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
-		return os.NewSyscallError("open a terminal", err)
+		return os.NewSyscallError("open pty master", err)
 	}
 	e.terminal = os.NewFile(uintptr(master), "terminal")
 	e.input = e.terminal
 	e.outputs = []output{{attach.KindOutput, e.terminal}}
 	if err := unix.IoctlSetPointerInt(master, unix.TIOCSPTLCK, 0); err != nil {
-		return os.NewSyscallError("unlock the terminal", err)
+		return os.NewSyscallError("unlock pty", err)
 	}
 	peer, err := openPeer(master)
 	if err != nil {
-		return os.NewSyscallError("open the terminal's other end", err)
+		return os.NewSyscallError("open pty slave", err)
 	}
 	slave := os.NewFile(uintptr(peer), "terminal")
 	*standard = [3]*os.File{slave, slave, slave}

@@ -78,7 +78,7 @@ func (g *grants) use(raw []byte, key string, p *policy.Policy, file string, now 
 	}
 	claimed, err := grant.Parse(raw)
 	if err != nil {
-		return "", fmt.Errorf("the grant is not understood: %w", err)
+		return "", fmt.Errorf("cannot parse the grant: %w", err)
 	}
 	who := p.Operator(claimed.KeyID)
 	if who == nil {

@@ -51,11 +51,11 @@ func (s *Supervisor) degradations() []string {
 	if err := s.policyFile.Err(); err != nil {
 		list = append(list, runnerpb.AlarmPrefix+shorten(err.Error())+runnerpb.HintMark+policyfile.Hint)
 	} else if s.policyFile.Default() {
-		list = append(list, shorten("there is no policy file "+s.options.PolicyFile+": the defaults apply"))
+		list = append(list, shorten("no policy file at "+s.options.PolicyFile+": the defaults apply"))
 	}
 	if !backend.CanSwitchUser() {
-		list = append(list, fmt.Sprintf("runnerd runs without root: every process runs as uid %d, "+
-			"and modules without namespaces of their own", os.Geteuid()))
+		list = append(list, fmt.Sprintf("runnerd runs without root: every process runs as uid %d, and modules are "+
+			"not isolated in namespaces", os.Geteuid()))
 	}
 	if alarm := s.unwritten.alarm(s.options.Directory); alarm != "" {
 		list = append(list, alarm)

@@ -50,11 +50,11 @@ func (s *Supervisor) ServeOperators(path string) error {
 	}
 	listener, err := net.ListenUnix("unixpacket", &net.UnixAddr{Name: path, Net: "unixpacket"})
 	if err != nil {
-		return fmt.Errorf("runnerd: listen for operators: %w", err)
+		return fmt.Errorf("runnerd: listen on the operator socket: %w", err)
 	}
 	if err := o.protect(path); err != nil {
 		listener.Close()
-		return fmt.Errorf("runnerd: protect the socket of operators: %w", err)
+		return fmt.Errorf("runnerd: set permissions of the operator socket: %w", err)
 	}
 	o.listener = listener
 	go func() { <-s.quit; listener.Close() }()
@@ -205,7 +205,7 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 		return o.pull(ctx, q.Reference, progress, show)
 	case operator.OperationLoad:
 		if file == nil {
-			return errors.New("the request carries no file")
+			return errors.New("the request has no file descriptor")
 		}
 		if !image.IsModule(file) {
 			if err := o.useful(); err != nil {

@@ -149,7 +149,7 @@ func (h *operatorHost) loadArchive(t *testing.T) {
 	if r := replies[0].Resolved; r.Digest != loaded.Digest || !r.Loaded {
 		t.Errorf("%+v, loaded %+v", r, loaded)
 	}
-	h.refused(operator.OperationLoad, "", "carries no file")
+	h.refused(operator.OperationLoad, "", "has no file")
 	// One with a damaged record is in no list, and can be removed as the error about it says.
 	record := filepath.Join(h.directory, "images", "images", strings.TrimPrefix(loaded.Digest, "sha256:"))
 	whole, err := os.ReadFile(record)

@@ -97,7 +97,7 @@ func (s *Supervisor) keepRecords() {
 	if lost == 0 {
 		return
 	}
-	text := fmt.Sprintf("records of instances were deleted from %s while runnerd runs, and written again: %d",
+	text := fmt.Sprintf("instance records were deleted from %s while runnerd was running; restored %d",
 		s.options.Directory, lost)
 	slog.Warn(text)
 	s.audit.Record(audit.Source{}, "records", text)

@@ -100,7 +100,7 @@ func TestDeletedRecordsAreWrittenAgain(t *testing.T) {
 	if err := os.RemoveAll(filepath.Join(h.directory, "instances")); err != nil {
 		t.Log(err) // the shim writes its log
 	}
-	client.Until("the alarm", func() bool { return heardAlarm(client, "written again") })
+	client.Until("the alarm", func() bool { return heardAlarm(client, "restored") })
 	time.Sleep(50 * time.Millisecond)
 	d.Kill()
 	d.Run(t)

@@ -20,7 +20,7 @@ const usageIntervalMin = time.Second
 // attachUsage streams resource usage until the reader disconnects. Usage is sampled only on demand.
 func (a *attachments) attachUsage(from *session, channel uint64, m *runnerpb.Usage) {
 	if a.usages >= usagesMax {
-		a.attached(from, channel, fmt.Errorf("%d usage streams are open on this host already: close one", usagesMax))
+		a.attached(from, channel, fmt.Errorf("%d usage streams are already open on this host: close one", usagesMax))
 		return
 	}
 	interval := time.Duration(m.GetIntervalMilliseconds()) * time.Millisecond

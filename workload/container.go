@@ -213,12 +213,12 @@ func (c *Container) lines(w *lineWriter) {
 func (s *Spec) checkContainer(l *problems) {
 	c := &s.Container
 	l.need(s.StopSignal <= signalMax, "stop_signal", "signal %d does not exist, expected 1 to 64", s.StopSignal)
-	l.need(s.StopSignal == 0 || s.Runtime != RuntimeWasm, "stop_signal", "modules receive no signals, expected none")
+	l.need(s.StopSignal == 0 || s.Runtime != RuntimeWasm, "stop_signal", "modules do not receive signals; remove this setting")
 	if s.Runtime != RuntimeOCI {
 		var given lineWriter
 		c.lines(&given)
 		for _, line := range given {
-			l.add(line.key, 0, "this key applies only to containers, expected it with image")
+			l.add(line.key, 0, "this key applies only to containers; remove it or use image")
 		}
 		return
 	}
@@ -235,7 +235,7 @@ func (s *Spec) checkContainer(l *problems) {
 				"(shm_size resizes /dev/shm)", t.Path)
 		case slices.ContainsFunc(c.Tmpfs[:i], func(o Tmpfs) bool { return o.Path == t.Path }),
 			slices.ContainsFunc(s.Volumes, func(v Volume) bool { return v.MountPath == t.Path }):
-			l.add("tmpfs", i, "%s is mounted twice, expected it once", t.Path)
+			l.add("tmpfs", i, "%s is mounted twice; remove one", t.Path)
 		}
 	}
 	c.checkKernelSettings(l)
@@ -252,7 +252,7 @@ func (c *Container) checkKernelSettings(l *problems) {
 		case u.Soft > u.Hard:
 			l.add("ulimit", i, "the soft limit exceeds the hard limit, expected SOFT:HARD")
 		case seen[u.Name]:
-			l.add("ulimit", i, "%s is given twice, expected it once", u.Name)
+			l.add("ulimit", i, "%s is given twice; remove one", u.Name)
 		}
 		seen[u.Name] = true
 	}
@@ -266,7 +266,7 @@ func (c *Container) checkKernelSettings(l *problems) {
 		case value == "" || !validText(value):
 			l.add("sysctl", i, "invalid value for %s, expected text", name)
 		case seen[name]:
-			l.add("sysctl", i, "%s is given twice, expected it once", name)
+			l.add("sysctl", i, "%s is given twice; remove one", name)
 		}
 		seen[name] = true
 	}

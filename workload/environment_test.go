@@ -129,7 +129,7 @@ func TestSourcesOfABlock(t *testing.T) {
 		"secret A from vault X":                         "unexpected vault",
 		"secret A from env":                             "lacks an argument",
 		"secret A from env X; secret A from env Y":      "given twice",
-		"env A x; secret A from env X":                  "is a secret too",
+		"env A x; secret A from env X":                  "also defined as a secret",
 		"file etc/x from file y":                        "unexpected etc/x",
 		"file /proc/x from file y":                      "unexpected /proc/x",
 		"file /etc/x from env y":                        "unexpected env",

@@ -65,7 +65,8 @@ func readDependsOn(r *blockReader, s *syntax.Statement) {
 
 func (s *Spec) checkScheduling(l *problems) {
 	l.need(!s.Job || s.Restart != RestartAlways, "restart", "a job runs to completion, expected never or on-failure")
-	l.need(!s.Job || s.Stateful == (len(s.Volumes) > 0), "", "wrong stateful flag, expected it for jobs with volumes")
+	l.need(!s.Job || s.Stateful == (len(s.Volumes) > 0), "", "wrong stateful flag; it must be set if and only if the job "+
+		"has volumes")
 	if s.Schedule != "" {
 		l.need(s.Job, "schedule", "only jobs can be scheduled, expected a job block")
 		l.need(len(s.Schedule) <= 255 && validText(s.Schedule) && s.NextRun(0) != 0, "schedule",
@@ -73,7 +74,7 @@ func (s *Spec) checkScheduling(l *problems) {
 				"@daily, @weekly, @monthly or @yearly", s.Schedule)
 	}
 	l.need(!s.EveryCell || s.Replicas == 1 && !s.Stateful && !s.Oversubscribe && !s.NoFailover, "replicas",
-		"all runs one stateless instance per cell, expected it without stateful, oversubscribe and no_failover")
+		"replicas all runs one stateless instance per cell; it cannot be combined with stateful, oversubscribe or no_failover")
 	for i, d := range s.DependsOn[:min(len(s.DependsOn), DependenciesMax+1)] {
 		switch {
 		case i == DependenciesMax:
@@ -81,7 +82,7 @@ func (s *Spec) checkScheduling(l *problems) {
 		case !ValidName(d.Name) || d.Condition > ConditionCompleted:
 			l.add("depends_on", i, "invalid dependency %q, expected a workload name without its kind", d.Name)
 		case slices.ContainsFunc(s.DependsOn[:i], func(o Dependency) bool { return o.Name == d.Name }):
-			l.add("depends_on", i, "%s is given twice, expected it once", d.Name)
+			l.add("depends_on", i, "%s is given twice", d.Name)
 		}
 	}
 }

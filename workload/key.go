@@ -50,11 +50,11 @@ func CheckKey(key string, s *Spec) error {
 func checkKind(kind Kind, s *Spec) *problem {
 	switch {
 	case s.Job != (kind == KindJob):
-		return &problem{"", 0, "the job flag does not match the key, expected it exactly under job."}
+		return &problem{"", 0, "wrong job flag; it must be set if and only if the key starts with job."}
 	case kind == KindStateful && !s.Stateful:
-		return &problem{"", 0, "specification lacks the stateful flag, expected it under stateful."}
+		return &problem{"", 0, "specification lacks the stateful flag; a stateful.NAME key requires it"}
 	case kind != KindStateful && s.Stateful && !s.Job:
-		return &problem{"", 0, "specification has the stateful flag, expected it only under stateful."}
+		return &problem{"", 0, "specification has the stateful flag; that requires a stateful.NAME key"}
 	case kind == KindWasm && s.Runtime != RuntimeWasm:
 		return &problem{runtimeKey(s.Runtime), 0, "not allowed in a wasm workload, expected module URL"}
 	case kind == KindSpread && s.Runtime == RuntimeWasm:

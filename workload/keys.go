@@ -152,7 +152,7 @@ func readImage(r *blockReader, s *syntax.Statement) {
 		return
 	}
 	if first, given := r.first["sha256"]; given {
-		r.fail(word.Position, "digest is given twice (first on line %d), expected it once", first.Line)
+		r.fail(word.Position, "digest is given twice (first on line %d); remove one", first.Line)
 		return
 	}
 	r.first["sha256"] = s.Position
@@ -236,7 +236,7 @@ func readEnvironment(r *blockReader, s *syntax.Statement) {
 	}
 	r.env = append(r.env, variable{name.Text, name.Text + "=" + value, s.Position})
 	if slices.ContainsFunc(r.env[:len(r.env)-1], func(v variable) bool { return v.name == name.Text }) {
-		r.fail(name.Position, "variable %s is given twice, expected it once", name.Text)
+		r.fail(name.Position, "variable %s is given twice; remove one", name.Text)
 	}
 }
 
@@ -316,7 +316,7 @@ func (r *blockReader) options(words []syntax.Word, usage string, set func(string
 	for _, word := range words {
 		name, value, assigned := strings.Cut(word.Text, "=")
 		if seen[name] {
-			r.fail(word.Position, "option %s is given twice, expected it once", name)
+			r.fail(word.Position, "option %s is given twice; remove one", name)
 			continue
 		}
 		seen[name] = true

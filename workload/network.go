@@ -62,7 +62,7 @@ func (a Alias) words() []string {
 
 func (s *Spec) checkNetworks(l *problems) {
 	l.need(len(s.Networks) == 0 || s.Runtime == RuntimeOCI, "network",
-		"processes and modules use the host's network and cannot be isolated, expected network only with image")
+		"processes and modules use the host's network and cannot be isolated; remove network or use image")
 	l.need(len(s.Networks) <= NetworksMax, "network", "%d networks, expected at most %d", len(s.Networks), NetworksMax)
 	l.need(len(s.Aliases) <= AliasesMax, "alias", "%d aliases, expected at most %d", len(s.Aliases), AliasesMax)
 	if len(s.Networks) > NetworksMax || len(s.Aliases) > AliasesMax {
@@ -70,7 +70,7 @@ func (s *Spec) checkNetworks(l *problems) {
 	}
 	for i, name := range s.Networks {
 		l.need(ValidName(name), "network", "invalid name %q, expected 1 to %d of a-z, 0-9 and -", name, NameLengthMax)
-		l.need(!slices.Contains(s.Networks[:i], name), "network", "%q is given twice, expected it once", name)
+		l.need(!slices.Contains(s.Networks[:i], name), "network", "%q is given twice; remove one", name)
 	}
 	for i, alias := range s.Aliases {
 		switch {
@@ -80,7 +80,7 @@ func (s *Spec) checkNetworks(l *problems) {
 			l.add("alias", i, "the workload is not in network %q, expected one of: %s", alias.Network,
 				strings.Join(s.JoinedNetworks(), ", "))
 		case slices.Contains(s.Aliases[:i], alias):
-			l.add("alias", i, "%q is given twice, expected it once", alias.Name)
+			l.add("alias", i, "%q is given twice; remove one", alias.Name)
 		}
 	}
 }

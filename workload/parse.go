@@ -212,7 +212,7 @@ func (r *blockReader) statement(s *syntax.Statement) {
 		return
 	}
 	if first, given := r.first[s.Name]; given && !key.repeats {
-		r.fail(s.Position, "%s is given twice (first on line %d), expected it once", s.Name, first.Line)
+		r.fail(s.Position, "%s is given twice (first on line %d); remove one", s.Name, first.Line)
 		return
 	} else if !given {
 		r.first[s.Name] = s.Position

@@ -167,7 +167,7 @@ func TestParseErrorMessages(t *testing.T) {
 		{"spread x {\n  image a\n  imgae b\n}", "f:3:3: unknown key imgae, expected image"},
 		{"spread x {\n  image a\n  zzz\n}", "f:3:3: unknown key zzz, expected one of alias, arch, "},
 		{"spread x {\n image a\n replicas 1\n replicas 2\n}",
-			"f:4:2: replicas is given twice (first on line 3), expected it once"},
+			"f:4:2: replicas is given twice (first on line 3); remove one"},
 		{"spread x { image a; replicas }", "f:1:30: replicas lacks an argument, expected replicas NUMBER"},
 		{"spread x { image a; replicas 1 2 }", "f:1:32: unexpected 2, expected replicas NUMBER"},
 		{"spread x { image a; replicas 65536 }", "f:1:30: unexpected 65536, expected a number from 0 to 65535"},
@@ -178,17 +178,17 @@ func TestParseErrorMessages(t *testing.T) {
 		{"spread x { image a; mem 256XB }", "f:1:25: unexpected 256XB, expected a size"},
 		{"spread x { image a; mem 4194304gb }", "f:1:25: unexpected 4194304gb, expected a size"},
 		{"spread x { image a; mem 70001mb }",
-			"f:1:21: mem: 70001 mb is not stored exactly, expected a multiple of 16 mb"},
+			"f:1:21: mem: 70001 mb cannot be represented exactly, expected a multiple of 16 mb"},
 		{"spread x { image a; cpu 500k }", "f:1:25: unexpected 500k, expected thousandths of a core as in 500m"},
 		{"spread x { image a; cpu 0 }", "f:1:25: unexpected 0, expected thousandths"},
 		{"spread x { image a; cpu 1.2345 }", "f:1:25: unexpected 1.2345, expected thousandths"},
 		{"spread x { image a; cpu \"\" }", `f:1:25: unexpected "", expected thousandths`},
 		{"spread x { image a; port 0 }", "f:1:26: unexpected 0, expected [HOST:]CONTAINER[/udp]"},
 		{"spread x { image a; port 80:70000 }", "f:1:26: unexpected 80:70000, expected [HOST:]CONTAINER[/udp]"},
-		{"spread x { image a\nport 80:1\nport 80:2 }", "f:3:1: port: port 80:2 is given twice, expected it once"},
-		{"spread x { image a\nport 80\nport 80 }", "f:3:1: port: port 80 is given twice, expected it once"},
+		{"spread x { image a\nport 80:1\nport 80:2 }", "f:3:1: port: port 80:2 is given twice; remove one"},
+		{"spread x { image a\nport 80\nport 80 }", "f:3:1: port: port 80 is given twice; remove one"},
 		{"spread x { process /b\nport 80:81 }",
-			"f:2:1: port: port 80:81 of a process is mapped, expected a single number"},
+			"f:2:1: port: cannot remap port 80:81, expected a single number"},
 		{"spread x { image a; vip 10.0.0.1 }", "f:1:25: unexpected 10.0.0.1, expected ADDRESS:PORT[/udp] with"},
 		{"spread x { image a; vip fd00::1:80 }",
 			"f:1:25: unexpected fd00::1:80, expected ADDRESS:PORT[/udp] with"},
@@ -196,7 +196,7 @@ func TestParseErrorMessages(t *testing.T) {
 			"f:1:21: vip: address 127.0.0.1:80 is invalid, expected a unicast"},
 		{"spread x { image a; vip 10.0.0.1:80 mode=l4 }", "f:1:37: unexpected l4, expected l2, l3 or both"},
 		{"spread x { image a; vip 10.0.0.1:80 mode=l2 mode=l3 }",
-			"f:1:45: option mode is given twice, expected it once"},
+			"f:1:45: option mode is given twice; remove one"},
 		{"spread x { image a; vip 10.0.0.1:80 l2 }",
 			"f:1:37: unexpected l2, expected ADDRESS:PORT[/udp] [mode=l2|l3|both]"},
 		{"spread x { image a; health tcp }", "f:1:32: health tcp lacks an argument, expected health tcp PORT|"},
@@ -209,7 +209,7 @@ func TestParseErrorMessages(t *testing.T) {
 		{"spread x { image a; constraint zone }",
 			"f:1:32: unexpected zone, expected LABEL=VALUE or LABEL!=VALUE"},
 		{"spread x { image a; env %A b }", "f:1:25: unexpected %A, expected the name of a variable"},
-		{"spread x { image a; env A b\nenv A c }", "f:2:5: variable A is given twice, expected it once"},
+		{"spread x { image a; env A b\nenv A c }", "f:2:5: variable A is given twice; remove one"},
 		{"spread x { image a; sha256 00 }", "f:1:28: unexpected 00, expected 64 hexadecimal digits"},
 		{"spread x { image a@md5:00 }", "f:1:18: unexpected a@md5:00, expected REFERENCE@sha256:64-HEX-DIGITS"},
 		{"spread x { image a { } }", "f:1:12: image has a block, expected image REFERENCE"},
@@ -227,7 +227,7 @@ func TestParseErrorMessages(t *testing.T) {
 		{"wasm x { module https://me:secret@a/b }",
 			"f:1:10: module: invalid module address \"https://me:secret@a/b\", expected"},
 		{"spread x { image a; volume d /d }",
-			"f:1:21: volume: only a stateful workload has volumes, expected none"},
+			"f:1:21: volume: only a stateful workload has volumes; use a stateful block"},
 		{"stateful x { image a; failover quorum; replication_factor 2 }",
 			"f:1:23: failover: quorum with 2 copies cannot survive a cell failure, expected replication_factor 3"},
 		{"pod x {}", "f:1:1: unknown block pod, expected spread, stateful, wasm or job"},
@@ -252,8 +252,7 @@ func TestParseErrorMessages(t *testing.T) {
 			t.Errorf("%s: accepted as %+v", test.source, blocks[0].Spec)
 			continue
 		}
-		if blocks != nil || !strings.HasPrefix(err.Error(), test.want) || !strings.Contains(err.Error(),
-			"expected") {
+		if blocks != nil || !strings.HasPrefix(err.Error(), test.want) || !hasRemedy(err.Error()) {
 			t.Errorf("%s\ngot  %v\nwant %s", test.source, err, test.want)
 		}
 	}
@@ -329,7 +328,7 @@ func FuzzParse(f *testing.F) {
 				t.Fatal("got blocks together with an error")
 			}
 			for line := range strings.SplitSeq(err.Error(), "\n") {
-				if !strings.HasPrefix(line, "f:") || !strings.Contains(line, "expected") {
+				if !strings.HasPrefix(line, "f:") || !hasRemedy(line) {
 					t.Fatalf("error without position or expectation: %q", line)
 				}
 			}

@@ -41,7 +41,7 @@ func readSecret(r *blockReader, s *syntax.Statement) {
 	}
 	for _, other := range r.sources {
 		if other.Name == source.Name {
-			r.fail(name.Position, "secret %s is given twice (first on line %d), expected it once", name.Text, other.Line)
+			r.fail(name.Position, "secret %s is given twice (first on line %d); remove one", name.Text, other.Line)
 			return
 		}
 	}
@@ -75,7 +75,7 @@ func readFile(r *blockReader, s *syntax.Statement) {
 	}
 	for _, other := range r.sources {
 		if other.Path == source.Path {
-			r.fail(place.Position, "file %s is given twice (first on line %d), expected it once", place.Text, other.Line)
+			r.fail(place.Position, "file %s is given twice (first on line %d); remove one", place.Text, other.Line)
 			return
 		}
 	}
@@ -120,11 +120,11 @@ func (r *blockReader) checkSources() {
 		if source.Path != "" && r.spec.Runtime == RuntimeWasm {
 			r.fail(r.first["file"], "modules cannot be given files, expected secret or volume")
 		} else if source.Owner != "" && r.spec.Runtime == RuntimeProcess {
-			r.fail(r.first["file"], "a process owns its files, expected owner= only with image")
+			r.fail(r.first["file"], "owner= applies only to containers; a process always owns its files")
 		}
 		for _, v := range r.env {
 			if source.Name != "" && v.name == source.Name {
-				r.fail(v.at, "variable %s is a secret too (line %d), expected it once", v.name, source.Line)
+				r.fail(v.at, "variable %s is also defined as a secret (line %d); remove one of them", v.name, source.Line)
 			}
 		}
 	}

@@ -170,7 +170,7 @@ func (s *Spec) checkPorts(l *problems) {
 				port)
 		}
 		if s.Runtime == RuntimeProcess && port.Host != port.Container {
-			l.add("port", i, "port %s of a process is mapped, expected a single number: it shares the host's network",
+			l.add("port", i, "cannot remap port %s, expected a single number: a process shares the host's network",
 				port)
 		}
 		if s.Runtime == RuntimeWasm && port.Host == 0 {
@@ -182,7 +182,7 @@ func (s *Spec) checkPorts(l *problems) {
 				"for a container or module", port)
 		}
 		if slices.ContainsFunc(s.Ports[:i], port.collides) {
-			l.add("port", i, "port %s is given twice, expected it once", port)
+			l.add("port", i, "port %s is given twice; remove one", port)
 		}
 	}
 }
@@ -234,7 +234,7 @@ func (s *Spec) checkVIPs(l *problems) {
 			return other.Address == vip.Address && other.Port == vip.Port && other.Protocol == vip.Protocol
 		}
 		if slices.ContainsFunc(s.VIPs[:i], same) {
-			l.add("vip", i, "address %s is given twice, expected it once", netip.AddrPortFrom(address, vip.Port))
+			l.add("vip", i, "address %s is given twice; remove one", netip.AddrPortFrom(address, vip.Port))
 		}
 	}
 }
@@ -261,8 +261,8 @@ func (s *Spec) TargetOf(vip VIP) uint16 {
 // checkSandbox checks the Wasm-only settings.
 func (s *Spec) checkSandbox(l *problems) {
 	if s.Runtime != RuntimeWasm {
-		l.need(s.Capabilities == 0, "capabilities", "only a module has capabilities, expected none")
-		l.need(!s.Deterministic, "deterministic", "only a module can be deterministic, expected false")
+		l.need(s.Capabilities == 0, "capabilities", "only a module has capabilities; remove this setting")
+		l.need(!s.Deterministic, "deterministic", "only a module can be deterministic; remove this setting")
 		return
 	}
 	l.need(s.Capabilities&^CapabilitiesKnown == 0, "capabilities", "bits %#x are reserved, expected only %s",
@@ -274,9 +274,9 @@ func (s *Spec) checkSandbox(l *problems) {
 }
 
 func (s *Spec) checkVolumes(l *problems) {
-	l.need(len(s.Volumes) == 0 || s.Stateful, "volume", "only a stateful workload has volumes, expected none")
+	l.need(len(s.Volumes) == 0 || s.Stateful, "volume", "only a stateful workload has volumes; use a stateful block")
 	l.need(s.ReplicationFactor == 0 || s.Stateful, "replication_factor",
-		"only a stateful workload replicates volumes, expected none")
+		"only a stateful workload replicates volumes; remove this setting")
 	l.need(s.ReplicationFactor <= ReplicationFactorMax, "replication_factor", "%d copies, expected 1 to %d",
 		s.ReplicationFactor, ReplicationFactorMax)
 	if len(s.Volumes) > VolumesMax {
@@ -296,7 +296,7 @@ func (s *Spec) checkVolumes(l *problems) {
 			return other.Name == volume.Name || other.MountPath == volume.MountPath
 		}
 		if slices.ContainsFunc(s.Volumes[:i], same) {
-			l.add("volume", i, "name or path of volume %s is given twice, expected both once", volume.Name)
+			l.add("volume", i, "name or path of volume %s is given twice; both must be unique", volume.Name)
 		}
 	}
 }
@@ -304,7 +304,7 @@ func (s *Spec) checkVolumes(l *problems) {
 // checkWords checks command, arguments, environment and user.
 func (s *Spec) checkWords(l *problems) {
 	l.need(len(s.Command) == 0 || s.Runtime == RuntimeOCI, "command",
-		"only an image has a command to replace, expected args")
+		"command applies only to containers; use args")
 	l.need(len(s.Command) == 0 || s.Command[0] != "", "command", "command is empty, expected an executable name")
 	l.need(!slices.ContainsFunc(s.Command, invalidText), "command",
 		"invalid argument, expected text of at most %d bytes",
@@ -322,7 +322,7 @@ func (s *Spec) checkWords(l *problems) {
 			l.add("env", i, "variable %s is invalid, expected text of at most %d bytes, the name included", name,
 				TextLengthMax)
 		case i > 0 && name == last:
-			l.add("env", i, "variable %s is given twice, expected it once", name)
+			l.add("env", i, "variable %s is given twice; remove one", name)
 		case i > 0 && name < last:
 			l.add("env", i, "variable %s comes after %s, expected them sorted by name", name, last)
 		}

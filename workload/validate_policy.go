@@ -16,8 +16,7 @@ func (s *Spec) checkHealth(l *problems) {
 	l.need((h.Path != "") == (h.Kind == HealthHTTP), key, "path %q is invalid for this check type, expected "+
 		"a path with http only", h.Path)
 	l.need(h.Path == "" || validRequestPath(h.Path), key,
-		"path %q is invalid, expected / and printable ASCII "+
-			"without blanks", h.Path)
+		"path %q is invalid, expected / and printable ASCII without spaces", h.Path)
 	l.need((len(h.Command) > 0) == (h.Kind == HealthExec), key,
 		"command is invalid for this check type, expected "+
 			"a command with exec only")
@@ -49,12 +48,11 @@ func (s *Spec) checkPolicies(l *problems) {
 	l.need(s.Failover <= FailoverAP, "failover", "policy %d is unknown, expected ap, quorum or none",
 		s.Failover)
 	l.need(s.Failover == FailoverDefault || s.Stateful, "failover",
-		"only a stateful workload has a failover policy, "+
-			"expected none (no_failover keeps a replica on its cell)")
+		"only a stateful workload has a failover policy; remove this setting (no_failover keeps a replica on its cell)")
 	l.need(s.Failover != FailoverQuorum || s.ReplicationFactor == 0 || s.ReplicationFactor >= 3, "failover",
 		"quorum with %d copies cannot survive a cell failure, expected replication_factor 3 or more", s.ReplicationFactor)
 	l.need(s.Failover != FailoverQuorum || !s.NoFailover, "failover",
-		"quorum contradicts no_failover, expected one")
+		"quorum contradicts no_failover; remove one of them")
 	l.need(s.Architecture == "" || len(s.Architecture) <= 16 && validToken(s.Architecture, "") &&
 		strings.ToLower(s.Architecture) == s.Architecture, "arch",
 		"invalid architecture %q, expected for instance amd64 "+
@@ -73,7 +71,7 @@ func (s *Spec) checkConstraints(l *problems) {
 				c.Label, c.Value, labelLengthMax)
 		}
 		if slices.Contains(s.Constraints[:i], c) {
-			l.add("constraint", i, "constraint on %s is given twice, expected it once", c.Label)
+			l.add("constraint", i, "constraint on %s is given twice; remove one", c.Label)
 		}
 	}
 }
@@ -95,7 +93,7 @@ func (s *Spec) checkLimits(l *problems) {
 		CPUMillicoresMax)
 	l.need(s.MemoryMiB <= MemoryMiBMax, "mem", "%d mb, expected at most %d", s.MemoryMiB, MemoryMiBMax)
 	l.need(s.MemoryMiB <= math.MaxUint16 || s.MemoryMiB%memoryUnitMiB == 0, "mem",
-		"%d mb is not stored exactly, expected a multiple of %d mb above %d mb", s.MemoryMiB, memoryUnitMiB,
+		"%d mb cannot be represented exactly, expected a multiple of %d mb above %d mb", s.MemoryMiB, memoryUnitMiB,
 		math.MaxUint16)
 	l.need(s.PidsMax <= PidsLimitMax, "pids", "%d processes, expected at most %d", s.PidsMax, PidsLimitMax)
 	l.need(s.StopGraceSeconds <= StopGraceSecondsMax, "stop_grace", "%d s, expected at most %d s",

@@ -142,7 +142,7 @@ func TestValidateRefuses(t *testing.T) {
 			t.Errorf("%s: accepted", name)
 			continue
 		}
-		if !strings.HasPrefix(err.Error(), "workload: ") || !strings.Contains(err.Error(), "expected") {
+		if !strings.HasPrefix(err.Error(), "workload: ") || !hasRemedy(err.Error()) {
 			t.Errorf("%s: error lacks the expected form: %v", name, err)
 		}
 		if _, encodeErr := Encode(s); encodeErr == nil || encodeErr.Error() != err.Error() {
@@ -207,4 +207,9 @@ func TestUnits(t *testing.T) {
 			t.Errorf("%q reads as %d", bad, got)
 		}
 	}
+}
+
+// hasRemedy reports whether an error message names the expected input or adds advice after a semicolon.
+func hasRemedy(message string) bool {
+	return strings.Contains(message, "expected") || strings.Contains(message, "; ")
 }

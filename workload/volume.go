@@ -111,7 +111,8 @@ func (s *Spec) checkVolumeOptions(l *problems) {
 		s.Group, NameLengthMax)
 	l.need(s.Group == "" || len(s.Volumes) > 0, "group", "a group shares volumes, expected at least one volume")
 	for i, v := range s.Volumes {
-		l.need(!v.ReadOnly || s.Runtime == RuntimeOCI, "volume", "only containers have read_only, expected it with image")
+		l.need(!v.ReadOnly || s.Runtime == RuntimeOCI, "volume", "read_only applies only to containers; remove it or "+
+			"use image")
 		if v.EverySeconds > VolumeEveryMax || v.FreezeMilliseconds > VolumeFreezeMax {
 			l.add("volume", i, "an option of volume %s is too large, expected at most every=1h and freeze=5m", v.Name)
 		}

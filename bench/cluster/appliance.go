@@ -146,7 +146,7 @@ func residentBytes(id int) (uint64, error) {
 	}
 	fields := strings.Fields(string(text))
 	if len(fields) < 2 {
-		return 0, fmt.Errorf("/proc/%d/statm holds %q", id, text)
+		return 0, fmt.Errorf("cannot parse /proc/%d/statm: %q", id, text)
 	}
 	pages, err := strconv.ParseUint(fields[1], 10, 64)
 	return pages * uint64(os.Getpagesize()), err

@@ -73,7 +73,7 @@ func openCell(directory string, port uint16, driver string, watch *watcher) (*da
 	address := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), port)
 	return daemon.Open(daemon.Options{
 		Directory: directory, Socket: filepath.Join(directory, "s"), Bind: address, Driver: driver,
-		SupplyFD: -1, Quiet: true, Software: "bench", Observe: watch.changed, JoinWindow: time.Hour,
+		LauncherFD: -1, Quiet: true, Software: "bench", Observe: watch.changed, JoinWindow: time.Hour,
 	})
 }
 

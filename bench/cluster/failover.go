@@ -129,7 +129,7 @@ func partAnswers(ctx context.Context, c *cluster.Cluster, from *cluster.Cell, n 
 	return cluster.WaitFor(ctx, applianceLimit, "all replicas of "+part.key+" to answer", func(ctx context.Context) error {
 		count, err := part.count(ctx, c, from)
 		if err == nil && count < applianceReplicas {
-			err = fmt.Errorf("%d of %d answer", count, applianceReplicas)
+			err = fmt.Errorf("%d of %d replicas respond", count, applianceReplicas)
 		}
 		return err
 	})
@@ -222,7 +222,7 @@ func chooseVictim(ctx context.Context, c *cluster.Cluster, keys []string) (victi
 		}
 	}
 	if victim == nil || witness == nil {
-		return nil, nil, errors.New("no cell holds a replica, or no other is left")
+		return nil, nil, errors.New("cannot fail over: no cell runs a replica, or only one cell is left")
 	}
 	return victim, witness, nil
 }

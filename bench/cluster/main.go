@@ -44,14 +44,14 @@ type subject interface {
 }
 
 var (
-	members       = flag.Int("members", 128, "members of each cluster")
-	writes        = flag.Int("writes", 20, "writes to measure")
-	kills         = flag.Int("kills", 10, "deaths to measure")
+	members       = flag.Int("members", 128, "number of members in each cluster")
+	writes        = flag.Int("writes", 20, "number of writes to measure")
+	kills         = flag.Int("kills", 10, "number of cell failures to measure")
 	only          = flag.String("only", "", "measure one part: colloid, memberlist, failover, apply, idle, processes")
 	driver        = flag.String("driver", "epoll", "reactor driver of the cells in this process")
-	processDriver = flag.String("process-driver", "io_uring", "reactor driver of the cells with a process each")
-	binaries      = flag.String("bin", "bin", "directory with the programs of the appliance")
-	profile       = flag.String("cpuprofile", "", "write a CPU profile of the part of -only to this file")
+	processDriver = flag.String("process-driver", "io_uring", "reactor driver of the cells that run as separate processes")
+	binaries      = flag.String("bin", "bin", "directory with the Colloid binaries")
+	profile       = flag.String("cpuprofile", "", "write a CPU profile of the part selected by -only to this file")
 	rounds        = flag.Int("rounds", 20, "repetitions of the failover and apply parts")
 )
 
@@ -197,7 +197,7 @@ func wait(ctx context.Context, limit time.Duration, done func() bool) error {
 			return err
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("not within %v", limit)
+			return fmt.Errorf("timed out after %v", limit)
 		}
 		time.Sleep(time.Millisecond)
 	}

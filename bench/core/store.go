@@ -112,7 +112,7 @@ func benchmarkMerge(b *testing.B) {
 			b.Fatal(err)
 		}
 		if !store.Merge(&record).Changed {
-			b.Fatal("the delta was old")
+			b.Fatal("the store rejected the delta as stale")
 		}
 	}
 }

@@ -42,12 +42,12 @@ const (
 
 func measureLink() {
 	if os.Geteuid() != 0 {
-		log.Print("the emulated link needs root: left out")
+		log.Print("skipping the emulated link, which needs root")
 		return
 	}
 	l, err := newLink()
 	if err != nil {
-		log.Printf("no emulated link here: %v", err)
+		log.Printf("cannot create the emulated link: %v", err)
 		return
 	}
 	defer l.close()

@@ -44,7 +44,7 @@ func measureSimulator() {
 			dial(a, b, wire.StreamVolume, netem.NewSource(bytes))
 			begin := w.Now()
 			if _, ok := w.Until(5*time.Minute, func() bool { return counter.Got() == bytes }); !ok {
-				log.Fatalf("%s: %d of %d bytes", name, counter.Got(), bytes)
+				log.Fatalf("%s: transferred %d of %d bytes", name, counter.Got(), bytes)
 			}
 			rates = append(rates, bytes/(w.Now()-begin).Seconds()/1e6)
 		}

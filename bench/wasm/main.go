@@ -25,7 +25,7 @@ import (
 )
 
 var (
-	binaries  = flag.String("bin", "bin", "directory with the programs of the appliance")
+	binaries  = flag.String("bin", "bin", "directory with the Colloid binaries")
 	calls     = flag.Int("calls", 4000, "invocations to measure")
 	instances = flag.Int("instances", 50, "idle instances to measure")
 )

@@ -92,7 +92,7 @@ func parse() *arguments {
 	}
 	flag.Visit(func(f *flag.Flag) { // never ignore a flag silently
 		if a.set != "" && slices.Contains(ofOne, f.Name) {
-			refuse("-%s has no effect with -set, whose scenarios come from their seeds: leave out one of the two", f.Name)
+			refuse("-%s has no effect with -set, which generates its own scenarios: remove one of the flags", f.Name)
 		}
 		if a.set == "" && slices.Contains(ofSet, f.Name) {
 			refuse("-%s has no effect on a single scenario: add -set ci or -set long, or leave it out", f.Name)

@@ -54,7 +54,7 @@ func TestWrongArgumentsAreRefused(t *testing.T) {
 		"-cells 0": "-cells", "-cells -3": "-cells", "-cells 1000000000": "-cells", "-faults nonsense": "nonsense",
 		"-set ci -count -1": "-count", "-set ci -seed 18446744073709551615 -count 2": "-seed",
 		"-set ci -jobs 0": "-jobs", "-set ci -jobs 1000000": "-jobs", "-set other": "ci or long", "extra": "extra",
-		"-set ci -cells 5": "leave out one", "-set long -hours 2": "-hours has no effect", "-set ci -trace": "-trace has no effect",
+		"-set ci -cells 5": "remove one", "-set long -hours 2": "-hours has no effect", "-set ci -trace": "-trace has no effect",
 		"-set ci -faults crash": "-faults has no effect", "-count 3": "add -set ci", "-jobs 2": "-jobs has no effect",
 		"-set ci -trace=false": "-trace has no effect",
 	} {
@@ -84,7 +84,7 @@ func TestFailurePrintsReplayCommand(t *testing.T) {
 		t.Skip("plays scenarios")
 	}
 	for line, want := range map[string]string{
-		"-cells 3 -hours 0.05 -seed 7 -faults crash,weather": "-cells 3 -hours 0.05 -seed 7 -faults crash,weather",
+		"-cells 3 -hours 0.05 -seed 7 -faults crash,netem": "-cells 3 -hours 0.05 -seed 7 -faults crash,netem",
 		"-hours 0.05":                "-cells 5 -hours 0.05 -seed 1 -faults all",
 		"-set ci -seed 40 -count 1":  "-set ci -seed 40 -count 1",
 		"-set long -seed 9 -count 1": "-set long -seed 9 -count 1",

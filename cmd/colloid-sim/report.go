@@ -24,7 +24,7 @@ func (a *arguments) fail(scenario sim.Scenario, failure error) {
 func (a *arguments) report(ctx context.Context, scenario sim.Scenario, failure error) {
 	a.fail(scenario, failure)
 	shrunk, runs := sim.Shrink(ctx, scenario, shrinkRuns)
-	how := "are enough"
+	how := "reproduce the failure"
 	if ctx.Err() != nil {
 		how = "reproduce the failure (shrinking was interrupted)"
 	}
@@ -39,7 +39,7 @@ func (a *arguments) report(ctx context.Context, scenario sim.Scenario, failure e
 	result := shrunk.RunUntil(ctx, func(line string) { lines = append(lines, line) })
 	fmt.Printf("timeline of the shrunk run, which ends with %v:\n", result.Failure)
 	if len(lines) > linesShown {
-		fmt.Printf("  (%d lines left out)\n", len(lines)-linesShown)
+		fmt.Printf("  (%d lines omitted)\n", len(lines)-linesShown)
 		lines = lines[len(lines)-linesShown:]
 	}
 	fmt.Println("  " + strings.Join(lines, "\n  "))

@@ -95,15 +95,15 @@ const (
 )
 
 func parse(arguments []string) (daemon.Options, error) {
-	options := daemon.Options{Software: version.String(), SupplyFD: -1}
+	options := daemon.Options{Software: version.String(), LauncherFD: -1}
 	flags := flag.NewFlagSet("meshd", flag.ContinueOnError)
 	flags.StringVar(&options.Directory, "directory", "", "state `directory` of this cell (required)")
 	flags.StringVar(&options.Socket, "socket", "", "`path` of the command socket (default DIRECTORY/colloid.sock)")
 	flags.StringVar(&options.Driver, "driver", "auto", "socket `driver`: auto, io_uring or epoll")
 	mapping := flags.String("port-mapping", "on", "request a port mapping from the NAT gateway (`on` or off)")
 	search := flags.String("port-search", "on", "probe ports to traverse symmetric NATs (`on` or off); when off, those peers use a relay")
-	flags.StringVar(&options.Hostname, "hostname", "", "`name` shown to operators (default: the host's)")
-	flags.IntVar(&options.SupplyFD, "supply-fd", -1, "inherited `descriptor` on which the launcher sends helper connections")
+	flags.StringVar(&options.Hostname, "hostname", "", "`name` shown to operators (default: the host name)")
+	flags.IntVar(&options.LauncherFD, "launcher-fd", -1, "inherited `descriptor` on which the launcher sends helper connections")
 	flags.StringVar(&options.HelperSockets, "helper-sockets", "", "`directory` of the helpers' sockets, under systemd")
 	flags.Func("bind", "`address`[:port] to listen on (default: all addresses, port 12421)", func(s string) (err error) {
 		options.Bind, err = api.ParseEndpoint(s, 0)

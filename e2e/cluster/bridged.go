@@ -19,7 +19,7 @@ const bridgedCells = 200
 // newBridged creates an IPv4 or IPv6-only network. It cleans up on failure.
 func newBridged(directory string, cells int, version6 bool) (*bridged, error) {
 	if cells > bridgedCells {
-		return nil, fmt.Errorf("%d cells asked, the bridge has room for %d", cells, bridgedCells)
+		return nil, fmt.Errorf("%d cells requested, but the bridge supports only %d", cells, bridgedCells)
 	}
 	b := &bridged{subnet: byte(os.Getpid()%250 + 1), version6: version6}
 	return b, b.open(directory, func() error { return b.build(cells) })

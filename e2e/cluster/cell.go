@@ -48,7 +48,7 @@ func (c *Cell) logPath() string { return filepath.Join(c.cluster.Directory, c.Na
 // Start starts the cell's launcher, at first and after Kill. It does not wait for anything.
 func (c *Cell) Start(context.Context) error {
 	if c.running {
-		return fmt.Errorf("%s already runs", c.Name)
+		return fmt.Errorf("%s is already running", c.Name)
 	}
 	log, err := os.OpenFile(c.logPath(), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
@@ -176,11 +176,11 @@ func (c *Cell) KillShims() int {
 // Relaunch starts the launcher again after it alone was killed and its daemons have ended; workloads
 // that still run are left to it. The keeper of the former run stays with them.
 func (c *Cell) Relaunch(ctx context.Context) error {
-	err := WaitFor(ctx, 10*time.Second, "the daemons of "+c.Name+" to end", func(context.Context) error {
+	err := WaitFor(ctx, 10*time.Second, "the daemons of "+c.Name+" to exit", func(context.Context) error {
 		for _, id := range c.Processes() {
 			switch exe := readLink(fmt.Sprintf("/proc/%d/exe", id)); exe {
 			case c.cluster.Program("meshd"), c.cluster.Program("colloid"):
-				return fmt.Errorf("%s (process %d) still runs", exe, id)
+				return fmt.Errorf("%s (process %d) is still running", exe, id)
 			}
 		}
 		return nil
@@ -344,14 +344,14 @@ func (c *Cell) Status(ctx context.Context) (*api.Status, error) {
 func (c *Cell) WaitActive(ctx context.Context, limit time.Duration) error {
 	return WaitFor(ctx, limit, c.Name+" to become active", func(ctx context.Context) error {
 		if len(c.Processes()) == 0 {
-			return errors.New("its processes have ended")
+			return errors.New("the cell's processes have exited")
 		}
 		status, err := c.Status(ctx)
 		if err != nil {
 			return err
 		}
 		if status.Cell.State != "active" {
-			return fmt.Errorf("it is %s", status.Cell.State)
+			return fmt.Errorf("the cell is %s", status.Cell.State)
 		}
 		return nil
 	})

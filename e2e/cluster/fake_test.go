@@ -24,7 +24,7 @@ import (
 // connections.
 func playMeshd() int {
 	flags := flag.NewFlagSet("meshd", flag.ContinueOnError)
-	descriptor := flags.Int("supply-fd", -1, "")
+	descriptor := flags.Int("launcher-fd", -1, "")
 	flags.String("directory", "", "")
 	socket := flags.String("socket", "", "")
 	bind := flags.String("bind", "", "")

@@ -33,7 +33,7 @@ func RunKeeper() {
 // keep runs a command and reaps descendants until none remain.
 func keep(arguments []string) error {
 	if len(arguments) == 0 {
-		return errors.New("nothing to run")
+		return errors.New("no command to run")
 	}
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return fmt.Errorf("become subreaper: %w", err)

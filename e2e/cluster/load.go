@@ -35,7 +35,7 @@ func get(ctx context.Context, client *http.Client, url string) (string, error) {
 	defer response.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(response.Body, answerSizeMax))
 	if err == nil && response.StatusCode != http.StatusOK {
-		err = fmt.Errorf("%s answers %s", url, response.Status)
+		err = fmt.Errorf("%s returned %s", url, response.Status)
 	}
 	return string(body), err
 }
@@ -74,7 +74,7 @@ func (c *Cluster) StartLoad(ctx context.Context, pause time.Duration, urls func(
 }
 
 func (l *Load) request(ctx context.Context, client *http.Client, urls []string, turn int) {
-	err := fmt.Errorf("no address to ask")
+	err := fmt.Errorf("no address to send requests to")
 	began := time.Now()
 	for i := range urls {
 		if _, err = get(ctx, client, urls[(turn+i)%len(urls)]); err == nil {

@@ -10,7 +10,7 @@ import (
 )
 
 // ErrNoLink means that cells without network namespaces have no link that could be cut.
-var ErrNoLink = errors.New("cells on the loopback interface have no link to cut: run as root")
+var ErrNoLink = errors.New("cannot partition cells that use the loopback interface: run as root")
 
 // network is where the cells of a cluster live.
 type network interface {

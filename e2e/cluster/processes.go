@@ -136,7 +136,7 @@ func (m membership) killAll() error {
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
-	return fmt.Errorf("processes %v of %s survive SIGKILL", left, m.directory)
+	return fmt.Errorf("processes %v of %s survived SIGKILL", left, m.directory)
 }
 
 // signalAll signals all of the cell's processes and returns their PIDs.

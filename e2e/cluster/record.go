@@ -102,5 +102,5 @@ func leftoverError(left []string) error {
 	if len(left) == 0 {
 		return nil
 	}
-	return fmt.Errorf("left behind: %s", strings.Join(left, "; "))
+	return fmt.Errorf("leaked resources: %s", strings.Join(left, "; "))
 }

@@ -135,7 +135,7 @@ func (r *routed) place(hub *namespace, bridge netlink.Link, i int) error {
 			kind = PortRestricted
 		}
 		if err := r.translate(name, kind, wan, address, level); err != nil {
-			return fmt.Errorf("rules of %s: %w", name, err)
+			return fmt.Errorf("install firewall rules of %s: %w", name, err)
 		}
 	}
 	return nil

@@ -29,8 +29,8 @@ func main() {
 	cluster.RunKeeper()
 	keep := flag.Bool("keep", false, "leave the cluster running")
 	stop := flag.Bool("stop", false, "stop clusters that were left running")
-	binaries := flag.String("bin", "", "directory with the programs (default: build them)")
-	loopback := flag.Bool("loopback", false, "no network namespaces, even as root")
+	binaries := flag.String("bin", "", "directory with the binaries (default: build them)")
+	loopback := flag.Bool("loopback", false, "do not use network namespaces, even as root")
 	flag.Parse()
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer cancel()
@@ -106,7 +106,7 @@ func (d *demo) build(ctx context.Context) (directory string, remove func(), err 
 	if err != nil {
 		return "", nil, err
 	}
-	d.say("building the programs")
+	d.say("building the binaries")
 	err = errors.Join(cluster.Build(ctx, directory, append(cluster.Appliance, "./examples/hello")...),
 		cluster.BuildModule(ctx, filepath.Join(directory, module), "./examples/hello-wasm"))
 	if err != nil {
@@ -196,7 +196,7 @@ func (d *demo) cleanUp() error {
 		return err
 	}
 	if left := cluster.Leftovers(d.cluster.Directory); len(left) > 0 {
-		return fmt.Errorf("left behind: %s", strings.Join(left, "; "))
+		return fmt.Errorf("leaked resources: %s", strings.Join(left, "; "))
 	}
 	d.say("cleanup complete: no processes, namespaces, mounts, cgroups or files remain")
 	return nil

@@ -116,7 +116,7 @@ func (d *demo) apply(ctx context.Context, cell *cluster.Cell, p *part) error {
 	}
 	fmt.Print(indent(result.Output + result.Errors))
 	if result.Exit != 0 {
-		return fmt.Errorf("apply ended with status %d", result.Exit)
+		return fmt.Errorf("apply exited with status %d", result.Exit)
 	}
 	return nil
 }
@@ -209,7 +209,7 @@ const failoverLimit = 2 * time.Minute
 // waitAnswers waits until two replicas of each part answer, and says how long each took since then.
 func (d *demo) waitAnswers(ctx context.Context, from *cluster.Cell, parts []*part, since time.Time) (string, error) {
 	took := make([]string, len(parts))
-	err := cluster.WaitFor(ctx, failoverLimit, "two replicas of each to answer", func(ctx context.Context) error {
+	err := cluster.WaitFor(ctx, failoverLimit, "two replicas of each workload to respond", func(ctx context.Context) error {
 		var first error
 		for n, p := range parts {
 			if took[n] != "" {
@@ -220,7 +220,7 @@ func (d *demo) waitAnswers(ctx context.Context, from *cluster.Cell, parts []*par
 			case err == nil && count >= replicas:
 				took[n] = fmt.Sprintf("%s %.1fs", p.name, time.Since(since).Seconds())
 			case err == nil:
-				err = fmt.Errorf("%d answer", count)
+				err = fmt.Errorf("%d replicas respond", count)
 			}
 			if err != nil && first == nil {
 				first = fmt.Errorf("%s: %w", p.name, err)

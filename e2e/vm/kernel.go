@@ -21,9 +21,9 @@ type kernel struct {
 	modules []string // files, in the order in which they must be loaded
 }
 
-// modulesWanted lists the kernel modules to load at boot, because the guest cannot load them on demand. A trailing *
+// bootModules lists the kernel modules to load at boot, because the guest cannot load them on demand. A trailing *
 // matches a prefix.
-var modulesWanted = []string{
+var bootModules = []string{
 	"virtio_pci", "virtio_blk", "quota_v2",
 	"overlay", "veth", "bridge", "tun", "dummy", "sch_netem",
 	"nf_tables", "nf_conntrack", "nf_nat", "nft_*", "nf_conntrack_netlink", "wireguard",
@@ -43,7 +43,7 @@ func findKernel(ctx context.Context) (kernel, error) {
 	out, err := exec.CommandContext(ctx, "apt-cache", "depends", metaPackage).Output()
 	match := packagePattern.FindSubmatch(out)
 	if err != nil || match == nil {
-		return kernel{}, cannot{fmt.Errorf("apt knows no %s with a 6.1 kernel (Debian 12 has one)", metaPackage)}
+		return kernel{}, cannot{fmt.Errorf("apt has no package %s with a 6.1 kernel (Debian 12 has one)", metaPackage)}
 	}
 	k := kernel{release: string(match[1])}
 	root := filepath.Join(cache, k.release)
@@ -121,7 +121,7 @@ func orderModules(directory string) ([]string, error) {
 		return nil
 	}
 	names := slices.Sorted(maps.Keys(files))
-	for _, wanted := range modulesWanted {
+	for _, wanted := range bootModules {
 		prefix, many := strings.CutSuffix(wanted, "*")
 		for _, name := range names {
 			if name != wanted && (!many || !strings.HasPrefix(name, prefix)) {

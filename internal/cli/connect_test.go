@@ -320,7 +320,7 @@ func TestLeaveReportsOrphanedInstances(t *testing.T) {
 func TestRejectedLeavePrintsNoProgress(t *testing.T) {
 	d := newFake(t)
 	d.status.Cell.State = "active"
-	d.refuse[api.CodeLeave] = refusal{api.ErrorPermission, "uid 5 may read but not change"}
+	d.refuse[api.CodeLeave] = refusal{api.ErrorPermission, "uid 5 has read-only access"}
 	if r := d.run("", "leave"); r.exit != ExitError || strings.Count(r.errors, "\n") != 1 || strings.Contains(r.errors, "leaving") {
 		t.Errorf("exit %d, %q", r.exit, r.errors)
 	}

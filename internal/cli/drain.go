@@ -100,7 +100,7 @@ func drainCell(ctx context.Context, a *app, s *session, name string, timeout tim
 		return err
 	}
 	if timeout == 0 {
-		a.data("%s takes no new work", id)
+		a.data("%s accepts no new workloads", id)
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -110,8 +110,8 @@ func drainCell(ctx context.Context, a *app, s *session, name string, timeout tim
 	for {
 		status, again, err := statusAgain(ctx, a, s)
 		if err != nil {
-			return fail(ExitUnreachable, "%s takes no new work, but cannot check its progress because the local daemon is "+
-				"down: %w", id, err)
+			return fail(ExitUnreachable, "%s accepts no new workloads, but the drain cannot be monitored because the "+
+				"local daemon is down: %w", id, err)
 		}
 		if again != s { // the caller closes the original session
 			defer again.close()
@@ -121,7 +121,7 @@ func drainCell(ctx context.Context, a *app, s *session, name string, timeout tim
 			left = append(left, volumesOn(status, id)...)
 		}
 		if len(left) == 0 && ranPlan(status, id) {
-			a.data("%s is empty and takes no new work", withHostNames(status, id))
+			a.data("%s is empty and accepts no new workloads", withHostNames(status, id))
 			return nil
 		}
 		if line := strings.Join(left, ", "); line != last {
@@ -134,7 +134,7 @@ func drainCell(ctx context.Context, a *app, s *session, name string, timeout tim
 				return fail(ExitError, "interrupted; %s is still draining, remaining: %s",
 					id, strings.Join(left, ", "))
 			}
-			return fail(ExitError, "%s takes no new work but is not empty after %v: %s", id, timeout, strings.Join(left, ", "))
+			return fail(ExitError, "%s accepts no new workloads but is not empty after %v: %s", id, timeout, strings.Join(left, ", "))
 		case <-time.After(drainInterval):
 		}
 	}

@@ -119,7 +119,7 @@ func TestNamesAreSanitized(t *testing.T) {
 func TestCopyErrorsMentionPathOnce(t *testing.T) {
 	for text, want := range map[string]string{
 		"write rnd: no space left on device": "no space left on device", "create rnd: x": "x", "rnd: permission denied": "permission denied",
-		"write d/rnd: no space left on device": "write d/rnd: no space left on device", "the archive is broken": "the archive is broken",
+		"write d/rnd: no space left on device": "write d/rnd: no space left on device", "invalid archive": "invalid archive",
 	} {
 		if got := withoutName(errors.New(text), "rnd"); got != want {
 			t.Errorf("%q becomes %q", text, got)
@@ -192,7 +192,7 @@ func TestRejectedConnectionReportsReason(t *testing.T) {
 	go func() {
 		defer close(closed)
 		if connection, err := listener.Accept(); err == nil {
-			_, _ = connection.Write(api.AppendError(nil, api.ErrorBusy, "160 clients are connected already: close one"))
+			_, _ = connection.Write(api.AppendError(nil, api.ErrorBusy, "160 clients are already connected: close one"))
 			connection.Close()
 		}
 	}()

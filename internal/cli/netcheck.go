@@ -74,15 +74,15 @@ func printNetcheck(w io.Writer, d netcheckDocument) error {
 		fmt.Fprintln(w, "relay     none: no public cell is available, so this cell is unreachable")
 	}
 	for _, home := range n.HomeRelays {
-		heard := "not heard"
+		heard := "never seen"
 		if home.HeardSeconds >= 0 {
-			heard = fmt.Sprintf("heard %.1fs ago", home.HeardSeconds)
+			heard = fmt.Sprintf("seen %.1fs ago", home.HeardSeconds)
 		}
 		fmt.Fprintf(w, "relay     %s %s, %s\n", printable(home.Cell), orDash(home.Hostname), heard)
 	}
 	fmt.Fprintln(w)
 	if len(d.Peers) == 0 {
-		fmt.Fprintln(w, "no other cell yet: colloid connect HOST")
+		fmt.Fprintln(w, "no other cells yet; join one with `colloid connect HOST`")
 		return nil
 	}
 	t := newTable(w, "CELL", "HOST", "REACH", "PATH", "AGE", "RTT", "ATTEMPTS", "ADDRESS").optional("ATTEMPTS", "AGE")

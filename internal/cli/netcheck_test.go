@@ -85,7 +85,7 @@ func TestNetcheckDescribesEachNATType(t *testing.T) {
 		{api.NetworkInfo{Reach: "relayed", Mapping: "per-destination", Filter: "unknown"},
 			[]string{"endpoint-dependent mapping, filtering not known yet", "relay     none: no public cell is available"}},
 		{api.NetworkInfo{Reach: "unknown", Scope: "private IPv4", Mapping: "unknown", Filter: "unknown"},
-			[]string{"not known yet: detection requires other cells", "nat       not known yet\n", "no other cell yet: colloid connect HOST"}},
+			[]string{"not known yet: detection requires other cells", "nat       not known yet\n", "no other cells yet"}},
 	} {
 		d := newFake(t)
 		d.status = api.Status{Cell: api.CellSelf{ID: ownActor, State: "active"}, Network: test.network}

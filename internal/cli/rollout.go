@@ -157,7 +157,7 @@ func printReplicas(a *app, w *api.WorkloadStatus) error {
 		switch i.Digest {
 		case w.Digest:
 			version = "new " + i.Digest
-		case w.Wanted:
+		case w.Desired:
 			version = "failed " + i.Digest
 		}
 		t.row(i.Cell, fmt.Sprint(i.Slot), version, i.State+reason(i.Reason), fmt.Sprint(i.Restarts))

@@ -304,12 +304,12 @@ func TestDrainSurvivesDaemonRestart(t *testing.T) {
 	d.workload("ok", func(*api.WorkloadStatus) {})
 	d.restart()
 	r := d.run("", "drain", "one", "--timeout", "20s")
-	r.expect(t, 0, "one is empty and takes no new work\n")
+	r.expect(t, 0, "one is empty and accepts no new workloads\n")
 	if !strings.Contains(r.errors, "reconnected to the daemon") {
 		t.Errorf("%q", r.errors)
 	}
 	d.status.Cells[0].Drained = true
-	d.run("", "drain", "one", "--abandon-volumes").expect(t, 0, "one is empty and takes no new work\n")
+	d.run("", "drain", "one", "--abandon-volumes").expect(t, 0, "one is empty and accepts no new workloads\n")
 	want := fmt.Sprintf("28 %q", "\x00\x00\x00\x00\x00\x00\x00\xa1\x02")
 	if joined := strings.Join(d.requests, "\n"); !strings.Contains(joined, want) {
 		t.Errorf("no request %s in\n%s", want, joined)
@@ -320,9 +320,9 @@ func TestDrainWaitsAndReports(t *testing.T) {
 	d := newFake(t)
 	cell := api.CellInfo{ID: ownActor, Hostname: "one", State: "alive", Drained: true}
 	d.status.Cells = []api.CellInfo{cell}
-	d.run("", "drain", "one").expect(t, 0, "one is empty and takes no new work\n")
+	d.run("", "drain", "one").expect(t, 0, "one is empty and accepts no new workloads\n")
 	d.run("", "uncordon", "one").expect(t, 0, ownActor+" uncordoned\n")
-	d.run("", "drain", "one", "--timeout", "0").expect(t, 0, ownActor+" takes no new work\n")
+	d.run("", "drain", "one", "--timeout", "0").expect(t, 0, ownActor+" accepts no new workloads\n")
 	d.run("", "drain", "two").expectError(t, ExitError, `cell "two" not found`)
 	d.workload("unsatisfied", func(w *api.WorkloadStatus) { w.Reason = "no cell for 1 of 2 replicas" })
 	d.run("", "drain", "one", "--timeout", "10ms").expectError(t, ExitError, "not empty after 10ms",

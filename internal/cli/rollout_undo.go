@@ -270,7 +270,7 @@ func rolloutUndo(a *app, s *session, name, to string) error {
 	if err != nil {
 		return s.explain(key, err)
 	}
-	a.data("%s back to %s: %s", key, chosen.name(), printable(workload.Summary(chosen.spec)))
+	a.data("%s rolled back to %s: %s", key, chosen.name(), printable(workload.Summary(chosen.spec)))
 	return nil
 }
 

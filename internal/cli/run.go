@@ -342,7 +342,7 @@ func announce(ctx context.Context, a *app, socket string, first func(*session) e
 			return nil
 		case said != reply.Joining && strings.HasPrefix(reply.Joining, "not "):
 			said = reply.Joining
-			a.talk("colloid: cell %s runs but is %s", reply.Cell, printable(said))
+			a.talk("colloid: cell %s has started but is %s", reply.Cell, printable(said))
 		}
 	}
 }

@@ -213,7 +213,7 @@ func printSelf(w io.Writer, c api.CellSelf) {
 		}
 		fmt.Fprintf(w, "  %s %s\n", printable(strings.TrimSpace(h.Name+" "+h.Version)), connected)
 		for _, d := range h.Degradations {
-			printWrapped(w, "    without: ", d)
+			printWrapped(w, "    note: ", d)
 		}
 	}
 }
@@ -307,7 +307,8 @@ func printConflict(w io.Writer, c api.ConflictInfo) {
 		fmt.Fprintf(w, "  %d  %s  by cell %s at {%s}\n", i+1, texts[i], v.Actor, dotOf(v))
 	}
 	if cell, drain := drainedCell(c.Key); drain {
-		fmt.Fprintf(w, "  it takes no new work meanwhile; decide with `colloid drain %s` or `colloid uncordon %s`\n", cell, cell)
+		fmt.Fprintf(w, "  the cell accepts no new workloads until this is resolved; decide with `colloid drain %s` "+
+			"or `colloid uncordon %s`\n", cell, cell)
 		return
 	}
 	fmt.Fprintf(w, "  running instances are unchanged; choose a value with\n"+

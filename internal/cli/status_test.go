@@ -45,7 +45,7 @@ func TestStatusOutputAndExitCode(t *testing.T) {
 		t.Errorf("exit %d, want %d", r.exit, ExitNeedsHuman)
 	}
 	for _, want := range []string{
-		"cell " + ownActor + "  active", "up 1h1m", "runnerd connected\n    without: no cgroups",
+		"cell " + ownActor + "  active", "up 1h1m", "runnerd connected\n    note: no cgroups",
 		"CELLS  1 of 2 alive", "12.3s ago",
 		"spread.api  process  1/2    unsatisfied  one, two\n  1 cell is too few\n  api/1 on two (backoff, to be replaced or removed, 3 restarts)",
 		"CONFLICT on spread.web: 2 values", "  1  replicas=2, image=example.org/web:1, sha256=1b0bb9e04a8c  by cell 00000000000000a1 at {00000000000000a1:1}",

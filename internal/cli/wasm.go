@@ -68,7 +68,7 @@ numbers. The function is stopped after --timeout.`,
 	flags.StringVar(&c.function, "function", "", "exported function to call")
 	flags.DurationVar(&c.timeout, "timeout", invoke.DeadlineDefaultMilliseconds*time.Millisecond,
 		"how long the function may run")
-	flags.Uint64Var(&c.clock, "clock", 0, "logical clock of a deterministic module, 0 = the next")
+	flags.Uint64Var(&c.clock, "clock", 0, "logical clock value for a deterministic module (0 uses the next value)")
 	flags.StringVarP(&c.format, "output", "o", wasmRaw, "output format: raw, hex or json")
 	flags.BoolVar(&c.standard, "stdin", false, "pass standard input as the last argument")
 	flags.SetInterspersed(false) // everything after NAME is passed to the function

@@ -36,7 +36,7 @@ func (s *service) program() {
 		s.fail("build", "Colloid does not build images; add `image: NAME`, run `docker compose build`, "+
 			"then push the image or use `colloid image load`")
 	} else if s.Build != nil {
-		s.warn("build", "not run; the image %s must already be pushed or loaded", s.Image)
+		s.warn("build", "the build is not run; the image %s must already be pushed or loaded", s.Image)
 	}
 	s.put("image", "image", cmp.Or(s.Image, "missing")) // the placeholder lets the other keys be validated
 	entrypoint, command := s.Entrypoint, s.Command

@@ -17,7 +17,7 @@ import (
 type Program struct {
 	Name        string // of the process and of its connections: "meshd", "runnerd"
 	Path        string
-	Arguments   []string // --supply-fd is added
+	Arguments   []string // --launcher-fd is added
 	Environment []string // NAME=value, added to the inherited environment
 	Device      string   // passed as --device-fd if it can be opened
 	Confinement Confinement
@@ -25,8 +25,8 @@ type Program struct {
 
 // Descriptor numbers in the child: the launcher socket, then the crash output file.
 const (
-	supplyDescriptor = 3
-	wordsDescriptor  = 4
+	launcherDescriptor = 3
+	wordsDescriptor    = 4
 )
 
 // state is a child's lifecycle state.
@@ -75,7 +75,7 @@ func (c *child) start(now time.Time, output *os.File, exits chan<- exit) error {
 		ours.Close()
 		return err
 	}
-	arguments := append([]string{"--supply-fd", strconv.Itoa(supplyDescriptor)}, c.program.Arguments...)
+	arguments := append([]string{"--launcher-fd", strconv.Itoa(launcherDescriptor)}, c.program.Arguments...)
 	command := exec.Command(c.program.Path, arguments...)
 	command.Stdout, command.Stderr = output, output
 	command.Env = append(append(inheritedEnvironment(os.Environ()), c.program.Environment...), variable)
@@ -83,7 +83,7 @@ func (c *child) start(now time.Time, output *os.File, exits chan<- exit) error {
 	command.ExtraFiles = []*os.File{theirs, words}
 	if device, err := os.OpenFile(c.program.Device, os.O_RDWR, 0); err == nil {
 		defer device.Close()
-		command.Args = append(command.Args, "--device-fd", strconv.Itoa(supplyDescriptor+len(command.ExtraFiles)))
+		command.Args = append(command.Args, "--device-fd", strconv.Itoa(launcherDescriptor+len(command.ExtraFiles)))
 		command.ExtraFiles = append(command.ExtraFiles, device)
 	}
 	// With a separate process group, Ctrl-C reaches only the launcher, which stops its children in order.

@@ -74,7 +74,7 @@ func playRole(role string) int {
 
 // playConnections exchanges names over each connection and logs the peer's.
 func playConnections() {
-	receiver, err := launch.NewReceiver(supplyDescriptor)
+	receiver, err := launch.NewReceiver(launcherDescriptor)
 	if err != nil {
 		note("no supply: " + err.Error())
 		return

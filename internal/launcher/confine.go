@@ -82,7 +82,7 @@ func dropBoundingSet(keep []uintptr) error {
 			return nil // one past the last capability of this kernel
 		}
 		if err != nil {
-			return fmt.Errorf("read capability bound %d: %w", number, err)
+			return fmt.Errorf("read capability %d of the bounding set: %w", number, err)
 		}
 		if present == 0 || kept&(1<<number) != 0 {
 			continue

@@ -60,7 +60,7 @@ func lookupIdentity(text string) (Identity, error) {
 	number, err := parseID(uid)
 	if err != nil {
 		if pair {
-			return Identity{}, fmt.Errorf("--user %q: write a name, a number or UID:GID", text)
+			return Identity{}, fmt.Errorf("--user %q: expected a user name, a UID or UID:GID", text)
 		}
 		return namedIdentity(text)
 	}

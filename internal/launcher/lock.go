@@ -29,7 +29,7 @@ func lockDirectory(root string) (*os.File, error) {
 	if err := unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		defer file.Close()
 		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, fmt.Errorf("a cell already runs on %s (launcher process %s), the directory is %w: "+
+			return nil, fmt.Errorf("a cell is already running on %s (launcher process %s), so the directory is %w: "+
 				"stop it, or choose another directory with --directory", root, holder(file), errBusy)
 		}
 		return nil, fmt.Errorf("lock %s: %w", path, err)

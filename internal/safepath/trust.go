@@ -67,7 +67,7 @@ func (u Users) checkFile(path string, stat *unix.Stat_t) error {
 		return fmt.Errorf("%s belongs to uid %d, expected %s", path, stat.Uid, u)
 	}
 	if stat.Mode&0o022 != 0 {
-		return fmt.Errorf("%s is writable by group or others (mode %04o), expected chmod go-w",
+		return fmt.Errorf("%s is writable by group or others (mode %04o): run chmod go-w on it",
 			path, stat.Mode&0o7777)
 	}
 	return nil
@@ -137,7 +137,7 @@ func (u Users) checkDirectory(path string) error {
 	case !slices.Contains(u, stat.Uid):
 		return fmt.Errorf("directory %s belongs to uid %d, expected %s", path, stat.Uid, u)
 	case stat.Mode&0o022 != 0 && stat.Mode&unix.S_ISVTX == 0:
-		return fmt.Errorf("directory %s is writable by group or others (mode %04o), expected chmod go-w",
+		return fmt.Errorf("directory %s is writable by group or others (mode %04o): run chmod go-w on it",
 			path, stat.Mode&0o7777)
 	}
 	return nil

@@ -36,7 +36,7 @@ type ReplyError struct {
 
 func (e *ReplyError) Error() string {
 	if e.Text == "" {
-		return fmt.Sprintf("the daemon refused with error %d", e.Errno)
+		return fmt.Sprintf("the daemon rejected the request with error %d", e.Errno)
 	}
 	return e.Text
 }
@@ -87,14 +87,14 @@ func dial(path string) (*net.UnixConn, error) {
 	case err == nil:
 		return connection.(*net.UnixConn), nil
 	case errors.Is(err, os.ErrPermission):
-		return nil, fmt.Errorf("%w for %s: run as root or join group %s "+
-			"(`usermod -aG %s USER`), for changes %s too", os.ErrPermission, path, GroupRead, GroupRead, GroupWrite)
+		return nil, fmt.Errorf("%w for %s: run as root or join group %s (`usermod -aG %s USER`), and also %s to make "+
+			"changes", os.ErrPermission, path, GroupRead, GroupRead, GroupWrite)
 	case errors.Is(err, syscall.ENOENT), errors.Is(err, syscall.ECONNREFUSED):
 		return nil, fmt.Errorf("no daemon is running at %s: start it with `colloid`", path)
 	case errors.Is(err, syscall.EAGAIN):
-		return nil, fmt.Errorf("the daemon at %s accepts no connections at the moment: try again", path)
+		return nil, fmt.Errorf("the daemon at %s is not accepting connections: try again", path)
 	case errors.Is(err, syscall.EPROTOTYPE), errors.Is(err, syscall.ENOTSOCK):
-		return nil, fmt.Errorf("%s is not the socket of a daemon", path)
+		return nil, fmt.Errorf("%s is not a Colloid daemon's socket", path)
 	}
 	return nil, fmt.Errorf("cannot connect to %s: %w", path, err)
 }
@@ -110,7 +110,7 @@ func (c *Client) Close() error { return c.connection.Close() }
 // *ReplyError, the client is unusable.
 func (c *Client) Do(code Code, payload []byte) ([]byte, error) {
 	if len(payload) > code.RequestMax() {
-		return nil, fmt.Errorf("request of %d bytes is too large: at most %d", len(payload), code.RequestMax())
+		return nil, fmt.Errorf("request of %d bytes is too large: the limit is %d", len(payload), code.RequestMax())
 	}
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
@@ -144,7 +144,7 @@ func (c *Client) DoJSON(code Code, payload []byte, document any) error {
 		return err
 	}
 	if err := json.Unmarshal(reply, document); err != nil {
-		return fmt.Errorf("the daemon's reply is not understood, it may be of another version: %w", err)
+		return fmt.Errorf("cannot decode the daemon's reply; it may be a different version: %w", err)
 	}
 	return nil
 }
@@ -202,7 +202,7 @@ func (c *Client) read() ([]byte, error) {
 		case Conflict:
 			return nil, parseConflict(payload)
 		default:
-			return nil, fmt.Errorf("reply status %d is unknown: the daemon may be of a later version", status)
+			return nil, fmt.Errorf("reply status %d is unknown: the daemon may be a newer version", status)
 		}
 	}
 }
@@ -217,7 +217,7 @@ func parseError(payload []byte) error {
 func parseConflict(payload []byte) error {
 	var conflict ConflictError
 	if err := json.Unmarshal(payload, &conflict.Entries); err != nil {
-		return fmt.Errorf("the daemon's reply is not understood: %w", err)
+		return fmt.Errorf("cannot decode the daemon's reply: %w", err)
 	}
 	return &conflict
 }

@@ -21,7 +21,7 @@ const payloadLimit = 1<<24 - 1
 // AppendFrame appends one frame. It panics if the payload is 16 MiB or larger.
 func AppendFrame(dst []byte, code byte, payload []byte) []byte {
 	if len(payload) > payloadLimit {
-		panic(fmt.Sprintf("api: frame of %d bytes", len(payload)))
+		panic(fmt.Sprintf("api: invalid frame size of %d bytes", len(payload)))
 	}
 	dst = binary.BigEndian.AppendUint32(dst, uint32(code)<<24|uint32(len(payload)))
 	return append(dst, payload...)
@@ -118,7 +118,7 @@ func CheckPath(path string) error {
 	case path == "":
 		return fmt.Errorf("%w: it is empty: set COLLOID_DIR or --socket", ErrPath)
 	case path[0] == '@' || path[0] == 0:
-		return fmt.Errorf("%w %q: abstract sockets have no permissions, use a path of the file system",
+		return fmt.Errorf("%w %q: abstract sockets have no permissions; use a file system path",
 			ErrPath, path)
 	case len(path) > PathMax:
 		return fmt.Errorf("%w %s: %d bytes, but the kernel allows %d: set COLLOID_DIR to a shorter path",

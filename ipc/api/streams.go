@@ -235,7 +235,7 @@ func (c *StreamConnection) Next() (StreamEvent, error) {
 			event.Err = &ReplyError{Errno: end.Errno, Text: end.Text}
 		}
 	default:
-		return StreamEvent{}, fmt.Errorf("frame %#x is unknown: the daemon may be of a later version", code)
+		return StreamEvent{}, fmt.Errorf("frame %#x is unknown: the daemon may be a newer version", code)
 	}
 	return event, nil
 }

@@ -98,11 +98,11 @@ func (r *Request) validate() error {
 		return fmt.Errorf("%d arguments totalling %d bytes, expected at most %d and %d", len(r.Arguments), size,
 			ArgumentsMax, ArgumentsSizeMax)
 	case len(r.Path) > PathMax || strings.ContainsRune(r.Path, 0) || !utf8.ValidString(r.Path): // JSON would change it
-		return fmt.Errorf("path %.80q of %d bytes, expected text of at most %d without zero bytes", r.Path, len(r.Path), PathMax)
+		return fmt.Errorf("invalid path %.80q (%d bytes): expected UTF-8 of at most %d bytes without NUL", r.Path, len(r.Path), PathMax)
 	case len(r.Key) > keyMax || !utf8.ValidString(r.Key):
-		return fmt.Errorf("key %.80q of %d bytes, expected text of at most %d", r.Key, len(r.Key), keyMax)
+		return fmt.Errorf("invalid key %.80q (%d bytes): expected UTF-8 of at most %d bytes", r.Key, len(r.Key), keyMax)
 	case len(r.Digest) != 0 && !isHexadecimal(r.Digest, 16):
-		return fmt.Errorf("digest %.40q, expected 16 hexadecimal digits", r.Digest)
+		return fmt.Errorf("invalid digest %.40q, expected 16 hexadecimal digits", r.Digest)
 	case len(r.Blob) != 0 && !isHexadecimal(r.Blob, 64) || r.Offset < 0:
 		return fmt.Errorf("blob %.80q at offset %d, expected 64 hexadecimal digits and a non-negative offset", r.Blob, r.Offset)
 	}
@@ -135,7 +135,7 @@ func (l *Line) Append(dst []byte) []byte {
 // ParseLine decodes a Line. Its text aliases payload.
 func ParseLine(payload []byte) (Line, error) {
 	if len(payload) < lineHead || payload[0] > 1 || len(payload)-lineHead > LineMax {
-		return Line{}, fmt.Errorf("line of %d bytes: %w", len(payload), ErrMalformed)
+		return Line{}, fmt.Errorf("log line frame of %d bytes: %w", len(payload), ErrMalformed)
 	}
 	milliseconds := int64(binary.BigEndian.Uint64(payload[1:]))
 	if milliseconds < 0 || milliseconds > 1<<48 {
@@ -158,7 +158,7 @@ func (e *Exit) Append(dst []byte) []byte {
 // ParseExit decodes an Exit.
 func ParseExit(payload []byte) (Exit, error) {
 	if len(payload) < 4 || len(payload) > 4+1<<10 {
-		return Exit{}, fmt.Errorf("exit of %d bytes: %w", len(payload), ErrMalformed)
+		return Exit{}, fmt.Errorf("exit frame of %d bytes: %w", len(payload), ErrMalformed)
 	}
 	code := int32(binary.BigEndian.Uint32(payload))
 	if code < -1 || code > 255 {
@@ -194,7 +194,7 @@ func AppendSize(dst []byte, rows, columns uint16) []byte {
 // ParseSize decodes a terminal size.
 func ParseSize(payload []byte) (rows, columns uint16, err error) {
 	if len(payload) != 4 {
-		return 0, 0, fmt.Errorf("size of %d bytes: %w", len(payload), ErrMalformed)
+		return 0, 0, fmt.Errorf("terminal size frame of %d bytes: %w", len(payload), ErrMalformed)
 	}
 	return binary.BigEndian.Uint16(payload), binary.BigEndian.Uint16(payload[2:]), nil
 }
@@ -240,7 +240,7 @@ func (u Usage) Encode() []byte {
 func ParseUsage(payload []byte) (*Usage, error) {
 	u := new(Usage)
 	if err := json.Unmarshal(payload, u); err != nil || len(u.Instances) > InstancesMax {
-		return nil, fmt.Errorf("usage: %w", ErrMalformed)
+		return nil, fmt.Errorf("resource usage report: %w", ErrMalformed)
 	}
 	return u, nil
 }

@@ -67,7 +67,7 @@ func Decode(buffer []byte) (kind Kind, payload []byte, size int, err error) {
 	head := binary.BigEndian.Uint32(buffer)
 	kind, length := Kind(head>>24), int(head&0xffffff)
 	if kind == 0 || kind > KindUsage || length > PayloadMax {
-		return 0, nil, 0, fmt.Errorf("kind %d with %d bytes: %w", kind, length, ErrMalformed)
+		return 0, nil, 0, fmt.Errorf("frame type %d with %d bytes: %w", kind, length, ErrMalformed)
 	}
 	if len(buffer) < HeaderSize+length {
 		return 0, nil, 0, nil

@@ -55,12 +55,12 @@ type Process struct {
 	// then returns. The helper must ignore commands that would undo it.
 	Release func()
 
-	supplyFD, listenFD int
-	meshdUID           uint32
-	lock               *os.File
-	mutex              sync.Mutex
-	release            chan os.Signal
-	session            *Session
+	launcherFD, listenFD int
+	meshdUID             uint32
+	lock                 *os.File
+	mutex                sync.Mutex
+	release              chan os.Signal
+	session              *Session
 }
 
 // Do runs f serialized with all Handler calls, and waits for it. It is for the helper's other goroutines: calling
@@ -111,7 +111,7 @@ func start[P any](name string, extra func(*flag.FlagSet), parse policyfile.Parse
 	p := &Process{release: make(chan os.Signal, 1)}
 	signal.Notify(p.release, ReleaseSignal)
 	flags := flag.NewFlagSet(name, flag.ContinueOnError)
-	flags.IntVar(&p.supplyFD, "supply-fd", -1, "`descriptor` on which the launcher passes connections from meshd")
+	flags.IntVar(&p.launcherFD, "launcher-fd", -1, "`descriptor` on which the launcher passes connections from meshd")
 	flags.IntVar(&p.listenFD, "listen-fd", -1, "`descriptor` of a listening Unix socket, as passed by systemd")
 	flags.StringVar(&p.Directory, "directory", "/var/lib/colloid/"+name, "state `directory`")
 	flags.StringVar(&p.Policy.Path, "policy", "/etc/colloid/"+name+".policy", "policy `file`")
@@ -134,10 +134,10 @@ func start[P any](name string, extra func(*flag.FlagSet), parse policyfile.Parse
 		}
 		return nil
 	}
-	if flags.NArg() > 0 || (p.supplyFD < 0) == (p.listenFD < 0) {
-		return fmt.Errorf("%w: need exactly one of --supply-fd and --listen-fd, and no arguments", ErrMisconfigured)
+	if flags.NArg() > 0 || (p.launcherFD < 0) == (p.listenFD < 0) {
+		return fmt.Errorf("%w: need exactly one of --launcher-fd and --listen-fd, and no arguments", ErrMisconfigured)
 	}
-	unix.CloseOnExec(max(p.supplyFD, p.listenFD))
+	unix.CloseOnExec(max(p.launcherFD, p.listenFD))
 	if err := p.Open(); err != nil {
 		return err
 	}

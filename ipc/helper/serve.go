@@ -89,8 +89,8 @@ func Serve[C Command](ctx context.Context, p *Process, h Handler[C]) error {
 
 // listen opens the source of connections: the launcher socket or a listening socket.
 func (p *Process) listen() (next func() (*net.UnixConn, error), source io.Closer, err error) {
-	if p.supplyFD >= 0 {
-		receiver, err := launch.NewReceiver(p.supplyFD)
+	if p.launcherFD >= 0 {
+		receiver, err := launch.NewReceiver(p.launcherFD)
 		return func() (*net.UnixConn, error) {
 			_, conn, err := receiver.Next()
 			return conn, err

@@ -92,7 +92,7 @@ type RefusedError struct {
 func (e *RefusedError) Error() string { return e.Text }
 
 // ErrAbsent means that no runnerd serves the socket.
-var ErrAbsent = errors.New("no runnerd serves it")
+var ErrAbsent = errors.New("runnerd is not listening on the socket")
 
 // Do sends a request to runnerd and calls each for every reply except the final, empty one.
 func Do(ctx context.Context, path string, request Request, file *os.File, each func(Reply)) error {

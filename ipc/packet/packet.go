@@ -69,7 +69,7 @@ func Over(conn net.Conn) (*Conn, error) {
 	socket, ok := conn.(*net.UnixConn)
 	if !ok || conn.LocalAddr().Network() != "unixpacket" {
 		conn.Close()
-		return nil, fmt.Errorf("packet: a connection of kind %s, expected unixpacket", conn.LocalAddr().Network())
+		return nil, fmt.Errorf("packet: connection has type %s, expected unixpacket", conn.LocalAddr().Network())
 	}
 	return &Conn{socket: socket}, nil
 }
@@ -131,7 +131,7 @@ func (c *Conn) Receive(document any) (file *os.File, err error) {
 	case flags&(unix.MSG_TRUNC|unix.MSG_CTRUNC) != 0 || n > MessageMax:
 		return refuse("it is too long")
 	case len(descriptors) > 1:
-		return refuse("it carries several descriptors")
+		return refuse("the message carries more than one file descriptor")
 	}
 	if err := json.Unmarshal(c.buffer[:n], document); err != nil {
 		return refuse(err.Error())

@@ -42,7 +42,7 @@ func (l *Link) SendDescriptor(tag uint64, file *os.File) error {
 	binary.BigEndian.PutUint64(frame[:], tag)
 	raw, err := file.SyscallConn()
 	if err != nil {
-		return fmt.Errorf("ring: descriptor to pass: %w", err)
+		return fmt.Errorf("ring: prepare descriptor for passing: %w", err)
 	}
 	var sendErr error
 	err = raw.Control(func(fd uintptr) { // Fd would make the file blocking
@@ -55,7 +55,7 @@ func (l *Link) SendDescriptor(tag uint64, file *os.File) error {
 		sendErr = err
 	})
 	if err != nil {
-		return fmt.Errorf("ring: descriptor to pass: %w", err) // nothing was sent, so the link is intact
+		return fmt.Errorf("ring: prepare descriptor for passing: %w", err) // nothing was sent, so the link is intact
 	}
 	if sendErr != nil {
 		sendErr = fmt.Errorf("ring: pass descriptor: %w", sendErr)

@@ -39,7 +39,7 @@ const (
 // Link errors. After any of them, the caller must close the link.
 var (
 	ErrClosed   = errors.New("ring: link is closed")
-	ErrIndex    = errors.New("ring: peer published an impossible position")
+	ErrIndex    = errors.New("ring: peer published an out-of-range position")
 	ErrSlot     = errors.New("ring: peer published a malformed slot")
 	ErrFault    = errors.New("ring: the shared memory cannot be accessed")
 	ErrTooShort = errors.New("ring: record is longer than the receive buffer")
@@ -87,7 +87,7 @@ type Link struct {
 // panics if the record exceeds RecordMax. It does not allocate or block.
 func (l *Link) Send(record []byte) bool {
 	if len(record) > RecordMax {
-		panic(fmt.Sprintf("ring: record of %d bytes, at most %d", len(record), RecordMax))
+		panic(fmt.Sprintf("ring: record of %d bytes exceeds the limit of %d", len(record), RecordMax))
 	}
 	l.sendMutex.Lock()
 	defer l.sendMutex.Unlock()

@@ -378,10 +378,10 @@ func (x *Host) GetPort() uint32 {
 	return 0
 }
 
-// NoBlob answers a Wanted: no cell can serve the blob.
+// NoBlob answers a BlobRequest: no cell can serve the blob.
 type NoBlob struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Wanted        uint64                 `protobuf:"varint,1,opt,name=wanted,proto3" json:"wanted,omitempty"`
+	Request       uint64                 `protobuf:"varint,1,opt,name=request,proto3" json:"request,omitempty"`
 	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"` // one line, for the log
 	Alone         bool                   `protobuf:"varint,3,opt,name=alone,proto3" json:"alone,omitempty"`  // no cell is known to have the image
 	unknownFields protoimpl.UnknownFields
@@ -418,9 +418,9 @@ func (*NoBlob) Descriptor() ([]byte, []int) {
 	return file_runner_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *NoBlob) GetWanted() uint64 {
+func (x *NoBlob) GetRequest() uint64 {
 	if x != nil {
-		return x.Wanted
+		return x.Request
 	}
 	return 0
 }
@@ -869,11 +869,11 @@ func (x *Blob) GetOffset() uint64 {
 	return 0
 }
 
-// BlobSink answers a Wanted: the descriptor is a SOCK_STREAM into which meshd writes a peer's data.
+// BlobSink answers a BlobRequest: the descriptor is a SOCK_STREAM into which meshd writes a peer's data.
 // There is no instance.
 type BlobSink struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Wanted        uint64                 `protobuf:"varint,1,opt,name=wanted,proto3" json:"wanted,omitempty"`
+	Request       uint64                 `protobuf:"varint,1,opt,name=request,proto3" json:"request,omitempty"`
 	Cell          uint64                 `protobuf:"fixed64,2,opt,name=cell,proto3" json:"cell,omitempty"` // who sends it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -909,9 +909,9 @@ func (*BlobSink) Descriptor() ([]byte, []int) {
 	return file_runner_proto_rawDescGZIP(), []int{8}
 }
 
-func (x *BlobSink) GetWanted() uint64 {
+func (x *BlobSink) GetRequest() uint64 {
 	if x != nil {
-		return x.Wanted
+		return x.Request
 	}
 	return 0
 }
@@ -1398,7 +1398,7 @@ type Event struct {
 	//	*Event_Listing
 	//	*Event_Attached
 	//	*Event_Network
-	//	*Event_Wanted
+	//	*Event_BlobRequest
 	//	*Event_Prepared
 	Body          isEvent_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
@@ -1494,10 +1494,10 @@ func (x *Event) GetNetwork() *Network {
 	return nil
 }
 
-func (x *Event) GetWanted() *Wanted {
+func (x *Event) GetBlobRequest() *BlobRequest {
 	if x != nil {
-		if x, ok := x.Body.(*Event_Wanted); ok {
-			return x.Wanted
+		if x, ok := x.Body.(*Event_BlobRequest); ok {
+			return x.BlobRequest
 		}
 	}
 	return nil
@@ -1536,8 +1536,8 @@ type Event_Network struct {
 	Network *Network `protobuf:"bytes,70,opt,name=network,proto3,oneof"`
 }
 
-type Event_Wanted struct {
-	Wanted *Wanted `protobuf:"bytes,80,opt,name=wanted,proto3,oneof"`
+type Event_BlobRequest struct {
+	BlobRequest *BlobRequest `protobuf:"bytes,80,opt,name=blob_request,json=blobRequest,proto3,oneof"`
 }
 
 type Event_Prepared struct {
@@ -1554,7 +1554,7 @@ func (*Event_Attached) isEvent_Body() {}
 
 func (*Event_Network) isEvent_Body() {}
 
-func (*Event_Wanted) isEvent_Body() {}
+func (*Event_BlobRequest) isEvent_Body() {}
 
 func (*Event_Prepared) isEvent_Body() {}
 
@@ -1611,8 +1611,8 @@ func (x *Prepared) GetError() string {
 	return ""
 }
 
-// Wanted asks meshd for a blob that other cells may have. The answer is an Attach with BlobSink, or NoBlob.
-type Wanted struct {
+// BlobRequest asks meshd for a blob that other cells may have. The answer is an Attach with BlobSink, or NoBlob.
+type BlobRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Number        uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`       // unique in the connection, not 0
 	Image         []byte                 `protobuf:"bytes,2,opt,name=image,proto3" json:"image,omitempty"`          // sha256 that workloads name: cells that run it are asked
@@ -1623,20 +1623,20 @@ type Wanted struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Wanted) Reset() {
-	*x = Wanted{}
+func (x *BlobRequest) Reset() {
+	*x = BlobRequest{}
 	mi := &file_runner_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Wanted) String() string {
+func (x *BlobRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Wanted) ProtoMessage() {}
+func (*BlobRequest) ProtoMessage() {}
 
-func (x *Wanted) ProtoReflect() protoreflect.Message {
+func (x *BlobRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_runner_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1648,40 +1648,40 @@ func (x *Wanted) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Wanted.ProtoReflect.Descriptor instead.
-func (*Wanted) Descriptor() ([]byte, []int) {
+// Deprecated: Use BlobRequest.ProtoReflect.Descriptor instead.
+func (*BlobRequest) Descriptor() ([]byte, []int) {
 	return file_runner_proto_rawDescGZIP(), []int{19}
 }
 
-func (x *Wanted) GetNumber() uint64 {
+func (x *BlobRequest) GetNumber() uint64 {
 	if x != nil {
 		return x.Number
 	}
 	return 0
 }
 
-func (x *Wanted) GetImage() []byte {
+func (x *BlobRequest) GetImage() []byte {
 	if x != nil {
 		return x.Image
 	}
 	return nil
 }
 
-func (x *Wanted) GetDigest() []byte {
+func (x *BlobRequest) GetDigest() []byte {
 	if x != nil {
 		return x.Digest
 	}
 	return nil
 }
 
-func (x *Wanted) GetOffset() uint64 {
+func (x *BlobRequest) GetOffset() uint64 {
 	if x != nil {
 		return x.Offset
 	}
 	return 0
 }
 
-func (x *Wanted) GetAvoid() []uint64 {
+func (x *BlobRequest) GetAvoid() []uint64 {
 	if x != nil {
 		return x.Avoid
 	}
@@ -2258,9 +2258,9 @@ const file_runner_proto_rawDesc = "" +
 	"\x04body\"4\n" +
 	"\x04Host\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\fR\aaddress\x12\x12\n" +
-	"\x04port\x18F \x01(\rR\x04port\"N\n" +
-	"\x06NoBlob\x12\x16\n" +
-	"\x06wanted\x18\x01 \x01(\x04R\x06wanted\x12\x16\n" +
+	"\x04port\x18F \x01(\rR\x04port\"P\n" +
+	"\x06NoBlob\x12\x18\n" +
+	"\arequest\x18\x01 \x01(\x04R\arequest\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05alone\x18\x03 \x01(\bR\x05alone\"\x91\x02\n" +
 	"\x05Start\x12'\n" +
@@ -2292,9 +2292,9 @@ const file_runner_proto_rawDesc = "" +
 	"\x04what\"6\n" +
 	"\x04Blob\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\fR\x06digest\x12\x16\n" +
-	"\x06offset\x18\x02 \x01(\x04R\x06offset\"6\n" +
-	"\bBlobSink\x12\x16\n" +
-	"\x06wanted\x18\x01 \x01(\x04R\x06wanted\x12\x12\n" +
+	"\x06offset\x18\x02 \x01(\x04R\x06offset\"8\n" +
+	"\bBlobSink\x12\x18\n" +
+	"\arequest\x18\x01 \x01(\x04R\arequest\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\x06R\x04cell\"\b\n" +
 	"\x06Invoke\"<\n" +
 	"\x05Usage\x123\n" +
@@ -2326,21 +2326,21 @@ const file_runner_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12-\n" +
 	"\x12grace_milliseconds\x18\x02 \x01(\rR\x11graceMilliseconds\x12$\n" +
 	"\rprepared_only\x18\xb4\x01 \x01(\bR\fpreparedOnly\"\x06\n" +
-	"\x04List\"\x92\x03\n" +
+	"\x04List\"\xa2\x03\n" +
 	"\x05Event\x12\"\n" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12*\n" +
 	"\x05hello\x18\x02 \x01(\v2\x12.colloid.ipc.HelloH\x00R\x05hello\x123\n" +
 	"\binstance\x18\x03 \x01(\v2\x15.colloid.ipc.InstanceH\x00R\binstance\x120\n" +
 	"\alisting\x18\x04 \x01(\v2\x14.colloid.ipc.ListingH\x00R\alisting\x123\n" +
 	"\battached\x18\x05 \x01(\v2\x15.colloid.ipc.AttachedH\x00R\battached\x120\n" +
-	"\anetwork\x18F \x01(\v2\x14.colloid.ipc.NetworkH\x00R\anetwork\x12-\n" +
-	"\x06wanted\x18P \x01(\v2\x13.colloid.ipc.WantedH\x00R\x06wanted\x124\n" +
+	"\anetwork\x18F \x01(\v2\x14.colloid.ipc.NetworkH\x00R\anetwork\x12=\n" +
+	"\fblob_request\x18P \x01(\v2\x18.colloid.ipc.BlobRequestH\x00R\vblobRequest\x124\n" +
 	"\bprepared\x18\xb4\x01 \x01(\v2\x15.colloid.ipc.PreparedH\x00R\bpreparedB\x06\n" +
 	"\x04body\"I\n" +
 	"\bPrepared\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x14\n" +
-	"\x05error\x18\x02 \x01(\tR\x05error\"|\n" +
-	"\x06Wanted\x12\x16\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\"\x81\x01\n" +
+	"\vBlobRequest\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x14\n" +
 	"\x05image\x18\x02 \x01(\fR\x05image\x12\x16\n" +
 	"\x06digest\x18\x03 \x01(\fR\x06digest\x12\x16\n" +
@@ -2441,7 +2441,7 @@ var file_runner_proto_goTypes = []any{
 	(*List)(nil),          // 17: colloid.ipc.List
 	(*Event)(nil),         // 18: colloid.ipc.Event
 	(*Prepared)(nil),      // 19: colloid.ipc.Prepared
-	(*Wanted)(nil),        // 20: colloid.ipc.Wanted
+	(*BlobRequest)(nil),   // 20: colloid.ipc.BlobRequest
 	(*Attached)(nil),      // 21: colloid.ipc.Attached
 	(*Hello)(nil),         // 22: colloid.ipc.Hello
 	(*Network)(nil),       // 23: colloid.ipc.Network
@@ -2475,7 +2475,7 @@ var file_runner_proto_depIdxs = []int32{
 	26, // 21: colloid.ipc.Event.listing:type_name -> colloid.ipc.Listing
 	21, // 22: colloid.ipc.Event.attached:type_name -> colloid.ipc.Attached
 	23, // 23: colloid.ipc.Event.network:type_name -> colloid.ipc.Network
-	20, // 24: colloid.ipc.Event.wanted:type_name -> colloid.ipc.Wanted
+	20, // 24: colloid.ipc.Event.blob_request:type_name -> colloid.ipc.BlobRequest
 	19, // 25: colloid.ipc.Event.prepared:type_name -> colloid.ipc.Prepared
 	1,  // 26: colloid.ipc.Prepared.id:type_name -> colloid.ipc.InstanceID
 	24, // 27: colloid.ipc.Network.ranges:type_name -> colloid.ipc.Range
@@ -2518,7 +2518,7 @@ func file_runner_proto_init() {
 		(*Event_Listing)(nil),
 		(*Event_Attached)(nil),
 		(*Event_Network)(nil),
-		(*Event_Wanted)(nil),
+		(*Event_BlobRequest)(nil),
 		(*Event_Prepared)(nil),
 	}
 	type x struct{}

@@ -105,7 +105,7 @@ func (a *Sessions) receiveReply(now clock.Instant, s *session, begin wire.Begin)
 	}
 	o, waiting := s.window.find(s.nonce)
 	if !waiting || o.kind != kindBegin {
-		panic("antientropy: begin is not in the window")
+		panic("antientropy: AE_BEGIN request is missing from the request window")
 	}
 	s.heard = now
 	s.window.measure(now, o)

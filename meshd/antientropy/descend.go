@@ -127,7 +127,7 @@ func takeRange(o *outstanding, m wire.MerkleRange) bool {
 	for rest := o.payload; len(rest) > 0; {
 		other, after, err := wire.NextMerkleReq(rest)
 		if err != nil {
-			panic("antientropy: own request is malformed")
+			panic("antientropy: generated a malformed request")
 		}
 		if other == m {
 			copy(rest, after)

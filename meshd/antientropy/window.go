@@ -85,7 +85,7 @@ func (w *window) take(k kind) *outstanding {
 			return o
 		}
 	}
-	panic("antientropy: window count is wrong")
+	panic("antientropy: inconsistent count of requests in flight")
 }
 
 func (w *window) free(o *outstanding) {

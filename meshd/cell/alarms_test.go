@@ -10,7 +10,7 @@ import (
 // An unwritable directory raises one alarm, whether the cell or the daemon notices first.
 // Covers: F157.
 func TestUnwritableDirectoryRaisesOneAlarm(t *testing.T) {
-	const text = "storage: /state cannot be written to any more: permission denied"
+	const text = "storage: /state is no longer writable: permission denied"
 	for _, directoryFirst := range []bool{true, false} {
 		c := lonely(t)
 		say := []func(){

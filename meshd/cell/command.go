@@ -152,7 +152,7 @@ func (c *Cell) checkWriteName(code api.Code, write api.WriteRequest) (Response, 
 			"wasm.NAME, where NAME is 1 to 63 characters from a-z, 0-9 and -", write.Key)), false
 	}
 	if len(write.Value) > wire.ValueMax {
-		return failure(api.ErrorInvalid, fmt.Sprintf("%s: specification of %d bytes: at most %d",
+		return failure(api.ErrorInvalid, fmt.Sprintf("%s: specification of %d bytes exceeds the limit of %d",
 			write.Key, len(write.Value), wire.ValueMax)), false
 	}
 	if code == api.CodeDelete {

@@ -46,7 +46,7 @@ func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 		c.noteOwnDotAhead(record)
 	}
 	if outcome.DuplicateDot {
-		c.alarms.raise(alarmDuplicateDot, "critical", "two different values were written under one identity to "+
+		c.alarms.raise(alarmDuplicateDot, "critical", "one cell ID and sequence number wrote two different values to "+
 			string(record.Name), "a cell's disk was cloned: stop the clone and remove its cell_id file")
 	}
 	if outcome.Changed {

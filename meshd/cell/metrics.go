@@ -37,9 +37,9 @@ func (c *Cell) metrics() []api.Metric {
 		counter("refutations_total", "suspicions that this cell refuted", n.refutations),
 		counter("antientropy_sessions_total", "completed anti-entropy sessions", n.sessions),
 		gauge("keys", "keys in the replicated store", float64(c.store.Len())),
-		gauge("store_bytes", "memory of the replicated store", float64(c.store.MemoryBytes())),
-		gauge("members", "other cells known", float64(c.members.Len())),
-		gauge("conflicts", "operator keys in CONFLICT", float64(len(c.views.conflicts))),
+		gauge("store_bytes", "memory used by the replicated store", float64(c.store.MemoryBytes())),
+		gauge("members", "number of other known cells", float64(c.members.Len())),
+		gauge("conflicts", "configuration keys with conflicting values", float64(len(c.views.conflicts))),
 	}
 	for kind, dropped := range t.UnknownTypes {
 		if dropped > 0 {

@@ -167,7 +167,7 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 		add("critical", fmt.Sprintf("%d keys are in CONFLICT; %d are shown", n, conflictsShownMax), "")
 	}
 	if c.store.Degraded() {
-		add("critical", "the store of this cell is full: it runs nothing until keys are deleted", "raise --keys-max")
+		add("critical", "this cell's store is full: it runs nothing until keys are deleted", "raise --keys-max")
 	}
 	c.lifecycle.BootAlarm(add)
 	c.exitAlarms(helpers, add)

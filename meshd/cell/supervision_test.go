@@ -62,7 +62,7 @@ func TestALostRunnerdIsCritical(t *testing.T) {
 	w.Run(10 * time.Second)
 	for _, n := range []*sim.Node{lost, other} {
 		s := statusOf(t, w, n)
-		part := "runnerd has been gone for"
+		part := "runnerd has been down for"
 		if n == other {
 			part = "cell " + lost.ID().String() + " has lost its runnerd"
 		}

@@ -362,7 +362,7 @@ func (c *Cell) applyWrite(write pendingWrite, err error) {
 	for rest := write.record; len(rest) > 0; {
 		var record wire.Record
 		if rest, err = wire.NextStateRecord(rest, &record); err != nil {
-			panic("cell: own write does not parse: " + err.Error())
+			panic("cell: cannot parse a locally written record: " + err.Error())
 		}
 		outcome := c.store.Merge(&record)
 		if outcome.Rejected {
@@ -451,4 +451,4 @@ func (c *Cell) incarnationStored(err error) {
 	}
 }
 
-var errLeft = errors.New("this cell has left")
+var errLeft = errors.New("this cell has left the cluster")

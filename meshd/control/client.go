@@ -136,7 +136,7 @@ func (c *client) explain(err error) {
 	case errors.Is(err, api.ErrFrameTooLarge):
 		c.queue(api.AppendError(nil, api.ErrorInvalid, fmt.Sprintf("a request may have at most %d bytes", api.RequestMax)))
 	case errors.As(err, &timeout) && timeout.Timeout():
-		c.server.refusals.say(time.Now(), refusedSlow, &c.who, "took too long to send a request: disconnected")
+		c.server.refusals.say(time.Now(), refusedSlow, &c.who, "was disconnected for sending its request too slowly")
 		c.queue(api.AppendError(nil, api.ErrorTimeout, "the request did not arrive in time"))
 	}
 }
@@ -150,7 +150,7 @@ func (c *client) queue(reply []byte) bool {
 	}
 	// Allow one large reply, but not a backlog.
 	if len(c.output) > 0 && c.waiting+len(reply) > api.OutputQueueMax {
-		c.server.refusals.say(time.Now(), refusedUnread, &c.who, "does not read its replies: disconnected")
+		c.server.refusals.say(time.Now(), refusedUnread, &c.who, "was disconnected for not reading replies")
 		c.broken = true
 	}
 	if c.broken {
@@ -221,7 +221,7 @@ func (c *client) write() {
 			c.cancelStreams()
 			var timeout net.Error
 			if errors.As(err, &timeout) && timeout.Timeout() {
-				c.server.refusals.say(time.Now(), refusedUnread, &c.who, "does not read its reply: disconnected")
+				c.server.refusals.say(time.Now(), refusedUnread, &c.who, "was disconnected for not reading a reply")
 			}
 			return
 		}

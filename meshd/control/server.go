@@ -130,11 +130,11 @@ func Listen(options Options) (*Server, error) {
 func bind(options *Options) (*net.UnixListener, place, error) {
 	directory := filepath.Dir(options.Path)
 	if err := os.MkdirAll(filepath.Dir(directory), 0o755); err != nil {
-		return nil, place{}, fmt.Errorf("control: directory of the socket: %w", err)
+		return nil, place{}, fmt.Errorf("control: create the socket directory: %w", err)
 	}
 	err := os.Mkdir(directory, 0o750)
 	if err != nil && !errors.Is(err, os.ErrExist) {
-		return nil, place{}, fmt.Errorf("control: directory of the socket: %w", err)
+		return nil, place{}, fmt.Errorf("control: create the socket directory: %w", err)
 	}
 	if err == nil {
 		options.giveToGroup(directory)
@@ -153,7 +153,7 @@ func (o *Options) giveToGroup(path string) {
 		return
 	}
 	if err := os.Chown(path, -1, o.ReadGroup); err != nil {
-		o.Log(fmt.Sprintf("control: %s cannot be given to group %d, its members have no access: %v",
+		o.Log(fmt.Sprintf("control: cannot chown %s to group %d, so its members have no access: %v",
 			path, o.ReadGroup, err))
 	}
 }
@@ -174,7 +174,7 @@ func removeStale(path string) error {
 		connection.Close()
 	}
 	if err == nil || !errors.Is(err, unix.ECONNREFUSED) && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("control: a daemon is running at %s already: stop it or set COLLOID_DIR", path)
+		return fmt.Errorf("control: a daemon is already running at %s: stop it or set COLLOID_DIR", path)
 	}
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("control: %w", err)
@@ -276,11 +276,11 @@ func (s *Server) add(c *client) (refusal string) {
 			places -= api.OperatorClients
 		}
 		if !s.freeSlot(api.UserClientsMax, func(other *client) bool { return other.who.UID == c.who.UID }) {
-			return fmt.Sprintf("uid %d has %d connections already: close one", c.who.UID, api.UserClientsMax)
+			return fmt.Sprintf("uid %d already has %d connections: close one", c.who.UID, api.UserClientsMax)
 		}
 	}
 	if !s.freeSlot(places, func(*client) bool { return true }) {
-		return fmt.Sprintf("%d clients are connected already: close one", len(s.clients))
+		return fmt.Sprintf("%d clients are already connected: close one", len(s.clients))
 	}
 	s.clients[c] = struct{}{}
 	s.group.Go(c.read) // start under the lock so that Close waits for them
@@ -324,12 +324,12 @@ func (s *Server) execute(who *unixsock.Credentials, may level, code api.Code, pa
 	need, known := levels[code]
 	if !known {
 		return failure(api.ErrorInvalid,
-			fmt.Sprintf("command %#x is unknown: the daemon may be of an earlier version", byte(code)))
+			fmt.Sprintf("command %#x is unknown: the daemon may be an older version", byte(code)))
 	}
 	if need > may {
 		s.refusals.say(time.Now(), refusedCommand, who, "was refused %s", describe(code, payload))
 		return failure(api.ErrorPermission, fmt.Sprintf(
-			"uid %d may read but not change: run as root or join group %s", who.UID, api.GroupWrite))
+			"uid %d has read-only access: run as root or join group %s", who.UID, api.GroupWrite))
 	}
 	request := Request{Code: code, Payload: payload, UID: who.UID}
 	if code == api.CodeConnect {
@@ -450,5 +450,5 @@ func frame(r Response) []byte {
 	case api.Error:
 		return api.AppendError(nil, r.Errno, r.Text)
 	}
-	panic(fmt.Sprintf("control: response with status %d", r.Status))
+	panic(fmt.Sprintf("control: unexpected response status %d", r.Status))
 }

@@ -128,7 +128,7 @@ func TestSlowloris(t *testing.T) {
 			}
 		})
 	}
-	if !strings.Contains(j.text(), "too long to send") {
+	if !strings.Contains(j.text(), "request too slowly") {
 		t.Errorf("log: %s", j.text())
 	}
 }
@@ -159,7 +159,7 @@ func TestSlowReaderIsDisconnected(t *testing.T) {
 			break
 		}
 	}
-	eventually(t, "disconnected", func() bool { return strings.Contains(j.text(), "does not read its replies") })
+	eventually(t, "disconnected", func() bool { return strings.Contains(j.text(), "not reading replies") })
 	n, _ := io.Copy(io.Discard, c)
 	if n > 2<<20 {
 		t.Errorf("%d bytes were queued", n)
@@ -174,7 +174,7 @@ func TestSlowReaderOfOneReply(t *testing.T) {
 	})
 	c := dialRaw(t, path)
 	api.WriteFrame(c, byte(api.CodeStatus), nil)
-	eventually(t, "disconnected", func() bool { return strings.Contains(j.text(), "does not read its reply:") })
+	eventually(t, "disconnected", func() bool { return strings.Contains(j.text(), "not reading a reply") })
 }
 
 // Covers: F136.

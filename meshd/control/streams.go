@@ -207,10 +207,10 @@ func (c *client) openStream(payload []byte) bool {
 		s.refuse(api.ErrorBusy, reason)
 	case need > c.may:
 		c.server.refusals.say(time.Now(), refusedStream, &c.who, "was refused a stream of kind %d to %q", open.Kind, open.Name)
-		s.Closed(api.ErrorPermission, fmt.Sprintf("uid %d may read but not change: run as root or join group %s",
+		s.Closed(api.ErrorPermission, fmt.Sprintf("uid %d has read-only access: run as root or join group %s",
 			c.who.UID, api.GroupWrite))
 	case c.server.options.OpenStream == nil:
-		s.Closed(api.ErrorInvalid, "this daemon has no streams")
+		s.Closed(api.ErrorInvalid, "this daemon does not support streams")
 	default:
 		if need == levelWrite {
 			c.server.options.Log(fmt.Sprintf("control: uid %d (pid %d): stream of kind %d to %q",
@@ -236,7 +236,7 @@ func (c *client) controlFramesOverflow() bool {
 	if len(c.streams.buffer) <= api.StreamQueueMax+closingMax {
 		return false
 	}
-	c.server.refusals.say(time.Now(), refusedUnread, &c.who, "does not read its stream frames: disconnected")
+	c.server.refusals.say(time.Now(), refusedUnread, &c.who, "was disconnected for not reading stream frames")
 	c.broken = true
 	c.connection.Close()
 	c.ready.Signal()
@@ -266,9 +266,9 @@ func (c *client) registerStream(s *sink) string {
 	}
 	switch {
 	case c.streams.open[s.handle] != nil:
-		return fmt.Sprintf("handle %d is in use", s.handle)
+		return fmt.Sprintf("stream handle %d is in use", s.handle)
 	case len(c.streams.open) >= api.ClientStreamsMax:
-		return fmt.Sprintf("%d streams are open on this connection already", api.ClientStreamsMax)
+		return fmt.Sprintf("%d streams are already open on this connection", api.ClientStreamsMax)
 	}
 	c.streams.open[s.handle] = s
 	return ""
@@ -317,17 +317,17 @@ func (s *Server) streamsFull(c *client, cell uint64) string {
 	}
 	switch {
 	case c.may < levelWrite && streams >= api.StreamsReadersMax:
-		return fmt.Sprintf("%d streams of group %s are open already: close one", streams, api.GroupRead)
+		return fmt.Sprintf("%d streams of group %s are already open: close one", streams, api.GroupRead)
 	case c.may < levelWrite && there >= api.StreamsReadersCellMax:
-		return fmt.Sprintf("%d streams of group %s to this cell are open already: close one", there, api.GroupRead)
+		return fmt.Sprintf("%d streams of group %s to this cell are already open: close one", there, api.GroupRead)
 	case c.streamCount() > 0: // already counted
 	case all >= api.StreamingClientsMax:
-		return fmt.Sprintf("%d clients have streams open already: close one", all)
+		return fmt.Sprintf("%d clients already have open streams: close one", all)
 	case s.privileged(&c.who):
 	case same >= api.StreamingUserMax:
-		return fmt.Sprintf("uid %d has %d clients with streams open already: close one", c.who.UID, same)
+		return fmt.Sprintf("uid %d already has %d clients with open streams: close one", c.who.UID, same)
 	case c.may < levelWrite && readers >= api.StreamingReadersMax:
-		return fmt.Sprintf("%d clients of group %s have streams open already: close one", readers, api.GroupRead)
+		return fmt.Sprintf("%d clients of group %s already have open streams: close one", readers, api.GroupRead)
 	}
 	return ""
 }

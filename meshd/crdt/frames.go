@@ -27,7 +27,7 @@ func (s *Store) Frames(name []byte, budget int, yield func(*wire.Record) bool) {
 // FramesOf is Frames for a register that the caller has found already.
 func (s *Store) FramesOf(r Register, budget int, yield func(*wire.Record) bool) {
 	if budget < FrameBudgetMin {
-		panic("crdt: frame budget cannot hold an entry")
+		panic("crdt: frame size limit is too small for one entry")
 	}
 	room := budget - wire.RecordHeadSize - len(r.Name())
 	lone := r.ContextCount() - r.EntryCount() // actors without an entry

@@ -181,7 +181,7 @@ func (s *Store) joinEntries(local Register, record *wire.Record) (count int, dup
 			}
 			b = restB
 		case !okA:
-			panic("crdt: malformed entries passed the check")
+			panic("crdt: malformed entries passed validation")
 		default: // same actor on both sides: the later dot wins, and equal dots merge
 			greater := dotA.Sequence > dotB.Sequence
 			if dotA == dotB {

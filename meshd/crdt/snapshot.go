@@ -40,7 +40,7 @@ var (
 var (
 	// ErrSnapshotDamaged means that the file is not a snapshot or that bytes changed or are missing:
 	// load an older generation.
-	ErrSnapshotDamaged = errors.New("crdt: snapshot is damaged, use an older one")
+	ErrSnapshotDamaged = errors.New("crdt: snapshot is corrupt; use an older one")
 	// ErrSnapshotVersion means that a newer program wrote it.
 	ErrSnapshotVersion = errors.New("crdt: snapshot has a newer format, install the newer version again")
 	// ErrSnapshotFull means that it does not fit within the limits of the store.
@@ -99,7 +99,7 @@ func (s *Store) load(data []byte) error {
 		return ErrSnapshotDamaged
 	}
 	if version := binary.BigEndian.Uint16(data[8:]); version > snapshotVersion {
-		return fmt.Errorf("%w (format %d, this program knows %d)", ErrSnapshotVersion, version, snapshotVersion)
+		return fmt.Errorf("%w (format %d, this version supports %d)", ErrSnapshotVersion, version, snapshotVersion)
 	}
 	body := data[:len(data)-snapshotTail]
 	if binary.BigEndian.Uint64(data[26:]) != uint64(len(data)) || binary.BigEndian.Uint16(data[8:]) == 0 ||

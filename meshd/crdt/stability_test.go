@@ -40,16 +40,16 @@ const (
 )
 
 type gcWorld struct {
-	t       *testing.T
-	random  *rand.Rand
-	rule    gcRule
-	losses  bool // restarts may lose own writes
-	calm    bool // sessions no longer abort
-	cells   [gcCells]*gcCell
-	flight  []gcDelta
-	written map[gcDot]bool   // true = tombstone
-	over    map[gcDot]uint64 // (key, actor) -> greatest superseded sequence, in field sequence 0
-	freed   map[gcDot]uint   // tombstones that were collected, with the set of cells that remember it
+	t         *testing.T
+	random    *rand.Rand
+	rule      gcRule
+	losses    bool // restarts may lose own writes
+	faultFree bool // sessions no longer abort
+	cells     [gcCells]*gcCell
+	flight    []gcDelta
+	written   map[gcDot]bool   // true = tombstone
+	over      map[gcDot]uint64 // (key, actor) -> greatest superseded sequence, in field sequence 0
+	freed     map[gcDot]uint   // tombstones that were collected, with the set of cells that remember it
 }
 
 type gcDot struct {
@@ -75,7 +75,7 @@ func newWorld(t *testing.T, rule gcRule, losses bool) *gcWorld {
 
 func (w *gcWorld) reset(seed uint64) {
 	w.random = rand.New(rand.NewPCG(seed, 45))
-	w.flight, w.calm = w.flight[:0], false
+	w.flight, w.faultFree = w.flight[:0], false
 	w.written, w.over, w.freed = map[gcDot]bool{}, map[gcDot]uint64{}, map[gcDot]uint{}
 	for i, c := range w.cells {
 		c.store.reset(0)
@@ -210,7 +210,7 @@ func (w *gcWorld) session(i, j int, complete bool) {
 	}
 	if complete && w.rule != ruleNaive {
 		a.store.RaiseStable(vectors[1])
-		if w.calm || w.random.IntN(4) > 0 { // the last AE_END may be lost: then one side raises nothing
+		if w.faultFree || w.random.IntN(4) > 0 { // the last AE_END may be lost: then one side raises nothing
 			b.store.RaiseStable(vectors[0])
 		}
 	}
@@ -339,7 +339,7 @@ func (w *gcWorld) known(key int, dot wire.Dot) bool {
 
 // end syncs all pairs and counts the violations.
 func (w *gcWorld) end() (resurrected, lost, leaked int) {
-	w.calm = true
+	w.faultFree = true
 	expected := map[gcDot]bool{}
 	if w.losses {
 		w.flight = nil // a write that its author lost may be in here only, and come as news

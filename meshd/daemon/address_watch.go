@@ -89,7 +89,7 @@ func (d *Daemon) addressesChanged(now []netip.Addr) error {
 		return err
 	}
 	if before := *d.addresses.Load(); len(found) == 0 && !before[0].IsLoopback() {
-		d.showAddress("this host has no address any more, the last one was "+before[0].String()+": this cell is unreachable",
+		d.showAddress("this host has lost its last address, "+before[0].String()+": this cell is unreachable",
 			"check the host's network; the cell will use the next address assigned")
 		return nil
 	}

@@ -205,7 +205,7 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 			Path: r.Path, Into: r.Into, Grant: t.stream.Grant(),
 		}}
 	default:
-		return nil, errors.New("this kind of stream has no instance")
+		return nil, errors.New("this stream type cannot be attached to an instance")
 	}
 	return command, nil
 }

@@ -67,16 +67,16 @@ type blobPull struct {
 	ended   bool        // the peer closed its side, and up is closed
 }
 
-var errNoWanted = errors.New("blob request without a number, image or digest")
+var errBadBlobRequest = errors.New("blob request without a number, image or digest")
 
 // wanted begins a pull for runnerd.
-func (b *blobPulls) wanted(w *runnerpb.Wanted) error {
+func (b *blobPulls) wanted(w *runnerpb.BlobRequest) error {
 	if w.Number == 0 || len(w.Image) != 32 || len(w.Digest) != 32 || len(w.Avoid) > avoidMax || w.Offset > 1<<62 {
-		return errNoWanted
+		return errBadBlobRequest
 	}
 	p := &blobPull{owner: b, number: w.Number}
 	if len(b.pulls) >= blobPullsMax {
-		p.none(fmt.Sprintf("%d blobs are being fetched from other cells already", blobPullsMax))
+		p.none(fmt.Sprintf("%d blobs are already being fetched from other cells", blobPullsMax))
 		return nil
 	}
 	payload, err := (&attach.Request{Blob: hex.EncodeToString(w.Digest), Offset: int64(w.Offset)}).Encode()
@@ -90,7 +90,7 @@ func (b *blobPulls) wanted(w *runnerpb.Wanted) error {
 		return slices.Contains(w.Avoid, uint64(id)) || b.silent[id] > now || slices.Contains(p.holders, id)
 	}
 	p.holders = b.holders(p.image, skip, holdersMax)
-	p.why, p.alone = "no cell is known to have it", len(p.holders) == 0
+	p.why, p.alone = "no cell is known to have the blob", len(p.holders) == 0
 	// Search further only for the first blob of an image, unless a peer turned out to have that one.
 	if b.found[p.image] || bytes.Equal(w.Image, w.Digest) {
 		p.holders = append(p.holders, b.daemon.assembly.Orchestrator.Loaders(p.image, skip, loadersMax)...)
@@ -137,7 +137,7 @@ func (p *blobPull) next() {
 	}
 	p.stream = opened
 	if n, err := opened.Write(p.request); err != nil || n != len(p.request) {
-		p.giveUp("cell " + holder.String() + " cannot be asked now")
+		p.giveUp("cell " + holder.String() + " is currently unavailable")
 		return
 	}
 	opened.CloseWrite()
@@ -164,7 +164,7 @@ func (p *blobPull) giveUp(why string) {
 func (p *blobPull) none(reason string) {
 	// If this is lost, runnerd times out.
 	p.owner.daemon.runner.Send(&runnerpb.Command{Body: &runnerpb.Command_NoBlob{NoBlob: &runnerpb.NoBlob{
-		Wanted: p.number, Reason: reason, Alone: p.alone,
+		Request: p.number, Reason: reason, Alone: p.alone,
 	}}})
 }
 
@@ -223,7 +223,7 @@ func (p *blobPull) connect() {
 	p.owner.found[p.image] = true
 	p.stopTimer()
 	d := p.owner.daemon
-	sink := &runnerpb.BlobSink{Wanted: p.number, Cell: uint64(p.stream.Peer())}
+	sink := &runnerpb.BlobSink{Request: p.number, Cell: uint64(p.stream.Peer())}
 	p.cancel = d.runner.Attach(&runnerpb.Attach{What: &runnerpb.Attach_BlobSink{BlobSink: sink}}, p.carry)
 }
 

@@ -61,14 +61,14 @@ func (p *blobCells) holders(list ...wire.CellID) {
 var blobDigest = bytes.Repeat([]byte{7}, 32)
 
 // want sends a blob request from a's runnerd.
-func (p *blobCells) want(change func(*runnerpb.Wanted)) {
+func (p *blobCells) want(change func(*runnerpb.BlobRequest)) {
 	p.t.Helper()
 	p.number++
-	w := &runnerpb.Wanted{Number: p.number, Image: make([]byte, 32), Digest: blobDigest}
+	w := &runnerpb.BlobRequest{Number: p.number, Image: make([]byte, 32), Digest: blobDigest}
 	if change != nil {
 		change(w)
 	}
-	event, err := proto.Marshal(&runnerpb.Event{Body: &runnerpb.Event_Wanted{Wanted: w}})
+	event, err := proto.Marshal(&runnerpb.Event{Body: &runnerpb.Event_BlobRequest{BlobRequest: w}})
 	if err != nil || !p.linkA.Send(event) {
 		p.t.Fatal(err)
 	}
@@ -92,8 +92,8 @@ func (p *blobCells) none() *runnerpb.NoBlob {
 			p.t.Fatal(err)
 		}
 		if m := command.GetNoBlob(); m != nil {
-			if m.Wanted != p.number {
-				p.t.Fatalf("an answer to %d, want %d", m.Wanted, p.number)
+			if m.Request != p.number {
+				p.t.Fatalf("an answer to %d, want %d", m.Request, p.number)
 			}
 			return m
 		}
@@ -131,7 +131,7 @@ func (p *blobCells) sink() *os.File {
 	p.t.Helper()
 	asked := nextAttach(p.t, p.linkA)
 	sink := asked.GetBlobSink()
-	if sink == nil || sink.Wanted != p.number || sink.Cell != selfOf(p.b) {
+	if sink == nil || sink.Request != p.number || sink.Cell != selfOf(p.b) {
 		p.t.Fatalf("runnerd is asked for %v", asked)
 	}
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
@@ -166,7 +166,7 @@ func TestBlobsPassFromCellToCell(t *testing.T) {
 	content := make([]byte, 3<<20)
 	rand.Read(content)
 	for _, offset := range []int64{0, 1 << 20} {
-		p.want(func(w *runnerpb.Wanted) { w.Offset = uint64(offset) })
+		p.want(func(w *runnerpb.BlobRequest) { w.Offset = uint64(offset) })
 		p.give(content, offset)
 		file := p.sink()
 		got, err := io.ReadAll(file)
@@ -203,7 +203,7 @@ func TestUnavailableBlob(t *testing.T) {
 	if m := p.none(); m.Alone || !strings.Contains(m.Reason, "it is not shared") {
 		t.Errorf("%v", m)
 	}
-	p.want(func(w *runnerpb.Wanted) { w.Avoid = []uint64{selfOf(p.b)} })
+	p.want(func(w *runnerpb.BlobRequest) { w.Avoid = []uint64{selfOf(p.b)} })
 	if m := p.none(); !m.Alone {
 		t.Errorf("%v", m)
 	}
@@ -246,7 +246,7 @@ func TestBlobRequestsAreBounded(t *testing.T) {
 	if m := p.none(); !strings.Contains(m.Reason, "already") {
 		t.Errorf("%v", m)
 	}
-	p.want(func(w *runnerpb.Wanted) { w.Digest = nil })
+	p.want(func(w *runnerpb.BlobRequest) { w.Digest = nil })
 	eventually(t, "the end of the connection", func() (gone bool) {
 		p.a.inspect(func(*cell.Cell) { gone = !p.a.daemon.links["runnerd"].Connected() })
 		return gone

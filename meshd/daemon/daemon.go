@@ -60,7 +60,7 @@ type Options struct {
 	Join       []control.Target // seeds to join if the cell has not joined a cluster yet
 	JoinToken  *seal.Key        // pre-generated token to present and accept; may be nil
 	JoinWindow time.Duration    // how long a new cluster admits local networks without a token; 0 opens no window
-	SupplyFD   int              // launcher socket, or -1
+	LauncherFD int              // launcher socket, or -1
 	Helpers    []string         // helpers that the launcher starts
 	// HelperSockets, if set, is the directory in which each of Helpers listens on NAME.sock.
 	HelperSockets string
@@ -236,8 +236,8 @@ func (d *Daemon) open() (err error) {
 	if err := d.openReactor(); err != nil {
 		return err
 	}
-	if d.options.SupplyFD >= 0 {
-		if d.supply, err = launch.NewReceiver(d.options.SupplyFD); err != nil {
+	if d.options.LauncherFD >= 0 {
+		if d.supply, err = launch.NewReceiver(d.options.LauncherFD); err != nil {
 			return err
 		}
 		d.supply.Notices = d.programEnded

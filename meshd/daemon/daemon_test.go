@@ -49,7 +49,7 @@ func launchWith(t testing.TB, driver string, sizes reactor.Options) *running {
 	directory := t.TempDir()
 	r := &running{t: t, options: Options{
 		Directory: filepath.Join(directory, "state"), Socket: filepath.Join(directory, "s", "colloid.sock"),
-		Bind: address, Driver: driver, Software: "test", JoinToken: &seal.Key{1}, SupplyFD: -1, Quiet: true,
+		Bind: address, Driver: driver, Software: "test", JoinToken: &seal.Key{1}, LauncherFD: -1, Quiet: true,
 		Reactor: sizes,
 	}}
 	r.start()
@@ -319,7 +319,7 @@ func TestEverythingIsDeletedUnderARunningDaemon(t *testing.T) {
 		}
 		found := 0
 		for _, alarm := range status.Alarms {
-			if alarm.Severity == "critical" && (strings.Contains(alarm.Text, "written again") || strings.Contains(alarm.Text, "recreated")) {
+			if alarm.Severity == "critical" && (strings.Contains(alarm.Text, "restored") || strings.Contains(alarm.Text, "recreated")) {
 				found++
 			}
 		}

@@ -33,7 +33,7 @@ func TestMain(m *testing.M) {
 		})
 	case "meshd":
 		d, err := Open(Options{Directory: os.Args[3], Socket: os.Args[4], Bind: netip.MustParseAddrPort(os.Args[5]),
-			Driver: "epoll", SupplyFD: 3, Helpers: []string{"exampled"}})
+			Driver: "epoll", LauncherFD: 3, Helpers: []string{"exampled"}})
 		if err != nil {
 			panic(err)
 		}

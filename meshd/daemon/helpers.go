@@ -109,7 +109,7 @@ func (d *Daemon) bindRunner() {
 	})
 	d.runner.Bind(d.assembly.Orchestrator, runnerclient.Observers{
 		BeginListing: d.wasm.BeginListing, Instance: d.wasm.Observe, EndListing: d.wasm.EndListing,
-		Wanted: d.blobs.wanted, Network: d.names.network,
+		BlobRequest: d.blobs.wanted, Network: d.names.network,
 		Disconnected: func() {
 			d.blobs.helperGone()
 			d.names.detached()

@@ -94,7 +94,7 @@ func (p *pending) add(peer wire.CellID, keyHash uint64, frame int) int32 {
 	at := p.free
 	if at == none {
 		if len(p.slots) == PendingMax {
-			panic("gossip: no slot left although one was freed")
+			panic("gossip: no free queue slot after an eviction")
 		}
 		p.slots = append(p.slots, slot{})
 		at = int32(len(p.slots) - 1)

@@ -60,9 +60,9 @@ var (
 	// ErrMalformed means that the payload is not valid in this version of the handshake.
 	ErrMalformed = errors.New("join: malformed payload")
 	// ErrUnrelated means that the reply does not belong to this attempt; wait for another.
-	ErrUnrelated = errors.New("join: reply to another request")
+	ErrUnrelated = errors.New("join: reply does not match the request")
 	// ErrFinished means that the attempt has received a welcome or too many invalid replies; make a new Joiner.
-	ErrFinished = errors.New("join: attempt is over")
+	ErrFinished = errors.New("join: attempt has already finished")
 )
 
 // Hello identifies the joiner.

@@ -49,7 +49,7 @@ func newLimiter(l Limits) *limiter {
 			*field.value = *field.standard
 		}
 		if *field.value < 0 || *field.value > 1<<20 {
-			panic("join: limit out of bounds")
+			panic("join: rate limit out of range")
 		}
 	}
 	return &limiter{

@@ -60,7 +60,7 @@ func appendWelcome(dst []byte, w Welcome) []byte {
 	case w.Collision:
 		return append(dst, outcomeCollided)
 	case w.Key.IsZero():
-		panic("join: welcome without a key")
+		panic("join: welcome message has no cluster key")
 	}
 	outcome := byte(outcomeAccepted)
 	if w.Empty {

@@ -68,7 +68,7 @@ func (l *Lifecycle) startBoot() {
 		l.host.OwnWritesLost()
 		l.showLost()
 	} else if l.wholeCluster() {
-		l.becomeAuthoritative("this cell is the whole cluster")
+		l.becomeAuthoritative("this cell is the cluster's only member")
 		return
 	}
 	l.boot.settled, l.boot.holding = l.host.Now().Add(l.config.BootSettle), true

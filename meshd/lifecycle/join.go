@@ -307,7 +307,7 @@ func (l *Lifecycle) welcomed(welcome join.Welcome) {
 // importRefusal returns the reason this cell's configuration prevents the join, or "".
 func (l *Lifecycle) importRefusal(keys []importedKey) string {
 	if key := l.host.ConflictedKey(); key != "" {
-		return key + " has two versions here: `colloid resolve " + key + "` first"
+		return key + " is in conflict on this cell: `colloid resolve " + key + "` first"
 	}
 	switch {
 	case len(keys) > 0 && !l.joining.merge:
@@ -361,7 +361,7 @@ func (l *Lifecycle) joinSaveFailed(err error) {
 		data = appendPendingJoin(nil, l.pendingJoin)
 	}
 	l.host.Storage().SaveJoining(l.host.NextTicket(), data)
-	l.finishJoin(controller.Failure(api.ErrorIO, "cannot store the cluster: "+err.Error()))
+	l.finishJoin(controller.Failure(api.ErrorIO, "cannot save the cluster membership: "+err.Error()))
 }
 
 // clusterStored enters the new cluster once the membership is durable.

@@ -88,7 +88,7 @@ func (l *Lifecycle) staysFor(welcome join.Welcome) bool {
 	}
 	if id := l.newPeer(seed); id != 0 {
 		l.finishJoin(controller.Failure(api.ErrorBusy, "cell "+id.String()+
-			" has joined this one meanwhile: repeat the command to move this cell alone"))
+			" joined this cell's cluster in the meantime: repeat the command to move only this cell"))
 		return true
 	}
 	if !l.awaitsJoiner() || !g.several && g.id == seed {

@@ -41,7 +41,7 @@ func (l *Lifecycle) answerJoin(from netip.AddrPort, header wire.Header, payload 
 // this one, so the attempt fails only if no other address remains.
 func (l *Lifecycle) joinedItself(from netip.AddrPort) {
 	j := l.joining
-	refusal, errno := "that is this cell itself: name another machine of the cluster", api.ErrorInvalid
+	refusal, errno := "the address belongs to this cell itself: specify another machine of the cluster", api.ErrorInvalid
 	if !l.transport.IsOwnAddress(from) {
 		refusal = from.String() + " echoed the request: it is either not running colloid or is this cell " +
 			"behind a NAT; name another machine of the cluster"

@@ -49,7 +49,7 @@ func (l *Lifecycle) Leave(payload []byte, reply func(controller.Response)) {
 	}
 	force := flags&leaveForce != 0
 	if l.phase == Leaving || l.Moving() {
-		reply(controller.Failure(api.ErrorBusy, "this cell is leaving or joining already: try again in a moment"))
+		reply(controller.Failure(api.ErrorBusy, "this cell is already leaving or joining: try again in a moment"))
 		return
 	}
 	if text := l.bootingRefusal(); text != "" && !force {
@@ -69,7 +69,7 @@ func (l *Lifecycle) Leave(payload []byte, reply func(controller.Response)) {
 	}
 	l.phase = Leaving
 	l.leaving = &leaveAttempt{reply: reply}
-	l.host.Log(controller.LevelInfo, "leaving: handing over for up to "+limit.String())
+	l.host.Log(controller.LevelInfo, "leaving: moving workloads to other cells for up to "+limit.String())
 	l.host.PhaseChanged()
 }
 

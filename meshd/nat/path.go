@@ -247,7 +247,7 @@ func (t *Traversal) Heard(now clock.Instant, m *overlay.Member) {
 	}
 	if !p.open(now) {
 		p.since = now
-		t.logf(m.ID, "heard at %v", m.Address)
+		t.logf(m.ID, "received a datagram from %v", m.Address)
 	}
 	if p.proven != 0 && now.Sub(p.proven) >= homeRelaySilence+homeRelayRepeat && t.isHomeRelay(m.ID) {
 		t.recover(m.ID)
@@ -284,7 +284,7 @@ func (t *Traversal) Confirmed(now clock.Instant, m *overlay.Member) {
 	}
 	if !p.open(now) {
 		p.since = now
-		t.logf(m.ID, "open, at %v, after %d attempts", m.Address, p.Attempts)
+		t.logf(m.ID, "opened at %v after %d attempts", m.Address, p.Attempts)
 	}
 	p.proven, p.asked, p.blocked, p.failed, p.tries, p.wanted = now, 0, 0, 0, 0, false
 	p.firstWanted, p.silent = 0, 0
@@ -367,7 +367,7 @@ func (t *Traversal) tickPath(now clock.Instant, p *Path, m *overlay.Member, open
 		p.proven, p.asked = 0, 0
 		p.again, p.tries, p.firstWanted = now, 0, 0
 		t.stats.Lost++
-		t.logf(p.ID, "lost, %v", m.Address)
+		t.logf(p.ID, "path lost, %v", m.Address)
 		return
 	}
 	if m.InService() && p.doubtful(now, m) && now.Sub(p.pinged) >= doubtRepeat {

@@ -295,7 +295,7 @@ func (t *Traversal) receiveSearch(now clock.Instant, sender *overlay.Member, req
 			t.searchCounts(now, s, p)
 			p.searched = now
 			p.searches++
-			t.logf(p.ID, "search %x, number %d: to ports of %v", s.rendezvous, p.searches, s.address.Addr())
+			t.logf(p.ID, "port search %x (attempt %d): probing ports of %v", s.rendezvous, p.searches, s.address.Addr())
 		} else if (s == nil || s.rendezvous != request.Rendezvous) && t.punchLimit.Allow(now, sender.ID) {
 			t.say(sender.ID, sender, request.Target.Address, wire.PunchSearchBusy, request.Rendezvous) // it came too late
 		}
@@ -310,7 +310,7 @@ func (t *Traversal) receiveSearch(now clock.Instant, sender *overlay.Member, req
 		}
 		s.begun, s.started, s.next, s.until = true, now, now, now.Add(mainSocketWait+searchTime)
 		p.silent = 0
-		t.logf(p.ID, "search %x: to %v and %v", s.rendezvous, s.address, s.other)
+		t.logf(p.ID, "port search %x: probing %v and %v", s.rendezvous, s.address, s.other)
 		t.searchCounts(now, s, p)
 	}
 	t.next = clock.Earliest(t.next, now)
@@ -333,7 +333,7 @@ func (t *Traversal) widen(now clock.Instant, s *search, p *Path) {
 	p.searched = now
 	p.searches++
 	pause := p.searchInterval()
-	t.logf(p.ID, "search %x, number %d: more sockets to %v", s.rendezvous, p.searches, s.address)
+	t.logf(p.ID, "port search %x (attempt %d): opening more sockets to %v", s.rendezvous, p.searches, s.address)
 	p.searchAgain = now.Add(pause + time.Duration(t.options.Random.Int64N(int64(pause)/12)))
 }
 
@@ -361,7 +361,7 @@ func (t *Traversal) foundBySearch(now clock.Instant, p *Path, m *overlay.Member)
 	if s.widened || !s.hard && s.begun {
 		p.found = m.Address
 		t.stats.Found++
-		t.logf(p.ID, "search %x found %v after %d datagrams", s.rendezvous, m.Address, s.sent)
+		t.logf(p.ID, "port search %x found %v after %d datagrams", s.rendezvous, m.Address, s.sent)
 	}
 	s.won = 0 // keep the socket open
 	t.endSearch(now)
@@ -371,7 +371,7 @@ func (t *Traversal) foundBySearch(now clock.Instant, p *Path, m *overlay.Member)
 func (t *Traversal) endSearch(now clock.Instant) {
 	s := t.search
 	t.search = nil
-	t.logf(s.id, "search %x ends: begun %t, %d sockets open, won %d, %d datagrams, %d heard", s.rendezvous, s.begun, s.open, s.won,
+	t.logf(s.id, "port search %x finished: started %t, %d sockets open, winning socket %d, %d datagrams sent, %d received", s.rendezvous, s.begun, s.open, s.won,
 		s.sent, s.hits)
 	if !s.hard {
 		return

@@ -125,7 +125,7 @@ func (t *Traversal) Arrived(now clock.Instant, socket int, sender wire.CellID, f
 		return false
 	}
 	s.won, s.address = socket, from
-	t.logf(sender, "search %x: heard by socket %d from %v", s.rendezvous, socket, from)
+	t.logf(sender, "port search %x: socket %d received a probe from %v", s.rendezvous, socket, from)
 	t.kept = append(t.kept, keptSocket{sender, from, socket})
 	t.closeSockets(s)
 	s.next, s.until = now, now.Add(settleTime)

@@ -185,7 +185,7 @@ func (t *Traversal) fail(now clock.Instant, p *Path) {
 	}
 	pause := min(againMin<<min(p.tries, 10), againMax)
 	p.tries++
-	t.logf(p.ID, "attempt %x to %v failed", a.rendezvous, a.targets[:a.count])
+	t.logf(p.ID, "hole punch %x to %v failed", a.rendezvous, a.targets[:a.count])
 	p.unanswered, p.failed = 0, now
 	p.again = now.Add(pause + time.Duration(t.options.Random.Int64N(int64(pause)/4)))
 }
@@ -314,7 +314,7 @@ func (t *Traversal) punch(now clock.Instant, p *Path, m *overlay.Member, request
 	a.counted = true
 	a.rendezvous, a.begun, a.next, a.syns, a.count = request.Rendezvous, now, now, 0, 0
 	t.addTargets(a, m, request.Target.Address)
-	t.logf(p.ID, "attempt %x, number %d, of %v and %v, asked here: %t, to %v", a.rendezvous, p.Attempts, t.Class(), m.Reach, a.ours,
+	t.logf(p.ID, "hole punch %x (attempt %d): local reachability %v, remote %v, initiated locally %t, targets %v", a.rendezvous, p.Attempts, t.Class(), m.Reach, a.ours,
 		a.targets[:a.count])
 	t.sendSyns(now, p)
 	t.next = clock.Earliest(t.next, now) // let Tick pick up the new deadline

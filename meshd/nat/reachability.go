@@ -371,7 +371,7 @@ func (t *Traversal) judge(now clock.Instant) {
 	}
 	if shown, other := t.shown(), t.views[t.scope()].other; shown != t.published || other != t.publishedOther {
 		t.published, t.publishedOther, t.changed = shown, other, true
-		t.logf(0, "seen at %v and %v", shown, other)
+		t.logf(0, "peers see this cell at %v and %v", shown, other)
 	}
 }
 

@@ -40,7 +40,7 @@ func New(options Options) (*Link, error) {
 	err := apart(func() (err error) {
 		for i := range l.spaces {
 			if l.spaces[i], err = netns.New(); err != nil {
-				return fmt.Errorf("make a network namespace: %w", err)
+				return fmt.Errorf("create a network namespace: %w", err)
 			}
 		}
 		return nil
@@ -68,7 +68,7 @@ func (l *Link) join(end int, options Options) error {
 		pair := &netlink.Veth{LinkAttrs: netlink.NewLinkAttrs(), PeerName: "link", PeerNamespace: netlink.NsFd(l.spaces[end])}
 		pair.Name = name
 		if err := netlink.LinkAdd(pair); err != nil {
-			return fmt.Errorf("make the device %s: %w", name, err)
+			return fmt.Errorf("create device %s: %w", name, err)
 		}
 		device, err := prepare(name, routers[end])
 		if err != nil {
@@ -102,7 +102,7 @@ func prepare(name string, address netip.Addr) (netlink.Link, error) {
 		return nil, err
 	}
 	if err := netlink.AddrAdd(device, parsed); err != nil {
-		return nil, fmt.Errorf("give %s its address: %w", name, err)
+		return nil, fmt.Errorf("assign an address to %s: %w", name, err)
 	}
 	return device, netlink.LinkSetUp(device)
 }

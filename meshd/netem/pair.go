@@ -74,7 +74,7 @@ func NewPair(ends [2]End, directory string) (*Pair, error) {
 	}
 	for deadline := time.Now().Add(joinTimeout); !p.joined(ends[0].Bind); {
 		if time.Now().After(deadline) {
-			return nil, errors.Join(fmt.Errorf("the cells do not know each other after %v", joinTimeout), p.Close())
+			return nil, errors.Join(fmt.Errorf("the cells have not discovered each other after %v", joinTimeout), p.Close())
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
@@ -87,7 +87,7 @@ func (p *Pair) start(ctx context.Context, i int, end End, directory string) erro
 	open := func() (err error) {
 		d, err = daemon.Open(daemon.Options{
 			Directory: filepath.Join(place, "state"), Socket: filepath.Join(place, "run", "s"),
-			Bind: end.Bind, Advertise: []netip.AddrPort{end.Bind}, Software: "netem", SupplyFD: -1, Quiet: true,
+			Bind: end.Bind, Advertise: []netip.AddrPort{end.Bind}, Software: "netem", LauncherFD: -1, Quiet: true,
 			JoinToken: &seal.Key{1}, // reachable only inside the test network
 		})
 		return err
@@ -163,11 +163,11 @@ func (p *Pair) send(ctx context.Context, from *Source) (Transfer, error) {
 	case err := <-p.sink.Done:
 		t := began.until(sample(), p.sink.Got())
 		if sent := from.sent.Load(); err == nil && sent != t.Bytes {
-			err = fmt.Errorf("%d bytes arrived of %d", t.Bytes, sent)
+			err = fmt.Errorf("received %d of %d bytes", t.Bytes, sent)
 		}
 		return t, err
 	case <-ctx.Done():
-		return Transfer{}, fmt.Errorf("%d bytes arrived of %d: %w", p.sink.Got(), from.sent.Load(), ctx.Err())
+		return Transfer{}, fmt.Errorf("received %d of %d bytes: %w", p.sink.Got(), from.sent.Load(), ctx.Err())
 	}
 }
 

@@ -110,7 +110,7 @@ func (e *evacuation) frozenHere() (key string, found bool) {
 }
 
 func (e *evacuation) frozenRefusal(key string) error {
-	way := "apply a specification that all versions here can read"
+	way := "apply a specification that every cell's version can decode"
 	if view := e.o.views.workloads[key]; view != nil && view.conflicted() {
 		way = "`colloid resolve " + key + "`"
 	}

@@ -64,5 +64,5 @@ func workloadNotes(spec *workload.Spec) []string {
 	if spec == nil || spec.DiskMiB == 0 || spec.Runtime != workload.RuntimeProcess {
 		return nil
 	}
-	return []string{fmt.Sprintf("disk limit of %d MiB not enforced: it only counts in placement", spec.DiskMiB)}
+	return []string{fmt.Sprintf("disk limit of %d MiB not enforced: it is used only for placement", spec.DiskMiB)}
 }

@@ -121,7 +121,7 @@ func (o *Orchestrator) HelperSilent(since time.Duration) {
 func (o *Orchestrator) HelperAnswers() {
 	if o.runner.silent {
 		o.runner.silent, o.views.runDirty = false, true
-		o.host.Log(controller.LevelInfo, "runnerd answers again")
+		o.host.Log(controller.LevelInfo, "runnerd is responding again")
 	}
 }
 

@@ -148,7 +148,7 @@ func (r *reporter) summarize(status *api.WorkloadStatus, view *workloadView, old
 		status.State, status.Reason = ended, how
 	case view.held:
 		status.State, status.Reason = "held", fmt.Sprintf("the last good version %s runs instead of %s, which failed on cell %s: %s",
-			status.Digest, status.Wanted, view.rolloutFailure.Cell, view.rolloutFailure.Reason)
+			status.Digest, status.Desired, view.rolloutFailure.Cell, view.rolloutFailure.Reason)
 	case view.rolloutFailure != nil:
 		status.State, status.Reason = "stalled", fmt.Sprintf("the update failed on cell %s and was stopped: %s", view.rolloutFailure.Cell,
 			view.rolloutFailure.Reason)
@@ -185,7 +185,7 @@ func (r *reporter) summarize(status *api.WorkloadStatus, view *workloadView, old
 
 func (r *reporter) describeRollout(status *api.WorkloadStatus, view *workloadView) {
 	if view.held {
-		status.Wanted = hex64(view.wantedDigest)
+		status.Desired = hex64(view.wantedDigest)
 	}
 	if rollout := r.o.views.rollouts[state.WorkloadName(view.key)]; rollout != nil {
 		good := goodSpec(view.key, rollout.good)
@@ -400,7 +400,7 @@ func (r *reporter) explainReply(key string) controller.Response {
 	for m := range r.o.host.Members() {
 		id := m.ID
 		if m.State != 0 && !m.InService && m.State != state.Gone {
-			rolloutFailure := "not in placement: " + m.State.String()
+			rolloutFailure := "not eligible: " + m.State.String()
 			explanation.Ranking = append(explanation.Ranking, api.RankedCell{Cell: id.String(), Reason: rolloutFailure})
 		}
 	}

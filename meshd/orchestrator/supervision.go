@@ -77,12 +77,12 @@ func (r *reporter) absenceAlarms(add func(severity, text, hint string)) {
 	away := r.o.host.Now().Sub(r.o.runner.away).Round(time.Second)
 	switch {
 	case r.o.unsupervised() && r.o.runner.silent:
-		add("critical", fmt.Sprintf("runnerd has not answered for %v: nothing is started, stopped or watched here; %s",
+		add("critical", fmt.Sprintf("runnerd has not answered for %v: this cell cannot start, stop or monitor instances; %s",
 			away, r.runsOn(r.o.self)), "check the process and the disk; if you kill runnerd, it is restarted and instances keep running")
 	case r.o.runner.silent:
 		add("warning", fmt.Sprintf("runnerd has not answered for %v", away), "")
 	case r.o.unsupervised():
-		add("critical", fmt.Sprintf("runnerd has been gone for %v: nothing is started, stopped or watched here; %s",
+		add("critical", fmt.Sprintf("runnerd has been down for %v: this cell cannot start, stop or monitor instances; %s",
 			away, r.runsOn(r.o.self)),
 			"see the launcher's output for the cause, fix it, then restart colloid")
 	case !r.o.runner.connected:
@@ -91,7 +91,7 @@ func (r *reporter) absenceAlarms(add func(severity, text, hint string)) {
 	for m := range r.o.host.Members() {
 		id, alive := m.ID, m.State == state.Alive || m.State == state.Suspect
 		if id != r.o.self && alive && r.o.unsupervisedAt(id) {
-			add("critical", "cell "+id.String()+" has lost its runnerd: nothing is started, stopped or watched there; "+r.runsOn(id),
+			add("critical", "cell "+id.String()+" has lost its runnerd: it cannot start, stop or monitor instances; "+r.runsOn(id),
 				"run `colloid status` on that machine")
 		}
 	}

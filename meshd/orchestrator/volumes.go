@@ -106,8 +106,8 @@ func volumesRefusal(list []string, command string) error {
 	if more := len(list) - replicasNamed; more > 0 {
 		shown += fmt.Sprintf(" and %d more", more)
 	}
-	return errors.New("the volumes of " + shown + " are on this cell alone, and where these replicas go they begin " +
-		"without their data: save it first, then `" + command + " --abandon-volumes`; the files stay on this machine")
+	return errors.New("the volumes of " + shown + " exist only on this cell, so these replicas would restart " +
+		"elsewhere without their data: save it first, then `" + command + " --abandon-volumes`; the files stay on this machine")
 }
 
 // replicasNamed bounds the names in one message.

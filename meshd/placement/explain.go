@@ -106,9 +106,9 @@ func notNeeded(d *demand, placed int) string {
 	case d.replicas == 0:
 		return "not needed: scaled to zero"
 	case placed < d.replicas && len(d.waiting) > 0:
-		return "not needed: a replica waits for room on the owner of its volume"
+		return "not needed: a replica is waiting for capacity on the cell that owns its volume"
 	case placed < d.replicas:
-		return fmt.Sprintf("not placed: the plan is full with %d replicas", ReplicasMax)
+		return fmt.Sprintf("not placed: the cluster's limit of %d replicas has been reached", ReplicasMax)
 	case placed == 1:
 		return "not needed: 1 other cell holds the replica"
 	}
@@ -120,11 +120,11 @@ func (p *Planner) lackText(d *demand, n int32, b blocker, ask *request) string {
 	cell, left := &p.nodes[n].cell, &p.rooms[n]
 	switch b {
 	case blockRuntime:
-		return fmt.Sprintf("runtime %s not offered: its runnerd runs none, or there is no runnerd", runtimeName(d.class.runtime))
+		return fmt.Sprintf("runtime %s not offered: runnerd does not support it or is not running", runtimeName(d.class.runtime))
 	case blockForbidden:
 		return fmt.Sprintf("runtime %s not offered: its host's policy forbids it", runtimeName(d.class.runtime))
 	case blockArchitecture:
-		return fmt.Sprintf("architecture %s wanted, the cell is %s", d.class.architecture, cell.Arch)
+		return fmt.Sprintf("needs architecture %s, but the cell is %s", d.class.architecture, cell.Arch)
 	case blockConstraint:
 		for i := range d.class.constraints {
 			if !satisfies(cell.Labels, &d.class.constraints[i]) {
@@ -144,15 +144,15 @@ func (p *Planner) lackText(d *demand, n int32, b blocker, ask *request) string {
 	case blockDenied:
 		i := slices.Index(d.w.Denied, cell.ID)
 		if i < len(d.w.DenialReasons) && d.w.DenialReasons[i] != "" {
-			return "refused there: " + d.w.DenialReasons[i]
+			return "refused by the host: " + d.w.DenialReasons[i]
 		}
-		return "refused there"
+		return "refused by the host"
 	case blockCPU:
-		return fmt.Sprintf("cpu %d millicores short", int64(ask.cpuMillis)-left.cpuMillis)
+		return fmt.Sprintf("needs %d more millicores of cpu", int64(ask.cpuMillis)-left.cpuMillis)
 	case blockMemory:
-		return fmt.Sprintf("memory %d MiB short", int64(ask.memory)-left.memory)
+		return fmt.Sprintf("needs %d MiB more memory", int64(ask.memory)-left.memory)
 	case blockDisk:
-		return fmt.Sprintf("disk %d MiB short", int64(ask.disk)-left.disk)
+		return fmt.Sprintf("needs %d MiB more disk", int64(ask.disk)-left.disk)
 	case blockInstances:
 		return fmt.Sprintf("all %d instance slots taken", cell.Capacity.InstancesMax)
 	case blockPort:

@@ -17,8 +17,8 @@ func TestExplainReasons(t *testing.T) {
 	}
 	for want, change := range map[string]func(*Cell, *Workload, *workload.Spec){
 		"placed": func(*Cell, *Workload, *workload.Spec) {},
-		"runtime oci not offered: its runnerd runs none, or there is no runnerd": func(c *Cell, _ *Workload, _ *workload.Spec) { c.Flags = 0 },
-		"architecture arm64 wanted, the cell is amd64": func(_ *Cell, _ *Workload, s *workload.Spec) {
+		"runtime oci not offered: runnerd does not support it or is not running": func(c *Cell, _ *Workload, _ *workload.Spec) { c.Flags = 0 },
+		"needs architecture arm64, but the cell is amd64": func(_ *Cell, _ *Workload, s *workload.Spec) {
 			s.Architecture = "arm64"
 		},
 		"constraint zone!=a not met": func(c *Cell, _ *Workload, s *workload.Spec) {
@@ -33,9 +33,9 @@ func TestExplainReasons(t *testing.T) {
 		"refused there: image not listed": func(c *Cell, w *Workload, _ *workload.Spec) {
 			w.Denied, w.DenialReasons = []wire.CellID{9, c.ID}, []string{"other", "image not listed"}
 		},
-		"cpu 400 millicores short": func(c *Cell, _ *Workload, _ *workload.Spec) { c.Capacity.CPUMillicores = 200 },
-		"memory 512 MiB short":     func(c *Cell, _ *Workload, _ *workload.Spec) { c.Capacity.MemoryMiB = 88 },
-		"disk 5 MiB short":         func(c *Cell, _ *Workload, _ *workload.Spec) { c.Capacity.DiskMiB = 5 },
+		"needs 400 more millicores of cpu": func(c *Cell, _ *Workload, _ *workload.Spec) { c.Capacity.CPUMillicores = 200 },
+		"needs 512 MiB more memory":        func(c *Cell, _ *Workload, _ *workload.Spec) { c.Capacity.MemoryMiB = 88 },
+		"needs 5 MiB more disk":            func(c *Cell, _ *Workload, _ *workload.Spec) { c.Capacity.DiskMiB = 5 },
 		"all 1 instance slots taken": func(c *Cell, _ *Workload, _ *workload.Spec) {
 			c.Capacity.InstancesMax = 1
 		},
@@ -56,7 +56,7 @@ func TestExplainReasons(t *testing.T) {
 			Runtime: workload.RuntimeProcess, Replicas: 1, Priority: 1, CPUMillicores: 100,
 			Ports: []workload.Port{{Host: 80}},
 		}}
-		if want == "runtime oci not offered: its runnerd runs none, or there is no runnerd" {
+		if want == "runtime oci not offered: runnerd does not support it or is not running" {
 			first.Spec = nil
 		}
 		p := NewPlanner(testKey0, testKey1)
@@ -116,14 +116,14 @@ func TestFullOwnerIsReported(t *testing.T) {
 	plan := p.Compute(cells, list)
 	n, reason := plan.Unplaced(list[0].KeyHash)
 	want := "no cell for 1 of 1 replicas: 1 waiting for the owner of the volume (cell " +
-		cells[1].ID.String() + "): memory 127 MiB short"
+		cells[1].ID.String() + "): needs 127 MiB more memory"
 	if n != 1 || reason != want {
 		t.Errorf("%d, %q, want %q", n, reason, want)
 	}
 	for _, line := range p.Explain(list[0].KeyHash) {
-		verdict := "not needed: a replica waits for room on the owner of its volume"
+		verdict := "not needed: a replica is waiting for capacity on the cell that owns its volume"
 		if line.Cell == cells[1].ID {
-			verdict = "memory 127 MiB short"
+			verdict = "needs 127 MiB more memory"
 		}
 		if line.Reason != verdict {
 			t.Errorf("%+v, want %q", line, verdict)

@@ -80,7 +80,7 @@ func TestOnlyDampedCells(t *testing.T) {
 	}
 	plan := NewPlanner(1, 2).Compute(cells, workloads)
 	missing, reason := plan.Unplaced(workloads[0].KeyHash)
-	if missing != 3 || !strings.Contains(reason, "2 hold one already") {
+	if missing != 3 || !strings.Contains(reason, "2 already running a replica") {
 		t.Fatalf("%d missing: %s", missing, reason)
 	}
 	spec := *workloads[0].Spec

@@ -130,20 +130,20 @@ func (p *Planner) blockerOf(d *demand, n int32) blocker {
 }
 
 var tallyPhrases = [blockerCount]string{
-	blockNothing:      "%d could take more but the plan is full",
-	blockHolds:        "%d hold one already",
+	blockNothing:      "%d blocked by the cluster's replica limit",
+	blockHolds:        "%d already running a replica",
 	blockPerCell:      "%d at the limit of 16 replicas per cell",
 	blockCPU:          "%d short of cpu",
 	blockMemory:       "%d short of memory",
 	blockDisk:         "%d short of disk",
 	blockInstances:    "%d without a free instance slot",
 	blockPort:         "%d with the host port taken",
-	blockDenied:       "%d refuse it",
+	blockDenied:       "%d whose host refused the workload",
 	blockNoNew:        "%d leaving or drained",
 	blockRuntime:      "%d without the runtime",
 	blockForbidden:    "%d whose policy forbids the runtime",
-	blockArchitecture: "%d of another architecture",
-	blockConstraint:   "%d outside the constraints",
+	blockArchitecture: "%d with a different architecture",
+	blockConstraint:   "%d not matching the constraints",
 	blockDegraded:     "%d with a full store",
 }
 

@@ -218,7 +218,7 @@ func TestMoreReplicasThanCells(t *testing.T) {
 	p := NewPlanner(testKey0, testKey1)
 	plan := p.Compute(cells, list)
 	n, reason := plan.Unplaced(list[0].KeyHash)
-	if want := "no cell for 2 of 5 replicas: 3 hold one already"; plan.Len() != 3 || n != 2 || reason != want {
+	if want := "no cell for 2 of 5 replicas: 3 already running a replica"; plan.Len() != 3 || n != 2 || reason != want {
 		t.Errorf("%d placed, %d unplaced: %q", plan.Len(), n, reason)
 	}
 	list[0].Spec = &workload.Spec{Runtime: workload.RuntimeOCI, Replicas: 5, Oversubscribe: true}

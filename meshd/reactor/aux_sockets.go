@@ -25,7 +25,7 @@ const (
 )
 
 // ErrDescriptors is returned by OpenSocket where the process has too few descriptors left (RLIMIT_NOFILE).
-var ErrDescriptors = errors.New("reactor: too few file descriptors left for one more socket, see ulimit -n")
+var ErrDescriptors = errors.New("reactor: not enough file descriptors to open another socket; see ulimit -n")
 
 // SocketHandler is a Handler that receives from auxiliary sockets. For other handlers those datagrams are dropped.
 type SocketHandler interface {
@@ -46,10 +46,10 @@ type auxSockets struct {
 // OpenSocket implements Reactor.
 func (c *core) OpenSocket(number int) error {
 	if number < 1 || number > SocketsMax {
-		return fmt.Errorf("reactor: socket %d: want 1 to %d", number, SocketsMax)
+		return fmt.Errorf("reactor: invalid socket index %d: want 1 to %d", number, SocketsMax)
 	}
 	if c.auxSockets.descriptors[number] != 0 {
-		return fmt.Errorf("reactor: socket %d is open", number)
+		return fmt.Errorf("reactor: socket %d is already open", number)
 	}
 	if err := c.prepareAux(); err != nil {
 		return err

@@ -56,7 +56,7 @@ func newBufferRing(r *ring, count, first, stride int) (*bufferRing, error) {
 	registration := bufferRegistration{address: address(&b.ring[0]), entries: uint32(b.size)}
 	if err := r.register(registerBufferRing, unsafe.Pointer(&registration), 1); err != nil {
 		b.free()
-		return nil, fmt.Errorf("provided buffer ring (Linux 5.19): %w", err)
+		return nil, fmt.Errorf("register provided buffer ring (Linux 5.19): %w", err)
 	}
 	b.grow(min(first, b.size))
 	return b, nil
@@ -74,7 +74,7 @@ func (b *bufferRing) grow(count int) {
 // buffer is the memory of one buffer.
 func (b *bufferRing) buffer(id uint16) []byte {
 	if int(id) >= b.given {
-		panic(fmt.Sprintf("reactor: kernel used buffer %d of %d", id, b.given))
+		panic(fmt.Sprintf("reactor: kernel returned buffer %d, but only %d exist", id, b.given))
 	}
 	start := int(id) * b.stride
 	return b.memory[start : start+b.stride : start+b.stride]

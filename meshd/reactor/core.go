@@ -300,7 +300,7 @@ func (c *core) sendFailed(to netip.AddrPort, reason unix.Errno) {
 // addWatch allocates a watch and returns its index, or -1 if none is free.
 func (c *core) addWatch(fd int, notify func()) int {
 	if notify == nil {
-		panic("reactor: WatchEventfd without a function")
+		panic("reactor: WatchEventfd called with a nil callback")
 	}
 	for i := range WatchesMax {
 		if c.watches[i].notify == nil {
@@ -341,4 +341,4 @@ func (silent) Wake()                                       {}
 func (silent) Tick()                                       {}
 func (silent) Deadline() clock.Instant                     { return clock.Never }
 
-var errWatches = fmt.Errorf("reactor: %d descriptors are watched already", WatchesMax)
+var errWatches = fmt.Errorf("reactor: cannot watch more than %d descriptors", WatchesMax)

@@ -70,7 +70,7 @@ func TestEpollFallbackReportsReason(t *testing.T) {
 		{refuse(unix.EPERM), "epoll (io_uring refused: operation not permitted)"},
 		{refuse(unix.ENOSYS), "epoll (io_uring refused: function not implemented)"},
 		{refuse(unix.ENOMEM), "epoll (io_uring refused: cannot allocate memory)"},
-		{refuse(unix.EINVAL), "epoll (io_uring refused: no set of setup flags is accepted: invalid argument)"},
+		{refuse(unix.EINVAL), "epoll (io_uring refused: the kernel rejected every combination of io_uring setup flags: invalid argument)"},
 		{old, "Linux 6.0 is needed"},
 	} {
 		options := small(DriverAuto, loopback4)

@@ -195,7 +195,7 @@ func (e *epoller) wait(block bool) (int, error) {
 	if !block {
 		e.poll()
 	} else if err := e.parking.wait(); err != nil {
-		return 0, fmt.Errorf("reactor: waiting: %w", err)
+		return 0, fmt.Errorf("reactor: wait for events: %w", err)
 	}
 	return e.count, e.failure
 }

@@ -94,7 +94,7 @@ func TestOpenErrors(t *testing.T) {
 		want    string
 	}{
 		{Options{Driver: "kqueue"}, "kqueue"},
-		{Options{Bind: r.LocalAddress()}, "another program has this port"},
+		{Options{Bind: r.LocalAddress()}, "another process is using this port"},
 		{Options{Bind: netip.MustParseAddrPort("198.51.100.1:0")}, "no interface of this host"},
 		{Options{QueueEntries: 5}, "5 queue entries"},
 		{Options{ReceiveBuffers: 1 << 20}, "receive buffers"},

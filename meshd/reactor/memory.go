@@ -32,7 +32,7 @@ func unmapMemory(memory []byte) {
 func view[T any](memory []byte, offset, count int) []T {
 	var zero T
 	if end := offset + count*int(unsafe.Sizeof(zero)); offset < 0 || end > len(memory) {
-		panic(fmt.Sprintf("reactor: view [%d:%d] of %d mapped bytes", offset, end, len(memory)))
+		panic(fmt.Sprintf("reactor: slice [%d:%d] is outside the %d mapped bytes", offset, end, len(memory)))
 	}
 	return unsafe.Slice((*T)(unsafe.Pointer(&memory[offset])), count)
 }

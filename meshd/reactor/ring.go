@@ -153,7 +153,7 @@ func openRing(entries uint32, setup func(uint32, *ringParameters) (int, error)) 
 		}
 		return r, nil
 	}
-	return nil, fmt.Errorf("no set of setup flags is accepted: %w", err)
+	return nil, fmt.Errorf("the kernel rejected every combination of io_uring setup flags: %w", err)
 }
 
 func (r *ring) mapRings(p *ringParameters) (err error) {

@@ -45,7 +45,7 @@ func (e *socketError) Error() string {
 	hint := ""
 	switch e.err {
 	case unix.EADDRINUSE:
-		hint = ": another program has this port, choose another one or stop it"
+		hint = ": another process is using this port; stop it or choose another port"
 	case unix.EADDRNOTAVAIL:
 		hint = ": no interface of this host has this address"
 	case unix.EACCES:
@@ -105,7 +105,7 @@ func (s *socket) configure(receiveBuffer int) error {
 			continue // an IPv6 socket reports mapped addresses in its own packet info
 		}
 		if err := unix.SetsockoptInt(s.fd, option.level, option.name, option.value); err != nil {
-			return fmt.Errorf("option %d of level %d: %w", option.name, option.level, err)
+			return fmt.Errorf("set socket option %d at level %d: %w", option.name, option.level, err)
 		}
 	}
 	return nil

@@ -28,7 +28,7 @@ const Protocol = 1
 type Observers struct {
 	BeginListing, EndListing func()
 	Instance                 func(*reconcile.Actual)
-	Wanted                   func(*runnerpb.Wanted) error
+	BlobRequest              func(*runnerpb.BlobRequest) error
 	Network                  func(*runnerpb.Network) error
 	Disconnected             func()
 }
@@ -135,8 +135,8 @@ func (c *Client) Event(event *runnerpb.Event) error {
 			return err
 		}
 		c.orchestrator.HelperPrepared(id, body.Prepared.Error)
-	case *runnerpb.Event_Wanted:
-		return c.observers.Wanted(body.Wanted)
+	case *runnerpb.Event_BlobRequest:
+		return c.observers.BlobRequest(body.BlobRequest)
 	case *runnerpb.Event_Network:
 		return c.observers.Network(body.Network)
 	}

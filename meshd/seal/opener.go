@@ -14,7 +14,7 @@ var (
 	// ErrUnsealed: the datagram has no trailer, or is of the join handshake, which is never sealed.
 	ErrUnsealed = errors.New("seal: datagram is not sealed")
 	// ErrForged: the tag fits neither key: another cluster, a damaged datagram or an attack.
-	ErrForged = errors.New("seal: datagram is not authentic")
+	ErrForged = errors.New("seal: datagram failed authentication")
 	// ErrReplayed: this counter was seen before, or is too old to tell.
 	ErrReplayed = errors.New("seal: datagram was seen before or is too old")
 )

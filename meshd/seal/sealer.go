@@ -34,7 +34,7 @@ type Sealer struct {
 // and ID. It panics on a zero key, a reserved ID or an incarnation above 24 bits.
 func NewSealer(k Key, self wire.CellID, incarnation uint32) *Sealer {
 	if !self.Valid() || incarnation > incarnationMax {
-		panic(fmt.Sprintf("seal: cell %s incarnation %d cannot send", self, incarnation))
+		panic(fmt.Sprintf("seal: invalid sender: cell %s, incarnation %d", self, incarnation))
 	}
 	first := uint64(incarnation) << wire.CounterBits
 	s := &Sealer{self: self, counter: first, last: first + (1<<wire.CounterBits - 1)}
@@ -83,7 +83,7 @@ func (s *Sealer) seal(datagram []byte, trailerSize int) []byte {
 		panic(fmt.Sprintf("seal: cell %s cannot seal a datagram of %d bytes with this header", s.self, size))
 	}
 	if s.counter == s.last {
-		panic(fmt.Sprintf("seal: cell %s has no counters left in this incarnation", s.self))
+		panic(fmt.Sprintf("seal: cell %s has exhausted the nonce counter of this incarnation", s.self))
 	}
 	s.counter++
 	binary.BigEndian.PutUint64(s.nonce[nonceSize-counterSize:], s.counter)

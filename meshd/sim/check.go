@@ -98,7 +98,7 @@ func (w *World) written(n *Node, raw []byte) {
 		var record wire.Record
 		rest, err := wire.NextStateRecord(raw, &record)
 		if err != nil {
-			w.fail("storage", "n%d logs a record that does not parse: %w", n.Index, err)
+			w.fail("storage", "n%d logged a malformed record: %w", n.Index, err)
 			return
 		}
 		raw = rest

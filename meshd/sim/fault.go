@@ -13,7 +13,7 @@ type Verb string
 
 // Verbs, with examples. Numbers are machine indexes, and "for" is the time until the fault is undone.
 const (
-	NetworkFaults Verb = "weather"   // weather loss=5% duplicate=1% reorder=10% delay=1ms..20ms for 30s
+	NetworkFaults Verb = "netem"     // netem loss=5% duplicate=1% reorder=10% delay=1ms..20ms for 30s
 	Partition     Verb = "partition" // partition 0,1|2,3 for 30s
 	Cut           Verb = "cut"       // cut 1>2 for 30s: nothing passes from 1 to 2
 	Deaf          Verb = "deaf"      // deaf 1 for 30s: inbound traffic to 1 is dropped
@@ -161,7 +161,7 @@ func ParseFault(text string) (Fault, error) {
 		err = f.parseOption(form, rest[i])
 	}
 	if err == nil && (min(f.Node, f.Other) < 0 || max(f.Node, f.Other) > faultNodesMax || f.For < 0) {
-		err = fmt.Errorf("want machines from 0 to %d, and no time below 0", faultNodesMax)
+		err = fmt.Errorf("want machine numbers from 0 to %d and non-negative durations", faultNodesMax)
 	}
 	if err != nil {
 		return f, fmt.Errorf("%s: %w", text, err)
@@ -192,7 +192,7 @@ func (f *Fault) parsePlace(form verbForm, rest []string) ([]string, error) {
 	}
 	if form.key && err == nil {
 		if f.Key = take(); f.Key == "" {
-			err = fmt.Errorf("want a key")
+			err = fmt.Errorf("missing key argument")
 		}
 	}
 	return rest, err

@@ -318,7 +318,7 @@ func TestRingOfOneCommand(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		for _, n := range w.Nodes() {
-			n.Host().Room = 1
+			n.Host().QueueSize = 1
 		}
 		run(t, w, 15*time.Second)
 		for i := range 20 {

@@ -24,9 +24,9 @@ type host struct {
 	Stops      int
 	away       bool   // runnerd is not there
 	Flags      uint32 // the runtimes it offers
-	// Room, if not 0, is how many commands the ring to it holds at a time.
-	Room   int
-	queued int
+	// QueueSize, if not 0, is how many commands the ring to it holds at a time.
+	QueueSize int
+	queued    int
 	// Deny refuses specifications, as the host's policy would.
 	Deny func(spec *workload.Spec) string
 	// Broken makes every program fail at startup on this host.
@@ -114,7 +114,7 @@ func (h *host) report(i *instance) {
 
 // Do implements orchestrator.Helper. Its effects are deferred because the cell must not be reentered.
 func (h *host) Do(action reconcile.Action) bool {
-	if h.Room > 0 && h.queued >= h.Room {
+	if h.QueueSize > 0 && h.queued >= h.QueueSize {
 		return false
 	}
 	h.queued++

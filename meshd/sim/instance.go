@@ -71,9 +71,9 @@ func (h *host) refusal(spec *workload.Spec) string {
 	case count > limit.InstancesMax:
 		return fmt.Sprintf("all %d instances are in use", limit.InstancesMax)
 	case cpuMillis > limit.CPUMillicores:
-		return fmt.Sprintf("%d millicores of %d", cpuMillis, limit.CPUMillicores)
+		return fmt.Sprintf("instances need %d millicores, but the limit is %d", cpuMillis, limit.CPUMillicores)
 	case memory > limit.MemoryMiB:
-		return fmt.Sprintf("%d MiB of %d", memory, limit.MemoryMiB)
+		return fmt.Sprintf("instances need %d MiB, but the limit is %d", memory, limit.MemoryMiB)
 	}
 	return ""
 }
@@ -104,7 +104,7 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 			return
 		}
 		if holder != nil {
-			h.node.world.Tracef("n%d: %s cannot open its port, %s has it", h.node.Index, i.key, holder.key)
+			h.node.world.Tracef("n%d: %s cannot open its port because %s is using it", h.node.Index, i.key, holder.key)
 		}
 		i.exitCode = 1
 		if i.runs.Restart == workload.RestartNever {

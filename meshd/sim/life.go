@@ -195,7 +195,7 @@ func checkEnvironments() *Checker {
 			w.examined("ENVIRONMENT")
 		}
 		if err != nil || !isNamed(n, spec.EnvironmentDigest, action) {
-			return fmt.Errorf("n%d starts %s with another environment than its spec names", n.Index, action.Key)
+			return fmt.Errorf("n%d starts %s with an environment that does not match its spec", n.Index, action.Key)
 		}
 		return nil
 	}}

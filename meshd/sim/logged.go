@@ -65,10 +65,10 @@ func (l *ownWrites) look(w *World) (problem error) {
 			if r.Category() == state.Operator {
 				w.examined("WRITE-LOG")
 				if l.synced[key] < own {
-					problem = fmt.Errorf("n%d holds %d of %s, and its disk has %d", n.Index, own, key.key, l.synced[key])
+					problem = fmt.Errorf("n%d has write %d of %s in memory, but only write %d on disk", n.Index, own, key.key, l.synced[key])
 				}
 			} else if l.given[key] < own {
-				problem = fmt.Errorf("n%d holds %d of %s, and has logged %d", n.Index, own, key.key, l.given[key])
+				problem = fmt.Errorf("n%d has write %d of %s in memory, but has logged only write %d", n.Index, own, key.key, l.given[key])
 			}
 			return problem == nil
 		})

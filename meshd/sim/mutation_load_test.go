@@ -229,12 +229,12 @@ func TestCheckerFiresForAPlan(t *testing.T) {
 		{"instances", func(s *workload.Spec) { s.MemoryMiB = 0 }, func(c *placement.Cell) { c.Capacity.InstancesMax = 1 }},
 		{"lacks the runtime", func(*workload.Spec) {}, func(c *placement.Cell) { c.Flags = state.FlagOCI }},
 		{"store is full", func(*workload.Spec) {}, func(c *placement.Cell) { c.Flags |= state.FlagDegraded }},
-		{"another architecture", func(s *workload.Spec) { s.MemoryMiB, s.Architecture = 0, "amd64" },
+		{"different architecture", func(s *workload.Spec) { s.MemoryMiB, s.Architecture = 0, "amd64" },
 			func(c *placement.Cell) { c.Arch = "arm64" }},
 		{"labels", func(s *workload.Spec) {
 			s.MemoryMiB, s.Constraints = 0, []workload.Constraint{{Label: "zone", Value: "a"}}
 		}, func(c *placement.Cell) { c.Labels = nil }},
-		{"takes nothing new", func(*workload.Spec) {}, func(c *placement.Cell) { c.NoNew = true }},
+		{"accepts no new", func(*workload.Spec) {}, func(c *placement.Cell) { c.NoNew = true }},
 	}
 	for _, test := range tests {
 		before := []placement.Cell{cells[0], cells[1]}
@@ -335,7 +335,7 @@ func TestPrefetchCheckerFires(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			broken(t, "STANDBY", shared, func(w *World) { w.After(60*time.Second, func() { breaking(w) }) })
+			broken(t, "PREFETCH", shared, func(w *World) { w.After(60*time.Second, func() { breaking(w) }) })
 		})
 	}
 }

@@ -71,7 +71,7 @@ func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
 	for raw := record.Entries; len(raw) > 0; {
 		dot, value, rest, ok := wire.NextEntry(raw)
 		if !ok {
-			return fmt.Errorf("a logged record does not parse")
+			return fmt.Errorf("cannot parse a write log record")
 		}
 		if raw = rest; dot == own {
 			w.value = bytes.Clone(value)
@@ -187,12 +187,12 @@ func (o *oracle) plausibleRegister(n *Node, r crdt.Register) error {
 			return fmt.Errorf("n%d holds %s with %v, which was never written", n.Index, r.Name(), dot)
 		}
 		if !bytes.Equal(list[i].value, value) && !list[i].excused {
-			return fmt.Errorf("n%d holds another value under %v of %s than was written", n.Index, dot, r.Name())
+			return fmt.Errorf("n%d: the value at dot %v of %s differs from the one written", n.Index, dot, r.Name())
 		}
 		for _, other := range list {
 			if !other.excused && other.durable && other.supersedes(list[i]) &&
 				wire.ContextLookup(r.Context(), other.dot.Actor) >= other.dot.Sequence {
-				return fmt.Errorf("n%d holds %v of %s and knows %v, which supersedes it",
+				return fmt.Errorf("n%d still has write %v of %s although it has seen %v, which supersedes it",
 					n.Index, dot, r.Name(), other.dot)
 			}
 		}
@@ -233,10 +233,10 @@ func (o *oracle) exactKey(n *Node, key string) error {
 			}
 		}
 		if held[w.dot] && certainly {
-			return fmt.Errorf("n%d: %s: %v is back although it was superseded", n.Index, key, w.dot)
+			return fmt.Errorf("n%d: %s: write %v reappeared although it was superseded", n.Index, key, w.dot)
 		}
 		if !held[w.dot] && w.durable && !w.excused && !superseded && len(w.value) > 0 {
-			return fmt.Errorf("n%d: %s: %v of %v is lost", n.Index, key, w.dot, w.at)
+			return fmt.Errorf("n%d: %s: write %v of %v was lost", n.Index, key, w.dot, w.at)
 		}
 	}
 	return nil

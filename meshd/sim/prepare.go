@@ -95,7 +95,7 @@ func (h *host) work() {
 		if failure == "" {
 			h.here[spec.Image] = true
 		}
-		h.node.world.Tracef("n%d has prepared %s%s", h.node.Index, action.Key, map[bool]string{true: " in vain: " + failure}[failure != ""])
+		h.node.world.Tracef("n%d finished prefetching %s%s", h.node.Index, action.Key, map[bool]string{true: " with error: " + failure}[failure != ""])
 		h.answer(action, failure)
 		h.work()
 	})
@@ -127,18 +127,18 @@ func (h *host) fetchTime(spec *workload.Spec) time.Duration {
 // checkPrefetch verifies that a cell prefetches only for updates or as a failover candidate, only with authoritative
 // state, and with bounded concurrency.
 func checkPrefetch() *Checker {
-	return &Checker{Name: "STANDBY", Action: func(w *World, n *Node, action reconcile.Action) error {
+	return &Checker{Name: "PREFETCH", Action: func(w *World, n *Node, action reconcile.Action) error {
 		if action.Kind != reconcile.Prepare {
 			return nil
 		}
-		w.examined("STANDBY")
+		w.examined("PREFETCH")
 		spec, err := workload.Decode(action.Spec)
 		planned := n.Orchestrator().Plan().Runs(action.ID.KeyHash, n.ID(), action.ID.Slot)
 		switch {
 		case err != nil || !placement.Fetches(spec) && !planned:
-			return fmt.Errorf("n%d prepares %s, which needs nothing", n.Index, action.Key)
+			return fmt.Errorf("n%d prefetches %s, which has no image or module", n.Index, action.Key)
 		case n.cell.Phase() == cell.Booting || !n.cell.MayStart():
-			return fmt.Errorf("n%d prepares %s while it is %s and may start nothing", n.Index, action.Key, n.cell.Phase())
+			return fmt.Errorf("n%d prefetches %s while the cell is %s and must not start instances", n.Index, action.Key, n.cell.Phase())
 		case len(n.host.line)+1 > reconcile.PreparesMax:
 			return fmt.Errorf("n%d has %d prefetches in flight", n.Index, len(n.host.line)+1)
 		}

@@ -85,7 +85,7 @@ func checkConflictIsSeen() *Checker {
 				return problem == nil
 			})
 			if problem == nil && count != len(shown) {
-				problem = fmt.Errorf("n%d shows %d conflicts and has %d", n.Index, len(shown), count)
+				problem = fmt.Errorf("n%d reports %d conflicts but has %d", n.Index, len(shown), count)
 			}
 			if problem != nil {
 				return problem
@@ -207,9 +207,9 @@ func difference(a, b *crdt.Store) string {
 			switch {
 			case r.EntryCount() == 0 || r.Deleted():
 			case !found:
-				text = fmt.Sprintf("%s is on one side only", r.Name())
+				text = fmt.Sprintf("%s exists in only one of the two stores", r.Name())
 			case !bytes.Equal(other.Entries(), r.Entries()):
-				text = fmt.Sprintf("%s has %d and %d entries", r.Name(), r.EntryCount(), other.EntryCount())
+				text = fmt.Sprintf("%s has %d entries in one store and %d in the other", r.Name(), r.EntryCount(), other.EntryCount())
 			}
 			return text == ""
 		})
@@ -288,7 +288,7 @@ func checkIdle() *Checker {
 			most = idleBehind
 		}
 		if rate > most {
-			return fmt.Errorf("%.1f datagrams per cell and second while idle: at most %v", rate, most)
+			return fmt.Errorf("idle cells each send %.1f datagrams per second, want at most %v", rate, most)
 		}
 		return nil
 	}}
@@ -303,7 +303,7 @@ func checkAmplification() *Checker {
 		for source, traffic := range w.network.foreign {
 			w.examined("AMPLIFICATION")
 			if traffic.out > amplification*traffic.in {
-				return fmt.Errorf("%v sent %d bytes and got %d", source, traffic.in, traffic.out)
+				return fmt.Errorf("%v sent %d bytes and received %d in reply", source, traffic.in, traffic.out)
 			}
 		}
 		return nil
@@ -327,7 +327,7 @@ func checkOccupancies(of func(n *Node) []cell.Occupancy) *Checker {
 			w.examined("bounds")
 			for _, o := range of(n) {
 				if o.Used > o.Most {
-					return fmt.Errorf("n%d: %s: %d, at most %d", n.Index, o.Name, o.Used, o.Most)
+					return fmt.Errorf("n%d: %s has size %d, want at most %d", n.Index, o.Name, o.Used, o.Most)
 				}
 			}
 		}

@@ -55,8 +55,8 @@ type Result struct {
 
 // String is the summary of a run in one line.
 func (r Result) String() string {
-	return fmt.Sprintf("%d cells, %v simulated, %d steps, %d datagrams (%.1f MB), %d writes; "+
-		"equal state %v and all instances right %v after the last fault",
+	return fmt.Sprintf("%d cells, %v simulated, %d steps, %d datagrams (%.1f MB), %d writes; state converged %v and "+
+		"instances converged %v after the last fault",
 		r.Cells, r.Virtual.Round(time.Second), r.Steps, r.Datagrams, float64(r.Bytes)/1e6, r.Writes,
 		r.Converged.Round(time.Millisecond), r.Settled.Round(time.Millisecond))
 }
@@ -136,7 +136,7 @@ func (w *World) wait(limit time.Duration, rule string, done func() bool) bool {
 	w.examined(rule)
 	for begin := w.now; !done(); {
 		if w.now-begin >= limit {
-			w.fail(rule, "not %v after the last fault: %v; %s", limit, w.placed(), w.describe())
+			w.fail(rule, "not converged %v after the last fault: %v; %s", limit, w.placed(), w.describe())
 			return false
 		}
 		if w.Run(100*time.Millisecond) != nil {

@@ -47,7 +47,7 @@ func TestPortSearch(t *testing.T) {
 		t.Errorf("a search misses with probability %v", chance)
 	}
 	kinds := []NATKind{PortRestricted, DoubleNAT, NoHairpin, Firewall}
-	weathers := []NetworkOptions{{}, {DelayMin: 5 * time.Millisecond, DelayMax: 60 * time.Millisecond, Loss: 0.02, Duplicate: 0.01}}
+	networks := []NetworkOptions{{}, {DelayMin: 5 * time.Millisecond, DelayMax: 60 * time.Millisecond, Loss: 0.02, Duplicate: 0.01}}
 	tries, found, first := 0, 0, 0
 	var took []time.Duration
 	var probes []int
@@ -55,7 +55,7 @@ func TestPortSearch(t *testing.T) {
 	if long() {
 		count = 1500
 	}
-	for _, networkFault := range weathers {
+	for _, networkFault := range networks {
 		for _, seed := range seeds(count) {
 			kind := kinds[int(seed)%len(kinds)]
 			w, hard, easy := searchPair(t, Options{Seed: seed, Network: networkFault}, kind)

@@ -71,7 +71,7 @@ func (s *spreading) window(w *World) error {
 	}
 	w.examined("GOSSIP")
 	if most := int(spreadMost * float64(len(w.nodes)*(writes+1))); deltas > most {
-		return fmt.Errorf("%d datagrams for %d writes in a cluster of %d: at most %d", deltas, writes, len(w.nodes), most)
+		return fmt.Errorf("%d datagrams for %d writes in a cluster of %d, want at most %d", deltas, writes, len(w.nodes), most)
 	}
 	return nil
 }

@@ -72,7 +72,7 @@ func compare(t *testing.T, want, got string) {
 //	VERB ...                a fault, see Verb; "for D" ends it while the story goes on
 //	run 10s                 let time pass
 //	show cells|state|workloads|KEY    print what each cell thinks
-//	check                   every rule that must hold at any time, and in calm
+//	check                   every rule that must hold at any time, and those for fault-free periods
 func tell(text string) (string, error) {
 	var out strings.Builder
 	var w *World

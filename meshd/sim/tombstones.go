@@ -91,7 +91,7 @@ func (g *tombstoneTracker) tooEarly(w *World, n *Node, name string, context []by
 			dot := wire.DotAt(raw)
 			if other.cell.Store().Stable(dot.Actor) < dot.Sequence &&
 				!(found && wire.ContextLookup(register.Context(), dot.Actor) >= dot.Sequence) {
-				return fmt.Errorf("n%d has freed the tombstone of %s, and n%d does not know %v", n.Index, name, other.Index, dot)
+				return fmt.Errorf("n%d has freed the tombstone of %s before n%d has seen %v", n.Index, name, other.Index, dot)
 			}
 		}
 	}

@@ -38,7 +38,7 @@ func (w *World) change(n *Node, versions wire.Versions) {
 		return
 	}
 	n.versions = versions
-	w.Tracef("n%d gets the version that speaks %d to %d", n.Index, versions.Min, versions.Max)
+	w.Tracef("n%d now supports protocol versions %d to %d", n.Index, versions.Min, versions.Max)
 	if n.cell == nil {
 		return
 	}

@@ -200,7 +200,7 @@ func (v *volumed) write(c *volumeCopy) {
 	case policy == workload.FailoverNone && c.live != h.last:
 		w.fail("VOLUME", "n%d took over %s although failover is none", n.Index, c.Group)
 	case c.live == nil && h.committed.data != nil:
-		w.fail("VOLUME", "n%d serves %s empty", n.Index, c.Group)
+		w.fail("VOLUME", "n%d serves volume %s without its data", n.Index, c.Group)
 	case c.live != h.last:
 		h.lossy++
 	}

@@ -194,7 +194,7 @@ func (w *World) Form(limit time.Duration) error {
 		return fmt.Errorf("seed %d: cluster of %d not formed after %v: %v", w.options.Seed, len(w.nodes), took, w.Failure)
 	}
 	w.cluster = w.nodes[0].cell.ClusterID()
-	w.Tracef("formed in %v", took)
+	w.Tracef("cluster formed in %v", took)
 	return nil
 }
 

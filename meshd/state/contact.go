@@ -103,7 +103,7 @@ func ValidLabel(name, value string) bool {
 // It panics if peers would reject the contact: too many candidates, an unusable address, or VersionMin > VersionMax.
 func AppendCellContact(dst []byte, c CellContact) []byte {
 	if len(c.Candidates) > CandidatesMax {
-		panic("state: too many candidates")
+		panic("state: too many candidate addresses")
 	}
 	if len(c.HomeRelays) > HomeRelaysMax || c.Reach > wire.ReachRelayed {
 		panic("state: invalid home relays or reachability")

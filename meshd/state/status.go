@@ -55,7 +55,7 @@ var errStatus = errors.New("state: malformed cell status")
 // only to grow dst.
 func AppendCellStatus(dst []byte, s CellStatus) []byte {
 	if len(s.Claimants) > ClaimantsMax || s.MemberState < Alive || s.MemberState > Gone {
-		panic(fmt.Sprintf("state: status %d with %d claimants", s.MemberState, len(s.Claimants)))
+		panic(fmt.Sprintf("state: invalid member status %d with %d reporters", s.MemberState, len(s.Claimants)))
 	}
 	var sorted [ClaimantsMax]wire.CellID
 	claimants := append(sorted[:0], s.Claimants...)
@@ -69,7 +69,7 @@ func appendClaimantList(dst []byte, claimants []wire.CellID) []byte {
 	dst = append(dst, byte(len(claimants)))
 	for _, c := range claimants {
 		if !c.Valid() {
-			panic("state: status claimed by reserved cell " + c.String())
+			panic("state: status reported by reserved cell ID " + c.String())
 		}
 		dst = binary.BigEndian.AppendUint64(dst, uint64(c))
 	}

@@ -66,7 +66,7 @@ func (l *loader) putAside(name string, data []byte) (aside string, err error) {
 		}
 		return aside, l.disk.Sync()
 	}
-	return "", fmt.Errorf("storage: %s: %w and cannot be put aside: move the files named %s%s* away",
+	return "", fmt.Errorf("storage: %s: %w and cannot be quarantined: move the files named %s%s* away",
 		name, ErrDamaged, name, suffixDamaged)
 }
 

@@ -308,7 +308,7 @@ func TestNoSpaceIsRecognisable(t *testing.T) {
 func TestIdentityReplacementSurvivesPowerCut(t *testing.T) {
 	for name, break_ := range map[string]func(*memoryDisk){
 		"missing": func(disk *memoryDisk) { disk.Remove(nameIncarnation) },
-		"used up": func(disk *memoryDisk) {
+		"exhausted": func(disk *memoryDisk) {
 			w := newWriter(disk)
 			w.replace(nameIncarnation, kindIncarnation, marshalIncarnation(IncarnationMax))
 		},

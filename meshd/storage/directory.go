@@ -117,7 +117,7 @@ var (
 	ErrQueueFull = errors.New("storage: write queue is full")
 	ErrClosed    = errors.New("storage: closed")
 	ErrLogFull   = errors.New("storage: writes.log has reached 64 MiB because snapshots keep failing")
-	ErrTooLarge  = errors.New("storage: too large to be stored")
+	ErrTooLarge  = errors.New("storage: data exceeds the size limit")
 )
 
 // Open creates the directory if needed, locks it and loads its state. It persists a new incarnation so that dots are

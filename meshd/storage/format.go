@@ -43,8 +43,8 @@ type NewerError struct {
 }
 
 func (e *NewerError) Error() string {
-	return fmt.Sprintf("storage: %s has format version %d, this program knows up to %d: run the newer program, "+
-		"or move the state directory away to start as a new cell", e.Name, e.Version, formatVersion)
+	return fmt.Sprintf("storage: %s has format version %d, but this release supports up to %d: run the newer "+
+		"release, or move the state directory away to start as a new cell", e.Name, e.Version, formatVersion)
 }
 
 // appendEnvelope appends an envelope around the payload's parts.
@@ -77,7 +77,7 @@ func openEnvelope(data []byte, name string, kind byte) (payload, rest []byte, er
 	}
 	length := int64(binary.BigEndian.Uint32(data[8:]))
 	if length > int64(len(data)-envelopeSize) {
-		return nil, nil, fmt.Errorf("storage: %s: %w: %d bytes of %d",
+		return nil, nil, fmt.Errorf("storage: %s: %w: got %d of %d bytes",
 			name, ErrDamaged, len(data)-envelopeSize, length)
 	}
 	payload, rest = data[envelopeSize:envelopeSize+length], data[envelopeSize+length:]
@@ -92,7 +92,7 @@ func openEnvelope(data []byte, name string, kind byte) (payload, rest []byte, er
 func parseFile(data []byte, name string, kind byte) ([]byte, error) {
 	payload, rest, err := openEnvelope(data, name, kind)
 	if err == nil && len(rest) != 0 {
-		err = fmt.Errorf("storage: %s: %w: %d bytes too many", name, ErrDamaged, len(rest))
+		err = fmt.Errorf("storage: %s: %w: %d trailing bytes", name, ErrDamaged, len(rest))
 	}
 	return payload, err
 }

@@ -64,7 +64,7 @@ func parseIdentity(payload []byte) (identity, error) {
 	const fixed = 8 + secretSize + sha256.Size
 	var id identity
 	if len(payload) < fixed || len(payload) > fixed+machineIDMax {
-		return id, fmt.Errorf("storage: %s: %w: %d bytes", nameIdentity, ErrDamaged, len(payload))
+		return id, fmt.Errorf("storage: %s: %w: unexpected size of %d bytes", nameIdentity, ErrDamaged, len(payload))
 	}
 	id.cell = wire.CellID(binary.BigEndian.Uint64(payload))
 	copy(id.secret[:], payload[8:])

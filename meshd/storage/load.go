@@ -95,7 +95,7 @@ func (l *loader) identify(machineID string, random io.Reader) error {
 		l.note("state was copied from another machine: cell %v gets a new id", id.cell)
 		found = false
 	case found && incarnation == IncarnationMax:
-		l.note("incarnations of cell %v are used up: it gets a new id", id.cell)
+		l.note("cell %v has exhausted its incarnation numbers and gets a new id", id.cell)
 		found, incarnation = false, 0
 	}
 	if !found {
@@ -163,7 +163,7 @@ func (l *loader) loadCluster() error {
 	}
 	if payload == nil {
 		if present := l.evidence(); present != "" {
-			return fmt.Errorf("storage: %s: %w: it is missing, but there is %s: %s", nameCluster, ErrDamaged, present, way)
+			return fmt.Errorf("storage: %s: %w: it is missing, but %s exists: %s", nameCluster, ErrDamaged, present, way)
 		}
 		return nil
 	}
@@ -292,7 +292,7 @@ func (l *loader) trySnapshot(name string) (found bool, err error) {
 		return false, err
 	}
 	if len(payload) < 8 {
-		return false, fmt.Errorf("storage: %s: %w: %d bytes", name, ErrDamaged, len(payload))
+		return false, fmt.Errorf("storage: %s: %w: unexpected size of %d bytes", name, ErrDamaged, len(payload))
 	}
 	l.covers = binary.BigEndian.Uint64(payload)
 	l.loaded.Snapshot = payload[8:]

@@ -55,7 +55,7 @@ func (w *writer) rebuildLog() error {
 		return fmt.Errorf("storage: %s: %w", nameLog, err)
 	}
 	if int64(len(data)) < w.logSize {
-		return fmt.Errorf("storage: %s: %w: %d bytes, %d were written", nameLog, ErrDamaged, len(data), w.logSize)
+		return fmt.Errorf("storage: %s: %w: the file has %d bytes, but %d were written", nameLog, ErrDamaged, len(data), w.logSize)
 	}
 	if data = data[:w.logSize]; len(data) == 0 {
 		data = logHeader

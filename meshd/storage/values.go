@@ -50,7 +50,7 @@ func marshalPeers(peers []wire.Contact) []byte {
 
 func parsePeers(payload []byte) ([]wire.Contact, error) {
 	if len(payload)%wire.ContactSize != 0 || len(payload) > PeersMax*wire.ContactSize {
-		return nil, fmt.Errorf("storage: %s: %w: %d bytes", namePeers, ErrDamaged, len(payload))
+		return nil, fmt.Errorf("storage: %s: %w: unexpected size of %d bytes", namePeers, ErrDamaged, len(payload))
 	}
 	var peers []wire.Contact
 	for raw := payload; len(raw) > 0; raw = raw[wire.ContactSize:] {

@@ -91,20 +91,20 @@ func (d *Directory) inspect() error {
 	}
 	if err == nil {
 		if access := unix.Faccessat(unix.AT_FDCWD, g.path, unix.W_OK|unix.X_OK, unix.AT_EACCESS); access != nil {
-			err = fmt.Errorf("storage: %s cannot be written to any more: %w", g.path, access)
+			err = fmt.Errorf("storage: %s is no longer writable: %w", g.path, access)
 		}
 	}
 	switch {
 	case err != nil && err.Error() != g.failed:
 		g.failed = err.Error()
-		d.options.OnFault(g.failed, "nothing can be stored until that is repaired: new configuration is refused", false)
+		d.options.OnFault(g.failed, "new configuration is refused until the state directory is repaired", false)
 	case err == nil && len(names) > 0:
 		g.failed = ""
-		d.options.OnFault(fmt.Sprintf("%s in the state directory %s: deleted or changed while meshd was running, and written again",
+		d.options.OnFault(fmt.Sprintf("%s in the state directory %s: deleted or changed while meshd was running; now restored",
 			strings.Join(names, ", "), g.path), "find the process responsible; stop colloid before modifying its files", true)
 	case err == nil && g.failed != "":
 		g.failed = ""
-		d.options.OnFault("the state directory "+g.path+" could not be written to for a while", "it is writable again", true)
+		d.options.OnFault("the state directory "+g.path+" was temporarily unwritable", "it is writable again", true)
 	}
 	return err
 }
@@ -281,7 +281,7 @@ func wholeEntries(data []byte) []byte {
 }
 
 // ErrUnusable means that the directory contains an unexpected file that an operator must remove.
-var ErrUnusable = errors.New("storage: unusable")
+var ErrUnusable = errors.New("storage: unusable state directory")
 
 // checkFiles requires the state files to be regular files. Other types could block an open, break a rename, or link to
 // an unmounted disk.

@@ -157,7 +157,7 @@ func TestModifiedFilesAreRestored(t *testing.T) {
 				if err := attack(filepath.Join(w.path, name)); err != nil {
 					t.Fatal(err)
 				}
-				w.hears(t, true, name, "written again")
+				w.hears(t, true, name, "restored")
 				w.check(t, "a write")
 			})
 		}
@@ -184,7 +184,7 @@ func TestDeletedDirectoryIsRestored(t *testing.T) {
 			if err := attack(w.path); err != nil && how != "deleted" { // it is filled again meanwhile
 				t.Fatal(err)
 			}
-			w.hears(t, true, "written again")
+			w.hears(t, true, "restored")
 			time.Sleep(100 * time.Millisecond) // it may have been seen half done
 			if _, err := lockDirectory(w.path); err == nil {
 				t.Error("a second daemon could use the directory")
@@ -266,7 +266,7 @@ func TestUnrepairableDirectoryRejectsWrites(t *testing.T) {
 	if err := os.Mkdir(w.path, 0o700); err != nil && !errors.Is(err, os.ErrExist) { // the writer may have been first
 		t.Fatal(err)
 	}
-	w.hears(t, true, "written again")
+	w.hears(t, true, "restored")
 	os.RemoveAll(away)
 
 	other := newFixture(t)

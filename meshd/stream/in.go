@@ -114,7 +114,7 @@ func (s *Stream) receiveData(now clock.Instant, data wire.StreamData) {
 		buffer = m.pool.get()
 	}
 	if buffer == nil {
-		m.stats.NoRoom++
+		m.stats.BufferFull++
 		in.ackNow = true
 		return
 	}

@@ -62,14 +62,14 @@ type Options struct {
 
 // Stats holds cumulative counters.
 type Stats struct {
-	WrittenBytes, ReceivedBytes            uint64
-	Sent, Received                         uint64 // datagrams
-	Retransmitted, Timeouts, Duplicates    uint64
-	Acknowledgements, Malformed, Forged    uint64
-	NoRoom, Unknown, Refused, RelayOffers  uint64
-	Rerouted, Improved                     uint64
-	Relayed, RelayedBytes, RelayRefused    uint64
-	RelayLimited, RelayLoops, RelayHopsMax uint64
+	WrittenBytes, ReceivedBytes               uint64
+	Sent, Received                            uint64 // datagrams
+	Retransmitted, Timeouts, Duplicates       uint64
+	Acknowledgements, Malformed, Forged       uint64
+	BufferFull, Unknown, Refused, RelayOffers uint64
+	Rerouted, Improved                        uint64
+	Relayed, RelayedBytes, RelayRefused       uint64
+	RelayLimited, RelayLoops, RelayHopsMax    uint64
 }
 
 type streamKey struct {

@@ -71,7 +71,7 @@ func (o *outgoing) at(sequence uint32) *outSlot { return &o.slots[sequence&uint3
 func (o *outgoing) append() *outSlot {
 	if used := int(o.end - o.una); used == len(o.slots) {
 		if used == outMax {
-			panic(fmt.Sprintf("stream: %d slots in use from sequence %d on", used, o.una))
+			panic(fmt.Sprintf("stream: inconsistent send window: %d slots in use starting at sequence %d", used, o.una))
 		}
 		o.grow()
 	}

@@ -57,7 +57,7 @@ var transitions = [stateCount][eventCount]State{
 func (s State) next(e event) State {
 	to := transitions[s][e]
 	if to == invalid {
-		panic(fmt.Sprintf("stream: event %d in state %v", e, s))
+		panic(fmt.Sprintf("stream: unexpected event %d in state %v", e, s))
 	}
 	return to
 }

@@ -89,7 +89,7 @@ func (d *Detector) enterPhase(p *peer, to phase, due clock.Instant) {
 		d.active = append(d.active, p)
 	}
 	if d.rounds < 0 || p.at >= 0 && d.active[p.at] != p {
-		panic(fmt.Sprintf("swim: active list broken: peer %v at %d, rounds %d", p.id, p.at, d.rounds))
+		panic(fmt.Sprintf("swim: active list is inconsistent: peer %v at index %d, rounds %d", p.id, p.at, d.rounds))
 	}
 }
 

@@ -23,7 +23,7 @@ func startDaemon(t testing.TB, seed netip.AddrPort) (*wasmproxy.Proxy, string, n
 	directory := t.TempDir()
 	options := daemon.Options{
 		Directory: filepath.Join(directory, "state"), Socket: filepath.Join(directory, "s", "sock"),
-		Bind: free.LocalAddr().(*net.UDPAddr).AddrPort(), Driver: "epoll", SupplyFD: -1, JoinToken: &seal.Key{1}, Quiet: true,
+		Bind: free.LocalAddr().(*net.UDPAddr).AddrPort(), Driver: "epoll", LauncherFD: -1, JoinToken: &seal.Key{1}, Quiet: true,
 	}
 	d, err := daemon.Open(options)
 	if err != nil {

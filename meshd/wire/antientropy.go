@@ -37,7 +37,7 @@ func AppendBegin(dst []byte, b Begin) []byte {
 // mustVector panics if a receiver would reject the vector.
 func mustVector(vector []byte, dotsMax int) {
 	if len(vector) > dotsMax*DotSize {
-		panic("wire: vector longer than its message holds")
+		panic("wire: version vector is too long for its message")
 	}
 	if err := CheckVector(vector); err != nil {
 		panic(err.Error())

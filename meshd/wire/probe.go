@@ -58,7 +58,7 @@ func (n Nodes) At(i int) Contact { return contactAt(n.raw[i*ContactSize : (i+1)*
 // than 42 contacts; only NodesMax fit in a sealed datagram.
 func AppendNodes(dst []byte, contacts []Contact) []byte {
 	if len(contacts) > nodesOpenMax {
-		panic("wire: more contacts than a NODES message holds")
+		panic("wire: too many contacts for a NODES message")
 	}
 	at, count := len(dst), uint16(0)
 	dst = append(dst, 0, 0)

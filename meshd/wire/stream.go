@@ -188,7 +188,7 @@ const (
 // AppendStreamClose appends the payload of STREAM_CLOSE or VOL_REPL_DONE.
 func AppendStreamClose(dst []byte, s StreamClose) []byte {
 	if s.Reason > StreamReasonMax || s.Reset != (s.Sequence == 0) {
-		panic("wire: reason of a stream close above 63, or a FIN without sequence")
+		panic("wire: stream close has a reason code above 63, or a FIN has no sequence number")
 	}
 	dst = binary.BigEndian.AppendUint32(dst, s.Stream)
 	if s.Reset {

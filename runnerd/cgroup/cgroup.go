@@ -215,7 +215,7 @@ func (m *Manager) Missing() []string {
 	return missing
 }
 
-// Weaker lists the cgroup v2 features that this host lacks, as phrases that status prints after "without".
+// Weaker lists the cgroup v2 features that this host lacks, as notes for colloid status.
 func (m *Manager) Weaker() []string {
 	if m == nil {
 		return nil
@@ -225,13 +225,13 @@ func (m *Manager) Weaker() []string {
 		if l.controller != "memory" {
 			continue
 		}
-		list = append(list, "whole-instance OOM kills: cgroup v1 can only kill one process at a time")
+		list = append(list, "cgroup v1 OOM-kills single processes, not whole instances")
 		if _, err := os.Stat(filepath.Join(l.parent, legacySwapFile)); err != nil {
-			list = append(list, "a swap limit: cgroup v1 has no swap accounting on this kernel")
+			list = append(list, "swap is not limited: cgroup v1 has no swap accounting on this kernel")
 		}
 	}
 	if !slices.Contains(m.controllers, "io") {
-		list = append(list, "fair disk sharing: the cgroup v2 controller io is unavailable")
+		list = append(list, "disk I/O is not shared fairly: the cgroup v2 controller io is unavailable")
 	}
 	return list
 }

@@ -35,7 +35,7 @@ func TestHybridHostFallsBackToV1(t *testing.T) {
 		t.Fatal(err, m.Missing())
 	}
 	// All limits are enforced, and the missing v2 features are reported.
-	if weaker := strings.Join(m.Weaker(), "\n"); strings.Count(weaker, "\n") != 2 || !strings.Contains(weaker, "kill one") ||
+	if weaker := strings.Join(m.Weaker(), "\n"); strings.Count(weaker, "\n") != 2 || !strings.Contains(weaker, "OOM-kills") ||
 		!strings.Contains(weaker, "swap") || !strings.Contains(weaker, "controller io") {
 		t.Errorf("weaker: %s", weaker)
 	}

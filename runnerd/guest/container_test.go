@@ -33,19 +33,19 @@ func TestLimitsOfContainers(t *testing.T) {
 func (p *pods) memory(t *testing.T) {
 	const limit = 32
 	change := func(spec *workload.Spec) { spec.MemoryMiB, spec.Restart = limit, workload.RestartNever }
-	calm := p.run(t, "calm", "while true; do sleep 1; done", change)
-	before := p.Await(calm, ready)
+	idle := p.run(t, "idle", "while true; do sleep 1; done", change)
+	before := p.Await(idle, ready)
 	greedy := p.run(t, "greedy", "dd if=/dev/zero of=/dev/null bs=100M count=1; echo survived", change)
 	ended := p.Await(greedy, exited)
 	if ended.OomKills == 0 || ended.ExitCode != 137 ||
 		!strings.Contains(ended.Reason, fmt.Sprintf("memory limit of %d MiB", limit)) {
 		t.Errorf("%v: %s", ended, p.output(greedy))
 	}
-	now := p.Instance(calm)
+	now := p.Instance(idle)
 	if now.GetState() != ready || now.Pid != before.Pid || now.OomKills != 0 || now.Restarts != 0 {
 		t.Errorf("the other one is %v", now)
 	}
-	if kills := counterOf(t, groupOf(t, p.groups, calm), "memory.events", "oom_kill"); kills != 0 {
+	if kills := counterOf(t, groupOf(t, p.groups, idle), "memory.events", "oom_kill"); kills != 0 {
 		t.Errorf("%d kills in the other's group", kills)
 	}
 }

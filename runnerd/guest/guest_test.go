@@ -166,18 +166,18 @@ const (
 func TestMemoryLimitKillsTheRightInstance(t *testing.T) {
 	h := newHost(t)
 	limit := func(spec *workload.Spec) { spec.MemoryMiB = 32 }
-	calm := h.run("calm", "sleep 1000", limit)
-	h.Await(calm, ready)
+	idle := h.run("idle", "sleep 1000", limit)
+	h.Await(idle, ready)
 	// A shell variable that doubles until the limit is met.
 	greedy := h.run("greedy", "sleep 1; x=0123456789abcdef; while true; do x=$x$x; done", limit)
 	ended := h.Await(greedy, backoff)
 	if ended.ExitCode != 137 {
 		t.Errorf("exit code %d, want 137: %s", ended.ExitCode, ended.Reason)
 	}
-	if state := h.Instance(calm).GetState(); state != ready {
+	if state := h.Instance(idle).GetState(); state != ready {
 		t.Errorf("the other instance is %v", state)
 	}
-	if kills := h.counter(calm, "memory.events", "oom_kill"); kills != 0 {
+	if kills := h.counter(idle, "memory.events", "oom_kill"); kills != 0 {
 		t.Errorf("%d kills in the other's group", kills)
 	}
 }

@@ -249,8 +249,8 @@ func (c *Check) http(ctx context.Context, timeout time.Duration, port uint16) er
 }
 
 var (
-	errNotHTTP  = errors.New("the answer is not HTTP")
-	errNoAnswer = errors.New("closed without an answer")
+	errNotHTTP  = errors.New("the response is not HTTP")
+	errNoAnswer = errors.New("connection closed without a response")
 )
 
 // answerError is an unsuccessful HTTP status.

@@ -75,8 +75,8 @@ func TestFailingCheckReason(t *testing.T) {
 		want    string
 	}{
 		"404":     {http(web, "/nope"), nil, fmt.Sprintf("http %d /nope answers 404", web)},
-		"no HTTP": {http(mail, "/"), nil, fmt.Sprintf("http %d /: the answer is not HTTP", mail)},
-		"closes":  {http(closing, "/"), nil, fmt.Sprintf("http %d /: closed without an answer", closing)},
+		"no HTTP": {http(mail, "/"), nil, fmt.Sprintf("http %d /: the response is not HTTP", mail)},
+		"closes":  {http(closing, "/"), nil, fmt.Sprintf("http %d /: connection closed without a response", closing)},
 		"silent":  {http(silentPort, "/"), nil, fmt.Sprintf("http %d /: no answer within 300 ms", silentPort)},
 		"long":    {http(web, long), nil, fmt.Sprintf("http %d %s... answers 404", web, long[:pathMax-3])},
 		"closed": {workload.Health{Kind: workload.HealthTCP, Port: closedPort}, nil,

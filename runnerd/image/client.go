@@ -93,7 +93,7 @@ type Options struct {
 type Host = registry.Host
 
 // ErrNoRoot means that this runnerd can run no containers.
-var ErrNoRoot = errors.New("containers need a runnerd that runs as root: their file systems cannot be mounted otherwise")
+var ErrNoRoot = errors.New("containers need a runnerd that runs as root to mount their file systems")
 
 // Client manages images for runnerd. It is safe for concurrent use.
 type Client struct {

@@ -231,7 +231,7 @@ func (w *watcher) add(file *os.File, size int64) error {
 		w.pace.bytes += info.Size() // exclude resumed bytes from the rate
 	}
 	if len(w.files) > grantsMax {
-		return fmt.Errorf("the fetcher asks for more than %d blobs", grantsMax)
+		return fmt.Errorf("the image fetcher requested more than %d blobs", grantsMax)
 	}
 	return nil
 }
@@ -266,7 +266,7 @@ func (w *watcher) look() {
 		}
 		bytes += info.Size()
 		if info.Size() > f.size && w.err == nil {
-			w.err = &Refusal{fmt.Sprintf("the fetcher wrote %d bytes for a blob of %d", info.Size(), f.size)}
+			w.err = &Refusal{fmt.Sprintf("the fetcher wrote %d bytes for a blob of %d bytes", info.Size(), f.size)}
 			_ = w.process.Kill()
 		}
 	}

@@ -71,7 +71,7 @@ func (c *Client) receiveLoaded(ctx context.Context, socket *os.File, digest Dige
 	defer stage.Close()
 	for size := 0; size <= executableSizeMax && err == nil; size += peerChunk {
 		_ = conn.SetReadDeadline(time.Now().Add(peerChunkTimeout))
-		if err = store.CheckRoom(c.options.Directory, c.floor, peerChunk); err == nil {
+		if err = store.CheckSpace(c.options.Directory, c.floor, peerChunk); err == nil {
 			_, err = io.CopyN(stage, conn, peerChunk)
 		}
 	}

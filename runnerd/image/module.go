@@ -130,7 +130,7 @@ func (c *Client) keepModule(file *os.File, wanted Digest) (Digest, error) {
 		return wanted, &Refusal{fmt.Sprintf("not a regular file of at most %d bytes (mode %v, %d bytes)", limit,
 			info.Mode(), info.Size())}
 	}
-	if err := store.CheckRoom(c.options.Directory, c.floor, uint64(info.Size())); err != nil {
+	if err := store.CheckSpace(c.options.Directory, c.floor, uint64(info.Size())); err != nil {
 		return wanted, err
 	}
 	stage, err := os.CreateTemp(filepath.Join(c.options.Directory, modulesName), "new-")
@@ -179,7 +179,7 @@ func (c *Client) fetchModule(reference string, digest Digest, p *pull) (err erro
 			_ = os.Remove(path)
 		}
 	}()
-	if err = store.CheckRoom(c.options.Directory, c.floor, 2*ModuleSizeMax); err != nil {
+	if err = store.CheckSpace(c.options.Directory, c.floor, 2*ModuleSizeMax); err != nil {
 		return err
 	}
 	_, err = c.fetch(&registry.Job{Kind: registry.JobModule, Reference: reference, Digest: digest,
@@ -217,7 +217,7 @@ func (m *moduleBlob) blob(_ context.Context, _ Digest, size int64) (*os.File, in
 }
 
 func (m *moduleBlob) layers(context.Context, []registry.Layer) ([]bool, error) {
-	return nil, errors.New("a module has no layers")
+	return nil, errors.New("unexpected layer request for a Wasm module")
 }
 
 func (m *moduleBlob) progress(p Progress) { m.report(p) }

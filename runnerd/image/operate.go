@@ -75,11 +75,11 @@ func (c *Client) resolveLoaded(ctx context.Context, r Resolved, otherwise error)
 type noBlobs struct{ noPeers }
 
 func (noBlobs) blob(context.Context, Digest, int64) (*os.File, int64, error) {
-	return nil, 0, fmt.Errorf("the fetcher asks for a blob to resolve a tag")
+	return nil, 0, fmt.Errorf("the image fetcher unexpectedly requested a blob while resolving a tag")
 }
 
 func (noBlobs) layers(context.Context, []registry.Layer) ([]bool, error) {
-	return nil, fmt.Errorf("the fetcher asks for layers to resolve a tag")
+	return nil, fmt.Errorf("the image fetcher unexpectedly requested layers while resolving a tag")
 }
 
 func (noBlobs) progress(Progress) {}

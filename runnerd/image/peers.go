@@ -42,10 +42,10 @@ type Peers interface {
 }
 
 // ErrAlone means that no cell is known to have an image.
-var ErrAlone = errors.New("no cell is known to have it")
+var ErrAlone = errors.New("no cell is known to have the blob")
 
 // ErrUnshared means that a blob is missing or that policy forbids sharing it.
-var ErrUnshared = errors.New("this cell does not have it, or does not share it")
+var ErrUnshared = errors.New("this cell does not have the blob, or does not share it")
 
 // noPeers implements granter.peer without contacting any cell.
 type noPeers struct{}
@@ -198,7 +198,7 @@ func (c *Client) trimKept(wanted uint64) {
 		return strings.Compare(a.Name(), b.Name())
 	})
 	for _, info := range infos {
-		if total <= c.options.KeptMax && store.CheckRoom(c.options.Directory, c.floor, wanted) == nil {
+		if total <= c.options.KeptMax && store.CheckSpace(c.options.Directory, c.floor, wanted) == nil {
 			return
 		}
 		if os.Remove(filepath.Join(directory, info.Name())) == nil {

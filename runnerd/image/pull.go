@@ -181,8 +181,8 @@ func (c *Client) pullImage(ctx context.Context, reference string, digest Digest,
 // importImage imports downloaded blobs into the store.
 func (c *Client) importImage(ctx context.Context, full string, digest Digest, p *pull) error {
 	q := store.Request{Operation: store.OperationImport, Reference: full, Digest: digest, Architecture: architecture,
-		Ahead: !p.isWanted()}
-	if q.Ahead {
+		Prefetch: !p.isWanted()}
+	if q.Prefetch {
 		defer p.managePriority(c.raiseStore)()
 	}
 	reply, err := c.request(ctx, q, nil, func(r store.Reply) {
@@ -214,7 +214,7 @@ type imageBlobs struct {
 	reserved uint64
 }
 
-var errBlobSize = errors.New("the fetcher asks for a blob of impossible size")
+var errBlobSize = errors.New("the image fetcher requested a blob with an invalid size")
 
 func (b *imageBlobs) blob(ctx context.Context, digest Digest, size int64) (*os.File, int64, error) {
 	if size < 0 || size > manifest.LayerSizeMax {
@@ -292,7 +292,7 @@ func (b *imageBlobs) layers(ctx context.Context, layers []registry.Layer) ([]boo
 		return nil, err
 	}
 	if len(reply.Missing) != len(layers) {
-		return nil, fmt.Errorf("the image store reported on %d of %d layers", len(reply.Missing), len(layers))
+		return nil, fmt.Errorf("the image store returned the status of %d layers, expected %d", len(reply.Missing), len(layers))
 	}
 	wanted := uint64(0)
 	for i, l := range layers {
@@ -312,7 +312,7 @@ func (b *imageBlobs) reserve(wanted uint64) error {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	c.trimKept(c.reserved + unpackedEstimate*wanted) // evict the peer cache first
-	if err := store.CheckRoom(c.options.Directory, c.floor, c.reserved+wanted); err != nil {
+	if err := store.CheckSpace(c.options.Directory, c.floor, c.reserved+wanted); err != nil {
 		return err
 	}
 	c.reserved += wanted

@@ -45,7 +45,7 @@ func (c *Client) turns(ctx context.Context, p *pull, work func(context.Context, 
 			return err
 		}
 		if spent += time.Since(start); spent > whole {
-			return fmt.Errorf("it took more than %v, at less than %d KiB/s", whole, slowRate>>10)
+			return fmt.Errorf("the pull took more than %v, at less than %d KiB/s", whole, slowRate>>10)
 		}
 	}
 }

@@ -48,7 +48,7 @@ type Sink interface {
 }
 
 // ErrGone means that the instance was removed. Its remaining output has been delivered.
-var ErrGone = errors.New("the instance does not exist any more")
+var ErrGone = errors.New("the instance no longer exists")
 
 // Copy sends the log in an instance's directory to a sink. Unless Follow is set, it returns after the stored lines.
 func Copy(ctx context.Context, directory string, options Options, to Sink) error {

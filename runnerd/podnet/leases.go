@@ -76,7 +76,7 @@ func beforeBoot(path string) bool {
 func (p *pool) parse(r record.Record) (err error) {
 	if p.bridge = r.Get("bridge"); p.bridge == "" {
 		if len(r["lease"]) > 0 {
-			return errors.New("leases without a bridge")
+			return errors.New("the file has leases but no bridge name")
 		}
 		return nil
 	}
@@ -90,7 +90,7 @@ func (p *pool) parse(r record.Record) (err error) {
 		return err
 	}
 	if !p.ipv4.Addr().Is4() || !p.ipv6.Addr().Is6() {
-		return errors.New("a range of the wrong family")
+		return errors.New("an address range has the wrong IP family")
 	}
 	if err := errors.Join(policy.CheckPrefix(p.ipv4), policy.CheckPrefix(p.ipv6)); err != nil {
 		return err
@@ -100,7 +100,7 @@ func (p *pool) parse(r record.Record) (err error) {
 	for _, text := range r["lease"] {
 		name, l, err := parseLease(text)
 		if err != nil || used[l.number] || l.number > p.capacity()+1 {
-			return fmt.Errorf("lease %.80q", text)
+			return fmt.Errorf("invalid lease %.80q", text)
 		}
 		used[l.number] = true
 		p.leases[name] = l
@@ -118,13 +118,13 @@ func parseLease(text string) (name string, l lease, err error) {
 		return "", l, errors.New("malformed")
 	}
 	if l.number, err = strconv.Atoi(words[0]); err != nil || l.number < 2 || l.number > LeasesMax+1 {
-		return "", l, errors.New("number out of range")
+		return "", l, errors.New("lease number out of range")
 	}
 	if owner, named := strings.CutPrefix(words[len(words)-1], "="); named {
 		l.owner, words = owner, words[:len(words)-1]
 	}
 	if len(words) < 2 {
-		return "", l, errors.New("no name")
+		return "", l, errors.New("missing name")
 	}
 	for _, word := range words[2:] {
 		var port workload.Port
@@ -241,7 +241,7 @@ func (p *pool) free() (int, error) {
 		}
 		n++
 	}
-	panic(fmt.Sprintf("podnet: no free number among %d with %d leases", room, len(p.leases)))
+	panic(fmt.Sprintf("podnet: none of the %d addresses is free, but there are only %d leases", room, len(p.leases)))
 }
 
 // checkPorts refuses a port that another container publishes.

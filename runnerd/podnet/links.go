@@ -64,13 +64,13 @@ func (n *Network) ensureBridge() (netlink.Link, error) {
 		return nil, fmt.Errorf("bridge %s: %w", n.pool.bridge, err)
 	}
 	if !n.isOurs(bridge) {
-		return nil, &Refusal{fmt.Sprintf("interface %s exists already and is not this cell's: give containers another one "+
-			"with pod_bridge NAME", n.pool.bridge)}
+		return nil, &Refusal{fmt.Sprintf("interface %s already exists and does not belong to this cell: choose "+
+			"another name with pod_bridge NAME", n.pool.bridge)}
 	}
 	for _, prefix := range n.prefixes() {
 		address := &netlink.Addr{IPNet: network(prefix, 1), Flags: unix.IFA_F_NODAD}
 		if err := netlink.AddrReplace(bridge, address); err != nil {
-			return nil, fmt.Errorf("give bridge %s the address %s: %w", n.pool.bridge, address.IPNet, err)
+			return nil, fmt.Errorf("bridge %s: add address %s: %w", n.pool.bridge, address.IPNet, err)
 		}
 	}
 	if err := sysctl.Set(ofBridge(n.pool.bridge)...); err != nil {
@@ -171,7 +171,7 @@ func inNamespace(path string, call func() error) error {
 		runtime.LockOSThread() // never unlocked: the thread ends with the goroutine
 		if path == "" {
 			if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-				result <- fmt.Errorf("make a network namespace: %w", err)
+				result <- fmt.Errorf("create a network namespace: %w", err)
 				return
 			}
 			result <- call()
@@ -195,11 +195,11 @@ func inNamespace(path string, call func() error) error {
 func (n *Network) makeNamespace(name string) error {
 	path := n.namespacePath(name)
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return fmt.Errorf("make %s: %w", filepath.Dir(path), err)
+		return fmt.Errorf("create %s: %w", filepath.Dir(path), err)
 	}
 	file, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_RDONLY, 0o400)
 	if err != nil {
-		return fmt.Errorf("make %s: %w", path, err)
+		return fmt.Errorf("create %s: %w", path, err)
 	}
 	file.Close()
 	return inNamespace("", func() error {
@@ -239,7 +239,7 @@ func (n *Network) plug(bridge netlink.Link, name string, l lease) error {
 		PeerHardwareAddr: macOf(addressOf(n.pool.ipv4, l.number)), PeerMTU: uint32(attributes.MTU),
 	})
 	if err != nil {
-		return fmt.Errorf("make the interface %s of a container: %w", attributes.Name, err)
+		return fmt.Errorf("create container interface %s: %w", attributes.Name, err)
 	}
 	port, err := netlink.LinkByName(attributes.Name)
 	if err != nil {
@@ -314,11 +314,11 @@ func (n *Network) configure(l lease) error {
 	for _, prefix := range n.prefixes() {
 		address := &netlink.Addr{IPNet: network(prefix, l.number), Flags: unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE}
 		if err := netlink.AddrReplace(inside, address); err != nil {
-			return fmt.Errorf("give a container the address %s: %w", address.IPNet, err)
+			return fmt.Errorf("add container address %s: %w", address.IPNet, err)
 		}
 	}
 	if err := netlink.LinkSetUp(inside); err != nil {
-		return fmt.Errorf("bring %s of a container up: %w", interfaceInside, err)
+		return fmt.Errorf("bring container interface %s up: %w", interfaceInside, err)
 	}
 	for _, prefix := range n.prefixes() {
 		everything := net.IPNet{IP: make(net.IP, prefix.Addr().BitLen()/8), Mask: net.CIDRMask(0, prefix.Addr().BitLen())}
@@ -328,7 +328,7 @@ func (n *Network) configure(l lease) error {
 		// Only the gateway is on-link: other containers are reached through it.
 		gateway := &netlink.Route{LinkIndex: route.LinkIndex, Dst: netlink.NewIPNet(route.Gw), Scope: netlink.SCOPE_LINK}
 		if err := errors.Join(netlink.RouteReplace(gateway), netlink.RouteReplace(route)); err != nil {
-			return fmt.Errorf("give a container the default route by %s: %w", route.Gw, err)
+			return fmt.Errorf("add the container's default route via %s: %w", route.Gw, err)
 		}
 	}
 	return nil

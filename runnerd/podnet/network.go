@@ -181,7 +181,7 @@ func (n *Network) choose(request Request) error {
 			continue
 		}
 		if other := n.inUse(p, bridge); other != "" {
-			return &Refusal{fmt.Sprintf("pod_network %s overlaps the route %s of this host: name another range", p, other)}
+			return &Refusal{fmt.Sprintf("pod_network %s overlaps the route %s of this host: choose another range", p, other)}
 		}
 	}
 	if four, six := clusterSubnets(); !n.pool.fixed && n.inUse(four, bridge) == "" {
@@ -189,7 +189,7 @@ func (n *Network) choose(request Request) error {
 	}
 	for try := 0; !ipv4.IsValid() || !ipv6.IsValid(); try++ {
 		if try == deriveTries {
-			return &Refusal{"no free range of addresses found for containers: name one with pod_network"}
+			return &Refusal{"no free address range found for containers: set one with pod_network"}
 		}
 		four, six := derived(request.Cell, try)
 		if !ipv4.IsValid() && n.inUse(four, bridge) == "" {

@@ -81,7 +81,8 @@ func (p *Policy) checkProcess(spec *workload.Spec) (Permit, error) {
 	case len(spec.Environment) > 0 && !process.Variables:
 		return Permit{}, fmt.Errorf("the host's policy does not allow environment variables for %s (env any)", process.Path)
 	case len(spec.Command) > 0:
-		return Permit{}, errors.New("a host process has no command: use process for its path and args for its arguments")
+		return Permit{}, errors.New("command does not apply to a host process: use process for its path and args for " +
+			"its arguments")
 	}
 	if err := p.checkHealth(&permit, spec); err != nil {
 		return Permit{}, err
@@ -196,7 +197,7 @@ func (process *Process) Accepts(digest, wanted [32]byte) error {
 		return fmt.Errorf("%s has sha256 %x, which the host's policy does not list", process.Path, digest)
 	}
 	if wanted != [32]byte{} && wanted != digest {
-		return fmt.Errorf("%s has sha256 %x, the specification asks for %x", process.Path, digest, wanted)
+		return fmt.Errorf("%s has sha256 %x, but the specification requires %x", process.Path, digest, wanted)
 	}
 	return nil
 }

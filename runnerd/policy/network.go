@@ -85,7 +85,7 @@ func (p *parser) networkStatement(s *syntax.Statement) {
 			place = &n.IPv6
 		}
 		if err == nil && place.IsValid() {
-			err = fmt.Errorf("there are two ranges of one family")
+			err = fmt.Errorf("only one range per IP family is allowed")
 		}
 		if err != nil {
 			p.errorf(word.Position, "pod_network %s: %v", syntax.Quote(word.Text), err)

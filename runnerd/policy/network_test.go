@@ -19,7 +19,7 @@ func TestNetworkStatements(t *testing.T) {
 		"pod_network":                          "needs a range",
 		"pod_network 10.0.0.0/8":               "too large or too small",
 		"pod_network 10.0.0.1/24":              "host bits set",
-		"pod_network 10.0.0.0/24 10.0.1.0/24":  "two ranges of one family",
+		"pod_network 10.0.0.0/24 10.0.1.0/24":  "one range per IP family",
 		"pod_network 127.0.0.0/16":             "not a usable unicast range",
 		"pod_network ::ffff:10.0.0.0/120":      "not a usable unicast range",
 		"pod_network fd00::/124":               "too large or too small",

@@ -56,9 +56,9 @@ func (p *Policy) checkWasm(spec *workload.Spec) (Permit, error) {
 	case slices.ContainsFunc(spec.Ports, func(port workload.Port) bool { return port.Host < p.PortMin }):
 		return Permit{}, fmt.Errorf("a port is below port_min %d of the host policy", p.PortMin)
 	case len(spec.Command) > 0:
-		return Permit{}, errors.New("a module has no command: use args")
+		return Permit{}, errors.New("command does not apply to a module: use args")
 	case spec.User != "":
-		return Permit{}, errors.New("a module has no user: every instance has an id of its own")
+		return Permit{}, errors.New("user does not apply to a module: each instance gets its own UID")
 	}
 	permit := Permit{Module: spec.Image, ModuleFile: listed, ModuleByDigest: w.Addresses, User: defaultUser()}
 	return permit, checkWords(spec.Arguments)
@@ -100,7 +100,7 @@ func (p *parser) wasm(s *syntax.Statement) {
 
 func (p *parser) moduleFiles(w *Wasm, s *syntax.Statement) {
 	if s.Block || len(s.Arguments) == 0 || len(w.Files)+len(s.Arguments) > modulesMax {
-		p.errorf(s.Position, "module needs the paths of files and no block, at most %d in all", modulesMax)
+		p.errorf(s.Position, "module takes file paths (at most %d in total) and no block", modulesMax)
 		return
 	}
 	for _, word := range s.Arguments {
@@ -113,7 +113,7 @@ func (p *parser) moduleFiles(w *Wasm, s *syntax.Statement) {
 
 func (p *parser) capabilities(s *syntax.Statement) (mask uint32) {
 	if s.Block || len(s.Arguments) == 0 {
-		p.errorf(s.Position, "capabilities needs names, or the word none")
+		p.errorf(s.Position, "capabilities needs a list of names, or none")
 		return 0
 	}
 	for _, word := range s.Arguments {

@@ -48,8 +48,8 @@ type Client struct {
 	states       []string // every state seen, in order: "id STATE"
 	attached     map[uint64]string
 	prepared     map[runnerd.InstanceID][]string // prefetch results; "" = success
-	// Wanted lists runnerd's peer blob requests. The client declines them all.
-	Wanted      []*runnerpb.Wanted
+	// BlobRequest lists runnerd's peer blob requests. The client declines them all.
+	BlobRequest []*runnerpb.BlobRequest
 	channel     uint64
 	descriptors ring.Descriptors
 }
@@ -99,7 +99,7 @@ func Accept(t testing.TB, conn *net.UnixConn) *Client {
 	t.Cleanup(c.Close)
 	go c.receiveDescriptors()
 	go c.receive()
-	c.Until("the first listing", func() bool { return c.Hello != nil && c.listings > 0 })
+	c.Until("the initial instance list", func() bool { return c.Hello != nil && c.listings > 0 })
 	return c
 }
 
@@ -138,7 +138,7 @@ func (c *Client) Attach(id runnerd.InstanceID, attach *runnerpb.Attach) (*os.Fil
 	attach.Id = &runnerpb.InstanceID{KeyHash: id.KeyHash, Slot: uint32(id.Slot), Digest: id.Digest}
 	c.Send(&runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: attach}})
 	reason, answered := "", false
-	c.Until("the answer to an attach", func() bool { reason, answered = c.attached[channel]; return answered })
+	c.Until("the reply to an attach command", func() bool { reason, answered = c.attached[channel]; return answered })
 	if reason != "" {
 		return nil, errors.New(reason)
 	}
@@ -185,10 +185,10 @@ func (c *Client) take(event *runnerpb.Event) {
 		for id := range c.unlisted {
 			delete(c.instances, id)
 		}
-	case *runnerpb.Event_Wanted:
-		c.Wanted = append(c.Wanted, body.Wanted)
+	case *runnerpb.Event_BlobRequest:
+		c.BlobRequest = append(c.BlobRequest, body.BlobRequest)
 		go c.Send(&runnerpb.Command{Body: &runnerpb.Command_NoBlob{ // not with the lock
-			NoBlob: &runnerpb.NoBlob{Wanted: body.Wanted.Number, Alone: true},
+			NoBlob: &runnerpb.NoBlob{Request: body.BlobRequest.Number, Alone: true},
 		}})
 	case *runnerpb.Event_Attached:
 		c.attached[body.Attached.Channel] = body.Attached.Error

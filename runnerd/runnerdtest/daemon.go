@@ -92,7 +92,7 @@ func (d *Daemon) Run(t testing.TB) {
 	child := os.NewFile(uintptr(pair[1]), "supply")
 	defer child.Close()
 	d.supply = pair[0]
-	d.command = exec.Command(path, "--supply-fd", "3", "--directory", d.Directory, "--policy", d.Policy)
+	d.command = exec.Command(path, "--launcher-fd", "3", "--directory", d.Directory, "--policy", d.Policy)
 	d.command.Args = append(d.command.Args, d.Arguments...)
 	d.command.ExtraFiles = []*os.File{child}
 	d.Log = d.Directory + ".log"
@@ -209,7 +209,7 @@ func LargeModule(t testing.TB) string {
 		_, err = os.Stat(path)
 	}
 	if os.IsNotExist(err) {
-		t.Skip("there is no hello.wasm, and no Go to build it")
+		t.Skip("hello.wasm is missing, and Go is not installed to build it")
 	}
 	if err != nil {
 		t.Fatal(err)

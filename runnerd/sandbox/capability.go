@@ -30,7 +30,7 @@ var never = []string{"SYS_ADMIN", "SYS_MODULE", "SYS_RAWIO", "SYS_BOOT", "SYS_PT
 // CheckCapability returns an error if name is unknown or can never be granted.
 func CheckCapability(name string) error {
 	if !slices.Contains(names, name) {
-		return fmt.Errorf("capability %q is unknown, expected a name as NET_RAW", name)
+		return fmt.Errorf("capability %q is unknown, expected a name such as NET_RAW", name)
 	}
 	if slices.Contains(never, name) {
 		return fmt.Errorf("capability %s is never granted, because it would break the sandbox", name)

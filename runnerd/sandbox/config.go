@@ -182,7 +182,7 @@ const idLowest = 65536
 func (c *Config) Validate() error {
 	for _, base := range []uint32{c.UIDBase, c.GIDBase} {
 		if base < idLowest || uint64(base)+uint64(c.Count) > 1<<31 {
-			return fmt.Errorf("sandbox: ids %d to %d overlap the host's own", base, uint64(base)+uint64(c.Count))
+			return fmt.Errorf("sandbox: ids %d to %d overlap the host's user IDs", base, uint64(base)+uint64(c.Count))
 		}
 	}
 	if c.Count == 0 || c.Count > IDCount || c.UID >= c.Count || c.GID >= c.Count {

@@ -74,7 +74,7 @@ func readAnswer(conn *net.UnixConn) error {
 	answer := make([]byte, 1024)
 	n, err := conn.Read(answer)
 	if err != nil {
-		return fmt.Errorf("the monitor of the instance does not answer: %w", err)
+		return fmt.Errorf("the container's monitor process does not respond: %w", err)
 	}
 	if text := string(answer[:n]); text != "ok" {
 		return errors.New(strings.TrimPrefix(text, "error "))
@@ -97,7 +97,7 @@ func dial(directory string) (*net.UnixConn, error) {
 	defer file.Close()
 	name := filepath.Join("/proc/self/fd", strconv.Itoa(parent), FileControl)
 	if err := unix.Connect(fd, &unix.SockaddrUnix{Name: name}); err != nil {
-		return nil, fmt.Errorf("the instance has no monitor to ask: %w", err)
+		return nil, fmt.Errorf("cannot connect to the container's monitor process: %w", err)
 	}
 	conn, err := net.FileConn(file)
 	if err != nil {
@@ -122,7 +122,7 @@ func (p *Process) Wait(timeout time.Duration) (int, error) {
 		return -1, fmt.Errorf("took longer than %v: %w", timeout, os.ErrDeadlineExceeded)
 	}
 	if err != nil || n == 0 {
-		return -1, errors.New("the instance exited first")
+		return -1, errors.New("the instance exited before the command finished")
 	}
 	return parseExit(string(buffer[:n]))
 }
@@ -132,7 +132,7 @@ func parseExit(word string) (int, error) {
 	number, found := strings.CutPrefix(word, "exit ")
 	code, err := strconv.ParseUint(number, 10, 8)
 	if !found || err != nil {
-		return -1, fmt.Errorf("the monitor of the instance answers %.50q", word)
+		return -1, fmt.Errorf("unexpected reply %.50q from the container's monitor process", word)
 	}
 	return int(code), nil
 }
@@ -222,7 +222,7 @@ func receive(conn *net.UnixConn) (*request, error) {
 	fields, parseErr := record.Parse(buffer[:n])
 	if err != nil || parseErr != nil || len(descriptors) != 3 || flags&(unix.MSG_CTRUNC|unix.MSG_TRUNC) != 0 {
 		unixsock.Close(descriptors)
-		return nil, errors.New("the request is not one record with three descriptors")
+		return nil, errors.New("malformed exec request: expected one record and three file descriptors")
 	}
 	return &request{
 		exec: Exec{Arguments: fields["argument"], Environment: fields["variable"], User: fields.Get("user"),
@@ -237,7 +237,7 @@ func (p *monitor) exec(r *request) {
 	running := p.execs
 	p.mutex.Unlock()
 	if running >= ExecsMax {
-		r.refuse(fmt.Errorf("%d processes that were executed inside still run, expected fewer than %d", running, ExecsMax))
+		r.refuse(fmt.Errorf("%d exec processes are already running in the container; the limit is %d", running, ExecsMax))
 		return
 	}
 	config := *p.config

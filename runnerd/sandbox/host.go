@@ -107,7 +107,7 @@ func openOwn(c *Config, idle Idler) (list []*os.File, err error) {
 			return list, err
 		}
 		if err := mapOwners(list[len(list)-1], c, m.Owners, idle); err != nil {
-			return list, fmt.Errorf("map the owners of %s: %w", m.Source, err)
+			return list, fmt.Errorf("create an ID-mapped mount of %s: %w", m.Source, err)
 		}
 	}
 	return list, nil
@@ -123,7 +123,7 @@ func listen(directory string) (*os.File, error) {
 	defer unix.Close(parent)
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
-		return nil, fmt.Errorf("make the control socket: %w", err)
+		return nil, fmt.Errorf("create the control socket: %w", err)
 	}
 	_ = unix.Unlinkat(parent, FileControl, 0)
 	name := filepath.Join("/proc/self/fd", fmt.Sprint(parent), FileControl)
@@ -186,7 +186,7 @@ func (h *Host) Fork(fork func() (int, error)) (int, error) {
 	own, err := unix.Open("/proc/thread-self/ns/net", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		runtime.UnlockOSThread()
-		return 0, fmt.Errorf("open the own network namespace: %w", err)
+		return 0, fmt.Errorf("open the current network namespace: %w", err)
 	}
 	defer unix.Close(own)
 	if err := unix.Setns(target, unix.CLONE_NEWNET); err != nil {

@@ -22,7 +22,7 @@ const (
 func newMount(kind string, attributes int, options ...string) (*os.File, error) {
 	context, err := unix.Fsopen(kind, unix.FSOPEN_CLOEXEC)
 	if err != nil {
-		return nil, fmt.Errorf("make a %s: %w", kind, err)
+		return nil, fmt.Errorf("create a %s file system: %w", kind, err)
 	}
 	defer unix.Close(context)
 	for _, option := range options {
@@ -33,15 +33,15 @@ func newMount(kind string, attributes int, options ...string) (*os.File, error) 
 			err = unix.FsconfigSetFlag(context, name)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("set %s of a %s: %w", option, kind, err)
+			return nil, fmt.Errorf("set option %s of a %s file system: %w", option, kind, err)
 		}
 	}
 	if err := unix.FsconfigCreate(context); err != nil {
-		return nil, fmt.Errorf("make a %s: %w", kind, err)
+		return nil, fmt.Errorf("create a %s file system: %w", kind, err)
 	}
 	fd, err := unix.Fsmount(context, unix.FSMOUNT_CLOEXEC, attributes)
 	if err != nil {
-		return nil, fmt.Errorf("make a %s: %w", kind, err)
+		return nil, fmt.Errorf("create a %s file system: %w", kind, err)
 	}
 	return os.NewFile(uintptr(fd), kind), nil
 }
@@ -54,7 +54,7 @@ func copyMount(directory int, at string, attributes uint64) (*os.File, error) {
 	}
 	fd, err := unix.OpenTree(directory, at, flags)
 	if err != nil {
-		return nil, fmt.Errorf("copy the mount of %s: %w", at, err)
+		return nil, fmt.Errorf("clone the mount of %s: %w", at, err)
 	}
 	file := os.NewFile(uintptr(fd), at)
 	if err := setAttributes(file, attributes); err != nil {
@@ -86,7 +86,7 @@ func (v view) open(at string, flags uint64) (*os.File, error) {
 	}
 	fd, err := unix.Openat2(int(v.root.Fd()), at, &how)
 	if err != nil {
-		return nil, fmt.Errorf("open %s inside: %w", at, err)
+		return nil, fmt.Errorf("open %s in the container: %w", at, err)
 	}
 	return os.NewFile(uintptr(fd), "/"+at), nil
 }
@@ -106,7 +106,7 @@ func (v view) directory(at string) (*os.File, error) {
 	}
 	defer parent.Close()
 	if err := unix.Mkdirat(int(parent.Fd()), path.Base(at), 0o755); err != nil && err != unix.EEXIST {
-		return nil, fmt.Errorf("make directory %s inside: %w", at, err)
+		return nil, fmt.Errorf("create directory %s in the container: %w", at, err)
 	}
 	found, err = v.open(at, unix.O_DIRECTORY)
 	switch {
@@ -137,7 +137,7 @@ func (v view) file(at string) (*os.File, error) {
 			unix.O_CREAT|unix.O_EXCL|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o644)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("make %s inside: %w", at, err)
+		return nil, fmt.Errorf("create %s in the container: %w", at, err)
 	}
 	unix.Close(fd)
 	return v.open(at, 0)

@@ -78,7 +78,7 @@ func resolveUser(c *Config, open openFile) (Identity, error) {
 
 func (id Identity) check(c *Config) error {
 	if id.UID >= c.Count || id.GID >= c.Count {
-		return fmt.Errorf("user %d, group %d of the image are beyond the %d ids of an instance: choose from 0 to %d",
+		return fmt.Errorf("the image's user %d or group %d is outside the container's %d mapped IDs: choose from 0 to %d",
 			id.UID, id.GID, c.Count, c.Count-1)
 	}
 	return nil
@@ -86,7 +86,7 @@ func (id Identity) check(c *Config) error {
 
 // beyond returns the error for an ID outside the instance's range.
 func beyond(kind, number string, c *Config) error {
-	return fmt.Errorf("%s %.50s is beyond the %d ids of an instance: choose one from 0 to %d", kind, number, c.Count, c.Count-1)
+	return fmt.Errorf("%s %.50s is outside the container's %d mapped IDs: choose one from 0 to %d", kind, number, c.Count, c.Count-1)
 }
 
 func isDigits(text string) bool { return text != "" && strings.Trim(text, "0123456789") == "" }

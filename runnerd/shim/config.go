@@ -85,7 +85,8 @@ var errConfig = errors.New("shim: configuration lacks the directory or the argum
 
 func parseConfig(r record.Record) (*Config, error) {
 	if version := r.Get("version"); version != configVersion {
-		return nil, fmt.Errorf("shim: configuration of version %.20q, expected %s: runnerd and runnerd-shim must be the same release",
+		return nil, fmt.Errorf("shim: configuration has version %.20q, expected %s: runnerd and runnerd-shim must be "+
+			"the same release",
 			version, configVersion)
 	}
 	c := &Config{

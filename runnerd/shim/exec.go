@@ -157,7 +157,7 @@ func OpenProgram() (*os.File, error) { return os.Open(program) }
 // it has only the workload's access.
 func CopyMain(arguments []string) int {
 	signal.Ignore(unix.SIGINT, unix.SIGTERM, unix.SIGHUP, unix.SIGQUIT) // exit on EOF instead, after cleaning up
-	err := errors.New("expected from or into, a root and a path")
+	err := errors.New("expected three arguments: a direction (from or into), a root and a path")
 	if len(arguments) == 3 {
 		err = copyFiles(arguments[0], arguments[1], arguments[2])
 	}
@@ -180,11 +180,11 @@ func copyFiles(direction, rootPath, path string) error {
 			path = resolved
 		}
 	} else if filepath.IsAbs(path) {
-		return fmt.Errorf("%s: name files by their path below the scratch directory of the instance", path)
+		return fmt.Errorf("%s: use a path relative to the instance's scratch directory", path)
 	}
 	name := filepath.Clean(path)
 	if name = trimRoot(name); !filepath.IsLocal(name) {
-		return fmt.Errorf("%s leads out of the instance", path)
+		return fmt.Errorf("%s is outside the instance's file system", path)
 	}
 	root, err := os.OpenRoot(rootPath)
 	if err != nil {

@@ -57,7 +57,7 @@ func (s *shim) startExternal() error {
 	}
 	const flags = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
 	if err := unix.Mount("tmpfs", state, "tmpfs", flags, "mode=0700,size="+stateSize); err != nil {
-		return fmt.Errorf("keep the runtime's state in memory: %w", err)
+		return fmt.Errorf("mount a tmpfs for the runtime's state: %w", err)
 	}
 	pidFile := s.path("runtime.pid")
 	_ = os.Remove(pidFile)
@@ -77,10 +77,10 @@ func (s *shim) startExternal() error {
 	}
 	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
 	if err != nil {
-		return fmt.Errorf("the runtime wrote %.20q as process id", text)
+		return fmt.Errorf("the runtime wrote the invalid PID %.20q", text)
 	}
 	if s.workload, err = procfs.Find(pid); err != nil {
-		return fmt.Errorf("the container ended at once: %w", err)
+		return fmt.Errorf("the container exited immediately: %w", err)
 	}
 	if err := s.config.Cgroup.Add(pid); err != nil {
 		return err
@@ -150,7 +150,7 @@ func besideHost(rootfs, place string, create func() error) error {
 			err = unix.Mount(rootfs, filepath.Join(place, "rootfs"), "", unix.MS_BIND, "")
 		}
 		if err != nil {
-			err = fmt.Errorf("show the root file system to the runtime: %w", err)
+			err = fmt.Errorf("mount the root file system for the external runtime: %w", err)
 		} else {
 			err = create()
 		}
@@ -232,7 +232,7 @@ func describeProcess(text []byte, arguments, environment []string) ([]byte, erro
 		return nil, fmt.Errorf("%s is damaged: %w", fileProcess, err)
 	}
 	if process == nil { // null
-		return nil, fmt.Errorf("%s is damaged: it describes no process", fileProcess)
+		return nil, fmt.Errorf("%s is corrupt: it has no process section", fileProcess)
 	}
 	process["args"], process["env"] = arguments, environment
 	return json.Marshal(process)

@@ -65,9 +65,9 @@ func TestSandboxUsersAreThoseOfTheImage(t *testing.T) {
 		}
 	}
 	for user, want := range map[string]string{
-		"nobody": `the image has no user "nobody"`, "app:none": `the image has no group "none"`, "70000": "beyond the 65536",
-		"4000000000":           "user 4000000000 is beyond the 65536 ids of an instance: choose one from 0 to 65535",
-		"99999999999999999999": "beyond the 65536", "77:4000000000": "group 4000000000 is beyond the 65536",
+		"nobody": `the image has no user "nobody"`, "app:none": `the image has no group "none"`, "70000": "65536 mapped IDs",
+		"4000000000":           "user 4000000000 is outside the container's 65536 mapped IDs: choose one from 0 to 65535",
+		"99999999999999999999": "65536 mapped IDs", "77:4000000000": "group 4000000000 is beyond the 65536",
 	} {
 		b := newBox(t)
 		b.config.Sandbox.User = user
@@ -112,7 +112,7 @@ func TestSandboxTheInitKeepsStatusAndSignals(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = unix.Kill(b.child(), unix.SIGKILL)
-	if code, reason, _ := b.wait(); code != 137 || reason != "ended by signal 9 (killed)" {
+	if code, reason, _ := b.wait(); code != 137 || reason != "killed by signal 9 (killed)" {
 		t.Errorf("%d %s", code, reason)
 	}
 	for stop, want := range map[int]int{0: int(unix.SIGTERM), int(unix.SIGQUIT): int(unix.SIGQUIT)} {

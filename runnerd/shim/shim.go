@@ -183,7 +183,7 @@ func (s *shim) start() error {
 	}
 	defer stage.close()
 	if s.workload, err = procfs.Find(stage.pid); err != nil {
-		return fmt.Errorf("shim: the stage ended at once: %w", err)
+		return fmt.Errorf("shim: the setup process exited immediately: %w", err)
 	}
 	if len(s.config.Cgroup) > 0 {
 		if err := s.config.Cgroup.Add(stage.pid); err != nil {
@@ -278,7 +278,7 @@ func forkStage(c *Config, standard [3]uintptr, binary uintptr, host *sandbox.Hos
 	stage := &stageProcess{pid: pid, goWrite: word[1], failures: failures[0]}
 	if err != nil {
 		stage.close()
-		return nil, fmt.Errorf("shim: start the stage: %w", err)
+		return nil, fmt.Errorf("shim: start the setup process: %w", err)
 	}
 	return stage, nil
 }
@@ -286,7 +286,7 @@ func forkStage(c *Config, standard [3]uintptr, binary uintptr, host *sandbox.Hos
 // release signals the stage to start and waits until it executes the workload or fails.
 func (p *stageProcess) release() error {
 	if _, err := p.goWrite.Write([]byte{1}); err != nil {
-		return fmt.Errorf("shim: the stage ended early: %w", err)
+		return fmt.Errorf("shim: the setup process exited early: %w", err)
 	}
 	return p.result()
 }
@@ -336,7 +336,7 @@ func (s *shim) inner(outer unix.WaitStatus) unix.WaitStatus {
 
 func exitCode(status unix.WaitStatus) (int, string) {
 	if status.Signaled() {
-		return 128 + int(status.Signal()), fmt.Sprintf("ended by signal %d (%s)", status.Signal(), status.Signal())
+		return 128 + int(status.Signal()), fmt.Sprintf("killed by signal %d (%s)", status.Signal(), status.Signal())
 	}
 	return status.ExitStatus(), fmt.Sprintf("exited with code %d", status.ExitStatus())
 }

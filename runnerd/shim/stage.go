@@ -71,7 +71,7 @@ func readConfig(from io.ReadCloser) (*Config, error) {
 func awaitWord() error {
 	var word [1]byte
 	if n, _ := unix.Read(descriptorReady, word[:]); n != 1 {
-		return fmt.Errorf("stage: the shim exited first")
+		return fmt.Errorf("stage: the shim exited during setup")
 	}
 	return unix.Close(descriptorReady)
 }
@@ -95,7 +95,7 @@ func enterSandbox(config *Config) (int, error) {
 		unix.Close(descriptorBinary)
 	}
 	if err := sandbox.Enter(config.Sandbox); err != nil {
-		return 0, fmt.Errorf("make the sandbox: %w", err)
+		return 0, fmt.Errorf("create the sandbox: %w", err)
 	}
 	return 0, sandbox.Become(config.Sandbox, program)
 }

@@ -28,7 +28,7 @@ type cache struct {
 }
 
 // errNoCacheFile means that a file is not a cache entry or is too large.
-var errNoCacheFile = errors.New("not a file of the cache")
+var errNoCacheFile = errors.New("not a compile cache file")
 
 // files returns the relative paths of all files in the cache.
 func (c *cache) files() ([]string, error) {

@@ -70,7 +70,7 @@ func (w *worker) execute(call *invoke.Invocation) *invoke.Result {
 
 func (w *worker) run(call *invoke.Invocation) (int32, error) {
 	if w.engine.module.Style == StyleService {
-		return 0, refuse(invoke.ErrorUnsupported, "the module is a service (it exports %s), it takes no invocations",
+		return 0, refuse(invoke.ErrorUnsupported, "the module is a service (it exports %s) and cannot be invoked",
 			startExport)
 	}
 	maxWait := time.Duration(call.Milliseconds) * time.Millisecond
@@ -110,7 +110,7 @@ func (w *worker) runFresh(ctx context.Context, call *invoke.Invocation) (int32, 
 	if w.engine.module.hasKV && w.settings.may(capabilityKVRead) {
 		var errno uint16
 		if w.view, errno = w.snapshot(ctx); errno != 0 {
-			return 0, refuse(errno, "the key-value space cannot be read now: try again")
+			return 0, refuse(errno, "the key-value store is temporarily unavailable: try again")
 		}
 	} else {
 		w.view.values = map[string][]byte{}
@@ -133,7 +133,7 @@ func (w *worker) runFresh(ctx context.Context, call *invoke.Invocation) (int32, 
 		w.sendMetric(metric)
 	}
 	if errno := w.commit(&w.view); errno != 0 {
-		return 0, refuse(errno, "the function returned, but its writes could not be made (errno %d)", errno)
+		return 0, refuse(errno, "the function returned, but its writes could not be committed (errno %d)", errno)
 	}
 	return status, nil
 }
@@ -141,11 +141,11 @@ func (w *worker) runFresh(ctx context.Context, call *invoke.Invocation) (int32, 
 // explainTrap distinguishes traps of the injected counters from the module's own.
 func (w *worker) explainTrap(instance api.Module, fuel api.Global, call *invoke.Invocation, err error) error {
 	if int64(fuel.Get()) < 0 {
-		return refuse(invoke.ErrorTimeout, "the function used up its fuel of %d, which is %d ms of deadline",
+		return refuse(invoke.ErrorTimeout, "the function used up its fuel (%d units, derived from its %d ms deadline)",
 			uint64(call.Milliseconds)*FuelPerMillisecond, call.Milliseconds)
 	}
 	if depth := instance.ExportedGlobal(depthExport); depth != nil && uint32(depth.Get()) > DepthMax {
-		return refuse(invoke.ErrorIO, "calls nest deeper than %d", DepthMax)
+		return refuse(invoke.ErrorIO, "call depth exceeds %d", DepthMax)
 	}
 	return err
 }
@@ -159,7 +159,7 @@ func (w *worker) callFunction(ctx context.Context, instance api.Module, call *in
 		return 0, false, err
 	}
 	if function == nil || strings.HasPrefix(call.Function, "_") || strings.HasPrefix(call.Function, reservedPrefix) {
-		return 0, false, refuse(invoke.ErrorNotFound, "the module has no function %q, it has %s",
+		return 0, false, refuse(invoke.ErrorNotFound, "the module has no function %q; it exports %s",
 			cut(call.Function), exportList(instance))
 	}
 	definition := function.Definition()

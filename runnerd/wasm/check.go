@@ -80,7 +80,7 @@ func Prepare(module []byte, deterministic bool, pages uint32) (*Module, error) {
 		prepared.Style = StyleService
 	}
 	if deterministic && prepared.Style == StyleService {
-		return nil, fmt.Errorf("a deterministic module is invoked, expected one without %s (build it as a reactor)",
+		return nil, fmt.Errorf("a deterministic module must not export %s: build it as a WASI reactor",
 			startExport)
 	}
 	return prepared, nil
@@ -97,7 +97,7 @@ func (m *binaryModule) check(pages uint32) error {
 				cut(i.module), cut(i.name))
 		}
 		if !importKnown(i.module, i.name) {
-			return fmt.Errorf("the module imports the unknown function %q.%q, expected those of %s or %s",
+			return fmt.Errorf("the module imports the unknown function %q.%q, expected imports from %s or %s",
 				cut(i.module), cut(i.name), wasiModule, hostModule)
 		}
 		if int(i.typeIndex) >= len(m.types) {
@@ -128,7 +128,7 @@ func (m *binaryModule) check(pages uint32) error {
 	}
 	for _, e := range m.exports {
 		if strings.HasPrefix(e.name, reservedPrefix) {
-			return fmt.Errorf("the module exports %q, a name that is reserved", e.name)
+			return fmt.Errorf("the module exports the reserved name %q", e.name)
 		}
 	}
 	for _, typeIndex := range m.functions {

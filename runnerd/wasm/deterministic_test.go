@@ -85,7 +85,7 @@ func TestFuelAndDepthEndAtFixedPlaces(t *testing.T) {
 	for range 3 {
 		began := time.Now()
 		got := w.execute(&invoke.Invocation{Function: "spin", Milliseconds: 10})
-		if got.Errno != invoke.ErrorTimeout || !strings.Contains(string(got.Output), "used up its fuel of 1000000") {
+		if got.Errno != invoke.ErrorTimeout || !strings.Contains(string(got.Output), "used up its fuel (1000000") {
 			t.Fatalf("%d %q after %v", got.Errno, got.Output, time.Since(began))
 		}
 	}
@@ -93,7 +93,7 @@ func TestFuelAndDepthEndAtFixedPlaces(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	if got := call(w, "deep", fmt.Sprint(DepthMax)); got.Errno != invoke.ErrorIO ||
-		!strings.Contains(string(got.Output), "nest deeper than 1000") {
+		!strings.Contains(string(got.Output), "call depth exceeds 1000") {
 		t.Errorf("%d %q", got.Errno, got.Output)
 	}
 	if got := call(w, "calls"); string(got.Output) != "1" {

@@ -67,7 +67,7 @@ func (w *worker) open(ctx context.Context, binary []byte, interpreter bool) erro
 	var disk *fs.PathError
 	if files != nil && errors.As(err, &disk) { // usually a full disk
 		if w.settings.CompileOnly {
-			return fmt.Errorf("the compiled module cannot be kept: %w", disk.Err)
+			return fmt.Errorf("cannot save the compiled module: %w", disk.Err)
 		}
 		fmt.Fprintf(w.log, "cannot cache the compiled module: %v\n", disk.Err)
 		_ = w.engine.runtime.Close(ctx)
@@ -80,7 +80,7 @@ func (w *worker) open(ctx context.Context, binary []byte, interpreter bool) erro
 	module.Binary = nil
 	if files != nil {
 		if err := store.seal(); err != nil && w.settings.CompileOnly {
-			return fmt.Errorf("the compiled module cannot be kept: %w", err)
+			return fmt.Errorf("cannot save the compiled module: %w", err)
 		}
 	}
 	return nil

@@ -339,9 +339,9 @@ func instruction(c *cursor) (byte, error) {
 	op := c.byte()
 	switch {
 	case op == opVector:
-		return op, errors.New("vector instructions are not deterministic here, build it without them")
+		return op, errors.New("vector instructions are not allowed in a deterministic module: build it without SIMD")
 	case op == opAtomic:
-		return op, errors.New("threads are not deterministic, build it without them")
+		return op, errors.New("threads are not deterministic: build the module without them")
 	case op == opMisc:
 		miscellaneous(c)
 	case op >= 0x45 && op <= 0xc4: // arithmetic without operands

@@ -55,7 +55,7 @@ func filterOf(calls []uint32) []unix.SockFilter {
 		load(seccompNumber),
 	}
 	if len(calls) > 250 {
-		panic("wasm: more system calls than one jump spans")
+		panic("wasm: too many system calls for a seccomp BPF jump")
 	}
 	for i, call := range calls {
 		filter = append(filter, equal(call, uint8(len(calls)-i), 0))
@@ -78,7 +78,7 @@ func confine(files bool) error {
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
 	if _, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER,
 		unix.SECCOMP_FILTER_FLAG_TSYNC, uintptr(unsafe.Pointer(&program))); errno != 0 {
-		return fmt.Errorf("filter system calls: %w", errno)
+		return fmt.Errorf("install the seccomp filter: %w", errno)
 	}
 	return nil
 }

@@ -105,11 +105,11 @@ func (s *Settings) check() error {
 func (s *Settings) File() (*os.File, error) {
 	raw, err := json.Marshal(s)
 	if err != nil || len(raw) > settingsSizeMax {
-		return nil, fmt.Errorf("settings of %d bytes, expected at most %d", len(raw), settingsSizeMax)
+		return nil, fmt.Errorf("settings take %d bytes, expected at most %d", len(raw), settingsSizeMax)
 	}
 	fd, err := unix.MemfdCreate("colloid-wasm", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
-		return nil, fmt.Errorf("memory file: %w", err)
+		return nil, fmt.Errorf("create memfd: %w", err)
 	}
 	file := os.NewFile(uintptr(fd), "settings")
 	if _, err = file.WriteAt(raw, 0); err == nil {
@@ -118,7 +118,7 @@ func (s *Settings) File() (*os.File, error) {
 	}
 	if err != nil {
 		file.Close()
-		return nil, fmt.Errorf("memory file: %w", err)
+		return nil, fmt.Errorf("create memfd: %w", err)
 	}
 	return file, nil
 }

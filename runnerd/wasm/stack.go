@@ -40,13 +40,13 @@ func newCallStack(size int) (*callStack, error) {
 		err = unix.Mprotect(region[:stackMapped-size-stackSlack], unix.PROT_NONE)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("stack of the module's calls: %w", err)
+		return nil, fmt.Errorf("set up the module's call stack: %w", err)
 	}
 	return &callStack{region, size}, nil
 }
 
 // errEngine means that the engine's internal stack layout has changed.
-var errEngine = errors.New("the engine's stack cannot be bounded")
+var errEngine = errors.New("cannot limit the call stack size of the Wasm engine")
 
 // give makes function use this stack. It depends on the internals of the pinned wazero version and returns an error if
 // they differ. Host and interpreted functions are unaffected.

@@ -198,7 +198,7 @@ func (w *worker) refuseInvocations() {
 
 func serviceRefusal(call *invoke.Invocation) *invoke.Result {
 	return &invoke.Result{ID: call.ID, Errno: invoke.ErrorUnsupported,
-		Output: []byte("the module is a service (it exports _start), it takes no invocations")}
+		Output: []byte("the module is a service (it exports _start) and cannot be invoked")}
 }
 
 // runService runs _start as the workload; the exit code of the module is that of the worker.

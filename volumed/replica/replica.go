@@ -80,7 +80,7 @@ func Open(directory string) (_ *Replica, err error) {
 		r.notes = history.Notes
 	}
 	if raw, err := disk.ReadRecord(r.path("live.state")); err != nil || proto.Unmarshal(raw, &r.live) != nil {
-		r.Note("the record of the live directory is corrupt and was reset")
+		r.Note("the live directory's metadata was corrupt and has been reset")
 	}
 	if raw, err := os.ReadFile(r.path("successor")); err == nil {
 		r.successor, _ = snapshot.ParseHeader(raw)

@@ -164,7 +164,7 @@ func endsBare(rest string) bool {
 func bareProblem(r rune) string {
 	switch {
 	case r == '"', r == '\'':
-		return `unexpected quote inside a word, expected a blank before it or quotes around all of the word`
+		return `unexpected quote inside a word, expected a space before it or quotes around the whole word`
 	case r == '\\':
 		return `unexpected backslash, expected double quotes around a word that has one`
 	case !printable(r):
@@ -229,7 +229,7 @@ func (l *lexer) checkBoundary(word *token) {
 	}
 	if !word.broken {
 		r, _ := utf8.DecodeRuneInString(rest)
-		l.errorf(l.at, "unexpected %q right after a quoted word, expected a blank", r)
+		l.errorf(l.at, "unexpected %q right after a quoted word, expected a space", r)
 		word.broken = true
 	}
 }
@@ -294,7 +294,7 @@ func (l *lexer) variable(text *strings.Builder) bool {
 		return false
 	}
 	if l.expanded += len(value); l.expanded > ExpandedSizeMax {
-		l.errorf(at, "values of variables take more than %d bytes, expected less", ExpandedSizeMax)
+		l.errorf(at, "the variable values are too long, expected at most %d bytes in total", ExpandedSizeMax)
 		return false
 	}
 	text.WriteString(value)

@@ -74,9 +74,9 @@ func TestSyntaxErrorsHavePositions(t *testing.T) {
 		{"${V} x", "f:1:1: unexpected ${V}, expected the name of a statement"},
 		{"a \"x\nb", `f:1:3: quote is never closed, expected " before the end of the line`},
 		{`a x"y"`, "f:1:4: unexpected quote inside a word, " +
-			"expected a blank before it or quotes around all of the word"},
+			"expected a space before it or quotes around the whole word"},
 		{`ü "x"y`, "f:1:1: unexpected ü, expected the name of a statement\n" +
-			"f:1:6: unexpected 'y' right after a quoted word, expected a blank"},
+			"f:1:6: unexpected 'y' right after a quoted word, expected a space"},
 		{`a x\y`, "f:1:4: unexpected backslash, expected double quotes around a word that has one"},
 		{`a "\q"`, `f:1:4: unknown escape, expected one of \" \\ \$ \n \r \t \u{HEX}`},
 		{`a "\u{d800}"`, `f:1:4: bad character escape, expected \u{HEX} with the number of a Unicode character`},
@@ -124,7 +124,7 @@ func TestSyntaxBounds(t *testing.T) {
 		"nest too deep":       strings.Repeat("a {\n", DepthMax+1) + strings.Repeat("}\n", DepthMax+1),
 		"file has":            strings.Repeat("#", SourceSizeMax+1),
 		"too many statements": strings.Repeat("a\n", StatementsMax+1),
-		"values of variables": many,
+		"variable values":     many,
 	} {
 		_, err := ParseWith("f", []byte(source), Options{Variables: map[string]string{"V": big}})
 		if err == nil || !strings.Contains(err.Error(), name) {

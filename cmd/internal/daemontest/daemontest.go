@@ -36,7 +36,7 @@ func CheckUsage(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, text := command.ProcessState.ExitCode(), string(output)
-		if got != want || want == 0 && (!strings.Contains(text, "-supply-fd") || strings.Contains(text, "wrong")) {
+		if got != want || want == 0 && (!strings.Contains(text, "-launcher-fd") || strings.Contains(text, "wrong")) {
 			t.Errorf("%s: status %d, want %d: %s", argument, got, want, text)
 		}
 	}

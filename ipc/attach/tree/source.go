@@ -40,7 +40,7 @@ func (l LeftOut) String() string {
 	if len(parts) == 0 {
 		return ""
 	}
-	return "left out: " + strings.Join(parts, ", ")
+	return "skipped: " + strings.Join(parts, ", ")
 }
 
 // Send writes the file or directory at name under root as a tar archive whose top entry is base. If name is a symlink,

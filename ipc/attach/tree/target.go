@@ -115,7 +115,7 @@ func follow(root *os.Root, name string) (string, error) {
 		info, err := root.Lstat(next)
 		switch {
 		case errors.Is(err, fs.ErrNotExist) && len(rest) >= own:
-			return "", fmt.Errorf("%s is a link to %s, which does not exist: remove the link or make that file first", name,
+			return "", fmt.Errorf("%s is a link to %s, which does not exist: remove the link or create that file first", name,
 				path.Join(append([]string{next}, rest...)...))
 		case errors.Is(err, fs.ErrNotExist):
 			return path.Join(append([]string{next}, rest...)...), nil

@@ -63,7 +63,7 @@ func (r *receiver) receive(from io.Reader) (Result, error) {
 			break
 		}
 		if err != nil {
-			return r.result, fmt.Errorf("the archive is broken: %w", err)
+			return r.result, fmt.Errorf("invalid archive: %w", err)
 		}
 		if err := r.entry(header, archive); err != nil {
 			return r.result, err
@@ -157,7 +157,7 @@ func (r *receiver) entry(header *tar.Header, content io.Reader) error {
 	}
 	for record := range header.PAXRecords {
 		if strings.HasPrefix(record, "GNU.sparse.") { // a few bytes of archive would fill a disk with zeros
-			return fmt.Errorf("archive entry %.100q is refused: files with holes are not supported", header.Name)
+			return fmt.Errorf("archive entry %.100q is refused: sparse files are not supported", header.Name)
 		}
 	}
 	name, err := r.place(header)

@@ -38,7 +38,7 @@ func (c *Client) Map(ctx context.Context, internal uint16, wanted netip.AddrPort
 	if internal == 0 || lifetime < time.Second {
 		panic(fmt.Sprintf("pcp: invalid mapping request: port %d, lifetime %v", internal, lifetime))
 	}
-	return c.ask(ctx, Request{Nonce: c.nonce, Internal: internal, Wanted: wanted, Lifetime: lifetime})
+	return c.ask(ctx, Request{Nonce: c.nonce, Internal: internal, Suggested: wanted, Lifetime: lifetime})
 }
 
 // Unmap deletes a mapping.

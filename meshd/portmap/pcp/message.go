@@ -29,11 +29,11 @@ type Nonce [NonceSize]byte
 
 // Request is a MAP request. A zero Lifetime deletes the mapping.
 type Request struct {
-	Nonce    Nonce
-	Client   netip.Addr     // this host's address as the gateway sees it
-	Internal uint16         // port of this host
-	Wanted   netip.AddrPort // suggested external address, or zero
-	Lifetime time.Duration  // in whole seconds
+	Nonce     Nonce
+	Client    netip.Addr     // this host's address as the gateway sees it
+	Internal  uint16         // port of this host
+	Suggested netip.AddrPort // suggested external address, or zero
+	Lifetime  time.Duration  // in whole seconds
 }
 
 // Mapping is a port mapping granted by the gateway.
@@ -72,8 +72,8 @@ func (r Request) Append(dst []byte) []byte {
 	dst = append(dst, r.Nonce[:]...)
 	dst = append(dst, protocol, 0, 0, 0)
 	dst = binary.BigEndian.AppendUint16(dst, r.Internal)
-	dst = binary.BigEndian.AppendUint16(dst, r.Wanted.Port())
-	wanted := r.Wanted.Addr()
+	dst = binary.BigEndian.AppendUint16(dst, r.Suggested.Port())
+	wanted := r.Suggested.Addr()
 	if !wanted.IsValid() { // the unspecified address of the client's family
 		wanted = netip.IPv6Unspecified()
 		if r.Client.Unmap().Is4() {

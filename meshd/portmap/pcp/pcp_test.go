@@ -17,7 +17,7 @@ import (
 
 var question = Request{
 	Nonce: Nonce{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12}, Client: netip.MustParseAddr("192.168.1.10"),
-	Internal: 12421, Wanted: netip.MustParseAddrPort("203.0.113.9:40001"), Lifetime: time.Hour,
+	Internal: 12421, Suggested: netip.MustParseAddrPort("203.0.113.9:40001"), Lifetime: time.Hour,
 }
 
 // answer makes the answer of an honest router to a request.
@@ -44,7 +44,7 @@ func TestRequestOnTheWire(t *testing.T) {
 		t.Errorf("got  %v\nwant %v", got, want)
 	}
 	without := question
-	without.Wanted = netip.AddrPort{}
+	without.Suggested = netip.AddrPort{}
 	if got := without.Append(nil); !bytes.Equal(got[44:], append(make([]byte, 10), 0xff, 0xff, 0, 0, 0, 0)) {
 		t.Errorf("without a wish: %v", got[44:])
 	}

@@ -69,7 +69,7 @@ func (c *compileCaches) begin(directory string) (*compilation, error) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	if c.busy[directory] != nil {
-		return nil, errors.New("it is compiled already")
+		return nil, errors.New("the module is already compiled")
 	}
 	this := &compilation{over: make(chan struct{}), promote: make(chan struct{})}
 	c.busy[directory] = this

@@ -272,7 +272,7 @@ func (b *Backend) cacheKey(j *backend.Job) ([]byte, error) {
 		master = make([]byte, sha256.Size)
 		_, _ = rand.Read(master) // never fails
 		if err := os.WriteFile(path, master, 0o600); err != nil {
-			return nil, fmt.Errorf("key of the compile cache: %w", err)
+			return nil, fmt.Errorf("load the compile cache key: %w", err)
 		}
 	}
 	code := hmac.New(sha256.New, master)
@@ -292,7 +292,7 @@ func workerAddress(directory string) (address *unix.SockaddrUnix, parent int, er
 func workerSocket() (*os.File, error) {
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
-		return nil, fmt.Errorf("socket of the worker: %w", err)
+		return nil, fmt.Errorf("create the worker socket: %w", err)
 	}
 	return os.NewFile(uintptr(fd), fileInvoke), nil
 }
@@ -317,7 +317,7 @@ func listenWorker(directory string) (*os.File, error) {
 	}
 	if err != nil {
 		socket.Close()
-		return nil, fmt.Errorf("socket of the worker: %w", err)
+		return nil, fmt.Errorf("create the worker socket: %w", err)
 	}
 	_ = unix.SetNonblock(int(socket.Fd()), true) // Fd made it blocking
 	return socket, nil

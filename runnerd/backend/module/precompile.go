@@ -51,7 +51,7 @@ func precompileUser(id backend.InstanceID, digest [32]byte) uint32 {
 
 // Prefetch makes the module be here, compiled. here are the instances of this host.
 func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, here []backend.InstanceID) error {
-	module, err := b.openAhead(ctx, j)
+	module, err := b.openForPrecompile(ctx, j)
 	if err != nil {
 		return fmt.Errorf("fetch module %.200s: %w", j.Spec.Image, err)
 	}
@@ -82,7 +82,7 @@ func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, here []backend.I
 	return nil
 }
 
-func (b *Backend) openAhead(ctx context.Context, j *backend.Job) (*os.File, error) {
+func (b *Backend) openForPrecompile(ctx context.Context, j *backend.Job) (*os.File, error) {
 	modules, can := b.modules.(interface {
 		PrefetchModule(ctx context.Context, reference string, digest [32]byte) (*os.File, error)
 	})
@@ -165,7 +165,7 @@ func compiled(ctx context.Context, r *backend.Run, this *compilation, least time
 	if r.Process.Alive() {
 		r.Kill()
 		code, _ = r.Settle()
-		return code, fmt.Sprintf("cancelled for a waiting start, or timed out after %v", compileTimeout)
+		return code, fmt.Sprintf("cancelled in favour of an instance start, or timed out after %v", compileTimeout)
 	}
 	return r.Settle()
 }

@@ -140,7 +140,7 @@ func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32) ([]sandbox
 			return nil, fmt.Errorf("copy %s from the image to volume %s: %w", v.MountPath, v.Name, err)
 		}
 		if _, err := j.MakeVolume(v.Name, backend.Owners{UID: base, GID: base, Count: sandbox.IDCount}); err != nil {
-			return nil, fmt.Errorf("make volume %s: %w", v.Name, err)
+			return nil, fmt.Errorf("create volume %s: %w", v.Name, err)
 		}
 		mounts = append(mounts, sandbox.Mount{Source: place, Target: v.MountPath, ReadOnly: v.ReadOnly})
 	}

@@ -227,7 +227,7 @@ func (b *Backend) Forget(id backend.InstanceID, directory string) error {
 		return nil
 	}
 	if _, err := os.Stat(filepath.Join(directory, fileContainer)); err == nil {
-		return errors.New("cannot remove its root file system")
+		return errors.New("cannot remove the container's root file system")
 	}
 	for _, name := range b.ids.Names() {
 		if !filepath.IsAbs(name) {

@@ -115,7 +115,7 @@ func findProgram(name string) (string, error) {
 			return path, nil
 		}
 	}
-	return "", fmt.Errorf("there is no program %.100q in %s", name, backend.DefaultPath)
+	return "", fmt.Errorf("executable %.100q not found in %s", name, backend.DefaultPath)
 }
 
 // openBinary opens and verifies an allowed binary. The same descriptor is executed, so the file cannot be swapped after
@@ -167,7 +167,7 @@ func writeFiles(directory string, files []workload.File, identity bool, uid, gid
 	for _, f := range files {
 		path := filepath.Join(root, filepath.FromSlash(f.Path))
 		if err := os.MkdirAll(filepath.Dir(path), backend.DirectoryMode); err != nil {
-			return fmt.Errorf("make the directory of file %s: %w", f.Path, err)
+			return fmt.Errorf("create the parent directory of %s: %w", f.Path, err)
 		}
 		file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 		if err != nil {

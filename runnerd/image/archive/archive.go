@@ -183,7 +183,7 @@ func (a *Archive) document(name string, value any) ([]byte, error) {
 		return nil, fmt.Errorf("the archive has no %.200q", name)
 	}
 	if s.size > manifest.DocumentMax {
-		return nil, fmt.Errorf("%.200q of the archive has %d bytes, expected at most %d", name, s.size,
+		return nil, fmt.Errorf("archive entry %.200q has %d bytes, expected at most %d", name, s.size,
 			manifest.DocumentMax)
 	}
 	text, err := io.ReadAll(a.reader(s))
@@ -191,7 +191,7 @@ func (a *Archive) document(name string, value any) ([]byte, error) {
 		err = json.Unmarshal(text, value)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%.200q of the archive: %w", name, err)
+		return nil, fmt.Errorf("archive entry %.200q: %w", name, err)
 	}
 	return text, nil
 }
@@ -268,7 +268,7 @@ func (a *Archive) readDocker() error {
 	kept := 0
 	for _, entry := range list {
 		if kept > madeMax {
-			return fmt.Errorf("the configurations of the archive have more than %d bytes", madeMax)
+			return fmt.Errorf("the image configurations in the archive exceed %d bytes", madeMax)
 		}
 		config, err := a.document(entry.Config, nil)
 		if err != nil {

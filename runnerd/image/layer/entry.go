@@ -142,7 +142,7 @@ func (f *filter) cleanPath(name, what string) (string, error) {
 	}
 	for component := range strings.SplitSeq(name, "/") {
 		if component == ".." {
-			return "", fmt.Errorf("%s %.200q leads out of the image", what, name)
+			return "", fmt.Errorf("%s %.200q escapes the image root", what, name)
 		}
 		if len(component) > componentMax {
 			return "", fmt.Errorf("%s %.60q... has a name of %d bytes, expected at most %d", what, name, len(component),
@@ -219,7 +219,7 @@ func (f *filter) cleanType(name string, header, clean *tar.Header) (kind, error)
 		clean.Linkname = target
 		what := f.tree.get(target)
 		if what != kindFile && what != kindLink {
-			return kindNone, fmt.Errorf("hard link %.200q to %.200q: there is no such file before it in its layer",
+			return kindNone, fmt.Errorf("hard link %.200q to %.200q: the target does not appear earlier in the layer",
 				name, header.Linkname)
 		}
 		return what, nil

@@ -28,8 +28,8 @@ type Limits struct {
 	Ratio         int64 // 250: uncompressed bytes per compressed one
 	RatioFree     int64 // 256 MiB: smaller layers are exempt from Ratio
 	PathLengthMax int   // 4096
-	// Room, if not nil, is called every 16 MiB to check for free disk space.
-	Room func() error
+	// CheckSpace, if not nil, is called every 16 MiB to check for free disk space.
+	CheckSpace func() error
 }
 
 // Defaults of Limits.
@@ -40,7 +40,7 @@ const (
 	ratioFreeDefault = 256 << 20
 	pathDefault      = 4096
 	componentMax     = 255
-	roomEvery        = 16 << 20
+	spaceCheckBytes  = 16 << 20
 	windowMax        = 128 << 20 // of zstd
 	// headersMax limits the total bytes of headers and padding.
 	headersMax = 8 << 30
@@ -132,7 +132,7 @@ type meter struct {
 	bytes  int64
 	source *meter // the compressed side
 	limits *Limits
-	asked  int64 // byte count at the last call to Room
+	asked  int64 // byte count at the last call to CheckSpace
 }
 
 func (m *meter) Read(p []byte) (int, error) {
@@ -149,9 +149,9 @@ func (m *meter) Read(p []byte) (int, error) {
 	if m.bytes > m.limits.BytesMax+headersMax {
 		return n, fmt.Errorf("layer expands to more than %d bytes", m.limits.BytesMax+headersMax)
 	}
-	if m.limits.Room != nil && m.bytes-m.asked > roomEvery {
+	if m.limits.CheckSpace != nil && m.bytes-m.asked > spaceCheckBytes {
 		m.asked = m.bytes
-		if err := m.limits.Room(); err != nil {
+		if err := m.limits.CheckSpace(); err != nil {
 			return n, err
 		}
 	}

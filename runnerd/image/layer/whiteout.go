@@ -42,7 +42,7 @@ func (f *filter) holdMark(name string, header *tar.Header) (mark bool, err error
 		f.result.Skipped++
 		return true, nil // bookkeeping of AUFS
 	case hidden == "" || hidden == "." || hidden == "..":
-		return false, fmt.Errorf("whiteout %.200q removes no name", name)
+		return false, fmt.Errorf("whiteout %.200q has an empty target name", name)
 	}
 	if header.Typeflag != tar.TypeReg || header.Size != 0 {
 		return false, fmt.Errorf("whiteout %.200q is not an empty file", name)
@@ -56,7 +56,7 @@ func (f *filter) hold(name string) error {
 		return nil
 	}
 	if f.marks.bytes += len(name); f.marks.bytes > marksBytesMax {
-		return fmt.Errorf("layer has whiteouts with more than %d bytes of names", marksBytesMax)
+		return fmt.Errorf("the layer's whiteout names exceed %d bytes in total", marksBytesMax)
 	}
 	f.tree.set(name, kindWhiteout)
 	f.marks.names = append(f.marks.names, name)

@@ -87,16 +87,16 @@ func Parse(text []byte) (*Document, error) {
 	}
 	switch {
 	case raw.SchemaVersion != 2 || raw.FSLayers != nil:
-		return nil, fmt.Errorf("manifest of schema %d, expected 2: push the image again with a current tool",
+		return nil, fmt.Errorf("manifest has schema version %d, expected 2: push the image again with a current tool",
 			raw.SchemaVersion)
 	case raw.Manifests != nil && (raw.Layers != nil || raw.Config != nil):
-		return nil, fmt.Errorf("document is an index and a manifest at once")
+		return nil, fmt.Errorf("document is both an index and a manifest")
 	case raw.MediaType != "" && !slices.Contains(Accepted, raw.MediaType):
 		return nil, fmt.Errorf("manifest has unsupported media type %.80q", raw.MediaType)
 	case raw.Manifests != nil:
 		return parseIndex(&raw)
 	case raw.Config == nil:
-		return nil, fmt.Errorf("manifest names no configuration")
+		return nil, fmt.Errorf("manifest has no image configuration")
 	}
 	return parseManifest(&raw)
 }
@@ -244,7 +244,7 @@ func ParseConfig(text []byte, layers int) (config Config, diffs []Digest, create
 	case raw.RootFS.Type != "layers":
 		err = fmt.Errorf("root file system is of type %.40q, expected layers", raw.RootFS.Type)
 	case len(raw.RootFS.DiffIDs) != layers:
-		err = fmt.Errorf("configuration names %d layers, the manifest %d", len(raw.RootFS.DiffIDs), layers)
+		err = fmt.Errorf("image configuration lists %d layers, but the manifest lists %d", len(raw.RootFS.DiffIDs), layers)
 	default:
 		err = checkWords(&config)
 	}
@@ -266,11 +266,11 @@ func checkWords(c *Config) error {
 	}
 	text, err := json.Marshal(c)
 	if err != nil {
-		return fmt.Errorf("configuration cannot be kept: %w", err)
+		return fmt.Errorf("cannot store the image configuration: %w", err)
 	}
 	if count > wordsMax || len(text) > wordsSizeMax {
-		return fmt.Errorf("configuration has %d words of %d bytes, expected at most %d of %d: make arguments and "+
-			"environment of the image shorter", count, len(text), wordsMax, wordsSizeMax)
+		return fmt.Errorf("image configuration has %d strings totalling %d bytes, expected at most %d and %d: "+
+			"shorten the image's arguments and environment", count, len(text), wordsMax, wordsSizeMax)
 	}
 	return nil
 }
@@ -280,7 +280,7 @@ func unmarshal(text []byte, document any, what string) error {
 		return fmt.Errorf("%s has more than %d bytes", what, DocumentMax)
 	}
 	if err := json.Unmarshal(text, document); err != nil {
-		return fmt.Errorf("%s is not understood: %w", what, err)
+		return fmt.Errorf("cannot parse %s: %w", what, err)
 	}
 	return nil
 }

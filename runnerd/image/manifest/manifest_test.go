@@ -22,13 +22,13 @@ func configOf(mediaType string) string { return layer(mediaType, 10) }
 func TestManifestsAreReadStrictly(t *testing.T) {
 	config := configOf(TypeConfig)
 	for text, want := range map[string]string{
-		``:                                   "not understood",
+		``:                                   "cannot parse",
 		`{}`:                                 "schema 0",
 		`null`:                               "schema 0",
 		`{"schemaVersion":1,"fsLayers":[]}`:  "schema 1",
-		`{"schemaVersion":2}`:                "no configuration",
+		`{"schemaVersion":2}`:                "no image configuration",
 		`{"schemaVersion":2,"manifests":[]}`: "lists 0 manifests",
-		`{"schemaVersion":2,"manifests":[],"layers":[]}`:     "at once",
+		`{"schemaVersion":2,"manifests":[],"layers":[]}`:     "both an index",
 		`{"schemaVersion":2,"mediaType":"x","manifests":[]}`: `media type "x"`,
 		manifest(config): "lists 0 layers",
 		manifest(config, strings.Repeat(layer(TypeLayer, 1)+",", LayersMax)+layer(TypeLayer, 1)):              "lists 128 layers",
@@ -90,10 +90,10 @@ func TestConfigurationsAreReadStrictly(t *testing.T) {
 	for change, want := range map[[2]string]string{
 		{`"linux"`, `"windows"`}:                                 "operating system",
 		{`"layers"`, `"squashfs"`}:                               "of type",
-		{`["` + zero + `"]`, `[]`}:                               "names 0 layers, the manifest 1",
+		{`["` + zero + `"]`, `[]`}:                               "lists 0 layers, but the manifest lists 1",
 		{`A=b`, `A=\u0000`}:                                      "zero byte",
 		{`"A=b"`, `"` + strings.Repeat("x", wordsSizeMax) + `"`}: "expected at most",
-		{`"A=b"`, strings.Repeat(`"x",`, wordsMax) + `"x"`}:      "words of",
+		{`"A=b"`, strings.Repeat(`"x",`, wordsMax) + `"x"`}:      "strings totalling",
 		// JSON escaping makes this six times larger.
 		{`"A=b"`, `"` + strings.Repeat(`\u0001`, wordsSizeMax/5) + `"`}: "expected at most",
 		{`sha256:0`, `md5:0`}: "not a sha256",

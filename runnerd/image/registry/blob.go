@@ -113,7 +113,7 @@ func (f *fetcher) fetchLayers(ctx context.Context, d *manifest.Document, diffs [
 		return err
 	}
 	if len(missing) != len(layers) {
-		return fmt.Errorf("runnerd reported on %d of %d layers", len(missing), len(layers))
+		return fmt.Errorf("runnerd returned the status of %d layers, expected %d", len(missing), len(layers))
 	}
 	for i, l := range layers {
 		if missing[i] {
@@ -256,7 +256,7 @@ func (f *fetcher) continueBlob(ctx context.Context, address string, b *blob) err
 		}
 	}
 	if announced := response.ContentLength; announced > b.size-b.written {
-		return refuse("%s announces %d bytes for %s, which has at most %d", f.who, announced+b.written, b.digest, b.size)
+		return refuse("%s announces %d bytes for %s, expected at most %d", f.who, announced+b.written, b.digest, b.size)
 	}
 	buffer := make([]byte, 256<<10)
 	for {

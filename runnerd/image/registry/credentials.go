@@ -95,7 +95,7 @@ func parseEntry(s *syntax.Statement, host string, problems *syntax.Errors) (c Cr
 	for i := range s.Body {
 		body := &s.Body[i]
 		if body.Block || len(body.Arguments) != 1 {
-			problems.Add(syntax.Errorf(body.Position, "%s needs one word", body.Name))
+			problems.Add(syntax.Errorf(body.Position, "%s needs exactly one value", body.Name))
 			continue
 		}
 		word := body.Arguments[0].Text

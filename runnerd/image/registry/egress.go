@@ -49,7 +49,7 @@ func newEgressFilter(job *Job, who string) (*egressFilter, error) {
 		}
 		pool := x509.NewCertPool()
 		if !pool.AppendCertsFromPEM(host.CA) {
-			return nil, refuse("%s: the ca that the policy names holds no certificate", host.Name)
+			return nil, refuse("%s: the ca file in the host policy contains no certificate", host.Name)
 		}
 		g.specific[name] = g.transport(&tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12}, job.Timing.Stall)
 	}
@@ -87,8 +87,8 @@ func (g *egressFilter) RoundTrip(request *http.Request) (*http.Response, error) 
 		return nil, g.note(err)
 	}
 	if user, _, basic := request.BasicAuth(); basic && !g.secrets[name] {
-		return nil, g.note(refuse("%s asks for the credentials of user %q to be sent to %s: if that is its token server, "+
-			"add token_host %s to the file of credentials", g.who, user, name, name))
+		return nil, g.note(refuse("%s asks for the credentials of user %q to be sent to %s: if that is its token "+
+			"server, add token_host %s to the credentials file", g.who, user, name, name))
 	}
 	if transport := g.specific[name]; transport != nil {
 		return transport.RoundTrip(request)
@@ -193,8 +193,8 @@ func (g *egressFilter) dial(ctx context.Context, network, address string) (net.C
 			return err
 		}
 		if !public(pair.Addr()) && !rule.Private {
-			return g.note(refuse("%s has the address %s, which is not public: list `registry %s { private }` in the host's "+
-				"policy if that is right", host, pair.Addr(), hostName(address)))
+			return g.note(refuse("%s has the address %s, which is not public: list `registry %s { private }` in the "+
+				"host's policy to allow it", host, pair.Addr(), hostName(address)))
 		}
 		return nil
 	}}

@@ -67,7 +67,7 @@ func Run(ctx context.Context, job *Job, runnerd peer) (Outcome, error) {
 	job.Timing.complete()
 	logs.Warn, logs.Progress = log.New(io.Discard, "", 0), log.New(io.Discard, "", 0)
 	ctx, cancel := context.WithTimeoutCause(ctx, job.Timing.Whole,
-		fmt.Errorf("it took more than %v", job.Timing.Whole))
+		fmt.Errorf("the download took more than %v", job.Timing.Whole))
 	defer cancel()
 	f := &fetcher{job: job, peer: runnerd}
 	outcome, err := f.run(ctx)
@@ -167,7 +167,7 @@ func (f *fetcher) explainAccess(err error) error {
 	case isTimeout(err):
 		return fmt.Errorf("%s does not answer: %w", f.who, err)
 	case errors.Is(err, io.EOF):
-		return fmt.Errorf("%s ends the connection without an answer: %w", f.who, err)
+		return fmt.Errorf("%s closed the connection without a response: %w", f.who, err)
 	}
 	return fmt.Errorf("%s cannot be reached: %w", f.who, err)
 }
@@ -268,7 +268,7 @@ func (f *fetcher) document(ctx context.Context, path string, digest manifest.Dig
 		return nil, err
 	}
 	if len(text) > manifest.DocumentMax {
-		return nil, refuse("%s sends a document of more than %d bytes", f.who, manifest.DocumentMax)
+		return nil, refuse("%s sent a document of more than %d bytes", f.who, manifest.DocumentMax)
 	}
 	if got := manifest.Digest(sha256.Sum256(text)); digest != (manifest.Digest{}) && got != digest {
 		return nil, refuse("%s sent content with the digest %s instead of %s; it was discarded", f.who, got, digest)

@@ -108,7 +108,7 @@ func (r *remote) Blob(digest manifest.Digest, size int64) (*os.File, int64, erro
 	}
 	g := <-r.grants
 	if g.file == nil {
-		return nil, 0, errors.New("runnerd passed no file")
+		return nil, 0, errors.New("runnerd passed no file descriptor")
 	}
 	return g.file, g.Offset, nil
 }

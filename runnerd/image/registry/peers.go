@@ -129,7 +129,7 @@ func (f *fetcher) fromPeers(ctx context.Context, t target) (done bool, err error
 			f.peers.count(f.peers.current, written-before)
 			return true, nil
 		case cause == nil && short: // the partial data may be valid
-			cause = fmt.Errorf("ended after %d of %d bytes", written, most)
+			cause = fmt.Errorf("transfer ended after %d of %d bytes", written, most)
 		case cause == nil && before > 0: // an earlier source may have corrupted the beginning
 			if err := t.rewind(0); err != nil {
 				return false, err

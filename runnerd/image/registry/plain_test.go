@@ -59,7 +59,7 @@ func TestPlainRegistriesAreAskedInPlainHTTP(t *testing.T) {
 	}{
 		"stalls":      {func(_ http.ResponseWriter, q *http.Request) { <-q.Context().Done() }, "does not answer: "},
 		"loops":       {func(w http.ResponseWriter, q *http.Request) { http.Redirect(w, q, q.URL.Path, http.StatusFound) }, "redirects more than 5 times"},
-		"hangs up":    {hangUp, "ends the connection without an answer: EOF"},
+		"hangs up":    {hangUp, "closed the connection without a response: EOF"},
 		"is not well": {func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) }, "returned HTTP status 502"},
 		"knows nothing": {func(w http.ResponseWriter, q *http.Request) {
 			if q.URL.Path != pingPath {

@@ -76,10 +76,10 @@ func TestCredentialsFile(t *testing.T) {
 		"registry x { secret a }":   "unknown statement secret",
 		"registry [::1 { username a; password b }":              "expected HOST",
 		"registry x { username a; password b; token_host x/y }": "token_host is",
-		"registry x { username a b }":                           "needs one word",
+		"registry x { username a b }":                           "exactly one value",
 		good + good:                                             "given twice",
 		"registry x {\nusername a":                              "",
-		"registry x { username { a } }\n":                       "needs one word",
+		"registry x { username { a } }\n":                       "exactly one value",
 	} {
 		if _, err := ParseCredentials("credentials", []byte(text)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%.40q: %v, want %q", text, err, want)

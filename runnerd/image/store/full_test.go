@@ -28,7 +28,7 @@ func TestAFullDiskRefuses(t *testing.T) {
 	defer s.Close()
 	m := memory{}
 	digest := m.image(t, pack(t, file("big", strings.Repeat("text ", 16<<20))))
-	_, _, err = s.Import(m, Wanted{Digest: digest, Architecture: runtime.GOARCH}, noProgress)
+	_, _, err = s.Import(m, ImportSpec{Digest: digest, Architecture: runtime.GOARCH}, noProgress)
 	if err == nil || !strings.Contains(err.Error(), "MiB left") || !strings.Contains(err.Error(), "image prune") {
 		t.Errorf("%v", err)
 	}
@@ -67,7 +67,7 @@ func TestMountSucceedsOnFullDisk(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(disk, "filler"), make([]byte, int64(stat.Bfree)*stat.Bsize-1<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := s.Import(m, Wanted{Digest: other, Architecture: runtime.GOARCH}, noProgress); err == nil || !strings.Contains(err.Error(), "MiB left") {
+	if _, _, err := s.Import(m, ImportSpec{Digest: other, Architecture: runtime.GOARCH}, noProgress); err == nil || !strings.Contains(err.Error(), "MiB left") {
 		t.Errorf("another image: %v", err)
 	}
 	for _, diskMiB := range []uint32{0, 4} {

@@ -35,21 +35,21 @@ func (b Blobs) Open(digest manifest.Digest) (io.ReadCloser, error) {
 	return os.OpenFile(filepath.Join(string(b), BlobName(digest)), os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 }
 
-// Wanted identifies an image to import and its metadata.
-type Wanted struct {
+// ImportSpec identifies an image to import and its metadata.
+type ImportSpec struct {
 	References   []string
 	Digest       manifest.Digest // of an index or a manifest
 	Architecture string
 	Loaded       bool
-	Ahead        bool // prefetch: lowest priority, aborted if another import is waiting
+	Prefetch     bool // prefetch: lowest priority, aborted if another import is waiting
 }
 
 // Progress is called when a layer begins and while it is unpacked.
 type Progress func(layer, layers int, bytes int64)
 
 // Import verifies and unpacks an image. Invalid content is a permanent error and leaves nothing behind.
-func (s *Store) Import(from Source, wanted Wanted, progress Progress) (Image, manifest.Config, error) {
-	if wanted.Ahead {
+func (s *Store) Import(from Source, wanted ImportSpec, progress Progress) (Image, manifest.Config, error) {
+	if wanted.Prefetch {
 		return s.importPrefetch(from, wanted, progress)
 	}
 	defer s.beginImport()()
@@ -57,7 +57,7 @@ func (s *Store) Import(from Source, wanted Wanted, progress Progress) (Image, ma
 }
 
 // importHeld is Import with the lock already held.
-func (s *Store) importHeld(from Source, wanted Wanted, progress Progress) (Image, manifest.Config, error) {
+func (s *Store) importHeld(from Source, wanted ImportSpec, progress Progress) (Image, manifest.Config, error) {
 	d, err := s.stage(from, wanted, 0, progress)
 	if err != nil {
 		_ = s.pruneLayers() // the layers below the one that was refused
@@ -68,7 +68,7 @@ func (s *Store) importHeld(from Source, wanted Wanted, progress Progress) (Image
 }
 
 // stage unpacks an image without writing its record. beside is the number of other staged images.
-func (s *Store) stage(from Source, wanted Wanted, beside int, progress Progress) (d documents, err error) {
+func (s *Store) stage(from Source, wanted ImportSpec, beside int, progress Progress) (d documents, err error) {
 	if r, err := s.load(wanted.Digest); err == nil {
 		d.record = *r
 		if d.config, _, _, err = manifest.ParseConfig(r.Config, len(r.Chain)); err == nil {
@@ -78,17 +78,17 @@ func (s *Store) stage(from Source, wanted Wanted, beside int, progress Progress)
 	if entries, err := os.ReadDir(filepath.Join(s.directory, imagesName)); err != nil {
 		return d, err
 	} else if len(entries)+beside >= ImagesMax {
-		return d, refuse("there are %d images here: remove some with `colloid image prune`", len(entries))
+		return d, refuse("this host already has %d images: remove some with `colloid image prune`", len(entries))
 	}
 	if d, err = readDocuments(from, wanted); err != nil {
 		return d, err
 	}
-	return d, s.importLayers(from, &d, wanted.Ahead, progress)
+	return d, s.importLayers(from, &d, wanted.Prefetch, progress)
 }
 
 // adopt commits a staged image, adding the new names to any existing ones. A loaded name moves here from other loaded
 // images.
-func (s *Store) adopt(wanted Wanted, d documents) (Image, error) {
+func (s *Store) adopt(wanted ImportSpec, d documents) (Image, error) {
 	s.records.Lock()
 	defer s.records.Unlock()
 	if wanted.Loaded {
@@ -104,7 +104,7 @@ func (s *Store) adopt(wanted Wanted, d documents) (Image, error) {
 }
 
 // claim takes the names of an image from others that were loaded.
-func (s *Store) claim(wanted Wanted) error {
+func (s *Store) claim(wanted ImportSpec) error {
 	entries, err := os.ReadDir(filepath.Join(s.directory, imagesName))
 	for _, entry := range entries {
 		digest, parseErr := manifest.ParseHex(entry.Name())
@@ -131,7 +131,7 @@ type documents struct {
 	record   record
 }
 
-func readDocuments(from Source, wanted Wanted) (d documents, err error) {
+func readDocuments(from Source, wanted ImportSpec) (d documents, err error) {
 	if d.record.Manifest, err = readBlob(from, wanted.Digest); err != nil {
 		return d, err
 	}
@@ -184,7 +184,7 @@ func readBlob(from Source, digest manifest.Digest) ([]byte, error) {
 		return nil, refuse("%s has more than %d bytes", digest, manifest.DocumentMax)
 	}
 	if got := sha256.Sum256(text); got != digest {
-		return nil, refuse("%s has the digest %s instead", digest, manifest.Digest(got))
+		return nil, refuse("%s is corrupt: its content has the digest %s", digest, manifest.Digest(got))
 	}
 	return text, nil
 }
@@ -356,7 +356,7 @@ func (s *Store) filter(out io.Writer, blob io.Reader, descriptor manifest.Descri
 	how unpacking,
 ) (layer.Result, error) {
 	var noRoom error
-	limits := layer.Limits{Room: func() error {
+	limits := layer.Limits{CheckSpace: func() error {
 		if noRoom = s.room(); noRoom == nil {
 			noRoom = s.checkPreempted(how.ahead)
 		}
@@ -372,16 +372,16 @@ func (s *Store) filter(out io.Writer, blob io.Reader, descriptor manifest.Descri
 	case err != nil:
 		return result, refusal{err}
 	case source.N == 0:
-		return result, refuse("blob has more than the %d bytes that the manifest says", descriptor.Size)
+		return result, refuse("blob has more than the %d bytes declared in the manifest", descriptor.Size)
 	case result.Blob != descriptor.Digest:
-		return result, refuse("blob has digest %s, the manifest says %s", manifest.Digest(result.Blob), descriptor.Digest)
+		return result, refuse("blob has digest %s, but the manifest says %s", manifest.Digest(result.Blob), descriptor.Digest)
 	case result.Diff != diff:
-		return result, refuse("content has digest %s, the configuration says %s", manifest.Digest(result.Diff), diff)
+		return result, refuse("content has digest %s, but the configuration says %s", manifest.Digest(result.Diff), diff)
 	}
 	return result, nil
 }
 
-var errUnpack = errors.New("cannot unpack")
+var errUnpack = errors.New("cannot unpack layer")
 
 // reportEvery is how often a counter reports, in bytes.
 const reportEvery = 4 << 20

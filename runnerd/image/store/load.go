@@ -24,8 +24,8 @@ func (s *Store) Load(file *os.File, architecture string, progress Progress, load
 		}
 		return fmt.Errorf("image %d of %d, %s: %w; %s", n+1, len(opened.Images), nameOf(&opened.Images[n]), err, outcome)
 	}
-	wanted := func(i *archive.Image) Wanted {
-		return Wanted{References: i.References, Digest: i.Digest, Architecture: architecture, Loaded: true}
+	wanted := func(i *archive.Image) ImportSpec {
+		return ImportSpec{References: i.References, Digest: i.Digest, Architecture: architecture, Loaded: true}
 	}
 	staged := make([]documents, len(opened.Images))
 	for n := range opened.Images {
@@ -45,7 +45,7 @@ func (s *Store) Load(file *os.File, architecture string, progress Progress, load
 		image, err := s.adopt(wanted(entry), staged[n])
 		if err != nil {
 			_ = s.pruneLayers()
-			return fail(n, fmt.Sprintf("%d were loaded", n), err)
+			return fail(n, fmt.Sprintf("%d images were loaded", n), err)
 		}
 		if len(entry.References) > 0 {
 			image.References = entry.References

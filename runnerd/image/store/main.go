@@ -44,7 +44,7 @@ func Reexec() bool { return reexec.Init() }
 func Main(arguments []string) int {
 	slog.SetDefault(service.NewLogger("runnerd-images", os.Stderr))
 	if len(arguments) != 2 {
-		slog.Error("only runnerd starts this process")
+		slog.Error("this is an internal command started by runnerd")
 		return 2
 	}
 	idle, err := time.ParseDuration(arguments[1])

@@ -35,7 +35,7 @@ func (s *Store) mount(directory string, r *record, wanted rootDescription) (afte
 		return nil, err
 	}
 	if len(entries) >= RootsMax {
-		return nil, fmt.Errorf("cannot mount more than %d roots", len(entries))
+		return nil, fmt.Errorf("cannot mount more than %d root file systems", len(entries))
 	}
 	j := mountJob{directory: directory, wanted: wanted, withoutMapping: withoutMapping}
 	for i := len(r.Chain) - 1; i >= 0; i-- {
@@ -172,7 +172,7 @@ func (j *mountJob) mapLowers() (bool, error) {
 			return false, unmountBelow(filepath.Join(j.directory, mappedName))
 		}
 		if err != nil {
-			return false, fmt.Errorf("map the ids of layer %d: %w", len(j.lowers)-i, err)
+			return false, fmt.Errorf("create an ID-mapped mount of layer %d: %w", len(j.lowers)-i, err)
 		}
 	}
 	j.lowers = targets
@@ -221,8 +221,8 @@ func (j *mountJob) explainOverlay(layers int, err error) error {
 	var stat unix.Statfs_t
 	if errors.Is(err, unix.EINVAL) && unix.Statfs(j.directory, &stat) == nil {
 		if name := unfit[int64(stat.Type)]; name != "" {
-			return fmt.Errorf("the state directory lies on a file system of type %s, on which the root of a container cannot "+
-				"be mounted: start colloid with another --directory, on ext4, xfs, btrfs or tmpfs", name)
+			return fmt.Errorf("the state directory is on a file system of type %s, which cannot hold container root "+
+				"file systems: start colloid with another --directory, on ext4, xfs, btrfs or tmpfs", name)
 		}
 	}
 	return fmt.Errorf("mount an overlay of %d layers: %w", layers, err)

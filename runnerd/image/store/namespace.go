@@ -18,7 +18,7 @@ func makeNamespace(ids IDRange) (*os.File, error) {
 	mapping := []idtools.IDMap{{ContainerID: 0, HostID: int(ids.Base), Size: int(ids.Count)}}
 	pid, end, err := idmap.CreateUsernsProcess(mapping, mapping)
 	if err != nil {
-		return nil, fmt.Errorf("make a user namespace for ids from %d: %w", ids.Base, err)
+		return nil, fmt.Errorf("create a user namespace for IDs starting at %d: %w", ids.Base, err)
 	}
 	defer end()
 	return os.Open("/proc/" + strconv.Itoa(pid) + "/ns/user")

@@ -9,11 +9,11 @@ import (
 	"colloid.net/runnerd/image/manifest"
 )
 
-// A prefetch import (Wanted.Ahead) runs at the lowest priority and aborts as soon as another import is waiting. The
+// A prefetch import (ImportSpec.Prefetch) runs at the lowest priority and aborts as soon as another import is waiting. The
 // client retries it.
 
 // errPreempted means that a prefetch import was aborted for another import.
-var errPreempted = errors.New("another image is needed first")
+var errPreempted = errors.New("prefetch preempted by another image import")
 
 // niceLeast is the lowest priority of a thread.
 const niceLeast = 19
@@ -41,7 +41,7 @@ func (s *Store) checkPreempted(ahead bool) error {
 }
 
 // importPrefetch runs Import on a lowest-priority thread, whose priority the unpacker inherits.
-func (s *Store) importPrefetch(from Source, wanted Wanted, progress Progress) (image Image, config manifest.Config, err error) {
+func (s *Store) importPrefetch(from Source, wanted ImportSpec, progress Progress) (image Image, config manifest.Config, err error) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

@@ -43,7 +43,7 @@ func TestPromotedImportKeepsPriority(t *testing.T) {
 			}
 		}
 	}
-	wanted := Wanted{References: []string{"a.example/a:1"}, Digest: digest, Architecture: runtime.GOARCH, Ahead: true}
+	wanted := ImportSpec{References: []string{"a.example/a:1"}, Digest: digest, Architecture: runtime.GOARCH, Prefetch: true}
 	if _, _, err := s.Import(blobs, wanted, progress); err != nil {
 		t.Fatal(err)
 	}

@@ -56,7 +56,7 @@ func limitProject(directory string, project, mebibytes uint32) error {
 	}
 	limits := quotaLimits{blocksHard: uint64(mebibytes) * quotaBlocksPerMiB, inodesHard: inodes(mebibytes), valid: quotaLimitsValid}
 	if errno := quotaControl(fd, quotaSet, project, unsafe.Pointer(&limits)); errno != 0 {
-		return fmt.Errorf("limit project %d to %d MiB: %w", project, mebibytes, errno)
+		return fmt.Errorf("set the quota of project %d to %d MiB: %w", project, mebibytes, errno)
 	}
 	a := attributes{}
 	if errno := ioctl(fd, attributesGet, &a); errno != 0 {
@@ -64,7 +64,7 @@ func limitProject(directory string, project, mebibytes uint32) error {
 	}
 	a.project, a.flags = project, a.flags|attributesInherit
 	if errno := ioctl(fd, attributesSet, &a); errno != 0 {
-		return fmt.Errorf("make %s project %d: %w", directory, project, errno)
+		return fmt.Errorf("assign %s to quota project %d: %w", directory, project, errno)
 	}
 	return nil
 }

@@ -91,7 +91,7 @@ func (r *roots) describe(name string) (d rootDescription, err error) {
 // parseRoot reads the record of a root.
 func parseRoot(text []byte) (d rootDescription, err error) {
 	if err := json.Unmarshal(text, &d); err != nil {
-		return rootDescription{}, fmt.Errorf("the record of a root is damaged: %w", err)
+		return rootDescription{}, fmt.Errorf("the root file system record is corrupt: %w", err)
 	}
 	return d, nil
 }
@@ -100,7 +100,7 @@ func parseRoot(text []byte) (d rootDescription, err error) {
 // mounted, as after a reboot, the writable layer is reset.
 func (s *Store) Mount(name string, digest manifest.Digest, ids IDRange, diskMiB uint32) (string, error) {
 	if !validRoot(name) {
-		return "", refuse("invalid root name %.100q", name)
+		return "", refuse("invalid root file system name %.100q", name)
 	}
 	if ids.Count > 0 && (ids.Base == 0 || uint64(ids.Base)+uint64(ids.Count) > 1<<32-1) {
 		return "", refuse("invalid container ID range: base %d, count %d", ids.Base, ids.Count)
@@ -114,7 +114,7 @@ func (s *Store) Mount(name string, digest manifest.Digest, ids IDRange, diskMiB 
 	rootfs := filepath.Join(directory, rootfsName)
 	if have, err := s.roots.describe(name); err == nil && mounted(rootfs) {
 		if have != wanted {
-			return "", refuse("root %s is mounted for image %s already", name, have.Digest)
+			return "", refuse("root file system %s is already mounted for image %s", name, have.Digest)
 		}
 		return rootfs, nil
 	}
@@ -138,7 +138,7 @@ func (s *Store) Mount(name string, digest manifest.Digest, ids IDRange, diskMiB 
 // Unmount removes a root and its writable layer. A missing root is not an error.
 func (s *Store) Unmount(name string) error {
 	if !validRoot(name) {
-		return refuse("invalid root name %.100q", name)
+		return refuse("invalid root file system name %.100q", name)
 	}
 	release := s.roots.hold(name)
 	defer release()

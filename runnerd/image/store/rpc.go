@@ -34,7 +34,7 @@ type Request struct {
 	Digest       manifest.Digest `json:"digest,omitzero"`
 	Architecture string          `json:"architecture,omitempty"`
 
-	Ahead bool `json:"ahead,omitempty"` // the import is a prefetch
+	Prefetch bool `json:"prefetch,omitempty"` // the import is a prefetch
 
 	Diffs []manifest.Digest `json:"diffs,omitempty"` // of all layers, lowest first
 

@@ -32,7 +32,7 @@ func (s *Store) Serve(conn *packet.Conn, idle time.Duration) error {
 		case err != nil:
 			return err
 		case request.Version != Version:
-			return fmt.Errorf("request of version %d, expected %d", request.Version, Version)
+			return fmt.Errorf("request has version %d, expected %d", request.Version, Version)
 		}
 		server.begin()
 		server.slots <- struct{}{}
@@ -132,11 +132,11 @@ func (v *server) carryOut(q *Request, file *os.File, reply *Reply, send func(Rep
 		reply.Missing = s.Missing(q.Diffs)
 	case OperationImport:
 		image, config, err = s.Import(Blobs(filepath.Join(s.directory, blobsName)),
-			Wanted{References: named(q.Reference), Digest: q.Digest, Architecture: q.Architecture, Ahead: q.Ahead}, progress)
+			ImportSpec{References: named(q.Reference), Digest: q.Digest, Architecture: q.Architecture, Prefetch: q.Prefetch}, progress)
 		reply.Image, reply.Config = &image, &config
 	case OperationLoad:
 		if file == nil {
-			return errors.New("the request carries no file")
+			return errors.New("the request has no file descriptor")
 		}
 		return s.Load(file, q.Architecture, progress, func(i Image) { send(Reply{Image: &i}) })
 	case OperationMount:

@@ -50,7 +50,7 @@ type Store struct {
 }
 
 // ErrAbsent means that there is no such image.
-var ErrAbsent = errors.New("there is no such image here")
+var ErrAbsent = errors.New("no such image on this host")
 
 // refusal is a permanent error.
 type refusal struct{ error }
@@ -125,7 +125,7 @@ func lockFile(path string) (*os.File, error) {
 }
 
 // room returns an error if free disk space is below the reserve.
-func (s *Store) room() error { return CheckRoom(s.directory, s.floor, 0) }
+func (s *Store) room() error { return CheckSpace(s.directory, s.floor, 0) }
 
 // Floor returns the disk space in bytes that images must leave free: 1 GiB, or 5% of a small file system.
 func Floor(directory string) uint64 {
@@ -136,8 +136,8 @@ func Floor(directory string) uint64 {
 	return min(floorMax, stat.Blocks*uint64(stat.Bsize)/20)
 }
 
-// CheckRoom returns an error if writing wanted bytes would leave less than floor free.
-func CheckRoom(directory string, floor, wanted uint64) error {
+// CheckSpace returns an error if writing wanted bytes would leave less than floor free.
+func CheckSpace(directory string, floor, wanted uint64) error {
 	var stat unix.Statfs_t
 	if err := unix.Statfs(directory, &stat); err != nil {
 		return err

@@ -120,7 +120,7 @@ func noProgress(int, int, int64) {}
 
 func (s *Store) mustImport(t *testing.T, m memory, digest manifest.Digest) Image {
 	t.Helper()
-	image, _, err := s.Import(m, Wanted{References: []string{"example.org/x:1"}, Digest: digest, Architecture: runtime.GOARCH}, noProgress)
+	image, _, err := s.Import(m, ImportSpec{References: []string{"example.org/x:1"}, Digest: digest, Architecture: runtime.GOARCH}, noProgress)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -389,7 +389,7 @@ func TestRejectedImportLeavesNoFiles(t *testing.T) {
 	} {
 		m := memory{}
 		digest := c.build(m)
-		_, _, err := s.Import(m, Wanted{Digest: digest, Architecture: runtime.GOARCH}, noProgress)
+		_, _, err := s.Import(m, ImportSpec{Digest: digest, Architecture: runtime.GOARCH}, noProgress)
 		if err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v, want %q", name, err, c.want)
 		}

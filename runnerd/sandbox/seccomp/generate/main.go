@@ -132,7 +132,7 @@ func tree(list []span) []bpf.Instruction {
 	middle := len(list) / 2
 	left, right := tree(list[:middle]), tree(list[middle:])
 	if len(left) > 255 {
-		log.Fatalf("a jump of %d instructions does not fit: the list has become too long", len(left))
+		log.Fatalf("a BPF jump of %d instructions is out of range: the system call list is too long", len(left))
 	}
 	branch := bpf.JumpIf{Cond: bpf.JumpGreaterOrEqual, Val: list[middle].first, SkipTrue: uint8(len(left))}
 	return append(append([]bpf.Instruction{branch}, left...), right...)

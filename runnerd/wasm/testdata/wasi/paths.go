@@ -168,7 +168,7 @@ func openMissing() {
 	_, errno = open(root, 0, "missing/file", oCreate, rightWrite, 0)
 	want("below", errno, eNoEntry)
 	_, errno = open(root, 0, "", oCreate, rightWrite, 0)
-	want("no name", errno, eNoEntry, eInvalid, eIsDir, eExist)
+	want("missing name", errno, eNoEntry, eInvalid, eIsDir, eExist)
 }
 
 func openNonblock() {
@@ -361,7 +361,7 @@ func createDirectory() {
 	create("file", "")
 	want("below a file", mkdir("file/dir"), eNotDir)
 	want("onto a file", mkdir("file"), eExist)
-	want("no name", mkdir(""), eNoEntry, eInvalid, eExist)
+	want("missing name", mkdir(""), eNoEntry, eInvalid, eExist)
 }
 
 // absolutePaths: no call takes one, and none leads out.

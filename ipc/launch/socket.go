@@ -87,7 +87,7 @@ type Receiver struct {
 	connection *net.UnixConn
 }
 
-// NewReceiver takes over the inherited descriptor (the value of --supply-fd).
+// NewReceiver takes over the inherited descriptor (the value of --launcher-fd).
 func NewReceiver(descriptor int) (*Receiver, error) {
 	unix.CloseOnExec(descriptor)
 	file := os.NewFile(uintptr(descriptor), "supply")

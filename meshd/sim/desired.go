@@ -233,7 +233,7 @@ func (n *Node) room(spec *workload.Spec, counts func(*instance) bool) error {
 		}
 		for _, other := range others {
 			if portsCollide(i.runs, other.runs) {
-				return fmt.Errorf("n%d: %s and %s have a port in common", n.Index, i.key, other.key)
+				return fmt.Errorf("n%d: %s and %s use the same port", n.Index, i.key, other.key)
 			}
 		}
 		others = append(others, i)
@@ -243,7 +243,7 @@ func (n *Node) room(spec *workload.Spec, counts func(*instance) bool) error {
 	}
 	for at, most := range [4]uint32{limit.CPUMillicores, limit.MemoryMiB, limit.DiskMiB, limit.InstancesMax} {
 		if most != 0 && used[at] > uint64(most) {
-			return fmt.Errorf("n%d: %d %s of %d", n.Index, used[at],
+			return fmt.Errorf("n%d uses %d %s, but its capacity is %d", n.Index, used[at],
 				[4]string{"millicores", "MiB of memory", "MiB of disk", "instances"}[at], most)
 		}
 	}

@@ -26,7 +26,7 @@ func checkCapacity() *Checker {
 			w.examined("CAPACITY")
 		}
 		if err := fitting(cells, workloads, n.Orchestrator().Plan()); err != nil {
-			return fmt.Errorf("n%d plans: %w", n.Index, err)
+			return fmt.Errorf("n%d computed an invalid plan: %w", n.Index, err)
 		}
 		return nil
 	}}
@@ -65,7 +65,7 @@ func fitting(cells []placement.Cell, workloads []placement.Workload, plan *place
 				return fmt.Errorf("%s on %v: %s", w.Key, replica.Cell, reason)
 			}
 			if seen[replica.Cell] && !w.Spec.Oversubscribe && w.Anchor(replica.Slot) == 0 {
-				return fmt.Errorf("%s on %v twice", w.Key, replica.Cell)
+				return fmt.Errorf("%s is placed on %v twice", w.Key, replica.Cell)
 			}
 			seen[replica.Cell] = true
 			if loads[replica.Cell] == nil {
@@ -89,17 +89,17 @@ func unsuitable(c *placement.Cell, w *placement.Workload) string {
 	}
 	switch {
 	case c.Flags&offered[w.Spec.Runtime] == 0:
-		return "it lacks the runtime"
+		return "the cell lacks the runtime"
 	case w.Spec.Architecture != "" && w.Spec.Architecture != c.Arch:
-		return "another architecture"
+		return "the cell has a different architecture"
 	case slices.ContainsFunc(w.Spec.Constraints, func(k workload.Constraint) bool { return !labelled(k) }):
 		return "its labels violate the constraints"
 	case c.Flags&state.FlagDegraded != 0:
 		return "its store is full"
 	case slices.Contains(w.Denied, c.ID):
-		return "its host refuses it"
+		return "the cell's host refuses the workload"
 	case c.NoNew && !slices.Contains(w.Anchors, c.ID):
-		return "it takes nothing new"
+		return "the cell accepts no new workloads"
 	}
 	return ""
 }
@@ -119,13 +119,13 @@ func (t *taken) add(w *placement.Workload, most *state.CellCapacity) error {
 		{"MiB of disk", t.disk, most.DiskMiB}, {"instances", t.instances, most.InstancesMax},
 	} {
 		if limit.most > 0 && limit.used > uint64(limit.most) {
-			return fmt.Errorf("%d %s with %s, of %d", limit.used, limit.noun, w.Key, limit.most)
+			return fmt.Errorf("%d %s needed after adding %s, but the capacity is %d", limit.used, limit.noun, w.Key, limit.most)
 		}
 	}
 	for _, port := range w.Spec.Ports {
 		key := workload.Port{Protocol: port.Protocol, Host: port.Host}
 		if holder, held := t.ports[key]; held && port.Host != 0 {
-			return fmt.Errorf("port %d of %s and %s", port.Host, holder, w.Key)
+			return fmt.Errorf("port %d is assigned to both %s and %s", port.Host, holder, w.Key)
 		}
 	}
 	for _, port := range w.Spec.Ports {
@@ -167,7 +167,7 @@ func overcommits(w *World, n *Node, action reconcile.Action) error {
 			if port.Host != 0 && slices.ContainsFunc(other.Ports, func(p workload.Port) bool {
 				return p.Host == port.Host && p.Protocol == port.Protocol
 			}) {
-				return fmt.Errorf("n%d starts %s on port %d, which %s has", n.Index, action.Key, port.Host, i.key)
+				return fmt.Errorf("n%d starts %s on port %d, which %s is using", n.Index, action.Key, port.Host, i.key)
 			}
 		}
 	}
