@@ -71,7 +71,7 @@ func TestRunnerdRequestsAndServesBlobs(t *testing.T) {
 		t.Fatal(err)
 	}
 	audit := string(text)
-	for _, want := range []string{"give blob sha256:", ": allowed", "denied: this cell does not have the blob"} {
+	for _, want := range []string{"serve blob sha256:", ": allowed", "denied: this cell does not have the blob"} {
 		if !strings.Contains(audit, want) {
 			t.Errorf("the audit log does not contain %q", want)
 		}

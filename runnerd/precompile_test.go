@@ -430,7 +430,7 @@ func TestPrecompileOnFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	id := client.Prepare("wasm.test", 0, spec)
-	if reason := client.AwaitPrepared(id, 1); !strings.Contains(reason, "cannot be kept: no space left") {
+	if reason := client.AwaitPrepared(id, 1); !strings.Contains(reason, "compiled module: no space left") {
 		t.Errorf("%q", reason)
 	}
 	if left := h.caches("*"); len(left) > 0 {

@@ -45,8 +45,8 @@ nat       NAT with endpoint-dependent mapping, blocks unsolicited traffic
 seen as   203.0.113.7:40001
 mapped    203.0.113.7:12421, by the NAT gateway
 address   192.168.1.10:12421
-relay     00000000000000b2 two, heard 1.2s ago
-relay     00000000000000c3 -, not heard
+relay     00000000000000b2 two, seen 1.2s ago
+relay     00000000000000c3 -, never seen
 
 CELL              HOST        REACH    PATH                  AGE     RTT      ATTEMPTS  ADDRESS
 00000000000000b2  two         public   direct                -       20.35ms  0         198.51.100.2:12421

@@ -199,7 +199,7 @@ func TestHistoryNamesVersionsAsStatusDoes(t *testing.T) {
 			name+"  unproven         replicas=5, image=example.org/web:1 (differs only in replicas or placement: --to "+five+")\n")
 	for to, replicas := range map[string]int{name: 2, name[:8]: 2, five: 5, two: 2} {
 		d.run("", "rollout", "undo", "web", "--to", to).expect(t, 0,
-			fmt.Sprintf("spread.web back to %s: replicas=%d, image=example.org/web:1\n", name, replicas))
+			fmt.Sprintf("spread.web rolled back to %s: replicas=%d, image=example.org/web:1\n", name, replicas))
 	}
 }
 
@@ -216,20 +216,20 @@ func TestRolloutUndo(t *testing.T) {
 			oldest+"  unproven         replicas=2, image=example.org/web:0\n")
 	d.run("", "rollout", "undo", "web").expectError(t, ExitError, "no other version that is known to be good", "--to")
 	d.marks(oldestStored+"=good", beforeStored+"=good")
-	d.run("", "rollout", "undo", "web").expect(t, 0, "spread.web back to "+before+": replicas=2, image=example.org/web:1\n")
+	d.run("", "rollout", "undo", "web").expect(t, 0, "spread.web rolled back to "+before+": replicas=2, image=example.org/web:1\n")
 	if d.held("spread.web").Replicas != 2 {
 		t.Error("not written")
 	}
 	d.run("", "rollout", "undo", "web", "--to", oldest[:6]).expect(t, 0,
-		"spread.web back to "+oldest+": replicas=2, image=example.org/web:0\n")
+		"spread.web rolled back to "+oldest+": replicas=2, image=example.org/web:0\n")
 	d.run("", "rollout", "undo", "web", "--to", oldestStored).expect(t, 0,
-		"spread.web back to "+oldest+": replicas=2, image=example.org/web:0\n")
+		"spread.web rolled back to "+oldest+": replicas=2, image=example.org/web:0\n")
 	d.run("", "rollout", "undo", "web", "--to", "ffffff").expectError(t, ExitError, "rollout history")
 	// The last good version comes first.
 	delete(d.keys, "spread.web")
 	d.hold(web5)
 	d.keys["rollout.web.good"] = d.keys["rollout.web.past-"+beforeStored]
-	d.run("", "rollout", "undo", "web").expect(t, 0, "spread.web back to "+before+": replicas=2, image=example.org/web:1\n")
+	d.run("", "rollout", "undo", "web").expect(t, 0, "spread.web rolled back to "+before+": replicas=2, image=example.org/web:1\n")
 	delete(d.keys, "spread.web")
 	d.hold(web5)
 	writes := d.writes
@@ -264,7 +264,7 @@ func TestUndoSkipsFailedRevisions(t *testing.T) {
 	d.run("", "rollout", "history", "web").expect(t, 0,
 		failed+"  current, failed  replicas=2, image=example.org/web:bad\n"+
 			good+"  good             replicas=2, image=example.org/web:1\n")
-	d.run("", "rollout", "undo", "web").expect(t, 0, "spread.web back to "+good+": replicas=2, image=example.org/web:1\n")
+	d.run("", "rollout", "undo", "web").expect(t, 0, "spread.web rolled back to "+good+": replicas=2, image=example.org/web:1\n")
 	d.keys["rollout.web.past"] = later
 	d.marks(badStored + "=failed")
 	d.workload("ok", nil)
@@ -280,7 +280,7 @@ func TestUndoSkipsFailedRevisions(t *testing.T) {
 		good+"  current, good    replicas=2, image=example.org/web:1\n"+
 			failed+"  failed           replicas=2, image=example.org/web:bad\n")
 	d.run("", "rollout", "undo", "web", "--to", failed[:8]).expect(t, 0,
-		"spread.web back to "+failed+": replicas=2, image=example.org/web:bad\n")
+		"spread.web rolled back to "+failed+": replicas=2, image=example.org/web:bad\n")
 }
 
 // Applying the same file after a failure tries once more; otherwise it writes nothing.

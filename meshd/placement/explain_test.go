@@ -30,7 +30,7 @@ func TestExplainReasons(t *testing.T) {
 		"cordoned": func(c *Cell, _ *Workload, _ *workload.Spec) {
 			c.NoNew, c.Capacity.Cordoned = true, true
 		},
-		"refused there: image not listed": func(c *Cell, w *Workload, _ *workload.Spec) {
+		"refused by the host: image not listed": func(c *Cell, w *Workload, _ *workload.Spec) {
 			w.Denied, w.DenialReasons = []wire.CellID{9, c.ID}, []string{"other", "image not listed"}
 		},
 		"needs 400 more millicores of cpu": func(c *Cell, _ *Workload, _ *workload.Spec) { c.Capacity.CPUMillicores = 200 },

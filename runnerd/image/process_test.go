@@ -224,7 +224,7 @@ func TestKilledWhileUnpacking(t *testing.T) {
 			_ = unix.Kill(pid, unix.SIGKILL)
 		}
 		err := <-done // the client retries once
-		if err != nil && !strings.Contains(err.Error(), "ended") {
+		if err != nil && !strings.Contains(err.Error(), "exited") {
 			t.Errorf("after %v: %v", pause, err)
 		}
 		if _, err := c.List(testContext(t)); err != nil {

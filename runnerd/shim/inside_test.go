@@ -67,7 +67,7 @@ func TestSandboxUsersAreThoseOfTheImage(t *testing.T) {
 	for user, want := range map[string]string{
 		"nobody": `the image has no user "nobody"`, "app:none": `the image has no group "none"`, "70000": "65536 mapped IDs",
 		"4000000000":           "user 4000000000 is outside the container's 65536 mapped IDs: choose one from 0 to 65535",
-		"99999999999999999999": "65536 mapped IDs", "77:4000000000": "group 4000000000 is beyond the 65536",
+		"99999999999999999999": "65536 mapped IDs", "77:4000000000": "group 4000000000 is outside the container's 65536",
 	} {
 		b := newBox(t)
 		b.config.Sandbox.User = user

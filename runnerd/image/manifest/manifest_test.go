@@ -23,9 +23,9 @@ func TestManifestsAreReadStrictly(t *testing.T) {
 	config := configOf(TypeConfig)
 	for text, want := range map[string]string{
 		``:                                   "cannot parse",
-		`{}`:                                 "schema 0",
-		`null`:                               "schema 0",
-		`{"schemaVersion":1,"fsLayers":[]}`:  "schema 1",
+		`{}`:                                 "schema version 0",
+		`null`:                               "schema version 0",
+		`{"schemaVersion":1,"fsLayers":[]}`:  "schema version 1",
 		`{"schemaVersion":2}`:                "no image configuration",
 		`{"schemaVersion":2,"manifests":[]}`: "lists 0 manifests",
 		`{"schemaVersion":2,"manifests":[],"layers":[]}`:     "both an index",
