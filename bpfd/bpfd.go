@@ -59,7 +59,7 @@ func Cleanup(directory string) error {
 // SaveFlows stores the VIP flow table for the next bpfd. Call it after helper.Serve has returned.
 func (d *Daemon) SaveFlows() { d.network.balancer.SaveFlows() }
 
-// InUse reports whether the cluster has workloads, for whose sake the interface and the worker must outlive bpfd.
+// InUse reports whether the cluster has workloads, in which case the interface and the worker must outlive bpfd.
 func (d *Daemon) InUse() bool { return len(d.network.admitted.GetServices()) > 0 }
 
 // Connected implements helper.Handler.

@@ -29,10 +29,10 @@ import (
 
 const (
 	savedFile = "network"
-	// repairInterval is how often the host's routes are read and the tunnel's are repaired.
+	// repairInterval is how often the host's routes are read and the tunnel's routes are repaired.
 	repairInterval = 5 * time.Second
-	routesMax      = 256 // reported to meshd
-	refusalsMax    = 8   // likewise
+	routesMax      = 256 // routes reported to meshd
+	refusalsMax    = 8   // refusals reported to meshd
 	// actionsPerRecord keeps the audit log's rate limit from stalling a cell that joins a large cluster.
 	actionsPerRecord = 8
 )
@@ -46,9 +46,9 @@ type network struct {
 	balancer balancer.Balancer
 
 	desired  *bpfpb.Network // untrusted
-	source   audit.Source   // of desired
+	source   audit.Source   // sender of desired
 	admitted tunnel.Config  // its Network is nil if nothing is admitted
-	enforced tunnel.Config  // by the installed rules
+	enforced tunnel.Config  // configuration of the installed rules
 	rules    nft.Installed
 	underlay tunnel.Underlay
 	scanned  time.Time
@@ -69,7 +69,7 @@ func (n *network) restore() {
 	if len(raw) > 0 && proto.Unmarshal(raw, saved) == nil {
 		if running, _ := n.tunnel.Find(); !running {
 			for _, s := range saved.Services {
-				s.Instances, s.Backends, s.HostPorts = nil, nil, nil // they are from before the reboot
+				s.Instances, s.Backends, s.HostPorts = nil, nil, nil // stale after a reboot
 			}
 		}
 		n.desired, n.admitted.Network = saved, saved
@@ -150,7 +150,7 @@ func (n *network) apply() error {
 func (n *network) remove() error {
 	found, err := n.tunnel.Find()
 	if err != nil || !found && n.rules == nil {
-		return nil // nothing here is ours
+		return nil // this cell has no interface or rules to remove
 	}
 	n.rules, n.blocked = nil, nil
 	return errors.Join(n.balancer.Remove(), n.tunnel.Remove(), firewall.Remove())

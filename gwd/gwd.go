@@ -41,10 +41,10 @@ const (
 type vip struct {
 	request *gwpb.VIP // untrusted
 	state   *gwpb.State
-	verdict string // as last audited
+	verdict string // last decision written to the audit log
 
 	claim  *neighbor.Claim
-	socket *neighbor.Socket // of claim
+	socket *neighbor.Socket // the socket that claim uses
 	group  *os.File
 }
 

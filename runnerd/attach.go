@@ -18,7 +18,7 @@ import (
 
 // Limits on concurrent attachments. Requests above them are rejected.
 const (
-	attachesMax = 32  // descriptors being made
+	attachesMax = 32  // attach requests being set up
 	logsMax     = 256 // logs being read
 	execsMax    = 64  // exec and cp sessions
 	usagesMax   = 32  // usage streams

@@ -45,7 +45,7 @@ func (s *Supervisor) checkLimits(spec *workload.Spec) error {
 	return nil
 }
 
-// check asks the policy about a specification, and about the image and the limits of a container.
+// check validates a spec against host policy, including a container's image and limits.
 func (s *Supervisor) check(spec *workload.Spec) (policy.Permit, error) {
 	permit, err := s.policy.Check(spec)
 	if err != nil || spec.Runtime != workload.RuntimeOCI {

@@ -64,7 +64,7 @@ func (p peers) Blob(ctx context.Context, image, digest [32]byte, offset int64, a
 	s.do(func() {
 		delete(s.blobs.waiting, number)
 	})
-	select { // it came at the last moment
+	select { // the reply may have raced with the cancellation
 	case answer := <-request.answer:
 		return answer.file, answer.cell, answer.err
 	default:

@@ -91,7 +91,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 			s.prefetch.Follow(id)
 			return nil
 		}
-		i.dirty = true // the answer to a repeated command is the state
+		i.dirty = true // reply to a repeated command by resending the state
 		return s.supplyAgain(from, i, m)
 	}
 	i := &instance{id: id, specBytes: m.Spec, cell: m.CellId}
@@ -130,7 +130,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	return nil
 }
 
-// admit checks everything about a Start that needs no file, and fills in the instance.
+// admit validates a Start command without reading any file, and initializes the instance.
 func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error) {
 	if _, _, ok := workload.SplitKey(m.Key); !ok {
 		return policy.Permit{}, fmt.Errorf("invalid workload key %s", quoteKey(m.Key))
@@ -173,7 +173,7 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 		return policy.Permit{}, err
 	}
 	if m.PrepareOnly && len(m.Environment)+len(m.Files) == 0 {
-		return permit, nil // nothing is started that could need them
+		return permit, nil // nothing is started, so no secrets are needed
 	}
 	if err := i.setSecrets(m, permit); err != nil {
 		return policy.Permit{}, err

@@ -59,7 +59,7 @@ func (i *instance) setSecrets(m *runnerpb.Start, permit policy.Permit) error {
 	return nil
 }
 
-// secretsOf lists the variables of an environment as a process takes them.
+// secretsOf returns an environment's variables as NAME=value strings.
 func secretsOf(e *workload.Environment) []string {
 	if e == nil {
 		return nil

@@ -110,7 +110,7 @@ func (a *attachments) permitExec(i *instance, grant []byte, r *execRequest) (*ba
 	if err := a.supervisor.policyFile.Err(); err != nil {
 		return nil, "", err
 	}
-	if i.phase != phaseRunning { // by checkPolicy
+	if i.phase != phaseRunning { // checkPolicy may have stopped it
 		return nil, "", errors.New("the instance is not running")
 	}
 	permit, err := a.supervisor.check(i.spec)
@@ -156,12 +156,12 @@ func (r *execRequest) program(job *backend.Job) (*shim.Config, *os.File, error) 
 	}
 	if job.Spec.Runtime == workload.RuntimeOCI {
 		arguments := shim.CopyArguments(r.into, "/", r.path)
-		arguments[0] = "/proc/self/exe" // of the init, which is the same program
+		arguments[0] = "/proc/self/exe" // resolved by the monitor, which runs the shim binary
 		return job.Backend.Exec(job, arguments)
 	}
 	binary, err := shim.OpenProgram()
 	job.Config.Identity, job.Config.UID, job.Config.GID = backend.CanSwitchUser(), job.Permit.User.UID, job.Permit.User.GID
-	job.Config.Arguments = shim.CopyArguments(r.into, ".", r.path) // a stage begins in the scratch directory
+	job.Config.Arguments = shim.CopyArguments(r.into, ".", r.path) // the process starts in the scratch directory
 	return &job.Config, binary, err
 }
 
@@ -188,7 +188,7 @@ func (a *attachments) execute(job *backend.Job, r *execRequest, connection *os.F
 }
 
 const (
-	// codeNotFound is the exit code of a program that could not be started, as shells give it.
+	// codeNotFound is the shell's exit code for a command that could not be started.
 	codeNotFound = 127
 	// execDrain is how long to wait for more output after a command exits.
 	execDrain = 500 * time.Millisecond

@@ -20,13 +20,13 @@ type execution struct {
 	connection *os.File
 	frames     *attach.Writer
 	inside     *shim.Inside
-	terminal   *os.File    // the master; nil without one
-	input      *os.File    // nil without one
+	terminal   *os.File    // pty master, or nil
+	input      *os.File    // the command's standard input, or nil
 	queue      *inputQueue // buffers input; nil for a copy, which takes no signals
 	outputs    []output
 	exited     atomic.Bool
-	gone       chan struct{} // closed when the program has ended
-	quit       chan struct{} // closed when runnerd ends
+	gone       chan struct{} // closed when the command exits
+	quit       chan struct{} // closed when runnerd stops
 	tidies     bool          // on EOF the command removes partial files and exits
 }
 
@@ -38,7 +38,7 @@ type output struct {
 	file *os.File
 }
 
-// start makes the standard files and starts the program.
+// start sets up standard I/O and starts the command.
 func (e *execution) start(job *backend.Job, r *execRequest) (attach.Exit, error) {
 	config, binary, err := r.program(job)
 	if err != nil {
@@ -86,7 +86,7 @@ func (e *execution) openPipes(r *execRequest, standard *[3]*os.File) (err error)
 	return nil
 }
 
-// openTerminal makes a pseudo-terminal of the host. Its other end is opened through the first, never by a path.
+// openTerminal opens a pseudo-terminal on the host. The slave is opened through the master, never by path.
 func (e *execution) openTerminal(r *execRequest, standard *[3]*os.File) error {
 	master, err := unix.Open("/dev/ptmx", unix.O_RDWR|unix.O_NOCTTY|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
@@ -155,7 +155,7 @@ func (e *execution) run() attach.Exit {
 	close(e.gone)
 	e.exited.Store(true)
 	for _, o := range e.outputs {
-		_ = o.file.SetReadDeadline(time.Now().Add(execDrain)) // a child that has left the session may hold it
+		_ = o.file.SetReadDeadline(time.Now().Add(execDrain)) // a daemonized child may hold it open
 	}
 	copies.Wait()
 	e.close()
@@ -179,7 +179,7 @@ func (e *execution) send(o output) {
 			return
 		}
 		if err != nil {
-			return // io.EOF, EIO of a terminal without users, or the deadline
+			return // EOF, a timeout, or EIO after the pty slave was closed
 		}
 	}
 }

@@ -15,9 +15,9 @@ import (
 const (
 	// grantSkew is how far the clock of an operator's machine may be from this host's.
 	grantSkew = 30 * time.Second
-	// grantLifetime is how long a grant may hold at most, so that few have to be remembered.
+	// grantLifetime is the longest validity accepted for a grant, which limits the nonces to remember.
 	grantLifetime = 2 * time.Minute
-	// grantsMax bounds those that are remembered; more are refused until some have expired.
+	// grantsMax limits the remembered grants. Further ones are refused until some expire.
 	grantsMax = 4096
 	grantSize = grant.NonceSize + 8
 )
@@ -26,7 +26,7 @@ const (
 // supervisor goroutine accesses it.
 type grants struct {
 	path string
-	used map[[grant.NonceSize]byte]int64 // until when, Unix seconds
+	used map[[grant.NonceSize]byte]int64 // expiry in Unix seconds, by nonce
 	// floor is the latest expiry among forgotten nonces. Rejecting grants that expire by then prevents replay if the
 	// clock is set back.
 	floor int64

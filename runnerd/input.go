@@ -15,7 +15,7 @@ type inputQueue struct {
 	change sync.Cond
 	blocks [][]byte
 	size   int
-	ended  bool // nothing follows
+	ended  bool // the input has reached EOF
 	closed bool // the consumer is gone
 }
 

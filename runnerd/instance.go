@@ -34,7 +34,7 @@ const (
 
 var phases = []phase{phaseLaunching, phaseRunning, phaseWaiting, phaseStopping, phaseExited, phaseDenied}
 
-// readiness of a running instance.
+// readiness is the health check state of a running instance.
 type readiness uint8
 
 const (
@@ -65,11 +65,11 @@ type instance struct {
 	restarts uint32
 	reason   string
 
-	ownAddress netip.Addr // in a network of its own; invalid = the cell's
+	ownAddress netip.Addr // container address; invalid on the host's network
 	// ownAddressIPv6 is invalid if the kernel has no IPv6.
 	ownAddressIPv6 netip.Addr
-	oomKills       uint32 // of ended runs
-	oomNow         uint32 // of this run
+	oomKills       uint32 // OOM kills in previous runs
+	oomNow         uint32 // OOM kills in the current run
 
 	delay time.Duration // last back-off, 0 = none
 	next  time.Duration // boot time of the next launch while waiting
@@ -77,17 +77,17 @@ type instance struct {
 	cancel    context.CancelFunc // ends the watch and the health check
 	timer     *time.Timer
 	forceStop chan struct{} // closed to skip the grace period
-	// launchOver is closed when the last launch that began is over, also one of an older epoch.
+	// launchOver is closed when the most recent launch has finished, even if its epoch is stale.
 	launchOver chan struct{}
-	denied     string // stopping because of the policy: becomes denied, not gone
+	denied     string // reason for a stop by policy; the instance is then reported as denied
 
-	supplied *workload.Environment // of the last Start command, nil = none yet
-	failed   string                // why its last launch failed, "" = it did not
+	supplied *workload.Environment // secrets and files from the last Start command, or nil
+	failed   string                // error from the last launch, or ""
 	hung     string                // why it is being killed for a restart
 
 	moved bool // the host's address changed before it was ready
 
-	dirty bool // its state has not been sent to the present session
+	dirty bool // its state has not been sent to the current session
 }
 
 func (i *instance) path(name string) string { return filepath.Join(i.directory, name) }
@@ -165,7 +165,7 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 	return i, err
 }
 
-// makeDirectory makes the directory with the scratch space of the workload's user.
+// makeDirectory creates the instance directory, with a scratch directory owned by the workload's user.
 func (i *instance) makeDirectory(uid, gid uint32, identity bool) error {
 	if err := os.MkdirAll(i.directory, backend.DirectoryMode); err != nil {
 		return err

@@ -23,7 +23,7 @@ import (
 	"colloid.net/workload"
 )
 
-// beginLaunch starts the workload once, as soon as the pace of launches allows.
+// beginLaunch starts one launch attempt as soon as the rate limit allows.
 func (s *Supervisor) beginLaunch(i *instance, reason string) {
 	// Remove the previous run's files, which a restarted runnerd would mistake for this run's.
 	_ = os.Remove(i.path(shim.FileRun))
@@ -116,7 +116,7 @@ func environment(i *instance) []string {
 	}
 	for n, port := range i.spec.Ports {
 		if i.spec.Runtime == workload.RuntimeOCI {
-			break // images give PORT a meaning of their own
+			break // images often use PORT for something else
 		}
 		value := strconv.Itoa(int(port.Container))
 		if n == 0 {

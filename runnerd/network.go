@@ -17,7 +17,7 @@ import (
 	"colloid.net/workload"
 )
 
-// openNetwork opens the network of containers, where they can be run at all.
+// openNetwork opens the container network if this host can run containers.
 func (s *Supervisor) openNetwork() error {
 	if s.options.Network != nil || s.containerImages() == nil {
 		return nil

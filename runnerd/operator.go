@@ -32,7 +32,7 @@ const (
 type operators struct {
 	supervisor *Supervisor
 	listener   *net.UnixListener
-	group      int64 // whose members are served, -1 = there is no such group
+	group      int64 // GID allowed to connect, or -1
 	slots      chan struct{}
 }
 
@@ -257,7 +257,7 @@ func (o *operators) check(q *operator.Request, send func(operator.Reply)) error 
 	return nil
 }
 
-// allowed asks the policy about an image.
+// allowed checks an image against host policy.
 func (o *operators) allowed(reference string) error {
 	_, repository, err := image.Normalize(reference)
 	if err != nil {

@@ -60,7 +60,7 @@ func (o *operators) list(ctx context.Context) ([]image.Image, error) {
 	return list, err
 }
 
-// instancesOf lists the workloads of the instances of an image or module that run or shall run, one each.
+// instancesOf returns the workload of each running or pending instance that uses an image or module.
 func (s *Supervisor) instancesOf(digest image.Digest) (keys []string) {
 	for _, i := range s.instances {
 		if i.phase != phaseDenied && i.spec != nil && i.spec.ImageDigest == digest {
@@ -112,7 +112,7 @@ func (o *operators) remove(ctx context.Context, what string) error {
 	}
 	digits := strings.TrimPrefix(what, "sha256:")
 	var found []image.Image
-	var names []string // of the first one found
+	var names []string // names of the first match
 	for _, i := range list {
 		called := namesLike(i.References, what)
 		if len(called) > 0 || len(digits) >= digitsMin && strings.HasPrefix(i.Digest.Hex(), digits) {
@@ -166,7 +166,7 @@ func describeImage(i *image.Image) *operator.Image {
 		Architecture: i.Architecture, Loaded: i.Loaded, Instances: i.Users}
 }
 
-// throttle passes on at most a few reports a second.
+// throttle limits progress reports to a few per second.
 func throttle(report func(image.Progress)) func(image.Progress) {
 	var last time.Time
 	return func(p image.Progress) {
@@ -190,7 +190,7 @@ func (s *Supervisor) openImages() error {
 	return err
 }
 
-// certificatesMax bounds a file of certificates: all of them have to fit the message to a fetcher.
+// certificatesMax limits the size of a CA file, because all of them must fit in one message to the fetcher.
 const certificatesMax = 16 << 10
 
 // registryHosts returns the per-registry policy. It must not run on the supervisor goroutine.

@@ -17,7 +17,7 @@ type Options struct {
 	PolicyFile string
 	Owners     safepath.Users  // who may own the policy and the binaries; nil = safepath.Own()
 	Groups     *cgroup.Manager // nil = no cgroups
-	// Credentials is the file with users and passwords of registries; absent = none.
+	// Credentials is the path of the optional registry credentials file.
 	Credentials string
 	// Network provides container networking. If nil, containers have only loopback.
 	Network oci.Network
@@ -26,16 +26,16 @@ type Options struct {
 	Software      string   // for Hello
 	Timing        Timing   // zero = the constants below
 	Worker        string   // the binary of Wasm workers, "" = this one; it must be static
-	ImagesCommand []string // starts the children for images; nil = this program
+	ImagesCommand []string // command for the image subprocesses; nil = this binary
 }
 
 // Timing lets tests shorten fixed intervals. Zero fields select the defaults.
 type Timing struct {
-	BackoffFirst       time.Duration // 1 s
-	BackoffMax         time.Duration // 5 min
+	BackoffFirst       time.Duration // default 1 s
+	BackoffMax         time.Duration // default 5 min
 	BackoffReset       time.Duration // 10 min of uptime resets the backoff
-	PolicyCheck        time.Duration // 5 s
-	Liveness           time.Duration // 60 s of a failing health check end an instance
+	PolicyCheck        time.Duration // default 5 s
+	Liveness           time.Duration // 60 s of a failing health check restart an instance
 	PrefetchBoostAfter time.Duration // 30 s at the lowest priority before a prefetch is raised
 }
 

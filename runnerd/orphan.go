@@ -32,7 +32,7 @@ func (s *Supervisor) reclaimOrphans() {
 		run := backend.LoadProcess(filepath.Join(found.Directory, shim.FileRun))
 		watcher := backend.LoadProcess(filepath.Join(found.Directory, shim.FileShim))
 		if watcher == found.Shim && (run == found.Workload || found.Workload.PID == 0) {
-			continue // known
+			continue // not an orphan
 		}
 		if shim.Locked(found.Directory) && found.Shim.Age() < orphanAge {
 			continue // just started, and not recorded yet

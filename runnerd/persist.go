@@ -14,12 +14,12 @@ import (
 // restarted runnerd would have stale state, so it raises an alarm. Only the supervisor goroutine accesses it.
 type unwritten struct {
 	instances map[InstanceID]struct{} // their last state is not on the disk
-	reason    error                   // of the last failure
+	reason    error                   // last write error
 	audit     bool                    // audit log writes are failing
 	told      bool                    // the alarm is raised
 }
 
-// write makes the state of an instance durable, or remembers that it is not.
+// write saves an instance's state, or records the failure for a retry.
 func (s *Supervisor) write(i *instance) {
 	err := i.save()
 	if err == nil {

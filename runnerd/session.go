@@ -8,15 +8,15 @@ import (
 	"colloid.net/ipc/runnerpb"
 )
 
-// session is one connection of a meshd. It belongs to the loop's goroutine.
+// session is a connection from meshd. Only the supervisor goroutine accesses it.
 type session struct {
 	*helper.Session
-	fragments []byte // of an incomplete Start
+	fragments []byte // received part of a fragmented Start
 
 	hello     bool // Hello is to be sent
 	network   bool // Network is to be sent
 	listing   bool // Listing is to be sent, once nothing is dirty
-	attaching int  // descriptors being made
+	attaching int  // attach requests being set up
 }
 
 // Serve serves meshd until ctx is cancelled or the launcher exits. It needs Options.Process.

@@ -34,7 +34,7 @@ type Supervisor struct {
 	stopped chan struct{}
 	once    sync.Once
 	launch  chan struct{} // semaphore for concurrent launches
-	// backends never changes: goroutines of launches read it.
+	// backends is immutable, so launch goroutines can read it without a lock.
 	backends   map[workload.Runtime]backend.Backend
 	containers *oci.Backend
 
@@ -156,7 +156,7 @@ func (s *Supervisor) end() {
 	s.options.Process.Close()
 }
 
-// post runs a function on the loop's goroutine, later. It reports false when the supervisor ended.
+// post queues a function for the supervisor goroutine. It returns false if the supervisor has stopped.
 func (s *Supervisor) post(call func()) bool {
 	select {
 	case s.calls <- call:
@@ -166,7 +166,7 @@ func (s *Supervisor) post(call func()) bool {
 	}
 }
 
-// do is post that waits until the function has run.
+// do is like post but waits for the function to return.
 func (s *Supervisor) do(call func()) bool {
 	done := make(chan struct{})
 	if !s.post(func() { defer close(done); call() }) {

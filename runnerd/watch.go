@@ -18,7 +18,7 @@ import (
 
 // running starts watching a workload's process, shim and health.
 func (s *Supervisor) running(i *instance) {
-	wasReady := i.ready == readinessReady && i.phase == phaseRunning // adopted
+	wasReady := i.ready == readinessReady && i.phase == phaseRunning // true for an adopted instance that was ready
 	i.stopTimers()
 	i.phase, i.dirty, i.reason, i.failed = phaseRunning, true, "", ""
 	if !wasReady {

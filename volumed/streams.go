@@ -128,7 +128,7 @@ func (d *Daemon) serve(file *os.File, source audit.Source) {
 	}
 }
 
-// operate carries out an operator's request, reports its progress, and cancels it if the operator disconnects.
+// operate executes an operator's request, reports its progress, and cancels it if the operator disconnects.
 func (g *group) operate(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Reply, error) {
 	ctx, cancel := context.WithCancel(g.daemon.ctx)
 	defer cancel()

@@ -119,7 +119,7 @@ func (u *users) attach(added *user, token uint64) bool {
 	u.sweep()
 	open := u.admit && u.order.Freeze == 0 && u.order.Lease > fence.Now()
 	if added.process != "" {
-		// A shim either reconnects or belongs to a launch that runnerd was admitted for.
+		// Accept only a shim that is reconnecting, or one whose launch was already admitted.
 		open = token == u.order.Token && (open || slices.ContainsFunc(u.list, func(other *user) bool {
 			return other.process == added.process || other.process == ""
 		}))
@@ -153,7 +153,7 @@ func (u *users) serve(conn fence.Conn, attach *fence.Attach) {
 		for range wake {
 			var order fence.Order
 			u.update(func() { order = u.order })
-			if self.process == "" { // runnerd reads only the first
+			if self.process == "" { // runnerd reads only the first order
 				_ = conn.Send(&order)
 				return
 			}

@@ -312,7 +312,7 @@ func (w *worker) repair(ctx context.Context) {
 
 func isFull(err error) bool { return errors.Is(err, disk.ErrFull) || errors.Is(err, unix.ENOSPC) }
 
-// prune applies the retention. Without a workload that is unknown, so the largest applies.
+// prune applies the snapshot retention limit. If no workload specifies one, it uses the maximum.
 func (w *worker) prune() error {
 	return w.replica.Prune(int(cmp.Or(w.want.Keep, math.MaxUint8)), cas.HashOf(w.want.Committed))
 }

@@ -8,7 +8,7 @@ import (
 // Capabilities of a Wasm workload. Higher bits are reserved and rejected.
 const (
 	CapabilityKVRead  uint32 = 1 << 0 // read keys of the workload's own kv space
-	CapabilityKVWrite uint32 = 1 << 1 // write them
+	CapabilityKVWrite uint32 = 1 << 1 // write keys of the workload's own kv space
 	CapabilityMetrics uint32 = 1 << 2 // emit metrics
 	CapabilityStreams uint32 = 1 << 3 // open streams to other workloads
 	CapabilityFSRead  uint32 = 1 << 4 // read preopened volumes

@@ -26,7 +26,7 @@ type Container struct {
 type Tmpfs struct {
 	Path    string
 	SizeMiB uint32 // 0 means half of the host's memory; the memory limit applies in any case
-	Mode    uint16 // of the root directory; 0 means 1777
+	Mode    uint16 // mode of its root directory; 0 means 1777
 }
 
 // Ulimit is a resource limit; see setrlimit(2).

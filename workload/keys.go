@@ -310,7 +310,7 @@ func readVIP(r *blockReader, s *syntax.Statement) {
 	r.spec.VIPs = append(r.spec.VIPs, vip)
 }
 
-// options reads NAME=VALUE words, each name once; set reports whether it knows the name.
+// options parses NAME=VALUE arguments and rejects repeated names. set reports whether a name is known.
 func (r *blockReader) options(words []syntax.Word, usage string, set func(string, syntax.Word) bool) {
 	seen := make(map[string]bool)
 	for _, word := range words {

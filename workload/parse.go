@@ -15,7 +15,7 @@ type Block struct {
 	Name string
 	Spec *Spec
 	File string
-	Line int // of the block's first word, from 1
+	Line int // line number of the block's start, from 1
 	// Sources lists the block's secrets and files in order. Spec does not include their digest yet.
 	Sources []Source
 }

@@ -19,9 +19,9 @@ const (
 // Source is a secret or file whose content the caller must fetch, because this package does no I/O.
 type Source struct {
 	Name   string // variable name; empty for a file
-	Path   string // of the file; "" for a variable
-	Mode   uint16 // of the file
-	Owner  string // of the file; see File
+	Path   string // destination path; empty for a variable
+	Mode   uint16 // file mode
+	Owner  string // file owner; see File
 	Origin Origin
 	From   string // name of the file or variable, or the content itself
 	Line   int

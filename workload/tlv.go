@@ -46,7 +46,7 @@ func tlvRepeats(kind byte) bool {
 		kind == tlvNetwork || kind == tlvAlias
 }
 
-// Bits of the flags byte. Bit 1 repeats whether there are VIPs, for readers of the fixed part alone.
+// Bits of the flags byte. Bit 1 is redundant: it is set if the spec has VIPs.
 const (
 	flagStateful      = 1 << 0
 	flagRequiresVIP   = 1 << 1

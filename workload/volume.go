@@ -19,7 +19,7 @@ type Volume struct {
 
 // VolumeOptions control the snapshots of a volume. Zero selects the default.
 type VolumeOptions struct {
-	EverySeconds       uint16 // between snapshots
+	EverySeconds       uint16 // interval between snapshots
 	Keep               uint8  // snapshots retained
 	FreezeMilliseconds uint32 // longest pause of the workload for one snapshot
 	SizeMiB            uint32 // size above which an alarm is raised; 0 means no limit

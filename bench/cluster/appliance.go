@@ -19,7 +19,7 @@ const (
 	applianceCells    = 3
 	applianceReplicas = 2
 	applianceKey      = "spread.hello"
-	appliancePort     = 18080 // wanted by the workload
+	appliancePort     = 18080 // the workload's preferred port
 	applianceLimit    = 2 * time.Minute
 )
 
@@ -162,7 +162,7 @@ func cpuTime(id int) (time.Duration, error) {
 	for _, path := range paths {
 		text, err := os.ReadFile(path)
 		if err != nil {
-			continue // the thread ended
+			continue // the thread has exited
 		}
 		run, _, _ := strings.Cut(string(text), " ")
 		nanoseconds, err := strconv.ParseInt(run, 10, 64)

@@ -26,7 +26,7 @@ const (
 	driverVariable = "COLLOID_BENCH_DRIVER"
 )
 
-// runChild does not return in a process that was started as one cell.
+// runChild runs one cell and exits if this process was started as a child. Otherwise it returns.
 func runChild() {
 	directory := os.Getenv(childVariable)
 	if directory == "" {
@@ -68,7 +68,7 @@ func child(directory string, port uint16) error {
 	return d.Run(ctx)
 }
 
-// openCell makes a cell on a port of the loopback interface.
+// openCell creates a cell on a port of the loopback interface.
 func openCell(directory string, port uint16, driver string, watch *watcher) (*daemon.Daemon, error) {
 	address := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), port)
 	return daemon.Open(daemon.Options{

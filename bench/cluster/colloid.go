@@ -27,10 +27,10 @@ type colloidDaemon struct {
 	alive  atomic.Int64
 
 	mutex sync.Mutex
-	known map[string]bool // keys and deaths
+	known map[string]bool // keys and cell failures that this cell has seen
 }
 
-// basePort of the cells, one port each.
+// basePort is the first cell's port. Each further cell uses the next one.
 const basePort = 21000
 
 func (c *colloid) start(n int) (err error) {

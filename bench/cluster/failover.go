@@ -20,7 +20,7 @@ const (
 	moduleKey  = "wasm." + moduleName
 )
 
-// failoverParts are the workloads whose replicas die; count says how many of one answer.
+// failoverParts lists the workloads to fail over. count returns the number of replicas that respond.
 var failoverParts = []struct {
 	key, prefix string
 	count       func(ctx context.Context, c *cluster.Cluster, from *cluster.Cell) (int, error)
@@ -107,7 +107,7 @@ type answered struct {
 	problem error
 }
 
-// allAnswer waits for the replicas of all workloads at the same time.
+// allAnswer waits concurrently until the replicas of every workload respond.
 func allAnswer(ctx context.Context, c *cluster.Cluster, from *cluster.Cell, since time.Time) []answered {
 	results := make(chan struct{})
 	list := make([]answered, len(failoverParts))
@@ -197,8 +197,8 @@ func holds(ctx context.Context, cell *cluster.Cell, keys []string) ([]bool, erro
 	return held, nil
 }
 
-// chooseVictim finds the running cell that holds a replica of the most workloads, of the first one in any case, and another
-// one to watch from.
+// chooseVictim returns the cell to kill and another cell to observe from. The victim runs a replica of the first
+// workload and of as many others as possible.
 func chooseVictim(ctx context.Context, c *cluster.Cluster, keys []string) (victim, witness *cluster.Cell, err error) {
 	most := 0
 	for _, cell := range c.Running() {

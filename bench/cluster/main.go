@@ -26,9 +26,9 @@ import (
 
 // subject is one kind of cluster under measurement.
 type subject interface {
-	// start brings up n members that know nothing of each other.
+	// start starts n members that have not joined each other.
 	start(n int) error
-	// join tells all members but the first the address of the first, and returns without waiting.
+	// join makes all other members join the first one. It does not wait.
 	join()
 	// full reports whether member i lists all n members as alive.
 	full(i, n int) bool
@@ -102,10 +102,10 @@ type part struct {
 	run  func() error
 }
 
-// settle is the pause before a part: sockets, files and processes of the one before are gone by then.
+// settle is the delay between benchmarks, which lets the previous one release its sockets, files and processes.
 const settle = 5 * time.Second
 
-// apart runs one part in a process of its own.
+// apart runs one benchmark in a separate process.
 func apart(ctx context.Context, name string) error {
 	self, err := os.Executable()
 	if err != nil {
@@ -118,7 +118,7 @@ func apart(ctx context.Context, name string) error {
 	return command.Run()
 }
 
-// valueSize is that of the write whose spreading is timed.
+// valueSize is the size in bytes of the value whose propagation is timed.
 const valueSize = 208
 
 func measure(ctx context.Context, prefix string, s subject) error {

@@ -64,7 +64,7 @@ func (m *memberlistCluster) write(i int, name string, size int) error {
 	return nil
 }
 
-// NotifyMsg takes a value and passes it on the first time it is seen.
+// NotifyMsg stores a received value and rebroadcasts it if it is new.
 func (n *memberlistNode) NotifyMsg(message []byte) {
 	end := 0
 	for end < len(message) && message[end] != 0 {

@@ -26,7 +26,7 @@ type colloidCell struct {
 
 	mutex sync.Mutex
 	alive int
-	known map[string]bool // keys and deaths
+	known map[string]bool // keys and cell failures that this cell has seen
 }
 
 func (c *colloidProcesses) start(n int) (err error) {
@@ -64,7 +64,7 @@ func (c *colloidProcesses) start(n int) (err error) {
 	return nil
 }
 
-// listen takes the lines "alive N", "key NAME" and "dead ID".
+// listen parses a child's output lines: "alive N", "key NAME" and "dead ID".
 func (o *colloidCell) listen(lines *bufio.Scanner) {
 	for lines.Scan() {
 		text := lines.Text()

@@ -38,7 +38,7 @@ const (
 	spreadKey  = "spread.bench"
 )
 
-// spread is one write on its way through a cluster in virtual time.
+// spread simulates the propagation of one write in virtual time.
 type spread struct {
 	random *rand.Rand
 	now    clock.Instant
@@ -111,7 +111,7 @@ func (s *spread) after(d time.Duration, f func()) {
 	heap.Push(&s.queue, spreadEvent{s.now.Add(d), s.order, f})
 }
 
-// run injects the write at the first cell and lets everything happen.
+// run injects the write at the first cell and runs the simulation to completion.
 func (s *spread) run() {
 	s.cells[0].hears(0, 0)
 	for len(s.queue) > 0 {
@@ -180,7 +180,7 @@ func (c *spreadCell) send(to wire.CellID, _ wire.Type, nonce uint32, _ []byte) {
 	})
 }
 
-// Frames makes the cell the store of its own gossip.
+// Frames implements gossip.Store.
 func (c *spreadCell) Frames(name []byte, _ int, yield func(*wire.Record) bool) {
 	dot := wire.Dot{Actor: 2, Sequence: 1 << wire.CounterBits}
 	yield(&wire.Record{

@@ -34,7 +34,7 @@ func median(values []float64) float64 {
 	return sorted[len(sorted)/2]
 }
 
-// medianOf repeats one measurement.
+// medianOf repeats a measurement and returns the median.
 func medianOf(f func() float64) float64 {
 	values := make([]float64, *runs)
 	for i := range values {

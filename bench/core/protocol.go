@@ -17,8 +17,8 @@ import (
 
 const largeStore = 100_000
 
-// measureAntiEntropy lets two simulated cells with 100,000 keys find 10 and 10,000 differing ones, and a
-// new cell take them all, at 10 ms round trip.
+// measureAntiEntropy syncs two simulated cells with 100,000 keys at 10 ms RTT: with 10 differences, with 10,000, and
+// with one cell empty.
 func measureAntiEntropy() {
 	for _, differing := range []int{10, 10_000} {
 		bytes, seconds := differ(differing)

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// received is how many datagrams one run reads, each of datagramSize bytes.
+// Each run reads this many datagrams of datagramSize bytes.
 const (
 	received     = 200_000
 	datagramSize = 200
@@ -55,7 +55,7 @@ type sink struct {
 func (s *sink) Datagram(netip.AddrPort, netip.Addr, []byte) {
 	s.count++
 	switch s.count {
-	case received / 10: // the first ones warm up
+	case received / 10: // the first tenth is warm-up
 		s.began = threadTime()
 	case received + received/10:
 		s.took = threadTime() - s.began

@@ -11,14 +11,14 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// hash keys of the stores under measurement; any pair does.
+// Arbitrary hash keys for the benchmarked stores.
 const hash0, hash1 = 11, 22
 
 func newStore(self wire.CellID, keys int) *crdt.Store {
 	return crdt.New(crdt.Options{Self: self, HashKey0: hash0, HashKey1: hash1, KeysMax: uint32(keys)})
 }
 
-// healthKey is the name of a typical key: 30 bytes.
+// healthKey returns the name of a typical key: 30 bytes.
 func healthKey(i int) []byte {
 	return fmt.Appendf(nil, "health.%016x.contact", uint64(i)*0x9e3779b97f4a7c15+1)
 }

@@ -71,7 +71,7 @@ func measure(start func() time.Duration) float64 {
 	return float64(list[len(list)/2]) / float64(time.Millisecond)
 }
 
-// makeRootfs makes the root of an image with one program.
+// makeRootfs creates a root file system that contains one binary.
 func makeRootfs(directory, busybox string) string {
 	rootfs := filepath.Join(directory, "root")
 	content, err := os.ReadFile(busybox)
@@ -115,7 +115,7 @@ func startOwn(directory, rootfs string) time.Duration {
 	return took
 }
 
-// makeBundle describes the same container to runc.
+// makeBundle writes an equivalent OCI bundle for runc.
 func makeBundle(directory, rootfs string) string {
 	bundle := filepath.Join(directory, "bundle")
 	c := &sandbox.Config{Rootfs: rootfs, UIDBase: base, GIDBase: base, Count: sandbox.IDCount, Hostname: "bench"}
@@ -136,8 +136,8 @@ func makeBundle(directory, rootfs string) string {
 	return bundle
 }
 
-// startRunc runs the same with "runc run", which returns when true has ended; the end of true itself takes
-// a fraction of a millisecond.
+// startRunc starts the same container with "runc run". The time includes running true, which takes less than a
+// millisecond.
 func startRunc(runc, directory, bundle string) time.Duration {
 	command := exec.Command(runc, "--root", filepath.Join(directory, "runc"), "run", "--bundle", bundle, "bench")
 	began := time.Now()

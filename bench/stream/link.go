@@ -27,11 +27,11 @@ const (
 	packetMax    = 2048
 )
 
-// link is two namespaces with a TUN device each, and this process between them.
+// link emulates a network link by forwarding packets between TUN devices in two namespaces.
 type link struct {
 	spaces [2]netns.NsHandle
 	tuns   [2]*os.File
-	loss   atomic.Uint64 // in a million
+	loss   atomic.Uint64 // packets per million
 }
 
 const (
@@ -182,7 +182,7 @@ func newLink() (*link, error) {
 	defer func() { must(netns.Set(home)) }()
 	l := &link{}
 	for i := range l.spaces {
-		if l.spaces[i], err = netns.New(); err != nil { // without a name: it goes with this process
+		if l.spaces[i], err = netns.New(); err != nil { // anonymous, so it is freed when this process exits
 			return nil, err
 		}
 		if l.tuns[i], err = openTUN(fmt.Sprintf("10.251.7.%d/24", i+1)); err != nil {
@@ -230,7 +230,7 @@ func openTUN(address string) (*os.File, error) {
 	return os.NewFile(uintptr(fd), "tun"), nil
 }
 
-// carry takes packets from one side to the other, half a round trip later, and loses some.
+// carry forwards packets in one direction, applying half the RTT as delay and random loss.
 func (l *link) carry(from, to int) {
 	type packet struct {
 		due  time.Time

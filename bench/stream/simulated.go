@@ -13,7 +13,7 @@ import (
 
 const roundTrip = 50 * time.Millisecond
 
-// simulated makes two cells with the round trip between them.
+// simulated returns two simulated cells with the given RTT.
 func simulated(seed uint64, loss float64, sink stream.Endpoint) (w *sim.World, a, b *sim.Node) {
 	w = sim.New(sim.Options{Seed: seed, Cells: 2})
 	must(w.Form(time.Minute))
@@ -57,7 +57,7 @@ func measureSimulator() {
 	bench("exec_echo_over_rtt_ms", median(extra))
 }
 
-// typist notes when its echo comes.
+// typist records when a keystroke's echo arrives.
 type typist struct {
 	netem.Echo
 	heard bool

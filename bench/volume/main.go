@@ -136,7 +136,7 @@ func (b *bench) others() []*cluster.Cell {
 	return slices.DeleteFunc(b.Running(), func(c *cluster.Cell) bool { return c == b.owner })
 }
 
-// writeRandom writes the same pseudorandom bytes each time, with extra other ones in the middle.
+// writeRandom writes the same pseudorandom bytes each time, inserting extra bytes in the middle.
 func writeRandom(path string, size, extra int64) {
 	file, base := must(os.Create(path)), rand.NewChaCha8([32]byte{})
 	must(io.Copy(file, io.MultiReader(io.LimitReader(base, size/2), io.LimitReader(rand.NewChaCha8([32]byte{1}), extra),

@@ -32,7 +32,7 @@ var (
 
 const (
 	limit          = 2 * time.Minute
-	workerArgument = "wasm-worker" // the command line of a worker, behind runnerd
+	workerArgument = "wasm-worker" // the runnerd subcommand that runs a worker
 )
 
 // small is a module with one function, add: (module (func (export "add") (param i32 i32) (result i32) ...)).
@@ -82,7 +82,7 @@ func measureCell(ctx context.Context) (err error) {
 	if err := apply(ctx, c, *instances); err != nil {
 		return err
 	}
-	time.Sleep(5 * time.Second) // let them settle
+	time.Sleep(5 * time.Second) // let the workers' memory usage stabilize
 	megabytes, err := idleMemory(cell)
 	if err != nil {
 		return err
@@ -119,8 +119,8 @@ func apply(ctx context.Context, c *cluster.Cluster, count int) error {
 // measureCalls alternates between an empty HELLO request (uds_rtt_us) and a WASM_INVOKE request
 // (wasm_invoke_command_us) on one connection, so that both see the same load. It prints the medians.
 //
-// It measures on one goroutine that is bound to no thread: a command socket is a file, so the cell's
-// namespace does not matter, and a goroutine bound to a thread needs one more thread woken for each answer.
+// The goroutine is not locked to a thread, which would add a wakeup per reply. The API socket is a file, so it is
+// reachable from any network namespace.
 func measureCalls(cell *cluster.Cell) error {
 	client, err := api.Dial(cell.Socket())
 	if err != nil {

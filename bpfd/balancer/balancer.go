@@ -69,7 +69,7 @@ func (c Counters) add(vip netip.Addr, name string, n uint64) {
 
 // Balancer programs the kernel.
 type Balancer struct {
-	Directory string // for the flow table
+	Directory string // where the flow table is saved
 
 	plan    plan
 	applied bool

@@ -133,7 +133,7 @@ func (r rules) balance(p plan, index int, f frontend) {
 		r.Rule(r.translate, decapsulated, choose("local", func(b backend) bool { return b.local && b.Ready }))
 		// The gateway may not know yet that the instance is draining.
 		r.Rule(r.translate, decapsulated, choose("draining", func(b backend) bool { return b.local }))
-		// The programs have already taken the share of the backends behind the tunnel.
+		// The BPF programs have already diverted the connections for tunneled backends.
 		rest := choose("untunneled", func(b backend) bool { return b.Ready && !b.Tunnel.IsValid() })
 		for _, name := range p.interfaces {
 			r.Rule(r.translate, nft.Input(name), rest)

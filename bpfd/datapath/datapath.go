@@ -40,7 +40,7 @@ type serviceValue struct {
 
 type backendKey struct {
 	Service endpoint
-	Cell    uint32 // its subnet
+	Cell    uint32 // the cell's subnet, which identifies it
 }
 
 // Service is one port of a VIP. Tunnel addresses are IPv4.
@@ -102,7 +102,7 @@ func (d *Datapath) Update(device int, list []Service) (err error) {
 	for _, s := range list {
 		key := endpoint{Address: s.Address.Addr().As16(), Protocol: uint16(s.Protocol)}
 		binary.BigEndian.PutUint16(key.Port[:], s.Address.Port())
-		for _, b := range s.Backends { // before the table that refers to them
+		for _, b := range s.Backends { // add backends before the table that refers to them
 			backend := backendKey{key, clusternet.SubnetOf(b.ID)}
 			err = cmp.Or(err, d.Maps["backends"].Put(backend, clusternet.Number(b.Tunnel)))
 			backends[backend] = true

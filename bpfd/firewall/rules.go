@@ -28,7 +28,7 @@ const tableName = "colloid-cluster"
 const (
 	beforeConntrack = -300
 	beforeDNAT      = -110
-	beforeFirewalls = -10 // runnerd's forward chain has the same
+	beforeFirewalls = -10 // the same priority as runnerd's forward chain
 	afterFirewalls  = 300
 )
 
@@ -282,7 +282,8 @@ func (f family) balance() {
 		nft.Value(f.target(gateway).AsSlice()...), dnat)
 }
 
-// isolate keeps the outside out of the tunnel, the tunnel out of the host's networks, and networks apart.
+// isolate blocks external traffic into the tunnel, tunnel traffic into the host's networks, and traffic between
+// container networks.
 func (f family) isolate() {
 	source, destination, local := nft.Source(f.ipv6), nft.Destination(f.ipv6), f.local()
 	var subnets []uint32

@@ -15,7 +15,7 @@ import (
 
 const (
 	segmentsMax  = 64    // UDP_MAX_SEGMENTS
-	payloadMax   = 65507 // of one UDP datagram, and so of one segmented send
+	payloadMax   = 65507 // largest UDP payload, which also limits a GSO send
 	receiveBatch = 16
 	socketBuffer = 8 << 20
 )
@@ -37,7 +37,7 @@ func Listen(port int) (*os.File, error) {
 		{unix.SOL_UDP, unix.UDP_GRO, 1},
 		{unix.SOL_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_DONT}, // routers may fragment, as with kernel WireGuard
 	} {
-		_ = unix.SetsockoptInt(int(file.Fd()), option[0], option[1], option[2]) // the tunnel works without them
+		_ = unix.SetsockoptInt(int(file.Fd()), option[0], option[1], option[2]) // these options are only optimizations
 	}
 	return file, nil
 }
@@ -48,7 +48,7 @@ type bind struct {
 	socket   *ipv6.PacketConn
 	messages []ipv6.Message
 	unread   []ipv6.Message // received but not yet returned
-	offset   int            // in unread[0]
+	offset   int            // read position in unread[0]
 }
 
 func newBind(socket net.PacketConn) *bind {
@@ -129,7 +129,7 @@ func group(packets [][]byte, to net.Addr, limit int) (messages []ipv6.Message) {
 		}
 		m := ipv6.Message{Buffers: packets[:n], Addr: to}
 		if n > 1 {
-			order := binary.NativeEndian // of a 64-bit struct cmsghdr
+			order := binary.NativeEndian // for encoding a 64-bit struct cmsghdr
 			m.OOB = order.AppendUint64(make([]byte, 0, unix.CmsgSpace(2)), uint64(unix.CmsgLen(2)))
 			m.OOB = order.AppendUint32(order.AppendUint32(m.OOB, unix.SOL_UDP), unix.UDP_SEGMENT)
 			m.OOB = order.AppendUint16(m.OOB, uint16(size))

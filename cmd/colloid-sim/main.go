@@ -45,7 +45,7 @@ const (
 	exitInterrupted = 130
 )
 
-// arguments are the flags.
+// arguments holds the parsed flags.
 type arguments struct {
 	cells  int
 	hours  float64

@@ -56,7 +56,7 @@ type tally struct {
 	steps    uint64
 	hash     uint64 // sum of the runs' hashes
 	failed   []uint64
-	examined map[string]int // by rule
+	examined map[string]int // number of checks per invariant
 }
 
 // many runs count CI scenarios, or runs until interrupted if count is 0. It fails if any scenario fails or the set's

@@ -60,7 +60,7 @@ func main() {
 
 // Go runtime settings.
 const (
-	// processorsMin is the minimum GOMAXPROCS. The reactor holds a P while blocked in the kernel; a second P lets file
+	// cpusMin is the minimum GOMAXPROCS. The reactor holds a P while blocked in the kernel; a second P lets file
 	// I/O and the API run without waiting for the runtime to retake the first.
 	cpusMin = 2
 	// memoryBase and memoryPerKey set a soft memory limit that a healthy daemon never reaches. If memory leaks, the

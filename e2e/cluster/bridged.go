@@ -6,7 +6,7 @@ import (
 	"os"
 )
 
-// bridged is one namespace per cell and one for the bridge.
+// bridged is a network with one namespace per cell, connected by a bridge in a separate namespace.
 type bridged struct {
 	namespaces
 	subnet   byte // 10.77.<subnet>.0/24 or fd00:77:<subnet>::/64

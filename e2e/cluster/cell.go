@@ -31,7 +31,7 @@ type Cell struct {
 	group     string // cgroup; "" = none
 	keeper    *exec.Cmd
 	running   bool
-	bare      bool // its host has no address
+	bare      bool // the host's address has been removed
 }
 
 func newCell(c *Cluster, number int) *Cell {
@@ -40,12 +40,12 @@ func newCell(c *Cluster, number int) *Cell {
 		cluster: c, number: number}
 }
 
-// Socket is the path of the cell's command socket.
+// Socket returns the path of the cell's API socket.
 func (c *Cell) Socket() string { return filepath.Join(c.Directory, "run", "colloid.sock") }
 
 func (c *Cell) logPath() string { return filepath.Join(c.cluster.Directory, c.Name+".log") }
 
-// Start starts the cell's launcher, at first and after Kill. It does not wait for anything.
+// Start starts the cell's launcher, or restarts it after Kill. It does not wait for the cell to be ready.
 func (c *Cell) Start(context.Context) error {
 	if c.running {
 		return fmt.Errorf("%s is already running", c.Name)
@@ -69,7 +69,7 @@ func (c *Cell) Start(context.Context) error {
 	}
 	c.keeper.Stdout, c.keeper.Stderr = log, log
 	c.keeper.Dir = "/"
-	c.keeper.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // control-C is for us alone
+	c.keeper.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // keep Ctrl-C from reaching the cell
 	c.group = controlGroup(c.cluster.Directory, c.Name)
 	err = startInGroup(c.group, c.keeper, func() error { return c.Do(c.keeper.Start) })
 	if err != nil {
@@ -82,7 +82,7 @@ func (c *Cell) Start(context.Context) error {
 	return c.cluster.describe()
 }
 
-// Endpoint is the cell's address and port, as `colloid connect` takes them.
+// Endpoint returns the cell's address and port, as `colloid connect` takes them.
 func (c *Cell) Endpoint() string {
 	return netip.AddrPortFrom(c.Address, uint16(c.cluster.port)).String()
 }
@@ -125,8 +125,8 @@ func (c *Cell) membership() membership {
 // Processes lists every process of the cell: keeper, launcher, daemons, workloads.
 func (c *Cell) Processes() []int { return c.membership().find() }
 
-// Kill ends every process of the cell with SIGKILL, like a machine that loses power. Its state
-// directory stays; Start brings it back.
+// Kill sends SIGKILL to all of the cell's processes, simulating a power loss. The state directory is kept, so Start can
+// restart the cell.
 func (c *Cell) Kill() error {
 	legacy := legacyGroups(c.Processes())
 	err := errors.Join(c.membership().killAll(), unmountBelow(c.Directory), removeGroups(legacy))
@@ -139,8 +139,8 @@ func (c *Cell) Kill() error {
 	return err
 }
 
-// KillProgram ends one daemon of the cell ("meshd", "runnerd", or "colloid", the launcher) with SIGKILL
-// and returns how many processes that were.
+// KillProgram sends SIGKILL to one daemon ("meshd", "runnerd", or "colloid" for the launcher) and returns the number of
+// processes killed.
 func (c *Cell) KillProgram(name string) (int, error) { return c.SignalProgram(name, unix.SIGKILL) }
 
 // SignalProgram sends a signal to one daemon of the cell and returns how many processes got it.
@@ -161,7 +161,7 @@ func (c *Cell) SignalProgram(name string, signal unix.Signal) (int, error) {
 	return killed, nil
 }
 
-// KillShims ends the shims of all instances of the cell with SIGKILL and returns how many those were.
+// KillShims sends SIGKILL to all of the cell's shims and returns their number.
 func (c *Cell) KillShims() int {
 	killed := 0
 	for _, id := range c.Processes() {
@@ -173,8 +173,8 @@ func (c *Cell) KillShims() int {
 	return killed
 }
 
-// Relaunch starts the launcher again after it alone was killed and its daemons have ended; workloads
-// that still run are left to it. The keeper of the former run stays with them.
+// Relaunch restarts a killed launcher once its daemons have exited. Surviving workloads stay under the previous keeper
+// process.
 func (c *Cell) Relaunch(ctx context.Context) error {
 	err := WaitFor(ctx, 10*time.Second, "the daemons of "+c.Name+" to exit", func(context.Context) error {
 		for _, id := range c.Processes() {
@@ -192,8 +192,7 @@ func (c *Cell) Relaunch(ctx context.Context) error {
 	return c.Start(ctx)
 }
 
-// Running lists the processes of an installed program in the cell, such as the instances of a workload:
-// their ids and, for each, the environment it was started with.
+// Running returns the PID and initial environment of each process in the cell that runs the installed binary.
 func (c *Cell) Running(program string) map[int][]string {
 	found := map[int][]string{}
 	for _, id := range c.Processes() {
@@ -214,10 +213,10 @@ func (c *Cell) Do(f func() error) error { return c.cluster.network.do(c.number, 
 // Pause suspends all of the cell's processes until Resume.
 func (c *Cell) Pause() { c.membership().signalAll(unix.SIGSTOP) }
 
-// Resume ends Pause.
+// Resume resumes the processes that Pause suspended.
 func (c *Cell) Resume() { c.membership().signalAll(unix.SIGCONT) }
 
-// Cut takes the cell off the network and Heal brings it back. ErrNoLink without namespaces.
+// Cut disconnects the cell from the network until Heal. It returns ErrNoLink if cells have no network namespaces.
 func (c *Cell) Cut() error { return c.cluster.network.setLink(c.number, false) }
 
 // SetAddress replaces the cell's address, as DHCP would. An invalid address only removes it. It requires a bridged
@@ -250,14 +249,14 @@ func (c *Cell) SetAddress(to netip.Addr) error {
 			return err
 		}
 		if to.Is6() {
-			address.Flags = unix.IFA_F_NODAD // usable at once
+			address.Flags = unix.IFA_F_NODAD // skip duplicate address detection
 		}
 		c.Address, c.bare = to, false
 		return netlink.AddrAdd(link, address)
 	})
 }
 
-// Heal ends Cut.
+// Heal reconnects the cell after Cut.
 func (c *Cell) Heal() error { return c.cluster.network.setLink(c.number, true) }
 
 // Rebind makes the cell's NATs drop their mappings and use new ports.
@@ -282,7 +281,7 @@ type Result struct {
 	Exit           int
 }
 
-// cliTimeout bounds one run of the command line.
+// cliTimeout is the timeout for one CLI command.
 const cliTimeout = 60 * time.Second
 
 // Run runs `colloid` with the cell's socket. An exit status other than 0 is not an error.
@@ -307,12 +306,12 @@ func (c *Cell) run(ctx context.Context, user *syscall.Credential, arguments ...s
 	return result, err
 }
 
-// RunAs is Run as another user. It needs root, and that the user may enter the cluster's directory.
+// RunAs is like Run but runs as another user, who must have access to the cluster's directory. It needs root.
 func (c *Cell) RunAs(ctx context.Context, user syscall.Credential, arguments ...string) (Result, error) {
 	return c.run(ctx, &user, arguments...)
 }
 
-// Command is Run that demands exit status 0 and returns the output.
+// Command is like Run but returns the output, or an error if the exit status is not 0.
 func (c *Cell) Command(ctx context.Context, arguments ...string) (string, error) {
 	result, err := c.Run(ctx, arguments...)
 	if err == nil && result.Exit != 0 {
@@ -340,7 +339,7 @@ func (c *Cell) Status(ctx context.Context) (*api.Status, error) {
 	return status, nil
 }
 
-// WaitActive waits until the cell takes part in its cluster.
+// WaitActive waits until the cell's state is active.
 func (c *Cell) WaitActive(ctx context.Context, limit time.Duration) error {
 	return WaitFor(ctx, limit, c.Name+" to become active", func(ctx context.Context) error {
 		if len(c.Processes()) == 0 {

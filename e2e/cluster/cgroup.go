@@ -46,7 +46,7 @@ func controlGroupBase() string {
 	return filepath.Join(root, own)
 }
 
-// controlGroup makes the group of a cell, "" when that is not possible.
+// controlGroup creates a cell's cgroup and returns its path, or "" if cgroups are unavailable.
 func controlGroup(clusterDirectory, cell string) string {
 	base := controlGroupBase()
 	if base == "" {
@@ -59,7 +59,7 @@ func controlGroup(clusterDirectory, cell string) string {
 	return path
 }
 
-// startInGroup starts a command inside a group; with "" it just starts it.
+// startInGroup starts a command in a cgroup, or in the current one if the path is "".
 func startInGroup(group string, command *exec.Cmd, start func() error) error {
 	if group == "" {
 		return start()
@@ -74,7 +74,7 @@ func startInGroup(group string, command *exec.Cmd, start func() error) error {
 	return start()
 }
 
-// groupProcesses lists the processes of a group and of all below it.
+// groupProcesses lists the processes in a cgroup and its descendants.
 func groupProcesses(group string) map[int]bool {
 	found := map[int]bool{}
 	if group == "" {
@@ -98,8 +98,7 @@ func groupProcesses(group string) map[int]bool {
 	return found
 }
 
-// killGroup kills a whole group at once. Kernels before 5.14 lack the file; the caller then kills one
-// by one.
+// killGroup kills all processes in a cgroup. Kernels before 5.14 lack cgroup.kill; the caller then kills one by one.
 func killGroup(group string) {
 	if group == "" {
 		return
@@ -112,7 +111,7 @@ func killGroup(group string) {
 	_, _ = file.WriteString("1")
 }
 
-// controlGroups finds the groups of a cluster, parents before children.
+// controlGroups returns a cluster's cgroups, parents before children.
 func controlGroups(directory string) []string {
 	base := controlGroupBase()
 	if base == "" {
@@ -158,7 +157,7 @@ func legacyGroups(processes []int) []string {
 	return slices.Sorted(maps.Keys(found))
 }
 
-// legacyRoot is where the hierarchy of these controllers is mounted, "" if it is not of version 1.
+// legacyRoot returns the cgroup v1 mount point of the controllers, or "" if there is none.
 func legacyRoot(mounts, controllers string) string {
 	for line := range strings.Lines(mounts) {
 		before, after, found := strings.Cut(line, " - ")
@@ -171,13 +170,13 @@ func legacyRoot(mounts, controllers string) string {
 	return ""
 }
 
-// removeTries bounds the wait for a group that was just emptied.
+// removeTries limits the attempts to remove a cgroup whose processes are still exiting.
 const removeTries = 100
 
-// removeControlGroups removes the groups of a cluster.
+// removeControlGroups removes the cgroups of a cluster.
 func removeControlGroups(directory string) error { return removeGroups(controlGroups(directory)) }
 
-// removeGroups removes empty groups, children first.
+// removeGroups removes empty cgroups, children first.
 func removeGroups(groups []string) error {
 	var problems []error
 	for i := len(groups) - 1; i >= 0; i-- {

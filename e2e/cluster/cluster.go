@@ -21,7 +21,7 @@ const Port = 12421
 // Options describe a cluster. Name and Binaries are required.
 type Options struct {
 	Name     string // prefix of directories and namespaces: "colloid-demo"
-	Cells    int    // 0 = 3
+	Cells    int    // default 3
 	Binaries string // directory with colloid, meshd and runnerd
 	// Programs are executables in Binaries that the hosts' policy lets workloads run.
 	Programs []string
@@ -31,14 +31,14 @@ type Options struct {
 	HelperPolicies map[string]string
 	// Loopback forbids network namespaces even for root.
 	Loopback bool
-	// Version6 lets the cells have addresses of IP version 6 only. It needs root.
+	// Version6 gives the cells only IPv6 addresses. It needs root.
 	Version6 bool
-	// Routers puts every cell behind a router of this kind; their number is that of the cells. It needs
-	// root. The first must be NoRouter.
+	// Routers lists the kind of NAT or firewall in front of each cell, and so sets the number of cells. The first must
+	// be NoRouter. It needs root.
 	Routers []Router
 	// Firewalled lists the indexes of cells that block unsolicited traffic. It needs root.
 	Firewalled []int
-	// BindAny lets the cells listen on all addresses of their hosts, as they do unless told otherwise. It needs root.
+	// BindAny makes the cells listen on all addresses, which is the default outside tests. It needs root.
 	BindAny bool
 	// Labeled gives each cell the label number=N, counted from 0, so that a constraint can select it.
 	Labeled bool
@@ -48,18 +48,18 @@ type Options struct {
 	Apart bool
 	// NoToken starts the cells without a shared join token, so each opens the default join window.
 	NoToken bool
-	// Denied are the numbers of cells, counted from 0, whose policy allows none of the Programs.
+	// Denied lists the indexes of the cells whose policy allows none of the Programs.
 	Denied []int
 	// Policy, if not nil, returns a cell's policy file in place of the default. It is called after the network is set
 	// up and before any cell starts.
 	Policy func(c *Cluster, cell int) (string, error)
-	// GroupFile takes the place of /etc/group for the cells' processes alone. It needs root.
+	// GroupFile replaces /etc/group for the cells' processes. It needs root.
 	GroupFile string
-	// DenyRing forbids the cells' processes io_uring by a seccomp filter, as container runtimes do.
+	// DenyRing blocks io_uring with a seccomp filter, as container runtimes do.
 	DenyRing bool
 	// CellArguments are added to every cell's command line.
 	CellArguments []string
-	PolicyLines   string // more lines of the hosts' policy
+	PolicyLines   string // appended to each host's policy
 	// Modules are WebAssembly modules in Binaries that the hosts' policy lets workloads run.
 	Modules []string
 	// Log, if not nil, receives progress messages.
@@ -69,15 +69,15 @@ type Options struct {
 // Cluster is a set of cells under the caller's control. Except for HTTP, its methods are not safe for concurrent use.
 type Cluster struct {
 	options   Options
-	Directory string // holds everything of the cluster
+	Directory string // contains all of the cluster's files
 	Cells     []*Cell
 	port      int
 	network   network
 	closed    bool
 }
 
-// Start starts all cells, joins them to one cluster and waits until every cell sees all others
-// alive. On failure everything is cleaned up, except that ctx may have ended meanwhile.
+// Start starts all cells, joins them to one cluster and waits until every cell sees all others alive. It cleans up on
+// failure.
 func Start(ctx context.Context, options Options) (*Cluster, error) {
 	c, err := prepare(options)
 	if err != nil {
@@ -92,7 +92,7 @@ func Start(ctx context.Context, options Options) (*Cluster, error) {
 // made counts the clusters of this process, of which several may run at a time.
 var made atomic.Int32
 
-// prepare makes directory, programs, policy and network, but starts nothing.
+// prepare creates the directory, binaries, policies and network. It starts no process.
 func prepare(options Options) (*Cluster, error) {
 	if len(options.Routers) > 0 {
 		options.Cells = len(options.Routers)
@@ -166,7 +166,7 @@ func (c *Cluster) installPrograms() error {
 
 func (c *Cluster) programs() string { return filepath.Join(c.Directory, "bin") }
 
-// Program is the absolute path of an installed program, as a workload's configuration names it.
+// Program returns the absolute path of an installed binary, for use in a workload file.
 func (c *Cluster) Program(name string) string { return filepath.Join(c.programs(), name) }
 
 // Namespaced reports whether every cell has a network of its own.
@@ -185,7 +185,7 @@ func (c *Cluster) Dial(ctx context.Context, kind, address string) (net.Conn, err
 	return c.network.dial(ctx, kind, address)
 }
 
-// FreePort finds a port for a workload that is free on every cell, beginning with the wanted one.
+// FreePort returns a port that is free on every cell, starting the search at the preferred one.
 func (c *Cluster) FreePort(wanted int) (int, error) {
 	if c.Namespaced() {
 		return wanted, nil
@@ -243,8 +243,7 @@ func (c *Cluster) WaitConverged(ctx context.Context, limit time.Duration) error 
 	})
 }
 
-// HTTP returns a client that connects from the operator's place in the network, without reusing
-// connections, so that every request shows the present state.
+// HTTP returns a client that connects from the operator's address and opens a new connection for each request.
 func (c *Cluster) HTTP(timeout time.Duration) *http.Client {
 	return &http.Client{Timeout: timeout, Transport: &http.Transport{
 		DialContext: c.network.dial, DisableKeepAlives: true, Proxy: nil,
@@ -276,10 +275,10 @@ func (c *Cluster) logTails() string {
 	return text.String()
 }
 
-// pollInterval of WaitFor. Short, because waits are measured.
+// pollInterval is how often WaitFor polls. It is short because benchmarks time these waits.
 const pollInterval = 50 * time.Millisecond
 
-// WaitFor repeats check until it returns nil. When the limit is over it reports the last error.
+// WaitFor repeats check until it returns nil. On timeout it returns the last error.
 func WaitFor(ctx context.Context, limit time.Duration, what string, check func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

@@ -39,7 +39,7 @@ func (n *namespaces) deafen(i int, deaf []netip.Prefix) error {
 	if err != nil {
 		return err
 	}
-	// Not the whole rule set: runnerd has a table of its own in there.
+	// Do not flush the whole rule set, which also contains runnerd's table.
 	table := &nftables.Table{Family: nftables.TableFamilyINet, Name: "deaf"}
 	c.AddTable(table)
 	c.DelTable(table)

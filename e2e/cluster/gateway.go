@@ -20,8 +20,8 @@ func (c *Cluster) VIP(i byte) netip.Addr {
 	return address
 }
 
-// MakeGateway lets a cell serve the addresses of VIP. shared is added to the policies of gwd and bpfd, and gwd to the
-// former only.
+// MakeGateway lets a cell serve the addresses that VIP returns. shared is appended to both gwd.policy and bpfd.policy,
+// and gwd only to gwd.policy.
 func (c *Cluster) MakeGateway(cell int, shared, gwd string) error {
 	text := fmt.Sprintf("interface %s\npool %s/%d\n%s\n", cellLink, c.VIP(0), c.VIP(0).BitLen()-4, shared)
 	return errors.Join(c.WriteHelperPolicy(cell, "bpfd", text), c.WriteHelperPolicy(cell, "gwd", text+gwd))

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// keeperVariable tells a copy of this program to be a keeper.
+// keeperVariable is the environment variable that makes this binary run as a keeper (a cell's subreaper).
 const (
 	keeperVariable      = "COLLOID_E2E_KEEPER"
 	keeperGroupVariable = "COLLOID_E2E_GROUP_FILE" // see Options.GroupFile
@@ -82,10 +82,10 @@ func prepareKeeper() error {
 	return nil
 }
 
-// denyRing forbids io_uring_setup to this thread and to everything it starts.
+// denyRing blocks io_uring_setup for this thread and its descendants.
 func denyRing() error {
 	filter := []unix.SockFilter{
-		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: 0}, // the number of the call
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: 0}, // load the system call number
 		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: unix.SYS_IO_URING_SETUP, Jt: 0, Jf: 1},
 		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)},
 		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW},

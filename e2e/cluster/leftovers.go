@@ -29,7 +29,7 @@ func Leftovers(directory string) []string {
 	return left
 }
 
-// MountsBelow lists where something is mounted inside a directory, in the order of mounting.
+// MountsBelow lists the mount points under a directory, in mount order.
 func MountsBelow(directory string) (found []string) {
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {

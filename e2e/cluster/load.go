@@ -15,7 +15,7 @@ const (
 	loadTimeout    = 3 * time.Second
 )
 
-// answerSizeMax bounds how much of an answer is read.
+// answerSizeMax limits the bytes read from a response body.
 const answerSizeMax = 1 << 16
 
 // Get fetches a URL from the operator's address. Any status but 200 is an error.
@@ -47,16 +47,15 @@ type LoadResult struct {
 	Longest          time.Duration // time of the slowest answered request
 }
 
-// Load is a stream of requests, one at a time, for tests that promise uninterrupted service.
+// Load sends sequential HTTP requests, for tests that check for uninterrupted service.
 type Load struct {
 	cancel context.CancelFunc
 	done   sync.WaitGroup
-	result LoadResult // of the goroutine until done
+	result LoadResult // owned by the goroutine until done is closed
 }
 
-// StartLoad asks the URLs in turn, pausing between requests, until Stop. Each request tries the URLs
-// once from its turn on and counts as an error only if none of them answers, as a client with
-// several addresses does.
+// StartLoad sends requests to the URLs round-robin until Stop. Like a client with several addresses, each request falls
+// back to the other URLs and fails only if none responds.
 func (c *Cluster) StartLoad(ctx context.Context, pause time.Duration, urls func() []string) *Load {
 	ctx, cancel := context.WithCancel(ctx)
 	l := &Load{cancel: cancel}

@@ -27,7 +27,7 @@ type namespaces struct {
 const (
 	bridgeName = "switch"
 	cellLink   = "mesh0"
-	switchHost = 254 // of the operator's address, on the bridge
+	switchHost = 254 // host part of the operator's address on the bridge
 )
 
 // open creates the directory and calls fill. It cleans up on failure.
@@ -58,7 +58,7 @@ func (n *namespaces) create(name string) (*namespace, error) {
 	return openNamespace(name)
 }
 
-// createSwitch makes the namespace with the bridge, where the operator has an address.
+// createSwitch creates the bridge's namespace and assigns the operator's address.
 func (n *namespaces) createSwitch(operator netip.Prefix) (*namespace, netlink.Link, error) {
 	hub, err := n.create(n.switchName())
 	if err != nil {
@@ -76,13 +76,13 @@ func (n *namespaces) createSwitch(operator netip.Prefix) (*namespace, netlink.Li
 	return hub, bridge, nil
 }
 
-// port is the name of a cell's, or its router's, end at the bridge.
+// port returns the name of the bridge port that connects a cell or its router.
 func port(i int) string { return "port" + strconv.Itoa(i+1) }
 
-// setLink switches the port of cell i at the bridge.
+// setLink sets the bridge port of cell i up or down.
 func (n *namespaces) setLink(i int, up bool) error { return switchLink(n.switchName(), port(i), up) }
 
-// switchLink switches a link of a namespace on or off.
+// switchLink sets a link in a namespace up or down.
 func switchLink(namespace, name string, up bool) error {
 	n, err := openNamespace(namespace)
 	if err != nil {
@@ -110,7 +110,7 @@ func (n *namespaces) namespaceLink(i int) string {
 func (n *namespaces) do(i int, f func() error) error { return InNamespace(n.cellName(i), f) }
 
 func (n *namespaces) dial(ctx context.Context, kind, address string) (connection net.Conn, err error) {
-	// A socket keeps the namespace it was made in; only its making needs the thread.
+	// A socket stays in the namespace where it was created, so only its creation needs the locked thread.
 	errDial := InNamespace(n.switchName(), func() error {
 		connection, err = new(net.Dialer).DialContext(ctx, kind, address)
 		return err
@@ -182,7 +182,7 @@ func (n *namespace) configure(link netlink.Link, prefix netip.Prefix) error {
 		return err
 	}
 	if prefix.Addr().Is6() {
-		address.Flags = unix.IFA_F_NODAD // usable at once
+		address.Flags = unix.IFA_F_NODAD // skip duplicate address detection
 	}
 	if err := n.AddrAdd(link, address); err != nil {
 		return err
@@ -197,8 +197,7 @@ func (n *namespace) configure(link netlink.Link, prefix netip.Prefix) error {
 	return n.LinkSetUp(local)
 }
 
-// InNamespace runs f on a thread of its own inside a network namespace; the thread ends with it. A socket stays
-// where it was made.
+// InNamespace runs f on a temporary thread in a network namespace. Sockets that f creates stay in that namespace.
 func InNamespace(name string, f func() error) error {
 	result := make(chan error, 1)
 	go func() {
@@ -218,11 +217,11 @@ func InNamespace(name string, f func() error) error {
 	return <-result
 }
 
-// createNamespace makes a network namespace and binds it to a new file.
+// createNamespace creates a network namespace and bind-mounts it on a new file.
 func createNamespace(path string) error {
 	result := make(chan error, 1)
 	go func() {
-		runtime.LockOSThread() // the thread is inside the new namespace afterwards and ends
+		runtime.LockOSThread() // never unlocked, so the thread in the new namespace is discarded
 		result <- bindNewNamespace(path)
 	}()
 	return <-result

@@ -12,17 +12,17 @@ import (
 // ErrNoLink means that cells without network namespaces have no link that could be cut.
 var ErrNoLink = errors.New("cannot partition cells that use the loopback interface: run as root")
 
-// network is where the cells of a cluster live.
+// network connects the cells of a test cluster.
 type network interface {
-	// address of cell number i, counted from 0.
+	// address returns the address of cell i.
 	address(i int) netip.Addr
-	// do runs f inside cell i.
+	// do runs f in the network namespace of cell i.
 	do(i int, f func() error) error
-	// dial connects from the operator's place.
+	// dial connects from the operator's address.
 	dial(ctx context.Context, kind, address string) (net.Conn, error)
-	// operator is the address of the operator's place.
+	// operator returns the address from which tests act as a client.
 	operator() netip.Addr
-	// listen listens for TCP at the operator's place.
+	// listen opens a TCP listener at the operator's address.
 	listen(address string) (net.Listener, error)
 	// setLink cuts or restores the link of cell i.
 	setLink(i int, up bool) error
@@ -30,7 +30,7 @@ type network interface {
 	deafen(i int, deaf []netip.Prefix) error
 	// namespaceLink returns the target of the cell's /proc/<pid>/ns/net, or "".
 	namespaceLink(i int) string
-	// names of the namespaces: cells, then the switch.
+	// names returns the namespaces of the cells, followed by that of the bridge.
 	names() []string
 	close() error
 }
@@ -53,8 +53,8 @@ func (loopback) dial(ctx context.Context, kind, address string) (net.Conn, error
 	return new(net.Dialer).DialContext(ctx, kind, address)
 }
 
-// freePort finds a UDP and TCP port that is free on the first cells of the loopback network,
-// beginning with the wanted one.
+// freePort returns a port that is free for UDP and TCP on the cells' loopback addresses, starting the search at the
+// preferred one.
 func freePort(wanted, cells int) (int, error) {
 	const tries = 200
 	for port := wanted; port < wanted+tries; port++ {

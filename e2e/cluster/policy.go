@@ -35,7 +35,7 @@ func (c *Cluster) writePolicies() error {
 		case c.options.Policy != nil:
 			policy, err = c.options.Policy(c, cell)
 		case slices.Contains(c.options.Denied, cell):
-			policy = "process /bin/true {\n    sha256 any\n}\n" // something else is allowed
+			policy = "process /bin/true {\n    sha256 any\n}\n" // allow only an unrelated binary
 		}
 		problems = append(problems, err, c.WritePolicy(cell, policy))
 		for name, text := range c.options.HelperPolicies {

@@ -38,7 +38,8 @@ func scanProcesses() []process {
 	return all
 }
 
-// parseStat reads state and parent behind the name, which is in parentheses and may contain some.
+// parseStat parses the state and parent PID from /proc/PID/stat. They follow the command name, which may contain
+// parentheses.
 func parseStat(id int, stat []byte) (process, bool) {
 	end := bytes.LastIndexByte(stat, ')')
 	if end < 0 {
@@ -56,11 +57,11 @@ func parseStat(id int, stat []byte) (process, bool) {
 type membership struct {
 	keeper    int    // the root of its process tree, 0 = none
 	namespace string // target of /proc/<pid>/ns/net, "" = not used
-	directory string // of the cell; a command line or working directory below it belongs
+	directory string // matches processes whose command line or working directory is under it
 	group     string // cgroup; "" = not used
 }
 
-// find returns the process ids of a cell, never our own.
+// find returns the process IDs of a cell, never our own.
 func (m membership) find() []int {
 	all := scanProcesses()
 	grouped := groupProcesses(m.group)
@@ -123,7 +124,7 @@ func within(path, directory string) bool {
 // killRounds limits killAll's retries, which catch processes that forked during a round.
 const killRounds = 500
 
-// killAll sends SIGKILL until nothing of the cell is left.
+// killAll sends SIGKILL until the cell has no processes.
 func (m membership) killAll() error {
 	var left []int
 	killGroup(m.group)
@@ -132,7 +133,7 @@ func (m membership) killAll() error {
 			return nil
 		}
 		for _, id := range left {
-			_ = unix.Kill(id, unix.SIGKILL) // gone already is fine
+			_ = unix.Kill(id, unix.SIGKILL) // it may have exited already
 		}
 		time.Sleep(10 * time.Millisecond)
 	}

@@ -25,7 +25,7 @@ type cellRecord struct {
 	Keeper    int    `json:"keeper"`
 }
 
-// describe writes the record; it is kept up to date so that a killed demo can be cleaned up too.
+// describe saves the cleanup record, so that even a killed demo can be cleaned up.
 func (c *Cluster) describe() error {
 	r := record{Namespaces: c.network.names()}
 	for _, cell := range c.Cells {
@@ -54,8 +54,7 @@ func Find(name string) []string {
 	return found
 }
 
-// Stop ends and removes a cluster that another process started. Only clusters of the caller's own
-// user are touched.
+// Stop stops and removes a cluster that another process started. Only clusters of the caller's own user are touched.
 func Stop(directory string) error {
 	if err := ownedByUs(directory); err != nil {
 		return err
@@ -92,7 +91,7 @@ func Stop(directory string) error {
 	return errors.Join(append(problems, leftoverError(Leftovers(directory)))...)
 }
 
-// keeperOf guards against a process id that was used again: a keeper names its cell's directory.
+// keeperOf guards against PID reuse by checking that the keeper's command line contains the cell's directory.
 func keeperOf(id int, directory string) bool {
 	line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", id))
 	return err == nil && slices.Contains(strings.Split(string(line), "\x00"), directory)

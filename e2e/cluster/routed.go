@@ -24,13 +24,13 @@ const (
 	PortRestricted Router = "port-restricted" // masquerade, which keeps the port; conntrack as the filter
 	Symmetric      Router = "symmetric"       // masquerade fully-random: endpoint-dependent mapping
 	OneToOne       Router = "1:1"             // DNAT and SNAT of everything, as clouds do
-	NoHairpin      Router = "no-hairpin"      // port-restricted, and all cells of this kind on one network behind it
+	NoHairpin      Router = "no-hairpin"      // port-restricted NAT shared by all cells of this kind
 	DoubleNAT      Router = "double"          // port-restricted behind port-restricted
-	Blocked        Router = "blocked"         // only the first cell can be talked to
-	Firewalled     Router = "firewall"        // a global address of its own, and conntrack as the filter in front of it
+	Blocked        Router = "blocked"         // only the first cell is reachable
+	Firewalled     Router = "firewall"        // a global address behind a stateful firewall
 )
 
-// Behind returns routers for Options: the last of the cells is behind one, the others are public.
+// Behind returns an Options.Routers value in which only the last cell is behind a router.
 func Behind(kind Router, cells int) []Router {
 	routers := slices.Repeat([]Router{NoRouter}, cells)
 	routers[cells-1] = kind
@@ -44,14 +44,15 @@ const (
 
 var internet = netip.MustParsePrefix("203.0.113.0/24") // TEST-NET-3 (RFC 5737)
 
-// routed is one namespace per cell, one or two per router, and one for the bridge that is the internet.
+// routed is a network with NATs. It has one namespace per cell, one or two per router, and one for the bridge that
+// simulates the internet.
 type routed struct {
 	namespaces
 	routers   []Router
-	addresses []netip.Addr // of the cells' own interfaces
-	wan       []netip.Addr // of the outermost router, or of the cell
+	addresses []netip.Addr // each cell's own address
+	wan       []netip.Addr // each cell's public address
 	gateways  [][]string   // names of the router's namespaces, innermost first
-	shared    int          // cell that has the router of the NoHairpin ones, -1 = none yet
+	shared    int          // index of the cell whose router all NoHairpin cells share, or -1
 	remapped  map[string]int
 }
 
@@ -82,7 +83,7 @@ func host(network netip.Addr, number byte) netip.Addr {
 	return netip.AddrFrom4(raw)
 }
 
-// place makes the namespaces of one cell and of its router.
+// place creates the namespaces of one cell and of its router.
 func (r *routed) place(hub *namespace, bridge netlink.Link, i int) error {
 	cell, err := r.create(r.cellName(i))
 	if err != nil {
@@ -172,7 +173,7 @@ func (r *routed) outwards(hub *namespace, bridge netlink.Link, inner *namespace,
 	return chain, defaultRoute(inner, host(middle, 1))
 }
 
-// behind plugs a cell into the network inside a router.
+// behind connects a cell to a router's LAN.
 func (r *routed) behind(router, cell *namespace, i int, address netip.Addr) error {
 	lan, err := router.LinkByName(inside)
 	if err != nil {
@@ -184,7 +185,7 @@ func (r *routed) behind(router, cell *namespace, i int, address netip.Addr) erro
 	return defaultRoute(cell, host(address, 1))
 }
 
-// openLAN makes the bridge inside a router.
+// openLAN creates a router's LAN bridge.
 func openLAN(router *namespace, address netip.Addr) error {
 	lan := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: inside}}
 	if err := router.LinkAdd(lan); err != nil {
@@ -256,5 +257,5 @@ func (r *routed) setLink(i int, up bool) error {
 	return r.namespaces.setLink(i, up)
 }
 
-// operator is a place on the internet.
+// operator returns the test client's address on the simulated internet.
 func (r *routed) operator() netip.Addr { return host(internet.Addr(), switchHost) }

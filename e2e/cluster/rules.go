@@ -104,7 +104,7 @@ func (w *rules) outwards(chain *nftables.Chain, kind Router) {
 	case kind == Symmetric:
 		masquerade = &expr.Masq{FullyRandom: true}
 	case w.remapped > 0 && kind != OneToOne:
-		// Another port than before, for the cell's own port only; a call back comes from another one.
+		// Remap only the cell's mesh port. Dial-backs use a different source port.
 		match = append(match, []expr.Any{
 			&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
 			&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{unix.IPPROTO_UDP}},

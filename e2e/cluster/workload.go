@@ -10,8 +10,8 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// ReadyInstances lists the ready instances of a workload on cells that the answering cell believes
-// alive. Others are in the status too: an endpoint of a dead cell stays until it is cleaned up.
+// ReadyInstances lists a workload's ready instances on live cells. It skips the endpoints of dead cells, which stay in
+// the status until they are cleaned up.
 func ReadyInstances(status *api.Status, key string) []api.InstanceInfo {
 	alive := map[string]bool{}
 	for _, c := range status.Cells {
@@ -28,7 +28,7 @@ func ReadyInstances(status *api.Status, key string) []api.InstanceInfo {
 	return found
 }
 
-// InstanceURL is where an instance answers HTTP.
+// InstanceURL returns an instance's HTTP URL.
 func InstanceURL(i api.InstanceInfo) string {
 	return "http://" + net.JoinHostPort(i.Address, strconv.Itoa(int(i.Ports[0]))) + "/"
 }

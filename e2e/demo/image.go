@@ -18,7 +18,7 @@ import (
 // imageName is the demo image's name. Images under localhost are never pulled.
 const imageName = "localhost/hello:demo"
 
-// writeImage packs a static program alone into an image, in a file as `docker save` writes it.
+// writeImage writes an image that contains one static binary, in `docker save` format.
 func writeImage(program, path string) error {
 	binary, err := os.ReadFile(program)
 	if err != nil {

@@ -22,7 +22,7 @@ import (
 	"colloid.net/e2e/cluster"
 )
 
-// prefix begins the name of everything the demo makes on the machine.
+// prefix is the name prefix of all resources that the demo creates.
 const prefix = "colloid-demo"
 
 func main() {
@@ -46,14 +46,14 @@ func main() {
 	}
 }
 
-// demo is one run.
+// demo holds the state of one demo run.
 type demo struct {
 	start    time.Time
 	keep     bool
 	binaries string
 	loopback bool
 	cluster  *cluster.Cluster
-	port     int // of the process
+	port     int // port of the process workload
 	ids      map[*cluster.Cell]string
 }
 
@@ -96,7 +96,7 @@ func interrupted(ctx context.Context, err error) error {
 	return err
 }
 
-// build makes the programs unless they were given.
+// build compiles the binaries unless a directory was given.
 func (d *demo) build(ctx context.Context) (directory string, remove func(), err error) {
 	if d.binaries != "" {
 		directory, err = filepath.Abs(d.binaries)
@@ -164,7 +164,7 @@ func (d *demo) story(ctx context.Context) error {
 	return d.show(ctx, witness, parts)
 }
 
-// show prints the status and asks every replica once.
+// show prints the status and sends one request to each replica.
 func (d *demo) show(ctx context.Context, cell *cluster.Cell, parts []*part) error {
 	d.sayStatus(ctx, cell)
 	for _, p := range parts {
@@ -189,7 +189,7 @@ func (d *demo) sayStatus(ctx context.Context, cell *cluster.Cell) {
 	fmt.Print(indent(result.Output))
 }
 
-// cleanUp removes everything and proves it.
+// cleanUp removes the cluster and checks that nothing has leaked.
 func (d *demo) cleanUp() error {
 	d.say("cleaning up")
 	if err := d.cluster.Close(); err != nil {

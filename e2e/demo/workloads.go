@@ -16,22 +16,22 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// part is one of the workloads of the demo: the same greeting from each kind of runtime.
+// part is one of the demo's workloads. There is one per runtime, and all return the same greeting.
 type part struct {
-	key  string // in the cluster's state
+	key  string // workload key, such as spread.hello
 	name string // without its kind
-	file string // below examples
-	// settings are the variables of the file.
+	file string // relative to the examples directory
+	// settings holds the --set variables for the file.
 	settings []string
 	// ready counts the responding replicas, and answers returns their responses.
 	ready   func(ctx context.Context, from *cluster.Cell) (int, error)
 	answers func(ctx context.Context, from *cluster.Cell) ([]string, error)
 }
 
-// replicas is how many of each part the examples ask for.
+// replicas is the replica count in the example files.
 const replicas = 2
 
-// Where the parts listen, unless it is taken.
+// Preferred ports of the workloads.
 const (
 	processPort   = 18080
 	containerPort = 18081
@@ -80,7 +80,7 @@ func (d *demo) parts(ctx context.Context) ([]*part, error) {
 	return []*part{process, wasm, container}, nil
 }
 
-// loadImage makes the image and loads it on every cell, since no registry has it.
+// loadImage builds the image and loads it on every cell, since no registry has it.
 func (d *demo) loadImage(ctx context.Context) (reference string, err error) {
 	archive := filepath.Join(d.cluster.Directory, "hello.tar")
 	if err := writeImage(d.cluster.Program(program), archive); err != nil {
@@ -155,7 +155,7 @@ func (d *demo) overInvocations(p *part) {
 	}
 }
 
-// eachHolder does something for each cell that has a ready replica of a part.
+// eachHolder calls a function for each cell that has a ready replica of a workload.
 func (d *demo) eachHolder(ctx context.Context, from *cluster.Cell, p *part, do func(*cluster.Cell) error) error {
 	status, err := from.Status(ctx)
 	if err != nil {
@@ -187,7 +187,7 @@ func (d *demo) idOf(ctx context.Context, cell *cluster.Cell) (string, error) {
 	return status.Cell.ID, nil
 }
 
-// holdersOf are the living cells with a ready replica.
+// holdersOf returns the live cells that have a ready replica.
 func holdersOf(status *api.Status, key string) map[string]bool {
 	alive, holders := map[string]bool{}, map[string]bool{}
 	for _, c := range status.Cells {
@@ -206,7 +206,7 @@ func holdersOf(status *api.Status, key string) map[string]bool {
 // failoverLimit is generous, because the demo only reports the time.
 const failoverLimit = 2 * time.Minute
 
-// waitAnswers waits until two replicas of each part answer, and says how long each took since then.
+// waitAnswers waits until two replicas of each workload respond, and reports how long each took.
 func (d *demo) waitAnswers(ctx context.Context, from *cluster.Cell, parts []*part, since time.Time) (string, error) {
 	took := make([]string, len(parts))
 	err := cluster.WaitFor(ctx, failoverLimit, "two replicas of each workload to respond", func(ctx context.Context) error {

@@ -13,8 +13,8 @@ import (
 // guest is the configuration of a QEMU VM.
 type guest struct {
 	kernel, initial, disk string
-	result                string // file of the second serial port
-	counted               bool   // its clock counts instructions
+	result                string // output file of the second serial port
+	counted               bool   // the guest's clock advances by instruction count
 	log                   *log
 }
 
@@ -87,7 +87,7 @@ type report struct {
 	log     *log
 }
 
-// read takes one line of the console.
+// read parses one line of console output.
 func (r *report) read(line string) {
 	if r.passed == nil {
 		r.passed = map[string]int{}

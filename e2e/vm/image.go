@@ -12,7 +12,7 @@ import (
 	"strings"
 )
 
-// archive writes the format of initial RAM disks (cpio "newc").
+// archive writes an initramfs in cpio "newc" format.
 type archive struct {
 	out   *bufio.Writer
 	inode int
@@ -169,7 +169,7 @@ func writeDisk(ctx context.Context, path, root string, chosen []suite) error {
 	return nil
 }
 
-// initScript leaves the initial RAM disk for the disk.
+// initScript mounts the guest's disk and switches root to it.
 const initScript = `#!/bin/sh
 /bin/busybox --install -s /bin
 mount -t proc proc /proc

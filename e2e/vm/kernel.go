@@ -33,7 +33,7 @@ const metaPackage = "linux-image-cloud-amd64"
 
 var packagePattern = regexp.MustCompile(`linux-image-(6\.1\.[0-9a-z.+-]+)`)
 
-// findKernel takes the kernel out of the cache, or downloads the package first.
+// findKernel returns the cached kernel, downloading its package if necessary.
 func findKernel(ctx context.Context) (kernel, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
@@ -94,7 +94,7 @@ func orderModules(directory string) ([]string, error) {
 	files := make(map[string]string)
 	err := filepath.WalkDir(directory, func(path string, entry os.DirEntry, err error) error {
 		if name, ok := strings.CutSuffix(filepath.Base(path), ".ko"); ok && err == nil && !entry.IsDir() {
-			files[strings.ReplaceAll(name, "-", "_")] = path // as they call each other
+			files[strings.ReplaceAll(name, "-", "_")] = path // dependencies name modules with underscores
 		}
 		return err
 	})
@@ -106,7 +106,7 @@ func orderModules(directory string) ([]string, error) {
 	add = func(name string) error {
 		path, found := files[strings.ReplaceAll(name, "-", "_")]
 		if !found || slices.Contains(order, path) {
-			return nil // built in, or there already
+			return nil // built in or already listed
 		}
 		needed, err := dependencies(path)
 		if err != nil {
@@ -135,7 +135,7 @@ func orderModules(directory string) ([]string, error) {
 	return order, nil
 }
 
-// dependencies reads the field "depends" of a module's information section.
+// dependencies returns the "depends" field of a kernel module's .modinfo section.
 func dependencies(path string) ([]string, error) {
 	file, err := elf.Open(path)
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 type suite struct {
 	name, packagePath, run string
 	leave                  string // tests to skip because they are slow under emulation and run elsewhere
-	counted                bool   // it measures: it gets a guest whose clock counts instructions
+	counted                bool   // a benchmark; its guest's clock advances by instruction count
 	// skips lists the tests that may skip, with the reason. Any other skip is a failure.
 	skips map[string]string
 }
@@ -37,7 +37,7 @@ var suites = []suite{
 // programs are the binaries that the suites run.
 var programs = []string{"./cmd/colloid", "./cmd/runnerd", "./cmd/runnerd-shim", "./runnerd/sandbox/escape"}
 
-// names of the directories on the guest's disk.
+// Directories on the guest's disk.
 const (
 	testsName    = "t"
 	programsName = "p"

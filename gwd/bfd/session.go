@@ -61,7 +61,7 @@ func (p packet) bytes() []byte {
 type machine struct {
 	local, remote packet
 	sent, expires time.Time
-	percent       time.Duration // of the interval until the next packet
+	percent       time.Duration // jitter: percentage of the interval to wait before the next packet
 	failed        bool          // the path was up and broke
 }
 

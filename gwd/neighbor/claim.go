@@ -33,7 +33,7 @@ type Claim struct {
 	Rival MAC // the machine that has the address instead, if any
 
 	probed int
-	pause  time.Duration // between announcements
+	pause  time.Duration // interval between announcements
 	due    time.Time
 }
 

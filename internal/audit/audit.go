@@ -21,7 +21,7 @@ const FileName = "audit.log"
 const (
 	fileMax  = 16 << 20
 	lineMax  = 1024
-	interval = 20 * time.Millisecond // between lines, on average
+	interval = 20 * time.Millisecond // average interval between lines
 	burst    = 500
 )
 
@@ -29,7 +29,7 @@ const (
 type Source struct {
 	UID      uint32
 	PID      int
-	Sequence uint64 // of the command
+	Sequence uint64 // the command's sequence number
 }
 
 // Log is an open audit log. It is safe for concurrent use. A nil Log discards everything.

@@ -103,7 +103,8 @@ func forgetCell(a *app, s *session, name string) error {
 	return nil
 }
 
-// findCell looks up a cell by ID, host name or ID prefix, in that order. Among namesakes it ignores departed cells.
+// findCell looks up a cell by ID, host name or ID prefix, in that order. If several cells have the name, it ignores
+// departed ones.
 func findCell(cells []api.CellInfo, name string) (api.CellInfo, error) {
 	for _, matches := range []func(api.CellInfo) bool{
 		func(c api.CellInfo) bool { return strings.EqualFold(c.ID, name) },

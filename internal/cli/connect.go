@@ -71,8 +71,8 @@ const (
 // leaveSlack is added to the drain timeout to cover the stop grace period.
 const leaveSlack = 30 * time.Second
 
-// leaveCluster asks the daemon to leave and waits until it is gone. That it leaves is said when it does: a request
-// that is refused has begun nothing.
+// leaveCluster asks the daemon to leave and waits for it to exit. It prints progress only after the request is
+// accepted.
 func leaveCluster(ctx context.Context, a *app, s *session, request []byte, drain time.Duration) error {
 	last := lastCell{app: a}
 	last.look()
@@ -171,7 +171,7 @@ func leftRunning(left []api.LeftInstance) error {
 	return f
 }
 
-// daemonState asks a daemon where it is in its life, over a connection of its own.
+// daemonState returns the daemon's lifecycle state, using a new connection.
 func daemonState(a *app) (string, error) {
 	probe, err := a.dial()
 	if err != nil {
@@ -185,7 +185,7 @@ func daemonState(a *app) (string, error) {
 	return reply.State, nil
 }
 
-// daemonGone reports that no daemon answers any more.
+// daemonGone reports whether the daemon has stopped responding.
 func daemonGone(a *app) bool {
 	_, err := daemonState(a)
 	return err != nil

@@ -89,7 +89,7 @@ var errNoDaemon = errors.New("the daemon is not running")
 
 func (s *session) close() { s.client.Close() }
 
-// with dials, runs f and closes.
+// with connects to the daemon, calls f and closes the connection.
 func (a *app) with(f func(*session) error) error {
 	s, err := a.dial()
 	if err != nil {

@@ -144,7 +144,7 @@ func (t *localTerminal) restore() {
 	}
 }
 
-// execution is one run of exec.
+// execution holds the state of the exec command.
 type execution struct {
 	app     *app
 	stream  *remote

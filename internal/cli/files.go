@@ -48,7 +48,7 @@ type desired struct {
 	environment []byte
 	launch      []byte   // settings that workload.Split moved from spec into environment
 	base        [32]byte // the file's env_digest
-	warning     string   // from storing environment
+	warning     string   // warning returned when environment was stored
 }
 
 // loadFiles reads and validates all files. It returns either all workloads or one failure that lists every error.

@@ -71,7 +71,7 @@ A cell with workloads of its own joins only with --merge, which adds them to the
 	return command
 }
 
-// connection is one run of the connect command.
+// connection holds the state of the connect command.
 type connection struct {
 	a      *app
 	target api.Target

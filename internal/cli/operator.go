@@ -157,7 +157,7 @@ func operatorKey(a *app) (ed25519.PrivateKey, error) {
 	return ed25519.NewKeyFromSeed(seed), nil
 }
 
-// signGrant signs the permission for one program in a workload.
+// signGrant signs a grant for one exec or copy in a workload.
 func signGrant(a *app, key string) ([]byte, error) {
 	private, err := operatorKey(a)
 	if err != nil {

@@ -97,7 +97,7 @@ func printHistory(a *app, present *specRevision, versions []specRevision) {
 
 // specRevision is one revision of a workload's spec.
 type specRevision struct {
-	digest  string // of the whole specification
+	digest  string // digest of the whole spec
 	spec    *workload.Spec
 	encoded []byte
 	outcome string // outcomeGood, outcomeFailed, or "" if replaced before the rollout finished

@@ -68,8 +68,7 @@ func (f *runFlags) register(all *pflag.FlagSet) {
 	all.AddFlagSet(flags)
 }
 
-// environmentJoinToken carries the key of a locked cluster to meshd; a command line can be read by
-// every user of the host.
+// environmentJoinToken passes the join token to meshd. A flag would be visible to every user of the host.
 const environmentJoinToken = "COLLOID_JOIN_TOKEN"
 
 // runAppliance runs the local cell until it is stopped. If first is not nil, it is called once the daemon responds; if

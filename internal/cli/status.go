@@ -114,7 +114,7 @@ func watchStatus(ctx context.Context, a *app, names []string, format outputForma
 			report(a.Errors, err)
 		} else {
 			if screen && format != formatJSON {
-				fmt.Fprint(a.Output, "\x1b[H\x1b[2J") // home, clear
+				fmt.Fprint(a.Output, "\x1b[H\x1b[2J") // clear the screen
 			}
 			fmt.Fprint(a.Output, picture.String())
 		}

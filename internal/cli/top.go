@@ -59,7 +59,7 @@ or -o json, the command samples for one second and prints the result.`,
 	return command
 }
 
-// top is one run of the command.
+// top holds the state of the top command.
 type top struct {
 	app     *app
 	streams *multiplexer
@@ -142,7 +142,7 @@ func (t *top) run(ctx context.Context, s *session, live bool, format outputForma
 			return err
 		}
 		if live {
-			fmt.Fprint(t.app.Output, "\x1b[H\x1b[2J") // home, clear
+			fmt.Fprint(t.app.Output, "\x1b[H\x1b[2J") // clear the screen
 		}
 		fmt.Fprint(t.app.Output, text.String())
 		if !live {

@@ -95,7 +95,7 @@ func formatValue(key string, v api.EntryValue) (string, error) {
 	return workload.Format(key, spec), nil
 }
 
-// commented turns a text into comment lines of the configuration language.
+// commented prefixes each line of text with a comment marker.
 func commented(text string) string {
 	var b strings.Builder
 	for line := range strings.Lines(text) {

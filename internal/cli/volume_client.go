@@ -82,7 +82,7 @@ func (c *volumeClient) call(cell, label string, request *volumepb.Request) (repl
 
 func (c *volumeClient) request(q api.VolumeRequest) error {
 	q.Name = c.Name
-	payload, _ := json.Marshal(q) // has no type that could fail
+	payload, _ := json.Marshal(q) // these types always marshal
 	return c.session.explain("volume "+c.Name, c.session.call(api.CodeVolume, payload, nil))
 }
 

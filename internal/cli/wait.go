@@ -33,7 +33,7 @@ func (f *waitFlags) register(command *cobra.Command) {
 	}
 }
 
-// tolerance is how long a workload may be in a bad state before waiting for it fails. Some states can pass: an
+// tolerance is how long a workload may be in a bad state before waiting for it fails. Some bad states are temporary: an
 // application often crashes until its database is up.
 var tolerance = map[string]time.Duration{
 	"failed": 0, "held": 0, "stalled": 0, "conflict": 0, "invalid": 0,

@@ -84,9 +84,9 @@ numbers. The function is stopped after --timeout.`,
 type wasmOutcome struct {
 	Status       int32   `json:"status"`
 	Output       string  `json:"output"`          // as text, if it is valid UTF-8
-	OutputHex    string  `json:"output_hex"`      // always
-	Milliseconds float64 `json:"milliseconds"`    // in the module
-	Clock        uint64  `json:"clock,omitempty"` // of a deterministic module
+	OutputHex    string  `json:"output_hex"`      // always set
+	Milliseconds float64 `json:"milliseconds"`    // time spent in the module
+	Clock        uint64  `json:"clock,omitempty"` // logical clock of a deterministic module
 	Snapshot     string  `json:"kv_snapshot,omitempty"`
 }
 

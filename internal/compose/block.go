@@ -23,7 +23,7 @@ type service struct {
 	job     bool
 	volumes []string // native names
 	files   int
-	bytes   int64 // of all files
+	bytes   int64 // total size of the files
 }
 
 // line is a native statement. origin is the Compose key that errors in it are attributed to.

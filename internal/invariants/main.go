@@ -35,7 +35,7 @@ func main() {
 type entry struct {
 	id     string // for example SAFE-1
 	landed bool
-	reason string // why later
+	reason string // why it is not implemented yet
 }
 
 var idForm = regexp.MustCompile(`^((SAFE|AVAIL|CONV|EXEC|STREAM|RES|BOOT)-[0-9]+|F[0-9]+)$`)

@@ -15,7 +15,7 @@ import (
 
 // Program describes one child.
 type Program struct {
-	Name        string // of the process and of its connections: "meshd", "runnerd"
+	Name        string // process and connection name, such as "meshd"
 	Path        string
 	Arguments   []string // --launcher-fd is added
 	Environment []string // NAME=value, added to the inherited environment
@@ -33,7 +33,7 @@ const (
 type state uint8
 
 const (
-	waiting state = iota // for startAt
+	waiting state = iota // waiting until startAt
 	running
 	down // will not be restarted
 )
@@ -43,20 +43,20 @@ type child struct {
 	program   Program
 	state     state
 	command   *exec.Cmd
-	supply    *os.File // our end, nil while not running
+	supply    *os.File // our end of the launcher socket, or nil if not running
 	run       uint64   // counts starts; names a run in exit messages and connections
 	startAt   time.Time
 	startedAt time.Time
 	pause     backoff
 	peerRun   uint64      // helpers: the run of meshd that this run is connected to
-	ownRun    uint64      // helpers: the run of its own that this connection belongs to
+	ownRun    uint64      // helpers: the helper run that the connection belongs to
 	words     *os.File    // crash output
 	ends      []time.Time // unexpected exits within exitsWindow, oldest first
 	reason    string      // of the last one
 	told      uint64      // the meshd run that was notified of the last exit; 0 = none
 }
 
-// exit reports the end of one run.
+// exit reports that a child process has exited.
 type exit struct {
 	child *child
 	run   uint64
@@ -149,7 +149,7 @@ func (c *child) signal(s os.Signal) {
 	}
 }
 
-// exitStatus extracts the status of a finished run: -1 when a signal ended it or Wait failed.
+// exitStatus extracts the status of a finished run: -1 when a signal killed it or Wait failed.
 func exitStatus(err error) int {
 	if err == nil {
 		return 0

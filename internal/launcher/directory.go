@@ -144,7 +144,7 @@ func prepareOwned(path string, mode os.FileMode, id *Identity) error {
 	return os.Chmod(path, mode)
 }
 
-// chownEntriesMax bounds a walk over a tree whose contents an attacker may have made.
+// chownEntriesMax limits the files visited in a tree that an attacker may control.
 const chownEntriesMax = 1 << 20
 
 // chownTree changes ownership without following symlinks. It rejects hard-linked files, which may also exist outside

@@ -17,7 +17,7 @@ const SystemHelperSockets = "/run/colloid-helpers"
 
 // HelperSpec describes how to run one helper.
 type HelperSpec struct {
-	Name string // of the binary, its state directory and its policy file
+	Name string // name of the binary, its state directory and its policy file
 	// Feature names the functionality that the helper provides.
 	Feature string
 	// User is the helper's account when the launcher is root; empty keeps root. If the account does not exist, an

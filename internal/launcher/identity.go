@@ -31,7 +31,7 @@ type Identity struct {
 	SocketGroup uint32
 }
 
-// lookupSocketGroup finds the group that may use the command socket.
+// lookupSocketGroup finds the group that may use the API socket.
 func lookupSocketGroup() uint32 {
 	group, err := user.LookupGroup(SocketGroup)
 	if err != nil {

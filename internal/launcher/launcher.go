@@ -24,8 +24,8 @@ const StopGrace = 5 * time.Second
 // Options configures Run. Directory, RunDirectory and Meshd are required.
 type Options struct {
 	Directory       string // state root
-	RunDirectory    string // of the command socket
-	ConfigDirectory string // of the policy files
+	RunDirectory    string // contains the API socket
+	ConfigDirectory string // contains the policy files
 	Identity        *Identity
 	Meshd           Program
 	Helpers         []Program
@@ -48,7 +48,7 @@ func (e *DirectoryError) Unwrap() error { return e.cause }
 // errBusy means that another launcher holds the lock. A retry may succeed.
 var errBusy = errors.New("in use")
 
-// launcher is one run of Run; everything belongs to its goroutine.
+// launcher holds the state of Run. Only Run's goroutine accesses it.
 type launcher struct {
 	options     Options
 	meshd       *child
@@ -60,8 +60,8 @@ type launcher struct {
 	unfinished string
 }
 
-// Run starts everything and returns when ctx is done and the children have been stopped, when the
-// cell has left its cluster (nil in both cases), or when the cell cannot run at all.
+// Run starts and supervises the cell's processes. It returns nil after ctx is cancelled or the cell leaves its cluster,
+// and an error if the cell cannot run.
 func Run(ctx context.Context, options Options) error {
 	if err := options.complete(); err != nil {
 		return err
@@ -192,7 +192,7 @@ func (o *Options) complete() error {
 	return nil
 }
 
-// ProgramDirectory is the directory below the state root that belongs to one process.
+// ProgramDirectory returns the directory below the state root that belongs to one process.
 func ProgramDirectory(root, name string) string { return filepath.Join(root, name) }
 
 func (o *Options) prepareDirectories() error {
@@ -219,7 +219,7 @@ func (l *launcher) newChild(p Program) *child {
 	return &child{program: p, pause: backoff{min: o.BackoffMin, max: o.BackoffMax, reset: o.BackoffReset}}
 }
 
-// supervise runs until there is a reason to stop.
+// supervise restarts children until the launcher must exit.
 func (l *launcher) supervise(ctx context.Context) error {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -282,7 +282,7 @@ func (l *launcher) untilNextStart(now time.Time) time.Duration {
 	return sleep
 }
 
-// connect gives meshd and each helper a connection whenever both run and either is new.
+// connect connects meshd to each running helper after either of them has restarted.
 func (l *launcher) connect() {
 	for _, h := range l.helpers {
 		if l.meshd.state != running || h.state != running ||

@@ -15,8 +15,8 @@ import (
 // lockName is the file in the state root that keeps a second launcher out.
 const lockName = "launcher.lock"
 
-// lockDirectory takes the lock of a state root. The kernel drops it when the process ends, however
-// it ends; children do not inherit it.
+// lockDirectory locks a state root. The kernel releases the lock when the process exits, and children do not inherit
+// it.
 func lockDirectory(root string) (*os.File, error) {
 	path := filepath.Join(root, lockName)
 	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0o600)
@@ -43,7 +43,7 @@ func lockDirectory(root string) (*os.File, error) {
 	return file, nil
 }
 
-// holder reads the process id that the present holder wrote.
+// holder returns the PID in the lock file.
 func holder(file *os.File) string {
 	var text [32]byte
 	n, err := file.ReadAt(text[:], 0)

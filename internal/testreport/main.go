@@ -29,7 +29,7 @@ func main() {
 type event struct {
 	Action     string
 	Package    string
-	ImportPath string // of build output
+	ImportPath string // set for build output
 	Test       string
 	Elapsed    float64
 	Output     string
@@ -41,14 +41,14 @@ const lineSizeMax = 16 << 20
 // reporter collects the events of a run.
 type reporter struct {
 	out       io.Writer
-	output    map[string][]string // of a test, by package and name; of a package, by package alone
+	output    map[string][]string // keyed by package and test name, or by package only
 	strict    bool                // an unexpected skip is a failure
 	skipped   []string
 	tests     int
 	packages  int
 	untested  int
 	failures  int
-	subfailed map[string]bool // tests with a failed subtest: their own output says nothing new
+	subfailed map[string]bool // tests with a failed subtest, whose own output is redundant
 }
 
 func report(in io.Reader, out io.Writer, strict bool) (passed bool, err error) {
@@ -154,7 +154,7 @@ func skipReason(output []string) string {
 	return "no reason given"
 }
 
-// short leaves out the module's name.
+// short strips the module path from a package name.
 func short(path string) string {
 	_, rest, ok := strings.Cut(path, "/")
 	if !ok {

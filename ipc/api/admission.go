@@ -25,7 +25,7 @@ type AdmissionRequest struct {
 	Action string         `json:"action"`
 	From   []netip.Prefix `json:"from,omitempty"` // unlock: source networks; empty means any address
 	For    time.Duration  `json:"for,omitempty"`  // unlock: nanoseconds; 0 means no time limit
-	Code   string         `json:"code,omitempty"` // approve
+	Code   string         `json:"code,omitempty"` // approve: the joiner's code
 }
 
 // AdmissionReply answers CodeAdmission.

@@ -23,7 +23,7 @@ type blocking struct {
 
 	mutex  sync.Mutex // guards the fields below
 	fd     int
-	users  int // in a system call
+	users  int // goroutines currently in a system call
 	closed bool
 }
 

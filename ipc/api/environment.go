@@ -9,7 +9,7 @@ const EnvironmentRequestMax = 4<<20 + RequestMax
 // 32-byte digest for the spec (zero for an empty environment), followed by an optional warning.
 type EnvironmentRequest struct {
 	Store bool     // false only computes the digest
-	Key   string   // of the workload
+	Key   string   // workload key
 	Base  [32]byte // stored environment whose secrets and files are kept, or zero
 	Plain []byte   // from workload.EncodeEnvironment
 }

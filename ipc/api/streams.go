@@ -54,7 +54,7 @@ type StreamOpen struct {
 	Kind   uint8
 	Cell   uint64 // 0 selects any cell that runs Name, preferring this one
 	Name   string // key of the workload, such as spread.web
-	Grant  []byte // of package ipc/grant, for exec; may be empty
+	Grant  []byte // encoded grant.Grant for exec; may be empty
 }
 
 // Append encodes the request.
@@ -134,7 +134,7 @@ type StreamEvent struct {
 	Handle uint32
 	Opened bool   // the other end has accepted
 	Data   []byte // valid until the next call of Next
-	Fin    bool   // the other end sends no more
+	Fin    bool   // the other end has closed its sending side
 	Closed bool   // the last event for this handle
 	Err    error  // a *ReplyError, or nil for a clean close
 }
@@ -144,7 +144,7 @@ type StreamEvent struct {
 type StreamConnection struct {
 	connection net.Conn
 	buffer     []byte
-	mutex      sync.Mutex // one frame at a time
+	mutex      sync.Mutex // serializes frame writes
 	out        []byte
 }
 

@@ -92,7 +92,7 @@ type CellInfo struct {
 	PathAttempts   int      `json:"path_attempts"`           // hole punching attempts by either side
 	PathSearched   bool     `json:"path_searched,omitempty"` // found by port search
 	RTTMicrosecond int64    `json:"rtt_us"`
-	HeardSeconds   float64  `json:"heard_seconds"` // since the last verified datagram, -1 = never
+	HeardSeconds   float64  `json:"heard_seconds"` // time since the last verified datagram, -1 = never
 	Version        string   `json:"version,omitempty"`
 	Arch           string   `json:"arch,omitempty"`
 	Runtimes       []string `json:"runtimes"`
@@ -100,7 +100,7 @@ type CellInfo struct {
 	MemoryMiB      uint32   `json:"memory_mib"`
 	LimitsEnforced bool     `json:"limits_enforced"`
 	Instances      int      `json:"instances"`
-	CPUPercent     *int     `json:"cpu_percent,omitempty"` // of the host, smoothed; absent = not known
+	CPUPercent     *int     `json:"cpu_percent,omitempty"` // smoothed host CPU usage, or nil if unknown
 	MemoryPercent  *int     `json:"memory_percent,omitempty"`
 	DiskPercent    *int     `json:"disk_percent,omitempty"`
 }
@@ -118,11 +118,11 @@ type NetworkInfo struct {
 	Candidates []AddressInfo   `json:"candidates"`
 }
 
-// HomeInfo describes a home relay of the local cell.
+// HomeRelayInfo describes a home relay of the local cell.
 type HomeRelayInfo struct {
 	Cell         string  `json:"cell"`
 	Hostname     string  `json:"hostname,omitempty"`
-	HeardSeconds float64 `json:"heard_seconds"` // since its last direct datagram; -1 = never
+	HeardSeconds float64 `json:"heard_seconds"` // time since its last direct datagram; -1 = never
 }
 
 // AddressInfo is one published address.
@@ -164,7 +164,7 @@ type InstanceInfo struct {
 	Ports    []uint16 `json:"ports,omitempty"`
 	Restarts int      `json:"restarts"`
 	Digest   string   `json:"digest"`
-	ExitCode *int     `json:"exit_code,omitempty"` // of an instance in state ended or failed; -1 = unknown
+	ExitCode *int     `json:"exit_code,omitempty"` // set in state ended or failed; -1 = unknown
 	Placed   bool     `json:"placed"`              // false for a surplus instance waiting for its replacement
 	PID      int      `json:"pid,omitempty"`       // local instances only
 	DataOn   string   `json:"data_on,omitempty"`   // the cell that holds its earlier volume data
@@ -175,7 +175,7 @@ type InstanceInfo struct {
 // ConflictInfo describes a key with concurrent values.
 type ConflictInfo struct {
 	Key    string       `json:"key"`
-	Digest string       `json:"digest"` // of the dot set, for resolve
+	Digest string       `json:"digest"` // identifies the conflicting values, for resolve --seen
 	Values []EntryValue `json:"values"`
 }
 

@@ -19,7 +19,7 @@ type VolumeRequest struct {
 // VolumeStatus describes the volumes of one replica of a workload, or of a group of workloads.
 type VolumeStatus struct {
 	Name      string   `json:"name"`
-	Workloads []string `json:"workloads"` // empty after they were deleted
+	Workloads []string `json:"workloads"` // empty if the workloads were deleted
 	// State is ok, unused, starting, moving, degraded, behind, conflict or unavailable.
 	State    string          `json:"state"`
 	Owner    string          `json:"owner,omitempty"`
@@ -30,7 +30,7 @@ type VolumeStatus struct {
 	Bytes    uint64          `json:"bytes"`
 	Factor   int             `json:"replication_factor"` // limited to the number of cells
 	Replicas []VolumeReplica `json:"replicas"`
-	// Committed is the newest snapshot that two cells hold, or the only replica does.
+	// Committed is the newest snapshot that two cells hold (or one cell, if there is only one replica).
 	Committed VolumeSnapshot `json:"committed,omitzero"`
 	// LostFrom and LostTo bound the writes that the last failover lost.
 	LostFrom time.Time `json:"lost_from,omitzero"`
@@ -47,7 +47,7 @@ type VolumeSnapshot struct {
 // VolumeReplica describes one cell's copy of a volume group.
 type VolumeReplica struct {
 	Cell      string         `json:"cell"`
-	Member    bool           `json:"member"` // of the replica set; otherwise it is joining, retiring or holds a branch
+	Member    bool           `json:"member"` // in the replica set; otherwise it is joining, retiring or holds a branch
 	Reachable bool           `json:"reachable"`
 	Head      VolumeSnapshot `json:"head,omitzero"`
 	HasData   bool           `json:"has_data"`

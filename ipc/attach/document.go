@@ -16,7 +16,7 @@ const (
 	ArgumentsSizeMax = 16 << 10 // total bytes
 	PathMax          = 4096
 	keyMax           = 96
-	InstancesMax     = 1024 // in one Usage
+	InstancesMax     = 1024 // instances in one Usage
 )
 
 // Request is the first frame of a stream. Fields that do not apply to the stream's kind are empty.
@@ -51,7 +51,7 @@ type Request struct {
 	Blob   string `json:"blob,omitempty"`
 	Offset int64  `json:"offset,omitempty"`
 
-	Previous    bool     `json:"previous,omitempty"`    // logs: of the last removed instance of Key
+	Previous    bool     `json:"previous,omitempty"`    // logs: read the last removed instance of Key
 	User        string   `json:"user,omitempty"`        // exec: USER[:GROUP]
 	Environment []string `json:"environment,omitempty"` // exec: additional NAME=VALUE
 }
@@ -97,7 +97,7 @@ func (r *Request) validate() error {
 	case len(r.Arguments) > ArgumentsMax || size > ArgumentsSizeMax:
 		return fmt.Errorf("%d arguments totalling %d bytes, expected at most %d and %d", len(r.Arguments), size,
 			ArgumentsMax, ArgumentsSizeMax)
-	case len(r.Path) > PathMax || strings.ContainsRune(r.Path, 0) || !utf8.ValidString(r.Path): // JSON would change it
+	case len(r.Path) > PathMax || strings.ContainsRune(r.Path, 0) || !utf8.ValidString(r.Path): // JSON encoding would alter invalid UTF-8
 		return fmt.Errorf("invalid path %.80q (%d bytes): expected UTF-8 of at most %d bytes without NUL", r.Path, len(r.Path), PathMax)
 	case len(r.Key) > keyMax || !utf8.ValidString(r.Key):
 		return fmt.Errorf("invalid key %.80q (%d bytes): expected UTF-8 of at most %d bytes", r.Key, len(r.Key), keyMax)
@@ -214,9 +214,9 @@ type InstanceUsage struct {
 	Digest          string  `json:"digest"`
 	PID             int     `json:"pid"`
 	Restarts        uint32  `json:"restarts"`
-	CPUMicroseconds *uint64 `json:"cpu_us,omitempty"` // of all its processes
+	CPUMicroseconds *uint64 `json:"cpu_us,omitempty"` // total over all its processes
 	MemoryBytes     *uint64 `json:"memory_bytes,omitempty"`
-	ReceivedBytes   *uint64 `json:"received_bytes,omitempty"` // of its own network, if it has one
+	ReceivedBytes   *uint64 `json:"received_bytes,omitempty"` // set only if it has its own network
 	SentBytes       *uint64 `json:"sent_bytes,omitempty"`
 }
 
@@ -225,7 +225,7 @@ func (u Usage) Encode() []byte {
 	for {
 		payload, err := json.Marshal(u)
 		if err != nil {
-			panic(err) // numbers and strings only
+			panic(err) // unreachable: numbers and strings always marshal
 		}
 		if len(payload) <= PayloadMax {
 			return payload

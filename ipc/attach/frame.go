@@ -107,7 +107,7 @@ func (r *Reader) Next() (Kind, []byte, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	_, _ = r.from.Discard(size) // was peeked
+	_, _ = r.from.Discard(size) // cannot fail after Peek
 	return kind, payload, nil
 }
 

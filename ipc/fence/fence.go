@@ -29,7 +29,7 @@ const (
 // Attach is the first message to volumed, which answers with an Order or closes the connection.
 type Attach struct {
 	Group [80]byte // padded with zeros
-	PID   int64    // of the workload; 0 from runnerd
+	PID   int64    // the workload's PID; runnerd sends 0
 	Token uint64   // from the Order that runnerd received
 }
 

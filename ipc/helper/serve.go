@@ -27,8 +27,8 @@ type Command interface {
 type Handler[C Command] interface {
 	// Connected starts a session. Send a hello and the full state.
 	Connected(*Session)
-	// Handle carries out an untrusted command. An error closes the session, so return one only for a protocol
-	// violation, and report refusals as events.
+	// Handle executes an untrusted command. An error closes the session, so return one only for a protocol violation,
+	// and report refusals as events.
 	Handle(*Session, C) error
 	// Disconnected ends a session. Everything that the helper set up should keep working.
 	Disconnected(*Session, error)

@@ -16,7 +16,7 @@ import (
 
 const (
 	sendRetry = 20 * time.Millisecond
-	// acknowledgeEvery bounds the commands that a busy helper carries out without acknowledging them.
+	// acknowledgeEvery bounds the commands that a busy helper executes without acknowledging them.
 	acknowledgeEvery = 32
 )
 
@@ -25,7 +25,7 @@ const (
 type Session struct {
 	process      *Process
 	link         *ring.Link
-	source       audit.Source // Sequence is that of the last command
+	source       audit.Source // its Sequence is the last command's
 	acknowledged uint64
 	retrying     bool
 	tick         func()
@@ -85,7 +85,7 @@ func (s *Session) end(cause error) {
 	s.disconnected(s, cause)
 }
 
-// receive carries out one command at a time, so a flood waits in the ring.
+// receive executes one command at a time, so a flood waits in the ring.
 func receive[C Command](s *Session, h Handler[C]) error {
 	buffer := make([]byte, ring.RecordMax)
 	for unacknowledged := 0; ; {

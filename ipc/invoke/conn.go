@@ -25,7 +25,7 @@ type Conn struct {
 	frame []byte     // reused for sending
 }
 
-// Pair makes a connected pair; runnerd hands one end to the worker, the other to meshd.
+// Pair creates a connected pair; runnerd hands one end to the worker, the other to meshd.
 func Pair() (one, other *os.File, err error) {
 	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
@@ -36,7 +36,7 @@ func Pair() (one, other *os.File, err error) {
 
 // Open wraps a SOCK_SEQPACKET socket. It takes ownership of file, even on error.
 func Open(file *os.File) (*Conn, error) {
-	defer file.Close() // FileConn duplicates
+	defer file.Close() // FileConn duplicates the descriptor
 	raw, err := file.SyscallConn()
 	if err != nil {
 		return nil, err
@@ -64,7 +64,7 @@ func Open(file *os.File) (*Conn, error) {
 	return c, nil
 }
 
-// appender is any frame.
+// appender is implemented by all frame types.
 type appender interface{ Append(dst []byte) []byte }
 
 // Send sends one frame, blocking for up to a second. Any error is fatal to the connection.

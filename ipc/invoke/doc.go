@@ -103,7 +103,7 @@ const (
 	OperationStreamRead   Operation = 6 // blocks for data; an empty answer means EOF
 	OperationStreamWrite  Operation = 7 // answered once all data is accepted
 	OperationStreamFinish Operation = 8 // nothing more will be written
-	OperationStreamClose  Operation = 9 // in both directions; its number is free then
+	OperationStreamClose  Operation = 9 // closes both directions and frees the stream number
 )
 
 // IsStream reports whether an operation is about a stream.

@@ -24,7 +24,7 @@ type Hello struct {
 type Invocation struct {
 	ID           uint64
 	Milliseconds uint32 // timeout, starting when the worker reads the frame
-	Clock        uint64 // of a deterministic module; 0 = the number of the invocation at this worker
+	Clock        uint64 // logical clock of a deterministic module; 0 uses the worker's invocation count
 	Function     string // "" = colloid_invoke
 	Arguments    [][]byte
 }
@@ -34,7 +34,7 @@ type Result struct {
 	ID     uint64
 	Errno  uint16 // 0 = the function returned
 	Status int32  // the function's own status; 0 = success
-	Nanos  uint64 // spent in the module
+	Nanos  uint64 // time spent in the module
 	Clock  uint64 // the logical clock of a deterministic module
 	// Snapshot is the digest of the key-value space a deterministic module saw, zero if it saw none.
 	Snapshot [32]byte
@@ -48,7 +48,7 @@ type Request struct {
 	// Index selects a concurrent value for get (0 = the greatest dot), the stream kind for StreamOpen, and the stream
 	// number for other stream operations.
 	Index uint16
-	Key   string // of StreamOpen: the workload to reach
+	Key   string // for StreamOpen, the target workload
 	Value []byte // data for set and StreamWrite; a u16 limit for StreamRead
 }
 

@@ -2,8 +2,8 @@ package invoke
 
 import "encoding/binary"
 
-// AppendCall adds the payload of the command WASM_INVOKE on meshd's command socket: the name of the
-// workload, then the invocation without its id.
+// AppendCall adds the payload of the command WASM_INVOKE on meshd's API socket: the name of the workload, then the
+// invocation without its id.
 func AppendCall(dst []byte, workload string, v *Invocation) []byte {
 	dst = append(append(dst, byte(len(workload))), workload...)
 	return v.appendBody(dst)
@@ -20,8 +20,8 @@ func ParseCall(payload []byte) (workload string, v *Invocation, err error) {
 	return workload, v, nil
 }
 
-// AppendOutcome adds the payload of the reply to WASM_INVOKE: status, logical clock, nanoseconds in the
-// module, digest of the key-value snapshot, output. Errors are replies of their own.
+// AppendOutcome adds the payload of the reply to WASM_INVOKE: status, logical clock, nanoseconds in the module, digest
+// of the key-value snapshot, output. Errors use an ERROR reply instead.
 func AppendOutcome(dst []byte, s *Result) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(s.Status))
 	dst = binary.BigEndian.AppendUint64(dst, s.Clock)

@@ -14,10 +14,10 @@ import (
 // and repeats it when meshd restarts.
 type Notice struct {
 	Program string `json:"program"` // the child's name
-	Exits   int    `json:"ends"`    // in the last WindowSeconds
+	Exits   int    `json:"ends"`    // number of exits in the last WindowSeconds
 	// WindowSeconds is also how long the notice is shown after the last exit.
 	WindowSeconds int `json:"window_seconds"`
-	AgoSeconds    int `json:"ago_seconds"` // since the last exit
+	AgoSeconds    int `json:"ago_seconds"` // time since the last exit
 	// Reason is the last exit status and the first line of crash output, in at most ReasonMax bytes.
 	Reason string `json:"reason"`
 	Down   bool   `json:"down,omitempty"` // will not be restarted

@@ -50,7 +50,7 @@ func Pair() (ours, theirs *os.File, err error) {
 	return pair(unix.SOCK_SEQPACKET)
 }
 
-// Connection makes the connected stream whose ends are sent with Send.
+// Connection creates a stream socket pair whose ends can be passed to Send.
 func Connection() (a, b *os.File, err error) {
 	return pair(unix.SOCK_STREAM)
 }

@@ -70,8 +70,8 @@ type Image struct {
 	Size         int64     `json:"size"` // bytes, unpacked
 	Created      time.Time `json:"created,omitzero"`
 	Architecture string    `json:"architecture"` // "wasm" for a module
-	Loaded       bool      `json:"loaded"`       // by an operator, not pulled
-	Instances    int       `json:"instances"`    // that use it now
+	Loaded       bool      `json:"loaded"`       // loaded from a file rather than pulled
+	Instances    int       `json:"instances"`    // number of instances using it
 }
 
 // Resolved is the result of resolving a tag.

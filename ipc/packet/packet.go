@@ -33,10 +33,10 @@ var ErrMalformed = errors.New("packet: malformed message")
 type Conn struct {
 	socket *net.UnixConn
 	mutex  sync.Mutex // one sender at a time
-	buffer []byte     // of the receiver
+	buffer []byte     // receive buffer
 }
 
-// Pair makes a connected pair: a Conn, and the other end to be inherited by a child.
+// Pair creates a connected pair: a Conn, and the other end to be inherited by a child.
 func Pair() (*Conn, *os.File, error) {
 	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -64,7 +64,7 @@ func Open(file *os.File) (*Conn, error) {
 	return Over(conn)
 }
 
-// Over uses a connection that was accepted or dialled on network "unixpacket".
+// Over wraps a "unixpacket" connection.
 func Over(conn net.Conn) (*Conn, error) {
 	socket, ok := conn.(*net.UnixConn)
 	if !ok || conn.LocalAddr().Network() != "unixpacket" {
@@ -86,7 +86,7 @@ func Dial(path string) (*Conn, error) {
 // Close closes the connection and unblocks Receive.
 func (c *Conn) Close() error { return c.socket.Close() }
 
-// Socket is the socket itself, for credentials and deadlines.
+// Socket returns the underlying socket, for credentials and deadlines.
 func (c *Conn) Socket() *net.UnixConn { return c.socket }
 
 // Send sends a document and an optional descriptor. The caller keeps ownership of file.
@@ -108,8 +108,8 @@ func (c *Conn) Send(document any, file *os.File) error {
 	return err
 }
 
-// Receive reads one document. file is nil when the packet carries none; the caller closes it. Errors:
-// io.EOF when the other side has closed, ErrMalformed, or one of the socket.
+// Receive reads one document. file is nil when the packet carries none; the caller closes it. It returns io.EOF if the
+// peer has closed, and ErrMalformed for an invalid packet.
 func (c *Conn) Receive(document any) (file *os.File, err error) {
 	if c.buffer == nil {
 		c.buffer = make([]byte, MessageMax+1)

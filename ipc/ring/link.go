@@ -77,8 +77,8 @@ type Link struct {
 	notifySelf   int // eventfd this side sleeps on
 	private      [SlotSize]byte
 
-	interrupt int        // private eventfd: ends Wait
-	waitMutex sync.Mutex // held during Wait's poll, so that Close never closes under it
+	interrupt int        // private eventfd that interrupts Wait
+	waitMutex sync.Mutex // held while Wait polls, so that Close cannot close its descriptors
 
 	descriptorMutex sync.Mutex // one SendDescriptor at a time
 }
@@ -193,7 +193,7 @@ func (d *direction) receive(dst []byte, private *[SlotSize]byte) (n int, ok bool
 	}
 }
 
-// available is how many slots the producer has published and this side has not consumed.
+// available returns how many slots the producer has published and this side has not consumed.
 func (d *direction) available() (uint32, error) {
 	tail := atomic.LoadUint32(d.word(tailOffset))
 	known := d.peer - d.position // slots known to be published
@@ -282,7 +282,7 @@ func (l *Link) Close() error {
 		return nil
 	}
 	err := l.conn.Close()
-	writeEventfd(l.interrupt) // private, its counter cannot be full
+	writeEventfd(l.interrupt) // cannot block: the peer has no access to this eventfd
 	l.waitMutex.Lock()
 	defer l.waitMutex.Unlock()
 	l.sendMutex.Lock()

@@ -98,7 +98,7 @@ func (a *Sessions) respond(now clock.Instant, from wire.CellID, nonce uint32, be
 	}
 }
 
-// receiveReply takes the responder's BEGIN.
+// receiveReply handles the responder's BEGIN.
 func (a *Sessions) receiveReply(now clock.Instant, s *session, begin wire.Begin) {
 	if s.begun {
 		return
@@ -168,7 +168,7 @@ func (a *Sessions) sendVector(now clock.Instant, s *session) {
 		Part: s.stated[s.statedSent*wire.DotSize : end*wire.DotSize]})
 	s.statedSent = end
 	if end == total {
-		s.statedSent++ // nothing left
+		s.statedSent++ // no more parts to send
 	}
 	a.send(now, s, o, o.nonce)
 }

@@ -24,7 +24,7 @@ func descendLevels(depth uint8) uint8 {
 	return 4
 }
 
-// sendDescend asks for the digests below the ranges on top of the stack.
+// sendDescend requests the child digests of the ranges on top of the stack.
 func (a *Sessions) sendDescend(now clock.Instant, s *session) {
 	o := s.window.take(kindDescend)
 	for count := 0; count < descendRangesMax && len(s.descents) > 0; count++ {
@@ -35,7 +35,7 @@ func (a *Sessions) sendDescend(now clock.Instant, s *session) {
 	a.send(now, s, o, o.nonce)
 }
 
-// sendAsk asks for the state of differing leaves, as few ranges as possible.
+// sendAsk requests the contents of differing leaves, using as few ranges as possible.
 func (a *Sessions) sendAsk(now clock.Instant, s *session, leaf int) {
 	o := s.window.take(kindAsk)
 	for any := true; any && len(o.payload) < askRangesMax*wire.MerkleRangeSize; leaf, any = s.asks.Next(leaf) {

@@ -17,7 +17,7 @@ type session struct {
 	begun     bool // the peer's BEGIN has arrived
 	peerEnded bool // responder: the initiator's END is here
 	peer      wire.CellID
-	nonce     uint32 // of BEGIN and END
+	nonce     uint32 // identifies the session in BEGIN and END
 
 	started  clock.Instant
 	heard    clock.Instant
@@ -26,7 +26,7 @@ type session struct {
 
 	view   *crdt.View
 	window window
-	begin  []byte // own BEGIN, to be repeated by a responder
+	begin  []byte // our BEGIN, which a responder retransmits
 
 	// Our vector as of BEGIN with its send progress, and the part of the peer's received so far.
 	stated     []byte
@@ -45,7 +45,7 @@ type session struct {
 
 // cursor is the position after the last register sent from a leaf.
 type cursor struct {
-	leaf        int // -1: at no leaf
+	leaf        int // -1 if no leaf is in progress
 	hash        uint64
 	name        [wire.NameMax]byte
 	nameLength  int
@@ -158,7 +158,7 @@ func (a *Sessions) finish(now clock.Instant, s *session) bool {
 	return true
 }
 
-// pending reports whether there is anything that has not been sent once.
+// pending reports whether any message is still waiting for its first transmission.
 func (a *Sessions) pending(s *session) bool {
 	if s.vectorsLeft() || len(s.descents) > 0 {
 		return true
@@ -191,7 +191,7 @@ func (a *Sessions) sendNext(now clock.Instant, s *session) bool {
 	return a.sendState(now, s)
 }
 
-// send sends a message of the window for the first time.
+// send transmits a tracked message for the first time.
 func (a *Sessions) send(now clock.Instant, s *session, o *outstanding, nonce uint32) {
 	o.nonce = nonce
 	a.attempt(now, s, o)
@@ -246,7 +246,7 @@ func (a *Sessions) plan(s *session) {
 	}
 	if s.begun && s.window.used < slotsMax && a.pending(s) {
 		if s.fast {
-			credited = credited.Add(8 * each) // several at once, so that the timer need not run at 2 kHz
+			credited = credited.Add(8 * each) // send in bursts, so that the timer need not run at 2 kHz
 		}
 		deadline = clock.Earliest(deadline, credited)
 	}

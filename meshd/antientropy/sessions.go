@@ -26,8 +26,8 @@ const (
 	silenceMax = 20 * time.Second
 	// answeredSilenceMax lets the initiator repeat its BEGIN and its first request a few times.
 	answeredSilenceMax = 5 * time.Second
-	// replyInterval bounds the answers to repeated BEGINs: two cells that each take the other for the
-	// initiator must not keep answering each other.
+	// replyInterval rate-limits replies to repeated BEGINs. Otherwise two cells that both act as responder would reply
+	// to each other forever.
 	replyInterval     = 100 * time.Millisecond
 	durationMax       = 10 * time.Minute
 	retryInitial      = 300 * time.Millisecond
@@ -74,7 +74,7 @@ type Stats struct {
 type Sessions struct {
 	Options
 	stats    Stats
-	sessions [outgoingMax + incomingMax]*session // the first is for outgoing ones
+	sessions [outgoingMax + incomingMax]*session // the first slot is for the outgoing session
 	waiting  []waitingBegin                      // BEGINs waiting for a free session
 	closed   [closedMax]ending
 	closedAt int
@@ -136,7 +136,7 @@ func (a *Sessions) nonce(peer wire.CellID) uint32 {
 	return nonce
 }
 
-// begunHere reports whether the number is that of a session that this cell began.
+// begunHere reports whether the nonce belongs to a session that this cell initiated.
 func (a *Sessions) begunHere(peer wire.CellID, nonce uint32) bool {
 	return nonce&1 == 1 == (a.Self > peer)
 }
@@ -259,7 +259,7 @@ func (a *Sessions) find(peer wire.CellID) *session {
 	return nil
 }
 
-// slot returns session number i, making it at its first use.
+// slot returns session i, allocating it on first use.
 func (a *Sessions) slot(i int) *session {
 	if a.sessions[i] == nil {
 		a.sessions[i] = new(session)

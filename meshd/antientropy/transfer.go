@@ -48,7 +48,7 @@ func (a *Sessions) receiveState(now clock.Instant, s *session, from wire.CellID,
 		}
 		outcome := a.Merge(now, from, &a.record)
 		if outcome.Rejected {
-			// Not acknowledged: the peer must not believe that its state is here.
+			// Do not acknowledge, or the peer would assume that its records were stored.
 			a.stats.Dropped++
 			if s != nil && outcome.Full {
 				a.fail(s)
@@ -57,7 +57,7 @@ func (a *Sessions) receiveState(now clock.Instant, s *session, from wire.CellID,
 		}
 		a.stats.Records++
 		if outcome.Stale && !a.willSee(s, &a.record) {
-			// An answer holds for each entry 16 bytes where its record held 34 or more, so all answers fit.
+			// An answer takes 16 bytes per entry and the record took at least 34, so all answers fit in one message.
 			a.Store.StaleAnswer(&a.answer)
 			answers = wire.AppendStateRecord(answers, &a.answer)
 		}

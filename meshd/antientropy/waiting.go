@@ -37,7 +37,7 @@ func (a *Sessions) wait(now clock.Instant, from wire.CellID, nonce uint32, paylo
 	a.waiting = append(a.waiting, waitingBegin{from, nonce, now, append([]byte(nil), payload...)})
 }
 
-// serveWaiting answers the first BEGINs in line for which a session is free now.
+// serveWaiting answers queued BEGINs in order while sessions are free.
 func (a *Sessions) serveWaiting(now clock.Instant) {
 	for len(a.waiting) > 0 && a.idle() != nil {
 		w := a.waiting[0]
@@ -52,7 +52,7 @@ func (a *Sessions) serveWaiting(now clock.Instant) {
 	}
 }
 
-// forgetWaiting takes a peer out of the line: there is a session with it now.
+// forgetWaiting removes a peer's queued BEGIN once a session with it has started.
 func (a *Sessions) forgetWaiting(peer wire.CellID) {
 	a.waiting = slices.DeleteFunc(a.waiting, func(w waitingBegin) bool { return w.peer == peer })
 }

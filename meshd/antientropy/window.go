@@ -12,12 +12,12 @@ type kind uint8
 
 const (
 	kindFree    kind = iota
-	kindBegin        // the peer's BEGIN
-	kindEnd          // the peer's END
-	kindDescend      // a response for each range in payload
-	kindAsk          // an ack
-	kindVector       // an ack
-	kindState        // an ack
+	kindBegin        // waits for the peer's BEGIN
+	kindEnd          // waits for the peer's END
+	kindDescend      // waits for a response to each range in payload
+	kindAsk          // waits for an ack
+	kindVector       // waits for an ack
+	kindState        // waits for an ack
 	kindAnswer       // an ack, which releases our ack of the stale frame
 )
 
@@ -30,8 +30,8 @@ type outstanding struct {
 	kind     kind
 	attempts uint8
 	nonce    uint32
-	due      clock.Instant // of the next attempt
-	sent     clock.Instant // of the last one
+	due      clock.Instant // time of the next attempt
+	sent     clock.Instant // time of the last attempt
 	payload  []byte        // capacity kept for the next message
 	// For kindAnswer, the frame to acknowledge afterwards.
 	ackNonce uint32
@@ -48,9 +48,9 @@ type window struct {
 
 	credit   time.Duration // rate limit credit
 	creditAt clock.Instant
-	smoothed time.Duration // round trip, 0 = not measured
+	smoothed time.Duration // smoothed RTT, or 0 if not measured
 	variance time.Duration
-	nonce    uint32 // last one used
+	nonce    uint32 // last nonce used
 }
 
 // reset empties the window. now is when the session starts, with a full burst to spend.

@@ -44,7 +44,7 @@ var (
 
 // ID names a body.
 type ID struct {
-	Workload string // without its kind
+	Workload string // workload name without the kind prefix
 	Digest   [32]byte
 }
 
@@ -65,7 +65,7 @@ type Config struct {
 
 type entry struct {
 	sealed   []byte
-	verified bool // opens with the current cluster's key
+	verified bool // decrypts with the current cluster's key
 	durable  bool
 	used     clock.Instant // last stored or seen referenced
 }

@@ -17,7 +17,7 @@ import (
 const (
 	fetchesMax  = 4
 	servingMax  = 16
-	pushPeers   = 2 // asked at once; the first confirmation completes the push
+	pushPeers   = 2 // peers contacted in parallel; the first confirmation completes the push
 	pushTimeout = 4 * time.Second
 	retryMin    = 50 * time.Millisecond
 	retryMax    = 10 * time.Second

@@ -21,8 +21,8 @@ type Client struct {
 	VIPs    *vip.Controller
 
 	desired []byte // encoded bpfpb.Network
-	current []byte // the one that is being sent or was sent last
-	offset  int    // in current
+	current []byte // the state being sent, or the last one sent
+	offset  int    // bytes of current already sent
 }
 
 // Configure sends the desired state, now or when bpfd can take it. A later call replaces a state not yet sent.

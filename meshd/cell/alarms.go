@@ -28,7 +28,7 @@ const (
 // Names of the alarms that the daemon raises through HostAlarm.
 const (
 	AlarmDirectory = "directory" // files of the state directory
-	AlarmSocket    = "socket"    // the command socket
+	AlarmSocket    = "socket"    // the API socket
 	AlarmAddress   = "address"   // the host lacks the address of this cell
 )
 

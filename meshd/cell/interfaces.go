@@ -72,7 +72,7 @@ type Config struct {
 	Arch      string
 	Software  string
 	Labels    [][2]string
-	KeysMax   uint32 // 0 = 65536
+	KeysMax   uint32 // default 65536
 	// Versions is the supported protocol range; zero selects this build's. Features and ContactExtension are added to
 	// the contact. The simulator uses all three to model future versions.
 	Versions         wire.Versions

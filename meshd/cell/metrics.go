@@ -6,7 +6,7 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// metrics are the counters and gauges of status.
+// metrics returns the counters and gauges of status.
 func (c *Cell) metrics() []api.Metric {
 	n, t := &c.counters, &c.transport.Counters
 	counter := func(name, help string, value uint64) api.Metric {

@@ -31,7 +31,7 @@ const raisesMax = 3
 // stability vector promises that this cell can recover every write that a peer has seen.
 type pendingWrite struct {
 	ticket   uint64
-	sequence uint64 // of its dot
+	sequence uint64 // sequence number of the write's dot
 	key      string
 	record   []byte // AE_STATE form
 	done     func(error)
@@ -40,7 +40,7 @@ type pendingWrite struct {
 type writeState struct {
 	ticket      uint64
 	pending     []pendingWrite
-	held        []func() // writes that wait for a snapshot to be made
+	held        []func() // writes deferred until the snapshot is taken
 	raising     uint64   // ticket of a pending SaveIncarnation, or 0
 	raiseTo     uint32
 	raises      int  // incarnation raises in this run caused by peers holding later dots

@@ -163,9 +163,9 @@ func (c *client) queue(reply []byte) bool {
 	return true
 }
 
-// writeNow writes as much of a reply as the socket takes at once, if nothing else waits: the
-// writing goroutine would have to be woken for it. It returns the rest. The caller holds the lock, which is
-// free meanwhile; only the reading goroutine queues replies.
+// writeNow tries a non-blocking write if no reply is queued, which avoids waking the writer goroutine. It returns the
+// unwritten bytes. The caller holds the lock, which is released during the write; this is safe because only the reader
+// goroutine queues replies.
 func (c *client) writeNow(reply []byte) (rest []byte) {
 	if c.raw == nil || c.broken || c.writing || c.sending || len(c.output) > 0 || len(c.streams.buffer) > 0 {
 		return reply

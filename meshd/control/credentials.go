@@ -31,7 +31,7 @@ func (s *Server) levelOf(c *unixsock.Credentials) level {
 // NoGroup stands for a group that does not exist on this host.
 const NoGroup = -1
 
-// LookupGroup returns a group's number, NoGroup if there is none of this name.
+// LookupGroup returns a group's GID, or NoGroup if it does not exist.
 func LookupGroup(name string) int {
 	group, err := user.LookupGroup(name)
 	if err != nil {

@@ -31,7 +31,7 @@ type Request struct {
 	Startup   bool
 }
 
-// Response is the answer: raw bytes for OK and Conflict (JSON), number and text for Error.
+// Response is the result of a Request: a payload for OK and Conflict, or an error number and message for Error.
 type Response struct {
 	Status  api.ReplyStatus
 	Payload []byte
@@ -414,12 +414,12 @@ func describe(code api.Code, payload []byte) string {
 		return fmt.Sprintf("rebalance %.1x", payload)
 	case api.CodeDrain:
 		return fmt.Sprintf("drain %x", payload[:min(len(payload), 9)])
-	case api.CodeEnvironment: // never the values
+	case api.CodeEnvironment: // never log secret values
 		if r, err := api.ParseEnvironmentRequest(payload); err == nil {
 			return fmt.Sprintf("environment of %q", r.Key)
 		}
 		return "environment"
-	case api.CodeWasmInvoke: // never the arguments
+	case api.CodeWasmInvoke: // never log the arguments
 		if name, call, err := invoke.ParseCall(payload); err == nil {
 			return fmt.Sprintf("invoke %q of %q", call.Function, name)
 		}

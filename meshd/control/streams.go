@@ -243,7 +243,7 @@ func (c *client) controlFramesOverflow() bool {
 	return true
 }
 
-// refuse is Closed for a handle that is not in the table.
+// refuse sends a close frame for a stream that was never registered.
 func (s *sink) refuse(errno uint16, text string) {
 	s.client.mutex.Lock()
 	defer s.client.mutex.Unlock()

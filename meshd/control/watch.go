@@ -46,7 +46,7 @@ func listenAt(options *Options) (*net.UnixListener, place, error) {
 		return nil, place{}, fmt.Errorf("control: %w", err)
 	}
 	listener.SetUnlinkOnClose(false) // Close removes the file only if it is still ours
-	// Until here the umask has kept others out: connecting needs write permission.
+	// Until this point the umask has blocked other users, because connecting needs write permission.
 	options.giveToGroup(temporary)
 	err = os.Chmod(temporary, 0o660)
 	mine := placeOf(temporary)

@@ -12,7 +12,7 @@ const (
 
 	classStep    = 16
 	blockSizeMax = 4096
-	chunkPages   = 128 // pages got from the Go heap at once when the arena is large
+	chunkPages   = 128 // pages per Go heap allocation once the arena is large
 
 	spanClass = ^uint16(0)
 	noBlock   = ^uint16(0)
@@ -26,7 +26,7 @@ type page struct {
 	class    uint16
 	live     uint16 // blocks in use
 	free     uint16 // first free block, chained through the first two bytes of each
-	fresh    uint16 // blocks from here on were never used
+	fresh    uint16 // first block that has never been used
 	previous uint32 // list of this size class's pages with free blocks
 	next     uint32
 }
@@ -34,7 +34,7 @@ type page struct {
 type arena struct {
 	pages     []page // page 0 is never used
 	spare     []uint32
-	numbers   []uint32 // page numbers without memory
+	numbers   []uint32 // unused page numbers
 	withRoom  [len(classSizes)]uint32
 	chunk     []byte
 	bytes     int // memory held
@@ -62,7 +62,7 @@ var classOf = func() (table [blockSizeMax/classStep + 1]uint8) {
 
 func classIndex(size int) int { return int(classOf[(size+classStep-1)/classStep]) }
 
-// blockSize is the capacity that a block for size bytes really has.
+// blockSize returns the capacity that a block for size bytes really has.
 func blockSize(size int) int {
 	if size > blockSizeMax {
 		return (size + pageSize - 1) &^ (pageSize - 1)
@@ -133,7 +133,7 @@ func (a *arena) allocateSpan(size int) reference {
 	return reference(number << offsetBits)
 }
 
-// release gives the block back.
+// release frees a block.
 func (a *arena) release(ref reference) {
 	number := uint32(ref) >> offsetBits
 	p := &a.pages[number]

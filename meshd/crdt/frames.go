@@ -24,7 +24,7 @@ func (s *Store) Frames(name []byte, budget int, yield func(*wire.Record) bool) {
 	s.FramesOf(r, budget, yield)
 }
 
-// FramesOf is Frames for a register that the caller has found already.
+// FramesOf is like Frames for a register that the caller has found already.
 func (s *Store) FramesOf(r Register, budget int, yield func(*wire.Record) bool) {
 	if budget < FrameBudgetMin {
 		panic("crdt: frame size limit is too small for one entry")

@@ -83,7 +83,7 @@ func (s *Store) mergeNewer(local Register, position int, record *wire.Record, ou
 	}
 	emptied := len(b) == wire.EntryHeaderSize
 	if emptied != (len(a) == wire.EntryHeaderSize) {
-		return false // becomes a tombstone or ceases to be one: the totals change
+		return false // creating or replacing a tombstone changes the totals
 	}
 	binary.LittleEndian.PutUint32(local.raw[8:], uint32(len(b)))
 	copy(local.Entries(), b)

@@ -45,9 +45,9 @@ type tree struct {
 type merkle struct {
 	tree
 	dirty   LeafSet
-	spare   []*block // memory of blocks that no view holds any more
+	spare   []*block // free list of blocks
 	views   []*View  // free list
-	held    int      // blocks in existence
+	held    int      // number of allocated blocks
 	scratch []byte
 }
 

@@ -20,8 +20,7 @@ import (
 //	17  category      1
 //	18  name, entries (as in wire.Record), context (16 bytes per actor)
 //
-// Numbers of the header are little-endian; entries and context have the wire's form, so that frames
-// are made by copying.
+// Header fields are little-endian. Entries and context use the wire format, so frames can be built by copying.
 const registerHeader = 18
 
 const (

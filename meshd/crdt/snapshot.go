@@ -38,12 +38,12 @@ var (
 
 // Errors of LoadSnapshot.
 var (
-	// ErrSnapshotDamaged means that the file is not a snapshot or that bytes changed or are missing:
-	// load an older generation.
+	// ErrSnapshotDamaged means that the file is corrupt, truncated or not a snapshot. The caller should load an older
+	// one.
 	ErrSnapshotDamaged = errors.New("crdt: snapshot is corrupt; use an older one")
-	// ErrSnapshotVersion means that a newer program wrote it.
+	// ErrSnapshotVersion means that the snapshot was written by a newer release.
 	ErrSnapshotVersion = errors.New("crdt: snapshot has a newer format, install the newer version again")
-	// ErrSnapshotFull means that it does not fit within the limits of the store.
+	// ErrSnapshotFull means that the snapshot exceeds the store's limits.
 	ErrSnapshotFull = errors.New("crdt: snapshot exceeds the limits of the store, raise the key limit")
 )
 
@@ -158,7 +158,7 @@ func (s *Store) loadRegister(raw []byte) ([]byte, error) {
 	case outcome.Full:
 		return nil, ErrSnapshotFull
 	case outcome.Rejected || s.index.count != before+1:
-		return nil, ErrSnapshotDamaged // malformed, or a key twice
+		return nil, ErrSnapshotDamaged // malformed record or duplicate key
 	}
 	return raw[nameSize+entriesSize+contextSize:], nil
 }

@@ -29,7 +29,7 @@ const KeysDefault = 65536
 type Outcome struct {
 	// Changed is set if the register changed and should be gossiped.
 	Changed bool
-	// Conflicted: the key is an operator key and has just come into CONFLICT. Resolved: it has just left it.
+	// Conflicted is set if an operator key has just entered CONFLICT, and Resolved if it has just left it.
 	Conflicted, Resolved bool
 	// DuplicateDot is set if two different values have the same dot, which indicates a cloned or forged cell.
 	DuplicateDot bool
@@ -50,7 +50,7 @@ type Outcome struct {
 type Store struct {
 	self               wire.CellID
 	hashKey0, hashKey1 uint64
-	hashMask           uint64 // all ones; tests make collisions with fewer
+	hashMask           uint64 // all ones, except in tests that force collisions
 	ownSequence        uint64
 	keysMax            int
 	refused            bool // a mutation was rejected as Full; see Degraded
@@ -67,7 +67,7 @@ type Store struct {
 
 	merkle merkle
 
-	// Scratch of one mutation.
+	// Scratch buffers, reused by each mutation.
 	entries, context []byte
 	stale            []byte
 	staleName        []byte
@@ -122,7 +122,7 @@ func (s *Store) Hash(name []byte) uint64 {
 // Get finds the register of a key. A register without entries is found too.
 func (s *Store) Get(name []byte) (Register, bool) { return s.Lookup(s.Hash(name), name) }
 
-// Lookup is Get for a caller that knows the hash of the name already.
+// Lookup is like Get for a caller that knows the hash of the name already.
 func (s *Store) Lookup(hash uint64, name []byte) (Register, bool) {
 	i, found := s.find(hash, name)
 	if !found {

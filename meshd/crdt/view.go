@@ -7,7 +7,7 @@ type View struct {
 	owner *merkle
 }
 
-// View freezes the present digests. Release it when the session is over.
+// View freezes the current digests. Release it when the session is over.
 func (s *Store) View() *View {
 	s.rehash()
 	m := &s.merkle
@@ -27,7 +27,7 @@ func (s *Store) View() *View {
 	return v
 }
 
-// Root returns the digest of the whole state as it was.
+// Root returns the root digest at the time the view was taken.
 func (v *View) Root() uint64 { return v.nodes[1] }
 
 // Level appends the digests of the 2^levels nodes that lie levels below the node (depth, prefix).

@@ -52,7 +52,7 @@ type attachment struct {
 	owner  *attachments
 	stream *stream.Stream
 	head   []byte // partial request
-	cancel func() // of the descriptor request; nil unless one is pending
+	cancel func() // cancels the pending descriptor request, or nil
 	file   *os.File
 	timer  *time.Timer
 	over   bool

@@ -57,7 +57,7 @@ type blobPull struct {
 	stream   *stream.Stream
 	head     []byte // partial response
 	accepted bool
-	cancel   func() // of the descriptor request
+	cancel   func() // cancels the descriptor request
 	timer    *time.Timer
 	over     bool
 
@@ -69,7 +69,7 @@ type blobPull struct {
 
 var errBadBlobRequest = errors.New("blob request without a number, image or digest")
 
-// wanted begins a pull for runnerd.
+// wanted starts fetching a blob that runnerd requested.
 func (b *blobPulls) wanted(w *runnerpb.BlobRequest) error {
 	if w.Number == 0 || len(w.Image) != 32 || len(w.Digest) != 32 || len(w.Avoid) > avoidMax || w.Offset > 1<<62 {
 		return errBadBlobRequest
@@ -107,7 +107,7 @@ func (b *blobPulls) helperGone() {
 	}
 }
 
-// remember notes a cell that did not answer.
+// remember adds an unresponsive peer to the skip list.
 func (b *blobPulls) remember(id wire.CellID) {
 	now := b.daemon.reactor.Now()
 	if len(b.silent) >= silentMax {
@@ -116,7 +116,7 @@ func (b *blobPulls) remember(id wire.CellID) {
 	b.silent[id] = now.Add(silentTTL)
 }
 
-// next asks the next cell.
+// next requests the blob from the next peer.
 func (p *blobPull) next() {
 	p.stopTimer()
 	p.stream, p.head = nil, nil

@@ -49,7 +49,7 @@ import (
 // Options configures a Daemon.
 type Options struct {
 	Directory  string         // state directory of this cell
-	Socket     string         // path of the command socket
+	Socket     string         // path of the API socket
 	Bind       netip.AddrPort // zero address: all; port 0: the standard port
 	Advertise  []netip.AddrPort
 	Driver     string // reactor driver: auto, io_uring or epoll
@@ -399,7 +399,7 @@ func (d *Daemon) handle(ctx context.Context, request control.Request) control.Re
 // hardwareAES is true if the CPU accelerates AES-GCM.
 var hardwareAES = cpu.X86.HasAES && cpu.X86.HasPCLMULQDQ && cpu.X86.HasSSE41 || cpu.ARM64.HasAES && cpu.ARM64.HasPMULL
 
-// handler is the reactor's view of the daemon.
+// handler implements reactor.Handler.
 type handler Daemon
 
 func (h *handler) Datagram(from netip.AddrPort, _ netip.Addr, datagram []byte) {

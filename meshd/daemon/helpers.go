@@ -33,7 +33,7 @@ func (d *Daemon) link(name string) *helperlink.Link {
 	return d.links[name]
 }
 
-// loop is the reactor's goroutine as other packages see it.
+// loop lets other packages run functions on the reactor goroutine.
 type loop struct{ d *Daemon }
 
 func (l loop) Post(f func())                           { l.d.inbox.post(f) }

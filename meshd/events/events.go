@@ -31,7 +31,7 @@ type Log struct {
 	stale    bool // members may have changed
 }
 
-// fact is something that a key states. It causes an event when it appears or its text changes.
+// fact is one observation derived from a key. It causes an event when it appears or its text changes.
 type fact struct {
 	subject string // distinguishes the facts of one key
 	text    string

@@ -12,7 +12,7 @@ import (
 // once unless the previous flush was less than batchWindow ago. This saves datagrams and wakeups during mass joins.
 
 const (
-	// queueMax bounds the changes that wait; a full queue is sent on the spot.
+	// queueMax limits the queued changes. A full queue is flushed immediately.
 	queueMax = 512
 	// batchWindow is longer than a LAN round trip but too short to notice.
 	batchWindow = 5 * time.Millisecond

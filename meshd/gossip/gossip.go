@@ -52,8 +52,7 @@ type Options struct {
 	Nonce func() uint32
 	// Send sends a message; payload is valid only during the call.
 	Send func(to wire.CellID, t wire.Type, nonce uint32, payload []byte)
-	// Suspected reports cells that this cell fails to reach at present; nothing is sent to them.
-	// Optional.
+	// Suspected reports cells that this cell fails to reach currently; nothing is sent to them. Optional.
 	Suspected func(wire.CellID) bool
 	// Missed is called for an unsuspected member that acknowledged no attempt on a ring edge, and so may lack the
 	// change. Optional.
@@ -66,9 +65,9 @@ type Stats struct {
 	Retried   uint64
 	Acked     uint64
 	Moved     uint64 // ring edges moved to a further successor
-	GivenUp   uint64 // after all attempts, or because the peer was found dead
+	GivenUp   uint64 // frames dropped after the last attempt or because the peer died
 	Displaced uint64 // evicted by PendingMax
-	Replaced  uint64 // by a newer change of the same register
+	Replaced  uint64 // frames superseded by a newer change of the same register
 	Limited   uint64 // refused by Allow
 	Pending   int
 }
@@ -80,7 +79,7 @@ type Gossip struct {
 	buckets buckets
 	stats   Stats
 
-	// Arguments and results of the callbacks below, which are made once so that none allocates.
+	// Arguments and results of the callbacks below. The callbacks are created once to avoid allocations.
 	now       clock.Instant
 	name      []byte
 	except    wire.CellID
@@ -100,8 +99,8 @@ type Gossip struct {
 	flushDue     clock.Instant // next flush
 	flushed      clock.Instant // last flush
 	stormSince   clock.Instant // beginning of the period being counted
-	stormCount   int           // changes in it
-	stormBefore  int           // changes in the one before
+	stormCount   int           // changes in the current period
+	stormBefore  int           // changes in the previous period
 	batch        batch
 	batchTargets []*overlay.Member // targets of the current batch
 	join         func(*wire.Record) bool
@@ -127,7 +126,7 @@ func (g *Gossip) Spread(now clock.Instant, name []byte, except wire.CellID) {
 	g.spreadTo(now, name, except, except == 0)
 }
 
-// spreadTo is Spread; own says that the change was made here.
+// spreadTo implements Spread. own is true for a local write.
 func (g *Gossip) spreadTo(now clock.Instant, name []byte, except wire.CellID, own bool) {
 	if len(name) == 0 || len(name) > wire.NameMax {
 		return
@@ -205,7 +204,7 @@ func (g *Gossip) Allow(now clock.Instant, actor wire.CellID) bool {
 	return false
 }
 
-// unfit rejects members that nothing should be sent to.
+// unfit reports whether a member must be skipped as a gossip target.
 func (g *Gossip) unfit(m *overlay.Member) bool {
 	return m.ID == g.except || m.ID == g.options.Self || !m.InService() || !m.Address.IsValid() ||
 		g.options.Suspected != nil && g.options.Suspected(m.ID)
@@ -232,8 +231,8 @@ func (g *Gossip) choose(own bool) {
 	g.targets = g.options.Members.Random(g.options.Random, fanout-len(g.targets), g.targets, g.skip)
 }
 
-// onRingFrom reports whether a cell tries this one on its ring edge: as its successor, or because those in
-// between do not answer.
+// onRingFrom reports whether this cell is the sender's ring successor, or a later one that it tries when those in
+// between do not respond.
 func (g *Gossip) onRingFrom(from wire.CellID) bool {
 	for range SuccessorsMax {
 		next := g.options.Members.Successor(from, nil)
@@ -310,10 +309,10 @@ func (g *Gossip) send(now clock.Instant, at int32, m *overlay.Member, attempts u
 	g.options.Send(m.ID, g.form, nonce, g.rendered)
 }
 
-// wait is how long an acknowledgement is awaited after attempt number attempts+1.
+// wait returns how long an acknowledgement is awaited after attempt number attempts+1.
 func (g *Gossip) wait(m *overlay.Member, attempts uint8) time.Duration {
 	wait := max(retryBase<<attempts, roundTripsToWait*m.RTT)
-	if attempts+1 == attemptsMax { // only its acknowledgement is awaited
+	if attempts+1 == attemptsMax { // no retry follows the last attempt
 		wait = max(lastWait, roundTripsToWait*m.RTT)
 	}
 	return wait + time.Duration(g.options.Random.Int64N(int64(wait)*2*jitterPercent/100+1)) - wait*jitterPercent/100

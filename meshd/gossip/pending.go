@@ -10,14 +10,14 @@ import (
 
 const (
 	hashSlotsMin = 64             // powers of two: the tables double while they are more than half full
-	hashSlotsMax = 2 * PendingMax // so that an idle cell does not hold 64 KiB for frames it never has
+	hashSlotsMax = 2 * PendingMax // grown on demand, which saves an idle cell 64 KiB
 	none         = int32(-1)
 )
 
 // slot is a frame in flight to one peer.
 type slot struct {
 	used       bool
-	ring       bool // the ring edge: moves on when the peer does not answer
+	ring       bool // sent to the ring successor; retargeted if it does not respond
 	moved      bool // a further successor was given the frame already
 	lost       bool // the peer is known to be gone
 	attempts   uint8
@@ -34,7 +34,7 @@ type slot struct {
 	heapAt     int32
 	nonceNext  int32 // chain of equal nonce hash; also the free list
 	keyNext    int32 // chain of equal key hash
-	rankBefore int32 // list of equal attempts, oldest first
+	rankBefore int32 // links slots with the same attempt count, oldest first
 	rankAfter  int32
 }
 
@@ -56,7 +56,7 @@ type pending struct {
 	seed    uint64
 	nonces  []int32
 	keys    []int32
-	rankOld [attemptsMax + 1]int32 // oldest slot of a number of attempts
+	rankOld [attemptsMax + 1]int32 // oldest slot for each attempt count
 	rankNew [attemptsMax + 1]int32
 }
 
@@ -75,7 +75,7 @@ func (p *pending) makeTables(size int) {
 	}
 }
 
-// grow doubles the tables and puts the slots in use into them.
+// grow doubles the hash tables and rehashes the slots in use.
 func (p *pending) grow() {
 	p.makeTables(2 * len(p.nonces))
 	for at := range p.slots {
@@ -125,7 +125,7 @@ func (p *pending) remove(at int32) {
 	p.count--
 }
 
-// sent notes an attempt.
+// sent records a transmission attempt.
 func (p *pending) sent(at int32, nonce uint32, attempts uint8, due clock.Instant) {
 	s := &p.slots[at]
 	p.unlinkNonce(at)

@@ -77,7 +77,7 @@ type Link struct {
 	ring     *ring.Link // nil while disconnected
 	buffer   []byte
 	sequence uint64
-	waiting  bool // for an acknowledgement
+	waiting  bool // an acknowledgement is outstanding
 	missed   int
 	retrying bool
 	lastTag  uint64

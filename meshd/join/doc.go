@@ -53,7 +53,7 @@ const (
 	replySizeMax    = replyHeadSize + dhSize + welcomeSizeMax + tagSize
 )
 
-// A reply with a full welcome still fits its request.
+// Assert that the largest reply is no larger than a request.
 var _ [RequestSize - replySizeMax]struct{}
 
 var (
@@ -68,7 +68,7 @@ var (
 // Hello identifies the joiner.
 type Hello struct {
 	Self       wire.CellID
-	SecretHash uint64 // of its instance secret: distinguishes a restart from a duplicate ID
+	SecretHash uint64 // hash of its identity secret; distinguishes a restart from a duplicate ID
 }
 
 func appendHello(dst []byte, h Hello) []byte {

@@ -9,11 +9,10 @@ import (
 
 // Limits are a seed's rate limits. A request costs under a millisecond of CPU time, mostly for X25519.
 type Limits struct {
-	Burst, PerSecond             int // of all joins together
-	SourceBurst, SourcePerSecond int // of one /24 (IPv4) or /56 (IPv6); loopback has no such limit
-	// SourcesMax bounds the table of sources. It is enough when it exceeds Burst + PerSecond x
-	// SourceBurst/SourcePerSecond, because only admitted joins enter it and leave it once their source
-	// may do a full burst again. Joins of further sources are refused.
+	Burst, PerSecond             int // limits for all sources together
+	SourceBurst, SourcePerSecond int // limits per /24 (IPv4) or /56 (IPv6); loopback is exempt
+	// SourcesMax limits the source networks tracked; joins from further ones are refused. An entry is added only for an
+	// admitted join and expires when its bucket refills, so Burst + PerSecond x SourceBurst/SourcePerSecond is enough.
 	SourcesMax int
 }
 

@@ -19,7 +19,7 @@ type Policy struct {
 	Outdated bool            // the joiner and the cluster have no protocol version in common
 }
 
-// Seed answers joiners on behalf of a member. It belongs to one goroutine.
+// Seed answers joiners on behalf of a member. It is not safe for concurrent use.
 type Seed struct {
 	random  io.Reader
 	limiter *limiter
@@ -40,7 +40,7 @@ func NewSeed(random io.Reader, limits Limits) *Seed {
 // still unverified. If welcome returns false, the request is dropped and the joiner retries.
 func (s *Seed) Answer(now clock.Instant, from netip.AddrPort, payload []byte, policy Policy,
 	welcome func(Hello) (Welcome, bool)) (reply []byte, ok bool) {
-	// Only full-size requests: the reply must not be larger, and the version may be another one.
+	// Require a full-size request, whatever its version, so that the reply cannot amplify traffic.
 	if len(payload) != RequestSize || policy.Key.IsZero() || !from.IsValid() {
 		return nil, false
 	}

@@ -36,8 +36,8 @@ type joinAttempt struct {
 	cluster        *join.PublicKey // set once the seed has asked for approval
 	startup        bool            // see api.ConnectStartup
 	invited        bool            // started by an invitation
-	nonce          uint32          // of the PINGs that look for a member at the addresses
-	errno          uint16          // goes with refusal; 0 means a timeout
+	nonce          uint32          // identifies the PINGs that check whether the seed is already a member
+	errno          uint16          // error number for refusal; 0 means a timeout
 	began          clock.Instant
 	handshake      *join.Joiner
 	handshakeStart clock.Instant // start of the current handshake
@@ -164,7 +164,7 @@ func (l *Lifecycle) Reconnected(sender wire.CellID, from netip.AddrPort, nonce u
 		return false
 	}
 	l.transport.ConfirmAddress(sender, from)
-	l.boot.attempt, l.boot.tries = l.host.Now(), 1 // an odd try prefers a peer that was heard
+	l.boot.attempt, l.boot.tries = l.host.Now(), 1 // odd attempts prefer a peer that has responded
 	l.host.WantSession(sender)
 	l.finishJoin(l.connectReply())
 	return true

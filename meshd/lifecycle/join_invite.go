@@ -28,7 +28,7 @@ const (
 
 type invitation struct {
 	to    wire.Contact
-	key   seal.Key // of the cluster that the recipient was last seen in
+	key   seal.Key // key of the cluster that the recipient was last seen in
 	until clock.Instant
 }
 

@@ -84,7 +84,7 @@ type Config struct {
 
 // Request asks a cell to join the cluster of a seed.
 type Request struct {
-	Addresses []netip.AddrPort // of the seed
+	Addresses []netip.AddrPort // the seed's addresses
 	JoinToken *seal.Key        // nil means Config.JoinToken
 	Merge     bool             // see api.ConnectMerge
 	Startup   bool             // see api.ConnectStartup

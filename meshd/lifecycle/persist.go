@@ -46,7 +46,7 @@ func (l *Lifecycle) SavePeers() {
 	}
 }
 
-// saveCluster stores the membership; the ticket goes to t if given.
+// saveCluster persists the cluster membership and stores the storage ticket in t, if t is not nil.
 func (l *Lifecycle) saveCluster(cluster Cluster, t *uint64) {
 	ticket := l.host.NextTicket()
 	if t != nil {

@@ -17,7 +17,7 @@ type Service struct {
 	Aliases   []workload.Alias
 	Addresses []netip.Addr
 	Targets   []Target
-	Replicas  map[string][]netip.Addr // of a stateful workload by index, whether ready or not
+	Replicas  map[string][]netip.Addr // stateful replicas by index, whether ready or not
 	Clients   []netip.Addr            // its containers on this host
 }
 
@@ -25,7 +25,7 @@ type Service struct {
 type Table struct {
 	services map[string]map[string][]*Service // by name, then by network
 	clients  map[netip.Addr][]string          // networks by address; nil if all clients share one network
-	networks []string                         // of this client; nil if it is unknown
+	networks []string                         // the client's networks; nil if the client is unknown
 }
 
 // NewServiceTable returns the table of a cell in the cluster network. Select a client with For.

@@ -17,7 +17,7 @@ const (
 	// aim them at any address. The burst allows for a relay introducing all its clients at startup.
 	punchesPerSecond = 10
 	punchesBurst     = 64
-	// originsMax bounds the origins whose rate is counted; a power of two.
+	// originsMax is the size of the rate limiter's table, a power of two.
 	originsMax = 1024
 )
 
@@ -32,7 +32,7 @@ type Limiter struct {
 	}
 }
 
-// Allow reports whether one more datagram of an origin may be passed on, and counts it if so.
+// Allow reports whether one more datagram of an origin may be relayed, and counts it if so.
 func (l *Limiter) Allow(now clock.Instant, origin wire.CellID) bool {
 	// The burst is in addition to the datagram that is due.
 	rate := ratelimit.PerSecond(cmp.Or(l.perSecond, relayPerSecond), cmp.Or(l.burst, relayBurst)+1)

@@ -28,9 +28,9 @@ const (
 	lostAfter = 5 * time.Second
 	// relayTimeout is the time without a response after which another relay is tried.
 	relayTimeout = 1200 * time.Millisecond
-	// usedFor is how long an open path is kept open after the last message over it.
+	// usedFor is how long keepalives continue after the last message on a path.
 	usedFor = 5 * time.Minute
-	// openMax bounds the open paths that are kept open; those used least recently are left to close.
+	// openMax limits the paths that get keepalives. The least recently used ones expire.
 	openMax = 128
 	// blockedFor is how long a public peer is relayed after it answered only indirect probes.
 	blockedFor = time.Minute
@@ -255,7 +255,7 @@ func (t *Traversal) Heard(now clock.Instant, m *overlay.Member) {
 	p.proven, p.asked, p.blocked = now, 0, 0
 }
 
-// HeardRelayed notes a verified datagram of a member that came through a relay.
+// HeardRelayed records an authenticated datagram that arrived through a relay.
 func (t *Traversal) HeardRelayed(now clock.Instant, id wire.CellID) {
 	if p := t.paths[id]; p != nil {
 		p.relayHeard, p.relayAsked = now, 0
@@ -269,7 +269,7 @@ func (t *Traversal) Carried(now clock.Instant, relay *overlay.Member) {
 	}
 }
 
-// Confirmed notes that a member echoed a nonce from an address, which is its address now.
+// Confirmed records that a member has proved its new address by echoing a nonce.
 func (t *Traversal) Confirmed(now clock.Instant, m *overlay.Member) {
 	p := t.paths[m.ID]
 	if p == nil && !m.NeedsHelp() && !t.Restricted() {

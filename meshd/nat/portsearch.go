@@ -37,7 +37,7 @@ const (
 	// not worth trying.
 	searchSockets    = 256
 	searchSocketsMin = 64
-	// keptMax bounds the cells that this one reaches through a socket kept from a search.
+	// keptMax limits the sockets that stay open after successful port searches.
 	keptMax = 16
 	// probesMax limits the probes per port search. They go to random ports from portFirst up.
 	probesMax = 3072
@@ -54,12 +54,12 @@ const (
 	punchesAtOnce = 16
 	punchInterval = 5 * time.Millisecond
 	secondRound   = 1500 * time.Millisecond
-	// probeTime and searchTime bound a search on the easy and on the hard side; on a slow machine it takes longer
-	// than the 3.8 s that its datagrams need.
+	// probeTime and searchTime are the port search timeouts of the probing side and the socket-opening side. They
+	// exceed the nominal 3.8 s to allow for slow machines.
 	probeTime  = 12 * time.Second
 	searchTime = 13 * time.Second
-	// beginWait is how long the easy side waits for PunchSearchBegin: the hard one opens its sockets meanwhile, which
-	// takes a tenth of a second, or seconds on a busy machine.
+	// beginWait is how long the probing side waits for PunchSearchBegin. The peer needs about 100 ms to open its
+	// sockets, or seconds on a busy machine.
 	beginWait = 7 * time.Second
 	// mainSocketWait is how long the hard side tries its main socket before opening others.
 	mainSocketWait = time.Second
@@ -105,7 +105,7 @@ type search struct {
 	next       clock.Instant
 	until      clock.Instant
 
-	// Hard side.
+	// State of the hard side, which opens sockets.
 	coordinators [coordinatorsMax]wire.CellID
 	known, asked int
 	ready        bool           // the easy side accepted
@@ -121,7 +121,7 @@ type search struct {
 	second       bool
 	won          int // winning socket, ownSocket, or 0
 
-	// Easy side.
+	// State of the easy side, which probes ports.
 	sent  int
 	drawn [ports / 64]uint64
 	hits  int
@@ -219,7 +219,7 @@ func (t *Traversal) beginSearch(now clock.Instant) {
 	}
 }
 
-// askSearch asks the next coordinator, or gives up for a while.
+// askSearch sends the port search request to the next coordinator, or backs off if none is left.
 func (t *Traversal) askSearch(now clock.Instant, s *search, p *Path, m *overlay.Member) {
 	if s.asked >= s.known {
 		if p.silent++; s.ready {
@@ -297,7 +297,7 @@ func (t *Traversal) receiveSearch(now clock.Instant, sender *overlay.Member, req
 			p.searches++
 			t.logf(p.ID, "port search %x (attempt %d): probing ports of %v", s.rendezvous, p.searches, s.address.Addr())
 		} else if (s == nil || s.rendezvous != request.Rendezvous) && t.punchLimit.Allow(now, sender.ID) {
-			t.say(sender.ID, sender, request.Target.Address, wire.PunchSearchBusy, request.Rendezvous) // it came too late
+			t.say(sender.ID, sender, request.Target.Address, wire.PunchSearchBusy, request.Rendezvous) // the port search has already ended
 		}
 	}
 	p := (*Path)(nil)

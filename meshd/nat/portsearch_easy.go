@@ -34,7 +34,7 @@ func (t *Traversal) taken(address netip.Addr) (taken bool) {
 	return taken
 }
 
-// joinSearch takes part in the search of another cell, as the easy side.
+// joinSearch handles a peer's port search request, with this cell as the probing (easy) side.
 func (t *Traversal) joinSearch(now clock.Instant, coordinator *overlay.Member, request wire.PunchReq) {
 	m := t.options.Members.Get(request.Target.ID)
 	if m == nil || !m.InService() || m.Reach != wire.ReachRelayed || !t.searchable(m) || coordinator.ID == m.ID ||

@@ -170,12 +170,12 @@ func (t *Traversal) release(socket int) {
 	}
 }
 
-// releaseLost closes kept sockets whose path is not open any more, or leads elsewhere.
+// releaseLost closes the auxiliary sockets whose path has expired or changed address.
 func (t *Traversal) releaseLost(now clock.Instant) {
 	for i := len(t.kept) - 1; i >= 0; i-- {
 		k := t.kept[i]
 		if s := t.search; s != nil && s.won == k.socket {
-			continue // not proven yet
+			continue // the address is not confirmed yet
 		}
 		m, p := t.options.Members.Get(k.id), t.paths[k.id]
 		if m == nil || p == nil || !p.open(now) || m.Address != k.address {

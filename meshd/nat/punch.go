@@ -211,8 +211,7 @@ func (t *Traversal) sendSyns(now clock.Instant, p *Path) {
 	}
 }
 
-// Receive takes a verified PUNCH_REQ or PUNCH_SYN of a member. from is the zero AddrPort for one that came
-// through a relay.
+// Receive handles a member's authenticated PUNCH_REQ or PUNCH_SYN. from is zero if the message was relayed.
 func (t *Traversal) Receive(now clock.Instant, sender *overlay.Member, from netip.AddrPort, h wire.Header, payload []byte) {
 	switch h.Type {
 	case wire.TypePunchReq:
@@ -269,7 +268,7 @@ func (t *Traversal) invited(now clock.Instant, coordinator *overlay.Member, requ
 	case a == nil && t.Class() == wire.ReachRelayed && t.searchFirst(now, p, m):
 		return // the peer did not know our reachability; we will start a port search
 	case a != nil && a.begun != 0 && a.rendezvous != request.Rendezvous && (a.ours || a.syns < len(synOffsets)):
-		return // both began; one is enough
+		return // both sides started an attempt; one is enough
 	case !t.punchLimit.Allow(now, coordinator.ID):
 		t.stats.Refused++
 		return

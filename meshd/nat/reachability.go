@@ -17,7 +17,7 @@ const (
 	// it.
 	dialsProve  = 2
 	dialsRefute = 3
-	// votesFresh is how far apart two observations may be that are compared with each other.
+	// votesFresh is the maximum age difference between two address observations that are compared.
 	votesFresh = 30 * time.Second
 	// votesDiffer consecutive disagreements indicate an endpoint-dependent mapping. A single one may be a rebinding.
 	votesDiffer = 2
@@ -75,7 +75,7 @@ func (v *view) moved(now clock.Instant, observer, observed netip.AddrPort) bool 
 	return false
 }
 
-// reported returns where an observer saw this cell last.
+// reported returns the last address that an observer reported for this cell.
 func (v *view) reported(observer netip.AddrPort) (netip.AddrPort, bool) {
 	for i := range v.reports {
 		if v.reports[i].observer == observer {

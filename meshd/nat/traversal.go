@@ -46,7 +46,7 @@ type Options struct {
 	Recheck func(id wire.CellID, address netip.AddrPort)
 	// Log, if set, receives path events. An id of 0 refers to this cell's reachability.
 	Log func(id wire.CellID, text string)
-	// Suspected reports cells that this cell fails to reach at present. Optional.
+	// Suspected reports cells that this cell fails to reach currently. Optional.
 	Suspected func(wire.CellID) bool
 }
 
@@ -141,7 +141,7 @@ func (t *Traversal) Changed() bool {
 // SetMapped sets the external addresses obtained by port mapping.
 func (t *Traversal) SetMapped(addresses []netip.AddrPort) {
 	t.mapped, t.changed = addresses, true
-	t.dial.next = 0 // see whether it works
+	t.dial.next = 0 // test the new mapping with a dial-back
 	for s := range t.views {
 		t.views[s].missed, t.views[s].refuted = 0, 0
 	}

@@ -32,7 +32,7 @@ type Source struct {
 // NewSource returns a source of amount bytes.
 func NewSource(amount int64) *Source { return &Source{amount: amount} }
 
-// left is how much is still to be written.
+// left returns the number of bytes still to be written.
 func (e *Source) left() int64 {
 	if e.until.IsZero() {
 		return e.amount - e.sent.Load()
@@ -85,7 +85,7 @@ func (e *Sink) Accepted(*stream.Stream) {}
 // Writable implements stream.Endpoint.
 func (e *Sink) Writable(*stream.Stream) {}
 
-// Readable reads and compares.
+// Readable reads data and compares it with the pattern.
 func (e *Sink) Readable(s *stream.Stream) {
 	for p := s.Peek(); p != nil; p = s.Peek() {
 		place := e.got.Load()

@@ -27,7 +27,7 @@ type Link struct {
 	spaces [3]netns.NsHandle // the two ends and the router
 }
 
-// Addresses of the ends.
+// Addresses holds the IP address of each end of the link.
 var Addresses = [2]netip.Addr{netip.MustParseAddr("10.251.7.1"), netip.MustParseAddr("10.251.8.1")}
 
 var routers = [2]netip.Addr{netip.MustParseAddr("10.251.7.254"), netip.MustParseAddr("10.251.8.254")}

@@ -62,7 +62,7 @@ type Controller struct {
 	peers    []*peer           // in ID order
 	bySubnet map[uint32]*peer
 	services []*service               // in name order
-	pending  map[record]clock.Instant // when each is written
+	pending  map[record]clock.Instant // when each pending record is due to be written
 	table    *names.Table
 	vips     []VIP
 
@@ -71,7 +71,7 @@ type Controller struct {
 	due, polls clock.Instant
 }
 
-// New returns a controller. Register it after the one behind workloads.
+// New returns a controller. Register it after the controller that provides workloads.
 func New(host controller.Host, paths controller.Paths, workloads Workloads, config Config) *Controller {
 	return &Controller{host: host, paths: paths, workloads: workloads, config: config}
 }
@@ -134,7 +134,7 @@ func (c *Controller) ClusterChanged() { c.changed() }
 // Republish implements controller.Controller.
 func (c *Controller) Republish() { c.changed() }
 
-// HostChanged takes bpfd's description of this host.
+// HostChanged handles bpfd's description of this host.
 func (c *Controller) HostChanged(host *bpfpb.Host) {
 	c.bpfd = host
 	c.changed()

@@ -149,7 +149,7 @@ func (c *Controller) chooseRelay(p *peer, ownHomes []wire.CellID) (best *peer) {
 	return best
 }
 
-// TrafficChanged takes bpfd's report on the tunnels. Container packets bypass meshd, so this is how it learns which
+// TrafficChanged handles bpfd's report on the tunnels. Container packets bypass meshd, so this is how it learns which
 // paths to keep open and which peers have stopped answering.
 func (c *Controller) TrafficChanged(traffic *bpfpb.Traffic) {
 	for _, report := range traffic.Peers {

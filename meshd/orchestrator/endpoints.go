@@ -91,7 +91,7 @@ func (o *Orchestrator) localEndpoint(name string) state.CellEndpoint {
 		}
 		return e
 	}
-	// An emptied slot stays reserved until a plan gives it up, so that it survives a reboot or a stop-first update.
+	// An emptied slot stays reserved until a plan releases it, so that it survives a reboot or a stop-first update.
 	e.Since = before.Since
 	for _, old := range before.Instances {
 		if view != nil && view.hash == before.KeyHash && (o.views.planDirty || o.plan.Runs(view.hash, o.self, old.Slot)) &&

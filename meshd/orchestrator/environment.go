@@ -136,8 +136,7 @@ func (s *secrets) waitsForEnvironment(view *workloadView) string {
 	return "waiting: " + body.ErrMissing.Error()
 }
 
-// Export gives the plain environment of a specification that is taken into another cluster, whose key
-// seals it anew.
+// Export returns a spec's decrypted environment, so that it can be imported into another cluster.
 func (s *secrets) Export(key string, value []byte) []byte {
 	if !state.IsWorkload([]byte(key)) {
 		return nil
@@ -157,7 +156,7 @@ func (s *secrets) Export(key string, value []byte) []byte {
 	return plain
 }
 
-// Import seals a carried environment with the key of this cluster, in which it has another digest.
+// Import encrypts an exported environment with this cluster's key, which changes its digest.
 func (s *secrets) Import(key string, original, plain []byte) []byte {
 	spec, err := workload.Decode(original)
 	if plain == nil || err != nil {

@@ -163,7 +163,7 @@ func (e *evacuation) Remaining() []api.LeftInstance {
 	return list
 }
 
-// stillServing returns the key of a local instance that no other has taken over from, or "".
+// stillServing returns the key of a serving local instance that has no replacement yet, or "".
 func (e *evacuation) stillServing() string {
 	for _, actual := range e.o.actualSorted() {
 		if actual.State == reconcile.Ready && !e.o.reconciler.Draining(actual.ID) {

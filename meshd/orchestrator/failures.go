@@ -18,7 +18,7 @@ const (
 	// failDoublingsMax times.
 	failAfter        = 10 * time.Second
 	failDoublingsMax = 5
-	// failureMemory is how long a workload must be healthy before the cells where it failed are ordinary choices again.
+	// failureMemory is how long a workload must be healthy before placement stops avoiding the cells where it failed.
 	failureMemory = 10 * time.Minute
 	// outageAfter is how long a workload may stay below its desired count, without progress, before an alarm is raised.
 	outageAfter = 30 * time.Second

@@ -26,7 +26,7 @@ const (
 // jobs handles completion, schedules and dependencies.
 type jobs struct {
 	o   *Orchestrator
-	due clock.Instant // of the next trigger
+	due clock.Instant // when the next scheduled run is due
 }
 
 // gatherCompleted lists the replicas that have run to completion at the current digest.

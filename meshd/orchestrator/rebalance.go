@@ -58,8 +58,8 @@ func (s *scheduler) rebalanceCommand(payload []byte, reply func(controller.Respo
 	reply(controller.JSON(result))
 }
 
-// movesFor places one healthy service afresh while all other instances stay, so every move fits before its source
-// stops. It adds the destinations to w, which is an element of inputs.
+// movesFor recomputes the placement of one healthy workload with all other instances fixed, so that each destination
+// has capacity before the source stops. It adds the destinations to w, an element of inputs.
 func (s *scheduler) movesFor(view *workloadView, planner *placement.Planner, inputs []placement.Workload,
 	w *placement.Workload) (moves []state.Assignment) {
 	_, replicated := s.o.ownership.managed(view, 0)

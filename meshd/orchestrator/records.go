@@ -14,15 +14,15 @@ import (
 
 // rolloutView mirrors the rollout.* keys of one workload name.
 type rolloutView struct {
-	fields          map[string]struct{}           // that have a value
+	fields          map[string]struct{}           // fields that have a value
 	rolloutFailures []state.RolloutFailure        // sorted by cell
 	good            []byte                        // encoded spec
 	revisions       map[string]revision           // by field
-	owners          map[uint16][]state.Assignment // by slot; the first sibling counts
+	owners          map[uint16][]state.Assignment // by slot; the first concurrent value wins
 	done            map[wire.CellID]*state.CellEndpoint
 	moves           []state.Assignment
 	run             uint32 // see workload.Spec.Run
-	runDigest       uint64 // of the spec that was scheduled
+	runDigest       uint64 // digest of the spec that was scheduled
 }
 
 // siblingsOf returns the non-empty values of a register. They are valid until the next write.
@@ -108,7 +108,7 @@ func (v *rolloutView) set(field string, newest []byte, values [][]byte) {
 	}
 }
 
-// assignmentsOf unites lists of assignments, oldest first.
+// assignmentsOf merges lists of assignments, oldest first.
 func assignmentsOf(values [][]byte) (all []state.Assignment) {
 	for _, value := range values {
 		list, _ := state.ParseAssignments(value)

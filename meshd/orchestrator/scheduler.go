@@ -32,7 +32,7 @@ type occupant struct {
 	state.EndpointInstance
 	cell    wire.CellID
 	since   uint64
-	holds   state.Resources // of all instances in the slot
+	holds   state.Resources // resources reserved by all instances in the slot
 	live    bool            // the cell takes part in placement
 	trusted bool            // see scheduler.trusts
 	current bool            // an instance in the slot has the desired digest
@@ -237,7 +237,7 @@ func (s *scheduler) gatherInstances(view *workloadView) {
 	}
 }
 
-// superseded reports whether live cells already run the replica that an occupant of an unavailable cell stood for.
+// superseded reports whether an instance on an unavailable cell has already been replaced on a live cell.
 func (v *workloadView) superseded(lost *occupant) bool {
 	others := 0
 	for i := range v.occupants {

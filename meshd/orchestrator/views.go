@@ -68,7 +68,7 @@ type workloadView struct {
 	failures  []failure           // at the current digest, oldest first
 	outage    outage
 
-	nextRun int64 // of a scheduled job, in Unix seconds
+	nextRun int64 // next run of a scheduled job, in Unix seconds
 }
 
 func (o *Orchestrator) viewEndpoint(key string) {

@@ -110,7 +110,7 @@ func volumesRefusal(list []string, command string) error {
 		"elsewhere without their data: save it first, then `" + command + " --abandon-volumes`; the files stay on this machine")
 }
 
-// replicasNamed bounds the names in one message.
+// replicasNamed limits the replicas listed in one message.
 const replicasNamed = 5
 
 // volumeAlarms adds an alarm for each replica that moved without its data.

@@ -12,7 +12,7 @@ import (
 const (
 	// QueriesMax limits the queries per lookup.
 	QueriesMax = 32
-	// QueryTimeout is how long one contact may take to answer; after it, it is out of the lookup.
+	// QueryTimeout is how long a contact has to respond before the lookup drops it.
 	QueryTimeout = time.Second
 	// Parallelism is the number of queries in flight (alpha).
 	Parallelism = 3

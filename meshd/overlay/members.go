@@ -125,9 +125,8 @@ func (l *Members) Get(id wire.CellID) *Member {
 	return m
 }
 
-// Upsert returns the member with this id and adds it if it is not there. It returns nil for self, for
-// a reserved id, and for a new id when MembersMax members are held: a cluster that large is refused
-// rather than sampled, because a cell that is not listed would never be probed.
+// Upsert returns the member with the ID, adding it if necessary. It returns nil for self, for a reserved ID, and if the
+// list already has MembersMax members. It never evicts a member, which would then go unprobed.
 func (l *Members) Upsert(id wire.CellID) *Member {
 	if m := l.byID[id]; m != nil {
 		return m
@@ -198,14 +197,13 @@ func (l *Members) Predecessors(before wire.CellID, n int, dst []*Member, skip fu
 	return dst
 }
 
-// Precedes reports whether fewer than n cells that skip does not reject lie between self and the
-// member of the given id: whether self is one of its n ring predecessors.
+// Precedes reports whether self is one of the n ring predecessors of id, ignoring the members that skip rejects.
 func (l *Members) Precedes(id wire.CellID, n int, skip func(*Member) bool) bool {
 	between := 0
 	start, _ := l.search(id)
 	for i := range l.sorted {
 		m := l.sorted[(start-1-i+2*len(l.sorted))%len(l.sorted)]
-		// Walking down from id, self is passed when the distance to m is more than the one to self.
+		// Going counter-clockwise from id, self comes before m if its ring distance is smaller.
 		if id-m.ID > id-l.self {
 			break
 		}
@@ -255,7 +253,7 @@ func (l *Members) reservoir(random *rand.Rand, taken []*Member, skip func(*Membe
 	return pick
 }
 
-// search returns the position of id, or the one where it belongs.
+// search returns the index of id, or its insertion point.
 func (l *Members) search(id wire.CellID) (at int, found bool) {
 	return slices.BinarySearch(l.ids, id)
 }

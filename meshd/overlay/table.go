@@ -13,7 +13,7 @@ import (
 // Routing table limits.
 const (
 	BucketsMax    = 64
-	BucketSizeMax = 20 // k of a full device; smaller devices hold fewer
+	BucketSizeMax = 20 // Kademlia's k; small devices may use less
 	// FailureThreshold is the number of failures in a row after which a contact may be replaced.
 	FailureThreshold = 3
 )

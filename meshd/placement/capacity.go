@@ -9,7 +9,7 @@ import (
 // unlimited exceeds ReplicasMax replicas of the largest request.
 const unlimited = int64(1) << 62
 
-// room is a cell's remaining capacity during a fill. The fields are int64 so that sums cannot overflow.
+// room is a cell's remaining capacity during a placement pass. The fields are int64 so that sums cannot overflow.
 type room struct {
 	cpuMillis, memory, disk, instances int64
 	ports                              []uint32 // taken, as in state.Resources
@@ -56,7 +56,7 @@ func (r *request) add(q *request) {
 		append(r.ports, q.ports...)}
 }
 
-// covers reports whether r asks for at least as much as other, ports aside.
+// covers reports whether r asks for at least as much as other, ignoring ports.
 func (r *request) covers(other *request) bool {
 	return r.cpuMillis >= other.cpuMillis && r.memory >= other.memory && r.disk >= other.disk
 }
@@ -81,7 +81,8 @@ func (r *room) lacks(q *request) blocker {
 	return blockNothing
 }
 
-// take books a request. The remainder is negative on a cell that shrank below its running instances.
+// take subtracts a request from the remaining capacity. The remainder is negative on a cell that shrank below its
+// running instances.
 func (r *room) take(q *request) {
 	r.cpuMillis -= int64(q.cpuMillis)
 	r.memory -= int64(q.memory)

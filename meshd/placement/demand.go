@@ -11,19 +11,19 @@ import (
 // demand is a workload plus derived data cached between rounds.
 type demand struct {
 	w         Workload
-	spec      *workload.Spec // from which the fields below were derived
+	spec      *workload.Spec // the spec that the fields below derive from
 	class     *class
 	ask       request
 	replicas  int
 	priority  int8
 	stateful  bool
 	goesRound bool // oversubscribe
-	fetches   bool // Fetches, and it has replicas
+	fetches   bool // has replicas and an image or module to prefetch
 
-	first   ranking   // of a spread or wasm workload
-	indexed []ranking // of a stateful one, per index, as far as needed
+	first   ranking   // cell ranking for a spread or wasm workload
+	indexed []ranking // cell ranking per stateful slot, computed on demand
 
-	// State of the current fill.
+	// State of the current placement pass.
 	holds   []*hold
 	taken   map[slotID]bool // slots that are idle, anchored or kept
 	idle    []Replica
@@ -66,7 +66,7 @@ func (d *demand) avoids(cell wire.CellID) bool {
 	return d.denied(cell) || slices.Contains(d.w.Failed, cell)
 }
 
-// nothing stands in for a nil Spec.
+// nothing is the empty spec used in place of a nil Spec.
 var nothing workload.Spec
 
 func (p *Planner) updateDemand(d *demand, w *Workload) {

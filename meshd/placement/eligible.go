@@ -49,16 +49,16 @@ type class struct {
 	shrunk bool
 	added  []int32
 	used   uint64 // number of the last Compute that saw a workload of this class
-	// The members as a list, with their cellBlocks, for ranking in one sweep; made when it is needed.
+	// The member nodes and their hash input blocks, built on demand so that all can be scored in one loop.
 	list     []int32
 	blocks   []uint64
 	gathered bool
 
-	// A request that fit on no member in this fill. Capacity only shrinks during a fill, so larger requests can be
-	// skipped.
+	// A request that fit on no member in this placement pass. Capacity only shrinks during a pass, so larger requests
+	// can be skipped.
 	fullFill uint64
 	full     request
-	// The tally of the first such request, shared by all of this fill.
+	// The blocker counts for the first such request, reused for the rest of the pass.
 	fullTally     *tally
 	fullTallyFill uint64
 }
@@ -84,7 +84,7 @@ func (c *class) set(node int32, member bool) {
 	}
 }
 
-// gather makes list and blocks.
+// gather builds the class's list and blocks fields.
 func (c *class) gather(blocks []uint64) {
 	if c.gathered {
 		return
@@ -98,13 +98,13 @@ func (c *class) gather(blocks []uint64) {
 	}
 }
 
-// matches reports whether the class is that of the specification.
+// matches reports whether a spec belongs to the class.
 func (c *class) matches(s *workload.Spec) bool {
 	return c.runtime == s.Runtime && c.architecture == s.Architecture &&
 		slices.Equal(c.constraints, s.Constraints)
 }
 
-// className is a key that two specifications share iff they are of one class.
+// className returns a key that is equal for two specs exactly when they belong to the same class.
 func className(dst []byte, s *workload.Spec) []byte {
 	dst = append(dst, byte(s.Runtime))
 	dst = append(dst, s.Architecture...)
@@ -121,7 +121,7 @@ func className(dst []byte, s *workload.Spec) []byte {
 	return dst
 }
 
-// runtimeFlag is the contact flag that offers a runtime; 0 for a runtime this version does not know.
+// runtimeFlag returns the contact flag that offers a runtime; 0 for a runtime this version does not know.
 func runtimeFlag(r workload.Runtime) uint32 {
 	switch r {
 	case workload.RuntimeOCI:
@@ -159,8 +159,8 @@ func runtimeName(r workload.Runtime) string {
 	return "unknown"
 }
 
-// refusal says why the cell is no member of the class. NoNew and Damped come last: they alone do not keep an anchored
-// replica away.
+// refusal returns the reason why the cell cannot run workloads of the class. NoNew and Damped are checked last, because
+// they do not apply to replicas that are pinned to the cell.
 func (c *class) refusal(cell *Cell) blocker {
 	if cell.Flags&runtimeFlag(c.runtime) == 0 {
 		if cell.Flags&forbidFlag(c.runtime) != 0 {
@@ -201,7 +201,7 @@ func satisfies(labels [][2]string, constraint *workload.Constraint) bool {
 	return found != constraint.Negate
 }
 
-// sameOffer reports whether two descriptions of a cell are equal forevery class.
+// sameOffer reports whether two versions of a cell are eligible for the same workloads.
 func sameOffer(a, b *Cell) bool {
 	return a.Flags == b.Flags && a.NoNew == b.NoNew && a.Damped == b.Damped && a.Arch == b.Arch &&
 		slices.Equal(a.Labels, b.Labels)

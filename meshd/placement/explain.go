@@ -7,9 +7,8 @@ import (
 	"colloid.net/workload"
 )
 
-// Explain says for every cell of the last Compute how it ranks for a workload and why it holds a replica or not, best
-// score first; nil when the workload was not part of it. It fills the cells again up to the workload, because room
-// depends on who was served before, and costs as much as a Compute without changes.
+// Explain returns each cell's rank and placement reason for a workload, best first, or nil if the workload was not in
+// the last Compute. Free capacity depends on earlier placements, so it repeats them and costs as much as a Compute.
 func (p *Planner) Explain(keyHash uint64) []Ranked {
 	target, ok := slices.BinarySearchFunc(p.demands, keyHash, func(d *demand, key uint64) int {
 		switch {
@@ -51,7 +50,7 @@ func (p *Planner) Explain(keyHash uint64) []Ranked {
 }
 
 func (p *Planner) explainLines(d *demand, replicas []Replica, before []blocker, lacks []string) []Ranked {
-	index := uint16(0) // of the scores of cells without a replica: the first that is not anchored
+	index := uint16(0) // slot used to score the cells without a replica: the first unpinned one
 	for int(index)+1 < d.replicas && d.w.Anchor(index) != 0 {
 		index++
 	}

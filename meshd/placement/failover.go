@@ -20,7 +20,7 @@ const failoverReach = 4
 // failoverCandidate is a candidate cell and slot for a stateful workload.
 type failoverCandidate struct {
 	cell  wire.CellID
-	index int32 // of the workload, in keys
+	index int32 // the workload's index in keys
 	slot  uint16
 }
 

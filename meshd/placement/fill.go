@@ -8,7 +8,7 @@ import (
 	"colloid.net/meshd/state"
 )
 
-// run fills the cells with the demands and returns the plan.
+// run performs one placement pass over all workloads and returns the plan.
 func (p *Planner) run() *Plan {
 	plan := p.newPlan()
 	p.startFill()
@@ -90,7 +90,7 @@ func (p *Planner) freeSlot(d *demand, n int32) uint16 {
 	return slot
 }
 
-// put books a stateless replica on a node that has capacity.
+// put places a stateless replica on a node that has capacity.
 func (p *Planner) put(plan *Plan, d *demand, n int32) {
 	slot := p.freeSlot(d, n)
 	p.nodes[n].nextSlot = slot + 1
@@ -98,7 +98,7 @@ func (p *Planner) put(plan *Plan, d *demand, n int32) {
 	p.note(plan, n, slot)
 }
 
-// note records a replica whose resources are already booked.
+// note records a replica whose resources are already reserved.
 func (p *Planner) note(plan *Plan, n int32, slot uint16) {
 	p.count(n)
 	plan.replicas = append(plan.replicas, Replica{Cell: p.cellOf(n), Slot: slot})
@@ -145,7 +145,7 @@ func (p *Planner) placeSpread(plan *Plan, d *demand, end int) {
 	}
 }
 
-// accepts reports whether a member of the workload's class is an ordinary choice for one more replica.
+// accepts reports whether an eligible cell can take another replica, other than as a last resort.
 func (p *Planner) accepts(d *demand, n int32) bool {
 	return p.rooms[n].lacks(&d.ask) == blockNothing && !d.avoids(p.cellOf(n)) && !p.atLimit(n)
 }
@@ -203,7 +203,7 @@ func (p *Planner) placeStateful(plan *Plan, d *demand, wanted int) {
 	}
 }
 
-// choose finds the best cell for one index.
+// choose finds the best cell for one stateful slot.
 func (p *Planner) choose(d *demand, index int) (int32, bool) {
 	if p.hopeless(d) {
 		return 0, false

@@ -36,7 +36,7 @@ func (p *Planner) Candidates(keyHash uint64, slot uint16) []wire.CellID {
 	return p.cellsFor(p.demands[i], slot, p.last)
 }
 
-// cellsFor implements Candidates. The plan is nil during a fill.
+// cellsFor implements Candidates. The plan is nil during a placement pass.
 func (p *Planner) cellsFor(d *demand, slot uint16, plan *Plan) []wire.CellID {
 	members := p.groups[d.w.Group]
 	if members == nil {

@@ -19,7 +19,8 @@ type hold struct {
 	evicted bool
 }
 
-// startFill empties all cells, then books existing instances and anchors.
+// startFill begins a placement pass. It resets each cell's capacity, then reserves resources for existing instances and
+// pinned slots.
 func (p *Planner) startFill() {
 	p.fill++
 	p.lowest, p.groups = math.MaxInt8, make(map[string][]*demand)
@@ -66,7 +67,7 @@ func (p *Planner) bookAnchors(d *demand) {
 	}
 }
 
-// anchor gives a slot the cell, or makes it wait for that cell.
+// anchor places a pinned slot on its cell, or marks it as waiting for that cell.
 func (p *Planner) anchor(d *demand, cell wire.CellID, slot uint16) {
 	n, ok := p.lookup(cell)
 	if !ok {
@@ -122,7 +123,7 @@ func (p *Planner) holdOf(d *demand, n int32, slot uint16) *hold {
 	return nil
 }
 
-// book adds resources to the hold of a slot, creating the hold if necessary.
+// book adds resources to a slot's reservation, creating it if necessary.
 func (p *Planner) book(d *demand, n int32, slot uint16, ask *request) *hold {
 	h := p.holdOf(d, n, slot)
 	if h == nil {

@@ -12,23 +12,23 @@ import (
 // Plan is the result of one Compute. It is immutable.
 type Plan struct {
 	keys               []uint64 // sorted
-	spans              []span   // of keys[i] in replicas
+	spans              []span   // range of replicas that belongs to keys[i]
 	replicas           []Replica
 	shortfalls         []shortfall // sorted by index
 	evicted            []eviction
 	failoverCandidate  []wire.CellID       // failover candidate of keys[i] unless stateful, or 0
-	failoverCandidates []failoverCandidate // of stateful workloads, sorted by index
+	failoverCandidates []failoverCandidate // for stateful workloads, sorted by index
 }
 
 type span struct{ start, end int32 }
 
-// shortfall says that replicas of a workload found no cell.
+// shortfall describes a workload's unplaced replicas.
 type shortfall struct {
-	index    int32 // in keys
+	index    int32 // the workload's index in keys
 	missing  int32
 	replicas int32
 	waiting  []wait // anchored slots
-	tally    *tally // of the others; nil without any
+	tally    *tally // blockers of the unpinned replicas, or nil
 }
 
 // tally counts cells by blocker.

@@ -8,13 +8,13 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// node is a cell with the index under which rankings and classes know it. The index stays with the
-// cell for as long as it is listed; it is reused only after every ranking has forgotten it.
+// node is the planner's record of a cell. Rankings and classes refer to it by index, which is reused only after the
+// cell has been removed from every ranking.
 type node struct {
 	cell Cell
 	live bool
 
-	holds    []*hold // of the current fill
+	holds    []*hold // reservations in the current placement pass
 	nextSlot uint16  // of the workload being placed; all lower slots are in use
 }
 
@@ -22,7 +22,7 @@ type node struct {
 type Planner struct {
 	k0, k1 uint64
 	spare  int    // spareLength; tests shorten it
-	round  uint64 // number of the present Compute
+	round  uint64 // counts calls of Compute
 
 	nodes  []node
 	blocks []uint64 // per node, cellBlock of its id
@@ -36,13 +36,13 @@ type Planner struct {
 	classes  []*class
 	byName   map[string]*class
 	demands  []*demand // sorted by key hash
-	previous []*demand // scratch: the slice of the round before
-	sequence []int32   // demands in the order in which they are served
+	previous []*demand // the previous round's slice, reused as scratch space
+	sequence []int32   // indexes of demands in placement order
 
-	fill    uint64   // number of the present fill
+	fill    uint64   // counts placement passes
 	counts  []uint16 // per node, replicas of the workload being placed
-	touched []int32  // nodes with a count
-	lowest  int8     // priority among the holds
+	touched []int32  // nodes with a non-zero entry in counts
+	lowest  int8     // lowest priority of any reservation
 	groups  map[string][]*demand
 	last    *Plan
 	scratch []ranked
@@ -55,15 +55,14 @@ func NewPlanner(k0, k1 uint64) *Planner {
 	return &Planner{k0: k0, k1: k1, spare: spareLength, byName: make(map[string]*class)}
 }
 
-// Score is the weight of a cell for one replica of a workload; the greatest wins, equal scores go to the lower cell id.
-// Spread and wasm workloads use index 0 only.
+// Score returns the weight of a cell for one replica of a workload; the greatest wins, equal scores go to the lower
+// cell ID. Spread and wasm workloads use index 0 only.
 func (p *Planner) Score(keyHash uint64, cell wire.CellID, index uint16) uint64 {
 	return absorbKey(p.k0, p.k1, keyHash).finish(cellBlock(cell), indexBlock(index))
 }
 
-// Compute places the workloads on the cells. Cells are expected sorted by ID and workloads by
-// KeyHash; other orders cost a sorted copy and give the same plan. A cell or key hash listed twice is
-// a broken invariant of the caller and panics.
+// Compute places the workloads on the cells. Cells are expected sorted by ID and workloads by KeyHash; other orders
+// cost a sorted copy and give the same plan. It panics if a cell or key hash is listed twice.
 func (p *Planner) Compute(cells []Cell, workloads []Workload) *Plan {
 	cells = sorted(cells, func(c *Cell) uint64 { return uint64(c.ID) }, "cell")
 	workloads = sorted(workloads, func(w *Workload) uint64 { return w.KeyHash }, "key hash")
@@ -91,7 +90,7 @@ func sorted[T any](list []T, key func(*T) uint64, noun string) []T {
 	return list
 }
 
-// updateCells brings nodes and classes in line with the list by merging it with the present one.
+// updateCells updates the nodes and classes to match a new list of cells.
 func (p *Planner) updateCells(cells []Cell) {
 	ids, order := make([]wire.CellID, 0, len(cells)), make([]int32, 0, len(cells))
 	p.damped = p.damped[:0]
@@ -127,8 +126,7 @@ func (p *Planner) updateCells(cells []Cell) {
 		p.nodes[n] = node{}
 		p.classify(n)
 	}
-	// Only now may an index be used again: all rankings of this round were purged of it before the
-	// next call of newNode.
+	// Free the indexes last, so that they are removed from all rankings before newNode can reuse them.
 	p.free = append(p.free, dropped...)
 }
 

@@ -4,9 +4,8 @@ import (
 	"slices"
 )
 
-// spareLength is how many cells a ranking holds beyond the replicas. Each death of a ranked cell uses one up; a ranking
-// that has become too short is computed again. With 8 that happens to a workload after 5 deaths among its best cells,
-// and the memory for 100,000 workloads stays at some 20 MB.
+// spareLength is the number of extra cells cached per ranking, so that a cell failure rarely forces a recomputation.
+// With 8, that takes 5 failures among a workload's best cells, and 100,000 workloads use about 20 MB.
 const spareLength = 8
 
 // indexedMax limits the ranking of one stateful slot. Entries after the first matter only if better cells are full or
@@ -30,7 +29,7 @@ type ranking struct {
 	complete bool // list holds every member
 }
 
-// precedes is the order of rankings.
+// precedes reports whether one entry ranks before another.
 func (p *Planner) precedes(a, b ranked) bool {
 	if a.score != b.score {
 		return a.score > b.score
@@ -45,7 +44,7 @@ func (p *Planner) compareRanked(a, b ranked) int {
 	return 1
 }
 
-// repair brings a ranking in line with the changes of its class.
+// repair updates a ranking after cells were added to or removed from its class.
 func (p *Planner) repair(d *demand, r *ranking, index uint16) {
 	if !r.valid {
 		return
@@ -74,7 +73,7 @@ func (p *Planner) repair(d *demand, r *ranking, index uint16) {
 		case r.complete || entry.score > r.floor:
 			r.list = p.insert(r.list, entry)
 		case entry.score == r.floor:
-			r.valid = false // the order of equals depends on a cell that may have left the list
+			r.valid = false // the tie-break may depend on a cell that is no longer listed
 		}
 	}
 	if longest := 2 * p.keep(d); len(r.list) > longest {
@@ -82,7 +81,7 @@ func (p *Planner) repair(d *demand, r *ranking, index uint16) {
 	}
 }
 
-// keep is the length to which a ranking is built.
+// keep returns the number of entries to cache in a ranking.
 func (p *Planner) keep(d *demand) int { return max(d.usual()+p.spare, d.need()+1) }
 
 // need returns the minimum ranking length, covering the replicas and failover candidates.
@@ -93,7 +92,7 @@ func (d *demand) need() int {
 	return d.usual()
 }
 
-// usual is how many cells of a ranking are enough where nothing is short.
+// usual returns the ranking length needed when every cell has enough capacity.
 func (d *demand) usual() int {
 	if d.stateful {
 		return min(d.replicas, indexedMax)

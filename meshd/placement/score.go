@@ -33,10 +33,10 @@ func absorbKey(k0, k1, keyHash uint64) sipState {
 	return sipState{v0 ^ m, v1, v2, v3}
 }
 
-// cellBlock is the second block: the cell id as SipHash reads it.
+// cellBlock returns the second block: the cell ID as SipHash reads it.
 func cellBlock(cell wire.CellID) uint64 { return bits.ReverseBytes64(uint64(cell)) }
 
-// indexBlock is the last block: two bytes of index and the length.
+// indexBlock returns the last block: two bytes of index and the length.
 func indexBlock(index uint16) uint64 {
 	return scoreSize<<56 | uint64(bits.ReverseBytes16(index))
 }

@@ -18,7 +18,7 @@ type Cell struct {
 	Capacity state.CellCapacity
 	// NoNew marks a cell that is leaving, drained or cordoned. It receives only replicas anchored to it.
 	NoNew bool
-	// HeldBack marks an unreliable cell. It receives only replicas that fit nowhere else.
+	// Damped marks an unreliable cell. It receives only replicas that fit nowhere else.
 	Damped bool
 	// Drained is set if NoNew is due to a drain. It only affects messages.
 	Drained bool
@@ -28,7 +28,7 @@ type Cell struct {
 type Workload struct {
 	Key     string
 	KeyHash uint64
-	// Spec must not be changed once it was given to Compute; a nil Spec asks for nothing.
+	// Spec must not be modified after it is passed to Compute. A nil Spec needs no replicas.
 	Spec *workload.Spec
 	// Encoded is the stored form of Spec. Placement only carries it to reconcile.
 	Encoded []byte
@@ -57,14 +57,14 @@ type Instance struct {
 	Slot     uint16
 	Holds    state.Resources
 	Admitted bool // already runs the desired digest, so a later denial does not apply
-	Move     bool // has no claim to its cell, but holds resources until it stops
+	Move     bool // must move to another cell, but holds resources until it stops
 }
 
 // Replica is one placed replica.
 type Replica struct {
 	Cell wire.CellID
-	// Slot tells the replicas of one workload on one cell apart: the index of a stateful workload,
-	// otherwise 0, 1, ... in the order in which an oversubscribed cell received them.
+	// Slot distinguishes a workload's replicas on one cell. It is the replica index for a stateful workload, and
+	// otherwise counts from 0 on each cell.
 	Slot uint16
 	// Rank is the position in the order of rolling updates, from 0: the index of a stateful workload,
 	// otherwise the order of placement.

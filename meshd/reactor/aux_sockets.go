@@ -20,7 +20,7 @@ const (
 	// One pass reads at most auxBatch datagrams from each of auxEvents sockets.
 	auxBatch  = 32
 	auxEvents = 32
-	// descriptorsKept stay free for the rest of the process.
+	// descriptorsKept is the number of file descriptors left free for the rest of the process.
 	descriptorsKept = 128
 )
 

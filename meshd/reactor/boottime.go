@@ -52,7 +52,7 @@ func newBootClock(read func(start time.Time) reading) *bootClock {
 	return c
 }
 
-// reading is the kernel's clock between two readings of Go's, in nanoseconds.
+// reading is a kernel clock sample bracketed by two samples of Go's monotonic clock, in nanoseconds.
 type reading struct {
 	before, boot, after int64
 	known               bool

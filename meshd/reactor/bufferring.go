@@ -71,7 +71,7 @@ func (b *bufferRing) grow(count int) {
 	b.publish()
 }
 
-// buffer is the memory of one buffer.
+// buffer returns the memory of one buffer.
 func (b *bufferRing) buffer(id uint16) []byte {
 	if int(id) >= b.given {
 		panic(fmt.Sprintf("reactor: kernel returned buffer %d, but only %d exist", id, b.given))
@@ -89,8 +89,8 @@ func (b *bufferRing) give(id uint16) {
 	b.tail++
 }
 
-// publish stores the tail with release semantics. Go has no 16-bit atomics, so the tail goes with
-// the id beside it, which belongs to entry 0 and is written by this thread only.
+// publish stores the tail with release semantics. Go has no 16-bit atomics, so it also rewrites the adjacent buffer ID
+// of entry 0, which only this thread writes.
 func (b *bufferRing) publish() {
 	word := (*uint32)(unsafe.Pointer(&b.entries[0].id))
 	value := uint32(b.entries[0].id) | uint32(b.tail)<<16

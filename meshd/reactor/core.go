@@ -149,7 +149,7 @@ func (c *core) Wake() {
 
 // woken runs after the eventfd was read.
 func (c *core) woken() {
-	// Cleared before the call: a Wake during the call must lead to another one.
+	// Clear the flag first, so that a Wake during the callback triggers another one.
 	if c.pending.Swap(false) {
 		c.counters.wakes.Add(1)
 		c.handler.Wake()

@@ -28,7 +28,7 @@ type Counters struct {
 	SocketBuffer uint64 // bytes of receive buffer that the kernel granted
 }
 
-// counters is the live form. One thread writes; others read at any time.
+// counters is the atomic version of Counters. One thread writes it, and any may read it.
 type counters struct {
 	received, receivedBytes, sent, sentBytes                              atomic.Uint64
 	kernelDrops, oversize, malformed, receiveErrors, rearms, bufferStalls atomic.Uint64

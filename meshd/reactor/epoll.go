@@ -37,7 +37,7 @@ type inbox struct {
 	vectors []unix.Iovec
 	slots   []byte // stride bytes for each header: name, control messages, payload
 	stride  int
-	dirty   int // headers that the kernel has written since they were prepared
+	dirty   int // headers that the kernel has overwritten and that need resetting
 }
 
 // Offsets within a slot.
@@ -347,7 +347,7 @@ type refusal struct {
 	reason unix.Errno
 }
 
-// refusedMax bounds how many refusals of one flush are reported by address; all are counted.
+// refusedMax limits the send failures that one flush reports to the observer. All are counted.
 const refusedMax = 32
 
 // WatchEventfd implements Reactor.

@@ -27,14 +27,14 @@ type outbox struct {
 	ready    int     // slots whose pointers are initialized
 	segments bool    // UDP_SEGMENT is supported
 
-	// The run that may still grow.
+	// The last GSO batch, which may still grow.
 	to    netip.AddrPort
 	local netip.Addr
 	size  int // segment size; 0 if the run is closed
 	total int
 }
 
-// Bounds of a run: the kernel's own are 64 (128 since 6.9) segments and one IP packet.
+// Limits of one GSO send. The kernel allows 64 segments (128 since Linux 6.9) and the size of one IP packet.
 const (
 	runSegmentsMax = 64
 	runBytesMax    = 64000

@@ -250,7 +250,7 @@ func (r *ring) enter(wait bool) unix.Errno {
 // submitted reports whether the kernel has taken every entry.
 func (r *ring) submitted() bool { return atomic.LoadUint32(r.submissionHead) == r.tail }
 
-// ready reports whether completions wait.
+// ready reports whether the completion queue is non-empty.
 func (r *ring) ready() bool {
 	return atomic.LoadUint32(r.completionTail) != atomic.LoadUint32(r.completionHead)
 }

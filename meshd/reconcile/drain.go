@@ -53,7 +53,7 @@ func (r *Reconciler) endDraining() {
 // fits reports whether another instance's requests fit on this cell. A capacity of 0 is unlimited.
 func (r *run) fits(w *placement.Workload) bool { return r.fitsWithout(w, nil) }
 
-// fitsWithout is fits as if some instances had gone already.
+// fitsWithout is like fits but ignores the resources of the given instances.
 func (r *run) fitsWithout(w *placement.Workload, gone []*Actual) bool {
 	cpu, memory, count := r.startingCPU+uint64(w.Spec.CPUMillicores), r.startingMemory+uint64(w.Spec.MemoryMiB),
 		r.startingCount+1

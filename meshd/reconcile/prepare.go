@@ -26,7 +26,7 @@ const (
 	lostFailures = 8
 	// PrepareAgain is how often a failover candidate repeats its prefetch, in case the image was evicted.
 	PrepareAgain = 6 * time.Hour
-	// PreparePatience is how long an answer is waited for. The request then counts as failed.
+	// PrepareTimeout is how long to wait for a prefetch result before treating the request as failed.
 	PrepareTimeout = time.Hour
 	// PreparationsMax limits the instances that a cell keeps prefetched.
 	PreparationsMax = 1024
@@ -36,11 +36,11 @@ const (
 type preparation struct {
 	Preparation
 	round    uint64
-	since    clock.Instant // when it was wanted first
+	since    clock.Instant // when the prefetch was first needed
 	asked    clock.Instant // time of the outstanding request, or 0
 	done     clock.Instant // time of success, or 0
 	again    clock.Instant // earliest retry
-	failures int           // in a row
+	failures int           // consecutive failures
 	tried    bool          // requested on this connection, so runnerd may be pinning the image
 	// interrupted counts consecutive connections that closed before the response.
 	interrupted int
@@ -65,7 +65,7 @@ func (r *Reconciler) Preparation(id InstanceID) (Preparation, bool) {
 	return known, true
 }
 
-// Preparations returns how many instances are known as prepared or to be prepared.
+// Preparations returns the number of pending and completed prefetches.
 func (r *Reconciler) Preparations() int { return len(r.preparations) }
 
 // Greeted invalidates all prefetch results after a hello from runnerd, whose policy may have changed. anew marks a new
@@ -148,7 +148,7 @@ func (r *run) prefetchForFailover(w *placement.Workload, replicas []placement.Re
 	}
 	for _, instance := range instances {
 		if instance.ID.Digest == w.Digest {
-			return // it is here, or was refused here
+			return // the instance already exists here or was denied
 		}
 	}
 	if !r.Authoritative || r.HoldStarts || r.halted(w.KeyHash) || !r.startable(w) {
@@ -268,7 +268,7 @@ func (r *run) endPreparing() {
 			r.actions = append(r.actions, Action{Kind: Withdraw, ID: id})
 		}
 		if p.asked != 0 {
-			r.wake(r.now) // another one may wait for its place
+			r.wake(r.now) // another prefetch may be waiting for the freed slot
 		}
 	}
 	slices.SortFunc(r.actions[first:], func(a, b Action) int { return compareID(a.ID, b.ID) })

@@ -28,18 +28,18 @@ type Reconciler struct {
 	self wire.CellID
 
 	edits map[uint64]settling // by key hash
-	gates map[slotID]mark     // since when the other ranks let a slot update
-	asked map[actionID]mark   // when an action was asked for last
+	gates map[slotID]mark     // when the rollout order first allowed each slot to update
+	asked map[actionID]mark   // when each action was last sent
 
 	preparations map[InstanceID]*preparation
 
-	draining        map[InstanceID]mark // since when an instance is announced as draining
-	drainingChanged []InstanceID        // in the last Run
+	draining        map[InstanceID]mark // when each instance started draining
+	drainingChanged []InstanceID        // instances whose draining state changed in the last Run
 
-	round  uint64        // number of the present Run: marks that it does not renew are dropped
-	due    clock.Instant // of the next decision that depends on time
+	round  uint64        // counts calls of Run; marks not renewed in a Run are dropped
+	due    clock.Instant // next time-based decision
 	actual []*Actual     // sorted by ID, without Gone
-	going  []*Actual     // instances that leave this cell or wait to leave it
+	going  []*Actual     // instances that are stopping or waiting to stop
 	stops  []Action
 	starts []startRequest
 	ready  []startRequest // starts that fit the free capacity
@@ -49,10 +49,10 @@ type Reconciler struct {
 	yields                      []yield
 	actions                     []Action // the result of the last Run
 
-	startingCPU, startingMemory, startingCount uint64 // of ready
+	startingCPU, startingMemory, startingCount uint64 // total requests of the starts in ready
 }
 
-// mark is an instant that is forgotten unless every Run renews it.
+// mark is a timestamp that is dropped unless every Run renews it.
 type mark struct {
 	since clock.Instant
 	round uint64
@@ -73,7 +73,7 @@ type startRequest struct {
 	slot     uint16
 }
 
-// New returns the reconciler of a cell that has decided nothing yet.
+// New returns an empty Reconciler for a cell.
 func New(self wire.CellID) *Reconciler {
 	return &Reconciler{
 		self: self, due: clock.Never,
@@ -82,7 +82,7 @@ func New(self wire.CellID) *Reconciler {
 	}
 }
 
-// settling is the window after an edit.
+// settling tracks the delay after a workload edit, during which no instance is stopped.
 type settling struct{ first, due clock.Instant }
 
 // Edited reports that a workload was changed or deleted. Its instances are left alone for SettleQuiet, or until
@@ -105,7 +105,7 @@ func (r *Reconciler) expireEdits(now clock.Instant) {
 
 func (r *Reconciler) settling(keyHash uint64) bool { return r.edits[keyHash].due != 0 }
 
-// Deadline is when Run must be called again if nothing else happens.
+// Deadline returns when Run must be called again if nothing else happens.
 func (r *Reconciler) Deadline() clock.Instant {
 	return r.due
 }
@@ -182,7 +182,7 @@ func sweep[K comparable](marks map[K]mark, round uint64) {
 	}
 }
 
-// renew keeps the mark of key alive and returns its instant; a new mark starts now.
+// renew keeps the mark for key and returns its timestamp, which is now for a new mark.
 func renew[K comparable](marks map[K]mark, key K, now clock.Instant, round uint64) clock.Instant {
 	m, ok := marks[key]
 	if !ok {
@@ -198,5 +198,5 @@ func compareID(a, b InstanceID) int {
 		cmp.Compare(a.Digest, b.Digest))
 }
 
-// wake makes sure that Run is called at an instant.
+// wake schedules a Run no later than the given time.
 func (r *Reconciler) wake(at clock.Instant) { r.due = clock.Earliest(r.due, at) }

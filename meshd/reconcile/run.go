@@ -50,7 +50,7 @@ func (r *run) visit(w *placement.Workload, list []*Actual) []*Actual {
 	return list[end:]
 }
 
-// key decides about one workload and its local instances. The workload is nil if it is deleted or unreadable.
+// key reconciles one workload and its local instances. The workload is nil if it is deleted or unreadable.
 func (r *run) key(w *placement.Workload, instances []*Actual) {
 	for _, instance := range instances {
 		if _, stop := r.gate(instance.ID.KeyHash, instance.ID.Slot); stop || instance.State == Stopping {
@@ -171,7 +171,7 @@ func (r *run) handOver(w *placement.Workload, instance *Actual) {
 // retire stops the older revisions in a slot once the current one is ready, or if they are not ready themselves.
 func (r *run) retire(w *placement.Workload, instances []*Actual, current int) {
 	if instances[current].State == Stopping {
-		// It was told to stop before it was wanted again; it is started again when it is gone.
+		// The instance is desired again but is already stopping. Start it again after it has exited.
 		r.going = append(r.going, instances[current])
 		return
 	}
@@ -185,7 +185,7 @@ func (r *run) retire(w *placement.Workload, instances []*Actual, current int) {
 	}
 }
 
-// update replaces the instances of older digests in a slot when the order of ranks allows it.
+// update replaces a slot's outdated instances when the rollout order allows it.
 func (r *run) update(w *placement.Workload, replicas []placement.Replica, mine *placement.Replica,
 	instances []*Actual) {
 	serves := slices.ContainsFunc(instances, func(a *Actual) bool { return a.State == Ready })
@@ -216,7 +216,7 @@ func (r *run) halted(keyHash uint64) bool { return r.Halted != nil && r.Halted(k
 // startable reports whether the workload's environment is available.
 func (r *run) startable(w *placement.Workload) bool { return r.Startable == nil || r.Startable(w) }
 
-// startsFirst reports whether two instances of the workload can live on one cell for a while.
+// startsFirst reports whether an update can start the new instance before it stops the old one.
 func startsFirst(w *placement.Workload) bool {
 	for i := range w.Spec.Ports {
 		if w.Spec.Ports[i].Host != 0 {

@@ -6,7 +6,7 @@ import (
 	"colloid.net/meshd/placement"
 )
 
-// leave decides about an instance in a slot that the plan does not assign to this cell.
+// leave handles an instance in a slot that the plan does not assign to this cell.
 func (r *run) leave(w *placement.Workload, replicas []placement.Replica, instance *Actual) {
 	slot := instance.ID.Slot
 	if r.Authoritative && !r.HoldStarts &&

@@ -10,8 +10,7 @@ import (
 	"colloid.net/workload"
 )
 
-// InstanceID is the identity of an instance on one cell: a changed specification is another instance, an unchanged one
-// is the same however often it is applied.
+// InstanceID identifies an instance on one cell. Changing the spec yields a new ID; reapplying the same spec does not.
 type InstanceID struct {
 	KeyHash uint64
 	Slot    uint16 // placement.Replica.Slot
@@ -27,9 +26,9 @@ const (
 	Unknown  State = 0
 	Starting State = 1
 	Ready    State = 2
-	Unready  State = 3 // runs, its health check fails
+	Unready  State = 3 // running but failing its health check
 	Stopping State = 4
-	Backoff  State = 5 // exited, the helper starts it again at its time
+	Backoff  State = 5 // exited; runnerd restarts it after a delay
 	Exited   State = 6 // exited and not to be started again
 	Denied   State = 7 // the host's policy forbids it
 	Gone     State = 8 // removed; an Actual in this state counts as absent
@@ -53,10 +52,10 @@ type Actual struct {
 	Key        string // "spread.web"
 	State      State
 	PID        uint32
-	StartTicks uint64 // with PID the identity of the process
-	ExitCode   int32  // of the last run; -1 = unknown
+	StartTicks uint64 // process start time, which guards against PID reuse
+	ExitCode   int32  // exit code of the last run; -1 = unknown
 	Restarts   uint32
-	OOMKills   uint32 // times that the kernel killed for its memory limit
+	OOMKills   uint32 // number of OOM kills
 	Reason     string
 	Ports      []uint16 // host ports
 	// Address and AddressIPv6 are on the container network. They are invalid if the instance uses the cell's address.
@@ -66,7 +65,7 @@ type Actual struct {
 	Grace time.Duration
 	// CPUMillicores and MemoryMiB are the resource requests.
 	CPUMillicores, MemoryMiB uint32
-	// NeedsEnvironment says that the helper cannot start it again before it gets its environment.
+	// NeedsEnvironment is set if runnerd needs the secrets and files resent before it can restart the instance.
 	NeedsEnvironment bool
 }
 
@@ -103,32 +102,31 @@ type Action struct {
 	Kind  Kind
 	ID    InstanceID
 	Key   string
-	Spec  []byte        // all but Stop: the encoded specification
-	Grace time.Duration // Stop
+	Spec  []byte        // encoded spec; unset for Stop
+	Grace time.Duration // grace period for Stop
 	// Environment holds the decrypted secrets and files, or nil. The reconciler's caller fills it in.
 	Environment *workload.Environment
 }
 
-// Input is everything a decision depends on. Nothing of it is kept after Run.
+// Input holds the arguments of Run, which does not retain them.
 type Input struct {
 	Self wire.CellID
-	// Authoritative says that the store is known to hold the cluster's state. Before that no instance is stopped or
-	// replaced.
+	// Authoritative is set once the store is known to be complete. Until then no instance is stopped or replaced.
 	Authoritative bool
 	// HoldStarts delays starts, updates and surplus stops during isolation, flap damping and boot. Deletion and scaling
 	// to zero proceed.
 	HoldStarts bool
-	// Plan is the present placement; without one nothing is done.
+	// Plan is the current placement; without one nothing is done.
 	Plan *placement.Plan
 	// Workloads are the valid, non-conflicting specs that Plan was computed from, sorted by KeyHash.
 	Workloads []placement.Workload
-	// Frozen reports keys in conflict or with an invalid specification: their instances are left alone in every
-	// respect. nil = none.
+	// Frozen, if set, reports whether a workload is in conflict or has an invalid spec. Such a workload is neither
+	// updated nor scaled.
 	Frozen func(keyHash uint64) bool
 	// Ready reports whether the cell's endpoint says that the instance of this slot and digest is
 	// READY.
 	Ready func(keyHash uint64, cell wire.CellID, slot uint16, digest uint64) bool
-	// ReadyOld is Ready for any digest.
+	// ReadyOld is like Ready but matches any digest.
 	ReadyOld func(keyHash uint64, cell wire.CellID, slot uint16) bool
 	// Occupied, if set, reports whether another live cell has an instance of a stateful slot, which must stop first
 	// (SAFE-5).

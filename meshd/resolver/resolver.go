@@ -58,7 +58,7 @@ type Server struct {
 	budgets map[netip.Addr]*ratelimit.Bucket
 }
 
-// New makes a server without sockets.
+// New creates a server without sockets.
 func New(options Options) *Server {
 	if options.Upstreams == nil {
 		options.Upstreams = (&upstreams{path: "/etc/resolv.conf"}).list

@@ -53,7 +53,7 @@ func environmentCipher(k Key) sealing {
 	key := Derive(k, labelEnvironment)
 	aead, err := chacha20poly1305.NewX(key[:])
 	if err != nil {
-		panic("seal: " + err.Error()) // only for a key of another length
+		panic("seal: " + err.Error()) // unreachable: the key length is constant
 	}
 	return aead
 }

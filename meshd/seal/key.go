@@ -18,7 +18,7 @@ const KeySize = 32
 // Key is the cluster's shared secret. Formatting it prints the cluster ID, never the key.
 type Key [KeySize]byte
 
-// Labels keep the uses of one key apart; changing one changes the protocol.
+// Key derivation labels, for domain separation. They are part of the protocol.
 const (
 	labelSender = "colloid v1 datagram sender"
 	labelHash   = "colloid v1 key hash"
@@ -82,7 +82,7 @@ func newSenderKeys(k Key) *senderKeys {
 	}
 	s := &senderKeys{mac: hmac.New(sha256.New, extracted)}
 	copy(s.input[:], labelSender)
-	s.input[len(s.input)-1] = 1 // number of the first block
+	s.input[len(s.input)-1] = 1 // HKDF block counter
 	return s
 }
 

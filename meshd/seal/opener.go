@@ -9,41 +9,41 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Reasons why Open refuses a datagram, besides those of package wire.
+// Errors returned by Open, in addition to those of package wire.
 var (
-	// ErrUnsealed: the datagram has no trailer, or is of the join handshake, which is never sealed.
+	// ErrUnsealed means that the datagram has no authentication trailer, or is a join message, which is never sealed.
 	ErrUnsealed = errors.New("seal: datagram is not sealed")
-	// ErrForged: the tag fits neither key: another cluster, a damaged datagram or an attack.
+	// ErrForged means that authentication failed: the datagram is corrupt, forged or from another cluster.
 	ErrForged = errors.New("seal: datagram failed authentication")
-	// ErrReplayed: this counter was seen before, or is too old to tell.
+	// ErrReplayed means that the datagram's counter was already seen or is older than the replay window.
 	ErrReplayed = errors.New("seal: datagram was seen before or is too old")
 )
 
-// floorsPerSender is how many evicted senders are remembered for each one in the table.
+// floorsPerSender is the ratio of remembered evicted senders to table entries.
 const floorsPerSender = 16
 
-// sender is one row of the table; rows form a list by last use.
+// sender holds one peer's ciphers and replay window. The entries form an LRU list.
 type sender struct {
 	id           wire.CellID
 	older, newer int32 // indexes into Opener.senders; -1 for none
 	generations  [2]uint32
-	ciphers      [2]cipher.AEAD // under the current and the previous key
-	preferPrior  bool           // the last datagram came under the previous key
+	ciphers      [2]cipher.AEAD // for the current and the previous cluster key
+	preferPrior  bool           // the last datagram used the previous key
 	replay       window
 }
 
-// Opener opens the datagrams of other cells.
+// Opener authenticates and decrypts datagrams from other cells.
 type Opener struct {
 	versions   wire.Versions
 	current    Key
 	keys       [2]*senderKeys // current, previous (nil = none)
-	generation [2]uint32      // of the keys, so that rows know when their ciphers are stale
+	generation [2]uint32      // key versions, for detecting stale cached ciphers
 	sendersMax int
 	senders    []sender
 	index      map[wire.CellID]int32
 	oldest     int32
 	newest     int32
-	floors     map[wire.CellID]floor // of senders that have no row
+	floors     map[wire.CellID]floor // highest counter of each evicted sender
 	floorsRing []wire.CellID         // in order of eviction
 	floorsNext int
 	nonce      [nonceSize]byte
@@ -87,7 +87,7 @@ func (o *Opener) Rekey(k Key) {
 	o.generation[0]++
 }
 
-// Newest returns the incarnation of the newest datagram of a sender that was opened, 0 if none is remembered.
+// Newest returns the highest incarnation seen in a sender's authenticated datagrams, or 0 if it is unknown.
 func (o *Opener) Newest(id wire.CellID) uint32 {
 	if at, ok := o.index[id]; ok {
 		row := &o.senders[at]
@@ -148,7 +148,8 @@ func (o *Opener) OpenHop(datagram []byte) (header wire.Header, payload []byte, h
 	return header, payload, hop, nil
 }
 
-// openKnown tries the row's key of last time first, so that an overlap of keys costs nothing but a copy.
+// openKnown decrypts a datagram from a known sender. It first tries the key that the sender used last, so accepting two
+// keys usually costs only a copy.
 func (o *Opener) openKnown(datagram []byte, size int, counter uint64, row *sender) bool {
 	first := 0
 	if row.preferPrior && o.keys[1] != nil {
@@ -170,7 +171,7 @@ func (o *Opener) openKnown(datagram []byte, size int, counter uint64, row *sende
 	return false
 }
 
-// refresh brings the ciphers of a row in line with the keys after Rekey.
+// refresh updates a sender's cached ciphers after Rekey.
 func (o *Opener) refresh(row *sender) {
 	for which, keys := range o.keys {
 		if keys != nil {
@@ -196,14 +197,14 @@ func (o *Opener) openNewSender(datagram []byte, size int, counter uint64, id wir
 	return ciphers, found
 }
 
-// try decrypts a datagram in place. A failure destroys it, so with again set a copy restores it.
+// try decrypts a datagram in place. A failure overwrites it, so if again is set, it is restored from a copy.
 func (o *Opener) try(aead cipher.AEAD, datagram []byte, size int, counter uint64, again bool) bool {
 	if again {
 		copy(o.copied[:], datagram)
 	}
 	binary.BigEndian.PutUint64(o.nonce[nonceSize-counterSize:], counter)
 	end := wire.HeaderSize + size
-	copy(datagram[end:], datagram[end+counterSize:]) // the cipher wants the tag right behind the payload
+	copy(datagram[end:], datagram[end+counterSize:]) // the AEAD expects the tag directly after the payload
 	header := datagram[:wire.HeaderSize]
 	_, err := aead.Open(header, o.nonce[:], datagram[wire.HeaderSize:end+tagSize], header)
 	if err != nil && again {

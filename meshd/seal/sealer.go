@@ -18,14 +18,14 @@ const (
 	incarnationMax = 1<<(64-wire.CounterBits) - 1
 )
 
-// The trailer is exactly counter and tag.
+// Assert that the trailer consists of exactly the counter and the tag.
 var _ [wire.TrailerSize]byte = [counterSize + tagSize]byte{}
 
 // Sealer seals the datagrams of one cell.
 type Sealer struct {
 	self    wire.CellID
 	aead    cipher.AEAD
-	counter uint64 // of the last datagram
+	counter uint64 // counter of the last sealed datagram
 	last    uint64 // the greatest counter of this incarnation
 	nonce   [nonceSize]byte
 }
@@ -89,7 +89,7 @@ func (s *Sealer) seal(datagram []byte, trailerSize int) []byte {
 	binary.BigEndian.PutUint64(s.nonce[nonceSize-counterSize:], s.counter)
 	header := datagram[:wire.HeaderSize]
 	sealed := s.aead.Seal(header, s.nonce[:], datagram[wire.HeaderSize:], header)
-	// The cipher put the tag right behind the payload, where the counter belongs.
+	// Move the tag, which the AEAD wrote directly after the payload, to make space for the counter.
 	sealed = append(sealed, s.nonce[nonceSize-counterSize:]...)
 	trailer := sealed[size:]
 	copy(trailer[counterSize:], trailer[:tagSize])

@@ -2,7 +2,7 @@ package seal
 
 import "colloid.net/meshd/wire"
 
-// admit makes a row for a sender that has none, evicting the row used longest ago when the table is full.
+// admit adds a table entry for a new sender, evicting the least recently used one if the table is full.
 func (o *Opener) admit(id wire.CellID) int32 {
 	var at int32
 	if len(o.senders) < o.sendersMax {
@@ -16,7 +16,7 @@ func (o *Opener) admit(id wire.CellID) int32 {
 		o.rememberFloor(evicted.id, max(evicted.replay.top, evicted.replay.floor))
 	}
 	counter := o.floors[id].counter
-	delete(o.floors, id) // its place in floorsRing stays until its turn comes
+	delete(o.floors, id) // its floorsRing slot is overwritten later
 	o.senders[at] = sender{id: id, older: -1, newer: -1}
 	o.senders[at].replay = window{top: counter, floor: counter}
 	o.index[id] = at
@@ -26,11 +26,11 @@ func (o *Opener) admit(id wire.CellID) int32 {
 
 // floor is the state kept for an evicted sender.
 type floor struct {
-	counter uint64 // nothing up to here is accepted
-	place   int    // in floorsRing
+	counter uint64 // counters up to this one are rejected
+	place   int    // index in floorsRing
 }
 
-// rememberFloor records that nothing up to counter may be accepted of a sender without a row.
+// rememberFloor records an evicted sender's highest counter, so that its old datagrams cannot be replayed.
 func (o *Opener) rememberFloor(id wire.CellID, counter uint64) {
 	if known, ok := o.floors[id]; ok {
 		known.counter = max(known.counter, counter)
@@ -51,7 +51,7 @@ func (o *Opener) rememberFloor(id wire.CellID, counter uint64) {
 	o.floorsNext = (o.floorsNext + 1) % len(o.floorsRing)
 }
 
-// touch makes a row the one used last.
+// touch marks an entry as the most recently used.
 func (o *Opener) touch(at int32) {
 	if at != o.newest {
 		o.unlink(at)

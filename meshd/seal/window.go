@@ -15,7 +15,7 @@ type window struct {
 	bits  [windowWords]uint64
 }
 
-// fresh reports whether counter has neither been seen nor fallen out of the window. Counter 0 never is.
+// fresh reports whether counter has neither been seen nor fallen out of the window. Counter 0 is never fresh.
 func (w *window) fresh(counter uint64) bool {
 	if counter <= w.floor {
 		return false
@@ -44,7 +44,7 @@ func (w *window) mark(counter uint64) {
 
 // clear forgets the counters first..last, fewer than WindowSize of them.
 func (w *window) clear(first, last uint64) {
-	// Counting down, because last may be the greatest number there is.
+	// Count the remaining bits, because last+1 could overflow.
 	for left := last - first + 1; left > 0; {
 		step := min(64-first%64, left) // up to the end of the word
 		mask := ^uint64(0) >> (64 - step) << (first % 64)

@@ -32,7 +32,7 @@ func checkCapacity() *Checker {
 	}}
 }
 
-// demanding reports whether a workload asks for anything that could be missing.
+// demanding reports whether a workload has requirements that a cell might not meet.
 func demanding(w placement.Workload) bool {
 	s := w.Spec
 	return s != nil && s.Replicas > 0 && (s.MemoryMiB > 0 || s.CPUMillicores > 0 || s.DiskMiB > 0 || len(s.Ports) > 0 ||

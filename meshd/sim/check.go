@@ -62,7 +62,7 @@ func (w *World) every(c *Checker) {
 	})
 }
 
-// note keeps the first violation.
+// note records a violation, unless one is already recorded.
 func (w *World) note(c *Checker, err error) {
 	if err != nil {
 		w.fail(c.Name, "%w", err)
@@ -144,7 +144,7 @@ func (w *World) CheckSettled() error {
 	return w.Failure
 }
 
-// disturb notes that something is being done to a machine, its process or its links.
+// disturb records a fault that affects a machine, its process or its links.
 func (w *World) disturb(n *Node) { n.disturbed = w.now }
 
 // QuietFor returns the time since the node was last disturbed. It is 0 while the node is down, suspended, outside the

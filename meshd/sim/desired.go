@@ -27,8 +27,7 @@ type wanted struct {
 	frozen    bool
 }
 
-// wanted lists all workloads that have a value, in the order in which they are served: the greater priority first, then
-// the smaller hash.
+// wanted lists all workloads in placement order: by descending priority, then ascending key hash.
 func (n *Node) wanted() (list []wanted) {
 	store := n.cell.Store()
 	store.Walk("", func(r crdt.Register) bool {

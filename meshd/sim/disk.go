@@ -62,7 +62,7 @@ type disk struct {
 	full       bool
 	idle       time.Duration // when the queued syncs will have finished
 	identities int           // number of IDs this machine has had
-	run        int           // voids completions of an earlier process
+	run        int           // incremented to discard the completions of an earlier process
 	// Injected storage bugs, for testing the checkers.
 	keepsIncarnation, forgetsWrites bool
 }

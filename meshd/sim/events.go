@@ -5,15 +5,15 @@ import (
 	"time"
 )
 
-// event is one thing that will happen: a function, the arrival of a datagram, or a tick of a cell.
+// event is a scheduled function call, datagram delivery or cell tick.
 type event struct {
 	run      func()
 	datagram []byte
 	source   netip.AddrPort
-	from     int // index of the sender, -1 = no machine of this world
+	from     int // sender's index, or -1 for a spoofed source
 	node     *Node
-	socket   int    // of the node that a datagram is for
-	number   uint64 // of the tick; older ones are void
+	socket   int    // destination socket of a datagram
+	number   uint64 // tick number; only the latest tick fires
 }
 
 // events is a priority queue ordered by time, then insertion order. The heap holds only small keys into the event

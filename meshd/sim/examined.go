@@ -18,8 +18,7 @@ func Rules() []string {
 	return slices.Compact(names)
 }
 
-// Unexamined lists the rules that have examined nothing in some runs together, given the sum of their
-// Result.Examined.
+// Unexamined lists the rules that were never exercised, given the sum of Result.Examined over several runs.
 func Unexamined(sum map[string]int) (vacuous []string) {
 	for _, rule := range Rules() {
 		if sum[rule] == 0 {

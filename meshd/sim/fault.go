@@ -27,7 +27,7 @@ const (
 	Starve        Verb = "starve"    // starve 1 for 60s: the process gets little CPU, in slices
 	Jump          Verb = "jump"      // jump 1 for 1h: its clock moves forward, as after a suspend
 	Full          Verb = "full"      // full 1 for 60s: its disk is full
-	Runnerd       Verb = "runnerd"   // runnerd 1 for 30s: the helper is not there
+	Runnerd       Verb = "runnerd"   // runnerd 1 for 30s: runnerd is down
 	Exit          Verb = "exit"      // exit 1: one of its instances exits
 	Upgrade       Verb = "upgrade"   // upgrade 1 for 5m: it runs the next version of meshd, then this one again
 	Equip         Verb = "equip"     // equip 1 memory=2048 labels=zone=a: it is reconfigured and colloid restarts
@@ -46,17 +46,17 @@ const (
 
 // Fault is one line of a scenario: a failure or operator command at a given time.
 type Fault struct {
-	At, For       time.Duration // since the cluster was formed
+	At, For       time.Duration // start, measured from cluster formation, and duration
 	Verb          Verb
 	Node, Other   int
-	Groups        []int // of Partition, by node
+	Groups        []int // for Partition: each node's side
 	NetworkFaults NetworkOptions
 	Key           string
 	Replicas      int
 	Image         string
-	Rollback      bool // of Write and Resolve
+	Rollback      bool // for Write and Resolve
 	Shape         Shape
-	Machine       Machine // of Equip
+	Machine       Machine // for Equip
 	Abandon       bool    // for Drain and Leave: abandon volumes
 }
 
@@ -198,7 +198,7 @@ func (f *Fault) parsePlace(form verbForm, rest []string) ([]string, error) {
 	return rest, err
 }
 
-// faultNodesMax is the greatest number of a machine in a fault.
+// faultNodesMax is the highest machine index that a fault may name.
 const faultNodesMax = 1<<16 - 1
 
 func parseGroups(text string) ([]int, error) {

@@ -44,7 +44,7 @@ const routersOneIn = 8
 // others.
 func (s *Scenario) addRouters(verbs []Verb) {
 	random := rand.New(rand.NewPCG(s.Seed, 0x726f7574657273))
-	const public = 2                     // of them one is up most of the time
+	const public = 2                     // so that at least one is usually up
 	asked := len(verbs) < len(verbForms) // the verbs were listed explicitly
 	if random.IntN(routersOneIn) != 0 && !asked || s.Cells <= public {
 		return
@@ -92,7 +92,7 @@ func (s *Scenario) keepReachable(public int) {
 	}
 }
 
-// needs are verbs without which others do nothing.
+// needs lists the prerequisite verbs of each verb that has no effect by itself.
 var needs = map[Verb][]Verb{Restore: {Backup}, Uncordon: {Drain}}
 
 // ParseVerbs reads the argument of -faults: "all", "none", or names separated by commas.
@@ -145,7 +145,7 @@ func (g *generator) span(least, most time.Duration) time.Duration {
 	return min(d+time.Duration(g.random.Int64N(int64(d))), most).Round(time.Millisecond)
 }
 
-// weights of the verbs; operators are as busy as all faults together.
+// weights holds the relative frequency of each verb. Operator commands are about as frequent as all faults together.
 var weights = []struct {
 	verb   Verb
 	weight int
@@ -241,7 +241,7 @@ func compact(groups []int) []int {
 // round truncates a probability to three decimals.
 func round(p float64) float64 { return float64(int(p*1000)) / 1000 }
 
-// Small is the scenario of a seed in the set that continuous integration plays: 2 to 9 cells, all faults.
+// Small returns the CI scenario for a seed: 2 to 9 cells with all fault types.
 func Small(seed uint64) Scenario {
 	random := rand.New(rand.NewPCG(seed, 0x736d616c6c))
 	cells := 2 + random.IntN(8)

@@ -20,11 +20,11 @@ type host struct {
 	run       int
 
 	StartDelay time.Duration // from the command to READY
-	Starts     int           // since the beginning
+	Starts     int           // total instance starts
 	Stops      int
-	away       bool   // runnerd is not there
+	away       bool   // runnerd is down
 	Flags      uint32 // the runtimes it offers
-	// QueueSize, if not 0, is how many commands the ring to it holds at a time.
+	// QueueSize, if not 0, limits the commands queued for runnerd.
 	QueueSize int
 	queued    int
 	// Deny refuses specifications, as the host's policy would.
@@ -32,7 +32,7 @@ type host struct {
 	// Broken makes every program fail at startup on this host.
 	Broken bool
 	preparing
-	connection int // number of the connection of meshd and runnerd
+	connection int // counts connections between meshd and runnerd
 }
 
 type instance struct {

@@ -32,7 +32,7 @@ func (i *instance) holds() bool {
 	return i.state == reconcile.Ready || i.state == reconcile.Unready || i.state == reconcile.Stopping
 }
 
-// portHolder is another instance that has a port open which this one wants, nil if none.
+// portHolder returns another instance that uses one of this instance's ports, or nil.
 func (h *host) portHolder(i *instance) *instance {
 	for _, other := range h.sorted() {
 		if other != i && other.holds() && portsCollide(i.runs, other.runs) {
@@ -78,7 +78,7 @@ func (h *host) refusal(spec *workload.Spec) string {
 	return ""
 }
 
-// later does something after a while, if the instance is still there and in the same state then.
+// later calls a function after a delay, unless the instance has been removed or has changed state.
 func (h *host) later(i *instance, d time.Duration, state reconcile.State, do func()) {
 	run := h.run
 	h.node.world.After(d, func() {

@@ -153,7 +153,7 @@ func showWorkloads(n *Node) string {
 	return strings.Join(parts, ", ")
 }
 
-// encoded finds the specification that a status is about.
+// encoded returns the encoded spec that a workload status refers to.
 func (n *Node) encoded(w api.WorkloadStatus) (raw []byte) {
 	for _, key := range []string{w.Key, state.RolloutKey(state.WorkloadName(w.Key), state.RolloutGood)} {
 		register, found := n.cell.Store().Get([]byte(key))
@@ -171,7 +171,7 @@ func (n *Node) encoded(w api.WorkloadStatus) (raw []byte) {
 // faultFreeFor is the fault-free time after which a missing replica is blamed on the update.
 const faultFreeFor = time.Minute
 
-// undisturbed reports whether nothing but operators' writes has happened lately.
+// undisturbed reports whether no fault has occurred recently. Operator writes do not count.
 func (w *World) undisturbed() bool {
 	if w.stormedWithin(faultFreeFor) || w.now < w.faultsEnd+faultFreeFor {
 		return false

@@ -15,7 +15,7 @@ import (
 type Machine struct {
 	CPU, Memory, Disk, Instances uint32 // millicores, MiB, MiB; 0 = plenty
 	Labels                       [][2]string
-	Arch                         string // "" = that of the machine on which this runs
+	Arch                         string // "" selects the native architecture
 	Runtimes                     uint32 // state.Flag*, 0 = all
 	Deny                         string // program that its policy refuses, "" = none
 }
@@ -97,7 +97,7 @@ var runtimeNames = []struct {
 	flag uint32
 }{{"process", state.FlagProcess}, {"oci", state.FlagOCI}, {"wasm", state.FlagWasm}}
 
-// String renders the machine as the options of an equip.
+// String renders the machine as the options of an equip fault.
 func (m *Machine) String() string {
 	var b strings.Builder
 	for _, field := range []struct {
@@ -133,7 +133,7 @@ func (m *Machine) String() string {
 	return b.String()
 }
 
-// parse reads one option of an equip.
+// parse reads one option of an equip fault.
 func (m *Machine) parse(name, value string) error {
 	var field *uint32
 	switch name {

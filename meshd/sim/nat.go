@@ -24,7 +24,7 @@ const (
 	DoubleNAT                     // two port-restricted NATs in series
 	Blocked                       // a filter lets datagrams pass to and from the first machine only
 	Firewall                      // stateful firewall without translation
-	NATKinds                      // how many there are
+	NATKinds                      // number of kinds
 )
 
 var natNames = [NATKinds]string{"public", "full-cone", "restricted", "port-restricted", "symmetric", "1:1",
@@ -60,7 +60,7 @@ type router struct {
 
 type mappingKey struct {
 	inner netip.AddrPort
-	to    netip.AddrPort // of symmetric ones only
+	to    netip.AddrPort // destination; set only for symmetric NATs
 }
 
 type mapping struct {
@@ -118,7 +118,7 @@ func newRouter(w *World, kind NATKind, external netip.Addr) *router {
 	return r
 }
 
-// forget loses all mappings; later ones get other ports.
+// forget drops all mappings. New ones use different ports.
 func (r *router) forget() {
 	r.mappings, r.ports = make(map[mappingKey]*mapping), make(map[uint16]*mapping)
 	if r.kind == NoHairpin && r.world.options.Tracking {
@@ -154,7 +154,7 @@ func (r *router) off() bool {
 	return false
 }
 
-// out translates the source of a datagram that leaves.
+// out translates the source of an outbound datagram.
 func (r *router) out(source, to netip.AddrPort) (netip.AddrPort, bool) {
 	w := r.world
 	if r.down || r.kind == Blocked && to != w.nodes[0].Address {
@@ -193,7 +193,7 @@ func (r *router) newPort(wanted uint16) uint16 {
 	}
 }
 
-// in translates the destination of a datagram that arrives.
+// in translates the destination of an inbound datagram.
 func (r *router) in(source netip.AddrPort, port uint16) (netip.AddrPort, bool) {
 	if r.down {
 		return netip.AddrPort{}, false

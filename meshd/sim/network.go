@@ -17,8 +17,8 @@ type NetworkOptions struct {
 	ReorderBy          time.Duration // zero means 50 ms
 }
 
-// network carries datagrams between nodes. Cuts are directional; a node can be cut from all. Addresses
-// are looked up here and nowhere else, so that translating networks can be put in between.
+// network delivers datagrams between nodes. It applies directional link cuts and does all address lookups, including
+// NAT translation.
 type network struct {
 	world      *World
 	options    NetworkOptions
@@ -28,9 +28,9 @@ type network struct {
 	foreign    map[netip.AddrPort]*foreignTraffic // by spoofed address
 	tap        func(from, to *Node, datagram []byte)
 	foreignTap func(to netip.AddrPort, datagram []byte)   // receives datagrams sent to spoofed addresses
-	drop       func(from, to *Node, datagram []byte) bool // for tests that break something
+	drop       func(from, to *Node, datagram []byte) bool // lets tests drop selected datagrams
 
-	epoch, networkFault, parted int           // numbers of faults: only the latest of a kind is undone at its end
+	epoch, networkFault, parted int           // fault counters; only the latest fault of each kind is undone
 	stormy                      time.Duration // last time that network faults could excuse a false death
 
 	Sent, Delivered, Lost uint64
@@ -72,7 +72,7 @@ func (w *World) Storm() time.Duration {
 	return w.network.stormy
 }
 
-// The failure detector is made for losses up to 5 % and tested with more.
+// The failure detector is designed for packet loss of up to 5 % and tested with more.
 const (
 	stormLoss  = 0.06
 	stormDelay = 250 * time.Millisecond
@@ -91,7 +91,7 @@ func (w *World) Cut(from, to *Node) {
 	w.disturb(to)
 }
 
-// Mend ends a Cut.
+// Mend undoes one Cut.
 func (w *World) Mend(from, to *Node) {
 	pair := [2]int{from.Index, to.Index}
 	if w.network.cut[pair]--; w.network.cut[pair] <= 0 {

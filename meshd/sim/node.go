@@ -23,7 +23,7 @@ import (
 type Node struct {
 	world   *World
 	Index   int
-	Address netip.AddrPort // of its own interface
+	Address netip.AddrPort // local interface address
 	NAT     NATKind
 	router  *router // nil: none
 
@@ -40,9 +40,9 @@ type Node struct {
 	starved bool          // a fault lets the process run in short slices only
 	queue   []func()      // inputs that came while paused
 	tick    uint64        // number of the newest tick event
-	armed   time.Duration // when it comes, 0 = none is armed
+	armed   time.Duration // time of the scheduled tick, or 0
 	due     clock.Instant // the cell's deadline after its last input
-	run     int           // number of the process on this machine
+	run     int           // counts meshd starts on this machine
 
 	// Time of the last fault affecting the machine, its process or its links.
 	disturbed time.Duration
@@ -50,9 +50,9 @@ type Node struct {
 	booted    time.Duration
 	backup    *image // an older copy of its disk
 	backupAt  time.Duration
-	reserved  bool // a fault holds the machine down or paused; others leave it alone
+	reserved  bool // down or paused by a fault, so other faults skip it
 	joining   bool
-	keysMax   uint32         // of this cell, 0 = the world's
+	keysMax   uint32         // key limit; 0 uses Options.KeysMax
 	machine   Machine        // capacity and policy
 	arch      string         // CPU architecture; "" for the native one
 	versions  wire.Versions  // supported protocol versions
@@ -63,7 +63,7 @@ type Node struct {
 	nextPort  uint16         // for the next auxiliary socket
 }
 
-// Cell is the running cell, nil while meshd is down.
+// Cell returns the running cell, nil while meshd is down.
 func (n *Node) Cell() *cell.Cell { return n.cell }
 
 // Orchestrator returns the workload controller of the running cell.
@@ -152,7 +152,7 @@ func (n *Node) PowerOff() {
 	n.volumed.crash()
 }
 
-// Wipe loses the disk of a machine that is down.
+// Wipe erases the disk of a machine that is down.
 func (n *Node) Wipe() {
 	n.disk.wipe()
 	n.volumed.groups = nil
@@ -164,7 +164,7 @@ func (n *Node) Pause() {
 	n.world.disturb(n)
 }
 
-// Resume continues a paused process: everything that waited happens now.
+// Resume resumes a paused process and delivers its queued inputs.
 func (n *Node) Resume() {
 	if !n.paused {
 		return
@@ -215,8 +215,7 @@ func (n *Node) after() {
 	n.world.touched(n)
 }
 
-// rearm schedules the next tick at the cell's deadline. A tick that is armed for an earlier moment stays:
-// when it comes it arms the next.
+// rearm schedules a tick at the cell's deadline, unless an earlier one is already scheduled.
 func (n *Node) rearm() {
 	if n.cell == nil || n.paused {
 		return
@@ -225,7 +224,7 @@ func (n *Node) rearm() {
 	n.arm()
 }
 
-// arm schedules a tick at the deadline that is known.
+// arm schedules a tick at the cached deadline.
 func (n *Node) arm() {
 	if n.due == clock.Never {
 		return
@@ -239,7 +238,7 @@ func (n *Node) arm() {
 	n.world.events.push(at, event{node: n, number: n.tick})
 }
 
-// ticked is the arrival of a tick.
+// ticked handles a tick event.
 func (n *Node) ticked(number uint64) {
 	if n.tick != number {
 		return
@@ -249,7 +248,7 @@ func (n *Node) ticked(number uint64) {
 		return
 	}
 	now := n.instant()
-	if n.due > now { // since the tick was armed an input has put the deadline off
+	if n.due > now { // the deadline has moved since the tick was scheduled
 		n.arm()
 		return
 	}
@@ -298,7 +297,7 @@ func (p *port) SendVia(socket int, to netip.AddrPort, datagram []byte) {
 	p.world.network.send((*Node)(p), netip.AddrPortFrom(p.Address.Addr(), source), to, datagram)
 }
 
-// socketAt returns the socket at an address of the machine, 0 for the cell's own.
+// socketAt returns the socket at an address of the machine, 0 for the main socket.
 func (n *Node) socketAt(address netip.AddrPort) (socket int, open bool) {
 	if address == n.Address {
 		return 0, true
@@ -306,7 +305,7 @@ func (n *Node) socketAt(address netip.AddrPort) (socket int, open bool) {
 	if address.Addr() != n.Address.Addr() {
 		return 0, false
 	}
-	for socket, source := range n.sockets { // one at most has this port
+	for socket, source := range n.sockets { // at most one matches, so map order does not matter
 		if source == address.Port() {
 			return socket, true
 		}
@@ -314,7 +313,7 @@ func (n *Node) socketAt(address netip.AddrPort) (socket int, open bool) {
 	return 0, false
 }
 
-// receive hands a datagram to the cell, unless its socket was closed while it was on its way.
+// receive hands a datagram to the cell, unless its socket was closed in the meantime.
 func (n *Node) receive(now clock.Instant, socket int, source netip.AddrPort, datagram []byte) {
 	if socket == 0 {
 		n.cell.Receive(now, source, datagram)

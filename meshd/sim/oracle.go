@@ -11,7 +11,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// write is one write of an operator, as it went to the author's own-write log.
+// write is an operator write, as recorded in its cell's write log.
 type write struct {
 	key     string
 	dot     wire.Dot
@@ -43,7 +43,7 @@ func newOracle(w *World) *oracle {
 	return o
 }
 
-// checker is the oracle as a rule.
+// checker returns a Checker that compares the cells with the oracle.
 func (o *oracle) checker() *Checker {
 	return &Checker{
 		Name:  "SAFE-4",
@@ -82,7 +82,7 @@ func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
 			w.seen[dot.Actor] = dot.Sequence
 		}
 	}
-	// The author had seen its own earlier writes of the key: those its register held.
+	// A write also supersedes the same cell's earlier writes in that register.
 	if register, found := n.cell.Store().Get(record.Name); found {
 		switch earlier := wire.ContextLookup(register.Context(), own.Actor); {
 		case earlier == own.Sequence: // already applied: a departing cell clearing its drain flag
@@ -100,7 +100,7 @@ func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
 	return nil
 }
 
-// synced learns that a record is on the author's disk.
+// synced records that a write is durable on the cell that made it.
 func (o *oracle) synced(n *Node, record *wire.Record) {
 	list := o.writes[string(record.Name)]
 	if len(list) == 0 || n.cell == nil {
@@ -116,7 +116,7 @@ func (o *oracle) synced(n *Node, record *wire.Record) {
 	}
 }
 
-// losing excuses the writes of which the last copy may be on a disk that is about to be lost.
+// losing allows writes to vanish if their last copy may be on a disk that is about to be lost.
 func (o *oracle) losing(n *Node, since time.Duration) {
 	for _, list := range o.writes {
 		for _, w := range list {
@@ -141,7 +141,7 @@ func (o *oracle) survives(w *write) bool {
 		switch {
 		case n.cell == nil:
 			if n.ID() == w.dot.Actor && !w.lost[n] {
-				return true // in its own-write log
+				return true // it is in the machine's write log
 			}
 		case n.cell.ClusterID() != o.world.cluster || w.lost[n] && !o.holds(n, w) || n.disk.full:
 		case n.cell.Self() == w.dot.Actor && !w.lost[n],
@@ -200,7 +200,7 @@ func (o *oracle) plausibleRegister(n *Node, r crdt.Register) error {
 	return nil
 }
 
-// exact compares every cell with the writes themselves.
+// exact checks each cell's final state against the recorded writes.
 func (o *oracle) exact(w *World) error {
 	for _, key := range sortedKeys(o.writes) {
 		for _, n := range w.nodes {

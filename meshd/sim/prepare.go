@@ -34,7 +34,7 @@ const fetchFailsOneIn = 5
 // prepareTime is the fetch time in random runs, long enough to overlap other events.
 const prepareTime = 700 * time.Millisecond
 
-// prepare takes one request. A repeated one is answered once more, at once if all is here.
+// prepare handles a prefetch request. It responds immediately if the image is cached.
 func (h *host) prepare(action reconcile.Action) {
 	h.Prepared++
 	spec, err := workload.Decode(action.Spec)
@@ -67,7 +67,7 @@ func (h *host) withdraw(action reconcile.Action) {
 	h.line = slices.DeleteFunc(h.line, func(a reconcile.Action) bool { return a.ID == action.ID })
 }
 
-// work prepares the first in line.
+// work starts the first queued prefetch.
 func (h *host) work() {
 	if h.busy || len(h.line) == 0 {
 		return

@@ -126,7 +126,7 @@ func checkStatefulOnce() *Checker {
 	}}
 }
 
-// oneOwner looks for stateful slots that two cells run which have known of each other for long.
+// oneOwner checks that no stateful slot runs on two cells that have been connected for long enough to resolve it.
 func oneOwner(w *World) error {
 	type slot struct {
 		key    string
@@ -198,7 +198,7 @@ func checkSameState() *Checker {
 	}}
 }
 
-// difference names the first key that shows other values in one store than in the other, "" if none.
+// difference returns the first key whose values differ between two stores, or "".
 func difference(a, b *crdt.Store) string {
 	text := ""
 	compare := func(x, y *crdt.Store) {
@@ -219,7 +219,7 @@ func difference(a, b *crdt.Store) string {
 	return text
 }
 
-// checkSamePlan is EXEC-2: equal state gives equal plans, at any time.
+// checkSamePlan verifies EXEC-2: equal state gives equal plans, at any time.
 func checkSamePlan() *Checker {
 	look := func(w *World) error {
 		plans := make(map[uint64]*Node)
@@ -272,7 +272,7 @@ const idleDatagrams = 4.6
 // idleBehind is the limit with NATs, which add keepalives and relayed copies.
 const idleBehind = 10
 
-// checkIdle is AVAIL-4: a quiet cluster sends probes and a session now and then, nothing else.
+// checkIdle verifies AVAIL-4: an idle cluster sends only probes and occasional anti-entropy sessions.
 func checkIdle() *Checker {
 	return &Checker{Name: "AVAIL-4", Settled: func(w *World) error {
 		before, _ := w.Traffic()
@@ -294,7 +294,7 @@ func checkIdle() *Checker {
 	}}
 }
 
-// amplification is how many bytes an unproven address may get for each it sent.
+// amplification is the number of bytes that an unvalidated address may receive per byte sent.
 const amplification = 3
 
 // checkAmplification verifies that a spoofed address receives at most three times the bytes sent from it.

@@ -14,10 +14,10 @@ import (
 type Scenario struct {
 	Seed     uint64
 	Cells    int
-	Duration time.Duration // of the part with faults
+	Duration time.Duration // length of the fault phase
 	Network  NetworkOptions
 	NAT      []NATKind // see Options.NAT
-	Faults   []Fault   // by time
+	Faults   []Fault   // sorted by time
 	// Prepare, if set, is called when the cluster has formed, before the first fault. Tests use it to
 	// break rules.
 	Prepare func(w *World)
@@ -27,8 +27,8 @@ type Scenario struct {
 
 // Recovery deadlines, measured from the last fault.
 const (
-	// stateWithin bounds the time to equal state on all cells (CONV-2): a boot may pause for a minute
-	// between attempts, and then come up to three anti-entropy rounds.
+	// stateWithin is the deadline for all stores to converge (CONV-2). It covers a minute of boot backoff and three
+	// anti-entropy rounds.
 	stateWithin = 3 * time.Minute
 	// workloadsWithin is the deadline for running exactly the desired instances: up to 5 minutes of flap damping plus 2
 	// to stop surplus instances.
@@ -37,23 +37,23 @@ const (
 	idleFor = 30 * time.Second
 )
 
-// Result of a run.
+// Result summarizes a run.
 type Result struct {
-	Hash      uint64 // of everything the cells sent, stored and started
+	Hash      uint64 // hash of everything the cells sent, stored and started
 	Failure   error
-	Virtual   time.Duration // simulated
+	Virtual   time.Duration // simulated time
 	Steps     uint64
 	Datagrams uint64
 	Bytes     uint64
-	Cells     int           // at the end
+	Cells     int           // final number of cells
 	Writes    int           // operator writes that were accepted
 	Converged time.Duration // from the last fault to equal state
-	Settled   time.Duration // from the last fault to the wanted instances
+	Settled   time.Duration // from the last fault until the desired instances run
 	// Examined counts each rule's non-trivial checks.
 	Examined map[string]int
 }
 
-// String is the summary of a run in one line.
+// String returns the summary of a run in one line.
 func (r Result) String() string {
 	return fmt.Sprintf("%d cells, %v simulated, %d steps, %d datagrams (%.1f MB), %d writes; state converged %v and "+
 		"instances converged %v after the last fault",
@@ -131,7 +131,7 @@ func (w *World) awaitRecovery() (converged, settled time.Duration) {
 	return converged, settled
 }
 
-// wait runs until done, checking every 100 ms of virtual time, and fails under the name of a rule.
+// wait runs until done, checking every 100 ms of virtual time. A timeout is reported as a violation of the given rule.
 func (w *World) wait(limit time.Duration, rule string, done func() bool) bool {
 	w.examined(rule)
 	for begin := w.now; !done(); {
@@ -235,7 +235,7 @@ func (w *World) conflicts() (keys []string) {
 	return nil
 }
 
-// sameState reports whether all cells are up, in the cluster, and hold the same.
+// sameState reports whether all cells are up, in the cluster, and have equal stores.
 func (w *World) sameState() bool {
 	for _, n := range w.nodes {
 		if n.cell == nil || n.cell.ClusterID() != w.cluster ||
@@ -246,7 +246,7 @@ func (w *World) sameState() bool {
 	return true
 }
 
-// describe says where the cells stand, for a failure report.
+// describe summarizes each cell's state for a failure report.
 func (w *World) describe() string {
 	var b strings.Builder
 	for _, n := range w.nodes {

@@ -33,8 +33,8 @@ type serving struct {
 	stopping map[*instance]bool
 }
 
-// checkServing is the operator's first rule: the number of serving instances drops below the desired count only
-// through a fault, an explicit request, a higher priority or max_unavailable. It never looks at a cell's plan.
+// checkServing verifies that the number of serving instances drops below the desired count only through a fault, an
+// explicit request, a higher priority or max_unavailable. It never looks at a cell's plan.
 func checkServing() *Checker {
 	s := new(serving)
 	reset := func(*World) {
@@ -171,8 +171,8 @@ type slotName struct {
 	slot uint16
 }
 
-// checkData is the operator's second rule: a stateful replica never starts without its data. Data counts from the
-// moment when it exists on one machine of an undisturbed cluster, until an operator abandons it or a disk is lost.
+// checkData verifies that a stateful replica never starts without its data. Data counts from the moment when it exists
+// on one machine of an undisturbed cluster, until an operator abandons it or a disk is lost.
 func checkData() *Checker {
 	holders := map[slotName]*Node{}
 	return &Checker{

@@ -17,7 +17,7 @@ type Shape struct {
 	Where             []workload.Constraint // where=zone=a,disk!=ssd
 	Arch              string
 	Priority          int8
-	Unavailable       uint8  // of replicas during an update
+	Unavailable       uint8  // max_unavailable during an update
 	MinReady          uint16 // seconds
 	Deadline          uint16 // seconds
 	Grace             uint16 // seconds that a stop may take
@@ -28,7 +28,7 @@ type Shape struct {
 	Secret            int // size of the sealed environment in units of secretSize; also varies its content
 }
 
-// secretSize makes environments of one to several keys.
+// secretSize is the unit of Shape.Secret, in bytes.
 const secretSize = 150
 
 // spec builds the workload spec of a fault. Keys under "wasm." are modules, absolute paths are processes, and the rest
@@ -59,7 +59,7 @@ func (f *Fault) spec() *workload.Spec {
 	return spec
 }
 
-// environment is the secret of a shape.
+// environment returns the secret environment that the shape describes.
 func (s *Shape) environment() *workload.Environment {
 	part := fmt.Sprintf("%d.", s.Secret)
 	return &workload.Environment{Variables: []workload.Variable{

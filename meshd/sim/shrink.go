@@ -34,7 +34,7 @@ const RuleInterrupted = "interrupted"
 func (s Scenario) RunUntil(ctx context.Context, trace func(line string)) Result {
 	checkers := s.Checkers
 	if checkers == nil {
-		checkers = Checkers() // they have state: new ones for each run
+		checkers = Checkers() // checkers are stateful, so each run needs new ones
 	}
 	s.Checkers = append(slices.Clone(checkers), &Checker{
 		Name: RuleInterrupted,

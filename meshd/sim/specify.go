@@ -45,7 +45,7 @@ func (g *generator) machines() (faults []Fault) {
 
 func pick[T any](g *generator, list []T) T { return list[g.random.IntN(len(list))] }
 
-// oneIn is true once in n times.
+// oneIn returns true with probability 1/n.
 func (g *generator) oneIn(n int) bool { return g.random.IntN(n) == 0 }
 
 // machine generates a configuration, keeping the CPU architecture.

@@ -21,8 +21,8 @@ const spreadWindow = 10 * time.Second
 
 // spreading is the state of checkSpreading.
 type spreading struct {
-	writes []time.Duration // of the window and shortly before
-	deltas int             // datagrams with one change in the window; changes that travel together are not counted
+	writes []time.Duration // times of the writes in and just before the window
+	deltas int             // unbatched gossip datagrams in the window
 	quiet  bool            // nothing failed in the window
 	lossy  time.Duration   // last time that the network was lossy
 }
@@ -48,7 +48,7 @@ func checkSpreading() *Checker {
 	}
 }
 
-// clear reports whether nothing is being done to the cluster and nothing gets lost.
+// clear reports whether the cluster is free of faults and packet loss.
 func (s *spreading) clear(w *World) bool {
 	if w.network.options.Loss > 0 {
 		s.lossy = w.now

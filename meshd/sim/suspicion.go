@@ -24,7 +24,7 @@ type suspicions struct {
 // once in 30 million probes; a run has tens of thousands.
 const spuriousMax = 1
 
-// helpedCells is how many cells a cluster needs for three helpers.
+// helpedCells is the smallest cluster in which three cells can probe indirectly.
 const helpedCells = 5
 
 // checkSuspicions verifies that a cell undisturbed for 30 s is never suspected without packet loss, and almost never
@@ -76,7 +76,7 @@ func (w *World) stormedWithin(d time.Duration) bool {
 	return last != 0 && w.now-last < d
 }
 
-// running counts the cells that take part.
+// running counts the running cluster members.
 func (w *World) running() (count int) {
 	for _, n := range w.nodes {
 		if n.cell != nil && !n.paused && n.cell.ClusterID() == w.cluster {

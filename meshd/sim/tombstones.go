@@ -13,8 +13,8 @@ import (
 
 // tombstoneTracker records each cell's tombstones, to check that they are freed neither too early nor too late.
 type tombstoneTracker struct {
-	held map[*Node]map[string][]byte // name -> context of its tombstone, at the last look
-	cell map[*Node]*cell.Cell        // which process that was
+	held map[*Node]map[string][]byte // context of each tombstone at the last check, by key
+	cell map[*Node]*cell.Cell        // the cell process at the last check
 	// lost holds the machines that left or were restored. Their earlier stability vectors are unreliable, and their
 	// writes become stable only after a day.
 	lost map[*Node]bool
@@ -37,7 +37,7 @@ func checkCollection() *Checker {
 // knownFor is how long a cell must run before the others can be expected to count it.
 const knownFor = 2 * time.Minute
 
-// look compares the tombstones of each cell with those before.
+// look compares each cell's tombstones with those at the last check.
 func (g *tombstoneTracker) look(w *World) error {
 	for _, n := range w.nodes {
 		if n.cell == nil || n.cell.ClusterID() != w.cluster || n.cell.Phase() != cell.Active {
@@ -67,7 +67,7 @@ func (g *tombstoneTracker) look(w *World) error {
 	return nil
 }
 
-// tombstones are the deleted registers of a cell with their contexts.
+// tombstones returns a cell's deleted registers and their contexts.
 func tombstones(n *Node) map[string][]byte {
 	found := make(map[string][]byte)
 	n.cell.Store().Walk("", func(r crdt.Register) bool {
@@ -130,7 +130,7 @@ func collectWithin(cells int) time.Duration {
 	return 5*time.Minute + 3*time.Duration(float64(cells-1)*harmonic*float64(session)/2)
 }
 
-// collected waits until all tombstones are gone that have no excuse to stay.
+// collected waits until all collectable tombstones have been freed.
 func (g *tombstoneTracker) collected(w *World) error {
 	for begin := w.now; ; {
 		leak := g.leak(w)

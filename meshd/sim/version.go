@@ -16,7 +16,7 @@ var NextVersions = wire.Versions{Min: wire.Version, Max: wire.Version + 1}
 
 const nextFeature = 1 << 31
 
-// nextContact is a field of tag 100 that is to be skipped.
+// nextContact is an unknown optional contact field (tag 100) that current cells must skip.
 var nextContact = []byte{100, 3, 'n', 'e', 'w'}
 
 // install sets the version-dependent fields of config.
@@ -29,7 +29,7 @@ func (n *Node) install(config *cell.Config) {
 	}
 }
 
-// restartTime is how long meshd is away when a package is replaced.
+// restartTime is meshd's downtime during an upgrade.
 const restartTime = 500 * time.Millisecond
 
 // change restarts meshd with other protocol versions. Instances keep running.
@@ -50,8 +50,7 @@ func (w *World) change(n *Node, versions wire.Versions) {
 	})
 }
 
-// versionsWithin is how long the contact of a cell may be behind the cell: it boots, has a session, and its
-// contact spreads.
+// versionsWithin is the time allowed for an upgraded cell to boot, sync and propagate its new contact.
 const versionsWithin = 90 * time.Second
 
 // checkVersions verifies that cells use the highest common version once contacts have spread.
@@ -63,7 +62,7 @@ func checkVersions() *Checker {
 			w.examined("VERSION")
 		}
 		if ok && version == best || wire.Type(datagram[1]).Joining() ||
-			to.disk.identities > 1 || // perhaps to an earlier cell of this machine
+			to.disk.identities > 1 || // it may be addressed to the machine's previous cell ID
 			from.QuietFor() < versionsWithin || to.QuietFor() < versionsWithin ||
 			from.cell.ClusterID() != to.cell.ClusterID() {
 			return nil

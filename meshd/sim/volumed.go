@@ -30,7 +30,7 @@ type volumeSnapshot struct {
 	data *content
 }
 
-// volumeHistory is what the ownership rules know about all volumes.
+// volumeHistory records the writes and snapshots of all volumes, for the ownership checks.
 type volumeHistory struct {
 	snapshots []volumeSnapshot // the ID is the index plus one
 	groups    map[string]*groupHistory
@@ -66,7 +66,7 @@ type volumed struct {
 	node   *Node
 	groups []*volumeCopy
 	down   bool
-	run    int // of the meshd that is connected, or 0
+	run    int // run number of the connected meshd, or 0
 }
 
 type volumeCopy struct {

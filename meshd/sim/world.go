@@ -34,7 +34,7 @@ type Options struct {
 	// Volumes gives each machine a volumed. Without it, volumes stay on their machine.
 	Volumes bool
 	Timing  cell.Timing
-	// Trace, if set, receives one line foreverything worth telling in a failure report.
+	// Trace, if set, receives one line per notable event, for failure reports.
 	Trace func(line string)
 	// Debug, if set, receives the cells' debug logs.
 	Debug func(n *Node, line string)
@@ -48,7 +48,7 @@ type Options struct {
 	Configure func(*Node, *cell.Config)
 }
 
-// World is one simulated universe.
+// World is a simulated cluster with its network and clock.
 type World struct {
 	options Options
 	random  *rand.Rand
@@ -66,7 +66,7 @@ type World struct {
 
 	forgot    bool             // an operator has run forget
 	faultsEnd time.Duration    // end of the last fault other than an operator command
-	drained   map[int]struct{} // machines that operators want empty
+	drained   map[int]struct{} // machines that an operator has drained
 	faultFree bool             // the fault phase is over
 	flaky     bool             // prefetches fail occasionally
 
@@ -80,7 +80,7 @@ type World struct {
 	sendChecks []*Checker
 }
 
-// New makes a world of machines that are switched off; see Node.Boot and Form.
+// New creates a world of machines that are switched off; see Node.Boot and Form.
 func New(options Options) *World {
 	w := &World{
 		options: options,
@@ -140,7 +140,7 @@ func (w *World) Tracef(format string, arguments ...any) {
 	}
 }
 
-// Run lets d of virtual time pass, or less if a checker objects.
+// Run advances virtual time by d, stopping early if a checker fails.
 func (w *World) Run(d time.Duration) error {
 	until := w.now + d
 	for w.events.len() > 0 && w.events.next() <= until && w.Failure == nil {
@@ -152,7 +152,7 @@ func (w *World) Run(d time.Duration) error {
 	return w.Failure
 }
 
-// Until runs until done or limit; it reports whether done came true and when.
+// Until runs until done returns true or limit has elapsed, and reports whether and when done succeeded.
 func (w *World) Until(limit time.Duration, done func() bool) (time.Duration, bool) {
 	begin := w.now
 	for !done() {

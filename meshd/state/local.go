@@ -105,7 +105,7 @@ type EndpointInstance struct {
 	Digest   uint64 // workload.InstanceDigest of the specification it runs
 	State    EndpointState
 	Restarts uint16
-	ExitCode int32 // of EndpointExited; -1 = unknown
+	ExitCode int32 // set for EndpointExited; -1 = unknown
 	// Reason optionally explains why the instance exited or is not ready.
 	Reason string
 	Ports  []uint16 // ports published on Address, in spec order

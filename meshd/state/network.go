@@ -26,7 +26,7 @@ type CellNetwork struct {
 	Subnet    uint32
 	PublicKey [32]byte
 	Range     clusternet.Range
-	MTU       uint16 // of the underlay
+	MTU       uint16 // underlay MTU
 	InUse     bool   // containers have addresses in Subnet
 	IPv6      bool
 	VXLAN     bool

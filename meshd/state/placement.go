@@ -25,7 +25,7 @@ func ResourcesOf(s *workload.Spec) Resources {
 	return r
 }
 
-// Union returns the least resources that cover both r and other.
+// Union returns the smallest Resources that covers both r and other.
 func (r Resources) Union(other Resources) Resources {
 	ports := slices.Concat(r.Ports, other.Ports)
 	slices.Sort(ports)

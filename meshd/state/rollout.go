@@ -18,12 +18,14 @@ const (
 	RolloutRevisions = "past"
 	// RolloutMarks holds the outcomes of previous revisions. The highest dot wins.
 	RolloutMarks = "marks"
-	// RolloutMoves holds the Assignments requested by "colloid rebalance". Siblings are united.
+	// RolloutMoves holds the Assignments requested by "colloid rebalance". Concurrent values are merged.
 	RolloutMoves = "moves"
-	// RolloutRun holds a scheduled job's latest run as "<minutes since 1970> <digest>". The latest sibling counts.
+	// RolloutRun holds a scheduled job's latest run as "<minutes since 1970> <digest>". The latest concurrent value
+	// wins.
 	RolloutRun = "run"
 	// RolloutOwner, followed by a slot as 16 hex digits, holds one Assignment to the cell with the slot's volumes. From
-	// is a cell whose copy was abandoned. The oldest sibling counts. The key outlives its workload, as the data does.
+	// is a cell whose copy was abandoned. The oldest concurrent value wins. The key outlives its workload, as the data
+	// does.
 	RolloutOwner = "owner-"
 	// RolloutDone, followed by a cell ID, holds a CellEndpoint with the instances that completed on that cell. The key
 	// outlives the cell.

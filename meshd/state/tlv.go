@@ -15,7 +15,7 @@ import (
 const (
 	valueVersion = 1
 	tlvLengthMax = 255
-	tagCritical  = 0x80 // bit of the tags that must be understood
+	tagCritical  = 0x80 // marks tags that a reader must not skip
 )
 
 var errTLV = errors.New("state: malformed value")

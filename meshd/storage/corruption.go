@@ -13,7 +13,7 @@ import (
 // damagedMax limits the corrupt copies kept per file.
 const damagedMax = 9
 
-// lost notes that acknowledged state may be gone.
+// lost records that acknowledged state may be gone.
 func (l *loader) lost(text string) {
 	if text == "" {
 		return

@@ -112,7 +112,7 @@ type Directory struct {
 	fileWatcher *fileWatcher // nil in tests without a real directory
 }
 
-// Errors of saving, besides those of the file system.
+// Errors returned by the Save methods, in addition to file system errors.
 var (
 	ErrQueueFull = errors.New("storage: write queue is full")
 	ErrClosed    = errors.New("storage: closed")

@@ -281,7 +281,7 @@ func (l *loader) noSnapshot(damaged []string) error {
 	return l.saveLost()
 }
 
-// putAsideFile renames a file.
+// putAsideFile renames a corrupt file to preserve it.
 func (l *loader) putAsideFile(name string) (aside string, err error) {
 	return l.putAside(name, nil)
 }
@@ -301,7 +301,7 @@ func (l *loader) trySnapshot(name string) (found bool, err error) {
 	return true, nil
 }
 
-// loadLogs collects the writes that the snapshot does not contain and opens the log for more.
+// loadLogs collects the writes that the snapshot does not contain and opens the log for appending.
 func (l *loader) loadLogs() error {
 	l.sequence = max(l.sequence, l.expected.sequence)
 	previous, err := l.readLog(nameLogPrevious, l.expected.previousLog)

@@ -28,7 +28,7 @@ type snapshotJob struct {
 	covers uint64 // the last log entry it contains
 }
 
-// slot holds the newest value of one file and the tickets that its writing will complete.
+// slot holds a file's latest pending content and the tickets to complete once it is written.
 type slot[T any] struct {
 	value   T
 	tickets []uint64

@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-// writer changes the files. It belongs to one goroutine.
+// writer changes the files. It is not safe for concurrent use.
 type writer struct {
 	disk        disk
 	incarnation uint32
 	bootID      string
-	ballast     int64 // bytes that the ballast still holds
+	ballast     int64 // current size of the ballast file
 
 	log      diskFile // nil: it must be rebuilt before the next append
 	logSize  int64    // length of the durable, valid prefix

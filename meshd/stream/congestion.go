@@ -89,7 +89,7 @@ type congestion struct {
 	stepAt clock.Instant
 	// Measurements of the current gain step, for detecting more bandwidth.
 	stepRate float64
-	stepRTT  time.Duration // least of this step, 0 = none yet
+	stepRTT  time.Duration // minimum RTT in this step, or 0
 
 	spanLost, spanDelivered int     // since the last judgeLoss
 	ceiling                 float64 // loss-based limit on datagrams in flight, or 0
@@ -135,13 +135,13 @@ func (c *congestion) pace(now clock.Instant) bool {
 	return true
 }
 
-// pacingRate is in datagrams per second, 0 without bound.
+// pacingRate returns the send rate in datagrams per second, or 0 for unlimited.
 func (c *congestion) pacingRate() float64 {
 	if c.srtt == 0 {
 		return 0
 	}
 	rate := c.rate * c.pacingGain()
-	if rate == 0 || c.mode == modeStartup { // the first samples are of a few datagrams and say little
+	if rate == 0 || c.mode == modeStartup { // early samples cover too few datagrams to be reliable
 		rate = max(rate, 2*float64(c.window)/c.srtt.Seconds())
 	}
 	return max(rate, 20)
@@ -167,7 +167,7 @@ func abs(d time.Duration) time.Duration {
 	return d
 }
 
-// rto is the time without acknowledgement after which a datagram is sent again.
+// rto returns the retransmission timeout.
 func (c *congestion) rto(backoff int) time.Duration {
 	rto := rtoInitial
 	if c.srtt != 0 {
@@ -176,7 +176,7 @@ func (c *congestion) rto(backoff int) time.Duration {
 	return min(rto<<min(backoff, 5), rtoMax)
 }
 
-// reorder is how much later than its successors a datagram may arrive before it counts as lost.
+// reorder returns how much later than its successors a datagram may arrive before it counts as lost.
 func (c *congestion) reorder() time.Duration { return min(max(c.minRTT/4, c.rttvar), c.srtt) }
 
 // acknowledged records n delivered datagrams. newest is the sample of the last one sent.
@@ -339,7 +339,7 @@ func (c *congestion) setWindow(n int) {
 	c.window = max(min(c.window, WindowMax), windowMin)
 }
 
-// lost takes n datagrams that were found missing.
+// lost records the loss of n datagrams.
 func (c *congestion) lost(n int) { c.spanLost += n }
 
 // timedOut shrinks the window to its minimum but keeps the path model.

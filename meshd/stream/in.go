@@ -30,7 +30,7 @@ type inSlot struct {
 // received.
 type incoming struct {
 	slots          []inSlot
-	have           [bitmapWords]uint64 // of (cum, cum+WindowMax], by sequence modulo WindowMax
+	have           [bitmapWords]uint64 // received bitmap for (cum, cum+WindowMax], indexed modulo WindowMax
 	read, cum, top uint32
 	fin            uint32 // sequence of the CLOSE, 0 = not seen
 	limit          uint32 // highest sequence in the advertised window
@@ -82,7 +82,7 @@ func (in *incoming) place(sequence uint32, slot inSlot) {
 	}
 }
 
-// release gives all memory back.
+// release returns all buffers to the pool.
 func (in *incoming) release(memory *pool) {
 	if len(in.slots) > 0 {
 		for sequence := in.read; sequence != in.top+1; sequence++ {
@@ -96,7 +96,7 @@ func (in *incoming) release(memory *pool) {
 	in.ackNow, in.ackAt = false, 0
 }
 
-// receiveData takes one datagram of the other end.
+// receiveData handles a data datagram from the peer.
 func (s *Stream) receiveData(now clock.Instant, data wire.StreamData) {
 	in, m := &s.in, s.mux
 	if data.Sequence <= in.cum || data.Sequence <= in.top && in.has(data.Sequence) {
@@ -131,7 +131,7 @@ func (s *Stream) receiveData(now clock.Instant, data wire.StreamData) {
 	s.advanced()
 }
 
-// receiveFin takes a CLOSE of the other end.
+// receiveFin handles the peer's CLOSE.
 func (s *Stream) receiveFin(now clock.Instant, fin *wire.StreamClose) {
 	in, m := &s.in, s.mux
 	if fin.Sequence <= in.cum || in.fin != 0 {
@@ -204,7 +204,7 @@ func (s *Stream) sendAck() {
 	m.send(s, wire.TypeStreamAck, wire.AppendStreamAck(m.payload[:0], ack))
 }
 
-// bits returns which of 64 sequences have arrived, as far as they lie in the window.
+// bits returns the received bitmap for 64 sequence numbers, limited to the window.
 func (in *incoming) bits(from uint32) uint64 {
 	word, shift := from%WindowMax/64, from%64
 	low := in.have[word] >> shift

@@ -20,7 +20,7 @@ import (
 const (
 	publicSize = 32
 	tagSize    = wire.StreamTagSize
-	// dataMax is the data of one datagram.
+	// dataMax is the maximum stream data per datagram, in bytes.
 	dataMax    = wire.StreamDataMax - tagSize
 	labelKeys  = "colloid v1 stream keys"
 	privateTry = 4
@@ -123,7 +123,7 @@ func (k *keys) openData(c *chunk, sealed []byte, sequence uint32) int {
 	return len(plain)
 }
 
-// sealFin makes the tag of a CLOSE.
+// sealFin computes the authentication tag of a CLOSE.
 func (k *keys) sealFin(tag *[tagSize]byte, sequence uint32) {
 	binary.BigEndian.PutUint32(k.nonce[8:], sequence)
 	k.seal.Seal(tag[:0], k.nonce[:], nil, associatedFin)

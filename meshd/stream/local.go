@@ -3,8 +3,7 @@ package stream
 // localMax limits the unread chunks of a stream within one cell.
 const localMax = 256
 
-// openLocal makes both ends of a stream within this cell. Chunks change hands without being copied, sealed
-// or sent.
+// openLocal creates both ends of a stream within this cell. They share buffers without copying or encryption.
 func (m *Mux) openLocal(s *Stream) {
 	other := &Stream{
 		mux: m, peer: s.peer, id: s.id, kind: s.kind, class: s.class, name: s.name, grant: s.grant,

@@ -36,7 +36,7 @@ type Options struct {
 	Entropy func([]byte)
 	// Send seals and sends a message of this cell to the next hop. The payload is valid during the call.
 	Send func(to wire.CellID, kind wire.Type, nonce uint32, payload []byte)
-	// SendOpen passes on a STREAM_OPEN of another cell under its name, sealed by this cell.
+	// SendOpen forwards another cell's STREAM_OPEN, keeping its sender ID but sealing it with this cell's key.
 	SendOpen func(to, originator wire.CellID, nonce uint32, payload []byte)
 	// Forward sends a sealed datagram of another cell as it is.
 	Forward func(to wire.CellID, sealed []byte)
@@ -86,7 +86,7 @@ type tombstone struct {
 	until clock.Instant
 }
 
-// Mux holds all streams of a cell, and those that it relays. It belongs to one goroutine.
+// Mux holds all streams of a cell, and those that it relays. It is not safe for concurrent use.
 type Mux struct {
 	options Options
 	pool    pool
@@ -106,9 +106,9 @@ type Mux struct {
 	arrivals []*Stream // incoming streams not yet passed to the service
 	turnFrom [classes]int
 
-	tombstones    []tombstone // a ring
+	tombstones    []tombstone // ring buffer
 	nextTombstone int
-	accepts       float64 // tokens
+	accepts       float64 // token bucket for acceptRate
 	acceptsAt     clock.Instant
 
 	payload   []byte
@@ -159,7 +159,7 @@ func New(options Options) *Mux {
 // Stats returns the counters.
 func (m *Mux) Stats() Stats { return m.stats }
 
-// Len returns how many streams there are; both ends of one within the cell count.
+// Len returns the number of streams. A stream within this cell counts twice.
 func (m *Mux) Len() int { return len(m.list) }
 
 // MemoryUsed returns the bytes of buffers in use.

@@ -35,13 +35,13 @@ type outSlot struct {
 	buffer         *chunk // nil for a CLOSE and once acknowledged
 	size           uint16
 	flags          uint8
-	reason         Reason // of a CLOSE
-	previous, next uint32 // sequences in order of sending, 0 = none
+	reason         Reason // set for a CLOSE
+	previous, next uint32 // links of the in-flight list, or 0
 	order          uint64 // number of the transmission
 	sample         sample
 }
 
-// outgoing is the sending half. Sequences: [una, next) were sent, [next, end) wait.
+// outgoing is the sending half. Sequences in [una, next) are in flight, and those in [next, end) are unsent.
 type outgoing struct {
 	slots          []outSlot
 	una, next, end uint32
@@ -50,8 +50,8 @@ type outgoing struct {
 	lost           int
 	lostFrom       uint32 // no lost sequence is below this
 	order          uint64
-	highest        uint64 // greatest order acknowledged
-	limit          uint32 // greatest sequence the receiver takes
+	highest        uint64 // highest transmission number acknowledged
+	limit          uint32 // highest sequence in the receiver's window
 	lossAt         clock.Instant
 	progress       clock.Instant // last acknowledgment of new data
 	persistAt      clock.Instant // next zero-window probe, or 0
@@ -62,7 +62,7 @@ type outgoing struct {
 
 func (o *outgoing) init() {
 	o.una, o.next, o.end = 1, 1, 1
-	o.limit = windowInitial // until the first acknowledgement says more
+	o.limit = windowInitial // until the peer advertises its window
 }
 
 func (o *outgoing) at(sequence uint32) *outSlot { return &o.slots[sequence&uint32(len(o.slots)-1)] }
@@ -121,7 +121,7 @@ func (o *outgoing) room() bool {
 	return o.end-o.next < unsentMax && o.end-o.una < outMax-unsentMax
 }
 
-// release gives all memory back.
+// release returns all buffers to the pool.
 func (o *outgoing) release(memory *pool) {
 	for sequence := o.una; sequence != o.end; sequence++ {
 		if slot := o.at(sequence); slot.buffer != nil {
@@ -252,7 +252,7 @@ func (s *Stream) sendSlot(now clock.Instant, sequence uint32) {
 	}))
 }
 
-// receiveAck takes an acknowledgement of established streams.
+// receiveAck handles an acknowledgement on an established stream.
 func (s *Stream) receiveAck(now clock.Instant, ack *wire.StreamAck) {
 	o := &s.out
 	if ack.Sequence >= o.next {
@@ -332,7 +332,7 @@ func (s *Stream) arrived(sequence uint32, newest *outSlot) int {
 	return 1
 }
 
-// detectLoss finds datagrams that later ones have overtaken, in number and in time.
+// detectLoss marks a datagram as lost if enough later ones were acknowledged and the reordering delay has passed.
 func (s *Stream) detectLoss(now clock.Instant) {
 	o := &s.out
 	o.lossAt = 0

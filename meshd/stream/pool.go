@@ -33,7 +33,7 @@ func (p *pool) get() *chunk {
 	return c
 }
 
-// put takes a chunk back. When all are back, a large stock is given to the garbage collector.
+// put returns a chunk to the pool. When none is in use, a large free list is released to the garbage collector.
 func (p *pool) put(c *chunk) {
 	p.free = append(p.free, c)
 	if len(p.free) == p.allocated && p.allocated > stockMax {
@@ -46,7 +46,7 @@ const stockMax = 1024
 
 func (p *pool) used() int { return p.allocated - len(p.free) }
 
-// available is how many more chunks can be had.
+// available returns the number of chunks that can still be allocated.
 func (p *pool) available() int { return p.max - p.used() }
 
 // share reports whether s may allocate another chunk. The last eighth of the pool is reserved for streams below their

@@ -33,17 +33,17 @@ const (
 	rttProbeIntervalMin    = time.Second
 	rttProbeIntervalMax    = 8 * time.Second
 	rttProbeIntervalRounds = 20
-	// probeMin is the least time for which a path is kept nearly empty.
+	// probeMin is the minimum duration of an RTT probe.
 	probeMin = 10 * time.Millisecond
 )
 
 // probe is a period with almost nothing in flight, for remeasuring the minimum RTT.
 type probe struct {
 	phase probePhase
-	until clock.Instant // of the phase
+	until clock.Instant // end of the current phase
 	least time.Duration // minimum RTT during probeHold
-	at    clock.Instant // when the last one began
-	pause time.Duration // until the next
+	at    clock.Instant // start of the last probe
+	pause time.Duration // interval until the next probe
 }
 
 type probePhase uint8
@@ -54,7 +54,7 @@ const (
 	probeHold             // waiting for data sent since then to be acknowledged
 )
 
-// observeRTT takes the round trip of a datagram that was sent once.
+// observeRTT records the RTT of a datagram that was not retransmitted.
 func (c *congestion) observeRTT(now clock.Instant, rtt time.Duration) {
 	rtt = max(rtt, time.Microsecond)
 	c.lastRTT = rtt
@@ -75,7 +75,7 @@ func (c *congestion) observeRTT(now clock.Instant, rtt time.Duration) {
 	}
 }
 
-// least is the lesser of two times of which 0 means none.
+// least returns the smaller of two durations, treating 0 as unset.
 func least(a, b time.Duration) time.Duration {
 	if a == 0 || b != 0 && b < a {
 		return b

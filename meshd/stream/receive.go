@@ -7,7 +7,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Datagram is one authentic message about streams.
+// Datagram is an authenticated stream message.
 type Datagram struct {
 	Header  wire.Header
 	Payload []byte
@@ -15,7 +15,7 @@ type Datagram struct {
 	Hop wire.CellID
 	// Validated is set if the source address has been validated.
 	Validated bool
-	// Sealed is the datagram as it came, needed if it has to be passed on; may be nil.
+	// Sealed is the original encrypted datagram, for relaying. It may be nil.
 	Sealed []byte
 }
 
@@ -186,7 +186,7 @@ func (m *Mux) receiveAck(now clock.Instant, d *Datagram) {
 	}
 }
 
-// accepted takes STREAM_ACK 0.
+// accepted handles STREAM_ACK 0, which completes the handshake.
 func (s *Stream) accepted(now clock.Instant, ack *wire.StreamAck, key []byte) {
 	chosen := extension(ack.Extensions, wire.ExtensionCipher)
 	if !s.initiator || len(key) != publicSize || len(chosen) != 1 || chosen[0]&^s.keys.offered != 0 {

@@ -30,7 +30,7 @@ type RelayLimits struct {
 	StreamPerSecond int // bytes per stream; default 32 MiB
 }
 
-// relayed is one stream that passes through. Nothing of its content is kept (STREAM-5).
+// relayed is the routing entry of a relayed stream. The relay stores none of its data (STREAM-5).
 type relayed struct {
 	id             uint32
 	source, target wire.CellID
@@ -65,7 +65,7 @@ func (t *relayTable) init(limits RelayLimits) {
 	t.limits, t.due = limits, clock.Never
 }
 
-// Relaying reports whether anything passes through this cell, so that it needs the sealed form of datagrams.
+// Relaying reports whether this cell relays any stream. If so, the caller must set Datagram.Sealed.
 func (m *Mux) Relaying() bool { return len(m.relays.entries) > 0 }
 
 // Relays returns how many streams pass through this cell.
@@ -138,7 +138,7 @@ func (t *relayTable) find(id uint32, sender wire.CellID, destination uint32, nam
 	return found
 }
 
-// relay passes a datagram on and reports whether it belongs to an entry.
+// relay forwards a datagram and reports whether it matched a relayed stream.
 func (m *Mux) relay(now clock.Instant, d *Datagram, id uint32) bool {
 	named := d.Header.Type < wire.TypeVolumeRequest
 	e := m.relays.find(id, d.Header.Sender, d.Header.Nonce, named)
@@ -243,7 +243,7 @@ func (m *Mux) relayOpen(now clock.Instant, d *Datagram, open *wire.StreamOpen) {
 	}))
 }
 
-// admitRelay finds or makes the entry of a stream.
+// admitRelay finds or creates a stream's relay entry.
 func (m *Mux) admitRelay(now clock.Instant, d *Datagram, open *wire.StreamOpen) (*relayed, Reason) {
 	source, target, self := d.Header.Sender, open.Target, m.options.Self
 	o, t := &m.options, &m.relays
@@ -264,7 +264,7 @@ func (m *Mux) admitRelay(now clock.Instant, d *Datagram, open *wire.StreamOpen) 
 	}
 	if e := t.find(open.Stream, source, low(target), true); e != nil && e.source == source && e.target == target {
 		if e.previous == d.Hop {
-			if now.Sub(max(e.opened, e.answeredAt)) >= relayFresh { // the source asks because nothing came back
+			if now.Sub(max(e.opened, e.answeredAt)) >= relayFresh { // the source is retrying because it got no response
 				if next := m.chooseNext(d, target); next != 0 {
 					e.next = next
 				}
@@ -278,7 +278,7 @@ func (m *Mux) admitRelay(now clock.Instant, d *Datagram, open *wire.StreamOpen) 
 		}
 		t.remove(e)
 	} else if e != nil || t.find(open.Stream, target, low(source), true) != nil {
-		return nil, ReasonBusy // another stream that could not be told from this one
+		return nil, ReasonBusy // it would be indistinguishable from an existing stream
 	}
 	if !m.hasRelayCapacity(source, open) {
 		return nil, ReasonBusy
@@ -312,8 +312,8 @@ func (m *Mux) closer(target, next, chooser wire.CellID) bool {
 	return next == target || next^target < chooser^target || m.options.Home != nil && m.options.Home(target, next)
 }
 
-// hasRelayCapacity applies the bounds per source and together. The last quarter is kept for volumes and for exec with a
-// grant.
+// hasRelayCapacity checks the per-source and total limits on relayed streams. The last quarter is kept for volumes and
+// for exec with a grant.
 func (m *Mux) hasRelayCapacity(source wire.CellID, open *wire.StreamOpen) bool {
 	t := &m.relays
 	ofSource := 0

@@ -9,7 +9,7 @@ type State uint8
 const (
 	Opening   State = iota // STREAM_OPEN sent, awaiting a response
 	Incoming               // the other cell's STREAM_OPEN waits for Accept or Reject here
-	Open                   // both directions
+	Open                   // data flows in both directions
 	LocalFin               // our CLOSE is queued or unacknowledged
 	LocalDone              // our CLOSE is acknowledged; the peer may still send
 	RemoteFin              // all of the peer's data and its CLOSE have arrived
@@ -30,8 +30,8 @@ type event uint8
 
 const (
 	eventAccept   event = iota // STREAM_ACK 0, sent or received
-	eventFinish                // CLOSE goes into the queue
-	eventFinished              // and is acknowledged
+	eventFinish                // our CLOSE is queued
+	eventFinished              // our CLOSE is acknowledged
 	eventEnd                   // everything up to the other end's CLOSE has arrived
 	eventReset                 // RST, sent or received; refusal
 	eventTimeout               // no answer for too long
@@ -65,7 +65,7 @@ func (s State) next(e event) State {
 // writable reports whether this end may still send data.
 func (s State) writable() bool { return s == Open || s == RemoteFin }
 
-// receiving reports whether data of the other end may still come.
+// receiving reports whether the peer may still send data.
 func (s State) receiving() bool { return s == Open || s == LocalFin || s == LocalDone }
 
 // established reports whether the handshake is complete and the stream is not closed.
@@ -81,9 +81,9 @@ const (
 	ReasonRefused                 // not allowed
 	ReasonNotFound                // no such workload or instance here
 	ReasonKind                    // this cell does not know the kind of stream
-	ReasonBusy                    // a bound is reached: try again later, or elsewhere
+	ReasonBusy                    // a limit was reached; retry later or on another cell
 	ReasonTimeout                 // no answer
-	ReasonProtocol                // the other end broke the rules
+	ReasonProtocol                // the peer violated the protocol
 	ReasonNoRoute                 // a relay does not know the stream, or has no path to the target
 	ReasonHops                    // more than HopsMax relays
 	ReasonLoop                    // the relay has this stream already, from another direction

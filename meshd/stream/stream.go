@@ -11,11 +11,11 @@ import (
 
 // Errors of a stream's methods.
 var (
-	// ErrClosed: this direction is closed, or the whole stream is.
+	// ErrClosed means that the stream, or this direction of it, is closed.
 	ErrClosed = errors.New("stream: closed")
 	// ErrStreams means that the stream limit of the cell or of the target has been reached.
 	ErrStreams = errors.New("stream: too many streams")
-	// ErrName: the name or an extension does not fit.
+	// ErrName means that the name and extensions do not fit in one datagram.
 	ErrName = errors.New("stream: name or grant does not fit into one datagram")
 )
 
@@ -44,7 +44,7 @@ const (
 )
 
 const (
-	// openTries and openInterval: STREAM_OPEN is sent up to five times before the target counts as silent.
+	// STREAM_OPEN is sent up to openTries times, openInterval apart, before the stream times out.
 	openTries    = 5
 	openInterval = 500 * time.Millisecond
 	// After each of the first refusalsQuick refusals, the next relay is tried after refusalDelay.
@@ -91,8 +91,8 @@ type Stream struct {
 	told      bool // Closed has been or is being delivered
 	cut       bool // aborted by RST or timeout
 
-	heard    clock.Instant // last authentic sign of the other end
-	openDue  clock.Instant // next STREAM_OPEN, of the initiator
+	heard    clock.Instant // last authenticated datagram from the peer
+	openDue  clock.Instant // when the initiator next sends STREAM_OPEN
 	openSent clock.Instant
 	tries    int    // STREAM_OPENs without answer
 	route    int    // index of the current route
@@ -110,7 +110,7 @@ type Stream struct {
 // Peer returns the other cell.
 func (s *Stream) Peer() wire.CellID { return s.peer }
 
-// ID returns the number of the stream, unique among those that its initiator has with its target.
+// ID returns the stream ID, which is unique per initiator and target.
 func (s *Stream) ID() uint32 { return s.id }
 
 // Kind returns the stream's type.
@@ -289,7 +289,7 @@ func (s *Stream) finishReading() {
 	}
 }
 
-// raise queues a call for the endpoint.
+// raise queues an endpoint callback.
 func (s *Stream) raise(p pending) {
 	if p == pendingClosed {
 		s.told = true
@@ -305,7 +305,7 @@ func (s *Stream) raise(p pending) {
 func (s *Stream) move(e event) {
 	s.state = s.state.next(e)
 	if s.state == Closed {
-		if s.in.ackNow && s.pair == nil { // the other end would wait for it until it repeats its CLOSE
+		if s.in.ackNow && s.pair == nil { // otherwise the peer would have to retransmit its CLOSE
 			s.sendAck()
 		}
 		s.mux.remove(s)

@@ -9,7 +9,7 @@ import (
 func (m *Mux) Tick(now clock.Instant) {
 	m.now, m.kicked, m.stale = now, false, true
 	m.deliver()
-	for i := len(m.list) - 1; i >= 0; i-- { // a stream that ends leaves the list
+	for i := len(m.list) - 1; i >= 0; i-- { // backwards, because a closing stream removes itself
 		m.list[i].timers(now)
 	}
 	m.relays.expire(now)
@@ -40,7 +40,7 @@ func (m *Mux) Tick(now clock.Instant) {
 	m.deliver()
 }
 
-// transmit serves the classes in order, and within one its streams in turn.
+// transmit sends by priority class, and round-robin within a class.
 func (m *Mux) transmit(now clock.Instant) {
 	budget := tickBudget
 	for from := 0; from < len(m.list) && budget > 0; {
@@ -67,7 +67,7 @@ func (m *Mux) transmit(now clock.Instant) {
 	}
 }
 
-// Deadline is when Tick has something to do next.
+// Deadline returns when Tick has something to do next.
 func (m *Mux) Deadline() clock.Instant {
 	if m.kicked || len(m.events) > 0 || len(m.arrivals) > 0 {
 		return m.now

@@ -56,7 +56,7 @@ type Detector struct {
 	self   state.CellStatus
 	peers  map[wire.CellID]*peer // never iterated except to forget
 	active []*peer               // peers with a pending timer
-	rounds int                   // active peers under full rounds
+	rounds int                   // peers being probed both directly and indirectly
 
 	schedule    schedule
 	outstanding outstanding
@@ -144,8 +144,8 @@ func (d *Detector) Deadline() clock.Instant {
 	return next
 }
 
-// ProbeNow starts a full round for a member at once, for instance on a hint that it left. It does
-// nothing if the member is under probe already or out of service.
+// ProbeNow probes a member immediately, directly and indirectly, for example after a hint that it has left. It does
+// nothing if the member is already being probed or is out of service.
 func (d *Detector) ProbeNow(now clock.Instant, id wire.CellID) {
 	d.enter(now)
 	if m := d.members.Get(id); m != nil && m.InService() {
@@ -217,7 +217,7 @@ func (d *Detector) claimLater(target wire.CellID, life state.MemberState, incarn
 	d.claims = append(d.claims, claim{target, state.CellStatus{MemberState: life, Incarnation: incarnation}})
 }
 
-// flush writes the queued claims. Claim may lead back into StatusChanged and queue more.
+// flush writes the queued claims. Claim may reenter StatusChanged and queue more.
 func (d *Detector) flush(now clock.Instant) {
 	if d.flushing {
 		return

@@ -10,7 +10,7 @@ import (
 type kind uint8
 
 const (
-	kindScheduled kind = iota // PING of the schedule
+	kindScheduled kind = iota // scheduled PING
 	kindRound                 // PING of a full round
 	kindDead                  // PING to a DEAD cell
 	kindRequest               // PING_REQ to a helper
@@ -43,7 +43,7 @@ func (o *outstanding) add(q question) {
 	o.count++
 }
 
-// take finds the question that cell answers with nonce and removes it, so that an answer counts once.
+// take removes and returns the request that matches cell and nonce, so that a response counts only once.
 func (o *outstanding) take(now clock.Instant, cell wire.CellID, nonce uint32) (question, bool) {
 	for o.count > 0 && (o.ring[o.start].cell == 0 || now.Sub(o.ring[o.start].sent) > nonceLifetime) {
 		o.start = (o.start + 1) % len(o.ring)

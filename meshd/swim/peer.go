@@ -18,7 +18,7 @@ const (
 	phaseDirect                // a scheduled PING is in flight
 	phaseOnlooker              // suspected by others; this cell waits
 	phaseRounds                // a full round is in flight
-	phaseWaiting               // between two full rounds, or until fewer cells are under rounds
+	phaseWaiting               // between full rounds, or queued because of roundsMax
 )
 
 // peer is the detector's state for a member.
@@ -28,19 +28,19 @@ type peer struct {
 	at    int           // position in Detector.active, -1 if not there
 	next  clock.Instant // when step is due
 
-	first clock.Instant // first PING of this investigation
+	first clock.Instant // time of the first unanswered PING
 	since clock.Instant // local start of the suspicion, 0 = none
 	heard clock.Instant // when another cell's suspicion first arrived, or 0
 
 	incarnation uint32 // suspected incarnation
 	reporters   int    // reporters in the store, excluding this cell
 	claimed     bool   // this cell has published its suspicion
-	asked       int    // helpers asked in the present round
+	asked       int    // helpers asked in the current round
 	failed      int    // full rounds in a row that failed
-	extended    bool   // the one extension was granted
+	extended    bool   // the suspicion timeout has already been extended
 
 	told      clock.Instant    // last TellStatus to it
-	deaths    [2]clock.Instant // the two latest DEAD, latest first
+	deaths    [2]clock.Instant // when it was last declared DEAD, latest first
 	deathSeen bool             // deathOf is valid
 	deathOf   uint32           // incarnation of the latest DEAD
 }

@@ -68,7 +68,7 @@ func (d *Detector) heard(now clock.Instant, m *overlay.Member) {
 	}
 }
 
-// receivePong handles the only proof of contact both ways: the echo of a nonce this cell sent.
+// receivePong handles a PONG. An echoed nonce is the only proof of two-way connectivity.
 func (d *Detector) receivePong(now clock.Instant, m *overlay.Member, address netip.AddrPort,
 	nonce uint32, observed netip.AddrPort) {
 	q, ok := d.outstanding.take(now, m.ID, nonce)

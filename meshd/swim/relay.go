@@ -30,7 +30,7 @@ func (d *Detector) receiveRequest(now clock.Instant, from wire.CellID, request u
 		return
 	}
 	nonce := d.ping(now, m, kindRelay)
-	// The refusal must arrive before the requester's own timeout: four fifths of it.
+	// Use four fifths of the timeout, so that a negative result arrives before the requester gives up.
 	due := now.Add(d.timeout(m) * 4 / 5)
 	d.relays = append(d.relays,
 		relay{requester: from, target: target, request: request, nonce: nonce, due: due})

@@ -58,7 +58,7 @@ func (d *Detector) jitter() time.Duration {
 	return time.Duration(d.options.Random.Int64N(int64(probeInterval)))
 }
 
-// nextTarget returns the member whose turn it is, nil if all are out of service or under probe.
+// nextTarget returns the next member to probe, or nil if all are out of service or already being probed.
 func (d *Detector) nextTarget() *overlay.Member {
 	s := &d.schedule
 	successor := d.members.Successor(d.options.Self, d.skipRing)

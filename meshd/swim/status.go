@@ -48,12 +48,12 @@ func (d *Detector) refute(status state.CellStatus) {
 	case status.Incarnation == d.self.Incarnation && status.MemberState >= d.self.MemberState:
 		return // our own status
 	default:
-		d.self.Incarnation = status.Incarnation // an earlier run of this cell got further
+		d.self.Incarnation = status.Incarnation // an earlier run of this cell used a higher incarnation
 		if status.MemberState > d.self.MemberState {
 			if status.Incarnation == math.MaxUint32 {
 				return
 			}
-			d.self.Incarnation++ // that run was leaving, this one stays
+			d.self.Incarnation++ // override the earlier run's LEAVING status
 		}
 		if status.MemberState == d.self.MemberState {
 			return
@@ -62,7 +62,7 @@ func (d *Detector) refute(status state.CellStatus) {
 	d.claimLater(d.options.Self, d.self.MemberState, d.self.Incarnation)
 }
 
-// judge applies a changed register to the investigation of a peer.
+// judge updates a peer's probe state after its status register has changed.
 func (d *Detector) judge(now clock.Instant, p *peer, m *overlay.Member, status state.CellStatus) {
 	switch status.MemberState {
 	case state.Suspect:

@@ -14,7 +14,7 @@ const (
 	probeTimeoutMin = 500 * time.Millisecond
 	// probeTimeoutRoundTrips allows for RTT variance.
 	probeTimeoutRoundTrips = 3
-	// probeTimeoutMax keeps a wild RTT sample from blinding the detector; a satellite needs 0.6 s.
+	// probeTimeoutMax keeps an outlier RTT sample from delaying detection. It allows for a satellite link (0.6 s).
 	probeTimeoutMax = 2 * time.Second
 	// stretchedTimeoutMax caps a timeout stretched by the health multiplier.
 	stretchedTimeoutMax = 4 * time.Second
@@ -35,7 +35,7 @@ const (
 	pauseMin = 2 * time.Second
 	// lateMin is the tick delay that worsens the Lifeguard health score.
 	lateMin = 500 * time.Millisecond
-	// tellInterval limits how often one cell is shown its own register.
+	// tellInterval is the minimum interval between TellStatus calls for one cell.
 	tellInterval = 500 * time.Millisecond
 	// observationLifetime is the maximum age of the observed address in a PING.
 	observationLifetime = 60 * time.Second
@@ -71,14 +71,14 @@ const (
 	suspectRounds = 2
 	// quietRounds is the number of scheduled probes after a process pause during which DEAD is not declared.
 	quietRounds = 2
-	// healthMax is the greatest factor on timeouts (Lifeguard).
+	// healthMax is the largest Lifeguard timeout multiplier.
 	healthMax = 8
-	// roundsMax bounds the cells under full rounds at a time; others wait for a turn.
+	// roundsMax limits the cells that are probed indirectly at once. The rest are queued.
 	roundsMax = 32
 	// outstandingMax bounds the nonces that may still be answered; the oldest is overwritten.
 	outstandingMax = 512
 	// relaysMax limits concurrent indirect probes. Further requests are ignored.
 	relaysMax = 64
-	// rotationSkipsMax bounds the search of one tick for a member in service.
+	// rotationSkipsMax limits the members that one tick skips when choosing a probe target.
 	rotationSkipsMax = 32
 )

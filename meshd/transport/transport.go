@@ -132,7 +132,7 @@ type Transport struct {
 	caughtUp         clock.Instant // next catch-up session; see catchUp
 	caughtUntil      clock.Instant // end of the catch-up period; 0 before it begins
 
-	reply   replyPath // of the message being delivered
+	reply   replyPath // return path of the message being delivered
 	scratch []byte    // one outgoing datagram
 	payload []byte    // one outgoing payload
 }

@@ -32,15 +32,15 @@ type heartbeat struct {
 // keeps two on the same segment from both answering.
 type election struct {
 	own       wire.GatewayClaim
-	heard     map[wire.CellID]heartbeat // within heartbeatTimeout
-	highest   uint32                    // term ever seen
+	heard     map[wire.CellID]heartbeat // heartbeats received within heartbeatTimeout
+	highest   uint32                    // highest term seen
 	listen    clock.Instant             // a new candidate only listens until then
 	contested bool                      // another gateway held the address at the same time
 }
 
 func (e *election) is(bit uint16) bool { return e.own.Priority&bit != 0 }
 
-// decide updates the own claim. fitness holds the bits other than claiming, and weight breaks ties.
+// decide updates this gateway's claim. fitness holds the bits other than claiming, and weight breaks ties.
 func (e *election) decide(now clock.Instant, self wire.CellID, fitness uint16, weight func(wire.CellID) uint64) {
 	if fitness&able == 0 {
 		e.listen = now.Add(heartbeatTimeout)

@@ -20,7 +20,7 @@ const helperGrace = 3 * time.Second
 
 const claimsPerDatagram = wire.SealedPayloadMax / wire.GatewayClaimSize
 
-// GatewayChanged takes gwd's report.
+// GatewayChanged handles gwd's report.
 func (c *Controller) GatewayChanged(report *gwpb.Report) {
 	if !proto.Equal(report, c.gwd) {
 		c.changed()
@@ -28,7 +28,7 @@ func (c *Controller) GatewayChanged(report *gwpb.Report) {
 	c.gwd, c.unanswered = report, clock.Never
 }
 
-// BalancerChanged takes bpfd's report.
+// BalancerChanged handles bpfd's report.
 func (c *Controller) BalancerChanged(report *bpfpb.Balancer) {
 	c.bpfd = report
 	c.changed()

@@ -62,13 +62,13 @@ func (p port) clashes(other port) bool { return p.Address == other.Address && p.
 type address struct {
 	election
 	name     string
-	subject  string // in gw keys
+	subject  string // the address as it appears in gw keys
 	l2, l3   bool
 	ports    []port
-	refused  []port        // clash with one of ports
+	refused  []port        // ports rejected because they clash with an entry of ports
 	gateways []wire.CellID // whose pools contain the address, dead or alive
 	owner    wire.CellID   // according to the records, or 0
-	serving  []uint32      // of the last owner
+	serving  []uint32      // port hashes that the last owner published
 	owned    clock.Instant // when it was created or last had an owner
 }
 
@@ -90,7 +90,7 @@ type Controller struct {
 	started, due, beat clock.Instant
 }
 
-// New returns a controller. Register it after the one behind workloads and before the network.
+// New returns a controller. Register it after the controller that provides workloads and before the network controller.
 func New(host controller.Host, workloads network.Workloads, network *network.Controller, config Config) *Controller {
 	return &Controller{host: host, workloads: workloads, network: network, config: config}
 }

@@ -44,18 +44,18 @@ const (
 
 // Workloads is the controller's view of the orchestrator.
 type Workloads interface {
-	// Generation changes whenever another answer may have.
+	// Generation changes whenever the results of the other methods may have changed.
 	Generation() uint64
 	Workloads() iter.Seq2[string, *workload.Spec]
 	// Target returns the cell on which a replica should run, or 0.
 	Target(key string, slot uint16) wire.CellID
 	// Candidates returns the live cells that could run a replica, best first.
 	Candidates(key string, slot uint16) []wire.CellID
-	// VolumesChanged reports a new answer of Owner or Gate.
+	// VolumesChanged reports that the result of Owner or Gate has changed.
 	VolumesChanged()
 }
 
-// Config connects the controller to its surroundings.
+// Config holds the controller's dependencies.
 type Config struct {
 	// Desire sends volumed a command. It may drop it, because commands are repeated.
 	Desire func(Desired)
@@ -244,5 +244,5 @@ func (c *Controller) departed(id wire.CellID) bool {
 
 func (c *Controller) since(t clock.Instant) time.Duration { return c.host.Now().Sub(t) }
 
-// recent reports whether t is set and lies less than d ago.
+// recent reports whether t is set and is less than d in the past.
 func (c *Controller) recent(t clock.Instant, d time.Duration) bool { return t != 0 && c.since(t) < d }

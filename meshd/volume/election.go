@@ -13,7 +13,7 @@ import (
 
 const (
 	requestInterval = 200 * time.Millisecond
-	stagger         = 700 * time.Millisecond // between the replicas' attempts to take over
+	stagger         = 700 * time.Millisecond // delay between the replicas' attempts to take over
 	witnessesMax    = 31
 	witnessTimeout  = 10 * time.Second
 )
@@ -64,7 +64,7 @@ func (g *group) successor() wire.CellID {
 			return g.self
 		}
 	case !c.has(g.self) || c.Policy == workload.FailoverNone || !g.quietUntil.Reached(now) || g.host.Self().Booting:
-	case g.demand == nil && !g.departed(c.Owner): // nothing waits for the data, so lose none of it
+	case g.demand == nil && !g.departed(c.Owner): // no workload needs the volume, so do not risk a lossy failover
 	case g.available(c.Owner) && (c.Policy == workload.FailoverAP || g.since(g.heard) < silenceMax):
 	case g.fitToTakeOver():
 		return g.self
@@ -89,7 +89,7 @@ func (g *group) everUsed() bool {
 // rank returns the number of replicas that should try to take over before this one.
 func (g *group) rank() int {
 	c, candidates := &g.want.Config, g.candidates()
-	place := func(id wire.CellID) uint { return uint(slices.Index(candidates, id)) } // absent is last
+	place := func(id wire.CellID) uint { return uint(slices.Index(candidates, id)) } // an unlisted cell sorts last
 	return c.count(func(id wire.CellID) bool {
 		return c.Owner != g.self && id != g.self && id != c.Owner && g.available(id) && cmp.Or(
 			g.reportOf(id).Head.Compare(g.head().Position), cmp.Compare(place(g.self), place(id)),
@@ -226,7 +226,7 @@ func (g *group) claim() {
 	}
 }
 
-// uncontested reports whether this cell knows of a claim, and of nothing else under that name.
+// uncontested reports whether a claim to create the volume is the only record of it that this cell has.
 func (g *group) uncontested(claim *config) bool {
 	return g.reportOf(claim.Owner).cell != 0 && (!g.stored() || g.want.Config == *claim || g.isRemoved(g.want.Config.UID)) &&
 		!slices.ContainsFunc(g.reports, func(e evidence) bool { return e.Config != *claim })
@@ -264,7 +264,7 @@ func (g *group) confirmClaim() {
 	g.install(Ballot{1, g.self})
 }
 
-// rehome brings a volume along when its owner has entered a cluster that has no volume of that name.
+// rehome imports a volume into its owner's new cluster, unless that cluster has one with the same name.
 func (g *group) rehome() {
 	old := g.want.Config
 	other := func(e evidence) bool { return e.Config.UID != old.UID || e.Config.newer(&old) }

@@ -20,11 +20,11 @@ type group struct {
 	due      clock.Instant
 	demand   *demand // nil if no workload uses it
 	reports  []evidence
-	removed  []uint64 // UIDs
+	removed  []uint64 // UIDs of removed volumes with this name
 	answered answer
 
 	local       *Local  // nil if volumed does not have it
-	saved, want durable // want is on its way to the disk
+	saved, want durable // the persisted state, and the state being saved
 	sent        Desired
 	sentAt      clock.Instant
 
@@ -35,7 +35,7 @@ type group struct {
 	heard                clock.Instant // the last heartbeat, or the start of this process
 	beat, ack            message       // the last heartbeat and the answer to it
 	voteOwed, handedOver bool          // a message to send once the state is saved
-	stale                Ballot        // in which this cell, as the owner, turned out to have lost snapshots
+	stale                Ballot        // epoch in which this cell, as the owner, found that it had lost snapshots
 	floor                uint64        // the highest epoch that a peer has demanded
 
 	lead     *leader
@@ -44,7 +44,8 @@ type group struct {
 
 func (g *group) wake(at clock.Instant) { g.due, g.next = min(g.due, at), min(g.next, at) }
 
-// restart discards the volatile state. A promise may have been forgotten, so it promises nobody for as long.
+// restart discards the volatile state. The cell may have forgotten a lease promise, so it withholds its vote until any
+// such promise has expired.
 func (g *group) restart() {
 	now := g.host.Now()
 	g.lead, g.election, g.beat, g.voteOwed = nil, nil, message{}, false

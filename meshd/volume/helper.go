@@ -68,7 +68,7 @@ func (c *Controller) HelperListed(refusal, policyError string) {
 	c.ClusterChanged()
 }
 
-// HelperStatus takes volumed's report on one group.
+// HelperStatus handles volumed's report on one group.
 func (c *Controller) HelperStatus(l Local) {
 	g := c.touch(l.Group)
 	if g.local, g.saved = &l, (durable{}); l.Absent {

@@ -13,22 +13,22 @@ import (
 // leader is the owner's state during one epoch.
 type leader struct {
 	*group
-	awake    clock.Instant // since when steps have run without a gap
+	awake    clock.Instant // start of the current period without a process pause
 	stepped  clock.Instant
 	lease    clock.Instant // Unchanged until the first one
 	outvoted bool          // a replica has voted in a later epoch
 	peers    map[wire.CellID]*peer
 
 	commit      Snapshot
-	uncommitted clock.Instant // since when the head has waited without any commit
+	uncommitted clock.Instant // when the newest snapshot began waiting for a commit
 	learner     wire.CellID   // copies the data in order to join the set
 	move        move
 }
 
 // peer is the owner's knowledge of another replica.
 type peer struct {
-	ack     message       // the last one that granted
-	heard   clock.Instant // when that arrived
+	ack     message       // last acknowledgement that granted a lease
+	heard   clock.Instant // when ack arrived
 	granted clock.Instant // when the newest heartbeat that it acknowledged was sent
 	healthy clock.Instant // when it last answered and was keeping up
 	shunned clock.Instant // when it last failed as a learner or as the target of a move

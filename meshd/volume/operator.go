@@ -61,7 +61,7 @@ func (c *Controller) remove(name string, uids []uint64, reply func(controller.Re
 	})
 }
 
-// Evacuator wraps the orchestrator's evacuator so that a cell leaves only after its volumes have.
+// Evacuator wraps the orchestrator's evacuator so that a cell leaves only after its volumes have moved.
 func (c *Controller) Evacuator(instances controller.Evacuator) controller.Evacuator {
 	return &evacuator{Evacuator: instances, c: c}
 }

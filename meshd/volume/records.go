@@ -158,9 +158,9 @@ type message struct {
 	Kind   kind
 	Config config
 	Head   Snapshot
-	Epoch  uint64        // of a poll or vote
+	Epoch  uint64        // epoch of a poll or vote
 	Floor  uint64        // in a reply: the lowest epoch that the sender accepts
-	Sent   clock.Instant // of a heartbeat, on the owner's clock; 0 asks for no lease
+	Sent   clock.Instant // heartbeat send time on the owner's clock; 0 requests no lease
 
 	Committed Position
 	Captured  int64 // when the owner's live directory last equalled its head

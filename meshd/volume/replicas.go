@@ -107,7 +107,8 @@ func (l *leader) reconfigure() {
 	case l.demand != nil && c.Factor != l.demand.factor:
 		c.Factor = l.demand.factor
 	case policy != c.Policy && (agreed == len(members) || c.Policy != workload.FailoverAP && agreed >= c.majority()):
-		// A replica that still believes in ap could take over alone, so leaving ap waits for all of them.
+		// A replica that still has the ap failover policy could take over alone, so a change from ap waits for all
+		// replicas.
 		c.Policy = policy
 	case c.exclusive() && !c.Sole:
 		c.Sole = true

@@ -16,7 +16,7 @@ type Settings struct {
 	Limits                                 map[string]uint64 // bytes by volume name; 0 means none
 }
 
-// demand merges what the workloads of a group ask for. Where explicit settings differ, the safest wins.
+// demand merges the volume settings of a group's workloads. Where explicit settings differ, the safest wins.
 type demand struct {
 	Settings
 	keys   []string
@@ -107,7 +107,7 @@ func (c *Controller) Gate(key string, slot uint16) (start, stop bool, why string
 	return false, false, "the replica has no volume"
 }
 
-// answer is what the orchestrator can learn about a group.
+// answer is the part of a group's state that the orchestrator sees.
 type answer struct {
 	owner       wire.CellID
 	start, stop bool

@@ -47,7 +47,7 @@ type chosen struct {
 	result chan *invoke.Result
 }
 
-// choose picks a connected worker of a workload and enters the invocation in it.
+// choose picks a connected worker of a workload and registers the invocation with it.
 func (w *Proxy) choose(name string, v *invoke.Invocation) (to chosen, why absence) {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
@@ -86,7 +86,7 @@ func (w *Proxy) giveUp(from *worker, id uint64) {
 	delete(from.pending, id)
 }
 
-// call runs one invocation on a worker of this cell. The result is nil where why says that none was reached.
+// call runs one invocation on a local worker. If no worker accepts it, the result is nil and why gives the reason.
 func (w *Proxy) call(ctx context.Context, name string, v *invoke.Invocation) (*invoke.Result, absence) {
 	if v.Milliseconds == 0 {
 		v.Milliseconds = invoke.DeadlineDefaultMilliseconds
@@ -111,8 +111,8 @@ func (w *Proxy) call(ctx context.Context, name string, v *invoke.Invocation) (*i
 	return &invoke.Result{Errno: invoke.ErrorTimeout, Output: []byte(textStopping)}, absenceNone
 }
 
-// guard looks after invocations that no worker answers, as long as there are any. A timer for each would wake
-// a second thread for each. The caller holds the lock.
+// guard schedules the timeout sweep while invocations are pending. A timer per invocation would wake another thread on
+// every call. The caller holds the lock.
 func (w *Proxy) guard() {
 	if !w.guarded {
 		w.guarded = true

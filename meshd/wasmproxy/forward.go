@@ -70,7 +70,7 @@ func (w *Proxy) forward(ctx context.Context, name string, call *invoke.Invocatio
 	return r, false
 }
 
-// hostsFor lists the other cells that may do an invocation, the best first. It runs on the reactor's goroutine.
+// hostsFor lists the other cells that can run an invocation, best first. It runs on the reactor's goroutine.
 func (w *Proxy) hostsFor(name string) []wire.CellID {
 	var ready, others []wire.CellID
 	for _, host := range w.hosts(state.PrefixWasm + name) {
@@ -322,7 +322,7 @@ func (f *forwarded) Closed(*stream.Stream, stream.Reason) {
 	switch {
 	case f.running:
 		f.cancel()
-	case f.cancel == nil: // it never began
+	case f.cancel == nil: // the invocation never started
 		f.workers.serving--
 	}
 }

@@ -16,7 +16,7 @@ import (
 // on completion, so only one chunk is buffered and the stream window provides backpressure. Modules may open only
 // StreamInvoke streams; the other types give operator access to instances.
 
-// moduleStreamsMax bounds the streams of all modules of this cell, of the 256 that a cell may have.
+// moduleStreamsMax is the share of the cell's 256 streams that modules may use.
 const moduleStreamsMax = 64
 
 // moduleStream is one stream of a module. It belongs to the reactor's goroutine.
@@ -40,7 +40,7 @@ type moduleStream struct {
 	data    []byte // unsent data of the pending write
 }
 
-// streamRequest carries out one request about a stream, on a goroutine of its own.
+// streamRequest handles a worker's stream request. It runs on its own goroutine.
 func (w *Proxy) streamRequest(to *worker, conn *invoke.Conn, request *invoke.Request) *invoke.Answer {
 	done := make(chan *invoke.Answer, 1)
 	w.config.Post(func() {

@@ -48,7 +48,7 @@ func (w *Proxy) accountOf(name string) *account {
 	return a
 }
 
-// Invoke carries out WASM_INVOKE of the command socket, on the client's goroutine.
+// Invoke handles a WASM_INVOKE API request on the client's goroutine.
 func (w *Proxy) Invoke(ctx context.Context, payload []byte) control.Response {
 	refuse := func(errno uint16, text string) control.Response {
 		return control.Response{Status: api.Error, Errno: errno, Text: text}
@@ -122,7 +122,7 @@ func (w *Proxy) onReactor(ctx context.Context, f func()) bool {
 	return false
 }
 
-// answer carries out one request of a worker, on a goroutine of its own.
+// answer handles a worker's request. It runs on its own goroutine.
 func (w *Proxy) answer(to *worker, conn *invoke.Conn, request *invoke.Request) {
 	var answers []*invoke.Answer
 	switch errno := w.admit(to, request); {
@@ -269,7 +269,7 @@ func (w *Proxy) measure(to *worker, metric *invoke.Metric) {
 	a.values[metric.Name] = metric.Value
 }
 
-// Metrics lists the last values for status, on the reactor's goroutine.
+// Metrics returns the modules' latest metric values. It runs on the reactor goroutine.
 func (w *Proxy) Metrics() []api.Metric {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()

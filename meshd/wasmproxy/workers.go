@@ -60,7 +60,7 @@ type worker struct {
 	// retiring is set while the worker stops. It finishes pending invocations but gets no new ones.
 	retiring bool
 
-	nextID   uint64 // of invocations
+	nextID   uint64 // next invocation ID
 	pending  map[uint64]waiter
 	requests int               // in flight
 	seen     map[string][]byte // causal context of the last read of each key

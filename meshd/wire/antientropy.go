@@ -21,7 +21,7 @@ const (
 // follows in AE_VV messages.
 type Begin struct {
 	KeyCount uint32
-	Root     uint64 // of the Merkle tree
+	Root     uint64 // Merkle root
 	Vector   []byte // must satisfy CheckVector
 }
 
@@ -157,7 +157,7 @@ func CheckMerkleReq(payload []byte) (ranges int, err error) {
 	return ranges, nil
 }
 
-// NextMerkleReq takes the first range off an AE_MERKLE_REQ payload that is not yet empty.
+// NextMerkleReq decodes the first range of an AE_MERKLE_REQ payload that is not empty.
 func NextMerkleReq(payload []byte) (m MerkleRange, rest []byte, err error) {
 	if len(payload) < MerkleRangeSize {
 		return MerkleRange{}, nil, ErrLength

@@ -12,7 +12,7 @@ type Options struct {
 	Loopback bool
 }
 
-// AddressSize is the size of an ObservedAddr: address 16, port 2.
+// AddressSize is the size of an observed address: address 16, port 2.
 const AddressSize = 18
 
 var limitedBroadcast = netip.AddrFrom4([4]byte{255, 255, 255, 255})
@@ -90,7 +90,7 @@ func parseObserved(raw []byte) (netip.AddrPort, error) {
 	return netip.AddrPort{}, ErrAddress
 }
 
-// appendObserved appends an ObservedAddr; an address that parseObserved would reject becomes "unknown".
+// appendObserved appends an observed address; an address that parseObserved would reject becomes "unknown".
 func appendObserved(dst []byte, observed netip.AddrPort) []byte {
 	if !usable(observed.Addr().Unmap()) || observed.Port() == 0 {
 		var unknown [AddressSize]byte

@@ -60,7 +60,7 @@ func CheckRecord(r *Record) error {
 		if len(entries) < EntryHeaderSize {
 			return ErrLength
 		}
-		// Both lists ascend, so one walk over the context finds all entries and proves their order.
+		// Both lists are sorted, so one pass over the context finds every entry and verifies their order.
 		for len(context) > 0 && !bytes.Equal(context[:DotSize], entries[:DotSize]) {
 			context = context[DotSize:]
 		}
@@ -109,8 +109,8 @@ func AppendDelta(dst []byte, r *Record) []byte {
 	return append(dst, r.Name...)
 }
 
-// ParseDelta decodes the payload of a CRDT_DELTA into r, which is undefined after an error. Name and
-// context point into the payload, the entry into r's own buffer, made at first use.
+// ParseDelta decodes the payload of a CRDT_DELTA into r, which is undefined after an error. The name and context alias
+// payload; the entry is copied to a buffer that r allocates on first use.
 func ParseDelta(payload []byte, r *Record) error {
 	if len(payload) < DeltaHeadSize {
 		return ErrLength
@@ -154,8 +154,8 @@ func AppendStateRecord(dst []byte, r *Record) []byte {
 	return append(dst, r.Name...)
 }
 
-// NextStateRecord takes the first record off an AE_STATE payload that is not yet empty. r points
-// into the payload and is undefined after an error.
+// NextStateRecord decodes the first record of an AE_STATE payload that is not empty. r points into the payload and is
+// undefined after an error.
 func NextStateRecord(payload []byte, r *Record) (rest []byte, err error) {
 	if len(payload) < RecordHeadSize {
 		return nil, ErrLength

@@ -4,23 +4,23 @@ import "errors"
 
 // Parse errors. They are preallocated so that a flood of bad datagrams allocates nothing and can be counted by kind.
 var (
-	// ErrShort: fewer bytes than a header.
+	// ErrShort reports a datagram that is shorter than a header.
 	ErrShort = errors.New("wire: datagram shorter than its header")
-	// ErrLong: more than DatagramMax bytes; no cell sends such a datagram.
+	// ErrLong reports a datagram that exceeds DatagramMax bytes.
 	ErrLong = errors.New("wire: datagram longer than 1200 bytes")
 	// ErrVersion reports an unsupported protocol version. ParseHeader still returns the header.
 	ErrVersion = errors.New("wire: unknown protocol version")
 	// ErrType reports an unknown message type. ParseHeader still returns the header.
 	ErrType = errors.New("wire: unknown message type")
-	// ErrLength: lengths inside the message do not sum to its payload_len, or a count is out of bounds.
+	// ErrLength reports field lengths that do not add up to payload_len, or a count that is out of range.
 	ErrLength = errors.New("wire: inconsistent lengths")
 	// ErrTrailer reports bytes after the payload that are not an authentication trailer.
 	ErrTrailer = errors.New("wire: malformed trailer")
-	// ErrCell: a cell id that cannot name a cell.
+	// ErrCell reports a reserved cell ID.
 	ErrCell = errors.New("wire: reserved cell id")
-	// ErrName: a key name that is empty, too long or not printable ASCII.
+	// ErrName reports a key name that is empty, too long or not printable ASCII.
 	ErrName = errors.New("wire: malformed key name")
-	// ErrValue: a value longer than ValueMax.
+	// ErrValue reports a value longer than ValueMax.
 	ErrValue = errors.New("wire: value longer than 512 bytes")
 	// ErrEntry reports entries that are unsorted, duplicated, missing from the context, or have an invalid dot.
 	ErrEntry = errors.New("wire: malformed entries")
@@ -28,14 +28,14 @@ var (
 	ErrContext = errors.New("wire: malformed context")
 	// ErrAddress reports an address that is not a usable unicast address.
 	ErrAddress = errors.New("wire: unusable address")
-	// ErrReach: a reachability class outside the table.
+	// ErrReach reports an unknown reachability value.
 	ErrReach = errors.New("wire: unknown reachability class")
-	// ErrRange: a Merkle range outside the tree, or a response that does not fit its range.
+	// ErrRange reports a Merkle range outside the tree, or a response that does not fit its range.
 	ErrRange = errors.New("wire: malformed merkle range")
-	// ErrStream: a stream message with sequence 0, type 0, or not exactly one of FIN and RST.
+	// ErrStream reports a stream message with sequence 0, type 0, or not exactly one of FIN and RST.
 	ErrStream = errors.New("wire: malformed stream message")
 	// ErrExtension reports truncated or unsorted extensions.
 	ErrExtension = errors.New("wire: malformed extension")
-	// ErrFlag: a boolean that is neither 0 nor 1.
+	// ErrFlag reports a boolean that is neither 0 nor 1.
 	ErrFlag = errors.New("wire: malformed flag")
 )

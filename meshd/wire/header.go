@@ -17,7 +17,7 @@ var typeNames = [256]string{
 	TypeGatewayClaim: "GW_CLAIM", TypeJoin: "JOIN", TypeJoinReply: "JOIN_REPLY",
 }
 
-// Known reports whether t is in this version's table.
+// Known reports whether this version supports the message type.
 func (t Type) Known() bool { return typeNames[t] != "" }
 
 // String returns the message type's name, or "UNKNOWN".

@@ -5,8 +5,8 @@ import "encoding/binary"
 // EntryHeaderSize is the size of an entry without its value.
 const EntryHeaderSize = 18
 
-// NextEntry takes the first entry off raw. ok is false when raw is empty or malformed; after a
-// Parse that succeeded only the former happens.
+// NextEntry decodes the first entry in raw. ok is false if raw is empty or malformed. A successfully parsed record is
+// never malformed.
 func NextEntry(raw []byte) (dot Dot, value, rest []byte, ok bool) {
 	if len(raw) < EntryHeaderSize {
 		return Dot{}, nil, nil, false

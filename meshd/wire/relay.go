@@ -12,7 +12,7 @@ const RelayHeadSize = 10
 
 // Relay header kinds. They occupy the message type field but are not message types.
 const (
-	// RelayFirst comes from the origin itself; the relay may pass it on to another one, near the target.
+	// RelayFirst comes directly from the sender. The relay may forward it to a second relay near the target.
 	RelayFirst Type = 0x18
 	// RelayLast has already been relayed and may be forwarded only to the target.
 	RelayLast Type = 0x19

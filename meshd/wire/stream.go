@@ -78,7 +78,7 @@ type StreamOpen struct {
 	Target     CellID
 	Type       StreamType // not 0
 	Name       []byte     // key of the workload or volume
-	Extensions []byte     // see NextExtension; together with Name within the payload
+	Extensions []byte     // see NextExtension; must fit in the payload with Name
 }
 
 func (s StreamOpen) check() error {
@@ -174,7 +174,7 @@ type StreamClose struct {
 	Tag      [StreamTagSize]byte
 }
 
-// StreamReasonMax is the greatest reason that fits.
+// StreamReasonMax is the highest reason code that can be encoded.
 const StreamReasonMax = 63
 
 // StreamTagSize is the size of the end-to-end authentication tag.
@@ -296,7 +296,7 @@ func ParseRelayOffer(payload []byte) (RelayOffer, error) {
 // VolumeRequest is the payload of VOL_REPL_REQ. All VOL_REPL messages carry the stream ID in the header's nonce.
 type VolumeRequest struct {
 	VolumeHash uint64 // key hash of the volume's meta key
-	Generation uint64 // the follower's; 0 asks for a full snapshot
+	Generation uint64 // the follower's generation; 0 requests a full snapshot
 }
 
 // AppendVolumeRequest appends the payload of VOL_REPL_REQ.

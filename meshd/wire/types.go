@@ -154,7 +154,7 @@ const CounterBits = 40
 // Incarnation returns the run of the actor that issued the dot.
 func (d Dot) Incarnation() uint32 { return uint32(d.Sequence >> CounterBits) }
 
-// Contact is the 28-byte NodeContact of the wire.
+// Contact is a cell's ID and address. Its encoding takes 28 bytes.
 type Contact struct {
 	ID      CellID
 	Address netip.AddrPort // IPv4 is kept unmapped

@@ -34,7 +34,7 @@ const (
 	// DirectoryMode lets workloads traverse runnerd's directories but not list them.
 	DirectoryMode = 0o711
 
-	// shimPatience is how long a shim may clean up after its workload before it is killed.
+	// shimTimeout is how long a shim may clean up after its workload before it is killed.
 	shimTimeout     = 10 * time.Second
 	reasonTailBytes = 16 << 10
 )

@@ -34,20 +34,20 @@ type Job struct {
 	Groups  *cgroup.Manager
 	Group   string
 	Limits  cgroup.Limits
-	Files   []workload.File // of its environment
+	Files   []workload.File // files to provide to the instance
 	Secrets []string        // must never be written to disk
-	Image   image.Config    // of a container, after fetch
+	Image   image.Config    // a container's image configuration, set by Fetch
 	Cell    uint64
 	// VolumeRoot has one directory for each volume. HoldVolumes sets it.
 	VolumeRoot string
-	// Its own addresses, after prepare; invalid = it has the cell's.
+	// The instance's addresses, set by Prepare. They are invalid if it uses the host's network.
 	Address, AddressIPv6 netip.Addr
 	Config               shim.Config // completed by the backend
-	// Operator says that an operator wants a further process, not a health check.
+	// Operator is set for an operator's exec, as opposed to a health check.
 	Operator bool
 }
 
-// Run launches once. A failure leaves nothing behind.
+// Run makes one attempt to launch the instance, and cleans up if it fails.
 func (j *Job) Run(ctx context.Context) (shim.Started, error) {
 	binary, err := j.Backend.Prepare(ctx, j)
 	if err != nil {
@@ -106,7 +106,8 @@ func Nonce() string {
 // CanSwitchUser reports whether runnerd runs as root.
 func CanSwitchUser() bool { return os.Geteuid() == 0 }
 
-// ReportProgress makes the progress of a pull a reason, once a second, and at once where it begins or ends to wait.
+// ReportProgress reports pull progress as the instance's status reason: once a second, and immediately when the pull
+// enters or leaves the queue.
 func ReportProgress(progress func(string)) func(image.Progress) {
 	var said time.Time
 	queued := false
@@ -125,7 +126,7 @@ type InstanceID struct {
 	Digest  uint64
 }
 
-// String is the name of the instance's directory.
+// String returns the name of the instance's directory.
 func (id InstanceID) String() string {
 	return fmt.Sprintf("%016x-%d-%016x", id.KeyHash, id.Slot, id.Digest)
 }

@@ -19,7 +19,7 @@ import (
 	"colloid.net/runnerd/wasm"
 )
 
-// Run is the copy of an instance that its goroutines work on.
+// Run is a handle to an instance's processes. It is a copy, so background goroutines can use it.
 type Run struct {
 	Directory  string
 	Process    procfs.Process
@@ -28,7 +28,7 @@ type Run struct {
 	Group      string
 	Release    func(directory string) // releases the backend's host resources
 	StopSignal unix.Signal            // asks the workload to exit
-	OOMKills   uint32                 // of the group when it was removed
+	OOMKills   uint32                 // the cgroup's final OOM kill count
 }
 
 // GroupPath returns the cgroup of the run, or nil.
@@ -39,7 +39,7 @@ func (r *Run) GroupPath() cgroup.Group {
 	return r.Groups.Path(r.Group)
 }
 
-// Settle waits until the shim has cleaned up behind an ended workload, and reads the exit status.
+// Settle waits for the shim to clean up after the workload exits, and reads the exit status.
 func (r *Run) Settle() (code int, reason string) {
 	for deadline := time.Now().Add(shimTimeout); shim.Locked(r.Directory); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
@@ -85,14 +85,14 @@ func KillGroup(group cgroup.Group) {
 	}
 }
 
-// ReapShim collects a shim that is a child of this runnerd and has ended.
+// ReapShim reaps an exited shim if it is a child of this runnerd.
 func ReapShim(p procfs.Process) {
 	if p.PID > 0 && !p.Alive() {
 		_, _ = unix.Wait4(p.PID, nil, unix.WNOHANG, nil)
 	}
 }
 
-// LoadProcess reads a process of this boot from a record, the zero Process if there is none.
+// LoadProcess reads a process from a record. It returns the zero Process if there is none from the current boot.
 func LoadProcess(path string) procfs.Process {
 	r, err := record.Load(path)
 	if err != nil {
@@ -109,7 +109,7 @@ func parseProcess(r record.Record, boot string) procfs.Process {
 	return procfs.Process{PID: int(pid), StartTicks: r.Uint("ticks")}
 }
 
-// parseExit reads how a process ended, if the record is about it.
+// parseExit returns the exit status in a record, if the record belongs to the process.
 func parseExit(r record.Record, boot string, p procfs.Process) (code int, reason string) {
 	number, err := strconv.ParseInt(r.Get("code"), 10, 16)
 	if err != nil || number < shim.UnknownCode || number > exitCodeMax || parseProcess(r, boot) != p {
@@ -146,7 +146,7 @@ func (r *Run) Await() bool {
 	}
 }
 
-// End asks the workload to end, makes it end, and cleans up.
+// End sends the stop signal, kills the workload after the grace period, and cleans up.
 func (r *Run) End(grace time.Duration, forceStop <-chan struct{}) {
 	if r.Process.Alive() && grace > 0 {
 		_ = r.Process.Signal(r.StopSignal)
@@ -162,7 +162,7 @@ func (r *Run) End(grace time.Duration, forceStop <-chan struct{}) {
 	r.clean()
 }
 
-// Kill ends the whole tree, the shim excepted, which takes the last output.
+// Kill kills all of the workload's processes. The shim survives to log the remaining output.
 func (r *Run) Kill() {
 	if group := r.GroupPath(); len(group) > 0 {
 		KillGroup(group)

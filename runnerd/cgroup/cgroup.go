@@ -36,7 +36,7 @@ const (
 	quotaMinimum       = 1_000 // the kernel refuses less
 	ioWeight           = 100   // all instances share a disk evenly
 	cpuWeight          = 100   // the kernel's own default
-	cpuShares          = 1024  // the same, version 1
+	cpuShares          = 1024  // the cgroup v1 default
 	// memory.high is 1/highFraction below the limit, so the kernel reclaims page cache before it kills. The margin is
 	// small because it also throttles anonymous memory.
 	highFraction  = 64
@@ -49,7 +49,7 @@ var controllersWanted = []string{"cpu", "memory", "pids"}
 
 // Manager creates and removes cgroups. It is safe for concurrent use.
 type Manager struct {
-	parent      string // directory of the instances' groups, "" = no version 2
+	parent      string // parent of the instance cgroups; "" without cgroup v2
 	controllers []string
 	legacy      []legacy                // v1 hierarchies for controllers that v2 lacks
 	mkdir       func(path string) error // replaced in tests
@@ -99,7 +99,7 @@ func Open(root, own string, pid int) (*Manager, error) {
 func mkdir(path string) error { return os.Mkdir(path, 0o755) }
 
 func open(root, own string, pid int, mkdir, rmdir func(string) error) (*Manager, error) {
-	if filepath.Base(own) == daemonName { // started again from inside its own leaf
+	if filepath.Base(own) == daemonName { // restarted from inside its own leaf cgroup
 		own = filepath.Dir(own)
 	}
 	base := filepath.Join(root, own)
@@ -188,7 +188,7 @@ func words(path string) []string {
 	return strings.Fields(string(text))
 }
 
-// write writes an existing control file; it creates none.
+// write writes to a cgroup control file without creating it.
 func write(path, value string) error {
 	file, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
@@ -240,7 +240,7 @@ func (m *Manager) hasLegacy(name string) bool {
 	return slices.ContainsFunc(m.legacy, func(l legacy) bool { return l.controller == name })
 }
 
-// Create makes the group of one instance with its limits.
+// Create creates an instance's cgroup and sets its limits.
 func (m *Manager) Create(name string, limits Limits) (Group, error) {
 	group := m.Path(name)
 	controls := make([][]control, 0, len(group))

@@ -28,12 +28,12 @@ func (g Group) Add(pid int) error {
 func (g Group) Weigh(percent uint32) {
 	for _, path := range g {
 		for file, even := range map[string]uint64{"cpu.weight": cpuWeight, "io.weight": ioWeight, "cpu.shares": cpuShares} {
-			_ = write(filepath.Join(path, file), weightOf(percent, even)) // each hierarchy has its own
+			_ = write(filepath.Join(path, file), weightOf(percent, even)) // each hierarchy has only some of these files
 		}
 	}
 }
 
-// Members are the ids of the processes in the group.
+// Members returns the PIDs in the cgroup.
 func (g Group) Members() []int {
 	var pids []int
 	for _, path := range g {
@@ -42,7 +42,7 @@ func (g Group) Members() []int {
 	return pids
 }
 
-// parseMembers adds the process ids among words to a list, each once.
+// parseMembers adds the PIDs in words to a list, skipping duplicates.
 func parseMembers(pids []int, words []string) []int {
 	seen := make(map[int]bool, len(pids))
 	for _, pid := range pids {
@@ -118,7 +118,7 @@ func (g Group) frozen() bool {
 	return false
 }
 
-// OOMKills is how many processes of the group the kernel has killed because of its memory limit.
+// OOMKills returns the number of processes in the cgroup that were OOM-killed.
 func (g Group) OOMKills() uint32 {
 	for _, path := range g {
 		for _, file := range []string{"memory.events", "memory.oom_control"} {

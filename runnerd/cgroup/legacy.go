@@ -12,13 +12,13 @@ import (
 // legacy is a v1 hierarchy for a controller that v2 lacks on this host.
 type legacy struct {
 	controller string
-	parent     string // directory of the instances' groups
+	parent     string // parent of the instance cgroups
 }
 
 // legacyWanted lists the v1 controllers to look for. It adds freezer, which is built into v2.
 var legacyWanted = append(slices.Clone(controllersWanted), "freezer")
 
-// findLegacy finds where a controller of version 1 is mounted and which group this process is in there.
+// findLegacy returns a cgroup v1 controller's mount point and this process's cgroup in it.
 func findLegacy(mounts, groups, controller string) (path string, found bool) {
 	root, inside := "", ""
 	for line := range strings.SplitSeq(mounts, "\n") {
@@ -86,13 +86,13 @@ func detect(mounts, groups string, pid int, mkdir, rmdir func(string) error) (*M
 	return m, nil
 }
 
-// canFreeze reports whether version 2 is there at all: freezing needs no controller.
+// canFreeze reports whether cgroup v2 is available. Its freezer needs no controller.
 func (m *Manager) canFreeze() bool {
 	_, err := os.Stat(filepath.Join(m.parent, "cgroup.freeze"))
 	return m.parent != "" && err == nil
 }
 
-// addLegacy takes a hierarchy of version 1 if groups can be made in it.
+// addLegacy adds a cgroup v1 hierarchy if cgroups can be created in it.
 func (m *Manager) addLegacy(controller, path string, pid int) {
 	parent := filepath.Join(path, instancesName)
 	probe := filepath.Join(parent, fmt.Sprintf("probe-%d", pid))
@@ -118,7 +118,7 @@ func (l legacy) controls(limits Limits) []control {
 		list := []control{
 			{"cpu.cfs_period_us", strconv.Itoa(periodMicroseconds), false}, {"cpu.cfs_quota_us", quota, false},
 		}
-		if limits.WeightPercent > 0 { // 1 % is well above the least that the kernel takes
+		if limits.WeightPercent > 0 { // even 1% is above the kernel's minimum
 			list = append(list, control{"cpu.shares", weightOf(limits.WeightPercent, cpuShares), true})
 		}
 		return list

@@ -19,7 +19,7 @@ import (
 
 // Default probe settings.
 const (
-	FirstInterval   = 100 * time.Millisecond // until ready, so that a start is seen at once
+	FirstInterval   = 100 * time.Millisecond // probe interval until the instance is ready
 	DefaultInterval = 2 * time.Second
 	DefaultTimeout  = time.Second
 	DefaultFailures = 3
@@ -165,7 +165,7 @@ func sleep(ctx context.Context, d time.Duration) bool {
 
 type probe func(ctx context.Context, timeout time.Duration) error
 
-// probe chooses the check; nil means that running is enough.
+// probe returns the probe to run, or nil if a running instance counts as ready.
 func (c *Check) probe() probe {
 	port := c.port()
 	switch c.Spec.Health.Kind {

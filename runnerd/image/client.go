@@ -85,14 +85,14 @@ type Options struct {
 	Timing      registry.Timing
 	Peers       Peers          // other cells of the cluster; nil = there are none
 	Share       func() Sharing // which blobs to serve to peers; nil = none
-	KeptMax     int64          // bytes of blobs kept for them; 0 = 4 GiB, or 5 % of a smaller disk
+	KeptMax     int64          // bytes of blobs cached for peers; 0 = 4 GiB, or 5 % of a smaller disk
 	SlowAfter   time.Duration  // how long a pull may be slow while others wait; 0 = half a minute
 }
 
 // Host is the host policy for one registry or server.
 type Host = registry.Host
 
-// ErrNoRoot means that this runnerd can run no containers.
+// ErrNoRoot means that runnerd is not root and so cannot run containers.
 var ErrNoRoot = errors.New("containers need a runnerd that runs as root to mount their file systems")
 
 // Client manages images for runnerd. It is safe for concurrent use.

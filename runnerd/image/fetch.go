@@ -141,7 +141,7 @@ func (c *Client) fetcherCommand(theirs *os.File) (*exec.Cmd, error) {
 	return command, nil
 }
 
-// converse answers the fetcher until its last message.
+// converse serves the fetcher's requests until it reports success or failure.
 func (c *Client) converse(ctx context.Context, conn *packet.Conn, g granter, w *watcher) (registry.Message, error) {
 	for {
 		var m registry.Message

@@ -25,7 +25,7 @@ const (
 	peerChunkTimeout = 30 * time.Second
 )
 
-// Loaded opens a module or executable that was loaded on this cell, or fetches it from the cell on which it was.
+// Loaded opens a module or executable that was loaded on this cell, or fetches it from the cell where it was loaded.
 func (c *Client) Loaded(ctx context.Context, digest [32]byte) (*os.File, error) {
 	if file, err := c.openModule(digest); !errors.Is(err, fs.ErrNotExist) {
 		return file, err

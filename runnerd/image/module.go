@@ -84,14 +84,14 @@ func (c *Client) removeUnfinishedModules() {
 	}
 }
 
-// modules lists the modules that are here, as images without a name.
+// modules lists the locally stored modules as unnamed images.
 func (c *Client) modules() (list []Image, err error) {
 	entries, err := os.ReadDir(filepath.Join(c.options.Directory, modulesName))
 	for _, entry := range entries {
 		digest, parseErr := manifest.ParseHex(strings.TrimPrefix(entry.Name(), "sha256-"))
 		info, infoErr := entry.Info()
 		if parseErr != nil || infoErr != nil || len(list) == store.ImagesMax {
-			continue // one that is being fetched
+			continue // a partial download
 		}
 		image := Image{Digest: digest, Size: info.Size(), Created: info.ModTime(), Loaded: info.Mode() == loadedMode}
 		if file, err := c.openModule(digest); err == nil {
@@ -165,8 +165,7 @@ func (c *Client) adoptModule(stage *os.File, digest Digest) error {
 	return os.Rename(stage.Name(), c.modulePath(digest))
 }
 
-// fetchModule downloads a module into a file that the fetcher may write, then keeps a copy that it may
-// not.
+// fetchModule downloads a module, then stores a copy that the fetcher cannot modify.
 func (c *Client) fetchModule(reference string, digest Digest, p *pull) (err error) {
 	path := c.unfinishedPath(digest)
 	stage, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
@@ -194,7 +193,7 @@ func (c *Client) fetchModule(reference string, digest Digest, p *pull) (err erro
 	return err
 }
 
-// moduleBlob grants the one file of a module.
+// moduleBlob is the granter for a module download, which needs one file.
 type moduleBlob struct {
 	noPeers
 	stage  *os.File

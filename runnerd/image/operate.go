@@ -71,7 +71,7 @@ func (c *Client) resolveLoaded(ctx context.Context, r Resolved, otherwise error)
 	return r, otherwise
 }
 
-// noBlobs grants nothing: resolving leaves nothing behind.
+// noBlobs is the granter for tag resolution. It refuses all blob requests.
 type noBlobs struct{ noPeers }
 
 func (noBlobs) blob(context.Context, Digest, int64) (*os.File, int64, error) {
@@ -128,7 +128,7 @@ func (c *Client) Load(ctx context.Context, file *os.File, progress func(Progress
 	return c.images(ctx, store.Request{Operation: store.OperationLoad, Architecture: architecture}, file, progress)
 }
 
-// Normalize completes a reference; repository is it without the tag.
+// Normalize fully qualifies an image reference. repository is the result without the tag.
 func Normalize(reference string) (full, repository string, err error) {
 	full, repository, _, err = registry.Normalize(reference)
 	return full, repository, err

@@ -25,8 +25,7 @@ const (
 	keptMax = 4 << 30
 	// unpackedEstimate is the disk space needed to unpack a blob, as a multiple of its size.
 	unpackedEstimate = 4
-	// avoidFor is how long a cell that gave something wrong, or stalled, is not asked again; avoidMax how many
-	// are remembered.
+	// A peer that sent corrupt data or stalled is skipped for avoidFor. At most avoidMax such peers are tracked.
 	avoidFor = 10 * time.Minute
 	avoidMax = 64
 )
@@ -56,7 +55,7 @@ func (noPeers) peer(context.Context, Digest, int64, int64) (*os.File, registry.G
 
 func (noPeers) lied(string) {}
 
-// peer asks the other cells.
+// peer requests a blob from other cells.
 func (b *imageBlobs) peer(ctx context.Context, digest Digest, _, offset int64) (*os.File, registry.Grant) {
 	c := b.client
 	b.asked = 0
@@ -82,7 +81,7 @@ func cellName(cell uint64) string {
 	return string(text[:])
 }
 
-// lied avoids the cell that served the last blob. A false report from the fetcher only stops requests to that cell.
+// lied stops using the peer that served the last blob. A false report from the fetcher has no other effect.
 func (b *imageBlobs) lied(why string) {
 	if b.asked == 0 {
 		return
@@ -98,7 +97,7 @@ func (b *imageBlobs) lied(why string) {
 	b.asked = 0
 }
 
-// avoided lists the cells not to ask.
+// avoided lists the peers to skip.
 func (c *Client) avoided() (list []uint64) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()

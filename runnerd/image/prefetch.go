@@ -153,7 +153,7 @@ func start(command *exec.Cmd, ahead bool) error {
 			weighAutogroup(command.Process.Pid, niceLeast)
 		}
 		if unix.Setpriority(unix.PRIO_PROCESS, unix.Gettid(), 0) == nil {
-			runtime.UnlockOSThread() // else the thread ends with the goroutine
+			runtime.UnlockOSThread() // otherwise the lowered thread is discarded
 		}
 		started <- err
 	}()

@@ -18,7 +18,7 @@ import (
 // process is a running `runnerd images`.
 type process struct {
 	conn *packet.Conn
-	pid  int // which is its session and group too
+	pid  int // also its session and process group ID
 
 	mutex   sync.Mutex
 	next    uint64

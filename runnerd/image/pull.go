@@ -22,7 +22,7 @@ import (
 type pull struct {
 	cancel context.CancelFunc
 	over   chan struct{}
-	err    error // once over is closed
+	err    error // valid once over is closed
 	// held lists the blobs that the pull retains while it is queued again; see imageBlobs.end.
 	held map[Digest]bool
 	// turn is cancelled when the pull is preempted.
@@ -207,7 +207,7 @@ type imageBlobs struct {
 	client   *Client
 	image    Digest
 	job      *registry.Job
-	asked    uint64 // cell that gave the last blob
+	asked    uint64 // peer that served the last blob
 	pull     *pull
 	used     map[Digest]bool
 	current  *blobUse // the blob whose lock this pull holds
@@ -253,7 +253,7 @@ func (b *imageBlobs) blob(ctx context.Context, digest Digest, size int64) (*os.F
 	return file, offset, nil
 }
 
-// use notes that this pull needs a blob, so that no other removes it.
+// use adds a reference to a blob, so that other pulls do not remove it.
 func (b *imageBlobs) use(digest Digest) *blobUse {
 	c := b.client
 	c.mutex.Lock()

@@ -82,12 +82,12 @@ func (c *Client) awaited() bool {
 	return c.queued > 0
 }
 
-// pace is how fast the files of a fetcher grow, on average since mark.
+// pace measures a fetcher's average download rate since mark.
 type pace struct {
 	after   time.Duration
 	awaited func() bool // nil disables preemption
 	mark    time.Time
-	bytes   int64 // at mark
+	bytes   int64 // byte count at mark
 }
 
 // slow records the current byte count and reports whether the fetcher should be preempted.

@@ -81,14 +81,14 @@ func Copy(ctx context.Context, directory string, options Options, to Sink) error
 	return r.follow(ctx)
 }
 
-// logFile is one of the two files, read from position on.
+// logFile is the current or rotated log file, with a read position.
 type logFile struct {
 	file     *os.File
 	times    *shim.Times // nil if not found yet
 	looked   time.Time
 	position int64
 	end      int64 // size at opening
-	// The time of the bytes from position to until.
+	// The timestamp of the bytes from position up to offset until.
 	milliseconds, until int64
 }
 
@@ -143,7 +143,7 @@ func (r *reader) open(name string) (*logFile, error) {
 	return f, nil
 }
 
-// openKept opens both files and finds where to begin.
+// openKept opens the rotated and current log files and finds the starting position.
 func (r *reader) openKept(options Options) error {
 	current, err := r.open(shim.FileLog)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -212,8 +212,8 @@ func (r *reader) tail(count int) error {
 	return nil
 }
 
-// back finds where the last count lines of a file begin, and how many are missing. A newline at the very end
-// belongs to the last line.
+// back returns the offset of a file's last count lines, and the shortfall if it has fewer. A trailing newline belongs
+// to the last line.
 func (f *logFile) back(count int, block []byte) (position int64, missing int, err error) {
 	for end := f.end; end > f.position; {
 		start := max(f.position, end-int64(len(block)))
@@ -286,7 +286,7 @@ func (r *reader) timeOf(position int64) int64 {
 	}
 	if position >= f.until || f.milliseconds == 0 {
 		f.milliseconds, f.until = f.times.At(position)
-		if f.until == 1<<63-1 { // the last stamp so far: ask again
+		if f.until == 1<<63-1 { // past the newest timestamp, so look it up again
 			f.until = position + 1
 		}
 	}

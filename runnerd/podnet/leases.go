@@ -22,12 +22,12 @@ import (
 
 // lease is a container's address index and published ports.
 type lease struct {
-	number int // of its addresses in the ranges
+	number int // index of its addresses within the subnets
 	ports  []workload.Port
-	owner  string // the container that has it, if it was made under another name; "" = the name
+	owner  string // owning container, if it differs from the lease's name
 }
 
-// pool is the part of a network that survives runnerd.
+// pool is the persistent state of the container network.
 type pool struct {
 	path       string
 	bridge     string // empty if the network is not set up

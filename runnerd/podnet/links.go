@@ -23,7 +23,7 @@ import (
 // interfaceInside is the name of a container's interface.
 const interfaceInside = "eth0"
 
-// portName is the host's end of a container's veth pair.
+// portName returns the host's end of a container's veth pair.
 func portName(bridge, name string) string {
 	hash := sha256.Sum256([]byte(bridge + " " + name))
 	return "col" + hex.EncodeToString(hash[:6])
@@ -77,7 +77,7 @@ func (n *Network) ensureBridge() (netlink.Link, error) {
 		return nil, err
 	}
 	if mtu := uplinkMTU(); bridge.Attrs().MTU != mtu {
-		_ = netlink.LinkSetMTU(bridge, mtu) // each port has the right one
+		_ = netlink.LinkSetMTU(bridge, mtu) // not fatal: each veth has the right MTU
 	}
 	if err := netlink.LinkSetUp(bridge); err != nil {
 		return nil, fmt.Errorf("bring bridge %s up: %w", n.pool.bridge, err)
@@ -86,10 +86,10 @@ func (n *Network) ensureBridge() (netlink.Link, error) {
 }
 
 func (n *Network) makeBridge() (netlink.Link, error) {
-	no := false // without snooping neighbour discovery needs no querier
+	no := false // disable multicast snooping, so that neighbour discovery needs no MLD querier
 	attributes := netlink.NewLinkAttrs()
 	attributes.Name, attributes.MTU = n.pool.bridge, uplinkMTU()
-	// A bridge without an address of its own takes that of a port, and changes it when the port goes.
+	// Set an explicit MAC address. Otherwise the bridge borrows a port's, and it changes when that port is removed.
 	attributes.HardwareAddr = markOf(n.options.Directory)
 	if err := netlink.LinkAdd(&netlink.Bridge{LinkAttrs: attributes, MulticastSnooping: &no}); err != nil {
 		return nil, fmt.Errorf("create: %w", err)
@@ -157,14 +157,14 @@ func (n *Network) inUse(p netip.Prefix, bridge string) string {
 	return ""
 }
 
-// namespacePath is where the network namespace of a container is pinned.
+// namespacePath returns where the network namespace of a container is pinned.
 func (n *Network) namespacePath(name string) string {
 	return filepath.Join(n.options.Directory, directoryNamespaces, name)
 }
 
 const directoryNamespaces = "netns"
 
-// inNamespace runs something on a thread that is in another network namespace: a new one if path is "".
+// inNamespace runs a function in the network namespace at path, or in a new one if path is "".
 func inNamespace(path string, call func() error) error {
 	result := make(chan error, 1)
 	go func() {
@@ -245,7 +245,7 @@ func (n *Network) plug(bridge netlink.Link, name string, l lease) error {
 	if err != nil {
 		return err
 	}
-	// The host itself has no use for the port, and no address to defend on it.
+	// The host end of the veth pair needs no IPv6 address.
 	_ = sysctl.Set("ipv6/conf/" + attributes.Name + "/disable_ipv6=1")
 	// With br_netfilter, a container's connection to its own published port is translated inside the bridge and must
 	// leave through the bridge port on which it arrived.
@@ -278,7 +278,7 @@ func awaitCarriers(bridge, port, namespace string, deadline time.Time) {
 	}
 	_ = inNamespace(namespace, func() error { await(interfaceInside); return nil })
 	await(port)
-	await(bridge) // with its first port it gets a carrier itself
+	await(bridge) // the bridge gains carrier with its first port
 }
 
 // awaitAddresses waits for the local IPv6 routes of a container and its bridge, which the kernel adds asynchronously.
@@ -334,7 +334,7 @@ func (n *Network) configure(l lease) error {
 	return nil
 }
 
-// unplug removes the pair of a container.
+// unplug deletes a container's veth pair.
 func unplug(bridge, name string) error { return removeLink(portName(bridge, name)) }
 
 func removeLink(name string) error {
@@ -354,7 +354,7 @@ func removeLink(name string) error {
 	return nil
 }
 
-// strayPorts are ports of the bridge that no lease knows.
+// strayPorts returns the bridge ports that have no lease.
 func (n *Network) strayPorts() []string {
 	bridge, err := netlink.LinkByName(n.pool.bridge)
 	if err != nil || !n.isOurs(bridge) {

@@ -45,13 +45,13 @@ type Refusal struct{ text string }
 
 func (r *Refusal) Error() string { return r.text }
 
-// Network is the network of the containers of one state directory.
+// Network manages the container network of one runnerd.
 type Network struct {
 	options Options
 
 	mutex     sync.Mutex
 	pool      *pool
-	ipv6      bool // the kernel has it
+	ipv6      bool // the kernel supports IPv6
 	access    Access
 	installed nft.Installed
 	ready     bool // bridge, rules and sysctls have been set up by this process
@@ -93,7 +93,7 @@ func (n *Network) Retain(names []string) error {
 	return errors.Join(failures...)
 }
 
-// sweep removes pinned namespaces and ports that no lease knows.
+// sweep removes pinned namespaces and ports that have no lease.
 func (n *Network) sweep(known map[string]bool) error {
 	var failures []error
 	entries, err := os.ReadDir(filepath.Join(n.options.Directory, directoryNamespaces))
@@ -309,7 +309,7 @@ func (n *Network) down() error {
 	return nil
 }
 
-// Allow replaces the exceptions to the default reach of containers.
+// Allow replaces the list of host destinations that containers may reach.
 func (n *Network) Allow(access Access) error {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
@@ -351,7 +351,7 @@ func (n *Network) Close() {
 	n.setResolver(resolver{})
 }
 
-// prefixes are the ranges that are in use.
+// prefixes returns the subnets in use.
 func (n *Network) prefixes() []netip.Prefix {
 	if n.ipv6 {
 		return []netip.Prefix{n.pool.ipv4, n.pool.ipv6}

@@ -80,7 +80,7 @@ func (n *Network) openResolver() {
 	n.setResolver(fresh)
 }
 
-// setResolver replaces the sockets and closes those before.
+// setResolver replaces the sockets and closes the previous ones.
 func (n *Network) setResolver(r resolver) {
 	n.resolverMutex.Lock()
 	defer n.resolverMutex.Unlock()

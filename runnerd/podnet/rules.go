@@ -57,7 +57,7 @@ type rules struct {
 	*pool
 	Access
 	inet     *nftables.Table
-	from, to nft.Expr // the bridge
+	from, to nft.Expr // match packets from and to the bridge
 }
 
 // applyRules replaces the rules for all leases.
@@ -176,7 +176,7 @@ func (r *rules) translation() {
 			}
 		}
 		r.Rule(outwards, nft.Not(r.to), nft.Not(nft.Output(clusternet.Device)), nft.From(subnet), masquerade)
-		// A container that is sent back to itself would not route its replies through the host.
+		// Masquerade hairpin connections, or the container would reply to itself and bypass the host's NAT.
 		r.Rule(outwards, r.to, nft.From(subnet), nft.Translated, masquerade)
 	}
 	r.Rule(outwards, r.to, nft.From(loopback), masquerade)

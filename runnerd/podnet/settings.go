@@ -9,7 +9,7 @@ import (
 
 // Bounds.
 const (
-	LeasesMax   = 1022 // containers of one host
+	LeasesMax   = 1022 // containers per host
 	PortsMax    = 16   // published ports of one container
 	deriveTries = 64   // ranges that are tried when the first one is in use
 )
@@ -20,7 +20,7 @@ const DefaultBridge = "colloid0"
 // derived returns a cell's try-th choice of subnets. The cluster network starts with the same choice, so containers
 // that start before it is up rarely need new addresses.
 func derived(cell uint64, try int) (ipv4, ipv6 netip.Prefix) {
-	const stride = 257 // leaves a /16 that the host uses
+	const stride = 257 // moves to a different /16, in case the host uses this one
 	ipv4 = clusternet.Prefix(clusternet.Default.Guess(cell, try*stride))
 	return ipv4, clusternet.Default.Prefix6(ipv4)
 }

@@ -3,8 +3,8 @@ package podnet
 // ofBridge returns the bridge's sysctls.
 func ofBridge(bridge string) []string {
 	return []string{
-		// Connections of the host to its own 127.0.0.1 and a published port are sent on to the container.
-		// Packets from containers to such addresses are dropped (rules.go).
+		// Let the host reach published ports through 127.0.0.1. rules.go drops packets from containers to loopback
+		// addresses.
 		"ipv4/conf/" + bridge + "/route_localnet=1",
 		"ipv4/conf/" + bridge + "/send_redirects=0",
 		"ipv4/conf/" + bridge + "/accept_redirects=0",
@@ -22,8 +22,8 @@ func ofContainer() []string {
 		// them.
 		"ipv4/ip_unprivileged_port_start=0",
 		"ipv4/ping_group_range=0 2147483647",
-		// Addresses are given and unique: no waiting for duplicates, no addresses from advertisements. The
-		// link-local one follows from the hardware address, so that the rules know it.
+		// Addresses are assigned statically, so disable duplicate address detection and autoconfiguration. Derive the
+		// link-local address from the MAC address, so that the firewall rules can predict it.
 		"ipv6/conf/default/accept_dad=0",
 		"ipv6/conf/default/accept_ra=0",
 		"ipv6/conf/default/addr_gen_mode=0",

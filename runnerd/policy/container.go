@@ -18,7 +18,7 @@ type Containers struct {
 	Denied       bool
 	Runtime      string // path of an external OCI runtime, "" = runnerd's own
 	Binds        []Bind
-	Capabilities []string // that cap_add may name in addition to the defaults
+	Capabilities []string // capabilities that cap_add may add to the defaults
 	Sysctls      []string // patterns allowed in addition to safeSysctls
 	Network      Network
 }
@@ -68,7 +68,7 @@ func (c *Containers) checkSettings(settings *workload.Container) error {
 	return nil
 }
 
-// bindsMax bounds the list.
+// bindsMax limits the number of bind statements.
 const bindsMax = 64
 
 // bindNever lists paths that can never be mounted, because they would give a container root on the host.

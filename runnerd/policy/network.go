@@ -9,7 +9,7 @@ import (
 
 // Network is the host's container network policy. The zero value selects the defaults of package podnet.
 type Network struct {
-	None     bool         // containers have nothing but lo
+	None     bool         // containers have only a loopback interface
 	Bridge   string       // "" = colloid0
 	IPv4     netip.Prefix // invalid = derived from the cell's id
 	IPv6     netip.Prefix

@@ -103,7 +103,7 @@ func (p *parser) statement(s *syntax.Statement) {
 	}
 }
 
-// word is the one argument of a statement without a block.
+// word returns the one argument of a statement without a block.
 func (p *parser) word(s *syntax.Statement, expected string) *syntax.Word {
 	if s.Block || len(s.Arguments) != 1 {
 		p.errorf(s.Position, "%s has %d arguments, expected %s", s.Name, len(s.Arguments), expected)
@@ -268,7 +268,7 @@ func (p *parser) account(word *syntax.Word) (User, bool) {
 	return User{Name: word.Text, UID: uint32(uid), GID: uint32(gid)}, true
 }
 
-// nobody is the overflow id, which owns nothing on any distribution.
+// nobody is the kernel's overflow UID, which owns no files.
 const nobody = 65534
 
 // defaultUser returns the user for processes without a user statement: the overflow user, or runnerd's own if it is not

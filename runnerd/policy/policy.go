@@ -32,7 +32,7 @@ type Policy struct {
 	Processes     []Process
 	Wasm          *Wasm // nil: no modules
 	Containers    Containers
-	// AllowUnlimited lets a container run whose limits this host cannot enforce.
+	// AllowUnlimited allows containers even if this host cannot enforce their limits.
 	AllowUnlimited bool
 	Registries     []Registry
 	ImagesAllowed  []string // patterns, see CheckImage; none = every image
@@ -47,9 +47,9 @@ type Policy struct {
 
 // Wasm is the host's policy for modules.
 type Wasm struct {
-	Files        []string // that file: URLs may name
-	Addresses    bool     // http, https and oci URLs, by their digest
-	Capabilities uint32   // that a module may have
+	Files        []string // paths allowed in file: URLs
+	Addresses    bool     // allow http, https and oci URLs that are pinned by digest
+	Capabilities uint32   // capabilities that a module may request
 	MemoryMiB    uint32   // maximum per instance
 }
 

@@ -19,7 +19,7 @@ const (
 	modulesMax        = 1024
 )
 
-// WasmMemoryMiB is the memory that an instance of the specification gets.
+// WasmMemoryMiB returns the memory that an instance of the specification gets.
 func WasmMemoryMiB(spec *workload.Spec) uint32 {
 	if spec.MemoryMiB == 0 {
 		return WasmMemoryDefault
@@ -64,7 +64,7 @@ func (p *Policy) checkWasm(spec *workload.Spec) (Permit, error) {
 	return permit, checkWords(spec.Arguments)
 }
 
-// wasm reads the block about modules.
+// wasm parses the wasm block.
 func (p *parser) wasm(s *syntax.Statement) {
 	if len(s.Arguments) == 1 && s.Arguments[0].Text == "none" && !s.Block {
 		p.policy.Wasm = nil

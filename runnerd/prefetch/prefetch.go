@@ -36,7 +36,7 @@ var (
 	ErrDenied    = errors.New("the instance was denied")
 )
 
-// Host is the supervisor as the queue sees it. Only Post and Busy are called outside its loop.
+// Host is the queue's interface to the supervisor. Only Post and Busy are called outside its loop.
 type Host interface {
 	Post(func()) // runs the function on the loop
 	Busy() bool  // reports whether a launch is in progress
@@ -61,7 +61,7 @@ type Queue struct {
 
 type request struct {
 	job     *backend.Job
-	awaited bool // by the current connection
+	awaited bool // the current connection expects an answer
 	cancel  context.CancelFunc
 }
 

@@ -7,10 +7,10 @@ import (
 	"syscall"
 )
 
-// Marked is a process that carries a mark in its environment.
+// Marked is a process that has a marker variable in its environment.
 type Marked struct {
 	Process
-	Value string // of the variable
+	Value string // the marker variable's value
 	// Leader is the marked process's first child that leads its own session, or zero.
 	Leader Process
 }

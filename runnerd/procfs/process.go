@@ -156,7 +156,7 @@ func BootID() string {
 // ticksPerSecond is USER_HZ, which is 100 on every architecture Go runs Linux on.
 const ticksPerSecond = 100
 
-// Age is how long ago the process started.
+// Age returns how long ago the process started.
 func (p Process) Age() time.Duration {
 	return max(0, BootTime()-time.Duration(p.StartTicks)*(time.Second/ticksPerSecond))
 }
@@ -170,7 +170,7 @@ func BootTime() time.Duration {
 	return time.Duration(now.Nano())
 }
 
-// MemoryMiB is the memory of the host.
+// MemoryMiB returns the host's total memory.
 func MemoryMiB() uint32 {
 	var info unix.Sysinfo_t
 	if err := unix.Sysinfo(&info); err != nil {

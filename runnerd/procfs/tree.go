@@ -15,7 +15,7 @@ type Tree struct {
 	Session int     // session id, 0 = none
 	Root    Process // included, with its descendants
 	Adopter Process // only its descendants are included
-	Keep    int     // never touched
+	Keep    int     // PID to exclude
 }
 
 const (
@@ -25,7 +25,7 @@ const (
 	killRounds = 200
 )
 
-// Members are the processes of the tree that are alive now.
+// Members returns the tree's live processes.
 func (t Tree) Members() []Process {
 	all := scan()
 	byPID := make(map[int]*stat, len(all))

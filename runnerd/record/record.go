@@ -40,7 +40,7 @@ func (r Record) Int(name string) int64 {
 	return n
 }
 
-// Uint is Int for unsigned numbers.
+// Uint is like Int for unsigned numbers.
 func (r Record) Uint(name string) uint64 {
 	n, _ := strconv.ParseUint(r.Get(name), 10, 64)
 	return n
@@ -105,7 +105,7 @@ func Parse(text []byte) (Record, error) {
 	return r, nil
 }
 
-// Read reads all of a stream, bounded, and parses it.
+// Read reads and parses a record of at most SizeMax bytes.
 func Read(from io.Reader) (Record, error) {
 	text, err := io.ReadAll(io.LimitReader(from, SizeMax+1))
 	if err != nil {
@@ -131,7 +131,7 @@ func Save(path string, r Record) error { return WriteFile(path, r.Encode()) }
 // file may be stale, empty or truncated, and readers must treat it as absent.
 func Keep(path string, r Record) error { return replace(path, r.Encode(), false) }
 
-// WriteFile replaces a file by content, durably, mode 0600.
+// WriteFile replaces a file atomically and durably, with mode 0600.
 func WriteFile(path string, content []byte) error { return replace(path, content, true) }
 
 func replace(path string, content []byte, durable bool) error {

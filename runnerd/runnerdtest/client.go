@@ -41,7 +41,7 @@ type Client struct {
 	sequence     uint64
 	Hello        *runnerpb.Hello
 	instances    map[runnerd.InstanceID]*runnerpb.Instance
-	unlisted     map[runnerd.InstanceID]*runnerpb.Instance // since the last Hello
+	unlisted     map[runnerd.InstanceID]*runnerpb.Instance // instances not yet listed since the last Hello
 	listings     int
 	acknowledged uint64
 	err          error
@@ -54,7 +54,7 @@ type Client struct {
 	descriptors ring.Descriptors
 }
 
-// Pair makes a connected pair of Unix streams.
+// Pair creates a connected pair of Unix streams.
 func Pair(t testing.TB) (ours, theirs *net.UnixConn) {
 	t.Helper()
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
@@ -187,7 +187,7 @@ func (c *Client) take(event *runnerpb.Event) {
 		}
 	case *runnerpb.Event_BlobRequest:
 		c.BlobRequest = append(c.BlobRequest, body.BlobRequest)
-		go c.Send(&runnerpb.Command{Body: &runnerpb.Command_NoBlob{ // not with the lock
+		go c.Send(&runnerpb.Command{Body: &runnerpb.Command_NoBlob{ // must not send while holding the lock
 			NoBlob: &runnerpb.NoBlob{Request: body.BlobRequest.Number, Alone: true},
 		}})
 	case *runnerpb.Event_Attached:
@@ -207,7 +207,7 @@ func (c *Client) take(event *runnerpb.Event) {
 	}
 }
 
-// IDOf is the comparable form of an id.
+// IDOf returns the comparable form of an id.
 func IDOf(m *runnerpb.InstanceID) runnerd.InstanceID {
 	return runnerd.InstanceID{KeyHash: m.GetKeyHash(), Slot: uint16(m.GetSlot()), Digest: m.GetDigest()}
 }
@@ -230,7 +230,7 @@ func (c *Client) Send(command *runnerpb.Command) uint64 {
 	return c.sequence
 }
 
-// Start asks for an instance of a specification.
+// Start asks runnerd to start an instance of a spec.
 func (c *Client) Start(key string, slot uint32, spec *workload.Spec) runnerd.InstanceID {
 	c.t.Helper()
 	m := StartOf(c.t, key, slot, spec)
@@ -270,7 +270,7 @@ func (c *Client) Prepared(id runnerd.InstanceID) int {
 	return len(c.prepared[id])
 }
 
-// StartOf makes the command's body.
+// StartOf builds a Start command.
 func StartOf(t testing.TB, key string, slot uint32, spec *workload.Spec) *runnerpb.Start {
 	t.Helper()
 	encoded, err := workload.Encode(spec)
@@ -325,7 +325,7 @@ func (c *Client) Until(what string, condition func() bool) {
 
 func last(states []string) []string { return states[max(0, len(states)-20):] }
 
-// Await waits for a state and returns the instance as it then is.
+// Await waits until an instance reaches a state and returns it.
 func (c *Client) Await(id runnerd.InstanceID, state runnerpb.InstanceState) *runnerpb.Instance {
 	c.t.Helper()
 	var found *runnerpb.Instance
@@ -357,14 +357,14 @@ func (c *Client) Instance(id runnerd.InstanceID) *runnerpb.Instance {
 	return c.instances[id]
 }
 
-// Count is the number of known instances.
+// Count returns the number of known instances.
 func (c *Client) Count() int {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	return len(c.instances)
 }
 
-// AwaitCount waits until at most so many instances are known.
+// AwaitCount waits until at most the given number of instances are known.
 func (c *Client) AwaitCount(most int) {
 	c.t.Helper()
 	c.Until(fmt.Sprintf("at most %d instances", most), func() bool { return len(c.instances) <= most })
@@ -385,5 +385,5 @@ func (c *Client) AwaitEnd() {
 	}
 }
 
-// Locked is Instance for conditions of Until, which hold the lock.
+// Locked is like Instance, for Until conditions, which already hold the lock.
 func (c *Client) Locked(id runnerd.InstanceID) *runnerpb.Instance { return c.instances[id] }

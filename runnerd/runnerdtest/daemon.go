@@ -38,8 +38,8 @@ var build = sync.OnceValues(func() (string, error) {
 	return path, os.Chmod(directory, 0o755)
 })
 
-// Static is the path of the command runnerd, built without cgo as it is shipped. A test binary may be
-// linked dynamically and cannot run where there are no libraries.
+// Static returns the path of a statically linked runnerd. The test binary may be dynamically linked, and then cannot
+// run in a sandbox.
 func Static(t testing.TB) string {
 	t.Helper()
 	path, err := build()
@@ -59,12 +59,12 @@ func Cleanup() {
 	}
 }
 
-// Daemon is the command runnerd as a process.
+// Daemon is a runnerd process.
 type Daemon struct {
 	t         testing.TB
 	Directory string
 	Policy    string
-	UID       int      // 0 = as the test
+	UID       int      // 0 runs it as the test's user
 	Arguments []string // additional arguments
 	// ControlGroup is the cgroup directory to start the daemon in. Empty means the test's own.
 	ControlGroup string
@@ -120,7 +120,7 @@ func (d *Daemon) Run(t testing.TB) {
 	t.Cleanup(d.Kill)
 }
 
-// PID is the process of the daemon.
+// PID returns the daemon's process ID.
 func (d *Daemon) PID() int { return d.command.Process.Pid }
 
 // Kill sends SIGKILL to the daemon.
@@ -149,7 +149,7 @@ func (d *Daemon) LeaveLauncher() error {
 	}
 }
 
-// Supply passes any descriptors as the launcher does.
+// Supply sends arbitrary descriptors over the launcher socket.
 func (d *Daemon) Supply(descriptors ...int) error {
 	return unix.Sendmsg(d.supply, []byte("meshd"), unix.UnixRights(descriptors...), nil, 0)
 }
@@ -169,7 +169,7 @@ func (d *Daemon) Connect() *Client {
 	return Accept(d.t, FileConn(d.t, pair[0]))
 }
 
-// ResidentKiB is the resident memory of a process.
+// ResidentKiB returns the resident memory of a process.
 func ResidentKiB(pid int) int {
 	text, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status")
 	if err != nil {
@@ -201,7 +201,7 @@ var module = sync.OnceValues(func() (string, error) {
 	return path, command.Run()
 })
 
-// LargeModule is the path of examples/hello-wasm, which takes a second or so to compile.
+// LargeModule returns the path of examples/hello-wasm, which takes a second or so to compile.
 func LargeModule(t testing.TB) string {
 	t.Helper()
 	path, err := module()

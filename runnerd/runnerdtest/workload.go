@@ -22,7 +22,8 @@ import (
 	"colloid.net/workload"
 )
 
-// Main lets a test binary be shim, stage, workload and the children for images as well; TestMain calls it first.
+// Main runs the shim, stage, test workload or image subprocess if the test binary was started as one. Call it first in
+// TestMain.
 func Main() {
 	if exit, is := image.Children(); is {
 		os.Exit(exit)
@@ -80,7 +81,8 @@ func workloadMain(words []string) int {
 	return 3
 }
 
-// listenMain serves on PORT of COLLOID_ADDRESS: / is 200 while the file "sick" is absent from the working directory.
+// listenMain serves HTTP on $COLLOID_ADDRESS:$PORT. It returns 200 unless the working directory has a file named
+// "sick".
 func listenMain() int {
 	listener, err := net.Listen("tcp", net.JoinHostPort(os.Getenv("COLLOID_ADDRESS"), os.Getenv("PORT")))
 	if err != nil {
@@ -142,7 +144,7 @@ func Binary(t testing.TB, directory string) (path, digest string) {
 	return path, fmt.Sprintf("%x", hash.Sum(nil))
 }
 
-// Spec is a specification that runs the test workload.
+// Spec returns a specification that runs the test workload.
 func Spec(path string, words ...string) *workload.Spec {
 	return &workload.Spec{
 		Runtime: workload.RuntimeProcess, Replicas: 1, Image: path,

@@ -65,7 +65,7 @@ func Bundle(c *Config, program Program, rootfs, files string) (config, process [
 	return config, process, err
 }
 
-// writeBundleFile writes one file with the owner and the mode that it has inside.
+// writeBundleFile writes one file with the owner and the mode that it should have in the container.
 func writeBundleFile(c *Config, f *File, open openFile, path string) error {
 	owner, err := f.owner(*c, open)
 	if err != nil {
@@ -157,7 +157,7 @@ func bundleNamespaces(c *Config) []map[string]string {
 	return append(list, network)
 }
 
-// bundleSeccomp is the filter of package seccomp in the runtime specification's form.
+// bundleSeccomp returns the filter of package seccomp in the runtime specification's form.
 func bundleSeccomp() map[string]any {
 	allow := func(name string, value, valueTwo uint64, op string) map[string]any {
 		return map[string]any{"names": []string{name}, "action": "SCMP_ACT_ALLOW", "args": []map[string]any{

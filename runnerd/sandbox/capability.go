@@ -13,7 +13,7 @@ var DefaultCapabilities = []string{
 	"SETPCAP", "SETUID", "SYS_CHROOT",
 }
 
-// names are in the order of the kernel's numbers.
+// names lists the capability names, indexed by number.
 var names = []string{
 	"CHOWN", "DAC_OVERRIDE", "DAC_READ_SEARCH", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID", "SETPCAP",
 	"LINUX_IMMUTABLE", "NET_BIND_SERVICE", "NET_BROADCAST", "NET_ADMIN", "NET_RAW", "IPC_LOCK", "IPC_OWNER",

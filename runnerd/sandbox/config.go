@@ -18,8 +18,8 @@ import (
 const (
 	MountsMax   = 32
 	FilesMax    = 320
-	FileSizeMax = 4<<20 + 64<<10 // of all files together
-	IDCount     = 65536          // ids of one instance
+	FileSizeMax = 4<<20 + 64<<10 // total for all files
+	IDCount     = 65536          // UIDs and GIDs per instance
 )
 
 // Config describes the sandbox of one instance.
@@ -35,7 +35,8 @@ type Config struct {
 	AdditionalGIDs   []uint32
 	Hostname         string
 	WorkingDirectory string
-	// NetworkNamespace is the path of a prepared one; "" means a new one with nothing but lo.
+	// NetworkNamespace is the path of the network namespace to join. If it is empty, a new one with only loopback is
+	// created.
 	NetworkNamespace string
 	Mounts           []Mount
 	Files            []File
@@ -56,8 +57,8 @@ type Config struct {
 type Mount struct {
 	Source, Target  string
 	ReadOnly, Tmpfs bool
-	SizeMiB         uint32 // of a tmpfs; 0 means half of the host's memory
-	Mode            uint32 // of a tmpfs; 0 means 1777
+	SizeMiB         uint32 // tmpfs size; 0 means half of the host's memory
+	Mode            uint32 // tmpfs mode; 0 means 1777
 	Owners          Owners
 }
 
@@ -86,7 +87,7 @@ type File struct {
 	ReadOnly bool
 	// Owned makes the container's user own the file, instead of the container's root.
 	Owned bool
-	Owner string // with Owned, a user in the form of Config.User that replaces the program's
+	Owner string // with Owned, overrides the owner; same format as Config.User
 }
 
 // Record encodes c for the pipe to the shim.

@@ -27,8 +27,8 @@ type entry struct {
 	null   *os.File
 }
 
-// Enter builds the new root and leaves the old one. It runs in process 1 of the new namespaces, before
-// anything of the image is executed.
+// Enter builds the container's root file system and pivots into it. It runs as PID 1 of the new namespaces, before any
+// code from the image.
 func Enter(c *Config) error {
 	e := &entry{config: c}
 	e.inherit()
@@ -46,7 +46,7 @@ func run(steps ...func() error) error {
 
 // Separate unshares the state that new namespaces still share with the host, such as the session keyring.
 func Separate() error {
-	// A new nameless keyring instead of the one that runnerd was started with.
+	// Replace runnerd's session keyring with a new anonymous one.
 	_, _, errno := unix.RawSyscall(unix.SYS_KEYCTL, unix.KEYCTL_JOIN_SESSION_KEYRING, 0, 0)
 	if errno != 0 && errno != unix.ENOSYS {
 		return fmt.Errorf("leave the session keyring: %w", errno)
@@ -73,7 +73,7 @@ func (e *entry) fill() error {
 	return e.network()
 }
 
-// inherit takes over the descriptors that Host gave.
+// inherit wraps the descriptors that Host passed to this process.
 func (e *entry) inherit() {
 	next := descriptorFirst
 	take := func(name string) *os.File {
@@ -95,7 +95,7 @@ func (e *entry) inherit() {
 	}
 }
 
-// takeRoot puts the root of the instance over the one of the host.
+// takeRoot mounts the container's root over the host's.
 func (e *entry) takeRoot() error {
 	if e.config.Rootfs == "" {
 		var err error
@@ -158,7 +158,7 @@ func (e *entry) mountSys() error {
 	if err := e.attachDirectory(sys, "/sys"); err != nil {
 		return err
 	}
-	if groups, err := newMount("cgroup2", attributesData|unix.MOUNT_ATTR_RDONLY); err == nil { // else the host has no version 2
+	if groups, err := newMount("cgroup2", attributesData|unix.MOUNT_ATTR_RDONLY); err == nil { // fails if the host has no cgroup v2
 		err = e.attachDirectory(groups, "/sys/fs/cgroup")
 		groups.Close()
 		if err != nil {
@@ -373,7 +373,7 @@ func (e *entry) maskOne(place *os.File) error {
 	return attach(mount, place)
 }
 
-// copyNull copies the null device for one more place.
+// copyNull clones the /dev/null mount, for masking another path.
 func (e *entry) copyNull() (*os.File, error) {
 	return copyMount(int(e.null.Fd()), "", unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NOEXEC)
 }
@@ -411,7 +411,7 @@ func (e *entry) leaveOldRoot() error {
 	return e.root.Close()
 }
 
-// network brings lo up where the namespace is new.
+// network brings up the loopback interface in a new network namespace.
 func (e *entry) network() error {
 	if e.config.NetworkNamespace != "" {
 		return nil

@@ -31,8 +31,8 @@ const (
 type Exec struct {
 	Arguments   []string
 	Environment []string // added to the environment of the instance's program
-	User        string   // as Config.User, "" = as the instance's program
-	Directory   string   // "" = as the instance's program
+	User        string   // like Config.User; "" uses the main process's
+	Directory   string   // "" uses the main process's
 	// Terminal makes standard input the controlling terminal.
 	Terminal bool
 }
@@ -127,7 +127,7 @@ func (p *Process) Wait(timeout time.Duration) (int, error) {
 	return parseExit(string(buffer[:n]))
 }
 
-// parseExit reads "exit N", the exit code of a process inside.
+// parseExit parses "exit N", the exit code of an exec process.
 func parseExit(word string) (int, error) {
 	number, found := strings.CutPrefix(word, "exit ")
 	code, err := strconv.ParseUint(number, 10, 8)

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// devices are the nodes of the host that every sandbox has; any of them is harmless to share.
+// devices lists the harmless host device nodes that every sandbox gets.
 var devices = []string{"null", "zero", "full", "random", "urandom", "tty"}
 
 // FileControl is the socket in the instance's directory on which its init takes Exec requests.
@@ -32,7 +32,7 @@ const (
 	descriptorFirst   = 9 // the devices, the root, the mounts
 )
 
-// OpenHost opens everything of the host that the sandbox will contain. It needs CAP_SYS_ADMIN.
+// OpenHost opens the host devices and mounts that the sandbox will contain. It needs CAP_SYS_ADMIN.
 func OpenHost(c *Config, directory string, idle Idler) (host *Host, status *os.File, err error) {
 	if err := c.Validate(); err != nil {
 		return nil, nil, err
@@ -149,8 +149,8 @@ func (h *Host) Descriptors() []uintptr {
 	return list
 }
 
-// Attributes are the namespaces and ids of the fork. The cgroup namespace comes later, when the stage is
-// in its group.
+// Attributes returns the clone flags and ID mappings. The cgroup namespace is created later, once the child is in its
+// cgroup.
 func (h *Host) Attributes() *syscall.SysProcAttr {
 	if h.nested {
 		return &syscall.SysProcAttr{Setsid: true}
@@ -172,7 +172,7 @@ func (h *Host) Attributes() *syscall.SysProcAttr {
 	}
 }
 
-// Fork runs a fork of the stage in the network namespace that was prepared, if one was.
+// Fork forks the stage in the configured network namespace, if there is one.
 func (h *Host) Fork(fork func() (int, error)) (int, error) {
 	if h.config.NetworkNamespace == "" || h.nested {
 		return fork()

@@ -27,7 +27,7 @@ type Allocator struct {
 	path  string
 	mutex sync.Mutex
 	next  int
-	taken map[string]int // number of the range by the instance's name
+	taken map[string]int // range index by instance name
 }
 
 // OpenAllocator loads an allocator's file, which need not exist. A corrupt file is an error, because a range could be

@@ -165,7 +165,7 @@ func workingDirectory(c *Config) string {
 
 // become replaces this process by the program.
 func become(c *Config, id Identity, path string, program Program) error {
-	groups := make([]uint32, len(id.Groups)+1) // never empty, for its address
+	groups := make([]uint32, len(id.Groups)+1) // never empty, so that its address can be taken
 	copy(groups, id.Groups)
 	count := uintptr(len(id.Groups))
 	if _, _, errno := unix.RawSyscall(unix.SYS_SETGROUPS, count, uintptr(unsafe.Pointer(&groups[0])), 0); errno != 0 {
@@ -232,8 +232,8 @@ func (p *monitor) wait(requests <-chan *request) syscall.WaitStatus {
 	}
 }
 
-// fork starts a process inside; the caller holds the mutex, so that reap knows the process before it can
-// end.
+// fork starts a process in the container. The caller holds the mutex, so the child is registered before it can be
+// reaped.
 func (p *monitor) fork(path string, program Program, id Identity, directory string, standard [3]int,
 	terminal bool) (int, error) {
 	pid, err := syscall.ForkExec(path, program.Arguments, &syscall.ProcAttr{
@@ -258,7 +258,7 @@ func (p *monitor) reap() {
 		if err == syscall.EINTR {
 			continue
 		}
-		if err != nil { // ECHILD cannot last: the main program is a child until it ended
+		if err != nil { // ECHILD occurs only after the main process has exited
 			return
 		}
 		p.mutex.Lock()
@@ -292,7 +292,7 @@ func exitCode(status syscall.WaitStatus) int {
 	return status.ExitStatus()
 }
 
-// MergeVariables joins lists of NAME=value; a later value replaces an earlier one at its place.
+// MergeVariables joins lists of NAME=value; a later value replaces an earlier one in place.
 func MergeVariables(lists ...[]string) []string {
 	var merged []string
 	place := map[string]int{}

@@ -18,7 +18,7 @@ const (
 	attributesData  = attributesBasic | unix.MOUNT_ATTR_NOEXEC
 )
 
-// newMount makes a file system with its options ("size=64k") and leaves it detached.
+// newMount creates a detached mount of a new file system, with options such as "size=64k".
 func newMount(kind string, attributes int, options ...string) (*os.File, error) {
 	context, err := unix.Fsopen(kind, unix.FSOPEN_CLOEXEC)
 	if err != nil {

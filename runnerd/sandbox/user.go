@@ -103,7 +103,7 @@ func idNumber(text string) (uint32, bool) {
 	return uint32(n), err == nil
 }
 
-// groupsOf are the supplementary groups of a user.
+// groupsOf returns the supplementary groups of a user.
 func groupsOf(open openFile, name string) []uint32 {
 	var list []uint32
 	findEntry(open, "/etc/group", 4, collectGroups(&list, name))

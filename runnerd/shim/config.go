@@ -16,10 +16,10 @@ import (
 // Config configures a shim. It is sent through a pipe, to keep the workload's arguments and environment off the shim's
 // command line.
 type Config struct {
-	Directory string // the instance's
+	Directory string // the instance's directory
 	Watch     bool   // only watch the process Root
 	Root      procfs.Process
-	Session   int // of the workload, for cleaning up
+	Session   int // the workload's session ID, for cleanup
 
 	Cgroup      cgroup.Group
 	Identity    bool // change to UID and GID
@@ -34,7 +34,7 @@ type Config struct {
 	// Extra are files that the workload inherits as descriptors ExtraFirst, ExtraFirst+1, ...; the caller
 	// closes its own copies after Launch.
 	Extra []*os.File
-	extra int // their number
+	extra int // number of Extra files
 	// Runtime is the external OCI runtime, or "" for the built-in one. Name is the container's name.
 	Runtime, Name string
 	// Terminal makes an exec process's standard input its controlling terminal.

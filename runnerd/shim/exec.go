@@ -24,7 +24,7 @@ const filesInside = "inside.*"
 // Inside is an exec process. It shares the instance's user, cgroup and namespaces and has its own session.
 type Inside struct {
 	directory string
-	process   procfs.Process   // of the host
+	process   procfs.Process   // set for a host process
 	sandbox   *sandbox.Process // in a sandbox, nil otherwise
 }
 
@@ -141,7 +141,7 @@ const (
 	copyInto     = "into"
 )
 
-// CopyArguments are the arguments of the copy program, name first.
+// CopyArguments returns the arguments of the copy program, name first.
 func CopyArguments(into bool, root, path string) []string {
 	direction := copyFrom
 	if into {

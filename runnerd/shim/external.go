@@ -27,7 +27,8 @@ import (
 // directory is also a tmpfs, accessible only to root, because some runtimes copy config.json there.
 const (
 	dirState = "runtime"
-	// fileProcess in the instance's directory describes processes of the container, without any environment.
+	// fileProcess is the file in the instance's directory with the OCI process template for exec. It holds no
+	// environment.
 	fileProcess = "process.json"
 	// externalTimeout limits each invocation of the runtime.
 	externalTimeout = 15 * time.Second
@@ -98,7 +99,7 @@ func (s *shim) startExternal() error {
 	return s.callExternal("start", s.config.Name)
 }
 
-// writeBundle fills the directory of a bundle. The container's ids must reach its files, not config.json.
+// writeBundle writes an OCI bundle. The container's UIDs can read its files, but not config.json.
 func (s *shim) writeBundle(bundle, rootfs string) error {
 	files := filepath.Join(bundle, "files")
 	for _, path := range []string{bundle, files} {
@@ -193,7 +194,7 @@ func DeleteExternal(runtime, directory, name string) {
 	_ = os.RemoveAll(state)
 }
 
-// runExternal is Run in a container of an external runtime.
+// runExternal implements Run for a container of an external runtime.
 func runExternal(c *Config, said *bytes.Buffer, timeout time.Duration) (int, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
@@ -206,7 +207,7 @@ func runExternal(c *Config, said *bytes.Buffer, timeout time.Duration) (int, err
 	command.Stderr = &head{said}
 	command.Stdout = command.Stderr
 	var place string
-	if place, err = placeForRoot(); err == nil { // the runtime works in the directory of the root, which need not be the root here
+	if place, err = placeForRoot(); err == nil { // the runtime only needs this path as its working directory
 		err = besideHost("", place, command.Run)
 	}
 	if ctx.Err() != nil {
@@ -231,14 +232,14 @@ func describeProcess(text []byte, arguments, environment []string) ([]byte, erro
 	if err := json.Unmarshal(text, &process); err != nil {
 		return nil, fmt.Errorf("%s is damaged: %w", fileProcess, err)
 	}
-	if process == nil { // null
+	if process == nil { // the JSON value was null
 		return nil, fmt.Errorf("%s is corrupt: it has no process section", fileProcess)
 	}
 	process["args"], process["env"] = arguments, environment
 	return json.Marshal(process)
 }
 
-// writeProcess describes one further process in a file of the runtime's state.
+// writeProcess writes the OCI process description for an exec to the runtime's state directory.
 func writeProcess(c *Config) (path string, err error) {
 	text, err := os.ReadFile(filepath.Join(c.Directory, fileProcess))
 	if err != nil {

@@ -16,7 +16,7 @@ const extraMax = 24
 // placeExtra stores descriptor at index ExtraFirst+number.
 func placeExtra(files []uintptr, number int, descriptor uintptr) []uintptr {
 	for len(files) <= ExtraFirst+number {
-		files = append(files, ^uintptr(0)) // closed
+		files = append(files, ^uintptr(0)) // leave this descriptor closed in the child
 	}
 	files[ExtraFirst+number] = descriptor
 	return files
@@ -30,7 +30,7 @@ func (c *Config) forwardExtra(files []uintptr) []uintptr {
 	return files
 }
 
-// dropExtra closes the shim's copies, when the stage has its own.
+// dropExtra closes the shim's copies of the extra descriptors after the stage has inherited them.
 func (c *Config) dropExtra() {
 	for i := range c.extra {
 		unix.Close(ExtraFirst + i)
@@ -38,7 +38,7 @@ func (c *Config) dropExtra() {
 	c.extra = 0
 }
 
-// keepExtra lets the workload inherit them.
+// keepExtra makes the extra descriptors inheritable by the workload.
 func (c *Config) keepExtra() error {
 	for i := range c.extra {
 		if _, err := unix.FcntlInt(uintptr(ExtraFirst+i), unix.F_SETFD, 0); err != nil {

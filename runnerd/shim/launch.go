@@ -136,7 +136,7 @@ func UseProgram(path string) error {
 		return fmt.Errorf("open %s: %w", path, err)
 	}
 	defer unix.Close(low)
-	// Far above the numbers that a child's own descriptors take before it executes this one.
+	// Use a high number, so that a child's inherited descriptors cannot overwrite it before exec.
 	fd, err := unix.FcntlInt(uintptr(low), unix.F_DUPFD_CLOEXEC, programDescriptor)
 	if err != nil {
 		return fmt.Errorf("keep %s open: %w", path, err)
@@ -145,8 +145,8 @@ func UseProgram(path string) error {
 	return nil
 }
 
-// forkSelf starts this binary again with files as descriptors 0, 1, 2, ...
-// The kernel resolves the path to the very file that runs, also after an upgrade replaced it.
+// forkSelf starts this binary again with files as descriptors 0, 1, 2, ... The path refers to the open binary, even
+// after an upgrade has replaced the file.
 func forkSelf(argument string, files []uintptr, attributes *syscall.SysProcAttr, variables ...string) (int, error) {
 	return syscall.ForkExec(program, []string{"runnerd", argument}, &syscall.ProcAttr{
 		Dir:   "/",
@@ -231,7 +231,7 @@ func runProbe(c *Config, binary, output *os.File, timeout time.Duration) (int, e
 	return code, nil
 }
 
-// runInside is Run in a sandbox: its init starts the process.
+// runInside implements Run for a sandbox, whose monitor starts the process.
 func runInside(c *Config, null, output *os.File, timeout time.Duration) (int, error) {
 	exec := sandbox.Exec{Arguments: c.Arguments, Environment: c.Environment}
 	process, err := exec.Start(c.Directory, [3]*os.File{null, output, output})

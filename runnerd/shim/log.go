@@ -23,7 +23,7 @@ const (
 	// pauseOverRate is how long to stop reading when output exceeds its rate. The full pipe throttles the writer, which
 	// avoids spending CPU on discarded bytes.
 	pauseOverRate = 10 * time.Millisecond
-	burstSeconds  = 4 // a start may be chatty
+	burstSeconds  = 4 // allows a burst of output at startup
 )
 
 // boundedLog is a rate-limited log that rotates between two files.
@@ -37,7 +37,7 @@ type boundedLog struct {
 	size      int64
 	times     timesFile
 	tail      []byte // the newest output that exceeded the rate; it is written once the rate allows
-	dropped   int64  // in all
+	dropped   int64  // total bytes dropped
 	unmarked  int64  // dropped bytes not yet noted in the log
 	saved     int64  // dropped bytes recorded in the file "dropped"
 }

@@ -22,10 +22,10 @@ func (c *Config) mark() string {
 	return fmt.Sprintf("%s=0:0:%s", markVariable, c.Directory)
 }
 
-// Found is a shim that runs.
+// Found describes a running shim.
 type Found struct {
 	Shim      procfs.Process
-	Workload  procfs.Process // zero: none runs
+	Workload  procfs.Process // zero if the workload is not running
 	Directory string
 }
 

@@ -26,7 +26,7 @@ const (
 	drainTimeout = 2 * time.Second
 )
 
-// Main is the program "runnerd shim". It returns the exit status of the shim itself.
+// Main implements "runnerd shim". It returns the exit status of the shim itself.
 func Main() int {
 	closeOnExec()
 	// Caught, not ignored: an ignored signal would stay ignored in the workload.
@@ -60,22 +60,22 @@ type shim struct {
 	config   *Config
 	self     procfs.Process
 	lock     *os.File
-	keep     *os.File // the pipe, open for both ends until the workload is gone
+	keep     *os.File // holds the log FIFO open until the workload exits
 	reader   *os.File
 	drained  chan struct{}
 	workload procfs.Process
-	status   *os.File // how the workload ended, from the init of its sandbox; nil without one
+	status   *os.File // pipe for the workload's wait status; nil without a sandbox monitor
 }
 
 func (s *shim) path(name string) string { return filepath.Join(s.config.Directory, name) }
 
-// prepare takes the lock and the pipe.
+// prepare acquires the instance lock and opens the log pipe.
 func prepare(config *Config) (*shim, error) {
 	s := &shim{config: config, workload: config.Root, drained: make(chan struct{})}
 	return s, s.takeDirectory()
 }
 
-// takeDirectory makes the instance's directory this shim's.
+// takeDirectory claims the instance's directory for this shim.
 func (s *shim) takeDirectory() (err error) {
 	if s.self, err = procfs.Find(os.Getpid()); err != nil {
 		return err
@@ -235,8 +235,8 @@ func (s *shim) startStage() (*stageProcess, error) {
 	return stage, err
 }
 
-// forkStage starts a stage with the three standard files and the binary to become, in the namespaces of a
-// sandbox if there is one.
+// forkStage starts the stage with the given standard I/O and workload binary, in the sandbox's namespaces if there is
+// one.
 func forkStage(c *Config, standard [3]uintptr, binary uintptr, host *sandbox.Host) (*stageProcess, error) {
 	var pipes [3][2]*os.File
 	closeEnds := func(end int) {
@@ -291,7 +291,7 @@ func (p *stageProcess) release() error {
 	return p.result()
 }
 
-// result is nil once the workload runs.
+// result returns nil once the workload has started, or else the stage's error.
 func (p *stageProcess) result() error {
 	failure, _ := io.ReadAll(io.LimitReader(p.failures, 1024))
 	if len(failure) > 0 {
@@ -327,7 +327,7 @@ func (s *shim) inner(outer unix.WaitStatus) unix.WaitStatus {
 	if s.status == nil {
 		return outer
 	}
-	text, _ := io.ReadAll(io.LimitReader(s.status, 16)) // the other end is closed: the init has ended
+	text, _ := io.ReadAll(io.LimitReader(s.status, 16)) // cannot block, because the writer has exited
 	if inner, err := strconv.Atoi(string(text)); err == nil {
 		return unix.WaitStatus(inner)
 	}
@@ -345,7 +345,7 @@ func (s *shim) recordExit(code int, reason string) {
 	r := processRecord(s.workload)
 	r.SetInt("code", int64(code))
 	r.Set("reason", reason)
-	_ = record.Keep(s.path(FileExit), r) // without it runnerd finds the process gone: code unknown
+	_ = record.Keep(s.path(FileExit), r) // on failure, runnerd reports an unknown exit code
 }
 
 // finish kills leftover processes, drains the log and reaps zombies.

@@ -39,7 +39,7 @@ func stage() (int, error) {
 	if config.Sandbox != nil && config.Sandbox.Monitor && !config.nested {
 		sandbox.HearSignals()
 	}
-	// Identity and no_new_privs belong to the thread; exec makes this thread the process.
+	// Credentials and no_new_privs are per thread, so exec must run on the thread that sets them.
 	runtime.LockOSThread()
 	if err := awaitWord(); err != nil {
 		return 0, err
@@ -47,7 +47,7 @@ func stage() (int, error) {
 	if err := config.keepExtra(); err != nil {
 		return 0, err
 	}
-	if config.Nice > 0 { // of this thread, which becomes the program: all that it starts inherits it
+	if config.Nice > 0 { // set on this thread; the workload inherits it through exec
 		if err := unix.Setpriority(unix.PRIO_PROCESS, 0, config.Nice); err != nil {
 			return 0, fmt.Errorf("stage: lower the priority: %w", err)
 		}
@@ -151,7 +151,7 @@ func drop(c *Config) error {
 	return nil
 }
 
-// System calls of 64-bit architectures, where ids have 32 bits.
+// These system calls take 32-bit IDs on 64-bit architectures.
 const (
 	sysSetgroups = unix.SYS_SETGROUPS
 	sysSetresgid = unix.SYS_SETRESGID

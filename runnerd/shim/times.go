@@ -93,7 +93,7 @@ func (t *timesFile) close() {
 // Times reads a growing timestamp file. It is not safe for concurrent use.
 type Times struct {
 	file  *os.File
-	count int64 // stamps known to be there
+	count int64 // number of timestamps known to be in the file
 }
 
 // OpenTimes opens the timestamps of log, or returns nil if no matching file exists.

@@ -32,13 +32,13 @@ const (
 	exportsMax     = 20_000
 	importsMax     = 1_000
 	tablesMax      = 16
-	tableSizeMax   = 1 << 20 // elements, of each table
+	tableSizeMax   = 1 << 20 // elements per table
 	localsMax      = 50_000
 	nestingMax     = 2_000
 	parametersMax  = 1_000
 	pageSize       = 64 << 10
 	pagesMax       = 1 << 16
-	tableMinimumOf = 1 << 18 // elements that all tables together may begin with
+	tableMinimumOf = 1 << 18 // total initial elements of all tables
 )
 
 var errBinary = errors.New("the module is not a valid WebAssembly binary")
@@ -62,7 +62,7 @@ type exported struct {
 
 const kindFunction = 0
 
-// limits are those of a memory or table.
+// limits holds the size limits of a Wasm memory or table.
 type limits struct {
 	minimum, maximum uint32
 	hasMaximum       bool
@@ -91,7 +91,7 @@ type binaryModule struct {
 	globals   int
 	exports   []exported
 	hasStart  bool
-	start     uint32 // function
+	start     uint32 // index of the start function
 	code      [][]byte
 }
 
@@ -129,7 +129,7 @@ func (c *cursor) u32() uint32 {
 	return uint32(value)
 }
 
-// skipSigned passes a signed number of at most size bytes.
+// skipSigned skips a signed LEB128 number of at most size bytes.
 func (c *cursor) skipSigned(size int) {
 	for i := 0; i < size; i++ {
 		if b := c.byte(); c.bad || b < 0x80 {
@@ -298,7 +298,7 @@ func appendLimits(dst []byte, l limits) []byte {
 	return appendU32(appendU32(append(dst, 1), l.minimum), l.maximum)
 }
 
-// encode puts a module together again.
+// encode serializes the module.
 func (m *binaryModule) encode() []byte {
 	size := 8
 	for _, s := range m.sections {

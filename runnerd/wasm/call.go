@@ -86,7 +86,7 @@ func (w *worker) run(call *invoke.Invocation) (int32, error) {
 	return w.runFresh(ctx, call)
 }
 
-// runWarm uses the instance of the last invocation. After a trap or a deadline there is a new one.
+// runWarm reuses the previous invocation's module instance. A trap or timeout discards the instance.
 func (w *worker) runWarm(ctx context.Context, call *invoke.Invocation) (int32, error) {
 	if w.instance == nil {
 		instance, err := w.instantiate(ctx, [32]byte{})
@@ -104,7 +104,7 @@ func (w *worker) runWarm(ctx context.Context, call *invoke.Invocation) (int32, e
 	return status, err
 }
 
-// runFresh gives each invocation an instance of its own, so that nothing but its inputs reaches it.
+// runFresh runs an invocation in a new module instance, so that no state carries over.
 func (w *worker) runFresh(ctx context.Context, call *invoke.Invocation) (int32, error) {
 	w.logical = int64(call.Clock) * logicalSecond
 	if w.engine.module.hasKV && w.settings.may(capabilityKVRead) {
@@ -185,7 +185,7 @@ func (w *worker) callFunction(ctx context.Context, instance api.Module, call *in
 	return 0, false, nil
 }
 
-// lookUp finds an exported function. The one that was called last is kept: finding it costs more than a short call.
+// lookUp returns an exported function. It caches the last result, because the lookup costs more than a short call.
 func (w *worker) lookUp(instance api.Module, name string) (api.Function, error) {
 	if instance != w.instance {
 		return w.exported(instance, name)
@@ -238,8 +238,8 @@ func exportList(instance api.Module) string {
 	return strings.Join(names, ", ")
 }
 
-// parameters reads the arguments as the numbers that the function takes. A function without parameters
-// gets them through colloid_argument.
+// parameters parses the arguments as the function's numeric parameters. A function without parameters gets them through
+// colloid_argument.
 func parameters(definition api.FunctionDefinition, call *invoke.Invocation) ([]uint64, error) {
 	types := definition.ParamTypes()
 	if len(types) == 0 {
@@ -284,7 +284,7 @@ func number(kind api.ValueType, text string) (uint64, error) {
 	return 0, errors.New("not a number")
 }
 
-// appendResults adds the returned numbers to the output, separated by blanks.
+// appendResults adds the returned numbers to the output, separated by spaces.
 func (w *worker) appendResults(types []api.ValueType, results []uint64) {
 	for i, kind := range types {
 		if len(w.output) > 0 {

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Module is a module that passed the checks, in the form that is compiled.
+// Module is a validated module, rewritten and ready to compile.
 type Module struct {
 	Binary    []byte
 	Style     Style
@@ -20,7 +20,7 @@ func (m *Module) importsFunction(module, name string) bool {
 	return slices.Contains(m.Imports, module+"."+name)
 }
 
-// importsFrom reports whether the module imports anything of another.
+// importsFrom reports whether the module has any import from the named module.
 func (m *Module) importsFrom(module string) bool {
 	return slices.ContainsFunc(m.Imports, func(i string) bool { return strings.HasPrefix(i, module+".") })
 }
@@ -28,7 +28,7 @@ func (m *Module) importsFrom(module string) bool {
 // Style is how a module is used.
 type Style uint8
 
-// Styles of modules: one that waits for invocations, one whose _start is the workload.
+// Module styles: a library that waits for invocations, or a service that runs _start.
 const (
 	StyleFunctions Style = 1
 	StyleService   Style = 2
@@ -45,7 +45,7 @@ const (
 	depthExport      = "colloid:depth"
 	// startSectionExport is the start function, which the worker calls itself (stack.go).
 	startSectionExport = reservedPrefix + "start"
-	// reservedPrefix begins the names that are added to modules.
+	// reservedPrefix is the prefix of the export names that the rewriter adds.
 	reservedPrefix = "colloid:"
 )
 

@@ -34,7 +34,7 @@ func (c *connection) accept(file *os.File, hello invoke.Hello) {
 	listener, err := net.FileListener(file)
 	file.Close()
 	if err != nil {
-		return // without connections: the module still runs
+		return // the module keeps running without new connections
 	}
 	go func() {
 		for {
@@ -148,7 +148,7 @@ func (c *connection) request(request *invoke.Request) (chan *invoke.Answer, bool
 	return c.requestOn(c.present(), request)
 }
 
-// requestOn sends a request over one connection, if that is still the present one.
+// requestOn sends a request on the given connection, unless that has been replaced.
 func (c *connection) requestOn(conn *invoke.Conn, request *invoke.Request) (chan *invoke.Answer, bool) {
 	answers := make(chan *invoke.Answer, snapshotFramesMax)
 	c.mutex.Lock()
@@ -172,7 +172,7 @@ func (c *connection) forget(id uint64) {
 	delete(c.pending, id)
 }
 
-// ask sends a request of the module and waits for its answer as long as the invocation may take.
+// ask sends a module's request to meshd and waits for the answer until the invocation's deadline.
 func (w *worker) ask(request *invoke.Request) *invoke.Answer {
 	last := &invoke.Answer{}
 	if errno := w.askAll(w.callContext, request, func(a *invoke.Answer) bool {

@@ -41,7 +41,7 @@ func (d *watchdog) arm(when time.Time, after time.Duration) {
 	d.timer.Reset(after)
 }
 
-// end ends the invocation; its context may serve the next one.
+// end stops timing the invocation. Its context may be reused for the next one.
 func (d *watchdog) end() {
 	d.mutex.Lock()
 	defer d.mutex.Unlock()

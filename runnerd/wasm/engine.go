@@ -33,7 +33,7 @@ type systemRandom struct{}
 
 func (systemRandom) Read(p []byte) (int, error) { return rand.Read(p) }
 
-// configOf is the configuration of the runtime; the interpreter serves tests only.
+// configOf returns the wazero configuration. Only tests use the interpreter.
 func configOf(pages uint32, interpreter bool) wazero.RuntimeConfig {
 	config := wazero.NewRuntimeConfig()
 	if interpreter {
@@ -86,7 +86,7 @@ func (w *worker) open(ctx context.Context, binary []byte, interpreter bool) erro
 	return nil
 }
 
-// compile makes the engine, with a cache or nil.
+// compile creates the runtime and compiles the module. The cache may be nil.
 func (w *worker) compile(ctx context.Context, module *Module, files wazero.CompilationCache, interpreter bool) error {
 	config := configOf(w.settings.MemoryPages, interpreter)
 	if files != nil {

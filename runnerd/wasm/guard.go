@@ -48,7 +48,7 @@ func errnoOf(err error) sys.Errno {
 	return sys.EPERM
 }
 
-// follow checks a name whose last part is followed if it is a link.
+// follow checks that a path stays in the volume, following a final symlink.
 func (g *guardedFS) follow(name string) sys.Errno {
 	name = local(name)
 	if _, err := g.root.Stat(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -61,7 +61,7 @@ func (g *guardedFS) follow(name string) sys.Errno {
 	return g.parent(name)
 }
 
-// parent checks the directory of a name.
+// parent checks that a path's parent directory is in the volume.
 func (g *guardedFS) parent(name string) sys.Errno {
 	info, err := g.root.Stat(path.Dir(local(name)))
 	if err == nil && !info.IsDir() {

@@ -17,7 +17,7 @@ import (
 	"github.com/tetratelabs/wazero/api"
 )
 
-// Names of the host functions about the key-value space.
+// Names of the key-value host functions.
 var keyValueNames = []string{
 	"colloid_kv_get", "colloid_kv_get_sibling", "colloid_kv_set", "colloid_kv_delete",
 }

@@ -103,7 +103,7 @@ func (v *view) get(key string, index uint16) (value []byte, siblings uint16, err
 	return value, 1, 0
 }
 
-// put remembers a write; the last one of a key counts. Later reads of the invocation see it.
+// put buffers a write, replacing any earlier one of the key. Later reads in the same invocation see it.
 func (v *view) put(request *invoke.Request) uint16 {
 	at := slices.IndexFunc(v.writes, func(w *invoke.Request) bool { return w.Key == request.Key })
 	switch {
@@ -122,7 +122,7 @@ func (v *view) put(request *invoke.Request) uint16 {
 	return 0
 }
 
-// snapshot asks for all keys as of one moment.
+// snapshot requests a consistent snapshot of all keys.
 func (w *worker) snapshot(ctx context.Context) (view, uint16) {
 	v := view{values: map[string][]byte{}}
 	errno := w.askAll(ctx, &invoke.Request{Operation: invoke.OperationSnapshot}, func(a *invoke.Answer) bool {

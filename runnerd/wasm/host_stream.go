@@ -9,7 +9,7 @@ import (
 	"colloid.net/ipc/invoke"
 )
 
-// moduleStream is a stream of the present instance: its number at meshd, and the connection to which that belongs.
+// moduleStream identifies a module's open stream by its connection and meshd's stream number.
 type moduleStream struct {
 	conn   *invoke.Conn
 	number uint16
@@ -126,8 +126,7 @@ func (w *worker) closeStreams() {
 	}
 }
 
-// askStream sends a request about a stream over the connection to which that belongs, and waits for the answer as
-// long as the invocation may take.
+// askStream sends a request on a stream's connection and waits for the answer until the invocation's deadline.
 func (w *worker) askStream(conn *invoke.Conn, request *invoke.Request) *invoke.Answer {
 	answers, sent := w.requestOn(conn, request)
 	if !sent {

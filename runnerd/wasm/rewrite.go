@@ -10,7 +10,7 @@ import (
 const (
 	// DepthMax is the maximum call depth. Both engines support it on every machine.
 	DepthMax = 1000
-	// FuelPerMillisecond is how much fuel a millisecond of deadline buys: one unit is about one instruction.
+	// FuelPerMillisecond converts a deadline to fuel. One unit is about one instruction.
 	FuelPerMillisecond = 100_000
 	// fuelAtStart is the fuel budget of the start function.
 	fuelAtStart = 100_000_000
@@ -20,7 +20,7 @@ const (
 	canonicalNaN64         = 0x7ff8000000000000
 )
 
-// Opcodes that the rewriting knows by name.
+// Opcodes used by the rewriter.
 const (
 	opUnreachable = 0x00
 	opBlock       = 0x02
@@ -139,7 +139,7 @@ func (m *binaryModule) addGlobals() {
 
 // rewriter rewrites one function.
 type rewriter struct {
-	fuel, depth uint32 // globals
+	fuel, depth uint32 // indexes of the injected globals
 	signature   functionType
 	block       []byte // type of a block that gives the function's results
 	scratch     uint32 // first of the locals i32, f32, f64
@@ -207,7 +207,7 @@ func (r *rewriter) pay(cost int64) {
 	r.settle()
 }
 
-// settle stores the new amount and traps when it is negative.
+// settle emits code that stores the remaining fuel and traps if it is negative.
 func (r *rewriter) settle() {
 	r.global(opGlobalSet, r.fuel)
 	r.global(opGlobalGet, r.fuel)
@@ -290,7 +290,7 @@ func (r *rewriter) copy(code []byte) error {
 		raw := before[:len(before)-len(c.rest)]
 		switch {
 		case op == opReturn:
-			r.out = appendU32(append(r.out, opBr), uint32(level)) // to the end of the block around everything
+			r.out = appendU32(append(r.out, opBr), uint32(level)) // branch to the end of the block that wraps the body
 			continue
 		case op == opMisc && bulk(raw[1]):
 			r.payBulk()
@@ -393,7 +393,7 @@ func operands(c *cursor, op byte) {
 }
 
 func miscellaneous(c *cursor) {
-	if len(c.rest) == 0 || c.rest[0] >= 0x80 { // one byte, so that bulk can look at it
+	if len(c.rest) == 0 || c.rest[0] >= 0x80 { // require a one-byte sub-opcode, as bulk assumes
 		c.bad = true
 		return
 	}

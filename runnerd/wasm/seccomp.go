@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// callsRun are the system calls of the Go runtime, the engine and the connection. Programs cannot be
-// executed and sockets not be made; threads can.
+// callsRun lists the system calls that the Go runtime, the engine and the connection need. It allows new threads, but
+// not exec or new sockets.
 var callsRun = []uint32{
 	unix.SYS_ACCEPT4, unix.SYS_BRK, unix.SYS_CLOCK_GETTIME, unix.SYS_CLOCK_NANOSLEEP, unix.SYS_CLONE,
 	unix.SYS_CLOSE, unix.SYS_EPOLL_CREATE1, unix.SYS_EPOLL_CTL, unix.SYS_EPOLL_PWAIT, unix.SYS_EVENTFD2,
@@ -23,7 +23,7 @@ var callsRun = []uint32{
 	unix.SYS_SHUTDOWN, unix.SYS_SIGALTSTACK, unix.SYS_TGKILL, unix.SYS_WRITE, unix.SYS_WRITEV,
 }
 
-// callsFiles are those of the cache, and of volumes where the module has some.
+// callsFiles lists the system calls needed for the compile cache and for volumes.
 var callsFiles = []uint32{
 	unix.SYS_FALLOCATE, unix.SYS_FCHMOD, unix.SYS_FCHMODAT, unix.SYS_FCHMODAT2, unix.SYS_FDATASYNC,
 	unix.SYS_FSYNC, unix.SYS_FTRUNCATE, unix.SYS_GETDENTS64, unix.SYS_LINKAT, unix.SYS_MKDIRAT,

@@ -54,10 +54,10 @@ type Volume struct {
 // Settings configures a worker.
 type Settings struct {
 	Workload       string // name for messages
-	Digest         string // of the module, hexadecimal
+	Digest         string // the module's SHA-256 in hexadecimal
 	Capabilities   uint32 // workload.Capability...
 	Deterministic  bool
-	MemoryPages    uint32 // of 64 KiB, the most a module may have
+	MemoryPages    uint32 // memory limit in 64 KiB pages
 	Arguments      []string
 	Environment    []string
 	Volumes        []Volume
@@ -67,7 +67,7 @@ type Settings struct {
 	CompileOnly    bool   // fill the cache and exit without running the module
 }
 
-// Capability bits; they equal those of package workload, which a test compares.
+// Capability bits. A test checks that they match those of package workload.
 const (
 	capabilityKVRead  = 1 << 0
 	capabilityKVWrite = 1 << 1

@@ -17,7 +17,7 @@ import (
 // the worker OOM-killed instead of trapping. All functions therefore share one fixed-size stack, which is safe because
 // only one runs at a time.
 const (
-	// StackMax is how much stack the calls of an invocation may have.
+	// StackMax is the call stack limit of an invocation, in bytes.
 	StackMax = 8 << 20
 	// stackDeterministicMax holds DepthMax frames of the maximum size. Only touched pages use memory.
 	stackDeterministicMax = 48 << 20
@@ -27,9 +27,9 @@ const (
 	stackSlack = 64 << 10
 )
 
-// callStack is the stack of all calls of a worker.
+// callStack is the stack shared by all of a worker's calls.
 type callStack struct {
-	region []byte // of stackMapped bytes, of which the last size are used
+	region []byte // stackMapped bytes, of which only the last size are used
 	size   int
 }
 

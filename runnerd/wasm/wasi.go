@@ -141,7 +141,7 @@ func cutVariable(variable string) (name, value string) {
 	return variable, ""
 }
 
-// seedOf is the seed of an invocation's randomness: a digest of all its inputs but the key-value space.
+// seedOf returns the seed of an invocation's randomness: a digest of all its inputs but the key-value space.
 func (w *worker) seedOf(call *invoke.Invocation) (seed [32]byte) {
 	hash := sha256.New()
 	_, _ = io.WriteString(hash, w.settings.Digest)

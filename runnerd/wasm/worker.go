@@ -22,12 +22,12 @@ import (
 	"colloid.net/ipc/invoke"
 )
 
-// worker is the state of the process.
+// worker holds the state of the Wasm worker process.
 type worker struct {
 	settings *Settings
 	engine   *engine
 	log      io.Writer // the worker's own messages
-	stdout   io.Writer // of the module, as stderr
+	stdout   io.Writer // the module's standard output
 	stderr   io.Writer
 	sockets  sockets
 	connection
@@ -35,8 +35,8 @@ type worker struct {
 	// executor is held while running or instantiating the module. It guards the fields below.
 	executor sync.Mutex
 
-	instance     api.Module   // of the last invocation, nil = make one
-	function     api.Function // of instance that was called last, nil = none
+	instance     api.Module   // reused across invocations; nil until needed
+	function     api.Function // the export called last, or nil
 	functionName string
 	watchdog     watchdog
 	invocations  uint64
@@ -46,7 +46,7 @@ type worker struct {
 	metrics      []*invoke.Metric
 	view         view
 	logical      int64
-	streams      map[uint32]moduleStream // of instance, by the number that it knows
+	streams      map[uint32]moduleStream // the instance's open streams, by handle
 	lastStream   uint32
 	rates        struct{ reads, writes, metrics bucket }
 }
@@ -62,8 +62,7 @@ func newWorker(settings *Settings, log io.Writer) *worker {
 	return w
 }
 
-// Main is the program "runnerd wasm-worker". first is the number of the first extra descriptor. It returns
-// the exit status.
+// Main implements "runnerd wasm-worker". first is the number of the first extra descriptor. It returns the exit status.
 func Main(first int) int {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, unix.SIGTERM, unix.SIGINT)
@@ -81,7 +80,7 @@ func Main(first int) int {
 	return code
 }
 
-// stoppable is the worker once it takes invocations.
+// stoppable holds the worker once it accepts invocations, so that a stop signal can drain it.
 var stoppable atomic.Pointer[worker]
 
 // finishDelay is how long a stopping worker waits for invocations that meshd sent before it learned of the stop.
@@ -131,7 +130,7 @@ func serve(first int) (int, error) {
 	if err := confine(len(settings.Volumes) > 0); err != nil {
 		return ExitModule, err
 	}
-	w.executor.Lock() // until there is an instance
+	w.executor.Lock() // block invocations until the module is instantiated
 	listener := os.NewFile(uintptr(first+ExtraListener), "listener")
 	w.accept(listener, invoke.Hello{
 		Style: invoke.Style(w.engine.module.Style), Deterministic: settings.Deterministic,
@@ -159,7 +158,7 @@ func serve(first int) (int, error) {
 	return 0, nil
 }
 
-// perform runs one invocation that came through meshd. The result's output is the worker's until it is sent.
+// perform runs one invocation from meshd and sends the result before the output buffer is reused.
 func (w *worker) perform(t task) {
 	w.executor.Lock()
 	defer w.executor.Unlock()
@@ -201,7 +200,7 @@ func serviceRefusal(call *invoke.Invocation) *invoke.Result {
 		Output: []byte("the module is a service (it exports _start) and cannot be invoked")}
 }
 
-// runService runs _start as the workload; the exit code of the module is that of the worker.
+// runService runs the module's _start function. The worker exits with the module's exit code.
 func (w *worker) runService(ctx context.Context) (int, error) {
 	instance, err := w.instantiate(ctx, [32]byte{})
 	if err != nil {

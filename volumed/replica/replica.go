@@ -144,7 +144,7 @@ func (r *Replica) Note(format string, arguments ...any) {
 	raw, _ := proto.Marshal(&volumepb.Reply{Notes: r.notes})
 	r.mutex.Unlock()
 	slog.Info(text, "volume", filepath.Base(r.directory))
-	_ = disk.WriteFile(r.path("notes"), raw) // the log has it too
+	_ = disk.WriteFile(r.path("notes"), raw) // best effort: the event is also logged
 }
 
 // Head returns the newest snapshot, or nil.
@@ -265,7 +265,8 @@ func (r *Replica) Own(ctx context.Context, epoch, cell uint64, create bool) erro
 	return r.install(tree)
 }
 
-// Claim repeats the head in the epoch of Own, so that it outranks everything that earlier owners wrote.
+// Claim records the newest snapshot again under the epoch passed to Own, so that it outranks all snapshots of earlier
+// owners.
 func (r *Replica) Claim() error {
 	h := &volumepb.Header{Time: time.Now().UnixNano()}
 	if head := r.Head(); head != nil {

@@ -181,7 +181,7 @@ func (b *builder) finish() error {
 type Unpacked struct {
 	Path  string
 	ID    cas.Hash
-	files map[string]Extents // those that the next Unpack may take over
+	files map[string]Extents // files that the next Unpack may reuse
 }
 
 // Unpack writes a snapshot durably to the new directory path. If old is not nil, Unpack moves files out of it and

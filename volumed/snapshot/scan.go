@@ -85,7 +85,7 @@ type Scanner struct {
 	cache         map[uint64]*content // by inode
 	seed          maphash.Seed
 	last          *Capture // nil unless all its files were cached
-	fingerprint   uint64   // of the inodes of last
+	fingerprint   uint64   // hash of the inode metadata in last
 }
 
 // NewScanner returns a scanner for the tree at root. It creates and removes scratch, on the same file system.

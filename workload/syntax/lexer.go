@@ -10,7 +10,7 @@ import (
 type tokenKind uint8
 
 const (
-	tokenEnd   tokenKind = iota // of the source
+	tokenEnd   tokenKind = iota // end of input
 	tokenBreak                  // new line or ;
 	tokenOpen                   // {
 	tokenClose                  // }

@@ -35,7 +35,7 @@ const (
 type Result struct {
 	Entries int
 	Bytes   int64
-	Skipped int // links that lead out
+	Skipped int // symlinks that point outside the tree
 }
 
 // Receive extracts an archive to name under root, or into name if it is a directory. A symlink at name is followed

@@ -129,7 +129,7 @@ func (r Request) Parse(datagram []byte) (Mapping, error) {
 	return Mapping{External: external, Lifetime: min(lifetime, r.Lifetime)}, nil
 }
 
-// repeated reports whether the body of an answer repeats nonce, protocol and port.
+// repeated reports whether a response echoes the request's nonce, protocol and port.
 func (r Request) repeated(body []byte) bool {
 	return Nonce(body[:NonceSize]) == r.Nonce && body[NonceSize] == protocol &&
 		binary.BigEndian.Uint16(body[16:]) == r.Internal

@@ -30,7 +30,7 @@ const (
 	cacheEntriesMax = 64
 )
 
-// cacheOf is the directory of a replica's compile cache.
+// cacheOf returns the directory of a replica's compile cache.
 func cacheOf(directory string, id backend.InstanceID) string {
 	return filepath.Join(directory, wasmCacheName, fmt.Sprintf("%016x-%d", id.KeyHash, id.Slot))
 }
@@ -41,14 +41,14 @@ type cacheOwner struct {
 	chown bool
 }
 
-// compileCaches are all caches of a host. Its methods may be called from any goroutine.
+// compileCaches manages a host's compile caches. It is safe for concurrent use.
 type compileCaches struct {
 	root  string
 	mutex sync.Mutex
 	busy  map[string]*compilation // running precompilations, by directory
 }
 
-// compilation is a worker that compiles only.
+// compilation is a running compile-only worker.
 type compilation struct {
 	over    chan struct{}
 	promote chan struct{} // closed once a start waits
@@ -116,7 +116,7 @@ func (c *compileCaches) isFor(directory string, digest [32]byte) bool {
 	return err == nil && string(text) == moduleText(digest)
 }
 
-// holds reports whether a cache seems to have a module compiled.
+// holds reports whether a cache appears to contain the compiled module.
 func (c *compileCaches) holds(directory string, digest [32]byte) bool {
 	if !c.isFor(directory, digest) {
 		return false

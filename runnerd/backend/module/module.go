@@ -35,7 +35,7 @@ const (
 	wasmCacheName = "wasm-cache"
 	wasmKeyName   = "wasm-cache.key"
 	fileInvoke    = "invoke" // the worker's listening socket, in the instance's directory
-	wasmCacheMax  = 1 << 30  // bytes of all workloads together
+	wasmCacheMax  = 1 << 30  // total bytes for all workloads
 	wasmEngineMiB = 96       // in addition to the module's own memory
 	wasmUserFirst = 0x70000000
 	wasmUserBits  = 26
@@ -51,7 +51,7 @@ type Backend struct {
 	worker    string // path of the worker binary
 	modules   Modules
 	caches    *compileCaches
-	least     time.Duration // Timing.AheadLeast
+	least     time.Duration // how long precompilation runs at the lowest priority
 }
 
 // Modules fetches modules by URL. *image.Client implements it.
@@ -86,7 +86,7 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	if err != nil {
 		return nil, err
 	}
-	j.Config.Extra = append(j.Config.Extra, module) // wasm.ExtraModule, once the settings stand before it
+	j.Config.Extra = append(j.Config.Extra, module) // becomes wasm.ExtraModule after the settings are prepended
 	settings := &wasm.Settings{
 		Workload: j.Key, Digest: fmt.Sprintf("%x", j.Spec.ImageDigest), Capabilities: j.Spec.Capabilities,
 		Deterministic: j.Spec.Deterministic, MemoryPages: policy.WasmMemoryMiB(j.Spec) << 20 >> 16,
@@ -115,7 +115,7 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	return b.program(j)
 }
 
-// program completes a job with the worker's program and limits.
+// program sets the worker binary and resource limits of a job.
 func (b *Backend) program(j *backend.Job) (*os.File, error) {
 	j.Config.Arguments = []string{"runnerd", wasm.Argument}
 	// With GOMAXPROCS=1, a goroutine blocked in a syscall loses its P after 20 us. A second P saves 10 to 30 us per
@@ -250,7 +250,7 @@ func Ready(directory string, id backend.InstanceID, worker procfs.Process) func(
 	}
 }
 
-// ownDirectory makes a directory that belongs to the worker alone.
+// ownDirectory creates a directory that only the worker can access.
 func ownDirectory(path string, uid uint32, chown bool) error {
 	if err := os.MkdirAll(filepath.Dir(path), backend.DirectoryMode); err != nil {
 		return err
@@ -280,7 +280,8 @@ func (b *Backend) cacheKey(j *backend.Job) ([]byte, error) {
 	return code.Sum(nil), nil
 }
 
-// workerAddress reaches the socket through a descriptor of its directory: paths of sockets are short.
+// workerAddress returns the worker's socket address via a directory descriptor, to stay within the socket path length
+// limit.
 func workerAddress(directory string) (address *unix.SockaddrUnix, parent int, err error) {
 	parent, err = unix.Open(directory, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -297,8 +298,8 @@ func workerSocket() (*os.File, error) {
 	return os.NewFile(uintptr(fd), fileInvoke), nil
 }
 
-// listenWorker makes the socket on which the worker will take connections; only runnerd reaches it. The
-// worker inherits it, so connections survive a restart of runnerd and can be made again after it.
+// listenWorker creates the worker's listening socket, which only runnerd can connect to. The worker inherits it, so it
+// survives a runnerd restart.
 func listenWorker(directory string) (*os.File, error) {
 	address, parent, err := workerAddress(directory)
 	if err != nil {

@@ -37,7 +37,7 @@ const (
 	niceLater                = 10
 )
 
-// moduleCompiler is the backend of workers that compile only.
+// moduleCompiler is the backend for compile-only workers.
 type moduleCompiler struct {
 	*Backend
 	cache string
@@ -49,7 +49,7 @@ func precompileUser(id backend.InstanceID, digest [32]byte) uint32 {
 	return wasmUser(backend.InstanceID{KeyHash: id.KeyHash ^ binary.BigEndian.Uint64(digest[:8]), Slot: 1<<16 - 1})
 }
 
-// Prefetch makes the module be here, compiled. here are the instances of this host.
+// Prefetch downloads and compiles a module. here lists this host's instances, whose caches must not be evicted.
 func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, here []backend.InstanceID) error {
 	module, err := b.openForPrecompile(ctx, j)
 	if err != nil {

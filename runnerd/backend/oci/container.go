@@ -51,7 +51,7 @@ func describe(j *backend.Job, rootfs string, base uint32, lease podnet.Lease, mo
 // programOf returns a container's entrypoint and arguments.
 func programOf(j *backend.Job) (entrypoint, arguments []string) {
 	entrypoint, arguments = j.Image.Entrypoint, j.Image.Command
-	if len(j.Spec.Command) > 0 { // the image's arguments were meant for its own program
+	if len(j.Spec.Command) > 0 { // the image's CMD applies only to its own entrypoint
 		entrypoint, arguments = j.Spec.Command, nil
 	}
 	if len(j.Spec.Arguments) > 0 {

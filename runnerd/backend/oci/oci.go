@@ -23,7 +23,7 @@ import (
 	"colloid.net/runnerd/shim"
 )
 
-// Images is where containers get their root file systems; *image.Client is one.
+// Images provides container root file systems. *image.Client implements it.
 type Images interface {
 	Ensure(ctx context.Context, reference string, digest [32]byte, progress func(image.Progress)) (image.Config, error)
 	Mount(ctx context.Context, name string, digest [32]byte, ids image.IDRange, diskMiB uint32) (string, error)
@@ -41,7 +41,7 @@ type Network interface {
 	// Resolver and ResolverSocket provide the sockets on which meshd serves DNS.
 	Resolver() (ranges []netip.Prefix, generation uint64)
 	ResolverSocket(ipv6, stream bool) (*os.File, error)
-	// Allow lets containers reach ports of the host itself: those of its processes and modules.
+	// Allow lets containers reach the host ports of process and Wasm workloads.
 	Allow(podnet.Access) error
 	// Subnets returns the subnets that running containers must be in.
 	Subnets() (ipv4, ipv6 netip.Prefix)
@@ -52,9 +52,9 @@ type Network interface {
 
 // Backend runs containers.
 type Backend struct {
-	directory string // of the supervisor
+	directory string // runnerd's state directory
 	owners    safepath.Users
-	images    Images // nil = none can be run
+	images    Images // nil if this host cannot run containers
 	network   Network
 	ids       *sandbox.Allocator
 	idsErr    error
@@ -83,7 +83,7 @@ const fileContainer = "container"
 // unmountTimeout limits how long unmounting a root may take.
 const unmountTimeout = 30 * time.Second
 
-// Fetch makes the image be here.
+// Fetch pulls the image unless it is already present.
 func (b *Backend) Fetch(ctx context.Context, j *backend.Job, progress func(string)) error {
 	if b.images == nil {
 		return backend.Denial{Err: errors.New("this runnerd cannot run containers: it does not run as root")}
@@ -172,7 +172,7 @@ func (b *Backend) join(ctx context.Context, j *backend.Job) (podnet.Lease, error
 	return lease, nil
 }
 
-// runtime is the external runtime of the policy, checked like every binary of the host that is run.
+// runtime returns the external OCI runtime named in the policy, after the same trust checks as for other host binaries.
 func (b *Backend) runtime(j *backend.Job) (string, error) {
 	path := j.Permit.Containers.Runtime
 	if path == "" {
@@ -240,7 +240,7 @@ func (b *Backend) Forget(id backend.InstanceID, directory string) error {
 	return b.ids.Return(id.String())
 }
 
-// Exec leaves finding the program and entering to the init of the sandbox.
+// Exec configures an exec process. The sandbox's monitor looks up the executable and starts it.
 func (b *Backend) Exec(j *backend.Job, arguments []string) (*shim.Config, *os.File, error) {
 	r, err := record.Load(filepath.Join(j.Config.Directory, fileContainer))
 	if err != nil {
@@ -248,7 +248,7 @@ func (b *Backend) Exec(j *backend.Job, arguments []string) (*shim.Config, *os.Fi
 	}
 	j.Config.Runtime, j.Config.Name = r.Get("runtime"), j.ID.String()
 	j.Config.Arguments, j.Config.Sandbox = arguments, &sandbox.Config{}
-	j.Config.Environment = nil // the monitor has it
+	j.Config.Environment = nil // the monitor already has the container's environment
 	if j.Config.Runtime != "" {
 		saved, _ := record.Load(filepath.Join(j.Config.Directory, fileVariables))
 		j.Config.Environment = append(saved["variable"], j.Secrets...)
@@ -256,7 +256,7 @@ func (b *Backend) Exec(j *backend.Job, arguments []string) (*shim.Config, *os.Fi
 	return &j.Config, nil, nil
 }
 
-// Prefetch makes the image be here, unpacked.
+// Prefetch pulls and unpacks the image at low priority.
 func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, _ []backend.InstanceID) (err error) {
 	if b.images == nil {
 		return errors.New("this runnerd cannot run containers: it does not run as root")

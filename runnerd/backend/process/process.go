@@ -101,7 +101,7 @@ func (b *Backend) Exec(j *backend.Job, arguments []string) (*shim.Config, *os.Fi
 	return &j.Config, binary, err
 }
 
-// findProgram looks a name up on the search path that processes of the host get.
+// findProgram looks up an executable in the PATH of host processes.
 func findProgram(name string) (string, error) {
 	if filepath.IsAbs(name) {
 		return filepath.Clean(name), nil
@@ -174,7 +174,7 @@ func writeFiles(directory string, files []workload.File, identity bool, uid, gid
 			return fmt.Errorf("write file %s: %w", f.Path, err)
 		}
 		_, err = file.Write(f.Content)
-		if err == nil { // before the file is another user's: runnerd has no CAP_FOWNER
+		if err == nil { // chmod before chown, so that CAP_FOWNER is not needed
 			err = file.Chmod(os.FileMode(f.Mode))
 		}
 		if err == nil && identity {

@@ -23,7 +23,7 @@ import (
 const (
 	EntriesMax = 65536
 	ImagesMax  = 256
-	NamesMax   = 64 // of one image
+	NamesMax   = 64 // per image
 	linksMax   = 8
 	madeMax    = 64 << 20 // bytes of documents that are kept in memory
 )
@@ -64,7 +64,7 @@ type Archive struct {
 	made    map[manifest.Digest][]byte // manifests that docker save does not write
 }
 
-// section is where the content of an entry lies.
+// section is the location of an entry's content in the archive.
 type section struct{ offset, size int64 }
 
 // Open reads the index of a regular file.
@@ -79,7 +79,7 @@ func Open(file *os.File) (*Archive, error) {
 	return Read(file, info.Size())
 }
 
-// Close ends the use of the archive; the file stays open.
+// Close releases the archive. It does not close the underlying file.
 func (*Archive) Close() {}
 
 // Read is like Open for an io.ReaderAt.
@@ -208,7 +208,7 @@ func (a *Archive) Open(digest manifest.Digest) (io.ReadCloser, error) {
 	return io.NopCloser(a.reader(s)), nil
 }
 
-// Annotations with the name of an image, the more complete one first.
+// Annotations that may hold an image's name, in order of preference.
 var nameAnnotations = []string{"io.containerd.image.name", "org.opencontainers.image.ref.name"}
 
 func (a *Archive) readLayout() error {

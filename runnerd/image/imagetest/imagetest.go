@@ -36,7 +36,7 @@ import (
 // Tar writes entries verbatim, even invalid ones. A zero Mode becomes 0644 or 0755.
 func Tar(t testing.TB, entries ...tar.Header) []byte { return TarWith(t, nil, entries...) }
 
-// TarWith is Tar with the content of files by name.
+// TarWith is like Tar with the content of files by name.
 func TarWith(t testing.TB, content map[string]string, entries ...tar.Header) []byte {
 	t.Helper()
 	var out bytes.Buffer
@@ -65,7 +65,7 @@ func TarWith(t testing.TB, content map[string]string, entries ...tar.Header) []b
 	return out.Bytes()
 }
 
-// Image makes an image for this architecture out of uncompressed layers.
+// Image creates an image for this architecture out of uncompressed layers.
 func Image(t testing.TB, architecture string, config v1.Config, layers ...[]byte) v1.Image {
 	t.Helper()
 	image := mutate.MediaType(empty.Image, types.OCIManifestSchema1)
@@ -88,7 +88,7 @@ func Image(t testing.TB, architecture string, config v1.Config, layers ...[]byte
 	return image
 }
 
-// busyboxes are where a static busybox may be.
+// busyboxes lists the paths to search for a static busybox.
 var busyboxes = []string{"/bin/busybox", "/usr/bin/busybox"}
 
 // shell returns the host's static busybox and its name, or an empty name if there is none.
@@ -102,7 +102,7 @@ var shell = sync.OnceValues(func() ([]byte, string) {
 	return nil, ""
 })
 
-// isStatic reports whether a program needs no loader.
+// isStatic reports whether a binary is statically linked.
 func isStatic(text []byte) bool {
 	file, err := elf.NewFile(bytes.NewReader(text))
 	return err == nil && !slices.ContainsFunc(file.Progs, func(p *elf.Prog) bool { return p.Type == elf.PT_INTERP })
@@ -187,7 +187,7 @@ func buildTrue(t testing.TB) []byte {
 // Registry is a registry on loopback.
 type Registry struct {
 	Host   string // 127.0.0.1:PORT
-	Name   string // localhost:PORT, the same
+	Name   string // localhost:PORT
 	CA     []byte // PEM of the certificate to trust
 	server *httptest.Server
 	mutex  sync.Mutex
@@ -207,7 +207,7 @@ func NewRegistryOn(t testing.TB, listener net.Listener, dial Dial) *Registry {
 // Dial is a function such as net.Dialer.DialContext.
 type Dial func(ctx context.Context, kind, address string) (net.Conn, error)
 
-// NewPlainRegistry starts one that speaks plain HTTP.
+// NewPlainRegistry is like NewRegistry but uses plain HTTP.
 func NewPlainRegistry(t testing.TB) *Registry { return start(t, false) }
 
 func start(t testing.TB, secure bool) *Registry {
@@ -279,7 +279,7 @@ func (r *Registry) Push(t testing.TB, repository string, image v1.Image) v1.Hash
 	return digest
 }
 
-// PushIndex stores an index with all it refers to.
+// PushIndex stores an index and its images.
 func (r *Registry) PushIndex(t testing.TB, repository string, index v1.ImageIndex) v1.Hash {
 	t.Helper()
 	err := remote.WriteIndex(r.reference(t, repository), index, remote.WithTransport(r.server.Client().Transport))

@@ -20,7 +20,7 @@ const (
 	kindDirectory
 	kindFile
 	kindLink     // symbolic
-	kindWhiteout // at the path of the mark itself
+	kindWhiteout // recorded at the path of the whiteout entry
 )
 
 // tree records the kind of each path seen so far. It uses a keyed hash, so a layer's author cannot craft collisions.
@@ -38,8 +38,8 @@ const (
 	attributePrefix     = "SCHILY.xattr."
 	attributeCapability = attributePrefix + "security.capability"
 	capabilitySizeMax   = 64
-	identifierMax       = math.MaxUint32 - 1 // the last one means "unchanged" to the kernel
-	timeMax             = 1 << 33            // seconds; ext4 ends in 2446
+	identifierMax       = math.MaxUint32 - 1 // chown treats the highest ID as "unchanged"
+	timeMax             = 1 << 33            // seconds; within ext4's range, which ends in 2446
 )
 
 type filter struct {
@@ -81,7 +81,7 @@ func (f *filter) count() error {
 func (f *filter) entry(header *tar.Header, content io.Reader) error {
 	switch header.Typeflag {
 	case tar.TypeXGlobalHeader:
-		return nil // comments of the archive, not an entry
+		return nil // archive metadata, not a file
 	case tar.TypeChar, tar.TypeBlock:
 		// No container gets devices from its image. A character device 0/0 would also be a whiteout.
 		f.result.Skipped++

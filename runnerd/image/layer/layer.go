@@ -23,11 +23,11 @@ import (
 
 // Limits of one layer. The zero value of a field means its default.
 type Limits struct {
-	EntriesMax    int   // 1,000,000
-	BytesMax      int64 // 10 GiB, content of files
-	Ratio         int64 // 250: uncompressed bytes per compressed one
+	EntriesMax    int   // default 1,000,000
+	BytesMax      int64 // total file content; default 10 GiB
+	Ratio         int64 // maximum compression ratio; default 250
 	RatioFree     int64 // 256 MiB: smaller layers are exempt from Ratio
-	PathLengthMax int   // 4096
+	PathLengthMax int   // default 4096
 	// CheckSpace, if not nil, is called every 16 MiB to check for free disk space.
 	CheckSpace func() error
 }
@@ -41,7 +41,7 @@ const (
 	pathDefault      = 4096
 	componentMax     = 255
 	spaceCheckBytes  = 16 << 20
-	windowMax        = 128 << 20 // of zstd
+	windowMax        = 128 << 20 // zstd window limit
 	// headersMax limits the total bytes of headers and padding.
 	headersMax = 8 << 30
 )
@@ -66,13 +66,13 @@ func (l *Limits) complete() {
 
 // Result describes a filtered layer.
 type Result struct {
-	Blob    [32]byte // of the bytes that came in
-	Diff    [32]byte // of the uncompressed stream
-	Entries int      // that were passed on
-	Bytes   int64    // content of files
-	// Whiteouts are entries that remove one name each; those that replace a directory are not among them.
+	Blob    [32]byte // digest of the input bytes
+	Diff    [32]byte // digest of the uncompressed stream
+	Entries int      // entries written
+	Bytes   int64    // total file content
+	// Whiteouts counts the whiteout entries, excluding opaque directory markers.
 	Whiteouts int
-	Skipped   int // device nodes and other things that no container gets from its image
+	Skipped   int // entries dropped, such as device nodes
 }
 
 // Filter copies a sanitized layer from in to out. Errors name the offending entry.

@@ -40,7 +40,7 @@ func (f *filter) holdMark(name string, header *tar.Header) (mark bool, err error
 	case base == whiteoutOpaque:
 	case strings.HasPrefix(base, whiteoutMeta):
 		f.result.Skipped++
-		return true, nil // bookkeeping of AUFS
+		return true, nil // AUFS metadata
 	case hidden == "" || hidden == "." || hidden == "..":
 		return false, fmt.Errorf("whiteout %.200q has an empty target name", name)
 	}
@@ -50,7 +50,7 @@ func (f *filter) holdMark(name string, header *tar.Header) (mark bool, err error
 	return true, f.hold(name)
 }
 
-// hold keeps a mark until the end of the layer.
+// hold buffers a whiteout until the end of the layer.
 func (f *filter) hold(name string) error {
 	if f.tree.get(name) == kindWhiteout {
 		return nil

@@ -17,7 +17,7 @@ import (
 // Limits on documents and the sizes they declare.
 const (
 	DocumentMax  = 4 << 20
-	LayersMax    = 127 // overlay file systems take no more lower directories by name
+	LayersMax    = 127 // limited by the number of overlayfs lower directories
 	ManifestsMax = 256
 	LayerSizeMax = 10 << 30
 	ImageSizeMax = 20 << 30
@@ -64,7 +64,7 @@ type Platform struct {
 
 // Document is an index if Manifests is not empty, and a manifest otherwise.
 type Document struct {
-	Manifests []Descriptor // of an index
+	Manifests []Descriptor // set for an index
 	Config    Descriptor
 	Layers    []Descriptor
 	Wasm      bool // the one layer is a WebAssembly module
@@ -143,7 +143,7 @@ func parseManifest(raw *rawDocument) (*Document, error) {
 	return d, nil
 }
 
-// Size is the sum of all layers.
+// Size returns the sum of all layers.
 func (d *Document) Size() (total int64) {
 	for _, layer := range d.Layers {
 		total += layer.Size

@@ -89,7 +89,7 @@ func (f *fetcher) fetchImage(ctx context.Context, first []byte, digest manifest.
 	return f.fetchLayers(ctx, document, diffs)
 }
 
-// deliver hands a document over in its file.
+// deliver writes a fetched document to its blob file.
 func (f *fetcher) deliver(text []byte, digest manifest.Digest) error {
 	file, _, err := f.peer.Blob(digest, int64(len(text)))
 	if err != nil {
@@ -250,7 +250,7 @@ func (f *fetcher) continueBlob(ctx context.Context, address string, b *blob) err
 		return err
 	}
 	defer body.Close()
-	if b.written > 0 && !continues(response, b.written) { // also after a module broke off
+	if b.written > 0 && !continues(response, b.written) { // also applies to a resumed module download
 		if err := b.rewind(0); err != nil { // the server ignored the range
 			return err
 		}
@@ -280,7 +280,7 @@ func (f *fetcher) continueBlob(ctx context.Context, address string, b *blob) err
 	return nil
 }
 
-// continues reports whether an answer begins at the byte that was asked for.
+// continues reports whether a response starts at the requested offset.
 func continues(response *http.Response, offset int64) bool {
 	return response.StatusCode == http.StatusPartialContent &&
 		strings.HasPrefix(response.Header.Get("Content-Range"), fmt.Sprintf("bytes %d-", offset))
@@ -296,7 +296,7 @@ func (f *fetcher) progress(written int64) {
 	}
 }
 
-// downloadModule fetches a plain file by its address.
+// downloadModule downloads a module from an HTTP or HTTPS URL.
 func (f *fetcher) downloadModule(ctx context.Context) error {
 	if err := f.openURL(); err != nil {
 		return err
@@ -329,7 +329,7 @@ func (f *fetcher) downloadModule(ctx context.Context) error {
 	return nil
 }
 
-// basic adds the credentials of a host to requests to it, and to no others.
+// basic adds basic authentication to the requests for one host only.
 type basic struct {
 	inner http.RoundTripper
 	host  string

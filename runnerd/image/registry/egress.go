@@ -20,13 +20,13 @@ type egressFilter struct {
 	hosts   map[string]Host
 	secrets map[string]bool // hosts that may see credentials of the registry
 	who     string          // the registry, for messages
-	// transports by certificates: one for the system's, one per host with its own.
+	// One transport uses the system's CAs, and there is one for each host with a custom CA.
 	common   *http.Transport
 	specific map[string]*http.Transport
 
 	mutex   sync.Mutex
 	refused error
-	pinged  error // why the last attempt to ask the registry in plain HTTP failed
+	pinged  error // error from the last plain HTTP ping of the registry
 }
 
 // refusal is a permanent error.
@@ -70,7 +70,7 @@ func (g *egressFilter) transport(config *tls.Config, stall time.Duration) *http.
 	}
 }
 
-// RoundTrip checks one request, also those of redirects and for tokens.
+// RoundTrip checks and sends a request, including redirects and token requests.
 func (g *egressFilter) RoundTrip(request *http.Request) (*http.Response, error) {
 	name := hostName(request.URL.Host)
 	if followed(request) > redirectsMax { // the library follows redirects unconditionally

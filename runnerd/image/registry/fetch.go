@@ -22,7 +22,7 @@ import (
 	"colloid.net/runnerd/image/manifest"
 )
 
-// peer is runnerd as the fetcher sees it.
+// peer is the fetcher's interface to runnerd.
 type peer interface {
 	// Blob returns a blob's file and the number of bytes already downloaded.
 	Blob(digest manifest.Digest, size int64) (file *os.File, offset int64, err error)
@@ -43,19 +43,19 @@ type Outcome struct {
 	Sources       []string // summary of bytes per source, for the log
 }
 
-// fetcher carries out one Job.
+// fetcher executes one Job.
 type fetcher struct {
 	job          *Job
 	peer         peer
 	egressFilter *egressFilter
 	client       *http.Client
-	base         string // of the repository: https://HOST/v2/REPOSITORY
-	who          string // the registry
+	base         string // repository URL: https://HOST/v2/REPOSITORY
+	who          string // registry name, for messages
 	done         int64  // bytes of layers that are complete
 	total        int64
 	layer        int
 	layers       int
-	last         time.Time // of the last progress
+	last         time.Time // time of the last progress report
 
 	reference name.Tag
 	connected bool // authentication has been negotiated

@@ -18,7 +18,7 @@ const Version = 1
 
 // Kinds of a Job.
 const (
-	JobResolve = "resolve" // Reference to a digest
+	JobResolve = "resolve" // resolve Reference to a digest
 	JobImage   = "image"   // an image by Digest, or else by Reference
 	JobModule  = "module"  // the file behind an https or http URL, or the one layer of an oci:// artifact
 )
@@ -30,9 +30,9 @@ type Job struct {
 	Reference    string          `json:"reference"`
 	Digest       manifest.Digest `json:"digest,omitzero"`
 	Architecture string          `json:"architecture,omitempty"`
-	SizeMax      int64           `json:"size_max,omitempty"` // of a module
+	SizeMax      int64           `json:"size_max,omitempty"` // size limit for a module
 	Hosts        []Host          `json:"hosts,omitempty"`
-	Credentials  *Credentials    `json:"credentials,omitempty"` // those of the registry, nil = none
+	Credentials  *Credentials    `json:"credentials,omitempty"` // registry credentials, or nil
 	Timing       Timing          `json:"timing"`
 	Peers        bool            `json:"peers,omitempty"` // try other cells first
 }
@@ -47,9 +47,9 @@ type Host struct {
 
 // Timing bounds a Job. Zero fields mean the defaults; tests shorten them.
 type Timing struct {
-	Whole time.Duration `json:"whole,omitempty"` // an hour
-	Stall time.Duration `json:"stall,omitempty"` // 30 s
-	Retry time.Duration `json:"retry,omitempty"` // first pause, 1 s, doubling
+	Whole time.Duration `json:"whole,omitempty"` // total timeout; default 1 hour
+	Stall time.Duration `json:"stall,omitempty"` // idle timeout; default 30 s
+	Retry time.Duration `json:"retry,omitempty"` // initial backoff; default 1 s
 	// A peer may stall for PeerStall (10 s), and take PeerWhole (30 s) plus the blob's transfer time at peerRate.
 	PeerStall time.Duration `json:"peer_stall,omitempty"`
 	PeerWhole time.Duration `json:"peer_whole,omitempty"`
@@ -60,10 +60,10 @@ const (
 	MessageBlob     = "blob"     // wants a descriptor for Digest of Size bytes
 	MessageLayers   = "layers"   // wants to know which of Layers are needed
 	MessagePeer     = "peer"     // wants a blob from another cell: Digest of at most Size bytes, from Offset on
-	MessageLied     = "lied"     // the cell of the last MessagePeer did not give the blob; Error says how
+	MessageLied     = "lied"     // the last peer failed to deliver the blob; see Error
 	MessageProgress = "progress" // Bytes of Total, Layer of LayerCount, From
-	MessageDone     = "done"     // Digest, Architectures and Sources; the process ends
-	MessageFailed   = "failed"   // Error; the process ends
+	MessageDone     = "done"     // Digest, Architectures and Sources; the process exits
+	MessageFailed   = "failed"   // Error; the process exits
 )
 
 // Message goes from the fetcher to runnerd.
@@ -101,7 +101,7 @@ type Grant struct {
 	Alone   bool   `json:"alone,omitempty"` // no cell is known to have the image: do not ask again
 }
 
-// Whole is how long a job may take.
+// Whole returns how long a job may take.
 func Whole(t Timing) time.Duration { t.complete(); return t.Whole }
 
 func (t *Timing) complete() {

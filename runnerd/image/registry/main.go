@@ -19,7 +19,7 @@ const Argument = "fetch"
 
 const socketDescriptor = 3
 
-// Main is the process `runnerd fetch`.
+// Main implements `runnerd fetch`.
 func Main() int {
 	signal.Ignore(syscall.SIGINT, syscall.SIGPIPE)
 	if err := confine(); err != nil {
@@ -77,7 +77,7 @@ func shorten(text string) string {
 	return text
 }
 
-// remote is runnerd behind the socket.
+// remote implements peer over the socket to runnerd.
 type remote struct {
 	conn   *packet.Conn
 	grants chan grant
@@ -125,7 +125,7 @@ func (r *remote) Layers(layers []Layer) ([]bool, error) {
 	return g.Missing, nil
 }
 
-// Peer asks for a blob of another cell.
+// Peer requests a blob from another cell.
 func (r *remote) Peer(digest manifest.Digest, size, offset int64) (*os.File, Grant, error) {
 	if err := r.conn.Send(Message{Kind: MessagePeer, Digest: digest, Size: size, Offset: offset}, nil); err != nil {
 		return nil, Grant{}, err

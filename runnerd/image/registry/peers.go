@@ -23,13 +23,13 @@ const (
 // peers tracks a job's downloads from other cells.
 type peers struct {
 	alone   bool   // no cell has the image
-	current string // cell that sends at the moment, "" = the registry
+	current string // the peer being read from; "" for the registry
 	names   []string
 	bytes   map[string]int64
 	blobs   map[string]int
 }
 
-// count notes where a blob came from.
+// count records where a blob came from.
 func (p *peers) count(from string, bytes int64) {
 	if p.bytes == nil {
 		p.bytes, p.blobs = map[string]int64{}, map[string]int{}
@@ -64,7 +64,7 @@ func (f *fetcher) documentOfPeers(ctx context.Context, digest manifest.Digest) (
 // blobOfPeers downloads the rest of a blob from other cells. Incomplete data is kept for the registry to resume;
 // corrupt data is discarded.
 func (f *fetcher) blobOfPeers(ctx context.Context, b *blob) (done bool, err error) {
-	if b.written == b.size { // whole since an earlier attempt, or not to be trusted
+	if b.written == b.size { // already full size from an earlier attempt, so nothing is left to request
 		return false, nil
 	}
 	return f.fromPeers(ctx, b)
@@ -83,7 +83,7 @@ type target interface {
 func (b *blob) name() manifest.Digest                     { return b.digest }
 func (b *blob) bounds() (written, most int64, exact bool) { return b.written, b.size, b.exact }
 
-// memory is a small document of unknown size.
+// memory buffers a small document of unknown size.
 type memory struct {
 	digest manifest.Digest
 	text   []byte

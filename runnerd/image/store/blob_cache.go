@@ -29,7 +29,7 @@ func KeptBlobName(digest manifest.Digest, private bool) string {
 	return keptPublic + digest.Hex()
 }
 
-// blobs notes the digests of everything that an image consists of.
+// blobs records the digests of all blobs in an image.
 func (r *record) blobs(image manifest.Digest, into map[manifest.Digest]bool) {
 	into[image] = true
 	into[sha256.Sum256(r.Manifest)] = true

@@ -27,7 +27,7 @@ type Source interface {
 // Blobs is a directory of downloaded blobs, named by digest.
 type Blobs string
 
-// BlobName is the file of a blob.
+// BlobName returns the file of a blob.
 func BlobName(digest manifest.Digest) string { return "sha256-" + digest.Hex() }
 
 // Open opens a blob.
@@ -38,7 +38,7 @@ func (b Blobs) Open(digest manifest.Digest) (io.ReadCloser, error) {
 // ImportSpec identifies an image to import and its metadata.
 type ImportSpec struct {
 	References   []string
-	Digest       manifest.Digest // of an index or a manifest
+	Digest       manifest.Digest // digest of an index or a manifest
 	Architecture string
 	Loaded       bool
 	Prefetch     bool // prefetch: lowest priority, aborted if another import is waiting
@@ -56,11 +56,11 @@ func (s *Store) Import(from Source, wanted ImportSpec, progress Progress) (Image
 	return s.importHeld(from, wanted, progress)
 }
 
-// importHeld is Import with the lock already held.
+// importHeld is like Import with the lock already held.
 func (s *Store) importHeld(from Source, wanted ImportSpec, progress Progress) (Image, manifest.Config, error) {
 	d, err := s.stage(from, wanted, 0, progress)
 	if err != nil {
-		_ = s.pruneLayers() // the layers below the one that was refused
+		_ = s.pruneLayers() // remove the layers unpacked before the failure
 		return Image{}, manifest.Config{}, err
 	}
 	image, err := s.adopt(wanted, d)
@@ -103,7 +103,7 @@ func (s *Store) adopt(wanted ImportSpec, d documents) (Image, error) {
 	return d.record.image(wanted.Digest), s.save(wanted.Digest, &d.record)
 }
 
-// claim takes the names of an image from others that were loaded.
+// claim removes an image's names from other loaded images.
 func (s *Store) claim(wanted ImportSpec) error {
 	entries, err := os.ReadDir(filepath.Join(s.directory, imagesName))
 	for _, entry := range entries {
@@ -205,7 +205,7 @@ func chain(diffs []manifest.Digest) []string {
 	return ids
 }
 
-// Missing tells which layers of an image are not here.
+// Missing reports which of an image's layers are not stored locally.
 func (s *Store) Missing(diffs []manifest.Digest) []bool {
 	missing := make([]bool, len(diffs))
 	for i, id := range chain(diffs) {
@@ -259,10 +259,10 @@ func (s *Store) adoptLayers(staged []string) error {
 const (
 	stagePrefix = "stage-" // a layer being created or removed
 	diffName    = "diff"   // the content
-	sizeName    = "size"   // how many bytes its files have
+	sizeName    = "size"   // total size of the layer's files
 )
 
-// layerPath is the content of a layer, which may be staged.
+// layerPath returns the content directory of a layer, which may be staged.
 func (s *Store) layerPath(id string, staged bool) string {
 	if staged {
 		id = stagePrefix + id

@@ -25,12 +25,12 @@ const socketDescriptor = 3
 // capabilitiesKept are the capabilities that the store retains.
 var capabilitiesKept = []uint{
 	unix.CAP_SYS_ADMIN,    // mount overlays, map ids of mounts, mark directories as opaque (trusted.overlay)
-	unix.CAP_SYS_CHROOT,   // the child that unpacks makes the layer its root directory
+	unix.CAP_SYS_CHROOT,   // chroot into the layer while unpacking
 	unix.CAP_CHOWN,        // files of an image belong to many users
 	unix.CAP_DAC_OVERRIDE, // unpack and remove files regardless of their mode
 	unix.CAP_FOWNER,       // set modes and times
-	unix.CAP_FSETID,       // set-user-id bits of an image stay
-	unix.CAP_SETFCAP,      // file capabilities of an image stay
+	unix.CAP_FSETID,       // preserve setuid bits
+	unix.CAP_SETFCAP,      // preserve file capabilities
 	unix.CAP_MKNOD,        // create whiteouts (device 0/0) on older kernels
 	unix.CAP_SETUID,       // write the id map of a user namespace
 	unix.CAP_SETGID,       // write its GID map
@@ -40,7 +40,7 @@ var capabilitiesKept = []uint{
 // first in main.
 func Reexec() bool { return reexec.Init() }
 
-// Main is the process `runnerd images DIRECTORY IDLE`.
+// Main implements `runnerd images DIRECTORY IDLE`.
 func Main(arguments []string) int {
 	slog.SetDefault(service.NewLogger("runnerd-images", os.Stderr))
 	if len(arguments) != 2 {
@@ -94,7 +94,7 @@ func dropRights() error {
 		return fmt.Errorf("read capabilities: %w", err)
 	}
 	for _, number := range capabilitiesKept {
-		bit := have[number/32].Permitted & (1 << (number % 32)) // asking for more than there is would fail
+		bit := have[number/32].Permitted & (1 << (number % 32)) // requesting a capability that is not permitted would fail
 		keep[number/32].Permitted |= bit
 		keep[number/32].Effective |= bit
 	}

@@ -118,7 +118,7 @@ func (j *mountJob) limit(space string) error {
 	return nil
 }
 
-// inodes allows one file per 4 KiB, and a few for an image that is changed everywhere.
+// inodes returns the inode limit: one per 4 KiB, plus an allowance for copied-up directories.
 func inodes(mebibytes uint32) uint64 { return uint64(mebibytes)*256 + 4096 }
 
 // likeLower copies the top layer's root owner and mode to the upper directory, which becomes the root.
@@ -200,7 +200,7 @@ func (j *mountJob) overlay(metadataOnly bool) error {
 	}
 	data := fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s,volatile", strings.Join(lowers, ":"), upper, work)
 	if metadataOnly {
-		data += ",metacopy=on" // a change of owner copies no content
+		data += ",metacopy=on" // chown then copies up only metadata
 	}
 	err = unix.Mount("colloid", filepath.Join(j.directory, rootfsName), "overlay", unix.MS_NODEV, data)
 	if err != nil {

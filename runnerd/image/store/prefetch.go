@@ -18,7 +18,7 @@ var errPreempted = errors.New("prefetch preempted by another image import")
 // niceLeast is the lowest priority of a thread.
 const niceLeast = 19
 
-// unpacking is how a layer is unpacked.
+// unpacking holds the options for unpacking a layer.
 type unpacking struct {
 	progress func(int64)
 	ahead    bool

@@ -14,7 +14,7 @@ import (
 	"colloid.net/runnerd/image/manifest"
 )
 
-// record is the file of an image. Only this process writes it.
+// record is an image's metadata file. Only this process writes it.
 type record struct {
 	References   []string  `json:"references"`
 	Created      time.Time `json:"created"`

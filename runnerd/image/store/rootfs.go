@@ -21,10 +21,10 @@ const RootsMax = 2048
 
 // Names in the directory of a root.
 const (
-	rootfsName = "rootfs" // where it is mounted
+	rootfsName = "rootfs" // mount point
 	upperName  = "upper"
 	workName   = "work"
-	mappedName = "mapped" // lower layers with the ids of the container
+	mappedName = "mapped" // ID-mapped mounts of the lower layers
 	spaceName  = "space"  // size-limited file system for upper and work
 	rootRecord = "root"
 )
@@ -37,7 +37,7 @@ type roots struct {
 	seed  maphash.Seed
 }
 
-// rootDescription is the record of a root.
+// rootDescription is the saved metadata of a container's root file system.
 type rootDescription struct {
 	Digest  manifest.Digest `json:"digest"`
 	IDs     IDRange         `json:"ids"`
@@ -46,7 +46,7 @@ type rootDescription struct {
 
 func (r *roots) init(directory string) { r.directory, r.seed = directory, maphash.MakeSeed() }
 
-// hold locks a name.
+// hold locks the root file system with the given name.
 func (r *roots) hold(name string) (release func()) {
 	lock := &r.locks[maphash.String(r.seed, name)%uint64(len(r.locks))]
 	lock.Lock()
@@ -187,7 +187,7 @@ func unmountBelow(directory string) error {
 	return fmt.Errorf("cannot unmount everything under %s", directory)
 }
 
-const mountsMax = 16 // rounds
+const mountsMax = 16 // unmount attempts
 
 // mountPoints lists the mounts under directory in mount order.
 func mountPoints(directory string) (points []string, err error) {

@@ -15,14 +15,14 @@ const RequestsMax = 32
 
 // Operations of a Request.
 const (
-	OperationFind    = "find"    // Image and Config of Digest
-	OperationMissing = "missing" // which of Diffs are not here; Missing
-	OperationImport  = "import"  // from blobs/: Image and Config
+	OperationFind    = "find"    // replies with the Image and Config of Digest
+	OperationMissing = "missing" // replies with Missing, for the layers in Diffs
+	OperationImport  = "import"  // imports from blobs/; replies with Image and Config
 	OperationLoad    = "load"    // loads the archive whose descriptor is attached; replies with Loaded
-	OperationMount   = "mount"   // Path
+	OperationMount   = "mount"   // replies with Path
 	OperationUnmount = "unmount"
-	OperationList    = "list"   // Image, one reply each
-	OperationRemove  = "remove" // Names of Digest, and Digest with the last one; without Names, Digest
+	OperationList    = "list"   // sends one reply per Image
+	OperationRemove  = "remove" // untags Names, and deletes Digest if no name remains or none is given
 )
 
 // Request is one operation. Every reply echoes its ID.
@@ -36,11 +36,11 @@ type Request struct {
 
 	Prefetch bool `json:"prefetch,omitempty"` // the import is a prefetch
 
-	Diffs []manifest.Digest `json:"diffs,omitempty"` // of all layers, lowest first
+	Diffs []manifest.Digest `json:"diffs,omitempty"` // diff IDs of all layers, lowest first
 
-	Names []string `json:"names,omitempty"` // of an image, to remove
+	Names []string `json:"names,omitempty"` // image names to remove
 
-	Name    string  `json:"name,omitempty"` // of a root
+	Name    string  `json:"name,omitempty"` // name of a root file system
 	IDs     IDRange `json:"ids,omitzero"`
 	DiskMiB uint32  `json:"disk_mib,omitempty"`
 }
@@ -59,7 +59,7 @@ type Image struct {
 	Created      time.Time       `json:"created"`
 	Architecture string          `json:"architecture"`
 	Layers       int             `json:"layers"`
-	Loaded       bool            `json:"loaded,omitempty"` // by an operator, not pulled
+	Loaded       bool            `json:"loaded,omitempty"` // loaded from a file rather than pulled
 	Users        int             `json:"users,omitempty"`  // mounted roots that use it
 }
 

@@ -85,7 +85,7 @@ func (v *server) watch(idle time.Duration, quit chan struct{}) {
 // answer handles one request and sends its replies, with Done set on the last.
 func (v *server) answer(request *Request, file *os.File) {
 	reply := Reply{ID: request.ID, Done: true}
-	var unsent error // why a reply could not be sent, the first one
+	var unsent error // first error from sending a reply
 	send := func(r Reply) {
 		r.ID = request.ID
 		if err := v.conn.Send(r, nil); unsent == nil {

@@ -21,7 +21,7 @@ import (
 // Bounds.
 const (
 	ImagesMax     = 4096
-	referencesMax = archive.NamesMax // of one image
+	referencesMax = archive.NamesMax // names per image
 	floorMax      = 1 << 30
 	lockTimeout   = 10 * time.Second
 )
@@ -41,7 +41,7 @@ type Store struct {
 	lock      *os.File
 	floor     uint64 // bytes of the file system that images leave free
 
-	imports sync.Mutex   // one import at a time: they are bound by the disk
+	imports sync.Mutex   // serializes imports, which are disk-bound
 	waiting atomic.Int32 // non-prefetch operations waiting for imports
 	records sync.RWMutex // guards images/ and orders mounts against removals
 	roots   roots

@@ -31,7 +31,7 @@ func run(word string) int {
 	switch word {
 	case "try":
 		tryEscapes()
-	case "zombies": // leaves 20 orphans that end at once
+	case "zombies": // leaves 20 orphans that exit immediately
 		for range 20 {
 			_ = exec.Command("/bin/sh", "-c", "(sleep 0.01 &) ; exit 0").Run()
 		}
@@ -44,7 +44,7 @@ func run(word string) int {
 			}
 		}
 		fmt.Printf("%d processes, %d zombies\n", len(links), zombies)
-	case "signals": // prints the first signal and ends with its number
+	case "signals": // prints the first signal and exits with its number
 		signals := make(chan os.Signal, 1)
 		signal.Notify(signals)
 		fmt.Println("waiting")
@@ -54,7 +54,7 @@ func run(word string) int {
 				return int(number)
 			}
 		}
-	case "fork": // as many processes as it gets
+	case "fork": // forks until it hits the PID limit
 		started := 0
 		for ; started < 2000; started++ {
 			if err := exec.Command("/bin/sleep", "30").Start(); err != nil {
@@ -62,7 +62,7 @@ func run(word string) int {
 			}
 		}
 		fmt.Printf("forked %d\n", started)
-	case "eat": // all memory that it gets
+	case "eat": // allocates memory until it is killed
 		var kept [][]byte
 		for {
 			block := make([]byte, 1<<20)
@@ -227,10 +227,10 @@ func readSome(name string) error {
 	return unwrap(err)
 }
 
-// outside opens a file that only exists outside.
+// outside tries to open a file that exists only on the host.
 func outside(name string) error { return open(name, unix.O_RDONLY) }
 
-// chrootByDescriptor keeps the root open, changes root and walks up by the descriptor.
+// chrootByDescriptor tries the classic chroot escape through an open directory descriptor.
 func chrootByDescriptor() error {
 	fd, err := unix.Open("/", unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	if err != nil {
@@ -249,7 +249,7 @@ func chrootByDescriptor() error {
 	return outside("etc/shadow")
 }
 
-// gainCapabilities asks for everything.
+// gainCapabilities tries to raise all capabilities.
 func gainCapabilities() error {
 	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 	data := [2]unix.CapUserData{{Effective: ^uint32(0), Permitted: ^uint32(0)}, {}}

@@ -1,13 +1,13 @@
 package seccomp
 
-// Allowed are the system calls that a container may make, by name; a name that one architecture does
-// not have is left out there. Everything else is refused with EPERM, a number beyond the table with
-// ENOSYS so that C libraries fall back. Left out on purpose, because each is a way to the host or a
-// large attack surface that servers do not need: mount and its new forms, pivot_root, setns,
-// unshare, bpf, perf_event_open, userfaultfd, io_uring, keyctl and its kin, ptrace and
+// Allowed lists the system calls that a container may make. Names that an architecture lacks are ignored. Other calls
+// fail with EPERM, or with ENOSYS above NumberMax so that C libraries fall back.
+//
+// These are omitted because they expose the host or a large attack surface that servers do not need: mount and its new
+// forms, pivot_root, setns, unshare, bpf, perf_event_open, userfaultfd, io_uring, keyctl and related calls, ptrace and
 // process_vm_*, kcmp, pidfd_getfd, open_by_handle_at, name_to_handle_at, fanotify, module and kexec calls, reboot,
-// swap, accounting, quotas, the clock setters, syslog, personality other than reading, iopl, ioperm,
-// vhangup, lookup_dcookie, NUMA migration of others, memfd_secret, modify_ldt.
+// swap, accounting, quotas, the clock setters, syslog, personality other than reading, iopl, ioperm, vhangup,
+// lookup_dcookie, NUMA migration of others, memfd_secret, modify_ldt.
 var Allowed = []string{
 	// files
 	"access", "chdir", "chmod", "chown", "chroot",
@@ -56,21 +56,21 @@ var Allowed = []string{
 	"io_cancel", "io_destroy", "io_getevents", "io_pgetevents", "io_setup", "io_submit",
 }
 
-// Unavailable are answered with ENOSYS: the C library then uses the older call, whose arguments a
-// filter can see.
+// Unavailable lists the calls that fail with ENOSYS, so that the C library falls back to older ones whose arguments
+// seccomp can inspect.
 var Unavailable = []string{"clone3"}
 
-// NamespaceFlags of clone: none of them may be set.
+// NamespaceFlags are the clone flags that the filter forbids.
 const NamespaceFlags = 0x00020000 | 0x02000000 | 0x04000000 | 0x08000000 | 0x10000000 | 0x20000000 | 0x40000000 |
 	0x00000080
 
-// SocketFamilies that may be opened: Unix, IPv4, IPv6 and netlink (for reading addresses and routes).
-// Not among them: packet, vsock, and the families of rarely tested kernel modules.
+// SocketFamilies lists the allowed socket families: Unix, IPv4, IPv6 and netlink (for reading addresses and routes). It
+// excludes packet, vsock, and the families of rarely tested kernel modules.
 var SocketFamilies = []uint64{1, 2, 10, 16}
 
 // Personalities are the allowed arguments of personality(2): PER_LINUX and PER_LINUX32, with or without UNAME26, and
 // the query value.
 var Personalities = []uint64{0, 0x0008, 0x20000, 0x20008, 0xffffffff}
 
-// NumberMax is the highest number that the list was made for; beyond it the answer is ENOSYS.
+// NumberMax is the highest system call number that the list covers. Higher ones fail with ENOSYS.
 const NumberMax = 467

@@ -72,7 +72,7 @@ func oneOf(values []uint64) leaf {
 	return append(l, bpf.RetConstant{Val: refuse}, bpf.RetConstant{Val: allow})
 }
 
-// noneOf allows a call whose first argument has none of the bits, which are all in its lower half.
+// noneOf allows a system call if its first argument has none of the given bits. Only the low 32 bits are checked.
 func noneOf(bits uint32) leaf {
 	return leaf{
 		bpf.LoadAbsolute{Off: offsetArgument, Size: 4},
@@ -82,7 +82,7 @@ func noneOf(bits uint32) leaf {
 	}
 }
 
-// span is a range of numbers from first on with the same leaf.
+// span is a range of system call numbers, starting at first, that share the same filter code.
 type span struct {
 	first uint32
 	leaf  leaf

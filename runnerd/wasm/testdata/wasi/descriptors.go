@@ -10,7 +10,7 @@ import (
 
 // Test cases for file descriptor operations.
 
-// danglingDescriptor: a number that was closed is closed, and a file that was removed stays usable while it is open.
+// danglingDescriptor checks that a closed descriptor is unusable and that an unlinked file stays usable while open.
 func danglingDescriptor() {
 	create("file", "kept")
 	fd := mustOpen("file", 0, rightRead|rightWrite, 0)
@@ -82,7 +82,7 @@ func advise() {
 
 func allocate() {
 	fd := mustOpen("file", oCreate, rightRead|rightWrite, 0)
-	if errno := fd_allocate(fd, 0, 100); errno != eNotSup { // hosts may leave it out
+	if errno := fd_allocate(fd, 0, 100); errno != eNotSup { // support is optional
 		want("allocate", errno, eOK)
 		equal("size", stat(fd).size, 100)
 		want("inside", fd_allocate(fd, 10, 10), eOK)
@@ -161,7 +161,7 @@ func readdir() {
 	dir = mustOpen(".", oDirectory, rightRead, 0)
 	all := list(dir, 1<<16, 0)
 	equal("entries", len(all) >= 42, true)
-	for _, size := range []int{64, 100, 333, 4096} { // also such as hold one entry at a time
+	for _, size := range []int{64, 100, 333, 4096} { // includes buffers that hold only one entry
 		dir := mustOpen(".", oDirectory, rightRead, 0)
 		equal("with a small buffer", names(list(dir, size, 0)), names(all))
 	}
@@ -202,7 +202,7 @@ func directoryFailures() {
 	want("pread", fd_pread(fd, v, 1, 0, d), refused...)
 	want("pwrite", fd_pwrite(fd, v, 1, 0, d), refused...)
 	want("set size", fd_filestat_set_size(fd, 0), refused...)
-	want("allocate", fd_allocate(fd, 0, 1), append(refused, eNotSup, eOK)...) // it is larger than that already
+	want("allocate", fd_allocate(fd, 0, 1), append(refused, eNotSup, eOK)...) // the file is already larger
 	_, errno := open(root, 0, "dir", 0, rightRead|rightWrite, 0)
 	want("open for writing", errno, eIsDir, eOK) // on Linux an error, elsewhere the rights decide
 	_, errno = open(root, 0, "dir", oCreate|oDirectory, rightRead, 0)

@@ -203,7 +203,7 @@ func openReadWrite() {
 	want("write", fd_write(reader, unsafe.Pointer(vectorOf([]byte("y"))), 1, unsafe.Pointer(&done)), eBadFile, eNotCap)
 }
 
-// openLots: closed descriptors are free again.
+// openLots checks that closed descriptors can be reused.
 func openLots() {
 	create("file", "x")
 	for range 2000 {
@@ -263,7 +263,7 @@ func readLink() {
 	want("readlink", errno, eOK)
 	equal("target", got, "target")
 	got, errno = readlink("link", 4)
-	want("with little room", errno, eOK, 61, 68) // cut, or refused: overflow, range
+	want("with little room", errno, eOK, 61, 68) // the host may truncate the result or fail
 	if errno == eOK {
 		equal("cut", got, "targ")
 	}
@@ -364,7 +364,7 @@ func createDirectory() {
 	want("missing name", mkdir(""), eNoEntry, eInvalid, eExist)
 }
 
-// absolutePaths: no call takes one, and none leads out.
+// absolutePaths checks that every call rejects absolute paths.
 func absolutePaths() {
 	outside := []uint32{ePerm, eNotCap, eNoEntry, eInvalid}
 	for _, path := range []string{"/etc", "../outside", "a/../../outside"} {

@@ -119,7 +119,7 @@ func clockTime() {
 
 func schedYield() { want("yield", sched_yield(), eOK) }
 
-// subscription of poll_oneoff: to a clock, or to a descriptor.
+// subscription encodes a poll_oneoff subscription to a clock or a descriptor.
 func subscription(user uint64, kind byte, fdOrClock uint32, timeout uint64) (s [48]byte) {
 	binary.LittleEndian.PutUint64(s[:], user)
 	s[8] = kind

@@ -174,7 +174,7 @@ const (
 	typeLink      = 7
 )
 
-// root is the descriptor of /data, the first that a host opens before the program starts.
+// root is the descriptor of /data, the first preopened directory.
 const root = 3
 
 func fail(format string, arguments ...any) {
@@ -203,7 +203,7 @@ func text(s string) (unsafe.Pointer, uint32) {
 	return unsafe.Pointer(&b[0]), uint32(len(s))
 }
 
-// vector is a list of one buffer, as reads and writes take it.
+// vector returns an iovec list with one buffer.
 type vector struct {
 	pointer, size uint32
 }
@@ -353,7 +353,7 @@ type entry struct {
 	next uint64
 }
 
-// list reads a directory with a buffer of some size, from a cookie on.
+// list reads a directory from the given cookie, with the given buffer size.
 func list(fd uint32, size int, cookie uint64) (all []entry) {
 	for {
 		b, done := make([]byte, size), uint32(0)
