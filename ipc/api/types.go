@@ -151,7 +151,7 @@ type WorkloadStatus struct {
 	Digest    string         `json:"digest"`
 	Instances []InstanceInfo `json:"instances"`
 	Notes     []string       `json:"notes,omitempty"`   // settings that are not enforced
-	Desired   string         `json:"desired,omitempty"` // the applied digest, while rolled back
+	Desired   string         `json:"wanted,omitempty"` // the applied digest, while rolled back
 	Good      bool           `json:"good,omitempty"`    // this version was ready everywhere
 }
 
