@@ -42,6 +42,7 @@ type Tunnel struct {
 	key       wgtypes.Key
 	tun       *os.File     // /dev/net/tun, opened on demand
 	link      netlink.Link // nil while there is no interface
+	retries   retries
 }
 
 // Open loads or generates the private key in directory. tun is an open /dev/net/tun, or nil.

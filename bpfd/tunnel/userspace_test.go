@@ -16,7 +16,7 @@ func FuzzWorkerReply(f *testing.F) {
 	}}
 	f.Fuzz(func(t *testing.T, reply string) {
 		if device, err := parseReply(strings.NewReader(reply)); err == nil {
-			if _, counters := c.diff(device.Peers); len(counters) != len(c.Peers) {
+			if _, counters := c.diff(device.Peers, nil); len(counters) != len(c.Peers) {
 				t.Errorf("the worker added peers: %v", counters)
 			}
 		}

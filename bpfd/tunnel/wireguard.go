@@ -23,6 +23,10 @@ const (
 	keepalive = 25 * time.Second
 	// SessionLifetime is WireGuard's Reject-After-Time: a peer whose last handshake is older has no session.
 	SessionLifetime = 180 * time.Second
+	// rekeyTimeout is WireGuard's interval between handshake attempts.
+	rekeyTimeout = 5 * time.Second
+	// firstRetry is the least time that a new peer gets to complete its handshake.
+	firstRetry = 200 * time.Millisecond
 )
 
 // KeyFile is the name of the private key in the state directory.
@@ -73,7 +77,7 @@ func (t *Tunnel) SyncPeers(c Config) (map[uint32]Counters, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read WireGuard peers: %w", err)
 	}
-	changes, counters := c.diff(device.Peers)
+	changes, counters := c.diff(device.Peers, t.retries.due(device.Peers, time.Now()))
 	config := wgtypes.Config{Peers: changes}
 	if device.PrivateKey != t.key || device.ListenPort != clusternet.WireGuardPort {
 		config.PrivateKey, config.ListenPort = &t.key, new(clusternet.WireGuardPort)
@@ -83,10 +87,45 @@ func (t *Tunnel) SyncPeers(c Config) (map[uint32]Counters, error) {
 			return nil, fmt.Errorf("configure WireGuard: %w", err)
 		}
 	}
+	t.retries.start(changes, time.Now())
 	return counters, nil
 }
 
-func (c Config) diff(present []wgtypes.Peer) (changes []wgtypes.PeerConfig, counters map[uint32]Counters) {
+// retries schedules early repetitions of each peer's first handshake. Two cells learn of each other at the same moment,
+// so their initiations can cross and cancel each other, and WireGuard itself would wait rekeyTimeout.
+type retries map[wgtypes.Key]struct{ first, next time.Time }
+
+// start schedules the first retry of the changed peers that have none.
+func (r retries) start(changes []wgtypes.PeerConfig, now time.Time) {
+	for _, p := range changes {
+		if retry, known := r[p.PublicKey]; !known {
+			retry.first, retry.next = now, now.Add(firstRetry)
+			r[p.PublicKey] = retry
+		}
+	}
+}
+
+// due returns the peers whose handshake should start over, and forgets those that have completed one.
+func (r *retries) due(peers []wgtypes.Peer, now time.Time) map[wgtypes.Key]bool {
+	before, due := *r, map[wgtypes.Key]bool{}
+	*r = retries{}
+	for _, p := range peers {
+		retry, known := before[p.PublicKey]
+		if !known || !p.LastHandshakeTime.IsZero() {
+			continue
+		}
+		if age := now.Sub(retry.first); now.After(retry.next) && age < rekeyTimeout {
+			due[p.PublicKey], retry.next = true, now.Add(age/2)
+		}
+		(*r)[p.PublicKey] = retry
+	}
+	return due
+}
+
+// diff returns the changes that turn the present peers into the desired ones.
+func (c Config) diff(present []wgtypes.Peer, retry map[wgtypes.Key]bool) (
+	changes []wgtypes.PeerConfig, counters map[uint32]Counters,
+) {
 	stale, counters := map[wgtypes.Key]wgtypes.Peer{}, map[uint32]Counters{}
 	for _, p := range present {
 		stale[p.PublicKey] = p
@@ -99,12 +138,15 @@ func (c Config) diff(present []wgtypes.Peer) (changes []wgtypes.PeerConfig, coun
 		counters[p.Subnet] = Counters{current.LastHandshakeTime, current.TransmitBytes, current.ReceiveBytes}
 		moved := desired.Endpoint != nil && desired.Endpoint.String() != current.Endpoint.String()
 		desired.ReplaceAllowedIPs = !slices.Equal(sortedPrefixes(desired.AllowedIPs), sortedPrefixes(current.AllowedIPs))
-		if exists && moved && time.Since(current.LastHandshakeTime) > SessionLifetime {
+		// Only one side retries early, so that the retries cannot cross.
+		restart := retry[desired.PublicKey] && c.Subnet < p.Subnet ||
+			exists && moved && time.Since(current.LastHandshakeTime) > SessionLifetime
+		if restart {
 			// A new entry starts its handshake at once, while the old one would wait up to 5 s to retry.
 			changes = append(changes, wgtypes.PeerConfig{PublicKey: desired.PublicKey, Remove: true})
 		}
 		switch {
-		case !moved && !desired.ReplaceAllowedIPs:
+		case !restart && !moved && !desired.ReplaceAllowedIPs:
 		case p.Via != 0:
 			relayed = append(relayed, desired)
 		default:
