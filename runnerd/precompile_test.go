@@ -151,14 +151,10 @@ func TestCompileWorkerIsConfined(t *testing.T) {
 	id := client.Prepare("wasm.test", 0, spec)
 	var worker procfs.Process
 	var status string
-	filters := "Seccomp_filters:\t1" // its own, and that of the sandbox
-	if os.Geteuid() == 0 {
-		filters = "Seccomp_filters:\t2"
-	}
 	eventually(t, "a worker", func() bool {
 		for _, p := range h.compilers() {
 			text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.PID))
-			if strings.Contains(string(text), filters) {
+			if strings.Contains(string(text), workerFilters()) {
 				worker, status = p, string(text)
 			}
 		}
@@ -213,7 +209,11 @@ func TestStartJoinsRunningPrecompile(t *testing.T) {
 	client := runnerdtest.Attach(t, h.open())
 	id := client.Prepare("wasm.test", 0, spec)
 	worker := h.awaitCompiler()[1]
-	eventually(t, "the lowest priority", func() bool { got := niceOf(worker); return got == "19" || got == "" })
+	// The priority drops before exec. Stopping the worker that early would block its launch, and so its promotion.
+	eventually(t, "the worker's own seccomp filter", func() bool {
+		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", worker.PID))
+		return strings.Contains(string(status), workerFilters()) || !worker.Alive()
+	})
 	_ = worker.Signal(unix.SIGSTOP)
 	client.Prepare("wasm.test", 0, spec) // joins
 	started := client.Start("wasm.test", 0, spec)
@@ -457,4 +457,12 @@ func (h *host) awaitCompiler() (found [2]procfs.Process) {
 		return found[1].PID != 0
 	})
 	return found
+}
+
+// workerFilters returns the /proc status line of a worker that has installed its seccomp filter.
+func workerFilters() string {
+	if os.Geteuid() == 0 {
+		return "Seccomp_filters:\t2" // the sandbox has installed another
+	}
+	return "Seccomp_filters:\t1"
 }
