@@ -125,7 +125,8 @@ func (o *Orchestrator) reconcileInput() reconcile.Input {
 		Occupied: o.isOccupied,
 		Halted:   o.rollout.isHalted,
 		Startable: func(w *placement.Workload) bool {
-			return o.secrets.startable(w) && o.jobs.waitsFor(o.views.byHash[w.KeyHash]) == ""
+			view := o.views.byHash[w.KeyHash]
+			return o.secrets.startable(w) && (view.fallback || o.jobs.blocker(view) == nil)
 		},
 		Gate:     o.gate,
 		Leaving:  o.host.Self().Leaving,
@@ -141,7 +142,7 @@ func (o *Orchestrator) reconcileInput() reconcile.Input {
 
 func (o *Orchestrator) isFrozen(keyHash uint64) bool {
 	if view := o.views.byHash[keyHash]; view != nil {
-		return view.frozen
+		return view.frozen || view.fallback
 	}
 	// Key hashes differ between clusters, so an instance started before a join must be matched by key.
 	for id, actual := range o.runner.actual {
@@ -183,6 +184,9 @@ func (o *Orchestrator) gate(keyHash uint64, slot uint16) (start, stop bool) {
 		return false, false
 	}
 	start, stop, _ = o.ownership.gate(view, slot)
+	if view.fallback && view.spec.Stateful {
+		start = start && o.scheduler.vacant(view, slot)
+	}
 	return start && (!view.frozen || view.mayRestore(slot)), stop
 }
 

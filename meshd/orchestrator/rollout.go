@@ -122,7 +122,7 @@ func (r *rolloutState) watchRollouts() {
 		}
 	}
 	for _, key := range r.o.workloadKeys() {
-		if view := r.o.views.workloads[key]; !view.frozen && view.spec != nil && !view.held && !view.spec.Job {
+		if view := r.o.views.workloads[key]; !view.frozen && !view.fallback && view.spec != nil && !view.held && !view.spec.Job {
 			r.judgePlacement(view)
 			r.judgePreparation(view)
 			r.prove(view)

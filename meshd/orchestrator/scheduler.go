@@ -94,10 +94,15 @@ func (s *scheduler) gather() {
 			view.input = &s.workloads[len(s.workloads)-1]
 		}
 	}
+	for i := range s.workloads {
+		s.o.jobs.gatherCompleted(views.byHash[s.workloads[i].KeyHash])
+	}
+	for i := range s.workloads { // dependencies need the completions of all workloads
+		s.fallBack(views.byHash[s.workloads[i].KeyHash])
+	}
 	s.gatherDenials()
 	for i := range s.workloads {
 		view := views.byHash[s.workloads[i].KeyHash]
-		s.o.jobs.gatherCompleted(view)
 		s.o.ownership.anchor(view)
 		s.gatherInstances(view)
 	}
@@ -194,7 +199,7 @@ func (s *scheduler) gatherDenials() {
 	for _, id := range sortedEndpointIDs(views.denials) {
 		denial := views.denials[id]
 		switch view := views.byHash[denial.KeyHash]; {
-		case view == nil || view.input == nil || view.digest != denial.Digest:
+		case view == nil || view.input == nil || view.input.Digest != denial.Digest:
 		case denial.Failure != 0:
 			view.failures = append(view.failures, failure{id.cell, denial})
 			slices.SortStableFunc(view.failures, func(a, b failure) int { return cmp.Compare(a.Failure, b.Failure) })
@@ -207,9 +212,9 @@ func (s *scheduler) gatherDenials() {
 
 // gatherInstances decides which occupants may keep their cell.
 func (s *scheduler) gatherInstances(view *workloadView) {
-	w, spec := view.input, view.spec
+	w, spec := view.input, view.input.Spec
 	pinned := spec.NoFailover || spec.Failover == workload.FailoverNone
-	movable := !pinned && !spec.Stateful && !view.frozen
+	movable := !pinned && !spec.Stateful && !w.Frozen
 	// A wrong guess about such a workload costs only a spare instance.
 	eager := movable && spec.Restart == workload.RestartAlways
 	for _, f := range view.failures {
@@ -227,7 +232,7 @@ func (s *scheduler) gatherInstances(view *workloadView) {
 			evacuate := (m.Drained || m.State == state.Leaving) && !(spec.Job && c.standing() == 0)
 			w.Instances = append(w.Instances, placement.Instance{
 				Cell: c.cell, Slot: c.Slot, Holds: c.holds, Admitted: c.current,
-				Move: !view.frozen && (evacuate || stuck && c.standing() > 0 || eager && s.suspect(m) ||
+				Move: !w.Frozen && (evacuate || stuck && c.standing() > 0 || eager && s.suspect(m) ||
 					s.requestedMove(view, c) != 0 || view.doubledUp(c)),
 			})
 		case w.Anchor(c.Slot) != 0 || m.Drained:

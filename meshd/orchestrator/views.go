@@ -67,6 +67,7 @@ type workloadView struct {
 	completed []occupant          // at the current digest, successes first
 	failures  []failure           // at the current digest, oldest first
 	outage    outage
+	fallback  bool // input has the last good revision; see scheduler.fallBack
 
 	nextRun int64 // of a scheduled job, in Unix seconds
 }

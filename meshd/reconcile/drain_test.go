@@ -68,7 +68,7 @@ func TestBreakBeforeMakeLingersIfOthersServe(t *testing.T) {
 	}
 }
 
-// A failed rollout replaces only instances that are not serving.
+// A failed rollout leaves older instances alone unless they have exited for good.
 // Covers: F75.
 func TestHaltedRollout(t *testing.T) {
 	b := newBench(t, self)
@@ -82,8 +82,12 @@ func TestHaltedRollout(t *testing.T) {
 		t.Fatalf("replaced a serving instance: %+v", got)
 	}
 	b.actual[0].State = Unready
+	if got := run(); len(got) != 0 {
+		t.Fatalf("replaced an instance that may recover: %+v", got)
+	}
+	b.actual[0].State = Exited
 	if got := run(); len(got) != 1 || got[0].Kind != Start {
-		t.Fatalf("did not replace a broken instance: %+v", got)
+		t.Fatalf("did not replace an exited instance: %+v", got)
 	}
 }
 

@@ -169,6 +169,7 @@ func (r *run) handOver(w *placement.Workload, instance *Actual) {
 }
 
 // retire stops the older revisions in a slot once the current one is ready, or if they are not ready themselves.
+// After a failed rollout they get the chance to recover.
 func (r *run) retire(w *placement.Workload, instances []*Actual, current int) {
 	if instances[current].State == Stopping {
 		// It was told to stop before it was wanted again; it is started again when it is gone.
@@ -179,7 +180,8 @@ func (r *run) retire(w *placement.Workload, instances []*Actual, current int) {
 		return
 	}
 	for i, instance := range instances {
-		if i != current && (instances[current].State == Ready || instance.State != Ready) {
+		if i != current && (instances[current].State == Ready || instance.State != Ready &&
+			!(r.halted(w.KeyHash) && instance.State.recoverable())) {
 			r.retireServing(w, instance)
 		}
 	}
@@ -189,7 +191,7 @@ func (r *run) retire(w *placement.Workload, instances []*Actual, current int) {
 func (r *run) update(w *placement.Workload, replicas []placement.Replica, mine *placement.Replica,
 	instances []*Actual) {
 	serves := slices.ContainsFunc(instances, func(a *Actual) bool { return a.State == Ready })
-	if serves && r.halted(w.KeyHash) {
+	if r.halted(w.KeyHash) && slices.ContainsFunc(instances, func(a *Actual) bool { return a.State.recoverable() }) {
 		r.keepPreparing(w, mine.Slot)
 		return
 	}
@@ -210,7 +212,7 @@ func (r *run) update(w *placement.Workload, replicas []placement.Replica, mine *
 	}
 }
 
-// halted reports whether the rollout has failed, in which case serving instances are not replaced.
+// halted reports whether the rollout has failed, in which case older instances are not replaced.
 func (r *run) halted(keyHash uint64) bool { return r.Halted != nil && r.Halted(keyHash) }
 
 // startable reports whether the workload's environment is available.

@@ -47,6 +47,9 @@ func (s State) String() string {
 	return "invalid"
 }
 
+// recoverable reports whether an instance serves, or may serve again without a new start command.
+func (s State) recoverable() bool { return s == Starting || s == Ready || s == Unready || s == Backoff }
+
 // Actual is one instance that the helper says exists on this cell.
 type Actual struct {
 	ID         InstanceID
@@ -133,7 +136,7 @@ type Input struct {
 	// Occupied, if set, reports whether another live cell has an instance of a stateful slot, which must stop first
 	// (SAFE-5).
 	Occupied func(keyHash uint64, slot uint16) bool
-	// Halted reports workloads whose rollout has failed: instances that serve are not replaced. nil = none.
+	// Halted reports workloads whose rollout has failed: their older instances are not replaced. nil = none.
 	Halted func(keyHash uint64) bool
 	// Startable, if set, reports whether a workload's environment is available. Until then nothing is started or
 	// stopped for it.

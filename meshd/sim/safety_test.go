@@ -356,3 +356,33 @@ func TestSafety_PacketLossMovesNothing(t *testing.T) {
 		}
 	}
 }
+
+func TestSafety_BlockedUpdateKeepsFailover(t *testing.T) {
+	for name, edit := range map[string]func(*workload.Spec){
+		"unplaceable": func(w *workload.Spec) { w.MemoryMiB = 512 << 10 },
+		"unhealthy":   func(w *workload.Spec) { w.Image = imageHangs },
+		"dependency":  func(w *workload.Spec) { w.Image, w.DependsOn = "/bin/b", []workload.Dependency{{Name: "absent"}} },
+	} {
+		for _, key := range []string{"spread.web", "stateful.db"} {
+			t.Run(name+"/"+key, func(t *testing.T) {
+				s := newSite(t, 4, Machine{})
+				s.apply(key, func(w *workload.Spec) { w.Replicas = 2 })
+				s.pass(30 * time.Second)
+				s.apply(key, func(w *workload.Spec) { w.Replicas = 2; edit(w) })
+				s.pass(3 * time.Minute)
+				serving := len(s.hosts(key))
+				for _, reboot := range []bool{true, false} {
+					host := s.hosts(key)[0]
+					if host.PowerOff(); reboot {
+						host.Boot()
+					}
+					s.pass(time.Minute)
+					s.await(key, serving, 0)
+				}
+				s.apply(key, func(w *workload.Spec) { w.Replicas, w.Image = 2, "/bin/c" })
+				s.pass(time.Minute)
+				s.expectStatus(key, "ok", "", false)
+			})
+		}
+	}
+}

@@ -1,0 +1,50 @@
+package orchestrator
+
+import (
+	"slices"
+
+	"colloid.net/meshd/placement"
+	"colloid.net/meshd/state"
+	"colloid.net/workload"
+)
+
+// fallBack keeps failover working while an update is stalled or waits for a dependency. If a replica of the last good
+// revision has been lost, the workload is planned with that revision until the replacement exists. The other instances
+// are left alone meanwhile, so this is not a rollback.
+func (s *scheduler) fallBack(view *workloadView) {
+	o, w := s.o, view.input
+	view.fallback = false
+	if view.frozen || view.spec.Restart != workload.RestartAlways || !o.rollout.onTrial(view) ||
+		view.rolloutFailure == nil && o.jobs.blocker(view) == nil {
+		return
+	}
+	good := o.views.rollout(view).revisions[state.RolloutGood]
+	spec := *good.spec
+	if spec.EveryCell || spec.Replicas > w.Spec.Replicas {
+		spec.Replicas = w.Spec.Replicas
+	}
+	present, lost := 0, false
+	for _, c := range view.occupants {
+		if s.present(c) {
+			present++
+		} else if c.Digest == good.digest && (!spec.Stateful || c.Slot < spec.Replicas && s.vacant(view, c.Slot)) {
+			lost = true
+		}
+	}
+	if view.fallback = lost && (spec.Stateful || present < int(spec.Replicas)); view.fallback {
+		*w = placement.Workload{Key: w.Key, KeyHash: w.KeyHash, Spec: &spec, Encoded: good.raw, Digest: good.digest, Frozen: true}
+	}
+}
+
+// present reports whether an occupant has an instance on a cell that is not suspected.
+func (s *scheduler) present(c occupant) bool {
+	return c.live && c.State != state.EndpointPending && !s.suspect(s.o.member(c.cell))
+}
+
+// vacant reports whether a stateful slot has no instance and has not run the desired revision, which may have converted
+// its data to a format that an older revision cannot read.
+func (s *scheduler) vacant(view *workloadView, slot uint16) bool {
+	return !slices.ContainsFunc(view.occupants, func(c occupant) bool {
+		return c.Slot == slot && (s.present(c) || c.Digest == view.digest)
+	})
+}
