@@ -36,7 +36,9 @@ demo-stop: ## stop and remove demos that were left running
 	@$(GO) build -o bin/ ./e2e/demo
 	@bin/demo -stop
 
-RUN_TESTS = $(GO) test -json -vet=off -timeout $(1) $(PACKAGES) | $(GO) run ./internal/testreport
+# bin/test.json keeps the output and duration of every test.
+RUN_TESTS = $(GO) test -json -vet=off -timeout $(1) $(PACKAGES) | \
+	{ mkdir -p bin && tee bin/test.json; } | $(GO) run ./internal/testreport
 
 .PHONY: test
 test: ## run unit, simulator and end-to-end tests (under 12 minutes)
@@ -54,6 +56,7 @@ soak: ## run full fault matrices and long repetitions (several hours)
 	@.ci/install .ci/packages .ci/packages-full .ci/packages-soak
 	@COLLOID_TIER=soak $(call RUN_TESTS,6h)
 	$(GO) run ./cmd/colloid-sim -set long -count 10000 -seed $(or $(SEED),$$(date +%s))
+	$(GO) run ./e2e/vm -only netem -run .
 	@$(MAKE) --no-print-directory demo-ten
 
 .PHONY: race
@@ -69,7 +72,7 @@ bench: build ## benchmark the core, streams and runtimes
 	@$(GO) test -run '^$$' -bench '^BenchmarkContainerStart$$' -benchtime 1x ./runnerd | awk '/ms\/start/ { \
 		for (i = 2; i < NF; i++) { if ($$(i + 1) == "ms/start") print "BENCH container_command_ms", $$i } }'
 	@$(GO) build -o bin/ ./e2e/vm
-	@bin/vm -only netem -figures || { code=$$?; test $$code = 77; }
+	@bin/vm -only netem -run . -figures || { code=$$?; test $$code = 77; }
 
 .PHONY: bench-packages
 bench-packages: ## run the Go benchmarks of all packages

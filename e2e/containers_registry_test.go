@@ -147,6 +147,10 @@ func TestRegistryFailuresAreReported(t *testing.T) {
 			if long() {
 				c.serve(1, "one") // denials are retried after a minute or two
 			}
+			c.run(c.Cells[0], 0, "delete", "web") // clears the denials
+			for _, cell := range c.Cells {
+				c.waitLong("no copies", func(context.Context) error { return c.nothingRuns(cell) })
+			}
 		})
 	}
 }

@@ -9,12 +9,14 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 )
 
 // An idle cell behind a symmetric NAT causes no membership writes (for ten minutes in the soak tier). Afterwards it
 // receives writes within two seconds and serves logs and exec (STREAM-3).
 // Covers: F36.
 func TestIdleBehindSymmetricNAT(t *testing.T) {
+	testtier.Full(t)
 	needRoot(t, "makes namespaces with a router between them")
 	const port = 18080
 	line := operatorKey(t, "nadia")

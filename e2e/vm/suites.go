@@ -31,7 +31,7 @@ var suites = []suite{
 	{name: "datapath", packagePath: "./bpfd/datapath", run: "."},
 	{name: "guest", packagePath: "./runnerd/guest", run: "."},
 	{name: "bpfd", packagePath: "./bpfd", run: "^TestTunnelPaths"},
-	{name: "netem", packagePath: "./meshd/netem", run: ".", counted: true},
+	{name: "netem", packagePath: "./meshd/netem", run: "CUBIC/1pct", counted: true},
 }
 
 // programs are the binaries that the suites run.

@@ -44,6 +44,7 @@ type reporter struct {
 	output    map[string][]string // of a test, by package and name; of a package, by package alone
 	strict    bool                // an unexpected skip is a failure
 	skipped   []string
+	failed    []string // for the summary
 	tests     int
 	packages  int
 	untested  int
@@ -104,6 +105,7 @@ func (r *reporter) testDone(e event, key string) {
 			r.subfailed[e.Package+" "+parent] = true
 		}
 		r.failures++
+		r.failed = append(r.failed, short(e.Package)+" "+e.Test)
 		fmt.Fprintf(r.out, "FAIL  %s %s\n", short(e.Package), e.Test)
 		if !r.subfailed[key] {
 			fmt.Fprint(r.out, strings.Join(r.output[key], ""))
@@ -132,6 +134,9 @@ func (r *reporter) summary() {
 		for _, line := range r.skipped {
 			fmt.Fprintf(r.out, "  %s\n", line)
 		}
+	}
+	if len(r.failed) > 0 {
+		fmt.Fprintf(r.out, "\nfailed:\n  %s\n", strings.Join(r.failed, "\n  "))
 	}
 	fmt.Fprintf(r.out, "\n%d packages (%d without tests), %d tests, %d skipped, %d failures\n", r.packages, r.untested,
 		r.tests, len(r.skipped), r.failures)

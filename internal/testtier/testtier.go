@@ -13,6 +13,14 @@ const SkipPrefix = "runs in make "
 // IsSoak reports whether long repetitions and full fault matrices should run.
 func IsSoak() bool { return os.Getenv("COLLOID_TIER") == "soak" }
 
+// Repetitions returns n in the soak tier, and otherwise a quarter of it, rounded up.
+func Repetitions(n int) int {
+	if IsSoak() {
+		return n
+	}
+	return (n + 3) / 4
+}
+
 // Full skips a test that needs VMs, routers or third-party servers, unless the full or soak tier is selected.
 func Full(t testing.TB) {
 	t.Helper()

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
+	"colloid.net/internal/testtier"
 	"colloid.net/meshd/wire"
 )
 
@@ -412,12 +413,12 @@ const gcHistories, gcSteps = 6000, 60
 
 // Covers: F45.
 func TestNothingIsResurrectedLostOrLeaked(t *testing.T) {
-	newWorld(t, ruleF45, false).run(gcHistories, gcSteps)
+	newWorld(t, ruleF45, false).run(testtier.Repetitions(gcHistories), gcSteps)
 }
 
 // Covers: F45.
 func TestNothingIsResurrectedLostOrLeakedWhenRestartsLoseOwnWrites(t *testing.T) {
-	newWorld(t, ruleF45, true).run(gcHistories, gcSteps)
+	newWorld(t, ruleF45, true).run(testtier.Repetitions(gcHistories), gcSteps)
 }
 
 // TestWeakerRulesFail shows that the histories are hard enough: each weaker rule goes wrong in them.

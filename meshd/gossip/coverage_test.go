@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"colloid.net/internal/testtier"
 )
 
 // With 5% loss and undetected dead cells, 99% of writes must reach every live cell. With 10% dead, a write costs at
@@ -36,6 +38,9 @@ func TestGossipReachesEveryCell(t *testing.T) {
 		{3000, 5, 0.05, 0.1, 0.99, 17, 5},
 	} {
 		t.Run(fmt.Sprintf("%d cells, loss %.2f, dead %.2f", c.n, c.loss, c.dead), func(t *testing.T) {
+			if c.n >= 1000 && c.loss > 0 {
+				testtier.Soak(t)
+			}
 			complete, have, alive, frames := 0, 0, 0, uint64(0)
 			var depths []int
 			var times []time.Duration

@@ -1,6 +1,8 @@
 package orchestrator
 
 import (
+	"slices"
+
 	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/state"
 )
@@ -18,8 +20,8 @@ type denialAge struct {
 }
 
 // reviewDenials withdraws this cell's denials with exponential backoff so that the workloads are retried: a missing
-// image or file may have appeared. A denial stays while all replicas are placed elsewhere, and is deleted with its
-// workload. It runs once per garbageInterval.
+// image or file may have appeared. A denial stays while all replicas are placed elsewhere.
+// It runs once per garbageInterval.
 func (o *Orchestrator) reviewDenials() {
 	for id := range o.runner.denials {
 		if view := o.views.byHash[id.keyHash]; view == nil || view.digest != id.digest {
@@ -29,6 +31,7 @@ func (o *Orchestrator) reviewDenials() {
 	if !o.runner.listed || o.host.Self().Booting {
 		return
 	}
+	o.dropOrphanedDenials()
 	for _, at := range sortedEndpointIDs(o.views.denials) {
 		if at.cell != o.self {
 			continue
@@ -36,7 +39,6 @@ func (o *Orchestrator) reviewDenials() {
 		denial := o.views.denials[at]
 		view := o.views.byHash[denial.KeyHash]
 		if view == nil {
-			o.host.Publish(state.DenyKey(at.cell, at.workload), nil)
 			continue
 		}
 		if denial.Failure != 0 {
@@ -59,6 +61,17 @@ func (o *Orchestrator) reviewDenials() {
 			age.left = age.pause
 		}
 		o.runner.denials[id] = age
+	}
+}
+
+// dropOrphanedDenials deletes this cell's denials of deleted workloads, so that applying one again is a fresh attempt.
+func (o *Orchestrator) dropOrphanedDenials() {
+	for _, at := range sortedEndpointIDs(o.views.denials) {
+		hash := o.views.denials[at].KeyHash
+		if at.cell == o.self && !o.host.Self().Booting && o.views.byHash[hash] == nil &&
+			!slices.ContainsFunc(o.actualSorted(), func(a reconcile.Actual) bool { return a.ID.KeyHash == hash }) {
+			o.host.Publish(state.DenyKey(at.cell, at.workload), nil)
+		}
 	}
 }
 

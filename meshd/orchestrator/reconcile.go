@@ -81,6 +81,7 @@ func (o *Orchestrator) actuate() {
 		}
 	}
 	o.releaseSlots()
+	o.dropOrphanedDenials()
 	for _, id := range o.reconciler.DrainingChanged() {
 		if actual, here := o.runner.actual[id]; here {
 			o.publishEndpoint(state.WorkloadName(actual.Key))

@@ -5,13 +5,14 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testtier"
 	"colloid.net/workload"
 )
 
 // Under random updates, scaling and drains, every workload keeps a ready instance and converges to its plan.
 // Covers: F75.
 func TestRandomGracefulHistories(t *testing.T) {
-	for seed := range uint64(15) {
+	for seed := range uint64(testtier.Repetitions(15)) {
 		random := rand.New(rand.NewPCG(seed, 1))
 		w := newWorld(t, 6)
 		names := []string{"plain", "published"}
@@ -54,7 +55,7 @@ func TestRandomGracefulHistories(t *testing.T) {
 // everything is well again, exactly the placed instances run.
 // Covers: F131.
 func TestRandomFaultsConverge(t *testing.T) {
-	for seed := range uint64(6) {
+	for seed := range uint64(testtier.Repetitions(6)) {
 		random := rand.New(rand.NewPCG(seed, 2))
 		w := newWorld(t, 5)
 		keys := applyMany(w, 4, 2)

@@ -10,8 +10,10 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/meshd/wire"
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testtier"
+	"colloid.net/meshd/wire"
 )
 
 // history records saves and acknowledgments across runs, to predict the result of the next Open.
@@ -212,7 +214,7 @@ func TestPowerCutAtEachCall(t *testing.T) {
 func TestErrorAtEachCall(t *testing.T) {
 	for _, fault := range []error{unix.ENOSPC, unix.EIO} {
 		for _, length := range []int{1, 2, 7} {
-			for seed := range uint64(8) {
+			for seed := range uint64(testtier.Repetitions(8)) {
 				for target := 1; ; target++ {
 					h := newHistory(t, rand.New(rand.NewPCG(seed, 2)))
 					disk := newMemoryDisk()
