@@ -20,6 +20,10 @@ func (s *scheduler) fallBack(view *workloadView) {
 	}
 	good := o.views.rollout(view).revisions[state.RolloutGood]
 	spec := *good.spec
+	if spec.GroupName(view.key) != view.spec.GroupName(view.key) ||
+		!slices.EqualFunc(spec.Volumes, view.spec.Volumes, func(a, b workload.Volume) bool { return a.Name == b.Name }) {
+		return // volume ownership follows the desired spec, so the replacement could start without its data
+	}
 	if spec.EveryCell || spec.Replicas > w.Spec.Replicas {
 		spec.Replicas = w.Spec.Replicas
 	}
