@@ -150,9 +150,9 @@ type WorkloadStatus struct {
 	Reason    string         `json:"reason,omitempty"`
 	Digest    string         `json:"digest"`
 	Instances []InstanceInfo `json:"instances"`
-	Notes     []string       `json:"notes,omitempty"`   // settings that are not enforced
+	Notes     []string       `json:"notes,omitempty"`  // settings that are not enforced
 	Desired   string         `json:"wanted,omitempty"` // the applied digest, while rolled back
-	Good      bool           `json:"good,omitempty"`    // this version was ready everywhere
+	Good      bool           `json:"good,omitempty"`   // this version was ready everywhere
 }
 
 // InstanceInfo is one instance anywhere in the cluster, from the ep.* keys.
