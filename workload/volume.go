@@ -19,7 +19,7 @@ type Volume struct {
 
 // VolumeOptions control the snapshots of a volume. Zero selects the default.
 type VolumeOptions struct {
-	EverySeconds       uint16 // between snapshots
+	EverySeconds       uint16 // interval between snapshots
 	Keep               uint8  // snapshots retained
 	FreezeMilliseconds uint32 // longest pause of the workload for one snapshot
 	SizeMiB            uint32 // size above which an alarm is raised; 0 means no limit
@@ -111,7 +111,8 @@ func (s *Spec) checkVolumeOptions(l *problems) {
 		s.Group, NameLengthMax)
 	l.need(s.Group == "" || len(s.Volumes) > 0, "group", "a group shares volumes, expected at least one volume")
 	for i, v := range s.Volumes {
-		l.need(!v.ReadOnly || s.Runtime == RuntimeOCI, "volume", "only containers have read_only, expected it with image")
+		l.need(!v.ReadOnly || s.Runtime == RuntimeOCI, "volume", "read_only applies only to containers; remove it or "+
+			"use image")
 		if v.EverySeconds > VolumeEveryMax || v.FreezeMilliseconds > VolumeFreezeMax {
 			l.add("volume", i, "an option of volume %s is too large, expected at most every=1h and freeze=5m", v.Name)
 		}

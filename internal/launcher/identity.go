@@ -31,7 +31,7 @@ type Identity struct {
 	SocketGroup uint32
 }
 
-// lookupSocketGroup finds the group that may use the command socket.
+// lookupSocketGroup finds the group that may use the API socket.
 func lookupSocketGroup() uint32 {
 	group, err := user.LookupGroup(SocketGroup)
 	if err != nil {
@@ -60,7 +60,7 @@ func lookupIdentity(text string) (Identity, error) {
 	number, err := parseID(uid)
 	if err != nil {
 		if pair {
-			return Identity{}, fmt.Errorf("--user %q: write a name, a number or UID:GID", text)
+			return Identity{}, fmt.Errorf("--user %q: expected a user name, a UID or UID:GID", text)
 		}
 		return namedIdentity(text)
 	}

@@ -98,14 +98,14 @@ func (a *Sessions) respond(now clock.Instant, from wire.CellID, nonce uint32, be
 	}
 }
 
-// receiveReply takes the responder's BEGIN.
+// receiveReply handles the responder's BEGIN.
 func (a *Sessions) receiveReply(now clock.Instant, s *session, begin wire.Begin) {
 	if s.begun {
 		return
 	}
 	o, waiting := s.window.find(s.nonce)
 	if !waiting || o.kind != kindBegin {
-		panic("antientropy: begin is not in the window")
+		panic("antientropy: AE_BEGIN request is missing from the request window")
 	}
 	s.heard = now
 	s.window.measure(now, o)
@@ -168,7 +168,7 @@ func (a *Sessions) sendVector(now clock.Instant, s *session) {
 		Part: s.stated[s.statedSent*wire.DotSize : end*wire.DotSize]})
 	s.statedSent = end
 	if end == total {
-		s.statedSent++ // nothing left
+		s.statedSent++ // no more parts to send
 	}
 	a.send(now, s, o, o.nonce)
 }

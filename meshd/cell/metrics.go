@@ -6,7 +6,7 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// metrics are the counters and gauges of status.
+// metrics returns the counters and gauges of status.
 func (c *Cell) metrics() []api.Metric {
 	n, t := &c.counters, &c.transport.Counters
 	counter := func(name, help string, value uint64) api.Metric {
@@ -39,9 +39,9 @@ func (c *Cell) metrics() []api.Metric {
 		counter("refutations_total", "suspicions that this cell refuted", n.refutations),
 		counter("antientropy_sessions_total", "completed anti-entropy sessions", n.sessions),
 		gauge("keys", "keys in the replicated store", float64(c.store.Len())),
-		gauge("store_bytes", "memory of the replicated store", float64(c.store.MemoryBytes())),
-		gauge("members", "other cells known", float64(c.members.Len())),
-		gauge("conflicts", "operator keys in CONFLICT", float64(len(c.views.conflicts))),
+		gauge("store_bytes", "memory used by the replicated store", float64(c.store.MemoryBytes())),
+		gauge("members", "number of other known cells", float64(c.members.Len())),
+		gauge("conflicts", "configuration keys with conflicting values", float64(len(c.views.conflicts))),
 	}
 	for kind, dropped := range t.UnknownTypes {
 		if dropped > 0 {

@@ -51,7 +51,7 @@ import (
 // Options configures a Daemon.
 type Options struct {
 	Directory  string         // state directory of this cell
-	Socket     string         // path of the command socket
+	Socket     string         // path of the API socket
 	Bind       netip.AddrPort // zero address: all; port 0: the standard port
 	Advertise  []netip.AddrPort
 	Driver     string // reactor driver: auto, io_uring or epoll
@@ -62,7 +62,7 @@ type Options struct {
 	Join       []control.Target // seeds to join if the cell has not joined a cluster yet
 	JoinToken  *seal.Key        // pre-generated token to present and accept; may be nil
 	JoinWindow time.Duration    // how long a new cluster admits local networks without a token; 0 opens no window
-	SupplyFD   int              // launcher socket, or -1
+	LauncherFD int              // launcher socket, or -1
 	Helpers    []string         // helpers that the launcher starts
 	// HelperSockets, if set, is the directory in which each of Helpers listens on NAME.sock.
 	HelperSockets string
@@ -241,8 +241,8 @@ func (d *Daemon) open() (err error) {
 	if err := d.openReactor(); err != nil {
 		return err
 	}
-	if d.options.SupplyFD >= 0 {
-		if d.supply, err = launch.NewReceiver(d.options.SupplyFD); err != nil {
+	if d.options.LauncherFD >= 0 {
+		if d.supply, err = launch.NewReceiver(d.options.LauncherFD); err != nil {
 			return err
 		}
 		d.supply.Notices = d.programEnded
@@ -406,7 +406,7 @@ func (d *Daemon) handle(ctx context.Context, request control.Request) control.Re
 // hardwareAES is true if the CPU accelerates AES-GCM.
 var hardwareAES = cpu.X86.HasAES && cpu.X86.HasPCLMULQDQ && cpu.X86.HasSSE41 || cpu.ARM64.HasAES && cpu.ARM64.HasPMULL
 
-// handler is the reactor's view of the daemon.
+// handler implements reactor.Handler.
 type handler Daemon
 
 func (h *handler) Datagram(from netip.AddrPort, _ netip.Addr, datagram []byte) {

@@ -32,7 +32,7 @@ func (i *instance) holds() bool {
 	return i.state == reconcile.Ready || i.state == reconcile.Unready || i.state == reconcile.Stopping
 }
 
-// portHolder is another instance that has a port open which this one wants, nil if none.
+// portHolder returns another instance that uses one of this instance's ports, or nil.
 func (h *host) portHolder(i *instance) *instance {
 	for _, other := range h.sorted() {
 		if other != i && other.holds() && portsCollide(i.runs, other.runs) {
@@ -71,14 +71,14 @@ func (h *host) refusal(spec *workload.Spec) string {
 	case count > limit.InstancesMax:
 		return fmt.Sprintf("all %d instances are in use", limit.InstancesMax)
 	case cpuMillis > limit.CPUMillicores:
-		return fmt.Sprintf("%d millicores of %d", cpuMillis, limit.CPUMillicores)
+		return fmt.Sprintf("instances need %d millicores, but the limit is %d", cpuMillis, limit.CPUMillicores)
 	case memory > limit.MemoryMiB:
-		return fmt.Sprintf("%d MiB of %d", memory, limit.MemoryMiB)
+		return fmt.Sprintf("instances need %d MiB, but the limit is %d", memory, limit.MemoryMiB)
 	}
 	return ""
 }
 
-// later does something after a while, if the instance is still there and in the same state then.
+// later calls a function after a delay, unless the instance has been removed or has changed state.
 func (h *host) later(i *instance, d time.Duration, state reconcile.State, do func()) {
 	run := h.run
 	h.node.world.After(d, func() {
@@ -104,7 +104,7 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 			return
 		}
 		if holder != nil {
-			h.node.world.Tracef("n%d: %s cannot open its port, %s has it", h.node.Index, i.key, holder.key)
+			h.node.world.Tracef("n%d: %s cannot open its port because %s is using it", h.node.Index, i.key, holder.key)
 		}
 		i.exitCode = 1
 		if i.runs.Restart == workload.RestartNever {

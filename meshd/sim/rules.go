@@ -85,7 +85,7 @@ func checkConflictIsSeen() *Checker {
 				return problem == nil
 			})
 			if problem == nil && count != len(shown) {
-				problem = fmt.Errorf("n%d shows %d conflicts and has %d", n.Index, len(shown), count)
+				problem = fmt.Errorf("n%d reports %d conflicts but has %d", n.Index, len(shown), count)
 			}
 			if problem != nil {
 				return problem
@@ -126,7 +126,7 @@ func checkStatefulOnce() *Checker {
 	}}
 }
 
-// oneOwner looks for stateful slots that two cells run which have known of each other for long.
+// oneOwner checks that no stateful slot runs on two cells that have been connected for long enough to resolve it.
 func oneOwner(w *World) error {
 	type slot struct {
 		key    string
@@ -198,7 +198,7 @@ func checkSameState() *Checker {
 	}}
 }
 
-// difference names the first key that shows other values in one store than in the other, "" if none.
+// difference returns the first key whose values differ between two stores, or "".
 func difference(a, b *crdt.Store) string {
 	text := ""
 	compare := func(x, y *crdt.Store) {
@@ -207,9 +207,9 @@ func difference(a, b *crdt.Store) string {
 			switch {
 			case r.EntryCount() == 0 || r.Deleted():
 			case !found:
-				text = fmt.Sprintf("%s is on one side only", r.Name())
+				text = fmt.Sprintf("%s exists in only one of the two stores", r.Name())
 			case !bytes.Equal(other.Entries(), r.Entries()):
-				text = fmt.Sprintf("%s has %d and %d entries", r.Name(), r.EntryCount(), other.EntryCount())
+				text = fmt.Sprintf("%s has %d entries in one store and %d in the other", r.Name(), r.EntryCount(), other.EntryCount())
 			}
 			return text == ""
 		})
@@ -219,7 +219,7 @@ func difference(a, b *crdt.Store) string {
 	return text
 }
 
-// checkSamePlan is EXEC-2: equal state gives equal plans, at any time.
+// checkSamePlan verifies EXEC-2: equal state gives equal plans, at any time.
 func checkSamePlan() *Checker {
 	look := func(w *World) error {
 		plans := make(map[uint64]*Node)
@@ -272,7 +272,7 @@ const idleDatagrams = 4.6
 // idleBehind is the limit with NATs, which add keepalives and relayed copies.
 const idleBehind = 10
 
-// checkIdle is AVAIL-4: a quiet cluster sends probes and a session now and then, nothing else.
+// checkIdle verifies AVAIL-4: an idle cluster sends only probes and occasional anti-entropy sessions.
 func checkIdle() *Checker {
 	return &Checker{Name: "AVAIL-4", Settled: func(w *World) error {
 		before, _ := w.Traffic()
@@ -288,13 +288,13 @@ func checkIdle() *Checker {
 			most = idleBehind
 		}
 		if rate > most {
-			return fmt.Errorf("%.1f datagrams per cell and second while idle: at most %v", rate, most)
+			return fmt.Errorf("idle cells each send %.1f datagrams per second, want at most %v", rate, most)
 		}
 		return nil
 	}}
 }
 
-// amplification is how many bytes an unproven address may get for each it sent.
+// amplification is the number of bytes that an unvalidated address may receive per byte sent.
 const amplification = 3
 
 // checkAmplification verifies that a spoofed address receives at most three times the bytes sent from it.
@@ -303,7 +303,7 @@ func checkAmplification() *Checker {
 		for source, traffic := range w.network.foreign {
 			w.examined("AMPLIFICATION")
 			if traffic.out > amplification*traffic.in {
-				return fmt.Errorf("%v sent %d bytes and got %d", source, traffic.in, traffic.out)
+				return fmt.Errorf("%v sent %d bytes and received %d in reply", source, traffic.in, traffic.out)
 			}
 		}
 		return nil
@@ -327,7 +327,7 @@ func checkOccupancies(of func(n *Node) []cell.Occupancy) *Checker {
 			w.examined("bounds")
 			for _, o := range of(n) {
 				if o.Used > o.Most {
-					return fmt.Errorf("n%d: %s: %d, at most %d", n.Index, o.Name, o.Used, o.Most)
+					return fmt.Errorf("n%d: %s has size %d, want at most %d", n.Index, o.Name, o.Used, o.Most)
 				}
 			}
 		}

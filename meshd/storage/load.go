@@ -95,7 +95,7 @@ func (l *loader) identify(machineID string, random io.Reader) error {
 		l.note("state was copied from another machine: cell %v gets a new id", id.cell)
 		found = false
 	case found && incarnation == IncarnationMax:
-		l.note("incarnations of cell %v are used up: it gets a new id", id.cell)
+		l.note("cell %v has exhausted its incarnation numbers and gets a new id", id.cell)
 		found, incarnation = false, 0
 	}
 	if !found {
@@ -164,7 +164,7 @@ func (l *loader) loadCluster() error {
 	}
 	if payload == nil {
 		if present := l.evidence(); present != "" {
-			return fmt.Errorf("storage: %s: %w: it is missing, but there is %s: %s", nameCluster, ErrDamaged, present, way)
+			return fmt.Errorf("storage: %s: %w: it is missing, but %s exists: %s", nameCluster, ErrDamaged, present, way)
 		}
 		return nil
 	}
@@ -282,7 +282,7 @@ func (l *loader) noSnapshot(damaged []string) error {
 	return l.saveLost()
 }
 
-// putAsideFile renames a file.
+// putAsideFile renames a corrupt file to preserve it.
 func (l *loader) putAsideFile(name string) (aside string, err error) {
 	return l.putAside(name, nil)
 }
@@ -293,7 +293,7 @@ func (l *loader) trySnapshot(name string) (found bool, err error) {
 		return false, err
 	}
 	if len(payload) < 8 {
-		return false, fmt.Errorf("storage: %s: %w: %d bytes", name, ErrDamaged, len(payload))
+		return false, fmt.Errorf("storage: %s: %w: unexpected size of %d bytes", name, ErrDamaged, len(payload))
 	}
 	l.covers = binary.BigEndian.Uint64(payload)
 	l.loaded.Snapshot = payload[8:]
@@ -302,7 +302,7 @@ func (l *loader) trySnapshot(name string) (found bool, err error) {
 	return true, nil
 }
 
-// loadLogs collects the writes that the snapshot does not contain and opens the log for more.
+// loadLogs collects the writes that the snapshot does not contain and opens the log for appending.
 func (l *loader) loadLogs() error {
 	l.sequence = max(l.sequence, l.expected.sequence)
 	previous, err := l.readLog(nameLogPrevious, l.expected.previousLog)

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Module is a module that passed the checks, in the form that is compiled.
+// Module is a validated module, rewritten and ready to compile.
 type Module struct {
 	Binary    []byte
 	Style     Style
@@ -20,7 +20,7 @@ func (m *Module) importsFunction(module, name string) bool {
 	return slices.Contains(m.Imports, module+"."+name)
 }
 
-// importsFrom reports whether the module imports anything of another.
+// importsFrom reports whether the module has any import from the named module.
 func (m *Module) importsFrom(module string) bool {
 	return slices.ContainsFunc(m.Imports, func(i string) bool { return strings.HasPrefix(i, module+".") })
 }
@@ -28,7 +28,7 @@ func (m *Module) importsFrom(module string) bool {
 // Style is how a module is used.
 type Style uint8
 
-// Styles of modules: one that waits for invocations, one whose _start is the workload.
+// Module styles: a library that waits for invocations, or a service that runs _start.
 const (
 	StyleFunctions Style = 1
 	StyleService   Style = 2
@@ -45,7 +45,7 @@ const (
 	depthExport      = "colloid:depth"
 	// startSectionExport is the start function, which the worker calls itself (stack.go).
 	startSectionExport = reservedPrefix + "start"
-	// reservedPrefix begins the names that are added to modules.
+	// reservedPrefix is the prefix of the export names that the rewriter adds.
 	reservedPrefix = "colloid:"
 )
 
@@ -80,7 +80,7 @@ func Prepare(module []byte, deterministic bool, pages uint32) (*Module, error) {
 		prepared.Style = StyleService
 	}
 	if deterministic && prepared.Style == StyleService {
-		return nil, fmt.Errorf("a deterministic module is invoked, expected one without %s (build it as a reactor)",
+		return nil, fmt.Errorf("a deterministic module must not export %s: build it as a WASI reactor",
 			startExport)
 	}
 	return prepared, nil
@@ -97,7 +97,7 @@ func (m *binaryModule) check(pages uint32) error {
 				cut(i.module), cut(i.name))
 		}
 		if !importKnown(i.module, i.name) {
-			return fmt.Errorf("the module imports the unknown function %q.%q, expected those of %s or %s",
+			return fmt.Errorf("the module imports the unknown function %q.%q, expected imports from %s or %s",
 				cut(i.module), cut(i.name), wasiModule, hostModule)
 		}
 		if int(i.typeIndex) >= len(m.types) {
@@ -128,7 +128,7 @@ func (m *binaryModule) check(pages uint32) error {
 	}
 	for _, e := range m.exports {
 		if strings.HasPrefix(e.name, reservedPrefix) {
-			return fmt.Errorf("the module exports %q, a name that is reserved", e.name)
+			return fmt.Errorf("the module exports the reserved name %q", e.name)
 		}
 	}
 	for _, typeIndex := range m.functions {

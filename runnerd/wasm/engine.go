@@ -33,7 +33,7 @@ type systemRandom struct{}
 
 func (systemRandom) Read(p []byte) (int, error) { return rand.Read(p) }
 
-// configOf is the configuration of the runtime; the interpreter serves tests only.
+// configOf returns the wazero configuration. Only tests use the interpreter.
 func configOf(pages uint32, interpreter bool) wazero.RuntimeConfig {
 	config := wazero.NewRuntimeConfig()
 	if interpreter {
@@ -67,7 +67,7 @@ func (w *worker) open(ctx context.Context, binary []byte, interpreter bool) erro
 	var disk *fs.PathError
 	if files != nil && errors.As(err, &disk) { // usually a full disk
 		if w.settings.CompileOnly {
-			return fmt.Errorf("the compiled module cannot be kept: %w", disk.Err)
+			return fmt.Errorf("cannot save the compiled module: %w", disk.Err)
 		}
 		fmt.Fprintf(w.log, "cannot cache the compiled module: %v\n", disk.Err)
 		_ = w.engine.runtime.Close(ctx)
@@ -80,13 +80,13 @@ func (w *worker) open(ctx context.Context, binary []byte, interpreter bool) erro
 	module.Binary = nil
 	if files != nil {
 		if err := store.seal(); err != nil && w.settings.CompileOnly {
-			return fmt.Errorf("the compiled module cannot be kept: %w", err)
+			return fmt.Errorf("cannot save the compiled module: %w", err)
 		}
 	}
 	return nil
 }
 
-// compile makes the engine, with a cache or nil.
+// compile creates the runtime and compiles the module. The cache may be nil.
 func (w *worker) compile(ctx context.Context, module *Module, files wazero.CompilationCache, interpreter bool) error {
 	config := configOf(w.settings.MemoryPages, interpreter)
 	if files != nil {

@@ -37,7 +37,7 @@ const (
 	niceLater                = 10
 )
 
-// moduleCompiler is the backend of workers that compile only.
+// moduleCompiler is the backend for compile-only workers.
 type moduleCompiler struct {
 	*Backend
 	cache string
@@ -49,9 +49,9 @@ func precompileUser(id backend.InstanceID, digest [32]byte) uint32 {
 	return wasmUser(backend.InstanceID{KeyHash: id.KeyHash ^ binary.BigEndian.Uint64(digest[:8]), Slot: 1<<16 - 1})
 }
 
-// Prefetch makes the module be here, compiled. here are the instances of this host.
+// Prefetch downloads and compiles a module. here lists this host's instances, whose caches must not be evicted.
 func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, here []backend.InstanceID) error {
-	module, err := b.openAhead(ctx, j)
+	module, err := b.openForPrecompile(ctx, j)
 	if err != nil {
 		return fmt.Errorf("fetch module %.200s: %w", j.Spec.Image, err)
 	}
@@ -82,7 +82,7 @@ func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, here []backend.I
 	return nil
 }
 
-func (b *Backend) openAhead(ctx context.Context, j *backend.Job) (*os.File, error) {
+func (b *Backend) openForPrecompile(ctx context.Context, j *backend.Job) (*os.File, error) {
 	modules, can := b.modules.(interface {
 		PrefetchModule(ctx context.Context, reference string, digest [32]byte) (*os.File, error)
 	})
@@ -165,7 +165,7 @@ func compiled(ctx context.Context, r *backend.Run, this *compilation, least time
 	if r.Process.Alive() {
 		r.Kill()
 		code, _ = r.Settle()
-		return code, fmt.Sprintf("cancelled for a waiting start, or timed out after %v", compileTimeout)
+		return code, fmt.Sprintf("cancelled in favour of an instance start, or timed out after %v", compileTimeout)
 	}
 	return r.Settle()
 }
