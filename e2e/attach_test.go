@@ -302,8 +302,9 @@ func (f *fixture) replay(from, host *cluster.Cell) {
 		f.t.Fatal(err)
 	}
 	cell, _ := strconv.ParseUint(status.Cell.ID, 16, 64)
-	sign := func(workload string, life time.Duration) []byte {
+	sign := func(workload string, life time.Duration, arguments ...string) []byte {
 		g := grant.Grant{Workload: workload, Expiry: time.Now().Add(life)}
+		g.Command = grant.Command{Arguments: append([]string{"true"}, arguments...)}.Digest()
 		rand.Read(g.Nonce[:])
 		raw, err := grant.Sign(g, ed25519.NewKeyFromSeed(seed))
 		if err != nil {
@@ -348,7 +349,8 @@ func (f *fixture) replay(from, host *cluster.Cell) {
 		grant []byte
 		want  string
 	}{
-		"replayed": {once, "used before"}, "other workload": {sign("spread.other", time.Minute), "not for spread.hello"},
+		"another command": {sign(key, time.Minute, "-x"), "another command"},
+		"replayed":        {once, "used before"}, "other workload": {sign("spread.other", time.Minute), "not for spread.hello"},
 		"expired": {sign(key, -time.Minute), "expired"}, "none": {nil, "no grant"}, "noise": {[]byte("x"), "cannot parse"},
 	} {
 		if got := try(c.grant); !strings.Contains(got, c.want) {

@@ -31,9 +31,9 @@ func operatorPolicy() string {
 	return fmt.Sprintf("exec *\noperator anna %x\n", testOperator.Public())
 }
 
-func oneGrant(t *testing.T, key string) []byte {
+func oneGrant(t *testing.T, c grant.Command) []byte {
 	t.Helper()
-	g := grant.Grant{Workload: key, Expiry: time.Now().Add(time.Minute)}
+	g := grant.Grant{Workload: "spread.box", Command: c.Digest(), Expiry: time.Now().Add(time.Minute)}
 	rand.Read(g.Nonce[:])
 	raw, err := grant.Sign(g, testOperator)
 	if err != nil {
@@ -54,7 +54,9 @@ type operatorSession struct {
 
 func openSession(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID, x *runnerpb.Exec) *operatorSession {
 	t.Helper()
-	x.Grant = oneGrant(t, "spread.box")
+	x.Grant = oneGrant(t, grant.Command{
+		Arguments: x.Arguments, Environment: x.Environment, User: x.User, Terminal: x.Terminal, Input: x.Input,
+	})
 	file, err := c.Attach(id, &runnerpb.Attach{What: &runnerpb.Attach_Exec{Exec: x}})
 	if err != nil {
 		t.Fatal(err)
@@ -215,7 +217,7 @@ func checkCopies(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID, pla
 	os.WriteFile(filepath.Join(from, "d", "e", "file"), []byte("content"), 0o640)
 	copyOf := func(path string, into bool) *operatorSession {
 		file, err := c.Attach(id, &runnerpb.Attach{What: &runnerpb.Attach_Copy{Copy: &runnerpb.Copy{
-			Path: path, Into: into, Grant: oneGrant(t, "spread.box"),
+			Path: path, Into: into, Grant: oneGrant(t, grant.Command{Path: path, Into: into}),
 		}}})
 		if err != nil {
 			t.Fatal(err)
@@ -334,8 +336,9 @@ func TestExecIsOffByDefault(t *testing.T) {
 	id := c.Start("spread.box", 0, runnerdtest.Spec(h.binary, "sleep"))
 	c.Await(id, ready)
 	for _, what := range []*runnerpb.Attach{
-		{What: &runnerpb.Attach_Exec{Exec: &runnerpb.Exec{Arguments: []string{"true"}, Grant: oneGrant(t, "spread.box")}}},
-		{What: &runnerpb.Attach_Copy{Copy: &runnerpb.Copy{Path: "x", Grant: oneGrant(t, "spread.box")}}},
+		{What: &runnerpb.Attach_Exec{Exec: &runnerpb.Exec{Arguments: []string{"true"},
+			Grant: oneGrant(t, grant.Command{Arguments: []string{"true"}})}}},
+		{What: &runnerpb.Attach_Copy{Copy: &runnerpb.Copy{Path: "x", Grant: oneGrant(t, grant.Command{Path: "x"})}}},
 	} {
 		if _, err := c.Attach(id, what); err == nil || !strings.Contains(err.Error(), `add the line "exec spread.box" to its `+h.policy) {
 			t.Fatal(err)

@@ -117,7 +117,8 @@ func (a *attachments) permitExec(i *instance, grant []byte, r *execRequest) (*ba
 	if err != nil {
 		return nil, "", err
 	}
-	operator, err := a.supervisor.grants.use(grant, i.key, a.supervisor.policy, a.supervisor.options.PolicyFile, time.Now())
+	operator, err := a.supervisor.grants.use(grant, i.key, r.digest(), a.supervisor.policy,
+		a.supervisor.options.PolicyFile, time.Now())
 	if err != nil {
 		return nil, "", err
 	}

@@ -68,8 +68,17 @@ func (g *grants) forget(now time.Time) {
 	}
 }
 
-// use verifies and consumes a grant for a workload. Errors include the remedy.
-func (g *grants) use(raw []byte, key string, p *policy.Policy, file string, now time.Time) (operator string, err error) {
+// digest returns the value that a grant for this request must have signed.
+func (r *execRequest) digest() [32]byte {
+	return grant.Command{
+		Arguments: r.arguments, Environment: r.environment, User: r.user, Terminal: r.terminal, Input: r.input,
+		Path: r.path, Into: r.into,
+	}.Digest()
+}
+
+// use verifies and consumes a grant for a command in a workload. Errors include the remedy.
+func (g *grants) use(raw []byte, key string, command [32]byte, p *policy.Policy, file string,
+	now time.Time) (operator string, err error) {
 	if !p.AllowsExec(key) {
 		return "", fmt.Errorf("exec and cp are disabled for %s on this host: add the line \"exec %s\" to its %s", key, key, file)
 	}
@@ -98,6 +107,8 @@ func (g *grants) use(raw []byte, key string, p *policy.Policy, file string, now 
 	case signed.Expiry.Sub(now) > grantLifetime:
 		return "", fmt.Errorf("the grant is valid for %v from now, more than %v: compare the clocks",
 			signed.Expiry.Sub(now).Round(time.Second), grantLifetime)
+	case signed.Command != command:
+		return "", errors.New("the grant is for another command: a cell may have altered the request")
 	case signed.Workload != key:
 		return "", fmt.Errorf("the grant is for %.96q, not for %s", signed.Workload, key)
 	}

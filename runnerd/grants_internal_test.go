@@ -64,7 +64,7 @@ func TestGrantsAreRefused(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		who, err := g.use(c.raw, c.key, p, "/etc/p", now)
+		who, err := g.use(c.raw, c.key, [32]byte{}, p, "/etc/p", now)
 		if c.want == "" && (err != nil || who != "anna") || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%s: %q %v, expected %q", c.name, who, err, c.want)
 		}
@@ -82,7 +82,7 @@ func TestReplayedGrantsAreRefused(t *testing.T) {
 	}
 	raw := signed(t, operatorKey(1), "spread.web", now.Add(time.Minute), 1)
 	used := func(g *grants, raw []byte, at time.Time) bool {
-		_, err := g.use(raw, "spread.web", p, "/etc/p", at)
+		_, err := g.use(raw, "spread.web", [32]byte{}, p, "/etc/p", at)
 		return err == nil
 	}
 	g := open()
@@ -117,11 +117,11 @@ func TestUsedGrantsAreBounded(t *testing.T) {
 		g.used[[grant.NonceSize]byte{1, byte(i), byte(i >> 8)}] = now.Add(time.Minute).Unix()
 	}
 	raw := signed(t, operatorKey(1), "spread.web", now.Add(time.Minute), 9)
-	if _, err := g.use(raw, "spread.web", p, "/etc/p", now); err == nil || !strings.Contains(err.Error(), "try again") {
+	if _, err := g.use(raw, "spread.web", [32]byte{}, p, "/etc/p", now); err == nil || !strings.Contains(err.Error(), "try again") {
 		t.Fatal(err)
 	}
 	raw = signed(t, operatorKey(1), "spread.web", now.Add(3*time.Minute), 9)
-	if _, err := g.use(raw, "spread.web", p, "/etc/p", now.Add(2*time.Minute)); err != nil || len(g.used) != 1 {
+	if _, err := g.use(raw, "spread.web", [32]byte{}, p, "/etc/p", now.Add(2*time.Minute)); err != nil || len(g.used) != 1 {
 		t.Fatal(err, len(g.used))
 	}
 }

@@ -32,7 +32,7 @@ func cellsCommand(a *app) *cobra.Command {
 		},
 	}
 	format.register(command)
-	command.AddCommand(approveCommand(a))
+	command.AddCommand(approveCommand(a), revokeCommand(a))
 	return command
 }
 
@@ -67,7 +67,8 @@ func forgetCommand(a *app) *cobra.Command {
 		ValidArgsFunction: a.completeFirst(cellNames),
 		Short:             "Permanently remove a dead cell from the cluster",
 		Long: `CELL is a cell ID, a unique ID prefix or a host name. The cluster stops waiting for the cell and deletes its
-records. To remove a cell that is alive, run "colloid leave" on it instead.`,
+records. To remove a cell that is alive, run "colloid leave" on it instead. A forgotten cell rejoins if it
+returns; "colloid cells revoke" prevents that.`,
 		Example: "  colloid forget node3",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, arguments []string) error {

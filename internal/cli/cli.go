@@ -113,6 +113,7 @@ func addCommands(root *cobra.Command, a *app) {
 		lockCommand(a),
 		unlockCommand(a),
 		tokenCommand(a),
+		keyCommand(a),
 		logsCommand(a),
 		topCommand(a),
 		execCommand(a),

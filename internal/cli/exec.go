@@ -78,7 +78,7 @@ func openInside(a *app, s *session, kind uint8, name string, request *attach.Req
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	permission, err := signGrant(a, target.key)
+	permission, err := signGrant(a, target.key, request)
 	if err != nil {
 		return nil, nil, nil, err
 	}

@@ -193,10 +193,11 @@ func tokenCommand(a *app) *cobra.Command {
 		Use:   "token",
 		Short: "Print the cluster's join token, or generate one for new hosts",
 		Long: `Prints the token that every member accepts in "colloid connect HOST#TOKEN". Keep it secret: a machine
-that joins can read secrets and run workloads.
+that joins can read secrets and run workloads. It is valid until the next key rotation or revocation.
+"colloid token create" issues a token that expires.
 
 With --generate, prints a new random token without contacting a cell. Hosts started with that token
-in --join-token-file admit each other.`,
+in --join-token-file admit each other, until the first cell is revoked.`,
 		Example: "  colloid token\n  colloid token --generate > join-token",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
@@ -209,6 +210,7 @@ in --join-token-file admit each other.`,
 		},
 	}
 	command.Flags().BoolVar(&generate, "generate", false, "print a new token for --join-token-file")
+	command.AddCommand(tokenCreateCommand(a), tokenListCommand(a), tokenRevokeCommand(a))
 	return command
 }
 

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/ipc/attach"
 	"colloid.net/ipc/grant"
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
@@ -158,12 +159,16 @@ func operatorKey(a *app) (ed25519.PrivateKey, error) {
 }
 
 // signGrant signs a grant for one exec or copy in a workload.
-func signGrant(a *app, key string) ([]byte, error) {
+func signGrant(a *app, key string, r *attach.Request) ([]byte, error) {
 	private, err := operatorKey(a)
 	if err != nil {
 		return nil, err
 	}
 	g := grant.Grant{Workload: key, Expiry: time.Now().Add(grantLifetime)}
+	g.Command = grant.Command{
+		Arguments: r.Arguments, Environment: r.Environment, User: r.User, Terminal: r.Terminal, Input: r.Input,
+		Path: r.Path, Into: r.Into,
+	}.Digest()
 	_, _ = rand.Read(g.Nonce[:]) // never fails
 	raw, err := grant.Sign(g, private)
 	if err != nil {

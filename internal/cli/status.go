@@ -189,6 +189,9 @@ func printStatus(w io.Writer, status *api.Status) error {
 
 // memberStateOf formats a cell's membership state, noting if it may be stale.
 func memberStateOf(c *api.CellInfo) string {
+	if c.Revoked {
+		return "revoked"
+	}
 	if c.Unreached && c.State == "alive" {
 		return "no answer, last alive"
 	}

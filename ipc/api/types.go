@@ -39,7 +39,8 @@ type CellSelf struct {
 	State          string       `json:"state"`
 	Version        string       `json:"version"`
 	Cluster        string       `json:"cluster"`
-	Join           string       `json:"join"`                  // open or locked
+	Join           string       `json:"join"` // open or locked
+	KeyRotations   uint32       `json:"key_rotations,omitempty"`
 	JoinWindow     string       `json:"join_window,omitempty"` // networks and remaining time, if open
 	Address        string       `json:"address"`
 	Isolated       string       `json:"isolated,omitempty"` // set while this cell reaches less than half of the cluster
@@ -83,7 +84,8 @@ type CellInfo struct {
 	Unreached      bool     `json:"unreached,omitempty"` // not responding to the local cell, regardless of State
 	Self           bool     `json:"self,omitempty"`
 	InPlacement    bool     `json:"in_placement"`
-	HeldSeconds    int      `json:"held_seconds,omitempty"`  // remaining flap damping after recovery
+	HeldSeconds    int      `json:"held_seconds,omitempty"` // remaining flap damping after recovery
+	Revoked        bool     `json:"revoked,omitempty"`
 	Drained        bool     `json:"drained,omitempty"`       // drained by an operator
 	Reach          string   `json:"reach"`                   // reachability: public, punched, relayed, unknown
 	Path           string   `json:"path,omitempty"`          // direct, punched, relayed, unproven, none: from this cell to it

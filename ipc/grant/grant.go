@@ -2,12 +2,13 @@
 // that no cell has and sends it in STREAM_OPEN. runnerd verifies it against the public keys in host policy and
 // remembers its nonce until it expires.
 //
-// A relay can read a grant and use it first. The risk is limited by the grant's short lifetime, its restriction to one
-// workload, and the host's audit log.
+// A grant covers one command in one workload, but not its standard input. A compromised meshd at either end of the
+// session can therefore still type into an interactive shell.
 package grant
 
 import (
 	"crypto/ed25519"
+	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -20,7 +21,7 @@ const (
 	KeyIDSize   = 8
 	NameMax     = 96
 	version     = 1
-	fixedSize   = 1 + KeyIDSize + 8 + NonceSize + 1
+	fixedSize   = 1 + KeyIDSize + 8 + NonceSize + sha256.Size + 1
 	Size        = fixedSize + NameMax + ed25519.SignatureSize // maximum
 	LifetimeMax = time.Hour
 )
@@ -41,6 +42,22 @@ type Grant struct {
 	Workload string          // key, such as spread.web
 	Expiry   time.Time       // whole seconds, wall clock
 	Nonce    [NonceSize]byte
+	Command  [sha256.Size]byte // see Command.Digest
+}
+
+// Command is the request that a grant permits: an exec or, if Path is set, a copy.
+type Command struct {
+	Arguments, Environment []string
+	User                   string
+	Terminal, Input        bool // exec only
+	Path                   string
+	Into                   bool // the copy writes to the instance
+}
+
+// Digest returns a SHA-256 hash of an unambiguous encoding of c.
+func (c Command) Digest() [sha256.Size]byte {
+	return sha256.Sum256(fmt.Appendf(nil, "%+q %+q %+q %t %t %+q %t",
+		c.Arguments, c.Environment, c.User, c.Terminal, c.Input && c.Path == "", c.Path, c.Into))
 }
 
 // KeyID returns the first eight bytes of key.
@@ -55,7 +72,7 @@ func (g *Grant) body() ([]byte, error) {
 	}
 	b := append([]byte{version}, g.KeyID[:]...)
 	b = binary.BigEndian.AppendUint64(b, uint64(g.Expiry.Unix()))
-	b = append(b, g.Nonce[:]...)
+	b = append(append(b, g.Nonce[:]...), g.Command[:]...)
 	return append(append(b, byte(len(g.Workload))), g.Workload...), nil
 }
 
@@ -84,12 +101,13 @@ func Parse(raw []byte) (Grant, error) {
 	}
 	g := Grant{Workload: string(raw[fixedSize : fixedSize+name]), Expiry: time.Unix(int64(seconds), 0).UTC()}
 	copy(g.KeyID[:], raw[1:])
+	copy(g.Command[:], raw[1+KeyIDSize+8+NonceSize:])
 	copy(g.Nonce[:], raw[1+KeyIDSize+8:])
 	return g, nil
 }
 
-// Verify decodes a grant and checks its signature and expiry. The caller must check the workload and reject reuse of
-// the nonce until Expiry.
+// Verify decodes a grant and checks its signature and expiry. The caller must check the workload and the command, and
+// reject reuse of the nonce until Expiry.
 func Verify(raw []byte, key ed25519.PublicKey, now time.Time) (Grant, error) {
 	g, err := Parse(raw)
 	if err != nil {

@@ -26,18 +26,21 @@ const (
 	ApprovalLifetime = 15 * time.Minute
 	approvalsMax     = 256
 
-	keyWindow      = state.PrefixJoin + "window"
-	prefixApproval = state.PrefixJoin + "approved."
+	keyWindow      = "window"
+	prefixApproval = "approved."
+	prefixToken    = "token."
 	// locked is the value that "colloid lock" writes. Unlike a deletion, it overrides a concurrent unlock.
 	locked = "locked"
 )
 
 // Options configure a Controller.
 type Options struct {
-	Host  controller.Host
-	Key   func() seal.Key  // returns the current cluster key
-	Wall  func() time.Time // time of day; expiry times must survive restarts and agree between cells
-	Token *seal.Key        // pre-generated token that this cell accepts; may be nil
+	Host    controller.Host
+	Key     func() seal.Key // returns the current cluster key
+	Epoch   func() seal.Epoch
+	Entropy func([]byte)
+	Wall    func() time.Time // time of day; expiry times must survive restarts and agree between cells
+	Token   *seal.Key        // pre-generated token that this cell accepts; may be nil
 }
 
 // Controller reads its state from the store on demand.
@@ -62,23 +65,37 @@ func (c *Controller) Registration() controller.Registration {
 func (c *Controller) OpenFirstWindow(d time.Duration, from []netip.Prefix) {
 	if d > 0 && len(from) > 0 {
 		window := join.NewWindow(c.options.Wall(), d, from[:min(len(from), join.NetworksMax)])
-		c.host.Publish(keyWindow, join.AppendWindow(nil, window))
+		c.host.Publish(c.key(keyWindow), join.AppendWindow(nil, window))
 	}
 }
 
 // Policy returns the rules for a join request from source.
 func (c *Controller) Policy(source netip.Addr) join.Policy {
-	return join.Policy{Key: c.options.Key(), Token: c.options.Token, Open: c.OpenTo(source), Approved: c.approved}
+	policy := join.Policy{Key: c.options.Key(), Issued: c.issued, Open: c.OpenTo(source), Approved: c.approved}
+	// A revoked cell may have had the same token file.
+	if token := c.options.Token; token != nil && !join.IsIssued(*token) && c.options.Epoch().Excludes.Count == 0 {
+		policy.Token = token
+	}
+	return policy
+}
+
+// key returns the full name of a key or prefix. The name depends on the cluster key, so a rotation invalidates all
+// windows, approvals and tokens, including those that a revoked cell planted in advance.
+func (c *Controller) key(name string) string {
+	if key := c.options.Epoch().Key; !key.IsZero() {
+		return fmt.Sprintf("%s%016x.%s", state.PrefixJoin, seal.ClusterID(key), name)
+	}
+	return state.PrefixJoin + name
 }
 
 // OpenTo reports whether the join window admits source. If windows were written concurrently, all must admit it.
 func (c *Controller) OpenTo(source netip.Addr) bool {
-	windows := c.open(keyWindow)
+	windows := c.open(c.key(keyWindow))
 	return len(windows) > 0 && !slices.ContainsFunc(windows, func(w join.Window) bool { return !w.Covers(source) })
 }
 
 func (c *Controller) approved(code join.Code) bool {
-	return len(c.open(prefixApproval+code.String())) > 0
+	return len(c.open(c.key(prefixApproval)+code.String())) > 0
 }
 
 // open returns the concurrent values of a key, or nil unless all of them are open windows.
@@ -113,7 +130,7 @@ func (c *Controller) keys(prefix string) (names []string) {
 	return names
 }
 
-// Sweep deletes expired windows and approvals, so that setting a clock back cannot revive them.
+// Sweep deletes expired windows, tokens and approvals, so that setting a clock back cannot revive them.
 func (c *Controller) Sweep() {
 	for _, name := range c.keys(state.PrefixJoin) {
 		value, _ := c.host.Value(name)
@@ -126,7 +143,7 @@ func (c *Controller) Sweep() {
 // Status reports the join window, with a warning if it has no time limit or admits every address.
 func (c *Controller) Status(status *api.Status) {
 	status.Cell.Join = "locked"
-	windows := c.open(keyWindow)
+	windows := c.open(c.key(keyWindow))
 	if len(windows) == 0 || c.host.Self().Booting {
 		return
 	}
@@ -183,25 +200,32 @@ func (c *Controller) plan(r api.AdmissionRequest) (key string, value []byte, ans
 	switch r.Action {
 	case api.AdmissionToken:
 		return "", nil, token, nil
+	case api.AdmissionCreateToken:
+		return c.createToken(r.For)
+	case api.AdmissionListTokens:
+		return "", nil, api.AdmissionReply{Tokens: c.tokens()}, nil
+	case api.AdmissionRevokeToken:
+		key, err = c.findToken(r.Code)
+		return key, nil, answer, err
 	case api.AdmissionLock:
-		return keyWindow, []byte(locked), token, nil
+		return c.key(keyWindow), []byte(locked), token, nil
 	case api.AdmissionUnlock:
 		if r.For < 0 || len(r.From) > join.NetworksMax || slices.Contains(r.From, netip.Prefix{}) {
 			return "", nil, answer, fmt.Errorf("want a positive duration and at most %d networks", join.NetworksMax)
 		}
 		window := join.NewWindow(c.options.Wall(), r.For, r.From)
-		return keyWindow, join.AppendWindow(nil, window), api.AdmissionReply{Window: c.describe(window)}, nil
+		return c.key(keyWindow), join.AppendWindow(nil, window), api.AdmissionReply{Window: c.describe(window)}, nil
 	case api.AdmissionApprove:
 		code, err := join.ParseCode(r.Code)
 		switch {
 		case err != nil:
 		case !code.Matches(c.options.Key()):
 			err = errors.New("the code is mistyped or is for another cluster: check it and the address given to connect")
-		case len(c.keys(prefixApproval)) >= approvalsMax:
+		case len(c.keys(c.key(prefixApproval))) >= approvalsMax:
 			err = fmt.Errorf("%d approvals are outstanding: wait for them to expire, or use a join token", approvalsMax)
 		}
 		window := join.NewWindow(c.options.Wall(), ApprovalLifetime, nil)
-		return prefixApproval + code.String(), join.AppendWindow(nil, window), answer, err
+		return c.key(prefixApproval) + code.String(), join.AppendWindow(nil, window), answer, err
 	}
 	return "", nil, answer, fmt.Errorf("unknown admission action %.20q", r.Action)
 }

@@ -65,7 +65,7 @@ type Config struct {
 
 type entry struct {
 	sealed   []byte
-	verified bool // decrypts with the current cluster's key
+	verified bool // intact and encrypted under the current key
 	durable  bool
 	used     clock.Instant // last stored or seen referenced
 }
@@ -98,7 +98,7 @@ func New(host controller.Host, config Config) *Store {
 
 // Registration describes the store to the cell.
 func (s *Store) Registration() controller.Registration {
-	return controller.Registration{Controller: s, Families: []state.FamilyID{state.FamilyWorkload, state.FamilyRollout}}
+	return controller.Registration{Controller: s, Rekeyed: s.reencrypt, Families: []state.FamilyID{state.FamilyWorkload, state.FamilyRollout}}
 }
 
 // Reset implements controller.Controller.
@@ -109,12 +109,15 @@ func (s *Store) Reset() {
 	}
 }
 
-// Has reports whether an intact copy of a body is available.
+// Has reports whether an intact copy of a body is available. It re-encrypts a copy that predates a key rotation.
 func (s *Store) Has(id ID) bool {
 	e := s.entries[id]
 	if e != nil && !e.verified {
-		_, err := s.Open(id)
-		e.verified = err == nil
+		if plain, err := s.Open(id); err == nil {
+			_, sealed := s.host.Seal(id.Workload, plain)
+			e = &entry{sealed: sealed, verified: true, durable: e.durable && bytes.Equal(sealed, e.sealed), used: e.used}
+			s.entries[id] = e
+		}
 	}
 	return e != nil && e.verified
 }
@@ -141,7 +144,7 @@ func (s *Store) Put(id ID, sealed []byte, done func(soleCopy bool, err error)) {
 			done(false, err)
 			return
 		}
-		s.push(id, sealed, func(copied bool) { done(!copied, nil) })
+		s.push(id, func(copied bool) { done(!copied, nil) })
 	})
 }
 
@@ -161,7 +164,7 @@ func (s *Store) Keep(id ID, sealed []byte, done func(error)) {
 		done(nil)
 		return
 	}
-	s.disk.Save(id, sealed, func(err error) {
+	s.disk.Save(id, e.sealed, func(err error) {
 		e.durable = e.durable || err == nil
 		done(err)
 	})
@@ -209,6 +212,35 @@ func (s *Store) KeyChanged(_ state.FamilyID, name []byte) {
 			s.missing[id], s.due = &fetch{since: s.host.Now(), next: dot.Actor}, s.host.Now()
 		}
 	}
+}
+
+// reencrypt stores every body under a new key. After a crash, Sweep completes the work.
+func (s *Store) reencrypt() {
+	for _, id := range slices.SortedFunc(maps.Keys(s.entries), compareIDs) {
+		if s.entries[id].verified = false; s.Has(id) {
+			s.Keep(id, s.entries[id].sealed, func(error) {})
+		}
+	}
+}
+
+// Secrets describes the secrets and files of all stored revisions, without their values.
+func (s *Store) Secrets() (list []string) {
+	for id := range s.missing {
+		list = append(list, id.Workload+": secrets and files that have not reached this cell")
+	}
+	for id := range s.entries {
+		plain, _ := s.Open(id)
+		if e, err := workload.DecodeEnvironment(plain); err == nil {
+			for _, v := range e.Variables {
+				list = append(list, id.Workload+": secret "+v.Name)
+			}
+			for _, f := range e.Files {
+				list = append(list, id.Workload+": file "+f.Path)
+			}
+		}
+	}
+	slices.Sort(list)
+	return slices.Compact(list)
 }
 
 // Rewrite stores every body again, because the state directory was replaced.

@@ -11,9 +11,9 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// A transfer is one stream, named after the workload. The request is a digest followed by the encrypted body (push) or
+// A transfer is one stream, named after the workload. The request is a digest followed by the body (push) or
 // by nothing (fetch). The response is one byte once a pushed body is durable, or the fetched body. An empty response
-// means failure.
+// means failure. Only the stream encrypts the body, so a transfer can span a key rotation.
 const (
 	fetchesMax  = 4
 	servingMax  = 16
@@ -58,7 +58,7 @@ func (s *Store) peers(from wire.CellID) (ids []wire.CellID, others bool) {
 	return slices.Concat(ids[at:], ids[:at]), others
 }
 
-func (s *Store) push(id ID, sealed []byte, done func(copied bool)) {
+func (s *Store) push(id ID, done func(copied bool)) {
 	peers, others := s.peers(s.host.Self().ID)
 	if len(peers) == 0 {
 		done(!others)
@@ -67,8 +67,9 @@ func (s *Store) push(id ID, sealed []byte, done func(copied bool)) {
 	peers = peers[:min(len(peers), pushPeers)]
 	p := &push{deadline: s.host.Now().Add(pushTimeout), waiting: len(peers), done: done}
 	s.pushes, s.due = append(s.pushes, p), min(s.due, p.deadline)
+	plain, _ := s.Open(id)
 	for _, peer := range peers {
-		s.request(peer, id, sealed, func(response []byte) {
+		s.request(peer, id, plain, func(response []byte) {
 			if p.waiting--; len(response) > 0 || p.waiting == 0 {
 				p.finish(len(response) > 0)
 			}
@@ -115,11 +116,11 @@ func (s *Store) Tick() {
 func (s *Store) fetch(id ID, f *fetch) {
 	s.fetching++
 	f.due = clock.Never
-	done := func(sealed []byte) {
+	done := func(plain []byte) {
 		s.fetching--
 		f.backoff = min(max(2*f.backoff, retryMin), retryMax)
 		f.due, s.due = s.host.Now().Add(f.backoff), s.host.Now()
-		if s.authentic(id, sealed) {
+		if sealed, authentic := s.seal(id, plain); authentic {
 			s.Keep(id, sealed, func(error) {})
 		}
 	}
@@ -132,19 +133,20 @@ func (s *Store) fetch(id ID, f *fetch) {
 	s.request(peers[0], id, nil, done)
 }
 
-func (s *Store) authentic(id ID, sealed []byte) bool {
-	_, err := s.host.Open(id.Workload, id.Digest, sealed)
-	return err == nil
+// seal encrypts a received body and reports whether it matches its digest.
+func (s *Store) seal(id ID, plain []byte) (sealed []byte, authentic bool) {
+	digest, sealed := s.host.Seal(id.Workload, plain)
+	return sealed, len(plain) > 0 && digest == id.Digest
 }
 
-func (s *Store) request(peer wire.CellID, id ID, sealed []byte, done func(response []byte)) {
+func (s *Store) request(peer wire.CellID, id ID, plain []byte, done func(response []byte)) {
 	x := &exchange{received: done}
 	st, err := s.host.Streams().Open(peer, wire.StreamBody, []byte(id.Workload), nil, x)
 	if err != nil {
 		done(nil)
 		return
 	}
-	x.send(st, slices.Concat(id.Digest[:], sealed))
+	x.send(st, slices.Concat(id.Digest[:], plain))
 }
 
 // Serve answers a peer's push or fetch.
@@ -164,11 +166,13 @@ func (s *Store) Serve(st *stream.Stream) {
 
 func (s *Store) answer(name string, request []byte, respond func([]byte)) {
 	id := ID{Workload: name}
-	sealed := request[copy(id.Digest[:], request):]
+	plain := request[copy(id.Digest[:], request):]
+	sealed, authentic := s.seal(id, plain)
 	switch {
-	case len(sealed) == 0 && s.Has(id):
-		respond(s.entries[id].sealed)
-	case state.ValidWorkloadName(name) && s.authentic(id, sealed) && (s.Has(id) || s.fits(len(sealed))):
+	case len(plain) == 0:
+		plain, _ = s.Open(id)
+		respond(plain)
+	case state.ValidWorkloadName(name) && authentic && (s.Has(id) || s.fits(len(sealed))):
 		s.Keep(id, sealed, func(err error) {
 			if err != nil {
 				respond(nil)

@@ -9,6 +9,7 @@ import (
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/crdt"
 	"colloid.net/meshd/gossip"
+	"colloid.net/meshd/keyring"
 	"colloid.net/meshd/lifecycle"
 	"colloid.net/meshd/overlay"
 	"colloid.net/meshd/seal"
@@ -35,6 +36,7 @@ type Cell struct {
 
 	transport   *transport.Transport
 	lifecycle   *lifecycle.Lifecycle
+	keyring     *keyring.Keyring
 	controllers controllers
 	helpers     helpers
 
@@ -103,11 +105,13 @@ func New(config Config) *Cell {
 		payload:     make([]byte, 0, wire.PayloadMax),
 		valueBuf:    make([]byte, 0, wire.ValueMax),
 	}
-	c.statusIncarnation = config.Incarnation << lifecycle.StatusIncarnationShift
+	c.statusIncarnation = config.Incarnation << state.StatusIncarnationShift
 	if config.Wall == nil {
 		c.config.Wall = func() time.Time { return time.Unix(0, int64(c.now)) }
 	}
 	c.transport = newTransport(c)
+	c.keyring = keyring.New(keyringHost{host{c}})
+	c.Register(c.keyring.Registration())
 	c.lifecycle = newLifecycle(c)
 	return c
 }
@@ -129,6 +133,7 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 	self := c.config.Self
 	c.store = crdt.New(crdt.Options{
 		Self: self, HashKey0: k0, HashKey1: k1, KeysMax: c.config.KeysMax,
+		Horizon:     func(id wire.CellID) uint32 { return c.signatures.horizon(id) },
 		OwnSequence: c.issued(), // a rejoined cluster may hold writes from this run
 	})
 	c.signatures = newSignatures(c)
@@ -158,7 +163,7 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 		returns: map[wire.CellID]clock.Instant{}, missed: map[wire.CellID]struct{}{},
 	}
 	c.transport.Enter(transport.Cluster{
-		Key: cluster.Key, Members: c.members, Detector: c.detector, Resync: c.resync, Contacted: contacted,
+		Key: cluster.Current(), Members: c.members, Detector: c.detector, Resync: c.resync, Contacted: contacted,
 	}, c.incarnation)
 	c.views.init()
 	c.changes = changes{}

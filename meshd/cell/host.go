@@ -31,6 +31,7 @@ func (h host) Self() controller.Self {
 		ID: c.config.Self, Cluster: c.lifecycle.ClusterID(), Address: c.transport.Address(),
 		Booting: c.lifecycle.Phase() == Booting, Leaving: c.lifecycle.Phase() == Leaving,
 		Authoritative: c.lifecycle.Boot().Authoritative, MayStart: c.mayStart(), Isolated: c.isolation.since != 0,
+		Revoked: c.keyring.Revoked(c.config.Self),
 	}
 }
 
@@ -94,11 +95,11 @@ func (h host) Readvertise() {
 }
 
 func (h host) Seal(workload string, plain []byte) ([32]byte, []byte) {
-	return seal.SealEnvironment(h.c.lifecycle.Cluster().Key, workload, plain)
+	return h.c.lifecycle.Seal(workload, plain)
 }
 
 func (h host) Open(workload string, digest [32]byte, sealed []byte) ([]byte, error) {
-	return seal.OpenEnvironment(h.c.lifecycle.Cluster().Key, workload, digest, sealed)
+	return h.c.lifecycle.Open(workload, digest, sealed)
 }
 
 func (h host) HashKey() (k0, k1 uint64) { return seal.HashKey(h.c.lifecycle.Cluster().Key) }

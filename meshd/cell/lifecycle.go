@@ -15,7 +15,8 @@ func newLifecycle(c *Cell) *lifecycle.Lifecycle {
 	k := c.config
 	c.config.Joining = nil // may be large, and the lifecycle releases it
 	rules := admission.New(admission.Options{
-		Host: c.Host(), Key: func() seal.Key { return c.lifecycle.Cluster().Key }, Wall: k.Wall, Token: k.JoinToken,
+		Host: c.Host(), Key: func() seal.Key { return c.lifecycle.Cluster().Current() },
+		Epoch: keyringHost{host{c}}.Epoch, Entropy: k.Entropy, Wall: k.Wall, Token: k.JoinToken,
 	})
 	c.Register(rules.Registration())
 	return lifecycle.New(lifecycleHost{transportHost{c}}, c.transport, rules, lifecycle.Config{
@@ -64,6 +65,16 @@ func (h lifecycleHost) Record(id wire.CellID) lifecycle.Record {
 		record.Status = &view.status
 	}
 	return record
+}
+
+func (h lifecycleHost) Admit(id wire.CellID) bool { return h.c.keyring.Admit(id) }
+
+func (h lifecycleHost) KeySaved() {
+	for _, r := range h.c.controllers {
+		if r.Rekeyed != nil {
+			r.Rekeyed()
+		}
+	}
 }
 
 func (h lifecycleHost) Activated() {

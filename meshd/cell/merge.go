@@ -39,7 +39,7 @@ func (c *Cell) mergeSession(_ clock.Instant, from wire.CellID, record *wire.Reco
 func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 	outcome := c.store.MergeVerified(record, c.signatures.verify)
 	if outcome.Forged {
-		c.signatures.forged(from, record.Name)
+		c.signatures.forged("rejected a forged record of " + string(record.Name) + ", sent as cell " + from.String())
 	}
 	if outcome.Rejected {
 		c.counters.rejected++

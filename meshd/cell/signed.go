@@ -1,7 +1,7 @@
 package cell
 
 import (
-	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -59,9 +59,27 @@ func (s *signatures) record(name, value, proof []byte, dot wire.Dot) *wire.Recor
 	}
 }
 
-func (s *signatures) forged(from wire.CellID, name []byte) {
+// Statuses, contexts and stability vectors are unsigned. These limits keep a member from using up another cell's
+// incarnations, which would expel that cell for good.
+const (
+	horizonSlack = 1024    // beyond the incarnation that signed the cell's contact
+	raiseSpanMax = 1 << 16 // beyond the incarnation with which this run started
+)
+
+func (s *signatures) horizon(id wire.CellID) uint32 {
+	if contact, found := s.Contact(id); found {
+		return contact.Dot.Incarnation() + horizonSlack
+	}
+	return math.MaxUint32
+}
+
+// aged reports whether a self-owned key must be signed again, to keep this cell within its horizon.
+func (s *signatures) aged(r register) bool {
+	return r.Signed() && r.SignedEntry().Dot.Incarnation()+horizonSlack/4 < s.c.incarnation
+}
+
+func (s *signatures) forged(text string) {
 	c := s.c
-	text := fmt.Sprintf("rejected a forged record of %s, sent in the name of cell %v", name, from)
 	if !c.alarms.has(alarmForgery) {
 		c.log(LevelError, text)
 	}

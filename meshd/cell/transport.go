@@ -80,7 +80,15 @@ func (h transportHost) Message(from netip.AddrPort, header wire.Header, payload 
 }
 
 func (h transportHost) Join(from netip.AddrPort, header wire.Header, payload []byte) {
+	if header.Type == wire.TypeKey {
+		h.c.keyring.Receive(from, payload)
+		return
+	}
 	h.c.lifecycle.Receive(from, header, payload)
+}
+
+func (h transportHost) WrongKey(sender wire.CellID, from netip.AddrPort, size int) {
+	h.c.keyring.WrongKey(sender, from, size)
 }
 
 func (h transportHost) Replayed(from netip.AddrPort, header wire.Header, size int, trailer []byte) {

@@ -179,6 +179,9 @@ func (c *Cell) viewHealth(key string) {
 
 func (c *Cell) viewStatus(view *cellView, value []byte, live bool) {
 	status, err := state.ParseCellStatus(value)
+	if view.id != c.config.Self && c.keyring.Revoked(view.id) { // unlike a stored status, this cannot be refuted
+		status.MemberState, live, err = state.Gone, true, nil
+	}
 	view.hasStatus = live && err == nil
 	if !view.hasStatus {
 		return

@@ -9,7 +9,6 @@ import (
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/lifecycle"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -77,7 +76,7 @@ func (c *Cell) publish(name string, value []byte) {
 	}
 	key := []byte(name)
 	if register, found := c.store.Get(key); found {
-		if present, live := register.Live(); live && bytes.Equal(present, value) {
+		if present, live := register.Live(); live && bytes.Equal(present, value) && !c.signatures.aged(register) {
 			return
 		}
 		if len(value) == 0 && register.Absent() {
@@ -160,6 +159,10 @@ func (c *Cell) announceSelf() {
 	}
 	status := state.CellStatus{
 		MemberState: life, Incarnation: c.statusIncarnation, Claimants: []wire.CellID{c.config.Self},
+	}
+	if run := c.statusIncarnation >> state.StatusIncarnationShift; run > c.incarnation+horizonSlack/2 &&
+		c.writes.raising == 0 && run <= c.config.Incarnation+raiseSpanMax {
+		c.raise(run + 1) // moves the horizon, so that peers accept the status
 	}
 	c.detector.SetSelf(status)
 	c.publish(state.StatusKey(c.config.Self), state.AppendCellStatus(nil, status))
@@ -417,6 +420,10 @@ func (c *Cell) ownDotAhead() {
 	if target <= c.incarnation || target <= c.writes.raiseTo && c.writes.raising != 0 {
 		return
 	}
+	if target > c.config.Incarnation+raiseSpanMax {
+		c.signatures.forged("a peer claims to have writes of this cell that it cannot have made")
+		return
+	}
 	if target >= 1<<24-1 {
 		c.alarms.raise(alarmSpent, "critical", "this cell has run out of write sequence numbers",
 			"restart colloid to give the cell a new ID")
@@ -450,8 +457,8 @@ func (c *Cell) incarnationStored(err error) {
 	}
 	c.incarnation, c.counter = c.writes.raiseTo, 0
 	c.store.RaiseOwnSequence(uint64(c.incarnation) << wire.CounterBits)
-	c.statusIncarnation = max(c.statusIncarnation, c.incarnation<<lifecycle.StatusIncarnationShift)
-	c.transport.SetIncarnation(c.lifecycle.Cluster().Key, c.incarnation)
+	c.statusIncarnation = max(c.statusIncarnation, c.incarnation<<state.StatusIncarnationShift)
+	c.transport.SetIncarnation(c.lifecycle.Cluster().Current(), c.incarnation)
 	if c.lifecycle.Phase() != Booting {
 		c.republish()
 	}

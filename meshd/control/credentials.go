@@ -55,6 +55,7 @@ var levels = map[api.Code]level{
 	api.CodeList:      levelRead,
 	api.CodeConnect:   levelWrite,
 	api.CodeLeave:     levelWrite,
+	api.CodeKey:       levelWrite,
 	api.CodeForget:    levelWrite,
 	api.CodePeers:     levelRead,
 	api.CodeVolume:    levelWrite,

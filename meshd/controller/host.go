@@ -48,7 +48,8 @@ type Host interface {
 	Readvertise()
 	// UpdateHolds starts and ends the flap damping of recovered cells. It returns when the next hold expires.
 	UpdateHolds() clock.Instant
-	// Seal encrypts a workload's secrets without exposing the cluster key, and Open decrypts them.
+	// Seal encrypts a workload's secrets without exposing the cluster key, and Open decrypts them. The digest is
+	// the same on every cell and never changes. The ciphertext is for this cell only; package body re-encrypts it.
 	Seal(workload string, plain []byte) (digest [32]byte, sealed []byte)
 	Open(workload string, digest [32]byte, sealed []byte) ([]byte, error)
 
@@ -78,6 +79,7 @@ type Self struct {
 	Address       netip.Addr // advertised to peers
 	Booting       bool       // has not announced itself yet and cannot publish
 	Leaving       bool
+	Revoked       bool // expelled for good; must release everything without a handover
 	Authoritative bool // the store is complete, so a missing key was really deleted
 	MayStart      bool // may start instances
 	Isolated      bool // cannot reach most members

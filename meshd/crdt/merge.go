@@ -52,6 +52,10 @@ func (s *Store) MergeVerified(record *wire.Record, verify Verifier) Outcome {
 	var count int
 	if category == state.Status {
 		count = s.joinStatus(local.Entries(), record.Entries)
+		_, value, _, _ := wire.NextEntry(s.entries)
+		if verify != nil && !s.plausible(state.StatusRun(record.Name, value)) {
+			return outcome
+		}
 	} else {
 		count, outcome.DuplicateDot = s.joinEntries(local, record)
 	}
@@ -125,7 +129,8 @@ func (s *Store) Write(name, value []byte, dot wire.Dot) Outcome {
 	if local.Signed() {
 		return Outcome{Rejected: true}
 	}
-	if wire.ContextLookup(local.Context(), dot.Actor) >= dot.Sequence {
+	// A status is joined whatever its dot, so that a forged context cannot block a refutation.
+	if category != state.Status && wire.ContextLookup(local.Context(), dot.Actor) >= dot.Sequence {
 		return Outcome{Rejected: true, OwnDotAhead: true}
 	}
 	s.entries, s.context, s.stale = s.entries[:0], s.context[:0], s.stale[:0]

@@ -89,3 +89,7 @@ func (s *Store) Prune(obsolete func(name []byte, e Entry) bool) (names [][]byte)
 	}
 	return names
 }
+
+func (s *Store) plausible(cell wire.CellID, incarnation uint32) bool {
+	return s.horizon == nil || incarnation <= s.horizon(cell)
+}

@@ -21,8 +21,14 @@ func (s *Store) RaiseStable(raw []byte) bool {
 	if wire.CheckVector(raw) != nil {
 		return false
 	}
-	s.context = s.context[:0]
-	s.joinContexts(s.stable, raw)
+	s.entries, s.context = s.entries[:0], s.context[:0]
+	for ; len(raw) > 0; raw = raw[wire.DotSize:] {
+		if dot := wire.DotAt(raw); dot.Incarnation() <= uint32(s.Stable(dot.Actor)>>wire.CounterBits) ||
+			s.plausible(dot.Actor, dot.Incarnation()) {
+			s.entries = wire.AppendDot(s.entries, dot)
+		}
+	}
+	s.joinContexts(s.stable, s.entries)
 	if len(s.context) <= StableActorsMax*wire.DotSize {
 		s.stable = append(s.stable[:0], s.context...)
 	}

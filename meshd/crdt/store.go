@@ -20,6 +20,9 @@ type Options struct {
 	MemoryMax int
 	// OwnSequence is the last sequence this run may already have used, normally incarnation << 40.
 	OwnSequence uint64
+	// Horizon, if set, returns the highest plausible incarnation of a cell. Statuses and stability claims beyond it are
+	// ignored, because the cell could never outrank them. Both are offered again in every session.
+	Horizon func(wire.CellID) uint32
 }
 
 // KeysDefault is the default for Options.KeysMax.
@@ -56,6 +59,7 @@ type Store struct {
 	hashMask           uint64 // all ones, except in tests that force collisions
 	ownSequence        uint64
 	keysMax            int
+	horizon            func(wire.CellID) uint32
 	refused            bool // a mutation was rejected as Full; see Degraded
 
 	arena arena
@@ -89,7 +93,7 @@ func New(options Options) *Store {
 	}
 	s := &Store{
 		self: options.Self, hashKey0: options.HashKey0, hashKey1: options.HashKey1, hashMask: ^uint64(0),
-		ownSequence: options.OwnSequence, keysMax: 2 * int(options.KeysMax),
+		ownSequence: options.OwnSequence, keysMax: 2 * int(options.KeysMax), horizon: options.Horizon,
 	}
 	s.arena.bytesMax = options.MemoryMax
 	s.reset(0)

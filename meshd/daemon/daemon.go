@@ -321,7 +321,7 @@ func (d *Daemon) configuration(loaded storage.Loaded) (cell.Config, error) {
 	return cell.Config{
 		Identity: identity.New(loaded.Seed),
 		Self:     loaded.Self, Incarnation: loaded.Incarnation, SecretHash: loaded.SecretHash,
-		Cluster: cell.Cluster{Key: seal.Key(loaded.Cluster.Key), Joined: loaded.Cluster.Joined},
+		Cluster: cell.Cluster(loaded.Cluster),
 		Peers:   loaded.Peers, Snapshot: loaded.Snapshot, Writes: loaded.Writes,
 		Joining: loaded.Joining, Lost: loaded.Lost, Renewed: loaded.Renewed,
 		Addresses: addresses, Hostname: hostname, Software: d.options.Software, Labels: d.options.Labels,

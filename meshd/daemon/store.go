@@ -10,5 +10,5 @@ type store struct{ *storage.Directory }
 
 // SaveCluster implements cell.Storage.
 func (s store) SaveCluster(ticket uint64, cluster cell.Cluster) {
-	s.Directory.SaveCluster(ticket, storage.Cluster{Key: cluster.Key, Joined: cluster.Joined})
+	s.Directory.SaveCluster(ticket, storage.Cluster(cluster))
 }

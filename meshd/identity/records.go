@@ -62,11 +62,20 @@ func (r *Records) Verify(name []byte, e crdt.Entry) crdt.Verdict {
 	return crdt.Valid
 }
 
+// Contact returns the entry of a cell's contact.
+func (r *Records) Contact(id wire.CellID) (crdt.Entry, bool) {
+	r.scratch = state.AppendContactKey(r.scratch[:0], id)
+	if contact, found := r.Store.Get(r.scratch); found {
+		e := contact.SignedEntry()
+		return e, len(e.Proof) == proofSize
+	}
+	return crdt.Entry{}, false
+}
+
 // PublicKey returns the key that signed a cell's contact.
 func (r *Records) PublicKey(id wire.CellID) (PublicKey, bool) {
-	r.scratch = state.AppendContactKey(r.scratch[:0], id)
-	if contact, found := r.Store.Get(r.scratch); found && len(contact.SignedEntry().Proof) == proofSize {
-		return PublicKey(contact.SignedEntry().Proof[8:]), true
+	if contact, found := r.Contact(id); found {
+		return PublicKey(contact.Proof[8:]), true
 	}
 	return PublicKey{}, false
 }

@@ -3,6 +3,7 @@ package join
 import (
 	"io"
 	"net/netip"
+	"slices"
 
 	"github.com/flynn/noise"
 
@@ -12,11 +13,12 @@ import (
 
 // Policy decides whether a request is admitted. With only Key set, it admits holders of the cluster's token.
 type Policy struct {
-	Key      seal.Key        // cluster key; if zero, requests are ignored
-	Token    *seal.Key       // pre-generated token accepted in addition to the cluster's; may be nil
-	Open     bool            // a join window covers the source address
-	Approved func(Code) bool // reports whether an operator has approved a code; may be nil
-	Outdated bool            // the joiner and the cluster have no protocol version in common
+	Key      seal.Key          // cluster key; if zero, requests are ignored
+	Token    *seal.Key         // pre-generated token accepted in addition to the cluster's; may be nil
+	Issued   func() []seal.Key // returns the valid results of IssuedToken; may be nil
+	Open     bool              // a join window covers the source address
+	Approved func(Code) bool   // reports whether an operator has approved a code; may be nil
+	Outdated bool              // the joiner and the cluster have no protocol version in common
 }
 
 // Seed answers joiners on behalf of a member. It is not safe for concurrent use.
@@ -71,7 +73,9 @@ func (s *Seed) Answer(now clock.Instant, from netip.AddrPort, payload []byte, po
 			return s.pending(payload), true
 		}
 	case modeToken:
-		if !read(credentials{token: s.token[:]}) && (policy.Token == nil || !read(credentials{token: policy.Token[:]})) {
+		try := func(token seal.Key) bool { return read(credentials{token: token[:]}) }
+		if !try(s.token) && (policy.Token == nil || !try(*policy.Token)) &&
+			(policy.Issued == nil || !slices.ContainsFunc(policy.Issued(), try)) {
 			return s.refuse(payload, reasonToken), true
 		}
 	case modeApproval:

@@ -8,7 +8,7 @@ import (
 
 // Values of Welcome.Refused that this package produces. A seed may refuse for other reasons.
 const (
-	RefusedToken   = "the join token is not valid for this cluster: run `colloid token` on a member"
+	RefusedToken   = "the join token is not valid for this cluster, or no longer: run `colloid token` on a member"
 	RefusedTooMany = "too many joins at the moment: try again in a few seconds"
 	RefusedVersion = "the other cell uses another version of the protocol: upgrade the older one"
 	refusalUnknown = "the other cell refused for a reason this version does not know: upgrade this cell"
@@ -34,15 +34,16 @@ var refusals = [...]string{
 	reasonTooMany: RefusedTooMany, reasonVersion: RefusedVersion,
 }
 
-const welcomeSizeMax = 1 + seal.KeySize + 1 + MembersMax*wire.ContactSize
+const welcomeSizeMax = 1 + seal.KeySize + 1 + MembersMax*wire.ContactSize + seal.EpochSize
 
 // Welcome is a seed's answer. Exactly one of Key, Collision, Refused and Pending is set.
 type Welcome struct {
-	Key     seal.Key       // cluster key
+	Key     seal.Key       // bootstrap key
+	Epoch   seal.Epoch     // latest rotation, if any
 	Members []wire.Contact // the seed, then other members; at most MembersMax
 	Empty   bool           // the cluster has no configuration, so its cells can move to another one
 
-	Collision bool       // another machine uses the joiner's cell ID
+	Collision bool       // the joiner's cell ID is revoked or used by another machine
 	Refused   string     // one-line reason for the operator
 	Pending   *PublicKey // approval is required; continue with NewApprovalJoiner
 
@@ -79,6 +80,9 @@ func appendWelcome(dst []byte, w Welcome) []byte {
 			dst[at]++
 		}
 	}
+	if !w.Epoch.Key.IsZero() {
+		dst = w.Epoch.Append(dst)
+	}
 	return dst
 }
 
@@ -107,6 +111,9 @@ func parseWelcome(raw []byte, loopback bool) (Welcome, error) {
 func parseAccepted(raw []byte, empty, loopback bool) (Welcome, error) {
 	w := Welcome{Key: seal.Key(raw[:seal.KeySize]), Empty: empty}
 	count, contacts := int(raw[seal.KeySize]), raw[seal.KeySize+1:]
+	if end := count * wire.ContactSize; len(contacts) == end+seal.EpochSize && !seal.Key(contacts[end:]).IsZero() {
+		w.Epoch, contacts = seal.EpochAt(contacts[end:]), contacts[:end]
+	}
 	if w.Key.IsZero() || count > MembersMax || len(contacts) != count*wire.ContactSize {
 		return Welcome{}, ErrMalformed
 	}

@@ -198,7 +198,7 @@ func (l *Lifecycle) bootCandidates() []wire.CellID {
 // settledIn reports whether peer has published its status since it started, meaning it has finished booting.
 func (l *Lifecycle) settledIn(peer wire.CellID) bool {
 	view := l.host.Record(peer)
-	return view.Status != nil && view.Status.Incarnation >= l.transport.IncarnationOf(peer)<<StatusIncarnationShift
+	return view.Status != nil && view.Status.Incarnation >= l.transport.IncarnationOf(peer)<<state.StatusIncarnationShift
 }
 
 // Expelled handles the discovery that an operator forgot this cell while it was unreachable. The cell boots again, so

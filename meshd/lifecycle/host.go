@@ -30,6 +30,11 @@ type Host interface {
 	// WantSession queues an anti-entropy session.
 	WantSession(peer wire.CellID)
 
+	// Admit records that this cell admits a joiner. It reports false if the joiner is revoked.
+	Admit(wire.CellID) bool
+	// KeySaved reports that Seal uses a new key.
+	KeySaved()
+
 	// Activated publishes the self-owned keys when the boot phase ends.
 	Activated()
 	// PhaseChanged announces that a leave has begun or was cancelled.

@@ -69,6 +69,9 @@ func (l *Lifecycle) Connect(request Request, reply func(controller.Response)) {
 	case l.joining != nil:
 		reply(controller.Failure(api.ErrorBusy, "another connect is in progress: try again"))
 		return
+	case l.leaving != nil && l.leaving.revoked:
+		reply(controller.Failure(api.ErrorPermission, "this cell was revoked: "+revokedHint))
+		return
 	case l.phase == Leaving:
 		reply(controller.Failure(api.ErrorBusy, "this cell is leaving its cluster"))
 		return
@@ -265,12 +268,13 @@ func (l *Lifecycle) welcomed(welcome join.Welcome) {
 		l.awaitApproval(welcome.Pending)
 		return
 	case welcome.Collision && j.startup && l.cluster.Joined:
-		l.finishJoin(controller.Failure(api.ErrorExists, "another machine uses this cell's ID: remove the cell_id file on the clone"))
+		l.finishJoin(controller.Failure(api.ErrorExists,
+			"this cell's ID is revoked or another machine uses it: remove the cell_id file and restart colloid"))
 		return
 	case welcome.Collision:
 		l.host.Storage().DiscardIdentity(l.host.NextTicket())
 		l.finishJoin(controller.Failure(api.ErrorExists, "the cluster already has a cell with the id "+l.config.Self.String()+
-			": this disk was cloned; restart colloid to generate a new ID"))
+			": it was revoked or this disk was cloned; restart colloid to generate a new ID"))
 		return
 	case welcome.Refused == join.RefusedTooMany:
 		j.refusal = welcome.Refused
@@ -285,6 +289,9 @@ func (l *Lifecycle) welcomed(welcome join.Welcome) {
 		l.finishJoin(controller.Failure(api.ErrorPermission, welcome.Refused))
 		return
 	case welcome.Key == l.cluster.Key:
+		if !j.startup && welcome.Epoch != l.cluster.Epoch {
+			l.meet(welcome.Members, j.answered) // the operator vouches for the seed, so its key is accepted
+		}
 		l.pingSeed(j.answered)
 		return
 	}
@@ -350,7 +357,7 @@ func (l *Lifecycle) joinStored(err error) {
 		return
 	}
 	j.stored = true
-	l.saveCluster(Cluster{Key: j.welcome.Key, Joined: true}, &j.ticket)
+	l.saveCluster(Cluster{Key: j.welcome.Key, Epoch: j.welcome.Epoch, Joined: true}, &j.ticket)
 }
 
 // joinSaveFailed aborts a join after a storage error. The cell stays in its current cluster.
@@ -376,7 +383,7 @@ func (l *Lifecycle) clusterStored(err error) {
 	l.pendingJoin, l.joiner, l.bootstrapTicket, l.bootstrapSaveFailed = j.pendingJoin, lastJoiner{}, 0, false
 	l.approval = approvalKey{}
 	l.inviteFormerPeers()
-	l.enter(Cluster{Key: j.welcome.Key, Joined: true}, false)
+	l.enter(Cluster{Key: j.welcome.Key, Epoch: j.welcome.Epoch, Joined: true}, false)
 	l.boot = bootState{joined: true}
 	l.meet(j.welcome.Members, j.answered)
 	l.startBoot()

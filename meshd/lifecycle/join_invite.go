@@ -1,6 +1,7 @@
 package lifecycle
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 	"time"
@@ -90,7 +91,7 @@ func (l *Lifecycle) staysWithCluster(welcome join.Welcome) bool {
 	case trusted && empty && (!welcome.Empty || seal.ClusterID(welcome.Key) < l.clusterID):
 		return false
 	case trusted && welcome.Empty && len(welcome.Members) > 0:
-		l.invitations.add(l.host.Now(), welcome.Members[0].ID, j.answered, welcome.Key)
+		l.invitations.add(l.host.Now(), welcome.Members[0].ID, j.answered, cmp.Or(welcome.Epoch.Key, welcome.Key))
 		l.finishJoin(controller.Failure(api.ErrorBusy, "waiting for "+j.answered.String()+" to join this cell's cluster"))
 	case !l.cluster.Joined:
 		l.finishJoin(controller.Failure(api.ErrorBusy, "another cell may be joining this one: try again"))
@@ -103,7 +104,7 @@ func (l *Lifecycle) staysWithCluster(welcome join.Welcome) bool {
 
 // inviteFormerPeers asks the cluster that a startup join is leaving to follow. An operator's connect moves one cell.
 func (l *Lifecycle) inviteFormerPeers() {
-	s, key := &l.invitations, l.cluster.Key
+	s, key := &l.invitations, l.cluster.Current()
 	if !l.joining.startup {
 		*s = invitations{}
 		return
@@ -136,7 +137,7 @@ func (l *Lifecycle) tickInvitations() {
 }
 
 func (l *Lifecycle) receiveInvitation(from netip.AddrPort, payload []byte) {
-	cluster, ok := join.ParseInvitation(payload, l.cluster.Key)
+	cluster, ok := join.ParseInvitation(payload, l.cluster.Current())
 	if s := &l.invitations; l.phase == Active && !s.formerUntil.Reached(l.host.Now()) {
 		for i := 0; !ok && i < len(s.formerKeys); i++ {
 			cluster, ok = join.ParseInvitation(payload, s.formerKeys[i])

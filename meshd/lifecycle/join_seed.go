@@ -65,9 +65,12 @@ func (l *Lifecycle) welcome(hello join.Hello, from netip.AddrPort) join.Welcome 
 		view.Contact.SecretHash != hello.SecretHash && view.Status != nil && view.Status.MemberState != state.Gone {
 		return join.Welcome{Collision: true}
 	}
+	if !l.host.Admit(hello.Self) {
+		return join.Welcome{Collision: true}
+	}
 	l.transport.Pending.Greet(l.host.Now(), hello.Self, from)
 	l.noteJoiner(hello.Self)
-	welcome := join.Welcome{Key: l.cluster.Key, Empty: l.empty()}
+	welcome := join.Welcome{Key: l.cluster.Key, Epoch: l.cluster.Epoch, Empty: l.empty()}
 	for _, candidate := range l.transport.Addresses()[:min(1, len(l.transport.Addresses()))] {
 		welcome.Members = append(welcome.Members, wire.Contact{ID: l.config.Self, Address: candidate.Address})
 	}

@@ -13,11 +13,34 @@ import (
 
 // leaveAttempt is a leave in progress.
 type leaveAttempt struct {
-	gone  bool
-	left  []api.LeftInstance // instances left running
-	sent  int
-	next  clock.Instant
-	reply func(controller.Response)
+	gone    bool
+	left    []api.LeftInstance // instances left running
+	sent    int
+	next    clock.Instant
+	reply   func(controller.Response) // nil while a revoked cell waits for the operator
+	revoked bool
+}
+
+const revokedHint = "to reuse this machine, run `colloid leave`, restart colloid and join again"
+
+// Revoked stops this cell's work after its revocation. The state is kept until an operator runs "colloid leave", because
+// the revocation may have come from an attacker.
+func (l *Lifecycle) Revoked() {
+	if l.leaving != nil && l.leaving.revoked || l.Moving() {
+		return
+	}
+	if l.joining != nil {
+		l.finishJoin(controller.Failure(api.ErrorPermission, "this cell was revoked: "+revokedHint))
+	}
+	if l.leaving == nil {
+		l.leaving = &leaveAttempt{}
+	}
+	l.leaving.revoked, l.phase, l.boot.authoritative = true, Leaving, true
+	if err := l.host.Evacuator().BeginLeave(0, true, true); err != nil {
+		l.host.Log(controller.LevelError, "cannot stop the instances of this revoked cell: "+err.Error())
+	}
+	l.host.RaiseAlarm(alarmRevoked, "critical", "this cell was revoked and runs no workloads", revokedHint)
+	l.host.PhaseChanged()
 }
 
 // leaveLinger is how long the cell gossips its GONE status before it discards the cluster.
@@ -48,6 +71,10 @@ func (l *Lifecycle) Leave(payload []byte, reply func(controller.Response)) {
 		return
 	}
 	force := flags&leaveForce != 0
+	if l.leaving != nil && l.leaving.reply == nil {
+		l.leaving.reply = reply
+		return
+	}
 	if l.phase == Leaving || l.Moving() {
 		reply(controller.Failure(api.ErrorBusy, "this cell is already leaving or joining: try again in a moment"))
 		return
@@ -82,7 +109,7 @@ func (l *Lifecycle) TickLeave() {
 	if !attempt.gone {
 		evacuator := l.host.Evacuator()
 		done, err := evacuator.ContinueLeave()
-		if err != nil {
+		if err != nil && !attempt.revoked {
 			l.cancelLeave(err.Error())(controller.Failure(api.ErrorInvalid, err.Error()))
 		}
 		if !done {
@@ -98,7 +125,7 @@ func (l *Lifecycle) TickLeave() {
 		})
 		return
 	}
-	if attempt.next.Reached(l.host.Now()) {
+	if attempt.reply != nil && attempt.next.Reached(l.host.Now()) {
 		l.left()
 	}
 }
@@ -129,6 +156,10 @@ func (l *Lifecycle) cancelLeave(why string) (reply func(controller.Response)) {
 // left completes a leave by bootstrapping an empty one-cell cluster.
 func (l *Lifecycle) left() {
 	reply, left := l.leaving.reply, l.leaving.left
+	if l.leaving.revoked {
+		l.host.Storage().DiscardIdentity(l.host.NextTicket())
+		l.host.ClearAlarm(alarmRevoked)
+	}
 	l.leaving = nil
 	var cluster Cluster
 	l.config.Entropy(cluster.Key[:])

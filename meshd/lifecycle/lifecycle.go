@@ -23,13 +23,10 @@ import (
 type member = overlay.Member
 
 const (
-	alarmLost   = "lost"
-	alarmImport = "import"
+	alarmLost    = "lost"
+	alarmRevoked = "revoked"
+	alarmImport  = "import"
 )
-
-// StatusIncarnationShift reserves the low bits of the status incarnation for refutations, so that a restarted cell
-// outranks all statuses of its earlier runs.
-const StatusIncarnationShift = 8
 
 // Phase is a cell's lifecycle stage.
 type Phase uint8
@@ -48,8 +45,11 @@ func (p Phase) String() string { return phaseNames[p] }
 
 // Cluster is the membership of a cell in a cluster.
 type Cluster struct {
-	Key    seal.Key
-	Joined bool // the cell has joined or been joined, so it must never bootstrap again
+	Key    seal.Key // bootstrap key, which never changes
+	Joined bool     // the cell has joined or been joined, so it must never bootstrap again
+	Epoch  seal.Epoch
+	// Retired holds the earlier keys under which secrets may still be stored on this cell, concatenated, newest first.
+	Retired string
 }
 
 // entropyReader adapts Config.Entropy to io.Reader.
@@ -105,6 +105,7 @@ type Lifecycle struct {
 	phase               Phase
 	cluster             Cluster
 	clusterID           uint64
+	rotation            rotation
 	seed                *join.Seed
 	boot                bootState
 	joining             *joinAttempt
@@ -160,6 +161,8 @@ func (l *Lifecycle) enter(cluster Cluster, bootstrapped bool) {
 		}
 	}
 	l.cluster, l.clusterID, l.phase = cluster, seal.ClusterID(cluster.Key), Booting
+	l.rotation.finish(errMoved)
+	l.rotation = rotation{durable: cluster.Current()}
 	r := l.host.Enter(cluster, contacted, bootstrapped)
 	l.store, l.members, l.sessions = r.Store, r.Members, r.Sessions
 }
@@ -174,7 +177,7 @@ func (l *Lifecycle) Tick() {
 // Deadline returns when Tick or TickLeave is next needed.
 func (l *Lifecycle) Deadline() clock.Instant {
 	next := min(l.bootDeadline(), l.joinDeadline(), l.invitations.deadline())
-	if l.leaving != nil && l.leaving.gone {
+	if l.leaving != nil && l.leaving.gone && l.leaving.reply != nil {
 		next = min(next, l.leaving.next)
 	}
 	return next

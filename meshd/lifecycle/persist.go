@@ -62,6 +62,8 @@ func (l *Lifecycle) Stored(ticket uint64, err error) bool {
 	case ticket == 0:
 	case ticket == l.bootstrapTicket:
 		l.bootstrapTicket, l.bootstrapSaveFailed = 0, err != nil
+	case ticket == l.rotation.ticket:
+		l.keySaved(err)
 	case l.joining != nil && ticket == l.joining.ticket:
 		l.joinStored(err)
 		return true
@@ -69,8 +71,9 @@ func (l *Lifecycle) Stored(ticket uint64, err error) bool {
 	return false
 }
 
-// Sweep retries saving a new cluster's key.
+// Sweep retries saving a new key.
 func (l *Lifecycle) Sweep() {
+	l.saveKey()
 	if l.bootstrapSaveFailed {
 		l.bootstrapSaveFailed = false
 		l.saveCluster(l.cluster, &l.bootstrapTicket)

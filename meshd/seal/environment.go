@@ -27,8 +27,9 @@ func EnvironmentDigest(k Key, workload string, plain []byte) [32]byte {
 
 // SealEnvironment encrypts an environment for storage. The nonce is a prefix of the keyed digest of the plaintext, so
 // equal content has equal ciphertext and different content has different nonces.
-func SealEnvironment(k Key, workload string, plain []byte) (digest [32]byte, sealed []byte) {
-	digest = EnvironmentDigest(k, workload, plain)
+// The digest uses the bootstrap key and the cipher uses k, so a rotation changes no digest.
+func SealEnvironment(bootstrap, k Key, workload string, plain []byte) (digest [32]byte, sealed []byte) {
+	digest = EnvironmentDigest(bootstrap, workload, plain)
 	return digest, environmentCipher(k).Seal(nil, digest[:chacha20poly1305.NonceSizeX], plain, digest[:])
 }
 
@@ -36,9 +37,9 @@ func SealEnvironment(k Key, workload string, plain []byte) (digest [32]byte, sea
 var ErrEnvironment = errors.New("seal: cannot decrypt environment")
 
 // OpenEnvironment decrypts the output of SealEnvironment and verifies its digest.
-func OpenEnvironment(k Key, workload string, digest [32]byte, sealed []byte) ([]byte, error) {
+func OpenEnvironment(bootstrap, k Key, workload string, digest [32]byte, sealed []byte) ([]byte, error) {
 	plain, err := environmentCipher(k).Open(nil, digest[:chacha20poly1305.NonceSizeX], sealed, digest[:])
-	if err != nil || EnvironmentDigest(k, workload, plain) != digest {
+	if err != nil || EnvironmentDigest(bootstrap, workload, plain) != digest {
 		return nil, ErrEnvironment
 	}
 	return plain, nil

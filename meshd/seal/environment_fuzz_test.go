@@ -12,12 +12,12 @@ func FuzzOpenEnvironment(f *testing.F) {
 	f.Add("", []byte{}, []byte{}, 5, byte(0))
 	f.Fuzz(func(t *testing.T, workload string, plain, other []byte, at int, mask byte) {
 		k := Key{1}
-		digest, sealed := SealEnvironment(k, workload, plain)
-		if opened, err := OpenEnvironment(k, workload, digest, sealed); err != nil || !bytes.Equal(opened, plain) {
+		digest, sealed := SealEnvironment(k, k, workload, plain)
+		if opened, err := OpenEnvironment(k, k, workload, digest, sealed); err != nil || !bytes.Equal(opened, plain) {
 			t.Fatalf("%q became %q, %v", plain, opened, err)
 		}
 		refused := func(what string, k Key, workload string, digest [32]byte, sealed []byte) {
-			if opened, err := OpenEnvironment(k, workload, digest, sealed); !errors.Is(err, ErrEnvironment) || opened != nil {
+			if opened, err := OpenEnvironment(k, k, workload, digest, sealed); !errors.Is(err, ErrEnvironment) || opened != nil {
 				t.Fatalf("%s: %q, %v", what, opened, err)
 			}
 		}

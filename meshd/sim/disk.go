@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"errors"
 	"maps"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"colloid.net/meshd/body"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/identity"
 	"colloid.net/meshd/identitytest"
 	"colloid.net/meshd/wire"
 )
@@ -19,6 +21,7 @@ import (
 type image struct {
 	self        wire.CellID
 	secretHash  uint64
+	identity    identity.Identity
 	incarnation uint32
 	cluster     cell.Cluster
 	peers       []wire.Contact
@@ -84,6 +87,11 @@ func (d *disk) wipe() {
 func (d *disk) identify() {
 	d.self = wire.CellID(d.world.random.Uint64()>>1 + 1)
 	d.secretHash = d.world.random.Uint64()
+	d.identity = identitytest.Identity(d.self)
+	if d.world.options.Ed25519 {
+		d.identity = identity.New(sha256.Sum256([]byte(d.self.String())))
+		d.self = d.identity.Public().ID()
+	}
 	d.incarnation = 0
 	d.identities++
 }
@@ -102,7 +110,7 @@ func (d *disk) load() cell.Config {
 	renewed := d.renewed
 	d.renewed = false
 	return cell.Config{
-		Joining: bytes.Clone(d.joining), Lost: d.lost, Renewed: renewed, Identity: identitytest.Identity(d.self),
+		Joining: bytes.Clone(d.joining), Lost: d.lost, Renewed: renewed, Identity: d.identity,
 		Self: d.self, Incarnation: d.incarnation, SecretHash: d.secretHash, Cluster: d.cluster,
 		Peers: slices.Clone(d.peers), Snapshot: bytes.Clone(d.snapshot), Writes: d.records(),
 	}

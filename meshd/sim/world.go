@@ -20,6 +20,9 @@ import (
 
 // Options configures a World.
 type Options struct {
+	// Ed25519 selects real signatures instead of checksums.
+	Ed25519 bool
+
 	// Pools makes every node a gateway for these prefixes.
 	Pools []string
 

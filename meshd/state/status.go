@@ -145,3 +145,13 @@ func appendClaimants(dst []wire.CellID, value []byte) []wire.CellID {
 	}
 	return dst
 }
+
+// StatusIncarnationShift reserves the low bits of the status incarnation for refutations, so that a restarted cell
+// outranks all statuses of its earlier runs.
+const StatusIncarnationShift = 8
+
+// StatusRun returns the cell that a status record describes, and the incarnation of that cell's run.
+func StatusRun(name, value []byte) (wire.CellID, uint32) {
+	cell, _, _ := splitCell(name, PrefixHealth)
+	return cell, uint32(statusRank(value)>>8) >> StatusIncarnationShift
+}

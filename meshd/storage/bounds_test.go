@@ -132,7 +132,7 @@ func TestFullDisk(t *testing.T) {
 	if err := f.results.wait(t, 3); !IsNoSpace(err) {
 		t.Errorf("snapshot on a full disk: %v", err)
 	}
-	d.SaveCluster(4, Cluster{[32]byte{4}, true})
+	d.SaveCluster(4, Cluster{Key: [32]byte{4}, Joined: true})
 	d.SaveIncarnation(5, 50)
 	d.SavePeers(6, peersNumbered(3))
 	for ticket := uint64(4); ticket <= 6; ticket++ {

@@ -92,7 +92,7 @@ func TestStateSurvivesReopen(t *testing.T) {
 	d.AppendWrite(1, []byte("in the snapshot"))
 	d.SaveSnapshot(2, []byte("state"))
 	d.AppendWrite(3, []byte("after it"))
-	d.SaveCluster(4, Cluster{[32]byte{1, 2, 3}, true})
+	d.SaveCluster(4, Cluster{Key: [32]byte{1, 2, 3}, Joined: true})
 	d.SavePeers(5, peersNumbered(9))
 	d.SaveIncarnation(6, 41)
 	d.SaveIncarnation(7, 7) // never lowered
@@ -109,7 +109,7 @@ func TestStateSurvivesReopen(t *testing.T) {
 	if string(second.Snapshot) != "state" || len(second.Writes) != 1 || string(second.Writes[0]) != "after it" {
 		t.Errorf("snapshot %q, writes %q", second.Snapshot, second.Writes)
 	}
-	if second.Cluster != (Cluster{[32]byte{1, 2, 3}, true}) || !slices.Equal(second.Peers, peersNumbered(9)) {
+	if second.Cluster != (Cluster{Key: [32]byte{1, 2, 3}, Joined: true}) || !slices.Equal(second.Peers, peersNumbered(9)) {
 		t.Errorf("cluster %+v, peers %v", second.Cluster, second.Peers)
 	}
 }
@@ -166,7 +166,7 @@ func TestLockNamesTheHolder(t *testing.T) {
 func TestStateOfAnotherMachineGetsANewID(t *testing.T) {
 	f := newFixture(t)
 	d, first := f.open(t)
-	d.SaveCluster(1, Cluster{[32]byte{5}, true})
+	d.SaveCluster(1, Cluster{Key: [32]byte{5}, Joined: true})
 	f.results.wait(t, 1)
 	d.Close()
 	f.setMachine(t, "ffffffffffffffffffffffffffffffff")
@@ -270,7 +270,7 @@ func TestIncarnationsCanBeUsedUp(t *testing.T) {
 func TestDamagedClusterStopsTheStart(t *testing.T) {
 	f := newFixture(t)
 	d, _ := f.open(t)
-	d.SaveCluster(1, Cluster{[32]byte{1}, true})
+	d.SaveCluster(1, Cluster{Key: [32]byte{1}, Joined: true})
 	f.results.wait(t, 1)
 	d.Close()
 	f.damage(t, nameCluster, flipLast)

@@ -5,14 +5,18 @@ import (
 	"fmt"
 	"net/netip"
 
+	"colloid.net/meshd/seal"
 	"colloid.net/meshd/wire"
 )
 
 // Cluster is the membership of a cell in a cluster. The zero Key means none.
 type Cluster struct {
-	Key [32]byte
+	Key seal.Key
 	// Joined is set once the cell has had a peer. It must then never bootstrap again.
 	Joined bool
+	// Epoch is the latest key rotation, and Retired holds earlier keys, concatenated.
+	Epoch   seal.Epoch
+	Retired string
 }
 
 func marshalCluster(c Cluster) []byte {
@@ -20,15 +24,17 @@ func marshalCluster(c Cluster) []byte {
 	if c.Joined {
 		joined = 1
 	}
-	return append(c.Key[:], joined)
+	return append(c.Epoch.Append(append(c.Key[:], joined)), c.Retired...)
 }
 
 func parseCluster(payload []byte) (c Cluster, err error) {
-	if len(payload) != len(c.Key)+1 || payload[len(c.Key)] > 1 {
+	const fixed = seal.KeySize + 1 + seal.EpochSize
+	if len(payload) < fixed || (len(payload)-fixed)%seal.KeySize != 0 || payload[len(c.Key)] > 1 {
 		return c, fmt.Errorf("storage: %s: %w: invalid format", nameCluster, ErrDamaged)
 	}
 	copy(c.Key[:], payload)
 	c.Joined = payload[len(c.Key)] == 1
+	c.Epoch, c.Retired = seal.EpochAt(payload[seal.KeySize+1:]), string(payload[fixed:])
 	return c, nil
 }
 

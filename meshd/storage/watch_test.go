@@ -52,7 +52,7 @@ func newWatchedEvery(t *testing.T, interval time.Duration) *watched {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { w.directory.Close() })
-	w.directory.SaveCluster(1, Cluster{[32]byte{1, 2, 3}, true})
+	w.directory.SaveCluster(1, Cluster{Key: [32]byte{1, 2, 3}, Joined: true})
 	w.directory.SavePeers(2, peersNumbered(9))
 	w.directory.SaveSnapshot(3, []byte("state"))
 	w.directory.AppendWrite(4, []byte("a write"))

@@ -300,6 +300,16 @@ func (m *Mux) Suspect(now clock.Instant, peer wire.CellID) {
 	}
 }
 
+// Drop resets the streams with peer.
+func (m *Mux) Drop(now clock.Instant, peer wire.CellID) {
+	m.now = now
+	for _, s := range slices.Clone(m.list) {
+		if s.peer == peer {
+			s.Reset(ReasonRefused)
+		}
+	}
+}
+
 // Shutdown resets all streams and notifies their endpoints before returning.
 func (m *Mux) Shutdown(reason Reason) {
 	for len(m.list) > 0 {

@@ -25,7 +25,7 @@ func (t *Transport) Receive(socket int, from netip.AddrPort, datagram []byte) {
 		t.countUnknown(header, err)
 		return
 	}
-	if (header.Type == wire.TypeJoin || header.Type == wire.TypeJoinReply) && socket == 0 {
+	if header.Type.Joining() && socket == 0 || header.Type == wire.TypeKey {
 		t.host.Join(from, header, payload)
 		return
 	}
@@ -36,6 +36,8 @@ func (t *Transport) Receive(socket int, from netip.AddrPort, datagram []byte) {
 		t.Counters.Unsealed++
 		if err == seal.ErrReplayed {
 			t.host.Replayed(from, header, len(datagram), trailer)
+		} else if err == seal.ErrForged {
+			t.host.WrongKey(header.Sender, from, len(datagram))
 		}
 		return
 	}

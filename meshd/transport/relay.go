@@ -3,6 +3,7 @@ package transport
 import (
 	"net/netip"
 
+	"colloid.net/meshd/seal"
 	"colloid.net/meshd/wire"
 )
 
@@ -19,6 +20,7 @@ func (t *Transport) receiveRelayed(from netip.AddrPort, datagram []byte) {
 	}
 	t.Streams.keepSealed(wire.Type(inner[1]), inner)
 	header, payload, hop, err := t.opener.OpenHop(inner)
+	t.checkRelayedKey(err, header.Sender, from, len(datagram))
 	if err != nil || header.Sender == t.config.Self {
 		t.Counters.Unsealed++
 		return
@@ -44,6 +46,19 @@ func (t *Transport) receiveRelayed(from netip.AddrPort, datagram []byte) {
 		t.resync.UnknownPeer(header.Sender, relay.ID)
 	}
 	t.deliver(reply, header, payload)
+}
+
+// checkRelayedKey reports a relayed datagram under another key. Keys are not relayed, so the previous hop is asked.
+func (t *Transport) checkRelayedKey(err error, sender wire.CellID, from netip.AddrPort, size int) {
+	if err != seal.ErrForged {
+		return
+	}
+	for _, id := range t.nat.HomeRelays() {
+		if m := t.members.Get(id); m != nil && m.Address == from {
+			sender = id
+		}
+	}
+	t.host.WrongKey(sender, from, size)
 }
 
 // memberAt returns the member with the address, or nil. It is called rarely enough for a linear scan.
@@ -84,6 +99,7 @@ func (t *Transport) relayDatagram(from netip.AddrPort, kind wire.Type, target wi
 	}
 	t.relayCopy = append(t.relayCopy[:0], inner...) // opening decrypts in place
 	header, _, hop, err := t.opener.OpenHop(t.relayCopy)
+	t.checkRelayedKey(err, header.Sender, from, len(datagram))
 	if err != nil || header.Sender == t.config.Self || header.Sender == target {
 		t.Counters.RelayRefused++
 		return

@@ -127,6 +127,22 @@ func (t *Transport) SendJoin(to netip.AddrPort, kind wire.Type, nonce uint32, pa
 	t.config.Network.Send(to, append(wire.AppendHeader(t.scratch[:0], header), payload...))
 }
 
+// SendKey sends a KEY message. Unless the address is known to be the recipient's, the amplification limit applies.
+func (t *Transport) SendKey(to wire.CellID, address netip.AddrPort, payload []byte) {
+	known, named, _ := t.Pending.Address(to)
+	if m := t.members.Get(to); m != nil {
+		known, named = m.Address, true
+	}
+	if (!named || known != address) && !t.guard.AllowSend(t.host.Now(), address, wire.HeaderSize+len(payload)) {
+		t.Counters.Guarded++
+		return
+	}
+	header := wire.Header{
+		Version: t.config.Versions.Max, Type: wire.TypeKey, PayloadLength: uint16(len(payload)), Sender: t.config.Self,
+	}
+	t.transmit(address, append(wire.AppendHeader(t.scratch[:0], header), payload...))
+}
+
 // nextHop is the next hop of a datagram.
 type nextHop struct {
 	Address netip.AddrPort

@@ -37,10 +37,12 @@ type Host interface {
 	// Message delivers an authenticated message; from is invalid if it was relayed. Messages sent to its sender during
 	// the call take the reverse path.
 	Message(from netip.AddrPort, header wire.Header, payload []byte)
-	// Join delivers an unauthenticated JOIN or JOIN_REPLY.
+	// Join delivers an unauthenticated JOIN, JOIN_REPLY or KEY.
 	Join(from netip.AddrPort, header wire.Header, payload []byte)
 	// Replayed reports an unauthenticated datagram of the given size whose counter was already used.
 	Replayed(from netip.AddrPort, header wire.Header, size int, trailer []byte)
+	// WrongKey reports a datagram that failed authentication. Its claimed sender may have another cluster key.
+	WrongKey(sender wire.CellID, from netip.AddrPort, size int)
 	// DuplicateID reports that another machine sends with this cell's ID.
 	DuplicateID()
 	// PeerMoved reports that a member's address was verified and should be saved.
@@ -153,16 +155,21 @@ func New(host Host, config Config) *Transport {
 func (t *Transport) Enter(cluster Cluster, incarnation uint32) {
 	if t.sealer == nil {
 		t.SetIncarnation(cluster.Key, incarnation)
-	} else {
-		t.sealer.Rekey(cluster.Key) // keeps the nonce counter, since the key may have been used before
 	}
-	t.opener = seal.NewOpener(cluster.Key, sendersMax)
-	t.opener.SetVersions(t.config.Versions)
+	t.Rekey(cluster.Key)
 	t.members, t.detector, t.resync = cluster.Members, cluster.Detector, cluster.Resync
 	t.guard = overlay.NewAmplificationLimiter(t.config.Random)
 	t.enterNetwork(cluster.Contacted)
 	t.Streams.enterStreams()
 	t.Pending, t.checks, t.observedVersion = PendingPeers{}, addressChecks{}, nil
+}
+
+// Rekey switches to another key. The previous key is rejected at once, because a revoked cell could use it to
+// impersonate any sender. The protocols retransmit the datagrams in flight, and streams stay open.
+func (t *Transport) Rekey(key seal.Key) {
+	t.sealer.Rekey(key) // keeps the nonce counter, since the key may have been used before
+	t.opener = seal.NewOpener(key, sendersMax)
+	t.opener.SetVersions(t.config.Versions)
 }
 
 // SetIncarnation restarts the nonce counter. The incarnation must be durable and never used before.

@@ -72,6 +72,8 @@ func (c *Controller) fitness(a *address) (bits uint16, problem string) {
 		grace = announcerGrace
 	}
 	switch {
+	case self.Revoked:
+		return 0, "this cell was revoked"
 	case c.unanswered != clock.Never && now.Sub(c.unanswered) > grace:
 		return 0, "gwd does not respond"
 	case forwarder == nil || forwarder.Problem != "":

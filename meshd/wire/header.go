@@ -14,7 +14,7 @@ var typeNames = [256]string{
 	TypeAEMerkleReq: "AE_MERKLE_REQ", TypeAEMerkleResp: "AE_MERKLE_RESP", TypeAEVector: "AE_VV",
 	TypeVolumeRequest: "VOL_REPL_REQ", TypeVolumeChunk: "VOL_REPL_CHUNK", TypeVolumeDone: "VOL_REPL_DONE",
 	TypeVolume:       "VOLUME",
-	TypeGatewayClaim: "GW_CLAIM", TypeJoin: "JOIN", TypeJoinReply: "JOIN_REPLY",
+	TypeGatewayClaim: "GW_CLAIM", TypeJoin: "JOIN", TypeJoinReply: "JOIN_REPLY", TypeKey: "KEY",
 }
 
 // Known reports whether this version supports the message type.
@@ -28,8 +28,8 @@ func (t Type) String() string {
 	return "UNKNOWN"
 }
 
-// Joining reports whether t belongs to the join handshake, which has its own encryption and no trailer.
-func (t Type) Joining() bool { return t == TypeJoin || t == TypeJoinReply }
+// Joining reports whether t hands over the cluster key. Such messages have their own encryption and no trailer.
+func (t Type) Joining() bool { return t == TypeJoin || t == TypeJoinReply || t == TypeKey }
 
 // Relayable reports whether stream relays forward type t, in which case the source address need not be the sender's.
 func (t Type) Relayable() bool {

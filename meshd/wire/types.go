@@ -66,6 +66,7 @@ const (
 	TypeGatewayClaim  Type = 0x30
 	TypeJoin          Type = 0x40 // Noise handshake, joiner to seed
 	TypeJoinReply     Type = 0x41
+	TypeKey           Type = 0x42 // cluster key and revocations; see package keyring
 )
 
 // CellID identifies a cell. Zero and all ones are reserved.

@@ -1,0 +1,119 @@
+package cli
+
+import (
+	"encoding/hex"
+	"encoding/json"
+	"strings"
+
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+func keyCommand(a *app) *cobra.Command {
+	command := &cobra.Command{Use: "key", Short: "Manage the cluster key", Example: "  colloid key rotate"}
+	command.AddCommand(&cobra.Command{
+		Use:   "rotate",
+		Short: "Replace the cluster key",
+		Long: `Gives every cell a new key for mesh traffic and stored secrets. Workloads keep running, and offline cells
+catch up when they return. Join windows, approvals and the tokens that the cluster issued become invalid.
+
+Rotation does not lock out a machine or a copy of its state directory; use "colloid cells revoke" for that.`,
+		Example: "  colloid key rotate",
+		Args:    cobra.NoArgs,
+		RunE: func(*cobra.Command, []string) error {
+			return a.with(func(s *session) error {
+				reply, err := rotateKey(s, "key rotate", api.KeyRequest{})
+				if err == nil {
+					a.data("switched to cluster key %d; `colloid token` prints the new join token", reply.Rotations)
+				}
+				return err
+			})
+		},
+	})
+	return command
+}
+
+func rotateKey(s *session, operation string, request api.KeyRequest) (reply api.KeyReply, err error) {
+	payload, err := json.Marshal(request)
+	if err == nil {
+		err = s.call(api.CodeKey, payload, &reply)
+	}
+	if err != nil {
+		return reply, s.explain(operation, err)
+	}
+	return reply, nil
+}
+
+func revokeCommand(a *app) *cobra.Command {
+	var format outputFormat
+	command := &cobra.Command{
+		Use:               "revoke CELL",
+		ValidArgsFunction: a.completeFirst(cellNames),
+		Short:             "Expel a stolen or compromised cell and rotate the cluster key",
+		Long: `CELL is a cell ID, a unique ID prefix or a host name. The cell may be running. The other cells drop it, switch to
+a key that it cannot obtain, and take over its workloads as after a failure. All join tokens and windows become
+invalid. A revocation cannot be undone, and volumes with no other replica stay on the revoked machine.
+
+The command lists the secrets that the cell could have read and the cells that it admitted. Repeat it to see
+the lists again.`,
+		Example: "  colloid cells revoke node3",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(_ *cobra.Command, arguments []string) error {
+			return a.with(func(s *session) error { return revokeCell(a, s, arguments[0], format) })
+		},
+	}
+	format.register(command)
+	return command
+}
+
+func revokeCell(a *app, s *session, name string, format outputFormat) error {
+	status, err := s.status(false)
+	if err != nil {
+		return err
+	}
+	cell, err := findCell(status.Cells, name)
+	if raw, _ := hex.DecodeString(name); len(name) == 16 && len(raw) == 8 {
+		cell.ID = strings.ToLower(name) // a cell that never finished joining is not listed
+	} else if err != nil {
+		return err
+	}
+	reply, err := rotateKey(s, "revoke "+cell.ID, api.KeyRequest{Revoke: cell.ID})
+	if err != nil {
+		return err
+	}
+	for _, c := range status.Cells {
+		if c.ID != cell.ID && c.State != "gone" && (c.Unreached || c.State == "dead" || c.State == "suspect") {
+			a.talk("colloid: %s is unreachable and trusts the revoked cell until it reaches another member",
+				printable(describeCells(status.Cells, c.ID)[0]))
+		}
+	}
+	if format == formatJSON {
+		return a.printJSON(reply)
+	}
+	a.data("%s revoked; the cluster uses key %d", printable(describeCells(status.Cells, cell.ID)[0]), reply.Rotations)
+	a.data("Earlier join tokens, token files and windows are invalid; `colloid token` prints the new token.")
+	section := func(title string, lines []string) {
+		if len(lines) > 0 {
+			a.data("\n%s", title)
+		}
+		for _, line := range lines {
+			a.data("  %s", printable(line))
+		}
+	}
+	section("The cell could have read these secrets. Change them and apply the workloads again:", reply.Secrets)
+	section("It admitted these cells:", describeCells(status.Cells, reply.Admitted...))
+	section("These cells can obtain the new key. Revoke any that you do not recognize:",
+		describeCells(status.Cells, reply.Remaining...))
+	return nil
+}
+
+// describeCells adds the host name and address to each cell ID.
+func describeCells(cells []api.CellInfo, ids ...string) (lines []string) {
+	for _, id := range ids {
+		if c, err := findCell(cells, id); err == nil {
+			id += " (" + strings.TrimSpace(c.Hostname+" "+c.Address) + ")"
+		}
+		lines = append(lines, id)
+	}
+	return lines
+}
