@@ -1,0 +1,101 @@
+package api
+
+import "time"
+
+// Commands of the HTTP ingress. They need write access, except that edged's user may use the CodeEdge commands and
+// CodeWatch, and nothing else.
+const (
+	CodeEdgeSync  Code = 0x50 // EdgeReport -> EdgeConfig (both JSON); ErrorBusy while the cell is catching up
+	CodeEdgeFetch Code = 0x51 // empty -> the secrets of all edges (JSON [][]byte)
+	CodeEdgeShare Code = 0x52 // all secrets that this edge holds (JSON [][]byte) -> empty
+	CodeRenew     Code = 0x53 // u8: 0 replaces the ACME certificates, 1 the local CA -> empty
+)
+
+// Limits of the HTTP ingress.
+const (
+	RoutesMax         = 256
+	EdgeSecretsMax    = 2 * RoutesMax
+	EdgeSecretSizeMax = 12 << 10
+	edgeRequestMax    = 4 << 20
+)
+
+// States of an ingress endpoint.
+const (
+	EndpointUnknown  = "unknown"  // the edge has not reported on it
+	EndpointPending  = "pending"  // not ready, or not reached by a probe yet
+	EndpointRouting  = "routing"  // gets new requests
+	EndpointDraining = "draining" // about to stop
+	EndpointEjected  = "ejected"  // unreachable, hung, or on a cell that seems to have failed
+)
+
+// Ingress is the state of the HTTP ingress in the whole cluster.
+type Ingress struct {
+	Edges  []Edge  `json:"edges"`
+	Routes []Route `json:"routes"`
+	CA     []byte  `json:"ca,omitempty"` // certificate of the local CA, in DER
+}
+
+// Edge is a cell that runs edged.
+type Edge struct {
+	Cell     string   `json:"cell,omitempty"`
+	Up       bool     `json:"up"`
+	Stopping bool     `json:"stopping,omitempty"`
+	HTTP     []string `json:"http,omitempty"` // listening addresses
+	HTTPS    []string `json:"https,omitempty"`
+	DNS      bool     `json:"dns,omitempty"` // can answer DNS-01 challenges
+	Problem  string   `json:"problem,omitempty"`
+}
+
+// Route is an ingress line of a workload.
+type Route struct {
+	Host           string          `json:"host"`
+	Path           string          `json:"path,omitempty"`
+	Workload       string          `json:"workload"` // name
+	Port           uint16          `json:"port"`
+	TLS            string          `json:"tls"` // acme, local or none
+	TimeoutSeconds uint16          `json:"timeout_seconds"`
+	Endpoints      []RouteEndpoint `json:"endpoints"`
+	// Edges holds the observations of each edge that is up, by cell ID. It is absent in EdgeConfig.
+	Edges map[string]RouteReport `json:"edges,omitempty"`
+}
+
+// Name returns the host and path, which identify the route.
+func (r Route) Name() string { return r.Host + r.Path }
+
+// RouteEndpoint is an instance behind a route, according to the cluster state alone.
+type RouteEndpoint struct {
+	ID      string `json:"id"` // the same on every cell
+	Cell    string `json:"cell"`
+	Address string `json:"address"` // as reached from this cell; empty if there is no path
+	State   string `json:"state"`   // the best state that an edge may give it
+}
+
+// RouteReport is one edge's observation of a route.
+type RouteReport struct {
+	States  map[string]string `json:"states"`           // by RouteEndpoint.ID
+	Expires time.Time         `json:"expires,omitzero"` // of the certificate; zero if there is none
+	Error   string            `json:"error,omitempty"`  // of the last attempt to get a certificate
+	// Responses counts the status classes 1xx to 5xx since edged started. It is known for the local edge only.
+	Responses [5]uint64 `json:"responses,omitzero"`
+}
+
+// EdgeReport is edged's state. Without listeners and a problem, it means that the cell is no longer an edge.
+type EdgeReport struct {
+	Edge   Edge                   `json:"edge"`
+	Routes map[string]RouteReport `json:"routes"` // by Route.Name
+	CA     []byte                 `json:"ca"`
+}
+
+// EdgeConfig is everything that edged learns about the cluster, apart from the shared secrets.
+type EdgeConfig struct {
+	Cluster uint64  `json:"cluster"`
+	Cell    string  `json:"cell"`
+	Routes  []Route `json:"routes"`
+	Edges   []Edge  `json:"edges"`
+	// Secrets changes when any edge's secrets do. Incomplete is set while some have not arrived on this cell.
+	Secrets    uint64 `json:"secrets"`
+	Incomplete bool   `json:"incomplete"`
+	// ACME certificates and a local CA from before these times must be replaced.
+	Renew   time.Time `json:"renew"`
+	RenewCA time.Time `json:"renew_ca"`
+}
