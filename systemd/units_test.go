@@ -58,9 +58,13 @@ func TestEveryHelperIsPackagedWithTheLaunchersPrivileges(t *testing.T) {
 			h.User != "" && !slices.Equal(values(t, unit, "AmbientCapabilities"), want) {
 			t.Errorf("%s: want user %q with %v", unit, h.User, want)
 		}
+		trigger, watched := h.Name+".socket", launcher.SystemHelperSockets
+		if h.OnDemand {
+			trigger, watched = h.Name+".path", h.PolicyPath(launcher.SystemConfigDirectory)
+		}
 		for file, text := range map[string]string{
-			"colloid.target": h.Name + ".socket", "sysusers.conf": h.User, "tmpfiles.conf": "/" + h.Name + " ",
-			"colloid-" + h.Name + ".socket": launcher.SystemHelperSockets, h.PolicyPath("../packaging/etc"): "#",
+			"colloid.target": trigger, "sysusers.conf": h.User, "tmpfiles.conf": "/" + h.Name + " ",
+			"colloid-" + trigger: watched, h.PolicyPath("../packaging/etc"): "#",
 		} {
 			if !strings.Contains(content(t, file), text) {
 				t.Errorf("%s lacks %q", file, text)
@@ -70,7 +74,7 @@ func TestEveryHelperIsPackagedWithTheLaunchersPrivileges(t *testing.T) {
 }
 
 func TestUnitsAreHardened(t *testing.T) {
-	tenths := map[string]int{"meshd": 15, "bpfd": 30, "gwd": 30, "volumed": 40, "runnerd": 70}
+	tenths := map[string]int{"meshd": 15, "bpfd": 30, "gwd": 30, "edged": 20, "volumed": 40, "runnerd": 70}
 	units, _ := filepath.Glob("colloid-*.service")
 	for _, unit := range units {
 		limit := tenths[strings.TrimSuffix(strings.TrimPrefix(unit, "colloid-"), ".service")]

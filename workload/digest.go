@@ -22,6 +22,7 @@ func (s *Spec) InstanceDigest() uint64 {
 	instance.EveryCell, instance.Schedule, instance.DependsOn = false, "", nil
 	instance.Constraints = nil
 	instance.Networks, instance.Aliases = nil, nil // enforced outside the container
+	instance.Ingress = nil
 	instance.Update = Update{}
 	instance.SignatureKeyID = [4]byte{}
 	instance.Signature = [64]byte{}

@@ -101,6 +101,9 @@ func (s *Spec) networkLines(w *lineWriter) {
 		w.put("vip", vip.words()...)
 	}
 	w.putIf(len(s.Networks) > 0, "network", s.Networks...)
+	for _, route := range s.Ingress {
+		w.put("ingress", route.words()...)
+	}
 	for _, alias := range s.Aliases {
 		w.put("alias", alias.words()...)
 	}
@@ -115,6 +118,9 @@ func (v VIP) words() []string {
 	}
 	if v.Path != VIPPathDefault {
 		words = append(words, "path="+[...]string{"", "dsr", "nat", "tunnel"}[v.Path&3])
+	}
+	if v.Edges {
+		words = append(words, "to=edges")
 	}
 	if v.Target != 0 {
 		words = append(words, "target="+strconv.Itoa(int(v.Target)))

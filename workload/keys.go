@@ -40,7 +40,8 @@ func init() {
 		"env_digest":         {"64-HEX-DIGITS", 1, 1, false, readEnvironmentDigest},
 		"replicas":           {"NUMBER|all", 1, 1, false, readReplicas},
 		"port":               {"[[ADDRESS:]HOST:]CONTAINER[/udp]", 1, 1, true, readPort},
-		"vip":                {vipUsage, 1, 4, true, readVIP},
+		"vip":                {vipUsage, 1, 5, true, readVIP},
+		"ingress":            {ingressUsage, 1, 4, true, readIngress},
 		"network":            {"NAME...", 1, many, false, readNetworks},
 		"alias":              {"NAME [network=NAME]", 1, 2, true, readAlias},
 		"cpu":                {"500m|2|1.5", 1, 1, false, readCPU},
@@ -282,7 +283,7 @@ func readPort(r *blockReader, s *syntax.Statement) {
 	r.spec.Ports = append(r.spec.Ports, Port{uint16(outside), uint16(inside), protocol, address})
 }
 
-const vipUsage = "ADDRESS:PORT[/udp] [mode=l2|l3|both] [path=tunnel|dsr|nat] [target=PORT]"
+const vipUsage = "ADDRESS:PORT[/udp] [mode=l2|l3|both] [path=tunnel|dsr|nat] [target=PORT] [to=edges]"
 
 func readVIP(r *blockReader, s *syntax.Statement) {
 	word := s.Arguments[0]
@@ -299,6 +300,8 @@ func readVIP(r *blockReader, s *syntax.Statement) {
 			vip.Mode = uint8(r.choice(value, "l2", "l3", "both")) + 1
 		case "path":
 			vip.Path = uint8(r.choice(value, "dsr", "nat", "tunnel")) + 1
+		case "to":
+			vip.Edges = r.choice(value, "instances", "edges") == 1
 		case "target":
 			vip.Target = uint16(r.number(value, 1, math.MaxUint16, "a port from 1 to 65535"))
 		default:

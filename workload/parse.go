@@ -156,6 +156,7 @@ func (r *blockReader) read(block *syntax.Statement) {
 	if r.spec.Job {
 		r.spec.Stateful = len(r.spec.Volumes) > 0
 	}
+	r.spec.completeIngress()
 	if r.spec.Runtime != RuntimeOCI {
 		for i := range r.spec.Ports {
 			if port := &r.spec.Ports[i]; port.Host == 0 {

@@ -80,6 +80,17 @@ var recordCodecs = []recordCodec{
 			s.Volumes[i].ReadOnly = true
 		}
 	}},
+	{0xc8, encodeIngress, decodeIngress},
+	// VIP in front of the edges: index
+	{0xc9, func(w *tlvWriter, kind byte, s *Spec) {
+		for i, v := range s.VIPs {
+			w.putIf(v.Edges, kind, byte(i))
+		}
+	}, func(r *reader, s *Spec) {
+		if i := int(r.byte()); i < len(s.VIPs) {
+			s.VIPs[i].Edges = true
+		}
+	}},
 }
 
 func codecOf(kind byte) *recordCodec {

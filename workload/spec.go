@@ -68,6 +68,7 @@ type VIP struct {
 	Mode     uint8  // VIPModeDefault ... VIPModeBoth
 	Path     uint8  // VIPPathDefault ... VIPPathTunnel
 	Protocol Protocol
+	Edges    bool // the backends are the cluster's edges, not the workload's instances
 }
 
 // HealthKind selects the type of readiness probe.
@@ -147,6 +148,7 @@ type Spec struct {
 	VIPs          []VIP
 	Networks      []string // see JoinedNetworks
 	Aliases       []Alias
+	Ingress       []Ingress
 	Capabilities  uint32
 	Volumes       []Volume
 	Group         string // workloads of one group share volumes by name and run on the same cell

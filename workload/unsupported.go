@@ -15,13 +15,14 @@ var unsupported = []struct {
 	used        func(*Spec) bool
 }{
 	{"vip", "with an IPv6 address applies only to containers", anyVIP(func(s *Spec, v VIP) bool {
-		return s.Runtime != RuntimeOCI && !netip.AddrFrom16(v.Address).Is4In6()
+		return !v.Edges && s.Runtime != RuntimeOCI && !netip.AddrFrom16(v.Address).Is4In6()
 	})},
 	{"vip", "of a process or module has no effect unless target= names one of its ports", anyVIP(func(s *Spec, v VIP) bool {
-		return s.Runtime != RuntimeOCI &&
+		return !v.Edges && s.Runtime != RuntimeOCI &&
 			!slices.ContainsFunc(s.Ports, func(p Port) bool { return p.Host == s.TargetOf(v) && p.Protocol == v.Protocol })
 	})},
 	{"signature", notImplemented, (*Spec).signed},
+	{"vip", "with to=edges must be TCP", anyVIP(func(_ *Spec, v VIP) bool { return v.Edges && v.Protocol != TCP })},
 	{"replication_factor", "needs a volume", func(s *Spec) bool { return s.ReplicationFactor > 1 && len(s.Volumes) == 0 }},
 	{"failover", "needs a volume", func(s *Spec) bool { return s.Failover != FailoverDefault && len(s.Volumes) == 0 }},
 	{"disk", "applies only to containers", func(s *Spec) bool { return s.DiskMiB != 0 && s.Runtime != RuntimeOCI }},

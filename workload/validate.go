@@ -73,6 +73,7 @@ func (s *Spec) check() problems {
 	s.checkPorts(&l)
 	s.checkVIPs(&l)
 	s.checkNetworks(&l)
+	s.checkIngress(&l)
 	s.checkSandbox(&l)
 	s.checkVolumes(&l)
 	s.checkVolumeOptions(&l)
@@ -251,7 +252,7 @@ func (s *Spec) TargetOf(vip VIP) uint16 {
 		return vip.Target
 	}
 	for _, port := range s.Ports {
-		if port.Host == vip.Port && port.Protocol == vip.Protocol {
+		if port.Host == vip.Port && port.Protocol == vip.Protocol && !vip.Edges {
 			return port.Container
 		}
 	}

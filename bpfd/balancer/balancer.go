@@ -101,8 +101,9 @@ func newFrontend(c tunnel.Config, v *bpfpb.VIP) frontend {
 		b.ID, b.Ready = instance, slices.Contains(service.Backends, instance)
 		b.Tunnel = tunnelAddress(c, v, clusternet.SubnetOf(instance))
 		peer := find(c.Peers, func(p *bpfpb.Peer) bool { return p.Subnet == clusternet.SubnetOf(instance) })
-		if instance == gateway { // a process, which listens on the cell's address
-			b.address, _ = netip.ParseAddr(c.Address)
+		// A process listens on the cell's address. An edge listens on all addresses of both families.
+		if own, _ := netip.ParseAddr(c.Address); instance == gateway && own.BitLen() == vip.BitLen() {
+			b.address = own
 		}
 		if b.address.BitLen() == vip.BitLen() && (vip.Is4() || peer == nil || peer.Ipv6) {
 			f.backends = append(f.backends, b)

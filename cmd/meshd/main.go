@@ -104,6 +104,7 @@ func parse(arguments []string) (daemon.Options, error) {
 	search := flags.String("port-search", "on", "probe ports to traverse symmetric NATs (`on` or off); when off, those peers use a relay")
 	flags.StringVar(&options.Hostname, "hostname", "", "`name` shown to operators (default: the host's)")
 	flags.IntVar(&options.SupplyFD, "supply-fd", -1, "inherited `descriptor` on which the launcher sends helper connections")
+	flags.UintVar(&options.EdgeUID, "edge-uid", 0, "`UID` of edged, which may use only the ingress commands")
 	flags.StringVar(&options.HelperSockets, "helper-sockets", "", "`directory` of the helpers' sockets, under systemd")
 	flags.Func("bind", "`address`[:port] to listen on (default: all addresses, port 12421)", func(s string) (err error) {
 		options.Bind, err = api.ParseEndpoint(s, 0)

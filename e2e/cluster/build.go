@@ -21,6 +21,7 @@ var Appliance = slices.Clip(slices.Concat(core, []string{
 	// Optional helpers, one per line.
 	"./cmd/bpfd",
 	"./cmd/gwd",
+	"./cmd/edged",
 }))
 
 // Build compiles packages of this module into a directory, statically, and returns it.

@@ -30,7 +30,7 @@ var layers = [][]string{
 	{"meshd/network"},
 	{"meshd/vip"},
 	{"meshd/events", "meshd/watch", "meshd/body"},
-	{"meshd/volume"},
+	{"meshd/volume", "meshd/ingress"},
 	{"meshd/admission", "meshd/transport"},
 	{"meshd/lifecycle"},
 	{"meshd/cell", "meshd/orchestrator"},
@@ -41,7 +41,7 @@ var layers = [][]string{
 	{"meshd/bpfclient", "meshd/gwclient", "meshd/runnerclient"},
 	{"meshd/volumeclient", "meshd/wasmproxy"},
 	{"meshd"},
-	{"bpfd", "gwd"},
+	{"bpfd", "gwd", "edged"},
 	{"volumed/disk"},
 	{"volumed/cas"},
 	{"volumed/snapshot"},
@@ -80,6 +80,7 @@ var forbidden = []struct {
 	{"workload", []string{"meshd", "runnerd", "ipc", "internal"}, nil, "command line, meshd and helpers share it"},
 	{"meshd", []string{"runnerd", "bpfd", "gwd", "volumed", "internal/launcher", "internal/cli"}, nil,
 		"meshd never imports a helper"},
+	{"edged", []string{"meshd"}, nil, "edged talks to meshd over the socket"},
 	{"gwd", []string{"meshd"}, nil, "a helper never imports meshd"},
 	{"bpfd", []string{"meshd"}, nil, "a helper never imports meshd"},
 	{"runnerd", []string{"meshd", "bpfd", "gwd", "volumed", "internal/launcher", "internal/cli"}, nil,
@@ -98,7 +99,7 @@ var forbidden = []struct {
 
 // pure lists the packages that receive time, randomness and I/O as arguments, which keeps the simulator deterministic.
 var pure = []string{
-	"ipc/clusternet", "meshd/network", "ipc/vippool", "meshd/vip",
+	"ipc/clusternet", "meshd/network", "ipc/vippool", "meshd/vip", "meshd/ingress",
 	"workload",
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",

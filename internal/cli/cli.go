@@ -102,6 +102,7 @@ func addCommands(root *cobra.Command, a *app) {
 		cellsCommand(a),
 		netcheckCommand(a),
 		vipsCommand(a),
+		ingressCommand(a),
 		doctorCommand(a),
 		policyCommand(a),
 		serviceCommand(a),

@@ -110,7 +110,7 @@ func (f *jobFlags) makeJob(a *app, block *workload.Block, arguments []string) {
 	block.Kind, block.Line = workload.KindJob, 0
 	block.Name = fmt.Sprintf("run-%.40s-%.6s", block.Name, strings.ToLower(rand.Text()))
 	s.Job, s.Restart, s.Replicas, s.EveryCell, s.Schedule, s.Project = true, workload.RestartNever, 1, false, "", ""
-	s.Ports, s.VIPs, s.Aliases, s.DependsOn = nil, nil, nil, nil
+	s.Ports, s.VIPs, s.Ingress, s.Aliases, s.DependsOn = nil, nil, nil, nil, nil
 	s.Health, s.Update = workload.Health{Kind: workload.HealthNone}, workload.Update{}
 	s.Networks = append(s.Networks, f.networks...)
 	if f.entrypoint != "" {

@@ -147,6 +147,11 @@ func launcherOptions(a *app) (launcher.Options, error) {
 	if o.Meshd, err = meshdProgram(a, o); err != nil {
 		return o, err
 	}
+	if a.Root {
+		if err := launcher.RestrictEdge(&o.Meshd); err != nil {
+			return o, fail(ExitError, "%w", err)
+		}
+	}
 	o.Helpers, err = helperPrograms(a, o)
 	return o, err
 }
@@ -267,7 +272,9 @@ func helperPrograms(a *app, o launcher.Options) (programs []launcher.Program, er
 		}
 		path, err := launcher.FindBinary(h.Name, a.Variable)
 		if err != nil {
-			a.talk("colloid: %s is not installed: this cell has no %s", h.Name, h.Feature)
+			if _, err := os.Stat(h.PolicyPath(o.ConfigDirectory)); err == nil || !h.OnDemand {
+				a.talk("colloid: %s is not installed: this cell has no %s", h.Name, h.Feature)
+			}
 			continue
 		}
 		p, err := h.Program(path, o)

@@ -47,10 +47,13 @@ func serviceProgram(a *app, flags *pflag.FlagSet) (p launcher.Program, err error
 	if p, err = meshdProgram(a, o); err != nil {
 		return p, err
 	}
+	if err := launcher.RestrictEdge(&p); err != nil {
+		return p, err
+	}
 	helpers, err := enabledHelpers(a)
 	var names []string
 	for _, h := range helpers {
-		if !masked(h.Name) {
+		if !h.OnDemand && !masked(h.Name) {
 			names = append(names, h.Name)
 		}
 	}

@@ -20,6 +20,7 @@ type Program struct {
 	Arguments   []string // --supply-fd is added
 	Environment []string // NAME=value, added to the inherited environment
 	Device      string   // passed as --device-fd if it can be opened
+	Trigger     string   // policy file of an on-demand child; see startOnDemand
 	Confinement Confinement
 }
 
@@ -35,7 +36,8 @@ type state uint8
 const (
 	waiting state = iota // for startAt
 	running
-	down // will not be restarted
+	down    // will not be restarted
+	dormant // until its trigger changes
 )
 
 // child is one Program under supervision. All fields belong to the launcher's goroutine.
@@ -53,6 +55,7 @@ type child struct {
 	words     *os.File    // crash output
 	ends      []time.Time // unexpected exits within exitsWindow, oldest first
 	reason    string      // of the last one
+	trigger   string      // version of program.Trigger at the last start on demand
 	told      uint64      // the meshd run that was notified of the last exit; 0 = none
 }
 

@@ -1,6 +1,7 @@
 package launcher
 
 import (
+	"cmp"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -29,6 +30,9 @@ type HelperSpec struct {
 	NeedsRoot bool
 	// Device is a device file that User may be unable to open. The launcher opens it and passes it as --device-fd.
 	Device string
+	// OnDemand marks a client of the API socket that meshd does not command. It runs only while its policy has work
+	// for it.
+	OnDemand bool
 	// Args returns arguments in addition to --directory and --policy. It may be nil.
 	Args func(Options) []string
 }
@@ -60,6 +64,11 @@ var Helpers = []HelperSpec{
 	{
 		Name: "gwd", Feature: "VIPs", User: "colloid-gwd", NeedsRoot: true,
 		Capabilities: []uintptr{unix.CAP_NET_RAW}, // ARP and NDP
+	},
+	{
+		Name: "edged", Feature: "HTTP ingress", User: "colloid-edged", OnDemand: true,
+		Capabilities: []uintptr{unix.CAP_NET_BIND_SERVICE}, // ports 80 and 443
+		Args:         func(o Options) []string { return []string{"--socket", filepath.Join(o.RunDirectory, SocketName)} },
 	},
 }
 
@@ -98,15 +107,22 @@ func (h HelperSpec) Program(path string, o Options) (Program, error) {
 	if h.Args != nil {
 		p.Arguments = append(p.Arguments, h.Args(o)...)
 	}
+	if h.OnDemand {
+		p.Trigger = h.PolicyPath(o.ConfigDirectory)
+	}
 	if o.Identity == nil || h.User == "" {
 		return p, nil
 	}
-	p.Arguments = append(p.Arguments, "--meshd-user", fmt.Sprint(o.Identity.User))
 	position := slices.IndexFunc(Helpers, func(other HelperSpec) bool { return other.Name == h.Name })
 	if position < 0 {
 		position = len(Helpers)
 	}
 	id, err := serviceIdentity(h.User, 1+position)
+	if h.OnDemand {
+		id.SocketGroup = cmp.Or(o.Identity.SocketGroup, o.Identity.Group)
+	} else {
+		p.Arguments = append(p.Arguments, "--meshd-user", fmt.Sprint(o.Identity.User))
+	}
 	p.Confinement.Identity = &id
 	return p, err
 }

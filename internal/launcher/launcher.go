@@ -75,7 +75,9 @@ func Run(ctx context.Context, options Options) error {
 	}
 	defer func() { l.lock.Close() }()
 	for _, h := range options.Helpers {
-		names = append(names, h.Name)
+		if h.Trigger == "" {
+			names = append(names, h.Name)
+		}
 	}
 	options.Meshd.Environment = append(slices.Clone(options.Meshd.Environment),
 		launch.HelpersVariable+"="+strings.Join(names, ","))
@@ -83,6 +85,7 @@ func Run(ctx context.Context, options Options) error {
 	for _, h := range options.Helpers {
 		l.helpers = append(l.helpers, l.newChild(h))
 	}
+	l.startOnDemand()
 	err := l.supervise(ctx)
 	l.stop()
 	return err
@@ -216,7 +219,11 @@ func (o *Options) prepareDirectories() error {
 
 func (l *launcher) newChild(p Program) *child {
 	o := l.options
-	return &child{program: p, pause: backoff{min: o.BackoffMin, max: o.BackoffMax, reset: o.BackoffReset}}
+	c := &child{program: p, pause: backoff{min: o.BackoffMin, max: o.BackoffMax, reset: o.BackoffReset}}
+	if p.Trigger != "" {
+		c.state = dormant
+	}
+	return c
 }
 
 // supervise runs until there is a reason to stop.
@@ -239,6 +246,7 @@ func (l *launcher) supervise(ctx context.Context) error {
 		case <-timer.C:
 		case <-check.C:
 			l.keepDirectories()
+			l.startOnDemand()
 		case e := <-l.exits:
 			if done, err := l.handleExit(e); done {
 				return err
@@ -285,7 +293,7 @@ func (l *launcher) untilNextStart(now time.Time) time.Duration {
 // connect gives meshd and each helper a connection whenever both run and either is new.
 func (l *launcher) connect() {
 	for _, h := range l.helpers {
-		if l.meshd.state != running || h.state != running ||
+		if l.meshd.state != running || h.state != running || h.program.Trigger != "" ||
 			(h.peerRun == l.meshd.run && h.ownRun == h.run) {
 			continue
 		}
@@ -344,6 +352,9 @@ func (l *launcher) handleExit(e exit) (done bool, err error) {
 	case c == l.meshd && status == launch.ExitMisconfigured:
 		c.state = down
 		return true, ErrMisconfigured
+	case c.program.Trigger != "" && e.err == nil:
+		c.state = dormant
+		return false, nil
 	case status == launch.ExitMisconfigured:
 		c.state, c.reason, c.told = down, words, 0
 		l.options.Log.Error("helper is misconfigured; continuing without it", "helper", c.program.Name)
@@ -368,7 +379,9 @@ func describeExit(err error) string {
 }
 
 // stop stops meshd first, so that it never sees its helpers fail, and then the helpers. Workloads keep running.
+// On-demand children precede meshd, which they need in order to hand over their traffic.
 func (l *launcher) stop() {
+	l.stopChildren(slices.DeleteFunc(l.children(), func(c *child) bool { return c.program.Trigger == "" }))
 	l.stopChildren([]*child{l.meshd})
 	l.stopChildren(l.helpers)
 }

@@ -19,6 +19,9 @@ func (c Code) RequestMax() int {
 	if c == CodeEnvironment {
 		return EnvironmentRequestMax
 	}
+	if c == CodeEdgeSync || c == CodeEdgeShare {
+		return edgeRequestMax
+	}
 	return RequestMax
 }
 

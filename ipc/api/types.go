@@ -30,6 +30,7 @@ type Status struct {
 
 	ClusterNetwork *ClusterNetwork `json:"cluster_network,omitempty"` // nil if the cell has none
 	VIPs           []VIPInfo       `json:"vips,omitempty"`
+	Ingress        *Ingress        `json:"ingress,omitempty"`
 	BGP            []BGPSession    `json:"bgp,omitempty"`
 }
 

@@ -7,6 +7,7 @@ import (
 	"colloid.net/meshd/body"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/events"
+	"colloid.net/meshd/ingress"
 	"colloid.net/meshd/names"
 	"colloid.net/meshd/network"
 	"colloid.net/meshd/orchestrator"
@@ -53,6 +54,7 @@ func New(config Config) *Assembly {
 	a.Cell.Register(workloads)
 	a.Network = network.New(a.Cell.Host(), cell.Paths{Cell: a.Cell}, a.Orchestrator, config.Network)
 	a.VIPs = vip.New(a.Cell.Host(), a.Orchestrator, a.Network, config.VIPs)
+	a.Cell.Register(ingress.New(a.Cell.Host(), a.Orchestrator, a.Network, a.Bodies).Registration())
 	a.Cell.Register(a.VIPs.Registration())
 	a.Cell.Register(a.Network.Registration())
 	a.Cell.Register(events.New(a.Cell.Host()).Registration())

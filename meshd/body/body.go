@@ -98,7 +98,9 @@ func New(host controller.Host, config Config) *Store {
 
 // Registration describes the store to the cell.
 func (s *Store) Registration() controller.Registration {
-	return controller.Registration{Controller: s, Families: []state.FamilyID{state.FamilyWorkload, state.FamilyRollout}}
+	return controller.Registration{Controller: s, Families: []state.FamilyID{
+		state.FamilyWorkload, state.FamilyRollout, state.FamilyEdge,
+	}}
 }
 
 // Reset implements controller.Controller.
@@ -189,6 +191,20 @@ func (s *Store) referenced() map[ID]bool {
 	return set
 }
 
+// referenceOf returns the body that a key's value names, if any.
+func referenceOf(name, value []byte) (ID, bool) {
+	if state.FamilyOf(name).ID == state.FamilyEdge {
+		digest, ok := state.EdgeSecret(name, value)
+		return ID{state.EdgeSecretOwner, digest}, ok
+	}
+	owner, _, _ := strings.Cut(state.WorkloadName(string(name)), ".")
+	spec, err := workload.Decode(value)
+	if err != nil {
+		return ID{}, false
+	}
+	return ID{owner, spec.EnvironmentDigest}, spec.EnvironmentDigest != [32]byte{} && state.ValidWorkloadName(owner)
+}
+
 // KeyChanged implements controller.Controller.
 func (s *Store) KeyChanged(_ state.FamilyID, name []byte) {
 	key := string(name)
@@ -197,13 +213,11 @@ func (s *Store) KeyChanged(_ state.FamilyID, name []byte) {
 	if !found {
 		return
 	}
-	owner, _, _ := strings.Cut(state.WorkloadName(key), ".")
 	for dot, value, rest, ok := wire.NextEntry(register.Entries()); ok; dot, value, rest, ok = wire.NextEntry(rest) {
-		spec, err := workload.Decode(value)
-		if err != nil || spec.EnvironmentDigest == [32]byte{} || !state.ValidWorkloadName(owner) {
+		id, named := referenceOf(name, value)
+		if !named {
 			continue
 		}
-		id := ID{owner, spec.EnvironmentDigest}
 		s.references[key] = append(s.references[key], id)
 		if s.missing[id] == nil && !s.Has(id) {
 			s.missing[id], s.due = &fetch{since: s.host.Now(), next: dot.Actor}, s.host.Now()

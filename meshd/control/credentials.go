@@ -13,6 +13,7 @@ type level int
 
 const (
 	levelNone level = iota
+	levelEdge       // only edgeCommands
 	levelRead
 	levelWrite
 )
@@ -20,6 +21,8 @@ const (
 // levelOf returns the access level for the credentials; see the package documentation.
 func (s *Server) levelOf(c *unixsock.Credentials) level {
 	switch {
+	case c.UID != 0 && c.UID != s.options.UID && uint(c.UID) == s.options.EdgeUID:
+		return levelEdge
 	case c.UID == 0 || c.UID == s.options.UID || c.InGroup(s.options.WriteGroup):
 		return levelWrite
 	case c.InGroup(s.options.ReadGroup):
@@ -44,6 +47,11 @@ func LookupGroup(name string) int {
 	return number
 }
 
+// edgeCommands are the only commands open to edged, which faces the Internet. They are too frequent to log.
+var edgeCommands = map[api.Code]bool{
+	api.CodeWatch: true, api.CodeEdgeSync: true, api.CodeEdgeFetch: true, api.CodeEdgeShare: true,
+}
+
 // levels maps each command to its required access level. Unlisted commands are rejected.
 var levels = map[api.Code]level{
 	api.CodeHello:     levelRead,
@@ -63,6 +71,11 @@ var levels = map[api.Code]level{
 	api.CodeValidate:  levelRead,
 	api.CodeExplain:   levelRead,
 	api.CodeAdmission: levelWrite,
+
+	api.CodeEdgeSync:  levelWrite,
+	api.CodeEdgeFetch: levelWrite,
+	api.CodeEdgeShare: levelWrite,
+	api.CodeRenew:     levelWrite,
 
 	api.CodeWasmInvoke:  levelWrite,
 	api.CodeRebalance:   levelWrite,

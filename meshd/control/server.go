@@ -53,6 +53,8 @@ type Options struct {
 	Log func(line string)
 	// UID is the daemon's user, who has full access.
 	UID uint32
+	// EdgeUID is edged's user, who may use only the ingress commands, whatever its groups. 0 means none.
+	EdgeUID uint
 	// ReadGroup and WriteGroup are group numbers, NoGroup for none.
 	ReadGroup, WriteGroup int
 	// Resolver is net.DefaultResolver if nil.
@@ -272,7 +274,7 @@ func (s *Server) add(c *client) (refusal string) {
 	}
 	places := api.ClientsMax
 	if !s.privileged(&c.who) {
-		if places -= api.RootClients; c.may < levelWrite {
+		if places -= api.RootClients; c.may == levelRead {
 			places -= api.OperatorClients
 		}
 		if !s.freeSlot(api.UserClientsMax, func(other *client) bool { return other.who.UID == c.who.UID }) {
@@ -326,7 +328,7 @@ func (s *Server) execute(who *unixsock.Credentials, may level, code api.Code, pa
 		return failure(api.ErrorInvalid,
 			fmt.Sprintf("command %#x is unknown: the daemon may be of an earlier version", byte(code)))
 	}
-	if need > may {
+	if need > may && !(may == levelEdge && edgeCommands[code]) {
 		s.refusals.say(time.Now(), refusedCommand, who, "was refused %s", describe(code, payload))
 		return failure(api.ErrorPermission, fmt.Sprintf(
 			"uid %d may read but not change: run as root or join group %s", who.UID, api.GroupWrite))
@@ -337,7 +339,7 @@ func (s *Server) execute(who *unixsock.Credentials, may level, code api.Code, pa
 			return failure(api.ErrorInvalid, err.Error())
 		}
 	}
-	if need == levelWrite {
+	if need == levelWrite && !edgeCommands[code] {
 		s.note(who, code, payload)
 	}
 	return s.options.Handle(s.context, request)

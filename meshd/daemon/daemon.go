@@ -64,6 +64,7 @@ type Options struct {
 	Helpers    []string         // helpers that the launcher starts
 	// HelperSockets, if set, is the directory in which each of Helpers listens on NAME.sock.
 	HelperSockets string
+	EdgeUID       uint // see control.Options
 	// PortMapping enables requesting a port mapping from the NAT gateway.
 	PortMapping bool
 	// NoPortSearch disables port search through symmetric NATs.
@@ -250,6 +251,7 @@ func (d *Daemon) open() (err error) {
 	}
 	serve := control.DefaultOptions(d.options.Socket, d.handle)
 	serve.OpenStream = d.openStream
+	serve.EdgeUID = d.options.EdgeUID
 	serve.Log = func(line string) { d.log.Info(line) }
 	serve.OnFault = d.socketFault
 	d.control, err = control.Listen(serve)

@@ -65,6 +65,7 @@ type Controller struct {
 	pending  map[record]clock.Instant // when each is written
 	table    *names.Table
 	vips     []VIP
+	edges    []Edge
 
 	movedFrom  uint32 // subnet lost in a clash while it was in use
 	movedAt    clock.Instant

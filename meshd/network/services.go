@@ -40,7 +40,8 @@ type instance struct {
 type rank uint8
 
 const (
-	ready rank = iota
+	preferred rank = iota
+	ready
 	readyButSuspected
 	draining
 	unready
@@ -89,17 +90,31 @@ func (c *Controller) updateServices(self wire.CellID) {
 		s.instances = c.instances(self, s)
 		c.services = append(c.services, s)
 	}
+	for _, v := range c.vips {
+		if i, found := c.findService(v); v.Edges && !found {
+			c.services = slices.Insert(c.services, i, c.edgeService(self, v))
+		}
+	}
 	c.assignAddresses()
+}
+
+// reachable returns a cell, possibly this one, or nil if there is no route to its instances.
+func (c *Controller) reachable(self, cell wire.CellID) *peer {
+	if cell == self {
+		return &peer{claim: c.own}
+	}
+	p := c.peer(cell)
+	// Connections to a dead cell are cut only once its tunnel is silent too. VXLAN has no counters to tell.
+	if p == nil || p.observed.health == dead && (p.silent || c.own.VXLAN) {
+		return nil
+	}
+	return p
 }
 
 func (c *Controller) instances(self wire.CellID, s *service) (list []instance) {
 	for _, cell := range slices.Sorted(maps.Keys(c.endpoints[s.name])) {
-		p := c.peer(cell)
-		if cell == self {
-			p = &peer{claim: c.own}
-		}
-		// Connections to a dead cell are cut only once its tunnel is silent too. VXLAN has no counters to tell.
-		if p == nil || p.observed.health == dead && (p.silent || c.own.VXLAN) {
+		p := c.reachable(self, cell)
+		if p == nil {
 			continue
 		}
 		for _, e := range c.endpoints[s.name][cell].Instances {

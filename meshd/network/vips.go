@@ -16,6 +16,7 @@ type VIP struct {
 	Address  netip.AddrPort
 	UDP      bool
 	Target   uint16
+	Edges    bool // forward to the edges instead
 	Active   bool // a gateway holds the address
 
 	Tunneled bool                       // path=tunnel or path=dsr
@@ -31,10 +32,14 @@ func (c *Controller) SetVIPs(vips []VIP) {
 	}
 }
 
-func (c *Controller) serviceOf(v VIP) *service {
-	i, ok := slices.BinarySearchFunc(c.services, v.Workload, func(s *service, name string) int {
+func (c *Controller) findService(v VIP) (index int, found bool) {
+	return slices.BinarySearchFunc(c.services, v.serviceName(), func(s *service, name string) int {
 		return strings.Compare(s.name, name)
 	})
+}
+
+func (c *Controller) serviceOf(v VIP) *service {
+	i, ok := c.findService(v)
 	if !ok {
 		return new(service)
 	}

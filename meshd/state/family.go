@@ -20,6 +20,7 @@ const (
 	FamilyMetric
 	FamilyVolume
 	FamilyGateway
+	FamilyEdge
 	FamilyCell
 )
 
@@ -65,6 +66,7 @@ var families = [...]Family{
 	{ID: FamilyMetric, Prefix: PrefixMetric, Classify: classifyMetric, Quiet: func([]byte) bool { return true }},
 	{ID: FamilyVolume, Prefix: PrefixVolume, Classify: classifyVolume, Reclaim: true},
 	perCell(FamilyGateway, PrefixGateway, nil),
+	perCell(FamilyEdge, PrefixEdge, nil),
 	{ID: FamilyCell, Prefix: PrefixCell, DeleteOnForget: namedCell(PrefixCell)},
 }
 

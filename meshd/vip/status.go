@@ -78,6 +78,9 @@ func (c *Controller) describe(a *address) api.VIPInfo {
 	}
 	for _, p := range a.ports {
 		backends, translated := c.network.Backends(p.VIP)
+		if p.Edges {
+			p.Workload = "(edges)"
+		}
 		info.Ports = append(info.Ports, api.VIPPort{
 			Address: p.String(), Workload: p.Workload, Target: p.Target, Backends: backends, Translated: translated,
 			Path: [...]string{"nat", "dsr", "nat", "tunnel"}[p.path],

@@ -56,7 +56,15 @@ func (p port) String() string {
 	return p.Address.String()
 }
 
-func (p port) clashes(other port) bool { return p.Address == other.Address && p.UDP == other.UDP }
+func (p port) clashes(other port) bool {
+	return p.Address == other.Address && p.UDP == other.UDP && !p.repeats(other)
+}
+
+// repeats reports whether two workloads have the same line for the edges, which they then share.
+func (p port) repeats(other port) bool {
+	return p.Edges && other.Edges && p.Address == other.Address && p.Target == other.Target &&
+		p.mode == other.mode && p.path == other.path
+}
 
 // address is a VIP. Several workloads may share it on different ports.
 type address struct {
@@ -180,7 +188,7 @@ func (c *Controller) portsOf(key string, spec *workload.Spec) (ports []port) {
 	for _, v := range spec.VIPs {
 		p := port{path: v.Path, mode: cmp.Or(v.Mode, workload.VIPModeL2), VIP: network.VIP{
 			Workload: state.WorkloadName(key), Address: netip.AddrPortFrom(netip.AddrFrom16(v.Address).Unmap(), v.Port),
-			UDP: v.Protocol == workload.UDP, Target: spec.TargetOf(v),
+			UDP: v.Protocol == workload.UDP, Target: spec.TargetOf(v), Edges: v.Edges,
 			Tunneled: v.Path == workload.VIPPathTunnel || v.Path == workload.VIPPathDSR,
 		}}
 		p.hash = uint32(c.host.Store().Hash([]byte(p.Workload + " " + p.String())))
@@ -211,6 +219,9 @@ func (c *Controller) collect() {
 			a.ports, a.refused, a.l2, a.l3, a.gateways = nil, nil, false, false, c.gatewaysOf(ip)
 			c.addresses[ip], c.sorted = a, append(c.sorted, a)
 			c.findOwner(a)
+		}
+		if slices.ContainsFunc(a.ports, p.repeats) {
+			continue
 		}
 		if i := slices.IndexFunc(a.ports, p.clashes); i < 0 {
 			a.ports = append(a.ports, p)

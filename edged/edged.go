@@ -1,0 +1,247 @@
+// Package edged is the HTTP ingress daemon. It follows meshd over the API socket, and keeps its routes and certificates
+// while meshd is down.
+package edged
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/edged/certs"
+	"colloid.net/edged/policy"
+	"colloid.net/edged/proxy"
+	"colloid.net/edged/server"
+	"colloid.net/internal/policyfile"
+	"colloid.net/ipc/api"
+)
+
+const (
+	syncInterval = 50 * time.Millisecond
+	// A stopping edge keeps accepting for handover, while VIPs move away from it, and then gives open requests
+	// stopGrace. The sum is below the launcher's limit.
+	handover, stopGrace = 1500 * time.Millisecond, 3 * time.Second
+	// reloadGrace is for the requests of a listener that a policy change replaces.
+	reloadGrace = 10 * time.Minute
+	// markerName exists in the state directory while the cluster may list this cell as an edge.
+	markerName = "registered"
+)
+
+// listening is the part of the policy that a running server depends on.
+type listening struct {
+	policy.Listener
+	maxConnections int
+	clientTimeout  time.Duration
+}
+
+// daemon belongs to the follower's goroutine, except for proxy and certs.
+type daemon struct {
+	proxy  *proxy.Proxy
+	certs  *certs.Manager
+	file   *policyfile.File[policy.Policy]
+	access chan proxy.Access
+
+	servers map[listening]*server.Server
+	edge    api.Edge
+	routes  []api.Route
+	started bool // has had routes, and so can listen
+	shared  bool // meshd has this edge's secrets
+	lost    string
+}
+
+// Run serves until ctx is cancelled, or until the policy has no listeners and the cluster knows that.
+func Run(ctx context.Context, socket string, options policyfile.Options) {
+	d := &daemon{
+		proxy: proxy.New(), certs: certs.New(filepath.Join(options.Directory, "accounts")),
+		file: policyfile.Open(options, policy.Parse), servers: map[listening]*server.Server{},
+		access: make(chan proxy.Access, 4096),
+	}
+	marker := filepath.Join(options.Directory, markerName)
+	if _, err := os.Stat(marker); err != nil && d.idle() {
+		return
+	}
+	if err := os.WriteFile(marker, nil, 0o600); err != nil {
+		slog.Warn("cannot write to the state directory", "error", err)
+	}
+	following, stop := context.WithCancel(context.Background())
+	defer stop()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(handover, stop) })()
+	go d.logAccess(following)
+	api.Follower{Socket: socket, Interval: syncInterval, Lost: d.disconnected, Read: func(client *api.Client, _ bool) error {
+		d.applyPolicy()
+		d.edge.Stopping = ctx.Err() != nil
+		err := d.sync(ctx, client)
+		if err == nil && d.idle() {
+			os.Remove(marker)
+			stop()
+		}
+		return err
+	}}.Run(following)
+	var stopped []<-chan struct{}
+	for _, s := range d.servers {
+		stopped = append(stopped, s.Stop(stopGrace))
+	}
+	for _, done := range stopped {
+		<-done
+	}
+	d.proxy.SetRoutes(nil)
+}
+
+func (d *daemon) idle() bool { return len(d.file.Policy().Listeners) == 0 && d.file.Err() == nil }
+
+func (d *daemon) disconnected(err error) {
+	if d.shared = false; d.lost != err.Error() {
+		d.lost = err.Error()
+		slog.Warn("cannot follow meshd; keeping the current routes", "error", err)
+	}
+	d.applyPolicy()
+}
+
+// applyPolicy reloads the policy, opens and closes listeners, and describes the result in d.edge.
+func (d *daemon) applyPolicy() {
+	d.file.Refresh()
+	p, problem := d.file.Policy(), d.file.Err()
+	d.proxy.HTTPSPort.Store(uint32(p.First(true).Port()))
+	if p.AccessLog {
+		d.proxy.AccessLog.Store(&d.access)
+	} else {
+		d.proxy.AccessLog.Store(nil)
+	}
+	var desired []listening
+	for _, l := range p.Listeners {
+		desired = append(desired, listening{l, p.MaxConnections, p.ClientTimeout})
+	}
+	for l, s := range d.servers {
+		if !slices.Contains(desired, l) && !d.idle() { // Run waits for the last ones
+			s.Stop(reloadGrace)
+			delete(d.servers, l)
+		}
+	}
+	edge := api.Edge{DNS: p.ACME.DNS.Server != ""}
+	for _, l := range desired {
+		if err := d.listen(l); err != nil {
+			problem = errors.Join(problem, err)
+		} else if l.TLS {
+			edge.HTTPS = append(edge.HTTPS, l.Address.String())
+		} else {
+			edge.HTTP = append(edge.HTTP, l.Address.String())
+		}
+	}
+	if edge.Up = len(d.servers) > 0; problem != nil {
+		if edge.Problem = strings.ReplaceAll(problem.Error(), "\n", "; "); edge.Problem != d.edge.Problem {
+			slog.Error("cannot apply the policy", "error", edge.Problem)
+		}
+	}
+	d.edge = edge
+}
+
+func (d *daemon) listen(l listening) error {
+	if d.servers[l] != nil || !d.started {
+		return nil
+	}
+	network := "tcp"
+	if l.Address.Addr().Is4() {
+		network = "tcp4"
+	}
+	listener, err := net.Listen(network, strings.TrimPrefix(l.Address.String(), "[::]")) // also works without IPv6
+	if err != nil {
+		return err
+	}
+	options := server.Options{MaxConnections: l.maxConnections, ClientTimeout: l.clientTimeout}
+	if l.TLS {
+		options.Certificate = d.certs.Certificate
+	}
+	d.servers[l] = server.Start(listener, d, options)
+	slog.Info("listening", "address", l.Address, "tls", l.TLS)
+	return nil
+}
+
+// sync exchanges this edge's state for the cluster's.
+func (d *daemon) sync(ctx context.Context, client *api.Client) error {
+	var config api.EdgeConfig
+	if err := client.DoJSON(api.CodeEdgeSync, d.report(), &config); err != nil || len(d.file.Policy().Listeners) == 0 {
+		return err
+	}
+	if d.file.Err() != nil && d.started { // a broken policy admits no new routes
+		config.Routes = slices.DeleteFunc(config.Routes, func(r api.Route) bool {
+			_, served := d.proxy.Report(r.Name())
+			return !served
+		})
+	}
+	d.routes = config.Routes
+	d.proxy.SetRoutes(config.Routes)
+	var err error
+	if d.certs.Configure(d.file.Policy(), config) || !d.shared {
+		var all [][]byte
+		if err := client.DoJSON(api.CodeEdgeFetch, nil, &all); err != nil {
+			return err
+		}
+		held, _ := json.Marshal(d.certs.Merge(all))
+		_, err = client.Do(api.CodeEdgeShare, held)
+	}
+	if !d.started {
+		d.started = true
+		d.applyPolicy()
+	}
+	d.certs.Maintain(ctx)
+	if d.shared = err == nil; d.shared {
+		d.lost = ""
+	}
+	return err
+}
+
+func (d *daemon) report() []byte {
+	report := api.EdgeReport{Edge: d.edge, CA: d.certs.CA(), Routes: map[string]api.RouteReport{}}
+	for _, route := range d.routes {
+		r, _ := d.proxy.Report(route.Name())
+		if route.TLS != "none" {
+			var err error
+			if r.Expires, err = d.certs.Status(route.Host); err != nil {
+				r.Error = fmt.Sprintf("%.1000s", err)
+			}
+		}
+		report.Routes[route.Name()] = r
+	}
+	encoded, _ := json.Marshal(report)
+	return encoded
+}
+
+func (d *daemon) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if token, ok := strings.CutPrefix(r.URL.Path, "/.well-known/acme-challenge/"); ok {
+		if answer := d.certs.Answer(r.Context(), proxy.Hostname(r.Host), token); answer != "" {
+			w.Header().Set("Content-Type", "text/plain")
+			w.WriteHeader(http.StatusOK)
+			io.WriteString(w, answer)
+			return
+		}
+	}
+	d.proxy.ServeHTTP(w, r)
+}
+
+func (d *daemon) logAccess(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case a := <-d.access:
+			fields := []any{"client", a.Client, "method", a.Method, "host", a.Host, "path", a.Path, "protocol", a.Protocol,
+				"status", a.Status, "bytes", a.Bytes, "duration", a.Duration.Round(time.Microsecond)}
+			if a.Err != nil {
+				fields = append(fields, "error", a.Err)
+			}
+			if n := d.proxy.Unlogged.Swap(0); n > 0 {
+				fields = append(fields, "dropped_lines", n)
+			}
+			slog.Info("request", fields...)
+		}
+	}
+}

@@ -1,0 +1,243 @@
+// Package server is an HTTP/1.1 and HTTP/2 server for untrusted clients. It adds to net/http the limits on connections,
+// requests and stalls that bound its memory, and rejects ambiguous framing.
+package server
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	headerBytesMax   = 32 << 10
+	headerTimeoutMax = 10 * time.Second
+	idleTimeout      = 75 * time.Second
+)
+
+// Options configures a Server.
+type Options struct {
+	// MaxConnections limits both the connections and the concurrent requests. One public IPv4 address or IPv6 /64 gets a
+	// quarter of each.
+	MaxConnections int
+	// ClientTimeout is how long a client may stall a request body or a response. The handshake and the header get as
+	// long, but at most 10 s each.
+	ClientTimeout time.Duration
+	// Certificate enables TLS.
+	Certificate func(*tls.ClientHelloInfo) (*tls.Certificate, error)
+}
+
+// Server serves one listener.
+type Server struct {
+	options               Options
+	handler               http.Handler
+	http                  http.Server
+	tls                   *tls.Config
+	ready                 *queue
+	connections, requests quota
+}
+
+// Start serves on listener until Stop.
+func Start(listener net.Listener, handler http.Handler, options Options) *Server {
+	s := &Server{options: options, handler: handler}
+	s.ready = &queue{Listener: listener, conns: make(chan net.Conn), closed: make(chan struct{})}
+	s.connections.limit, s.requests.limit = options.MaxConnections, options.MaxConnections
+	if options.Certificate != nil {
+		s.tls = &tls.Config{GetCertificate: options.Certificate, NextProtos: []string{"h2", "http/1.1"}}
+	}
+	s.http = http.Server{
+		Handler: http.HandlerFunc(s.serve), Protocols: new(http.Protocols), DisableGeneralOptionsHandler: true,
+		MaxHeaderBytes: headerBytesMax, ReadHeaderTimeout: min(options.ClientTimeout, headerTimeoutMax),
+		IdleTimeout: idleTimeout, ErrorLog: slog.NewLogLogger(slog.Default().Handler(), slog.LevelDebug),
+		HTTP2: &http.HTTP2Config{
+			MaxConcurrentStreams: 128, MaxReadFrameSize: 16 << 10, SendPingTimeout: idleTimeout,
+			MaxReceiveBufferPerConnection: 512 << 10, MaxReceiveBufferPerStream: 512 << 10,
+		},
+		ConnState: func(conn net.Conn, state http.ConnState) {
+			if f, ok := conn.(*framedConn); ok && state == http.StateHijacked {
+				f.opaque, f.err = true, nil
+			}
+		},
+	}
+	s.http.Protocols.SetHTTP1(true)
+	s.http.Protocols.SetHTTP2(true)
+	s.http.Protocols.SetUnencryptedHTTP2(s.tls == nil) // gRPC without TLS
+	go s.accept(listener)
+	go s.http.Serve(s.ready)
+	return s
+}
+
+// Stop frees the port. Open requests get the grace period to finish, and the result is closed when they have.
+func (s *Server) Stop(grace time.Duration) <-chan struct{} {
+	s.ready.Close()
+	done := make(chan struct{})
+	go func() {
+		ctx, cancel := context.WithTimeout(context.Background(), grace)
+		defer cancel()
+		_ = s.http.Shutdown(ctx)
+		s.http.Close()
+		close(done)
+	}()
+	return done
+}
+
+func (s *Server) accept(listener net.Listener) {
+	defer close(s.ready.closed)
+	for {
+		conn, err := listener.Accept()
+		if errors.Is(err, net.ErrClosed) {
+			return
+		} else if err != nil {
+			time.Sleep(100 * time.Millisecond) // out of descriptors
+		} else if client := clientOf(conn.RemoteAddr().String()); s.connections.acquire(client) {
+			go s.handshake(&clientConn{Conn: conn, server: s, client: client})
+		} else {
+			conn.Close()
+		}
+	}
+}
+
+// handshake runs outside net/http so that the framing check can see the plaintext.
+func (s *Server) handshake(conn net.Conn) {
+	http2 := false
+	if s.tls != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), s.http.ReadHeaderTimeout)
+		defer cancel()
+		secure := tls.Server(conn, s.tls)
+		if secure.HandshakeContext(ctx) != nil {
+			conn.Close()
+			return
+		}
+		conn, http2 = secure, secure.ConnectionState().NegotiatedProtocol == "h2"
+	}
+	if !http2 {
+		conn = &framedConn{Conn: conn}
+	}
+	select {
+	case s.ready.conns <- conn:
+	case <-s.ready.closed:
+		conn.Close()
+	}
+}
+
+// handshaken marks HTTP/1 requests as secure, because net/http does not see their TLS connection.
+var handshaken = &tls.ConnectionState{HandshakeComplete: true}
+
+func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
+	if s.tls != nil && r.TLS == nil {
+		r.TLS = handshaken
+	}
+	guard := &responseGuard{ResponseWriter: w, control: http.NewResponseController(w), last: r.TransferEncoding != nil}
+	if r.ProtoMajor == 2 {
+		guard.timeout = s.options.ClientTimeout
+		defer guard.arm() // for the data that net/http sends after the handler returns
+	}
+	// A gRPC stream may be idle for any time.
+	if r.ContentLength != 0 && !IsGRPC(r) {
+		body := guardBody(r, guard.control, s.options.ClientTimeout)
+		defer body.finish()
+		r = r.WithContext(r.Context()) // net/http still needs the original body
+		r.Body = body
+	}
+	client := clientOf(r.RemoteAddr)
+	if !s.requests.acquire(client) {
+		http.Error(guard, "too many concurrent requests", http.StatusServiceUnavailable)
+		return
+	}
+	defer s.requests.release(client)
+	s.handler.ServeHTTP(guard, r)
+}
+
+// queue is the listener from which net/http takes prepared connections.
+type queue struct {
+	net.Listener
+	conns  chan net.Conn
+	closed chan struct{}
+}
+
+func (q *queue) Accept() (net.Conn, error) {
+	select {
+	case conn := <-q.conns:
+		return conn, nil
+	case <-q.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+// clientConn holds a share of the connection quota, and times out writes.
+type clientConn struct {
+	net.Conn
+	server *Server
+	client netip.Prefix
+	closed atomic.Bool
+}
+
+func (c *clientConn) Write(p []byte) (int, error) {
+	_ = c.SetWriteDeadline(time.Now().Add(c.server.options.ClientTimeout))
+	return c.Conn.Write(p)
+}
+
+func (c *clientConn) CloseWrite() error { return closeWrite(c.Conn) }
+
+func (c *clientConn) Close() error {
+	if !c.closed.Swap(true) {
+		c.server.connections.release(c.client)
+	}
+	return c.Conn.Close()
+}
+
+func closeWrite(conn net.Conn) error {
+	if half, ok := conn.(interface{ CloseWrite() error }); ok {
+		return half.CloseWrite()
+	}
+	return errors.ErrUnsupported
+}
+
+// clientOf returns the zero value for a private address, which may be a gateway that carries all clients.
+func clientOf(remote string) (client netip.Prefix) {
+	address, _ := netip.ParseAddrPort(remote)
+	if ip := address.Addr().Unmap(); ip.IsGlobalUnicast() && !ip.IsPrivate() {
+		client, _ = ip.Prefix(min(ip.BitLen(), 64))
+	}
+	return client
+}
+
+type quota struct {
+	mutex       sync.Mutex
+	limit, used int
+	byClient    map[netip.Prefix]int
+	warned      time.Time
+}
+
+func (q *quota) acquire(client netip.Prefix) bool {
+	q.mutex.Lock()
+	defer q.mutex.Unlock()
+	if q.used >= q.limit || client.IsValid() && q.byClient[client] >= q.limit/4 {
+		if time.Since(q.warned) > time.Minute {
+			q.warned = time.Now()
+			go slog.Warn("refusing clients because of max_connections", "in_use", q.used, "limit", q.limit)
+		}
+		return false
+	}
+	if q.byClient == nil {
+		q.byClient = map[netip.Prefix]int{}
+	}
+	q.used++
+	q.byClient[client]++
+	return true
+}
+
+func (q *quota) release(client netip.Prefix) {
+	q.mutex.Lock()
+	defer q.mutex.Unlock()
+	q.used--
+	if q.byClient[client]--; q.byClient[client] == 0 {
+		delete(q.byClient, client)
+	}
+}
