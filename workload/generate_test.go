@@ -35,7 +35,7 @@ func full() *Spec {
 
 func vip(address string, target uint16, mode, path uint8, protocol Protocol) VIP {
 	a := netip.MustParseAddrPort(address)
-	return VIP{a.Addr().As16(), a.Port(), target, mode, path, protocol}
+	return VIP{a.Addr().As16(), a.Port(), target, mode, path, protocol, false}
 }
 
 // sometimes draws a value in a third of the cases, so that specs stay small enough.

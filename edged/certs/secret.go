@@ -89,7 +89,7 @@ func compareBools(a, b bool) int {
 }
 
 // better reports whether a should replace b, which has the same host or is nil. The oldest CA wins, because clients
-// already trust it. Otherwise the newest certificate wins, but a forged or staging one never displaces a trusted one.
+// already trust it. Otherwise the newest certificate wins, but an untrusted one cannot displace a current trusted one.
 func (m *Manager) better(a, b *secret) bool {
 	if b == nil {
 		return true

@@ -29,8 +29,8 @@ var layers = [][]string{
 	{"meshd/controller"},
 	{"meshd/network"},
 	{"meshd/vip"},
-	{"meshd/events", "meshd/watch", "meshd/body"},
-	{"meshd/volume", "meshd/ingress"},
+	{"meshd/restart", "meshd/events", "meshd/watch", "meshd/body"},
+	{"meshd/ingress", "meshd/volume"},
 	{"meshd/admission", "meshd/transport"},
 	{"meshd/lifecycle"},
 	{"meshd/cell", "meshd/orchestrator"},
@@ -41,7 +41,7 @@ var layers = [][]string{
 	{"meshd/bpfclient", "meshd/gwclient", "meshd/runnerclient"},
 	{"meshd/volumeclient", "meshd/wasmproxy"},
 	{"meshd"},
-	{"bpfd", "gwd", "edged"},
+	{"edged", "bpfd", "gwd"},
 	{"volumed/disk"},
 	{"volumed/cas"},
 	{"volumed/snapshot"},
@@ -104,7 +104,7 @@ var pure = []string{
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
 	"meshd/transport", "meshd/lifecycle", "internal/ratelimit", "meshd/volume",
-	"meshd/stream", "meshd/events", "meshd/watch", "meshd/admission", "meshd/orchestrator",
+	"meshd/stream", "meshd/restart", "meshd/events", "meshd/watch", "meshd/admission", "meshd/orchestrator",
 	"meshd/cell", "meshd/controller", "meshd/body", "meshd/assembly",
 }
 

@@ -2,8 +2,10 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"colloid.net/internal/launcher"
@@ -46,6 +48,9 @@ func serviceProgram(a *app, flags *pflag.FlagSet) (p launcher.Program, err error
 	o := launcher.Options{Directory: launcher.SystemDirectory, RunDirectory: launcher.SystemRunDirectory}
 	if p, err = meshdProgram(a, o); err != nil {
 		return p, err
+	}
+	if slices.Contains(a.run.disabled, "edged") && !masked("edged") {
+		return p, errors.New("meshd does not start edged; disable it with `systemctl mask colloid-edged.service`")
 	}
 	if err := launcher.RestrictEdge(&p); err != nil {
 		return p, err

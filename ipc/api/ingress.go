@@ -5,10 +5,10 @@ import "time"
 // Commands of the HTTP ingress. They need write access, except that edged's user may use the CodeEdge commands and
 // CodeWatch, and nothing else.
 const (
-	CodeEdgeSync  Code = 0x50 // EdgeReport -> EdgeConfig (both JSON); ErrorBusy while the cell is catching up
-	CodeEdgeFetch Code = 0x51 // empty -> the secrets of all edges (JSON [][]byte)
-	CodeEdgeShare Code = 0x52 // all secrets that this edge holds (JSON [][]byte) -> empty
-	CodeRenew     Code = 0x53 // u8: 0 replaces the ACME certificates, 1 the local CA -> empty
+	CodeEdgeSync  Code = 0x70 // EdgeReport -> EdgeConfig (both JSON); ErrorBusy while the cell is catching up
+	CodeEdgeFetch Code = 0x71 // empty -> the secrets of all edges (JSON [][]byte)
+	CodeEdgeShare Code = 0x72 // all secrets that this edge holds (JSON [][]byte) -> empty
+	CodeRenew     Code = 0x73 // u8: 0 replaces the ACME certificates, 1 the local CA -> empty
 )
 
 // Limits of the HTTP ingress.

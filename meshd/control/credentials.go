@@ -1,6 +1,7 @@
 package control
 
 import (
+	"fmt"
 	"os/user"
 	"strconv"
 
@@ -29,6 +30,14 @@ func (s *Server) levelOf(c *unixsock.Credentials) level {
 		return levelRead
 	}
 	return levelNone
+}
+
+// refusal explains to a client why its level is too low.
+func (l level) refusal(uid uint32) string {
+	if l == levelEdge {
+		return fmt.Sprintf("uid %d belongs to edged and may use only the ingress commands", uid)
+	}
+	return fmt.Sprintf("uid %d may read but not change: run as root or join group %s", uid, api.GroupWrite)
 }
 
 // NoGroup stands for a group that does not exist on this host.

@@ -330,8 +330,7 @@ func (s *Server) execute(who *unixsock.Credentials, may level, code api.Code, pa
 	}
 	if need > may && !(may == levelEdge && edgeCommands[code]) {
 		s.refusals.say(time.Now(), refusedCommand, who, "was refused %s", describe(code, payload))
-		return failure(api.ErrorPermission, fmt.Sprintf(
-			"uid %d may read but not change: run as root or join group %s", who.UID, api.GroupWrite))
+		return failure(api.ErrorPermission, may.refusal(who.UID))
 	}
 	request := Request{Code: code, Payload: payload, UID: who.UID}
 	if code == api.CodeConnect {
