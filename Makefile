@@ -86,6 +86,10 @@ bench-net: ## benchmark the cluster network against plain wireguard-go; needs ro
 bench-volume: build ## benchmark volumes against rsync and restic; needs root and 35 GB; ARGS="-only transfer"
 	cd bench && $(GO) run ./volume -bin ../bin $(ARGS)
 
+.PHONY: bench-edge
+bench-edge: build ## benchmark the HTTP ingress against Caddy and HAProxy; needs root, caddy, haproxy and wrk
+	cd bench && $(GO) run ./edge -bin ../bin $(ARGS)
+
 .PHONY: bench-vip
 bench-vip: build ## benchmark VIPs against keepalived and nftables; needs root, bird2 and keepalived
 	cd bench && $(GO) run ./vip -bin ../bin

@@ -129,7 +129,7 @@ func TestACMEIssuesAndRenewsWithTwoEdges(t *testing.T) {
 	}))
 	n.check(errors.Join(n.WriteHelperPolicy(0, "edged", policy), n.WriteHelperPolicy(1, "edged", policy)))
 	for _, cell := range n.Cells {
-		n.prints(cell, "ingress", " up ", 2)
+		n.shows(cell, "ingress", " up ", 2)
 	}
 	n.deploy(gateways{networked: n}.hello("ingress shop.test; ingress *.apps.test; ingress blocked.test"))
 	plain, wildcard := n.sharedSerial("shop.test", ""), n.sharedSerial("a.apps.test", "")

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"archive/tar"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -59,8 +60,8 @@ func fetchPage(client *http.Client, url string) (string, error) {
 	return string(body), err
 }
 
-// prints waits until a command's output has a text this many times.
-func (n networked) prints(cell *cluster.Cell, command, text string, times int) {
+// shows waits until a command's output has a text this many times.
+func (n networked) shows(cell *cluster.Cell, command, text string, times int) {
 	n.t.Helper()
 	n.eventually(fmt.Sprintf("%d times %q", times, text), func() error {
 		output, err := cell.Command(n.t.Context(), strings.Fields(command)...)
@@ -110,7 +111,7 @@ func TestEdgesShareALocalCABehindAVIP(t *testing.T) {
 	ca := g.servesLocally(url, first.Address.String(), vip, vip6)
 	g.check(g.WriteHelperPolicy(1, "edged", edgePolicy))
 	g.servesLocally(url, second.Address.String())
-	g.prints(second, "ingress", "2 routing\n", 2)
+	g.shows(second, "ingress", "2 routing\n", 2)
 	g.eventually("the client's address in the access log", func() error {
 		_, err := fetchPage(g.edgeClient(vip, &tls.Config{InsecureSkipVerify: true}), url+"logged")
 		if !slices.ContainsFunc(strings.Split(first.LogTail(1<<20), "\n"), func(line string) bool {
@@ -130,7 +131,7 @@ func TestEdgesShareALocalCABehindAVIP(t *testing.T) {
 		t.Error("the CA changed with the edges")
 	}
 	g.run(first, 0, "ingress", "renew", "--ca")
-	g.prints(first, "ingress ca", ca, 0)
+	g.shows(first, "ingress ca", ca, 0)
 	g.servesLocally(url, vip)
 }
 
@@ -153,14 +154,14 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 	n.check(n.WriteHelperPolicy(0, "edged", edgePolicy))
 	hello, err := os.ReadFile(n.Program("hello"))
 	n.check(err)
-	n.registry.Push(t, "hello:1", imagetest.Busybox(t, runtime.GOARCH, v1.Config{Cmd: []string{"/hello", "-all"}},
-		imagetest.File{Name: "hello", Mode: 0o755, Content: string(hello)}))
+	n.registry.Push(t, "hello:1", imagetest.Image(t, runtime.GOARCH, v1.Config{Cmd: []string{"/hello", "-all"}},
+		imagetest.TarWith(t, map[string]string{"hello": string(hello)}, tar.Header{Name: "hello", Mode: 0o755})))
 	apply := func(version int) {
 		file := t.TempDir() + "/compose.yaml"
 		n.check(os.WriteFile(file, fmt.Appendf(nil, `{name: shop, services: {web: {image: %q, environment: {V: "%d"},
   deploy: {replicas: 3}, x-colloid: {ingress: [shop.test port=8080 tls=local timeout=3s]}}}}`, n.in("hello:1"), version), 0o600))
 		n.run(edge, 0, "apply", "--wait", "-f", file)
-		n.prints(edge, "ingress", "3 routing\n", 1)
+		n.shows(edge, "ingress", "3 routing\n", 1)
 	}
 	apply(1)
 	ca := n.servesLocally("https://shop.test/", edge.Address.String())
@@ -188,18 +189,18 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 		_, err := edge.KillProgram("meshd")
 		n.check(err)
 		time.Sleep(2 * time.Second)
-		n.prints(edge, "ingress", "3 routing\n", 1)
+		n.shows(edge, "ingress", "3 routing\n", 1)
 	})
 	victim, pid := n.remoteInstance("spread.shop-web")
 	during("hung replica", func() {
 		n.check(unix.Kill(pid, unix.SIGSTOP))
 		n.alarmed(victim, "does not answer an edge")
 		n.check(unix.Kill(pid, unix.SIGCONT))
-		n.prints(edge, "ingress", "3 routing\n", 1)
+		n.shows(edge, "ingress", "3 routing\n", 1)
 	})
 	during("killed host", func() {
 		n.check(errors.Join(victim.Cut(), victim.Kill()))
-		n.prints(edge, "ingress", "3 routing, ", 1)
+		n.shows(edge, "ingress", "3 routing, ", 1)
 	})
 	n.check(errors.Join(edge.Kill(), edge.Start(t.Context())))
 	if n.servesLocally("https://shop.test/", edge.Address.String()) != ca {

@@ -28,7 +28,7 @@ func main() {
 	flag.StringVar(&p.Directory, "directory", "/var/lib/colloid/edged", "state `directory`")
 	flag.StringVar(&p.Policy.Path, "policy", "/etc/colloid/edged.policy", "policy `file`")
 	socket := flag.String("socket", "/run/colloid/colloid.sock", "`path` of meshd's API socket")
-	launcher := flag.Int("supply-fd", -1, "`descriptor` that the launcher closes when it exits")
+	launcher := flag.Int("launcher-fd", -1, "`descriptor` that the launcher closes when it exits")
 	check := flag.Bool("check-policy", false, "validate the policy file and exit")
 	flag.Parse()
 	if *check {
