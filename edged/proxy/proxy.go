@@ -48,6 +48,7 @@ func New() *Proxy {
 	return p
 }
 
+// ServeHTTP rejects, redirects or forwards a request.
 func (p *Proxy) ServeHTTP(writer http.ResponseWriter, r *http.Request) {
 	w, host := &recorder{ResponseWriter: writer}, Hostname(r.Host)
 	route := p.table.Load().find(host, path.Clean("/"+strings.TrimPrefix(r.URL.Path, "/")))

@@ -16,6 +16,12 @@ var unfuzzed = map[string]string{
 	"meshd/vip Controller.KeyChanged":      "passes the value to protobuf",
 	"meshd/vip Controller.receive":         "passes fixed-size records to wire.ParseGatewayClaim, which is fuzzed",
 
+	"meshd/ingress Controller.edge":         "passes the value to encoding/json",
+	"meshd/ingress Controller.share":        "passes the request to encoding/json",
+	"meshd/ingress Controller.sync":         "passes the request to encoding/json",
+	"meshd/ingress Controller.decodeReport": "uses encoding/json and compares fixed-size tags",
+	"edged/certs storage.Store":             "passes certmagic's own value to encoding/json",
+
 	"internal/doctor Host.kernel":  "reads two numbers from the kernel",
 	"runnerd admittedBeforeReboot": "only compares its own file",
 	"internal/policyfile Read":     "returns the text unparsed, bounded",

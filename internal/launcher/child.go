@@ -15,9 +15,9 @@ import (
 
 // Program describes one child.
 type Program struct {
-	Name        string // of the process and of its connections: "meshd", "runnerd"
+	Name        string // process and connection name, such as "meshd"
 	Path        string
-	Arguments   []string // --supply-fd is added
+	Arguments   []string // --launcher-fd is added
 	Environment []string // NAME=value, added to the inherited environment
 	Device      string   // passed as --device-fd if it can be opened
 	Trigger     string   // policy file of an on-demand child; see startOnDemand
@@ -26,15 +26,15 @@ type Program struct {
 
 // Descriptor numbers in the child: the launcher socket, then the crash output file.
 const (
-	supplyDescriptor = 3
-	wordsDescriptor  = 4
+	launcherDescriptor = 3
+	wordsDescriptor    = 4
 )
 
 // state is a child's lifecycle state.
 type state uint8
 
 const (
-	waiting state = iota // for startAt
+	waiting state = iota // waiting until startAt
 	running
 	down    // will not be restarted
 	dormant // until its trigger changes
@@ -45,13 +45,13 @@ type child struct {
 	program   Program
 	state     state
 	command   *exec.Cmd
-	supply    *os.File // our end, nil while not running
+	supply    *os.File // our end of the launcher socket, or nil if not running
 	run       uint64   // counts starts; names a run in exit messages and connections
 	startAt   time.Time
 	startedAt time.Time
 	pause     backoff
 	peerRun   uint64      // helpers: the run of meshd that this run is connected to
-	ownRun    uint64      // helpers: the run of its own that this connection belongs to
+	ownRun    uint64      // helpers: the helper run that the connection belongs to
 	words     *os.File    // crash output
 	ends      []time.Time // unexpected exits within exitsWindow, oldest first
 	reason    string      // of the last one
@@ -59,7 +59,7 @@ type child struct {
 	told      uint64      // the meshd run that was notified of the last exit; 0 = none
 }
 
-// exit reports the end of one run.
+// exit reports that a child process has exited.
 type exit struct {
 	child *child
 	run   uint64
@@ -78,7 +78,7 @@ func (c *child) start(now time.Time, output *os.File, exits chan<- exit) error {
 		ours.Close()
 		return err
 	}
-	arguments := append([]string{"--supply-fd", strconv.Itoa(supplyDescriptor)}, c.program.Arguments...)
+	arguments := append([]string{"--launcher-fd", strconv.Itoa(launcherDescriptor)}, c.program.Arguments...)
 	command := exec.Command(c.program.Path, arguments...)
 	command.Stdout, command.Stderr = output, output
 	command.Env = append(append(inheritedEnvironment(os.Environ()), c.program.Environment...), variable)
@@ -86,7 +86,7 @@ func (c *child) start(now time.Time, output *os.File, exits chan<- exit) error {
 	command.ExtraFiles = []*os.File{theirs, words}
 	if device, err := os.OpenFile(c.program.Device, os.O_RDWR, 0); err == nil {
 		defer device.Close()
-		command.Args = append(command.Args, "--device-fd", strconv.Itoa(supplyDescriptor+len(command.ExtraFiles)))
+		command.Args = append(command.Args, "--device-fd", strconv.Itoa(launcherDescriptor+len(command.ExtraFiles)))
 		command.ExtraFiles = append(command.ExtraFiles, device)
 	}
 	// With a separate process group, Ctrl-C reaches only the launcher, which stops its children in order.
@@ -152,7 +152,7 @@ func (c *child) signal(s os.Signal) {
 	}
 }
 
-// exitStatus extracts the status of a finished run: -1 when a signal ended it or Wait failed.
+// exitStatus extracts the status of a finished run: -1 when a signal killed it or Wait failed.
 func exitStatus(err error) int {
 	if err == nil {
 		return 0

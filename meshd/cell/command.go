@@ -152,7 +152,7 @@ func (c *Cell) checkWriteName(code api.Code, write api.WriteRequest) (Response, 
 			"wasm.NAME, where NAME is 1 to 63 characters from a-z, 0-9 and -", write.Key)), false
 	}
 	if len(write.Value) > wire.ValueMax {
-		return failure(api.ErrorInvalid, fmt.Sprintf("%s: specification of %d bytes: at most %d",
+		return failure(api.ErrorInvalid, fmt.Sprintf("%s: specification of %d bytes exceeds the limit of %d",
 			write.Key, len(write.Value), wire.ValueMax)), false
 	}
 	if code == api.CodeDelete {
@@ -299,7 +299,7 @@ func (c *Cell) forget(payload []byte, reply func(Response)) {
 	reply(Response{Status: api.OK})
 }
 
-// declareGone marks a cell as gone and deletes its keys.
+// declareGone marks a cell as gone and deletes the unsigned keys about it. Every cell prunes the signed ones.
 func (c *Cell) declareGone(id wire.CellID) {
 	status := state.CellStatus{
 		MemberState: state.Gone, Incarnation: c.views.cells[id].status.Incarnation, Claimants: []wire.CellID{c.config.Self},

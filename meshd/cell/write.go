@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/crdt"
 	"colloid.net/meshd/lifecycle"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -31,7 +32,7 @@ const raisesMax = 3
 // stability vector promises that this cell can recover every write that a peer has seen.
 type pendingWrite struct {
 	ticket   uint64
-	sequence uint64 // of its dot
+	sequence uint64 // sequence number of the write's dot
 	key      string
 	record   []byte // AE_STATE form
 	done     func(error)
@@ -40,7 +41,7 @@ type pendingWrite struct {
 type writeState struct {
 	ticket      uint64
 	pending     []pendingWrite
-	held        []func() // writes that wait for a snapshot to be made
+	held        []func() // writes deferred until the snapshot is taken
 	raising     uint64   // ticket of a pending SaveIncarnation, or 0
 	raiseTo     uint32
 	raises      int  // incarnation raises in this run caused by peers holding later dots
@@ -165,7 +166,12 @@ func (c *Cell) announceSelf() {
 }
 
 func (c *Cell) writeNow(name, value []byte) {
-	outcome := c.store.Write(name, value, c.nextDot())
+	var outcome crdt.Outcome
+	if owner, owned := state.WriterOf(name); !owned {
+		outcome = c.store.Write(name, value, c.nextDot())
+	} else if owner == c.config.Self {
+		outcome = c.store.Merge(c.signatures.record(name, value, nil, c.nextDot()))
+	}
 	if !outcome.Changed {
 		return
 	}
@@ -259,6 +265,9 @@ func (c *Cell) durableWrite(name string, compose func(wire.Dot) []byte, done fun
 // composeWrite encodes a write that supersedes all local values of the key. A context too large for one record
 // continues in records without entries.
 func (c *Cell) composeWrite(name, value []byte, dot wire.Dot) []byte {
+	if owner, _ := state.WriterOf(name); owner == c.config.Self {
+		return wire.AppendStateRecord(nil, c.signatures.record(name, value, nil, dot))
+	}
 	var context []byte
 	if register, found := c.store.Get(name); found {
 		context = register.Context()
@@ -362,7 +371,7 @@ func (c *Cell) applyWrite(write pendingWrite, err error) {
 	for rest := write.record; len(rest) > 0; {
 		var record wire.Record
 		if rest, err = wire.NextStateRecord(rest, &record); err != nil {
-			panic("cell: own write does not parse: " + err.Error())
+			panic("cell: cannot parse a locally written record: " + err.Error())
 		}
 		outcome := c.store.Merge(&record)
 		if outcome.Rejected {
@@ -451,4 +460,4 @@ func (c *Cell) incarnationStored(err error) {
 	}
 }
 
-var errLeft = errors.New("this cell has left")
+var errLeft = errors.New("this cell has left the cluster")

@@ -37,13 +37,13 @@ func (l level) refusal(uid uint32) string {
 	if l == levelEdge {
 		return fmt.Sprintf("uid %d belongs to edged and may use only the ingress commands", uid)
 	}
-	return fmt.Sprintf("uid %d may read but not change: run as root or join group %s", uid, api.GroupWrite)
+	return fmt.Sprintf("uid %d has read-only access: run as root or join group %s", uid, api.GroupWrite)
 }
 
 // NoGroup stands for a group that does not exist on this host.
 const NoGroup = -1
 
-// LookupGroup returns a group's number, NoGroup if there is none of this name.
+// LookupGroup returns a group's GID, or NoGroup if it does not exist.
 func LookupGroup(name string) int {
 	group, err := user.LookupGroup(name)
 	if err != nil {

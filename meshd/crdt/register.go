@@ -20,8 +20,7 @@ import (
 //	17  category      1
 //	18  name, entries (as in wire.Record), context (16 bytes per actor)
 //
-// Numbers of the header are little-endian; entries and context have the wire's form, so that frames
-// are made by copying.
+// Header fields are little-endian. Entries and context use the wire format, so frames can be built by copying.
 const registerHeader = 18
 
 const (
@@ -104,11 +103,13 @@ func (r Register) Latest() (dot wire.Dot, value []byte, ok bool) {
 
 // Deleted reports whether there are entries and all of them are tombstones.
 func (r Register) Deleted() bool {
-	return r.EntryCount() > 0 && r.entriesSize() == r.EntryCount()*wire.EntryHeaderSize
+	return r.EntryCount() > 0 && r.Absent()
 }
 
 // Absent reports whether the register has no entries other than tombstones.
-func (r Register) Absent() bool { return r.entriesSize() == r.EntryCount()*wire.EntryHeaderSize }
+func (r Register) Absent() bool {
+	return r.entriesSize() == r.EntryCount()*wire.EntryHeaderSize+len(wire.ProofAt(r.Entries()))
+}
 
 // Conflicted reports whether an operator key has entries that differ, so an operator must decide (SAFE-1, SAFE-2).
 func (r Register) Conflicted() bool {

@@ -38,12 +38,12 @@ var (
 
 // Errors of LoadSnapshot.
 var (
-	// ErrSnapshotDamaged means that the file is not a snapshot or that bytes changed or are missing:
-	// load an older generation.
-	ErrSnapshotDamaged = errors.New("crdt: snapshot is damaged, use an older one")
-	// ErrSnapshotVersion means that a newer program wrote it.
+	// ErrSnapshotDamaged means that the file is corrupt, truncated or not a snapshot. The caller should load an older
+	// one.
+	ErrSnapshotDamaged = errors.New("crdt: snapshot is corrupt; use an older one")
+	// ErrSnapshotVersion means that the snapshot was written by a newer release.
 	ErrSnapshotVersion = errors.New("crdt: snapshot has a newer format, install the newer version again")
-	// ErrSnapshotFull means that it does not fit within the limits of the store.
+	// ErrSnapshotFull means that the snapshot exceeds the store's limits.
 	ErrSnapshotFull = errors.New("crdt: snapshot exceeds the limits of the store, raise the key limit")
 )
 
@@ -99,7 +99,7 @@ func (s *Store) load(data []byte) error {
 		return ErrSnapshotDamaged
 	}
 	if version := binary.BigEndian.Uint16(data[8:]); version > snapshotVersion {
-		return fmt.Errorf("%w (format %d, this program knows %d)", ErrSnapshotVersion, version, snapshotVersion)
+		return fmt.Errorf("%w (format %d, this version supports %d)", ErrSnapshotVersion, version, snapshotVersion)
 	}
 	body := data[:len(data)-snapshotTail]
 	if binary.BigEndian.Uint64(data[26:]) != uint64(len(data)) || binary.BigEndian.Uint16(data[8:]) == 0 ||
@@ -158,7 +158,7 @@ func (s *Store) loadRegister(raw []byte) ([]byte, error) {
 	case outcome.Full:
 		return nil, ErrSnapshotFull
 	case outcome.Rejected || s.index.count != before+1:
-		return nil, ErrSnapshotDamaged // malformed, or a key twice
+		return nil, ErrSnapshotDamaged // malformed record or duplicate key
 	}
 	return raw[nameSize+entriesSize+contextSize:], nil
 }

@@ -53,22 +53,22 @@ const (
 	replySizeMax    = replyHeadSize + dhSize + welcomeSizeMax + tagSize
 )
 
-// A reply with a full welcome still fits its request.
+// Assert that the largest reply is no larger than a request.
 var _ [RequestSize - replySizeMax]struct{}
 
 var (
 	// ErrMalformed means that the payload is not valid in this version of the handshake.
 	ErrMalformed = errors.New("join: malformed payload")
 	// ErrUnrelated means that the reply does not belong to this attempt; wait for another.
-	ErrUnrelated = errors.New("join: reply to another request")
+	ErrUnrelated = errors.New("join: reply does not match the request")
 	// ErrFinished means that the attempt has received a welcome or too many invalid replies; make a new Joiner.
-	ErrFinished = errors.New("join: attempt is over")
+	ErrFinished = errors.New("join: attempt has already finished")
 )
 
 // Hello identifies the joiner.
 type Hello struct {
 	Self       wire.CellID
-	SecretHash uint64 // of its instance secret: distinguishes a restart from a duplicate ID
+	SecretHash uint64 // hash of its identity secret; distinguishes a restart from a duplicate ID
 }
 
 func appendHello(dst []byte, h Hello) []byte {

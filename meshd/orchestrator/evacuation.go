@@ -110,7 +110,7 @@ func (e *evacuation) frozenHere() (key string, found bool) {
 }
 
 func (e *evacuation) frozenRefusal(key string) error {
-	way := "apply a specification that all versions here can read"
+	way := "apply a specification that every cell's version can decode"
 	if view := e.o.views.workloads[key]; view != nil && view.conflicted() {
 		way = "`colloid resolve " + key + "`"
 	}
@@ -163,7 +163,7 @@ func (e *evacuation) Remaining() []api.LeftInstance {
 	return list
 }
 
-// stillServing returns the key of a local instance that no other has taken over from, or "".
+// stillServing returns the key of a serving local instance that has no replacement yet, or "".
 func (e *evacuation) stillServing() string {
 	for _, actual := range e.o.actualSorted() {
 		if actual.State == reconcile.Ready && !e.o.reconciler.Draining(actual.ID) {

@@ -69,7 +69,7 @@ type workloadView struct {
 	outage    outage
 	fallback  bool // input has the last good revision; see scheduler.fallBack
 
-	nextRun int64 // of a scheduled job, in Unix seconds
+	nextRun int64 // next run of a scheduled job, in Unix seconds
 }
 
 func (o *Orchestrator) viewEndpoint(key string) {

@@ -153,7 +153,7 @@ func openRing(entries uint32, setup func(uint32, *ringParameters) (int, error)) 
 		}
 		return r, nil
 	}
-	return nil, fmt.Errorf("no set of setup flags is accepted: %w", err)
+	return nil, fmt.Errorf("the kernel rejected every combination of io_uring setup flags: %w", err)
 }
 
 func (r *ring) mapRings(p *ringParameters) (err error) {
@@ -250,7 +250,7 @@ func (r *ring) enter(wait bool) unix.Errno {
 // submitted reports whether the kernel has taken every entry.
 func (r *ring) submitted() bool { return atomic.LoadUint32(r.submissionHead) == r.tail }
 
-// ready reports whether completions wait.
+// ready reports whether the completion queue is non-empty.
 func (r *ring) ready() bool {
 	return atomic.LoadUint32(r.completionTail) != atomic.LoadUint32(r.completionHead)
 }

@@ -18,14 +18,14 @@ const (
 	incarnationMax = 1<<(64-wire.CounterBits) - 1
 )
 
-// The trailer is exactly counter and tag.
+// Assert that the trailer consists of exactly the counter and the tag.
 var _ [wire.TrailerSize]byte = [counterSize + tagSize]byte{}
 
 // Sealer seals the datagrams of one cell.
 type Sealer struct {
 	self    wire.CellID
 	aead    cipher.AEAD
-	counter uint64 // of the last datagram
+	counter uint64 // counter of the last sealed datagram
 	last    uint64 // the greatest counter of this incarnation
 	nonce   [nonceSize]byte
 }
@@ -34,7 +34,7 @@ type Sealer struct {
 // and ID. It panics on a zero key, a reserved ID or an incarnation above 24 bits.
 func NewSealer(k Key, self wire.CellID, incarnation uint32) *Sealer {
 	if !self.Valid() || incarnation > incarnationMax {
-		panic(fmt.Sprintf("seal: cell %s incarnation %d cannot send", self, incarnation))
+		panic(fmt.Sprintf("seal: invalid sender: cell %s, incarnation %d", self, incarnation))
 	}
 	first := uint64(incarnation) << wire.CounterBits
 	s := &Sealer{self: self, counter: first, last: first + (1<<wire.CounterBits - 1)}
@@ -83,13 +83,13 @@ func (s *Sealer) seal(datagram []byte, trailerSize int) []byte {
 		panic(fmt.Sprintf("seal: cell %s cannot seal a datagram of %d bytes with this header", s.self, size))
 	}
 	if s.counter == s.last {
-		panic(fmt.Sprintf("seal: cell %s has no counters left in this incarnation", s.self))
+		panic(fmt.Sprintf("seal: cell %s has exhausted the nonce counter of this incarnation", s.self))
 	}
 	s.counter++
 	binary.BigEndian.PutUint64(s.nonce[nonceSize-counterSize:], s.counter)
 	header := datagram[:wire.HeaderSize]
 	sealed := s.aead.Seal(header, s.nonce[:], datagram[wire.HeaderSize:], header)
-	// The cipher put the tag right behind the payload, where the counter belongs.
+	// Move the tag, which the AEAD wrote directly after the payload, to make space for the counter.
 	sealed = append(sealed, s.nonce[nonceSize-counterSize:]...)
 	trailer := sealed[size:]
 	copy(trailer[counterSize:], trailer[:tagSize])

@@ -13,7 +13,7 @@ type Verb string
 
 // Verbs, with examples. Numbers are machine indexes, and "for" is the time until the fault is undone.
 const (
-	NetworkFaults Verb = "weather"   // weather loss=5% duplicate=1% reorder=10% delay=1ms..20ms for 30s
+	NetworkFaults Verb = "netem"     // netem loss=5% duplicate=1% reorder=10% delay=1ms..20ms for 30s
 	Partition     Verb = "partition" // partition 0,1|2,3 for 30s
 	Cut           Verb = "cut"       // cut 1>2 for 30s: nothing passes from 1 to 2
 	Deaf          Verb = "deaf"      // deaf 1 for 30s: inbound traffic to 1 is dropped
@@ -27,7 +27,7 @@ const (
 	Starve        Verb = "starve"    // starve 1 for 60s: the process gets little CPU, in slices
 	Jump          Verb = "jump"      // jump 1 for 1h: its clock moves forward, as after a suspend
 	Full          Verb = "full"      // full 1 for 60s: its disk is full
-	Runnerd       Verb = "runnerd"   // runnerd 1 for 30s: the helper is not there
+	Runnerd       Verb = "runnerd"   // runnerd 1 for 30s: runnerd is down
 	Exit          Verb = "exit"      // exit 1: one of its instances exits
 	Upgrade       Verb = "upgrade"   // upgrade 1 for 5m: it runs the next version of meshd, then this one again
 	Equip         Verb = "equip"     // equip 1 memory=2048 labels=zone=a: it is reconfigured and colloid restarts
@@ -46,17 +46,17 @@ const (
 
 // Fault is one line of a scenario: a failure or operator command at a given time.
 type Fault struct {
-	At, For       time.Duration // since the cluster was formed
+	At, For       time.Duration // start, measured from cluster formation, and duration
 	Verb          Verb
 	Node, Other   int
-	Groups        []int // of Partition, by node
+	Groups        []int // for Partition: each node's side
 	NetworkFaults NetworkOptions
 	Key           string
 	Replicas      int
 	Image         string
-	Rollback      bool // of Write and Resolve
+	Rollback      bool // for Write and Resolve
 	Shape         Shape
-	Machine       Machine // of Equip
+	Machine       Machine // for Equip
 	Abandon       bool    // for Drain and Leave: abandon volumes
 }
 
@@ -161,7 +161,7 @@ func ParseFault(text string) (Fault, error) {
 		err = f.parseOption(form, rest[i])
 	}
 	if err == nil && (min(f.Node, f.Other) < 0 || max(f.Node, f.Other) > faultNodesMax || f.For < 0) {
-		err = fmt.Errorf("want machines from 0 to %d, and no time below 0", faultNodesMax)
+		err = fmt.Errorf("want machine numbers from 0 to %d and non-negative durations", faultNodesMax)
 	}
 	if err != nil {
 		return f, fmt.Errorf("%s: %w", text, err)
@@ -192,13 +192,13 @@ func (f *Fault) parsePlace(form verbForm, rest []string) ([]string, error) {
 	}
 	if form.key && err == nil {
 		if f.Key = take(); f.Key == "" {
-			err = fmt.Errorf("want a key")
+			err = fmt.Errorf("missing key argument")
 		}
 	}
 	return rest, err
 }
 
-// faultNodesMax is the greatest number of a machine in a fault.
+// faultNodesMax is the highest machine index that a fault may name.
 const faultNodesMax = 1<<16 - 1
 
 func parseGroups(text string) ([]int, error) {

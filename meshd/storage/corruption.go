@@ -13,7 +13,7 @@ import (
 // damagedMax limits the corrupt copies kept per file.
 const damagedMax = 9
 
-// lost notes that acknowledged state may be gone.
+// lost records that acknowledged state may be gone.
 func (l *loader) lost(text string) {
 	if text == "" {
 		return
@@ -66,7 +66,7 @@ func (l *loader) putAside(name string, data []byte) (aside string, err error) {
 		}
 		return aside, l.disk.Sync()
 	}
-	return "", fmt.Errorf("storage: %s: %w and cannot be put aside: move the files named %s%s* away",
+	return "", fmt.Errorf("storage: %s: %w and cannot be quarantined: move the files named %s%s* away",
 		name, ErrDamaged, name, suffixDamaged)
 }
 

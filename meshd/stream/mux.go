@@ -30,13 +30,13 @@ const (
 // Options configures a Mux.
 type Options struct {
 	Self wire.CellID
-	// Secret is derived from the cluster's key for this purpose alone.
-	Secret  [32]byte
+	// Secret returns key material that only this cell and peer have, or false if the peer's identity is unknown.
+	Secret  func(peer wire.CellID) ([32]byte, bool)
 	Random  *rand.Rand
 	Entropy func([]byte)
 	// Send seals and sends a message of this cell to the next hop. The payload is valid during the call.
 	Send func(to wire.CellID, kind wire.Type, nonce uint32, payload []byte)
-	// SendOpen passes on a STREAM_OPEN of another cell under its name, sealed by this cell.
+	// SendOpen forwards another cell's STREAM_OPEN, keeping its sender ID but sealing it with this cell's key.
 	SendOpen func(to, originator wire.CellID, nonce uint32, payload []byte)
 	// Forward sends a sealed datagram of another cell as it is.
 	Forward func(to wire.CellID, sealed []byte)
@@ -62,14 +62,14 @@ type Options struct {
 
 // Stats holds cumulative counters.
 type Stats struct {
-	WrittenBytes, ReceivedBytes            uint64
-	Sent, Received                         uint64 // datagrams
-	Retransmitted, Timeouts, Duplicates    uint64
-	Acknowledgements, Malformed, Forged    uint64
-	NoRoom, Unknown, Refused, RelayOffers  uint64
-	Rerouted, Improved                     uint64
-	Relayed, RelayedBytes, RelayRefused    uint64
-	RelayLimited, RelayLoops, RelayHopsMax uint64
+	WrittenBytes, ReceivedBytes               uint64
+	Sent, Received                            uint64 // datagrams
+	Retransmitted, Timeouts, Duplicates       uint64
+	Acknowledgements, Malformed, Forged       uint64
+	BufferFull, Unknown, Refused, RelayOffers uint64
+	Rerouted, Improved                        uint64
+	Relayed, RelayedBytes, RelayRefused       uint64
+	RelayLimited, RelayLoops, RelayHopsMax    uint64
 }
 
 type streamKey struct {
@@ -86,7 +86,7 @@ type tombstone struct {
 	until clock.Instant
 }
 
-// Mux holds all streams of a cell, and those that it relays. It belongs to one goroutine.
+// Mux holds all streams of a cell, and those that it relays. It is not safe for concurrent use.
 type Mux struct {
 	options Options
 	pool    pool
@@ -106,9 +106,9 @@ type Mux struct {
 	arrivals []*Stream // incoming streams not yet passed to the service
 	turnFrom [classes]int
 
-	tombstones    []tombstone // a ring
+	tombstones    []tombstone // ring buffer
 	nextTombstone int
-	accepts       float64 // tokens
+	accepts       float64 // token bucket for acceptRate
 	acceptsAt     clock.Instant
 
 	payload   []byte
@@ -159,7 +159,7 @@ func New(options Options) *Mux {
 // Stats returns the counters.
 func (m *Mux) Stats() Stats { return m.stats }
 
-// Len returns how many streams there are; both ends of one within the cell count.
+// Len returns the number of streams. A stream within this cell counts twice.
 func (m *Mux) Len() int { return len(m.list) }
 
 // MemoryUsed returns the bytes of buffers in use.

@@ -21,7 +21,7 @@ const (
 // follows in AE_VV messages.
 type Begin struct {
 	KeyCount uint32
-	Root     uint64 // of the Merkle tree
+	Root     uint64 // Merkle root
 	Vector   []byte // must satisfy CheckVector
 }
 
@@ -37,7 +37,7 @@ func AppendBegin(dst []byte, b Begin) []byte {
 // mustVector panics if a receiver would reject the vector.
 func mustVector(vector []byte, dotsMax int) {
 	if len(vector) > dotsMax*DotSize {
-		panic("wire: vector longer than its message holds")
+		panic("wire: version vector is too long for its message")
 	}
 	if err := CheckVector(vector); err != nil {
 		panic(err.Error())
@@ -157,7 +157,7 @@ func CheckMerkleReq(payload []byte) (ranges int, err error) {
 	return ranges, nil
 }
 
-// NextMerkleReq takes the first range off an AE_MERKLE_REQ payload that is not yet empty.
+// NextMerkleReq decodes the first range of an AE_MERKLE_REQ payload that is not empty.
 func NextMerkleReq(payload []byte) (m MerkleRange, rest []byte, err error) {
 	if len(payload) < MerkleRangeSize {
 		return MerkleRange{}, nil, ErrLength

@@ -60,7 +60,7 @@ func CheckRecord(r *Record) error {
 		if len(entries) < EntryHeaderSize {
 			return ErrLength
 		}
-		// Both lists ascend, so one walk over the context finds all entries and proves their order.
+		// Both lists are sorted, so one pass over the context finds every entry and verifies their order.
 		for len(context) > 0 && !bytes.Equal(context[:DotSize], entries[:DotSize]) {
 			context = context[DotSize:]
 		}
@@ -68,10 +68,11 @@ func CheckRecord(r *Record) error {
 			return ErrEntry
 		}
 		context = context[DotSize:]
-		length := int(binary.BigEndian.Uint16(entries[DotSize:]))
-		if length > ValueMax {
+		length, proof := entryLengths(entries[DotSize:])
+		if length > ValueMax || proof > ProofMax {
 			return ErrValue
 		}
+		length += proof
 		if EntryHeaderSize+length > len(entries) {
 			return ErrLength
 		}
@@ -109,24 +110,25 @@ func AppendDelta(dst []byte, r *Record) []byte {
 	return append(dst, r.Name...)
 }
 
-// ParseDelta decodes the payload of a CRDT_DELTA into r, which is undefined after an error. Name and
-// context point into the payload, the entry into r's own buffer, made at first use.
+// ParseDelta decodes the payload of a CRDT_DELTA into r, which is undefined after an error. The name and context alias
+// payload; the entry is copied to a buffer that r allocates on first use.
 func ParseDelta(payload []byte, r *Record) error {
 	if len(payload) < DeltaHeadSize {
 		return ErrLength
 	}
 	contextSize := int(payload[24]) * DotSize
-	valueLength := int(binary.BigEndian.Uint16(payload[25:]))
-	if valueLength > ValueMax {
+	valueLength, proof := entryLengths(payload[25:])
+	if valueLength > ValueMax || proof > ProofMax {
 		return ErrValue
 	}
+	valueLength += proof
 	if len(payload) != DeltaHeadSize+contextSize+valueLength+int(payload[27]) {
 		return ErrLength
 	}
 	valueAt := DeltaHeadSize + contextSize
 	nameAt := valueAt + valueLength
 	if r.entry == nil {
-		r.entry = make([]byte, 0, EntryHeaderSize+ValueMax)
+		r.entry = make([]byte, 0, EntryHeaderSize+ValueMax+ProofMax)
 	}
 	r.entry = append(r.entry[:0], payload[8:24]...)
 	r.entry = append(r.entry, payload[25:27]...)
@@ -154,8 +156,8 @@ func AppendStateRecord(dst []byte, r *Record) []byte {
 	return append(dst, r.Name...)
 }
 
-// NextStateRecord takes the first record off an AE_STATE payload that is not yet empty. r points
-// into the payload and is undefined after an error.
+// NextStateRecord decodes the first record of an AE_STATE payload that is not empty. r points into the payload and is
+// undefined after an error.
 func NextStateRecord(payload []byte, r *Record) (rest []byte, err error) {
 	if len(payload) < RecordHeadSize {
 		return nil, ErrLength
@@ -169,7 +171,8 @@ func NextStateRecord(payload []byte, r *Record) (rest []byte, err error) {
 		if len(payload) < contextAt+EntryHeaderSize {
 			return nil, ErrLength
 		}
-		contextAt += EntryHeaderSize + int(binary.BigEndian.Uint16(payload[contextAt+DotSize:]))
+		value, proof := entryLengths(payload[contextAt+DotSize:])
+		contextAt += EntryHeaderSize + value + proof
 	}
 	nameAt := contextAt + int(payload[9])*DotSize
 	end := nameAt + int(payload[10])

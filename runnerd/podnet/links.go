@@ -23,7 +23,7 @@ import (
 // interfaceInside is the name of a container's interface.
 const interfaceInside = "eth0"
 
-// portName is the host's end of a container's veth pair.
+// portName returns the host's end of a container's veth pair.
 func portName(bridge, name string) string {
 	hash := sha256.Sum256([]byte(bridge + " " + name))
 	return "col" + hex.EncodeToString(hash[:6])
@@ -64,20 +64,20 @@ func (n *Network) ensureBridge() (netlink.Link, error) {
 		return nil, fmt.Errorf("bridge %s: %w", n.pool.bridge, err)
 	}
 	if !n.isOurs(bridge) {
-		return nil, &Refusal{fmt.Sprintf("interface %s exists already and is not this cell's: give containers another one "+
-			"with pod_bridge NAME", n.pool.bridge)}
+		return nil, &Refusal{fmt.Sprintf("interface %s already exists and does not belong to this cell: choose "+
+			"another name with pod_bridge NAME", n.pool.bridge)}
 	}
 	for _, prefix := range n.prefixes() {
 		address := &netlink.Addr{IPNet: network(prefix, 1), Flags: unix.IFA_F_NODAD}
 		if err := netlink.AddrReplace(bridge, address); err != nil {
-			return nil, fmt.Errorf("give bridge %s the address %s: %w", n.pool.bridge, address.IPNet, err)
+			return nil, fmt.Errorf("bridge %s: add address %s: %w", n.pool.bridge, address.IPNet, err)
 		}
 	}
 	if err := sysctl.Set(ofBridge(n.pool.bridge)...); err != nil {
 		return nil, err
 	}
 	if mtu := uplinkMTU(); bridge.Attrs().MTU != mtu {
-		_ = netlink.LinkSetMTU(bridge, mtu) // each port has the right one
+		_ = netlink.LinkSetMTU(bridge, mtu) // not fatal: each veth has the right MTU
 	}
 	if err := netlink.LinkSetUp(bridge); err != nil {
 		return nil, fmt.Errorf("bring bridge %s up: %w", n.pool.bridge, err)
@@ -86,10 +86,10 @@ func (n *Network) ensureBridge() (netlink.Link, error) {
 }
 
 func (n *Network) makeBridge() (netlink.Link, error) {
-	no := false // without snooping neighbour discovery needs no querier
+	no := false // disable multicast snooping, so that neighbour discovery needs no MLD querier
 	attributes := netlink.NewLinkAttrs()
 	attributes.Name, attributes.MTU = n.pool.bridge, uplinkMTU()
-	// A bridge without an address of its own takes that of a port, and changes it when the port goes.
+	// Set an explicit MAC address. Otherwise the bridge borrows a port's, and it changes when that port is removed.
 	attributes.HardwareAddr = markOf(n.options.Directory)
 	if err := netlink.LinkAdd(&netlink.Bridge{LinkAttrs: attributes, MulticastSnooping: &no}); err != nil {
 		return nil, fmt.Errorf("create: %w", err)
@@ -157,21 +157,21 @@ func (n *Network) inUse(p netip.Prefix, bridge string) string {
 	return ""
 }
 
-// namespacePath is where the network namespace of a container is pinned.
+// namespacePath returns where the network namespace of a container is pinned.
 func (n *Network) namespacePath(name string) string {
 	return filepath.Join(n.options.Directory, directoryNamespaces, name)
 }
 
 const directoryNamespaces = "netns"
 
-// inNamespace runs something on a thread that is in another network namespace: a new one if path is "".
+// inNamespace runs a function in the network namespace at path, or in a new one if path is "".
 func inNamespace(path string, call func() error) error {
 	result := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread() // never unlocked: the thread ends with the goroutine
 		if path == "" {
 			if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-				result <- fmt.Errorf("make a network namespace: %w", err)
+				result <- fmt.Errorf("create a network namespace: %w", err)
 				return
 			}
 			result <- call()
@@ -195,11 +195,11 @@ func inNamespace(path string, call func() error) error {
 func (n *Network) makeNamespace(name string) error {
 	path := n.namespacePath(name)
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return fmt.Errorf("make %s: %w", filepath.Dir(path), err)
+		return fmt.Errorf("create %s: %w", filepath.Dir(path), err)
 	}
 	file, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_RDONLY, 0o400)
 	if err != nil {
-		return fmt.Errorf("make %s: %w", path, err)
+		return fmt.Errorf("create %s: %w", path, err)
 	}
 	file.Close()
 	return inNamespace("", func() error {
@@ -239,13 +239,13 @@ func (n *Network) plug(bridge netlink.Link, name string, l lease) error {
 		PeerHardwareAddr: macOf(addressOf(n.pool.ipv4, l.number)), PeerMTU: uint32(attributes.MTU),
 	})
 	if err != nil {
-		return fmt.Errorf("make the interface %s of a container: %w", attributes.Name, err)
+		return fmt.Errorf("create container interface %s: %w", attributes.Name, err)
 	}
 	port, err := netlink.LinkByName(attributes.Name)
 	if err != nil {
 		return err
 	}
-	// The host itself has no use for the port, and no address to defend on it.
+	// The host end of the veth pair needs no IPv6 address.
 	_ = sysctl.Set("ipv6/conf/" + attributes.Name + "/disable_ipv6=1")
 	// With br_netfilter, a container's connection to its own published port is translated inside the bridge and must
 	// leave through the bridge port on which it arrived.
@@ -278,7 +278,7 @@ func awaitCarriers(bridge, port, namespace string, deadline time.Time) {
 	}
 	_ = inNamespace(namespace, func() error { await(interfaceInside); return nil })
 	await(port)
-	await(bridge) // with its first port it gets a carrier itself
+	await(bridge) // the bridge gains carrier with its first port
 }
 
 // awaitAddresses waits for the local IPv6 routes of a container and its bridge, which the kernel adds asynchronously.
@@ -314,11 +314,11 @@ func (n *Network) configure(l lease) error {
 	for _, prefix := range n.prefixes() {
 		address := &netlink.Addr{IPNet: network(prefix, l.number), Flags: unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE}
 		if err := netlink.AddrReplace(inside, address); err != nil {
-			return fmt.Errorf("give a container the address %s: %w", address.IPNet, err)
+			return fmt.Errorf("add container address %s: %w", address.IPNet, err)
 		}
 	}
 	if err := netlink.LinkSetUp(inside); err != nil {
-		return fmt.Errorf("bring %s of a container up: %w", interfaceInside, err)
+		return fmt.Errorf("bring container interface %s up: %w", interfaceInside, err)
 	}
 	for _, prefix := range n.prefixes() {
 		everything := net.IPNet{IP: make(net.IP, prefix.Addr().BitLen()/8), Mask: net.CIDRMask(0, prefix.Addr().BitLen())}
@@ -328,13 +328,13 @@ func (n *Network) configure(l lease) error {
 		// Only the gateway is on-link: other containers are reached through it.
 		gateway := &netlink.Route{LinkIndex: route.LinkIndex, Dst: netlink.NewIPNet(route.Gw), Scope: netlink.SCOPE_LINK}
 		if err := errors.Join(netlink.RouteReplace(gateway), netlink.RouteReplace(route)); err != nil {
-			return fmt.Errorf("give a container the default route by %s: %w", route.Gw, err)
+			return fmt.Errorf("add the container's default route via %s: %w", route.Gw, err)
 		}
 	}
 	return nil
 }
 
-// unplug removes the pair of a container.
+// unplug deletes a container's veth pair.
 func unplug(bridge, name string) error { return removeLink(portName(bridge, name)) }
 
 func removeLink(name string) error {
@@ -354,7 +354,7 @@ func removeLink(name string) error {
 	return nil
 }
 
-// strayPorts are ports of the bridge that no lease knows.
+// strayPorts returns the bridge ports that have no lease.
 func (n *Network) strayPorts() []string {
 	bridge, err := netlink.LinkByName(n.pool.bridge)
 	if err != nil || !n.isOurs(bridge) {

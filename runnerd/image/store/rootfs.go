@@ -21,10 +21,10 @@ const RootsMax = 2048
 
 // Names in the directory of a root.
 const (
-	rootfsName = "rootfs" // where it is mounted
+	rootfsName = "rootfs" // mount point
 	upperName  = "upper"
 	workName   = "work"
-	mappedName = "mapped" // lower layers with the ids of the container
+	mappedName = "mapped" // ID-mapped mounts of the lower layers
 	spaceName  = "space"  // size-limited file system for upper and work
 	rootRecord = "root"
 )
@@ -37,7 +37,7 @@ type roots struct {
 	seed  maphash.Seed
 }
 
-// rootDescription is the record of a root.
+// rootDescription is the saved metadata of a container's root file system.
 type rootDescription struct {
 	Digest  manifest.Digest `json:"digest"`
 	IDs     IDRange         `json:"ids"`
@@ -46,7 +46,7 @@ type rootDescription struct {
 
 func (r *roots) init(directory string) { r.directory, r.seed = directory, maphash.MakeSeed() }
 
-// hold locks a name.
+// hold locks the root file system with the given name.
 func (r *roots) hold(name string) (release func()) {
 	lock := &r.locks[maphash.String(r.seed, name)%uint64(len(r.locks))]
 	lock.Lock()
@@ -91,7 +91,7 @@ func (r *roots) describe(name string) (d rootDescription, err error) {
 // parseRoot reads the record of a root.
 func parseRoot(text []byte) (d rootDescription, err error) {
 	if err := json.Unmarshal(text, &d); err != nil {
-		return rootDescription{}, fmt.Errorf("the record of a root is damaged: %w", err)
+		return rootDescription{}, fmt.Errorf("the root file system record is corrupt: %w", err)
 	}
 	return d, nil
 }
@@ -100,7 +100,7 @@ func parseRoot(text []byte) (d rootDescription, err error) {
 // mounted, as after a reboot, the writable layer is reset.
 func (s *Store) Mount(name string, digest manifest.Digest, ids IDRange, diskMiB uint32) (string, error) {
 	if !validRoot(name) {
-		return "", refuse("invalid root name %.100q", name)
+		return "", refuse("invalid root file system name %.100q", name)
 	}
 	if ids.Count > 0 && (ids.Base == 0 || uint64(ids.Base)+uint64(ids.Count) > 1<<32-1) {
 		return "", refuse("invalid container ID range: base %d, count %d", ids.Base, ids.Count)
@@ -114,7 +114,7 @@ func (s *Store) Mount(name string, digest manifest.Digest, ids IDRange, diskMiB 
 	rootfs := filepath.Join(directory, rootfsName)
 	if have, err := s.roots.describe(name); err == nil && mounted(rootfs) {
 		if have != wanted {
-			return "", refuse("root %s is mounted for image %s already", name, have.Digest)
+			return "", refuse("root file system %s is already mounted for image %s", name, have.Digest)
 		}
 		return rootfs, nil
 	}
@@ -138,7 +138,7 @@ func (s *Store) Mount(name string, digest manifest.Digest, ids IDRange, diskMiB 
 // Unmount removes a root and its writable layer. A missing root is not an error.
 func (s *Store) Unmount(name string) error {
 	if !validRoot(name) {
-		return refuse("invalid root name %.100q", name)
+		return refuse("invalid root file system name %.100q", name)
 	}
 	release := s.roots.hold(name)
 	defer release()
@@ -187,7 +187,7 @@ func unmountBelow(directory string) error {
 	return fmt.Errorf("cannot unmount everything under %s", directory)
 }
 
-const mountsMax = 16 // rounds
+const mountsMax = 16 // unmount attempts
 
 // mountPoints lists the mounts under directory in mount order.
 func mountPoints(directory string) (points []string, err error) {

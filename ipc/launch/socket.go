@@ -50,7 +50,7 @@ func Pair() (ours, theirs *os.File, err error) {
 	return pair(unix.SOCK_SEQPACKET)
 }
 
-// Connection makes the connected stream whose ends are sent with Send.
+// Connection creates a stream socket pair whose ends can be passed to Send.
 func Connection() (a, b *os.File, err error) {
 	return pair(unix.SOCK_STREAM)
 }
@@ -87,7 +87,7 @@ type Receiver struct {
 	connection *net.UnixConn
 }
 
-// NewReceiver takes over the inherited descriptor (the value of --supply-fd).
+// NewReceiver takes over the inherited descriptor (the value of --launcher-fd).
 func NewReceiver(descriptor int) (*Receiver, error) {
 	unix.CloseOnExec(descriptor)
 	file := os.NewFile(uintptr(descriptor), "supply")
