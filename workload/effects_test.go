@@ -28,6 +28,7 @@ var effects = map[string]string{
 	"TestPlacement_GroupSharesACell":               "group",
 	"TestVolumePartitionByPolicy":                  "failover",
 	"TestVolumeReplicationFactor":                  "replication_factor",
+	"TestEdgesShareALocalCABehindAVIP":             "ingress",
 	"TestVIPServesClientsHostsAndContainers":       "vip",
 }
 

@@ -216,7 +216,7 @@ func TestLauncherOptions(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := "--directory /srv/c/meshd --socket /srv/c/run/colloid.sock --bind 192.0.2.7:12421 --join seed --join [2001:db8::1]:5"
-	if got := strings.Join(o.Meshd.Arguments, " "); got != want {
+	if got := strings.Join(o.Meshd.Arguments, " "); !strings.HasPrefix(got, want+" --edge-uid ") {
 		t.Errorf("meshd %s\nwant  %s", got, want)
 	}
 	if !slices.Equal(o.Meshd.Environment, []string{"COLLOID_JOIN_TOKEN=K"}) {

@@ -34,15 +34,15 @@ func reachable(t *testing.T, path string) {
 // A deleted or replaced socket is recreated with the same permissions. Existing connections continue.
 // Covers: F135.
 func TestDeletedSocketIsRecreated(t *testing.T) {
+	// Each attack is atomic, or it would race with the repair.
 	for how, attack := range map[string]func(path string) error{
 		"deleted":           os.Remove,
 		"moved":             func(path string) error { return os.Rename(path, path+".away") },
-		"directory deleted": func(path string) error { return os.RemoveAll(filepath.Dir(path)) },
+		"directory deleted": func(path string) error { return os.Rename(filepath.Dir(path), filepath.Dir(path)+".gone") },
 		"replaced by a dead socket": func(path string) error {
-			os.Remove(path)
 			fd, err := syscall.Socket(syscall.AF_UNIX, syscall.SOCK_STREAM, 0)
 			defer syscall.Close(fd)
-			return errors.Join(err, syscall.Bind(fd, &syscall.SockaddrUnix{Name: path}))
+			return errors.Join(err, syscall.Bind(fd, &syscall.SockaddrUnix{Name: path + ".dead"}), os.Rename(path+".dead", path))
 		},
 	} {
 		t.Run(how, func(t *testing.T) {
