@@ -31,11 +31,14 @@ func (s *scheduler) fallBack(view *workloadView) {
 	for _, c := range view.occupants {
 		if s.present(c) {
 			present++
-		} else if c.Digest == good.digest && (!spec.Stateful || c.Slot < spec.Replicas && s.vacant(view, c.Slot)) {
+		} else if c.Digest == good.digest && c.Slot < spec.Replicas && s.vacant(view, c.Slot) {
 			lost = true
 		}
 	}
-	if view.fallback = lost && (spec.Stateful || present < int(spec.Replicas)); view.fallback {
+	if !spec.Stateful {
+		lost = present < int(spec.Replicas)
+	}
+	if view.fallback = lost; view.fallback {
 		*w = placement.Workload{Key: w.Key, KeyHash: w.KeyHash, Spec: &spec, Encoded: good.raw, Digest: good.digest, Frozen: true}
 	}
 }

@@ -230,9 +230,10 @@ func (s *scheduler) gatherInstances(view *workloadView) {
 		case c.live:
 			stuck := slices.Contains(w.Failed, c.cell) || movable && m.Contact.Flags&state.FlagUnsupervised != 0
 			evacuate := (m.Drained || m.State == state.Leaving) && !(spec.Job && c.standing() == 0)
+			stays := view.frozen || view.fallback && c.State != state.EndpointPending
 			w.Instances = append(w.Instances, placement.Instance{
 				Cell: c.cell, Slot: c.Slot, Holds: c.holds, Admitted: c.current,
-				Move: !w.Frozen && (evacuate || stuck && c.standing() > 0 || eager && s.suspect(m) ||
+				Move: !stays && (evacuate || stuck && c.standing() > 0 || eager && s.suspect(m) ||
 					s.requestedMove(view, c) != 0 || view.doubledUp(c)),
 			})
 		case w.Anchor(c.Slot) != 0 || m.Drained:
