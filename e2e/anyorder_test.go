@@ -25,7 +25,7 @@ import (
 func TestAnyCellsRestartInAnyOrder(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
-	rounds := 7 // every choice of cells once
+	rounds := 7 // one round per non-empty subset of cells
 	if long() {
 		rounds = 60 // more than a hundred restarts
 	}
@@ -168,7 +168,7 @@ func (f *fixture) watchCounters() (stop func() (sealed int, again string)) {
 			if err != nil || header.Type.Joining() || len(trailer) < 8 {
 				continue
 			}
-			// A frame passes the bridge and its ports, so equal ones are the same one.
+			// The capture sees each frame on both the bridge and its ports, so ignore identical copies.
 			of := counter{uint64(header.Sender), binary.BigEndian.Uint64(trailer)}
 			content := maphash.Bytes(seed, datagram)
 			if before, known := seen[of]; known && before != content {

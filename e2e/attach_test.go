@@ -45,7 +45,7 @@ func (f *fixture) background(cell *cluster.Cell, arguments ...string) *command {
 	return f.backgroundAs(nil, cell, arguments...)
 }
 
-// backgroundAs is background by another user.
+// backgroundAs is like background but runs as another user.
 func (f *fixture) backgroundAs(user *syscall.Credential, cell *cluster.Cell, arguments ...string) *command {
 	f.t.Helper()
 	c := &command{done: make(chan error, 1)}
@@ -104,7 +104,7 @@ func TestLogsOfEveryReplicaFromAnyCell(t *testing.T) {
 	f.answers(a, 2)
 	holders, others := f.holders()
 	if len(holders) != 2 || len(others) != 1 {
-		t.Fatalf("%d cells run it, %d do not", len(holders), len(others))
+		t.Fatalf("%d cells run the workload, %d do not", len(holders), len(others))
 	}
 	from := others[0]
 	text := f.run(from, 0, "logs", "hello")
@@ -143,7 +143,7 @@ func TestLogsOfEveryReplicaFromAnyCell(t *testing.T) {
 	f.waitSeen(one, "was replaced by hello/", 1)
 	f.waitSeen(one, "listening on", 2)
 	if text := other.seen(); strings.Count(text, "listening on") != 1 {
-		t.Errorf("the output of another replica came as well:\n%s", text)
+		t.Errorf("the log includes another replica's output:\n%s", text)
 	}
 	f.run(from, 0, "delete", "hello")
 	f.waitSeen(follow, "was deleted", 1)
@@ -152,7 +152,7 @@ func TestLogsOfEveryReplicaFromAnyCell(t *testing.T) {
 	}
 }
 
-// index is the number of the replica that runs on a cell.
+// index returns the index of the replica that runs on a cell.
 func (f *fixture) index(from, on *cluster.Cell) int {
 	f.t.Helper()
 	status, err := from.Status(f.t.Context())
@@ -171,7 +171,7 @@ func (f *fixture) index(from, on *cluster.Cell) int {
 	return -1
 }
 
-// operatorKey makes a key for the commands of a test and returns the line for the hosts' policy.
+// operatorKey generates an operator key for the test and returns the host policy line that trusts it.
 func operatorKey(t *testing.T, name string) string {
 	t.Helper()
 	directory, err := programs()
@@ -213,7 +213,7 @@ func TestExecNeedsAGrant(t *testing.T) {
 	holders, others := f.holders()
 	from, host := others[0], holders[0]
 
-	// Exit statuses and both outputs.
+	// Check exit statuses, stdout and stderr.
 	if out := f.run(from, 0, "exec", "hello/0", "--", "/bin/sh", "-c", "echo out; echo err >&2; pwd; cat"); !strings.HasPrefix(out, "out\n/") {
 		t.Fatal(out)
 	}
@@ -238,7 +238,7 @@ func TestExecNeedsAGrant(t *testing.T) {
 	f.fails(from, 2, "colloid operator keygen", "exec", "hello/0", "--", "true")
 	t.Setenv("COLLOID_OPERATOR_KEY", annaKey)
 	if strings.Contains(outsider, strings.Fields(line)[2]) {
-		t.Fatal("two keys are one")
+		t.Fatal("two generated keys are identical")
 	}
 	f.replay(from, host)
 
@@ -279,7 +279,7 @@ func (f *fixture) ends(c *command, exit int, message string) {
 	select {
 	case <-c.done:
 	case <-time.After(waitTimeout):
-		f.t.Fatalf("the command does not end:\n%s", c.seen())
+		f.t.Fatalf("the command did not exit:\n%s", c.seen())
 	}
 	if got := c.ProcessState.ExitCode(); got != exit || !strings.Contains(c.seen(), message) {
 		f.t.Fatalf("exit %d, want %d and %q:\n%s", got, exit, message, c.seen())
@@ -357,7 +357,7 @@ func (f *fixture) replay(from, host *cluster.Cell) {
 	}
 }
 
-// throughput sends 10 MB through cat and compares.
+// throughput sends 10 MB through cat and checks that the output is identical.
 func (f *fixture) throughput(from *cluster.Cell) string {
 	f.t.Helper()
 	data := make([]byte, 10<<20)
@@ -455,7 +455,7 @@ func TestExecOnATerminal(t *testing.T) {
 	f.ends(screen, 7, "")
 	after, err := unix.IoctlGetTermios(int(slave.Fd()), unix.TCGETS)
 	if err != nil || *after != *before {
-		t.Fatalf("the terminal is another: %+v, was %+v, %v", after, before, err)
+		t.Fatalf("terminal settings were not restored: got %+v, want %+v, %v", after, before, err)
 	}
 }
 

@@ -18,7 +18,7 @@ import (
 	"colloid.net/internal/testtier"
 )
 
-// key is the workload of these tests, port where it listens.
+// The key and port of the test workload.
 const (
 	key         = "spread.hello"
 	portWish    = 18080
@@ -44,16 +44,16 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// parallelGiven says whether the command line sets how many tests run at a time.
+// parallelGiven reports whether the command line sets how many tests run at a time.
 func parallelGiven() (given bool) {
 	flag.Visit(func(f *flag.Flag) { given = given || f.Name == "test.parallel" })
 	return given
 }
 
-// built is the directory of the programs, "" before the first test needs them.
+// built is the directory of the test binaries, or "" until they are built.
 var built string
 
-// programs builds everything once, unless COLLOID_E2E_PROGRAMS names a directory where it is.
+// programs builds the binaries once, unless COLLOID_E2E_PROGRAMS names a directory of prebuilt ones.
 var programs = sync.OnceValues(func() (string, error) {
 	if directory := os.Getenv("COLLOID_E2E_PROGRAMS"); directory != "" {
 		return directory, nil
@@ -154,7 +154,7 @@ func startWith(t *testing.T, options cluster.Options) *fixture {
 	return f
 }
 
-// config is hello with a number of replicas and one more line.
+// config returns the hello workload with the given replica count and an extra line.
 func (f *fixture) config(replicas int, line string) string {
 	f.t.Helper()
 	text := fmt.Sprintf(`spread hello {
@@ -205,7 +205,7 @@ func (f *fixture) wait(what string, check func(context.Context) error) {
 	}
 }
 
-// holders are the running cells that run a ready replica, others those that do not.
+// holders splits the running cells into those with and without a ready replica.
 func (f *fixture) holders() (holders, others []*cluster.Cell) {
 	f.t.Helper()
 	for _, cell := range f.Running() {
@@ -358,8 +358,7 @@ func TestLeaveUnderLoadFailsNoRequest(t *testing.T) {
 	f.joinUnderLoad(leaver, stays)
 }
 
-// leftNothing demands that the state directory of a cell that left holds nothing of its cluster: neither the key nor
-// the configuration.
+// leftNothing checks that a departed cell's state directory contains neither the cluster key nor the configuration.
 func (f *fixture) leftNothing(leaver, member *cluster.Cell) {
 	f.t.Helper()
 	stored, err := os.ReadFile(filepath.Join(member.Directory, "meshd", "cluster"))
@@ -383,7 +382,7 @@ func (f *fixture) joinUnderLoad(joiner, witness *cluster.Cell) {
 	t := f.t
 	t.Helper()
 	load := f.strictLoad(witness)
-	if err := errors.Join(joiner.Kill(), joiner.Start(t.Context())); err != nil { // Kill takes note that it ended
+	if err := errors.Join(joiner.Kill(), joiner.Start(t.Context())); err != nil { // Kill updates the harness's record of the cell
 		t.Fatal(err)
 	}
 	if err := joiner.WaitActive(t.Context(), waitTimeout); err != nil {
@@ -403,7 +402,7 @@ func (f *fixture) joinUnderLoad(joiner, witness *cluster.Cell) {
 	if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
-	f.run(witness, 0, "apply", "-f", f.config(3, "")) // now there is a place for a third
+	f.run(witness, 0, "apply", "-f", f.config(3, "")) // a third replica now fits
 	f.answers(witness, 3)
 	f.wait("the workload to settle", func(ctx context.Context) error { return f.settled(ctx, witness, "hello", 3) })
 	f.noneFailed(load)
@@ -421,9 +420,9 @@ func TestDeniedProcessMovesElsewhere(t *testing.T) {
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, ""))
 	f.answers(f.Cells[0], 2)
 	if running := f.Cells[0].Running("hello"); len(running) > 0 {
-		t.Errorf("the program runs where it is denied: %v", running)
+		t.Errorf("the workload runs on a host that denies it: %v", running)
 	}
-	// Three replicas cannot be placed on two cells; the reason is told on every cell.
+	// Three replicas cannot be placed on two cells; every cell reports why.
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(3, ""))
 	for _, cell := range f.Cells {
 		f.wait("the reason on "+cell.Name, func(ctx context.Context) error {

@@ -137,7 +137,7 @@ func TestClusterNetworkConnectionsFollowInstances(t *testing.T) {
 	n.await(old.cell, "the stop signal", func(*api.Status) bool {
 		return strings.Contains(old.cell.LogTail(4000), "stop spread.server")
 	})
-	time.Sleep(time.Second) // for the news to reach the client's cell
+	time.Sleep(time.Second) // let the change propagate to the client's cell
 	if err := echoOn(tcp, 8, time.Minute); err != nil {
 		t.Errorf("a stopping instance lost its connection: %v", err)
 	}

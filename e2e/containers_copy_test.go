@@ -37,8 +37,8 @@ func TestCopyIntoContainersThatAreFull(t *testing.T) {
 	c.fails(from, 1, "web/0: create www/file: read-only file system", "cp", small, "web/0:/www/file")
 }
 
-// specialTargets copies to devices, pipes and links, on this machine and in a container: they are written into or
-// followed, and never replaced. The device of this machine is a node of the test's own.
+// specialTargets checks that cp writes into devices and pipes and follows symlinks instead of replacing them, both
+// locally and in a container. It creates its own local device node.
 func (c *containers) specialTargets(small, sum string) {
 	c.t.Helper()
 	from, directory := c.Cells[0], c.t.TempDir()

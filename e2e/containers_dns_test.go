@@ -73,7 +73,7 @@ func (c *containers) expects(except *cluster.Cell) (holder *cluster.Cell) {
 			switch {
 			case near && (len(heard.v4) != 1 || len(heard.v6) != 1 || heard.v4[0] == holder.Address || heard.v6[0].IsLinkLocalUnicast()),
 				!near && (len(heard.v4) != 1 || heard.v4[0] != holder.Address || len(heard.v6) != 0):
-				return fmt.Errorf("on cell %s, web being on %s at %v: %v", cell, status.Cell.ID, holder.Address, heard)
+				return fmt.Errorf("DNS on cell %s, with web on %s at %v: %v", cell, status.Cell.ID, holder.Address, heard)
 			}
 		}
 		if len(cells) != len(c.Running()) {
@@ -112,16 +112,16 @@ func TestContainersResolveNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	if next := c.expects(first); next == first {
-		t.Error("web is where it was")
+		t.Error("web did not move to another cell")
 	}
 }
 
-// resolverOfHost is the first resolver that meshd finds on this machine.
+// resolverOfHost returns the first resolver that meshd finds on this machine.
 func resolverOfHost(t *testing.T) netip.Addr {
 	t.Helper()
 	text, err := os.ReadFile("/etc/resolv.conf")
 	if err != nil {
-		t.Skipf("needs a resolver to play: %v", err)
+		t.Skipf("cannot find a resolver address to fake: %v", err)
 	}
 	for line := range strings.Lines(string(text)) {
 		if fields := strings.Fields(line); len(fields) == 2 && fields[0] == "nameserver" {
@@ -130,7 +130,7 @@ func resolverOfHost(t *testing.T) netip.Addr {
 			}
 		}
 	}
-	t.Skip("needs a resolver to play: /etc/resolv.conf names none")
+	t.Skip("needs a nameserver in /etc/resolv.conf")
 	return netip.Addr{}
 }
 
@@ -139,7 +139,7 @@ func (c *containers) answerNames(cell *cluster.Cell, address netip.Addr) {
 	c.t.Helper()
 	var conn net.PacketConn
 	err := cell.Do(func() error {
-		handle, err := netlink.NewHandle() // of the namespace of this thread
+		handle, err := netlink.NewHandle() // bound to this thread's network namespace
 		if err != nil {
 			return err
 		}
@@ -156,7 +156,7 @@ func (c *containers) answerNames(cell *cluster.Cell, address netip.Addr) {
 		return err
 	})
 	if err != nil {
-		c.t.Fatalf("play the resolver of %s: %v", cell.Name, err)
+		c.t.Fatalf("start the fake resolver on %s: %v", cell.Name, err)
 	}
 	c.t.Cleanup(func() { conn.Close() })
 	go func() {
@@ -173,7 +173,7 @@ func (c *containers) answerNames(cell *cluster.Cell, address netip.Addr) {
 	}()
 }
 
-// answerOther knows two addresses of other.example and no other name.
+// answerOther resolves other.example to two addresses and rejects all other names.
 func answerOther(query []byte) []byte {
 	var m dnsmessage.Message
 	if m.Unpack(query) != nil || len(m.Questions) != 1 {

@@ -35,7 +35,7 @@ func hostileLayers(t *testing.T) map[string]struct {
 	if !long() {
 		return layers
 	}
-	// More than 256 MiB of zeros out of a quarter of a mebibyte.
+	// 256 KiB that decompress to more than 256 MiB of zeros.
 	var bomb bytes.Buffer
 	packed := gzip.NewWriter(&bomb)
 	w := tar.NewWriter(packed)
@@ -75,7 +75,7 @@ func TestHostileImagesAreRefused(t *testing.T) {
 	}
 	if _, err := os.Lstat("/etc/colloid-e2e"); err == nil {
 		os.Remove("/etc/colloid-e2e")
-		t.Error("a file of an image is in /etc")
+		t.Error("an image wrote a file to the host's /etc")
 	}
 	device := imagetest.Tar(t, tar.Header{Typeflag: tar.TypeBlock, Name: "disk", Mode: 0o666, Devmajor: 254, Devminor: 0},
 		tar.Header{Name: "file"})

@@ -47,7 +47,7 @@ func TestContainersServeAndOutliveTheDaemons(t *testing.T) {
 			t.Errorf("an instance runs on %s, which is drained", left.Name)
 		}
 		if i.cell == stays.cell && i.instance.PID != stays.instance.PID {
-			t.Errorf("the instance on %s was started again", stays.cell.Name)
+			t.Errorf("the instance on %s was restarted", stays.cell.Name)
 		}
 	}
 	c.run(stays.cell, 0, "uncordon", status.Cell.ID)
@@ -105,12 +105,12 @@ spread crash {
 	quiet := pids(c.serve(1, "one"))
 	began := time.Now()
 	c.run(c.Cells[0], 0, "apply", "-f", c.file(fmt.Sprintf(eater, c.in("web:1"))))
-	watcher := c.Cells[1] // not always the cell that runs them
+	watcher := c.Cells[1] // not necessarily the cell that runs the containers
 	c.waitLong("status to say why", func(ctx context.Context) error {
 		text, err := statusText(ctx, watcher)
 		for _, words := range []string{"memory limit of 32 MiB", "exited with code 7"} {
 			if err == nil && !strings.Contains(text, words) {
-				err = fmt.Errorf("it does not contain %q:\n%s", words, text)
+				err = fmt.Errorf("the output does not contain %q:\n%s", words, text)
 			}
 		}
 		return err
@@ -118,7 +118,7 @@ spread crash {
 	t.Log(statusText(t.Context(), watcher))
 	eaters, err := c.copiesOf(t.Context(), "spread.eater")
 	if err != nil || len(eaters) != 1 || eaters[0].instance.OOMKills == 0 {
-		t.Errorf("its own cell does not count the kills: %+v, %v", eaters, err)
+		t.Errorf("the instance's cell does not report the OOM kills: %+v, %v", eaters, err)
 	}
 	window, most := 20*time.Second, 4 // starts at 0, 1, 3.5, 9.75 s
 	if long() {

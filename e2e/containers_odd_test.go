@@ -23,7 +23,7 @@ type oddImage struct {
 	name   string
 	config v1.Config
 	words  []string
-	lines  string // more of the workload
+	lines  string // extra lines for the workload block
 }
 
 func oddImages() []oddImage {
@@ -73,7 +73,7 @@ func TestOddImages(t *testing.T) {
 		c.waitLong("the outcome of "+o.name, func(ctx context.Context) error { return c.became(ctx, o) })
 	}
 	for _, o := range odd {
-		if len(o.words) > 0 { // it is being started again and again, and says why whenever it has failed again
+		if len(o.words) > 0 { // it crash-loops and shows the reason only after each failure
 			c.waitLong("the outcome of "+o.name+" later", func(ctx context.Context) error { return c.became(ctx, o) })
 		} else if err := c.became(t.Context(), o); err != nil {
 			t.Errorf("later: %v", err)

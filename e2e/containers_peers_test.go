@@ -15,7 +15,7 @@ import (
 	"colloid.net/e2e/cluster"
 )
 
-// asked counts the documents and layers that the registry was asked for.
+// asked counts the registry's manifest and blob requests.
 func (c *containers) asked() (count int) {
 	for _, line := range c.registry.Requests() {
 		if strings.HasPrefix(line, http.MethodGet) {
@@ -25,7 +25,7 @@ func (c *containers) asked() (count int) {
 	return count
 }
 
-// unreachable is a registry that takes connections and hangs up.
+// unreachable makes the registry close every connection.
 func unreachable(http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		if conn, _, err := w.(http.Hijacker).Hijack(); err == nil {
@@ -34,7 +34,7 @@ func unreachable(http.Handler) http.Handler {
 	})
 }
 
-// slowly is a registry that takes some seconds for a layer.
+// slowly makes the registry take several seconds per layer.
 func slowly(inner http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) { inner.ServeHTTP(slowWriter{w}, q) })
 }
@@ -52,7 +52,7 @@ func (w slowWriter) Write(p []byte) (n int, err error) {
 	return n, err
 }
 
-// elsewhere are the cells other than one.
+// elsewhere returns all cells except the given one.
 func (c *containers) elsewhere(cell *cluster.Cell) (others []*cluster.Cell) {
 	for _, other := range c.Cells {
 		if other != cell {
@@ -67,7 +67,7 @@ func (c *containers) alone(version string) *cluster.Cell {
 	c.t.Helper()
 	c.run(c.Cells[0], 0, "apply", "-f", c.pinnedTo(1, c.Cells[0]))
 	holder := c.serve(1, version)[0].cell
-	standby := c.failoverCandidate("web", "prepared") // prune leaves the image there, and it is brought again when it is removed too early
+	standby := c.failoverCandidate("web", "prepared") // prune skips its prefetched image, which would be fetched again
 	c.run(standby, 0, "image", "rm", c.in("web:1"))
 	for _, other := range c.elsewhere(holder) {
 		c.pruned(other)
@@ -75,7 +75,7 @@ func (c *containers) alone(version string) *cluster.Cell {
 	return holder
 }
 
-// pruned waits until a cell keeps no image for anything.
+// pruned waits until a cell has no images left.
 func (c *containers) pruned(cell *cluster.Cell) {
 	c.t.Helper()
 	c.waitLong("no image on "+cell.Name, func(context.Context) error {
@@ -87,7 +87,7 @@ func (c *containers) pruned(cell *cluster.Cell) {
 	})
 }
 
-// logs counts the cells whose log says something.
+// logs counts the cells whose log contains the given text.
 func (c *containers) logs(words string) (count int) {
 	for _, cell := range c.Cells {
 		if strings.Contains(cell.LogTail(1<<20), words) {
@@ -105,7 +105,7 @@ func TestBlobsComeFromPeersBeforeTheRegistry(t *testing.T) {
 	c.run(c.Cells[0], 0, "apply", "-f", c.webFile(c.in("web:1"), 1))
 	c.serve(1, "one")
 	if c.asked() == 0 {
-		t.Fatal("the first instance asked the registry for nothing")
+		t.Fatal("the first instance made no registry request")
 	}
 
 	c.registry.Wrap(unreachable)
@@ -124,7 +124,7 @@ func TestBlobsComeFromPeersBeforeTheRegistry(t *testing.T) {
 	kept := filepath.Join(holder.Directory, "runnerd", "images", "kept")
 	entries, err := os.ReadDir(kept)
 	if err != nil || len(entries) == 0 {
-		t.Fatalf("%s keeps nothing for others: %v", holder.Name, err)
+		t.Fatalf("%s caches no blobs for peers: %v", holder.Name, err)
 	}
 	for _, entry := range entries {
 		spoil(t, filepath.Join(kept, entry.Name()))
@@ -143,14 +143,14 @@ func TestBlobsComeFromPeersBeforeTheRegistry(t *testing.T) {
 	})
 	c.serve(2, "one")
 	if c.asked() == before {
-		t.Error("the registry was not asked though the only cell with the image lies")
+		t.Error("no fallback to the registry after the only peer sent corrupt data")
 	}
 	if c.logs("digest mismatch") == 0 {
 		t.Error("the rejected blob was not logged")
 	}
 }
 
-// spoil changes the end of a file.
+// spoil corrupts the end of a file.
 func spoil(t *testing.T, path string) {
 	t.Helper()
 	file, err := os.OpenFile(path, os.O_RDWR, 0)

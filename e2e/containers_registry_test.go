@@ -40,7 +40,7 @@ func TestMovedTagDoesNotChangeWorkload(t *testing.T) {
 	c.serve(3, "two")
 }
 
-// pinnedTo is the workload web as the cluster holds it, with another number of replicas.
+// pinnedTo returns the stored web workload, with its pinned digest and a different replica count.
 func (c *containers) pinnedTo(replicas int, cell *cluster.Cell) string {
 	c.t.Helper()
 	var lines []string
@@ -63,7 +63,7 @@ type hostile struct {
 	interrupted bool
 }
 
-// onPath answers the requests for some paths instead of the registry.
+// onPath overrides the registry's handler for matching paths.
 func onPath(part string, answer http.HandlerFunc) func(http.Handler) http.Handler {
 	return func(inner http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
@@ -125,7 +125,7 @@ func TestRegistryFailuresAreReported(t *testing.T) {
 					}
 					for _, words := range test.words {
 						if err == nil && !strings.Contains(text, words) {
-							err = fmt.Errorf("it does not contain %q:\n%s", words, text)
+							err = fmt.Errorf("the output does not contain %q:\n%s", words, text)
 						}
 					}
 					return err
@@ -155,7 +155,7 @@ func TestRegistryFailuresAreReported(t *testing.T) {
 	}
 }
 
-// digestOf is the digest of a tag of the registry, as a reference carries it.
+// digestOf returns a tag's digest in the form used in image references.
 func (c *containers) digestOf(tag string) string {
 	c.t.Helper()
 	out := c.run(c.Cells[0], 0, "image", "pull", c.in(tag))
@@ -245,7 +245,7 @@ func TestImageCommandsEndToEnd(t *testing.T) {
 	refused(t, "rm of nothing", result, err, 1, "nothing")
 }
 
-// passwords makes a registry serve one user only.
+// passwords makes a registry require one user's credentials.
 func passwords(user, password string) func(http.Handler) http.Handler {
 	return func(inner http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {

@@ -51,7 +51,7 @@ func TestSecretsReachContainersAndNothingElse(t *testing.T) {
 		}
 	}
 	if datagrams := wire(); datagrams < 100 {
-		t.Errorf("%d frames were looked at", datagrams)
+		t.Errorf("captured %d frames", datagrams)
 	}
 }
 
@@ -60,7 +60,7 @@ func (c *containers) find(text string) (places []string) {
 	c.t.Helper()
 	err := filepath.WalkDir(c.Directory, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || !entry.Type().IsRegular() {
-			return nil // it went away meanwhile
+			return nil // the file was deleted during the walk
 		}
 		content, err := os.ReadFile(path)
 		if err == nil && bytes.Contains(content, []byte(text)) {
@@ -118,7 +118,7 @@ func (c *containers) capture(texts []string) func() int {
 			frames.Add(1)
 			for _, text := range texts {
 				if bytes.Contains(frame[:n], []byte(text)) {
-					over <- fmt.Errorf("%q was sent from cell to cell", text)
+					over <- fmt.Errorf("%q was sent between cells in plaintext", text)
 					return
 				}
 			}

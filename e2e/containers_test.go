@@ -21,7 +21,7 @@ import (
 	"colloid.net/runnerd/image/imagetest"
 )
 
-// web is the workload of the tests with containers, webPort where it listens inside.
+// web is the key of the container test workload, and webPort its container port.
 const (
 	web     = "spread.web"
 	webPort = 8080
@@ -34,7 +34,7 @@ const containerTimeout = 2 * time.Minute
 type containers struct {
 	*fixture
 	registry *imagetest.Registry
-	// credentials is where the cells look for users and passwords. There is no such file at first.
+	// credentials returns the path of the cells' registry credentials file, which does not exist initially.
 	credentials string
 	// published publishes web's port on the host, which limits each cell to one replica.
 	published bool
@@ -46,7 +46,7 @@ func startContainers(t *testing.T, more func(registry string, cell int) string) 
 	return startContainersOn(t, more, nil)
 }
 
-// startContainersOn is startContainers with something done before the first cell runs.
+// startContainersOn is like startContainers but calls a hook before the first cell starts.
 func startContainersOn(t *testing.T, more func(registry string, cell int) string,
 	before func(*cluster.Cluster) error,
 ) *containers {
@@ -84,7 +84,7 @@ func startContainersOn(t *testing.T, more func(registry string, cell int) string
 	return c
 }
 
-// basicPolicy trusts the registry as an operator would: by its certificate, and at an address that is not public.
+// basicPolicy trusts the test registry's certificate and allows its private address.
 func (c *containers) basicPolicy(cl *cluster.Cluster) string {
 	return fmt.Sprintf("registry %s {\n    private\n    ca %s\n}\n", c.registry.Host, c.authority(cl))
 }
@@ -108,7 +108,7 @@ func page(version string) imagetest.File {
 	return imagetest.File{Name: "www/index.html", Content: version + "\n"}
 }
 
-// webFile is the workload web from an image with a number of replicas and more lines.
+// webFile writes the web workload with the given image, replica count and extra lines.
 func (c *containers) webFile(reference string, replicas int, lines ...string) string {
 	c.t.Helper()
 	port := fmt.Sprint(webPort)
@@ -242,7 +242,7 @@ func describeCopies(all []copyOf) string {
 	return strings.Join(words, ", ")
 }
 
-// pids are the processes of copies, as "CELL PID", sorted.
+// pids returns the instances' processes as sorted "CELL PID" strings.
 func pids(all []copyOf) (list []string) {
 	for _, i := range all {
 		list = append(list, fmt.Sprintf("%s %d", i.cell.Name, i.instance.PID))

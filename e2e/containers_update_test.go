@@ -21,17 +21,17 @@ type client struct {
 	done   sync.WaitGroup
 
 	mutex   sync.Mutex
-	ready   []api.InstanceInfo // as the first cell says
+	ready   []api.InstanceInfo // as reported by the first cell
 	read    time.Time
 	pids    map[string]copyOf // by cell, slot and digest: from the cells themselves
 	result  cluster.LoadResult
-	stale   int            // turns in which no fresh list was there, so nothing was sent
+	stale   int            // requests skipped because the list was stale
 	answers map[string]int // how often each version answered
 }
 
 const (
 	listInterval = 100 * time.Millisecond
-	listAgeMax   = time.Second // copies are announced as draining for two seconds before they stop
+	listAgeMax   = time.Second // instances are announced as draining for two seconds before they stop
 )
 
 func (c *containers) startClient() *client {

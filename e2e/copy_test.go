@@ -14,7 +14,7 @@ import (
 	"colloid.net/e2e/cluster"
 )
 
-// Files go in and out; paths and links lead nowhere else.
+// Files can be copied in both directions, and neither paths nor symlinks can escape the instance.
 // Covers: F137.
 func TestCopyStaysInTheInstance(t *testing.T) {
 	line := operatorKey(t, "anna")
@@ -68,7 +68,7 @@ func (f *fixture) interruptedCopies(from *cluster.Cell, directory string) {
 	})
 	into.Process.Signal(os.Interrupt)
 	f.ends(into, 130, "hello/0: interrupted")
-	f.wait("nothing half to be left", func(context.Context) error {
+	f.wait("partial files to be removed", func(context.Context) error {
 		if out := inside("find . -name '.colloid-cp-*'; cat large"); out != "before\n" {
 			return fmt.Errorf("left: %q", out)
 		}

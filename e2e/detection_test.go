@@ -26,7 +26,7 @@ func (f *fixture) detectorCounts(cell *cluster.Cell) detectorCounts {
 	return detectorCounts{all["colloid_accusations_total"], all["colloid_deaths_declared_total"], all["colloid_refutations_total"]}
 }
 
-// allVerdicts are those of all cells, in their order.
+// allDetectorCounts returns the counts of every cell, in cell order.
 func (f *fixture) allDetectorCounts() (all []detectorCounts) {
 	f.t.Helper()
 	for _, cell := range f.Cells {
@@ -104,7 +104,7 @@ func (f *fixture) deafCell(deaf *cluster.Cell, silent time.Duration) {
 			return err
 		})
 	}
-	t.Logf("dead on all after %v", time.Since(began).Round(10*time.Millisecond))
+	t.Logf("declared dead on all cells after %v", time.Since(began).Round(10*time.Millisecond))
 	for began := time.Now(); time.Since(began) < silent; time.Sleep(300 * time.Millisecond) {
 		for _, cell := range others {
 			if life, err := stateOf(t.Context(), cell, id); err != nil || life != "dead" {
@@ -136,7 +136,7 @@ func (f *fixture) deafCell(deaf *cluster.Cell, silent time.Duration) {
 	}
 	t.Logf("alive on all cells %v after it could receive again", time.Since(began).Round(10*time.Millisecond))
 	if n := f.detectorCounts(deaf).refutations - before[len(before)-1].refutations; n < 1 || n > 2 {
-		t.Errorf("it contradicted %v times, want once", n)
+		t.Errorf("the cell refuted its death %v times, want once", n)
 	}
 }
 
@@ -207,7 +207,7 @@ func TestSuspendedCellsSuspectNoPeers(t *testing.T) {
 	stop("while daemons stood still")
 }
 
-// rejoined waits until every cell sees every other one again and demands that no workload was touched.
+// rejoined waits until every cell sees every other one again and checks that no workload was touched.
 func (f *fixture) rejoined(what string, workloads []string) {
 	f.t.Helper()
 	if err := f.WaitConverged(f.t.Context(), waitTimeout); err != nil {

@@ -59,7 +59,7 @@ func (f *fixture) fillDisk(directory string) (release func()) {
 	}
 }
 
-// alarmed waits until the status of a cell has an alarm with these words and ends with 3, or has none.
+// alarmed waits until a cell's status shows a matching alarm and exits with 3, or until that alarm clears.
 func (f *fixture) alarmed(cell *cluster.Cell, want bool, words ...string) {
 	f.t.Helper()
 	f.wait(fmt.Sprintf("the alarm %q to be %v", words, want), func(ctx context.Context) error {
@@ -144,7 +144,7 @@ func TestEndlessOutputIsBounded(t *testing.T) {
 			size += info.Size()
 		}
 	}
-	if len(logs) > 4 || size > 21<<20 { // each with the times of its lines
+	if len(logs) > 4 || size > 21<<20 { // two log files, each with a timestamp file
 		t.Errorf("%d bytes in %v", size, logs)
 	}
 	f.run(cell, 0, "apply", "-f", f.config(1, "")) // other workloads still start and serve

@@ -77,7 +77,7 @@ const okModule = "\x00asm\x01\x00\x00\x00" +
 	"\x0a\x0a\x01\x08\x00\x41\x00\x41\x02\x10\x00\x0b" + // return colloid_output(0, 2)
 	"\x0b\x08\x01\x00\x41\x00\x0b\x02ok" // data
 
-// The example of each block kind in section 15.2 of the specification, with local addresses.
+// One example of each block kind, with local addresses.
 func TestSpecificationExamplesRun(t *testing.T) {
 	testtier.Full(t)
 	n := startNetworked(t, cluster.Options{

@@ -20,8 +20,8 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// strictLoad sends each request to one endpoint that a cell calls ready, as a load balancer does, and tries no
-// other when it fails. The list is as old as the cell's view and up to 200 ms more.
+// strictLoad acts like a load balancer without retries: it sends each request to one endpoint that a cell lists as
+// ready. Its list lags the cell's view by up to 200 ms.
 func (f *fixture) strictLoad(from *cluster.Cell) *cluster.Load {
 	f.t.Helper()
 	var ready atomic.Pointer[[]string]
@@ -143,7 +143,7 @@ func TestSlowStartFailsNoRequest(t *testing.T) {
 			t.Errorf("still answers %q", answer)
 		}
 	}
-	// A check that fails is named on every cell, by both commands.
+	// Both commands report the failing health check on every cell.
 	f.run(first, 0, "apply", "-f", f.file(strings.Replace(slow, "replicas 3", "replicas 3\n health tcp 9", 1)))
 	for _, cell := range f.Cells {
 		for _, command := range [][]string{{"explain", "hello"}, {"status"}, {"rollout", "status", "hello"}} {
@@ -198,7 +198,7 @@ func TestBadUpdateRollsBackByItself(t *testing.T) {
 	if now := f.workload(first); now.Digest != good || now.Ready != 3 {
 		t.Errorf("%+v", now)
 	}
-	// Undo goes to the good version, and not from there to the one that failed.
+	// Undo restores the good version. A second undo does not return to the failed one.
 	f.run(f.Cells[2], 0, "rollout", "undo", "hello")
 	f.run(f.Cells[2], 0, "rollout", "status", "hello", "--watch", "--timeout", "55s")
 	result, err := first.Run(t.Context(), "rollout", "undo", "hello")
@@ -240,7 +240,7 @@ func TestDrainUnderLoadFailsNoRequest(t *testing.T) {
 	if err := target.WaitActive(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
-	// A third copy has no place; the second drained machine keeps its own.
+	// No cell can take a third replica, so the second drained cell keeps its instance.
 	f.run(operator, 0, "apply", "-f", f.config(3, ""))
 	if text := f.run(target, 0, "cells"); !strings.Contains(text, "drained") {
 		t.Errorf("cells: %s", text)
@@ -304,7 +304,7 @@ func TestSecretsReachTheWorkloadOnly(t *testing.T) {
 			t.Errorf("answers %q", got)
 		}
 	}
-	// A helper that was killed asks for the secrets again before it can start a copy.
+	// A restarted runnerd needs the secrets resent before it can start an instance.
 	if n, err := first.KillProgram("runnerd"); n != 1 || err != nil {
 		t.Fatal(n, err)
 	}
@@ -342,7 +342,7 @@ func TestSecretsReachTheWorkloadOnly(t *testing.T) {
 	}
 }
 
-// filesWith lists the files of all cells that hold a text, but for those that a workload was given.
+// filesWith lists the files on all cells that contain a text, except those provided to a workload.
 func (f *fixture) filesWith(text string) (found []string) {
 	_ = filepath.WalkDir(f.Directory, func(path string, entry fs.DirEntry, err error) error {
 		if err == nil && entry.Type().IsRegular() && !strings.Contains(path, "/files/etc/") {

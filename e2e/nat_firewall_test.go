@@ -43,7 +43,7 @@ func TestIPv6BehindFirewalls(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("every pair is direct %v after all cells were there", time.Since(begin).Round(time.Millisecond))
+	t.Logf("every pair is direct %v after all cells joined", time.Since(begin).Round(time.Millisecond))
 	f.reaches(f.Cells[3], f.Cells[4], "through", 2*time.Second)
 	f.reaches(f.Cells[4], f.Cells[0], "back", 2*time.Second)
 }

@@ -64,7 +64,7 @@ func TestIdleBehindSymmetricNAT(t *testing.T) {
 	before := read()
 	time.Sleep(watched)
 	if after := read(); after != before {
-		t.Errorf("something about the relayed cell was written while nothing happened:\n%s\n%s", before, after)
+		t.Errorf("the relayed cell's records changed while the cluster was idle:\n%s\n%s", before, after)
 	}
 	for i, from := range others {
 		took := f.reaches(from, relayed, fmt.Sprintf("idle%d", i), 2*time.Second)
@@ -76,7 +76,7 @@ func TestIdleBehindSymmetricNAT(t *testing.T) {
 		if !strings.Contains(logs, "hello: listening on ") || strings.TrimSpace(printed) != "from "+from.Name {
 			t.Errorf("%s: logs %q, exec %q", from.Name, logs, printed)
 		}
-		t.Logf("%s after %v of silence: a write is there after %v, logs took %v, exec %v", from.Name, watched,
+		t.Logf("%s after %v of silence: a write arrived after %v, logs took %v, exec %v", from.Name, watched,
 			took.Round(time.Millisecond), read.Round(time.Millisecond), time.Since(begin).Round(time.Millisecond))
 	}
 }
@@ -101,7 +101,7 @@ func TestOutputPassesARelay(t *testing.T) {
 	begin := time.Now()
 	got := f.run(from, 0, "exec", "hello/0", "--", "/bin/sh", "-c", "yes through a relay and back | head -n 40000")
 	if got != text {
-		t.Errorf("%d bytes of %d came back, or others", len(got), len(text))
+		t.Errorf("echoed data differs: got %d of %d bytes", len(got), len(text))
 	}
 	t.Logf("1 MB between two symmetric routers took %v", time.Since(begin).Round(time.Millisecond))
 }

@@ -37,7 +37,7 @@ func TestTwoCellsShareOneNATPort(t *testing.T) {
 		}
 		return err
 	})
-	t.Logf("%v after all were there\n%s%v", time.Since(begin).Round(time.Millisecond), seen.table, seen.again)
+	t.Logf("%v after all cells joined\n%s%v", time.Since(begin).Round(time.Millisecond), seen.table, seen.again)
 	f.history(seen)
 	if err != nil {
 		t.Fatal(err)
@@ -51,7 +51,7 @@ func TestTwoCellsShareOneNATPort(t *testing.T) {
 	before := changes()
 	time.Sleep(20 * time.Second)
 	if after := changes(); after != before {
-		t.Errorf("the classes changed %d times", after-before)
+		t.Errorf("reachability changed %d times", after-before)
 	}
 	for _, cell := range f.Cells[5:] {
 		answer, err := f.netcheck(t.Context(), cell)

@@ -44,7 +44,7 @@ func (f *fixture) netcheck(ctx context.Context, cell *cluster.Cell) (netcheck, e
 	return answer, err
 }
 
-// matrix is how every cell reaches every other one.
+// matrix holds the path between each pair of cells.
 type matrix struct {
 	table string
 	again []string           // pairs that took more than one attempt
@@ -136,7 +136,7 @@ func (f *fixture) history(seen matrix) {
 	}
 }
 
-// natRouters are two cells of each kind, and one of the last.
+// natRouters lists two cells per NAT kind, except for the last kind, which has one.
 var natRouters = []cluster.Router{cluster.NoRouter, cluster.NoRouter,
 	cluster.FullCone, cluster.FullCone, cluster.PortRestricted, cluster.PortRestricted,
 	cluster.Symmetric, cluster.Symmetric, cluster.OneToOne, cluster.OneToOne,
@@ -162,14 +162,14 @@ func TestEveryPairOfNATs(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		return err
 	})
-	t.Logf("want/seen: d direct, p punched, s punched by search, r relayed; %v after all cells were there\n%s",
+	t.Logf("want/seen: d direct, p punched, s punched by search, r relayed; %v after all cells joined\n%s",
 		time.Since(begin).Round(time.Millisecond), seen.table)
 	f.history(seen)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if len(seen.again) > 0 {
-		t.Errorf("not at the first attempt: %v", seen.again)
+		t.Errorf("pairs that needed more than one attempt: %v", seen.again)
 	}
 	f.classes()
 	f.rebinding()
@@ -207,7 +207,7 @@ func (f *fixture) of(kind cluster.Router) *cluster.Cell {
 	return nil
 }
 
-// reaches writes a key on one cell and measures until another one shows it.
+// reaches writes a key on one cell and returns the time until another cell has it.
 func (f *fixture) reaches(from, to *cluster.Cell, name string, limit time.Duration) time.Duration {
 	f.t.Helper()
 	text := fmt.Sprintf("spread %s {\n\tprocess %s\n\treplicas 0\n}\n", name, f.Program("hello"))

@@ -98,7 +98,7 @@ func TestLowMTUIsReported(t *testing.T) {
 	}
 	setMTU(1500)
 	for _, cell := range f.Cells {
-		f.wait(cell.Name+" says nothing of it any more", func(ctx context.Context) error {
+		f.wait(cell.Name+" to clear the alarm", func(ctx context.Context) error {
 			result, err := cell.Run(ctx, "status")
 			if err != nil || result.Exit != 0 {
 				return fmt.Errorf("exit %d, %v: %s", result.Exit, err, result.Output)
@@ -108,7 +108,7 @@ func TestLowMTUIsReported(t *testing.T) {
 	}
 }
 
-// setOnlyMTU changes the link of the present namespace that is not the loopback one.
+// setOnlyMTU sets the MTU of the current namespace's only non-loopback interface.
 func setOnlyMTU(mtu int) error {
 	links, err := netlink.LinkList()
 	if err != nil {

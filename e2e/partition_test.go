@@ -13,7 +13,7 @@ import (
 	"colloid.net/e2e/cluster"
 )
 
-// several workloads with one, two and three replicas, each at a port of its own.
+// several holds workloads with one, two and three replicas, each on a different port.
 func (f *fixture) several() (file string, ports map[string]int) {
 	f.t.Helper()
 	ports = map[string]int{}
@@ -82,7 +82,7 @@ func runPartition(t *testing.T, duration time.Duration) {
 		f.wait(name, func(ctx context.Context) error { return f.settled(ctx, f.Cells[0], name, wanted) })
 		before[name] = f.copies(port)
 	}
-	// The cell with the only copy of the first workload is the one that matters.
+	// Choose the cell that runs the first workload's only replica.
 	victim := 0
 	for _, cell := range before["copies1"] {
 		victim = cell
@@ -135,7 +135,7 @@ func runPartition(t *testing.T, duration time.Duration) {
 		if least[name] < wanted {
 			t.Errorf("%s: only %d instances ran at a moment after the link came back, want %d", name, least[name], wanted)
 		}
-		// Every instance that is gone has a successor that the cut made necessary.
+		// Every stopped instance must have a replacement that was started because of the partition.
 		if kept+started < wanted || len(before[name])-kept > started {
 			t.Errorf("%s: %d of %d kept, %d started", name, kept, wanted, started)
 		}
@@ -146,7 +146,7 @@ func runPartition(t *testing.T, duration time.Duration) {
 	t.Logf("cell-%d cut off for %v:\n%s", victim+1, duration, strings.Join(rows, "\n"))
 }
 
-// settled demands that a workload has exactly so many instances, all of which are ready and placed.
+// settled checks that a workload has exactly the given number of instances, all ready and placed.
 func (f *fixture) settled(ctx context.Context, cell *cluster.Cell, name string, wanted int) error {
 	status, err := cell.Status(ctx)
 	if err != nil {
@@ -169,8 +169,8 @@ func (f *fixture) settled(ctx context.Context, cell *cluster.Cell, name string, 
 	return fmt.Errorf("%s is not known", name)
 }
 
-// watchSettling waits until every workload is settled again, for three seconds on end, and returns the fewest
-// copies of each that answered HTTP at any moment.
+// watchSettling waits until all workloads have been stable for three seconds. It returns the minimum number of
+// responding instances seen for each.
 func (f *fixture) watchSettling(from *cluster.Cell, ports map[string]int) map[string]int {
 	f.t.Helper()
 	least := map[string]int{}

@@ -62,7 +62,7 @@ func TestFailoverWithoutRegistry(t *testing.T) {
 	t.Logf("both answer %v after the death", time.Since(began).Round(10*time.Millisecond))
 }
 
-// updateWaits waits until a cell says why an update waits.
+// updateWaits waits until a cell reports why an update is blocked.
 func (c *containers) updateWaits(words ...string) {
 	c.t.Helper()
 	c.waitLong("the reason why the update waits", func(ctx context.Context) error {
@@ -84,7 +84,7 @@ func (c *containers) updateWaits(words ...string) {
 			}
 			said.WriteString(text)
 		}
-		return fmt.Errorf("no status says it:\n%s", said.String())
+		return fmt.Errorf("no cell's status has the expected reason:\n%s", said.String())
 	})
 }
 
@@ -137,7 +137,7 @@ func (f *fixture) sinceStart(cell *cluster.Cell, key string) (took time.Duration
 			break
 		}
 		if time.Now().After(end) {
-			f.t.Fatalf("%s has no ready copy of %s after %v: %+v", cell.Name, key, waitTimeout, w)
+			f.t.Fatalf("%s has no ready instance of %s after %v: %+v", cell.Name, key, waitTimeout, w)
 		}
 	}
 	ready := time.Now()
@@ -148,7 +148,7 @@ func (f *fixture) sinceStart(cell *cluster.Cell, key string) (took time.Duration
 	return ready.Sub(started)
 }
 
-// startedAt is when runnerd was told to start the last copy of a workload.
+// startedAt returns when runnerd received the latest start command for a workload.
 func startedAt(cell *cluster.Cell, key string) (at time.Time, err error) {
 	text, err := os.ReadFile(filepath.Join(cell.Directory, "runnerd", "audit.log"))
 	if err != nil {
@@ -182,7 +182,7 @@ func TestModuleFailoverUsesPrecompiledCode(t *testing.T) {
 		"\tcapabilities kv_read,kv_write,clock,random,env,stdio\n\tmem 64mb\n}\n",
 		f.Program("hello.wasm"), sha256.Sum256(binary))))
 	cold := f.sinceStart(others[0], "wasm.cold")
-	t.Logf("a start took %v, one that compiles %v", warm, cold)
+	t.Logf("a start took %v, and a start with compilation took %v", warm, cold)
 	if warm > cold/2 {
 		t.Errorf("precompiled start took %v, cold start took %v", warm, cold)
 	}

@@ -25,7 +25,7 @@ func (f *fixture) instances() []string {
 	return all
 }
 
-// hammer sends requests to each of the cells' instances, without a second address to try.
+// hammer sends requests to each of the cells' instances, without retries.
 func (f *fixture) hammer(cells []*cluster.Cell) (stop func(what string)) {
 	var loads []*cluster.Load
 	for _, cell := range cells {
@@ -80,7 +80,7 @@ func TestDaemonsDieAndWorkloadsLive(t *testing.T) {
 			same(t, "replicas after "+what, answers, f.answers(first, 2))
 		}
 	}
-	// Longer than the boot settle and a reconcile: a late stop would show.
+	// Wait longer than the boot settle time plus one reconciliation, to catch a delayed stop.
 	time.Sleep(3 * time.Second)
 	stop("restarts")
 	same(t, "processes after a while", before, f.instances())

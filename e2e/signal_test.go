@@ -24,7 +24,7 @@ func TestExecSignalsAndDaemonRestarts(t *testing.T) {
 	holders, others := f.holders()
 	from, host := others[0], holders[0]
 
-	stuffed := func(words ...string) *command { // its input is more than anything takes
+	stuffed := func(words ...string) *command { // its input exceeds all buffers
 		c := f.background(from, append([]string{"exec", "-i", "hello/0", "--"}, words...)...)
 		f.waitSeen(c, "up", 1)
 		go func() {

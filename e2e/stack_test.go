@@ -84,7 +84,7 @@ func TestStack(t *testing.T) {
 type stack struct {
 	networked
 	console *cluster.Cell // where commands run
-	host    string        // of the registry
+	host    string        // the registry's address
 
 	mutex    sync.Mutex
 	visits   []visit // visit i requests the page i

@@ -78,7 +78,7 @@ func TestCapturedDatagramsHoldNoSecrets(t *testing.T) {
 		}
 		return err
 	})
-	for _, replica := range []string{"hello/0", "hello/1", "hello/2"} { // at least two of them are elsewhere
+	for _, replica := range []string{"hello/0", "hello/1", "hello/2"} { // at least two replicas are on other cells
 		run := f.background(first, "exec", "-i", replica, "--", "sh", "-c", "echo planted-$1put; cat; env", "planted-argument", "out")
 		run.input.Write([]byte("planted-input\n"))
 		run.input.Close()
@@ -118,7 +118,7 @@ func apart(t *testing.T, cell *cluster.Cell, others ...*cluster.Cell) {
 	}
 }
 
-// received is how many bytes have arrived at a cell's link.
+// received returns how many bytes have arrived at a cell's link.
 func received(cell *cluster.Cell) (bytes int) {
 	_ = cell.Do(func() error {
 		file, err := os.Open("/proc/thread-self/net/dev")
@@ -189,7 +189,7 @@ func TestCopyThroughTwoRelaysThatAreKilled(t *testing.T) {
 	select {
 	case <-transfer.done:
 	case <-time.After(10 * time.Minute):
-		t.Fatalf("the copy does not end:\n%s", transfer.seen())
+		t.Fatalf("the copy did not finish:\n%s", transfer.seen())
 	}
 	took := time.Since(begin)
 	if exit := transfer.ProcessState.ExitCode(); exit != 0 {
@@ -220,7 +220,7 @@ func randomFile(t *testing.T, path string, size int) string {
 	return fmt.Sprintf("%x", hash.Sum(nil))
 }
 
-// waitReceived waits until so much has arrived at a cell.
+// waitReceived waits until a cell has received the given number of bytes.
 func (f *fixture) waitReceived(transfer *command, cell *cluster.Cell, bytes int) {
 	f.t.Helper()
 	last, since := 0, time.Now()

@@ -56,7 +56,7 @@ func (f *volumeFixture) others() []*cluster.Cell {
 	return slices.DeleteFunc(f.Running(), func(c *cluster.Cell) bool { return c == f.owner })
 }
 
-// volume runs a volume command on another cell than the owner.
+// volume runs a volume command on a cell other than the owner.
 func (f *volumeFixture) volume(exit int, command string, arguments ...string) string {
 	f.t.Helper()
 	return f.run(append(f.others(), f.owner)[0], exit, append([]string{"volume", command, "db"}, arguments...)...)

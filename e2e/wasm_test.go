@@ -15,7 +15,7 @@ import (
 	"colloid.net/ipc/invoke"
 )
 
-// modules applies examples/hello-wasm.colloid and waits until each cell answers, or another one for it.
+// modules applies examples/hello-wasm.colloid and waits until the module can be invoked through every cell.
 func (f *fixture) modules() (holders, others []*cluster.Cell) {
 	f.t.Helper()
 	binary, err := os.ReadFile(f.Program("hello.wasm"))
@@ -42,7 +42,7 @@ func (f *fixture) modules() (holders, others []*cluster.Cell) {
 			}
 		}
 		if len(holders) != 2 || len(others) != len(f.Cells)-2 {
-			return fmt.Errorf("%d cells have it, %d reach it", len(holders), len(others))
+			return fmt.Errorf("%d cells run the module, %d can invoke it", len(holders), len(others))
 		}
 		return nil
 	})

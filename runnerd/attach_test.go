@@ -132,7 +132,7 @@ func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID) {
 		t.Fatal(s.output.String())
 	}
 
-	// Input to its end, through a program that reads slowly.
+	// A slow reader receives all input, followed by EOF.
 	data := make([]byte, 2<<20)
 	rand.Read(data)
 	in := shell("sleep 0.2; cat")
@@ -146,7 +146,7 @@ func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID) {
 		t.Fatalf("%+v, %d of %d bytes", exit, s.output.Len(), len(data))
 	}
 
-	// A terminal: its size, a change of it, the interrupt character, the end of input.
+	// With a terminal, check the size, resizing, Ctrl-C and EOF.
 	in = shell("stty size; trap 'stty size; exit 5' WINCH; trap 'exit 9' INT; while sleep 0.05; do :; done")
 	in.Terminal, in.Input, in.Rows, in.Columns = true, true, 24, 81
 	s = openSession(t, c, id, in)
@@ -203,7 +203,7 @@ func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID) {
 	var pid int
 	fmt.Sscanf(s.output.String(), "up %d", &pid)
 	s.file.Close()
-	eventually(t, "the end of a program whose operator left", func() bool {
+	eventually(t, "the command to exit after its client disconnected", func() bool {
 		return openSession(t, c, id, shell(fmt.Sprintf("kill -0 %d", pid))).exit().Code != 0
 	})
 }
@@ -300,14 +300,14 @@ func TestExecEndsWithRunnerd(t *testing.T) {
 	d.Kill()
 	_ = s.file.SetReadDeadline(time.Now().Add(runnerdtest.Timeout))
 	if _, _, err := s.reader.Next(); err == nil {
-		t.Fatal("a frame of a dead runnerd")
+		t.Fatal("received a frame after runnerd was killed")
 	}
 	d.Run(t)
 	c = d.Connect()
 	if after := c.Await(id, ready).Pid; after != before {
-		t.Fatal("the workload was started again")
+		t.Fatal("the workload was restarted")
 	}
-	eventually(t, "the end of the program", func() bool { return unix.Kill(pid, 0) == unix.ESRCH })
+	eventually(t, "the process to exit", func() bool { return unix.Kill(pid, 0) == unix.ESRCH })
 }
 
 // Covers: F137.
@@ -385,7 +385,7 @@ func TestLogsAreServedAndBounded(t *testing.T) {
 	for _, file := range open {
 		file.Close()
 	}
-	eventually(t, "room for readers", func() bool {
+	eventually(t, "a free log reader slot", func() bool {
 		file, err := logs(true)
 		if err == nil {
 			file.Close()

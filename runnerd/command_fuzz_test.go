@@ -64,7 +64,7 @@ func FuzzCommand(f *testing.F) {
 		}
 		first := sessionOf(t, s)
 		if !first.Send(raw) {
-			t.Fatal("the ring takes nothing")
+			t.Fatal("cannot send on the ring")
 		}
 		list, err := proto.Marshal(&runnerpb.Command{Sequence: 2, Body: &runnerpb.Command_List{List: &runnerpb.List{}}})
 		if err != nil {
@@ -90,7 +90,7 @@ func FuzzCommand(f *testing.F) {
 	})
 }
 
-// sessionOf attaches a meshd.
+// sessionOf connects a fake meshd.
 func sessionOf(t *testing.T, s *Supervisor) *ring.Link {
 	t.Helper()
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)

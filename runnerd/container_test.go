@@ -64,7 +64,7 @@ func (c *containers) endContainers() {
 	})
 }
 
-// connect starts the real daemon, which is linked without a C library as it is shipped.
+// connect starts the real, statically linked runnerd.
 func (c *containers) connect() *runnerdtest.Client {
 	c.t.Helper()
 	d := c.daemon(0)
@@ -72,7 +72,7 @@ func (c *containers) connect() *runnerdtest.Client {
 	return d.Connect()
 }
 
-// mounts are the mount points below the host's directory.
+// mounts returns the mount points below the host's directory.
 func (c *containers) mounts() []string {
 	var list []string
 	text, _ := os.ReadFile("/proc/self/mountinfo")
@@ -159,11 +159,11 @@ func TestContainerLifecycle(t *testing.T) {
 	}
 	text, _ := os.ReadFile(filepath.Join(c.directory, "ids"))
 	if strings.Contains(string(text), "range") {
-		t.Errorf("ids are not given back: %s", text)
+		t.Errorf("the ID range was not released: %s", text)
 	}
 }
 
-// TestAContainerRestartsFresh has a program that fails and writes to its root.
+// A restarted container does not see the files that its previous run wrote.
 func TestAContainerRestartsFresh(t *testing.T) {
 	c := newContainers(t, "allow_unlimited")
 	client := c.connect()
@@ -249,7 +249,7 @@ func TestContainersThatMayNotRun(t *testing.T) {
 	}
 }
 
-// TestMemoryLimitKillsTheRightContainer needs a memory controller, of either version.
+// TestMemoryLimitKillsTheRightContainer needs a memory controller, in cgroup v1 or v2.
 // Covers: F141.
 func TestMemoryLimitKillsTheRightContainer(t *testing.T) {
 	c := newContainers(t, "")

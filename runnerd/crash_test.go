@@ -94,14 +94,14 @@ func TestWorkloadsSurviveTheirShim(t *testing.T) {
 		t.Fatalf("exit code %d of a workload whose shim was replaced", i.ExitCode)
 	}
 	client.Await(id, ready)
-	// Shim and workload at once.
+	// Kill the shim and the workload together.
 	i := client.Instance(id)
 	_ = h.shimOf(id).Signal(unix.SIGKILL)
 	_ = processOf(i).Signal(unix.SIGKILL)
 	client.Until("restart", func() bool { return client.Locked(id).GetRestarts() == 2 && client.Locked(id).State == ready })
 	client.Stop(id, 0)
 	client.AwaitGone(id)
-	eventually(t, "end of all shims", func() bool { return len(h.processes()) == 0 })
+	eventually(t, "all shims to exit", func() bool { return len(h.processes()) == 0 })
 }
 
 func (h *host) shimOf(id runnerd.InstanceID) procfs.Process {
@@ -198,7 +198,7 @@ func TestStateOfPreviousBootIsDiscarded(t *testing.T) {
 		t.Fatalf("%d instances, alive %v", client.Count(), p.Alive())
 	}
 	if _, err := os.Stat(h.instanceFile(id, "")); !os.IsNotExist(err) {
-		t.Fatal("the directory is left")
+		t.Fatal("the instance directory was not removed")
 	}
 }
 

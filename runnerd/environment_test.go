@@ -17,7 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// supplied is a Start with secrets and files.
+// supplied returns a Start with secrets and files.
 func supplied(t *testing.T, spec *workload.Spec, change func(*runnerpb.Start)) *runnerpb.Command {
 	t.Helper()
 	m := runnerdtest.StartOf(t, "spread.secret", 0, spec)
@@ -57,7 +57,7 @@ func TestProcessGetsSecretsAndFiles(t *testing.T) {
 	client.Send(command)
 	id := runnerdtest.IDOf(command.GetStart().Id)
 	if i := client.Await(id, ready); i.NeedsEnvironment {
-		t.Error("asks for an environment that it has")
+		t.Error("runnerd requested secrets that it already has")
 	}
 	var shown []byte
 	for deadline := time.Now().Add(runnerdtest.Timeout); shown == nil && time.Now().Before(deadline); {
@@ -99,7 +99,7 @@ func TestRestartedRunnerdAsksForTheSecrets(t *testing.T) {
 	client = runnerdtest.Attach(t, h.open())
 	i := client.Await(id, ready)
 	if !i.NeedsEnvironment {
-		t.Error("does not ask for the environment")
+		t.Error("runnerd did not request the secrets")
 	}
 	for _, p := range h.processes() {
 		_ = p.Signal(unix.SIGKILL)

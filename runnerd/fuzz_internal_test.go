@@ -11,7 +11,7 @@ import (
 	"colloid.net/workload"
 )
 
-// someInstance is the record of a running instance.
+// someInstance returns the record of a running instance.
 func someInstance(t testing.TB) (record.Record, InstanceID) {
 	t.Helper()
 	spec := &workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/x"}

@@ -87,24 +87,24 @@ func TestReplayedGrantsAreRefused(t *testing.T) {
 	}
 	g := open()
 	if !used(g, raw, now) || used(g, raw, now) || used(open(), raw, now) {
-		t.Fatal("once and only once")
+		t.Fatal("a grant must be accepted exactly once")
 	}
 	later := signed(t, operatorKey(1), "spread.web", now.Add(10*time.Minute), 2)
 	if !used(g, later, now.Add(9*time.Minute)) || len(g.used) != 1 {
 		t.Fatal("expired nonces were not forgotten", len(g.used))
 	}
 	if used(g, raw, now) || used(open(), raw, now) {
-		t.Fatal("the clock was set back and it holds again")
+		t.Fatal("a used grant was accepted after the clock was set back")
 	}
 	if err := os.WriteFile(path, []byte("noise"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if used(open(), later, now.Add(9*time.Minute)) {
-		// The floor is counted from now; this grant is of the future of a clock that was set back.
+		// The floor is relative to the current time. This grant was signed before the clock was set back.
 		t.Log("a grant from after the loss")
 	}
 	if used(open(), raw, now) {
-		t.Fatal("the list was lost and it holds again")
+		t.Fatal("a used grant was accepted after the nonce file was lost")
 	}
 }
 

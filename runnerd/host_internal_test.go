@@ -16,7 +16,7 @@ import (
 	"colloid.net/workload"
 )
 
-// noBackend fails every launch and says which environment it was asked for.
+// noBackend fails every launch and reports the environment that it was given.
 type noBackend struct {
 	*process.Backend
 	asked chan []string
@@ -58,7 +58,7 @@ func TestLaunchAfterAddressChangeUsesNewAddress(t *testing.T) {
 		}
 		s.launchNow(i)
 		if i.moved {
-			t.Error("it counts as told the old address")
+			t.Error("the instance is marked as using the old address")
 		}
 	})
 	want := "COLLOID_ADDRESS=192.0.2.7"

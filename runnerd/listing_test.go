@@ -30,6 +30,6 @@ func TestRemovalsReachStalledMeshd(t *testing.T) {
 	client.AwaitAcknowledged(sequence)
 	client.AwaitCount(1 + 256)
 	if client.Instance(runnerd.InstanceID{Digest: m.Id.Digest}) == nil {
-		t.Error("the one that runs is not known")
+		t.Error("the running instance is not listed")
 	}
 }

@@ -19,7 +19,7 @@ import (
 	"colloid.net/workload"
 )
 
-// moduleHost is a host whose policy lists one module.
+// moduleHost returns a host whose policy lists one module.
 func moduleHost(t *testing.T, fixture string) (*host, *workload.Spec) {
 	t.Helper()
 	h := newHost(t)
@@ -39,7 +39,7 @@ func moduleHost(t *testing.T, fixture string) (*host, *workload.Spec) {
 	}
 }
 
-// remote is the connection to a worker as meshd has it.
+// remote is meshd's end of a worker connection.
 type remote struct {
 	t    *testing.T
 	conn *invoke.Conn
@@ -159,7 +159,7 @@ func TestModulesAreReadyOnceTheyAreCompiled(t *testing.T) {
 	client.Start("wasm.test", 0, spec)
 	client.Await(id, ready)
 	if after, err := os.Lstat(mark); err != nil || after.ModTime().Before(before.ModTime()) {
-		t.Fatalf("the mark is that of the worker before: %v, %v", after, err)
+		t.Fatalf("the readiness mark belongs to the previous worker: %v, %v", after, err)
 	}
 }
 
@@ -211,7 +211,7 @@ func TestWorkersOutliveRunnerd(t *testing.T) {
 		t.Fatalf("%+v", got)
 	}
 	if _, err := old.conn.Receive(make([]byte, invoke.FrameMax+1)); err == nil {
-		t.Error("the replaced connection lives on")
+		t.Error("the replaced connection is still open")
 	}
 }
 
@@ -301,7 +301,7 @@ func TestRejectedModuleReportsReason(t *testing.T) {
 	}
 }
 
-// TestModulesRunByTheirDigest: another content under the same path does not run.
+// A module is rejected if the file at its path has a different digest.
 // Covers: F84.
 func TestModulesRunByTheirDigest(t *testing.T) {
 	h, spec := moduleHost(t, "functions")

@@ -21,8 +21,7 @@ import (
 	"colloid.net/workload"
 )
 
-// inOwnNetwork runs a test again in a process with network and mounts of its own. It reports whether this
-// is that process.
+// inOwnNetwork reruns the test in a child with new network and mount namespaces. It returns true in the child.
 func inOwnNetwork(t *testing.T) bool {
 	t.Helper()
 	const variable = "RUNNERD_TEST_OWN_NETWORK"
@@ -87,7 +86,7 @@ func TestContainersHaveANetwork(t *testing.T) {
 	d := c.daemon(0)
 	d.Run(t)
 	client := d.Connect()
-	// It listens only after a while: until then it is not ready.
+	// The container is not ready until it starts listening, after a delay.
 	spec := c.spec(v1.Config{Entrypoint: []string{"sh", "-c"}},
 		"cat /etc/resolv.conf /etc/hosts; sleep 0.5; mkdir /www; echo hello > /www/index.html; httpd -f -p 80 -h /www")
 	spec.Ports = []workload.Port{{Host: 8080, Container: 80}}
@@ -113,7 +112,7 @@ func TestContainersHaveANetwork(t *testing.T) {
 		}
 	}
 	reachable()
-	// A second one finds its neighbour; a third wants a port that is taken.
+	// A second container can reach the first. A third requests a port that is in use.
 	second := c.spec(v1.Config{Entrypoint: []string{"sh", "-c"}},
 		fmt.Sprintf("wget -q -O - http://%s/ http://[%s]/ && sleep 1000", ipv4, ipv6))
 	other := client.Start("spread.client", 0, second)
@@ -147,7 +146,7 @@ func TestContainersHaveANetwork(t *testing.T) {
 		client.Stop(id, 0)
 		client.AwaitGone(id)
 	}
-	eventually(t, "the end of the network", func() bool { // a prepared sandbox goes a moment later
+	eventually(t, "the container network to be removed", func() bool { // cleanup is asynchronous
 		links, _ := netlink.LinkList()
 		return len(links) == 1 && len(c.mounts()) == 0
 	})

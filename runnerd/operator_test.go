@@ -34,7 +34,7 @@ type operatorHost struct {
 
 func newOperatorHost(t *testing.T, more string) *operatorHost {
 	h := &operatorHost{host: newHost(t), registry: imagetest.NewRegistry(t)}
-	h.images = []string{runnerdtest.Static(t)} // a test binary with cgo cannot give up rights in all its threads
+	h.images = []string{runnerdtest.Static(t)} // a cgo test binary cannot drop capabilities on all threads
 	certificates := filepath.Join(filepath.Dir(h.policy), "ca.pem")
 	if err := os.WriteFile(certificates, h.registry.CA, 0o644); err != nil {
 		t.Fatal(err)
@@ -150,7 +150,7 @@ func (h *operatorHost) loadArchive(t *testing.T) {
 		t.Errorf("%+v, loaded %+v", r, loaded)
 	}
 	h.refused(operator.OperationLoad, "", "has no file")
-	// One with a damaged record is in no list, and can be removed as the error about it says.
+	// An image with a corrupt record is not listed, but the command in the error message removes it.
 	record := filepath.Join(h.directory, "images", "images", strings.TrimPrefix(loaded.Digest, "sha256:"))
 	whole, err := os.ReadFile(record)
 	if err != nil {
@@ -209,7 +209,7 @@ func TestAnImageHasSeveralNames(t *testing.T) {
 	first, second := oneFile(t, "first"), oneFile(t, "second")
 	loaded := load(1, map[string]v1.Image{"localhost/app:3": first, "localhost/app:4": first})
 	if resolve("localhost/app:4") != loaded[0].Digest || resolve("localhost/app:3") != loaded[0].Digest {
-		t.Error("the names are of several images")
+		t.Error("the names refer to different images")
 	}
 	more := load(1, map[string]v1.Image{"localhost/app:5": first})
 	if more[0].Digest != loaded[0].Digest || strings.Join(more[0].References, "+") != "localhost/app:5" {
@@ -224,7 +224,7 @@ func TestAnImageHasSeveralNames(t *testing.T) {
 	h.refused(operator.OperationResolve, "localhost/app:4", "no image localhost/app:4 was loaded here")
 	other := load(1, map[string]v1.Image{"localhost/app:3": second})
 	if resolve("localhost/app:3") != other[0].Digest || resolve("localhost/app:5") != loaded[0].Digest {
-		t.Error("the name that was loaded again is not of the new image")
+		t.Error("the reloaded name does not refer to the new image")
 	}
 	if got := names(); got != "localhost/app:3 localhost/app:5" {
 		t.Errorf("there are %s", got)
@@ -249,14 +249,14 @@ func TestAnImageHasSeveralNames(t *testing.T) {
 		t.Errorf("%v", err)
 	}
 	if got := names(); got != "" {
-		t.Errorf("of a file that was refused there are %s", got)
+		t.Errorf("a rejected archive left the images %s", got)
 	}
 	if layers, err := os.ReadDir(filepath.Join(h.directory, "images", "layers")); len(layers) > 0 {
 		t.Errorf("layers are left: %v, %v", layers, err)
 	}
 }
 
-// archive is an open docker archive with these images by name.
+// archive returns an open docker archive with these images by name.
 func (h *operatorHost) archive(t *testing.T, all map[string]v1.Image) *os.File {
 	t.Helper()
 	tagged := map[name.Tag]v1.Image{}
@@ -353,7 +353,7 @@ func TestOperatorSocketChecksCredentials(t *testing.T) {
 			return err
 		}
 		defer conn.Close()
-		// Refused before it is read, so writing may fail.
+		// The server may close before reading, so ignore write errors.
 		_ = conn.Send(operator.Request{Version: operator.Version, Operation: operator.OperationList}, nil)
 		var reply operator.Reply
 		if _, err := conn.Receive(&reply); err != nil {

@@ -98,7 +98,7 @@ func TestDeletedRecordsAreWrittenAgain(t *testing.T) {
 	id := client.Start("spread.web", 0, runnerdtest.Spec(h.binary, "tick"))
 	p := processOf(client.Await(id, ready))
 	if err := os.RemoveAll(filepath.Join(h.directory, "instances")); err != nil {
-		t.Log(err) // the shim writes its log
+		t.Log(err) // the shim may be writing its log concurrently
 	}
 	client.Until("the alarm", func() bool { return heardAlarm(client, "restored") })
 	time.Sleep(50 * time.Millisecond)

@@ -39,7 +39,7 @@ func TestAFullDiskIsAnAlarmOfRunnerd(t *testing.T) {
 	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
-	client.Until("the end of the alarm", func() bool { return !heardAlarm(client, "no space left on device") })
+	client.Until("the alarm to clear", func() bool { return !heardAlarm(client, "no space left on device") })
 	client.Until("a second run", func() bool { return client.Locked(id).GetState() == ready })
 	d.Kill()
 	d.Run(t)

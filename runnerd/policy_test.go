@@ -101,7 +101,7 @@ func TestUnusablePolicyKeepsAdmittedInstancesAcrossRestartAndReboot(t *testing.T
 	}
 }
 
-// reboot kills all processes and makes the instance's record one of an earlier boot.
+// reboot kills all processes and changes the instance's record to an earlier boot ID.
 func (h *host) reboot(id runnerd.InstanceID) {
 	h.killAll()
 	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")

@@ -24,7 +24,7 @@ import (
 	"colloid.net/workload"
 )
 
-// largeModuleHost is a host whose policy lists a module that takes a while to compile.
+// largeModuleHost returns a host whose policy lists a module that takes a while to compile.
 func largeModuleHost(t *testing.T) (*host, *workload.Spec) {
 	t.Helper()
 	path := runnerdtest.LargeModule(t)
@@ -46,7 +46,7 @@ func largeModuleHost(t *testing.T) (*host, *workload.Spec) {
 	}
 }
 
-// compilers are the workers that compile only, by their marks.
+// compilers returns the running compile-only workers.
 func (h *host) compilers() (list []procfs.Process) {
 	directories, _ := filepath.Glob(filepath.Join(h.directory, "preparations", "*"))
 	for _, marked := range procfs.FindMarked("shim", "COLLOID_INSTANCE") {
@@ -58,12 +58,12 @@ func (h *host) compilers() (list []procfs.Process) {
 		}
 	}
 	if len(list) == 0 && len(directories) > 0 {
-		time.Sleep(time.Millisecond) // it is being made or taken away
+		time.Sleep(time.Millisecond) // it is being created or removed
 	}
 	return list
 }
 
-// niceOf is the priority of a process, "" if it has ended.
+// niceOf returns a process's nice value, or "" if it has exited.
 func niceOf(p procfs.Process) string {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.PID))
 	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
@@ -85,7 +85,7 @@ func (h *host) caches(pattern string) []string {
 	return list
 }
 
-// untilLoaded starts an instance and measures until its module is compiled, which is before it is found to be ready.
+// untilLoaded starts an instance and returns the time until its module is compiled.
 func (h *host) untilLoaded(client *runnerdtest.Client, key string, slot uint32, spec *workload.Spec) time.Duration {
 	h.t.Helper()
 	start := time.Now()
@@ -93,7 +93,7 @@ func (h *host) untilLoaded(client *runnerdtest.Client, key string, slot uint32, 
 	mark := filepath.Join(h.directory, "wasm-cache", fmt.Sprintf("%016x-%d", id.KeyHash, slot), wasm.LoadedMark)
 	for _, err := os.Lstat(mark); err != nil; _, err = os.Lstat(mark) {
 		if time.Since(start) > runnerdtest.Timeout {
-			h.t.Fatal("it is not compiled")
+			h.t.Fatal("the module was not compiled")
 		}
 		time.Sleep(2 * time.Millisecond)
 	}
@@ -136,7 +136,7 @@ func TestPrecompiledModuleStartsFast(t *testing.T) {
 		t.Errorf("a start took %v, a further replica %v", took, second)
 	}
 	if id := client.Prepare("wasm.test", 9, spec); client.AwaitPrepared(id, 1) != "" || len(h.caches("*-standby-*")) != 0 {
-		t.Error("compiled although replicas here have it")
+		t.Error("the module was recompiled although a local replica has it cached")
 	}
 	audit, _ := os.ReadFile(filepath.Join(h.directory, "audit.log"))
 	if !strings.Contains(string(audit), `prepare `+id.String()+` "wasm.test": allowed`) {
@@ -215,10 +215,10 @@ func TestStartJoinsRunningPrecompile(t *testing.T) {
 		return strings.Contains(string(status), workerFilters()) || !worker.Alive()
 	})
 	_ = worker.Signal(unix.SIGSTOP)
-	client.Prepare("wasm.test", 0, spec) // joins
+	client.Prepare("wasm.test", 0, spec) // shares the running compilation
 	started := client.Start("wasm.test", 0, spec)
-	if os.Geteuid() == 0 { // else another worker is started in its place
-		eventually(t, "another priority", func() bool { got := niceOf(worker); return got == "0" || got == "" })
+	if os.Geteuid() == 0 { // without root, the worker is replaced instead
+		eventually(t, "the worker's priority to be raised", func() bool { got := niceOf(worker); return got == "0" || got == "" })
 	}
 	_ = worker.Signal(unix.SIGCONT)
 	waited := false
@@ -273,7 +273,7 @@ func TestPrecompileIsCleanedUpAfterCrash(t *testing.T) {
 	}
 	client.Prepare("wasm.other", 0, spec)
 	h.awaitCompiler()
-	if err := d.LeaveLauncher(); err != nil { // ends in good order
+	if err := d.LeaveLauncher(); err != nil { // clean shutdown
 		t.Error(err)
 	}
 	if left := h.compilers(); len(left) > 0 {

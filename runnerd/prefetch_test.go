@@ -44,7 +44,7 @@ func TestPrefetchedImageStartsWithoutRegistry(t *testing.T) {
 	if n := len(c.registry.Requests()) - asked; n > 0 {
 		t.Errorf("the registry was asked %d times", n)
 	}
-	client.Prepare("spread.web", 0, spec) // runs already
+	client.Prepare("spread.web", 0, spec) // the instance is already running
 	if reason := client.AwaitPrepared(id, 2); reason != "" {
 		t.Error(reason)
 	}
@@ -156,7 +156,7 @@ func TestPrefetchQueueIsBounded(t *testing.T) {
 	client.Close()
 	client = d.Connect()
 	if id := client.Prepare("spread.w0", 0, spec); client.Prepared(id) != 0 {
-		t.Error("an answer of another session")
+		t.Error("received an answer meant for a previous session")
 	}
 	id := client.Prepare("spread.w69", 0, spec)
 	close(release)
@@ -250,7 +250,7 @@ func TestWithdrawnPrefetchUnblocksQueue(t *testing.T) {
 		return http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 			if strings.Contains(q.URL.Path, "/test/wrong/") {
 				held <- struct{}{}
-				<-q.Context().Done() // as slow as can be
+				<-q.Context().Done() // never respond
 				return
 			}
 			inner.ServeHTTP(w, q)
@@ -290,7 +290,7 @@ func TestWithdrawnPrefetchIsPruned(t *testing.T) {
 	client.Await(runs, ready)
 	client.Withdraw(id)
 	client.Withdraw(runs)
-	client.Prepare("spread.other", 0, spec) // answered in turn: both have been read
+	client.Prepare("spread.other", 0, spec) // commands are ordered, so this reply covers the earlier ones
 	client.AwaitPrepared(client.Prepare("spread.other", 0, spec), 1)
 	if client.Instance(runs).GetState() != ready {
 		t.Error("an instance was stopped")

@@ -49,7 +49,7 @@ func TestRestartPolicies(t *testing.T) {
 	}
 }
 
-// TestCrashLoopBacksOff runs the true schedule a hundred times faster: 5 minutes are 3 s.
+// This runs the real backoff schedule 100 times faster, so 5 minutes take 3 s.
 // Covers: F76.
 func TestCrashLoopBacksOff(t *testing.T) {
 	h := newHost(t)

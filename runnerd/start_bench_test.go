@@ -32,11 +32,11 @@ func BenchmarkContainerStart(b *testing.B) {
 		runInOwnNetwork(b, variable)
 		return
 	}
-	if b.N == 1 { // the framework's first try
+	if b.N == 1 { // the testing package's calibration run
 		return
 	}
 	s := newStarts(b)
-	s.start(0) // runs to the end
+	s.start(0) // keeps running throughout the benchmark
 	var times []time.Duration
 	for n := range b.N {
 		time.Sleep(400 * time.Millisecond) // measure isolated starts
@@ -61,7 +61,7 @@ func runInOwnNetwork(b *testing.B, variable string) {
 	}
 }
 
-// starts is a runnerd with an image.
+// starts is the benchmark fixture: a runnerd with a cached image.
 type starts struct {
 	b         *testing.B
 	client    *runnerdtest.Client
@@ -99,7 +99,7 @@ func newStarts(b *testing.B) *starts {
 	return s
 }
 
-// start starts a container that publishes a port, and ends it unless it is the first.
+// start starts a container that publishes a port, and stops it unless it is the first.
 func (s *starts) start(slot uint32) (took time.Duration) {
 	spec := s.spec
 	spec.Ports = []workload.Port{{Host: uint16(20000 + slot), Container: 80}}

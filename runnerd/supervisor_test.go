@@ -40,7 +40,7 @@ func TestMain(m *testing.M) {
 
 // host is one test host: a state directory, a policy, a listed binary.
 type host struct {
-	images    []string // command of the children for images
+	images    []string // command for the image subprocesses
 	t         *testing.T
 	directory string
 	policy    string
@@ -95,7 +95,7 @@ func (h *host) open() *runnerd.Supervisor {
 	return s
 }
 
-// killAll ends every process that was started from the host's files, however the test ended.
+// killAll kills all processes started from the test host's files.
 func (h *host) killAll() {
 	for range 500 {
 		found := false
@@ -121,7 +121,7 @@ func (h *host) killAll() {
 	}
 }
 
-// processes are the living processes that run the host's binary.
+// processes returns the living processes that run the host's binary.
 func (h *host) processes() []procfs.Process {
 	var list []procfs.Process
 	links, _ := filepath.Glob("/proc/[0-9]*/exe")
@@ -155,7 +155,7 @@ func eventually(t *testing.T, what string, condition func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(runnerdtest.Timeout); !condition(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("%s did not happen", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
@@ -212,7 +212,7 @@ func TestStubbornWorkloadIsKilledAfterTheGrace(t *testing.T) {
 	client.AwaitGone(id)
 }
 
-// TestStopKillsTheWholeTree has grandchildren, one in another session, with and without cgroups.
+// Stopping kills grandchildren, even in another session, with and without cgroups.
 func TestStopKillsTheWholeTree(t *testing.T) {
 	for _, grouped := range []bool{false, true} {
 		t.Run(fmt.Sprintf("cgroup=%v", grouped), func(t *testing.T) {
@@ -241,7 +241,7 @@ func TestStopKillsTheWholeTree(t *testing.T) {
 					t.Errorf("%v lives on", p)
 				}
 			}
-			eventually(t, "the end of the shim", func() bool { return !adopter.Alive() }) // it has only to exit
+			eventually(t, "the shim to exit", func() bool { return !adopter.Alive() }) // the shim exits asynchronously
 			if grouped {
 				for _, name := range h.groups.Names() {
 					if strings.HasPrefix(name, fmt.Sprintf("%016x-", id.KeyHash)) {

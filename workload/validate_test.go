@@ -166,7 +166,7 @@ func TestCapabilityNames(t *testing.T) {
 		t.Errorf("got %s", got)
 	}
 	if CapabilityOf("") != 0 || CapabilityOf("bit20") != 0 {
-		t.Error("an unknown name has a bit")
+		t.Error("an unknown capability name has a bit")
 	}
 }
 

@@ -74,7 +74,7 @@ func again(t *testing.T, output string) string {
 	_, rest, found := strings.Cut(output, "\nagain: go run ./cmd/colloid-sim ")
 	line, _, whole := strings.Cut(rest, "\n")
 	if !found || !whole {
-		t.Fatalf("no command to play it again in:\n%s", output)
+		t.Fatalf("no replay command in:\n%s", output)
 	}
 	return line
 }
@@ -96,12 +96,12 @@ func TestFailurePrintsReplayCommand(t *testing.T) {
 		}
 		replay := again(t, string(output))
 		if replay != want {
-			t.Errorf("%s is played again by %q, want %q", line, replay, want)
+			t.Errorf("the replay command for %s is %q, want %q", line, replay, want)
 		}
 		second := program("broken", replay)
 		repeated, _ := second.CombinedOutput()
 		if failure(string(repeated)) != failure(string(output)) || failure(string(output)) == "" {
-			t.Errorf("%s fails with %q, played again with %q", line, failure(string(output)), failure(string(repeated)))
+			t.Errorf("%s fails with %q, but its replay fails with %q", line, failure(string(output)), failure(string(repeated)))
 		}
 	}
 }
@@ -163,7 +163,7 @@ func TestInterruptStopsSimulation(t *testing.T) {
 	}
 }
 
-// contains reports whether a line of a file begins with a text.
+// contains reports whether a file has a line with the given prefix.
 func contains(path, begin string) bool {
 	file, err := os.Open(path)
 	if err != nil {

@@ -48,7 +48,7 @@ func startKeeper(t *testing.T, group, script string) membership {
 	return m
 }
 
-// waitCount waits until a cell has so many processes.
+// waitCount waits until a cell has the given number of processes.
 func waitCount(t *testing.T, m membership, count int) {
 	t.Helper()
 	var ids []int
@@ -64,7 +64,7 @@ const detached = `setsid sh -c 'setsid sleep 1000 & setsid sleep 1001 &' & exit 
 
 func TestKeeperFindsProcessesThatDetachThemselves(t *testing.T) {
 	m := startKeeper(t, "", detached)
-	waitCount(t, m, 3) // the keeper and two sleeps whose parents have ended
+	waitCount(t, m, 3) // the keeper and two orphaned sleep processes
 	if err := m.killAll(); err != nil {
 		t.Fatal(err)
 	}
@@ -124,7 +124,7 @@ func TestCellCgroupLifecycle(t *testing.T) {
 	}
 	t.Cleanup(func() { removeControlGroups(directory) })
 	m := startKeeper(t, group, detached)
-	m.keeper = 0 // the group alone must be enough
+	m.keeper = 0 // the cgroup alone must identify the processes
 	waitCount(t, m, 3)
 	if err := m.killAll(); err != nil {
 		t.Fatal(err)

@@ -149,7 +149,7 @@ func TestCellsDieComeBackAndLeaveNothingBehind(t *testing.T) {
 func checkLife(t *testing.T, c *Cluster) {
 	t.Helper()
 	victim := c.Cells[1]
-	// Keeper, launcher, meshd, runnerd, volumed; each helper found a meshd.
+	// Expect the keeper, launcher, meshd, runnerd and volumed, with each helper connected to meshd.
 	await(t, victim, 5)
 	if err := WaitFor(t.Context(), 10*time.Second, "runnerd to be connected", func(context.Context) error {
 		if !strings.Contains(victim.LogTail(10000), "connection to runnerd") {
@@ -221,7 +221,7 @@ func checkIdentities(t *testing.T, c *Cluster, cell *Cell) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// The launcher has a test of the list itself; root's own set has 41.
+		// Check only that there are fewer than root's 41 capabilities. The launcher's tests check the exact list.
 		if n := bits.OnesCount64(rights); fields["Name"] == "runnerd" && (n == 0 || n > 16) {
 			t.Errorf("runnerd has %d capabilities: %x", n, rights)
 		}

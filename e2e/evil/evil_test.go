@@ -39,7 +39,7 @@ type victim struct {
 	*runnerdtest.Daemon
 	t       *testing.T
 	base    string
-	binary  string // listed, may run
+	binary  string // allowed by the policy
 	digest  string
 	canary  string // must remain unmodified
 	marker  string // created if a forbidden binary runs
@@ -153,7 +153,7 @@ func (v *victim) stillServes() {
 	client.AwaitGone(id)
 }
 
-// TestHostileSpecifications asks for everything that no policy here allows.
+// Specs that the host policy forbids must all be denied.
 // Covers: F145.
 func TestHostileSpecifications(t *testing.T) {
 	v := newVictim(t)
@@ -319,7 +319,7 @@ func TestReplacedBinary(t *testing.T) {
 		t.Fatal(err)
 	}
 	good := v.write("good", string(self), 0o755)
-	evil := v.write("evil", string(self)+"\x00evil", 0o755) // runs just as well, under another digest
+	evil := v.write("evil", string(self)+"\x00evil", 0o755) // a working binary with a different digest
 	target := filepath.Join(v.base, "target")
 	if err := os.Link(good, target); err != nil {
 		t.Fatal(err)
@@ -371,7 +371,7 @@ func TestReplacedBinary(t *testing.T) {
 	v.stillServes()
 }
 
-// TestTenThousandInstances asks for far more than the policy allows.
+// Requesting far more instances than the policy allows must not exhaust runnerd.
 // Covers: F132.
 func TestTenThousandInstances(t *testing.T) {
 	v := newVictim(t)

@@ -61,7 +61,7 @@ func TestTruncationAndHostileEventfds(t *testing.T) {
 	v := newVictim(t)
 	v.run(v.listed("args any")).Close()
 	full := []byte{0xFE, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF}
-	for range 40 { // more than the number of stuck links that are put up with
+	for range 40 { // more than runnerd's limit on stuck links
 		rings := v.takeRings()
 		for _, size := range []int64{0, 4096, 1 << 30} {
 			if err := unix.Ftruncate(rings.File, size); err != unix.EPERM {

@@ -64,6 +64,6 @@ func TestStopClosesTheListenerAndEndsCleanly(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := net.Dial("tcp", address); err == nil {
-		t.Fatal("still listens after the stop")
+		t.Fatal("the server is still listening after shutdown")
 	}
 }

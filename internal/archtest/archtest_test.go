@@ -254,7 +254,7 @@ func TestFunctionsAndFilesStayShort(t *testing.T) {
 	}
 	for name, lines := range needed {
 		if allowed, ok := lengthExceptions[name]; !ok {
-			t.Errorf("%s has %d lines: take it apart", name, lines)
+			t.Errorf("%s has %d lines: split it", name, lines)
 		} else if lines > allowed {
 			t.Errorf("%s has grown from %d to %d lines: exceptions only shrink", name, allowed, lines)
 		}

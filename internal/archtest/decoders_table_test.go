@@ -1,6 +1,6 @@
 package archtest
 
-// delegatesTo begins the reason of a function that reads bytes and passes all of them to a decoder that has a target.
+// delegatesTo prefixes the exemption of a function that only passes its input to a fuzzed decoder.
 const delegatesTo = "delegates to "
 
 // unfuzzed maps "package function" to the reason why that decoder has no fuzz target.

@@ -178,7 +178,7 @@ func TestEveryDecoderHasAFuzzTarget(t *testing.T) {
 			t.Errorf("unfuzzed: %s: why?", name)
 		}
 		if to, hands := strings.CutPrefix(reason, delegatesTo); f != nil && hands && !mentions(f, to) {
-			t.Errorf("unfuzzed: %s does not hand on to %s", name, to)
+			t.Errorf("unfuzzed: %s does not delegate to %s", name, to)
 		}
 		listed[name] = true
 	}

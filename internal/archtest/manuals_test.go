@@ -81,7 +81,7 @@ func parseManual(path, text string) manual {
 	return m
 }
 
-// shellLines are the commands of a block, one per element, joined where a backslash continues them.
+// shellLines splits a code block into commands, joining lines that end in a backslash.
 func shellLines(block string) (lines []string) {
 	for line := range strings.SplitSeq(strings.ReplaceAll(block, "\\\n", " "), "\n") {
 		line, _, _ = strings.Cut(strings.TrimSpace(line), " #")

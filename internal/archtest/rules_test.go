@@ -107,7 +107,7 @@ var pure = []string{
 	"meshd/cell", "meshd/controller", "meshd/body", "meshd/assembly",
 }
 
-// impureImports may not be imported by a pure package; a name that ends in / means all below it too.
+// impureImports lists the packages that pure code must not import. A trailing slash includes subpackages.
 var impureImports = []string{
 	"os", "os/", "net", "net/", "golang.org/x/sys/", "crypto/rand", "math/rand", "log", "log/",
 	"unsafe", "io/ioutil", "path/filepath",
@@ -116,7 +116,7 @@ var impureImports = []string{
 // pureDespite lists the exceptions to impureImports.
 var pureDespite = []string{"net/netip", "net/url"}
 
-// impureCalls read a clock, or randomness that no seed controls.
+// impureCalls lists the functions that read a clock or unseeded randomness.
 var impureCalls = map[string][]string{
 	"time": {"Now", "Since", "Until", "Sleep", "After", "AfterFunc", "Tick", "NewTimer", "NewTicker"},
 	"math/rand/v2": {"Int", "IntN", "Int32", "Int32N", "Int64", "Int64N", "Uint32", "Uint32N", "Uint64", "Uint64N",

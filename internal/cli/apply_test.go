@@ -65,7 +65,7 @@ func TestInvalidBlockPreventsAllWrites(t *testing.T) {
 func TestApplyDetectsConcurrentWrite(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
-	d.beforeWrite = func() { // another operator is faster
+	d.beforeWrite = func() { // simulate a concurrent write by another operator
 		d.keys["spread.web"] = nil
 		d.hold("spread web {\n image example.org/web:7\n}\n")
 	}
@@ -266,7 +266,7 @@ func TestExportRoundTrip(t *testing.T) {
 		t.Fatalf("exit %d, output %q", r.exit, r.output)
 	}
 	d.run(r.output, "apply", "-f", "-").expect(t, 0, "spread.api unchanged\nspread.web unchanged\nstateful.db unchanged\n")
-	// A conflict is exported as comments: applying the export must not decide it.
+	// A conflict is exported as comments: applying the export must not resolve it.
 	d.hold(web5)
 	r = d.run("", "export")
 	if r.exit != ExitConflict {

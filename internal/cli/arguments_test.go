@@ -65,7 +65,7 @@ func TestNegativeTimeoutsAreRefused(t *testing.T) {
 		}
 	}
 	if len(d.requests) != 0 {
-		t.Errorf("the daemon was asked: %q", d.requests)
+		t.Errorf("the daemon received unexpected requests: %q", d.requests)
 	}
 }
 

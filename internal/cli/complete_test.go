@@ -23,7 +23,7 @@ func TestArgumentCompletion(t *testing.T) {
 	} {
 		r := d.run("", "__complete", line, want[0][:1])
 		got := strings.Fields(r.output)
-		if !slices.Equal(got, append(want, ":4")) { // 4: no files
+		if !slices.Equal(got, append(want, ":4")) { // 4 is ShellCompDirectiveNoFileComp
 			t.Errorf("%s: %q, want %q", line, got, want)
 		}
 		if r := d.run("", "__complete", line, "x", ""); line != "exec" && strings.TrimSpace(r.output) != ":4" {

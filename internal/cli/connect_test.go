@@ -57,7 +57,7 @@ func TestConnectLeaveLock(t *testing.T) {
 	d.refuse[api.CodeConnect] = refusal{api.ErrorUnreachable, "no response from host"}
 	r := d.run("", "connect", "host#SECRET")
 	if r.expectError(t, ExitError, "no response"); strings.Contains(r.errors, "SECRET") {
-		t.Errorf("the key of a cluster is in a message: %q", r.errors)
+		t.Errorf("a message contains the join token: %q", r.errors)
 	}
 }
 
@@ -232,13 +232,13 @@ func TestLauncherOptions(t *testing.T) {
 	for _, label := range []string{"rack", "rack=", "=a", "rack=a=b", "rack=a b", "rack=\x1b[31m"} {
 		a.run.labels = []string{"zone=eu-1", label}
 		if _, err := launcherOptions(a); err == nil {
-			t.Errorf("label %q was accepted: meshd would refuse it again and again, or no constraint could name it", label)
+			t.Errorf("invalid label %q was accepted", label)
 		}
 	}
 	a.run.labels = nil
 	a.run.directory = "/srv/" + strings.Repeat("d", 100)
 	if _, err := launcherOptions(a); err == nil {
-		t.Error("a directory was accepted in which no socket can be")
+		t.Error("accepted a directory whose socket path is too long")
 	}
 	a.run.directory = "/srv/c"
 	a.run.joins = []string{"a#K", "b#L"}

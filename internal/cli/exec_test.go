@@ -49,7 +49,7 @@ func TestInputRespectsHostWindow(t *testing.T) {
 	a = newInputWindow()
 	a.take(attach.InputFirst)
 	if n := a.take(5000); n != 5000 {
-		t.Fatalf("%d bytes to a host that says nothing", n)
+		t.Fatalf("sent %d bytes to a host that advertises no window", n)
 	}
 }
 

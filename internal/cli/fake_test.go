@@ -238,7 +238,7 @@ func (d *fakeDaemon) value(actor string, value []byte) api.EntryValue {
 	return api.EntryValue{Actor: actor, Sequence: d.sequence, Value: value, Deleted: len(value) == 0}
 }
 
-// hold puts one value per text under the key of the first, as if they had been written concurrently.
+// hold stores the given workload texts as concurrent values of the first one's key.
 func (d *fakeDaemon) hold(texts ...string) string {
 	d.t.Helper()
 	key := ""

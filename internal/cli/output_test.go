@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// fullDevice is a real device on which every write fails with ENOSPC.
+// fullDevice returns a real device on which every write fails with ENOSPC.
 func fullDevice(t *testing.T) *os.File {
 	t.Helper()
 	file, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
@@ -134,6 +134,6 @@ func TestEmptyArgumentsAreRefused(t *testing.T) {
 		}
 	}
 	if len(d.requests) != 0 || d.writes != 0 {
-		t.Errorf("the daemon was asked: %q", d.requests)
+		t.Errorf("the daemon received unexpected requests: %q", d.requests)
 	}
 }

@@ -14,7 +14,7 @@ func TestResolvePrintsDiscardedValue(t *testing.T) {
 	r := d.run("", "resolve", "web", "--seen", seen, "--take", "2")
 	r.expect(t, 0, "spread.web resolved\n")
 	if d.held("spread.web").Replicas != 5 {
-		t.Fatal("another value was taken")
+		t.Fatal("the wrong value was chosen")
 	}
 	r.expectError(t, 0, "#     replicas 2")
 	if strings.Contains(r.errors, "replicas 5") {

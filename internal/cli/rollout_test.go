@@ -51,7 +51,7 @@ func TestApplySealsSecretsAndFiles(t *testing.T) {
 		t.Errorf("%+v", e)
 	}
 	if d.held("spread.web").EnvironmentDigest == ([32]byte{1}) {
-		t.Error("the specification has no digest of the daemon's")
+		t.Error("the spec lacks the digest that the daemon returned")
 	}
 	run("apply", "-f", file).expect(t, 0, "spread.web unchanged\n")
 	run("diff", "-f", file).expect(t, 0, "")

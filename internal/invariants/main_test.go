@@ -54,7 +54,7 @@ func TestScanFindsTestsAndScenarios(t *testing.T) {
 		t.Errorf("%v are held, want %v", got, want)
 	}
 	if _, err := scan(fstest.MapFS{"a/x_test.go": {Data: []byte("func TestBroken(")}}); err == nil {
-		t.Error("a file that cannot be read was passed over")
+		t.Error("an unreadable file was silently skipped")
 	}
 }
 

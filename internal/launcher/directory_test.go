@@ -102,7 +102,7 @@ func TestChownStaysInsideTree(t *testing.T) {
 		t.Fatal(err)
 	}
 	if owner(t, victim) != 0 || owner(t, filepath.Join(directory, "own")) != nobody {
-		t.Fatal("a link was followed, or an own file was left out")
+		t.Fatal("chown followed a symlink or skipped a file")
 	}
 	// Change back to root, with a hard link to the victim planted inside.
 	if err := os.Link(victim, filepath.Join(directory, "hard")); err != nil {
@@ -110,10 +110,10 @@ func TestChownStaysInsideTree(t *testing.T) {
 	}
 	other := &Identity{User: nobody - 1, Group: nobody - 1, Name: "other"}
 	if err := prepareOwned(directory, 0o700, other); err == nil {
-		t.Fatal("a hard link to a foreign file changed hands")
+		t.Fatal("chown changed a file outside the tree through a hard link")
 	}
 	if owner(t, victim) != 0 {
-		t.Fatal("the victim changed hands")
+		t.Fatal("the victim file's owner changed")
 	}
 }
 

@@ -15,7 +15,7 @@ func within(t *testing.T, what string, done func() bool) {
 	t.Helper()
 	for limit := time.Now().Add(time.Minute); !done(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(limit) {
-			t.Fatalf("not within a minute: %s", what)
+			t.Fatalf("timed out after a minute waiting for: %s", what)
 		}
 	}
 }
@@ -35,7 +35,7 @@ func TestDeletedDirectoriesAreRecreated(t *testing.T) {
 	// Wait for startup: deleting a directory before then is a fatal error.
 	within(t, "both programs run", func() bool { return len(events(r.directory)) >= 2 })
 	for _, place := range append(places, "") {
-		_ = os.RemoveAll(filepath.Join(root, place)) // it may be filled again meanwhile
+		_ = os.RemoveAll(filepath.Join(root, place)) // the children may be recreating files concurrently
 		within(t, "again after "+place, complete)
 		within(t, "no second launcher can start after the loss of "+place, func() bool { return locked(root) })
 	}

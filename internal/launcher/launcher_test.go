@@ -74,7 +74,7 @@ func (r *runningLauncher) wait() error {
 	case err := <-r.result:
 		return err
 	case <-time.After(20 * time.Second):
-		r.t.Fatal("the launcher does not end")
+		r.t.Fatal("the launcher did not exit")
 		return nil
 	}
 }
@@ -91,7 +91,7 @@ func events(directory string) [][3]string {
 	return all
 }
 
-// await waits until count events of a process have the given beginning and returns their pids.
+// await waits until a process has logged count events with the given prefix, and returns their PIDs.
 func await(t *testing.T, directory, name, event string, count int) []int {
 	t.Helper()
 	deadline := time.Now().Add(20 * time.Second)
@@ -107,7 +107,7 @@ func await(t *testing.T, directory, name, event string, count int) []int {
 			return pids
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("%d of %d times %q by %s in %v", len(pids), count, event, name, events(directory))
+			t.Fatalf("saw %d of %d %q events from %s in %v", len(pids), count, event, name, events(directory))
 		}
 		time.Sleep(2 * time.Millisecond)
 	}
@@ -338,7 +338,7 @@ func TestBackoffDoublesIsBoundedAndStartsOver(t *testing.T) {
 		t.Fatalf("pauses %v", got)
 	}
 	if pause := b.after(BackoffReset); pause != BackoffMin {
-		t.Fatalf("after a long run the pause is %v", pause)
+		t.Fatalf("after a long run the backoff is %v", pause)
 	}
 }
 

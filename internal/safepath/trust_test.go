@@ -46,7 +46,7 @@ func TestPathTrust(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
-		path, want string // want "" = trusted, else a part of the error
+		path, want string // want is a substring of the error, or "" if the path is trusted
 	}{
 		{at("good/file"), ""},
 		{at("good/relative"), ""},

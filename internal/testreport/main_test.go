@@ -63,7 +63,7 @@ func TestEveryKindOfFailureFailsTheRun(t *testing.T) {
 		}
 	}
 	if passed, _ := run(t, ""); passed {
-		t.Error("a run of nothing passed")
+		t.Error("a run without any tests passed")
 	}
 }
 

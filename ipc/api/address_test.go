@@ -46,7 +46,7 @@ func TestParseTarget(t *testing.T) {
 		}
 	}
 	if _, err := ParseTarget("[::1#SECRET"); err == nil || strings.Contains(err.Error(), "SECRET") {
-		t.Errorf("the key of a cluster is in a message: %v", err)
+		t.Errorf("a message contains the join token: %v", err)
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// listening is a daemon that hands each connection to serve.
+// listening returns a daemon that hands each connection to serve.
 func listening(t *testing.T, serve func(connection *net.UnixConn)) (path string) {
 	t.Helper()
 	directory, err := os.MkdirTemp("", "uds")
@@ -73,7 +73,7 @@ func TestClientTimeout(t *testing.T) {
 	} {
 		c := dialed(t, listening(t, serve), 100*time.Millisecond)
 		if err := unix.SetsockoptInt(c.connection.(*blocking).fd, unix.SOL_SOCKET, unix.SO_SNDBUF, 4096); err != nil {
-			t.Fatal(err) // less than a request
+			t.Fatal(err) // the send buffer must be smaller than a request
 		}
 		began := time.Now()
 		_, err := c.Do(CodeSet, make([]byte, RequestMax))
@@ -116,7 +116,7 @@ func TestClientCloseInterruptsCommand(t *testing.T) {
 			t.Fatal("the command is still running")
 		}
 		if _, err := c.Do(CodeGet, nil); err == nil {
-			t.Error("a command of a closed client")
+			t.Error("a command succeeded on a closed client")
 		}
 		if err := c.Close(); !errors.Is(err, net.ErrClosed) {
 			t.Error(err)

@@ -31,7 +31,7 @@ func TestDoDecodesReplies(t *testing.T) {
 	for name, test := range map[string]struct {
 		reply []byte
 		size  int
-		err   string // in the error's type and text; empty: none
+		err   string // substring of the error's type and text; empty for success
 	}{
 		"empty":               {AppendReply(nil, nil), 0, ""},
 		"chunks":              {AppendReply(nil, make([]byte, 200_000)), 200_000, ""},
@@ -65,7 +65,7 @@ func TestDoTimesOut(t *testing.T) {
 	defer far.Close()
 	go ReadFrame(far, RequestMax, nil)
 	c := withTimeout(near, 20*time.Millisecond)
-	for range 2 { // the second time without waiting
+	for range 2 { // the second call must fail immediately
 		if _, err := c.Do(CodeGet, nil); err == nil || !strings.Contains(err.Error(), "does not answer") {
 			t.Errorf("%v", err)
 		}
@@ -138,7 +138,7 @@ func FuzzReply(f *testing.F) {
 			t.Errorf("both a payload and %v", err)
 		}
 		if err != nil && err.Error() == "" {
-			t.Error("an error without words")
+			t.Error("the error message is empty")
 		}
 	})
 }

@@ -41,7 +41,7 @@ func FuzzDocument(f *testing.F) {
 			}
 		}
 		if err != nil && err.Error() == "" {
-			t.Fatal("an error without words")
+			t.Fatal("the error message is empty")
 		}
 	})
 }

@@ -155,7 +155,7 @@ func FuzzFrames(f *testing.F) {
 				return
 			}
 			if kind != readKind || !bytes.Equal(payload, read) {
-				t.Fatal("two readers, two frames")
+				t.Fatal("the two decoders returned different frames")
 			}
 			if again := Append(nil, kind, payload); !bytes.Equal(again, rest[:size]) {
 				t.Fatal("another encoding")

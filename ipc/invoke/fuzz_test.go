@@ -13,7 +13,7 @@ func FuzzPayloads(f *testing.F) {
 	f.Fuzz(func(t *testing.T, payload []byte) {
 		if workload, v, err := ParseCall(payload); err == nil {
 			if err := v.Check(); err != nil {
-				t.Fatalf("%x is understood and then refused: %v", payload, err)
+				t.Fatalf("%x parses but fails validation: %v", payload, err)
 			}
 			if again := AppendCall(nil, workload, v); !bytes.Equal(again, payload) {
 				t.Fatalf("%x became %x", payload, again)

@@ -17,7 +17,7 @@ func FuzzParseNotice(f *testing.F) {
 			return
 		}
 		if validName(text) {
-			t.Fatalf("%q is a name and a notice", text)
+			t.Fatalf("%q parses as both a name and a notice", text)
 		}
 		if !validName([]byte(n.Program)) || !presentable(n.Reason) || min(n.Exits, n.WindowSeconds, n.AgoSeconds) < 0 {
 			t.Fatalf("%q became %+v", text, n)

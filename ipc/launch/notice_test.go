@@ -56,7 +56,7 @@ func TestHostileNoticesAreMalformed(t *testing.T) {
 		}
 	}
 	if err := SendNotice(ours, Notice{Program: "no name"}); err == nil {
-		t.Error("sent about a program without a name")
+		t.Error("sent a notice with an empty program name")
 	}
 }
 

@@ -137,7 +137,7 @@ func TestSendNeverBlocksOnAChildThatDoesNotRead(t *testing.T) {
 		}
 	}
 	if err == nil {
-		t.Fatal("the supply socket has no bound")
+		t.Fatal("the launcher socket never reported that it is full")
 	}
 }
 

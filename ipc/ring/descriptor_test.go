@@ -80,7 +80,7 @@ func TestHostileDescriptorFramesFailTheLink(t *testing.T) {
 		if err != ErrDescriptorFrame || meshd.Err() != ErrDescriptorFrame {
 			t.Errorf("%s: %v, link %v", c.name, err, meshd.Err())
 		}
-		if after := openDescriptors(t); after != before+2 { // the pipe
+		if after := openDescriptors(t); after != before+2 { // allow for the pipe's descriptors
 			t.Errorf("%s: %d descriptors were open, now %d", c.name, before, after)
 		}
 	}

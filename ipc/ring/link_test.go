@@ -120,7 +120,7 @@ func TestFullRingReportsFalseAndLosesNothing(t *testing.T) {
 			}
 			if ok {
 				if !bytes.Equal(dst[:n], queue[0]) {
-					rt.Fatal("another record arrived than was sent")
+					rt.Fatal("the received record differs from the one sent")
 				}
 				used -= slots(n)
 				queue = queue[1:]
@@ -154,7 +154,7 @@ func TestSendAndReceiveDoNotAllocate(t *testing.T) {
 	}
 }
 
-// TestNoWakeUpIsLost has a sleeping reader and a writer that pauses at random.
+// A sleeping reader must receive every record from a writer that pauses at random.
 func TestNoWakeUpIsLost(t *testing.T) {
 	helper, meshd := links(t)
 	const records = 20000

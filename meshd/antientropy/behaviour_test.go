@@ -85,7 +85,7 @@ func TestSilentPeer(t *testing.T) {
 	}
 	a.Forget(78)
 	if a.Deadline() != clock.Never {
-		t.Fatal("forgotten but still waiting")
+		t.Fatal("a forgotten peer still has a pending timer")
 	}
 }
 
@@ -113,8 +113,7 @@ func TestPeerRestartsInTheMiddle(t *testing.T) {
 	}
 }
 
-// TestLargeRegisterChangingMeanwhile: a register of many frames arrives whole although it is
-// written between its frames.
+// A register that spans many frames arrives intact even if it is modified during the transfer.
 // Covers: F43.
 func TestLargeRegisterChangingMeanwhile(t *testing.T) {
 	n := newNetwork(t, 1, 2)
@@ -205,7 +204,7 @@ func TestStaleRecordsAreAnsweredInTheSession(t *testing.T) {
 		}
 		for i := range 40 {
 			if r, has := n.cells[3].store.Get(fmt.Appendf(nil, "spread.key%d", i)); has && r.EntryCount() > 0 {
-				t.Fatalf("seed %d: the vector rose, but key%d is alive", seed, i)
+				t.Fatalf("seed %d: the vector advanced, but key%d is alive", seed, i)
 			}
 		}
 		if n.cells[2].store.Len() != 0 {
@@ -237,12 +236,12 @@ func TestVectorWaitsForTheAnswers(t *testing.T) {
 		}
 		n.session(initiator, 5-initiator)
 		if n.cells[3].store.Stable(1) == 80 {
-			t.Fatalf("initiator %v: the vector rose although the answers were lost", initiator)
+			t.Fatalf("initiator %v: the vector advanced although the answers were lost", initiator)
 		}
 		n.tap = nil
 		n.cells[2].sessions.count, n.cells[3].sessions.count = 0, 0
 		if n.session(initiator, 5-initiator); n.cells[3].store.Stable(1) != 80 {
-			t.Fatalf("initiator %v: the vector did not rise with the answers", initiator)
+			t.Fatalf("initiator %v: the vector did not advance after the answers", initiator)
 		}
 	}
 }
@@ -263,11 +262,11 @@ func TestDuplicateLeafRequest(t *testing.T) {
 		return n.cells[1].sessions.Stats().Frames
 	}
 	if once, again := frames(false), frames(true); once != again {
-		t.Fatalf("%d frames, %d when the question was repeated", once, again)
+		t.Fatalf("%d frames, %d when the request was repeated", once, again)
 	}
 }
 
-// TestFullStoreAcknowledgesNothing: a receiver without room must not appear to have the state.
+// A receiver whose store is full must not acknowledge records.
 // Covers: F50.
 func TestFullStoreAcknowledgesNothing(t *testing.T) {
 	n := newNetwork(t, 1, 2)
@@ -320,8 +319,7 @@ func TestStateOutsideOfSessions(t *testing.T) {
 	}
 }
 
-// TestNoAllocationPerDatagram: an AE_STATE of known and of newer records, its acknowledgement,
-// and a whole session over equal stores allocate nothing.
+// Merging and acknowledging an AE_STATE allocates nothing, and neither does a session between equal stores.
 // Covers: RES-1.
 func TestNoAllocationPerDatagram(t *testing.T) {
 	store := crdt.New(crdt.Options{Self: 1, HashKey0: 11, HashKey1: 22})
@@ -354,7 +352,7 @@ func TestNoAllocationPerDatagram(t *testing.T) {
 	if allocations := testing.AllocsPerRun(100, session); allocations != 0 {
 		t.Errorf("%v allocations per session of equal stores", allocations)
 	}
-	// A session that sends all its state: BEGIN with another root, then an acknowledgement for each frame.
+	// Force a full transfer: send BEGIN with a different root, then acknowledge each frame.
 	begin = wire.AppendBegin(nil, wire.Begin{KeyCount: 1})
 	exchange := func() {
 		session()
@@ -413,10 +411,10 @@ func TestWritesDuringASession(t *testing.T) {
 		t.Fatalf("completed %v, %v", a, b)
 	}
 	if count > 40 {
-		t.Fatalf("%d datagrams: the session chases the writes", count)
+		t.Fatalf("%d datagrams: concurrent writes kept the session running", count)
 	}
 	if _, has := n.cells[2].store.Get([]byte("spread.start")); !has {
-		t.Fatal("the difference of the beginning was not repaired")
+		t.Fatal("the initial difference was not repaired")
 	}
 	if n.cells[2].store.Stable(1) != 1 {
 		t.Fatalf("vector at %d, but only the write before the session was stated", n.cells[2].store.Stable(1))
@@ -432,7 +430,7 @@ func TestAbandonEndsSilentSessions(t *testing.T) {
 	n.cells[2].sessions.Start(n.now, 1, false)
 	for steps := 0; !a.Running(2); steps++ {
 		if n.step(n.now.Add(time.Second)); steps > 100 {
-			t.Fatal("the session of the other one never arrived")
+			t.Fatal("the peer's session never started")
 		}
 	}
 	a.Abandon(n.now)
@@ -441,7 +439,7 @@ func TestAbandonEndsSilentSessions(t *testing.T) {
 	}
 	a.Abandon(n.now.Add(time.Second))
 	if a.Running(2) || !a.Start(n.now, 2, false) {
-		t.Fatal("a session that is silent keeps its peer from being asked")
+		t.Fatal("a stalled session blocks a new one with the same peer")
 	}
 	a.Abandon(n.now)
 	if a.Running(2) {

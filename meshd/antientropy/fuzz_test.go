@@ -14,9 +14,8 @@ import (
 var fuzzTypes = [...]wire.Type{wire.TypeAEBegin, wire.TypeAEState, wire.TypeAEEnd, wire.TypeDeltaAck,
 	wire.TypeAEMerkleReq, wire.TypeAEMerkleResp, wire.TypeAEVector, wire.TypePing}
 
-// FuzzReceive feeds messages of verified but arbitrary peers. Nothing may panic, a message may not
-// cause more than a bounded number of others, everything must come to rest, and a session with an
-// honest peer must work afterwards.
+// FuzzReceive sends arbitrary authenticated messages. They must not cause a panic, unbounded replies or an endless
+// exchange, and a session with an honest peer must still work afterwards.
 //
 // The input is a list of messages: selector 1 (type, peer, nonce, wait), length 2, payload.
 func FuzzReceive(f *testing.F) {
@@ -63,7 +62,7 @@ func FuzzReceive(f *testing.F) {
 		end := n.now.Add(12 * time.Minute)
 		for steps := 0; n.step(end); steps++ {
 			if steps > 200_000 {
-				t.Fatal("does not come to rest")
+				t.Fatal("the message exchange never stops")
 			}
 		}
 		if p.sessions.Deadline() != clock.Never {
@@ -112,7 +111,7 @@ func recorded() (all [][]byte) {
 	return all
 }
 
-// quiet stands in for a test while seeds are made.
+// quiet is a stub test used while generating the seed corpus.
 type quiet struct{ testing.TB }
 
 func (quiet) Fatalf(format string, arguments ...any) { panic(fmt.Sprintf(format, arguments...)) }

@@ -10,9 +10,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// TestRandomHistoriesOverLossySessions runs writes, deletes, sessions at 20 % loss that overlap and
-// break off, collection and restarts through the real protocol, and checks at the end that nothing
-// deleted is alive, nothing written is lost, and nothing is left to collect.
+// This runs random writes, deletes, garbage collection, restarts and overlapping sessions at 20% loss. At the end, no
+// deleted key may be live, no write may be lost, and no tombstone may remain.
 // Covers: F45.
 func TestRandomHistoriesOverLossySessions(t *testing.T) {
 	for seed := range uint64(150) {
@@ -29,7 +28,7 @@ func TestRandomHistoriesOverLossySessions(t *testing.T) {
 type history struct {
 	*network
 	random    *rand.Rand
-	covered   map[string]map[wire.CellID]uint64 // by key and actor: superseded up to
+	covered   map[string]map[wire.CellID]uint64 // highest superseded sequence, by key and actor
 	values    map[string]map[wire.Dot]bool      // non-tombstone writes, by key
 	snapshots map[wire.CellID][]byte
 	logs      map[wire.CellID][]wire.Record // own writes since the snapshot

@@ -155,7 +155,7 @@ func (n *network) settle(limit time.Duration) {
 	end := n.now.Add(limit)
 	for steps := 0; n.step(end); steps++ {
 		if steps > 5_000_000 {
-			n.t.Fatal("does not come to rest")
+			n.t.Fatal("the message exchange never stops")
 		}
 	}
 	for _, id := range n.ids {

@@ -22,7 +22,7 @@ func TestEqualRootsCostTwoDatagrams(t *testing.T) {
 		t.Fatalf("%d datagrams, want 2", n.datagrams)
 	}
 	if n.cells[2].store.Stable(1000) != 5 {
-		t.Fatal("the vector did not rise although nothing differs")
+		t.Fatal("the vector did not advance although nothing differs")
 	}
 }
 
@@ -44,7 +44,7 @@ func TestSessionRepairsBothDirections(t *testing.T) {
 		t.Fatal("concurrent writes are not a conflict on both sides")
 	}
 	if n.cells[1].store.Stable(2) != 21 || n.cells[2].store.Stable(1) != 21 {
-		t.Fatal("the vectors did not rise")
+		t.Fatal("the vectors did not advance")
 	}
 }
 
@@ -89,8 +89,8 @@ func TestBootstrapOf100kKeysTakesUnder10Seconds(t *testing.T) {
 	}
 }
 
-// TestPace: at most 100 messages a second in steady state and 2000 at bootstrap, repetitions and
-// comparisons included, acknowledgements apart; never more than 64 frames unacknowledged.
+// A session sends at most 100 messages per second, or 2000 at bootstrap, not counting acknowledgements. At most 64
+// frames are unacknowledged.
 // Covers: F53.
 func TestPace(t *testing.T) {
 	for _, bootstrap := range []bool{false, true} {
@@ -125,7 +125,7 @@ func TestPace(t *testing.T) {
 				at = at[1:]
 			}
 			sent[payer] = at
-			// The burst, and responses that come a round trip after they were paid for.
+			// Allow for the burst, and for responses that arrive one RTT after they were charged.
 			if len(at) > limit+2*slotsMax {
 				t.Fatalf("%d messages within a second, limit %d", len(at), limit)
 			}
@@ -140,8 +140,8 @@ func TestPace(t *testing.T) {
 	}
 }
 
-// TestVectorIsCorrectUnderLoss: at 30 % loss with duplicates and reordering, a side that raised its vector has
-// everything that the other one stated; if neither completed, no vector moved; most sessions complete.
+// At 30% loss with duplicates and reordering, most sessions complete. A side advances its vector only if it has all the
+// writes that the peer's vector covers.
 // Covers: F25.
 func TestVectorIsCorrectUnderLoss(t *testing.T) {
 	both := 0
@@ -182,7 +182,7 @@ func TestVectorIsCorrectUnderLoss(t *testing.T) {
 	}
 }
 
-// TestAbortedSessionChangesNoVector cuts the line after every number of datagrams.
+// This cuts the link after each possible number of datagrams.
 // Covers: F25.
 func TestAbortedSessionChangesNoVector(t *testing.T) {
 	for cut := 1; ; cut++ {
@@ -247,8 +247,7 @@ func TestLongVectors(t *testing.T) {
 	}
 }
 
-// TestGarbageIsCollectedAmong200 lets 200 actors write, and checks that tombstones go once every
-// member has met enough others.
+// With 200 writers, tombstones are freed once every member has synced with enough peers.
 // Covers: F44.
 func TestGarbageIsCollectedAmong200(t *testing.T) {
 	n := newNetwork(t, 1, 4)
@@ -304,7 +303,7 @@ func TestRepeatedBeginEnds(t *testing.T) {
 		n.session(1, 2)
 		n.session(2, 1)
 		if n.datagrams > 200 {
-			t.Fatalf("seed %d: %d datagrams for two sessions between equals", seed, n.datagrams)
+			t.Fatalf("seed %d: %d datagrams for two sessions between equal stores", seed, n.datagrams)
 		}
 	}
 }

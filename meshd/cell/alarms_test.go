@@ -27,7 +27,7 @@ func TestUnwritableDirectoryRaisesOneAlarm(t *testing.T) {
 		}
 		c.noteStorage(syscall.ENOSPC)
 		if !c.alarms.has(alarmStorage) {
-			t.Error("another cause is not shown")
+			t.Error("the alarm for a different cause is missing")
 		}
 	}
 }

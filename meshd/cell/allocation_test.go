@@ -61,8 +61,7 @@ func (v *voice) introduce(now clock.Instant) {
 	}))
 }
 
-// One datagram through the whole cell: opened, parsed, merged, acknowledged, passed on to three others, all without a
-// heap allocation (RES-1).
+// Decrypting, merging, acknowledging and forwarding a datagram allocates nothing (RES-1).
 // Covers: RES-1, F128.
 func TestReceiveMergeForwardAllocatesNothing(t *testing.T) {
 	c := lonely(t)
@@ -80,7 +79,7 @@ func TestReceiveMergeForwardAllocatesNothing(t *testing.T) {
 	value := state.AppendLoad(nil, 0)
 	before := c.gossip.Stats().Sent
 	round := func() {
-		now = now.Add(25 * time.Millisecond) // within the allowance of one actor
+		now = now.Add(25 * time.Millisecond) // stay within the per-actor rate limit
 		value[1] = (value[1] + 1) % 100
 		voices[0].delta(now, name, value)
 		c.gossip.Tick(now)

@@ -68,7 +68,7 @@ func TestImageHolders(t *testing.T) {
 	}
 	avoid := func(id wire.CellID) bool { return id == runs[1] }
 	if got := asker.Orchestrator().Holders(image, avoid, 10); slices.Contains(got, runs[1]) {
-		t.Errorf("%v with the one to avoid", got)
+		t.Errorf("holders %v include the cell to avoid", got)
 	}
 	victim.PowerOff()
 	w.Run(30 * time.Second)

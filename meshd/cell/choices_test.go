@@ -29,7 +29,7 @@ func TestOwnIDWithAnotherSecretIsADuplicate(t *testing.T) {
 	mine := state.CellContact{SecretHash: 9}
 	c.viewIdentity(&cellView{id: 7, hasContact: true, contact: mine})
 	if c.duplicateIDSeen != 0 {
-		t.Fatal("the cell takes itself for another one")
+		t.Fatal("the cell reported itself as a duplicate ID")
 	}
 	mine.SecretHash = 10
 	c.viewIdentity(&cellView{id: 8, hasContact: true, contact: mine})

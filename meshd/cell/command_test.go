@@ -15,8 +15,7 @@ import (
 	"colloid.net/workload"
 )
 
-// The tests of this file talk to cells as the command line does. The cells live in the simulator, where
-// disks take time and networks lose datagrams.
+// These tests send API requests to simulated cells, with disk latency and packet loss.
 
 // ask sends one request and lets virtual time pass until it is answered.
 func ask(t *testing.T, w *sim.World, n *sim.Node, request cell.Request) cell.Response {
@@ -188,7 +187,7 @@ func TestEveryRequestIsAnswered(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 5, Cells: 1})
 	for code := range 256 {
 		if api.Code(code) == api.CodeLeave {
-			continue // two bytes of it are a valid command
+			continue // a two-byte payload is valid for this command
 		}
 		for _, payload := range [][]byte{nil, {0}, {255}, []byte("spread.x"), make([]byte, 300)} {
 			ask(t, w, w.Node(0), cell.Request{Code: api.Code(code), Payload: payload})
@@ -213,7 +212,7 @@ func TestForeignClusterIsRefused(t *testing.T) {
 		t.Fatalf("%d %s", r.Errno, r.Text)
 	}
 	if a.Cell().ClusterID() == b.Cell().ClusterID() {
-		t.Fatal("refused, and yet joined")
+		t.Fatal("the cell joined although the request was refused")
 	}
 	connect.Merge = true
 	if r := ask(t, w, b, connect); r.Status != api.OK {
@@ -222,7 +221,7 @@ func TestForeignClusterIsRefused(t *testing.T) {
 	w.Run(5 * time.Second)
 	for _, n := range w.Nodes() {
 		if n.Cell().ClusterID() != a.Cell().ClusterID() {
-			t.Fatal("not in one cluster")
+			t.Fatal("the cells are not in one cluster")
 		}
 		if r := ask(t, w, n, cell.Request{Code: api.CodeGet, Payload: []byte("spread.own")}); r.Status != api.OK {
 			t.Fatalf("the imported key is missing: %d", r.Status)
@@ -234,7 +233,7 @@ func TestForeignClusterIsRefused(t *testing.T) {
 	}
 	connect.Merge = false
 	if r := ask(t, w, b, connect); r.Status != api.OK {
-		t.Fatalf("connecting to the own cluster: %s", r.Text)
+		t.Fatalf("connecting to the cell's own cluster: %s", r.Text)
 	}
 }
 

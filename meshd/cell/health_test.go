@@ -86,7 +86,7 @@ func TestPlacementEligibility(t *testing.T) {
 	}
 	c.lifecycle.Leave([]byte{0, 1}, func(Response) {})
 	if c.healthOf(self) != healthKeep {
-		t.Error("a leaving cell takes nothing new")
+		t.Error("a leaving cell must not accept new instances")
 	}
 }
 
@@ -108,7 +108,7 @@ func TestFlapDampingDoubles(t *testing.T) {
 		hold := view.dampedUntil.Sub(c.now)
 		c.now = view.dampedUntil
 		if next := c.trackHolds(); next != clock.Never || view.dampedUntil != 0 {
-			t.Fatalf("the hold does not end: %v", next)
+			t.Fatalf("flap damping did not expire: %v", next)
 		}
 		return hold
 	}

@@ -88,7 +88,7 @@ func TestDrainCommandIsChecked(t *testing.T) {
 	if drained != 1 {
 		t.Errorf("%+v", status.Cells)
 	}
-	// The keys of cells are not for `colloid apply`.
+	// Operators cannot write keys that the cells manage.
 	if r := ask(t, w, w.Node(0), write(api.CodeSet, "cell.0000000000000001.drain", []byte("x"), api.ExpectAny)); r.Status != api.Error {
 		t.Error("a plain write of a drain key was accepted")
 	}

@@ -30,20 +30,20 @@ func TestMTUAlarmIsShownOnEveryCell(t *testing.T) {
 	n.Input(func(now clock.Instant) { n.Cell().LinkMTUTooSmall(now, "eth0", 1100, 1228) })
 	w.Run(5 * time.Second)
 	if shown() != 3 {
-		t.Errorf("a narrow link is shown by %d of 3", shown())
+		t.Errorf("the link MTU alarm is shown by %d of 3 cells", shown())
 	}
 	n.Input(func(now clock.Instant) { n.Cell().LinkMTUTooSmall(now, "", 0, 0) })
 	w.Run(5 * time.Second)
 	if shown() != 0 {
-		t.Errorf("a link that is wide again is shown by %d", shown())
+		t.Errorf("%d cells still show the alarm after the MTU was raised", shown())
 	}
 	n.Input(func(now clock.Instant) { n.Cell().PathMTUTooSmall(now, w.Node(0).Address) })
 	w.Run(5 * time.Second)
 	if shown() != 3 {
-		t.Errorf("a narrow path is shown by %d of 3", shown())
+		t.Errorf("the path MTU alarm is shown by %d of 3 cells", shown())
 	}
 	w.Run(62 * time.Minute)
 	if shown() != 0 {
-		t.Errorf("an hour later it is shown by %d", shown())
+		t.Errorf("%d cells still show the alarm an hour later", shown())
 	}
 }

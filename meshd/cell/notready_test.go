@@ -30,7 +30,7 @@ func TestNotReadyReasonIsReplicated(t *testing.T) {
 		}
 	}
 	if host == nil || other == nil {
-		t.Fatal("no cell runs it")
+		t.Fatal("no cell runs the workload")
 	}
 	const reason = "http 80 /nope answers 404"
 	says := func(n *sim.Node) (state, text string) {

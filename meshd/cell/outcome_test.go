@@ -52,6 +52,6 @@ func TestRevisionOutcomesAreKept(t *testing.T) {
 	}
 	w.Run(5 * time.Second)
 	if got := marks(w.Node(0)); len(got) != 0 {
-		t.Errorf("marks of versions that are forgotten: %v", got)
+		t.Errorf("outcomes of pruned revisions remain: %v", got)
 	}
 }

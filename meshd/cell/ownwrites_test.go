@@ -23,7 +23,7 @@ type manualStorage struct {
 	tickets      []uint64
 	records      [][]byte
 	incarnations []uint32
-	ticket       uint64 // of the last incarnation
+	ticket       uint64 // ticket of the last SaveIncarnation
 	snapshots    int
 }
 
@@ -89,7 +89,7 @@ func held(c *Cell, key string) bool {
 	return found
 }
 
-// An operator's write is neither visible nor acknowledged before it is on the disk, and never if it cannot get there.
+// An operator's write is neither visible nor acknowledged until it is durable.
 // Covers: F157.
 func TestWriteIsInvisibleUntilDurable(t *testing.T) {
 	c, p := newManualCell(t)
@@ -139,7 +139,7 @@ func TestSelfOwnedKeysAreLogged(t *testing.T) {
 func TestOwnStableConditions(t *testing.T) {
 	c, p := newManualCell(t)
 	vouches := func() uint64 {
-		c.store = crdt.New(crdt.Options{Self: 7}) // a vector never falls
+		c.store = crdt.New(crdt.Options{Self: 7}) // a new store, because a stability vector never decreases
 		c.ownStable()
 		return c.store.Stable(7)
 	}
@@ -153,20 +153,20 @@ func TestOwnStableConditions(t *testing.T) {
 	c.Stored(c.now, p.tickets[len(p.tickets)-1], nil)
 	c.compared = false
 	if got := vouches(); got != 0 {
-		t.Errorf("before it has compared anything it vouches for %d", got)
+		t.Errorf("before its first sync, the cell reports %d as stable", got)
 	}
 	c.compared = true
 	c.ownWritesLost()
 	if got := vouches(); got != 0 {
-		t.Errorf("with lost writes it vouches for %d", got)
+		t.Errorf("after losing writes, the cell reports %d as stable", got)
 	}
 	c.now = c.now.Add(tombstoneGrace - time.Second)
 	if got := vouches(); got != 0 {
-		t.Errorf("within a day of the loss it vouches for %d", got)
+		t.Errorf("within a day of the loss, the cell reports %d as stable", got)
 	}
 	c.now = c.now.Add(time.Second)
 	if got := vouches(); got != c.issued() {
-		t.Errorf("a day after the loss it vouches for %d of %d", got, c.issued())
+		t.Errorf("a day after the loss, the cell reports %d of %d as stable", got, c.issued())
 	}
 }
 
@@ -249,7 +249,7 @@ func TestMembersBlockingTombstoneCollection(t *testing.T) {
 		return !held(c, name)
 	}
 	if !gone("spread.a") {
-		t.Error("alone in its cluster a cell keeps a tombstone")
+		t.Error("a one-cell cluster did not free its tombstone")
 	}
 	newVoice(t, c, 20).introduce(c.now)
 	view := c.views.cells[20]
@@ -257,27 +257,27 @@ func TestMembersBlockingTombstoneCollection(t *testing.T) {
 		t.Fatal("20 is no member")
 	}
 	if gone("spread.b") {
-		t.Error("a member that said nothing does not hold up a tombstone")
+		t.Error("a member without a known vector must block tombstone collection")
 	}
 	view.status.MemberState = state.Suspect
 	if gone("spread.s") {
-		t.Error("one that is only suspected, or paused, does not hold up a tombstone")
+		t.Error("a suspected member must block tombstone collection")
 	}
 	view.status.MemberState = state.Leaving
 	if gone("spread.l") {
-		t.Error("one that is about to leave does not hold up a tombstone")
+		t.Error("a leaving member must block tombstone collection")
 	}
 	view.status.MemberState, view.outSince = state.Dead, c.now.Add(-tombstoneGrace+time.Minute)
 	if gone("spread.c") {
-		t.Error("one that died less than a day ago does not hold up a tombstone")
+		t.Error("a member that died less than a day ago must block tombstone collection")
 	}
 	view.outSince = c.now.Add(-tombstoneGrace - time.Second)
 	if !gone("spread.d") {
-		t.Error("one that died more than a day ago holds up a tombstone")
+		t.Error("a member that died more than a day ago must not block tombstone collection")
 	}
 	view.outSince, view.status.MemberState = 0, state.Gone
 	if !gone("spread.e") {
-		t.Error("one that left holds up a tombstone")
+		t.Error("a departed member must not block tombstone collection")
 	}
 }
 

@@ -225,7 +225,7 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 						t.Errorf("n%d: %+v", n.Index, s.Alarms)
 					}
 				}
-				holder.Kill() // meshd alone: a restart does not forget it
+				holder.Kill() // the warning must survive a meshd restart
 				w.Run(time.Second)
 				holder.Boot()
 				w.Run(40 * time.Second)

@@ -13,7 +13,7 @@ import (
 	"colloid.net/ipc/unixsock"
 )
 
-// connectedAs is a client of a server as if it had been accepted from that user.
+// connectedAs returns a server-side client with the given user's credentials.
 func connectedAs(t *testing.T, s *Server, uid uint32, may level) (net.Conn, string) {
 	t.Helper()
 	ours, theirs := pairOf(t)
@@ -40,7 +40,7 @@ func TestReadersLeaveRoomForOthers(t *testing.T) {
 		}
 	}
 	if _, refusal := connectedAs(t, s, operator, levelWrite); refusal == "" {
-		t.Error("an operator got a place of root's")
+		t.Error("an operator got a connection slot reserved for root")
 	}
 	c, refusal := connectedAs(t, s, 0, levelWrite)
 	if refusal != "" {
@@ -108,7 +108,7 @@ func TestReadersStreamsAreBounded(t *testing.T) {
 		}
 	}
 	if reason := open(c, 99, 1); !strings.Contains(reason, "to this cell") {
-		t.Errorf("one more to one cell: %q", reason)
+		t.Errorf("opening one more stream to the same cell: %q", reason)
 	}
 	if reason := open(c, 98, 2); reason != "" {
 		t.Errorf("to another: %q", reason)
@@ -119,7 +119,7 @@ func TestReadersStreamsAreBounded(t *testing.T) {
 // Covers: F136.
 func TestRefusalsArriveWhole(t *testing.T) {
 	path, _ := serve(t, func(o *Options) {
-		o.requestTimeout = time.Minute // on a slow machine a client that has not asked yet must not be taken for idle
+		o.requestTimeout = time.Minute // so that a slow client is not evicted as idle
 		o.OpenStream = func(_ api.StreamOpen, _ uint32, sink Sink) Handle {
 			sink.Opened()
 			return &loop{sink: sink, canceled: make(chan struct{})}

@@ -147,7 +147,7 @@ func TestEveryCommandHasALevel(t *testing.T) {
 		}
 	}
 	if LookupGroup("no such group") != NoGroup {
-		t.Error("a group that does not exist has a number")
+		t.Error("a nonexistent group has a GID")
 	}
 	if LookupGroup("root") != 0 {
 		t.Error("group root is not 0")

@@ -12,7 +12,7 @@ import (
 // The write deadline of a large reply must not affect later replies.
 // Covers: F136.
 func TestWriteDeadlineIsPerReply(t *testing.T) {
-	const long = 400 << 10 // more than the socket takes
+	const long = 400 << 10 // larger than the socket buffer
 	path, _ := serve(t, func(o *Options) {
 		o.requestTimeout = time.Second
 		o.Handle = func(_ context.Context, r Request) Response {

@@ -103,7 +103,7 @@ func eventually(t *testing.T, what string, condition func() bool) {
 	t.Helper()
 	for limit := time.Now().Add(5 * time.Second); !condition(); {
 		if time.Now().After(limit) {
-			t.Fatalf("within 5 s not: %s", what)
+			t.Fatalf("timed out after 5 s waiting for: %s", what)
 		}
 		time.Sleep(time.Millisecond)
 	}

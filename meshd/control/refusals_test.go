@@ -9,8 +9,7 @@ import (
 	"colloid.net/ipc/unixsock"
 )
 
-// A client that opens streams which are refused, and reads none of the refusals, is disconnected: they may not gather
-// without end.
+// A client that keeps opening streams without reading the rejections is disconnected, so they cannot accumulate.
 // Covers: F136.
 func TestUnreadRefusalsOfStreamsAreBounded(t *testing.T) {
 	ours, theirs := pairOf(t)
@@ -33,7 +32,7 @@ func TestUnreadRefusalsOfStreamsAreBounded(t *testing.T) {
 		}
 	}
 	if limit := 2 * api.StreamQueueMax; largest > limit {
-		t.Errorf("%d bytes of refusals wait, at most %d should", largest, limit)
+		t.Errorf("%d bytes of rejections are queued, want at most %d", largest, limit)
 	}
 }
 
@@ -63,7 +62,7 @@ func TestRefusalsDoNotFloodTheLog(t *testing.T) {
 		t.Errorf("%d told apart, %d lines", len(r.told), len(j.lines))
 	}
 	if r.say(start.Add(3*refusalWindow), refusedPlace, &unixsock.Credentials{UID: 3}, "was refused"); len(r.told) != 1 {
-		t.Errorf("%d are still told apart", len(r.told))
+		t.Errorf("the rate limiter still tracks %d keys", len(r.told))
 	}
 }
 

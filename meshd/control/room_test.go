@@ -39,7 +39,7 @@ func TestLastStreamSlotIsGrantedOnce(t *testing.T) {
 		group.Wait()
 		s.Close()
 		if taken.Load() != api.StreamingClientsMax {
-			t.Fatalf("%d places were given, there are %d", taken.Load(), api.StreamingClientsMax)
+			t.Fatalf("granted %d slots, but only %d exist", taken.Load(), api.StreamingClientsMax)
 		}
 	}
 }

@@ -66,7 +66,7 @@ func TestReplyKinds(t *testing.T) {
 	}
 }
 
-// Requests may be sent ahead; replies keep their order, also after the sender has finished.
+// Pipelined requests are answered in order, even after the client closes its sending side.
 // Covers: F136.
 func TestPipelinedRepliesKeepTheirOrder(t *testing.T) {
 	path, _ := serve(t, nil)
@@ -93,7 +93,7 @@ func TestPipelinedRepliesKeepTheirOrder(t *testing.T) {
 	}
 }
 
-// A request that has begun must be complete within the time limit, whether nothing more comes or one byte now and then.
+// A partial request times out, whether the client stalls or trickles bytes.
 // Covers: F136.
 func TestSlowloris(t *testing.T) {
 	path, j := serve(t, func(o *Options) { o.requestTimeout = 100 * time.Millisecond })
@@ -133,7 +133,7 @@ func TestSlowloris(t *testing.T) {
 	}
 }
 
-// A client may wait between requests for longer than one request may take.
+// The request timeout does not apply to idle time between requests.
 func TestIdleClientStays(t *testing.T) {
 	path, _ := serve(t, func(o *Options) { o.requestTimeout = 20 * time.Millisecond })
 	c := dial(t, path)
@@ -145,7 +145,7 @@ func TestIdleClientStays(t *testing.T) {
 	}
 }
 
-// A client that asks and does not read is disconnected, and costs no more than its queue.
+// A client that does not read its replies is disconnected, and its memory use is bounded.
 // Covers: F136.
 func TestSlowReaderIsDisconnected(t *testing.T) {
 	path, j := serve(t, func(o *Options) {
@@ -234,7 +234,7 @@ func TestCloseCancelsRunningRequests(t *testing.T) {
 	<-entered
 }
 
-// Each change is logged with who made it, without values or keys of clusters.
+// Each write is logged with its user, but without values or join tokens.
 // Covers: F135.
 func TestChangesAreLogged(t *testing.T) {
 	path, j := serve(t, nil)
@@ -327,7 +327,7 @@ func TestStaleSocketIsReplaced(t *testing.T) {
 	}
 }
 
-// Invocations are in the log as other changes are, without their arguments, and never flood it.
+// Invocations are logged without their arguments, and are rate-limited.
 // Covers: F135.
 func TestInvocationsAreLogged(t *testing.T) {
 	path, j := serve(t, nil)

@@ -53,7 +53,7 @@ func pairOf(t *testing.T) (ours net.Conn, theirs *net.UnixConn) {
 	return ends[1], ends[0].(*net.UnixConn)
 }
 
-// streamServer is a server that takes all streams, and does nothing with them.
+// streamServer returns a server that accepts all streams and ignores them.
 func streamServer(t *testing.T) *Server {
 	t.Helper()
 	s, err := Listen(Options{Path: t.TempDir() + "/s", UID: 1, ReadGroup: NoGroup, WriteGroup: NoGroup, Handle: echo,
@@ -69,7 +69,7 @@ func streamServer(t *testing.T) *Server {
 	return s
 }
 
-// connected is a client of the given level, as if it had been accepted.
+// connected returns a client of the given level, as if it had been accepted.
 func connected(t *testing.T, may level, stuck bool) (net.Conn, chan *loop) {
 	t.Helper()
 	ours, theirs := pairOf(t)
@@ -140,7 +140,7 @@ func TestStreamsOfOneClient(t *testing.T) {
 			t.Fatalf("%#x", code)
 		}
 	}
-	for _, handle := range []uint32{3, 999} { // in use, one too many
+	for _, handle := range []uint32{3, 999} { // a duplicate handle, and one over the limit
 		open(handle)
 		code, payload := hear(t, c)
 		if end, _ := api.ParseStreamClose(payload); code != api.CodeStreamClose || end.Errno != api.ErrorBusy {

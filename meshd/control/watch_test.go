@@ -87,7 +87,7 @@ func TestForeignFileAtSocketPath(t *testing.T) {
 		o.OnFault = func(text, _ string, repaired bool) { said.Store(text) }
 	})
 	if err := errors.Join(os.Remove(path), os.WriteFile(path, []byte("mine"), 0o600)); err != nil {
-		// The server may have listened again between the two.
+		// The server may have recreated its socket between these two steps.
 		t.Skip(err)
 	}
 	for limit := time.Now().Add(5 * time.Second); said.Load() == nil; time.Sleep(time.Millisecond) {

@@ -8,7 +8,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// healthName is a typical key: 30 characters.
+// healthName returns a typical key: 30 characters.
 func healthName(i int) []byte {
 	return fmt.Appendf(nil, "health.%016x.cpu.%02d", uint64(i)*0x9e3779b97f4a7c15|1, i%100)
 }
@@ -31,8 +31,8 @@ func fill(s *Store, count int) {
 	}
 }
 
-// BenchmarkMergeHealthDelta merges deltas that each supersede the value of one of 50,000 keys. The
-// records lie one behind the other, as in receive buffers.
+// BenchmarkMergeHealthDelta merges deltas that each supersede the value of one of 50,000 keys. The records are
+// contiguous in memory, as in receive buffers.
 func BenchmarkMergeHealthDelta(b *testing.B) {
 	const keys = 50_000
 	s := New(Options{Self: 1, HashKey0: 1, HashKey1: 2})

@@ -7,7 +7,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// meet is a complete session: everything of both sides, answers to stale entries, then the vectors.
+// meet simulates a complete anti-entropy session: it exchanges all state, stale answers and vectors.
 func meet(a, b *Store) {
 	ofA, ofB := a.AppendStable(nil), b.AppendStable(nil)
 	for _, way := range [][2]*Store{{a, b}, {b, a}} {
@@ -37,7 +37,7 @@ func trio() (a, b, c *Store) {
 	return New(Options{Self: 1}), New(Options{Self: 2}), New(Options{Self: 3})
 }
 
-// dotted writes and states the write as stable, as a cell whose own writes survive restarts does.
+// dotted writes a value and marks the write as stable, like a cell with an intact write log.
 func dotted(s *Store, name, value string, sequence uint64) {
 	s.Write([]byte(name), []byte(value), wire.Dot{Actor: s.self, Sequence: sequence})
 	s.OwnStable(sequence)
@@ -134,7 +134,7 @@ func TestReturningZombie(t *testing.T) {
 		dotted(a, string(gcKey(i)), "", uint64(i+101))
 	}
 	meet(a, b)
-	for _, s := range []*Store{a, b} { // z does not count any more
+	for _, s := range []*Store{a, b} { // z is no longer a member
 		if freed := s.Collect([][]byte{a.AppendStable(nil), b.AppendStable(nil)}); freed != 100 {
 			t.Fatalf("%d freed, want 100", freed)
 		}

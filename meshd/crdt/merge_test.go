@@ -159,8 +159,8 @@ func exchange(from, to *Store, name []byte) {
 	}
 }
 
-// TestFramesAreHarmlessOlderStates: all frames together are the state; any of them, in any order
-// and number, change nothing where the state is, and never take anything away elsewhere.
+// Together, a register's frames reproduce it. Merging any subset in any order never removes data, and changes nothing
+// in a store that already has the register.
 // Covers: F43.
 func TestFramesAreHarmlessOlderStates(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
@@ -204,7 +204,7 @@ func TestFramesAreHarmlessOlderStates(t *testing.T) {
 				for d := range model.entries {
 					if _, kept := whole.entries[d]; kept || !whole.dominates(d) {
 						if got, _ := s.Get([]byte(name)); !has(got, d) && state.CategoryOf([]byte(name)) != state.Status {
-							t.Fatalf("a frame took entry %v away that the state leaves alone", d)
+							t.Fatalf("a frame removed entry %v, which merging the whole register keeps", d)
 						}
 					}
 				}
@@ -218,8 +218,8 @@ func TestFramesAreHarmlessOlderStates(t *testing.T) {
 	})
 }
 
-// TestEqualDotsWithUnequalValues: a cloned cell's writes do not annihilate each other: the bytewise
-// greater value stays, wherever they meet, and the duplicate is reported.
+// If a cloned cell writes two values with one dot, every store keeps the bytewise greater one and reports the
+// duplicate.
 // Covers: F2.
 func TestEqualDotsWithUnequalValues(t *testing.T) {
 	dot := wire.Dot{Actor: 7, Sequence: 5}
@@ -239,7 +239,7 @@ func TestEqualDotsWithUnequalValues(t *testing.T) {
 	}
 }
 
-// TestNeverFewerDotsThanTheUndominatedUnion holds with forged histories in which dots repeat.
+// Merging keeps every dot that is not superseded, even in forged histories that reuse dots.
 // Covers: F2.
 func TestNeverFewerDotsThanTheUndominatedUnion(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
@@ -287,7 +287,7 @@ func TestContextNeverFalls(t *testing.T) {
 	}
 	outcome := s.Write(name, []byte("x"), wire.Dot{Actor: 7, Sequence: 1})
 	if !outcome.Rejected || !outcome.OwnDotAhead {
-		t.Fatalf("a write below the own context went through: %+v", outcome)
+		t.Fatalf("a write with an already used sequence was accepted: %+v", outcome)
 	}
 	outcome = s.Write(name, []byte("new run"), wire.Dot{Actor: 7, Sequence: 1<<wire.CounterBits + 1})
 	if !outcome.Changed {
@@ -300,7 +300,7 @@ func TestContextNeverFalls(t *testing.T) {
 	forged := newModel("spread.other").write("x", wire.Dot{Actor: 7, Sequence: 9 << wire.CounterBits})
 	r = forged.record(s)
 	if !mustMerge(t, s, &r).OwnDotAhead {
-		t.Fatal("an own dot above the own sequence was not reported")
+		t.Fatal("an unissued dot of this cell was not reported")
 	}
 	s.RaiseOwnSequence(10 << wire.CounterBits)
 	if mustMerge(t, s, &r).OwnDotAhead {
@@ -350,8 +350,7 @@ func TestDotDigestIsNeverReserved(t *testing.T) {
 	}
 }
 
-// TestTwentySiblings: neither truncation nor merging of equal values; the order of merging is
-// irrelevant.
+// Twenty concurrent values are all kept, even equal ones, in any merge order.
 // Covers: F48.
 func TestTwentySiblings(t *testing.T) {
 	var all []modelRegister

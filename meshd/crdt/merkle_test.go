@@ -26,10 +26,10 @@ func TestDigestSeesValueAndContext(t *testing.T) {
 		t.Fatal("equal states have different roots")
 	}
 	if base == put("b") {
-		t.Fatal("another value under the same dot is invisible")
+		t.Fatal("changing a value did not change the digest")
 	}
 	if base == put("a", wire.Dot{Actor: 6, Sequence: 1}) {
-		t.Fatal("another context is invisible")
+		t.Fatal("changing the context did not change the digest")
 	}
 }
 
@@ -95,7 +95,7 @@ func slowTree(v *View) []uint64 {
 	return tree
 }
 
-// TestLeafDigestIsOfItsKeysOnly: every register is found by the digest of exactly one leaf.
+// Each register affects the digest of exactly one leaf.
 // Covers: F52.
 func TestLeafDigestIsOfItsKeysOnly(t *testing.T) {
 	s := New(Options{Self: 1, HashKey0: 1, HashKey1: 2})
@@ -114,7 +114,7 @@ func TestLeafDigestIsOfItsKeysOnly(t *testing.T) {
 
 func (v *View) leafDigests() []uint64 { return slowTree(v)[Leaves:] }
 
-// Ranges of leaves, a word at a time, against the same leaf by leaf.
+// The range operations must agree with the single-leaf ones.
 func TestLeafSetRangesAgainstSingleLeaves(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		random := seeded(t)

@@ -147,7 +147,7 @@ func copyRecord(r *wire.Record) wire.Record {
 	return c
 }
 
-// history produces states of one key as they come about on several replicas that write and exchange.
+// history generates the states of one key across replicas that write and merge at random.
 type history struct {
 	random   *rand.Rand
 	replicas []modelRegister

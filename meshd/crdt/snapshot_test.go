@@ -94,7 +94,7 @@ func TestDamagedSnapshotsLeaveTheStoreEmpty(t *testing.T) {
 	}
 }
 
-// reseal makes length and checksum right again.
+// reseal recomputes a snapshot's length and checksum.
 func reseal(data []byte) []byte {
 	if len(data) < snapshotHead+snapshotTail {
 		return data

@@ -28,7 +28,7 @@ type gcCell struct {
 	id       wire.CellID
 	store    *Store
 	sequence uint64
-	vectors  [gcCells][]byte // last statements of the others
+	vectors  [gcCells][]byte // latest vector received from each peer
 	members  [gcCells]bool   // members included in the minimum
 	held     bool            // own writes were lost; only peers advance its stability entry
 	snapshot []byte
@@ -49,7 +49,7 @@ type gcWorld struct {
 	cells     [gcCells]*gcCell
 	flight    []gcDelta
 	written   map[gcDot]bool   // true = tombstone
-	over      map[gcDot]uint64 // (key, actor) -> greatest superseded sequence, in field sequence 0
+	over      map[gcDot]uint64 // highest superseded sequence per key and actor
 	freed     map[gcDot]uint   // tombstones that were collected, with the set of cells that remember it
 }
 
@@ -69,7 +69,7 @@ func newWorld(t *testing.T, rule gcRule, losses bool) *gcWorld {
 	w := &gcWorld{t: t, rule: rule, losses: losses}
 	for i := range w.cells {
 		w.cells[i] = &gcCell{store: New(Options{Self: wire.CellID(i + 1), HashKey0: 1, HashKey1: 2})}
-		w.cells[i].store.hashMask = 1 << 63 // two leaves, so that unlike keys are exchanged together
+		w.cells[i].store.hashMask = 1 << 63 // only two leaves, so that different keys share one
 	}
 	return w
 }
@@ -100,7 +100,7 @@ func (w *gcWorld) write(i, key int, value string) {
 			w.over[at] = max(w.over[at], seen.Sequence)
 		}
 	}
-	// A cell's write stands above all its earlier ones, also those that it lost.
+	// A cell's write supersedes all its earlier ones, including those that it lost.
 	own := gcDot{key, wire.Dot{Actor: c.id}}
 	w.over[own] = max(w.over[own], dot.Sequence-1)
 	c.store.Write(gcKey(key), []byte(value), dot)
@@ -174,7 +174,7 @@ func (w *gcWorld) vector(c *gcCell) []byte {
 	return vector
 }
 
-// session exchanges all differing leaves, or breaks off; the vectors rise only at a complete end.
+// session exchanges all differing leaves, or aborts at random. Only a completed session advances the vectors.
 func (w *gcWorld) session(i, j int, complete bool) {
 	if i == j {
 		return
@@ -211,7 +211,7 @@ func (w *gcWorld) session(i, j int, complete bool) {
 	}
 	if complete && w.rule != ruleNaive {
 		a.store.RaiseStable(vectors[1])
-		if w.faultFree || w.random.IntN(4) > 0 { // the last AE_END may be lost: then one side raises nothing
+		if w.faultFree || w.random.IntN(4) > 0 { // if the last AE_END is lost, only one side advances its vector
 			b.store.RaiseStable(vectors[0])
 		}
 	}
@@ -316,7 +316,7 @@ func (w *gcWorld) step() {
 		for _, c := range w.cells {
 			c.members[i] = c.id == w.cells[i].id
 		}
-	default: // and taken back
+	default: // the other cells readmit i
 		for _, c := range w.cells {
 			c.members[i] = true
 		}
@@ -343,7 +343,7 @@ func (w *gcWorld) end() (resurrected, lost, leaked int) {
 	w.faultFree = true
 	expected := map[gcDot]bool{}
 	if w.losses {
-		w.flight = nil // a write that its author lost may be in here only, and come as news
+		w.flight = nil // drop delayed gossip, which could revive a write that every cell has lost
 	}
 	for _, c := range w.cells {
 		for key := range gcKeys {
@@ -421,7 +421,7 @@ func TestNothingIsResurrectedLostOrLeakedWhenRestartsLoseOwnWrites(t *testing.T)
 	newWorld(t, ruleF45, true).run(testtier.Repetitions(gcHistories), gcSteps)
 }
 
-// TestWeakerRulesFail shows that the histories are hard enough: each weaker rule goes wrong in them.
+// Each weaker collection rule must fail, which shows that the random histories are thorough enough.
 // Covers: F45.
 func TestWeakerRulesFail(t *testing.T) {
 	for _, c := range []struct {

@@ -9,8 +9,8 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// TestStatusIsAMaxRegister: associativity, commutativity and idempotence, context and digests
-// included, over values from any writers with sequences in any order; one entry always.
+// Merging statuses is associative, commutative and idempotent, including contexts and digests, and always leaves one
+// entry.
 // Covers: F47.
 func TestStatusIsAMaxRegister(t *testing.T) {
 	name := state.StatusKey(5)
@@ -18,7 +18,7 @@ func TestStatusIsAMaxRegister(t *testing.T) {
 		random := seeded(t)
 		h := newHistory(random, name, 2+random.IntN(5))
 		for i := range h.next {
-			h.next[i] = uint64(random.IntN(100)) // other incarnations: no order between the cells' sequences
+			h.next[i] = uint64(random.IntN(100)) // vary the incarnations, so that sequences of different cells are unrelated
 		}
 		for range 2 + random.IntN(25) {
 			h.step()
@@ -77,6 +77,6 @@ func TestLocalWriteNeverLowersTheStatus(t *testing.T) {
 	r, _ = s.Get(name)
 	value, _ = r.Live()
 	if status, err := state.ParseCellStatus(value); err != nil || len(status.Claimants) != 2 {
-		t.Fatalf("claimants were not united: %+v, %v", status, err)
+		t.Fatalf("claimants were not merged: %+v, %v", status, err)
 	}
 }

@@ -89,7 +89,7 @@ func checkIndex(t *rapid.T, mask uint64) {
 	}
 }
 
-// TestArenaBlocksDoNotOverlap writes a pattern into each block and looks whether it stays.
+// This fills each block with a pattern and checks that no other block overwrites it.
 func TestArenaBlocksDoNotOverlap(t *testing.T) {
 	random := rand.New(rand.NewPCG(3, 3))
 	var a arena
@@ -129,8 +129,8 @@ func TestArenaBlocksDoNotOverlap(t *testing.T) {
 	}
 }
 
-// TestHardLimit: below it no merge is refused; at it the store says so, stays intact, still takes
-// updates of the same size, and recovers when there is room.
+// At its hard limit the store reports that it is full but stays intact and accepts same-size updates. It recovers when
+// space is freed.
 // Covers: F50.
 func TestHardLimit(t *testing.T) {
 	s := New(Options{Self: 1, KeysMax: 100})

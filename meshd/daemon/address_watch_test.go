@@ -65,7 +65,7 @@ func TestFailedAddressChangeIsRetried(t *testing.T) {
 	}
 	run(0, 10*time.Minute, list("10.0.0.1"))
 	if len(tries) < 8 || len(tries) > 16 || len(told) != 1 {
-		t.Errorf("tried at %v, told at %v", tries, told)
+		t.Errorf("tried at %v, reported at %v", tries, told)
 	}
 	failing = false
 	run(10*time.Minute, 20*time.Minute, list("10.0.0.1"))
@@ -75,7 +75,7 @@ func TestFailedAddressChangeIsRetried(t *testing.T) {
 	failing = true
 	run(20*time.Minute, 20*time.Minute+4*addressInterval, list("10.0.0.2"))
 	if len(tries) != 2 || tries[0] != 20*time.Minute+addressInterval || len(told) != 1 {
-		t.Errorf("the next change: tried at %v, told at %v", tries, told)
+		t.Errorf("the next change: tried at %v, reported at %v", tries, told)
 	}
 }
 

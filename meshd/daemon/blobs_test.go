@@ -213,7 +213,7 @@ func TestUnavailableBlob(t *testing.T) {
 		t.Errorf("%v", m)
 	}
 	p.b.inspect(func(*cell.Cell) { p.b.daemon.attachments.blobs = 0 })
-	p.want(nil) // its runnerd says nothing
+	p.want(nil) // b's runnerd does not respond
 	if m := p.none(); !strings.Contains(m.Reason, "does not answer") {
 		t.Errorf("%v", m)
 	}
@@ -247,7 +247,7 @@ func TestBlobRequestsAreBounded(t *testing.T) {
 		t.Errorf("%v", m)
 	}
 	p.want(func(w *runnerpb.BlobRequest) { w.Digest = nil })
-	eventually(t, "the end of the connection", func() (gone bool) {
+	eventually(t, "the connection to close", func() (gone bool) {
 		p.a.inspect(func(*cell.Cell) { gone = !p.a.daemon.links["runnerd"].Connected() })
 		return gone
 	})

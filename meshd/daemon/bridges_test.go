@@ -33,7 +33,7 @@ func TestContainerBridgesAreNotAdvertised(t *testing.T) {
 	})
 }
 
-// inFreshNetwork runs f on a thread with a network of its own in which only lo is there.
+// inFreshNetwork runs f in a new network namespace that has only loopback.
 func inFreshNetwork(t *testing.T, f func()) {
 	t.Helper()
 	if os.Geteuid() != 0 {

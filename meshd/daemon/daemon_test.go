@@ -20,7 +20,7 @@ import (
 	"colloid.net/workload"
 )
 
-// running is a daemon of this process with a real socket and a real directory.
+// running is an in-process daemon with a real socket and state directory.
 type running struct {
 	t       testing.TB
 	options Options
@@ -102,7 +102,7 @@ func eventually(t testing.TB, what string, done func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(20 * time.Second); !done(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("not within 20 s: %s", what)
+			t.Fatalf("timed out after 20 s waiting for: %s", what)
 		}
 	}
 }
@@ -142,7 +142,7 @@ func TestCellsOfOneProcess(t *testing.T) {
 					t.Errorf("cluster %x before, %x after", id, c.ClusterID())
 				}
 				if _, found := c.Store().Get([]byte("spread.first")); !found {
-					t.Error("the restarted cell has forgotten")
+					t.Error("the restarted cell lost its state")
 				}
 			})
 			writeEverywhere(t, cells, "spread.second")
@@ -182,7 +182,7 @@ func writeEverywhere(t *testing.T, cells []*running, key string) {
 	})
 }
 
-// A daemon that is told a seed joins it by itself, also when the seed comes later.
+// A daemon joins its configured seed, even if the seed starts later.
 // Covers: F4.
 func TestSeedsAreTriedUntilOneAnswers(t *testing.T) {
 	seed, joiner := startDaemon(t, ""), startDaemon(t, "")
@@ -271,8 +271,7 @@ func TestLoadOfThisHost(t *testing.T) {
 	}
 }
 
-// The state directory and the command socket of a running daemon are deleted: it answers again, its status shows both,
-// and a restart finds everything that was written before and after.
+// A running daemon recreates its deleted state directory and API socket, reports both in status, and loses no writes.
 // Covers: F135, F157.
 func TestEverythingIsDeletedUnderARunningDaemon(t *testing.T) {
 	r := startDaemon(t, reactor.DriverAuto)
@@ -298,7 +297,7 @@ func TestEverythingIsDeletedUnderARunningDaemon(t *testing.T) {
 	r.inspect(func(c *cell.Cell) { id = c.Self().String() })
 	set("spread.before")
 	if err := os.RemoveAll(r.options.Directory); err != nil {
-		t.Log(err) // it is being filled again
+		t.Log(err) // the daemon is recreating files concurrently
 	}
 	if err := os.RemoveAll(filepath.Dir(r.options.Socket)); err != nil {
 		t.Fatal(err)

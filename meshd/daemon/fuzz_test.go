@@ -15,7 +15,7 @@ func FuzzLoad(f *testing.F) {
 			t.Fatalf("%q is %d of 10000", stat, share)
 		}
 		if share := now.since(now); share != 0 {
-			t.Fatalf("no time is %d of 10000", share)
+			t.Fatalf("an empty interval has a load of %d of 10000", share)
 		}
 		if share := parseMemory(meminfo); share < 0 || share > 10_000 {
 			t.Fatalf("%q is %d of 10000", meminfo, share)

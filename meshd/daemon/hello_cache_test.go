@@ -48,7 +48,7 @@ func TestHelloCache(t *testing.T) {
 	go func() { _, err := hello(); answered <- err }()
 	select {
 	case err := <-answered:
-		t.Errorf("an answer for a reactor that hangs: %v", err)
+		t.Errorf("HELLO was answered while the reactor was hung: %v", err)
 	case <-time.After(50 * time.Millisecond):
 	}
 	close(release)

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// fakeRunnerd is runnerd's end of the rings, with sockets of loopback instead of the bridge's.
+// fakeRunnerd acts as runnerd, passing loopback sockets in place of the bridge's.
 type fakeRunnerd struct {
 	t    *testing.T
 	link *ring.Link
@@ -91,7 +91,7 @@ func (f *fakeRunnerd) serve() {
 			return
 		}
 	}
-	f.t.Fatal("meshd asks for no socket")
+	f.t.Fatal("meshd did not request a socket")
 }
 
 func fileConn(t *testing.T, fd int) *net.UnixConn {
@@ -105,7 +105,7 @@ func fileConn(t *testing.T, fd int) *net.UnixConn {
 	return conn.(*net.UnixConn)
 }
 
-// lookup asks for the addresses of a workload until the answer is as wanted.
+// lookup resolves a workload's name until it gets the expected answer.
 func (f *fakeRunnerd) lookup(name, want string) {
 	f.t.Helper()
 	resolver := &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {

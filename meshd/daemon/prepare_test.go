@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// next is the next Start or Stop that meshd sends, nil if none comes in time.
+// next returns the next Start or Stop that meshd sends, nil if none comes in time.
 func (f *fakeRunnerd) next(within time.Duration) (*runnerpb.Start, *runnerpb.Stop) {
 	f.t.Helper()
 	buffer := make([]byte, ring.RecordMax)
@@ -73,7 +73,7 @@ func TestAnUpdateAsksRunnerdToPrepare(t *testing.T) {
 	r.set("spread.web", spec)
 	ahead, stop := f.next(20 * time.Second)
 	for ahead != nil && ahead.Id.Digest == first.Id.Digest {
-		ahead, stop = f.next(20 * time.Second) // the start was repeated before its instance showed
+		ahead, stop = f.next(20 * time.Second) // skip a repeated Start
 	}
 	if stop != nil || ahead == nil || !ahead.PrepareOnly || ahead.Id.Digest != spec.InstanceDigest() {
 		t.Fatalf("%+v, %+v", ahead, stop)
@@ -107,7 +107,7 @@ func TestAnUpdateAsksRunnerdToPrepare(t *testing.T) {
 		t.Fatalf("%+v, %+v", ahead, stop)
 	}
 	prepared(&runnerpb.InstanceID{Slot: 1 << 16}, "")
-	eventually(t, "the end of the connection", func() bool {
+	eventually(t, "the connection to close", func() bool {
 		connected := true
 		r.inspect(func(*cell.Cell) { connected = r.daemon.links["runnerd"].Connected() })
 		return !connected

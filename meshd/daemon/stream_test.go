@@ -96,7 +96,7 @@ func next(t testing.TB, c *api.StreamConnection) api.StreamEvent {
 	return event
 }
 
-// A client of one cell has a stream with another, in both directions, to the orderly end.
+// A client exchanges data with a remote cell in both directions and closes the stream cleanly.
 // Covers: F152.
 func TestClientsStreamBothWays(t *testing.T) {
 	for _, driver := range []string{reactor.DriverAuto, reactor.DriverEpoll} {
@@ -135,7 +135,7 @@ func TestClientsStreamBothWays(t *testing.T) {
 	}
 }
 
-// Refusals come back with their reason; the connection goes on.
+// A rejected stream reports its reason and leaves the connection usable.
 // Covers: F152.
 func TestRefusalsHaveReasons(t *testing.T) {
 	a, _, target := pair(t, reactor.DriverAuto)
@@ -175,7 +175,7 @@ func TestRefusalsHaveReasons(t *testing.T) {
 func TestStreamLimitMessage(t *testing.T) {
 	a, _, target := pair(t, reactor.DriverAuto)
 	var clients []*api.StreamConnection
-	for range stream.PeerStreamsMax/48 + 1 { // 64 streams of one client are its bound too
+	for range stream.PeerStreamsMax/48 + 1 { // use several clients, because each is limited to 64 streams
 		clients = append(clients, dialStreams(t, a))
 	}
 	for i := range uint32(stream.PeerStreamsMax + 1) {

@@ -96,7 +96,7 @@ func TestChangesAreBatched(t *testing.T) {
 	first := b.sent[0]
 	pending := b.Stats().Pending
 	if !b.Ack(b.now, first.to, first.nonce) || b.Ack(b.now, first.to, first.nonce) {
-		t.Fatal("a bundle is acknowledged once")
+		t.Fatal("a batch must be acknowledged exactly once")
 	}
 	if now := b.Stats().Pending; now != pending-len(first.names(t)) {
 		t.Fatalf("%d pending before, %d after the acknowledgement of %d", pending, now, len(first.names(t)))

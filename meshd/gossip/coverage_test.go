@@ -17,9 +17,9 @@ func TestGossipReachesEveryCell(t *testing.T) {
 	for _, c := range []struct {
 		n, runs    int
 		loss, dead float64
-		complete   float64 // share of runs that reach all
-		depth      int     // most hops in 99 % of the runs
-		perCell    float64 // datagrams
+		complete   float64 // fraction of runs that reach every live cell
+		depth      int     // 99th percentile of the hop count
+		perCell    float64 // datagrams per cell
 	}{
 		{3, 300, 0.05, 0, 0.99, 16, 5},
 		{4, 300, 0.05, 0.3, 0.99, 16, 5},
@@ -117,7 +117,7 @@ func TestDeadPeerDoesNotFillTheRing(t *testing.T) {
 	for _, n := range []int{3, 5, 20} {
 		w := newNetwork(uint64(n), n, 0, 0)
 		writer := w.nodes[0]
-		dead := w.byID[writer.members.Successor(writer.id, nil).ID] // the worst place
+		dead := w.byID[writer.members.Successor(writer.id, nil).ID] // the ring successor is the worst case
 		if dead == writer {
 			t.Fatal("a cell is its own successor")
 		}
@@ -147,8 +147,7 @@ func TestDeadPeerDoesNotFillTheRing(t *testing.T) {
 	}
 }
 
-// TestForwardingEnds: many writes of one key, then silence: nothing circulates forever, and each change costs at most
-// 3N frames plus retries.
+// Gossip stops after a burst of writes to one key, and each change costs at most 3N frames plus retries.
 // Covers: F27.
 func TestForwardingEnds(t *testing.T) {
 	w := newNetwork(3, 50, 0.05, 0)

@@ -92,8 +92,8 @@ func TestTargets(t *testing.T) {
 	}
 }
 
-// TestRetriesAndMovesOn follows one unanswered write: the ring edge tries four times with growing
-// pauses and goes from successor to successor, twelve at most; random targets are tried once.
+// An unacknowledged write is sent four times, with backoff, to each of up to twelve ring successors. Random targets are
+// tried once.
 // Covers: F28.
 func TestRetriesAndMovesOn(t *testing.T) {
 	const last = 200 + 100*(SuccessorsMax-1) // where the ring edge must end
@@ -140,11 +140,11 @@ func TestRetriesAndMovesOn(t *testing.T) {
 			t.Errorf("the ring edge did not reach successor %v", id)
 		}
 		if missed[id] != 1 {
-			t.Errorf("%v: reported %d times as without the news", id, missed[id])
+			t.Errorf("%v: reported %d times as having missed the change", id, missed[id])
 		}
 	}
 	if len(missed) != SuccessorsMax {
-		t.Errorf("reported as without the news: %v", missed)
+		t.Errorf("reported as having missed the change: %v", missed)
 	}
 	if len(attempts) > SuccessorsMax+2 {
 		t.Errorf("%d peers were tried", len(attempts))
@@ -154,7 +154,7 @@ func TestRetriesAndMovesOn(t *testing.T) {
 	}
 }
 
-// TestRingEdgeStopsAtSelf: in a small cluster the ring edge does not go round twice.
+// In a small cluster, retries stop after one lap of the ring.
 // Covers: F42.
 func TestRingEdgeStopsAtSelf(t *testing.T) {
 	b := newBench(50, 200, 300, 400, 500)
@@ -175,7 +175,7 @@ func TestRingEdgeStopsAtSelf(t *testing.T) {
 	}
 }
 
-// TestAckEndsRetries: the right acknowledgement from the right peer, once.
+// Only a matching acknowledgement from the target peer stops the retries, and it counts once.
 // Covers: F28.
 func TestAckEndsRetries(t *testing.T) {
 	b := newBench(200, 300)
@@ -195,8 +195,8 @@ func TestAckEndsRetries(t *testing.T) {
 	}
 }
 
-// TestNewerReplacesOlder: one entry per (peer, key, frame); the retry carries the present value, and
-// an acknowledgement of the older one does not end it.
+// A newer value replaces the pending frame for the same peer and key. Acknowledging the older value does not stop the
+// retries.
 // Covers: F28.
 func TestNewerReplacesOlder(t *testing.T) {
 	b := newBench(200)
@@ -222,8 +222,7 @@ func TestNewerReplacesOlder(t *testing.T) {
 	}
 }
 
-// TestFrames: a register of several frames goes out whole; conflicts travel as AE_STATE, one record each;
-// a frame that no longer exists is not retried.
+// All frames of a register are sent, and conflicts use AE_STATE. A frame that no longer exists is not retried.
 func TestFrames(t *testing.T) {
 	b := newBench(200)
 	two := record("spread.web", "a", 1)
@@ -249,8 +248,7 @@ func TestFrames(t *testing.T) {
 	}
 }
 
-// TestPendingIsBounded floods one dead peer and one that was tried often; the bound holds and the frames
-// with most attempts go first.
+// The pending table stays within its limit under a flood, evicting the frames with the most attempts first.
 func TestPendingIsBounded(t *testing.T) {
 	b := newBench(200)
 	name := func(i int) string { return fmt.Sprintf("kv.w.%d", i) }
@@ -307,7 +305,7 @@ func TestForget(t *testing.T) {
 	}
 }
 
-// TestTokenBucket: 200 at once, then 50 per second, per actor; other actors are not touched.
+// Each actor has its own limit of 50 changes per second, with a burst of 200.
 // Covers: F18.
 func TestTokenBucket(t *testing.T) {
 	b := newBench(200)
@@ -342,7 +340,7 @@ func TestTokenBucket(t *testing.T) {
 	}
 }
 
-// TestGossipAllocatesNothing: spread, retry and acknowledgement in steady state.
+// Sending, retrying and acknowledging allocate nothing in steady state.
 func TestGossipAllocatesNothing(t *testing.T) {
 	b := newBench(200, 300, 400, 500)
 	var nonces [8]sent
@@ -419,7 +417,7 @@ func TestPendingAgainstModel(t *testing.T) {
 	}
 }
 
-// An acknowledgement counts for the cell that was written to and for no other, even under the same nonce.
+// An acknowledgement from a different peer is ignored, even if its nonce matches.
 // Covers: F28.
 func TestOnlyTheReceiverAcknowledges(t *testing.T) {
 	b := newBench(200, 300, 400)

@@ -35,7 +35,7 @@ type node struct {
 	dead    bool
 	have    map[string]uint64 // version by key
 	depth   int               // hops of the first copy received
-	heardAt clock.Instant     // when that was
+	heardAt clock.Instant     // when the first copy arrived
 	wakeAt  clock.Instant
 }
 
@@ -107,7 +107,7 @@ func newNetwork(seed uint64, n int, loss, deadShare float64) *network {
 	return w
 }
 
-// allMembers builds the one list that all cells share: gossip only reads it and passes itself over.
+// allMembers builds one member list for all cells. Sharing is safe, because gossip only reads it and skips its own ID.
 func (w *network) allMembers() *overlay.Members {
 	members := overlay.NewMembers(1)
 	for _, x := range w.nodes {
@@ -118,7 +118,7 @@ func (w *network) allMembers() *overlay.Members {
 	return members
 }
 
-// Frames makes the node the Store of its own gossip.
+// Frames implements Store.
 func (x *node) Frames(name []byte, _ int, yield func(*wire.Record) bool) {
 	version := x.have[string(name)]
 	if version == 0 {
@@ -216,7 +216,7 @@ func (x *node) receive(e delivery) {
 	x.net.transmit(delivery{from: x, to: e.from, kind: wire.TypeDeltaAck, nonce: e.nonce})
 }
 
-// coverage returns how many of the living cells have the key, how many live, and the greatest depth.
+// coverage returns the number of live cells that have the key, the number of live cells, and the maximum hop count.
 func (w *network) coverage(key string) (have, alive, depth int) {
 	for _, x := range w.nodes {
 		if x.dead {

@@ -17,7 +17,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// chacha is a deterministic stand-in for the system's random source.
+// chacha returns a deterministic stand-in for the system's random source.
 func chacha(seed byte) io.Reader { return rand.NewChaCha8([32]byte{seed}) }
 
 var (
@@ -116,7 +116,7 @@ func TestRepliesOfOtherHandshakesAreIgnored(t *testing.T) {
 	if _, err := second.Finish(reply); err != ErrUnrelated {
 		t.Fatalf("reply to another attempt: %v", err)
 	}
-	forged := bytes.Clone(reply) // echo right, handshake of the other attempt
+	forged := bytes.Clone(reply) // correct echo, but the other attempt's handshake
 	copy(forged[2:], second.Request()[requestHeadSize:requestHeadSize+echoSize])
 	if _, err := second.Finish(forged); err != ErrUnrelated {
 		t.Fatalf("reply to another attempt with the right echo: %v", err)
@@ -126,7 +126,7 @@ func TestRepliesOfOtherHandshakesAreIgnored(t *testing.T) {
 	if _, err := second.Finish(low); err != ErrUnrelated {
 		t.Fatalf("low order: %v", err)
 	}
-	// Several seeds answer, the first real one counts, nothing before it spoiled it.
+	// The first valid reply completes the attempt, despite the invalid ones before it.
 	good, _ := answer(t, second.Request(), Policy{Open: true, Key: cluster}, accepted)
 	for _, bad := range [][]byte{nil, good[:replyHeadSize-1], good[:len(good)-1], append(bytes.Clone(good), 0)} {
 		if _, err := second.Finish(bad); err == nil {
@@ -253,7 +253,7 @@ func TestOtherVersionsAreToldSo(t *testing.T) {
 	if got, err := joiner.Finish(reply); err != nil || got.Refused != RefusedVersion {
 		t.Fatalf("%+v, %v", got, err)
 	}
-	reply[0], reply[len(reply)-1] = 9, 99 // a newer seed with a reason of its own
+	reply[0], reply[len(reply)-1] = 9, 99 // a newer seed with an unknown refusal code
 	if got, err := joiner.Finish(reply); err != nil || got.Refused != refusalUnknown || !got.Unauthenticated {
 		t.Fatalf("%+v, %v", got, err)
 	}

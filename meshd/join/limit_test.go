@@ -11,7 +11,7 @@ import (
 
 func address(text string) netip.Addr { return netip.MustParseAddr(text) }
 
-// tight are limits of a source small enough to be met before the overall ones.
+// tight has per-source limits that are reached before the global ones.
 var tight = Limits{SourceBurst: 20, SourcePerSecond: 5}
 
 // The limit is 200 per second with a burst of 256, and lower per /24 or /56 except on loopback.
@@ -68,8 +68,7 @@ func TestRefusalsAreLimited(t *testing.T) {
 	}
 }
 
-// TestSourceTableIsBounded: an endless stream of new sources never fills the table, because it
-// cannot grow faster than the overall rate, and never lets one source exceed its own.
+// A stream of new sources neither fills the table nor lets any source exceed its rate limit.
 // Covers: D1.
 func TestSourceTableIsBounded(t *testing.T) {
 	l := newLimiter(Limits{})
@@ -91,7 +90,7 @@ func TestSourceTableIsBounded(t *testing.T) {
 	small := newLimiter(Limits{SourcesMax: 2})
 	for i, want := range []decision{admit, admit, refuse} {
 		if got := small.take(1, netip.AddrFrom4([4]byte{10, 0, byte(i), 1})); got != want {
-			t.Fatalf("source %d of a table for two: %d", i, got)
+			t.Fatalf("source %d with a two-entry table: got %d", i, got)
 		}
 	}
 	if got := small.take(clock.Instant(time.Minute), netip.AddrFrom4([4]byte{10, 0, 9, 1})); got != admit {

@@ -13,7 +13,7 @@ import (
 func TestTokenText(t *testing.T) {
 	token := Token(cluster)
 	if token == cluster || token.IsZero() || token == Token(seal.Key{9}) {
-		t.Fatal("token is not a key of its own")
+		t.Fatal("the token is not distinct from the cluster's other keys")
 	}
 	text := api.FormatToken(token)
 	if text != goldenToken {

@@ -61,7 +61,7 @@ func respond(t testing.TB, raw []byte, stream bool) dnsmessage.Message {
 	return m
 }
 
-// describe prints the answers shortly.
+// describe summarizes the answer records.
 func describe(m dnsmessage.Message) string {
 	var list []string
 	for _, answer := range m.Answers {

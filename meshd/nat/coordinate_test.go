@@ -45,7 +45,7 @@ func TestCoordinatorUsesObservedAddresses(t *testing.T) {
 		b.Receive(b.now, asker, at("203.0.113.1:1001"), wire.Header{Type: wire.TypePunchReq}, payload)
 	}
 	if sent := b.take(); len(sent) > overlay.RequestsPerSecond {
-		t.Errorf("%d messages for one asker in a moment", len(sent))
+		t.Errorf("%d messages in a burst for one requester", len(sent))
 	}
 	b.now = b.now.Add(time.Minute)
 	target.Heard = b.now // through a relay: that says nothing about its mapping

@@ -70,11 +70,11 @@ func TestInitiatorWaitsForAccept(t *testing.T) {
 	b.Tick(b.now)
 	again, syns, second := b.said(wire.PunchAsk)
 	if again != 1 || syns != 0 || second != number || b.paths[2].Attempts != 0 {
-		t.Fatalf("%d questions under %x after %x, %d PUNCH_SYN, %d attempts", again, second, number, syns, b.paths[2].Attempts)
+		t.Fatalf("%d requests with rendezvous %x after %x, %d PUNCH_SYN, %d attempts", again, second, number, syns, b.paths[2].Attempts)
 	}
 	b.hear(home, wire.PunchStart, 2, "203.0.113.2:2000", wire.ReachPunched, number+1)
 	if _, syns, _ = b.said(0); syns != 0 {
-		t.Error("it punches under a number that it did not ask under")
+		t.Error("the cell punched with a rendezvous number that it never requested")
 	}
 	b.hear(home, wire.PunchStart, 2, "203.0.113.2:2000", wire.ReachPunched, number)
 	b.pass(time.Second)
@@ -95,7 +95,7 @@ func TestInitiatorWaitsForAccept(t *testing.T) {
 func TestInviteeRepeatsAccept(t *testing.T) {
 	b, home := classed()
 	m := b.member(2, "203.0.113.2:2000", wire.ReachPunched, 1)
-	b.Route(b.now, m) // wants one, too
+	b.Route(b.now, m) // this cell also has traffic for the peer
 	for range 2 {
 		b.hear(home, wire.PunchGo, 2, "203.0.113.2:2000", wire.ReachPunched, 7)
 		if accepted, _, number := b.said(wire.PunchAccept); accepted != 1 || number != 7 {
@@ -109,7 +109,7 @@ func TestInviteeRepeatsAccept(t *testing.T) {
 	b.take()
 	b.pass(punchWait + time.Second)
 	if asked, _, _ := b.said(wire.PunchAsk); asked != 0 || b.paths[2].attempt != nil {
-		t.Errorf("another attempt at once: %d questions", asked)
+		t.Errorf("a second attempt started immediately: %d requests", asked)
 	}
 }
 
@@ -124,7 +124,7 @@ func TestReservedMemberIsNotPunched(t *testing.T) {
 	if accepted, syns, _ := b.said(wire.PunchAccept); accepted != 0 || syns != 0 {
 		t.Errorf("%d accepted, %d PUNCH_SYN", accepted, syns)
 	}
-	b.hear(home, wire.PunchGo, 3, "203.0.113.3:2001", wire.ReachPunched, 8) // nor to one that is no member
+	b.hear(home, wire.PunchGo, 3, "203.0.113.3:2001", wire.ReachPunched, 8) // an invitation to a non-member is ignored too
 	if accepted, syns, _ := b.said(wire.PunchAccept); accepted != 0 || syns != 0 {
 		t.Errorf("unknown peer: %d accepted, %d PUNCH_SYN", accepted, syns)
 	}
@@ -162,12 +162,12 @@ func TestPunchWaitsForClassification(t *testing.T) {
 	}
 	step(15 * time.Second)
 	if wanted() {
-		t.Error("it punches before it knows its class")
+		t.Error("the cell punched before its NAT was classified")
 	}
 	other.Heard = b.now
 	step(classifyTimeout - 5*time.Second)
 	if wanted() {
-		t.Error("it punches before a second observer had the time to say anything")
+		t.Error("the cell punched without waiting for the second observer")
 	}
 	step(6 * time.Second)
 	if !wanted() {
@@ -209,10 +209,10 @@ func TestASecondObserverIsAsked(t *testing.T) {
 	}
 	b.Pong(b.now, b.members.Get(9), at("198.51.100.9:12421"), b.question.nonce, wire.AppendPing(nil, at("203.0.113.1:12421")))
 	if v.agreed != 1 {
-		t.Errorf("its answer does not count: %+v", v)
+		t.Errorf("the observer's response was ignored: %+v", v)
 	}
 	if to := pings(); len(to) != 0 {
-		t.Errorf("asked %v although two agree", to)
+		t.Errorf("queried %v although two observers agree", to)
 	}
 	v.agreed, b.now = 0, b.now.Add(classifyTimeout)
 	asked := 0
@@ -255,14 +255,14 @@ func TestNotPublicWithoutObservation(t *testing.T) {
 	b.views[globalV4].dialled(true, false)
 	b.judge(b.now)
 	if b.class[globalV4] == wire.ReachPublic {
-		t.Error("it calls itself public")
+		t.Error("the cell was classified as public")
 	}
 	b = newBench("198.51.100.7:12421")
 	b.views[globalV4].dialled(true, false)
 	b.views[globalV4].dialled(true, false)
 	b.judge(b.now)
 	if b.class[globalV4] != wire.ReachPublic {
-		t.Error("with a global address it is not public")
+		t.Error("a cell with a global address was not classified as public")
 	}
 }
 
@@ -282,7 +282,7 @@ func TestManyAreIntroducedAtOnce(t *testing.T) {
 		b.hear(target, wire.PunchAccept, 1000, "203.0.113.9:1000", wire.ReachPunched, uint64(1+i))
 	}
 	if told, _, _ := b.said(wire.PunchStart); told > punchesBurst {
-		t.Errorf("%d are told at once because of one cell", told)
+		t.Errorf("one cell triggered %d messages in a burst", told)
 	}
 }
 
@@ -297,15 +297,15 @@ func TestNoSearchWithoutARelay(t *testing.T) {
 	b.options.OpenSocket = func(int) bool { return true }
 	b.Traversal.options.OpenSocket = b.options.OpenSocket
 	if !b.maySearch(b.now, p, m) {
-		t.Fatal("the test does not test")
+		t.Fatal("invalid test setup")
 	}
 	b.members.Get(1).Reach = wire.ReachUnknown // our copy of the relay's contact is stale
 	if !b.maySearch(b.now, p, m) || b.relayFor(b.now, p, m) != 1 {
 		t.Error("the peer's home relay is not used as a relay")
 	}
-	b.members.Get(1).HomeRelays = []wire.CellID{9} // it needs help itself
+	b.members.Get(1).HomeRelays = []wire.CellID{9} // the relay is itself behind NAT
 	if b.maySearch(b.now, p, m) {
-		t.Error("it searches without a relay")
+		t.Error("a port search started without a relay")
 	}
 }
 

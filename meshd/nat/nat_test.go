@@ -120,14 +120,14 @@ func TestUnsolicitedDialBacksDecide(t *testing.T) {
 	var v view
 	v.dialled(true, false)
 	if v.class(wire.ReachUnknown, false) != wire.ReachUnknown {
-		t.Error("one call is enough")
+		t.Error("one dial-back must not be enough")
 	}
 	v.dialled(true, false)
 	if v.class(wire.ReachUnknown, false) != wire.ReachPublic {
-		t.Error("two calls are not enough")
+		t.Error("two dial-backs must be enough")
 	}
 	if v.class(wire.ReachUnknown, true) == wire.ReachPublic || v.class(wire.ReachPublic, true) == wire.ReachPublic {
-		t.Error("a restricted cone that only met acquaintances calls itself public")
+		t.Error("a restricted cone was classified as public without unsolicited traffic")
 	}
 	v.dialled(false, true)
 	v.dialled(false, true)
@@ -271,8 +271,7 @@ func TestRelayingIsLimitedPerOrigin(t *testing.T) {
 	}
 }
 
-// Any bytes may come as PUNCH_REQ or PUNCH_SYN: nothing is sent to addresses that no cell can have, and no
-// more than a few messages for one datagram.
+// Arbitrary PUNCH_REQ and PUNCH_SYN payloads cause at most a few messages, and none to an invalid address.
 func FuzzReceive(f *testing.F) {
 	for flags := range uint8(5) {
 		f.Add(uint8(wire.TypePunchReq), wire.AppendPunchReq(nil, wire.PunchReq{
@@ -337,7 +336,7 @@ func TestHintsAreCheckedBeforeTheyCount(t *testing.T) {
 	}
 	b.Pong(b.now, by, by.Address, last.nonce, wire.AppendPing(nil, at("203.0.113.7:50001")))
 	if f := b.Finding(); f.Observed != at("203.0.113.7:50001") || b.Recovered() != by.ID {
-		t.Fatalf("the answer does not count: %+v", f)
+		t.Fatalf("the response was ignored: %+v", f)
 	}
 }
 
@@ -354,7 +353,7 @@ func TestSecondAddressChangeIsAnnounced(t *testing.T) {
 			}
 		}
 	}
-	for i := range 3 { // the first is no move
+	for i := range 3 { // the first observation is not an address change
 		b.Observed(b.now, by, netip.AddrPortFrom(netip.MustParseAddr("203.0.113.7"), uint16(1000+i)))
 	}
 	if count(); announced != 1 {
@@ -392,13 +391,13 @@ func TestForgedInvitationsAreRateLimited(t *testing.T) {
 		return n
 	}
 	for i := range 1000 {
-		say(hostile, 1000, uint64(1+i)) // over and over for one cell
+		say(hostile, 1000, uint64(1+i)) // repeated invitations for one cell
 	}
 	if n := count(); n > 1 {
-		t.Errorf("1000 words about one cell at once: %d datagrams", n)
+		t.Errorf("1000 invitations for one cell caused %d datagrams", n)
 	}
 	sent, received := 0, 0
-	for i := range 10000 { // ten seconds, about all of them
+	for i := range 10000 { // ten seconds of invitations for all cells
 		say(hostile, wire.CellID(1000+i%400), uint64(5000+i))
 		received++
 		b.now = b.now.Add(time.Millisecond)
@@ -406,7 +405,7 @@ func TestForgedInvitationsAreRateLimited(t *testing.T) {
 		sent += count()
 	}
 	if limit := len(synOffsets) * (punchesBurst + 11*punchesPerSecond); sent > limit || sent > received/10 {
-		t.Errorf("%d datagrams to an address that a member named, %d words, at most %d", sent, received, limit)
+		t.Errorf("%d datagrams to a member-supplied address for %d invitations, want at most %d", sent, received, limit)
 	}
 	b.now = b.now.Add(classifyTimeout / 2)
 	for range 20 {
@@ -448,7 +447,7 @@ func TestOwnAddressChangeResetsClassification(t *testing.T) {
 	}
 	observed("10.0.0.22:12421") // the others follow first
 	if !b.Finding().Translated {
-		t.Fatal("the test does not test: the cell does not take itself for translated")
+		t.Fatal("invalid test setup: the cell did not detect a NAT")
 	}
 	b.SetOwn(b.now, []state.Candidate{{Address: at("10.0.0.22:12421")}})
 	observed("10.0.0.22:12421")

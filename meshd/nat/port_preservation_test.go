@@ -10,7 +10,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// observed has some observers report one after the other, for a while, and returns how often the class changed.
+// observed delivers address reports from several observers in turn and returns how often the reachability changed.
 func (b *bench) observed(rounds int, reports map[*overlay.Member]string, order ...*overlay.Member) (changes int) {
 	for range rounds {
 		for _, m := range order {
@@ -52,7 +52,7 @@ func TestTwoPortsAreNotSymmetricNAT(t *testing.T) {
 	b.Recovered()
 	changes := b.observed(100, reports, o[1], o[0], o[3], o[2], o[0], o[4], o[3])
 	if changes != 0 || b.Changed() || b.Recovered() != 0 {
-		t.Errorf("the class changed %d times, or something else did", changes)
+		t.Errorf("reachability changed %d times, or the contact changed", changes)
 	}
 	var addresses []string
 	for _, c := range b.Candidates(make([]state.Candidate, 0, state.CandidatesMax)) {
@@ -149,7 +149,7 @@ func TestTheEasySideNamesItsOtherPort(t *testing.T) {
 		}
 	}
 	if !named {
-		t.Error("the easy side does not say where else it is")
+		t.Error("the easy side did not report its second port")
 	}
 }
 
@@ -192,7 +192,7 @@ func TestReachabilityChangeResetsBackoff(t *testing.T) {
 	p.again, p.tries = b.now.Add(againMax), 9
 	b.pass(time.Second)
 	if p.again < b.now.Add(againMax/2) {
-		t.Fatal("the test does not test")
+		t.Fatal("invalid test setup")
 	}
 	m.Reach = wire.ReachPunched
 	b.pass(time.Second)
@@ -223,7 +223,7 @@ func TestNewCellDoesNotPunch(t *testing.T) {
 	m := b.member(2, "203.0.113.2:2000", wire.ReachRelayed, home.ID)
 	b.Route(b.now, m)
 	if b.paths[2].wanted {
-		t.Error("it wants to punch before it knows its class")
+		t.Error("the cell requested a punch before its NAT was classified")
 	}
 	b.pass(classifyTimeout)
 	if asked, _, _ := b.said(wire.PunchAsk); asked != 0 {

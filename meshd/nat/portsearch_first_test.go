@@ -84,7 +84,7 @@ func TestPortSearchAcceptsLateResponses(t *testing.T) {
 	hard.says(hard.home, wire.PunchSearchGo, 2, "203.0.113.99:7777")
 	hard.says(hard.partner, wire.PunchSearchReady, self, "203.0.113.7:40001")
 	if !hard.search.begun {
-		t.Error("the answer to the first question is of no use")
+		t.Error("the response to the first request was ignored")
 	}
 
 	easy := newSearcher(wire.ReachPunched)

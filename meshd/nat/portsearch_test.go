@@ -21,7 +21,7 @@ type searcher struct {
 
 const searchNonce = 0x1234567890abcdef
 
-// newSearcher makes a cell of the given class whose partner has the other one of a hard and an easy pair.
+// newSearcher returns a cell with the given reachability, and a peer that takes the opposite role in a port search.
 func newSearcher(class wire.Reach) *searcher {
 	b := newBench("192.168.1.10:12421")
 	s := &searcher{bench: b, open: make(map[int]bool), via: make(map[int]int)}
@@ -109,7 +109,7 @@ func (s *searcher) run(limit time.Duration, each func(m message)) {
 	}
 }
 
-// begin brings the easy side to where it sends.
+// begin advances a port search until the easy side starts probing.
 func (s *searcher) begin() {
 	s.says(s.home, wire.PunchSearchGo, 2, "203.0.113.99:5555")
 	s.take()
@@ -179,8 +179,8 @@ func TestPortSearchCannotTargetThirdParty(t *testing.T) {
 	}
 }
 
-// The easy side sends to each port once in a search, to no privileged one, at most 1000 a second and 3072 in all, and
-// for one pair not again for a minute, then four minutes and so on, however often it is asked to.
+// The easy side probes each unprivileged port at most once, at up to 1000 per second and 3072 in total. Repeated
+// requests from one peer back off for one minute, then four, and so on.
 // Covers: F14, F35.
 func TestProbesAreBounded(t *testing.T) {
 	s := newSearcher(wire.ReachPunched)
@@ -260,7 +260,7 @@ func TestProbesOfACellAreBounded(t *testing.T) {
 	}
 }
 
-// begun brings the hard side to where its sockets are open.
+// begun advances a port search until the hard side has opened its sockets.
 func (s *searcher) begun(t *testing.T) {
 	t.Helper()
 	s.Confirmed(s.now, s.home)

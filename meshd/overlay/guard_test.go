@@ -18,8 +18,8 @@ func addr(i int) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{198, byte(i >> 16), byte(i >> 8), byte(i)}), 4000)
 }
 
-// TestAmplificationIsBounded plays random traffic with thousands of spoofed addresses, more than the
-// table holds: to none that never echoed a nonce may more than three times its bytes go.
+// With more spoofed addresses than the table holds, no unvalidated address may receive more than three times the bytes
+// that it sent.
 // Covers: F14.
 func TestAmplificationIsBounded(t *testing.T) {
 	g, random, now := newGuard(), rand.New(rand.NewPCG(2, 2)), start
@@ -52,7 +52,7 @@ func TestAmplificationIsBounded(t *testing.T) {
 func TestValidation(t *testing.T) {
 	g, now := newGuard(), start
 	if g.AllowSend(now, addr(1), 1) {
-		t.Error("bytes allowed to an address nothing came from")
+		t.Error("allowed sending to an address that has sent nothing")
 	}
 	g.Validate(now, addr(1))
 	for range 1000 {
@@ -100,7 +100,7 @@ func TestValidatedOutliveSpoofed(t *testing.T) {
 	}
 }
 
-// TestRequestRate: five per second and requester, others are not touched.
+// Each requester has its own limit of five requests per second.
 // Covers: F14.
 func TestRequestRate(t *testing.T) {
 	g, now := newGuard(), start

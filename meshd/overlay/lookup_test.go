@@ -116,14 +116,14 @@ func TestLookupWithDeadContacts(t *testing.T) {
 				nearest++
 			}
 		}
-		// The cap on queries leaves about 22 answers when 30 % are dead: most of the 20, not all.
+		// With 30% dead, the query limit allows about 22 answers, so expect most but not all of the 20 nearest.
 		if nearest != 20 || deadShare == 0 && found < wanted*99/100 || found < wanted*8/10 {
 			t.Errorf("dead %.1f: nearest found %d of 20 times, %d of %d near ones", deadShare, nearest, found, wanted)
 		}
 	}
 }
 
-// TestHostileAnswers: nodes that name ever nearer made-up contacts cost at most QueriesMax queries.
+// Nodes that keep returning closer fake contacts cost at most QueriesMax queries.
 // Covers: F40.
 func TestHostileAnswers(t *testing.T) {
 	random := rand.New(rand.NewPCG(9, 1))
@@ -147,7 +147,8 @@ func TestHostileAnswers(t *testing.T) {
 	}
 }
 
-// TestOnlyOutstandingAnswersCount: wrong sender, wrong nonce, second copy, and after the end.
+// Responses are ignored if they have the wrong sender or nonce, are duplicates, or arrive after the lookup has
+// finished.
 // Covers: F40.
 func TestOnlyOutstandingAnswersCount(t *testing.T) {
 	var queries []query

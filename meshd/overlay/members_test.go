@@ -49,7 +49,7 @@ func TestMembersAgainstModel(t *testing.T) {
 			"ring": func(t *rapid.T) {
 				from, odd := id.Draw(t, "from"), rapid.Bool().Draw(t, "skip odd")
 				skip := func(m *Member) bool { return odd && m.ID%2 == 1 }
-				ring := rotated(model, from) // after from, from itself last
+				ring := rotated(model, from) // clockwise order, ending with from
 				ring = slices.DeleteFunc(ring, func(c wire.CellID) bool { return odd && c%2 == 1 })
 				compare(t, "successor", members.Successor(from, skip), first(ring))
 				others := slices.DeleteFunc(slices.Clone(ring), func(c wire.CellID) bool { return c == from })
@@ -79,7 +79,7 @@ func TestMembersAgainstModel(t *testing.T) {
 	})
 }
 
-// rotated returns the ids clockwise behind from, from itself last.
+// rotated returns the IDs in clockwise order, starting after from and ending with it.
 func rotated(ids []wire.CellID, from wire.CellID) []wire.CellID {
 	ids = slices.Clone(ids)
 	slices.SortFunc(ids, func(a, b wire.CellID) int {
@@ -109,7 +109,7 @@ func compare(t *rapid.T, what string, m *Member, want wire.CellID) {
 	}
 }
 
-// TestRandomIsUniform draws pairs among members of which most are skipped.
+// Selection is uniform even if most members are skipped.
 func TestRandomIsUniform(t *testing.T) {
 	members := NewMembers(1)
 	for id := wire.CellID(2); id < 102; id++ {

@@ -17,8 +17,7 @@ func contact(id wire.CellID, subnet int) wire.Contact {
 	return wire.Contact{ID: id, Address: netip.AddrPortFrom(a, wire.Port)}
 }
 
-// TestLiveContactsStay: a full bucket keeps contacts that answer, a failing one is replaced, the
-// newest spare first.
+// A full bucket keeps its live contacts and replaces a failing one with the newest spare.
 // Covers: F38.
 func TestLiveContactsStay(t *testing.T) {
 	const high = wire.CellID(1) << 63 // all in bucket 0
@@ -142,7 +141,7 @@ func TestOnlyFailuresInARowCount(t *testing.T) {
 	const high = wire.CellID(1) << 63
 	table := NewTable(TableOptions{Self: 1, K: 1})
 	table.Insert(start, contact(high, 1), 0)
-	table.Insert(start, contact(high+1, 2), 0) // waits for the place
+	table.Insert(start, contact(high+1, 2), 0) // goes to the replacement cache
 	for range 5 {
 		for range FailureThreshold - 1 {
 			table.Failed(high)
@@ -150,13 +149,13 @@ func TestOnlyFailuresInARowCount(t *testing.T) {
 		refresh(table, start, high)
 	}
 	if _, there := table.Get(high); !there {
-		t.Fatal("a contact that answers now and then lost its place")
+		t.Fatal("an intermittently responding contact was evicted")
 	}
 	for range FailureThreshold {
 		table.Failed(high)
 	}
 	if _, there := table.Get(high + 1); !there {
-		t.Error("the spare did not take the place of one that answers no more")
+		t.Error("the spare did not replace the unresponsive contact")
 	}
 }
 

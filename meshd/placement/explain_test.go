@@ -92,7 +92,7 @@ func TestExplainOfStatefulScores(t *testing.T) {
 	p := NewPlanner(testKey0, testKey1)
 	plan, key := p.Compute(cells, list), list[0].KeyHash
 	for _, line := range p.Explain(key) {
-		index := uint16(0) // of a cell without a replica
+		index := uint16(0) // the slot used to score a cell without a replica
 		for _, r := range plan.Of(key) {
 			if r.Cell == line.Cell {
 				index = r.Slot

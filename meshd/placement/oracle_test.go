@@ -14,8 +14,8 @@ import (
 	"colloid.net/workload"
 )
 
-// oracle is the rule of the package comment written down as plainly as possible: no caches, no classes, every cell
-// scored and sorted for every replica. It returns cell/slot/rank per key hash.
+// oracle is a naive reference implementation of placement, which scores and sorts every cell for every replica. It
+// returns cell/slot/rank per key hash.
 type oracle struct {
 	cells []Cell
 	used  map[wire.CellID][]*workload.Spec
@@ -167,7 +167,7 @@ func (o *oracle) hasIndex(w *Workload, index int) bool {
 	return slices.ContainsFunc(o.plan[w.KeyHash], func(r Replica) bool { return int(r.Slot) == index })
 }
 
-// canRun is eligibility without NoNew.
+// canRun reports whether a cell is eligible, ignoring NoNew.
 func (o *oracle) canRun(w *Workload, cell *Cell) bool {
 	flag := map[workload.Runtime]uint32{workload.RuntimeOCI: state.FlagOCI, workload.RuntimeWasm: state.FlagWasm,
 		workload.RuntimeProcess: state.FlagProcess}[w.Spec.Runtime]

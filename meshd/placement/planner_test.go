@@ -35,7 +35,7 @@ func benchmarkInput(cellCount, workloadCount, replicas int) ([]Cell, []Workload)
 	return cells, workloads
 }
 
-// pairs is the set of (workload, cell) of a plan.
+// pairs returns the set of (workload, cell) of a plan.
 func pairs(plan *Plan, list []Workload) map[[2]uint64]bool {
 	set := map[[2]uint64]bool{}
 	for i := range list {
@@ -97,8 +97,8 @@ func TestEveryRuntimeIsPlacedAlike(t *testing.T) {
 	}
 }
 
-// Without shortage a death moves the dead cell's replicas and nothing else, and a join moves replicas
-// to the new cell only, over long histories that use up the kept rankings and grow complete ones.
+// With enough capacity, a failure moves only the dead cell's replicas, and a join moves replicas only to the new cell.
+// Long histories also exercise the ranking cache.
 // Covers: EXEC-3.
 func TestMinimalMovement(t *testing.T) {
 	for _, spare := range []int{1, spareLength} {

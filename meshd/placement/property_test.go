@@ -91,13 +91,12 @@ func planDifference(plan *Plan, w *world, want map[uint64][]Replica) string {
 	return ""
 }
 
-// The planner with all its caches, over a history of changes, equals the oracle that starts from
-// nothing each time.
+// After any sequence of changes, the caching planner agrees with the naive reference implementation.
 // Covers: F71, F72, F77, F79.
 func TestPlannerEqualsOracle(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w, p := drawWorld(t), NewPlanner(testKey0, testKey1)
-		p.spare = rapid.IntRange(1, 3).Draw(t, "spare") // so that incomplete rankings are the rule
+		p.spare = rapid.IntRange(1, 3).Draw(t, "spare") // so that most cached rankings are partial
 		for range rapid.IntRange(1, 8).Draw(t, "rounds") {
 			plan := p.Compute(w.cells, w.workloads)
 			truth := askOracle(w.cells, w.workloads)

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// checkRankings compares every kept ranking with the order computed from nothing: its list is the
-// beginning of that order, and it holds every member with a score above its floor.
+// checkRankings checks that each cached ranking is a prefix of the full ranking and includes every cell that scores
+// above its floor.
 func checkRankings(t interface{ Fatalf(string, ...any) }, p *Planner) {
 	for _, d := range p.demands {
 		checkRanking(t, p, d, &d.first, 0)
@@ -37,7 +37,7 @@ func checkRanking(t interface{ Fatalf(string, ...any) }, p *Planner, d *demand, 
 	}
 }
 
-// Equal scores are ranked by cell id; the floor is the one place where a tie could be lost.
+// Equal scores are ranked by cell ID, including a tie at the cutoff of a cached ranking.
 func TestTiesAreRankedByCellID(t *testing.T) {
 	cells, list := benchmarkInput(20, 1, 1)
 	p := NewPlanner(testKey0, testKey1)

@@ -15,8 +15,7 @@ const (
 	testKey1 = 0x0f0e0d0c0b0a0908
 )
 
-// These values are part of the protocol: a cell that computes others runs other workloads than its
-// peers believe.
+// These scores are part of the protocol: cells that computed different ones would disagree about placement.
 // Covers: F80.
 func TestGoldenVectors(t *testing.T) {
 	for _, v := range []struct {

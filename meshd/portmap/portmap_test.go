@@ -32,7 +32,7 @@ func TestDefaultGatewayMustBePrivate(t *testing.T) {
 	}
 }
 
-// inFreshNetwork runs f on a thread with a network of its own in which only lo is there.
+// inFreshNetwork runs f in a new network namespace that has only loopback.
 func inFreshNetwork(t *testing.T, f func()) {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -59,7 +59,7 @@ func inFreshNetwork(t *testing.T, f func()) {
 	}
 }
 
-// servePMP plays a router that speaks NAT-PMP (RFC 6886), with the port it opens.
+// servePMP runs a fake NAT-PMP gateway (RFC 6886) that maps the given port.
 func servePMP(socket net.PacketConn, outside netip.Addr, opened uint16, result uint16) {
 	buffer := make([]byte, 64)
 	for {
@@ -82,7 +82,7 @@ func servePMP(socket net.PacketConn, outside netip.Addr, opened uint16, result u
 	}
 }
 
-// A router that speaks NAT-PMP opens a port; one that refuses is an error, and so is one that is silent.
+// NAT-PMP maps a port, and returns an error if the gateway refuses or does not respond.
 func TestNATPMPOpensAPort(t *testing.T) {
 	inFreshNetwork(t, func() {
 		gateway := netip.MustParseAddr("127.0.0.1")
@@ -113,7 +113,7 @@ func TestNATPMPOpensAPort(t *testing.T) {
 	})
 }
 
-// FuzzDefaultGateway: only a router with a private address that the table names is asked for a port.
+// FuzzDefaultGateway checks that the result is a private address from the routing table.
 func FuzzDefaultGateway(f *testing.F) {
 	head := "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\n"
 	f.Add(head + "eth0\t00000000\t0101A8C0\t0003\t0\t0\t0\t00000000\t0\t0\t0\n")

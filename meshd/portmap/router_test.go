@@ -20,7 +20,7 @@ import (
 	"github.com/vishvananda/netns"
 )
 
-// routerRules are the chains that miniupnpd fills, on a router that lets nothing else in.
+// routerRules creates the chains that miniupnpd needs, and blocks all other inbound traffic.
 const routerRules = `table inet filter {
 	chain forward {
 		type filter hook forward priority 0; policy drop;
@@ -59,12 +59,12 @@ deny 0-65535 0.0.0.0/0 0-65535
 // household is three network namespaces: an internet host, a NAT gateway and a host behind it.
 type household struct{ internet, router, host netns.NsHandle }
 
-// in runs f on a thread of a network.
+// in runs f in a network namespace.
 func in(t *testing.T, network netns.NsHandle, f func()) {
 	t.Helper()
 	done := make(chan error)
 	go func() {
-		runtime.LockOSThread() // and never again: the thread ends here
+		runtime.LockOSThread() // never unlocked, so the thread is discarded
 		err := netns.Set(network)
 		if err == nil {
 			f()
@@ -129,7 +129,7 @@ func newHousehold(t *testing.T) *household {
 		}
 		t.Cleanup(func() { handle.Close() })
 	}
-	// miniupnpd opens nothing where the router's own address is private or for documentation.
+	// miniupnpd refuses to map ports if its external address is in a private or documentation range.
 	h.wire(t, h.internet, "net0", "20.0.0.2/24", h.router, "wan0", "20.0.0.1/24")
 	h.wire(t, h.router, "lan0", "192.168.77.1/24", h.host, "eth0", "192.168.77.10/24")
 	in(t, h.host, func() {
@@ -210,7 +210,8 @@ func (h *household) reaches(t *testing.T, to netip.AddrPort, port int) bool {
 // threads, outside the test's namespace.
 const childVariable = "COLLOID_TEST_UPNP"
 
-// openUPnPInChild opens a port by UPnP in a process of the host's network. Removing it ends the process.
+// openUPnPInChild maps a port by UPnP from a child process in the host's namespace. Removing the mapping stops the
+// child.
 func (h *household) openUPnPInChild(t *testing.T) (*mapping, error) {
 	child := exec.Command("/proc/self/exe", "-test.run", "^TestARealRouterOpensAPort$")
 	child.Env = append(os.Environ(), childVariable+"=1")
@@ -223,7 +224,7 @@ func (h *household) openUPnPInChild(t *testing.T) (*mapping, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := child.Start(); err != nil { // on this thread, whose network the child has
+	if err := child.Start(); err != nil { // the child inherits this thread's network namespace
 		return nil, err
 	}
 	line, err := bufio.NewReader(output).ReadString('\n')

@@ -36,7 +36,7 @@ func TestDiscoveryAcceptsOnlyGateway(t *testing.T) {
 	}
 }
 
-// Any bytes may answer a search.
+// FuzzDescribedAt parses arbitrary UPnP discovery responses.
 func FuzzDescribedAt(f *testing.F) {
 	f.Add([]byte("HTTP/1.1 200 OK\r\nLOCATION: http://192.168.1.1:5000/root.xml\r\nST: x\r\n\r\n"))
 	f.Add([]byte("HTTP/1.1 200 OK\r\nLOCATION: http://192.168.1.66:5000/root.xml\r\n\r\n"))
@@ -48,7 +48,7 @@ func FuzzDescribedAt(f *testing.F) {
 	})
 }
 
-// A router that redirects, names other hosts, or answers without end is an error after seconds at most.
+// A gateway that redirects, points to other hosts or sends an endless response causes an error within seconds.
 func TestHostileDescriptionsEnd(t *testing.T) {
 	var elsewhere int
 	other := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { elsewhere++ }))

@@ -50,7 +50,7 @@ func TestNoAllocationPerDatagram(t *testing.T) {
 				peer: netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), b.LocalAddress().Port())}
 			run(t, a, v)
 			a.Wake()
-			<-v.done // warm
+			<-v.done // warm-up
 			var before, after runtime.MemStats
 			restart := make(chan struct{})
 			go func() { // measured from outside: the reactors never stop

@@ -42,7 +42,7 @@ func TestAuxSockets(t *testing.T) {
 				if closed[number] {
 					late.Add(1)
 				}
-				if number%2 == 1 { // its second answer is void
+				if number%2 == 1 { // its second reply must be discarded
 					closed[number] = true
 					a.CloseSocket(number)
 				}
@@ -57,7 +57,7 @@ func TestAuxSockets(t *testing.T) {
 					a.SendVia(number, b.LocalAddress(), []byte{byte(number >> 8), byte(number)})
 				}
 				if a.OpenSocket(1) == nil || a.OpenSocket(0) == nil || a.OpenSocket(SocketsMax+1) == nil {
-					t.Error("opened a socket twice, or one that there is not")
+					t.Error("opened a duplicate or out-of-range socket number")
 				}
 				a.Send(b.LocalAddress(), []byte("own"))
 			}
@@ -67,7 +67,7 @@ func TestAuxSockets(t *testing.T) {
 				return right.Load() >= SocketsMax*3/2 && own.Load() == 2
 			})
 			stop()
-			stopOther() // sources is its goroutine's
+			stopOther() // sources belongs to that reactor's goroutine
 			if late.Load() != 0 || right.Load() != SocketsMax*3/2 {
 				t.Errorf("%d answers, %d on closed sockets", right.Load(), late.Load())
 			}

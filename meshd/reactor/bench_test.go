@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Datagrams per second and CPU time per datagram of an echo: received and answered. The time is that of the echoing
-// thread alone; the load comes from an epoll reactor elsewhere.
+// This measures the throughput and per-datagram CPU time of an echoing reactor thread. A separate epoll reactor
+// generates the load.
 func BenchmarkEcho(b *testing.B) {
 	for _, driver := range []string{DriverURing, DriverEpoll} {
 		b.Run(driver, func(b *testing.B) { benchmarkEcho(b, driver) })

@@ -20,7 +20,7 @@ func TestCoalescedDatagramsAreSplit(t *testing.T) {
 			options.SendQueue, options.single = 100, single
 			r := open(t, options)
 			if options.SendQueue = 100; !single && !coalesces(r) {
-				t.Log("this kernel does not join datagrams")
+				t.Log("this kernel does not support UDP_GRO")
 			}
 			sizes := []int{1200, 1200, 1200, 700, 40, 1200, 3, 900, 900, 900, 900, 900, 512, 512, 512, 511, 1}
 			var got, beyond count
@@ -32,7 +32,7 @@ func TestCoalescedDatagramsAreSplit(t *testing.T) {
 				if cap(d) > len(d) && cap(d) < ReceiveBufferSize-256 {
 					beyond.Add(1)
 				}
-				clear(d) // belongs to the handler
+				clear(d) // the handler may modify the buffer
 				got.Add(1)
 			}})
 			sender := open(t, small(driver, loopback4))
@@ -121,7 +121,7 @@ func TestCoalescedBatchesAreBounded(t *testing.T) {
 		options.SendQueue = 100
 		r := open(t, options)
 		if !coalesces(r) {
-			t.Skip("this kernel does not join datagrams")
+			t.Skip("this kernel does not support UDP_GRO")
 		}
 		sender := open(t, options)
 		payload := make([]byte, 1200)

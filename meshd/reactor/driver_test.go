@@ -52,7 +52,7 @@ func TestCompletionQueueIsTwiceTheSubmissionQueue(t *testing.T) {
 	open(t, options)
 }
 
-// A refusal of any kind leads to epoll, and the status line says why.
+// Any io_uring failure falls back to epoll, and Driver reports the reason.
 // Covers: F111.
 func TestEpollFallbackReportsReason(t *testing.T) {
 	refuse := func(err error) func(uint32, *ringParameters) (int, error) {
@@ -85,7 +85,7 @@ func TestEpollFallbackReportsReason(t *testing.T) {
 		options.Driver = DriverURing
 		if r, err := Open(options); err == nil {
 			r.Close()
-			t.Errorf("%s: io_uring was demanded and epoll given", test.want)
+			t.Errorf("%s: requested io_uring but got epoll", test.want)
 		}
 	}
 }
@@ -104,8 +104,8 @@ func TestSendWithoutSkippedCompletions(t *testing.T) {
 
 const seccompChild = "REACTOR_TEST_SECCOMP"
 
-// inChild runs the test of this name in a process of its own, where child is called first. A seccomp
-// filter cannot be taken off again.
+// inChild reruns the named test in a subprocess, which calls child first. This is needed because a seccomp filter
+// cannot be removed.
 func inChild(t *testing.T, child func() error, test func(t *testing.T)) {
 	if os.Getenv(seccompChild) == t.Name() {
 		if err := child(); err != nil {
@@ -159,7 +159,7 @@ func TestKernelWithoutIPv6(t *testing.T) {
 
 func denyURing() error {
 	return install([]unix.SockFilter{
-		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: 0}, // the number of the call
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: 0}, // load the system call number
 		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: unix.SYS_IO_URING_SETUP, Jt: 0, Jf: 1},
 		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)},
 		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW},

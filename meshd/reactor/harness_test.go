@@ -57,7 +57,7 @@ func (s *script) SendFailed(to netip.AddrPort, reason unix.Errno) {
 
 var loopback4 = netip.MustParseAddrPort("127.0.0.1:0")
 
-// small keeps tests from filling the machine with rings of production size.
+// small uses small rings, to limit the tests' memory use.
 func small(driver string, bind netip.AddrPort) Options {
 	return Options{Bind: bind, Driver: driver, QueueEntries: 128, ReceiveBuffers: 256, SendQueue: 64}
 }
@@ -139,7 +139,7 @@ func eventually(t testing.TB, what string, condition func() bool) {
 	t.Helper()
 	for limit := time.Now().Add(timeout); !condition(); {
 		if time.Now().After(limit) {
-			t.Fatalf("within %v not: %s", timeout, what)
+			t.Fatalf("timed out after %v waiting for: %s", timeout, what)
 		}
 		time.Sleep(time.Millisecond)
 	}

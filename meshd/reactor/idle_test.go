@@ -11,7 +11,7 @@ import (
 	"colloid.net/meshd/clock"
 )
 
-// Moving the deadline with each datagram costs no timer each, and an idle reactor sleeps.
+// Moving the deadline on every datagram does not rearm the timer each time, and an idle reactor sleeps.
 // Covers: F130.
 func TestIdleReactorSleeps(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
@@ -21,11 +21,11 @@ func TestIdleReactorSleeps(t *testing.T) {
 		before, used := r.Counters().Sleeps, cpuTime(t)
 		time.Sleep(300 * time.Millisecond)
 		if sleeps := r.Counters().Sleeps - before; sleeps > 2 {
-			t.Errorf("%d wake-ups while nothing happened", sleeps)
+			t.Errorf("%d wake-ups while idle", sleeps)
 		}
 		// A busy loop would use the whole interval.
 		if used = cpuTime(t) - used; used > 150*time.Millisecond {
-			t.Errorf("used %v of 300 ms while nothing happened", used)
+			t.Errorf("used %v of 300 ms while idle", used)
 		}
 	})
 }
@@ -38,7 +38,7 @@ func TestReactorSleepsAfterAFullBatch(t *testing.T) {
 		var received atomic.Int32
 		run(t, r, &script{datagram: func(netip.AddrPort, netip.Addr, []byte) {
 			if received.Add(1) == 1 {
-				time.Sleep(100 * time.Millisecond) // the batch gathers meanwhile
+				time.Sleep(100 * time.Millisecond) // let the datagrams queue up
 			}
 		}})
 		c := dial(t, r.LocalAddress())
@@ -54,7 +54,7 @@ func TestReactorSleepsAfterAFullBatch(t *testing.T) {
 		used := cpuTime(t)
 		time.Sleep(300 * time.Millisecond)
 		if used = cpuTime(t) - used; used > 150*time.Millisecond {
-			t.Errorf("used %v of 300 ms while nothing happened", used)
+			t.Errorf("used %v of 300 ms while idle", used)
 		}
 	})
 }

@@ -45,7 +45,7 @@ func TestCloseFreesThePortAtOnce(t *testing.T) {
 			bind = r.LocalAddress()
 			stop()
 			if u, ok := r.(*uring); ok && (u.receiving || u.waking || u.timing) {
-				t.Error("requests are in the kernel's hands after Run")
+				t.Error("io_uring requests are still pending after Run returned")
 			}
 			r.Wake() // harmless
 			r.Close()
@@ -73,7 +73,7 @@ func TestCloseFromHandler(t *testing.T) {
 	})
 }
 
-// 128 cells in one process, as the tests of the cluster run them.
+// One process can run 128 reactors, as the cluster benchmarks do.
 func TestManyReactors(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		if testing.Short() {

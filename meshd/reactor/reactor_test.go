@@ -51,8 +51,8 @@ func TestEchoIPv6(t *testing.T) {
 	})
 }
 
-// A wildcard socket serves both families, reports the address that was reached, in unmapped form, and answers from it:
-// a connected client would not hear anything else.
+// A wildcard socket serves IPv4 and IPv6 and reports the unmapped destination address. It replies from that address,
+// which a connected client requires.
 // Covers: F34.
 func TestReplyUsesReceivingAddress(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
@@ -143,8 +143,8 @@ func TestSendFrom(t *testing.T) {
 	})
 }
 
-// A burst that overflows any default buffer arrives whole, although there are only 8 receive buffers, so that the
-// multishot receive ends again and again.
+// A large burst arrives completely with only 8 receive buffers, although the multishot receive has to be rearmed many
+// times.
 // Covers: F126.
 func TestBurstOf5000LosesNothing(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
@@ -186,8 +186,8 @@ func TestBurstOf5000LosesNothing(t *testing.T) {
 	})
 }
 
-// The kernel gets more receive buffers when it has used up those it has. The ring runs in the mode in which the kernel
-// goes on delivering while the handler works.
+// The buffer ring grows when the kernel runs out of buffers. This uses a mode in which the kernel keeps receiving while
+// the handler runs.
 // Covers: F126.
 func TestReceiveBuffersGrow(t *testing.T) {
 	options := small(DriverURing, loopback4)
@@ -228,7 +228,7 @@ func TestReceiveBuffersGrow(t *testing.T) {
 	}
 }
 
-// An unwatched descriptor is really let go: the other end of a pipe notices when it is closed.
+// Unwatch releases the kernel's reference to a pipe, so the other end sees it close.
 func TestUnwatchReleasesTheDescriptor(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		var pipe [2]int
@@ -274,7 +274,7 @@ func TestKernelDropsAreCounted(t *testing.T) {
 	})
 }
 
-// 1201 bytes are told from 1200, and a datagram larger than any buffer is not taken for a shorter one.
+// Datagrams over 1200 bytes are dropped, not truncated, even if they exceed the receive buffer.
 // Covers: F126.
 func TestOversizeIsDroppedAndCounted(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
@@ -427,7 +427,7 @@ func TestDeadlineIsMet(t *testing.T) {
 	})
 }
 
-// A deadline that is always reached must not keep datagrams out.
+// A permanently due timer must not starve datagrams.
 func TestOverdueDeadlineDoesNotStarveReceiving(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		r := open(t, small(driver, loopback4))

@@ -9,7 +9,7 @@ import (
 	"colloid.net/workload"
 )
 
-// steady is a cell of 10 with 1000 workloads of 3 replicas whose own part runs as wanted.
+// steady returns a converged cell in a cluster of 10 cells and 1000 workloads with 3 replicas each.
 func steady(t testing.TB) (*Reconciler, *Input) {
 	var cells []placement.Cell
 	for i := range 10 {
@@ -37,7 +37,7 @@ func steady(t testing.TB) (*Reconciler, *Input) {
 		}
 	}
 	if len(in.Actual) < 100 {
-		t.Fatal("the cell has hardly anything to do")
+		t.Fatal("invalid test setup: the cell has too few instances")
 	}
 	return New(self), in
 }

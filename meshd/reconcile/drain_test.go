@@ -21,7 +21,7 @@ func TestServingInstanceLingers(t *testing.T) {
 		t.Fatal("not announced")
 	}
 	if b.r.Deadline() != b.now.Add(Linger) {
-		t.Error("no deadline for the end of the announcement")
+		t.Error("no deadline for the end of draining")
 	}
 	b.wait(Linger - 1)
 	b.expect()
@@ -31,19 +31,19 @@ func TestServingInstanceLingers(t *testing.T) {
 	b.ready[other] = 0 // the successor fails
 	b.expect()
 	if b.r.Draining(id) || !slices.Equal(b.r.DrainingChanged(), []InstanceID{id}) {
-		t.Fatal("still announced although it stays")
+		t.Fatal("the instance is still draining although it is needed again")
 	}
 	b.ready[other] = 1
 	b.expect()
 	b.wait(Linger)
 	b.expect(stop(1))
 	b.wait(RepeatInterval)
-	b.expect(stop(1)) // until it shows
+	b.expect(stop(1)) // repeated until runnerd reports it
 	b.actual[0].State = Stopping
 	b.expect()
 }
 
-// With a host port the old instance leaves first: it lingers only if other replicas serve meanwhile.
+// With a host port, the old instance stops first. It drains only if other replicas are serving.
 // Covers: F75.
 func TestBreakBeforeMakeLingersIfOthersServe(t *testing.T) {
 	for _, replicas := range []uint16{1, 2} {
@@ -91,7 +91,7 @@ func TestHaltedRollout(t *testing.T) {
 	}
 }
 
-// Nothing starts before its environment is here, and nothing stops for it.
+// Until the secrets and files arrive, the new instance does not start and the old one does not stop.
 // Covers: F83.
 func TestStartWaitsForTheEnvironment(t *testing.T) {
 	here := false
@@ -113,7 +113,7 @@ func TestStartWaitsForTheEnvironment(t *testing.T) {
 			t.Fatalf("%s: %+v", name, got)
 		}
 	}
-	b := newBench(t, self) // the helper was restarted and has forgotten it
+	b := newBench(t, self) // runnerd has restarted and lost the secrets
 	b.actual = []Actual{instance(1, Backoff)}
 	b.actual[0].NeedsEnvironment = true
 	here = false
@@ -122,11 +122,11 @@ func TestStartWaitsForTheEnvironment(t *testing.T) {
 	}
 	here = true
 	if got := run(b); len(got) != 1 || got[0].Kind != Start || got[0].ID != b.actual[0].ID {
-		t.Fatalf("not handed over again: %+v", got)
+		t.Fatalf("the environment was not resent: %+v", got)
 	}
 }
 
-// On a full cell an update replaces in place, where a second instance would only be refused.
+// On a full cell, an update stops the old instance first, because a second one would not fit.
 // Covers: F72.
 func TestUpdateOnAFullCell(t *testing.T) {
 	for _, memory := range []uint32{100, 200} {
@@ -249,7 +249,7 @@ func TestUpdateStaysWithinMaxUnavailable(t *testing.T) {
 	}
 }
 
-// Two sides of a cut never take down more than their own share, and the bound holds within each side.
+// During a partition, max_unavailable holds on each side.
 // Covers: F75.
 func TestUpdateDuringACut(t *testing.T) {
 	w := newWorld(t, 5)
@@ -271,7 +271,7 @@ func TestUpdateDuringACut(t *testing.T) {
 	}
 }
 
-// Scaling down ends the highest indices.
+// Scaling down stops the highest indices.
 // Covers: F85.
 func TestHighestIndexGoesFirst(t *testing.T) {
 	b := newBench(t, self)

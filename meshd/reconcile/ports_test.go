@@ -26,10 +26,10 @@ func TestStartWaitsForFrozenPort(t *testing.T) {
 	b.wait(2 * time.Minute)
 	b.expect()
 	b.spec(func(s *workload.Spec) { s.Ports = []workload.Port{{Host: 80, Container: 80, Protocol: workload.UDP}} })
-	b.expect(start(1)) // the same number, another port
+	b.expect(start(1)) // same port number, different protocol
 	b.wait(RepeatInterval)
 	b.spec(func(s *workload.Spec) { s.Ports = []workload.Port{{Host: 80, Container: 80}} })
-	b.actual[0].Spec = nil // of an unknown one the number counts
+	b.actual[0].Spec = nil // without a spec, the port number alone conflicts
 	b.expect()
 	b.actual[0].Ports = []uint16{443}
 	b.expect(start(1))

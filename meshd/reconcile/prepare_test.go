@@ -22,7 +22,7 @@ func standing(t testing.TB) *bench {
 	return b
 }
 
-// updating is a cell whose container has a port of the host and is to be replaced, while it serves.
+// updating returns a cell with a serving container that has a host port and is due for an update.
 func updating(t testing.TB) *bench {
 	b := standing(t)
 	b.spec(func(s *workload.Spec) { s.Ports = []workload.Port{{Host: 80, Container: 80}} })
@@ -34,7 +34,7 @@ func updating(t testing.TB) *bench {
 func (b *bench) answer(digest uint64, failure string) {
 	b.t.Helper()
 	if !b.r.Prepared(b.now, InstanceID{10, 0, digest}, failure) {
-		b.t.Fatal("the answer is not waited for")
+		b.t.Fatal("the prefetch result was not expected")
 	}
 }
 
@@ -45,7 +45,7 @@ func TestPrefetchWaitsForReadyReplicas(t *testing.T) {
 		if ready {
 			b.ready[other] = 1
 		} else {
-			b.ready[other] = 7 // the version before
+			b.ready[other] = 7 // the previous version
 			b.expect()
 			if d := b.r.Deadline(); d != b.now.Add(FailoverPrefetchDelay) {
 				t.Errorf("deadline %d", d)
@@ -70,7 +70,7 @@ func TestPrefetchWaitsForReadyReplicas(t *testing.T) {
 		b.workloads[0].Digest, b.ready[other] = 2, 2
 		b.expect(prepare(2), withdraw(1))
 		if b.r.Preparations() != 1 {
-			t.Error("a former version is remembered")
+			t.Error("the previous version's prefetch was not dropped")
 		}
 	}
 }
@@ -94,7 +94,7 @@ func TestPrefetchBackoff(t *testing.T) {
 	b.answer(1, "")
 	b.wait(time.Hour)
 	b.expect()
-	// One that answers nothing has failed, too.
+	// An unanswered request also counts as a failure.
 	b.r.Greeted(b.now, true)
 	b.expect(prepare(1))
 	b.wait(PrepareTimeout)
@@ -116,9 +116,9 @@ func TestPrefetchAfterReconnect(t *testing.T) {
 	}
 	b.r.Greeted(b.now, true)
 	b.expect(prepare(1))
-	b.r.Greeted(b.now, true) // it is killed, once
+	b.r.Greeted(b.now, true) // runnerd restarts
 	b.expect(prepare(1))
-	b.r.Greeted(b.now, true) // and again
+	b.r.Greeted(b.now, true) // runnerd restarts again
 	b.expect()
 	b.r.Greeted(b.now, false)
 	b.expect()
@@ -126,7 +126,7 @@ func TestPrefetchAfterReconnect(t *testing.T) {
 	b.expect(prepare(1))
 	b.r.Unsent(b.lastAction[0]) // the ring was full
 	b.expect(prepare(1))
-	for range 5 { // the same one says hello, as it does when its policy changes: nothing has ended
+	for range 5 { // a repeated hello, as after a policy change, interrupts nothing
 		b.r.Greeted(b.now, false)
 		b.expect(prepare(1))
 	}
@@ -167,7 +167,7 @@ func TestPrefetchSuppressed(t *testing.T) {
 			b.hold = true
 			b.expect()
 			b.hold = false
-			b.expect() // it has not been forgotten meanwhile
+			b.expect() // the prefetch is still remembered
 		}
 	}
 }
@@ -276,7 +276,7 @@ func TestOutdatedPrefetchIsWithdrawn(t *testing.T) {
 		t.Errorf("deadline in %v, want the queued prefetch to be requested now", d.Sub(b.now))
 	}
 	if _, ok := b.r.Preparation(InstanceID{10, 0, 1}); ok || b.r.Preparations() != 1 {
-		t.Error("the former version is known")
+		t.Error("the previous version's prefetch was not dropped")
 	}
 	if b.r.Prepared(b.now, InstanceID{10, 0, 1}, "") || b.r.Prepared(b.now, InstanceID{10, 0, 3}, "") {
 		t.Error("an unexpected result was accepted")
@@ -337,7 +337,7 @@ func TestUnneededPrefetchIsWithdrawn(t *testing.T) {
 	b.expect()
 
 	b = prepared()
-	b.r.Greeted(b.now, false) // the same one still keeps it
+	b.r.Greeted(b.now, false) // the same runnerd still pins the image
 	b.workloads = nil
 	b.expect(withdraw(1))
 
@@ -480,6 +480,6 @@ func TestIdlePrefetchDoesNotAllocate(t *testing.T) {
 		t.Errorf("%v allocations", n)
 	}
 	if b.r.Deadline() == clock.Never {
-		t.Error("it is never asked again")
+		t.Error("the prefetch was never retried")
 	}
 }

@@ -51,8 +51,7 @@ func TestRandomGracefulHistories(t *testing.T) {
 	}
 }
 
-// Random histories with cuts of single cells, crashes of instances and restarts of the daemon: when
-// everything is well again, exactly the placed instances run.
+// After random partitions, instance crashes and daemon restarts, exactly the placed instances run.
 // Covers: F131.
 func TestRandomFaultsConverge(t *testing.T) {
 	for seed := range uint64(testtier.Repetitions(6)) {

@@ -22,7 +22,7 @@ type bench struct {
 	workloads  []placement.Workload
 	ready      map[wire.CellID]uint64 // digest READY on a cell, any key and slot
 	frozen     bool
-	frozenKey  uint64 // this one, too
+	frozenKey  uint64 // an additional frozen workload
 	hold       bool
 	unsure     bool
 	fenced     bool
@@ -37,7 +37,7 @@ const (
 	other wire.CellID = 2
 )
 
-// newBench has one workload of one replica and digest 1, which runs on the cell where says.
+// newBench returns a bench with one single-replica workload (digest 1), placed on the given cell.
 func newBench(t testing.TB, where wire.CellID) *bench {
 	b := &bench{
 		t: t, r: New(self), now: 1e9, planner: placement.NewPlanner(1, 2), ready: map[wire.CellID]uint64{},
@@ -138,7 +138,7 @@ func TestActionsRepeatUntilReported(t *testing.T) {
 	b.wait(time.Minute)
 	b.expect()
 	if b.r.Deadline() != clock.Never {
-		t.Error("nothing to wait for, but a deadline")
+		t.Error("an idle reconciler has a deadline")
 	}
 	b.workloads = nil
 	b.expect(stop(1))
@@ -149,7 +149,7 @@ func TestActionsRepeatUntilReported(t *testing.T) {
 	b.expect()
 }
 
-// An action that was not wanted for one Run is asked for at once when it is wanted again.
+// An action that becomes necessary again is sent immediately, without waiting for RepeatInterval.
 // Covers: F131.
 func TestRepeatIntervalResets(t *testing.T) {
 	b := newBench(t, self)
@@ -181,7 +181,7 @@ func TestSettle(t *testing.T) {
 	b.expect()
 	b.wait(SettleQuiet)
 	if b.r.Deadline() != b.now {
-		t.Fatal("a new change opens no new window")
+		t.Fatal("a new edit did not restart the settle time")
 	}
 	b.wait(RepeatInterval)
 	b.expect(start(1))
@@ -234,7 +234,7 @@ func TestFencingOverridesEveryHold(t *testing.T) {
 	b.expect(stop(1))
 }
 
-// The time of a hold does not count, nor does a replacement seen in it.
+// A surplus instance does not stop while starts are held, even if its replacement is ready.
 // Covers: F66.
 func TestHoldKeepsSurplus(t *testing.T) {
 	for _, unsure := range []bool{false, true} {
@@ -251,7 +251,7 @@ func TestHoldKeepsSurplus(t *testing.T) {
 	}
 }
 
-// During a hold an operator's deletion still works, and nothing is updated.
+// While starts are held, deletions proceed but updates do not.
 // Covers: F66.
 func TestHoldAndOperators(t *testing.T) {
 	b := newBench(t, self)
@@ -289,12 +289,12 @@ func TestHigherRanksCount(t *testing.T) {
 	b.wait(RepeatInterval)
 	b.expect(start(1))
 	b.spec(func(s *workload.Spec) { s.Update.UnavailableMax = 1 })
-	b.actual[0].State = Unready // it does not serve, so its end makes nothing worse
+	b.actual[0].State = Unready // it is not serving, so stopping it is harmless
 	b.wait(RepeatInterval)
 	b.expect(start(1))
 }
 
-// The wait of min_ready starts again when the lower ranks were not READY in between.
+// The min_ready timer restarts if a lower rank stops being READY.
 // Covers: F75.
 func TestMinReadyIsContinuous(t *testing.T) {
 	b := newBench(t, self)
@@ -348,7 +348,7 @@ func TestStartFirstAndStopFirst(t *testing.T) {
 	}
 }
 
-// A third version comes while the second is not READY: the second goes, the first serves on.
+// If a third version arrives before the second is READY, the second stops and the first keeps serving.
 // Covers: F75.
 func TestHalfwayVersionGoes(t *testing.T) {
 	b := newBench(t, self)
@@ -359,7 +359,7 @@ func TestHalfwayVersionGoes(t *testing.T) {
 	b.expect()
 }
 
-// A wanted instance that is stopping is started when it is gone, not before.
+// A desired instance that is stopping is restarted only after it has exited.
 // Covers: F131.
 func TestStoppingInstanceIsAwaited(t *testing.T) {
 	b := newBench(t, self)
@@ -369,7 +369,7 @@ func TestStoppingInstanceIsAwaited(t *testing.T) {
 	b.expect(start(1))
 }
 
-// A start waits for the host port of an instance that leaves.
+// A start waits for a stopping instance to release its host port.
 // Covers: F77.
 func TestStartWaitsForThePort(t *testing.T) {
 	b := newBench(t, self)

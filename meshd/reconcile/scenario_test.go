@@ -32,7 +32,7 @@ func TestPartitionedCellReturns(t *testing.T) {
 			victim := w.cells[2]
 			before := victim.pids()
 			if len(before) == 0 {
-				t.Fatal("the cut cell runs nothing")
+				t.Fatal("the isolated cell runs nothing")
 			}
 			w.check = func() {
 				for _, key := range keys {
@@ -57,7 +57,7 @@ func TestPartitionedCellReturns(t *testing.T) {
 			w.run(30 * time.Second)
 			w.converged()
 			if after := victim.pids(); !maps.Equal(before, after) {
-				t.Errorf("instances of the cut cell changed: before %v, after %v", before, after)
+				t.Errorf("instances of the isolated cell changed: before %v, after %v", before, after)
 			}
 		})
 	}
@@ -71,7 +71,7 @@ func TestSurplusWaitsForItsReplacement(t *testing.T) {
 		key := w.apply("web", 1, workload.Spec{Replicas: 1})
 		w.run(10 * time.Second)
 		old := w.owner(key)
-		old.offer.NoNew = true // leaves
+		old.offer.NoNew = true // the cell is leaving
 		for _, c := range w.cells {
 			c.startupTime = 20 * time.Second
 			c.broken[1] = !healthy
@@ -100,7 +100,7 @@ func (w *world) owner(key uint64) *testCell {
 			}
 		}
 	}
-	w.t.Fatal("no cell runs it")
+	w.t.Fatal("no cell runs the workload")
 	return nil
 }
 
@@ -229,7 +229,7 @@ func TestConflictFreezes(t *testing.T) {
 	other := w.apply("other", 1, workload.Spec{Replicas: 2})
 	w.run(10 * time.Second)
 	w.frozen[key] = true
-	w.workloads[key] = placement.Workload{} // no single value to be had
+	w.workloads[key] = placement.Workload{} // a key in conflict has no single spec
 	owner := w.owner(key)
 	for id, instance := range owner.instances { // it crashes and waits for its restart
 		if id.KeyHash == key {
@@ -313,7 +313,7 @@ func TestDeletionAndScaleToZeroStop(t *testing.T) {
 	w.converged()
 }
 
-// meshd restarts with an empty store: nothing stops, however long it takes until it is authoritative.
+// After meshd restarts with an empty store, nothing stops until the state is authoritative.
 // Covers: F5.
 func TestEmptyStoreStopsNothing(t *testing.T) {
 	w := newWorld(t, 2)
@@ -371,7 +371,7 @@ func TestDeathMovesOnlyTheDead(t *testing.T) {
 	}
 }
 
-// A stateful replica never runs on two cells: the old one breaks before the new one makes.
+// A stateful replica never runs on two cells: the old instance stops before the new one starts.
 // Covers: SAFE-5.
 func TestStatefulBreaksBeforeItMakes(t *testing.T) {
 	w := newWorld(t, 3)
@@ -394,7 +394,7 @@ func TestStatefulBreaksBeforeItMakes(t *testing.T) {
 	w.converged()
 }
 
-// A helper whose ring takes one action at a time only delays.
+// A runnerd that accepts only one action at a time delays actions but loses none.
 // Covers: F131.
 func TestRingOfOne(t *testing.T) {
 	w := newWorld(t, 3)

@@ -25,8 +25,8 @@ type world struct {
 	cells     []*testCell // sorted by ID
 	workloads map[uint64]placement.Workload
 	frozen    map[uint64]bool
-	sorted    []placement.Workload // of this step
-	version   string               // of sorted and frozen
+	sorted    []placement.Workload // workloads in the current step
+	version   string               // changes when sorted or frozen does
 	// check, when set, runs after every step.
 	check func()
 }
@@ -43,7 +43,7 @@ type testCell struct {
 	authoritative bool
 	holdUntil     clock.Instant
 	cutAt         clock.Instant                        // 0 = connected
-	backAt        clock.Instant                        // after a cut that was noticed: when it came back
+	backAt        clock.Instant                        // when a detected partition ended
 	seen          map[wire.CellID]map[InstanceID]State // endpoints as this cell knows them
 	lastH         []placement.Cell
 	lastVersion   string
@@ -55,7 +55,7 @@ type testCell struct {
 	startupTime time.Duration
 	ringSize    int             // actions the helper takes per Run; 0 = all
 	broken      map[uint64]bool // digests that never become READY here
-	log         []string        // every start that created and every stop that ended an instance
+	log         []string        // starts and stops that took effect
 	actions     []Action
 }
 
@@ -153,7 +153,7 @@ func (c *testCell) connectedTo(other *testCell) bool {
 	return c == other || c.up && other.up && c.cutAt == 0 && other.cutAt == 0
 }
 
-// inH is the failure detector of c.
+// inH reports whether c considers another cell healthy.
 func (c *testCell) inH(other *testCell) bool {
 	if c == other {
 		return true
@@ -179,7 +179,7 @@ func (c *testCell) heal() {
 	c.cutAt = 0
 }
 
-// holds is isolation, re-admission or the settling after a boot.
+// holds reports whether starts are delayed by isolation, flap damping or a recent boot.
 func (c *testCell) holds() bool {
 	now := c.world.now
 	isolated := c.cutAt != 0 && now.Sub(c.cutAt) >= detectAfter && now.Sub(c.cutAt) < detectAfter+30*time.Second
@@ -287,7 +287,7 @@ func (c *testCell) reconcile() {
 	}
 }
 
-// perform is the helper.
+// perform simulates runnerd executing an action.
 func (c *testCell) perform(action Action) {
 	c.actions = append(c.actions, action)
 	instance, exists := c.instances[action.ID]

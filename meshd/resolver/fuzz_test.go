@@ -16,7 +16,7 @@ func FuzzReadFrame(f *testing.F) {
 		reader := bytes.NewReader(stream)
 		n, err := readFrame(reader, room[:])
 		if err != nil {
-			if n != 0 { // the length that was sent, with nothing behind it
+			if n != 0 { // only a length prefix was sent
 				t.Fatalf("%d of %d bytes, %v", n, len(stream), err)
 			}
 			return

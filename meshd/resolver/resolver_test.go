@@ -14,7 +14,7 @@ import (
 	"colloid.net/meshd/names"
 )
 
-// upstream is a resolver of the host that answers everything with 192.0.2.1, after rubbish.
+// upstream is a fake upstream resolver that sends invalid responses and then answers with 192.0.2.1.
 func upstream(t *testing.T, answer func(raw []byte) [][]byte) netip.AddrPort {
 	t.Helper()
 	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
@@ -69,7 +69,7 @@ func good(raw []byte) []byte {
 	return text
 }
 
-// serve starts a server on loopback and gives its address.
+// serve starts a server on loopback and returns its address.
 func serve(t *testing.T, options Options) netip.AddrPort {
 	t.Helper()
 	s := New(options)
@@ -148,12 +148,12 @@ func table() *names.Table {
 func TestNamesAreAnsweredAndForwarded(t *testing.T) {
 	far := upstream(t, func(raw []byte) [][]byte {
 		other := good(raw)
-		other[0]++ // of another query
+		other[0]++ // wrong query ID
 		elsewhere := good(raw)
-		elsewhere[13]++ // of another name
+		elsewhere[13]++ // wrong name
 		return [][]byte{other, elsewhere, []byte("x"), good(raw)}
 	})
-	dead := netip.MustParseAddrPort("10.64.0.9:53") // a container: never asked
+	dead := netip.MustParseAddrPort("10.64.0.9:53") // a container address, which is never queried
 	ranges := []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32"), netip.MustParsePrefix("10.64.0.0/24")}
 	at := serve(t, Options{Ranges: ranges, Table: table,
 		Upstreams: func() []netip.AddrPort { return []netip.AddrPort{dead} }})

@@ -5,14 +5,14 @@ import (
 	"testing"
 )
 
-// A sealed environment opens with its cluster's key, its workload and its digest only; equal content gives equal bytes.
+// Decryption needs the matching cluster key, workload and digest. Equal plaintexts have equal ciphertexts.
 // Covers: F83.
 func TestSealedEnvironment(t *testing.T) {
 	k, plain := testKey(1), []byte("PASSWORD=geheim")
 	digest, sealed := SealEnvironment(k, "web", plain)
 	again, sealedAgain := SealEnvironment(k, "web", plain)
 	if digest != again || !bytes.Equal(sealed, sealedAgain) {
-		t.Error("equal content, other bytes")
+		t.Error("equal plaintexts have different ciphertexts")
 	}
 	if bytes.Contains(sealed, []byte("geheim")) {
 		t.Error("not encrypted")

@@ -8,7 +8,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// slowWindow is the definition of the replay window: a set of everything ever seen.
+// slowWindow is a reference replay window that remembers every counter.
 type slowWindow struct {
 	seen map[uint64]bool
 	top  uint64
@@ -23,7 +23,7 @@ func (w *slowWindow) accept(counter uint64) bool {
 	return true
 }
 
-// TestWindowAgainstDefinition walks counters in steps of all sizes, the ends of the range included.
+// This compares the window with slowWindow, using counter steps of all sizes, including overflow.
 // Covers: F13.
 func TestWindowAgainstDefinition(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
@@ -47,8 +47,7 @@ func TestWindowAgainstDefinition(t *testing.T) {
 	})
 }
 
-// TestWindowForgetsOldLaps fills the window, then strides on: every counter that was stepped over
-// must be fresh still, in every word and across all borders.
+// When a full window advances, every skipped counter must still be accepted, including at word boundaries.
 // Covers: F13.
 func TestWindowForgetsOldLaps(t *testing.T) {
 	for _, stride := range []uint64{1, 2, 63, 64, 65, 100, 127, 128, 129, 1000,
@@ -97,13 +96,13 @@ func TestReplaysAreRefused(t *testing.T) {
 	accept(base+5, ErrReplayed)
 	accept(base+10+WindowSize, nil)
 	accept(base+10, ErrReplayed)
-	accept(base+11, nil) // the oldest place of the window
+	accept(base+11, nil) // the oldest counter in the window
 	accept(base+11, ErrReplayed)
 	accept(base+5, ErrReplayed)
 	accept(2*base+1, nil) // restarted
 	accept(base+10+WindowSize+1, ErrReplayed)
 	accept(2*base+1, ErrReplayed)
-	// Another sender's counters are its own.
+	// Each sender has its own window.
 	if _, _, err := opener.Open(sealWith(testKey(1), cellB, base+10)); err != nil {
 		t.Fatal(err)
 	}
@@ -152,8 +151,7 @@ func TestEvictedSendersCannotBeReplayed(t *testing.T) {
 	}
 }
 
-// TestFloorsAreBounded: far more senders than the table and the floors hold. The bound stays; the
-// last ones are still protected.
+// With far more senders than the table holds, memory stays bounded and recent senders keep their replay protection.
 // Covers: F13.
 func TestFloorsAreBounded(t *testing.T) {
 	const room = 2
@@ -161,7 +159,7 @@ func TestFloorsAreBounded(t *testing.T) {
 	opener := NewOpener(testKey(1), room)
 	const senders = room * (floorsPerSender + 1) * 3
 	for i := range wire.CellID(senders) {
-		// The first one comes back all the time, which must not push others out faster.
+		// Repeatedly evicting the first sender must not displace the others' floors any faster.
 		if _, _, err := opener.Open(sealWith(testKey(1), 1, base+uint64(i)+1)); err != nil {
 			t.Fatal(err)
 		}
@@ -206,7 +204,7 @@ func TestOpenerAgainstModel(t *testing.T) {
 	})
 }
 
-// checkList walks the list of rows both ways.
+// checkList checks the LRU list in both directions.
 func checkList(t *rapid.T, o *Opener) {
 	forward := 0
 	for at := o.oldest; at >= 0; at = o.senders[at].newer {
@@ -225,7 +223,7 @@ func checkList(t *rapid.T, o *Opener) {
 	}
 }
 
-// TestKeyRotation: all orders in which two cells learn a new key keep them talking.
+// Two cells keep communicating regardless of the order in which they switch keys.
 func TestKeyRotation(t *testing.T) {
 	old, new := testKey(1), testKey(2)
 	opener := NewOpener(old, 4)
@@ -241,11 +239,11 @@ func TestKeyRotation(t *testing.T) {
 	send(sealer, cellA, nil)
 	recorded := late.Seal(datagram(cellB, wire.TypeDelta, "payload"))
 	opener.Rekey(new)
-	opener.Rekey(new) // again changes nothing
+	opener.Rekey(new) // rekeying twice is a no-op
 	send(sealer, cellA, nil)
 	sealer.Rekey(new)
 	send(sealer, cellA, nil)
-	sealer.Rekey(old) // one that was slow, mixed
+	sealer.Rekey(old) // a sender that still uses the old key
 	send(sealer, cellA, nil)
 	sealer.Rekey(new)
 	if _, payload, err := open(opener, recorded); err != nil || string(payload) != "payload" {
@@ -258,7 +256,7 @@ func TestKeyRotation(t *testing.T) {
 		t.Fatalf("recorded under the old key: %v", err)
 	}
 	opener.Rekey(testKey(3))
-	opener.Rekey(testKey(4)) // two steps: the key before last is gone
+	opener.Rekey(testKey(4)) // a second rotation drops the oldest key
 	send(late, cellB, ErrForged)
 	late.Rekey(testKey(3))
 	send(late, cellB, nil)
@@ -280,7 +278,7 @@ func FuzzOpen(f *testing.F) {
 		header, payload, err := open(opener, d)
 		if err != nil {
 			if len(opener.senders) != 0 || payload != nil {
-				t.Fatal("a refused datagram left a trace")
+				t.Fatal("a rejected datagram changed the opener's state")
 			}
 			if _, payload, err := open(opener, real); err != nil || string(payload) != "payload" {
 				t.Fatalf("afterwards a real datagram is refused: %v", err)

@@ -109,8 +109,7 @@ func TestSealWithoutSpareCapacity(t *testing.T) {
 	}
 }
 
-// TestAnyFlippedBitFails: header, payload and trailer are all under the tag, and a refused
-// datagram leaves no trace.
+// The tag covers the header, payload and trailer, and a rejected datagram changes no state.
 // Covers: F12.
 func TestAnyFlippedBitFails(t *testing.T) {
 	sealed := NewSealer(testKey(1), cellA, 1).Seal(datagram(cellA, wire.TypeDelta, "some payload"))
@@ -133,7 +132,7 @@ func TestAnyFlippedBitFails(t *testing.T) {
 	if _, _, err := open(opener, sealed); err != nil {
 		t.Fatalf("after %d forgeries the real one is refused: %v", len(sealed)*8, err)
 	}
-	// The same again with the sender known.
+	// Repeat with a known sender.
 	again := NewSealer(testKey(1), cellA, 2).Seal(datagram(cellA, wire.TypeDelta, "some payload"))
 	for bit := range len(again) * 8 {
 		changed := clone(again)
@@ -261,7 +260,7 @@ func TestDerivedValuesGolden(t *testing.T) {
 		t.Errorf("hash key %s, want %s", got, goldenHashKey)
 	}
 	if o0, o1 := HashKey(testKey(2)); o0 == k0 || o1 == k1 {
-		t.Error("two clusters hash alike")
+		t.Error("two clusters have the same hash key")
 	}
 }
 
@@ -275,7 +274,7 @@ func TestGenerateKey(t *testing.T) {
 		t.Error("short random source")
 	}
 	if _, err := GenerateKey(bytes.NewReader(make([]byte, 32))); err == nil {
-		t.Error("random source of zeros")
+		t.Error("accepted a random source that returns only zeros")
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 	"colloid.net/meshd/state"
 )
 
-// long says whether the tests that simulate days are wanted: COLLOID_TIER=soak.
+// long reports whether the soak tier is selected.
 func long() bool { return testtier.IsSoak() }
 
 // heldBy counts the cells that hold a key.
@@ -68,8 +68,8 @@ func TestBothSidesOfPartitionStayAvailable(t *testing.T) {
 	until(t, w, 20*time.Second, "2 of each", func() bool { return running(w) == 4 })
 }
 
-// A write is everywhere after a logarithmic number of hops: in a tenth of a second at a delay of 5 ms, without
-// loss (CONV-1); with loss after a few retries.
+// A write reaches every cell in a logarithmic number of hops: within 100 ms at 5 ms delay (CONV-1), or after a few
+// retries with loss.
 // Covers: CONV-1.
 func TestWritesTravelInLogarithmicTime(t *testing.T) {
 	for _, cells := range []int{10, 40} {

@@ -17,7 +17,7 @@ func TestCellsThatBootTogetherWaitForTheOthers(t *testing.T) {
 			w := form(t, Options{Seed: seed, Cells: 3})
 			run(t, w, 15*time.Second)
 			w.Node(0).Set("spread.web", spec(t, 1, "/bin/a"), api.ExpectAny, nil)
-			run(t, w, 30*time.Second) // snapshots
+			run(t, w, 30*time.Second) // let the cells save snapshots
 			w.Node(2).Set("spread.web", spec(t, 1, "/bin/b"), api.ExpectAny, nil)
 			until(t, w, 5*time.Second, "all know of the second write", func() bool {
 				for _, n := range w.Nodes() {

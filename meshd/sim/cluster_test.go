@@ -12,7 +12,7 @@ import (
 	"colloid.net/workload"
 )
 
-// A machine without configuration is a cluster of one; the next needs one address (BOOT-1, BOOT-2).
+// An unconfigured machine forms a one-cell cluster, and another can join it with a single address (BOOT-1, BOOT-2).
 // Covers: BOOT-1, BOOT-2.
 func TestClusterForms(t *testing.T) {
 	for _, cells := range []int{1, 2, 3, 10} {
@@ -240,7 +240,7 @@ func TestConflictFreezesAndResolves(t *testing.T) {
 	}
 }
 
-// Leaving hands over first, then goes; the cell is a cluster of one afterwards.
+// A leaving cell hands over its instances first, and is then a one-cell cluster.
 // Covers: F8.
 func TestLeaveHandsOver(t *testing.T) {
 	for _, seed := range seeds(5) {

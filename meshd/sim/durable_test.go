@@ -45,7 +45,7 @@ func TestCorruptCellsDoNotConfirmEachOther(t *testing.T) {
 	for _, seed := range seeds(5) {
 		for _, comes := range []bool{true, false} {
 			w := form(t, Options{Seed: seed, Cells: 3})
-			run(t, w, 30*time.Second) // snapshots
+			run(t, w, 30*time.Second) // let the cells save snapshots
 			w.Node(0).Set("spread.a", Spec(3, "/bin/a"), api.ExpectAny, nil)
 			run(t, w, 5*time.Second)
 			for _, n := range w.Nodes() {

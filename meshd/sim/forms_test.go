@@ -16,7 +16,7 @@ import (
 
 // These tests check protocol requirements that need whole cells.
 
-// Ten restarts leave the number of cells as it was, and every identity.
+// Ten restarts change neither the number of cells nor their IDs.
 // Covers: F3.
 func TestTenRestartsLeaveNoGhosts(t *testing.T) {
 	for _, seed := range seeds(3) {
@@ -30,7 +30,7 @@ func TestTenRestartsLeaveNoGhosts(t *testing.T) {
 			n.Boot()
 			run(t, w, 8*time.Second)
 		}
-		until(t, w, time.Minute, "whole again", w.Formed)
+		until(t, w, time.Minute, "the cluster to recover", w.Formed)
 		for _, m := range w.Nodes() {
 			contacts := 0
 			m.cell.Store().Walk(state.PrefixHealth, func(r crdt.Register) bool {
@@ -118,7 +118,7 @@ func TestUnauthenticatedDatagramsOfAllTypesChangeNothing(t *testing.T) {
 	}
 }
 
-// A hundred restarts, orderly and not, never seal two datagrams under one counter.
+// A hundred restarts, clean or not, never reuse a nonce counter.
 // Covers: F13.
 func TestHundredRestartsReuseNoCounter(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 2})
@@ -216,7 +216,7 @@ func TestDeafCellDiesOnce(t *testing.T) {
 			register, _ := n.cell.Store().Get([]byte(state.StatusKey(deaf.ID())))
 			raw, _ := register.Live()
 			if status, err := state.ParseCellStatus(raw); n != deaf && (err != nil || status.MemberState != state.Dead) {
-				t.Fatalf("seed %d: n%d takes the deaf cell for %v", seed, n.Index, status.MemberState)
+				t.Fatalf("seed %d: n%d sees the deaf cell as %v", seed, n.Index, status.MemberState)
 			}
 		}
 		run(t, w, time.Minute)
@@ -274,7 +274,7 @@ func TestPlanIsIndependentOfConnectivity(t *testing.T) {
 		run(t, w, 20*time.Second)
 		for i, a := range w.Nodes() {
 			for j, b := range w.Nodes() {
-				if i/4 != j/4 && i%4 != j%4 { // two racks, with one link for each pair of places
+				if i/4 != j/4 && i%4 != j%4 { // two racks, linked only between machines at the same position
 					w.Cut(a, b)
 				}
 			}
@@ -305,14 +305,14 @@ func TestPlanIsIndependentOfConnectivity(t *testing.T) {
 			}
 			for _, i := range n.Host().sorted() {
 				if n.Index%2 == 1 || i.key == "spread.arm" && n.arch != "arm64" {
-					t.Errorf("seed %d: n%d cannot run %s and does", seed, n.Index, i.key)
+					t.Errorf("seed %d: n%d runs %s although it is not eligible", seed, n.Index, i.key)
 				}
 			}
 		}
 	}
 }
 
-// A ring to runnerd that holds one command delays and loses nothing.
+// A runnerd queue that holds only one command loses none.
 // Covers: F131.
 func TestRingOfOneCommand(t *testing.T) {
 	for _, seed := range seeds(3) {

@@ -69,15 +69,15 @@ func TestGenerateEachVerbAlone(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !slices.ContainsFunc(Generate(1, 7, time.Hour, verbs).Faults, func(f Fault) bool { return f.Verb == verb }) {
-			t.Errorf("-faults %s never plays it", verb)
+			t.Errorf("-faults %s never generates that fault", verb)
 		}
 	}
 }
 
-// ciSeeds is how many scenarios continuous integration plays, see cmd/colloid-sim.
+// ciSeeds is the number of scenarios that CI runs; see cmd/colloid-sim.
 const ciSeeds = 850
 
-// The scenarios of continuous integration have every verb, and all that a specification and a machine can say.
+// The CI scenarios cover every fault verb and every workload and machine option.
 func TestCIScenariosCoverAllOptions(t *testing.T) {
 	verbs, said := make(map[Verb]int), make(map[string]int)
 	for seed := range uint64(ciSeeds) {

@@ -49,7 +49,7 @@ func seeds(n int) []uint64 {
 	return list
 }
 
-// world makes a world whose timeline is printed when the test fails.
+// world creates a world whose timeline is printed when the test fails.
 func world(t *testing.T, options Options) *World {
 	t.Helper()
 	var lines []string
@@ -92,7 +92,7 @@ func until(t *testing.T, w *World, limit time.Duration, what string, done func()
 	t.Helper()
 	took, ok := w.Until(limit, done)
 	if !ok {
-		t.Fatalf("seed %d: %s: not within %v (failure: %v)", w.options.Seed, what, limit, w.Failure)
+		t.Fatalf("seed %d: %s: timed out after %v (failure: %v)", w.options.Seed, what, limit, w.Failure)
 	}
 	return took
 }

@@ -67,7 +67,7 @@ func TestClonedCell(t *testing.T) {
 		})
 		t.Logf("seed %d: all cells report the duplicate ID after %v", seed, took)
 		duplicate.PowerOff()
-		w.Node(1).Kill() // as the alarm asks
+		w.Node(1).Kill() // the remedy that the alarm suggests
 		w.Node(1).Boot()
 		run(t, w, 3*time.Minute)
 		for _, n := range w.Nodes()[:3] {
@@ -76,7 +76,7 @@ func TestClonedCell(t *testing.T) {
 			}
 		}
 		if !w.Formed() || !settled(w) {
-			t.Fatalf("seed %d: not in order again: %s", seed, w.describe())
+			t.Fatalf("seed %d: the cluster did not recover: %s", seed, w.describe())
 		}
 	}
 }
@@ -128,7 +128,7 @@ func TestSuspendCausesNoFalseDeaths(t *testing.T) {
 	}
 }
 
-// A clock that jumps forward by an hour expires everything at once and proves nothing.
+// A one-hour clock jump expires all timers but must not be treated as evidence of a failure.
 // Covers: F11.
 func TestClockJump(t *testing.T) {
 	for _, seed := range seeds(5) {

@@ -15,7 +15,7 @@ func polled(t *testing.T, w *World, limit time.Duration, what string, done func(
 	}
 }
 
-// declared is how many of the others a machine has declared dead.
+// declared returns how many of the others a machine has declared dead.
 func declared(t *testing.T, n *Node) int { return int(metric(t, n, "colloid_deaths_declared_total")) }
 
 // A few cells isolated together, as by a failed switch, declare no others dead even in a large cluster. The majority
@@ -42,7 +42,7 @@ func TestIsolatedGroupDeclaresNoDeaths(t *testing.T) {
 				}
 			}
 			w.Unite()
-			polled(t, w, 20*time.Second, "whole again", w.Formed)
+			polled(t, w, 20*time.Second, "the cluster to recover", w.Formed)
 		}
 	}
 }
@@ -63,7 +63,7 @@ func TestCellsBehindFailedNATDeclareNoDeaths(t *testing.T) {
 				t.Errorf("seed %d, %v after forming: two behind a router that is off declare %d others dead", seed, wait, dead)
 			}
 			w.Node(2).setRouters(false)
-			polled(t, w, 90*time.Second, "whole again", w.Formed)
+			polled(t, w, 90*time.Second, "the cluster to recover", w.Formed)
 		}
 	}
 }

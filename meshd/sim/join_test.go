@@ -233,7 +233,7 @@ func addressesKnown(w *World) bool {
 	return true
 }
 
-// Two members know only useless addresses of each other, so they have to ask the rest.
+// Two members have only unusable addresses for each other, so they must look each other up through peers.
 func TestLookupFindsMembersWithWrongAddresses(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 5})
 	run(t, w, 30*time.Second)

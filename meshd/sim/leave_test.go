@@ -131,7 +131,7 @@ func TestRejoinClearsDrain(t *testing.T) {
 		}
 		register, found := w.Node(1).cell.Store().Get([]byte(state.DrainKey(drained.ID())))
 		if wanted := found && !register.Absent(); wanted != unheard {
-			t.Errorf("unheard %v: after the leave it is to be empty: %v", unheard, wanted)
+			t.Errorf("unheard %v: after the leave the cell is drained: %v", unheard, wanted)
 		}
 		w.Heal()
 		drained.Connect(w.Node(1))

@@ -24,8 +24,7 @@ func readyNow(w *World, image string) (n int) {
 	return n
 }
 
-// Updates one after the other, also while datagrams are lost, late and twice: never more than max_unavailable are
-// missing, and each update ends.
+// Successive updates complete and respect max_unavailable, even with lost, delayed and duplicated datagrams.
 // Covers: F75.
 func TestUpdatesUnderNetworkFaults(t *testing.T) {
 	for _, seed := range seeds(6) {
@@ -66,8 +65,8 @@ func portSpec(replicas int, image string, update workload.Update) []byte {
 	return raw
 }
 
-// An update while the cluster is cut in two: each side has its own bound, and after the healing every replica runs
-// the new version.
+// During a partition, each side of an update respects max_unavailable. After it heals, every replica runs the new
+// version.
 // Covers: F75.
 func TestUpdateInAPartition(t *testing.T) {
 	for _, seed := range seeds(4) {
@@ -308,7 +307,7 @@ func TestNothingPlainOnDiskOrWire(t *testing.T) {
 	until(t, w, 15*time.Minute, "the body to be deleted", func() bool { return len(w.Node(2).disk.bodies) == 0 })
 }
 
-// The last eight versions are remembered, with their environments; older ones go.
+// The last eight versions are remembered, with their environments; older ones are deleted.
 func TestHistoryIsBounded(t *testing.T) {
 	w := form(t, Options{Seed: 4, Cells: 3})
 	run(t, w, 15*time.Second)
@@ -399,7 +398,7 @@ func TestDrainConflictIsShown(t *testing.T) {
 	}
 }
 
-// Two clusters that become one: the sealed environment is sealed again with the other key, and the workload runs.
+// After a cluster merge, secrets are re-encrypted with the new cluster's key and the workload runs.
 // Covers: F83.
 func TestMergeImportsEnvironments(t *testing.T) {
 	w := form(t, Options{Seed: 6, Cells: 2})
@@ -456,7 +455,7 @@ func TestSimLifecycleUnderFaults(t *testing.T) {
 		if !w.wait(stateWithin, "CONV-2", func() bool { return w.Formed() && w.sameState() }) {
 			t.Fatal(w.Failure)
 		}
-		for _, n := range w.Nodes() { // also where two operators disagreed
+		for _, n := range w.Nodes() { // including drains that are in conflict
 			w.Apply(Fault{Verb: Uncordon, Node: 0, Other: n.Index})
 			n.Drain(n, false)
 			run(t, w, time.Second)

@@ -15,7 +15,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// warnings are the texts of the alarms of a severity.
+// warnings returns the texts of the alarms of a severity.
 func warnings(n *Node, severity string) (texts []string) {
 	n.Command(cell.Request{Code: api.CodeStatus}, func(r cell.Response) {
 		var status api.Status
@@ -57,7 +57,7 @@ func TestSingleCellWaitsForAcceptLoss(t *testing.T) {
 		}
 		n.Kill()
 		n.disk.lose()
-		for range 2 { // the second start has no damaged file any more
+		for range 2 { // the loss must persist after the corrupt file is set aside
 			n.Boot()
 			run(t, w, 10*time.Minute)
 			if n.cell.Phase() != cell.Booting || len(n.Running()) != 2 {
@@ -91,7 +91,7 @@ func TestSingleCellWaitsForAcceptLoss(t *testing.T) {
 	}
 }
 
-// A member whose files are damaged has everything again from the others, and says nothing of it any more.
+// A member with corrupt files recovers its state from peers, and its alarm clears.
 // Covers: F157.
 func TestMemberRecoversFromTheOthers(t *testing.T) {
 	for _, seed := range seeds(5) {
@@ -207,7 +207,7 @@ func TestReflectedDatagramIsNotDuplicateID(t *testing.T) {
 	}
 	run(t, w, 12*time.Minute)
 	if texts := warnings(n, "critical"); len(texts) > 0 {
-		t.Fatalf("the alarm stays without proof: %q", texts)
+		t.Fatalf("the alarm did not expire: %q", texts)
 	}
 }
 

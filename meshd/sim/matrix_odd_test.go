@@ -13,7 +13,7 @@ import (
 // oddities are disruptions during NAT classification and hole punching.
 var oddities = []struct {
 	name     string
-	strict   bool // every pair is direct at the first attempt all the same
+	strict   bool // every pair must still connect directly on the first attempt
 	tracking bool // see Options.Tracking
 	spread   time.Duration
 	begin    func(w *World)
@@ -107,7 +107,7 @@ func (w *World) joinOn(n, seed *Node) {
 	w.After(2*time.Second, func() { w.joinOn(n, seed) })
 }
 
-// oddMatrix runs one such matrix.
+// oddMatrix tests all NAT pairs under one kind of disruption.
 func oddMatrix(t *testing.T, seed uint64, spread time.Duration, begin func(*World), strict, tracking bool) {
 	networkFault := NetworkOptions{}
 	switch seed % 3 {
@@ -191,9 +191,9 @@ func oddMatrix(t *testing.T, seed uint64, spread time.Duration, begin func(*Worl
 		times = append(times, fmt.Sprint(left))
 		settled = left == 0
 	}
-	t.Logf("seed %d: formed after %v, then pairs that are not yet as theory has it, every 5 s: %s", seed, formed, strings.Join(times, " "))
+	t.Logf("seed %d: formed after %v, then pairs without their expected path, every 5 s: %s", seed, formed, strings.Join(times, " "))
 	if !settled || w.now > formed+3*time.Minute {
-		t.Errorf("seed %d: %v (n%d) and %v (n%d) were among the last, %v after all were there\n%s", seed, last[0].NAT, last[0].Index,
+		t.Errorf("seed %d: %v (n%d) and %v (n%d) were among the last, %v after all joined\n%s", seed, last[0].NAT, last[0].Index,
 			last[1].NAT, last[1].Index, w.now-formed, h.of(last[0], last[1]))
 	}
 	if !strict {

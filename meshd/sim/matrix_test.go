@@ -10,7 +10,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// theory says whether two machines can talk without a relay.
+// theory reports whether two machines should be able to connect without a relay.
 func theory(w *World, a, b *Node) bool {
 	if a.NAT == Blocked || b.NAT == Blocked {
 		return a == w.Node(0) || b == w.Node(0)
@@ -60,16 +60,16 @@ func matrixHistory(t *testing.T, seed uint64, loss float64) (*World, *histories)
 	for _, n := range w.Nodes()[1:] {
 		delay := time.Duration(w.Random().Int64N(int64(spread)))
 		if n.NAT == Blocked {
-			delay = 0 // of the whole cluster it can get the state from the first machine alone, and asks all in turn
+			delay = 0 // join early: it can sync only with the first machine, but tries all members in turn
 		}
 		w.After(delay, func() { w.rejoin(n) })
 	}
 	run(t, w, spread)
-	until(t, w, 3*time.Minute, "all machines to be there", w.Formed)
+	until(t, w, 3*time.Minute, "all machines to join", w.Formed)
 	return w, h
 }
 
-// pathsSettle runs until all pairs are as theory has it, and a little longer.
+// pathsSettle runs until every pair has the expected path, and a little longer.
 func pathsSettle(t *testing.T, w *World, limit time.Duration) {
 	t.Helper()
 	w.Until(limit, func() bool {
@@ -146,8 +146,8 @@ func TestEveryPairOfNATs(t *testing.T) {
 	}
 }
 
-// Where datagrams are lost, those of an attempt are sent again in the same attempt: hardly any pair takes a second one.
-// Pairs that search are not counted: a search may miss.
+// With packet loss, retransmissions let almost every pair connect on its first attempt. Port searches are excluded,
+// because they can miss.
 // Covers: F35.
 func TestLossRarelyCausesSecondAttempt(t *testing.T) {
 	count := 2

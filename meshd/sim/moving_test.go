@@ -23,7 +23,7 @@ func TestCommittedJoinWaitsForSlowDisk(t *testing.T) {
 	joiner.connect(seed, false, func(r cell.Response) { replies = append(replies, r) })
 	run(t, w, 100*time.Millisecond)
 	joiner.disk.latency = 10 * time.Minute // for all later storage calls
-	until(t, w, 20*time.Minute, "the directory says the new cluster", func() bool {
+	until(t, w, 20*time.Minute, "the new cluster to be saved", func() bool {
 		return seal.ClusterID(joiner.disk.cluster.Key) == seed.cell.ClusterID()
 	})
 	if joiner.cell.ClusterID() != seed.cell.ClusterID() {
@@ -47,13 +47,13 @@ func TestPreviousClusterLogIsIgnored(t *testing.T) {
 	joiner.Set("spread.old", Spec(1, "/bin/old"), api.ExpectAny, nil)
 	run(t, w, time.Second)
 	joiner.connect(seed, true, nil)
-	until(t, w, time.Minute, "the directory says the new cluster", func() bool {
+	until(t, w, time.Minute, "the new cluster to be saved", func() bool {
 		return seal.ClusterID(joiner.disk.cluster.Key) == seed.cell.ClusterID()
 	})
 	joiner.Kill()
 	seed.Kill()
 	if len(joiner.disk.writes) == 0 {
-		t.Fatal("the log has no write: the test shows nothing")
+		t.Fatal("invalid test setup: the log is empty")
 	}
 	joiner.Boot()
 	run(t, w, 10*time.Minute)

@@ -15,7 +15,7 @@ import (
 
 // Mutation tests for the gossip, collection, move and capacity rules; see mutation_test.go.
 
-// deletedBehindN3 is a workload that goes while n3 is away; nothing but the tombstone tells it.
+// deletedBehindN3 deletes a workload while n3 is unreachable, so n3 can learn of it only from the tombstone.
 func deletedBehindN3() []Fault {
 	return append(quietWorkload(),
 		Fault{At: 130 * time.Second, For: 40 * time.Second, Verb: Partition, Groups: []int{0, 0, 0, 1}},
@@ -123,7 +123,7 @@ func TestCheckerFiresForExcessGossip(t *testing.T) {
 	})
 }
 
-// Gossip that passes one cell by: anti-entropy would bring it half a minute later.
+// Gossip skips one cell, which gets the write only from anti-entropy 30 s later.
 // Covers: F42.
 func TestCheckerFiresForMissedGossip(t *testing.T) {
 	broken(t, "GOSSIP", writesWithoutFaults(), func(w *World) {
@@ -182,7 +182,7 @@ func TestCheckerFiresForMemory(t *testing.T) {
 	broken(t, "CAPACITY", nil, func(w *World) {
 		w.After(20*time.Second, func() { w.Node(0).Set("spread.big", demandingSpec(t, 60000, 0), api.ExpectAny, nil) })
 		w.After(60*time.Second, func() {
-			for _, n := range w.Nodes() { // one of them has it
+			for _, n := range w.Nodes() { // one of these nodes runs the replica
 				n.host.Do(startOf("spread.more", 1, demandingSpec(t, 30000, 0)))
 			}
 		})
@@ -201,7 +201,7 @@ func TestCheckerFiresForAPort(t *testing.T) {
 	})
 }
 
-// A plan that was made for other cells than those that there are.
+// The plan was computed for cells with different properties.
 // Covers: F72.
 func TestCheckerFiresForAPlan(t *testing.T) {
 	spec := func(change func(s *workload.Spec)) *workload.Spec {
@@ -255,7 +255,7 @@ func TestCheckerFiresForAPlan(t *testing.T) {
 			t.Errorf("want %q: %v", test.want, err)
 		}
 	}
-	// Two workloads of one port, each planned as if it were alone.
+	// Two workloads with the same host port are planned independently.
 	alone := func(hash uint64, key string) (placement.Workload, *placement.Plan) {
 		w := placement.Workload{Key: key, KeyHash: hash, Spec: spec(func(s *workload.Spec) { s.MemoryMiB, s.Ports = 0, port })}
 		return w, placement.NewPlanner(1, 2).Compute(cells, []placement.Workload{w})
@@ -266,7 +266,7 @@ func TestCheckerFiresForAPlan(t *testing.T) {
 	}
 	load := &taken{ports: make(map[workload.Port]string)}
 	if b, _ := alone(2, "spread.b"); load.add(&a, &cells[0].Capacity) != nil || load.add(&b, &cells[0].Capacity) == nil {
-		t.Error("two workloads on one port are taken for well placed")
+		t.Error("the checker accepted two workloads on one port")
 	}
 }
 

@@ -19,10 +19,9 @@ import (
 	"colloid.net/workload"
 )
 
-// A checker that never fires proves nothing. Each rule is broken here once, on purpose, in a world that
-// obeys it otherwise; exactly that rule must object.
+// Each test here deliberately violates one rule and checks that exactly that rule's checker fails.
 
-// broken plays a quiet scenario in which something breaks a rule, and wants to see the rule's name.
+// broken runs a scenario with an injected bug and expects the named rule to fail.
 func broken(t *testing.T, rule string, faults []Fault, breaking func(w *World)) {
 	t.Helper()
 	brokenFor(t, nil, rule, faults, breaking)
@@ -37,7 +36,7 @@ func brokenIn(t *testing.T, d time.Duration, checkers []*Checker, rule string, f
 	t.Helper()
 	s := Scenario{Seed: 1, Cells: 4, Duration: d, Faults: faults, Checkers: checkers}
 	if result := s.Run(nil); result.Failure != nil {
-		t.Fatalf("the world is not sound before it is broken: %v", result.Failure)
+		t.Fatalf("the scenario fails even without the injected bug: %v", result.Failure)
 	}
 	s.Prepare = breaking
 	result := s.Run(nil)
@@ -46,12 +45,12 @@ func brokenIn(t *testing.T, d time.Duration, checkers []*Checker, rule string, f
 	}
 }
 
-// quietWorkload is one workload and nothing else.
+// quietWorkload returns one workload and nothing else.
 func quietWorkload() []Fault {
 	return []Fault{{At: 15 * time.Second, Verb: Write, Key: "spread.web", Replicas: 2, Image: "/bin/web"}}
 }
 
-// conflict is a partition with a write on both sides.
+// conflict returns a partition with a write on both sides.
 func conflict() []Fault {
 	return append(quietWorkload(),
 		Fault{At: 20 * time.Second, For: time.Second, Verb: Partition, Groups: []int{0, 1, 0, 1}},
@@ -75,7 +74,7 @@ func TestConflictCheckerFires(t *testing.T) {
 // Covers: SAFE-2.
 func TestSafe2CheckerFires(t *testing.T) {
 	broken(t, "SAFE-2", conflict(), func(w *World) {
-		w.After(40*time.Second, func() { clear(w.Node(2).cell.ConflictKeys()) }) // a cell overlooks it
+		w.After(40*time.Second, func() { clear(w.Node(2).cell.ConflictKeys()) }) // a cell fails to report the conflict
 	})
 }
 
@@ -183,7 +182,7 @@ func TestCheckerFiresForTwoOwners(t *testing.T) {
 	}
 	w.now += oneOwnerWithin // skip ahead without running the cells
 	if err := oneOwner(w); err == nil {
-		t.Fatal("two owners are taken for one")
+		t.Fatal("the checker missed a second owner")
 	}
 }
 
@@ -218,7 +217,7 @@ func TestConsistencyCheckerFires(t *testing.T) {
 	dot := wire.Dot{Actor: 77, Sequence: 1 << wire.CounterBits}
 	forge(w.Node(1).cell.Store(), "spread.web", dot, Spec(1, "/bin/a"), nil)
 	if check := checkSameState(); check.Name != "SEC" || check.Settled(w) == nil {
-		t.Fatal("two states are taken for one")
+		t.Fatal("the checker missed differing states")
 	}
 }
 
@@ -234,7 +233,7 @@ func TestSamePlanCheckerFires(t *testing.T) {
 	}
 	*w.Node(1).Orchestrator().Plan() = *placement.NewPlanner(1, 2).Compute(nil, nil) // one cell plans nothing
 	if check.Name != "EXEC-2" || check.Settled(w) == nil {
-		t.Fatal("different plans are taken for equal")
+		t.Fatal("the checker missed differing plans")
 	}
 }
 
@@ -279,7 +278,7 @@ func TestResourceBoundCheckerFires(t *testing.T) {
 	})
 }
 
-// forge puts an entry into one store behind the back of its cell.
+// forge inserts an entry directly into one store, bypassing its cell.
 func forge(store *crdt.Store, key string, dot wire.Dot, value, context []byte) {
 	if context == nil {
 		context = wire.AppendDot(nil, dot)
@@ -292,7 +291,7 @@ func forge(store *crdt.Store, key string, dot wire.Dot, value, context []byte) {
 // Covers: F26.
 func TestVersionCheckerFires(t *testing.T) {
 	broken(t, "VERSION", []Fault{{At: time.Second, For: time.Hour, Verb: Upgrade, Node: 1}}, func(w *World) {
-		w.After(110*time.Second, func() { // a cell that does not look at contacts
+		w.After(110*time.Second, func() { // a cell ignores its peers' advertised versions
 			datagram := wire.AppendHeader(nil, wire.Header{
 				Version: NextVersions.Max, Type: wire.TypeLeave, Sender: w.Node(0).ID()})
 			w.network.send(w.Node(0), w.Node(0).Address, w.Node(2).Address, datagram)
@@ -300,7 +299,7 @@ func TestVersionCheckerFires(t *testing.T) {
 	})
 }
 
-// A placement that ranks the cells again whenever one dies: replicas of cells that live move too.
+// Simulate a placement that reshuffles healthy replicas whenever a cell dies.
 // Covers: EXEC-3.
 func TestMinimalMoveCheckerFires(t *testing.T) {
 	faults := append(quietWorkload(), Fault{At: 40 * time.Second, For: 30 * time.Second, Verb: Crash, Node: 1})
@@ -325,7 +324,7 @@ func TestMinimalMoveCheckerFires(t *testing.T) {
 	brokenFor(t, []*Checker{breaker, checkMovement()}, "EXEC-3", faults, func(*World) { breaks = true })
 }
 
-// A table without a bound: the cells hold more in it than they say is the most.
+// Simulate a table that exceeds its declared limit.
 func TestBoundsCheckerFiresForGrowingTable(t *testing.T) {
 	breaks := false
 	bounds := checkOccupancies(func(n *Node) []cell.Occupancy {
@@ -340,7 +339,7 @@ func TestBoundsCheckerFiresForGrowingTable(t *testing.T) {
 	brokenFor(t, []*Checker{bounds}, "bounds", quietWorkload(), func(*World) { breaks = true })
 }
 
-// Timers that make timers: work in progress that only grows.
+// Simulate timers that multiply without bound.
 func TestBoundsCheckerFiresForEndlessWork(t *testing.T) {
 	broken(t, "bounds", nil, func(w *World) {
 		var breed func()
@@ -353,7 +352,7 @@ func TestBoundsCheckerFiresForEndlessWork(t *testing.T) {
 	})
 }
 
-// Operators resolve and nothing comes of it: the disks take no more writes.
+// Conflicts cannot be resolved, because the disks reject all writes.
 // Covers: SAFE-3.
 func TestSafe3CheckerFires(t *testing.T) {
 	broken(t, "SAFE-3", conflict(), func(w *World) {
@@ -419,7 +418,7 @@ func TestCheckerFiresForAnotherEnvironment(t *testing.T) {
 				raw, _ := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/x", EnvironmentDigest: digest})
 				n.host.Do(reconcile.Action{Kind: reconcile.Start, Key: "spread.web", Spec: raw, Environment: e})
 			}
-			start(seal.EnvironmentDigest(n.disk.cluster.Key, "web", plain)) // this one is in order
+			start(seal.EnvironmentDigest(n.disk.cluster.Key, "web", plain)) // this start is valid
 			if w.Failure != nil {
 				t.Errorf("the right environment: %v", w.Failure)
 			}
@@ -443,7 +442,7 @@ func TestSocketCheckerFires(t *testing.T) {
 	})
 }
 
-// Every rule that can end a run has been broken above, and the table in docs/testing.md says where.
+// Every rule must have a mutation test that is listed in docs/testing.md.
 func TestEverySimRuleHasMutation(t *testing.T) {
 	var source []byte
 	for _, file := range []string{"mutation_test.go", "mutation_load_test.go"} {

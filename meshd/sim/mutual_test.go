@@ -9,14 +9,14 @@ import (
 	"colloid.net/meshd/cell"
 )
 
-// circle is a number of machines, each a cluster of its own, of which each is told to join the next.
+// circle is a ring of one-cell clusters, each of which joins the next.
 type circle struct {
 	w      *World
 	merge  bool
-	asking map[*Node]int // process of a machine that has a connect in progress
+	asking map[*Node]int // run number of each machine with a connect in progress
 }
 
-// newCircle makes the machines; with merge each of them has a workload of its own.
+// newCircle creates the machines; with merge each of them has a workload of its own.
 func newCircle(t *testing.T, seed uint64, cells int, merge bool) *circle {
 	t.Helper()
 	c := &circle{w: world(t, Options{Seed: seed, Cells: cells}), merge: merge, asking: map[*Node]int{}}
@@ -40,7 +40,7 @@ func newCircle(t *testing.T, seed uint64, cells int, merge bool) *circle {
 
 func key(i int) string { return fmt.Sprintf("spread.a%d", i) }
 
-// ask has a machine join the next one, again and again until it is in a cluster with another, as --join does.
+// ask makes a machine retry joining the next one until it has a peer, as --join does.
 func (c *circle) ask(n *Node) {
 	nodes := c.w.Nodes()
 	target := nodes[(n.Index+1)%len(nodes)]
@@ -57,7 +57,7 @@ func (c *circle) ask(n *Node) {
 	})
 }
 
-// start has all ask within a moment.
+// start makes all machines begin joining at about the same time.
 func (c *circle) start() {
 	for _, n := range c.w.Nodes() {
 		c.w.After(time.Duration(c.w.Random().Int64N(int64(300*time.Millisecond))), func() { c.ask(n) })
@@ -124,7 +124,7 @@ func TestCellsThatJoinEachOther(t *testing.T) {
 	}
 }
 
-// The same while processes are killed at any moment of it: nothing that was acknowledged is lost.
+// Concurrent joins lose no acknowledged write, even if processes are killed at random.
 // Covers: BOOT-2.
 func TestCellsThatJoinEachOtherAndCrash(t *testing.T) {
 	for _, cells := range []int{2, 3} {

@@ -47,12 +47,12 @@ func TestPublicConeComesBackAfterRebinding(t *testing.T) {
 				run(t, w, time.Duration(10+7*round)*time.Second)
 			}
 		}
-		t.Logf("%v: %d public; slowest write towards it %v, of its own %v", kind, public, slowest, slowestBack)
+		t.Logf("%v: %d public; slowest write inbound %v, outbound %v", kind, public, slowest, slowestBack)
 		if public == 0 && len(seeds(8)) > 1 {
 			t.Errorf("no %v cell found out that it is public", kind)
 		}
 		if slowest > 3*time.Second || slowestBack > 3*time.Second {
-			t.Errorf("%v: a write took %v, one of its own %v", kind, slowest, slowestBack)
+			t.Errorf("%v: an inbound write took %v, an outbound one %v", kind, slowest, slowestBack)
 		}
 	}
 }

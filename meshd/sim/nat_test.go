@@ -14,7 +14,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// behindAll is one or two machines of each kind behind two that are public.
+// behindAll lists two public machines and one or two behind each kind of NAT.
 func behindAll(each int) []NATKind {
 	kinds := []NATKind{Public, Public}
 	for k := FullCone; k < NATKinds; k++ {
@@ -34,9 +34,8 @@ func formBehind(t *testing.T, seed uint64, kinds []NATKind, options NetworkOptio
 	return w
 }
 
-// Machines with addresses of IP version 6 need no translation, but their firewalls let in nothing but answers: two of
-// them go direct all the same, since both send at once, at the first attempt, and stay so after their firewalls have
-// forgotten everything.
+// IPv6 machines behind stateful firewalls connect directly on the first attempt, and again after the firewalls lose
+// their state.
 // Covers: F33, F35.
 func TestIPv6BehindFirewalls(t *testing.T) {
 	for _, seed := range seeds(3) {
@@ -140,7 +139,7 @@ func TestIdleRelayedCellStaysAMember(t *testing.T) {
 // Covers: F36.
 func TestRebindingAndRebootRecover(t *testing.T) {
 	slowest := time.Duration(0)
-	defer func() { t.Logf("slowest write behind a router that forgot or came back: %v", slowest) }()
+	defer func() { t.Logf("slowest write after a NAT rebinding or reboot: %v", slowest) }()
 	for _, kind := range []NATKind{FullCone, PortRestricted, Symmetric, DoubleNAT} {
 		for _, seed := range seeds(3) {
 			w := formBehind(t, seed, []NATKind{Public, Public, Public, kind, PortRestricted, Symmetric}, NetworkOptions{})
@@ -200,7 +199,7 @@ func TestOnePublicCellIsEnough(t *testing.T) {
 			run(t, w, 90*time.Second)
 			key := fmt.Sprintf("spread.k%d", i)
 			w.Node(3).Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
-			until(t, w, 3*time.Second, key+" on the living", func() bool { return heldBy(w, key) == 5-i })
+			until(t, w, 3*time.Second, key+" on the live cells", func() bool { return heldBy(w, key) == 5-i })
 		}
 		if len(wrong) != 0 {
 			t.Errorf("seed %d: declared dead while up: %v", seed, wrong)
@@ -256,7 +255,7 @@ func TestLostHomeRelayIsReplaced(t *testing.T) {
 				w.Cut(other, n)
 			}
 		}
-		took := until(t, w, 15*time.Second, "two other homes", func() bool {
+		took := until(t, w, 15*time.Second, "two new home relays", func() bool {
 			homes := n.cell.HomeRelays()
 			return len(homes) == 2 && homes[0] != lost && homes[1] != lost
 		})
@@ -276,7 +275,7 @@ func TestLostHomeRelayIsReplaced(t *testing.T) {
 // Covers: F155.
 func TestRelayedDatagramsTeachNoAddress(t *testing.T) {
 	w := formBehind(t, 1, behindAll(1), NetworkOptions{})
-	places := make(map[wire.CellID]map[string]bool) // by cell: where it may be looked for
+	places := make(map[wire.CellID]map[string]bool) // valid addresses of each cell
 	for _, n := range w.Nodes() {
 		host := n.Address.Addr().String()
 		places[n.ID()] = map[string]bool{host: true}
@@ -421,5 +420,5 @@ func TestRebindingAmongMany(t *testing.T) {
 			run(t, w, 8*time.Second)
 		}
 	}
-	t.Logf("slowest write behind a router that forgot or came back: %v", slowest)
+	t.Logf("slowest write after a NAT rebinding or reboot: %v", slowest)
 }

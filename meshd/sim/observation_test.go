@@ -42,7 +42,7 @@ func TestForgedPingsChangeNoClass(t *testing.T) {
 			run(t, w, 50*time.Millisecond)
 		}
 		if now := metricOf(t, victim, "colloid_datagrams_unsealed_total"); now != unsealed {
-			t.Fatalf("%v of the forged datagrams were not even opened", now-unsealed)
+			t.Fatalf("%v of the forged datagrams failed authentication", now-unsealed)
 		}
 		if after := victim.cell.Finding(); fmt.Sprint(after) != fmt.Sprint(before) {
 			t.Errorf("%v: %+v became %+v", kind, before, after)

@@ -52,8 +52,7 @@ func TestWritesInTurnRaiseNoAlarm(t *testing.T) {
 	}
 }
 
-// Connecting a cell to itself, as with one list of seeds for all machines, is refused and costs it nothing: it is no
-// sign of a cloned disk.
+// Connecting a cell to itself, as with a shared seed list, is rejected without a duplicate ID alarm.
 // Covers: F2.
 func TestConnectToItselfKeepsTheIdentity(t *testing.T) {
 	for _, seed := range seeds(3) {

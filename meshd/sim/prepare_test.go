@@ -13,7 +13,7 @@ import (
 	"colloid.net/workload"
 )
 
-// standing returns a cluster in which workloads run, with the rules that hold in every run.
+// standing returns a cluster with running workloads and the standard checkers.
 func standing(t *testing.T, options Options, change func(n *Node)) *World {
 	t.Helper()
 	w := form(t, options)
@@ -38,7 +38,7 @@ func encoded(t *testing.T, s *workload.Spec) []byte {
 	return raw
 }
 
-// container is one with a port of the host, of which the old one must end before the new one begins.
+// container returns a spec with a host port, so an update must stop the old instance first.
 func container(name string, change func(*workload.Spec)) *workload.Spec {
 	s := &workload.Spec{Runtime: workload.RuntimeOCI, Replicas: 1, Image: "registry.example/" + name,
 		Ports: []workload.Port{{Host: 80, Container: 80}}}
@@ -70,7 +70,7 @@ func (n *Node) explain(t *testing.T, key string) (e api.Explanation) {
 	return e
 }
 
-// placementReason returns the placement reason that asked reports for about.
+// placementReason returns one cell's placement reason as reported by another.
 func placementReason(t *testing.T, asked, about *Node) string {
 	t.Helper()
 	for _, line := range asked.explain(t, "spread.web").Ranking {
@@ -200,7 +200,7 @@ func TestDenialMovesFailoverCandidate(t *testing.T) {
 	}
 	w.Node(0).Set("spread.web", encoded(t, s), api.ExpectAny, nil)
 	until(t, w, time.Minute, "2 replicas", func() bool { return serves(w, s.Image) == 2 })
-	for _, n := range w.nodes { // before it is asked
+	for _, n := range w.nodes { // set up before the prefetch request
 		if n == w.failoverCandidateOf("spread.web") {
 			refuse(n)
 		}
@@ -213,7 +213,7 @@ func TestDenialMovesFailoverCandidate(t *testing.T) {
 		t.Errorf("denied by %v; the next candidate is %v", refused, next)
 	}
 	if w.starts() != starts || len(first.host.instances) != 0 {
-		t.Error("the refusal moved something")
+		t.Error("the denial moved an instance")
 	}
 	for _, n := range w.nodes {
 		if got := n.Workload("spread.web"); got.State != "ok" {
@@ -247,7 +247,7 @@ func TestUpdateWaitsForPrefetch(t *testing.T) {
 	gone := w.now
 	until(t, w, 10*time.Minute, "the end of the first", func() bool { return serves(w, first.Image) == 0 })
 	if w.now-gone < 4*time.Minute {
-		t.Errorf("it served for %v of a pull of 5 min", w.now-gone)
+		t.Errorf("the old instance served for %v of a 5 min pull", w.now-gone)
 	}
 	if took := until(t, w, time.Minute, "the second", func() bool { return serves(w, second.Image) == 1 }); took > 3*time.Second {
 		t.Errorf("%v without an instance", took)

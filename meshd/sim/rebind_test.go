@@ -30,7 +30,7 @@ func TestRecoveryAfterRebinding(t *testing.T) {
 		run(t, w, 60*time.Second)
 		for round := range rounds {
 			var victims []*Node
-			for _, n := range w.Nodes() { // one of the two of each kind
+			for _, n := range w.Nodes() { // one machine of each NAT kind
 				if n.router != nil && n.NAT != OneToOne && n.Index%2 == round%2 {
 					victims = append(victims, n)
 				}

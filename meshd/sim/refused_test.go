@@ -55,7 +55,7 @@ func TestDeniedUpdateStopsNothing(t *testing.T) {
 				t.Errorf("seed %d, %d hosts refuse: %v", seed, refusing, ports)
 			}
 			if refusing == 3 && least != 2 {
-				t.Errorf("seed %d: at times %d copies", seed, least)
+				t.Errorf("seed %d: the instance count dropped to %d", seed, least)
 			}
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Bugs that random scenarios found, each in a world of its own that does not depend on the seed.
+// Regression tests for bugs that random scenarios found. They do not depend on the seed.
 
 // A cell that rejoins through a member that missed its write must not report that write as superseded.
 // Covers: F45, F8.
@@ -92,7 +92,7 @@ func TestRestoredCellIsNotStableBeforeSync(t *testing.T) {
 		run(t, w, 15*time.Second)
 		w.Isolate(n)
 		w.Apply(Fault{Verb: Restore, Node: 1, For: 3 * time.Second})
-		run(t, w, 6*time.Minute) // after five it acts alone, and says so
+		run(t, w, 6*time.Minute) // after five minutes it proceeds alone
 		w.Heal()
 		run(t, w, 3*time.Minute)
 		if !everywhere(w, "spread.a", spec(t, 0, "/bin/e"))() || !w.Formed() {
@@ -101,8 +101,7 @@ func TestRestoredCellIsNotStableBeforeSync(t *testing.T) {
 	}
 }
 
-// Both sides of a partition gave the other up. No cell looks for one that it was told to forget, so an operator
-// connects them; the cluster is the same, and that must be enough (sim seed 10026).
+// If both sides of a partition forget each other, an operator's connect must reunite them (sim seed 10026).
 // Covers: F54.
 func TestConnectHealsMutualForgetting(t *testing.T) {
 	for _, seed := range seeds(3) {
@@ -208,7 +207,7 @@ func TestRestoreBehindRunWithoutWrites(t *testing.T) {
 		run(t, w, 20*time.Second)
 		n := w.Node(1)
 		n.Kill()
-		// The last of twenty thousand datagrams of the run that said nothing.
+		// Simulate the 20,000th datagram of a run that wrote no keys.
 		sealer := seal.NewSealer(n.disk.cluster.Key, n.ID(), n.disk.incarnation+1)
 		var last []byte
 		for range 20000 {

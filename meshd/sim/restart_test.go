@@ -6,8 +6,7 @@ import (
 	"time"
 )
 
-// A restarted meshd is back in step within a moment: a cell that restarts under load must not be missed for an
-// anti-entropy interval.
+// A restarted meshd syncs immediately, without waiting for the anti-entropy interval.
 // Covers: F4.
 func TestRestartedCellIsActiveWithinASecond(t *testing.T) {
 	var times []time.Duration

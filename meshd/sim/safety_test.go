@@ -141,7 +141,7 @@ func TestSafety_NewcomersEvictNothing(t *testing.T) {
 			s.expectTotals(3, 0)
 			s.expectStatus("spread.new0", "unsatisfied", reason, true)
 
-			// The gap in a stop-first update must not let a newcomer in.
+			// Another workload must not take the capacity that a stop-first update briefly frees.
 			s.apply("spread.web", func(w *workload.Spec) { test.edit(w); w.Replicas, w.Image = 2, "/bin/b" })
 			s.pass(30 * time.Second)
 			s.await("spread.web", 2, 0)

@@ -12,7 +12,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// searchPair is a symmetric router and another kind, with two public cells.
+// searchPair returns a cluster of two public cells, one behind a symmetric NAT and one behind the given kind.
 func searchPair(t *testing.T, options Options, kind NATKind) (w *World, hard, easy *Node) {
 	t.Helper()
 	options.NAT = []NATKind{Public, Public, Symmetric, kind}
@@ -31,7 +31,7 @@ func bySearch(a, b *Node) bool {
 	return ab.Kind == nat.KindPunched && ba.Kind == nat.KindPunched && ab.Searched && ba.Searched
 }
 
-// missChance is the probability that none of some probes to different ports meets one of some open ports.
+// missChance returns the probability that random probes to distinct ports miss all open ones.
 func missChance(sockets, probes int) float64 {
 	log := 0.0
 	for i := range probes {
@@ -61,7 +61,7 @@ func TestPortSearch(t *testing.T) {
 			w, hard, easy := searchPair(t, Options{Seed: seed, Network: networkFault}, kind)
 			tries++
 			at, ok := w.Until(90*time.Second, func() bool { return bySearch(hard, easy) })
-			run(t, w, 2*time.Second) // datagrams that are in progress
+			run(t, w, 2*time.Second) // deliver the datagrams in flight
 			stats := hard.cell.Traversal()
 			if !ok {
 				report, _ := hard.cell.PathTo(easy.ID())
@@ -93,7 +93,7 @@ func TestPortSearch(t *testing.T) {
 			until(t, w, 3*time.Second, "a write of the easy side", func() bool { n, _ := value(hard, "spread.b"); return n == 1 })
 			run(t, w, 10*time.Minute) // keepalives keep the path, however idle
 			if !bySearch(hard, easy) && networkFault.Loss == 0 {
-				t.Errorf("%v, seed %d: lost without a reason", kind, seed)
+				t.Errorf("%v, seed %d: the direct path was lost unexpectedly", kind, seed)
 			}
 			if rate := float64(relayed) / (w.Now() - begin).Seconds(); rate > 0.01 && networkFault.Loss == 0 {
 				t.Errorf("%v, seed %d: %.2f datagrams a second still take the relay", kind, seed, rate)
@@ -147,7 +147,7 @@ func TestLostSearchedPathIsSearchedAgain(t *testing.T) {
 			if report, _ := hard.cell.PathTo(easy.ID()); report.Kind != nat.KindRelayed {
 				t.Errorf("seed %d: %+v", seed, report)
 			}
-			until(t, w, 50*time.Minute, "the way to be found after an hour", func() bool { return bySearch(hard, easy) })
+			until(t, w, 50*time.Minute, "the path to be found after an hour", func() bool { return bySearch(hard, easy) })
 		}
 	}
 }
@@ -202,7 +202,7 @@ func TestNoSearch(t *testing.T) {
 	}
 }
 
-// Where descriptors are short a search makes do with fewer sockets, and with very few does not begin to send.
+// If file descriptors are scarce, a port search uses fewer sockets, or does not start.
 // Covers: F35.
 func TestFewSockets(t *testing.T) {
 	for _, few := range []int{100, 40} {
@@ -253,7 +253,7 @@ func TestSearchesAreBounded(t *testing.T) {
 		}
 	}
 	t.Logf("%d pairs direct of %d, at most %d sockets of one cell", direct, 4*20, most)
-	if direct < 4*16 || direct > 4*17 || // a drawn port may be that of a cell's own socket
+	if direct < 4*16 || direct > 4*17 || // a random probe may hit a cell's main socket
 		most > nat.SocketsMax || len(*deaths) != 0 {
 		t.Errorf("%d pairs direct, %d sockets, deaths %v", direct, most, *deaths)
 	}
@@ -277,7 +277,7 @@ func TestSearchedPathOutlivesTheRelays(t *testing.T) {
 			until(t, w, 3*time.Second, key+" on both", func() bool { return heldBy(w, key) == 2 })
 		}
 		if !bySearch(hard, easy) {
-			t.Errorf("seed %d: lost with the relays", seed)
+			t.Errorf("seed %d: the direct path was lost when the relays died", seed)
 		}
 	}
 }

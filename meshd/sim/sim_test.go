@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// The random scenarios: every seed is another cluster, other faults, other operators. One fails: run
+// Each seed generates a different cluster with random faults and operator commands. If one fails, run
 //
 //	go test ./meshd/sim -run Sim -seed N
 //
@@ -34,7 +34,7 @@ func TestSimRandomFaults(t *testing.T) {
 	}
 }
 
-// testSeeds is how many random scenarios a plain run of the tests plays; `make sim` plays many more.
+// testSeeds returns the number of random scenarios that go test runs. `make sim` runs many more.
 func testSeeds() int {
 	if text := os.Getenv("COLLOID_SIM_SEEDS"); text != "" {
 		n := 0

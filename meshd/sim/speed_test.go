@@ -54,7 +54,7 @@ func TestQuietCellsDoLittle(t *testing.T) {
 	objects := float64(after.Mallocs-before.Mallocs) / each
 	size := float64(after.TotalAlloc-before.TotalAlloc) / each
 	searches := float64(looked()-looks) / each * 60 / cells
-	t.Logf("per cell and second: called %.1f times, %.1f objects of %.0f bytes in all; per minute %.2f looks at all members",
+	t.Logf("per cell and second: called %.1f times, %.1f objects of %.0f bytes in all; per minute %.2f member list scans",
 		calls, objects, size, searches)
 	if calls > 7 || objects > 8 || size > 4096 || searches > 1.5 {
 		t.Error("more than a quiet cell should do: 7 calls, 8 objects, 4096 bytes per second, 1.5 searches per minute")

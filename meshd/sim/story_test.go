@@ -65,8 +65,8 @@ func compare(t *testing.T, want, got string) {
 	}
 }
 
-// tell plays a story and returns its file with the traces that came out. Lines that begin with | are
-// traces, with # comments; all others are commands:
+// tell runs a scenario file and returns its text with the resulting traces. Lines that begin with | are traces, with #
+// comments; all others are commands:
 //
 //	cells 3 seed 7          form a cluster
 //	VERB ...                a fault, see Verb; "for D" ends it while the story goes on
@@ -97,8 +97,7 @@ func tell(text string) (string, error) {
 	return out.String(), nil
 }
 
-// rounded shortens the time in front of a trace line to a tenth of a second: stories are not to change with
-// every microsecond.
+// rounded rounds a trace line's timestamp to 0.1 s, so that small timing changes do not alter the golden files.
 func rounded(text string) string {
 	if len(text) > 12 {
 		if at, err := strconv.ParseFloat(strings.TrimSpace(text[:12]), 64); err == nil {

@@ -18,8 +18,8 @@ import (
 type talker struct {
 	t        *testing.T
 	s        *stream.Stream
-	left     int  // to be written
-	hold     bool // do not end when all is written
+	left     int  // bytes still to write
+	hold     bool // stay open after writing everything
 	wrote    int
 	got      int
 	accepted bool
@@ -80,7 +80,7 @@ func (e *talker) Readable(s *stream.Stream) {
 }
 func (e *talker) Closed(_ *stream.Stream, reason stream.Reason) { e.closed, e.reason = true, reason }
 
-// listen makes a node take streams of one kind and remembers their ends.
+// listen makes a node accept streams of one kind and records their endpoints.
 func listen(t *testing.T, n *Node, kind wire.StreamType) *[]*talker {
 	var list []*talker
 	n.cell.Serve(kind, func(s *stream.Stream) {
@@ -144,8 +144,7 @@ func TestHostsAreKnownWithoutAsking(t *testing.T) {
 	}
 }
 
-// A stream between two cells of a cluster, over their sealed datagrams, with nothing of it in the store
-// (STREAM-2, STREAM-4, STREAM-5).
+// Streams use encrypted datagrams and leave nothing in the store (STREAM-2, STREAM-4, STREAM-5).
 // Covers: STREAM-2, STREAM-4, F151.
 func TestBetweenCells(t *testing.T) {
 	delay := 25 * time.Millisecond
@@ -174,13 +173,13 @@ func TestBetweenCells(t *testing.T) {
 				t.Fatal("the stream did not end")
 			}
 			if a.cell.Streams().Len() != 0 || b.cell.Streams().Len() != 0 || b.cell.Streams().MemoryUsed() != 0 {
-				t.Fatal("something of the stream is left")
+				t.Fatal("the stream leaked state")
 			}
 		})
 	}
 }
 
-// addressOf is where one cell thinks another is.
+// addressOf returns where one cell thinks another is.
 func addressOf(n, of *Node) netip.AddrPort {
 	for i := range n.cell.Members().Len() {
 		if m := n.cell.Members().At(i); m.ID == of.ID() {
@@ -259,8 +258,7 @@ func TestRelayedStreamTeachesNothing(t *testing.T) {
 	}
 }
 
-// Sources behind routers that change their ports every 5 seconds, all with the same stream numbers, through the same
-// relays: each stream goes on.
+// Streams with equal IDs through the same relays survive while their sources' NATs rebind every 5 seconds.
 // Covers: F149.
 func TestRebindingSources(t *testing.T) {
 	w := streamWorld(t, 4, 16, NetworkOptions{DelayMin: 2 * time.Millisecond, DelayMax: 4 * time.Millisecond})
@@ -308,7 +306,7 @@ func TestRebindingSources(t *testing.T) {
 	}
 }
 
-// size is how much a test moves, or 1 GB with COLLOID_TIER=soak.
+// size returns the number of bytes to transfer, which is 1 GB in the soak tier.
 func size(usual int) int {
 	if testtier.IsSoak() {
 		return 1 << 30

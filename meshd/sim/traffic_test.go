@@ -161,7 +161,7 @@ func TestAntiEntropyAlone(t *testing.T) {
 	}
 }
 
-// A partition heals through anti-entropy alone, dead partners included.
+// A partition heals through anti-entropy alone, even with peers that were declared dead.
 // Covers: F54.
 func TestPartitionHealsWithoutGossip(t *testing.T) {
 	for _, seed := range seeds(5) {
@@ -201,7 +201,7 @@ func TestHealOf50(t *testing.T) {
 	}
 }
 
-// Cells of different size: the operator is refused before the smallest is full, and states stay equal.
+// If key limits differ, writes are rejected before the smallest store is full, so all stores stay equal.
 // Covers: F50.
 func TestSmallestCellLimitsAll(t *testing.T) {
 	w := world(t, Options{Seed: 1, Cells: 3})
@@ -226,7 +226,7 @@ func TestSmallestCellLimitsAll(t *testing.T) {
 	}
 }
 
-// More cells write one key than one record can name; the last write supersedes them all.
+// A write supersedes all earlier ones, even if their writers do not fit in one record's context.
 // Covers: F49.
 func TestFortyActorsOfOneKey(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 40})

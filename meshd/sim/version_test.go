@@ -43,7 +43,7 @@ func metric(t *testing.T, n *Node, name string) (value float64) {
 	return value
 }
 
-// alarmed reports whether a cell warns of something that contains a text.
+// alarmed reports whether a cell has an alarm that contains the text.
 func alarmed(t *testing.T, n *Node, text string) (found bool) {
 	t.Helper()
 	n.Command(cell.Request{Code: api.CodeStatus}, func(r cell.Response) {
@@ -168,12 +168,12 @@ func TestDowngradedCellIsHeardBeforeItsContact(t *testing.T) {
 	}
 }
 
-// Cells without a version in common say so instead of staying silent, and send nothing that cannot be read.
+// Cells with no common protocol version raise an alarm and send each other no unreadable messages.
 // Covers: F26.
 func TestNoCommonVersionIsAnAlarm(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 4})
 	run(t, w, 20*time.Second)
-	for i := range 4 { // the packages of two releases at once: the cells of the first round are cut off
+	for i := range 4 { // skip a release, which leaves old and new cells with no common version
 		w.change(w.Node(i), wire.Versions{Min: wire.Version, Max: wire.Version + 1})
 		run(t, w, 10*time.Second)
 	}
@@ -194,13 +194,13 @@ func TestNoCommonVersionIsAnAlarm(t *testing.T) {
 	}
 	// The operator finishes the upgrade: the cluster is whole again.
 	w.change(w.Node(2), wire.Versions{Min: wire.Version, Max: wire.Version + 1})
-	until(t, w, 2*time.Minute, "whole again", func() bool { return w.Formed() && settled(w) })
+	until(t, w, 2*time.Minute, "the cluster to recover", func() bool { return w.Formed() && settled(w) })
 	if alarmed(t, w.Node(2), "protocol versions") {
 		t.Error("the alarm stays")
 	}
 }
 
-// A joiner whose versions do not reach the cluster's is told so.
+// A joiner that shares no protocol version with the cluster gets an error.
 // Covers: F26.
 func TestJoinRejectsIncompatibleVersion(t *testing.T) {
 	for _, test := range []struct {
@@ -233,7 +233,7 @@ func TestJoinRejectsIncompatibleVersion(t *testing.T) {
 			t.Errorf("%v: refused with %q", test, outcome.Text)
 		}
 		if test.joins {
-			until(t, w, time.Minute, "in step", func() bool { return w.Formed() && settled(w) })
+			until(t, w, time.Minute, "the cells to be in sync", func() bool { return w.Formed() && settled(w) })
 		}
 	}
 }

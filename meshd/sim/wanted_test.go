@@ -8,7 +8,7 @@ import (
 	"colloid.net/meshd/reconcile"
 )
 
-// equipped forms a cluster of machines as they are written, plays operators, and waits for the wanted instances.
+// equipped forms a cluster of the given machines, runs operator commands and waits for the desired instances.
 func equipped(t *testing.T, cells int, lines ...string) *World {
 	t.Helper()
 	w := New(Options{Seed: 1, Cells: cells})

@@ -54,8 +54,7 @@ func TestExpelledCellResurrectsNothing(t *testing.T) {
 	}
 }
 
-// An instance of a workload in conflict crashes, and its cell restarts: the instance runs on where it was, and nowhere
-// else.
+// If an instance of a conflicted workload crashes and its cell restarts, it restarts on the same cell only.
 // Covers: F57, F58.
 func TestCrashDuringConflict(t *testing.T) {
 	for _, seed := range seeds(3) {
@@ -96,8 +95,8 @@ func TestCrashDuringConflict(t *testing.T) {
 	}
 }
 
-// A stateful workload moves when its machine dies, and is never started beside a running instance. A cell that
-// was paused comes back with its own and gives it up at the end of its re-admission at the latest (SAFE-5).
+// A stateful workload moves when its machine dies, and is never started beside a running instance. A resumed cell stops
+// its duplicate by the end of flap damping (SAFE-5).
 // Covers: SAFE-5.
 func TestStatefulRunsOnceInAPartition(t *testing.T) {
 	for _, seed := range seeds(5) {

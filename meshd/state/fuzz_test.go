@@ -35,7 +35,7 @@ func FuzzSplitKeys(f *testing.F) {
 			t.Fatalf("%q taken for %q of %q", name, field, workload)
 		}
 		if cell, ok := SplitDrain(name); ok && DrainKey(cell) != name {
-			t.Fatalf("%q taken for the drain of %v", name, cell)
+			t.Fatalf("%q was parsed as the drain key of %v", name, cell)
 		}
 		if cell, err := wire.ParseCellID(name); err == nil && (cell.String() != name || !cell.Valid()) {
 			t.Fatalf("%q taken for %v", name, cell)

@@ -71,7 +71,7 @@ func TestWorkloadNames(t *testing.T) {
 			}
 		}
 		if IsWorkload([]byte("env." + name)) {
-			t.Errorf("env.%s is no workload", name)
+			t.Errorf("env.%s must not be a workload key", name)
 		}
 	}
 	if WorkloadName("spread.web") != "web" {
@@ -157,13 +157,13 @@ func FuzzKeys(f *testing.F) {
 			t.Fatalf("category %d, writer %s %t", category, writer, single)
 		}
 		if cell, field, ok := HealthKey(name); ok && name != "health."+cell.String()+"."+field {
-			t.Fatalf("%q taken for the key of %s %s", name, cell, field)
+			t.Fatalf("%q was parsed as the key of %s %s", name, cell, field)
 		}
 		if cell, workload, ok := SplitEndpoint(name); ok && name != EndpointKey(cell, workload) {
-			t.Fatalf("%q taken for the key of %s %s", name, cell, workload)
+			t.Fatalf("%q was parsed as the key of %s %s", name, cell, workload)
 		}
 		if cell, workload, ok := SplitDeny(name); ok && name != DenyKey(cell, workload) {
-			t.Fatalf("%q taken for the key of %s %s", name, cell, workload)
+			t.Fatalf("%q was parsed as the key of %s %s", name, cell, workload)
 		}
 	})
 }

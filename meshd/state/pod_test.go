@@ -36,6 +36,6 @@ func TestEndpointPodAddresses(t *testing.T) {
 	}
 	unknownPod := appendTLV(AppendCellEndpoint(nil, CellEndpoint{}), tagPod, []byte{0, 10, 64, 0, 2})
 	if _, err := ParseCellEndpoint(unknownPod); err == nil {
-		t.Error("the address of no instance was accepted")
+		t.Error("accepted an address for a nonexistent instance")
 	}
 }

@@ -67,7 +67,7 @@ func drawStatus(t *rapid.T) []byte {
 		value[rapid.IntRange(0, len(value)-1).Draw(t, "at")] = rapid.Byte().Draw(t, "byte")
 	case 1:
 		value = value[:rapid.IntRange(0, len(value)).Draw(t, "cut")]
-	case 2: // right in all but the order of its claimants
+	case 2: // valid except for the order of its claimants
 		if len(claimants) >= 2 {
 			value = append(value[:6], 2)
 			value = append(value, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, 4)
@@ -76,7 +76,7 @@ func drawStatus(t *rapid.T) []byte {
 	return value
 }
 
-// TestStatusJoinIsALeastUpperBound: associative, commutative, idempotent, total, for any bytes.
+// The join is associative, commutative and idempotent for arbitrary bytes.
 // Covers: F47.
 func TestStatusJoinIsALeastUpperBound(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
@@ -94,7 +94,7 @@ func TestStatusJoinIsALeastUpperBound(t *testing.T) {
 		if ab := join(a, b); !bytes.Equal(join(ab, a), ab) || !bytes.Equal(join(ab, b), ab) {
 			t.Fatalf("not an upper bound: %x of %x and %x", ab, a, b)
 		}
-		// In place over either side, as the store does it.
+		// The destination may alias either argument, as it does in the store.
 		if ab := join(a, b); !bytes.Equal(JoinStatusValues(slices.Clone(a)[:0], a, b), ab) {
 			t.Fatalf("joining into a buffer differs")
 		}
@@ -168,7 +168,7 @@ func FuzzStatus(f *testing.F) {
 		}
 		ab := JoinStatusValues(nil, a, b)
 		if !bytes.Equal(ab, JoinStatusValues(nil, b, a)) || !bytes.Equal(ab, JoinStatusValues(nil, ab, a)) {
-			t.Fatalf("join of %x and %x is no join", a, b)
+			t.Fatalf("join of %x and %x is not their least upper bound", a, b)
 		}
 	})
 }

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Appends that come together share a sync; a single one does not wait for others.
+// Concurrent appends share one sync, and a single append is not delayed.
 func TestAppendsAreBatched(t *testing.T) {
 	disk := newMemoryDisk()
 	r := newResults()
@@ -38,7 +38,7 @@ func TestAppendsAreBatched(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if calls := disk.count() - before; calls > 8 { // write and sync, twice at most, and chance
+	if calls := disk.count() - before; calls > 8 { // at most two writes and two syncs, plus slack
 		t.Errorf("%d calls for 200 appends", calls)
 	}
 }
@@ -49,7 +49,7 @@ func (d *memoryDisk) count() int {
 	return d.calls
 }
 
-// Every call ends in exactly one completion, at the bounds of the queue and after Close too.
+// Every call completes exactly once, even if the queue is full or closed.
 func TestEveryTicketCompletesOnce(t *testing.T) {
 	f := newFixture(t)
 	d, _ := f.open(t)
@@ -103,8 +103,8 @@ func TestPeersAreBounded(t *testing.T) {
 	}
 }
 
-// On a file system that is really full, writes are refused as such, the small files still go through at the price of
-// the ballast, and all is well when space returns.
+// On a full file system, appends fail with ENOSPC, small files are saved by releasing ballast, and writes resume when
+// space is freed.
 // Covers: F157.
 func TestFullDisk(t *testing.T) {
 	if os.Geteuid() != 0 {
@@ -156,7 +156,7 @@ func TestFullDisk(t *testing.T) {
 	f.results.wait(t, 8)
 	d.Close()
 	if info, err := os.Stat(filepath.Join(f.path, nameBallast)); err != nil || info.Size() != BallastSize {
-		t.Errorf("the ballast was not taken again: %v", err)
+		t.Errorf("the ballast was not reallocated: %v", err)
 	}
 }
 

@@ -71,7 +71,7 @@ func TestCorruptionIsReportedAsLoss(t *testing.T) {
 	entry := entryHeaderSize + len("<write 1>")
 	for name, c := range map[string]struct {
 		damage func(f *fixture) func(*testing.T)
-		file   string // is named and, unless removed, kept
+		file   string // the file that is reported and, unless deleted, preserved
 		writes string // writes that must still load
 		gone   bool
 	}{
@@ -299,7 +299,7 @@ func FuzzDamagedLog(f *testing.F) {
 		for _, entry := range content.entries {
 			sequence, _, rest, ok := nextEntry(entry)
 			if !ok || sequence <= last || len(rest) > 0 {
-				t.Fatalf("%x is no entry after %d", entry, last)
+				t.Fatalf("%x is not a valid entry after %d", entry, last)
 			}
 			last = sequence
 		}

@@ -58,7 +58,7 @@ func (h *history) run(disk *memoryDisk, steps int) {
 		h.t.Errorf("a crash or an error was mistaken for damage: %q, %q", loaded.Lost, loaded.Damaged)
 	}
 	h.check(loaded)
-	if loaded.Cluster == (Cluster{}) { // as every cell does first
+	if loaded.Cluster == (Cluster{}) { // every cell saves its cluster first
 		h.clusters++
 		h.founded[h.clusters] = true
 		d.SaveCluster(3, Cluster{Key: [32]byte{h.clusters, 31: h.clusters}})
@@ -135,7 +135,7 @@ func (h *history) check(loaded Loaded) {
 		t.Errorf("incarnation %d was used before, now %d", h.incarnation, loaded.Incarnation)
 	}
 	newest := slices.Index(h.snapshots, string(loaded.Snapshot))
-	for i, s := range h.snapshots { // equal ones: the last counts
+	for i, s := range h.snapshots { // among equal snapshots, use the last
 		if s == string(loaded.Snapshot) {
 			newest = i
 		}
@@ -178,9 +178,8 @@ func (h *history) checkPeers(peers []wire.Contact) {
 	h.t.Errorf("peers %v, acknowledged %d, issued %d", peers, h.peersDone, h.peers)
 }
 
-// The power goes at each call of the file system in turn. The next start finds the old or the new state of everything,
-// never a mixture, no acknowledged write is missing, and no incarnation comes twice. The start after a crash is cut off
-// at random too.
+// This cuts the power at each file system call in turn, including during recovery. Each file must have its old or new
+// content, no acknowledged write may be lost, and no incarnation may be reused.
 // Covers: F157.
 func TestPowerCutAtEachCall(t *testing.T) {
 	for seed := range uint64(16) {
@@ -236,7 +235,7 @@ func TestErrorAtEachCall(t *testing.T) {
 	}
 }
 
-// A kill between the write of the incarnation and its sync never leads to the same number again.
+// A kill between writing and syncing the incarnation does not cause its reuse.
 // Covers: F1.
 func TestIncarnationIsNeverReused(t *testing.T) {
 	dice := rand.New(rand.NewPCG(1, 3))
@@ -249,7 +248,7 @@ func TestIncarnationIsNeverReused(t *testing.T) {
 		if err == nil {
 			dot := fmt.Sprint(loaded.Self, loaded.Incarnation)
 			if used[dot] {
-				t.Fatalf("cell %v incarnation %d came twice", loaded.Self, loaded.Incarnation)
+				t.Fatalf("cell %v incarnation %d was reused", loaded.Self, loaded.Incarnation)
 			}
 			used[dot] = true
 			d.Close()
@@ -261,8 +260,7 @@ func TestIncarnationIsNeverReused(t *testing.T) {
 	}
 }
 
-// A full disk refuses writes with an error that can be told from others, and when there is space again the log goes on
-// without a gap.
+// A full disk yields a recognizable error, and the log continues without a gap once space is freed.
 // Covers: F157.
 func TestNoSpaceIsRecognisable(t *testing.T) {
 	disk := newMemoryDisk()
@@ -360,7 +358,7 @@ func TestLateEntriesOutliveARotation(t *testing.T) {
 	}
 	d.SaveCluster(9, Cluster{Key: [32]byte{1}})
 	r.wait(t, 9)
-	disk.mutex.Lock() // holds the writer, so that the next two are taken in one round
+	disk.mutex.Lock() // block the writer, so that it batches the next two saves
 	d.AppendWrite(1, []byte("<1>"))
 	d.SaveSnapshot(2, []byte("<1>"))
 	d.AppendWrite(3, []byte("<2>"))

@@ -179,7 +179,7 @@ func TestStateOfAnotherMachineGetsANewID(t *testing.T) {
 	}
 	d.Close()
 	if _, again := f.open(t); again.Self != clone.Self || len(again.Notes) != 0 {
-		t.Errorf("the new id does not last: %+v, %+v", clone, again)
+		t.Errorf("the new id was not persisted: %+v, %+v", clone, again)
 	}
 }
 
@@ -209,7 +209,7 @@ func TestDiscardedIdentityIsNotUsedAgain(t *testing.T) {
 	}
 	d.Close()
 	if _, second := f.open(t); second.Self == first.Self {
-		t.Error("the id came back")
+		t.Error("the old ID was reused")
 	}
 }
 
@@ -228,7 +228,7 @@ func (f *fixture) damage(t *testing.T, name string, change func([]byte) []byte) 
 
 func flipLast(data []byte) []byte { data[len(data)-1] ^= 1; return data }
 
-// Without a trustworthy incarnation the old id is not used, since its dots might come twice.
+// If the incarnation is unreadable, the cell gets a new ID, because it could otherwise reuse dots.
 // Covers: F1.
 func TestDamagedIncarnationMeansANewID(t *testing.T) {
 	for name, break_ := range map[string]func(*fixture){
@@ -301,7 +301,7 @@ func TestNewerFormatIsRefused(t *testing.T) {
 	}
 }
 
-// When the newest snapshot is damaged the one before and both logs still hold every own write.
+// If the newest snapshot is corrupt, the previous one and both logs still contain every local write.
 // Covers: F157.
 func TestPreviousSnapshotAndLogsCoverForADamagedOne(t *testing.T) {
 	f := newFixture(t)
@@ -370,7 +370,7 @@ func TestTornTailIsTruncated(t *testing.T) {
 	}
 }
 
-// The log stays small: snapshots cut it.
+// Snapshots truncate the log.
 func TestLogIsCutBySnapshots(t *testing.T) {
 	f := newFixture(t)
 	d, _ := f.open(t)

@@ -34,7 +34,7 @@ func TestWritesFailUntilClusterIsSaved(t *testing.T) {
 			disk.mutex.Unlock()
 			d.SaveCluster(2, next)
 			if err := <-ended; err == nil {
-				t.Fatal("the cluster could be stored: the test shows nothing")
+				t.Fatal("invalid test setup: saving the cluster did not fail")
 			}
 			d.AppendWrite(3, []byte("write"))
 			appended := <-ended

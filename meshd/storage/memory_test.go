@@ -15,8 +15,8 @@ type memoryDisk struct {
 	mutex   sync.Mutex
 	live    map[string]*inode
 	durable map[string]*inode
-	// journal holds the directory changes since the last Sync. A crash keeps a beginning of it, as
-	// journaling file systems do.
+	// journal holds the directory changes since the last Sync. A crash keeps a prefix of it, as journaling file systems
+	// do.
 	journal []func(map[string]*inode)
 
 	calls  int

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// watched is a directory under attack, with a stand-in for the cell that saves a snapshot when asked.
+// watched is a state directory that the test tampers with, plus a fake cell that saves snapshots on request.
 type watched struct {
 	*fixture
 	directory *Directory
@@ -86,12 +86,12 @@ func (w *watched) hears(t *testing.T, repaired bool, texts ...string) {
 	}
 }
 
-// check opens the directory again as it is on the disk and looks foreverything that was stored.
+// check reopens the directory and verifies that it has everything that was stored.
 func (w *watched) check(t *testing.T, writes ...string) {
 	t.Helper()
 	for limit := time.Now().Add(5 * time.Second); time.Now().Before(limit); time.Sleep(time.Millisecond) {
 		if _, err := os.Stat(filepath.Join(w.path, nameSnapshot)); err == nil {
-			break // the stand-in for the cell needs a moment
+			break // the fake cell has not saved its snapshot yet
 		}
 	}
 	w.directory.Close()
@@ -146,7 +146,7 @@ func TestModifiedFilesAreRestored(t *testing.T) {
 	for how, attack := range attacks {
 		for i, name := range guarded {
 			if name == nameJoining {
-				continue // there is none here
+				continue // this directory has no such file
 			}
 			if how != "deleted" && i < 3 {
 				continue // small files are all treated alike
@@ -164,7 +164,7 @@ func TestModifiedFilesAreRestored(t *testing.T) {
 	}
 }
 
-// All files at once, and then the directory with them: nothing is lost, and the directory is locked again.
+// Deleting all files, or the whole directory, loses nothing, and the lock is reacquired.
 // Covers: F157.
 func TestDeletedDirectoryIsRestored(t *testing.T) {
 	for how, attack := range map[string]func(path string) error{
@@ -181,11 +181,11 @@ func TestDeletedDirectoryIsRestored(t *testing.T) {
 	} {
 		t.Run(how, func(t *testing.T) {
 			w := newWatched(t)
-			if err := attack(w.path); err != nil && how != "deleted" { // it is filled again meanwhile
+			if err := attack(w.path); err != nil && how != "deleted" { // the writer may be recreating files concurrently
 				t.Fatal(err)
 			}
 			w.hears(t, true, "restored")
-			time.Sleep(100 * time.Millisecond) // it may have been seen half done
+			time.Sleep(100 * time.Millisecond) // the writer may have seen a partial deletion
 			if _, err := lockDirectory(w.path); err == nil {
 				t.Error("a second daemon could use the directory")
 			}
@@ -225,7 +225,7 @@ func TestRepairToleratesDirectorySwap(t *testing.T) {
 	}
 }
 
-// A write that comes between the loss and its repair is stored where it is found again, or refused.
+// A write between a deletion and its repair is either stored durably or rejected.
 // Covers: F157.
 func TestNoWriteIsAcknowledgedIntoADeletedFile(t *testing.T) {
 	w := newWatched(t)
@@ -244,7 +244,7 @@ func TestNoWriteIsAcknowledgedIntoADeletedFile(t *testing.T) {
 	}
 }
 
-// exchange swaps two names at once: between two renames the writer would make the directory again.
+// exchange swaps two paths atomically. With two renames, the writer could recreate the directory in between.
 func exchange(one, other string) error {
 	return unix.Renameat2(unix.AT_FDCWD, one, unix.AT_FDCWD, other, unix.RENAME_EXCHANGE)
 }
@@ -263,7 +263,7 @@ func TestUnrepairableDirectoryRejectsWrites(t *testing.T) {
 		t.Error("a write without a directory was acknowledged")
 	}
 	os.Remove(w.path)
-	if err := os.Mkdir(w.path, 0o700); err != nil && !errors.Is(err, os.ErrExist) { // the writer may have been first
+	if err := os.Mkdir(w.path, 0o700); err != nil && !errors.Is(err, os.ErrExist) { // the writer may have recreated it already
 		t.Fatal(err)
 	}
 	w.hears(t, true, "restored")

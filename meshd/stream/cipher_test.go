@@ -44,7 +44,7 @@ func TestCipherNegotiation(t *testing.T) {
 		b.open(1, 2, wire.StreamVolume, &end{write: 1 << 16})
 		b.run(5*time.Second, nil)
 		if changed == 0 || len(got) == 1 && got[0].got != 0 {
-			t.Errorf("%v changed %d times: data came through all the same", kind, changed)
+			t.Errorf("%v changed %d times: data was still delivered", kind, changed)
 		}
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// deep is a queue that never fills, as those of many routers.
+// deep is the size of a queue that never overflows, as in a router with bufferbloat.
 const deep = 24_000_000
 
 // Staggered streams through a deep-buffered bottleneck converge to within 2x of each other in seconds, whatever their
@@ -20,7 +20,7 @@ func TestLatecomersShareDeepQueues(t *testing.T) {
 		rate   float64 // bytes per second
 		delays []time.Duration
 		later  time.Duration
-		settle time.Duration // after the last began
+		settle time.Duration // time allowed after the last stream starts
 		times  float64       // maximum ratio between streams
 		most   time.Duration // maximum average queueing delay
 	}{
@@ -38,7 +38,7 @@ func TestLatecomersShareDeepQueues(t *testing.T) {
 	} {
 		t.Run(fmt.Sprintf("%.1f MB per s %v later by %v", c.rate/1e6, c.delays, c.later), func(t *testing.T) {
 			if testing.Short() && c.rate > 1e6 {
-				t.Skip("needs many datagrams; the short ones show the same")
+				t.Skip("slow; the shorter cases cover the same behaviour")
 			}
 			b := newBench(t, 3, link{})
 			neck := &link{rate: c.rate, queue: deep}
@@ -61,7 +61,7 @@ func TestLatecomersShareDeepQueues(t *testing.T) {
 			}
 			t.Logf("%.2f to %.2f of %.2f MB/s, %.2f times, queue %v", low/1e6, high/1e6, c.rate/1e6, high/low, queue)
 			if high > c.times*low {
-				t.Errorf("one has %.1f times as much as another", high/low)
+				t.Errorf("one stream is %.1f times faster than another", high/low)
 			}
 			if sum < 0.82*c.rate { // headers and seals take 8 %
 				t.Errorf("they use %.0f %%", 100*sum/c.rate)
@@ -130,7 +130,7 @@ func (l *lossBased) fill() {
 	for l.out < int(l.window) {
 		l.out++
 		at, passed := l.neck.pass(l.b.now, size)
-		if !passed { // it is missed when those that wait before it have arrived
+		if !passed { // the loss is detected after the queued datagrams arrive
 			at = l.neck.free
 		}
 		l.b.after(at.Sub(l.b.now)+l.roundTrip, func() {

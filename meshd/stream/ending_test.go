@@ -14,7 +14,7 @@ func TestCloseNeedsNoTimeout(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		up, down int           // bytes each way
-		later    time.Duration // after which the other end closes
+		later    time.Duration // delay before the other end closes
 	}{
 		{"one way", 100_000, 0, 0},
 		{"both ways", 100_000, 100_000, 0},

@@ -40,7 +40,7 @@ type link struct {
 	jitter time.Duration
 	loss   float64
 	rate   float64 // bytes per second, 0 = unlimited
-	queue  int     // bytes that wait for the rate
+	queue  int     // queue capacity in bytes
 	cut    bool
 	free   clock.Instant // when the wire is idle again
 	neck   *link         // shared bottleneck, or nil
@@ -74,13 +74,13 @@ type place struct {
 // noise models a busy host: random scheduling stalls and a CPU cost per datagram.
 type noise struct {
 	every, atMost time.Duration // maximum run time and stall time
-	cost          time.Duration // of a datagram
-	from, until   clock.Instant // of the next stop
+	cost          time.Duration // CPU time per datagram
+	from, until   clock.Instant // the next stall
 	free          clock.Instant
 	waiting       []flight // events deferred by a stall
 }
 
-// delayed returns when an event of now can be handled.
+// delayed returns the earliest time at which an event arriving now can be handled.
 func (n *noise) delayed(random *rand.Rand, now clock.Instant) clock.Instant {
 	now = max(now, n.free)
 	if n.every == 0 {
@@ -176,7 +176,7 @@ func (b *bench) link(from, to wire.CellID) *link {
 	return l
 }
 
-// cut stops everything between two cells.
+// cut drops all traffic between two cells.
 func (b *bench) cut(x, y wire.CellID) { b.link(x, y).cut, b.link(y, x).cut = true, true }
 
 func (b *bench) send(p *place, to wire.CellID, kind wire.Type, sender wire.CellID, nonce uint32, payload []byte) {
@@ -234,7 +234,7 @@ func (b *bench) arm(p *place) {
 	b.push(flight{at: at, to: p, ticket: p.ticket})
 }
 
-// run lets time pass until done or limit; it reports whether done came true.
+// run advances time until done returns true or limit is reached, and returns the result of done.
 func (b *bench) run(limit time.Duration, done func() bool) bool {
 	until := b.now.Add(limit)
 	for _, p := range b.order {

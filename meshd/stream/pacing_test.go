@@ -7,7 +7,7 @@ import (
 	"colloid.net/meshd/clock"
 )
 
-// leaving returns how many datagrams may leave at one instant.
+// leaving returns how many datagrams pacing allows in one burst.
 func (c *congestion) leaving(now clock.Instant) (count int) {
 	var s sample
 	for ; count < 10_000 && c.pace(now); count++ {
@@ -25,7 +25,7 @@ func TestPacingCatchesUpAfterLateTimer(t *testing.T) {
 		name      string
 		roundTrip time.Duration
 		late      time.Duration
-		waited    bool // for the pace, not for the window
+		waited    bool // the sender was limited by pacing, not by the window
 		least     int
 		most      int
 	}{

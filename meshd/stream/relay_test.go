@@ -14,8 +14,7 @@ func discard(t *testing.T, ends *[]*end) func(*Stream) {
 	return accepting(ends, func(*Stream) *end { return &end{t: t} })
 }
 
-// 50 sources that all use the same number have a stream each with one target through two relays in a row, and every
-// byte comes to where it belongs, in both directions.
+// Fifty streams with the same ID, from different sources to one target through two relays, never mix up their data.
 // Covers: F149.
 func TestEqualStreamIDsThroughTwoRelays(t *testing.T) {
 	b := newBench(t, 1, near)
@@ -85,7 +84,7 @@ func TestAdversarialNextHops(t *testing.T) {
 	for name, c := range map[string]struct {
 		next   map[wire.CellID]choice
 		home   wire.CellID
-		reason Reason // of the failure; ReasonNone: it works
+		reason Reason // expected failure, or ReasonNone
 	}{
 		"straight":           {map[wire.CellID]choice{0x40: fixed(0x10)}, 0, ReasonNone},
 		"nearer, then there": {map[wire.CellID]choice{0x40: fixed(0x30), 0x30: fixed(0x10)}, 0, ReasonNone},
@@ -140,7 +139,7 @@ func TestHopsAreCounted(t *testing.T) {
 	b := newBench(t, 1, near)
 	var got []*end
 	b.add(1<<20, discard(t, &got))
-	// Each of them is nearer to the target than the one before.
+	// Each relay is closer to the target than the previous one.
 	count := 12
 	for i := range count {
 		id := wire.CellID(1<<20 | 1<<(count-i))
@@ -234,7 +233,7 @@ func TestRelayTableResistsFloods(t *testing.T) {
 	}
 	b.run(30*time.Second, func() bool { return len(got) == 1 && got[0].eof })
 	if len(got) != 1 || got[0].got != 100000 {
-		t.Fatal("the honest stream is not through")
+		t.Fatal("the legitimate stream did not complete")
 	}
 	expect("while it lasts", 1)
 	e.s.Reset(ReasonCanceled)
@@ -258,7 +257,7 @@ func TestRelaysLimitBytes(t *testing.T) {
 	}
 	rate := float64(20<<20) / b.now.Sub(begin).Seconds() / (1 << 20)
 	if rate > 2.1 || rate < 1 {
-		t.Fatalf("%.2f MiB/s through a relay that gives 2", rate)
+		t.Fatalf("%.2f MiB/s through a relay limited to 2 MiB/s", rate)
 	}
 }
 
@@ -399,7 +398,7 @@ func TestRelaysCannotAlterOrTruncate(t *testing.T) {
 	}
 }
 
-// RELAY_OFFERs and refusals by cells that have nothing to do with a stream change nothing.
+// RELAY_OFFERs and refusals from cells outside a stream's path are ignored.
 // Covers: F154.
 func TestThirdPartyCannotAttractStreams(t *testing.T) {
 	b := newBench(t, 1, near)
@@ -433,7 +432,7 @@ func TestThirdPartyCannotAttractStreams(t *testing.T) {
 	}
 }
 
-// Two volumes of one follower at once, their chunks as VOL_REPL messages, direct and through a relay.
+// One follower replicates two volumes concurrently with VOL_REPL messages, directly and through a relay.
 // Covers: F24.
 func TestTwoVolumesAtOnce(t *testing.T) {
 	for _, relay := range []wire.CellID{0, 0x20} {

@@ -8,8 +8,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// Two streams that share a narrow link get within 2x of each other, also when one comes later, and together they use
-// it.
+// Two streams on a slow link saturate it and get rates within 2x of each other, even if one starts later.
 // Covers: F151.
 func TestTwoFlowsShare(t *testing.T) {
 	for name, later := range map[string]time.Duration{"together": 0, "one later": 3 * time.Second} {
@@ -66,18 +65,18 @@ func TestKeystrokesOvertakeBulk(t *testing.T) {
 				worst, sum = max(worst, w), sum+w
 			}
 			average := sum / time.Duration(max(len(waits), 1))
-			t.Logf("%d keys: %v on average, %v at most", len(waits), average, worst)
+			t.Logf("%d keystrokes: %v on average, %v at most", len(waits), average, worst)
 			if len(waits) != 30 || worst > 52*time.Millisecond {
 				t.Error("keystrokes wait")
 			}
 			if bulk := got[1].got; bulk < 14e6 {
-				t.Errorf("the bulk stream brought only %d MB", bulk/1000000)
+				t.Errorf("the bulk stream transferred only %d MB", bulk/1000000)
 			}
 		})
 	}
 }
 
-// One datagram from Write to Read, its acknowledgement and everything about them allocates nothing (RES-1).
+// Writing, reading and acknowledging a datagram allocates nothing (RES-1).
 // Covers: RES-1, F151.
 func TestNothingIsAllocatedPerDatagram(t *testing.T) {
 	a, b, s, peer := joined(t)
@@ -110,7 +109,7 @@ func TestNothingIsAllocatedPerDatagram(t *testing.T) {
 	}
 }
 
-// wired is a Mux whose datagrams lie in a fixed buffer until they are handed over.
+// wired is a Mux that queues its datagrams in a fixed buffer until the test delivers them.
 type wired struct {
 	mux   *Mux
 	id    wire.CellID
@@ -184,7 +183,7 @@ func TestMemoryIsBounded(t *testing.T) {
 			t.Errorf("cell %d uses %d bytes", p.id, used)
 		}
 	}
-	// One of them begins to read: its data flows.
+	// When one stalled reader resumes, it gets its data.
 	got[3].block = false
 	got[3].Readable(got[3].s)
 	b.arm(b.cells[2])
@@ -226,7 +225,7 @@ func FuzzReceive(f *testing.F) {
 		a.mux.Tick(now)
 		for i, to := range []*wired{a, b} {
 			payload := append([]byte(nil), raw...)
-			if choice&1 != 0 && len(payload) >= 4 { // of the stream that there is
+			if choice&1 != 0 && len(payload) >= 4 { // target the existing stream
 				payload[0], payload[1], payload[2], payload[3] =
 					byte(s.id>>24), byte(s.id>>16), byte(s.id>>8), byte(s.id)
 			}
@@ -253,7 +252,7 @@ func FuzzReceive(f *testing.F) {
 			t.Fatalf("%d and %d streams", a.mux.Len(), b.mux.Len())
 		}
 		if _, err := a.mux.Open(2, wire.StreamLogs, name, nil, &quiet{}); err != nil {
-			t.Fatalf("no stream opens any more: %v", err)
+			t.Fatalf("cannot open a new stream: %v", err)
 		}
 	})
 }

@@ -67,7 +67,7 @@ func expected(p position, e event) (position, bool) {
 	return p, true
 }
 
-// Every state against every event.
+// This tests every event in every state.
 // Covers: F152.
 func TestStateMachineIsComplete(t *testing.T) {
 	if len(positions) != int(stateCount) {
@@ -97,11 +97,11 @@ func panics(f func()) (did bool) {
 	return false
 }
 
-// oracle is one direction of a stream as it should be: a list of bytes and its end.
+// oracle models one direction of a stream: the bytes written and whether it is closed.
 type oracle struct {
 	written, read []byte
-	finished      bool // the writer said CLOSE
-	eof           bool // the reader saw it
+	finished      bool // the writer called CloseWrite
+	eof           bool // the reader reached EOF
 }
 
 // actor is an endpoint that performs random operations.
@@ -147,7 +147,7 @@ func (a *actor) read(t *rapid.T, size int) {
 	if err == io.EOF {
 		a.in.eof = true
 		if !a.in.finished || len(a.in.read) != len(a.in.written) {
-			t.Fatalf("the end after %d of %d bytes, CLOSE said: %v", len(a.in.read), len(a.in.written), a.in.finished)
+			t.Fatalf("EOF after %d of %d bytes, writer closed: %v", len(a.in.read), len(a.in.written), a.in.finished)
 		}
 	}
 }
@@ -241,7 +241,7 @@ func finishSchedule(t *rapid.T, b *bench, first *actor, second **actor, reset bo
 	if !reset && first.reason == ReasonNone && *second != nil && (*second).reason == ReasonNone {
 		for _, o := range []*oracle{first.out, first.in} {
 			if !bytes.Equal(o.written, o.read) {
-				t.Fatalf("%d bytes written, %d read, and an orderly end", len(o.written), len(o.read))
+				t.Fatalf("clean close although %d bytes were written and %d read", len(o.written), len(o.read))
 			}
 		}
 	}

@@ -57,7 +57,7 @@ func TestStreamSwitchesToDirectPath(t *testing.T) {
 	}
 }
 
-// The second of two relays dies, and the first one passes the stream on through another as soon as it knows.
+// If the second of two relays dies, the first reroutes the stream once it detects the failure.
 // Covers: STREAM-3, F150.
 func TestRelayReroutes(t *testing.T) {
 	b := newBench(t, 5, near)

@@ -10,7 +10,7 @@ import (
 	"colloid.net/meshd/state"
 )
 
-// virtualHours is how long the false-death tests run; COLLOID_SWIM_HOURS=24 is the full proof.
+// virtualHours returns how long the false-death tests run; COLLOID_SWIM_HOURS=24 is the full proof.
 func virtualHours(short int) time.Duration {
 	if hours, err := strconv.Atoi(os.Getenv("COLLOID_SWIM_HOURS")); err == nil {
 		return time.Duration(hours) * time.Hour

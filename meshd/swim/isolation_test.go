@@ -44,14 +44,14 @@ func TestMutedDetectorKeepsSuspicions(t *testing.T) {
 	}
 	since := b.Doubted()
 	if since == 0 || b.now.Sub(since) < 20*time.Second {
-		t.Errorf("the doubt began %v ago", b.now.Sub(since))
+		t.Errorf("the suspicion began %v ago", b.now.Sub(since))
 	}
 	if m := b.members.Get(peerB); !Silent(b.now, since, m) || m.Answered != 0 {
 		t.Errorf("answered at %v, awaited since %v", m.Answered, m.Awaited)
 	}
 	for _, id := range []wire.CellID{peerA, peerC} {
 		if m := b.members.Get(id); Silent(b.now, since, m) || m.Answered < since {
-			t.Errorf("%v: answered at %v, doubt since %v", id, m.Answered, since)
+			t.Errorf("%v: answered at %v, suspected since %v", id, m.Answered, since)
 		}
 	}
 	muted = false

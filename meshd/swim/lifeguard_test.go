@@ -63,7 +63,7 @@ func TestLateTicksWorsenHealth(t *testing.T) {
 	for range 3 {
 		b.now = b.Deadline().Add(lateMin + time.Millisecond)
 		b.Tick(b.now)
-		for _, m := range b.take() { // in time, so only the tick was late
+		for _, m := range b.take() { // respond promptly, so that only the tick is late
 			if m.kind == wire.TypePing {
 				b.outstanding.take(b.now, m.to, m.nonce)
 				b.reached(b.now, b.members.Get(m.to))

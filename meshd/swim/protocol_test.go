@@ -20,7 +20,7 @@ const (
 	peerC  = wire.CellID(400)
 )
 
-// bench is one detector whose messages are caught.
+// bench is a detector whose outgoing messages are captured.
 type bench struct {
 	*Detector
 	now       clock.Instant
@@ -95,8 +95,7 @@ func (b *bench) probe(t *testing.T) message {
 	return message{}
 }
 
-// TestOnlyPongsReportObservedAddress: forged PINGs with an address change nothing; a PONG to an outstanding nonce
-// counts once, a PONG to no question never.
+// Only the first PONG with an outstanding nonce reports an observed address. PINGs and unsolicited PONGs do not.
 // Covers: F23.
 func TestOnlyPongsReportObservedAddress(t *testing.T) {
 	b := newBench(peerA)
@@ -119,7 +118,7 @@ func TestOnlyPongsReportObservedAddress(t *testing.T) {
 	}
 }
 
-// TestPingReportsOnlyFreshAddresses: zero unless the peer was heard in the last 60 s.
+// A PING carries the peer's observed address only if the peer was seen in the last 60 s.
 // Covers: F23.
 func TestPingReportsOnlyFreshAddresses(t *testing.T) {
 	b := newBench(peerA)
@@ -157,8 +156,8 @@ func TestPingIsAnswered(t *testing.T) {
 	}
 }
 
-// TestHelperUsesItsOwnAddress: the address in a PING_REQ has no effect; unknown targets, unknown
-// requesters and too frequent requests are met with silence.
+// An indirect probe ignores the address in the PING_REQ. Requests with an unknown target or sender, or over the rate
+// limit, are dropped.
 // Covers: F37.
 func TestHelperUsesItsOwnAddress(t *testing.T) {
 	b := newBench(peerA, peerB)
@@ -197,7 +196,7 @@ func TestHelperUsesItsOwnAddress(t *testing.T) {
 	}
 }
 
-// TestPunchedTargetNeedsAnOpenMapping: a helper that was not in touch lately keeps silent.
+// A cell does not probe a NATed target on request unless it has had recent contact with it.
 // Covers: F37.
 func TestPunchedTargetNeedsAnOpenMapping(t *testing.T) {
 	b := newBench(peerA, peerB)
@@ -248,7 +247,7 @@ func TestOnlyDeadCellCanRefute(t *testing.T) {
 		b.now = b.now.Add(time.Millisecond)
 	}
 	if len(b.told) < 1 || len(b.told) > 3 {
-		t.Errorf("told %d times in a second", len(b.told))
+		t.Errorf("status sent %d times in a second", len(b.told))
 	}
 	if len(b.claims) != 0 {
 		t.Errorf("claims %v", b.claims)
@@ -362,7 +361,7 @@ func TestOverdueSuspicionTriggersProbe(t *testing.T) {
 	}
 }
 
-// TestQuietAfterAPause: no DEAD until two scheduled probes have passed.
+// After a process pause, no cell is declared DEAD for two scheduled probes.
 // Covers: F65.
 func TestQuietAfterAPause(t *testing.T) {
 	b := newBench(peerA)
@@ -402,7 +401,7 @@ func TestMemberWithoutAddressIsNotSuspected(t *testing.T) {
 	}
 }
 
-// TestDetectorAllocatesNothing: probe, PONG and PING in steady state.
+// Probing and handling PING and PONG allocate nothing in steady state.
 func TestDetectorAllocatesNothing(t *testing.T) {
 	b := newBench(peerA, peerB)
 	var last message
@@ -443,8 +442,8 @@ func TestWorstCaseDetectionTime(t *testing.T) {
 	}
 }
 
-// FuzzReceive feeds arbitrary datagrams and statuses to a detector: it must not panic, its lists must
-// stay bounded and consistent, and it must claim nothing about others on the word of datagrams alone.
+// FuzzReceive feeds arbitrary datagrams and statuses to a detector: it must not panic, its lists must stay bounded and
+// consistent, and datagrams alone must not make it suspect any cell.
 func FuzzReceive(f *testing.F) {
 	f.Add([]byte{1, 0, 0, 0, 0, 2, 1, 1, 1, 1})
 	f.Add(append([]byte{10, 1, 2, 3, 4}, make([]byte, 28)...))

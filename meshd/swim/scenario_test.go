@@ -51,8 +51,7 @@ func TestIdleDetectorSleeps(t *testing.T) {
 	}
 }
 
-// TestDesignatedProber: the ring predecessor sends every cell a PING at least every two seconds, and
-// the others come by as well.
+// Every cell is probed by its ring predecessor at least every two seconds, and occasionally by the others.
 // Covers: F62.
 func TestDesignatedProber(t *testing.T) {
 	w := newWorld(10, 30, 0)
@@ -228,7 +227,7 @@ func TestDeafCell(t *testing.T) {
 		}
 		for _, c := range w.cells {
 			if c != deaf && len(w.deaths(c.id)) > 0 {
-				t.Errorf("seed %d: the deaf cell took %v with it", seed, c.id)
+				t.Errorf("seed %d: the deaf cell caused the death of %v", seed, c.id)
 			}
 		}
 	}
@@ -297,7 +296,7 @@ func TestThirdDeathNeedsTwoReporters(t *testing.T) {
 	if m.MemberState != state.Alive || p.deaths[1] == 0 {
 		t.Fatalf("life %v, deaths %v", m.MemberState, p.deaths)
 	}
-	c.detector.health.quiet = 0 // the jumps above were no pauses
+	c.detector.health.quiet = 0 // do not treat the clock jumps above as pauses
 	if c.detector.mayDeclareDead(w.now, p) {
 		t.Error("third DEAD allowed with one reporter")
 	}
@@ -326,7 +325,7 @@ func TestSuspendedDetectorReportsNothing(t *testing.T) {
 			}
 		}
 		if life := w.cells[0].members.Get(sleeper.id).MemberState; life != state.Alive {
-			t.Errorf("seed %d: the sleeper is %v after it woke, want alive", seed, life)
+			t.Errorf("seed %d: the paused cell is %v after it woke, want alive", seed, life)
 		}
 	}
 }
@@ -358,7 +357,7 @@ func TestSuspicionsAreDroppedAfterAJump(t *testing.T) {
 	}
 }
 
-// TestSatelliteLink: a round trip of 700 ms is learnt, not punished.
+// The detector adapts to a 700 ms RTT instead of declaring the peer dead.
 // Covers: F70.
 func TestSatelliteLink(t *testing.T) {
 	w := newWorld(15, 5, 0)
@@ -384,7 +383,7 @@ func TestSatelliteLink(t *testing.T) {
 	}
 }
 
-// TestIsolatedCellClaimsNothing pulls the cable of one of ten.
+// This disconnects one of ten cells.
 // Covers: F66.
 func TestIsolatedCellClaimsNothing(t *testing.T) {
 	w := newWorld(16, 10, 0)
@@ -421,7 +420,7 @@ func TestIsolatedCellClaimsNothing(t *testing.T) {
 	}
 }
 
-// TestLastTwo: with a single other cell there is no isolation, its crash is claimed.
+// In a two-cell cluster, a crashed peer is declared DEAD rather than treated as isolation.
 func TestLastTwo(t *testing.T) {
 	w := newWorld(17, 2, 0)
 	w.run(5 * time.Second)

@@ -23,7 +23,7 @@ type world struct {
 	byID    map[wire.CellID]*simulated
 	loss    float64
 	latency time.Duration                   // one way
-	spread  time.Duration                   // gossip delay: uniform up to this, 20 ms at least
+	spread  time.Duration                   // maximum gossip delay; the minimum is 20 ms
 	block   func(from, to *simulated) bool  // datagrams dropped always
 	onPing  func(from, to *simulated)       // PINGs as they are sent
 	onClaim func(by *simulated, c statusOf) // every status write
@@ -196,7 +196,7 @@ func (w *world) transmit(from, to *simulated, e event) {
 	w.events.push(w.now.Add(w.latency), e)
 }
 
-// claim is the store and the gossip of a cell in one: join, tell the detector, spread.
+// claim simulates a status write: it merges the status, notifies the detector and gossips it.
 func (c *simulated) claim(now clock.Instant, target wire.CellID, s state.CellStatus) {
 	s.Claimants = slices.Clone(s.Claimants)
 	write := statusOf{at: now, by: c.id, target: target, status: s}
@@ -227,8 +227,8 @@ func (c *simulated) merge(now clock.Instant, target wire.CellID, value []byte, o
 	}
 }
 
-// spreadStatus stands for gossip: it reaches every cell that the network lets it reach directly or
-// through one third cell, some time within world.spread, later by retries where datagrams get lost.
+// spreadStatus simulates gossip. It delivers a status to every cell within two hops, after a delay of up to
+// world.spread plus any retries.
 func (c *simulated) spreadStatus(target wire.CellID) {
 	w := c.world
 	for _, other := range w.cells {
@@ -315,7 +315,7 @@ func (c *simulated) pause(d time.Duration) {
 	c.wakeAt = 0
 }
 
-// restart is a crash and a new run of the daemon with a higher incarnation and no memory.
+// restart simulates a daemon crash and restart, with a higher incarnation and no saved state.
 func (c *simulated) restart(incarnation uint32) {
 	c.crashed = false
 	c.boot()

@@ -48,7 +48,7 @@ func TestVersionNegotiation(t *testing.T) {
 	}
 	c.heardVersion(20, 3) // the contact applies for a second between overrides
 	if got, _ := c.versionFor(20); got != 4 {
-		t.Errorf("after %v the contact does not count: %d", observedVersionTTL, got)
+		t.Errorf("after %v the contact was ignored: version %d", observedVersionTTL, got)
 	}
 	host.now = host.now.Add(observedVersionGap)
 	c.heardVersion(20, 3)

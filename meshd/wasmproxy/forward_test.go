@@ -15,7 +15,7 @@ import (
 	"colloid.net/meshd/wire"
 )
 
-// elsewhere makes a cell believe that others have instances of everything.
+// elsewhere makes a cell treat the given peers as hosts of every workload.
 func (r *running) elsewhere(hosts ...wire.CellID) {
 	r.inspect(func(*cell.Cell) {
 		r.proxy.hosts = func(string) []wire.CellID { return hosts }
@@ -89,7 +89,7 @@ func TestInvocationsReachOtherCells(t *testing.T) {
 	refusedWith(t, err, invoke.ErrorIO, "trapped")
 	_, err = a.invoke("w", "late", "x")
 	refusedWith(t, err, api.ErrorDeadline, "too late")
-	// A cell that is gone is passed over; the one after it answers.
+	// An unreachable cell is skipped, and the next one responds.
 	a.elsewhere(^target, target)
 	for range 2 {
 		if output, err := a.invoke("w", "f", "y"); err != nil || string(output) != "f y" {
@@ -107,7 +107,7 @@ func TestInvocationsReachOtherCells(t *testing.T) {
 // Covers: F144.
 func TestForwardWhenLocalInstanceUnavailable(t *testing.T) {
 	a, b, target := pair(t)
-	own := a.connectWorker("wasm.w", 0, 0) // no Hello yet: it starts
+	own := a.connectWorker("wasm.w", 0, 0) // without a Hello, the worker counts as starting
 	a.elsewhere(target)
 	_, err := a.invoke("w", "f", "x")
 	refusedWith(t, err, api.ErrorBusy, "the instance of w on this cell is starting: try again")

@@ -52,7 +52,7 @@ func moduleStreams(r *running) (count int) {
 	return count
 }
 
-// TestModulesOpenStreamsToOtherCells: a module calls one of another cell, and one of its own, and nothing is left.
+// A module can call both remote and local modules, and no stream leaks.
 func TestModulesOpenStreamsToOtherCells(t *testing.T) {
 	a, b, target := pair(t)
 	caller := a.connectWorker("wasm.caller", 0, workload.CapabilityStreams)
@@ -62,7 +62,7 @@ func TestModulesOpenStreamsToOtherCells(t *testing.T) {
 	callee.hello()
 	b.connected("w")
 	go callee.echo()
-	// A cell that is gone is passed over.
+	// An unreachable cell is skipped.
 	a.elsewhere(^target, target)
 	large := string(bytes.Repeat([]byte("a"), invoke.ArgumentSum-10))
 	for _, argument := range []string{"x", large} {
@@ -91,7 +91,7 @@ func TestModulesOpenStreamsToOtherCells(t *testing.T) {
 	}
 }
 
-// TestModuleStreamsNeedTheirCapabilityAndEndWithTheirWorker: meshd does not rely on the worker.
+// meshd enforces the streams capability itself, and closes a worker's streams when it exits.
 func TestModuleStreamsNeedTheirCapabilityAndEndWithTheirWorker(t *testing.T) {
 	a, b, target := pair(t)
 	callee := b.connectWorker("wasm.w", 0, 0)
@@ -131,7 +131,7 @@ func TestModuleStreamsNeedTheirCapabilityAndEndWithTheirWorker(t *testing.T) {
 	if answer := f.ask(open); answer.Errno != invoke.ErrorBusy {
 		t.Errorf("one more: errno %d", answer.Errno)
 	}
-	// A read that waits is answered when its stream ends; a second one is refused.
+	// A blocked read completes when its stream closes. A second concurrent read is rejected.
 	read := invoke.ReadStream(3, 10)
 	read.ID = 77
 	_ = f.conn.Send(read)

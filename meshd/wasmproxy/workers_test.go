@@ -14,12 +14,12 @@ import (
 	"colloid.net/workload"
 )
 
-// fakeWorker is the worker's end of a connection that the registry believes to be an instance's.
+// fakeWorker is the worker's end of a connection to the proxy.
 type fakeWorker struct {
 	t      testing.TB
 	conn   *invoke.Conn
 	actual reconcile.Actual
-	next   uint64 // of callThrough
+	next   uint64 // next request ID for callThrough
 }
 
 // connectWorker enters an instance into the registry and connects it as runnerd would.
@@ -200,7 +200,7 @@ func (f *fakeWorker) flood() {
 			return
 		}
 	}
-	f.conn.Close() // all were served in time: no harm done
+	f.conn.Close() // meshd kept up, so the limit was never reached
 }
 
 // A compromised worker cannot exceed its workload's capabilities or rates.
@@ -244,7 +244,7 @@ func TestCapabilitiesAndRatesHoldAtMeshd(t *testing.T) {
 	for n := range 40 {
 		_ = all.conn.Send(&invoke.Metric{Name: "m" + string(rune('a'+n%26)) + string(rune('a'+n/26)), Value: float64(n)})
 	}
-	_ = all.ask(&invoke.Request{ID: 101, Operation: invoke.OperationGet, Key: "k"}) // behind the metrics
+	_ = all.ask(&invoke.Request{ID: 101, Operation: invoke.OperationGet, Key: "k"}) // ensures that the metrics have been processed
 	_ = none.ask(&invoke.Request{ID: 102, Operation: invoke.OperationGet, Key: "k"})
 	metrics := r.proxy.Metrics()
 	if len(metrics) != invoke.MetricNamesMax || metrics[0].Name != "colloid_workload_all_maa" {

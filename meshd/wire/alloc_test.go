@@ -18,7 +18,7 @@ func TestNoAllocations(t *testing.T) {
 				t.Errorf("%s: %v allocations", what, n)
 			}
 			if failed {
-				t.Fatalf("%s: did not come back", what)
+				t.Fatalf("%s: did not round-trip", what)
 			}
 		}
 	}
@@ -70,7 +70,7 @@ func storeMessages(check func(bool, error)) map[string]func() {
 	vector := largeVector(BeginVectorMax)
 	hashes := make([]uint64, 128)
 	var parsed Record
-	check(true, ParseDelta(AppendDelta(nil, record), &parsed)) // makes the record's buffer
+	check(true, ParseDelta(AppendDelta(nil, record), &parsed)) // allocates the record's buffer
 	return map[string]func(){
 		"delta": func() { check(true, ParseDelta(AppendDelta(buffer, record), &parsed)) },
 		"ack": func() {

@@ -72,7 +72,7 @@ func FuzzDelta(f *testing.F) {
 			if len(b) != DeltaSize(&r) || len(b) > SealedPayloadMax {
 				t.Fatalf("size %d of %d bytes", DeltaSize(&r), len(b))
 			}
-			// The same register in the other form.
+			// The register must also round-trip in the other record encoding.
 			var again Record
 			rest, err := NextStateRecord(AppendStateRecord(nil, &r), &again)
 			if err != nil || len(rest) != 0 || !equal(&r, &again) {

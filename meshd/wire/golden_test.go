@@ -46,7 +46,7 @@ func context(dots ...Dot) (raw []byte) {
 	return raw
 }
 
-// deltaRecord is a one-entry register that two actors have written.
+// deltaRecord returns a one-entry register that two actors have written.
 func deltaRecord() *Record {
 	return &Record{
 		KeyHash:    0x1122334455667788,

@@ -131,7 +131,7 @@ func TestNameAndContextBounds(t *testing.T) {
 	for _, count := range []int{0, 2} {
 		miscounted := deltaRecord()
 		if miscounted.EntryCount = count; CheckRecord(miscounted) != ErrLength {
-			t.Errorf("one entry, said %d: accepted", count)
+			t.Errorf("accepted a record with one entry and a count of %d", count)
 		}
 	}
 	wide := deltaRecord()

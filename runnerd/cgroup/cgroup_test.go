@@ -153,11 +153,11 @@ func TestMissingControllersAreNamed(t *testing.T) {
 	}
 	var none *Manager
 	if none.Enforced() || len(none.Missing()) != 3 {
-		t.Error("a host without groups enforces nothing")
+		t.Error("a host without cgroups must not report enforced limits")
 	}
 	refuse := func(string) error { return os.ErrPermission }
 	if _, err := open(f.root, "/other", 1, refuse, f.rmdir); err == nil {
-		t.Error("opened where nothing may be written")
+		t.Error("Open succeeded on a read-only hierarchy")
 	}
 }
 
@@ -204,7 +204,7 @@ func TestCloseRemovesEmptyParent(t *testing.T) {
 		t.Fatal(err)
 	}
 	if enabled := f.read("own/colloid/cgroup.subtree_control"); enabled == "" {
-		t.Error("the controllers are not handed down in the group that was made again")
+		t.Error("the recreated cgroup does not delegate its controllers")
 	}
 	(*Manager)(nil).Close()
 }
@@ -229,7 +229,7 @@ func TestLowCgroupWeightCanBeRaised(t *testing.T) {
 		}
 		group.Weigh(100)
 		if f.read("/r/colloid/x/cpu.weight") != "100" || f.read("/r/colloid/x/io.weight") != "100" {
-			t.Error("it is not even again")
+			t.Error("the default weight was not restored")
 		}
 		if err := m.Remove("x"); err != nil {
 			t.Fatal(err)

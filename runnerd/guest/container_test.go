@@ -43,7 +43,7 @@ func (p *pods) memory(t *testing.T) {
 	}
 	now := p.Instance(idle)
 	if now.GetState() != ready || now.Pid != before.Pid || now.OomKills != 0 || now.Restarts != 0 {
-		t.Errorf("the other one is %v", now)
+		t.Errorf("the other container is %v", now)
 	}
 	if kills := counterOf(t, groupOf(t, p.groups, idle), "memory.events", "oom_kill"); kills != 0 {
 		t.Errorf("%d kills in the other's group", kills)
@@ -61,7 +61,7 @@ func (p *pods) processor(t *testing.T) {
 	holdsShare(t, groupOf(t, p.groups, busy), millicores)
 }
 
-// processes: a fork bomb stays within its limit and others start meanwhile.
+// processes checks that a fork bomb stays within its limit and that other containers can still start.
 func (p *pods) processes(t *testing.T) {
 	const limit = 32
 	bomb := p.run(t, "bomb", "bomb() { bomb | bomb & }; bomb; while true; do sleep 1; done", func(spec *workload.Spec) {

@@ -201,7 +201,7 @@ func TestProcessLimitStopsAForkBomb(t *testing.T) {
 	deadline := time.Now().Add(20 * time.Second)
 	for h.counter(bomb, "pids.events", "max") == 0 {
 		if time.Now().After(deadline) {
-			t.Fatal("the limit was never met")
+			t.Fatal("the limit was never reached")
 		}
 		time.Sleep(50 * time.Millisecond)
 	}

@@ -68,7 +68,7 @@ func newPods(t *testing.T) *pods {
 	})
 	p.start()
 	if !p.Hello.RunsOci || !p.Hello.LimitsEnforced || len(p.Hello.Degradations) > 0 {
-		t.Fatalf("this host cannot do all that it should: %v", p.Hello)
+		t.Fatalf("runnerd reports missing features: %v", p.Hello)
 	}
 	var err error
 	if p.groups, err = cgroup.Open(groupsRoot, p.leaf(), p.daemon.PID()); err != nil {
@@ -133,7 +133,7 @@ func (p *pods) load(base string) {
 	copy(p.digest[:], bytes)
 }
 
-// run starts a container with a script and ends it with the test.
+// run starts a container with a script and stops it at test cleanup.
 func (p *pods) run(t *testing.T, name, script string, change func(*workload.Spec)) runnerd.InstanceID {
 	t.Helper()
 	spec := &workload.Spec{Runtime: workload.RuntimeOCI, Replicas: 1, Image: boxName, ImageDigest: p.digest,
@@ -170,7 +170,7 @@ func eventually(t *testing.T, what string, condition func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(runnerdtest.Timeout); !condition(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("%s did not come", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }

@@ -30,7 +30,7 @@ func fails(t *testing.T, c Check) (reason func() string) {
 		select {
 		case reason := <-reasons:
 			if after := time.Since(began); after < ReportAfter {
-				t.Errorf("told after %v: most instances need a moment", after)
+				t.Errorf("the failure was reported too early, after %v", after)
 			}
 			return reason
 		case <-time.After(10 * time.Second):
@@ -116,7 +116,7 @@ func TestFlappingReasonsAreRateLimited(t *testing.T) {
 		now = now.Add(100 * time.Millisecond)
 	}
 	if len(told) < 5 || len(told) > 14 || told[0] != ReportAfter || told[1] < ReportAfter+ReportAgain {
-		t.Errorf("told %d times in an hour: %v", len(told), told)
+		t.Errorf("reported %d times in an hour: %v", len(told), told)
 	}
 	tell.begin(now, "a") // reported with the change to unready
 	if tell.news(now.Add(time.Hour), "a") || tell.news(now.Add(ReportAgain-1), "b") || !tell.news(now.Add(ReportAgain), "b") {

@@ -22,7 +22,7 @@ import (
 	"colloid.net/runnerd/image/registry"
 )
 
-// The test binary is also the program that its clients start as children.
+// The test binary also runs as the image store and fetcher subprocesses.
 func TestMain(m *testing.M) {
 	if exit, is := Children(); is {
 		os.Exit(exit)

@@ -88,7 +88,7 @@ func TestCredentialsGoToTheirHostOnly(t *testing.T) {
 	c = newClient(t, func(o *Options) { o.Hosts, o.Credentials = both, writeCredentials(t, entry+"}\n") })
 	c.expectRefusal(t, r, digest, `user "builder" to be sent to `+thief.Name, "token_host")
 	if len(stolen.seen) != 0 {
-		t.Errorf("the thief has seen %q", stolen.seen)
+		t.Errorf("the foreign token server received %q", stolen.seen)
 	}
 	c = newClient(t, func(o *Options) {
 		o.Hosts, o.Credentials = both, writeCredentials(t, entry+" token_host "+thief.Name+"\n}\n")
@@ -96,7 +96,7 @@ func TestCredentialsGoToTheirHostOnly(t *testing.T) {
 	if _, err := c.Ensure(testContext(t), r.Host+"/x:1", digest, nil); err != nil {
 		t.Errorf("with a token server that the file names: %v", err)
 	}
-	// A redirect carries neither token nor credentials along.
+	// Neither tokens nor credentials are sent to a redirect target.
 	r.Wrap(func(inner http.Handler) http.Handler {
 		return tokens.wrap("https://" + r.Host + "/token")(onBlob(func(w http.ResponseWriter, q *http.Request) {
 			http.Redirect(w, q, "https://"+thief.Host+q.URL.Path, http.StatusTemporaryRedirect)
@@ -115,7 +115,7 @@ func TestCredentialsGoToTheirHostOnly(t *testing.T) {
 	})
 	c = newClient(t, func(o *Options) { o.Hosts, o.Credentials = both, writeCredentials(t, entry+"}\n") })
 	if _, err := c.Ensure(testContext(t), r.Host+"/x:1", digest, nil); err != nil {
-		t.Errorf("a redirect to where blobs lie: %v", err)
+		t.Errorf("a redirect to blob storage: %v", err)
 	}
 	if leaked.Load() != nil {
 		t.Errorf("the other host has seen %q", leaked.Load())

@@ -71,7 +71,7 @@ func (p *cells) Blob(_ context.Context, _, digest [32]byte, offset int64, avoid 
 	return nil, 0, errors.New("no cell gives it")
 }
 
-// firstWrite tells that a cell has begun to send.
+// firstWrite signals when a peer starts sending.
 type firstWrite struct {
 	conn  net.Conn
 	began chan error

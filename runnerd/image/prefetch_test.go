@@ -25,7 +25,7 @@ func within(t *testing.T, what string, condition func() bool) {
 	t.Helper()
 	for end := time.Now().Add(30 * time.Second); !condition(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("%s did not happen", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
@@ -59,7 +59,7 @@ func TestPrefetchYieldsToPull(t *testing.T) {
 		t.Fatal(err)
 	}
 	if list := kept(t, c); len(list) != 6 { // resumed blobs are shared too
-		t.Errorf("for other cells there are %q", list)
+		t.Errorf("the peer cache holds %q", list)
 	}
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
@@ -102,13 +102,13 @@ func TestStartPromotesImagePrefetch(t *testing.T) {
 	ahead, started := make(chan error, 1), make(chan error, 1)
 	go func() { ahead <- c.Prefetch(ctx, r.Host+"/slow:1", image) }()
 	fetcher := func() int { return niceOf(t, "fetch") }
-	within(t, "a fetcher of the lowest priority", func() bool { return len(c.remains(t)) > 2 && fetcher() == niceLeast })
+	within(t, "the fetcher to run at the lowest priority", func() bool { return len(c.remains(t)) > 2 && fetcher() == niceLeast })
 	expectAutogroup(t, "fetch", niceLeast)
 	go func() {
 		_, err := c.Ensure(testContext(t), r.Host+"/slow:1", image, nil)
 		started <- err
 	}()
-	within(t, "a fetcher of the usual priority", func() bool { return fetcher() == 0 })
+	within(t, "the fetcher to run at normal priority", func() bool { return fetcher() == 0 })
 	expectAutogroup(t, "fetch", 0)
 	cancel() // the prefetch's caller cancels
 	if err := <-ahead; !errors.Is(err, context.Canceled) {
@@ -135,7 +135,7 @@ func expectAutogroup(t *testing.T, argument string, nice int) {
 	if on, err := os.ReadFile("/proc/sys/kernel/sched_autogroup_enabled"); err != nil || strings.TrimSpace(string(on)) != "1" {
 		return
 	}
-	within(t, "a session of nice "+strconv.Itoa(nice), func() bool {
+	within(t, "an autogroup with nice value "+strconv.Itoa(nice), func() bool {
 		children, _ := filepath.Glob("/proc/[0-9]*/autogroup")
 		for _, path := range children {
 			line, _ := os.ReadFile(filepath.Join(filepath.Dir(path), "cmdline"))
@@ -150,7 +150,7 @@ func expectAutogroup(t *testing.T, argument string, nice int) {
 	})
 }
 
-// niceOf is the priority of all threads of this test's child, -1 if they differ or there is none.
+// niceOf returns the nice value of the child's threads, or -1 if they differ or there is no child.
 func niceOf(t *testing.T, argument string) int {
 	t.Helper()
 	found := -1
@@ -190,7 +190,7 @@ func TestModulePrefetch(t *testing.T) {
 	file.Close()
 	module[0]++
 	if _, err := c.PrefetchModule(testContext(t), "https://"+r.Host+"/none.wasm", module); err == nil {
-		t.Error("a module that is not there")
+		t.Error("prefetching a nonexistent module succeeded")
 	}
 }
 
@@ -220,7 +220,7 @@ func TestPullPreemptsPrefetchImport(t *testing.T) {
 	took := time.Since(start)
 	select {
 	case <-done:
-		t.Log("the other import was through before")
+		t.Log("the other import finished too early")
 	default:
 		t.Logf("the foreground pull took %v", took)
 	}
@@ -241,7 +241,7 @@ func TestPrefetchLeaksNoLowPriorityThreads(t *testing.T) {
 		}
 		_ = command.Wait()
 	}
-	within(t, "the end of the threads", func() bool {
+	within(t, "the threads to exit", func() bool {
 		tasks, _ := os.ReadDir("/proc/self/task")
 		for _, task := range tasks {
 			id, _ := strconv.Atoi(task.Name())

@@ -90,7 +90,7 @@ func TestStoreHasMinimalPrivileges(t *testing.T) {
 			}
 		}
 		if status["NoNewPrivs"] != "1" {
-			t.Errorf("thread %d may gain rights", tid)
+			t.Errorf("thread %d lacks no_new_privs", tid)
 		}
 	}
 	own, _ := os.Readlink("/proc/self/ns/net")
@@ -171,7 +171,7 @@ func TestStoreExitsWhenIdle(t *testing.T) {
 	}
 	for deadline := time.Now().Add(5 * time.Second); len(childrenOf(t, "images")) > 0; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatal("it does not end")
+			t.Fatal("the process did not exit")
 		}
 	}
 	if text, err := os.ReadFile(filepath.Join(rootfs, "file")); err != nil || string(text) != "x" {
@@ -417,7 +417,7 @@ func TestModulesFromFiles(t *testing.T) {
 	if _, err := file.ReadAt(text, 0); err != nil || string(text) != module {
 		t.Errorf("it changed with the file: %q, %v", text, err)
 	}
-	// Loaded by an operator: any address will do.
+	// A loaded module is found by digest, regardless of its URL.
 	os.WriteFile(path, []byte(module+"more"), 0o600)
 	in, err := os.Open(path)
 	if err != nil {

@@ -18,7 +18,7 @@ import (
 	"colloid.net/runnerd/policy"
 )
 
-// drip lets some bytes of an answer through at once, and the rest one by one until slow is over.
+// drip sends the start of a response at once, and the rest byte by byte while slow is set.
 type drip struct {
 	http.ResponseWriter
 	slow *atomic.Bool
@@ -49,7 +49,7 @@ func (d *drip) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// slowRegistry has an image slow:1 and a module /slow.wasm that come slowly while slow is set.
+// slowRegistry serves the image slow:1 and the module /slow.wasm, slowly while slow is set.
 func slowRegistry(t *testing.T) (r *imagetest.Registry, slow *atomic.Bool, image, module [32]byte) {
 	t.Helper()
 	r, slow = imagetest.NewRegistry(t), new(atomic.Bool)
@@ -116,7 +116,7 @@ func TestSlowPullsArePreempted(t *testing.T) {
 	}()
 	for end := time.Now().Add(10 * time.Second); len(c.slots) < pullsAtOnce; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatal("the slow ones do not begin")
+			t.Fatal("the slow pulls did not start")
 		}
 	}
 	start := time.Now()
@@ -124,7 +124,7 @@ func TestSlowPullsArePreempted(t *testing.T) {
 		t.Fatal(err)
 	}
 	if took := time.Since(start); took > 30*time.Second {
-		t.Errorf("the fast one took %v", took)
+		t.Errorf("the fast pull took %v", took)
 	}
 	if !strings.HasPrefix(ofFast.String(), "waiting for two other pulls; ") {
 		t.Errorf("progress of the fast pull: %s", ofFast.String())
@@ -154,7 +154,7 @@ func TestSlowPullsArePreempted(t *testing.T) {
 		}
 	}
 	if list := kept(t, c); len(list) != 6 { // manifest, configuration, layer of two images
-		t.Errorf("for other cells there are %q", list)
+		t.Errorf("the peer cache holds %q", list)
 	}
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
@@ -201,7 +201,7 @@ func TestCancelledSlowPullReleasesBlobs(t *testing.T) {
 func TestCancelledSlowModuleIsRemoved(t *testing.T) {
 	r, _, _, module := slowRegistry(t)
 	c := newClient(t, func(o *Options) { o.Hosts, o.SlowAfter = hosts(r), 1500*time.Millisecond })
-	c.slots <- struct{}{} // others, one that runs and one that waits
+	c.slots <- struct{}{} // simulate one running and one queued pull
 	c.count(1)
 	ctx, cancel := context.WithCancel(testContext(t))
 	defer cancel()
@@ -284,10 +284,10 @@ func TestPaceIsAnAverage(t *testing.T) {
 	}{
 		{1, 1 << 20, true, false},                 // too early to tell
 		{10, 1<<20 + 10*slowRate, true, false},    // just fast enough
-		{20, 1<<20 + 20*slowRate - 1, true, true}, // a byte less
+		{20, 1<<20 + 20*slowRate - 1, true, true}, // one byte too slow
 		{30, 1<<20 + 21*slowRate, false, false},   // slow, but nothing is queued
 		{35, 0, true, false},                      // restarted
-		{44, slowRate, true, false},               // not long ago
+		{44, slowRate, true, false},               // too soon after the restart
 		{45.5, slowRate, true, true},
 		{56, 1000 * slowRate, true, false}, // fast
 		{66.5, 1000*slowRate + 1000, true, true},

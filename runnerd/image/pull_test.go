@@ -24,13 +24,13 @@ import (
 	"colloid.net/runnerd/image/imagetest"
 )
 
-// small is an image of one file, so that its layer has about that size.
+// small returns an image of one file, so that its layer has about that size.
 func small(t testing.TB, architecture, content string) v1.Image {
 	return imagetest.Image(t, architecture, v1.Config{}, imagetest.TarWith(t, map[string]string{"file": content},
 		tar.Header{Name: "file"}))
 }
 
-// incompressible is content whose blob is as long as itself.
+// incompressible returns data that does not compress.
 func incompressible(size int) string {
 	var out strings.Builder
 	for i := 0; out.Len() < size; i++ {
@@ -71,7 +71,7 @@ func (c *Client) expectRefusal(t testing.TB, r *imagetest.Registry, digest [32]b
 	}
 }
 
-// onBlob answers requests for blobs of some size or more itself.
+// onBlob intercepts requests for blobs of at least the given size.
 func onBlob(answer http.HandlerFunc) func(http.Handler) http.Handler {
 	return func(inner http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
@@ -163,7 +163,7 @@ func TestHostileRegistry(t *testing.T) {
 	}
 }
 
-// sizeOf finds out how long the blob of a path is.
+// sizeOf returns the size of the blob at a URL path.
 func sizeOf(t testing.TB, image v1.Image, path string) int64 {
 	layers, err := image.Layers()
 	if err != nil {
@@ -271,7 +271,7 @@ func TestPullSelectsHostArchitecture(t *testing.T) {
 	other.expectRefusal(t, r, digestOf(t, r.PushIndex(t, "x:2", lonely)), "no manifest for linux/"+runtime.GOARCH, "s390x")
 }
 
-// cut ends the answer to a blob after some bytes, every time.
+// cut truncates every blob response after the given number of bytes.
 func cut(after int64, ranges bool) func(http.Handler) http.Handler {
 	return func(inner http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {

@@ -63,7 +63,7 @@ func (c *collector) wait(t *testing.T, what string, condition func() bool) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("%s did not come; %d lines, the last %q", what, n, c.lines[max(0, n-3):])
+			t.Fatalf("timed out waiting for %s; %d lines, the last %q", what, n, c.lines[max(0, n-3):])
 		}
 	}
 }
@@ -88,7 +88,7 @@ func TestTailCrossesFiles(t *testing.T) {
 	directory := t.TempDir()
 	var all []string
 	var old, current strings.Builder
-	for i := range 5000 { // more than a block in each
+	for i := range 5000 { // each file exceeds one read block
 		line := fmt.Sprintf("line %d %s", i, strings.Repeat("x", i%40))
 		all = append(all, line)
 		if i < 3000 {
@@ -134,7 +134,7 @@ func TestStampsThatComeLaterAreFound(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	go func() { _ = Copy(ctx, directory, Options{Follow: true}, c) }()
-	time.Sleep(2 * Interval) // it has opened the log
+	time.Sleep(2 * Interval) // wait for the reader to open the log
 	pipe, feed := io.Pipe()
 	go func() { _ = shim.Drain(directory, 0, pipe) }()
 	defer feed.Close()
@@ -142,7 +142,7 @@ func TestStampsThatComeLaterAreFound(t *testing.T) {
 	fmt.Fprintln(feed, "first")
 	c.wait(t, "the line", func() bool { return len(c.lines) == 1 })
 	if c.times[0] < began {
-		t.Errorf("the line is of %d, it was written after %d", c.times[0], began)
+		t.Errorf("the line has timestamp %d, but was written after %d", c.times[0], began)
 	}
 }
 
@@ -187,7 +187,7 @@ func TestFollowCrossesRotations(t *testing.T) {
 		t.Fatalf("times from %d to %d, began %d", c.times[0], c.times[len(c.times)-1], began)
 	}
 	if _, err := os.Stat(filepath.Join(directory, shim.FileLogOld)); err != nil {
-		t.Fatal("it was never rotated")
+		t.Fatal("the log was never rotated")
 	}
 	feed.Close()
 	if err := <-done; err != nil {

@@ -44,7 +44,7 @@ func TestStartsAndStopsLeaveNothing(t *testing.T) {
 	}
 	s.empty()
 	if ranges, _ := s.n.Resolver(); ranges != nil {
-		t.Error("sockets of the resolver are left")
+		t.Error("the DNS sockets were not closed")
 	}
 	text, _ := os.ReadFile(filepath.Join(s.options.Directory, fileName))
 	if strings.Contains(string(text), "lease") || strings.Contains(string(text), "colloid0") {
@@ -52,7 +52,7 @@ func TestStartsAndStopsLeaveNothing(t *testing.T) {
 	}
 }
 
-// environmentChild makes the test binary a runnerd that is killed: it prepares and releases until then.
+// environmentChild makes the test binary create and release container networks until it is killed.
 const environmentChild = "PODNET_TEST_CHILD"
 
 func child() {
@@ -188,7 +188,7 @@ func TestRulesAreRestoredAfterFlush(t *testing.T) {
 	s.empty()
 }
 
-// TestOtherTablesAndInterfacesAreLeftAlone: rules of the host's own stay in force and in place.
+// The host's own firewall rules and interfaces are unaffected.
 func TestOtherTablesAndInterfacesAreLeftAlone(t *testing.T) {
 	s := newStage(t)
 	conn, err := nftables.New()
@@ -304,7 +304,7 @@ func TestAPortIsPublishedOnce(t *testing.T) {
 	}
 }
 
-// TestDerivedRanges are inside of their range, and the same each time.
+// Derived subnets are deterministic and lie within the cluster's range.
 func TestDerivedRanges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		cell := rapid.Uint64().Draw(t, "cell")

@@ -22,8 +22,8 @@ import (
 	"colloid.net/workload"
 )
 
-// environmentInside marks the test process that has namespaces of its own: the network of the machine that
-// the tests run on is never touched.
+// environmentInside marks the child process that runs in its own namespaces, so that the host's network is never
+// touched.
 const environmentInside = "PODNET_TEST_INSIDE"
 
 func TestMain(m *testing.M) {
@@ -49,7 +49,7 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// stage is a host between an outside and containers.
+// stage is a test host with containers and an external network.
 type stage struct {
 	t       testing.TB
 	n       *Network
@@ -249,7 +249,7 @@ func (s *stage) refused(space, protocol string, to netip.AddrPort, from ...netip
 	}
 }
 
-// empty checks that nothing of containers is left in this network namespace.
+// empty checks that no container networking remains in this namespace.
 func (s *stage) empty() {
 	s.t.Helper()
 	links, err := netlink.LinkList()
@@ -331,7 +331,7 @@ func TestContainersReachEachOtherAndTheOutside(t *testing.T) {
 	s.must(inNamespace(a.Namespace, func() error {
 		link, err := netlink.LinkByName(interfaceInside)
 		if err == nil && link.Attrs().MTU != uplinkSize {
-			err = fmt.Errorf("packets of %d bytes, want those of the uplink, %d", link.Attrs().MTU, uplinkSize)
+			err = fmt.Errorf("MTU is %d, want the uplink's %d", link.Attrs().MTU, uplinkSize)
 		}
 		return err
 	}))
@@ -349,7 +349,7 @@ func TestPublishedPorts(t *testing.T) {
 			s.want(s.outside, protocol, host, outsideOf(own)) // the address of the client is kept
 			s.want("", protocol, host, netip.Addr{})
 			s.want(b.Namespace, protocol, host, netip.Addr{})
-			s.want(a.Namespace, protocol, host, netip.Addr{}) // to itself
+			s.want(a.Namespace, protocol, host, netip.Addr{}) // hairpin to itself
 			s.refused(s.outside, protocol, at(own, port))
 		}
 	}
@@ -405,7 +405,7 @@ func TestSpoofedSourcesAreDropped(t *testing.T) {
 		s.serve(b.Namespace, "udp", at(other, 80))
 		s.serve(s.outside, "udp", at(outsideOf(own), 81))
 		s.want(a.Namespace, "udp", at(other, 80), own)
-		// A neighbour of the same range that does not exist, and one from elsewhere.
+		// Spoof an unused address in the same subnet, and one outside it.
 		for _, lie := range []netip.Addr{addressOf(s.n.prefixes()[i], 77), outsideOf(own).Next().Next()} {
 			s.must(inNamespace(a.Namespace, func() error {
 				inside, _ := netlink.LinkByName(interfaceInside)

@@ -35,7 +35,7 @@ image_deny docker.io/library/bad* docker.io/library/nginx
 		}
 	}
 	if err := Empty().CheckImage("docker.io/library/nginx"); err != nil {
-		t.Errorf("without a word in the policy: %v", err)
+		t.Errorf("with an empty policy: %v", err)
 	}
 	denied, err := Parse("policy", []byte("image_deny *"))
 	if err != nil || denied.CheckImage("docker.io/library/nginx") == nil {

@@ -20,7 +20,7 @@ func parse(t *testing.T, text string) *Policy {
 	return p
 }
 
-// self is a user that this test may run processes as.
+// self returns a user that this test may run processes as.
 func self() string { return fmt.Sprint(os.Geteuid()) }
 
 func TestParseReadsEveryStatement(t *testing.T) {

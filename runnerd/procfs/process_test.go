@@ -32,10 +32,10 @@ func TestIdentityIsPIDAndStartTime(t *testing.T) {
 	}
 	other := Process{p.PID, p.StartTicks + 1}
 	if other.Alive() {
-		t.Fatal("another process of the same id counts as this one")
+		t.Fatal("a different process with the same PID was treated as this one")
 	}
 	if err := other.Signal(unix.SIGKILL); err != nil || !p.Alive() {
-		t.Fatal("the signal reached a process that only has the id", err)
+		t.Fatal("the signal reached a different process with the same PID", err)
 	}
 	if p.Wait(20*time.Millisecond, nil) {
 		t.Fatal("has not ended")

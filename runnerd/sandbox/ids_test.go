@@ -74,7 +74,7 @@ func TestRangeExhaustionAndReuse(t *testing.T) {
 		t.Fatal(last, err)
 	}
 	if _, err := a.Take("more"); err == nil {
-		t.Fatal("took a range that is not there")
+		t.Fatal("allocated a range although none was free")
 	}
 	if err := a.Return("x7"); err != nil {
 		t.Fatal(err)
@@ -86,7 +86,7 @@ func TestRangeExhaustionAndReuse(t *testing.T) {
 	first, _ := b.Take("a")
 	_ = b.Return("a")
 	if second, _ := b.Take("a"); second == first {
-		t.Error("a range was given again at once")
+		t.Error("a released range was reused immediately")
 	}
 }
 

@@ -52,7 +52,7 @@ var escape = sync.OnceValues(func() (string, error) {
 	return filepath.Join(built, "escape"), err
 })
 
-// bases hands every container of the tests ids of its own.
+// bases assigns each test container its own ID range.
 var bases atomic.Uint32
 
 // box is one container of a test.
@@ -135,7 +135,7 @@ func makeRootfs(t testing.TB, rootfs, busybox string, base int) {
 	own(filepath.Join(rootfs, "home/app"), 1000)
 }
 
-// start launches the container; the error is that of the launch.
+// start launches the container and returns any launch error.
 func (b *box) start() error {
 	var err error
 	b.started, err = Launch(b.config, nil)
@@ -158,7 +158,7 @@ func (b *box) kill() {
 func (b *box) wait() (code int, reason, output string) {
 	b.t.Helper()
 	if !b.started.Shim.Wait(15*time.Second, nil) {
-		b.t.Fatalf("it runs on; output: %s", b.output())
+		b.t.Fatalf("the container is still running; output: %s", b.output())
 	}
 	_, _ = unix.Wait4(b.started.Shim.PID, nil, 0, nil)
 	b.started = Started{}
@@ -174,7 +174,7 @@ func (b *box) output() string {
 	return string(text)
 }
 
-// run runs a program to its end and expects that it succeeds.
+// run runs a command and expects it to succeed.
 func (b *box) run(arguments ...string) string {
 	b.t.Helper()
 	b.config.Arguments = arguments
@@ -192,7 +192,7 @@ func eventually(t testing.TB, what string, condition func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(15 * time.Second); !condition(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("%s did not come", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }

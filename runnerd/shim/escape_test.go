@@ -53,18 +53,18 @@ func tryEscapes(t *testing.T, user string) {
 	for _, name := range []string{"mount", "ptrace init", "bpf", "keyctl", "io_uring", "setns",
 		"module", "reboot", "unshare user", "clone user", "raw socket", "userfaultfd", "perf", "mknod block"} {
 		if !strings.Contains(output, "refused: "+name+": operation not permitted\n") {
-			t.Errorf("as %s: %s is not answered by EPERM:\n%s", user, name, output)
+			t.Errorf("as %s: %s did not fail with EPERM:\n%s", user, name, output)
 		}
 	}
 	for _, name := range []string{"clone3", "new number"} {
 		if !strings.Contains(output, "refused: "+name+": function not implemented\n") {
-			t.Errorf("as %s: %s is not answered by ENOSYS", user, name)
+			t.Errorf("as %s: %s did not fail with ENOSYS", user, name)
 		}
 	}
-	// Every mount but /dev is made nodev, and a user namespace may make no node that opens.
+	// All mounts except /dev are nodev, and a user namespace cannot create usable device nodes.
 	for _, name := range []string{"device open", "device write", "device mount", "device disk"} {
 		if !strings.Contains(output, "refused: "+name+": permission denied\n") {
-			t.Errorf("as %s: %s is not answered by EACCES:\n%s", user, name, output)
+			t.Errorf("as %s: %s did not fail with EACCES:\n%s", user, name, output)
 		}
 	}
 }
@@ -106,7 +106,7 @@ func TestSandboxEnvironment(t *testing.T) {
 		}
 	}
 	if strings.Contains(output, "2: ") && strings.Contains(output, "eth") {
-		t.Error("an interface of the host")
+		t.Error("a host interface is visible in the container")
 	}
 	for line := range strings.Lines(output) {
 		if strings.Contains(line, "shared:") || strings.Contains(line, "master:") {
@@ -167,7 +167,7 @@ func TestSandboxADescriptorLeftOpenDoesNotLeak(t *testing.T) {
 	}
 }
 
-// TestSandboxAForkBombEndsAtItsLimit needs the pids controller, of either version.
+// TestSandboxAForkBombEndsAtItsLimit needs the pids controller, in cgroup v1 or v2.
 // Covers: F138.
 func TestSandboxAForkBombEndsAtItsLimit(t *testing.T) {
 	t.Parallel()
@@ -257,8 +257,8 @@ func TestSandboxNothingIsLeftBehind(t *testing.T) {
 		})
 	}
 	all.Wait()
-	eventually(t, "as many mounts as before", func() bool { return countMounts(t) <= mounts })
-	eventually(t, "as few namespaces as before", func() bool { return countNamespaces() <= namespaces })
+	eventually(t, "the mounts to be released", func() bool { return countMounts(t) <= mounts })
+	eventually(t, "the namespaces to be released", func() bool { return countNamespaces() <= namespaces })
 	if now := countDescriptors(t); now > descriptors+2 {
 		t.Errorf("%d descriptors, %d before", now, descriptors)
 	}
@@ -273,7 +273,7 @@ func countMounts(t *testing.T) int {
 	return strings.Count(string(text), "colloid-box-")
 }
 
-// countNamespaces counts the user namespaces that map ids of these tests, by way of their processes.
+// countNamespaces counts the user namespaces of running processes that map the tests' IDs.
 func countNamespaces() int {
 	maps, _ := filepath.Glob("/proc/[0-9]*/uid_map")
 	count := 0

@@ -44,7 +44,7 @@ func TestSandboxOwnersInsideAndOutside(t *testing.T) {
 		t.Fatal(err)
 	}
 	if owner := info.Sys().(*syscall.Stat_t).Uid; owner != b.config.Sandbox.UIDBase+1000 {
-		t.Errorf("outside the file belongs to %d", owner)
+		t.Errorf("on the host, the file belongs to %d", owner)
 	}
 	if content, err := os.ReadFile(filepath.Join(b.config.Sandbox.Rootfs, "etc/secret")); err != nil || len(content) != 0 {
 		t.Errorf("the secret reached the disk: %q, %v", content, err)
@@ -181,7 +181,7 @@ func TestAProbeRunsInside(t *testing.T) {
 		!strings.Contains(err.Error(), "took longer") {
 		t.Error(err)
 	}
-	eventually(t, "end of the probe's processes", func() bool {
+	eventually(t, "the probe's processes to exit", func() bool {
 		code, err := probe(5*time.Second, "sh", "-c", "! pidof -o $(pidof -s sleep) sleep | grep -q .")
 		_ = err
 		return code == 0 || onlyTheProgram(b)
@@ -194,9 +194,9 @@ func TestAProbeRunsInside(t *testing.T) {
 		t.Errorf("without the shim: %d, %v", code, err)
 	}
 	_ = b.started.Workload.Signal(unix.SIGKILL)
-	eventually(t, "the end of the container", func() bool { return !b.started.Workload.Alive() })
+	eventually(t, "the container to exit", func() bool { return !b.started.Workload.Alive() })
 	if _, err := probe(time.Second, "true"); err == nil {
-		t.Error("a probe in a container that is gone")
+		t.Error("a probe succeeded in a container that has exited")
 	}
 }
 
@@ -259,7 +259,7 @@ func TestAPreparedNetworkNamespaceIsJoined(t *testing.T) {
 	if err := b.start(); err != nil {
 		t.Fatal(err)
 	}
-	for _, of := range []*box{b, other} { // its /sys is like that of a sandbox with a network of its own
+	for _, of := range []*box{b, other} { // /sys must look the same in both sandboxes
 		entries, err := os.ReadDir(fmt.Sprintf("/proc/%d/root/sys", of.started.Workload.PID))
 		if err != nil || len(entries) != 3 {
 			t.Errorf("/sys holds %v, %v", entries, err)
@@ -356,14 +356,14 @@ func TestAnExternalRuntimeKeepsSecretsInMemory(t *testing.T) {
 			t.Errorf("lacks %q: %s", want, output)
 		}
 	}
-	for line := range strings.Lines(b.run("/escape", "try")) { // process 1 is the program itself here
+	for line := range strings.Lines(b.run("/escape", "try")) { // here the workload itself is PID 1
 		if strings.HasPrefix(line, "ESCAPED: ") {
 			t.Error(line)
 		}
 	}
 }
 
-// holds finds a file below a directory that has a text in it.
+// holds returns a file under a directory that contains the text.
 func holds(directory, text string) (found string) {
 	_ = filepath.WalkDir(directory, func(path string, entry fs.DirEntry, err error) error {
 		if err == nil && entry.Type().IsRegular() {

@@ -57,7 +57,7 @@ func TestRateDropsCountsAndMarks(t *testing.T) {
 	}
 	for range 3 {
 		if !l.write(now, make([]byte, 50)) {
-			t.Fatal("over the rate and kept")
+			t.Fatal("output above the rate limit was kept")
 		}
 	}
 	now = now.Add(2 * time.Second)

@@ -20,7 +20,7 @@ func TestShimsOfAnotherMountNamespaceAreNotFound(t *testing.T) {
 		t.Skip("needs root: makes a mount namespace")
 	}
 	state, scripts := t.TempDir(), t.TempDir()
-	// The file has the name that is looked for as first argument.
+	// Name the script so that the process's first argument looks like a shim's.
 	err := os.WriteFile(filepath.Join(scripts, shim.ArgumentShim), []byte(
 		"test -z \"$1\" || { mount --make-rprivate / && mount -t tmpfs none \"$1\"; } || exit 1\necho ready\nread end\n"), 0o600)
 	if err != nil {
@@ -50,8 +50,8 @@ func TestShimsOfAnotherMountNamespaceAreNotFound(t *testing.T) {
 	if found := shim.FindAll(state + "/instances"); len(found) != 1 {
 		t.Fatalf("found %d shims, want its own", len(found))
 	}
-	other() // its mount goes with the directory that is moved
-	// Exchanged directories are seen by both alike.
+	other() // its mount moves with the renamed directory
+	// Both mount namespaces see the renamed directories.
 	if err := os.Rename(state, state+".away"); err != nil {
 		t.Fatal(err)
 	}

@@ -16,11 +16,11 @@ func TestTimesAreBounded(t *testing.T) {
 	}
 	now := time.UnixMilli(1_800_000_000_000)
 	began := now
-	const writes = 300_000 // two bytes each, each with a stamp: 4.8 MB of them
+	const writes = 300_000 // each write gets a timestamp, 4.8 MB in total
 	for i := range writes {
 		now = now.Add(StampInterval)
 		log.append(now, []byte("x\n"))
-		if i == writes/2 { // another shim
+		if i == writes/2 { // simulate a shim restart
 			log.file.Close()
 			log.times.close()
 			if log, err = openLog(directory, 0); err != nil {
@@ -36,7 +36,7 @@ func TestTimesAreBounded(t *testing.T) {
 	}
 	times := OpenTimes(directory, log.file)
 	if times == nil {
-		t.Fatal("no times of the open log")
+		t.Fatal("the open log has no timestamps")
 	}
 	last, _ := times.At(log.size - 1)
 	first, _ := times.At(0)

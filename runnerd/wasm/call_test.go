@@ -45,7 +45,7 @@ func TestFixturesMatchWATSources(t *testing.T) {
 
 const allCapabilities = 1<<10 - 1
 
-// testWorker opens a module as the worker does, without a process around it.
+// testWorker loads a module into an in-process worker.
 func testWorker(t testing.TB, binary []byte, change func(*Settings)) *worker {
 	t.Helper()
 	w, err := tryWorker(t, binary, change)
@@ -77,7 +77,7 @@ func call(w *worker, function string, arguments ...string) *invoke.Result {
 	return w.execute(v)
 }
 
-// deterministic leaves out the key-value space: reading it needs a connection.
+// deterministic omits the key-value capabilities, which need a meshd connection.
 func deterministic(s *Settings) {
 	s.Deterministic = true
 	s.Capabilities &^= capabilityRandom | capabilityStreams | capabilityFSWrite | capabilityKVRead
@@ -100,7 +100,7 @@ func TestFunctionsAreInvokedByName(t *testing.T) {
 	}
 	for i := range 3 {
 		if got := call(w, "calls"); string(got.Output) != string(rune('1'+i)) {
-			t.Errorf("the instance of call %d was not the one before: %q", i, got.Output)
+			t.Errorf("call %d did not reuse the previous instance: %q", i, got.Output)
 		}
 	}
 }
@@ -142,7 +142,7 @@ func TestRunawaysStopAtTheirDeadline(t *testing.T) {
 		w := testWorker(t, fixture(t, "functions"), mode)
 		for _, function := range []string{"spin", "sleep", "fill_forever"} {
 			if function == "sleep" && w.settings.Deterministic {
-				continue // an hour of logical time passes at once
+				continue // sleeping takes no real time on the logical clock
 			}
 			began := time.Now()
 			got := w.execute(&invoke.Invocation{Function: function, Milliseconds: 100})
@@ -156,7 +156,7 @@ func TestRunawaysStopAtTheirDeadline(t *testing.T) {
 	}
 }
 
-// TestMemoryEndsAtTheLimit: growing answers -1 there, and all of it can be used.
+// memory.grow returns -1 at the limit, and all memory below it is usable.
 // Covers: F142.
 func TestMemoryEndsAtTheLimit(t *testing.T) {
 	w := testWorker(t, fixture(t, "functions"), nil)

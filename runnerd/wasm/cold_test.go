@@ -23,7 +23,7 @@ func BenchmarkColdStart(b *testing.B) {
 		}
 		w.engine.runtime.Close(context.Background())
 	}
-	load() // compiles
+	load() // the first load compiles the module
 	for b.Loop() {
 		load()
 	}

@@ -30,8 +30,8 @@ func TestOneTimerServesAllDeadlines(t *testing.T) {
 		first := d.begin(time.Second)
 		time.Sleep(900 * time.Millisecond)
 		d.end()
-		if second := d.begin(time.Second); second != first { // the timer of the first fires in the second
-			t.Fatal("a context that has not ended was replaced")
+		if second := d.begin(time.Second); second != first { // the first invocation's timer fires during the second
+			t.Fatal("a live context was replaced")
 		}
 		time.Sleep(999 * time.Millisecond)
 		if ended(first) {
@@ -44,13 +44,13 @@ func TestOneTimerServesAllDeadlines(t *testing.T) {
 		d.end()
 		long := d.begin(time.Minute)
 		if long == first || ended(long) {
-			t.Fatal("an ended context serves the next invocation")
+			t.Fatal("an expired context was reused for the next invocation")
 		}
 		d.end()
 		short := d.begin(10 * time.Millisecond) // earlier than the armed timer
 		time.Sleep(11 * time.Millisecond)
 		if !ended(short) {
-			t.Fatal("the timer waited for the longer deadline of before")
+			t.Fatal("the timer kept the previous, longer deadline")
 		}
 		d.end()
 		idle := d.begin(time.Second)

@@ -12,7 +12,7 @@ import (
 	"colloid.net/ipc/invoke"
 )
 
-// digestOf runs n invocations of a fresh worker and digests everything that comes out, fuel errors too.
+// digestOf runs n invocations on a new worker and hashes all results, including fuel errors.
 func digestOf(t testing.TB, n int, interpreter bool) string {
 	w := testWorker(t, fixture(t, "functions"), func(s *Settings) {
 		deterministic(s)
@@ -43,7 +43,7 @@ func digestOf(t testing.TB, n int, interpreter bool) string {
 			v.Function, v.Arguments = "", [][]byte{[]byte(fmt.Sprint(i))}
 		}
 		if i%1000 == 999 {
-			v.Function, v.Arguments, v.Milliseconds = "fib", [][]byte{[]byte("30")}, 1 // ends for lack of fuel
+			v.Function, v.Arguments, v.Milliseconds = "fib", [][]byte{[]byte("30")}, 1 // runs out of fuel
 		}
 		r := w.execute(v)
 		fmt.Fprintf(hash, "%d %d %d %d %q\n", i, r.Errno, r.Status, r.Clock, r.Output)
@@ -78,7 +78,7 @@ func TestNaNsAreCanonical(t *testing.T) {
 	}
 }
 
-// TestFuelAndDepthEndAtFixedPlaces: neither depends on the clock or the machine.
+// The fuel and call depth limits do not depend on the clock or the machine.
 // Covers: F143.
 func TestFuelAndDepthEndAtFixedPlaces(t *testing.T) {
 	w := testWorker(t, fixture(t, "functions"), deterministic)
@@ -114,7 +114,7 @@ func TestTheClockCountsInvocations(t *testing.T) {
 	if want := 2*logicalSecond + logicalStep; string(again.Output) != fmt.Sprint(want) {
 		t.Errorf("the clock that was given: %q", again.Output)
 	}
-	if got := call(w, "sleep"); string(got.Output) != "0" { // an hour passes at once
+	if got := call(w, "sleep"); string(got.Output) != "0" { // sleeping takes no real time on the logical clock
 		t.Errorf("%+v", got)
 	}
 	if a, b := call(w, "random_word"), call(w, "random_word"); string(a.Output) == string(b.Output) {
@@ -206,7 +206,7 @@ func (g *generator) statement(depth int) {
 		g.emit(opElse)
 		g.statement(depth - 1)
 		g.emit(opEnd)
-	case choice == 4: // a loop whose counter decides; some go on until the fuel ends
+	case choice == 4: // a counted loop, which may run out of fuel
 		g.emit(opLoop, blockEmpty)
 		g.statement(depth - 1)
 		g.emit(opLocalGet, 2, opI32Const, 1, opI32Add, opLocalTee, 2, opI32Const, 0x3f, 0x71, 0x0d, 0, opEnd)
@@ -238,8 +238,8 @@ type span struct {
 	operands          int
 }
 
-// spans are the arithmetic of the format, by the type of the result. Divisions and conversions that trap
-// are among them: they trap in both engines.
+// spans lists the Wasm arithmetic opcodes by result type. It includes those that can trap, which both engines must
+// agree on.
 var spans = map[byte][]span{
 	valueI32: {{0x67, 0x69, valueI32, 1}, {0x6a, 0x78, valueI32, 2}, {0x46, 0x4f, valueI32, 2}, {0x51, 0x5a, valueI64, 2},
 		{0x5b, 0x60, valueF32, 2}, {0x61, 0x66, valueF64, 2}, {0xa7, 0xa7, valueI64, 1}, {0xa8, 0xa9, valueF32, 1},
@@ -266,7 +266,7 @@ func (g *generator) expression(kind byte, depth int) {
 		g.expression(valueI32, 0)
 		g.emit(opI32Const, 0xff, 0x0f, 0x71)
 		g.emit(map[byte]byte{valueI32: 0x28, valueI64: 0x29, valueF32: 0x2a, valueF64: 0x2b}[kind], 0, 0)
-	case choice == 2: // leaves early now and then
+	case choice == 2: // occasional early return
 		g.expression(valueI32, 0)
 		g.emit(opIf, kind)
 		g.expression(kind, depth-1)

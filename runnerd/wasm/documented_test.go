@@ -75,6 +75,6 @@ func TestAllHostFunctionsAreDocumented(t *testing.T) {
 	slices.Sort(want)
 	slices.Sort(listed)
 	if !slices.Equal(listed, want) {
-		t.Errorf("listed are %q, there are %q", listed, want)
+		t.Errorf("documented: %q, implemented: %q", listed, want)
 	}
 }

@@ -144,7 +144,7 @@ func TestModuleStreamsAreBounded(t *testing.T) {
 	}
 }
 
-// TestModuleStreamsEndWithTheirInstanceAndConnection: a trap or a deadline closes them, and a new meshd knows none.
+// A module's streams close after a trap, a timeout or a meshd restart.
 func TestModuleStreamsEndWithTheirInstanceAndConnection(t *testing.T) {
 	w := testWorker(t, fixture(t, "streams"), nil)
 	f := connect(t, w)

@@ -28,7 +28,7 @@ func compileOnly(t *testing.T, settings *Settings, name string) (code int, said 
 		code = ExitModule
 	}
 	if w.engine != nil && w.instance != nil {
-		t.Error("it made an instance")
+		t.Error("the compile-only worker instantiated the module")
 	}
 	return code, log.String(), err
 }

@@ -65,7 +65,7 @@ func TestCallsNestDeep(t *testing.T) {
 	}
 }
 
-// TestEndlessRecursionAtTheStart: a start function has the same stack and runs once, in its order.
+// A start function has the same stack limit, and runs exactly once and in order.
 // Covers: F142.
 func TestEndlessRecursionAtTheStart(t *testing.T) {
 	w := testWorker(t, fixture(t, "start_recursion"), nil)

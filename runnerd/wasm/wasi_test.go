@@ -52,7 +52,7 @@ func wasiRun(t *testing.T, change func(*Settings), words ...string) (int, string
 	return code, output.String()
 }
 
-// wasiCache spares compiling the program for each test.
+// wasiCache is a compile cache shared by the tests.
 var wasiCache string
 
 func TestMain(m *testing.M) {

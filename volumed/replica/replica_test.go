@@ -131,7 +131,7 @@ func failedOver(t *testing.T, directory string) (a, b *Replica) {
 var crashes = map[string]struct {
 	victim string
 	run    func(t *testing.T, a, b *Replica)
-	states []string // from the old to the new
+	states []string // allowed states, from oldest to newest
 }{
 	"snapshot": {"a", func(t *testing.T, a, _ *Replica) { commit(t, a, "x", "") }, []string{"live=x 1", "live=x x 1"}},
 	"receive":  {"a", follow, []string{"live=x 1", "live=x x 1", "x 1", "2 branch=x 1"}},

@@ -23,12 +23,12 @@ func null(t *testing.T, path string) {
 	}
 	file, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
-		t.Skip("no device opens here: ", err)
+		t.Skip("cannot open device nodes here: ", err)
 	}
 	file.Close()
 }
 
-// one is an archive of one file.
+// one returns an archive of one file.
 func one(t *testing.T, name, content string) io.Reader {
 	t.Helper()
 	var archive bytes.Buffer

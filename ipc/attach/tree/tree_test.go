@@ -173,7 +173,7 @@ func TestHostileArchivesStayInside(t *testing.T) {
 	os.WriteFile(filepath.Join(base, "victim"), []byte("v"), 0o600)
 	os.Symlink("../victim", filepath.Join(base, "in", "named"))
 	if _, err := Receive(bytes.NewReader(hostile(t, file("x"))), open(t, filepath.Join(base, "in")), "named"); err == nil {
-		t.Error("through a link that was named")
+		t.Error("copied through an escaping symlink")
 	}
 	if to, err := os.Readlink(filepath.Join(base, "in", "named")); to != "../victim" {
 		t.Error("the link is lost", err)

@@ -20,7 +20,7 @@ var question = Request{
 	Internal: 12421, Suggested: netip.MustParseAddrPort("203.0.113.9:40001"), Lifetime: time.Hour,
 }
 
-// answer makes the answer of an honest router to a request.
+// answer returns a valid gateway response to a request.
 func answer(request []byte, result byte, lifetime uint32, external netip.AddrPort) []byte {
 	out := bytes.Clone(request)
 	out[1] |= answerBit
@@ -103,7 +103,7 @@ func TestAnswers(t *testing.T) {
 	end := question
 	end.Lifetime = 0
 	if _, err := end.Parse(answer(end.Append(nil), 0, 0, netip.AddrPortFrom(netip.IPv6Unspecified(), 0))); err != nil {
-		t.Errorf("the end of a mapping: %v", err)
+		t.Errorf("deleting a mapping: %v", err)
 	}
 }
 
@@ -128,8 +128,7 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// inFreshNetwork runs f on a thread with a network of its own in which only lo is there, so that port 5351 is
-// free.
+// inFreshNetwork runs f in a new network namespace, where port 5351 is free.
 func inFreshNetwork(t *testing.T, f func()) {
 	t.Helper()
 	done := make(chan error, 1)
@@ -153,7 +152,7 @@ func inFreshNetwork(t *testing.T, f func()) {
 	}
 }
 
-// A router that is silent, floods, lies or is slow costs a few seconds and nothing else.
+// A silent, flooding, lying or slow gateway causes only a delay of a few seconds.
 func TestHostileRouters(t *testing.T) {
 	local := netip.MustParseAddr("127.0.0.1")
 	external := netip.MustParseAddrPort("203.0.113.9:40001")

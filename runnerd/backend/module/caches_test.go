@@ -14,7 +14,7 @@ import (
 	"colloid.net/runnerd/wasm"
 )
 
-// cacheWith makes a cache with one compiled module, as a worker leaves it.
+// cacheWith creates a cache with one compiled module, as a worker leaves it.
 func cacheWith(t *testing.T, c *compileCaches, name string, digest [32]byte, content string) string {
 	t.Helper()
 	directory := filepath.Join(c.root, name)

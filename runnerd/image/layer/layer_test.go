@@ -233,7 +233,7 @@ func inside(t interface{ Fatalf(string, ...any) }, text []byte) {
 			return
 		}
 		if err != nil {
-			t.Fatalf("the output is no tar: %v", err)
+			t.Fatalf("the output is not a tar archive: %v", err)
 		}
 		name := strings.TrimSuffix(header.Name, "/")
 		paths := []string{name}

@@ -61,7 +61,7 @@ func TestImpliedDirectoriesCount(t *testing.T) {
 	}
 }
 
-// under reports whether a name is another one or below it.
+// under reports whether one path equals or is inside another.
 func under(name, other string) bool { return name == other || strings.HasPrefix(name, other+"/") }
 
 // An overlay of the filtered layer must match the OCI semantics of the original.

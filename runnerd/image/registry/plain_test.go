@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// firstBytes is a listener that notes with which byte each connection begins.
+// firstBytes is a listener that records the first byte of each connection.
 type firstBytes struct {
 	net.Listener
 	mutex sync.Mutex

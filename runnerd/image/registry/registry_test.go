@@ -28,7 +28,7 @@ func TestOnlyPublicAddresses(t *testing.T) {
 		}
 	}
 	if public(netip.Addr{}) {
-		t.Error("no address at all is public")
+		t.Error("the zero address counts as public")
 	}
 }
 

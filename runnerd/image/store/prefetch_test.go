@@ -13,7 +13,7 @@ import (
 // watched is a Source that records the priority at which each blob is read.
 type watched struct {
 	memory
-	read map[manifest.Digest]int // the priority of that thread
+	read map[manifest.Digest]int // nice value of the reading thread
 }
 
 type watchedBlob struct {

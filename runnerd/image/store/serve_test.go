@@ -24,7 +24,7 @@ func TestEveryRequestIsAnswered(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.References = names // more than an image can get, but a record is a file
+	r.References = names // over the limit, as in a hand-edited record
 	if err := s.save(digest, r); err != nil {
 		t.Fatal(err)
 	}

@@ -21,7 +21,7 @@ import (
 	"colloid.net/runnerd/image/manifest"
 )
 
-// The library starts this binary again to unpack; the crash test starts it as the process itself.
+// The storage library re-executes this binary to unpack layers, and the crash test runs it as the store.
 func TestMain(m *testing.M) {
 	if Reexec() {
 		return
@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 func openStore(t *testing.T) *Store {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: it mounts")
+		t.Skip("needs root to mount file systems")
 	}
 	s, err := Open(filepath.Join(t.TempDir(), "images"))
 	if err != nil {
@@ -51,7 +51,7 @@ func openStore(t *testing.T) *Store {
 	return s
 }
 
-// memory is a Source.
+// memory is an in-memory Source.
 type memory map[manifest.Digest][]byte
 
 func (m memory) Open(digest manifest.Digest) (io.ReadCloser, error) {
@@ -127,7 +127,7 @@ func (s *Store) mustImport(t *testing.T, m memory, digest manifest.Digest) Image
 	return image
 }
 
-// ping has everything that a change of owner would lose.
+// ping has the metadata that chown would clear.
 func ping() item {
 	i := item{tar.Header{Name: "bin/ping", Mode: 0o4755}, "elf"}
 	i.PAXRecords = map[string]string{"SCHILY.xattr.security.capability": "\x01\x00\x00\x02\x00\x20\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00"}
@@ -195,7 +195,7 @@ func writeInside(t *testing.T, rootfs string, base int) {
 		t.Fatal(err)
 	}
 	if stat := statOf(t, path); stat.Uid != uint32(base+7) {
-		t.Errorf("a file that was made belongs to %d", stat.Uid)
+		t.Errorf("a new file belongs to %d", stat.Uid)
 	}
 }
 
@@ -265,7 +265,7 @@ func TestMountIsIdempotent(t *testing.T) {
 		t.Error("a repeated Mount reset the writable layer")
 	}
 	if _, err := s.Mount("web-0", other, IDRange{}, 0); err == nil {
-		t.Error("a mounted root became that of another image")
+		t.Error("a mounted root was reused for a different image")
 	}
 	if err := s.Remove(digest); err == nil || !strings.Contains(err.Error(), "in use here, instances: 1") {
 		t.Errorf("an image in use was removed: %v", err)

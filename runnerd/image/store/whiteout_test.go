@@ -28,7 +28,7 @@ func TestWhiteoutsStayInTheirLayer(t *testing.T) {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}
-	// The lower image may go while the upper one needs its layer.
+	// The base image can be removed while the derived image still uses its layer.
 	if err := s.Unmount("root-" + lower.Hex()[:8]); err != nil {
 		t.Fatal(err)
 	}

@@ -65,7 +65,7 @@ func TestDangerousSyscallsAreDenied(t *testing.T) {
 		_, x86 := arch.X86_64.SyscallNames[name]
 		_, arm := arch.AARCH64.SyscallNames[name]
 		if !x86 && !arm {
-			t.Errorf("%s is no system call", name)
+			t.Errorf("%s is not a system call", name)
 		}
 	}
 }
@@ -78,7 +78,7 @@ func raw() []bpf.RawInstruction {
 	return list
 }
 
-// oracle lets the library assemble the list.
+// oracle builds the reference filter with go-seccomp-bpf.
 func oracle(t *testing.T, info *arch.Info) []bpf.RawInstruction {
 	t.Helper()
 	known := func(names []string) []string {
@@ -127,7 +127,7 @@ func machine(t *testing.T, list []bpf.RawInstruction) *bpf.VM {
 	return vm
 }
 
-// packet is struct seccomp_data as the virtual machine of package bpf wants it: it reads big-endian words.
+// packet encodes struct seccomp_data in big-endian words, as the bpf package's VM expects.
 func packet(number, architecture uint32, argument uint64) []byte {
 	data := make([]byte, 64)
 	binary.BigEndian.PutUint32(data, number)
