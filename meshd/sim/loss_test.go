@@ -227,12 +227,12 @@ func TestConnectToAnEcho(t *testing.T) {
 	}
 	n.Command(cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{echo}}, func(r cell.Response) { answer = r })
 	n.Input(func(now clock.Instant) { n.cell.Receive(now, echo, request) })
-	if !strings.Contains(answer.Text, "echoed") || strings.HasPrefix(answer.Text, "belongs to this cell itself") {
+	if !strings.Contains(answer.Text, "echoed") || strings.HasPrefix(answer.Text, "the address belongs to this cell itself") {
 		t.Errorf("%q", answer.Text)
 	}
 	n.Command(cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{n.Address}}, func(r cell.Response) { answer = r })
 	run(t, w, 2*time.Second)
-	if !strings.HasPrefix(answer.Text, "belongs to this cell itself") {
+	if !strings.HasPrefix(answer.Text, "the address belongs to this cell itself") {
 		t.Errorf("%q", answer.Text)
 	}
 }
