@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/identitytest"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -28,7 +29,8 @@ func lonely(t testing.TB, options ...func(*Config)) *Cell {
 	t.Helper()
 	random := rand.New(rand.NewPCG(1, 2))
 	config := Config{
-		Self: 7, Incarnation: 1, SecretHash: 9, Random: random, Network: nowhere{}, Storage: nowhere{},
+		Identity: identitytest.Identity(7),
+		Self:     7, Incarnation: 1, SecretHash: 9, Random: random, Network: nowhere{}, Storage: nowhere{},
 		Entropy: func(p []byte) {
 			for i := range p {
 				p[i] = byte(random.Uint32())
@@ -86,7 +88,7 @@ func TestPlacementEligibility(t *testing.T) {
 	}
 	c.lifecycle.Leave([]byte{0, 1}, func(Response) {})
 	if c.healthOf(self) != healthKeep {
-		t.Error("a leaving cell takes nothing new")
+		t.Error("a leaving cell must not accept new instances")
 	}
 }
 
@@ -108,7 +110,7 @@ func TestFlapDampingDoubles(t *testing.T) {
 		hold := view.dampedUntil.Sub(c.now)
 		c.now = view.dampedUntil
 		if next := c.trackHolds(); next != clock.Never || view.dampedUntil != 0 {
-			t.Fatalf("the hold does not end: %v", next)
+			t.Fatalf("flap damping did not expire: %v", next)
 		}
 		return hold
 	}

@@ -9,6 +9,8 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
+	"colloid.net/meshd/identity"
+	"colloid.net/meshd/identitytest"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -43,7 +45,7 @@ func metric(t *testing.T, n *Node, name string) (value float64) {
 	return value
 }
 
-// alarmed reports whether a cell warns of something that contains a text.
+// alarmed reports whether a cell has an alarm that contains the text.
 func alarmed(t *testing.T, n *Node, text string) (found bool) {
 	t.Helper()
 	n.Command(cell.Request{Code: api.CodeStatus}, func(r cell.Response) {
@@ -168,12 +170,12 @@ func TestDowngradedCellIsHeardBeforeItsContact(t *testing.T) {
 	}
 }
 
-// Cells without a version in common say so instead of staying silent, and send nothing that cannot be read.
+// Cells with no common protocol version raise an alarm and send each other no unreadable messages.
 // Covers: F26.
 func TestNoCommonVersionIsAnAlarm(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 4})
 	run(t, w, 20*time.Second)
-	for i := range 4 { // the packages of two releases at once: the cells of the first round are cut off
+	for i := range 4 { // skip a release, which leaves old and new cells with no common version
 		w.change(w.Node(i), wire.Versions{Min: wire.Version, Max: wire.Version + 1})
 		run(t, w, 10*time.Second)
 	}
@@ -194,13 +196,13 @@ func TestNoCommonVersionIsAnAlarm(t *testing.T) {
 	}
 	// The operator finishes the upgrade: the cluster is whole again.
 	w.change(w.Node(2), wire.Versions{Min: wire.Version, Max: wire.Version + 1})
-	until(t, w, 2*time.Minute, "whole again", func() bool { return w.Formed() && settled(w) })
+	until(t, w, 2*time.Minute, "the cluster to recover", func() bool { return w.Formed() && settled(w) })
 	if alarmed(t, w.Node(2), "protocol versions") {
 		t.Error("the alarm stays")
 	}
 }
 
-// A joiner whose versions do not reach the cluster's is told so.
+// A joiner that shares no protocol version with the cluster gets an error.
 // Covers: F26.
 func TestJoinRejectsIncompatibleVersion(t *testing.T) {
 	for _, test := range []struct {
@@ -233,7 +235,7 @@ func TestJoinRejectsIncompatibleVersion(t *testing.T) {
 			t.Errorf("%v: refused with %q", test, outcome.Text)
 		}
 		if test.joins {
-			until(t, w, time.Minute, "in step", func() bool { return w.Formed() && settled(w) })
+			until(t, w, time.Minute, "the cells to be in sync", func() bool { return w.Formed() && settled(w) })
 		}
 	}
 }
@@ -241,8 +243,13 @@ func TestJoinRejectsIncompatibleVersion(t *testing.T) {
 // tellRegister delivers a register to a cell from a fake member.
 func tellRegister(w *World, from wire.CellID, to *Node, key string, sequence uint64, value, context []byte) {
 	dot := wire.Dot{Actor: from, Sequence: sequence}
+	var proof []byte
+	if state.RequiresSignature([]byte(key)) {
+		records := identity.Records{Identity: identitytest.Identity(from), Cluster: w.cluster}
+		proof = records.Proof([]byte(key), dot, value)
+	}
 	record := wire.Record{KeyHash: to.cell.Store().Hash([]byte(key)), Name: []byte(key), EntryCount: 1,
-		Entries: wire.AppendEntry(nil, dot, value), Context: withDot(context, dot)}
+		Entries: wire.AppendSignedEntry(nil, dot, value, proof), Context: withDot(context, dot)}
 	payload := wire.AppendDelta(nil, &record)
 	header := wire.Header{Type: wire.TypeDelta, PayloadLength: uint16(len(payload)), Sender: from, Nonce: uint32(sequence)}
 	sealer := seal.NewSealer(to.disk.cluster.Key, from, uint32(sequence>>wire.CounterBits))
