@@ -81,7 +81,7 @@ func parseManual(path, text string) manual {
 	return m
 }
 
-// shellLines are the commands of a block, one per element, joined where a backslash continues them.
+// shellLines splits a code block into commands, joining lines that end in a backslash.
 func shellLines(block string) (lines []string) {
 	for line := range strings.SplitSeq(strings.ReplaceAll(block, "\\\n", " "), "\n") {
 		line, _, _ = strings.Cut(strings.TrimSpace(line), " #")
@@ -210,7 +210,7 @@ func TestManualsNameTargetsThatExist(t *testing.T) {
 }
 
 var (
-	treePath   = regexp.MustCompile(`^(\.ci|bench|bpfd|cmd|docs|e2e|examples|gwd|internal|ipc|meshd|packaging|runnerd|volumed|workload)(/[\w.*/-]*)?$`)
+	treePath   = regexp.MustCompile(`^(\.ci|bench|bpfd|cmd|docs|e2e|edged|examples|gwd|internal|ipc|meshd|packaging|runnerd|volumed|workload)(/[\w.*/-]*)?$`)
 	goFile     = regexp.MustCompile(`^[\w/-]+\.(go|proto|md|colloid)$`)
 	markedLink = regexp.MustCompile(`\]\(([^)\s]+)\)`)
 	heading    = regexp.MustCompile(`(?m)^#+ (.*)$`)

@@ -101,6 +101,9 @@ func revokeCell(a *app, s *session, name string, format outputFormat) error {
 		}
 	}
 	section("The cell could have read these secrets. Change them and apply the workloads again:", reply.Secrets)
+	if status.Ingress != nil {
+		a.data("\nIt could read the ingress TLS keys. Replace them with `colloid ingress renew --ca`.")
+	}
 	section("It admitted these cells:", describeCells(status.Cells, reply.Admitted...))
 	section("These cells can obtain the new key. Revoke any that you do not recognize:",
 		describeCells(status.Cells, reply.Remaining...))

@@ -18,6 +18,7 @@ var (
 	errPending    = errors.New("another write of this key is being stored: try again")
 	errStoreFull  = errors.New("the store of this cell is full")
 	errWritesFull = errors.New("too many writes are being stored: try again")
+	errSuperseded = errors.New("a peer claims a later write of this cell: try again, or use another cell")
 	errMoving     = errors.New("this cell is joining another cluster: try again in a moment")
 )
 
@@ -387,8 +388,10 @@ func (c *Cell) applyWrite(write pendingWrite, err error) {
 	c.ownStable()
 	if changed {
 		c.changed([]byte(write.key), change{spread: true})
+	} else if !state.RequiresSignature([]byte(write.key)) {
+		err = errSuperseded
 	}
-	write.done(nil)
+	write.done(err)
 }
 
 // noteStorage raises or clears the storage alarm.

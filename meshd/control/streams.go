@@ -207,8 +207,7 @@ func (c *client) openStream(payload []byte) bool {
 		s.refuse(api.ErrorBusy, reason)
 	case need > c.may:
 		c.server.refusals.say(time.Now(), refusedStream, &c.who, "was refused a stream of kind %d to %q", open.Kind, open.Name)
-		s.Closed(api.ErrorPermission, fmt.Sprintf("uid %d has read-only access: run as root or join group %s",
-			c.who.UID, api.GroupWrite))
+		s.Closed(api.ErrorPermission, c.may.refusal(c.who.UID))
 	case c.server.options.OpenStream == nil:
 		s.Closed(api.ErrorInvalid, "this daemon does not support streams")
 	default:

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -10,12 +11,17 @@ import (
 )
 
 // applyWithFile applies three replicas with a file of the largest size, and returns once the spec is acknowledged.
-func applyWithFile(t *testing.T, w *World, store bool) (id body.ID) {
+func applyWithFile(t *testing.T, w *World, store bool) body.ID {
+	return applyFileOfSize(t, w, store, workload.FileSizeMax)
+}
+
+func applyFileOfSize(t *testing.T, w *World, store bool, size int) (id body.ID) {
 	t.Helper()
-	e := &workload.Environment{Files: []workload.File{{Path: "/f", Content: make([]byte, workload.FileSizeMax)}}}
+	e := &workload.Environment{Files: []workload.File{{Path: "/f", Content: make([]byte, size)}}}
 	w.Node(0).Environment("spread.web", e, store, func(digest [32]byte) { id = body.ID{Workload: "web", Digest: digest} })
 	until(t, w, time.Minute, "the digest", func() bool { return id != body.ID{} })
-	if store && (w.Node(0).disk.bodies[id] == nil || len(w.Node(1).disk.bodies)+len(w.Node(2).disk.bodies) == 0) {
+	holds := func(n *Node) bool { return n.disk.bodies[id] != nil }
+	if store && (!holds(w.Node(0)) || !slices.ContainsFunc(w.Nodes()[1:], holds)) {
 		t.Fatal("the body was acknowledged before two disks held it")
 	}
 	raw, err := workload.Encode(&workload.Spec{

@@ -67,7 +67,7 @@ func TestClonedCell(t *testing.T) {
 		})
 		t.Logf("seed %d: all cells report the duplicate ID after %v", seed, took)
 		duplicate.PowerOff()
-		w.Node(1).Kill() // as the alarm asks
+		w.Node(1).Kill() // the remedy that the alarm suggests
 		w.Node(1).Boot()
 		run(t, w, 3*time.Minute)
 		for _, n := range w.Nodes()[:3] {
@@ -76,12 +76,12 @@ func TestClonedCell(t *testing.T) {
 			}
 		}
 		if !w.Formed() || !settled(w) {
-			t.Fatalf("seed %d: not in order again: %s", seed, w.describe())
+			t.Fatalf("seed %d: the cluster did not recover: %s", seed, w.describe())
 		}
 	}
 }
 
-// A member forges another cell's highest possible dot. The victim recovers with a new ID at its next start.
+// A member forges another cell's highest possible dot. The victim keeps its ID and can write all other keys.
 // Covers: F10.
 func TestForgedLastDot(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
@@ -92,12 +92,16 @@ func TestForgedLastDot(t *testing.T) {
 	forge(store, "spread.a", wire.Dot{Actor: id, Sequence: ^uint64(0)}, Spec(0, "/bin/forged"), nil)
 	w.Node(0).Set("spread.b", Spec(0, "/bin/b"), api.ExpectAny, nil)
 	run(t, w, 2*time.Minute)
-	if victim.ID() == id {
-		t.Fatal("the cell keeps an id under which it cannot write")
+	if victim.ID() != id {
+		t.Fatal("a forgery made the cell discard its identity")
+	}
+	write := api.WriteRequest{Expect: api.ExpectAny, Key: "spread.a", Value: Spec(0, "/bin/a")}
+	if respond(t, victim, request(api.CodeSet, string(write.Append(nil)))).Status == api.OK {
+		t.Error("a write without effect was acknowledged")
 	}
 	victim.Kill()
 	victim.Boot()
-	until(t, w, 30*time.Second, "active under a new id", func() bool { return phases(w) == 3 })
+	until(t, w, 30*time.Second, "active", func() bool { return phases(w) == 3 })
 	victim.Set("spread.c", Spec(0, "/bin/c"), api.ExpectAny, nil)
 	until(t, w, time.Minute, "its write everywhere", func() bool {
 		entries, _ := value(w.Node(2), "spread.c")
@@ -128,7 +132,7 @@ func TestSuspendCausesNoFalseDeaths(t *testing.T) {
 	}
 }
 
-// A clock that jumps forward by an hour expires everything at once and proves nothing.
+// A one-hour clock jump expires all timers but must not be treated as evidence of a failure.
 // Covers: F11.
 func TestClockJump(t *testing.T) {
 	for _, seed := range seeds(5) {

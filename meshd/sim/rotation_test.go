@@ -71,7 +71,7 @@ func sameKey(nodes ...*Node) bool {
 func TestRotationDisturbsNothingAndReencryptsSecrets(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 5, Ed25519: true})
 	run(t, w, 15*time.Second)
-	id := applyWithFile(t, w, true)
+	id := applyFileOfSize(t, w, true, 5000)
 	until(t, w, time.Minute, "3 replicas", func() bool { return readyNow(w, "") == 3 })
 	statuses := func() (all string) {
 		for _, n := range w.Nodes() {
@@ -100,7 +100,7 @@ func TestRotationDisturbsNothingAndReencryptsSecrets(t *testing.T) {
 func TestCrashDuringRotationKeepsTheOnlyCopyOfSecrets(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
-	id, n := applyWithFile(t, w, true), w.Node(0)
+	id, n := applyFileOfSize(t, w, true, 5000), w.Node(0)
 	for _, other := range w.Nodes()[1:] {
 		w.Isolate(other)
 	}
@@ -120,7 +120,7 @@ func TestCrashDuringRotationKeepsTheOnlyCopyOfSecrets(t *testing.T) {
 func TestRevocationExpelsALiveCell(t *testing.T) {
 	w := form(t, Options{Seed: 2, Cells: 3, Ed25519: true})
 	run(t, w, 15*time.Second)
-	applyWithFile(t, w, true)
+	applyFileOfSize(t, w, true, 5000)
 	stolen, child, token := w.Node(2), bootedNode(w), defaultToken(t, w.Node(0))
 	joinWith(t, child, stolen, token)
 	until(t, w, time.Minute, "3 replicas", func() bool { return readyNow(w, "") == 3 && sameKey(w.Nodes()...) })
@@ -204,7 +204,7 @@ func TestRotationAndRevocationUnderPartitionsAndRestarts(t *testing.T) {
 func rotateUnderFaults(t *testing.T, seed uint64) {
 	w := form(t, Options{Seed: seed, Cells: 7})
 	run(t, w, 15*time.Second)
-	id, random, rest := applyWithFile(t, w, true), w.Random(), w.Nodes()[:5]
+	id, random, rest := applyFileOfSize(t, w, true, 5000), w.Random(), w.Nodes()[:5]
 	network := w.Network()
 	lossy := network
 	lossy.Loss = 0.1
