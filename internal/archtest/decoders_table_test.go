@@ -5,6 +5,10 @@ const delegatesTo = "delegates to "
 
 // unfuzzed maps "package function" to the reason why that decoder has no fuzz target.
 var unfuzzed = map[string]string{
+	"meshd/keyring Keyring.Receive": "needs a running cell; FuzzKeyOffer in meshd/sim covers it",
+	"meshd/keyring Keyring.command": "needs a running cell; FuzzKeyOffer in meshd/sim covers it",
+	"meshd/keyring Keyring.read":    "needs a running cell; FuzzKeyOffer in meshd/sim covers it",
+
 	"bpfd Daemon.Handle":                   "decodes protobuf and passes the result to admit, which is fuzzed",
 	"bpfd network.restore":                 "decodes protobuf and passes the result to admit, which is fuzzed",
 	"bpfd ownsUDPPort":                     "compares columns of a kernel table as text",

@@ -102,7 +102,7 @@ func revokeCell(a *app, s *session, name string, format outputFormat) error {
 	}
 	section("The cell could have read these secrets. Change them and apply the workloads again:", reply.Secrets)
 	if status.Ingress != nil {
-		a.data("\nIt could read the ingress TLS keys. Replace them with `colloid ingress renew --ca`.")
+		a.data("\nIt could read the ingress TLS keys. Run `colloid ingress renew`, and again with --ca for the local CA.")
 	}
 	section("It admitted these cells:", describeCells(status.Cells, reply.Admitted...))
 	section("These cells can obtain the new key. Revoke any that you do not recognize:",

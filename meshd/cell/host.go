@@ -95,11 +95,11 @@ func (h host) Readvertise() {
 }
 
 func (h host) Seal(workload string, plain []byte) ([32]byte, []byte) {
-	return h.c.lifecycle.Seal(workload, plain)
+	return h.c.lifecycle.Keys.Seal(workload, plain)
 }
 
 func (h host) Open(workload string, digest [32]byte, sealed []byte) ([]byte, error) {
-	return h.c.lifecycle.Open(workload, digest, sealed)
+	return h.c.lifecycle.Keys.Open(workload, digest, sealed)
 }
 
 func (h host) HashKey() (k0, k1 uint64) { return seal.HashKey(h.c.lifecycle.Cluster().Key) }

@@ -19,8 +19,8 @@ type keyringHost struct{ host }
 func (h keyringHost) Records() *identity.Records     { return &h.c.signatures.Records }
 func (h keyringHost) Entropy(p []byte)               { h.c.config.Entropy(p) }
 func (h keyringHost) Epoch() seal.Epoch              { return h.c.lifecycle.Cluster().Epoch }
-func (h keyringHost) Rekey(epoch seal.Epoch)         { h.c.lifecycle.Rekey(epoch) }
-func (h keyringHost) AfterKeySaved(done func(error)) { h.c.lifecycle.AfterKeySaved(done) }
+func (h keyringHost) Rekey(epoch seal.Epoch)         { h.c.lifecycle.Keys.Rekey(epoch) }
+func (h keyringHost) AfterKeySaved(done func(error)) { h.c.lifecycle.Keys.AfterKeySaved(done) }
 
 func (h keyringHost) Merge(from wire.CellID, record *wire.Record) {
 	if c := h.c; c.merge(from, record).Changed {

@@ -10,7 +10,7 @@ const labelToken = "colloid v1 door key"
 
 // tokenMark starts every token that a cluster issues. Cells accept the pre-generated token in their token file, but
 // must not accept an issued one there, or it would outlive its expiry or revocation.
-const tokenMark = "\x13\x96\xb7\x20\x60"
+const tokenMark = "\x13\x96\xb7\x20\x60" // "colloida" in base32
 
 // Token derives a cluster's default join token from its current key.
 func Token(cluster seal.Key) seal.Key { return IssuedToken(cluster, "") }

@@ -33,7 +33,7 @@ func TestTokenText(t *testing.T) {
 	}
 }
 
-const goldenToken = "3ltcmfij5xs33imtdsxypoidp6niw3nn5f2le6wfgpqsa3dd2yoq"
+const goldenToken = "colloida5xs33imtdsxypoidp6niw3nn5f2le6wfgpqsa3dd2yoq"
 
 func TestTokenRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {

@@ -94,6 +94,7 @@ type Request struct {
 type Lifecycle struct {
 	// JoinsDropped counts join requests that got no reply.
 	JoinsDropped uint64
+	Keys         Keys
 
 	host      Host
 	config    Config
@@ -105,7 +106,6 @@ type Lifecycle struct {
 	phase               Phase
 	cluster             Cluster
 	clusterID           uint64
-	rotation            rotation
 	seed                *join.Seed
 	boot                bootState
 	joining             *joinAttempt
@@ -161,8 +161,8 @@ func (l *Lifecycle) enter(cluster Cluster, bootstrapped bool) {
 		}
 	}
 	l.cluster, l.clusterID, l.phase = cluster, seal.ClusterID(cluster.Key), Booting
-	l.rotation.finish(errMoved)
-	l.rotation = rotation{durable: cluster.Current()}
+	l.Keys.finish(errMoved)
+	l.Keys = Keys{l: l, durable: cluster.Current()}
 	r := l.host.Enter(cluster, contacted, bootstrapped)
 	l.store, l.members, l.sessions = r.Store, r.Members, r.Sessions
 }

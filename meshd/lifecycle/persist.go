@@ -62,8 +62,8 @@ func (l *Lifecycle) Stored(ticket uint64, err error) bool {
 	case ticket == 0:
 	case ticket == l.bootstrapTicket:
 		l.bootstrapTicket, l.bootstrapSaveFailed = 0, err != nil
-	case ticket == l.rotation.ticket:
-		l.keySaved(err)
+	case ticket == l.Keys.ticket:
+		l.Keys.keySaved(err)
 	case l.joining != nil && ticket == l.joining.ticket:
 		l.joinStored(err)
 		return true
@@ -73,7 +73,7 @@ func (l *Lifecycle) Stored(ticket uint64, err error) bool {
 
 // Sweep retries saving a new key.
 func (l *Lifecycle) Sweep() {
-	l.saveKey()
+	l.Keys.saveKey()
 	if l.bootstrapSaveFailed {
 		l.bootstrapSaveFailed = false
 		l.saveCluster(l.cluster, &l.bootstrapTicket)

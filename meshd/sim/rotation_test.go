@@ -272,10 +272,12 @@ func TestRotationReachesCellsBehindNAT(t *testing.T) {
 	}
 }
 
-// FuzzKeyOffer delivers arbitrary offers from an authenticated member, and the same bytes unencrypted.
+// FuzzKeyOffer delivers arbitrary offers from an authenticated member, and the same bytes unencrypted, as a command
+// and as a membership record.
 func FuzzKeyOffer(f *testing.F) {
 	f.Add(seal.Epoch{Key: seal.Key{1}, Number: 1}.Append([]byte{0}))
-	f.Add(bytes.Repeat([]byte{1}, 200))
+	f.Add([]byte("{}"))
+	f.Add(bytes.Repeat([]byte{2}, 200))
 	f.Fuzz(func(t *testing.T, offer []byte) {
 		w := form(t, Options{Seed: 1, Cells: 2})
 		from, to := w.Node(0), w.Node(1)
@@ -288,7 +290,9 @@ func FuzzKeyOffer(f *testing.F) {
 				to.cell.Do(now, func() { to.cell.Keyring().Receive(from.Address, append(public[:], rest...)) })
 			})
 		}
-		run(t, w, time.Second)
+		respond(t, to, request(api.CodeKey, string(offer)))
+		record := offer[:min(len(offer), 512)]
+		publishOn(t, from, state.MemberKey(from.ID(), record), string(record))
 		until(t, w, time.Minute, "one key", func() bool { return sameKey(from, to) })
 	})
 }
