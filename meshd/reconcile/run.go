@@ -238,10 +238,17 @@ func (r *run) mayUpdate(w *placement.Workload, replicas []placement.Replica, min
 		case replica.Rank < mine.Rank && !r.Ready(w.KeyHash, replica.Cell, replica.Slot, w.Digest),
 			replica.Rank > mine.Rank && !r.served(w, replica):
 			budget--
-			if budget == 0 {
-				return false
-			}
 		}
+	}
+	for _, other := range w.Instances {
+		// An updated replica that is down still counts after it has lost its place in the plan, as on a drained cell.
+		if other.Admitted && len(replicas) < int(w.Spec.Replicas) && !isWanted(replicas, other.Cell, other.Slot) &&
+			!r.ReadyOld(w.KeyHash, other.Cell, other.Slot) {
+			budget--
+		}
+	}
+	if budget <= 0 {
+		return false
 	}
 	if w.Spec.Update.MinReadySeconds == 0 || mine.Rank == 0 {
 		return true

@@ -386,3 +386,18 @@ func TestSafety_BlockedUpdateKeepsFailover(t *testing.T) {
 		}
 	}
 }
+
+func TestSafety_DrainDoesNotSpreadABadUpdate(t *testing.T) {
+	s := newSite(t, 2, Machine{})
+	for _, image := range []string{"/bin/a", imageHangs} {
+		// The first revision is never proven, because one replica has no cell.
+		s.apply("spread.web", func(w *workload.Spec) {
+			w.Replicas, w.Image, w.Ports = 3, image, []workload.Port{{Host: 80, Container: 80}}
+		})
+		s.pass(30 * time.Second)
+	}
+	serving := s.hosts("spread.web")[0]
+	s.Apply(Fault{Verb: Drain, Node: serving.Index, Other: 1 - serving.Index})
+	s.pass(time.Minute)
+	s.await("spread.web", 1, 0)
+}

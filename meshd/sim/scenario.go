@@ -127,6 +127,10 @@ func (w *World) awaitRecovery() (converged, settled time.Duration) {
 	if w.Run(idleFor) != nil {
 		return
 	}
+	// A timer, such as a rollout deadline, may have just caused a write that is still in flight.
+	if !w.sameState() && w.Run(time.Second) != nil {
+		return
+	}
 	_ = w.CheckSettled()
 	return converged, settled
 }
