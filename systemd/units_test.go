@@ -71,6 +71,7 @@ func TestEveryHelperIsPackagedWithTheLaunchersPrivileges(t *testing.T) {
 
 func TestUnitsAreHardened(t *testing.T) {
 	tenths := map[string]int{"meshd": 15, "bpfd": 30, "gwd": 30, "volumed": 40, "runnerd": 70}
+	tenths["console"], tenths["metrics"] = 15, 15
 	units, _ := filepath.Glob("colloid-*.service")
 	for _, unit := range units {
 		limit := tenths[strings.TrimSuffix(strings.TrimPrefix(unit, "colloid-"), ".service")]

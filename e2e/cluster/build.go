@@ -20,6 +20,7 @@ var core = []string{"./cmd/colloid", "./cmd/meshd", "./cmd/runnerd", "./cmd/runn
 var Appliance = slices.Clip(slices.Concat(core, []string{
 	// Optional helpers, one per line.
 	"./cmd/bpfd",
+	"./cmd/consoled",
 	"./cmd/gwd",
 }))
 

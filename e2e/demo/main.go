@@ -74,7 +74,7 @@ func (d *demo) run(ctx context.Context) (err error) {
 	}
 	d.cluster, err = cluster.Start(ctx, cluster.Options{Name: prefix, Binaries: binaries,
 		Programs: []string{program}, Modules: []string{module}, PolicyLines: "allow_unlimited\n",
-		Helpers: helpers, Loopback: d.loopback, Log: d.say})
+		Helpers: append(helpers, "consoled"), Named: true, Loopback: d.loopback, Log: d.say})
 	if err != nil {
 		return interrupted(ctx, err)
 	}
@@ -210,6 +210,11 @@ func (d *demo) explainKept() {
 	if d.cluster.Namespaced() {
 		fmt.Printf("    nsenter --net=%s/network/switch curl http://%s:%d/\n", d.cluster.Directory,
 			d.cluster.Running()[0].Address, d.port)
+	}
+	if url, err := d.cluster.Running()[0].Serve("console"); err != nil {
+		fmt.Printf("  the web console did not start: %v\n", err)
+	} else {
+		fmt.Printf("  web console: %s\n", url)
 	}
 	fmt.Printf("  logs and state: %s\n  stop and remove it: make demo-stop\n", d.cluster.Directory)
 }

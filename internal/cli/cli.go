@@ -115,6 +115,8 @@ func addCommands(root *cobra.Command, a *app) {
 		tokenCommand(a),
 		logsCommand(a),
 		topCommand(a),
+		consoleCommand(a),
+		metricsCommand(a),
 		execCommand(a),
 		copyCommand(a),
 		operatorCommand(a),

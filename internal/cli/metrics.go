@@ -56,11 +56,11 @@ func writeWorkloadMetrics(b *bufio.Writer, workloads []api.WorkloadStatus) {
 	}
 	writeHead(b, "colloid_workload_replicas", "Desired number of replicas.", "gauge")
 	for _, l := range workloads {
-		fmt.Fprintf(b, "colloid_workload_replicas{key=\"%s\"} %d\n", escapeLabel(l.Key), l.Replicas)
+		fmt.Fprintf(b, "colloid_workload_replicas{workload=\"%s\"} %d\n", escapeLabel(l.Key), l.Replicas)
 	}
 	writeHead(b, "colloid_workload_ready", "Number of ready instances.", "gauge")
 	for _, l := range workloads {
-		fmt.Fprintf(b, "colloid_workload_ready{key=\"%s\"} %d\n", escapeLabel(l.Key), l.Ready)
+		fmt.Fprintf(b, "colloid_workload_ready{workload=\"%s\"} %d\n", escapeLabel(l.Key), l.Ready)
 	}
 }
 

@@ -95,7 +95,7 @@ func TestMetricsAreReadableByPrometheus(t *testing.T) {
 		"# HELP colloid_datagrams_received_total All.\\nReally.\n# TYPE colloid_datagrams_received_total counter\n" +
 			"colloid_datagrams_received_total 1e+07\n",
 		"colloid_cells 2\n", "colloid_cells_alive 1\n", "colloid_conflicts 1\n", "colloid_needs_human 1\n",
-		"colloid_workload_ready{key=\"spread.api\"} 1\n",
+		"colloid_workload_ready{workload=\"spread.api\"} 1\n",
 	} {
 		if !strings.Contains(r.output, want) {
 			t.Errorf("metrics lack %q:\n%s", want, r.output)

@@ -244,6 +244,8 @@ type Explanation struct {
 	Reason  string       `json:"reason,omitempty"`
 	Notes   []string     `json:"notes,omitempty"` // settings that are not enforced
 	Ranking []RankedCell `json:"ranking"`
+	// Denials holds the reason of each host that refuses to run the current version, by cell ID.
+	Denials map[string]string `json:"denials,omitempty"`
 }
 
 // RankedCell is one cell of a workload's ranking, best first.

@@ -11,6 +11,9 @@ import (
 // two differ or after WatchHeartbeat. The index is never 0 and is meaningful on one connection only.
 const CodeWatch Code = 0x2e
 
+// CodeAccess needs read access. It returns whether the client also has write access, as a JSON boolean.
+const CodeAccess Code = 0x2f
+
 // WatchHeartbeat is the longest wait of a CodeWatch request. It bounds the age of data that changes without advancing
 // the index, such as load, counters and alarms.
 const WatchHeartbeat = time.Second

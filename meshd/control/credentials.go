@@ -60,6 +60,7 @@ var levels = map[api.Code]level{
 	api.CodeVolume:    levelWrite,
 	api.CodeEvents:    levelRead,
 	api.CodeWatch:     levelRead,
+	api.CodeAccess:    levelRead,
 	api.CodeValidate:  levelRead,
 	api.CodeExplain:   levelRead,
 	api.CodeAdmission: levelWrite,

@@ -331,6 +331,9 @@ func (s *Server) execute(who *unixsock.Credentials, may level, code api.Code, pa
 		return failure(api.ErrorPermission, fmt.Sprintf(
 			"uid %d may read but not change: run as root or join group %s", who.UID, api.GroupWrite))
 	}
+	if code == api.CodeAccess {
+		return Response{Status: api.OK, Payload: fmt.Append(nil, may == levelWrite)}
+	}
 	request := Request{Code: code, Payload: payload, UID: who.UID}
 	if code == api.CodeConnect {
 		if err := s.resolve(&request); err != nil {

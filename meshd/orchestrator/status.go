@@ -374,6 +374,12 @@ func (r *reporter) explainReply(key string) controller.Response {
 	r.o.freshPlan()
 	status := r.workloadStatus(view)
 	explanation := api.Explanation{Key: key, State: status.State, Reason: status.Reason, Notes: status.Notes, Ranking: []api.RankedCell{}}
+	if view.input != nil {
+		explanation.Denials = map[string]string{}
+		for i, reason := range view.input.DenialReasons {
+			explanation.Denials[view.input.Denied[i].String()] = reason
+		}
+	}
 	for _, ranked := range r.o.planner.Explain(view.hash) {
 		line := api.RankedCell{
 			Cell: ranked.Cell.String(), Score: hex64(ranked.Score), Placed: ranked.Placed, Reason: ranked.Reason,

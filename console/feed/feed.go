@@ -1,0 +1,162 @@
+// Package feed follows one cell through its local API, for the web console and the metrics exporter.
+package feed
+
+import (
+	"context"
+	"encoding/binary"
+	"slices"
+	"sync"
+	"time"
+
+	"colloid.net/ipc/api"
+)
+
+const (
+	eventsMax = 1000
+	// staleAfter is how long an update may be overdue before a snapshot is stale.
+	staleAfter = 4 * api.WatchHeartbeat
+)
+
+// Options configures a Feed.
+type Options struct {
+	Socket   string
+	Interval time.Duration // minimum delay between updates
+	// LocalUsage samples the resource usage of the local cell's instances only.
+	LocalUsage bool
+}
+
+// Snapshot is the cluster as one cell reported it. Its contents are shared and must not be modified.
+type Snapshot struct {
+	Version  uint64      // increases with each update
+	Time     time.Time   // when Status was read
+	Status   *api.Status // nil until the first update
+	Events   []api.Event // oldest first
+	MayWrite bool        // meshd accepts changes from this process's user
+	Problem  string      // why the snapshot is stale; empty if it is current
+}
+
+// Feed holds the latest Snapshot and recent resource usage. It is safe for concurrent use.
+type Feed struct {
+	Usage   *Sampler
+	options Options
+
+	mutex   sync.Mutex
+	latest  Snapshot
+	updated chan struct{} // closed and replaced by each update
+}
+
+// New returns a feed that is stale until Run has reached meshd.
+func New(options Options) *Feed {
+	f := &Feed{options: options, updated: make(chan struct{}), latest: Snapshot{Problem: "connecting to meshd"}}
+	f.Usage = newSampler(options, f.Latest)
+	return f
+}
+
+// Run updates the feed until ctx is cancelled.
+func (f *Feed) Run(ctx context.Context) {
+	var group sync.WaitGroup
+	group.Go(func() { f.Usage.run(ctx) })
+	api.Follower{Socket: f.options.Socket, Interval: f.options.Interval, Read: f.read, Lost: f.lost}.Run(ctx)
+	group.Wait()
+}
+
+// Latest returns the latest snapshot.
+func (f *Feed) Latest() Snapshot {
+	f.mutex.Lock()
+	defer f.mutex.Unlock()
+	s := f.latest
+	if s.Problem == "" && time.Since(s.Time) > f.options.Interval+staleAfter {
+		s.Problem = "meshd is not responding"
+	}
+	return s
+}
+
+// Next waits until the latest version differs from after, or ctx is done, and returns the latest snapshot.
+func (f *Feed) Next(ctx context.Context, after uint64) Snapshot {
+	f.mutex.Lock()
+	version, updated := f.latest.Version, f.updated
+	f.mutex.Unlock()
+	if version == after {
+		select {
+		case <-updated:
+		case <-ctx.Done():
+		}
+	}
+	return f.Latest()
+}
+
+func (f *Feed) publish(s Snapshot) {
+	f.mutex.Lock()
+	defer f.mutex.Unlock()
+	s.Version = f.latest.Version + 1
+	f.latest = s
+	close(f.updated)
+	f.updated = make(chan struct{})
+}
+
+func (f *Feed) lost(err error) {
+	if s := f.Latest(); s.Problem != err.Error() {
+		s.Problem = err.Error()
+		f.publish(s)
+	}
+}
+
+func (f *Feed) read(client *api.Client, _ bool) error {
+	const withMetrics = 1
+	s := Snapshot{Time: time.Now(), Status: new(api.Status), Events: f.Latest().Events}
+	if err := client.DoJSON(api.CodeStatus, []byte{withMetrics}, s.Status); err != nil {
+		return err
+	}
+	if err := client.DoJSON(api.CodeAccess, nil, &s.MayWrite); err != nil {
+		return err
+	}
+	var after uint64
+	if len(s.Events) > 0 {
+		after = s.Events[len(s.Events)-1].Sequence
+	}
+	var events []api.Event
+	if err := client.DoJSON(api.CodeEvents, binary.BigEndian.AppendUint64(nil, after), &events); err != nil {
+		return err
+	}
+	s.Events = append(slices.Clip(s.Events), events...)
+	s.Events = s.Events[max(0, len(s.Events)-eventsMax):]
+	markUnknown(s.Status)
+	f.publish(s)
+	return nil
+}
+
+// Responding reports whether a cell is a member that answers the local cell.
+func Responding(c api.CellInfo) bool {
+	return (c.State == "alive" || c.State == "leaving") && !c.Unreached
+}
+
+// markUnknown withdraws the health that silent cells last reported. meshd keeps it until it fails their work over.
+func markUnknown(status *api.Status) {
+	responding := map[string]bool{}
+	for i, c := range status.Cells {
+		if responding[c.ID] = Responding(c); c.Unreached && c.State == "alive" {
+			status.Cells[i].State = "unreachable"
+		}
+	}
+	for i := range status.Workloads {
+		w := &status.Workloads[i]
+		for j, instance := range w.Instances {
+			if instance.State != "ready" || responding[instance.Cell] {
+				continue
+			}
+			w.Instances[j].State = "unknown"
+			w.Serving--
+			if instance.Placed && instance.Digest == w.Digest {
+				w.Ready--
+			}
+			if w.State == "ok" && w.Ready < w.Replicas {
+				w.State, w.Reason = "unknown", "cell "+instance.Cell+" is not responding"
+			}
+		}
+	}
+	for i, v := range status.Volumes {
+		if v.State == "ok" && !responding[v.Owner] {
+			status.Volumes[i].State, status.Volumes[i].Serving = "unknown", false
+		}
+	}
+}

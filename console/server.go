@@ -1,0 +1,118 @@
+// Package console serves the web console: the static application in web/, and the JSON API behind it.
+//
+// The server has no rights of its own. It reads the local API as the user who started it, and makes changes by running
+// the colloid CLI, so they are validated, signed and logged exactly like that user's commands.
+package console
+
+import (
+	"crypto/subtle"
+	"crypto/x509"
+	"embed"
+	"io/fs"
+	"net/http"
+	"net/netip"
+	"net/url"
+
+	"colloid.net/console/feed"
+)
+
+//go:embed web
+var assets embed.FS
+
+// Trusted Types makes the browser reject any attempt to parse a string as HTML.
+const contentPolicy = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; " +
+	"require-trusted-types-for 'script'"
+
+// Limits on concurrent CLI processes. Logs have their own, so that open log pages cannot block an action.
+const (
+	commandsMax   = 4
+	logStreamsMax = 12
+)
+
+// Options configures the console.
+type Options struct {
+	Feed     *feed.Feed
+	Socket   string // of the local API
+	CLI      string // path of the colloid binary
+	Token    string // the bearer token that every API request needs
+	ReadOnly bool
+	// Certificate lists the names that a Host header may have besides loopback names. It is nil without TLS.
+	Certificate *x509.Certificate
+}
+
+type server struct {
+	Options
+}
+
+// New returns the console's handler.
+func New(options Options) http.Handler {
+	s := &server{options}
+	data := http.NewServeMux()
+	data.HandleFunc("GET /api/state", s.state)
+	data.HandleFunc("GET /api/usage/{subject}", s.usage)
+	data.HandleFunc("GET /api/workloads/{key}", s.workload)
+	data.Handle("GET /api/workloads/{key}/versions", limit(commandsMax, s.versions))
+	data.Handle("GET /api/workloads/{key}/logs", limit(logStreamsMax, s.logs))
+	data.Handle("POST /api/actions", limit(commandsMax, s.act))
+
+	files, _ := fs.Sub(assets, "web")
+	all := http.NewServeMux()
+	all.Handle("/api/", s.requireToken(data))
+	all.Handle("/", http.FileServerFS(files))
+	return s.requireOwnOrigin(all)
+}
+
+// requireOwnOrigin rejects requests from other sites, including those that point their name at this address (DNS
+// rebinding). It accepts any port, because an SSH tunnel may change it.
+func (s *server) requireOwnOrigin(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Security-Policy", contentPolicy)
+		w.Header().Set("X-Content-Type-Options", "nosniff")
+		w.Header().Set("Referrer-Policy", "same-origin")
+		w.Header().Set("Cross-Origin-Resource-Policy", "same-origin")
+		w.Header().Set("Cache-Control", "no-store")
+		own := url.URL{Scheme: "http", Host: r.Host}
+		if r.TLS != nil {
+			own.Scheme = "https"
+		}
+		switch origin := r.Header.Get("Origin"); {
+		case !s.servesHost(own.Hostname()):
+			http.Error(w, "unknown host: use a loopback address or a name in the TLS certificate", http.StatusForbidden)
+		case origin != "" && origin != own.String():
+			http.Error(w, "cross-origin requests are not allowed", http.StatusForbidden)
+		default:
+			next.ServeHTTP(w, r)
+		}
+	})
+}
+
+func (s *server) servesHost(host string) bool {
+	address, _ := netip.ParseAddr(host)
+	return host == "localhost" || address.IsLoopback() || s.Certificate != nil && s.Certificate.VerifyHostname(host) == nil
+}
+
+// requireToken uses a header because browsers send cookies to every port of a host, including those of workloads.
+func (s *server) requireToken(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")), []byte("Bearer "+s.Token)) != 1 {
+			w.Header().Set("WWW-Authenticate", "Bearer")
+			http.Error(w, "invalid session token: open the URL that `colloid console` printed", http.StatusUnauthorized)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// limit rejects a request while n others are in progress.
+func limit(n int, next http.HandlerFunc) http.Handler {
+	slots := make(chan struct{}, n)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		select {
+		case slots <- struct{}{}:
+			defer func() { <-slots }()
+			next(w, r)
+		default:
+			http.Error(w, "too many requests are in progress: try again", http.StatusTooManyRequests)
+		}
+	})
+}

@@ -1,0 +1,76 @@
+import {h} from '../dom.js';
+import * as f from '../format.js';
+import {request, setView, sleep, store} from '../store.js';
+import * as ui from '../ui.js';
+
+const linesMax = 2000;
+const lineLengthMax = 4096;
+const linePattern = /^(\S+) (.*?) \| (-|\d{4}-[\d-]+T[\d:.]+Z) (.*)$/s; // of `colloid logs --timestamps`
+
+export function logs(w) {
+  const {view} = store;
+  view.stream ??= open(w.key, view);
+  const {stream, paused, previous = false} = view;
+  const lines = (paused ?? stream.lines).filter(line => f.matches(view.query, line.text));
+  const pause = on => setView({paused: on ? paused ?? stream.lines : null});
+  const choose = (text, value) => h('button', {'aria-pressed': previous === value, onclick() {
+    view.close();
+    setView({previous: value, paused: null});
+  }}, text);
+  return [
+    h('.toolbar', ui.filterInput('Filter by text, replica or cell'), h('.buttons',
+      ui.muted(paused ? 'Paused' : stream.state),
+      h('.segments', choose('Running', false), choose('Previous', true)),
+      h('button.button', {onclick: () => pause(!paused)}, paused ? 'Resume' : 'Pause'))),
+    // The box is laid out bottom-up, so it follows new lines while scrollTop is 0.
+    h('.log', {tabindex: 0, role: 'log', 'aria-live': 'off', onscroll: event => pause(event.target.scrollTop < -4)},
+      h('div', lines.length ? lines.map(line => line.row) : h('.message', view.query ? 'No matching lines' : 'No output'))),
+  ];
+}
+
+/** Starts a stream. It closes while the tab is hidden, because browsers allow only six connections to a server. */
+function open(key, view) {
+  const stream = {lines: [], state: 'Connecting…'};
+  const controller = new AbortController();
+  const {signal} = controller;
+  view.close = () => {
+    controller.abort();
+    view.stream = null;
+  };
+  document.addEventListener('visibilitychange', view.close, {signal});
+  (async () => {
+    do {
+      try {
+        await read(stream, await request(`workloads/${encodeURIComponent(key)}/logs?previous=${!!view.previous}`, {signal}));
+        stream.state = view.previous ? 'End of log' : 'Reconnecting…';
+      } catch (error) {
+        stream.state = `Disconnected: ${error.message}`;
+      }
+      await sleep(3000);
+    } while (!signal.aborted && !view.previous);
+  })();
+  return stream;
+}
+
+async function read(stream, response) {
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  stream.state = 'Following';
+  for (let lines = [], rest = '', chunk; !(chunk = await reader.read()).done;) {
+    const texts = (rest + chunk.value).split('\n');
+    rest = texts.pop();
+    stream.lines = lines = lines.concat(texts.slice(-linesMax).map(parse)).slice(-linesMax);
+    store.changed();
+    await sleep(100); // backpressure keeps the page responsive during a flood
+  }
+}
+
+function parse(raw) {
+  const text = (raw.length > lineLengthMax ? raw.slice(0, lineLengthMax) + '…' : raw)
+    .replace(/\x1b\[[\d;]*m|\r$/g, '').replace(/[\x00-\x08\x0b-\x1f\u202a-\u202e\u2066-\u2069]/g, '\ufffd');
+  const [, replica, host, time, message] = text.match(linePattern) ?? [];
+  if (!replica) return {text, row: h('.message', text)};
+  const hue = 200 + 67 * (Number(replica.split('/')[1]) || 0);
+  return {text, row: h('.entry',
+    h('time', {title: time}, Date.parse(time) ? f.clock(time) : f.none),
+    h('b', {title: host, style: `color: hsl(${hue} 70% 72%)`}, replica), h('span', message))};
+}

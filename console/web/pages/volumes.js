@@ -1,0 +1,44 @@
+import {h} from '../dom.js';
+import * as f from '../format.js';
+import {store} from '../store.js';
+import * as ui from '../ui.js';
+
+export function volumes() {
+  const all = store.status.volumes ?? [];
+  const title = ui.heading('Volumes', 'A failover loses the writes made since the last replicated snapshot');
+  if (!all.length) {
+    return [title, ui.card('', ui.empty('volumes', 'No volumes', 'Add `volume data /data` to a stateful workload.'))];
+  }
+  const lost = v => v.lost_to &&
+    `The failover ${f.ago(v.lost_to)} lost the writes ${v.lost_from ? `after ${f.clock(v.lost_from)}` : 'before it'}`;
+  return [
+    title,
+    h('.toolbar', ui.filterInput('Filter by name or state')),
+    ui.card('', ui.table('matching volumes', all.filter(v => f.matches(store.view.query, v.name, f.label(v.state))), [
+      ['Name', v => h('b', v.name), {sort: v => v.name}],
+      ['State', v => [ui.badge(v.state), ui.note(lost(v))], {sort: v => -f.severity(v.state)}],
+      ['Workloads', v => h('.list', v.workloads?.map(name => ui.workloadLink(name)))],
+      ['Owner', v => [ui.cellLink(v.owner), v.moving_to && [' → ', ui.cellLink(v.moving_to)]]],
+      ['Replicas', replicas],
+      ['Failover', v => ui.muted(v.failover ?? f.none)],
+      ['Size', v => f.bytes(v.bytes), {class: 'number', sort: v => v.bytes}],
+      ['Last snapshot', v => v.committed ? f.ago(v.committed.time) : 'none', {class: 'number'}],
+    ])),
+  ];
+}
+
+function replicaState(r, committed) {
+  if (!r.reachable) return 'unreachable';
+  if (r.problem) return 'failed';
+  if (!r.head || !committed) return 'pending';
+  return (r.head.epoch - committed.epoch || r.head.number - committed.number) < 0 ? 'behind' : 'ok';
+}
+
+function replicas(v) {
+  const all = (v.replicas ?? []).map(r => ({...r, name: f.cellName(r.cell), state: replicaState(r, v.committed)}))
+    .sort((a, b) => f.compare(a.name, b.name));
+  return [
+    h('.list', all.map(r => ui.badge(r.state, r.state === 'ok' ? r.name : `${r.name}: ${r.state}`))),
+    all.map(r => ui.note(r.problem && `${r.name}: ${r.problem}`)),
+  ];
+}

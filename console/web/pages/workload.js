@@ -1,0 +1,120 @@
+import * as actions from '../actions.js';
+import {usageCharts} from '../chart.js';
+import {h} from '../dom.js';
+import * as f from '../format.js';
+import {resource, store} from '../store.js';
+import * as ui from '../ui.js';
+import {logs} from './logs.js';
+
+const tabs = new Map(Object.entries({summary, logs, placement, versions, definition, events}));
+
+const details = w => resource(`workloads/${encodeURIComponent(w.key)}`);
+const eventsOf = w => store.events.filter(e => e.workload === f.nameOf(w.key));
+const cellsOf = instances => [...new Set(instances.map(i => i.cell))];
+const cellList = ids => ids.length > 3 ? f.count(ids.length, 'cell') : ids.map(f.cellName).sort().join(', ');
+const version = digest => ui.mono(f.short(digest));
+
+export function workload(key, tab = 'summary') {
+  const w = f.findWorkload(key);
+  if (!w) return ui.card('', ui.empty('workloads', 'Workload not found', `${key} does not exist, or was deleted.`));
+  return [
+    ui.heading([f.nameOf(w.key), ui.badge(f.workloadState(w))],
+      [ui.tag(f.kindOf(w.key)), ui.tag(w.runtime), ui.tag(w.project), ui.mono(w.image.replace(/(@sha256:\w{12})\w+/, '$1'))],
+      [actions.scale(w), actions.restart(w), actions.rollBack(w)].map(action => actions.button(action))),
+    h('nav.tabs', {'aria-label': 'Workload'}, [...tabs.keys()].map(name =>
+      h('a', {href: ui.href('workloads', w.key, name), 'aria-current': name === tab ? 'page' : null}, name))),
+    h('.stack', w.reason && ui.notice(f.tone(w.state), w.reason)),
+    (tabs.get(tab) ?? summary)(w),
+  ];
+}
+
+function summary(w) {
+  return ui.loaded(details(w), ({values, denials = {}}) => {
+    const measured = `Total of ${f.count(store.usage.filter(u => u.key === w.key).length, 'instance')}`;
+    const caption = (limit, format) => limit ? `${measured} · limit ${format(limit)} each` : measured;
+    return [
+      h('.columns', desired(w, values), admitted(w, denials), observed(w)),
+      rollout(w),
+      usageCharts(w.key, caption(values[0].millicores, f.cpu), caption(values[0].memory_mib * 2 ** 20, f.bytes)),
+      ui.card('Instances', ui.instanceTable(f.instancesOf([w]))),
+      h('.stack', w.notes?.map(text => ui.notice('idle', text))),
+    ];
+  });
+}
+
+const stage = (title, number, unit, facts, ...rest) => h('section.card.tile', {'data-stage': title},
+  h('h2', title), h('div', h('strong', number), ' ', ui.muted(unit)), ui.facts(facts), rest);
+
+/** The operator's specification. Writes carry no timestamp, so the age comes from the local event log. */
+function desired(w, values) {
+  const applied = eventsOf(w).findLast(e => e.text.startsWith('applied'));
+  const [{every_cell: everyCell, replicas}] = values;
+  const [number, unit] = values.length > 1 ? [values.length, 'conflicting values']
+    : everyCell ? [1, 'replica on every cell'] : [replicas, replicas === 1 ? 'replica' : 'replicas'];
+  return stage('Desired', number, unit, {
+    Version: values.length > 1 ? h('a', {href: ui.href('conflicts')}, 'Resolve the conflict') : version(w.wanted ?? w.digest),
+    Source: `applied on ${cellList(cellsOf(values))}`,
+    Received: applied ? f.ago(applied.time) : 'before the event log begins',
+  });
+}
+
+/** The replicas of the effective version that their assigned hosts have accepted, whether or not they are ready. */
+function admitted(w, denials) {
+  const accepted = w.instances.filter(i => i.placed && i.digest === w.digest && i.state !== 'pending');
+  const hosts = [...new Set([...cellsOf(accepted), ...Object.keys(denials)])];
+  return stage('Admitted', accepted.length, `of ${w.replicas} accepted by a host`, {
+    Version: [version(w.digest), w.wanted && ' (rolled back)'],
+    Source: hosts.length ? `host policy on ${cellList(hosts)}` : `placement on ${f.cellName(store.status.cell.id)}`,
+    'Last contact': f.lastContact(...hosts),
+  }, Object.keys(denials).length > 0 &&
+    h('a', {href: ui.href('workloads', w.key, 'placement')}, ui.badge('denied', `denied by ${cellList(Object.keys(denials))}`)));
+}
+
+function observed(w) {
+  const hosts = cellsOf(w.instances);
+  const unknown = w.instances.filter(i => f.tone(i.state) === 'unknown').length;
+  return stage('Observed', w.serving, unknown ? `ready, ${unknown} unknown` : 'ready', {
+    Version: ui.mono([...new Set(w.instances.map(i => f.short(i.digest)))].join(', ') || f.none),
+    Source: hosts.length ? `runnerd on ${cellList(hosts)}` : 'no cell reports an instance',
+    'Last contact': hosts.length ? f.lastContact(...hosts) : f.none,
+  });
+}
+
+function rollout(w) {
+  const byVersion = new Map([[w.digest, []], ...Map.groupBy(w.instances, i => i.digest)]);
+  const rows = [...byVersion].map(([digest, instances]) => [
+    h('span', version(digest), ' ', ui.tag(digest === w.digest ? 'target' : 'outgoing')),
+    ui.stateBar(instances.map(i => i.state), w.replicas),
+    ui.muted(`${instances.filter(i => i.state === 'ready').length} ready`),
+  ]);
+  return ui.card('Rollout', h('.rollout', rows), ui.muted(`${w.ready} of ${w.replicas} up to date and ready`));
+}
+
+function placement(w) {
+  return ui.loaded(details(w), ({ranking, denials = {}}) => ui.card('Cells in order of preference', ui.table('cells', ranking, [
+    ['Rank', r => ranking.indexOf(r) + 1, {class: 'fit'}],
+    ['Cell', r => ui.cellLink(r.cell)],
+    ['Decision', r => ui.badge(denials[r.cell] ? 'denied' : r.placed ? 'placed' : 'not placed')],
+    ['Reason', r => ui.prose(denials[r.cell] ?? r.reason), {class: 'text'}],
+    ['Instance', r => r.instance ?? f.none, {class: 'text'}],
+  ])));
+}
+
+function versions(w) {
+  return ui.loaded(resource(`workloads/${encodeURIComponent(w.key)}/versions`, 3000), rows =>
+    ui.card('', ui.table('versions', rows, [
+      ['Version', v => [version(v.version), ' ', v.current && ui.tag('current')], {class: 'fit'}],
+      ['Outcome', v => ui.badge(v.outcome)],
+      ['Summary', v => v.summary, {class: 'text'}],
+      ['', v => !v.current && actions.button(actions.rollBack(w, v)), {class: 'number'}],
+    ])));
+}
+
+function definition(w) {
+  return ui.loaded(details(w), ({values}) => values.map(value =>
+    ui.card(`Applied on ${f.cellName(value.cell)}`, ui.source(value.deleted ? '# deleted' : value.text))));
+}
+
+function events(w) {
+  return ui.card('', ui.eventTable(eventsOf(w)));
+}

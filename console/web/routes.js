@@ -1,0 +1,34 @@
+// The pages. #/NAME shows list(), and #/NAME/ID/TAB shows detail(ID, TAB). key is the shortcut that follows "g".
+
+import {members} from './format.js';
+import {cell, cells} from './pages/cells.js';
+import {conflicts} from './pages/conflicts.js';
+import {events} from './pages/events.js';
+import {ingress} from './pages/ingress.js';
+import {network} from './pages/network.js';
+import {overview} from './pages/overview.js';
+import {volumes} from './pages/volumes.js';
+import {workload} from './pages/workload.js';
+import {workloads} from './pages/workloads.js';
+
+export const pages = [
+  {name: 'overview', title: 'Overview', key: 'o', list: overview},
+  {name: 'workloads', title: 'Workloads', key: 'w', list: workloads, detail: workload, count: s => s.workloads.length},
+  {name: 'cells', title: 'Cells', key: 'c', list: cells, detail: cell, count: () => members().length},
+  {name: 'volumes', title: 'Volumes', key: 'v', list: volumes, count: s => s.volumes?.length},
+  {name: 'network', title: 'Network', key: 'n', list: network},
+  {name: 'ingress', title: 'Ingress', key: 'i', list: ingress},
+  {name: 'events', title: 'Events', key: 'e', list: events},
+  {name: 'conflicts', title: 'Conflicts', key: 'x', list: conflicts, count: s => s.conflicts.length, urgent: true},
+];
+
+/** Returns the page in the address bar and the rest of its path. A malformed address selects the overview. */
+export function route() {
+  try {
+    const [name, ...path] = location.hash.slice(2).split('/').map(decodeURIComponent);
+    const page = pages.find(page => page.name === name) ?? pages[0];
+    return {page, path: page.detail ? path.filter(Boolean) : []};
+  } catch {
+    return {page: pages[0], path: []};
+  }
+}

@@ -1,0 +1,95 @@
+// The cluster's state as the server last reported it. Only responses change it; actions never do.
+
+const staleAfter = 6000; // milliseconds
+const eventsMax = 1000;
+
+export const store = {
+  status: null, // api.Status
+  events: [],
+  usage: [],
+  conflicts: [],
+  readOnly: '', // the reason, if changes are not allowed
+  signedOut: false,
+  time: 0, // when the server read status
+  problem: '',
+  view: {}, // filters and other state of the current page
+  changed() {},
+};
+
+let clockOffset = 0;
+let resources = new Map();
+
+/** Returns the time on the server's clock, in Unix milliseconds. */
+export const now = () => Date.now() + clockOffset;
+
+export const sleep = milliseconds => new Promise(resolve => setTimeout(resolve, milliseconds));
+
+/** Returns why the data is not current, or ''. */
+export const staleness = () => store.problem || (now() - store.time > staleAfter ? 'waiting for an update' : '');
+
+export function setView(values) {
+  Object.assign(store.view, values);
+  store.changed();
+}
+
+export function resetView() {
+  store.view.close?.();
+  store.view = {};
+  resources = new Map();
+}
+
+/** Moves a session token from the address bar to local storage, where other tabs of this origin find it. */
+export function adoptToken() {
+  const token = location.hash.match(/^#token=(\w+)$/)?.[1];
+  if (!token) return;
+  localStorage.token = token;
+  history.replaceState(null, '', '#/');
+}
+
+/** Calls the API. If the server refuses, it throws an error with the server's message and the HTTP status. */
+export async function request(path, options = {signal: AbortSignal.timeout(20000)}) {
+  const response = await fetch(`api/${path}`, {...options, headers: {Authorization: `Bearer ${localStorage.token}`}});
+  store.signedOut = response.status === 401;
+  if (!response.ok) throw Object.assign(new Error((await response.text()).trim()), {status: response.status});
+  return response;
+}
+
+/** Keeps the store current while the page is visible. */
+export async function follow() {
+  for (let version = 0; ;) {
+    while (document.hidden) await sleep(100);
+    try {
+      const known = version ? store.events : [];
+      const state = await (await request(`state?version=${version}&event=${known.at(-1)?.sequence ?? 0}`)).json();
+      version = state.version;
+      clockOffset = state.now - Date.now();
+      Object.assign(store, {
+        status: state.status, time: state.time, problem: state.problem ?? '', readOnly: state.read_only ?? '',
+        usage: state.usage ?? [], conflicts: state.conflicts ?? [],
+        events: known.concat(state.events ?? []).slice(-eventsMax),
+      });
+      store.changed();
+    } catch {
+      version = 0;
+      store.problem = 'the console server is not responding';
+      store.changed();
+      await sleep(1000);
+    }
+  }
+}
+
+/** Returns {data, error} for an API path, and fetches it again in the background once it is older than maxAge. */
+export function resource(path, maxAge = 1000) {
+  if (!resources.has(path)) resources.set(path, {due: 0});
+  const entry = resources.get(path);
+  if (performance.now() >= entry.due && !staleness()) {
+    entry.due = Infinity;
+    request(path).then(response => response.json())
+      .then(data => ({data, error: null}), error => ({data: null, error: error.message}))
+      .then(result => {
+        Object.assign(entry, result, {due: performance.now() + maxAge});
+        store.changed();
+      });
+  }
+  return entry;
+}
