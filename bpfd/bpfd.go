@@ -59,7 +59,7 @@ func Cleanup(directory string) error {
 // SaveFlows stores the VIP flow table for the next bpfd. Call it after helper.Serve has returned.
 func (d *Daemon) SaveFlows() { d.network.balancer.SaveFlows() }
 
-// InUse reports whether the cluster has workloads, for whose sake the interface and the worker must outlive bpfd.
+// InUse reports whether the cluster has workloads, in which case the interface and the worker must outlive bpfd.
 func (d *Daemon) InUse() bool { return len(d.network.admitted.GetServices()) > 0 }
 
 // Connected implements helper.Handler.
@@ -113,6 +113,9 @@ func (d *Daemon) report() {
 	}
 	if !proto.Equal(host, d.reported) && d.session.Send(&bpfpb.Event{Body: &bpfpb.Event_Host{Host: host}}) {
 		d.reported = host
+	}
+	if d.network.desired == nil {
+		return // the previous bpfd's rules still forward, and an empty report would make meshd give up its VIPs
 	}
 	vips := d.network.describeVIPs()
 	if !proto.Equal(vips, d.reportedVIPs) && d.session.Send(&bpfpb.Event{Body: &bpfpb.Event_Balancer{Balancer: vips}}) {

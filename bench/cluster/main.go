@@ -26,9 +26,9 @@ import (
 
 // subject is one kind of cluster under measurement.
 type subject interface {
-	// start brings up n members that know nothing of each other.
+	// start starts n members that have not joined each other.
 	start(n int) error
-	// join tells all members but the first the address of the first, and returns without waiting.
+	// join makes all other members join the first one. It does not wait.
 	join()
 	// full reports whether member i lists all n members as alive.
 	full(i, n int) bool
@@ -44,14 +44,14 @@ type subject interface {
 }
 
 var (
-	members       = flag.Int("members", 128, "members of each cluster")
-	writes        = flag.Int("writes", 20, "writes to measure")
-	kills         = flag.Int("kills", 10, "deaths to measure")
+	members       = flag.Int("members", 128, "number of members in each cluster")
+	writes        = flag.Int("writes", 20, "number of writes to measure")
+	kills         = flag.Int("kills", 10, "number of cell failures to measure")
 	only          = flag.String("only", "", "measure one part: colloid, memberlist, failover, apply, idle, processes")
 	driver        = flag.String("driver", "epoll", "reactor driver of the cells in this process")
-	processDriver = flag.String("process-driver", "io_uring", "reactor driver of the cells with a process each")
-	binaries      = flag.String("bin", "bin", "directory with the programs of the appliance")
-	profile       = flag.String("cpuprofile", "", "write a CPU profile of the part of -only to this file")
+	processDriver = flag.String("process-driver", "io_uring", "reactor driver of the cells that run as separate processes")
+	binaries      = flag.String("bin", "bin", "directory with the Colloid binaries")
+	profile       = flag.String("cpuprofile", "", "write a CPU profile of the part selected by -only to this file")
 	rounds        = flag.Int("rounds", 20, "repetitions of the failover and apply parts")
 )
 
@@ -102,10 +102,10 @@ type part struct {
 	run  func() error
 }
 
-// settle is the pause before a part: sockets, files and processes of the one before are gone by then.
+// settle is the delay between benchmarks, which lets the previous one release its sockets, files and processes.
 const settle = 5 * time.Second
 
-// apart runs one part in a process of its own.
+// apart runs one benchmark in a separate process.
 func apart(ctx context.Context, name string) error {
 	self, err := os.Executable()
 	if err != nil {
@@ -118,7 +118,7 @@ func apart(ctx context.Context, name string) error {
 	return command.Run()
 }
 
-// valueSize is that of the write whose spreading is timed.
+// valueSize is the size in bytes of the value whose propagation is timed.
 const valueSize = 208
 
 func measure(ctx context.Context, prefix string, s subject) error {
@@ -197,7 +197,7 @@ func wait(ctx context.Context, limit time.Duration, done func() bool) error {
 			return err
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("not within %v", limit)
+			return fmt.Errorf("timed out after %v", limit)
 		}
 		time.Sleep(time.Millisecond)
 	}

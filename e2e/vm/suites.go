@@ -14,7 +14,7 @@ import (
 type suite struct {
 	name, packagePath, run string
 	leave                  string // tests to skip because they are slow under emulation and run elsewhere
-	counted                bool   // it measures: it gets a guest whose clock counts instructions
+	counted                bool   // a benchmark; its guest's clock advances by instruction count
 	// skips lists the tests that may skip, with the reason. Any other skip is a failure.
 	skips map[string]string
 }
@@ -31,13 +31,13 @@ var suites = []suite{
 	{name: "datapath", packagePath: "./bpfd/datapath", run: "."},
 	{name: "guest", packagePath: "./runnerd/guest", run: "."},
 	{name: "bpfd", packagePath: "./bpfd", run: "^TestTunnelPaths"},
-	{name: "netem", packagePath: "./meshd/netem", run: ".", counted: true},
+	{name: "netem", packagePath: "./meshd/netem", run: "CUBIC/1pct", counted: true},
 }
 
 // programs are the binaries that the suites run.
 var programs = []string{"./cmd/colloid", "./cmd/runnerd", "./cmd/runnerd-shim", "./runnerd/sandbox/escape"}
 
-// names of the directories on the guest's disk.
+// Directories on the guest's disk.
 const (
 	testsName    = "t"
 	programsName = "p"

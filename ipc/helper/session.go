@@ -16,7 +16,7 @@ import (
 
 const (
 	sendRetry = 20 * time.Millisecond
-	// acknowledgeEvery bounds the commands that a busy helper carries out without acknowledging them.
+	// acknowledgeEvery bounds the commands that a busy helper executes without acknowledging them.
 	acknowledgeEvery = 32
 )
 
@@ -25,10 +25,11 @@ const (
 type Session struct {
 	process      *Process
 	link         *ring.Link
-	source       audit.Source // Sequence is that of the last command
+	source       audit.Source // its Sequence is the last command's
 	acknowledged uint64
 	retrying     bool
 	tick         func()
+	exit         func() // set while a restart waits for meshd
 	disconnected func(*Session, error)
 }
 
@@ -83,9 +84,21 @@ func (s *Session) end(cause error) {
 	s.link.Close()
 	s.process.Audit.Record(s.source, "disconnect", cause.Error())
 	s.disconnected(s, cause)
+	if s.exit != nil {
+		s.exit()
+	}
 }
 
-// receive carries out one command at a time, so a flood waits in the ring.
+// announceRestart calls exit once meshd has prepared the cluster, or at once if meshd cannot be asked.
+func (s *Session) announceRestart(exit func()) {
+	if s.current() && s.link.Send(ring.Marshal(ring.Restart, nil)) {
+		s.exit = exit
+	} else {
+		exit()
+	}
+}
+
+// receive executes one command at a time, so a flood waits in the ring.
 func receive[C Command](s *Session, h Handler[C]) error {
 	buffer := make([]byte, ring.RecordMax)
 	for unacknowledged := 0; ; {
@@ -107,7 +120,10 @@ func receive[C Command](s *Session, h Handler[C]) error {
 		}
 		err = ring.ErrClosed
 		s.process.Do(func() {
-			if err = s.advance(command.GetSequence()); err == nil && !empty {
+			if command.GetSequence() == ring.Restart && s.exit != nil {
+				err = nil
+				s.exit()
+			} else if err = s.advance(command.GetSequence()); err == nil && !empty {
 				err = h.Handle(s, command)
 			}
 		})

@@ -70,8 +70,8 @@ type Image struct {
 	Size         int64     `json:"size"` // bytes, unpacked
 	Created      time.Time `json:"created,omitzero"`
 	Architecture string    `json:"architecture"` // "wasm" for a module
-	Loaded       bool      `json:"loaded"`       // by an operator, not pulled
-	Instances    int       `json:"instances"`    // that use it now
+	Loaded       bool      `json:"loaded"`       // loaded from a file rather than pulled
+	Instances    int       `json:"instances"`    // number of instances using it
 }
 
 // Resolved is the result of resolving a tag.
@@ -92,7 +92,7 @@ type RefusedError struct {
 func (e *RefusedError) Error() string { return e.Text }
 
 // ErrAbsent means that no runnerd serves the socket.
-var ErrAbsent = errors.New("no runnerd serves it")
+var ErrAbsent = errors.New("runnerd is not listening on the socket")
 
 // Do sends a request to runnerd and calls each for every reply except the final, empty one.
 func Do(ctx context.Context, path string, request Request, file *os.File, each func(Reply)) error {

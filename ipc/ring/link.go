@@ -39,7 +39,7 @@ const (
 // Link errors. After any of them, the caller must close the link.
 var (
 	ErrClosed   = errors.New("ring: link is closed")
-	ErrIndex    = errors.New("ring: peer published an impossible position")
+	ErrIndex    = errors.New("ring: peer published an out-of-range position")
 	ErrSlot     = errors.New("ring: peer published a malformed slot")
 	ErrFault    = errors.New("ring: the shared memory cannot be accessed")
 	ErrTooShort = errors.New("ring: record is longer than the receive buffer")
@@ -77,8 +77,8 @@ type Link struct {
 	notifySelf   int // eventfd this side sleeps on
 	private      [SlotSize]byte
 
-	interrupt int        // private eventfd: ends Wait
-	waitMutex sync.Mutex // held during Wait's poll, so that Close never closes under it
+	interrupt int        // private eventfd that interrupts Wait
+	waitMutex sync.Mutex // held while Wait polls, so that Close cannot close its descriptors
 
 	descriptorMutex sync.Mutex // one SendDescriptor at a time
 }
@@ -87,7 +87,7 @@ type Link struct {
 // panics if the record exceeds RecordMax. It does not allocate or block.
 func (l *Link) Send(record []byte) bool {
 	if len(record) > RecordMax {
-		panic(fmt.Sprintf("ring: record of %d bytes, at most %d", len(record), RecordMax))
+		panic(fmt.Sprintf("ring: record of %d bytes exceeds the limit of %d", len(record), RecordMax))
 	}
 	l.sendMutex.Lock()
 	defer l.sendMutex.Unlock()
@@ -193,7 +193,7 @@ func (d *direction) receive(dst []byte, private *[SlotSize]byte) (n int, ok bool
 	}
 }
 
-// available is how many slots the producer has published and this side has not consumed.
+// available returns how many slots the producer has published and this side has not consumed.
 func (d *direction) available() (uint32, error) {
 	tail := atomic.LoadUint32(d.word(tailOffset))
 	known := d.peer - d.position // slots known to be published
@@ -282,7 +282,7 @@ func (l *Link) Close() error {
 		return nil
 	}
 	err := l.conn.Close()
-	writeEventfd(l.interrupt) // private, its counter cannot be full
+	writeEventfd(l.interrupt) // cannot block: the peer has no access to this eventfd
 	l.waitMutex.Lock()
 	defer l.waitMutex.Unlock()
 	l.sendMutex.Lock()

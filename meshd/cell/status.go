@@ -167,7 +167,7 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 		add("critical", fmt.Sprintf("%d keys are in CONFLICT; %d are shown", n, conflictsShownMax), "")
 	}
 	if c.store.Degraded() {
-		add("critical", "the store of this cell is full: it runs nothing until keys are deleted", "raise --keys-max")
+		add("critical", "this cell's store is full: it runs nothing until keys are deleted", "raise --keys-max")
 	}
 	c.lifecycle.BootAlarm(add)
 	c.exitAlarms(helpers, add)
@@ -182,6 +182,10 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 		}
 	}
 	for _, id := range c.cellIDs() {
+		if view := c.views.cells[id]; view.restarting(c.now) {
+			add("warning", fmt.Sprintf("cell %v is restarting a daemon: failover is delayed for up to %v", id,
+				view.restartUntil.Sub(c.now).Round(time.Second)), "wait before you restart or upgrade the next host")
+		}
 		if t := &c.views.cells[id].duplicated; t.duplicated(c.now) {
 			text, hint := t.alarm(id)
 			add("critical", text, hint)

@@ -185,7 +185,7 @@ func (t *Traversal) fail(now clock.Instant, p *Path) {
 	}
 	pause := min(againMin<<min(p.tries, 10), againMax)
 	p.tries++
-	t.logf(p.ID, "attempt %x to %v failed", a.rendezvous, a.targets[:a.count])
+	t.logf(p.ID, "hole punch %x to %v failed", a.rendezvous, a.targets[:a.count])
 	p.unanswered, p.failed = 0, now
 	p.again = now.Add(pause + time.Duration(t.options.Random.Int64N(int64(pause)/4)))
 }
@@ -211,8 +211,7 @@ func (t *Traversal) sendSyns(now clock.Instant, p *Path) {
 	}
 }
 
-// Receive takes a verified PUNCH_REQ or PUNCH_SYN of a member. from is the zero AddrPort for one that came
-// through a relay.
+// Receive handles a member's authenticated PUNCH_REQ or PUNCH_SYN. from is zero if the message was relayed.
 func (t *Traversal) Receive(now clock.Instant, sender *overlay.Member, from netip.AddrPort, h wire.Header, payload []byte) {
 	switch h.Type {
 	case wire.TypePunchReq:
@@ -269,7 +268,7 @@ func (t *Traversal) invited(now clock.Instant, coordinator *overlay.Member, requ
 	case a == nil && t.Class() == wire.ReachRelayed && t.searchFirst(now, p, m):
 		return // the peer did not know our reachability; we will start a port search
 	case a != nil && a.begun != 0 && a.rendezvous != request.Rendezvous && (a.ours || a.syns < len(synOffsets)):
-		return // both began; one is enough
+		return // both sides started an attempt; one is enough
 	case !t.punchLimit.Allow(now, coordinator.ID):
 		t.stats.Refused++
 		return
@@ -314,7 +313,7 @@ func (t *Traversal) punch(now clock.Instant, p *Path, m *overlay.Member, request
 	a.counted = true
 	a.rendezvous, a.begun, a.next, a.syns, a.count = request.Rendezvous, now, now, 0, 0
 	t.addTargets(a, m, request.Target.Address)
-	t.logf(p.ID, "attempt %x, number %d, of %v and %v, asked here: %t, to %v", a.rendezvous, p.Attempts, t.Class(), m.Reach, a.ours,
+	t.logf(p.ID, "hole punch %x (attempt %d): local reachability %v, remote %v, initiated locally %t, targets %v", a.rendezvous, p.Attempts, t.Class(), m.Reach, a.ours,
 		a.targets[:a.count])
 	t.sendSyns(now, p)
 	t.next = clock.Earliest(t.next, now) // let Tick pick up the new deadline

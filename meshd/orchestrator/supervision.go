@@ -21,9 +21,10 @@ func (o *Orchestrator) runnerExpected() bool {
 	return o.runner.known || o.config.RunnerExpected || o.runner.ranBefore
 }
 
-// unsupervised reports whether runnerd has been down or unresponsive for runnerdGrace.
+// unsupervised reports whether runnerd has been down or unresponsive for runnerdGrace, outside a planned restart.
 func (o *Orchestrator) unsupervised() bool {
-	return !o.runner.works() && o.runnerExpected() && o.host.Now().Sub(o.runner.away) >= runnerdGrace
+	return !o.runner.works() && o.runnerExpected() && o.host.Now().Sub(o.runner.away) >= runnerdGrace &&
+		(o.runner.marked || !o.member(o.self).Restarting)
 }
 
 // silence returns the seconds for which a connected runnerd has been unresponsive, or 0.
@@ -45,6 +46,9 @@ func (o *Orchestrator) tickSupervision() {
 func (o *Orchestrator) supervisionDeadline() clock.Instant {
 	if o.runner.works() || o.runner.marked || !o.runnerExpected() {
 		return clock.Never
+	}
+	if o.member(o.self).Restarting {
+		return o.host.Now().Add(time.Second)
 	}
 	return o.runner.away.Add(runnerdGrace)
 }
@@ -77,12 +81,12 @@ func (r *reporter) absenceAlarms(add func(severity, text, hint string)) {
 	away := r.o.host.Now().Sub(r.o.runner.away).Round(time.Second)
 	switch {
 	case r.o.unsupervised() && r.o.runner.silent:
-		add("critical", fmt.Sprintf("runnerd has not answered for %v: nothing is started, stopped or watched here; %s",
+		add("critical", fmt.Sprintf("runnerd has not answered for %v: this cell cannot start, stop or monitor instances; %s",
 			away, r.runsOn(r.o.self)), "check the process and the disk; if you kill runnerd, it is restarted and instances keep running")
 	case r.o.runner.silent:
 		add("warning", fmt.Sprintf("runnerd has not answered for %v", away), "")
 	case r.o.unsupervised():
-		add("critical", fmt.Sprintf("runnerd has been gone for %v: nothing is started, stopped or watched here; %s",
+		add("critical", fmt.Sprintf("runnerd has been down for %v: this cell cannot start, stop or monitor instances; %s",
 			away, r.runsOn(r.o.self)),
 			"see the launcher's output for the cause, fix it, then restart colloid")
 	case !r.o.runner.connected:
@@ -91,7 +95,7 @@ func (r *reporter) absenceAlarms(add func(severity, text, hint string)) {
 	for m := range r.o.host.Members() {
 		id, alive := m.ID, m.State == state.Alive || m.State == state.Suspect
 		if id != r.o.self && alive && r.o.unsupervisedAt(id) {
-			add("critical", "cell "+id.String()+" has lost its runnerd: nothing is started, stopped or watched there; "+r.runsOn(id),
+			add("critical", "cell "+id.String()+" has lost its runnerd: it cannot start, stop or monitor instances; "+r.runsOn(id),
 				"run `colloid status` on that machine")
 		}
 	}

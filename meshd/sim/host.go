@@ -20,19 +20,19 @@ type host struct {
 	run       int
 
 	StartDelay time.Duration // from the command to READY
-	Starts     int           // since the beginning
+	Starts     int           // total instance starts
 	Stops      int
-	away       bool   // runnerd is not there
+	away       bool   // runnerd is down
 	Flags      uint32 // the runtimes it offers
-	// Room, if not 0, is how many commands the ring to it holds at a time.
-	Room   int
-	queued int
+	// QueueSize, if not 0, limits the commands queued for runnerd.
+	QueueSize int
+	queued    int
 	// Deny refuses specifications, as the host's policy would.
 	Deny func(spec *workload.Spec) string
 	// Broken makes every program fail at startup on this host.
 	Broken bool
 	preparing
-	connection int // number of the connection of meshd and runnerd
+	connection int // counts connections between meshd and runnerd
 }
 
 type instance struct {
@@ -114,7 +114,7 @@ func (h *host) report(i *instance) {
 
 // Do implements orchestrator.Helper. Its effects are deferred because the cell must not be reentered.
 func (h *host) Do(action reconcile.Action) bool {
-	if h.Room > 0 && h.queued >= h.Room {
+	if h.QueueSize > 0 && h.queued >= h.QueueSize {
 		return false
 	}
 	h.queued++

@@ -27,6 +27,11 @@ const (
 	FlagUnsupervised = 1 << 11
 	// FlagLowMTU marks a cell that recently exceeded a path MTU. Large datagrams sent to it may be lost silently.
 	FlagLowMTU = 1 << 15
+	// FlagRestarting marks a cell that has announced the restart of a daemon.
+	FlagRestarting = 1 << 23
+	// RestartCountMask selects a wrapping count of announced restarts, which tells one announcement from the next.
+	RestartCountMask = 0xff * RestartCountUnit
+	RestartCountUnit = 1 << 24
 )
 
 // CandidatesMax limits the addresses in a contact.
@@ -103,7 +108,7 @@ func ValidLabel(name, value string) bool {
 // It panics if peers would reject the contact: too many candidates, an unusable address, or VersionMin > VersionMax.
 func AppendCellContact(dst []byte, c CellContact) []byte {
 	if len(c.Candidates) > CandidatesMax {
-		panic("state: too many candidates")
+		panic("state: too many candidate addresses")
 	}
 	if len(c.HomeRelays) > HomeRelaysMax || c.Reach > wire.ReachRelayed {
 		panic("state: invalid home relays or reachability")

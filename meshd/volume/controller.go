@@ -34,7 +34,7 @@ const (
 	promiseTime       = Lease + time.Second
 	heartbeatInterval = 500 * time.Millisecond
 	electionTimeout   = 3 * time.Second
-	restartGrace      = 15 * time.Second // for an owner that is restarting, or booting after the same outage
+	bootGrace         = 15 * time.Second // for an owner that was stopped, or is booting after the same outage
 	silenceMax        = 20 * time.Second // before replacing an owner that is alive but has lost its majority
 	betterReplicaWait = 30 * time.Second // with ap, for a replica that has the committed snapshot
 	rebuildDelay      = time.Minute      // before replacing a replica that is down or failing
@@ -44,18 +44,18 @@ const (
 
 // Workloads is the controller's view of the orchestrator.
 type Workloads interface {
-	// Generation changes whenever another answer may have.
+	// Generation changes whenever the results of the other methods may have changed.
 	Generation() uint64
 	Workloads() iter.Seq2[string, *workload.Spec]
 	// Target returns the cell on which a replica should run, or 0.
 	Target(key string, slot uint16) wire.CellID
 	// Candidates returns the live cells that could run a replica, best first.
 	Candidates(key string, slot uint16) []wire.CellID
-	// VolumesChanged reports a new answer of Owner or Gate.
+	// VolumesChanged reports that the result of Owner or Gate has changed.
 	VolumesChanged()
 }
 
-// Config connects the controller to its surroundings.
+// Config holds the controller's dependencies.
 type Config struct {
 	// Desire sends volumed a command. It may drop it, because commands are repeated.
 	Desire func(Desired)
@@ -215,11 +215,22 @@ func (c *Controller) Sweep() {
 	}
 }
 
-// Shutdown asks the replicas not to take over while meshd restarts. It reports whether this cell owns a volume.
+// PreparedForRestart reports whether every volume with a replica on this cell can do without it for a while.
+func (c *Controller) PreparedForRestart() bool {
+	return !slices.ContainsFunc(c.groups, func(g *group) bool {
+		if g.lead != nil {
+			return !g.lead.prepared()
+		}
+		return g.want.Config.has(c.self) && g.beat.Kind != 0 && c.recent(g.heard, Lease) && !g.beat.Prepared
+	})
+}
+
+// Shutdown asks the replicas to delay a takeover, in case meshd is started again. It reports whether this cell owns a
+// volume.
 func (c *Controller) Shutdown() (owner bool) {
 	for _, g := range c.groups {
 		if g.lead != nil {
-			g.broadcast(g.saved.Config.members(), message{Kind: kindRestart})
+			g.broadcast(g.saved.Config.members(), message{Kind: kindStop})
 			owner = true
 		}
 	}
@@ -244,5 +255,5 @@ func (c *Controller) departed(id wire.CellID) bool {
 
 func (c *Controller) since(t clock.Instant) time.Duration { return c.host.Now().Sub(t) }
 
-// recent reports whether t is set and lies less than d ago.
+// recent reports whether t is set and is less than d in the past.
 func (c *Controller) recent(t clock.Instant, d time.Duration) bool { return t != 0 && c.since(t) < d }

@@ -43,6 +43,7 @@ type Local struct {
 	State                    string
 	Head                     Snapshot
 	Open, Served             uint64
+	Lease                    clock.Instant
 	Captured                 int64
 	Absent, Staged, Used     bool
 	Replacing, Damaged, Late bool
@@ -68,7 +69,7 @@ func (c *Controller) HelperListed(refusal, policyError string) {
 	c.ClusterChanged()
 }
 
-// HelperStatus takes volumed's report on one group.
+// HelperStatus handles volumed's report on one group.
 func (c *Controller) HelperStatus(l Local) {
 	g := c.touch(l.Group)
 	if g.local, g.saved = &l, (durable{}); l.Absent {

@@ -22,7 +22,7 @@ import (
 type pull struct {
 	cancel context.CancelFunc
 	over   chan struct{}
-	err    error // once over is closed
+	err    error // valid once over is closed
 	// held lists the blobs that the pull retains while it is queued again; see imageBlobs.end.
 	held map[Digest]bool
 	// turn is cancelled when the pull is preempted.
@@ -181,8 +181,8 @@ func (c *Client) pullImage(ctx context.Context, reference string, digest Digest,
 // importImage imports downloaded blobs into the store.
 func (c *Client) importImage(ctx context.Context, full string, digest Digest, p *pull) error {
 	q := store.Request{Operation: store.OperationImport, Reference: full, Digest: digest, Architecture: architecture,
-		Ahead: !p.isWanted()}
-	if q.Ahead {
+		Prefetch: !p.isWanted()}
+	if q.Prefetch {
 		defer p.managePriority(c.raiseStore)()
 	}
 	reply, err := c.request(ctx, q, nil, func(r store.Reply) {
@@ -207,14 +207,14 @@ type imageBlobs struct {
 	client   *Client
 	image    Digest
 	job      *registry.Job
-	asked    uint64 // cell that gave the last blob
+	asked    uint64 // peer that served the last blob
 	pull     *pull
 	used     map[Digest]bool
 	current  *blobUse // the blob whose lock this pull holds
 	reserved uint64
 }
 
-var errBlobSize = errors.New("the fetcher asks for a blob of impossible size")
+var errBlobSize = errors.New("the image fetcher requested a blob with an invalid size")
 
 func (b *imageBlobs) blob(ctx context.Context, digest Digest, size int64) (*os.File, int64, error) {
 	if size < 0 || size > manifest.LayerSizeMax {
@@ -253,7 +253,7 @@ func (b *imageBlobs) blob(ctx context.Context, digest Digest, size int64) (*os.F
 	return file, offset, nil
 }
 
-// use notes that this pull needs a blob, so that no other removes it.
+// use adds a reference to a blob, so that other pulls do not remove it.
 func (b *imageBlobs) use(digest Digest) *blobUse {
 	c := b.client
 	c.mutex.Lock()
@@ -292,7 +292,7 @@ func (b *imageBlobs) layers(ctx context.Context, layers []registry.Layer) ([]boo
 		return nil, err
 	}
 	if len(reply.Missing) != len(layers) {
-		return nil, fmt.Errorf("the image store reported on %d of %d layers", len(reply.Missing), len(layers))
+		return nil, fmt.Errorf("the image store returned the status of %d layers, expected %d", len(reply.Missing), len(layers))
 	}
 	wanted := uint64(0)
 	for i, l := range layers {
@@ -312,7 +312,7 @@ func (b *imageBlobs) reserve(wanted uint64) error {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	c.trimKept(c.reserved + unpackedEstimate*wanted) // evict the peer cache first
-	if err := store.CheckRoom(c.options.Directory, c.floor, c.reserved+wanted); err != nil {
+	if err := store.CheckSpace(c.options.Directory, c.floor, c.reserved+wanted); err != nil {
 		return err
 	}
 	c.reserved += wanted
