@@ -143,8 +143,8 @@ lint: ## run gofmt, vet (amd64 and arm64), staticcheck and the architecture test
 	$(GO) test ./internal/archtest
 
 .PHONY: docs
-docs: ## regenerate the CLI reference from the command help
-	$(GO) test -count=1 ./internal/cli -run '^TestReferenceIsCurrent$$' -rewrite
+docs: ## regenerate the CLI and metrics references
+	$(GO) test -count=1 ./internal/cli ./console/metrics -run '^TestReferenceIsCurrent$$' -rewrite
 
 .PHONY: install
 install: build ## install binaries and shell completions under $(DESTDIR)$(PREFIX)

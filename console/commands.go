@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net/http"
 	"os/exec"
@@ -30,8 +31,12 @@ type action struct {
 	Digest   string  `json:"digest"`   // resolve: the values that were shown; rollback: the version, optional
 }
 
-// arguments returns the action's command line. Text from the browser appears only as a flag's value or after "--".
-func (a action) arguments() ([]string, error) {
+// parseAction returns an action's command line. Text from the browser appears only as a flag's value or after "--".
+func parseAction(body io.Reader) ([]string, error) {
+	var a action
+	if err := json.NewDecoder(body).Decode(&a); err != nil {
+		return nil, fmt.Errorf("malformed action: %w", err)
+	}
 	switch {
 	case a.Name == "scale" && a.Replicas != nil:
 		return []string{"scale", "--", fmt.Sprintf("%s=%d", a.Target, *a.Replicas)}, nil
@@ -56,10 +61,8 @@ func (s *server) act(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "changes are not allowed: "+reason, http.StatusForbidden)
 		return
 	}
-	var a action
-	malformed := json.NewDecoder(http.MaxBytesReader(w, r.Body, actionBytesMax)).Decode(&a)
-	arguments, err := a.arguments()
-	if err = cmp.Or(malformed, err); err != nil {
+	arguments, err := parseAction(http.MaxBytesReader(w, r.Body, actionBytesMax))
+	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}

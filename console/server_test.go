@@ -3,7 +3,6 @@ package console
 import (
 	"cmp"
 	"crypto/x509"
-	"encoding/json"
 	"net/http/httptest"
 	"slices"
 	"strings"
@@ -57,9 +56,7 @@ func FuzzActionArguments(f *testing.F) {
 	}
 	allowed := strings.Fields("scale restart rollout undo drain uncordon cells approve resolve --to --timeout --take --seen")
 	f.Fuzz(func(t *testing.T, body []byte) {
-		var a action
-		json.Unmarshal(body, &a)
-		arguments, err := a.arguments()
+		arguments, err := parseAction(strings.NewReader(string(body)))
 		if err != nil {
 			return
 		}

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/chromedp/cdproto/page"
+	cdppage "github.com/chromedp/cdproto/page"
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
@@ -48,8 +48,8 @@ func startBrowser(t *testing.T) *browser {
 	t.Cleanup(closeTab)
 	b := &browser{t: t, ctx: ctx}
 	b.do(chromedp.EmulateViewport(1360, 860))
-	if _, err := chromedp.Call(ctx, page.AddScriptToEvaluateOnNewDocument,
-		page.AddScriptToEvaluateOnNewDocumentParams{Source: pageHelpers}); err != nil {
+	if _, err := chromedp.Call(ctx, cdppage.AddScriptToEvaluateOnNewDocument,
+		cdppage.AddScriptToEvaluateOnNewDocumentParams{Source: pageHelpers}); err != nil {
 		t.Fatal(err)
 	}
 	return b
@@ -66,7 +66,10 @@ func (b *browser) do(steps ...chromedp.Action[chromedp.Void]) {
 func (b *browser) until(format string, arguments ...any) {
 	b.t.Helper()
 	expression := fmt.Sprintf(format, arguments...)
-	err := cluster.WaitFor(b.ctx, 2*time.Minute, expression, func(ctx context.Context) error {
+	// An expression may click, so a slow evaluation must not be abandoned and repeated.
+	ctx, cancel := context.WithTimeout(b.ctx, 3*time.Minute)
+	defer cancel()
+	err := cluster.WaitFor(ctx, 2*time.Minute, expression, func(context.Context) error {
 		ok, err := chromedp.Run(ctx, chromedp.Evaluate[bool]("!!(problems.length || ("+expression+"))"))
 		if !ok {
 			return fmt.Errorf("not true (%v)", err)

@@ -27,7 +27,7 @@ type consoleFixture struct {
 	local *cluster.Cell
 }
 
-// The test is not parallel, because Chromium reacts to other tests' load and network changes.
+// The test is not parallel, because Chromium's CPU use would disturb the others.
 func TestConsoleInBrowser(t *testing.T) {
 	testtier.Full(t)
 	c := consoleFixture{tab: startBrowser(t)}

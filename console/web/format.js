@@ -24,7 +24,7 @@ export const workloadState = w => w.state === 'ok' && w.replicas === 0 ? 'stoppe
 export const cellState = c => c.state !== 'alive' || !c.drained ? c.state : c.instances ? 'draining' : 'drained';
 
 export const nameOf = key => key.slice(key.indexOf('.') + 1);
-export const kindOf = key => key.split('.')[0];
+export const typeOf = w => [...new Set([w.key.split('.')[0], w.runtime === 'oci' ? 'container' : w.runtime])].join(' ');
 export const short = digest => digest.slice(0, 8);
 export const shortImage = image => image.replace(/@sha256:\w+$/, '').split('/').at(-1);
 export const compare = new Intl.Collator('en', {numeric: true}).compare;

@@ -5,7 +5,7 @@ import * as f from '../format.js';
 import {store} from '../store.js';
 import * as ui from '../ui.js';
 
-const path = c => c.self ? 'this cell' : [
+const path = c => c.self ? 'this cell' : c.state === 'dead' || c.unreached ? 'none' : [
   c.relay ? `relayed by ${f.cellName(c.relay)}` : c.path ?? 'none',
   c.state === 'alive' && c.rtt_us > 0 && ` · ${(c.rtt_us / 1000).toFixed(1)} ms`,
 ];

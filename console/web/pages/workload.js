@@ -19,7 +19,7 @@ export function workload(key, tab = 'summary') {
   if (!w) return ui.card('', ui.empty('workloads', 'Workload not found', `${key} does not exist, or was deleted.`));
   return [
     ui.heading([f.nameOf(w.key), ui.badge(f.workloadState(w))],
-      [ui.tag(f.kindOf(w.key)), ui.tag(w.runtime), ui.tag(w.project), ui.mono(w.image.replace(/(@sha256:\w{12})\w+/, '$1'))],
+      [ui.tag(f.typeOf(w)), ui.tag(w.project), ui.mono(w.image.replace(/(@sha256:\w{12})\w+/, '$1'))],
       [actions.scale(w), actions.restart(w), actions.rollBack(w)].map(action => actions.button(action))),
     h('nav.tabs', {'aria-label': 'Workload'}, [...tabs.keys()].map(name =>
       h('a', {href: ui.href('workloads', w.key, name), 'aria-current': name === tab ? 'page' : null}, name))),
@@ -81,7 +81,8 @@ function observed(w) {
 }
 
 function rollout(w) {
-  const byVersion = new Map([[w.digest, []], ...Map.groupBy(w.instances, i => i.digest)]);
+  const current = w.instances.filter(i => i.placed || i.state !== 'unreachable');
+  const byVersion = new Map([[w.digest, []], ...Map.groupBy(current, i => i.digest)]);
   const rows = [...byVersion].map(([digest, instances]) => [
     h('span', version(digest), ' ', ui.tag(digest === w.digest ? 'target' : 'outgoing')),
     ui.stateBar(instances.map(i => i.state), w.replicas),

@@ -31,8 +31,9 @@ export function workloads() {
     ui.card('', ui.table('matching workloads', found.filter(groups[group]), [
       ['Name', w => [ui.workloadLink(w.key), ' ', ui.tag(w.project)], {sort: w => w.name}],
       ['State', w => h('span', {title: f.withHostNames(w.reason)}, ui.badge(w.state)), {sort: w => -f.severity(w.state)}],
-      ['Ready', w => h('.meter', ui.stateBar(w.instances.map(i => i.state), w.replicas), h('span', `${w.ready}/${w.replicas}`))],
-      ['Type', w => ui.muted(`${f.kindOf(w.key)} · ${w.runtime}`), {sort: w => w.key}],
+      ['Ready', w => h('.meter', ui.stateBar(w.instances.filter(i => i.placed).map(i => i.state), w.replicas),
+        h('span', `${w.ready}/${w.replicas}`))],
+      ['Type', w => ui.muted(f.typeOf(w)), {sort: w => w.key}],
       ['Image', w => h('span.mono', {title: w.image}, f.shortImage(w.image))],
       ['CPU', w => f.cpu(w.cpu), {class: 'number', sort: w => w.cpu}],
       ['Memory', w => f.bytes(w.memory), {class: 'number', sort: w => w.memory}],
