@@ -23,7 +23,8 @@ var layers = [][]string{
 	{"meshd/wire"},
 	{"meshd/state"},
 	{"meshd/crdt", "meshd/seal"},
-	{"meshd/overlay"},
+	{"meshd/identity"},
+	{"meshd/overlay", "meshd/identitytest"},
 	{"meshd/names", "meshd/swim", "meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/placement", "meshd/nat", "meshd/stream"},
 	{"meshd/reconcile"},
 	{"meshd/controller"},
@@ -81,6 +82,7 @@ var forbidden = []struct {
 	{"workload", []string{"meshd", "runnerd", "ipc", "internal"}, nil, "command line, meshd and helpers share it"},
 	{"meshd", []string{"runnerd", "bpfd", "gwd", "volumed", "internal/launcher", "internal/cli"}, nil,
 		"meshd never imports a helper"},
+	{"meshd/daemon", []string{"meshd/identitytest", "meshd/sim"}, nil, "test identities are insecure"},
 	{"gwd", []string{"meshd"}, nil, "a helper never imports meshd"},
 	{"bpfd", []string{"meshd"}, nil, "a helper never imports meshd"},
 	{"runnerd", []string{"meshd", "bpfd", "gwd", "volumed", "internal/launcher", "internal/cli"}, nil,
@@ -104,12 +106,13 @@ var pure = []string{
 	"workload",
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
+	"meshd/identity",
 	"meshd/transport", "meshd/lifecycle", "internal/ratelimit", "meshd/volume",
 	"meshd/stream", "meshd/restart", "meshd/events", "meshd/watch", "meshd/admission", "meshd/orchestrator",
 	"meshd/cell", "meshd/controller", "meshd/body", "meshd/assembly",
 }
 
-// impureImports may not be imported by a pure package; a name that ends in / means all below it too.
+// impureImports lists the packages that pure code must not import. A trailing slash includes subpackages.
 var impureImports = []string{
 	"os", "os/", "net", "net/", "golang.org/x/sys/", "crypto/rand", "math/rand", "log", "log/",
 	"unsafe", "io/ioutil", "path/filepath",
@@ -118,7 +121,7 @@ var impureImports = []string{
 // pureDespite lists the exceptions to impureImports.
 var pureDespite = []string{"net/netip", "net/url"}
 
-// impureCalls read a clock, or randomness that no seed controls.
+// impureCalls lists the functions that read a clock or unseeded randomness.
 var impureCalls = map[string][]string{
 	"time": {"Now", "Since", "Until", "Sleep", "After", "AfterFunc", "Tick", "NewTimer", "NewTicker"},
 	"math/rand/v2": {"Int", "IntN", "Int32", "Int32N", "Int64", "Int64N", "Uint32", "Uint32N", "Uint64", "Uint64N",
