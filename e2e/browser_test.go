@@ -66,10 +66,7 @@ func (b *browser) do(steps ...chromedp.Action[chromedp.Void]) {
 func (b *browser) until(format string, arguments ...any) {
 	b.t.Helper()
 	expression := fmt.Sprintf(format, arguments...)
-	// An expression may click, so a slow evaluation must not be abandoned and repeated.
-	ctx, cancel := context.WithTimeout(b.ctx, 3*time.Minute)
-	defer cancel()
-	err := cluster.WaitFor(ctx, 2*time.Minute, expression, func(context.Context) error {
+	err := cluster.WaitFor(b.ctx, 2*time.Minute, expression, func(ctx context.Context) error {
 		ok, err := chromedp.Run(ctx, chromedp.Evaluate[bool]("!!(problems.length || ("+expression+"))"))
 		if !ok {
 			return fmt.Errorf("not true (%v)", err)
@@ -110,7 +107,9 @@ func (b *browser) command(text string) {
 	b.until(`!$('dialog')`)
 	b.do(chromedp.KeyEvent("k", chromedp.KeyModifiers(kb.ModifierCtrl)))
 	b.until(`$('.palette input').select(), true`)
-	b.do(chromedp.KeyEvent(text + kb.Enter))
+	b.do(chromedp.KeyEvent(text))
+	// Unlike a keyboard, KeyEvent types the character of a cancelled key, which would submit the next dialog.
+	b.until(`$('.palette input').dispatchEvent(new KeyboardEvent('keydown', {key: 'Enter'})), true`)
 }
 
 // submit types into the open dialog and submits it at a moment when the view is not stale.
