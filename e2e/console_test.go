@@ -32,7 +32,7 @@ func TestConsoleInBrowser(t *testing.T) {
 	testtier.Full(t)
 	c := consoleFixture{tab: startBrowser(t)}
 	c.networked = startNetworked(t, cluster.Options{
-		Apart: true, NoToken: true, Named: true, Helpers: []string{"gwd", "consoled"},
+		Apart: true, NoToken: true, Named: true, Helpers: []string{"gwd", "edged", "consoled"},
 	}, nil)
 	c.local = c.Cells[0]
 	url, metrics := c.serve("console"), c.serve("metrics")
@@ -91,7 +91,8 @@ func (c consoleFixture) approveJoin() {
 
 func (c consoleFixture) fullPages() {
 	c.check(c.MakeGateway(0, "", ""))
-	c.deploy(c.hello(fmt.Sprintf("vip %s:8080", c.VIP(0))),
+	c.check(c.WriteHelperPolicy(0, "edged", edgePolicy))
+	c.deploy(c.hello(fmt.Sprintf("vip %s:8080; ingress shop.test port=8080 tls=local", c.VIP(0))),
 		c.idle("spread noisy", 0, fmt.Sprintf(`command sh -c "echo '%s'; exec sleep 9999"`, hostileMarkup)),
 		c.idle("stateful db", 0, "volume data /data"),
 		fmt.Sprintf("spread forbidden { process %s }", c.Program("misbehave")))
@@ -105,6 +106,7 @@ func (c consoleFixture) fullPages() {
 	c.tab.visit("cells/"+c.id(c.local), "noisy/0", "runnerd")
 	c.tab.visit("volumes", "db-0", hostileMarkup)
 	c.tab.visit("network", c.VIP(0).String()+":8080 announced")
+	c.tab.visit("ingress", "shop.test", "3 routing", "valid for")
 	c.tab.visit("events", hostileMarkup)
 	c.tab.visit("overview", hostileMarkup, "hello/2")
 	c.tab.visit("workloads/hello", "3 replicas", "3 of 3 accepted", "3 ready", "Total of 3 instances")
@@ -135,7 +137,8 @@ func (c consoleFixture) checkMetrics(url string) {
 	lint := exec.Command("promtool", "check", "metrics")
 	lint.Stdin = strings.NewReader(c.scrape(url, "colloid_up 1", `colloid_workload_ready{workload="spread.hello"} 3`,
 		`colloid_workload_missing{workload="spread.forbidden"} 1`, "colloid_cell_up{", "colloid_instance_memory_bytes{",
-		"colloid_volume_size_bytes{", "colloid_vip_backends{", "colloid_datagrams_sent_total"))
+		"colloid_volume_size_bytes{", "colloid_vip_backends{", "colloid_datagrams_sent_total",
+		`colloid_ingress_endpoints{route="shop.test",state="routing"} 3`))
 	if output, err := lint.CombinedOutput(); err != nil {
 		c.t.Errorf("promtool check metrics: %v\n%s", err, output)
 	}

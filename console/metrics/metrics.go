@@ -50,6 +50,7 @@ func (c collector) Collect(out chan<- prometheus.Metric) {
 	s.instances(usage)
 	s.volumes()
 	s.vips()
+	s.ingress()
 }
 
 type scrape struct {
@@ -179,5 +180,34 @@ func (s *scrape) vips() {
 	}
 	for _, session := range s.status.BGP {
 		s.add(bgpUp, oneIf(session.Established), session.Peer)
+	}
+}
+
+func (s *scrape) ingress() {
+	if s.status.Ingress == nil {
+		return
+	}
+	for _, edge := range s.status.Ingress.Edges {
+		s.add(edgeUp, oneIf(edge.Up), edge.Cell, s.hosts[edge.Cell])
+	}
+	for _, route := range s.status.Ingress.Routes {
+		report, isEdge := route.Edges[s.status.Cell.ID]
+		if !isEdge {
+			continue
+		}
+		counts := map[string]float64{api.EndpointRouting: 0}
+		for _, endpoint := range route.Endpoints {
+			counts[cmp.Or(report.States[endpoint.ID], api.EndpointUnknown)]++
+		}
+		for state, n := range counts {
+			s.add(routeEndpoints, n, route.Name(), state)
+		}
+		for i, n := range report.Responses {
+			s.add(routeResponses, float64(n), route.Name(), strconv.Itoa(i+1)+"xx")
+		}
+		if route.TLS != "none" {
+			s.add(certificateError, oneIf(report.Error != ""), route.Name())
+			s.add(certificateEnd, float64(max(0, report.Expires.Unix())), route.Name(), route.TLS)
+		}
 	}
 }

@@ -22,6 +22,7 @@ var Appliance = slices.Clip(slices.Concat(core, []string{
 	"./cmd/bpfd",
 	"./cmd/consoled",
 	"./cmd/gwd",
+	"./cmd/edged",
 }))
 
 // Build compiles packages of this module into a directory, statically, and returns it.

@@ -2,8 +2,10 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"colloid.net/internal/launcher"
@@ -47,10 +49,16 @@ func serviceProgram(a *app, flags *pflag.FlagSet) (p launcher.Program, err error
 	if p, err = meshdProgram(a, o); err != nil {
 		return p, err
 	}
+	if slices.Contains(a.run.disabled, "edged") && !masked("edged") {
+		return p, errors.New("meshd does not start edged; disable it with `systemctl mask colloid-edged.service`")
+	}
+	if err := launcher.RestrictEdge(&p); err != nil {
+		return p, err
+	}
 	helpers, err := enabledHelpers(a)
 	var names []string
 	for _, h := range helpers {
-		if !masked(h.Name) {
+		if !h.OnDemand && !masked(h.Name) {
 			names = append(names, h.Name)
 		}
 	}

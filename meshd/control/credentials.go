@@ -1,6 +1,7 @@
 package control
 
 import (
+	"fmt"
 	"os/user"
 	"strconv"
 
@@ -13,6 +14,7 @@ type level int
 
 const (
 	levelNone level = iota
+	levelEdge       // only edgeCommands
 	levelRead
 	levelWrite
 )
@@ -20,12 +22,22 @@ const (
 // levelOf returns the access level for the credentials; see the package documentation.
 func (s *Server) levelOf(c *unixsock.Credentials) level {
 	switch {
+	case c.UID != 0 && c.UID != s.options.UID && uint(c.UID) == s.options.EdgeUID:
+		return levelEdge
 	case c.UID == 0 || c.UID == s.options.UID || c.InGroup(s.options.WriteGroup):
 		return levelWrite
 	case c.InGroup(s.options.ReadGroup):
 		return levelRead
 	}
 	return levelNone
+}
+
+// refusal explains to a client why its level is too low.
+func (l level) refusal(uid uint32) string {
+	if l == levelEdge {
+		return fmt.Sprintf("uid %d belongs to edged and may use only the ingress commands", uid)
+	}
+	return fmt.Sprintf("uid %d has read-only access: run as root or join group %s", uid, api.GroupWrite)
 }
 
 // NoGroup stands for a group that does not exist on this host.
@@ -42,6 +54,11 @@ func LookupGroup(name string) int {
 		return NoGroup
 	}
 	return number
+}
+
+// edgeCommands are the only commands open to edged, which faces the Internet. They are too frequent to log.
+var edgeCommands = map[api.Code]bool{
+	api.CodeWatch: true, api.CodeEdgeSync: true, api.CodeEdgeFetch: true, api.CodeEdgeShare: true,
 }
 
 // levels maps each command to its required access level. Unlisted commands are rejected.
@@ -64,6 +81,11 @@ var levels = map[api.Code]level{
 	api.CodeValidate:  levelRead,
 	api.CodeExplain:   levelRead,
 	api.CodeAdmission: levelWrite,
+
+	api.CodeEdgeSync:  levelWrite,
+	api.CodeEdgeFetch: levelWrite,
+	api.CodeEdgeShare: levelWrite,
+	api.CodeRenew:     levelWrite,
 
 	api.CodeWasmInvoke:  levelWrite,
 	api.CodeRebalance:   levelWrite,

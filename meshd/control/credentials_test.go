@@ -91,6 +91,14 @@ func actAsClient(path string) {
 		answer(api.CodeSet, api.WriteRequest{Key: "spread.web"}.Append(nil)))
 }
 
+func TestAccessReportsWritePermission(t *testing.T) {
+	for may, want := range map[level]string{levelRead: "false", levelWrite: "true"} {
+		if got := new(Server).execute(&unixsock.Credentials{}, may, api.CodeAccess, nil); string(got.Payload) != want {
+			t.Errorf("level %d: got %+v, want %s", may, got, want)
+		}
+	}
+}
+
 func TestPeerCredentialsOfThisProcess(t *testing.T) {
 	a, b, err := pair()
 	if err != nil {

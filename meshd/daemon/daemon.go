@@ -66,6 +66,7 @@ type Options struct {
 	Helpers    []string         // helpers that the launcher starts
 	// HelperSockets, if set, is the directory in which each of Helpers listens on NAME.sock.
 	HelperSockets string
+	EdgeUID       uint // see control.Options
 	// Restart delivers service.RestartSignal. It may be nil.
 	Restart <-chan os.Signal
 	// PortMapping enables requesting a port mapping from the NAT gateway.
@@ -254,7 +255,7 @@ func (d *Daemon) open() (err error) {
 		d.log.Error("configuration may be lost; see `colloid status`", "reason", loaded.Lost)
 	}
 	serve := control.DefaultOptions(d.options.Socket, d.handle)
-	serve.OpenStream = d.openStream
+	serve.OpenStream, serve.EdgeUID = d.openStream, d.options.EdgeUID
 	serve.Log = func(line string) { d.log.Info(line) }
 	serve.OnFault = d.socketFault
 	d.control, err = control.Listen(serve)

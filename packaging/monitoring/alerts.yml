@@ -101,6 +101,14 @@ groups:
           summary: "{{ $labels.instance }} has no BGP session with {{ $labels.peer }}."
           description: "Start with `colloid vips`."
 
+      - alert: ColloidEdgeDown
+        expr: max by (job, cell, host) (colloid_ingress_edge_up) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The edge {{ $labels.host }} is down."
+          description: "Start with `colloid ingress`."
+
       - alert: ColloidRouteDown
         expr: colloid_ingress_endpoints{state="routing"} == 0
         for: 2m

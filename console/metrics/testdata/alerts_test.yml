@@ -37,6 +37,8 @@ tests:
         values: 0+0x90 1+0x90
       - series: colloid_ingress_certificate_expiry_timestamp_seconds{job="colloid"}
         values: 9000000+0x90 50000+0x90
+      - series: colloid_ingress_edge_up{job="colloid"}
+        values: 1+0x90 0+0x90
       # A second cell's view, and a completed job.
       - series: colloid_cell_up{job="colloid", cell="1", instance="second"}
         values: 1+0x90 0+0x90
@@ -48,4 +50,4 @@ tests:
       - {expr: ALERTS, eval_time: 80m, exp_samples: []}
       - expr: count(count by (alertname) (ALERTS{alertstate="firing"}) == 1)
         eval_time: 170m
-        exp_samples: [{value: 16}]
+        exp_samples: [{value: 17}]

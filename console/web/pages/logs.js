@@ -13,6 +13,10 @@ export function logs(w) {
   const {stream, paused, previous = false} = view;
   const lines = (paused ?? stream.lines).filter(line => f.matches(view.query, line.text));
   const pause = on => setView({paused: on ? paused ?? stream.lines : null});
+  const resume = () => {
+    document.querySelector('.log').scrollTop = 0;
+    pause(false);
+  };
   const choose = (text, value) => h('button', {'aria-pressed': previous === value, onclick() {
     view.close();
     setView({previous: value, paused: null});
@@ -21,7 +25,7 @@ export function logs(w) {
     h('.toolbar', ui.filterInput('Filter by text, replica or cell'), h('.buttons',
       ui.muted(paused ? 'Paused' : stream.state),
       h('.segments', choose('Running', false), choose('Previous', true)),
-      h('button.button', {onclick: () => pause(!paused)}, paused ? 'Resume' : 'Pause'))),
+      h('button.button', {onclick: paused ? resume : () => pause(true)}, paused ? 'Resume' : 'Pause'))),
     // The box is laid out bottom-up, so it follows new lines while scrollTop is 0.
     h('.log', {tabindex: 0, role: 'log', 'aria-live': 'off', onscroll: event => pause(event.target.scrollTop < -4)},
       h('div', lines.length ? lines.map(line => line.row) : h('.message', view.query ? 'No matching lines' : 'No output'))),
