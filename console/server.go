@@ -32,7 +32,7 @@ const (
 // Options configures the console.
 type Options struct {
 	Feed     *feed.Feed
-	Socket   string // of the local API
+	Socket   string // path of the local API socket
 	CLI      string // path of the colloid binary
 	Token    string // the bearer token that every API request needs
 	ReadOnly bool

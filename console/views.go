@@ -25,7 +25,7 @@ const pollTimeout = 2 * time.Second
 type stateView struct {
 	Version   uint64         `json:"version"`
 	Now       int64          `json:"now"`  // Unix milliseconds; the browser's clock may be wrong
-	Time      int64          `json:"time"` // of Status
+	Time      int64          `json:"time"` // when Status was read
 	Problem   string         `json:"problem,omitempty"`
 	ReadOnly  string         `json:"read_only,omitempty"` // the reason
 	Status    *api.Status    `json:"status"`

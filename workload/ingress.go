@@ -35,7 +35,7 @@ func (m TLSMode) String() string { return tlsModes[min(m, TLSNone)] }
 type Ingress struct {
 	Host           string // lower case; a leading "*." matches one label
 	Path           string // prefix of whole segments without a trailing slash; empty matches all
-	Port           uint16 // of the instances
+	Port           uint16 // port on which the instances listen
 	TLS            TLSMode
 	TimeoutSeconds uint16 // until the first byte of a response; 0 = IngressTimeoutSecondsDefault
 }

@@ -130,7 +130,7 @@ func Responding(c api.CellInfo) bool {
 	return (c.State == "alive" || c.State == "leaving") && !c.Unreached
 }
 
-// markUnknown withdraws the health that silent cells last reported. meshd keeps it until it fails their work over.
+// markUnknown marks the health last reported by unresponsive cells as unknown. meshd keeps it until failover.
 func markUnknown(status *api.Status) {
 	responding := map[string]bool{}
 	for i, c := range status.Cells {

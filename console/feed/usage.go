@@ -49,7 +49,7 @@ type usageStream struct {
 	cell      string
 	buffer    []byte // an incomplete frame
 	closed    bool
-	received  time.Time // of the last sample, or else when the stream was opened
+	received  time.Time // time of the last sample, or of opening the stream
 	sampled   int64     // Unix milliseconds on the remote clock
 	instances []Usage
 }

@@ -78,7 +78,7 @@ func (i *issuer) issue(ctx context.Context, host string) (*secret, error) {
 		if err == nil {
 			return s, nil
 		}
-		if problem, ok := errors.AsType[acme.Problem](err); ok { // the CA's own words
+		if problem, ok := errors.AsType[acme.Problem](err); ok { // report the CA's own message
 			err = fmt.Errorf("%s (%s)", problem.Detail, problem.Type)
 		}
 		failures = append(failures, err.Error())

@@ -53,11 +53,11 @@ type Manager struct {
 	modes      map[string]string  // by host: acme or local
 	shared     map[string]*secret // ACME certificates and the CA, by host
 	local      map[string]*secret // every edge signs its own
-	challenges map[string]*secret // of this edge's orders
-	answers    map[string]string  // of all edges, by token
+	challenges map[string]*secret // challenges of this edge's orders
+	answers    map[string]string  // challenge responses of all edges, by token
 	orders     map[string]*order
 	running    int
-	changed    bool // since the last Merge
+	changed    bool // set by any change since the last Merge
 }
 
 // New returns a manager that keeps its ACME account in directory. Certificates are not stored there.

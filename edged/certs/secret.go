@@ -21,7 +21,7 @@ import (
 // It is immutable.
 type secret struct {
 	Host      string    `json:"host,omitempty"`      // empty for the CA
-	Directory string    `json:"directory,omitempty"` // of the ACME CA
+	Directory string    `json:"directory,omitempty"` // the ACME CA's directory URL
 	Created   time.Time `json:"created"`
 	PEM       string    `json:"pem,omitempty"`
 	Token     string    `json:"token,omitempty"`

@@ -73,8 +73,8 @@ type RouteEndpoint struct {
 // RouteReport is one edge's observation of a route.
 type RouteReport struct {
 	States  map[string]string `json:"states"`           // by RouteEndpoint.ID
-	Expires time.Time         `json:"expires,omitzero"` // of the certificate; zero if there is none
-	Error   string            `json:"error,omitempty"`  // of the last attempt to get a certificate
+	Expires time.Time         `json:"expires,omitzero"` // certificate expiry; zero if there is none
+	Error   string            `json:"error,omitempty"`  // error from the last attempt to get a certificate
 	// Responses counts the status classes 1xx to 5xx since edged started. It is known for the local edge only.
 	Responses [5]uint64 `json:"responses,omitzero"`
 }

@@ -59,7 +59,7 @@ type Controller struct {
 	stored    int // recently stored secrets; see storedBurst
 }
 
-// New returns a controller. Register it after the one behind workloads and before the network.
+// New returns a controller. Register it after the provider of workloads and before the network controller.
 func New(host controller.Host, workloads network.Workloads, network *network.Controller, bodies *body.Store) *Controller {
 	return &Controller{host: host, workloads: workloads, network: network, bodies: bodies}
 }

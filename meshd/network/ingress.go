@@ -17,7 +17,7 @@ import (
 // Edge is a cell whose edged can be the backend of a VIP.
 type Edge struct {
 	Cell  wire.CellID
-	Ports []uint16 // on which it listens on all addresses
+	Ports []uint16 // ports on which it listens on all addresses
 	State state.EndpointState
 }
 

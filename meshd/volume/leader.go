@@ -16,7 +16,7 @@ type leader struct {
 	*group
 	awake    clock.Instant // start of the current period without a process pause
 	stepped  clock.Instant
-	lease    clock.Instant // Unchanged until the first one
+	lease    clock.Instant // lease expiry; Unchanged until the first is granted
 	extended clock.Instant // the lease under an extended config, or Unchanged
 	outvoted bool          // a replica has voted in a later epoch
 	peers    map[wire.CellID]*peer
@@ -41,7 +41,7 @@ type peer struct {
 func newLeader(g *group) *leader {
 	now := g.host.Now()
 	l := &leader{group: g, awake: now, stepped: now, lease: Unchanged, extended: Unchanged, peers: map[wire.CellID]*peer{}}
-	if g.promisee == g.self && !g.promiseEnd.Reached(now) { // just elected, so nobody can have taken over
+	if g.promisee == g.self && !g.promiseEnd.Reached(now) { // just elected, so no other cell can have taken over
 		l.awake = now.Add(-promiseTime)
 	}
 	return l
@@ -202,7 +202,7 @@ func (l *leader) sendHeartbeats() {
 	c, now := &l.saved.Config, l.host.Now()
 	m := message{Kind: kindHeartbeat, Config: *c, Head: l.head(), Committed: l.commit.Position, Used: l.local.Used,
 		Captured: l.local.Captured, Prepared: l.prepared()}
-	// An owner that does not hear a majority asks for no promises, which would only block its replacement.
+	// An owner that cannot reach a majority requests no lease, which would only delay its replacement.
 	m.Granted = l.leased() || c.Policy != workload.FailoverQuorum || c.count(l.responsive) >= c.majority()
 	for _, id := range append(c.members(), l.learner) {
 		if id == 0 || id == l.self {

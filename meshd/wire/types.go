@@ -179,5 +179,5 @@ type Record struct {
 	Entries    []byte
 	Context    []byte
 
-	entry []byte // ParseDelta's, EntryHeaderSize+ValueMax+ProofMax once used
+	entry []byte // buffer reused by ParseDelta
 }
