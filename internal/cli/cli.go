@@ -117,6 +117,8 @@ func addCommands(root *cobra.Command, a *app) {
 		keyCommand(a),
 		logsCommand(a),
 		topCommand(a),
+		consoleCommand(a),
+		metricsCommand(a),
 		execCommand(a),
 		copyCommand(a),
 		operatorCommand(a),
