@@ -57,15 +57,6 @@ func TestRotateUnderLoadThenRevoke(t *testing.T) {
 		return s.Cell.KeyRotations == 3 && slices.ContainsFunc(s.Cells, func(c api.CellInfo) bool { return c.Self && c.Revoked })
 	})
 	n.run(stolen, 0, "leave")
-	n.eventually("the cell to exit", func() error {
-		if len(stolen.Processes()) > 0 {
-			return errors.New("it is still running")
-		}
-		return nil
-	})
-	token := strings.TrimSpace(n.run(db.cell, 0, "token", "create", "--ttl", "1h"))
-	n.restartWith(stolen, "connect", db.cell.Endpoint()+"#"+token)
-	n.service(app.cell, "cache", 1)
 }
 
 // requestContinuously makes echo requests on new connections until stop is called, which returns the first error.

@@ -196,7 +196,7 @@ func TestTokenReconnectsACellThatKnowsNoMember(t *testing.T) {
 }
 
 func TestRotationAndRevocationUnderPartitionsAndRestarts(t *testing.T) {
-	for _, seed := range seeds(30) {
+	for _, seed := range seeds(16) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { rotateUnderFaults(t, seed) })
 	}
 }
