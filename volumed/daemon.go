@@ -207,7 +207,7 @@ func (d *Daemon) Handle(s *helper.Session, command *volumepb.Command) error {
 func (d *Daemon) refusal() error {
 	policy := d.file.Policy()
 	if d.file.Err() != nil {
-		return errors.New("volumed's policy file is unusable")
+		return errors.New("volumed's policy file or audit journal is unusable")
 	}
 	if len(d.groups) >= policy.Groups {
 		return fmt.Errorf("the host policy allows %d volumes", policy.Groups)

@@ -11,7 +11,8 @@ const module = "colloid.net/"
 // import each other, and the longest matching path wins. Every package must be listed.
 var layers = [][]string{
 	{"internal/ratelimit"},
-	{"internal/safepath", "internal/audit", "internal/service"},
+	{"internal/safepath", "internal/canonjson"},
+	{"internal/audit", "internal/service"},
 	{"internal/policyfile"},
 	{"internal/nft", "internal/sysctl", "ipc/bpfpb", "ipc/gwpb", "ipc/vippool", "ipc/clusternet"},
 	{"ipc/unixsock", "internal/testtier"},

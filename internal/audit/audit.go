@@ -1,22 +1,27 @@
-// Package audit writes a helper's append-only log of decisions.
+// Package audit writes a helper's journal of decisions.
+//
+// Each line ends with its number and a hash that covers all earlier lines. A signed checkpoint, saved after the lines
+// are durable, separates corruption (damage before it) from a torn tail (damage after it).
 //
 // Allowed actions are never dropped. To bound the rate, the caller slows their sender by Log.Delay. Refusals have no
 // effect on the host, so those above the rate are only counted. The file is rotated once, at 16 MiB.
 package audit
 
 import (
+	"crypto/ed25519"
 	"fmt"
 	"log/slog"
 	"os"
 	"strings"
 	"sync"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // FileName is the name of the log in a helper's state directory.
 const FileName = "audit.log"
+
+// TimeLayout is the format of the time that begins each entry.
+const TimeLayout = "2006-01-02T15:04:05.000Z"
 
 const (
 	fileMax  = 16 << 20
@@ -34,14 +39,23 @@ type Source struct {
 
 // Log is an open audit log. It is safe for concurrent use. A nil Log discards everything.
 type Log struct {
-	path string
+	path   string
+	key    ed25519.PrivateKey
+	saving sync.Mutex // orders checkpoints; taken after mutex
 
 	mutex           sync.Mutex
 	file            *os.File
 	size            int64
 	allowed, denied pace
 	suppressed      int
-	err             error
+	err, corrupt    error
+
+	start, fileStart, head Link        // before the oldest entry, before the current file, and the newest entry
+	info                   os.FileInfo // after our last write
+	timer                  *time.Timer // set while entries are unsigned
+	begun                  bool        // a checkpoint exists
+	torn                   bool        // the file may have a partial line after size
+	modified               bool        // by another process
 }
 
 // pace is the time at which all lines so far would have been written at the average rate.
@@ -50,28 +64,6 @@ type pace struct{ due time.Time }
 func (p *pace) add(now time.Time) { p.due = now.Add(max(0, p.due.Sub(now)) + interval) }
 
 func (p *pace) delay(now time.Time) time.Duration { return max(0, p.due.Sub(now.Add(burst*interval))) }
-
-// Open opens or creates the log at path.
-func Open(path string) (*Log, error) {
-	l := &Log{path: path}
-	if err := l.open(); err != nil {
-		return nil, fmt.Errorf("open audit log: %w", err)
-	}
-	return l, nil
-}
-
-func (l *Log) open() error {
-	file, err := os.OpenFile(l.path, os.O_WRONLY|os.O_CREATE|os.O_APPEND|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0o640)
-	if err != nil {
-		return err
-	}
-	l.file.Close()
-	l.file, l.size = file, 0
-	if info, err := file.Stat(); err == nil {
-		l.size = info.Size()
-	}
-	return nil
-}
 
 // Record logs an action that took place, and its outcome. If the file cannot be written, the line goes to the
 // process log instead.
@@ -139,38 +131,7 @@ func (l *Log) line(text string) {
 		}
 		return r
 	}, text)
-	var n int
-	if l.err = l.rotate(); l.err == nil {
-		n, l.err = l.file.WriteString(time.Now().UTC().Format("2006-01-02T15:04:05.000Z ") + text + "\n")
-	}
-	l.size += int64(n)
-	if l.err != nil {
+	if l.err = l.append(time.Now().UTC().Format(TimeLayout) + " " + text); l.err != nil {
 		slog.Error("cannot write the audit log", "error", l.err, "entry", text)
 	}
-}
-
-func (l *Log) rotate() error {
-	if l.size <= fileMax {
-		return nil
-	}
-	if err := os.Rename(l.path, l.path+".1"); err != nil && !os.IsNotExist(err) {
-		return err
-	}
-	return l.open()
-}
-
-// Repair creates the file again if it was deleted.
-func (l *Log) Repair() {
-	l.mutex.Lock()
-	defer l.mutex.Unlock()
-	if _, err := os.Lstat(l.path); os.IsNotExist(err) {
-		l.err = l.open()
-	}
-}
-
-// Close closes the file.
-func (l *Log) Close() {
-	l.mutex.Lock()
-	defer l.mutex.Unlock()
-	l.file.Close()
 }

@@ -27,7 +27,7 @@ func TestAllowedActionsAreKeptAndSlowTheSender(t *testing.T) {
 	}
 	raw, _ := os.ReadFile(path)
 	text := string(raw)
-	if n := strings.Count(text, "start?forged: allowed\n"); n != count || l.Delay() == 0 {
+	if n := strings.Count(text, "start?forged: allowed\t"); n != count || l.Delay() == 0 {
 		t.Errorf("%d of %d actions logged, delay %v", n, count, l.Delay())
 	}
 	if strings.Count(text, "denied") == count || !strings.Contains(text, "refusals exceeded") {

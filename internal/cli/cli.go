@@ -118,6 +118,7 @@ func addCommands(root *cobra.Command, a *app) {
 		execCommand(a),
 		copyCommand(a),
 		operatorCommand(a),
+		auditCommand(a),
 		rolloutCommand(a),
 		drainCommand(a),
 		rebalanceCommand(a),

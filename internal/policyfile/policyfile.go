@@ -25,7 +25,7 @@ import (
 const SizeMax = 1 << 20
 
 // Hint is the remedy to show with the alarm for File.Err.
-const Hint = "repair or restore the file (an empty file selects the defaults); running workloads are not affected"
+const Hint = "repair or restore the file (an empty policy selects the defaults); running workloads are not affected"
 
 // savedName is the copy of the last valid policy. Its existence records that the host has had a policy file.
 const savedName = "policy.last"
@@ -46,17 +46,17 @@ type Parser[P any] func(name string, text []byte) (P, error)
 
 // File tracks one policy file. It is not safe for concurrent use.
 type File[P any] struct {
-	options     Options
-	parse       Parser[P]
-	policy      P
-	text        []byte
-	seen, saved bool
-	err         error
+	options      Options
+	parse        Parser[P]
+	policy       P
+	text         []byte
+	seen, saved  bool
+	err, corrupt error
 }
 
 // Open loads the policy. Problems with the file are reported by Err.
 func Open[P any](options Options, parse Parser[P]) *File[P] {
-	f := &File[P]{options: options, parse: parse}
+	f := &File[P]{options: options, parse: parse, corrupt: options.Audit.Corrupt()}
 	text, err := os.ReadFile(filepath.Join(options.Directory, savedName))
 	f.seen = !errors.Is(err, fs.ErrNotExist)
 	f.text, f.saved = text, f.seen
@@ -72,21 +72,29 @@ func Open[P any](options Options, parse Parser[P]) *File[P] {
 // anything new.
 func (f *File[P]) Policy() P { return f.policy }
 
-// Err returns a one-line error while the file is invalid or removed.
-func (f *File[P]) Err() error { return f.err }
+// Err returns a one-line error while the file is invalid or removed, or the helper's audit journal is corrupt.
+func (f *File[P]) Err() error {
+	if f.err == nil && f.corrupt != nil {
+		return fmt.Errorf("the audit journal is corrupt, so this host admits nothing new until `colloid audit seal`: %w",
+			f.corrupt)
+	}
+	return f.err
+}
 
 // Default reports whether this host has never had a policy file.
 func (f *File[P]) Default() bool { return !f.seen }
 
 // Refresh reads the file again and reports whether Policy, Err or Default changed.
 func (f *File[P]) Refresh() (changed bool) {
+	corrupt := f.options.Audit.Corrupt()
+	changed, f.corrupt = (corrupt == nil) != (f.corrupt == nil), corrupt
 	text, err := Read(f.options.Path, f.options.Owners)
 	if err == nil && len(text) == 0 {
 		if info, err := os.Stat(f.options.Path); err != nil || time.Since(info.ModTime()).Abs() < truncationGrace {
-			return false
+			return changed
 		}
 	}
-	return f.update(text, err)
+	return f.update(text, err) || changed
 }
 
 func (f *File[P]) update(text []byte, err error) (changed bool) {
@@ -110,7 +118,7 @@ func (f *File[P]) update(text []byte, err error) (changed bool) {
 	changed = changed || !f.seen || fmt.Sprint(err) != fmt.Sprint(f.err)
 	f.seen, f.err = true, err
 	if _, lost := os.Lstat(filepath.Join(f.options.Directory, savedName)); !f.saved || lost != nil {
-		failure := f.save()
+		failure := safepath.WriteFile(filepath.Join(f.options.Directory, savedName), f.text, 0o600)
 		if f.saved = failure == nil; !f.saved && changed {
 			slog.Warn("cannot save a copy of the policy", "error", failure)
 		}
@@ -122,26 +130,6 @@ func (f *File[P]) update(text []byte, err error) (changed bool) {
 		f.options.Audit.Record(audit.Source{}, "policy "+f.options.Path, "loaded")
 	}
 	return changed
-}
-
-func (f *File[P]) save() error {
-	file, err := os.CreateTemp(f.options.Directory, savedName+".*")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(file.Name())
-	_, err = file.Write(f.text)
-	if err := errors.Join(err, file.Sync(), file.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(file.Name(), filepath.Join(f.options.Directory, savedName)); err != nil {
-		return err
-	}
-	directory, err := os.Open(f.options.Directory)
-	if err != nil {
-		return err
-	}
-	return errors.Join(directory.Sync(), directory.Close())
 }
 
 // Read returns the text of a policy file, provided that only owners can change it. A nil owners means root and the

@@ -1,0 +1,184 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"colloid.net/internal/audit"
+	"colloid.net/internal/canonjson"
+	"colloid.net/internal/launcher"
+)
+
+// journals maps the names of helpers to the paths of their audit journals.
+type journals map[string]string
+
+func auditCommand(a *app) *cobra.Command {
+	var directory, save, against, reason string
+	var count uint16
+	on := func(run func(journals) error) func(*cobra.Command, []string) error {
+		return func(_ *cobra.Command, helpers []string) error {
+			found, err := findJournals(cmp.Or(directory, launcher.DefaultDirectory(a.Root, a.Variable)), helpers)
+			if err != nil {
+				return err
+			}
+			return run(found)
+		}
+	}
+	command := &cobra.Command{
+		Use: "audit", Short: "Read and verify this host's audit journals",
+		Long: `Each helper records its decisions in a hash-chained journal with signed checkpoints. These commands read the
+files directly, so they need root and no running daemon.`,
+		Example: "  colloid audit verify",
+	}
+	command.PersistentFlags().StringVar(&directory, "directory", "", "state directory of the cell")
+	tail := &cobra.Command{
+		Use: "tail [HELPER...]", Short: "Print the latest journal entries", Example: "  colloid audit tail runnerd -n 50",
+		RunE: on(func(j journals) error { return tailJournals(a, j, int(count)) }),
+	}
+	tail.Flags().Uint16VarP(&count, "lines", "n", 20, "number of entries")
+	verify := &cobra.Command{
+		Use: "verify [HELPER...]", Short: "Verify the journals and name the first broken entry",
+		Long: `Root on this host can rewrite a journal and sign it again. To detect that, keep the file from --save on another
+machine and pass it to --against later.`,
+		Example: "  colloid audit verify --against monday.json --save tuesday.json",
+		RunE:    on(func(j journals) error { return verifyJournals(a, j, against, save) }),
+	}
+	verify.Flags().StringVar(&save, "save", "", "write the signed checkpoints to this file")
+	verify.Flags().StringVar(&against, "against", "", "require the journals to continue the checkpoints in this file")
+	seal := &cobra.Command{
+		Use: "seal HELPER", Short: "Archive a corrupt journal so that the helper accepts new work",
+		Example: "  colloid audit seal runnerd --reason bad-sector", Args: cobra.ExactArgs(1),
+		RunE: on(func(j journals) error { return sealJournals(a, j, reason) }),
+	}
+	seal.Flags().StringVar(&reason, "reason", "no reason given", "explanation to record in the new journal")
+	command.AddCommand(tail, verify, seal)
+	return command
+}
+
+func findJournals(directory string, helpers []string) (journals, error) {
+	found := journals{}
+	for _, h := range launcher.Helpers {
+		path := launcher.ProgramDirectory(directory, h.Name)
+		if _, err := os.Lstat(path); !errors.Is(err, os.ErrNotExist) && (len(helpers) == 0 || slices.Contains(helpers, h.Name)) {
+			found[h.Name] = filepath.Join(path, audit.FileName)
+		}
+	}
+	for _, name := range helpers {
+		if !launcher.IsHelper(name) {
+			return nil, fail(ExitUsage, "%.40q is not a helper: use a name such as runnerd", name)
+		}
+	}
+	if len(found) < max(1, len(helpers)) {
+		return nil, fail(ExitError, "audit journal not found in %s: run as root, or set --directory", directory)
+	}
+	return found, nil
+}
+
+func tailJournals(a *app, all journals, count int) error {
+	type row struct {
+		helper string
+		audit.Entry
+	}
+	var rows []row
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		entries, err := audit.Tail(all[name], count)
+		if err != nil {
+			return fail(ExitError, "read the journal of %s: %w", name, err)
+		}
+		if _, err := verifyJournal(all[name], nil); err != nil {
+			a.talk("warning: the journal of %s is corrupt: %v", name, err)
+		}
+		for _, e := range entries {
+			rows = append(rows, row{name, e})
+		}
+	}
+	stamp := func(r row) string { return r.Text[:min(len(r.Text), len(audit.TimeLayout))] }
+	slices.SortStableFunc(rows, func(a, b row) int { return cmp.Compare(stamp(a), stamp(b)) })
+	for _, r := range rows[max(0, len(rows)-count):] {
+		a.data("%-7s %6d %s", r.helper, r.Number, printable(r.Text))
+	}
+	return nil
+}
+
+// verifyJournal tries twice, because the helper may rotate the journal while it is being read.
+func verifyJournal(path string, saved *audit.Checkpoint) (audit.Report, error) {
+	if r, err := audit.Verify(path, saved); err == nil {
+		return r, nil
+	}
+	return audit.Verify(path, saved)
+}
+
+func verifyJournals(a *app, all journals, against, save string) (result error) {
+	checkpoints := map[string]*audit.Checkpoint{}
+	if against != "" {
+		if err := readDocument(against, &checkpoints); err != nil {
+			return err
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		switch r, err := verifyJournal(all[name], checkpoints[name]); {
+		case errors.Is(err, os.ErrPermission):
+			return fail(ExitError, "read the journal of %s: permission denied: run as root", name)
+		case err != nil:
+			a.data("%s: CORRUPT: %v", name, err)
+			result = fail(ExitError, "%s failed verification: investigate, then run `colloid audit seal %s`", all[name], name)
+		case r.Head.Entry == 0:
+			a.data("%s: empty", name)
+		default:
+			a.data("%s: intact up to entry %d, signed up to entry %d", name, r.Head.Entry, r.Checkpoint.Head.Entry)
+			if checkpoints[name] = &r.Checkpoint; r.Torn > 0 {
+				a.data("%s: ignored %d bytes of an interrupted write", name, r.Torn)
+			}
+		}
+	}
+	if result != nil || save == "" {
+		return result
+	}
+	return writeDocument(save, checkpoints)
+}
+
+func sealJournals(a *app, all journals, reason string) error {
+	for name, path := range all {
+		done, err := audit.RequestSeal(path, fmt.Sprintf("by uid %d: %s", os.Getuid(), reason))
+		if err != nil {
+			return fail(ExitError, "seal the journal of %s: %w", name, err)
+		}
+		for deadline := time.Now().Add(15 * time.Second); !done(); time.Sleep(50 * time.Millisecond) {
+			if time.Now().After(deadline) {
+				return fail(ExitError, "%s has not responded; it will seal the journal when it next runs", name)
+			}
+		}
+		a.data("%s: sealed; the old journal is kept as %s.sealed-*", name, path)
+	}
+	return nil
+}
+
+func readDocument(path string, v any) error {
+	text, err := os.ReadFile(path)
+	if err == nil {
+		err = canonjson.Unmarshal(text, v)
+	}
+	if err != nil {
+		return fail(ExitUsage, "read %s: %w", path, err)
+	}
+	return nil
+}
+
+func writeDocument(path string, v any) error {
+	text, err := canonjson.Marshal(v)
+	if err == nil {
+		err = os.WriteFile(path, append(text, '\n'), 0o644)
+	}
+	if err != nil {
+		return fail(ExitError, "write %s: %w", path, err)
+	}
+	return nil
+}
