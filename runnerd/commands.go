@@ -25,6 +25,9 @@ func (s *Supervisor) command(from *session, c *runnerpb.Command) error {
 			return err
 		}
 		return s.start(from, start)
+	case *runnerpb.Command_Statement:
+		s.verifier.add(from, body.Statement)
+		return nil
 	case *runnerpb.Command_Stop:
 		return s.stopCommand(from, body.Stop)
 	case *runnerpb.Command_List:
@@ -165,6 +168,9 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 	} else {
 		i.address = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 	}
+	if err := s.verifier.admit(i, m); err != nil {
+		return policy.Permit{}, err
+	}
 	if err := s.policyFile.Err(); err != nil && !admittedBeforeReboot(s.options.Directory, i) {
 		return policy.Permit{}, err
 	}
@@ -175,7 +181,7 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 	if m.PrepareOnly && len(m.Environment)+len(m.Files) == 0 {
 		return permit, nil // nothing is started that could need them
 	}
-	if err := i.setSecrets(m, permit); err != nil {
+	if err := i.setSecrets(m, permit, &s.verifier); err != nil {
 		return policy.Permit{}, err
 	}
 	return permit, nil
@@ -188,7 +194,7 @@ func (s *Supervisor) supplyAgain(from *session, i *instance, m *runnerpb.Start) 
 	}
 	permit, err := s.check(i.spec)
 	if err == nil {
-		err = i.setSecrets(m, permit)
+		err = i.setSecrets(m, permit, &s.verifier)
 	}
 	if err != nil {
 		s.audit.Denied(from.Source(), "start "+i.id.String()+" "+quoteKey(i.key), "environment refused: "+err.Error())

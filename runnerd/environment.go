@@ -24,7 +24,7 @@ func (i *instance) awaitsEnvironment() bool {
 var errNoEnvironment = errors.New("the command lacks the secrets and files that the specification names")
 
 // setSecrets validates and stores the environment of a Start command. It does not trust meshd's validation.
-func (i *instance) setSecrets(m *runnerpb.Start, permit policy.Permit) error {
+func (i *instance) setSecrets(m *runnerpb.Start, permit policy.Permit, v *verifier) error {
 	if i.spec.EnvironmentDigest == [32]byte{} {
 		if len(m.Environment)+len(m.Files)+len(m.Launch) > 0 {
 			return errors.New("the command includes secrets or files that the specification does not name")
@@ -50,6 +50,9 @@ func (i *instance) setSecrets(m *runnerpb.Start, permit policy.Permit) error {
 			Owner: f.Owner})
 	}
 	if _, err := workload.EncodeEnvironment(supplied); err != nil {
+		return err
+	}
+	if err := v.checkEnvironment(i, m, *supplied); err != nil {
 		return err
 	}
 	if err := permit.Variables(secretsOf(supplied)); err != nil {

@@ -12,11 +12,12 @@ import (
 // Options configures a Supervisor.
 type Options struct {
 	// Process is the helper process. If it is nil, Open makes one from Directory and PolicyFile.
-	Process    *helper.Process
-	Directory  string // state: instances, audit log
-	PolicyFile string
-	Owners     safepath.Users  // who may own the policy and the binaries; nil = safepath.Own()
-	Groups     *cgroup.Manager // nil = no cgroups
+	Process     *helper.Process
+	Directory   string // state: instances, audit log
+	TrustPolicy string // pins the root key; need not exist
+	PolicyFile  string
+	Owners      safepath.Users  // who may own the policy and the binaries; nil = safepath.Own()
+	Groups      *cgroup.Manager // nil = no cgroups
 	// Credentials is the file with users and passwords of registries; absent = none.
 	Credentials string
 	// Network provides container networking. If nil, containers have only loopback.

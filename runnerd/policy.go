@@ -12,6 +12,7 @@ import (
 
 // checkPolicy reloads the policy file and, if it changed, applies it and reports the new capacity to meshd.
 func (s *Supervisor) checkPolicy() {
+	s.verifier.refresh()
 	if !s.policyFile.Refresh() {
 		return
 	}
@@ -26,20 +27,26 @@ func (s *Supervisor) enforcePolicy(check func(*workload.Spec) (policy.Permit, er
 	if s.policyFile.Err() != nil {
 		return
 	}
-	_ = os.RemoveAll(filepath.Join(s.options.Directory, admittedDirName))
+	if s.verifier.err == nil {
+		_ = os.RemoveAll(filepath.Join(s.options.Directory, admittedDirName))
+	}
+	s.forgetDenials()
 	if s.policyFile.Default() {
 		return
-	}
-	for _, id := range slices.Clone(s.denials) {
-		if i := s.instances[id]; i != nil {
-			s.dropDenial(id)
-			s.forget(i)
-		}
 	}
 	for _, i := range s.instances {
 		if _, err := check(i.spec); err != nil && i.phase != phaseStopping {
 			s.audit.Record(audit.Source{}, "policy "+i.id.String()+" "+quoteKey(i.key), "denied: "+err.Error())
 			s.stop(i, graceOf(i), "", err.Error())
+		}
+	}
+}
+
+func (s *Supervisor) forgetDenials() {
+	for _, id := range slices.Clone(s.denials) {
+		if i := s.instances[id]; i != nil {
+			s.dropDenial(id)
+			s.forget(i)
 		}
 	}
 }

@@ -46,6 +46,7 @@ type Supervisor struct {
 	gone        []*runnerpb.Instance
 	alarms      []string // raised since runnerd started
 	unwritten   unwritten
+	verifier    verifier
 	session     *session
 	launchSlot  time.Duration
 	attachments attachments
@@ -86,6 +87,7 @@ func Open(options Options) (_ *Supervisor, err error) {
 	options.Process.Release = func() { release(s) }
 	s.policyFile = policyfile.Open(options.Process.Policy, policy.Parse)
 	s.policy = s.policyFile.Policy()
+	s.verifier.open(s)
 	if err := s.openImages(); err != nil {
 		s.options.Process.Close()
 		return nil, err
@@ -148,6 +150,7 @@ func (s *Supervisor) end() {
 	for _, i := range s.instances {
 		i.stopTimers()
 	}
+	s.verifier.refresh()
 	s.prefetch.Close()
 	if s.options.Network != nil {
 		s.options.Network.Close()

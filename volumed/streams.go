@@ -60,7 +60,7 @@ func (d *Daemon) connect(s *helper.Session, c *volumepb.Connect) error {
 		dialer <- ours
 	case c.Dial == 0 && d.streams.Load() < streamsMax:
 		d.streams.Add(1)
-		d.workers.Go(func() { d.serve(ours, source) })
+		d.workers.Go(func() { d.serve(ours, source, c.Restricted) })
 	default:
 		ours.Close()
 	}
@@ -95,8 +95,12 @@ func (g *group) withPeer(ctx context.Context, cell uint64, work func(replica.Pee
 	return fmt.Errorf("no connection to volumed on cell %016x", cell)
 }
 
+var destructive = []volumepb.Operation{
+	volumepb.Operation_OPERATION_RESTORE, volumepb.Operation_OPERATION_IMPORT, volumepb.Operation_OPERATION_DISCARD,
+}
+
 // serve answers the requests of a peer or an operator.
-func (d *Daemon) serve(file *os.File, source audit.Source) {
+func (d *Daemon) serve(file *os.File, source audit.Source, restricted bool) {
 	defer d.streams.Add(-1)
 	defer file.Close()
 	defer context.AfterFunc(d.ctx, func() { file.Close() })()
@@ -114,6 +118,9 @@ func (d *Daemon) serve(file *os.File, source audit.Source) {
 		switch {
 		case g == nil:
 			err = fmt.Errorf("the cell has no copy of volume %.80q", q.Group)
+		case restricted && slices.Contains(destructive, q.Operation):
+			err = errors.New("overwriting a volume needs an admin's signature")
+			d.process.Audit.Denied(source, fmt.Sprintf("volume %s: %v", q.Group, q.Operation), err.Error())
 		case byOperator && q.Operation != volumepb.Operation_OPERATION_EXPORT:
 			reply, err = g.operate(conn, q)
 		default:
@@ -122,6 +129,7 @@ func (d *Daemon) serve(file *os.File, source audit.Source) {
 		if reply == nil {
 			reply = &volumepb.Reply{}
 		}
+		reply.Restricted = restricted
 		if reply.Done, reply.Error = true, describe(err); conn.Send(reply) != nil || byOperator {
 			return
 		}

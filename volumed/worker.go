@@ -95,6 +95,7 @@ func (w *worker) begin() bool {
 		w.progress = progress{ctx: w.role, taken: time.Now()}
 	}
 	w.replica.Store.Reserve = w.daemon.policy.Load().Reserve
+	w.replica.Protect = w.want.Protect
 	return w.daemon.ctx.Err() == nil && !w.status.Absent
 }
 
@@ -267,7 +268,7 @@ func (w *worker) follow() error {
 }
 
 func (w *worker) retire() error {
-	if w.daemon.mayDelete() != nil {
+	if w.daemon.mayDelete() != nil || w.want.Protect && time.Since(w.taken) < replica.ProtectFor {
 		return nil
 	}
 	if !w.retired {

@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/binary"
 )
@@ -26,4 +27,13 @@ func (s *Spec) InstanceDigest() uint64 {
 	instance.SignatureKeyID = [4]byte{}
 	instance.Signature = [64]byte{}
 	return instance.Digest()
+}
+
+// EnvironmentDigest returns the value of Spec.EnvironmentDigest for a workload name and an encoded environment. The
+// key keeps readers of the spec from testing guesses of the secrets.
+func EnvironmentDigest(key []byte, name string, encoded []byte) [32]byte {
+	mac := hmac.New(sha256.New, key)
+	mac.Write(append([]byte(name), 0))
+	mac.Write(encoded)
+	return [32]byte(mac.Sum(nil))
 }

@@ -99,6 +99,7 @@ func parse(arguments []string) (daemon.Options, error) {
 	flags := flag.NewFlagSet("meshd", flag.ContinueOnError)
 	flags.StringVar(&options.Directory, "directory", "", "state `directory` of this cell (required)")
 	flags.StringVar(&options.Socket, "socket", "", "`path` of the command socket (default DIRECTORY/colloid.sock)")
+	flags.StringVar(&options.TrustPolicy, "trust-policy", "", "`file` that pins the root key")
 	flags.StringVar(&options.Driver, "driver", "auto", "socket `driver`: auto, io_uring or epoll")
 	mapping := flags.String("port-mapping", "on", "request a port mapping from the NAT gateway (`on` or off)")
 	search := flags.String("port-search", "on", "probe ports to traverse symmetric NATs (`on` or off); when off, those peers use a relay")

@@ -35,15 +35,17 @@ func main() {
 	if len(os.Args) == 2 && os.Args[1] == wasm.Argument {
 		os.Exit(wasm.Main(shim.ExtraFirst))
 	}
-	var credentials, operators, parent string
+	var options runnerd.Options
+	var operators, parent string
 	helper.Main("runnerd", func(flags *flag.FlagSet) {
-		flags.StringVar(&credentials, "credentials", "/etc/colloid/registries.credentials", "`file` of registry credentials")
+		flags.StringVar(&options.Credentials, "credentials", "/etc/colloid/registries.credentials", "`file` of registry credentials")
+		flags.StringVar(&options.TrustPolicy, "trust-policy", "/etc/colloid/trust.policy", "`file` that pins the root key")
 		flags.StringVar(&operators, "operator-socket", "", "`path` of the socket for colloid image")
 		flags.StringVar(&parent, "cgroup-parent", "", "`cgroup` below which instances run (default: runnerd's own)")
-	}, policy.Parse, func(ctx context.Context, p *helper.Process) error { return run(ctx, p, credentials, operators, parent) })
+	}, policy.Parse, func(ctx context.Context, p *helper.Process) error { return run(ctx, p, options, operators, parent) })
 }
 
-func run(ctx context.Context, p *helper.Process, credentials, operators, parent string) error {
+func run(ctx context.Context, p *helper.Process, options runnerd.Options, operators, parent string) error {
 	shim.IsolateDescriptors()
 	useShim()
 	groups, err := cgroup.DetectIn(parent, os.Getpid())
@@ -52,9 +54,8 @@ func run(ctx context.Context, p *helper.Process, credentials, operators, parent 
 		groups = nil
 	}
 	defer groups.Close()
-	supervisor, err := runnerd.Open(runnerd.Options{
-		Process: p, Groups: groups, Worker: worker(), Software: version.String(), Credentials: credentials,
-	})
+	options.Process, options.Groups, options.Worker, options.Software = p, groups, worker(), version.String()
+	supervisor, err := runnerd.Open(options)
 	if err != nil {
 		return err
 	}

@@ -18,7 +18,8 @@ var layers = [][]string{
 	{"ipc/unixsock", "internal/testtier"},
 	{"internal/version", "workload/syntax", "ipc/api", "ipc/runnerpb", "ipc/launch", "ipc/packet", "ipc/invoke", "ipc/grant", "ipc/attach"},
 	{"workload", "ipc/ring", "ipc/operator"},
-	{"ipc/helper"},
+	{"ipc/helper", "internal/trust"},
+	{"internal/trustfile"},
 	{"ipc/fence", "ipc/volumepb"},
 	{"meshd/clock"},
 	{"meshd/wire"},
@@ -31,7 +32,7 @@ var layers = [][]string{
 	{"meshd/network"},
 	{"meshd/vip"},
 	{"meshd/events", "meshd/watch", "meshd/body"},
-	{"meshd/volume"},
+	{"meshd/volume", "meshd/authority"},
 	{"meshd/admission", "meshd/transport"},
 	{"meshd/lifecycle"},
 	{"meshd/cell", "meshd/orchestrator"},
@@ -100,7 +101,7 @@ var forbidden = []struct {
 // pure lists the packages that receive time, randomness and I/O as arguments, which keeps the simulator deterministic.
 var pure = []string{
 	"ipc/clusternet", "meshd/network", "ipc/vippool", "meshd/vip",
-	"workload",
+	"workload", "internal/canonjson", "internal/trust", "meshd/authority",
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
 	"meshd/transport", "meshd/lifecycle", "internal/ratelimit", "meshd/volume",

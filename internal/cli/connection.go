@@ -51,6 +51,7 @@ func plainPath(path string) string {
 type session struct {
 	client *api.Client
 	path   string
+	app    *app
 }
 
 // dial connects to the first socket on which a daemon responds.
@@ -68,7 +69,7 @@ func (a *app) dial() (*session, error) {
 		}
 		client, err := api.Dial(path)
 		if err == nil {
-			return &session{client, path}, nil
+			return &session{client, path, a}, nil
 		}
 		if !errors.Is(refused, os.ErrPermission) {
 			refused = err // includes the remedy

@@ -10,9 +10,10 @@ import (
 func explainCommand(a *app) *cobra.Command {
 	var format outputFormat
 	command := &cobra.Command{
-		Use:               "explain KEY",
-		Short:             "Explain the placement of a workload",
-		Long:              `Ranks the cells for a workload, best first, and shows why each was chosen or skipped.`,
+		Use:   "explain KEY",
+		Short: "Explain the placement of a workload",
+		Long: `Ranks the cells for a workload, best first, and shows why each was chosen or skipped. After
+"colloid trust init" it also lists the admission checks in the order in which they run.`,
 		Example:           "  colloid explain web",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.completeKeys,
@@ -43,6 +44,13 @@ func explainWorkload(a *app, s *session, name string, format outputFormat) error
 	a.data("%s: %s%s", e.Key, printable(e.State), reason(withHostNames(status, e.Reason)))
 	for _, note := range e.Notes {
 		a.data("%s", printable(note))
+	}
+	for i, check := range e.Admission {
+		result := "ok"
+		if !check.Passed {
+			result = "FAILED"
+		}
+		a.data("%d. %-12s %-6s %s", i+1, check.Name, result, printable(withHostNames(status, check.Detail)))
 	}
 	t := newTable(a.Output, "RANK", "CELL", "SCORE", "REASON", "INSTANCE").optional("SCORE")
 	for i, c := range e.Ranking {

@@ -29,7 +29,7 @@ const (
 func operatorCommand(a *app) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "operator",
-		Short: "Manage your operator key for exec and cp",
+		Short: "Manage your operator key for exec, cp and signed changes",
 		Long: `exec and cp require an operator key that the replica's host trusts. Your key is read from $COLLOID_OPERATOR_KEY,
 or from colloid/operator.key in your configuration directory. Host policy (/etc/colloid/runnerd.policy) lists the
 trusted public keys and the workloads they can access:
@@ -101,26 +101,44 @@ func makeOperatorKey(a *app) error {
 	if err != nil {
 		return err
 	}
-	seed := make([]byte, ed25519.SeedSize)
-	_, _ = rand.Read(seed) // never fails
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return fail(ExitError, "%w", err)
-	}
-	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL|unix.O_NOFOLLOW, 0o600)
-	if errors.Is(err, fs.ErrExist) {
+	if _, err := os.Lstat(path); err == nil {
 		return fail(ExitError, "%s already exists: print its policy line with `colloid operator show`, or remove it first", path)
 	}
+	key, err := createKey(path)
 	if err != nil {
-		return fail(ExitError, "%w", err)
-	}
-	_, err = fmt.Fprintf(file, "%s%x\n", keyFilePrefix, seed)
-	if err = errors.Join(err, file.Sync(), file.Close()); err != nil {
-		return fail(ExitError, "%w", err)
+		return err
 	}
 	a.talk("colloid: key written to %s; add this line to /etc/colloid/runnerd.policy of each host, and one like "+
 		"\"exec WORKLOAD\":", path)
-	a.data("%s", operatorLine(a, ed25519.NewKeyFromSeed(seed)))
+	a.data("%s", operatorLine(a, key))
 	return nil
+}
+
+// createKey writes a new private key to a file that must not exist.
+func createKey(path string) (ed25519.PrivateKey, error) {
+	seed := make([]byte, ed25519.SeedSize)
+	_, _ = rand.Read(seed) // never fails
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return nil, fail(ExitError, "create a key: %w", err)
+	}
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL|unix.O_NOFOLLOW, 0o600)
+	if err == nil {
+		_, err = fmt.Fprintf(file, "%s%x\n", keyFilePrefix, seed)
+		err = errors.Join(err, file.Sync(), file.Close())
+	}
+	if err != nil {
+		return nil, fail(ExitError, "create a key: %w", err)
+	}
+	return ed25519.NewKeyFromSeed(seed), nil
+}
+
+func ensureOperatorKey(a *app) (ed25519.PrivateKey, error) {
+	path, err := operatorKeyFile(a)
+	if _, absent := os.Lstat(path); err == nil && errors.Is(absent, fs.ErrNotExist) {
+		a.talk("colloid: creating your operator key in %s", path)
+		return createKey(path)
+	}
+	return operatorKey(a)
 }
 
 // operatorKey reads the key file. It fails if other users can read the file.
@@ -129,9 +147,13 @@ func operatorKey(a *app) (ed25519.PrivateKey, error) {
 	if err != nil {
 		return nil, err
 	}
+	return readKey(path, "operator key", "create one with `colloid operator keygen`, or set $"+environmentOperatorKey)
+}
+
+func readKey(path, kind, remedy string) (ed25519.PrivateKey, error) {
 	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fail(ExitUsage, "no operator key at %s: create one with `colloid operator keygen`", path)
+		return nil, fail(ExitUsage, "no %s at %s: %s", kind, path, remedy)
 	}
 	if err != nil {
 		return nil, fail(ExitUsage, "%w", err)
@@ -142,7 +164,7 @@ func operatorKey(a *app) (ed25519.PrivateKey, error) {
 		return nil, fail(ExitUsage, "%w", err)
 	}
 	if !info.Mode().IsRegular() { // never suggest chmod for a device or directory
-		return nil, fail(ExitUsage, "%s is not a regular file: set $%s to the path of your operator key", path, environmentOperatorKey)
+		return nil, fail(ExitUsage, "%s is not a regular file: %s", path, remedy)
 	}
 	if info.Mode().Perm()&0o077 != 0 {
 		return nil, fail(ExitUsage, "%s is accessible to other users: restrict it with chmod 600", path)
@@ -152,7 +174,7 @@ func operatorKey(a *app) (ed25519.PrivateKey, error) {
 	digits, found := strings.CutPrefix(strings.TrimSpace(string(text[:n])), keyFilePrefix)
 	seed, err := hex.DecodeString(digits)
 	if !found || err != nil || len(seed) != ed25519.SeedSize {
-		return nil, fail(ExitUsage, "%s is not a valid operator key: create one with `colloid operator keygen`", path)
+		return nil, fail(ExitUsage, "%s is not a valid %s: %s", path, kind, remedy)
 	}
 	return ed25519.NewKeyFromSeed(seed), nil
 }

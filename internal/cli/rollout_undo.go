@@ -255,6 +255,9 @@ func rolloutUndo(a *app, s *session, name, to string) error {
 		present = fmt.Sprintf("%016x", spec.Digest())
 	}
 	chosen, err := s.chooseVersion(key, present, to)
+	if err == nil {
+		err = checkWasSigned(s, key, chosen.encoded)
+	}
 	if err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 
 	"colloid.net/internal/launcher"
 	"colloid.net/internal/service"
+	"colloid.net/internal/trustfile"
 	"colloid.net/ipc/api"
 	"colloid.net/workload"
 	"github.com/spf13/cobra"
@@ -160,7 +162,8 @@ func meshdProgram(a *app, o launcher.Options) (launcher.Program, error) {
 	}
 	p.Path = path
 	p.Arguments = []string{"--directory", launcher.ProgramDirectory(o.Directory, p.Name),
-		"--socket", filepath.Join(o.RunDirectory, launcher.SocketName)}
+		"--socket", filepath.Join(o.RunDirectory, launcher.SocketName),
+		"--trust-policy", filepath.Join(cmp.Or(o.ConfigDirectory, a.run.config), trustfile.PolicyName)}
 	if a.run.bind != "" {
 		bind, err := parseEndpoint("--bind", a.run.bind)
 		if err != nil {
@@ -320,7 +323,7 @@ func announce(ctx context.Context, a *app, socket string, first func(*session) e
 		if err != nil {
 			continue
 		}
-		s := &session{client, socket}
+		s := &session{client, socket, a}
 		reply, err := s.hello()
 		if err == nil && !warned {
 			warned = true

@@ -141,6 +141,9 @@ data is saved as a snapshot first, so a restore can be undone.`,
 }
 
 func (c *volumeClient) restore(s *volumeSnapshot) error {
+	if err := c.authorize(c.Owner); err != nil {
+		return err
+	}
 	reply, err := c.call(c.Owner, "restoring", &volumepb.Request{Operation: volumepb.Operation_OPERATION_RESTORE,
 		Snapshot: s.summary.Id, Cell: volumeCellID(s.Cells[0])})
 	if err != nil {
@@ -256,6 +259,9 @@ func (c *byteCounter) Write(p []byte) (int, error) {
 }
 
 func (c *volumeClient) importArchive(archive io.Reader, size uint64) error {
+	if err := c.authorize(c.Owner); err != nil {
+		return err
+	}
 	var reply *volumepb.Reply
 	var sent byteCounter
 	bar := newProgressBar(c.app, "importing")
@@ -385,6 +391,9 @@ func (c *volumeClient) resolveBranch(id string, keep bool) error {
 		return err
 	}
 	for _, cell := range s.Cells {
+		if err := c.authorize(cell); err != nil {
+			return err
+		}
 		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_DISCARD, Snapshot: s.summary.Id}
 		if _, err := c.call(cell, "deleting the branch", request); err != nil {
 			return err

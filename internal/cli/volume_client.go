@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/term"
 
+	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
 )
@@ -83,7 +84,39 @@ func (c *volumeClient) call(cell, label string, request *volumepb.Request) (repl
 func (c *volumeClient) request(q api.VolumeRequest) error {
 	q.Name = c.Name
 	payload, _ := json.Marshal(q) // has no type that could fail
-	return c.session.explain("volume "+c.Name, c.session.call(api.CodeVolume, payload, nil))
+	err := c.session.call(api.CodeVolume, payload, nil)
+	for last := ""; needsSignature(err); { // once for each incarnation of the volume
+		subject, _, _ := strings.Cut(err.Error(), ":")
+		if subject == last || !q.Remove || !strings.HasPrefix(subject, "volume."+c.Name+".rm.") {
+			break
+		}
+		if err := declare(c.session, subject, "removed"); err != nil {
+			return err
+		}
+		last, err = subject, c.session.call(api.CodeVolume, payload, nil)
+		if refusal, ok := errors.AsType[*api.ReplyError](err); ok && refusal.Errno == api.ErrorNotFound {
+			return nil
+		}
+	}
+	return c.session.explain("volume "+c.Name, err)
+}
+
+// restoreWindow is how long a signed permission to overwrite volumes lasts. It allows for clock skew.
+const restoreWindow = 5 * time.Minute
+
+// authorize signs a permission for the local cell to overwrite data, if the cluster requires one, and waits until
+// the target cell honors it.
+func (c *volumeClient) authorize(cell string) error {
+	until := fmt.Sprint(time.Now().Add(restoreWindow).Unix())
+	if err := declare(c.session, trust.PrefixRestore+c.status.Cell.ID, until); errors.Is(err, errNoTrust) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return c.await("your signature to reach "+cellName(c.status, cell), func() (bool, error) {
+		reply, err := c.call(cell, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
+		return !reply.GetRestricted(), err
+	})
 }
 
 // await polls the status until done reports true.

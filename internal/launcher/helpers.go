@@ -39,6 +39,7 @@ var Helpers = []HelperSpec{
 		Name: "runnerd", Feature: "workloads", Capabilities: runnerdCapabilities,
 		Args: func(o Options) []string {
 			return []string{"--operator-socket", filepath.Join(o.RunDirectory, operator.SocketName),
+				"--trust-policy", filepath.Join(o.ConfigDirectory, "trust.policy"),
 				"--credentials", filepath.Join(o.ConfigDirectory, "registries.credentials")}
 		},
 	},

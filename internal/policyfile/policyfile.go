@@ -7,6 +7,7 @@ package policyfile
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -39,6 +40,7 @@ type Options struct {
 	Directory string         // the helper's state directory
 	Owners    safepath.Users // who may own the file; nil means root and the current user
 	Audit     *audit.Log
+	SavedName string // of the copy in Directory; set it for a daemon's second policy file
 }
 
 // Parser parses the text of a policy file. name is for error messages. Empty text must yield the defaults.
@@ -56,8 +58,9 @@ type File[P any] struct {
 
 // Open loads the policy. Problems with the file are reported by Err.
 func Open[P any](options Options, parse Parser[P]) *File[P] {
+	options.SavedName = cmp.Or(options.SavedName, savedName)
 	f := &File[P]{options: options, parse: parse, corrupt: options.Audit.Corrupt()}
-	text, err := os.ReadFile(filepath.Join(options.Directory, savedName))
+	text, err := os.ReadFile(filepath.Join(options.Directory, options.SavedName))
 	f.seen = !errors.Is(err, fs.ErrNotExist)
 	f.text, f.saved = text, f.seen
 	if f.policy, err = parse(options.Path, text); err != nil {
@@ -117,8 +120,8 @@ func (f *File[P]) update(text []byte, err error) (changed bool) {
 	}
 	changed = changed || !f.seen || fmt.Sprint(err) != fmt.Sprint(f.err)
 	f.seen, f.err = true, err
-	if _, lost := os.Lstat(filepath.Join(f.options.Directory, savedName)); !f.saved || lost != nil {
-		failure := safepath.WriteFile(filepath.Join(f.options.Directory, savedName), f.text, 0o600)
+	if _, lost := os.Lstat(filepath.Join(f.options.Directory, f.options.SavedName)); !f.saved || lost != nil {
+		failure := safepath.WriteFile(filepath.Join(f.options.Directory, f.options.SavedName), f.text, 0o600)
 		if f.saved = failure == nil; !f.saved && changed {
 			slog.Warn("cannot save a copy of the policy", "error", failure)
 		}

@@ -244,6 +244,8 @@ type Explanation struct {
 	Reason  string       `json:"reason,omitempty"`
 	Notes   []string     `json:"notes,omitempty"` // settings that are not enforced
 	Ranking []RankedCell `json:"ranking"`
+	// Admission is set if the cluster requires operator signatures.
+	Admission []AdmissionCheck `json:"admission,omitempty"`
 }
 
 // RankedCell is one cell of a workload's ranking, best first.

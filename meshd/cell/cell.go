@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/antientropy"
+	"colloid.net/meshd/authority"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/crdt"
@@ -37,6 +38,7 @@ type Cell struct {
 	lifecycle   *lifecycle.Lifecycle
 	controllers controllers
 	helpers     helpers
+	authority   *authority.Controller
 
 	// State that survives a change of cluster.
 	ownLost           clock.Instant // until this time some of our own writes may be missing locally; 0 if none are
@@ -106,6 +108,8 @@ func New(config Config) *Cell {
 	if config.Wall == nil {
 		c.config.Wall = func() time.Time { return time.Unix(0, int64(c.now)) }
 	}
+	c.authority = authority.New(host{c}, config.Authority)
+	c.Register(c.authority.Registration())
 	c.transport = newTransport(c)
 	c.lifecycle = newLifecycle(c)
 	return c

@@ -33,7 +33,7 @@ func (c *Cell) command(request Request, reply func(Response)) {
 		reply(c.getReply(string(request.Payload)))
 	case api.CodeList:
 		reply(c.listReply(string(request.Payload)))
-	case api.CodeSet, api.CodeResolve, api.CodeDelete, api.CodeValidate:
+	case api.CodeSet, api.CodeResolve, api.CodeDelete, api.CodeValidate, api.CodeSignedWrite:
 		c.writeCommand(request, reply)
 	case api.CodeConnect:
 		c.lifecycle.Connect(lifecycle.Request{
@@ -69,6 +69,11 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 		reply(failure(api.ErrorInvalid, err.Error()))
 		return
 	}
+	store, err := unwrap(c, &request.Code, &write)
+	if err != nil {
+		reply(failure(api.ErrorInvalid, write.Key+": "+err.Error()))
+		return
+	}
 	if request.Code == api.CodeDelete {
 		write.Value = nil
 	}
@@ -80,19 +85,26 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 		reply(failure(api.ErrorInvalid, write.Key+": "+err.Error()))
 		return
 	}
-	if request.Code == api.CodeValidate {
+	if request.Code == api.CodeValidate && c.authority.Active() {
+		reply(writeFailure(write.Key, errUnsigned))
+		return
+	} else if request.Code == api.CodeValidate {
 		reply(Response{Status: api.OK})
 		return
 	}
 	name, value := strings.Clone(write.Key), slices.Clone(write.Value)
 	committed := c.controllers.writes(name).Replace(name, value)
-	c.operatorWrite(name, value, func(err error) {
+	store(func(err error) {
 		if err != nil {
 			reply(writeFailure(name, err))
 			return
 		}
 		committed()
-		register, _ := c.store.Get([]byte(name))
+		register, found := (reader{c}).Get([]byte(name))
+		if !found { // the roster changed during the write
+			reply(writeFailure(name, errPending))
+			return
+		}
 		reply(Response{Status: api.OK, Payload: binary.BigEndian.AppendUint64(nil, register.DotDigest())})
 	})
 }
@@ -101,6 +113,8 @@ func writeFailure(key string, err error) Response {
 	switch err {
 	case errPending, errWritesFull, errMoving:
 		return failure(api.ErrorBusy, key+": "+err.Error())
+	case errUnsigned:
+		return failure(api.ErrorUnsigned, key+": "+err.Error())
 	case errLeft:
 		return failure(api.ErrorInvalid, key+": "+err.Error())
 	}
@@ -117,7 +131,7 @@ func (c *Cell) checkWrite(code api.Code, write api.WriteRequest) (Response, bool
 	if c.lifecycle.Phase() == Booting {
 		return failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"), false
 	}
-	register, found := c.store.Get([]byte(write.Key))
+	register, found := (reader{c}).Get([]byte(write.Key))
 	live := found && !register.Absent()
 	if code == api.CodeDelete && !live {
 		return Response{Status: api.NotFound}, false
@@ -189,7 +203,7 @@ func (c *Cell) namesake(key string) string {
 
 // holds reports whether key has a value or a pending write.
 func (c *Cell) holds(key string) bool {
-	if register, found := c.store.Get([]byte(key)); found && !register.Absent() {
+	if register, found := (reader{c}).Get([]byte(key)); found && !register.Absent() {
 		return true
 	}
 	return slices.ContainsFunc(c.writes.pending, func(w pendingWrite) bool { return w.key == key })
@@ -208,7 +222,7 @@ func (c *Cell) keyLimit() int {
 }
 
 func (c *Cell) getReply(key string) Response {
-	register, found := c.store.Get([]byte(key))
+	register, found := (reader{c}).Get([]byte(key))
 	if !found {
 		return Response{Status: api.NotFound}
 	}
@@ -262,7 +276,7 @@ const listMax = 100000
 
 func (c *Cell) listReply(prefix string) Response {
 	list := api.KeyList{Keys: []string{}}
-	c.store.Walk(prefix, func(r register) bool {
+	reader{c}.Walk(prefix, func(r register) bool {
 		if !r.Absent() {
 			list.Keys = append(list.Keys, string(r.Name()))
 		}

@@ -19,7 +19,7 @@ func (c *Cell) Host() controller.Host { return host{c} }
 
 func (h host) Now() clock.Instant                        { return h.c.now }
 func (h host) Wall() time.Time                           { return h.c.config.Wall() }
-func (h host) Store() controller.Reader                  { return h.c.store }
+func (h host) Store() controller.Reader                  { return reader(h) }
 func (h host) Value(name string) ([]byte, bool)          { return h.c.newest([]byte(name)) }
 func (h host) Streams() *stream.Mux                      { return h.c.Streams() }
 func (h host) Helper(name string) controller.HelperState { return h.c.helpers[name] }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
+	"colloid.net/meshd/authority"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/lifecycle"
 	"colloid.net/meshd/seal"
@@ -108,6 +109,8 @@ type Config struct {
 	Observe func(c *Cell, name []byte)
 	// Metrics, if set, returns additional metrics for status.
 	Metrics func() []api.Metric
+
+	Authority authority.Config
 }
 
 // Timing overrides intervals in tests. Zero fields select the defaults shown.

@@ -188,6 +188,9 @@ const (
 
 // healthOf returns a cell's eligibility for placement, including local flap damping.
 func (c *Cell) healthOf(view *cellView) health {
+	if !c.authority.Admitted(view.id) {
+		return healthOut
+	}
 	if view.id == c.config.Self {
 		return c.healthOfSelf(view)
 	}

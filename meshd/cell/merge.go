@@ -49,6 +49,9 @@ func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 		c.alarms.raise(alarmDuplicateDot, "critical", "two different values were written under one identity to "+
 			string(record.Name), "a cell's disk was cloned: stop the clone and remove its cell_id file")
 	}
+	if outcome.Changed && (reader{c}).signed(record.Name) {
+		c.authority.Unsigned(record.Name)
+	}
 	if outcome.Changed {
 		c.changed(record.Name, change{from: from, spread: c.lifecycle.Phase() != Booting && c.mayForward(record)})
 	}

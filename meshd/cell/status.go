@@ -148,7 +148,7 @@ func (c *Cell) conflictInfos() []api.ConflictInfo {
 	slices.Sort(keys)
 	infos := []api.ConflictInfo{}
 	for _, key := range keys[:min(len(keys), conflictsShownMax)] {
-		r, found := c.store.Get([]byte(key))
+		r, found := reader{c}.Get([]byte(key))
 		if !found {
 			continue
 		}

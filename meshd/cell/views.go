@@ -93,7 +93,7 @@ func (c *Cell) viewAll() {
 // newest returns the value with the highest dot, which is how single-writer keys are read. ok is false for absent and
 // deleted keys.
 func (c *Cell) newest(name []byte) (value []byte, ok bool) {
-	register, found := c.store.Get(name)
+	register, found := reader{c}.Get(name)
 	if !found {
 		return nil, false
 	}
@@ -112,7 +112,7 @@ func (c *Cell) newest(name []byte) (value []byte, ok bool) {
 }
 
 func (c *Cell) viewConflict(key string) {
-	register, found := c.store.Get([]byte(key))
+	register, found := reader{c}.Get([]byte(key))
 	if found && register.Conflicted() {
 		c.views.conflicts[key] = struct{}{}
 	} else {

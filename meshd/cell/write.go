@@ -225,6 +225,10 @@ func (c *Cell) snapshotWithholds() (withholds bool) {
 // operatorWrite persists and then applies an operator's write. An empty value deletes the key. done is called exactly
 // once.
 func (c *Cell) operatorWrite(name string, value []byte, done func(error)) {
+	if (reader{c}).signed([]byte(name)) {
+		done(errUnsigned)
+		return
+	}
 	compose := func(dot wire.Dot) []byte { return c.composeWrite([]byte(name), value, dot) }
 	c.durableWrite(name, compose, done)
 }

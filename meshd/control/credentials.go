@@ -64,6 +64,10 @@ var levels = map[api.Code]level{
 	api.CodeExplain:   levelRead,
 	api.CodeAdmission: levelWrite,
 
+	api.CodeTrust:       levelRead,
+	api.CodeStatement:   levelWrite,
+	api.CodeSignedWrite: levelWrite,
+
 	api.CodeWasmInvoke:  levelWrite,
 	api.CodeRebalance:   levelWrite,
 	api.CodeDrain:       levelWrite,

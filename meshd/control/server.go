@@ -404,6 +404,10 @@ func describe(code api.Code, payload []byte) string {
 			}
 		}
 		return "connect"
+	case api.CodeSignedWrite:
+		return "signed " + describe(api.CodeSet, payload)
+	case api.CodeStatement:
+		return "signed statement"
 	case api.CodeLeave:
 		return "leave"
 	case api.CodeAcceptLoss:

@@ -24,7 +24,9 @@ type Host interface {
 	// Members returns all such cells in ascending order of ID.
 	Members() iter.Seq[Member]
 
+	// Store returns the replicated state. While the Authority is active, it shows only signed workloads.
 	Store() Reader
+	Authority() Authority
 	// HashKey returns the cluster-wide SipHash key, for rendezvous hashing.
 	HashKey() (k0, k1 uint64)
 	// Value returns the newest value of a key, or false if the key is absent or deleted. The value is valid until the

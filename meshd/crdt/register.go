@@ -164,3 +164,14 @@ func putRegister(dst []byte, hash uint64, name []byte, category state.Category, 
 	rest = rest[copy(rest, entries):]
 	copy(rest, context)
 }
+
+// NewRegister returns a register that belongs to no store, with a copy of entries and no context.
+func NewRegister(hash uint64, name, entries []byte) Register {
+	count := 0
+	for rest := entries; len(rest) > 0; count++ {
+		_, _, rest, _ = wire.NextEntry(rest)
+	}
+	raw := make([]byte, registerHeader+len(name)+len(entries))
+	putRegister(raw, hash, name, state.CategoryOf(name), entries, count, nil)
+	return Register{raw}
+}

@@ -48,20 +48,21 @@ import (
 
 // Options configures a Daemon.
 type Options struct {
-	Directory  string         // state directory of this cell
-	Socket     string         // path of the command socket
-	Bind       netip.AddrPort // zero address: all; port 0: the standard port
-	Advertise  []netip.AddrPort
-	Driver     string // reactor driver: auto, io_uring or epoll
-	Hostname   string
-	Software   string
-	Labels     [][2]string
-	KeysMax    uint32
-	Join       []control.Target // seeds to join if the cell has not joined a cluster yet
-	JoinToken  *seal.Key        // pre-generated token to present and accept; may be nil
-	JoinWindow time.Duration    // how long a new cluster admits local networks without a token; 0 opens no window
-	SupplyFD   int              // launcher socket, or -1
-	Helpers    []string         // helpers that the launcher starts
+	TrustPolicy string         // pins the root key; need not exist
+	Directory   string         // state directory of this cell
+	Socket      string         // path of the command socket
+	Bind        netip.AddrPort // zero address: all; port 0: the standard port
+	Advertise   []netip.AddrPort
+	Driver      string // reactor driver: auto, io_uring or epoll
+	Hostname    string
+	Software    string
+	Labels      [][2]string
+	KeysMax     uint32
+	Join        []control.Target // seeds to join if the cell has not joined a cluster yet
+	JoinToken   *seal.Key        // pre-generated token to present and accept; may be nil
+	JoinWindow  time.Duration    // how long a new cluster admits local networks without a token; 0 opens no window
+	SupplyFD    int              // launcher socket, or -1
+	Helpers     []string         // helpers that the launcher starts
 	// HelperSockets, if set, is the directory in which each of Helpers listens on NAME.sock.
 	HelperSockets string
 	// PortMapping enables requesting a port mapping from the NAT gateway.
@@ -84,6 +85,7 @@ func (e *ConfigurationError) Unwrap() error { return e.cause }
 
 // Daemon is one running cell.
 type Daemon struct {
+	trust       trustFiles
 	options     Options
 	reactor     reactor.Reactor
 	storage     *storage.Directory
@@ -148,6 +150,7 @@ func (d *Daemon) Run(ctx context.Context) error {
 	go d.sampleLoad()
 	go d.watchAddresses()
 	go d.watchHelpers()
+	go d.trust.watch()
 	go service.Notify(ctx, func() { d.Inspect(func(*cell.Cell) {}) })
 	for _, name := range d.options.Helpers {
 		if link := d.links[name]; link != nil && d.options.HelperSockets != "" {
@@ -263,6 +266,7 @@ func (d *Daemon) open() (err error) {
 	if err != nil {
 		return err
 	}
+	config.Authority = d.trust.open(d)
 	d.runner = runnerclient.New(d.link(runnerclient.Name), config.Self, config.Addresses[0].Address.Addr())
 	d.assembly = assembly.New(assembly.Config{
 		Volumes:      volume.Config{Desire: d.volumes.Desire, Random: config.Random.Uint64},

@@ -10,7 +10,8 @@ import (
 )
 
 func (d *Daemon) bindVolumes() {
-	d.volumes = volumeclient.Client{Link: d.link(volume.HelperName), Controller: d.assembly.Volumes, Streams: d.cell.Streams}
+	d.volumes = volumeclient.Client{Link: d.link(volume.HelperName), Controller: d.assembly.Volumes, Streams: d.cell.Streams,
+		Authority: d.cell.Authority()}
 	helperlink.Bind(d.volumes.Link, "volumes", &d.volumes)
 	d.cell.Serve(wire.StreamVolume, d.volumes.Accept)
 }

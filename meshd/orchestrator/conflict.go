@@ -35,7 +35,8 @@ func (v *workloadView) revision(rollout *rolloutView, digest uint64) (found revi
 		}
 	}
 	for _, field := range slices.Sorted(maps.Keys(rollout.revisions)) { // "good" sorts first
-		if r := rollout.revisions[field]; !ok && r.digest == digest && workload.CheckKey(v.key, r.spec) == nil {
+		if r := rollout.revisions[field]; !ok && r.digest == digest && workload.CheckKey(v.key, r.spec) == nil &&
+			v.signed.Permits(v.key, r.raw) {
 			return r, true
 		}
 	}
@@ -94,7 +95,8 @@ func (v *workloadView) mayRestore(slot uint16) bool {
 // retain keeps the spec of a local instance replicated after it has dropped out of the history.
 func (h *history) retain(view *workloadView, actual *reconcile.Actual) {
 	digest := actual.ID.Digest
-	if digest == view.digest || digest == view.wantedDigest || view.spec.Job || len(actual.Spec) > wire.ValueMax {
+	if digest == view.digest || digest == view.wantedDigest || view.spec.Job || len(actual.Spec) > wire.ValueMax ||
+		!view.signed.Permits(view.key, actual.Spec) {
 		return
 	}
 	if _, known := view.revision(h.o.views.rollout(view), digest); !known {

@@ -125,7 +125,8 @@ func (o *Orchestrator) reconcileInput() reconcile.Input {
 		Occupied: o.isOccupied,
 		Halted:   o.rollout.isHalted,
 		Startable: func(w *placement.Workload) bool {
-			return o.secrets.startable(w) && o.jobs.waitsFor(o.views.byHash[w.KeyHash]) == ""
+			return o.host.Authority().Permits(w.Key, w.Encoded) && o.secrets.startable(w) &&
+				o.jobs.waitsFor(o.views.byHash[w.KeyHash]) == ""
 		},
 		Gate:     o.gate,
 		Leaving:  o.host.Self().Leaving,
@@ -147,7 +148,7 @@ func (o *Orchestrator) isFrozen(keyHash uint64) bool {
 	for id, actual := range o.runner.actual {
 		if id.KeyHash == keyHash {
 			view := o.views.workloads[actual.Key]
-			return view != nil && view.frozen
+			return view != nil && view.frozen || o.unsigned(actual.Key)
 		}
 	}
 	return false

@@ -72,7 +72,7 @@ func (r *rolloutState) applyRollout(view *workloadView) {
 			}
 		}
 		if view.rolloutFailure != nil && view.wanted.Update.AutoRollback {
-			r.hold(view, rollout.good)
+			r.hold(view, view.rollbackSpec(rollout))
 		}
 	}
 	view.applyRun(r.o.views.rollout(view))
@@ -84,6 +84,20 @@ func (r *rolloutState) hold(view *workloadView, good []byte) {
 		return
 	}
 	view.spec, view.raw, view.digest, view.held = spec, good, spec.InstanceDigest(), true
+}
+
+// rollbackSpec returns the last good spec. Any member can write that record, so with signatures only the revision that
+// the operator named will do.
+func (v *workloadView) rollbackSpec(rollout *rolloutView) []byte {
+	if len(rollout.good) == 0 || v.signed.Permits(v.key, rollout.good) {
+		return rollout.good
+	}
+	for _, r := range rollout.revisions {
+		if r.digest != v.wantedDigest && v.signed.Permits(v.key, r.raw) {
+			return r.raw
+		}
+	}
+	return nil
 }
 
 // goodSpec decodes the last good specification of a key, nil if there is none.

@@ -374,6 +374,7 @@ func (r *reporter) explainReply(key string) controller.Response {
 	r.o.freshPlan()
 	status := r.workloadStatus(view)
 	explanation := api.Explanation{Key: key, State: status.State, Reason: status.Reason, Notes: status.Notes, Ranking: []api.RankedCell{}}
+	explanation.Admission = r.admission(view)
 	for _, ranked := range r.o.planner.Explain(view.hash) {
 		line := api.RankedCell{
 			Cell: ranked.Cell.String(), Score: hex64(ranked.Score), Placed: ranked.Placed, Reason: ranked.Reason,

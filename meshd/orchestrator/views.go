@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/placement"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
@@ -50,6 +51,7 @@ type workloadView struct {
 	raw     []byte
 	digest  uint64
 	frozen  bool
+	signed  controller.Authority
 	invalid string // why the specification cannot be used
 
 	// The desired spec. spec, raw and digest differ from it only after a rollback.
@@ -118,10 +120,11 @@ func (o *Orchestrator) viewWorkload(key string) {
 			o.reconciler.Edited(o.host.Now(), view.hash)
 			o.planChanged()
 		}
+		o.views.runDirty = o.views.runDirty || o.host.Authority().Active() // see isFrozen
 		return
 	}
 	if view == nil {
-		view = &workloadView{key: key, hash: register.KeyHash()}
+		view = &workloadView{key: key, hash: register.KeyHash(), signed: o.host.Authority()}
 		o.views.workloads[key] = view
 		o.views.byHash[view.hash] = view
 	}

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/trust"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/helperlink"
 	"colloid.net/meshd/orchestrator"
@@ -36,6 +37,11 @@ type Observers struct {
 // Client is meshd's client of runnerd. Its methods must be called on the event loop.
 type Client struct {
 	MeshPort uint16 // meshd's UDP port
+	// Ledger returns the statements in effect, and DigestKey the key of environment digests. Both may be nil.
+	Ledger    func() (*trust.Ledger, uint64)
+	DigestKey func() []byte
+
+	statements []*trust.Statement // not sent yet
 
 	unsent []byte // rest of an encoded Start that is being sent in fragments
 
@@ -92,6 +98,7 @@ func (c *Client) Connected() {
 
 // Retry implements helperlink.Client. The orchestrator repeats its own commands.
 func (c *Client) Retry() {
+	c.sendStatements()
 	c.sendFragments()
 	if !c.addressSent {
 		host := &runnerpb.Host{Address: c.address, Port: uint32(c.MeshPort)}
@@ -101,7 +108,7 @@ func (c *Client) Retry() {
 
 // Disconnected implements helperlink.Client.
 func (c *Client) Disconnected() {
-	c.unsent = nil
+	c.unsent, c.statements = nil, nil
 	c.observers.Disconnected()
 	c.orchestrator.HelperGone()
 }
@@ -113,6 +120,7 @@ func (c *Client) Event(event *runnerpb.Event) error {
 		if body.Hello.Protocol != Protocol {
 			return fmt.Errorf("protocol %d: want %d; install matching versions", body.Hello.Protocol, Protocol)
 		}
+		c.resendStatements()
 		c.orchestrator.HelperHello(helloOf(body.Hello))
 		c.observers.BeginListing()
 	case *runnerpb.Event_Instance:
@@ -210,7 +218,7 @@ func actualOf(instance *runnerpb.Instance) (reconcile.Actual, error) {
 
 // Do implements orchestrator.Helper.
 func (c *Client) Do(action reconcile.Action) bool {
-	if !c.link.Connected() || len(c.unsent) > 0 {
+	if !c.link.Connected() || len(c.unsent)+len(c.statements) > 0 {
 		return false
 	}
 	id := &runnerpb.InstanceID{
@@ -223,6 +231,9 @@ func (c *Client) Do(action reconcile.Action) bool {
 			PrepareOnly: action.Kind == reconcile.Prepare}
 		if environment := action.Environment; environment != nil {
 			start.Launch = environment.Launch
+			if c.DigestKey != nil {
+				start.DigestKey = c.DigestKey()
+			}
 			for _, v := range environment.Variables {
 				start.Environment = append(start.Environment, v.Name+"="+v.Value)
 			}

@@ -1,11 +1,11 @@
 package seal
 
 import (
-	"crypto/hmac"
-	"crypto/sha256"
 	"errors"
 
 	"golang.org/x/crypto/chacha20poly1305"
+
+	"colloid.net/workload"
 )
 
 // Key derivation labels for environments.
@@ -16,13 +16,14 @@ const (
 
 // EnvironmentDigest returns a keyed digest of a workload's environment. Testing guesses against it requires the cluster
 // key.
-func EnvironmentDigest(k Key, workload string, plain []byte) [32]byte {
+func EnvironmentDigest(k Key, name string, plain []byte) [32]byte {
+	return workload.EnvironmentDigest(DigestKey(k), name, plain)
+}
+
+// DigestKey returns the key for workload.EnvironmentDigest.
+func DigestKey(k Key) []byte {
 	key := Derive(k, labelEnvironmentDigest)
-	mac := hmac.New(sha256.New, key[:])
-	mac.Write([]byte(workload))
-	mac.Write([]byte{0})
-	mac.Write(plain)
-	return [32]byte(mac.Sum(nil))
+	return key[:]
 }
 
 // SealEnvironment encrypts an environment for storage. The nonce is a prefix of the keyed digest of the plaintext, so

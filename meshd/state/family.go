@@ -16,6 +16,7 @@ const (
 	FamilyWorkload
 	FamilyRollout
 	FamilyKV
+	FamilyTrust
 	FamilyJoin
 	FamilyMetric
 	FamilyVolume
@@ -60,6 +61,7 @@ var families = [...]Family{
 	{ID: FamilyWorkload, Prefix: PrefixWasm, Describe: describeWorkload},
 	{ID: FamilyWorkload, Prefix: PrefixJob, Describe: describeWorkload},
 	{ID: FamilyRollout, Prefix: PrefixRollout, Classify: classifyRollout, Describe: describeRollout},
+	{ID: FamilyTrust, Prefix: PrefixTrust, Classify: always(Derived), Signed: true},
 	{ID: FamilyKV, Prefix: PrefixKV, Classify: always(KV)},
 	{ID: FamilyJoin, Prefix: PrefixJoin, Classify: always(Derived)},
 	{ID: FamilyMetric, Prefix: PrefixMetric, Classify: classifyMetric, Quiet: func([]byte) bool { return true }},

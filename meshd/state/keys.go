@@ -37,6 +37,7 @@ const (
 	PrefixVolume   = "volume."
 	PrefixGateway  = "gw."
 	PrefixMetric   = "metric."
+	PrefixTrust    = "trust."
 	PrefixKV       = "kv."
 	PrefixRollout  = "rollout."
 	PrefixCell     = "cell."
@@ -87,6 +88,12 @@ func IsWorkload(name []byte) bool {
 		}
 	}
 	return false
+}
+
+// NeedsSignature reports whether a key is a workload or a volume removal. After "colloid trust init" their values come
+// from signed statements.
+func NeedsSignature(name []byte) bool {
+	return IsWorkload(name) || hasPrefix(name, PrefixVolume) && CategoryOf(name) == Derived
 }
 
 // WorkloadName strips the kind from a workload key: "spread.web" becomes "web".

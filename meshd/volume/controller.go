@@ -234,7 +234,8 @@ func (c *Controller) member(id wire.CellID) controller.Member {
 // alive reports whether a cell is a member and has not been declared dead.
 func (c *Controller) alive(id wire.CellID) bool {
 	m := c.member(id)
-	return id == c.self || m.State != 0 && m.State < state.Dead && (m.InService || !m.Suspected)
+	return id == c.self || m.State != 0 && m.State < state.Dead && (m.InService || !m.Suspected) &&
+		c.host.Authority().Admitted(id)
 }
 
 func (c *Controller) departed(id wire.CellID) bool {

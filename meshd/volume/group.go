@@ -321,7 +321,7 @@ func (g *group) ranked() []wire.CellID {
 	scores := map[wire.CellID]uint64{}
 	var cells []wire.CellID
 	for m := range g.host.Members() {
-		if m.State != 0 && m.State != state.Gone {
+		if m.State != 0 && m.State != state.Gone && g.host.Authority().Admitted(m.ID) {
 			cells, scores[m.ID] = append(cells, m.ID), g.host.Store().Hash([]byte(reportKey(g.name, m.ID)))
 		}
 	}

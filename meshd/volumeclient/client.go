@@ -6,6 +6,7 @@ import (
 	"math"
 
 	"colloid.net/ipc/volumepb"
+	"colloid.net/meshd/authority"
 	"colloid.net/meshd/helperlink"
 	"colloid.net/meshd/stream"
 	"colloid.net/meshd/volume"
@@ -15,6 +16,7 @@ import (
 
 // Client implements helperlink.Client. It belongs to meshd's event loop.
 type Client struct {
+	Authority  *authority.Controller
 	Link       *helperlink.Link
 	Controller *volume.Controller
 	Streams    func() *stream.Mux
@@ -47,7 +49,7 @@ func (c *Client) Event(event *volumepb.Event) error {
 	case *volumepb.Event_Dial:
 		p := newPipe(c.Link)
 		if s, err := c.Streams().Open(wire.CellID(body.Dial.Cell), wire.StreamVolume, []byte("volume"), nil, p); err == nil {
-			p.connect(s, body.Dial.Number)
+			p.connect(s, body.Dial.Number, true)
 		}
 	}
 	return nil
@@ -60,7 +62,7 @@ func (c *Client) Accept(s *stream.Stream) {
 		return
 	}
 	p := newPipe(c.Link)
-	p.connect(s, 0)
+	p.connect(s, 0, !c.Authority.MayRestore(s.Peer()))
 	s.Accept(p)
 }
 
@@ -80,7 +82,7 @@ func localOf(s *volumepb.Status) volume.Local {
 func (c *Client) Desire(d volume.Desired) {
 	m := &volumepb.Desired{Group: d.Group, Role: volumepb.Role(d.Role), State: []byte(d.State), Lease: int64(d.Lease),
 		Epoch: d.Epoch, Owner: uint64(d.Owner), Create: d.Create, Target: d.Target[:], Stage: d.Stage,
-		Request: d.Request, Committed: d.Committed[:]}
+		Request: d.Request, Committed: d.Committed[:], Protect: c.Authority.Active()}
 	for _, id := range d.Replicas {
 		if id != 0 {
 			m.Peers = append(m.Peers, uint64(id))

@@ -37,10 +37,11 @@ func newPipe(link *helperlink.Link) *pipe {
 	return &pipe{link: link, cancel: func() {}, taken: make(chan struct{}, 1), in: make(chan []byte, 1)}
 }
 
-func (p *pipe) connect(s *stream.Stream, dial uint64) {
+func (p *pipe) connect(s *stream.Stream, dial uint64, restricted bool) {
 	p.stream = s
 	p.cancel = p.link.RequestFD(func(tag uint64) proto.Message {
-		return &volumepb.Command{Body: &volumepb.Command_Connect{Connect: &volumepb.Connect{Tag: tag, Dial: dial}}}
+		connect := &volumepb.Connect{Tag: tag, Dial: dial, Restricted: restricted}
+		return &volumepb.Command{Body: &volumepb.Command_Connect{Connect: connect}}
 	}, func(file *os.File, err error) {
 		if err == nil && !p.over {
 			conn, _ := net.FileConn(file)

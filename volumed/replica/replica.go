@@ -45,6 +45,8 @@ type Replica struct {
 	Store *cas.Store
 	// Progress counts the bytes that were chunked, received, verified or unpacked.
 	Progress atomic.Uint64
+	// Protect makes Prune keep earlier heads, which a hostile owner could otherwise push out with new snapshots.
+	Protect bool
 
 	directory string
 	scanner   *snapshot.Scanner

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"time"
 
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
@@ -57,7 +58,11 @@ func (r *Replica) History() *volumepb.Reply {
 func (r *Replica) Prune(keep int, committed cas.Hash) error {
 	var automatic, manual int
 	var newer *snapshot.Snapshot
+	protected := r.protected(time.Now())
 	return r.remove(func(s *snapshot.Snapshot) bool {
+		if protected[s.ID] {
+			return false
+		}
 		if r.diverged(s) {
 			return r.redundant(s)
 		}
@@ -72,6 +77,36 @@ func (r *Replica) Prune(keep int, committed cas.Hash) error {
 		}
 		return (repeated || automatic > max(keep, 1)) && s.ID != committed
 	})
+}
+
+// ProtectFor is how far back Protect reaches.
+const ProtectFor = 7 * day
+
+const day = 24 * time.Hour
+
+// protected returns the snapshot that was the latest at each full hour of the last day and at each midnight (UTC) of
+// the last week, or else the first one. It uses the times of arrival, because a peer chooses those in the headers.
+func (r *Replica) protected(now time.Time) map[cas.Hash]bool {
+	if !r.Protect {
+		return nil
+	}
+	var ids []cas.Hash
+	arrived, keep := map[cas.Hash]time.Time{}, map[cas.Hash]bool{}
+	for _, s := range slices.Backward(r.snapshots) {
+		if info, err := os.Stat(r.path("snapshots", s.ID.String())); err == nil && s.Used {
+			ids, arrived[s.ID] = append(ids, s.ID), info.ModTime()
+		}
+	}
+	slices.SortStableFunc(ids, func(a, b cas.Hash) int { return arrived[a].Compare(arrived[b]) })
+	for at := now.Truncate(time.Hour); now.Sub(at) < ProtectFor+day && len(ids) > 0; at = at.Add(-time.Hour) {
+		for len(ids) > 1 && arrived[ids[len(ids)-1]].After(at) {
+			ids = ids[:len(ids)-1]
+		}
+		if now.Sub(at) <= day || at.Equal(at.Truncate(day)) {
+			keep[ids[len(ids)-1]] = true
+		}
+	}
+	return keep
 }
 
 // Discard deletes the branch that ends with a snapshot.

@@ -1,0 +1,270 @@
+package trust
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"colloid.net/internal/canonjson"
+	"colloid.net/workload"
+)
+
+// Roles of operators.
+const (
+	RoleAdmin  = "admin"  // signs everything but the roster
+	RoleDeploy = "deploy" // applies and deletes the workloads whose names have one of its prefixes
+)
+
+// Operator is an entry of the roster.
+type Operator struct {
+	Name     string   `json:"name"`
+	Key      Key      `json:"key"`
+	Role     string   `json:"role"`
+	Prefixes []string `json:"prefixes,omitempty"`
+}
+
+func (o Operator) covers(name string) bool {
+	return slices.ContainsFunc(o.Prefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
+}
+
+func (o Operator) maySign(s *Statement) error {
+	_, name, isWorkload := workload.SplitKey(s.Subject)
+	switch {
+	case o.Role == RoleAdmin:
+		return nil
+	case o.Role != RoleDeploy || !isWorkload || s.Freeze != 0:
+		return fmt.Errorf("operator %s is not an admin", o.Name)
+	case !o.covers(name):
+		return fmt.Errorf("operator %s may only deploy names that begin with %s", o.Name, strings.Join(o.Prefixes, " or "))
+	}
+	if spec, err := workload.Decode(s.Value); err == nil && spec.Group != "" && !o.covers(spec.Group) {
+		return fmt.Errorf("operator %s may not use the volumes of group %s", o.Name, spec.Group)
+	}
+	return nil
+}
+
+// historyMax bounds Ledger.History per workload. It exceeds the revisions that "colloid rollout undo" offers.
+const historyMax = 32
+
+// Ledger holds the statements in effect on one host. A statement is authorized once, when it is added, and stays
+// until another supersedes it. A host that cannot authorize anything therefore keeps its verified revisions.
+//
+// The zero Ledger trusts nothing. Statements must not be modified once added.
+type Ledger struct {
+	Pinned  Key    `json:"pinned"` // by host policy, or zero
+	Root    Key    `json:"root"`   // the pinned key or its latest successor
+	Cluster ID     `json:"cluster"`
+	Epoch   uint64 `json:"epoch"` // of Root's newest roster; 0 until one arrives
+	// Heads maps subjects to the statements that none supersedes. Several are a conflict.
+	Heads map[string][]*Statement `json:"heads"`
+	// History lists the specs of each workload that were once in effect, newest first.
+	History map[string][]Digest `json:"history,omitempty"`
+}
+
+// View is meshd's answer to api.CodeTrust.
+type View struct {
+	Ledger
+	Cell ID `json:"cell"` // the local one
+}
+
+// Clone returns a copy that later calls of Add do not affect.
+func (l *Ledger) Clone() *Ledger {
+	c := *l
+	c.Heads, c.History = maps.Clone(l.Heads), maps.Clone(l.History)
+	return &c
+}
+
+// Pin applies the root in host policy.
+func (l *Ledger) Pin(root Key) {
+	if root != l.Pinned && root != l.Root && (!root.IsZero() || l.Epoch == 0) {
+		delete(l.Heads, SubjectRoot)
+		l.begin(root, 0)
+	}
+	l.Pinned = root
+}
+
+func (l *Ledger) begin(root Key, epoch uint64) {
+	l.Root, l.Epoch = root, epoch
+	maps.DeleteFunc(l.Heads, func(subject string, _ []*Statement) bool {
+		return subject == SubjectRoster || strings.HasPrefix(subject, PrefixOperator)
+	})
+}
+
+// Statements returns all heads in the order of Compare.
+func (l *Ledger) Statements() []*Statement {
+	all := slices.Concat(slices.Collect(maps.Values(l.Heads))...)
+	slices.SortFunc(all, Compare)
+	return all
+}
+
+// Operators returns the roster, sorted by name.
+func (l *Ledger) Operators() (roster []Operator) {
+	for subject, heads := range l.Heads {
+		if !strings.HasPrefix(subject, PrefixOperator) {
+			continue
+		}
+		var o Operator
+		if canonjson.Unmarshal(heads[0].Value, &o) == nil {
+			roster = append(roster, o)
+		}
+	}
+	slices.SortFunc(roster, func(a, b Operator) int { return strings.Compare(a.Name, b.Name) })
+	return roster
+}
+
+// Operator looks a key up in the roster.
+func (l *Ledger) Operator(key Key) (Operator, bool) {
+	for _, o := range l.Operators() {
+		if o.Key == key {
+			return o, true
+		}
+	}
+	return Operator{}, false
+}
+
+// Frozen reports whether "colloid freeze" is in effect. It wins over a concurrent unfreeze.
+func (l *Ledger) Frozen() bool {
+	return slices.ContainsFunc(l.Heads[SubjectFreeze], func(s *Statement) bool { return len(s.Value) > 0 })
+}
+
+// Check is the result of one admission check.
+type Check struct {
+	Name   string
+	Passed bool
+	Detail string
+}
+
+// Checks runs the admission checks on a statement whose signature is valid. Their order is fixed, and they end with
+// the first failure.
+func (l *Ledger) Checks(s *Statement) (checks []Check) {
+	check := func(name string, passed bool, yes, no string) bool {
+		if !passed {
+			yes = no
+		}
+		checks = append(checks, Check{name, passed, yes})
+		return passed
+	}
+	o, listed := l.Operator(s.Signer)
+	refusal, unfrozen := o.maySign(s), "not frozen"
+	exempt := slices.ContainsFunc(l.Heads[SubjectFreeze], func(f *Statement) bool { return f.Stamp == s.Freeze })
+	if l.Frozen() {
+		unfrozen = "frozen at this revision"
+	}
+	_ = check("root", l.Epoch != 0, fmt.Sprintf("%.16s", l.Root),
+		fmt.Sprintf("no roster signed by root %.16s has arrived", l.Root)) &&
+		check("roster", s.Cluster == l.Cluster && s.Epoch == l.Epoch, fmt.Sprint("epoch ", l.Epoch),
+			"it was not signed under the current roster") &&
+		check("signature", listed, "by "+o.Name, fmt.Sprintf("key %.16s is not in the roster", s.Signer)) &&
+		check("role", refusal == nil, o.Role, fmt.Sprint(refusal)) &&
+		check("freeze", !l.Frozen() || !s.IsWorkload() || exempt, unfrozen, "the cluster is frozen until `colloid unfreeze`")
+	return checks
+}
+
+// Authorize returns the reason why Add would refuse s, or nil.
+func (l *Ledger) Authorize(s *Statement) error {
+	if !s.NeedsRoot() {
+		checks := l.Checks(s)
+		if last := checks[len(checks)-1]; !last.Passed {
+			return errors.New(last.Detail)
+		}
+		return nil
+	}
+	retired := func(old *Statement) bool { return bytes.Equal(old.Signer[:], s.Value) }
+	switch {
+	case s.Signer != l.Root || l.Root.IsZero():
+		return errors.New("it is not signed by the cluster's root key")
+	case l.Epoch != 0 && s.Cluster != l.Cluster:
+		return errors.New("it belongs to another cluster")
+	case s.level() == levelRoot:
+		if len(s.Value) != len(l.Root) || Key(s.Value).IsZero() || retired(s) || slices.ContainsFunc(l.Heads[SubjectRoot], retired) {
+			return errors.New("the next root key is malformed or was used before")
+		}
+	case s.Epoch < max(l.Epoch, 1) || s.level() == levelOperator && s.Epoch != l.Epoch:
+		return errors.New("it does not belong to the current roster")
+	}
+	return nil
+}
+
+// Obsolete reports whether s or a successor has been added.
+func (l *Ledger) Obsolete(s *Statement) bool {
+	return slices.ContainsFunc(l.Heads[s.Subject], func(head *Statement) bool {
+		return bytes.Equal(head.Signature, s.Signature) || head.Epoch == s.Epoch && head.supersedes(s)
+	})
+}
+
+// Add puts a statement into effect, unless it is obsolete. The caller must have verified the signature. A refused
+// statement may become acceptable after one that Governs.
+func (l *Ledger) Add(s *Statement) (changed bool, err error) {
+	if l.Obsolete(s) {
+		return false, nil
+	}
+	if err := l.Authorize(s); err != nil {
+		return false, err
+	}
+	if l.Heads == nil {
+		l.Heads = map[string][]*Statement{}
+	}
+	switch {
+	case s.level() == levelRoot:
+		l.begin(Key(s.Value), 0)
+	case s.level() == levelRoster && s.Epoch > l.Epoch:
+		l.begin(l.Root, s.Epoch)
+		l.Cluster = s.Cluster
+	case s.IsWorkload():
+		l.remember(s)
+	}
+	heads := append(slices.DeleteFunc(slices.Clone(l.Heads[s.Subject]), func(old *Statement) bool {
+		return old.Epoch != s.Epoch || s.supersedes(old)
+	}), s)
+	slices.SortFunc(heads, Compare)
+	l.Heads[s.Subject] = heads
+	return true, nil
+}
+
+func (l *Ledger) remember(s *Statement) {
+	if l.History == nil {
+		l.History = map[string][]Digest{}
+	}
+	history := []Digest{sha256.Sum256(s.Value)}
+	for _, digest := range append([]Digest{s.Rollback}, l.History[s.Subject]...) {
+		if len(history) < historyMax && !digest.IsZero() && !slices.Contains(history, digest) {
+			history = append(history, digest)
+		}
+	}
+	if l.History[s.Subject] = history; len(s.Value) == 0 {
+		delete(l.History, s.Subject)
+	}
+}
+
+// Permits returns nil if an encoded spec may start: it is a head, a scheduled run of one, or the rollback revision
+// of one that rolls back automatically or is in conflict.
+func (l *Ledger) Permits(key string, raw []byte) error {
+	heads, digest := l.Heads[key], Digest(sha256.Sum256(raw))
+	for _, head := range heads {
+		if bytes.Equal(head.Value, raw) {
+			return nil
+		}
+		spec, err := workload.Decode(head.Value)
+		if err == nil && (head.Rollback == digest && (spec.Update.AutoRollback || len(heads) > 1) || isRun(spec, raw)) {
+			return nil
+		}
+	}
+	if slices.Contains(l.History[key], digest) || len(heads) > 0 && len(l.History[key]) == 0 {
+		return errors.New("a newer signed revision has retired this one")
+	}
+	return errors.New("this revision has no signature that chains to the pinned root")
+}
+
+func isRun(job *workload.Spec, raw []byte) bool {
+	run, err := workload.Decode(raw)
+	if err != nil || job.Schedule == "" {
+		return false
+	}
+	job.Schedule, job.Run = "", run.Run
+	expected, _ := workload.Encode(job)
+	return bytes.Equal(expected, raw)
+}

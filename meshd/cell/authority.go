@@ -1,0 +1,64 @@
+package cell
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/authority"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/seal"
+	"colloid.net/meshd/state"
+)
+
+var errUnsigned = errors.New("this cluster requires an operator's signature")
+
+// reader is the store as controllers and operators see it: where signatures are required, verified registers replace
+// the stored ones.
+type reader struct{ c *Cell }
+
+func (r reader) signed(name []byte) bool { return r.c.authority.Active() && state.NeedsSignature(name) }
+
+func (r reader) Hash(name []byte) uint64 { return r.c.store.Hash(name) }
+
+func (r reader) Get(name []byte) (register, bool) {
+	if r.signed(name) {
+		verified, found := r.c.authority.Registers()[string(name)]
+		return verified, found
+	}
+	return r.c.store.Get(name)
+}
+
+func (r reader) Walk(prefix string, yield func(register) bool) {
+	verified := r.c.authority.Registers()
+	for _, name := range slices.Sorted(maps.Keys(verified)) {
+		if strings.HasPrefix(name, prefix) && !yield(verified[name]) {
+			return
+		}
+	}
+	r.c.store.Walk(prefix, func(stored register) bool { return r.signed(stored.Name()) || yield(stored) })
+}
+
+func (h host) Authority() controller.Authority { return h.c.authority }
+func (h host) MembershipChanged()              { h.c.controllers.clusterChanged() }
+func (h host) Reread(name string)              { h.c.changed([]byte(name), change{}) }
+
+// Authority returns the controller of operator signatures.
+func (c *Cell) Authority() *authority.Controller { return c.authority }
+
+// DigestKey returns the key of the cluster's environment digests, which decrypts nothing.
+func DigestKey(c *Cell) []byte { return seal.DigestKey(c.lifecycle.Cluster().Key) }
+
+// unwrap converts a signed write to the plain request that it stands for. It returns the function that stores it.
+func unwrap(c *Cell, code *api.Code, write *api.WriteRequest) (store func(done func(error)), err error) {
+	if *code != api.CodeSignedWrite {
+		return func(done func(error)) { c.operatorWrite(write.Key, slices.Clone(write.Value), done) }, nil
+	}
+	write.Value, store, err = c.authority.Open(write.Key, write.Value)
+	if *code = api.CodeSet; len(write.Value) == 0 {
+		*code = api.CodeDelete
+	}
+	return store, err
+}

@@ -1,0 +1,17 @@
+package controller
+
+import (
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/wire"
+)
+
+// Authority reports what operators have signed. Until it is active, it permits everything.
+type Authority interface {
+	// Active reports whether the cluster requires operator signatures.
+	Active() bool
+	// Permits reports whether an encoded spec may start. An empty spec asks whether the workload may be deleted.
+	Permits(key string, spec []byte) bool
+	Admitted(wire.CellID) bool
+	// Explain returns the signature checks of a workload.
+	Explain(key string) []api.AdmissionCheck
+}

@@ -1,0 +1,47 @@
+package daemon
+
+import (
+	"time"
+
+	"colloid.net/internal/policyfile"
+	"colloid.net/internal/trust"
+	"colloid.net/internal/trustfile"
+	"colloid.net/meshd/authority"
+	"colloid.net/meshd/cell"
+)
+
+// trustFiles connects the authority to the host's pin and to the saved ledger.
+type trustFiles struct {
+	daemon *Daemon
+	files  *trustfile.Files
+	saved  uint64 // version of the ledger
+}
+
+func (t *trustFiles) open(d *Daemon) authority.Config {
+	files, ledger := trustfile.Open(policyfile.Options{Path: d.options.TrustPolicy, Directory: d.options.Directory})
+	t.daemon, t.files = d, files
+	root, _ := files.Pin() // watch reports the error
+	ledger.Pin(root)
+	return authority.Config{Ledger: ledger, Accepted: func(s *trust.Statement) { d.runner.SendStatement(s) }}
+}
+
+// watch applies changes of the pin and saves the ledger until the daemon stops. The store is durable first, so a
+// crash loses nothing that cannot be verified again.
+func (t *trustFiles) watch() {
+	for d := t.daemon; ; time.Sleep(time.Second) {
+		root, err := t.files.Pin()
+		var changed *trust.Ledger
+		var version uint64
+		if !d.Inspect(func(c *cell.Cell) {
+			c.Do(d.reactor.Now(), func() { c.Authority().SetPin(root, err) })
+			if ledger, v := c.Authority().Ledger(); v != t.saved {
+				changed, version = ledger.Clone(), v
+			}
+		}) {
+			return
+		}
+		if changed != nil && t.files.Save(changed) == nil {
+			t.saved = version
+		}
+	}
+}

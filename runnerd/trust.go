@@ -1,0 +1,101 @@
+package runnerd
+
+import (
+	"errors"
+	"fmt"
+
+	"colloid.net/internal/audit"
+	"colloid.net/internal/trust"
+	"colloid.net/internal/trustfile"
+	"colloid.net/ipc/runnerpb"
+	"colloid.net/workload"
+)
+
+// verifier checks operator signatures on a host that pins a root key. It keeps a ledger of its own, so that a
+// compromised meshd cannot start a revision that this host has seen retired.
+type verifier struct {
+	s      *Supervisor
+	files  *trustfile.Files
+	ledger *trust.Ledger
+	err    error // of the pin file
+	dirty  bool  // the ledger is not saved
+	retry  bool  // a revision was refused, and may be permitted by the next statement
+}
+
+func (v *verifier) open(s *Supervisor) {
+	options := s.options.Process.Policy
+	options.Path = s.options.TrustPolicy
+	v.s = s
+	v.files, v.ledger = trustfile.Open(options)
+	v.refresh()
+}
+
+func (v *verifier) pinned() bool { return !v.ledger.Pinned.IsZero() }
+
+// refresh applies the pin and saves the ledger. If the disk is full, the ledger in memory still applies.
+func (v *verifier) refresh() {
+	root, err := v.files.Pin()
+	if root != v.ledger.Pinned || (err == nil) != (v.err == nil) {
+		outcome := "root " + root.String()
+		if err != nil {
+			outcome = err.Error()
+		}
+		v.s.audit.Record(audit.Source{}, "policy "+v.s.options.TrustPolicy, outcome)
+		v.ledger.Pin(root)
+		v.err, v.dirty = err, true
+		v.s.forgetDenials()
+		v.s.relist() // meshd answers with all statements
+	}
+	v.dirty = v.dirty && v.files.Save(v.ledger) != nil
+}
+
+func (v *verifier) add(from *session, raw []byte) {
+	if !v.pinned() || v.err != nil {
+		return
+	}
+	s, err := trust.Decode(raw)
+	if err != nil {
+		from.Audit("statement", err)
+		return
+	}
+	changed, err := v.ledger.Add(s)
+	if changed || err != nil && s.Subject != trust.SubjectRoot {
+		operator, _ := v.ledger.Operator(s.Signer)
+		from.Audit(fmt.Sprintf("statement %q revision %d by %.16s %s", s.Subject, s.Revision, s.Signer, operator.Name), err)
+	}
+	if v.dirty = v.dirty || changed; changed && v.retry && s.IsWorkload() {
+		v.retry = false
+		v.s.forgetDenials()
+		v.s.relist()
+	}
+}
+
+// admit checks that an operator signed the spec of a Start command and has not retired it.
+func (v *verifier) admit(i *instance, m *runnerpb.Start) error {
+	if !v.pinned() {
+		if v.err != nil && !admittedBeforeReboot(v.s.options.Directory, i) {
+			return v.err
+		}
+		return nil
+	}
+	if err := v.ledger.Permits(m.Key, m.Spec); err != nil {
+		v.retry = true
+		return err
+	}
+	return nil
+}
+
+// checkEnvironment compares secrets, files and launch settings with the digest in the signed spec. meshd chooses the
+// digest key, but matching other content would take a second preimage of SHA-256.
+func (v *verifier) checkEnvironment(i *instance, m *runnerpb.Start, supplied workload.Environment) error {
+	if !v.pinned() {
+		return nil
+	}
+	supplied.Launch = m.Launch
+	plain, err := workload.EncodeEnvironment(&supplied)
+	_, name, _ := workload.SplitKey(i.key)
+	if err != nil || workload.EnvironmentDigest(m.DigestKey, name, plain) != i.spec.EnvironmentDigest {
+		return errors.New("the secrets, files or launch settings differ from those that the operator signed")
+	}
+	return nil
+}
