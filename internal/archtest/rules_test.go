@@ -33,6 +33,8 @@ var layers = [][]string{
 	{"meshd/vip"},
 	{"meshd/events", "meshd/watch", "meshd/body"},
 	{"meshd/volume", "meshd/authority"},
+	{"meshd/restart", "meshd/events", "meshd/watch", "meshd/body"},
+	{"meshd/volume"},
 	{"meshd/admission", "meshd/transport"},
 	{"meshd/lifecycle"},
 	{"meshd/cell", "meshd/orchestrator"},
@@ -105,7 +107,7 @@ var pure = []string{
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
 	"meshd/transport", "meshd/lifecycle", "internal/ratelimit", "meshd/volume",
-	"meshd/stream", "meshd/events", "meshd/watch", "meshd/admission", "meshd/orchestrator",
+	"meshd/stream", "meshd/restart", "meshd/events", "meshd/watch", "meshd/admission", "meshd/orchestrator",
 	"meshd/cell", "meshd/controller", "meshd/body", "meshd/assembly",
 }
 
