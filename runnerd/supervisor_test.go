@@ -87,6 +87,7 @@ func (h *host) open() *runnerd.Supervisor {
 	h.t.Helper()
 	s, err := runnerd.Open(runnerd.Options{
 		Directory: h.directory, PolicyFile: h.policy, Groups: h.groups, Timing: h.timing, Worker: h.worker, ImagesCommand: h.images,
+		TrustPolicy: h.policy + ".trust",
 	})
 	if err != nil {
 		h.t.Fatal(err)

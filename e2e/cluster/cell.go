@@ -22,6 +22,8 @@ import (
 
 // Cell is one machine of the cluster.
 type Cell struct {
+	ClientEnvironment []string // added to the commands of Run
+
 	Name      string
 	Address   netip.Addr
 	Directory string   // state root
@@ -296,6 +298,7 @@ func (c *Cell) run(ctx context.Context, user *syscall.Credential, arguments ...s
 	command := exec.CommandContext(ctx, c.cluster.Program("colloid"),
 		append([]string{"--socket", c.Socket()}, arguments...)...)
 	command.SysProcAttr = &syscall.SysProcAttr{Credential: user}
+	command.Env = append(os.Environ(), c.ClientEnvironment...)
 	var output, messages bytes.Buffer
 	command.Stdout, command.Stderr = &output, &messages
 	err := command.Run()

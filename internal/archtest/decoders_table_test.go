@@ -16,6 +16,11 @@ var unfuzzed = map[string]string{
 	"meshd/vip Controller.KeyChanged":      "passes the value to protobuf",
 	"meshd/vip Controller.receive":         "passes fixed-size records to wire.ParseGatewayClaim, which is fuzzed",
 
+	"meshd/authority Controller.decode": "passes its input to trust.Decode, which is fuzzed",
+	"internal/cli parsePublicKey":       "passes its input to canonjson, which is fuzzed",
+	"internal/cli readDocument":         "passes its input to canonjson, which is fuzzed",
+	"internal/audit Log.restore":        "copies its own file unparsed",
+
 	"internal/doctor Host.kernel":  "reads two numbers from the kernel",
 	"runnerd admittedBeforeReboot": "only compares its own file",
 	"internal/policyfile Read":     "returns the text unparsed, bounded",

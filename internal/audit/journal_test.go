@@ -143,3 +143,16 @@ func TestSavedCheckpointExposesARewriteWithTheKey(t *testing.T) {
 		t.Fatal("the rewrite passed")
 	}
 }
+
+func FuzzUnsignedTail(f *testing.F) {
+	f.Add([]byte("2026-01-01T00:00:00.000Z self stop: allowed\t6\tabc\n"))
+	f.Fuzz(func(t *testing.T, tail []byte) {
+		l, lines := filled(t)
+		l.Close()
+		must(t, os.WriteFile(l.path, bytes.Join(append(lines, tail), nil), 0o640))
+		_, err := Verify(l.path, nil)
+		must(t, err)
+		_, err = Tail(l.path, 3)
+		must(t, err)
+	})
+}

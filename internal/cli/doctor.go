@@ -13,6 +13,8 @@ import (
 
 	"colloid.net/internal/doctor"
 	"colloid.net/internal/launcher"
+	"colloid.net/internal/policyfile"
+	"colloid.net/internal/trustfile"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 )
@@ -61,6 +63,13 @@ func installedPolicies(a *app) []string {
 func checkPolicy(ctx context.Context, a *app, name, file string) error {
 	if name == "" {
 		name, _, _ = strings.Cut(filepath.Base(file), ".")
+	}
+	if name+".policy" == trustfile.PolicyName {
+		text, err := policyfile.Read(file, nil)
+		if err == nil {
+			_, err = trustfile.Parse(file, text)
+		}
+		return err
 	}
 	if !launcher.IsHelper(name) {
 		return fmt.Errorf("%s: no helper is called %q; rename the file or use --helper", file, name)

@@ -3,13 +3,13 @@ package trust
 import (
 	"bytes"
 	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
-	"colloid.net/internal/canonjson"
 	"colloid.net/workload"
 )
 
@@ -108,7 +108,7 @@ func (l *Ledger) Operators() (roster []Operator) {
 			continue
 		}
 		var o Operator
-		if canonjson.Unmarshal(heads[0].Value, &o) == nil {
+		if json.Unmarshal(heads[0].Value, &o) == nil {
 			roster = append(roster, o)
 		}
 	}

@@ -136,15 +136,11 @@ func (c *Controller) verify(name []byte, e crdt.Entry) crdt.Verdict {
 	return crdt.Valid
 }
 
-func (c *Controller) statementsIn(r crdt.Register) (all []*trust.Statement) {
-	for raw := r.Entries(); len(raw) > 0; {
-		_, value, rest, _ := wire.NextEntry(raw)
-		if s, err := c.decode(slices.Concat(wire.ProofAt(raw), value)); err == nil {
-			all = append(all, s)
-		}
-		raw = rest
-	}
-	return all
+// statementIn returns the statement in a register, or nil.
+func (c *Controller) statementIn(r crdt.Register) *trust.Statement {
+	e := r.SignedEntry()
+	s, _ := c.decode(slices.Concat(e.Proof, e.Value))
+	return s
 }
 
 // syncing reports whether arriving keys may be old ones.
@@ -158,10 +154,8 @@ func (c *Controller) KeyChanged(_ state.FamilyID, name []byte) {
 	if c.ledger.Epoch == 0 && c.syncing() {
 		c.deferred = true // an old roster would admit the statements of operators who have since been removed
 	} else if r, found := c.host.Store().Get(name); found {
-		for _, s := range c.statementsIn(r) {
-			if c.add(s, !c.syncing()) && s.Governs() {
-				c.retry()
-			}
+		if s := c.statementIn(r); s != nil && c.add(s, !c.syncing()) && s.Governs() {
+			c.retry()
 		}
 	}
 }
@@ -170,7 +164,7 @@ func (c *Controller) KeyChanged(_ state.FamilyID, name []byte) {
 func (c *Controller) replay() {
 	defer func() { c.deferred = false }()
 	c.host.Store().Walk(state.PrefixTrust, func(r crdt.Register) bool {
-		for _, s := range c.statementsIn(r) {
+		if s := c.statementIn(r); s != nil {
 			c.refused[s.Slot()] = refusal{Statement: s, since: c.refused[s.Slot()].since}
 		}
 		return true
@@ -209,7 +203,9 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 	}
 	if err != nil {
 		r := refusal{s, err, c.refused[s.Slot()].since}
-		if fresh {
+		if s.Epoch < c.ledger.Epoch && c.settles != clock.Never {
+			r.since = 0 // overtaken by the new roster
+		} else if fresh {
 			r.since = c.host.Now()
 		}
 		c.refused[s.Slot()] = r

@@ -75,7 +75,8 @@ func (c *Controller) Status(status *api.Status) {
 		alarm("critical", "ignored an unsigned change of "+c.unsigned, hintIgnored)
 	}
 	for _, slot := range slices.Sorted(maps.Keys(c.refused)) {
-		if r := c.refused[slot]; r.since != 0 && now.Sub(r.since) > alarmAfter && now.Sub(r.since) < alarmFor {
+		r := c.refused[slot]
+		if r.since != 0 && !c.ledger.Obsolete(r.Statement) && now.Sub(r.since) > alarmAfter && now.Sub(r.since) < alarmFor {
 			alarm("critical", fmt.Sprintf("ignored a signed change of %s: %v", r.Subject, r.reason), hintIgnored)
 			break
 		}

@@ -41,9 +41,10 @@ func (r reader) Walk(prefix string, yield func(register) bool) {
 	r.c.store.Walk(prefix, func(stored register) bool { return r.signed(stored.Name()) || yield(stored) })
 }
 
-func (h host) Authority() controller.Authority { return h.c.authority }
-func (h host) MembershipChanged()              { h.c.controllers.clusterChanged() }
-func (h host) Reread(name string)              { h.c.changed([]byte(name), change{}) }
+func (h host) Authority() controller.Authority      { return h.c.authority }
+func (h host) MembershipChanged()                   { h.c.controllers.clusterChanged() }
+func (h lifecycleHost) Verified() controller.Reader { return reader{h.c} }
+func (h host) Reread(name string)                   { h.c.changed([]byte(name), change{}) }
 
 // Authority returns the controller of operator signatures.
 func (c *Cell) Authority() *authority.Controller { return c.authority }

@@ -45,7 +45,8 @@ func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 		c.counters.rejected++
 		return outcome
 	}
-	if outcome.OwnDotAhead {
+	// A forged context could use up the incarnations, and a cell with a new ID is no longer admitted.
+	if outcome.OwnDotAhead && (!c.authority.Active() || len(wire.ProofAt(record.Entries)) > 0) {
 		c.noteOwnDotAhead(record)
 	}
 	if outcome.DuplicateDot {

@@ -271,7 +271,6 @@ func (d *Daemon) open() (err error) {
 	if err != nil {
 		return err
 	}
-	config.Authority = d.trust.open(d)
 	d.runner = runnerclient.New(d.link(runnerclient.Name), config.Self, config.Addresses[0].Address.Addr())
 	d.assembly = assembly.New(assembly.Config{
 		Volumes:      volume.Config{Desire: d.volumes.Desire, Random: config.Random.Uint64},
@@ -323,8 +322,9 @@ func (d *Daemon) configuration(loaded storage.Loaded) (cell.Config, error) {
 		hostname, _ = os.Hostname()
 	}
 	return cell.Config{
-		Identity: identity.New(loaded.Seed),
-		Self:     loaded.Self, Incarnation: loaded.Incarnation, SecretHash: loaded.SecretHash,
+		Authority: d.trust.open(d),
+		Identity:  identity.New(loaded.Seed),
+		Self:      loaded.Self, Incarnation: loaded.Incarnation, SecretHash: loaded.SecretHash,
 		Cluster: cell.Cluster{Key: seal.Key(loaded.Cluster.Key), Joined: loaded.Cluster.Joined},
 		Peers:   loaded.Peers, Snapshot: loaded.Snapshot, Writes: loaded.Writes,
 		Joining: loaded.Joining, Lost: loaded.Lost, Renewed: loaded.Renewed,

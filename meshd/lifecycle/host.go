@@ -13,6 +13,8 @@ import (
 
 // Host is the lifecycle's access to the cell.
 type Host interface {
+	// Verified returns the store without the workloads that lack a required signature.
+	Verified() controller.Reader
 	Persistence
 	Writer
 	Now() clock.Instant

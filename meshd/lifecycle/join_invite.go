@@ -66,7 +66,8 @@ func (l *Lifecycle) empty() bool {
 	invited := l.joining != nil && l.joining.invited && l.config.Lost == ""
 	empty := (l.phase == Active || l.enteringCluster() || invited) && (l.pendingJoin == nil || len(l.pendingJoin.keys) == 0)
 	l.store.Walk("", func(r crdt.Register) bool {
-		empty = empty && (r.Absent() || state.CategoryOf(r.Name()) != state.Operator)
+		empty = empty && (r.Absent() || state.CategoryOf(r.Name()) != state.Operator) &&
+			state.FamilyOf(r.Name()).ID != state.FamilyTrust
 		return empty
 	})
 	return empty

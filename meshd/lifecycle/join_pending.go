@@ -197,7 +197,7 @@ func (l *Lifecycle) dropPendingJoin() {
 // operatorKeys returns the operator-written keys, including those still waiting to be imported.
 func (l *Lifecycle) operatorKeys() []importedKey {
 	var keys []importedKey
-	l.store.Walk("", func(r crdt.Register) bool {
+	l.host.Verified().Walk("", func(r crdt.Register) bool {
 		if state.CategoryOf(r.Name()) != state.Operator {
 			return true
 		}

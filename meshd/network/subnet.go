@@ -33,6 +33,7 @@ func (c *Controller) rivals(self wire.CellID) iter.Seq2[controller.Member, state
 		}
 		for m := range c.host.Members() {
 			claim, ok := c.claims[m.ID]
+			ok = ok && c.host.Authority().Admitted(m.ID)
 			if ok && m.ID != self && m.State != state.Gone && (m.InService || !live[claim.PublicKey]) && !yield(m, claim) {
 				return
 			}

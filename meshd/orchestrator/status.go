@@ -22,6 +22,7 @@ type reporter struct{ o *Orchestrator }
 func (o *Orchestrator) Status(status *api.Status) {
 	o.freshPlan()
 	status.Workloads = o.reporter.workloadStatuses()
+	status.Alarms = append(status.Alarms, o.reporter.unsignedAlarms()...)
 	status.Cell.Helpers = slices.Insert(status.Cell.Helpers, 0, api.HelperInfo{
 		Name: "runnerd", Connected: o.runner.connected, Version: o.runner.hello.Software,
 		Degradations: o.runner.hello.Degradations, SilentSeconds: o.reporter.silence(),

@@ -251,6 +251,7 @@ func (c *Controller) tunnelsOf(a *address) map[wire.CellID]netip.Addr {
 func (c *Controller) gatewaysOf(ip netip.Addr) (gateways []wire.CellID) {
 	for _, id := range slices.Sorted(maps.Keys(c.records)) {
 		m, known := c.host.Member(id)
+		known = known && c.host.Authority().Admitted(id)
 		if known && m.State != state.Gone && slices.ContainsFunc(c.records[id][poolsSubject].GetPools(), func(s string) bool {
 			pool, _ := netip.ParsePrefix(s)
 			return pool.Contains(ip)

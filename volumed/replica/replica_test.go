@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
@@ -277,5 +278,20 @@ func TestRecordSurvivesCorruption(t *testing.T) {
 	flip(t, path)
 	if got, err := disk.ReadRecord(path); !bytes.Equal(got, []byte("new")) {
 		t.Fatalf("got %q, %v", got, err)
+	}
+}
+
+func TestNewSnapshotsCannotPushOutProtectedOnes(t *testing.T) {
+	r := own(t, open(t, t.TempDir()), 1)
+	r.Protect = true
+	for i, version := range []string{"expired", "good"} {
+		at := time.Now().Add(time.Duration(i-20) * day)
+		must(t, os.Chtimes(r.path("snapshots", commit(t, r, version, "").ID.String()), at, at))
+	}
+	for _, version := range []string{"junk1", "junk2", "junk3"} {
+		must(t, r.Prune(1, commit(t, r, version, "").ID))
+	}
+	if got := state(t, r); !strings.HasSuffix(got, " good") {
+		t.Fatal(got)
 	}
 }

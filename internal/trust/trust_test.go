@@ -1,0 +1,141 @@
+package trust_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"math/rand/v2"
+	"os"
+	"reflect"
+	"testing"
+
+	"colloid.net/internal/canonjson"
+	"colloid.net/internal/trust"
+	"colloid.net/internal/trust/trusttest"
+	"colloid.net/workload"
+)
+
+var sign = trusttest.Sign
+
+func add(t *testing.T, l *trust.Ledger, all ...*trust.Statement) *trust.Ledger {
+	t.Helper()
+	for _, s := range all {
+		if _, err := l.Add(s); err != nil {
+			t.Fatal(s.Subject, err)
+		}
+	}
+	return l
+}
+
+func newLedger(t *testing.T) *trust.Ledger {
+	return add(t, &trust.Ledger{Root: trusttest.Key("root")}, trusttest.Roster("root", 7, 2, "shop")...)
+}
+
+func encode(t *testing.T, s workload.Spec) []byte {
+	s.Runtime, s.Image, s.Replicas = workload.RuntimeProcess, "/bin/a", 1
+	raw, err := workload.Encode(&s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return raw
+}
+
+// The vectors were made with Python's json module and OpenSSL.
+func TestPublishedVectors(t *testing.T) {
+	var vectors []struct {
+		Message   string
+		Statement json.RawMessage
+	}
+	text, _ := os.ReadFile("testdata/vectors.json")
+	if err := json.Unmarshal(text, &vectors); err != nil {
+		t.Fatal(err)
+	}
+	for _, v := range vectors {
+		var s trust.Statement
+		err := canonjson.Unmarshal(v.Statement, &s)
+		message, _ := s.Message()
+		raw := s.Encode()
+		if _, invalid := trust.Decode(raw); err != nil || invalid != nil || string(message) != v.Message {
+			t.Fatalf("%s: %v, %v", message, err, invalid)
+		}
+		for i := range raw {
+			raw[i] ^= 1
+			if _, err := trust.Decode(raw); err == nil {
+				t.Errorf("%s: byte %d is not signed", s.Subject, i)
+			}
+			raw[i] ^= 1
+		}
+	}
+}
+
+func TestLedgerRefusesUnauthorizedStatements(t *testing.T) {
+	l, v := newLedger(t), []byte("x")
+	add(t, l, sign(l, "shop", "spread.shop-web", v))
+	next := trusttest.Key("evil")
+	theft := encode(t, workload.Spec{Stateful: true, Group: "db", Volumes: []workload.Volume{{Name: "d", MountPath: "/d"}}})
+	for name, s := range map[string]*trust.Statement{
+		"unknown key":      sign(l, "evil", "spread.web", v),
+		"other prefix":     sign(l, "shop", "spread.web", nil),
+		"other volume":     sign(l, "shop", "stateful.shop-x", theft),
+		"deployer admits":  sign(l, "shop", "admit.shop", v),
+		"deployer exempts": sign(l, "shop", "spread.shop-web", v, func(s *trust.Statement) { s.Freeze = 1 }),
+		"other cluster":    sign(l, "admin", "spread.web", v, func(s *trust.Statement) { s.Cluster++ }),
+		"future epoch":     sign(l, "admin", "spread.web", v, func(s *trust.Statement) { s.Epoch++ }),
+		"admin as root":    sign(l, "admin", "root", next[:]),
+		"old roster":       trusttest.Roster("root", 7, 1)[0],
+		"removed operator": trusttest.Roster("root", 7, 1, "evil")[2],
+	} {
+		if _, err := l.Add(s); err == nil {
+			t.Errorf("%s was accepted", name)
+		}
+	}
+}
+
+func TestLedgersConvergeInAnyOrder(t *testing.T) {
+	random, base := rand.New(rand.NewPCG(1, 2)), newLedger(t)
+	for range 8 {
+		var all []*trust.Statement
+		for range 20 { // each writer has seen some of the earlier writes
+			l := base.Clone()
+			for _, s := range all {
+				if random.IntN(3) > 0 {
+					add(t, l, s)
+				}
+			}
+			all = append(all, sign(l, "admin", "spread.web", nil, func(s *trust.Statement) { s.Cell = trust.ID(len(all)) }))
+		}
+		want := add(t, newLedger(t), all...).Heads
+		random.Shuffle(len(all), reflect.Swapper(all))
+		if got := add(t, newLedger(t), all...).Heads; !reflect.DeepEqual(got, want) {
+			t.Fatal("the heads depend on the order")
+		}
+	}
+}
+
+func TestScheduledRunsNeedNoSignature(t *testing.T) {
+	l, job := newLedger(t), workload.Spec{Job: true, Restart: workload.RestartNever, Schedule: "@daily"}
+	add(t, l, sign(l, "admin", "job.a", encode(t, job)))
+	job.Schedule, job.Run = "", 5
+	if err := l.Permits("job.a", encode(t, job)); err != nil {
+		t.Error(err)
+	}
+	if job.Arguments = []string{"evil"}; l.Permits("job.a", encode(t, job)) == nil {
+		t.Error("an altered run is permitted")
+	}
+}
+
+func FuzzDecode(f *testing.F) {
+	f.Add(trusttest.Roster("root", 7, 1)[1].Encode())
+	f.Fuzz(func(t *testing.T, raw []byte) {
+		_ = new(trust.ID).UnmarshalText(raw)
+		if s, err := trust.Decode(raw); err == nil && !bytes.Equal(s.Encode(), raw) {
+			t.Fatal("a statement has two encodings")
+		}
+	})
+}
+
+func BenchmarkDecode(b *testing.B) {
+	raw := sign(new(trust.Ledger), "admin", "spread.web", make([]byte, 200)).Encode()
+	for b.Loop() {
+		trust.Decode(raw)
+	}
+}

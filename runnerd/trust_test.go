@@ -1,0 +1,74 @@
+package runnerd_test
+
+import (
+	"crypto/sha256"
+	"os"
+	"strings"
+	"testing"
+
+	"colloid.net/internal/trust"
+	"colloid.net/internal/trust/trusttest"
+	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/runnerdtest"
+	"colloid.net/workload"
+)
+
+func TestCompromisedMeshdStartsOnlySignedRevisions(t *testing.T) {
+	h, l := newHost(t), &trust.Ledger{Root: trusttest.Key("root")}
+	if err := os.WriteFile(h.policy+".trust", []byte("root "+l.Root.String()), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	s := h.open()
+	client, slot := runnerdtest.Attach(t, s), uint32(0)
+	send := func(all ...*trust.Statement) *trust.Statement {
+		for _, s := range all {
+			l.Add(s)
+			client.Send(&runnerpb.Command{Body: &runnerpb.Command_Statement{Statement: s.Encode()}})
+		}
+		return all[0]
+	}
+	plain, _ := workload.EncodeEnvironment(&workload.Environment{Variables: []workload.Variable{{Name: "A", Value: "signed"}}})
+	revision := func(n uint8) *runnerpb.Start {
+		spec := runnerdtest.Spec(h.binary, "sleep")
+		spec.Generation, spec.Update.AutoRollback = n, true
+		spec.EnvironmentDigest = workload.EnvironmentDigest(nil, "web", plain)
+		slot++
+		m := runnerdtest.StartOf(t, "spread.web", slot, spec)
+		m.Environment = []string{"A=signed"}
+		return m
+	}
+	signed := func(signer string, n uint8) *trust.Statement {
+		return trusttest.Sign(l, signer, "spread.web", revision(n).Spec, func(s *trust.Statement) {
+			s.Rollback = sha256.Sum256(revision(n - 1).Spec)
+		})
+	}
+	expect := func(m *runnerpb.Start, refusal string) {
+		t.Helper()
+		client.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: m}})
+		if id := runnerdtest.IDOf(m.Id); refusal == "" {
+			client.Await(id, ready)
+		} else if got := client.Await(id, runnerpb.InstanceState_INSTANCE_DENIED).Reason; !strings.Contains(got, refusal) {
+			t.Fatalf("denied with %q, want %q", got, refusal)
+		}
+	}
+	send(trusttest.Roster("evil", 7, 9, "web")...)
+	send(trusttest.Roster("root", 7, 1)...)
+	send(signed("web", 1))
+	expect(revision(1), "no signature")
+	first := send(signed("admin", 1))
+	expect(revision(1), "")
+	swapped := revision(1)
+	swapped.Environment = []string{"A=forged"}
+	expect(swapped, "differ")
+	send(signed("admin", 3))
+	expect(revision(2), "")
+
+	// Neither a restart nor a lost pin file forgets anything.
+	s.Close()
+	os.Remove(h.policy + ".trust")
+	client = runnerdtest.Attach(t, h.open())
+	send(first, signed("admin", 4))
+	expect(revision(1), "retired")
+	expect(revision(4), "no signature")
+	expect(revision(3), "")
+}
