@@ -62,7 +62,7 @@ func (i *instance) setSecrets(m *runnerpb.Start, permit policy.Permit, v *verifi
 	return nil
 }
 
-// secretsOf lists the variables of an environment as a process takes them.
+// secretsOf returns an environment's variables as NAME=value strings.
 func secretsOf(e *workload.Environment) []string {
 	if e == nil {
 		return nil

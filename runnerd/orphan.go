@@ -32,7 +32,7 @@ func (s *Supervisor) reclaimOrphans() {
 		run := backend.LoadProcess(filepath.Join(found.Directory, shim.FileRun))
 		watcher := backend.LoadProcess(filepath.Join(found.Directory, shim.FileShim))
 		if watcher == found.Shim && (run == found.Workload || found.Workload.PID == 0) {
-			continue // known
+			continue // not an orphan
 		}
 		if shim.Locked(found.Directory) && found.Shim.Age() < orphanAge {
 			continue // just started, and not recorded yet
@@ -97,7 +97,7 @@ func (s *Supervisor) keepRecords() {
 	if lost == 0 {
 		return
 	}
-	text := fmt.Sprintf("records of instances were deleted from %s while runnerd runs, and written again: %d",
+	text := fmt.Sprintf("instance records were deleted from %s while runnerd was running; restored %d",
 		s.options.Directory, lost)
 	slog.Warn(text)
 	s.audit.Record(audit.Source{}, "records", text)

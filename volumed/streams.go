@@ -136,7 +136,7 @@ func (d *Daemon) serve(file *os.File, source audit.Source, restricted bool) {
 	}
 }
 
-// operate carries out an operator's request, reports its progress, and cancels it if the operator disconnects.
+// operate executes an operator's request, reports its progress, and cancels it if the operator disconnects.
 func (g *group) operate(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Reply, error) {
 	ctx, cancel := context.WithCancel(g.daemon.ctx)
 	defer cancel()

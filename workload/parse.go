@@ -15,7 +15,7 @@ type Block struct {
 	Name string
 	Spec *Spec
 	File string
-	Line int // of the block's first word, from 1
+	Line int // line number of the block's start, from 1
 	// Sources lists the block's secrets and files in order. Spec does not include their digest yet.
 	Sources []Source
 }
@@ -212,7 +212,7 @@ func (r *blockReader) statement(s *syntax.Statement) {
 		return
 	}
 	if first, given := r.first[s.Name]; given && !key.repeats {
-		r.fail(s.Position, "%s is given twice (first on line %d), expected it once", s.Name, first.Line)
+		r.fail(s.Position, "%s is given twice (first on line %d); remove one", s.Name, first.Line)
 		return
 	} else if !given {
 		r.first[s.Name] = s.Position

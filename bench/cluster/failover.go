@@ -20,7 +20,7 @@ const (
 	moduleKey  = "wasm." + moduleName
 )
 
-// failoverParts are the workloads whose replicas die; count says how many of one answer.
+// failoverParts lists the workloads to fail over. count returns the number of replicas that respond.
 var failoverParts = []struct {
 	key, prefix string
 	count       func(ctx context.Context, c *cluster.Cluster, from *cluster.Cell) (int, error)
@@ -107,7 +107,7 @@ type answered struct {
 	problem error
 }
 
-// allAnswer waits for the replicas of all workloads at the same time.
+// allAnswer waits concurrently until the replicas of every workload respond.
 func allAnswer(ctx context.Context, c *cluster.Cluster, from *cluster.Cell, since time.Time) []answered {
 	results := make(chan struct{})
 	list := make([]answered, len(failoverParts))
@@ -129,7 +129,7 @@ func partAnswers(ctx context.Context, c *cluster.Cluster, from *cluster.Cell, n 
 	return cluster.WaitFor(ctx, applianceLimit, "all replicas of "+part.key+" to answer", func(ctx context.Context) error {
 		count, err := part.count(ctx, c, from)
 		if err == nil && count < applianceReplicas {
-			err = fmt.Errorf("%d of %d answer", count, applianceReplicas)
+			err = fmt.Errorf("%d of %d replicas respond", count, applianceReplicas)
 		}
 		return err
 	})
@@ -197,8 +197,8 @@ func holds(ctx context.Context, cell *cluster.Cell, keys []string) ([]bool, erro
 	return held, nil
 }
 
-// chooseVictim finds the running cell that holds a replica of the most workloads, of the first one in any case, and another
-// one to watch from.
+// chooseVictim returns the cell to kill and another cell to observe from. The victim runs a replica of the first
+// workload and of as many others as possible.
 func chooseVictim(ctx context.Context, c *cluster.Cluster, keys []string) (victim, witness *cluster.Cell, err error) {
 	most := 0
 	for _, cell := range c.Running() {
@@ -222,7 +222,7 @@ func chooseVictim(ctx context.Context, c *cluster.Cluster, keys []string) (victi
 		}
 	}
 	if victim == nil || witness == nil {
-		return nil, nil, errors.New("no cell holds a replica, or no other is left")
+		return nil, nil, errors.New("cannot fail over: no cell runs a replica, or only one cell is left")
 	}
 	return victim, witness, nil
 }

@@ -22,15 +22,15 @@ import (
 	"colloid.net/e2e/cluster"
 )
 
-// prefix begins the name of everything the demo makes on the machine.
+// prefix is the name prefix of all resources that the demo creates.
 const prefix = "colloid-demo"
 
 func main() {
 	cluster.RunKeeper()
 	keep := flag.Bool("keep", false, "leave the cluster running")
 	stop := flag.Bool("stop", false, "stop clusters that were left running")
-	binaries := flag.String("bin", "", "directory with the programs (default: build them)")
-	loopback := flag.Bool("loopback", false, "no network namespaces, even as root")
+	binaries := flag.String("bin", "", "directory with the binaries (default: build them)")
+	loopback := flag.Bool("loopback", false, "do not use network namespaces, even as root")
 	flag.Parse()
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer cancel()
@@ -46,14 +46,14 @@ func main() {
 	}
 }
 
-// demo is one run.
+// demo holds the state of one demo run.
 type demo struct {
 	start    time.Time
 	keep     bool
 	binaries string
 	loopback bool
 	cluster  *cluster.Cluster
-	port     int // of the process
+	port     int // port of the process workload
 	ids      map[*cluster.Cell]string
 }
 
@@ -96,7 +96,7 @@ func interrupted(ctx context.Context, err error) error {
 	return err
 }
 
-// build makes the programs unless they were given.
+// build compiles the binaries unless a directory was given.
 func (d *demo) build(ctx context.Context) (directory string, remove func(), err error) {
 	if d.binaries != "" {
 		directory, err = filepath.Abs(d.binaries)
@@ -106,7 +106,7 @@ func (d *demo) build(ctx context.Context) (directory string, remove func(), err 
 	if err != nil {
 		return "", nil, err
 	}
-	d.say("building the programs")
+	d.say("building the binaries")
 	err = errors.Join(cluster.Build(ctx, directory, append(cluster.Appliance, "./examples/hello")...),
 		cluster.BuildModule(ctx, filepath.Join(directory, module), "./examples/hello-wasm"))
 	if err != nil {
@@ -164,7 +164,7 @@ func (d *demo) story(ctx context.Context) error {
 	return d.show(ctx, witness, parts)
 }
 
-// show prints the status and asks every replica once.
+// show prints the status and sends one request to each replica.
 func (d *demo) show(ctx context.Context, cell *cluster.Cell, parts []*part) error {
 	d.sayStatus(ctx, cell)
 	for _, p := range parts {
@@ -189,14 +189,14 @@ func (d *demo) sayStatus(ctx context.Context, cell *cluster.Cell) {
 	fmt.Print(indent(result.Output))
 }
 
-// cleanUp removes everything and proves it.
+// cleanUp removes the cluster and checks that nothing has leaked.
 func (d *demo) cleanUp() error {
 	d.say("cleaning up")
 	if err := d.cluster.Close(); err != nil {
 		return err
 	}
 	if left := cluster.Leftovers(d.cluster.Directory); len(left) > 0 {
-		return fmt.Errorf("left behind: %s", strings.Join(left, "; "))
+		return fmt.Errorf("leaked resources: %s", strings.Join(left, "; "))
 	}
 	d.say("cleanup complete: no processes, namespaces, mounts, cgroups or files remain")
 	return nil

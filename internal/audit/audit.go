@@ -26,7 +26,7 @@ const TimeLayout = "2006-01-02T15:04:05.000Z"
 const (
 	fileMax  = 16 << 20
 	lineMax  = 1024
-	interval = 20 * time.Millisecond // between lines, on average
+	interval = 20 * time.Millisecond // average interval between lines
 	burst    = 500
 )
 
@@ -34,7 +34,7 @@ const (
 type Source struct {
 	UID      uint32
 	PID      int
-	Sequence uint64 // of the command
+	Sequence uint64 // the command's sequence number
 }
 
 // Log is an open audit log. It is safe for concurrent use. A nil Log discards everything.

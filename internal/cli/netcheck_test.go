@@ -45,8 +45,8 @@ nat       NAT with endpoint-dependent mapping, blocks unsolicited traffic
 seen as   203.0.113.7:40001
 mapped    203.0.113.7:12421, by the NAT gateway
 address   192.168.1.10:12421
-relay     00000000000000b2 two, heard 1.2s ago
-relay     00000000000000c3 -, not heard
+relay     00000000000000b2 two, seen 1.2s ago
+relay     00000000000000c3 -, never seen
 
 CELL              HOST        REACH    PATH                  AGE     RTT      ATTEMPTS  ADDRESS
 00000000000000b2  two         public   direct                -       20.35ms  0         198.51.100.2:12421
@@ -85,7 +85,7 @@ func TestNetcheckDescribesEachNATType(t *testing.T) {
 		{api.NetworkInfo{Reach: "relayed", Mapping: "per-destination", Filter: "unknown"},
 			[]string{"endpoint-dependent mapping, filtering not known yet", "relay     none: no public cell is available"}},
 		{api.NetworkInfo{Reach: "unknown", Scope: "private IPv4", Mapping: "unknown", Filter: "unknown"},
-			[]string{"not known yet: detection requires other cells", "nat       not known yet\n", "no other cell yet: colloid connect HOST"}},
+			[]string{"not known yet: detection requires other cells", "nat       not known yet\n", "no other cells yet"}},
 	} {
 		d := newFake(t)
 		d.status = api.Status{Cell: api.CellSelf{ID: ownActor, State: "active"}, Network: test.network}

@@ -179,7 +179,7 @@ func readKey(path, kind, remedy string) (ed25519.PrivateKey, error) {
 	return ed25519.NewKeyFromSeed(seed), nil
 }
 
-// signGrant signs the permission for one program in a workload.
+// signGrant signs a grant for one exec or copy in a workload.
 func signGrant(a *app, key string) ([]byte, error) {
 	private, err := operatorKey(a)
 	if err != nil {

@@ -70,8 +70,7 @@ func (f *runFlags) register(all *pflag.FlagSet) {
 	all.AddFlagSet(flags)
 }
 
-// environmentJoinToken carries the key of a locked cluster to meshd; a command line can be read by
-// every user of the host.
+// environmentJoinToken passes the join token to meshd. A flag would be visible to every user of the host.
 const environmentJoinToken = "COLLOID_JOIN_TOKEN"
 
 // runAppliance runs the local cell until it is stopped. If first is not nil, it is called once the daemon responds; if
@@ -345,7 +344,7 @@ func announce(ctx context.Context, a *app, socket string, first func(*session) e
 			return nil
 		case said != reply.Joining && strings.HasPrefix(reply.Joining, "not "):
 			said = reply.Joining
-			a.talk("colloid: cell %s runs but is %s", reply.Cell, printable(said))
+			a.talk("colloid: cell %s has started but is %s", reply.Cell, printable(said))
 		}
 	}
 }

@@ -83,7 +83,7 @@ func (c *volumeClient) call(cell, label string, request *volumepb.Request) (repl
 
 func (c *volumeClient) request(q api.VolumeRequest) error {
 	q.Name = c.Name
-	payload, _ := json.Marshal(q) // has no type that could fail
+	payload, _ := json.Marshal(q) // these types always marshal
 	err := c.session.call(api.CodeVolume, payload, nil)
 	for last := ""; needsSignature(err); { // once for each incarnation of the volume
 		subject, _, _ := strings.Cut(err.Error(), ":")

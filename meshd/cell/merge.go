@@ -45,12 +45,11 @@ func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 		c.counters.rejected++
 		return outcome
 	}
-	// A forged context could use up the incarnations, and a cell with a new ID is no longer admitted.
-	if outcome.OwnDotAhead && (!c.authority.Active() || len(wire.ProofAt(record.Entries)) > 0) {
+	if outcome.OwnDotAhead {
 		c.noteOwnDotAhead(record)
 	}
 	if outcome.DuplicateDot {
-		c.alarms.raise(alarmDuplicateDot, "critical", "two different values were written under one identity to "+
+		c.alarms.raise(alarmDuplicateDot, "critical", "one cell ID and sequence number wrote two different values to "+
 			string(record.Name), "a cell's disk was cloned: stop the clone and remove its cell_id file")
 	}
 	if outcome.Changed && (reader{c}).signed(record.Name) {

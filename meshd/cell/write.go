@@ -28,11 +28,14 @@ const writesPendingMax = 256
 // raisesMax is how often one run may find its dots already used before it assumes a duplicate ID.
 const raisesMax = 3
 
+// raiseStepMax is the most restarts by which a restored backup can plausibly lag.
+const raiseStepMax = 1 << 14
+
 // pendingWrite is an operator write waiting for the write log. It enters the store only once durable, because the
 // stability vector promises that this cell can recover every write that a peer has seen.
 type pendingWrite struct {
 	ticket   uint64
-	sequence uint64 // of its dot
+	sequence uint64 // sequence number of the write's dot
 	key      string
 	record   []byte // AE_STATE form
 	done     func(error)
@@ -41,7 +44,7 @@ type pendingWrite struct {
 type writeState struct {
 	ticket      uint64
 	pending     []pendingWrite
-	held        []func() // writes that wait for a snapshot to be made
+	held        []func() // writes deferred until the snapshot is taken
 	raising     uint64   // ticket of a pending SaveIncarnation, or 0
 	raiseTo     uint32
 	raises      int  // incarnation raises in this run caused by peers holding later dots
@@ -375,7 +378,7 @@ func (c *Cell) applyWrite(write pendingWrite, err error) {
 	for rest := write.record; len(rest) > 0; {
 		var record wire.Record
 		if rest, err = wire.NextStateRecord(rest, &record); err != nil {
-			panic("cell: own write does not parse: " + err.Error())
+			panic("cell: cannot parse a locally written record: " + err.Error())
 		}
 		outcome := c.store.Merge(&record)
 		if outcome.Rejected {
@@ -421,6 +424,9 @@ func (c *Cell) ownDotAhead() {
 	if target <= c.incarnation || target <= c.writes.raiseTo && c.writes.raising != 0 {
 		return
 	}
+	if c.authority.Active() && (target-c.incarnation > raiseStepMax || c.writes.raises > raisesMax) {
+		return // forged contexts must not use up the incarnations, because a new ID would not be admitted
+	}
 	if target >= 1<<24-1 {
 		c.alarms.raise(alarmSpent, "critical", "this cell has run out of write sequence numbers",
 			"restart colloid to give the cell a new ID")
@@ -464,4 +470,4 @@ func (c *Cell) incarnationStored(err error) {
 	}
 }
 
-var errLeft = errors.New("this cell has left")
+var errLeft = errors.New("this cell has left the cluster")

@@ -81,6 +81,7 @@ func (o *Orchestrator) actuate() {
 		}
 	}
 	o.releaseSlots()
+	o.dropOrphanedDenials()
 	for _, id := range o.reconciler.DrainingChanged() {
 		if actual, here := o.runner.actual[id]; here {
 			o.publishEndpoint(state.WorkloadName(actual.Key))
@@ -125,8 +126,9 @@ func (o *Orchestrator) reconcileInput() reconcile.Input {
 		Occupied: o.isOccupied,
 		Halted:   o.rollout.isHalted,
 		Startable: func(w *placement.Workload) bool {
-			return o.host.Authority().Permits(w.Key, w.Encoded) && o.secrets.startable(w) &&
-				o.jobs.waitsFor(o.views.byHash[w.KeyHash]) == ""
+			view := o.views.byHash[w.KeyHash]
+			return view.signed.Permits(w.Key, w.Encoded) && o.secrets.startable(w) &&
+				(view.fallback || o.jobs.blocker(view) == nil)
 		},
 		Gate:     o.gate,
 		Leaving:  o.host.Self().Leaving,
@@ -142,7 +144,7 @@ func (o *Orchestrator) reconcileInput() reconcile.Input {
 
 func (o *Orchestrator) isFrozen(keyHash uint64) bool {
 	if view := o.views.byHash[keyHash]; view != nil {
-		return view.frozen
+		return view.frozen || view.fallback
 	}
 	// Key hashes differ between clusters, so an instance started before a join must be matched by key.
 	for id, actual := range o.runner.actual {
@@ -184,6 +186,9 @@ func (o *Orchestrator) gate(keyHash uint64, slot uint16) (start, stop bool) {
 		return false, false
 	}
 	start, stop, _ = o.ownership.gate(view, slot)
+	if view.fallback && view.spec.Stateful {
+		start = start && o.scheduler.vacant(view, slot)
+	}
 	return start && (!view.frozen || view.mayRestore(slot)), stop
 }
 

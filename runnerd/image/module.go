@@ -84,14 +84,14 @@ func (c *Client) removeUnfinishedModules() {
 	}
 }
 
-// modules lists the modules that are here, as images without a name.
+// modules lists the locally stored modules as unnamed images.
 func (c *Client) modules() (list []Image, err error) {
 	entries, err := os.ReadDir(filepath.Join(c.options.Directory, modulesName))
 	for _, entry := range entries {
 		digest, parseErr := manifest.ParseHex(strings.TrimPrefix(entry.Name(), "sha256-"))
 		info, infoErr := entry.Info()
 		if parseErr != nil || infoErr != nil || len(list) == store.ImagesMax {
-			continue // one that is being fetched
+			continue // a partial download
 		}
 		image := Image{Digest: digest, Size: info.Size(), Created: info.ModTime(), Loaded: info.Mode() == loadedMode}
 		if file, err := c.openModule(digest); err == nil {
@@ -130,7 +130,7 @@ func (c *Client) keepModule(file *os.File, wanted Digest) (Digest, error) {
 		return wanted, &Refusal{fmt.Sprintf("not a regular file of at most %d bytes (mode %v, %d bytes)", limit,
 			info.Mode(), info.Size())}
 	}
-	if err := store.CheckRoom(c.options.Directory, c.floor, uint64(info.Size())); err != nil {
+	if err := store.CheckSpace(c.options.Directory, c.floor, uint64(info.Size())); err != nil {
 		return wanted, err
 	}
 	stage, err := os.CreateTemp(filepath.Join(c.options.Directory, modulesName), "new-")
@@ -165,8 +165,7 @@ func (c *Client) adoptModule(stage *os.File, digest Digest) error {
 	return os.Rename(stage.Name(), c.modulePath(digest))
 }
 
-// fetchModule downloads a module into a file that the fetcher may write, then keeps a copy that it may
-// not.
+// fetchModule downloads a module, then stores a copy that the fetcher cannot modify.
 func (c *Client) fetchModule(reference string, digest Digest, p *pull) (err error) {
 	path := c.unfinishedPath(digest)
 	stage, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
@@ -179,7 +178,7 @@ func (c *Client) fetchModule(reference string, digest Digest, p *pull) (err erro
 			_ = os.Remove(path)
 		}
 	}()
-	if err = store.CheckRoom(c.options.Directory, c.floor, 2*ModuleSizeMax); err != nil {
+	if err = store.CheckSpace(c.options.Directory, c.floor, 2*ModuleSizeMax); err != nil {
 		return err
 	}
 	_, err = c.fetch(&registry.Job{Kind: registry.JobModule, Reference: reference, Digest: digest,
@@ -194,7 +193,7 @@ func (c *Client) fetchModule(reference string, digest Digest, p *pull) (err erro
 	return err
 }
 
-// moduleBlob grants the one file of a module.
+// moduleBlob is the granter for a module download, which needs one file.
 type moduleBlob struct {
 	noPeers
 	stage  *os.File
@@ -217,7 +216,7 @@ func (m *moduleBlob) blob(_ context.Context, _ Digest, size int64) (*os.File, in
 }
 
 func (m *moduleBlob) layers(context.Context, []registry.Layer) ([]bool, error) {
-	return nil, errors.New("a module has no layers")
+	return nil, errors.New("unexpected layer request for a Wasm module")
 }
 
 func (m *moduleBlob) progress(p Progress) { m.report(p) }

@@ -9,7 +9,7 @@ import (
 
 // Network is the host's container network policy. The zero value selects the defaults of package podnet.
 type Network struct {
-	None     bool         // containers have nothing but lo
+	None     bool         // containers have only a loopback interface
 	Bridge   string       // "" = colloid0
 	IPv4     netip.Prefix // invalid = derived from the cell's id
 	IPv6     netip.Prefix
@@ -85,7 +85,7 @@ func (p *parser) networkStatement(s *syntax.Statement) {
 			place = &n.IPv6
 		}
 		if err == nil && place.IsValid() {
-			err = fmt.Errorf("there are two ranges of one family")
+			err = fmt.Errorf("only one range per IP family is allowed")
 		}
 		if err != nil {
 			p.errorf(word.Position, "pod_network %s: %v", syntax.Quote(word.Text), err)

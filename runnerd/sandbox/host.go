@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// devices are the nodes of the host that every sandbox has; any of them is harmless to share.
+// devices lists the harmless host device nodes that every sandbox gets.
 var devices = []string{"null", "zero", "full", "random", "urandom", "tty"}
 
 // FileControl is the socket in the instance's directory on which its init takes Exec requests.
@@ -32,7 +32,7 @@ const (
 	descriptorFirst   = 9 // the devices, the root, the mounts
 )
 
-// OpenHost opens everything of the host that the sandbox will contain. It needs CAP_SYS_ADMIN.
+// OpenHost opens the host devices and mounts that the sandbox will contain. It needs CAP_SYS_ADMIN.
 func OpenHost(c *Config, directory string, idle Idler) (host *Host, status *os.File, err error) {
 	if err := c.Validate(); err != nil {
 		return nil, nil, err
@@ -107,7 +107,7 @@ func openOwn(c *Config, idle Idler) (list []*os.File, err error) {
 			return list, err
 		}
 		if err := mapOwners(list[len(list)-1], c, m.Owners, idle); err != nil {
-			return list, fmt.Errorf("map the owners of %s: %w", m.Source, err)
+			return list, fmt.Errorf("create an ID-mapped mount of %s: %w", m.Source, err)
 		}
 	}
 	return list, nil
@@ -123,7 +123,7 @@ func listen(directory string) (*os.File, error) {
 	defer unix.Close(parent)
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
-		return nil, fmt.Errorf("make the control socket: %w", err)
+		return nil, fmt.Errorf("create the control socket: %w", err)
 	}
 	_ = unix.Unlinkat(parent, FileControl, 0)
 	name := filepath.Join("/proc/self/fd", fmt.Sprint(parent), FileControl)
@@ -149,8 +149,8 @@ func (h *Host) Descriptors() []uintptr {
 	return list
 }
 
-// Attributes are the namespaces and ids of the fork. The cgroup namespace comes later, when the stage is
-// in its group.
+// Attributes returns the clone flags and ID mappings. The cgroup namespace is created later, once the child is in its
+// cgroup.
 func (h *Host) Attributes() *syscall.SysProcAttr {
 	if h.nested {
 		return &syscall.SysProcAttr{Setsid: true}
@@ -172,7 +172,7 @@ func (h *Host) Attributes() *syscall.SysProcAttr {
 	}
 }
 
-// Fork runs a fork of the stage in the network namespace that was prepared, if one was.
+// Fork forks the stage in the configured network namespace, if there is one.
 func (h *Host) Fork(fork func() (int, error)) (int, error) {
 	if h.config.NetworkNamespace == "" || h.nested {
 		return fork()
@@ -186,7 +186,7 @@ func (h *Host) Fork(fork func() (int, error)) (int, error) {
 	own, err := unix.Open("/proc/thread-self/ns/net", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		runtime.UnlockOSThread()
-		return 0, fmt.Errorf("open the own network namespace: %w", err)
+		return 0, fmt.Errorf("open the current network namespace: %w", err)
 	}
 	defer unix.Close(own)
 	if err := unix.Setns(target, unix.CLONE_NEWNET); err != nil {

@@ -51,7 +51,7 @@ func describe(j *backend.Job, rootfs string, base uint32, lease podnet.Lease, mo
 // programOf returns a container's entrypoint and arguments.
 func programOf(j *backend.Job) (entrypoint, arguments []string) {
 	entrypoint, arguments = j.Image.Entrypoint, j.Image.Command
-	if len(j.Spec.Command) > 0 { // the image's arguments were meant for its own program
+	if len(j.Spec.Command) > 0 { // the image's CMD applies only to its own entrypoint
 		entrypoint, arguments = j.Spec.Command, nil
 	}
 	if len(j.Spec.Arguments) > 0 {
@@ -140,7 +140,7 @@ func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32) ([]sandbox
 			return nil, fmt.Errorf("copy %s from the image to volume %s: %w", v.MountPath, v.Name, err)
 		}
 		if _, err := j.MakeVolume(v.Name, backend.Owners{UID: base, GID: base, Count: sandbox.IDCount}); err != nil {
-			return nil, fmt.Errorf("make volume %s: %w", v.Name, err)
+			return nil, fmt.Errorf("create volume %s: %w", v.Name, err)
 		}
 		mounts = append(mounts, sandbox.Mount{Source: place, Target: v.MountPath, ReadOnly: v.ReadOnly})
 	}

@@ -23,7 +23,7 @@ import (
 const (
 	EntriesMax = 65536
 	ImagesMax  = 256
-	NamesMax   = 64 // of one image
+	NamesMax   = 64 // per image
 	linksMax   = 8
 	madeMax    = 64 << 20 // bytes of documents that are kept in memory
 )
@@ -64,7 +64,7 @@ type Archive struct {
 	made    map[manifest.Digest][]byte // manifests that docker save does not write
 }
 
-// section is where the content of an entry lies.
+// section is the location of an entry's content in the archive.
 type section struct{ offset, size int64 }
 
 // Open reads the index of a regular file.
@@ -79,7 +79,7 @@ func Open(file *os.File) (*Archive, error) {
 	return Read(file, info.Size())
 }
 
-// Close ends the use of the archive; the file stays open.
+// Close releases the archive. It does not close the underlying file.
 func (*Archive) Close() {}
 
 // Read is like Open for an io.ReaderAt.
@@ -183,7 +183,7 @@ func (a *Archive) document(name string, value any) ([]byte, error) {
 		return nil, fmt.Errorf("the archive has no %.200q", name)
 	}
 	if s.size > manifest.DocumentMax {
-		return nil, fmt.Errorf("%.200q of the archive has %d bytes, expected at most %d", name, s.size,
+		return nil, fmt.Errorf("archive entry %.200q has %d bytes, expected at most %d", name, s.size,
 			manifest.DocumentMax)
 	}
 	text, err := io.ReadAll(a.reader(s))
@@ -191,7 +191,7 @@ func (a *Archive) document(name string, value any) ([]byte, error) {
 		err = json.Unmarshal(text, value)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%.200q of the archive: %w", name, err)
+		return nil, fmt.Errorf("archive entry %.200q: %w", name, err)
 	}
 	return text, nil
 }
@@ -208,7 +208,7 @@ func (a *Archive) Open(digest manifest.Digest) (io.ReadCloser, error) {
 	return io.NopCloser(a.reader(s)), nil
 }
 
-// Annotations with the name of an image, the more complete one first.
+// Annotations that may hold an image's name, in order of preference.
 var nameAnnotations = []string{"io.containerd.image.name", "org.opencontainers.image.ref.name"}
 
 func (a *Archive) readLayout() error {
@@ -268,7 +268,7 @@ func (a *Archive) readDocker() error {
 	kept := 0
 	for _, entry := range list {
 		if kept > madeMax {
-			return fmt.Errorf("the configurations of the archive have more than %d bytes", madeMax)
+			return fmt.Errorf("the image configurations in the archive exceed %d bytes", madeMax)
 		}
 		config, err := a.document(entry.Config, nil)
 		if err != nil {

@@ -20,7 +20,7 @@ const (
 	kindDirectory
 	kindFile
 	kindLink     // symbolic
-	kindWhiteout // at the path of the mark itself
+	kindWhiteout // recorded at the path of the whiteout entry
 )
 
 // tree records the kind of each path seen so far. It uses a keyed hash, so a layer's author cannot craft collisions.
@@ -38,8 +38,8 @@ const (
 	attributePrefix     = "SCHILY.xattr."
 	attributeCapability = attributePrefix + "security.capability"
 	capabilitySizeMax   = 64
-	identifierMax       = math.MaxUint32 - 1 // the last one means "unchanged" to the kernel
-	timeMax             = 1 << 33            // seconds; ext4 ends in 2446
+	identifierMax       = math.MaxUint32 - 1 // chown treats the highest ID as "unchanged"
+	timeMax             = 1 << 33            // seconds; within ext4's range, which ends in 2446
 )
 
 type filter struct {
@@ -81,7 +81,7 @@ func (f *filter) count() error {
 func (f *filter) entry(header *tar.Header, content io.Reader) error {
 	switch header.Typeflag {
 	case tar.TypeXGlobalHeader:
-		return nil // comments of the archive, not an entry
+		return nil // archive metadata, not a file
 	case tar.TypeChar, tar.TypeBlock:
 		// No container gets devices from its image. A character device 0/0 would also be a whiteout.
 		f.result.Skipped++
@@ -142,7 +142,7 @@ func (f *filter) cleanPath(name, what string) (string, error) {
 	}
 	for component := range strings.SplitSeq(name, "/") {
 		if component == ".." {
-			return "", fmt.Errorf("%s %.200q leads out of the image", what, name)
+			return "", fmt.Errorf("%s %.200q escapes the image root", what, name)
 		}
 		if len(component) > componentMax {
 			return "", fmt.Errorf("%s %.60q... has a name of %d bytes, expected at most %d", what, name, len(component),
@@ -219,7 +219,7 @@ func (f *filter) cleanType(name string, header, clean *tar.Header) (kind, error)
 		clean.Linkname = target
 		what := f.tree.get(target)
 		if what != kindFile && what != kindLink {
-			return kindNone, fmt.Errorf("hard link %.200q to %.200q: there is no such file before it in its layer",
+			return kindNone, fmt.Errorf("hard link %.200q to %.200q: the target does not appear earlier in the layer",
 				name, header.Linkname)
 		}
 		return what, nil

@@ -23,13 +23,13 @@ import (
 
 // Limits of one layer. The zero value of a field means its default.
 type Limits struct {
-	EntriesMax    int   // 1,000,000
-	BytesMax      int64 // 10 GiB, content of files
-	Ratio         int64 // 250: uncompressed bytes per compressed one
+	EntriesMax    int   // default 1,000,000
+	BytesMax      int64 // total file content; default 10 GiB
+	Ratio         int64 // maximum compression ratio; default 250
 	RatioFree     int64 // 256 MiB: smaller layers are exempt from Ratio
-	PathLengthMax int   // 4096
-	// Room, if not nil, is called every 16 MiB to check for free disk space.
-	Room func() error
+	PathLengthMax int   // default 4096
+	// CheckSpace, if not nil, is called every 16 MiB to check for free disk space.
+	CheckSpace func() error
 }
 
 // Defaults of Limits.
@@ -40,8 +40,8 @@ const (
 	ratioFreeDefault = 256 << 20
 	pathDefault      = 4096
 	componentMax     = 255
-	roomEvery        = 16 << 20
-	windowMax        = 128 << 20 // of zstd
+	spaceCheckBytes  = 16 << 20
+	windowMax        = 128 << 20 // zstd window limit
 	// headersMax limits the total bytes of headers and padding.
 	headersMax = 8 << 30
 )
@@ -66,13 +66,13 @@ func (l *Limits) complete() {
 
 // Result describes a filtered layer.
 type Result struct {
-	Blob    [32]byte // of the bytes that came in
-	Diff    [32]byte // of the uncompressed stream
-	Entries int      // that were passed on
-	Bytes   int64    // content of files
-	// Whiteouts are entries that remove one name each; those that replace a directory are not among them.
+	Blob    [32]byte // digest of the input bytes
+	Diff    [32]byte // digest of the uncompressed stream
+	Entries int      // entries written
+	Bytes   int64    // total file content
+	// Whiteouts counts the whiteout entries, excluding opaque directory markers.
 	Whiteouts int
-	Skipped   int // device nodes and other things that no container gets from its image
+	Skipped   int // entries dropped, such as device nodes
 }
 
 // Filter copies a sanitized layer from in to out. Errors name the offending entry.
@@ -132,7 +132,7 @@ type meter struct {
 	bytes  int64
 	source *meter // the compressed side
 	limits *Limits
-	asked  int64 // byte count at the last call to Room
+	asked  int64 // byte count at the last call to CheckSpace
 }
 
 func (m *meter) Read(p []byte) (int, error) {
@@ -149,9 +149,9 @@ func (m *meter) Read(p []byte) (int, error) {
 	if m.bytes > m.limits.BytesMax+headersMax {
 		return n, fmt.Errorf("layer expands to more than %d bytes", m.limits.BytesMax+headersMax)
 	}
-	if m.limits.Room != nil && m.bytes-m.asked > roomEvery {
+	if m.limits.CheckSpace != nil && m.bytes-m.asked > spaceCheckBytes {
 		m.asked = m.bytes
-		if err := m.limits.Room(); err != nil {
+		if err := m.limits.CheckSpace(); err != nil {
 			return n, err
 		}
 	}
