@@ -240,16 +240,14 @@ func (l *Ledger) remember(s *Statement) {
 	}
 }
 
-// Permits returns nil if an encoded spec may start: it is a head, a scheduled run of one, or the rollback revision
-// of one that rolls back automatically or is in conflict.
+// Permits returns nil if an encoded spec may start: it is a head, its rollback revision or a scheduled run of it.
 func (l *Ledger) Permits(key string, raw []byte) error {
 	heads, digest := l.Heads[key], Digest(sha256.Sum256(raw))
 	for _, head := range heads {
-		if bytes.Equal(head.Value, raw) {
+		if bytes.Equal(head.Value, raw) || head.Rollback == digest {
 			return nil
 		}
-		spec, err := workload.Decode(head.Value)
-		if err == nil && (head.Rollback == digest && (spec.Update.AutoRollback || len(heads) > 1) || isRun(spec, raw)) {
+		if spec, err := workload.Decode(head.Value); err == nil && isRun(spec, raw) {
 			return nil
 		}
 	}

@@ -19,6 +19,9 @@ func (s *scheduler) fallBack(view *workloadView) {
 		return
 	}
 	good := o.views.rollout(view).revisions[state.RolloutGood]
+	if !view.signed.Permits(view.key, good.raw) {
+		return
+	}
 	spec := *good.spec
 	if spec.GroupName(view.key) != view.spec.GroupName(view.key) ||
 		!slices.EqualFunc(spec.Volumes, view.spec.Volumes, func(a, b workload.Volume) bool { return a.Name == b.Name }) {
