@@ -86,6 +86,10 @@ bench-net: ## benchmark the cluster network against plain wireguard-go; needs ro
 bench-volume: build ## benchmark volumes against rsync and restic; needs root and 35 GB; ARGS="-only transfer"
 	cd bench && $(GO) run ./volume -bin ../bin $(ARGS)
 
+.PHONY: bench-edge
+bench-edge: build ## benchmark the HTTP ingress against Caddy and HAProxy; needs root, caddy, haproxy and wrk
+	cd bench && $(GO) run ./edge -bin ../bin $(ARGS)
+
 .PHONY: bench-vip
 bench-vip: build ## benchmark VIPs against keepalived and nftables; needs root, bird2 and keepalived
 	cd bench && $(GO) run ./vip -bin ../bin
@@ -143,8 +147,8 @@ lint: ## run gofmt, vet (amd64 and arm64), staticcheck and the architecture test
 	$(GO) test ./internal/archtest
 
 .PHONY: docs
-docs: ## regenerate the CLI reference from the command help
-	$(GO) test -count=1 ./internal/cli -run '^TestReferenceIsCurrent$$' -rewrite
+docs: ## regenerate the CLI and metrics references
+	$(GO) test -count=1 ./internal/cli ./console/metrics -run '^TestReferenceIsCurrent$$' -rewrite
 
 .PHONY: install
 install: build ## install binaries and shell completions under $(DESTDIR)$(PREFIX)

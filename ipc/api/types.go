@@ -30,6 +30,7 @@ type Status struct {
 
 	ClusterNetwork *ClusterNetwork `json:"cluster_network,omitempty"` // nil if the cell has none
 	VIPs           []VIPInfo       `json:"vips,omitempty"`
+	Ingress        *Ingress        `json:"ingress,omitempty"`
 	BGP            []BGPSession    `json:"bgp,omitempty"`
 }
 
@@ -244,6 +245,8 @@ type Explanation struct {
 	Reason  string       `json:"reason,omitempty"`
 	Notes   []string     `json:"notes,omitempty"` // settings that are not enforced
 	Ranking []RankedCell `json:"ranking"`
+	// Denials holds the reason of each host that refuses to run the current version, by cell ID.
+	Denials map[string]string `json:"denials,omitempty"`
 	// Admission is set if the cluster requires operator signatures.
 	Admission []AdmissionCheck `json:"admission,omitempty"`
 }

@@ -1,7 +1,8 @@
 // Package control serves a cell's local control socket. Package ipc/api defines the frames.
 //
 // Clients are identified by their kernel credentials. Root and the daemon's user have full access, group colloid-admin
-// may write, and group colloid may read. Every write is logged with the client's UID.
+// may write, and group colloid may read. Every write is logged with the client's UID. edged's user may use
+// only the ingress commands.
 //
 // A Server accepts at most 160 clients. Some slots are reserved for root and for writers, and each user has a quota, so
 // that readers cannot lock others out (see api.RootClients). Clients with open streams have similar quotas.

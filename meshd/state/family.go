@@ -22,6 +22,7 @@ const (
 	FamilyMetric
 	FamilyVolume
 	FamilyGateway
+	FamilyEdge
 	FamilyCell
 )
 
@@ -72,6 +73,7 @@ var families = [...]Family{
 	{ID: FamilyMetric, Prefix: PrefixMetric, Classify: classifyMetric, Quiet: func([]byte) bool { return true }},
 	{ID: FamilyVolume, Prefix: PrefixVolume, Classify: classifyVolume, Reclaim: true},
 	perCell(FamilyGateway, PrefixGateway, nil),
+	perCell(FamilyEdge, PrefixEdge, nil),
 	{ID: FamilyCell, Prefix: PrefixCell, DeleteOnForget: namedCell(PrefixCell)},
 }
 
