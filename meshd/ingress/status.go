@@ -99,7 +99,7 @@ func (c *Controller) edges() iter.Seq2[wire.CellID, api.Edge] {
 			edge, ok := c.edge(cell)
 			m, known := c.host.Member(cell)
 			edge.Cell, edge.Up = cell.String(), edge.Up && m.State != state.Dead
-			if ok && known && m.State != state.Gone && !yield(cell, edge) {
+			if ok && known && c.host.Authority().Admitted(cell) && m.State != state.Gone && !yield(cell, edge) {
 				return
 			}
 		}
