@@ -25,6 +25,10 @@ var unfuzzed = map[string]string{
 	"meshd/ingress Controller.sync":         "passes the request to encoding/json",
 	"meshd/ingress Controller.decodeReport": "uses encoding/json and compares fixed-size tags",
 	"edged/certs storage.Store":             "passes certmagic's own value to encoding/json",
+	"meshd/authority Controller.decode":     "passes its input to trust.Decode, which is fuzzed",
+	"internal/cli parsePublicKey":           "passes its input to canonjson, which is fuzzed",
+	"internal/cli readDocument":             "passes its input to canonjson, which is fuzzed",
+	"internal/audit Log.restore":            "copies its own file unparsed",
 
 	"internal/doctor Host.kernel":  "reads two numbers from the kernel",
 	"runnerd admittedBeforeReboot": "only compares its own file",

@@ -77,7 +77,7 @@ func revokeCell(a *app, s *session, name string, format outputFormat) error {
 	} else if err != nil {
 		return err
 	}
-	reply, err := rotateKey(s, "revoke "+cell.ID, api.KeyRequest{Revoke: cell.ID})
+	reply, err := revokeSigned(s, cell.ID)
 	if err != nil {
 		return err
 	}

@@ -249,6 +249,8 @@ type Explanation struct {
 	Ranking []RankedCell `json:"ranking"`
 	// Denials holds the reason of each host that refuses to run the current version, by cell ID.
 	Denials map[string]string `json:"denials,omitempty"`
+	// Admission is set if the cluster requires operator signatures.
+	Admission []AdmissionCheck `json:"admission,omitempty"`
 }
 
 // RankedCell is one cell of a workload's ranking, best first.

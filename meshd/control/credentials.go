@@ -83,10 +83,13 @@ var levels = map[api.Code]level{
 	api.CodeExplain:   levelRead,
 	api.CodeAdmission: levelWrite,
 
-	api.CodeEdgeSync:  levelWrite,
-	api.CodeEdgeFetch: levelWrite,
-	api.CodeEdgeShare: levelWrite,
-	api.CodeRenew:     levelWrite,
+	api.CodeEdgeSync:    levelWrite,
+	api.CodeEdgeFetch:   levelWrite,
+	api.CodeEdgeShare:   levelWrite,
+	api.CodeRenew:       levelWrite,
+	api.CodeTrust:       levelRead,
+	api.CodeStatement:   levelWrite,
+	api.CodeSignedWrite: levelWrite,
 
 	api.CodeWasmInvoke:  levelWrite,
 	api.CodeRebalance:   levelWrite,

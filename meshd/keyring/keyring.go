@@ -240,6 +240,15 @@ func (k *Keyring) install(epoch seal.Epoch, announce bool) {
 
 // Status implements controller.Controller.
 func (k *Keyring) Status(status *api.Status) {
+	for _, name := range k.pending {
+		if author, _ := state.WriterOf([]byte(name)); !k.Revoked(author) && !k.host.Self().Booting {
+			status.Alarms = append(status.Alarms, api.Alarm{
+				Severity: "critical", Text: fmt.Sprintf("ignored a revocation by cell %v that no admin has signed", author),
+				Hint: "if an admin made it, repeat it; otherwise revoke that cell",
+			})
+			break
+		}
+	}
 	status.Cell.KeyRotations = k.host.Epoch().Number
 	for i := range status.Cells {
 		id, _ := wire.DecodeCellID(status.Cells[i].ID)

@@ -16,6 +16,7 @@ const (
 	FamilyWorkload
 	FamilyRollout
 	FamilyKV
+	FamilyTrust
 	FamilyJoin
 	FamilyMember
 	FamilyMetric
@@ -65,6 +66,7 @@ var families = [...]Family{
 	{ID: FamilyWorkload, Prefix: PrefixWasm, Describe: describeWorkload},
 	{ID: FamilyWorkload, Prefix: PrefixJob, Describe: describeWorkload},
 	{ID: FamilyRollout, Prefix: PrefixRollout, Classify: classifyRollout, Describe: describeRollout},
+	{ID: FamilyTrust, Prefix: PrefixTrust, Classify: always(Derived), Signed: true},
 	{ID: FamilyKV, Prefix: PrefixKV, Classify: always(KV)},
 	{ID: FamilyJoin, Prefix: PrefixJoin, Classify: always(Derived)},
 	{ID: FamilyMember, Prefix: PrefixMember, Classify: ownedByCell(PrefixMember)},
