@@ -159,13 +159,14 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 	apply := func(version int) {
 		file := t.TempDir() + "/compose.yaml"
 		n.check(os.WriteFile(file, fmt.Appendf(nil, `{name: shop, services: {web: {image: %q, environment: {V: "%d"},
-  deploy: {replicas: 3}, x-colloid: {ingress: [shop.test port=8080 tls=local timeout=3s]}}}}`, n.in("hello:1"), version), 0o600))
+  deploy: {replicas: 3}, x-colloid: {ingress: [shop.test port=8080 tls=local timeout=1h,
+  shop.test/impatient tls=local timeout=3s]}}}}`, n.in("hello:1"), version), 0o600))
 		n.run(edge, 0, "apply", "--wait", "-f", file)
-		n.shows(edge, "ingress", "3 routing\n", 1)
+		n.shows(edge, "ingress", "3 routing\n", 2)
 	}
 	apply(1)
 	ca := n.servesLocally("https://shop.test/", edge.Address.String())
-	during := func(fault string, inject func()) {
+	during := func(fault, path string, inject func()) {
 		t.Log(fault)
 		var done atomic.Bool
 		var clients sync.WaitGroup
@@ -175,7 +176,7 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 			clients.Go(func() {
 				client := n.edgeClient(edge.Address.String(), &tls.Config{InsecureSkipVerify: true})
 				for ; !done.Load(); time.Sleep(25 * time.Millisecond) {
-					if _, err := fetchPage(client, "https://shop.test/"); err != nil {
+					if _, err := fetchPage(client, "https://shop.test"+path); err != nil {
 						t.Errorf("%s: %v", fault, err)
 						return
 					}
@@ -184,23 +185,23 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 		}
 		inject()
 	}
-	during("rolling update", func() { apply(2) })
-	during("meshd restart", func() {
+	during("rolling update", "/", func() { apply(2) })
+	during("meshd restart", "/", func() {
 		_, err := edge.KillProgram("meshd")
 		n.check(err)
 		time.Sleep(2 * time.Second)
-		n.shows(edge, "ingress", "3 routing\n", 1)
+		n.shows(edge, "ingress", "3 routing\n", 2)
 	})
 	victim, pid := n.remoteInstance("spread.shop-web")
-	during("hung replica", func() {
+	during("hung replica", "/impatient", func() {
 		n.check(unix.Kill(pid, unix.SIGSTOP))
 		n.alarmed(victim, "does not answer an edge")
 		n.check(unix.Kill(pid, unix.SIGCONT))
-		n.shows(edge, "ingress", "3 routing\n", 1)
+		n.shows(edge, "ingress", "3 routing\n", 2)
 	})
-	during("killed host", func() {
+	during("killed host", "/", func() {
 		n.check(errors.Join(victim.Cut(), victim.Kill()))
-		n.shows(edge, "ingress", "3 routing, ", 1)
+		n.shows(edge, "ingress", "3 routing, ", 2)
 	})
 	n.check(errors.Join(edge.Kill(), edge.Start(t.Context())))
 	if n.servesLocally("https://shop.test/", edge.Address.String()) != ca {
@@ -215,8 +216,9 @@ func (n networked) remoteInstance(key string) (cell *cluster.Cell, pid int) {
 	for _, cell := range n.Cells[1:] {
 		status, err := cell.Status(n.t.Context())
 		n.check(err)
-		for _, i := range cluster.ReadyInstances(status, key) {
-			if i.Cell == status.Cell.ID && i.PID != 0 {
+		w, _ := workloadOf(status, key)
+		for _, i := range w.Instances {
+			if i.Cell == status.Cell.ID && i.State == "ready" {
 				return cell, int(i.PID)
 			}
 		}
