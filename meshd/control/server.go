@@ -332,6 +332,9 @@ func (s *Server) execute(who *unixsock.Credentials, may level, code api.Code, pa
 		s.refusals.say(time.Now(), refusedCommand, who, "was refused %s", describe(code, payload))
 		return failure(api.ErrorPermission, may.refusal(who.UID))
 	}
+	if code == api.CodeAccess {
+		return Response{Status: api.OK, Payload: fmt.Append(nil, may == levelWrite)}
+	}
 	request := Request{Code: code, Payload: payload, UID: who.UID}
 	if code == api.CodeConnect {
 		if err := s.resolve(&request); err != nil {
