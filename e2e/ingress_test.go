@@ -101,9 +101,11 @@ func TestEdgesShareALocalCABehindAVIP(t *testing.T) {
 	if running := first.Running("edged"); len(running) > 0 {
 		t.Errorf("edged runs on a cell that is not an edge: %v", running)
 	}
-	_, err := first.Command(t.Context(), "apply", "-f", g.file(g.idle("spread thief", 0, "ingress *.shop.test port=80")))
-	if !strings.Contains(fmt.Sprint(err), "already claimed") {
-		t.Errorf("claiming a route twice: %v", err)
+	for route, want := range map[string]string{"*.shop.test": "already claimed", "*.shop.test/new": "needs tls=local"} {
+		_, err := first.Command(t.Context(), "apply", "-f", g.file(g.idle("spread bad", 0, "ingress "+route+" port=80")))
+		if !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("applying %s: got %v, want %q", route, err, want)
+		}
 	}
 
 	const url = "https://www.shop.test/"
@@ -192,7 +194,7 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		n.shows(edge, "ingress", "3 routing\n", 2)
 	})
-	victim, pid := n.remoteInstance("spread.shop-web")
+	victim, pid := n.remoteInstance()
 	during("hung replica", "/impatient", func() {
 		n.check(unix.Kill(pid, unix.SIGSTOP))
 		n.alarmed(victim, "does not answer an edge")
@@ -211,15 +213,12 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 
 func (n networked) alarmed(cell *cluster.Cell, text string) { gateways{networked: n}.alarm(cell, text) }
 
-// remoteInstance returns a ready instance on any cell but the first.
-func (n networked) remoteInstance(key string) (cell *cluster.Cell, pid int) {
+// remoteInstance returns the containerized hello process on any cell but the first.
+func (n networked) remoteInstance() (cell *cluster.Cell, pid int) {
 	for _, cell := range n.Cells[1:] {
-		status, err := cell.Status(n.t.Context())
-		n.check(err)
-		w, _ := workloadOf(status, key)
-		for _, i := range w.Instances {
-			if i.Cell == status.Cell.ID && i.State == "ready" {
-				return cell, int(i.PID)
+		for _, pid := range cell.Processes() {
+			if line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)); string(line) == "/hello\x00-all\x00" {
+				return cell, pid
 			}
 		}
 	}

@@ -43,6 +43,11 @@ type Ingress struct {
 // Name returns the host and path, which are unique in a cluster.
 func (i Ingress) Name() string { return i.Host + i.Path }
 
+// MixesTLS reports whether two routes ask for different certificates for one host.
+func (i Ingress) MixesTLS(other Ingress) bool {
+	return i.Host == other.Host && i.TLS != other.TLS && i.TLS != TLSNone && other.TLS != TLSNone
+}
+
 const ingressUsage = "HOST[/PATH] [port=PORT] [tls=acme|local|none] [timeout=30s]"
 
 func readIngress(r *blockReader, s *syntax.Statement) {
@@ -129,6 +134,8 @@ func (s *Spec) checkIngress(l *problems) {
 			l.add("ingress", i, "invalid options, expected %s", ingressUsage)
 		case route.TLS == TLSACME && !strings.Contains(route.Host, "."):
 			l.add("ingress", i, "%s cannot get a public certificate, expected tls=local or tls=none", route.Host)
+		case slices.ContainsFunc(s.Ingress[:i], route.MixesTLS):
+			l.add("ingress", i, "%s has both tls=acme (the default) and tls=local, expected one of them", route.Host)
 		case slices.ContainsFunc(s.Ingress[:i], func(other Ingress) bool { return other.Name() == route.Name() }):
 			l.add("ingress", i, "%s is given twice, expected it once", route.Name())
 		}

@@ -31,7 +31,7 @@ func TestIngress(t *testing.T) {
 	}
 	for _, route := range []string{
 		"https://a.test", "a.test:80", "10.0.0.1", "a.*.test", "*", "-a.test", "a.test/x/*", "a.test/../x", "intranet",
-		"a.test tls=yes", "a.test; ingress a.test/",
+		"a.test tls=yes", "a.test tls=local; ingress a.test/x", "a.test; ingress a.test/",
 	} {
 		if _, err := parseIngress("port 80; ingress " + route); err == nil {
 			t.Errorf("accepted %s", route)

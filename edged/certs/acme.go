@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/url"
 	"os"
 	"slices"
 	"strings"
@@ -80,6 +81,8 @@ func (i *issuer) issue(ctx context.Context, host string) (*secret, error) {
 		}
 		if problem, ok := errors.AsType[acme.Problem](err); ok { // the CA's own words
 			err = fmt.Errorf("%s (%s)", problem.Detail, problem.Type)
+		} else if unreachable, ok := errors.AsType[*url.Error](err); ok {
+			err = fmt.Errorf("cannot reach the CA: %w", unreachable)
 		}
 		failures = append(failures, err.Error())
 	}

@@ -135,9 +135,12 @@ func (m *Manager) Maintain(ctx context.Context) {
 	m.mutex.Lock()
 	defer m.mutex.Unlock()
 	due := map[string]bool{}
-	for host, mode := range m.modes {
-		if mode == "acme" {
+	for _, route := range m.config.Routes {
+		host := route.Host
+		if route.TLS == "acme" {
 			due[host] = m.due(m.shared[host])
+		}
+		if route.TLS != "local" {
 			continue
 		}
 		ca, leaf := m.shared[caHost], m.local[host]

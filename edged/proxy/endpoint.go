@@ -21,8 +21,8 @@ import (
 const (
 	dialTimeout   = 2 * time.Second
 	probeInterval = time.Second
-	// hungPenalty is the shortest ejection after a first-byte timeout.
-	hungPenalty = 10 * time.Second
+	// earlyResponseWait is how long a response may still be read after the request could not be written.
+	earlyResponseWait = 10 * time.Second
 )
 
 // errDial marks failures before any part of a request was sent.
@@ -68,7 +68,6 @@ type endpoint struct {
 
 // hang records a first-byte timeout. The kernel accepts connections for a hung process, so only an answer ends it.
 type hang struct {
-	at         time.Time
 	transport  *http.Transport
 	host, path string
 }
@@ -121,11 +120,18 @@ func (e *endpoint) update(change func()) {
 
 func (e *endpoint) setDesired(desired string) {
 	e.update(func() {
-		if e.desired != desired && len(e.wake) == 0 {
-			e.wake <- struct{}{}
+		if e.desired != desired {
+			e.probeSoon()
 		}
 		e.desired = desired
 	})
+}
+
+func (e *endpoint) probeSoon() {
+	select {
+	case e.wake <- struct{}{}:
+	default:
+	}
 }
 
 // watch probes the endpoint until it is gone and its last request has finished.
@@ -163,7 +169,7 @@ func (e *endpoint) probe(desired string, hung *hang) {
 		return
 	}
 	conn.Close()
-	if hung == nil || time.Since(hung.at) > hungPenalty && hung.answers(e.address) {
+	if hung == nil || hung.answers(e.address) {
 		e.update(func() {
 			if e.hang == hung {
 				e.probed, e.failure, e.hang = true, nil, nil
@@ -198,7 +204,7 @@ func (e *endpoint) dial(context.Context, string, string) (net.Conn, error) {
 		e.update(func() { e.failure = err })
 		return nil, fmt.Errorf("%w: %w", errDial, err)
 	}
-	c := &backendConn{Conn: conn, endpoint: e}
+	c := &backendConn{Conn: conn, endpoint: e, closed: make(chan struct{})}
 	e.mutex.Lock()
 	defer e.mutex.Unlock()
 	e.conns[c] = true
@@ -208,17 +214,29 @@ func (e *endpoint) dial(context.Context, string, string) (net.Conn, error) {
 type backendConn struct {
 	net.Conn
 	endpoint *endpoint
+	closed   chan struct{}
 }
 
 // Write has a deadline because the first-byte timeout starts only after the request has been written.
 func (c *backendConn) Write(p []byte) (int, error) {
 	_ = c.SetWriteDeadline(time.Now().Add(c.endpoint.timeout))
-	return c.Conn.Write(p)
+	n, err := c.Conn.Write(p)
+	if errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
+		// The backend may have rejected an upload without reading it. The transport would report this error instead.
+		select {
+		case <-c.closed:
+		case <-time.After(earlyResponseWait):
+		}
+	}
+	return n, err
 }
 
 func (c *backendConn) Close() error {
 	c.endpoint.mutex.Lock()
-	delete(c.endpoint.conns, c)
+	if c.endpoint.conns[c] {
+		delete(c.endpoint.conns, c)
+		close(c.closed)
+	}
 	c.endpoint.mutex.Unlock()
 	return c.Conn.Close()
 }

@@ -4,6 +4,7 @@ package proxy
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
@@ -14,6 +15,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+	"unicode"
 
 	"colloid.net/edged/server"
 )
@@ -52,6 +54,7 @@ func New() *Proxy {
 func (p *Proxy) ServeHTTP(writer http.ResponseWriter, r *http.Request) {
 	w, host := &recorder{ResponseWriter: writer}, Hostname(r.Host)
 	route := p.table.Load().find(host, path.Clean("/"+strings.TrimPrefix(r.URL.Path, "/")))
+	r.URL.RawPath = repairEscapes(r.URL.RawPath)
 	defer p.record(w, r, route, time.Now())
 	switch {
 	case r.Method == http.MethodConnect || !unambiguous(r.URL.Path) || strings.ContainsAny(r.Host, `/\@?#`):
@@ -122,14 +125,36 @@ func rewrite(r *httputil.ProxyRequest) {
 
 // isProxyHeader reports whether backends commonly trust a header to come from their proxy.
 func isProxyHeader(name string) bool {
-	if strings.Contains(name, "_") { // CGI does not distinguish it from a hyphen
-		name = http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-"))
+	if folded := strings.Map(foldPunctuation, name); folded != name {
+		name = http.CanonicalHeaderKey(folded)
 	}
 	switch name {
-	case "X-Real-Ip", "X-Client-Ip", "Client-Ip", "True-Client-Ip", "X-Original-Url", "X-Rewrite-Url", "Proxy":
+	case "X-Real-Ip", "X-Client-Ip", "Client-Ip", "True-Client-Ip", "X-Original-Url", "X-Rewrite-Url",
+		"X-Replaced-Path", "Proxy":
 		return true
 	}
 	return strings.HasPrefix(name, "X-Forwarded")
+}
+
+// foldPunctuation makes header names equal that CGI servers and PHP do not distinguish.
+func foldPunctuation(c rune) rune {
+	if unicode.IsLetter(c) || unicode.IsDigit(c) {
+		return c
+	}
+	return '-'
+}
+
+// repairEscapes escapes the bytes for which net/url would discard a raw path, and so turn %2F into a slash.
+func repairEscapes(raw string) string {
+	var repaired []byte
+	for _, c := range []byte(raw) {
+		if c <= ' ' || c > '~' || strings.IndexByte("\"#<>\\^`{|}", c) >= 0 {
+			repaired = fmt.Appendf(repaired, "%%%02X", c)
+		} else {
+			repaired = append(repaired, c)
+		}
+	}
+	return string(repaired)
 }
 
 func fail(w http.ResponseWriter, r *http.Request, err error) {

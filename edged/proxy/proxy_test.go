@@ -101,6 +101,7 @@ func TestRouting(t *testing.T) {
 		"GET a.test //api/a%2Fb?x=1;y": "api //api/a%2Fb?x=1;y", "GET b.test /api": "wild /", "GET c.b.test /": " 404 ",
 		"GET test /": " 404 ", "GET [::1] /": " 404 ", "GET a.test /x/%2e%2e/api": " 400 ", "GET a.test /api/..;/x": " 400 ",
 		"CONNECT a.test a.test:22": " 400 ", "OPTIONS a.test *": " 400 ", "GET unready /": " 503 ",
+		"GET a.test /a|b%2Fc": "root /a%7Cb%2Fc",
 		"POST secure:80 /a?b": "Location: https://secure:8443/a?b",
 	} {
 		e.expect(t, request, want)
@@ -116,7 +117,7 @@ func TestClientsCannotForgeHeadersAndResponsesStream(t *testing.T) {
 	for major := 1; major <= 2; major++ {
 		transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, ForceAttemptHTTP2: major == 2}
 		request := must(http.NewRequest("GET", "https://"+e.secure, nil))
-		for name := range strings.FieldsSeq("Forwarded X-Forwarded-For X-Forwarded-Proto X-Forwarded-Port X_Real_IP X-Real-IP") {
+		for name := range strings.FieldsSeq("Forwarded X-Forwarded-For X-Forwarded-Proto X-Forwarded-Port X_Real_IP X.Real.IP") {
 			request.Header.Set(name, "forged")
 		}
 		if major == 1 {
@@ -202,4 +203,20 @@ func TestHungEndpointIsEjectedButRemainsALastResort(t *testing.T) {
 		t.Errorf("got %+v", report)
 	}
 	e.expect(t, "GET only /fast", " 200 ")
+}
+
+func TestEarlyResponseToAnUploadArrives(t *testing.T) {
+	t.Parallel()
+	e := startEdge(t, routeTo("127.0.0.1", "", backend(t, func(w http.ResponseWriter, _ *http.Request) {
+		conn, _, _ := w.(http.Hijacker).Hijack()
+		io.WriteString(conn, "HTTP/1.0 413 Too Large\r\nContent-Length: 2\r\n\r\nno")
+		conn.Close()
+	})))
+	client := http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, ForceAttemptHTTP2: true}}
+	for range 10 {
+		response := must(client.Post("https://"+e.secure, "", strings.NewReader(strings.Repeat("a", 5<<20))))
+		if body, err := io.ReadAll(response.Body); string(body) != "no" {
+			t.Fatalf("got %s, %q, %v", response.Status, body, err)
+		}
+	}
 }

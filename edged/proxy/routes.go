@@ -177,7 +177,8 @@ func (r *route) send(e *endpoint, request *http.Request) (*http.Response, error)
 	request.URL.Scheme, request.URL.Host = "http", e.address
 	response, err := transport.RoundTrip(request)
 	if isTimeout(err) && !errors.Is(err, errDial) {
-		e.update(func() { e.failure, e.hang = err, &hang{time.Now(), transport, request.Host, r.path} })
+		e.update(func() { e.failure, e.hang = err, &hang{transport, request.Host, r.path} })
+		e.probeSoon() // restores it at once if only this URL is slow
 	}
 	return response, err
 }

@@ -138,9 +138,10 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 		guard.timeout = s.options.ClientTimeout
 		defer guard.arm() // for the data that net/http sends after the handler returns
 	}
+	var body *bodyGuard
 	// A gRPC stream may be idle for any time.
 	if r.ContentLength != 0 && !IsGRPC(r) {
-		body := guardBody(r, guard.control, s.options.ClientTimeout)
+		body = guardBody(r, guard.control, s.options.ClientTimeout)
 		defer body.finish()
 		r = r.WithContext(r.Context()) // net/http still needs the original body
 		r.Body = body
@@ -152,6 +153,9 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	}
 	defer s.requests.release(client)
 	s.handler.ServeHTTP(guard, r)
+	if body != nil {
+		body.linger(r.Context(), guard)
+	}
 }
 
 // queue is the listener from which net/http takes prepared connections.

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -89,6 +90,20 @@ func (b *bodyGuard) finish() {
 	b.mutex.Lock()
 	defer b.mutex.Unlock()
 	b.control = nil
+}
+
+// linger delays the stream reset that follows an early HTTP/2 response. Some clients discard a response that arrives
+// together with the reset.
+func (b *bodyGuard) linger(ctx context.Context, response *responseGuard) {
+	b.mutex.Lock()
+	early := b.http2 && b.control != nil
+	b.mutex.Unlock()
+	if early && response.FlushError() == nil {
+		select {
+		case <-ctx.Done():
+		case <-time.After(250 * time.Millisecond):
+		}
+	}
 }
 
 // Close does not block; net/http disposes of the rest of the body.

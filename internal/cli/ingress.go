@@ -170,3 +170,21 @@ func endpointSummary(route api.Route, report api.RouteReport, host func(string) 
 	}
 	return text
 }
+
+// checkRoutes rejects workloads whose routes clash with each other.
+func checkRoutes(steps []step) error {
+	for i, st := range steps {
+		for _, route := range st.spec.Ingress {
+			for _, earlier := range steps[:i] {
+				for _, other := range earlier.spec.Ingress {
+					if other.Name() == route.Name() {
+						return rejected(st.key + ": ingress " + route.Name() + " is also claimed by " + earlier.key)
+					} else if other.MixesTLS(route) {
+						return rejected(fmt.Sprintf("%s: ingress %s needs tls=%s, as in %s", st.key, route.Name(), other.TLS, earlier.key))
+					}
+				}
+			}
+		}
+	}
+	return nil
+}

@@ -58,14 +58,10 @@ func (s *session) plan(all []desired) ([]step, error) {
 // validate asks the daemon whether it would accept each change, so that a rejected one leaves nothing half-applied.
 // The daemon checks each against the current state, not against the other steps.
 func (s *session) validate(steps []step) error {
-	routes := map[string]string{}
+	if err := checkRoutes(steps); err != nil {
+		return err
+	}
 	for _, st := range steps {
-		for _, route := range st.spec.Ingress {
-			if other := routes[route.Name()]; other != "" {
-				return rejected(st.key + ": ingress " + route.Name() + " is also claimed by " + other)
-			}
-			routes[route.Name()] = st.key
-		}
 		if st.applyResult == unchanged {
 			continue
 		}

@@ -238,8 +238,8 @@ func (c *Controller) validate(key string, value []byte) error {
 	if err != nil || len(spec.Ingress) == 0 {
 		return nil // the orchestrator reports malformed specs
 	}
-	others, _ := c.routes()
-	others = slices.DeleteFunc(others, func(r api.Route) bool { return r.Workload == state.WorkloadName(key) })
+	all, _ := c.routes()
+	others := slices.DeleteFunc(slices.Clone(all), func(r api.Route) bool { return r.Workload == state.WorkloadName(key) })
 	if len(others)+len(spec.Ingress) > api.RoutesMax {
 		return fmt.Errorf("a cluster can have at most %d ingress lines; remove some or use a wildcard", api.RoutesMax)
 	}
@@ -247,6 +247,24 @@ func (c *Controller) validate(key string, value []byte) error {
 		if slices.ContainsFunc(spec.Ingress, func(i workload.Ingress) bool { return i.Name() == other.Name() }) {
 			return fmt.Errorf("ingress %s is already claimed by %s; remove it there first, or choose another host or path",
 				other.Name(), other.Workload)
+		}
+	}
+	for _, i := range spec.Ingress {
+		// Existing routes may differ, because the workloads of a host change their mode one at a time.
+		exists := slices.ContainsFunc(all, func(r api.Route) bool { return r.Name() == i.Name() })
+		if other := mixed(others, i.Host, i.TLS.String()); other != nil && !exists {
+			return fmt.Errorf("ingress %s needs tls=%s, as in %s, because a host has one certificate", i.Name(), other.TLS,
+				other.Workload)
+		}
+	}
+	return nil
+}
+
+// mixed returns a route that asks for another kind of certificate for the host, or nil.
+func mixed(routes []api.Route, host, tls string) *api.Route {
+	for i, r := range routes {
+		if r.Host == host && r.TLS != tls && r.TLS != "none" && tls != "none" {
+			return &routes[i]
 		}
 	}
 	return nil

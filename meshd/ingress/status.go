@@ -136,6 +136,10 @@ func (c *Controller) Status(status *api.Status) {
 			`add "listen http :80" and "listen https :443" to /etc/colloid/edged.policy on at least one host`)
 	}
 	for _, route := range routes {
+		if mixed(routes, route.Host, route.TLS) != nil {
+			raise("warning", route.Host+" has both tls=acme and tls=local, so it gets an ACME certificate if possible",
+				"use one mode for all routes of a host")
+		}
 		route.Edges = map[string]api.RouteReport{}
 		for _, cell := range up {
 			route.Edges[cell.String()] = c.decodeReport(cell, route)
@@ -164,6 +168,6 @@ func (c *Controller) checkRoute(route api.Route, report api.RouteReport, raise f
 		return e.State == api.EndpointRouting && report.States[e.ID] == api.EndpointEjected
 	}) {
 		raise("warning", fmt.Sprintf("ingress %s: a ready instance of %s does not answer an edge on port %d",
-			route.Name(), route.Workload, route.Port), "see colloid ingress and edged's log")
+			route.Name(), route.Workload, route.Port), "check the route's port= and timeout=; edged's log has the cause")
 	}
 }
