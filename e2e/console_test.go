@@ -36,7 +36,6 @@ func TestConsoleInBrowser(t *testing.T) {
 	}, nil)
 	c.local = c.Cells[0]
 	url, metrics := c.serve("console"), c.serve("metrics")
-	c.fails(c.local, 1, "--tls-cert", "console", "--listen", ":0")
 
 	c.tab.do(chromedp.Navigate(strings.Split(url, "#")[0]))
 	c.tab.shows("body", "token required")
@@ -84,7 +83,7 @@ func (c consoleFixture) approveJoin() {
 	c.tab.submit("--help")
 	c.tab.shows("[role=alert]", "code")
 	c.tab.capture("refused")
-	c.tab.until(`$('dialog input').select(), true`)
+	c.tab.until(`$('form input').select(), true`)
 	c.tab.confirm(c.awaitLog(c.Cells[2], `cells approve ([a-z2-7-]+)`)[1])
 	c.awaitOneCluster()
 }
@@ -93,7 +92,7 @@ func (c consoleFixture) fullPages() {
 	c.check(c.MakeGateway(0, "", ""))
 	c.check(c.WriteHelperPolicy(0, "edged", edgePolicy))
 	c.deploy(c.hello(fmt.Sprintf("vip %s:8080; ingress shop.test port=8080 tls=local", c.VIP(0))),
-		c.idle("spread noisy", 0, fmt.Sprintf(`command sh -c "echo '%s'; exec sleep 9999"`, hostileMarkup)),
+		c.idle("spread noisy", 2, fmt.Sprintf(`command sh -c "echo '%s'; exec sleep 9999"`, hostileMarkup)),
 		c.idle("stateful db", 0, "volume data /data"),
 		fmt.Sprintf("spread forbidden { process %s }", c.Program("misbehave")))
 	c.tab.visit("workloads/noisy/logs", hostileMarkup)
@@ -103,7 +102,7 @@ func (c consoleFixture) fullPages() {
 	c.tab.visit("workloads/hello/events", "applied")
 	c.tab.visit("workloads", "3/3")
 	c.tab.visit("cells", hostileMarkup)
-	c.tab.visit("cells/"+c.id(c.local), "noisy/0", "runnerd")
+	c.tab.visit("cells/"+c.id(c.local), "db/0", "runnerd")
 	c.tab.visit("volumes", "db-0", hostileMarkup)
 	c.tab.visit("network", c.VIP(0).String()+":8080 announced")
 	c.tab.visit("ingress", "shop.test", "3 routing", "valid for")

@@ -4,6 +4,7 @@ package feed
 import (
 	"context"
 	"encoding/binary"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -157,6 +158,14 @@ func markUnknown(status *api.Status) {
 	for i, v := range status.Volumes {
 		if v.State == "ok" && !responding[v.Owner] {
 			status.Volumes[i].State, status.Volumes[i].Serving = "unknown", false
+		}
+	}
+	if ingress := status.Ingress; ingress != nil {
+		for i, edge := range ingress.Edges {
+			ingress.Edges[i].Up = edge.Up && responding[edge.Cell]
+		}
+		for _, route := range ingress.Routes {
+			maps.DeleteFunc(route.Edges, func(cell string, _ api.RouteReport) bool { return !responding[cell] })
 		}
 	}
 }

@@ -6,7 +6,7 @@ export const none = '–';
 
 // A state that is missing here is drawn as unknown, never as healthy.
 const tones = {
-  good: ['ok', 'ready', 'alive', 'good', 'connected', 'established', 'announced', 'placed', 'routing', 'valid'],
+  good: ['ok', 'ready', 'alive', 'good', 'connected', 'established', 'announced', 'placed', 'routing', 'valid', 'passed'],
   busy: ['starting', 'updating', 'pending', 'draining', 'moving', 'leaving', 'info'],
   warn: ['unready', 'unsatisfied', 'waiting', 'suspect', 'degraded', 'behind', 'drained', 'warning', 'expiring'],
   bad: ['failed', 'backoff', 'crash-loop', 'held', 'stalled', 'conflict', 'invalid', 'dead', 'unavailable', 'critical',
@@ -21,7 +21,8 @@ export const needsAttention = state => ['bad', 'warn', 'unknown'].includes(tone(
 export const severity = state => ['bad', 'warn', 'unknown', 'busy', 'good', 'idle'].indexOf(tone(state));
 
 export const workloadState = w => w.state === 'ok' && w.replicas === 0 ? 'stopped' : w.state;
-export const cellState = c => c.state !== 'alive' || !c.drained ? c.state : c.instances ? 'draining' : 'drained';
+export const cellState = c => c.revoked ? 'revoked'
+  : c.state !== 'alive' || !c.drained ? c.state : c.instances ? 'draining' : 'drained';
 
 export const nameOf = key => key.slice(key.indexOf('.') + 1);
 export const typeOf = w => [...new Set([w.key.split('.')[0], w.runtime === 'oci' ? 'container' : w.runtime])].join(' ');

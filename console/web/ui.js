@@ -28,8 +28,9 @@ export const mono = text => h('span.mono', text);
 export const tag = text => text && h('span.tag', text);
 export const note = text => text && h('.note', prose(text));
 
-/** Renders a message from meshd, with host names for cell IDs and `commands` as code. */
-export const prose = text => f.withHostNames(text).split('`').map((part, i) => i % 2 ? h('code', part) : part);
+/** Renders a message from meshd, with host names for cell IDs, links for workload keys and `commands` as code. */
+export const prose = text => f.withHostNames(text).split('`').map((part, i) => i % 2 ? h('code', part)
+  : part.split(/^((?:spread|stateful|wasm|job)\.[\w-]+)/).map((piece, j) => j % 2 ? workloadLink(piece) : piece));
 
 export const href = (...parts) => '#/' + parts.map(encodeURIComponent).join('/');
 export const cellLink = id => id ? h('a', {href: href('cells', id)}, f.cellName(id)) : f.none;

@@ -13,6 +13,7 @@ func TestFollowerSeesRemoteChangesAcrossRestart(t *testing.T) {
 	t.Parallel()
 	cells := []*running{startDaemon(t, "epoll"), startDaemon(t, "epoll")}
 	cells[1].join(cells[0])
+	eventually(t, "the cells have joined", allSee(cells, 2))
 	var workloads, heartbeats, losses atomic.Int64
 	follower := api.Follower{
 		Socket: cells[0].options.Socket,

@@ -18,5 +18,5 @@ function sideBySide(conflict) {
     value.deleted ? h('.empty', 'Deleted') : ui.source(value.text, differs),
     actions.button(actions.resolve(conflict, index), value.deleted ? 'Keep the deletion' : 'Keep this value'));
   return ui.card([ui.workloadLink(conflict.key), ui.badge('conflict')], h('.columns.inset', conflict.values.map(side)),
-    ui.muted('Differences are highlighted'));
+    ui.muted('Differences are highlighted. Secrets and file contents are not shown.'));
 }

@@ -61,13 +61,14 @@ function desired(w, values) {
 /** The replicas of the effective version that their assigned hosts have accepted, whether or not they are ready. */
 function admitted(w, denials) {
   const accepted = w.instances.filter(i => i.placed && i.digest === w.digest && i.state !== 'pending');
-  const hosts = [...new Set([...cellsOf(accepted), ...Object.keys(denials)])];
+  const refusing = Object.keys(denials);
+  const hosts = [...new Set([...cellsOf(accepted), ...refusing])];
   return stage('Admitted', accepted.length, `of ${w.replicas} accepted by a host`, {
     Version: [version(w.digest), w.wanted && ' (rolled back)'],
     Source: hosts.length ? `host policy on ${cellList(hosts)}` : `placement on ${f.cellName(store.status.cell.id)}`,
     'Last contact': f.lastContact(...hosts),
-  }, Object.keys(denials).length > 0 &&
-    h('a', {href: ui.href('workloads', w.key, 'placement')}, ui.badge('denied', `denied by ${cellList(Object.keys(denials))}`)));
+  }, refusing.length > 0 &&
+    h('a', {href: ui.href('workloads', w.key, 'placement')}, ui.badge('denied', `denied by ${f.count(refusing.length, 'cell')}`)));
 }
 
 function observed(w) {
@@ -92,13 +93,20 @@ function rollout(w) {
 }
 
 function placement(w) {
-  return ui.loaded(details(w), ({ranking, denials = {}}) => ui.card('Cells in order of preference', ui.table('cells', ranking, [
-    ['Rank', r => ranking.indexOf(r) + 1, {class: 'fit'}],
-    ['Cell', r => ui.cellLink(r.cell)],
-    ['Decision', r => ui.badge(denials[r.cell] ? 'denied' : r.placed ? 'placed' : 'not placed')],
-    ['Reason', r => ui.prose(denials[r.cell] ?? r.reason), {class: 'text'}],
-    ['Instance', r => r.instance ?? f.none, {class: 'text'}],
-  ])));
+  return ui.loaded(details(w), ({ranking, admission, denials = {}}) => [
+    ui.card('Cells in order of preference', ui.table('cells', ranking, [
+      ['Rank', r => ranking.indexOf(r) + 1, {class: 'fit'}],
+      ['Cell', r => ui.cellLink(r.cell)],
+      ['Decision', r => ui.badge(denials[r.cell] ? 'denied' : r.placed ? 'placed' : 'not placed')],
+      ['Reason', r => ui.prose(denials[r.cell] ?? r.reason), {class: 'text'}],
+      ['Instance', r => r.instance ?? f.none, {class: 'text'}],
+    ])),
+    admission && ui.card('Admission checks', ui.table('checks', admission, [
+      ['Check', check => check.name],
+      ['Result', check => ui.badge(check.passed ? 'passed' : 'failed')],
+      ['Detail', check => check.detail, {class: 'text'}],
+    ])),
+  ]);
 }
 
 function versions(w) {
