@@ -64,6 +64,9 @@ type Options struct {
 	JoinWindow time.Duration    // how long a new cluster admits local networks without a token; 0 opens no window
 	LauncherFD int              // launcher socket, or -1
 	Helpers    []string         // helpers that the launcher starts
+
+	TrustPolicy string // pins the root key; need not exist
+
 	// HelperSockets, if set, is the directory in which each of Helpers listens on NAME.sock.
 	HelperSockets string
 	EdgeUID       uint // see control.Options
@@ -89,6 +92,7 @@ func (e *ConfigurationError) Unwrap() error { return e.cause }
 
 // Daemon is one running cell.
 type Daemon struct {
+	trust       trustFiles
 	options     Options
 	reactor     reactor.Reactor
 	storage     *storage.Directory
@@ -154,6 +158,7 @@ func (d *Daemon) Run(ctx context.Context) error {
 	go d.sampleLoad()
 	go d.watchAddresses()
 	go d.watchHelpers()
+	go d.trust.watch()
 	go service.Notify(ctx, func() { d.Inspect(func(*cell.Cell) {}) })
 	for _, name := range d.options.Helpers {
 		if link := d.links[name]; link != nil && d.options.HelperSockets != "" {
@@ -320,8 +325,9 @@ func (d *Daemon) configuration(loaded storage.Loaded) (cell.Config, error) {
 		hostname, _ = os.Hostname()
 	}
 	return cell.Config{
-		Identity: identity.New(loaded.Seed),
-		Self:     loaded.Self, Incarnation: loaded.Incarnation, SecretHash: loaded.SecretHash,
+		Authority: d.trust.open(d),
+		Identity:  identity.New(loaded.Seed),
+		Self:      loaded.Self, Incarnation: loaded.Incarnation, SecretHash: loaded.SecretHash,
 		Cluster: cell.Cluster{Key: seal.Key(loaded.Cluster.Key), Joined: loaded.Cluster.Joined},
 		Peers:   loaded.Peers, Snapshot: loaded.Snapshot, Writes: loaded.Writes,
 		Joining: loaded.Joining, Lost: loaded.Lost, Renewed: loaded.Renewed,
