@@ -82,7 +82,7 @@ func (m machine) start(ctx context.Context, work string, k kernel) (*exec.Cmd, e
 		"-nodefaults", "-no-user-config", "-display", "none", "-serial", "file:"+work+"/console"+n,
 		"-monitor", "tcp:127.0.0.1:230"+n+",server=on,wait=off",
 		"-kernel", k.image, "-initrd", work+"/initial",
-		"-append", "console=ttyS0 quiet mitigations=off nokaslr no_timer_check cryptomgr.notests net.ifnames=0 systemd.hostname=node"+n,
+		"-append", "console=ttyS0 quiet tsc=reliable mitigations=off nokaslr no_timer_check cryptomgr.notests net.ifnames=0 systemd.hostname=node"+n,
 		"-drive", "file="+work+"/disk"+n+",format=raw,if=virtio,cache=unsafe",
 		"-netdev", "tap,id=lan,script=no,downscript=no,ifname=tap"+n,
 		"-device", "virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:00:00:0"+n)
