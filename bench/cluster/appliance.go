@@ -19,7 +19,7 @@ const (
 	applianceCells    = 3
 	applianceReplicas = 2
 	applianceKey      = "spread.hello"
-	appliancePort     = 18080 // wanted by the workload
+	appliancePort     = 18080 // the workload's preferred port
 	applianceLimit    = 2 * time.Minute
 )
 
@@ -146,7 +146,7 @@ func residentBytes(id int) (uint64, error) {
 	}
 	fields := strings.Fields(string(text))
 	if len(fields) < 2 {
-		return 0, fmt.Errorf("/proc/%d/statm holds %q", id, text)
+		return 0, fmt.Errorf("cannot parse /proc/%d/statm: %q", id, text)
 	}
 	pages, err := strconv.ParseUint(fields[1], 10, 64)
 	return pages * uint64(os.Getpagesize()), err
@@ -162,7 +162,7 @@ func cpuTime(id int) (time.Duration, error) {
 	for _, path := range paths {
 		text, err := os.ReadFile(path)
 		if err != nil {
-			continue // the thread ended
+			continue // the thread has exited
 		}
 		run, _, _ := strings.Cut(string(text), " ")
 		nanoseconds, err := strconv.ParseInt(run, 10, 64)

@@ -97,7 +97,7 @@ func printHistory(a *app, present *specRevision, versions []specRevision) {
 
 // specRevision is one revision of a workload's spec.
 type specRevision struct {
-	digest  string // of the whole specification
+	digest  string // digest of the whole spec
 	spec    *workload.Spec
 	encoded []byte
 	outcome string // outcomeGood, outcomeFailed, or "" if replaced before the rollout finished
@@ -270,7 +270,7 @@ func rolloutUndo(a *app, s *session, name, to string) error {
 	if err != nil {
 		return s.explain(key, err)
 	}
-	a.data("%s back to %s: %s", key, chosen.name(), printable(workload.Summary(chosen.spec)))
+	a.data("%s rolled back to %s: %s", key, chosen.name(), printable(workload.Summary(chosen.spec)))
 	return nil
 }
 

@@ -27,8 +27,8 @@ type Command interface {
 type Handler[C Command] interface {
 	// Connected starts a session. Send a hello and the full state.
 	Connected(*Session)
-	// Handle carries out an untrusted command. An error closes the session, so return one only for a protocol
-	// violation, and report refusals as events.
+	// Handle executes an untrusted command. An error closes the session, so return one only for a protocol violation,
+	// and report refusals as events.
 	Handle(*Session, C) error
 	// Disconnected ends a session. Everything that the helper set up should keep working.
 	Disconnected(*Session, error)
@@ -92,8 +92,8 @@ func Serve[C Command](ctx context.Context, p *Process, h Handler[C]) error {
 
 // listen opens the source of connections: the launcher socket or a listening socket.
 func (p *Process) listen() (next func() (*net.UnixConn, error), source io.Closer, err error) {
-	if p.supplyFD >= 0 {
-		receiver, err := launch.NewReceiver(p.supplyFD)
+	if p.launcherFD >= 0 {
+		receiver, err := launch.NewReceiver(p.launcherFD)
 		return func() (*net.UnixConn, error) {
 			_, conn, err := receiver.Next()
 			return conn, err

@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
+	"colloid.net/meshd/identity"
 	"colloid.net/meshd/lifecycle"
 	"colloid.net/meshd/seal"
 	"colloid.net/meshd/state"
@@ -54,7 +55,8 @@ const (
 
 // Config holds a cell's settings, dependencies and persisted state.
 type Config struct {
-	Self        wire.CellID
+	Self        wire.CellID // the ID of Identity
+	Identity    identity.Identity
 	Incarnation uint32 // already durable
 	SecretHash  uint64
 	Cluster     Cluster // a zero Key bootstraps a new cluster
@@ -72,7 +74,7 @@ type Config struct {
 	Arch      string
 	Software  string
 	Labels    [][2]string
-	KeysMax   uint32 // 0 = 65536
+	KeysMax   uint32 // default 65536
 	// Versions is the supported protocol range; zero selects this build's. Features and ContactExtension are added to
 	// the contact. The simulator uses all three to model future versions.
 	Versions         wire.Versions

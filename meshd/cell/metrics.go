@@ -6,7 +6,7 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// metrics are the counters and gauges of status.
+// metrics returns the counters and gauges of status.
 func (c *Cell) metrics() []api.Metric {
 	n, t := &c.counters, &c.transport.Counters
 	counter := func(name, help string, value uint64) api.Metric {
@@ -22,6 +22,8 @@ func (c *Cell) metrics() []api.Metric {
 		counter("datagrams_malformed_total", "datagrams that could not be parsed", t.Malformed),
 		counter("datagrams_unsealed_total", "datagrams that failed authentication", t.Unsealed),
 		counter("records_rejected_total", "records refused by the store", n.rejected),
+		counter("records_verified_total", "signed records checked before merging", n.verified),
+		counter("records_forged_total", "records with a missing or invalid signature", n.forged),
 		counter("messages_unhandled_total", "messages of types this version does not handle", n.unhandled),
 		counter("datagrams_other_version_total", "datagrams with an unsupported protocol version", t.OtherVersion),
 		counter("messages_no_version_total", "messages to cells without a protocol version in common", t.NoVersion),
@@ -37,9 +39,9 @@ func (c *Cell) metrics() []api.Metric {
 		counter("refutations_total", "suspicions that this cell refuted", n.refutations),
 		counter("antientropy_sessions_total", "completed anti-entropy sessions", n.sessions),
 		gauge("keys", "keys in the replicated store", float64(c.store.Len())),
-		gauge("store_bytes", "memory of the replicated store", float64(c.store.MemoryBytes())),
-		gauge("members", "other cells known", float64(c.members.Len())),
-		gauge("conflicts", "operator keys in CONFLICT", float64(len(c.views.conflicts))),
+		gauge("store_bytes", "memory used by the replicated store", float64(c.store.MemoryBytes())),
+		gauge("members", "number of other known cells", float64(c.members.Len())),
+		gauge("conflicts", "configuration keys with conflicting values", float64(len(c.views.conflicts))),
 	}
 	for kind, dropped := range t.UnknownTypes {
 		if dropped > 0 {

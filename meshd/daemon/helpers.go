@@ -34,7 +34,7 @@ func (d *Daemon) link(name string) *helperlink.Link {
 	return d.links[name]
 }
 
-// loop is the reactor's goroutine as other packages see it.
+// loop lets other packages run functions on the reactor goroutine.
 type loop struct{ d *Daemon }
 
 func (l loop) Post(f func())                           { l.d.inbox.post(f) }
@@ -110,7 +110,7 @@ func (d *Daemon) bindRunner() {
 	})
 	d.runner.Bind(d.assembly.Orchestrator, runnerclient.Observers{
 		BeginListing: d.wasm.BeginListing, Instance: d.wasm.Observe, EndListing: d.wasm.EndListing,
-		Wanted: d.blobs.wanted, Network: d.names.network,
+		BlobRequest: d.blobs.wanted, Network: d.names.network,
 		Disconnected: func() {
 			d.blobs.helperGone()
 			d.names.detached()

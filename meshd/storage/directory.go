@@ -75,7 +75,8 @@ type Loaded struct {
 	// Incarnation is this run's incarnation, which is already durable.
 	Incarnation uint32
 	SecretHash  uint64
-	Cluster     Cluster // the Key is zero if the cell has no cluster yet
+	Seed        [32]byte // private key; see identity.New
+	Cluster     Cluster  // the Key is zero if the cell has no cluster yet
 	Peers       []wire.Contact
 	Snapshot    []byte   // nil: none
 	Writes      [][]byte // own writes that the snapshot does not contain, oldest first
@@ -112,12 +113,12 @@ type Directory struct {
 	fileWatcher *fileWatcher // nil in tests without a real directory
 }
 
-// Errors of saving, besides those of the file system.
+// Errors returned by the Save methods, in addition to file system errors.
 var (
 	ErrQueueFull = errors.New("storage: write queue is full")
 	ErrClosed    = errors.New("storage: closed")
 	ErrLogFull   = errors.New("storage: writes.log has reached 64 MiB because snapshots keep failing")
-	ErrTooLarge  = errors.New("storage: too large to be stored")
+	ErrTooLarge  = errors.New("storage: data exceeds the size limit")
 )
 
 // Open creates the directory if needed, locks it and loads its state. It persists a new incarnation so that dots are

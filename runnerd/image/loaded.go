@@ -25,7 +25,7 @@ const (
 	peerChunkTimeout = 30 * time.Second
 )
 
-// Loaded opens a module or executable that was loaded on this cell, or fetches it from the cell on which it was.
+// Loaded opens a module or executable that was loaded on this cell, or fetches it from the cell where it was loaded.
 func (c *Client) Loaded(ctx context.Context, digest [32]byte) (*os.File, error) {
 	if file, err := c.openModule(digest); !errors.Is(err, fs.ErrNotExist) {
 		return file, err
@@ -71,7 +71,7 @@ func (c *Client) receiveLoaded(ctx context.Context, socket *os.File, digest Dige
 	defer stage.Close()
 	for size := 0; size <= executableSizeMax && err == nil; size += peerChunk {
 		_ = conn.SetReadDeadline(time.Now().Add(peerChunkTimeout))
-		if err = store.CheckRoom(c.options.Directory, c.floor, peerChunk); err == nil {
+		if err = store.CheckSpace(c.options.Directory, c.floor, peerChunk); err == nil {
 			_, err = io.CopyN(stage, conn, peerChunk)
 		}
 	}

@@ -71,15 +71,15 @@ func (c *Client) resolveLoaded(ctx context.Context, r Resolved, otherwise error)
 	return r, otherwise
 }
 
-// noBlobs grants nothing: resolving leaves nothing behind.
+// noBlobs is the granter for tag resolution. It refuses all blob requests.
 type noBlobs struct{ noPeers }
 
 func (noBlobs) blob(context.Context, Digest, int64) (*os.File, int64, error) {
-	return nil, 0, fmt.Errorf("the fetcher asks for a blob to resolve a tag")
+	return nil, 0, fmt.Errorf("the image fetcher unexpectedly requested a blob while resolving a tag")
 }
 
 func (noBlobs) layers(context.Context, []registry.Layer) ([]bool, error) {
-	return nil, fmt.Errorf("the fetcher asks for layers to resolve a tag")
+	return nil, fmt.Errorf("the image fetcher unexpectedly requested layers while resolving a tag")
 }
 
 func (noBlobs) progress(Progress) {}
@@ -128,7 +128,7 @@ func (c *Client) Load(ctx context.Context, file *os.File, progress func(Progress
 	return c.images(ctx, store.Request{Operation: store.OperationLoad, Architecture: architecture}, file, progress)
 }
 
-// Normalize completes a reference; repository is it without the tag.
+// Normalize fully qualifies an image reference. repository is the result without the tag.
 func Normalize(reference string) (full, repository string, err error) {
 	full, repository, _, err = registry.Normalize(reference)
 	return full, repository, err

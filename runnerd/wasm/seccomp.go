@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// callsRun are the system calls of the Go runtime, the engine and the connection. Programs cannot be
-// executed and sockets not be made; threads can.
+// callsRun lists the system calls that the Go runtime, the engine and the connection need. It allows new threads, but
+// not exec or new sockets.
 var callsRun = []uint32{
 	unix.SYS_ACCEPT4, unix.SYS_BRK, unix.SYS_CLOCK_GETTIME, unix.SYS_CLOCK_NANOSLEEP, unix.SYS_CLONE,
 	unix.SYS_CLOSE, unix.SYS_EPOLL_CREATE1, unix.SYS_EPOLL_CTL, unix.SYS_EPOLL_PWAIT, unix.SYS_EVENTFD2,
@@ -23,7 +23,7 @@ var callsRun = []uint32{
 	unix.SYS_SHUTDOWN, unix.SYS_SIGALTSTACK, unix.SYS_TGKILL, unix.SYS_WRITE, unix.SYS_WRITEV,
 }
 
-// callsFiles are those of the cache, and of volumes where the module has some.
+// callsFiles lists the system calls needed for the compile cache and for volumes.
 var callsFiles = []uint32{
 	unix.SYS_FALLOCATE, unix.SYS_FCHMOD, unix.SYS_FCHMODAT, unix.SYS_FCHMODAT2, unix.SYS_FDATASYNC,
 	unix.SYS_FSYNC, unix.SYS_FTRUNCATE, unix.SYS_GETDENTS64, unix.SYS_LINKAT, unix.SYS_MKDIRAT,
@@ -55,7 +55,7 @@ func filterOf(calls []uint32) []unix.SockFilter {
 		load(seccompNumber),
 	}
 	if len(calls) > 250 {
-		panic("wasm: more system calls than one jump spans")
+		panic("wasm: too many system calls for a seccomp BPF jump")
 	}
 	for i, call := range calls {
 		filter = append(filter, equal(call, uint8(len(calls)-i), 0))
@@ -78,7 +78,7 @@ func confine(files bool) error {
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
 	if _, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER,
 		unix.SECCOMP_FILTER_FLAG_TSYNC, uintptr(unsafe.Pointer(&program))); errno != 0 {
-		return fmt.Errorf("filter system calls: %w", errno)
+		return fmt.Errorf("install the seccomp filter: %w", errno)
 	}
 	return nil
 }

@@ -54,10 +54,10 @@ type Volume struct {
 // Settings configures a worker.
 type Settings struct {
 	Workload       string // name for messages
-	Digest         string // of the module, hexadecimal
+	Digest         string // the module's SHA-256 in hexadecimal
 	Capabilities   uint32 // workload.Capability...
 	Deterministic  bool
-	MemoryPages    uint32 // of 64 KiB, the most a module may have
+	MemoryPages    uint32 // memory limit in 64 KiB pages
 	Arguments      []string
 	Environment    []string
 	Volumes        []Volume
@@ -67,7 +67,7 @@ type Settings struct {
 	CompileOnly    bool   // fill the cache and exit without running the module
 }
 
-// Capability bits; they equal those of package workload, which a test compares.
+// Capability bits. A test checks that they match those of package workload.
 const (
 	capabilityKVRead  = 1 << 0
 	capabilityKVWrite = 1 << 1
@@ -105,11 +105,11 @@ func (s *Settings) check() error {
 func (s *Settings) File() (*os.File, error) {
 	raw, err := json.Marshal(s)
 	if err != nil || len(raw) > settingsSizeMax {
-		return nil, fmt.Errorf("settings of %d bytes, expected at most %d", len(raw), settingsSizeMax)
+		return nil, fmt.Errorf("settings take %d bytes, expected at most %d", len(raw), settingsSizeMax)
 	}
 	fd, err := unix.MemfdCreate("colloid-wasm", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
-		return nil, fmt.Errorf("memory file: %w", err)
+		return nil, fmt.Errorf("create memfd: %w", err)
 	}
 	file := os.NewFile(uintptr(fd), "settings")
 	if _, err = file.WriteAt(raw, 0); err == nil {
@@ -118,7 +118,7 @@ func (s *Settings) File() (*os.File, error) {
 	}
 	if err != nil {
 		file.Close()
-		return nil, fmt.Errorf("memory file: %w", err)
+		return nil, fmt.Errorf("create memfd: %w", err)
 	}
 	return file, nil
 }

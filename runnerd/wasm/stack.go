@@ -17,7 +17,7 @@ import (
 // the worker OOM-killed instead of trapping. All functions therefore share one fixed-size stack, which is safe because
 // only one runs at a time.
 const (
-	// StackMax is how much stack the calls of an invocation may have.
+	// StackMax is the call stack limit of an invocation, in bytes.
 	StackMax = 8 << 20
 	// stackDeterministicMax holds DepthMax frames of the maximum size. Only touched pages use memory.
 	stackDeterministicMax = 48 << 20
@@ -27,9 +27,9 @@ const (
 	stackSlack = 64 << 10
 )
 
-// callStack is the stack of all calls of a worker.
+// callStack is the stack shared by all of a worker's calls.
 type callStack struct {
-	region []byte // of stackMapped bytes, of which the last size are used
+	region []byte // stackMapped bytes, of which only the last size are used
 	size   int
 }
 
@@ -40,13 +40,13 @@ func newCallStack(size int) (*callStack, error) {
 		err = unix.Mprotect(region[:stackMapped-size-stackSlack], unix.PROT_NONE)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("stack of the module's calls: %w", err)
+		return nil, fmt.Errorf("set up the module's call stack: %w", err)
 	}
 	return &callStack{region, size}, nil
 }
 
 // errEngine means that the engine's internal stack layout has changed.
-var errEngine = errors.New("the engine's stack cannot be bounded")
+var errEngine = errors.New("cannot limit the call stack size of the Wasm engine")
 
 // give makes function use this stack. It depends on the internals of the pinned wazero version and returns an error if
 // they differ. Host and interpreted functions are unaffected.

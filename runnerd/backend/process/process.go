@@ -101,7 +101,7 @@ func (b *Backend) Exec(j *backend.Job, arguments []string) (*shim.Config, *os.Fi
 	return &j.Config, binary, err
 }
 
-// findProgram looks a name up on the search path that processes of the host get.
+// findProgram looks up an executable in the PATH of host processes.
 func findProgram(name string) (string, error) {
 	if filepath.IsAbs(name) {
 		return filepath.Clean(name), nil
@@ -115,7 +115,7 @@ func findProgram(name string) (string, error) {
 			return path, nil
 		}
 	}
-	return "", fmt.Errorf("there is no program %.100q in %s", name, backend.DefaultPath)
+	return "", fmt.Errorf("executable %.100q not found in %s", name, backend.DefaultPath)
 }
 
 // openBinary opens and verifies an allowed binary. The same descriptor is executed, so the file cannot be swapped after
@@ -167,14 +167,14 @@ func writeFiles(directory string, files []workload.File, identity bool, uid, gid
 	for _, f := range files {
 		path := filepath.Join(root, filepath.FromSlash(f.Path))
 		if err := os.MkdirAll(filepath.Dir(path), backend.DirectoryMode); err != nil {
-			return fmt.Errorf("make the directory of file %s: %w", f.Path, err)
+			return fmt.Errorf("create the parent directory of %s: %w", f.Path, err)
 		}
 		file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 		if err != nil {
 			return fmt.Errorf("write file %s: %w", f.Path, err)
 		}
 		_, err = file.Write(f.Content)
-		if err == nil { // before the file is another user's: runnerd has no CAP_FOWNER
+		if err == nil { // chmod before chown, so that CAP_FOWNER is not needed
 			err = file.Chmod(os.FileMode(f.Mode))
 		}
 		if err == nil && identity {
