@@ -168,7 +168,7 @@ check-packages: ## check the amd64 packages with lintian and rpm, and that they 
 .PHONY: vm-install
 vm-install: ## install, upgrade, reboot, cut power and purge on three Debian VMs (needs root)
 	@$(GO) build -o bin/ ./e2e/vm
-	bin/vm -install -timeout 40m $(ARGS)
+	bin/vm -install -timeout 60m $(ARGS)
 
 .PHONY: clean
 clean: ## remove build output

@@ -35,10 +35,16 @@ func shell(ctx context.Context, script string, arguments ...string) error {
 // workVariable passes the work directory to the copy of this program that runs inside the network namespace.
 const workVariable = "COLLOID_VM_WORK"
 
+// faketime returns the path of the library that slows QEMU's clocks, or "".
+func faketime() string {
+	paths, _ := filepath.Glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
+	return append(paths, "")[0]
+}
+
 // runInstall prepares disks and packages, and then runs the scenario in a new network namespace.
 func runInstall(ctx context.Context, k kernel) error {
-	if _, err := exec.LookPath("mmdebstrap"); err != nil || os.Geteuid() != 0 {
-		return cannot{errors.New("-install needs root and the Debian package mmdebstrap")}
+	if _, err := exec.LookPath("mmdebstrap"); err != nil || os.Geteuid() != 0 || faketime() == "" {
+		return cannot{errors.New("-install needs root and the Debian packages mmdebstrap and libfaketime")}
 	}
 	if work := os.Getenv(workVariable); work != "" {
 		return installScenario(ctx, work, k)
@@ -86,6 +92,7 @@ func (m machine) start(ctx context.Context, work string, k kernel) (*exec.Cmd, e
 		"-drive", "file="+work+"/disk"+n+",format=raw,if=virtio,cache=unsafe",
 		"-netdev", "tap,id=lan,script=no,downscript=no,ifname=tap"+n,
 		"-device", "virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:00:00:0"+n)
+	qemu.Env = append(os.Environ(), "LD_PRELOAD="+faketime(), fmt.Sprintf("FAKETIME=+0 x%g", 1/float64(*slowdown)))
 	qemu.Stderr = os.Stderr
 	qemu.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // the scheduler shares CPUs by session
 	return qemu, qemu.Start()
@@ -93,7 +100,7 @@ func (m machine) start(ctx context.Context, work string, k kernel) (*exec.Cmd, e
 
 // run runs a script as root and returns its output. The script stops at the first command that fails.
 func (m machine) run(ctx context.Context, script string) (string, error) {
-	conn, err := (&net.Dialer{Timeout: 3 * time.Second}).DialContext(ctx, "tcp", m.address()+":23")
+	conn, err := (&net.Dialer{Timeout: 10 * time.Second}).DialContext(ctx, "tcp", m.address()+":23")
 	if err != nil {
 		return "", err
 	}

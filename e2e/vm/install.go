@@ -56,6 +56,7 @@ const (
 type scenario struct {
 	ctx      context.Context
 	err      error
+	failures error
 	work     string
 	boot     func(machine)
 	machines []machine // those that have booted
@@ -95,7 +96,7 @@ func installScenario(parent context.Context, work string, k kernel) error {
 		run  func()
 	}{
 		{"install", s.install}, {"deploy", s.deploy}, {"upgrade", s.upgrade},
-		{"reboot", s.reboot}, {"mask", s.mask}, {"failover", s.failover}, {"purge", s.purge},
+		{"reboot", s.reboot}, {"mask", s.mask}, {"failover", s.failover}, {"extras", s.extras}, {"purge", s.purge},
 	} {
 		if slices.Contains(strings.Split(*skip, ","), step.name) {
 			continue
@@ -105,9 +106,9 @@ func installScenario(parent context.Context, work string, k kernel) error {
 			s.diagnose(running)
 			return fmt.Errorf("%s: %w", step.name, s.err)
 		}
-		fmt.Printf("vm: %s: ok, %.0f s\n", step.name, time.Since(began).Seconds())
+		fmt.Printf("vm: %s: done, %.0f s\n", step.name, time.Since(began).Seconds())
 	}
-	return nil
+	return s.failures
 }
 
 func (s *scenario) diagnose(running context.Context) {
@@ -151,14 +152,22 @@ func (s *scenario) all(script string) string {
 	return strings.Join(outputs, "\n")
 }
 
+// report fails the scenario but lets it continue, because a run is expensive.
+func (s *scenario) report(err error) {
+	if err != nil {
+		fmt.Println("vm: FAILED:", err)
+		s.failures = errors.Join(s.failures, err)
+	}
+}
+
 func (s *scenario) same(what, got, want string) {
 	if s.err == nil && got != want {
-		s.err = fmt.Errorf("%s: got\n%s\nwant\n%s", what, got, want)
+		s.report(fmt.Errorf("%s: got\n%s\nwant\n%s", what, got, want))
 	}
 }
 
 func (s *scenario) eventually(try func() (string, error)) string {
-	for deadline := time.Now().Add(*timeout / 3); s.err == nil; time.Sleep(time.Second) {
+	for deadline := time.Now().Add(*timeout / 3); s.err == nil; time.Sleep(3 * time.Second) {
 		output, err := try()
 		if err == nil {
 			return output
@@ -261,7 +270,7 @@ func (s *scenario) underLoad(action func(), urls ...string) {
 	var failures []error
 	var slowest time.Duration
 	load.Go(func() {
-		for ; ctx.Err() == nil; time.Sleep(200 * time.Millisecond) {
+		for ; ctx.Err() == nil; time.Sleep(500 * time.Millisecond) {
 			requests++
 			began := time.Now()
 			if _, err := get(urls[requests%len(urls)]); err != nil {
@@ -274,7 +283,7 @@ func (s *scenario) underLoad(action func(), urls ...string) {
 	stop()
 	load.Wait()
 	fmt.Printf("vm: %d of %d requests failed; the slowest took %.1f s\n", len(failures), requests, slowest.Seconds())
-	s.err = cmp.Or(s.err, errors.Join(failures[:min(len(failures), 10)]...))
+	s.report(errors.Join(failures[:min(len(failures), 10)]...))
 	s.same("workload PIDs", s.all(pids), before)
 }
 
@@ -299,7 +308,7 @@ func (s *scenario) upgrade() {
 	}
 	s.same("workload PIDs after a restart", s.all(pids), before)
 	s.same("memory limit", strings.TrimSpace(s.all("cat /sys/fs/cgroup/colloid/*/memory.max | uniq")), "67108864\n67108864")
-	s.all("! journalctl -q -u 'colloid*' | grep 'Failed with result'")
+	s.same("failed units", strings.TrimSpace(s.all("journalctl -q -u 'colloid*' | sed -n '/Failed with result/p'")), "")
 }
 
 func (s *scenario) reboot() {
@@ -307,6 +316,12 @@ func (s *scenario) reboot() {
 	s.await("test ! -e /run/old\n" + s.healthy())
 	s.same("volume after the reboot", s.fetch(siteURL), s.page)
 	s.fetch(siteURL + "/stops")
+}
+
+// extras enables the daemons that are off by default.
+func (s *scenario) extras() {
+	s.on(1, "echo 'listen http :81' >>/etc/colloid/edged.policy")
+	s.await("colloid ingress | grep ' up '")
 }
 
 func (s *scenario) mask() {
@@ -338,7 +353,9 @@ func (s *scenario) failover() {
 	began := time.Now()
 	s.power(owner, "off")
 	s.same("page after the power cut", s.fetch(shopURL), "order-17\n")
-	fmt.Printf("BENCH vm_compose_failover_s %.0f\n", time.Since(began).Seconds())
+	if s.err == nil {
+		fmt.Printf("BENCH vm_compose_failover_s %.0f\n", time.Since(began).Seconds()/float64(*slowdown))
+	}
 	s.power(owner, "on")
 	s.await(s.healthy())
 	s.await("colloid volumes | grep '^shop.* ok '")
