@@ -23,7 +23,7 @@ type fakeRunnerd struct {
 	generation    string   // changing it changes all digests
 	architectures []string // offered by every image
 	refuse        string   // if set, every request fails with this error
-	usage         bool     // refuse is a usage error
+	usage         bool     // report the refusal as a usage error
 	some          bool     // send one image before the error
 	references    []string // names of every image; nil echoes the request
 	loaded        string   // content of the last file

@@ -261,7 +261,7 @@ func (c *Client) AwaitPrepared(id runnerd.InstanceID, n int) string {
 }
 
 // prefetchTimeout is longer than Timeout because prefetches run at the lowest priority.
-var prefetchTimeout = 6 * Timeout
+var prefetchTimeout = 15 * Timeout
 
 // Prepared returns the number of prefetch results for an instance.
 func (c *Client) Prepared(id runnerd.InstanceID) int {
