@@ -129,7 +129,7 @@ func (c *Conn) Receive(document any) (file *os.File, err error) {
 	}
 	switch {
 	case flags&(unix.MSG_TRUNC|unix.MSG_CTRUNC) != 0 || n > MessageMax:
-		return refuse("it is too long")
+		return refuse("the message is too long")
 	case len(descriptors) > 1:
 		return refuse("the message carries more than one file descriptor")
 	}

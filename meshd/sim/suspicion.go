@@ -49,6 +49,9 @@ func (s *suspicions) accused(w *World, n *Node, record *wire.Record) error {
 	if !ok || err != nil || status.MemberState != state.Suspect || w.stormedWithin(togetherFor) {
 		return nil
 	}
+	if n.router != nil && n.router.off() {
+		return nil // a partition separates the accuser from the others
+	}
 	w.examined("SUSPECT")
 	for _, target := range w.nodes {
 		if target.ID() != id || target.QuietFor() < togetherFor || target.cell.ClusterID() != n.cell.ClusterID() {

@@ -18,10 +18,16 @@ type tombstoneTracker struct {
 	// lost holds the machines that left or were restored. Their earlier stability vectors are unreliable, and their
 	// writes become stable only after a day.
 	lost map[*Node]bool
+	// unsynced holds the processes last seen before their first sync. If one exits then, the machine cannot tell its
+	// snapshot from a restored backup, so its writes also take a day to become stable.
+	unsynced map[*cell.Cell]*Node
 }
 
 func newTombstoneTracker() *tombstoneTracker {
-	return &tombstoneTracker{held: make(map[*Node]map[string][]byte), cell: make(map[*Node]*cell.Cell), lost: make(map[*Node]bool)}
+	return &tombstoneTracker{
+		held: make(map[*Node]map[string][]byte), cell: make(map[*Node]*cell.Cell), lost: make(map[*Node]bool),
+		unsynced: make(map[*cell.Cell]*Node),
+	}
 }
 
 // checkCollection verifies that a tombstone is freed only after all members have seen it, and that all are freed after
@@ -42,8 +48,12 @@ func (g *tombstoneTracker) look(w *World) error {
 	for _, n := range w.nodes {
 		if n.cell == nil || n.cell.ClusterID() != w.cluster || n.cell.Phase() != cell.Active {
 			delete(g.held, n)
+			if n.cell != nil {
+				g.unsynced[n.cell] = n
+			}
 			continue
 		}
+		delete(g.unsynced, n.cell)
 		before := g.held[n]
 		if g.cell[n] != n.cell {
 			before = nil
@@ -152,6 +162,9 @@ func (g *tombstoneTracker) leak(w *World) string {
 	members := make(map[wire.CellID]bool)
 	for _, n := range w.nodes {
 		members[n.ID()] = !g.lost[n]
+	}
+	for _, n := range g.unsynced {
+		members[n.ID()] = false
 	}
 	for _, n := range w.nodes {
 		if n.cell == nil || n.cell.ClusterID() != w.cluster || g.hasAbsentMember(n, members) {
