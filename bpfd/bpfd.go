@@ -31,10 +31,11 @@ type Daemon struct {
 	policy  *policyfile.File[policy.Policy]
 	network *network
 
-	session      *helper.Session
-	chunks       []byte      // of an incomplete Network
-	reported     *bpfpb.Host // to this session
-	reportedVIPs *bpfpb.Balancer
+	session         *helper.Session
+	chunks          []byte      // of an incomplete Network
+	reported        *bpfpb.Host // to this session
+	reportedVIPs    *bpfpb.Balancer
+	reportedTraffic map[string]*bpfpb.PortTraffic
 }
 
 // New restores the last admitted configuration. tun is an open /dev/net/tun, or nil.
@@ -65,7 +66,7 @@ func (d *Daemon) InUse() bool { return len(d.network.admitted.GetServices()) > 0
 // Connected implements helper.Handler.
 func (d *Daemon) Connected(s *helper.Session) {
 	d.session, d.chunks, d.reported, d.network.traffic = s, nil, nil, nil
-	d.reportedVIPs = nil
+	d.reportedVIPs, d.reportedTraffic = nil, nil
 	d.report()
 }
 
@@ -114,10 +115,19 @@ func (d *Daemon) report() {
 	if !proto.Equal(host, d.reported) && d.session.Send(&bpfpb.Event{Body: &bpfpb.Event_Host{Host: host}}) {
 		d.reported = host
 	}
-	vips := d.network.describeVIPs()
+	counters := d.network.balancer.Counters()
+	vips := d.network.describeVIPs(counters)
 	if !proto.Equal(vips, d.reportedVIPs) && d.session.Send(&bpfpb.Event{Body: &bpfpb.Event_Balancer{Balancer: vips}}) {
 		d.reportedVIPs = vips
 	}
+	reported := map[string]*bpfpb.PortTraffic{}
+	for port, cells := range counters.Traffic {
+		t := describeTraffic(port, cells)
+		if proto.Equal(t, d.reportedTraffic[t.Port]) || d.session.Send(&bpfpb.Event{Body: &bpfpb.Event_Port{Port: t}}) {
+			reported[t.Port] = t
+		}
+	}
+	d.reportedTraffic = reported
 }
 
 // alarm truncates the text and makes it valid UTF-8, so that an event can always be sent.

@@ -54,11 +54,12 @@ type network struct {
 	scanned  time.Time
 	traffic  map[uint32]peerTraffic
 
-	refusals    []refusal
-	refusedVIPs map[netip.Addr]string
-	vipFailure  error
-	failure     error
-	blocked     *bpfpb.Alarm
+	refusals      []refusal
+	refusedVIPs   map[netip.Addr]string
+	vipFailure    error
+	lookupFailure error
+	failure       error
+	blocked       *bpfpb.Alarm
 }
 
 // restore applies the saved configuration, so that runnerd finds the same subnet after a reboot and a dead worker is
@@ -152,7 +153,7 @@ func (n *network) remove() error {
 	if err != nil || !found && n.rules == nil {
 		return nil // nothing here is ours
 	}
-	n.rules, n.blocked = nil, nil
+	n.rules, n.blocked, n.lookupFailure = nil, nil, nil
 	return errors.Join(n.balancer.Remove(), n.tunnel.Remove(), firewall.Remove())
 }
 
@@ -170,6 +171,8 @@ func (n *network) tick(policyChanged bool) []*bpfpb.PeerTraffic {
 	if n.rules == nil {
 		return nil
 	}
+	n.balancer.ProbeSuspects()
+	n.lookupFailure = n.balancer.SteerListeners()
 	n.blocked = n.monitor.Check(n.admitted)
 	counters, err := n.tunnel.SyncPeers(n.admitted)
 	if err != nil {
@@ -237,6 +240,14 @@ func (n *network) describe() *bpfpb.Host {
 	for _, r := range n.refusals {
 		host.Alarms = append(host.Alarms, alarm(true, fmt.Errorf("refused %s: %s", r.action, r.reason),
 			"all hosts need the same range in bpfd.policy, and it should not overlap their own networks"))
+	}
+	if err := n.balancer.XDPFailure(); err != nil {
+		host.Alarms = append(host.Alarms, alarm(false, err,
+			"VIPs still work; XDP needs driver support, a standard MTU and no other XDP program, or set \"xdp off\" in bpfd.policy"))
+	}
+	if n.lookupFailure != nil {
+		host.Alarms = append(host.Alarms, alarm(false, fmt.Errorf("cannot reach processes that listen on a VIP: %w", n.lookupFailure),
+			"this needs BPF and a listener without Multipath TCP; processes that listen on $COLLOID_ADDRESS are not affected"))
 	}
 	if n.blocked != nil {
 		host.Alarms = append(host.Alarms, n.blocked)

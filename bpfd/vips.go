@@ -1,6 +1,7 @@
 package bpfd
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -10,6 +11,10 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
+	"colloid.net/bpfd/balancer"
+	"colloid.net/bpfd/datapath"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 	"colloid.net/ipc/vippool"
@@ -40,6 +45,7 @@ func (a *admission) vips(desired []*bpfpb.VIP) (admitted []*bpfpb.VIP) {
 			admitted = append(admitted, &bpfpb.VIP{
 				Address: address.String(), Port: v.Port, Udp: v.Udp, Target: v.Target, Service: v.Service, Active: v.Active,
 				Tunneled: v.Tunneled, TunnelPeers: filter(v.TunnelPeers, a.routed), Gateway: v.Gateway,
+				SuspectedPeers: filter(v.SuspectedPeers, a.routed),
 			})
 		}
 	}
@@ -60,7 +66,12 @@ func (n *network) applyVIPs(refused map[netip.Addr]string) {
 	}
 	err := errors.New("the cluster network is down")
 	if n.rules != nil {
-		err = n.balancer.Apply(n.admitted, scope.Interfaces, int(n.describe().Mtu))
+		host := balancer.Host{Interfaces: scope.Interfaces, MTU: int(n.describe().Mtu), XDP: n.policy.Policy().XDP}
+		for _, name := range scope.Interfaces {
+			host.Addresses = append(host.Addresses, n.underlay.Stable[name]...)
+		}
+		err = n.balancer.Apply(n.admitted, host)
+		n.lookupFailure = n.balancer.SteerListeners()
 		if err != nil && err.Error() != fmt.Sprint(n.vipFailure) {
 			slog.Error("cannot forward VIPs", "error", err)
 		}
@@ -68,8 +79,8 @@ func (n *network) applyVIPs(refused map[netip.Addr]string) {
 	n.refusedVIPs, n.vipFailure = refused, err
 }
 
-func (n *network) describeVIPs() *bpfpb.Balancer {
-	problems, counters, report := map[netip.Addr]string{}, n.balancer.Counters(), new(bpfpb.Balancer)
+func (n *network) describeVIPs(counters balancer.Counters) *bpfpb.Balancer {
+	problems, report := map[netip.Addr]string{}, new(bpfpb.Balancer)
 	maps.Copy(problems, n.refusedVIPs)
 	for _, v := range n.admitted.GetVips() {
 		problem := ""
@@ -79,13 +90,32 @@ func (n *network) describeVIPs() *bpfpb.Balancer {
 		problems[netip.MustParseAddr(v.Address)] = problem
 	}
 	for _, a := range slices.SortedFunc(maps.Keys(problems), netip.Addr.Compare) {
-		state := &bpfpb.VIPState{Address: a.String(), Problem: problems[a], Counters: counters[a]}
+		state := &bpfpb.VIPState{Address: a.String(), Problem: problems[a], Drops: counters.Drops[a]}
 		if local, err := n.balancer.Tunnel(a); local.IsValid() {
-			state.Tunnel = clusternet.Number(local)
+			state.Tunnel = local.AsSlice()
 		} else if err != nil {
 			report.Degraded = strings.ToValidUTF8(fmt.Sprintf("%.200v", err), "")
 		}
 		report.Vips = append(report.Vips, state)
 	}
 	return report
+}
+
+// countedCellsMax lets the traffic of a port fit in one mesh datagram.
+const countedCellsMax = 24
+
+func describeTraffic(port balancer.Port, cells map[uint32]datapath.Count) *bpfpb.PortTraffic {
+	t := &bpfpb.PortTraffic{Port: port.String()}
+	if port.Protocol == unix.IPPROTO_UDP {
+		t.Port += "/udp"
+	}
+	for subnet, c := range cells {
+		t.Packets, t.Bytes, t.XdpPackets = t.Packets+c.Packets, t.Bytes+c.Bytes, t.XdpPackets+c.XDP
+		t.Cells = append(t.Cells, &bpfpb.CellTraffic{Subnet: subnet, Packets: c.Packets, Bytes: c.Bytes})
+	}
+	slices.SortFunc(t.Cells, func(a, b *bpfpb.CellTraffic) int {
+		return cmp.Or(cmp.Compare(b.Packets, a.Packets), cmp.Compare(a.Subnet, b.Subnet))
+	})
+	t.Cells = t.Cells[:min(len(t.Cells), countedCellsMax)]
+	return t
 }

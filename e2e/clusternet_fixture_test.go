@@ -142,7 +142,9 @@ func (n networked) enter(key string, cell int) box {
 func serveEcho(t *testing.T) error { return serveEchoAt(t, ":"+echoPort) }
 
 func serveEchoAt(t *testing.T, address string) error {
-	tcp, tcpErr := net.Listen("tcp", address)
+	var config net.ListenConfig
+	config.SetMultipathTCP(false) // BPF cannot steer to such a listener
+	tcp, tcpErr := config.Listen(t.Context(), "tcp", address)
 	udp, udpErr := net.ListenPacket("udp", address)
 	if err := errors.Join(tcpErr, udpErr); err != nil {
 		return err

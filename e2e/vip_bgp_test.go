@@ -24,7 +24,7 @@ protocol kernel { ipv6 { export where source = RTS_BGP; }; }
 protocol bfd { interface "*" { interval 1 s; }; }
 $(for n; do
 case $n in *:*) family=ipv6;; *) family=ipv4;; esac
-echo "protocol bgp { local as 65000; neighbor $n as 4200000001; passive; bfd; password \"secret\";"
+echo "protocol bgp { local as 65000; neighbor $n as 4200000001; passive; bfd; ttl security; password \"secret\";"
 echo "error wait time 1, 2; $family { import all; export all; }; }"
 done)
 END
@@ -79,10 +79,10 @@ func TestVIPOverBGP(t *testing.T) {
 	for name, script := range map[string]string{"BIRD": birdScript, "FRR": frrScript} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			g := startGateways(t, 2)
+			g := startGateways(t, cluster.Options{Cells: 2})
 			g.startRouter(script)
 			peer := func(cell int, asn, password string) {
-				block := "{ asn 65000; password " + password + "; bfd 1s }"
+				block := "{ asn 65000; password " + password + "; bfd 1s; ttl_security " + map[string]string{"BIRD": "on", "FRR": "off"}[name] + " }"
 				g.check(g.MakeGateway(cell, vipPools,
 					fmt.Sprintf("asn %s\nneighbor %s %s\nneighbor %s %[3]s\n", asn, g.Operator(), block, outside6)))
 			}
@@ -98,16 +98,29 @@ func TestVIPOverBGP(t *testing.T) {
 				g.await(g.Cells[cell], "BGP and BFD", func(s *api.Status) bool {
 					return len(s.BGP) == 2 && s.BGP[0].Problem+s.BGP[1].Problem == ""
 				})
-				for _, address := range routed {
-					g.routedTo(address, g.Cells[1])
+				if cell == 1 { // with two gateways, a VIP may move at any time on a loaded machine
+					for _, address := range append(routed, g.vip) {
+						g.routedTo(address, g.Cells[1])
+					}
 				}
 			}
-			g.routedTo(g.vip, g.settled(g.vip, 1))
 			g.reaches(g.Outside, routed...)
-			g.Cells[1].Pause()
+
+			// Established BGP sessions and heartbeats still work, so only BFD can detect this fault.
+			g.shell(g.Cells[1].Do, `nft add table inet fault; nft add chain inet fault o '{ type filter hook output priority 0; }'
+nft add rule inet fault o tcp dport 179 tcp flags syn drop; nft add rule inet fault o udp dport 3784 drop`)
 			for _, address := range routed {
 				g.routedTo(address, g.Cells[0])
 			}
+			g.await(g.Cells[1], "the failure", func(s *api.Status) bool { return s.BGP[0].BFD == "down" && !s.BGP[0].Established })
+			g.reaches(g.Outside, routed...)
+			g.shell(g.Cells[1].Do, "nft delete table inet fault")
+
+			g.Cells[0].Pause()
+			for _, address := range routed {
+				g.routedTo(address, g.Cells[1])
+			}
+			g.Cells[0].Resume()
 			g.reaches(g.Outside, append(routed, g.vip)...)
 			g.deploy(g.idle("spread echo", 0))
 			for _, address := range routed {

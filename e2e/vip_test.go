@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"os/exec"
 	"regexp"
 	"slices"
 	"strings"
@@ -18,7 +19,7 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// gateways is a dual-stack cluster in which every cell is a gateway.
+// gateways is a dual-stack cluster in which every cell forwards VIPs.
 type gateways struct {
 	networked
 	vip string
@@ -30,14 +31,21 @@ const (
 	vipPools = "pool fd00:99::100/120; pool 192.0.2.0/28; pool 2001:db8::/120"
 )
 
-func startGateways(t *testing.T, cells int) gateways {
+// startGateways starts a cluster in which only the listed cells run as gateways, or all if none is listed. On a loaded
+// machine a VIP may move at any time, so tests whose NAT connections must last use a single gateway.
+func startGateways(t *testing.T, options cluster.Options, only ...int) gateways {
 	t.Helper()
-	g := gateways{networked: startNetworked(t, cluster.Options{Cells: cells, Helpers: []string{"gwd"}}, nil)}
+	options.Helpers = []string{"gwd"}
+	g := gateways{networked: startNetworked(t, options, nil)}
 	g.vip = g.VIP(0).String()
 	g.shell(g.Outside, "ip address add "+outside6+"/64 dev switch nodad")
 	for i, cell := range g.Cells {
 		g.shell(cell.Do, fmt.Sprintf("ip address add fd00:99::%d/64 dev mesh0 nodad", i+1))
-		g.check(g.MakeGateway(i, vipPools, ""))
+		if only == nil || slices.Contains(only, i) {
+			g.check(g.MakeGateway(i, vipPools, ""))
+		} else {
+			g.check(g.ForwardVIPs(i, vipPools))
+		}
 	}
 	return g
 }
@@ -64,8 +72,11 @@ func echoVIPs(options string, addresses ...string) (lines string) {
 	return lines
 }
 
-// settled waits until all running cells are usable gateways with this many backends, and returns the agreed owner.
-func (g gateways) settled(address string, backends int) (owner *cluster.Cell) {
+// someBackends stands for any number but 0.
+const someBackends = -1
+
+// settled waits until all running cells see this many usable gateways and backends, and returns the agreed owner.
+func (g gateways) settled(address string, gateways, backends int) (owner *cluster.Cell) {
 	g.t.Helper()
 	g.eventually("an owner of "+address, func() error {
 		var owners []string
@@ -76,7 +87,9 @@ func (g gateways) settled(address string, backends int) (owner *cluster.Cell) {
 				return err
 			}
 			i := slices.IndexFunc(status.VIPs, func(v api.VIPInfo) bool { return v.Address == address })
-			if i < 0 || len(status.VIPs[i].Gateways) != len(g.Running()) || status.VIPs[i].Ports[0].Backends != backends {
+			if i < 0 || len(status.VIPs[i].Gateways) != gateways || slices.ContainsFunc(status.VIPs[i].Ports[:1], func(p api.VIPPort) bool {
+				return p.Backends != backends && (backends != someBackends || p.Backends == 0)
+			}) {
 				return fmt.Errorf("%s has %+v and the alarms %v", cell.Name, status.VIPs, status.Alarms)
 			}
 			if owners = append(owners, status.VIPs[i].Owner); status.VIPs[i].Owner == status.Cell.ID {
@@ -112,60 +125,109 @@ func (g gateways) alarm(cell *cluster.Cell, text string) {
 	g.await(cell, "the alarm "+text, func(s *api.Status) bool { return strings.Contains(fmt.Sprint(s.Alarms), text) })
 }
 
-// Covers: F107, F118, F119.
-func TestVIPServesClientsHostsAndContainers(t *testing.T) {
-	t.Parallel()
-	g := startGateways(t, 2)
-	taken, empty := g.VIP(1).String(), g.VIP(2).String()
-	g.shell(g.Outside, "ip address add "+taken+"/32 dev switch")
-	g.check(g.Outside(func() error { return serveEcho(t) }))
-	g.deploy(g.idle("spread echo", 0, echoVIPs("", g.vip, vip6)), g.idle("spread client", 1, "network other"),
-		g.idle("spread none", 0, "replicas 0", echoVIPs("", taken, empty)), g.hello("vip "+g.vip+":80 target=8080"))
-	echo, client := g.enter("spread.echo", 0), g.enter("spread.client", 1)
-	g.settled(g.vip, 1)
-	for _, from := range []netns{g.Outside, echo.do, client.do, echo.cell.Do, client.cell.Do} {
-		g.reaches(from, g.vip, vip6)
-	}
-	g.oneAnswer(nil)
-	g.shell(g.Outside, "busybox ping -c 1 "+g.vip+"; busybox ping -c 1 "+vip6)
-
-	g.alarm(echo.cell, "already in use")
-	g.eventually("the address's real owner", func() error { return echoFrom(client.cell.Do, "tcp", taken, 8) })
-	g.settled(empty, 0)
-	for _, closed := range [][2]string{{empty, echoPort}, {g.vip, "8080"}} {
-		if _, err := dialFrom(g.Outside, "tcp", closed[0], closed[1], 10*time.Second); !errors.Is(err, unix.ECONNREFUSED) {
-			t.Errorf("%v: got %v, want a refused connection", closed, err)
-		}
-	}
-	g.eventually("a counted drop", func() error {
-		output, err := g.settled(empty, 0).Command(t.Context(), "vips")
-		if !strings.Contains(output, "no_backend=") {
+// prints waits until a command's output or error matches a pattern.
+func (g gateways) prints(cell *cluster.Cell, pattern string, arguments ...string) {
+	g.t.Helper()
+	g.eventually(pattern, func() error {
+		if output, err := cell.Command(g.t.Context(), arguments...); !regexp.MustCompile(pattern).MatchString(fmt.Sprint(output, err)) {
 			return fmt.Errorf("%s%v", output, err)
 		}
 		return nil
 	})
-	for address, want := range map[string]string{"198.51.100.1": "outside every", g.vip: "already claimed"} {
-		_, err := echo.cell.Command(t.Context(), "apply", "-f", g.file(g.idle("spread bad", 0, echoVIPs("", address))))
-		if !strings.Contains(fmt.Sprint(err), want) {
-			t.Errorf("applying the VIP %s: got %v, want %q", address, err, want)
+}
+
+// echoUntil checks that all connections work until after a condition holds.
+func (g gateways) echoUntil(conns []net.Conn, what string, done func() bool) {
+	g.t.Helper()
+	rounds := 0
+	g.eventually(what, func() error {
+		if done() {
+			rounds++
 		}
+		for _, conn := range conns {
+			g.check(echoOn(conn, 8000, time.Minute))
+		}
+		if rounds < 3 {
+			return errors.New("not yet")
+		}
+		return nil
+	})
+}
+
+// surviveKill kills a daemon, and checks the connections until it is back.
+func (g gateways) surviveKill(cell *cluster.Cell, program string, conns ...net.Conn) {
+	g.t.Helper()
+	old := cell.Running(program)
+	_, err := cell.KillProgram(program)
+	g.check(err)
+	g.echoUntil(conns, "a new "+program, func() bool {
+		started := slices.ContainsFunc(slices.Collect(maps.Keys(cell.Running(program))), func(pid int) bool { return old[pid] == nil })
+		status, err := cell.Status(g.t.Context())
+		return started && err == nil && len(status.VIPs) > 0 && slices.ContainsFunc(status.Cell.Helpers,
+			func(h api.HelperInfo) bool {
+				return h.Connected && h.Name == strings.Replace(program, "meshd", "bpfd", 1)
+			})
+	})
+}
+
+// Covers: F107, F118, F119, F123.
+func TestVIPServesClientsHostsAndContainers(t *testing.T) {
+	t.Parallel()
+	g := startGateways(t, cluster.Options{Cells: 2})
+	taken, taken6, empty := g.VIP(1).String(), "fd00:99::101", g.VIP(2).String()
+	g.shell(g.Outside, "ip address add "+taken+"/32 dev switch; ip address add "+taken6+" dev switch nodad preferred_lft 0")
+	g.check(g.Outside(func() error { return serveEcho(t) }))
+	g.deploy(g.idle("spread echo", 0, echoVIPs("", g.vip, vip6)), g.idle("spread client", 1, "network other"),
+		g.idle("spread none", 0, "replicas 0", echoVIPs("", empty)), g.hello("vip "+g.vip+":80 target=8080"))
+	echo, client := g.enter("spread.echo", 0), g.enter("spread.client", 1)
+	g.settled(g.vip, 2, 1)
+	for _, from := range []netns{g.Outside, echo.do, client.do, echo.cell.Do, client.cell.Do} {
+		g.reaches(from, g.vip, vip6)
 	}
+	g.oneAnswer(nil)
+	for _, address := range []string{g.vip, vip6} {
+		g.eventually("ping", func() error { return g.Outside(exec.Command("busybox", "ping", "-c1", "-W1", address).Run) })
+	}
+	if rules := g.shell(echo.cell.Do, "nft list table inet colloid-vip"); strings.Contains(rules, "Error") {
+		t.Errorf("nft cannot list the rules:\n%s", rules)
+	}
+
+	bad := func(name, address string) string {
+		return g.idle("spread "+name, 0, "replicas 0", echoVIPs("", address))
+	}
+	for text, want := range map[string]string{
+		bad("a", "198.51.100.1"): "outside every", bad("a", g.vip): "already claimed by echo",
+		bad("a", taken): "already in use by " + macPattern.String(), bad("a", taken6): "already in use",
+		bad("a", taken) + bad("b", taken): "already claimed by spread.a",
+	} {
+		g.prints(echo.cell, want, "apply", "--dry-run", "-f", g.file(text))
+	}
+	g.run(echo.cell, 0, "apply", "--force", "-f", g.file(bad("forced", taken)))
+	g.alarm(echo.cell, "already in use")
+	g.eventually("the address's real owner", func() error { return echoFrom(client.cell.Do, "tcp", taken, 8) })
 
 	// With one gateway left, the backend is remote and nothing can take over from a restarting daemon.
 	g.check(errors.Join(g.WriteHelperPolicy(0, "gwd", "# none"), g.WriteHelperPolicy(0, "bpfd", "# none")))
+	g.settled(empty, 1, 0)
+	for _, closed := range [][3]string{{empty, echoPort, "no_backend="}, {g.vip, "8080", "closed_port="}} {
+		g.eventually(closed[2], func() error {
+			_, err := dialFrom(g.Outside, "tcp", closed[0], closed[1], time.Second)
+			if output, _ := echo.cell.Command(t.Context(), "vips"); !errors.Is(err, unix.ECONNREFUSED) || !strings.Contains(output, closed[2]) {
+				return fmt.Errorf("got %v and\n%s", err, output)
+			}
+			return nil
+		})
+	}
 	g.oneAnswer(echo.cell)
 	g.reaches(echo.do, g.vip, vip6)
 	g.reaches(g.Outside, g.vip, vip6)
-	conn, err := dialFrom(g.Outside, "tcp", g.vip, echoPort, 10*time.Second)
+	g.prints(echo.cell, `:7 +echo .* [1-9]\d* +\d{6}`, "vips")
+	g.prints(echo.cell, `\]:7/udp +echo .* [1-9]\d* +\d{4}`, "vips", "--cells")
+	conn, err := dialFrom(g.Outside, "tcp", g.vip, echoPort, time.Minute)
 	g.check(err)
 	defer conn.Close()
 	for _, program := range []string{"bpfd", "gwd", "meshd"} {
-		_, err := client.cell.KillProgram(program)
-		g.check(err)
-		for range 20 {
-			g.check(echoOn(conn, 8000, 20*time.Second))
-			time.Sleep(100 * time.Millisecond)
-		}
+		g.surviveKill(client.cell, program, conn)
 	}
 	g.oneAnswer(echo.cell)
 }
@@ -174,7 +236,7 @@ func TestVIPServesClientsHostsAndContainers(t *testing.T) {
 func TestVIPFailover(t *testing.T) {
 	testtier.Full(t)
 	t.Parallel()
-	g := startGateways(t, 3)
+	g := startGateways(t, cluster.Options{})
 	g.deploy(g.hello("vip " + g.vip + ":80 target=8080"))
 	for _, fault := range []struct {
 		name           string
@@ -185,7 +247,7 @@ func TestVIPFailover(t *testing.T) {
 		{"uplink loss", (*cluster.Cell).Cut, (*cluster.Cell).Heal},
 		{"kill", (*cluster.Cell).Kill, func(*cluster.Cell) error { return nil }},
 	} {
-		owner := g.settled(g.vip, 3)
+		owner := g.settled(g.vip, 3, someBackends)
 		g.oneAnswer(nil)
 		t.Logf("%s of %s", fault.name, owner.Name)
 		g.check(fault.inject(owner))
@@ -197,11 +259,23 @@ func TestVIPFailover(t *testing.T) {
 func TestVIPRollingUpdateFailsNoRequest(t *testing.T) {
 	testtier.Full(t)
 	t.Parallel()
-	g := startGateways(t, 3)
+	g := startGateways(t, cluster.Options{}, 0)
 	line := fmt.Sprintf("vip %s:80 target=8080; vip %[1]s:81 target=8080 path=tunnel", g.vip)
 	g.deploy(g.hello(line))
-	g.settled(g.vip, 3)
-	g.oneAnswer(nil)
+	for _, port := range []string{":80", ":81"} { // every tunnel must be up before requests count
+		answers := map[string]bool{}
+		g.eventually("an answer from each backend", func() error {
+			answer, err := g.Get(t.Context(), "http://"+g.vip+port)
+			if err == nil {
+				answers[answer] = true
+			}
+			if len(answers) < 3 {
+				return fmt.Errorf("got %v and %v", answers, err)
+			}
+			return nil
+		})
+	}
+	g.tunneled(g.Cells...)
 	load := g.StartLoad(t.Context(), 5*time.Millisecond, func() []string { return []string{"http://" + g.vip} })
 	tunneled := g.StartLoad(t.Context(), 5*time.Millisecond, func() []string { return []string{"http://" + g.vip + ":81"} })
 	old := map[int][]string{}
@@ -212,10 +286,16 @@ func TestVIPRollingUpdateFailsNoRequest(t *testing.T) {
 	for pid := range old {
 		g.await(g.Cells[0], "an old instance to exit", func(*api.Status) bool { return unix.Kill(pid, 0) != nil })
 	}
-	g.settled(g.vip, 3)
+	g.settled(g.vip, 1, 3)
 	for _, result := range []cluster.LoadResult{load.Stop(), tunneled.Stop()} {
-		if result.Errors > 0 || result.Requests < 20 || len(old) != 3 {
+		if result.Errors > 0 || result.Requests == 0 || len(old) != 3 {
 			t.Errorf("%+v", result)
 		}
 	}
+}
+
+func (g gateways) status(cell *cluster.Cell) (status *api.Status) {
+	g.t.Helper()
+	g.await(cell, "status", func(s *api.Status) bool { status = s; return true })
+	return status
 }

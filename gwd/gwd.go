@@ -37,6 +37,8 @@ const (
 	admittedFile    = "admitted"
 )
 
+var errReserved = errors.New("it is already in use as this host's own, network or broadcast address")
+
 // vip is an address in meshd's lease.
 type vip struct {
 	request *gwpb.VIP // untrusted
@@ -126,7 +128,7 @@ func (d *Daemon) renew(lease *gwpb.Lease) error {
 		requests[address] = request
 	}
 	for address, v := range d.vips {
-		if requests[address] == nil {
+		if r := requests[address]; r == nil || r.Check != v.request.Check {
 			v.dropClaim()
 			delete(d.vips, address)
 		}
@@ -168,7 +170,7 @@ func (d *Daemon) admit(address netip.Addr) error {
 	case !d.policy.Policy().Contains(address):
 		return errors.New("it is outside the pools in gwd.policy")
 	case d.reserved(address):
-		return errors.New("it is already in use as this host's own, network or broadcast address")
+		return errReserved
 	case d.policy.Err() != nil && !slices.Contains(d.admitted, address.String()):
 		return errors.New("gwd.policy is unusable")
 	}
@@ -182,29 +184,28 @@ func (d *Daemon) update() {
 	now, routes := time.Now(), bgp.Routes{}
 	for address, v := range d.vips {
 		if age := now.Sub(d.renewed); age > gwpb.LeaseTime {
-			v.request.Weak = true
+			v.request.Weak, v.request.Check = true, false
 			v.request.Claim = v.request.Claim && v.state.GetHeld() && age < orphanTime
 		}
 		state := &gwpb.State{Address: address.String(), Term: v.request.Term}
 		err := d.admit(address)
 		d.audit(address, v, err)
 		admitted := err == nil
-		if admitted && v.request.L2 {
-			err = d.announceL2(now, address, v, state)
-		}
-		if admitted && v.request.L3 {
-			err = cmp.Or(err, d.announceL3(address, v, state, routes))
+		if v.request.Check {
+			err = d.check(now, address, v, state, admitted)
+		} else if admitted {
+			err = d.announce(now, address, v, state, routes)
 		}
 		if err != nil {
 			state.Problem = clip(err, 120)
 		}
-		if !state.L2 || !v.request.Claim {
+		if !admitted || !v.request.Check && (!state.L2 || !v.request.Claim) {
 			v.dropClaim()
 		}
 		if state.Held != v.state.GetHeld() {
 			slog.Info("VIP ownership changed", "address", address, "held", state.Held, "problem", state.Problem)
 		}
-		if v.state = state; v.request.Claim {
+		if v.state = state; v.request.Claim || v.request.Check && !state.Checked {
 			d.timer.Reset(neighbor.ProbeInterval)
 		}
 	}
@@ -225,6 +226,32 @@ func (d *Daemon) audit(address netip.Addr, v *vip, refusal error) {
 	} else if v.request.Claim {
 		d.process.Audit.Record(d.source, "claim "+address.String(), "allowed")
 	}
+}
+
+// check probes an address without claiming it. It returns an error only if the address is in use.
+func (d *Daemon) check(now time.Time, address netip.Addr, v *vip, state *gwpb.State, admitted bool) error {
+	socket, source, err := d.segment(address)
+	if state.Checked = true; d.reserved(address) {
+		return errReserved
+	} else if err != nil || !admitted {
+		return nil
+	}
+	if v.socket != socket {
+		v.socket, v.claim = socket, &neighbor.Claim{Address: address, Source: source, Send: socket.Send, CheckOnly: true}
+	}
+	v.claim.Tick(now)
+	state.Checked = v.claim.Checked(now)
+	return v.conflict()
+}
+
+func (d *Daemon) announce(now time.Time, address netip.Addr, v *vip, state *gwpb.State, routes bgp.Routes) (err error) {
+	if v.request.L2 {
+		err = d.announceL2(now, address, v, state)
+	}
+	if v.request.L3 {
+		err = cmp.Or(err, d.announceL3(address, v, state, routes))
+	}
+	return err
 }
 
 func (d *Daemon) announceL2(now time.Time, address netip.Addr, v *vip, state *gwpb.State) error {
@@ -248,7 +275,12 @@ func (d *Daemon) announceL2(now time.Time, address netip.Addr, v *vip, state *gw
 	}
 	v.claim.Source, v.claim.Weak = source, v.request.Weak
 	v.claim.Tick(now)
-	if state.Held = v.claim.Held; v.claim.Rival != (neighbor.MAC{}) {
+	state.Held = v.claim.Held
+	return v.conflict()
+}
+
+func (v *vip) conflict() error {
+	if v.claim.Rival != (neighbor.MAC{}) {
 		return fmt.Errorf("it is already in use by %s", v.claim.Rival)
 	}
 	return nil
@@ -263,7 +295,7 @@ func (d *Daemon) receive(socket *neighbor.Socket, m neighbor.Message) {
 	d.process.Do(func() {
 		now := time.Now()
 		for _, address := range []netip.Addr{m.Sender, m.Target} {
-			if v := d.vips[address]; v != nil && v.socket == socket && !d.stalled(now) {
+			if v := d.vips[address]; v != nil && v.socket == socket && (!v.claim.Held || !d.stalled(now)) {
 				v.claim.Receive(now, m)
 			}
 		}

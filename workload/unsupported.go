@@ -2,7 +2,6 @@ package workload
 
 import (
 	"fmt"
-	"net/netip"
 	"slices"
 )
 
@@ -14,9 +13,6 @@ var unsupported = []struct {
 	key, reason string
 	used        func(*Spec) bool
 }{
-	{"vip", "with an IPv6 address applies only to containers", anyVIP(func(s *Spec, v VIP) bool {
-		return s.Runtime != RuntimeOCI && !netip.AddrFrom16(v.Address).Is4In6()
-	})},
 	{"vip", "of a process or module has no effect unless target= names one of its ports", anyVIP(func(s *Spec, v VIP) bool {
 		return s.Runtime != RuntimeOCI &&
 			!slices.ContainsFunc(s.Ports, func(p Port) bool { return p.Host == s.TargetOf(v) && p.Protocol == v.Protocol })

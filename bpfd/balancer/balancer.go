@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
@@ -48,23 +49,20 @@ type plan struct {
 	interfaces []string
 	frontends  []frontend
 
-	device  int // index of the VXLAN interface, or 0 if nothing is tunneled
-	mtu     int
-	local   netip.Addr   // this cell's tunnel address
-	members []netip.Addr // those of the other cells
-	subnet  netip.Prefix
+	device     int // index of the VXLAN interface, or 0 if nothing is tunneled
+	mtu        int
+	local      netip.Addr   // this cell's tunnel address
+	members    []netip.Addr // those of the other cells
+	cell       uint32       // this cell's subnet
+	containers netip.Prefix // the same, in the family of local
 }
 
-// Counters holds packet counts by VIP and name.
-type Counters map[netip.Addr]map[string]uint64
-
-func (c Counters) add(vip netip.Addr, name string, n uint64) {
-	if c[vip] == nil {
-		c[vip] = map[string]uint64{}
-	}
-	if n > 0 {
-		c[vip][name] += n
-	}
+// Host describes this host.
+type Host struct {
+	Interfaces []string     // on which clients arrive
+	Addresses  []netip.Addr // the stable ones of those interfaces
+	MTU        int          // of the network between cells
+	XDP        bool
 }
 
 // Balancer programs the kernel.
@@ -74,14 +72,18 @@ type Balancer struct {
 	plan    plan
 	applied bool
 	rules   nft.Installed
-	carried Counters // from replaced rules
 
+	total     Counters
+	collected map[string]expr.Counter // the part of the rules' counters that is in total
+
+	lookup        datapath.Lookup
 	datapath      *datapath.Datapath
 	degraded      error // why there is no tunnel
+	xdpFailure    error
 	failed, saved time.Time
 }
 
-func newFrontend(c tunnel.Config, v *bpfpb.VIP) frontend {
+func newFrontend(c tunnel.Config, v *bpfpb.VIP, own []netip.Addr, routes map[netip.Addr]datapath.Route) frontend {
 	vip, gateway := netip.MustParseAddr(v.Address), clusternet.Gateway(c.Subnet)
 	addressOf := clusternet.Addr
 	if vip.Is6() {
@@ -101,10 +103,13 @@ func newFrontend(c tunnel.Config, v *bpfpb.VIP) frontend {
 		b.ID, b.Ready = instance, slices.Contains(service.Backends, instance)
 		b.Tunnel = tunnelAddress(c, v, clusternet.SubnetOf(instance))
 		peer := find(c.Peers, func(p *bpfpb.Peer) bool { return p.Subnet == clusternet.SubnetOf(instance) })
-		if instance == gateway { // a process, which listens on the cell's address
-			b.address, _ = netip.ParseAddr(c.Address)
+		b.Route, b.Suspected = routes[b.Tunnel], slices.Contains(v.SuspectedPeers, peer.GetSubnet())
+		// A process listens on the cell's address. For the other family, it must listen on all addresses.
+		i := slices.IndexFunc(own, func(a netip.Addr) bool { return a.BitLen() == vip.BitLen() })
+		if instance == gateway && i >= 0 {
+			b.address = own[i]
 		}
-		if b.address.BitLen() == vip.BitLen() && (vip.Is4() || peer == nil || peer.Ipv6) {
+		if vip.Is4() || peer == nil || peer.Ipv6 {
 			f.backends = append(f.backends, b)
 		}
 	}
@@ -114,7 +119,8 @@ func newFrontend(c tunnel.Config, v *bpfpb.VIP) frontend {
 // tunnelAddress returns where a peer accepts a VIP's packets, if it does.
 func tunnelAddress(c tunnel.Config, v *bpfpb.VIP, subnet uint32) netip.Addr {
 	endpoint, _ := netip.ParseAddrPort(find(c.Peers, func(p *bpfpb.Peer) bool { return p.Subnet == subnet }).GetEndpoint())
-	if !endpoint.Addr().Is4() || !slices.Contains(v.TunnelPeers, subnet) {
+	local, _ := netip.ParseAddr(c.Address)
+	if endpoint.Addr().BitLen() != local.BitLen() || !slices.Contains(v.TunnelPeers, subnet) {
 		return netip.Addr{}
 	}
 	return endpoint.Addr()
@@ -127,18 +133,26 @@ func find[T any](list []*T, match func(*T) bool) *T {
 	return nil
 }
 
-// Apply forwards the VIPs of c that arrive on the given interfaces. It also restores rules and programs that were
-// deleted. mtu is that of the network between cells.
-func (b *Balancer) Apply(c tunnel.Config, interfaces []string, mtu int) error {
-	next := plan{interfaces: interfaces, mtu: mtu, subnet: clusternet.Prefix(c.Subnet)}
-	next.local, _ = netip.ParseAddr(c.Address)
+// Apply forwards the VIPs of c. It also restores rules and programs that were deleted.
+func (b *Balancer) Apply(c tunnel.Config, host Host) error {
+	next := plan{interfaces: host.Interfaces, mtu: host.MTU, cell: c.Subnet, containers: clusternet.Prefix(c.Subnet)}
+	if next.local, _ = netip.ParseAddr(c.Address); next.local.Is6() {
+		next.containers = c.Range.Prefix6(next.containers)
+	}
 	for _, v := range c.Vips {
-		next.frontends = append(next.frontends, newFrontend(c, v))
 		for _, subnet := range v.TunnelPeers {
 			if a := tunnelAddress(c, v, subnet); a.IsValid() && !slices.Contains(next.members, a) {
 				next.members = append(next.members, a)
 			}
 		}
+	}
+	var routes map[netip.Addr]datapath.Route
+	var xdp []string
+	if host.XDP {
+		routes, xdp = datapath.Routes(next.local, next.members), host.Interfaces
+	}
+	for _, v := range c.Vips {
+		next.frontends = append(next.frontends, newFrontend(c, v, append([]netip.Addr{next.local}, host.Addresses...), routes))
 	}
 	b.prepareTunnel(&next)
 	lost, _ := b.rules.Lost()
@@ -151,11 +165,12 @@ func (b *Balancer) Apply(c tunnel.Config, interfaces []string, mtu int) error {
 		defer forget(b.plan, next)
 		b.plan, b.applied = next, true
 	}
-	if next.device != 0 {
+	if b.xdpFailure = nil; next.device != 0 {
 		if b.degraded = b.applyTunnel(changed); b.degraded != nil {
 			b.failed = time.Now()
-			return b.Apply(c, interfaces, mtu) // without the tunnel
+			return b.Apply(c, host) // without the tunnel
 		}
+		b.xdpFailure = b.datapath.AttachXDP(xdp)
 	}
 	return nil
 }
@@ -168,49 +183,25 @@ func (b *Balancer) install(p plan) error {
 	if slices.ContainsFunc(p.frontends, func(f frontend) bool { return f.Addr().Is6() }) {
 		err = errors.Join(err, sysctl.ForwardIPv6())
 	}
-	if p.device == 0 {
+	if b.Counters(); p.device == 0 {
 		err = errors.Join(err, b.removeTunnel())
 	}
 	if err != nil {
 		return err
 	}
-	counters := b.ruleCounters()
 	rules, err := installRules(p)
 	if err != nil {
 		return fmt.Errorf("install nftables table %s: %w", tableName, err)
 	}
-	b.rules, b.carried = rules, counters
+	b.rules, b.collected = rules, map[string]expr.Counter{}
 	return nil
 }
 
 // Remove stops all forwarding.
 func (b *Balancer) Remove() error {
-	b.applied, b.rules, b.carried = false, nil, nil
+	b.lookup.Close()
+	b.applied, b.rules, b.total = false, nil, Counters{}
 	return errors.Join(b.removeTunnel(), nft.RemoveTable(nftables.TableFamilyINet, tableName))
-}
-
-// Counters returns the counts since bpfd started.
-func (b *Balancer) Counters() Counters {
-	total := b.ruleCounters()
-	if b.datapath != nil {
-		for vip, n := range b.datapath.Packets() {
-			total.add(vip, packets, n)
-		}
-	}
-	return total
-}
-
-func (b *Balancer) ruleCounters() Counters {
-	total := Counters{}
-	counts := b.rules.Counters()
-	for _, f := range b.plan.frontends {
-		if vip := f.Addr(); total[vip] == nil {
-			for _, name := range counterNames {
-				total.add(vip, name, b.carried[vip][name]+counts[counterName(vip, name)])
-			}
-		}
-	}
-	return total
 }
 
 type translation struct {

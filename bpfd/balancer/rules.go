@@ -2,7 +2,6 @@ package balancer
 
 import (
 	"fmt"
-	"net/netip"
 	"slices"
 
 	"github.com/google/nftables"
@@ -15,20 +14,6 @@ import (
 )
 
 const tableName = "colloid-vip"
-
-// Counter names. All but the first are reasons for a drop.
-const (
-	packets    = "packets"
-	noBackend  = "no_backend"
-	closedPort = "closed_port"
-	invalid    = "invalid"
-)
-
-var counterNames = []string{packets, noBackend, closedPort, invalid}
-
-func counterName(vip netip.Addr, name string) string {
-	return fmt.Sprintf("%s_%x", name, vip.AsSlice())
-}
 
 type rules struct {
 	*nft.Batch
@@ -59,7 +44,6 @@ func installRules(p plan) (nft.Installed, error) {
 		r.guardTunnel(p)
 	}
 	for _, f := range vips {
-		r.Rule(r.arriving, nft.ToAddr(f.Addr()), r.count(f, packets), nft.Accept)
 		r.Rule(r.untranslated, nft.ToAddr(f.Addr()), nft.Invalid, r.count(f, invalid), nft.Drop)
 	}
 	for i, f := range p.frontends {
@@ -68,11 +52,8 @@ func installRules(p plan) (nft.Installed, error) {
 	for _, f := range vips {
 		r.finish(f)
 	}
+	r.countTraffic(p)
 	return r.Commit()
-}
-
-func (r rules) count(f frontend, name string) nft.Expr {
-	return r.Counter(r.table, counterName(f.Addr(), name))
 }
 
 func addressType(ipv6 bool) nftables.SetDatatype {

@@ -3,6 +3,7 @@ package balancer
 import (
 	"errors"
 	"log/slog"
+	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 
 	"colloid.net/bpfd/datapath"
 	"colloid.net/internal/nft"
+	"colloid.net/ipc/clusternet"
 )
 
 const (
@@ -29,8 +31,8 @@ func (b *Balancer) prepareTunnel(p *plan) {
 	switch {
 	case !slices.ContainsFunc(p.frontends, func(f frontend) bool { return f.tunneled }):
 		b.degraded = nil
-	case !p.local.Is4():
-		b.degraded, b.failed = errors.New("the cell's address is not a local IPv4 address"), time.Time{}
+	case !p.local.IsValid():
+		b.degraded, b.failed = errors.New("the cell's address is not an address of this host"), time.Time{}
 	case b.degraded == nil || time.Since(b.failed) > retryInterval:
 		if b.datapath == nil {
 			if b.datapath, b.degraded = datapath.Load(); b.degraded != nil {
@@ -51,7 +53,10 @@ func (b *Balancer) applyTunnel(changed bool) error {
 	if changed {
 		var services []datapath.Service
 		for _, f := range b.plan.frontends {
-			s := datapath.Service{Address: f.AddrPort, Protocol: f.protocol, Local: b.plan.local, Gateway: f.gateway}
+			s := datapath.Service{
+				Address: f.AddrPort, Protocol: f.protocol, Cell: b.plan.cell, Local: b.plan.local,
+				Gateway: f.gateway,
+			}
 			for _, backend := range f.backends {
 				s.Backends = append(s.Backends, backend.Backend)
 			}
@@ -101,6 +106,30 @@ func (b *Balancer) Tunnel(vip netip.Addr) (netip.Addr, error) {
 	return b.plan.local, nil
 }
 
+// XDPFailure returns why XDP is not used although the policy asks for it.
+func (b *Balancer) XDPFailure() error { return b.xdpFailure }
+
+// ProbeSuspects sends a packet through the cluster network to each suspected cell with a backend behind the tunnel.
+// meshd removes a dead cell's backends only after such traffic went unanswered, because only its meshd may be down.
+func (b *Balancer) ProbeSuspects() {
+	suspects := map[uint32]bool{}
+	for _, f := range b.plan.frontends {
+		for _, backend := range f.backends {
+			if backend.Suspected {
+				suspects[clusternet.Gateway(clusternet.SubnetOf(backend.ID))] = true
+			}
+		}
+	}
+	const discardPort = 9 // a live host rejects it
+	for gateway := range suspects {
+		conn, err := net.DialUDP("udp", nil, &net.UDPAddr{IP: clusternet.Addr(gateway).AsSlice(), Port: discardPort})
+		if err == nil {
+			_, _ = conn.Write([]byte{0})
+			conn.Close()
+		}
+	}
+}
+
 var decapsulated = nft.Input(datapath.Device)
 
 // guardTunnel accepts VXLAN only from members and only with packets of the VIPs, and makes TCP segments fit into it.
@@ -115,10 +144,14 @@ func (r rules) guardTunnel(p plan) {
 		members = append(members, nftables.SetElement{Key: a.AsSlice()})
 	}
 	vxlan := slices.Concat(nft.UDP, nft.ToPort(datapath.Port))
-	r.Rule(outer, vxlan, nft.Source(false), nft.In(r.Set(r.table, "members", members, nil, nftables.TypeIPAddr)), nft.Accept)
+	ipv6, mtu := p.local.Is6(), p.mtu-datapath.Overhead
+	if ipv6 {
+		mtu -= 20
+	}
+	r.Rule(outer, vxlan, nft.Source(ipv6), nft.In(r.Set(r.table, "members", members, nil, addressType(ipv6))), nft.Accept)
 	r.Rule(outer, vxlan, nft.Drop)
 	// After masquerading, a container would pass for a member.
-	r.Rule(chain("tunnel_forward", nftables.ChainHookForward, -10), vxlan, nft.From(p.subnet), nft.New, nft.Drop)
+	r.Rule(chain("tunnel_forward", nftables.ChainHookForward, -10), vxlan, nft.From(p.containers), nft.New, nft.Drop)
 
 	const synFlag, optionMSS = 0x02, 2
 	syn := slices.Concat(nft.TCP, nft.Load(nft.Transport, 1, 13, 1), nft.Mask(synFlag), nft.Equal(synFlag))
@@ -137,7 +170,7 @@ func (r rules) guardTunnel(p plan) {
 		r.Rule(inner, nft.ToAddr(vip), nft.Accept)
 		r.Rule(inner, from, nft.Expr{&expr.Notrack{}}, nft.Accept) // the gateway's conntrack never saw the request
 		// Local connections are clamped too, because they enter the tunnel if the VIP moves.
-		clamp := slices.Concat(nft.Value(nft.Port(uint16(p.mtu-datapath.Overhead-headers))...),
+		clamp := slices.Concat(nft.Value(nft.Port(uint16(mtu-headers))...),
 			nft.Expr{&expr.Exthdr{SourceRegister: 1, Op: expr.ExthdrOpTcpopt, Type: optionMSS, Offset: 2, Len: 2}})
 		r.Rule(r.arriving, syn, nft.ToAddr(vip), clamp)
 		r.Rule(replies, syn, from, clamp)

@@ -16,7 +16,7 @@ import (
 const (
 	Device   = "colloid-vip"
 	Port     = 12424
-	Overhead = 50 // bytes
+	Overhead = 50 // bytes over IPv4; IPv6 takes 20 more
 )
 
 const filterPriority = 124
@@ -30,7 +30,7 @@ func EnsureDevice() (int, error) {
 		attributes := netlink.NewLinkAttrs()
 		// The kernel fragments the outer packet if it must.
 		attributes.Name, attributes.MTU, attributes.HardwareAddr = Device, 65000, net.HardwareAddr{2, 0xc2, 0, 0, 0, 1}
-		link = &netlink.Vxlan{LinkAttrs: attributes, FlowBased: true, Port: Port}
+		link = &netlink.Vxlan{LinkAttrs: attributes, FlowBased: true, Port: Port, UDP6ZeroCSumRx: true}
 		if err := netlink.LinkAdd(link); err != nil {
 			return 0, fmt.Errorf("create VXLAN interface: %w", err)
 		}
@@ -63,9 +63,10 @@ func (d *Datapath) Attach(interfaces []string) error {
 	for _, link := range links {
 		switch a := link.Attrs(); {
 		case a.Name == Device:
-			err = errors.Join(err, netlink.LinkSetUp(link))
+			ingress := map[uint32]string{netlink.HANDLE_MIN_INGRESS: "from_tunnel"}
+			err = errors.Join(err, d.attach(link, ingress), netlink.LinkSetUp(link))
 		case slices.Contains(interfaces, a.Name) && a.EncapType == "ether":
-			err = errors.Join(err, d.attach(link))
+			err = errors.Join(err, d.attach(link, hooks))
 		default:
 			err = errors.Join(err, detach(link))
 		}
@@ -73,9 +74,9 @@ func (d *Datapath) Attach(interfaces []string) error {
 	return err
 }
 
-func (d *Datapath) attach(link netlink.Link) error {
+func (d *Datapath) attach(link netlink.Link, programs map[uint32]string) error {
 	index := link.Attrs().Index
-	for hook, name := range hooks {
+	for hook, name := range programs {
 		info, err := d.Programs[name].Info()
 		if err != nil {
 			return err

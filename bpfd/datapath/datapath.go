@@ -1,9 +1,11 @@
-// Package datapath holds the BPF programs behind path=tunnel and path=dsr. It needs CAP_BPF and CAP_NET_ADMIN.
+// Package datapath holds the BPF programs for VIPs. It needs CAP_BPF and CAP_NET_ADMIN.
 //
-// The gateway only chooses a cell and sends the client's packet there in VXLAN. That cell's nftables rules choose the
-// instance and keep the connection's state. All gateways hash alike, so connections survive a change of gateway.
+// With path=tunnel and path=dsr, the gateway only chooses a cell and sends the client's packet there in VXLAN. That
+// cell's nftables rules choose the instance and keep the connection's state. All gateways hash alike, and a cell passes
+// the packets of an unknown TCP connection on to the next, so connections survive a change of gateway.
 //
-// The programs are TC filters, which keep running with their maps when bpfd exits.
+// The programs are TC filters, which keep running with their maps when bpfd exits. An optional XDP program uses the
+// same maps, and is detached when bpfd exits.
 package datapath
 
 import (
@@ -15,17 +17,16 @@ import (
 	"net/netip"
 
 	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/link"
 
 	"colloid.net/ipc/clusternet"
 )
 
-//go:generate sh -c "clang -target bpfel -O2 -g -Wall -Werror -fdebug-compilation-dir=. -I/usr/include/`uname -m`-linux-gnu -c bpf/vip.c -o vip.bpf"
-//go:generate llvm-strip -g vip.bpf
+//go:generate sh -ec "for name in vip lookup; do clang -target bpfel -O2 -g -Wall -Werror -fdebug-compilation-dir=. -I/usr/include/`uname -m`-linux-gnu -c bpf/${DOLLAR}name.c -o ${DOLLAR}name.bpf; done"
+//go:generate llvm-strip -g vip.bpf lookup.bpf
 
 //go:embed vip.bpf
 var object []byte
-
-const slots = 4096
 
 type endpoint struct {
 	Address  [16]byte
@@ -34,8 +35,15 @@ type endpoint struct {
 }
 
 type serviceValue struct {
-	Device, Local, Gateway uint32
-	Cells                  [slots]uint32
+	Device, Cell         uint32
+	Local, Gateway, Next [16]byte
+	Cells                [slots]uint32
+	_                    [4096 - slots]uint32
+}
+
+type backendValue struct {
+	Tunnel [16]byte
+	Route  Route
 }
 
 type backendKey struct {
@@ -43,31 +51,42 @@ type backendKey struct {
 	Cell    uint32 // its subnet
 }
 
-// Service is one port of a VIP. Tunnel addresses are IPv4.
+// Service is one port of a VIP. All its tunnel addresses are of one family.
 type Service struct {
 	Address  netip.AddrPort
 	Protocol uint8
+	Cell     uint32     // this cell's subnet
 	Local    netip.Addr // this cell's tunnel address
 	Gateway  netip.Addr // carries the replies, if valid
-	Backends []Backend
+	Backends []Backend  // sorted by ID
 }
 
 // Backend is an instance.
 type Backend struct {
-	ID     uint32     // its address in the cluster network
-	Tunnel netip.Addr // of its cell; if invalid, its packets are left to the local stack
-	Ready  bool       // gets new flows
+	ID        uint32     // its address in the cluster network
+	Tunnel    netip.Addr // of its cell; if invalid, its packets are left to the local stack
+	Route     Route      // to Tunnel; optional
+	Ready     bool       // gets new flows
+	Suspected bool       // its cell may be down
+}
+
+// Count is an amount of traffic. Bytes includes IP headers, and XDP is the part of Packets that XDP forwarded.
+type Count struct{ Packets, Bytes, XDP uint64 }
+
+// Plus returns the sum of two counts.
+func (c Count) Plus(d Count) Count {
+	return Count{c.Packets + d.Packets, c.Bytes + d.Bytes, c.XDP + d.XDP}
 }
 
 // Datapath is a loaded set of programs and maps.
 type Datapath struct {
 	*ebpf.Collection
-	services map[endpoint]bool // keys in the maps
-	backends map[backendKey]bool
+	services map[endpoint]bool    // keys in the map
+	backends map[backendKey]Count // likewise, with the count at the last Collect
+	xdp      map[int]link.Link    // by interface index
 }
 
-// Load loads the programs without attaching them.
-func Load() (*Datapath, error) {
+func loadObject(object []byte) (*ebpf.Collection, error) {
 	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(object))
 	if err != nil {
 		return nil, err
@@ -76,68 +95,73 @@ func Load() (*Datapath, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load BPF programs: %w", err)
 	}
-	return &Datapath{collection, map[endpoint]bool{}, map[backendKey]bool{}}, nil
+	return collection, nil
 }
 
-// table assigns the slots by rendezvous hashing. Unlike with Maglev, removing a backend moves none of the others'
-// slots, which matters because a new gateway has no flow table and the old one's backends usually died with it.
-func table(backends []Backend) (cells [slots]uint32) {
-	for slot := range cells {
-		var best uint64
-		for _, b := range backends {
-			weight := uint64(b.ID)<<32 | uint64(slot)
-			weight = (weight ^ weight>>30) * 0xbf58476d1ce4e5b9 // SplitMix64
-			weight = (weight ^ weight>>27) * 0x94d049bb133111eb
-			if b.Ready && weight >= best {
-				best, cells[slot] = weight, clusternet.SubnetOf(b.ID)
-			}
-		}
+// Load loads the forwarding programs without attaching them.
+func Load() (*Datapath, error) {
+	collection, err := loadObject(object)
+	if err != nil {
+		return nil, err
 	}
-	return cells
+	return &Datapath{Collection: collection, xdp: map[int]link.Link{}}, nil
 }
 
-// Update replaces the services. device is the index that EnsureDevice returned.
+// Update replaces the services, each one atomically. device is the index that EnsureDevice returned.
 func (d *Datapath) Update(device int, list []Service) (err error) {
-	services, backends := map[endpoint]bool{}, map[backendKey]bool{}
+	services, backends := map[endpoint]bool{}, map[backendKey]Count{}
 	for _, s := range list {
 		key := endpoint{Address: s.Address.Addr().As16(), Protocol: uint16(s.Protocol)}
 		binary.BigEndian.PutUint16(key.Port[:], s.Address.Port())
 		for _, b := range s.Backends { // before the table that refers to them
 			backend := backendKey{key, clusternet.SubnetOf(b.ID)}
-			err = cmp.Or(err, d.Maps["backends"].Put(backend, clusternet.Number(b.Tunnel)))
-			backends[backend] = true
+			collected, known := d.backends[backend]
+			if backends[backend] = collected; !known {
+				err = cmp.Or(err, d.Maps["counts"].Put(backend, make([]Count, ebpf.MustPossibleCPU())))
+			}
+			err = cmp.Or(err, d.Maps["backends"].Put(backend, &backendValue{b.Tunnel.As16(), b.Route}))
 		}
-		if services[key] = true; !d.services[key] {
-			err = cmp.Or(err, d.Maps["packets"].Put(key, make([]uint64, ebpf.MustPossibleCPU())))
-		}
-		value := &serviceValue{uint32(device), clusternet.Number(s.Local), clusternet.Number(s.Gateway), table(s.Backends)}
-		err = cmp.Or(err, d.Maps["services"].Put(key, value))
+		services[key], err = true, cmp.Or(err, d.Maps["services"].Put(key, &serviceValue{
+			Device: uint32(device), Cell: s.Cell, Local: s.Local.As16(), Gateway: s.Gateway.As16(), Next: s.next().As16(),
+			Cells: maglev(s.Backends),
+		}))
 	}
 	for key := range d.services {
 		if !services[key] {
-			err = cmp.Or(err, d.Maps["services"].Delete(key), d.Maps["packets"].Delete(key))
+			err = cmp.Or(err, d.Maps["services"].Delete(key))
 		}
 	}
 	for key := range d.backends {
-		if !backends[key] {
-			err = cmp.Or(err, d.Maps["backends"].Delete(key))
+		if _, kept := backends[key]; !kept {
+			err = cmp.Or(err, d.Maps["backends"].Delete(key), d.Maps["counts"].Delete(key))
 		}
 	}
 	d.services, d.backends = services, backends
 	return err
 }
 
-// Packets returns the number of client packets sent to other cells, by VIP.
-func (d *Datapath) Packets() map[netip.Addr]uint64 {
-	total := map[netip.Addr]uint64{}
-	for key := range d.services {
-		var counts []uint64
-		_ = d.Maps["packets"].Lookup(key, &counts)
-		for _, n := range counts {
-			total[netip.AddrFrom16(key.Address).Unmap()] += n
+// Collect reports the client traffic that entered the tunnel since the last call, by port and by the backend's subnet.
+func (d *Datapath) Collect(add func(address netip.AddrPort, protocol uint8, cell uint32, c Count)) {
+	for key, last := range d.backends {
+		var perCPU []Count
+		if d.Maps["counts"].Lookup(key, &perCPU) != nil {
+			continue
 		}
+		var now Count
+		for _, c := range perCPU {
+			now = now.Plus(c)
+		}
+		d.backends[key] = now
+		s := key.Service
+		add(netip.AddrPortFrom(netip.AddrFrom16(s.Address).Unmap(), binary.BigEndian.Uint16(s.Port[:])), uint8(s.Protocol),
+			key.Cell, Count{now.Packets - last.Packets, now.Bytes - last.Bytes, now.XDP - last.XDP})
 	}
-	return total
+}
+
+// Close detaches the XDP program and closes the descriptors. The TC programs stay attached.
+func (d *Datapath) Close() {
+	_ = d.AttachXDP(nil)
+	d.Collection.Close()
 }
 
 const flowSize, cellSize = 40, 4

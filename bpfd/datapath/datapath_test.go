@@ -10,12 +10,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const redirected = 7 // TC_ACT_REDIRECT
+const redirected, transmitted = 7, 3 // TC_ACT_REDIRECT, XDP_TX
 
 var (
 	vip4, client4 = netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("198.51.100.1")
 	vip6, client6 = netip.MustParseAddr("2001:db8::1"), netip.MustParseAddr("2001:db8:1::1")
-	remote        = Backend{ID: 0x0a400102, Tunnel: netip.MustParseAddr("10.0.0.2"), Ready: true}
+	remote        = Backend{ID: 0x0a400102, Tunnel: netip.MustParseAddr("10.0.0.2"), Route: route, Ready: true}
+	route         = Route{Interface: 1, MTU: 1500, NextHopMAC: [6]byte{2, 5: 9}} // test packets arrive on the loopback interface
+	self          = netip.MustParseAddr("10.0.0.1")
 	local         = Backend{ID: 0x0a400202, Ready: true}
 )
 
@@ -24,17 +26,29 @@ type harness struct {
 	*Datapath
 }
 
-func load(t testing.TB, backends ...Backend) harness {
+// isolate gives the test its own network namespace and bpfd's capabilities.
+func isolate(t testing.TB) {
 	if os.Geteuid() != 0 {
 		t.Skip("loading BPF programs needs root")
 	}
 	// The verifier is stricter with bpfd's capabilities than with root's. The thread ends with the test.
 	runtime.LockOSThread()
+	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
+		t.Fatal(err)
+	}
 	const low, high = 1 << unix.CAP_NET_ADMIN, 1 << (unix.CAP_BPF - 32)
 	sets := [2]unix.CapUserData{{Effective: low, Permitted: low}, {Effective: high, Permitted: high}}
 	if err := unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]); err != nil {
 		t.Fatal(err)
 	}
+}
+
+func load(t testing.TB, backends ...Backend) harness {
+	isolate(t)
+	return reload(t, backends...)
+}
+
+func reload(t testing.TB, backends ...Backend) harness {
 	d, err := Load()
 	if err != nil {
 		t.Fatalf("%+v", err)
@@ -50,6 +64,7 @@ func (h harness) set(backends ...Backend) {
 	for _, vip := range []netip.Addr{vip4, vip6} {
 		list = append(list, Service{
 			Address: netip.AddrPortFrom(vip, 80), Protocol: unix.IPPROTO_TCP, Gateway: remote.Tunnel, Backends: backends,
+			Cell: local.ID &^ 0xff, Local: self,
 		})
 	}
 	if err := h.Update(99, list); err != nil {
@@ -62,7 +77,7 @@ func (h harness) tunnels(program string, frame []byte) bool {
 	if err != nil && len(frame) >= 54 { // newer kernels refuse to run a frame without a whole IP header
 		h.Fatal(err)
 	}
-	return verdict == redirected
+	return verdict == redirected || verdict == transmitted
 }
 
 func ip(from, to netip.Addr, protocol byte, payload ...[]byte) []byte {
@@ -93,6 +108,12 @@ func with(packet []byte, offset int, value byte) []byte {
 
 // Covers: F105, F106.
 func TestPacketForms(t *testing.T) {
+	for _, program := range []string{"from_client", "xdp_from_client"} {
+		t.Run(program, func(t *testing.T) { testPacketForms(t, program) })
+	}
+}
+
+func testPacketForms(t *testing.T, program string) {
 	h, request, reply, data := load(t, remote), tcp(999, 80, ack), tcp(80, 999, ack), make([]byte, 24)
 	for _, test := range []struct {
 		name   string
@@ -117,17 +138,17 @@ func TestPacketForms(t *testing.T) {
 		{"packet too big", ip(client6.Next(), vip6, 58, []byte{2, 7: 0}, ip(vip6, client6, 6, reply)), true},
 		{"ping", ip(client4, vip4, 1, []byte{8, 7: 0}, ip(vip4, client4, 6, reply)), false},
 	} {
-		if got := h.tunnels("from_client", ethernet(test.packet)); got != test.want {
+		if got := h.tunnels(program, ethernet(test.packet)); got != test.want {
 			t.Errorf("%s: tunneled %v, want %v", test.name, got, test.want)
 		}
 	}
 	for _, frame := range [][]byte{ethernet(ip(client4, vip4, 6, request)), ethernet(ip(client6, vip6, 6, request))} {
 		for size := 14; size < len(frame)-6; size++ {
-			if h.tunnels("from_client", frame[:size]) {
+			if h.tunnels(program, frame[:size]) {
 				t.Errorf("tunneled a frame truncated to %d bytes", size)
 			}
 		}
-		if h.tunnels("to_client", frame) || h.tunnels("from_client", slices.Insert(frame, 12, 0x81, 0, 0, 5)) {
+		if h.tunnels("to_client", frame) || h.tunnels(program, slices.Insert(frame, 12, 0x81, 0, 0, 5)) {
 			t.Error("tunneled an outgoing request or another VLAN's frame")
 		}
 	}
@@ -151,7 +172,7 @@ func TestFlowsStayUntilTheirBackendExits(t *testing.T) {
 	if len(saved) != flowSize+cellSize {
 		t.Errorf("the flow table has %d bytes, want only the established flow", len(saved))
 	}
-	h = load(t, local, draining)
+	h = reload(t, local, draining)
 	if h.AddFlows(saved); !send(1, ack) {
 		t.Error("a restart lost the flow")
 	}
@@ -170,9 +191,84 @@ func TestFlowsStayUntilTheirBackendExits(t *testing.T) {
 	}
 }
 
-func BenchmarkKnownFlow(b *testing.B) {
-	frame := ethernet(ip(client4, vip4, 6, tcp(999, 80, ack)))
-	if _, _, err := load(b, remote).Programs["from_client"].Benchmark(frame, b.N, b.ResetTimer); err != nil {
-		b.Fatal(err)
+func TestUnknownConnectionsGoToTheNextCell(t *testing.T) {
+	draining := Backend{ID: remote.ID, Tunnel: remote.Tunnel}
+	h := load(t)
+	for i, program := range []string{"from_client", "from_tunnel"} {
+		send := func(port int, flags byte) bool {
+			return h.tunnels(program, ethernet(ip(client4, vip4, 6, tcp(10*i+port, 80, flags))))
+		}
+		if h.set(draining, local); send(1, syn) || send(1, ack) || !send(2, ack) {
+			t.Errorf("%s must pass on exactly the connection whose handshake it did not see", program)
+		}
+		if h.set(Backend{ID: remote.ID, Tunnel: remote.Tunnel, Suspected: true}, local); send(2, ack) {
+			t.Errorf("%s passed a connection to a suspected cell", program)
+		}
+	}
+}
+
+func TestXDPEncapsulatesAndCounts(t *testing.T) {
+	h, frame := load(t, remote), ethernet(ip(client4, vip4, 6, tcp(999, 80, ack), make([]byte, 1410)))
+	_, out, err := h.Programs["xdp_from_client"].Test(frame)
+	if err != nil || len(out) != 1514 {
+		t.Fatalf("got %d bytes and %v, want a full frame", len(out), err)
+	}
+	sum := 0
+	for word := range slices.Chunk(out[14:34], 2) {
+		sum += int(word[0])<<8 | int(word[1])
+	}
+	want := slices.Concat(route.NextHopMAC[:], route.OwnMAC[:], []byte{8, 0, 0x45, 0, 1500 >> 8, 1500 & 0xff}, out[18:20],
+		[]byte{0, 0, 64, 17}, out[24:26], self.AsSlice(), remote.Tunnel.AsSlice(), out[34:36],
+		[]byte{Port >> 8, Port & 0xff, 1480 >> 8, 1480 & 0xff, 0, 0, 8, 14: 2, 0xc2, 19: 1}, frame[6:])
+	if !slices.Equal(out, want) || sum%0xffff != 0 {
+		t.Errorf("got % x\nwant % x with a valid checksum", out[:70], want[:70])
+	}
+	large := append(slices.Clone(frame), 0)
+	if h.tunnels("xdp_from_client", large) || !h.tunnels("from_client", large) {
+		t.Error("a packet that needs fragmentation must be left to TC")
+	}
+	if h.tunnels("xdp_from_client", with(frame, 5, 1)) {
+		t.Error("tunneled a frame for another host")
+	}
+	var total Count
+	for range 2 {
+		h.Collect(func(_ netip.AddrPort, _ uint8, _ uint32, c Count) { total = total.Plus(c) })
+		h.set(remote, local)
+	}
+	if want := (Count{Packets: 2, Bytes: 1450 + 1451, XDP: 1}); total != want {
+		t.Errorf("counted %+v, want %+v", total, want)
+	}
+}
+
+func TestMaglevIsEvenAndMovesFewSlots(t *testing.T) {
+	var backends []Backend
+	for i := range uint32(10) {
+		backends = append(backends, Backend{ID: remote.ID + i<<8, Ready: true})
+	}
+	before, after, shares, moved := maglev(backends), maglev(backends[1:]), map[uint32]int{}, 0
+	for slot, cell := range before {
+		if shares[cell]++; cell != remote.ID&^0xff && after[slot] != cell {
+			moved++
+		}
+	}
+	for cell, share := range shares {
+		if share != slots/10 && share != slots/10+1 {
+			t.Errorf("cell %x has %d slots", cell, share)
+		}
+	}
+	if moved > slots/50 {
+		t.Errorf("removing a backend moved %d slots of the others", moved)
+	}
+}
+
+// XDP has no benchmark, because the kernel would repeat the run on the encapsulated packet.
+func BenchmarkPacket(b *testing.B) {
+	for name, to := range map[string]netip.Addr{"known_flow": vip4, "not_a_vip": vip4.Next()} {
+		b.Run(name, func(b *testing.B) {
+			frame := ethernet(ip(client4, to, 6, tcp(999, 80, ack)))
+			if _, _, err := load(b, remote).Programs["from_client"].Benchmark(frame, b.N, b.ResetTimer); err != nil {
+				b.Fatal(err)
+			}
+		})
 	}
 }

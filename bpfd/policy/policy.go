@@ -18,6 +18,7 @@ type Policy struct {
 	Range  clusternet.Range // the only addresses that bpfd routes or translates
 	Tunnel string           // clusternet.WireGuard, VXLAN or None
 	MTU    int              // of the underlay; 0 means that of the cell's interface
+	XDP    bool             // on the VIP interfaces
 }
 
 // Parse parses a policy file. Empty text yields the defaults.
@@ -64,12 +65,16 @@ func (p *Policy) set(key, value string) (err error) {
 		return p.VIPs.AddInterface(value)
 	case "pool":
 		return p.VIPs.AddPool(value)
+	case "xdp":
+		if p.XDP = value == "on"; !p.XDP && value != "off" {
+			return fmt.Errorf("invalid value %q, expected on or off", value)
+		}
 	case "mtu":
 		if p.MTU, _ = strconv.Atoi(value); p.MTU < 1280 || p.MTU > 65535 {
 			return fmt.Errorf("invalid value %q, expected 1280 to 65535", value)
 		}
 	default:
-		return errors.New("unknown key, expected range, tunnel, mtu, interface or pool")
+		return errors.New("unknown key, expected range, tunnel, mtu, interface, pool or xdp")
 	}
 	return err
 }

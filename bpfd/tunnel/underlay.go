@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 
 	"colloid.net/ipc/clusternet"
 )
@@ -14,6 +15,8 @@ import (
 type Underlay struct {
 	// MTU has the MTU of the interface of each host address.
 	MTU map[netip.Addr]int
+	// Stable lists the global addresses of each interface, sorted and without temporary ones.
+	Stable map[string][]netip.Addr
 	// Routes are the host's routes and addresses inside the cluster's IPv4 range, sorted. A route to a supernet of the
 	// range, such as 10.0.0.0/8, is treated like a default route and left out.
 	Routes []netip.Prefix
@@ -21,14 +24,16 @@ type Underlay struct {
 
 // ScanUnderlay reads the host's addresses and routes, ignoring the tunnel and the container bridge.
 func ScanUnderlay(r clusternet.Range) (Underlay, error) {
-	u := Underlay{MTU: map[netip.Addr]int{}}
+	u := Underlay{MTU: map[netip.Addr]int{}, Stable: map[string][]netip.Addr{}}
 	links, err := netlink.LinkList()
 	if err != nil {
 		return u, err
 	}
 	mtu := map[int]int{0: 0} // multipath and blackhole routes have no interface
+	names := map[int]string{}
 	for _, link := range links {
 		a := link.Attrs()
+		names[a.Index] = a.Name
 		if a.Name != clusternet.Device && !isContainerBridge(link) {
 			mtu[a.Index] = a.MTU
 		}
@@ -50,6 +55,10 @@ func ScanUnderlay(r clusternet.Range) (Underlay, error) {
 	for _, entry := range addresses {
 		u.MTU[toAddr(entry.IP)] = mtu[entry.LinkIndex]
 		add(entry.LinkIndex, single(toAddr(entry.IP)))
+		if name := names[entry.LinkIndex]; entry.IP.IsGlobalUnicast() && entry.Flags&unix.IFA_F_TEMPORARY == 0 {
+			u.Stable[name] = append(u.Stable[name], toAddr(entry.IP))
+			slices.SortFunc(u.Stable[name], netip.Addr.Compare)
+		}
 	}
 	slices.SortFunc(u.Routes, netip.Prefix.Compare)
 	return u, err

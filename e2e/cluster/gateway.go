@@ -23,8 +23,16 @@ func (c *Cluster) VIP(i byte) netip.Addr {
 // MakeGateway lets a cell serve the addresses of VIP. shared is added to the policies of gwd and bpfd, and gwd to the
 // former only.
 func (c *Cluster) MakeGateway(cell int, shared, gwd string) error {
-	text := fmt.Sprintf("interface %s\npool %s/%d\n%s\n", cellLink, c.VIP(0), c.VIP(0).BitLen()-4, shared)
-	return errors.Join(c.WriteHelperPolicy(cell, "bpfd", text), c.WriteHelperPolicy(cell, "gwd", text+gwd))
+	return errors.Join(c.ForwardVIPs(cell, shared), c.WriteHelperPolicy(cell, "gwd", c.vipPolicy(shared)+gwd))
+}
+
+// ForwardVIPs is like MakeGateway, but leaves gwd's policy alone.
+func (c *Cluster) ForwardVIPs(cell int, lines string) error {
+	return c.WriteHelperPolicy(cell, "bpfd", c.vipPolicy(lines))
+}
+
+func (c *Cluster) vipPolicy(lines string) string {
+	return fmt.Sprintf("interface %s\npool %s/%d\n%s\n", cellLink, c.VIP(0), c.VIP(0).BitLen()-4, lines)
 }
 
 // WaitVIP waits until a VIP has an owner, backends and this many usable gateways, and returns the owner.

@@ -59,7 +59,8 @@ func familyOf(a netip.Addr) *api.Family {
 
 func peerOf(n policy.Neighbor) *api.Peer {
 	return &api.Peer{
-		Conf: &api.PeerConf{NeighborAddress: n.Address.String(), PeerAsn: n.ASN, AuthPassword: n.Password},
+		Conf:        &api.PeerConf{NeighborAddress: n.Address.String(), PeerAsn: n.ASN, AuthPassword: n.Password},
+		TtlSecurity: &api.TtlSecurity{Enabled: n.TTLSecurity, TtlMin: 255},
 		Timers: &api.Timers{Config: &api.TimersConfig{
 			ConnectRetry: 2, HoldTime: holdSeconds, KeepaliveInterval: holdSeconds / 3, IdleHoldTimeAfterReset: 1,
 		}},

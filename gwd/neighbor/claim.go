@@ -28,6 +28,8 @@ type Claim struct {
 	// Weak lets a claim that is not weak take the address. A weak claim ignores probes, and itself probes with ordinary
 	// requests, which every holder answers.
 	Weak bool
+	// CheckOnly ends the claim after its probes, without taking the address.
+	CheckOnly bool
 
 	Held  bool
 	Rival MAC // the machine that has the address instead, if any
@@ -47,9 +49,14 @@ func (c *Claim) Announce() {
 	}
 }
 
+// Checked reports whether a probe was answered or all have timed out.
+func (c *Claim) Checked(now time.Time) bool {
+	return c.Rival != (MAC{}) || c.probed == probes && !now.Before(c.due)
+}
+
 // Tick sends the probe or announcement that is due.
 func (c *Claim) Tick(now time.Time) {
-	if now.Before(c.due) {
+	if now.Before(c.due) || c.CheckOnly && c.Checked(now) {
 		return
 	}
 	if c.probed < probes {

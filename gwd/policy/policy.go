@@ -28,10 +28,11 @@ type BGP struct {
 
 // Neighbor is a directly connected router. It receives the VIPs of its own address family.
 type Neighbor struct {
-	Address  netip.Addr
-	ASN      uint32
-	Password string        // for TCP MD5 (RFC 2385)
-	BFD      time.Duration // interval, or 0
+	Address     netip.Addr
+	ASN         uint32
+	Password    string        // for TCP MD5 (RFC 2385)
+	BFD         time.Duration // interval, or 0
+	TTLSecurity bool          // GTSM (RFC 5082)
 }
 
 const neighborsMax = 16
@@ -119,12 +120,16 @@ func (n *Neighbor) set(s syntax.Statement) error {
 		if n.Password = value; value == "" || len(value) > 80 {
 			return errors.New("expected a password of 1 to 80 bytes")
 		}
+	case "ttl_security":
+		if n.TTLSecurity = value == "on"; !n.TTLSecurity && value != "off" {
+			return errors.New("expected ttl_security on or off")
+		}
 	case "bfd":
 		if n.BFD, _ = time.ParseDuration(value); n.BFD < 50*time.Millisecond || n.BFD > 10*time.Second {
 			return errors.New("expected a BFD interval from 50ms to 10s, such as 300ms")
 		}
 	default:
-		return errors.New("unknown key, expected asn, password or bfd")
+		return errors.New("unknown key, expected asn, password, ttl_security or bfd")
 	}
 	return nil
 }

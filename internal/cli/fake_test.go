@@ -133,7 +133,7 @@ func (d *fakeDaemon) answer(code api.Code, payload []byte) (api.ReplyStatus, []b
 	switch code {
 	case api.CodeEvents:
 		return document([]api.Event{{Sequence: 1, Time: time.Now(), Workload: "api", Cell: ownActor, Text: "ready"}})
-	case api.CodeValidate:
+	case api.CodeValidate, api.CodeVIPs:
 		return api.OK, nil
 	case api.CodeHello:
 		return document(api.HelloReply{Protocol: 1, Cell: ownActor, Version: "test", State: d.status.Cell.State})

@@ -56,7 +56,7 @@ func (s *session) plan(all []desired) ([]step, error) {
 }
 
 // validate asks the daemon whether it would accept each change, so that a rejected one leaves nothing half-applied.
-// Each is checked against the current state, not against the other steps.
+// Except for its VIPs, each is checked against the current state, not against the other steps.
 func (s *session) validate(steps []step) error {
 	for _, st := range steps {
 		if st.applyResult == unchanged {
@@ -66,7 +66,7 @@ func (s *session) validate(steps []step) error {
 			return s.explain(st.key, err)
 		}
 	}
-	return nil
+	return s.checkVIPs(steps)
 }
 
 // keepGeneration carries over the effect of `colloid restart`, so that applying the same file restarts nothing.

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 )
@@ -48,6 +49,13 @@ func (b *Batch) Table(family nftables.TableFamily, name string) *nftables.Table 
 func (b *Batch) Chain(t *nftables.Table, name string, kind nftables.ChainType, hook *nftables.ChainHook,
 	priority nftables.ChainPriority) *nftables.Chain {
 	return b.conn.AddChain(&nftables.Chain{Table: t, Name: name, Type: kind, Hooknum: hook, Priority: &priority})
+}
+
+// Branch adds a regular chain, and a rule that continues there if its parts match.
+func (b *Batch) Branch(from *nftables.Chain, name string, parts ...Expr) *nftables.Chain {
+	c := b.conn.AddChain(&nftables.Chain{Table: from.Table, Name: name})
+	b.Rule(from, slices.Concat(parts...), Expr{&expr.Verdict{Kind: expr.VerdictGoto, Chain: name}})
+	return c
 }
 
 // Rule appends a rule to a chain.

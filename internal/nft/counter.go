@@ -11,14 +11,14 @@ func (b *Batch) Counter(t *nftables.Table, name string) Expr {
 	return Expr{&expr.Objref{Type: int(nftables.ObjTypeCounter), Name: name}}
 }
 
-// Counters returns the packet counts of the named counters that can be read.
-func (installed Installed) Counters() map[string]uint64 {
-	counts := map[string]uint64{}
+// Counters returns the named counters that can be read.
+func (installed Installed) Counters() map[string]expr.Counter {
+	counts := map[string]expr.Counter{}
 	for table := range installed {
 		objects, _ := new(nftables.Conn).GetObjects(table)
 		for _, object := range objects {
 			if counter, ok := object.(*nftables.CounterObj); ok {
-				counts[counter.Name] = counter.Packets
+				counts[counter.Name] = expr.Counter{Packets: counter.Packets, Bytes: counter.Bytes}
 			}
 		}
 	}

@@ -483,6 +483,7 @@ type Event struct {
 	//
 	//	*Event_Host
 	//	*Event_Traffic
+	//	*Event_Port
 	//	*Event_Balancer
 	Body          isEvent_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
@@ -551,6 +552,15 @@ func (x *Event) GetTraffic() *Traffic {
 	return nil
 }
 
+func (x *Event) GetPort() *PortTraffic {
+	if x != nil {
+		if x, ok := x.Body.(*Event_Port); ok {
+			return x.Port
+		}
+	}
+	return nil
+}
+
 func (x *Event) GetBalancer() *Balancer {
 	if x != nil {
 		if x, ok := x.Body.(*Event_Balancer); ok {
@@ -572,6 +582,10 @@ type Event_Traffic struct {
 	Traffic *Traffic `protobuf:"bytes,3,opt,name=traffic,proto3,oneof"`
 }
 
+type Event_Port struct {
+	Port *PortTraffic `protobuf:"bytes,14,opt,name=port,proto3,oneof"`
+}
+
 type Event_Balancer struct {
 	Balancer *Balancer `protobuf:"bytes,15,opt,name=balancer,proto3,oneof"`
 }
@@ -579,6 +593,8 @@ type Event_Balancer struct {
 func (*Event_Host) isEvent_Body() {}
 
 func (*Event_Traffic) isEvent_Body() {}
+
+func (*Event_Port) isEvent_Body() {}
 
 func (*Event_Balancer) isEvent_Body() {}
 
@@ -882,18 +898,19 @@ func (x *PeerTraffic) GetUnanswered() uint32 {
 
 // VIP forwards one port of an external address to the backends of a service.
 type VIP struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	Port          uint32                 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
-	Udp           bool                   `protobuf:"varint,3,opt,name=udp,proto3" json:"udp,omitempty"`
-	Target        uint32                 `protobuf:"varint,4,opt,name=target,proto3" json:"target,omitempty"`                                      // port of the backends
-	Service       uint32                 `protobuf:"fixed32,5,opt,name=service,proto3" json:"service,omitempty"`                                   // Service.address
-	Active        bool                   `protobuf:"varint,6,opt,name=active,proto3" json:"active,omitempty"`                                      // a gateway holds the address, so it is not another machine's
-	Tunneled      bool                   `protobuf:"varint,7,opt,name=tunneled,proto3" json:"tunneled,omitempty"`                                  // path=tunnel or path=dsr
-	TunnelPeers   []uint32               `protobuf:"fixed32,8,rep,packed,name=tunnel_peers,json=tunnelPeers,proto3" json:"tunnel_peers,omitempty"` // subnets of the peers that accept its packets in VXLAN
-	Gateway       uint32                 `protobuf:"fixed32,9,opt,name=gateway,proto3" json:"gateway,omitempty"`                                   // subnet of the peer that carries the replies, or 0
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Address        string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	Port           uint32                 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
+	Udp            bool                   `protobuf:"varint,3,opt,name=udp,proto3" json:"udp,omitempty"`
+	Target         uint32                 `protobuf:"varint,4,opt,name=target,proto3" json:"target,omitempty"`                                                // port of the backends
+	Service        uint32                 `protobuf:"fixed32,5,opt,name=service,proto3" json:"service,omitempty"`                                             // Service.address
+	Active         bool                   `protobuf:"varint,6,opt,name=active,proto3" json:"active,omitempty"`                                                // a gateway holds the address, so it is not another machine's
+	Tunneled       bool                   `protobuf:"varint,7,opt,name=tunneled,proto3" json:"tunneled,omitempty"`                                            // path=tunnel or path=dsr
+	TunnelPeers    []uint32               `protobuf:"fixed32,8,rep,packed,name=tunnel_peers,json=tunnelPeers,proto3" json:"tunnel_peers,omitempty"`           // subnets of the peers that accept its packets in VXLAN
+	Gateway        uint32                 `protobuf:"fixed32,9,opt,name=gateway,proto3" json:"gateway,omitempty"`                                             // subnet of the peer that carries the replies, or 0
+	SuspectedPeers []uint32               `protobuf:"fixed32,10,rep,packed,name=suspected_peers,json=suspectedPeers,proto3" json:"suspected_peers,omitempty"` // the tunnel_peers that may be down
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *VIP) Reset() {
@@ -989,6 +1006,13 @@ func (x *VIP) GetGateway() uint32 {
 	return 0
 }
 
+func (x *VIP) GetSuspectedPeers() []uint32 {
+	if x != nil {
+		return x.SuspectedPeers
+	}
+	return nil
+}
+
 // Balancer is the state of the VIPs on this host. It is sent when it changes.
 type Balancer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1045,9 +1069,9 @@ func (x *Balancer) GetDegraded() string {
 type VIPState struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	Problem       string                 `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`                                                                              // why the address is not forwarded
-	Counters      map[string]uint64      `protobuf:"bytes,3,rep,name=counters,proto3" json:"counters,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // "packets" from clients, and dropped packets by reason
-	Tunnel        uint32                 `protobuf:"fixed32,4,opt,name=tunnel,proto3" json:"tunnel,omitempty"`                                                                              // host address that accepts its packets in VXLAN, or 0
+	Problem       string                 `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`                                                                        // why the address is not forwarded
+	Drops         map[string]uint64      `protobuf:"bytes,3,rep,name=drops,proto3" json:"drops,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // packets by reason
+	Tunnel        []byte                 `protobuf:"bytes,4,opt,name=tunnel,proto3" json:"tunnel,omitempty"`                                                                          // host address that accepts its packets in VXLAN, if any
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1096,16 +1120,153 @@ func (x *VIPState) GetProblem() string {
 	return ""
 }
 
-func (x *VIPState) GetCounters() map[string]uint64 {
+func (x *VIPState) GetDrops() map[string]uint64 {
 	if x != nil {
-		return x.Counters
+		return x.Drops
 	}
 	return nil
 }
 
-func (x *VIPState) GetTunnel() uint32 {
+func (x *VIPState) GetTunnel() []byte {
 	if x != nil {
 		return x.Tunnel
+	}
+	return nil
+}
+
+// PortTraffic counts the requests forwarded for one port of a VIP. It is sent when it changes.
+type PortTraffic struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Port          string                 `protobuf:"bytes,1,opt,name=port,proto3" json:"port,omitempty"` // ADDRESS:PORT[/udp]
+	Packets       uint64                 `protobuf:"varint,2,opt,name=packets,proto3" json:"packets,omitempty"`
+	Bytes         uint64                 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	XdpPackets    uint64                 `protobuf:"varint,4,opt,name=xdp_packets,json=xdpPackets,proto3" json:"xdp_packets,omitempty"`
+	Cells         []*CellTraffic         `protobuf:"bytes,5,rep,name=cells,proto3" json:"cells,omitempty"` // the busiest backend cells
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PortTraffic) Reset() {
+	*x = PortTraffic{}
+	mi := &file_bpf_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PortTraffic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PortTraffic) ProtoMessage() {}
+
+func (x *PortTraffic) ProtoReflect() protoreflect.Message {
+	mi := &file_bpf_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PortTraffic.ProtoReflect.Descriptor instead.
+func (*PortTraffic) Descriptor() ([]byte, []int) {
+	return file_bpf_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *PortTraffic) GetPort() string {
+	if x != nil {
+		return x.Port
+	}
+	return ""
+}
+
+func (x *PortTraffic) GetPackets() uint64 {
+	if x != nil {
+		return x.Packets
+	}
+	return 0
+}
+
+func (x *PortTraffic) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *PortTraffic) GetXdpPackets() uint64 {
+	if x != nil {
+		return x.XdpPackets
+	}
+	return 0
+}
+
+func (x *PortTraffic) GetCells() []*CellTraffic {
+	if x != nil {
+		return x.Cells
+	}
+	return nil
+}
+
+type CellTraffic struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Subnet        uint32                 `protobuf:"fixed32,1,opt,name=subnet,proto3" json:"subnet,omitempty"`
+	Packets       uint64                 `protobuf:"varint,2,opt,name=packets,proto3" json:"packets,omitempty"`
+	Bytes         uint64                 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CellTraffic) Reset() {
+	*x = CellTraffic{}
+	mi := &file_bpf_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CellTraffic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CellTraffic) ProtoMessage() {}
+
+func (x *CellTraffic) ProtoReflect() protoreflect.Message {
+	mi := &file_bpf_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CellTraffic.ProtoReflect.Descriptor instead.
+func (*CellTraffic) Descriptor() ([]byte, []int) {
+	return file_bpf_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *CellTraffic) GetSubnet() uint32 {
+	if x != nil {
+		return x.Subnet
+	}
+	return 0
+}
+
+func (x *CellTraffic) GetPackets() uint64 {
+	if x != nil {
+		return x.Packets
+	}
+	return 0
+}
+
+func (x *CellTraffic) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
 	}
 	return 0
 }
@@ -1150,11 +1311,12 @@ const file_bpf_proto_rawDesc = "" +
 	"host_ports\x18\x05 \x03(\v2\x11.colloid.bpf.PortR\thostPorts\"0\n" +
 	"\x04Port\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x10\n" +
-	"\x03udp\x18\x02 \x01(\bR\x03udp\"\xc3\x01\n" +
+	"\x03udp\x18\x02 \x01(\bR\x03udp\"\xf3\x01\n" +
 	"\x05Event\x12\"\n" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12'\n" +
 	"\x04host\x18\x02 \x01(\v2\x11.colloid.bpf.HostH\x00R\x04host\x120\n" +
-	"\atraffic\x18\x03 \x01(\v2\x14.colloid.bpf.TrafficH\x00R\atraffic\x123\n" +
+	"\atraffic\x18\x03 \x01(\v2\x14.colloid.bpf.TrafficH\x00R\atraffic\x12.\n" +
+	"\x04port\x18\x0e \x01(\v2\x18.colloid.bpf.PortTrafficH\x00R\x04port\x123\n" +
 	"\bbalancer\x18\x0f \x01(\v2\x15.colloid.bpf.BalancerH\x00R\bbalancerB\x06\n" +
 	"\x04body\"\xaf\x02\n" +
 	"\x04Host\x12\x16\n" +
@@ -1185,7 +1347,7 @@ const file_bpf_proto_rawDesc = "" +
 	"\x06active\x18\x03 \x01(\bR\x06active\x12\x1e\n" +
 	"\n" +
 	"unanswered\x18\x04 \x01(\rR\n" +
-	"unanswered\"\xe8\x01\n" +
+	"unanswered\"\x91\x02\n" +
 	"\x03VIP\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x10\n" +
@@ -1195,18 +1357,32 @@ const file_bpf_proto_rawDesc = "" +
 	"\x06active\x18\x06 \x01(\bR\x06active\x12\x1a\n" +
 	"\btunneled\x18\a \x01(\bR\btunneled\x12!\n" +
 	"\ftunnel_peers\x18\b \x03(\aR\vtunnelPeers\x12\x18\n" +
-	"\agateway\x18\t \x01(\aR\agateway\"Q\n" +
+	"\agateway\x18\t \x01(\aR\agateway\x12'\n" +
+	"\x0fsuspected_peers\x18\n" +
+	" \x03(\aR\x0esuspectedPeers\"Q\n" +
 	"\bBalancer\x12)\n" +
 	"\x04vips\x18\x01 \x03(\v2\x15.colloid.bpf.VIPStateR\x04vips\x12\x1a\n" +
-	"\bdegraded\x18\x02 \x01(\tR\bdegraded\"\xd4\x01\n" +
+	"\bdegraded\x18\x02 \x01(\tR\bdegraded\"\xc8\x01\n" +
 	"\bVIPState\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x18\n" +
-	"\aproblem\x18\x02 \x01(\tR\aproblem\x12?\n" +
-	"\bcounters\x18\x03 \x03(\v2#.colloid.bpf.VIPState.CountersEntryR\bcounters\x12\x16\n" +
-	"\x06tunnel\x18\x04 \x01(\aR\x06tunnel\x1a;\n" +
-	"\rCountersEntry\x12\x10\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem\x126\n" +
+	"\x05drops\x18\x03 \x03(\v2 .colloid.bpf.VIPState.DropsEntryR\x05drops\x12\x16\n" +
+	"\x06tunnel\x18\x04 \x01(\fR\x06tunnel\x1a8\n" +
+	"\n" +
+	"DropsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\x17Z\x15colloid.net/ipc/bpfpbb\x06proto3"
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xa2\x01\n" +
+	"\vPortTraffic\x12\x12\n" +
+	"\x04port\x18\x01 \x01(\tR\x04port\x12\x18\n" +
+	"\apackets\x18\x02 \x01(\x04R\apackets\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x1f\n" +
+	"\vxdp_packets\x18\x04 \x01(\x04R\n" +
+	"xdpPackets\x12.\n" +
+	"\x05cells\x18\x05 \x03(\v2\x18.colloid.bpf.CellTrafficR\x05cells\"U\n" +
+	"\vCellTraffic\x12\x16\n" +
+	"\x06subnet\x18\x01 \x01(\aR\x06subnet\x12\x18\n" +
+	"\apackets\x18\x02 \x01(\x04R\apackets\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x04R\x05bytesB\x17Z\x15colloid.net/ipc/bpfpbb\x06proto3"
 
 var (
 	file_bpf_proto_rawDescOnce sync.Once
@@ -1220,7 +1396,7 @@ func file_bpf_proto_rawDescGZIP() []byte {
 	return file_bpf_proto_rawDescData
 }
 
-var file_bpf_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_bpf_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_bpf_proto_goTypes = []any{
 	(*Command)(nil),     // 0: colloid.bpf.Command
 	(*Chunk)(nil),       // 1: colloid.bpf.Chunk
@@ -1236,7 +1412,9 @@ var file_bpf_proto_goTypes = []any{
 	(*VIP)(nil),         // 11: colloid.bpf.VIP
 	(*Balancer)(nil),    // 12: colloid.bpf.Balancer
 	(*VIPState)(nil),    // 13: colloid.bpf.VIPState
-	nil,                 // 14: colloid.bpf.VIPState.CountersEntry
+	(*PortTraffic)(nil), // 14: colloid.bpf.PortTraffic
+	(*CellTraffic)(nil), // 15: colloid.bpf.CellTraffic
+	nil,                 // 16: colloid.bpf.VIPState.DropsEntry
 }
 var file_bpf_proto_depIdxs = []int32{
 	1,  // 0: colloid.bpf.Command.network:type_name -> colloid.bpf.Chunk
@@ -1246,16 +1424,18 @@ var file_bpf_proto_depIdxs = []int32{
 	5,  // 4: colloid.bpf.Service.host_ports:type_name -> colloid.bpf.Port
 	7,  // 5: colloid.bpf.Event.host:type_name -> colloid.bpf.Host
 	9,  // 6: colloid.bpf.Event.traffic:type_name -> colloid.bpf.Traffic
-	12, // 7: colloid.bpf.Event.balancer:type_name -> colloid.bpf.Balancer
-	8,  // 8: colloid.bpf.Host.alarms:type_name -> colloid.bpf.Alarm
-	10, // 9: colloid.bpf.Traffic.peers:type_name -> colloid.bpf.PeerTraffic
-	13, // 10: colloid.bpf.Balancer.vips:type_name -> colloid.bpf.VIPState
-	14, // 11: colloid.bpf.VIPState.counters:type_name -> colloid.bpf.VIPState.CountersEntry
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	14, // 7: colloid.bpf.Event.port:type_name -> colloid.bpf.PortTraffic
+	12, // 8: colloid.bpf.Event.balancer:type_name -> colloid.bpf.Balancer
+	8,  // 9: colloid.bpf.Host.alarms:type_name -> colloid.bpf.Alarm
+	10, // 10: colloid.bpf.Traffic.peers:type_name -> colloid.bpf.PeerTraffic
+	13, // 11: colloid.bpf.Balancer.vips:type_name -> colloid.bpf.VIPState
+	16, // 12: colloid.bpf.VIPState.drops:type_name -> colloid.bpf.VIPState.DropsEntry
+	15, // 13: colloid.bpf.PortTraffic.cells:type_name -> colloid.bpf.CellTraffic
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_bpf_proto_init() }
@@ -1269,6 +1449,7 @@ func file_bpf_proto_init() {
 	file_bpf_proto_msgTypes[6].OneofWrappers = []any{
 		(*Event_Host)(nil),
 		(*Event_Traffic)(nil),
+		(*Event_Port)(nil),
 		(*Event_Balancer)(nil),
 	}
 	type x struct{}
@@ -1277,7 +1458,7 @@ func file_bpf_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_bpf_proto_rawDesc), len(file_bpf_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

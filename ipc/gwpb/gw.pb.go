@@ -128,6 +128,7 @@ type VIP struct {
 	Claim         bool                   `protobuf:"varint,4,opt,name=claim,proto3" json:"claim,omitempty"` // announce the address
 	Weak          bool                   `protobuf:"varint,5,opt,name=weak,proto3" json:"weak,omitempty"`   // give way to a gateway whose claim is not weak
 	Term          uint32                 `protobuf:"varint,6,opt,name=term,proto3" json:"term,omitempty"`   // grows with each takeover; a change repeats the announcement
+	Check         bool                   `protobuf:"varint,7,opt,name=check,proto3" json:"check,omitempty"` // only find out whether another machine has the address
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -202,6 +203,13 @@ func (x *VIP) GetTerm() uint32 {
 		return x.Term
 	}
 	return 0
+}
+
+func (x *VIP) GetCheck() bool {
+	if x != nil {
+		return x.Check
+	}
+	return false
 }
 
 type Event struct {
@@ -348,6 +356,7 @@ type State struct {
 	Held          bool                   `protobuf:"varint,4,opt,name=held,proto3" json:"held,omitempty"`
 	Term          uint32                 `protobuf:"varint,5,opt,name=term,proto3" json:"term,omitempty"`
 	Problem       string                 `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`
+	Checked       bool                   `protobuf:"varint,7,opt,name=checked,proto3" json:"checked,omitempty"` // the check is complete, and problem is set if the address is in use
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -422,6 +431,13 @@ func (x *State) GetProblem() string {
 		return x.Problem
 	}
 	return ""
+}
+
+func (x *State) GetChecked() bool {
+	if x != nil {
+		return x.Checked
+	}
+	return false
 }
 
 // Session is a BGP session.
@@ -501,7 +517,7 @@ type Record struct {
 	Term          uint32                 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
 	Problem       string                 `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"`
 	Serving       []uint32               `protobuf:"fixed32,5,rep,packed,name=serving,proto3" json:"serving,omitempty"` // hashes of workload and port, so that a second claim of a port cannot evict the first
-	Tunnel        uint32                 `protobuf:"fixed32,6,opt,name=tunnel,proto3" json:"tunnel,omitempty"`          // IPv4 address at which the cell accepts the VIP's packets in VXLAN
+	Tunnel        []byte                 `protobuf:"bytes,6,opt,name=tunnel,proto3" json:"tunnel,omitempty"`            // address at which the cell accepts the VIP's packets in VXLAN
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -571,11 +587,96 @@ func (x *Record) GetServing() []uint32 {
 	return nil
 }
 
-func (x *Record) GetTunnel() uint32 {
+func (x *Record) GetTunnel() []byte {
 	if x != nil {
 		return x.Tunnel
 	}
+	return nil
+}
+
+// Query is the payload of GW_QUERY, with the first two fields, and of GW_ANSWER. Cells send these to each other.
+type Query struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Subject       string                 `protobuf:"bytes,2,opt,name=subject,proto3" json:"subject,omitempty"` // an address to check, or ADDRESS:PORT[/udp] for a port's traffic
+	Known         bool                   `protobuf:"varint,3,opt,name=known,proto3" json:"known,omitempty"`    // the address is one of the cluster's VIPs
+	Problem       string                 `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"` // the address is in use
+	Traffic       []byte                 `protobuf:"bytes,5,opt,name=traffic,proto3" json:"traffic,omitempty"` // colloid.bpf.PortTraffic
+	Drops         map[string]uint64      `protobuf:"bytes,6,rep,name=drops,proto3" json:"drops,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Query) Reset() {
+	*x = Query{}
+	mi := &file_gw_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Query) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Query) ProtoMessage() {}
+
+func (x *Query) ProtoReflect() protoreflect.Message {
+	mi := &file_gw_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Query.ProtoReflect.Descriptor instead.
+func (*Query) Descriptor() ([]byte, []int) {
+	return file_gw_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Query) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
 	return 0
+}
+
+func (x *Query) GetSubject() string {
+	if x != nil {
+		return x.Subject
+	}
+	return ""
+}
+
+func (x *Query) GetKnown() bool {
+	if x != nil {
+		return x.Known
+	}
+	return false
+}
+
+func (x *Query) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *Query) GetTraffic() []byte {
+	if x != nil {
+		return x.Traffic
+	}
+	return nil
+}
+
+func (x *Query) GetDrops() map[string]uint64 {
+	if x != nil {
+		return x.Drops
+	}
+	return nil
 }
 
 var File_gw_proto protoreflect.FileDescriptor
@@ -588,14 +689,15 @@ const file_gw_proto_rawDesc = "" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12'\n" +
 	"\x05lease\x18\x02 \x01(\v2\x11.colloid.gw.LeaseR\x05lease\",\n" +
 	"\x05Lease\x12#\n" +
-	"\x04vips\x18\x01 \x03(\v2\x0f.colloid.gw.VIPR\x04vips\"}\n" +
+	"\x04vips\x18\x01 \x03(\v2\x0f.colloid.gw.VIPR\x04vips\"\x93\x01\n" +
 	"\x03VIP\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x0e\n" +
 	"\x02l2\x18\x02 \x01(\bR\x02l2\x12\x0e\n" +
 	"\x02l3\x18\x03 \x01(\bR\x02l3\x12\x14\n" +
 	"\x05claim\x18\x04 \x01(\bR\x05claim\x12\x12\n" +
 	"\x04weak\x18\x05 \x01(\bR\x04weak\x12\x12\n" +
-	"\x04term\x18\x06 \x01(\rR\x04term\"W\n" +
+	"\x04term\x18\x06 \x01(\rR\x04term\x12\x14\n" +
+	"\x05check\x18\a \x01(\bR\x05check\"W\n" +
 	"\x05Event\x12\"\n" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12*\n" +
 	"\x06report\x18\x02 \x01(\v2\x12.colloid.gw.ReportR\x06report\"\xcf\x01\n" +
@@ -605,14 +707,15 @@ const file_gw_proto_rawDesc = "" +
 	"\x04vips\x18\x03 \x03(\v2\x11.colloid.gw.StateR\x04vips\x12/\n" +
 	"\bsessions\x18\x04 \x03(\v2\x13.colloid.gw.SessionR\bsessions\x12!\n" +
 	"\fpolicy_error\x18\x05 \x01(\tR\vpolicyError\x12\x1a\n" +
-	"\bstopping\x18\x06 \x01(\bR\bstopping\"\x83\x01\n" +
+	"\bstopping\x18\x06 \x01(\bR\bstopping\"\x9d\x01\n" +
 	"\x05State\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x0e\n" +
 	"\x02l2\x18\x02 \x01(\bR\x02l2\x12\x0e\n" +
 	"\x02l3\x18\x03 \x01(\bR\x02l3\x12\x12\n" +
 	"\x04held\x18\x04 \x01(\bR\x04held\x12\x12\n" +
 	"\x04term\x18\x05 \x01(\rR\x04term\x12\x18\n" +
-	"\aproblem\x18\x06 \x01(\tR\aproblem\"k\n" +
+	"\aproblem\x18\x06 \x01(\tR\aproblem\x12\x18\n" +
+	"\achecked\x18\a \x01(\bR\achecked\"k\n" +
 	"\aSession\x12\x12\n" +
 	"\x04peer\x18\x01 \x01(\tR\x04peer\x12 \n" +
 	"\vestablished\x18\x02 \x01(\bR\vestablished\x12\x10\n" +
@@ -624,7 +727,18 @@ const file_gw_proto_rawDesc = "" +
 	"\x04term\x18\x03 \x01(\rR\x04term\x12\x18\n" +
 	"\aproblem\x18\x04 \x01(\tR\aproblem\x12\x18\n" +
 	"\aserving\x18\x05 \x03(\aR\aserving\x12\x16\n" +
-	"\x06tunnel\x18\x06 \x01(\aR\x06tunnelB\x16Z\x14colloid.net/ipc/gwpbb\x06proto3"
+	"\x06tunnel\x18\x06 \x01(\fR\x06tunnel\"\xe9\x01\n" +
+	"\x05Query\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
+	"\asubject\x18\x02 \x01(\tR\asubject\x12\x14\n" +
+	"\x05known\x18\x03 \x01(\bR\x05known\x12\x18\n" +
+	"\aproblem\x18\x04 \x01(\tR\aproblem\x12\x18\n" +
+	"\atraffic\x18\x05 \x01(\fR\atraffic\x122\n" +
+	"\x05drops\x18\x06 \x03(\v2\x1c.colloid.gw.Query.DropsEntryR\x05drops\x1a8\n" +
+	"\n" +
+	"DropsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\x16Z\x14colloid.net/ipc/gwpbb\x06proto3"
 
 var (
 	file_gw_proto_rawDescOnce sync.Once
@@ -638,7 +752,7 @@ func file_gw_proto_rawDescGZIP() []byte {
 	return file_gw_proto_rawDescData
 }
 
-var file_gw_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_gw_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_gw_proto_goTypes = []any{
 	(*Command)(nil), // 0: colloid.gw.Command
 	(*Lease)(nil),   // 1: colloid.gw.Lease
@@ -648,6 +762,8 @@ var file_gw_proto_goTypes = []any{
 	(*State)(nil),   // 5: colloid.gw.State
 	(*Session)(nil), // 6: colloid.gw.Session
 	(*Record)(nil),  // 7: colloid.gw.Record
+	(*Query)(nil),   // 8: colloid.gw.Query
+	nil,             // 9: colloid.gw.Query.DropsEntry
 }
 var file_gw_proto_depIdxs = []int32{
 	1, // 0: colloid.gw.Command.lease:type_name -> colloid.gw.Lease
@@ -655,11 +771,12 @@ var file_gw_proto_depIdxs = []int32{
 	4, // 2: colloid.gw.Event.report:type_name -> colloid.gw.Report
 	5, // 3: colloid.gw.Report.vips:type_name -> colloid.gw.State
 	6, // 4: colloid.gw.Report.sessions:type_name -> colloid.gw.Session
-	5, // [5:5] is the sub-list for method output_type
-	5, // [5:5] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	9, // 5: colloid.gw.Query.drops:type_name -> colloid.gw.Query.DropsEntry
+	6, // [6:6] is the sub-list for method output_type
+	6, // [6:6] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_gw_proto_init() }
@@ -673,7 +790,7 @@ func file_gw_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gw_proto_rawDesc), len(file_gw_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

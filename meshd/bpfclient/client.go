@@ -63,6 +63,8 @@ func (c *Client) Event(event *bpfpb.Event) error {
 		c.Network.HostChanged(body.Host)
 	case *bpfpb.Event_Balancer:
 		c.VIPs.BalancerChanged(body.Balancer)
+	case *bpfpb.Event_Port:
+		c.VIPs.TrafficChanged(body.Port)
 	case *bpfpb.Event_Traffic:
 		c.Network.TrafficChanged(body.Traffic)
 	}

@@ -56,6 +56,7 @@ var levels = map[api.Code]level{
 	api.CodeConnect:   levelWrite,
 	api.CodeLeave:     levelWrite,
 	api.CodeForget:    levelWrite,
+	api.CodeVIPs:      levelRead,
 	api.CodePeers:     levelRead,
 	api.CodeVolume:    levelWrite,
 	api.CodeEvents:    levelRead,

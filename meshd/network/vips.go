@@ -45,7 +45,7 @@ func (c *Controller) serviceOf(v VIP) *service {
 // many of them it would reach through NAT.
 func (c *Controller) Backends(v VIP) (count, translated int) {
 	for _, i := range c.serviceOf(v).backends() {
-		if i.ipv6 || v.Address.Addr().Is4() {
+		if c.claims[i.cell].IPv6 || v.Address.Addr().Is4() {
 			count++
 			if i.cell != c.host.Self().ID && !c.tunnels(v, c.peer(i.cell)) {
 				translated++
@@ -57,7 +57,9 @@ func (c *Controller) Backends(v VIP) (count, translated int) {
 
 // tunnels reports whether VXLAN reaches a peer, which rules out any NAT in between.
 func (c *Controller) tunnels(v VIP, p *peer) bool {
+	local := c.host.Self().Address.Unmap()
 	return p != nil && p.via == nil && !p.observed.Punched && v.Tunnels[p.id].IsValid() &&
+		v.Tunnels[p.id].Is6() == local.Is6() &&
 		v.Tunnels[p.id] == p.observed.Address.Addr().Unmap()
 }
 
@@ -70,11 +72,25 @@ func (c *Controller) vipMessages() (list []*bpfpb.VIP) {
 		for _, p := range c.peers {
 			if c.tunnels(v, p) {
 				m.TunnelPeers = append(m.TunnelPeers, p.claim.Subnet)
+				if p.observed.health != healthy {
+					m.SuspectedPeers = append(m.SuspectedPeers, p.claim.Subnet)
+				}
 			}
 		}
 		list = append(list, m)
 	}
 	return list
+}
+
+// CellOf returns the cell that has a subnet, or 0.
+func (c *Controller) CellOf(subnet uint32) wire.CellID {
+	if p := c.bySubnet[subnet]; p != nil {
+		return p.id
+	}
+	if subnet == c.own.Subnet {
+		return c.host.Self().ID
+	}
+	return 0
 }
 
 // Probe checks a cell that seems to have failed, so that its backends are avoided sooner.

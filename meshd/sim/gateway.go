@@ -12,7 +12,8 @@ import (
 // gateway stands in for gwd and for bpfd's balancer. It grants every claim, so only the election keeps owners unique.
 type gateway struct {
 	noCarrier bool
-	held      bool // any address
+	held      bool   // any address
+	taken     string // an address of another machine on this gateway's segment
 }
 
 func (g *gateway) start(n *Node) vip.Config {
@@ -25,6 +26,9 @@ func (g *gateway) start(n *Node) vip.Config {
 		g.held = false
 		for _, v := range lease.GetVips() {
 			state := &gwpb.State{Address: v.Address, L2: !g.noCarrier, Held: v.Claim && !g.noCarrier, Term: v.Term}
+			if state.Checked = v.Check; v.Check && v.Address == g.taken {
+				state.Problem = "it is already in use"
+			}
 			g.held, report.Vips = g.held || state.Held, append(report.Vips, state)
 			balancer.Vips = append(balancer.Vips, &bpfpb.VIPState{Address: v.Address})
 		}

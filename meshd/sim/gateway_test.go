@@ -99,3 +99,25 @@ func TestFirstClaimOfAVIPWins(t *testing.T) {
 		}
 	}
 }
+
+// Covers: F123.
+func TestAddressCheckAsksEveryGateway(t *testing.T) {
+	w := formGateways(t, 1, 3)
+	check := func(from int, want api.ReplyStatus) {
+		t.Helper()
+		var response *cell.Response
+		request := cell.Request{Code: api.CodeVIPs, Payload: []byte("192.0.2.1 192.0.2.2 nonsense")}
+		w.Node(from).Command(request, func(r cell.Response) { response = &r })
+		if until(t, w, 3*time.Second, "a reply", func() bool { return response != nil }); response.Status != want {
+			t.Errorf("got %+v, want status %d", response, want)
+		}
+	}
+	for from := range 3 {
+		w.Node(2).gateway.taken = "192.0.2.2"
+		check(from, api.Error)
+		w.Node(2).gateway.taken = ""
+		check(from, api.OK)
+	}
+	w.Node(2).PowerOff()
+	check(0, api.OK)
+}

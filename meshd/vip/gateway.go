@@ -31,8 +31,15 @@ func (c *Controller) GatewayChanged(report *gwpb.Report) {
 // BalancerChanged takes bpfd's report.
 func (c *Controller) BalancerChanged(report *bpfpb.Balancer) {
 	c.bpfd = report
+	maps.DeleteFunc(c.traffic, func(port string, _ *bpfpb.PortTraffic) bool {
+		name := addressOf(port).String()
+		return !slices.ContainsFunc(report.Vips, func(s *bpfpb.VIPState) bool { return s.Address == name })
+	})
 	c.changed()
 }
+
+// TrafficChanged takes bpfd's counts for one port.
+func (c *Controller) TrafficChanged(t *bpfpb.PortTraffic) { c.traffic[t.Port] = t }
 
 // stateOf returns a helper's entry for an address, or nil.
 func stateOf[S interface{ GetAddress() string }](list []S, a *address) (state S) {
@@ -64,7 +71,7 @@ func (c *Controller) fitness(a *address) (bits uint16, problem string) {
 		return 0, "gwd does not respond"
 	case forwarder == nil || forwarder.Problem != "":
 		return 0, cmp.Or(forwarder.GetProblem(), "bpfd does not forward it")
-	case announcer == nil && a.l2: // gwd has restarted and not answered a lease yet
+	case (announcer == nil || announcer.Checked) && a.l2: // gwd has not answered a lease for it yet
 		return a.own.Priority & (able | preferred), ""
 	case !l2 && !l3:
 		return 0, announcer.GetProblem()
@@ -113,7 +120,7 @@ func (c *Controller) elect() (records map[string]*gwpb.Record) {
 		}
 		records[a.subject] = a.record(problem)
 	}
-	if len(lease.Vips)+len(c.gwd.GetVips()) == 0 {
+	if c.addChecks(lease); len(lease.Vips)+len(c.gwd.GetVips()) == 0 {
 		return records
 	}
 	if send {

@@ -3,11 +3,11 @@ package vip
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"strings"
 	"time"
 
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/bpfpb"
 	"colloid.net/meshd/state"
 )
 
@@ -41,6 +41,10 @@ func (c *Controller) Status(status *api.Status) {
 	}
 	for _, a := range c.sorted {
 		info := c.describe(a)
+		info.CountedBy, info.Drops = c.host.Self().ID.String(), stateOf(c.bpfd.GetVips(), a).GetDrops()
+		for i, p := range info.Ports {
+			c.addTraffic(&info, i, c.traffic[p.Address])
+		}
 		status.VIPs = append(status.VIPs, info)
 		problems := strings.Join(info.Problems, "; ")
 		switch {
@@ -54,7 +58,7 @@ func (c *Controller) Status(status *api.Status) {
 		for _, p := range info.Ports {
 			if p.Path != "nat" && p.Translated > 0 {
 				raise("warning", fmt.Sprintf("VIP %s reaches %d backends through NAT: %s", p.Address, p.Translated, natLoses),
-					"their hosts need BPF, a direct IPv4 path, and the interface and pool lines in bpfd.policy")
+					"their hosts need BPF, a direct path, and the interface and pool lines in bpfd.policy")
 			}
 		}
 		for _, p := range a.refused {
@@ -65,9 +69,7 @@ func (c *Controller) Status(status *api.Status) {
 }
 
 func (c *Controller) describe(a *address) api.VIPInfo {
-	info := api.VIPInfo{Address: a.name, Mode: "both", Drops: maps.Clone(stateOf(c.bpfd.GetVips(), a).GetCounters())}
-	info.Packets = info.Drops["packets"]
-	delete(info.Drops, "packets")
+	info := api.VIPInfo{Address: a.name, Mode: "both"}
 	if !a.l3 {
 		info.Mode = "l2"
 	} else if !a.l2 {
@@ -94,4 +96,15 @@ func (c *Controller) describe(a *address) api.VIPInfo {
 		}
 	}
 	return info
+}
+
+func (c *Controller) addTraffic(info *api.VIPInfo, port int, t *bpfpb.PortTraffic) {
+	p := &info.Ports[port]
+	p.Packets, p.Bytes, p.XDPPackets = t.GetPackets(), t.GetBytes(), t.GetXdpPackets()
+	info.Packets += p.Packets
+	for _, cell := range t.GetCells() {
+		if id := c.network.CellOf(cell.Subnet); id != 0 {
+			p.Cells = append(p.Cells, api.VIPCell{Cell: id.String(), Packets: cell.Packets, Bytes: cell.Bytes})
+		}
+	}
 }

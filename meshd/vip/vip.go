@@ -17,8 +17,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/bpfpb"
-	"colloid.net/ipc/clusternet"
 	"colloid.net/ipc/gwpb"
 	"colloid.net/ipc/vippool"
 	"colloid.net/meshd/clock"
@@ -80,9 +80,13 @@ type Controller struct {
 	network   *network.Controller
 	config    Config
 
-	gwd        *gwpb.Report    // kept while the helper restarts
-	bpfd       *bpfpb.Balancer // likewise
-	unanswered clock.Instant   // when the oldest unanswered lease was sent
+	gwd        *gwpb.Report                  // kept while the helper restarts
+	bpfd       *bpfpb.Balancer               // likewise
+	unanswered clock.Instant                 // when the oldest unanswered lease was sent
+	traffic    map[string]*bpfpb.PortTraffic // by port
+
+	surveys []*survey
+	checks  map[netip.Addr]clock.Instant // addresses that gwd should probe, and until when
 
 	records            map[wire.CellID]map[string]*gwpb.Record // by subject
 	addresses          map[netip.Addr]*address
@@ -92,15 +96,21 @@ type Controller struct {
 
 // New returns a controller. Register it after the one behind workloads and before the network.
 func New(host controller.Host, workloads network.Workloads, network *network.Controller, config Config) *Controller {
-	return &Controller{host: host, workloads: workloads, network: network, config: config}
+	return &Controller{
+		host: host, workloads: workloads, network: network, config: config,
+		traffic: map[string]*bpfpb.PortTraffic{}, checks: map[netip.Addr]clock.Instant{},
+	}
 }
 
 // Registration describes the controller to the cell.
 func (c *Controller) Registration() controller.Registration {
 	return controller.Registration{
 		Controller: c, Validate: c.validate,
-		Families:  []state.FamilyID{state.FamilyGateway, state.FamilyWorkload, state.FamilyRollout},
-		Datagrams: map[wire.Type]func(wire.CellID, []byte){wire.TypeGatewayClaim: c.receive},
+		Families: []state.FamilyID{state.FamilyGateway, state.FamilyWorkload, state.FamilyRollout},
+		Datagrams: map[wire.Type]func(wire.CellID, []byte){
+			wire.TypeGatewayClaim: c.receive, wire.TypeGatewayQuery: c.receiveQuery, wire.TypeGatewayAnswer: c.receiveAnswer,
+		},
+		Commands: map[api.Code]controller.Command{api.CodeVIPs: c.command},
 	}
 }
 
@@ -154,6 +164,7 @@ func (c *Controller) Tick() {
 	if c.collect(); len(c.sorted)+len(c.records)+len(c.gwd.GetPools()) > 0 {
 		c.due = now.Add(pollInterval)
 	}
+	c.surveys = slices.DeleteFunc(c.surveys, c.advance)
 	// After a restart, gwd keeps its addresses until the store has caught up and both helpers have reported.
 	self := c.host.Self()
 	if self.Booting || !self.Authoritative && !self.MayStart ||
@@ -241,8 +252,8 @@ func (c *Controller) collect() {
 func (c *Controller) tunnelsOf(a *address) map[wire.CellID]netip.Addr {
 	tunnels := map[wire.CellID]netip.Addr{}
 	for id, records := range c.records {
-		if number := records[a.subject].GetTunnel(); number != 0 {
-			tunnels[id] = clusternet.Addr(number)
+		if tunnel, ok := netip.AddrFromSlice(records[a.subject].GetTunnel()); ok {
+			tunnels[id] = tunnel
 		}
 	}
 	return tunnels

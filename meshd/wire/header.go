@@ -14,6 +14,7 @@ var typeNames = [256]string{
 	TypeAEMerkleReq: "AE_MERKLE_REQ", TypeAEMerkleResp: "AE_MERKLE_RESP", TypeAEVector: "AE_VV",
 	TypeVolumeRequest: "VOL_REPL_REQ", TypeVolumeChunk: "VOL_REPL_CHUNK", TypeVolumeDone: "VOL_REPL_DONE",
 	TypeVolume:       "VOLUME",
+	TypeGatewayQuery: "GW_QUERY", TypeGatewayAnswer: "GW_ANSWER",
 	TypeGatewayClaim: "GW_CLAIM", TypeJoin: "JOIN", TypeJoinReply: "JOIN_REPLY",
 }
 

@@ -63,6 +63,8 @@ const (
 	TypeVolumeDone    Type = 0x22
 	TypeVolume        Type = 0x23 // leases and votes; see package volume
 	TypeGatewayClaim  Type = 0x30
+	TypeGatewayQuery  Type = 0x31
+	TypeGatewayAnswer Type = 0x32
 	TypeJoin          Type = 0x40 // Noise handshake, joiner to seed
 	TypeJoinReply     Type = 0x41
 )
